@@ -279,7 +279,7 @@ func (e *Engine) resumeHost(host int) {
 func (e *Engine) resumePart(l *Lease, i int) {
 	p := l.Parts[i]
 	if l.mayRun(p) && p.Phase != PhaseStarting && p.Phase != PhaseStopping { // else that is heard of anyway
-		e.tell(l, i, work.Watch)
+		e.watchProgram(l, i)
 	}
 	switch p.Phase {
 	case PhaseCarving:

@@ -14,7 +14,6 @@ import (
 const (
 	firstBackoff = 5 * time.Second
 	maxBackoff   = 10 * time.Minute
-	maxUnclear   = time.Minute // of a member: it may have ended, or somebody waits for it to
 )
 
 func backoff(tries int) time.Duration {
@@ -268,34 +267,6 @@ func (e *Engine) wentDown(l *Lease, why work.Reason) {
 	}
 	why.Msg += "; it goes back to its place in line"
 	e.close(l, work.Queued, why)
-}
-
-// processUnclear keeps everything as it is: that a runner fails says nothing of the program.
-func (e *Engine) processUnclear(ev ProcessUnclear) {
-	l, p := e.member(ev.Owner)
-	if l == nil || !l.mayRun(p) || p.Retry > e.now { // it is asked again soon, for all that is to be known
-		return
-	}
-	tries := 1
-	if e.now <= p.Retry.Add(maxUnclear) { // else that was another matter
-		tries += p.Tries
-	}
-	e.emit(Unclear{l.owner(ev.Owner.Member), tries, e.now.Add(min(backoff(tries), maxUnclear)), ev.Err})
-}
-
-// askAgain asks for what was asked of a part in vain: that it is freed, how its member is,
-// and that it ends.
-func (e *Engine) askAgain(o work.Owner) {
-	l, p := e.part(o)
-	switch {
-	case p.Phase == PhaseStopping:
-		e.tell(l, o.Member, work.Stop)
-	case l.mayRun(p):
-		e.tell(l, o.Member, work.Watch)
-	}
-	if p.Phase == PhaseFreeing || p.Phase == PhaseVacating {
-		e.tell(l, o.Member, work.Free)
-	}
 }
 
 // memberEnded states the end of one member and frees its slices if the lease closes.

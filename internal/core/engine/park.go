@@ -104,7 +104,7 @@ func (e *Engine) parkAsked(ev Park) error {
 func (e *Engine) suspendDone(o work.Owner) {
 	l, p := e.member(o)
 	if l != nil && p.Phase == PhaseRunning && !l.Closing { // asked twice, it failed and was done after that
-		e.tell(l, o.Member, work.Resume)
+		e.goOn(l)
 		return
 	}
 	if l == nil || p.Phase != PhaseSuspending || l.Closing {
@@ -112,11 +112,16 @@ func (e *Engine) suspendDone(o work.Owner) {
 	}
 	useless := l.For != 0 && e.askedFor(l.Task) == nil && l.of.pool.queue.Len() == 0
 	if (useless || l.of.Awake && !e.wanted(l)) && !e.mustEmpty(l) { // nobody needs its GPUs any more, or someone wants it again
-		e.emit(Resuming{l.owner(o.Member)})
-		e.tell(l, o.Member, work.Resume)
+		e.goOn(l)
 		return
 	}
 	e.vacate(l)
+}
+
+// goOn resumes a suspended task on the slices that it still has.
+func (e *Engine) goOn(l *Lease) {
+	e.emit(Resuming{l.owner(0)})
+	e.tell(l, 0, work.Resume)
 }
 
 // wanted reports whether a woken task in line has a right to a GPU of a suspended one.
@@ -189,6 +194,9 @@ func (e *Engine) resumeDone(o work.Owner) {
 // resumeFailed ends a task that cannot go on: it starts again from the queue.
 func (e *Engine) resumeFailed(ev ResumeFailed) {
 	l, p := e.member(ev.Owner)
+	if l != nil && l.mayBeSuspended(p) && e.triedInVain(p) < maxResumes {
+		e.processUnclear(ProcessUnclear(ev))
+	}
 	if l == nil || p.Phase != PhaseResuming || l.Closing {
 		return
 	}
