@@ -99,7 +99,7 @@ func (w *world) isTrue(f engine.Fact) error {
 }
 
 // answersLate reports whether a host of a lease was just said to be there, and not to answer, and no
-// other of its hosts to be gone.
+// other of its hosts to be gone. A member that failed ends its lease, whatever the hosts do.
 func (w *world) answersLate(f engine.Closing) bool {
 	late := false
 	for _, l := range w.srv.writer.Engine.Leases() {
@@ -107,6 +107,9 @@ func (w *world) answersLate(f engine.Closing) bool {
 			continue
 		}
 		for _, p := range l.Parts {
+			if p.Exit != nil && !p.Exit.OK() {
+				return false
+			}
 			name := w.truth.hosts[p.Host]
 			away := slices.Contains(w.seen.Away, name)
 			if late = late || away; !away && !slices.ContainsFunc(w.seen.Hosts, func(h gpu.HostInfo) bool { return h.Name == name }) {
