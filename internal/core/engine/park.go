@@ -285,6 +285,9 @@ func (e *Engine) applyMove(f Fact) {
 		l.of.Awake, l.of.Home = false, nil
 		e.notIdle(l.of)
 		l.of.window = nil // it could not compute while it was suspended
+		if l.of.State == work.StateRunning {
+			l.of.Reason = work.Reasonf(work.Running, "it was about to be parked, and runs on")
+		}
 	case MoveFailed:
 		t := e.tasks[f.Task]
 		t.Stuck++
