@@ -42,7 +42,7 @@ func openJournal(ctx context.Context, set config.Config, log *slog.Logger) (jour
 	if exists(file) {
 		return nil, fmt.Errorf("this data folder has a journal of its own, %s, which a shared journal would leave behind: move it with gpupool journal export and import (docs/operations.md), then move the file away", file)
 	}
-	site, err := siteOf(data)
+	site, err := siteOf(set, data)
 	if err != nil {
 		return nil, err
 	}
@@ -76,11 +76,15 @@ func exists(path string) bool {
 }
 
 // siteOf names where the tasks of this server run: this machine and this data folder. Only
-// servers of one site can see each other's tasks.
-func siteOf(data string) (string, error) {
+// servers of one site can see each other's tasks. Pods are seen from everywhere; but tasks in shared
+// homes have their environments in the data folder.
+func siteOf(c config.Config, data string) (string, error) {
 	id, err := datadir.Installation(data)
 	if err != nil {
 		return "", err
+	}
+	if c.Kubernetes.Serve && !c.Kubernetes.SharedHome && datadir.Credential(datadir.InstallationFile) != "" {
+		return "kubernetes:" + id, nil
 	}
 	machine, _ := os.ReadFile("/etc/machine-id") // else the host's name
 	name, err := os.Hostname()

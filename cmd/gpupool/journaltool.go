@@ -121,7 +121,7 @@ func openToLook(ctx context.Context, o cli.JournalOptions, writes bool) (journal
 			if err := datadir.Make(o.Data); err != nil {
 				return nil, err
 			}
-			site, err := siteOf(o.Data)
+			site, err := siteOf(o.Config, o.Data)
 			if err != nil {
 				return nil, err
 			}

@@ -69,6 +69,13 @@ func TestKubernetesChart(t *testing.T) {
 	if shown, _ := show("gpupool", ""); !strings.Contains(shown, "image: gpupool:latest\n") { // make release gives it a version
 		t.Errorf("without values it makes\n%s", shown)
 	}
+	if _, said := show("gpupool", "replicas: 2"); !strings.Contains(said, "need settings.journal.url") {
+		t.Errorf("of replicas that would be two pools it says %q", said)
+	}
+	two := "{replicas: 2, settings: {journal: {url: 'redis://r'}}, files: {installation: a, admin.token: b}}"
+	if shown, said := show("gpupool", two); !strings.Contains(shown, "replicas: 2\n") {
+		t.Errorf("for two replicas it says %q, and makes\n%s", said, shown)
+	}
 	if _, said := show("else", ""); !strings.Contains(said, "give --namespace gpupool") {
 		t.Errorf("in another namespace it says %q", said)
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"regexp"
 	"strings"
 	"time"
 
@@ -30,6 +29,9 @@ func serve(ctx context.Context, o cli.ServeOptions) error {
 		level = slog.LevelDebug
 	}
 	log := slog.New(slog.NewTextHandler(o.Err, &slog.HandlerOptions{Level: level}))
+	if err := asReplica(&o.Config); err != nil {
+		return err
+	}
 	data := o.Config.Server.Data
 	if err := datadir.Make(data); err != nil {
 		return err
@@ -67,13 +69,14 @@ func openSite(ctx context.Context, c config.Config, at *server.Site, log *slog.L
 			return nil, nil, err
 		}
 		at.Name, at.Hardware, at.Adopts = "kubernetes", "the GPUs of the Kubernetes cluster at "+cluster.Where(), cluster
+		at.Take, at.OneLead = func() error { return cluster.Look(ctx) }, true
 		return cluster, cluster, nil
 	}
 	if at.Name, gpus, at.Hardware, err = openDriver(ctx, c, log); err != nil {
 		return nil, nil, err
 	}
 	if d, is := gpus.(*nvidia.Driver); is && c.Journal.Shared() {
-		at.Again = d.Again
+		at.Take = d.Again
 	}
 	if programs, err = openRunner(ctx, c, log); err != nil {
 		return nil, nil, errors.Join(err, gpus.Close())
@@ -81,15 +84,8 @@ func openSite(ctx context.Context, c config.Config, at *server.Site, log *slog.L
 	return gpus, programs, nil
 }
 
-// secondReplica is the name of a pod that deploy/kubernetes has only where someone asks for more than
-// one. Each has a journal of its own.
-var secondReplica = regexp.MustCompile(`^gpupool-[1-9][0-9]*$`)
-
 // openCluster connects to a Kubernetes cluster. Its pods carry the name of this installation.
 func openCluster(ctx context.Context, c config.Config, log *slog.Logger) (*kubernetes.Cluster, error) {
-	if pod := os.Getenv("HOSTNAME"); os.Getenv("KUBERNETES_SERVICE_HOST") != "" && !c.Journal.Shared() && secondReplica.MatchString(pod) {
-		return nil, fmt.Errorf("%s would be a second pool over the same GPUs: kubectl -n gpupool scale statefulset gpupool --replicas=1", pod)
-	}
 	klog.SetSlogLogger(log) // client-go has one log in all the program
 	id, err := datadir.Installation(c.Server.Data)
 	if err != nil {

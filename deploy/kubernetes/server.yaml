@@ -5,6 +5,7 @@ metadata: {name: settings, namespace: gpupool}
 data: {config.yaml: e30=}
 ---
 # One server with a volume. It may be down: what runs goes on, and what comes waits.
+# More replicas need a Redis (docs/kubernetes.md).
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: gpupool, namespace: gpupool}
@@ -16,11 +17,19 @@ spec:
     spec:
       serviceAccountName: gpupool
       securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - weight: 100
+            podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: gpupool}}}
       containers:
       - name: gpupool
         image: gpupool
         imagePullPolicy: IfNotPresent # it may have been brought to the node by hand
         args: [serve, --kubernetes, --config, /etc/gpupool/config.yaml, --listen, "0.0.0.0:8470", --insecure] # the Service below is of this cluster only
+        env:
+        - {name: CREDENTIALS_DIRECTORY, value: /etc/gpupool} # tokens there count before those of the volume
+        - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}} # for the other replicas
         ports: [{name: api, containerPort: 8470}]
         readinessProbe: {httpGet: {path: /healthz, port: api}}
         resources: {requests: {cpu: 100m, memory: 128Mi}}

@@ -36,8 +36,8 @@ func (s *Server) take(h *loop.Host) error {
 	if err := notOlder(h, filepath.Join(s.o.Config.Server.Data, "run")); err != nil {
 		return err
 	}
-	if s.site.Again != nil {
-		if err := s.site.Again(); err != nil {
+	if s.site.Take != nil {
+		if err := s.site.Take(); err != nil {
 			return err
 		}
 	}

@@ -49,7 +49,8 @@ type Site struct {
 	Name     string       // which its hosts carry
 	Hardware string       // what to call its GPUs
 	Adopts   site.Adopter // nil: all programs there are the pool's own
-	Again    func() error // reads what another server kept of it; nil: nobody else does
+	Take     func() error // reads how it stands, before this server decides; nil: that is known
+	OneLead  bool         // it is known only from Take on, and only until the lead is lost
 }
 
 // Server is open for calls, and answers them once it serves.
@@ -226,7 +227,7 @@ func (s *Server) Serve(ctx context.Context, j journal.Journal, at Site) error {
 	}
 	m := cluster.New(cluster.Config{
 		Journal: shared, URL: cmp.Or(c.Journal.Advertise, s.where().URL), CA: c.Server.TLS.Cert, Lease: time.Duration(c.Journal.Lease), Log: s.o.Log,
-		Open: s.state, Take: s.take, Begin: s.begin, Handler: s.handler, Role: s.metrics.Role,
+		Open: s.state, Take: s.take, Begin: s.begin, Handler: s.handler, Role: s.metrics.Role, OneLead: at.OneLead,
 	})
 	return s.answer(ctx, s.access.ByToken(m), m.URL, m.Alive, m.Run)
 }

@@ -99,7 +99,7 @@ func (a *adminFile) Rotate(oldEnds time.Time) (string, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.given {
-		return "", work.Errorf(work.CodeConflict, "the admin token is a credential of systemd (LoadCredential=%s): write another into its file and restart the server", filepath.Base(a.path))
+		return "", work.Errorf(work.CodeConflict, "the admin token is a credential of systemd (LoadCredential=%s), or in a Secret of Kubernetes: write another into its file and restart the server", filepath.Base(a.path))
 	}
 	old := oldAdmin{Hash: a.hash, Ends: oldEnds}
 	b, err := json.Marshal(old)

@@ -15,7 +15,7 @@ import (
 // A token says which it is, so that finding it takes one look-up, and holds 32 bytes of
 // chance in hexadecimal. Against guessing no slow hash is needed then.
 const (
-	adminPrefix = "gpa_" // the one in the admin token file
+	AdminPrefix = "gpa_" // the one in the admin token file
 	namedPrefix = "gpk_" // gpk_ID_CHANCE: see work.Token
 )
 
@@ -26,7 +26,7 @@ const maxTokens = 100
 const adminID = "admin"
 
 // NewAdminToken makes an admin token.
-func NewAdminToken() string { return adminPrefix + chance(32) }
+func NewAdminToken() string { return AdminPrefix + chance(32) }
 
 // newSecret makes the text of a token.
 func newSecret(id string) string { return namedPrefix + id + "_" + chance(32) }
@@ -46,7 +46,7 @@ func HashToken(token string) string {
 
 // idOf is the ID that a token says, or that it has without saying one.
 func idOf(token string) string {
-	if strings.HasPrefix(token, adminPrefix) {
+	if strings.HasPrefix(token, AdminPrefix) {
 		return adminID
 	}
 	if rest, ok := strings.CutPrefix(token, namedPrefix); ok {

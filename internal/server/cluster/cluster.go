@@ -25,6 +25,10 @@ type Config struct {
 	Lease   time.Duration // how long a lead lasts that is not renewed
 	Log     *slog.Logger
 
+	// OneLead is for a site that only the leader watches. Followers ask the leader for output, and
+	// a server ends when its lead does.
+	OneLead bool
+
 	Open    func(context.Context) (*loop.Host, error)            // reads the state from the journal
 	Take    func(*loop.Host) error                               // comes before a host leads; an error ends the server, as only a person can help
 	Begin   func(context.Context, *loop.Host) error              // is told a host that leads, before anybody asks it
@@ -91,6 +95,9 @@ func (m *Member) Run(ctx context.Context) error {
 		}
 		if no, is := errors.AsType[*refusal](failed); is {
 			return no.error
+		}
+		if m.OneLead {
+			return errors.New("this server has lost the lead, and ends: start it again, and it follows")
 		}
 	}
 }

@@ -68,7 +68,8 @@ func (m *Member) serveAs(ctx context.Context, h *loop.Host, follows *heard) erro
 			unavailable(fmt.Sprintf("this server follows, and has not heard from the journal for %s: what it knows, and who may come in, may have changed; try again, ask another server, or look at its connection to Redis", since.Round(time.Second))).ServeHTTP(w, r)
 			return
 		}
-		if reads(r) && !(m.foreign.Load() && strings.HasSuffix(r.URL.Path, "/logs")) {
+		seesTasks := !m.OneLead && !m.foreign.Load()
+		if reads(r) && (seesTasks || !strings.HasSuffix(r.URL.Path, "/logs")) {
 			local.ServeHTTP(w, r)
 			return
 		}

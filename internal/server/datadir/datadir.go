@@ -16,11 +16,11 @@ import (
 
 // Files of the folder.
 const (
-	AdminToken   = "admin.token"      // readable by its owner only
-	MetricsToken = "metrics-token"    // what a scraper on another machine shows
-	ServerFile   = "server.json"      // a Server
-	ModelUsage   = "model-usage.json" // what each tenant asked of each model
-	installation = "installation"
+	AdminToken       = "admin.token"      // readable by its owner only
+	MetricsToken     = "metrics-token"    // what a scraper on another machine shows
+	ServerFile       = "server.json"      // a Server
+	ModelUsage       = "model-usage.json" // what each tenant asked of each model
+	InstallationFile = "installation"     // the name of this pool
 )
 
 // Make makes the folder, and tries whether it can be written.
@@ -39,7 +39,7 @@ func Make(data string) error {
 
 // Installation is a name that no other data folder has, made once.
 func Installation(data string) (string, error) {
-	return Token(filepath.Join(data, installation), "installation", rand.Text)
+	return Token(filepath.Join(data, InstallationFile), "installation", rand.Text)
 }
 
 // Token reads a token, or makes one at the first start.
@@ -67,7 +67,7 @@ func Token(path, what string, fresh func() string) (string, error) {
 	return t, nil
 }
 
-// Credential is a secret that systemd hands over under this name, or "".
+// Credential is a secret that systemd or Kubernetes hands over under this name, or "".
 func Credential(name string) string {
 	dir := os.Getenv("CREDENTIALS_DIRECTORY")
 	if dir == "" {

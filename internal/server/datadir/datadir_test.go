@@ -33,7 +33,7 @@ func TestToken(t *testing.T) {
 	if left, _ := filepath.Glob(filepath.Join(data, ".*")); len(left) > 0 {
 		t.Errorf("left behind: %q", left)
 	}
-	info, err := os.Stat(filepath.Join(data, installation))
+	info, err := os.Stat(filepath.Join(data, InstallationFile))
 	if err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("others may read it: %v, %v", info, err)
 	}

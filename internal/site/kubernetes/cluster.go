@@ -9,7 +9,6 @@ package kubernetes
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -84,7 +83,7 @@ type Cluster struct {
 // firstLook bounds the first list of all nodes and pods.
 const firstLook = 2 * time.Minute
 
-// Open connects to a cluster, and returns once it is known what is there.
+// Open connects to a cluster. Nothing of it is known before Look.
 func Open(ctx context.Context, o Options) (*Cluster, error) {
 	a, namespace, err := connect(o.Kubeconfig)
 	if err != nil {
@@ -122,6 +121,15 @@ func Open(ctx context.Context, o Options) (*Cluster, error) {
 		}
 	}
 	c.life, c.leave = context.WithCancel(context.WithoutCancel(ctx))
+	return c, nil
+}
+
+// Look begins to watch the cluster, and returns once it is known what is there. It is called once,
+// by the server that decides: another would never hear which pods to forget.
+func (c *Cluster) Look(ctx context.Context) error {
+	a := c.api
+	first, done := context.WithTimeout(ctx, firstLook)
+	defer done()
 	pods := func(p *corev1.Pod, gone bool) {
 		c.see(p, gone)
 		c.seeExporter(p, gone)
@@ -136,13 +144,13 @@ func Open(ctx context.Context, o Options) (*Cluster, error) {
 		}
 		c.wait.Go(func() { w.RunWithContext(c.life) })
 		if !cache.WaitForCacheSync(first.Done(), w.HasSynced) {
-			return nil, errors.Join(fmt.Errorf("the %s of the cluster could not be listed", w.resource), c.Close())
+			return fmt.Errorf("the %s of the cluster could not be listed", w.resource)
 		}
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.listed = true
-	return c, nil
+	return nil
 }
 
 // Where is the address of the cluster.

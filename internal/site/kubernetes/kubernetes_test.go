@@ -69,6 +69,9 @@ func open(t *testing.T, p *controlplane.Plane) *Cluster {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() }) //nolint:errcheck // never fails
+	if err := c.Look(t.Context()); err != nil {
+		t.Fatal(err)
+	}
 	return c
 }
 
