@@ -14,6 +14,7 @@ others=$(cat tools/operators/* | cksum)
 kueue() {
   [[ ! -x $dir/kueue ]] || return 0
   echo "building Kueue: once, ten minutes of a core"
+  go mod download -modfile=tools/kueue.mod sigs.k8s.io/kueue
   cat "$(go list -modfile=tools/kueue.mod -m -f '{{.Dir}}' sigs.k8s.io/kueue)"/config/components/crd/bases/*.yaml >"$dir/kueue.yaml"
   go build -modfile=tools/kueue.mod -trimpath -ldflags '-s -w' -o "$dir/kueue" sigs.k8s.io/kueue/cmd/kueue
 }
