@@ -176,6 +176,10 @@ func (w *world) apply(calls ...call) error {
 		w.fault(fateNames[fate])
 		return w.failed(calls, err)
 	}
+	// After a failed append its state counts for nothing: then the next server is asked.
+	if err := w.known(s.writer.Engine); err != nil {
+		return err
+	}
 	if b.Unsaved != nil {
 		w.fault(fateNames[noSnap])
 	}
@@ -267,7 +271,7 @@ func (w *world) heard(s *server, evs []engine.Event) error {
 	if err := s.writer.Check(); err != nil {
 		return broke("invariant", "after %T: %v", evs[0], err)
 	}
-	if err := w.truths(e, facts); err != nil {
+	if err := w.truths(facts); err != nil {
 		return err
 	}
 	if len(facts) > 0 && w.facts/compareEvery != (w.facts-len(facts))/compareEvery {

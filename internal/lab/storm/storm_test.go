@@ -59,3 +59,20 @@ func allFaults() []Fault {
 		"host_lost", "host_away", "late_word", "host_back", "host_rebooted", "gpu_broken", "gpu_repaired", "gpu_verdict", "program_fault", "process_failed",
 		"carve_failed", "carve_half", "free_half", "start_failed", "stop_failed", "watch_failed", "suspend_failed", "resume_failed", "resume_refused"}
 }
+
+// TestSeedsThatFailed plays histories again that only thousands of seeds bring about. They hold for
+// as long as a seed draws the same steps.
+func TestSeedsThatFailed(t *testing.T) {
+	for seed, what := range map[uint64]string{
+		4088:  "a server forgets an ended task, and its append fails",
+		60188: "a server dies before a program goes on that was suspended by mistake",
+	} {
+		r, err := Run(t.Context(), Options{Seeds: 1, Seed: seed})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, f := range r.Failures {
+			t.Errorf("%s: %s: %s", what, f.Kind, f.What)
+		}
+	}
+}

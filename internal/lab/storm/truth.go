@@ -29,8 +29,8 @@ func newTruth() truth {
 	return truth{runs: map[epoch]uint32{}, forgotten: map[work.TaskID]bool{}, placed: map[epoch]bool{}, newest: map[work.TaskID]uint32{}, queued: map[work.TaskID]bool{}, up: map[string]bool{}}
 }
 
-// truths checks new facts against what happened, then what was acknowledged.
-func (w *world) truths(e *engine.Engine, facts []engine.Fact) error {
+// truths checks new facts against what happened.
+func (w *world) truths(facts []engine.Fact) error {
 	for _, f := range facts {
 		if err := w.isTrue(f); err != nil {
 			return err
@@ -39,7 +39,7 @@ func (w *world) truths(e *engine.Engine, facts []engine.Fact) error {
 	if w.machines.doubled > 0 {
 		return broke("doubled", "%d processes were started at an epoch that had run before", w.machines.doubled)
 	}
-	return w.known(e)
+	return nil
 }
 
 func (w *world) isTrue(f engine.Fact) error {
