@@ -190,6 +190,9 @@ func TestAsTyped(t *testing.T) {
 	if err := r.Stop(ctx, long, 0, ""); err != nil {
 		t.Fatal(err)
 	}
+	if _, err := r.Wait(ctx, long); err != nil { // its shim writes into the folder until then
+		t.Fatal(err)
+	}
 	gone := work.User{Name: "who-was-here", UID: nobody.UID, GID: nobody.GID}
 	if err := r.Start(ctx, runner.Spec{ID: runner.ID{Task: 99, Epoch: 1}, Tenant: "t", Command: []string{"true"}, User: &gone}); err == nil || !strings.Contains(err.Error(), "not on this machine") {
 		t.Errorf("the task of a user whose number is another's by now: %v", err)
