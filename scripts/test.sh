@@ -27,7 +27,10 @@ longest='/(cmd/gpupool|server/web|server/api|runner/podman|driver/nvidia)$' # th
 packages=$(grep -E "$longest" <<<"$packages"; grep -vE "$longest" <<<"$packages") || true
 watched=$(grep -E '/internal/(server|site|journal|models)(/|$)' <<<"$packages" | grep -vE '/(server/(web|accounting)|models/schedule)$' || true)
 others=$(grep -vxF "${watched:-none}" <<<"$packages" || true)
-export short race watched others
+# Short tests wait about as long as they compute: two packages at once leave two cores idle.
+atonce=
+if [[ -n $short && $(nproc 2>/dev/null || echo 4) -lt 4 ]]; then atonce=-p=4; fi
+export short atonce race watched others
 
 # make lint vets.
 log=$(mktemp)
@@ -35,8 +38,8 @@ trap 'rm -f "$log"' EXIT
 code=0
 go tool -modfile=tools/go.mod gotestsum --format pkgname --format-hide-empty-pkg --hide-summary skipped --jsonfile "$log" --raw-command -- bash -c '
   code=0
-  [[ -z $watched ]] || go test -json -vet=off -timeout 30m $short $race $watched || code=1
-  [[ -z $others ]] || go test -json -vet=off -timeout 60m -parallel 4 $short $others || code=1
+  [[ -z $watched ]] || go test -json -vet=off -timeout 30m $short $atonce $race $watched || code=1
+  [[ -z $others ]] || go test -json -vet=off -timeout 60m -parallel 4 $short $atonce $others || code=1
   exit $code' || code=$?
 
 # Each reason once, with the number of tests (internal/site/hosttest).
