@@ -105,15 +105,16 @@ func (o *output) put(i int64) {
 	o.marks.WriteAt(b[:], i*markSize) //nolint:errcheck // it counts as standard output, then
 }
 
-// next begins a file, and drops the oldest.
+// next begins a file, and drops the oldest. Its marks come first: a reader looks for them only once.
 func (o *output) next() {
-	log, err := os.OpenFile(o.f.path(fileLog+"-"+strconv.FormatInt(o.at, 10)), os.O_CREATE|os.O_WRONLY, 0o600)
+	marks, err := os.OpenFile(o.f.path(fileMarks+"-"+strconv.FormatInt(o.at, 10)), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
 		return // the current one goes on
 	}
-	marks, err := os.OpenFile(o.f.path(fileMarks+"-"+strconv.FormatInt(o.at, 10)), os.O_CREATE|os.O_WRONLY, 0o600)
+	log, err := os.OpenFile(o.f.path(fileLog+"-"+strconv.FormatInt(o.at, 10)), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
-		log.Close() //nolint:errcheck // nothing was written
+		marks.Close()           //nolint:errcheck // nothing was written
+		os.Remove(marks.Name()) //nolint:errcheck // empty
 		return
 	}
 	o.close()
