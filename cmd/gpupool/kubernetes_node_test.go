@@ -38,7 +38,8 @@ func TestKubernetesNode(t *testing.T) {
 	u.sees("ready> ")
 	u.types("stty size; x=4''2\n")
 	u.sees("31 101\r\n")
-	u.types("sleep 1000\n")
+	u.types("sh -c 'echo sle''eps; exec sleep 1000'\n")
+	u.sees("sleeps")
 	u.types("\x03") // ends the program, not the shell
 	u.sees("ready> ")
 	u.types("\x10\x11")
