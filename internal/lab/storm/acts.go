@@ -352,7 +352,7 @@ func (w *world) carry(s *server, c work.Want) engine.Event {
 	if c.Do == work.Watch || c.Do == work.Resume || c.Do == work.Stop {
 		w.watch(c.Owner)
 	}
-	hands := &s.hands
+	hands := s.hands
 	if w.bug.credulous { // these remember nothing
 		hands = &local.Hands{GPUs: w.driver, Programs: w.machines}
 	}

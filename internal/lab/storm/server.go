@@ -20,7 +20,7 @@ import (
 type server struct {
 	writer   *loop.Writer
 	twin     *loop.Writer // gets the same events, and must decide the same
-	hands    local.Hands
+	hands    *local.Hands
 	lanes    []*lane
 	told     []work.Want // what was told once may be heard again, much later
 	inbox    []mail
@@ -59,8 +59,12 @@ func (w *world) restart() error {
 	if err != nil {
 		return broke("recovery", "%v", err)
 	}
-	s := &server{writer: writer, twin: twin, watching: map[work.Owner]bool{}, hands: local.Hands{GPUs: w.driver, Programs: w.machines}}
-	w.srv = s
+	// Every other time it is the same process, which lost its journal and leads again.
+	if w.hands == nil || w.steps%2 == 0 {
+		w.hands = &local.Hands{GPUs: w.driver, Programs: w.machines}
+	}
+	w.hands.Anew()
+	w.srv = &server{writer: writer, twin: twin, watching: map[work.Owner]bool{}, hands: w.hands}
 	if err := w.ledger.Add(writer.Engine, nil); err != nil { // the time of its last fact
 		return broke("replay", "%v", err)
 	}

@@ -2,6 +2,7 @@ package storm
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/gpu"
@@ -132,6 +133,8 @@ func (w *world) memberOf(o work.Owner) *member {
 func (w *world) trueExit(f engine.Exited) error {
 	m := w.memberOf(f.Owner)
 	switch {
+	case strings.HasPrefix(f.Exit.Lost, "never started") && m != nil && !m.refused:
+		return broke("doubled", "member %s ran, and is said to have %s", f.Owner, f.Exit.Lost)
 	case f.Exit.Lost != "" && (m == nil || m.refused || m.exit != nil):
 		return nil
 	case m == nil:

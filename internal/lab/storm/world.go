@@ -15,6 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/journal/memory"
 	"github.com/gpupool/gpupool/internal/server/loop"
 	"github.com/gpupool/gpupool/internal/site/driver/fake"
+	"github.com/gpupool/gpupool/internal/site/local"
 )
 
 // Fault names a kind of fault.
@@ -37,7 +38,8 @@ type world struct {
 	broken   map[string]bool
 	cutOff   [2]bool // driver, runner: calls do not come back
 
-	srv     *server // nil: it is down
+	srv     *server      // nil: it is down
+	hands   *local.Hands // of the last server
 	clients clients
 	truth   truth
 	ledger  *engine.Ledger

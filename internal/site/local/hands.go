@@ -64,7 +64,7 @@ func (h *Hands) Do(ctx context.Context, w work.Want) (devices []string, err erro
 		return nil, h.GPUs.Free(ctx, w.Host, w.Owner)
 	case work.Start:
 		if h.gone(w) {
-			return nil, fmt.Errorf("start %s is late: it has ended", id)
+			return nil, h.unlessBegun(ctx, id, fmt.Errorf("start %s is late: it has ended", id))
 		}
 		if err = h.start(ctx, w); err != nil && ctx.Err() == nil {
 			h.Ended(id) // it does not run, and never will
@@ -84,9 +84,9 @@ func (h *Hands) Do(ctx context.Context, w work.Want) (devices []string, err erro
 	return nil, err
 }
 
-// anew forgets whose slices programs use: whoever led meanwhile may have seen them end. Those that run
+// Anew forgets whose slices programs use: whoever led meanwhile may have seen them end. Those that run
 // are told of again.
-func (h *Hands) anew() {
+func (h *Hands) Anew() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.on = nil
@@ -176,11 +176,21 @@ func (h *Hands) start(ctx context.Context, w work.Want) error {
 	if len(w.Slices) > 0 {
 		a, err := h.GPUs.Access(ctx, w.Host, w.On)
 		if err != nil {
-			return fmt.Errorf("what a program needs to use its slices is not known: %w", err)
+			return h.unlessBegun(ctx, s.ID, fmt.Errorf("what a program needs to use its slices is not known: %w", err))
 		}
 		s.Env, s.Nodes, s.Shared = append(slices.Clip(s.Env), a.Env...), a.Nodes, a.Mounts
 	}
 	return h.Programs.Start(ctx, s)
+}
+
+// unlessBegun returns why a program cannot be started, or nil if it was started before. A start is
+// wanted again when its answer was not kept. If that failed, the task would run a second time.
+func (h *Hands) unlessBegun(ctx context.Context, id runner.ID, why error) error {
+	known, err := h.Programs.List(ctx)
+	if slices.ContainsFunc(known, func(x runner.Status) bool { return x.ID == id && x.State != runner.Starting }) {
+		return nil
+	}
+	return errors.Join(why, err)
 }
 
 func specOf(w work.Want) runner.Spec {

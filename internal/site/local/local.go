@@ -63,7 +63,7 @@ type watch struct {
 // Watch implements site.Site.
 func (s *Site) Watch(ctx context.Context, to site.Reports) (wait func()) {
 	w := &watch{Site: s, ctx: ctx, to: to, lanes: map[work.Owner][]work.Want{}, awaits: map[runner.ID]bool{}}
-	s.hands.anew()
+	s.hands.Anew()
 	s.mu.Lock()
 	s.now = w
 	s.mu.Unlock()

@@ -52,6 +52,13 @@ func (r *specs) Start(_ context.Context, s runner.Spec) error {
 	return nil
 }
 
+func (r *specs) List(context.Context) (out []runner.Status, _ error) {
+	for _, s := range r.seen {
+		out = append(out, runner.Status{ID: s.ID, State: runner.Running})
+	}
+	return out, nil
+}
+
 // gpus are those of one fake host.
 func gpus(t *testing.T) (*fake.Driver, gpu.HostInfo) {
 	t.Helper()
@@ -81,6 +88,10 @@ func TestAccess(t *testing.T) {
 		t.Errorf("it was started with env %q, nodes %q, paths %q", s.Env, s.Nodes, s.Shared)
 	}
 	h.GPUs = needy{err: errors.New("planted")}
+	if _, err := h.Do(t.Context(), w); err != nil {
+		t.Errorf("a program that runs is said not to have started: %v", err)
+	}
+	w.Owner.Task++
 	if _, err := h.Do(t.Context(), w); err == nil || len(seen.seen) != 1 {
 		t.Errorf("a program was started although what it must see was not known: %v", err)
 	}
@@ -257,7 +268,8 @@ func TestLateStart(t *testing.T) {
 		t.Fatal(err)
 	}
 	h.Ended(IDOf(w))
-	if _, err := h.Do(t.Context(), w); err == nil || len(seen.seen) != 1 {
+	seen.seen = nil
+	if _, err := h.Do(t.Context(), w); err == nil || len(seen.seen) > 0 {
 		t.Errorf("%d programs were started: %v", len(seen.seen), err)
 	}
 }

@@ -199,6 +199,12 @@ func TestSuiteCatches(t *testing.T) {
 			}
 			return s.Want(w)
 		}},
+		"an end that was not kept is told again": {want: func(s *Site, w work.Want) error {
+			if s.hands.gone(w) {
+				s.hands.Programs.Forget(context.Background(), IDOf(w)) //nolint:errcheck // it has ended
+			}
+			return s.Want(w)
+		}},
 		"a late word brings nothing back":             {want: forgetful},
 		"a program that was told to end never starts": {want: forgetful},
 		"an error frees nothing on which something may run": {lies: lies{failed: func(to site.Reports, w work.Want) bool {

@@ -1,8 +1,10 @@
 package sitetest
 
 import (
+	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -24,6 +26,7 @@ type ears struct {
 	mu   sync.Mutex
 	all  []said
 	news chan struct{} // closed and made anew with each report
+	deaf atomic.Bool   // the ends of programs cannot be kept
 }
 
 func (e *ears) add(x said) {
@@ -92,5 +95,8 @@ func (e *ears) Failed(w work.Want, err error) { e.add(said{what: "failed", want:
 // Ended implements site.Reports.
 func (e *ears) Ended(o work.Owner, program int, x work.Exit) error {
 	e.add(said{what: "ended", want: work.Want{Owner: o, Program: program}, exit: x})
+	if e.deaf.Load() {
+		return errors.New("the journal takes nothing")
+	}
 	return nil
 }

@@ -160,6 +160,28 @@ func lost(b *bench) error {
 	return b.done(b.slices(work.Free, o, 0))
 }
 
+// unkept lets a program start and end while the journal takes nothing. The server leads again, and
+// knows only that it wanted the start. If that failed now, the task would run a second time.
+func unkept(b *bench) error {
+	o := b.owner()
+	b.ears.deaf.Store(true)
+	if err := b.done(b.slices(work.Carve, o, 500), b.program(work.Start, o, b.Fails)); err != nil {
+		return err
+	}
+	if _, err := b.ends(o, 0); err != nil {
+		return err
+	}
+	b.stop()
+	b.watch()
+	if err := b.done(b.program(work.Start, o, b.Runs)); err != nil {
+		return err
+	}
+	if x, err := b.ends(o, 0); err != nil || x.Code != 3 {
+		return fmt.Errorf("it ended with %+v, %w; wanted code 3, of its one run", x, err)
+	}
+	return b.done(b.slices(work.Free, o, 0))
+}
+
 // identity suspends a program, and lets it go on on another host's slices, of a later epoch.
 func identity(b *bench) error {
 	o := b.owner()

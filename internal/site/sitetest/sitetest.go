@@ -64,6 +64,7 @@ func Checks() []Check {
 		rule("a host that does not answer keeps its work", func(p Place) bool { return p.Mute != nil }, away),
 		rule("what a list lacks that is not whole is not gone", func(p Place) bool { return p.Part != nil }, partly),
 		rule("a program that was seen and is missing is lost", func(p Place) bool { return p.Lose != nil }, lost),
+		rule("an end that was not kept is told again", always, unkept),
 		rule("a program keeps its identity when its slices change", suspends, identity),
 		rule("programs come and go on one lease", always, several),
 		rule("a slow start is not silent", always, slow),
