@@ -365,6 +365,10 @@ func TestSweep(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(o.Dir, name), []byte("{"), 0o600); err != nil {
 			t.Fatal(err)
 		}
+		openSim(t, newSim("H100-80GB", 1), o)
+		if err := os.Chtimes(filepath.Join(o.Dir, name), time.Time{}, time.Unix(1, 0)); err != nil {
+			t.Fatalf("a file that another server may be writing was removed: %v", err)
+		}
 	}
 	openSim(t, newSim("H100-80GB", 1), o)
 	if _, err := os.Stat(filepath.Join(o.Dir, ".machine.json-1")); err == nil || len(leftovers(t, o.Dir)) > 0 {

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -102,7 +103,8 @@ func openStore(dir string) (store, error) {
 	return s, s.sweep()
 }
 
-// sweep removes what a crash left before its rename.
+// sweep removes what a crash left before its rename. What is new may be on its way: other servers
+// have the same folder.
 func (s store) sweep() error {
 	for _, where := range []string{s.dir, filepath.Join(s.dir, "parts")} {
 		names, err := filepath.Glob(filepath.Join(where, ".*.json-*"))
@@ -110,7 +112,10 @@ func (s store) sweep() error {
 			return err
 		}
 		for _, name := range names {
-			if err := os.Remove(name); err != nil {
+			if info, err := os.Stat(name); err != nil || time.Since(info.ModTime()) < time.Hour {
+				continue
+			}
+			if err := os.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return err
 			}
 		}
