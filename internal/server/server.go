@@ -213,6 +213,7 @@ func (s *Server) Serve(ctx context.Context, j journal.Journal, at Site) error {
 	s.site = at
 	s.loop = loop.Config{
 		Engine: EngineConfig(c), Journal: j, Sites: map[string]site.Site{at.Name: at.Site}, Watch: s.facts, Log: s.o.Log, ScaleOut: scaleOut(c.Queue.ScaleOut),
+		Pools: c.WorkPools(),
 	}
 	if s.traces != nil {
 		s.loop.Trace = s.traces.Traceparent

@@ -20,6 +20,7 @@ type Config struct {
 	Engine        engine.Config
 	Journal       journal.Journal
 	Sites         map[string]site.Site // by the name that their hosts carry
+	Pools         []work.Pool          // told before the sites tell of their hosts; nil: as they are
 	ScaleOut      ScaleOut             // nil: none
 	Watch         Watcher              // nil: nobody
 	SnapshotEvery int                  // facts between snapshots; default 20,000
@@ -95,6 +96,9 @@ func (h *Host) Run(ctx context.Context) error {
 	h.clock = newClock(h.writer.Engine.Now(), work.TimeOf(h.wall()))
 
 	h.post(ctx, engine.Resume{})
+	if h.cfg.Pools != nil {
+		h.post(ctx, engine.SetPools{Pools: h.cfg.Pools})
+	}
 	for name, hosts := range h.unserved() {
 		h.post(ctx, engine.Inventory{Driver: name, Part: true, Away: hosts})
 	}

@@ -51,6 +51,22 @@ func TestTaskRuns(t *testing.T) {
 	})
 }
 
+// TestFirstLook: a host that is seen before there is a pool for it is refused until the next look.
+func TestFirstLook(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, "8xH100-80GB")
+		w.cfg.Pools = []work.Pool{{Name: "p", Mode: work.Dynamic}}
+		l := w.start()
+		synctest.Wait()
+		l.Read(func(e *engine.Engine) {
+			if len(e.Hosts()) != 1 {
+				t.Errorf("after the first look %d hosts are known", len(e.Hosts()))
+			}
+		})
+		l.end() //nolint:errcheck // of no interest here
+	})
+}
+
 // slowJournal lets a test hold an append up, and counts them.
 type slowJournal struct {
 	*memory.Journal
