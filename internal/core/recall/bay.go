@@ -31,7 +31,7 @@ func (x *search) inBay(b placement.Bay, q placement.Query) (best bill, ok bool) 
 
 // price adds up what leases lose, or says that some must not be asked.
 func (x *search) price(from []work.Owner) (bill, bool) {
-	var b bill
+	b := bill{from: make([]work.Owner, 0, len(from))}
 	taken := map[string]int{}
 	for _, o := range from {
 		if slices.Contains(b.from, o) {
@@ -138,6 +138,7 @@ type bundle struct {
 
 // bundles groups the usable GPUs of a bay that are not free by the leases on them.
 func (x *search) bundles(b placement.Bay) (free int, out []bundle) {
+	out = make([]bundle, 0, len(b.GPUs))
 	for _, n := range b.GPUs {
 		g := x.c.GPUs[n]
 		if !x.c.Usable(n) {
@@ -177,28 +178,36 @@ func (x *search) wholeGPUs(b placement.Bay, gpus int) (bill, bool) {
 		return bill{}, true // only CPU or memory is short
 	}
 	type way struct {
-		bill
-		ok bool
+		bundles uint64 // a bit for each
+		owners  int
+		price   int64
+		ok      bool
 	}
 	best := make([]way, need+1) // [n] the cheapest way to free n GPUs or more
 	best[0].ok = true
-	for _, u := range all {
+	for i, u := range all {
 		one, can := x.leave(u.owners)
 		if !can {
 			continue
 		}
 		for n := need; n > 0; n-- {
-			from := &best[max(n-u.gpus, 0)]
-			price, owners := from.price+one.price, len(from.from)+len(one.from)
-			if from.ok && (!best[n].ok || price < best[n].price || price == best[n].price && owners < len(best[n].from)) {
-				best[n] = way{bill{slices.Concat(from.from, one.from), price}, true}
+			from := best[max(n-u.gpus, 0)]
+			price, owners := from.price+one.price, from.owners+len(one.from)
+			if from.ok && (!best[n].ok || price < best[n].price || price == best[n].price && owners < best[n].owners) {
+				best[n] = way{from.bundles | 1<<i, owners, price, true}
 			}
 		}
 	}
 	if !best[need].ok {
 		return bill{}, false
 	}
-	return x.price(best[need].from) // the budgets of tenants hold for all together
+	from := make([]work.Owner, 0, best[need].owners)
+	for i, u := range all {
+		if best[need].bundles&(1<<i) != 0 {
+			from = append(from, u.owners...)
+		}
+	}
+	return x.price(from) // the budgets of tenants hold for all together
 }
 
 // feed adds the cheapest leases of a host until its CPU and memory are enough too.
@@ -206,8 +215,9 @@ func (x *search) feed(h *placement.Host, b bill, r work.Request) (bill, bool) {
 	cpu, mem := h.CPUMilli-r.CPUMilli, h.MemMiB-r.MemMiB
 	fed := func() bool { return (r.CPUMilli == 0 || cpu >= 0) && (r.MemMiB == 0 || mem >= 0) }
 	gain := func(o work.Owner) {
-		for _, part := range x.offers[o].Parts {
-			if part.Host == h.Number && x.offers[o].Keep == nil {
+		k := x.offers[o]
+		for _, part := range k.Parts {
+			if part.Host == h.Number && k.Keep == nil {
 				cpu, mem = cpu+part.CPUMilli, mem+part.MemMiB
 			}
 		}

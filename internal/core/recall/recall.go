@@ -69,7 +69,7 @@ func Find(c *placement.Cluster, n Need) (Room, bool) {
 	if n.Request.HostOnly() || n.Below < 0 || n.Below >= work.Priorities {
 		return Room{}, false
 	}
-	x := &search{c: c, n: n, t: c.Try(), used: map[string]int{}, offers: map[work.Owner]offer{}}
+	x := &search{c: c, n: n, t: c.Try(), used: map[string]int{}, offers: map[work.Owner]*offer{}}
 	defer x.t.Undo()
 	one := n.Query
 	one.Request.Members = 0
@@ -111,8 +111,8 @@ type search struct {
 	n      Need
 	t      *placement.Trial
 	out    []work.Owner
-	used   map[string]int // what tenants lose already, in thousandths
-	offers map[work.Owner]offer
+	used   map[string]int        // what tenants lose already, in thousandths
+	offers map[work.Owner]*offer // of all that were met: thousands, and too large to copy
 }
 
 type offer struct {
@@ -128,7 +128,7 @@ func task(o work.Owner) work.Owner { return work.Owner{Task: o.Task, Epoch: o.Ep
 func (x *search) meet(w placement.Holder) work.Owner {
 	o := task(w.Owner)
 	if _, known := x.offers[o]; !known {
-		var k offer
+		k := &offer{}
 		if o.Epoch > 0 && w.Priority >= x.n.Below { // epoch 0: the need's own members, in the trial
 			k.Offer, k.ok = x.n.Offer(o)
 		}
