@@ -23,9 +23,13 @@ func TestKubernetesRay(t *testing.T) {
 	dir := t.TempDir()
 	script := strings.Replace(stubborn, "raise SystemExit", "while ray.cluster_resources().get('GPU'):\n    time.sleep(0.1)\nraise SystemExit", 1)
 	must(t, os.WriteFile(filepath.Join(dir, "script.py"), []byte(script), 0o600))
+	// On a busy machine Ray names a deadline that is a moment later than the one it keeps.
+	late := "import time\nnow = time.time\ntime.time = lambda: now() + 0.3\n"
+	must(t, os.WriteFile(filepath.Join(dir, "sitecustomize.py"), []byte(late), 0o600))
 
 	path := "PATH=" + ray + string(os.PathListSeparator) + os.Getenv("PATH")
-	cmd := exec.CommandContext(c.ctx, binary(t), "--data", c.data, "ray", "run", "--image", "rayproject/ray", "-e", path, "-e", "RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S=3", "--grace", "1m", "--idle", "10s", "python3", "script.py")
+	cmd := exec.CommandContext(c.ctx, binary(t), "--data", c.data, "ray", "run", "--image", "rayproject/ray", "-e", path,
+		"-e", "PYTHONPATH="+dir, "-e", "RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S=8", "--grace", "1m", "--idle", "10s", "python3", "script.py")
 	said := &lockedBuffer{}
 	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, said, said
 	cmd.Env = append(os.Environ(), path, "RAY_ADDRESS=", "RAY_AUTH_TOKEN=", "RAY_USAGE_STATS_ENABLED=0")

@@ -30,6 +30,9 @@ type feeder struct {
 	fails   int                // workers that could not start, since one did
 	after   time.Time          // when the next may be ordered
 	said    map[string]bool    // to the user
+
+	looked    time.Time            // at Ray, last
+	deadlines map[string]time.Time // of the pods that leave, by node
 }
 
 // run feeds the cluster until ctx ends. What does not answer is asked again: neither Ray nor the pool
@@ -48,10 +51,12 @@ func (f *feeder) run(ctx context.Context) {
 
 // step looks once, and does what is to be done.
 func (f *feeder) step(ctx context.Context) error {
+	now := time.Now()
 	s, err := f.gcs.state(ctx)
 	if err != nil {
 		return err
 	}
+	f.seeOff(ctx, s, now)
 	tasks, err := f.tasks(ctx)
 	if err != nil {
 		return err
@@ -113,13 +118,19 @@ func (c Cluster) tasks(ctx context.Context) (out []apitype.Task, err error) {
 
 func (c Cluster) workerName() string { return c.Name + " worker" }
 
+// task is the task of the pool that a node runs in; 0 = none.
+func (n node) task() uint64 {
+	task, _, _ := strings.Cut(n.instance, ".")
+	id, _ := strconv.ParseUint(task, 10, 64) // else 0
+	return id
+}
+
 // look says where the workers stand, and notices those that could not start.
 func (f *feeder) look(ctx context.Context, s State, tasks []apitype.Task) (out []worker) {
 	joined := map[uint64]int{}
 	for _, n := range s.nodes {
-		if task, _, _ := strings.Cut(n.instance, "."); n.usable() {
-			id, _ := strconv.ParseUint(task, 10, 64) // 0, which no task has
-			joined[id]++
+		if n.usable() {
+			joined[n.task()]++
 		}
 	}
 	active := map[uint64]bool{}

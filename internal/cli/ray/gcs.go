@@ -34,11 +34,13 @@ func newGCS(address, token string) *gcs {
 	}}}
 }
 
+const autoscaler = "autoscaler.AutoscalerStateService/"
+
 func (g *gcs) call(ctx context.Context, method string, in []byte) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	frame := binary.BigEndian.AppendUint32([]byte{0}, uint32(len(in))) // requests are small
-	to := "http://" + g.address + "/ray.rpc.autoscaler.AutoscalerStateService/" + method
+	to := "http://" + g.address + "/ray.rpc." + method
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, to, bytes.NewReader(append(frame, in...)))
 	if err != nil {
 		return nil, err
@@ -92,7 +94,7 @@ func refusal(resp *http.Response, method string) error {
 }
 
 func (g *gcs) state(ctx context.Context) (State, error) {
-	out, err := g.call(ctx, "GetClusterResourceState", nil)
+	out, err := g.call(ctx, autoscaler+"GetClusterResourceState", nil)
 	if err != nil {
 		return State{}, err
 	}
@@ -107,6 +109,18 @@ const (
 	preemption reason = 2 // Ray may not; what the node ran is not counted as failed
 )
 
+// preempted tells Ray that a node was taken away. What it ran is not counted as failed.
+func (g *gcs) preempted(ctx context.Context, node string) error {
+	id, err := hex.DecodeString(node)
+	if err != nil {
+		return err
+	}
+	const diedPreempted = 3
+	death := appendBytes(appendNumber(nil, 1, diedPreempted), 2, []byte(forOthers))
+	_, err = g.call(ctx, "NodeInfoGcsService/UnregisterNode", appendBytes(appendBytes(nil, 1, id), 2, death))
+	return err
+}
+
 // drain asks Ray to move what a node has elsewhere, by a time; the zero time is none. It says why
 // Ray refused.
 func (g *gcs) drain(ctx context.Context, node string, r reason, why string, by time.Time) (refused string, err error) {
@@ -120,7 +134,7 @@ func (g *gcs) drain(ctx context.Context, node string, r reason, why string, by t
 	if !by.IsZero() {
 		m = appendNumber(m, 4, uint64(by.UnixMilli())) // after 1970
 	}
-	out, err := g.call(ctx, "DrainNode", m)
+	out, err := g.call(ctx, autoscaler+"DrainNode", m)
 	if err != nil {
 		return "", err
 	}
@@ -156,6 +170,6 @@ func (g *gcs) report(ctx context.Context, now time.Time, ws []waiting, never [][
 		}
 		state = appendBytes(state, 7, m)
 	}
-	_, err := g.call(ctx, "ReportAutoscalingState", appendBytes(nil, 1, state))
+	_, err := g.call(ctx, autoscaler+"ReportAutoscalingState", appendBytes(nil, 1, state))
 	return err
 }

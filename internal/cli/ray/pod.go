@@ -1,6 +1,7 @@
 package ray
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -18,12 +19,43 @@ import (
 // inPod makes a worker one that runs in its image.
 func (f *feeder) inPod(spec *apitype.TaskSpec, o size) {
 	spec.Command = append([]string{"sh", "-c", `RAY_CLOUD_INSTANCE_ID=$GPUPOOL_TASK.$GPUPOOL_EPOCH.$GPUPOOL_MEMBER exec ray "$@"`, "ray"}, joins(f.gcs.address, o.gpus, o.cpus)...)
-	grace := f.Grace - min(f.Grace/2, endTimeout+time.Second)
-	moves := "RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S=" + strconv.Itoa(int(grace.Seconds())) // unless its user says another
+	moves := movesVariable + strconv.Itoa(int(f.moves().Seconds()))
 	spec.Env = slices.Concat([]string{moves}, spec.Env, []string{"RAY_NODE_TYPE_NAME=gpupool", "RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO=1"})
 	if f.gcs.token != "" {
 		spec.Env = append(spec.Env, "RAY_AUTH_MODE="+os.Getenv("RAY_AUTH_MODE"), "RAY_AUTH_TOKEN="+f.gcs.token)
 	}
+}
+
+const movesVariable = "RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S="
+
+// moves is how long Ray moves the work of a pod that was told to end, unless its user says another time.
+func (f *feeder) moves() time.Duration {
+	for _, kv := range slices.Backward(f.Worker.Env) {
+		if d, err := time.ParseDuration(strings.TrimPrefix(kv, movesVariable) + "s"); err == nil {
+			return d
+		}
+	}
+	return (f.Grace - min(f.Grace/2, endTimeout+time.Second)).Truncate(time.Second)
+}
+
+// seeOff says that pods are preempted whose time to leave is nearly over. Ray would end such a node
+// at about its deadline. If that is a moment too early, each of its tasks loses a retry.
+func (f *feeder) seeOff(ctx context.Context, s State, now time.Time) {
+	const early = 2 * time.Second // a look comes each second
+	if f.Worker.Image == "" {
+		return
+	}
+	deadlines := map[string]time.Time{}
+	for _, n := range s.nodes {
+		if n.status != draining || f.workers[n.task()] == nil {
+			continue
+		}
+		deadlines[n.id] = cmp.Or(f.deadlines[n.id], cmp.Or(f.looked, now).Add(f.moves()))
+		if now.Add(early).After(deadlines[n.id]) {
+			f.gcs.preempted(ctx, n.id) //nolint:errcheck // said again at the next look, or Ray ends it
+		}
+	}
+	f.deadlines, f.looked = deadlines, now
 }
 
 // rest gives back the GPUs of pods in which nothing has run for a while, unless Ray has work for them again.
@@ -33,9 +65,7 @@ func (f *feeder) rest(ctx context.Context, s State) {
 	}
 	rests := map[uint64][]node{}
 	for _, n := range s.nodes {
-		task, _, _ := strings.Cut(n.instance, ".")
-		id, _ := strconv.ParseUint(task, 10, 64) // 0, which no task has
-		if f.workers[id] != nil && n.status == idling && n.idle > f.Idle && !s.keeps(n, f.Least) {
+		if id := n.task(); f.workers[id] != nil && n.status == idling && n.idle > f.Idle && !s.keeps(n, f.Least) {
 			rests[id] = append(rests[id], n)
 		}
 	}

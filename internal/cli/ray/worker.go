@@ -203,6 +203,8 @@ func (m *membership) left(why string) (int, error) {
 	return exitLeft, nil
 }
 
+const forOthers = "gpupool needs its GPUs for others"
+
 // leave lets Ray move what the node has elsewhere. It is false where there is nothing to wait for.
 func (m *membership) leave(ctx context.Context) bool {
 	s, err := m.gcs.state(ctx)
@@ -213,7 +215,7 @@ func (m *membership) leave(ctx context.Context) bool {
 	if !is || n.status == dead {
 		return false
 	}
-	refused, err := m.gcs.drain(ctx, n.id, preemption, "gpupool needs its GPUs for others", m.leaves)
+	refused, err := m.gcs.drain(ctx, n.id, preemption, forOthers, m.leaves)
 	if err != nil || refused != "" {
 		fmt.Fprintf(m.Log, "gpupool: Ray does not move what this worker has: %s %v\n", refused, err)
 		return false
