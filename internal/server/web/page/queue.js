@@ -56,6 +56,6 @@ const columns = [
 export function expected(t) {
   if (t.held) return 'once it is released';
   if (!t.expected_start) return 'not known';
-  const late = t.expected_start_late ? `, by ${clock(t.expected_start_late)} at the latest` : '';
+  const late = t.expected_start_late ? `, nine times in ten by ${clock(t.expected_start_late)}` : '';
   return `about ${clock(t.expected_start)}${late}`;
 }
