@@ -57,7 +57,7 @@ test-vllm: setup ## run the tests of engines against the real vLLM on a CPU (fet
 .PHONY: test-kubernetes
 test-kubernetes: setup-tests ## run the tests that need a Kubernetes control plane, which is built once (a quarter of an hour of a core)
 	@./scripts/controlplane.sh
-	@GPUPOOL_STORM_FAULTS=100 go test -count 1 -timeout 40m -run 'Kubernetes|Conforms' ./cmd/gpupool ./internal/site/kubernetes/...
+	@GPUPOOL_STORM_FAULTS=100 go test -count 1 -timeout 40m -v -run 'Kubernetes|Conforms' ./cmd/gpupool ./internal/site/kubernetes/...
 
 .PHONY: fresh
 fresh: ## make demo and make test on a bare Debian with a container's rights, as root and as a user (root only)
