@@ -57,6 +57,8 @@ kubernetes:
   image: ""
   # GPUs that pods in line may ask a cluster autoscaler for at once, beyond those that there are. 0: none: it adds no nodes for them.
   autoscale: 0
+  # For clusters whose GPUs all come from NVIDIA's DRA driver: the pool chooses each whole GPU too, not only its node. Where the driver makes MIG instances on demand, the pool then packs them.
+  exact_devices: false
   # The machines have the same users and homes: tasks that name no image run in their own files, as who submitted them, as on one machine. Takes a server that is root. What is in image then only has to have sh and chroot; empty: busybox.
   shared_home: false
   # Other clusters, whose idle GPUs jobs may use that wait here.

@@ -22,23 +22,39 @@ import (
 // two pods or is lost, no pod is let go twice or held for ever, and no job fails. GPUPOOL_STORM_FAULTS says how often.
 func TestKubernetesChaos(t *testing.T) {
 	t.Parallel()
-	faults := 4
+	(&crowd{realCluster: newCluster(t, 2)}).chaos()
+}
+
+// TestKubernetesChaosOfDevices does the same where the pool allocates whole GPUs and MIG instances itself.
+func TestKubernetesChaosOfDevices(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 0)
+	for _, name := range []string{"node-0", "node-1"} {
+		c.draNode(name, make([]map[int]string, 8)...)
+	}
+	c.exactDevices()
+	(&crowd{realCluster: c, parts: true}).chaos()
+}
+
+func (u *crowd) chaos() {
+	t, c, faults := u.t, u.realCluster, 4
 	if text := os.Getenv("GPUPOOL_STORM_FAULTS"); text != "" {
 		var err error
 		faults, err = strconv.Atoi(text)
 		must(t, err)
 	}
-	c := newCluster(t, 2)
 	ctx, done := context.WithTimeout(t.Context(), 2*time.Minute+time.Duration(faults)*10*time.Second)
 	defer done()
 	c.ctx = ctx
 	c.up(c.ctx)
 	c.space("research")
+	if u.parts {
+		c.claimsFor("research")
+	}
 	over := make(chan struct{})
 	var others sync.WaitGroup
 	others.Go(func() { c.counts(over) })
-	users := &crowd{realCluster: c}
-	others.Go(func() { users.work(over) })
+	others.Go(func() { u.work(over) })
 	rng := rand.New(rand.NewPCG(1, 19))
 	victims := []string{"gpupool", controlplane.APIServer, "node-0", controlplane.Etcd}
 	for i := range faults {
@@ -78,13 +94,14 @@ func TestKubernetesChaos(t *testing.T) {
 		}
 		return true
 	})
-	t.Logf("%d jobs came through %d faults", users.made, faults)
+	t.Logf("%d jobs came through %d faults", u.made, faults)
 }
 
 // crowd is people who make jobs, a few at a time, and delete some.
 type crowd struct {
 	*realCluster
-	made int
+	made  int
+	parts bool // small jobs ask for MIG instances
 }
 
 // work goes on until it is over and all jobs have ended.
@@ -131,10 +148,14 @@ func (u *crowd) work(over <-chan struct{}) {
 
 // train makes a job that no pod may fail of, but for those that the cluster takes away.
 func (u *crowd) train(pods, gpus int, command ...string) {
+	about := object{}
+	if u.parts && gpus <= 2 {
+		gpus, about["annotations"] = 1, object{"gpupool.dev/gpus": fmt.Sprintf("%d/7", 1+u.made%3)}
+	}
 	spec := template(gpus, command...)
 	spec["restartPolicy"] = "Never"
 	must(u.t, u.Make(u.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": fmt.Sprintf("job-%d", u.made), "namespace": "research"}, "spec": object{
-		"parallelism": pods, "completions": pods, "backoffLimit": 0, "template": object{"spec": spec},
+		"parallelism": pods, "completions": pods, "backoffLimit": 0, "template": object{"metadata": about, "spec": spec},
 		"podFailurePolicy": object{"rules": []object{{"action": "Ignore", "onPodConditions": []object{{"type": "DisruptionTarget"}}}}},
 	}}))
 }
@@ -215,6 +236,7 @@ func (c *realCluster) counts(over <-chan struct{}) {
 				Status struct{ Phase string }
 			}
 		}
+		c.apart()
 		c.list("/api/v1/namespaces/research/pods", &l)
 		has := map[string]string{}
 		for _, p := range l.Items {
@@ -231,6 +253,27 @@ func (c *realCluster) counts(over <-chan struct{}) {
 					c.t.Errorf("%s has the pods %s and %s", x, other, p.Metadata.Name)
 				}
 				has[x] = p.Metadata.Name
+			}
+		}
+	}
+}
+
+// apart looks whether two claims have devices that overlap.
+func (c *realCluster) apart() {
+	has := map[string]string{}
+	for _, k := range c.claims() {
+		if k.Status.Allocation == nil {
+			continue
+		}
+		for _, d := range k.Status.Allocation.Devices.Results {
+			gpu, gb, start, other := 0, 80, 0, 0
+			fmt.Sscanf(d.Device, "gpu-%d-mig-%dg%dgb-%d-%d", &gpu, &other, &gb, &other, &start) //nolint:errcheck // a whole one has only its number
+			for unit := range gb / 10 {
+				at := fmt.Sprint(d.Pool, "/", gpu, "/", start+unit)
+				if has[at] != "" {
+					c.t.Errorf("node %s has claims for %s and %s", d.Pool, has[at], d.Device)
+				}
+				has[at] = d.Device
 			}
 		}
 	}

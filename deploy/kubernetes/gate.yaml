@@ -40,6 +40,8 @@ spec:
 # Who asks for a part of a GPU (gpupool.dev/gpus: "1/7" or "20GiB") gets the smallest MIG instance that is large enough. A pod
 # cannot ask for it later. The server lists those that the cluster has on its account: name, thousandths of a GPU, MiB. It is
 # no ConfigMap, as an apiserver that has once had no policy with one reads none any more (kubernetes#130887).
+# Then limits become claims where the pool chooses the very device (DRA). Their templates never
+# exist: the server makes such a claim when it lets the pod go.
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicy
 metadata: {name: gpupool-slices}
@@ -50,11 +52,13 @@ spec:
   matchConstraints:
     resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods]}]
   matchConditions:
-  - name: asks-for-less
-    expression: "object.metadata.?annotations['gpupool.dev/gpus'].orValue('') != ''"
+  - name: asks-for-less-or-claims
+    expression: >-
+      object.metadata.?annotations['gpupool.dev/gpus'].orValue('') != '' ||
+      params.metadata.?annotations['gpupool.dev/claimed'].orValue('') != ''
   variables:
   - name: asked
-    expression: "object.metadata.annotations['gpupool.dev/gpus'].replace(' ', '')"
+    expression: "object.metadata.?annotations['gpupool.dev/gpus'].orValue('').replace(' ', '')"
   - name: milli
     expression: >-
       variables.asked.matches('^[0-9]+/[1-9][0-9]*$') ? int(variables.asked.split('/')[0]) * 1000 / int(variables.asked.split('/')[1]) :
@@ -68,6 +72,8 @@ spec:
       int(x[1]) >= variables.milli && !quantity(x[2] + 'Mi').isLessThan(variables.memory)).map(x, 'nvidia.com/mig-' + x[0].replace('+', '.'))
   - name: at
     expression: "[0, 1, 2, 3, 4, 5, 6, 7].filter(i, i < object.spec.containers.size() && 'nvidia.com/gpu' in object.spec.containers[i].?resources.?limits.orValue({}))"
+  - name: claimed
+    expression: "params.metadata.?annotations['gpupool.dev/claimed'].orValue('').split(',')"
   mutations:
   - patchType: JSONPatch
     jsonPatch:
@@ -77,6 +83,20 @@ spec:
         ['limits', 'requests'].map(k, '/spec/containers/' + string(variables.at[0]) + '/resources/' + k + '/').map(path,
           [JSONPatch{op: "remove", path: path + jsonpatch.escapeKey('nvidia.com/gpu')},
            JSONPatch{op: "add", path: path + jsonpatch.escapeKey(variables.fits[0]), value: "1"}]).flatten()
+  - patchType: JSONPatch
+    jsonPatch:
+      expression: >-
+        !object.spec.?schedulingGates.orValue([]).exists(g, g.name == 'gpupool.dev/placement') ||
+        object.spec.?initContainers.orValue([]).exists(c, variables.claimed.exists(r, r in c.?resources.?limits.orValue({}))) ? [] :
+        (has(object.spec.resourceClaims) ? [] : [JSONPatch{op: "add", path: "/spec/resourceClaims", value: []}]) +
+        object.spec.containers.transformList(i, c, c.?resources.?limits.hasValue(),
+          (has(c.resources.claims) ? [] : [JSONPatch{op: "add", path: '/spec/containers/' + string(i) + '/resources/claims', value: []}]) +
+          variables.claimed.transformList(j, r, r in c.resources.limits && string(c.resources.limits[r]) != '0',
+            ['limits', 'requests'].map(k, JSONPatch{op: "remove", path: '/spec/containers/' + string(i) + '/resources/' + k + '/' + jsonpatch.escapeKey(r)}) +
+            [JSONPatch{op: "add", path: '/spec/containers/' + string(i) + '/resources/claims/-',
+               value: Object.spec.containers.resources.claims{name: 'gpupool-' + string(i) + '-' + string(j)}},
+             JSONPatch{op: "add", path: "/spec/resourceClaims/-", value: Object.spec.resourceClaims{name: 'gpupool-' + string(i) + '-' + string(j),
+               resourceClaimTemplateName: 'held-by-gpupool.' + string(c.resources.limits[r]) + '.' + r.split('/')[1]}}]).flatten()).flatten()
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicyBinding

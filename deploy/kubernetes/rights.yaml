@@ -14,9 +14,12 @@ rules:
 - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
 - {apiGroups: [""], resources: [pods], verbs: [get, list, watch, patch]}
 - {apiGroups: [""], resources: [pods/eviction, events], verbs: [create]}
-- {apiGroups: [""], resources: [pods/status], verbs: [patch]} # of those that ran in another cluster
+- {apiGroups: [""], resources: [pods/status], verbs: [patch]} # of those that ran in another cluster, and to name claims
 - {apiGroups: [resource.k8s.io], resources: [resourceslices, resourceclaims], verbs: [list, watch]}
 - {apiGroups: [resource.k8s.io], resources: [resourceclaimtemplates], verbs: [get]}
+# With DRA: give a pod the very devices that the pool chose.
+- {apiGroups: [resource.k8s.io], resources: [resourceclaims], verbs: [get, create, update]}
+- {apiGroups: [resource.k8s.io], resources: [resourceclaims/status, resourceclaims/binding], verbs: [update]}
 - {apiGroups: [admissionregistration.k8s.io], resources: [mutatingadmissionpolicybindings], resourceNames: [gpupool], verbs: [get]}
 # Which pods belong together, whoever made them. For a kind that is not named here a pod stands alone,
 # and is never asked to leave: name only those that make another in its place.

@@ -81,6 +81,7 @@ func (x *cluster) apiserver() Result {
 var needs = []struct{ verb, group, resource, name, namespace string }{
 	{"list", "", "nodes", "", ""}, {"watch", "", "pods", "", ""}, {"patch", "", "pods", "", ""}, {"create", "", "pods/eviction", "", ""}, {"create", "", "events", "", ""},
 	{"watch", "resource.k8s.io", "resourceslices", "", ""}, {"patch", "batch", "jobs", "", ""}, {"get", "apps", "replicasets", "", ""}, {"get", "admissionregistration.k8s.io", "mutatingadmissionpolicybindings", "gpupool", ""},
+	{"create", "resource.k8s.io", "resourceclaims", "", ""}, {"update", "resource.k8s.io", "resourceclaims/binding", "", ""},
 	{"create", "", "pods", "", space}, {"delete", "", "pods", "", space}, {"get", "", "pods/log", "", space}, {"create", "", "pods/exec", "", space},
 	{"get", "", "serviceaccounts", "gpupool", space}, {"patch", "", "serviceaccounts", "gpupool", space},
 }
@@ -142,10 +143,10 @@ func (x *cluster) nodes() Result {
 			}
 		}
 		product := n.Metadata.Labels["nvidia.com/gpu.product"]
-		if k := len(published[n.Metadata.Name]); w+p == 0 && k > 0 {
-			w, product = k, published[n.Metadata.Name][0]
+		if d, is := published[n.Metadata.Name]; w+p == 0 && is {
+			w, p, product = d.whole, d.parts, d.product
 		}
-		if w+p == 0 {
+		if w+p == 0 && published[n.Metadata.Name].product == "" {
 			continue
 		}
 		whole, parts, with = whole+w, parts+p, append(with, n.Metadata.Name)
@@ -165,8 +166,13 @@ func (x *cluster) nodes() Result {
 	return ok("%s with %s and %s", plural(len(with), "node"), plural(whole, "GPU"), plural(parts, "MIG instance")).with(detail...)
 }
 
-// published are the products of the GPUs that nodes have by NVIDIA's DRA driver in place of the device plugin.
-func (x *cluster) published() map[string][]string {
+type devices struct {
+	whole, parts int
+	product      string
+}
+
+// published are the GPUs and standing instances that nodes have by NVIDIA's DRA driver in place of the device plugin.
+func (x *cluster) published() map[string]devices {
 	var l struct {
 		Items []struct {
 			Spec struct {
@@ -178,12 +184,20 @@ func (x *cluster) published() map[string][]string {
 		}
 	}
 	x.get("/apis/resource.k8s.io/v1/resourceslices", &l) //nolint:errcheck // then there are none
-	out := map[string][]string{}
+	out := map[string]devices{}
 	for _, s := range l.Items {
 		for _, d := range s.Spec.Devices {
-			if s.Spec.Driver == "gpu.nvidia.com" && d.Attributes["type"].String == "gpu" {
-				out[s.Spec.NodeName] = append(out[s.Spec.NodeName], d.Attributes["productName"].String)
+			if s.Spec.Driver != "gpu.nvidia.com" {
+				continue
 			}
+			has := out[s.Spec.NodeName]
+			if kind := d.Attributes["type"].String; kind == "gpu" {
+				has.whole++
+			} else if kind == "mig" && d.Attributes["uuid"].String != "" { // else it would be made on demand
+				has.parts++
+			}
+			has.product = d.Attributes["productName"].String
+			out[s.Spec.NodeName] = has
 		}
 	}
 	return out

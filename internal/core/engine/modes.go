@@ -47,7 +47,7 @@ func (p *pool) grants(s *work.Spec, r work.Request) work.Request {
 	return r.WholeGPUs()
 }
 
-// asCut is a part as a pool has it that divides no GPU: on a GPU that is cut already. Without models there is none.
+// asCut is a part as a pool has it that divides no GPU: on a GPU that others cut. Without models there is none.
 func (p *pool) asCut(r work.Request) work.Request {
 	as := r
 	as.Isolation, as.Models = work.IsolationMIG, nil
@@ -60,10 +60,10 @@ func (p *pool) asCut(r work.Request) work.Request {
 	return as
 }
 
-// seeCut takes note of which GPUs the pools have that are cut for good. Who waits asks for something else then.
+// seeCut takes note of which GPUs the pools have that others cut. Who waits asks for something else then.
 func (e *Engine) seeCut() {
 	for _, p := range e.lines {
-		now := e.cluster.CutForGood(p.Name)
+		now := e.cluster.CutByOthers(p.Name)
 		if slices.EqualFunc(now, p.cut, func(a, b gpu.Model) bool { return a.Key == b.Key }) {
 			continue
 		}

@@ -45,6 +45,23 @@ func (m Model) CutAs(instances map[string]int, gpus int) ([]Model, bool) {
 	return out, true
 }
 
+// CutOnDemand is the model of a GPU whose instances others make when they are asked to. It is false
+// unless they offer each plain profile at each place. They may offer the whole GPU too.
+func (m Model) CutOnDemand(whole bool, offers func(profile string, start int) bool) (Model, bool) {
+	m.Profiles = slices.DeleteFunc(slices.Clone(m.Profiles), func(p Profile) bool { return p.Attr != "" })
+	for _, p := range m.Profiles {
+		if slices.ContainsFunc(p.Starts, func(start int) bool { return !offers(p.Name, start) }) {
+			return Model{}, false
+		}
+	}
+	if m.OnDemand = true; whole {
+		m.Key += "-MIG"
+	} else {
+		m.Key, m.Cut = m.Key+"-MIG-only", m.Key
+	}
+	return m, m.HasMIG()
+}
+
 // board is a GPU with the instances that stand on it.
 type board struct {
 	mask    Mask

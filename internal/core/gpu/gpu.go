@@ -99,7 +99,12 @@ type Model struct {
 	// Cut is the model that this one is when it is whole. Others have cut it for good: it has the instances that its
 	// profiles have places for, and is never given out whole or shared (CutAs).
 	Cut string `json:"cut,omitempty"`
+	// OnDemand says that others make an instance where it is asked for (CutOnDemand).
+	OnDemand bool `json:"on_demand,omitempty"`
 }
+
+// CutByOthers reports whether instances can be had of it although the pool cuts nothing.
+func (m Model) CutByOthers() bool { return m.Cut != "" || m.OnDemand }
 
 // HasMIG reports whether the model can be partitioned in hardware.
 func (m Model) HasMIG() bool { return m.Units > 0 }

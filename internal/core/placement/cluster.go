@@ -198,11 +198,11 @@ func (c *Cluster) Model(key string) (int, *gpu.Geometry) {
 	return -1, nil
 }
 
-// CutForGood are the models in a pool whose GPUs others have cut for good.
-func (c *Cluster) CutForGood(pool string) (out []gpu.Model) {
+// CutByOthers are the models in a pool whose GPUs others cut, for good or on demand.
+func (c *Cluster) CutByOthers(pool string) (out []gpu.Model) {
 	if p := c.pools[pool]; p != nil {
 		for _, m := range p.bySize {
-			if p.shelves[m].bays > 0 && c.models[m].Model.Cut != "" {
+			if p.shelves[m].bays > 0 && c.models[m].Model.CutByOthers() {
 				out = append(out, c.models[m].Model)
 			}
 		}

@@ -71,12 +71,13 @@ type NVIDIA struct {
 
 // Kubernetes is about the GPUs of a cluster.
 type Kubernetes struct {
-	Serve      bool   `yaml:"serve" default:"false" doc:"Serve the GPUs of a cluster in place of this machine's. Its pools give out GPUs as they are, whole or cut by others, and refuse nothing for the length of their queue: the pods are there already."`
-	Kubeconfig string `yaml:"kubeconfig" default:"" doc:"File that says where the cluster is. Empty: $KUBECONFIG or ~/.kube/config, and inside the cluster its own."`
-	Namespace  string `yaml:"namespace" default:"" doc:"Where the pods of tasks are made. Empty: the kubeconfig's, and inside the cluster gpupool's own."`
-	Image      string `yaml:"image" default:"" doc:"Image of tasks that name none. Empty: they are refused."`
-	Autoscale  int    `yaml:"autoscale" default:"0" range:"0..1000000" doc:"GPUs that pods in line may ask a cluster autoscaler for at once, beyond those that there are. 0: none: it adds no nodes for them."`
-	SharedHome bool   `yaml:"shared_home" default:"false" doc:"The machines have the same users and homes: tasks that name no image run in their own files, as who submitted them, as on one machine. Takes a server that is root. What is in image then only has to have sh and chroot; empty: busybox."`
+	Serve        bool   `yaml:"serve" default:"false" doc:"Serve the GPUs of a cluster in place of this machine's. Its pools give out GPUs as they are, whole or cut by others, and refuse nothing for the length of their queue: the pods are there already."`
+	Kubeconfig   string `yaml:"kubeconfig" default:"" doc:"File that says where the cluster is. Empty: $KUBECONFIG or ~/.kube/config, and inside the cluster its own."`
+	Namespace    string `yaml:"namespace" default:"" doc:"Where the pods of tasks are made. Empty: the kubeconfig's, and inside the cluster gpupool's own."`
+	Image        string `yaml:"image" default:"" doc:"Image of tasks that name none. Empty: they are refused."`
+	Autoscale    int    `yaml:"autoscale" default:"0" range:"0..1000000" doc:"GPUs that pods in line may ask a cluster autoscaler for at once, beyond those that there are. 0: none: it adds no nodes for them."`
+	ExactDevices bool   `yaml:"exact_devices" default:"false" doc:"For clusters whose GPUs all come from NVIDIA's DRA driver: the pool chooses each whole GPU too, not only its node. Where the driver makes MIG instances on demand, the pool then packs them."`
+	SharedHome   bool   `yaml:"shared_home" default:"false" doc:"The machines have the same users and homes: tasks that name no image run in their own files, as who submitted them, as on one machine. Takes a server that is root. What is in image then only has to have sh and chroot; empty: busybox."`
 
 	Neighbours []Neighbour `yaml:"neighbours,omitempty" example:"[{name: south, kubeconfig: /etc/gpupool/south.kubeconfig, namespaces: [research]}]" doc:"Other clusters, whose idle GPUs jobs may use that wait here."`
 }

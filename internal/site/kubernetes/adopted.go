@@ -42,6 +42,15 @@ func (c *Cluster) letGo(ctx context.Context, s runner.Spec) (*corev1.Pod, error)
 	if o := metav1.GetControllerOf(pod); o != nil && c.isAway(o.UID) {
 		return nil, errors.New("its job visits a neighbour")
 	}
+	if claims(pod) {
+		if _, busy := c.handled.LoadOrStore(pod.UID, true); busy {
+			return nil, errors.New("its pod is giving back the devices of an earlier start")
+		}
+		defer c.handled.Delete(pod.UID)
+	}
+	if err := c.pin(ctx, pod, s); err != nil {
+		return nil, err
+	}
 	patch, err := json.Marshal(map[string]any{
 		"metadata": map[string]any{"uid": pod.UID, "annotations": map[string]string{
 			annotationProgram: c.o.Installation + "/" + s.ID.String(), annotationNumbers: numbersOf(s.Devices), annotationAdopted: s.Adopted,
@@ -65,7 +74,8 @@ func (c *Cluster) letGo(ctx context.Context, s runner.Spec) (*corev1.Pod, error)
 // on nodes that are not there, or on one of very many.
 func (c *Cluster) homes(p *corev1.Pod) (names []string, ok bool) {
 	a := p.Spec.Affinity
-	if a == nil && len(p.Spec.NodeSelector)+len(p.Spec.TopologySpreadConstraints) == 0 && !claims(p) {
+	asked, _ := asksOf(p).only()
+	if a == nil && len(p.Spec.NodeSelector)+len(p.Spec.TopologySpreadConstraints) == 0 && !claims(p) && profileOf(asked) == "" {
 		return nil, true
 	}
 	beside := a != nil && (a.PodAffinity != nil && len(a.PodAffinity.RequiredDuringSchedulingIgnoredDuringExecution) > 0 ||
@@ -76,13 +86,15 @@ func (c *Cluster) homes(p *corev1.Pod) (names []string, ok bool) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	asked, _ := asksOf(p).only()
+	claimed := len(c.claimed[p.UID]) > 0
 	asks, product, all := nodeaffinity.GetRequiredNodeAffinity(p), p.Spec.NodeSelector[labelProduct], true
 	for name, n := range c.nodes { // order: they are sorted
 		if amount(n.Status.Capacity, asked) == 0 || product != "" && n.Labels[labelProduct] != product {
 			continue
 		}
-		if fits, err := asks.Match(n.Node); err == nil && fits && (n.told != nil || c.claimed[p.UID] == 0) { // whole GPUs can be claimed only where they are published
+		// Only what is published can be claimed. Of that, only whole GPUs can be had by a limit too.
+		serves := claimed == (n.told != nil) || !claimed && asked == resourceGPU
+		if fits, err := asks.Match(n.Node); err == nil && fits && serves {
 			names = append(names, name)
 		} else {
 			all = false

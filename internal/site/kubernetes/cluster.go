@@ -2,7 +2,8 @@
 // pods. Package local makes a site of the two, as it does on one machine.
 //
 // GPUs are given out as they are, whole or as the MIG instances that they are cut into, by their number on a node: the
-// scheduler counts them, and the device plugin says which ones a pod gets. All pods of the cluster are watched, as any may have GPUs; a kilobyte is kept of each that has one, and next to
+// scheduler counts them, and the device plugin says which ones a pod gets. With DRA the pool can say it (pin.go).
+// All pods of the cluster are watched, as any may have GPUs; a kilobyte is kept of each that has one, and next to
 // nothing of others. What is asked of the cluster grows with the pods that begin and end, never with those that run.
 package kubernetes
 
@@ -38,6 +39,7 @@ type Options struct {
 	Image        string // of tasks that name none; "" = they are refused, or run at home
 	Home         *Home  // nil: no program runs in its node's own files
 	NewGPUs      int    // that who waits may ask a cluster autoscaler for
+	ExactDevices bool   // with DRA the pool chooses whole GPUs too, and has MIG instances made on demand
 	Neighbours   []Neighbour
 	Log          *slog.Logger
 }
@@ -51,6 +53,7 @@ type Cluster struct {
 	leave context.CancelFunc
 
 	neighbours []*neighbour
+	handled    sync.Map // UIDs of pods that are being let go, or whose devices are being taken back
 
 	mu        sync.Mutex
 	nodes     map[string]*node
@@ -67,7 +70,7 @@ type Cluster struct {
 	exporters map[types.UID]*exporter // that tell how busy GPUs are, by their pods
 
 	waits     map[types.UID]*corev1.Pod // at the gate
-	claimed   map[types.UID]int         // of those: GPUs that they claim by templates
+	claimed   map[types.UID]asks        // of those: GPUs that they claim by templates
 	known     map[types.UID]bool        // of those: the intake was told
 	queue     site.Queue                // of the intake; nil: there is none yet
 	fresh     []*corev1.Pod             // of those: it has not looked yet
@@ -96,7 +99,7 @@ func Open(ctx context.Context, o Options) (*Cluster, error) {
 	c := &Cluster{
 		o: o, api: a, nodes: map[string]*node{}, members: map[runner.ID]*member{}, parts: map[work.Owner]part{},
 		published: map[string]*published{}, allocated: map[string]map[string]*allocation{},
-		holder: map[string]work.Owner{}, others: map[string]map[string]asks{}, waits: map[types.UID]*corev1.Pod{}, claimed: map[types.UID]int{}, known: map[types.UID]bool{}, there: map[types.UID]bool{},
+		holder: map[string]work.Owner{}, others: map[string]map[string]asks{}, waits: map[types.UID]*corev1.Pod{}, claimed: map[types.UID]asks{}, known: map[types.UID]bool{}, there: map[types.UID]bool{},
 		came: make(chan struct{}), claims: map[work.TaskID]*claim{}, away: map[types.UID]*visit{}, objects: map[string]*object{}, resources: map[string]string{}, exporters: map[types.UID]*exporter{},
 	}
 	for _, x := range o.Neighbours {

@@ -32,6 +32,7 @@ func TestPublished(t *testing.T) {
 			}, Capacity: map[resourcev1.QualifiedName]resourcev1.DeviceCapacity{"memory": {Value: resource.MustParse("81559Mi")}}}
 			if parent, is := strings.CutPrefix(rest, "of "); is {
 				d.Attributes["parentUUID"] = resourcev1.DeviceAttribute{StringValue: &parent}
+				d.Attributes["profile"] = resourcev1.DeviceAttribute{StringValue: new("9g.unknown")}
 			}
 			if strings.Contains(rest, "sick") {
 				d.Taints = []resourcev1.DeviceTaint{{Key: "xid", Effect: resourcev1.DeviceTaintEffectNoSchedule}}
@@ -59,8 +60,8 @@ func TestPublished(t *testing.T) {
 		if got != x.want || slices.ContainsFunc(sortedKeys(n.models), func(key string) bool { return key != "H100-80GB" }) {
 			t.Errorf("%s: %s of %v, wanted %s", x.name, got, sortedKeys(n.models), x.want)
 		}
-		if x.want == "3 2" && (!c.published["n"].holds["mig-of-gpu-2"] || c.published["n"].holds["mig-of-another"]) {
-			t.Errorf("%s: %v hold whole GPUs", x.name, c.published["n"].holds)
+		if x.want == "3 2" && (c.published["n"].spots["mig-of-gpu-2"].mask != allOfIt || c.published["n"].spots["mig-of-another"].card != nil) {
+			t.Errorf("%s: %v hold whole GPUs", x.name, c.published["n"].spots)
 		}
 	}
 }
@@ -69,7 +70,7 @@ func TestPublished(t *testing.T) {
 // needs nodes that publish them.
 func TestTemplates(t *testing.T) {
 	asked := 0
-	c := &Cluster{claimed: map[types.UID]int{}, waits: map[types.UID]*corev1.Pod{}, nodes: map[string]*node{
+	c := &Cluster{claimed: map[types.UID]asks{}, waits: map[types.UID]*corev1.Pod{}, nodes: map[string]*node{
 		"one": {Node: &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "one"}, Status: corev1.NodeStatus{Capacity: corev1.ResourceList{resourceGPU: resource.MustParse("8")}}}},
 	}}
 	c.o.Log = slog.New(slog.DiscardHandler)

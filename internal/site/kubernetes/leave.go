@@ -93,6 +93,9 @@ func (a *api) liftAll(ctx context.Context) (n int, err error) {
 
 // lift lets a pod go wherever the scheduler has room for it.
 func (a *api) lift(ctx context.Context, p *corev1.Pod) error {
+	if err := a.provide(ctx, p, "", nil); err != nil {
+		return err
+	}
 	return a.patch(ctx, p, []byte(`{"metadata":{"uid":"`+string(p.UID)+`"},"spec":{"schedulingGates":[{"$patch":"delete","name":"`+gate+`"}]}}`))
 }
 

@@ -43,6 +43,9 @@ func (m *member) changed() {
 
 // see takes a pod in as it is now. The caller holds the lock.
 func (c *Cluster) see(p *corev1.Pod, gone bool) {
+	if !gone && gated(p) && c.there[p.UID] && !c.known[p.UID] { // older than the answer to the patch that let it go
+		return
+	}
 	id, ours := c.programOf(p)
 	if gone || !ours && len(p.Spec.SchedulingGates) == 0 {
 		delete(c.there, p.UID)

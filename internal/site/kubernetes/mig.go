@@ -108,8 +108,11 @@ func number(label string) int64 {
 
 // resourcesOf are those that a GPU of a node is offered as.
 func resourcesOf(n *node, m gpu.Model) (out []corev1.ResourceName) {
-	if m.Cut == "" || strings.Contains(n.Labels[labelProduct], productMIG) {
+	if !m.CutByOthers() || n.told == nil && strings.Contains(n.Labels[labelProduct], productMIG) {
 		return []corev1.ResourceName{resourceGPU}
+	}
+	if m.Cut == "" {
+		out = append(out, resourceGPU)
 	}
 	for _, p := range m.Profiles {
 		out = append(out, resourceOf(p.Name))
@@ -119,11 +122,11 @@ func resourcesOf(n *node, m gpu.Model) (out []corev1.ResourceName) {
 
 // stands reports whether a slice is there on a GPU of a model.
 func stands(m gpu.Model, s work.Slice) bool {
-	if m.Cut == "" {
-		return s.Mode == gpu.ModeWhole
+	if s.Mode == gpu.ModeWhole {
+		return m.Cut == ""
 	}
 	p, known := m.Profile(s.Profile)
-	return s.Mode == gpu.ModeMIG && known && slices.Contains(p.Starts, s.Start)
+	return s.Mode == gpu.ModeMIG && m.CutByOthers() && known && slices.Contains(p.Starts, s.Start)
 }
 
 // deviceOf names a slice: a whole GPU by its own name, and an instance by that, its profile and its place.
@@ -250,7 +253,7 @@ func (c *Cluster) cutsFor(r work.Request) int {
 	seen := map[string]bool{}
 	for _, n := range c.nodes { // order: a set
 		for key, m := range n.models { // order: as above
-			if m.Cut != "" && !seen[key] && len(r.FitPart(m)) > 0 {
+			if m.CutByOthers() && !seen[key] && len(r.FitPart(m)) > 0 {
 				seen[key] = true
 			}
 		}
@@ -272,7 +275,7 @@ func (c *Cluster) offer(r corev1.ResourceName, product string, homes []string) (
 		}
 		for _, m := range n.models {
 			to := &whole
-			if m.Cut != "" {
+			if m.Cut != "" || r != resourceGPU {
 				to = &cut
 			}
 			if !slices.ContainsFunc(*to, func(o gpu.Model) bool { return o.Key == m.Key }) && slices.Contains(resourcesOf(n, m), r) {

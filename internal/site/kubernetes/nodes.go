@@ -123,9 +123,13 @@ func ready(n *corev1.Node) bool {
 func (c *Cluster) verdicts(n *node) (out []driver.Verdict) {
 	closed := closes(n.Node)
 	lacks, why := c.lacks(n)
+	cards := c.closedCards(n)
 	for _, g := range slices.Backward(n.host.GPUs) {
-		if closed != "" {
-			out = append(out, driver.Verdict{GPUID: g.ID, Do: gpu.VerdictCordon, Why: closed})
+		own, exact := cards[g.ID]
+		if own = cmp.Or(closed, own); own != "" {
+			out = append(out, driver.Verdict{GPUID: g.ID, Do: gpu.VerdictCordon, Why: own})
+		}
+		if own != "" || exact {
 			continue
 		}
 		for _, r := range resourcesOf(n, n.models[g.Model]) {
@@ -155,9 +159,15 @@ func (c *Cluster) lacks(n *node) (lacks asks, why string) {
 		why = cmp.Or(why, "pod "+name+" has it, and is none of the pool's")
 	}
 	for _, name := range sortedKeys(c.allocated[n.Name]) {
-		if a := c.allocated[n.Name][name]; !c.ours(a) {
-			lacks[resourceGPU] += a.gpus
-			why = cmp.Or(why, "the ResourceClaim "+name+" has it, and is for no pod of the pool's")
+		a, p := c.allocated[n.Name][name], c.published[n.Name]
+		if p == nil || a.byLimit || c.ours(a) {
+			continue
+		}
+		for _, d := range a.devices {
+			if at, known := p.spots[d]; known && (!at.exact || n.told == nil) {
+				lacks[resourceGPU]++
+				why = cmp.Or(why, "the ResourceClaim "+name+" has it, and is for no pod of the pool's")
+			}
 		}
 	}
 	return lacks, why

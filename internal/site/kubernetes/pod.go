@@ -54,6 +54,9 @@ func (c *Cluster) podFor(s runner.Spec) *corev1.Pod {
 			AutomountServiceAccountToken: &no, EnableServiceLinks: &no,
 		},
 	}
+	if len(c.chosen(s)) > 0 {
+		claimLate(p)
+	}
 	if c.atHome(s) {
 		c.intoHome(p)
 	}

@@ -39,12 +39,12 @@ func (c *Cluster) Start(ctx context.Context, s runner.Spec) error {
 	if m := c.members[s.ID]; m != nil {
 		pod := m.pod
 		c.mu.Unlock()
-		if pod == nil || pod.Annotations[annotationHome] == "" || pod.Status.Phase != corev1.PodPending {
+		if pod == nil || s.Adopted != "" || pod.Status.Phase != corev1.PodPending || pod.Annotations[annotationHome] == "" && !claims(pod) {
 			return nil
 		}
 		packed, err := c.pack(s) // a server that died may not have come to it
 		if err == nil {
-			err = c.handOver(ctx, pod, packed)
+			err = c.equip(ctx, pod, s, packed)
 		}
 		return err
 	}
@@ -67,10 +67,8 @@ func (c *Cluster) Start(ctx context.Context, s runner.Spec) error {
 		pod, err = c.letGo(ctx, s)
 	} else if err = persist(ctx, func() error { pod, err = c.api.create(ctx, c.podFor(s)); return err }); err != nil {
 		err = fmt.Errorf("the cluster takes no pod for it: %w", err)
-	} else if packed != nil {
-		if err = c.handOver(ctx, pod, packed); err != nil { // it must not begin once the task is elsewhere
-			err = errors.Join(err, c.api.remove(context.WithoutCancel(ctx), pod, 0))
-		}
+	} else if err = c.equip(ctx, pod, s, packed); err != nil { // it must not begin once the task is elsewhere
+		err = errors.Join(err, c.api.remove(context.WithoutCancel(ctx), pod, 0))
 	}
 	if err == nil {
 		err = c.bound(ctx, s, pod)
@@ -79,6 +77,17 @@ func (c *Cluster) Start(ctx context.Context, s runner.Spec) error {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		delete(c.members, s.ID)
+	}
+	return err
+}
+
+// equip gives a pod of the pool's own what it needs to begin.
+func (c *Cluster) equip(ctx context.Context, pod *corev1.Pod, s runner.Spec, packed []byte) (err error) {
+	if len(pod.Status.ResourceClaimStatuses) == 0 {
+		err = c.pin(ctx, pod, s)
+	}
+	if err == nil && packed != nil {
+		err = c.handOver(ctx, pod, packed)
 	}
 	return err
 }

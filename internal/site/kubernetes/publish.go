@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
@@ -15,13 +16,20 @@ import (
 // annotationInstances is where the gate finds the smallest instance for who asks for a part of a GPU: on the server's account.
 const annotationInstances = "gpupool.dev/instances"
 
+// annotationClaimed lists the resources that the gate turns into claims, so that the pool can choose their devices.
+const annotationClaimed = "gpupool.dev/claimed"
+
 // annotationUnmeasured is where doctor finds what keeps the server from knowing which GPUs idle: only it can tell.
 const annotationUnmeasured = "gpupool.dev/unmeasured"
 
 // publish lists the MIG instances that the cluster has. The gate needs them, as it cannot be changed what a pod asks for
 // once it is there.
 func (in *intake) publish(ctx context.Context) {
-	text := in.instances()
+	text := in.toClaim()
+	if err := in.note(ctx, annotationClaimed, text); err != nil && text != "" {
+		in.o.Log.Warn("the gate cannot be told which devices the pool chooses", "err", err)
+	}
+	text = in.instances()
 	if err := in.note(ctx, annotationInstances, text); err != nil && text != "" {
 		in.o.Log.Warn("who asks for a part of a GPU gets a whole one, as the MIG instances of the cluster cannot be listed for the gate", "err", err)
 	}
@@ -39,10 +47,25 @@ func (in *intake) note(ctx context.Context, annotation, text string) error {
 	}
 	body := fmt.Sprintf(`{"metadata":{"annotations":{%q:%q}}}`, annotation, text)
 	err := in.api.Patch(types.MergePatchType).Namespace("gpupool").Resource("serviceaccounts").Name("gpupool").Body([]byte(body)).Do(ctx).Error()
-	if err == nil || code(err) != 0 { // else the cluster did not answer
+	if err == nil || !passes(err) {
 		in.noted[annotation] = text
 	}
 	return err
+}
+
+// toClaim are the resources whose devices the pool chooses. Instances that a device plugin offers
+// too are asked of that: a pod cannot ask in both ways.
+func (c *Cluster) toClaim() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	plugin := map[string]bool{}
+	for _, n := range c.nodes { // order: a set
+		for r := range asksIn(n.Status.Capacity) { // order: as above
+			plugin[string(r)] = plugin[string(r)] || n.told == nil
+		}
+	}
+	plugin[string(resourceGPU)] = !c.o.ExactDevices
+	return strings.Join(slices.DeleteFunc(sortedKeys(plugin), func(r string) bool { return plugin[r] }), ",")
 }
 
 // instances are the profiles that nodes offer as resources of their own, the smallest first: the name of each, thousandths
@@ -57,7 +80,7 @@ func (c *Cluster) instances() string {
 	all := map[string]kind{}
 	for _, n := range c.nodes { // order: the least of all counts
 		for _, m := range n.models { // order: as above
-			if m.Cut == "" || slices.Contains(resourcesOf(n, m), resourceGPU) {
+			if slices.Equal(resourcesOf(n, m), []corev1.ResourceName{resourceGPU}) {
 				continue
 			}
 			for _, p := range m.Profiles {

@@ -17,6 +17,7 @@ import (
 
 const (
 	labelRoom = "gpupool.dev/room" // of whose pool
+	roomName  = "gpupool-room-"    // and the UID of the pod that waits
 	roomImage = "registry.k8s.io/pause:3.10"
 	roomClass = "gpupool-room" // a PriorityClass below that of all others
 )
@@ -121,7 +122,7 @@ func (c *Cluster) roomFor(p *corev1.Pod) *corev1.Pod {
 	}
 	atOnce, no := int64(0), false
 	room := &corev1.Pod{
-		ObjectMeta: metav1.ObjectMeta{Name: "gpupool-room-" + string(p.UID), Namespace: c.o.Namespace, Labels: map[string]string{labelRoom: c.o.Installation}},
+		ObjectMeta: metav1.ObjectMeta{Name: roomName + string(p.UID), Namespace: c.o.Namespace, Labels: map[string]string{labelRoom: c.o.Installation}},
 		Spec: corev1.PodSpec{
 			NodeSelector: p.Spec.NodeSelector, Tolerations: p.Spec.Tolerations, TerminationGracePeriodSeconds: &atOnce, AutomountServiceAccountToken: &no, PriorityClassName: roomClass,
 			Affinity: &corev1.Affinity{NodeAffinity: &corev1.NodeAffinity{RequiredDuringSchedulingIgnoredDuringExecution: where}},

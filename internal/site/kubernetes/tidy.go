@@ -27,6 +27,7 @@ func (in *intake) tidy(ctx context.Context) {
 	if in.left(ctx) {
 		return
 	}
+	in.unpin(ctx)
 	in.looks = looksAtOnce
 	in.match(ctx, sortedKeys(in.groups))
 	in.pause = 0

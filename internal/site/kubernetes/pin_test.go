@@ -1,0 +1,118 @@
+package kubernetes
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"testing"
+
+	corev1 "k8s.io/api/core/v1"
+	resourcev1 "k8s.io/api/resource/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia"
+)
+
+// onDemand are the devices of a GPU whose instances the driver makes on demand, the whole one first.
+func onDemand(name string) []device {
+	const product = "NVIDIA H100 80GB HBM3"
+	all := []device{{name: name, gpu: name, product: product, memMiB: 81152}}
+	for _, p := range nvidia.ModelNamed(product, 81559).Profiles {
+		for _, start := range p.Starts {
+			all = append(all, device{name: fmt.Sprintf("%s-mig-%s-%d", name, p.Name, start), gpu: name, product: product, profile: p.Name, start: start})
+		}
+	}
+	return all
+}
+
+func TestModelOf(t *testing.T) {
+	all := onDemand("gpu-0")
+	stands := device{product: all[0].product, profile: "3g.40gb", start: -1}
+	for _, x := range []struct {
+		name    string
+		devices []device
+		exact   bool
+		want    string
+	}{
+		{"on demand", all, true, "H100-80GB-MIG"},
+		{"the scheduler may take it whole", all, false, "H100-80GB"},
+		{"not every place is offered", all[:5], true, "H100-80GB"},
+		{"it cannot leave MIG mode", all[1:], true, "H100-80GB-MIG-only"},
+		{"instances that overlap are not taken to stand", all[1:3], false, ""},
+		{"two that stand", []device{stands, stands}, false, "H100-80GB-MIG-2x3g.40gb"},
+		{"more than a GPU holds", []device{stands, stands, stands}, true, ""},
+		{"an unknown product", []device{{product: "X", profile: "1g.1gb", start: -1}}, true, ""},
+	} {
+		if got := modelOf(x.devices, x.exact); got.Key != x.want || x.want != "" && got.Validate() != nil {
+			t.Errorf("%s: %q, wanted %q; %v", x.name, got.Key, x.want, got.Validate())
+		}
+	}
+}
+
+// TestVacant: nobody but the pool keeps a device that it allocates from being given twice.
+func TestVacant(t *testing.T) {
+	p := &published{slices: map[string]resourceSlice{"a": {devices: slices.Concat(onDemand("gpu-0"), onDemand("gpu-1"))}}}
+	p.read("n", true)
+	for _, x := range []struct {
+		has, wants string
+		free       bool
+	}{
+		{"gpu-0", "gpu-0", false},
+		{"gpu-0", "gpu-1", true},
+		{"gpu-0", "gpu-0-mig-1g.10gb-6", false},
+		{"gpu-0-mig-1g.10gb-6", "gpu-0", false},
+		{"gpu-0-mig-3g.40gb-4", "gpu-0-mig-1g.10gb-6", false},
+		{"gpu-0-mig-3g.40gb-0", "gpu-0-mig-1g.10gb-6", true},
+		{"gpu-0-mig-1g.10gb+me-6", "gpu-0-mig-1g.10gb-6", false},
+	} {
+		a := &allocation{devices: []string{x.has}, pods: []resourcev1.ResourceClaimConsumerReference{{UID: "first"}}}
+		c := &Cluster{published: map[string]*published{"n": p}, allocated: map[string]map[string]*allocation{"n": {"a/b": a}}}
+		if err := c.vacant("n", []string{x.wants}, "second"); (err == nil) != x.free {
+			t.Errorf("%s beside %s: %v", x.wants, x.has, err)
+		}
+		if err := c.vacant("n", []string{x.wants}, "first"); err != nil {
+			t.Errorf("a pod is in its own way: %v", err)
+		}
+	}
+}
+
+// TestForgedClaim: a tenant who makes a pod's claim beforehand gets no more than it waited for.
+func TestForgedClaim(t *testing.T) {
+	for count, taken := range map[int]bool{1: true, 8: false} {
+		a := answering(t, func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Content-Type", "application/json")
+			if r.Method == http.MethodPost {
+				w.WriteHeader(http.StatusConflict)
+				return
+			}
+			fmt.Fprintf(w, `{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "spec": {"devices": {"requests": [
+				{"name": "gpu", "exactly": {"deviceClassName": "gpu.nvidia.com", "allocationMode": "ExactCount", "count": %d}}]}}}`, count)
+		})
+		of, _ := lateClaim(lateTemplate + "1.gpu")
+		if _, err := a.makeClaim(t.Context(), &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "a"}}, 0, of); (err == nil) != taken {
+			t.Errorf("a claim for %d GPUs is there: %v", count, err)
+		}
+	}
+}
+
+// TestNoteAgain: the gate must learn what to claim, also if the apiserver failed once.
+func TestNoteAgain(t *testing.T) {
+	in := &intake{noted: map[string]string{}, Cluster: &Cluster{api: answering(t, func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusInternalServerError)
+	})}}
+	for range 2 {
+		if in.note(t.Context(), annotationClaimed, "nvidia.com/gpu") == nil {
+			t.Error("it is taken to be written")
+		}
+	}
+}
+
+// TestOldNews: the watch may tell of a pod's claim when its gate has been lifted already.
+func TestOldNews(t *testing.T) {
+	c := &Cluster{there: map[types.UID]bool{"a": true}, known: map[types.UID]bool{}, waits: map[types.UID]*corev1.Pod{}}
+	c.see(&corev1.Pod{ObjectMeta: metav1.ObjectMeta{UID: "a"}, Spec: corev1.PodSpec{SchedulingGates: []corev1.PodSchedulingGate{{Name: gate}}}}, false)
+	if len(c.waits) > 0 {
+		t.Error("a pod that was let go waits again")
+	}
+}
