@@ -137,12 +137,13 @@ func (c *Cluster) Look(ctx context.Context) error {
 		c.see(p, gone)
 		c.seeExporter(p, gone)
 	}
+	dra := c.allocates(first, "resourceslices") && c.allocates(first, "resourceclaims") // both, or devices would be given twice
 	// Nodes are read with what is published of them, and claims with the pods that they are for.
 	for _, w := range []watched{
 		watch(c, a.dra, "resourceslices", &resourcev1.ResourceSlice{}, c.seeSlice), watch(c, a.RESTClient, "nodes", &corev1.Node{}, c.seeNode),
 		watch(c, a.RESTClient, "pods", &corev1.Pod{}, pods), watch(c, a.dra, "resourceclaims", &resourcev1.ResourceClaim{}, c.seeClaim),
 	} {
-		if w.from == a.dra && !c.allocates(first, w.resource) {
+		if w.from == a.dra && !dra {
 			continue
 		}
 		c.wait.Go(func() { w.RunWithContext(c.life) })

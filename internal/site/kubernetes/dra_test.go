@@ -109,7 +109,11 @@ func TestAllocates(t *testing.T) {
 	for _, x := range []struct {
 		says []int
 		want bool
-	}{{[]int{http.StatusServiceUnavailable, http.StatusOK}, true}, {[]int{http.StatusNotFound}, false}} {
+	}{
+		{[]int{http.StatusServiceUnavailable, http.StatusOK}, true}, {[]int{http.StatusNotFound}, false},
+		{[]int{http.StatusForbidden, http.StatusForbidden, http.StatusOK}, true}, // it may not see nodes either, yet
+		{[]int{http.StatusForbidden, http.StatusOK, http.StatusForbidden}, false},
+	} {
 		c := &Cluster{api: answering(t, func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(x.says[0])
 			x.says = x.says[1:]
