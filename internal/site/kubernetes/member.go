@@ -26,6 +26,7 @@ type member struct {
 	pod     *corev1.Pod   // nil: it is being made, or there never was one
 	exit    *runner.Exit  // nil: it may run
 	stopped bool          // it was told to end
+	unseen  int           // tidy rounds, from 1, in which the watch has not told of its pod; 0 = it has
 	refused string        // why there never was a pod
 	line    *line         // to its input; nil: nobody has asked for that yet
 	news    chan struct{} // closed and made anew when something of it changes
@@ -103,7 +104,7 @@ func (c *Cluster) seeMember(id runner.ID, p *corev1.Pod, gone bool) {
 	if m.pod == nil || m.pod.UID != p.UID {
 		m.absent = time.Time{}
 	}
-	m.pod = p
+	m.pod, m.unseen = p, 0
 	if adopted {
 		had := m.absent.IsZero()
 		if x = m.seeAdopted(x, gone); had && !m.absent.IsZero() {

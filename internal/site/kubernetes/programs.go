@@ -115,6 +115,7 @@ func (c *Cluster) bound(ctx context.Context, s runner.Spec, pod *corev1.Pod) err
 	c.mu.Lock()
 	if m := c.members[s.ID]; m != nil && (m.pod == nil || m.pod.UID != pod.UID) { // else the watch has seen it already
 		c.see(pod, false)
+		m.unseen = 1
 	}
 	c.mu.Unlock()
 	m, err := c.await(ctx, s.ID, func(m *member) bool { return m.exit != nil || m.pod != nil && m.pod.Spec.NodeName != "" })

@@ -28,6 +28,7 @@ func (in *intake) tidy(ctx context.Context) {
 		return
 	}
 	in.unpin(ctx)
+	in.findUnseen(ctx)
 	in.looks = looksAtOnce
 	in.match(ctx, sortedKeys(in.groups))
 	in.pause = 0
@@ -58,6 +59,31 @@ func (in *intake) tidy(ctx context.Context) {
 	left := func(uid types.UID, _ string) bool { return in.waits[uid] == nil }
 	maps.DeleteFunc(in.of, left)
 	maps.DeleteFunc(in.said, left)
+}
+
+// findUnseen asks after pods that the watch has not told of since they were made or let go. If it
+// was broken until they were deleted, it never will.
+func (c *Cluster) findUnseen(ctx context.Context) {
+	var pods []*corev1.Pod
+	c.mu.Lock()
+	for _, m := range c.members { // order: the others come next time
+		if m.unseen == 0 || m.pod == nil || m.exit != nil {
+			continue
+		}
+		if m.unseen++; m.unseen > 2 && len(pods) < looksAtOnce {
+			pods = append(pods, m.pod)
+		}
+	}
+	c.mu.Unlock()
+	for _, p := range pods {
+		var now corev1.Pod
+		err := c.api.Get().Namespace(p.Namespace).Resource("pods").Name(p.Name).Do(ctx).Into(&now)
+		if code(err) == http.StatusNotFound || err == nil && now.UID != p.UID {
+			c.mu.Lock()
+			c.see(p, true)
+			c.mu.Unlock()
+		}
+	}
 }
 
 // whole reports whether a Job, or all Jobs of a JobSet, have made all pods that they want now. They may be fewer than their

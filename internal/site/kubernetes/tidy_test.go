@@ -62,6 +62,27 @@ func TestDeletedAtStart(t *testing.T) {
 	})
 }
 
+// TestGoneUnseen: a pod is made or let go, and deleted, all while the watch is broken. The watch
+// never tells of it, and still its GPUs come back.
+func TestGoneUnseen(t *testing.T) {
+	s := runner.Spec{ID: runner.ID{Task: 1, Epoch: 1}, Adopted: "u 1 "}
+	m := &member{news: make(chan struct{})}
+	c := &Cluster{api: answering(t, http.NotFound), members: map[runner.ID]*member{s.ID: m}, there: map[types.UID]bool{}}
+	p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "a", Name: "b", UID: "c", Annotations: map[string]string{annotationProgram: "/1.1.0"}}}
+	late, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := c.bound(late, s, p); err != nil {
+		t.Fatal(err)
+	}
+	in := &intake{Cluster: c, q: started{}}
+	for range 2 {
+		in.tidy(t.Context())
+	}
+	if m.exit == nil {
+		t.Error("a pod that is gone keeps its GPUs")
+	}
+}
+
 // ended is a line whose thousand tasks run, and which takes nobody else.
 type ended struct {
 	site.Queue
