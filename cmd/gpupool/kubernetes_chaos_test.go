@@ -43,7 +43,7 @@ func (u *crowd) chaos() {
 		faults, err = strconv.Atoi(text)
 		must(t, err)
 	}
-	ctx, done := context.WithTimeout(t.Context(), 2*time.Minute+time.Duration(faults)*10*time.Second)
+	ctx, done := context.WithTimeout(t.Context(), 4*time.Minute+time.Duration(faults)*10*time.Second)
 	defer done()
 	c.ctx = ctx
 	c.up(c.ctx)
@@ -80,8 +80,12 @@ func (u *crowd) chaos() {
 			must(t, c.Up(c.ctx, victim))
 		}
 	}
+	// After evictions the Job controller may make no pod for ten minutes. A new one does not wait.
+	c.Down(controlplane.Controller, syscall.SIGKILL)
+	must(t, c.Up(c.ctx, controlplane.Controller))
 	pool := c.up(c.ctx)
 	close(over)
+	defer time.AfterFunc(3*time.Minute, c.tellAll).Stop()
 	others.Wait()
 	c.job("research", "all", 2, 8, "exit", "0")
 	c.until("a job has had all GPUs", func() bool { return c.jobHas("research", "all", "Complete") })
@@ -95,6 +99,23 @@ func (u *crowd) chaos() {
 		return true
 	})
 	t.Logf("%d jobs came through %d faults", u.made, faults)
+}
+
+// tellAll says where tasks, jobs and pods stand, for who must find out why one is stuck.
+func (c *realCluster) tellAll() {
+	tasks, _ := c.gpupool("ps")
+	var jobs, pods struct {
+		Items []struct {
+			Metadata struct{ Name, DeletionTimestamp, Annotations any }
+			Status   any
+		}
+	}
+	c.list("/apis/batch/v1/namespaces/research/jobs", &jobs)
+	c.list("/api/v1/namespaces/research/pods", &pods)
+	c.t.Log(tasks)
+	for _, x := range append(jobs.Items, pods.Items...) {
+		c.t.Log(x)
+	}
 }
 
 // crowd is people who make jobs, a few at a time, and delete some.
