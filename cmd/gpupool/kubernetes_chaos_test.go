@@ -257,10 +257,10 @@ func (c *realCluster) counts(over <-chan struct{}) {
 				Status struct{ Phase string }
 			}
 		}
-		c.apart()
 		c.list("/api/v1/namespaces/research/pods", &l)
-		has := map[string]string{}
+		has, bound := map[string]string{}, map[string]bool{}
 		for _, p := range l.Items {
+			bound[p.Metadata.Name] = p.Spec.NodeName != ""
 			if p.Status.Phase == "Succeeded" || p.Status.Phase == "Failed" || p.Spec.NodeName == "" {
 				continue
 			}
@@ -276,14 +276,16 @@ func (c *realCluster) counts(over <-chan struct{}) {
 				has[x] = p.Metadata.Name
 			}
 		}
+		c.apart(bound)
 	}
 }
 
-// apart looks whether two claims have devices that overlap.
-func (c *realCluster) apart() {
+// apart looks whether two claims have devices that overlap. A pod that is still at the gate may have
+// another's, until the pool has looked again.
+func (c *realCluster) apart(bound map[string]bool) {
 	has := map[string]string{}
 	for _, k := range c.claims() {
-		if k.Status.Allocation == nil {
+		if k.Status.Allocation == nil || !bound[k.OwnerReferences[0].Name] {
 			continue
 		}
 		for _, d := range k.Status.Allocation.Devices.Results {
@@ -293,6 +295,7 @@ func (c *realCluster) apart() {
 				at := fmt.Sprint(d.Pool, "/", gpu, "/", start+unit)
 				if has[at] != "" {
 					c.t.Errorf("node %s has claims for %s and %s", d.Pool, has[at], d.Device)
+					return
 				}
 				has[at] = d.Device
 			}

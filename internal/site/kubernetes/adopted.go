@@ -115,7 +115,7 @@ func (in *intake) pass(ctx context.Context, p *corev1.Pod, why string) {
 	if o := metav1.GetControllerOf(p); o != nil && in.isAway(o.UID) { // once it is back
 		return
 	}
-	err := in.api.lift(ctx, p)
+	err := in.lift(ctx, p)
 	if err == nil {
 		in.tell(p, why)
 	} else if code(err) != http.StatusNotFound {

@@ -15,6 +15,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -53,7 +54,8 @@ type Cluster struct {
 	leave context.CancelFunc
 
 	neighbours []*neighbour
-	handled    sync.Map // UIDs of pods that are being let go, or whose devices are being taken back
+	handled    sync.Map     // UIDs of pods that are being let go, or whose devices are being taken back
+	claimsSeen atomic.Int64 // the newest resource version that the watch of claims has told of
 
 	mu        sync.Mutex
 	nodes     map[string]*node

@@ -61,6 +61,7 @@ type allocation struct {
 // seeClaim takes in which devices a claim has. The caller holds the lock.
 func (c *Cluster) seeClaim(k *resourcev1.ResourceClaim, gone bool) {
 	name := k.Namespace + "/" + k.Name
+	c.claimsSeen.Store(max(c.claimsSeen.Load(), number(k.ResourceVersion)))
 	for _, of := range c.allocated { // order: each is looked at alone
 		delete(of, name)
 	}

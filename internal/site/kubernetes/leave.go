@@ -40,8 +40,9 @@ func Leave(ctx context.Context, kubeconfig string) (pods, jobs int, err error) {
 			return 0, 0, fmt.Errorf("the gate cannot be removed, and holds new pods: %w", err)
 		}
 	}
+	c := &Cluster{api: a}
 	for last := time.Now(); time.Since(last) < quiet; {
-		n, err := a.liftAll(ctx)
+		n, err := c.liftAll(ctx)
 		if err != nil && (ctx.Err() != nil || time.Since(last) > firstLook) {
 			return pods, 0, fmt.Errorf("not all pods could be let go: %w; try again", err)
 		}
@@ -53,7 +54,6 @@ func Leave(ctx context.Context, kubeconfig string) (pods, jobs int, err error) {
 		case <-time.After(lookAgain):
 		}
 	}
-	c := &Cluster{api: a}
 	for _, path := range suspendable {
 		n, e := c.wakeAll(ctx, path, nil)
 		jobs, err = jobs+n, errors.Join(err, e)
@@ -65,10 +65,10 @@ func Leave(ctx context.Context, kubeconfig string) (pods, jobs int, err error) {
 }
 
 // liftAll lifts the gate of all pods that are held now.
-func (a *api) liftAll(ctx context.Context) (n int, err error) {
+func (c *Cluster) liftAll(ctx context.Context) (n int, err error) {
 	for next := "first"; next != ""; {
 		var l corev1.PodList
-		ask := a.Get().Resource("pods").Param("labelSelector", labelManaged+"=true").Param("limit", "500")
+		ask := c.api.Get().Resource("pods").Param("labelSelector", labelManaged+"=true").Param("limit", "500")
 		if next != "first" {
 			ask.Param("continue", next)
 		}
@@ -79,7 +79,7 @@ func (a *api) liftAll(ctx context.Context) (n int, err error) {
 			if !gated(&l.Items[i]) {
 				continue
 			}
-			switch e := a.lift(ctx, &l.Items[i]); {
+			switch e := c.lift(ctx, &l.Items[i]); {
 			case e == nil:
 				n++
 			case code(e) != http.StatusNotFound: // the others go all the same
@@ -92,11 +92,11 @@ func (a *api) liftAll(ctx context.Context) (n int, err error) {
 }
 
 // lift lets a pod go wherever the scheduler has room for it.
-func (a *api) lift(ctx context.Context, p *corev1.Pod) error {
-	if err := a.provide(ctx, p, "", nil); err != nil {
+func (c *Cluster) lift(ctx context.Context, p *corev1.Pod) error {
+	if err := c.provide(ctx, p, "", nil); err != nil {
 		return err
 	}
-	return a.patch(ctx, p, []byte(`{"metadata":{"uid":"`+string(p.UID)+`"},"spec":{"schedulingGates":[{"$patch":"delete","name":"`+gate+`"}]}}`))
+	return c.api.patch(ctx, p, []byte(`{"metadata":{"uid":"`+string(p.UID)+`"},"spec":{"schedulingGates":[{"$patch":"delete","name":"`+gate+`"}]}}`))
 }
 
 // wakeAll lets those jobs of a kind go on that the pool has suspended, but for some.

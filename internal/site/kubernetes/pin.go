@@ -78,16 +78,11 @@ func (c *Cluster) pin(ctx context.Context, p *corev1.Pod, s runner.Spec) error {
 	defer done()
 	devices := c.chosen(s)
 	err := persist(ctx, func() error {
-		if err := c.vacant(s.Host, devices, p.UID); err != nil {
-			return err
-		}
-		switch err := c.api.provide(ctx, p, s.Host, devices); {
-		case code(err) == http.StatusConflict:
+		err := c.provide(ctx, p, s.Host, devices)
+		if code(err) == http.StatusConflict {
 			return errors.New("a claim has changed meanwhile") // that is tried again
-		case err != nil:
-			return err
 		}
-		return c.vacant(s.Host, devices, p.UID) // the scheduler may have been as quick
+		return err
 	})
 	if err != nil { // not wrapped: a claim that is gone must not be taken for a pod that is
 		return fmt.Errorf("pod %s/%s cannot have its devices: %s", p.Namespace, p.Name, err.Error())
@@ -116,7 +111,7 @@ func (c *Cluster) vacant(node string, devices []string, pod types.UID) error {
 
 // provide makes the claims that a pod lacks, and deals devices out to all that it has. Without
 // devices the scheduler chooses them.
-func (a *api) provide(ctx context.Context, p *corev1.Pod, node string, devices []string) error {
+func (c *Cluster) provide(ctx context.Context, p *corev1.Pod, node string, devices []string) error {
 	var others []string
 	for i, named := range p.Spec.ResourceClaims {
 		if named.ResourceClaimTemplateName == nil {
@@ -127,13 +122,13 @@ func (a *api) provide(ctx context.Context, p *corev1.Pod, node string, devices [
 			others = append(others, named.Name)
 			continue
 		}
-		k, err := a.makeClaim(ctx, p, i, of)
+		k, err := c.api.makeClaim(ctx, p, i, of)
 		if err == nil {
-			devices, err = a.allocate(ctx, k, p, node, devices)
+			devices, err = c.deal(ctx, k, p, node, devices)
 		}
 		if err == nil { // only now the scheduler learns of it
 			const status = `{"metadata":{"uid":%q},"status":{"resourceClaimStatuses":[{"name":%q,"resourceClaimName":%q}]}}`
-			err = a.patch(ctx, p, fmt.Appendf(nil, status, p.UID, named.Name, k.Name), "status")
+			err = c.api.patch(ctx, p, fmt.Appendf(nil, status, p.UID, named.Name, k.Name), "status")
 		}
 		if err != nil {
 			return err
@@ -143,15 +138,40 @@ func (a *api) provide(ctx context.Context, p *corev1.Pod, node string, devices [
 		if len(devices) == 0 {
 			break
 		}
-		k, err := a.claimOf(ctx, p, name)
+		k, err := c.api.claimOf(ctx, p, name)
 		if err == nil {
-			devices, err = a.allocate(ctx, k, p, node, devices)
+			devices, err = c.deal(ctx, k, p, node, devices)
 		}
 		if err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// deal allocates a claim, and looks before and after that nobody else has its devices: the scheduler
+// may be as quick. Each look waits until the watch has told of the claim, and so of all before it.
+func (c *Cluster) deal(ctx context.Context, k *resourcev1.ResourceClaim, p *corev1.Pod, node string, devices []string) (left []string, err error) {
+	if len(devices) == 0 {
+		return nil, nil
+	}
+	look := func() error {
+		for pause := time.Millisecond; c.claimsSeen.Load() < number(k.ResourceVersion); pause = min(2*pause, time.Second) {
+			select {
+			case <-ctx.Done():
+				return errors.New("the cluster does not tell which devices are taken")
+			case <-time.After(pause):
+			}
+		}
+		return c.vacant(node, devices, p.UID)
+	}
+	if err = look(); err == nil {
+		left, err = c.api.allocate(ctx, k, p, node, devices)
+	}
+	if err == nil {
+		err = look()
+	}
+	return left, err
 }
 
 func (a *api) claims(verb, namespace string) *rest.Request {

@@ -4,7 +4,10 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	resourcev1 "k8s.io/api/resource/v1"
@@ -75,6 +78,28 @@ func TestVacant(t *testing.T) {
 			t.Errorf("a pod is in its own way: %v", err)
 		}
 	}
+}
+
+// TestLateWatch: what was allocated while the watch of claims was broken is not given again.
+func TestLateWatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := &published{slices: map[string]resourceSlice{"a": {devices: onDemand("gpu-0")}}}
+		p.read("n", true)
+		c := &Cluster{published: map[string]*published{"n": p}, allocated: map[string]map[string]*allocation{}}
+		mine := &resourcev1.ResourceClaim{ObjectMeta: metav1.ObjectMeta{Name: "mine", ResourceVersion: "10"}}
+		theirs := &resourcev1.ResourceClaim{ObjectMeta: metav1.ObjectMeta{Name: "theirs", ResourceVersion: "9"}}
+		theirs.Status.Allocation = &resourcev1.AllocationResult{}
+		theirs.Status.Allocation.Devices.Results = []resourcev1.DeviceRequestAllocationResult{{Driver: classGPU, Pool: "n", Device: "gpu-0"}}
+		time.AfterFunc(20*time.Second, func() {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			c.seeClaim(theirs, false)
+			c.seeClaim(mine, false)
+		})
+		if _, err := c.deal(t.Context(), mine, &corev1.Pod{}, "n", []string{"gpu-0"}); err == nil || !strings.Contains(err.Error(), "theirs") {
+			t.Errorf("the device is another's: %v", err)
+		}
+	})
 }
 
 // TestForgedClaim: a tenant who makes a pod's claim beforehand gets no more than it waited for.
