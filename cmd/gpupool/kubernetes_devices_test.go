@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"os/exec"
 	"slices"
 	"strings"
 	"syscall"
@@ -82,6 +83,12 @@ func TestKubernetesStaticDevices(t *testing.T) {
 	c.has("research", "whole", "gpu-0")
 	c.has("research", "small", "gpu-1-mig-1g10gb-19-5")
 
+	doctor := exec.CommandContext(c.ctx, binary(t), "doctor", "--kubernetes")
+	doctor.Env = append(os.Environ(), "KUBECONFIG="+c.Kubeconfig)
+	if said, _ := doctor.CombinedOutput(); !strings.Contains(string(said), "1 GPU and 2 MIG instances") {
+		t.Errorf("doctor says:\n%s", said)
+	}
+
 	c.byTemplate("research", "next", "1g.10gb")
 	c.until("it waits", func() bool { return c.task(pool, "Pod/next").State == "queued" && len(c.claims()) == 3 })
 	c.end(syscall.SIGKILL)
@@ -138,6 +145,8 @@ func (c *realCluster) draNode(name string, gpus ...map[int]string) {
 			d := object{"name": name, "attributes": about, "capacity": object{"memory": object{"value": fmt.Sprint(mib << 20)}}}
 			if devices = append(devices, d); stand == nil {
 				d["consumesCounters"] = []object{{"counterSet": id, "counters": takes}}
+			} else if about["uuid"] == nil {
+				about["uuid"] = text("MIG-" + name)
 			}
 		}
 		if len(stand) == 0 {
