@@ -365,13 +365,25 @@ func TestSweep(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(o.Dir, name), []byte("{"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		openSim(t, newSim("H100-80GB", 1), o)
-		if err := os.Chtimes(filepath.Join(o.Dir, name), time.Time{}, time.Unix(1, 0)); err != nil {
-			t.Fatalf("a file that another server may be writing was removed: %v", err)
-		}
 	}
 	openSim(t, newSim("H100-80GB", 1), o)
 	if _, err := os.Stat(filepath.Join(o.Dir, ".machine.json-1")); err == nil || len(leftovers(t, o.Dir)) > 0 {
 		t.Errorf("left are %v, and what is beside: %v", leftovers(t, o.Dir), err)
+	}
+}
+
+// TestSweepBeside: a server that begins leaves alone what another is writing in the same folder.
+func TestSweepBeside(t *testing.T) {
+	dir, wrote := t.TempDir(), make(chan error, 1)
+	for range 20 {
+		go func() { wrote <- putFile(filepath.Join(dir, "machine.json"), 1) }()
+		for len(wrote) == 0 {
+			if _, err := openStore(dir); err != nil {
+				t.Error(err)
+			}
+		}
+		if err := <-wrote; err != nil {
+			t.Fatal(err)
+		}
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"time"
+	"syscall"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -100,27 +100,24 @@ func openStore(dir string) (store, error) {
 	if err := os.MkdirAll(filepath.Join(dir, "parts"), 0o700); err != nil {
 		return s, fmt.Errorf("the driver's folder cannot be made: %w", err)
 	}
-	return s, s.sweep()
+	return s, errors.Join(sweep(dir), sweep(filepath.Join(dir, "parts")))
 }
 
-// sweep removes what a crash left before its rename. What is new may be on its way: other servers
-// have the same folder.
-func (s store) sweep() error {
-	for _, where := range []string{s.dir, filepath.Join(s.dir, "parts")} {
-		names, err := filepath.Glob(filepath.Join(where, ".*.json-*"))
-		if err != nil {
-			return err
-		}
-		for _, name := range names {
-			if info, err := os.Stat(name); err != nil || time.Since(info.ModTime()) < time.Hour {
-				continue
-			}
-			if err := os.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
-				return err
-			}
-		}
+// sweep removes what a crash left before its rename, unless another server is writing there.
+func sweep(dir string) error {
+	d, err := os.Open(dir)
+	if err != nil {
+		return err
 	}
-	return nil
+	defer d.Close()
+	if alone := syscall.Flock(int(d.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) == nil; !alone {
+		return nil
+	}
+	names, err := filepath.Glob(filepath.Join(dir, ".*.json-*"))
+	for _, name := range names {
+		err = errors.Join(err, os.Remove(name))
+	}
+	return err
 }
 
 func (s store) part(o work.Owner) string {
@@ -176,6 +173,12 @@ func putFile(name string, v any) error {
 	if err != nil {
 		return err
 	}
+	dir, err := os.Open(filepath.Dir(name))
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	syscall.Flock(int(dir.Fd()), syscall.LOCK_SH) //nolint:errcheck // where there are no locks, nobody sweeps
 	f, err := os.CreateTemp(filepath.Dir(name), "."+filepath.Base(name)+"-*")
 	if err != nil {
 		return err
@@ -191,7 +194,7 @@ func putFile(name string, v any) error {
 		err = os.Rename(f.Name(), name)
 	}
 	if err == nil {
-		err = syncDir(filepath.Dir(name))
+		err = dir.Sync()
 	}
 	return err
 }
