@@ -20,9 +20,12 @@ func (e *Engine) amend(ev Change) error {
 		return err
 	case t.State != work.Queued && (ev.Priority != nil || ev.TTL != nil):
 		return work.Errorf(work.CodeConflict, "task %d is %s: its priority and its TTL can be changed only while it waits; its longest run can be changed now", t.ID, t.State)
+	case ev.Request != nil && (t.State != work.Queued || ev.Request.Count() != t.Spec.Request.Count()):
+		return work.Errorf(work.CodeConflict, "task %d is %s: it can ask for something else only while it waits, and for as many members", t.ID, t.State)
 	}
 	f := asItIs(t)
 	was := f
+	f.Request = ev.Request
 	if ev.Priority != nil {
 		f.Priority = *ev.Priority
 	}
@@ -121,6 +124,7 @@ func (f Changed) On(s *work.Spec) *work.Spec {
 	out := *s
 	out.Priority, out.MaxRuntime, out.TTL, out.Granted = f.Priority, f.MaxRuntime, f.TTL, f.Granted
 	out.Pool = cmp.Or(f.Pool, s.Pool)
+	out.Request = *cmp.Or(f.Request, &s.Request)
 	return &out
 }
 
@@ -128,6 +132,9 @@ func (e *Engine) applyChanged(f Changed) {
 	t := e.tasks[f.Task]
 	in := t.inLine
 	t.pool.remove(t)
+	if f.Request != nil {
+		e.unreserve(t)
+	}
 	t.Spec, t.ends, t.Amended = f.On(t.Spec), 0, f.Kept
 	if f.Pool != "" {
 		e.changePool(t, e.pools[f.Pool], in || t.State == work.Queued)

@@ -156,6 +156,7 @@ type (
 		MaxRuntime *time.Duration // 0 = no end
 		TTL        *time.Duration // 0 = no end
 		Operator   bool           // who may give more time than the pool allows, whoever waits
+		Request    *work.Request  // for as many members; only sites change it, for programs that others made
 	}
 	// Book asks for GPUs of a pool from a time on, at the soonest now. The reply is Output.Task.
 	Book struct {

@@ -246,6 +246,7 @@ type (
 		Granted    bool          `json:"granted,omitempty"` // an operator allows that, whatever its pool does
 		Kept       bool          `json:"kept,omitempty"`    // the task remembers that; older facts were forgotten
 		Pool       string        `json:"pool,omitempty"`    // in which it goes on, as its own is gone; "" = in its own
+		Request    *work.Request `json:"request,omitempty"` // nil = as it was
 	}
 	// Attended states whether someone sits before the terminal of a task from now on.
 	Attended struct {

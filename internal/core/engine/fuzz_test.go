@@ -70,7 +70,7 @@ func sampleFacts() []Fact {
 		Resumed{o},
 		MoveFailed{1, work.MovePark, "how"},
 		Sized{3, &work.Request{GPUs: 2}, "ann"}, Planned{3, Plan{Move: work.MoveRestart, At: 9, To: &work.Request{GPUs: 2}, For: 4, Price: elastic.ParkPrice(1000), Reason: work.Reasonf(work.Resized, "why")}},
-		Changed{3, work.Low, time.Hour, time.Minute, "ann", true, true, "p"}, Attended{3, true}, Warned{3, 9, work.Reasonf(work.RunLimit, "why")},
+		Changed{3, work.Low, time.Hour, time.Minute, "ann", true, true, "p", &work.Request{GPUs: 1}}, Attended{3, true}, Warned{3, 9, work.Reasonf(work.RunLimit, "why")},
 		Booked{work.Booking{ID: 1, Tenant: "a", Pool: "p", GPUs: []int{0, 2}, From: 3, To: 4, By: "ann"}}, BookingSeen{1, 2, 3}, BookingOver{1, "why"}, ServedSet{"m", json.RawMessage(`{"a":1}`)},
 		Dropped{3, "why"}, Resizing{work.Owner{Task: 3, Epoch: 2}, []work.Slice{{GPU: 1, Mode: gpu.ModeShared, Share: &work.Share{Milli: 500, MemMiB: 100}, Milli: 500}}, work.Reasonf(work.Resized, "why")},
 		Resized{work.Owner{Task: 3, Epoch: 2}},

@@ -191,8 +191,11 @@ func (s *story) event(t *testing.T, d *datadriven.TestData) Event {
 		return Resize{work.TaskID(number(t, d, 0)), number(t, d, 1), "ann"}
 	case "attend": // TASK [off]
 		return Attend{work.TaskID(number(t, d, 0)), !d.HasArg("off")}
-	case "change": // TASK [priority=] [max-runtime=] [ttl=] [operator]
+	case "change": // TASK [priority=] [max-runtime=] [ttl=] [hosts=] [operator]
 		ev := Change{Task: work.TaskID(number(t, d, 0)), By: "ann", Operator: d.HasArg("operator")}
+		if a, is := d.Arg("hosts"); is { // of one GPU
+			ev.Request = &work.Request{GPUs: 1, Hosts: a.Vals}
+		}
 		if d.HasArg("priority") {
 			ev.Priority = new(work.Priority)
 			var x string

@@ -103,6 +103,9 @@ func (s *story) fact(f Fact) string {
 	case BookingOver:
 		return fmt.Sprintf("booking %d is over: %s", f.ID, f.Why)
 	case Changed:
+		if f.Request != nil {
+			return fmt.Sprintf("task %d asks for %s", f.Task, f.Request)
+		}
 		if f.Pool != "" {
 			return fmt.Sprintf("task %d goes on in pool %s", f.Task, f.Pool)
 		}

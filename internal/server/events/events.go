@@ -172,7 +172,7 @@ func site(f engine.Fact) string {
 		if f.Info.Name == "" {
 			return because(fmt.Sprintf("host %d is forgotten", f.Host), work.Reason{Msg: f.Why})
 		}
-		return fmt.Sprintf("host %s has %d GPUs", f.Info.Name, len(f.Info.GPUs))
+		return fmt.Sprintf("host %s has %d GPUs, %g CPUs and %s for tasks", f.Info.Name, len(f.Info.GPUs), float64(f.Info.CPUMilli)/1000, work.FormatMiB(f.Info.MemMiB))
 	case engine.HostChanged:
 		return because(fmt.Sprintf("host %d %s be used", f.Host, map[bool]string{true: "can", false: "cannot"}[f.Up]), f.Reason)
 	case engine.HostMoved:

@@ -97,7 +97,7 @@ var told = []struct {
 	{engine.ModelLearned{Model: gpu.Model{Key: "H100"}}, "a GPU model is known now: H100"},
 	{engine.HostJoined{Pool: "p", Host: gpu.HostInfo{Name: "h", GPUs: make([]gpu.GPUInfo, 2)}}, "host h with 2 GPUs joined pool p"},
 	{engine.HostSet{Host: 3, Why: "its owner says so"}, "host 3 is forgotten: its owner says so"},
-	{engine.HostSet{Host: 3, Info: gpu.HostInfo{Name: "h", GPUs: make([]gpu.GPUInfo, 2)}}, "host h has 2 GPUs"},
+	{engine.HostSet{Host: 3, Info: gpu.HostInfo{Name: "h", GPUs: make([]gpu.GPUInfo, 2), CPUMilli: 1500, MemMiB: 1024}}, "host h has 2 GPUs, 1.5 CPUs and 1GiB for tasks"},
 	{engine.HostChanged{Host: 3, Up: true}, "host 3 can be used"},
 	{engine.HostChanged{Host: 3, Reason: why}, "host 3 cannot be used: why"},
 	{engine.HostMoved{Host: 3, Pool: "p"}, "host 3 belongs to pool p"},

@@ -45,6 +45,9 @@ func move(f engine.Fact) string {
 		}
 		return text + "; its pool sees to its size"
 	case engine.Changed:
+		if f.Request != nil {
+			return "asks for " + f.Request.String() + " now, as " + f.By + " says"
+		}
 		if f.Pool != "" {
 			return "goes on in pool " + f.Pool + ", as its own is not in the settings any more"
 		}
