@@ -69,6 +69,7 @@ func (c *Cluster) SetHost(n int, info gpu.HostInfo, pool string, gpus []int) {
 		h.shape = h.in.shapeOf(c, h, true)
 		h.shape.all++
 	})
+	h.in.shapes = slices.DeleteFunc(h.in.shapes, func(s *shape) bool { return s.all+s.up == 0 })
 }
 
 // equip gives a host its CPU, memory and GPUs.

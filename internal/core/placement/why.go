@@ -235,6 +235,9 @@ func (c *Cluster) shapeList(pool string, onlyUsable bool) string {
 	if len(out) == 0 {
 		return "none"
 	}
+	if most := 8; len(out) > most { // where others use CPU too, hardly two hosts are alike
+		out = append(out[:most], fmt.Sprintf("and %d more kinds", len(out)-most))
+	}
 	return strings.Join(out, "; ")
 }
 
