@@ -47,6 +47,7 @@ Not measured: real nodes, images, and the time that programs take to end.`,
 	f.IntVar(&o.Nodes, "nodes", 1000, "simulated nodes of 8 GPUs")
 	f.IntVar(&o.Pods, "pods", 2000, "pods that each way places")
 	f.IntVar(&o.Waiting, "waiting", 0, "pods that wait in gpupool's line meanwhile")
+	f.BoolVar(&o.Exact, "exact-devices", false, "with DRA the pool chooses each GPU, not only its node")
 	withReport(c, &report)
 	return c
 }

@@ -40,6 +40,7 @@ type object = map[string]any
 const atOnce = 32
 
 func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err error) {
+	o.Exact = o.Exact && dra
 	c := &cluster{o: o}
 	if c.dir, err = os.MkdirTemp("", "gpupool-kubernetes-"); err != nil {
 		return nil, err
@@ -176,7 +177,8 @@ func (c *cluster) serve(ctx context.Context) error {
 	}
 	defer said.Close() // the server has it, too
 	settings := filepath.Join(c.dir, "gpupool.yaml")
-	if err := os.WriteFile(settings, []byte("queue: {min_runtime: 0s}\n"), 0o600); err != nil {
+	text := fmt.Appendf(nil, "queue: {min_runtime: 0s}\nkubernetes: {exact_devices: %t}\n", c.o.Exact)
+	if err := os.WriteFile(settings, text, 0o600); err != nil {
 		return err
 	}
 	c.server = exec.Command(c.o.Program, "serve", "--kubernetes", "--config", settings, "--data", data, "--listen", "127.0.0.1:0") //nolint:noctx // rest ends it

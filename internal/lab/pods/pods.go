@@ -22,6 +22,7 @@ type Options struct {
 	Nodes    int    // of 8 GPUs, 10 or more
 	Pods     int    // that each way places, a GPU for each
 	Waiting  int    // pods that wait in gpupool's line beside those that it places
+	Exact    bool   // with DRA the pool chooses each GPU, not only its node
 	Progress func(done, total int)
 }
 
@@ -73,6 +74,9 @@ func Measure(ctx context.Context, o Options) (*Result, error) {
 		fmt.Sprintf("the ways took turns, %d times each; rates are medians", rounds),
 		"dra: the GPUs are in ResourceSlices, and pods ask for nvidia.com/gpu as ever",
 	}}
+	if o.Exact {
+		r.Notes = append(r.Notes, "gpupool-dra: the pool chooses each GPU (kubernetes.exact_devices)")
+	}
 	for _, dra := range []bool{false, true} {
 		if err := r.measure(ctx, o, dra); err != nil {
 			return nil, err
