@@ -61,6 +61,8 @@ kubernetes:
   exact_devices: false
   # The machines have the same users and homes: tasks that name no image run in their own files, as who submitted them, as on one machine. Takes a server that is root. What is in image then only has to have sh and chroot; empty: busybox.
   shared_home: false
+  # Keys of taints that GPU nodes of the pool may have. Every pod that the pool places gets a toleration for them. Nodes with other taints than these, nvidia.com/gpu and gpupool.dev/managed are not used.
+  # tolerate: [sku]
   # Other clusters, whose idle GPUs jobs may use that wait here.
   # neighbours: [{name: south, kubeconfig: /etc/gpupool/south.kubeconfig, namespaces: [research]}]
 

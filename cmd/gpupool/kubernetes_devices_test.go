@@ -113,10 +113,57 @@ func TestKubernetesStaticDevices(t *testing.T) {
 	c.has("research", "next", "gpu-1-mig-1g10gb-19-5")
 }
 
+// TestKubernetesDevicesBeside: chosen devices beside a ResourceQuota, a template's config, an init
+// container and an autoscaler. A pod that runs outlives the change of the setting.
+func TestKubernetesDevicesBeside(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 0)
+	whole := map[int]string{}
+	c.draNode("one", whole, whole, whole, whole)
+	c.space("research")
+	c.bare("before", 1, nil)
+	c.has("research", "before", "gpu-0")
+	c.restartWith("kubernetes: {exact_devices: true, autoscale: 8}")
+	pool := c.up(c.ctx)
+	c.until("the gate makes claims", func() bool {
+		text, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/research/pods?dryRun=All", podAsking("try", "nvidia.com/gpu", ""))
+		return err == nil && strings.Contains(string(text), "held-by-gpupool")
+	})
+
+	c.create("resource.k8s.io/v1", "ResourceClaimTemplate", "research/shared", object{"spec": object{"spec": object{"devices": object{
+		"requests": []object{{"name": "main", "exactly": object{"deviceClassName": "gpu.nvidia.com"}}},
+		"config":   []object{{"opaque": object{"driver": "gpu.nvidia.com", "parameters": object{"sharing": "TimeSlicing"}}}},
+	}}}})
+	c.bare("configured", 0, claiming("resourceClaimTemplateName", "shared"))
+	c.has("research", "configured", "gpu-1")
+	if !slices.ContainsFunc(c.claims(), func(k resourcev1.ResourceClaim) bool { return strings.Contains(k.Status.String(), "FromClaim") }) {
+		t.Error("the driver is not told the config")
+	}
+	c.bare("prepares", 0, object{"initContainers": []object{{"name": "first", "image": "busybox", "resources": object{"limits": object{"nvidia.com/gpu": "1"}}}}})
+	c.goesTo("prepares", "one")
+
+	c.bare("large", 4, nil)
+	c.until("a node is asked for", func() bool { return len(c.pods("gpupool")) == 1 })
+	c.draNode("two", whole, whole, whole, whole)
+	c.goesTo("large", "two")
+
+	c.create("v1", "ResourceQuota", "research/gpus", object{"spec": object{"hard": object{"requests.nvidia.com/gpu": "7"}}})
+	c.says("resourcequotas/gpus", `"used":{"requests.nvidia.com/gpu":"7"}`)
+	c.bare("over", 1, nil)
+	c.says("events", "exceeded quota")
+	c.finish("research", "large")
+	c.says("pods/over", `"phase":"Running"`)
+	if x := c.task(pool, "Pod/before"); x.State != "running" || x.Epoch != 1 {
+		t.Errorf("the pod from before the change is %s in its attempt %d", x.State, x.Epoch)
+	}
+}
+
 // exactDevices starts the server anew with that setting.
-func (c *realCluster) exactDevices() {
+func (c *realCluster) exactDevices() { c.restartWith("kubernetes: {exact_devices: true}") }
+
+func (c *realCluster) restartWith(settings string) {
 	c.end(syscall.SIGKILL)
-	must(c.t, os.WriteFile(c.flags[2], []byte("queue: {min_runtime: 0s}\nkubernetes: {exact_devices: true}\n"), 0o600))
+	must(c.t, os.WriteFile(c.flags[2], []byte("queue: {min_runtime: 0s}\n"+settings), 0o600))
 	c.start()
 }
 

@@ -92,7 +92,7 @@ func openCluster(ctx context.Context, c config.Config, log *slog.Logger) (*kuber
 		return nil, err
 	}
 	k := c.Kubernetes
-	o := kubernetes.Options{Kubeconfig: k.Kubeconfig, Namespace: k.Namespace, Image: k.Image, NewGPUs: k.Autoscale, ExactDevices: k.ExactDevices, Installation: strings.ToLower(id[:min(len(id), 8)]), Log: log}
+	o := kubernetes.Options{Kubeconfig: k.Kubeconfig, Namespace: k.Namespace, Image: k.Image, NewGPUs: k.Autoscale, ExactDevices: k.ExactDevices, Tolerate: k.Tolerate, Installation: strings.ToLower(id[:min(len(id), 8)]), Log: log}
 	if k.SharedHome {
 		if o.Home, err = sharedHome(c); err != nil {
 			return nil, err

@@ -6,13 +6,14 @@ apiVersion: v1
 kind: ServiceAccount
 metadata: {name: gpupool, namespace: gpupool}
 ---
-# What it may do everywhere: see nodes and pods, lift its gate, evict, and say why a pod waits.
+# What it may do everywhere: see nodes, pods and volumes, lift its gate, evict, say why a pod waits.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: gpupool}
 rules:
 - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
 - {apiGroups: [""], resources: [pods], verbs: [get, list, watch, patch]}
+- {apiGroups: [""], resources: [persistentvolumes, persistentvolumeclaims], verbs: [list, watch]}
 - {apiGroups: [""], resources: [pods/eviction, events], verbs: [create]}
 - {apiGroups: [""], resources: [pods/status], verbs: [patch]} # of those that ran in another cluster, and to name claims
 - {apiGroups: [resource.k8s.io], resources: [resourceslices, resourceclaims], verbs: [list, watch]}

@@ -60,6 +60,12 @@ func (l line) Hold(ctx context.Context, id work.TaskID, on bool) error {
 	return err
 }
 
+// Amend implements site.Queue.
+func (l line) Amend(ctx context.Context, id work.TaskID, r work.Request) error {
+	_, err := l.h.Do(ctx, engine.Change{Task: id, Request: &r, By: adopter})
+	return err
+}
+
 // Cancel implements site.Queue.
 func (l line) Cancel(ctx context.Context, id work.TaskID) error {
 	_, err := l.h.Do(ctx, engine.Cancel{Task: id, By: adopter})
@@ -74,6 +80,7 @@ func (l line) Adopted() (out []site.Adopted) {
 				continue
 			}
 			a := site.Adopted{Task: t.ID, Name: t.Spec.Adopted, Members: t.Spec.Request.Count(), Waits: t.State == work.Queued, Held: t.Held, Idles: t.Use.Kind == elastic.Idle, Epoch: t.Epoch}
+			a.Request = t.Spec.Request
 			if x := t.Lease(); x != nil {
 				a.Idles = a.Idles || x.Reason.Code == work.Idle
 				for _, p := range x.Parts {

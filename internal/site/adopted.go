@@ -21,6 +21,8 @@ type Queue interface {
 	Submit(ctx context.Context, all []work.Spec) []Submitted
 	// Hold keeps a task back that waits, as it lacks programs, or lets it go on.
 	Hold(ctx context.Context, id work.TaskID, on bool) error
+	// Amend gives a task that waits another request. It keeps its place.
+	Amend(ctx context.Context, id work.TaskID, r work.Request) error
 	// Cancel ends a task whose programs nobody makes any more.
 	Cancel(ctx context.Context, id work.TaskID) error
 	// Adopted lists the tasks of others' programs that have not ended.
@@ -42,6 +44,7 @@ type Adopted struct {
 	Task    work.TaskID
 	Name    string // as work.Spec.Adopted
 	Members int
+	Request work.Request
 	Waits   bool // in line, or held
 	Held    bool
 	Idles   bool   // its GPUs are not used, or are taken back for that

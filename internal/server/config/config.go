@@ -79,6 +79,7 @@ type Kubernetes struct {
 	ExactDevices bool   `yaml:"exact_devices" default:"false" doc:"For clusters whose GPUs all come from NVIDIA's DRA driver: the pool chooses each whole GPU too, not only its node. Where the driver makes MIG instances on demand, the pool then packs them."`
 	SharedHome   bool   `yaml:"shared_home" default:"false" doc:"The machines have the same users and homes: tasks that name no image run in their own files, as who submitted them, as on one machine. Takes a server that is root. What is in image then only has to have sh and chroot; empty: busybox."`
 
+	Tolerate   []string    `yaml:"tolerate,omitempty" example:"[sku]" doc:"Keys of taints that GPU nodes of the pool may have. Every pod that the pool places gets a toleration for them. Nodes with other taints than these, nvidia.com/gpu and gpupool.dev/managed are not used."`
 	Neighbours []Neighbour `yaml:"neighbours,omitempty" example:"[{name: south, kubeconfig: /etc/gpupool/south.kubeconfig, namespaces: [research]}]" doc:"Other clusters, whose idle GPUs jobs may use that wait here."`
 }
 

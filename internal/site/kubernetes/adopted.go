@@ -12,7 +12,6 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/component-helpers/scheduling/corev1/nodeaffinity"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site"
@@ -42,6 +41,9 @@ func (c *Cluster) letGo(ctx context.Context, s runner.Spec) (*corev1.Pod, error)
 	if o := metav1.GetControllerOf(pod); o != nil && c.isAway(o.UID) {
 		return nil, errors.New("its job visits a neighbour")
 	}
+	if err := c.misfit(pod, s.Host); err != nil {
+		return nil, err
+	}
 	if claims(pod) {
 		if _, busy := c.handled.LoadOrStore(pod.UID, true); busy {
 			return nil, errors.New("its pod is giving back the devices of an earlier start")
@@ -51,11 +53,15 @@ func (c *Cluster) letGo(ctx context.Context, s runner.Spec) (*corev1.Pod, error)
 	if err := c.pin(ctx, pod, s); err != nil {
 		return nil, err
 	}
+	spec := map[string]any{"schedulingGates": []any{map[string]string{"$patch": "delete", "name": gate}}, "affinity": alsoOn(pod.Spec.Affinity, s.Host)}
+	if len(c.o.Tolerate) > 0 { // the gate has added the others
+		spec["tolerations"] = c.tolerating(pod.Spec.Tolerations)
+	}
 	patch, err := json.Marshal(map[string]any{
 		"metadata": map[string]any{"uid": pod.UID, "annotations": map[string]string{
 			annotationProgram: c.o.Installation + "/" + s.ID.String(), annotationNumbers: numbersOf(s.Devices), annotationAdopted: s.Adopted,
 		}},
-		"spec": map[string]any{"schedulingGates": []any{map[string]string{"$patch": "delete", "name": gate}}, "affinity": alsoOn(pod.Spec.Affinity, s.Host)},
+		"spec": spec,
 	})
 	if err != nil {
 		return nil, err
@@ -69,47 +75,6 @@ func (c *Cluster) letGo(ctx context.Context, s runner.Spec) (*corev1.Pod, error)
 	return &now, nil
 }
 
-// homes names the nodes that a pod may go to, as its manifest says: nil means every one with the GPUs that it asks for. By
-// their model GPUs are chosen elsewhere. It is false where the pool cannot place it: beside other pods or apart from them,
-// on nodes that are not there, or on one of very many.
-func (c *Cluster) homes(p *corev1.Pod) (names []string, ok bool) {
-	a := p.Spec.Affinity
-	asked, _ := asksOf(p).only()
-	if a == nil && len(p.Spec.NodeSelector)+len(p.Spec.TopologySpreadConstraints) == 0 && !claims(p) && profileOf(asked) == "" {
-		return nil, true
-	}
-	beside := a != nil && (a.PodAffinity != nil && len(a.PodAffinity.RequiredDuringSchedulingIgnoredDuringExecution) > 0 ||
-		a.PodAntiAffinity != nil && len(a.PodAntiAffinity.RequiredDuringSchedulingIgnoredDuringExecution) > 0)
-	spread := slices.ContainsFunc(p.Spec.TopologySpreadConstraints, func(x corev1.TopologySpreadConstraint) bool { return x.WhenUnsatisfiable == corev1.DoNotSchedule })
-	if beside || spread {
-		return nil, false
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	claimed := len(c.claimed[p.UID]) > 0
-	asks, product, all := nodeaffinity.GetRequiredNodeAffinity(p), p.Spec.NodeSelector[labelProduct], true
-	for name, n := range c.nodes { // order: they are sorted
-		if amount(n.Status.Capacity, asked) == 0 || product != "" && n.Labels[labelProduct] != product {
-			continue
-		}
-		// Only what is published can be claimed. Of that, only whole GPUs can be had by a limit too.
-		serves := claimed == (n.told != nil) || !claimed && asked == resourceGPU
-		if fits, err := asks.Match(n.Node); err == nil && fits && serves {
-			names = append(names, name)
-		} else {
-			all = false
-		}
-	}
-	if all {
-		return nil, true
-	}
-	slices.Sort(names)
-	return names, len(names) > 0 && len(names) <= work.MaxHosts
-}
-
-// particular is why a pod is let by that the pool cannot place.
-var particular = fmt.Sprintf("it asks to be beside other pods or apart from them, or for particular nodes of which there is none or more than %d", work.MaxHosts)
-
 // pass lets a pod by: the scheduler places it, and the pool sees whose GPUs they are.
 func (in *intake) pass(ctx context.Context, p *corev1.Pod, why string) {
 	if o := metav1.GetControllerOf(p); o != nil && in.isAway(o.UID) { // once it is back
@@ -120,6 +85,12 @@ func (in *intake) pass(ctx context.Context, p *corev1.Pod, why string) {
 		in.tell(p, why)
 	} else if code(err) != http.StatusNotFound {
 		in.o.Log.Warn("a pod cannot be let by yet", "pod", p.Namespace+"/"+p.Name, "err", err)
+	}
+}
+
+func (in *intake) passAll(ctx context.Context, pods []*corev1.Pod, as string) {
+	for _, p := range pods {
+		in.pass(ctx, p, "was left to the scheduler, as "+as)
 	}
 }
 
@@ -155,7 +126,7 @@ func (c *Cluster) replace(ctx context.Context, k *claim, i int) {
 	if m == nil || m.exit != nil || m.absent.IsZero() {
 		return
 	}
-	if n := c.nodes[m.spec.Host]; n == nil || closes(n.Node) != "" {
+	if n := c.nodes[m.spec.Host]; n == nil || c.closes(n.Node) != "" {
 		m.last = &runner.Exit{Down: true, Lost: "its node takes no pods any more", Ended: time.Now()}
 		c.endAbsent(id, m)
 		return

@@ -137,7 +137,7 @@ func TestUnreadOwner(t *testing.T) {
 	p.Spec.Containers = []corev1.Container{{Resources: corev1.ResourceRequirements{Limits: quantitiesOf(map[corev1.ResourceName]int64{resourceGPU: 1})}}}
 	o, err := c.ownerOf(t.Context(), p)
 	must(t, err)
-	if s, err := c.taskOf("", o, p); err != nil || !s.NoPreempt {
+	if s, _, err := c.taskOf("", o, p); err != nil || !s.NoPreempt {
 		t.Errorf("it is asked to leave: %+v, %v", s, err)
 	}
 }

@@ -3,16 +3,20 @@
 //
 // GPUs are given out as they are, whole or as the MIG instances that they are cut into, by their number on a node: the
 // scheduler counts them, and the device plugin says which ones a pod gets. With DRA the pool can say it (pin.go).
-// All pods of the cluster are watched, as any may have GPUs; a kilobyte is kept of each that has one, and next to
-// nothing of others. What is asked of the cluster grows with the pods that begin and end, never with those that run.
+// All pods and volumes of the cluster are watched, as any pod may have GPUs, CPU or memory; a few
+// kilobytes are kept of each. What is asked of the cluster grows with the pods that begin and end,
+// never with those that run. A node whose other pods change costs a fact in the journal, at most
+// one in 5 s. When nodes change, each waiting pod that chooses among them is compared with all.
 package kubernetes
 
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
+	"net/http"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -20,7 +24,6 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	resourcev1 "k8s.io/api/resource/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/fields"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/types"
@@ -34,13 +37,14 @@ import (
 
 // Options of a Cluster. Zero values mean the defaults.
 type Options struct {
-	Kubeconfig   string // default: as kubectl finds its cluster, or the pod's own
-	Namespace    string // of the pods that it makes; default: as kubectl has it, or the pod's own
-	Installation string // tells its pods from those of another gpupool in the cluster
-	Image        string // of tasks that name none; "" = they are refused, or run at home
-	Home         *Home  // nil: no program runs in its node's own files
-	NewGPUs      int    // that who waits may ask a cluster autoscaler for
-	ExactDevices bool   // with DRA the pool chooses whole GPUs too, and has MIG instances made on demand
+	Kubeconfig   string   // default: as kubectl finds its cluster, or the pod's own
+	Namespace    string   // of the pods that it makes; default: as kubectl has it, or the pod's own
+	Installation string   // tells its pods from those of another gpupool in the cluster
+	Image        string   // of tasks that name none; "" = they are refused, or run at home
+	Home         *Home    // nil: no program runs in its node's own files
+	NewGPUs      int      // that who waits may ask a cluster autoscaler for
+	ExactDevices bool     // with DRA the pool chooses whole GPUs too, and has MIG instances made on demand
+	Tolerate     []string // keys of taints that do not keep the pool off a node
 	Neighbours   []Neighbour
 	Log          *slog.Logger
 }
@@ -68,6 +72,10 @@ type Cluster struct {
 	allocated map[string]map[string]*allocation // and what claims have of them, by node and claim
 	over      []string                          // pods that are kept for their output, the oldest first
 	listed    bool                              // all pods that there were have been seen
+
+	residents   map[string]map[types.UID]resident // pods that take CPU or memory, by node
+	volumes     volumes
+	nodeChanges int // how often a node with GPUs came, or got other labels
 
 	exporters map[types.UID]*exporter // that tell how busy GPUs are, by their pods
 
@@ -100,7 +108,7 @@ func Open(ctx context.Context, o Options) (*Cluster, error) {
 	}
 	c := &Cluster{
 		o: o, api: a, nodes: map[string]*node{}, members: map[runner.ID]*member{}, parts: map[work.Owner]part{},
-		published: map[string]*published{}, allocated: map[string]map[string]*allocation{},
+		published: map[string]*published{}, allocated: map[string]map[string]*allocation{}, residents: map[string]map[types.UID]resident{},
 		holder: map[string]work.Owner{}, others: map[string]map[string]asks{}, waits: map[types.UID]*corev1.Pod{}, claimed: map[types.UID]asks{}, known: map[types.UID]bool{}, there: map[types.UID]bool{},
 		came: make(chan struct{}), claims: map[work.TaskID]*claim{}, away: map[types.UID]*visit{}, objects: map[string]*object{}, resources: map[string]string{}, exporters: map[types.UID]*exporter{},
 	}
@@ -136,18 +144,23 @@ func (c *Cluster) Look(ctx context.Context) error {
 	first, done := context.WithTimeout(ctx, firstLook)
 	defer done()
 	pods := func(p *corev1.Pod, gone bool) {
+		c.seeLoad(p, gone)
 		c.see(p, gone)
 		c.seeExporter(p, gone)
 	}
-	dra := c.allocates(first, "resourceslices") && c.allocates(first, "resourceclaims") // both, or devices would be given twice
-	// Nodes are read with what is published of them, and claims with the pods that they are for.
-	for _, w := range []watched{
-		watch(c, a.dra, "resourceslices", &resourcev1.ResourceSlice{}, c.seeSlice), watch(c, a.RESTClient, "nodes", &corev1.Node{}, c.seeNode),
-		watch(c, a.RESTClient, "pods", &corev1.Pod{}, pods), watch(c, a.dra, "resourceclaims", &resourcev1.ResourceClaim{}, c.seeClaim),
-	} {
-		if w.from == a.dra && !dra {
-			continue
-		}
+	all := []watched{watch(c, a.RESTClient, "nodes", &corev1.Node{}, c.seeNode), watch(c, a.RESTClient, "pods", &corev1.Pod{}, pods)}
+	if c.shows(first, a.dra, "resourceslices") && c.shows(first, a.dra, "resourceclaims") { // both, or devices would be given twice
+		// Nodes are read with what is published of them, and claims with the pods that they are for.
+		all = slices.Insert(all, 0, watch(c, a.dra, "resourceslices", &resourcev1.ResourceSlice{}, c.seeSlice))
+		all = append(all, watch(c, a.dra, "resourceclaims", &resourcev1.ResourceClaim{}, c.seeClaim))
+	}
+	if c.shows(first, a.RESTClient, "persistentvolumes") && c.shows(first, a.RESTClient, "persistentvolumeclaims") {
+		c.volumes = newVolumes()
+		all = append(all,
+			watch(c, a.RESTClient, "persistentvolumes", &corev1.PersistentVolume{}, c.volumes.seeVolume),
+			watch(c, a.RESTClient, "persistentvolumeclaims", &corev1.PersistentVolumeClaim{}, c.volumes.seeClaim))
+	}
+	for _, w := range all {
 		c.wait.Go(func() { w.RunWithContext(c.life) })
 		if !cache.WaitForCacheSync(first.Done(), w.HasSynced) {
 			return fmt.Errorf("the %s of the cluster could not be listed", w.resource)
@@ -157,6 +170,32 @@ func (c *Cluster) Look(ctx context.Context) error {
 	defer c.mu.Unlock()
 	c.listed = true
 	return nil
+}
+
+// shows reports whether a cluster has a kind, and whether the server may see it: its rights may be
+// those of an older version. A call that fails for another reason says neither.
+func (c *Cluster) shows(ctx context.Context, from *rest.RESTClient, resource string) bool {
+	list := func(of *rest.RESTClient, what string) error {
+		return of.Get().Resource(what).Param("limit", "1").Do(ctx).Error()
+	}
+	var not error
+	persist(ctx, func() error { //nolint:errcheck // then it is listed until that works
+		err := list(from, resource)
+		if code(err) == http.StatusForbidden {
+			if list(c.api.RESTClient, "nodes") != nil {
+				return errors.New("the apiserver has just begun, and knows no rights yet")
+			}
+			err = list(from, resource)
+		}
+		if code(err) == http.StatusForbidden || code(err) == http.StatusNotFound {
+			not, err = err, nil
+		}
+		return err
+	})
+	if not != nil {
+		c.o.Log.Warn("pods are placed without a look at this kind: apply rights.yaml", "kind", resource, "err", not)
+	}
+	return not == nil
 }
 
 // Where is the address of the cluster.
@@ -173,7 +212,6 @@ func (c *Cluster) Close() error {
 type watched struct {
 	cache.Controller
 
-	from     *rest.RESTClient
 	resource string
 }
 
@@ -193,7 +231,7 @@ func watch[T runtime.Object](c *Cluster, from *rest.RESTClient, resource string,
 			AddFunc: func(x any) { tell(x, false) }, UpdateFunc: func(_, x any) { tell(x, false) }, DeleteFunc: func(x any) { tell(x, true) },
 		},
 	})
-	return watched{w, from, resource}
+	return watched{w, resource}
 }
 
 // slim drops what is never looked at, before it is kept.
@@ -206,14 +244,24 @@ func slim(x any) (any, error) {
 			return exporterOf(x), nil
 		}
 		if asksOf(x) == nil && !gated(x) && x.Annotations[annotationProgram] == "" {
-			return &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: x.Namespace, Name: x.Name, UID: x.UID, ResourceVersion: x.ResourceVersion}}, nil
+			return outline(x), nil
 		}
-		x.ManagedFields, x.Spec.Volumes = nil, nil
+		var kept []corev1.Volume
+		for _, v := range x.Spec.Volumes {
+			if v.PersistentVolumeClaim != nil {
+				kept = append(kept, v)
+			}
+		}
+		x.ManagedFields, x.Spec.Volumes = nil, kept
 		for _, all := range [][]corev1.Container{x.Spec.InitContainers, x.Spec.Containers} {
 			for i, k := range all {
 				all[i] = corev1.Container{Name: k.Name, Image: k.Image, Resources: k.Resources, RestartPolicy: k.RestartPolicy, Stdin: k.Stdin, TTY: k.TTY}
 			}
 		}
+	case *corev1.PersistentVolume:
+		x.ManagedFields, x.Annotations, x.Spec = nil, nil, corev1.PersistentVolumeSpec{NodeAffinity: x.Spec.NodeAffinity}
+	case *corev1.PersistentVolumeClaim:
+		x.ManagedFields, x.Status = nil, corev1.PersistentVolumeClaimStatus{}
 	case *resourcev1.ResourceSlice:
 		x.ManagedFields = nil
 		if x.Spec.Driver != classGPU {

@@ -2,16 +2,13 @@ package kubernetes
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"net/http"
 	"regexp"
 	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	resourcev1 "k8s.io/api/resource/v1"
-	"k8s.io/client-go/rest"
 )
 
 // Dynamic resource allocation: where NVIDIA's DRA driver is in the place of the device plugin, nodes offer no nvidia.com/gpu.
@@ -23,32 +20,6 @@ const (
 	classGPU = "gpu.nvidia.com" // NVIDIA's DRA driver, and its DeviceClass of whole GPUs
 	classMIG = "mig.nvidia.com"
 )
-
-// allocates reports whether a cluster tells of dynamic resource allocation, as all but old ones do, and whether the server may
-// see it. A call that fails for another reason says neither.
-func (c *Cluster) allocates(ctx context.Context, resource string) bool {
-	list := func(of *rest.RESTClient, what string) error {
-		return of.Get().Resource(what).Param("limit", "1").Do(ctx).Error()
-	}
-	var not error
-	persist(ctx, func() error { //nolint:errcheck // then it is listed until that works
-		err := list(c.api.dra, resource)
-		if code(err) == http.StatusForbidden {
-			if list(c.api.RESTClient, "nodes") != nil {
-				return errors.New("the apiserver has just begun, and knows no rights yet")
-			}
-			err = list(c.api.dra, resource)
-		}
-		if code(err) == http.StatusForbidden || code(err) == http.StatusNotFound {
-			not, err = err, nil
-		}
-		return err
-	})
-	if not != nil {
-		c.o.Log.Warn("GPUs of NVIDIA's DRA driver are not seen", "err", not)
-	}
-	return not == nil
-}
 
 // allocation is devices that a claim has, and the pods that it has them for.
 type allocation struct {

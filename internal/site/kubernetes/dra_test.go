@@ -119,7 +119,7 @@ func TestAllocates(t *testing.T) {
 			x.says = x.says[1:]
 		})}
 		c.o.Log = slog.New(slog.DiscardHandler)
-		if got := c.allocates(t.Context(), "resourceslices"); got != x.want || len(x.says) > 0 {
+		if got := c.shows(t.Context(), c.api.dra, "resourceslices"); got != x.want || len(x.says) > 0 {
 			t.Errorf("%t, and %v was never heard", got, x.says)
 		}
 	}

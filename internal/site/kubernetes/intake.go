@@ -26,6 +26,8 @@ type claim struct {
 	told time.Time   // when it was said last what it waits for
 	rest *owner      // the job that was suspended so that it gives way
 
+	basis basis // of its request
+
 	next  time.Time     // when a neighbour may be asked for room for it
 	pause time.Duration // until it is asked again
 }
@@ -85,6 +87,7 @@ func (c *Cluster) Recover(all []site.Adopted) {
 		c.claims[a.Task] = k
 		for i, p := range a.Parts {
 			s := runner.Spec{ID: runner.ID{Task: uint64(a.Task), Epoch: a.Epoch, Member: i}, Host: p.Host, Devices: p.GPUs, Adopted: a.Name}
+			s.CPUMilli, s.MemoryMiB = a.Request.CPUMilli, a.Request.MemMiB
 			c.give(work.Owner{Task: a.Task, Epoch: a.Epoch, Member: i}, part{p.Host, p.GPUs})
 			if m := c.members[s.ID]; m != nil && m.pod != nil {
 				k.pods[i], m.spec = m.pod.UID, s
@@ -204,6 +207,9 @@ func (in *intake) group(name string) *group {
 	return in.groups[name]
 }
 
+// labelOfSet is on the pods of a StatefulSet, which has volumes for each.
+const labelOfSet = "statefulset.kubernetes.io/pod-name"
+
 // take finds out with which others a pod belongs. One whose owner cannot be read is looked at again.
 func (in *intake) take(ctx context.Context, p *corev1.Pod) string {
 	if in.of[p.UID] != "" {
@@ -221,9 +227,17 @@ func (in *intake) take(ctx context.Context, p *corev1.Pod) string {
 		in.pass(ctx, p, "was left to the scheduler, as "+not)
 		return ""
 	}
+	if why := in.hindered(p); why != "" { // tidy looks again
+		in.tell(p, "is not in line yet, as "+why)
+		return ""
+	}
 	o, err := in.ownerOf(ctx, p)
 	if err != nil {
 		in.o.Log.Warn("a pod waits at the gate and cannot be put in line yet", "pod", p.Namespace+"/"+p.Name, "err", err)
+		return ""
+	}
+	if o.gang > 1 && p.Labels[labelOfSet] != "" && in.basisOf(p).volumes != "" {
+		in.pass(ctx, p, "was left to the scheduler, as the pods of its gang may each have volumes on another node")
 		return ""
 	}
 	name := o.key(keyOf(p))
@@ -243,12 +257,17 @@ func (in *intake) settle(ctx context.Context, names []string) {
 		}
 		for g.gang > 0 && len(g.free) >= g.gang {
 			pods := g.free[:g.gang]
-			s, err := in.taskOf(name, g.owner, pods[0])
+			b := in.basisOf(pods[0])
+			s, not, err := in.taskOf(name, g.owner, pods...)
+			if not != "" { // nodes or volumes have changed since they came
+				in.passAll(ctx, pods, not)
+				break
+			}
 			if err != nil {
 				in.refuse(pods, err)
 				break
 			}
-			k := &claim{Adopted: site.Adopted{Name: name, Members: g.gang, Waits: true}}
+			k := &claim{Adopted: site.Adopted{Name: name, Members: g.gang, Request: s.Request, Waits: true}, basis: b}
 			for _, p := range pods {
 				k.pods = append(k.pods, p.UID)
 			}
@@ -321,6 +340,7 @@ func (in *intake) complete(ctx context.Context, g *group) {
 		return
 	}
 	for _, k := range whole {
+		in.refit(ctx, g, k)
 		if in.q.Hold(ctx, k.Task, false) == nil || !k.Waits {
 			k.lack, k.held = time.Time{}, false
 		}

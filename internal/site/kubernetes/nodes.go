@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -56,7 +57,10 @@ func (c *Cluster) Observe(context.Context) (driver.Inventory, error) {
 			inv.Away = append(inv.Away, name)
 			continue
 		}
-		inv.Hosts = append(inv.Hosts, n.host)
+		h := n.host
+		_, has := c.spare(n)
+		h.CPUMilli, h.MemMiB = has.cpuMilli, has.bytes/mib
+		inv.Hosts = append(inv.Hosts, h)
 		for _, key := range sortedKeys(n.models) {
 			if !slices.ContainsFunc(inv.Models, func(m gpu.Model) bool { return m.Key == key }) {
 				inv.Models = append(inv.Models, n.models[key])
@@ -72,7 +76,8 @@ func (c *Cluster) Observe(context.Context) (driver.Inventory, error) {
 
 // seeNode takes a node in as it is now. The caller holds the lock.
 func (c *Cluster) seeNode(n *corev1.Node, gone bool) {
-	if old := c.nodes[n.Name]; old != nil && old.cut {
+	old := c.nodes[n.Name]
+	if old != nil && old.cut {
 		c.cut--
 	}
 	if delete(c.nodes, n.Name); !gone {
@@ -83,15 +88,15 @@ func (c *Cluster) seeNode(n *corev1.Node, gone bool) {
 		if c.nodes[n.Name] = x; x.cut {
 			c.cut++
 		}
+		if len(x.host.GPUs) > 0 && (old == nil || len(old.host.GPUs) == 0 || !maps.Equal(old.Labels, x.Labels)) {
+			c.nodeChanges++
+		}
 	}
 }
 
 // nodeOf describes a node. It has the GPUs that its machine has, also those that are not allocatable now.
 func nodeOf(n *corev1.Node) *node {
-	h := gpu.HostInfo{
-		Name: n.Name, CPUMilli: n.Status.Allocatable.Cpu().MilliValue(), MemMiB: n.Status.Allocatable.Memory().Value() >> 20,
-		Labels: map[string]string{},
-	}
+	h := gpu.HostInfo{Name: n.Name, Labels: map[string]string{}}
 	for key, as := range map[string]string{corev1.LabelTopologyZone: "zone", "rack": "rack", "topology.kubernetes.io/rack": "rack"} { // order: one of them is set
 		if v := n.Labels[key]; v != "" {
 			h.Labels[as] = v
@@ -121,7 +126,7 @@ func ready(n *corev1.Node) bool {
 // verdicts are on GPUs that the pool cannot have: all of a node where no pods may go, else as many as pods of others have
 // or the device plugin takes out. Those are no particular ones, so they are some that the pool does not use.
 func (c *Cluster) verdicts(n *node) (out []driver.Verdict) {
-	closed := closes(n.Node)
+	closed := c.closes(n.Node)
 	lacks, why := c.lacks(n)
 	cards := c.closedCards(n)
 	for _, g := range slices.Backward(n.host.GPUs) {
@@ -174,24 +179,29 @@ func (c *Cluster) lacks(n *node) (lacks asks, why string) {
 }
 
 // closes says why no pods of the pool may go to a node; "" = they may.
-func closes(n *corev1.Node) string {
+func (c *Cluster) closes(n *corev1.Node) string {
 	if n.Spec.Unschedulable {
 		return "the node is cordoned (kubectl uncordon " + n.Name + ")"
 	}
 	for _, t := range n.Spec.Taints {
-		if t.Effect != corev1.TaintEffectPreferNoSchedule && !slices.ContainsFunc(tolerations(), func(x corev1.Toleration) bool { return x.Key == t.Key }) {
-			return "the node has the taint " + t.ToString()
+		if t.Effect != corev1.TaintEffectPreferNoSchedule && !slices.ContainsFunc(c.tolerating(nil), func(x corev1.Toleration) bool { return x.Key == t.Key }) {
+			if strings.HasPrefix(t.Key, "node.kubernetes.io/") { // it tells of trouble
+				return "the node has the taint " + t.ToString()
+			}
+			return "the node has the taint " + t.ToString() + ", which is not in the setting kubernetes.tolerate"
 		}
 	}
 	return ""
 }
 
-// tolerations are for the taints that keep pods without GPUs, and those that the pool does not know, off its nodes.
-func tolerations() []corev1.Toleration {
-	return []corev1.Toleration{
-		{Key: string(resourceGPU), Operator: corev1.TolerationOpExists},
-		{Key: labelManaged, Operator: corev1.TolerationOpExists},
+// tolerating adds tolerations for the taints that keep other pods off the pool's nodes.
+func (c *Cluster) tolerating(has []corev1.Toleration) []corev1.Toleration {
+	for _, key := range append([]string{string(resourceGPU), labelManaged}, c.o.Tolerate...) {
+		if t := (corev1.Toleration{Key: key, Operator: corev1.TolerationOpExists}); key != "" && !slices.Contains(has, t) {
+			has = append(slices.Clip(has), t)
+		}
 	}
+	return has
 }
 
 // part is what the pool has given to one owner.

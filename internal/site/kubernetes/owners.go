@@ -40,6 +40,9 @@ func ownerBy(key string) owner {
 	return owner{uid: types.UID(uid), path: path}
 }
 
+// remakes reports whether a pod that is evicted is known to be made again.
+func (o owner) remakes() bool { return o.path != "" && !o.unread }
+
 // slow reports whether its pods are made by Jobs, which wait between two tries.
 func (o owner) slow() bool {
 	return strings.Contains(o.path, "jobs/") || strings.Contains(o.path, "jobsets/")
@@ -207,11 +210,12 @@ const (
 // longestGrace is what a pod may take to end, for the pool.
 const longestGrace = 10 * time.Minute
 
-// taskOf is the task that pods of an owner are, the first of which is given.
-func (c *Cluster) taskOf(name string, o owner, p *corev1.Pod) (work.Spec, error) {
-	r, _, err := c.requestOf(p)
-	if err != nil {
-		return work.Spec{}, err
+// taskOf is the task that pods of an owner are. If the pool cannot place them, it says why not.
+func (c *Cluster) taskOf(name string, o owner, pods ...*corev1.Pod) (_ work.Spec, not string, err error) {
+	p := pods[0]
+	r, not, err := c.requestOf(p)
+	if not != "" || err != nil {
+		return work.Spec{}, not, err
 	}
 	s := work.Spec{
 		Name: o.name, Command: []string{o.name}, Adopted: name, Tenant: p.Namespace, Pool: p.Annotations[annotationPool],
@@ -221,16 +225,15 @@ func (c *Cluster) taskOf(name string, o owner, p *corev1.Pod) (work.Spec, error)
 		s.Class = work.Interactive
 	}
 	s.OnIdle = work.IdleAction(p.Annotations[annotationOnIdle])
-	s.Request.Members = o.gang
-	s.NoPreempt = o.path == "" || o.unread || p.Annotations[annotationYields] == "false" // who is not made again would be gone for good
-	for _, k := range p.Spec.Containers {
-		s.Request.CPUMilli += k.Resources.Requests.Cpu().MilliValue()
-		s.Request.MemMiB += k.Resources.Requests.Memory().Value() >> 20
-		s.Image = cmp.Or(s.Image, k.Image)
+	s.Request.Members, s.Image = len(pods), p.Spec.Containers[0].Image
+	s.NoPreempt = !o.remakes() || p.Annotations[annotationYields] == "false"
+	for _, p := range pods { // any of them may get any of the places
+		l := loadOf(p)
+		s.Request.CPUMilli, s.Request.MemMiB = max(s.Request.CPUMilli, l.cpuMilli), max(s.Request.MemMiB, (l.bytes+mib-1)/mib)
 	}
 	if seconds := p.Spec.TerminationGracePeriodSeconds; seconds != nil {
 		s.Grace = min(time.Duration(*seconds)*time.Second, longestGrace)
 	}
 	s.Priority, err = work.ParsePriority(p.Annotations[annotationPriority])
-	return s, err
+	return s, "", err
 }

@@ -50,7 +50,7 @@ func (c *Cluster) podFor(s runner.Spec) *corev1.Pod {
 			Annotations: map[string]string{annotationProgram: c.o.Installation + "/" + s.ID.String(), annotationNumbers: numbersOf(s.Devices), "gpupool.dev/tenant": s.Tenant, "gpupool.dev/name": s.Name},
 		},
 		Spec: corev1.PodSpec{
-			Containers: []corev1.Container{k}, RestartPolicy: corev1.RestartPolicyNever, Affinity: onNode(s.Host), Tolerations: tolerations(),
+			Containers: []corev1.Container{k}, RestartPolicy: corev1.RestartPolicyNever, Affinity: onNode(s.Host), Tolerations: c.tolerating(nil),
 			AutomountServiceAccountToken: &no, EnableServiceLinks: &no,
 		},
 	}

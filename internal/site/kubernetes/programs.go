@@ -118,8 +118,13 @@ func (c *Cluster) bound(ctx context.Context, s runner.Spec, pod *corev1.Pod) err
 		m.unseen = 1
 	}
 	c.mu.Unlock()
+	if s.Adopted != "" { // at once: the engine would give up on it, and have it evicted
+		if o, err := c.ownerOf(ctx, pod); err == nil && !o.remakes() {
+			return nil
+		}
+	}
 	m, err := c.await(ctx, s.ID, func(m *member) bool { return m.exit != nil || m.pod != nil && m.pod.Spec.NodeName != "" })
-	if err == nil || s.Adopted != "" && metav1.GetControllerOf(pod) == nil {
+	if err == nil {
 		return nil
 	}
 	c.mu.Lock()
@@ -248,7 +253,7 @@ func (c *Cluster) statusOf(id runner.ID, m *member) runner.Status {
 	if m == nil {
 		return runner.Status{ID: id, State: runner.Exited, Exit: &runner.Exit{Lost: "the cluster has no pod of it"}}
 	}
-	st := runner.Status{ID: id, State: m.state(), Exit: m.exit}
+	st := runner.Status{ID: id, State: m.state(), Exit: m.exit, Waits: m.why()}
 	if m.pod != nil && m.pod.Status.StartTime != nil {
 		st.Started = m.pod.Status.StartTime.Time
 	}

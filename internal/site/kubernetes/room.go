@@ -116,6 +116,7 @@ func (c *Cluster) roomFor(p *corev1.Pod) *corev1.Pod {
 	if a := p.Spec.Affinity; a != nil && a.NodeAffinity != nil && a.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution != nil {
 		where = a.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution.DeepCopy()
 	}
+	c.volumes.narrow(where, p)
 	for i := range where.NodeSelectorTerms {
 		t := &where.NodeSelectorTerms[i]
 		t.MatchExpressions = append(t.MatchExpressions, corev1.NodeSelectorRequirement{Key: corev1.LabelHostname, Operator: corev1.NodeSelectorOpNotIn, Values: old})
@@ -124,7 +125,7 @@ func (c *Cluster) roomFor(p *corev1.Pod) *corev1.Pod {
 	room := &corev1.Pod{
 		ObjectMeta: metav1.ObjectMeta{Name: roomName + string(p.UID), Namespace: c.o.Namespace, Labels: map[string]string{labelRoom: c.o.Installation}},
 		Spec: corev1.PodSpec{
-			NodeSelector: p.Spec.NodeSelector, Tolerations: p.Spec.Tolerations, TerminationGracePeriodSeconds: &atOnce, AutomountServiceAccountToken: &no, PriorityClassName: roomClass,
+			NodeSelector: p.Spec.NodeSelector, Tolerations: c.tolerating(p.Spec.Tolerations), TerminationGracePeriodSeconds: &atOnce, AutomountServiceAccountToken: &no, PriorityClassName: roomClass,
 			Affinity: &corev1.Affinity{NodeAffinity: &corev1.NodeAffinity{RequiredDuringSchedulingIgnoredDuringExecution: where}},
 		},
 	}

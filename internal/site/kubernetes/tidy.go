@@ -138,6 +138,7 @@ func (in *intake) match(ctx context.Context, groups []string) {
 			}
 			if k.Adopted = a; a.Waits {
 				in.gather(ctx, g, k)
+				in.refit(ctx, g, k)
 			} else {
 				in.keepPlaces(ctx, g, k)
 			}

@@ -62,13 +62,12 @@ func exports(p *corev1.Pod) bool {
 
 // exporterOf is what is kept of the pod of an exporter.
 func exporterOf(p *corev1.Pod) *corev1.Pod {
-	out := corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: p.Namespace, Name: p.Name, UID: p.UID, ResourceVersion: p.ResourceVersion, OwnerReferences: p.OwnerReferences}}
-	out.Spec.Volumes = p.Spec.Volumes
-	out.Spec.NodeName, out.Status.Phase, out.Status.PodIP = p.Spec.NodeName, p.Status.Phase, p.Status.PodIP
+	out := outline(p)
+	out.OwnerReferences, out.Spec.Volumes, out.Status.PodIP = p.OwnerReferences, p.Spec.Volumes, p.Status.PodIP
 	for _, k := range p.Spec.Containers {
 		out.Spec.Containers = append(out.Spec.Containers, corev1.Container{Image: k.Image, Ports: k.Ports})
 	}
-	return &out
+	return out
 }
 
 // whereOf is the address of an exporter's numbers.

@@ -7,6 +7,7 @@
 package local
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -145,7 +146,7 @@ func (w *watch) begins(x work.Want) {
 			break
 		}
 		if time.Since(told) >= often {
-			w.to.Progress(x, "its container is being made; an image may have to be fetched first")
+			w.to.Progress(x, cmp.Or(st.Waits, "its container is being made; an image may have to be fetched first"))
 			told = time.Now()
 		}
 		select {

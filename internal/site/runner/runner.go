@@ -107,7 +107,8 @@ type Status struct {
 	State   State
 	PID     int // of the program, while it runs; 0 = not known
 	Started time.Time
-	Exit    *Exit // when State is Exited
+	Exit    *Exit  // when State is Exited
+	Waits   string // for what, when State is Starting; "" = not known
 }
 
 // Runner starts members and tells how they end. Every implementation passes

@@ -20,7 +20,7 @@ import (
 // plurals are how the kinds that are applied here are called in paths.
 var plurals = map[string]string{
 	"MutatingAdmissionPolicy": "mutatingadmissionpolicies", "ValidatingAdmissionPolicy": "validatingadmissionpolicies",
-	"DeviceClass": "deviceclasses", "PriorityClass": "priorityclasses",
+	"DeviceClass": "deviceclasses", "PriorityClass": "priorityclasses", "StorageClass": "storageclasses",
 }
 
 // Call asks the apiserver something as an admin does, in JSON. The body may be nil. While the apiserver or its etcd is

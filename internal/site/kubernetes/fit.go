@@ -1,0 +1,144 @@
+package kubernetes
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/component-helpers/scheduling/corev1/nodeaffinity"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// A pod that was sent to a node can never go to another. So the pool asks what the scheduler will
+// ask: before the pod gets in line, while it waits, and once more before it is let go.
+
+// hindered says what keeps a pod from every node; "" = nothing. It would hold its GPUs in vain.
+func (c *Cluster) hindered(p *corev1.Pod) string {
+	for _, g := range p.Spec.SchedulingGates {
+		if g.Name != gate {
+			return "it has the scheduling gate " + g.Name
+		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	_, lacks := c.volumes.of(p)
+	return lacks
+}
+
+// homes names the nodes that a pod may go to, by its manifest and its volumes: nil means every one
+// with the GPUs that it asks for. By their model GPUs are chosen elsewhere. It is false where the
+// pool cannot place it: beside other pods or apart from them, on no node, or on one of very many.
+func (c *Cluster) homes(p *corev1.Pod) (names []string, ok bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	a := p.Spec.Affinity
+	tied, _ := c.volumes.of(p)
+	asked, _ := asksOf(p).only()
+	if a == nil && len(p.Spec.NodeSelector)+len(p.Spec.TopologySpreadConstraints)+len(tied) == 0 && !claims(p) && profileOf(asked) == "" {
+		return nil, true
+	}
+	beside := a != nil && (a.PodAffinity != nil && len(a.PodAffinity.RequiredDuringSchedulingIgnoredDuringExecution) > 0 ||
+		a.PodAntiAffinity != nil && len(a.PodAntiAffinity.RequiredDuringSchedulingIgnoredDuringExecution) > 0)
+	spread := slices.ContainsFunc(p.Spec.TopologySpreadConstraints, func(x corev1.TopologySpreadConstraint) bool { return x.WhenUnsatisfiable == corev1.DoNotSchedule })
+	if beside || spread {
+		return nil, false
+	}
+	claimed := len(c.claimed[p.UID]) > 0
+	asks, product, all := nodeaffinity.GetRequiredNodeAffinity(p), p.Spec.NodeSelector[labelProduct], true
+	for name, n := range c.nodes { // order: they are sorted
+		if amount(n.Status.Capacity, asked) == 0 || product != "" && n.Labels[labelProduct] != product {
+			continue
+		}
+		// Only what is published can be claimed. Of that, only whole GPUs can be had by a limit too.
+		serves := claimed == (n.told != nil) || !claimed && asked == resourceGPU
+		if fits, err := asks.Match(n.Node); err == nil && fits && serves && c.volumes.reached(tied, n.Node) {
+			names = append(names, name)
+		} else {
+			all = false
+		}
+	}
+	if all {
+		return nil, true
+	}
+	slices.Sort(names)
+	return names, len(names) > 0 && len(names) <= work.MaxHosts
+}
+
+// particular is why a pod is let by that the pool cannot place.
+var particular = fmt.Sprintf("it asks to be beside other pods or apart from them, or for particular nodes of which there is none or more than %d", work.MaxHosts)
+
+// basis is what a task's request was made from.
+type basis struct {
+	pod     types.UID
+	volumes string // that tie it to nodes
+	nodes   int    // Cluster.nodeChanges, if it chooses among them
+}
+
+func (c *Cluster) basisOf(p *corev1.Pod) basis {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	tied, _ := c.volumes.of(p)
+	b := basis{pod: p.UID, volumes: strings.Join(tied, " ")}
+	if p.Spec.Affinity != nil || len(p.Spec.NodeSelector)+len(tied) > 0 {
+		b.nodes = c.nodeChanges
+	}
+	return b
+}
+
+// refit keeps the request of a waiting task true: it may have got other pods, their volumes may
+// have been bound, and nodes may have come. It keeps its place in line.
+func (in *intake) refit(ctx context.Context, g *group, k *claim) {
+	pods := make([]*corev1.Pod, len(k.pods))
+	in.mu.Lock()
+	for i, uid := range k.pods {
+		pods[i] = in.waits[uid]
+	}
+	in.mu.Unlock()
+	if slices.Contains(pods, nil) {
+		return
+	}
+	b := in.basisOf(pods[0])
+	if b == k.basis {
+		return
+	}
+	s, not, err := in.taskOf(k.Name, g.owner, pods...)
+	switch {
+	case not != "": // a node that is missing may be back soon, but too many stay too many
+		if names, _ := in.homes(pods[0]); len(names) > work.MaxHosts {
+			in.passAll(ctx, pods, not)
+			return
+		}
+	case err == nil && !reflect.DeepEqual(s.Request, k.Request):
+		if in.q.Amend(ctx, k.Task, s.Request) != nil { // it has just begun
+			return
+		}
+		k.Request = s.Request
+	}
+	k.basis = b
+}
+
+// misfit says why the scheduler would not take a pod on a node. The pool's picture of nodes is
+// some seconds old.
+func (c *Cluster) misfit(p *corev1.Pod, node string) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	n := c.nodes[node]
+	if n == nil {
+		return errors.New("there is no node " + node)
+	}
+	tied, _ := c.volumes.of(p)
+	if wanted, _ := nodeaffinity.GetRequiredNodeAffinity(p).Match(n.Node); !wanted || !c.volumes.reached(tied, n.Node) {
+		return fmt.Errorf("pod %s or its volumes cannot be on node %s", p.Name, node)
+	}
+	needs := loadOf(p)
+	if free, _ := c.spare(n); needs.cpuMilli > free.cpuMilli || needs.bytes > free.bytes {
+		return fmt.Errorf("other pods have the CPU or memory that pod %s needs on node %s", p.Name, node)
+	}
+	return nil
+}

@@ -1,0 +1,93 @@
+package kubernetes
+
+import (
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/component-helpers/scheduling/corev1/nodeaffinity"
+)
+
+// volumes knows from which nodes a pod can reach its data: a local disk is on one, and a cloud's
+// disk in one zone. The maps are nil if the server may not see volumes.
+type volumes struct {
+	claims map[string]volumeClaim // by namespace and name
+	reach  map[string]*reach      // by the volume's name; nil = from anywhere
+}
+
+func newVolumes() volumes {
+	return volumes{map[string]volumeClaim{}, map[string]*reach{}}
+}
+
+// reach is the nodes that can use a volume.
+type reach struct {
+	*nodeaffinity.LazyErrorNodeSelector
+	terms []corev1.NodeSelectorTerm
+}
+
+type volumeClaim struct {
+	volume string // "" = it is not bound yet
+	forPod bool   // then: it will be bound where its first pod goes
+}
+
+// annotationProvisioner is set once the cluster has ordered a volume for a claim.
+const annotationProvisioner = "volume.kubernetes.io/storage-provisioner"
+
+func (v *volumes) seeClaim(k *corev1.PersistentVolumeClaim, gone bool) {
+	name, class := k.Namespace+"/"+k.Name, k.Spec.StorageClassName
+	if delete(v.claims, name); !gone && k.DeletionTimestamp == nil {
+		forPod := class != nil && *class != "" && k.Annotations[annotationProvisioner] == ""
+		v.claims[name] = volumeClaim{k.Spec.VolumeName, forPod}
+	}
+}
+
+func (v *volumes) seeVolume(x *corev1.PersistentVolume, gone bool) {
+	switch a := x.Spec.NodeAffinity; {
+	case gone:
+		delete(v.reach, x.Name)
+	case a == nil || a.Required == nil:
+		v.reach[x.Name] = nil
+	default:
+		v.reach[x.Name] = &reach{nodeaffinity.NewLazyErrorNodeSelector(a.Required), a.Required.NodeSelectorTerms}
+	}
+}
+
+// of names the volumes that tie a pod to some nodes, and says which it still lacks.
+func (v *volumes) of(p *corev1.Pod) (tied []string, lacks string) {
+	for _, x := range p.Spec.Volumes {
+		if x.PersistentVolumeClaim == nil || v.claims == nil {
+			continue
+		}
+		name := x.PersistentVolumeClaim.ClaimName
+		k, there := v.claims[p.Namespace+"/"+name]
+		switch from, known := v.reach[k.volume]; {
+		case !there:
+			lacks = "its PersistentVolumeClaim " + name + " is not there"
+		case !known && (k.volume != "" || !k.forPod):
+			lacks = "its PersistentVolumeClaim " + name + " has no volume yet"
+		case from != nil:
+			tied = append(tied, k.volume)
+		}
+	}
+	return tied, lacks
+}
+
+// reached reports whether a node can use all of these volumes.
+func (v *volumes) reached(tied []string, n *corev1.Node) bool {
+	return !slices.ContainsFunc(tied, func(name string) bool {
+		can, _ := v.reach[name].Match(n) // a term that cannot be read matches nothing
+		return !can
+	})
+}
+
+// narrow keeps a selector to nodes that reach a pod's volumes. Of several zones it takes the first.
+func (v *volumes) narrow(where *corev1.NodeSelector, p *corev1.Pod) {
+	tied, _ := v.of(p)
+	for _, name := range tied {
+		for i := range where.NodeSelectorTerms {
+			if t, from := &where.NodeSelectorTerms[i], v.reach[name].terms; len(from) > 0 {
+				t.MatchExpressions = append(t.MatchExpressions, from[0].MatchExpressions...)
+				t.MatchFields = append(t.MatchFields, from[0].MatchFields...)
+			}
+		}
+	}
+}
