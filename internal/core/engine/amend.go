@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -132,7 +133,7 @@ func (e *Engine) applyChanged(f Changed) {
 	t := e.tasks[f.Task]
 	in := t.inLine
 	t.pool.remove(t)
-	if f.Request != nil {
+	if f.Request != nil && !onlyMoreHosts(t.Spec.Request, *f.Request) {
 		e.unreserve(t)
 	}
 	t.Spec, t.ends, t.Amended = f.On(t.Spec), 0, f.Kept
@@ -144,6 +145,14 @@ func (e *Engine) applyChanged(f Changed) {
 		e.startTTL(t)
 	}
 	e.watchRun(t)
+}
+
+// onlyMoreHosts reports whether what was kept for a request still serves the new one.
+func onlyMoreHosts(was, is work.Request) bool {
+	lost := func(host string) bool { return !slices.Contains(is.Hosts, host) }
+	fewer := len(is.Hosts) > 0 && (len(was.Hosts) == 0 || slices.ContainsFunc(was.Hosts, lost))
+	was.Hosts = is.Hosts
+	return !fewer && queue.ShapeOf(was) == queue.ShapeOf(is)
 }
 
 // changePool counts a task, and what it holds, in another pool from now on.
