@@ -110,6 +110,8 @@ func TestKubernetesHindered(t *testing.T) {
 	c.restartWith("kubernetes: {tolerate: [sku]}")
 	c.change("/api/v1/namespaces/research/pods/approved", object{"spec": object{"schedulingGates": []object{{"name": "gpupool.dev/placement"}}}})
 	c.goesTo("approved", "node-0")
+	c.bare("apart", 1, object{"affinity": object{"podAntiAffinity": object{"requiredDuringSchedulingIgnoredDuringExecution": []object{{"topologyKey": "rack"}}}}})
+	c.says("pods/apart", `"phase":"Running"`)
 	if said, code := c.gpupool("run", "--tenant", "research", "--image", "busybox", "-d", "--", "sleep", "infinity"); code != 0 {
 		t.Fatal(said)
 	}

@@ -83,6 +83,7 @@ var needs = []struct{ verb, group, resource, name, namespace string }{
 	{"watch", "resource.k8s.io", "resourceslices", "", ""}, {"patch", "batch", "jobs", "", ""}, {"get", "apps", "replicasets", "", ""}, {"get", "admissionregistration.k8s.io", "mutatingadmissionpolicybindings", "gpupool", ""},
 	{"create", "resource.k8s.io", "resourceclaims", "", ""}, {"update", "resource.k8s.io", "resourceclaims/binding", "", ""},
 	{"watch", "", "persistentvolumes", "", ""}, {"watch", "", "persistentvolumeclaims", "", ""},
+	{"watch", "storage.k8s.io", "storageclasses", "", ""},
 	{"create", "", "pods", "", space}, {"delete", "", "pods", "", space}, {"get", "", "pods/log", "", space}, {"create", "", "pods/exec", "", space},
 	{"get", "", "serviceaccounts", "gpupool", space}, {"patch", "", "serviceaccounts", "gpupool", space},
 }

@@ -53,10 +53,8 @@ func (c *Cluster) letGo(ctx context.Context, s runner.Spec) (*corev1.Pod, error)
 	if err := c.pin(ctx, pod, s); err != nil {
 		return nil, err
 	}
-	spec := map[string]any{"schedulingGates": []any{map[string]string{"$patch": "delete", "name": gate}}, "affinity": alsoOn(pod.Spec.Affinity, s.Host)}
-	if len(c.o.Tolerate) > 0 { // the gate has added the others
-		spec["tolerations"] = c.tolerating(pod.Spec.Tolerations)
-	}
+	spec := c.ungated(pod)
+	spec["affinity"] = alsoOn(pod.Spec.Affinity, s.Host)
 	patch, err := json.Marshal(map[string]any{
 		"metadata": map[string]any{"uid": pod.UID, "annotations": map[string]string{
 			annotationProgram: c.o.Installation + "/" + s.ID.String(), annotationNumbers: numbersOf(s.Devices), annotationAdopted: s.Adopted,
@@ -75,6 +73,15 @@ func (c *Cluster) letGo(ctx context.Context, s runner.Spec) (*corev1.Pod, error)
 	return &now, nil
 }
 
+// ungated is the patch of a pod's spec that lifts the gate.
+func (c *Cluster) ungated(p *corev1.Pod) map[string]any {
+	spec := map[string]any{"schedulingGates": []any{map[string]string{"$patch": "delete", "name": gate}}}
+	if len(c.o.Tolerate) > 0 && asksOf(p) != nil { // the gate has added the others
+		spec["tolerations"] = c.tolerating(p.Spec.Tolerations)
+	}
+	return spec
+}
+
 // pass lets a pod by: the scheduler places it, and the pool sees whose GPUs they are.
 func (in *intake) pass(ctx context.Context, p *corev1.Pod, why string) {
 	if o := metav1.GetControllerOf(p); o != nil && in.isAway(o.UID) { // once it is back
@@ -85,12 +92,6 @@ func (in *intake) pass(ctx context.Context, p *corev1.Pod, why string) {
 		in.tell(p, why)
 	} else if code(err) != http.StatusNotFound {
 		in.o.Log.Warn("a pod cannot be let by yet", "pod", p.Namespace+"/"+p.Name, "err", err)
-	}
-}
-
-func (in *intake) passAll(ctx context.Context, pods []*corev1.Pod, as string) {
-	for _, p := range pods {
-		in.pass(ctx, p, "was left to the scheduler, as "+as)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	resourcev1 "k8s.io/api/resource/v1"
+	storagev1 "k8s.io/api/storage/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
@@ -18,11 +19,12 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 )
 
-// api speaks to the apiserver about nodes, pods and events. It knows the types of the core group, and of one more:
+// api speaks to the apiserver about nodes, pods and events. It knows the types of the core group, and of two more:
 // client-go's clientset knows all there are, and is ten times as large (docs/adr/018-kubernetes.md).
 type api struct {
 	*rest.RESTClient
 	dra        *rest.RESTClient // for resource.k8s.io
+	storage    *rest.RESTClient // for storage.k8s.io
 	config     *rest.Config
 	parameters runtime.ParameterCodec
 }
@@ -48,7 +50,7 @@ func connect(kubeconfig string) (*api, string, error) {
 		return nil, "", err
 	}
 	scheme := runtime.NewScheme()
-	if err := errors.Join(corev1.AddToScheme(scheme), resourcev1.AddToScheme(scheme)); err != nil {
+	if err := errors.Join(corev1.AddToScheme(scheme), resourcev1.AddToScheme(scheme), storagev1.AddToScheme(scheme)); err != nil {
 		return nil, "", err
 	}
 	c = rest.CopyConfig(c)
@@ -63,7 +65,12 @@ func connect(kubeconfig string) (*api, string, error) {
 	more := rest.CopyConfig(c)
 	more.APIPath, more.GroupVersion = "/apis", &resourcev1.SchemeGroupVersion
 	dra, err := rest.RESTClientFor(more)
-	return &api{client, dra, c, runtime.NewParameterCodec(scheme)}, namespace, err
+	if err != nil {
+		return nil, "", err
+	}
+	more.GroupVersion = &storagev1.SchemeGroupVersion
+	storage, err := rest.RESTClientFor(more)
+	return &api{client, dra, storage, c, runtime.NewParameterCodec(scheme)}, namespace, err
 }
 
 // create makes a pod. One of that name that is there already is no error.

@@ -6,7 +6,7 @@
 // All pods and volumes of the cluster are watched, as any pod may have GPUs, CPU or memory; a few
 // kilobytes are kept of each. What is asked of the cluster grows with the pods that begin and end,
 // never with those that run. A node whose other pods change costs a fact in the journal, at most
-// one in 5 s. When nodes change, each waiting pod that chooses among them is compared with all.
+// one in 5 s. When nodes change, 100 waiting tasks a second are compared with all of them.
 package kubernetes
 
 import (
@@ -24,6 +24,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	resourcev1 "k8s.io/api/resource/v1"
+	storagev1 "k8s.io/api/storage/v1"
 	"k8s.io/apimachinery/pkg/fields"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/types"
@@ -154,9 +155,11 @@ func (c *Cluster) Look(ctx context.Context) error {
 		all = slices.Insert(all, 0, watch(c, a.dra, "resourceslices", &resourcev1.ResourceSlice{}, c.seeSlice))
 		all = append(all, watch(c, a.dra, "resourceclaims", &resourcev1.ResourceClaim{}, c.seeClaim))
 	}
-	if c.shows(first, a.RESTClient, "persistentvolumes") && c.shows(first, a.RESTClient, "persistentvolumeclaims") {
+	if c.shows(first, a.storage, "storageclasses") &&
+		c.shows(first, a.RESTClient, "persistentvolumes") && c.shows(first, a.RESTClient, "persistentvolumeclaims") {
 		c.volumes = newVolumes()
 		all = append(all,
+			watch(c, a.storage, "storageclasses", &storagev1.StorageClass{}, c.volumes.seeClass),
 			watch(c, a.RESTClient, "persistentvolumes", &corev1.PersistentVolume{}, c.volumes.seeVolume),
 			watch(c, a.RESTClient, "persistentvolumeclaims", &corev1.PersistentVolumeClaim{}, c.volumes.seeClaim))
 	}

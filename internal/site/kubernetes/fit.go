@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
-	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/component-helpers/scheduling/corev1/nodeaffinity"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -73,23 +72,50 @@ func (c *Cluster) homes(p *corev1.Pod) (names []string, ok bool) {
 // particular is why a pod is let by that the pool cannot place.
 var particular = fmt.Sprintf("it asks to be beside other pods or apart from them, or for particular nodes of which there is none or more than %d", work.MaxHosts)
 
-// basis is what a task's request was made from.
-type basis struct {
-	pod     types.UID
-	volumes string // that tie it to nodes
-	nodes   int    // Cluster.nodeChanges, if it chooses among them
+var errUnlike = errors.New("no node suits all pods of its gang, by their selectors and volumes: " +
+	"make them alike, or remove the annotation " + annotationGang)
+
+// commonHomes keeps of the homes of a gang's first pod those that suit the others too.
+func (c *Cluster) commonHomes(homes []string, pods []*corev1.Pod) ([]string, error) {
+	wishes := func(p *corev1.Pod) []any { return []any{p.Spec.NodeSelector, p.Spec.Affinity, p.Spec.Volumes} }
+	for i, p := range pods[1:] {
+		if reflect.DeepEqual(wishes(p), wishes(pods[i])) {
+			continue
+		}
+		own, ok := c.homes(p)
+		if !ok && own == nil || p.Spec.NodeSelector[labelProduct] != pods[0].Spec.NodeSelector[labelProduct] {
+			return nil, errUnlike
+		}
+		if own == nil {
+			continue
+		}
+		homes = slices.DeleteFunc(own, func(name string) bool { return homes != nil && !slices.Contains(homes, name) })
+		if len(homes) == 0 {
+			return nil, errUnlike
+		}
+	}
+	return homes[:min(len(homes), work.MaxHosts)], nil
 }
 
-func (c *Cluster) basisOf(p *corev1.Pod) basis {
+// basis is what a task's request was made from.
+type basis struct {
+	pods  string // and the volumes that tie them to nodes
+	nodes int    // Cluster.nodeChanges
+}
+
+func (c *Cluster) basisOf(pods []*corev1.Pod) basis {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	tied, _ := c.volumes.of(p)
-	b := basis{pod: p.UID, volumes: strings.Join(tied, " ")}
-	if p.Spec.Affinity != nil || len(p.Spec.NodeSelector)+len(tied) > 0 {
-		b.nodes = c.nodeChanges
+	var all []string
+	for _, p := range pods {
+		tied, _ := c.volumes.of(p)
+		all = append(append(all, string(p.UID)), tied...)
 	}
-	return b
+	return basis{strings.Join(all, " "), c.nodeChanges}
 }
+
+// refitsAtOnce is about how many tasks learn of changed nodes in a round of tidy.
+const refitsAtOnce = 500
 
 // refit keeps the request of a waiting task true: it may have got other pods, their volumes may
 // have been bound, and nodes may have come. It keeps its place in line.
@@ -99,28 +125,37 @@ func (in *intake) refit(ctx context.Context, g *group, k *claim) {
 	for i, uid := range k.pods {
 		pods[i] = in.waits[uid]
 	}
+	due := (in.round+int(k.Task))%(1+len(in.waits)/refitsAtOnce) == 0
 	in.mu.Unlock()
 	if slices.Contains(pods, nil) {
 		return
 	}
-	b := in.basisOf(pods[0])
-	if b == k.basis {
+	b := in.basisOf(pods)
+	if b == k.basis || b.pods == k.basis.pods && !due {
 		return
 	}
 	s, not, err := in.taskOf(k.Name, g.owner, pods...)
-	switch {
-	case not != "": // a node that is missing may be back soon, but too many stay too many
-		if names, _ := in.homes(pods[0]); len(names) > work.MaxHosts {
-			in.passAll(ctx, pods, not)
-			return
-		}
-	case err == nil && !reflect.DeepEqual(s.Request, k.Request):
-		if in.q.Amend(ctx, k.Task, s.Request) != nil { // it has just begun
-			return
-		}
-		k.Request = s.Request
+	if err != nil {
+		in.q.Cancel(ctx, k.Task) //nolint:errcheck // or next time; then its pods are told what is wrong
+		return
 	}
-	k.basis = b
+	r := s.Request
+	if not != "" { // it stays in line: a node that is missing may be back soon
+		r = k.Request
+		if names, _ := in.homes(pods[0]); len(names) > work.MaxHosts && len(pods) <= work.MaxHosts {
+			r.Hosts = someOf(names, k.Task)
+		}
+	}
+	if reflect.DeepEqual(r, k.Request) || in.q.Amend(ctx, k.Task, r) == nil { // else it has just begun
+		k.basis, k.Request = b, r
+	}
+}
+
+// someOf are as many hosts as a request can name. Tasks take turns, so that all hosts are used.
+func someOf(names []string, task work.TaskID) []string {
+	parts := (len(names) + work.MaxHosts - 1) / work.MaxHosts
+	first := min(int(task)%parts*work.MaxHosts, len(names)-work.MaxHosts)
+	return slices.Clone(names[first : first+work.MaxHosts])
 }
 
 // misfit says why the scheduler would not take a pod on a node. The pool's picture of nodes is

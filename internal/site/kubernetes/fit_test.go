@@ -2,11 +2,14 @@ package kubernetes
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
 
 	corev1 "k8s.io/api/core/v1"
+	storagev1 "k8s.io/api/storage/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
@@ -62,10 +65,10 @@ func TestZone(t *testing.T) {
 	data := &corev1.PersistentVolumeClaim{ObjectMeta: metav1.ObjectMeta{Name: "data"}}
 	data.Spec.StorageClassName = new("disk")
 	in.volumes.seeClaim(data, false)
-	hindered("the claim waits for its pod", false)
-	data.Annotations = map[string]string{annotationProvisioner: "cloud"}
-	in.volumes.seeClaim(data, false)
 	hindered("the disk is being made", true)
+	late := storagev1.VolumeBindingWaitForFirstConsumer
+	in.volumes.seeClass(&storagev1.StorageClass{ObjectMeta: metav1.ObjectMeta{Name: "disk"}, VolumeBindingMode: &late}, false)
+	hindered("the claim waits for its pod", false)
 	data.Spec.VolumeName = "disk"
 	in.volumes.seeClaim(data, false)
 	hindered("the watch of volumes is behind", true)
@@ -89,6 +92,39 @@ func TestZone(t *testing.T) {
 	}
 	if want := []string{"b", "b e"}; !slices.Equal(q.hosts, want) {
 		t.Errorf("its task was given the hosts %q, wanted %q", q.hosts, want)
+	}
+}
+
+// TestOddNode: one node that they cannot use lets no waiting pods go past the line.
+func TestOddNode(t *testing.T) {
+	p, q := needing("p", 1, 0), &amended{}
+	p.Spec.NodeSelector = map[string]string{"zone": "west"}
+	in := &intake{q: q, Cluster: &Cluster{nodes: map[string]*node{}, waits: map[types.UID]*corev1.Pod{"p": p}}}
+	for i := range 250 {
+		in.seeNode(inZone(fmt.Sprint(i), "west"), false)
+	}
+	in.seeNode(inZone("odd", "east"), false)
+	for task := range work.TaskID(3) {
+		in.refit(t.Context(), &group{}, &claim{Adopted: site.Adopted{Task: task}, pods: []types.UID{"p"}})
+	}
+	all := slices.Compact(slices.Sorted(strings.FieldsSeq(strings.Join(q.hosts, " "))))
+	if len(all) != 250 || slices.Contains(all, "odd") {
+		t.Errorf("three tasks wait for %v", all)
+	}
+}
+
+func TestUnlikeGang(t *testing.T) {
+	c := &Cluster{nodes: map[string]*node{}}
+	c.seeNode(inZone("a", "east"), false)
+	c.seeNode(inZone("b", "west"), false)
+	free, east, west := needing("", 1, 1), needing("", 1, 4), needing("", 1, 2)
+	east.Spec.NodeSelector, west.Spec.NodeSelector = map[string]string{"zone": "east"}, map[string]string{"zone": "west"}
+	s, _, err := c.taskOf("", owner{}, free, east, free)
+	if r := s.Request; err != nil || !slices.Equal(r.Hosts, []string{"a"}) || r.CPUMilli != 4000 {
+		t.Errorf("%#v, %v", r, err)
+	}
+	if _, _, err := c.taskOf("", owner{}, free, east, west); !errors.Is(err, errUnlike) {
+		t.Errorf("pods for two zones are one task: %v", err)
 	}
 }
 

@@ -56,6 +56,7 @@ type intake struct {
 	noted  map[string]string    // on the server's account, by annotation
 	asked  bool                 // for nodes, as the settings say
 	pause  time.Duration        // until who was refused is tried again
+	round  int                  // of tidy
 	looks  int                  // that may be had at Jobs until all is compared again
 
 	templates map[string]claimed // of claims, by namespace and name, as read since all was compared last
@@ -207,9 +208,6 @@ func (in *intake) group(name string) *group {
 	return in.groups[name]
 }
 
-// labelOfSet is on the pods of a StatefulSet, which has volumes for each.
-const labelOfSet = "statefulset.kubernetes.io/pod-name"
-
 // take finds out with which others a pod belongs. One whose owner cannot be read is looked at again.
 func (in *intake) take(ctx context.Context, p *corev1.Pod) string {
 	if in.of[p.UID] != "" {
@@ -221,23 +219,19 @@ func (in *intake) take(ctx context.Context, p *corev1.Pod) string {
 		return ""
 	}
 	if not == "" {
+		if why := in.hindered(p); why != "" { // tidy looks again
+			in.tell(p, "is not in line yet, as "+why)
+			return ""
+		}
 		_, not, _ = in.requestOf(p) // what is wrong with it is said once it is put in line
 	}
 	if not != "" {
 		in.pass(ctx, p, "was left to the scheduler, as "+not)
 		return ""
 	}
-	if why := in.hindered(p); why != "" { // tidy looks again
-		in.tell(p, "is not in line yet, as "+why)
-		return ""
-	}
 	o, err := in.ownerOf(ctx, p)
 	if err != nil {
 		in.o.Log.Warn("a pod waits at the gate and cannot be put in line yet", "pod", p.Namespace+"/"+p.Name, "err", err)
-		return ""
-	}
-	if o.gang > 1 && p.Labels[labelOfSet] != "" && in.basisOf(p).volumes != "" {
-		in.pass(ctx, p, "was left to the scheduler, as the pods of its gang may each have volumes on another node")
 		return ""
 	}
 	name := o.key(keyOf(p))
@@ -257,10 +251,12 @@ func (in *intake) settle(ctx context.Context, names []string) {
 		}
 		for g.gang > 0 && len(g.free) >= g.gang {
 			pods := g.free[:g.gang]
-			b := in.basisOf(pods[0])
+			b := in.basisOf(pods)
 			s, not, err := in.taskOf(name, g.owner, pods...)
 			if not != "" { // nodes or volumes have changed since they came
-				in.passAll(ctx, pods, not)
+				for _, p := range pods {
+					in.pass(ctx, p, "was left to the scheduler, as "+not)
+				}
 				break
 			}
 			if err != nil {

@@ -96,7 +96,11 @@ func (c *Cluster) lift(ctx context.Context, p *corev1.Pod) error {
 	if err := c.provide(ctx, p, "", nil); err != nil {
 		return err
 	}
-	return c.api.patch(ctx, p, []byte(`{"metadata":{"uid":"`+string(p.UID)+`"},"spec":{"schedulingGates":[{"$patch":"delete","name":"`+gate+`"}]}}`))
+	patch, err := json.Marshal(map[string]any{"metadata": map[string]any{"uid": p.UID}, "spec": c.ungated(p)})
+	if err != nil {
+		return err
+	}
+	return c.api.patch(ctx, p, patch)
 }
 
 // wakeAll lets those jobs of a kind go on that the pool has suspended, but for some.

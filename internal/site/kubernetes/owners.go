@@ -214,6 +214,9 @@ const longestGrace = 10 * time.Minute
 func (c *Cluster) taskOf(name string, o owner, pods ...*corev1.Pod) (_ work.Spec, not string, err error) {
 	p := pods[0]
 	r, not, err := c.requestOf(p)
+	if not == "" && err == nil {
+		r.Hosts, err = c.commonHomes(r.Hosts, pods)
+	}
 	if not != "" || err != nil {
 		return work.Spec{}, not, err
 	}

@@ -24,6 +24,7 @@ import (
 // tidy compares all pods with all tasks, as either may have gone unseen.
 func (in *intake) tidy(ctx context.Context) {
 	in.templates = nil
+	in.round++
 	if in.left(ctx) {
 		return
 	}

@@ -1,9 +1,11 @@
 package kubernetes
 
 import (
+	"cmp"
 	"slices"
 
 	corev1 "k8s.io/api/core/v1"
+	storagev1 "k8s.io/api/storage/v1"
 	"k8s.io/component-helpers/scheduling/corev1/nodeaffinity"
 )
 
@@ -12,10 +14,11 @@ import (
 type volumes struct {
 	claims map[string]volumeClaim // by namespace and name
 	reach  map[string]*reach      // by the volume's name; nil = from anywhere
+	forPod map[string]bool        // classes whose volumes are made where the first pod goes
 }
 
 func newVolumes() volumes {
-	return volumes{map[string]volumeClaim{}, map[string]*reach{}}
+	return volumes{map[string]volumeClaim{}, map[string]*reach{}, map[string]bool{}}
 }
 
 // reach is the nodes that can use a volume.
@@ -26,17 +29,19 @@ type reach struct {
 
 type volumeClaim struct {
 	volume string // "" = it is not bound yet
-	forPod bool   // then: it will be bound where its first pod goes
+	class  string
 }
 
-// annotationProvisioner is set once the cluster has ordered a volume for a claim.
-const annotationProvisioner = "volume.kubernetes.io/storage-provisioner"
+func (v *volumes) seeClass(x *storagev1.StorageClass, gone bool) {
+	mode := x.VolumeBindingMode
+	v.forPod[x.Name] = !gone && mode != nil && *mode == storagev1.VolumeBindingWaitForFirstConsumer
+}
 
 func (v *volumes) seeClaim(k *corev1.PersistentVolumeClaim, gone bool) {
-	name, class := k.Namespace+"/"+k.Name, k.Spec.StorageClassName
+	name := k.Namespace + "/" + k.Name
 	if delete(v.claims, name); !gone && k.DeletionTimestamp == nil {
-		forPod := class != nil && *class != "" && k.Annotations[annotationProvisioner] == ""
-		v.claims[name] = volumeClaim{k.Spec.VolumeName, forPod}
+		class := cmp.Or(k.Annotations[corev1.BetaStorageClassAnnotation], *cmp.Or(k.Spec.StorageClassName, new("")))
+		v.claims[name] = volumeClaim{k.Spec.VolumeName, class}
 	}
 }
 
@@ -62,7 +67,7 @@ func (v *volumes) of(p *corev1.Pod) (tied []string, lacks string) {
 		switch from, known := v.reach[k.volume]; {
 		case !there:
 			lacks = "its PersistentVolumeClaim " + name + " is not there"
-		case !known && (k.volume != "" || !k.forPod):
+		case !known && (k.volume != "" || !v.forPod[k.class]):
 			lacks = "its PersistentVolumeClaim " + name + " has no volume yet"
 		case from != nil:
 			tied = append(tied, k.volume)
