@@ -77,6 +77,19 @@ func TestKubernetesCrowded(t *testing.T) {
 	c.until("it waits", func() bool { return c.task(pool, "Pod/second").State == "queued" })
 	c.finish("research", "database")
 	c.goesTo("second", "node-0")
+
+	app := object{"app": "api"} // its pods grow, and do not fit into their old places
+	c.create("apps/v1", "Deployment", "research/api", object{"spec": object{
+		"replicas": 2, "strategy": object{"type": "Recreate"}, "selector": object{"matchLabels": app},
+		"template": object{"metadata": object{"labels": app}, "spec": template(1, "sleep", "infinity")},
+	}})
+	c.until("they run", func() bool { run, _ := c.runs("research"); return run == 4 })
+	c.change("/apis/apps/v1/namespaces/research/deployments/api", object{"spec": object{"template": object{"spec": object{"initContainers": needs("20")}}}})
+	c.until("the pool counts the larger ones", func() bool {
+		said, _ := c.gpupool("events")
+		run, _ := c.runs("research")
+		return strings.Count(said, "now, as the site says") == 2 && run == 4
+	})
 }
 
 // TestKubernetesHindered: a pod takes no GPUs while another gate holds it. One that nobody makes

@@ -41,7 +41,7 @@ func (c *Cluster) letGo(ctx context.Context, s runner.Spec) (*corev1.Pod, error)
 	if o := metav1.GetControllerOf(pod); o != nil && c.isAway(o.UID) {
 		return nil, errors.New("its job visits a neighbour")
 	}
-	if err := c.misfit(pod, s.Host); err != nil {
+	if err := c.suits(pod, s); err != nil {
 		return nil, err
 	}
 	if claims(pod) {

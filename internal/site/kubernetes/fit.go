@@ -7,11 +7,13 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/component-helpers/scheduling/corev1/nodeaffinity"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
 // A pod that was sent to a node can never go to another. So the pool asks what the scheduler will
@@ -142,6 +144,7 @@ func (in *intake) refit(ctx context.Context, g *group, k *claim) {
 	r := s.Request
 	if not != "" { // it stays in line: a node that is missing may be back soon
 		r = k.Request
+		r.CPUMilli, r.MemMiB = largest(pods)
 		if names, _ := in.homes(pods[0]); len(names) > work.MaxHosts && len(pods) <= work.MaxHosts {
 			r.Hosts = someOf(names, k.Task)
 		}
@@ -156,6 +159,22 @@ func someOf(names []string, task work.TaskID) []string {
 	parts := (len(names) + work.MaxHosts - 1) / work.MaxHosts
 	first := min(int(task)%parts*work.MaxHosts, len(names)-work.MaxHosts)
 	return slices.Clone(names[first : first+work.MaxHosts])
+}
+
+// suits checks a pod against the place that its task was given, perhaps for an earlier pod.
+func (c *Cluster) suits(p *corev1.Pod, s runner.Spec) error {
+	err := c.misfit(p, s.Host)
+	if l := loadOf(p); l.cpuMilli > s.CPUMilli || l.bytes > s.MemoryMiB*mib {
+		err = fmt.Errorf("pod %s needs more CPU or memory than the one before it", p.Name)
+	}
+	if err != nil {
+		time.AfterFunc(time.Second, func() { // by then the task waits again, and refit need not wait for tidy
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			c.goes(p)
+		})
+	}
+	return err
 }
 
 // misfit says why the scheduler would not take a pod on a node. The pool's picture of nodes is

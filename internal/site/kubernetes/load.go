@@ -20,6 +20,15 @@ func loadOf(p *corev1.Pod) load {
 	return load{r.Cpu().MilliValue(), r.Memory().Value()}
 }
 
+// largest is what each member of a gang needs, as any pod may get any of its places.
+func largest(pods []*corev1.Pod) (cpuMilli, memMiB int64) {
+	for _, p := range pods {
+		l := loadOf(p)
+		cpuMilli, memMiB = max(cpuMilli, l.cpuMilli), max(memMiB, (l.bytes+mib-1)/mib)
+	}
+	return cpuMilli, memMiB
+}
+
 // outline is what is kept of a pod without GPUs: where it is, and the sum of what it takes there.
 func outline(p *corev1.Pod) *corev1.Pod {
 	out := &corev1.Pod{}

@@ -230,10 +230,7 @@ func (c *Cluster) taskOf(name string, o owner, pods ...*corev1.Pod) (_ work.Spec
 	s.OnIdle = work.IdleAction(p.Annotations[annotationOnIdle])
 	s.Request.Members, s.Image = len(pods), p.Spec.Containers[0].Image
 	s.NoPreempt = !o.remakes() || p.Annotations[annotationYields] == "false"
-	for _, p := range pods { // any of them may get any of the places
-		l := loadOf(p)
-		s.Request.CPUMilli, s.Request.MemMiB = max(s.Request.CPUMilli, l.cpuMilli), max(s.Request.MemMiB, (l.bytes+mib-1)/mib)
-	}
+	s.Request.CPUMilli, s.Request.MemMiB = largest(pods)
 	if seconds := p.Spec.TerminationGracePeriodSeconds; seconds != nil {
 		s.Grace = min(time.Duration(*seconds)*time.Second, longestGrace)
 	}
