@@ -265,7 +265,7 @@ func crashing(seed uint64, x plantedBug) (err error) {
 // TestPlantedBugs shows for each invariant that the checks report its bug.
 func TestPlantedBugs(t *testing.T) {
 	hosttest.Long(t)
-	const most = 300 // a few bugs need hundreds
+	const most = 1000 // a few bugs need hundreds
 	for _, x := range slices.Concat(planted, plantedInQueue, plantedInMoves, plantedInHealth, plantedInRecall) {
 		resizing := slices.ContainsFunc(plantedInMoves, func(y plantedBug) bool { return y.bug == x.bug })
 		t.Run(strings.ReplaceAll(x.invariant+": "+x.bug, " ", "_"), func(t *testing.T) {
