@@ -73,6 +73,7 @@ type Plane struct {
 	token    string
 	http     *http.Client
 	ports    map[string]int
+	twins    []*net.UDPConn // of those
 	running  map[string]*exec.Cmd
 }
 
@@ -84,6 +85,7 @@ func Start(ctx context.Context, dir string) (*Plane, error) {
 	}
 	p := &Plane{Kubeconfig: filepath.Join(dir, "kubeconfig"), dir: dir, bin: bin, token: rand.Text(), http: client(), ports: map[string]int{}, running: map[string]*exec.Cmd{}}
 	if err := p.prepare(); err != nil {
+		p.Stop()
 		return nil, err
 	}
 	for _, name := range []string{Etcd, APIServer, Scheduler, Controller, Kwok} {
@@ -116,12 +118,9 @@ func (p *Plane) there(ctx context.Context, path string) error {
 // prepare writes the files that the programs share, and finds their ports.
 func (p *Plane) prepare() error {
 	for _, name := range []string{Etcd, "peer", APIServer, Scheduler, Controller, Kwok, Operators, Kueue, kueueHook} {
-		l, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // on this machine
-		if err != nil {
+		if err := p.reserve(name); err != nil {
 			return err
 		}
-		defer l.Close()                              //nolint:gocritic // held until all are found, so that no two are the same
-		p.ports[name] = l.Addr().(*net.TCPAddr).Port //nolint:forcetypeassert // as asked for
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -341,5 +340,8 @@ func (p *Plane) Stop() {
 	all := []string{Etcd, APIServer, Scheduler, Controller, Kwok, Operators, Kueue}
 	for _, name := range slices.Backward(all) {
 		p.Down(name, syscall.SIGKILL)
+	}
+	for _, twin := range p.twins {
+		twin.Close() //nolint:errcheck // never used
 	}
 }
