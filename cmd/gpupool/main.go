@@ -13,10 +13,10 @@ import (
 	"syscall"
 
 	"github.com/gpupool/gpupool/internal/cli"
-	"github.com/gpupool/gpupool/internal/cli/slurm"
 	"github.com/gpupool/gpupool/internal/site/checkpoint"
 	"github.com/gpupool/gpupool/internal/site/kubernetes"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
+	"github.com/gpupool/gpupool/internal/slurm/commands"
 )
 
 // version is set by the linker (see Makefile).
@@ -25,7 +25,7 @@ var version = ""
 func main() { os.Exit(run()) }
 
 func run() int {
-	if args, ok := slurm.Invoked(os.Args); ok {
+	if args, ok := commands.Invoked(os.Args); ok {
 		return (&cli.App{Version: versionText(), Out: os.Stdout, Err: os.Stderr, In: os.Stdin}).Slurm(context.Background(), args)
 	}
 	if len(os.Args) > 1 && os.Args[1] == shimCommand {

@@ -8,8 +8,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/input"
 	"github.com/gpupool/gpupool/internal/lab/assess"
-	"github.com/gpupool/gpupool/internal/site/input"
 )
 
 // assessFlags say what assess reads.

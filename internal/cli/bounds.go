@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/input"
 	"github.com/gpupool/gpupool/internal/lazyregexp"
-	"github.com/gpupool/gpupool/internal/site/input"
 )
 
 // noBound tells whether a word says that there is no limit.

@@ -15,8 +15,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/internal/input"
 	"github.com/gpupool/gpupool/internal/server/datadir"
-	"github.com/gpupool/gpupool/internal/site/input"
 )
 
 // DefaultServer is where a server listens unless told otherwise.

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/site/input"
+	"github.com/gpupool/gpupool/internal/input"
 )
 
 // envFlags are the flags of run about what a task finds in its environment.

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/gpupool/gpupool/client"
-	"github.com/gpupool/gpupool/internal/site/input"
+	"github.com/gpupool/gpupool/internal/input"
 )
 
 func (a *App) secretsCmd() *cobra.Command {

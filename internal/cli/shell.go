@@ -9,7 +9,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/slurm"
+	"github.com/gpupool/gpupool/internal/slurm/commands"
 )
 
 // typedHere says what a command was typed in, so that it runs as if gpupool were not there. A
@@ -42,5 +42,5 @@ func currentShell() *apitype.Shell {
 	}
 	mask := syscall.Umask(0o077) // there is no other way to ask
 	syscall.Umask(mask)
-	return &apitype.Shell{Dir: dir, Environ: []byte(strings.Join(slurm.OutsideJob(os.Environ()), "\x00")), Umask: fmt.Sprintf("%03o", mask)}
+	return &apitype.Shell{Dir: dir, Environ: []byte(strings.Join(commands.OutsideJob(os.Environ()), "\x00")), Umask: fmt.Sprintf("%03o", mask)}
 }

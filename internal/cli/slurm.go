@@ -15,13 +15,13 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/login"
-	"github.com/gpupool/gpupool/internal/cli/slurm"
+	"github.com/gpupool/gpupool/internal/slurm/commands"
 )
 
 // Slurm runs one of Slurm's commands, whose name is args[0], and returns its exit code. main calls it
 // without building the command tree, because scripts call these commands in loops.
 func (a *App) Slurm(ctx context.Context, args []string) int {
-	return slurm.CLI{
+	return commands.CLI{
 		Version: a.Version, In: a.In, Out: a.Out, Err: a.Err,
 		Connect:    func() (*client.Client, error) { return a.connect() },
 		HasLogin:   hasLogin,
@@ -77,11 +77,11 @@ func exitCodeOf(err error) (int, error) {
 
 func (a *App) slurmCmd() *cobra.Command {
 	c := groupCmd("slurm", "Slurm's commands: sbatch, srun, salloc, squeue, sacct and others",
-		a.slurmLinksCmd("install", "Link the commands' own names to gpupool, unless a real Slurm is installed", "linked", slurm.Install),
-		a.slurmLinksCmd("remove", "Remove the links that install made", "removed", slurm.Remove))
+		a.slurmLinksCmd("install", "Link the commands' own names to gpupool, unless a real Slurm is installed", "linked", commands.Install),
+		a.slurmLinksCmd("remove", "Remove the links that install made", "removed", commands.Remove))
 	c.Example = `  gpupool slurm sbatch --gres=gpu:2 train.sh
   sudo gpupool slurm install                   then plain sbatch works, as do submitit and Snakemake`
-	for _, command := range slurm.Commands() {
+	for _, command := range commands.Commands() {
 		c.AddCommand(&cobra.Command{
 			Use: command.Name, Short: command.Summary, DisableFlagParsing: true,
 			RunE: func(c *cobra.Command, args []string) error {
@@ -117,7 +117,7 @@ func (a *App) slurmLinksCmd(name, short, done string, change func(dir string) ([
 
 // warnOfDirectives tells the user that run does not read the #SBATCH lines of a script.
 func (a *App) warnOfDirectives(spec apitype.TaskSpec) {
-	if warning := slurm.DirectiveWarning(spec.Command, spec.Dir); warning != "" {
+	if warning := commands.DirectiveWarning(spec.Command, spec.Dir); warning != "" {
 		fmt.Fprintf(a.Err, "gpupool: warning: %s\n", warning)
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"unicode"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/input"
 	"github.com/gpupool/gpupool/internal/lazyregexp"
-	"github.com/gpupool/gpupool/internal/site/input"
 )
 
 // when reads a time to come as people write it, here: 9:00, "Thu 9:00", "tomorrow 14:30", a date with

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/site/secrets"
+	"github.com/gpupool/gpupool/internal/secrets"
 )
 
 // diskLeast is what must be free on the disk of the data folder for new tasks. Those that run go on

@@ -14,8 +14,8 @@ import (
 	"github.com/billziss-gh/golib/shlex"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/input"
 	"github.com/gpupool/gpupool/internal/lazyregexp"
-	"github.com/gpupool/gpupool/internal/site/input"
 )
 
 const portMacro = "${PORT}"

@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/site/input"
+	"github.com/gpupool/gpupool/internal/input"
 )
 
 // Options describe the machine that the configuration was written for, and the pool that it moves to.

@@ -4,8 +4,8 @@ import (
 	"maps"
 	"strings"
 
+	"github.com/gpupool/gpupool/internal/input"
 	"github.com/gpupool/gpupool/internal/lazyregexp"
-	"github.com/gpupool/gpupool/internal/site/input"
 )
 
 // Limits that stop macros which refer to each other, or double in size at each level.

@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/input"
 	"github.com/gpupool/gpupool/internal/lazyregexp"
-	"github.com/gpupool/gpupool/internal/site/input"
 )
 
 // Fields returns the JSON keys of the fields that the file decides. Importing over an existing model

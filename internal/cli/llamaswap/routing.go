@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"strings"
 
-	"github.com/gpupool/gpupool/internal/site/input"
+	"github.com/gpupool/gpupool/internal/input"
 )
 
 // convertRouting converts the global settings that refer to models: groups, selectors and hooks.

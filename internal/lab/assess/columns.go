@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/input"
 	"github.com/gpupool/gpupool/internal/lab/workload"
-	"github.com/gpupool/gpupool/internal/site/input"
 )
 
 // SMICommand records readings that FromCSV takes as they are.

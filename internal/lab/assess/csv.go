@@ -7,7 +7,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/site/input"
+	"github.com/gpupool/gpupool/internal/input"
 )
 
 // FromCSV assesses the readings in a file or a pipe. Without times in the options it takes the whole

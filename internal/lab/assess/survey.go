@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/site/input"
+	"github.com/gpupool/gpupool/internal/input"
 )
 
 // sampledGaps is how many gaps between readings are looked at to find the usual one.

@@ -11,7 +11,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/site/input"
+	"github.com/gpupool/gpupool/internal/input"
 )
 
 // Ask is a request to a language model.

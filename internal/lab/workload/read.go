@@ -11,8 +11,8 @@ import (
 	"strings"
 	"unicode"
 
+	"github.com/gpupool/gpupool/internal/input"
 	"github.com/gpupool/gpupool/internal/lazyregexp"
-	"github.com/gpupool/gpupool/internal/site/input"
 )
 
 // Columns that tell the formats apart.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/site/input"
+	"github.com/gpupool/gpupool/internal/input"
 )
 
 // Bounds that no real row passes; beyond them a number is a mistake, and sums of

@@ -31,7 +31,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/site/input"
+	"github.com/gpupool/gpupool/internal/input"
 )
 
 // Trace is a workload. Times count from the first submission.

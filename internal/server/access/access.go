@@ -17,13 +17,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/server/api"
 	"github.com/gpupool/gpupool/internal/server/audit"
 	"github.com/gpupool/gpupool/internal/server/auth"
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 	"github.com/gpupool/gpupool/internal/server/endhook"
-	"github.com/gpupool/gpupool/internal/site/secrets"
 )
 
 // Access is who may come in, and what is kept of it.

@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/journal"
+	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/server/datadir"
-	"github.com/gpupool/gpupool/internal/site/secrets"
 )
 
 // SharedSecrets is Secrets, mirrored beside the journal if that is shared.

@@ -10,8 +10,8 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/server/loop"
-	"github.com/gpupool/gpupool/internal/site/secrets"
 )
 
 // keptForRerun is how long the shell of a task that failed or expired is kept for `gpupool task rerun`.

@@ -7,9 +7,9 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/server/loop"
 	"github.com/gpupool/gpupool/internal/site/people"
-	"github.com/gpupool/gpupool/internal/site/secrets"
 )
 
 // TestShellKeptForRerun: an environment is stored only as long as a task or its rerun may need it.

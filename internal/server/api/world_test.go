@@ -21,6 +21,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/journal/memory"
+	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/server/api"
 	"github.com/gpupool/gpupool/internal/server/audit"
 	"github.com/gpupool/gpupool/internal/server/loop"
@@ -29,7 +30,6 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/fake"
 	"github.com/gpupool/gpupool/internal/site/local"
 	"github.com/gpupool/gpupool/internal/site/runner"
-	"github.com/gpupool/gpupool/internal/site/secrets"
 )
 
 // world is a whole server in this process: a real host over fake GPUs, a runner

@@ -20,9 +20,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/journal"
 	"github.com/gpupool/gpupool/internal/journal/portable"
+	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 	"github.com/gpupool/gpupool/internal/server/loop"
-	"github.com/gpupool/gpupool/internal/site/secrets"
 )
 
 // Source is what a backup is taken of.

@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/site/input"
+	"github.com/gpupool/gpupool/internal/input"
 )
 
 // check checks each setting by its tags, and then what they cannot say.

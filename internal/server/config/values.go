@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/site/input"
+	"github.com/gpupool/gpupool/internal/input"
 )
 
 // Duration is a time.Duration written as people write it: 30s, 5m, 1h30m.

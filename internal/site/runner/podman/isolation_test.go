@@ -16,12 +16,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/podman"
 	"github.com/gpupool/gpupool/internal/site/runner/podman/podmantest"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
-	"github.com/gpupool/gpupool/internal/site/secrets"
 )
 
 // place is a runner with a podman of its own.

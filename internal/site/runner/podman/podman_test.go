@@ -10,13 +10,13 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/podman"
 	"github.com/gpupool/gpupool/internal/site/runner/podman/podmantest"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
 	"github.com/gpupool/gpupool/internal/site/runner/runnertest"
-	"github.com/gpupool/gpupool/internal/site/secrets"
 )
 
 func TestMain(m *testing.M) {

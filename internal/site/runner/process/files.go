@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/runner"
-	"github.com/gpupool/gpupool/internal/site/secrets"
 )
 
 // folder is what is kept of one member, and the only thing that the runner and the

@@ -11,11 +11,11 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
-	"github.com/gpupool/gpupool/internal/site/secrets"
 )
 
 // TestHome: what was typed here begins as its user on another machine of the same homes, in the same folder and

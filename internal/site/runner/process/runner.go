@@ -29,9 +29,9 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/runner"
-	"github.com/gpupool/gpupool/internal/site/secrets"
 )
 
 // Options of a Runner. Zero values mean the defaults.

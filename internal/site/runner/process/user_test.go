@@ -8,11 +8,11 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
-	"github.com/gpupool/gpupool/internal/site/secrets"
 )
 
 // TestUsers: each tenant's programs run as its own user, in a folder of their own, and

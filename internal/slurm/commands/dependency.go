@@ -1,0 +1,96 @@
+package commands
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+const dependencyProblem = "Job dependency problem: "
+
+func isDependencyRefusal(err error) bool {
+	return (hasCode(err, work.CodeConflict) || hasCode(err, work.CodeNotFound)) && strings.Contains(err.Error(), "dependency")
+}
+
+// setDependencies translates --dependency. Only singleton, after and array elements need API calls.
+func (c *invocation) setDependencies(ctx context.Context, api *client.Client, spec *apitype.TaskSpec, text string) error {
+	if strings.Contains(text, "?") {
+		return fmt.Errorf("%salternatives with ? are not supported: use afterany, and test the outcome in the script", dependencyProblem)
+	}
+	lists := map[string]*[]uint64{"afterok": &spec.After, "afterany": &spec.AfterAny, "afternotok": &spec.AfterFailure, "aftercorr": &spec.AfterEach, "after": &spec.AfterAny}
+	for item := range strings.SplitSeq(text, ",") {
+		kind, jobs, _ := strings.Cut(strings.ToLower(item), ":")
+		switch {
+		case item == "":
+			continue
+		case kind == "singleton":
+			if err := addNamesakes(ctx, api, spec); err != nil {
+				return err
+			}
+			continue
+		case kind != "" && kind[0] >= '0' && kind[0] <= '9':
+			kind, jobs = "afterany", item
+		}
+		list, known := lists[kind]
+		refs, err := parseJobRefs(strings.Split(strings.ReplaceAll(jobs, "_*", ""), ":"))
+		if !known || err != nil {
+			return fmt.Errorf("%s%q is not singleton, or afterok, afternotok, afterany, aftercorr or after with :JOB[:JOB...]", dependencyProblem, item)
+		}
+		for _, ref := range refs {
+			ids, err := c.resolveDependency(ctx, api, kind, ref)
+			if err != nil {
+				return err
+			}
+			*list = append(*list, ids...)
+		}
+	}
+	return nil
+}
+
+// resolveDependency returns the tasks that a job has to wait for because of one reference.
+func (c *invocation) resolveDependency(ctx context.Context, api *client.Client, kind string, ref jobRef) ([]uint64, error) {
+	if ref.indices == nil && kind != "after" {
+		return []uint64{ref.id}, nil
+	}
+	jobs, err := listJobs(ctx, api, client.TaskQuery{}, []jobRef{ref})
+	if err != nil {
+		return nil, err
+	}
+	if len(jobs) == 0 {
+		return nil, fmt.Errorf("%sjob %s is not known", dependencyProblem, ref.text)
+	}
+	if kind == "after" {
+		if !slices.ContainsFunc(jobs, func(j record) bool { return j.State == string(work.Queued) }) {
+			return nil, nil
+		}
+		c.warnf("after:%s waits until that job has ended, not only until it has started", ref.text)
+	}
+	if ref.indices == nil {
+		return []uint64{ref.id}, nil
+	}
+	var ids []uint64
+	for _, j := range jobs {
+		if j.ID == j.Array && j.Size > 1 {
+			c.warnf("a dependency on %s, the first task of its array, waits for the whole array", j.jobID())
+		}
+		ids = append(ids, j.ID)
+	}
+	return ids, nil
+}
+
+// addNamesakes makes a job wait for the user's unfinished jobs of the same name.
+func addNamesakes(ctx context.Context, api *client.Client, spec *apitype.TaskSpec) error {
+	jobs, err := listJobs(ctx, api, client.TaskQuery{States: []string{activeStates}, Name: spec.Name}, nil)
+	me := currentUser()
+	for _, j := range jobs {
+		if id := j.arrayJobID(); j.User == me && !slices.Contains(spec.AfterAny, id) {
+			spec.AfterAny = append(spec.AfterAny, id)
+		}
+	}
+	return err
+}

@@ -1,0 +1,88 @@
+package commands
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+)
+
+// noArrayIndex is what Slurm puts for %a outside an array.
+const noArrayIndex = "4294967294"
+
+// patternValues are the replacements of a filename pattern, by letter (sbatch(1), "filename pattern").
+type patternValues map[byte]string
+
+func jobPatternValues(id, arrayID, arrayIndex, name, user, host string) patternValues {
+	return patternValues{
+		'j': id, 'J': id, 'A': cmp.Or(arrayID, id), 'a': cmp.Or(arrayIndex, noArrayIndex), 'x': name, 'u': user,
+		'N': host, 'n': "0", 't': "0", 's': "batch", '%': "%",
+	}
+}
+
+func (a *allocation) patternValues(node int) patternValues {
+	host := shortName(a.hosts[node])
+	return jobPatternValues(os.Getenv("GPUPOOL_TASK"), os.Getenv("GPUPOOL_ARRAY_ID"), os.Getenv("GPUPOOL_ARRAY_INDEX"), os.Getenv("GPUPOOL_NAME"), currentUser(), host)
+}
+
+// expand returns the absolute path that a pattern names. A number after % pads with zeros, and a
+// backslash anywhere turns replacement off.
+func (v patternValues) expand(pattern, dir string) string {
+	if strings.EqualFold(pattern, "none") {
+		return os.DevNull
+	}
+	path := strings.ReplaceAll(pattern, `\`, "")
+	if path == pattern {
+		path = v.replace(pattern)
+	}
+	if filepath.IsAbs(path) {
+		return path
+	}
+	return filepath.Join(dir, path)
+}
+
+func (v patternValues) replace(pattern string) string {
+	var b strings.Builder
+	for {
+		literal, rest, found := strings.Cut(pattern, "%")
+		b.WriteString(literal)
+		if !found {
+			return b.String()
+		}
+		tail := strings.TrimLeft(rest, "0123456789")
+		if tail == "" || v[tail[0]] == "" {
+			b.WriteByte('%')
+			pattern = rest
+			continue
+		}
+		value := v[tail[0]]
+		if n, err := strconv.ParseUint(value, 10, 64); err == nil && !strings.ContainsAny(tail[:1], "xuN") {
+			width, _ := strconv.Atoi(strings.TrimSuffix(rest, tail))
+			value = fmt.Sprintf("%0*d", min(width, 10), n)
+		}
+		b.WriteString(value)
+		pattern = tail[1:]
+	}
+}
+
+func defaultOutput(isArray bool) string {
+	if isArray {
+		return "slurm-%A_%a.out"
+	}
+	return "slurm-%j.out"
+}
+
+// openOutput opens an output file, and creates its directory as Slurm does since 23.02. Every write
+// appends, because the script and its steps may share the file.
+func openOutput(path string, truncate bool) (*os.File, error) {
+	if err := os.MkdirAll(filepath.Dir(path), 0o777); err != nil { //nolint:gosec // the user's umask applies
+		return nil, err
+	}
+	flags := os.O_WRONLY | os.O_CREATE | os.O_APPEND
+	if truncate {
+		flags |= os.O_TRUNC
+	}
+	return os.OpenFile(path, flags, 0o666) //nolint:gosec // the user's umask applies
+}

@@ -1,0 +1,177 @@
+package commands
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// option is one entry of a command's option table.
+type option struct {
+	short    string
+	names    []string // the canonical name first
+	value    bool
+	optional bool // the value may be omitted, and must be attached if it is given
+}
+
+// optionTable parses command lines as getopt_long does, which pflag does not: long options may be
+// abbreviated, and optional values may be attached to short options.
+type optionTable []option
+
+// newOptionTable reads words of the form [S,]NAME[|ALIAS...][=|=?], where = marks a required value
+// and =? an optional one. Of two options with the same letter, the first keeps it.
+func newOptionTable(spec string) optionTable {
+	var table optionTable
+	for word := range strings.FieldsSeq(spec) {
+		var o option
+		word, o.optional = strings.CutSuffix(word, "?")
+		word, o.value = strings.CutSuffix(word, "=")
+		if short, long, ok := strings.Cut(word, ","); ok {
+			o.short, word = short, long
+		}
+		if slices.ContainsFunc(table, func(earlier option) bool { return earlier.short == o.short }) {
+			o.short = ""
+		}
+		o.names = strings.Split(word, "|")
+		table = append(table, o)
+	}
+	return table
+}
+
+// parse splits args into options and operands. Unless interspersed, the first operand ends the options.
+func (t optionTable) parse(args []string, interspersed bool) (opts options, operands []string, err error) {
+	for len(args) > 0 {
+		arg := args[0]
+		var parsed options
+		switch {
+		case arg == "--":
+			return opts, append(operands, args[1:]...), nil
+		case strings.HasPrefix(arg, "--"):
+			parsed, args, err = t.parseLong(arg[2:], args[1:])
+		case strings.HasPrefix(arg, "-") && arg != "-":
+			parsed, args, err = t.parseShort(arg[1:], args[1:])
+		case interspersed:
+			operands, args = append(operands, arg), args[1:]
+		default:
+			return opts, args, nil
+		}
+		if err != nil {
+			return nil, nil, err
+		}
+		opts = append(opts, parsed...)
+	}
+	return opts, operands, nil
+}
+
+func (t optionTable) parseLong(word string, rest []string) (options, []string, error) {
+	name, value, attached := strings.Cut(word, "=")
+	o, err := t.findLong(name)
+	switch {
+	case err != nil:
+		return nil, nil, err
+	case attached && !o.value:
+		return nil, nil, fmt.Errorf("option '--%s' doesn't allow an argument", o.names[0])
+	case attached || !o.value || o.optional:
+		return options{{o.names[0], value}}, rest, nil
+	case len(rest) == 0:
+		return nil, nil, fmt.Errorf("option '--%s' requires an argument", o.names[0])
+	}
+	return options{{o.names[0], rest[0]}}, rest[1:], nil
+}
+
+func (t optionTable) findLong(name string) (option, error) {
+	var found option
+	var candidates []string
+	for _, o := range t {
+		if slices.Contains(o.names, name) {
+			return o, nil
+		}
+		if name != "" && slices.ContainsFunc(o.names, func(n string) bool { return strings.HasPrefix(n, name) }) {
+			found, candidates = o, append(candidates, "--"+o.names[0])
+		}
+	}
+	switch len(candidates) {
+	case 0:
+		return found, fmt.Errorf("unrecognized option '--%s'", name)
+	case 1:
+		return found, nil
+	}
+	return found, fmt.Errorf("option '--%s' is ambiguous: %s", name, strings.Join(candidates, ", "))
+}
+
+func (t optionTable) parseShort(letters string, rest []string) (options, []string, error) {
+	var opts options
+	for i, letter := range letters {
+		at := slices.IndexFunc(t, func(o option) bool { return o.short == string(letter) })
+		if at < 0 {
+			return nil, nil, fmt.Errorf("invalid option -- '%c'", letter)
+		}
+		o, attached := t[at], letters[i+1:]
+		switch {
+		case !o.value:
+			opts = append(opts, setting{Name: o.names[0]})
+		case attached != "" || o.optional:
+			return append(opts, setting{o.names[0], attached}), rest, nil
+		case len(rest) == 0:
+			return nil, nil, fmt.Errorf("option requires an argument -- '%c'", letter)
+		default:
+			return append(opts, setting{o.names[0], rest[0]}), rest[1:], nil
+		}
+	}
+	return opts, rest, nil
+}
+
+// help lists the options that have an effect.
+func (t optionTable) help() string {
+	var b strings.Builder
+	for _, o := range t {
+		if ineffective(o.names[0]) != "" || unsupported(o.names[0]) != "" || isHint(o.names[0]) {
+			continue
+		}
+		short, value := "   ", ""
+		if o.short != "" {
+			short = "-" + o.short + ","
+		}
+		if o.optional {
+			value = "[=VALUE]"
+		} else if o.value {
+			value = "=VALUE"
+		}
+		fmt.Fprintf(&b, "  %s --%s%s\n", short, o.names[0], value)
+	}
+	return b.String()
+}
+
+// setting is an option as it was given, under its canonical name.
+type setting struct {
+	Name  string `json:"name"`
+	Value string `json:"value,omitempty"`
+}
+
+// options are settings in ascending order of precedence.
+type options []setting
+
+// last returns the setting that wins among options that override each other, or the zero setting.
+func (o options) last(names ...string) setting {
+	for _, s := range slices.Backward(o) {
+		if slices.Contains(names, s.Name) {
+			return s
+		}
+	}
+	return setting{}
+}
+
+func (o options) has(name string) bool { return o.last(name).Name != "" }
+
+func (o options) get(name string) string { return o.last(name).Value }
+
+// list returns the comma-separated values of all occurrences of an option.
+func (o options) list(name string) []string {
+	var values []string
+	for _, s := range o {
+		if s.Name == name {
+			values = append(values, strings.FieldsFunc(s.Value, func(r rune) bool { return r == ',' })...)
+		}
+	}
+	return values
+}

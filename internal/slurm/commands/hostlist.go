@@ -1,0 +1,104 @@
+package commands
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+)
+
+// maxHosts bounds the expansion of a host list.
+const maxHosts = 1 << 16
+
+// expandHosts expands a list such as "a[01-03,7],b".
+func expandHosts(list string) ([]string, error) {
+	var hosts []string
+	names := []string{""} // the expansions of the current entry so far
+	for rest := list + ","; rest != ""; {
+		i := strings.IndexAny(rest, "[, \n")
+		suffixes, delimiter := []string{rest[:i]}, rest[i]
+		rest = rest[i+1:]
+		if delimiter == '[' {
+			ranges, after, closed := strings.Cut(rest, "]")
+			numbers, ok := expandRanges(ranges, suffixes[0])
+			if !closed || !ok || len(hosts)+len(names)*len(numbers) > maxHosts {
+				return nil, fmt.Errorf("invalid host list %q: expected a form such as node[01-03,7],gpu1", list)
+			}
+			suffixes, rest = numbers, after
+		}
+		var longer []string
+		for _, name := range names {
+			for _, suffix := range suffixes {
+				longer = append(longer, name+suffix)
+			}
+		}
+		names = longer
+		if delimiter != '[' {
+			if names[0] != "" {
+				hosts = append(hosts, names...)
+			}
+			names = []string{""}
+		}
+	}
+	return hosts, nil
+}
+
+// expandRanges expands "01-03,7" with a prefix before each number, keeping leading zeros.
+func expandRanges(ranges, prefix string) ([]string, bool) {
+	var out []string
+	for part := range strings.SplitSeq(ranges, ",") {
+		from, to, isRange := strings.Cut(part, "-")
+		if !isRange {
+			to = from
+		}
+		first, err1 := strconv.ParseUint(from, 10, 31)
+		last, err2 := strconv.ParseUint(to, 10, 31)
+		if err1 != nil || err2 != nil || last < first || len(out)+int(last-first) >= maxHosts {
+			return nil, false
+		}
+		for n := first; n <= last; n++ {
+			out = append(out, fmt.Sprintf("%s%0*d", prefix, len(from), n))
+		}
+	}
+	return out, true
+}
+
+// compressHosts is the inverse of expandHosts. It keeps the order and any repetitions.
+func compressHosts(hosts []string) string {
+	prefixOf := func(host string) string { return strings.TrimRight(host, "0123456789") }
+	numbered := func(host string) bool { return host != prefixOf(host) && len(host)-len(prefixOf(host)) < 10 }
+	var entries []string
+	for len(hosts) > 0 {
+		prefix, n := prefixOf(hosts[0]), 1
+		for n < len(hosts) && numbered(hosts[0]) && numbered(hosts[n]) && prefixOf(hosts[n]) == prefix {
+			n++
+		}
+		entry := hosts[0]
+		if n > 1 {
+			numbers := make([]string, n)
+			for i := range numbers {
+				numbers[i] = hosts[i][len(prefix):]
+			}
+			entry = prefix + "[" + compressRanges(numbers) + "]"
+		}
+		entries, hosts = append(entries, entry), hosts[n:]
+	}
+	return strings.Join(entries, ",")
+}
+
+// compressRanges joins decimal numbers, with consecutive ones as FIRST-LAST.
+func compressRanges(numbers []string) string {
+	var ranges []string
+	for len(numbers) > 0 {
+		first, _ := strconv.Atoi(numbers[0])
+		n := 1
+		for n < len(numbers) && numbers[n] == fmt.Sprintf("%0*d", len(numbers[0]), first+n) {
+			n++
+		}
+		text := numbers[0]
+		if n > 1 {
+			text += "-" + numbers[n-1]
+		}
+		ranges, numbers = append(ranges, text), numbers[n:]
+	}
+	return strings.Join(ranges, ",")
+}

@@ -1,0 +1,347 @@
+package commands
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"os/signal"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/site/proc"
+	"github.com/gpupool/gpupool/internal/site/program"
+)
+
+// nodeStep is the part of a step that runs on one node.
+type nodeStep struct {
+	Number        int        `json:"number"`
+	Command       []string   `json:"command"`
+	Dir           string     `json:"dir"`
+	Env           []string   `json:"env"`
+	Host          string     `json:"host"`
+	Label         bool       `json:"label"`
+	KillOnBadExit bool       `json:"kill_on_bad_exit"`
+	Tasks         []stepTask `json:"tasks"`
+}
+
+// stepTask is one process of a step. An empty path stands for srun's own stream.
+type stepTask struct {
+	Rank    int    `json:"rank"`
+	Local   int    `json:"local"`
+	Node    int    `json:"node"`
+	OwnGPUs bool   `json:"own_gpus"` // it sees only GPUs, and not all of the node's
+	GPUs    []int  `json:"gpus"`
+	Stdin   string `json:"stdin"`
+	Stdout  string `json:"stdout"`
+	Stderr  string `json:"stderr"`
+}
+
+// runStep runs a step on all of its nodes, and returns the status with the highest code.
+func (c *invocation) runStep(ctx context.Context, s *step) (status, error) {
+	if err := s.reserve(ctx); err != nil {
+		return status{}, err
+	}
+	steps := s.nodeSteps()
+	if cmp.Or(s.opts.get("open-mode"), s.Options.get("open-mode")) != "append" {
+		if err := truncateOutputs(steps); err != nil {
+			return status{}, err
+		}
+	}
+	if s.started != nil {
+		s.started()
+	}
+	if s.limit > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, s.limit)
+		defer cancel()
+	}
+	inputs, err := broadcast(c.In, len(steps), s.opts.has("pty"))
+	if err != nil {
+		return status{}, err
+	}
+	ended, err := runAll(ctx, len(steps), s.killOnBadExit(), func(ctx context.Context, i int) (status, error) {
+		if s.places[i].node == s.node {
+			return c.runNodeStep(ctx, steps[i], inputs[i])
+		}
+		return c.execNodeStep(ctx, s.id, s.places[i].node, steps[i], inputs[i])
+	})
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		c.errorf("*** STEP %d.%d CANCELLED DUE TO TIME LIMIT ***", s.id, s.number)
+	}
+	for _, p := range s.places {
+		closeAll(p.locks)
+	}
+	return ended, err
+}
+
+func truncateOutputs(steps []nodeStep) error {
+	for _, step := range steps {
+		for _, task := range step.Tasks {
+			for _, path := range []string{task.Stdout, task.Stderr} {
+				if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
+					continue
+				}
+				if err := os.Truncate(path, 0); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// runAll runs n functions at once. An error, or with failFast a nonzero status, cancels the others.
+func runAll(ctx context.Context, n int, failFast bool, run func(context.Context, int) (status, error)) (status, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	statuses, errs := make([]status, n), make([]error, n)
+	var all sync.WaitGroup
+	for i := range n {
+		all.Go(func() {
+			statuses[i], errs[i] = run(ctx, i)
+			if errs[i] != nil || failFast && statuses[i].code != 0 {
+				cancel()
+			}
+		})
+	}
+	all.Wait()
+	return slices.MaxFunc(statuses, func(a, b status) int { return cmp.Compare(a.code, b.code) }), cmp.Or(errs...)
+}
+
+// execNodeStep runs a nodeStep on another node of the job, through the API.
+func (c *invocation) execNodeStep(ctx context.Context, id uint64, node int, step nodeStep, in io.Reader) (status, error) {
+	step.Env = slices.DeleteFunc(slices.Clone(step.Env), isNodeVariable)
+	described, err1 := json.Marshal(step)
+	self, err2 := os.Executable()
+	api, err3 := c.Connect()
+	if err := cmp.Or(err1, err2, err3); err != nil {
+		return status{}, err
+	}
+	// The description precedes the input. Kubernetes would put variables into a command line, where other
+	// users could read them.
+	input := io.MultiReader(strings.NewReader(fmt.Sprintf("%0*d%s", lengthDigits, len(described), described)), cmp.Or[io.Reader](in, strings.NewReader("")))
+	run := apitype.Exec{Command: []string{self, "slurm", stepCommand, strconv.Itoa(step.Number)}}
+	exit, err := api.Exec(ctx, id, node, run, client.Streams{In: input, Out: c.Out, Err: c.Err})
+	switch {
+	case ctx.Err() != nil:
+		// A container runtime does not end a command whose caller has gone.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
+		defer cancel()
+		_ = signalNode(ctx, api, id, node, toStep(step.Number), syscall.SIGKILL) // The job may be ending too.
+		return status{128 + int(syscall.SIGKILL), syscall.SIGKILL}, nil
+	case err != nil:
+		return status{}, fmt.Errorf("tasks on %s: %w", step.Host, err)
+	}
+	return status{code: exit.Code}, nil
+}
+
+// isNodeVariable reports whether gpupool sets an environment entry for each node.
+func isNodeVariable(entry string) bool {
+	return hasAnyPrefix(entry, "GPUPOOL_", "CUDA_VISIBLE_DEVICES=", "NVIDIA_VISIBLE_DEVICES=", "CUDA_MPS_") && !hasAnyPrefix(entry, stateVariable, scriptVariable, nodesVariable)
+}
+
+// lengthDigits is the width of the length that precedes the description of a remote step.
+const lengthDigits = 8
+
+// runRemoteStep is the other end of execNodeStep.
+func (c *invocation) runRemoteStep(ctx context.Context) error {
+	var step nodeStep
+	// Nothing beyond the description may be read, because the tasks inherit the descriptor.
+	digits, _ := io.ReadAll(io.LimitReader(c.In, lengthDigits))
+	length, _ := strconv.ParseInt(string(digits), 10, 64)
+	described, _ := io.ReadAll(io.LimitReader(c.In, length))
+	if err := json.Unmarshal(described, &step); err != nil || len(step.Tasks) == 0 || len(step.Command) == 0 {
+		return errors.New("the step's description is not in the input: use srun")
+	}
+	step.Env = append(step.Env, slices.DeleteFunc(os.Environ(), func(entry string) bool { return !isNodeVariable(entry) })...)
+	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP) // srun has gone
+	defer stop()
+	setProcessName(launcherName)
+	ended, err := c.runNodeStep(ctx, step, c.In)
+	return cmp.Or(err, exitWith(ended.code))
+}
+
+// runNodeStep runs a step's tasks on this node.
+func (c *invocation) runNodeStep(ctx context.Context, step nodeStep, in io.Reader) (status, error) {
+	onlyFirst := !slices.ContainsFunc(step.Tasks[1:], func(t stepTask) bool { return t.Stdin == "" })
+	inputs, err := broadcast(in, len(step.Tasks), onlyFirst)
+	if err != nil {
+		return status{}, err
+	}
+	return runAll(ctx, len(step.Tasks), step.KillOnBadExit, func(ctx context.Context, i int) (status, error) {
+		task := step.Tasks[i]
+		ended, err := c.runTask(ctx, step, task, inputs[i])
+		if ended.signal != 0 {
+			name := ended.signal.String()
+			c.errorf("%s: task %d: %s", step.Host, task.Rank, strings.ToUpper(name[:1])+name[1:])
+		} else if ended.code != 0 {
+			c.errorf("%s: task %d: Exited with exit code %d", step.Host, task.Rank, ended.code)
+		}
+		return ended, err
+	})
+}
+
+func (c *invocation) runTask(ctx context.Context, step nodeStep, task stepTask, in io.Reader) (status, error) {
+	env := step.taskEnvironment(task)
+	// Slurm looks in the working directory after PATH, and exits with execve's errno.
+	path, code, err := program.Find(step.Command[0], step.Dir, []string{"PATH=" + lookup(env, "PATH") + ":" + step.Dir})
+	if err != nil {
+		c.errorf("execve(): %s", err)
+		return status{code: map[int]int{program.NotFound: int(syscall.ENOENT), program.NotExecutable: int(syscall.EACCES)}[code]}, nil
+	}
+	cmd := exec.CommandContext(ctx, path, step.Command[1:]...)
+	cmd.Args[0], cmd.Dir, cmd.Env, cmd.Stdin, cmd.WaitDelay = step.Command[0], step.Dir, env, in, time.Second
+	cmd.Cancel = func() error {
+		kill(append(proc.Below(cmd.Process.Pid), cmd.Process.Pid), syscall.SIGKILL)
+		return nil
+	}
+	finish, err := c.connectStreams(cmd, task, step.Label)
+	defer finish()
+	if err != nil {
+		return status{}, err
+	}
+	err = cmd.Start()
+	if own, ok := in.(pipeEnd); ok {
+		_ = own.Close() // Otherwise a task that has ended would block the input of the others.
+	}
+	if err != nil && ctx.Err() != nil {
+		return status{128 + int(syscall.SIGKILL), syscall.SIGKILL}, nil
+	}
+	if err != nil {
+		return status{}, err
+	}
+	_ = cmd.Wait() // The process state says what matters.
+	return statusOf(cmd.ProcessState), nil
+}
+
+func (s nodeStep) taskEnvironment(task stepTask) []string {
+	ranks := make([]string, len(s.Tasks))
+	for i, t := range s.Tasks {
+		ranks[i] = strconv.Itoa(t.Rank)
+	}
+	env := slices.Concat(s.Env, []string{
+		"SLURM_PROCID=" + strconv.Itoa(task.Rank), "SLURM_LOCALID=" + strconv.Itoa(task.Local), "SLURM_NODEID=" + strconv.Itoa(task.Node),
+		"SLURM_GTIDS=" + strings.Join(ranks, ","), "SLURMD_NODENAME=" + s.Host, "PWD=" + s.Dir,
+	})
+	devices := cmp.Or(lookup(s.Env, devicesVariable), lookup(s.Env, "CUDA_VISIBLE_DEVICES"))
+	if task.OwnGPUs {
+		all := strings.Split(devices, ",")
+		var own []string
+		for _, position := range task.GPUs {
+			own = append(own, all[position%len(all)]) // An operator may have resized the job.
+		}
+		devices = strings.Join(own, ",")
+		env = append(env, "CUDA_VISIBLE_DEVICES="+devices)
+	}
+	if devices != "" {
+		env = append(env, "SLURM_STEP_GPUS="+devices)
+	}
+	return env
+}
+
+// connectStreams gives a task its files or srun's streams. Call finish when the task has ended.
+func (c *invocation) connectStreams(cmd *exec.Cmd, task stepTask, label bool) (finish func(), err error) {
+	var files []*os.File
+	var labelled []*labelWriter
+	finish = func() {
+		for _, w := range labelled {
+			w.flush()
+		}
+		closeAll(files)
+	}
+	if end, ok := cmd.Stdin.(pipeEnd); ok {
+		cmd.Stdin = end.File // exec passes only an *os.File on as a descriptor.
+	}
+	if task.Stdin != "" {
+		f, err := os.Open(task.Stdin)
+		if err != nil {
+			return finish, err
+		}
+		cmd.Stdin, files = f, append(files, f)
+	}
+	cmd.Stdout, cmd.Stderr = c.Out, c.Err
+	for stream, path := range map[*io.Writer]string{&cmd.Stdout: task.Stdout, &cmd.Stderr: task.Stderr} {
+		if path != "" {
+			f, err := openOutput(path, false)
+			if err != nil {
+				return finish, err
+			}
+			*stream, files = f, append(files, f)
+		}
+		if label {
+			w := &labelWriter{to: *stream, label: fmt.Sprintf("%d: ", task.Rank)}
+			*stream, labelled = w, append(labelled, w)
+		}
+	}
+	return finish, nil
+}
+
+// pipeEnd is the reading end of a pipe that broadcast made.
+type pipeEnd struct{ *os.File }
+
+// broadcast returns n readers that each get all of in. With onlyFirst, the others are nil.
+func broadcast(in io.Reader, n int, onlyFirst bool) ([]io.Reader, error) {
+	readers := make([]io.Reader, n)
+	if n == 1 || onlyFirst || in == nil {
+		readers[0] = in
+		return readers, nil
+	}
+	writers := make([]*os.File, n)
+	for i := range n {
+		r, w, err := os.Pipe()
+		if err != nil {
+			return nil, err
+		}
+		readers[i], writers[i] = pipeEnd{r}, w
+	}
+	go func() {
+		defer closeAll(writers)
+		buffer := make([]byte, 32<<10)
+		for {
+			size, err := in.Read(buffer)
+			for _, w := range writers {
+				_, _ = w.Write(buffer[:size]) // A task need not read its input.
+			}
+			if err != nil {
+				return
+			}
+		}
+	}()
+	return readers, nil
+}
+
+// labelWriter implements --label. It writes whole lines, so that those of different tasks do not mix.
+type labelWriter struct {
+	to      io.Writer
+	label   string
+	partial []byte
+}
+
+func (w *labelWriter) Write(b []byte) (int, error) {
+	for line := range bytes.Lines(b) {
+		w.partial = append(w.partial, line...)
+		if line[len(line)-1] == '\n' || len(w.partial) >= 64<<10 {
+			w.flush()
+		}
+	}
+	return len(b), nil
+}
+
+func (w *labelWriter) flush() {
+	if len(w.partial) > 0 {
+		fmt.Fprintf(w.to, "%s%s\n", w.label, bytes.TrimSuffix(w.partial, []byte("\n")))
+		w.partial = w.partial[:0]
+	}
+}

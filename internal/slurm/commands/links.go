@@ -1,0 +1,85 @@
+package commands
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/gpupool/gpupool/internal/site/program"
+)
+
+// Install links the commands' names in dir to this binary, and returns the links. It changes nothing if
+// dir or PATH has another program of such a name, because that would replace or hide a real Slurm.
+func Install(dir string) ([]string, error) {
+	self, err := os.Executable()
+	if err != nil {
+		return nil, err
+	}
+	var links []string
+	for _, command := range Commands() {
+		for _, other := range append([]string{dir}, filepath.SplitList(os.Getenv("PATH"))...) {
+			path := filepath.Join(other, command.Name)
+			if _, err := os.Lstat(path); err == nil && !isOurLink(path, self) { //nolint:gosec // the user's own PATH
+				return nil, fmt.Errorf("%s exists and is not a link to gpupool, so nothing was installed: beside a real Slurm, use gpupool slurm %s", path, command.Name)
+			}
+		}
+		links = append(links, filepath.Join(dir, command.Name))
+	}
+	if err := os.MkdirAll(dir, 0o755); err != nil { //nolint:gosec // the commands are for all users
+		return nil, err
+	}
+	for _, link := range links {
+		if err := os.Remove(link); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, err
+		}
+		if err := os.Symlink(self, link); err != nil {
+			return nil, fmt.Errorf("%w: use sudo, or name a directory of your own such as ~/.local/bin", err)
+		}
+	}
+	return links, nil
+}
+
+// Remove deletes the links that Install made in dir, and returns them.
+func Remove(dir string) ([]string, error) {
+	self, err := os.Executable()
+	if err != nil {
+		return nil, err
+	}
+	removed := []string{}
+	for _, command := range Commands() {
+		if link := filepath.Join(dir, command.Name); isOurLink(link, self) {
+			if err := os.Remove(link); err != nil {
+				return removed, err
+			}
+			removed = append(removed, link)
+		}
+	}
+	return removed, nil
+}
+
+// isOurLink reports whether path links to a gpupool binary, which may since have moved.
+func isOurLink(path, self string) bool {
+	target, err := os.Readlink(path)
+	return err == nil && (target == self || filepath.Base(target) == "gpupool")
+}
+
+// withCommandsOnPath makes sure that a job finds these commands, and not none or a real Slurm's. If they
+// are not installed, it links them in dir and puts that first on PATH.
+func withCommandsOnPath(env []string, dir string) []string {
+	self, err := os.Executable()
+	if err != nil {
+		return env
+	}
+	if found, _, err := program.Find("srun", "", env); err == nil && isOurLink(found, self) {
+		return env
+	}
+	for _, command := range Commands() {
+		_ = os.Symlink(self, filepath.Join(dir, command.Name)) // On failure, the script reports the missing command.
+	}
+	if path := lookup(env, "PATH"); path != "" {
+		dir += ":" + path
+	}
+	return append(env, "PATH="+dir)
+}

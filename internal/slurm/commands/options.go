@@ -1,0 +1,154 @@
+package commands
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+)
+
+// allocationOptions are the options that sbatch, srun and salloc share.
+const allocationOptions = `J,job-name= p,partition= q,qos= nice=? t,time= b,begin= d,dependency= H,hold
+	gres= G,gpus= gpus-per-node= gpus-per-task= N,nodes= n,ntasks= ntasks-per-node|tasks-per-node= ntasks-per-gpu=
+	c,cpus-per-task= cpus-per-gpu= mincpus= mem= mem-per-cpu= mem-per-gpu=
+	D,chdir|workdir= o,output= e,error= i,input= open-mode= export= signal= comment= wckey= M,clusters|cluster= Q,quiet
+	A,account= mail-type= mail-user= C,constraint= prefer= w,nodelist= x,exclude= F,nodefile= exclusive=? O,overcommit
+	s,oversubscribe reservation= deadline= time-min= tmp= L,licenses= priority= hint= m,distribution= mem-bind= gpu-bind=
+	gpu-freq= cpu-freq= gres-flags= threads-per-core= cores-per-socket= sockets-per-node= ntasks-per-core=
+	ntasks-per-socket= B,extra-node-info= S,core-spec= thread-spec= contiguous spread-job switches= use-min-nodes network=
+	k,no-kill=? acctg-freq= profile= power= propagate=? mcs-label= cluster-constraint= delay-boot= reboot v,verbose
+	gpus-per-socket= container= uid= gid= bb= bbf= test-only`
+
+const sbatchOptions = allocationOptions + ` a,array= wrap= parsable W,wait requeue no-requeue kill-on-invalid-dep=
+	wait-all-nodes= ignore-pbs get-user-env=? batch= export-file=`
+
+const sallocOptions = allocationOptions + ` no-shell bell no-bell K,kill-command=? wait-all-nodes= x11=? I,immediate=?`
+
+const srunOptions = allocationOptions + ` pty l,label u,unbuffered K,kill-on-bad-exit=? exact overlap jobid= r,relative=
+	E,preserve-env mpi= cpu-bind|cpu_bind= accel-bind= W,wait= X,disable-status quit-on-interrupt x11=? resv-ports=?
+	T,threads= msg-timeout= slurmd-debug= I,immediate=? multi-prog het-group= bcast=? prolog= epilog= task-prolog= task-epilog=`
+
+// ineffective says why an option has no effect, if a job runs without it but may behave differently.
+func ineffective(name string) string {
+	switch name {
+	case "nodefile":
+		return "the scheduler chooses the nodes"
+	case "deadline":
+		return "the job waits until it can run for its whole --time"
+	case "distribution":
+		return "ranks are distributed over the nodes in blocks"
+	case "gpu-bind":
+		return "a task sees all GPUs of its node, unless the job has --gpus-per-task"
+	case "mpi":
+		return "srun provides no PMI; start MPI programs with mpirun"
+	case "get-user-env":
+		return "no login shell is run; start the script with #!/bin/bash -l"
+	case "licenses", "no-kill", "x11", "resv-ports":
+		return "gpupool has no equivalent"
+	}
+	return ""
+}
+
+// isHint reports whether an option only tunes performance, queueing or logging. Such options are
+// ignored without a warning, so that the warnings that remain are worth reading.
+func isHint(name string) bool {
+	return slices.Contains([]string{
+		"prefer", "batch", "cluster-constraint", "contiguous", "spread-job", "switches", "use-min-nodes", "network", "reservation", "priority", "time-min",
+		"hint", "mem-bind", "cpu-bind", "accel-bind", "gres-flags", "threads-per-core", "cores-per-socket", "sockets-per-node", "ntasks-per-core",
+		"ntasks-per-socket", "extra-node-info", "core-spec", "thread-spec", "tmp", "oversubscribe", "gpu-freq", "cpu-freq", "acctg-freq", "profile", "power",
+		"propagate", "mcs-label", "delay-boot", "reboot", "verbose", "disable-status", "quit-on-interrupt", "threads", "msg-timeout", "slurmd-debug",
+		"bell", "no-bell", "kill-command",
+	}, name)
+}
+
+// unsupported says what to do instead of an option without which a job would do something else.
+func unsupported(name string) string {
+	switch name {
+	case "gpus-per-socket":
+		return "use --gpus-per-node"
+	case "container":
+		return "use gpupool run --image"
+	case "uid", "gid":
+		return "a job runs as the user who submits it"
+	case "export-file":
+		return "use --export"
+	case "test-only":
+		return "submit with --hold, which checks the request and starts nothing"
+	case "immediate":
+		return "sinfo shows what is free"
+	case "bb", "bbf", "multi-prog", "het-group", "bcast", "prolog", "epilog", "task-prolog", "task-epilog":
+		return "do that in the job's script"
+	}
+	return ""
+}
+
+// alreadyTrue reports whether an otherwise ineffective option asks for what gpupool does anyway.
+func alreadyTrue(s setting, opts options) bool {
+	value := strings.ToLower(s.Value)
+	switch s.Name {
+	case "gpu-bind":
+		return value == "none" || value == "per_task:"+opts.get("gpus-per-task")
+	case "mpi":
+		return value == "none"
+	case "distribution":
+		return hasAnyPrefix(value, "block", "*")
+	case "get-user-env": // The exported environment takes precedence over a login shell's.
+		return !opts.has("export") || hasAnyPrefix(strings.ToUpper(opts.get("export")), "ALL")
+	}
+	return false
+}
+
+// checkOptions refuses the unsupported options of a submission, and warns of the ineffective ones.
+func (c *invocation) checkOptions(opts options) error {
+	for i, s := range opts {
+		if opts[i+1:].has(s.Name) || alreadyTrue(s, opts) {
+			continue
+		}
+		if advice := unsupported(s.Name); advice != "" {
+			return fmt.Errorf("--%s is not supported: %s", s.Name, advice)
+		}
+		if why := ineffective(s.Name); why != "" {
+			c.warnf("--%s has no effect: %s", s.Name, why)
+		}
+	}
+	if mode := opts.get("open-mode"); opts.has("open-mode") && mode != "append" && mode != "truncate" {
+		return badOption("Invalid --open-mode specification %q: expected append or truncate", mode)
+	}
+	return nil
+}
+
+// warnOf warns of each named option that was given.
+func (c *invocation) warnOf(opts options, why string, names ...string) {
+	for _, name := range names {
+		if opts.has(name) {
+			c.warnf("--%s has no effect: %s", name, why)
+		}
+	}
+}
+
+// environmentOptions reads variables such as SBATCH_PARTITION. A variable is named after its option,
+// with the exceptions that sbatch(1) lists.
+func environmentOptions(prefix string, table optionTable) options {
+	renamed := map[string]string{"TIMELIMIT": "time", "ARRAY_INX": "array", "MEM_PER_NODE": "mem", "REQ_SWITCH": "switches", "DEBUG": "verbose"}
+	var opts options
+	for _, entry := range os.Environ() {
+		variable, value, _ := strings.Cut(entry, "=")
+		suffix, ok := strings.CutPrefix(variable, prefix)
+		if !ok {
+			continue
+		}
+		name := renamed[suffix]
+		if name == "" {
+			name = strings.ToLower(strings.ReplaceAll(suffix, "_", "-"))
+		}
+		i := slices.IndexFunc(table, func(o option) bool { return o.names[0] == name })
+		if i < 0 || name == "wrap" {
+			continue
+		}
+		off := value == "0" || strings.EqualFold(value, "no")
+		if table[i].value && value != "" || !table[i].value && !off {
+			opts = append(opts, setting{name, value})
+		}
+	}
+	return opts
+}

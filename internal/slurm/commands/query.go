@@ -1,0 +1,179 @@
+package commands
+
+import (
+	"context"
+	"fmt"
+	"os/user"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+const (
+	activeStates = "active"
+	invalidJob   = "Invalid job id specified"
+)
+
+// jobRef is a job ID as users write it: 7, 7_3 or 7_[1-3,5], optionally with .STEP.
+type jobRef struct {
+	text    string
+	id      uint64
+	indices *work.Array // nil = all
+	step    string
+}
+
+func parseJobRefs(texts []string) ([]jobRef, error) {
+	var refs []jobRef
+	for _, text := range texts {
+		job, step, _ := strings.Cut(text, ".")
+		number, indices, indexed := strings.Cut(job, "_")
+		id, err := strconv.ParseUint(number, 10, 63)
+		ref := jobRef{text: text, id: id, step: step}
+		if err == nil && indexed && indices != "*" {
+			ref.indices = new(work.Array)
+			*ref.indices, err = work.ParseArray(strings.Trim(indices, "[]"))
+		}
+		if err != nil || id == 0 {
+			return nil, &exitError{1, fmt.Sprintf("Invalid job id %s: expected a form such as 7, 7_3 or 7_[1-3]", text)}
+		}
+		refs = append(refs, ref)
+	}
+	return refs, nil
+}
+
+// splitJobLists splits lists of job IDs at the commas and blanks outside brackets.
+func splitJobLists(lists ...string) []string {
+	inBrackets := false
+	return strings.FieldsFunc(strings.Join(lists, ","), func(r rune) bool {
+		inBrackets = r == '[' || inBrackets && r != ']'
+		return (r == ',' || r == ' ') && !inBrackets
+	})
+}
+
+// jobsOption parses every occurrence of --jobs, and further lists.
+func jobsOption(opts options, more ...string) ([]jobRef, error) {
+	return parseJobRefs(splitJobLists(append(opts.list("jobs"), more...)...))
+}
+
+func (r jobRef) matches(j record) bool {
+	if r.indices == nil {
+		return j.ID == r.id || j.Array == r.id
+	}
+	if j.Array != r.id || j.Index == nil {
+		return false
+	}
+	_, found := r.indices.Position(*j.Index)
+	return found
+}
+
+// listJobs lists tasks without start estimates. If refs is not empty, it lists only those.
+func listJobs(ctx context.Context, api *client.Client, q client.TaskQuery, refs []jobRef) ([]record, error) {
+	q.Brief = true
+	return queryJobs(ctx, api, q, refs)
+}
+
+func queryJobs(ctx context.Context, api *client.Client, q client.TaskQuery, refs []jobRef) ([]record, error) {
+	const mostIDs = 500 // Beyond that, filtering here is simpler than a URL of any length.
+	if len(refs) <= mostIDs {
+		for _, ref := range refs {
+			q.IDs = append(q.IDs, ref.id)
+		}
+	}
+	var jobs []record
+	for task, err := range api.Tasks(ctx, q) {
+		if err != nil {
+			return nil, err
+		}
+		j := record{Task: &task}
+		if j.isMail() || len(refs) > 0 && !slices.ContainsFunc(refs, func(r jobRef) bool { return r.matches(j) }) {
+			continue
+		}
+		switch {
+		case j.User != "":
+		case j.Redacted:
+			j.User = j.Tenant
+		default:
+			j.User = currentUser() // A server that does not switch users does not record them.
+		}
+		jobs = append(jobs, j)
+	}
+	return jobs, nil
+}
+
+// jobFilter holds the selection options that squeue, sacct and scancel share. An empty list selects all.
+type jobFilter struct {
+	users, names, partitions, accounts, qos, nodes, states []string
+}
+
+func newJobFilter(opts options) (f jobFilter, err error) {
+	f = jobFilter{names: opts.list("name"), partitions: opts.list("partition"), accounts: opts.list("account"), qos: opts.list("qos")}
+	for _, name := range opts.list("user") {
+		if _, err := strconv.Atoi(name); err == nil {
+			if u, err := user.LookupId(name); err == nil {
+				name = u.Username
+			}
+		}
+		f.users = append(f.users, name)
+	}
+	if opts.has("me") {
+		f.users = []string{currentUser()}
+	}
+	for _, name := range opts.list("states") {
+		name = strings.ToUpper(name)
+		i := slices.IndexFunc(jobStates(), func(s jobState) bool { return name == s.name || name == s.code })
+		switch {
+		case name == "ALL":
+			for _, s := range jobStates() {
+				f.states = append(f.states, s.name)
+			}
+		case i < 0:
+			return f, &exitError{1, fmt.Sprintf("Invalid job state specified: %s; expected a state such as PENDING, RUNNING, COMPLETED or all", name)}
+		default:
+			f.states = append(f.states, jobStates()[i].name)
+		}
+	}
+	f.nodes, err = expandHosts(opts.get("nodelist"))
+	return f, err
+}
+
+func (f jobFilter) apply(jobs []record, state func(record) jobState) []record {
+	allows := func(list []string, value string) bool { return len(list) == 0 || slices.Contains(list, value) }
+	return slices.DeleteFunc(jobs, func(j record) bool {
+		onNode := len(f.nodes) == 0 || slices.ContainsFunc(j.Members, func(m apitype.Member) bool { return allows(f.nodes, m.Host) })
+		return !(onNode && allows(f.users, j.User) && allows(f.names, j.name()) && (allows(f.partitions, j.Pool) || allows(f.partitions, j.option("partition"))) &&
+			allows(f.accounts, j.account()) && allows(f.qos, j.Priority) && allows(f.states, state(j).name))
+	})
+}
+
+// collapseArrays merges the tasks of an array that have never started and are in the same state.
+func collapseArrays(jobs []record) []record {
+	type group struct {
+		array uint64
+		state string
+		held  bool
+	}
+	var lines []record
+	lineOf := map[group]int{}
+	for _, j := range jobs {
+		if j.Index == nil || j.Started != nil || j.State == string(work.Starting) {
+			lines = append(lines, j)
+			continue
+		}
+		key := group{j.Array, j.State, j.Held}
+		if _, seen := lineOf[key]; !seen {
+			lineOf[key] = len(lines)
+			lines = append(lines, j)
+		}
+		line := &lines[lineOf[key]]
+		line.indices = append(line.indices, strconv.Itoa(*j.Index))
+	}
+	return lines
+}
+
+func selectsArrayTasks(refs []jobRef) bool {
+	return slices.ContainsFunc(refs, func(r jobRef) bool { return r.indices != nil })
+}

@@ -1,0 +1,288 @@
+package commands
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"os/user"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+const null = "(null)"
+
+// record is a task in Slurm's terms: one line of a listing.
+type record struct {
+	*apitype.Task
+	indices   []string // of all array tasks that the line stands for, if they are collapsed
+	batchStep bool     // the line is sacct's JOB.batch
+}
+
+// jobState is a state of Slurm, with its abbreviation.
+type jobState struct{ name, code string }
+
+func jobStates() []jobState {
+	return []jobState{
+		{"PENDING", "PD"}, {"RUNNING", "R"}, {"SUSPENDED", "S"}, {"COMPLETING", "CG"}, {"COMPLETED", "CD"}, {"CANCELLED", "CA"},
+		{"FAILED", "F"}, {"TIMEOUT", "TO"}, {"NODE_FAIL", "NF"}, {"OUT_OF_MEMORY", "OOM"}, {"DEADLINE", "DL"},
+		// No job is ever in the following states, but scripts select them.
+		{"CONFIGURING", "CF"}, {"PREEMPTED", "PR"}, {"BOOT_FAIL", "BF"}, {"REQUEUED", "RQ"}, {"RESIZING", "RS"}, {"REVOKED", "RV"},
+		{"REQUEUE_HOLD", "RH"}, {"SPECIAL_EXIT", "SE"}, {"STOPPED", "ST"},
+	}
+}
+
+func stateOfCode(code string) jobState {
+	all := jobStates()
+	return all[slices.IndexFunc(all, func(s jobState) bool { return s.code == code })]
+}
+
+func (j record) state() jobState {
+	stopping := slices.ContainsFunc(j.Members, func(m apitype.Member) bool { return m.Phase == "stopping" })
+	code := "F"
+	switch state, reason := work.State(j.State), work.Code(j.Reason.Code); {
+	case state == work.Queued:
+		code = "PD"
+	case state == work.Yielding || stopping && !state.Terminal():
+		code = "CG"
+	case state == work.Starting || state == work.StateRunning:
+		code = "R"
+	case state == work.Parked:
+		code = "S"
+	case state == work.Succeeded:
+		code = "CD"
+	case state == work.StateCancel:
+		code = "CA"
+	case state == work.Expired:
+		code = "DL"
+	case reason == work.RunLimit:
+		code = "TO"
+	case reason == work.HostLost || reason == work.GPUFailed:
+		code = "NF"
+	case j.Exit != nil && j.Exit.OOM:
+		code = "OOM"
+	}
+	return stateOfCode(code)
+}
+
+// reason is Slurm's word for why a job is in its state.
+func (j record) reason() string {
+	if j.State != string(work.Queued) {
+		return cmp.Or(map[string]string{"F": "NonZeroExitCode", "TO": "TimeLimit", "OOM": "OutOfMemory", "NF": "NodeDown"}[j.state().code], "None")
+	}
+	switch code := work.Code(j.Reason.Code); {
+	case j.Held:
+		return "JobHeldUser"
+	case code == work.WaitAfter:
+		return "Dependency"
+	case code == work.WaitBegin:
+		return "BeginTime"
+	case code == work.WaitLimit && j.arrayLimit() != "":
+		return "JobArrayTaskLimit"
+	case code == work.WaitLimit:
+		return "AssocGrpGRES"
+	case code == work.WaitCapacity:
+		return "ReqNodeNotAvail"
+	case code == work.WaitBooked:
+		return "Reservation"
+	case j.Position > 1:
+		return "Priority"
+	}
+	return "Resources"
+}
+
+// exitStatus returns the program's exit code, or the signal that killed it.
+func (j record) exitStatus() (code, signal int) {
+	switch {
+	case j.Exit == nil && j.State == string(work.Failed):
+		return 1, 0
+	case j.Exit == nil || !j.Terminal():
+		return 0, 0
+	case j.Exit.Signal != "":
+		return 0, int(unix.SignalNum(j.Exit.Signal))
+	}
+	return j.Exit.Code, 0
+}
+
+func (j record) exitCode() string {
+	code, signal := j.exitStatus()
+	return fmt.Sprintf("%d:%d", code, signal)
+}
+
+func (j record) rawID() string { return strconv.FormatUint(j.ID, 10) }
+
+func (j record) arrayJobID() uint64 { return cmp.Or(j.Array, j.ID) }
+
+func (j record) arrayLimit() string {
+	_, limit, _ := strings.Cut(j.ArraySpec, "%")
+	return limit
+}
+
+// arrayTaskID is the index, the ranges of a collapsed line, or "" outside an array.
+func (j record) arrayTaskID() string {
+	switch {
+	case j.indices != nil:
+		return strings.TrimSuffix(compressRanges(j.indices)+"%"+j.arrayLimit(), "%")
+	case j.Index != nil:
+		return strconv.Itoa(*j.Index)
+	}
+	return ""
+}
+
+func (j record) jobID() string {
+	switch {
+	case j.indices != nil:
+		return fmt.Sprintf("%d_[%s]", j.Array, j.arrayTaskID())
+	case j.Index != nil:
+		return fmt.Sprintf("%d_%d", j.Array, *j.Index)
+	}
+	return j.rawID()
+}
+
+func (j record) name() string {
+	if j.Name == "" && len(j.Command) > 0 {
+		return j.Command[0][strings.LastIndex(j.Command[0], "/")+1:]
+	}
+	return cmp.Or(j.Name, null)
+}
+
+func (j record) option(name string) string { return j.Labels[labelPrefix+name] }
+
+func (j record) account() string { return cmp.Or(j.option("account"), j.Tenant) }
+
+func (j record) uid() string {
+	if u, err := user.Lookup(j.User); err == nil {
+		return u.Uid
+	}
+	return "N/A"
+}
+
+// supervised returns the supervisor's arguments, or nil if the task did not come from sbatch or srun.
+func (j record) supervised() []string {
+	if len(j.Command) > 3 && j.Command[1] == "slurm" && j.Command[2] == jobCommand {
+		return j.Command[3:]
+	}
+	return nil
+}
+
+// isMail reports whether the task only sends the mail of a job.
+func (j record) isMail() bool {
+	return len(j.Command) > 2 && j.Command[1] == "slurm" && j.Command[2] == mailCommand
+}
+
+func (j record) dependencyFailed() bool { return j.Reason.Code == string(work.AfterFailed) }
+
+func (j record) isBatch() bool {
+	args := j.supervised()
+	return len(args) > 0 && hasAnyPrefix(args[0], scriptArgument, wrapArgument)
+}
+
+func (j record) command() string {
+	words := j.Command
+	if args := j.supervised(); args != nil {
+		words = args
+	}
+	text := strings.TrimPrefix(strings.Join(words, " "), scriptArgument)
+	if text == "" || strings.HasPrefix(text, wrapArgument) {
+		return null
+	}
+	return text
+}
+
+// file returns the path of a batch job's input, output or error.
+func (j record) file(option string) string {
+	if !j.isBatch() {
+		return ""
+	}
+	pattern := cmp.Or(j.option(option), j.option("output"), defaultOutput(j.Array != 0))
+	if option == "input" {
+		pattern = cmp.Or(j.option(option), "none")
+	}
+	index := j.arrayTaskID()
+	if j.indices != nil {
+		index = ""
+	}
+	return jobPatternValues(j.rawID(), strconv.FormatUint(j.arrayJobID(), 10), index, j.Name, j.User, j.nodeList()).expand(pattern, j.Dir)
+}
+
+func (j record) nodes() int { return max(j.Gang, 1) }
+
+func (j record) cpusPerNode() int { return max(int(math.Ceil(j.CPUs)), 1) }
+
+func (j record) cpus() int { return j.cpusPerNode() * j.nodes() }
+
+func (j record) nodeList() string {
+	hosts := make([]string, len(j.Members))
+	for i, m := range j.Members {
+		hosts[i] = m.Host
+	}
+	if len(slices.Compact(slices.Clone(hosts))) == 1 {
+		hosts = distinctNames(hosts, slices.Repeat([]string{"127.0.0.1"}, len(hosts)))
+	}
+	return compressHosts(hosts)
+}
+
+func (j record) gresPerNode() string {
+	if j.GPUs == 0 {
+		return "N/A"
+	}
+	return fmt.Sprintf("gres:gpu:%g", j.GPUs)
+}
+
+func (j record) tres() string {
+	text := fmt.Sprintf("cpu=%d", j.cpus())
+	if j.GPUs > 0 {
+		text += fmt.Sprintf(",gres/gpu=%g", j.GPUs*float64(j.nodes()))
+	}
+	if j.MemoryMiB > 0 {
+		text += ",mem=" + formatMemory(j.MemoryMiB*int64(j.nodes()))
+	}
+	return fmt.Sprintf("%s,node=%d", text, j.nodes())
+}
+
+// startTime is the start of the current attempt, or nil while the job is pending.
+func (j record) startTime() *time.Time {
+	if j.State == string(work.Queued) {
+		return nil
+	}
+	return j.Started
+}
+
+func (j record) elapsed() time.Duration {
+	if j.startTime() == nil {
+		return 0
+	}
+	return cmp.Or(j.Ended, new(time.Now())).Sub(*j.Started)
+}
+
+// timeLimit is 0 if there is none.
+func (j record) timeLimit() time.Duration {
+	limit, _ := work.ParseDuration(cmp.Or(j.MaxRuntime, "0s"))
+	return limit
+}
+
+func (j record) formatLimit(format func(time.Duration) string, used time.Duration) string {
+	if j.timeLimit() == 0 {
+		return "UNLIMITED"
+	}
+	return format(j.timeLimit() - used)
+}
+
+func (j record) dependency() string {
+	var items []string
+	for i, ids := range [][]uint64{j.After, j.AfterAny, j.AfterFailure, j.AfterEach} {
+		for _, id := range ids {
+			items = append(items, fmt.Sprintf("%s:%d(unfulfilled)", []string{"afterok", "afterany", "afternotok", "aftercorr"}[i], id))
+		}
+	}
+	if items == nil || j.State != string(work.Queued) || !j.Held && j.Reason.Code != string(work.WaitAfter) {
+		return null
+	}
+	return strings.Join(items, ",")
+}

@@ -1,0 +1,200 @@
+package commands
+
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+)
+
+// resources is what the options of a job or step ask for. Zero means that an option was not given.
+type resources struct {
+	Nodes        int    `json:"nodes,omitempty"`
+	Tasks        int    `json:"tasks,omitempty"`
+	TasksPerNode int    `json:"tasks_per_node,omitempty"`
+	TasksPerGPU  int    `json:"tasks_per_gpu,omitempty"`
+	CPUsPerTask  int    `json:"cpus_per_task,omitempty"`
+	CPUsPerGPU   int    `json:"cpus_per_gpu,omitempty"`
+	MinCPUs      int    `json:"min_cpus,omitempty"`
+	GPUs         int    `json:"gpus,omitempty"`
+	GPUsPerNode  int    `json:"gpus_per_node,omitempty"`
+	GPUsPerTask  int    `json:"gpus_per_task,omitempty"`
+	GPUType      string `json:"gpu_type,omitempty"`
+}
+
+// maxCount bounds every count, so that their products do not overflow.
+const maxCount = 1 << 16
+
+func parseResources(opts options) (resources, error) {
+	var r resources
+	for _, count := range []struct {
+		name string
+		to   *int
+	}{
+		{"nodes", &r.Nodes}, {"ntasks", &r.Tasks}, {"ntasks-per-node", &r.TasksPerNode}, {"ntasks-per-gpu", &r.TasksPerGPU},
+		{"cpus-per-task", &r.CPUsPerTask}, {"cpus-per-gpu", &r.CPUsPerGPU}, {"mincpus", &r.MinCPUs},
+	} {
+		if !opts.has(count.name) {
+			continue
+		}
+		text := opts.get(count.name)
+		if count.name == "nodes" {
+			text, _, _ = strings.Cut(text, "-") // The minimum of a range satisfies it.
+		}
+		n, err := strconv.Atoi(text)
+		if err != nil || n < 1 || n > maxCount {
+			return r, &exitError{1, fmt.Sprintf("Invalid numeric value %q for --%s: expected 1 to %d", opts.get(count.name), count.name, maxCount)}
+		}
+		*count.to = n
+	}
+	err := r.parseGPUs(opts)
+	return r, err
+}
+
+func (r *resources) parseGPUs(opts options) error {
+	requests := options{opts.last("gpus"), opts.last("gpus-per-node"), opts.last("gpus-per-task")}
+	for _, gres := range (options{opts.last("gres")}).list("gres") {
+		kind, rest, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(gres, "gres:"), "gres/"), ":")
+		switch {
+		case strings.EqualFold(kind, "none"):
+		case kind == "gpu":
+			requests = append(requests, setting{"gres", cmp.Or(rest, "1")})
+		default:
+			return &exitError{1, fmt.Sprintf("Invalid generic resource (gres) specification %q: expected gpu[:TYPE][:COUNT]", gres)}
+		}
+	}
+	counts := map[string]*int{"gpus": &r.GPUs, "gpus-per-node": &r.GPUsPerNode, "gres": &r.GPUsPerNode, "gpus-per-task": &r.GPUsPerTask}
+	for _, s := range requests {
+		if s.Name == "" {
+			continue
+		}
+		gpuType, n, ok := parseGPUCount(s.Value)
+		if !ok {
+			return &exitError{1, fmt.Sprintf("Invalid generic resource (gres) specification %q in --%s: expected [TYPE:]COUNT, such as 2 for any two GPUs", s.Value, s.Name)}
+		}
+		if gpuType != "" && r.GPUType != "" && gpuType != r.GPUType {
+			return fmt.Errorf("GPU types %s and %s are both requested: a job has GPUs of one type", r.GPUType, gpuType)
+		}
+		r.GPUType = cmp.Or(gpuType, r.GPUType)
+		*counts[s.Name] = max(*counts[s.Name], n)
+	}
+	return nil
+}
+
+// parseGPUCount reads COUNT, TYPE or TYPE:COUNT.
+func parseGPUCount(text string) (gpuType string, count int, ok bool) {
+	gpuType, number, typed := strings.Cut(text, ":")
+	if !typed {
+		gpuType, number = "", text
+		if strings.Trim(text, "+-.0123456789") != "" {
+			gpuType, number = text, "1"
+		}
+	}
+	n, err := strconv.ParseUint(number, 10, 16)
+	return gpuType, int(n), err == nil && !strings.ContainsAny(gpuType, ", ")
+}
+
+// layout is how a job or step is spread over nodes. Every node gets the same resources.
+type layout struct {
+	Nodes int `json:"nodes"`
+	Tasks int `json:"tasks"`
+	GPUs  int `json:"gpus"` // per node
+	CPUs  int `json:"cpus"` // per node
+}
+
+func (r resources) layout() layout {
+	l := layout{Nodes: r.Nodes, Tasks: r.Tasks}
+	if l.Nodes == 0 {
+		l.Nodes = 1
+		if r.Tasks > 0 && r.TasksPerNode > 0 {
+			l.Nodes = ceilDiv(r.Tasks, r.TasksPerNode)
+		} else if r.GPUs > 0 && r.GPUsPerNode > 0 {
+			l.Nodes = ceilDiv(r.GPUs, r.GPUsPerNode)
+		}
+	}
+	gpus := max(r.GPUs, r.GPUsPerNode*l.Nodes)
+	switch {
+	case l.Tasks > 0:
+	case r.TasksPerNode > 0:
+		l.Tasks = r.TasksPerNode * l.Nodes
+	case r.TasksPerGPU > 0 && gpus > 0:
+		l.Tasks = r.TasksPerGPU * gpus
+	case r.GPUsPerTask > 0 && r.GPUs > 0:
+		l.Tasks = max(r.GPUs/r.GPUsPerTask, 1)
+	default:
+		l.Tasks = l.Nodes
+	}
+	l.Nodes = min(l.Nodes, l.Tasks)
+	tasks := l.tasksOn(0)
+	l.GPUs = max(r.GPUsPerNode, ceilDiv(r.GPUs, l.Nodes), r.GPUsPerTask*tasks)
+	if r.TasksPerGPU > 0 {
+		l.GPUs = max(l.GPUs, ceilDiv(tasks, r.TasksPerGPU))
+	}
+	l.CPUs = max(tasks*max(r.CPUsPerTask, 1), r.CPUsPerGPU*l.GPUs, r.MinCPUs)
+	return l
+}
+
+// tasksOn returns the number of tasks on a node. The first nodes take the remainder.
+func (l layout) tasksOn(node int) int { return ceilDiv(l.Tasks-node, l.Nodes) }
+
+// tasksPerNode formats the distribution as SLURM_TASKS_PER_NODE has it, such as "3,2(x2)".
+func (l layout) tasksPerNode() string {
+	larger := l.Tasks % l.Nodes
+	rest := repeated(l.Tasks/l.Nodes, l.Nodes-larger)
+	if larger == 0 {
+		return rest
+	}
+	return repeated(l.tasksOn(0), larger) + "," + rest
+}
+
+func repeated(value, times int) string {
+	if times == 1 {
+		return strconv.Itoa(value)
+	}
+	return fmt.Sprintf("%d(x%d)", value, times)
+}
+
+func ceilDiv(a, b int) int { return (a + b - 1) / b }
+
+// gpuRequest returns the GPUs of one node in the syntax of gpupool run --gpus.
+func gpuRequest(count int, gpuType string) (string, error) {
+	if count == 0 || gpuType == "" {
+		return strconv.Itoa(count), nil
+	}
+	profile := migProfile(gpuType)
+	switch {
+	case profile == "":
+		return fmt.Sprintf("%d:%s", count, gpuType), nil
+	case count > 1:
+		return "", fmt.Errorf("%d MIG instances of type %s are requested: a node of a job can have only one", count, gpuType)
+	}
+	return profile, nil
+}
+
+// migProfile returns the profile that a GPU type names, often with the model first: a100_1g.5gb.
+func migProfile(gpuType string) string {
+	return regexp.MustCompile(`\d+g\.\d+gb$`).FindString(gpuType)
+}
+
+// parseMemory reads a size whose default unit is MiB, and returns MiB.
+func parseMemory(text string) (int, bool) {
+	unit := strings.TrimLeft(text, "0123456789")
+	n, err := strconv.ParseUint(strings.TrimSuffix(text, unit), 10, 31)
+	shift, known := map[string]int{"K": 0, "": 10, "M": 10, "G": 20, "T": 30}[strings.TrimSuffix(strings.ToUpper(unit), "B")]
+	mib := ceilDiv(int(n)<<shift, 1024)
+	return mib, err == nil && known && mib < 1<<31 && !strings.EqualFold(unit, "B")
+}
+
+// formatMemory prints MiB in the largest unit that divides them.
+func formatMemory(mib int64) string {
+	switch {
+	case mib == 0:
+		return "0"
+	case mib%(1<<20) == 0:
+		return fmt.Sprintf("%dT", mib>>20)
+	case mib%(1<<10) == 0:
+		return fmt.Sprintf("%dG", mib>>10)
+	}
+	return fmt.Sprintf("%dM", mib)
+}

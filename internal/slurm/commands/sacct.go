@@ -1,0 +1,293 @@
+package commands
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"os/user"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+const sacctOptions = `j,jobs= u,user|uid= a,allusers name= r,partition= A,account|accounts= q,qos= s,states|state= S,starttime= E,endtime=
+	X,allocations o,format|fields= b,brief l,long e,helpformat n,noheader p,parsable P,parsable2 delimiter= units= noconvert array
+	L,allclusters M,clusters|cluster= local D,duplicates`
+
+// accountingField is a column of sacct. A negative width aligns it to the left.
+type accountingField struct {
+	name    string
+	width   int
+	jobOnly bool // empty in the line of a step
+	value   func(record) string
+}
+
+func accountingFields(units string) []accountingField {
+	cpus := func(j record) string { return strconv.Itoa(j.cpus()) }
+	nodes := func(j record) string { return strconv.Itoa(j.nodes()) }
+	cpuTime := func(j record) time.Duration { return j.elapsed().Truncate(time.Second) * time.Duration(j.cpus()) }
+	fields := []accountingField{
+		{"JobID", -12, false, func(j record) string { return j.jobID() + j.stepSuffix() }},
+		{"JobIDRaw", -12, false, func(j record) string { return j.rawID() + j.stepSuffix() }},
+		{"JobName", 10, false, func(j record) string { return cmp.Or(strings.TrimPrefix(j.stepSuffix(), "."), j.name()) }},
+		{"Partition", 10, true, func(j record) string { return j.Pool }},
+		{"Account", 10, false, record.account},
+		{"AllocCPUS", 10, false, cpus}, {"NCPUS", 10, false, cpus}, {"ReqCPUS", 8, false, cpus},
+		{"NNodes", 8, false, nodes}, {"AllocNodes", 10, false, nodes}, {"ReqNodes", 8, false, nodes},
+		{"State", 10, false, record.accountingStateText},
+		{"ExitCode", 8, false, record.accountingExitCode},
+		{"DerivedExitCode", 15, true, record.accountingExitCode},
+		{"Reason", 22, true, func(j record) string { return cmp.Or(map[string]string{"PD": j.reason()}[j.state().code], "None") }},
+		{"User", 9, true, func(j record) string { return j.User }},
+		{"UID", 6, true, record.uid},
+		{"Submit", 19, false, func(j record) string { return timestamp(&j.Submitted, "") }},
+		{"Start", 19, false, func(j record) string { return timestamp(cmp.Or(j.startTime(), j.Ended), "Unknown") }},
+		{"End", 19, false, func(j record) string { return timestamp(j.Ended, "Unknown") }},
+		{"Elapsed", 10, false, func(j record) string { return longDuration(j.elapsed()) }},
+		{"ElapsedRaw", 10, false, func(j record) string { return strconv.Itoa(int(j.elapsed().Seconds())) }},
+		{"Timelimit", 10, true, func(j record) string { return j.formatLimit(longDuration, 0) }},
+		{"TimelimitRaw", 12, true, func(j record) string {
+			return j.formatLimit(func(d time.Duration) string { return strconv.Itoa(int(d.Minutes())) }, 0)
+		}},
+		{"CPUTime", 10, false, func(j record) string { return longDuration(cpuTime(j)) }},
+		{"CPUTimeRAW", 10, false, func(j record) string { return strconv.Itoa(int(cpuTime(j).Seconds())) }},
+		{"NodeList", 15, false, record.accountingNodeList},
+		{"ReqMem", 10, true, func(j record) string { return memoryIn(units, float64(j.MemoryMiB*int64(j.nodes()))) }},
+		{"AllocTRES", 10, false, record.tres}, {"ReqTRES", 10, true, record.tres},
+		{"NTasks", 8, false, func(j record) string { return map[bool]string{true: "1"}[j.batchStep] }},
+		{"QOS", 10, true, func(j record) string { return j.Priority }},
+		{"Cluster", 10, false, constant[record](clusterName)},
+		{"Comment", 14, true, func(j record) string { return j.option("comment") }},
+		{"WCKey", 10, true, func(j record) string { return j.option("wckey") }},
+		{"WorkDir", 20, true, func(j record) string { return j.Dir }},
+	}
+	fields = append(fields, usageFields(units)...)
+	// gpupool does not measure these. Slurm leaves them empty when it gathers no statistics either.
+	for _, name := range []string{"AveRSS", "MaxVMSize", "AveVMSize", "MaxDiskRead", "MaxDiskWrite"} {
+		fields = append(fields, accountingField{name, max(len(name), 10), false, constant[record]("")})
+	}
+	return fields
+}
+
+func memoryIn(units string, mib float64) string {
+	scale, given := map[string]float64{"K": 1 << 10, "M": 1, "G": 1.0 / (1 << 10), "T": 1.0 / (1 << 20)}[units]
+	if !given {
+		return formatMemory(int64(mib))
+	}
+	return strings.TrimSuffix(fmt.Sprintf("%.2f", mib*scale), ".00") + units
+}
+
+func (j record) stepSuffix() string {
+	if j.batchStep {
+		return ".batch"
+	}
+	return ""
+}
+
+func (j record) accountingNodeList() string {
+	if j.startTime() == nil {
+		return cmp.Or(j.nodeList(), "None assigned")
+	}
+	return j.nodeList()
+}
+
+// recallHosts fills in where ended jobs ran. The server does not keep that, so it is known only in a pool of one host.
+func recallHosts(ctx context.Context, api *client.Client, jobs []record) error {
+	forgotten := func(j record) bool { return j.startTime() != nil && len(j.Members) == 0 }
+	if !slices.ContainsFunc(jobs, forgotten) {
+		return nil
+	}
+	hosts := map[string][]apitype.Member{}
+	for host, err := range api.Hosts(ctx) {
+		if err != nil {
+			return err
+		}
+		hosts[host.Pool] = append(hosts[host.Pool], apitype.Member{Host: host.Name})
+	}
+	for _, j := range jobs {
+		if forgotten(j) && len(hosts[j.Pool]) == 1 {
+			j.Members = hosts[j.Pool]
+		}
+	}
+	return nil
+}
+
+// accountingState is RUNNING for every job that has started and not ended. submitit takes SUSPENDED for an end.
+func (j record) accountingState() jobState {
+	if state := j.state(); state.code != "S" && state.code != "CG" {
+		return state
+	}
+	return stateOfCode("R")
+}
+
+func (j record) accountingStateText() string {
+	state := j.accountingState()
+	if j.batchStep && state.code == "TO" {
+		return "CANCELLED"
+	}
+	// The server's sentence ends with the caller's name in parentheses.
+	_, name, named := strings.Cut(j.Reason.Message, " (")
+	if j.Reason.Code == string(work.Cancelled) && named && !j.batchStep && state.code == "CA" {
+		if u, err := user.Lookup(strings.TrimPrefix(strings.TrimSuffix(name, ")"), "user ")); err == nil {
+			return "CANCELLED by " + u.Uid
+		}
+	}
+	return state.name
+}
+
+// accountingExitCode shows the signal that stopped a job only for its step.
+func (j record) accountingExitCode() string {
+	if code := j.state().code; !j.batchStep && (code == "CA" || code == "TO") {
+		return "0:0"
+	}
+	return j.exitCode()
+}
+
+// accountingColumns parses a list of NAME[%[-]WIDTH]. A name may be abbreviated.
+func accountingColumns(opts options) ([]accountingField, error) {
+	items := opts.list("format")
+	switch {
+	case opts.has("brief"):
+		items = append([]string{"JobID", "State", "ExitCode"}, items...)
+	case opts.has("long"):
+		items = append(strings.Split("JobID,JobIDRaw,JobName,Partition,MaxRSS,AveCPU,AllocCPUS,Elapsed,State,ExitCode,ReqMem,ReqTRES,AllocTRES,TRESUsageInAve", ","), items...)
+	case items == nil:
+		items = strings.Split(cmp.Or(os.Getenv("SACCT_FORMAT"), "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode"), ",")
+	}
+	units := strings.ToUpper(opts.get("units"))
+	if opts.has("noconvert") {
+		units = "M"
+	}
+	if !slices.Contains([]string{"", "K", "M", "G", "T"}, units) {
+		return nil, fmt.Errorf("--units=%s is not valid: expected K, M, G or T", units)
+	}
+	fields := accountingFields(units)
+	var columns []accountingField
+	for _, item := range items {
+		name, width, sized := strings.Cut(strings.ToLower(strings.TrimSpace(item)), "%")
+		if name == "all" {
+			columns = append(columns, fields...)
+			continue
+		}
+		i := slices.IndexFunc(fields, func(f accountingField) bool { return name != "" && strings.HasPrefix(strings.ToLower(f.name), name) })
+		n, err := strconv.Atoi(width)
+		if i < 0 || sized && (err != nil || n > maxWidth || n < -maxWidth) {
+			return nil, &exitError{1, fmt.Sprintf("Invalid field requested: %q; sacct --helpformat lists the fields", item)}
+		}
+		column := fields[i]
+		column.width = cmp.Or(n, column.width)
+		columns = append(columns, column)
+	}
+	return columns, nil
+}
+
+func (c *invocation) sacct(ctx context.Context, opts options, _ []string) error {
+	if opts.has("helpformat") {
+		for _, f := range accountingFields("") {
+			fmt.Fprintln(c.Out, f.name)
+		}
+		return nil
+	}
+	c.warnOf(opts, "only a job's last attempt is recorded", "duplicates")
+	columns, err1 := accountingColumns(opts)
+	filter, err2 := newJobFilter(opts)
+	refs, err3 := jobsOption(opts)
+	from, to, err4 := accountingWindow(opts, time.Now())
+	if err := cmp.Or(err1, err2, err3, err4); err != nil {
+		return err
+	}
+	if filter.users == nil && refs == nil && !opts.has("allusers") && os.Getuid() != 0 {
+		filter.users = []string{currentUser()}
+	}
+	api, err := c.Connect()
+	if err != nil {
+		return err
+	}
+	q := client.TaskQuery{Since: from, Everyone: opts.has("allusers") || opts.has("user")}
+	if len(filter.names) == 1 {
+		q.Name = filter.names[0]
+	}
+	jobs, err := listJobs(ctx, api, q, refs)
+	if err == nil && slices.ContainsFunc(columns, func(f accountingField) bool { return f.name == "NodeList" }) {
+		err = recallHosts(ctx, api, jobs)
+	}
+	if err != nil {
+		return err
+	}
+	jobs = slices.DeleteFunc(filter.apply(jobs, record.accountingState), func(j record) bool { return !to.IsZero() && j.Submitted.After(to) })
+	if !opts.has("array") && !selectsArrayTasks(refs) {
+		jobs = collapseArrays(jobs)
+	}
+	var lines []record
+	for _, j := range jobs {
+		lines = append(lines, j)
+		wanted := refs == nil || slices.ContainsFunc(refs, func(r jobRef) bool { return r.matches(j) && (r.step == "" || r.step == "batch") })
+		if wanted && !opts.has("allocations") && j.isBatch() && j.startTime() != nil {
+			lines = append(lines, record{Task: j.Task, batchStep: true})
+		}
+	}
+	return c.printAccounting(opts, columns, lines)
+}
+
+// accountingWindow returns the period to report; a zero time is no bound. Without --jobs it starts at midnight.
+func accountingWindow(opts options, now time.Time) (from, to time.Time, err error) {
+	if !opts.has("jobs") {
+		from, _ = parseTime("today", now, false)
+	}
+	for name, bound := range map[string]*time.Time{"starttime": &from, "endtime": &to} {
+		if !opts.has(name) {
+			continue
+		}
+		at, ok := parseTime(opts.get(name), now, false)
+		if !ok {
+			return from, to, &exitError{1, fmt.Sprintf("Invalid time specification %q in --%s: expected a time such as now-2days or 2027-01-20T12:34", opts.get(name), name)}
+		}
+		*bound = at
+	}
+	return from, to, nil
+}
+
+func (c *invocation) printAccounting(opts options, columns []accountingField, lines []record) error {
+	style, delimiter := opts.last("parsable", "parsable2").Name, cmp.Or(opts.get("delimiter"), "|")
+	w := bufio.NewWriter(c.Out)
+	line := func(value func(accountingField) string) {
+		for i, column := range columns {
+			text, width := value(column), max(column.width, -column.width)
+			switch {
+			case style == "":
+				if utf8.RuneCountInString(text) > width {
+					text = string([]rune(text)[:width-1]) + "+"
+				}
+				fmt.Fprint(w, pad(text, width, column.width > 0), " ")
+			case style == "parsable2" && i == len(columns)-1:
+				fmt.Fprint(w, printable(text))
+			default:
+				fmt.Fprint(w, printable(text), delimiter)
+			}
+		}
+		fmt.Fprintln(w)
+	}
+	if !opts.has("noheader") && style != "" {
+		line(func(f accountingField) string { return f.name })
+	} else if !opts.has("noheader") {
+		line(func(f accountingField) string { return f.name[:min(len(f.name), max(f.width, -f.width))] })
+		line(func(f accountingField) string { return strings.Repeat("-", max(f.width, -f.width)) })
+	}
+	for _, j := range lines {
+		line(func(f accountingField) string {
+			if j.batchStep && f.jobOnly {
+				return ""
+			}
+			return f.value(j)
+		})
+	}
+	return w.Flush()
+}

@@ -1,0 +1,168 @@
+package commands
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// The first argument of a batch job's supervisor says where the script came from, for listings. It is one
+// word with the path, because the task runs a copy and does not depend on the file.
+const (
+	scriptArgument = "--script="
+	wrapArgument   = "--wrap="
+)
+
+func (c *invocation) sbatch(ctx context.Context, given options, operands []string) error {
+	script, name, args, err := c.readScript(given, operands)
+	if err != nil {
+		return err
+	}
+	table := newOptionTable(sbatchOptions)
+	var inScript options
+	if !given.has("wrap") {
+		var skipped int
+		if inScript, skipped, err = directives(script, table); err != nil {
+			return err
+		}
+		if skipped > 0 {
+			c.warnf("line %d of the script has no effect: #SBATCH must start its line, before the first command", skipped)
+		}
+	}
+	opts := slices.Concat(inScript, environmentOptions("SBATCH_", table), given)
+	if err := c.checkOptions(opts); err != nil {
+		return err
+	}
+	c.warnOf(inScript, "it belongs on the command line", "wrap")
+	if opts.get("kill-on-invalid-dep") == "no" {
+		c.warnOf(opts, "a job whose dependency cannot be met is cancelled", "kill-on-invalid-dep")
+	}
+	s, api, err := c.prepare(ctx, opts, name, args)
+	if err != nil {
+		return err
+	}
+	if opts.last("requeue", "no-requeue").Name == "no-requeue" {
+		s.spec.Labels[labelPrefix+"requeue"] = "0"
+	}
+	if err := s.attachEnvironment(script); err != nil {
+		return err
+	}
+	task, err := c.submitBatch(ctx, api, s.spec, opts)
+	if err != nil {
+		return s.explainRefusal("Batch job submission failed: ", err)
+	}
+	if s.spec.OnEnd != nil && mailsWholeArray(opts) {
+		if err := submitArrayMail(ctx, api, s.spec, task.ID); err != nil {
+			c.warnf("no mail will be sent when the array ends: %s", err)
+		}
+	}
+	c.announce(task, s.job)
+	if opts.has("wait") {
+		return waitForJob(ctx, api, task.ID)
+	}
+	return nil
+}
+
+// readScript returns the batch script, the job's default name and the supervisor's arguments.
+func (c *invocation) readScript(opts options, operands []string) (script []byte, name string, args []string, err error) {
+	if opts.has("wrap") {
+		if len(operands) > 0 {
+			return nil, "", nil, &exitError{1, "Script arguments not permitted with --wrap option"}
+		}
+		command := opts.get("wrap")
+		summary := strings.ToValidUTF8(command[:min(len(command), 200)], "")
+		return []byte("#!/bin/sh\n" + command + "\n"), "wrap", []string{wrapArgument + summary}, nil
+	}
+	source, name, args := c.In, "sbatch", []string{scriptArgument}
+	if len(operands) > 0 {
+		path, _ := filepath.Abs(operands[0])
+		name, args = filepath.Base(path), append([]string{scriptArgument + path}, operands[1:]...)
+		f, err := os.Open(operands[0])
+		if err != nil {
+			return nil, "", nil, &exitError{1, fmt.Sprintf("Unable to open file %s: %s", operands[0], errors.Unwrap(err))}
+		}
+		defer f.Close()
+		source = f
+	}
+	if script, err = io.ReadAll(io.LimitReader(source, maxScript+1)); err != nil {
+		return nil, "", nil, err
+	}
+	return script, name, args, checkScript(script)
+}
+
+func (c *invocation) submitBatch(ctx context.Context, api *client.Client, spec apitype.TaskSpec, opts options) (apitype.Task, error) {
+	spec.Array = opts.get("array")
+	if mailsWholeArray(opts) {
+		spec.OnEnd = nil
+	}
+	if _, err := work.ParseArray(spec.Array); opts.has("array") && err != nil {
+		return apitype.Task{}, &exitError{1, "Invalid job array specification: " + err.Error()}
+	}
+	if err := c.setDependencies(ctx, api, &spec, opts.get("dependency")); err != nil {
+		return apitype.Task{}, err
+	}
+	task, err := api.Submit(ctx, spec, "")
+	if !isDependencyRefusal(err) || !hasCode(err, work.CodeConflict) {
+		return task, err
+	}
+	// The server refuses a dependency that can no longer be met. Slurm accepts the job and cancels it,
+	// so a script that submits a pipeline does not fail just because an early job ended quickly.
+	c.warnf("the job is cancelled, because its dependency cannot be met: %s", err)
+	spec.After, spec.AfterAny, spec.AfterFailure, spec.AfterEach, spec.Hold = nil, nil, nil, nil, true
+	if task, err = api.Submit(ctx, spec, ""); err != nil {
+		return task, err
+	}
+	if task.Array != 0 {
+		return api.CancelArray(ctx, task.ID)
+	}
+	return api.Cancel(ctx, task.ID)
+}
+
+func (c *invocation) announce(task apitype.Task, j job) {
+	switch {
+	case j.Options.has("parsable"):
+		fmt.Fprintln(c.Out, task.ID)
+	case j.Options.has("quiet"):
+		return
+	default:
+		fmt.Fprintln(c.Out, "Submitted batch job", task.ID)
+	}
+	c.hintNoGPU(j)
+}
+
+// hintNoGPU tells a user at a terminal that a job sees no GPU. Clusters without GRES let every job see all.
+func (c *invocation) hintNoGPU(j job) {
+	asked := j.Options.last("gres", "gpus", "gpus-per-node", "gpus-per-task").Name != ""
+	if j.Layout.GPUs == 0 && !asked && isTerminal(c.Err) {
+		fmt.Fprintf(c.Err, "%s: the job gets no GPU; --gpus=1 requests one\n", c.name)
+	}
+}
+
+// waitForJob waits for a job or a whole array, and exits with the highest exit code.
+func waitForJob(ctx context.Context, api *client.Client, id uint64) error {
+	tasks, err := api.WaitTasks(ctx, id)
+	for isAway(err) && sleep(ctx, time.Second) {
+		tasks, err = api.WaitTasks(ctx, id) // Jobs outlive a restart of the server.
+	}
+	if err != nil {
+		return err
+	}
+	code := 0
+	for _, task := range tasks {
+		if task.State != string(work.Succeeded) {
+			status, _ := record{Task: &task}.exitStatus()
+			code = max(code, status, 1)
+		}
+	}
+	return exitWith(code)
+}

@@ -1,0 +1,160 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+const scancelOptions = `u,user= me n,name|jobname= p,partition= A,account= q,qos= t,states|state= w,nodelist= s,signal= b,batch f,full
+	Q,quiet M,clusters|cluster=`
+
+func (c *invocation) scancel(ctx context.Context, opts options, operands []string) error {
+	filter, err1 := newJobFilter(opts)
+	refs, err2 := parseJobRefs(splitJobLists(operands...))
+	if err := cmp.Or(err1, err2); err != nil {
+		return err
+	}
+	if refs == nil && slices.Concat(filter.users, filter.names, filter.partitions, filter.accounts, filter.qos, filter.states, filter.nodes) == nil {
+		return &exitError{1, "No job identification provided"}
+	}
+	if i := slices.IndexFunc(refs, func(r jobRef) bool { return r.step != "" }); i >= 0 {
+		return fmt.Errorf("single steps such as %s cannot be cancelled: name the job, or signal the step's srun", refs[i].text)
+	}
+	sig, ok := parseSignal(cmp.Or(opts.get("signal"), "KILL"))
+	if !ok {
+		return &exitError{1, "Unknown job signal: " + opts.get("signal")}
+	}
+	api, err := c.Connect()
+	if err != nil {
+		return err
+	}
+	// Filters select only the caller's own jobs, but naming another user's is an error.
+	active, err := listJobs(ctx, api, client.TaskQuery{States: []string{activeStates}, Everyone: refs != nil}, refs)
+	if err != nil {
+		return err
+	}
+	jobs := filter.apply(slices.Clone(active), record.state)
+	if sig == syscall.SIGKILL && opts.last("batch", "full").Name == "" {
+		return c.cancelJobs(ctx, api, jobs, wholeArrays(refs, active, jobs))
+	}
+	to := map[string]audience{"": toSteps, "batch": toShell, "full": toAll}[opts.last("batch", "full").Name]
+	err = c.forEachJob(jobs, killFailure, func(j record) error { return signalJob(ctx, api, j, to, sig) })
+	for _, ref := range refs {
+		if !slices.ContainsFunc(active, ref.matches) && !opts.has("quiet") {
+			c.errorf(killFailure, ref.text, invalidJob)
+			err = exitWith(1)
+		}
+	}
+	return err
+}
+
+const (
+	killFailure = "Kill job error on job id %s: %s"
+	pendingJob  = "Job is pending execution"
+)
+
+// wholeArrays returns the arrays of which all active tasks are selected, so that one call cancels each.
+func wholeArrays(refs []jobRef, active, selected []record) map[uint64]bool {
+	left := map[uint64]int{}
+	for _, j := range active {
+		left[j.Array]++
+	}
+	for _, j := range selected {
+		left[j.Array]--
+	}
+	whole := map[uint64]bool{}
+	for array, n := range left {
+		listedWhole := refs == nil || slices.ContainsFunc(refs, func(r jobRef) bool { return r.id == array && r.indices == nil })
+		whole[array] = array != 0 && n == 0 && listedWhole
+	}
+	return whole
+}
+
+func (c *invocation) cancelJobs(ctx context.Context, api *client.Client, jobs []record, whole map[uint64]bool) error {
+	// Pending jobs go first, or they would start on the GPUs of the running ones.
+	var pending, running []record
+	seen := map[uint64]bool{}
+	for _, j := range slices.Backward(jobs) {
+		switch {
+		case whole[j.Array] && seen[j.Array]:
+		case j.State == string(work.Queued) && !whole[j.Array]:
+			pending = append(pending, j)
+		default:
+			running = append(running, j)
+		}
+		seen[j.Array] = true
+	}
+	cancel := func(j record) error {
+		call := api.Cancel
+		if whole[j.Array] {
+			call = api.CancelArray
+		}
+		if _, err := call(ctx, j.ID); !hasCode(err, work.CodeConflict) { // A conflict means that it has ended.
+			return err
+		}
+		return nil
+	}
+	return cmp.Or(c.forEachJob(pending, killFailure, cancel), c.forEachJob(running, killFailure, cancel))
+}
+
+func signalJob(ctx context.Context, api *client.Client, j record, to audience, sig syscall.Signal) error {
+	switch {
+	case j.State == string(work.Queued) && j.Array != 0:
+		return nil // The running tasks of its array are meant.
+	case j.State == string(work.Queued):
+		return &exitError{1, pendingJob}
+	case j.supervised() == nil:
+		return api.Signal(ctx, j.ID, strings.TrimPrefix(unix.SignalName(sig), "SIG"))
+	}
+	for node := range j.nodes() {
+		// A signal that ends the job also ends the command that sent it, before that has answered.
+		if err := signalNode(ctx, api, j.ID, node, to, sig); err != nil && !isEnding(ctx, api, j.ID) {
+			return err
+		}
+	}
+	return nil
+}
+
+func isEnding(ctx context.Context, api *client.Client, id uint64) bool {
+	task, err := api.WaitTask(ctx, id, 5*time.Second)
+	return err == nil && task.State != string(work.StateRunning) && task.State != string(work.Parked)
+}
+
+// forEachJob calls do for several jobs at a time, so that the server can commit them together. It reports
+// each failure with a format that takes the job's ID and the error.
+func (c *invocation) forEachJob(jobs []record, failure string, do func(record) error) error {
+	errs := make([]error, len(jobs))
+	slots := make(chan struct{}, 16)
+	var all sync.WaitGroup
+	for i, j := range jobs {
+		if j.Redacted {
+			errs[i] = &exitError{1, "Access/permission denied"}
+			continue
+		}
+		slots <- struct{}{}
+		all.Go(func() {
+			errs[i] = do(j)
+			<-slots
+		})
+	}
+	all.Wait()
+	code := 0
+	for i, err := range errs {
+		if err != nil {
+			c.errorf(failure, jobs[i].jobID(), err)
+			code = 1
+		}
+	}
+	return exitWith(code)
+}

@@ -1,0 +1,171 @@
+package commands
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/gpupool/gpupool/internal/site/program"
+)
+
+const directivePrefix = "#SBATCH"
+
+// maxScript keeps a submission, which encodes the script twice, below the API's limit of 1 MiB.
+const maxScript = 400 << 10
+
+// checkScript refuses what sbatch refuses as a batch script.
+func checkScript(script []byte) error {
+	var why string
+	switch foreign := program.ForeignEncoding(script); {
+	case len(bytes.TrimSpace(script)) == 0:
+		why = "Batch script is empty!"
+	case len(script) > maxScript:
+		why = fmt.Sprintf("Batch script is larger than %d KiB: move its data into a file", maxScript>>10)
+	case foreign != "":
+		why = "Batch script " + foreign
+	case !bytes.HasPrefix(script, []byte("#!")):
+		why = "This does not look like a batch script. The first line must start with #! followed by the path to an interpreter, such as #!/bin/sh"
+	case bytes.Contains(script, []byte{0}):
+		why = "Batch script contains NUL characters: expected a text file"
+	case bytes.Contains(script, []byte("\r\n")):
+		why = `Batch script contains DOS line breaks (\r\n) instead of expected UNIX line breaks (\n): convert it with dos2unix`
+	case bytes.Contains(script, []byte("\r"+directivePrefix)):
+		why = `Batch script contains CR line breaks (\r) instead of expected UNIX line breaks (\n): convert it with mac2unix`
+	default:
+		return nil
+	}
+	return errors.New(why)
+}
+
+// directives returns the options of a script's #SBATCH lines. As in Slurm, only unindented lines before
+// the first command count. skipped is the number of the first other such line, or 0.
+func directives(script []byte, table optionTable) (opts options, skipped int, err error) {
+	inHeader, number := true, 0
+	for line := range strings.Lines(string(script)) {
+		number++
+		text := strings.TrimSpace(line)
+		if !inHeader && strings.Contains(line, "<<") {
+			break // What follows may be a here-document with another job's script.
+		}
+		rest, isDirective := strings.CutPrefix(text, directivePrefix)
+		switch {
+		case isDirective && inHeader && line[0] == '#':
+			parsed, err := parseDirective(rest, table)
+			if err != nil {
+				return nil, 0, badOption("line %d of the script: %s", number, err)
+			}
+			opts = append(opts, parsed...)
+		case isDirective && skipped == 0:
+			skipped = number
+		case text != "" && text[0] != '#':
+			if strings.Contains(line, "<<") {
+				return opts, skipped, nil
+			}
+			inHeader = false
+		}
+	}
+	return opts, skipped, nil
+}
+
+func parseDirective(text string, table optionTable) (options, error) {
+	words, err := splitDirective(text)
+	if err != nil {
+		return nil, err
+	}
+	opts, operands, err := table.parse(words, false)
+	switch {
+	case len(operands) == 0:
+		return opts, err
+	case operands[0] == "hetjob" || operands[0] == "packjob":
+		return nil, errors.New("heterogeneous jobs are not supported: submit each component as a job")
+	}
+	return nil, badOption("Invalid directive found in batch script: %s", operands[0])
+}
+
+// splitDirective splits at blanks, with quotes and backslashes as in a shell. An unquoted # starts a comment.
+func splitDirective(text string) ([]string, error) {
+	var words []string
+	var word []byte
+	var quote byte
+	inWord := false
+	for i := 0; i < len(text) && (quote != 0 || text[i] != '#'); i++ {
+		switch b := text[i]; {
+		case b == '\\' && i+1 < len(text):
+			i++
+			word, inWord = append(word, text[i]), true
+		case quote != 0 && b == quote:
+			quote = 0
+		case quote == 0 && (b == '"' || b == '\''):
+			quote, inWord = b, true
+		case quote == 0 && (b == ' ' || b == '\t'):
+			if inWord {
+				words = append(words, string(word))
+			}
+			word, inWord = nil, false
+		default:
+			word, inWord = append(word, b), true
+		}
+	}
+	if quote != 0 {
+		return nil, fmt.Errorf("unmatched %c", quote)
+	}
+	if inWord {
+		words = append(words, string(word))
+	}
+	return words, nil
+}
+
+// interpreter returns the command that a script's first line names, split as the kernel does.
+func interpreter(script []byte) []string {
+	first, _, _ := strings.Cut(string(script), "\n")
+	first = strings.TrimSpace(strings.TrimPrefix(first, "#!"))
+	if i := strings.IndexAny(first, " \t"); i >= 0 {
+		return []string{first[:i], strings.TrimSpace(first[i:])}
+	}
+	return []string{first}
+}
+
+// DirectiveWarning returns a warning if command runs a script with #SBATCH lines, which only sbatch
+// reads, and otherwise "". A relative path starts at dir, or at the current directory if that is empty.
+func DirectiveWarning(command []string, dir string) string {
+	// The script is the program, or the first operand of an interpreter.
+	candidates := slices.Clone(command[:min(1, len(command))])
+	if len(command) > 1 && isInterpreter(command[0]) {
+		if i := slices.IndexFunc(command[1:], func(arg string) bool { return !strings.HasPrefix(arg, "-") }); i >= 0 {
+			candidates = append(candidates, command[1+i])
+		}
+	}
+	for _, name := range candidates {
+		path := name
+		if !filepath.IsAbs(path) {
+			path = filepath.Join(dir, path)
+		}
+		if hasDirectives(path) {
+			return fmt.Sprintf("the #SBATCH lines of %s have no effect with gpupool run: give flags such as --gpus, or use gpupool slurm sbatch %s", name, name)
+		}
+	}
+	return ""
+}
+
+func isInterpreter(path string) bool {
+	name := strings.TrimRight(filepath.Base(path), "0123456789.")
+	return slices.Contains([]string{"sh", "bash", "dash", "zsh", "ksh", "csh", "tcsh", "fish", "python", "perl", "Rscript", "julia"}, name)
+}
+
+func hasDirectives(path string) bool {
+	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
+		return false // Reading a pipe would block, or take the task's input.
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	head, _ := io.ReadAll(io.LimitReader(f, 32<<10))
+	return !bytes.Contains(head, []byte{0}) && bytes.Contains(append([]byte("\n"), head...), []byte("\n"+directivePrefix))
+}

@@ -1,0 +1,145 @@
+package commands
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// setResources works out a job's nodes, and what it gets on each.
+func (c *invocation) setResources(s *submission, opts options) (err error) {
+	if s.job.Request, err = parseResources(opts); err != nil {
+		return err
+	}
+	if err := c.selectNodes(s, opts); err != nil {
+		return err
+	}
+	c.warnOfHosts(s, opts)
+	memory := opts.last("mem", "mem-per-cpu", "mem-per-gpu")
+	if _, ok := parseMemory(memory.Value); !ok && memory.Name != "" {
+		return badOption("Invalid --%s specification %q: expected a size such as 4000 (MiB) or 16G", memory.Name, memory.Value)
+	}
+	r, l := s.job.Request, s.chooseLayout(opts, memory)
+	if l.Nodes < r.Nodes {
+		c.warnf("can't run %d processes on %d nodes, setting nnodes to %d", l.Tasks, r.Nodes, l.Nodes)
+	}
+	if r.GPUs%l.Nodes != 0 {
+		c.warnf("--gpus=%d is rounded up to %d, because each of the %d nodes gets the same number", r.GPUs, l.GPUs*l.Nodes, l.Nodes)
+	}
+	mib := l.memoryMiB(memory)
+	if mode := opts.get("exclusive"); mode == "user" || mode == "mcs" {
+		c.warnf("--exclusive=%s has no effect: the job has its GPUs to itself, but not its nodes", mode)
+	} else if opts.has("exclusive") && c.takeWholeNodes(s, &l, mib) {
+		mib = max(mib, min(l.memoryMiB(memory), s.nodes[0].MemoryMiB*int64(l.CPUs)/int64(max(s.nodes[0].CPUs, l.CPUs))))
+	}
+	if memory.Name == "mem-per-gpu" && l.GPUs == 0 {
+		return errors.New("--mem-per-gpu needs GPUs: add --gpus, or use --mem")
+	}
+	if mib >= 1e6 { // The API takes six digits, and rounds up to whole MiB again.
+		s.spec.Memory = fmt.Sprintf("%.3fGiB", float64(mib*1000/1024)/1000)
+	} else if mib > 0 {
+		s.spec.Memory = fmt.Sprintf("%dMiB", mib)
+	}
+	s.job.Layout = l
+	return s.requestLayout()
+}
+
+// requestLayout puts the job's GPUs, CPUs and nodes into its task.
+func (s *submission) requestLayout() (err error) {
+	r, l := s.job.Request, s.job.Layout
+	gpuType := r.GPUType
+	if gpuType == "" && s.narrowed {
+		var models []string
+		for _, n := range s.nodes {
+			models = append(models, n.Model)
+		}
+		slices.Sort(models)
+		gpuType = strings.Join(slices.Compact(models), "|")
+	}
+	if s.spec.GPUs, err = gpuRequest(l.GPUs, gpuType); err != nil {
+		return err
+	}
+	if _, err := work.ParseGPUs(s.spec.GPUs); err != nil {
+		return fmt.Errorf("%s%w", impossibleRequest, err)
+	}
+	if l.Nodes > 1 {
+		s.spec.Members, s.spec.Spread = l.Nodes, len(s.site.Pools) > 0 // An older server refuses the field.
+	}
+	// CPUs are a limit as well as a reservation. A GPU job that asks for none is not throttled to one
+	// core, but a job without GPUs takes its core, or any number of them would start at once.
+	if l.GPUs == 0 || l.CPUs > 1 || r.CPUsPerTask > 0 || r.CPUsPerGPU > 0 {
+		s.spec.CPUs = float64(l.CPUs)
+	}
+	s.spec.Labels[labelPrefix+"ntasks"] = strconv.Itoa(l.Tasks)
+	return nil
+}
+
+// chooseLayout returns the layout on the fewest nodes that the options allow and that can hold the job.
+func (s *submission) chooseLayout(opts options, memory setting) layout {
+	r := s.job.Request
+	if listed, _ := expandHosts(opts.get("nodelist")); r.Nodes == 0 && len(listed) > 1 {
+		r.Nodes = len(listed)
+	}
+	layoutOf := func() layout {
+		l := r.layout()
+		if opts.has("overcommit") {
+			l.CPUs = max(r.CPUsPerTask, r.CPUsPerGPU*l.GPUs, r.MinCPUs, 1)
+		}
+		return l
+	}
+	smallest, most := layoutOf(), r.Nodes
+	if _, upper, isRange := strings.Cut(opts.get("nodes"), "-"); isRange {
+		most, _ = strconv.Atoi(upper)
+	} else if r.Nodes == 0 {
+		most = max(smallest.Tasks, r.GPUs)
+	}
+	for r.Nodes = smallest.Nodes; r.Nodes <= min(most, maxCount); r.Nodes++ {
+		l := layoutOf()
+		if slices.ContainsFunc(s.nodes, func(n apitype.NodeType) bool { return l.fits(n, l.memoryMiB(memory)) }) {
+			return l
+		}
+	}
+	return smallest
+}
+
+func (l layout) fits(n apitype.NodeType, memoryMiB int64) bool {
+	return l.GPUs <= n.GPUs && l.CPUs <= n.CPUs && memoryMiB <= n.MemoryMiB
+}
+
+// memoryMiB is the memory of one node under --mem, --mem-per-cpu or --mem-per-gpu.
+func (l layout) memoryMiB(memory setting) int64 {
+	mib, _ := parseMemory(memory.Value)
+	return int64(mib) * int64(map[string]int{"mem": 1, "mem-per-cpu": l.CPUs, "mem-per-gpu": l.GPUs}[memory.Name])
+}
+
+// takeWholeNodes implements --exclusive: it grows a layout to all GPUs and CPUs of the largest node
+// type that can hold the job. If there are too few such hosts, the job's nodes divide them.
+func (c *invocation) takeWholeNodes(s *submission, l *layout, memoryMiB int64) bool {
+	usable := slices.DeleteFunc(slices.Clone(s.nodes), func(n apitype.NodeType) bool {
+		return l.GPUs > n.GPUs || memoryMiB > n.MemoryMiB || n.GPUs > 0 && n.GPUs*len(n.Hosts) < l.Nodes
+	})
+	if len(usable) == 0 || s.job.Request.GPUType != "" { // a MIG instance, or a model that the pool lacks
+		if len(s.site.Pools) > 0 {
+			c.warnf("--exclusive has no effect: no whole nodes match the job, so it gets only the GPUs that --gres or --gpus ask for")
+		}
+		return false
+	}
+	rank := func(n apitype.NodeType) []int {
+		return []int{min(n.CPUs, l.CPUs), min(len(n.Hosts), l.Nodes), n.GPUs, len(n.Hosts)}
+	}
+	node := slices.MaxFunc(usable, func(a, b apitype.NodeType) int { return slices.Compare(rank(a), rank(b)) })
+	sharing := ceilDiv(l.Nodes, len(node.Hosts))
+	s.nodes, s.narrowed, s.job.StepGPUs = []apitype.NodeType{node}, true, l.GPUs
+	l.GPUs = max(l.GPUs, node.GPUs/sharing)
+	l.CPUs = max(l.CPUs, cmp.Or(node.CPUs*l.GPUs/max(node.GPUs, 1), node.CPUs/sharing))
+	if sharing > 1 {
+		c.warnf("--exclusive: the job's %d nodes share %d host(s), and get %d GPUs each", l.Nodes, len(node.Hosts), l.GPUs)
+	}
+	return true
+}

@@ -1,0 +1,181 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// show implements scontrol show.
+func (c *invocation) show(ctx context.Context, opts options, args []string) error {
+	given, name, _ := strings.Cut(strings.Join(args, "="), "=")
+	entity := strings.TrimSuffix(strings.ToLower(given), "s")
+	switch entity {
+	case "hostname", "hostlist":
+		hosts, err := expandHosts(cmp.Or(strings.ReplaceAll(name, "=", ","), os.Getenv("SLURM_JOB_NODELIST")))
+		if err != nil || hosts == nil {
+			return cmp.Or(err, errors.New("host list is empty"))
+		}
+		if entity == "hostlist" {
+			hosts = []string{compressHosts(hosts)}
+		}
+		fmt.Fprintln(c.Out, strings.Join(hosts, "\n"))
+		return nil
+	case "config":
+		fmt.Fprintf(c.Out, "%-23s = %s\n%-23s = %d\n%-23s = %.0f sec\n%-23s = %s\n",
+			"ClusterName", clusterName, "MaxArraySize", work.MaxArray+1, "MinJobAge", minJobAge.Seconds(), "SLURM_VERSION", release)
+		return nil
+	case "job", "jobid", "node", "partition":
+	case "re", "reservation":
+		return errors.New("reservations are bookings here: gpupool book lists them")
+	default:
+		return fmt.Errorf("invalid entity %q for keyword show: expected job, node, partition, hostnames, hostlist or config", given)
+	}
+	api, err := c.Connect()
+	if err != nil {
+		return err
+	}
+	describe := map[string]func(context.Context, *client.Client, string) ([][]string, error){
+		"job": describeJobs, "jobid": describeJobs, "node": describeNodes, "partition": describePartitions,
+	}[entity]
+	entries, err := describe(ctx, api, name)
+	for _, lines := range entries {
+		for i := range lines {
+			lines[i] = printable(lines[i])
+		}
+		if opts.has("oneliner") {
+			fmt.Fprintln(c.Out, strings.Join(lines, " "))
+		} else {
+			fmt.Fprint(c.Out, strings.Join(lines, "\n   "), "\n\n")
+		}
+	}
+	return err
+}
+
+func describeJobs(ctx context.Context, api *client.Client, id string) ([][]string, error) {
+	refs, err := parseJobRefs(splitJobLists(id))
+	if err != nil {
+		return nil, err
+	}
+	q := client.TaskQuery{Everyone: true}
+	if refs == nil {
+		q.Since = time.Now().Add(-minJobAge)
+	}
+	jobs, err := queryJobs(ctx, api, q, refs)
+	switch {
+	case err != nil:
+		return nil, err
+	case jobs == nil && refs != nil:
+		return nil, &exitError{1, invalidJob}
+	case jobs == nil:
+		return [][]string{{"No jobs in the system"}}, nil
+	case !selectsArrayTasks(refs):
+		jobs = collapseArrays(jobs)
+	}
+	entries := make([][]string, len(jobs))
+	for i, j := range jobs {
+		entries[i] = j.describe()
+	}
+	return entries, nil
+}
+
+func (j record) describe() []string {
+	first := "JobId=" + j.rawID()
+	if j.Array != 0 {
+		first += fmt.Sprintf(" ArrayJobId=%d ArrayTaskId=%s", j.Array, j.arrayTaskID())
+	}
+	if limit := j.arrayLimit(); limit != "" {
+		first += " ArrayTaskThrottle=" + limit
+	}
+	lines := []string{
+		first + " JobName=" + j.name(),
+		fmt.Sprintf("UserId=%s(%s)", j.User, j.uid()),
+		fmt.Sprintf("Priority=%d Account=%s QOS=%s", j.priority(), j.account(), j.Priority),
+		fmt.Sprintf("JobState=%s Reason=%s Dependency=%s", j.state().name, j.reason(), j.dependency()),
+		fmt.Sprintf("Requeue=%s Restarts=%d BatchFlag=%d ExitCode=%s", cmp.Or(j.option("requeue"), "1"), j.Restarts, map[bool]int{true: 1}[j.isBatch()], j.exitCode()),
+		fmt.Sprintf("RunTime=%s TimeLimit=%s", longDuration(j.elapsed()), j.formatLimit(longDuration, 0)),
+		"SubmitTime=" + timestamp(&j.Submitted, ""),
+		fmt.Sprintf("StartTime=%s EndTime=%s", timestamp(cmp.Or(j.startTime(), j.ExpectedStart, j.Begin), "Unknown"), timestamp(cmp.Or(j.Ended, j.RunsUntil), "Unknown")),
+		"Partition=" + j.Pool,
+		"NodeList=" + j.nodeList(),
+		"BatchHost=" + j.batchHost(),
+		fmt.Sprintf("NumNodes=%d NumCPUs=%d NumTasks=%s CPUs/Task=%s", j.nodes(), j.cpus(), cmp.Or(j.option("ntasks"), "1"), cmp.Or(j.option("cpus-per-task"), "1")),
+		"TRES=" + j.tres(),
+		"MinMemoryNode=" + formatMemory(j.MemoryMiB),
+		"Command=" + j.command(),
+		"WorkDir=" + j.Dir,
+		"Comment=" + j.option("comment"),
+		"StdErr=" + j.file("error"),
+		"StdIn=" + j.file("input"),
+		"StdOut=" + j.file("output"),
+		"TresPerNode=" + strings.TrimPrefix(j.gresPerNode(), "N/A"),
+	}
+	return slices.DeleteFunc(lines, func(line string) bool { return line != "NodeList=" && strings.Index(line, "=") == len(line)-1 })
+}
+
+func describeNodes(ctx context.Context, api *client.Client, list string) ([][]string, error) {
+	names, err := expandHosts(list)
+	if err != nil {
+		return nil, err
+	}
+	nodes, err := listNodes(ctx, api)
+	var entries [][]string
+	for _, n := range nodes {
+		if names != nil && !slices.Contains(names, n.Name) {
+			continue
+		}
+		state, _ := n.state()
+		entries = append(entries, []string{
+			"NodeName=" + n.Name,
+			fmt.Sprintf("CPUAlloc=%d CPUTot=%d", n.usedCPUs(), n.totalCPUs()),
+			"Gres=" + n.gres(false),
+			"GresUsed=" + n.gres(true),
+			fmt.Sprintf("RealMemory=%d AllocMem=%d", n.MemoryMiB, n.MemoryMiB-n.FreeMemoryMiB),
+			"State=" + strings.ToUpper(state),
+			"Partitions=" + n.Pool,
+			fmt.Sprintf("CfgTRES=cpu=%d,mem=%s,gres/gpu=%d", n.totalCPUs(), formatMemory(n.MemoryMiB), len(n.GPUs)),
+			fmt.Sprintf("AllocTRES=cpu=%d,gres/gpu=%d", n.usedCPUs(), n.usedGPUs()),
+		})
+	}
+	if err == nil && entries == nil && names != nil {
+		err = fmt.Errorf("node %s not found: sinfo -N lists the nodes", list)
+	}
+	return entries, err
+}
+
+func describePartitions(ctx context.Context, api *client.Client, name string) ([][]string, error) {
+	nodes, err := listNodes(ctx, api)
+	var entries [][]string
+	for len(nodes) > 0 {
+		first := nodes[0]
+		var group nodeGroup
+		var cpus, gpus int
+		var memory int64
+		for ; len(nodes) > 0 && nodes[0].Pool == first.Pool; nodes = nodes[1:] {
+			group = append(group, nodes[0])
+			cpus, gpus, memory = cpus+nodes[0].totalCPUs(), gpus+len(nodes[0].GPUs), memory+nodes[0].MemoryMiB
+		}
+		if name != "" && name != first.Pool {
+			continue
+		}
+		entries = append(entries, []string{
+			"PartitionName=" + first.Pool,
+			"Default=" + map[bool]string{true: "YES", false: "NO"}[first.inDefault],
+			"Nodes=" + group.names(),
+			fmt.Sprintf("State=UP TotalCPUs=%d TotalNodes=%d", cpus, len(group)),
+			fmt.Sprintf("TRES=cpu=%d,mem=%s,node=%d,gres/gpu=%d", cpus, formatMemory(memory), len(group), gpus),
+		})
+	}
+	if err == nil && entries == nil && name != "" {
+		err = fmt.Errorf("partition %s not found: sinfo lists the partitions", name)
+	}
+	return entries, err
+}

@@ -1,0 +1,249 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+)
+
+const sinfoOptions = `p,partition= n,nodes= t,states= N,Node l,long s,summarize R,list-reasons o,format= O,Format= h,noheader S,sort=
+	i,iterate= a,all e,exact local noconvert M,clusters|cluster=`
+
+// node is a host in Slurm's terms.
+type node struct {
+	apitype.Host
+	inDefault bool // its pool is the default partition
+	gpus      []apitype.GPU
+}
+
+// listNodes returns the hosts, ordered by pool as the server orders pools.
+func listNodes(ctx context.Context, api *client.Client) ([]node, error) {
+	pools, err := api.Pools(ctx)
+	if err != nil {
+		return nil, err
+	}
+	hosts, err := client.All(api.Hosts(ctx))
+	if err != nil {
+		return nil, err
+	}
+	gpus := map[string][]apitype.GPU{}
+	for gpu, err := range api.GPUs(ctx, client.GPUQuery{}) {
+		if err != nil {
+			return nil, err
+		}
+		gpus[gpu.Host] = append(gpus[gpu.Host], gpu)
+	}
+	var nodes []node
+	for i, pool := range pools {
+		for _, host := range hosts {
+			if host.Pool == pool.Name {
+				nodes = append(nodes, node{host, i == 0, gpus[host.Name]})
+			}
+		}
+	}
+	return nodes, nil
+}
+
+func (n node) totalCPUs() int { return int(n.CPUs) }
+
+func (n node) usedCPUs() int { return min(int(math.Ceil(n.CPUs-n.FreeCPUs)), n.totalCPUs()) }
+
+func (n node) usedGPUs() int { return len(n.GPUs) - n.FreeGPUs }
+
+func (n node) isDrained() bool {
+	return len(n.gpus) > 0 && !slices.ContainsFunc(n.gpus, func(g apitype.GPU) bool { return g.Health == "ok" })
+}
+
+// state returns the node's state and its abbreviation.
+func (n node) state() (long, short string) {
+	switch busy := n.usedGPUs() > 0 || n.usedCPUs() > 0; {
+	case !n.Up:
+		return "down", "down"
+	case n.isDrained() && busy:
+		return "draining", "drng"
+	case n.isDrained():
+		return "drained", "drain"
+	case !busy:
+		return "idle", "idle"
+	case n.usedGPUs() > 0 && n.FreeGPUs == 0 || n.usedCPUs() > 0 && n.usedCPUs() == n.totalCPUs():
+		return "allocated", "alloc"
+	}
+	return "mixed", "mix"
+}
+
+func (n node) reason() string {
+	switch {
+	case !n.Up:
+		return "Not responding"
+	case n.isDrained():
+		return cmp.Or(n.gpus[0].Why, n.gpus[0].Health)
+	}
+	return "none"
+}
+
+// gres lists the node's GPUs, or only those in use, by model.
+func (n node) gres(onlyUsed bool) string {
+	var models []string
+	count := map[string]int{}
+	for _, gpu := range n.gpus {
+		if !slices.Contains(models, gpu.Model) {
+			models = append(models, gpu.Model)
+		}
+		if !onlyUsed || len(gpu.Holders) > 0 {
+			count[gpu.Model]++
+		}
+	}
+	for i, model := range models {
+		models[i] = fmt.Sprintf("gpu:%s:%d", strings.ToLower(model), count[model])
+	}
+	return cmp.Or(strings.Join(models, ","), null)
+}
+
+// nodeGroup is one line of sinfo.
+type nodeGroup []node
+
+func (g nodeGroup) names() string {
+	names := make([]string, len(g))
+	for i, n := range g {
+		names[i] = n.Name
+	}
+	return compressHosts(names)
+}
+
+// usage returns allocated, idle, other and total, as counted by amounts.
+func (g nodeGroup) usage(amounts func(node) (used, total int)) (allocated, idle, other, all int) {
+	for _, n := range g {
+		used, total := amounts(n)
+		allocated, all = allocated+used, all+total
+		if n.Up && !n.isDrained() {
+			idle += total - used
+		}
+	}
+	return allocated, idle, all - allocated - idle, all
+}
+
+func (g nodeGroup) nodeStates() string {
+	allocated, idle, other, all := g.usage(func(n node) (int, int) { return min(n.usedGPUs()+n.usedCPUs(), 1), 1 })
+	return fmt.Sprintf("%d/%d/%d/%d", allocated, idle, other, all)
+}
+
+func (g nodeGroup) cpuStates() string {
+	allocated, idle, other, all := g.usage(func(n node) (int, int) { return n.usedCPUs(), n.totalCPUs() })
+	return fmt.Sprintf("%d/%d/%d/%d", allocated, idle, other, all)
+}
+
+// summingLetters are the fields that sum up a group. Nodes share a line if they agree in all other fields.
+const summingLetters = "DNFAC"
+
+func sinfoFields() []field[nodeGroup] {
+	first := func(value func(node) any) func(nodeGroup) string {
+		return func(g nodeGroup) string { return fmt.Sprint(value(g[0])) }
+	}
+	fixed := constant[nodeGroup]
+	return []field[nodeGroup]{
+		{'P', "Partition", "PARTITION", first(func(n node) any { return n.Pool + map[bool]string{true: "*"}[n.inDefault] })},
+		{'R', "PartitionName", "PARTITION", first(func(n node) any { return n.Pool })},
+		{'a', "Available", "AVAIL", fixed("up")},
+		{'l', "Time", "TIMELIMIT", fixed("infinite")},
+		{'D', "Nodes", "NODES", func(g nodeGroup) string { return strconv.Itoa(len(g)) }},
+		{'N', "NodeList", "NODELIST", nodeGroup.names},
+		{'n', "NodeHost", "HOSTNAMES", first(func(n node) any { return n.Name })},
+		{'T', "StateLong", "STATE", first(func(n node) any { long, _ := n.state(); return long })},
+		{'t', "StateCompact", "STATE", first(func(n node) any { _, short := n.state(); return short })},
+		{'F', "NodeAIOT", "NODES(A/I/O/T)", nodeGroup.nodeStates},
+		{'A', "NodeAI", "NODES(A/I)", func(g nodeGroup) string { return strings.Join(strings.Split(g.nodeStates(), "/")[:2], "/") }},
+		{'C', "CPUsState", "CPUS(A/I/O/T)", nodeGroup.cpuStates},
+		{'c', "CPUs", "CPUS", first(func(n node) any { return n.totalCPUs() })},
+		{'m', "Memory", "MEMORY", first(func(n node) any { return n.MemoryMiB })},
+		{'e', "FreeMem", "FREE_MEM", first(func(n node) any { return n.FreeMemoryMiB })},
+		{0, "AllocMem", "ALLOCMEM", first(func(n node) any { return n.MemoryMiB - n.FreeMemoryMiB })},
+		{'G', "Gres", "GRES", first(func(n node) any { return n.gres(false) })},
+		{0, "GresUsed", "GRES_USED", first(func(n node) any { return n.gres(true) })},
+		{'E', "Reason", "REASON", first(func(n node) any { return n.reason() })},
+		{'f', "Features", "AVAIL_FEATURES", fixed(null)},
+		{'b', "features_act", "ACTIVE_FEATURES", fixed(null)},
+		{'O', "CPUsLoad", "CPU_LOAD", fixed("N/A")},
+		{'L', "DefaultTime", "DEFAULTTIME", fixed("n/a")},
+		{'s', "Size", "JOB_SIZE", fixed("1-infinite")},
+		{'r', "Root", "ROOT", fixed("no")},
+		{'h', "OverSubscribe", "OVERSUBSCRIBE", fixed("NO")},
+		{'g', "Groups", "GROUPS", fixed("all")},
+		{'V', "Cluster", "CLUSTER", fixed(clusterName)},
+	}
+}
+
+func sinfoDefaultFormat(opts options) string {
+	switch {
+	case opts.has("list-reasons"):
+		return "%20E %N"
+	case opts.has("summarize"):
+		return "%#P %.5a %.10l %.16F %N"
+	case opts.has("Node") && opts.has("long"):
+		return "%#N %.6D %#P %.11T %4c %.6m %#G %20E"
+	case opts.has("Node"):
+		return "%#N %.6D %#.P %6t"
+	case opts.has("long"):
+		return "%#P %.5a %.10l %.10s %.4r %.8h %.10g %.6D %.11T %N"
+	}
+	return cmp.Or(os.Getenv("SINFO_FORMAT"), "%#P %.5a %.10l %.6D %.6t %N")
+}
+
+func (c *invocation) sinfo(ctx context.Context, opts options, _ []string) error {
+	fields := sinfoFields()
+	format, err1 := chooseFormat(opts, fields, sinfoDefaultFormat(opts))
+	names, err2 := expandHosts(opts.get("nodes"))
+	if err := cmp.Or(err1, err2); err != nil {
+		return err
+	}
+	api, err := c.Connect()
+	if err != nil {
+		return err
+	}
+	partitions, states := opts.list("partition"), opts.list("states")
+	return c.iterate(ctx, opts, func() error {
+		nodes, err := listNodes(ctx, api)
+		if err != nil {
+			return err
+		}
+		nodes = slices.DeleteFunc(nodes, func(n node) bool {
+			long, short := n.state()
+			inState := slices.ContainsFunc(states, func(s string) bool { return slices.Contains([]string{long, short, "all"}, strings.ToLower(s)) })
+			return states != nil && !inState || names != nil && !slices.Contains(names, n.Name) ||
+				partitions != nil && !slices.Contains(partitions, n.Pool) || opts.has("list-reasons") && n.Up && !n.isDrained()
+		})
+		groups := groupNodes(nodes, format, opts.has("Node"))
+		if err := sortRows(groups, opts.list("sort"), fields); err != nil {
+			return err
+		}
+		c.printDate(opts)
+		return format.print(c.Out, groups, !opts.has("noheader"))
+	})
+}
+
+func groupNodes(nodes []node, f format[nodeGroup], separately bool) []nodeGroup {
+	var groups []nodeGroup
+	groupOf := map[string]int{}
+	for _, n := range nodes {
+		var values []string
+		for _, c := range f.columns {
+			if strings.IndexByte(summingLetters, c.letter) < 0 {
+				values = append(values, c.value(nodeGroup{n}))
+			}
+		}
+		key := strings.Join(values, "\x00")
+		if _, seen := groupOf[key]; !seen || separately {
+			groupOf[key] = len(groups)
+			groups = append(groups, nil)
+		}
+		groups[groupOf[key]] = append(groups[groupOf[key]], n)
+	}
+	return groups
+}

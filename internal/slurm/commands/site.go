@@ -1,0 +1,197 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lazyregexp"
+)
+
+// fetchSite asks the server what a job's options refer to. The site is empty if they refer to nothing,
+// or if the server is older than this command. Names are then sent as they are.
+func fetchSite(ctx context.Context, api *client.Client, opts options) (apitype.SlurmSite, error) {
+	if opts.last("partition", "constraint", "exclusive", "nodelist", "exclude", "nodes", "ntasks", "gres", "gpus", "gpus-per-node", "gpus-per-task").Name == "" {
+		return apitype.SlurmSite{}, nil
+	}
+	site, err := api.SlurmSite(ctx)
+	if hasCode(err, work.CodeNotFound) {
+		err = nil
+	}
+	return site, err
+}
+
+func findAlias(aliases []apitype.SlurmAlias, name string) (apitype.SlurmAlias, bool) {
+	for _, alias := range aliases {
+		for _, pattern := range alias.Names {
+			if matches, _ := path.Match(strings.ToLower(pattern), strings.ToLower(name)); matches {
+				return alias, true
+			}
+		}
+	}
+	return apitype.SlurmAlias{}, false
+}
+
+// selectNodes applies a job's partition, GPU type and constraint, in that order of precedence. It sets
+// the task's pool, and narrows s.nodes to the node types that the job may use.
+func (c *invocation) selectNodes(s *submission, opts options) error {
+	partition, err := c.resolvePartition(s.site, opts.get("partition"))
+	if err != nil {
+		return err
+	}
+	r := &s.job.Request
+	gpuType, mapped := findAlias(s.site.GPUTypes, r.GPUType)
+	if r.GPUType == "" {
+		gpuType = apitype.SlurmAlias{}
+	} else if mapped {
+		r.GPUType = gpuType.Model
+	}
+	terms := constraintTerms(opts.get("constraint"))
+	s.spec.Pool = cmp.Or(partition.Pool, gpuType.Pool)
+	for _, feature := range slices.Concat(terms...) {
+		alias, _ := findAlias(s.site.Constraints, feature)
+		s.spec.Pool = cmp.Or(s.spec.Pool, alias.Pool)
+	}
+	if len(s.site.Pools) == 0 {
+		c.warnOf(opts, "the server is older than this command; restart it", "constraint", "exclusive")
+		return nil
+	}
+	pool := cmp.Or(s.spec.Pool, s.site.Pools[0])
+	s.nodes = slices.DeleteFunc(slices.Clone(s.site.Nodes), func(n apitype.NodeType) bool { return n.Pool != pool })
+	if r.GPUType == "" && partition.Model != "" && !s.narrow(partition.Model) {
+		return fmt.Errorf("%sslurm.partitions maps %s to %s, which pool %s lacks", impossibleRequest, opts.get("partition"), partition.Model, pool)
+	}
+	if r.GPUType != "" && migProfile(r.GPUType) == "" && s.narrow(r.GPUType) {
+		r.GPUType = ""
+	}
+	return c.applyConstraint(s, terms)
+}
+
+// resolvePartition returns what the first known partition of a list stands for.
+func (c *invocation) resolvePartition(site apitype.SlurmSite, list string) (apitype.SlurmAlias, error) {
+	if list == "" {
+		return apitype.SlurmAlias{}, nil
+	}
+	names := strings.Split(list, ",")
+	for _, name := range names {
+		alias, known := findAlias(site.Partitions, name)
+		if slices.Contains(site.Pools, name) || len(site.Pools) == 0 {
+			alias, known = apitype.SlurmAlias{Pool: name}, true
+		}
+		if known && len(names) > 1 && len(site.Pools) > 1 {
+			c.warnf("a job is queued in one partition: using %s", name)
+		}
+		if known {
+			return alias, nil
+		}
+	}
+	const advice = "an admin can map the name with slurm.partitions in the server's configuration"
+	if len(site.Pools) > 1 {
+		return apitype.SlurmAlias{}, fmt.Errorf("%s%s is not one of %s; use -p or SBATCH_PARTITION, or %s", invalidPartition, list, strings.Join(site.Pools, ", "), advice)
+	}
+	c.warnf("there is no partition %s: using %s, the only one; %s", list, site.Pools[0], advice)
+	return apitype.SlurmAlias{}, nil
+}
+
+// constraintTerms reads --constraint as terms that must all hold, each with its alternatives. Brackets
+// and counts are dropped, because all nodes of a job are alike.
+func constraintTerms(text string) (terms [][]string) {
+	text = regexp.MustCompile(`\*\d+|[][() ]`).ReplaceAllString(text, "")
+	for _, term := range strings.FieldsFunc(text, func(r rune) bool { return r == '&' || r == ',' }) {
+		terms = append(terms, strings.Split(term, "|"))
+	}
+	return terms
+}
+
+// applyConstraint narrows the node types. A feature is an alias, or describes a GPU that the pool has.
+func (c *invocation) applyConstraint(s *submission, terms [][]string) error {
+	const advice = "an admin can map it to a pool or a GPU model with slurm.constraints in the server's configuration"
+	inPool := slices.DeleteFunc(slices.Clone(s.site.Nodes), func(n apitype.NodeType) bool { return n.Pool != cmp.Or(s.spec.Pool, s.site.Pools[0]) })
+	for _, features := range terms {
+		var models []string
+		for _, feature := range features {
+			if alias, mapped := findAlias(s.site.Constraints, feature); mapped {
+				models = append(models, alias.Model)
+			} else if feature != "" && slices.ContainsFunc(inPool, func(n apitype.NodeType) bool { return describesGPU(feature, n) }) {
+				models = append(models, feature)
+			}
+		}
+		switch term := strings.Join(features, "|"); {
+		case models == nil:
+			c.warnf("--constraint=%s has no effect: no node has that feature; %s", term, advice)
+		case slices.Contains(models, "") || len(s.nodes) == 0:
+		case !s.narrow(models...):
+			return fmt.Errorf("%sno node has the feature %s and what else the job asks for; %s", impossibleRequest, term, advice)
+		}
+	}
+	return nil
+}
+
+// narrow keeps the node types whose GPU one of the names describes. If there are none, it keeps all.
+func (s *submission) narrow(names ...string) bool {
+	kept := slices.DeleteFunc(slices.Clone(s.nodes), func(n apitype.NodeType) bool {
+		return !slices.ContainsFunc(names, func(name string) bool { return describesGPU(name, n) })
+	})
+	if len(kept) > 0 {
+		s.nodes, s.narrowed = kept, true
+	}
+	return len(kept) > 0
+}
+
+// describesGPU reports whether a name that a Slurm site might choose fits a node's GPUs, such as h100,
+// nvidia_h100_80gb_hbm3, a100-80, volta32gb or 80gb.
+func describesGPU(name string, n apitype.NodeType) bool {
+	if n.GPUs == 0 || strings.EqualFold(name, n.Model) {
+		return n.GPUs > 0
+	}
+	family, gib := splitGPUName(name, n.Architecture)
+	if family == "" {
+		return float64(n.GPUMemoryMiB)/1024 >= 0.9*gib
+	}
+	ownFamily, _ := splitGPUName(n.Model, n.Architecture)
+	ratio := float64(n.GPUMemoryMiB) / 1024 / gib // Drivers report up to a tenth less than the name says.
+	return family == ownFamily && (gib == 0 || ratio >= 0.9 && ratio <= 1.1)
+}
+
+var (
+	gpuNameNoise = lazyregexp.New(`^(nvidia|tesla|geforce|quadro|gpu|rtx|gtx|sxm\d?|pcie|hbm\d?e?|nvl)$`)
+	gpuNameSize  = lazyregexp.New(`^([a-z]{3,})?(\d{1,3})gb?$|^()(\d{2,3})$`)
+)
+
+// splitGPUName returns what is left of a name without vendor, form factor, architecture and memory.
+func splitGPUName(name, architecture string) (family string, gib float64) {
+	for _, word := range strings.FieldsFunc(strings.ToLower(name), func(r rune) bool { return strings.ContainsRune("-_. ", r) }) {
+		if m := gpuNameSize().FindStringSubmatch(word); m != nil {
+			word = m[1]
+			gib, _ = strconv.ParseFloat(m[2]+m[4], 64)
+		}
+		if !gpuNameNoise().MatchString(word) && !strings.EqualFold(word, architecture) {
+			family += strings.TrimPrefix(strings.TrimPrefix(word, "rtx"), "gtx")
+		}
+	}
+	return family, gib
+}
+
+// warnOfHosts warns of --nodelist and --exclude unless the scheduler cannot but follow them.
+func (c *invocation) warnOfHosts(s *submission, opts options) {
+	wanted, _ := expandHosts(opts.get("nodelist"))
+	excluded, _ := expandHosts(opts.get("exclude"))
+	var hosts []string
+	for _, n := range s.nodes {
+		hosts = append(hosts, n.Hosts...)
+	}
+	if hosts == nil || slices.ContainsFunc(hosts, func(host string) bool { return !slices.Contains(wanted, host) }) {
+		c.warnOf(opts, "the scheduler chooses the nodes", "nodelist")
+	}
+	if hosts == nil || slices.ContainsFunc(hosts, func(host string) bool { return slices.Contains(excluded, host) }) {
+		c.warnOf(opts, "the scheduler chooses the nodes", "exclude")
+	}
+}

@@ -1,0 +1,170 @@
+package commands
+
+import (
+	"fmt"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
+)
+
+func testNodes(pool, model, architecture string, hosts, gpus int, gpuMiB int64) apitype.NodeType {
+	n := apitype.NodeType{Pool: pool, Model: model, Architecture: architecture, GPUs: gpus, GPUMemoryMiB: gpuMiB, CPUs: 8 * gpus, MemoryMiB: int64(gpus) << 16}
+	for i := range hosts {
+		n.Hosts = append(n.Hosts, fmt.Sprint(strings.ToLower(model[:4]), "-", i))
+	}
+	return n
+}
+
+// checkTranslations expects each wanted text in the summary of a task and its warnings.
+func checkTranslations(t *testing.T, site apitype.SlurmSite, cases map[string][]string) {
+	t.Helper()
+	for line, wants := range cases {
+		got := translateAt(site, line)
+		for _, want := range wants {
+			if !strings.Contains(got, want) {
+				t.Errorf("%s: got %q, want %q in it", line, got, want)
+			}
+		}
+	}
+}
+
+const noWarning = "warnings=[]"
+
+func TestOneServer(t *testing.T) {
+	site := apitype.SlurmSite{Pools: []string{"lab"}, Nodes: []apitype.NodeType{testNodes("lab", "H100-80GB", "Hopper", 1, 4, 81559)}}
+	checkTranslations(t, site, map[string][]string{
+		"--exclusive":                           {"gpus=4:H100-80GB cpus=32 ", noWarning},
+		"--exclusive --gres=gpu:1 -c4":          {"gpus=4:H100-80GB cpus=32 "},
+		"--exclusive --mem-per-cpu=1G":          {"memory=32768MiB"},
+		"--exclusive --mem-per-cpu=100G":        {"memory=262144MiB"},
+		"--exclusive -N2":                       {"members=2 gpus=2:H100-80GB cpus=16 ", "share 1 host"},
+		"--exclusive -N8":                       {"gpus=0 ", "gets only the GPUs"},
+		"--exclusive=user":                      {"gpus=0 ", "has no effect"},
+		"--exclusive --gres=gpu:1g.10gb:1":      {"gpus=1g.10gb ", "--exclusive has no effect"},
+		"-p gpu":                                {"pool= ", "no partition gpu: using lab", "slurm.partitions"},
+		"-p gpu,lab":                            {"pool=lab ", noWarning},
+		"--gres=gpu:nvidia_h100_80gb_hbm3:1":    {"gpus=1:H100-80GB "},
+		"--gres=gpu:v100:1":                     {"gpus=1:v100 "},
+		"-G1 -C gpu&(hopper|v100)":              {"gpus=1:H100-80GB ", noWarning},
+		"-G1 -C skylake":                        {"gpus=1 ", "slurm.constraints"},
+		"-G1 -x other[1-3] -w h100-0":           {noWarning},
+		"-G1 -x h100-0":                         {"--exclude has no effect"},
+		"-G1 -w other":                          {"--nodelist has no effect"},
+		"-O -n64":                               {"members=0 gpus=0 cpus=1 "},
+		"-A lab -q long --hint=nomultithread":   {noWarning},
+		"-m block:cyclic --get-user-env":        {noWarning},
+		"-m cyclic":                             {"--distribution has no effect"},
+		"--export=NONE --get-user-env":          {"--get-user-env has no effect"},
+		"--gpus=0,1":                            {"such as 2 for any two GPUs"},
+		"--mail-type=soon":                      {"Invalid --mail-type"},
+		"--mail-type=END --mail-user=-C/config": {"is not an address"},
+	})
+}
+
+func TestSeveralPools(t *testing.T) {
+	site := apitype.SlurmSite{
+		Pools: []string{"main", "old"},
+		Nodes: []apitype.NodeType{
+			testNodes("main", "H100-80GB", "Hopper", 2, 8, 81559), testNodes("main", "A100-40GB", "Ampere", 4, 4, 40960), testNodes("old", "V100-32GB", "Volta", 1, 2, 32768),
+		},
+		Partitions:  []apitype.SlurmAlias{{Names: []string{"small"}, Model: "A100"}, {Names: []string{"lost"}, Model: "B200"}, {Names: []string{"gpu*", "m*"}, Pool: "old"}},
+		GPUTypes:    []apitype.SlurmAlias{{Names: []string{"rtx*"}, Pool: "old", Model: "V100"}},
+		Constraints: []apitype.SlurmAlias{{Names: []string{"gpu80"}, Model: "H100-80GB"}, {Names: []string{"legacy"}, Pool: "old"}, {Names: []string{"ib"}}},
+	}
+	checkTranslations(t, site, map[string][]string{
+		"-p GPU-long":                    {"pool=old ", noWarning},
+		"-p main":                        {"pool=main "},
+		"-p small -G1":                   {"gpus=1:A100-40GB "},
+		"-p small -Gh100:1":              {"gpus=1:H100-80GB "},
+		"-p lost -G1":                    {"maps lost to B200"},
+		"-p other":                       {invalidPartition, "slurm.partitions"},
+		"--gres=gpu:rtx_3090:2":          {"pool=old ", "gpus=2:V100-32GB "},
+		"-G1 -C gpu80&ib":                {"gpus=1:H100-80GB ", noWarning},
+		"-G1 -C legacy":                  {"pool=old ", noWarning},
+		"-G1 -C a100|h100":               {"gpus=1:A100-40GB|H100-80GB "},
+		"-G1 -C 80gb":                    {"gpus=1:H100-80GB "},
+		"-Ga100:1 -C h100":               {impossibleRequest, "slurm.constraints"},
+		"--exclusive":                    {"gpus=8:H100-80GB cpus=64 "},
+		"--exclusive -N3":                {"members=3 gpus=4:A100-40GB ", noWarning},
+		"--exclusive -C a100":            {"gpus=4:A100-40GB "},
+		"--gpus=16":                      {"members=2 gpus=8 "},
+		"--gpus=a100:16":                 {"members=4 gpus=4:A100-40GB "},
+		"-n16 --gpus-per-task=1":         {"members=2 gpus=8 "},
+		"-n128":                          {"members=2 gpus=0 cpus=64 "},
+		"-N1 --gpus=16":                  {"members=0 gpus=16 "},
+		"-N1-4 --gpus=16":                {"members=2 gpus=8 "},
+		"-w node[1-3] --gpus-per-node=1": {"members=3 "},
+	})
+}
+
+func TestGPUNames(t *testing.T) {
+	for _, x := range []struct {
+		node     apitype.NodeType
+		is, isnt string
+	}{
+		{testNodes("", "A100-80GB", "Ampere", 1, 1, 81920), "a100 A100-SXM4-80GB a100_80 a100-80g ampere 40gb tesla", "a10 a100_40gb h100 hopper 96gb a100l"},
+		{testNodes("", "V100-32GB", "Volta", 1, 1, 32768), "v100 tesla_v100-sxm2-32gb volta32gb v100-32g", "v100-16g volta48gb p100"},
+		{testNodes("", "GeForce-RTX-4090", "", 1, 1, 24564), "4090 rtx4090 rtx_4090 nvidia_geforce_rtx_4090", "3090 rtx_4090_ti"},
+		{testNodes("", "A10G", "", 1, 1, 23028), "a10g", "a10"},
+	} {
+		for name := range strings.FieldsSeq(x.is + " " + x.isnt) {
+			if want := slices.Contains(strings.Fields(x.is), name); describesGPU(name, x.node) != want {
+				t.Errorf("%s describes %s: got %v", name, x.node.Model, !want)
+			}
+		}
+	}
+}
+
+// TestNodeNamesResolve asks the C library, as Python and torch do. Numeric names need no DNS.
+func TestNodeNamesResolve(t *testing.T) {
+	addresses := strings.Fields("10.0.0.9 10.0.0.9 10.0.0.9 10.0.0.10 10.0.0.10 127.0.0.1 127.0.0.1")
+	names := distinctNames(addresses, addresses)
+	if unique := slices.Compact(slices.Sorted(slices.Values(names))); len(unique) != len(names) {
+		t.Errorf("names repeat: %q", names)
+	}
+	if again, _ := expandHosts(compressHosts(names)); !slices.Equal(again, names) {
+		t.Errorf("%q became %q in a host list", names, again)
+	}
+	if got := distinctNames([]string{"a", "a", "b"}, []string{"10.0.0.1", "10.0.0.1", "10.0.0.2"}); !slices.Equal(got, []string{"a", "10.0.0.1", "b"}) {
+		t.Errorf("got %q", got)
+	}
+	addresses[len(addresses)-1] = "127.0.0.2"
+	resolve := "import socket, sys; print(*(socket.getaddrinfo(n, 1, flags=socket.AI_NUMERICHOST)[0][4][0] for n in sys.argv[1:]))"
+	hosttest.Programs(t, "python3")
+	out, err := exec.CommandContext(t.Context(), "python3", append([]string{"-c", resolve}, names...)...).Output()
+	if got := strings.Fields(string(out)); err != nil || !slices.Equal(got, addresses) {
+		t.Errorf("%q resolve to %q, want %q: %v", names, got, addresses, err)
+	}
+}
+
+func TestForeignScriptsAreRefusedByName(t *testing.T) {
+	for script, want := range map[string]string{
+		"#!/bin/sh\r#SBATCH -G1\rtrue\r":            "CR line breaks",
+		"#!/bin/sh\n#SBATCH -G1\r#SBATCH -c2\r":     "CR line breaks",
+		"#!/bin/sh\n#SBATCH -G1\r\n#SBATCH -c2\n":   "DOS line breaks",
+		"\xef\xbb\xbf#!/bin/sh\ntrue\n":             "UTF-8 byte-order mark",
+		"\xff\xfe#\x00!\x00":                        "UTF-16 byte-order mark",
+		"#!/bin/sh\u2028#SBATCH -G1\u2028true":      "Unicode line breaks",
+		"#!/bin/sh\nprintf 'a\rb' # a literal CR\n": "<nil>",
+	} {
+		if got := fmt.Sprint(checkScript([]byte(script))); !strings.Contains(got, want) {
+			t.Errorf("%q: got %s, want %s", script, got, want)
+		}
+	}
+}
+
+func TestUsageColumns(t *testing.T) {
+	used := &apitype.Consumed{UserCPUSeconds: 3600, SystemCPUSeconds: 1.5, MaxRSSKiB: 1536 << 10, GPUUtilization: new(0.85), GPUMemoryMiB: 900}
+	var got []string
+	for _, f := range usageFields("G") {
+		got = append(got, f.value(record{Task: &apitype.Task{Consumed: used}}))
+	}
+	const mean = "cpu=01:00:01,gres/gpumem=900M,gres/gpuutil=85,mem=1572864K"
+	if want := []string{"01:00:01", "01:00:00", "00:01.500", "1.50G", "01:00:01", mean, "cpu=01:00:01,gres/gpumem=900M,mem=1572864K", mean}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

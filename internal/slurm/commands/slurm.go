@@ -1,0 +1,230 @@
+// Package commands implements Slurm's user commands as clients of gpupool's HTTP API (docs/slurm.md).
+//
+// A job is an ordinary task whose program is this binary. That supervisor (supervisor.go) sets the
+// SLURM_* variables, opens the output files and runs the script, so the server knows nothing of
+// Slurm but the admin's aliases (site.go). A submission is at most two API calls, and a listing is one
+// call per page of tasks.
+//
+// Formats, messages and exit codes follow the manual pages and the observed behaviour of Slurm 22.05.
+package commands
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/term"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// release is the version of Slurm that the commands imitate.
+const release = "22.05.8"
+
+const clusterName = "gpupool"
+
+// CLI is what the commands need from gpupool's own command line.
+type CLI struct {
+	Version string
+	In      io.Reader
+	Out     io.Writer
+	Err     io.Writer
+
+	// Connect returns a client of the server.
+	Connect func() (*client.Client, error)
+	// HasLogin reports whether gpupool login has saved a login in the user's home directory.
+	HasLogin func() bool
+	// Foreground runs a task like gpupool run, and returns its exit code.
+	Foreground func(ctx context.Context, api *client.Client, spec apitype.TaskSpec, terminal bool) (int, error)
+	// Exec runs a command inside a running task like gpupool exec, and returns its exit code.
+	Exec func(ctx context.Context, api *client.Client, id uint64, command []string, terminal bool) (int, error)
+}
+
+// Command describes one of Slurm's commands.
+type Command struct {
+	Name    string
+	Summary string
+
+	operands string
+	options  string // see newOptionTable
+	run      func(*invocation, context.Context, options, []string) error
+}
+
+// Commands lists the commands that users call.
+func Commands() []Command {
+	return []Command{
+		{"sbatch", "Submit a batch script", "[SCRIPT [ARG...]]", sbatchOptions, (*invocation).sbatch},
+		{"srun", "Run a command as a job, or as a step of the current job", "COMMAND [ARG...]", srunOptions, (*invocation).srun},
+		{"salloc", "Allocate resources, and run a shell or a command in the allocation", "[COMMAND [ARG...]]", sallocOptions, (*invocation).salloc},
+		{"squeue", "List pending and running jobs", "[JOB,...]", squeueOptions, (*invocation).squeue},
+		{"scancel", "Cancel or signal jobs", "[JOB...]", scancelOptions, (*invocation).scancel},
+		{"sacct", "List current and past jobs", "", sacctOptions, (*invocation).sacct},
+		{"sinfo", "List partitions (pools) and nodes (hosts)", "", sinfoOptions, (*invocation).sinfo},
+		{"scontrol", "Show, hold, release, requeue or update jobs", scontrolOperands, scontrolOptions, (*invocation).scontrol},
+	}
+}
+
+// Commands that gpupool itself runs inside a job. Queued jobs store the first two, so those must keep their names.
+const (
+	jobCommand    = "_job"
+	mailCommand   = "_mail"
+	joinCommand   = "_join"
+	stepCommand   = "_step"
+	signalCommand = "_signal"
+)
+
+func findCommand(name string) (Command, bool) {
+	all := Commands()
+	i := slices.IndexFunc(all, func(c Command) bool { return c.Name == name })
+	if i < 0 {
+		return Command{}, false
+	}
+	return all[i], true
+}
+
+// Invoked reports whether a process's arguments call one of the commands, through a link or as
+// gpupool slurm NAME. It returns them with the command's name first.
+func Invoked(argv []string) ([]string, bool) {
+	if len(argv) == 0 {
+		return nil, false
+	}
+	if c, linked := findCommand(filepath.Base(argv[0])); linked {
+		return append([]string{c.Name}, argv[1:]...), true
+	}
+	if len(argv) < 3 || argv[1] != "slurm" {
+		return nil, false
+	}
+	_, known := findCommand(argv[2])
+	return argv[2:], known || slices.Contains([]string{jobCommand, mailCommand, joinCommand, stepCommand, signalCommand}, argv[2])
+}
+
+// invocation is one run of a command.
+type invocation struct {
+	CLI
+	name string
+}
+
+// Main runs the command that args names first, and returns its exit code.
+func (c CLI) Main(ctx context.Context, args []string) int {
+	in := &invocation{CLI: c, name: args[0]}
+	err := in.dispatch(ctx, args[1:])
+	if err == nil {
+		return 0
+	}
+	exit, coded := errors.AsType[*exitError](err)
+	if !coded {
+		in.errorf("%s", err)
+		return 1
+	}
+	if exit.message != "" {
+		in.errorf("%s", exit.message)
+	}
+	return exit.code
+}
+
+func (c *invocation) dispatch(ctx context.Context, args []string) error {
+	switch c.name {
+	case jobCommand:
+		c.name = "slurmstepd"
+		return c.supervise(ctx, args)
+	case mailCommand:
+		c.name = "slurmctld"
+		return c.mailEnd(ctx, args)
+	case joinCommand:
+		c.name = "srun"
+		return c.join(ctx, args)
+	case stepCommand:
+		c.name = "srun"
+		return c.runRemoteStep(ctx)
+	case signalCommand:
+		c.name = "scancel"
+		return signalFromArgs(args)
+	}
+	command, known := findCommand(c.name)
+	if !known {
+		return errors.New("not a Slurm command that gpupool has: see gpupool slurm --help")
+	}
+	submits := c.name == "sbatch" || c.name == "srun" || c.name == "salloc"
+	table := newOptionTable(command.options + " h,help usage V,version")
+	opts, operands, err := table.parse(args, !submits)
+	switch {
+	case err != nil && submits:
+		return badOption("%s; see %s --help", err, c.name)
+	case err != nil:
+		return fmt.Errorf("%w; see %s --help", err, c.name)
+	case opts.has("help") || opts.has("usage"):
+		fmt.Fprintf(c.Out, "%s. This is gpupool's %s: see docs/slurm.md.\n\nUsage: %s\n\nOptions:\n%s",
+			command.Summary, c.name, strings.TrimSpace(c.name+" [OPTION...] "+command.operands), table.help())
+		return nil
+	case opts.has("version"):
+		fmt.Fprintf(c.Out, "slurm %s (gpupool %s)\n", release, c.Version)
+		return nil
+	case len(operands) > 0 && command.operands == "":
+		return fmt.Errorf("unexpected argument %q; see %s --help", operands[0], c.name)
+	}
+	if name := opts.get("clusters"); name != "" && name != "all" && name != clusterName {
+		c.warnf("--clusters=%s has no effect: the only cluster is %s", name, clusterName)
+	}
+	return command.run(c, ctx, opts, operands)
+}
+
+// exitError ends a command with an exit code. Without a message, nothing is printed.
+type exitError struct {
+	code    int
+	message string
+}
+
+func (e *exitError) Error() string { return e.message }
+
+func exitWith(code int) error {
+	if code == 0 {
+		return nil
+	}
+	return &exitError{code: code}
+}
+
+// badOption reports an option that sbatch or srun cannot parse, for which Slurm exits with 255.
+func badOption(format string, args ...any) error {
+	return &exitError{255, fmt.Sprintf(format, args...)}
+}
+
+func (c *invocation) errorf(format string, args ...any) {
+	fmt.Fprintf(c.Err, "%s: error: %s\n", c.name, fmt.Sprintf(format, args...))
+}
+
+func (c *invocation) warnf(format string, args ...any) {
+	fmt.Fprintf(c.Err, "%s: warning: %s\n", c.name, fmt.Sprintf(format, args...))
+}
+
+// hasCode reports whether err is an API error with that code.
+func hasCode(err error, code client.Code) bool {
+	refused, ok := errors.AsType[*client.Error](err)
+	return ok && refused.Code == code
+}
+
+// isAway reports whether a call failed only because the server is not there at the moment.
+func isAway(err error) bool {
+	return hasCode(err, client.CodeUnreachable) || hasCode(err, work.CodeUnavailable)
+}
+
+// patiently repeats a call for about as long as a restart of the server takes.
+func patiently[T any](ctx context.Context, call func() (T, error)) (T, error) {
+	result, err := call()
+	for left := 60; left > 0 && isAway(err) && sleep(ctx, time.Second); left-- {
+		result, err = call()
+	}
+	return result, err
+}
+
+func isTerminal(stream any) bool {
+	f, isFile := stream.(*os.File)
+	return isFile && term.IsTerminal(int(f.Fd()))
+}

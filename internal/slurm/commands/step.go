@@ -1,0 +1,302 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"syscall"
+	"time"
+)
+
+// step is one run of srun inside an allocation.
+type step struct {
+	*allocation
+	opts    options
+	command []string
+	env     []string
+	dir     string
+	limit   time.Duration // 0 = none
+
+	shape       layout // GPUs is 0 unless the step gets GPUs of its own
+	gpusPerTask int
+	candidates  []int  // the nodes that it may run on
+	started     func() // optional; called once places is known
+
+	number int
+	places []place
+}
+
+// place is a step's share of one node.
+type place struct {
+	node  int
+	gpus  []int // positions among the node's GPUs
+	locks []*os.File
+}
+
+// planStep works out a step's size. What its options leave open is taken from the job.
+func (a *allocation) planStep(opts options, command, env []string) (*step, error) {
+	r, err := parseResources(opts)
+	if err != nil {
+		return nil, err
+	}
+	s := &step{allocation: a, opts: opts, command: command, env: env}
+	if s.limit, err = timeLimitOption(opts); err != nil {
+		return nil, err
+	}
+	if s.dir, err = filepath.Abs(opts.get("chdir")); err != nil {
+		return nil, err
+	}
+	if s.candidates, err = a.candidateNodes(opts); err != nil {
+		return nil, err
+	}
+	if r.Nodes == 0 {
+		r.Nodes = len(s.candidates)
+		if r.Tasks > 0 && r.TasksPerNode > 0 {
+			r.Nodes = ceilDiv(r.Tasks, r.TasksPerNode)
+		}
+	}
+	if r.Tasks+r.TasksPerNode+r.TasksPerGPU == 0 {
+		r.Tasks = min(a.Layout.Tasks, r.Nodes*a.Layout.tasksOn(0))
+	}
+	if opts.last("gres", "gpus", "gpus-per-node", "gpus-per-task").Name == "" {
+		if r.GPUsPerTask = a.Request.GPUsPerTask; r.GPUsPerTask == 0 && a.StepGPUs < a.Layout.GPUs {
+			r.GPUsPerNode = a.StepGPUs
+		}
+	}
+	s.shape, s.gpusPerTask = r.layout(), r.GPUsPerTask
+	if opts.has("overcommit") || a.Options.has("overcommit") {
+		s.shape.CPUs = min(s.shape.CPUs, a.Layout.CPUs)
+	}
+	switch {
+	case r.Nodes > len(s.candidates):
+		return nil, a.stepError(impossibleRequest+"%d nodes, and it can use %d", r.Nodes, len(s.candidates))
+	case s.shape.CPUs > a.Layout.CPUs:
+		return nil, a.stepError("More processors requested than permitted: %d per node, and the job has %d", s.shape.CPUs, a.Layout.CPUs)
+	case s.shape.GPUs > a.Layout.GPUs:
+		return nil, a.stepError("Invalid generic resource (gres) specification: %d GPUs per node, and the job has %d", s.shape.GPUs, a.Layout.GPUs)
+	}
+	return s, nil
+}
+
+func (a *allocation) stepError(format string, args ...any) error {
+	return &exitError{1, fmt.Sprintf("Unable to create step for job %d: ", a.id) + fmt.Sprintf(format, args...)}
+}
+
+// candidateNodes applies --nodelist, --exclude and --relative.
+func (a *allocation) candidateNodes(opts options) ([]int, error) {
+	wanted, err1 := expandHosts(opts.get("nodelist"))
+	excluded, err2 := expandHosts(opts.get("exclude"))
+	first, err3 := strconv.Atoi(cmp.Or(opts.get("relative"), "0"))
+	if err := cmp.Or(err1, err2, err3); err != nil {
+		return nil, badOption("%s", err)
+	}
+	var nodes []int
+	for node, host := range a.hosts {
+		if node >= first && (wanted == nil || slices.Contains(wanted, host)) && !slices.Contains(excluded, host) {
+			nodes = append(nodes, node)
+		}
+	}
+	if nodes == nil {
+		return nil, a.stepError(impossibleRequest+"the job has %s", compressHosts(a.hosts))
+	}
+	return nodes, nil
+}
+
+// reserve numbers the step, and waits until other steps have left it enough CPUs and GPUs. Each CPU and
+// GPU of the job is a lock file, so a step that is killed frees its share.
+func (s *step) reserve(ctx context.Context) error {
+	if err := os.MkdirAll(s.state, 0o700); err != nil { // On the job's other hosts it does not exist yet.
+		return err
+	}
+	for {
+		err := os.Mkdir(filepath.Join(s.state, "step."+strconv.Itoa(s.number)), 0o700)
+		if err == nil {
+			break
+		}
+		if !errors.Is(err, fs.ErrExist) {
+			return err
+		}
+		s.number++
+	}
+	for {
+		placed, err := s.tryReserve()
+		if placed || err != nil {
+			return err
+		}
+		s.release()
+		if !sleep(ctx, 200*time.Millisecond) {
+			return ctx.Err()
+		}
+	}
+}
+
+func (s *step) tryReserve() (bool, error) {
+	// Steps take turns, or each might get a part of what it needs and give up.
+	turn, err := lockFile(filepath.Join(s.state, "turn"), syscall.LOCK_EX)
+	if err != nil {
+		return false, err
+	}
+	defer turn.Close()
+	for _, node := range s.idleFirst() {
+		p := place{node: node}
+		_, haveCPUs, err1 := s.lockSlots(&p, "cpu", s.shape.CPUs, s.Layout.CPUs)
+		gpus, haveGPUs, err2 := s.lockSlots(&p, "gpu", s.shape.GPUs, s.Layout.GPUs)
+		if !haveCPUs || !haveGPUs {
+			closeAll(p.locks)
+			if err := cmp.Or(err1, err2); err != nil {
+				return false, err
+			}
+			continue
+		}
+		p.gpus = gpus
+		s.places = append(s.places, p)
+		if len(s.places) == s.shape.Nodes {
+			slices.SortFunc(s.places, func(a, b place) int { return cmp.Compare(a.node, b.node) })
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+// idleFirst orders the candidate nodes. A step sees all GPUs of its node unless it asks for some, so
+// two steps must not share a node while another is idle.
+func (s *step) idleFirst() []int {
+	if len(s.candidates) == s.shape.Nodes {
+		return s.candidates
+	}
+	var idle, busy []int
+	for _, node := range s.candidates {
+		probe := place{node: node}
+		if _, free, _ := s.lockSlots(&probe, "cpu", s.Layout.CPUs, s.Layout.CPUs); free {
+			idle = append(idle, node)
+		} else {
+			busy = append(busy, node)
+		}
+		closeAll(probe.locks)
+	}
+	return append(idle, busy...)
+}
+
+// lockSlots takes count of a node's total CPUs or GPUs, and returns their positions.
+func (s *step) lockSlots(p *place, kind string, count, total int) (slots []int, ok bool, err error) {
+	// A step inside a step would otherwise wait for its own parent.
+	overlap := s.opts.has("overlap") || lookup(s.env, "SLURM_STEP_ID") != "" && insideJob()
+	for slot := 0; slot < total && len(slots) < count; slot++ {
+		if !overlap {
+			lock, err := lockFile(filepath.Join(s.state, fmt.Sprintf("%s.%d.%d", kind, p.node, slot)), syscall.LOCK_EX|syscall.LOCK_NB)
+			if errors.Is(err, syscall.EWOULDBLOCK) {
+				continue
+			}
+			if err != nil {
+				return nil, false, err
+			}
+			p.locks = append(p.locks, lock)
+		}
+		slots = append(slots, slot)
+	}
+	return slots, len(slots) == count, nil
+}
+
+func lockFile(path string, how int) (*os.File, error) {
+	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	if err := syscall.Flock(int(f.Fd()), how); err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
+}
+
+func (s *step) release() {
+	for _, p := range s.places {
+		closeAll(p.locks)
+	}
+	s.places = nil
+}
+
+func closeAll(files []*os.File) {
+	for _, f := range files {
+		_ = f.Close() // Nothing is buffered.
+	}
+}
+
+// nodeSteps describes what each of the step's nodes has to run.
+func (s *step) nodeSteps() []nodeStep {
+	hosts := make([]string, len(s.places))
+	for i, p := range s.places {
+		hosts[i] = s.hosts[p.node]
+	}
+	env := slices.Clone(s.env)
+	set := func(value any, names ...string) {
+		for _, name := range names {
+			env = append(env, fmt.Sprintf("SLURM_%s=%v", name, value))
+		}
+	}
+	set(s.number, "STEP_ID", "STEPID")
+	set(compressHosts(hosts), "STEP_NODELIST")
+	set(s.shape.Nodes, "STEP_NUM_NODES")
+	set(s.shape.Tasks, "STEP_NUM_TASKS")
+	set(s.shape.tasksPerNode(), "STEP_TASKS_PER_NODE")
+	if !s.opts.has("preserve-env") {
+		set(s.shape.Nodes, "NNODES")
+		set(s.shape.Tasks, "NTASKS", "NPROCS")
+		set(s.shape.tasksPerNode(), "TASKS_PER_NODE")
+	}
+	for _, o := range []setting{{"cpus-per-task", "CPUS_PER_TASK"}, {"job-name", "JOB_NAME"}} {
+		if s.opts.has(o.Name) {
+			set(s.opts.get(o.Name), o.Value)
+		}
+	}
+	steps := make([]nodeStep, len(s.places))
+	rank := 0
+	for i, p := range s.places {
+		steps[i] = nodeStep{Number: s.number, Command: s.command, Dir: s.dir, Host: hosts[i], Label: s.opts.has("label"), KillOnBadExit: s.killOnBadExit(), Env: env}
+		for local := range s.shape.tasksOn(i) {
+			steps[i].Tasks = append(steps[i].Tasks, s.task(p, i, rank, local))
+			rank++
+		}
+	}
+	return steps
+}
+
+func (s *step) killOnBadExit() bool {
+	return s.opts.has("kill-on-bad-exit") && s.opts.get("kill-on-bad-exit") != "0"
+}
+
+// task describes one process of the step. index is its node's position within the step.
+func (s *step) task(p place, index, rank, local int) stepTask {
+	t := stepTask{Rank: rank, Local: local, Node: index, GPUs: p.gpus, OwnGPUs: s.shape.GPUs > 0 || s.opts.has("gres")}
+	if s.gpusPerTask > 0 {
+		t.GPUs = p.gpus[local*s.gpusPerTask : (local+1)*s.gpusPerTask]
+	}
+	values := s.patternValues(p.node)
+	values['s'], values['n'], values['t'] = strconv.Itoa(s.number), strconv.Itoa(index), strconv.Itoa(rank)
+	values['J'] += "." + values['s']
+	path := func(option string) string {
+		pattern := s.opts.get(option)
+		// A task's rank in place of a file selects the only task that keeps the stream.
+		only, err := strconv.Atoi(pattern)
+		switch {
+		case pattern == "" || pattern == "all" || err == nil && only == rank:
+			return ""
+		case err == nil:
+			return os.DevNull
+		}
+		return values.expand(pattern, s.dir)
+	}
+	t.Stdin, t.Stdout, t.Stderr = path("input"), path("output"), path("error")
+	if !s.opts.has("error") {
+		t.Stderr = t.Stdout
+	}
+	if s.opts.has("pty") && rank > 0 {
+		t.Stdin, t.Stdout, t.Stderr = os.DevNull, os.DevNull, os.DevNull
+	}
+	return t
+}

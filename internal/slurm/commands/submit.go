@@ -1,0 +1,191 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+	"unicode/utf8"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// labelPrefix starts the labels that record options for squeue, sacct and scontrol.
+const labelPrefix = "slurm."
+
+// Slurm's phrases, which scripts look for.
+const (
+	impossibleRequest = "Requested node configuration is not available: "
+	invalidPartition  = "Invalid partition name specified: "
+)
+
+// submission is a job that is being translated into a task.
+type submission struct {
+	spec apitype.TaskSpec
+	job  job
+
+	site     apitype.SlurmSite
+	nodes    []apitype.NodeType // that the job may run on; nil if they are not known
+	narrowed bool               // nodes was selected by GPU model
+}
+
+// prepare connects to the server and translates a job.
+func (c *invocation) prepare(ctx context.Context, opts options, defaultName string, args []string) (*submission, *client.Client, error) {
+	api, err := c.Connect()
+	if err != nil {
+		return nil, nil, err
+	}
+	site, err := fetchSite(ctx, api, opts)
+	if err != nil {
+		return nil, nil, err
+	}
+	s, err := c.newSubmission(site, opts, defaultName, args)
+	// On another host there is no socket, and the nodes of a job reach each other through the server.
+	if err == nil && site.SharedHome && s.job.Layout.Nodes > 1 && s.hostCount() > 1 && api.Here() && !c.HasLogin() {
+		err = errors.New("a job of several nodes must reach the server from each of them: run gpupool login once")
+	}
+	return s, api, err
+}
+
+func (s *submission) hostCount() (n int) {
+	for _, nodes := range s.nodes {
+		n += len(nodes.Hosts)
+	}
+	return n
+}
+
+// newSubmission translates the options that sbatch, srun and salloc share. args become the supervisor's arguments.
+func (c *invocation) newSubmission(site apitype.SlurmSite, opts options, defaultName string, args []string) (*submission, error) {
+	self, err := os.Executable()
+	if err != nil {
+		return nil, err
+	}
+	s := &submission{site: site, job: job{Allocation: c.name == "salloc"}}
+	s.job.Options = slices.DeleteFunc(slices.Clone(opts), func(s setting) bool { return s.Name == "wrap" })
+	s.spec = apitype.TaskSpec{
+		Name: cmp.Or(opts.get("job-name"), defaultName), Command: append([]string{self, "slurm", jobCommand}, args...),
+		Hold: opts.has("hold"), TTL: "none", SignalTo: "leader", Labels: map[string]string{},
+	}
+	for _, name := range []string{"account", "comment", "wckey", "output", "error", "input", "partition", "cpus-per-task"} {
+		if value := opts.get(name); value != "" {
+			s.spec.Labels[labelPrefix+name] = value
+		}
+	}
+	if s.job.Allocation {
+		s.spec.Labels[labelPrefix+"salloc"] = "1"
+	}
+	for _, translate := range []func(*submission, options) error{c.setResources, setPriority, setTimes, c.setDirectory, c.setMail} {
+		if err := translate(s, opts); err != nil {
+			return nil, err
+		}
+	}
+	for _, word := range append([]string{s.spec.Dir, opts.get("output"), opts.get("error"), opts.get("input")}, args...) {
+		if !utf8.ValidString(word) {
+			return nil, fmt.Errorf("%q is not UTF-8 and cannot be sent unchanged: put it into the script", word)
+		}
+	}
+	return s, nil
+}
+
+func setPriority(s *submission, opts options) error {
+	if opts.has("nice") {
+		nice, err := strconv.Atoi(cmp.Or(opts.get("nice"), "100"))
+		if err != nil {
+			return badOption("Invalid --nice value %q: expected an integer", opts.get("nice"))
+		}
+		s.spec.Priority = priorityOfNice(nice)
+	}
+	if qos := opts.get("qos"); slices.Contains([]string{"high", "normal", "low"}, qos) {
+		s.spec.Priority = qos
+	}
+	return nil
+}
+
+func priorityOfNice(nice int) string {
+	return []string{"high", "normal", "low"}[cmp.Compare(nice, 0)+1]
+}
+
+func setTimes(s *submission, opts options) error {
+	limit, err := timeLimitOption(opts)
+	if err != nil {
+		return err
+	}
+	s.spec.LimitPerAttempt = true
+	if limit > 0 {
+		s.spec.MaxRuntime = limit.String()
+	}
+	if opts.has("begin") {
+		at, ok := parseTime(opts.get("begin"), time.Now(), true)
+		if !ok {
+			return badOption("Invalid --begin specification %q: expected a time such as 16:00, now+1hour or 2027-01-20T12:34", opts.get("begin"))
+		}
+		s.spec.Begin = at.UTC().Format(time.RFC3339)
+	}
+	if opts.has("signal") {
+		_, err = parseTimeSignal(opts.get("signal"))
+	}
+	return err
+}
+
+func timeLimitOption(opts options) (time.Duration, error) {
+	limit, ok := parseTimeLimit(opts.get("time"))
+	if opts.has("time") && !ok {
+		return 0, badOption("Invalid --time specification %q: expected MINUTES, HOURS:MM:SS or DAYS-HOURS[:MM[:SS]]", opts.get("time"))
+	}
+	return limit, nil
+}
+
+func (c *invocation) setDirectory(s *submission, opts options) (err error) {
+	if s.spec.Dir, err = filepath.Abs(opts.get("chdir")); err != nil {
+		return fmt.Errorf("cannot find the working directory: %w", err)
+	}
+	s.job.SubmitDir, _ = os.Getwd()
+	s.job.SubmitHost, _ = os.Hostname()
+	if info, err := os.Stat(s.spec.Dir); err != nil || !info.IsDir() {
+		c.warnf("%s is not a directory: the job fails unless it exists when the job starts", s.spec.Dir)
+	}
+	return nil
+}
+
+// attachEnvironment adds the exported variables, the job's description and its script to the task. They
+// travel as the task's shell, which only the task itself can read and which is stored once for an array.
+func (s *submission) attachEnvironment(script []byte) error {
+	env := exportedEnvironment(OutsideJob(os.Environ()), s.job.Options.get("export"))
+	s.job.Options = slices.DeleteFunc(s.job.Options, func(o setting) bool { return o.Name == "export" }) // It may be too long for one variable.
+	s.job.Exported = slices.DeleteFunc(gangVariables(env), func(name string) bool { return lookup(env, name) == "" })
+	encoded, err := s.job.encode(script)
+	if err != nil {
+		return err
+	}
+	mask := syscall.Umask(0o077) // There is no call that only reads it.
+	syscall.Umask(mask)
+	s.spec.Shell = &apitype.Shell{Dir: s.spec.Dir, Environ: []byte(strings.Join(append(env, encoded...), "\x00")), Umask: fmt.Sprintf("%03o", mask)}
+	return nil
+}
+
+// explainRefusal puts Slurm's phrase before the server's refusal. It returns other errors as they are.
+func (s *submission) explainRefusal(prefix string, err error) error {
+	refused, ok := errors.AsType[*client.Error](err)
+	if !ok {
+		return err
+	}
+	text := refused.Detail
+	switch gpuType := s.job.Request.GPUType; {
+	case refused.Code == work.CodeImpossible && gpuType != "":
+		text = fmt.Sprintf("%s%s; an admin can map GPU type %s to a pool or a model with slurm.gpu_types in the server's configuration", impossibleRequest, text, gpuType)
+	case refused.Code == work.CodeImpossible:
+		text = impossibleRequest + text
+	case isDependencyRefusal(err):
+		text = dependencyProblem + text
+	}
+	return &exitError{1, prefix + text}
+}

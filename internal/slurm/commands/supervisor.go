@@ -1,0 +1,301 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"syscall"
+	"time"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/proc"
+)
+
+// supervisor is the program of a job's task, on each of its nodes. On the first node it runs the batch
+// script or srun's command; on the others it keeps the node allocated for steps.
+type supervisor struct {
+	*invocation
+	*allocation
+	batch bool
+	env   []string
+	began time.Time // with a monotonic reading
+}
+
+// status is how a program ended. After a signal, code is 128 plus its number.
+type status struct {
+	code   int
+	signal syscall.Signal
+}
+
+func statusOf(state *os.ProcessState) status {
+	if wait, ok := state.Sys().(syscall.WaitStatus); ok && wait.Signaled() {
+		return status{128 + int(wait.Signal()), wait.Signal()}
+	}
+	return status{code: state.ExitCode()}
+}
+
+func (c *invocation) supervise(ctx context.Context, args []string) error {
+	signals := catchSignals()
+	a, err := currentAllocation()
+	if err != nil {
+		return err
+	}
+	script, err := submittedScript()
+	if err != nil || len(args) == 0 {
+		return errors.New("the job is damaged: submit it again")
+	}
+	s := &supervisor{invocation: c, allocation: a, batch: script != nil, began: time.Now()}
+	cleanUp, err := a.makeState()
+	if err != nil {
+		return err
+	}
+	s.env = withCommandsOnPath(s.environment(), s.state)
+	var run func(context.Context) (status, error)
+	name := supervisorName
+	switch {
+	case a.node > 0:
+		run = func(ctx context.Context) (status, error) { return status{}, s.awaitFirstNode(ctx) }
+	case s.batch:
+		run, err = s.prepareScript(ctx, script, args[1:])
+	case s.Allocation:
+		s.mailStart(ctx, 0)
+		run = s.prepareAllocation(args)
+	default:
+		s.mailStart(ctx, 0)
+		name = launcherName
+		run, err = s.prepareStep(args)
+	}
+	var ended status
+	if err == nil {
+		setProcessName(name)
+		ended, err = s.watch(ctx, run, signals)
+	}
+	cleanUp()
+	if ended.signal != 0 {
+		// The task should end as its program did, and Go cannot die of every signal without a stack trace.
+		_ = syscall.Exec("/bin/sh", []string{"sh", "-c", fmt.Sprintf("ulimit -c 0; kill -%d $$; exit %d", ended.signal, ended.code)}, nil)
+	}
+	return cmp.Or(err, exitWith(ended.code))
+}
+
+// prepareStep sets up a job of srun, which consists of one step.
+func (s *supervisor) prepareStep(command []string) (func(context.Context) (status, error), error) {
+	s.name = "srun"
+	// The job's task has already applied these.
+	opts := slices.DeleteFunc(slices.Clone(s.Options), func(o setting) bool {
+		return slices.Contains([]string{"chdir", "export", "time", "nodes", "nodelist", "exclude", "relative"}, o.Name)
+	})
+	step, err := s.planStep(opts, command, s.env)
+	return func(ctx context.Context) (status, error) { return s.runStep(ctx, step) }, err
+}
+
+// prepareScript opens the job's files and writes the copy of its script.
+func (s *supervisor) prepareScript(ctx context.Context, script []byte, args []string) (func(context.Context) (status, error), error) {
+	s.env = append(s.env, "ENVIRONMENT=BATCH")
+	restarts := s.countRestarts(ctx)
+	if restarts > 0 && s.Options.last("requeue", "no-requeue").Name == "no-requeue" {
+		return nil, errors.New("the job was interrupted, and --no-requeue forbids running it again")
+	}
+	if restarts > 0 {
+		s.env = append(s.env, "SLURM_RESTART_COUNT="+strconv.Itoa(restarts))
+	}
+	if err := s.redirect(); err != nil {
+		return nil, err
+	}
+	s.mailStart(ctx, restarts)
+	path := filepath.Join(s.state, "slurm_script")
+	if err := os.WriteFile(path, script, 0o700); err != nil { //nolint:gosec // scripts execute $0
+		return nil, err
+	}
+	// Naming the interpreter works where the temporary directory is mounted noexec.
+	command := slices.Concat(interpreter(script), []string{path}, args)
+	return func(context.Context) (status, error) {
+		cmd := &exec.Cmd{Path: command[0], Args: command, Env: s.env, Stdin: s.In, Stdout: s.Out, Stderr: s.Err}
+		if err := cmd.Run(); cmd.ProcessState == nil {
+			return status{}, &exitError{2, fmt.Sprintf("cannot run the script's interpreter: %s", err)}
+		}
+		return statusOf(cmd.ProcessState), nil
+	}, nil
+}
+
+// countRestarts returns how many earlier attempts ran. Without an answer from the server it counts
+// those that failed to start as well, so that a script never takes a restart for its first run.
+func (s *supervisor) countRestarts(ctx context.Context) int {
+	epoch, _ := strconv.Atoi(os.Getenv("GPUPOOL_EPOCH"))
+	if epoch <= 1 {
+		return 0
+	}
+	task, err := patiently(ctx, func() (apitype.Task, error) { return s.task(ctx) })
+	if err != nil {
+		return epoch - 1
+	}
+	return task.Restarts
+}
+
+// redirect replaces the supervisor's streams with the job's files.
+func (s *supervisor) redirect() error {
+	dir, err := os.Getwd()
+	if err != nil {
+		return err
+	}
+	values, truncate := s.patternValues(0), s.Options.get("open-mode") != "append"
+	output := cmp.Or(s.Options.get("output"), defaultOutput(s.Options.has("array")))
+	stdout, err := openOutput(values.expand(output, dir), truncate)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(s.Out, "the job's output is in %s\n", stdout.Name()) // for gpupool logs
+	s.Out, s.Err = stdout, stdout
+	if pattern := s.Options.get("error"); pattern != "" {
+		stderr, err := openOutput(values.expand(pattern, dir), truncate)
+		if err != nil {
+			return err
+		}
+		s.Err = stderr
+	}
+	s.In, err = os.Open(values.expand(cmp.Or(s.Options.get("input"), os.DevNull), dir))
+	return err
+}
+
+// watch runs the node's program and handles signals until it ends.
+func (s *supervisor) watch(ctx context.Context, run func(context.Context) (status, error), signals <-chan os.Signal) (status, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if warning, err := parseTimeSignal(s.Options.get("signal")); err == nil {
+		go s.warnBeforeLimit(ctx, warning)
+	}
+	var ended status
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		ended, err = run(ctx)
+		done <- err
+	}()
+	var stopping []int
+	for {
+		select {
+		case err := <-done:
+			// The shell dies of SIGTERM at once, while its programs may need the grace period to checkpoint.
+			for slices.ContainsFunc(stopping, isAlive) {
+				time.Sleep(20 * time.Millisecond)
+			}
+			return ended, err
+		case received := <-signals:
+			switch sig, _ := received.(syscall.Signal); {
+			case sig == syscall.SIGTERM:
+				stopping = s.terminate(ctx)
+				if s.node > 0 {
+					cancel()
+				}
+			case s.Options.has("pty") && (sig == syscall.SIGINT || sig == syscall.SIGQUIT):
+				// The terminal has sent it to the program as well.
+			case s.batch || s.Allocation:
+				kill(toShell.processes(), sig)
+			default:
+				kill(toSteps.processes(), sig)
+			}
+		}
+	}
+}
+
+func isAlive(pid int) bool {
+	stat := proc.Stat(pid)
+	return len(stat) > 0 && stat[0] != "Z"
+}
+
+// terminate notes in the job's output why it is stopped, and returns the processes that it sent SIGTERM.
+func (s *supervisor) terminate(ctx context.Context) []int {
+	if s.batch && s.node == 0 {
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		var x apitype.Explanation
+		if api, err := s.Connect(); err == nil {
+			x, _ = api.Explain(ctx, s.id) // Without an answer the note gives no cause.
+		}
+		task, now, cause := x.Task, time.Now(), ""
+		switch {
+		case task.Reason.Code == string(work.Requeued):
+			cause = " DUE TO JOB REQUEUE"
+		case task.State == string(work.Yielding):
+			cause = " DUE TO PREEMPTION"
+		case task.Reason.Code == string(work.RunLimit) || x.RunLeft == "0s":
+			cause = " DUE TO TIME LIMIT"
+		}
+		s.errorf("*** JOB %d ON %s CANCELLED AT %s%s ***", s.id, s.hosts[0], now.Format(timeLayout), cause)
+	}
+	pids := toAll.processes()
+	kill(pids, syscall.SIGTERM)
+	if s.Allocation {
+		kill(toShell.processes(), syscall.SIGHUP) // An interactive shell ignores SIGTERM.
+	}
+	return pids
+}
+
+// warnBeforeLimit implements --signal. It keeps asking for the limit, because scontrol may change it.
+// The server's times are only compared with each other: this host's wall clock may differ, or jump.
+func (s *supervisor) warnBeforeLimit(ctx context.Context, warning timeSignal) {
+	var due time.Time
+	if limit, _ := timeLimitOption(s.Options); limit > 0 {
+		due = s.began.Add(limit - warning.lead) // in case the server cannot be reached
+	}
+	var started *time.Time // the server's time for s.began
+	// A job that is shorter than the lead time should get as far as installing its handler. Slurm checks
+	// limits every 30 seconds, which has that effect.
+	for pause := 10 * time.Second; sleep(ctx, pause); {
+		if task, err := s.task(ctx); err == nil && task.RunsUntil != nil && task.Started != nil {
+			started = cmp.Or(started, task.Started) // Waking a parked job sets Started anew.
+			due = s.began.Add(task.RunsUntil.Sub(*started) - warning.lead)
+		} else if err == nil {
+			due = time.Time{}
+		}
+		pause = 30 * time.Second
+		if due.IsZero() {
+			continue
+		}
+		if time.Until(due) <= 0 {
+			kill(warning.to.processes(), warning.signal)
+			return
+		}
+		pause = min(pause, time.Until(due))
+	}
+}
+
+// awaitFirstNode returns when the job's first node has finished.
+func (s *supervisor) awaitFirstNode(ctx context.Context) error {
+	api, err := s.Connect()
+	if err != nil {
+		return err
+	}
+	for sleep(ctx, time.Second) {
+		task, err := api.Task(ctx, s.id)
+		if err == nil && (len(task.Members) == 0 || task.Members[0].Exit != nil) {
+			break
+		}
+	}
+	return nil
+}
+
+func (s *supervisor) task(ctx context.Context) (apitype.Task, error) {
+	api, err := s.Connect()
+	if err != nil {
+		return apitype.Task{}, err
+	}
+	return api.Task(ctx, s.id)
+}
+
+// sleep reports whether d passed before ctx ended.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
