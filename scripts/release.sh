@@ -7,15 +7,14 @@
 # is left out. The image is made where podman or docker is:
 #
 #   IMAGE_BASE=…    the image it is built on (default docker.io/library/debian:stable-slim)
+#   VERSION=…       the version (default: what scripts/version.sh prints)
 #   ONLY_DEB=1      builds nothing but the .deb
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-version=${VERSION:?set by make}
-# What dpkg, rpm and Helm can put in order: 5 commits after the tag v0.1.0 it is 0.1.0+5.gHASH.
-number=${version#v} number=${number%-dirty}
-[[ $number == *.* ]] || number=0.0.0-$(git rev-list --count HEAD || echo 0)-g$number
-number=$(sed -E 's/-([0-9]+)-(g[0-9a-z]+)$/+\1.\2/' <<<"$number")
+# One semantic version names every artifact. For dpkg and rpm, nfpm writes 0.4.0-dev as 0.4.0~dev, which sorts before 0.4.0.
+version=${VERSION:-$(scripts/version.sh)}
+version=${version#v}
 out=$PWD/bin/release
 rm -rf "$out" && mkdir -p "$out"
 
@@ -52,13 +51,13 @@ build() { # OS ARCH
 }
 
 package() { # KIND ARCH DIR
-  ARCH=$2 VERSION=$number DIR=$3 go tool -modfile=tools/release.mod nfpm package -f deploy/package/nfpm.yaml -p "$1" -t "$out" >/dev/null
+  ARCH=$2 VERSION=$version DIR=$3 go tool -modfile=tools/release.mod nfpm package -f deploy/package/nfpm.yaml -p "$1" -t "$out" >/dev/null
 }
 
 image() { # ARCH DIR
   local tool name=docker.io/library/gpupool:$version # in full, as nodes look for gpupool:VERSION
   tool=$(command -v podman || command -v docker) || { echo "no image for $1: there is neither podman nor docker" && return; }
-  # Whom it trusts: Mozilla's list, without those that this machine trusts besides.
+  # The image trusts Mozilla's certificate authorities, and none that were added on this machine.
   cat /usr/share/ca-certificates/mozilla/*.crt >"$2/ca-certificates.crt" || { echo "no image for $1: it takes Debian's ca-certificates" && return; }
   "$tool" build -q --platform "linux/$1" --build-arg "BASE=${IMAGE_BASE:-docker.io/library/debian:stable-slim}" \
     -t "$name" -f deploy/package/Containerfile "$2" >/dev/null || { echo "no image for $1: its base could not be had (IMAGE_BASE)" && return; }
@@ -76,6 +75,6 @@ rm "$host"
 
 for platform in ${PLATFORMS:?set by make}; do build "${platform%/*}" "${platform#*/}"; done
 [[ -z ${ONLY_DEB:-} ]] || exit 0
-go run -modfile=tools/release.mod deploy/kubernetes/chart.go pack "$number" "$version" "$out"
+go run -modfile=tools/release.mod deploy/kubernetes/chart.go pack "$version" "$version" "$out"
 (cd "$out" && sha256sum -- * >SHA256SUMS)
 ls -l "$out" | awk 'NR > 1 {printf "%8.1f MB  %s\n", $5 / 1e6, $NF}'

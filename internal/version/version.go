@@ -1,0 +1,87 @@
+// Package version lists gpupool's releases and names the running build. Its cost does not depend on
+// the cluster.
+//
+// A build between releases is a pre-release of the next one, such as
+// 0.4.0-dev.20261226181438.gae498dde: the commit's time in UTC, then its hash. Semantic versioning,
+// dpkg and rpm all order that after earlier commits and before 0.4.0. It has no "+", so it is also a
+// valid image tag, and it needs neither tags nor history. scripts/version.sh prints the same string.
+package version
+
+import (
+	_ "embed"
+	"runtime/debug"
+	"strconv"
+	"strings"
+	"time"
+)
+
+//go:embed releases.txt
+var releaseTable string
+
+// Release is a published version, which every later one must stay compatible with.
+type Release struct {
+	Version string // such as "0.3.0"
+	Commit  string // abbreviated hash, and the name of its directory in testdata/releases
+	Format  int    // the data format that it writes
+}
+
+// Releases returns the published releases, oldest first.
+func Releases() []Release {
+	var releases []Release
+	for line := range strings.Lines(releaseTable) {
+		if f := strings.Fields(line); len(f) == 3 && !strings.HasPrefix(line, "#") {
+			format, _ := strconv.Atoi(f[2]) // The table is compiled in, and TestReleases checks it.
+			releases = append(releases, Release{Version: f[0], Commit: f[1], Format: format})
+		}
+	}
+	return releases
+}
+
+// Next returns the number of the release that is being developed.
+func Next() string {
+	words := strings.Fields(releaseTable)
+	return words[len(words)-1]
+}
+
+// Current returns the version of this program. That is linked, if the linker set one, and otherwise
+// it is derived from what the Go toolchain recorded.
+func Current(linked string) string {
+	if linked != "" {
+		return linked
+	}
+	info, ok := debug.ReadBuildInfo()
+	if !ok {
+		info = &debug.BuildInfo{}
+	}
+	return fromBuildInfo(info)
+}
+
+// commitTime is the layout of the time in a development version, and in Go's pseudo-versions.
+const commitTime = "20060102150405"
+
+func fromBuildInfo(info *debug.BuildInfo) string {
+	module := info.Main.Version
+	if tag, ok := strings.CutPrefix(module, "v"); ok && !strings.ContainsAny(tag, "-+") {
+		return tag
+	}
+	vcs := map[string]string{}
+	for _, s := range info.Settings {
+		vcs[s.Key] = s.Value
+	}
+	if at, err := time.Parse(time.RFC3339, vcs["vcs.time"]); err == nil {
+		return development(at.UTC().Format(commitTime), vcs["vcs.revision"], vcs["vcs.modified"] == "true")
+	}
+	// "go install module@commit" records only a pseudo-version, which ends in TIME-HASH.
+	if parts := strings.Split(module, "-"); len(parts) == 3 && len(parts[1]) >= len(commitTime) {
+		return development(parts[1][len(parts[1])-len(commitTime):], parts[2], false)
+	}
+	return Next() + "-dev"
+}
+
+func development(at, commit string, dirty bool) string {
+	v := Next() + "-dev." + at + ".g" + commit[:min(len(commit), 8)]
+	if dirty {
+		v += ".dirty"
+	}
+	return v
+}
