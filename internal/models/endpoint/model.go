@@ -19,7 +19,7 @@ type Model struct {
 	Name    string
 	Aliases []string
 	Tenants []string // that may use it; none means all
-	Kind    string   // of its engine: vllm, sglang, llama.cpp or command
+	Kind    string   // of its engine; see package engine
 	Class   Class
 	Unready string // why it cannot be started now, or ""
 
@@ -133,7 +133,7 @@ func (m *Model) scheduled() schedule.Model {
 		// Requests that wait inside an engine are served in order of arrival, so they wait here for fair turns.
 		Parallel: cmp.Or(m.Parallel, m.Slots), EngineLimit: m.Parallel == 0 && m.Slots > 0, Pinned: m.Pinned, Copies: m.Copies, TTFT: m.First, ITL: m.Next,
 		TTL: m.TTL, StartWait: m.Start, Patience: m.Wait, External: m.engine().External()}
-	if m.Kind == "llama.cpp" { // It compiles nothing, so its start is the reading of its weights.
+	if kind, _ := engine.Find(m.Kind); kind.QuickStart { // An unknown kind is refused when it starts.
 		x.Times.Start = x.Times.Reload + time.Second
 	}
 	return x

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"slices"
-	"strconv"
 	"strings"
 )
 
@@ -43,29 +42,6 @@ func addressByModel(fields map[string]json.RawMessage, _ string, adapter *Loaded
 	if adapter != nil {
 		fields["model"] = jsonString(cmp.Or(adapter.ID, adapter.Name))
 	}
-}
-
-// addressSGLang names the adapter both ways: old versions read only lora_path, and some APIs only the model.
-func addressSGLang(fields map[string]json.RawMessage, served string, adapter *Loaded) {
-	if adapter != nil {
-		id := cmp.Or(adapter.ID, adapter.Name)
-		fields["model"], fields["lora_path"] = jsonString(served+":"+id), jsonString(id)
-	}
-}
-
-// addressLlamaCPP always sends a list, in which an adapter that is left out has the scale 0. Without one, or with an
-// empty one, llama.cpp would apply its default adapters and reuse a prompt cached under another adapter.
-func addressLlamaCPP(fields map[string]json.RawMessage, _ string, adapter *Loaded) {
-	if adapter == nil {
-		fields["lora"] = json.RawMessage(`[{"id":0,"scale":0}]`)
-		return
-	}
-	id, err := strconv.ParseUint(adapter.ID, 10, 31)
-	if err != nil { // llama.cpp ignores an unknown number, but refuses what is not a list
-		fields["lora"] = jsonString("not loaded")
-		return
-	}
-	fields["lora"] = json.RawMessage(`[{"id":` + strconv.FormatUint(id, 10) + `,"scale":1}]`)
 }
 
 func jsonString(s string) json.RawMessage {

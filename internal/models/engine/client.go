@@ -104,8 +104,11 @@ func (c *Client) models(ctx context.Context) (names []string) {
 // metrics of every known kind, because a command may start any of them. Some counters move only when a request
 // ends, so gauges of the KV cache count too.
 func (c *Client) Work(ctx context.Context) (float64, bool) {
-	sum, err := c.addMetrics(ctx, "vllm:generation_tokens_total", "vllm:prompt_tokens_total", "vllm:kv_cache_usage_perc",
-		"sglang:generation_tokens_total", "sglang:num_used_tokens", "llamacpp:n_decode_total")
+	var names []string
+	for _, k := range kinds() {
+		names = append(names, k.workMetrics...)
+	}
+	sum, err := c.addMetrics(ctx, names...)
 	return sum, err == nil
 }
 

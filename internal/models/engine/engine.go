@@ -2,26 +2,50 @@
 // a key, how it sleeps and wakes, and how it loads adapters and weights. Each call costs a few small HTTP requests.
 //
 // It starts no processes and keeps no state; package worker does both.
+//
+// To add an engine, describe it as a [Kind] in a file of its own, and list it in kinds. The API, the configuration
+// and the command line take the names from that list, and no other package compares them.
 package engine
 
 import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"path/filepath"
 	"strconv"
 	"strings"
 )
 
 // Kind is a kind of engine. A nil function means that the kind cannot do that.
 type Kind struct {
-	Name   string
-	Health string // path that answers 200 once the engine is ready
+	Name    string
+	Program string // its executable, by which it is detected in a command and found in PATH
+	Health  string // path that answers 200 once the engine is ready
 
 	// What to expect before an engine of this kind has run.
 	Sizable         bool // gpupool can set the size of its KV cache
 	CanSleep        bool // it can leave a real GPU and keep its process
 	Adapters        bool // it serves LoRA adapters
 	AdaptersAtStart bool // but only those in LoRA.All when it started
+	GGUF            bool // its models and adapters are GGUF files, not Hugging Face directories
+	FP8             bool // it takes --quantization fp8
+	SharedContext   bool // all requests share one context, which is its KV cache
+	SplitsExperts   bool // its data-parallel replicas hold one copy of the experts together
+	QuickStart      bool // it compiles nothing, so its start is the reading of its weights
+
+	// The options that messages advise, to use more GPUs and to shorten the context.
+	SplitOption, ContextOption string
+
+	// SplitRatioOptions divide a model among whichever GPUs the engine gets, without saying how many.
+	SplitRatioOptions []string
+
+	Dialect Dialect
+
+	// KVLayout says how it keeps sliding windows, on GPUs of deviceMiB. 0 stands for a large GPU.
+	KVLayout func(o Options, deviceMiB int64) KVLayout
+
+	// Serve returns a command that serves a model, with tool calls and reasoning parsed where it has them.
+	Serve func(r Recipe) []string
 
 	// Configure finishes the setup of a ready engine, before it gets requests.
 	Configure func(ctx context.Context, c *Client, started Command) error
@@ -44,11 +68,37 @@ type Kind struct {
 	Reload func(ctx context.Context, c *Client, weights string) error
 
 	adapterPaths []string // the APIs that honour Address; nil means all
+	workMetrics  []string // see Client.Work
 
-	isProgram func(word string) bool
-	options   func(f flags, env []string) Options
-	prepare   func(c *Command, s Setup) error
-	address   func(fields map[string]json.RawMessage, served string, adapter *Loaded)
+	isModule func(word string) bool // recognises the Python modules that stand for Program
+	options  func(f flags, env []string) Options
+	prepare  func(c *Command, s Setup) error
+	address  func(fields map[string]json.RawMessage, served string, adapter *Loaded)
+}
+
+// KVLayout is what decides the size of a KV cache beside the model's layers; see modelfile.KVSetup.
+type KVLayout struct {
+	Grouped, FullWindows bool
+	InFlight             int
+}
+
+// Dialect is how an engine departs from OpenAI's API, where the gateway makes up for that.
+type Dialect struct {
+	OwnedBy string // in its /v1/models, by which it is recognised behind a shell or in a container
+
+	UnnumberedEvents bool // the events of /v1/responses lack their sequence numbers and indexes
+	RerankV1Only     bool // it has Cohere's API under the older path only
+	StreamsTimings   bool // its streams end with token counts, whether or not usage was requested
+}
+
+// DialectOf returns the dialect of an engine, by its kind or by the owner of a model that it lists.
+func DialectOf(kind, ownedBy string) Dialect {
+	for _, k := range kinds() {
+		if k.Name == kind || ownedBy != "" && k.Dialect.OwnedBy == ownedBy {
+			return k.Dialect
+		}
+	}
+	return Dialect{}
 }
 
 // Abilities is what a running engine was found to be able to do.
@@ -60,6 +110,7 @@ type Abilities struct {
 	Models  []string // names that already select something in a request
 }
 
+// kinds is the one list of engines. Where several could serve a model, the first that is installed does.
 func kinds() []Kind { return []Kind{vLLM(), sgLang(), llamaCPP(), anyCommand()} }
 
 // Find finds a kind by its name.
@@ -73,11 +124,24 @@ func Find(name string) (Kind, error) {
 }
 
 // Names lists the kinds.
-func Names() (names []string) {
+func Names() []string { return NamesWhere(func(Kind) bool { return true }) }
+
+// Supported lists the kinds that gpupool knows by their program, which is all but "command".
+func Supported() []string { return NamesWhere(func(k Kind) bool { return k.Program != "" }) }
+
+// NamesWhere lists the kinds that have a property.
+func NamesWhere(has func(Kind) bool) (names []string) {
 	for _, k := range kinds() {
-		names = append(names, k.Name)
+		if has(k) {
+			names = append(names, k.Name)
+		}
 	}
 	return names
+}
+
+// isProgram reports whether a word of a command names this engine.
+func (k Kind) isProgram(word string) bool {
+	return filepath.Base(word) == k.Program && !strings.Contains(word, "=") || k.isModule != nil && k.isModule(word)
 }
 
 // anyCommand is any program with a health endpoint. It finds its key in its environment, and may require it.

@@ -53,7 +53,7 @@ func parseFlags(command []string, isProgram func(word string) bool) flags {
 func findProgram(command []string, isProgram func(word string) bool) int {
 	for i, word := range command {
 		isValue := i > 0 && len(command[i-1]) > 2 && strings.HasPrefix(command[i-1], "--") && !strings.Contains(command[i-1], "=")
-		if isProgram != nil && isProgram(word) && (!isValue || first(command[i+1:]) == "serve") {
+		if isProgram(word) && (!isValue || first(command[i+1:]) == "serve") {
 			return i
 		}
 	}

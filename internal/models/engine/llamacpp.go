@@ -1,8 +1,11 @@
 package engine
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -12,8 +15,19 @@ import (
 func llamaCPP() Kind {
 	return Kind{
 		Name:    "llama.cpp",
+		Program: "llama-server",
 		Health:  "/health",
-		Sizable: true, Adapters: true, AdaptersAtStart: true,
+		Sizable: true, Adapters: true, AdaptersAtStart: true, GGUF: true, SharedContext: true, QuickStart: true,
+		SplitOption: "--gpus", ContextOption: "-c", SplitRatioOptions: []string{"-ts", "--tensor-split"},
+		Dialect: Dialect{OwnedBy: "llamacpp", UnnumberedEvents: true, RerankV1Only: true, StreamsTimings: true},
+		// It keeps a window for each of its slots, and one batch.
+		KVLayout: func(Options, int64) KVLayout { return KVLayout{InFlight: 4096} },
+		Serve: func(r Recipe) []string { // It finds the format of tool calls in the chat template itself.
+			if r.Encoder {
+				return []string{r.Program, "-m", r.Path, "--port", "$PORT", "--embeddings"}
+			}
+			return []string{r.Program, "-m", r.Path, "--port", "$PORT", "--jinja"}
+		},
 		Configure: func(ctx context.Context, c *Client, started Command) error {
 			if started.setup.LoRA.IsZero() {
 				return nil
@@ -33,7 +47,8 @@ func llamaCPP() Kind {
 		},
 		LoadAdapter:  findLlamaAdapter,
 		adapterPaths: []string{"/v1/chat/completions", "/v1/completions", "/v1/responses"},
-		isProgram:    isLlamaCPP, options: llamaOptions, prepare: prepareLlamaCPP, address: addressLlamaCPP,
+		workMetrics:  []string{"llamacpp:n_decode_total"},
+		options:      llamaOptions, prepare: prepareLlamaCPP, address: addressLlamaCPP,
 	}
 }
 
@@ -79,4 +94,77 @@ func findLlamaAdapter(ctx context.Context, c *Client, a Loaded) (string, error) 
 		}
 	}
 	return "", fmt.Errorf("llama.cpp did not load %s when it started: expected a GGUF adapter for this base model, with no comma in its path", a.Path)
+}
+
+// withLlamaEnv adds the options that llama.cpp reads from its environment. Those on the command line win.
+func withLlamaEnv(f flags, env []string) flags {
+	var options []flag
+	for _, v := range [][2]string{
+		{"MODEL", "-m"}, {"HF_REPO", "-hf"}, {"MODEL_URL", "-mu"}, {"CTX_SIZE", "-c"}, {"N_GPU_LAYERS", "-ngl"},
+		{"CACHE_TYPE_K", "-ctk"}, {"CACHE_TYPE_V", "-ctv"}, {"CPU_MOE", "-cmoe"}, {"N_CPU_MOE", "-ncmoe"},
+		{"OVERRIDE_TENSOR", "-ot"}, {"MMPROJ", "-mm"}, {"SPEC_DRAFT_MODEL", "-md"}, {"MODEL_DRAFT", "-md"},
+		{"SPEC_DRAFT_HF_REPO", "-hfd"}, {"DEVICE", "-dev"}, {"N_PARALLEL", "-np"}, {"SWA_FULL", "--swa-full"},
+	} {
+		if value := getenv(env, "LLAMA_ARG_"+v[0]); value != "" {
+			options = append(options, flag{v[1], []string{value}})
+		}
+	}
+	f.options = append(options, f.options...)
+	return f
+}
+
+func llamaOptions(f flags, env []string) Options {
+	f = withLlamaEnv(f, env)
+	layers := f.value("-ngl", "--gpu-layers", "--n-gpu-layers")
+	count, err := strconv.Atoi(layers)
+	partial := err == nil && count >= 0 && count < 99 // 99 is the custom for "all"
+	if f.value("-dev", "--device") == "none" {
+		count, partial = 0, true
+	}
+	o := Options{
+		Source:   cmp.Or(f.value("-m", "--model"), f.value("-hf", "-hfr", "--hf-repo"), f.value("-mu", "--model-url")),
+		KVTokens: int(parseCount(f.value("-c", "--ctx-size"))),
+		Slots:    f.slots(defaultLlamaSlots, "-np", "--parallel"), FullWindows: f.has("--swa-full"),
+		CPUExpertLayers: int(min(parseCount(f.value("-ncmoe", "--n-cpu-moe")), 1<<10)),
+		Approximate: partial ||
+			f.has("-cmoe", "--cpu-moe", "-ncmoe", "--n-cpu-moe", "-ot", "--override-tensor", "-nkvo", "--no-kv-offload", "-mm", "--mmproj",
+				"-md", "--model-draft", "--spec-draft-model", "-hfd", "-hfrd", "--hf-repo-draft", "--spec-draft-hf"),
+	}
+	if partial {
+		o.GPULayers = &count
+	}
+	if f.has("-cmoe", "--cpu-moe") {
+		o.CPUExpertLayers = 1 << 10
+	}
+	bits := map[string]float64{"f32": 32, "q8_0": 8.5, "q5_1": 6, "q5_0": 5.5, "q4_1": 5, "q4_0": 4.5, "iq4_nl": 4.5}
+	if keys, values := bits[f.value("-ctk", "--cache-type-k")], bits[f.value("-ctv", "--cache-type-v")]; keys+values > 0 {
+		o.KVBits = (cmp.Or(keys, 16) + cmp.Or(values, 16)) / 2
+	}
+	for _, option := range f.options {
+		if !option.is("--lora", "--lora-scaled") {
+			continue
+		}
+		for path := range strings.SplitSeq(first(option.values), ",") {
+			if i := strings.LastIndexByte(path, ':'); i >= 0 && option.is("--lora-scaled") {
+				path = path[:i]
+			}
+			o.StaticAdapters = append(o.StaticAdapters, Adapter{Name: strings.TrimSuffix(filepath.Base(path), filepath.Ext(path)), Path: path})
+		}
+	}
+	return o
+}
+
+// addressLlamaCPP always sends a list, in which an adapter that is left out has the scale 0. Without one, or with an
+// empty one, llama.cpp would apply its default adapters and reuse a prompt cached under another adapter.
+func addressLlamaCPP(fields map[string]json.RawMessage, _ string, adapter *Loaded) {
+	if adapter == nil {
+		fields["lora"] = json.RawMessage(`[{"id":0,"scale":0}]`)
+		return
+	}
+	id, err := strconv.ParseUint(adapter.ID, 10, 31)
+	if err != nil { // llama.cpp ignores an unknown number, but refuses what is not a list
+		fields["lora"] = jsonString("not loaded")
+		return
+	}
+	fields["lora"] = json.RawMessage(`[{"id":` + strconv.FormatUint(id, 10) + `,"scale":1}]`)
 }

@@ -52,7 +52,7 @@ func IsInputFile(word string) bool {
 
 // FixedPort returns the port that the command of a known engine gives in place of $PORT, or "".
 func (k Kind) FixedPort(command []string) string {
-	if k.isProgram == nil || isShell(command) || FindContainer(command) != nil {
+	if k.Program == "" || isShell(command) || FindContainer(command) != nil {
 		return ""
 	}
 	if port := parseFlags(command, k.isProgram).value("--port"); !strings.Contains(port, "PORT") {
@@ -64,9 +64,9 @@ func (k Kind) FixedPort(command []string) string {
 // Installed returns the path of each engine's program in this process's PATH, by the engine's kind.
 func Installed() map[string]string {
 	found := map[string]string{}
-	for kind, program := range map[string]string{"vllm": "vllm", "sglang": "sglang", "llama.cpp": "llama-server"} { // order: each is looked up alone
-		if path, err := LookPath(program, "", nil); err == nil {
-			found[kind] = path
+	for _, k := range kinds() {
+		if path, err := LookPath(k.Program, "", nil); k.Program != "" && err == nil {
+			found[k.Name] = path
 		}
 	}
 	return found

@@ -15,47 +15,27 @@ type Recipe struct {
 	ContextTokens       int // 0 keeps the model's own
 }
 
-// Serve returns a command that serves a model, with tool calls and reasoning parsed where it has them.
-func (k Kind) Serve(r Recipe) []string {
-	if k.Name == "llama.cpp" { // It finds the format of tool calls in the chat template itself.
-		if r.Encoder {
-			return []string{r.Program, "-m", r.Path, "--port", "$PORT", "--embeddings"}
-		}
-		return []string{r.Program, "-m", r.Path, "--port", "$PORT", "--jinja"}
-	}
-	command, context := []string{r.Program, "serve", r.Path}, "--max-model-len"
-	tools, reasoning := parsers(r.ChatTemplate, k.Name)
-	if k.Name == "sglang" {
-		command, context = []string{r.Program, "serve", "--model-path", r.Path}, "--context-length"
-	}
-	command = append(command, "--served-model-name", r.Name, "--port", "$PORT")
+// options returns the options that vLLM and SGLang have in common. They differ in the one for the context.
+func (r Recipe) options(context string) []string {
+	options := []string{"--served-model-name", r.Name, "--port", "$PORT"}
 	if r.GPUs > 1 {
-		command = append(command, "--tensor-parallel-size", strconv.Itoa(r.GPUs))
+		options = append(options, "--tensor-parallel-size", strconv.Itoa(r.GPUs))
 	}
 	if r.ContextTokens > 0 {
-		command = append(command, context, strconv.Itoa(r.ContextTokens))
+		options = append(options, context, strconv.Itoa(r.ContextTokens))
 	}
-	if tools != "" && k.Name == "vllm" {
-		command = append(command, "--enable-auto-tool-choice")
-	}
-	if tools != "" {
-		command = append(command, "--tool-call-parser", tools)
-	}
-	if reasoning != "" {
-		command = append(command, "--reasoning-parser", reasoning)
-	}
-	return command
+	return options
 }
 
-// parsers names an engine's parsers for a chat template. The template says in which format a model was
+// parserOptions selects an engine's parsers for a chat template. The template says in which format a model was
 // taught to answer, also for a fine-tune whose architecture suggests another. Each name is vLLM's, and
 // after a bar SGLang's where that differs.
-func parsers(template, kind string) (tools, reasoning string) {
+func parserOptions(template string, forSGLang bool) []string {
 	if template == "" {
-		return "", ""
+		return nil
 	}
 	// Clients often send tools by habit, and vLLM rejects them without a parser.
-	tools = "hermes|qwen25"
+	tools, reasoning := "hermes|qwen25", ""
 	for _, format := range []struct{ markers, tools, reasoning string }{
 		{"<|channel|>", "openai|gpt-oss", "openai_gptoss|gpt-oss"},
 		{"<|tool_call>", "gemma4", "gemma4"},
@@ -80,10 +60,13 @@ func parsers(template, kind string) (tools, reasoning string) {
 	}
 	choose := func(names string) string {
 		vllm, sglang, differs := strings.Cut(names, "|")
-		if differs && kind == "sglang" {
+		if differs && forSGLang {
 			return sglang
 		}
 		return vllm
 	}
-	return choose(tools), choose(reasoning)
+	if reasoning == "" {
+		return []string{"--tool-call-parser", choose(tools)}
+	}
+	return []string{"--tool-call-parser", choose(tools), "--reasoning-parser", choose(reasoning)}
 }

@@ -3,18 +3,32 @@ package engine
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"path/filepath"
 	"slices"
 	"strconv"
 )
 
+// Spellings of options that gpupool both reads and sets.
+const (
+	sglangShare  = "--mem-f|raction-static"
+	sglangTokens = "--max-total|-tokens" //nolint:gosec // not a credential
+)
+
 // sgLang is SGLang. Its key covers everything but its health and its metrics.
 func sgLang() Kind {
 	return Kind{
 		Name:    "sglang",
+		Program: "sglang",
 		Health:  "/health", // generates a token, and takes at least a second
-		Sizable: true, CanSleep: true, Adapters: true,
+		Sizable: true, CanSleep: true, Adapters: true, FP8: true,
+		SplitOption: "--tp", ContextOption: "--context-length",
+		// By default its pool for windows holds 80 % as many tokens as the other.
+		KVLayout: func(Options, int64) KVLayout { return KVLayout{FullWindows: true} },
+		Serve: func(r Recipe) []string {
+			return slices.Concat([]string{r.Program, "serve", "--model-path", r.Path}, r.options("--context-length"), parserOptions(r.ChatTemplate, true))
+		},
 		Inspect: inspectSGLang, Sleep: sleepSGLang, Wake: wakeSGLang, Requests: countSGLangRequests,
 		LoadAdapter: func(ctx context.Context, c *Client, a Loaded) (string, error) {
 			return a.ID, c.post(ctx, "/load_lora_adapter", map[string]string{"lora_name": a.ID, "lora_path": a.Path}, nil)
@@ -23,7 +37,9 @@ func sgLang() Kind {
 			return c.post(ctx, "/unload_lora_adapter", map[string]string{"lora_name": id}, nil)
 		},
 		adapterPaths: []string{"/v1/chat/completions", "/v1/completions", "/v1/embeddings", "/v1/score", "/v1/messages"},
-		isProgram:    isSGLang, options: sglangOptions, prepare: prepareSGLang, address: addressSGLang,
+		workMetrics:  []string{"sglang:generation_tokens_total", "sglang:num_used_tokens"},
+		isModule:     func(word string) bool { return word == "sglang.launch_server" },
+		options:      sglangOptions, prepare: prepareSGLang, address: addressSGLang,
 	}
 }
 
@@ -87,7 +103,7 @@ func inspectSGLang(ctx context.Context, c *Client, started Command) Abilities {
 	if c.getJSON(ctx, "/server_info", &about) != nil {
 		c.getJSON(ctx, "/get_server_info", &about) //nolint:errcheck // no version counts as an old one
 	}
-	f := parseFlags(started.Args, isSGLang)
+	f := parseFlags(started.Args, sgLang().isProgram)
 	can := Abilities{Version: about.Version, Models: c.models(ctx)}
 	can.Sleeps = f.has("--enable-memory-saver") && f.has("--enable-weights-cpu-backup")
 	can.Pauses = can.Sleeps && versionAtLeast(about.Version, 1, 0)
@@ -135,4 +151,36 @@ func countSGLangRequests(ctx context.Context, c *Client) (int, error) {
 		n += max(r.All, r.Running+r.Waiting)
 	}
 	return n, nil
+}
+
+func sglangOptions(f flags, _ []string) Options {
+	dataParallel := []string{"--dp|-size", "--data-parallel-size"}
+	if f.has("--enable-dp-attention") { // the replicas are then among the tensor-parallel ranks
+		dataParallel = nil
+	}
+	o := Options{
+		Source:        cmp.Or(f.value("--model|-path"), first(f.positional)),
+		Revision:      f.value("--rev|ision"),
+		Share:         parseShare(f.value(sglangShare)),
+		KVTokens:      int(parseSICount(f.value(sglangTokens))),
+		ContextTokens: int(parseSICount(f.value("--context-l|ength"))),
+		Devices:       f.product([]string{"--tp|-size", "--tensor-p|arallel-size"}, []string{"--pp-s|ize", "--pp", "--pipeline|-parallel-size"}, dataParallel),
+		Approximate: f.has("--quantization", "--torchao-config", "--speculative-algo|rithm", "--speculative-draft-model|-path", "--config",
+			"--json-model-override-args") || f.has("--enable-dp-attention"),
+		Tensor: f.above1("--tp|-size", "--tensor-p|arallel-size"), Replicas: f.above1(dataParallel...),
+	}
+	o.Slots = f.slots(defaultPythonSlots, "--max-running|-requests") * max(o.Replicas, 1)
+	o.readPrecision(f)
+	for _, path := range f.last("--lora-path|s") {
+		o.StaticAdapters = append(o.StaticAdapters, parseAdapter(path, "lora_name", "lora_path"))
+	}
+	return o
+}
+
+// addressSGLang names the adapter both ways: old versions read only lora_path, and some APIs only the model.
+func addressSGLang(fields map[string]json.RawMessage, served string, adapter *Loaded) {
+	if adapter != nil {
+		id := cmp.Or(adapter.ID, adapter.Name)
+		fields["model"], fields["lora_path"] = jsonString(served+":"+id), jsonString(id)
+	}
 }

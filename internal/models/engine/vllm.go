@@ -14,15 +14,24 @@ import (
 //go:embed guard.py
 var guard string
 
-const vllmSleepMode = "--enable-sleep|-mode"
+// Spellings of options that gpupool both reads and sets.
+const (
+	vllmSleepMode = "--enable-sleep|-mode"
+	vllmShare     = "--gpu-mem|ory-utilization"
+	vllmKVBytes   = "--kv-cache-mem|ory-bytes"
+	vllmName      = "--served|-model-name"
+)
 
 // vLLM sleeps and reloads through the endpoints of its development mode. Its own key does not cover those, so it gets
 // a middleware that does. Asleep, its weights and adapters are in host memory and its KV cache is gone.
 func vLLM() Kind {
 	return Kind{
 		Name:    "vllm",
+		Program: "vllm",
 		Health:  "/health", // also answers 200 while it sleeps
-		Sizable: true, CanSleep: true, Adapters: true,
+		Sizable: true, CanSleep: true, Adapters: true, FP8: true, SplitsExperts: true,
+		SplitOption: "--tensor-parallel-size", ContextOption: "--max-model-len",
+		KVLayout: vllmKVLayout, Serve: serveVLLM,
 		Inspect: inspectVLLM,
 		Sleep: func(ctx context.Context, c *Client, can Abilities) error {
 			if can.Pauses {
@@ -40,9 +49,30 @@ func vLLM() Kind {
 		UnloadAdapter: func(ctx context.Context, c *Client, id string) error {
 			return c.post(ctx, "/v1/unload_lora_adapter", map[string]string{"lora_name": id}, nil)
 		},
-		Reload:    reloadVLLM,
-		isProgram: isVLLM, options: vllmOptions, prepare: prepareVLLM,
+		Reload:      reloadVLLM,
+		workMetrics: []string{"vllm:generation_tokens_total", "vllm:prompt_tokens_total", "vllm:kv_cache_usage_perc"},
+		isModule:    func(word string) bool { return strings.HasPrefix(word, "vllm.entrypoints.") },
+		options:     vllmOptions, prepare: prepareVLLM,
 	}
+}
+
+// vllmKVLayout counts two batches in flight, whose default size depends on the GPU (EngineArgs.get_batch_defaults).
+func vllmKVLayout(o Options, deviceMiB int64) KVLayout {
+	batch := 8192
+	if deviceMiB >= 160<<10 {
+		batch = 16384
+	} else if deviceMiB > 0 && deviceMiB < 70<<10 {
+		batch = 2048
+	}
+	return KVLayout{Grouped: true, InFlight: 2 * cmp.Or(o.BatchTokens, batch)}
+}
+
+func serveVLLM(r Recipe) []string {
+	command := append([]string{r.Program, "serve", r.Path}, r.options("--max-model-len")...)
+	if r.ChatTemplate != "" {
+		command = append(command, "--enable-auto-tool-choice")
+	}
+	return append(command, parserOptions(r.ChatTemplate, false)...)
 }
 
 func prepareVLLM(c *Command, s Setup) error {
@@ -137,7 +167,7 @@ func inspectVLLM(ctx context.Context, c *Client, started Command) Abilities {
 	can := Abilities{Version: about.Version, Models: c.models(ctx)}
 	can.Sleeps = err == nil && !started.user.has("--no-enable-sleep|-mode")
 	can.Pauses = can.Sleeps && modern
-	can.Reloads = err == nil && modern && vllmOptions(started.user, nil).Template != "" && !parseFlags(started.Args, isVLLM).has("--enable-lora")
+	can.Reloads = err == nil && modern && vllmOptions(started.user, nil).Template != "" && !parseFlags(started.Args, vLLM().isProgram).has("--enable-lora")
 	return can
 }
 
@@ -178,4 +208,70 @@ func reloadVLLM(ctx context.Context, c *Client, weights string) error {
 		err := c.post(ctx, "/reset_prefix_cache?reset_external=true", nil, &reset)
 		return reset.Success, err
 	})
+}
+
+// withVLLMModel finds a model that follows the options, as in "vllm serve --port 80 MODEL", and makes it positional.
+func withVLLMModel(f flags) flags {
+	if len(f.positional) > 0 || f.has("--model") {
+		return f
+	}
+	for i, o := range slices.Backward(f.options) {
+		takes := 1
+		if o.is("--trust-remote-code", "--enforce-eager", "--async-scheduling") || strings.HasPrefix(o.name, "--enable-") ||
+			strings.HasPrefix(o.name, "--disable-") || strings.HasPrefix(o.name, "--no-") {
+			takes = 0
+		}
+		if len(o.values) == takes+1 && !o.is(vllmName, "--lora-mod|ules", "--api-key") {
+			f.options = slices.Clone(f.options)
+			f.positional, f.options[i].values = o.values[takes:], o.values[:takes]
+			break
+		}
+	}
+	return f
+}
+
+func vllmOptions(f flags, _ []string) Options {
+	f = withVLLMModel(f)
+	o := Options{
+		Source:        cmp.Or(f.value("--model"), first(f.positional)),
+		Revision:      f.value("--rev|ision"),
+		Share:         parseShare(f.value(vllmShare)),
+		KVMiB:         (parseCount(f.value(vllmKVBytes)) + 1<<20 - 1) >> 20,
+		ContextTokens: int(parseCount(f.value("--max-model|-len"))),
+		Devices: f.product([]string{"-tp", "--tensor-p|arallel-size"}, []string{"-pp", "--pipeline|-parallel-size"},
+			[]string{"-dp", "--data-parallel-size"}, []string{"-pcp", "--prefill-context-parallel-size"}),
+		Approximate: f.has("-q", "--quantization", "-sc", "--speculative|-config", "--speculative-model", "--config",
+			"--num-gpu-blocks|-override", "--hf-overrides", "--offload-group-size") || f.has("-dcp", "--decode-context-parallel-size", "--kv-transfer-config", "--disable-sliding-window"),
+		Tensor: f.above1("-tp", "--tensor-p|arallel-size"), Replicas: f.above1("-dp", "--data-parallel-size"),
+		AutoContext: slices.Contains([]string{"auto", "-1"}, f.value("--max-model|-len")),
+		BatchTokens: int(min(parseCount(f.value("--max-num-b|atched-tokens")), 1<<30)),
+		FullWindows: f.has("--disable-hybrid|-kv-cache-manager"),
+	}
+	o.Slots = f.slots(defaultPythonSlots, "--max-num-s|eqs") * max(o.Replicas, 1)
+	o.readPrecision(f)
+	for _, module := range f.last("--lora-mod|ules") {
+		o.StaticAdapters = append(o.StaticAdapters, parseAdapter(module, "name", "path"))
+	}
+	// A reload keeps the first model's quantization, draft model and adapters, and takes no revision.
+	if o.Source != "" && !f.has("-q", "--quantization", "-sc", "--speculative|-config", "--speculative-model", "--config",
+		"--rev|ision", "--lora-mod|ules", "--load-format") && !strings.HasSuffix(o.Source, ".gguf") {
+		o.Template = vllmTemplate(f)
+	}
+	return o
+}
+
+// vllmTemplate writes a command without its source and served name, with its options in order.
+func vllmTemplate(f flags) string {
+	options := slices.DeleteFunc(slices.Clone(f.options), func(o flag) bool { return o.is("--model", vllmName) })
+	slices.SortStableFunc(options, func(a, b flag) int { return strings.Compare(a.name, b.name) })
+	words := slices.Clone(f.program)
+	for _, o := range options {
+		words = append(append(words, o.name), o.values...)
+	}
+	for i, word := range words {
+		if word == "" || strings.ContainsAny(word, " \"") {
+			words[i] = strconv.Quote(word)
+		}
+	}
+	return strings.Join(words, " ")
 }

@@ -79,7 +79,7 @@ func (f *eventFilter) filterLine(out, line []byte) []byte {
 			f.dropBlank = true
 			return out
 		}
-		if f.x.llamaCPP && isResponsesPath(f.x.path) {
+		if f.x.dialect.UnnumberedEvents && isResponsesPath(f.x.path) {
 			line = f.numbering.add(line)
 		}
 		f.at, line = afterData, f.x.rename.apply(line, 1)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
 // exchange is one request and its response.
@@ -29,7 +30,7 @@ type exchange struct {
 	ticket   *endpoint.Ticket
 
 	// These depend on the engine that has the request.
-	llamaCPP  bool
+	dialect   engine.Dialect
 	rename    renamer
 	hideUsage bool // the stream's usage event was requested by us, not by the client
 
@@ -95,13 +96,13 @@ func (x *exchange) tryEngines(ctx context.Context) error {
 // forward sends the request to an engine, and relays its response.
 func (x *exchange) forward(ctx context.Context, e endpoint.Engine) error {
 	list := x.g.listings.get(ctx, e, cmp.Or(x.g.baseOf(x.model.Name), x.model))
-	x.worker, x.llamaCPP = e.Worker, list.llamaCPP
+	x.worker, x.dialect = e.Worker, list.dialect
 	body, err := x.rewrite(e, list)
 	if err != nil {
 		return err
 	}
 	target := x.path
-	if target == "/v2/rerank" && list.llamaCPP { // It has Cohere's API under the older path only.
+	if target == "/v2/rerank" && list.dialect.RerankV1Only {
 		target = "/v1/rerank"
 	}
 	if x.r.URL.RawQuery != "" {

@@ -10,13 +10,14 @@ import (
 	"sync"
 
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
 // listing is what an engine says of itself at /v1/models.
 type listing struct {
 	names         []string // its base model comes first
 	contextLength int      // tokens; 0 means unknown
-	llamaCPP      bool     // also behind a shell or in a container
+	dialect       engine.Dialect
 	of            *endpoint.Model
 }
 
@@ -53,7 +54,7 @@ func (l *listings) get(ctx context.Context, e endpoint.Engine, m *endpoint.Model
 
 // fetchListing asks an engine for its listing. final is false if asking again may give a better one.
 func fetchListing(ctx context.Context, e endpoint.Engine) (list *listing, final bool) {
-	list = &listing{llamaCPP: e.Kind == "llama.cpp"}
+	list = &listing{dialect: engine.DialectOf(e.Kind, "")}
 	resp, err := roundTrip(ctx, e, http.MethodGet, "/v1/models", http.Header{}, payloadOf(nil))
 	if err != nil {
 		return list, false
@@ -78,7 +79,7 @@ func fetchListing(ctx context.Context, e endpoint.Engine) (list *listing, final 
 	for _, m := range models.Data {
 		list.names = append(list.names, m.ID)
 		list.contextLength = cmp.Or(list.contextLength, m.MaxModelLen, m.ContextLength, m.Meta.Context)
-		list.llamaCPP = list.llamaCPP || m.OwnedBy == "llamacpp"
+		list.dialect = cmp.Or(list.dialect, engine.DialectOf("", m.OwnedBy))
 	}
 	return list, true
 }

@@ -92,7 +92,7 @@ func (x *exchange) rewrite(e endpoint.Engine, list *listing) (payload, error) {
 	kind.Address(body.fields, x.upstreamName(e, list), e.Adapter, e.LoRA)
 	x.rename = newRenamer(body.text("model"), q.model)
 	if q.json.fields != nil {
-		x.hideUsage = !list.llamaCPP && x.requestUsage(body)
+		x.hideUsage = !list.dialect.StreamsTimings && x.requestUsage(body)
 		if q.spool != nil {
 			return q.spool.joined(body.encode()), nil
 		}

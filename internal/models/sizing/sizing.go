@@ -38,7 +38,7 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 	case o.KVTokens > 0 && m.UserKVMiB == 0:
 		m.ContextTokens, m.ContextBytes = o.KVTokens, in.kvBytes(setup, o.KVTokens)
 		m.UserKVMiB = max(m.ContextMiB(), 1)
-	case in.Kind.Name == "llama.cpp": // All requests share its context, and it gains nothing from more than theirs.
+	case in.Kind.SharedContext: // It gains nothing from more than the contexts of its requests.
 		perToken := in.kvBytes(setup, 1<<20+1) - in.kvBytes(setup, 1<<20)
 		m.KVBytesPerToken = cmp.Or(perToken, m.KVBytesPerToken)
 		m.WeightsMiB += max(in.kvBytes(setup, m.ContextTokens)-m.KVBytesPerToken*int64(m.ContextTokens), 0) >> 20 // Windows and states do not grow.
@@ -68,19 +68,9 @@ func (in Input) LeastKVMiB() int64 {
 func (in Input) kvSetup(deviceMiB int64) modelfile.KVSetup {
 	o := in.Options
 	s := modelfile.KVSetup{Bits: o.KVBits, TensorParallel: o.Tensor, FullWindows: o.FullWindows}
-	switch in.Kind.Name {
-	case "vllm": // It has two batches in flight, whose default size depends on the GPU (EngineArgs.get_batch_defaults).
-		batch := 8192
-		if deviceMiB >= 160<<10 {
-			batch = 16384
-		} else if deviceMiB > 0 && deviceMiB < 70<<10 {
-			batch = 2048
-		}
-		s.Grouped, s.InFlight = true, 2*cmp.Or(o.BatchTokens, batch)
-	case "sglang": // By default its pool for windows holds 80 % as many tokens as the other.
-		s.FullWindows = true
-	default: // llama.cpp keeps a window for each of its slots, and one batch.
-		s.InFlight = 4096
+	if in.Kind.KVLayout != nil {
+		layout := in.Kind.KVLayout(o, deviceMiB)
+		s.Grouped, s.InFlight, s.FullWindows = layout.Grouped, layout.InFlight, o.FullWindows || layout.FullWindows
 	}
 	return s
 }
@@ -113,7 +103,7 @@ func (in Input) weightsMiB() int64 {
 		all, experts = (all-float64(f.EmbeddingsMiB))*scale+float64(f.EmbeddingsMiB), experts*scale
 	}
 	all -= experts * min(float64(o.CPUExpertLayers)/float64(max(f.Layers, 1)), 1)
-	if in.Kind.Name != "vllm" { // Only vLLM spreads experts over data-parallel replicas.
+	if !in.Kind.SplitsExperts {
 		experts = 0
 	}
 	all = (all-experts)*float64(max(o.Replicas, 1)) + experts

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -141,7 +142,7 @@ func (s *Serving) engineEnv(k stored) []string {
 
 // contextTokens is the longest context that the engine will accept, or 0 if only the engine can tell.
 func (d *described) contextTokens() int {
-	if d.Kind == "llama.cpp" || d.options.AutoContext { // Without -c it shortens its context to fit.
+	if d.kind.SharedContext || d.options.AutoContext { // Without -c it shortens its context to fit.
 		return d.options.KVTokens
 	}
 	return cmp.Or(max(d.options.ContextTokens, 0), d.files.ContextTokens)
@@ -175,7 +176,9 @@ func (s *Serving) describeAdapter(d, base *described) error {
 	case base == nil:
 		return work.Errorf(work.CodeNotFound, "adapter %s needs the base model %q, and there is no model of that name with an engine: add it first", k.Name, k.Base)
 	case !base.kind.Adapters:
-		return work.Errorf(work.CodeInvalid, "adapter %s needs an engine that loads LoRA adapters (vllm, sglang or llama.cpp), and %s has engine %s", k.Name, base.Name, base.Kind)
+		able := engine.NamesWhere(func(k engine.Kind) bool { return k.Adapters })
+		return work.Errorf(work.CodeInvalid, "adapter %s needs an engine that loads LoRA adapters (%s or %s), and %s has engine %s",
+			k.Name, strings.Join(able[:len(able)-1], ", "), able[len(able)-1], base.Name, base.Kind)
 	}
 	d.files.err = modelfile.ErrNotLocal
 	if s.canRead(base.Class) {
@@ -205,7 +208,7 @@ func readAdapter(path string, base *described) (f files) {
 		of = base.reading.result()
 	}
 	f.adapter, f.err = modelfile.ReadAdapter(path, of.Info)
-	if gguf := base.Kind == "llama.cpp"; f.err == nil && gguf != (f.adapter.Format == modelfile.GGUF) {
+	if f.err == nil && base.kind.GGUF != (f.adapter.Format == modelfile.GGUF) {
 		f.err = fmt.Errorf("%s is in format %s, which %s cannot load: llama.cpp takes a GGUF file, other engines a PEFT directory", path, f.adapter.Format, base.Kind)
 	}
 	return f

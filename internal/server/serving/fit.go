@@ -7,11 +7,12 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/core/engine"
+	core "github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
 // device is a kind of GPU or slice that a class's workers can get. It is zero if none is known.
@@ -22,7 +23,7 @@ type device struct {
 
 // devices lists the kinds that a class's workers can get, smallest first.
 func (s *Serving) devices(c endpoint.Class) (all []device) {
-	s.Host.Read(func(e *engine.Engine) {
+	s.Host.Read(func(e *core.Engine) {
 		for _, n := range e.Cluster().Candidates(c.Pool, c.Request) {
 			m := e.Cluster().Models()[n].Model
 			all = append(all, device{m.Key, m.MemoryMiB, sliceOf(m, c.Request)})
@@ -125,21 +126,14 @@ func (d *described) tooLarge(v device, haveMiB int64, have string) string {
 	if v.sliceMiB == 0 || weights == 0 || weights+kv+contextMiB <= haveMiB {
 		return ""
 	}
-	split, shorten := "--tensor-parallel-size", "--max-model-len"
-	switch d.Kind {
-	case "sglang":
-		split, shorten = "--tp", "--context-length"
-	case "llama.cpp":
-		split, shorten = "--gpus", "-c"
-	}
-	advice := "split it over more GPUs (" + split + ") or use a quantised version"
+	advice := "split it over more GPUs (" + cmp.Or(d.kind.SplitOption, "--gpus") + ") or use a quantised version"
 	switch {
 	case weights+kv+contextMiB <= v.sliceMiB:
 		advice = "raise that flag or leave it out"
 	case weights+kv+contextMiB <= v.totalMiB:
 		advice = "leave out --gpus, or give a larger size"
-	case weights+cost.ResidueMiB+cost.WorkspaceMiB < haveMiB:
-		advice = "shorten its context (" + shorten + ") or " + advice
+	case weights+cost.ResidueMiB+cost.WorkspaceMiB < haveMiB && d.kind.ContextOption != "":
+		advice = "shorten its context (" + d.kind.ContextOption + ") or " + advice
 	}
 	return fmt.Sprintf("each GPU needs %s of weights + %s of KV cache for %d tokens + %s for CUDA = %s, and %s: %s",
 		gib(weights), gib(kv), m.ContextTokens, gib(contextMiB), gib(weights+kv+contextMiB), have, advice)
@@ -235,10 +229,11 @@ func (d *described) warnings(v device, size cost.Footprint) (all []string) {
 		all = append(all, fmt.Sprintf("its own memory flag takes %s of %s, which leaves room for %d sleeping models; others on its GPU are stopped and start cold. Leave the flag out to let gpupool size it",
 			gib(taken), gib(v.sliceMiB), sleepers))
 	}
-	if d.Kind == "llama.cpp" && d.Class.Request.GPUs < 2 && slices.ContainsFunc(d.Command, func(w string) bool { return w == "-ts" || w == "--tensor-split" }) {
+	if d.Class.Request.GPUs < 2 && slices.ContainsFunc(d.kind.SplitRatioOptions, func(o string) bool { return slices.Contains(d.Command, o) }) {
 		all = append(all, "its command splits it over several GPUs, and it gets one: give --gpus with their number")
 	}
-	if !d.kind.Sizable && slices.ContainsFunc(d.Command, func(w string) bool { return strings.Contains(w, "vllm") || strings.Contains(w, "sglang") }) {
+	command, sleepers := strings.Join(d.Command, " "), engine.NamesWhere(func(k engine.Kind) bool { return k.CanSleep })
+	if d.kind.Program == "" && slices.ContainsFunc(sleepers, func(name string) bool { return strings.Contains(command, name) }) {
 		all = append(all, "as engine \"command\" it cannot be sized or put to sleep: give the engine's command itself, without a shell")
 	}
 	return all
