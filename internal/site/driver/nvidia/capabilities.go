@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // The first driver branches with a feature.
@@ -172,12 +173,12 @@ const (
 // noteMIGFailure turns a failed MIG call into a capability, so that the next attempt is planned
 // without it. A GPU that is lost is a matter of health instead.
 func (d *Driver) noteMIGFailure(c *card, f migFailure, err error) {
-	if isFault(err, nvmlGPULost) {
+	if isFault(err, protocol.GPULost) {
 		return
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.denied = d.denied || isFault(err, nvmlNoPermission)
+	d.denied = d.denied || isFault(err, protocol.NoPermission)
 	last, now := d.migFailures[c.Model.Key], time.Now()
 	if now.Before(last.until) {
 		return

@@ -14,9 +14,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
-
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
@@ -153,13 +153,13 @@ func TestUsualPlaces(t *testing.T) {
 		if want.Slices != 7 {
 			continue
 		}
-		var ps []profileInfo
+		var ps []protocol.Profile
 		for _, p := range want.Profiles {
-			ps = append(ps, profileInfo{Compute: p.Compute, MemoryMiB: p.MemoryMiB})
+			ps = append(ps, protocol.Profile{Compute: p.Compute, MemoryMiB: p.MemoryMiB})
 		}
 		for i, got := range withUsualPlaces(ps) {
 			p := want.Profiles[i]
-			if !slices.EqualFunc(got.Places, p.Starts, func(at place, start int) bool { return at == place{start, p.Units} }) {
+			if !slices.EqualFunc(got.Places, p.Starts, func(at protocol.Placement, start int) bool { return at == protocol.Placement{Start: start, Size: p.Units} }) {
 				t.Errorf("%s %s: got %v, want size %d at %v", want.Key, p.Name, got.Places, p.Units, p.Starts)
 			}
 		}
@@ -218,7 +218,7 @@ func TestXID109(t *testing.T) {
 	s := newSim("H100-80GB", 1)
 	s.gpus[0].Recovery = -1
 	d := openSim(t, s, options(t, "one"))
-	s.events = []event{{GPU: s.gpus[0].UUID, XID: 109, GI: everywhere, At: time.Now()}}
+	s.events = []protocol.Event{{GPU: s.gpus[0].UUID, XID: 109, GI: protocol.WholeGPU, At: time.Now()}}
 	if inv, err := d.Observe(t.Context()); err != nil || len(inv.Verdicts) != 0 || len(inv.Faults) != 1 {
 		t.Errorf("got %+v and %+v, %v", inv.Verdicts, inv.Faults, err)
 	}

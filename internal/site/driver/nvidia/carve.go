@@ -9,6 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // hold takes the locks of an owner and of its GPUs.
@@ -227,7 +228,7 @@ func (d *Driver) step(ctx context.Context, r *record, p *piece, b *bay) error {
 	}
 	if g := r.find(p, b.l); g != nil { // a crash cut the plan short
 		if len(g.Procs) > 0 || len(g.CIs) > 1 {
-			return &lostAnswer{op: opCreateGI, gpu: p.GPUID, why: fmt.Sprintf("instance %d occupies its placement and is in use", g.ID)}
+			return &lostAnswer{op: protocol.OpCreateGI, gpu: p.GPUID, why: fmt.Sprintf("instance %d occupies its placement and is in use", g.ID)}
 		}
 		p.GI, p.Made = g.ID, true
 		if len(g.CIs) == 1 {
@@ -235,8 +236,8 @@ func (d *Driver) step(ctx context.Context, r *record, p *piece, b *bay) error {
 			return nil
 		}
 	} else {
-		got, err := d.lib.call(ctx, request{Op: opCreateGI, GPU: p.GPUID, Profile: p.ProfileID, Start: p.Start, Size: p.Size})
-		if isFault(err, nvmlNoPermission, nvmlNotSupported, nvmlFunctionNotFound) {
+		got, err := d.lib.call(ctx, protocol.Request{Op: protocol.OpCreateGI, GPU: p.GPUID, Profile: p.ProfileID, Start: p.Start, Size: p.Size})
+		if isFault(err, protocol.NoPermission, protocol.NotSupported, protocol.FunctionNotFound) {
 			d.noteMIGFailure(b.c, migFailure{why: "creating a MIG instance failed: " + err.Error(), create: true}, err)
 		}
 		if err != nil {
@@ -244,7 +245,7 @@ func (d *Driver) step(ctx context.Context, r *record, p *piece, b *bay) error {
 		}
 		p.GI, p.Made = got.GI, true
 	}
-	got, err := d.lib.call(ctx, request{Op: opCreateCI, GPU: p.GPUID, GI: p.GI})
+	got, err := d.lib.call(ctx, protocol.Request{Op: protocol.OpCreateCI, GPU: p.GPUID, GI: p.GI})
 	if err != nil {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/site/driver/dcgm"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // exporter is a dcgm-exporter, for what NVML does not tell: how busy MIG instances of an
@@ -46,7 +47,7 @@ func (x *exporter) read(ctx context.Context, log *slog.Logger) readings {
 	for _, u := range uses {
 		key := reading{u.GPU, u.Instance}
 		if u.Instance == dcgm.Whole {
-			key.gi = everywhere
+			key.gi = protocol.WholeGPU
 		}
 		if u.Compute >= 0 {
 			got[key] = max(got[key], u.Compute)

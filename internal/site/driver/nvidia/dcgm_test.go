@@ -5,6 +5,8 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 const exported = `# HELP DCGM_FI_DEV_GPU_UTIL GPU utilization (in %).
@@ -20,9 +22,9 @@ DCGM_FI_PROF_GR_ENGINE_ACTIVE{gpu="1",UUID="GPU-b",GPU_I_PROFILE="1g.5gb",GPU_I_
 func TestDCGMFillsIn(t *testing.T) {
 	s := newSim("A100-40GB", 1)
 	s.gpus[0].MIG = true
-	silent := func(r request) (bool, error) {
-		if r.Op == opUse {
-			return true, no(r.Op, nvmlNotSupported)
+	silent := func(r protocol.Request) (bool, error) {
+		if r.Op == protocol.OpUtilization {
+			return true, no(r.Op, protocol.NotSupported)
 		}
 		return false, nil
 	}

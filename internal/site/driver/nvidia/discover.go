@@ -10,18 +10,19 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // discover asks NVML for the GPUs, their MIG geometry and their NVLink peers. It changes nothing.
 func (d *Driver) discover(ctx context.Context) error {
-	hi, err := d.lib.call(ctx, request{Op: opHello})
-	if isFault(err, nvmlLibraryNotFound, nvmlDriverNotLoaded) && len(d.host.GPUs) == 0 {
+	hi, err := d.lib.call(ctx, protocol.Request{Op: protocol.OpHello})
+	if isFault(err, protocol.LibraryNotFound, protocol.DriverNotLoaded) && len(d.host.GPUs) == 0 {
 		return fmt.Errorf("%w: %w", ErrNone, err)
 	}
 	if err != nil {
 		return explain("cannot initialize NVML", err)
 	}
-	got, err := d.lib.call(ctx, request{Op: opCount})
+	got, err := d.lib.call(ctx, protocol.Request{Op: protocol.OpCount})
 	if err != nil {
 		return explain("cannot count the GPUs", err)
 	}
@@ -57,10 +58,10 @@ func (d *Driver) discover(ctx context.Context) error {
 // addGPU adds the GPU of an NVML index. It tries several times, because tasks lose a GPU that is
 // taken to be gone.
 func (d *Driver) addGPU(ctx context.Context, index int) error {
-	got, err := d.lib.call(ctx, request{Op: opDescribe, Index: index})
+	got, err := d.lib.call(ctx, protocol.Request{Op: protocol.OpDescribe, Index: index})
 	for range looksFailed - 1 {
 		if err != nil && ctx.Err() == nil {
-			got, err = d.lib.call(ctx, request{Op: opDescribe, Index: index})
+			got, err = d.lib.call(ctx, protocol.Request{Op: protocol.OpDescribe, Index: index})
 		}
 	}
 	if err != nil {
@@ -83,7 +84,7 @@ func (d *Driver) addGPU(ctx context.Context, index int) error {
 
 // assumedMemory returns the memory of a GPU for which NVML reports none: what it had before,
 // else that of its model if the name is known, else the host's, which an integrated GPU such as the GB10 shares.
-func (d *Driver) assumedMemory(c *card, g listed) int64 {
+func (d *Driver) assumedMemory(c *card, g protocol.GPUInfo) int64 {
 	return cmp.Or(c.Model.MemoryMiB, memoryByName(g.Name), d.host.MemMiB)
 }
 
@@ -96,7 +97,7 @@ func (d *Driver) learnGeometry(ctx context.Context, c *card) {
 	}
 	got := d.listProfiles(ctx, c)
 	if _, inTable := builtin(c.at); c.at.NoMemory != "" && !inTable && len(got.Profiles) > 0 { // the host's memory was assumed
-		c.at.MemoryMiB = slices.MaxFunc(got.Profiles, func(a, b profileInfo) int { return cmp.Compare(a.MemoryMiB, b.MemoryMiB) }).MemoryMiB
+		c.at.MemoryMiB = slices.MaxFunc(got.Profiles, func(a, b protocol.Profile) int { return cmp.Compare(a.MemoryMiB, b.MemoryMiB) }).MemoryMiB
 	}
 	m, settled, err := modelOf(c.at, got.Profiles)
 	if err != nil {
@@ -126,14 +127,14 @@ func (d *Driver) learnGeometry(ctx context.Context, c *card) {
 	c.Model, c.Settled, c.geo = m, settled, gpu.NewGeometry(m)
 }
 
-func (d *Driver) listProfiles(ctx context.Context, c *card) response {
+func (d *Driver) listProfiles(ctx context.Context, c *card) protocol.Response {
 	if !c.at.HasMIG {
-		return response{}
+		return protocol.Response{}
 	}
-	got, err := d.lib.call(ctx, request{Op: opProfiles, GPU: c.UUID})
+	got, err := d.lib.call(ctx, protocol.Request{Op: protocol.OpProfiles, GPU: c.UUID})
 	if err != nil {
 		d.o.Log.Warn("cannot list the MIG profiles of a GPU", "gpu", c.UUID, "err", err)
-		got.Unprivileged = isFault(err, nvmlNoPermission)
+		got.Unprivileged = isFault(err, protocol.NoPermission)
 	}
 	return got
 }
@@ -144,7 +145,7 @@ func (d *Driver) learnPeers(ctx context.Context, c *card) {
 	if c.absent {
 		return
 	}
-	got, err := d.lib.call(ctx, request{Op: opPeers, GPU: c.UUID})
+	got, err := d.lib.call(ctx, protocol.Request{Op: protocol.OpPeers, GPU: c.UUID})
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	c.noLinks = "NVML reports no NVLink connection to another GPU"

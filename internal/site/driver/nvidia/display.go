@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // displayPrograms are the programs of a desktop session that NVML may list as compute processes.
@@ -37,8 +39,8 @@ func (d *Driver) ignored(pid int) bool {
 
 // dropBystanders removes the processes that are no users of a GPU from a look: MPS servers, and ignored
 // programs with their memory.
-func (d *Driver) dropBystanders(l *look) {
-	l.Procs = slices.DeleteFunc(l.Procs, func(p process) bool {
+func (d *Driver) dropBystanders(l *protocol.GPUState) {
+	l.Procs = slices.DeleteFunc(l.Procs, func(p protocol.Process) bool {
 		if d.mps.serves(p.PID) {
 			return true
 		}

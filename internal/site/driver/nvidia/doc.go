@@ -18,12 +18,11 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // ErrNone says that this machine has no NVIDIA GPU that a driver speaks for.
 var ErrNone = errors.New("no NVIDIA driver or GPU was found")
-
-var errNotBuilt = errors.New("this gpupool was built without cgo and cannot load NVML: use a build with cgo (make build on Linux with a C compiler), or --fake")
 
 func refuse(code driver.Code, format string, args ...any) error {
 	return &driver.Error{Code: code, Msg: fmt.Sprintf(format, args...)}
@@ -37,23 +36,23 @@ func explain(doing string, err error) error {
 	if lost, is := errors.AsType[*lostAnswer](err); is {
 		return refuse(driver.ErrUnclear, "%s: %s", doing, lost)
 	}
-	f, is := errors.AsType[*fault](err)
+	f, is := errors.AsType[*protocol.Error](err)
 	if !is {
 		return fmt.Errorf("%s: %w", doing, err)
 	}
 	code, more := driver.ErrHardware, ""
 	switch f.Code {
-	case nvmlInUse:
+	case protocol.InUse:
 		code = driver.ErrInUse
-	case nvmlNoResources:
+	case protocol.InsufficientResources:
 		code, more = driver.ErrOverlap, "; the placement is occupied, or the GPU lacks the resources"
-	case nvmlNoPermission:
+	case protocol.NoPermission:
 		code, more = driver.ErrForbidden, "; run gpupool as root, or grant it NVIDIA's mig/config capability"
-	case nvmlNotFound:
+	case protocol.NotFound:
 		code = driver.ErrNoDevice
-	case nvmlGPULost:
+	case protocol.GPULost:
 		code = driver.ErrLost
-	case nvmlResetRequired:
+	case protocol.ResetRequired:
 		code = driver.ErrMode
 	}
 	return refuse(code, "%s: %s%s", doing, f, more)
@@ -61,7 +60,7 @@ func explain(doing string, err error) error {
 
 // isFault tells whether NVML refused with one of these codes.
 func isFault(err error, codes ...int) bool {
-	f, is := errors.AsType[*fault](err)
+	f, is := errors.AsType[*protocol.Error](err)
 	if !is {
 		return false
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // Options of a Driver.
@@ -54,7 +55,7 @@ type Driver struct {
 	mps   *daemons
 	dcgm  *exporter
 
-	version hello
+	version protocol.Versions
 	count   int  // of GPUs that NVML counts, including those that cannot be identified
 	wsl     bool // the machine is WSL2
 
@@ -95,14 +96,14 @@ type known struct {
 // card is a GPU and what is known of it now.
 type card struct {
 	known
-	at          listed   // zero until it was seen
-	why         string   // why it may not be used though it is there; "" = it may
-	absent      bool     // the driver does not list it
-	static      bool     // it had only others' MIG instances at the start, and still has some (layout.go)
-	peers       []string // UUIDs of its NVLink peers
-	noLinks     string   // why it has none
+	at          protocol.GPUInfo // zero until it was seen
+	why         string           // why it may not be used though it is there; "" = it may
+	absent      bool             // the driver does not list it
+	static      bool             // it had only others' MIG instances at the start, and still has some (layout.go)
+	peers       []string         // UUIDs of its NVLink peers
+	noLinks     string           // why it has none
 	geo         *gpu.Geometry
-	last        *look
+	last        *protocol.GPUState
 	failed      int // looks in a row
 	retry       time.Time
 	fault       string      // of the last look, when it failed
@@ -127,7 +128,7 @@ func New(ctx context.Context, o Options) (*Driver, error) {
 // library checks the options and returns the NVML helper that they describe.
 func (o Options) library() (library, error) {
 	if !Built {
-		return nil, errNotBuilt
+		return nil, protocol.ErrNotBuilt
 	}
 	if len(o.Helper) == 0 {
 		return nil, errors.New("the NVIDIA driver needs the command of its helper")
@@ -261,7 +262,7 @@ func (d *Driver) measure() error {
 
 func near(was, is int64) bool { return is >= was-was/20 && is <= was+was/20 }
 
-func pids(ps []process) string {
+func pids(ps []protocol.Process) string {
 	var out []string
 	for _, p := range ps {
 		if out = append(out, strconv.Itoa(p.PID)); len(out) == 8 {

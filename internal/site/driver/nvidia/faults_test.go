@@ -20,6 +20,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 func ownerOf(n int) work.Owner { return work.Owner{Task: work.TaskID(n), Epoch: 1} }
@@ -458,12 +459,12 @@ func TestHelperKilled(t *testing.T) {
 // TestSlowAtStart: a GPU that fails to answer once while a server starts is not gone.
 func TestSlowAtStart(t *testing.T) {
 	s, failed := newSim("H100-80GB", 2), false
-	s.breaks = func(r request) (bool, error) {
-		if r.Op != opDescribe || r.Index != 1 || failed {
+	s.breaks = func(r protocol.Request) (bool, error) {
+		if r.Op != protocol.OpDescribe || r.Index != 1 || failed {
 			return false, nil
 		}
 		failed = true
-		return true, no("nvmlDeviceGetHandleByIndex", nvmlInUse)
+		return true, no("nvmlDeviceGetHandleByIndex", protocol.InUse)
 	}
 	if d := openSim(t, s, Options{Dir: t.TempDir(), Root: fakeTree(t), Log: slog.New(slog.DiscardHandler)}); len(d.cards) != 2 {
 		t.Errorf("%d GPUs are known, want 2", len(d.cards))
@@ -478,7 +479,7 @@ func TestOldAilment(t *testing.T) {
 	if err := putFile(file, d.health); err != nil {
 		t.Fatal(err)
 	}
-	c := &card{known: known{UUID: "a"}, last: &look{Recovery: -1}}
+	c := &card{known: known{UUID: "a"}, last: &protocol.GPUState{Recovery: -1}}
 	for boot, mend := range map[string]string{"a": "reboot the machine", "b": ""} {
 		d.health = health{}
 		if err := d.health.load(file, boot); err != nil {

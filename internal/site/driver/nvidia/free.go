@@ -8,6 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // Free implements driver.Driver. It goes on where an earlier one stopped.
@@ -63,14 +64,14 @@ func (d *Driver) free(ctx context.Context, r *record) error {
 // tear destroys what stands of a part, last slice first. While a process uses any of
 // it, all of it stays.
 func (d *Driver) tear(ctx context.Context, r *record) error {
-	looks := map[string]*look{}
+	looks := map[string]*protocol.GPUState{}
 	for _, id := range r.on() {
 		c := d.card(id)
 		if c == nil || c.absent {
 			continue // gone with the GPU
 		}
 		l, err := d.look(ctx, c)
-		if isFault(err, nvmlGPULost) {
+		if isFault(err, protocol.GPULost) {
 			continue // a reset leaves nothing
 		}
 		if err != nil {
@@ -99,8 +100,8 @@ func (d *Driver) tear(ctx context.Context, r *record) error {
 }
 
 // unused refuses while a process is on a slice.
-func (d *Driver) unused(r *record, p *piece, l *look) error {
-	var procs []process
+func (d *Driver) unused(r *record, p *piece, l *protocol.GPUState) error {
+	var procs []protocol.Process
 	switch p.Mode {
 	case gpu.ModeMIG:
 		if g := r.find(p, l); g != nil {
@@ -128,7 +129,7 @@ const inUseAtMost = 3
 
 // end kills what the user of a part started there past gpupool, and which would keep it for ever.
 // Nobody else is on a whole GPU or an instance.
-func (d *Driver) end(r *record, procs []process) {
+func (d *Driver) end(r *record, procs []protocol.Process) {
 	if r.User == nil || r.User.UID == 0 {
 		return
 	}
@@ -149,26 +150,26 @@ func (d *Driver) end(r *record, procs []process) {
 }
 
 // destroy takes an instance away: what is in it first. What is gone already is success.
-func (d *Driver) destroy(ctx context.Context, gpuID string, g instance) error {
+func (d *Driver) destroy(ctx context.Context, gpuID string, g protocol.GPUInstance) error {
 	began := false
-	step := func(what string, q request) error {
+	step := func(what string, q protocol.Request) error {
 		q.GPU = gpuID
 		_, err := d.lib.call(ctx, q)
 		switch {
 		case err == nil:
 			began = true
 			return nil
-		case isFault(err, nvmlNotFound):
+		case isFault(err, protocol.NotFound):
 			return nil
-		case isFault(err, nvmlInUse) && began:
+		case isFault(err, protocol.InUse) && began:
 			return refuse(driver.ErrUnclear, "%s of GPU %s is still in use after its compute instances were destroyed: %s; free it again", what, gpuID, err)
 		}
 		return explain(fmt.Sprintf("cannot destroy %s of GPU %s", what, gpuID), err)
 	}
 	for _, c := range g.CIs {
-		if err := step(fmt.Sprintf("compute instance %d of MIG instance %d", c.ID, g.ID), request{Op: opDestroyCI, GI: g.ID, CI: c.ID}); err != nil {
+		if err := step(fmt.Sprintf("compute instance %d of MIG instance %d", c.ID, g.ID), protocol.Request{Op: protocol.OpDestroyCI, GI: g.ID, CI: c.ID}); err != nil {
 			return err
 		}
 	}
-	return step(fmt.Sprintf("MIG instance %d", g.ID), request{Op: opDestroyGI, GI: g.ID})
+	return step(fmt.Sprintf("MIG instance %d", g.ID), protocol.Request{Op: protocol.OpDestroyGI, GI: g.ID})
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // health is what the driver reported of GPUs since the machine was started, in
@@ -60,7 +61,7 @@ func (h *health) load(file, boot string) error {
 }
 
 // hear takes in the XIDs that were reported since the last time.
-func (d *Driver) hear(events []event) error {
+func (d *Driver) hear(events []protocol.Event) error {
 	changed := false
 	for _, e := range events {
 		x, known := xids[e.XID]
@@ -96,7 +97,7 @@ func (d *Driver) saveHealth() error {
 }
 
 // note keeps a fault of a program. Two of one GPU never have the same time.
-func (h *health) note(e event, o work.Owner, x xid) {
+func (h *health) note(e protocol.Event, o work.Owner, x xid) {
 	fs, at := h.faults[e.GPU], e.At
 	if n := len(fs); n > 0 && !at.After(fs[n-1].At) {
 		at = fs[n-1].At.Add(time.Nanosecond)
@@ -106,13 +107,13 @@ func (h *health) note(e event, o work.Owner, x xid) {
 }
 
 // hit is whose slice an event hit; zero where nobody can say.
-func (d *Driver) hit(e event) work.Owner {
+func (d *Driver) hit(e protocol.Event) work.Owner {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var on []work.Owner
 	for o, r := range d.parts {
 		for _, p := range r.Slices {
-			if p.GPUID == e.GPU && (e.GI == everywhere || p.mig() && p.Made && p.GI == e.GI) {
+			if p.GPUID == e.GPU && (e.GI == protocol.WholeGPU || p.mig() && p.Made && p.GI == e.GI) {
 				on = append(on, o)
 				break
 			}

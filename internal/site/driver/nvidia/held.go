@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // Holders reports which processes hold GPU memory. It is for a program that runs on GPUs, and changes nothing.
@@ -13,7 +15,7 @@ type Holders struct {
 	lib library
 
 	mu   sync.Mutex
-	gpus []listed // read once
+	gpus []protocol.GPUInfo // read once
 }
 
 // DeviceMemory is the memory of a GPU or a MIG instance.
@@ -38,13 +40,13 @@ func (h *Holders) Memory(ctx context.Context, ids []string) (devices []DeviceMem
 	}
 	wanted := func(id string) bool { return len(ids) == 0 || slices.Contains(ids, id) }
 	wholeOnly := len(ids) > 0 && !slices.ContainsFunc(ids, func(id string) bool {
-		return !slices.ContainsFunc(gpus, func(g listed) bool { return g.UUID == id })
+		return !slices.ContainsFunc(gpus, func(g protocol.GPUInfo) bool { return g.UUID == id })
 	})
 	for _, g := range gpus {
 		if !wanted(g.UUID) && (wholeOnly || !g.HasMIG) {
 			continue
 		}
-		r, err := h.lib.call(ctx, request{Op: opLook, GPU: g.UUID, On: g.HasMIG})
+		r, err := h.lib.call(ctx, protocol.Request{Op: protocol.OpState, GPU: g.UUID, On: g.HasMIG})
 		if err != nil {
 			return nil, err
 		}
@@ -52,7 +54,7 @@ func (h *Holders) Memory(ctx context.Context, ids []string) (devices []DeviceMem
 			devices = append(devices, deviceMemory(g.UUID, g.MemoryMiB, r.Look.UsedMiB, r.Look.Procs))
 		}
 		for _, gi := range r.Look.GIs {
-			i := slices.IndexFunc(gi.CIs, func(ci compute) bool { return wanted(ci.UUID) })
+			i := slices.IndexFunc(gi.CIs, func(ci protocol.ComputeInstance) bool { return wanted(ci.UUID) })
 			if i < 0 {
 				continue
 			}
@@ -67,7 +69,7 @@ func (h *Holders) Memory(ctx context.Context, ids []string) (devices []DeviceMem
 }
 
 // deviceMemory adds up the processes where the driver does not report the memory in use.
-func deviceMemory(id string, totalMiB, usedMiB int64, procs []process) DeviceMemory {
+func deviceMemory(id string, totalMiB, usedMiB int64, procs []protocol.Process) DeviceMemory {
 	d := DeviceMemory{ID: id, TotalMiB: totalMiB, UsedMiB: max(usedMiB, 0), ByPID: map[int]int64{}}
 	for _, p := range procs {
 		d.ByPID[p.PID] += max(p.UsedMiB, 0)
@@ -78,11 +80,11 @@ func deviceMemory(id string, totalMiB, usedMiB int64, procs []process) DeviceMem
 	return d
 }
 
-func (h *Holders) instanceMiB(ctx context.Context, gpuID string, gi instance) (int64, error) {
-	if gi.Profile == unknownProfile {
+func (h *Holders) instanceMiB(ctx context.Context, gpuID string, gi protocol.GPUInstance) (int64, error) {
+	if gi.Profile == protocol.UnknownProfile {
 		return gi.MemoryMiB, nil
 	}
-	r, err := h.lib.call(ctx, request{Op: opProfiles, GPU: gpuID})
+	r, err := h.lib.call(ctx, protocol.Request{Op: protocol.OpProfiles, GPU: gpuID})
 	for _, p := range r.Profiles {
 		if p.ID == gi.Profile {
 			return p.MemoryMiB, nil
@@ -91,19 +93,19 @@ func (h *Holders) instanceMiB(ctx context.Context, gpuID string, gi instance) (i
 	return 0, err
 }
 
-func (h *Holders) list(ctx context.Context) ([]listed, error) {
+func (h *Holders) list(ctx context.Context) ([]protocol.GPUInfo, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.gpus != nil {
 		return h.gpus, nil
 	}
-	r, err := h.lib.call(ctx, request{Op: opCount})
+	r, err := h.lib.call(ctx, protocol.Request{Op: protocol.OpCount})
 	if err != nil {
 		return nil, err
 	}
-	var gpus []listed
+	var gpus []protocol.GPUInfo
 	for i := range r.Count {
-		d, err := h.lib.call(ctx, request{Op: opDescribe, Index: i})
+		d, err := h.lib.call(ctx, protocol.Request{Op: protocol.OpDescribe, Index: i})
 		if err != nil {
 			if ctx.Err() != nil {
 				return nil, err

@@ -11,14 +11,17 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // library is the hardware as the driver sees it. helper is the real one.
 type library interface {
 	// call carries out one operation. It fails with *fault where NVML refused, with
 	// *lostAnswer where nobody knows whether it happened.
-	call(ctx context.Context, r request) (response, error)
+	call(ctx context.Context, r protocol.Request) (protocol.Response, error)
 	restarts() int64
 	close()
 }
@@ -72,22 +75,22 @@ func (h *helper) restarts() int64 { return max(h.started.Load()-1, 0) }
 
 // call implements library. A look that failed because another call took the helper
 // down is asked once more.
-func (h *helper) call(ctx context.Context, r request) (response, error) {
+func (h *helper) call(ctx context.Context, r protocol.Request) (protocol.Response, error) {
 	for again := false; ; again = true {
 		s, err := h.session(ctx)
 		if err != nil {
-			return response{}, err
+			return protocol.Response{}, err
 		}
 		resp, err := s.call(ctx, r, h.patience(r.Op))
 		lost, is := errors.AsType[*lostAnswer](err)
 		switch {
 		case err == nil && resp.Fault != nil:
-			return response{}, resp.Fault
+			return protocol.Response{}, resp.Fault
 		case err == nil:
 			h.worked()
 			return resp, nil
-		case !is || lost.hung || mutates(r.Op) || again:
-			return response{}, err
+		case !is || lost.hung || protocol.Mutates(r.Op) || again:
+			return protocol.Response{}, err
 		}
 	}
 }
@@ -95,9 +98,9 @@ func (h *helper) call(ctx context.Context, r request) (response, error) {
 // patience is how long an operation may take: switching MIG mode may reset a GPU.
 func (h *helper) patience(op string) time.Duration {
 	switch op {
-	case opSetMIG:
+	case protocol.OpSetMIG:
 		return 6 * h.o.Timeout
-	case opCreateGI, opCreateCI, opDestroyCI, opDestroyGI:
+	case protocol.OpCreateGI, protocol.OpCreateCI, protocol.OpDestroyCI, protocol.OpDestroyGI:
 		return 3 * h.o.Timeout
 	}
 	return h.o.Timeout
@@ -199,7 +202,7 @@ type session struct {
 
 	mu      sync.Mutex
 	last    uint64
-	pending map[uint64]chan response // nil once it ended
+	pending map[uint64]chan protocol.Response // nil once it ended
 	end     string
 }
 
@@ -211,13 +214,15 @@ func startSession(o helperOptions) (*session, error) {
 		return nil, fmt.Errorf("cannot start the NVML helper: %w", err)
 	}
 	defer out.Close()
-	s := &session{done: make(chan struct{}), gone: make(chan struct{}), pending: map[uint64]chan response{}, said: &tail{}}
+	s := &session{done: make(chan struct{}), gone: make(chan struct{}), pending: map[uint64]chan protocol.Response{}, said: &tail{}}
 	s.cmd = exec.Command(o.Command[0], o.Command[1:]...) //nolint:noctx // it lives longer than the call that needs it first
 	s.cmd.Env = append(os.Environ(), o.Env...)
 	s.cmd.ExtraFiles = []*os.File{out}
 	s.cmd.Stdout, s.cmd.Stderr = s.said, s.said
 	s.cmd.WaitDelay = time.Second
-	apart(s.cmd)
+	// Its own process group keeps the terminal's signals from the helper, which ends with its input.
+	// Pdeathsig would follow the thread that started it, which may end long before the server does.
+	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if s.in, err = s.cmd.StdinPipe(); err == nil {
 		err = s.cmd.Start()
 	}
@@ -234,8 +239,8 @@ func (s *session) read(answers *os.File) {
 	defer answers.Close()
 	var err error
 	for {
-		var r response
-		if err = readFrame(answers, &r); err != nil {
+		var r protocol.Response
+		if err = protocol.ReadFrame(answers, &r); err != nil {
 			break
 		}
 		s.mu.Lock()
@@ -302,19 +307,19 @@ func (s *session) kill(why string) {
 }
 
 // call sends a request and waits for its answer.
-func (s *session) call(ctx context.Context, r request, patience time.Duration) (response, error) {
-	answer := make(chan response, 1)
+func (s *session) call(ctx context.Context, r protocol.Request, patience time.Duration) (protocol.Response, error) {
+	answer := make(chan protocol.Response, 1)
 	s.mu.Lock()
 	if s.pending == nil {
 		s.mu.Unlock()
-		return response{}, &lostAnswer{op: r.Op, gpu: r.GPU, why: s.why()}
+		return protocol.Response{}, &lostAnswer{op: r.Op, gpu: r.GPU, why: s.why()}
 	}
 	s.last++
 	r.ID = s.last
 	s.pending[r.ID] = answer
 	s.mu.Unlock()
 	s.writing.Lock()
-	err := writeFrame(s.in, r)
+	err := protocol.WriteFrame(s.in, r)
 	s.writing.Unlock()
 	if err != nil {
 		s.cmd.Process.Kill() //nolint:errcheck // it has ended, or will; read knows its last words
@@ -327,16 +332,16 @@ func (s *session) call(ctx context.Context, r request, patience time.Duration) (
 	case <-timer.C:
 		why := fmt.Sprintf("the call did not return within %s", patience)
 		s.kill(fmt.Sprintf("%s: %s of GPU %s", why, r.Op, r.GPU))
-		return response{}, &lostAnswer{op: r.Op, gpu: r.GPU, hung: true, why: why}
+		return protocol.Response{}, &lostAnswer{op: r.Op, gpu: r.GPU, hung: true, why: why}
 	case <-s.done:
 		select { // it may have answered just before
 		case resp := <-answer:
 			return resp, nil
 		default:
-			return response{}, &lostAnswer{op: r.Op, gpu: r.GPU, why: s.why()}
+			return protocol.Response{}, &lostAnswer{op: r.Op, gpu: r.GPU, why: s.why()}
 		}
 	case <-ctx.Done():
-		return response{}, ctx.Err()
+		return protocol.Response{}, ctx.Err()
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // A GPU in MIG mode has a static layout if an administrator created its instances before gpupool
@@ -22,16 +23,12 @@ func (d *Driver) usesLayout(c *card) bool {
 func (c *card) layout() gpu.Layout {
 	var placed []gpu.Placed
 	for _, g := range c.last.GIs {
-		if p, ok := profileByID(c.Model, g.Profile); ok && g.usable() {
+		if p, ok := profileByID(c.Model, g.Profile); ok && g.Usable() {
 			placed = append(placed, gpu.Placed{Profile: p.Name, Start: g.Start})
 		}
 	}
 	return gpu.LayoutOf(placed)
 }
-
-// usable reports whether a GPU instance is one CUDA device. Without a compute instance it is none, and
-// with several, each has only a part of the profile's compute.
-func (g *instance) usable() bool { return len(g.CIs) == 1 && g.CIs[0].UUID != "" }
 
 func profileByID(m gpu.Model, id int) (gpu.Profile, bool) {
 	i := slices.IndexFunc(m.Profiles, func(p gpu.Profile) bool { return p.ID == id })
@@ -44,11 +41,11 @@ func profileByID(m gpu.Model, id int) (gpu.Profile, bool) {
 // locateInstances fills in the profile and position of instances of which NVML gave only the size, as
 // it does without privileges. The positions are a legal layout, not necessarily the real one; they
 // only serve to tell the instances apart.
-func locateInstances(m gpu.Model, gis []instance) {
-	var located []*instance
+func locateInstances(m gpu.Model, gis []protocol.GPUInstance) {
+	var located []*protocol.GPUInstance
 	var profiles []gpu.Profile
 	for i := range gis {
-		if p, ok := profileOfSize(m, gis[i].Slices, gis[i].MemoryMiB); ok && gis[i].Profile == unknownProfile {
+		if p, ok := profileOfSize(m, gis[i].Slices, gis[i].MemoryMiB); ok && gis[i].Profile == protocol.UnknownProfile {
 			located, profiles = append(located, &gis[i]), append(profiles, p)
 		}
 	}
@@ -89,7 +86,7 @@ func (d *Driver) pieceFor(s driver.Slice, b *bay) piece {
 
 // borrow assigns an existing instance to a piece.
 func (b *bay) borrow(p *piece) error {
-	i := slices.IndexFunc(b.l.GIs, func(g instance) bool { return g.Profile == p.ProfileID && g.Start == p.Start && g.usable() })
+	i := slices.IndexFunc(b.l.GIs, func(g protocol.GPUInstance) bool { return g.Profile == p.ProfileID && g.Start == p.Start && g.Usable() })
 	if i < 0 {
 		return refuse(driver.ErrIllegal, "GPU %s has no instance %s at %d, and gpupool creates none on it: gpupool gpus -o wide says why", p.GPUID, p.Profile, p.Start)
 	}

@@ -6,11 +6,12 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // look reads the state of a GPU.
-func (d *Driver) look(ctx context.Context, c *card) (*look, error) {
-	got, err := d.lib.call(ctx, request{Op: opLook, GPU: c.UUID, On: c.at.HasMIG})
+func (d *Driver) look(ctx context.Context, c *card) (*protocol.GPUState, error) {
+	got, err := d.lib.call(ctx, protocol.Request{Op: protocol.OpState, GPU: c.UUID, On: c.at.HasMIG})
 	if err != nil {
 		return nil, err
 	}
@@ -30,13 +31,13 @@ func (d *Driver) look(ctx context.Context, c *card) (*look, error) {
 
 // find gives the instance that a slice became, or nil. Where its ids are not known, as
 // after a crash, it is the one at its place that was not there before.
-func (r *record) find(p *piece, l *look) *instance {
+func (r *record) find(p *piece, l *protocol.GPUState) *protocol.GPUInstance {
 	for i := range l.GIs {
 		g := &l.GIs[i]
 		if !p.Borrowed && g.Start != p.Start || g.Profile != p.ProfileID { // see locateInstances
 			continue
 		}
-		if p.Made && g.ID == p.GI && (p.UUID == "" || len(g.CIs) == 0 || slices.ContainsFunc(g.CIs, func(c compute) bool { return c.UUID == p.UUID })) {
+		if p.Made && g.ID == p.GI && (p.UUID == "" || len(g.CIs) == 0 || slices.ContainsFunc(g.CIs, func(c protocol.ComputeInstance) bool { return c.UUID == p.UUID })) {
 			return g
 		}
 		if !p.Made && r.State != standing && !slices.Contains(r.Before[p.GPUID], g.ID) {
@@ -47,7 +48,7 @@ func (r *record) find(p *piece, l *look) *instance {
 }
 
 // pieceOn returns the piece that an instance is, or nil.
-func (d *Driver) pieceOn(gpuID string, g *instance, l *look) *piece {
+func (d *Driver) pieceOn(gpuID string, g *protocol.GPUInstance, l *protocol.GPUState) *piece {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, r := range d.parts {
@@ -61,7 +62,7 @@ func (d *Driver) pieceOn(gpuID string, g *instance, l *look) *piece {
 }
 
 // foreign lists the instances on a GPU that gpupool did not create.
-func (d *Driver) foreign(c *card, l *look) (out []instance) {
+func (d *Driver) foreign(c *card, l *protocol.GPUState) (out []protocol.GPUInstance) {
 	for i := range l.GIs {
 		if p := d.pieceOn(c.UUID, &l.GIs[i], l); p == nil || p.Borrowed {
 			out = append(out, l.GIs[i])

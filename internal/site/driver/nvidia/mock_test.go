@@ -10,6 +10,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/driver/drivertest"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
@@ -79,9 +80,9 @@ func (m *mock) open(o Options) *Driver {
 }
 
 // raw looks at a GPU past the driver.
-func raw(t testing.TB, d *Driver, gpuID string) *look {
+func raw(t testing.TB, d *Driver, gpuID string) *protocol.GPUState {
 	t.Helper()
-	got, err := d.lib.call(t.Context(), request{Op: opLook, GPU: gpuID, On: true})
+	got, err := d.lib.call(t.Context(), protocol.Request{Op: protocol.OpState, GPU: gpuID, On: true})
 	if err != nil {
 		t.Fatal(err)
 	}

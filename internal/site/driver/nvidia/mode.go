@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // setMode brings a GPU into the MIG mode that a slice needs. If that fails, the mode is reported as
@@ -30,13 +31,13 @@ func (d *Driver) setMode(ctx context.Context, b *bay, mig bool) error {
 	}
 	why := err.Error()
 	switch {
-	case isFault(err, nvmlInUse):
+	case isFault(err, protocol.InUse):
 		why = "another program has the GPU open, such as DCGM or a desktop (gpupool doctor lists them)"
-	case isFault(err, nvmlResetRequired):
+	case isFault(err, protocol.ResetRequired):
 		why = "on this machine that needs a GPU reset, which gpupool never does"
 	}
 	d.noteMIGFailure(b.c, migFailure{why: "changing the MIG mode failed: " + why}, err)
-	if isFault(err, nvmlInUse, nvmlResetRequired) || errors.Is(err, errModeUnchanged) {
+	if isFault(err, protocol.InUse, protocol.ResetRequired) || errors.Is(err, errModeUnchanged) {
 		return refuse(driver.ErrMode, "cannot %s MIG on GPU %s: %s", verb, b.c.UUID, why)
 	}
 	return err
@@ -46,9 +47,9 @@ var errModeUnchanged = errors.New("the driver accepted the new mode but did not 
 
 func (d *Driver) switchMode(ctx context.Context, b *bay, mig bool) error {
 	id := b.c.UUID
-	_, err := d.lib.call(ctx, request{Op: opSetMIG, GPU: id, On: mig})
-	if isFault(err, nvmlInUse, nvmlResetRequired) { // the mode is now pending, and would change at the next reset
-		if _, undo := d.lib.call(ctx, request{Op: opSetMIG, GPU: id, On: b.l.MIG}); undo != nil {
+	_, err := d.lib.call(ctx, protocol.Request{Op: protocol.OpSetMIG, GPU: id, On: mig})
+	if isFault(err, protocol.InUse, protocol.ResetRequired) { // the mode is now pending, and would change at the next reset
+		if _, undo := d.lib.call(ctx, protocol.Request{Op: protocol.OpSetMIG, GPU: id, On: b.l.MIG}); undo != nil {
 			d.o.Log.Warn("cannot take back a pending MIG mode", "gpu", id, "err", undo)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // reported is how well a row is known that the driver itself gave.
@@ -17,7 +18,7 @@ var reported = gpu.Confidence{ID: "reported", Placement: "reported", Size: "repo
 // modelOf makes the model of a GPU from what NVML reports, and fails if that is inconsistent. NVML lists
 // no placements without privileges, and driver 535 lists no profiles at all while MIG is off. They are
 // then taken from the built-in table or derived, and settled is false.
-func modelOf(g listed, ps []profileInfo) (m gpu.Model, settled bool, err error) {
+func modelOf(g protocol.GPUInfo, ps []protocol.Profile) (m gpu.Model, settled bool, err error) {
 	known, isKnown := builtin(g)
 	m = gpu.Model{Key: keyOf(g), Arch: g.Arch, MemoryMiB: g.MemoryMiB, SMs: g.SMs}
 	if isKnown {
@@ -27,7 +28,7 @@ func modelOf(g listed, ps []profileInfo) (m gpu.Model, settled bool, err error) 
 	if !g.HasMIG {
 		return m, true, m.Validate()
 	}
-	settled = slices.ContainsFunc(ps, func(p profileInfo) bool { return len(p.Places) > 0 })
+	settled = slices.ContainsFunc(ps, func(p protocol.Profile) bool { return len(p.Places) > 0 })
 	if !settled && (known.HasMIG() || len(ps) == 0) {
 		m.Units, m.Slices, m.Profiles = known.Units, known.Slices, known.Profiles
 		return m, false, m.Validate()
@@ -55,20 +56,20 @@ func modelOf(g listed, ps []profileInfo) (m gpu.Model, settled bool, err error) 
 
 // withUsualPlaces gives profiles the placements that the boards in NVIDIA's MIG user guide have: memory
 // comes in a power of two of equal units, and an instance starts at a multiple of its size.
-func withUsualPlaces(ps []profileInfo) []profileInfo {
+func withUsualPlaces(ps []protocol.Profile) []protocol.Profile {
 	ps = slices.Clone(ps)
-	full := slices.MaxFunc(ps, func(a, b profileInfo) int { return cmp.Compare(a.MemoryMiB, b.MemoryMiB) })
+	full := slices.MaxFunc(ps, func(a, b protocol.Profile) int { return cmp.Compare(a.MemoryMiB, b.MemoryMiB) })
 	units := min(1<<bits.Len(uint(max(full.Compute, 1)-1)), maxUnits)
 	for i, p := range ps {
 		size := max(int(math.Round(float64(p.MemoryMiB)*float64(units)/float64(max(full.MemoryMiB, 1)))), 1)
 		for start := 0; start+size <= units && start+p.Compute <= full.Compute; start += size {
-			ps[i].Places = append(ps[i].Places, place{start, size})
+			ps[i].Places = append(ps[i].Places, protocol.Placement{Start: start, Size: size})
 		}
 	}
 	return ps
 }
 
-func profileOf(g listed, p profileInfo) (gpu.Profile, error) {
+func profileOf(g protocol.GPUInfo, p protocol.Profile) (gpu.Profile, error) {
 	q := gpu.Profile{Name: nameOf(g, p), ID: p.ID, Compute: p.Compute, Max: p.Max, SMs: p.SMs, MemoryMiB: p.MemoryMiB, Attr: p.Attr, Confidence: reported}
 	if len(p.Places) == 0 {
 		return q, fmt.Errorf("the driver lists no placement for profile %s, unlike for others", q.Name)
@@ -99,7 +100,7 @@ func profileOf(g listed, p profileInfo) (gpu.Profile, error) {
 const maxUnits = 16
 
 // nameOf is what the driver calls a profile, or what NVIDIA's tools would.
-func nameOf(g listed, p profileInfo) string {
+func nameOf(g protocol.GPUInfo, p protocol.Profile) string {
 	if name := strings.TrimPrefix(p.Name, "MIG "); name != "" {
 		return name
 	}
@@ -117,7 +118,7 @@ func nameOf(g listed, p profileInfo) string {
 
 // ModelNamed is the model of a GPU of which only a name and its memory are known, as a cluster's labels say them.
 func ModelNamed(name string, memMiB int64) gpu.Model {
-	g := listed{Name: strings.ReplaceAll(name, "-", " "), MemoryMiB: memMiB}
+	g := protocol.GPUInfo{Name: strings.ReplaceAll(name, "-", " "), MemoryMiB: memMiB}
 	if m, known := builtin(g); known {
 		return m
 	}
@@ -142,7 +143,7 @@ func ModelWith(name, profile string) (best gpu.Model, known bool) {
 func memoryByName(name string) (mib int64) {
 	words := strings.ReplaceAll(strings.ToUpper(name), " ", "-")
 	for _, m := range gpu.Builtin() {
-		if same, _ := builtin(listed{Name: name, MemoryMiB: m.MemoryMiB}); same.Key != m.Key {
+		if same, _ := builtin(protocol.GPUInfo{Name: name, MemoryMiB: m.MemoryMiB}); same.Key != m.Key {
 			continue
 		}
 		size := m.Key[strings.LastIndexByte(m.Key, '-')+1:]
@@ -155,7 +156,7 @@ func memoryByName(name string) (mib int64) {
 
 // builtin finds the row of the table that a GPU belongs to: one of its family with
 // about its memory.
-func builtin(g listed) (gpu.Model, bool) {
+func builtin(g protocol.GPUInfo) (gpu.Model, bool) {
 	name := strings.ReplaceAll(strings.ToUpper(g.Name), " ", "-")
 	var best gpu.Model
 	for _, m := range gpu.Builtin() {
@@ -177,7 +178,7 @@ func hasWord(name, w string) bool {
 }
 
 // keyOf names a model that no table knows.
-func keyOf(g listed) string {
+func keyOf(g protocol.GPUInfo) string {
 	key := strings.ReplaceAll(strings.TrimPrefix(strings.TrimPrefix(g.Name, "NVIDIA "), "Tesla "), " ", "-")
 	if key == "" {
 		key = "GPU"

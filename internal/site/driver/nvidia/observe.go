@@ -11,6 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // Observe implements driver.Driver.
@@ -18,7 +19,7 @@ func (d *Driver) Observe(ctx context.Context) (driver.Inventory, error) {
 	if err := d.enter(ctx, ""); err != nil {
 		return driver.Inventory{}, err
 	}
-	got, err := d.lib.call(ctx, request{Op: opEvents})
+	got, err := d.lib.call(ctx, protocol.Request{Op: protocol.OpEvents})
 	if err == nil {
 		err = d.hear(got.Events)
 	}
@@ -76,12 +77,12 @@ func (d *Driver) watch(ctx context.Context, c *card) {
 	now := time.Now()
 	switch {
 	case err != nil:
-		c.fault, c.lost = err.Error(), isFault(err, nvmlGPULost)
+		c.fault, c.lost = err.Error(), isFault(err, protocol.GPULost)
 		c.failed++
-		if isFault(err, nvmlGPULost) {
+		if isFault(err, protocol.GPULost) {
 			c.failed = max(c.failed, looksFailed)
 		}
-		if c.failed >= looksFailed && !isFault(err, nvmlGPULost) { // an answer costs nothing
+		if c.failed >= looksFailed && !isFault(err, protocol.GPULost) { // an answer costs nothing
 			c.retry = now.Add(retryAfter)
 		}
 	default:
@@ -97,7 +98,7 @@ func (d *Driver) watch(ctx context.Context, c *card) {
 
 // tend drops parts whose instances are gone, keeps the MPS daemon of shares alive, and
 // says what is odd about the GPU. Its lock is held.
-func (d *Driver) tend(ctx context.Context, c *card, l *look) (odd string) {
+func (d *Driver) tend(ctx context.Context, c *card, l *protocol.GPUState) (odd string) {
 	id := c.UUID
 	for _, r := range d.recordsOn(id) {
 		if r.Why != "" {
@@ -128,7 +129,7 @@ func (d *Driver) tend(ctx context.Context, c *card, l *look) (odd string) {
 
 // checkInstances returns the reason to cordon a GPU on which MIG instances have appeared while gpupool
 // manages it, or "".
-func (d *Driver) checkInstances(c *card, l *look) string {
+func (d *Driver) checkInstances(c *card, l *protocol.GPUState) string {
 	foreign := len(d.foreign(c, l))
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -13,6 +13,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // A GPU is cordoned while a process that gpupool did not start runs on it, with that process as the reason.
@@ -22,10 +23,10 @@ import (
 const lingers = time.Minute
 
 // outsiders returns the reason to cordon a GPU for processes that do not belong there, or "".
-func (d *Driver) outsiders(c *card, l *look, now time.Time) string {
+func (d *Driver) outsiders(c *card, l *protocol.GPUState, now time.Time) string {
 	procs, alone := allProcs(l), d.users(c.UUID) == 0
 	strays := d.strays(c.UUID, procs)
-	procs = slices.DeleteFunc(procs, func(p process) bool {
+	procs = slices.DeleteFunc(procs, func(p protocol.Process) bool {
 		return isStray(strays, p) || exiting(p.PID) || !alone && (started(p.PID) == 0 || startedByUs(p.PID))
 	})
 	switch {
@@ -53,7 +54,7 @@ func exiting(pid int) bool {
 }
 
 // allProcs lists the processes on a GPU and on its MIG instances.
-func allProcs(l *look) []process {
+func allProcs(l *protocol.GPUState) []protocol.Process {
 	procs := slices.Clone(l.Procs)
 	for _, g := range l.GIs {
 		procs = append(procs, g.Procs...)
@@ -63,7 +64,7 @@ func allProcs(l *look) []process {
 
 // strays picks the processes of tasks that hold nothing of a GPU. Only a task that is not fenced can have
 // such processes.
-func (d *Driver) strays(gpuID string, procs []process) (strays []driver.Stray) {
+func (d *Driver) strays(gpuID string, procs []protocol.Process) (strays []driver.Stray) {
 	holders := d.recordsOn(gpuID)
 	for _, p := range procs {
 		o, ours := ownerOfProcess(p.PID)
@@ -74,13 +75,13 @@ func (d *Driver) strays(gpuID string, procs []process) (strays []driver.Stray) {
 	return strays
 }
 
-func isStray(strays []driver.Stray, p process) bool {
+func isStray(strays []driver.Stray, p protocol.Process) bool {
 	return slices.ContainsFunc(strays, func(s driver.Stray) bool { return s.PID == p.PID })
 }
 
 // withoutStrays drops the processes of tasks other than o's: they must not keep o from releasing its slice.
-func withoutStrays(o work.Owner, procs []process) []process {
-	return slices.DeleteFunc(slices.Clone(procs), func(p process) bool {
+func withoutStrays(o work.Owner, procs []protocol.Process) []protocol.Process {
+	return slices.DeleteFunc(slices.Clone(procs), func(p protocol.Process) bool {
 		owner, ours := ownerOfProcess(p.PID)
 		return ours && owner.Task != o.Task
 	})
@@ -126,7 +127,7 @@ func parent(pid int) int {
 }
 
 // whose names the users of some processes and what they run.
-func whose(procs []process) string {
+func whose(procs []protocol.Process) string {
 	const most = 3
 	var out []string
 	for i, p := range procs {

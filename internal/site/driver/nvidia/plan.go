@@ -9,20 +9,21 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // bay is a GPU while a part is planned on it: what NVML shows, and what the records of
 // others hold.
 type bay struct {
 	c      *card
-	l      *look
+	l      *protocol.GPUState
 	others int // parts
 	whole  bool
 	milli  int   // of shares
 	mem    int64 // MiB, of shares
 	shares int
-	placed []gpu.Placed // of this part
-	taken  []instance   // by all others, whoever made them
+	placed []gpu.Placed           // of this part
+	taken  []protocol.GPUInstance // by all others, whoever made them
 
 	borrowed []int // ids of the instances of a static layout that parts have
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 func simPart(d *Driver, n int, slices ...driver.Slice) driver.Part {
@@ -43,8 +44,8 @@ func TestStepsFail(t *testing.T) {
 				s := newSim("H100-80GB", 1)
 				d := openSim(t, s, options(t, "one"))
 				n := 0
-				s.breaks = func(r request) (bool, error) {
-					if !mutates(r.Op) {
+				s.breaks = func(r protocol.Request) (bool, error) {
+					if !protocol.Mutates(r.Op) {
 						return false, nil
 					}
 					if n++; n != at {
@@ -53,7 +54,7 @@ func TestStepsFail(t *testing.T) {
 					if lost {
 						return before, &lostAnswer{op: r.Op, why: "told to"}
 					}
-					return before, no(r.Op, nvmlNoResources)
+					return before, no(r.Op, protocol.InsufficientResources)
 				}
 				name := fmt.Sprintf("step %d, lost %t, before %t", at, lost, before)
 				p := simPart(d, 1, simMIG(d, 0, "1g.10gb", 0), simMIG(d, 0, "2g.20gb", 2))
@@ -76,9 +77,9 @@ func TestUndoFails(t *testing.T) {
 	s := newSim("H100-80GB", 1)
 	d := openSim(t, s, options(t, "one"))
 	broken := true
-	s.breaks = func(r request) (bool, error) {
-		if broken && (r.Op == opCreateCI || r.Op == opDestroyGI) {
-			return true, no(r.Op, nvmlInUse)
+	s.breaks = func(r protocol.Request) (bool, error) {
+		if broken && (r.Op == protocol.OpCreateCI || r.Op == protocol.OpDestroyGI) {
+			return true, no(r.Op, protocol.InUse)
 		}
 		return false, nil
 	}
@@ -105,8 +106,8 @@ func TestUndoFails(t *testing.T) {
 func crash(t *testing.T, s *sim, o Options, at int, do func(d *Driver)) (after *Driver, crashed bool) {
 	d := openSim(t, s, o)
 	n := 0
-	s.breaks = func(r request) (bool, error) {
-		if mutates(r.Op) {
+	s.breaks = func(r protocol.Request) (bool, error) {
+		if protocol.Mutates(r.Op) {
 			n++
 		}
 		if n > at {
@@ -179,7 +180,7 @@ func TestOthersTakeThePlace(t *testing.T) {
 		d.Carve(t.Context(), p) //nolint:errcheck // it crashes
 	})
 	g := s.gpus[0]
-	g.GIs = []instance{{ID: 9, Profile: 19, Start: 0, Size: 1, CIs: []compute{{0, "MIG-other"}}, Procs: []process{{PID: 77}}}}
+	g.GIs = []protocol.GPUInstance{{ID: 9, Profile: 19, Start: 0, Size: 1, CIs: []protocol.ComputeInstance{{ID: 0, UUID: "MIG-other"}}, Procs: []protocol.Process{{PID: 77}}}}
 	_, err := d.Carve(t.Context(), p)
 	simCode(t, err, driver.ErrUnclear)
 	simCode(t, d.Free(t.Context(), "one", p.Owner), driver.ErrInUse)
@@ -190,10 +191,10 @@ func TestOthersTakeThePlace(t *testing.T) {
 	s = newSim("H100-80GB", 1)
 	s.gpus[0].MIG = true
 	d = openSim(t, s, options(t, "one"))
-	s.breaks = func(r request) (bool, error) {
-		if r.Op == opCreateGI { // someone was quicker
-			s.gpus[0].GIs = []instance{{ID: 9, Profile: 19, Start: 0, Size: 1, CIs: []compute{{0, "MIG-other"}}}}
-			return true, no(r.Op, nvmlNoResources)
+	s.breaks = func(r protocol.Request) (bool, error) {
+		if r.Op == protocol.OpCreateGI { // someone was quicker
+			s.gpus[0].GIs = []protocol.GPUInstance{{ID: 9, Profile: 19, Start: 0, Size: 1, CIs: []protocol.ComputeInstance{{ID: 0, UUID: "MIG-other"}}}}
+			return true, no(r.Op, protocol.InsufficientResources)
 		}
 		return false, nil
 	}
@@ -206,7 +207,7 @@ func TestOthersTakeThePlace(t *testing.T) {
 
 // TestModeNotInForce: the second answer of a mode change, and what the GPU shows then.
 func TestModeNotInForce(t *testing.T) {
-	for _, code := range []int{nvmlInUse, nvmlResetRequired, 0} {
+	for _, code := range []int{protocol.InUse, protocol.ResetRequired, 0} {
 		s := newSim("H100-80GB", 1)
 		s.gpus[0].refuse, s.gpus[0].modeOdd = code, code == 0
 		d := openSim(t, s, options(t, "one"))
@@ -265,29 +266,29 @@ func TestModels(t *testing.T) {
 		name, mem, _ := strings.Cut(what, "|")
 		var mib int64
 		fmt.Sscan(mem, &mib) //nolint:errcheck // a constant of this test
-		m, _, err := modelOf(listed{Name: name, MemoryMiB: mib}, nil)
+		m, _, err := modelOf(protocol.GPUInfo{Name: name, MemoryMiB: mib}, nil)
 		if err != nil || m.Key != want {
 			t.Errorf("%s with %d MiB is %s, want %s, %v", name, mib, m.Key, want, err)
 		}
 	}
-	h100 := listed{Name: "NVIDIA H100 80GB HBM3", MemoryMiB: 81559, HasMIG: true}
-	good := profileInfo{ID: 19, Compute: 1, Max: 7, MemoryMiB: 9984, Places: []place{{0, 1}, {1, 1}}}
-	m, _, err := modelOf(h100, []profileInfo{good})
+	h100 := protocol.GPUInfo{Name: "NVIDIA H100 80GB HBM3", MemoryMiB: 81559, HasMIG: true}
+	good := protocol.Profile{ID: 19, Compute: 1, Max: 7, MemoryMiB: 9984, Places: []protocol.Placement{{Start: 0, Size: 1}, {Start: 1, Size: 1}}}
+	m, _, err := modelOf(h100, []protocol.Profile{good})
 	if err != nil || m.Profiles[0].Name != "1g.10gb" {
 		t.Errorf("an older driver's profile is %+v, %v", m, err)
 	}
-	for what, spoil := range map[string]func(p *profileInfo){
-		"no place":       func(p *profileInfo) { p.Places = nil },
-		"two sizes":      func(p *profileInfo) { p.Places = []place{{0, 1}, {2, 2}} },
-		"off the board":  func(p *profileInfo) { p.Places = []place{{99, 42}} },
-		"too much":       func(p *profileInfo) { p.MemoryMiB = 90000 },
-		"no slices":      func(p *profileInfo) { p.Compute = 0 },
-		"the same twice": func(p *profileInfo) { p.ID = 19 },
+	for what, spoil := range map[string]func(p *protocol.Profile){
+		"no place":       func(p *protocol.Profile) { p.Places = nil },
+		"two sizes":      func(p *protocol.Profile) { p.Places = []protocol.Placement{{Start: 0, Size: 1}, {Start: 2, Size: 2}} },
+		"off the board":  func(p *protocol.Profile) { p.Places = []protocol.Placement{{Start: 99, Size: 42}} },
+		"too much":       func(p *protocol.Profile) { p.MemoryMiB = 90000 },
+		"no slices":      func(p *protocol.Profile) { p.Compute = 0 },
+		"the same twice": func(p *protocol.Profile) { p.ID = 19 },
 	} {
 		bad := good
 		bad.ID, bad.MemoryMiB = 14, 20000
 		spoil(&bad)
-		if _, _, err := modelOf(h100, []profileInfo{good, bad}); err == nil {
+		if _, _, err := modelOf(h100, []protocol.Profile{good, bad}); err == nil {
 			t.Errorf("%s: no error", what)
 		}
 	}
@@ -327,7 +328,7 @@ func TestHeatMustLast(t *testing.T) {
 func TestXIDEnds(t *testing.T) {
 	s := newSim("H100-80GB", 2)
 	d := openSim(t, s, options(t, "one"))
-	s.events = []event{{GPU: s.gpus[0].UUID, XID: 48, GI: everywhere, At: time.Now()}, {GPU: s.gpus[0].UUID, XID: 13, GI: everywhere, At: time.Now()}}
+	s.events = []protocol.Event{{GPU: s.gpus[0].UUID, XID: 48, GI: protocol.WholeGPU, At: time.Now()}, {GPU: s.gpus[0].UUID, XID: 13, GI: protocol.WholeGPU, At: time.Now()}}
 	inv, err := d.Observe(t.Context())
 	if err != nil || len(inv.Verdicts) != 1 || inv.Verdicts[0].Do != gpu.VerdictDrain || inv.Verdicts[0].Mend == "" || len(inv.Faults) != 1 {
 		t.Fatalf("XID 48: %+v, %v", inv, err)
@@ -335,11 +336,11 @@ func TestXIDEnds(t *testing.T) {
 	if inv, err = d.inventory(time.Now().Add(2 * time.Minute)); err != nil || len(inv.Verdicts) != 0 {
 		t.Errorf("after the reset: %+v, %v", inv.Verdicts, err)
 	}
-	s.events = []event{{GPU: s.gpus[0].UUID, XID: 48, GI: everywhere, At: time.Now().Add(-24 * time.Hour)}}
+	s.events = []protocol.Event{{GPU: s.gpus[0].UUID, XID: 48, GI: protocol.WholeGPU, At: time.Now().Add(-24 * time.Hour)}}
 	if inv, err = d.Observe(t.Context()); err != nil || len(inv.Verdicts) != 0 {
 		t.Errorf("heard a day late, as by a server that leads from now on: %+v, %v", inv.Verdicts, err)
 	}
-	s.events = []event{{GPU: s.gpus[1].UUID, XID: 79, GI: everywhere, At: time.Now()}}
+	s.events = []protocol.Event{{GPU: s.gpus[1].UUID, XID: 79, GI: protocol.WholeGPU, At: time.Now()}}
 	if inv, err = d.Observe(t.Context()); err != nil || len(inv.Verdicts) != 2 || inv.Verdicts[0].Do != gpu.VerdictCordon || inv.Verdicts[1].Do != gpu.VerdictBroken {
 		t.Errorf("XID 79 is the whole machine's: %+v, %v", inv.Verdicts, err)
 	}

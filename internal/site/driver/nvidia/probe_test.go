@@ -6,12 +6,13 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // TestProbe looks at simulated boards: one healthy, one in MIG mode that wants a reset.
 func TestProbe(t *testing.T) {
 	s := newSim("H100-80GB", 2)
-	s.gpus[1].MIG, s.gpus[1].MIGPending, s.gpus[1].look.GIs, s.gpus[1].Recovery = true, true, []instance{{ID: 1}, {ID: 2}}, 4
+	s.gpus[1].MIG, s.gpus[1].MIGPending, s.gpus[1].GPUState.GIs, s.gpus[1].Recovery = true, true, []protocol.GPUInstance{{ID: 1}, {ID: 2}}, 4
 	p, err := probe(t.Context(), options(t, "one"), s)
 	if err != nil {
 		t.Fatal(err)
@@ -27,8 +28,8 @@ func TestProbe(t *testing.T) {
 	if len(s.calls) > 0 {
 		t.Errorf("the probe changed something: %v", s.calls)
 	}
-	s.breaks = func(r request) (bool, error) {
-		if r.Op == opLook && r.GPU == g[1].UUID {
+	s.breaks = func(r protocol.Request) (bool, error) {
+		if r.Op == protocol.OpState && r.GPU == g[1].UUID {
 			return true, errors.New("no answer")
 		}
 		return false, nil

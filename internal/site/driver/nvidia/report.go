@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // report describes the machine as a configuration of the NVML mock (testdata/nvml/README.md), with the
@@ -40,7 +41,7 @@ func (d *Driver) report(ctx context.Context, gpus []ProbedGPU) string {
 		}
 		fmt.Fprintf(&b, "gpu 1 %s\n", key)
 		writeState(&b, g, c)
-		got, err := d.lib.call(ctx, request{Op: opAnswers, GPU: c.UUID})
+		got, err := d.lib.call(ctx, protocol.Request{Op: protocol.OpRawQueries, GPU: c.UUID})
 		if err != nil {
 			b.WriteString("# NVML crashed or hung while its raw answers were read.\n")
 		}
@@ -96,7 +97,7 @@ func writeState(b *strings.Builder, g ProbedGPU, c *card) {
 		fmt.Fprintf(b, "mig-pending %d\n", g.Index)
 	}
 	for _, gi := range l.GIs {
-		if gi.Profile != unknownProfile {
+		if gi.Profile != protocol.UnknownProfile {
 			fmt.Fprintf(b, "instance %d %d %d\n", g.Index, gi.Profile, gi.Start)
 		}
 	}
@@ -114,7 +115,7 @@ func writeState(b *strings.Builder, g ProbedGPU, c *card) {
 
 // writeAnswers writes each raw answer as a comment, and a fail line for each query that failed and that
 // the mock would otherwise answer.
-func writeAnswers(b *strings.Builder, c *card, answers []answer) {
+func writeAnswers(b *strings.Builder, c *card, answers []protocol.RawQuery) {
 	succeeded := map[string]bool{}
 	for _, a := range answers {
 		succeeded[strings.TrimSuffix(a.Call, "_v2")] = succeeded[strings.TrimSuffix(a.Call, "_v2")] || a.Code == 0
@@ -131,16 +132,16 @@ func writeAnswers(b *strings.Builder, c *card, answers []answer) {
 
 // followsFromMode reports whether a failure is due to the MIG mode. The mock derives those itself, and
 // a fail line would outlast a change of the mode.
-func followsFromMode(a answer, mig bool) bool {
+func followsFromMode(a protocol.RawQuery, mig bool) bool {
 	if mig {
 		return slices.Contains([]string{"nvmlDeviceGetUtilizationRates", "nvmlDeviceGetRemappedRows", "nvmlDeviceGetP2PStatus"}, a.Call) ||
-			a.Code == nvmlNoPermission && (strings.HasPrefix(a.Call, "nvmlDeviceGetMemoryInfo") || a.Call == "nvmlDeviceGetComputeRunningProcesses")
+			a.Code == protocol.NoPermission && (strings.HasPrefix(a.Call, "nvmlDeviceGetMemoryInfo") || a.Call == "nvmlDeviceGetComputeRunningProcesses")
 	}
-	return strings.HasPrefix(a.Call, "nvmlDeviceGetGpuInstance") && a.Code != nvmlNoPermission
+	return strings.HasPrefix(a.Call, "nvmlDeviceGetGpuInstance") && a.Code != protocol.NoPermission
 }
 
 func returnName(code int) string {
-	names := map[int]string{0: "SUCCESS", nvmlInvalidArgument: "INVALID_ARGUMENT", nvmlNotSupported: "NOT_SUPPORTED", nvmlNoPermission: "NO_PERMISSION",
-		nvmlNotFound: "NOT_FOUND", nvmlFunctionNotFound: "FUNCTION_NOT_FOUND", nvmlGPULost: "GPU_IS_LOST", nvmlResetRequired: "RESET_REQUIRED"}
+	names := map[int]string{0: "SUCCESS", protocol.InvalidArgument: "INVALID_ARGUMENT", protocol.NotSupported: "NOT_SUPPORTED", protocol.NoPermission: "NO_PERMISSION",
+		protocol.NotFound: "NOT_FOUND", protocol.FunctionNotFound: "FUNCTION_NOT_FOUND", protocol.GPULost: "GPU_IS_LOST", protocol.ResetRequired: "RESET_REQUIRED"}
 	return cmp.Or(names[code], fmt.Sprint(code))
 }

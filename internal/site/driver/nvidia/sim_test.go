@@ -10,6 +10,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // sim is a library without a helper and without C: GPUs in memory that refuse what
@@ -17,22 +18,22 @@ import (
 type sim struct {
 	mu     sync.Mutex
 	gpus   []*simGPU
-	events []event
-	calls  []string                                 // what changed something
-	breaks func(r request) (before bool, err error) // an error for a call; before = it is not carried out
-	hi     *fault
+	events []protocol.Event
+	calls  []string                                          // what changed something
+	breaks func(r protocol.Request) (before bool, err error) // an error for a call; before = it is not carried out
+	hi     *protocol.Error
 	starts int64
 }
 
 type simGPU struct {
-	listed
-	model   gpu.Model
-	places  bool       // named although MIG mode is off
-	look    `json:"-"` // It shares a JSON name with listed.
-	nextGI  int
-	lost    bool
-	refuse  int // SetMIG answers this
-	modeOdd bool
+	protocol.GPUInfo
+	model             gpu.Model
+	places            bool       // named although MIG mode is off
+	protocol.GPUState `json:"-"` // It shares a JSON name with listed.
+	nextGI            int
+	lost              bool
+	refuse            int // SetMIG answers this
+	modeOdd           bool
 }
 
 func newSim(model string, n int) *sim {
@@ -43,8 +44,8 @@ func newSim(model string, n int) *sim {
 		}
 		for i := range n {
 			id := fmt.Sprintf("GPU-%08d-0000-4000-8000-%012d", i, i)
-			s.gpus = append(s.gpus, &simGPU{listed: listed{Index: i, UUID: id, Minor: i, Name: "NVIDIA " + strings.ReplaceAll(m.Key, "-", " "), Arch: m.Arch, MemoryMiB: m.MemoryMiB, HasMIG: m.HasMIG()},
-				model: m, places: true, look: look{Minor: i, ECC: 0, Recovery: 0}})
+			s.gpus = append(s.gpus, &simGPU{GPUInfo: protocol.GPUInfo{Index: i, UUID: id, Minor: i, Name: "NVIDIA " + strings.ReplaceAll(m.Key, "-", " "), Arch: m.Arch, MemoryMiB: m.MemoryMiB, HasMIG: m.HasMIG()},
+				model: m, places: true, GPUState: protocol.GPUState{Minor: i, ECC: 0, Recovery: 0}})
 		}
 	}
 	return s
@@ -62,14 +63,14 @@ func (s *sim) find(id string) *simGPU {
 	return nil
 }
 
-func no(call string, code int) *fault {
-	return &fault{Call: call, Code: code, Text: "simulated"}
+func no(call string, code int) *protocol.Error {
+	return &protocol.Error{Call: call, Code: code, Text: "simulated"}
 }
 
 // call implements library.
-func (s *sim) call(ctx context.Context, r request) (response, error) {
+func (s *sim) call(ctx context.Context, r protocol.Request) (protocol.Response, error) {
 	if err := ctx.Err(); err != nil {
-		return response{}, err
+		return protocol.Response{}, err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -77,48 +78,48 @@ func (s *sim) call(ctx context.Context, r request) (response, error) {
 	if s.breaks != nil {
 		before, err := s.breaks(r)
 		if before {
-			return response{}, err
+			return protocol.Response{}, err
 		}
 		after = err
 	}
 	resp, err := s.do(r)
-	if mutates(r.Op) && err == nil {
+	if protocol.Mutates(r.Op) && err == nil {
 		s.calls = append(s.calls, r.Op)
 	}
 	if after != nil {
-		return response{}, after
+		return protocol.Response{}, after
 	}
 	return resp, err
 }
 
-func (s *sim) do(r request) (out response, err error) {
+func (s *sim) do(r protocol.Request) (out protocol.Response, err error) {
 	switch r.Op {
-	case opHello:
+	case protocol.OpHello:
 		if s.hi != nil {
 			return out, s.hi
 		}
-		return response{Hello: &hello{Driver: "580.1"}}, nil
-	case opCount:
-		return response{Count: len(s.gpus)}, nil
-	case opDescribe:
+		return protocol.Response{Hello: &protocol.Versions{Driver: "580.1"}}, nil
+	case protocol.OpCount:
+		return protocol.Response{Count: len(s.gpus)}, nil
+	case protocol.OpDescribe:
 		if g := s.gpus[r.Index]; !g.lost {
-			return response{GPU: &g.listed}, nil
+			return protocol.Response{GPU: &g.GPUInfo}, nil
 		}
-		return out, no(r.Op, nvmlGPULost)
-	case opEvents:
+		return out, no(r.Op, protocol.GPULost)
+	case protocol.OpEvents:
 		out.Events, s.events = s.events, nil
 		return out, nil
 	}
 	g := s.find(r.GPU)
 	switch {
 	case g == nil:
-		return out, no(r.Op, nvmlNotFound)
+		return out, no(r.Op, protocol.NotFound)
 	case g.lost:
-		return out, no(r.Op, nvmlGPULost)
+		return out, no(r.Op, protocol.GPULost)
 	}
 	switch r.Op {
-	case opLook:
-		l := g.look
+	case protocol.OpState:
+		l := g.GPUState
 		l.GIs = slices.Clone(l.GIs)
 		for i := range l.GIs {
 			l.GIs[i].CIs = slices.Clone(l.GIs[i].CIs)
@@ -126,31 +127,31 @@ func (s *sim) do(r request) (out response, err error) {
 		l.Procs = slices.Clone(l.Procs)
 		out.Look = &l
 		return out, nil
-	case opProfiles:
+	case protocol.OpProfiles:
 		for _, p := range g.model.Profiles {
-			x := profileInfo{Name: "MIG " + p.Name, ID: p.ID, Compute: p.Compute, Max: p.Max, SMs: p.SMs, MemoryMiB: p.MemoryMiB, Attr: p.Attr}
+			x := protocol.Profile{Name: "MIG " + p.Name, ID: p.ID, Compute: p.Compute, Max: p.Max, SMs: p.SMs, MemoryMiB: p.MemoryMiB, Attr: p.Attr}
 			for _, st := range p.Starts {
 				if g.places || g.MIG {
-					x.Places = append(x.Places, place{st, p.Units})
+					x.Places = append(x.Places, protocol.Placement{Start: st, Size: p.Units})
 				}
 			}
 			out.Profiles = append(out.Profiles, x)
 		}
 		return out, nil
-	case opUse:
+	case protocol.OpUtilization:
 		for _, gi := range r.GIs {
-			out.Use = append(out.Use, use{gi, 0.5})
+			out.Use = append(out.Use, protocol.Utilization{GI: gi, Compute: 0.5})
 		}
 		if len(r.GIs) == 0 {
-			out.Use = []use{{everywhere, 0.25}}
+			out.Use = []protocol.Utilization{{GI: protocol.WholeGPU, Compute: 0.25}}
 		}
 		return out, nil
 	}
 	return g.change(r)
 }
 
-func (g *simGPU) change(r request) (out response, err error) {
-	at := func() *instance {
+func (g *simGPU) change(r protocol.Request) (out protocol.Response, err error) {
+	at := func() *protocol.GPUInstance {
 		for i := range g.GIs {
 			if g.GIs[i].ID == r.GI {
 				return &g.GIs[i]
@@ -159,63 +160,63 @@ func (g *simGPU) change(r request) (out response, err error) {
 		return nil
 	}
 	switch r.Op {
-	case opSetMIG:
+	case protocol.OpSetMIG:
 		if g.refuse != 0 {
 			return out, no(r.Op, g.refuse)
 		}
 		if len(g.GIs) > 0 || len(g.Procs) > 0 {
-			return out, no(r.Op, nvmlInUse)
+			return out, no(r.Op, protocol.InUse)
 		}
 		g.MIG, g.MIGPending = r.On != g.modeOdd, r.On
-	case opCreateGI:
+	case protocol.OpCreateGI:
 		i := slices.IndexFunc(g.model.Profiles, func(p gpu.Profile) bool { return p.ID == r.Profile })
 		switch {
 		case !g.MIG:
-			return out, no(r.Op, nvmlNotSupported)
+			return out, no(r.Op, protocol.NotSupported)
 		case i < 0 || g.model.Profiles[i].Units != r.Size || !slices.Contains(g.model.Profiles[i].Starts, r.Start):
-			return out, no(r.Op, nvmlInvalidArgument)
+			return out, no(r.Op, protocol.InvalidArgument)
 		}
 		var placed []gpu.Placed
-		for _, x := range append(slices.Clone(g.GIs), instance{Profile: r.Profile, Start: r.Start}) {
+		for _, x := range append(slices.Clone(g.GIs), protocol.GPUInstance{Profile: r.Profile, Start: r.Start}) {
 			j := slices.IndexFunc(g.model.Profiles, func(p gpu.Profile) bool { return p.ID == x.Profile })
 			placed = append(placed, gpu.Placed{Profile: g.model.Profiles[j].Name, Start: x.Start})
 		}
 		if gpu.NewGeometry(g.model).Legal(placed) != "" {
-			return out, no(r.Op, nvmlNoResources)
+			return out, no(r.Op, protocol.InsufficientResources)
 		}
 		g.nextGI++
-		g.GIs = append(g.GIs, instance{ID: g.nextGI, Profile: r.Profile, Start: r.Start, Size: r.Size})
+		g.GIs = append(g.GIs, protocol.GPUInstance{ID: g.nextGI, Profile: r.Profile, Start: r.Start, Size: r.Size})
 		out.GI = g.nextGI
-	case opCreateCI:
+	case protocol.OpCreateCI:
 		x := at()
 		if x == nil {
-			return out, no(r.Op, nvmlNotFound)
+			return out, no(r.Op, protocol.NotFound)
 		}
 		if len(x.CIs) > 0 {
-			return out, no(r.Op, nvmlNoResources)
+			return out, no(r.Op, protocol.InsufficientResources)
 		}
 		out.UUID = fmt.Sprintf("MIG-%s-%d", g.UUID, r.GI)
-		x.CIs = []compute{{0, out.UUID}}
-	case opDestroyCI:
+		x.CIs = []protocol.ComputeInstance{{ID: 0, UUID: out.UUID}}
+	case protocol.OpDestroyCI:
 		x := at()
 		switch {
 		case x == nil || len(x.CIs) == 0:
-			return out, no(r.Op, nvmlNotFound)
+			return out, no(r.Op, protocol.NotFound)
 		case len(x.Procs) > 0:
-			return out, no(r.Op, nvmlInUse)
+			return out, no(r.Op, protocol.InUse)
 		}
 		x.CIs = nil
-	case opDestroyGI:
+	case protocol.OpDestroyGI:
 		x := at()
 		switch {
 		case x == nil:
-			return out, no(r.Op, nvmlNotFound)
+			return out, no(r.Op, protocol.NotFound)
 		case len(x.CIs) > 0 || len(x.Procs) > 0:
-			return out, no(r.Op, nvmlInUse)
+			return out, no(r.Op, protocol.InUse)
 		}
-		g.GIs = slices.DeleteFunc(g.GIs, func(y instance) bool { return y.ID == r.GI })
+		g.GIs = slices.DeleteFunc(g.GIs, func(y protocol.GPUInstance) bool { return y.ID == r.GI })
 	default:
-		return out, no(r.Op, nvmlFunctionNotFound)
+		return out, no(r.Op, protocol.FunctionNotFound)
 	}
 	return out, nil
 }

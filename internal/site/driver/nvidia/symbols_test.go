@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/site/driver/drivertest"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
@@ -21,8 +22,8 @@ import (
 // drivers 535 and 550. Only the checkpoint calls may be missing: they came with 570.
 func TestSymbolsOfRealLibraries(t *testing.T) {
 	hosttest.Long(t)
-	nvmlNames := quotedNames(t, "serve_*.go", `"(nvml[A-Z]\w+)"`)
-	cudaNames := quotedNames(t, "../../checkpoint/*.go", `"(cu[A-Z]\w+)"`)
+	nvmlNames := quotedNames(t, "nvmlhelper/*.go", `"(nvml[A-Z]\w+)"`)
+	cudaNames := quotedNames(t, "../../checkpoint/cudahelper/*.go", `"(cu[A-Z]\w+)"`)
 	if len(nvmlNames) < 50 || !slices.Contains(cudaNames, "cuInit") || !slices.Contains(cudaNames, "cuCheckpointProcessLock") {
 		t.Fatalf("the sources name only %v and %v", nvmlNames, cudaNames)
 	}
@@ -52,7 +53,7 @@ func TestRealLibraryWithoutGPU(t *testing.T) {
 	for _, branch := range []string{"535", "550"} {
 		o := options(t, "one")
 		o.Helper = []string{os.Args[0], "__nvml", filepath.Join(drivertest.RealNVIDIA(t, branch), "lib", "libnvidia-ml.so.1")}
-		if _, err := New(t.Context(), o); !errors.Is(err, ErrNone) || !isFault(err, nvmlDriverNotLoaded) {
+		if _, err := New(t.Context(), o); !errors.Is(err, ErrNone) || !isFault(err, protocol.DriverNotLoaded) {
 			t.Errorf("NVML %s: got %v, want ErrNone because the driver is not loaded", branch, err)
 		}
 	}

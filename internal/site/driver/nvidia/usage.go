@@ -9,6 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // Usage implements driver.Driver. What no source tells is -1, which is not idleness.
@@ -48,7 +49,7 @@ func (d *Driver) sample(ctx context.Context, c *card, other readings) []driver.S
 	if len(records) == 0 {
 		return d.sampleUnheld(c)
 	}
-	var l *look
+	var l *protocol.GPUState
 	if !c.absent && !time.Now().Before(c.retry) {
 		l, _ = d.look(ctx, c) // Observe reports it; here it is not known
 	}
@@ -66,7 +67,7 @@ func (d *Driver) sample(ctx context.Context, c *card, other readings) []driver.S
 	}
 	busy := map[int]float64{}
 	if l != nil {
-		if got, err := d.lib.call(ctx, request{Op: opUse, GPU: id, GIs: gis}); err == nil {
+		if got, err := d.lib.call(ctx, protocol.Request{Op: protocol.OpUtilization, GPU: id, GIs: gis}); err == nil {
 			for _, u := range got.Use {
 				busy[u.GI] = u.Compute
 			}
@@ -105,7 +106,7 @@ func (d *Driver) sampleUnheld(c *card) []driver.Sample {
 }
 
 // measureOne fills in what is known of one slice.
-func (d *Driver) measureOne(s *driver.Sample, r *record, p *piece, l *look, busy map[int]float64, other readings) {
+func (d *Driver) measureOne(s *driver.Sample, r *record, p *piece, l *protocol.GPUState, busy map[int]float64, other readings) {
 	at := func(gi int) float64 {
 		if v, has := busy[gi]; has && v >= 0 {
 			return v
@@ -122,10 +123,10 @@ func (d *Driver) measureOne(s *driver.Sample, r *record, p *piece, l *look, busy
 			d.discountStrays(s, g.Procs)
 		}
 	case gpu.ModeWhole:
-		s.Compute, s.MemMiB, s.Procs = at(everywhere), l.UsedMiB, len(l.Procs)
+		s.Compute, s.MemMiB, s.Procs = at(protocol.WholeGPU), l.UsedMiB, len(l.Procs)
 		d.discountStrays(s, l.Procs)
 	case gpu.ModeShared:
-		d.measureShare(s, r, p, l, at(everywhere))
+		d.measureShare(s, r, p, l, at(protocol.WholeGPU))
 	case gpu.ModeFree:
 	}
 	if l.NoProcs == "" {
@@ -142,7 +143,7 @@ func (d *Driver) measureOne(s *driver.Sample, r *record, p *piece, l *look, busy
 
 // discountStrays takes other tasks' processes out of the sample of an exclusive slice. Its compute cannot
 // be split between them.
-func (d *Driver) discountStrays(s *driver.Sample, procs []process) {
+func (d *Driver) discountStrays(s *driver.Sample, procs []protocol.Process) {
 	s.Strays = d.strays(s.GPUID, procs)
 	if len(s.Strays) > 0 {
 		own := withoutStrays(s.Owner, procs)
@@ -152,7 +153,7 @@ func (d *Driver) discountStrays(s *driver.Sample, procs []process) {
 
 // measureShare says what is known of a share: all that the GPU does where it is the
 // only one; beside others, what its own processes hold.
-func (d *Driver) measureShare(s *driver.Sample, r *record, p *piece, l *look, busy float64) {
+func (d *Driver) measureShare(s *driver.Sample, r *record, p *piece, l *protocol.GPUState, busy float64) {
 	procs := d.procsOf(r.Owner, p.GPUID, l.Procs)
 	s.Procs, s.MemMiB = len(procs), memory(procs)
 	s.ShareMiB, s.Strays = p.Share.MemMiB, d.strays(p.GPUID, l.Procs)
@@ -168,7 +169,7 @@ func (d *Driver) measureShare(s *driver.Sample, r *record, p *piece, l *look, bu
 }
 
 // memory sums what processes hold; -1 where one of them is not known.
-func memory(procs []process) (sum int64) {
+func memory(procs []protocol.Process) (sum int64) {
 	for _, p := range procs {
 		if p.UsedMiB < 0 {
 			return -1
@@ -180,7 +181,7 @@ func memory(procs []process) (sum int64) {
 
 // procsOf picks an owner's processes of those on a GPU. If it is the only holder, processes that gpupool
 // did not start count too: a lease's client starts its own.
-func (d *Driver) procsOf(o work.Owner, gpuID string, all []process) (out []process) {
+func (d *Driver) procsOf(o work.Owner, gpuID string, all []protocol.Process) (out []protocol.Process) {
 	if d.users(gpuID) <= 1 {
 		return withoutStrays(o, all)
 	}

@@ -1,16 +1,17 @@
 //go:build cgo && linux
 
-package nvidia
+package nvmlhelper
 
 import (
 	"time"
 
 	"github.com/NVIDIA/go-nvml/pkg/nvml"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // setMIG switches MIG mode. The driver answers twice: to the call, and to whether the
 // mode is in force now.
-func (t *translator) setMIG(d nvml.Device, on bool) *fault {
+func (t *translator) setMIG(d nvml.Device, on bool) *protocol.Error {
 	if f := t.need("nvmlDeviceSetMigMode"); f != nil {
 		return f
 	}
@@ -29,7 +30,7 @@ func (t *translator) setMIG(d nvml.Device, on bool) *fault {
 const maxProfiles = 64
 
 // eachProfile walks the profiles that the GPU has.
-func (t *translator) eachProfile(d nvml.Device, visit func(enum int, info nvml.GpuInstanceProfileInfo) *fault) *fault {
+func (t *translator) eachProfile(d nvml.Device, visit func(enum int, info nvml.GpuInstanceProfileInfo) *protocol.Error) *protocol.Error {
 	if f := t.need("nvmlDeviceGetGpuInstanceProfileInfo"); f != nil {
 		return f
 	}
@@ -52,24 +53,24 @@ func (t *translator) eachProfile(d nvml.Device, visit func(enum int, info nvml.G
 
 // profiles lists the MIG profiles of a GPU. Their placements are missing where NVML does not give them:
 // without privileges, and on some drivers while MIG is off.
-func (t *translator) profiles(d nvml.Device) (out []profileInfo, unprivileged bool, f *fault) {
+func (t *translator) profiles(d nvml.Device) (out []protocol.Profile, unprivileged bool, f *protocol.Error) {
 	if f := t.need("nvmlDeviceGetGpuInstancePossiblePlacements_v2", "nvmlDeviceGetGpuInstancePossiblePlacements"); f != nil {
 		return nil, false, f
 	}
-	f = t.eachProfile(d, func(enum int, info nvml.GpuInstanceProfileInfo) *fault {
-		p := profileInfo{ID: int(info.Id), Compute: int(info.SliceCount), Max: int(info.InstanceCount), SMs: int(info.MultiprocessorCount), MemoryMiB: int64(info.MemorySizeMB), Attr: attrs[enum]}
+	f = t.eachProfile(d, func(enum int, info nvml.GpuInstanceProfileInfo) *protocol.Error {
+		p := protocol.Profile{ID: int(info.Id), Compute: int(info.SliceCount), Max: int(info.InstanceCount), SMs: int(info.MultiprocessorCount), MemoryMiB: int64(info.MemorySizeMB), Attr: attrs[enum]}
 		if t.has("nvmlDeviceGetGpuInstanceProfileInfoV") {
 			if v2, ret := d.GetGpuInstanceProfileInfoV(enum).V2(); ret == nvml.SUCCESS {
 				p.Name = text(v2.Name[:])
 			}
 		}
 		places, ret := d.GetGpuInstancePossiblePlacements(&info)
-		if f := t.failed("nvmlDeviceGetGpuInstancePossiblePlacements", ret); f != nil && !f.unavailable() {
+		if f := t.failed("nvmlDeviceGetGpuInstancePossiblePlacements", ret); f != nil && !f.Unavailable() {
 			return f
 		}
 		unprivileged = unprivileged || ret == nvml.ERROR_NO_PERMISSION
 		for _, x := range places {
-			p.Places = append(p.Places, place{Start: int(x.Start), Size: int(x.Size)})
+			p.Places = append(p.Places, protocol.Placement{Start: int(x.Start), Size: int(x.Size)})
 		}
 		out = append(out, p)
 		return nil
@@ -91,7 +92,7 @@ var attrs = map[int]string{
 
 const gfx3 = 17 // 3_SLICE_GFX
 
-func (t *translator) createGI(d nvml.Device, r request) (int, *fault) {
+func (t *translator) createGI(d nvml.Device, r protocol.Request) (int, *protocol.Error) {
 	if f := t.need("nvmlDeviceCreateGpuInstanceWithPlacement"); f != nil {
 		return 0, f
 	}
@@ -106,7 +107,7 @@ func (t *translator) createGI(d nvml.Device, r request) (int, *fault) {
 	return int(info.Id), t.failed("nvmlGpuInstanceGetInfo", ret)
 }
 
-func (t *translator) instance(d nvml.Device, gi int) (nvml.GpuInstance, *fault) {
+func (t *translator) instance(d nvml.Device, gi int) (nvml.GpuInstance, *protocol.Error) {
 	if f := t.need("nvmlDeviceGetGpuInstanceById"); f != nil {
 		return nil, f
 	}
@@ -121,7 +122,7 @@ const (
 )
 
 // createCI makes the one compute instance that spans a GPU instance.
-func (t *translator) createCI(d nvml.Device, gi int) (int, string, *fault) {
+func (t *translator) createCI(d nvml.Device, gi int) (int, string, *protocol.Error) {
 	g, f := t.instance(d, gi)
 	if f == nil {
 		f = t.need("nvmlGpuInstanceGetComputeInstanceProfileInfo")
@@ -139,7 +140,7 @@ func (t *translator) createCI(d nvml.Device, gi int) (int, string, *fault) {
 		}
 	}
 	if whole.SliceCount == 0 {
-		return 0, "", &fault{Call: "nvmlGpuInstanceGetComputeInstanceProfileInfo", Code: nvmlNotSupported, Text: "the GPU instance has no profile for a compute instance"}
+		return 0, "", &protocol.Error{Call: "nvmlGpuInstanceGetComputeInstanceProfileInfo", Code: protocol.NotSupported, Text: "the GPU instance has no profile for a compute instance"}
 	}
 	ci, ret := g.CreateComputeInstance(&whole)
 	if f := t.failed("nvmlGpuInstanceCreateComputeInstance", ret); f != nil {
@@ -161,10 +162,10 @@ func (t *translator) createCI(d nvml.Device, gi int) (int, string, *fault) {
 		}
 		time.Sleep(namePause)
 	}
-	return 0, "", &fault{Call: "nvmlDeviceGetMigDeviceHandleByIndex", Code: nvmlNotFound, Text: "the compute instance was created, but no MIG device appeared"}
+	return 0, "", &protocol.Error{Call: "nvmlDeviceGetMigDeviceHandleByIndex", Code: protocol.NotFound, Text: "the compute instance was created, but no MIG device appeared"}
 }
 
-func (t *translator) destroyCI(d nvml.Device, gi, ci int) *fault {
+func (t *translator) destroyCI(d nvml.Device, gi, ci int) *protocol.Error {
 	g, f := t.instance(d, gi)
 	if f == nil {
 		f = t.need("nvmlGpuInstanceGetComputeInstanceById")
@@ -182,7 +183,7 @@ func (t *translator) destroyCI(d nvml.Device, gi, ci int) *fault {
 	return t.failed("nvmlComputeInstanceDestroy", c.Destroy())
 }
 
-func (t *translator) destroyGI(d nvml.Device, gi int) *fault {
+func (t *translator) destroyGI(d nvml.Device, gi int) *protocol.Error {
 	g, f := t.instance(d, gi)
 	if f == nil {
 		f = t.need("nvmlGpuInstanceDestroy")
@@ -200,7 +201,7 @@ type migDevice struct {
 	handle nvml.Device
 }
 
-func (t *translator) migDevices(d nvml.Device) (out []migDevice, f *fault) {
+func (t *translator) migDevices(d nvml.Device) (out []migDevice, f *protocol.Error) {
 	for _, s := range []string{"nvmlDeviceGetMaxMigDeviceCount", "nvmlDeviceGetMigDeviceHandleByIndex", "nvmlDeviceGetGpuInstanceId", "nvmlDeviceGetComputeInstanceId"} {
 		if f := t.need(s); f != nil {
 			return nil, f

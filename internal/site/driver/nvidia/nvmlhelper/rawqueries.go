@@ -1,6 +1,6 @@
 //go:build cgo && linux
 
-package nvidia
+package nvmlhelper
 
 import (
 	"encoding/binary"
@@ -8,17 +8,18 @@ import (
 	"strconv"
 
 	"github.com/NVIDIA/go-nvml/pkg/nvml"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // recorder collects raw answers.
 type recorder struct {
 	t       *translator
-	answers []answer
+	answers []protocol.RawQuery
 }
 
 // ask records the answer to a query, if the library has the function.
 func (r *recorder) ask(call, arg string, query func() (any, nvml.Return)) {
-	a := answer{Call: call, Arg: arg, Code: nvmlFunctionNotFound}
+	a := protocol.RawQuery{Call: call, Arg: arg, Code: protocol.FunctionNotFound}
 	if r.t.has(call) {
 		value, ret := query()
 		a.Code = int(ret)
@@ -31,7 +32,7 @@ func (r *recorder) ask(call, arg string, query func() (any, nvml.Return)) {
 
 // answers makes every read-only query on which the driver depends. It leaves out what identifies a
 // machine or a user: UUIDs, serial numbers and process ids.
-func (t *translator) answers(d nvml.Device) []answer {
+func (t *translator) answers(d nvml.Device) []protocol.RawQuery {
 	r := &recorder{t: t}
 	r.ask("nvmlDeviceGetName", "", func() (any, nvml.Return) { return d.GetName() })
 	r.ask("nvmlDeviceGetArchitecture", "", func() (any, nvml.Return) { return d.GetArchitecture() })

@@ -1,6 +1,6 @@
 //go:build cgo && linux
 
-package nvidia
+package nvmlhelper
 
 import (
 	"cmp"
@@ -12,18 +12,16 @@ import (
 	"time"
 
 	"github.com/NVIDIA/go-nvml/pkg/nvml"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// Built says that this program can speak to NVML.
-const Built = true
-
-// HelperMain is the helper: it carries out requests from standard input and answers
+// Main is the helper: it carries out requests from standard input and answers
 // on file descriptor 3, until the input ends. library names libnvidia-ml.so; "" is
 // the one that the system finds. It returns the exit code.
 //
 // Nothing is decided here. A call of NVML that the installed driver does not have ends
 // the process, so each one is looked up first.
-func HelperMain(library string) int {
+func Main(library string) int {
 	out := os.NewFile(3, "answers")
 	if out == nil {
 		fmt.Fprintln(os.Stderr, "this is an internal command of gpupool serve")
@@ -36,8 +34,8 @@ func HelperMain(library string) int {
 	t := &translator{lib: nvml.New(opts...), devices: map[string]nvml.Device{}, samples: map[sampled]*sample{}, known: map[string]bool{}}
 	var writing sync.Mutex
 	for {
-		var r request
-		if err := readFrame(os.Stdin, &r); err != nil {
+		var r protocol.Request
+		if err := protocol.ReadFrame(os.Stdin, &r); err != nil {
 			if err != io.EOF { //nolint:errorlint // readFrame returns it as it is
 				fmt.Fprintln(os.Stderr, err)
 			}
@@ -48,7 +46,7 @@ func HelperMain(library string) int {
 			a.ID = r.ID
 			writing.Lock()
 			defer writing.Unlock()
-			if writeFrame(out, a) != nil {
+			if protocol.WriteFrame(out, a) != nil {
 				os.Exit(1)
 			}
 		}()
@@ -61,31 +59,31 @@ type translator struct {
 
 	starting sync.Mutex
 	ready    bool
-	version  hello
+	version  protocol.Versions
 
 	mu      sync.Mutex
 	devices map[string]nvml.Device // by UUID
 	samples map[sampled]*sample
 	known   map[string]bool // symbols that were looked up
-	events  []event
+	events  []protocol.Event
 }
 
-func (t *translator) answer(r request) response {
-	var out response
+func (t *translator) answer(r protocol.Request) protocol.Response {
+	var out protocol.Response
 	if out.Fault = t.start(); out.Fault != nil {
 		return out
 	}
 	switch r.Op {
-	case opHello:
+	case protocol.OpHello:
 		out.Hello = &t.version
 		return out
-	case opCount:
+	case protocol.OpCount:
 		out.Count, out.Fault = t.count()
 		return out
-	case opDescribe:
+	case protocol.OpDescribe:
 		out.GPU, out.Fault = t.describe(r.Index)
 		return out
-	case opEvents:
+	case protocol.OpEvents:
 		t.mu.Lock()
 		out.Events, t.events = t.events, nil
 		t.mu.Unlock()
@@ -97,47 +95,39 @@ func (t *translator) answer(r request) response {
 		return out
 	}
 	switch r.Op {
-	case opLook:
+	case protocol.OpState:
 		out.Look, out.Fault = t.look(d, r.On)
-	case opProfiles:
+	case protocol.OpProfiles:
 		out.Profiles, out.Unprivileged, out.Fault = t.profiles(d)
-	case opPeers:
+	case protocol.OpPeers:
 		out.Peers, out.Fault = t.peers(d, r.GPU)
-	case opAnswers:
+	case protocol.OpRawQueries:
 		out.Answers = t.answers(d)
-	case opSetMIG:
+	case protocol.OpSetMIG:
 		out.Fault = t.setMIG(d, r.On)
-	case opCreateGI:
+	case protocol.OpCreateGI:
 		out.GI, out.Fault = t.createGI(d, r)
-	case opCreateCI:
+	case protocol.OpCreateCI:
 		out.CI, out.UUID, out.Fault = t.createCI(d, r.GI)
-	case opDestroyCI:
+	case protocol.OpDestroyCI:
 		out.Fault = t.destroyCI(d, r.GI, r.CI)
-	case opDestroyGI:
+	case protocol.OpDestroyGI:
 		out.Fault = t.destroyGI(d, r.GI)
-	case opUse:
+	case protocol.OpUtilization:
 		out.Use, out.Fault = t.use(d, r.GPU, r.GIs)
 	default:
-		out.Fault = &fault{Call: r.Op, Code: nvmlFunctionNotFound, Text: "the helper does not know this operation"}
+		out.Fault = &protocol.Error{Call: r.Op, Code: protocol.FunctionNotFound, Text: "the helper does not know this operation"}
 	}
 	return out
 }
 
 // failed makes a fault of a return code; nil is success.
-func (t *translator) failed(call string, ret nvml.Return) *fault {
+func (t *translator) failed(call string, ret nvml.Return) *protocol.Error {
 	if ret == nvml.SUCCESS {
 		return nil
 	}
-	return &fault{Call: call, Code: int(ret), Text: ret.Error()}
+	return &protocol.Error{Call: call, Code: int(ret), Text: ret.Error()}
 }
-
-// unavailable reports whether this machine does not offer the call, as opposed to it going wrong.
-func (f *fault) unavailable() bool {
-	return f.Code == nvmlNotSupported || f.Code == nvmlNoPermission || f.Code == nvmlFunctionNotFound
-}
-
-// fatal reports whether the fault is about the GPU, not about the call.
-func (f *fault) fatal() bool { return f.Code == nvmlGPULost || f.Code == nvmlResetRequired }
 
 // has says whether the driver has one of these functions.
 func (t *translator) has(symbols ...string) bool {
@@ -157,15 +147,15 @@ func (t *translator) has(symbols ...string) bool {
 }
 
 // need is the fault of a function that the driver does not have.
-func (t *translator) need(symbols ...string) *fault {
+func (t *translator) need(symbols ...string) *protocol.Error {
 	if t.has(symbols...) {
 		return nil
 	}
-	return &fault{Call: symbols[0], Code: nvmlFunctionNotFound, Text: "the installed NVIDIA driver is too old to have this function"}
+	return &protocol.Error{Call: symbols[0], Code: protocol.FunctionNotFound, Text: "the installed NVIDIA driver is too old to have this function"}
 }
 
 // start initialises NVML, once it can be.
-func (t *translator) start() *fault {
+func (t *translator) start() *protocol.Error {
 	t.starting.Lock()
 	defer t.starting.Unlock()
 	if t.ready {
@@ -191,7 +181,7 @@ func (t *translator) start() *fault {
 	return nil
 }
 
-func (t *translator) count() (int, *fault) {
+func (t *translator) count() (int, *protocol.Error) {
 	if f := t.need("nvmlDeviceGetCount_v2", "nvmlDeviceGetCount"); f != nil {
 		return 0, f
 	}
@@ -200,7 +190,7 @@ func (t *translator) count() (int, *fault) {
 }
 
 // handle finds the GPU of an index and its UUID.
-func (t *translator) handle(index int) (nvml.Device, string, *fault) {
+func (t *translator) handle(index int) (nvml.Device, string, *protocol.Error) {
 	d, ret := t.lib.DeviceGetHandleByIndex(index)
 	if f := t.failed("nvmlDeviceGetHandleByIndex", ret); f != nil {
 		return nil, "", f
@@ -215,14 +205,14 @@ func (t *translator) handle(index int) (nvml.Device, string, *fault) {
 	return d, uuid, nil
 }
 
-func (t *translator) describe(index int) (*listed, *fault) {
+func (t *translator) describe(index int) (*protocol.GPUInfo, *protocol.Error) {
 	d, uuid, f := t.handle(index)
 	if f != nil {
 		return nil, f
 	}
-	g := &listed{Index: index, UUID: uuid, Minor: -1}
+	g := &protocol.GPUInfo{Index: index, UUID: uuid, Minor: -1}
 	name, ret := d.GetName()
-	if f := t.failed("nvmlDeviceGetName", ret); f != nil && !f.unavailable() {
+	if f := t.failed("nvmlDeviceGetName", ret); f != nil && !f.Unavailable() {
 		return nil, f
 	}
 	g.Name = name
@@ -242,17 +232,17 @@ func (t *translator) describe(index int) (*listed, *fault) {
 		g.HasMIG = ret == nvml.SUCCESS
 	}
 	g.MemoryMiB, _, f = t.memory(d)
-	if f != nil && f.fatal() {
+	if f != nil && f.Fatal() {
 		return nil, f
 	}
 	if f != nil {
-		g.NoMemory, g.Unified = f.Error(), f.Code == nvmlNotSupported && !g.HasMIG // nvml.h, nvmlDeviceGetMemoryInfo
+		g.NoMemory, g.Unified = f.Error(), f.Code == protocol.NotSupported && !g.HasMIG // nvml.h, nvmlDeviceGetMemoryInfo
 	}
 	return g, nil
 }
 
 // peers lists the GPUs that a GPU reaches over NVLink, directly or through an NVSwitch.
-func (t *translator) peers(d nvml.Device, uuid string) (peers []string, f *fault) {
+func (t *translator) peers(d nvml.Device, uuid string) (peers []string, f *protocol.Error) {
 	if f := t.need("nvmlDeviceGetP2PStatus"); f != nil {
 		return nil, f
 	}
@@ -274,7 +264,7 @@ func (t *translator) peers(d nvml.Device, uuid string) (peers []string, f *fault
 }
 
 // device finds the handle of a GPU, without asking any other: that one may hang.
-func (t *translator) device(uuid string) (nvml.Device, *fault) {
+func (t *translator) device(uuid string) (nvml.Device, *protocol.Error) {
 	t.mu.Lock()
 	d := t.devices[uuid]
 	t.mu.Unlock()
@@ -337,7 +327,7 @@ func (t *translator) wait(set nvml.EventSet) {
 			continue
 		}
 		t.mu.Lock()
-		ev := event{XID: int(e.EventData), GI: everywhere, At: time.Now()}
+		ev := protocol.Event{XID: int(e.EventData), GI: protocol.WholeGPU, At: time.Now()}
 		for uuid, d := range t.devices {
 			if d == e.Device {
 				ev.GPU = uuid

@@ -1,34 +1,35 @@
 //go:build cgo && linux
 
-package nvidia
+package nvmlhelper
 
 import (
 	"slices"
 
 	"github.com/NVIDIA/go-nvml/pkg/nvml"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // instances reads the GPU instances of a device in MIG mode, and the processes on them. MIG devices can
 // be listed without privileges, so they stand in for the instances that NVML does not list.
-func (t *translator) instances(d nvml.Device, l *look) *fault {
+func (t *translator) instances(d nvml.Device, l *protocol.GPUState) *protocol.Error {
 	migs, f := t.migDevices(d)
 	if f != nil {
 		return f
 	}
 	l.GIs, f = t.listInstances(d)
-	if f != nil && !f.unavailable() {
+	if f != nil && !f.Unavailable() {
 		return f
 	}
-	l.Unprivileged = f != nil && f.Code == nvmlNoPermission
+	l.Unprivileged = f != nil && f.Code == protocol.NoPermission
 	for _, m := range migs {
-		i := slices.IndexFunc(l.GIs, func(g instance) bool { return g.ID == m.gi })
+		i := slices.IndexFunc(l.GIs, func(g protocol.GPUInstance) bool { return g.ID == m.gi })
 		if i < 0 {
 			i, l.GIs = len(l.GIs), append(l.GIs, t.instanceOf(d, m))
 		}
 		g := &l.GIs[i]
-		g.CIs = append(slices.DeleteFunc(g.CIs, func(c compute) bool { return c.ID == m.ci }), compute{m.ci, m.uuid})
+		g.CIs = append(slices.DeleteFunc(g.CIs, func(c protocol.ComputeInstance) bool { return c.ID == m.ci }), protocol.ComputeInstance{ID: m.ci, UUID: m.uuid})
 		procs, f := t.processes(m.handle)
-		if f != nil && f.fatal() {
+		if f != nil && f.Fatal() {
 			return f
 		}
 		g.Procs = append(g.Procs, procs...)
@@ -39,13 +40,13 @@ func (t *translator) instances(d nvml.Device, l *look) *fault {
 
 // instanceOf describes the GPU instance of a MIG device: by its placement if NVML gives that, else by
 // its size.
-func (t *translator) instanceOf(d nvml.Device, m migDevice) instance {
+func (t *translator) instanceOf(d nvml.Device, m migDevice) protocol.GPUInstance {
 	if g, f := t.instance(d, m.gi); f == nil && t.has("nvmlGpuInstanceGetInfo") {
 		if info, ret := g.GetInfo(); ret == nvml.SUCCESS {
-			return instance{ID: m.gi, Profile: int(info.ProfileId), Start: int(info.Placement.Start), Size: int(info.Placement.Size)}
+			return protocol.GPUInstance{ID: m.gi, Profile: int(info.ProfileId), Start: int(info.Placement.Start), Size: int(info.Placement.Size)}
 		}
 	}
-	x := instance{ID: m.gi, Profile: unknownProfile, Start: -1}
+	x := protocol.GPUInstance{ID: m.gi, Profile: protocol.UnknownProfile, Start: -1}
 	if t.has("nvmlDeviceGetAttributes_v2", "nvmlDeviceGetAttributes") {
 		if a, ret := m.handle.GetAttributes(); ret == nvml.SUCCESS {
 			x.Slices, x.MemoryMiB = int(a.GpuInstanceSliceCount), int64(a.MemorySizeMB)
@@ -55,7 +56,7 @@ func (t *translator) instanceOf(d nvml.Device, m migDevice) instance {
 }
 
 // listInstances lists the GPU instances of a device with their compute instances. It needs privileges.
-func (t *translator) listInstances(d nvml.Device) (out []instance, f *fault) {
+func (t *translator) listInstances(d nvml.Device) (out []protocol.GPUInstance, f *protocol.Error) {
 	for _, s := range []string{"nvmlDeviceGetGpuInstances", "nvmlGpuInstanceGetInfo", "nvmlGpuInstanceGetComputeInstanceProfileInfo", "nvmlGpuInstanceGetComputeInstances"} {
 		if f := t.need(s); f != nil {
 			return nil, f
@@ -65,7 +66,7 @@ func (t *translator) listInstances(d nvml.Device) (out []instance, f *fault) {
 		return nil, f
 	}
 	seen := map[uint32]bool{}
-	f = t.eachProfile(d, func(_ int, info nvml.GpuInstanceProfileInfo) *fault {
+	f = t.eachProfile(d, func(_ int, info nvml.GpuInstanceProfileInfo) *protocol.Error {
 		if info.InstanceCount == 0 {
 			return nil
 		}
@@ -82,7 +83,7 @@ func (t *translator) listInstances(d nvml.Device) (out []instance, f *fault) {
 				continue
 			}
 			seen[gi.Id] = true
-			x := instance{ID: int(gi.Id), Profile: int(gi.ProfileId), Start: int(gi.Placement.Start), Size: int(gi.Placement.Size), UsedMiB: -1}
+			x := protocol.GPUInstance{ID: int(gi.Id), Profile: int(gi.ProfileId), Start: int(gi.Placement.Start), Size: int(gi.Placement.Size), UsedMiB: -1}
 			if f := t.inside(g, &x); f != nil {
 				return f
 			}
@@ -94,7 +95,7 @@ func (t *translator) listInstances(d nvml.Device) (out []instance, f *fault) {
 }
 
 // inside fills in the compute instances of a GPU instance.
-func (t *translator) inside(g nvml.GpuInstance, x *instance) *fault {
+func (t *translator) inside(g nvml.GpuInstance, x *protocol.GPUInstance) *protocol.Error {
 	seen := map[uint32]bool{}
 	for p := range nvml.COMPUTE_INSTANCE_PROFILE_COUNT {
 		info, ret := g.GetComputeInstanceProfileInfo(p, nvml.COMPUTE_INSTANCE_ENGINE_PROFILE_SHARED)
@@ -118,7 +119,7 @@ func (t *translator) inside(g nvml.GpuInstance, x *instance) *fault {
 			}
 			if !seen[ci.Id] {
 				seen[ci.Id] = true
-				x.CIs = append(x.CIs, compute{ID: int(ci.Id)})
+				x.CIs = append(x.CIs, protocol.ComputeInstance{ID: int(ci.Id)})
 			}
 		}
 	}

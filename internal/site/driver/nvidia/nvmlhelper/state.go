@@ -1,24 +1,25 @@
 //go:build cgo && linux
 
-package nvidia
+package nvmlhelper
 
 import (
 	"encoding/binary"
 	"time"
 
 	"github.com/NVIDIA/go-nvml/pkg/nvml"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
 // look reads all of a GPU that changes. It fails if the MIG state cannot be read, because instances
 // would seem to be gone. The other queries are optional.
-func (t *translator) look(d nvml.Device, hasMIG bool) (*look, *fault) {
-	l := &look{Minor: -1, UsedMiB: -1, ECC: -1, Recovery: -1}
+func (t *translator) look(d nvml.Device, hasMIG bool) (*protocol.GPUState, *protocol.Error) {
+	l := &protocol.GPUState{Minor: -1, UsedMiB: -1, ECC: -1, Recovery: -1}
 	if minor, ret := d.GetMinorNumber(); ret == nvml.SUCCESS {
 		l.Minor = minor
 	}
 	if hasMIG {
 		now, then, ret := d.GetMigMode()
-		if f := t.failed("nvmlDeviceGetMigMode", ret); f != nil && !f.unavailable() {
+		if f := t.failed("nvmlDeviceGetMigMode", ret); f != nil && !f.Unavailable() {
 			return nil, f
 		}
 		l.MIG, l.MIGPending = ret == nvml.SUCCESS && now == nvml.DEVICE_MIG_ENABLE, ret == nvml.SUCCESS && then == nvml.DEVICE_MIG_ENABLE
@@ -39,21 +40,21 @@ func (t *translator) look(d nvml.Device, hasMIG bool) (*look, *fault) {
 
 // users reads the processes and the memory in use. One of the two may fail in any way; a GPU on which
 // both go wrong does not work.
-func (t *translator) users(d nvml.Device, l *look) *fault {
-	var noProcs, noMemory *fault
+func (t *translator) users(d nvml.Device, l *protocol.GPUState) *protocol.Error {
+	var noProcs, noMemory *protocol.Error
 	l.Procs, noProcs = t.processes(d)
 	_, l.UsedMiB, noMemory = t.memory(d)
 	switch {
-	case noProcs != nil && noProcs.fatal():
+	case noProcs != nil && noProcs.Fatal():
 		return noProcs
-	case noMemory != nil && noMemory.fatal(), noMemory != nil && noProcs != nil && !noMemory.unavailable() && !noProcs.unavailable():
+	case noMemory != nil && noMemory.Fatal(), noMemory != nil && noProcs != nil && !noMemory.Unavailable() && !noProcs.Unavailable():
 		return noMemory
 	}
 	// In MIG mode only a privileged caller gets the totals, but each instance has its own (nvml.h).
-	if noProcs != nil && (!l.MIG || noProcs.Code != nvmlNoPermission) {
+	if noProcs != nil && (!l.MIG || noProcs.Code != protocol.NoPermission) {
 		l.NoProcs = noProcs.Error()
 	}
-	if noMemory != nil && (!l.MIG || noMemory.Code != nvmlNoPermission) {
+	if noMemory != nil && (!l.MIG || noMemory.Code != protocol.NoPermission) {
 		l.NoMemory = noMemory.Error()
 	}
 	return nil
@@ -79,7 +80,7 @@ func (t *translator) whyNoUse(d nvml.Device, mig bool) string {
 }
 
 // outside drops the processes that were found on instances already.
-func outside(procs []process, gis []instance) (out []process) {
+func outside(procs []protocol.Process, gis []protocol.GPUInstance) (out []protocol.Process) {
 	inside := map[int]bool{}
 	for _, g := range gis {
 		for _, p := range g.Procs {
@@ -96,7 +97,7 @@ func outside(procs []process, gis []instance) (out []process) {
 
 // memory returns the memory of a device in MiB, or 0 and -1. What is in use does not include what the
 // driver reserves, if the driver says how much that is.
-func (t *translator) memory(d nvml.Device) (total, used int64, f *fault) {
+func (t *translator) memory(d nvml.Device) (total, used int64, f *protocol.Error) {
 	if t.has("nvmlDeviceGetMemoryInfo_v2") {
 		if m, ret := d.GetMemoryInfo_v2(); ret == nvml.SUCCESS {
 			return int64(m.Total >> 20), int64(m.Used >> 20), nil
@@ -110,7 +111,7 @@ func (t *translator) memory(d nvml.Device) (total, used int64, f *fault) {
 }
 
 // processes lists the compute processes of a device. Pure graphics processes are not among them.
-func (t *translator) processes(d nvml.Device) (out []process, f *fault) {
+func (t *translator) processes(d nvml.Device) (out []protocol.Process, f *protocol.Error) {
 	if f := t.need("nvmlDeviceGetComputeRunningProcesses_v3", "nvmlDeviceGetComputeRunningProcesses_v2", "nvmlDeviceGetComputeRunningProcesses"); f != nil {
 		return nil, f
 	}
@@ -122,7 +123,7 @@ func (t *translator) processes(d nvml.Device) (out []process, f *fault) {
 				continue
 			}
 			seen[int(p.Pid)] = true
-			x := process{PID: int(p.Pid), UsedMiB: -1}
+			x := protocol.Process{PID: int(p.Pid), UsedMiB: -1}
 			if int64(p.UsedGpuMemory) >= 0 { // else not available: all bits set
 				x.UsedMiB = int64(p.UsedGpuMemory >> 20)
 			}
@@ -143,7 +144,7 @@ func (t *translator) processes(d nvml.Device) (out []process, f *fault) {
 
 // health reads what the driver says about the GPU's state. What it does not say is
 // not known, which is no fault.
-func (t *translator) health(d nvml.Device, l *look) {
+func (t *translator) health(d nvml.Device, l *protocol.GPUState) {
 	if t.has("nvmlDeviceGetTotalEccErrors") {
 		if n, ret := d.GetTotalEccErrors(nvml.MEMORY_ERROR_TYPE_UNCORRECTED, nvml.VOLATILE_ECC); ret == nvml.SUCCESS {
 			l.ECC = int64(n)
@@ -211,9 +212,9 @@ const (
 )
 
 // use says how busy a GPU is, or its instances.
-func (t *translator) use(d nvml.Device, uuid string, gis []int) ([]use, *fault) {
+func (t *translator) use(d nvml.Device, uuid string, gis []int) ([]protocol.Utilization, *protocol.Error) {
 	if len(gis) == 0 {
-		u := use{GI: everywhere, Compute: -1}
+		u := protocol.Utilization{GI: protocol.WholeGPU, Compute: -1}
 		if t.has("nvmlDeviceGetUtilizationRates") {
 			rates, ret := d.GetUtilizationRates()
 			if ret == nvml.SUCCESS {
@@ -223,12 +224,12 @@ func (t *translator) use(d nvml.Device, uuid string, gis []int) ([]use, *fault) 
 				return nil, t.failed("nvmlDeviceGetUtilizationRates", ret)
 			}
 		}
-		return []use{u}, nil
+		return []protocol.Utilization{u}, nil
 	}
 	t.forget(uuid, gis)
-	var out []use
+	var out []protocol.Utilization
 	for _, gi := range gis {
-		out = append(out, use{GI: gi, Compute: t.gpm(d, sampled{uuid, gi})})
+		out = append(out, protocol.Utilization{GI: gi, Compute: t.gpm(d, sampled{uuid, gi})})
 	}
 	return out, nil
 }

@@ -1,7 +1,0 @@
-//go:build !linux
-
-package nvidia
-
-import "os/exec"
-
-func apart(*exec.Cmd) {}

@@ -1,0 +1,9 @@
+// Package nvmlhelper is the process "gpupool __nvml", which turns the requests of package protocol
+// into NVML calls. It is the only package that links go-nvml, because a fault in the library ends or
+// hangs the process that loaded it (ADR 11). It decides nothing and stores nothing.
+//
+// It runs as the user of its parent. Under a server that is root, which MIG needs. Under a model
+// worker or gpupool doctor it is that program's user, and is sent only queries.
+//
+// Each request has its own goroutine, so a GPU that hangs does not delay calls on the others.
+package nvmlhelper

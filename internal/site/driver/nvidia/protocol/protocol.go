@@ -1,0 +1,276 @@
+// Package protocol defines the messages between the NVIDIA driver and its NVML helper process.
+// Requests go to the helper's standard input and responses come back on file descriptor 3, each as
+// JSON after a four-byte length. Its code runs in both processes, and so as root under a server.
+//
+// No message is stored, and a helper ends with the server that started it. But a server restarts a
+// crashed helper from the path of its own binary, which a package upgrade may have replaced
+// meanwhile. The helper must therefore serve the requests of 0.3.0 and every later release: add
+// operations and fields, and never rename one or change its meaning. Release 0.1.0 had no helper,
+// and 0.2.0 does not set On for OpState, so it sees no MIG state until it is restarted.
+package protocol
+
+import (
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+)
+
+// The operations of the helper: each is one step on the hardware, or one look at it.
+const (
+	OpHello       = "hello"      // initialise; what driver there is
+	OpCount       = "count"      // how many GPUs there are
+	OpDescribe    = "describe"   // the GPU of an index, what does not change
+	OpState       = "look"       // one GPU, what does; On: it is known to have MIG
+	OpProfiles    = "profiles"   // one GPU's MIG geometry
+	OpSetMIG      = "set_mig"    // On
+	OpCreateGI    = "create_gi"  // Profile, Start, Size → GI
+	OpCreateCI    = "create_ci"  // GI → CI, UUID; it spans the instance
+	OpDestroyCI   = "destroy_ci" // GI, CI
+	OpDestroyGI   = "destroy_gi" // GI
+	OpUtilization = "use"        // GIs → how busy they are; none: the GPU itself
+	OpPeers       = "peers"      // one GPU's NVLink peers
+	OpRawQueries  = "answers"    // the raw answers of one GPU to every query, for a report
+	OpEvents      = "events"     // what the driver reported since the last time
+)
+
+// Mutates says whether an operation may have happened although its answer was lost.
+func Mutates(op string) bool {
+	switch op {
+	case OpSetMIG, OpCreateGI, OpCreateCI, OpDestroyCI, OpDestroyGI:
+		return true
+	}
+	return false
+}
+
+// Request is what the helper is asked. Which fields count depends on Op.
+type Request struct {
+	ID      uint64 `json:"id"`
+	Op      string `json:"op"`
+	Index   int    `json:"index,omitempty"`
+	GPU     string `json:"gpu,omitempty"` // UUID
+	On      bool   `json:"on,omitempty"`
+	Profile int    `json:"profile,omitempty"` // NVML's profile id
+	Start   int    `json:"start,omitempty"`
+	Size    int    `json:"size,omitempty"`
+	GI      int    `json:"gi,omitempty"`
+	CI      int    `json:"ci,omitempty"`
+	GIs     []int  `json:"gis,omitempty"`
+}
+
+// Response is what it answers: a fault, or the fields of the operation.
+type Response struct {
+	ID       uint64        `json:"id"`
+	Fault    *Error        `json:"fault,omitempty"`
+	Hello    *Versions     `json:"hello,omitempty"`
+	Count    int           `json:"count,omitempty"`
+	GPU      *GPUInfo      `json:"gpu,omitempty"`
+	Look     *GPUState     `json:"look,omitempty"`
+	Profiles []Profile     `json:"profiles,omitempty"`
+	GI       int           `json:"gi,omitempty"`
+	CI       int           `json:"ci,omitempty"`
+	UUID     string        `json:"uuid,omitempty"`
+	Use      []Utilization `json:"use,omitempty"`
+	Events   []Event       `json:"events,omitempty"`
+	Peers    []string      `json:"peers,omitempty"` // UUIDs
+	Answers  []RawQuery    `json:"answers,omitempty"`
+	// Unprivileged says that NVML refused to list the placements of profiles.
+	Unprivileged bool `json:"unprivileged,omitempty"`
+}
+
+// Versions says what there is.
+type Versions struct {
+	Driver string `json:"driver"` // version
+	NVML   string `json:"nvml"`
+	CUDA   int    `json:"cuda"` // such as 12020; 0 = not known
+}
+
+// RawQuery is what NVML returned for one query.
+type RawQuery struct {
+	Call  string `json:"call"`
+	Arg   string `json:"arg,omitempty"`
+	Code  int    `json:"code"` // nvmlReturn_t
+	Value string `json:"value,omitempty"`
+}
+
+// GPUInfo is a GPU as far as it never changes while the driver is loaded.
+type GPUInfo struct {
+	Index     int    `json:"index"`
+	UUID      string `json:"uuid"`
+	Name      string `json:"name"`
+	PCI       string `json:"pci"`
+	Minor     int    `json:"minor"` // of /dev/nvidiaN; -1 = not known
+	Arch      string `json:"arch"`
+	MemoryMiB int64  `json:"memory_mib"`
+	SMs       int    `json:"sms"` // 0 = not known
+	HasMIG    bool   `json:"has_mig"`
+	NoMemory  string `json:"no_memory,omitempty"` // why NVML gave no MemoryMiB
+	Unified   bool   `json:"unified,omitempty"`   // it has no memory of its own
+}
+
+// GPUState is what changes on one GPU. Numbers are -1 where the driver does not say.
+type GPUState struct {
+	Minor      int           `json:"minor_now"`   // a change of MIG mode may give it another
+	MIG        bool          `json:"mig"`         // in force
+	MIGPending bool          `json:"mig_pending"` // after the next reset
+	GIs        []GPUInstance `json:"gis,omitempty"`
+	Procs      []Process     `json:"procs,omitempty"` // that use the GPU, outside instances
+	UsedMiB    int64         `json:"used_mib"`
+
+	// Why an optional query has no answer; empty if it has.
+	NoProcs  string `json:"no_procs,omitempty"`
+	NoMemory string `json:"no_memory,omitempty"`
+	NoUse    string `json:"no_use,omitempty"`
+	// Unprivileged says that NVML refused to list the GPU instances, so GIs comes from MIG devices.
+	Unprivileged bool `json:"unprivileged,omitempty"`
+
+	ECC         int64  `json:"ecc"` // uncorrected errors since the driver was loaded
+	RemapWaits  bool   `json:"remap_waits,omitempty"`
+	RemapFailed bool   `json:"remap_failed,omitempty"`
+	Recovery    int    `json:"recovery"`         // what the driver wants done: field 230
+	Fabric      string `json:"fabric,omitempty"` // why the GPU has not joined its NVLink fabric
+	Clocks      uint64 `json:"clocks"`           // why clocks are held down: bits
+}
+
+// GPUInstance is a GPU instance with its compute instances.
+type GPUInstance struct {
+	ID      int               `json:"id"`
+	Profile int               `json:"profile"`
+	Start   int               `json:"start"`
+	Size    int               `json:"size"`
+	CIs     []ComputeInstance `json:"cis,omitempty"`
+	Procs   []Process         `json:"procs,omitempty"`
+	UsedMiB int64             `json:"used_mib"`
+	// The size is set where Profile is unknownProfile.
+	Slices    int   `json:"slices,omitempty"`
+	MemoryMiB int64 `json:"memory_mib,omitempty"`
+}
+
+// UnknownProfile is the profile of an instance that is known only by its MIG device.
+const UnknownProfile = -1
+
+// ComputeInstance is a compute instance and the name that a program knows it by.
+type ComputeInstance struct {
+	ID   int    `json:"id"`
+	UUID string `json:"uuid,omitempty"`
+}
+
+// Process uses a GPU.
+type Process struct {
+	PID     int   `json:"pid"`
+	UsedMiB int64 `json:"used_mib"` // -1 = not known
+}
+
+// Profile is one MIG profile as the driver lists it.
+type Profile struct {
+	Name      string      `json:"name,omitempty"` // "" from an older driver
+	ID        int         `json:"id"`
+	Compute   int         `json:"compute"`
+	Max       int         `json:"max"`
+	SMs       int         `json:"sms"`
+	MemoryMiB int64       `json:"memory_mib"`
+	Places    []Placement `json:"places,omitempty"` // none: MIG mode is off, where the driver does not say
+	Attr      string      `json:"attr,omitempty"`
+}
+
+// Placement is where an instance of a profile may stand.
+type Placement struct {
+	Start int `json:"start"`
+	Size  int `json:"size"`
+}
+
+// Utilization is how busy an instance is, or the GPU itself (GI -1), 0 to 1; -1 = not known (yet).
+type Utilization struct {
+	GI      int     `json:"gi"`
+	Compute float64 `json:"compute"`
+}
+
+// WholeGPU is the id of an instance where an event hit the whole GPU.
+const WholeGPU = -1
+
+// Event is an XID.
+type Event struct {
+	GPU string    `json:"gpu"` // UUID; "" = not known
+	XID int       `json:"xid"`
+	GI  int       `json:"gi"` // everywhere: the whole GPU
+	At  time.Time `json:"at"` // a server that waits to lead asks for it much later
+}
+
+// Error is an NVML call that was refused.
+type Error struct {
+	Call string `json:"call"`
+	Code int    `json:"code"` // nvmlReturn_t
+	Text string `json:"text"`
+}
+
+func (f *Error) Error() string {
+	return fmt.Sprintf("%s: %s (NVML error %d)", f.Call, f.Text, f.Code)
+}
+
+// NVML's return codes, as far as they decide something.
+const (
+	InvalidArgument       = 2
+	NotSupported          = 3
+	NoPermission          = 4
+	NotFound              = 6
+	DriverNotLoaded       = 9
+	LibraryNotFound       = 12
+	FunctionNotFound      = 13
+	GPULost               = 15
+	ResetRequired         = 16
+	InUse                 = 19
+	InsufficientResources = 23
+)
+
+// maxFrame bounds a message: far above what 64 GPUs can say.
+const maxFrame = 8 << 20
+
+// WriteFrame sends a value: its length in four bytes, then itself as JSON.
+func WriteFrame(w io.Writer, v any) error {
+	b, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	if len(b) > maxFrame {
+		return fmt.Errorf("a message of %d bytes is longer than the %d that are allowed", len(b), maxFrame)
+	}
+	_, err = w.Write(append(binary.BigEndian.AppendUint32(make([]byte, 0, 4+len(b)), uint32(len(b))), b...))
+	return err
+}
+
+// ReadFrame receives what writeFrame sent. io.EOF is the end between two messages.
+func ReadFrame(r io.Reader, v any) error {
+	var head [4]byte
+	if _, err := io.ReadFull(r, head[:]); err != nil {
+		return err
+	}
+	n := binary.BigEndian.Uint32(head[:])
+	if n > maxFrame {
+		return fmt.Errorf("a message of %d bytes was announced: expected at most %d", n, maxFrame)
+	}
+	b := make([]byte, n)
+	if _, err := io.ReadFull(r, b); err != nil {
+		return fmt.Errorf("a message ended early: %w", err)
+	}
+	if err := json.Unmarshal(b, v); err != nil {
+		return fmt.Errorf("invalid message: %w", err)
+	}
+	return nil
+}
+
+// Unavailable reports whether this machine does not offer the call, as opposed to it going wrong.
+func (f *Error) Unavailable() bool {
+	return f.Code == NotSupported || f.Code == NoPermission || f.Code == FunctionNotFound
+}
+
+// Fatal reports whether the fault is about the GPU, not about the call.
+func (f *Error) Fatal() bool { return f.Code == GPULost || f.Code == ResetRequired }
+
+// Usable reports whether a GPU instance is one CUDA device. Without a compute instance it is none, and
+// with several, each has only a part of the profile's compute.
+func (g *GPUInstance) Usable() bool { return len(g.CIs) == 1 && g.CIs[0].UUID != "" }
+
+// ErrNotBuilt is the error of a binary that has no helper.
+var ErrNotBuilt = errors.New("this gpupool was built without cgo and cannot load NVML: use a build with cgo (make build on Linux with a C compiler), or --fake")
