@@ -1,7 +1,9 @@
-package checkpoint
+// Package hostmem reads how much host memory a process may use, from /proc/meminfo and the limits
+// of its cgroups (v2). A call reads a few small files, whatever the size of the pool.
+package hostmem
 
 import (
-	"bytes"
+	"errors"
 	"fmt"
 	"io/fs"
 	"path"
@@ -9,40 +11,16 @@ import (
 	"strings"
 )
 
-// wholeGPUs lists the GPUs that a process was given, and refuses one that has only parts of them; empty: not said.
-func wholeGPUs(root fs.FS, pid int) (devices []string, err error) {
-	b, err := fs.ReadFile(root, fmt.Sprintf("proc/%d/environ", pid))
-	if err != nil {
-		return nil, refuse("the environment of process %d cannot be read: %s", pid, err)
-	}
-	for kv := range bytes.SplitSeq(b, []byte{0}) {
-		name, value, _ := strings.Cut(string(kv), "=")
-		switch {
-		case name == "CUDA_MPS_PIPE_DIRECTORY":
-			return nil, refuse("process %d shares its GPU through MPS: the driver checkpoints only processes that have whole GPUs", pid)
-		case value == "":
-		case name == "GPUPOOL_GPU_UUIDS", name == "CUDA_VISIBLE_DEVICES" && devices == nil: // the latter may have numbers
-			devices = strings.Split(value, ",")
-		}
-	}
-	for _, d := range devices {
-		if strings.HasPrefix(d, "MIG-") {
-			return nil, refuse("process %d has the MIG instance %s: the driver checkpoints only processes that have whole GPUs", pid, d)
-		}
-	}
-	return devices, nil
-}
-
-// Room is how many MiB of main memory a process may still take, and how that comes. The least of what the machine and its
+// Available is how many MiB of main memory a process may still take, and how that comes. The least of what the machine and its
 // control groups have left counts: the driver's copy is charged to the process.
-func Room(root fs.FS, pid int) (mib int64, why string, err error) {
+func Available(root fs.FS, pid int) (mib int64, why string, err error) {
 	info, err := table(root, "proc/meminfo")
 	if err != nil {
 		return 0, "", err
 	}
 	available, ok := info["MemAvailable:"]
 	if !ok {
-		return 0, "", refuse("/proc/meminfo does not say MemAvailable, so whether GPU memory would fit into host memory is not known")
+		return 0, "", errors.New("/proc/meminfo does not say MemAvailable, so whether GPU memory would fit into host memory is not known")
 	}
 	available /= 1024
 	reserve := reserveMiB(info)
@@ -50,7 +28,7 @@ func Room(root fs.FS, pid int) (mib int64, why string, err error) {
 	why = fmt.Sprintf("%d MiB of it is available, of which %d MiB stays free", available, reserve)
 	b, err := fs.ReadFile(root, fmt.Sprintf("proc/%d/cgroup", pid))
 	if err != nil {
-		return 0, "", refuse("the cgroup of process %d cannot be read: %s", pid, err)
+		return 0, "", fmt.Errorf("the cgroup of process %d cannot be read: %w", pid, err)
 	}
 	for line := range strings.Lines(string(b)) {
 		group, v2 := strings.CutPrefix(strings.TrimSpace(line), "0::")
@@ -112,7 +90,7 @@ func groupRoom(root fs.FS, group string) (left, limit int64, limited bool) {
 func table(root fs.FS, name string) (map[string]int64, error) {
 	b, err := fs.ReadFile(root, name)
 	if err != nil {
-		return nil, refuse("/%s cannot be read, so whether GPU memory would fit into host memory is not known: %s", name, err)
+		return nil, fmt.Errorf("/%s cannot be read, so whether GPU memory would fit into host memory is not known: %w", name, err)
 	}
 	out := map[string]int64{}
 	for line := range strings.Lines(string(b)) {

@@ -1,16 +1,16 @@
-// Package checkpoint moves what a process holds of GPUs to main memory and back, by the checkpoint calls of NVIDIA's
-// driver library (libcuda.so.1, driver 570 and later).
+// Package cudahelper is the process "gpupool __checkpoint", which moves the GPU memory of another
+// process to host memory and back. It uses the checkpoint calls of libcuda.so.1 (driver 570 and
+// later), in a process of its own so that a fault in that library never ends the server.
 //
-// It is a program more than a library: Main runs in a process of its own (gpupool __checkpoint) and takes the arguments
-// of NVIDIA's cuda-checkpoint, so that a fault of the driver library ends one command and never the server. One run is
-// one step for one process; the order of steps, and their undoing, is the caller's business (package freeze).
-// A run costs loading the library, and for checkpoint and restore the copying of the GPU memory. Nothing grows with the
-// cluster.
+// It runs as the server's user, normally root: the driver needs root, or the target's own user with
+// CAP_SYS_PTRACE. One run is one step for one process (see package protocol), and package freeze
+// orders the steps and rolls them back. A run costs loading the library and copying the GPU memory.
 //
-// It was tested against a library that keeps the driver's rules (testdata/cuda), and never run on a GPU.
-package checkpoint
+// It was tested against a mock that follows the driver's rules (testdata/cuda), never on a GPU.
+package cudahelper
 
 import (
+	"bytes"
 	"errors"
 	"flag"
 	"fmt"
@@ -20,13 +20,9 @@ import (
 	"slices"
 	"strings"
 	"time"
-)
 
-// What Main returns beside 0.
-const (
-	exitFailed  = 1  // the step failed; of --get-state: the process uses no GPU
-	exitUsage   = 2  // the arguments are not understood
-	exitRefused = 69 // EX_UNAVAILABLE of sysexits.h: it cannot be done here, or not to this process
+	"github.com/gpupool/gpupool/internal/site/checkpoint/protocol"
+	"github.com/gpupool/gpupool/internal/site/hostmem"
 )
 
 // lockWait is how long a lock waits for the GPU work that was begun: an idle process has none.
@@ -47,7 +43,7 @@ func Main(args []string, out, errs io.Writer) int {
 	c, err := parse(args)
 	if err != nil {
 		fmt.Fprintf(errs, "%s; this command is gpupool's own, with the arguments of NVIDIA's cuda-checkpoint\n", err)
-		return exitUsage
+		return protocol.ExitUsage
 	}
 	os.Unsetenv("CUDA_VISIBLE_DEVICES") //nolint:errcheck // cannot fail; GPUs that the server does not see would have no place in a map
 	c.root = os.DirFS("/")
@@ -60,9 +56,9 @@ func Main(args []string, out, errs io.Writer) int {
 	}
 	fmt.Fprintln(errs, err)
 	if _, refused := errors.AsType[refusal](err); refused {
-		return exitRefused
+		return protocol.ExitRefused
 	}
-	return exitFailed
+	return protocol.ExitFailed
 }
 
 // command is one step.
@@ -88,7 +84,7 @@ func parse(args []string) (c command, err error) {
 	if err := f.Parse(args); err != nil {
 		return c, err
 	}
-	steps := map[string]bool{"lock": true, "checkpoint": true, "restore": true, "unlock": true}
+	steps := []string{protocol.Lock, protocol.Checkpoint, protocol.Restore, protocol.Unlock}
 	switch {
 	case f.NArg() > 0:
 		return c, fmt.Errorf("%q is too much", f.Arg(0))
@@ -97,7 +93,7 @@ func parse(args []string) (c command, err error) {
 		return c, nil
 	case *state && !*probe && c.step == "":
 		c.step = "get-state"
-	case *probe, *state, !steps[c.step]:
+	case *probe, *state, !slices.Contains(steps, c.step):
 		return c, errors.New("expected one of --probe, --get-state and --action lock, checkpoint, restore or unlock")
 	}
 	if c.pid <= 0 {
@@ -121,14 +117,14 @@ func (c command) run() (said string, err error) {
 		return fmt.Sprintf("GPU memory can be checkpointed: the driver serves CUDA %s", version), nil
 	case "get-state":
 		return lib.stateOf(c.pid)
-	case "lock":
+	case protocol.Lock:
 		return "", failed(c, lib.lock(int32(c.pid), &lockArgs{timeoutMS: uint32(c.wait.Milliseconds())}))
-	case "checkpoint":
+	case protocol.Checkpoint:
 		if err := c.fits(lib); err != nil {
 			return "", err
 		}
 		return "", lib.after(c, lib.checkpoint(int32(c.pid), nil))
-	case "restore":
+	case protocol.Restore:
 		return "", c.restore(lib, version)
 	default:
 		return "", failed(c, lib.unlock(int32(c.pid), nil))
@@ -187,11 +183,14 @@ func (c command) fits(lib *library) error {
 		}
 		word = "up to "
 	}
-	room, why, err := Room(c.root, c.pid)
-	if err == nil && held > room {
-		err = refuse("process %d holds %s%d MiB of GPU memory, which would go to host memory. %s: %d MiB too few", c.pid, word, held, why, held-room)
+	room, why, err := hostmem.Available(c.root, c.pid)
+	if err != nil {
+		return refusal(err.Error())
 	}
-	return err
+	if held > room {
+		return refuse("process %d holds %s%d MiB of GPU memory, which would go to host memory. %s: %d MiB too few", c.pid, word, held, why, held-room)
+	}
+	return nil
 }
 
 // parsePairs reads OLD=NEW,OLD=NEW.
@@ -211,4 +210,28 @@ func parsePairs(text string) (out []pair, err error) {
 		out = append(out, x)
 	}
 	return out, nil
+}
+
+// wholeGPUs lists the GPUs that a process was given, and refuses one that has only parts of them; empty: not said.
+func wholeGPUs(root fs.FS, pid int) (devices []string, err error) {
+	b, err := fs.ReadFile(root, fmt.Sprintf("proc/%d/environ", pid))
+	if err != nil {
+		return nil, refuse("the environment of process %d cannot be read: %s", pid, err)
+	}
+	for kv := range bytes.SplitSeq(b, []byte{0}) {
+		name, value, _ := strings.Cut(string(kv), "=")
+		switch {
+		case name == "CUDA_MPS_PIPE_DIRECTORY":
+			return nil, refuse("process %d shares its GPU through MPS: the driver checkpoints only processes that have whole GPUs", pid)
+		case value == "":
+		case name == "GPUPOOL_GPU_UUIDS", name == "CUDA_VISIBLE_DEVICES" && devices == nil: // the latter may have numbers
+			devices = strings.Split(value, ",")
+		}
+	}
+	for _, d := range devices {
+		if strings.HasPrefix(d, "MIG-") {
+			return nil, refuse("process %d has the MIG instance %s: the driver checkpoints only processes that have whole GPUs", pid, d)
+		}
+	}
+	return devices, nil
 }

@@ -1,6 +1,6 @@
 //go:build !linux || !cgo
 
-package checkpoint
+package cudahelper
 
 // open says why there is no driver library here.
 func open() (*library, cudaVersion, error) {

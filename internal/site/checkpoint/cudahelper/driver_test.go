@@ -1,6 +1,6 @@
 //go:build linux && cgo
 
-package checkpoint
+package cudahelper
 
 import (
 	"context"
@@ -17,6 +17,7 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/gpupool/gpupool/internal/site/checkpoint/protocol"
 	"github.com/gpupool/gpupool/internal/site/freeze"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/runner"
@@ -147,21 +148,21 @@ func TestRefusals(t *testing.T) {
 		said string
 	}{
 		"it can":                         {args: []string{"--probe"}, said: "serves CUDA 13.0"},
-		"no driver":                      {lib: t.TempDir(), args: []string{"--probe"}, code: exitRefused, said: "cannot be loaded: libcuda.so.1"},
-		"no driver, asked for a process": {lib: t.TempDir(), args: []string{"--get-state", "--pid", whole}, code: exitRefused, said: "cannot be loaded"},
-		"a driver without the calls":     {lib: filepath.Join(lib, "old"), args: []string{"--get-state", "--pid", whole}, code: exitRefused, said: "no cuCheckpointProcessGetState: checkpointing GPU memory needs driver 570"},
-		"an older version":               {file: []string{"version", "12040"}, args: []string{"--action", "lock", "--pid", whole}, code: exitRefused, said: "serves CUDA 12.4: checkpointing GPU memory needs CUDA 12.8, which is driver 570"},
-		"other GPUs on driver 570":       {file: []string{"version", "12080"}, args: []string{"--action", "restore", "--pid", whole, "--device-map", gpuA + "=" + gpuB}, code: exitRefused, said: "needs driver 580"},
-		"MIG":                            {args: []string{"--action", "checkpoint", "--pid", mig}, code: exitRefused, said: "MIG instance MIG-1"},
-		"MPS":                            {args: []string{"--action", "checkpoint", "--pid", mps}, code: exitRefused, said: "shares its GPU through MPS"},
-		"no GPU":                         {file: []string{"gpus", ""}, args: []string{"--action", "checkpoint", "--pid", whole}, code: exitRefused, said: "cuInit: the driver finds no GPU"},
-		"not a program with CUDA":        {args: []string{"--get-state", "--pid", strconv.Itoa(os.Getpid())}, code: exitFailed, said: "uses no GPU"},
-		"no state to be had":             {file: []string{"fail", "state 304"}, args: []string{"--get-state", "--pid", whole}, code: exitRefused, said: "CAP_SYS_PTRACE"},
-		"too much, as is known":          {args: []string{"--action", "checkpoint", "--pid", whole, "--held-mib", "1000000000"}, code: exitRefused, said: "holds 1000000000 MiB of GPU memory, which would go to host memory. "},
-		"too much on an unknown GPU":     {file: []string{"gpus", huge}, args: []string{"--action", "checkpoint", "--pid", other}, code: exitRefused, said: "holds up to 1000000016 MiB"},
-		"too much on all GPUs":           {file: []string{"gpus", huge}, args: []string{"--action", "checkpoint", "--pid", unnamed}, code: exitRefused, said: "holds up to 1000000016 MiB"},
-		"too much only on another GPU":   {file: []string{"gpus", huge}, args: []string{"--action", "checkpoint", "--pid", whole}, code: exitFailed, said: "not in the state"}, // as it was not locked
-		"a step of no kind":              {args: []string{"--action", "toggle", "--pid", whole}, code: exitUsage, said: "expected one of"},
+		"no driver":                      {lib: t.TempDir(), args: []string{"--probe"}, code: protocol.ExitRefused, said: "cannot be loaded: libcuda.so.1"},
+		"no driver, asked for a process": {lib: t.TempDir(), args: []string{"--get-state", "--pid", whole}, code: protocol.ExitRefused, said: "cannot be loaded"},
+		"a driver without the calls":     {lib: filepath.Join(lib, "old"), args: []string{"--get-state", "--pid", whole}, code: protocol.ExitRefused, said: "no cuCheckpointProcessGetState: checkpointing GPU memory needs driver 570"},
+		"an older version":               {file: []string{"version", "12040"}, args: []string{"--action", "lock", "--pid", whole}, code: protocol.ExitRefused, said: "serves CUDA 12.4: checkpointing GPU memory needs CUDA 12.8, which is driver 570"},
+		"other GPUs on driver 570":       {file: []string{"version", "12080"}, args: []string{"--action", "restore", "--pid", whole, "--device-map", gpuA + "=" + gpuB}, code: protocol.ExitRefused, said: "needs driver 580"},
+		"MIG":                            {args: []string{"--action", "checkpoint", "--pid", mig}, code: protocol.ExitRefused, said: "MIG instance MIG-1"},
+		"MPS":                            {args: []string{"--action", "checkpoint", "--pid", mps}, code: protocol.ExitRefused, said: "shares its GPU through MPS"},
+		"no GPU":                         {file: []string{"gpus", ""}, args: []string{"--action", "checkpoint", "--pid", whole}, code: protocol.ExitRefused, said: "cuInit: the driver finds no GPU"},
+		"not a program with CUDA":        {args: []string{"--get-state", "--pid", strconv.Itoa(os.Getpid())}, code: protocol.ExitFailed, said: "uses no GPU"},
+		"no state to be had":             {file: []string{"fail", "state 304"}, args: []string{"--get-state", "--pid", whole}, code: protocol.ExitRefused, said: "CAP_SYS_PTRACE"},
+		"too much, as is known":          {args: []string{"--action", "checkpoint", "--pid", whole, "--held-mib", "1000000000"}, code: protocol.ExitRefused, said: "holds 1000000000 MiB of GPU memory, which would go to host memory. "},
+		"too much on an unknown GPU":     {file: []string{"gpus", huge}, args: []string{"--action", "checkpoint", "--pid", other}, code: protocol.ExitRefused, said: "holds up to 1000000016 MiB"},
+		"too much on all GPUs":           {file: []string{"gpus", huge}, args: []string{"--action", "checkpoint", "--pid", unnamed}, code: protocol.ExitRefused, said: "holds up to 1000000016 MiB"},
+		"too much only on another GPU":   {file: []string{"gpus", huge}, args: []string{"--action", "checkpoint", "--pid", whole}, code: protocol.ExitFailed, said: "not in the state"}, // as it was not locked
+		"a step of no kind":              {args: []string{"--action", "toggle", "--pid", whole}, code: protocol.ExitUsage, said: "expected one of"},
 	} {
 		m.T = t
 		t.Run(name, func(t *testing.T) {

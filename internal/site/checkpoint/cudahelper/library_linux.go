@@ -1,6 +1,6 @@
 //go:build linux && cgo
 
-package checkpoint
+package cudahelper
 
 import (
 	"github.com/ebitengine/purego"

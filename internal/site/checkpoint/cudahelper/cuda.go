@@ -1,10 +1,12 @@
-package checkpoint
+package cudahelper
 
 import (
 	"encoding/hex"
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/site/checkpoint/protocol"
 )
 
 // What of CUDA's driver API is used, as in cuda.h of CUDA 12.8: what is reserved is zero. CUDA 13.4 gave names to some of
@@ -61,7 +63,7 @@ const (
 )
 
 func (s state) String() string {
-	names := []string{"running", "locked", "checkpointed", "failed", "checkpointing", "restoring"}
+	names := []string{protocol.Running, protocol.Locked, protocol.Checkpointed, "failed", "checkpointing", "restoring"}
 	if int(s) < len(names) {
 		return names[s]
 	}
@@ -115,7 +117,7 @@ func failed(c command, r result) error {
 	switch {
 	case r == success:
 		return nil
-	case c.step == "lock" && r == notReady:
+	case c.step == protocol.Lock && r == notReady:
 		return fmt.Errorf("process %d could not be locked within %s: %s", c.pid, c.wait, r)
 	}
 	return fmt.Errorf("%s of process %d failed: %s", c.step, c.pid, r)
@@ -132,7 +134,7 @@ func (l *library) after(c command, r result) error {
 	case now == success && s == stateFailed:
 		return fmt.Errorf("%w. The driver gave the process up: it cannot be used any more and must be ended", err)
 	case len(c.pairs) > 0 && s == stateCheckpointed: // it can go on on the GPUs that it had
-	case c.step == "restore":
+	case c.step == protocol.Restore:
 		return fmt.Errorf("%w. It stays locked and may be unusable, whatever is tried next: it should be ended", err)
 	}
 	return err
