@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"github.com/gpupool/gpupool/internal/cli"
+	"github.com/gpupool/gpupool/internal/cli/admin"
 	"github.com/gpupool/gpupool/internal/journal"
 	"github.com/gpupool/gpupool/internal/journal/bolt"
 	"github.com/gpupool/gpupool/internal/journal/portable"
@@ -23,7 +23,7 @@ import (
 )
 
 // writeBackup is gpupool backup.
-func writeBackup(ctx context.Context, o cli.JournalOptions, r cli.JournalReport) (cli.JournalReport, error) {
+func writeBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalReport) (admin.JournalReport, error) {
 	source := backup.Source{Data: o.Data, Engine: server.EngineConfig(o.Config), Secrets: access.Secrets(o.Config), NoLogs: o.NoLogs}
 	var shared journal.Journal
 	if o.Config.Journal.Shared() {
@@ -79,7 +79,7 @@ func exportOf(ctx context.Context, j journal.Journal) ([]byte, error) {
 }
 
 // restoreBackup is gpupool restore. Nothing changes until the archive has been checked.
-func restoreBackup(ctx context.Context, o cli.JournalOptions, r cli.JournalReport) (cli.JournalReport, error) {
+func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalReport) (admin.JournalReport, error) {
 	release, err := excludeServers(o)
 	if err != nil {
 		return r, err
@@ -132,7 +132,7 @@ func restoreBackup(ctx context.Context, o cli.JournalOptions, r cli.JournalRepor
 }
 
 // excludeServers refuses a data directory that a server uses, and keeps one from opening its journal.
-func excludeServers(o cli.JournalOptions) (release func(), err error) {
+func excludeServers(o admin.JournalOptions) (release func(), err error) {
 	running := fmt.Errorf("a server is running on %s, and nothing was restored: stop it first (sudo systemctl stop gpupool)", o.Data)
 	if s, _ := datadir.Find(o.Data); s.Runs {
 		return nil, running
@@ -158,7 +158,7 @@ func importFile(ctx context.Context, export *portable.File, path string) error {
 
 // prepareShared takes the lead of a shared journal, and returns the step that replaces its records. That
 // keeps an export of the old ones.
-func prepareShared(ctx context.Context, o cli.JournalOptions, j *redis.Journal, export *portable.File) (func(kept string) error, error) {
+func prepareShared(ctx context.Context, o admin.JournalOptions, j *redis.Journal, export *portable.File) (func(kept string) error, error) {
 	store, err := access.SharedSecrets(o.Config, j)
 	if err != nil {
 		return nil, err

@@ -11,7 +11,8 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client"
-	"github.com/gpupool/gpupool/internal/cli"
+	"github.com/gpupool/gpupool/internal/cli/admin"
+	"github.com/gpupool/gpupool/internal/cli/base"
 	"github.com/gpupool/gpupool/internal/cli/doctor"
 	"github.com/gpupool/gpupool/internal/journal/bolt"
 	"github.com/gpupool/gpupool/internal/journal/redis"
@@ -24,7 +25,7 @@ import (
 
 // examine lets doctor look at this machine and at the pool that o describes; or at the cluster that is to be served, or
 // where this is the server's pod.
-func examine(ctx context.Context, o cli.DoctorOptions) (doctor.Report, error) {
+func examine(ctx context.Context, o admin.DoctorOptions) (doctor.Report, error) {
 	namespace, _ := os.ReadFile("/var/run/secrets/kubernetes.io/serviceaccount/namespace") // of the pod that this is in, if it is in one
 	if inside := string(namespace) == "gpupool"; inside || o.Config.Kubernetes.Serve {
 		api, err := kubernetes.Reach(o.Config.Kubernetes.Kubeconfig)
@@ -111,7 +112,7 @@ func askServer(url, data string, trust client.TLS) func(context.Context) (string
 	if url == "" {
 		info, err := datadir.Find(data)
 		if _, none := os.Stat(datadir.Everyone); err != nil && none == nil { // this machine has one for all its users
-			info, err = datadir.Server{URL: cli.DefaultServer, Socket: datadir.Everyone}, nil
+			info, err = datadir.Server{URL: base.DefaultServer, Socket: datadir.Everyone}, nil
 		}
 		if err != nil {
 			return nil

@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/cli"
+	"github.com/gpupool/gpupool/internal/cli/admin"
 	"github.com/gpupool/gpupool/internal/journal"
 	"github.com/gpupool/gpupool/internal/journal/bolt"
 	"github.com/gpupool/gpupool/internal/journal/portable"
@@ -21,22 +21,22 @@ import (
 )
 
 // journalTool does what a command of the group journal asks for.
-func journalTool(ctx context.Context, o cli.JournalOptions) (r cli.JournalReport, err error) {
+func journalTool(ctx context.Context, o admin.JournalOptions) (r admin.JournalReport, err error) {
 	r.Journal = shownAddress(o.Address)
 	o.Config.Server.Data = o.Data
 	switch o.Do {
-	case cli.JournalBackup:
+	case admin.JournalBackup:
 		r.File = o.File
 		return writeBackup(ctx, o, r)
-	case cli.JournalRestore:
+	case admin.JournalRestore:
 		r.File = o.File
 		return restoreBackup(ctx, o, r)
 	}
-	writes := o.Do == cli.JournalImport || o.Do == cli.JournalCompact
-	if o.Do == cli.JournalCompact && !redis.Is(o.Address) && (!exists(o.Address) || portable.Is(o.Address)) {
+	writes := o.Do == admin.JournalImport || o.Do == admin.JournalCompact
+	if o.Do == admin.JournalCompact && !redis.Is(o.Address) && (!exists(o.Address) || portable.Is(o.Address)) {
 		return r, fmt.Errorf("%s cannot be compacted: expected a data directory, its journal.db, or the address of a shared journal", r.Journal)
 	}
-	if o.Do == cli.JournalImport && !redis.Is(o.Address) && !exists(o.Address) {
+	if o.Do == admin.JournalImport && !redis.Is(o.Address) && !exists(o.Address) {
 		whole := o.Address
 		o.Address, err = halfOf(whole)
 		defer func() {
@@ -63,15 +63,15 @@ func journalTool(ctx context.Context, o cli.JournalOptions) (r cli.JournalReport
 }
 
 // journalAction does what o asks for with an open journal, and completes the report.
-func journalAction(ctx context.Context, o cli.JournalOptions, r cli.JournalReport, j journal.Journal) (_ cli.JournalReport, err error) {
+func journalAction(ctx context.Context, o admin.JournalOptions, r admin.JournalReport, j journal.Journal) (_ admin.JournalReport, err error) {
 	switch o.Do {
-	case cli.JournalExport:
+	case admin.JournalExport:
 		err = patiently(func() error {
 			r, err = exportJournal(ctx, o, r, j)
 			return err
 		})
 		return r, err
-	case cli.JournalImport:
+	case admin.JournalImport:
 		r.File = o.File
 		from, err := portable.Open(o.File)
 		if err != nil {
@@ -80,7 +80,7 @@ func journalAction(ctx context.Context, o cli.JournalOptions, r cli.JournalRepor
 		defer from.Close()
 		r.Last, err = portable.Import(ctx, from, j, func(uint64) { o.Progress(1) })
 		return r, err
-	case cli.JournalVerify:
+	case admin.JournalVerify:
 		var x inspect.Holds
 		err = patiently(func() error {
 			x, err = inspect.State(ctx, server.EngineConfig(o.Config), j, o.Progress)
@@ -88,13 +88,13 @@ func journalAction(ctx context.Context, o cli.JournalOptions, r cli.JournalRepor
 		})
 		r.Snapshot, r.Records, r.Last, r.Tasks = x.Snapshot, x.Records, x.Last, x.Tasks
 		return r, err
-	case cli.JournalCompact:
+	case admin.JournalCompact:
 		x, err := inspect.Compact(ctx, server.EngineConfig(o.Config), j, o.Progress)
 		r.Snapshot, r.Records, r.Last, r.Tasks = x.Snapshot, x.Records, x.Last, x.Tasks
 		return r, err
-	case cli.JournalInspect:
+	case admin.JournalInspect:
 		return r, inspect.Select(ctx, server.EngineConfig(o.Config), j, inspect.Filter{Task: o.Task, From: o.From, To: o.To, Tail: o.Tail, Follow: o.Follow}, o.Show)
-	case cli.JournalAdopt:
+	case admin.JournalAdopt:
 		shared, is := j.(*redis.Journal)
 		if !is {
 			return r, fmt.Errorf("%s is not a shared journal: only those can be adopted", r.Journal)
@@ -133,13 +133,13 @@ func shownAddress(address string) string {
 }
 
 // openToLook opens a journal, to write to it only if need be.
-func openToLook(ctx context.Context, o cli.JournalOptions, writes bool) (journal.Journal, error) {
+func openToLook(ctx context.Context, o admin.JournalOptions, writes bool) (journal.Journal, error) {
 	c := o.Config.Journal
 	switch {
 	case redis.Is(o.Address):
 		ro := redisOptions(c)
 		ro.URL = o.Address
-		if o.Do == cli.JournalAdopt {
+		if o.Do == admin.JournalAdopt {
 			if err := datadir.Make(o.Data); err != nil {
 				return nil, err
 			}
@@ -188,7 +188,7 @@ func patiently(read func() error) (err error) {
 }
 
 // exportJournal writes a copy.
-func exportJournal(ctx context.Context, o cli.JournalOptions, r cli.JournalReport, j journal.Journal) (cli.JournalReport, error) {
+func exportJournal(ctx context.Context, o admin.JournalOptions, r admin.JournalReport, j journal.Journal) (admin.JournalReport, error) {
 	r.File = o.File
 	err := writeWhole(o.File, func(w io.Writer) (err error) {
 		r.Last, err = portable.Export(ctx, j, w, func(uint64) { o.Progress(1) })

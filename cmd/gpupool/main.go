@@ -9,14 +9,21 @@ import (
 	"context"
 	"os"
 	"os/signal"
-	"runtime/debug"
 	"syscall"
 
 	"github.com/gpupool/gpupool/internal/cli"
+	"github.com/gpupool/gpupool/internal/cli/admin"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/lab"
+	"github.com/gpupool/gpupool/internal/cli/ray"
+	"github.com/gpupool/gpupool/internal/cli/report"
+	"github.com/gpupool/gpupool/internal/cli/task"
+	"github.com/gpupool/gpupool/internal/cli/top"
 	"github.com/gpupool/gpupool/internal/site/checkpoint"
 	"github.com/gpupool/gpupool/internal/site/kubernetes"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
 	"github.com/gpupool/gpupool/internal/slurm/commands"
+	release "github.com/gpupool/gpupool/internal/version"
 )
 
 // version is set by the linker (see Makefile).
@@ -25,8 +32,9 @@ var version = ""
 func main() { os.Exit(run()) }
 
 func run() int {
+	env := &base.Env{Version: release.Current(version), Out: os.Stdout, Err: os.Stderr, In: os.Stdin}
 	if args, ok := commands.Invoked(os.Args); ok {
-		return (&cli.App{Version: versionText(), Out: os.Stdout, Err: os.Stderr, In: os.Stdin}).Slurm(context.Background(), args)
+		return task.Slurm(context.Background(), env, args)
 	}
 	if len(os.Args) > 1 && os.Args[1] == shimCommand {
 		return process.ShimMain(os.Args[2:])
@@ -42,23 +50,12 @@ func run() int {
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	app := &cli.App{Version: versionText(), Out: os.Stdout, Err: os.Stderr, In: os.Stdin, Serve: serve, Journal: journalTool, Doctor: examine, Unlock: releaseMachine, Hidden: hidden, LeaveCluster: kubernetes.Leave}
-	return app.Main(ctx, os.Args[1:])
+	host := admin.Host{Serve: serve, Journal: journalTool, Doctor: examine, Unlock: releaseMachine, EmptyMIG: hidden, LeaveCluster: kubernetes.Leave}
+	return cli.Main(ctx, env, os.Args[1:], top.Commands, ray.Commands, report.Commands, host.Commands, lab.Commands)
 }
 
 // releaseMachine undoes what a server has changed outside its own files.
 func releaseMachine() error {
 	process.RemoveCgroups()
 	return unlock()
-}
-
-// versionText is the linker's word, or what the toolchain recorded.
-func versionText() string {
-	if version != "" {
-		return version
-	}
-	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version != "" && info.Main.Version != "(devel)" {
-		return info.Main.Version
-	}
-	return "devel"
 }

@@ -7,13 +7,13 @@ import (
 	"os"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/cli"
+	"github.com/gpupool/gpupool/internal/cli/admin"
 	"github.com/gpupool/gpupool/internal/server"
 )
 
 // reloadOnSignal reloads the tenants and models of the configuration file at each signal, until ctx ends. In a pod no one
 // can send a signal, so a server for Kubernetes also reloads when the file has changed.
-func reloadOnSignal(ctx context.Context, signals <-chan os.Signal, o cli.ServeOptions, s *server.Server, log *slog.Logger) {
+func reloadOnSignal(ctx context.Context, signals <-chan os.Signal, o admin.ServeOptions, s *server.Server, log *slog.Logger) {
 	var polls <-chan time.Time
 	if o.Config.Kubernetes.Serve && o.ConfigFile != "" {
 		polls = time.Tick(10 * time.Second)
@@ -35,7 +35,7 @@ func reloadOnSignal(ctx context.Context, signals <-chan os.Signal, o cli.ServeOp
 	}
 }
 
-func reload(ctx context.Context, o cli.ServeOptions, s *server.Server, log *slog.Logger) {
+func reload(ctx context.Context, o admin.ServeOptions, s *server.Server, log *slog.Logger) {
 	if o.ConfigFile == "" {
 		log.Warn("SIGHUP is ignored: the server was started without --config, so there is nothing to reload")
 		return

@@ -14,7 +14,7 @@ import (
 
 	"k8s.io/klog/v2"
 
-	"github.com/gpupool/gpupool/internal/cli"
+	"github.com/gpupool/gpupool/internal/cli/admin"
 	"github.com/gpupool/gpupool/internal/server"
 	"github.com/gpupool/gpupool/internal/server/access"
 	"github.com/gpupool/gpupool/internal/server/config"
@@ -29,7 +29,7 @@ import (
 
 // serve runs the pool until ctx ends. The order matters: the journal's lock makes
 // this the only server in the data directory before anything else is touched.
-func serve(ctx context.Context, o cli.ServeOptions) error {
+func serve(ctx context.Context, o admin.ServeOptions) error {
 	level := slog.LevelInfo
 	if o.Verbose {
 		level = slog.LevelDebug

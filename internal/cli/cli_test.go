@@ -1,129 +1,19 @@
 package cli
 
 import (
-	"bytes"
-	"context"
-	"fmt"
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/spf13/cobra"
-
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
 )
-
-func TestDraw(t *testing.T) {
-	mig := func(task uint64, start, units int) apitype.Holding {
-		return apitype.Holding{Task: task, Tenant: "a", Slice: apitype.Slice{Mode: "mig", Profile: "p", Start: start, Units: units}}
-	}
-	shared := func(task uint64, milli int) apitype.Holding {
-		return apitype.Holding{Task: task, Tenant: "a", Slice: apitype.Slice{Mode: "shared", Milli: milli}}
-	}
-	for _, x := range []struct {
-		gpu          apitype.GPU
-		bar, holders string
-	}{
-		{apitype.GPU{Units: 8, Mode: "free"}, "[········]", ""},
-		{apitype.GPU{Units: 12, Mode: "free"}, "[············]", ""},
-		{apitype.GPU{Mode: "free"}, "[········]", ""},
-		{apitype.GPU{Units: 8, Mode: "mig", Holders: []apitype.Holding{mig(1, 0, 4), mig(2, 6, 1)}}, "[aaaa··b·]", "a=a/1 p b=a/2 p"},
-		{apitype.GPU{Units: 8, Mode: "whole", Holders: []apitype.Holding{{Task: 3, Tenant: "b", Slice: apitype.Slice{Mode: "whole"}}}}, "[████████]", "█=b/3"},
-		{apitype.GPU{Units: 8, Mode: "mig", Holders: []apitype.Holding{{Slice: apitype.Slice{Mode: "mig", Profile: "p", Units: 2}}}}, "[aa······]", "a=another tenant p"},
-		{apitype.GPU{Mode: "shared", Holders: []apitype.Holding{shared(1, 500), shared(2, 300), shared(3, 10)}}, "[aaaabbc·]", "a=a/1 50% b=a/2 30% c=a/3 1%"},
-		{apitype.GPU{Mode: "shared", Holders: []apitype.Holding{shared(1, 940), shared(2, 60)}}, "[aaaaaaaa]", "a=a/1 94% b=a/2 6%"},
-	} {
-		if bar, holders := draw(x.gpu); bar != x.bar || holders != x.holders {
-			t.Errorf("got %s %q, want %s %q", bar, holders, x.bar, x.holders)
-		}
-	}
-}
-
-func TestWords(t *testing.T) {
-	for d, want := range map[time.Duration]string{-time.Second: "0s", 5 * time.Second: "5s", 65 * time.Second: "1m05s", 3*time.Hour + 4*time.Minute: "3h04m", 50 * time.Hour: "2d02h"} {
-		if got := span(d); got != want {
-			t.Errorf("%s: got %s, want %s", d, got, want)
-		}
-	}
-	for f, want := range map[float64]string{0: "0", 1: "1", 0.143: "0.14", 10: "10", 7.15: "7.15", 2.5: "2.5"} {
-		if got := gpuCount(f); got != want {
-			t.Errorf("%g GPUs: got %s, want %s", f, got, want)
-		}
-	}
-	if got := short("wörter sind lang", 7); got != "wörter…" {
-		t.Errorf("got %q", got)
-	}
-	var b bytes.Buffer
-	tabs(&b, []string{"A", "B"}, [][]string{{"x\x1b[31m\n", ""}})
-	if strings.ContainsAny(b.String()[4:], "\x1b") || strings.Count(b.String(), "\n") != 2 {
-		t.Errorf("a name moves the cursor: %q", b.String())
-	}
-}
-
-func TestTaskFile(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "job.yaml")
-	write := func(text string) {
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	a := &App{Out: &bytes.Buffer{}, Err: &bytes.Buffer{}, In: strings.NewReader("gpus: 2\ncommand: [from, stdin]\n")}
-	write("gpus: 1/7\nname: mine\nenv: [A=1]\ncommand: [python, train.py]\n")
-	for _, x := range []struct {
-		args []string
-		want string // of what is sent, or of the error
-		ok   bool
-	}{
-		{[]string{"-f", path}, `gpus:"1/7" name:"mine" env:["A=1"] command:["python" "train.py"]`, true},
-		{[]string{"-f", path, "--gpus", "2", "-e", "B=2"}, `gpus:"2" name:"mine" env:["A=1" "B=2"] command:["python" "train.py"]`, true},
-		{[]string{"-f", path, "--", "echo", "hi"}, `gpus:"1/7" name:"mine" env:["A=1"] command:["echo" "hi"]`, true},
-		{[]string{"-f", "-"}, `gpus:"2" name:"" env:[] command:["from" "stdin"]`, true},
-		{[]string{"-f", path + "x"}, "cannot read", false},
-		{[]string{"-f", path, "--gpus", "x"}, "is not understood", false},
-		{nil, "nothing to run", false},
-	} {
-		got, err := specFrom(a, x.args)
-		switch {
-		case x.ok && (err != nil || got != x.want):
-			t.Errorf("%q: got %s, %v, want %s", x.args, got, err, x.want)
-		case !x.ok && (err == nil || !strings.Contains(err.Error(), x.want)):
-			t.Errorf("%q: got %v, want %q", x.args, err, x.want)
-		}
-	}
-}
-
-// specFrom reads a command line as submit does.
-func specFrom(a *App, args []string) (string, error) {
-	var s specFlags
-	c := &cobra.Command{Use: "run"}
-	s.register(c)
-	if err := c.ParseFlags(args); err != nil {
-		return "", err
-	}
-	spec, err := s.read(c, a.In, c.Flags().Args())
-	if spec.Env == nil {
-		spec.Env = []string{}
-	}
-	return fmt.Sprintf("gpus:%q name:%q env:%q command:%q", spec.GPUs, spec.Name, spec.Env, spec.Command), err
-}
-
-func FuzzTaskFile(f *testing.F) {
-	f.Add("gpus: 1/7\ncommand: [ls]\n")
-	f.Add(`{"gpus": "3g.40gb", "members": 3, "cpus": 1.5, "memory": "16GiB", "command": ["x"], "ttl": "none"}`)
-	f.Fuzz(func(t *testing.T, text string) {
-		spec, err := readTaskFile("-", strings.NewReader(text))
-		if err != nil {
-			return
-		}
-		if w, err := spec.Work(); err == nil {
-			if err := w.Request.Validate(); err != nil {
-				t.Errorf("%+v was let through: %v", w.Request, err)
-			}
-		}
-	})
-}
 
 func TestExitCodes(t *testing.T) {
 	for _, x := range []struct {
@@ -136,20 +26,61 @@ func TestExitCodes(t *testing.T) {
 		{[]string{"config", "/no/such/file"}, 2, "does not exist"},
 		{[]string{"--server", "not a url", "--token", "x", "ps"}, 2, "invalid server address"},
 	} {
-		var out, errs bytes.Buffer
-		a := &App{Version: "v1", Out: &out, Err: &errs, In: strings.NewReader("")}
-		if got := a.Main(context.Background(), x.args); got != x.code || !strings.Contains(errs.String(), x.say) {
-			t.Errorf("%q: exit code %d and %q, want %d and %q", x.args, got, errs.String(), x.code, x.say)
+		if got, _, errs := runApp(t.Context(), x.args...); got != x.code || !strings.Contains(errs, x.say) {
+			t.Errorf("%q: exit code %d and %q, want %d and %q", x.args, got, errs, x.code, x.say)
 		}
 	}
 }
 
-// TestNoHome: cron and services have next to no environment.
-func TestNoHome(t *testing.T) {
-	for _, name := range []string{"HOME", "XDG_DATA_HOME", "GPUPOOL_DATA"} {
-		t.Setenv(name, "")
+// TestLeaseExecEnds: when the server hears nothing of a lease any more, or hangs, the program
+// that uses it is ended with all that it started, also where that will not end by itself.
+func TestLeaseExecEnds(t *testing.T) {
+	released := false
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body) // only then is it seen when the client leaves
+		expires := time.Now().Add(10 * time.Second)
+		switch {
+		case r.Method == http.MethodDelete:
+			released = true
+		case strings.HasSuffix(r.URL.Path, "/renew"):
+			if _, err := os.Stat(filepath.Join(os.Getenv("HERE"), "pids")); err == nil { // the program runs
+				<-r.Context().Done()
+				return
+			}
+		}
+		if strings.HasSuffix(r.URL.Path, "/renew") {
+			_ = json.NewEncoder(w).Encode(apitype.Renewed{Leases: []apitype.Term{{ID: 7, Expires: &expires}}})
+			return
+		}
+		_ = json.NewEncoder(w).Encode(apitype.Lease{ID: 7, Epoch: 1, State: "running", Expires: &expires})
+	}))
+	defer s.Close()
+	defer s.CloseClientConnections()
+	dir := t.TempDir()
+	t.Setenv("HERE", dir)
+	began := time.Now()
+	code, out, errs := runApp(t.Context(), "--server", s.URL, "--token", "x", "lease", "run", "--lease-ttl", "10s", "--",
+		"sh", "-c", `trap "" TERM INT; sleep 200 & echo $$ $! > $HERE/new; mv $HERE/new $HERE/pids; wait; echo ran on`)
+	if code != base.ExitFailure || strings.Contains(out, "ran on") || !strings.Contains(errs, "lease 7 is lost") {
+		t.Errorf("exit code %d after %s: %s%s", code, time.Since(began), out, errs)
 	}
-	if dir, err := DataDir(""); err != nil || !filepath.IsAbs(dir) {
-		t.Errorf("the data folder is %q, %v", dir, err)
+	pids, err := os.ReadFile(filepath.Join(dir, "pids"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for pid := range strings.FieldsSeq(string(pids)) {
+		for { // one that is killed may take a moment to go
+			stat, err := os.ReadFile("/proc/" + pid + "/stat")
+			if err != nil || strings.Contains(string(stat), ") Z ") {
+				break
+			}
+			if time.Since(began) > time.Minute {
+				t.Fatalf("process %s still runs: %s", pid, stat)
+			}
+			time.Sleep(time.Millisecond)
+		}
+	}
+	if !released {
+		t.Error("the lease was not given back")
 	}
 }

@@ -10,17 +10,21 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/gpupool/gpupool/internal/cli/base"
 )
 
 // helpWidth is how wide help is.
 const helpWidth = 100
 
 // overview prints the top-level help.
-func overview(w io.Writer, root *cobra.Command, groups []group) {
+func overview(w io.Writer, root *cobra.Command) {
 	fmt.Fprintf(w, "%s\n", root.Long)
-	for _, g := range groups {
-		fmt.Fprintf(w, "\n%s:\n", g.title)
-		listCommands(w, g.commands)
+	for _, s := range sections {
+		fmt.Fprintf(w, "\n%s:\n", s.title)
+		for name := range strings.FieldsSeq(s.commands) {
+			listCommands(w, base.Child(root, name))
+		}
 	}
 	fmt.Fprintf(w, "\nGlobal flags:\n%s\nRun gpupool COMMAND --help for details and examples.\n", flagUsages(root.PersistentFlags()))
 }
@@ -36,7 +40,7 @@ func commandHelp(w io.Writer, c *cobra.Command) {
 	}
 	if c.HasAvailableSubCommands() {
 		fmt.Fprintln(w, "\nCommands:")
-		listCommands(w, c.Commands())
+		listCommands(w, c.Commands()...)
 	}
 	for _, g := range flagGroupsOf(c) {
 		fmt.Fprintf(w, "\n%s:\n%s", g.title, flagUsages(g.flags))
@@ -44,7 +48,7 @@ func commandHelp(w io.Writer, c *cobra.Command) {
 	fmt.Fprintln(w, "\nGlobal flags, such as --server and -o json: gpupool --help")
 }
 
-func listCommands(w io.Writer, commands []*cobra.Command) {
+func listCommands(w io.Writer, commands ...*cobra.Command) {
 	for _, c := range commands {
 		if !c.IsAvailableCommand() {
 			continue
@@ -60,12 +64,6 @@ func listCommands(w io.Writer, commands []*cobra.Command) {
 func flagUsages(f *pflag.FlagSet) string {
 	return strings.ReplaceAll(f.FlagUsagesWrapped(helpWidth), " stringArray", " string     ")
 }
-
-// Annotations that order the help of a command with many flags.
-const (
-	mainFlags  = "main flags"  // the everyday flags, which come first: "gpus name"
-	flagGroups = "flag groups" // one line for each further group: "Container: network volume"
-)
 
 // flagGroup is a section of a command's help.
 type flagGroup struct {
@@ -88,8 +86,8 @@ func flagGroupsOf(c *cobra.Command) (groups []flagGroup) {
 			groups = append(groups, flagGroup{title, flags})
 		}
 	}
-	add("Flags", strings.Fields(c.Annotations[mainFlags]))
-	for line := range strings.Lines(c.Annotations[flagGroups]) {
+	add("Flags", strings.Fields(c.Annotations[base.MainFlags]))
+	for line := range strings.Lines(c.Annotations[base.FlagGroups]) {
 		title, names, _ := strings.Cut(line, ":")
 		add(title, strings.Fields(names))
 	}
@@ -140,16 +138,16 @@ func flagFault(c *cobra.Command, err error) error {
 			name = "-" + long.GetSpecifiedName()[:1]
 		}
 		if here := foreign()[name]; here != "" {
-			return usagef("unknown flag %s: use %s, or see %s --help", name, here, c.CommandPath())
+			return base.Usagef("unknown flag %s: use %s, or see %s --help", name, here, c.CommandPath())
 		}
 	}
 	if bad, is := errors.AsType[*pflag.InvalidValueError](err); is && bad.GetFlag().Name == "retry" && c.Name() == "run" {
-		return usagef("--retry takes a duration such as 10m, for which a submission to a full queue is repeated; got %q. To restart a task that fails, use --retries", bad.GetValue())
+		return base.Usagef("--retry takes a duration such as 10m, for which a submission to a full queue is repeated; got %q. To restart a task that fails, use --retries", bad.GetValue())
 	}
 	if long != nil {
 		if near := nearFlag(c, long.GetSpecifiedName()); near != "" {
-			return usagef("unknown flag --%s: did you mean --%s? See %s --help", long.GetSpecifiedName(), near, c.CommandPath())
+			return base.Usagef("unknown flag --%s: did you mean --%s? See %s --help", long.GetSpecifiedName(), near, c.CommandPath())
 		}
 	}
-	return usagef("%w: see %s --help", err, c.CommandPath())
+	return base.Usagef("%w: see %s --help", err, c.CommandPath())
 }

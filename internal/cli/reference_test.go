@@ -1,13 +1,18 @@
 package cli
 
 import (
+	"flag"
 	"fmt"
 	"os"
 	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/internal/cli/base"
 )
+
+var update = flag.Bool("update", false, "rewrite docs/cli.md")
 
 const referenceFile = "../../docs/cli.md"
 
@@ -22,7 +27,7 @@ success, 1 on failure and 2 for a usage error; ` + "`run`, `attach` and `exec`" 
 
 // TestReference fails when docs/cli.md differs from the commands.
 func TestReference(t *testing.T) {
-	want := reference(&App{})
+	want := reference(Root(new(base.Env), others...))
 	if *update {
 		if err := os.WriteFile(referenceFile, []byte(want), 0o600); err != nil {
 			t.Fatal(err)
@@ -34,14 +39,13 @@ func TestReference(t *testing.T) {
 	}
 }
 
-func reference(a *App) string {
-	root := a.Root()
+func reference(root *cobra.Command) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s\n## Global flags\n\n```text\n%s```\n", referenceIntro, flagUsages(root.PersistentFlags()))
-	for _, g := range a.groups() {
+	for _, g := range sections {
 		fmt.Fprintf(&b, "\n## %s\n", g.title)
-		for _, listed := range g.commands {
-			c := child(root, listed.Name())
+		for name := range strings.FieldsSeq(g.commands) {
+			c := base.Child(root, name)
 			fmt.Fprintf(&b, "\n### %s\n\n```text\n%s```\n", c.Name(), strings.Join(referenceEntries(c), "\n"))
 		}
 	}
@@ -76,7 +80,7 @@ func referenceEntries(c *cobra.Command) []string {
 
 // TestRunHelp: the everyday flags come first, and every other flag is in a named group.
 func TestRunHelp(t *testing.T) {
-	groups := flagGroupsOf(child((&App{}).Root(), "run"))
+	groups := flagGroupsOf(base.Child(Root(new(base.Env)), "run"))
 	if n := len(strings.Split(flagUsagesUnwrapped(groups[0]), "\n")); n > 12 {
 		t.Errorf("run --help starts with %d flags, want at most 12", n)
 	}

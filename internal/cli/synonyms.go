@@ -1,11 +1,11 @@
 package cli
 
 import (
-	"cmp"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
+
+	"github.com/gpupool/gpupool/internal/cli/base"
 )
 
 // addSynonyms accepts the names that Slurm and Kubernetes users know for our commands and flags.
@@ -29,34 +29,9 @@ func addSynonyms(root *cobra.Command) {
 	} {
 		c := root
 		for name := range strings.FieldsSeq(x.path) {
-			c = child(c, name)
+			c = base.Child(c, name)
 		}
 		c.Aliases = append(c.Aliases, strings.Fields(x.names)...)
-		acceptFlags(c, x.flags)
+		base.AcceptFlags(c, x.flags)
 	}
-}
-
-// acceptFlags gives flags of c a second name. pairs is a list such as "time=max-runtime mem=memory".
-func acceptFlags(c *cobra.Command, pairs string) {
-	names := map[string]string{}
-	for pair := range strings.FieldsSeq(pairs) {
-		synonym, name, _ := strings.Cut(pair, "=")
-		names[synonym] = name
-		c.Flags().Lookup(name).Usage += " (alias: --" + synonym + ")"
-	}
-	c.Flags().SetNormalizeFunc(func(_ *pflag.FlagSet, name string) pflag.NormalizedName {
-		return pflag.NormalizedName(cmp.Or(names[name], name))
-	})
-}
-
-// stateSynonym translates the job states of Slurm and Kubernetes.
-func stateSynonym(state string) string {
-	state = strings.ToLower(state)
-	return cmp.Or(map[string]string{"pending": "queued", "suspended": "parked", "preempting": "yielding", "completed": "succeeded", "canceled": "cancelled"}[state], state)
-}
-
-// idleActionSynonym translates the values of --on-idle.
-func idleActionSynonym(action string) string {
-	action = strings.ToLower(strings.TrimSpace(action))
-	return cmp.Or(map[string]string{"preempt": "yield", "requeue": "yield", "suspend": "park"}[action], action)
 }

@@ -200,11 +200,6 @@ func (c Cluster) endWorkers(ctx context.Context) error {
 	return err
 }
 
-// IsHead reports whether a task is that of a cluster, and not of one of its workers.
-func IsHead(t apitype.Task) bool {
-	return t.Labels[Label] != "" && len(t.Command) > 2 && t.Command[2] == "head"
-}
-
 // ended reports whether something cannot be done to a task because it has ended.
 func ended(err error) bool {
 	e, is := errors.AsType[*client.Error](err)

@@ -1,0 +1,62 @@
+package access
+
+import (
+	"context"
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+)
+
+func (a *app) revokeTokenAlias() *cobra.Command {
+	return &cobra.Command{
+		Use: "revoke TOKEN", Short: "The same as gpupool tokens remove", Args: cobra.ExactArgs(1),
+		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+			if err := api.RevokeToken(ctx, args[0]); err != nil {
+				return err
+			}
+			return a.Say(map[string][]string{"removed": args}, "token %s revoked", args[0])
+		}),
+	}
+}
+
+func (a *app) tenantTokenAlias() *cobra.Command {
+	return &cobra.Command{
+		Use: "token TENANT", Short: "The same as gpupool tokens create --role tenant --expires never", Args: cobra.ExactArgs(1),
+		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+			t, err := api.CreateTenantToken(ctx, args[0])
+			if err != nil {
+				return err
+			}
+			return a.Print(t, func(w io.Writer, _ bool) {
+				fmt.Fprintln(w, t.Token)
+				fmt.Fprintf(a.Err, "token for tenant %s, shown only once. Use it with: export GPUPOOL_TOKEN=…\n", t.Tenant)
+			})
+		}),
+	}
+}
+
+func (a *app) tenantRevokeAlias() *cobra.Command {
+	return &cobra.Command{
+		Use: "revoke TENANT", Short: "Revoke all tokens of a tenant", Args: cobra.ExactArgs(1),
+		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+			if err := api.RevokeTenantTokens(ctx, args[0]); err != nil {
+				return err
+			}
+			return a.Say(map[string]string{"tenant": args[0]}, "tenant %s has no token any more: gpupool tenants token %[1]s makes one", args[0])
+		}),
+	}
+}
+
+func (a *app) auditExportAlias() *cobra.Command {
+	c := a.auditCmd()
+	c.Use, c.Short, c.Example = "export", "The same as gpupool audit -o json", ""
+	c.PreRun = func(c *cobra.Command, _ []string) {
+		if asCSV, _ := c.Flags().GetBool("csv"); !asCSV {
+			a.Flags.Output = "json"
+		}
+	}
+	return c
+}

@@ -1,0 +1,100 @@
+package access
+
+import (
+	"cmp"
+	"context"
+	"encoding/csv"
+	"encoding/json"
+	"fmt"
+	"io"
+	"iter"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+)
+
+func (a *app) auditCmd() *cobra.Command {
+	var q client.AuditQuery
+	var asCSV bool
+	c := &cobra.Command{
+		Use: "audit", Short: "Show the audit log", Args: cobra.NoArgs,
+		Example: `  gpupool audit --since 24h
+  gpupool audit --tenant ann -o json | jq -r '[.at, .name, .operation, .status] | @csv'`,
+		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+			query := q
+			var err error
+			if query.Since, err = days(q.Since); err != nil {
+				return err
+			}
+			if query.Until, err = days(q.Until); err != nil {
+				return err
+			}
+			if asCSV && a.Structured() {
+				return base.Usagef("--csv and -o %s contradict each other: choose one", a.Flags.Output)
+			}
+			if asCSV {
+				return writeAuditCSV(a.Out, api.Audit(ctx, query))
+			}
+			for e, err := range api.Audit(ctx, query) {
+				if err != nil {
+					return err
+				}
+				if err := a.printCall(e); err != nil {
+					return err
+				}
+			}
+			return nil
+		}),
+	}
+	f := c.Flags()
+	f.StringVar(&q.Since, "since", "", "start of the period: a duration ago (24h, 30d) or an RFC 3339 time")
+	f.StringVar(&q.Until, "until", "", "end of the period, in the same forms as --since")
+	f.StringVar(&q.Tenant, "tenant", "", "only requests from this tenant")
+	f.StringVar(&q.By, "by", "", "only requests from this token or user ID (see gpupool tokens)")
+	f.BoolVar(&asCSV, "csv", false, "print CSV with a header")
+	base.HideFlags(f, "csv")
+	return c
+}
+
+// printCall writes one entry: a line for people, or a JSON document a line.
+func (a *app) printCall(e apitype.AuditEntry) error {
+	if a.Structured() {
+		enc := json.NewEncoder(a.Out)
+		enc.SetEscapeHTML(false)
+		return enc.Encode(e)
+	}
+	line := fmt.Sprintf("%s  %-12s %-18s %d  %s %s", e.At.Local().Format("2006-01-02 15:04:05"), cmp.Or(e.Name, e.By, "anonymous"), cmp.Or(e.Operation, "refused"), e.Status, e.Method, cmp.Or(e.Object, e.Path))
+	_, err := fmt.Fprintln(a.Out, format.Printable(line))
+	return err
+}
+
+func writeAuditCSV(out io.Writer, entries iter.Seq2[apitype.AuditEntry, error]) error {
+	w := csv.NewWriter(out)
+	defer w.Flush()
+	if err := w.Write(strings.Fields("at request operation method path object by name how role tenant from forwarded status code took_ms omitted")); err != nil {
+		return err
+	}
+	for e, err := range entries {
+		if err != nil {
+			return err
+		}
+		row := []string{e.At.Format(time.RFC3339Nano), e.Request, e.Operation, e.Method, e.Path, e.Object, e.By, e.Name, e.How, e.Role, e.Tenant,
+			e.From, e.Forwarded, fmt.Sprint(e.Status), e.Code, fmt.Sprint(e.TookMS), fmt.Sprint(e.Omitted)}
+		for i, cell := range row {
+			if cell != "" && strings.ContainsRune("=+-@\t\r", rune(cell[0])) { // a spreadsheet would run it as a formula
+				row[i] = "'" + cell
+			}
+		}
+		if err := w.Write(row); err != nil {
+			return err
+		}
+	}
+	w.Flush()
+	return w.Error()
+}

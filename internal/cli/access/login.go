@@ -1,0 +1,146 @@
+package access
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/login"
+	"github.com/gpupool/gpupool/internal/server/datadir"
+)
+
+func (a *app) loginCmd() *cobra.Command {
+	var paste bool
+	c := &cobra.Command{
+		Use: "login [URL]", Short: "Log in to a remote server, and remember it", Args: cobra.MaximumNArgs(1),
+		Long: `Logs in at the server's OIDC provider with a code that you confirm in any browser, or asks for a
+token if it has none. The login is kept in ~/.config/gpupool, and refreshes itself.
+
+Commands then go to this server, unless one runs on this machine or you name another.`,
+		Example: `  gpupool login https://gpus.example.org:8470
+  gpupool login https://gpus.example.org:8470 --with-token <token.txt`,
+		RunE: func(c *cobra.Command, args []string) error { return a.logIn(c.Context(), args, paste) },
+	}
+	c.Flags().BoolVar(&paste, "with-token", false, "read a token from standard input")
+	return c
+}
+
+// loginServer is the server that login and logout mean.
+func (a *app) loginServer(args []string, all login.Logins) (string, error) {
+	server := cmp.Or(strings.Join(args, ""), a.Flags.Server, os.Getenv("GPUPOOL_SERVER"), all.Current)
+	if server == "" || strings.HasPrefix(server, client.SocketPrefix) {
+		return "", base.Usagef("name the server, such as https://gpus.example.org:8470; on its own machine no login is needed")
+	}
+	if !strings.Contains(server, "://") {
+		server = "https://" + server
+	}
+	return strings.TrimRight(server, "/"), nil
+}
+
+func (a *app) logIn(ctx context.Context, args []string, paste bool) error {
+	file := login.DefaultFile()
+	all, err := file.Read()
+	if err != nil {
+		return err
+	}
+	server, err := a.loginServer(args, all)
+	if err != nil {
+		return err
+	}
+	trust := a.FindTLS(datadir.Server{CA: all.Servers[server].CA})
+	config, err := trust.Config()
+	if err != nil {
+		return base.Usage(err)
+	}
+	var l login.Login
+	if trust.CA != "" {
+		l.CA, _ = filepath.Abs(trust.CA) // It has just been read.
+	}
+	api, err := client.New(server, "", client.WithTLS(config), client.WithTokenSource(func(context.Context) (string, error) { return l.Token, nil }))
+	if err != nil {
+		return base.Usage(err)
+	}
+	if err := a.obtainToken(ctx, api, &l, paste); err != nil {
+		return err
+	}
+	me, err := api.Whoami(ctx)
+	if err == nil {
+		err = file.Update(func(all *login.Logins) error {
+			all.Current, all.Servers[server] = server, l
+			return nil
+		})
+	}
+	if err != nil {
+		return err
+	}
+	if local, err := a.FindServer(); err == nil && local.URL != server && (local.Runs || local.Socket == datadir.Everyone) {
+		fmt.Fprintf(a.Err, "gpupool: commands still go to the server on this machine, unless you export GPUPOOL_SERVER=%s\n", server)
+	}
+	return a.Print(me, func(w io.Writer, _ bool) {
+		fmt.Fprintf(w, "logged in to %s as %s\n", server, strings.TrimSpace(me.Role+" "+me.Tenant))
+	})
+}
+
+// obtainToken takes the token of a flag, or else logs in at the provider, or else asks for one.
+func (a *app) obtainToken(ctx context.Context, api *client.Client, l *login.Login, paste bool) (err error) {
+	if a.Flags.Token != "" || a.Flags.TokenFile != "" {
+		l.Token, err = a.GivenToken()
+		return err
+	}
+	if !paste {
+		provider, err := api.LoginProvider(ctx)
+		if e, ok := errors.AsType[*client.Error](err); err != nil && (!ok || e.Status != http.StatusNotFound) { // An older server lacks the route.
+			return err
+		}
+		if provider.DeviceURL != "" {
+			l.Provider = provider
+			return l.ByDevice(ctx, func(address, code string) {
+				fmt.Fprintf(a.Err, "Open %s in a browser, and confirm the code %s\n", address, code)
+			})
+		}
+	}
+	var pasted []byte
+	if f, ok := a.In.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
+		fmt.Fprint(a.Err, "Token (an admin creates one with gpupool tokens create): ")
+		pasted, err = term.ReadPassword(int(f.Fd()))
+		fmt.Fprintln(a.Err)
+	} else {
+		pasted, err = io.ReadAll(io.LimitReader(a.In, 64<<10))
+	}
+	words := strings.Fields(string(pasted))
+	if err != nil || len(words) != 1 {
+		return errors.Join(base.Usagef("expected a token on standard input: one word such as gpk_…"), err)
+	}
+	l.Token = words[0]
+	return nil
+}
+
+func (a *app) logoutCmd() *cobra.Command {
+	return &cobra.Command{
+		Use: "logout [URL]", Short: "Forget the login to a server", Args: cobra.MaximumNArgs(1),
+		RunE: func(_ *cobra.Command, args []string) error {
+			return login.DefaultFile().Update(func(all *login.Logins) error {
+				server, err := a.loginServer(args, *all)
+				if _, known := all.Servers[server]; err != nil || !known {
+					return errors.New("you are not logged in to " + cmp.Or(server, "any server"))
+				}
+				delete(all.Servers, server)
+				if all.Current == server {
+					all.Current = ""
+				}
+				return nil
+			})
+		},
+	}
+}

@@ -1,0 +1,66 @@
+package access
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"net/url"
+	"os"
+	"os/exec"
+	"runtime"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/internal/cli/base"
+)
+
+func (a *app) openCmd() *cobra.Command {
+	return &cobra.Command{
+		Use: "open", Short: "Open the web UI in your browser, signed in", Args: cobra.NoArgs,
+		Long: `Opens the web UI, signed in as you, with a single-use link that is valid for five minutes. Without a
+browser, prints the link.`,
+		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+			s, err := api.OpenSession(ctx)
+			if err != nil {
+				return err
+			}
+			link := s.URL + "/#in=" + s.Token
+			if base.OnTerminal(a.Out) && browse(link) == nil {
+				fmt.Fprintf(a.Out, "opening %s in your browser\n", s.URL)
+				return nil
+			}
+			return a.Print(map[string]any{"url": link, "expires": s.Expires}, func(w io.Writer, _ bool) {
+				fmt.Fprintln(w, link)
+				if u, err := url.Parse(s.URL); err == nil && u.Hostname() == "127.0.0.1" {
+					host, _ := os.Hostname() // else it is said in general
+					fmt.Fprintf(a.Err, "Single use, valid until %s. From another machine, first run: ssh -L %s:%s %s\n", s.Expires.Local().Format("15:04"), u.Port(), u.Host, cmp.Or(host, "HOST"))
+				}
+			})
+		}),
+	}
+}
+
+// browse shows a link in a browser. It goes there by a file that only its user can read: others
+// see the arguments of every program, and could be faster.
+func browse(link string) error {
+	program := "xdg-open"
+	if runtime.GOOS == "darwin" {
+		program = "open"
+	} else if os.Getenv("DISPLAY") == "" && os.Getenv("WAYLAND_DISPLAY") == "" {
+		return fmt.Errorf("no display")
+	}
+	f, err := os.CreateTemp(os.Getenv("XDG_RUNTIME_DIR"), "gpupool-*.html") // mode 0600
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(f, `<!doctype html><meta name="referrer" content="no-referrer"><meta http-equiv="refresh" content="0; url=%s">`, link)
+	if e := f.Close(); err == nil {
+		err = e
+	}
+	if err == nil {
+		err = exec.Command(program, f.Name()).Run() //nolint:noctx,gosec // it returns at once; both words are ours
+	}
+	return err
+}

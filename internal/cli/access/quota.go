@@ -1,0 +1,209 @@
+package access
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// quotaCmd is not a mere alias of tenants, because "quota remove" must not delete a tenant.
+func (a *app) quotaCmd() *cobra.Command {
+	c := &cobra.Command{
+		Use: "quota [TENANT]", Short: "Show or set tenants' quotas and fair-share weights", Args: cobra.MaximumNArgs(1),
+		Long: `Shows each tenant's usage and quotas. The quota limit (--limit) is a hard cap. The guaranteed quota
+(--guarantee) is lent to other tenants while it is unused, and reclaimed by preemption.`,
+		Example: `  gpupool quota
+  gpupool quota set vision --gpus 4                   at most 4 GPUs at once
+  gpupool quota set vision --guarantee 4 --limit 8    4 guaranteed, and up to 4 more if free
+  gpupool quota set vision --limit-model H100=2 --limit-cpus 64 --limit-memory 512GiB
+  gpupool quota set vision --limit none`,
+		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+			if len(args) == 0 {
+				tenants, err := api.Tenants(ctx)
+				if err != nil {
+					return err
+				}
+				return a.printTenants(tenants)
+			}
+			t, err := api.Tenant(ctx, args[0])
+			if err != nil {
+				return err
+			}
+			return a.printTenants([]apitype.Tenant{t})
+		}),
+	}
+	c.AddCommand(a.quotaSetCmd())
+	return c
+}
+
+func (a *app) quotaSetCmd() *cobra.Command {
+	c := &cobra.Command{Use: "set TENANT", Short: "Set a tenant's quotas, creating the tenant if it does not exist", Args: cobra.ExactArgs(1)}
+	flags := newQuotaFlags(c)
+	c.RunE = a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		if !anyChanged(c, "limit", "guarantee", "limit-model", "limit-cpus", "limit-memory", "max-waiting", "max-running", "weight") {
+			return base.Usagef("nothing to set: give --limit, --guarantee, --max-waiting, --max-running or --weight, or --limit-model, --limit-cpus or --limit-memory")
+		}
+		was, err := api.Tenant(ctx, args[0])
+		done := "updated"
+		switch {
+		case base.IsNotFound(err):
+			done = "created"
+		case err != nil:
+			return err
+		}
+		t, err := flags.put(ctx, api, args[0], was)
+		if err != nil {
+			return err
+		}
+		printWarnings(a.Err, t.Warning)
+		limits := strings.TrimSuffix(quotaText(t.LimitGPUs)+", "+resourceLimits(t), ", ")
+		return a.Say(t, "tenant %s %s: quota limit %s, guaranteed quota %s", t.Name, done, limits, quotaText(t.Guarantee))
+	})
+	return c
+}
+
+func printWarnings(w io.Writer, lines string) {
+	for line := range strings.Lines(lines) {
+		fmt.Fprintf(w, "gpupool: warning: %s\n", strings.TrimSpace(format.Printable(line)))
+	}
+}
+
+// resourceLimits describes a tenant's limits on GPU models, CPU and memory with what it holds of each.
+func resourceLimits(t apitype.Tenant) string {
+	if t.Limits == nil || t.Held == nil {
+		return ""
+	}
+	var out []string
+	for _, model := range slices.Sorted(maps.Keys(t.Limits.Models)) {
+		out = append(out, fmt.Sprintf("%s of %s %s", format.Count(t.Held.Models[model]), format.Count(t.Limits.Models[model]), model))
+	}
+	if t.Limits.CPUs > 0 {
+		out = append(out, fmt.Sprintf("%g of %g CPUs", t.Held.CPUs, t.Limits.CPUs))
+	}
+	if t.Limits.MemoryMiB > 0 {
+		out = append(out, work.FormatMiB(t.Held.MemoryMiB)+" of "+work.FormatMiB(t.Limits.MemoryMiB))
+	}
+	return strings.Join(out, ", ")
+}
+
+func anyChanged(c *cobra.Command, flags ...string) bool {
+	return slices.ContainsFunc(flags, c.Flags().Changed)
+}
+
+func quotaText(gpus float64) string {
+	switch gpus {
+	case 0:
+		return "none"
+	case 1:
+		return "1 GPU"
+	}
+	return format.Count(gpus) + " GPUs"
+}
+
+// quotaFlags are the flags that change a tenant's quotas.
+type quotaFlags struct {
+	cmd    *cobra.Command
+	spec   apitype.TenantSpec
+	models map[string]string
+	cpus   float64
+	memory string
+}
+
+func newQuotaFlags(c *cobra.Command) *quotaFlags {
+	q, f := &quotaFlags{cmd: c}, c.Flags()
+	f.Float64Var(&q.spec.LimitGPUs, "limit", 0, "quota limit: most GPUs held at once, or none")
+	f.Float64Var(&q.spec.Guarantee, "guarantee", 0, "guaranteed quota in GPUs: lent while unused, reclaimed by preemption")
+	f.StringToStringVar(&q.models, "limit-model", nil, "quota limit on a GPU model or family, such as H100=2; T4=0 forbids it, H100=none lifts it")
+	f.Float64Var(&q.cpus, "limit-cpus", 0, "most CPUs requested at once, or none")
+	f.StringVar(&q.memory, "limit-memory", "", "most host memory requested at once, such as 512GiB, or none")
+	f.IntVar(&q.spec.MaxWaiting, "max-waiting", 0, "most queued tasks, or none")
+	f.IntVar(&q.spec.MaxRunning, "max-running", 0, "most running tasks, or none")
+	f.Float64Var(&q.spec.Weight, "weight", 0, "fair-share weight (default 1)")
+	f.Lookup("limit-model").DefValue = ""
+	for _, name := range []string{"limit", "guarantee", "limit-cpus", "max-waiting", "max-running"} {
+		flag := f.Lookup(name)
+		flag.Value = orNone{flag.Value}
+	}
+	base.AcceptFlags(c, "gpus=limit nominal-quota=guarantee max-queued=max-waiting max-jobs=max-running fairshare=weight cpus=limit-cpus memory=limit-memory")
+	return q
+}
+
+// put stores a tenant with the given flags applied to its current quotas.
+func (q *quotaFlags) put(ctx context.Context, api *client.Client, name string, was apitype.Tenant) (apitype.Tenant, error) {
+	var limits *apitype.Resources
+	if anyChanged(q.cmd, "limit-model", "limit-cpus", "limit-memory") {
+		limits = cmp.Or(was.Limits, &apitype.Resources{})
+		if err := q.applyLimits(limits); err != nil {
+			return apitype.Tenant{}, err
+		}
+	}
+	spec := apitype.TenantSpec{LimitGPUs: was.LimitGPUs, Guarantee: was.Guarantee, MaxWaiting: was.MaxWaiting, MaxRunning: was.MaxRunning, Weight: was.Weight, Limits: limits}
+	setIfGiven(q.cmd, "limit", &spec.LimitGPUs, q.spec.LimitGPUs)
+	setIfGiven(q.cmd, "guarantee", &spec.Guarantee, q.spec.Guarantee)
+	setIfGiven(q.cmd, "max-waiting", &spec.MaxWaiting, q.spec.MaxWaiting)
+	setIfGiven(q.cmd, "max-running", &spec.MaxRunning, q.spec.MaxRunning)
+	setIfGiven(q.cmd, "weight", &spec.Weight, q.spec.Weight)
+	return api.PutTenant(ctx, name, spec)
+}
+
+func setIfGiven[T any](c *cobra.Command, flag string, to *T, value T) {
+	if c.Flags().Changed(flag) {
+		*to = value
+	}
+}
+
+func (q *quotaFlags) applyLimits(limits *apitype.Resources) (err error) {
+	setIfGiven(q.cmd, "limit-cpus", &limits.CPUs, q.cpus)
+	switch {
+	case strings.EqualFold(q.memory, "none"):
+		limits.MemoryMiB = 0
+	case q.memory != "":
+		if limits.MemoryMiB, err = work.ParseMiB(q.memory); err != nil {
+			return base.Usagef("--limit-memory: %s", err)
+		}
+	}
+	if limits.Models == nil {
+		limits.Models = map[string]float64{}
+	}
+	for model, text := range q.models {
+		maps.DeleteFunc(limits.Models, func(old string, _ float64) bool { return strings.EqualFold(old, model) })
+		if strings.EqualFold(text, "none") {
+			continue
+		}
+		n, err := strconv.ParseFloat(text, 64)
+		if err != nil || !(n >= 0 && n <= 1e6) {
+			return base.Usagef("--limit-model %s=%s: expected a number of GPUs or none, as in H100=2", model, text)
+		}
+		limits.Models[model] = n
+	}
+	return nil
+}
+
+// orNone lets a number that is a limit be none.
+type orNone struct{ pflag.Value }
+
+// Set implements pflag.Value.
+func (f orNone) Set(text string) error {
+	if base.IsUnlimited(text) {
+		text = "0"
+	}
+	if f.Value.Set(text) != nil {
+		return errors.New("expected a number such as 4, or none")
+	}
+	return nil
+}

@@ -1,0 +1,22 @@
+package access
+
+import (
+	"testing"
+
+	"github.com/spf13/cobra"
+)
+
+func TestOrNone(t *testing.T) {
+	for text, want := range map[string]float64{"4": 4, "0.5": 0.5, "0": 0, "none": 0, "unlimited": 0, "None": 0, "many": -1} {
+		var got float64
+		c := &cobra.Command{}
+		c.Flags().Float64Var(&got, "limit", 0, "")
+		f := c.Flags().Lookup("limit")
+		if f.Value = (orNone{f.Value}); c.Flags().Set("limit", text) != nil {
+			got = -1
+		}
+		if got != want {
+			t.Errorf("%q is %v, want %v", text, got, want)
+		}
+	}
+}

@@ -1,0 +1,118 @@
+// Package access is the commands about tenants and their credentials: tenants, quota, tokens,
+// secrets, audit, login, logout and open.
+//
+// A command costs one or a few calls of the API; the audit log is fetched page by page.
+package access
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+)
+
+// app holds the commands of this package.
+type app struct{ *base.Env }
+
+// Commands returns the commands about tenants and credentials.
+func Commands(env *base.Env) []*cobra.Command {
+	a := &app{env}
+	secrets, tokens, tenants, audit := a.secretsCmd(), a.tokensCmd(), a.tenantsCmd(), a.auditCmd()
+	secrets.AddCommand(base.Hidden(base.SameAs(secrets, "list", cobra.NoArgs))...)
+	tokens.AddCommand(base.Hidden(base.SameAs(tokens, "list", cobra.NoArgs), a.revokeTokenAlias())...)
+	tenants.AddCommand(base.Hidden(a.tenantTokenAlias(), a.tenantRevokeAlias())...)
+	audit.AddCommand(base.Hidden(a.auditExportAlias())...)
+	return []*cobra.Command{tenants, a.quotaCmd(), tokens, secrets, audit, a.loginCmd(), a.logoutCmd(), a.openCmd()}
+}
+
+func (a *app) tenantsCmd() *cobra.Command {
+	c := &cobra.Command{
+		Use: "tenants", Short: "List, create, change or remove tenants", Args: cobra.NoArgs,
+		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+			tenants, err := api.Tenants(ctx)
+			if err != nil {
+				return err
+			}
+			return a.printTenants(tenants)
+		}),
+	}
+	c.AddCommand(a.tenantSet("create", "Create a tenant and its first token", true), a.tenantSet("set", "Change a tenant's quotas or fair-share weight", false),
+		a.tenantRemove())
+	return c
+}
+
+func (a *app) printTenants(tenants []apitype.Tenant) error {
+	return a.Print(tenants, func(w io.Writer, _ bool) {
+		if len(tenants) == 0 {
+			fmt.Fprintln(a.Err, "no tenants yet: gpupool tenants create NAME")
+			return
+		}
+		head := []string{"TENANT", "HELD GPUS", "LIMIT", "GUARANTEE", "WEIGHT", "RUNNING", "WAITING", "TOKENS"}
+		if slices.ContainsFunc(tenants, func(t apitype.Tenant) bool { return t.Limits != nil }) {
+			head = append(head, "OTHER LIMITS")
+		}
+		var rows [][]string
+		for _, t := range tenants {
+			limit := "none"
+			if t.LimitGPUs > 0 {
+				limit = format.Count(t.LimitGPUs)
+			}
+			rows = append(rows, []string{t.Name, format.Count(t.HeldGPUs), limit, format.Count(t.Guarantee), format.Count(t.Weight),
+				format.OutOf(t.Running, t.MaxRunning), format.OutOf(t.Waiting, t.MaxWaiting), fmt.Sprint(t.Tokens), resourceLimits(t)}[:len(head)])
+		}
+		format.Table(w, head, rows)
+	})
+}
+
+func (a *app) tenantSet(name, short string, create bool) *cobra.Command {
+	var flags *quotaFlags
+	var expires string
+	c := &cobra.Command{
+		Use: name + " TENANT", Short: short, Args: cobra.ExactArgs(1),
+		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+			was, err := api.Tenant(ctx, args[0])
+			known := err == nil
+			switch {
+			case err != nil && !base.IsNotFound(err):
+				return err
+			case known && create:
+				return fmt.Errorf("tenant %s already exists: change it with gpupool tenants set, or add a token with gpupool tokens create --tenant %s", args[0], args[0])
+			case !known && !create:
+				return fmt.Errorf("unknown tenant %s: create it with gpupool tenants create %s", args[0], args[0])
+			}
+			t, err := flags.put(ctx, api, args[0], was)
+			if err != nil {
+				return err
+			}
+			if !create || len(flags.models) > 0 { // A tenant that is created with a token needs no user of its name.
+				printWarnings(a.Err, t.Warning)
+			}
+			if create {
+				return a.makeToken(ctx, api, apitype.TokenSpec{Role: "tenant", Tenant: args[0], ExpiresIn: expires})
+			}
+			return a.Print(t, func(w io.Writer, _ bool) { fmt.Fprintf(w, "tenant %s updated\n", t.Name) })
+		}),
+	}
+	flags = newQuotaFlags(c)
+	if create {
+		expiresFlag(c, &expires)
+	}
+	return c
+}
+
+func (a *app) tenantRemove() *cobra.Command {
+	return base.RemoveCmd("TENANT", "Remove a tenant that has no unfinished tasks", cobra.ExactArgs(1),
+		a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+			if err := api.DeleteTenant(ctx, args[0]); err != nil {
+				return err
+			}
+			return a.Say(map[string]string{"removed": args[0]}, "tenant %s removed", args[0])
+		}))
+}

@@ -1,0 +1,225 @@
+package access
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+)
+
+func (a *app) tokensCmd() *cobra.Command {
+	c := &cobra.Command{
+		Use: "tokens", Short: "List or manage API tokens", Args: cobra.NoArgs,
+		Example: `  gpupool tokens create --role tenant --tenant ann --name ci --expires 30d
+  gpupool tokens create --role inference --name wiki --models chat --tokens-per-minute 50000
+  gpupool tokens create --role viewer --name dashboards
+  gpupool tokens rotate 3f0a9c21d4 --overlap 2h
+  gpupool tokens rotate admin`,
+	}
+	c.RunE = a.Call(a.listTokens)
+	c.AddCommand(a.tokenCreate(), a.tokenRotate(), base.RemoveCmd("TOKEN...", "Revoke tokens", cobra.MinimumNArgs(1),
+		a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+			for _, id := range args {
+				if err := api.RevokeToken(ctx, id); err != nil {
+					return err
+				}
+			}
+			return a.Say(map[string][]string{"removed": args}, "revoked: %s", strings.Join(args, ", "))
+		})))
+	return c
+}
+
+func (a *app) listTokens(ctx context.Context, api *client.Client, _ []string) error {
+	tokens, err := api.Tokens(ctx)
+	if err != nil {
+		return err
+	}
+	return a.Print(tokens, func(w io.Writer, _ bool) {
+		if len(tokens) == 0 {
+			fmt.Fprintln(a.Err, "no tokens yet: gpupool tokens create --role tenant --tenant NAME")
+			return
+		}
+		var rows [][]string
+		for _, t := range tokens {
+			rows = append(rows, []string{t.ID, t.Name, roleOf(t), t.Tenant, made(t), ends(t), used(t.LastUsed)})
+		}
+		format.Table(w, []string{"TOKEN", "NAME", "ROLE", "TENANT", "MADE", "EXPIRES", "LAST USED"}, rows)
+	})
+}
+
+func roleOf(t apitype.TokenInfo) string {
+	if t.ReadOnly {
+		return t.Role + ", read-only"
+	}
+	role, limits := t.Role, cmp.Or(t.Limits, &apitype.TokenLimits{})
+	if len(limits.Models) > 0 {
+		role += " for " + format.SomeNames(limits.Models)
+	}
+	if limits.RequestsPerMinute > 0 {
+		role += fmt.Sprintf(", %d requests/min", limits.RequestsPerMinute)
+	}
+	if limits.TokensPerMinute > 0 {
+		role += fmt.Sprintf(", %d tokens/min", limits.TokensPerMinute)
+	}
+	return role
+}
+
+func made(t apitype.TokenInfo) string {
+	if t.Created.IsZero() {
+		return "by an older version"
+	}
+	return format.Ago(t.Created) + " ago"
+}
+
+func ends(t apitype.TokenInfo) string {
+	switch {
+	case t.Expires == nil:
+		return "never"
+	case t.Expired:
+		return "expired " + format.Ago(*t.Expires) + " ago"
+	}
+	return "in " + format.Duration(time.Until(*t.Expires))
+}
+
+func used(at *time.Time) string {
+	if at == nil {
+		return ""
+	}
+	return format.Ago(*at) + " ago"
+}
+
+func (a *app) tokenCreate() *cobra.Command {
+	var spec apitype.TokenSpec
+	var limits apitype.TokenLimits
+	c := &cobra.Command{
+		Use: "create", Short: "Create a token, which is shown only once", Args: cobra.NoArgs,
+	}
+	f := c.Flags()
+	c.RunE = a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+		if f.Changed("models") || f.Changed("requests-per-minute") || f.Changed("tokens-per-minute") {
+			if spec.Limits = &limits; !f.Changed("role") {
+				spec.Role = "inference"
+			}
+		}
+		if f.Changed("models") && len(limits.Models) == 0 {
+			return base.Usagef("--models is empty: name the models, or leave it out to allow all")
+		}
+		for _, name := range limits.Models {
+			if _, err := api.Model(ctx, name); err != nil {
+				fmt.Fprintln(a.Err, "warning:", err)
+			}
+		}
+		return a.makeToken(ctx, api, spec)
+	})
+	f.StringSliceVar(&limits.Models, "models", nil, "for an inference key: the only models that it may call (default: all of its tenant's)")
+	f.IntVar(&limits.RequestsPerMinute, "requests-per-minute", 0, "for an inference key: its own rate limit")
+	f.IntVar(&limits.TokensPerMinute, "tokens-per-minute", 0, "for an inference key: its own limit of prompt and output tokens")
+	f.StringVar(&spec.Role, "role", "tenant", "inference (calls models only), viewer (read-only), tenant (can submit), operator (manages all tenants' tasks and the pools) or admin")
+	f.StringVar(&spec.Tenant, "tenant", "", "tenant that the token belongs to; a viewer without one sees all tenants")
+	f.StringVar(&spec.Name, "name", "", "name that says what the token is for")
+	f.BoolVar(&spec.ReadOnly, "read-only", false, "allow read requests only")
+	expiresFlag(c, &spec.ExpiresIn)
+	_ = c.RegisterFlagCompletionFunc("role", cobra.FixedCompletions([]string{"inference", "viewer", "tenant", "operator", "admin"}, cobra.ShellCompDirectiveNoFileComp))
+	return c
+}
+
+func expiresFlag(c *cobra.Command, to *string) {
+	c.Flags().StringVar(to, "expires", "90d", "lifetime of the token: 90d, 12h or never")
+}
+
+func (a *app) makeToken(ctx context.Context, api *client.Client, s apitype.TokenSpec) (err error) {
+	if s.ExpiresIn, err = days(s.ExpiresIn); err != nil {
+		return err
+	}
+	t, err := api.MakeToken(ctx, s)
+	if err != nil {
+		return err
+	}
+	return a.showToken(t)
+}
+
+func (a *app) tokenRotate() *cobra.Command {
+	var r apitype.Rotation
+	c := &cobra.Command{
+		Use: "rotate TOKEN", Short: "Rotate a token; the old value stays valid for an overlap period", Args: cobra.ExactArgs(1),
+		Long: `Issues a new secret for a token and keeps its ID, role and name. The ID admin means the admin token
+in the server's data directory, whose file is rewritten.`,
+		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+			s := r
+			var err error
+			if s.ExpiresIn, err = days(s.ExpiresIn); err != nil {
+				return err
+			}
+			if s.Overlap, err = days(s.Overlap); err != nil {
+				return err
+			}
+			t, err := api.RotateToken(ctx, args[0], s)
+			if err != nil {
+				return err
+			}
+			return a.showToken(t)
+		}),
+	}
+	c.Flags().StringVar(&r.Overlap, "overlap", "24h", "how long the old value stays valid")
+	c.Flags().StringVar(&r.ExpiresIn, "expires", "", "lifetime of the new value (default: the token's original lifetime)")
+	return c
+}
+
+func (a *app) showToken(t apitype.NewToken) error {
+	return a.Print(t, func(w io.Writer, _ bool) {
+		fmt.Fprintln(w, t.Token)
+		variable := "GPUPOOL_TOKEN"
+		if t.Role == "inference" {
+			variable = "OPENAI_API_KEY"
+		}
+		fmt.Fprintf(a.Err, "%s, which expires %s; it is shown only once. Use it with: export %s=…\n", tokenWords(t.TokenInfo), ends(t.TokenInfo), variable)
+		if t.Expires != nil {
+			fmt.Fprintf(a.Err, "rotate it before then: gpupool tokens rotate %s\n", t.ID)
+		}
+		if t.OldUntil != nil {
+			fmt.Fprintf(a.Err, "the old value is valid until %s\n", t.OldUntil.Format(time.RFC3339))
+		}
+	})
+}
+
+// days reads 90d, and leaves the rest to the server.
+func days(text string) (string, error) {
+	n, is := strings.CutSuffix(text, "d")
+	if !is {
+		return text, nil
+	}
+	d, err := strconv.ParseFloat(n, 64)
+	if err != nil || d < 0 || d > 3650 {
+		return "", base.Usagef("invalid duration %q: expected a value such as 90d, 12h or never", text)
+	}
+	return (time.Duration(d * 24 * float64(time.Hour))).String(), nil
+}
+
+// tokenWords names a token.
+func tokenWords(t apitype.TokenInfo) string {
+	s := "token " + t.ID
+	if t.Name != "" {
+		s += " (" + t.Name + ")"
+	}
+	switch {
+	case t.Role == "tenant":
+		return s + " of tenant " + t.Tenant
+	case t.Role == "inference":
+		return s + " of tenant " + t.Tenant + ", for models only"
+	case t.Tenant != "":
+		return s + " of a " + t.Role + " of tenant " + t.Tenant
+	case t.Role == "viewer":
+		return s + " of a viewer"
+	}
+	return s + " of an " + t.Role
+}

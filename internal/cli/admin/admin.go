@@ -1,0 +1,50 @@
+// Package admin is the commands that work on the server's machine: serve, doctor, service, config,
+// backup, restore and journal. They reach drivers and journals only through [Host].
+//
+// Those that read a journal cost time linear in its size.
+package admin
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/doctor"
+)
+
+// Host is given by main, which alone names concrete drivers, runners and journals.
+type Host struct {
+	// Serve runs the server until ctx ends.
+	Serve func(ctx context.Context, o ServeOptions) error
+	// Doctor examines this machine.
+	Doctor func(ctx context.Context, o DoctorOptions) (doctor.Report, error)
+	// Journal does what journal, backup or restore asks for.
+	Journal func(ctx context.Context, o JournalOptions) (JournalReport, error)
+	// Unlock undoes what a server has changed outside its own files, such as nvidia.lock.
+	Unlock func() error
+	// EmptyMIG lists the GPUs in MIG mode without an instance, which CUDA cannot use.
+	EmptyMIG func(ctx context.Context) []string
+	// LeaveCluster ungates the pods and resumes the jobs that gpupool holds in a Kubernetes cluster.
+	LeaveCluster func(ctx context.Context, kubeconfig string) (pods, jobs int, err error)
+}
+
+// app holds the commands of this package.
+type app struct {
+	*base.Env
+	Host
+}
+
+// Commands returns the commands that work on the server's machine.
+func (h Host) Commands(env *base.Env) []*cobra.Command {
+	a := &app{env, h}
+	service, config, journal := a.serviceCmd(), a.configCmd(), a.journalCmd()
+	service.AddCommand(base.Hidden(base.Renamed(a.serviceCmd(), "remove", "uninstall"), a.serviceStatusAlias())...)
+	config.AddCommand(unlessFile(base.Hidden(
+		base.SameAs(config, "check FILE", cobra.ExactArgs(1)), base.SameAs(config, "example", cobra.NoArgs),
+		base.SameAs(config, "schema", cobra.NoArgs, "schema"), a.rulesAlias(config)))...)
+	journal.AddCommand(unlessFile(base.Hidden(
+		base.SameAs(journal, "verify [ADDRESS]", cobra.MaximumNArgs(1)),
+		base.SameAs(journal, "inspect [ADDRESS]", cobra.MaximumNArgs(1), "facts"), a.compactAlias()))...)
+	return []*cobra.Command{a.serveCmd(), a.doctorCmd(), service, config, a.backupCmd(), a.restoreCmd(), journal}
+}

@@ -1,0 +1,99 @@
+package admin
+
+import (
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/systemd"
+)
+
+// unlessFile is for aliases under a command that takes a file: where a file has the alias's name,
+// the later meaning stands and the parent reads that file.
+func unlessFile(aliases []*cobra.Command) []*cobra.Command {
+	for _, c := range aliases {
+		check, run := c.Args, c.RunE
+		isFile := func(args []string) bool {
+			info, err := os.Stat(c.Name())
+			return len(args) == 0 && err == nil && info.Mode().IsRegular() && info.Size() > 0 // an empty one: config example >example
+		}
+		c.Args = func(c *cobra.Command, args []string) error {
+			if isFile(args) {
+				return nil
+			}
+			return check(c, args)
+		}
+		c.RunE = func(c *cobra.Command, args []string) error {
+			if isFile(args) {
+				return c.Parent().RunE(c, []string{c.Name()})
+			}
+			return run(c, args)
+		}
+	}
+	return aliases
+}
+
+// rulesAlias also takes a configuration file, as it once read alerts.for from there.
+func (a *app) rulesAlias(config *cobra.Command) *cobra.Command {
+	c := base.SameAs(config, "rules [FILE]", cobra.MaximumNArgs(1), "rules")
+	c.PreRunE = func(_ *cobra.Command, args []string) (err error) {
+		if len(args) > 0 {
+			_, err = a.loadConfig(args[0])
+		}
+		return err
+	}
+	return c
+}
+
+func (a *app) compactAlias() *cobra.Command {
+	return &cobra.Command{
+		Use: "compact [ADDRESS]", Short: "Store a snapshot now and drop the records before it", Args: cobra.MaximumNArgs(1),
+		RunE: func(c *cobra.Command, args []string) error {
+			return a.journal(c.Context(), JournalOptions{Do: JournalCompact}, args, c.Flag("config").Value.String(), func(w io.Writer, r JournalReport) {
+				fmt.Fprintf(w, "%s has a snapshot at record %d; %d records were dropped\n", r.Journal, r.Last, r.Records)
+			})
+		},
+	}
+}
+
+func (a *app) serviceStatusAlias() *cobra.Command {
+	var s serviceFlags
+	c := &cobra.Command{
+		Use: "status", Short: "Show whether the service is installed, enabled and active", Args: cobra.NoArgs,
+		RunE: func(c *cobra.Command, _ []string) error {
+			installer := a.installer(false)
+			unit, err := s.unit(a, installer.Kept())
+			if err != nil {
+				return err
+			}
+			status, err := installer.Status(c.Context(), unit)
+			if err != nil {
+				return err
+			}
+			return a.Print(status, func(w io.Writer, _ bool) { serviceStatusText(w, status) })
+		},
+	}
+	c.Flags().StringVar(&s.user, "user", "", "the user that the unit should name")
+	c.Flags().StringVar(&s.config, "config", "", "the configuration file that the unit should name")
+	return c
+}
+
+func serviceStatusText(w io.Writer, s systemd.Status) {
+	unit, service := "not installed", "systemd is not running on this machine"
+	if s.Installed {
+		unit = systemd.UnitFile
+	}
+	if s.Installed && !s.Current {
+		unit += ", not the one that gpupool service install would write with these flags"
+	}
+	if s.Systemd {
+		service = s.Active + ", " + s.Enabled
+	}
+	fmt.Fprintf(w, "unit     %s\nservice  %s\n", unit, service)
+	if s.Says != "" {
+		fmt.Fprintf(w, "says     %s\n", s.Says)
+	}
+}

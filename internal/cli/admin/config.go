@@ -1,0 +1,68 @@
+package admin
+
+import (
+	"fmt"
+	"io"
+
+	"github.com/goccy/go-yaml"
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/deploy/prometheus"
+	"github.com/gpupool/gpupool/internal/server/config"
+)
+
+func (a *app) configCmd() *cobra.Command {
+	var schema, rules bool
+	c := &cobra.Command{
+		Use: "config [FILE]", Short: "Print the default configuration, or validate a configuration file",
+		Example: `  gpupool config >gpupool.yaml        every key with its default and description
+  gpupool config gpupool.yaml         validate a file
+  gpupool config --rules >/etc/prometheus/gpupool.rules.yml`,
+		Args: cobra.MaximumNArgs(1),
+		RunE: func(_ *cobra.Command, args []string) error {
+			switch {
+			case schema:
+				b, err := config.Schema()
+				if err != nil {
+					return err
+				}
+				return a.document(string(b) + "\n")
+			case rules:
+				return a.document(prometheus.Rules)
+			case len(args) == 0:
+				return a.document(config.Example())
+			}
+			cfg, err := a.loadConfig(args[0])
+			if err != nil {
+				return err
+			}
+			return a.Say(cfg.WorkPools(), "%s is valid: %d pool(s)", args[0], len(cfg.WorkPools()))
+		},
+	}
+	c.Flags().BoolVar(&schema, "schema", false, "print the JSON Schema of the configuration, for editors")
+	c.Flags().BoolVar(&rules, "rules", false, "print Prometheus recording and alerting rules")
+	c.MarkFlagsMutuallyExclusive("schema", "rules")
+	return c
+}
+
+// loadConfig reads a configuration file and prints its warnings.
+func (a *app) loadConfig(path string) (config.Config, error) {
+	cfg, err := config.Load(path)
+	for _, w := range cfg.Warnings() {
+		fmt.Fprintf(a.Err, "gpupool: warning: %s: %s\n", path, w)
+	}
+	return cfg, err
+}
+
+// document prints a text in YAML or JSON as it is, comments and all, or as JSON.
+func (a *app) document(text string) error {
+	if a.Flags.Output == "json" {
+		b, err := yaml.YAMLToJSON([]byte(text))
+		if err != nil {
+			return err
+		}
+		text = string(b)
+	}
+	_, err := io.WriteString(a.Out, text)
+	return err
+}

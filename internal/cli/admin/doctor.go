@@ -1,0 +1,80 @@
+package admin
+
+import (
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/doctor"
+	"github.com/gpupool/gpupool/internal/server/datadir"
+)
+
+// DoctorOptions say which pool doctor looks at: the settings that serve would take.
+type DoctorOptions struct {
+	ServeOptions
+	Server string // address of a server to ask; empty: the one that uses the data folder
+	TLS    client.TLS
+}
+
+// doctorColours by level.
+var doctorColours = map[doctor.Level]string{doctor.OK: "32", doctor.Skip: "2", doctor.Warn: "33", doctor.Fail: "31"}
+
+func (a *app) doctorCmd() *cobra.Command {
+	var s serveFlags
+	var reportFile string
+	c := &cobra.Command{
+		Use: "doctor", Short: "Check this machine's GPUs and setup, and suggest fixes", Args: cobra.NoArgs,
+		Long: `Check the driver, what each GPU can do (MIG, MPS, checkpointing, NVLink), containers, cgroups,
+privileges, the clock, the disk and the server. Each check is ok, warn or fail, followed by the
+commands that fix it. Run it as the user who runs the server. It changes nothing, except that it
+writes and removes a small file in the data directory.
+
+--report writes versions, capabilities and raw NVML answers to a file, for a bug report. The file
+contains no host names, user names, paths, processes or UUIDs.
+
+With --kubernetes, or in the server's pod, it checks the cluster instead: its version, nodes,
+scheduling gate and RBAC, and what would happen to a pod. With kubernetes.shared_home, it also runs
+a short pod on each node, to compare its users, homes and gpupool binary with this machine's.
+
+Exit codes: 0 if no check fails (there may be warnings), 1 if one does, 2 for a usage error.`,
+		Example: `  sudo gpupool doctor
+  sudo gpupool doctor --report gpupool-report.txt
+  gpupool doctor --config /etc/gpupool/config.yaml --verbose
+  gpupool doctor --kubernetes
+  gpupool doctor -o json | jq '.results[] | select(.level == "fail")'`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			s.file = a.ofService(a.installer(false).Kept(), s.file)
+			o, err := s.options(c, a)
+			if err != nil {
+				return err
+			}
+			r, err := a.Doctor(c.Context(), DoctorOptions{ServeOptions: o, Server: a.Flags.Server, TLS: a.FindTLS(datadir.Server{})})
+			if err != nil {
+				return err
+			}
+			colour := a.Colours()
+			if err := a.Print(r, func(w io.Writer, wide bool) {
+				r.Write(w, s.verbose || wide, func(l doctor.Level, text string) string { return colour.Paint(doctorColours[l], text) })
+			}); err != nil {
+				return err
+			}
+			if reportFile != "" {
+				if err := os.WriteFile(reportFile, []byte(r.Export(a.Version)), 0o644); err != nil { //nolint:gosec // it has no secrets, and is often written by sudo
+					return fmt.Errorf("cannot write the report: %w", err)
+				}
+				fmt.Fprintf(a.Err, "wrote the hardware report to %s\n", reportFile)
+			}
+			if code := r.Exit(); code != 0 {
+				return base.Exit(code)
+			}
+			return nil
+		},
+	}
+	s.add(c, "show skipped checks, and the details of each check")
+	c.Flags().StringVar(&reportFile, "report", "", "write a hardware report without user data to this `file`")
+	return c
+}

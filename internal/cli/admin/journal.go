@@ -1,0 +1,151 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/server/config"
+)
+
+// What can be done with a journal.
+const (
+	JournalExport  = "export"
+	JournalImport  = "import"
+	JournalVerify  = "verify"
+	JournalInspect = "inspect"
+	JournalAdopt   = "adopt"
+	JournalCompact = "compact"
+	JournalBackup  = "backup"
+	JournalRestore = "restore"
+)
+
+// JournalOptions is what a command of the group journal was asked for.
+type JournalOptions struct {
+	Do      string // one of the constants above
+	Address string // of the journal: a file, a data folder, or the URL of a shared one
+	File    string // the copy to write or read; "" = none
+	Data    string // this server's data folder, for adopt
+	Config  config.Config
+	NoLogs  bool // for backup: leave out the output of tasks
+
+	Progress func(done int)            // called now and then with records done; never nil
+	Show     func(apitype.Event) error // for inspect: takes a fact
+	Task     uint64                    // for inspect: only facts about it; 0 = all
+	From, To uint64                    // for inspect: the range of records, inclusive; 0 = unbounded
+	Tail     int                       // for inspect: only this many of the newest; 0 = all
+	Follow   bool                      // for inspect: keep printing new records of a shared journal
+}
+
+// JournalReport is what there is to say of a journal afterwards.
+type JournalReport struct {
+	Journal  string `json:"journal"`
+	Snapshot uint64 `json:"snapshot"` // the record that the snapshot stands for; 0 = none
+	Records  int    `json:"records"`  // after the snapshot
+	Last     uint64 `json:"last"`
+	Tasks    int    `json:"tasks"`           // in the state that follows; 0 where it was not made
+	File     string `json:"file,omitempty"`  // that was written or read
+	Site     string `json:"site,omitempty"`  // from where adopt moved the journal
+	Ended    int    `json:"ended,omitempty"` // tasks that a restore has ended
+	Kept     string `json:"kept,omitempty"`  // the directory with what a restore has replaced
+}
+
+func (a *app) journalCmd() *cobra.Command {
+	var file string
+	var facts bool
+	look := JournalOptions{Show: a.PrintEvent}
+	c := &cobra.Command{
+		Use: "journal [ADDRESS]", Short: "Verify, inspect, export or import the journal", Args: cobra.MaximumNArgs(1),
+		Long: `Verifies the journal, which holds all durable state: checksums, order, replay and invariants.
+
+ADDRESS is a file (journal.db, or an export), a data directory, or the URL of a shared journal such
+as redis://127.0.0.1:6379. The default is the journal of --config or --data; otherwise that of the
+installed service (for root) or of your own data directory. A file that a server has open is locked:
+stop the server first. Tasks keep running.`,
+		Example: `  gpupool journal
+  gpupool journal --facts --task 17
+  gpupool journal export backup.journal`,
+		RunE: func(c *cobra.Command, args []string) error {
+			if look.Tail < 0 {
+				return base.Usagef("--tail %d is out of range: expected 0 or more", look.Tail)
+			}
+			if facts || look.Follow || look.From > 0 || look.To > 0 || look.Tail > 0 {
+				look.Do = JournalInspect
+				return a.journal(c.Context(), look, args, file, nil)
+			}
+			return a.journal(c.Context(), JournalOptions{Do: JournalVerify}, args, file, func(w io.Writer, r JournalReport) {
+				fmt.Fprintf(w, "%s is intact: snapshot at %d, %d records after it, up to %d; %d tasks, all invariants hold\n", r.Journal, r.Snapshot, r.Records, r.Last, r.Tasks)
+			})
+		},
+	}
+	add := func(use, short string, o JournalOptions, args int, says func(w io.Writer, r JournalReport)) {
+		c.AddCommand(&cobra.Command{Use: use, Short: short, Args: cobra.RangeArgs(args, args+1), RunE: func(c *cobra.Command, args []string) error {
+			return a.journal(c.Context(), o, args, file, says)
+		}})
+	}
+	add("export FILE [ADDRESS]", "Copy the journal alone to a file", JournalOptions{Do: JournalExport}, 1, func(w io.Writer, r JournalReport) {
+		fmt.Fprintf(w, "%s holds records up to %d of %s\n", r.File, r.Last, r.Journal)
+	})
+	add("import FILE [ADDRESS]", "Import an export into an empty journal", JournalOptions{Do: JournalImport}, 1, func(w io.Writer, r JournalReport) {
+		fmt.Fprintf(w, "%s holds records up to %d, from %s\n", r.Journal, r.Last, r.File)
+	})
+	add("adopt [ADDRESS]", "Take over a shared journal whose machine is gone", JournalOptions{Do: JournalAdopt}, 0, func(w io.Writer, r JournalReport) {
+		fmt.Fprintf(w, "%s: servers with this data directory can now become leader (previously %q). Tasks that ran there will be reported as lost\n", r.Journal, r.Site)
+	})
+	c.PersistentFlags().StringVar(&file, "config", "", "server configuration file, for the journal's address and password")
+	c.Flags().BoolVar(&facts, "facts", false, "print the journal's records")
+	c.Flags().Uint64Var(&look.Task, "task", 0, "with --facts: only this task's records")
+	c.Flags().Uint64Var(&look.From, "from", 0, "print facts from this record on")
+	c.Flags().Uint64Var(&look.To, "to", 0, "print facts up to this record")
+	c.Flags().IntVar(&look.Tail, "tail", 0, "print only this many of the newest facts")
+	c.Flags().BoolVarP(&look.Follow, "follow", "f", false, "keep printing new facts of a shared journal")
+	base.HideFlags(c.Flags(), "from", "to", "tail", "follow")
+	return c
+}
+
+// journal fills in what the options leave open, and runs.
+func (a *app) journal(ctx context.Context, o JournalOptions, args []string, file string, says func(io.Writer, JournalReport)) error {
+	o.Config = config.Default()
+	if file = a.ofService(a.installer(false).Kept(), file); file != "" {
+		var err error
+		if o.Config, err = a.loadConfig(file); err != nil {
+			return err
+		}
+	}
+	if o.Do == JournalExport || o.Do == JournalImport || o.Do == JournalBackup || o.Do == JournalRestore {
+		o.File, args = args[0], args[1:]
+	}
+	given := a.Flags.Data
+	if given == "" {
+		given = o.Config.Server.Data
+	}
+	var err error
+	if o.Data, err = base.DataDir(given); err != nil {
+		return err
+	}
+	switch {
+	case len(args) == 1:
+		o.Address = args[0]
+	case o.Config.Journal.Shared():
+		o.Address = o.Config.Journal.URL
+	default:
+		o.Address = o.Data
+	}
+	if info, err := os.Stat(o.Address); err == nil && info.IsDir() { //nolint:gosec // the user's own
+		o.Address = filepath.Join(o.Address, "journal.db")
+	}
+	bar := a.Progress(o.Do)
+	o.Progress = func(n int) { bar.Add(n) } //nolint:errcheck // a bar is decoration
+	r, err := a.Journal(ctx, o)
+	bar.Finish() //nolint:errcheck // a bar is decoration
+	if err != nil || says == nil {
+		return err
+	}
+	return a.Print(r, func(w io.Writer, _ bool) { says(w, r) })
+}

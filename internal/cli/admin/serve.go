@@ -1,0 +1,156 @@
+package admin
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/models"
+	"github.com/gpupool/gpupool/internal/server/config"
+	"github.com/gpupool/gpupool/internal/server/datadir"
+)
+
+// serveFlags are the settings of a server that the command line may give.
+type serveFlags struct {
+	config.Config
+	file           string
+	adopt, exclude []string
+	verbose        bool
+}
+
+func (s *serveFlags) add(c *cobra.Command, verbose string) {
+	f := c.Flags()
+	f.StringVar(&s.file, "config", "", "configuration file (see gpupool config)")
+	f.StringVar(&s.Server.Listen, "listen", "", "address of the API (default 127.0.0.1:8470); port 0 picks a free one")
+	f.StringVar(&s.Journal.URL, "journal", "", "Redis URL for high availability, such as redis://127.0.0.1:6379 (default: journal.db in the data directory)")
+	f.StringVar(&s.Server.Fake, "fake", "", "fake GPUs, such as 8xH100-80GB or 2x8xA100-80GB")
+	f.BoolVar(&s.Kubernetes.Serve, "kubernetes", false, "schedule the GPUs of the Kubernetes cluster in kubectl's current context")
+	f.StringSliceVar(&s.adopt, "adopt", nil, "NVIDIA GPUs, by index or UUID, to manage even though they have idle processes or MIG instances")
+	f.StringSliceVar(&s.exclude, "exclude", nil, "NVIDIA GPUs, by index or UUID, to leave unmanaged")
+	f.BoolVar(&s.Server.Insecure, "insecure", false, "accept remote clients without TLS, as behind a proxy that terminates it")
+	f.BoolVarP(&s.verbose, "verbose", "v", false, verbose)
+}
+
+// options are the flags over the file over the defaults.
+func (s *serveFlags) options(c *cobra.Command, a *app) (ServeOptions, error) {
+	cfg := config.Default()
+	var err error
+	if s.file != "" {
+		if cfg, err = s.load(a); err != nil {
+			return ServeOptions{}, err
+		}
+	}
+	underFlags(c, func() { s.Config = cfg })
+	cfg = s.Config
+	cfg.NVIDIA.Adopt, cfg.NVIDIA.Exclude = append(cfg.NVIDIA.Adopt, s.adopt...), append(cfg.NVIDIA.Exclude, s.exclude...)
+	if c.Flags().Changed("journal") {
+		if err := cfg.Check(); err != nil {
+			return ServeOptions{}, base.Usage(err)
+		}
+	}
+	chosen := a.Flags.Data != "" || cfg.Server.Data != "" || os.Getenv("GPUPOOL_DATA") != ""
+	if cfg.Server.Data, err = base.DataDir(cmp.Or(a.Flags.Data, cfg.Server.Data)); err != nil {
+		return ServeOptions{}, err
+	}
+	if cfg.Server.Socket == "" {
+		cfg.Server.Socket = datadir.SocketOf(cfg.Server.Data, chosen)
+	}
+	o := ServeOptions{Config: cfg, Version: a.Version, Verbose: s.verbose, Err: a.Err}
+	o.ConfigFile, o.Reload = s.file, func() (config.Config, error) { return s.load(a) }
+	return o, nil
+}
+
+// load reads the configuration file. Relative paths of models are relative to its directory.
+func (s *serveFlags) load(a *app) (config.Config, error) {
+	cfg, err := a.loadConfig(s.file)
+	if err != nil {
+		return cfg, err
+	}
+	dir, err := filepath.Abs(filepath.Dir(s.file))
+	for i := range cfg.Models {
+		models.ResolvePaths(&cfg.Models[i], dir)
+	}
+	return cfg, err
+}
+
+func (a *app) serveCmd() *cobra.Command {
+	var s serveFlags
+	c := &cobra.Command{
+		Use: "serve", Short: "Run the server", Args: cobra.NoArgs,
+		Long: `Runs the scheduler, the API and the model endpoint. Tasks keep running when the server stops, and
+are reattached when it starts. SIGHUP reloads the tenants and models of the configuration file.`,
+		Example: `  gpupool serve
+  gpupool serve --fake 8xH100-80GB
+  gpupool serve --kubernetes
+  gpupool serve --config gpupool.yaml`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			o, err := s.options(c, a)
+			if err != nil {
+				return err
+			}
+			o.Ready = func(url, data, hardware string) {
+				data, _ = filepath.Abs(data)
+				where := "" // for a command typed in another shell
+				if usual, err := base.DataDir(""); (err != nil || usual != data) && o.Config.Server.Socket != datadir.Everyone {
+					where = "--data " + data + " "
+				}
+				if _, err := os.Stat(datadir.Everyone); err == nil && o.Config.Server.Socket != datadir.Everyone {
+					fmt.Fprintln(a.Err, "gpupool: this machine has a server for everyone already. Your commands go to this new one, until you stop it")
+				}
+				try := "--gpus 1/7"
+				if o.Config.Kubernetes.Serve {
+					try = "--gpus 1 --image busybox"
+				}
+				_ = a.Say(map[string]string{"url": url, "data": data, "hardware": hardware, "version": a.Version}, // The server runs even if this cannot be written.
+					"gpupool %s serves on %s\n  page      the same address, with the token in %s\n  data      %s\n  hardware  %s\n  try       gpupool run %s%s echo hello",
+					a.Version, url, adminTokenFile(data), data, hardware, where, try)
+			}
+			return a.Serve(c.Context(), o)
+		},
+	}
+	s.add(c, "log every API request")
+	return c
+}
+
+// adminTokenFile returns the file that holds the admin token. A supplied credential takes
+// precedence over the data directory.
+func adminTokenFile(data string) string {
+	if datadir.Credential(datadir.AdminToken) != "" {
+		return filepath.Join(os.Getenv("CREDENTIALS_DIRECTORY"), datadir.AdminToken)
+	}
+	return filepath.Join(data, datadir.AdminToken)
+}
+
+// ServeOptions is what serve was asked for, flags over file over defaults.
+type ServeOptions struct {
+	Config  config.Config
+	Version string
+	Verbose bool
+	Ready   func(url, data, hardware string) // called once the API answers
+	Err     io.Writer
+
+	// ConfigFile is empty without --config. Reload reads it again.
+	ConfigFile string
+	Reload     func() (config.Config, error)
+}
+
+// underFlags lets put write into the variables of a command's flags what stood elsewhere, such
+// as in a file: the flags that were given win over it. Those that are lists are left alone.
+func underFlags(c *cobra.Command, put func()) {
+	given := map[*pflag.Flag]string{}
+	c.Flags().Visit(func(f *pflag.Flag) {
+		if _, list := f.Value.(pflag.SliceValue); !list {
+			given[f] = f.Value.String()
+		}
+	})
+	put()
+	for f, text := range given { // order: each has a variable of its own
+		_ = f.Value.Set(text) // it was understood once
+	}
+}

@@ -1,0 +1,261 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/doctor"
+	"github.com/gpupool/gpupool/internal/cli/systemd"
+	"github.com/gpupool/gpupool/internal/server/config"
+)
+
+// Where the service keeps things unless told otherwise.
+const (
+	serviceData   = "/var/lib/gpupool"
+	serviceConfig = "/etc/gpupool/config.yaml"
+)
+
+// serviceFlags describe the unit.
+type serviceFlags struct {
+	user, config string
+	dryRun       bool
+}
+
+func (a *app) serviceCmd() *cobra.Command {
+	c := base.GroupCmd("service", "Install or remove the systemd service", a.asLines(a.serviceInstallCmd()), a.asLines(a.serviceRemoveCmd()))
+	c.Long = `Installs gpupool as a systemd service that starts at boot and is restarted if it fails or hangs.
+Tasks keep running while it is stopped or upgraded. Check it with systemctl status gpupool.`
+	return c
+}
+
+// unit is the service of this very program. What is not said stays as it was installed; the data
+// folder is never that of the user who installs it.
+func (s *serviceFlags) unit(a *app, was systemd.Unit) (systemd.Unit, error) {
+	exe, err := os.Executable()
+	if err == nil {
+		exe, err = filepath.EvalSymlinks(exe)
+	}
+	if err != nil {
+		return systemd.Unit{}, fmt.Errorf("cannot find the gpupool executable: %w", err)
+	}
+	u := systemd.Unit{
+		Binary: exe, User: cmp.Or(s.user, was.User),
+		Data: cmp.Or(a.Flags.Data, was.Data, serviceData), Config: cmp.Or(s.config, was.Config, serviceConfig),
+	}
+	return u, base.Usage(u.Check())
+}
+
+// ofService returns the settings file to look at. Who names no other settings or data folder, and may
+// read those of the installed service, means that one.
+func (a *app) ofService(was systemd.Unit, file string) string {
+	other := file != "" && file != was.Config || cmp.Or(a.Flags.Data, os.Getenv("GPUPOOL_DATA"), was.Data) != was.Data
+	if _, err := os.ReadDir(was.Data); err != nil || other {
+		return file
+	}
+	a.Flags.Data = was.Data
+	return was.Config
+}
+
+func (a *app) installer(dryRun bool) systemd.Installer {
+	return systemd.Installer{Out: a.Out, DryRun: dryRun, Systemctl: systemd.Systemctl}
+}
+
+// examined looks at the machine as doctor does, and says only what is wrong. What keeps the service
+// from starting ends the installation before anything is changed.
+func (a *app) examined(ctx context.Context, u systemd.Unit) error {
+	cfg := config.Default()
+	if _, err := os.Stat(u.Config); err == nil {
+		if cfg, err = a.loadConfig(u.Config); err != nil {
+			return err
+		}
+	}
+	cfg.Server.Data = u.Data
+	r, err := a.Doctor(ctx, DoctorOptions{ServeOptions: ServeOptions{Config: cfg, Version: a.Version, Err: a.Err}})
+	if err != nil {
+		return err
+	}
+	var stops []string
+	r.Results = slices.DeleteFunc(r.Results, func(x doctor.Result) bool {
+		if x.Level == doctor.Fail && x.Effect == doctor.Start {
+			stops = append(stops, x.Text)
+		}
+		return x.Level != doctor.Fail && x.Level != doctor.Warn
+	})
+	colour := a.Colours()
+	r.Write(a.Out, false, func(l doctor.Level, text string) string { return colour.Paint(doctorColours[l], text) })
+	if len(stops) > 0 {
+		return fmt.Errorf("nothing was installed, because the service would not start: %s", strings.Join(stops, "; "))
+	}
+	return nil
+}
+
+// settings are the defaults, except that token tenants and inference engines run as two unprivileged users.
+func settings(u systemd.Unit) string {
+	if u.User != "" && u.User != "root" {
+		return config.Example()
+	}
+	users := "\n  default_user: nobody\n  users: {models: " + systemd.ModelsUser + "}\n"
+	return strings.Replace(config.Example(), "\n  default_user: \"\"\n", users, 1)
+}
+
+// installed says what to type now.
+func (a *app) installed(u systemd.Unit) {
+	who := "Every user of this machine"
+	if u.User != "" && u.User != "root" {
+		who = "User " + u.User + ", and others only with a token,"
+	}
+	fmt.Fprintf(a.Out, "\nThe service is running. %s can now run:\n\n  gpupool run --gpus 1/7 python3 train.py    on a seventh of a GPU; without "+
+		"--gpus on a whole one\n  gpupool ps                                 list queued and running tasks\n\nAdmins are root and "+
+		"the members of the group set in %s (auth.users.admins).\nTo uninstall: sudo gpupool service remove\n", who, u.Config)
+}
+
+func (a *app) serviceInstallCmd() *cobra.Command {
+	var s serviceFlags
+	c := &cobra.Command{
+		Use: "install", Short: "Install and start the service, or upgrade it", Args: cobra.NoArgs,
+		Long: `Runs the checks of gpupool doctor and reports any problems.
+Writes ` + systemd.UnitFile + `, ` + serviceConfig + ` (if missing) and the data
+directory (` + serviceData + `, or --data), then enables and starts the service. It also adds
+gpupool-tasks.service, which preempts tasks at shutdown, and drop-ins for logind (RemoveIPC=no) and
+system.slice (MemoryLow).
+
+It is idempotent and keeps the installed user, configuration and data directory. A running service
+is restarted only if its unit or executable changed, and tasks keep running.
+
+The unit runs this executable from its current path, so install it in /usr/local/bin first.`,
+		Example: `  sudo install -m 755 gpupool /usr/local/bin/ && sudo /usr/local/bin/gpupool service install
+  gpupool service install --dry-run
+  sudo gpupool service install --user ada --data /srv/gpupool`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			in := a.installer(s.dryRun)
+			u, err := s.unit(a, in.Kept())
+			if err != nil {
+				return err
+			}
+			if s.dryRun || !in.Booted() {
+				text, err := u.Text()
+				if err != nil {
+					return err
+				}
+				fmt.Fprintf(a.Out, "%s\n", text)
+			}
+			if strings.HasPrefix(u.Binary, "/tmp/") || strings.HasPrefix(u.Binary, "/home/") || strings.HasPrefix(u.Binary, "/root/") {
+				fmt.Fprintf(a.Err, "gpupool: the unit runs %s, which others may change or remove: sudo install -m 755 %s /usr/local/bin/\n", u.Binary, u.Binary)
+			}
+			if u.User != "" && u.User != "root" {
+				fmt.Fprintf(a.Err, "gpupool: as user %s the server cannot create MIG instances or run tasks as other users\n", u.User)
+			}
+			if in.Booted() && !s.dryRun {
+				if err := a.examined(c.Context(), u); err != nil {
+					return err
+				}
+			}
+			_, missing := os.Stat(u.Config)
+			if missing != nil && cmp.Or(u.User, "root") == "root" && (in.Booted() || s.dryRun) {
+				if err := in.AddModelsUser(c.Context()); err != nil {
+					return err
+				}
+			}
+			err = in.Install(c.Context(), u, settings(u))
+			switch {
+			case errors.Is(err, systemd.ErrAbsent):
+				return fmt.Errorf("%w. Use your init system to run this (see the unit above): %s serve --config %s --data %s", err, u.Binary, u.Config, u.Data)
+			case err == nil && !s.dryRun:
+				a.installed(u)
+			}
+			return err
+		},
+	}
+	f := c.Flags()
+	f.StringVar(&s.user, "user", "", "user to run the server as (default root, which MIG and running tasks as their users require)")
+	f.StringVar(&s.config, "config", "", "configuration file, created if missing (default "+serviceConfig+")")
+	f.BoolVar(&s.dryRun, "dry-run", false, "print the unit and the planned steps without changing anything")
+	return c
+}
+
+func (a *app) serviceRemoveCmd() *cobra.Command {
+	var dryRun, cluster, preempt bool
+	var kubeconfig string
+	c := base.RemoveCmd("", "Stop the service and remove its unit", cobra.NoArgs, func(c *cobra.Command, _ []string) error {
+		if cluster {
+			return a.leaveCluster(c.Context(), kubeconfig)
+		}
+		in := a.installer(dryRun)
+		u, err := new(serviceFlags).unit(a, in.Kept())
+		if err := in.Uninstall(c.Context()); err != nil {
+			return err
+		}
+		if preempt && err == nil {
+			err = in.PreemptTasks(c.Context(), u)
+		}
+		if preempt && err != nil {
+			return err
+		}
+		if !dryRun {
+			if err := a.Unlock(); err != nil {
+				return err
+			}
+		}
+		if gpus := strings.Join(a.EmptyMIG(c.Context()), ","); gpus != "" {
+			fmt.Fprintf(a.Out, "GPU %s is still in MIG mode without instances, so CUDA cannot use it. To use it whole: sudo nvidia-smi -i %s -mig 0\n", gpus, gpus)
+		}
+		fmt.Fprintf(a.Out, "configuration, journal and tokens are kept. To delete them: sudo rm -r %s %s*\n", filepath.Dir(serviceConfig), serviceData)
+		return nil
+	})
+	c.Long = `Stops the service and removes its unit. Running tasks continue, unless you give --preempt.
+Configuration, journal, logs and tokens are kept. GPUs locked by nvidia.lock become accessible to
+all users again.
+
+With --kubernetes it instead removes the scheduling gate from a cluster, ungates queued pods and
+resumes suspended jobs. This needs cluster-admin permissions, but no gpupool server.`
+	c.Example = `  sudo gpupool service remove
+  gpupool service remove --kubernetes && kubectl delete -k deploy/kubernetes --ignore-not-found`
+	c.Flags().BoolVar(&dryRun, "dry-run", false, "print the planned steps without changing anything")
+	c.Flags().BoolVar(&preempt, "preempt", false, "end running tasks, each with its signal and grace period")
+	c.Flags().BoolVar(&cluster, "kubernetes", false, "remove gpupool's scheduling gate from the cluster of the current kubectl context")
+	c.Flags().StringVar(&kubeconfig, "kubeconfig", "", "path of the kubeconfig file")
+	c.MarkFlagsMutuallyExclusive("dry-run", "kubernetes")
+	c.MarkFlagsMutuallyExclusive("preempt", "kubernetes")
+	return c
+}
+
+// leaveCluster lets all go that the pool holds in a cluster.
+func (a *app) leaveCluster(ctx context.Context, kubeconfig string) error {
+	pods, jobs, err := a.LeaveCluster(ctx, kubeconfig)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(a.Out, "the scheduling gate is removed. Pods ungated: %d. Jobs resumed: %d. Running pods are not affected\n", pods, jobs)
+	fmt.Fprintln(a.Out, "to remove the rest, including tasks of gpupool run in its namespace: kubectl delete -k deploy/kubernetes --ignore-not-found")
+	fmt.Fprintln(a.Out, "or, with Helm: helm uninstall gpupool -n gpupool && kubectl delete namespace gpupool")
+	return nil
+}
+
+// asLines lets a command that prints lines for people print them as a list with -o json or yaml.
+func (a *app) asLines(c *cobra.Command) *cobra.Command {
+	run := c.RunE
+	c.RunE = func(c *cobra.Command, args []string) error {
+		if !a.Structured() {
+			return run(c, args)
+		}
+		out := a.Out
+		var said strings.Builder
+		a.Out = &said
+		err := run(c, args)
+		a.Out = out
+		if err != nil {
+			return err
+		}
+		return a.Print(map[string][]string{"said": strings.Split(strings.TrimSpace(said.String()), "\n")}, nil)
+	}
+	return c
+}

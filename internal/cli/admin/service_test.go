@@ -1,0 +1,60 @@
+package admin
+
+import (
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/systemd"
+	"github.com/gpupool/gpupool/internal/server/config"
+)
+
+// TestServiceSettings: who comes to an installed service with a token runs nothing as root.
+func TestServiceSettings(t *testing.T) {
+	for user, want := range map[string]string{"": "nobody", "root": "nobody", "ada": ""} {
+		c, err := config.Parse("installed", []byte(settings(systemd.Unit{User: user})))
+		if apart := c.Process.Users["models"] == systemd.ModelsUser; err != nil || c.Process.DefaultUser != want || apart != (want != "") {
+			t.Errorf("as %q tasks of others run as %q, %v; want %q", user, c.Process.DefaultUser, err, want)
+		}
+	}
+}
+
+// TestServiceUpdated: an update without flags leaves the pool its user, journal and settings.
+func TestServiceUpdated(t *testing.T) {
+	was := systemd.Unit{User: "ada", Data: "/srv/gpupool", Config: "/etc/gpupool/mine.yaml"}
+	u, err := new(serviceFlags).unit((&app{Env: new(base.Env)}), was)
+	if u.Binary = ""; err != nil || u != was {
+		t.Errorf("%+v becomes %+v, %v", was, u, err)
+	}
+	if u, err := (&serviceFlags{user: "root"}).unit((&app{Env: new(base.Env)}), was); err != nil || u.User != "root" || u.Data != was.Data {
+		t.Errorf("given back to root: %+v, %v", u, err)
+	}
+	if u, err := new(serviceFlags).unit((&app{Env: new(base.Env)}), systemd.Unit{}); err != nil || u.User != "" || u.Data != serviceData || u.Config != serviceConfig {
+		t.Errorf("the first: %+v, %v", u, err)
+	}
+}
+
+// TestOfService: root's journal and doctor look at the service, unless another folder or file is named.
+func TestOfService(t *testing.T) {
+	was := systemd.Unit{Data: t.TempDir(), Config: "/etc/gpupool/mine.yaml"}
+	for _, x := range []struct{ data, env, file, wantData, wantFile string }{
+		{wantData: was.Data, wantFile: was.Config},
+		{env: was.Data, wantData: was.Data, wantFile: was.Config},
+		{env: "/other"},
+		{data: "/other", env: was.Data, wantData: "/other"},
+		{file: "other.yaml", wantFile: "other.yaml"},
+		{file: was.Config, wantData: was.Data, wantFile: was.Config},
+		{data: "/other", file: was.Config, wantData: "/other", wantFile: was.Config},
+	} {
+		t.Setenv("GPUPOOL_DATA", x.env)
+		a := app{Env: &base.Env{Flags: base.GlobalFlags{Data: x.data}}}
+		if file := a.ofService(was, x.file); file != x.wantFile || a.Flags.Data != x.wantData {
+			t.Errorf("%+v: got %q and %q", x, a.Flags.Data, file)
+		}
+	}
+	t.Setenv("GPUPOOL_DATA", "")
+	for _, none := range []systemd.Unit{{}, {Data: "/not/there", Config: was.Config}} {
+		if a := (&app{Env: new(base.Env)}); a.ofService(none, "") != "" || a.Flags.Data != "" {
+			t.Errorf("%+v is taken for a service", none)
+		}
+	}
+}

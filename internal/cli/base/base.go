@@ -1,0 +1,86 @@
+// Package base is what the packages of commands share: the standard streams and global flags, the
+// connection to the server, output formats, exit codes, and the forms that flags accept.
+//
+// Every command that shows something takes -o table, wide, json or yaml; colours and progress bars
+// appear on a terminal only. Nothing here costs more as the cluster grows.
+package base
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/internal/cli/format"
+)
+
+// Exit codes. The command run passes on the exit code of its task instead.
+const (
+	ExitFailure = 1
+	ExitUsage   = 2
+)
+
+// Env is the environment of a command. It is a client's only link to the process.
+type Env struct {
+	Version string
+	Out     io.Writer
+	Err     io.Writer
+	In      io.Reader
+	Flags   GlobalFlags
+}
+
+// GlobalFlags are the flags that every command takes.
+type GlobalFlags struct {
+	Output    string
+	Server    string
+	Token     string
+	TokenFile string
+	Data      string
+	TLS       client.TLS
+}
+
+// ExitError carries an exit code.
+type ExitError struct {
+	Code int
+	Err  error // nil: nothing is left to say
+}
+
+func (e *ExitError) Error() string {
+	if e.Err == nil {
+		return fmt.Sprintf("exit code %d", e.Code)
+	}
+	return e.Err.Error()
+}
+
+func (e *ExitError) Unwrap() error { return e.Err }
+
+// Usagef is a fault in how a command was called.
+func Usagef(format string, args ...any) error {
+	return &ExitError{ExitUsage, fmt.Errorf(format, args...)}
+}
+
+// Usage marks an error as one of usage.
+func Usage(err error) error {
+	if err == nil {
+		return nil
+	}
+	return &ExitError{ExitUsage, err}
+}
+
+// Message is an error for a person: of the API only its sentence.
+func Message(err error) string {
+	if api, ok := errors.AsType[*client.Error](err); ok {
+		return format.LocalTimes(api.Error())
+	}
+	return err.Error()
+}
+
+// IsNotFound reports whether the server does not know what was asked for.
+func IsNotFound(err error) bool {
+	e, is := errors.AsType[*client.Error](err)
+	return is && e.Status == http.StatusNotFound
+}
+
+// Exit ends a command with an exit code, and without a message.
+func Exit(code int) error { return &ExitError{Code: code} }

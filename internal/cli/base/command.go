@@ -1,0 +1,114 @@
+package base
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// HideFlags hides flags that are kept for programs written against an earlier release.
+func HideFlags(flags *pflag.FlagSet, names ...string) {
+	for _, name := range names {
+		flags.Lookup(name).Hidden = true
+	}
+}
+
+func Child(parent *cobra.Command, name string) *cobra.Command {
+	all := parent.Commands()
+	return all[slices.IndexFunc(all, func(c *cobra.Command) bool { return c.Name() == name })]
+}
+
+// Renamed takes a command out of an unused copy of its group and gives it another name.
+func Renamed(group *cobra.Command, name, alias string) *cobra.Command {
+	c := Child(group, name)
+	group.RemoveCommand(c)
+	c.Use, c.Aliases = alias+strings.TrimPrefix(c.Use, name), nil
+	return c
+}
+
+// SameAs returns a subcommand that runs its parent, with some of the parent's switches turned on.
+func SameAs(parent *cobra.Command, use string, args cobra.PositionalArgs, switches ...string) *cobra.Command {
+	c := &cobra.Command{Use: use, Short: "The same as gpupool " + strings.Join(append([]string{parent.Name()}, switches...), " --"), Args: args}
+	c.Flags().AddFlagSet(parent.LocalNonPersistentFlags())
+	c.RunE = func(c *cobra.Command, args []string) error {
+		for _, name := range switches {
+			if err := c.Flags().Set(name, "true"); err != nil {
+				return err
+			}
+		}
+		return parent.RunE(c, args)
+	}
+	return c
+}
+
+// Priorities, for completion.
+func Priorities() (out []string) {
+	for p := range work.Priority(work.Priorities) {
+		out = append(out, p.String())
+	}
+	return out
+}
+
+func RegisterLabels(c *cobra.Command, to *[]string) {
+	c.Flags().StringArrayVar(to, "label", nil, "label KEY=VALUE, matched by idle exemptions (repeatable)")
+}
+
+// WithLabels adds labels as they are written to those there are.
+func WithLabels(to map[string]string, texts []string) (map[string]string, error) {
+	for _, kv := range texts {
+		k, v, is := strings.Cut(kv, "=")
+		if !is || k == "" {
+			return nil, Usagef("invalid label %q: expected KEY=VALUE, such as team=vision", kv)
+		}
+		if to == nil {
+			to = map[string]string{}
+		}
+		to[k] = v
+	}
+	return to, nil
+}
+
+// Annotations that order the help of a command with many flags.
+const (
+	MainFlags  = "main flags"  // the everyday flags, which come first: "gpus name"
+	FlagGroups = "flag groups" // one line for each further group: "Container: network volume"
+)
+
+// AcceptFlags gives flags of c a second name. pairs is a list such as "time=max-runtime mem=memory".
+func AcceptFlags(c *cobra.Command, pairs string) {
+	names := map[string]string{}
+	for pair := range strings.FieldsSeq(pairs) {
+		synonym, name, _ := strings.Cut(pair, "=")
+		names[synonym] = name
+		c.Flags().Lookup(name).Usage += " (alias: --" + synonym + ")"
+	}
+	c.Flags().SetNormalizeFunc(func(_ *pflag.FlagSet, name string) pflag.NormalizedName {
+		return pflag.NormalizedName(cmp.Or(names[name], name))
+	})
+}
+
+// GroupCmd is a command that only holds others.
+func GroupCmd(use, short string, commands ...*cobra.Command) *cobra.Command {
+	c := &cobra.Command{Use: use, Short: short, Args: cobra.NoArgs, RunE: func(c *cobra.Command, _ []string) error { return c.Help() }}
+	c.AddCommand(commands...)
+	return c
+}
+
+// RemoveCmd is the one word for what takes something away.
+func RemoveCmd(use, short string, args cobra.PositionalArgs, run func(*cobra.Command, []string) error) *cobra.Command {
+	return &cobra.Command{Use: strings.TrimSpace("remove " + use), Aliases: []string{"rm", "delete"}, Short: short, Args: args, RunE: run}
+}
+
+// Hidden hides commands that earlier releases had under these names. They keep working, with their
+// old output, but help and completion do not show them. TestSurface fails when one is missing.
+func Hidden(aliases ...*cobra.Command) []*cobra.Command {
+	for _, c := range aliases {
+		c.Hidden = true
+	}
+	return aliases
+}

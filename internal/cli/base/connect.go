@@ -1,0 +1,200 @@
+package base
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/user"
+	"path/filepath"
+	"runtime/debug"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/internal/cli/login"
+	"github.com/gpupool/gpupool/internal/input"
+	"github.com/gpupool/gpupool/internal/server/datadir"
+)
+
+// DefaultServer is where a server listens unless told otherwise.
+const DefaultServer = "http://127.0.0.1:8470"
+
+// DataDir is the data folder: the one given, $GPUPOOL_DATA, or a folder of the user.
+func DataDir(given string) (string, error) {
+	if given != "" {
+		return given, nil
+	}
+	if d := os.Getenv("GPUPOOL_DATA"); d != "" {
+		return d, nil
+	}
+	if d := os.Getenv("XDG_DATA_HOME"); d != "" {
+		return filepath.Join(d, "gpupool"), nil
+	}
+	home, err := os.UserHomeDir()
+	if err != nil { // under cron, or as a service
+		me, err := user.Current()
+		if err != nil {
+			return "", fmt.Errorf("no data directory: %w; set one with --data or $GPUPOOL_DATA", err)
+		}
+		home = me.HomeDir
+	}
+	return filepath.Join(home, ".local", "share", "gpupool"), nil
+}
+
+// clientGCPercent lets most client commands end before their first garbage collection, which would
+// take a sixth of their CPU time.
+const clientGCPercent = 400
+
+// Connect finds the server, and a token where that does not know its users.
+func (a *Env) Connect(options ...client.Option) (*client.Client, error) {
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(clientGCPercent)
+	}
+	token, err := a.GivenToken()
+	if err != nil {
+		return nil, err
+	}
+	server, err := a.FindServer()
+	if err != nil {
+		return nil, err
+	}
+	source := a.rereadToken(token)
+	if token == "" && a.FindTLS(server).Cert == "" {
+		if source, err = a.useLogin(&server); err != nil {
+			return nil, err
+		}
+	}
+	config, err := a.FindTLS(server).Config()
+	if err != nil {
+		return nil, Usage(err)
+	}
+	o, certified := []client.Option{client.WithTrace(os.Getenv("TRACEPARENT")), client.WithTLS(config)}, len(config.Certificates) > 0
+	if source != nil {
+		o = append(o, source)
+	}
+	address := server.URL
+	switch {
+	case server.Socket != "" && !certified:
+		address = client.SocketPrefix + server.Socket
+	case token == "" && source == nil && !certified:
+		if given := cmp.Or(a.Flags.Server, os.Getenv("GPUPOOL_SERVER")); given != "" {
+			return nil, fmt.Errorf("the server at %s requires a token: run gpupool login, or ask an admin for one (gpupool tokens create) and set $GPUPOOL_TOKEN", given)
+		}
+		return nil, errors.New("no gpupool server is running on this machine. To start one for all users: sudo gpupool service install. To try it " +
+			"alone: run gpupool serve in another terminal. For a remote server, run gpupool login URL, or set $GPUPOOL_SERVER and $GPUPOOL_TOKEN")
+	}
+	c, err := client.New(address, token, append(o, options...)...)
+	if err != nil {
+		return nil, Usage(err)
+	}
+	return c, nil
+}
+
+// Call runs a command that needs the server.
+func (a *Env) Call(f func(ctx context.Context, api *client.Client, args []string) error) func(*cobra.Command, []string) error {
+	return func(c *cobra.Command, args []string) error {
+		api, err := a.Connect()
+		if err != nil {
+			return err
+		}
+		return f(c.Context(), api, args)
+	}
+}
+
+// FindServer says where the server is: the one that was named, the user's own, or that of this
+// machine. Those here have a socket.
+func (a *Env) FindServer() (datadir.Server, error) {
+	data, err := DataDir(a.Flags.Data)
+	if err != nil {
+		return datadir.Server{}, err
+	}
+	given := strings.TrimRight(cmp.Or(a.Flags.Server, os.Getenv("GPUPOOL_SERVER")), "/")
+	own, err := datadir.Find(data)
+	_, none := errors.AsType[*fs.PathError](err) // or another user's
+	if path, here := strings.CutPrefix(given, client.SocketPrefix); here {
+		return datadir.Server{Socket: path}, nil
+	}
+	switch {
+	case given != "" && (err != nil || given != own.URL || !own.Runs):
+		return datadir.Server{URL: given}, nil //nolint:nilerr // another server was asked for
+	case err != nil && !none:
+		return own, err
+	case own.Runs || a.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != "":
+	default:
+		if _, err := os.Stat(datadir.Everyone); err == nil || errors.Is(err, fs.ErrPermission) {
+			return datadir.Server{URL: DefaultServer, Socket: datadir.Everyone}, nil
+		}
+	}
+	own.URL = cmp.Or(own.URL, DefaultServer)
+	return own, nil // one that is down may be on its way back
+}
+
+// FindTLS says whose certificates are trusted, and which is shown.
+func (a *Env) FindTLS(server datadir.Server) client.TLS {
+	given := a.Flags.TLS
+	t := client.TLS{CA: cmp.Or(given.CA, os.Getenv("GPUPOOL_CA")), Cert: cmp.Or(given.Cert, os.Getenv("GPUPOOL_CERT")), Key: cmp.Or(given.Key, os.Getenv("GPUPOOL_KEY"))}
+	if t.CA == "" {
+		t.CA, t.Name = server.CA, server.Name
+	}
+	return t
+}
+
+// GivenToken is the token that the user gave, wherever it is to go; "" = none.
+func (a *Env) GivenToken() (string, error) {
+	if a.Flags.Token != "" {
+		return a.Flags.Token, nil
+	}
+	if a.Flags.TokenFile == "" {
+		return os.Getenv("GPUPOOL_TOKEN"), nil
+	}
+	b, err := input.ReadFile(a.Flags.TokenFile)
+	if err != nil {
+		return "", fmt.Errorf("cannot read the token: %w", err)
+	}
+	t, err := input.Secret(a.Flags.TokenFile, b)
+	if err != nil {
+		return "", err
+	}
+	if t = strings.TrimSpace(t); t == "" {
+		return "", fmt.Errorf("%s is empty: expected a token", a.Flags.TokenFile)
+	}
+	return t, nil
+}
+
+// useLogin points a command at the server that the user has logged in to, and returns the option with its
+// token. That is nil if there is no such login, or if a server on this machine is meant.
+func (a *Env) useLogin(server *datadir.Server) (client.Option, error) {
+	named := cmp.Or(a.Flags.Server, os.Getenv("GPUPOOL_SERVER")) != ""
+	local := server.Runs || server.Socket == datadir.Everyone || a.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != ""
+	if named && server.Socket != "" || !named && local {
+		return nil, nil //nolint:nilnil // No login applies.
+	}
+	file := login.DefaultFile()
+	all, err := file.Read()
+	address := all.Current
+	if named {
+		address = server.URL
+	}
+	l, known := all.Servers[address]
+	if !known {
+		return nil, err
+	}
+	*server = datadir.Server{URL: address, CA: l.CA}
+	return client.WithTokenSource(file.Source(address, l)), nil
+}
+
+// rereadToken returns an option that follows a --token-file which something else keeps fresh. It is nil for a
+// pipe, which can be read only once.
+func (a *Env) rereadToken(first string) client.Option {
+	if info, err := os.Stat(a.Flags.TokenFile); err != nil || !info.Mode().IsRegular() || a.Flags.Token != "" {
+		return nil
+	}
+	return client.WithTokenSource(func(context.Context) (string, error) {
+		token, _ := a.GivenToken() // The file may be in the middle of being rewritten.
+		return cmp.Or(token, first), nil
+	})
+}

@@ -1,0 +1,143 @@
+package base
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+	"unicode"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// TaskRef is a task as people name it: 17, 12[3] for index 3 of the array whose first task is
+// 12, or train for the one of that name.
+type TaskRef struct {
+	id      uint64
+	index   int
+	Indexed bool
+	Name    string
+}
+
+func ParseRef(s string) (TaskRef, error) {
+	number, rest, indexed := strings.Cut(s, "[")
+	id, err := taskID(number)
+	if err == nil && !indexed {
+		return TaskRef{id: id}, nil
+	}
+	if !indexed && strings.ContainsFunc(s, unicode.IsLetter) {
+		return TaskRef{Name: s}, nil
+	}
+	index, closed := strings.CutSuffix(rest, "]")
+	n, bad := strconv.ParseUint(index, 10, 31)
+	if err != nil || !closed || bad != nil {
+		return TaskRef{}, Usagef("expected a task ID or name, such as 17, or 12[3] for an array task, got %q: gpupool ps lists them", s)
+	}
+	return TaskRef{id: id, index: int(n), Indexed: true}, nil
+}
+
+// ParseRefs reads them all before the server is asked for anything.
+func ParseRefs(args []string) ([]TaskRef, error) {
+	var out []TaskRef
+	for _, s := range args {
+		r, err := ParseRef(s)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, r)
+	}
+	return out, nil
+}
+
+// Resolve is the number of the task: of one in an array it follows from what the array
+// was submitted as.
+func (r TaskRef) Resolve(ctx context.Context, api *client.Client) (uint64, error) {
+	if r.Name != "" {
+		return named(ctx, api, r.Name)
+	}
+	if !r.Indexed {
+		return r.id, nil
+	}
+	t, err := api.Task(ctx, r.id)
+	if err != nil {
+		return 0, err
+	}
+	a, err := work.ParseArray(t.ArraySpec)
+	if t.Array == 0 || err != nil {
+		return 0, fmt.Errorf("task %d is not part of an array: use %d", r.id, r.id)
+	}
+	position, ok := a.Position(r.index)
+	if !ok {
+		return 0, fmt.Errorf("array %d has no index %d: its indices are %s", t.Array, r.index, t.ArraySpec)
+	}
+	return t.Array + uint64(position), nil
+}
+
+// named is the task of a name that runs or waits, else the last that did. Of several that run or
+// wait people mean one, and only they know which. Admins with a tenant of their own mean that one's:
+// who ends train by habit must not end another's.
+func named(ctx context.Context, api *client.Client, name string) (uint64, error) {
+	me, err := api.Whoami(ctx)
+	if err != nil {
+		return 0, err
+	}
+	var active []string
+	var last uint64
+	arrays := map[uint64]bool{} // 0 for what is of none
+	for t, err := range api.Tasks(ctx, client.TaskQuery{Tenant: me.Pays, Name: name, Newest: true}) {
+		if err != nil {
+			return 0, err
+		}
+		if !t.Terminal() {
+			active, arrays[t.Array] = append(active, format.TaskRef(t)), true
+		}
+		if last == 0 || !t.Terminal() && len(active) == 1 {
+			last = t.ID
+		}
+		if len(active) > 5 && (len(arrays) > 1 || arrays[0]) {
+			active[5] = "…"
+			break
+		}
+	}
+	switch {
+	case len(active) > 1 && len(arrays) == 1 && !arrays[0]:
+		for array := range arrays {
+			last = array // its first stands for all
+		}
+	case last == 0:
+		return 0, fmt.Errorf("you have no task named %s: gpupool ps -a lists your tasks", name)
+	case len(active) > 1:
+		return 0, fmt.Errorf("several tasks are named %s: give one of the IDs %s", name, strings.Join(active, ", "))
+	}
+	return last, nil
+}
+
+// taskID reads a task's number.
+func taskID(s string) (uint64, error) {
+	var id uint64
+	if _, err := fmt.Sscanf(s, "%d", &id); err != nil || fmt.Sprint(id) != s || id == 0 {
+		return 0, Usagef("expected a task ID such as 17, got %q: gpupool ps lists them", s)
+	}
+	return id, nil
+}
+
+// OnTask runs a command about the task that is its first argument.
+func (a *Env) OnTask(f func(ctx context.Context, api *client.Client, id uint64) error) func(*cobra.Command, []string) error {
+	return func(c *cobra.Command, args []string) error {
+		r, err := ParseRef(args[0]) // before the server is asked for anything
+		if err != nil {
+			return err
+		}
+		return a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+			id, err := r.Resolve(ctx, api)
+			if err != nil {
+				return err
+			}
+			return f(ctx, api, id)
+		})(c, args)
+	}
+}

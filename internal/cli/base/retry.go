@@ -1,0 +1,83 @@
+package base
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	mathrand "math/rand/v2"
+	"net/http"
+	"time"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// RetrySubmission tries to hand something in, until retry is over or waiting ends; key is made up where there is none.
+func RetrySubmission[T any](waiting context.Context, a *Env, key string, retry time.Duration, try func(key string) (T, error)) (T, error) {
+	if key == "" {
+		key = rand.Text()
+	}
+	end := time.Now().Add(retry)
+	for {
+		t, err := try(key)
+		refused, is := errors.AsType[*client.Error](err)
+		if err == nil || !is || refused.RetryAfter <= 0 {
+			return t, err
+		}
+		// Later than told, and each at another moment: many may have been told the same.
+		wait := refused.RetryAfter + mathrand.N(refused.RetryAfter/4+time.Second)
+		left := time.Until(end)
+		switch {
+		case retry == 0:
+			return t, offerRetry(refused)
+		case left <= 0:
+			return t, fmt.Errorf("%s; gave up after %s", refused.Detail, work.FormatDuration(retry))
+		}
+		wait = min(wait, left) // a last try when the time is over
+		fmt.Fprintf(a.Err, "%s; retrying in %s, giving up in %s\n", refused.Detail, format.Duration(wait.Round(time.Second)), format.Duration(left))
+		select {
+		case <-time.After(wait):
+		case <-waiting.Done():
+			return t, waiting.Err()
+		}
+	}
+}
+
+// offerRetry says that waiting can be left to gpupool.
+func offerRetry(e *client.Error) error {
+	if e.Code != work.CodeBusy {
+		return e
+	}
+	return fmt.Errorf("%s, or retry automatically with --retry 10m", e.Detail)
+}
+
+// RetryUnreachable asks for a task until the server is there to answer.
+func RetryUnreachable[T any](said io.Writer, id uint64, ask func() (T, error)) (T, error) {
+	for away := ReportOutage(said, id); ; time.Sleep(time.Second) {
+		x, err := ask()
+		if !IsUnreachable(err) {
+			return x, err
+		}
+		away(err)
+	}
+}
+
+// IsUnreachable reports whether it is the server that fails, and not what was asked.
+func IsUnreachable(err error) bool {
+	e, is := errors.AsType[*client.Error](err)
+	return is && (e.Code == client.CodeUnreachable || e.Status >= http.StatusInternalServerError)
+}
+
+// ReportOutage says once that the server is waited for.
+func ReportOutage(w io.Writer, id uint64) func(error) {
+	said := false
+	return func(err error) {
+		if err != nil && !said {
+			fmt.Fprintf(w, "gpupool: %s\ntask %d is not affected; waiting for the server\n", Message(err), id)
+		}
+		said = err != nil
+	}
+}

@@ -1,0 +1,84 @@
+package base
+
+import (
+	"fmt"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/input"
+)
+
+// ParseFutureTime reads a time to come as people write it, here: 9:00, "Thu 9:00", "tomorrow 14:30", a date with
+// a time, how long from now, or RFC 3339.
+func ParseFutureTime(text string, now time.Time) (time.Time, error) {
+	if t, ok := nextClockTime(text, now); ok {
+		return t, nil
+	}
+	if d, err := work.ParseDuration(text); err == nil {
+		return now.Add(d), nil
+	}
+	if strings.Contains(text, ":") { // a date alone may mean the start or the end of its day
+		if t, err := input.ParseTime(text, now.Location()); err == nil {
+			return t, nil
+		}
+	}
+	return time.Time{}, fmt.Errorf(`%q is not a valid time: expected a future time such as 9:00, "Thu 9:00", "tomorrow 9:00", "2026-12-03 08:00", 8h from now, or RFC 3339`, text)
+}
+
+// ParsePastTime reads a time in the past as people write it: how long ago, the last 9:00, today,
+// yesterday, a date with or without a time, or RFC 3339.
+func ParsePastTime(text string, now time.Time) (time.Time, error) {
+	midnight := time.Date(now.Year(), now.Month(), now.Day(), 0, 0, 0, 0, now.Location())
+	switch strings.ToLower(text) {
+	case "today":
+		return midnight, nil
+	case "yesterday":
+		return midnight.AddDate(0, 0, -1), nil
+	}
+	if t, ok := nextClockTime(text, now.AddDate(0, 0, -1)); ok && !t.After(now) && unicode.IsDigit(rune(text[0])) {
+		return t, nil
+	}
+	if d, err := work.ParseDuration(strings.TrimSuffix(text, " ago")); err == nil && d >= 0 {
+		return now.Add(-d), nil
+	}
+	if t, err := input.ParseTime(text, now.Location()); err == nil {
+		return t, nil
+	}
+	return time.Time{}, fmt.Errorf(`%q is not a valid time: expected a past time such as 2h (ago), 9:00, yesterday, 2026-12-03, "2026-12-03 08:00" or RFC 3339`, text)
+}
+
+// nextClockTime returns the next moment that has a time of day, on a named day if there is one.
+func nextClockTime(text string, now time.Time) (time.Time, bool) {
+	words, day := strings.Fields(strings.ToLower(text)), ""
+	if len(words) > 1 && unicode.IsLetter(rune(words[0][0])) {
+		day, words = words[0], words[1:]
+	}
+	for _, layout := range []string{"15:04", "15:04:05", "3:04pm", "3pm"} {
+		at, err := time.Parse(layout, strings.Join(words, ""))
+		if err != nil {
+			continue
+		}
+		for ahead := range 8 {
+			t := time.Date(now.Year(), now.Month(), now.Day()+ahead, at.Hour(), at.Minute(), at.Second(), 0, now.Location())
+			if isDay(day, t, ahead) && t.After(now) {
+				return t, true
+			}
+		}
+	}
+	return time.Time{}, false
+}
+
+// isDay reports whether a word names the day of a time, so many days ahead.
+func isDay(word string, t time.Time, ahead int) bool {
+	switch word {
+	case "":
+		return true
+	case "today":
+		return ahead == 0
+	case "tomorrow":
+		return ahead == 1
+	}
+	return len(word) > 1 && strings.HasPrefix(strings.ToLower(t.Weekday().String()), word)
+}

@@ -1,0 +1,206 @@
+package format
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// sizeText says what a task was resized to, and by whom.
+func sizeText(t apitype.Task) string {
+	switch {
+	case t.Resized == "":
+		return ""
+	case t.ResizedBy == "":
+		return t.Resized + ", set automatically"
+	}
+	return fmt.Sprintf("%s, set by %s", t.Resized, t.ResizedBy)
+}
+
+// explainElastic is what explain says of a task's use, its size and what is planned.
+func explainElastic(t apitype.Task) (out []string) {
+	if t.Usage != nil {
+		out = append(out, LocalTimes(t.Usage.Text))
+	}
+	if t.Resized != "" {
+		out = append(out, fmt.Sprintf("submitted with %s, resized to %s", t.Request, sizeText(t)))
+	}
+	if t.Plan != nil {
+		out = append(out, LocalTimes(t.Plan.Text))
+	}
+	return out
+}
+
+// Explanation is everything there is to say of a task beside the reason, a sentence each.
+func Explanation(x apitype.Explanation, now time.Time) (out []string) {
+	say := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
+	t := x.Task
+	if t.State == "queued" {
+		out = append(out, waits(x, now)...)
+	}
+	if t.State == "failed" && t.Exit != nil {
+		say("output: gpupool logs %d", t.ID)
+	}
+	out = append(out, reruns(t)...)
+	if t.Borrowed != "" {
+		say("%s", LocalTimes(t.Borrowed))
+	}
+	if f := t.Forecast; f != nil && f.Basis != "none" && !t.Terminal() {
+		say("expected run time: median %s, p90 %s, based on %s", f.P50, f.P90, basis(*f))
+	}
+	if x.RunLeft != "" {
+		say("time limit: %s, with %s left", t.MaxRuntime, x.RunLeft)
+	}
+	if t.Deadline != nil && !t.Terminal() {
+		say("deadline: %s", Until(*t.Deadline, now))
+	}
+	if e := enforcement(t.Enforcement); e != "" {
+		say("isolation: %s", e)
+	}
+	if t.Preempted > 0 {
+		say("preempted and requeued %s", Times(t.Preempted))
+	}
+	if t.Retried > 0 {
+		say("retried %s after a failure", Times(t.Retried))
+	}
+	if t.TimeoutRequeues > 0 {
+		say("requeued at its time limit %d of at most %d times", t.TimedOut, t.TimeoutRequeues)
+	}
+	out = append(out, endHooks(t)...)
+	if t.Epoch > 1 {
+		say("attempt %d; previous output: gpupool logs %d --attempt %d", t.Epoch, t.ID, t.Epoch-1)
+	}
+	out = append(out, explainElastic(t)...)
+	if p := x.Array; p != nil {
+		say("array %d: %s", t.Array, arrayProgress(*p))
+	}
+	for _, d := range x.Detail {
+		say("%s", LocalTimes(d))
+	}
+	return out
+}
+
+// arrayProgress counts the tasks of an array by how they stand.
+func arrayProgress(p apitype.Progress) string {
+	text := fmt.Sprintf("%d done, %d failed, ", p.Succeeded, p.Failed-p.Expired-p.Cancelled)
+	if p.Expired > 0 {
+		text += fmt.Sprintf("%d expired, ", p.Expired)
+	}
+	if p.Cancelled > 0 {
+		text += fmt.Sprintf("%d cancelled, ", p.Cancelled)
+	}
+	return text + fmt.Sprintf("%d running, %d queued, of %d", p.Running, p.Waiting, p.Size)
+}
+
+// reruns says which tasks a task replaces or is replaced by, or how to run it again.
+func reruns(t apitype.Task) (out []string) {
+	if t.RerunOf != 0 {
+		out = append(out, fmt.Sprintf("a rerun of task %d", t.RerunOf))
+	}
+	switch {
+	case t.RerunAs != 0:
+		out = append(out, fmt.Sprintf("was rerun as task %d", t.RerunAs))
+	case t.State == "expired" && len(t.Command) > 0:
+		out = append(out, "it never ran; gpupool task rerun "+TaskRef(t)+" submits it again")
+	}
+	return out
+}
+
+// endHooks says what became of a task's on-end command and its webhook.
+func endHooks(t apitype.Task) (out []string) {
+	if t.OnEndOf != 0 {
+		out = append(out, fmt.Sprintf("the on-end command of task %d", t.OnEndOf))
+	}
+	if t.OnEndAs != 0 {
+		out = append(out, fmt.Sprintf("its on-end command was submitted as task %d", t.OnEndAs))
+	}
+	if w := t.Webhook; w != nil {
+		out = append(out, strings.TrimSuffix(fmt.Sprintf("webhook to %s: %s: %s", w.Host, w.State, w.Error), ": "))
+	}
+	return out
+}
+
+// waits is what there is to say of a task that waits.
+func waits(x apitype.Explanation, now time.Time) (out []string) {
+	say := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
+	t := x.Task
+	kept := t.Held || x.Code == string(work.WaitAfter) || x.Code == string(work.WaitBegin) // it has no queue position
+	if kept {
+		say("not eligible to start yet; waiting for %s", Duration(now.Sub(t.Submitted)))
+	} else {
+		say("%d task(s) ahead of it in the queue; waiting for %s", x.Ahead, Duration(now.Sub(t.Submitted)))
+	}
+	switch {
+	case t.ExpectedStart == nil && !kept:
+		say("expected start: unknown")
+	case t.ExpectedStart == nil:
+	case t.ExpectedStartLate == nil:
+		say("expected start: about %s, based on time limits and earlier runs", Clock(*t.ExpectedStart, now))
+	default:
+		say("expected start: about %s (p90: %s), based on time limits and earlier runs", Clock(*t.ExpectedStart, now), Clock(*t.ExpectedStartLate, now))
+	}
+	if r := x.Reservation; r != nil {
+		what := fmt.Sprintf("reserved for it: %s", gpuNumbers(r.GPUs))
+		if r.At != nil {
+			what += ", expected to be free about " + Clock(*r.At, now)
+		}
+		if r.Yielding > 0 {
+			what += fmt.Sprintf("; %d task(s) are being preempted", r.Yielding)
+		}
+		out = append(out, what)
+	}
+	for _, s := range x.Sooner {
+		say("to start sooner: %s", s)
+	}
+	if t.WaitsUntil != nil {
+		say("expires at %s, if it is still queued behind other tenants", Until(*t.WaitsUntil, now))
+	}
+	return out
+}
+
+// enforcement says what a kind of it means.
+func enforcement(kind string) string {
+	means := map[work.Enforcement]string{
+		work.EnforcedExclusive: "whole GPUs, not shared", work.EnforcedHard: "MIG: compute, memory and faults are isolated in hardware",
+		work.EnforcedMemory: "MPS: memory is capped, but a fault affects all tasks on the GPU",
+		work.EnforcedSoft:   "time-slicing: limits are not enforced",
+	}[work.Enforcement(kind)]
+	if means == "" {
+		return kind
+	}
+	return kind + " (" + means + ")"
+}
+
+func gpuNumbers(ns []int) string {
+	var out []string
+	for _, n := range ns {
+		out = append(out, fmt.Sprint(n))
+	}
+	switch len(out) {
+	case 0:
+		return "CPU and memory"
+	case 1:
+		return "GPU " + out[0]
+	}
+	return "GPUs " + strings.Join(out, ", ")
+}
+
+// basis says in words what a forecast rests on.
+func basis(f apitype.Forecast) string {
+	what := map[string]string{
+		"task_model": "the tenant's tasks with this name, command, request and GPU model", "task": "the tenant's tasks with this name, command and request",
+		"tenant_request": "the tenant's tasks with this request", "tenant": "the tenant's tasks",
+		"everyone_request": "all tasks with this request", "everyone": "all tasks",
+		"estimate": "its estimate", "as_long_again": "its run time so far, which exceeds all similar tasks",
+	}[f.Basis]
+	if what == "" { // of a newer server
+		what = f.Basis
+	}
+	if f.Samples > 0 {
+		what += fmt.Sprintf(" (%d)", f.Samples)
+	}
+	return what
+}

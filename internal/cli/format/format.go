@@ -1,0 +1,73 @@
+// Package format writes the API's values as text for people, so that the commands and top say the
+// same. Its cost is linear in the length of what it writes.
+package format
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"strings"
+	"text/tabwriter"
+)
+
+func SomeNames(names []string) string {
+	const most = 4
+	if len(names) > most+1 {
+		return fmt.Sprintf("%s and %d others", strings.Join(names[:most], ", "), len(names)-most)
+	}
+	return strings.Join(names, ", ")
+}
+
+// Table writes rows in columns. Cells must hold no tab.
+func Table(w io.Writer, head []string, rows [][]string) {
+	buffered := bufio.NewWriterSize(w, 64<<10) // tabwriter writes each cell and each padding by itself
+	t := tabwriter.NewWriter(buffered, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(t, strings.Join(head, "\t"))
+	for _, r := range rows {
+		for i, c := range r {
+			if c == "" {
+				c = "-"
+			}
+			r[i] = Printable(c)
+		}
+		fmt.Fprintln(t, strings.Join(r, "\t"))
+	}
+	t.Flush()
+	_ = buffered.Flush() // as for every other line of output, a reader that left is no fault
+}
+
+// Printable replaces control characters, so that what a tenant wrote cannot drive the reader's terminal.
+func Printable(s string) string {
+	return strings.Map(func(r rune) rune {
+		if r < ' ' || r == 0x7f || r >= 0x80 && r < 0xa0 {
+			return ' '
+		}
+		return r
+	}, s)
+}
+
+func Count(f float64) string {
+	return strings.TrimSuffix(strings.TrimRight(fmt.Sprintf("%.2f", f), "0"), ".")
+}
+
+func Times(n int) string {
+	if n == 1 {
+		return "once"
+	}
+	return fmt.Sprintf("%d times", n)
+}
+
+func Truncate(s string, n int) string {
+	if r := []rune(s); len(r) > n {
+		return string(r[:n-1]) + "…"
+	}
+	return s
+}
+
+// OutOf writes a number, and what it may be at most where there is such a limit.
+func OutOf(n, most int) string {
+	if most == 0 {
+		return fmt.Sprint(n)
+	}
+	return fmt.Sprintf("%d of %d", n, most)
+}

@@ -1,0 +1,134 @@
+package format
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// Event is an event in words; one that has none, of a server of another version, as it is.
+func Event(ev apitype.Event) string {
+	if ev.Text != "" {
+		return LocalTimes(ev.Text)
+	}
+	raw, err := json.Marshal(ev.Fact)
+	if err != nil {
+		return ev.Kind
+	}
+	return string(raw)
+}
+
+const shareCells = 8 // of a bar for a GPU without MIG instances
+
+// GPUBar makes the bar of a GPU and names who holds what.
+func GPUBar(g apitype.GPU) (bar, holders string) {
+	cells := g.Units
+	if cells == 0 || g.Mode == "shared" {
+		cells = shareCells
+	}
+	row := []rune(strings.Repeat("·", cells))
+	var names []string
+	filled := 0
+	for i, h := range g.Holders {
+		letter := rune('a' + i%26)
+		switch h.Slice.Mode {
+		case "mig":
+			for u := h.Slice.Start; u < min(h.Slice.Start+h.Slice.Units, cells); u++ {
+				row[u] = letter
+			}
+		case "shared":
+			n := max((h.Slice.Milli*cells+500)/1000, 1)
+			for ; n > 0 && filled < cells; n-- {
+				row[filled] = letter
+				filled++
+			}
+		default:
+			row = []rune(strings.Repeat("█", cells))
+			letter = '█'
+		}
+		names = append(names, fmt.Sprintf("%c=%s", letter, Holder(h)))
+	}
+	return "[" + string(row) + "]", strings.Join(names, " ")
+}
+
+func Holder(h apitype.Holding) string {
+	who := cmp.Or(h.Tenant, "another tenant")
+	if h.Task != 0 {
+		who = fmt.Sprintf("%s/%d", h.Tenant, h.Task)
+	}
+	what := ""
+	switch h.Slice.Mode {
+	case "mig":
+		what = " " + h.Slice.Profile
+	case "shared":
+		what = fmt.Sprintf(" %d%%", h.Slice.Milli/10)
+	}
+	if u := h.Slice.Use; u != nil && u.Compute >= 0 {
+		what += fmt.Sprintf(" (%.0f%% busy)", 100*u.Compute)
+	}
+	return who + what
+}
+
+// TaskRef is how ps names a task.
+func TaskRef(t apitype.Task) string {
+	if t.Index == nil {
+		return fmt.Sprint(t.ID)
+	}
+	return fmt.Sprintf("%d[%d]", t.Array, *t.Index)
+}
+
+// StartTime says in a word when a waiting task is expected to start.
+func StartTime(t apitype.Task, now time.Time) string {
+	switch {
+	case t.State != "queued":
+		return ""
+	case t.Reason.Code == string(work.WaitBegin) && t.Begin != nil:
+		return Clock(*t.Begin, now)
+	case t.ExpectedStart == nil:
+		return "unknown"
+	}
+	return "~" + Clock(*t.ExpectedStart, now)
+}
+
+// Placement says in few words what a task holds, or why it holds nothing.
+func Placement(t apitype.Task) string {
+	var out []string
+	for _, m := range t.Members {
+		var on []string
+		for _, s := range m.Slices {
+			on = append(on, slots(s))
+		}
+		at := m.Host
+		if len(on) > 0 {
+			at += ":" + strings.Join(on, "+")
+		}
+		out = append(out, at)
+	}
+	switch {
+	case len(out) > 3:
+		return fmt.Sprintf("%s and %d more", strings.Join(out[:2], " "), len(out)-2)
+	case len(out) > 0:
+		return strings.Join(out, " ")
+	case t.Exit != nil && t.Exit.Code != 0:
+		return fmt.Sprintf("exit %d", t.Exit.Code)
+	case t.State == "queued":
+		return Truncate(LocalTimes(t.Reason.Message), 60)
+	}
+	return ""
+}
+
+// slots writes a slice as GPU/profile@start.
+func slots(s apitype.Slice) string {
+	switch s.Mode {
+	case "mig":
+		return fmt.Sprintf("%d/%s@%d", s.GPU, s.Profile, s.Start)
+	case "shared":
+		return fmt.Sprintf("%d/%d%%", s.GPU, s.Milli/10)
+	}
+	return fmt.Sprint(s.GPU)
+}

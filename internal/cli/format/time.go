@@ -1,0 +1,67 @@
+package format
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/lazyregexp"
+)
+
+// Ago says how long ago t was, in people's units.
+func Ago(t time.Time) string { return Duration(time.Since(t)) }
+
+// Duration writes a duration with its two leading units.
+func Duration(d time.Duration) string {
+	switch {
+	case d < 0:
+		return "0s"
+	case d < time.Minute:
+		return fmt.Sprintf("%ds", int(d.Seconds()))
+	case d < time.Hour:
+		return fmt.Sprintf("%dm%02ds", int(d.Minutes()), int(d.Seconds())%60)
+	case d < 24*time.Hour:
+		return fmt.Sprintf("%dh%02dm", int(d.Hours()), int(d.Minutes())%60)
+	}
+	return fmt.Sprintf("%dd%02dh", int(d.Hours())/24, int(d.Hours())%24)
+}
+
+// Until writes a time to come, or one that is over.
+func Until(t, now time.Time) string {
+	if d := t.Sub(now); d > 0 {
+		return fmt.Sprintf("%s, in %s", Clock(t, now), Duration(d))
+	}
+	return fmt.Sprintf("%s, %s ago", Clock(t, now), Duration(now.Sub(t)))
+}
+
+// Clock writes a time of today as 15:04, and others with their day.
+func Clock(t, now time.Time) string {
+	t, now = t.Local(), now.Local()
+	if t.YearDay() == now.YearDay() && t.Year() == now.Year() {
+		return t.Format("15:04")
+	}
+	return t.Format("Mon 2 Jan 15:04")
+}
+
+// inSentence is how the server writes a time in a sentence.
+var inSentence = lazyregexp.New(`\b\d{4}-\d\d-\d\d \d\d:\d\d(:\d\d)?Z`)
+
+// LocalTimes puts the times in a sentence of the server into the zone of this machine.
+func LocalTimes(sentence string) string {
+	if !strings.Contains(sentence, "Z") { // most have no time, and the search is slow for long lists
+		return sentence
+	}
+	return inSentence().ReplaceAllStringFunc(sentence, func(s string) string {
+		t, err := time.Parse("2006-01-02 15:04:05Z", s)
+		if err != nil {
+			if t, err = time.Parse("2006-01-02 15:04Z", s); err != nil {
+				return s
+			}
+		}
+		out := Clock(t, time.Now())
+		if t.Second() != 0 {
+			out += t.Format(":05")
+		}
+		return out
+	})
+}

@@ -1,0 +1,156 @@
+package lab
+
+import (
+	"math"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/input"
+	"github.com/gpupool/gpupool/internal/lab/assess"
+)
+
+// assessFlags say what assess reads.
+type assessFlags struct {
+	assess.Options
+	assess.Access
+	csv   string
+	since string
+	days  float64
+	until string
+	below float64
+	html  string
+}
+
+func (a *app) assessCmd() *cobra.Command {
+	s := assessFlags{Options: assess.Defaults()}
+	c := &cobra.Command{
+		Use: "assess --prometheus URL | --csv FILE", Short: "Analyse a site's GPU utilisation and estimate the savings of pooling", Args: cobra.NoArgs,
+		Long: `Reads GPU metrics from a Prometheus that scrapes dcgm-exporter, or from a CSV file. Reports how much
+GPU time was unallocated, idle or used, which workloads held idle GPUs, and how many GPUs the same
+work would need with unallocated GPUs returned, idle pods parked, MIG slices and sharing. It needs
+no gpupool server and changes nothing.
+
+A CSV file has the columns time, gpu and utilisation (percent; empty if unknown), and optionally
+memory_used_mib, model, host, pod (or job) and namespace (or tenant). Each GPU's rows must be in
+time order. The output of nvidia-smi can be used unchanged:
+
+  ` + strings.Replace(assess.SMICommand, " --format", " \\\n    --format", 1) + ` >readings.csv
+
+docs/savings.md defines every figure and says what is not modelled.`,
+		Example: `  gpupool assess --prometheus http://prometheus.example:9090
+  gpupool assess --prometheus https://prometheus.example --since 14d --report assess.html
+  gpupool assess --csv readings.csv -o json`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			if err := s.check(c); err != nil {
+				return err
+			}
+			return a.measure("reading", s.html, func(progress func(done, total int)) (finding, error) {
+				if s.csv == "-" {
+					return assess.FromReader(c.Context(), "standard input", a.In, s.Options)
+				}
+				if s.csv != "" {
+					return assess.FromCSV(c.Context(), s.csv, s.Options)
+				}
+				return assess.FromPrometheus(c.Context(), s.Access, s.Options, progress)
+			})
+		},
+	}
+	f := c.Flags()
+	f.StringVar(&s.URL, "prometheus", "", "URL of a Prometheus (or Thanos, Mimir, VictoriaMetrics) that scrapes dcgm-exporter")
+	f.StringVar(&s.csv, "csv", "", "read samples from this CSV file instead; - for standard input")
+	f.StringVar(&s.since, "since", "7d", "start of the period: a duration before its end, or a time (a CSV file is read whole unless this is given)")
+	f.StringVar(&s.until, "until", "", "end of the period, such as 2026-11-30T00:00:00Z (default now)")
+	f.DurationVar(&s.Step, "step", s.Step, "sampling interval (inferred from a CSV file unless this is given)")
+	f.StringVar(&s.TokenFile, "token-file", "", "file with a bearer token for Prometheus")
+	f.StringVar(&s.BasicFile, "basic-auth-file", "", "file with user:password for Prometheus")
+	f.StringVar(&s.CAFile, "ca-file", "", "PEM file with CA certificates to trust in addition to the system's")
+	f.Float64Var(&s.below, "idle-below", 100*s.IdleBelow, "utilisation in percent below which a GPU is idle, like elastic.idle_below")
+	f.DurationVar(&s.IdleFor, "idle-for", 0, "minimum length of an idle period (default: one step)")
+	f.DurationVar(&s.IdleAfter, "idle-after", s.IdleAfter, "idle time after which the conservative estimate parks a pod, like elastic.idle_after")
+	f.Float64Var(&s.Price, "price", 0, "price per GPU hour; 0 omits costs")
+	f.StringVar(&s.Currency, "currency", s.Currency, "currency label for --price")
+	f.StringVar(&s.html, "report", "", "write an HTML report to this file")
+	s.registerLegacy(c)
+	base.NormalizeFlags(c)
+	for _, name := range []string{"prometheus", "since", "until", "step", "idle-below", "idle-for", "idle-after", "price", "currency"} {
+		_ = c.RegisterFlagCompletionFunc(name, cobra.NoFileCompletions)
+	}
+	return c
+}
+
+// registerLegacy adds the hidden flags of the first release.
+func (s *assessFlags) registerLegacy(c *cobra.Command) {
+	f := c.Flags()
+	f.Float64Var(&s.days, "days", 7, "the same as --since, in days")
+	f.StringVar(&s.until, "end", "", "the same as --until")
+	f.StringVar(&s.html, "html", "", "the same as --report")
+	for _, name := range []string{"days", "end", "html"} {
+		f.Lookup(name).Hidden = true
+	}
+}
+
+// maxDays is the most that is looked at.
+const maxDays = 366
+
+func (s *assessFlags) check(c *cobra.Command) error {
+	switch {
+	case s.URL == "" && s.csv == "":
+		return base.Usagef("nothing to read: give --prometheus URL, or --csv FILE: see %s --help", c.CommandPath())
+	case s.URL != "" && s.csv != "":
+		return base.Usagef("give either --prometheus or --csv, not both")
+	case s.csv != "" && (s.TokenFile != "" || s.BasicFile != "" || s.CAFile != ""):
+		return base.Usagef("--token-file, --basic-auth-file and --ca-file apply to --prometheus, not to --csv")
+	case !(s.days > 0 && s.days <= maxDays):
+		return base.Usagef("%g days is out of range: expected more than 0 and at most %d", s.days, maxDays)
+	case c.Flags().Changed("days") && c.Flags().Changed("since"):
+		return base.Usagef("give either --since or --days, not both")
+	}
+	s.IdleBelow = s.below / 100
+	if s.csv == "" || c.Flags().Changed("until") || c.Flags().Changed("end") {
+		s.To = time.Now().Truncate(max(s.Step, time.Second))
+	}
+	if s.until != "" {
+		at, err := input.ParseTime(s.until, time.UTC)
+		if err != nil || at.Year() <= 1970 {
+			return base.Usagef("--until: expected a time such as 2026-11-30T00:00:00Z, got %q", s.until)
+		}
+		s.To = at
+	}
+	if s.csv != "" && !c.Flags().Changed("step") {
+		s.Step = 0
+	} else if err := s.Options.Check(); err != nil {
+		return base.Usage(err)
+	}
+	if c.Flags().Changed("days") {
+		if s.To.IsZero() {
+			return base.Usagef("--days of a CSV file are counted from its end: give --end too")
+		}
+		s.From = s.To.Add(-time.Duration(math.Round(s.days*86400)) * time.Second)
+		return nil
+	}
+	if s.csv == "" || c.Flags().Changed("since") {
+		return s.from()
+	}
+	return nil
+}
+
+// from reads where to begin.
+func (s *assessFlags) from() error {
+	if at, err := input.ParseTime(s.since, time.UTC); err == nil && at.Year() > 1970 { // 7 is not a Unix time
+		s.From = at
+		return nil
+	}
+	d, err := work.ParseDuration(s.since)
+	switch {
+	case err != nil || d <= 0 || d > maxDays*24*time.Hour:
+		return base.Usagef("--since %s is out of range: expected a time, or more than 0 and at most %dd", s.since, maxDays)
+	case s.To.IsZero():
+		return base.Usagef("--since %s of a CSV file is counted from its end: give --until too", s.since)
+	}
+	s.From = s.To.Add(-d)
+	return nil
+}

@@ -1,0 +1,146 @@
+package lab
+
+import (
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/lab/sim"
+	"github.com/gpupool/gpupool/internal/lab/workload"
+)
+
+// simFlags are what simulate and plan share.
+type simFlags struct {
+	trace  string
+	hosts  string
+	load   float64
+	until  time.Duration
+	seed   uint64
+	report string
+	pods   string
+
+	warnings func() io.Writer
+}
+
+func (s *simFlags) register(c *cobra.Command) {
+	s.warnings = c.ErrOrStderr
+	f := c.Flags()
+	f.StringVar(&s.hosts, "hosts", "", "cluster, such as 200x8xH100-80GB or 8xH100-80GB,4x4xA100-40GB (default: the trace's own, else 200x8xH100-80GB)")
+	f.Float64Var(&s.load, "scale-load", 1, "scale the load: 1.3 adds 30 %, 0.5 halves it")
+	f.DurationVar(&s.until, "until", 0, "stop after this much trace time, such as 48h")
+	f.Uint64Var(&s.seed, "seed", 1, "random seed, for --scale-load and the request shapes of itp+openb")
+	f.StringVar(&s.pods, "openb-pods", "", "openb pod list to use (default openb_pod_list_default.csv)")
+	base.NormalizeFlags(c)
+}
+
+// setup reads the trace and makes the cluster.
+func (s *simFlags) setup(path string) (sim.Setup, string, error) {
+	var none sim.Setup
+	if s.load <= 0 || s.load > 1000 {
+		return none, "", base.Usagef("--scale-load %g is out of range: expected more than 0, 1 for the trace as it is", s.load)
+	}
+	if s.until < 0 {
+		return none, "", base.Usagef("--until %s is negative", s.until)
+	}
+	t, err := workload.Read(path, workload.Options{Seed: s.seed, OpenbPods: s.pods})
+	if err != nil {
+		return none, "", err
+	}
+	for _, w := range t.Warnings {
+		fmt.Fprintf(s.warnings(), "gpupool: warning: %s\n", w)
+	}
+	if s.load != 1 {
+		t = t.Scale(s.load, s.seed)
+	}
+	setup := sim.Setup{Trace: t, Until: s.until, Seed: s.seed}
+	cluster := s.hosts
+	switch {
+	case s.hosts != "":
+		if setup.Hosts, err = sim.ParseHosts(s.hosts); err != nil {
+			return none, "", base.Usage(err)
+		}
+	case len(t.Hosts) > 0:
+		setup.Hosts, cluster = sim.HostsOf(t), fmt.Sprintf("the trace's own %d hosts", len(t.Hosts))
+	default:
+		cluster = defaultCluster
+		if setup.Hosts, err = sim.ParseHosts(cluster); err != nil {
+			return none, "", err
+		}
+	}
+	return setup, cluster, nil
+}
+
+const defaultCluster = "200x8xH100-80GB"
+
+// labCmd holds the experiments, which need no server.
+func (a *app) labCmd() *cobra.Command {
+	return base.GroupCmd("lab", "Simulate traces, plan capacity and run benchmarks, without a server", a.simulateCmd(), a.planCmd(), a.benchCmd(), a.stormCmd())
+}
+
+func (a *app) simulateCmd() *cobra.Command {
+	var s simFlags
+	c := &cobra.Command{
+		Use: "simulate --trace PATH", Short: "Replay a trace with static and pooled allocation, and compare them", Args: cobra.NoArgs,
+		Long: `Replays a trace through the production engine in virtual time, once with static allocation (whole,
+exclusive GPUs) and once pooled (the smallest slice that fits).
+
+A trace is a directory or file of Microsoft's itp or philly, of Alibaba's openb, DIR/itp+openb
+(synthetic: ITP's arrivals and durations with openb's request shapes), or a CSV with the columns
+submit_s,duration_s,gpus,fraction,gpu_memory_mib,tenant,priority,name,utilisation.
+Slurm's accounting data works too:
+
+  ` + workload.SacctCommand,
+		Example: `  gpupool lab simulate --trace testdata/traces/itp --hosts 60x8xH100-80GB
+  gpupool lab simulate --trace testdata/traces/itp+openb --report out.html`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			if s.trace == "" {
+				return base.Usagef("no trace: give --trace PATH, for example --trace testdata/traces/itp")
+			}
+			setup, cluster, err := s.setup(s.trace)
+			if err != nil {
+				return err
+			}
+			return a.measure("replaying "+setup.Trace.Name, s.report, func(progress func(done, total int)) (finding, error) {
+				setup.Progress = progress
+				return sim.Compare(c.Context(), setup, cluster)
+			})
+		},
+	}
+	s.register(c)
+	c.Flags().StringVar(&s.trace, "trace", "", "trace to replay")
+	c.Flags().StringVar(&s.report, "report", "", "write an HTML report with plots to this file")
+	return c
+}
+
+func (a *app) planCmd() *cobra.Command {
+	var s simFlags
+	c := &cobra.Command{
+		Use: "plan TRACE", Short: "Find the fewest GPUs that a trace needs", Args: cobra.ExactArgs(1),
+		Long: `Finds the smallest cluster of the given host shape on which the trace's mean and p99 queue wait are
+no worse than with static allocation on the full cluster. It searches once for static and once for
+pooled allocation and compares the two, so an oversized cluster does not count as a saving. The
+lower bound holds for any scheduler that gives every task its full request.`,
+		Example: `  gpupool lab plan testdata/traces/itp+openb --hosts 60x8xH100-80GB`,
+		RunE: func(c *cobra.Command, args []string) error {
+			setup, cluster, err := s.setup(args[0])
+			if err != nil {
+				return err
+			}
+			bar := a.Progress("planning")
+			p, err := sim.MakePlan(c.Context(), setup, cluster, func(what string) {
+				bar.Describe(what)
+				_ = bar.Add(1)
+			})
+			_ = bar.Exit()
+			if err != nil {
+				return err
+			}
+			return a.show(p)
+		},
+	}
+	s.register(c)
+	return c
+}

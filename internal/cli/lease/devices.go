@@ -1,0 +1,58 @@
+package lease
+
+import (
+	"context"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+)
+
+// deviceNumbers returns the numbers that CUDA gives the GPUs of a lease on this machine. It returns nil
+// where a number could mean another GPU, or if GPUPOOL_VISIBLE_DEVICES is "uuids".
+func deviceNumbers(ctx context.Context, api *client.Client, l apitype.Lease) (numbers []int) {
+	if os.Getenv("GPUPOOL_VISIBLE_DEVICES") == "uuids" || len(l.Members) != 1 {
+		return nil
+	}
+	order, hasDriver := gpusByBus(os.DirFS("/"), func(node string) bool { return unix.Access(node, unix.R_OK|unix.W_OK) == nil })
+	if !hasDriver { // fake GPUs, or WSL2
+		for g, err := range api.GPUs(ctx, client.GPUQuery{Host: l.Members[0].Host}) {
+			if err != nil {
+				return nil
+			}
+			order = append(order, g.ID)
+		}
+	}
+	for _, uuid := range l.Devices {
+		numbers = append(numbers, slices.Index(order, uuid))
+	}
+	if slices.Contains(numbers, -1) { // such as a MIG instance
+		return nil
+	}
+	return numbers
+}
+
+// gpusByBus lists the UUIDs of this machine's GPUs in PCI bus order, and reports whether it has NVIDIA's
+// kernel driver. The list is empty if a GPU cannot be opened, as with nvidia.lock: CUDA skips such a GPU,
+// and which those are may change before the program starts.
+func gpusByBus(root fs.FS, canOpen func(node string) bool) (uuids []string, hasDriver bool) {
+	files, _ := fs.Glob(root, "proc/driver/nvidia/gpus/*/information") // named by PCI address, and sorted
+	for _, file := range files {
+		b, _ := fs.ReadFile(root, file) // then it has no minor, and cannot be opened
+		fields := map[string]string{}
+		for line := range strings.Lines(string(b)) {
+			name, value, _ := strings.Cut(line, ":")
+			fields[name] = strings.TrimSpace(value)
+		}
+		if !canOpen("/dev/nvidia" + fields["Device Minor"]) {
+			return nil, true
+		}
+		uuids = append(uuids, fields["GPU UUID"])
+	}
+	return uuids, len(files) > 0
+}

@@ -1,0 +1,291 @@
+// Package lease is gpupool lease: GPUs for programs that their users start themselves.
+//
+// A command costs a few calls of the API, and lease run six renewals for each lease TTL.
+package lease
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+)
+
+// app holds the commands of this package.
+type app struct{ *base.Env }
+
+// Commands returns gpupool lease.
+func Commands(env *base.Env) []*cobra.Command {
+	a := &app{env}
+	lease, exec := a.leaseCmd(), base.Renamed(a.leaseCmd(), "run", "exec")
+	exec.Flags().SetInterspersed(true)
+	list := base.SameAs(lease, "list", cobra.NoArgs)
+	list.Aliases = []string{"ls"}
+	lease.AddCommand(base.Hidden(list, exec)...)
+	a.printWholeLease(base.Child(lease, "renew"))
+	return []*cobra.Command{lease}
+}
+
+func (a *app) leaseCmd() *cobra.Command {
+	c := &cobra.Command{
+		Use: "lease", Short: "List or manage leases: GPUs allocated to programs that you start yourself", Args: cobra.NoArgs,
+		Long: `A lease allocates GPUs or slices to a program that gpupool does not run. It expires unless it is
+renewed. Its epoch is a fencing token: it changes whenever the lease is granted anew.`,
+		Example: `  gpupool lease                                         list active leases
+  gpupool lease run --gpus 1 docker run --gpus all …    hold one while a local command runs
+  gpupool lease acquire --gpus 1 --lease-ttl 8h`,
+		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+			ls, err := client.All(api.Leases(ctx))
+			if err != nil {
+				return err
+			}
+			return a.Print(ls, func(w io.Writer, _ bool) { leaseTable(w, ls) })
+		}),
+	}
+	c.AddCommand(a.leaseAcquire(), a.leaseRun(), a.leaseRenew(), a.leaseRelease())
+	return c
+}
+
+// leaseFlags are the flags of acquire and run: those of run that make sense for a
+// program that gpupool does not run, and so can neither suspend, restart nor resize.
+type leaseFlags struct {
+	apitype.LeaseSpec
+	labels []string
+	key    string
+	retry  time.Duration
+}
+
+// read checks what was given, before anything is sent.
+func (s *leaseFlags) read() (err error) {
+	if s.Labels, err = base.WithLabels(nil, s.labels); err != nil {
+		return err
+	}
+	if s.retry < 0 {
+		return base.Usagef("--retry %s is negative: expected a duration such as 10m", s.retry)
+	}
+	_, err = s.Work()
+	return base.Usage(err)
+}
+
+func (s *leaseFlags) register(c *cobra.Command) {
+	f := c.Flags()
+	f.StringVar(&s.Name, "name", "", "lease name")
+	f.StringVar(&s.Tenant, "tenant", "", "tenant to charge (admins and operators only)")
+	f.StringVar(&s.Pool, "pool", "", "pool to allocate from (default: the first)")
+	f.StringVar(&s.Priority, "priority", "", "high, normal or low (default normal)")
+	f.StringVarP(&s.GPUs, "gpus", "g", "", "as for run: 2, 0.3, 1/7, 3g.40gb, 20GiB (default 1)")
+	f.StringVar(&s.GPUMemory, "gpu-memory", "", "GPU memory needed per GPU or slice")
+	f.StringVar(&s.Isolation, "isolation", "", "how a fraction is isolated: mig, shared or any")
+	f.Float64Var(&s.CPUs, "cpus", 0, "CPU cores to reserve")
+	f.StringVar(&s.Memory, "memory", "", "host memory to reserve")
+	f.StringVar(&s.TTL, "ttl", "", "queue TTL: longest wait behind other tenants")
+	f.StringVar(&s.LeaseTTL, "lease-ttl", "", "the lease expires if it is not renewed for this long (default 1m)")
+	f.StringVar(&s.Class, "class", "", "workload class: training, inference or interactive")
+	f.IntVar(&s.Members, "members", 0, "gang size: members allocated all or nothing, on any hosts (default 1)")
+	f.IntVar(&s.Most, "max-members", 0, "acquire: maximum members; each beyond --members is a separate lease, granted when capacity allows")
+	f.BoolVar(&s.GivesBack, "gives-back", false, "make it preemptible, so that it may use borrowed GPUs; lease run sends the command SIGTERM")
+	f.StringVar(&s.Grace, "grace", "", "with --gives-back: time allowed to release it (default: --lease-ttl)")
+	f.BoolVar(&s.NoShare, "no-share", false, "never share its GPUs with other tasks")
+	base.RegisterLabels(c, &s.labels)
+	f.DurationVar(&s.retry, "retry", 0, "if the queue is full, keep retrying the submission for this long")
+	f.StringVar(&s.key, "idempotency-key", "", "requests with the same key create only one lease")
+	base.NormalizeFlags(c)
+	c.Annotations = map[string]string{base.MainFlags: "gpus lease-ttl name pool priority"}
+	for name, values := range map[string][]string{"class": {"training", "inference", "interactive"}, "priority": base.Priorities(), "isolation": {"mig", "shared", "any"}} { // order: of no matter
+		_ = c.RegisterFlagCompletionFunc(name, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
+	}
+}
+
+func (a *app) leaseAcquire() *cobra.Command {
+	var s leaseFlags
+	var noWait bool
+	c := &cobra.Command{
+		Use: "acquire", Short: "Request GPUs and wait until they are allocated", Args: cobra.NoArgs,
+		RunE: func(c *cobra.Command, _ []string) error {
+			if err := s.read(); err != nil {
+				return err
+			}
+			api, err := a.Connect()
+			if err != nil {
+				return err
+			}
+			l, err := a.acquire(c.Context(), api, &s, !noWait)
+			if err != nil {
+				return err
+			}
+			return a.Print(l, func(w io.Writer, _ bool) {
+				leaseTable(w, []apitype.Lease{l})
+				if more := s.Most - max(s.Members, 1); more > 0 {
+					fmt.Fprintf(w, "leases %d to %d have one member each, and are granted when capacity allows\n", l.ID+1, l.ID+uint64(more))
+				}
+			})
+		},
+	}
+	s.register(c)
+	c.Flags().BoolVar(&noWait, "no-wait", false, "return immediately, even if the lease is queued")
+	return c
+}
+
+// acquire asks for a lease and waits for it. When it is interrupted nothing is
+// left waiting.
+func (a *app) acquire(ctx context.Context, api *client.Client, s *leaseFlags, wait bool) (apitype.Lease, error) {
+	l, err := base.RetrySubmission(ctx, a.Env, s.key, s.retry, func(key string) (apitype.Lease, error) { return api.CreateLease(ctx, s.LeaseSpec, key) })
+	for told := false; err == nil && wait && (l.State == "queued" || l.State == "starting"); {
+		if l.State == "queued" && !told {
+			fmt.Fprintf(a.Err, "lease %d is queued: %s\n", l.ID, format.LocalTimes(l.Reason.Message))
+			told = true
+		}
+		id, end := l.ID, api.Cancel
+		if s.Most > max(s.Members, 1) {
+			end = api.CancelArray
+		}
+		if l, err = base.RetryUnreachable(a.Err, id, func() (apitype.Lease, error) { return api.WaitLease(ctx, id, 30*time.Second) }); err != nil && ctx.Err() != nil {
+			if _, e := end(context.WithoutCancel(ctx), id); e != nil {
+				fmt.Fprintf(a.Err, "gpupool: lease %d was not cancelled: %s\n", id, base.Message(e))
+			}
+		}
+	}
+	if err == nil && wait && l.State != "running" {
+		return l, fmt.Errorf("lease %d %s: %s", l.ID, l.State, format.LocalTimes(l.Reason.Message))
+	}
+	return l, err
+}
+
+func leaseTable(w io.Writer, ls []apitype.Lease) {
+	var rows [][]string
+	for _, l := range ls {
+		expires := ""
+		if l.Expires != nil {
+			expires = "in " + format.Duration(time.Until(*l.Expires))
+			if l.Recalled {
+				expires += ", recalled"
+			}
+		}
+		rows = append(rows, []string{fmt.Sprint(l.ID), fmt.Sprint(l.Epoch), l.Tenant, l.Name, l.Request, l.State, expires, l.Enforcement, strings.Join(l.Devices, ",")})
+	}
+	format.Table(w, []string{"LEASE", "EPOCH", "TENANT", "NAME", "REQUEST", "STATE", "EXPIRES", "ENFORCED", "DEVICES"}, rows)
+}
+
+func (a *app) leaseRun() *cobra.Command {
+	var s leaseFlags
+	c := &cobra.Command{
+		Use: "run [flags] COMMAND [ARG...]", Short: "Run a local command under a lease that is renewed while it runs", Args: cobra.MinimumNArgs(1),
+		RunE: func(c *cobra.Command, args []string) error {
+			if err := s.read(); err != nil {
+				return err
+			}
+			if s.Most > 0 {
+				return base.Usagef("lease run holds a single lease: omit --max-members, or use gpupool lease acquire")
+			}
+			api, err := a.Connect()
+			if err != nil {
+				return err
+			}
+			l, err := a.acquire(c.Context(), api, &s, true)
+			if err != nil {
+				return err
+			}
+			spec, err := s.Work()
+			if err != nil {
+				return base.Usage(err)
+			}
+			return a.execWith(c.Context(), api, l, spec.LeaseTTL, cmp.Or(spec.Grace, spec.LeaseTTL), args)
+		},
+	}
+	s.register(c)
+	c.Flags().SetInterspersed(false)
+	return c
+}
+
+func (a *app) leaseRenew() *cobra.Command {
+	var h apitype.Held
+	var load float64
+	c := &cobra.Command{
+		Use: "renew [LEASE]", Short: "Renew a lease, report its load, and check for preemption", Args: cobra.MaximumNArgs(1),
+		Long: `Renews a lease. Fails with the reason and the deadline once the lease is being preempted or is lost.
+Inside gpupool run or gpupool lease run, LEASE defaults to the program's own.`,
+		Example: "  while gpupool lease renew --load $(how-busy); do sleep 20; done",
+	}
+	c.RunE = func(_ *cobra.Command, args []string) error {
+		if len(args) == 0 { // told to every program
+			args = []string{os.Getenv("GPUPOOL_TASK")}
+			if epoch, err := strconv.ParseUint(os.Getenv("GPUPOOL_EPOCH"), 10, 32); err == nil && !c.Flags().Changed("epoch") {
+				h.Epoch = uint32(epoch)
+			}
+		}
+		if args[0] == "" {
+			return base.Usagef("missing the lease ID: gpupool lease lists them")
+		}
+		if c.Flags().Changed("load") {
+			h.Load = &load
+		}
+		return a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
+			h.ID = id
+			terms, err := api.RenewLeases(ctx, []apitype.Held{h})
+			switch {
+			case err != nil:
+				return err
+			case terms[0].Recalled:
+				return fmt.Errorf("lease %d is being preempted and must be released within %s: %s", id, format.Duration(time.Until(*terms[0].Expires)), terms[0].Reason.Message)
+			case terms[0].Reason != nil:
+				return fmt.Errorf("lease %d: %s", id, terms[0].Reason.Message)
+			case terms[0].Expires == nil:
+				return a.Say(terms[0], "task %d can keep running", id)
+			}
+			return a.Say(terms[0], "lease %d is valid for %s", id, format.Duration(time.Until(*terms[0].Expires)))
+		})(c, args)
+	}
+	c.Flags().Uint32Var(&h.Epoch, "epoch", 1, "epoch of the lease that you hold")
+	c.Flags().Float64Var(&load, "load", 0, "utilisation from 0 to 1; overrides the measured value for a minute")
+	return c
+}
+
+func (a *app) leaseRelease() *cobra.Command {
+	var epoch uint32
+	c := &cobra.Command{
+		Use: "release LEASE --epoch N", Short: "Release a lease", Args: cobra.ExactArgs(1),
+		RunE: a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
+			if err := api.ReleaseLease(ctx, id, epoch); err != nil {
+				return err
+			}
+			return a.Say(map[string]uint64{"released": id}, "lease %d released", id)
+		}),
+	}
+	c.Flags().Uint32Var(&epoch, "epoch", 1, "epoch of the lease that you hold")
+	return c
+}
+
+// printWholeLease makes lease renew -o json print all fields of the lease, as the first release did.
+// They include the id and expires of the second.
+func (a *app) printWholeLease(renew *cobra.Command) {
+	run := renew.RunE
+	renew.RunE = func(c *cobra.Command, args []string) error {
+		if !a.Structured() {
+			return run(c, args)
+		}
+		var term apitype.Term
+		if err := a.DecodeOutput(&term, func() error { return run(c, args) }); err != nil {
+			return err
+		}
+		if term.Expires == nil { // a task, which has no lease to show
+			return a.Print(term, nil)
+		}
+		return a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+			lease, err := api.Lease(ctx, term.ID)
+			if err != nil {
+				return err
+			}
+			return a.Print(lease, nil)
+		})(c, args)
+	}
+}

@@ -1,0 +1,157 @@
+package lease
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+)
+
+// TestLeaseAttended: whatever renewals do, a program that will not end is killed before its
+// lease can expire, which the server counts from when it heard of the last one; and a lease
+// that can be renewed is kept.
+func TestLeaseAttended(t *testing.T) {
+	const ttl = time.Minute
+	refused := errors.New("refused")
+	for name, x := range map[string]struct {
+		renew func(ctx context.Context, n int) error // n counts from 1
+		takes time.Duration                          // of the good ones, after the server heard
+		lost  bool
+	}{
+		"all good":         {func(context.Context, int) error { return nil }, 0, false},
+		"slow":             {func(context.Context, int) error { return nil }, 14 * time.Second, false},
+		"one of two fails": {func(_ context.Context, n int) error { return map[int]error{0: refused}[n%2] }, 0, false},
+		"one of two hangs": {hang(func(n int) bool { return n%2 == 0 }), 0, false},
+		"refused later":    {func(_ context.Context, n int) error { return map[bool]error{true: refused}[n > 5] }, 9 * time.Second, true},
+		"hangs later":      {hang(func(n int) bool { return n > 5 }), 9 * time.Second, true},
+		"never answers":    {hang(func(int) bool { return true }), 0, true},
+		"taken back":       {func(context.Context, int) error { return errTaken }, 0, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				n, heard, told := 0, time.Now(), false
+				renew := func(ctx context.Context) error {
+					n++
+					at := time.Now()
+					err := x.renew(ctx, n)
+					if err == nil {
+						heard = at
+						time.Sleep(x.takes)
+					}
+					return err
+				}
+				ended := make(chan error, 1)
+				go func() {
+					time.Sleep(time.Hour)
+					ended <- nil
+				}()
+				began := time.Now()
+				err := attend(t.Context(), ttl, ttl, began, renew, ended, func(s syscall.Signal) {
+					if told = told || s == syscall.SIGTERM; s == syscall.SIGKILL {
+						if left := ttl - time.Since(heard); left < ttl/10 {
+							t.Errorf("killed %s before the lease can expire, want a tenth of it", left)
+						}
+						ended <- errors.New("killed")
+					}
+				})
+				if errors.Is(err, errLost) != x.lost || told != x.lost {
+					t.Errorf("after %s: %v, told to end: %t", time.Since(began), err, told)
+				}
+				time.Sleep(time.Hour) // for the program above
+			})
+		})
+	}
+}
+
+// TestLeaseAskedBack: a program is told as soon as its lease is asked back, and has nearly all of
+// the grace to save its work, but no more.
+func TestLeaseAskedBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const ttl, grace = time.Minute, 5 * time.Minute
+		began, ended := time.Now(), make(chan error, 1)
+		var told, killed time.Duration
+		renew := func(context.Context) error {
+			if time.Since(began) > 2*time.Minute {
+				return errAsked
+			}
+			return nil
+		}
+		err := attend(t.Context(), ttl, grace, began, renew, ended, func(s syscall.Signal) {
+			if s == syscall.SIGTERM {
+				told = time.Since(began)
+				return
+			}
+			killed = time.Since(began)
+			ended <- errors.New("killed")
+		})
+		if !errors.Is(err, errLost) || told > 2*time.Minute+ttl/6 || killed-told < grace*3/4 || killed > 2*time.Minute+grace*9/10 {
+			t.Errorf("asked back after 2m it was told after %s and killed after %s: %v", told, killed, err)
+		}
+	})
+}
+
+func hang(when func(n int) bool) func(context.Context, int) error {
+	return func(ctx context.Context, n int) error {
+		if !when(n) {
+			return nil
+		}
+		<-ctx.Done()
+		return ctx.Err()
+	}
+}
+
+// TestLeaseServerLost: a lease that waits is waited for also while the server is away, and all of its
+// array are given up with it.
+func TestLeaseServerLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		back := time.Now().Add(10 * time.Minute)
+		ended := ""
+		api := clientOf(t, func(r *http.Request) (int, string) {
+			switch {
+			case r.Method == http.MethodDelete:
+				ended = r.URL.RequestURI()
+			case r.Method == http.MethodPost:
+				return 201, `{"id":7,"state":"queued","reason":{}}`
+			case time.Now().Before(back):
+				return 503, `{"status":503,"code":"unavailable","detail":"the server stops"}`
+			}
+			return 200, `{"id":7,"state":"running"}`
+		})
+		a, s := &app{Env: &base.Env{Err: io.Discard}}, &leaseFlags{LeaseSpec: apitype.LeaseSpec{Most: 5}}
+		if l, err := a.acquire(t.Context(), api, s, true); err != nil || l.State != "running" || time.Now().Before(back) {
+			t.Errorf("got %+v, %v", l, err)
+		}
+		back = time.Now().Add(time.Hour)
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(time.Minute, cancel) // Ctrl-C
+		if _, err := a.acquire(ctx, api, s, true); !errors.Is(err, context.Canceled) || ended != "/v1/tasks/7?array=true" {
+			t.Errorf("interrupted: got %v, and ended was %q", err, ended)
+		}
+	})
+}
+
+type tripper func(*http.Request) (int, string)
+
+func (f tripper) RoundTrip(r *http.Request) (*http.Response, error) {
+	status, body := f(r)
+	return &http.Response{StatusCode: status, Status: fmt.Sprint(status), Header: http.Header{}, Body: io.NopCloser(strings.NewReader(body))}, nil
+}
+
+func clientOf(t *testing.T, f tripper) *client.Client {
+	t.Helper()
+	c, err := client.New("http://x", "gpa_x", client.WithHTTPClient(&http.Client{Transport: f}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}

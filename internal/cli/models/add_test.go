@@ -1,0 +1,119 @@
+package models
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/spf13/pflag"
+
+	"github.com/gpupool/gpupool/client/apitype"
+)
+
+func parseModelLine(t *testing.T, line string) (*pflag.FlagSet, apitype.ModelSpec, error) {
+	t.Helper()
+	var flags modelFlags
+	set := pflag.NewFlagSet("", pflag.ContinueOnError)
+	flags.add(set)
+	if err := set.Parse(strings.Fields(line)); err != nil {
+		t.Fatal(err)
+	}
+	s, err := flags.parse(set.Args())
+	return set, s, err
+}
+
+func TestModelPaths(t *testing.T) {
+	dir := t.TempDir()
+	t.Chdir(dir)
+	for _, name := range []string{"models/a/x", "serve/x", "local/config.json", "app.py", "m.gguf", "vllm"} {
+		if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(name, nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for line, want := range map[string]string{
+		"m -- vllm serve models/a --tokenizer Qwen/Qwen3-8B": "vllm serve DIR/models/a --tokenizer Qwen/Qwen3-8B",
+		"m -- vllm serve local":                              "vllm serve DIR/local",
+		"m -- python3 app.py --model=m.gguf --log ./new.log": "python3 DIR/app.py --model=DIR/m.gguf --log DIR/new.log",
+		"m -- ./run $PORT":                                   "DIR/run $PORT",
+		"m -- sh -c ./run":                                   "sh -c ./run in DIR",
+		"m -- sh -c /bin/run":                                "sh -c /bin/run",
+		"m -- docker run -v ./models:/models image":          "docker run -v ./models:/models image in DIR",
+		"m --dir models -- ./run":                            "./run in DIR/models",
+		"m --image i -- python3 app.py":                      "python3 app.py",
+	} {
+		_, s, err := parseModelLine(t, line)
+		got := strings.TrimSuffix(strings.Join(s.Command, " ")+" in "+s.Dir, " in ")
+		if got = strings.ReplaceAll(got, dir, "DIR"); err != nil || got != want {
+			t.Errorf("%s: got %q, %v; want %q", line, got, err, want)
+		}
+	}
+}
+
+func TestBadModelFlags(t *testing.T) {
+	for line, want := range map[string]string{
+		"m":                                  "expected the command",
+		"m --base b":                         "needs both",
+		"m --base b --adapter lora --ttl 1m": "so set ttl on b",
+		"m --start-timeout soon run":         "start_timeout",
+		"m --health health run":              "such as /health",
+		"m --param x run":                    "KEY=VALUE",
+		"m --param model=x run":              "upstream_name",
+		"m --preset x=1 run":                 "ALIAS:KEY=VALUE",
+	} {
+		_, s, err := parseModelLine(t, line)
+		if err == nil {
+			err = finishModelSpec(&s)
+		}
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want %q", line, err, want)
+		}
+	}
+}
+
+// Each flag of models set changes its own field and no other.
+func TestModelSetChangesOnlyWhatIsNamed(t *testing.T) {
+	t.Setenv("B", "inherited")
+	old := apitype.ModelSpec{Name: "m", Command: []string{"run"}, Tenants: []string{"ann"}, Aliases: []string{"p"}, Env: []string{"A=1", "B=2"}, Secrets: []string{"KEY"}, Pinned: true}
+	apply := func(line string, unset ...string) apitype.ModelSpec {
+		t.Helper()
+		flags, given, err := parseModelLine(t, "m "+line)
+		if err != nil {
+			t.Fatal(err)
+		}
+		update, err := modelUpdate(flags, apitype.Model{ID: "m", Spec: &old}, given, unset)
+		if err != nil {
+			t.Fatalf("%s: %v", line, err)
+		}
+		s, err := update.Apply(old)
+		if err != nil {
+			t.Fatalf("%s: %v", line, err)
+		}
+		return s
+	}
+	all, _, _ := parseModelLine(t, "m")
+	all.VisitAll(func(f *pflag.Flag) {
+		value := map[string]string{"int": "3", "bool": "true"}[f.Value.Type()]
+		if value == "" {
+			value = "p:k=1"
+		}
+		if f.Name == "wait" || f.Name == "pinned" {
+			return
+		}
+		if got := apply("--" + f.Name + "=" + value).Diff(old); len(got) != 1 || got[0] != modelField(f.Name) {
+			t.Errorf("--%s changed %v", f.Name, got)
+		}
+	})
+	if s := apply("-e B -e C=3 --pinned=false -- other"); strings.Join(s.Env, " ") != "A=1 B=inherited C=3" || strings.Join(s.Diff(old), " ") != "command env pinned" {
+		t.Errorf("got %+v", s)
+	}
+	if s := apply("-e C=3", "env", "for"); strings.Join(s.Env, " ") != "C=3" || s.Tenants != nil {
+		t.Errorf("got %+v", s)
+	}
+	if s := apply("--preset m:fast:temperature=0"); strings.Join(s.Aliases, " ") != "p m:fast" || s.Presets["m:fast"]["temperature"] != 0.0 {
+		t.Errorf("got %+v", s)
+	}
+}

@@ -1,0 +1,218 @@
+package models
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/spf13/pflag"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+)
+
+// modelFlags are the flags of models add and models set.
+type modelFlags struct {
+	spec            apitype.ModelSpec
+	stopCommand     string
+	params, presets []string
+	wait            bool
+}
+
+func (m *modelFlags) add(f *pflag.FlagSet) {
+	s := &m.spec
+	f.SetInterspersed(true)
+	f.BoolVar(&m.wait, "wait", false, "load the model now, and show its output until it is ready")
+	f.StringVar(&s.Engine, "engine", "", "vllm, sglang, llama.cpp, or command for any other (default: detected from the command)")
+	f.StringVar(&s.GPUs, "gpus", "", "reserve a fixed size: 1, 2, 1/7, 20GiB, 3g.40gb (default: sized from the model's files)")
+	f.BoolVar(&s.FP8, "fp8", false, "quantise the weights to FP8 as they load (vLLM and SGLang); it changes outputs")
+	f.StringVar(&s.Base, "base", "", "for a LoRA adapter: the model whose engines load it")
+	f.StringVar(&s.Adapter, "adapter", "", "for a LoRA adapter: its PEFT directory or GGUF file")
+	f.StringVar(&s.Pool, "pool", "", "pool to run in (default: the first)")
+	f.StringVar(&s.Image, "image", "", "container image of the engine")
+	f.StringArrayVar(&s.Volumes, "volume", nil, "with --image: a host path to mount, SOURCE[:TARGET][:ro]")
+	f.StringVar(&s.Network, "network", "", "with --image: none, bridge or host (default: podman.network)")
+	f.StringVar(&s.User, "user", "", "Unix user of the engine (default: you; for root or a token, process.default_user)")
+	f.StringVar(&s.Dir, "dir", "", "working directory of the engine")
+	f.StringVar(&m.stopCommand, "stop-command", "", "shell command that stops the engine; $PORT and $PID are filled in")
+	f.StringSliceVar(&s.Aliases, "alias", nil, "another name for the model")
+	f.StringArrayVarP(&s.Env, "env", "e", nil, "environment of the engine: KEY=VALUE, or KEY to pass on yours")
+	f.StringSliceVar(&s.Secrets, "secret", nil, "environment from a secret of tenant models: NAME, or VARIABLE=NAME")
+	f.StringVar(&s.Health, "health", "", "path that returns 200 once the engine is ready, or none (default /health)")
+	f.BoolVar(&s.Pinned, "pinned", false, "keep it awake")
+	f.IntVar(&s.Copies, "copies", 0, "replicas that may be awake at a time; one more wakes when all are at --parallel (default 1)")
+	f.IntVar(&s.Parallel, "parallel", 0, "concurrent requests for each replica (default: the engine's own limit)")
+	f.StringSliceVar(&s.Tenants, "for", nil, "tenants that may use it (default: all; for an adapter, those of its base)")
+	f.StringVar(&s.FirstToken, "first-token", "", "TTFT SLO (default 10s)")
+	f.StringVar(&s.NextToken, "next-token", "", "inter-token latency SLO (default 100ms)")
+	f.StringVar(&s.TTL, "ttl", "", "stop its engines after this long without requests (default: when their memory is needed)")
+	f.StringVar(&s.StartTimeout, "start-timeout", "", "time for the engine to become ready, downloads included (default 30m)")
+	f.StringVar(&s.WaitTimeout, "wait-timeout", "", "time that a request may wait for an engine (default 5m)")
+	f.StringVar(&s.StallTimeout, "stall-timeout", "", "restart an engine after this long without progress, or none (default 1m; more if computing)")
+	f.BoolVar(&s.Unlisted, "unlisted", false, "leave it out of /v1/models")
+	f.IntVar(&s.ContextLength, "context-length", 0, "context length to list in /v1/models (default: detected)")
+	f.StringVar(&s.UpstreamName, "upstream-name", "", "model name to send to the engine (default: the one that it lists)")
+	f.StringSliceVar(&s.StripParams, "strip", nil, "parameter to remove from each request")
+	f.StringArrayVar(&m.params, "param", nil, "parameter to set in each request: KEY=JSON, or KEY=TEXT")
+	f.StringArrayVar(&m.presets, "preset", nil, "add an alias that sets a parameter: ALIAS:KEY=JSON")
+}
+
+// modelField is the JSON key of the field of apitype.ModelSpec that a flag sets.
+func modelField(flag string) string {
+	irregular := map[string]string{
+		"alias": "aliases", "secret": "secrets", "for": "tenants", "volume": "volumes", "strip": "strip_params", "param": "set_params", "preset": "presets",
+	}
+	return cmp.Or(irregular[flag], strings.ReplaceAll(flag, "-", "_"))
+}
+
+// parse returns the spec that the flags and arguments describe. Its presets are not yet among its aliases.
+func (m *modelFlags) parse(args []string) (apitype.ModelSpec, error) {
+	s := m.spec
+	if m.stopCommand != "" {
+		s.StopCommand = []string{"sh", "-c", m.stopCommand}
+	}
+	for _, timeout := range []*string{&s.StartTimeout, &s.WaitTimeout, &s.StallTimeout} {
+		*timeout = base.APIDuration(*timeout)
+	}
+	if s.TTL == "none" {
+		s.TTL = ""
+	}
+	for _, text := range m.params {
+		key, value, ok := strings.Cut(text, "=")
+		if !ok {
+			return s, base.Usagef("--param: expected KEY=VALUE, such as temperature=0.7, got %q", text)
+		}
+		s.SetParams = merged(s.SetParams, map[string]any{key: jsonOrText(value)})
+	}
+	for _, text := range m.presets {
+		target, value, ok := strings.Cut(text, "=")
+		colon := strings.LastIndexByte(target, ':') // An alias may have colons, as in qwen:fast.
+		if !ok || colon < 1 {
+			return s, base.Usagef("--preset: expected ALIAS:KEY=VALUE, such as precise:temperature=0, got %q", text)
+		}
+		s.Presets = mergedPresets(s.Presets, map[string]map[string]any{target[:colon]: {target[colon+1:]: jsonOrText(value)}})
+	}
+	argsErr := addArguments(&s, args)
+	return s, argsErr
+}
+
+func jsonOrText(text string) (value any) {
+	if json.Unmarshal([]byte(text), &value) != nil {
+		return text
+	}
+	return value
+}
+
+func merged[V any](old, update map[string]V) map[string]V {
+	all := map[string]V{}
+	maps.Copy(all, old)
+	maps.Copy(all, update)
+	return all
+}
+
+func mergedPresets(old, update map[string]map[string]any) map[string]map[string]any {
+	all := merged(old, nil)
+	for name, params := range update { // order: each is merged alone
+		all[name] = merged(all[name], params)
+	}
+	return all
+}
+
+// aliasPresets makes the name of each preset an alias.
+func aliasPresets(s *apitype.ModelSpec) {
+	for _, name := range slices.Sorted(maps.Keys(s.Presets)) {
+		if name != s.Name && !slices.Contains(s.Aliases, name) {
+			s.Aliases = append(slices.Clip(s.Aliases), name)
+		}
+	}
+}
+
+// addArguments adds the name and the command, and what only the user's shell knows: its variables and directory.
+func addArguments(s *apitype.ModelSpec, args []string) (err error) {
+	s.Name, s.Command = args[0], slices.Clone(args[1:])
+	if s.Env, err = base.InheritEnv(s.Env); err != nil {
+		return err
+	}
+	dir, err := os.Getwd()
+	if err != nil {
+		return base.Usagef("cannot resolve relative paths: %w", err)
+	}
+	ResolvePaths(s, dir)
+	return nil
+}
+
+// ResolvePaths makes a model's relative paths absolute, because its engine runs in another directory.
+func ResolvePaths(s *apitype.ModelSpec, dir string) {
+	absolute := func(path string) string {
+		if expanded, err := base.ExpandHome(path); err == nil {
+			path = expanded
+		}
+		if path == "" || filepath.IsAbs(path) {
+			return path
+		}
+		return filepath.Join(dir, path)
+	}
+	s.Adapter = absolute(s.Adapter)
+	for i, volume := range s.Volumes {
+		source, _, _ := strings.Cut(volume, ":")
+		s.Volumes[i] = absolute(source) + volume[len(source):]
+	}
+	if s.Image != "" { // The other paths are the image's.
+		return
+	}
+	s.Dir = absolute(s.Dir)
+	switch {
+	case s.Dir != "":
+		return
+	case isOpaque(s.Command):
+		if hasRelativePath(strings.Join(s.Command, " "), dir) {
+			s.Dir = dir
+		}
+		return
+	}
+	for i, word := range s.Command {
+		option := ""
+		if name, value, joined := strings.Cut(word, "="); joined && strings.HasPrefix(name, "-") {
+			option, word = name+"=", value
+		}
+		if isLocalPath(word, absolute(word)) && (i > 0 || strings.Contains(word, "/")) {
+			s.Command[i] = option + absolute(word)
+		}
+	}
+}
+
+// isOpaque reports whether a command's words cannot be rewritten safely: it is a shell script, or some of
+// its paths are a container's.
+func isOpaque(command []string) bool {
+	isScript := len(command) > 2 && strings.HasSuffix(command[0], "sh") && strings.HasPrefix(command[1], "-") && strings.HasSuffix(command[1], "c")
+	return isScript || slices.ContainsFunc(command, func(word string) bool {
+		return slices.Contains([]string{"docker", "podman", "nerdctl"}, filepath.Base(word))
+	})
+}
+
+// isLocalPath tells a relative path from a Hugging Face ID, a subcommand or another value. path is where it would lead.
+func isLocalPath(word, path string) bool {
+	if strings.HasPrefix(word, "./") || strings.HasPrefix(word, "../") || strings.HasPrefix(word, "~/") {
+		return true
+	}
+	info, err := os.Stat(path) //nolint:gosec // The user names a file of their own.
+	switch {
+	case err != nil || word == "" || filepath.IsAbs(word):
+		return false
+	case strings.Contains(word, "/"):
+		return true
+	case info.IsDir():
+		_, err := os.Stat(filepath.Join(path, "config.json")) //nolint:gosec // The user names a file of their own.
+		return err == nil
+	}
+	return filepath.Ext(word) != ""
+}
+
+func hasRelativePath(script, dir string) bool {
+	words := strings.FieldsFunc(script, func(r rune) bool { return strings.ContainsRune(" \t\n;&|()<>=:'\"", r) })
+	return slices.ContainsFunc(words, func(word string) bool { return word[0] != '~' && isLocalPath(word, filepath.Join(dir, word)) })
+}

@@ -1,0 +1,241 @@
+package models
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/cli/llamaswap"
+	"github.com/gpupool/gpupool/internal/input"
+)
+
+// importFlags are the flags of models import.
+type importFlags struct {
+	dryRun          bool
+	dir, pool, user string
+	tenants         []string
+}
+
+// importResult is the output of models import.
+type importResult struct {
+	DryRun bool             `json:"dry_run"`
+	Models []importedModel  `json:"models"`
+	Notes  []llamaswap.Note `json:"notes"`
+}
+
+type importedModel struct {
+	Name     string             `json:"name"`
+	Result   string             `json:"result"`            // added, updated, unchanged or failed
+	Changed  []string           `json:"changed,omitempty"` // the fields that were updated
+	Error    string             `json:"error,omitempty"`
+	Warnings []string           `json:"warnings,omitempty"`
+	Spec     *apitype.ModelSpec `json:"spec,omitempty"`
+}
+
+func (a *app) modelImport() *cobra.Command {
+	var flags importFlags
+	c := &cobra.Command{
+		Use: "import FILE", Short: "Add the models of a llama-swap configuration", Args: cobra.ExactArgs(1),
+		Long: `Adds each model of a llama-swap configuration with its command, macros, aliases, environment, TTL,
+health path and request filters, and lists every setting that was dropped or changed.
+
+Importing again updates the models that differ from the file. It keeps what the file cannot
+express, such as their tenants, and removes nothing. ${env.NAME} comes from this shell.
+If a model cannot be imported, the others still are, and the exit code is 1.`,
+		Example: `  gpupool models import llama-swap.yaml --dry-run
+  gpupool models import llama-swap.yaml --for research`,
+		RunE: func(c *cobra.Command, args []string) error {
+			result, err := a.importModels(c.Context(), args[0], flags)
+			if err != nil {
+				return err
+			}
+			if err := a.Print(result, result.write); err != nil {
+				return err
+			}
+			if slices.ContainsFunc(result.Models, func(m importedModel) bool { return m.Error != "" }) {
+				return base.Exit(base.ExitFailure)
+			}
+			return nil
+		},
+	}
+	f := c.Flags()
+	f.BoolVar(&flags.dryRun, "dry-run", false, "show what would be imported, and change nothing")
+	f.StringVar(&flags.dir, "dir", "", "directory of relative paths in the commands (default: that of FILE)")
+	f.StringVar(&flags.pool, "pool", "", "pool to run in (default: the first)")
+	f.StringVar(&flags.user, "user", "", "Unix user of the engines (default: as for models add)")
+	f.StringSliceVar(&flags.tenants, "for", nil, "tenants that may use the models (default: all)")
+	return c
+}
+
+func (a *app) importModels(ctx context.Context, path string, flags importFlags) (*importResult, error) {
+	b, err := input.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	options := llamaswap.Options{LookupEnv: os.LookupEnv}
+	options.Dir, err = importDir(path, flags.dir)
+	if err != nil {
+		return nil, err
+	}
+	api, err := a.Connect()
+	if err == nil {
+		perHost, unreachable := mostGPUsPerHost(ctx, api, flags.pool)
+		options.MaxGPUs, err = perHost, unreachable
+	}
+	config, badFile := llamaswap.Parse(path, b, options)
+	switch {
+	case badFile != nil:
+		return nil, badFile
+	case err != nil && !flags.dryRun:
+		return nil, err
+	case err != nil:
+		fmt.Fprintln(a.Err, "note: not compared with the server's models:", err)
+		api = nil
+	}
+	result := &importResult{DryRun: flags.dryRun, Notes: append([]llamaswap.Note{}, config.Notes...)}
+	for _, m := range config.Models {
+		m.Spec.Pool, m.Spec.User, m.Spec.Tenants = flags.pool, flags.user, flags.tenants
+		result.Models = append(result.Models, importModel(ctx, api, m, flags.dryRun))
+	}
+	// An alias that moves to an earlier model of the file is free only once the later model has been updated.
+	for i, m := range config.Models {
+		if result.Models[i].Error != "" {
+			result.Models[i] = importModel(ctx, api, m, flags.dryRun)
+		}
+	}
+	return result, ctx.Err()
+}
+
+// importDir returns the directory that llama-swap is assumed to have run in.
+func importDir(path, flag string) (string, error) {
+	if flag != "" {
+		if info, err := os.Stat(flag); err != nil || !info.IsDir() {
+			return "", base.Usagef("--dir %s is not a directory", flag)
+		}
+		return filepath.Abs(flag)
+	}
+	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() || strings.HasPrefix(path, "/dev/") { //nolint:gosec // The user named this file.
+		return os.Getwd()
+	}
+	return filepath.Abs(filepath.Dir(path))
+}
+
+// importModel adds or updates one model. In a dry run api may be nil.
+func importModel(ctx context.Context, api *client.Client, m *llamaswap.Model, dryRun bool) importedModel {
+	out := importedModel{Name: m.Spec.Name, Result: "added", Spec: &m.Spec}
+	err := m.Err
+	if err == nil && api != nil {
+		err = out.apply(ctx, api, m, dryRun)
+	}
+	if err != nil {
+		return importedModel{Name: m.Spec.Name, Result: "failed", Error: err.Error()}
+	}
+	return out
+}
+
+func (out *importedModel) apply(ctx context.Context, api *client.Client, m *llamaswap.Model, dryRun bool) error {
+	stored, err := api.Model(ctx, m.Spec.Name)
+	if rejected, ok := errors.AsType[*client.Error](err); err != nil && (!ok || rejected.Code != client.CodeNotFound) {
+		return err
+	}
+	update := apitype.ModelUpdate{Spec: m.Spec, Fields: m.Fields()}
+	if stored.Spec != nil && stored.Spec.Name == m.Spec.Name {
+		merged, err := update.Apply(*stored.Spec)
+		if err != nil {
+			return err
+		}
+		out.Result, out.Spec, out.Changed = "updated", &merged, merged.Diff(*stored.Spec)
+		if len(out.Changed) == 0 {
+			out.Result = "unchanged"
+		}
+	}
+	switch {
+	case dryRun || out.Result == "unchanged":
+		return nil
+	case out.Result == "updated":
+		stored, err = api.UpdateModel(ctx, m.Spec.Name, update)
+	default:
+		stored, err = api.PutModel(ctx, m.Spec)
+	}
+	if err != nil {
+		return err
+	}
+	if stored.Fit != nil {
+		out.Warnings = stored.Fit.Warnings
+	}
+	if m.Preload {
+		if _, err := api.LoadModel(ctx, m.Spec.Name); err != nil {
+			out.Warnings = append(out.Warnings, "not preloaded: "+err.Error())
+		}
+	}
+	return nil
+}
+
+func (r *importResult) write(w io.Writer, wide bool) {
+	head := []string{"MODEL", "RESULT", "ALIASES", "TTL"}
+	if wide || r.DryRun {
+		head = append(head, "COMMAND")
+	}
+	var rows [][]string
+	var problems, notes []string
+	for _, m := range r.Models {
+		row := []string{m.Name, m.Result, "", "", ""}
+		if len(m.Changed) > 0 {
+			row[1] += " (" + strings.Join(m.Changed, ", ") + ")"
+		}
+		if m.Spec != nil {
+			row[2], row[3], row[4] = strings.Join(m.Spec.Aliases, ", "), m.Spec.TTL, quoteWords(m.Spec.Command)
+		}
+		rows = append(rows, row[:len(head)])
+		if m.Error != "" {
+			problems = append(problems, m.Name+": "+m.Error)
+		}
+		for _, warning := range m.Warnings {
+			problems = append(problems, m.Name+": warning: "+warning)
+		}
+	}
+	for _, n := range r.Notes {
+		if len(n.Models) > 0 {
+			n.Setting += " (" + strings.Join(n.Models, ", ") + ")"
+		}
+		notes = append(notes, n.Setting+": "+n.Message)
+	}
+	format.Table(w, head, rows)
+	writeIndented(w, "Dropped or changed:", notes)
+	writeIndented(w, "Problems:", problems)
+	if r.DryRun {
+		fmt.Fprintln(w, "\nDry run: nothing was changed, and the server has not checked the programs and files.")
+	}
+}
+
+func writeIndented(w io.Writer, title string, lines []string) {
+	if len(lines) > 0 {
+		fmt.Fprintf(w, "\n%s\n", title)
+	}
+	for _, line := range lines {
+		fmt.Fprintln(w, " ", format.Printable(line))
+	}
+}
+
+// quoteWords shows where the words of a command begin and end.
+func quoteWords(words []string) string {
+	quoted := slices.Clone(words)
+	for i, word := range words {
+		if word == "" || strings.ContainsAny(word, " \t\n\"'") {
+			quoted[i] = strconv.Quote(word)
+		}
+	}
+	return strings.Join(quoted, " ")
+}

@@ -1,0 +1,91 @@
+package models
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/format"
+)
+
+func formatGiB(mib int64) string { return fmt.Sprintf("%.1fGiB", float64(mib)/1024) }
+
+// memoryOf is the GPU memory that a model's engines have booked.
+func memoryOf(m apitype.Model, gpus []apitype.ModelGPU) string {
+	if m.Base != "" {
+		return "in " + m.Base
+	}
+	sum := int64(0)
+	for _, g := range gpus {
+		for _, e := range g.Engines {
+			if e.Model == m.ID {
+				sum += e.GPUMiB * int64(max(len(g.Devices), 1))
+			}
+		}
+	}
+	if sum == 0 {
+		return "–"
+	}
+	return formatGiB(sum)
+}
+
+// switchOf says what the next request for a sleeping model costs.
+func switchOf(m apitype.Model, gpus []apitype.ModelGPU) string {
+	var best *apitype.ModelEngine
+	for _, g := range gpus {
+		for i, e := range g.Engines {
+			if e.Model == cmp.Or(m.Base, m.ID) && e.SwitchS > 0 && (best == nil || e.SwitchS < best.SwitchS) {
+				best = &g.Engines[i]
+			}
+		}
+	}
+	switch {
+	case best == nil || m.State == "awake":
+		return "–"
+	case len(best.Displaces) == 0:
+		return fmt.Sprintf("%.1fs", best.SwitchS)
+	}
+	return fmt.Sprintf("%.1fs, displaces %s", best.SwitchS, format.SomeNames(best.Displaces))
+}
+
+// showLedgers prints each GPU's memory by model and state.
+func showLedgers(w io.Writer, gpus []apitype.ModelGPU) {
+	var rows [][]string
+	for _, g := range gpus {
+		engines := map[string][]string{}
+		for _, e := range g.Engines {
+			state, name := e.State, cmp.Or(e.Model, "(private)")
+			if e.Changes != "" {
+				state, name = "changing", name+" → "+e.Changes
+			}
+			engines[state] = append(engines[state], name+" "+formatGiB(e.GPUMiB))
+		}
+		list := func(state string) string { return cmp.Or(strings.Join(engines[state], ", "), "–") }
+		rows = append(rows, []string{fmt.Sprint(g.Task), g.Host, strings.Join(g.Devices, ","), formatGiB(g.BookedMiB) + "/" + formatGiB(g.CapacityMiB),
+			formatGiB(g.HostBookedMiB) + "/" + formatGiB(g.HostCapacityMiB), list("awake"), list("changing"), list("asleep")})
+	}
+	if len(rows) > 0 {
+		fmt.Fprintln(w)
+		format.Table(w, []string{"TASK", "HOST", "GPU", "GPU MEMORY", "HOST MEMORY", "AWAKE", "CHANGING", "ASLEEP"}, rows)
+	}
+}
+
+// fitLines says whether a model fits, and beside what.
+func fitLines(fit *apitype.ModelFit) []string {
+	if fit == nil {
+		return nil
+	}
+	lines := []string{fit.Summary}
+	if len(fit.Beside) > 0 {
+		lines = append(lines, "It can be awake beside "+format.SomeNames(fit.Beside)+".")
+	}
+	if len(fit.NotBeside) > 0 {
+		lines = append(lines, "It takes turns with, or needs another GPU than, "+format.SomeNames(fit.NotBeside)+".")
+	}
+	if len(fit.Family) > 0 {
+		lines = append(lines, "It shares warm engines with "+format.SomeNames(fit.Family)+" by reloading weights.")
+	}
+	return lines
+}

@@ -1,0 +1,217 @@
+// Package models is gpupool models: it adds, changes, loads and lists the models of the endpoint.
+//
+// A command costs a few calls of the API, and an import a few for each model.
+package models
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+)
+
+// app holds the commands of this package.
+type app struct{ *base.Env }
+
+// Commands returns gpupool models.
+func Commands(env *base.Env) []*cobra.Command { return []*cobra.Command{(&app{env}).modelsCmd()} }
+
+func (a *app) modelsCmd() *cobra.Command {
+	c := &cobra.Command{
+		Use: "models", Aliases: []string{"model"}, Short: "List or manage the models behind the endpoint", Args: cobra.NoArgs,
+		Long: `Models share the pool's GPUs behind one OpenAI-compatible endpoint at the server's address. As many
+are awake on a GPU as fit in its memory; the others sleep in host memory or are cold.
+
+The list is followed by each GPU's memory by model. In a pipe that part goes to standard error,
+unless -o wide is given.`,
+		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+			list, err := api.ModelList(ctx)
+			if err != nil {
+				return err
+			}
+			return a.Print(list.Data, func(w io.Writer, wide bool) {
+				if len(list.Data) == 0 {
+					fmt.Fprintln(a.Err, "no models yet: gpupool models add NAME -- COMMAND")
+					return
+				}
+				var rows [][]string
+				for _, m := range list.Data {
+					rows = append(rows, []string{m.ID, stateOf(m), places(m), fmt.Sprint(m.Running), fmt.Sprint(m.Waiting), total(m), memoryOf(m, list.GPUs), switchOf(m, list.GPUs), cmp.Or(reasonOf(m), "–")})
+				}
+				format.Table(w, []string{"MODEL", "STATE", "TASKS", "ANSWERING", "WAITING", "TOKENS", "GPU MEMORY", "NEXT SWITCH", "REASON"}, rows)
+				if f, ok := a.Out.(*os.File); !wide && (!ok || !base.IsTerminal(f)) { // Scripts read one model a line from standard output.
+					w = a.Err
+				}
+				showWarmUp(w, list.Data)
+				showLedgers(w, list.GPUs)
+			})
+		}),
+	}
+	ls := *c
+	ls.Use, ls.Aliases, ls.Short, ls.Long = "list", []string{"ls"}, "List models", ""
+	c.AddCommand(&ls, a.modelAdd(), a.modelSet(), a.modelImport(), a.modelShow(), a.modelUsage(), a.modelLoad(), a.modelUnload(), a.modelLogs(), a.modelRemove())
+	return c
+}
+
+func stateOf(m apitype.Model) string {
+	for _, c := range m.Copies {
+		if c.Changes != "" && c.Changes != m.State {
+			return m.State + " → " + c.Changes
+		}
+	}
+	return m.State
+}
+
+// reasonOf is a model's reason, after the progress of its start if it has only engines that are starting.
+func reasonOf(m apitype.Model) string {
+	for _, c := range m.Copies {
+		if m.State == "cold" && c.StartS > 0 {
+			return strings.TrimSuffix(fmt.Sprintf("starting, %.0f s of about %.0f s; %s", c.StartingS, c.StartS, m.Reason), "; ")
+		}
+	}
+	return m.Reason
+}
+
+// showWarmUp says how far the server is with starting its models, while any is starting.
+func showWarmUp(w io.Writer, all []apitype.Model) {
+	var warm, starting, cold int
+	for _, m := range all {
+		switch {
+		case m.Base != "" || m.AliasOf != "":
+		case m.State != "cold":
+			warm++
+		case slices.ContainsFunc(m.Copies, func(c apitype.ModelCopy) bool { return c.StartS > 0 }):
+			starting++
+		default:
+			cold++
+		}
+	}
+	if starting > 0 {
+		fmt.Fprintf(w, "\nWarming up: %d of %d models are awake or asleep, %d starting, %d cold.\n", warm, warm+starting+cold, starting, cold)
+	}
+}
+
+// places names the workers that a model is on.
+func places(m apitype.Model) string {
+	var on []string
+	for _, c := range m.Copies {
+		if c.State != "cold" || c.Changes != "" {
+			on = append(on, fmt.Sprint(c.Task))
+		}
+	}
+	return cmp.Or(strings.Join(on, " "), "–")
+}
+
+func total(m apitype.Model) string {
+	n := int64(0)
+	for _, u := range m.Usage {
+		n += u.Prompt + u.Answer
+	}
+	return fmt.Sprint(n)
+}
+
+// address is where programs reach the server, which this command may have reached by its socket.
+func (a *app) address(api *client.Client) string {
+	if s, err := a.FindServer(); err == nil && s.URL != "" {
+		return s.URL
+	}
+	return cmp.Or(strings.TrimSuffix(api.Server(), "/"), base.DefaultServer)
+}
+
+func (a *app) modelShow() *cobra.Command {
+	return &cobra.Command{
+		Use: "show NAME", Short: "Show a model's state, definition and usage", Args: cobra.ExactArgs(1),
+		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+			m, err := api.Model(ctx, args[0])
+			if err != nil {
+				return err
+			}
+			return a.Print(m, func(w io.Writer, _ bool) { showModel(w, m) })
+		}),
+	}
+}
+
+func showModel(w io.Writer, m apitype.Model) {
+	rows := [][]string{{"Model", m.ID}, {"State", stateOf(m)}, {"Requests", fmt.Sprintf("%d running, %d waiting", m.Running, m.Waiting)}}
+	if reason := reasonOf(m); reason != "" {
+		rows = append(rows, []string{"Reason", reason})
+	}
+	if len(m.Aliases) > 0 {
+		rows = append(rows, []string{"Aliases", strings.Join(m.Aliases, ", ")})
+	}
+	rows = append(rows, specRows(m)...)
+	for _, c := range m.Copies {
+		says := fmt.Sprintf("%s in task %d on %s", c.State, c.Task, c.Host)
+		if c.Version != "" {
+			says += ", version " + c.Version
+		}
+		if c.Changes != "" {
+			says += ", changing to " + c.Changes
+		}
+		if c.Why != "" {
+			says += ": " + c.Why
+		}
+		rows = append(rows, []string{"Replica", says})
+	}
+	for _, u := range m.Usage {
+		rows = append(rows, []string{"Tenant " + u.Tenant, fmt.Sprintf("%d requests, %d failed; %d tokens in, %d out", u.Requests, u.Failed, u.Prompt, u.Answer)})
+	}
+	var good, judged int64
+	for _, u := range m.Usage {
+		good, judged = good+u.Good, judged+u.Judged
+	}
+	if judged > 0 {
+		rows = append(rows, []string{"Good requests", fmt.Sprintf("%.1f %% of %d (streamed in full within the SLOs, with no gap over 1 s)", 100*float64(good)/float64(judged), judged)})
+	}
+	rows = append(rows, []string{"Added", time.Unix(m.Created, 0).Format("2006-01-02 15:04")})
+	format.Table(w, nil, rows)
+}
+
+// specRows shows how a model was added and how it fits. Only operators see that.
+func specRows(m apitype.Model) (rows [][]string) {
+	s, fit := m.Spec, cmp.Or(m.Fit, &apitype.ModelFit{})
+	switch {
+	case s == nil:
+		return nil
+	case s.Base != "":
+		rows = [][]string{{"Base", s.Base}, {"Adapter", s.Adapter}}
+	default:
+		rows = [][]string{{"Engine", cmp.Or(fit.Engine, s.Engine, "command")}, {"GPUs", cmp.Or(s.GPUs, "sized automatically")}, {"Command", strings.Join(s.Command, " ")}}
+	}
+	for _, row := range [][]string{
+		{"User", m.RunsAs}, {"Image", s.Image}, {"Volumes", strings.Join(s.Volumes, ", ")}, {"Directory", s.Dir}, {"Secrets", strings.Join(s.Secrets, ", ")},
+		{"Idle TTL", s.TTL}, {"Start timeout", s.StartTimeout}, {"Wait timeout", s.WaitTimeout}, {"Stall timeout", s.StallTimeout}, {"For", strings.Join(s.Tenants, ", ")},
+	} {
+		if row[1] != "" {
+			rows = append(rows, row)
+		}
+	}
+	for _, line := range fitLines(m.Fit) {
+		rows = append(rows, []string{"Memory", line})
+	}
+	for _, warning := range fit.Warnings {
+		rows = append(rows, []string{"Warning", warning})
+	}
+	return rows
+}
+
+func (a *app) modelRemove() *cobra.Command {
+	return base.RemoveCmd("NAME", "Remove a model; its running requests finish", cobra.ExactArgs(1),
+		a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+			if err := api.DeleteModel(ctx, args[0]); err != nil {
+				return err
+			}
+			return a.Say(map[string]string{"removed": args[0]}, "model %s removed", args[0])
+		}))
+}

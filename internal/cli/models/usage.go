@@ -1,0 +1,112 @@
+package models
+
+import (
+	"cmp"
+	"context"
+	"encoding/csv"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+)
+
+func (a *app) modelUsage() *cobra.Command {
+	var by []string
+	c := &cobra.Command{
+		Use: "usage", Short: "Show requests and tokens by key, tenant or model", Args: cobra.NoArgs,
+		Long: `Shows the totals of all requests so far, also those of revoked keys and removed models.
+The format may be csv too.`,
+		Example: `  gpupool models usage --by tenant
+  gpupool models usage --by key,model -o csv`,
+		PersistentPreRunE: func(*cobra.Command, []string) error { // in place of the root's, which refuses csv
+			if i := slices.IndexFunc(by, func(s string) bool { return s != "key" && s != "tenant" && s != "model" }); i >= 0 {
+				return base.Usagef("--by: expected key, tenant or model, got %q", by[i])
+			}
+			if a.Flags.Output == "csv" {
+				return nil
+			}
+			return a.CheckOutput()
+		},
+		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+			all, err := api.ModelUsage(ctx)
+			if err != nil {
+				return err
+			}
+			all = sumUsage(all, by)
+			head, rows := usageTable(all, by)
+			if a.Flags.Output == "csv" {
+				return writeUsageCSV(a.Out, head, rows)
+			}
+			return a.Print(all, func(w io.Writer, _ bool) {
+				format.Table(w, strings.Split(strings.ToUpper(strings.ReplaceAll(strings.Join(head, ","), "_", " ")), ","), rows)
+			})
+		}),
+	}
+	c.Flags().StringSliceVar(&by, "by", []string{"key"}, "one row for each key, tenant or model, or for each combination")
+	return c
+}
+
+// sumUsage adds up the rows that differ only in what is not among by. A key implies its tenant.
+func sumUsage(all []apitype.KeyUsage, by []string) []apitype.KeyUsage {
+	for i := range all {
+		if !slices.Contains(by, "model") {
+			all[i].Model = ""
+		}
+		if !slices.Contains(by, "key") {
+			all[i].Key, all[i].KeyName = "", ""
+			if !slices.Contains(by, "tenant") {
+				all[i].Tenant = ""
+			}
+		}
+	}
+	compare := func(a, b apitype.KeyUsage) int {
+		return cmp.Or(cmp.Compare(a.Tenant, b.Tenant), cmp.Compare(a.Key, b.Key), cmp.Compare(a.Model, b.Model))
+	}
+	sums := []apitype.KeyUsage{}
+	for _, u := range slices.SortedFunc(slices.Values(all), compare) {
+		if last := len(sums) - 1; last >= 0 && compare(sums[last], u) == 0 {
+			sums[last].ModelUsage = u.Plus(sums[last].ModelUsage)
+		} else {
+			sums = append(sums, u)
+		}
+	}
+	return sums
+}
+
+func usageTable(all []apitype.KeyUsage, by []string) (head []string, rows [][]string) {
+	columns := func(tenant, key, name, model string, counts ...string) (row []string) {
+		if slices.Contains(by, "tenant") || slices.Contains(by, "key") {
+			row = append(row, tenant)
+		}
+		if slices.Contains(by, "key") {
+			row = append(row, key, name)
+		}
+		if slices.Contains(by, "model") {
+			row = append(row, model)
+		}
+		return append(row, counts...)
+	}
+	for _, u := range all {
+		rows = append(rows, columns(u.Tenant, u.Key, u.KeyName, u.Model, fmt.Sprint(u.Requests), fmt.Sprint(u.Failed), fmt.Sprint(u.Prompt), fmt.Sprint(u.Answer)))
+	}
+	return columns("tenant", "key", "key_name", "model", "requests", "failed", "prompt_tokens", "completion_tokens"), rows
+}
+
+// writeUsageCSV keeps spreadsheets from running a name as a formula.
+func writeUsageCSV(w io.Writer, head []string, rows [][]string) error {
+	for _, row := range rows {
+		for i, cell := range row {
+			if strings.IndexAny(cell, "=+-@\t\r") == 0 {
+				row[i] = "'" + cell
+			}
+		}
+	}
+	return csv.NewWriter(w).WriteAll(append([][]string{head}, rows...))
+}

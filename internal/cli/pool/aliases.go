@@ -1,0 +1,103 @@
+package pool
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+func (a *app) setModeAlias() *cobra.Command {
+	return &cobra.Command{
+		Use: "set-mode POOL MODE", Short: "The same as gpupool pools set POOL --mode MODE", Args: cobra.ExactArgs(2),
+		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+			p, err := api.SetMode(ctx, args[0], args[1])
+			if err != nil {
+				return err
+			}
+			return a.Say(p, "pool %s is %s", p.Name, p.Mode)
+		}),
+	}
+}
+
+func (a *app) shadowAlias() *cobra.Command {
+	return &cobra.Command{
+		Use: "shadow [POOL...]", Short: "Show what pools would allocate in dynamic mode; see also gpupool pools",
+		RunE: a.Call(func(ctx context.Context, api *client.Client, names []string) error {
+			if len(names) == 0 {
+				pools, err := api.Pools(ctx)
+				if err != nil {
+					return err
+				}
+				for _, p := range pools {
+					if p.Mode != string(work.Dynamic) {
+						names = append(names, p.Name)
+					}
+				}
+			}
+			if len(names) == 0 {
+				fmt.Fprintln(a.Err, "every pool is dynamic: only static and shadow pools have an estimate")
+			}
+			all := []apitype.Shadow{}
+			for _, name := range names {
+				s, err := api.Shadow(ctx, name)
+				if err != nil {
+					return err
+				}
+				all = append(all, s)
+			}
+			return a.Print(all, func(w io.Writer, _ bool) { shadowTable(w, all) })
+		}),
+	}
+}
+
+func shadowTable(w io.Writer, all []apitype.Shadow) {
+	var rows [][]string
+	for _, s := range all {
+		rows = append(rows, []string{s.Pool, s.Mode, format.Ago(s.Since), format.Count(s.GPUs), fmt.Sprint(s.Needed), format.Count(s.Mean), fmt.Sprint(s.Parks + s.Wakes),
+			fmt.Sprintf("%.0f %%", 100*s.Idle), fmt.Sprintf("%.0f %%", 100*s.IdleIf)})
+	}
+	format.Table(w, []string{"POOL", "MODE", "FOR", "GPUS", "DYNAMIC NEEDS", "ON AVERAGE", "MOVES", "IDLE", "IDLE THEN"}, rows)
+	for _, s := range all {
+		fmt.Fprintln(w, format.Printable(s.Pool+": "+s.Sentence))
+	}
+}
+
+func (a *app) lendingAlias() *cobra.Command {
+	type loan struct {
+		Lender string `json:"lender"`
+		apitype.Loan
+	}
+	return &cobra.Command{
+		Use: "lending", Short: "List what pools have lent to each other; see also gpupool pools", Args: cobra.NoArgs,
+		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+			pools, err := api.Pools(ctx)
+			if err != nil {
+				return err
+			}
+			loans, rows := []loan{}, [][]string{}
+			for _, p := range pools {
+				for _, l := range p.Lent {
+					row := []string{p.Name, l.Borrower, format.Count(l.GPUs), format.Count(l.GPUHours), fmt.Sprint(l.Loans), fmt.Sprint(l.Called), "", ""}
+					if l.Called > 0 {
+						row[6], row[7] = format.Duration(time.Duration(l.MeanS*float64(time.Second))), format.Duration(time.Duration(l.LongestS*float64(time.Second)))
+					}
+					loans, rows = append(loans, loan{p.Name, l}), append(rows, row)
+				}
+			}
+			if len(loans) == 0 {
+				fmt.Fprintln(a.Err, "no pool has lent GPUs yet: see pools.borrow_from in the configuration")
+			}
+			return a.Print(loans, func(w io.Writer, _ bool) {
+				format.Table(w, []string{"LENDER", "BORROWER", "GPUS NOW", "GPU HOURS", "LOANS", "ASKED BACK", "BACK IN", "AT MOST"}, rows)
+			})
+		}),
+	}
+}

@@ -1,0 +1,114 @@
+package pool
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+func (a *app) bookCmd() *cobra.Command {
+	var spec apitype.BookingSpec
+	var gpus string
+	c := &cobra.Command{
+		Use: "book [GPUS]", Short: "Reserve GPUs in advance, or list bookings", Args: cobra.MaximumNArgs(1),
+		Long: `Creates a booking, an advance reservation of GPUs for your tenant. Your tasks then use the
+booked GPUs. Other tenants' tasks that are still on them are warned an hour ahead and preempted when
+it starts. Booked GPUs that stay unused are released. Without GPUS, lists all bookings.`,
+		Example: "  gpupool book 8 --from 'Thu 9:00' --for 8h\n  gpupool book 1 --from 14:30 --for 2h\n  gpupool book",
+	}
+	f := c.Flags()
+	f.StringVar(&spec.From, "from", "", "start time: 9:00, 'Thu 9:00', 'tomorrow 14:30', '2026-12-03 08:00', or 8h from now (default now)")
+	f.StringVar(&spec.For, "for", "", "duration, such as 8h")
+	f.StringVar(&spec.Pool, "pool", "", "pool to book in (default: the first)")
+	f.StringVar(&spec.Tenant, "tenant", "", "tenant to book for (admins only)")
+	f.StringVar(&gpus, "gpus", "", "number of GPUs, in place of the argument")
+	base.NormalizeFlags(c)
+	c.RunE = a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		if gpus != "" {
+			args = append(args, gpus)
+		}
+		if len(args) > 1 {
+			return base.Usagef("give the number of GPUs once: as an argument or with --gpus")
+		}
+		if len(args) == 0 {
+			if spec != (apitype.BookingSpec{}) {
+				return base.Usagef("missing the number of GPUs, for example: gpupool book 8 --from 'Thu 9:00' --for 8h")
+			}
+			return a.listBookings(ctx, api)
+		}
+		return a.book(ctx, api, args[0], spec)
+	})
+	c.AddCommand(base.RemoveCmd("BOOKING...", "Cancel bookings", cobra.MinimumNArgs(1), a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		for _, text := range args {
+			id, err := strconv.ParseUint(text, 10, 63)
+			if err != nil {
+				return base.Usagef("invalid booking %q: expected its ID, as listed by gpupool book", text)
+			}
+			if err := api.Unbook(ctx, id); err != nil {
+				return err
+			}
+		}
+		return a.Say(map[string][]string{"removed": args}, "cancelled bookings: %s", strings.Join(args, ", "))
+	})))
+	return c
+}
+
+func (a *app) book(ctx context.Context, api *client.Client, gpus string, spec apitype.BookingSpec) (err error) {
+	if spec.GPUs, err = strconv.Atoi(gpus); err != nil || spec.GPUs < 1 {
+		return base.Usagef("invalid number of GPUs %q; example: gpupool book 8 --from 'Thu 9:00' --for 8h", gpus)
+	}
+	if spec.For == "" {
+		return base.Usagef("missing the duration, for example: gpupool book %s --for 8h", gpus)
+	}
+	if spec.From != "" {
+		at, err := base.ParseFutureTime(spec.From, time.Now())
+		if err != nil {
+			return base.Usagef("--from %w", err)
+		}
+		spec.From = at.Format(time.RFC3339)
+	}
+	b, err := api.Book(ctx, spec)
+	if err != nil {
+		return err
+	}
+	return a.Say(b, "booked: %s of pool %s, %s; to cancel: gpupool book remove %d", work.GPUList(b.GPUs), b.Pool, fromTo(b), b.ID)
+}
+
+func (a *app) listBookings(ctx context.Context, api *client.Client) error {
+	all, err := api.Bookings(ctx)
+	if err != nil {
+		return err
+	}
+	return a.Print(all, func(w io.Writer, _ bool) {
+		if len(all) == 0 {
+			fmt.Fprintln(a.Err, "no bookings; to create one: gpupool book 8 --from 'Thu 9:00' --for 8h")
+			return
+		}
+		var rows [][]string
+		for _, b := range all {
+			rows = append(rows, []string{fmt.Sprint(b.ID), b.Tenant, fromTo(b), fmt.Sprint(len(b.GPUs)), b.Pool, work.GPUList(b.GPUs)})
+		}
+		format.Table(w, []string{"BOOKING", "TENANT", "WHEN", "GPUS", "POOL", "WHICH"}, rows)
+	})
+}
+
+// fromTo says when a booking begins and ends, here.
+func fromTo(b apitype.Booking) string {
+	from, to := b.From.Local(), b.To.Local()
+	layout := "15:04"
+	if from.YearDay() != to.YearDay() {
+		layout = "Mon 2 Jan 15:04"
+	}
+	return from.Format("Mon 2 Jan 15:04") + " to " + to.Format(layout)
+}

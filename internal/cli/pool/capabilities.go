@@ -1,0 +1,85 @@
+package pool
+
+import (
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/format"
+)
+
+// feature is a capability under the name that gpus -o wide gives it.
+type feature struct {
+	name string
+	apitype.Capability
+}
+
+func features(c apitype.GPUCapabilities) []feature {
+	return []feature{
+		{"whole", c.Whole}, {"multi-gpu", c.MultiGPU}, {"mig-change", c.MIGChange}, {"mps", c.MPS}, {"checkpoint", c.Checkpoint},
+		{"memory", c.MemoryQuery}, {"processes", c.ProcessQuery}, {"utilization", c.Utilization}, {"nvlink", c.NVLink},
+	}
+}
+
+func migColumn(c apitype.GPUCapabilities) string {
+	if len(c.MIGInstances) > 0 {
+		return c.MIGMode + ":" + strings.Join(c.MIGInstances, ",")
+	}
+	return c.MIGMode
+}
+
+func canColumn(c apitype.GPUCapabilities) string {
+	var names []string
+	for _, f := range features(c) {
+		if f.Available {
+			names = append(names, f.name)
+		}
+	}
+	text := strings.Join(names, ",")
+	if len(c.NVLinkPeers) > 0 { // nvlink is the last name
+		text += "(" + numberRanges(c.NVLinkPeers) + ")"
+	}
+	return text
+}
+
+// writeLimitations writes one line for each reason why GPUs lack a capability.
+func writeLimitations(w io.Writer, gpus []apitype.GPU) {
+	var lines []string
+	affected := map[string][]int{}
+	for _, g := range gpus {
+		for _, f := range features(g.Capabilities) {
+			if f.Why == "" {
+				continue
+			}
+			line := "no " + f.name + ": " + format.Printable(f.Why)
+			if affected[line] == nil {
+				lines = append(lines, line)
+			}
+			affected[line] = append(affected[line], g.GPU)
+		}
+	}
+	if len(lines) > 0 {
+		fmt.Fprintln(w)
+	}
+	for _, line := range lines {
+		fmt.Fprintf(w, "GPU %s: %s\n", numberRanges(affected[line]), line)
+	}
+}
+
+// numberRanges writes numbers as in 0-3,6.
+func numberRanges(numbers []int) string {
+	var ranges []string
+	for i := 0; i < len(numbers); i++ {
+		first := numbers[i]
+		for i+1 < len(numbers) && numbers[i+1] == numbers[i]+1 {
+			i++
+		}
+		if numbers[i] == first {
+			ranges = append(ranges, fmt.Sprint(first))
+		} else {
+			ranges = append(ranges, fmt.Sprintf("%d-%d", first, numbers[i]))
+		}
+	}
+	return strings.Join(ranges, ",")
+}

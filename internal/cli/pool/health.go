@@ -1,0 +1,179 @@
+package pool
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/core/gpu"
+)
+
+// healths are what --health takes.
+var healths = []string{string(gpu.HealthOK), string(gpu.HealthSuspect), string(gpu.HealthCordoned), string(gpu.HealthDraining), string(gpu.HealthDrained), string(gpu.HealthBroken)}
+
+// whyAiling says why a GPU is not ok, who says so, and what mends it.
+func whyAiling(g apitype.GPU) string {
+	words := format.LocalTimes(g.Why)
+	if g.HealthBy != "" {
+		words = strings.TrimPrefix(words+", by "+g.HealthBy, ", ")
+	}
+	if g.Mend != "" {
+		words += "; " + mending(g)
+	}
+	return words
+}
+
+// mending says what mends a GPU, once it is empty.
+func mending(g apitype.GPU) string {
+	what := "to fix it"
+	if strings.Contains(g.Mend, "reset") {
+		what = "reset needed"
+	}
+	if g.Health == string(gpu.HealthDraining) || g.Health == string(gpu.HealthCordoned) && len(g.Holders) > 0 {
+		what += " once it is empty"
+	}
+	return what + ": " + g.Mend
+}
+
+func faultCount(g apitype.GPU) string {
+	if g.LastFault == nil {
+		return ""
+	}
+	return fmt.Sprintf("%d, %s %s ago", g.Faults, g.LastFault.Code, format.Ago(g.LastFault.At))
+}
+
+// gpuAction does something to GPUs that are named.
+type gpuAction struct {
+	verb   string // cordon, drain or uncordon
+	reason string
+	wait   bool // until nothing is on them
+}
+
+// judge runs an action on every GPU that is named: one that refuses does not keep the
+// others from it. With -o json or yaml the GPUs are shown as they are at the end.
+func (a *app) judge(ctx context.Context, api *client.Client, names []string, x *gpuAction) error {
+	failed := false
+	done := []apitype.GPU{}
+	for _, name := range names {
+		g, err := api.JudgeGPU(ctx, name, x.verb, x.reason)
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if err != nil {
+			failed = true
+			fmt.Fprintf(a.Err, "gpupool: %s\n", base.Message(err))
+			continue
+		}
+		done = append(done, g)
+	}
+	for i := range done {
+		if x.wait {
+			if err := a.untilDrained(ctx, api, &done[i]); err != nil {
+				return err
+			}
+		}
+	}
+	err := a.Print(done, func(w io.Writer, _ bool) {
+		for _, g := range done {
+			fmt.Fprintln(w, format.Printable(judged(g)))
+		}
+	})
+	if err == nil && failed {
+		return base.Exit(base.ExitFailure)
+	}
+	return err
+}
+
+// judged says how a GPU is after a word on it.
+func judged(g apitype.GPU) string {
+	switch g.Health {
+	case string(gpu.HealthOK):
+		return fmt.Sprintf("GPU %d is schedulable again", g.GPU)
+	case string(gpu.HealthDraining):
+		return fmt.Sprintf("GPU %d is draining: %s", g.GPU, leftOn(g))
+	}
+	return strings.TrimSuffix(fmt.Sprintf("GPU %d is %s: %s", g.GPU, g.Health, whyAiling(g)), ": ")
+}
+
+// leftOn says what is still on a GPU.
+func leftOn(g apitype.GPU) string {
+	var all []string
+	for _, h := range g.Holders {
+		all = append(all, format.Holder(h)+" "+h.Phase)
+	}
+	return fmt.Sprintf("%d still on it (%s)", len(all), strings.Join(all, ", "))
+}
+
+// drainLook is how often it is looked whether a GPU is drained.
+const drainLook = time.Second
+
+// untilDrained waits until nothing is left on a GPU, and says what is whenever that has
+// changed. It gives up where the drain was called off.
+func (a *app) untilDrained(ctx context.Context, api *client.Client, g *apitype.GPU) error {
+	told := ""
+	for g.Health == string(gpu.HealthDraining) {
+		if now := leftOn(*g); now != told {
+			told = now
+			fmt.Fprintf(a.Err, "GPU %d: %s\n", g.GPU, format.Printable(now))
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(drainLook):
+		}
+		next, err := api.GPU(ctx, fmt.Sprint(g.GPU))
+		if err != nil {
+			return err
+		}
+		*g = next
+	}
+	if len(g.Holders) > 0 && g.Health != string(gpu.HealthBroken) {
+		return fmt.Errorf("GPU %d is %s: the drain was cancelled before it finished", g.GPU, g.Health)
+	}
+	return nil
+}
+
+func (a *app) gpuActionCmd(short, long string, x *gpuAction) *cobra.Command {
+	return &cobra.Command{
+		Use: x.verb + " GPU...", Short: short, Long: long, Args: cobra.MinimumNArgs(1),
+		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error { return a.judge(ctx, api, args, x) }),
+	}
+}
+
+func (a *app) cordonCmd() *cobra.Command {
+	x := &gpuAction{verb: "cordon"}
+	c := a.gpuActionCmd("Mark GPUs unschedulable; running tasks continue",
+		`Marks GPUs, given by number or UUID, unschedulable until uncordoned. Running tasks continue.
+Cordoning a draining GPU cancels the drain.`, x)
+	c.Flags().StringVar(&x.reason, "reason", "", "reason, shown with the GPU's health")
+	return c
+}
+
+func (a *app) drainCmd() *cobra.Command {
+	x := &gpuAction{verb: "drain"}
+	c := a.gpuActionCmd("Cordon GPUs and requeue the tasks on them",
+		`Drains GPUs, given by number or UUID. Their tasks, including non-preemptible ones, get SIGTERM, are
+killed after their grace period, and are requeued at their old queue position. External leases last
+one more TTL and cannot be renewed. A parked task stays parked if its host has another GPU to wake
+on. A drained GPU stays unschedulable until it is uncordoned.`, x)
+	c.Flags().StringVar(&x.reason, "reason", "", "reason, shown with the GPU's health and to the affected tasks")
+	c.Flags().BoolVarP(&x.wait, "wait", "w", false, "wait until the GPUs are empty, and report progress")
+	return c
+}
+
+func (a *app) uncordonCmd() *cobra.Command {
+	x := &gpuAction{verb: "uncordon"}
+	c := a.gpuActionCmd("Make cordoned or drained GPUs schedulable again",
+		`Makes cordoned or drained GPUs, given by number or UUID, schedulable again. A GPU that the driver
+reports as unhealthy stays unschedulable until it is fixed.`, x)
+	c.Aliases = []string{"undrain"}
+	return c
+}

@@ -1,0 +1,82 @@
+package pool
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+func modes() (out []string) {
+	for _, m := range work.Modes() {
+		out = append(out, string(m))
+	}
+	return out
+}
+
+func (a *app) poolSetCmd() *cobra.Command {
+	var mode string
+	c := &cobra.Command{
+		Use: "set POOL --mode MODE", Short: "Set a pool's mode: " + strings.Join(modes(), ", "), Args: cobra.ExactArgs(1),
+		Long: `Sets a pool's mode. This overrides the configuration file until the mode in that file changes.
+Running tasks keep their allocation, and parked tasks stay parked until they are woken.
+
+  static    whole, exclusive GPUs
+  shadow    like static, but reports what dynamic would have done (gpupool events, gpupool pools)
+  dynamic   MIG slices and fractional GPUs; idle GPUs are reclaimed
+
+A pool that moves tasks too often falls back to static until its mode is set again.`,
+		Example: "  gpupool pools set default --mode dynamic",
+		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+			if mode == "" {
+				return base.Usagef("nothing to set: give --mode %s", strings.Join(modes(), "|"))
+			}
+			p, err := api.SetMode(ctx, args[0], mode)
+			if err != nil {
+				return err
+			}
+			return a.Say(p, "pool %s is %s", p.Name, p.Mode)
+		}),
+	}
+	c.Flags().StringVar(&mode, "mode", "", strings.Join(modes(), ", "))
+	_ = c.RegisterFlagCompletionFunc("mode", cobra.FixedCompletions(modes(), cobra.ShellCompDirectiveNoFileComp))
+	return c
+}
+
+// aboutPool is what there is to say of a pool beside the table.
+func aboutPool(p apitype.Pool) (out []string) {
+	if p.Warning != "" {
+		out = append(out, fmt.Sprintf("pool %s: %s", p.Name, p.Warning))
+	}
+	if p.Fallback != "" {
+		out = append(out, format.LocalTimes(p.Fallback))
+		for _, l := range p.ModeLog {
+			out = append(out, "  "+l)
+		}
+	}
+	for _, tenant := range slices.Sorted(maps.Keys(p.TenantModes)) {
+		out = append(out, fmt.Sprintf("pool %s is %s for tenant %s", p.Name, p.TenantModes[tenant], tenant))
+	}
+	if p.Shadow != nil {
+		out = append(out, fmt.Sprintf("pool %s: %s", p.Name, p.Shadow.Sentence))
+	}
+	for _, l := range p.Lent {
+		line := fmt.Sprintf("pool %s has lent %s GPUs to %s now, %s GPU hours so far", p.Name, format.Count(l.GPUs), l.Borrower, format.Count(l.GPUHours))
+		if l.Called > 0 {
+			seconds := func(s float64) string { return format.Duration(time.Duration(s * float64(time.Second))) }
+			line += fmt.Sprintf("; of %d loans, %d were reclaimed, taking %s on average and %s at most", l.Loans, l.Called, seconds(l.MeanS), seconds(l.LongestS))
+		}
+		out = append(out, line)
+	}
+	return out
+}

@@ -1,0 +1,167 @@
+// Package pool is the commands about capacity: gpus, hosts, pools, book and rollout.
+//
+// A command costs one or a few calls of the API; lists are fetched page by page.
+package pool
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+)
+
+// app holds the commands of this package.
+type app struct{ *base.Env }
+
+// Commands returns the commands about GPUs, hosts and pools.
+func Commands(env *base.Env) []*cobra.Command {
+	a := &app{env}
+	pools := a.poolsCmd()
+	pools.AddCommand(base.Hidden(a.setModeAlias(), a.shadowAlias(), a.lendingAlias())...)
+	return []*cobra.Command{a.gpusCmd(), a.hostsCmd(), pools, a.bookCmd(), a.rolloutCmd()}
+}
+
+func (a *app) gpusCmd() *cobra.Command {
+	var q client.GPUQuery
+	c := &cobra.Command{
+		Use: "gpus", Short: "List GPUs with their tasks, health and capabilities", Args: cobra.NoArgs,
+		Long: `List the GPUs. SLOTS has one cell for each MIG memory slice: a letter is a slice, which HOLDERS
+names, and a dot is free. A whole GPU is a solid bar, and shares fill the bar in proportion.
+
+With -o wide, CAN lists what each GPU supports, and the lines below the table say why it lacks
+the rest. See docs/nvidia.md for capabilities and health states.`,
+		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+			gpus, err := client.All(api.GPUs(ctx, q))
+			if err != nil {
+				return err
+			}
+			return a.Print(gpus, func(w io.Writer, wide bool) { gpuTable(w, gpus, wide) })
+		}),
+	}
+	c.Flags().StringVar(&q.Host, "host", "", "only GPUs of this host")
+	c.Flags().StringVar(&q.Pool, "pool", "", "only GPUs of this pool")
+	c.Flags().StringVar(&q.Health, "health", "", "only GPUs with this health: "+strings.Join(healths, ", "))
+	_ = c.RegisterFlagCompletionFunc("health", cobra.FixedCompletions(healths, cobra.ShellCompDirectiveNoFileComp))
+	c.AddCommand(a.cordonCmd(), a.drainCmd(), a.uncordonCmd())
+	return c
+}
+
+func gpuTable(w io.Writer, gpus []apitype.GPU, wide bool) {
+	head := []string{"GPU", "HOST", "MODEL", "HEALTH", "SLOTS", "HELD", "HOLDERS"}
+	if wide {
+		head = append(head, "MODE", "POOL", "FAULTS", "SINCE", "MIG", "CAN", "UUID")
+	}
+	var rows [][]string
+	for _, g := range gpus {
+		bar, holders := format.GPUBar(g)
+		if g.Health != "ok" {
+			holders = strings.TrimSpace(whyAiling(g) + " " + holders)
+		}
+		if g.Replica {
+			g.Model += " (replica)"
+		}
+		row := []string{fmt.Sprint(g.GPU), g.Host, g.Model, g.Health, bar, fmt.Sprintf("%3d%%", g.Milli/10), holders}
+		if wide {
+			since := ""
+			if g.HealthSince != nil {
+				since = format.Ago(*g.HealthSince) + " ago"
+			}
+			row = append(row, g.Mode, g.Pool, faultCount(g), since, migColumn(g.Capabilities), canColumn(g.Capabilities), g.ID)
+		}
+		rows = append(rows, row)
+	}
+	format.Table(w, head, rows)
+	if wide {
+		writeLimitations(w, gpus)
+	}
+}
+
+func (a *app) hostsCmd() *cobra.Command {
+	c := &cobra.Command{
+		Use: "hosts", Short: "List hosts with their free GPUs, CPUs and memory", Args: cobra.NoArgs,
+		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+			hosts, err := client.All(api.Hosts(ctx))
+			if err != nil {
+				return err
+			}
+			return a.Print(hosts, func(w io.Writer, _ bool) {
+				var rows [][]string
+				for _, h := range hosts {
+					state := "up"
+					if !h.Up {
+						state = "away"
+					}
+					rows = append(rows, []string{h.Name, state, h.Pool, fmt.Sprintf("%d of %d", h.FreeGPUs, len(h.GPUs)),
+						fmt.Sprintf("%s of %s", format.Count(h.FreeCPUs), format.Count(h.CPUs)), fmt.Sprintf("%d of %d GiB", h.FreeMemoryMiB>>10, h.MemoryMiB>>10), h.Driver})
+				}
+				format.Table(w, []string{"HOST", "STATE", "POOL", "FREE GPUS", "FREE CPUS", "FREE MEMORY", "DRIVER"}, rows)
+			})
+		}),
+	}
+	c.AddCommand(base.RemoveCmd("HOST", "Remove an unreachable host (done automatically after a day)", cobra.ExactArgs(1),
+		a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+			if err := api.DeleteHost(ctx, args[0]); err != nil {
+				return err
+			}
+			return a.Say(map[string]string{"removed": args[0]}, "host %s removed", args[0])
+		})))
+	return c
+}
+
+func (a *app) poolsCmd() *cobra.Command {
+	c := &cobra.Command{
+		Use: "pools", Short: "List pools, or change one", Args: cobra.NoArgs,
+		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+			pools, err := api.Pools(ctx)
+			if err != nil {
+				return err
+			}
+			return a.Print(pools, func(w io.Writer, _ bool) {
+				var rows [][]string
+				for _, p := range pools {
+					rows = append(rows, []string{p.Name, p.Mode, fmt.Sprint(p.Hosts), fmt.Sprint(p.GPUs), fmt.Sprint(p.FreeGPUs),
+						format.Count(p.HeldGPUs), fmt.Sprint(p.Unusable), fmt.Sprint(p.Running), fmt.Sprint(p.Parked), poolWaiting(p), refuses(p), p.TTL})
+				}
+				format.Table(w, []string{"POOL", "MODE", "HOSTS", "GPUS", "FREE", "HELD", "UNUSABLE", "RUNNING", "PARKED", "WAITING", "QUEUE LIMIT BY PRIORITY", "TTL"}, rows)
+				for _, p := range pools {
+					for _, line := range aboutPool(p) {
+						fmt.Fprintln(a.Err, format.Printable(line))
+					}
+				}
+			})
+		}),
+	}
+	c.AddCommand(a.poolSetCmd())
+	return c
+}
+
+// refuses returns the queue lengths at which a pool rejects each priority.
+func refuses(p apitype.Pool) string {
+	var out []string
+	if p.LowUpTo != nil {
+		out = append(out, fmt.Sprintf("low %d", *p.LowUpTo))
+	}
+	if p.NormalUpTo != nil {
+		out = append(out, fmt.Sprintf("normal %d", *p.NormalUpTo))
+	}
+	if p.Capacity > 0 {
+		out = append(out, fmt.Sprintf("high %d", p.Capacity))
+	}
+	return strings.Join(out, ", ")
+}
+
+// poolWaiting says how much of a pool's queue capacity is taken.
+func poolWaiting(p apitype.Pool) string {
+	text := format.OutOf(p.Waiting-p.Throttled, p.Capacity)
+	if p.Throttled > 0 {
+		text += fmt.Sprintf(" (+%d throttled)", p.Throttled)
+	}
+	return text
+}

@@ -1,0 +1,394 @@
+// Package ray is gpupool ray: the commands around the controller in internal/ray.
+//
+// A command costs a few calls of the API; status lists all unfinished tasks.
+package ray
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/cli/task"
+	"github.com/gpupool/gpupool/internal/ray"
+)
+
+// app holds the commands of this package.
+type app struct{ *base.Env }
+
+// Commands returns gpupool ray.
+func Commands(env *base.Env) []*cobra.Command { return []*cobra.Command{(&app{env}).rayCmd()} }
+
+func (a *app) rayCmd() *cobra.Command {
+	c := base.GroupCmd("ray", "Run Ray clusters that autoscale on the pool's GPUs", a.rayRun(), a.rayUp(), a.rayStatus(), a.rayDown(), a.rayAttach(), a.rayHead(), a.rayWorker())
+	c.Long = `A Ray cluster on the pool's GPUs. The head uses no GPU. Workers start as tasks when Ray needs GPUs,
+and stop when they are idle or preempted, after which Ray reschedules their work.
+Ray must be installed in your script's environment: pip install ray.`
+	c.Example = `  gpupool ray run python3 train.py       run an unmodified script in its own cluster
+  gpupool ray up demo                    start a long-lived cluster
+  gpupool ray status                     show running and pending workers`
+	return c
+}
+
+// rayFlags are the flags of a cluster. They go to its head as they were given.
+type rayFlags struct {
+	ray.Options
+	set *pflag.FlagSet
+}
+
+func (r *rayFlags) register(c *cobra.Command) {
+	f := pflag.NewFlagSet("", pflag.ContinueOnError)
+	f.StringVar(&r.Name, "name", "ray", "name of the cluster")
+	f.IntVar(&r.Most, "max", 0, "maximum number of GPUs (default: all of the pool)")
+	f.IntVar(&r.Least, "min", 0, "minimum number of GPUs, kept even when idle")
+	f.DurationVar(&r.Idle, "idle", time.Minute, "idle time after which a worker releases its GPU")
+	f.StringVar(&r.Slice, "slice", "", "slice that num_gpus=1 gets: 3g.40gb, 1/7, 20GiB (default: a whole GPU)")
+	f.DurationVar(&r.Grace, "grace", 30*time.Second, "time for Ray to drain a worker that is preempted")
+	f.StringVar(&r.Worker.Tenant, "tenant", "", "tenant to run as (needs an admin token)")
+	f.StringVar(&r.Worker.Pool, "pool", "", "pool to run in (default: the first)")
+	f.StringVar(&r.Worker.Priority, "priority", "", "high, normal or low (default normal)")
+	f.StringVar(&r.Worker.Class, "class", "", "training, inference or interactive")
+	r.set = f
+	c.PreRunE = func(*cobra.Command, []string) error { return r.check() }
+	c.Flags().AddFlagSet(f)
+	c.Flags().SetInterspersed(false)                                                                                                  // what follows the command is the command's
+	for name, values := range map[string][]string{"class": {"training", "inference", "interactive"}, "priority": base.Priorities()} { // order: of no matter
+		_ = c.RegisterFlagCompletionFunc(name, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
+	}
+}
+
+// registerPods registers the flags of clusters whose workers are pods.
+func (r *rayFlags) registerPods(c *cobra.Command) {
+	c.Flags().StringVar(&r.Worker.Image, "image", "", "on Kubernetes: worker image, with the same Ray and Python versions as here")
+	c.Flags().StringArrayVarP(&r.Worker.Env, "env", "e", nil, "environment of the workers, KEY=VALUE")
+}
+
+func (r *rayFlags) check() error {
+	w := r.Worker
+	w.Command, w.GPUs = []string{"ray"}, r.Slice
+	_, err := w.Work()
+	switch {
+	case err != nil:
+		return base.Usage(err)
+	case r.Name == "":
+		return base.Usagef("a cluster needs a name")
+	case r.Least < 0 || r.Most < 0 || r.Most > 0 && r.Least > r.Most:
+		return base.Usagef("invalid --min %d and --max %d: expected 0 <= min <= max", r.Least, r.Most)
+	case r.Idle < time.Second || r.Grace < time.Second:
+		return base.Usagef("--idle %s and --grace %s: expected at least 1s for each", r.Idle, r.Grace)
+	}
+	return nil
+}
+
+// rayTask is the task that a cluster is: its head with what feeds it, and the script.
+func (a *app) rayTask(api *client.Client, r *rayFlags, more ...string) (apitype.TaskSpec, error) {
+	spec := r.Worker
+	if spec.Shell = task.LocalShell(api); spec.Shell == nil {
+		return spec, fmt.Errorf("a Ray cluster must be started on the server's machine, and %s is remote: log in there, or on Kubernetes pass the workers' --image", api.Server())
+	}
+	token, err := a.GivenToken()
+	if err != nil {
+		return spec, err
+	}
+	spec.Shell.Environ = append(spec.Shell.Environ, "\x00GPUPOOL_SERVER="+api.Server()+"\x00GPUPOOL_TOKEN="+token...)
+	self, err := os.Executable()
+	if err != nil {
+		return spec, err
+	}
+	id := rayID()
+	spec.Command = []string{self, "ray", "head", "--id=" + id}
+	r.set.VisitAll(func(f *pflag.Flag) {
+		if f.Changed {
+			spec.Command = append(spec.Command, "--"+f.Name+"="+f.Value.String())
+		}
+	})
+	spec.Command = append(spec.Command, more...)
+	spec.Name, spec.GPUs, spec.Labels = r.Name, "0", map[string]string{ray.Label: id}
+	spec.Grace, spec.SignalTo = r.Grace.String(), "leader"
+	return spec, nil
+}
+
+// rayID is the label of a new cluster's tasks.
+func rayID() string { return strings.ToLower(rand.Text()[:8]) }
+
+func (a *app) rayRun() *cobra.Command {
+	var r rayFlags
+	var here task.StreamFlags
+	var detach bool
+	c := &cobra.Command{
+		Use: "run [flags] COMMAND [ARG...]", Short: "Run a Ray script in a cluster that stops when the script exits", Args: cobra.MinimumNArgs(1),
+		Example: `  gpupool ray run python3 train.py
+  gpupool ray run --max 4 --slice 1/7 python3 tune.py
+  gpupool ray run -d --name sweep python3 tune.py
+  gpupool ray run --image rayproject/ray:2.61.0-py312-gpu python3 train.py`,
+		RunE: func(c *cobra.Command, args []string) error {
+			return a.rayStart(c.Context(), &r, &here, detach, "", args)
+		},
+	}
+	r.registerPods(c)
+	c.Flags().BoolVarP(&detach, "detach", "d", false, "run in the background: print the task ID and return")
+	here.Register(c)
+	r.register(c)
+	return c
+}
+
+// rayStart runs a cluster's task before the user, or in the background. One whose workers are pods has its head and its
+// script right here, as a notebook in the cluster would: they need no image.
+func (a *app) rayStart(ctx context.Context, r *rayFlags, streams *task.StreamFlags, detach bool, address string, command []string) error {
+	api, err := a.Connect()
+	if err != nil {
+		return err
+	}
+	if r.set.Changed("name") {
+		if err := nameFree(ctx, api, r); err != nil {
+			return err
+		}
+	}
+	if r.Worker.Image != "" {
+		if detach {
+			return base.Usagef("--detach cannot be used with --image, because the head runs in this process")
+		}
+		x := ray.Cluster{API: api, ID: rayID(), Options: r.Options, Address: address, Command: command, Here: format.LocalTimes, In: a.In, Out: a.Out, Err: a.Err}
+		return exits(x.Run(ctx))
+	}
+	var more []string
+	if address != "" {
+		more = append(more, "--address="+address)
+	}
+	if len(command) > 0 {
+		more = append(append(more, "--"), command...)
+	}
+	spec, err := a.rayTask(api, r, more...)
+	if err != nil {
+		return err
+	}
+	return task.Run(ctx, a.Env, api, spec, *streams, detach)
+}
+
+func (a *app) rayAttach() *cobra.Command {
+	var r rayFlags
+	var detach bool
+	c := &cobra.Command{
+		Use: "attach [flags] ADDRESS", Short: "Autoscale an existing Ray cluster with the pool's GPUs", Args: cobra.ExactArgs(1),
+		Long: `Autoscales a cluster that you started yourself, until Ctrl-C. Start its head without Ray's monitor:
+  ray get-auth-token --generate       once, from Ray 2.61 on
+  RAY_enable_autoscaler_v2=1 ray start --head --num-gpus=0 --no-monitor`,
+		Example: `  gpupool ray attach 192.0.2.7:6379`,
+		RunE: func(c *cobra.Command, args []string) error {
+			return a.rayStart(c.Context(), &r, &task.StreamFlags{}, detach, args[0], nil)
+		},
+	}
+	r.registerPods(c)
+	c.Flags().BoolVarP(&detach, "detach", "d", false, "run in the background: print the task ID and return")
+	r.register(c)
+	return c
+}
+
+func (a *app) rayUp() *cobra.Command {
+	var r rayFlags
+	c := &cobra.Command{
+		Use: "up [flags] [NAME]", Short: "Start a long-lived Ray cluster and print how to connect", Args: cobra.MaximumNArgs(1),
+		RunE: func(c *cobra.Command, args []string) error {
+			if len(args) > 0 {
+				if err := c.Flags().Set("name", args[0]); err != nil {
+					return err
+				}
+			}
+			return a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+				if err := nameFree(ctx, api, &r); err != nil {
+					return err
+				}
+				spec, err := a.rayTask(api, &r)
+				if err != nil {
+					return err
+				}
+				t, err := task.Submit(ctx, a.Env, api, spec)
+				if err != nil {
+					return err
+				}
+				return a.rayReady(ctx, api, t)
+			})(c, args)
+		},
+	}
+	r.register(c)
+	return c
+}
+
+// nameFree refuses the name of a cluster that is there: who ends one would end both.
+func nameFree(ctx context.Context, api *client.Client, r *rayFlags) error {
+	there, err := ownHeads(ctx, api, r.Worker.Tenant, r.Name)
+	if err != nil || len(there) > 0 {
+		return cmpErr(err, "Ray cluster %s already exists: gpupool ray status %s shows how to connect", r.Name, r.Name)
+	}
+	return nil
+}
+
+// ownHeads finds clusters of a tenant by name, where none is said of the caller's own.
+func ownHeads(ctx context.Context, api *client.Client, tenant, name string) ([]apitype.Task, error) {
+	if tenant == "" {
+		me, err := api.Whoami(ctx)
+		if err != nil {
+			return nil, err
+		}
+		tenant = me.Pays
+	}
+	return rayHeads(ctx, api, tenant, name)
+}
+
+// rayReady waits until a cluster is up.
+func (a *app) rayReady(ctx context.Context, api *client.Client, t apitype.Task) (err error) {
+	if t.State == "queued" {
+		fmt.Fprintf(a.Err, "task %d is queued: %s\n", t.ID, t.Reason.Message)
+	}
+	for ray.Environment(t.Labels[ray.Label]) == "" {
+		if t, err = api.WaitTask(ctx, t.ID, 300*time.Millisecond); err != nil {
+			return err
+		}
+		if t.Terminal() {
+			return fmt.Errorf("the Ray cluster %s %s (see gpupool logs %d): %s", t.Name, t.State, t.ID, t.Reason.Message)
+		}
+	}
+	return a.Print(t, func(w io.Writer, _ bool) { raySay(w, t) })
+}
+
+// raySay says of a cluster how to use it.
+func raySay(w io.Writer, t apitype.Task) {
+	fmt.Fprintf(w, "%s: Ray in task %d, %s\n", format.Printable(t.Name), t.ID, t.State)
+	if path := ray.Environment(t.Labels[ray.Label]); path != "" {
+		fmt.Fprintf(w, "to use it from a shell here: . %s\n", path)
+	}
+}
+
+// rayHeads finds clusters that have not ended; "" = of any tenant or name.
+func rayHeads(ctx context.Context, api *client.Client, tenant, name string) (out []apitype.Task, err error) {
+	for t, err := range api.Tasks(ctx, client.TaskQuery{States: []string{"active"}, Tenant: tenant, Name: name}) {
+		if err != nil {
+			return nil, err
+		}
+		if task.IsRayHead(t) {
+			out = append(out, t)
+		}
+	}
+	return out, nil
+}
+
+func (a *app) rayStatus() *cobra.Command {
+	return &cobra.Command{
+		Use: "status [NAME]", Short: "Show Ray clusters with their running and pending workers", Args: cobra.MaximumNArgs(1),
+		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+			heads, err := rayHeads(ctx, api, "", strings.Join(args, ""))
+			if err != nil {
+				return err
+			}
+			tasks, err := client.All(api.Tasks(ctx, client.TaskQuery{States: []string{"active"}}))
+			if err != nil {
+				return err
+			}
+			tasks = slices.DeleteFunc(tasks, func(t apitype.Task) bool {
+				return !slices.ContainsFunc(heads, func(h apitype.Task) bool { return h.Labels[ray.Label] == t.Labels[ray.Label] })
+			})
+			return a.Print(tasks, func(w io.Writer, wide bool) {
+				if len(heads) == 0 {
+					fmt.Fprintln(a.Err, "no matching Ray cluster is running; start one with gpupool ray up NAME")
+					return
+				}
+				for _, h := range heads {
+					raySay(w, h)
+				}
+				task.WriteTable(a.Env, w, tasks, wide, false)
+			})
+		}),
+	}
+}
+
+func (a *app) rayDown() *cobra.Command {
+	return &cobra.Command{
+		Use: "down NAME", Short: "Stop a Ray cluster and its workers", Args: cobra.ExactArgs(1),
+		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+			heads, err := ownHeads(ctx, api, "", args[0])
+			if err != nil || len(heads) == 0 {
+				return cmpErr(err, "you have no Ray cluster %s: gpupool ray status lists them", args[0])
+			}
+			if len(heads) > 1 { // each ray run without a name has that of ray up, too
+				var ids []string
+				for _, h := range heads {
+					ids = append(ids, fmt.Sprint(h.ID))
+				}
+				return fmt.Errorf("several Ray clusters have the name %s: stop one with gpupool cancel ID, where ID is one of %s", args[0], strings.Join(ids, ", "))
+			}
+			if _, err := api.Cancel(ctx, heads[0].ID); err != nil {
+				return err
+			}
+			return a.Say(map[string]string{"down": args[0]}, "stopping Ray cluster %s and releasing its GPUs", args[0])
+		}),
+	}
+}
+
+// rayHead is what a cluster's task runs.
+func (a *app) rayHead() *cobra.Command {
+	var r rayFlags
+	x := ray.Cluster{Here: format.LocalTimes, In: a.In, Out: a.Out, Err: a.Err}
+	c := &cobra.Command{
+		Use: "head [COMMAND...]", Short: "Run the head and autoscaler of a Ray cluster", Hidden: true,
+		RunE: func(c *cobra.Command, args []string) (err error) {
+			if x.API, err = a.Connect(); err != nil {
+				return err
+			}
+			x.Options, x.Command = r.Options, args
+			return exits(x.Run(c.Context()))
+		},
+	}
+	r.register(c)
+	c.Flags().StringVar(&x.ID, "id", "", "label of all its tasks")
+	c.Flags().StringVar(&x.Address, "address", "", "address of an existing head")
+	return c
+}
+
+// rayWorker is what the task of a worker runs.
+func (a *app) rayWorker() *cobra.Command {
+	x := ray.Worker{Address: os.Getenv("RAY_ADDRESS"), Log: a.Err}
+	c := &cobra.Command{
+		Use: "worker", Short: "Run a Ray worker", Hidden: true, Args: cobra.NoArgs,
+		RunE: func(c *cobra.Command, _ []string) (err error) {
+			if x.API, err = a.Connect(); err != nil {
+				return err
+			}
+			return exits(x.Run(c.Context()))
+		},
+	}
+	f := c.Flags()
+	f.StringVar(&x.Slice, "slice", "", "the slice that the worker runs on")
+	f.Uint64Var(&x.Cluster, "cluster", 0, "task of its cluster")
+	f.IntVar(&x.CPUs, "cpus", 1, "CPU cores to advertise to Ray")
+	f.IntVar(&x.Least, "min", 0, "GPUs that the cluster keeps")
+	f.DurationVar(&x.Idle, "idle", time.Minute, "idle time after which the worker releases its GPU")
+	f.DurationVar(&x.Grace, "grace", 30*time.Second, "between SIGTERM and SIGKILL")
+	return c
+}
+
+// exits passes on the exit code of a program.
+func exits(code int, err error) error {
+	if code == 0 {
+		return err
+	}
+	return &base.ExitError{Code: code, Err: err}
+}
+
+// cmpErr is err, or else what was found instead.
+func cmpErr(err error, format string, args ...any) error {
+	if err != nil {
+		return err
+	}
+	return fmt.Errorf(format, args...)
+}

@@ -1,0 +1,268 @@
+// Package report is gpupool report: what pooling has saved, as a table, CSV or HTML.
+//
+// It costs one call of the API, or two for HTML, and a row for each pool, tenant or day.
+package report
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+)
+
+// app holds the commands of this package.
+type app struct{ *base.Env }
+
+// Commands returns gpupool report.
+func Commands(env *base.Env) []*cobra.Command { return []*cobra.Command{(&app{env}).reportCmd()} }
+
+// reportFlags say what a report is about and what a GPU hour costs.
+type reportFlags struct {
+	client.ReportQuery
+	since     string
+	price     float64
+	currency  string
+	days      int // --days, the earlier form of --since
+	migration float64
+	file      string
+}
+
+// savings is a report and what it is worth.
+type savings struct {
+	apitype.Report
+	Saved *saved `json:"saved,omitempty"` // with a price
+}
+
+// saved is the money for the GPU hours that static would have held and nobody did.
+type saved struct {
+	Price     float64  `json:"price_per_gpu_hour"`
+	Currency  string   `json:"currency"`
+	Money     float64  `json:"money"`
+	EmptyGPUs *float64 `json:"money_empty_gpu"` // counting only completely empty GPUs; nil if unknown
+	PerMonth  float64  `json:"money_per_month"`
+	Migration float64  `json:"migration_cost,omitempty"`
+	Months    *float64 `json:"months_until_paid_back,omitempty"` // nil without a cost or without savings
+}
+
+var reportBy = []string{"pool", "tenant", "day"}
+
+func (a *app) reportCmd() *cobra.Command {
+	var r reportFlags
+	c := &cobra.Command{
+		Use: "report", Short: "Report savings: GPU hours, peak GPUs, idle time and cost", Args: cobra.NoArgs,
+		Long: `Compares the GPU time that was allocated with what static allocation would have needed for the same
+tasks: whole GPUs for a task's entire run, even while idle or parked. Time without utilisation
+samples is shown as unknown and is left out of the idle percentages.
+
+Days are in UTC, and the last 400 are kept. docs/savings.md defines every figure and says what is
+not counted. The web UI plots them under Savings.`,
+		Example: `  gpupool report
+  gpupool report --since 7d --by tenant
+  gpupool report --since 2026-11-01 --until 2026-11-30 --price 2.50`,
+		PersistentPreRunE: func(c *cobra.Command, _ []string) error { // in place of the root's, which refuses csv and html
+			if err := r.readExportFlags(a, c.Flags()); err != nil {
+				return err
+			}
+			return r.check()
+		},
+		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+			got, err := api.Report(ctx, r.ReportQuery)
+			if err != nil {
+				return err
+			}
+			s := &savings{Report: got, Saved: r.worth(got.Total)}
+			write := func(w io.Writer) error { return a.writeSavings(ctx, w, api, s) }
+			if r.file != "" {
+				return a.WriteReport(r.file, write)
+			}
+			return write(a.Out)
+		}),
+	}
+	f := c.Flags()
+	f.StringVar(&r.since, "since", "30d", "first day, such as 2026-11-01, or a number of days including today")
+	f.StringVar(&r.To, "until", "", "last day, inclusive (default today)")
+	f.StringVar(&r.By, "by", "pool", "group rows by pool, tenant or day")
+	f.Float64Var(&r.price, "price", 0, "price per GPU hour; 0 omits costs")
+	f.StringVar(&r.currency, "currency", "USD", "currency label for --price")
+	r.registerExportFlags(f)
+	_ = c.RegisterFlagCompletionFunc("by", cobra.FixedCompletions(reportBy, cobra.ShellCompDirectiveNoFileComp))
+	return c
+}
+
+// check reads the flags.
+func (r *reportFlags) check() error {
+	switch {
+	case !slices.Contains(reportBy, r.By):
+		return base.Usagef("unknown grouping --by %q: use %s", r.By, strings.Join(reportBy, ", "))
+	case !(r.price >= 0) || math.IsInf(r.price, 0):
+		return base.Usagef("--price must be 0 or more")
+	}
+	text, counted := strings.CutSuffix(r.since, "d")
+	days, bad := strconv.Atoi(text)
+	_, other := time.Parse(time.DateOnly, r.since)
+	switch {
+	case counted && bad == nil && days >= 1 && days <= 400:
+		r.From = time.Now().UTC().AddDate(0, 0, 1-days).Format(time.DateOnly)
+	case other == nil || r.since == "":
+		r.From = r.since
+	default:
+		return base.Usagef("invalid --since %s: expected 1d to 400d (the retention), or a date such as 2026-11-01", r.since)
+	}
+	return nil
+}
+
+// monthHours is a twelfth of a year of 365.25 days.
+const monthHours = 365.25 * 24 / 12
+
+// worth prices the GPU hours that were saved. It returns nil without a price.
+func (r *reportFlags) worth(x apitype.ReportRow) *saved {
+	if r.price == 0 {
+		return nil
+	}
+	m := &saved{Price: r.price, Currency: r.currency, Money: (x.StaticHours - x.HeldHours) * r.price, Migration: r.migration}
+	if x.InUseMean != nil {
+		m.EmptyGPUs = new((x.StaticHours - *x.InUseMean*x.Hours) * r.price)
+	}
+	if x.Hours > 0 {
+		m.PerMonth = m.Money / x.Hours * monthHours
+	}
+	if r.migration > 0 && m.PerMonth > 0 {
+		m.Months = new(r.migration / m.PerMonth)
+	}
+	return m
+}
+
+// nothing reports whether there is nothing to show.
+func (s *savings) nothing() bool { return s.Total.StaticHours == 0 && s.Total.HeldHours == 0 }
+
+// savingsTable is a row for each, a total, and what follows from it in sentences.
+func savingsTable(w io.Writer, s *savings, wide bool) {
+	fmt.Fprintln(w, s.sentences()[0])
+	if s.nothing() {
+		return
+	}
+	var rows [][]string
+	for _, x := range s.all() {
+		rows = append(rows, s.cells(x, wide))
+	}
+	fmt.Fprintln(w)
+	format.Table(w, s.head(wide), rows)
+	fmt.Fprintln(w)
+	for _, line := range s.sentences()[1:] {
+		fmt.Fprintln(w, line)
+	}
+}
+
+// all are the rows and the total.
+func (s *savings) all() []apitype.ReportRow { return append(slices.Clone(s.Rows), s.Total) }
+
+// head names what cells shows.
+func (s *savings) head(wide bool) []string {
+	head := []string{strings.ToUpper(s.By), "STATIC GPU-H", "HELD GPU-H", "SAVING", "STATIC GPUS", "GPUS IN USE", "FEWER", "IDLE STATIC", "IDLE HELD", "UNKNOWN"}
+	if s.Saved != nil {
+		head = append(head, "SAVED "+s.Saved.Currency)
+	}
+	if wide {
+		head = append(head, "PLACED", "MEAN WAIT", "WOKEN", "MEAN WAIT", "SUCCEEDED", "FAILED", "CANCELLED", "EXPIRED", "MOVES", "FAILED MOVES", "PREEMPTED")
+	}
+	return head
+}
+
+func nameOf(x apitype.ReportRow) string { return cmp.Or(x.Pool, x.Tenant, x.Day, "TOTAL") }
+
+// cells of a row; GPUs are the most at once and the mean.
+func (s *savings) cells(x apitype.ReportRow, wide bool) []string {
+	both := func(peak int, mean float64) string { return fmt.Sprintf("%d, %.1f", peak, mean) }
+	inUse, fewer := "", ""
+	if x.InUsePeak != nil && x.InUseMean != nil {
+		inUse, fewer = both(*x.InUsePeak, *x.InUseMean), both(x.StaticPeak-*x.InUsePeak, x.StaticMean-*x.InUseMean)
+	}
+	out := []string{nameOf(x), gpuHours(x.StaticHours), gpuHours(x.HeldHours), percent(x.StaticHours-x.HeldHours, x.StaticHours),
+		both(x.StaticPeak, x.StaticMean), inUse, fewer, idleShare(x.StaticIdle, x.StaticHours, x.StaticUnknown), idleShare(x.HeldIdle, x.HeldHours, x.HeldUnknown),
+		percent(x.StaticUnknown, x.StaticHours)}
+	if s.Saved != nil {
+		out = append(out, fmt.Sprintf("%.2f", (x.StaticHours-x.HeldHours)*s.Saved.Price))
+	}
+	if wide {
+		out = append(out, fmt.Sprint(x.Placed), meanWait(x.WaitedS, x.Placed), fmt.Sprint(x.Woken), meanWait(x.WokenS, x.Woken),
+			fmt.Sprint(x.Succeeded), fmt.Sprint(x.Failed), fmt.Sprint(x.Cancelled), fmt.Sprint(x.Expired), fmt.Sprint(x.Moves), fmt.Sprint(x.MoveFailed), fmt.Sprint(x.Preempted))
+	}
+	return out
+}
+
+// gpuHours writes few hours with more digits.
+func gpuHours(h float64) string {
+	digits := 1
+	switch {
+	case h == 0:
+		digits = 0
+	case h < 1:
+		digits = 4
+	case h < 100:
+		digits = 2
+	}
+	return strconv.FormatFloat(h, 'f', digits, 64)
+}
+
+func percent(x, of float64) string {
+	if of == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%.1f %%", 100*x/of)
+}
+
+// idleShare is of the time that was measured; without any it is not known, and not none.
+func idleShare(idle, all, unknown float64) string {
+	switch known := all - unknown; {
+	case all == 0:
+		return ""
+	case known <= 0:
+		return "unknown"
+	default:
+		return percent(idle, known)
+	}
+}
+
+func meanWait(sum float64, n int) string {
+	if n == 0 {
+		return ""
+	}
+	return time.Duration(sum / float64(n) * float64(time.Second)).Round(time.Second).String()
+}
+
+// sentences say what the report is about, and what follows from its total. There is always one.
+func (s *savings) sentences() []string {
+	t := s.Total
+	when := fmt.Sprintf("%s to %s UTC", s.Since.UTC().Format("2006-01-02 15:04"), s.Until.UTC().Format("2006-01-02 15:04"))
+	if s.nothing() {
+		return []string{"No GPU was allocated from " + when + ": there is nothing to compare yet. Accounting starts with the first task that gets a GPU."}
+	}
+	out := []string{fmt.Sprintf("From %s (%s): static allocation would have used %s GPU hours for the same tasks, gpupool used %s: %s saved.",
+		when, format.Duration(s.Until.Sub(s.Since)), gpuHours(t.StaticHours), gpuHours(t.HeldHours), cmp.Or(percent(t.StaticHours-t.HeldHours, t.StaticHours), "nothing"))}
+	out = append(out, "GPU counts are peak, mean. Idle percentages are of the measured time.")
+	if t.InUsePeak != nil && t.InUseMean != nil {
+		out = append(out, fmt.Sprintf("Static allocation would have needed a peak of %d GPUs (mean %.1f); the actual peak was %d (mean %.1f).", t.StaticPeak, t.StaticMean, *t.InUsePeak, *t.InUseMean))
+	}
+	if m := s.Saved; m != nil {
+		out = append(out, fmt.Sprintf("At %.2f %s per GPU hour, %.2f %s were saved.", m.Price, m.Currency, m.Money, m.Currency))
+		switch {
+		case m.Months != nil:
+			out = append(out, fmt.Sprintf("The migration cost of %.2f %s is paid back in %.1f months at that rate.", m.Migration, m.Currency, *m.Months))
+		case m.Migration > 0:
+			out = append(out, fmt.Sprintf("The migration cost of %.2f %s is not paid back at that rate: nothing was saved.", m.Migration, m.Currency))
+		}
+	}
+	return out
+}

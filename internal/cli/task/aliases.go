@@ -1,0 +1,100 @@
+package task
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/format"
+)
+
+func (a *app) taskActionAliases() (aliases []*cobra.Command) {
+	for _, x := range []struct{ name, successor, says string }{
+		{"hold", "hold", "task ID is held: gpupool release ID lets it go on"},
+		{"release", "release", "task ID is released and STATE"},
+		{"checkpoint", "saved", "task ID has saved its work"},
+		{"park", "park", "task ID is being parked: gpupool wake ID lets it go on"},
+		{"wake", "wake", "task ID is woken; it is STATE"},
+		{"preempt", "requeue", "task ID is being sent back to the queue"},
+	} {
+		aliases = append(aliases, a.actionCmd(x.name+" TASK...", "The same as gpupool task "+x.successor, "", action{
+			do: func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error) {
+				return api.Act(ctx, id, x.name)
+			},
+			say: func(t apitype.Task) string {
+				return strings.NewReplacer("ID", fmt.Sprint(t.ID), "STATE", t.State).Replace(x.says)
+			},
+		}))
+	}
+	return aliases
+}
+
+// These aliases print another shape than their successors do. addAliases lists them all.
+
+// submitAlias is run -d, but prints "task 17 queued" where that prints the number alone.
+func (a *app) submitAlias() *cobra.Command {
+	c := a.runCmd()
+	c.Use, c.Short, c.Long, c.Example = "submit [flags] -- COMMAND [ARG...]", "The same as gpupool run -d", "", ""
+	c.Flags().SetInterspersed(true)
+	run := c.RunE
+	c.RunE = func(c *cobra.Command, args []string) error {
+		if err := c.Flags().Set("detach", "true"); err != nil {
+			return err
+		}
+		if a.Structured() {
+			return run(c, args)
+		}
+		var t apitype.Task
+		if err := a.DecodeOutput(&t, func() error { return run(c, args) }); err != nil {
+			return err
+		}
+		fmt.Fprintln(a.Out, submitted(t))
+		if t.State == "queued" {
+			fmt.Fprintf(a.Err, "%s\nfollow it: gpupool show %d, gpupool logs -f %[2]d\n", format.LocalTimes(t.Reason.Message), t.ID)
+		}
+		return nil
+	}
+	return c
+}
+
+// getAlias prints the task itself, which show has under the key task.
+func (a *app) getAlias() *cobra.Command {
+	return &cobra.Command{
+		Use: "get TASK", Short: "Show a task's fields; see also gpupool show", Args: cobra.ExactArgs(1),
+		RunE: a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
+			t, err := api.Task(ctx, id)
+			if err != nil {
+				return err
+			}
+			return a.Print(t, func(w io.Writer, _ bool) { taskFields(w, t) })
+		}),
+	}
+}
+
+func taskFields(w io.Writer, t apitype.Task) {
+	line := func(name, value string) {
+		if value != "" {
+			fmt.Fprintf(w, "%-10s %s\n", name, format.Printable(value))
+		}
+	}
+	line("task", fmt.Sprint(t.ID))
+	line("tenant", t.Tenant)
+	taskDetail(w, apitype.Explanation{Task: t})
+	line("why", format.LocalTimes(t.Reason.Message))
+	line("enforced", t.Enforcement)
+	if t.Deadline != nil {
+		line("deadline", format.Until(*t.Deadline, time.Now()))
+	}
+	if t.ExpectedStart != nil {
+		line("start", "about "+format.Clock(*t.ExpectedStart, time.Now()))
+	}
+	if t.Preempted > 0 {
+		line("preempted", format.Times(t.Preempted))
+	}
+}

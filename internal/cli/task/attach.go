@@ -1,0 +1,230 @@
+package task
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/lazyregexp"
+)
+
+// scrollback is how much of what a terminal showed before is shown to who comes to it.
+const scrollback = 16 << 10 // bytes
+
+func (a *app) attachCmd() *cobra.Command {
+	return &cobra.Command{
+		Use: "attach TASK", Short: "Attach to a running task's output and terminal",
+		Long: `Streams a task's output, and connects your terminal if the task has one (run -it). Ctrl-p Ctrl-q
+detaches and leaves the task running.`,
+		Args: cobra.ExactArgs(1),
+		RunE: a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
+			t, err := api.Task(ctx, id)
+			if err == nil && t.State == "parked" {
+				fmt.Fprintf(a.Err, "task %d is parked: waking it\n", id)
+				t, err = api.Act(ctx, id, "wake")
+			}
+			if err != nil {
+				return err
+			}
+			f := following{}
+			if t.OnTerminal && !t.Terminal() {
+				if _, err := (&StreamFlags{terminal: true}).size(a); err != nil {
+					return fmt.Errorf("task %d has a terminal, but standard input is not one: use gpupool logs -f %d to see its output", id, id)
+				}
+				f = following{input: true, terminal: true, last: scrollback}
+			}
+			left, err := a.follow(ctx, api, id, f)
+			if left || errors.Is(err, context.Canceled) {
+				fmt.Fprintf(a.Err, "\ndetached from task %d\n", id)
+				if left {
+					return nil
+				}
+				return base.Exit(128 + int(syscall.SIGINT)) // a script must not take it for done
+			}
+			if err == nil {
+				t, err = a.ended(ctx, api, t)
+			}
+			if err != nil {
+				return err
+			}
+			return a.exitWith(t, 0)
+		}),
+	}
+}
+
+func (a *app) execCmd() *cobra.Command {
+	var here StreamFlags
+	var member int
+	c := &cobra.Command{
+		Use: "exec [flags] TASK COMMAND [ARG...]", Short: "Run a command inside a running task, with its GPUs",
+		Long: `Runs a command alongside a task: as the same user, in the same directory or container, with the same
+GPUs and environment. The command ends when the task ends or you disconnect.`,
+		Example: `  gpupool exec 7 nvidia-smi
+  gpupool exec -it 7 bash`,
+		Args: cobra.MinimumNArgs(2),
+		RunE: func(c *cobra.Command, args []string) error {
+			size, err := here.size(a)
+			if err != nil {
+				return err
+			}
+			command := args[1:]
+			if len(command) > 1 && command[0] == "--" { // as kubectl and docker users write it
+				command = command[1:]
+			}
+			return a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
+				if base.OnTerminal(a.Err) {
+					a.noteParked(ctx, api, id)
+				}
+				return a.exec(ctx, api, id, member, apitype.Exec{Command: command, Size: size}, here.hasInput(a))
+			})(c, args[:1])
+		},
+	}
+	here.Register(c)
+	c.Flags().IntVarP(&member, "member", "m", 0, "index of the gang member")
+	c.Flags().SetInterspersed(false) // what follows the task is the command's
+	return c
+}
+
+// noteParked explains why a command does not start at once. The server reports any error when it is asked to run it.
+func (a *app) noteParked(ctx context.Context, api *client.Client, id uint64) {
+	if t, err := api.Task(ctx, id); err == nil && t.State == "parked" {
+		fmt.Fprintf(a.Err, "task %d is parked: waking it\n", id)
+	}
+}
+
+func (a *app) exec(ctx context.Context, api *client.Client, id uint64, member int, x apitype.Exec, input bool) error {
+	s := client.Streams{Out: a.Out, Err: a.Err}
+	if input {
+		s.In = a.In
+	}
+	if x.Size != nil {
+		x.Env = terminalEnv()
+		back, err := a.lend(&s, false, func() {})
+		if err != nil {
+			return err
+		}
+		defer back()
+	}
+	exit, err := api.Exec(ctx, id, member, x, s)
+	if exit.Code != 0 {
+		return &base.ExitError{Code: exit.Code, Err: err}
+	}
+	return err
+}
+
+func (a *app) forwardCmd() *cobra.Command {
+	var member int
+	c := &cobra.Command{
+		Use: "forward TASK [LOCAL:]PORT", Short: "Forward a local port to a task",
+		Example: `  gpupool forward 7 8888         localhost:8888 to port 8888 of task 7
+  gpupool forward 7 9000:8888    localhost:9000 to port 8888 of task 7`,
+		Args: cobra.ExactArgs(2),
+		RunE: func(c *cobra.Command, args []string) error {
+			here, there, both := strings.Cut(args[1], ":")
+			if !both {
+				there = here
+			}
+			local, err1 := strconv.ParseUint(here, 10, 16)
+			port, err2 := strconv.ParseUint(there, 10, 16)
+			if err1 != nil || err2 != nil || port == 0 {
+				return base.Usagef("invalid port %q: expected PORT such as 8888, or LOCAL:PORT such as 9000:8888", args[1])
+			}
+			return a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
+				l, err := new(net.ListenConfig).Listen(ctx, "tcp", fmt.Sprintf("127.0.0.1:%d", local))
+				if errors.Is(err, syscall.EADDRINUSE) && api.Here() && local == port {
+					return fmt.Errorf("port %d is already in use on this machine: if task %d runs here, it is at http://127.0.0.1:%d", port, id, port)
+				}
+				if err != nil {
+					return fmt.Errorf("cannot listen on port %d: %w; choose another local port, such as 9000:%d", local, err, port)
+				}
+				fmt.Fprintf(a.Err, "http://%s forwards to port %d of task %d; Ctrl-C stops\n", l.Addr(), port, id)
+				forward(ctx, api, a.Err, l, id, member, int(port))
+				return nil
+			})(c, args[:1])
+		},
+	}
+	c.Flags().IntVarP(&member, "member", "m", 0, "index of the gang member")
+	return c
+}
+
+// forward passes connections on to a port of a task until ctx ends.
+func forward(ctx context.Context, api *client.Client, said io.Writer, l net.Listener, id uint64, member, port int) {
+	stop := context.AfterFunc(ctx, func() { l.Close() }) //nolint:errcheck // then Accept returns
+	defer stop()
+	for {
+		c, err := l.Accept()
+		if err != nil {
+			return
+		}
+		go func() {
+			defer c.Close()
+			err := api.Forward(ctx, id, member, port, c)
+			if refused, is := errors.AsType[*client.Error](err); is && ctx.Err() == nil {
+				fmt.Fprintf(said, "gpupool: %s\n", base.Message(refused))
+			}
+		}()
+	}
+}
+
+// apart reports whether ports of a task are surely others than those of this machine. Where they are
+// the same there is nothing to do, and opening one here could take it from the program.
+func apart(api *client.Client, spec apitype.TaskSpec) bool {
+	at, err := url.Parse(api.Server())
+	here := api.Here() || err != nil || at.Hostname() == "localhost" || net.ParseIP(at.Hostname()).IsLoopback()
+	return !here || spec.Image != "" && spec.Network != "host"
+}
+
+// addresses passes output on, and makes addresses in it work that are of the machine of the task:
+// a notebook prints http://localhost:8888, and that may be elsewhere.
+type addresses struct {
+	said io.Writer       // for what gpupool says
+	ctx  context.Context //nolint:containedctx // of the output
+	api  *client.Client
+	id   uint64
+	to   io.Writer
+	end  []byte          // of what was written before: an address may come in two parts
+	seen map[string]bool // ports
+}
+
+var localAddress = lazyregexp.New(`https?://(?:localhost|127\.0\.0\.1|0\.0\.0\.0):(\d{2,5})\b`)
+
+func (x *addresses) Write(b []byte) (int, error) {
+	text := slices.Concat(x.end, b)
+	for _, m := range localAddress().FindAllSubmatch(text, -1) {
+		if port := string(m[1]); !x.seen[port] {
+			if x.seen == nil {
+				x.seen = map[string]bool{}
+			}
+			x.seen[port] = true
+			x.open(port)
+		}
+	}
+	x.end = append([]byte(nil), text[max(0, len(text)-64):]...)
+	return x.to.Write(b)
+}
+
+func (x *addresses) open(port string) {
+	n, err := strconv.ParseUint(port, 10, 16)
+	if err != nil || n < 1024 {
+		return
+	}
+	l, err := new(net.ListenConfig).Listen(x.ctx, "tcp", "127.0.0.1:"+port)
+	if err != nil {
+		fmt.Fprintf(x.said, "gpupool: cannot listen on port %s: %s; use another local port: gpupool forward %d 9000:%s\n", port, err, x.id, port)
+		return
+	}
+	fmt.Fprintf(x.said, "gpupool: forwarding http://localhost:%s to the task\n", port)
+	go forward(x.ctx, x.api, x.said, l, x.id, 0, int(n))
+}

@@ -1,0 +1,68 @@
+package task
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"strings"
+	"testing"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+)
+
+// TestAddresses: an address of its own machine that a program prints is opened here, once, also
+// when it comes in two parts.
+func TestAddresses(t *testing.T) {
+	free, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, port, _ := net.SplitHostPort(free.Addr().String())
+	free.Close() //nolint:errcheck // it only found a port
+	ctx, end := context.WithCancel(t.Context())
+	defer end()
+	var out, said bytes.Buffer
+	x := &addresses{said: &said, ctx: ctx, id: 7, to: &out}
+	text := fmt.Sprintf("see http://example.org:%s\nor http://localhost:%s/lab?token=1\nand http://localhost:%s/tree\n", port, port, port)
+	for _, part := range []string{text[:45], text[45:]} {
+		if _, err := io.WriteString(x, part); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if out.String() != text || strings.Count(said.String(), "forwarding http://localhost") != 1 {
+		t.Errorf("it printed %q and said %q", out.String(), said.String())
+	}
+	if _, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:"+port); err == nil {
+		t.Error("nobody listens on that port")
+	}
+}
+
+// TestApart: a port is not opened where the program itself may want it.
+func TestApart(t *testing.T) {
+	for _, x := range []struct {
+		server, image, network string
+		want                   bool
+	}{{"http://127.0.0.1:8470", "", "", false}, {"unix:/run/x.sock", "", "", false}, {"http://127.0.0.1:8470", "python", "", true},
+		{"http://127.0.0.1:8470", "python", "host", false}, {"https://gpus.example.org", "", "", true}} {
+		api, err := client.New(x.server, "t")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := apart(api, apitype.TaskSpec{Image: x.image, Network: x.network}); got != x.want {
+			t.Errorf("%+v: got %t", x, got)
+		}
+	}
+}
+
+// TestLetGo: ctrl-p goes to the program at once, and only ctrl-q after it lets go.
+func TestLetGo(t *testing.T) {
+	gone := false
+	k := &keys{from: strings.NewReader("a\x10b\x11c\x10\x11d"), letGo: func() { gone = true }}
+	got, err := io.ReadAll(k)
+	if err != nil || string(got) != "a\x10b\x11c\x10" || !gone {
+		t.Errorf("got %q, %v, let go %t", got, err, gone)
+	}
+}

@@ -1,0 +1,139 @@
+package task
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// registerElastic adds the flags that say what may be done with a task while it runs.
+func (s *specFlags) registerElastic(c *cobra.Command) {
+	f := c.Flags()
+	f.StringVar(&s.spec.OnIdle, "on-idle", "", "action when its GPUs are idle: keep, share (with its tenant's tasks), park (suspend it and lend the GPUs), yield (preempt it if tasks are queued) or stop; suspend and preempt are aliases (default: the pool's policy for its class)")
+	f.StringVar(&s.spec.OnResize, "on-resize", "", "restart: the task checkpoints on a signal and may be restarted with another size or placement (default: only a GPU fraction is resized, in place)")
+	f.StringVar(&s.spec.Signal, "resize-signal", "", "signal that announces such a restart: "+strings.Join(work.Signals(), ", ")+" (default TERM)")
+	f.StringVar(&s.spec.Min, "min", "", "minimum GPUs per member, such as 2 or 0.5 (default: --gpus)")
+	f.StringVar(&s.spec.Max, "max", "", "maximum GPUs per member (default: --gpus)")
+	f.BoolVar(&s.spec.NoShare, "no-share", false, "never share its GPUs or shrink it for other tasks")
+	f.BoolVar(&s.spec.NoPreempt, "no-preempt", false, "make it non-preemptible; it then cannot borrow GPUs that are guaranteed to others")
+	base.RegisterLabels(c, &s.labels)
+	for name, values := range map[string][]string{"on-idle": {"keep", "share", "park", "yield", "stop"}, "on-resize": {"restart"}, "resize-signal": work.Signals()} { // order: of no matter
+		_ = c.RegisterFlagCompletionFunc(name, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
+	}
+}
+
+// resizeCmd gives one task another size.
+func (a *app) resizeCmd() *cobra.Command {
+	c := a.actionCmd("resize TASK GPUS", "Change a task's number of GPUs",
+		`Sets the GPUs of each member of a task, within the range it was submitted with (--gpus 2..8, --min,
+--max). A GPU fraction is resized in place if there is capacity. Any other change restarts the task,
+which requires --on-resize restart. The size is pinned until "gpupool task resize TASK auto".`, action{})
+	c.Example = "  gpupool task resize 12 4\n  gpupool task resize 12 auto"
+	c.Args = cobra.ExactArgs(2)
+	c.ValidArgsFunction = func(c *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
+		switch len(args) {
+		case 0:
+			return a.CompleteTask()(c, args, word)
+		case 1:
+			return []string{"1", "2", "4", "8", "0.5", apitype.SizeAuto}, cobra.ShellCompDirectiveNoFileComp
+		}
+		return nil, cobra.ShellCompDirectiveNoFileComp
+	}
+	c.RunE = func(c *cobra.Command, args []string) error {
+		size := args[1]
+		milli, err := apitype.Resize{GPUs: size}.Milli()
+		if err != nil {
+			return base.Usage(err)
+		}
+		return a.each(c, args[:1], action{
+			do: func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error) {
+				return api.Resize(ctx, id, size)
+			},
+			say: func(t apitype.Task) string {
+				if milli == 0 {
+					return fmt.Sprintf("task %d is sized automatically", t.ID)
+				}
+				return fmt.Sprintf("task %d is resized to %s; to restore automatic sizing: gpupool task resize %d auto", t.ID, cmp.Or(t.Resized, t.Request), t.ID)
+			},
+		})
+	}
+	return c
+}
+
+// taskElastic shows what may be done with a task while it runs, and what is.
+func taskElastic(line func(name, value string), t apitype.Task) {
+	line("on idle", t.OnIdle)
+	if t.OnResize != "" {
+		line("on resize", fmt.Sprintf("%s, announced by SIG%s", t.OnResize, cmp.Or(t.Signal, "TERM")))
+	}
+	if t.MinGPUs > 0 {
+		line("min GPUs", format.Count(t.MinGPUs))
+	}
+	if t.MaxGPUs > 0 {
+		line("max GPUs", format.Count(t.MaxGPUs))
+	}
+	if t.NoShare {
+		line("sharing", "never")
+	}
+	if t.NoPreempt {
+		line("preempt", "never")
+	}
+	var labels []string
+	for _, k := range slices.Sorted(maps.Keys(t.Labels)) {
+		labels = append(labels, k+"="+t.Labels[k])
+	}
+	line("labels", strings.Join(labels, ", "))
+}
+
+// sizeNow is what each member holds of GPUs, of a task that may have several sizes.
+func sizeNow(t apitype.Task) string {
+	if len(t.Members) == 0 || t.Resized == "" && t.MinGPUs == 0 && t.MaxGPUs == 0 {
+		return ""
+	}
+	milli := 0
+	for _, s := range t.Members[0].Slices {
+		milli += s.Milli
+	}
+	if milli == 0 { // it is parked
+		return ""
+	}
+	return format.Count(float64(milli) / 1000)
+}
+
+// useWord says in a word or two how a task uses its GPUs, for a column.
+func useWord(u *apitype.Judged, now time.Time) string {
+	switch {
+	case u == nil:
+		return ""
+	case u.Kind == "idle":
+		return "idle " + forHowLong(now.Sub(u.Since))
+	case u.Kind == "light":
+		return fmt.Sprintf("light %.0f %%", 100*u.Compute)
+	}
+	return u.Kind
+}
+
+// forHowLong is a duration in one unit.
+func forHowLong(d time.Duration) string {
+	switch {
+	case d < time.Minute:
+		return fmt.Sprintf("%ds", int(max(d, 0).Seconds()))
+	case d < time.Hour:
+		return fmt.Sprintf("%dm", int(d.Minutes()))
+	case d < 48*time.Hour:
+		return fmt.Sprintf("%dh", int(d.Hours()))
+	}
+	return fmt.Sprintf("%dd", int(d.Hours())/24)
+}

@@ -1,0 +1,51 @@
+package task
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/internal/cli/base"
+)
+
+func (a *app) eventsCmd() *cobra.Command {
+	var q client.EventQuery
+	var follow bool
+	var c *cobra.Command
+	c = &cobra.Command{
+		Use: "events [TASK]", Short: "Show recent events, or follow new ones", Args: cobra.MaximumNArgs(1),
+		Example: `  gpupool events 17
+  gpupool events | tail
+  gpupool events -f        also stream new events`,
+		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+			if len(args) > 0 {
+				r, err := base.ParseRef(args[0])
+				if err == nil {
+					q.Task, err = r.Resolve(ctx, api)
+				}
+				if err != nil {
+					return err
+				}
+			}
+			// --after and --task keep their first meaning: follow, from that event or from now.
+			q.All = !c.Flags().Changed("after") && !c.Flags().Changed("task")
+			q.Past = q.All && !follow
+			for ev, err := range api.Events(ctx, q) {
+				if err != nil {
+					return err
+				}
+				if err := a.PrintEvent(ev); err != nil {
+					return err
+				}
+			}
+			return nil
+		}),
+	}
+	c.Flags().BoolVarP(&follow, "follow", "f", false, "stream new events until interrupted")
+	c.Flags().BoolP("all", "a", true, "no effect: this is the default")
+	c.Flags().Uint64Var(&q.Task, "task", 0, "follow the events of this task")
+	c.Flags().Uint64Var(&q.After, "after", 0, "follow the events after this sequence number")
+	base.HideFlags(c.Flags(), "all", "task", "after")
+	return c
+}

@@ -1,0 +1,226 @@
+package task
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+)
+
+// byCluster orders tasks so that the workers of each Ray cluster follow its head, and marks
+// those workers. It takes linear time.
+func byCluster(tasks []apitype.Task) (out []apitype.Task, below map[uint64]bool) {
+	heads := map[string]bool{}
+	for _, t := range tasks {
+		if cluster := t.Labels[RayLabel]; cluster != "" && IsRayHead(t) {
+			heads[cluster] = true
+		}
+	}
+	if len(heads) == 0 {
+		return tasks, nil
+	}
+	below = map[uint64]bool{}
+	workers := map[string][]apitype.Task{}
+	for _, t := range tasks {
+		if cluster := t.Labels[RayLabel]; heads[cluster] && !IsRayHead(t) {
+			below[t.ID], workers[cluster] = true, append(workers[cluster], t)
+		}
+	}
+	out = make([]apitype.Task, 0, len(tasks))
+	for _, t := range tasks {
+		if cluster := t.Labels[RayLabel]; !below[t.ID] {
+			out = append(append(out, t), workers[cluster]...)
+			delete(workers, cluster)
+		}
+	}
+	return out, below
+}
+
+func (a *app) psCmd() *cobra.Command {
+	var all bool
+	var q client.TaskQuery
+	var states []string
+	var last int
+	var since string
+	c := &cobra.Command{
+		Use: "ps", Short: "List queued and running tasks", Args: cobra.NoArgs,
+		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+			for _, state := range states {
+				q.States = append(q.States, stateSynonym(state))
+			}
+			if since != "" {
+				var err error
+				if q.Since, err = base.ParsePastTime(since, time.Now()); err != nil {
+					return base.Usage(fmt.Errorf("--since %w", err))
+				}
+				all = true
+			}
+			if len(states) == 0 && !all {
+				q.States = []string{"active"}
+			}
+			q.Newest, q.PageSize = last > 0, last
+			tasks := []apitype.Task{}
+			for t, err := range api.Tasks(ctx, q) {
+				if err != nil {
+					return err
+				}
+				if tasks = append(tasks, t); last > 0 && len(tasks) == last {
+					break
+				}
+			}
+			if q.Newest {
+				slices.Reverse(tasks)
+			}
+			return a.Print(tasks, func(w io.Writer, wide bool) {
+				WriteTable(a.Env, w, tasks, wide, all)
+				if len(states) == 0 && !all {
+					mentionExpired(ctx, a.Err, api, q)
+				}
+			})
+		}),
+	}
+	f := c.Flags()
+	f.BoolVarP(&all, "all", "a", false, "include ended tasks, and show run times")
+	f.StringSliceVar(&states, "state", nil, "only tasks in these states, such as queued (or pending), running, failed")
+	f.StringVar(&q.Tenant, "tenant", "", "only this tenant's tasks")
+	f.StringVar(&q.Pool, "pool", "", "only tasks in this pool")
+	f.StringVar(&q.Name, "name", "", "only tasks with this name")
+	f.StringVar(&since, "since", "", "include tasks that ended since then: 2h ago, 9:00, yesterday, or a date")
+	f.BoolVar(&q.Everyone, "everyone", false, "also other users' unfinished tasks, without names or commands")
+	f.IntVarP(&last, "last", "n", 0, "only the newest N tasks")
+	return c
+}
+
+// mentionExpired names the tasks that expired in the last day, which would otherwise vanish from the list without a word.
+func mentionExpired(ctx context.Context, w io.Writer, api *client.Client, q client.TaskQuery) {
+	const most = 5
+	q.States, q.Since, q.Newest, q.PageSize, q.Everyone, q.Brief = []string{"expired"}, time.Now().Add(-24*time.Hour), true, most+1, false, true
+	var refs []string
+	newest := ""
+	for t, err := range api.Tasks(ctx, q) {
+		if err != nil || len(refs) == most {
+			refs = append(refs, "…")
+			break
+		}
+		refs, newest = append(refs, format.TaskRef(t)), cmp.Or(newest, format.TaskRef(t))
+	}
+	if newest != "" {
+		fmt.Fprintf(w, "expired in the queue in the last 24 hours: task %s; gpupool show %s says why, gpupool rerun %[2]s queues it again\n", strings.Join(refs, ", "), newest)
+	}
+}
+
+// WriteTable writes tasks as ps does. all says that ended tasks were asked for.
+func WriteTable(a *base.Env, w io.Writer, tasks []apitype.Task, wide, all bool) {
+	if len(tasks) == 0 {
+		hint := "no tasks"
+		if !all {
+			hint = "you have no unfinished tasks; gpupool ps -a includes ended ones, gpupool gpus shows all allocations"
+		}
+		fmt.Fprintln(a.Err, hint)
+		return
+	}
+	head := []string{"TASK", "TENANT", "NAME", "REQUEST", "STATE", "AGE", "START", "WHERE"}
+	const runTimeColumn = 6
+	timed := all || slices.ContainsFunc(tasks, apitype.Task.Terminal)
+	if timed {
+		head = slices.Insert(head, runTimeColumn, "RUNTIME")
+	}
+	if wide {
+		head = append(head, "POOL", "PRIORITY", "USE", "SIZE", "ENFORCED", "COMMAND", "WHY", "NUMBER")
+	}
+	var rows [][]string
+	now := time.Now()
+	tasks, below := byCluster(tasks)
+	for _, t := range tasks {
+		name := displayName(t)
+		if below[t.ID] {
+			name = "└ " + name
+		}
+		row := []string{format.TaskRef(t), owner(t), name, t.Request, t.State, format.Ago(t.Submitted), format.StartTime(t, now), format.Placement(t)}
+		if timed {
+			row = slices.Insert(row, runTimeColumn, totalRunTime(t))
+		}
+		if wide {
+			row = append(row, t.Pool, t.Priority, useWord(t.Usage, now), sizeNow(t), t.Enforcement, format.Truncate(strings.Join(t.Command, " "), 40), format.LocalTimes(t.Reason.Message), fmt.Sprint(t.ID))
+		}
+		rows = append(rows, row)
+	}
+	format.Table(w, head, rows)
+}
+
+// totalRunTime is how long a task has run over all attempts, or empty if it never ran.
+func totalRunTime(t apitype.Task) string {
+	if t.Started == nil {
+		return ""
+	}
+	return format.Duration(time.Duration(t.RunSeconds * float64(time.Second)))
+}
+
+// owner is a task's tenant. Another tenant's task has its user too, if that has a name of its own.
+func owner(t apitype.Task) string {
+	if t.Redacted && t.User != "" && t.User != t.Tenant {
+		return t.Tenant + " (" + t.User + ")"
+	}
+	return t.Tenant
+}
+
+// displayName falls back to the start of the command for a task without a name.
+func displayName(t apitype.Task) string {
+	return cmp.Or(t.Name, format.Truncate(strings.Join(t.Command, " "), 24))
+}
+
+func (a *app) logsCmd() *cobra.Command {
+	var q client.LogQuery
+	c := &cobra.Command{
+		Use: "logs TASK", Short: "Print a task's output", Args: cobra.ExactArgs(1),
+		Example: `  gpupool logs -f 17               stream it until the task ends
+  gpupool logs -n 20 17            the last 20 lines
+  gpupool logs --attempt 1 17      the first attempt, before it was requeued`,
+		RunE: a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
+			return a.copyLogs(ctx, api, id, q)
+		}),
+	}
+	f := c.Flags()
+	f.BoolVarP(&q.Follow, "follow", "f", false, "stream until the task ends")
+	f.IntVarP(&q.Tail, "tail", "n", 0, "only the last N lines (default: all)")
+	f.IntVarP(&q.Member, "member", "m", 0, "index of the gang member")
+	f.Uint32Var(&q.Attempt, "attempt", 0, "attempt number, starting at 1 (default: the latest)")
+	return c
+}
+
+// copyLogs shows the output of a task.
+func (a *app) copyLogs(ctx context.Context, api *client.Client, id uint64, q client.LogQuery) error {
+	r, err := api.Logs(ctx, id, q)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	if _, err = io.Copy(a.Out, r); err == nil || ctx.Err() != nil {
+		return err
+	}
+	return fmt.Errorf("the output of task %d was cut off (%w): see gpupool logs %d for all of it", id, err, id)
+}
+
+// stateSynonym translates the job states of Slurm and Kubernetes.
+func stateSynonym(state string) string {
+	state = strings.ToLower(state)
+	return cmp.Or(map[string]string{"pending": "queued", "suspended": "parked", "preempting": "yielding", "completed": "succeeded", "canceled": "cancelled"}[state], state)
+}
+
+// RayLabel is ray.Label. It is repeated here so that ps does not link the Ray controller.
+const RayLabel = "ray"
+
+// IsRayHead reports whether a task is the head of a Ray cluster, and not one of its workers.
+func IsRayHead(t apitype.Task) bool {
+	return t.Labels[RayLabel] != "" && len(t.Command) > 2 && t.Command[2] == "head"
+}

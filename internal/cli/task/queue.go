@@ -1,0 +1,84 @@
+package task
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"math"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/format"
+)
+
+func (a *app) queueCmd() *cobra.Command {
+	q := client.TaskQuery{States: []string{"queued"}}
+	c := &cobra.Command{
+		Use: "queue", Short: "List the queue in order, with expected start times and reasons", Args: cobra.NoArgs,
+		Long: `Lists queued tasks by pool and queue position. Users of the server's machine also see the owner,
+size and position of other users' tasks, unless an admin has set queue.private. JSON and YAML list
+only your own tasks, by expected start, unless you give --everyone.`,
+		PreRun: func(c *cobra.Command, _ []string) {
+			q.Everyone = q.Everyone || !a.Structured() && !c.Flags().Changed("everyone")
+		},
+		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+			q.Everyone = q.Everyone && api.Here() // a remote server shows no others, and an older one rejects the request
+			tasks, err := client.All(api.Tasks(ctx, q))
+			if err != nil {
+				return err
+			}
+			slices.SortStableFunc(tasks, byExpectedStart)
+			return a.Print(tasks, func(w io.Writer, wide bool) { a.queueTable(w, tasks, wide) })
+		}),
+	}
+	c.Flags().StringVar(&q.Tenant, "tenant", "", "only this tenant's tasks")
+	c.Flags().StringVar(&q.Pool, "pool", "", "only tasks in this pool")
+	c.Flags().BoolVar(&q.Everyone, "everyone", false, "include other users' tasks (default: true for tables)")
+	return c
+}
+
+// byPosition orders tasks by pool and queue position, and puts those that have none last.
+func byPosition(a, b apitype.Task) int {
+	position := func(t apitype.Task) int { return cmp.Or(t.Position, math.MaxInt) }
+	return cmp.Or(cmp.Compare(a.Pool, b.Pool), cmp.Compare(position(a), position(b)))
+}
+
+// byExpectedStart puts tasks without an estimate last.
+func byExpectedStart(a, b apitype.Task) int {
+	switch {
+	case a.ExpectedStart != nil && b.ExpectedStart != nil:
+		return a.ExpectedStart.Compare(*b.ExpectedStart)
+	case a.ExpectedStart != nil:
+		return -1
+	case b.ExpectedStart != nil:
+		return 1
+	}
+	return 0
+}
+
+func (a *app) queueTable(w io.Writer, tasks []apitype.Task, wide bool) {
+	if len(tasks) == 0 {
+		fmt.Fprintln(a.Err, "no queued tasks; gpupool ps also lists running ones")
+		return
+	}
+	var rows [][]string
+	slices.SortStableFunc(tasks, byPosition)
+	for _, t := range tasks {
+		position := ""
+		if t.Position > 0 {
+			position = strconv.Itoa(t.Position)
+		}
+		reason := format.LocalTimes(t.Reason.Message)
+		if !wide {
+			reason = format.Truncate(reason, 80)
+		}
+		rows = append(rows, []string{format.TaskRef(t), owner(t), displayName(t), t.Pool, t.Priority, t.Request, position, format.Ago(t.Submitted), format.StartTime(t, time.Now()), reason})
+	}
+	format.Table(w, []string{"TASK", "TENANT", "NAME", "POOL", "PRIORITY", "REQUEST", "POSITION", "AGE", "START", "REASON"}, rows)
+}

@@ -1,0 +1,367 @@
+package task
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/input"
+	"github.com/gpupool/gpupool/internal/site/program"
+)
+
+// specFlags are the flags of run: the fields of a task file.
+type specFlags struct {
+	file     string
+	fromFile []*input.Node // the scalars of the job file that are in effect
+	key      string
+	upload   string
+	retry    time.Duration
+	spec     apitype.TaskSpec
+
+	after, afterAny         []string
+	afterFailure, afterEach []string
+	onEnd                   string
+	labels, env             []string
+	container               containerFlags
+	more                    envFlags
+}
+
+func (s *specFlags) register(c *cobra.Command) {
+	f := c.Flags()
+	f.StringVarP(&s.file, "file", "f", "", "job file (YAML or JSON) with these flags and command as keys; - for standard input")
+	f.StringVar(&s.spec.Name, "name", "", "task name, usable in place of its ID")
+	f.StringVar(&s.spec.Tenant, "tenant", "", "tenant to charge (admins and operators only)")
+	f.StringVar(&s.spec.Pool, "pool", "", "pool to run in (default: the first)")
+	f.StringVar(&s.spec.Priority, "priority", "", "high, normal or low (default normal)")
+	f.StringVar(&s.spec.Class, "class", "", "workload class: training, inference or interactive")
+	f.StringVarP(&s.spec.GPUs, "gpus", "g", "", "GPUs per member: a count (2), a fraction or slice (1/7, 0.3, 3g.40gb, 20GiB), a range (2..8), a count and model (2:H100), or 0 (default 1)")
+	f.StringVar(&s.spec.GPUMemory, "gpu-memory", "", "GPU memory needed per GPU or slice, such as 20GiB")
+	f.StringVar(&s.spec.Isolation, "isolation", "", "how a fraction is isolated: mig, shared or any (default: mig if the GPU supports it)")
+	f.IntVar(&s.spec.Members, "members", 0, "gang size: copies that start together, on one or more hosts (default 1)")
+	f.Float64Var(&s.spec.CPUs, "cpus", 0, "CPU cores")
+	f.StringVar(&s.spec.Memory, "memory", "", "host memory, such as 16GiB")
+	f.StringVar(&s.spec.Dir, "dir", "", "working directory (default: the current one; on a remote server, a new one)")
+	f.StringVar(&s.upload, "upload", "", "upload this directory, except what .gitignore lists, and run in the copy")
+	f.StringArrayVarP(&s.env, "env", "e", nil, "set KEY=VALUE in the environment; KEY alone copies the current value")
+	f.StringVar(&s.spec.Grace, "grace", "", "grace period between SIGTERM and SIGKILL, such as 30s")
+	f.StringVar(&s.spec.SignalTo, "signal", "", "which processes get SIGTERM: all (default), or leader for the first process only")
+	f.StringVar(&s.spec.TTL, "ttl", "", "queue TTL: expire after waiting this long behind other tenants, such as 1h, or none")
+	f.StringVar(&s.spec.MaxRuntime, "max-runtime", "", "time limit, such as 4h or 1-12:00:00 (default: none)")
+	runTimeFlag(c, "")
+	f.IntVar(&s.spec.Retries, "retries", 0, "restart it up to this many times if it fails")
+	f.StringVar(&s.spec.Estimate, "estimate", "", "expected run time, such as 2h; helps it to be backfilled")
+	f.StringVar(&s.spec.Checkpoint, "checkpoint-every", "", "how often it checkpoints, such as 15m; used to choose preemption victims")
+	f.StringVar(&s.spec.Deadline, "deadline", "", "time by which it should finish: 8h from now, \"2026-12-03 08:00\" or RFC 3339")
+	f.StringSliceVar(&s.after, "after", nil, "start after these tasks succeed, such as 12,prepare")
+	f.StringSliceVar(&s.afterAny, "after-any", nil, "start after these tasks end, in any state")
+	f.BoolVar(&s.spec.Hold, "hold", false, "submit it held, until gpupool task release")
+	f.StringVar(&s.spec.Array, "array", "", "job array: 0-99, 1,3,5, or 0-99%10 for ten at a time; sets $GPUPOOL_ARRAY_INDEX")
+	f.DurationVar(&s.retry, "retry", 0, "if the queue is full, keep retrying the submission for this long")
+	f.StringVar(&s.key, "idempotency-key", "", "submissions with the same key create only one task")
+	s.registerBatch(c)
+	s.registerElastic(c)
+	s.container.register(c, &s.spec)
+	s.more.register(c)
+	base.NormalizeFlags(c)
+	complete := func(name string, values ...string) {
+		_ = c.RegisterFlagCompletionFunc(name, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
+	}
+	complete("priority", base.Priorities()...)
+	complete("class", "training", "inference", "interactive")
+	complete("isolation", "mig", "shared", "any")
+	complete("signal", "all", "leader")
+	complete("gpus", "1", "2", "4", "8", "1/7", "2/7", "0.5", "1g.10gb", "3g.40gb", "20GiB")
+}
+
+// read puts the task file and the flags together.
+func (s *specFlags) read(c *cobra.Command, in io.Reader, command []string) (apitype.TaskSpec, error) {
+	if s.file != "" {
+		if err := s.readFile(c, in); err != nil {
+			return s.spec, base.Usage(err)
+		}
+	}
+	if _, err := base.ParseRefs(slices.Concat(s.after, s.afterAny, s.afterFailure, s.afterEach)); err != nil {
+		return s.spec, err
+	}
+	spec := s.spec
+	spec.Env = append(spec.Env, s.env...)
+	var err error
+	if spec.Labels, err = base.WithLabels(spec.Labels, s.labels); err != nil {
+		return spec, err
+	}
+	if err := s.container.read(&spec); err != nil {
+		return spec, err
+	}
+	if err := s.more.read(&spec, c.ErrOrStderr()); err != nil {
+		return spec, err
+	}
+	if len(command) > 0 {
+		spec.Command = command
+	}
+	if len(spec.Command) == 0 {
+		return spec, base.Usagef("nothing to run: give a command, for example: gpupool run --gpus 1 python3 train.py")
+	}
+	if _, err := work.ParseDuration(spec.Command[0]); c.Flags().Changed("tty") && (err == nil || strings.Trim(spec.Command[0], "0123456789") == "") {
+		return spec, base.Usagef("-t gives the task a terminal, and %s is not a program: for a time limit, use --max-runtime", spec.Command[0])
+	}
+	if spec.Env, err = base.InheritEnv(spec.Env); err != nil {
+		return spec, err
+	}
+	if slices.ContainsFunc(spec.Env, func(kv string) bool { return strings.HasPrefix(kv, "CUDA_VISIBLE_DEVICES=") }) {
+		fmt.Fprintln(c.ErrOrStderr(), "gpupool: warning: CUDA_VISIBLE_DEVICES has no effect, because gpupool chooses the GPUs; --gpus says how many")
+	}
+	if spec.Image == "" { // else it is a path in the container
+		if spec.Dir, err = base.AbsolutePath(spec.Dir); err != nil {
+			return spec, err
+		}
+	}
+	if err := allText(spec); err != nil {
+		return spec, err
+	}
+	if spec.Deadline, err = deadline(spec.Deadline, time.Now()); err != nil {
+		return spec, base.Usage(err)
+	}
+	if err := s.readBatch(&spec); err != nil {
+		return spec, err
+	}
+	if _, err := spec.Work(); err != nil { // said here, before anything is sent
+		return spec, base.Usage(s.locate(err))
+	}
+	if s.upload != "" && (spec.Dir != "" || spec.Image != "") {
+		return spec, base.Usagef("--upload sets the task's working directory: omit --dir and --image")
+	}
+	if s.retry < 0 {
+		return spec, base.Usagef("--retry %s is negative: expected a duration such as 10m", s.retry)
+	}
+	return spec, nil
+}
+
+// allText refuses names that would arrive changed.
+func allText(spec apitype.TaskSpec) error {
+	for _, word := range slices.Concat(spec.Command, spec.OnEnd, []string{spec.OutputFile, spec.ErrorFile}) {
+		if !utf8.ValidString(word) {
+			return base.Usagef("%q is not UTF-8 and cannot be sent unchanged: put the command into a script", word)
+		}
+	}
+	for _, kv := range spec.Env {
+		if name, _, _ := strings.Cut(kv, "="); !utf8.ValidString(kv) {
+			return base.Usagef("the value of %q is not UTF-8 and cannot be sent unchanged: set it in a script", name)
+		}
+	}
+	if !utf8.ValidString(spec.Dir) {
+		return base.Usagef("the directory name %q is not UTF-8: rename it, for example with convmv", spec.Dir)
+	}
+	if dir, err := os.Getwd(); err == nil && spec.Dir == "" && !utf8.ValidString(dir) {
+		return base.Usagef("the name of the current directory is not UTF-8: rename it, for example with convmv, or give another --dir")
+	}
+	return nil
+}
+
+// findAfter finds the tasks to wait for.
+func (s *specFlags) findAfter(ctx context.Context, api *client.Client, spec *apitype.TaskSpec) error {
+	for _, x := range []struct {
+		from []string
+		to   *[]uint64
+	}{{s.after, &spec.After}, {s.afterAny, &spec.AfterAny}, {s.afterFailure, &spec.AfterFailure}, {s.afterEach, &spec.AfterEach}} {
+		refs, err := base.ParseRefs(x.from)
+		if err != nil {
+			return err
+		}
+		if len(refs) > 0 {
+			*x.to = nil // not those of the file too
+		}
+		for _, r := range refs {
+			id, err := r.Resolve(ctx, api)
+			if err != nil {
+				return err
+			}
+			*x.to = append(*x.to, id)
+		}
+	}
+	return nil
+}
+
+// doubt warns of a program that is not there now, before its turn comes. It may be in the image that tasks run in,
+// or be made by then.
+func (a *app) doubt(api *client.Client, spec apitype.TaskSpec) {
+	dir, err := os.Getwd()
+	if err != nil || !api.Here() || spec.Image != "" || spec.Dir != "" || spec.Shell != nil && spec.Shell.Upload != "" || len(spec.After)+len(spec.AfterAny)+len(spec.AfterFailure)+len(spec.AfterEach) > 0 {
+		return
+	}
+	if _, _, err := program.Find(spec.Command[0], dir, append(os.Environ(), spec.Env...)); err != nil {
+		fmt.Fprintf(a.Err, "warning: the task may fail to start: %s\n", err)
+	}
+}
+
+// deadline puts a time as people write it into the words of the API.
+func deadline(text string, now time.Time) (string, error) {
+	if text == "" {
+		return "", nil
+	}
+	at, err := base.ParseFutureTime(text, now)
+	switch {
+	case err != nil:
+		return "", fmt.Errorf("deadline %w", err)
+	case !at.After(now):
+		return "", fmt.Errorf("deadline %q is in the past: give a future time", text)
+	}
+	return at.UTC().Format(time.RFC3339), nil
+}
+
+func (a *app) runCmd() *cobra.Command {
+	var s specFlags
+	var detach bool
+	var here StreamFlags
+	c := &cobra.Command{
+		Use: "run [flags] COMMAND [ARG...]", Short: "Submit a command as a task and stream its output",
+		Long: `Queues a command and runs it when its GPUs are free. Output, exit code, signals and piped input
+behave as for a local command; a third Ctrl-C cancels the task. With -it the task gets a terminal
+that survives a lost connection (see gpupool attach). With -d it runs in the background.
+
+Flags before the command are gpupool's; those after it are passed to the command.`,
+		Example: `  gpupool run python3 train.py --lr 3                    on one whole GPU
+  gpupool run --gpus 1/7 python3 test.py                 on a seventh of a GPU
+  gpupool run -it bash                                   a shell with a GPU
+  gpupool run --gpus 20GiB python3 eval.py               on a slice with that much memory
+  gpupool run -d --gpus 4 --name llama torchrun train.py
+  gpupool run -d --array 0-99%10 sh -c 'python3 eval.py --part $GPUPOOL_ARRAY_INDEX'
+  gpupool run -d --after 12 --deadline 8h python3 report.py
+  gpupool run -d --gpus 2..8 --on-resize restart --grace 2m torchrun train.py
+  gpupool run -d --begin 22:00 --output-file train-%j.log --on-end ./notify.sh ./train.sh
+  gpupool run -f job.yaml`,
+		RunE: func(c *cobra.Command, args []string) error {
+			spec, err := s.read(c, a.In, args)
+			if err != nil {
+				return err
+			}
+			a.warnOfDirectives(spec)
+			if spec.Array != "" && !detach {
+				return base.Usagef("an array cannot run in the foreground: use gpupool run -d --array %s, then gpupool wait and gpupool logs", spec.Array)
+			}
+			here.terminal = here.terminal || !detach && s.file == "" && spec.OutputFile+spec.ErrorFile == "" && wantsTerminal(a, spec.Command)
+			if err := here.read(a, &spec, detach, s.file == "-"); err != nil {
+				return err
+			}
+			api, err := a.Connect()
+			if err != nil {
+				return err
+			}
+			if err := s.findAfter(c.Context(), api, &spec); err != nil {
+				return err
+			}
+			if s.upload != "" {
+				if err := a.upload(c.Context(), api, s.upload, &spec); err != nil {
+					return err
+				}
+			}
+			if api.Here() && spec.Image == "" && s.upload == "" {
+				spec.Scripts = scriptsOf(spec.Command, spec.Dir)
+			}
+			if !api.Here() && spec.Image == "" && spec.Shell == nil {
+				spec.Shell = typedOnHomeHost(c.Context(), api)
+			}
+			if detach {
+				return a.runDetached(c.Context(), api, spec, &s)
+			}
+			return a.run(c.Context(), api, spec, &s)
+		},
+	}
+	c.Flags().BoolVarP(&detach, "detach", "d", false, "run in the background and print the task ID")
+	here.Register(c)
+	s.register(c)
+	c.Annotations = map[string]string{
+		base.MainFlags: "gpus detach name env image volume cpus memory max-runtime priority pool file",
+		base.FlagGroups: `Resources: gpu-memory isolation no-share members
+Scheduling: tenant class estimate begin deadline ttl hold array
+Dependencies: after after-any after-failure after-each
+Preemption and failure: no-preempt grace signal checkpoint-every retries timeout-requeues limit-per-attempt
+Output and notification: output-file error-file append-output on-end webhook
+Idle and elastic tasks: on-idle min max on-resize resize-signal
+Environment: dir upload env-file secret network interactive tty
+Submission: label retry idempotency-key`,
+	}
+	c.Flags().SetInterspersed(false) // what follows the command is the command's
+	return c
+}
+
+// runDetached submits a task and says how to follow it.
+func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.TaskSpec, s *specFlags) error {
+	t, err := a.submit(ctx, ctx, api, spec, s)
+	if err != nil {
+		return err
+	}
+	a.doubt(api, spec)
+	return a.Print(t, func(w io.Writer, _ bool) {
+		if !base.OnTerminal(w) { // a script wants the number alone
+			fmt.Fprintln(w, t.ID)
+			w = a.Err
+		}
+		fmt.Fprintln(w, submitted(t))
+		if t.State != "queued" {
+			return
+		}
+		fmt.Fprintf(a.Err, "%s\n", format.LocalTimes(t.Reason.Message))
+		if t.WaitsUntil != nil {
+			fmt.Fprintf(a.Err, "it expires at %s if it is still queued behind other tenants; --ttl none disables that\n", format.Clock(*t.WaitsUntil, time.Now()))
+		}
+		fmt.Fprintf(a.Err, "follow it: gpupool show %d, gpupool logs -f %d\n", t.ID, t.ID)
+	})
+}
+
+// submitted says what became of a submission.
+func submitted(t apitype.Task) string {
+	if t.Array == 0 {
+		return fmt.Sprintf("task %d %s", t.ID, t.State)
+	}
+	return fmt.Sprintf("tasks %d-%d queued (array %d of %d)", t.ID, t.ID+uint64(t.Size)-1, t.Array, t.Size)
+}
+
+// submit hands a task in. Where the server says when trying again may help, it is
+// tried again as told, until s.retry is over or waiting ends. One key for all tries
+// makes sure that the task is accepted once.
+func (a *app) submit(ctx, waiting context.Context, api *client.Client, spec apitype.TaskSpec, s *specFlags) (apitype.Task, error) {
+	if spec.Shell == nil {
+		spec.Shell = LocalShell(api)
+	}
+	t, err := base.RetrySubmission(waiting, a.Env, s.key, s.retry, func(key string) (apitype.Task, error) {
+		t, err := api.Submit(ctx, spec, key)
+		if refused, is := errors.AsType[*client.Error](err); is && refused.Status == http.StatusUnprocessableEntity && spec.Scripts != nil {
+			spec.Scripts = nil // a server that was not restarted since an upgrade does not know the field
+			return api.Submit(ctx, spec, key)
+		}
+		return t, err
+	})
+	a.warnBorrowed(t)
+	return t, err
+}
+
+// Run submits a task that another command has put together, as run does.
+func Run(ctx context.Context, env *base.Env, api *client.Client, spec apitype.TaskSpec, streams StreamFlags, detach bool) error {
+	a := &app{env}
+	if err := streams.read(a, &spec, detach, false); err != nil {
+		return err
+	}
+	if detach {
+		return a.runDetached(ctx, api, spec, &specFlags{})
+	}
+	return a.run(ctx, api, spec, &specFlags{})
+}
+
+// Submit is Run for a task that is neither followed nor printed.
+func Submit(ctx context.Context, env *base.Env, api *client.Client, spec apitype.TaskSpec) (apitype.Task, error) {
+	return (&app{env}).submit(ctx, ctx, api, spec, &specFlags{})
+}

@@ -1,0 +1,248 @@
+// Package task is the commands that submit, watch and control tasks: run, ps, queue, show, logs,
+// attach, exec, wait, cancel, and the entry to Slurm's commands.
+//
+// A command costs one or a few calls of the API; lists are fetched page by page.
+package task
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// app holds the commands of this package.
+type app struct{ *base.Env }
+
+// Commands returns the commands about tasks.
+func Commands(env *base.Env) []*cobra.Command {
+	a := &app{env}
+	return append([]*cobra.Command{
+		a.runCmd(), a.psCmd(), a.queueCmd(), a.showCmd(), a.logsCmd(), a.attachCmd(), a.execCmd(), a.forwardCmd(),
+		a.waitCmd(), a.cancelCmd(), a.eventsCmd(), a.taskCmd(), a.slurmCmd(),
+	}, base.Hidden(append(a.taskActionAliases(), a.submitAlias(), a.getAlias(), a.resizeCmd())...)...)
+}
+
+// action does something to one task; say puts what became of it into words.
+type action struct {
+	do  func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error)
+	say func(t apitype.Task) string
+}
+
+// each runs an action on every task that is named: one that refuses must not keep the
+// others as they were. With -o json or yaml the tasks are shown as they are then.
+func (a *app) each(c *cobra.Command, args []string, x action) error {
+	do := func(ctx context.Context, api *client.Client, _ base.TaskRef, id uint64) (apitype.Task, error) {
+		return x.do(ctx, api, id)
+	}
+	return forEachTask(a, c, args, do, x.say)
+}
+
+// forEachTask is each for any kind of result.
+func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context.Context, *client.Client, base.TaskRef, uint64) (T, error), say func(T) string) error {
+	refs, err := base.ParseRefs(args)
+	if err != nil {
+		return err
+	}
+	api, err := a.Connect()
+	if err != nil {
+		return err
+	}
+	failed, done := 0, []T{}
+	for _, r := range refs {
+		id, err := r.Resolve(c.Context(), api)
+		var t T
+		if err == nil {
+			t, err = do(c.Context(), api, r, id)
+		}
+		switch {
+		case c.Context().Err() != nil:
+			return c.Context().Err()
+		case err != nil:
+			failed++
+			fmt.Fprintf(a.Err, "gpupool: %s\n", base.Message(err))
+		case a.Structured():
+			done = append(done, t)
+		default:
+			fmt.Fprintln(a.Out, say(t))
+		}
+	}
+	if a.Structured() {
+		if err := a.Print(done, nil); err != nil {
+			return err
+		}
+	}
+	if failed > 0 {
+		return base.Exit(base.ExitFailure)
+	}
+	return nil
+}
+
+// actionCmd is a command that does one thing to the tasks that are named.
+func (a *app) actionCmd(use, short, long string, x action) *cobra.Command {
+	return &cobra.Command{
+		Use: use, Short: short, Long: long, Args: cobra.MinimumNArgs(1),
+		RunE: func(c *cobra.Command, args []string) error { return a.each(c, args, x) },
+	}
+}
+
+// taskCmd holds what can be done to tasks that wait or run.
+func (a *app) taskCmd() *cobra.Command {
+	c := base.GroupCmd("task", "Hold, park, wake, resize, preempt or rerun tasks, or fetch their files")
+	for _, x := range []struct{ name, does, short, long, says string }{
+		{"hold", "hold", "Hold queued tasks until they are released",
+			"Holds queued tasks. A held task counts as queued, but its TTL is paused. When released, it goes to\nthe back of the queue.",
+			"task ID is held; to release it: gpupool task release ID"},
+		{"release", "release", "Release held tasks", "", "task ID is released and STATE"},
+		{"saved", "checkpoint", "Record that running tasks have written a checkpoint",
+			"Records that running tasks have written a checkpoint, so that preemption victims are chosen by the\nwork they would really lose. It does not trigger a checkpoint. Call it from the task itself:\ngpupool task saved $GPUPOOL_TASK.",
+			"task ID: checkpoint recorded"},
+		{"finished", "finish", "Record that running tasks are complete and must not be requeued",
+			"A task that is preempted is requeued whatever its exit code. After this command it succeeds\ninstead. Call it from the task itself: gpupool task finished $GPUPOOL_TASK.",
+			"task ID has finished its work and will not be requeued"},
+		{"park", "park", "Suspend running tasks and lend their GPUs",
+			"Suspends running tasks and lends their GPUs to others. A parked task keeps its CPUs and host memory.\ngpupool task wake resumes it.",
+			"task ID is being parked; to resume it: gpupool task wake ID"},
+		{"wake", "wake", "Resume parked tasks",
+			"Resumes parked tasks on their host, reclaiming GPUs from idle tasks and borrowers there if needed.\nFor a running task, it resets the idle timer.",
+			"task ID is being woken"},
+		{"requeue", "preempt", "Preempt running tasks and requeue them",
+			"Preempts running tasks (SIGTERM, grace period, SIGKILL) and requeues them. They restart when\ncapacity is available.",
+			"task ID is being requeued"},
+	} {
+		c.AddCommand(a.actionCmd(x.name+" TASK...", x.short, x.long, action{
+			do: func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error) {
+				return api.Act(ctx, id, x.does)
+			},
+			say: func(t apitype.Task) string {
+				return strings.NewReplacer("ID", fmt.Sprint(t.ID), "STATE", t.State).Replace(x.says)
+			},
+		}))
+	}
+	c.AddCommand(a.resizeCmd(), a.setTaskCmd(), a.rerunCmd(), a.taskFetchCmd())
+	return c
+}
+
+// setTaskCmd changes what tasks were submitted with.
+func (a *app) setTaskCmd() *cobra.Command {
+	var to apitype.TaskChange
+	c := a.actionCmd("set TASK...", "Change a task's time limit, priority, queue TTL or start time", "", action{
+		do: func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error) {
+			return api.Change(ctx, id, to)
+		},
+		say: func(t apitype.Task) string {
+			text := fmt.Sprintf("task %d has %s priority and ", t.ID, t.Priority)
+			if t.Reason.Code == string(work.WaitBegin) {
+				text = fmt.Sprintf("task %d starts no earlier than %s, and has %s priority and ", t.ID, format.Clock(*t.Begin, time.Now()), t.Priority)
+			}
+			if t.MaxRuntime == "" {
+				return text + "no time limit"
+			}
+			return text + "a time limit of " + t.MaxRuntime
+		},
+	})
+	c.PreRunE = func(*cobra.Command, []string) (err error) {
+		to.Begin, err = beginTime(to.Begin, time.Now())
+		return err
+	}
+	c.Long = "A running task's time limit can always be lowered, and raised unless its GPUs are reserved for that\ntime. Priority, TTL and start time can be changed while a task is queued."
+	c.Example = "  gpupool task set 12 --priority high\n  gpupool task set 12 13 --max-runtime 8h --ttl none"
+	c.Flags().StringVarP(&to.Priority, "priority", "p", "", "high, normal or low")
+	c.Flags().StringVar(&to.MaxRuntime, "max-runtime", "", "total time limit, such as 4h, or none")
+	runTimeFlag(c, "none")
+	c.Flags().StringVar(&to.TTL, "ttl", "", "queue TTL, such as 2h, or none")
+	c.Flags().StringVar(&to.Begin, "begin", "", "earliest start, such as 22:00 or 2h from now, or now")
+	c.MarkFlagsOneRequired("priority", "max-runtime", "ttl", "begin")
+	return c
+}
+
+func (a *app) cancelCmd() *cobra.Command {
+	var wait, array, all bool
+	var tenant string
+	x := action{do: func(ctx context.Context, api *client.Client, id uint64) (t apitype.Task, err error) {
+		if array {
+			t, err = api.CancelArray(ctx, id)
+		} else {
+			t, err = api.Cancel(ctx, id)
+		}
+		if err == nil && wait && array {
+			_, err = api.WaitTasks(ctx, t.Array)
+			return t, err
+		}
+		for err == nil && wait && !t.Terminal() {
+			t, err = api.WaitTask(ctx, id, 30*time.Second)
+		}
+		return t, err
+	}, say: func(t apitype.Task) string {
+		what := "is being cancelled"
+		if t.Terminal() {
+			what = t.State
+		}
+		switch {
+		case array && wait:
+			return fmt.Sprintf("array %d has ended", t.Array)
+		case array:
+			return fmt.Sprintf("array %d is being cancelled", t.Array)
+		case t.Size > 1 && t.ID == t.Array:
+			return fmt.Sprintf("task %d %s; the other %d tasks of its array continue: --array cancels them all", t.ID, what, t.Size-1)
+		}
+		return fmt.Sprintf("task %d %s", t.ID, what)
+	}}
+	c := a.actionCmd("cancel [TASK...]", "Cancel tasks: SIGTERM, then SIGKILL after the grace period", "", x)
+	c.Example = "  gpupool cancel 12 train\n  gpupool cancel --all"
+	c.Args = func(_ *cobra.Command, args []string) error {
+		if all == (len(args) > 0) {
+			return base.Usagef("expected tasks, or --all for all of yours")
+		}
+		return nil
+	}
+	c.RunE = func(c *cobra.Command, args []string) (err error) {
+		if all {
+			args, err = a.unfinished(c.Context(), tenant)
+		}
+		if err != nil {
+			return err
+		}
+		return a.each(c, args, x)
+	}
+	c.Flags().BoolVar(&all, "all", false, "cancel all of your tasks")
+	c.Flags().StringVar(&tenant, "tenant", "", "with --all: cancel this tenant's tasks")
+	c.Flags().BoolVarP(&wait, "wait", "w", false, "wait until the tasks have ended")
+	c.Flags().BoolVar(&array, "array", false, "cancel the whole array of each task")
+	return c
+}
+
+// unfinished lists the tasks of a tenant that have not ended, by default of whoever asks.
+func (a *app) unfinished(ctx context.Context, tenant string) (refs []string, err error) {
+	api, err := a.Connect()
+	if err != nil {
+		return nil, err
+	}
+	if tenant == "" {
+		me, err := api.Whoami(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if tenant = me.Tenant; tenant == "" {
+			return nil, base.Usagef("admins must name a tenant: gpupool cancel --all --tenant NAME")
+		}
+	}
+	for t, err := range api.Tasks(ctx, client.TaskQuery{States: []string{"active"}, Tenant: tenant}) {
+		if err != nil {
+			return nil, err
+		}
+		refs = append(refs, fmt.Sprint(t.ID))
+	}
+	if len(refs) == 0 {
+		fmt.Fprintf(a.Err, "%s has no unfinished tasks\n", tenant)
+	}
+	return refs, nil
+}

@@ -1,0 +1,167 @@
+package task
+
+import (
+	"cmp"
+	"compress/gzip"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/git-pkgs/gitignore"
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/parcel"
+)
+
+// cargo is the files of a folder that are sent with a task.
+type cargo struct {
+	dir   string
+	names []string
+	size  int64
+	large map[string]int64 // by what is at the top of the folder
+}
+
+// load lists what is in a folder, but what git ignores there, and git's own.
+func load(dir string) (c cargo, err error) {
+	if c.dir, err = base.AbsolutePath(dir); err != nil {
+		return c, err
+	}
+	if info, err := os.Stat(c.dir); err != nil || !info.IsDir() {
+		return c, base.Usagef("--upload %s: expected a directory, such as . for the current one", dir)
+	}
+	top := c.dir // of the repository: its ignore files count too
+	for d := c.dir; d != filepath.Dir(d); d = filepath.Dir(d) {
+		if _, err := os.Stat(filepath.Join(d, ".git")); err == nil {
+			top = d
+			break
+		}
+	}
+	start, err := filepath.Rel(top, c.dir)
+	if err != nil {
+		return c, err
+	}
+	c.large = map[string]int64{}
+	err = gitignore.WalkFrom(top, start, func(path string, d fs.DirEntry) error {
+		name, err := filepath.Rel(start, path)
+		if err != nil || name == "." {
+			return err
+		}
+		info, err := d.Info()
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		if err == nil && info.Mode().IsRegular() {
+			c.size += info.Size()
+			first, _, _ := strings.Cut(name, string(filepath.Separator))
+			c.large[first] += info.Size()
+		}
+		c.names = append(c.names, name)
+		return err
+	})
+	if err != nil {
+		err = fmt.Errorf("%w: list files to exclude in .gitignore", err)
+	}
+	return c, err
+}
+
+// largest names what a folder has most of.
+func (c cargo) largest() string {
+	names := slices.SortedFunc(func(yield func(string) bool) {
+		for n := range c.large { // order: sorted
+			if !yield(n) {
+				return
+			}
+		}
+	}, func(a, b string) int { return cmp.Or(cmp.Compare(c.large[b], c.large[a]), strings.Compare(a, b)) })
+	var out []string
+	for _, n := range names[:min(len(names), 3)] {
+		if c.large[n] < c.size/10 {
+			break
+		}
+		out = append(out, fmt.Sprintf("%s (%s)", n, work.FormatMiB(c.large[n]>>20)))
+	}
+	return strings.Join(out, ", ")
+}
+
+// upload sends a folder, so that a task runs in a copy of it.
+func (a *app) upload(ctx context.Context, api *client.Client, dir string, spec *apitype.TaskSpec) error {
+	c, err := load(dir)
+	if err != nil {
+		return err
+	}
+	bar := a.ByteProgress("uploading "+filepath.Base(c.dir), c.size)
+	from, to := io.Pipe()
+	go func() {
+		z := gzip.NewWriter(to)
+		err := parcel.Pack(io.MultiWriter(z, bar), c.dir, c.names)
+		to.CloseWithError(errors.Join(err, z.Close()))
+	}()
+	name, err := api.Upload(ctx, from, c.size)
+	from.Close() //nolint:errcheck // whoever writes hears of it
+	bar.Finish() //nolint:errcheck // only a picture
+	if refused, is := errors.AsType[*client.Error](err); is && refused.Code == work.CodeLimit {
+		return fmt.Errorf("%s; the largest entries: %s. List files to exclude in .gitignore", refused.Detail, c.largest())
+	}
+	if err != nil {
+		return err
+	}
+	if spec.Shell = LocalShell(api); spec.Shell == nil {
+		spec.Shell = &apitype.Shell{}
+	}
+	spec.Shell.Dir, spec.Shell.Upload = "", name
+	return nil
+}
+
+func (a *app) taskFetchCmd() *cobra.Command {
+	return &cobra.Command{
+		Use: "fetch TASK [DIR]", Short: "Download the files written by a task that ran with --upload",
+		Long: `Downloads the files that a task has written so far, if it runs in an uploaded directory (gpupool run
+--upload .) or in one that the server created. They go into DIR, by default the current directory.
+Files that were modified locally in the meantime are skipped.`,
+		Example: `  gpupool task fetch 17
+  gpupool task fetch 17 results`,
+		Args: cobra.RangeArgs(1, 2),
+		RunE: func(c *cobra.Command, args []string) error {
+			dir := "."
+			if len(args) == 2 {
+				dir = args[1]
+			}
+			return a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error { return a.fetch(ctx, api, id, dir) })(c, args)
+		},
+	}
+}
+
+func (a *app) fetch(ctx context.Context, api *client.Client, id uint64, dir string) error {
+	r, err := api.Files(ctx, id)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	if err := os.MkdirAll(dir, 0o755); err != nil { //nolint:gosec // as mkdir does
+		return err
+	}
+	bar := a.ByteProgress("fetching", -1)
+	n, size, err := parcel.Unpacking{Keep: func(name string) bool {
+		fmt.Fprintf(a.Err, "skipped %s: it was modified locally\n", name)
+		return true
+	}}.Unpack(io.TeeReader(r, bar), dir)
+	bar.Finish() //nolint:errcheck // only a picture
+	if err != nil {
+		return fmt.Errorf("after %d files: %w", n, err)
+	}
+	fetched := map[string]any{"task": id, "files": n, "bytes": size, "folder": dir}
+	if n == 0 {
+		return a.Say(fetched, "task %d has written no files yet", id)
+	}
+	return a.Say(fetched, "%d file(s), %s, in %s", n, work.FormatMiB(size>>20+1), dir)
+}

@@ -1,0 +1,75 @@
+package top
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+)
+
+// onceRows are the rows of each table that top --once prints.
+const onceRows = 40
+
+// Commands returns gpupool top.
+func Commands(a *base.Env) []*cobra.Command {
+	var once bool
+	c := &cobra.Command{
+		Use: "top", Short: "Watch pools, GPUs, tasks, tenants and events live", Args: cobra.NoArgs,
+		Long: `A live view of pools, GPU allocations, tasks, tenants, events and the GPU memory of models. ? lists
+the keys and q quits. Tasks can be cancelled, parked, woken and held from the list. With --once, or
+without a terminal, it prints the first rows of each table and exits (-o json prints all rows).`,
+		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error { return watch(ctx, a, api, once) }),
+	}
+	c.Flags().BoolVar(&once, "once", false, "print one frame and exit")
+	return []*cobra.Command{c}
+}
+
+func watch(ctx context.Context, a *base.Env, api *client.Client, once bool) error {
+	self, err := api.Whoami(ctx)
+	if err != nil {
+		return err
+	}
+	_, plain := os.LookupEnv("NO_COLOR")
+	o := Options{Source: FromServer(api), Words: topWords(), Server: api.Server(), Self: self,
+		Colour: base.OnTerminal(a.Out) && !plain, Out: a.Out, In: a.In}
+	in, is := a.In.(*os.File)
+	live := is && base.IsTerminal(in) && base.OnTerminal(a.Out) && os.Getenv("TERM") != "dumb"
+	if once || !live || a.Structured() {
+		if !once && !live && !a.Structured() {
+			fmt.Fprintln(a.Err, "no interactive terminal: printing one frame, as with --once")
+		}
+		s, err := o.Source.Look(ctx, Want{GPUs: true, Models: true})
+		if err != nil {
+			return err
+		}
+		if a.Structured() {
+			return a.Print(s, nil)
+		}
+		return PrintOnce(a.Out, s, o, terminalWidth(a.Out), onceRows)
+	}
+	return Run(ctx, o)
+}
+
+// terminalWidth is that of the terminal; of a file or a pipe what fits most screens.
+func terminalWidth(out io.Writer) int {
+	if f, ok := out.(*os.File); ok {
+		if w, _, err := term.GetSize(int(f.Fd())); err == nil && w > 0 {
+			return w
+		}
+	}
+	return 120
+}
+
+// topWords lets the live view say things as the commands do.
+func topWords() Words {
+	return Words{
+		Event: format.Event, Here: format.LocalTimes, Explain: format.Explanation, Bar: format.GPUBar, Ref: format.TaskRef, Where: format.Placement, Start: format.StartTime, Span: format.Duration, Count: format.Count,
+	}
+}
