@@ -16,16 +16,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// inputWait is how long a program waits for who sent its input, and left without a word: then it
+// inputTimeout is how long a program waits for who sent its input, and left without a word: then it
 // has come to its end, as in a shell.
-const inputWait = 10 * time.Minute
+const inputTimeout = 10 * time.Minute
 
-// askWithin is the time in which it must be said what is asked.
-const askWithin = 10 * time.Second
+// requestTimeout is the time in which it must be said what is asked.
+const requestTimeout = 10 * time.Second
 
 // listen lets the runner ask. What the program must answer waits until that runs.
 func (s *shim) listen() error {
-	path, done, err := s.f.address()
+	path, done, err := s.dir.SocketPath()
 	if err != nil {
 		return err
 	}
@@ -43,8 +43,8 @@ func (s *shim) listen() error {
 			}
 			go func() {
 				defer c.Close()
-				if err := s.answer(c); err != nil {
-					send(c, answer{Refused: err.Error()})
+				if err := s.serve(c); err != nil {
+					Respond(c, Response{Refused: err.Error()})
 				}
 			}()
 		}
@@ -52,7 +52,7 @@ func (s *shim) listen() error {
 	return nil
 }
 
-func send(c *net.UnixConn, a answer, files ...*os.File) {
+func Respond(c *net.UnixConn, a Response, files ...*os.File) {
 	b, err := json.Marshal(a)
 	if err != nil {
 		return
@@ -68,8 +68,8 @@ func send(c *net.UnixConn, a answer, files ...*os.File) {
 	c.WriteMsgUnix(append(b, '\n'), rights, nil) //nolint:errcheck // whoever asked has left
 }
 
-func (s *shim) answer(c *net.UnixConn) error {
-	if err := c.SetReadDeadline(time.Now().Add(askWithin)); err != nil {
+func (s *shim) serve(c *net.UnixConn) error {
+	if err := c.SetReadDeadline(time.Now().Add(requestTimeout)); err != nil {
 		return err
 	}
 	in := bufio.NewReader(c)
@@ -77,62 +77,62 @@ func (s *shim) answer(c *net.UnixConn) error {
 	if err != nil {
 		return err
 	}
-	var a ask
+	var a Request
 	if err := json.Unmarshal(text, &a); err != nil {
 		return err
 	}
 	if err := c.SetReadDeadline(time.Time{}); err != nil {
 		return err
 	}
-	switch a.Do {
-	case doEnd:
+	switch a.Op {
+	case OpEnd:
 		io.Copy(io.Discard, in) //nolint:errcheck // until one of the two is gone
 		return nil
-	case doNews:
-		s.tellNews(c)
+	case OpFollow:
+		s.notifyOutput(c)
 		return nil
-	case doInput:
-		return s.takeInput(c, in)
-	case doClose:
-		err = s.in.end()
-	case doResize:
-		if s.in == nil || !s.in.terminal {
+	case OpInput:
+		return s.forwardInput(c, in)
+	case OpCloseInput:
+		err = s.stdin.closePipe()
+	case OpResize:
+		if s.stdin == nil || !s.stdin.terminal {
 			return errors.New("it has no terminal")
 		}
-		err = resize(s.in.to, a.Terminal)
-	case doSignal:
-		err = s.pass(a.Signal)
-	case doWarn:
-		s.out.printf("warning: %s", a.Text)
-	case doExec:
-		return s.runBeside(c, in, a.Exec)
-	case doDial:
+		err = Resize(s.stdin.to, a.Terminal)
+	case OpSignal:
+		err = s.signal(a.Signal)
+	case OpWarn:
+		s.log.Printf("warning: %s", a.Text)
+	case OpExec:
+		return s.exec(c, in, a.Exec)
+	case OpDial:
 		to, err := s.dial(a.Port)
 		if err != nil {
 			return err
 		}
 		defer to.Close()
-		send(c, answer{}, to)
+		Respond(c, Response{}, to)
 		return nil
 	default:
-		err = fmt.Errorf("%q is not known to its shim, which is of another version: start the task again", a.Do)
+		err = fmt.Errorf("%q is not known to its shim, which is of another version: start the task again", a.Op)
 	}
 	if err == nil {
-		send(c, answer{})
+		Respond(c, Response{})
 	}
 	return err
 }
 
-// soon has the loop that watches the member do something, and waits for it.
-func (s *shim) soon(f func()) {
+// inLoop has the loop that watches the member do something, and waits for it.
+func (s *shim) inLoop(f func()) {
 	done := make(chan struct{})
-	s.todo <- func() { defer close(done); f() }
+	s.calls <- func() { defer close(done); f() }
 	<-done
 }
 
-// tellNews writes a byte whenever there is more output.
-func (s *shim) tellNews(c *net.UnixConn) {
-	more, stop := s.out.listen()
+// notifyOutput writes a byte whenever there is more output.
+func (s *shim) notifyOutput(c *net.UnixConn) {
+	more, stop := s.log.Subscribe()
 	defer stop()
 	gone := make(chan struct{})
 	go func() {
@@ -151,14 +151,14 @@ func (s *shim) tellNews(c *net.UnixConn) {
 	}
 }
 
-// pass gives the program a signal, as a terminal does: to all in its group.
-func (s *shim) pass(name string) error {
-	sig, err := signalOf(name)
+// signal gives the program a signal, as a terminal does: to all in its group.
+func (s *shim) signal(name string) error {
+	sig, err := ParseSignal(name)
 	for err == nil {
 		given := true
-		s.soon(func() {
-			s.terminateMPSClients(sig, s.passRecipients)
-			if s.l.Container != nil {
+		s.inLoop(func() {
+			s.terminateMPSClients(sig, s.signalRecipients)
+			if s.launch.Container != nil {
 				given = s.signalContainer(sig)
 			} else {
 				err = syscall.Kill(-s.pid, sig)
@@ -172,8 +172,8 @@ func (s *shim) pass(name string) error {
 	return err
 }
 
-// inlet is where a program's input goes in.
-type inlet struct {
+// inputSink is where a program's input goes in.
+type inputSink struct {
 	terminal bool
 	to       *os.File
 
@@ -184,15 +184,15 @@ type inlet struct {
 	ended bool
 }
 
-// takeInput passes input on. That of a pipe is counted, so that whoever sends it can go on after
+// forwardInput passes input on. That of a pipe is counted, so that whoever sends it can go on after
 // a connection broke, without a byte lost or doubled.
-func (s *shim) takeInput(c *net.UnixConn, from io.Reader) error {
-	in := s.in
+func (s *shim) forwardInput(c *net.UnixConn, from io.Reader) error {
+	in := s.stdin
 	switch {
 	case in == nil:
 		return errors.New("it takes no input: it was started without")
 	case in.terminal:
-		send(c, answer{})
+		Respond(c, Response{})
 		io.Copy(in.to, from) //nolint:errcheck // until one of the two is gone
 		return nil
 	}
@@ -201,7 +201,7 @@ func (s *shim) takeInput(c *net.UnixConn, from io.Reader) error {
 	}
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	send(c, answer{Taken: in.taken, Closed: in.ended})
+	Respond(c, Response{Taken: in.taken, Closed: in.ended})
 	buf := make([]byte, 32<<10)
 	for !in.ended {
 		n, err := from.Read(buf)
@@ -211,9 +211,9 @@ func (s *shim) takeInput(c *net.UnixConn, from io.Reader) error {
 			in.ended = broken != nil // the program has closed it
 		}
 		if err != nil {
-			time.AfterFunc(inputWait, func() {
+			time.AfterFunc(inputTimeout, func() {
 				if in.from.Load() == c { // nobody came after it
-					in.end() //nolint:errcheck // a pipe can be closed
+					in.closePipe() //nolint:errcheck // a pipe can be closed
 				}
 			})
 			return nil // it has left, for now
@@ -222,8 +222,8 @@ func (s *shim) takeInput(c *net.UnixConn, from io.Reader) error {
 	return nil
 }
 
-// end ends a program's input once all of it was taken.
-func (in *inlet) end() error {
+// closePipe ends a program's input once all of it was taken.
+func (in *inputSink) closePipe() error {
 	if in == nil || in.terminal {
 		return errors.New("its input is no pipe that could be closed")
 	}

@@ -42,7 +42,7 @@ func OpenArchive(root string, limit int64) (*Archive, error) {
 	a := &Archive{root: root, limit: limit, open: map[runner.ID]*Recording{}, sizes: map[runner.ID]int64{}}
 	changed := map[runner.ID]time.Time{}
 	for _, e := range entries {
-		id, ok := parseID(e.Name())
+		id, ok := ParseID(e.Name())
 		if info, err := e.Info(); ok && err == nil {
 			a.measure(id)
 			a.finished, changed[id] = append(a.finished, id), info.ModTime()
@@ -54,15 +54,15 @@ func OpenArchive(root string, limit int64) (*Archive, error) {
 
 // Has reports whether the archive has a recording of a member, and whether that is complete.
 func (a *Archive) Has(id runner.ID) (exists, complete bool) {
-	f := folderOf(a.root, id)
-	return f.has("."), f.has(fileComplete)
+	f := DirOf(a.root, id)
+	return f.Has("."), f.Has(fileComplete)
 }
 
 // Recording appends to the output of one member. Writing never fails: what does not fit on the disk is lost.
 type Recording struct {
 	archive *Archive
 	id      runner.ID
-	out     *output
+	out     *Writer
 	closed  chan struct{}
 }
 
@@ -70,12 +70,12 @@ type Recording struct {
 func (a *Archive) Record(id runner.ID) (*Recording, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	f := folderOf(a.root, id)
+	f := DirOf(a.root, id)
 	if err := os.MkdirAll(string(f), 0o700); err != nil {
 		return nil, fmt.Errorf("cannot create a directory for the output of member %s: %w", id, err)
 	}
 	r := &Recording{archive: a, id: id, closed: make(chan struct{})}
-	r.out = &output{f: f, size: a.limit / archiveParts, keep: archiveParts/4 - 1, at: a.measure(id)}
+	r.out = &Writer{dir: f, size: a.limit / archiveParts, keep: archiveParts/4 - 1, offset: a.measure(id)}
 	a.open[id] = r
 	a.finished = slices.DeleteFunc(a.finished, func(x runner.ID) bool { return x == id })
 	return r, nil
@@ -83,10 +83,10 @@ func (a *Archive) Record(id runner.ID) (*Recording, error) {
 
 // Stream returns a writer for standard output or standard error.
 func (r *Recording) Stream(stderr bool) io.Writer {
-	write := r.out.from(stderr)
+	write := r.out.Stream(stderr)
 	return writer(func(b []byte) (int, error) {
 		r.out.mu.Lock()
-		rotates := r.out.at-r.out.begin >= r.out.size
+		rotates := r.out.offset-r.out.begin >= r.out.size
 		r.out.mu.Unlock()
 		n, err := write(b)
 		if rotates {
@@ -102,23 +102,23 @@ func (r *Recording) Stream(stderr bool) io.Writer {
 func (r *Recording) Offset() int64 {
 	r.out.mu.Lock()
 	defer r.out.mu.Unlock()
-	return r.out.at
+	return r.out.offset
 }
 
 // StartAt sets the offset of the first byte of an empty recording.
 func (r *Recording) StartAt(offset int64) {
 	r.out.mu.Lock()
 	defer r.out.mu.Unlock()
-	r.out.at = offset
+	r.out.offset = offset
 }
 
 // Close ends a recording. One that is not complete can be continued, also by another server.
 func (r *Recording) Close(complete bool) {
 	r.out.mu.Lock()
-	r.out.close()
+	r.out.Close()
 	r.out.mu.Unlock()
 	if complete {
-		_ = os.WriteFile(r.out.f.path(fileComplete), nil, 0o600) // without it, the recording is checked once more
+		_ = os.WriteFile(r.out.dir.Path(fileComplete), nil, 0o600) // without it, the recording is checked once more
 	}
 	a := r.archive
 	a.mu.Lock()
@@ -131,7 +131,7 @@ func (r *Recording) Close(complete bool) {
 
 // measure updates the size of a member, and returns the offset of the end of its output.
 func (a *Archive) measure(id runner.ID) (end int64) {
-	parts, _ := folderOf(a.root, id).parts() // what cannot be listed cannot be removed either
+	parts, _ := DirOf(a.root, id).parts() // what cannot be listed cannot be removed either
 	a.sizes[id] = memberCost
 	for _, p := range parts {
 		if info, err := os.Stat(p.path); err == nil {
@@ -165,12 +165,12 @@ func (a *Archive) trim(grown runner.ID) {
 			return
 		}
 		if total-ofOpen > a.limit/2 {
-			_ = os.RemoveAll(string(folderOf(a.root, a.finished[0]))) // the next server tries again
+			_ = os.RemoveAll(string(DirOf(a.root, a.finished[0]))) // the next server tries again
 			delete(a.sizes, a.finished[0])
 			a.finished = a.finished[1:]
 			continue
 		}
-		parts, _ := folderOf(a.root, largest).parts()
+		parts, _ := DirOf(a.root, largest).parts()
 		if len(parts) < 2 || errors.Join(os.Remove(parts[0].path), os.Remove(parts[0].marks)) != nil {
 			return
 		}
@@ -180,31 +180,31 @@ func (a *Archive) trim(grown runner.ID) {
 
 // Logs implements runner.LogReader. Following ends when the member's recording is closed.
 func (a *Archive) Logs(ctx context.Context, id runner.ID, o runner.LogOptions) (runner.Log, error) {
-	f := folderOf(a.root, id)
-	if !f.has(".") {
+	f := DirOf(a.root, id)
+	if !f.Has(".") {
 		return nil, fmt.Errorf("there is no output of member %s: %w", id, fs.ErrNotExist)
 	}
 	parts, err := f.parts()
 	if err != nil {
 		return nil, err
 	}
-	files := &logReader{id: id, f: f, at: o.From}
+	files := &Reader{id: id, dir: f, offset: o.From}
 	if o.Tail > 0 {
-		if files.at, err = tail(parts, o.Tail); err != nil {
+		if files.offset, err = tail(parts, o.Tail); err != nil {
 			return nil, err
 		}
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if o.Last > 0 {
-		files.at = max(files.at, a.measure(id)-o.Last)
+		files.offset = max(files.offset, a.measure(id)-o.Last)
 	}
 	files.ctx, files.cancel = context.WithCancel(ctx)
-	l := &archiveReader{logReader: files}
+	l := &archiveReader{Reader: files}
 	if r := a.open[id]; r != nil && o.Follow {
 		var stop func()
 		l.closed = r.closed
-		l.more, stop = r.out.listen()
+		l.more, stop = r.out.Subscribe()
 		context.AfterFunc(files.ctx, stop)
 	}
 	return l, nil
@@ -212,7 +212,7 @@ func (a *Archive) Logs(ctx context.Context, id runner.ID, o runner.LogOptions) (
 
 // archiveReader reads a member's files, and waits at their end while a recording adds to them.
 type archiveReader struct {
-	*logReader
+	*Reader
 	more   <-chan struct{} // nil: nothing is awaited
 	closed <-chan struct{}
 }
@@ -220,11 +220,11 @@ type archiveReader struct {
 // Read implements io.Reader.
 func (l *archiveReader) Read(b []byte) (int, error) {
 	for {
-		n, err := l.logReader.Read(b)
+		n, err := l.Reader.Read(b)
 		switch {
 		case !errors.Is(err, io.EOF):
 			return n, err
-		case !l.f.has("."):
+		case !l.dir.Has("."):
 			return 0, fmt.Errorf("the output of member %s was removed to free disk space", l.id)
 		case l.more == nil:
 			return 0, io.EOF

@@ -18,11 +18,11 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// ask is what a runner asks of a shim: one thing for each connection to the socket in the
+// Request is what a runner asks of a shim: one thing for each connection to the socket in the
 // member's folder. Ends of pipes, terminals and connections come back as open files, so that
 // bytes do not pass through the shim.
-type ask struct {
-	Do       string        `json:"do"`
+type Request struct {
+	Op       string        `json:"do"`
 	Signal   string        `json:"signal,omitempty"`
 	Terminal work.Terminal `json:"terminal,omitzero"`
 	Exec     runner.Exec   `json:"exec,omitzero"`
@@ -31,29 +31,29 @@ type ask struct {
 }
 
 const (
-	doEnd    = "end"    // the connection ends when the shim does
-	doNews   = "news"   // a byte comes whenever there is more output
-	doInput  = "input"  // what follows is input of the program
-	doClose  = "close"  // its input ends
-	doResize = "resize" // its terminal
-	doSignal = "signal"
-	doWarn   = "warn" // a line for its standard error
-	doExec   = "exec" // start another program beside it; how it ends comes as a second answer
-	doDial   = "dial" // a connection to a port that it listens on
+	OpEnd        = "end"    // the connection ends when the shim does
+	OpFollow     = "news"   // a byte comes whenever there is more output
+	OpInput      = "input"  // what follows is input of the program
+	OpCloseInput = "close"  // its input ends
+	OpResize     = "resize" // its terminal
+	OpSignal     = "signal"
+	OpWarn       = "warn" // a line for its standard error
+	OpExec       = "exec" // start another program beside it; how it ends comes as a second answer
+	OpDial       = "dial" // a connection to a port that it listens on
 )
 
-// answer is what a shim says.
-type answer struct {
+// Response is what a shim says.
+type Response struct {
 	Refused string       `json:"refused,omitempty"`
 	Taken   int64        `json:"taken,omitempty"`  // bytes of input so far
 	Closed  bool         `json:"closed,omitempty"` // its input has ended
 	Exit    *runner.Exit `json:"exit,omitempty"`
 }
 
-// address is the path of a socket in a folder. A path of a socket must be short, and a folder
+// SocketPath is the path of a socket in a folder. A path of a socket must be short, and a folder
 // may lie deep: so it is named by an open file.
-func (f folder) address() (path string, done func(), err error) {
-	path = f.path(fileSocket)
+func (f Dir) SocketPath() (path string, done func(), err error) {
+	path = f.Path(FileSocket)
 	if runtime.GOOS != "linux" || len(path) < 100 {
 		return path, func() {}, nil
 	}
@@ -61,11 +61,11 @@ func (f folder) address() (path string, done func(), err error) {
 	if err != nil {
 		return "", nil, err
 	}
-	return fmt.Sprintf("/proc/self/fd/%d/%s", d.Fd(), fileSocket), func() { d.Close() }, nil //nolint:errcheck // only held open
+	return fmt.Sprintf("/proc/self/fd/%d/%s", d.Fd(), FileSocket), func() { d.Close() }, nil //nolint:errcheck // only held open
 }
 
-func (f folder) dial(ctx context.Context) (*net.UnixConn, error) {
-	path, done, err := f.address()
+func (f Dir) Dial(ctx context.Context) (*net.UnixConn, error) {
+	path, done, err := f.SocketPath()
 	if err != nil {
 		return nil, err
 	}
@@ -77,19 +77,19 @@ func (f folder) dial(ctx context.Context) (*net.UnixConn, error) {
 	return c.(*net.UnixConn), nil //nolint:forcetypeassert // of that network
 }
 
-// line is a connection to a shim that has answered.
-type line struct {
+// Conn is a connection to a shim that has answered.
+type Conn struct {
 	*net.UnixConn
-	said  answer
-	files []*os.File
-	more  *json.Decoder // of further answers
+	Response Response
+	Files    []*os.File
+	Rest     *json.Decoder // of further answers
 }
 
-// askShim asks a shim for something, and returns when it has answered.
-func (r *Runner) askShim(ctx context.Context, id runner.ID, a ask) (*line, error) {
-	var l *line
-	f := folderOf(r.root, id)
-	c, err := f.dial(ctx)
+// call asks a shim for something, and returns when it has answered.
+func (r *Runner) call(ctx context.Context, id runner.ID, a Request) (*Conn, error) {
+	var l *Conn
+	f := DirOf(r.root, id)
+	c, err := f.Dial(ctx)
 	for err != nil && ctx.Err() == nil { // its shim may be on the way
 		if st, known, e := r.status(id); e != nil || !known || st.State == runner.Exited {
 			break
@@ -97,13 +97,13 @@ func (r *Runner) askShim(ctx context.Context, id runner.ID, a ask) (*line, error
 		if f.hasFormat1Shim() {
 			return nil, errFormat1Shim
 		}
-		time.Sleep(glance)
-		c, err = f.dial(ctx)
+		time.Sleep(pollInterval)
+		c, err = f.Dial(ctx)
 	}
 	if err == nil {
 		stop := context.AfterFunc(ctx, func() { c.Close() }) //nolint:errcheck // then the read ends
 		defer stop()
-		if l, err = talk(c, a); err != nil || l.said.Refused != "" {
+		if l, err = Call(c, a); err != nil || l.Response.Refused != "" {
 			c.Close() //nolint:errcheck // of no use any more
 		}
 	}
@@ -111,17 +111,17 @@ func (r *Runner) askShim(ctx context.Context, id runner.ID, a ask) (*line, error
 	case ctx.Err() != nil:
 		return nil, ctx.Err()
 	case err != nil:
-		r.o.Log.Debug("a shim does not answer", "member", id.String(), "asked", a.Do, "err", err)
+		r.o.Log.Debug("a shim does not answer", "member", id.String(), "asked", a.Op, "err", err)
 		return nil, fmt.Errorf("member %s cannot be reached: %w", id, runner.ErrNotRunning)
-	case l.said.Refused != "" && l.said.Exit != nil:
-		return nil, &runner.NotExecuted{Code: l.said.Exit.Code, Why: l.said.Refused}
-	case l.said.Refused != "":
-		return nil, errors.New(l.said.Refused)
+	case l.Response.Refused != "" && l.Response.Exit != nil:
+		return nil, &runner.NotExecuted{Code: l.Response.Exit.Code, Why: l.Response.Refused}
+	case l.Response.Refused != "":
+		return nil, errors.New(l.Response.Refused)
 	}
 	return l, nil
 }
 
-func talk(c *net.UnixConn, a ask) (*line, error) {
+func Call(c *net.UnixConn, a Request) (*Conn, error) {
 	if err := json.NewEncoder(c).Encode(a); err != nil {
 		return nil, err
 	}
@@ -133,15 +133,15 @@ func talk(c *net.UnixConn, a ask) (*line, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &line{UnixConn: c, more: json.NewDecoder(io.MultiReader(strings.NewReader(string(first)), c))}
-	if l.files, err = filesIn(rights[:got]); err == nil {
-		err = l.more.Decode(&l.said)
+	l := &Conn{UnixConn: c, Rest: json.NewDecoder(io.MultiReader(strings.NewReader(string(first)), c))}
+	if l.Files, err = receivedFiles(rights[:got]); err == nil {
+		err = l.Rest.Decode(&l.Response)
 	}
 	return l, err
 }
 
-// filesIn takes the files out of what came beside a message.
-func filesIn(rights []byte) (out []*os.File, err error) {
+// receivedFiles takes the files out of what came beside a message.
+func receivedFiles(rights []byte) (out []*os.File, err error) {
 	messages, err := unix.ParseSocketControlMessage(rights)
 	if err != nil {
 		return nil, err
@@ -162,32 +162,32 @@ func filesIn(rights []byte) (out []*os.File, err error) {
 	return out, nil
 }
 
-// news tells when a shim has something new.
-type news struct {
+// subscription tells when a shim has something new.
+type subscription struct {
 	ctx  context.Context //nolint:containedctx // of who listens
 	conn *net.UnixConn   // nil: it cannot be asked, and is looked at instead
 	stop func() bool
 	buf  [64]byte
 }
 
-// listen asks a shim to tell what is new.
-func (r *Runner) listen(ctx context.Context, f folder, what string) *news {
-	n := &news{ctx: ctx}
-	if c, err := f.dial(ctx); err == nil {
+// subscribe asks a shim to tell what is new.
+func (r *Runner) subscribe(ctx context.Context, f Dir, what string) *subscription {
+	n := &subscription{ctx: ctx}
+	if c, err := f.Dial(ctx); err == nil {
 		n.conn, n.stop = c, context.AfterFunc(ctx, func() { c.Close() }) //nolint:errcheck // then the read ends
-		if json.NewEncoder(c).Encode(ask{Do: what}) != nil {
+		if json.NewEncoder(c).Encode(Request{Op: what}) != nil {
 			n.close()
 		}
 	}
 	return n
 }
 
-// glance is the time between two looks at a member whose shim cannot be asked: it has just
+// pollInterval is the time between two looks at a member whose shim cannot be asked: it has just
 // begun, or ended.
-const glance = 20 * time.Millisecond
+const pollInterval = 20 * time.Millisecond
 
 // wait returns when something may be new, or the shim has ended.
-func (n *news) wait() error {
+func (n *subscription) wait() error {
 	if n.conn != nil {
 		if _, err := n.conn.Read(n.buf[:]); err != nil {
 			n.close()
@@ -195,14 +195,14 @@ func (n *news) wait() error {
 		return n.ctx.Err()
 	}
 	select {
-	case <-time.After(glance):
+	case <-time.After(pollInterval):
 		return nil
 	case <-n.ctx.Done():
 		return n.ctx.Err()
 	}
 }
 
-func (n *news) close() {
+func (n *subscription) close() {
 	if n.conn != nil {
 		n.stop()
 		n.conn.Close() //nolint:errcheck // only read from
@@ -212,28 +212,28 @@ func (n *news) close() {
 
 // Input implements runner.Reacher.
 func (r *Runner) Input(ctx context.Context, id runner.ID) (runner.Input, error) {
-	l, err := r.askShim(ctx, id, ask{Do: doInput})
+	l, err := r.call(ctx, id, Request{Op: OpInput})
 	if err != nil {
 		return nil, err
 	}
-	return &input{line: l, r: r, id: id}, nil
+	return &input{Conn: l, r: r, id: id}, nil
 }
 
 type input struct {
-	*line
+	*Conn
 	r  *Runner
 	id runner.ID
 }
 
 // Taken implements runner.Input.
-func (in *input) Taken() (int64, bool) { return in.said.Taken, in.said.Closed }
+func (in *input) Taken() (int64, bool) { return in.Response.Taken, in.Response.Closed }
 
 // End implements runner.Input.
 func (in *input) End(ctx context.Context) error {
 	if err := in.CloseWrite(); err != nil {
 		return err
 	}
-	l, err := in.r.askShim(ctx, in.id, ask{Do: doClose})
+	l, err := in.r.call(ctx, in.id, Request{Op: OpCloseInput})
 	if err == nil {
 		l.Close() //nolint:errcheck // it has answered
 	}
@@ -242,19 +242,19 @@ func (in *input) End(ctx context.Context) error {
 
 // Resize implements runner.Reacher.
 func (r *Runner) Resize(ctx context.Context, id runner.ID, s work.Terminal) error {
-	return r.tell(ctx, id, ask{Do: doResize, Terminal: s})
+	return r.callAndClose(ctx, id, Request{Op: OpResize, Terminal: s})
 }
 
 // Signal implements runner.Reacher.
 func (r *Runner) Signal(ctx context.Context, id runner.ID, name string) error {
-	if _, err := signalOf(name); err != nil {
+	if _, err := ParseSignal(name); err != nil {
 		return err
 	}
-	return r.tell(ctx, id, ask{Do: doSignal, Signal: name})
+	return r.callAndClose(ctx, id, Request{Op: OpSignal, Signal: name})
 }
 
-func (r *Runner) tell(ctx context.Context, id runner.ID, a ask) error {
-	l, err := r.askShim(ctx, id, a)
+func (r *Runner) callAndClose(ctx context.Context, id runner.ID, a Request) error {
+	l, err := r.call(ctx, id, a)
 	if err == nil {
 		l.Close() //nolint:errcheck // it has answered
 	}
@@ -263,35 +263,35 @@ func (r *Runner) tell(ctx context.Context, id runner.ID, a ask) error {
 
 // Dial implements runner.Reacher.
 func (r *Runner) Dial(ctx context.Context, id runner.ID, port int) (net.Conn, error) {
-	l, err := r.askShim(ctx, id, ask{Do: doDial, Port: port})
+	l, err := r.call(ctx, id, Request{Op: OpDial, Port: port})
 	if err != nil {
 		return nil, err
 	}
 	defer l.Close()
-	defer l.files[0].Close()
-	return net.FileConn(l.files[0])
+	defer l.Files[0].Close()
+	return net.FileConn(l.Files[0])
 }
 
 // Exec implements runner.Reacher.
 func (r *Runner) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runner.Session, error) {
-	l, err := r.askShim(ctx, id, ask{Do: doExec, Exec: x})
+	l, err := r.call(ctx, id, Request{Op: OpExec, Exec: x})
 	if err != nil {
 		return nil, err
 	}
-	s := &runner.Session{In: l.files[0], Out: l.files[0], Close: func() {
+	s := &runner.Session{In: l.Files[0], Out: l.Files[0], Close: func() {
 		l.Close() //nolint:errcheck // a program that runs is hung up on
-		for _, f := range l.files {
+		for _, f := range l.Files {
 			f.Close() //nolint:errcheck // as above
 		}
 	}}
 	if x.Terminal == (work.Terminal{}) {
-		s.Out, s.Err = l.files[1], l.files[2]
+		s.Out, s.Err = l.Files[1], l.Files[2]
 	} else {
-		s.Resize = func(size work.Terminal) error { return resize(l.files[0], size) }
+		s.Resize = func(size work.Terminal) error { return Resize(l.Files[0], size) }
 	}
 	s.Wait = func() (runner.Exit, error) {
-		var a answer
-		if err := l.more.Decode(&a); err != nil || a.Exit == nil {
+		var a Response
+		if err := l.Rest.Decode(&a); err != nil || a.Exit == nil {
 			return runner.Exit{}, fmt.Errorf("how it ended is not known: the task has ended with it, or its connection: %w", errors.Join(err, io.ErrUnexpectedEOF))
 		}
 		return *a.Exit, nil
@@ -299,8 +299,8 @@ func (r *Runner) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runner
 	return s, nil
 }
 
-// resize tells a terminal its size, and the programs on it.
-func resize(tty *os.File, s work.Terminal) error {
+// Resize tells a terminal its size, and the programs on it.
+func Resize(tty *os.File, s work.Terminal) error {
 	c, err := tty.SyscallConn()
 	if err != nil {
 		return err
@@ -314,7 +314,7 @@ func resize(tty *os.File, s work.Terminal) error {
 
 // Warn implements runner.Supervisor.
 func (r *Runner) Warn(ctx context.Context, id runner.ID, text string) error {
-	l, err := r.askShim(ctx, id, ask{Do: doWarn, Text: text})
+	l, err := r.call(ctx, id, Request{Op: OpWarn, Text: text})
 	if err != nil {
 		return err
 	}

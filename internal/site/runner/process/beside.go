@@ -18,14 +18,14 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// hangWait is the time between SIGHUP and SIGKILL of a program whose caller has left.
-const hangWait = 10 * time.Second
+// hangUpGrace is the time between SIGHUP and SIGKILL of a program whose caller has left.
+const hangUpGrace = 10 * time.Second
 
-// besideVariable marks the processes of a program that runs beside a member's own.
-const besideVariable = "GPUPOOL_EXEC"
+// execVariable marks the processes of a program that runs beside a member's own.
+const execVariable = "GPUPOOL_EXEC"
 
-// companion is a program that runs beside the member's own.
-type companion struct {
+// execProcess is a program that runs beside the member's own.
+type execProcess struct {
 	runner.Exec
 	*streams
 	mark string // in the environment of its processes
@@ -36,31 +36,31 @@ type companion struct {
 	ended chan runner.Exit
 }
 
-// runBeside runs another program where the member's runs, for as long as whoever asked for it
+// exec runs another program where the member's runs, for as long as whoever asked for it
 // stays. It ends with the member at the latest.
-func (s *shim) runBeside(c *net.UnixConn, rest io.Reader, x runner.Exec) error {
-	std, err := newStreams(true, true, x.Terminal, s.l.User)
+func (s *shim) exec(c *net.UnixConn, rest io.Reader, x runner.Exec) error {
+	std, err := newStreams(true, true, x.Terminal, s.launch.User)
 	if err != nil {
 		return err
 	}
-	p, code := &companion{Exec: x, streams: std, mark: rand.Text(), ended: make(chan runner.Exit, 1)}, 0
-	s.soon(func() {
-		if code, err = s.startBeside(p); err == nil {
-			s.beside[p.pid] = p.ended
+	p, code := &execProcess{Exec: x, streams: std, mark: rand.Text(), ended: make(chan runner.Exit, 1)}, 0
+	s.inLoop(func() {
+		if code, err = s.startExec(p); err == nil {
+			s.execs[p.pid] = p.ended
 		}
 	})
-	p.begun()
+	p.closeProgramEnds()
 	defer p.close()
 	defer p.env.Close()
 	if err != nil {
-		send(c, answer{Refused: err.Error(), Exit: &runner.Exit{Code: code}})
+		Respond(c, Response{Refused: err.Error(), Exit: &runner.Exit{Code: code}})
 		return nil
 	}
 	files := []*os.File{p.in}
 	if !p.terminal {
 		files = append(files, p.out, p.err)
 	}
-	send(c, answer{}, files...)
+	Respond(c, Response{}, files...)
 	p.close()
 	gone := make(chan struct{})
 	go func() {
@@ -69,10 +69,10 @@ func (s *shim) runBeside(c *net.UnixConn, rest io.Reader, x runner.Exec) error {
 	}()
 	select {
 	case exit := <-p.ended:
-		send(c, answer{Exit: &exit})
+		Respond(c, Response{Exit: &exit})
 	case <-gone:
 		s.hangUp(p, syscall.SIGHUP)
-		time.Sleep(hangWait)
+		time.Sleep(hangUpGrace)
 		s.hangUp(p, syscall.SIGKILL)
 	}
 	return nil
@@ -80,46 +80,46 @@ func (s *shim) runBeside(c *net.UnixConn, rest io.Reader, x runner.Exec) error {
 
 // hangUp signals a program beside, as a terminal does that is closed. What it left running on
 // purpose (nohup) is not killed.
-func (s *shim) hangUp(p *companion, sig syscall.Signal) {
-	s.soon(func() {
-		if s.beside[p.pid] != nil && s.l.Container == nil { // else the number may be another's
+func (s *shim) hangUp(p *execProcess, sig syscall.Signal) {
+	s.inLoop(func() {
+		if s.execs[p.pid] != nil && s.launch.Container == nil { // else the number may be another's
 			syscall.Kill(-p.pid, sig) //nolint:errcheck // gone already, then
 		}
-		theirs := marked(besideVariable, p.mark)
+		theirs := WithEnv(execVariable, p.mark)
 		for _, pid := range theirs {
 			st := proc.Stat(pid)
 			first := len(st) > 1 && !slices.ContainsFunc(theirs, func(parent int) bool { return st[1] == strconv.Itoa(parent) })
-			if sig != syscall.SIGKILL || first && s.l.Container != nil {
+			if sig != syscall.SIGKILL || first && s.launch.Container != nil {
 				syscall.Kill(pid, sig) //nolint:errcheck // gone already, then
 			}
 		}
 	})
 }
 
-// startBeside starts a program as the member's own was: as the same user, in the same folder,
+// startExec starts a program as the member's own was: as the same user, in the same folder,
 // with the same environment, in the same control group or container. On failure code is what
 // a shell would exit with.
-func (s *shim) startBeside(p *companion) (code int, err error) {
+func (s *shim) startExec(p *execProcess) (code int, err error) {
 	if st := proc.Stat(s.pid); s.reaped || len(st) > 0 && st[0] == "T" {
 		return exitNotExecutable, errors.New("the task is parked or stopping: try again when it runs")
 	}
-	env := append(append(slices.Clip(s.env), p.Env...), besideVariable+"="+p.mark)
-	if s.l.Container == nil {
-		e, cmd := s.entry, &exec.Cmd{SysProcAttr: attributes(s.cg)}
-		e.Command, e.Env, e.Typed = p.Command, lastOf(env), e.Typed && p.Typed
-		p.give(cmd)
-		if code, err = e.begin(cmd); err == nil {
+	env := append(append(slices.Clip(s.env), p.Env...), execVariable+"="+p.mark)
+	if s.launch.Container == nil {
+		e, cmd := s.entry, &exec.Cmd{SysProcAttr: sysProcAttr(s.cgroup)}
+		e.Command, e.Env, e.Typed = p.Command, DedupEnv(env), e.Typed && p.Typed
+		p.attach(cmd)
+		if code, err = e.launchViaEnter(cmd); err == nil {
 			p.pid = cmd.Process.Pid // reaped by watch, not by cmd
 		}
 		return code, err
 	}
-	file, err := envFile(string(s.f), env)
+	file, err := envFile(string(s.dir), env)
 	if err != nil {
 		return exitNotExecutable, err
 	}
-	cmd := s.l.Container.beside(p, file)
-	p.env, cmd.Dir = file, string(s.f)
-	p.give(cmd)
+	cmd := s.launch.Container.execCommand(p, file)
+	p.env, cmd.Dir = file, string(s.dir)
+	p.attach(cmd)
 	if err := cmd.Start(); err != nil {
 		return exitNotExecutable, fmt.Errorf("%s cannot be executed: %w", p.Command[0], err)
 	}
@@ -147,14 +147,14 @@ func envFile(dir string, env []string) (*os.File, error) {
 	return f, nil
 }
 
-// beside is the command that runs another program in the container.
-func (c *Container) beside(p *companion, env *os.File) *exec.Cmd {
+// execCommand is the command that runs another program in the container.
+func (c *Container) execCommand(p *execProcess, env *os.File) *exec.Cmd {
 	args := append(slices.Clone(c.Exec), "--env-file", fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), env.Fd()))
 	if p.terminal {
 		args = append(args, "--tty")
 	}
 	args = append(append(args, c.Name), p.Command...)
 	cmd := exec.Command(args[0], args[1:]...) //nolint:noctx // ended when whoever asked leaves
-	cmd.SysProcAttr = attributes(nil)
+	cmd.SysProcAttr = sysProcAttr(nil)
 	return cmd
 }

@@ -28,19 +28,19 @@ import (
 
 // Words that make the shim's command such a process, with a carrier in JSON.
 const (
-	packWord   = "pack"
-	unpackWord = "unpack"
+	PackCommand   = "pack"
+	UnpackCommand = "unpack"
 )
 
-// carrier packs what was written in a folder since a time, or unpacks into it what is older.
-type carrier struct {
+// Transfer packs what was written in a folder since a time, or unpacks into it what is older.
+type Transfer struct {
 	Dir  string         `json:"dir"`
 	User *people.Person `json:"user,omitempty"` // nil: who starts it
 	Time time.Time      `json:"time"`
 	Made time.Time      `json:"made,omitzero"` // the folder, with what was unpacked; zero: not known
 }
 
-func (c carrier) run(ctx context.Context, shim []string, word string, in io.Reader, out io.Writer) error {
+func (c Transfer) Run(ctx context.Context, shim []string, word string, in io.Reader, out io.Writer) error {
 	b, err := json.Marshal(c)
 	if err != nil {
 		return err
@@ -54,17 +54,17 @@ func (c carrier) run(ctx context.Context, shim []string, word string, in io.Read
 	return nil
 }
 
-// carryMain is that process.
-func carryMain(word, what string) int {
-	var c carrier
+// transferMain is that process.
+func transferMain(word, what string) int {
+	var c Transfer
 	err := json.Unmarshal([]byte(what), &c)
 	if err == nil && c.User != nil {
-		err = become(*c.User)
+		err = dropPrivileges(*c.User)
 		noNewPrivileges()
 	}
 	switch {
 	case err != nil:
-	case word == unpackWord:
+	case word == UnpackCommand:
 		err = c.unpack(os.Stdin)
 	default:
 		err = c.pack(os.Stdout)
@@ -76,7 +76,7 @@ func carryMain(word, what string) int {
 	return 0
 }
 
-func (c carrier) unpack(from io.Reader) error {
+func (c Transfer) unpack(from io.Reader) error {
 	z, err := gzip.NewReader(from)
 	if err == nil {
 		_, _, err = parcel.Unpacking{Latest: c.Time}.Unpack(z, c.Dir)
@@ -84,17 +84,17 @@ func (c carrier) unpack(from io.Reader) error {
 	return err
 }
 
-func (c carrier) pack(to io.Writer) error {
-	names, err := parcel.Those(c.Dir, c.wrote)
+func (c Transfer) pack(to io.Writer) error {
+	names, err := parcel.Those(c.Dir, c.writtenByTask)
 	if err != nil {
 		return err
 	}
 	return parcel.Pack(to, c.Dir, names)
 }
 
-// wrote reports whether the task wrote a file. One that it copied may have kept an older date, so it
+// writtenByTask reports whether the task wrote a file. One that it copied may have kept an older date, so it
 // also counts when the kernel saw the file change last.
-func (c carrier) wrote(path string, info fs.FileInfo) bool {
+func (c Transfer) writtenByTask(path string, info fs.FileInfo) bool {
 	var st unix.Stat_t
 	return info.ModTime().After(c.Time) || !c.Made.IsZero() && unix.Lstat(path, &st) == nil && time.Unix(st.Ctim.Unix()).After(c.Made)
 }
@@ -104,14 +104,14 @@ func (s *shim) unpack(upload, dir string) error {
 	if upload == "" {
 		return nil
 	}
-	f, err := s.l.Secrets.Upload(upload)
+	f, err := s.launch.Secrets.Upload(upload)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	shim := append([]string{ownFile()}, os.Args[1:len(os.Args)-1]...)
-	c := carrier{Dir: dir, User: s.l.User, Time: time.Now().Add(-clockLag)}
-	if err := c.run(context.Background(), shim, unpackWord, f, nil); err != nil {
+	shim := append([]string{selfPath()}, os.Args[1:len(os.Args)-1]...)
+	c := Transfer{Dir: dir, User: s.launch.User, Time: time.Now().Add(-clockLag)}
+	if err := c.Run(context.Background(), shim, UnpackCommand, f, nil); err != nil {
 		return fmt.Errorf("cannot unpack the uploaded directory: %w", err)
 	}
 	return nil
@@ -122,42 +122,42 @@ const clockLag = 10 * time.Second
 
 // Wrote implements runner.LogReader.
 func (r *Runner) Wrote(ctx context.Context, id runner.ID) (io.ReadCloser, error) {
-	dir := r.workOf(id)
+	dir := r.workDirOf(id)
 	info, err := os.Lstat(dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		dir = folderOf(r.root, id).path(dirWork)
+		dir = DirOf(r.root, id).Path(DirWork)
 		info, err = os.Lstat(dir)
 	}
 	if err != nil {
 		return nil, err
 	}
-	c := carrier{Dir: dir}
+	c := Transfer{Dir: dir}
 	if st, is := info.Sys().(*syscall.Stat_t); is && int(st.Uid) != os.Geteuid() {
 		c.User = &people.Person{}
 		c.User.UID, c.User.GID = st.Uid, st.Gid
 	}
 	for first := id; first.Epoch > 0 && first.Epoch <= id.Epoch; first.Epoch-- { // the folder goes on with each attempt
-		if info, err := os.Stat(folderOf(r.root, first).path(fileStarted)); err == nil {
+		if info, err := os.Stat(DirOf(r.root, first).Path(FileStarted)); err == nil {
 			c.Time = info.ModTime()
 		}
-		if info, err := os.Stat(folderOf(r.root, first).path(fileMade)); err == nil && c.Made.IsZero() {
+		if info, err := os.Stat(DirOf(r.root, first).Path(FileMade)); err == nil && c.Made.IsZero() {
 			c.Made = info.ModTime()
 		}
 	}
 	ctx, stop := context.WithCancel(ctx)
 	from, to := io.Pipe()
-	go func() { to.CloseWithError(c.run(ctx, r.o.ShimCommand, packWord, nil, to)) }()
-	return stopped{from, stop}, nil
+	go func() { to.CloseWithError(c.Run(ctx, r.o.ShimCommand, PackCommand, nil, to)) }()
+	return cancelOnClose{from, stop}, nil
 }
 
-// stopped is a pipe whose writer ends when nobody reads any more.
-type stopped struct {
+// cancelOnClose is a pipe whose writer ends when nobody reads any more.
+type cancelOnClose struct {
 	*io.PipeReader
 	stop context.CancelFunc
 }
 
 // Close implements io.Closer.
-func (s stopped) Close() error {
+func (s cancelOnClose) Close() error {
 	s.stop()
 	return s.PipeReader.Close()
 }

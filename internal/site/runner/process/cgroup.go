@@ -15,7 +15,7 @@ import (
 // Limits are enforced with cgroup v2. make test-server runs this code under real kernels and systemd.
 
 const (
-	cgroupRoot   = "/sys/fs/cgroup"
+	mountPoint   = "/sys/fs/cgroup"
 	cgroupPeriod = 100_000 // µs, the kernel's default
 
 	// protectedPercent of the host's memory is the most that memory.low protects for all tasks together.
@@ -24,8 +24,8 @@ const (
 	protectedPercent = 80
 )
 
-// defaultCgroup makes the group above those of members, or says why there is none.
-func defaultCgroup() (path, why string) {
+// DefaultParent makes the group above those of members, or says why there is none.
+func DefaultParent() (path, why string) {
 	if runtime.GOOS != "linux" {
 		return "", "control groups need Linux"
 	}
@@ -33,7 +33,7 @@ func defaultCgroup() (path, why string) {
 	if err != nil {
 		return "", err.Error()
 	}
-	return findCgroup(cgroupRoot, string(self))
+	return findParent(mountPoint, string(self))
 }
 
 // serverGroup is the one below that of its service in which systemd starts a server (254 and later;
@@ -41,9 +41,9 @@ func defaultCgroup() (path, why string) {
 // divided, and only there could systemd start the server again while tasks run.
 const serverGroup = "server"
 
-// findCgroup looks for a group that may be divided: what systemd gave to the service, else a new one
+// findParent looks for a group that may be divided: what systemd gave to the service, else a new one
 // at the top, which takes root.
-func findCgroup(root, self string) (path, why string) {
+func findParent(root, self string) (path, why string) {
 	b, err := os.ReadFile(filepath.Join(root, "cgroup.controllers"))
 	if err != nil {
 		return "", "this machine has no control groups of version 2 at " + root
@@ -58,12 +58,12 @@ func findCgroup(root, self string) (path, why string) {
 	service, group := filepath.Split(own)
 	if group == serverGroup {
 		path = filepath.Join(root, service, "tasks")
-		if prepareCgroup(filepath.Join(root, service), path) == nil {
+		if prepareParent(filepath.Join(root, service), path) == nil {
 			return path, ""
 		}
 	}
 	path = filepath.Join(root, "gpupool")
-	err = prepareCgroup(root, path)
+	err = prepareParent(root, path)
 	switch {
 	case err == nil:
 		return path, ""
@@ -73,20 +73,20 @@ func findCgroup(root, self string) (path, why string) {
 	return "", "control groups are root's here, and systemd gives a part of them to a service (gpupool service install): " + err.Error()
 }
 
-// prepareCgroup makes a group whose children can be limited.
-func prepareCgroup(parent, path string) error {
+// prepareParent makes a group whose children can be limited.
+func prepareParent(parent, path string) error {
 	if err := os.MkdirAll(path, 0o755); err != nil { //nolint:gosec // as the kernel makes them
 		return err
 	}
 	for _, p := range []string{parent, path} {
-		if err := put(p, "cgroup.subtree_control", "+cpu +memory"); err != nil {
+		if err := write(p, "cgroup.subtree_control", "+cpu +memory"); err != nil {
 			return err
 		}
 	}
 	for _, p := range []string{parent, path} {
 		enableOptionalControllers(p)
 	}
-	return put(path, "memory.low", strconv.FormatInt(hostMemoryMiB()<<20/100*protectedPercent, 10))
+	return write(path, "memory.low", strconv.FormatInt(HostMemoryMiB()<<20/100*protectedPercent, 10))
 }
 
 // enableOptionalControllers enables those that the kernel has, and that systemd has delegated.
@@ -94,7 +94,7 @@ func enableOptionalControllers(group string) {
 	available, _ := os.ReadFile(filepath.Join(group, "cgroup.controllers")) //nolint:gosec // The path is the server's own cgroup.
 	for _, c := range []string{"cpuset", "pids"} {
 		if slices.Contains(strings.Fields(string(available)), c) {
-			_ = put(group, "cgroup.subtree_control", "+"+c) // Tasks run without it.
+			_ = write(group, "cgroup.subtree_control", "+"+c) // Tasks run without it.
 		}
 	}
 }
@@ -102,28 +102,28 @@ func enableOptionalControllers(group string) {
 // RemoveCgroups removes the group that a server running as root has made outside systemd's tree, unless
 // tasks still run in it.
 func RemoveCgroups() {
-	if path := filepath.Join(cgroupRoot, "gpupool"); !populated(path) {
-		removeCgroup(path)
+	if path := filepath.Join(mountPoint, "gpupool"); !populated(path) {
+		Remove(path)
 	}
 }
 
-func put(group, file, value string) error {
+func write(group, file, value string) error {
 	if err := os.WriteFile(filepath.Join(group, file), []byte(value), 0o644); err != nil { //nolint:gosec // as the kernel makes them
 		return fmt.Errorf("control group: %w", err)
 	}
 	return nil
 }
 
-// cgroup is the control group of one member; nil when it has none.
-type cgroup struct {
+// Group is the control group of one member; nil when it has none.
+type Group struct {
 	path string
 	dir  *os.File
 
 	container bool // conmon is in it too, and must live to report the exit
 }
 
-// makeCgroup makes the group with its limits.
-func makeCgroup(l launch) (*cgroup, error) {
+// Create makes the group with its limits.
+func Create(l Launch) (*Group, error) {
 	if l.Cgroup == "" {
 		return nil, nil //nolint:nilnil // no group is a group without effect
 	}
@@ -132,25 +132,25 @@ func makeCgroup(l launch) (*cgroup, error) {
 	}
 	required, optional := cgroupLimits(l)
 	for file, value := range required { // order: they are independent
-		if err := put(l.Cgroup, file, value); err != nil {
+		if err := write(l.Cgroup, file, value); err != nil {
 			return nil, errors.Join(err, os.Remove(l.Cgroup))
 		}
 	}
 	for file, value := range optional { // order: as above
-		_ = put(l.Cgroup, file, value)
+		_ = write(l.Cgroup, file, value)
 	}
 	dir, err := os.Open(l.Cgroup)
 	if err != nil {
 		return nil, err
 	}
-	return &cgroup{l.Cgroup, dir, l.Container != nil}, nil
+	return &Group{l.Cgroup, dir, l.Container != nil}, nil
 }
 
 // cgroupLimits returns the files of a member's group with their values. The optional ones are missing in
 // a kernel without swap accounting, or where their controller was not delegated.
-func cgroupLimits(l launch) (required, optional map[string]string) {
+func cgroupLimits(l Launch) (required, optional map[string]string) {
 	required = map[string]string{}
-	optional = map[string]string{"memory.low": strconv.FormatInt(entitledMiB(l.Spec, hostMemoryMiB())<<20, 10)}
+	optional = map[string]string{"memory.low": strconv.FormatInt(EntitledMiB(l.Spec, HostMemoryMiB())<<20, 10)}
 	if l.Container != nil { // podman sets the limits on the container's own group, below this one.
 		return required, optional
 	}
@@ -175,70 +175,70 @@ func cgroupLimits(l launch) (required, optional map[string]string) {
 func pidLimit() int {
 	limit := 1 << 16
 	for _, file := range []string{"/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"} {
-		if n := pidIn(file); n > 0 {
+		if n := ReadInt(file); n > 0 {
 			limit = min(limit, n*15/100)
 		}
 	}
 	return limit
 }
 
-// fd is what clone3 needs to start a process inside; -1 without a group.
-func (c *cgroup) fd() int {
+// FD is what clone3 needs to start a process inside; -1 without a group.
+func (c *Group) FD() int {
 	if c == nil {
 		return -1
 	}
 	return int(c.dir.Fd())
 }
 
-func (c *cgroup) kill() {
+func (c *Group) Kill() {
 	if c != nil && !c.container {
-		killCgroup(c.path)
+		Kill(c.path)
 	}
 }
 
-// killCgroup kills everything in a group. Before Linux 5.14 that is left to signals.
-func killCgroup(path string) { _ = put(path, "cgroup.kill", "1") }
+// Kill kills everything in a group. Before Linux 5.14 that is left to signals.
+func Kill(path string) { _ = write(path, "cgroup.kill", "1") }
 
-// oom reports whether the kernel killed a process of the group for lack of memory.
-func (c *cgroup) oom() bool {
-	return c != nil && readCounters(filepath.Join(c.path, "memory.events"))["oom_kill"] > 0
+// OOMKilled reports whether the kernel killed a process of the group for lack of memory.
+func (c *Group) OOMKilled() bool {
+	return c != nil && ReadCounters(filepath.Join(c.path, "memory.events"))["oom_kill"] > 0
 }
 
-// residentMiB is the group's memory without the page cache, which the kernel can drop.
-func (c *cgroup) residentMiB() (mib int64, known bool) {
+// ResidentMiB is the group's memory without the page cache, which the kernel can drop.
+func (c *Group) ResidentMiB() (mib int64, known bool) {
 	if c == nil {
 		return 0, false
 	}
-	stat := readCounters(filepath.Join(c.path, "memory.stat"))
+	stat := ReadCounters(filepath.Join(c.path, "memory.stat"))
 	return (stat["anon"] + stat["shmem"]) >> 20, len(stat) > 0
 }
 
-// end returns when the group is empty, however long that takes: a process that hangs in the driver still
+// Destroy returns when the group is empty, however long that takes: a process that hangs in the driver still
 // holds its GPU.
-func (c *cgroup) end() {
+func (c *Group) Destroy() {
 	if c == nil {
 		return
 	}
 	c.dir.Close() //nolint:errcheck // only held open
-	for !endCgroup(c.path) {
+	for !Destroy(c.path) {
 		time.Sleep(time.Second)
 	}
 }
 
-// endCgroup kills what is in a group and removes it. It is false if processes are left after a second.
-func endCgroup(path string) bool {
-	killCgroup(path)
-	removeCgroup(path)
+// Destroy kills what is in a group and removes it. It is false if processes are left after a second.
+func Destroy(path string) bool {
+	Kill(path)
+	Remove(path)
 	return !populated(path)
 }
 
 func populated(path string) bool {
-	return readCounters(filepath.Join(path, "cgroup.events"))["populated"] != 0
+	return ReadCounters(filepath.Join(path, "cgroup.events"))["populated"] != 0
 }
 
-// removeCgroup removes an empty group and those below it. The kernel releases the last process a moment
+// Remove removes an empty group and those below it. The kernel releases the last process a moment
 // after that exits.
-func removeCgroup(path string) {
+func Remove(path string) {
 	for range 100 {
 		if err := removeDirs(path); err == nil || errors.Is(err, os.ErrNotExist) {
 			return

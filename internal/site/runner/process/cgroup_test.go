@@ -13,7 +13,7 @@ import (
 // This checks what is written where, on plain directories. make test-server checks the kernel's side.
 func TestCgroupFiles(t *testing.T) {
 	parent := filepath.Join(t.TempDir(), "gpupool")
-	if err := prepareCgroup(filepath.Dir(parent), parent); err != nil {
+	if err := prepareParent(filepath.Dir(parent), parent); err != nil {
 		t.Fatal(err)
 	}
 	read := func(path ...string) string {
@@ -27,8 +27,8 @@ func TestCgroupFiles(t *testing.T) {
 		t.Errorf("children may be limited by %q", got)
 	}
 	id := runner.ID{Task: 3, Epoch: 2, Member: 1}
-	l := launch{Confinement: Confinement{Cgroup: filepath.Join(parent, id.String()), Cores: Cores{2, 3}}, Spec: runner.Spec{CPUMilli: 1500, MemoryMiB: 512}}
-	cg, err := makeCgroup(l)
+	l := Launch{Confinement: Confinement{Cgroup: filepath.Join(parent, id.String()), Cores: Cores{2, 3}}, Spec: runner.Spec{CPUMilli: 1500, MemoryMiB: 512}}
+	cg, err := Create(l)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,31 +38,31 @@ func TestCgroupFiles(t *testing.T) {
 			t.Errorf("%s holds %q, want %q", file, got, want)
 		}
 	}
-	if cg.fd() < 0 {
+	if cg.FD() < 0 {
 		t.Error("the group cannot be entered")
 	}
 	for text, want := range map[string]bool{"": false, "oom 0\noom_kill 0\n": false, "low 0\noom 1\noom_kill 2\n": true} {
 		if err := os.WriteFile(filepath.Join(l.Cgroup, "memory.events"), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if got := cg.oom(); got != want {
+		if got := cg.OOMKilled(); got != want {
 			t.Errorf("after events %q out of memory is %v", text, got)
 		}
 	}
-	cg.kill()
+	cg.Kill()
 	if got := read(id.String(), "cgroup.kill"); got != "1" {
 		t.Errorf("cgroup.kill holds %q", got)
 	}
 }
 
 func TestNoCgroup(t *testing.T) {
-	cg, err := makeCgroup(launch{Spec: runner.Spec{CPUMilli: 1000}})
+	cg, err := Create(Launch{Spec: runner.Spec{CPUMilli: 1000}})
 	if err != nil || cg != nil {
 		t.Fatalf("got %v, %v; want no group", cg, err)
 	}
-	cg.kill()
-	cg.end()
-	if cg.oom() || cg.fd() != -1 {
+	cg.Kill()
+	cg.Destroy()
+	if cg.OOMKilled() || cg.FD() != -1 {
 		t.Error("no group killed something")
 	}
 }
@@ -87,7 +87,7 @@ func TestDelegatedCgroup(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		path, why := findCgroup(root, x.self)
+		path, why := findParent(root, x.self)
 		if x.want != "" {
 			x.want = filepath.Join(root, x.want)
 		}

@@ -39,24 +39,24 @@ type Container struct {
 	Home    string   `json:"home"`    // HOME, unless the task says another
 }
 
-// removeWait bounds the removal of a container.
-const removeWait = time.Minute
+// RemoveTimeout bounds the removal of a container.
+const RemoveTimeout = time.Minute
 
 // StartIn is Start for a member that runs in a container.
 func (r *Runner) StartIn(ctx context.Context, s runner.Spec, c Container) error {
-	return r.begin(ctx, s, &c)
+	return r.start(ctx, s, &c)
 }
 
 // PIDFile is where the pid of a container's init is to be written.
-func (r *Runner) PIDFile(id runner.ID) string { return folderOf(r.root, id).path(fileInit) }
+func (r *Runner) PIDFile(id runner.ID) string { return DirOf(r.root, id).Path(FileInit) }
 
 // containerEnv is what a program in a container sees beside its image's own variables.
 func containerEnv(home string, s runner.Spec, secrets, devices []string) []string {
-	return lastOf(s.WithGang(slices.Concat(atOnce, []string{"HOME=" + home}, s.Env, secrets, devices, s.About())))
+	return DedupEnv(s.WithGang(slices.Concat(unbuffered, []string{"HOME=" + home}, s.Env, secrets, devices, s.About())))
 }
 
-// lastOf keeps the last of the entries with one name.
-func lastOf(env []string) (out []string) {
+// DedupEnv keeps the last of the entries with one name.
+func DedupEnv(env []string) (out []string) {
 	seen := map[string]bool{}
 	for _, kv := range slices.Backward(env) {
 		if name, _, _ := strings.Cut(kv, "="); !seen[name] {
@@ -67,18 +67,18 @@ func lastOf(env []string) (out []string) {
 	return out
 }
 
-// startContainer starts the program that runs the container.
-func (s *shim) startContainer(std *streams) (code int, err error) {
-	c := s.l.Container
+// launchContainer starts the program that runs the container.
+func (s *shim) launchContainer(std *streams) (code int, err error) {
+	c := s.launch.Container
 	if c.Refused != "" {
 		return exitNotExecutable, errors.New(c.Refused)
 	}
-	values, err := s.l.Secrets.Env(s.l.Spec.Tenant, s.l.Spec.Secrets)
+	values, err := s.launch.Secrets.Env(s.launch.Spec.Tenant, s.launch.Spec.Secrets)
 	if err != nil {
 		return exitNotExecutable, err
 	}
 	os.Remove(c.PIDFile) //nolint:errcheck // none is there
-	s.env = containerEnv(c.Home, s.l.Spec, values, deviceEnv(s.l, hasOwnNodes(s.l.Spec)))
+	s.env = containerEnv(c.Home, s.launch.Spec, values, deviceEnv(s.launch, hasOwnNodes(s.launch.Spec)))
 	spec := c.Devices
 	spec.Devices = slices.Clone(spec.Devices)
 	spec.Devices[0].Edits.Env = append(slices.Clone(spec.Devices[0].Edits.Env), s.env...) // the file is for root only, and goes with the container
@@ -86,10 +86,10 @@ func (s *shim) startContainer(std *streams) (code int, err error) {
 		return exitNotExecutable, err
 	}
 	cmd := exec.Command(c.Run[0], c.Run[1:]...) //nolint:noctx // it is what the server said; it outlives it
-	cmd.Env = append(os.Environ(), markVariable+"="+string(s.f))
-	cmd.SysProcAttr = attributes(nil)
-	std.give(cmd)
-	cmd.Dir = string(s.f) // where conmon leaves word that the kernel killed for the memory limit: podman 4 does not look there
+	cmd.Env = append(os.Environ(), DirVariable+"="+string(s.dir))
+	cmd.SysProcAttr = sysProcAttr(nil)
+	std.attach(cmd)
+	cmd.Dir = string(s.dir) // where conmon leaves word that the kernel killed for the memory limit: podman 4 does not look there
 	if err := cmd.Start(); err != nil {
 		return exitNotExecutable, fmt.Errorf("containers cannot be run: %w; install podman, or set podman.command", err)
 	}
@@ -97,19 +97,19 @@ func (s *shim) startContainer(std *streams) (code int, err error) {
 	return 0, nil
 }
 
-// init is the pid of the container's init; 0 before there is one and after its end. It is
+// containerInit is the pid of the container's init; 0 before there is one and after its end. It is
 // believed only while it is below the shim: a number may be another's by now.
-func (s *shim) init() int {
-	if pid := pidIn(s.l.Container.PIDFile); pid > 0 && slices.Contains(proc.Below(os.Getpid()), pid) {
+func (s *shim) containerInit() int {
+	if pid := ReadInt(s.launch.Container.PIDFile); pid > 0 && slices.Contains(proc.Below(os.Getpid()), pid) {
 		return pid
 	}
 	return 0
 }
 
-// leftContainer reports whether what ran the container ended before that did, or before it was made:
+// runtimeExitedEarly reports whether what ran the container ended before that did, or before it was made:
 // podman run exits with 0 when it is told to end.
-func (s *shim) leftContainer(exit runner.Exit) bool {
-	return s.init() != 0 || exit.Code == 0 && pidIn(s.l.Container.PIDFile) == 0
+func (s *shim) runtimeExitedEarly(exit runner.Exit) bool {
+	return s.containerInit() != 0 || exit.Code == 0 && ReadInt(s.launch.Container.PIDFile) == 0
 }
 
 // signalContainer signals every process in the container but its init, which would pass
@@ -117,20 +117,20 @@ func (s *shim) leftContainer(exit runner.Exit) bool {
 // kernel kills all that is inside. It is false when the program has not begun yet and
 // may do so any moment.
 func (s *shim) signalContainer(sig syscall.Signal) bool {
-	if pidIn(s.l.Container.PIDFile) == 0 { // it is being made: no program runs yet
+	if ReadInt(s.launch.Container.PIDFile) == 0 { // it is being made: no program runs yet
 		if sig != syscall.SIGKILL {
 			sig = syscall.SIGTERM
 		}
-		s.signalRunner(sig)
+		s.signalRuntime(sig)
 		return true
 	}
-	init := s.init()
+	init := s.containerInit()
 	switch {
-	case init == 0 && sig != syscall.SIGKILL && !s.reaped && syscall.Kill(pidIn(s.l.Container.PIDFile), 0) == nil:
+	case init == 0 && sig != syscall.SIGKILL && !s.reaped && syscall.Kill(ReadInt(s.launch.Container.PIDFile), 0) == nil:
 		return false // it is between the parents that it had and this one: nobody's child, for a moment
 	case init == 0: // it has ended, and what ran it cleans up
-		if sig == syscall.SIGKILL && !s.asked.Kill.IsZero() && time.Since(s.asked.Kill) > removeWait {
-			s.signalRunner(sig)
+		if sig == syscall.SIGKILL && !s.stop.Kill.IsZero() && time.Since(s.stop.Kill) > RemoveTimeout {
+			s.signalRuntime(sig)
 		}
 		return true
 	case sig == syscall.SIGKILL:
@@ -138,7 +138,7 @@ func (s *shim) signalContainer(sig syscall.Signal) bool {
 		return true
 	}
 	inside := proc.Below(init)
-	if s.leads(sig) {
+	if s.leaderOnly(sig) {
 		inside = inside[:min(1, len(inside))] // the nearest come first
 	}
 	for _, pid := range inside {
@@ -147,39 +147,39 @@ func (s *shim) signalContainer(sig syscall.Signal) bool {
 	return len(inside) > 0
 }
 
-// signalRunner signals what runs the container.
-func (s *shim) signalRunner(sig syscall.Signal) {
+// signalRuntime signals what runs the container.
+func (s *shim) signalRuntime(sig syscall.Signal) {
 	if !s.reaped {
 		syscall.Kill(s.pid, sig) //nolint:errcheck // gone already, then
 	}
 }
 
-// endContainer removes the container, and sets right how it ended: what ran it says so in
+// finishContainer removes the container, and sets right how it ended: what ran it says so in
 // a shell's way only.
-func (s *shim) endContainer(exit *runner.Exit, said string) {
-	c := s.l.Container
-	switch made := pidIn(c.PIDFile) != 0; {
-	case !made && !s.asked.Kill.IsZero() && exit.Signal == "": // what makes it ends in its own way when it is told to
+func (s *shim) finishContainer(exit *runner.Exit, said string) {
+	c := s.launch.Container
+	switch made := ReadInt(c.PIDFile) != 0; {
+	case !made && !s.stop.Kill.IsZero() && exit.Signal == "": // what makes it ends in its own way when it is told to
 		*exit = runner.Exit{Code: 128 + int(syscall.SIGTERM), Signal: "SIGTERM"}
 	case !made && exit.Code == exitNotExecutable && strings.Contains(said, "workdir "):
-		s.out.printf("the working directory %s is not there in the image: give another --dir", s.l.Spec.Dir)
+		s.log.Printf("the working directory %s is not there in the image: give another --dir", s.launch.Spec.Dir)
 	case made && exit.Signal != "":
 		exit.Lost = "what ran its container was killed by " + exit.Signal
 	case made:
-		s.settleCode(exit, said)
+		s.decodeExitCode(exit, said)
 	}
-	if exit.OOM = exit.OOM && exit.Code != 0 || s.f.has(fileOOM); !exit.OOM && exit.Code == 128+int(syscall.SIGKILL) {
-		out, err := quick(c.Killed)
+	if exit.OOM = exit.OOM && exit.Code != 0 || s.dir.Has(FileOOM); !exit.OOM && exit.Code == 128+int(syscall.SIGKILL) {
+		out, err := RunBounded(c.Killed)
 		exit.OOM = err == nil && strings.TrimSpace(out) == "true"
 	}
-	if out, err := quick(c.Remove); err != nil {
+	if out, err := RunBounded(c.Remove); err != nil {
 		fmt.Fprintf(os.Stderr, "the container cannot be removed: %s: %s\n", err, out)
 	}
 	os.Remove(c.CDI) //nolint:errcheck // Forget tries again
 }
 
-// settleCode reads an exit code as a shell gives it.
-func (s *shim) settleCode(exit *runner.Exit, said string) {
+// decodeExitCode reads an exit code as a shell gives it.
+func (s *shim) decodeExitCode(exit *runner.Exit, said string) {
 	if n := exit.Code - 128; exit.Signal == "" && n > 0 && n < 32 {
 		exit.Signal = unix.SignalName(syscall.Signal(n))
 	}
@@ -189,38 +189,38 @@ func (s *shim) settleCode(exit *runner.Exit, said string) {
 		switch {
 		case strings.Contains(said, "failed to exec pid1: No such file"):
 			exit.Code = exitNotFound
-			s.out.printf("%s: not found in the image", s.l.Spec.Command[0])
+			s.log.Printf("%s: not found in the image", s.launch.Spec.Command[0])
 		case strings.Contains(said, "failed to exec pid1:"):
 			exit.Code = exitNotExecutable
-			s.out.printf("%s: not executable in the image", s.l.Spec.Command[0])
+			s.log.Printf("%s: not executable in the image", s.launch.Spec.Command[0])
 		}
 	}
 }
 
-// quick runs a command that the shim or the runner needs the end of.
-func quick(command []string) (string, error) {
+// RunBounded runs a command that the shim or the runner needs the end of.
+func RunBounded(command []string) (string, error) {
 	if len(command) == 0 { // of a container that was refused
 		return "", nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), removeWait)
+	ctx, cancel := context.WithTimeout(context.Background(), RemoveTimeout)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, command[0], command[1:]...).CombinedOutput()
 	return string(bytes.ToValidUTF8(out, []byte("?"))), err
 }
 
 // killContainer ends what a killed shim left of a container.
-func (r *Runner) killContainer(f folder, c *Container) {
+func (r *Runner) killContainer(f Dir, c *Container) {
 	// The program that runs it dies with the shim, so nothing is made any more.
-	if out, err := quick(c.Remove); err != nil {
+	if out, err := RunBounded(c.Remove); err != nil {
 		r.o.Log.Warn("a container cannot be removed", "member", filepath.Base(string(f)), "err", err, "said", out)
 	}
 	os.Remove(c.CDI) //nolint:errcheck // Forget tries again
 }
 
-// containerPID is the pid of the program in a container: its init's first child.
-func containerPID(pidFile string) (pid int, since time.Time, known bool) {
+// ContainerPID is the pid of the program in a container: its init's first child.
+func ContainerPID(pidFile string) (pid int, since time.Time, known bool) {
 	info, err := os.Stat(pidFile)
-	init := pidIn(pidFile)
+	init := ReadInt(pidFile)
 	if err != nil || init == 0 {
 		return 0, time.Time{}, false
 	}
@@ -233,8 +233,8 @@ func containerPID(pidFile string) (pid int, since time.Time, known bool) {
 	return pid, info.ModTime(), true
 }
 
-// pidIn reads a file that holds a pid; 0 when there is none.
-func pidIn(path string) int {
+// ReadInt reads a file that holds a pid; 0 when there is none.
+func ReadInt(path string) int {
 	b, err := os.ReadFile(path)
 	if err != nil {
 		return 0

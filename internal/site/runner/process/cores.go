@@ -96,16 +96,16 @@ func (r *Runner) claimCores(s runner.Spec) (Cores, error) {
 	}
 	r.cores.Lock()
 	defer r.cores.Unlock()
-	claims, load := folder(filepath.Join(r.root, dirCores)), map[int]int64{}
+	claims, load := Dir(filepath.Join(r.root, dirCores)), map[int]int64{}
 	entries, _ := os.ReadDir(string(claims)) // It is missing until the first claim.
 	for _, e := range entries {
 		var claim coreClaim
-		id, _ := parseID(e.Name())
-		f := folderOf(r.root, id)
-		_, err := claims.read(e.Name(), &claim)
+		id, _ := ParseID(e.Name())
+		f := DirOf(r.root, id)
+		_, err := claims.Read(e.Name(), &claim)
 		switch {
-		case err != nil || !f.has(".") || f.has(fileExit) || f.has(fileStarted) && !f.has(fileSpec):
-			_ = os.Remove(claims.path(e.Name()))
+		case err != nil || !f.Has(".") || f.Has(FileExit) || f.Has(FileStarted) && !f.Has(FileSpec):
+			_ = os.Remove(claims.Path(e.Name()))
 			continue
 		case id == s.ID:
 			return claim.Cores, nil
@@ -129,7 +129,7 @@ func (r *Runner) claimCores(s runner.Spec) (Cores, error) {
 	if err := os.MkdirAll(string(claims), 0o700); err != nil {
 		return nil, err
 	}
-	return cores, claims.writeVolatile(s.ID.String(), coreClaim{cores, s.CPUMilli / int64(len(cores))})
+	return cores, claims.WriteVolatile(s.ID.String(), coreClaim{cores, s.CPUMilli / int64(len(cores))})
 }
 
 // Confinement is how a member is kept to its part of the host.
@@ -141,13 +141,13 @@ type Confinement struct {
 
 // Confine returns a member's confinement. It is the same at every call until the member has ended.
 func (r *Runner) Confine(s runner.Spec) (c Confinement, err error) {
-	if err := os.MkdirAll(string(folderOf(r.root, s.ID)), 0o700); err != nil {
+	if err := os.MkdirAll(string(DirOf(r.root, s.ID)), 0o700); err != nil {
 		return c, fmt.Errorf("cannot create the state directory of member %s: %w", s.ID, err)
 	}
 	if r.o.Cgroup != "" {
 		c.Cgroup = filepath.Join(r.o.Cgroup, r.groupName(s.ID))
 	}
-	c.OOMScoreAdj = oomScoreAdj(s, hostMemoryMiB())
+	c.OOMScoreAdj = oomScoreAdj(s, HostMemoryMiB())
 	c.Cores, err = r.claimCores(s)
 	return c, err
 }

@@ -19,8 +19,8 @@ type Fence struct {
 	Parent fence.Group // of the members' groups; default the server's v1 devices group, or Options.Cgroup
 }
 
-// fencing is the fence of one member, in spec.json.
-type fencing struct {
+// DeviceFence is the fence of one member, in spec.json.
+type DeviceFence struct {
 	fence.Group
 	Root string `json:"root,omitempty"`
 }
@@ -49,12 +49,12 @@ func probeFence(f Fence, limitsCgroup string) (*Fence, error) {
 }
 
 // planFence gives a process its fence. In cgroup v2 that is also the group of its limits.
-func (r *Runner) planFence(l *launch) {
+func (r *Runner) planFence(l *Launch) {
 	f := r.o.Fence
 	if f == nil || len(l.Spec.Devices) > 0 && !hasOwnNodes(l.Spec) {
 		return
 	}
-	l.Fence = &fencing{f.Parent.Child(r.groupName(l.Spec.ID)), f.Root}
+	l.Fence = &DeviceFence{f.Parent.Child(r.groupName(l.Spec.ID)), f.Root}
 	if !f.Parent.V1 {
 		l.Cgroup = l.Fence.Dir
 	}
@@ -74,32 +74,32 @@ func hasOwnNodes(s runner.Spec) bool {
 	})
 }
 
-// raiseFence sets up the member's fence, and returns it. If that fails, the member runs unfenced.
-func (s *shim) raiseFence() *fence.Group {
-	f := s.l.Fence
-	if f == nil || !f.V1 && s.cg == nil {
+// setUpFence sets up the member's fence, and returns it. If that fails, the member runs unfenced.
+func (s *shim) setUpFence() *fence.Group {
+	f := s.launch.Fence
+	if f == nil || !f.V1 && s.cgroup == nil {
 		return nil
 	}
-	deny, err := fence.OtherGPUs(f.Root, s.l.Spec.Nodes)
+	deny, err := fence.OtherGPUs(f.Root, s.launch.Spec.Nodes)
 	if err == nil {
 		err = f.Deny(deny)
 	}
 	if err != nil {
-		s.out.printf("this task is not fenced from other tasks' GPUs: %s", err)
+		s.log.Printf("this task is not fenced from other tasks' GPUs: %s", err)
 		return nil
 	}
 	return &f.Group
 }
 
-// removeFence removes a member's v1 group. A v2 group goes with the member's limits.
-func removeFence(l launch) {
+// RemoveFence removes a member's v1 group. A v2 group goes with the member's limits.
+func RemoveFence(l Launch) {
 	if l.Fence != nil && l.Fence.V1 {
-		removeCgroup(l.Fence.Dir)
+		Remove(l.Fence.Dir)
 	}
 }
 
 // deviceEnv returns the variables that name a member's GPUs. fenced says that it can open no others.
-func deviceEnv(l launch, fenced bool) []string {
+func deviceEnv(l Launch, fenced bool) []string {
 	s := l.Spec
 	if l.UUIDs {
 		return program.DeviceEnv(s.Devices, nil)

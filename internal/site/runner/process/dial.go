@@ -18,8 +18,8 @@ import (
 // are not for whoever may reach this member.
 func (s *shim) dial(port int) (*os.File, error) {
 	root := os.Getpid()
-	if s.l.Container != nil {
-		if root = s.init(); root == 0 {
+	if s.launch.Container != nil {
+		if root = s.containerInit(); root == 0 {
 			return nil, fmt.Errorf("its container is not there yet, or no longer")
 		}
 	}

@@ -22,11 +22,11 @@ import (
 // that a task costs. A plain program does without it: the shim takes on what the program must inherit, and forks it.
 // Whatever is unusual or fails here is left to that process, which also has the messages.
 
-// lookupWait bounds the search for a program, whose directories may be on a mount that hangs.
-const lookupWait = time.Second
+// lookupTimeout bounds the search for a program, whose directories may be on a mount that hangs.
+const lookupTimeout = time.Second
 
-// beginDirectly starts the program, and reports whether it did. If not, nothing has run.
-func (e entry) beginDirectly(cmd *exec.Cmd) bool {
+// launchDirectly starts the program, and reports whether it did. If not, nothing has run.
+func (e Entry) launchDirectly(cmd *exec.Cmd) bool {
 	if len(e.Dirs) > 0 || len(e.Batch.Scripts) > 0 || e.Batch.Output+e.Batch.Error != "" || e.Fence != nil && e.Fence.V1 {
 		return false
 	}
@@ -36,7 +36,7 @@ func (e entry) beginDirectly(cmd *exec.Cmd) bool {
 	direct := &exec.Cmd{Args: e.Command, Dir: e.Dir, Env: e.Env, Stdin: cmd.Stdin, Stdout: cmd.Stdout, Stderr: cmd.Stderr, SysProcAttr: &attributes}
 	select {
 	case direct.Path = <-found:
-	case <-time.After(lookupWait):
+	case <-time.After(lookupTimeout):
 	}
 	if direct.Path == "" {
 		return false
@@ -55,7 +55,7 @@ func (e entry) beginDirectly(cmd *exec.Cmd) bool {
 
 // certainPath returns the file that the program's user would find, if they may execute it, or "" if that is not
 // certain. A file server may hide from root what it shows to them.
-func (e entry) certainPath() string {
+func (e Entry) certainPath() string {
 	if _, err := os.Stat(e.Dir); err != nil || strings.Contains(e.Command[0], " ") {
 		return ""
 	}
@@ -105,7 +105,7 @@ func checkExecutable(path string) error {
 
 // adoptSettings gives the shim the program's limits, umask and OOM score until restore is called. It reports false if
 // the shim could not work within those limits.
-func (e entry) adoptSettings() (restore func(), ok bool) {
+func (e Entry) adoptSettings() (restore func(), ok bool) {
 	var undo []func()
 	restore = func() {
 		for _, f := range undo {
@@ -161,7 +161,7 @@ func harmlessToShim(resource int, own, limit unix.Rlimit) bool {
 
 // startOnOwnThread starts a program from a thread that has given up what the program may not have. That thread stays
 // as long as the shim, because the program is killed when it ends.
-func (e entry) startOnOwnThread(cmd *exec.Cmd) error {
+func (e Entry) startOnOwnThread(cmd *exec.Cmd) error {
 	started := make(chan error)
 	go func() {
 		runtime.LockOSThread() // It is never unlocked, so no other goroutine runs on it.

@@ -19,9 +19,9 @@ func TestDirectStart(t *testing.T) {
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err != nil {
 		t.Fatal(err)
 	}
-	e := entry{
+	e := Entry{
 		Command: []string{"sh", "-c", `echo $(pwd) $(ulimit -n) $(umask) $(cat /proc/self/oom_score_adj) $(nproc) $(id -u) $(id -G) $(grep NoNewPrivs /proc/self/status)`},
-		Dir:     "/usr", Env: environ{"PATH=/missing:/usr/bin:/bin"}, Umask: new(0o027), OOMScoreAdj: maxOOMScoreAdj, Cores: allowedCores()[:1],
+		Dir:     "/usr", Env: Environ{"PATH=/missing:/usr/bin:/bin"}, Umask: new(0o027), OOMScoreAdj: MaxOOMScoreAdj, Cores: allowedCores()[:1],
 		Limits: map[int]people.Limit{unix.RLIMIT_NOFILE: {Now: 999, Most: files.Max}},
 	}
 	want := "/usr 999 0027 1000 1 "
@@ -36,8 +36,8 @@ func TestDirectStart(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer output.Close()
-	cmd := &exec.Cmd{Stdout: output, SysProcAttr: attributes(nil)}
-	if !e.beginDirectly(cmd) {
+	cmd := &exec.Cmd{Stdout: output, SysProcAttr: sysProcAttr(nil)}
+	if !e.launchDirectly(cmd) {
 		t.Fatal("a plain program was not started")
 	}
 	if _, err := cmd.Process.Wait(); err != nil {
@@ -66,20 +66,20 @@ func TestDirectStartDeclines(t *testing.T) {
 	if err := os.Symlink("loop", filepath.Join(dir, "loop")); err != nil {
 		t.Fatal(err)
 	}
-	for name, change := range map[string]func(*entry){
-		"a missing program":               func(e *entry) { e.Command[0] = "missing" },
-		"an unreadable directory in PATH": func(e *entry) { e.Env = environ{"PATH=" + dir + "/loop:/usr/bin:/bin"} },
-		"a script with DOS line breaks":   func(e *entry) { e.Command[0] = dir + "/dos" },
-		"a restricted directory":          func(e *entry) { e.Dirs = []string{"/usr"} },
-		"an output file":                  func(e *entry) { e.Batch.Output = "out" },
-		"a limit on memory":               func(e *entry) { e.Limits = map[int]people.Limit{unix.RLIMIT_AS: {Now: 1 << 30, Most: 1 << 30}} },
-		"a program of another user": func(e *entry) {
+	for name, change := range map[string]func(*Entry){
+		"a missing program":               func(e *Entry) { e.Command[0] = "missing" },
+		"an unreadable directory in PATH": func(e *Entry) { e.Env = Environ{"PATH=" + dir + "/loop:/usr/bin:/bin"} },
+		"a script with DOS line breaks":   func(e *Entry) { e.Command[0] = dir + "/dos" },
+		"a restricted directory":          func(e *Entry) { e.Dirs = []string{"/usr"} },
+		"an output file":                  func(e *Entry) { e.Batch.Output = "out" },
+		"a limit on memory":               func(e *Entry) { e.Limits = map[int]people.Limit{unix.RLIMIT_AS: {Now: 1 << 30, Most: 1 << 30}} },
+		"a program of another user": func(e *Entry) {
 			e.Command[0], e.User = dir+"/private", &people.Person{}
 			e.User.UID, e.User.GID = uint32(os.Getuid())+1, 65534
 		},
 	} {
-		e := entry{Command: []string{"true"}, Dir: "/", Env: environ{"PATH=/usr/bin:/bin"}}
-		if change(&e); e.beginDirectly(&exec.Cmd{SysProcAttr: &syscall.SysProcAttr{}}) {
+		e := Entry{Command: []string{"true"}, Dir: "/", Env: Environ{"PATH=/usr/bin:/bin"}}
+		if change(&e); e.launchDirectly(&exec.Cmd{SysProcAttr: &syscall.SysProcAttr{}}) {
 			t.Errorf("%s: it was started", name)
 		}
 	}

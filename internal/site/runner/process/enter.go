@@ -20,21 +20,21 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner/fence"
 )
 
-// entry is how a program begins: as whom, where, with what. Unless beginDirectly can, a process between the shim and the
+// Entry is how a program begins: as whom, where, with what. Unless beginDirectly can, a process between the shim and the
 // program does all of it, so that each path is looked up with the rights that the program will
 // have: root would find, and tell, what is hidden from its user, and may not enter folders on a
 // file server that its user may.
-type entry struct {
+type Entry struct {
 	Command []string             `json:"command"`
 	Dir     string               `json:"dir"`
 	Dirs    []string             `json:"dirs,omitempty"` // that Dir must be in; empty: any
-	Env     environ              `json:"env"`
+	Env     Environ              `json:"env"`
 	Typed   bool                 `json:"typed,omitempty"` // by the user on this machine: programs such as sudo work as they do there
 	User    *people.Person       `json:"user,omitempty"`  // nil: the shim's own
 	Umask   *int                 `json:"umask,omitempty"`
 	Limits  map[int]people.Limit `json:"limits,omitempty"`
 
-	Batch batchSetup `json:"batch,omitzero"` // only for the member's own program
+	Batch BatchSetup `json:"batch,omitzero"` // only for the member's own program
 
 	Cores       Cores `json:"cores,omitempty"`
 	OOMScoreAdj int   `json:"oom_score_adj,omitempty"`
@@ -44,35 +44,35 @@ type entry struct {
 	NoSysAdmin bool `json:"no_sys_admin,omitempty"`
 }
 
-// environ is text of any encoding, which JSON would change.
-type environ []string
+// Environ is text of any encoding, which JSON would change.
+type Environ []string
 
 // MarshalJSON implements json.Marshaler.
-func (e environ) MarshalJSON() ([]byte, error) { return json.Marshal([]byte(strings.Join(e, "\x00"))) }
+func (e Environ) MarshalJSON() ([]byte, error) { return json.Marshal([]byte(strings.Join(e, "\x00"))) }
 
 // UnmarshalJSON implements json.Unmarshaler.
-func (e *environ) UnmarshalJSON(b []byte) error {
+func (e *Environ) UnmarshalJSON(b []byte) error {
 	var all []byte
 	err := json.Unmarshal(b, &all)
 	*e = strings.Split(string(all), "\x00")
 	return err
 }
 
-// enterWord makes the shim's command the process between; no folder of a member is named so.
-const enterWord = "enter"
+// enterCommand makes the shim's command the process between; no folder of a member is named so.
+const enterCommand = "enter"
 
-// fault is why a program did not begin.
-type fault struct {
+// launchFailure is why a program did not begin.
+type launchFailure struct {
 	Code int    `json:"code"` // that a shell would exit with
 	Why  string `json:"why"`
 }
 
-// beginWithin is how long a program may take to begin. Where its folder is on a mount that hangs, it would keep its GPUs for
+// launchTimeout is how long a program may take to begin. Where its folder is on a mount that hangs, it would keep its GPUs for
 // ever. The engine has tried elsewhere by then.
-const beginWithin = time.Minute
+const launchTimeout = time.Minute
 
-// begin starts the program. cmd says what it reads and writes, and has its process afterwards.
-func (e entry) begin(cmd *exec.Cmd) (code int, err error) {
+// launchViaEnter starts the program. cmd says what it reads and writes, and has its process afterwards.
+func (e Entry) launchViaEnter(cmd *exec.Cmd) (code int, err error) {
 	what, give, err := os.Pipe()
 	if err != nil {
 		return exitNotExecutable, err
@@ -84,8 +84,8 @@ func (e entry) begin(cmd *exec.Cmd) (code int, err error) {
 		return exitNotExecutable, err
 	}
 	defer said.Close()
-	cmd.Path, cmd.Args = ownFile(), append(slices.Clone(os.Args[:len(os.Args)-1]), enterWord)
-	cmd.Env = slices.DeleteFunc(slices.Clone(e.Env), func(kv string) bool { return !strings.HasPrefix(kv, markVariable+"=") })
+	cmd.Path, cmd.Args = selfPath(), append(slices.Clone(os.Args[:len(os.Args)-1]), enterCommand)
+	cmd.Env = slices.DeleteFunc(slices.Clone(e.Env), func(kv string) bool { return !strings.HasPrefix(kv, DirVariable+"=") })
 	cmd.ExtraFiles = []*os.File{what, say} // descriptors 3 and 4
 	err = cmd.Start()
 	what.Close() //nolint:errcheck // the process has its own
@@ -93,7 +93,7 @@ func (e entry) begin(cmd *exec.Cmd) (code int, err error) {
 	if err != nil {
 		return exitNotExecutable, fmt.Errorf("%s cannot be executed: %w", e.Command[0], err)
 	}
-	late := time.AfterFunc(beginWithin, func() { cmd.Process.Kill() }) //nolint:errcheck // it has ended, then
+	late := time.AfterFunc(launchTimeout, func() { cmd.Process.Kill() }) //nolint:errcheck // it has ended, then
 	defer late.Stop()
 	err = json.NewEncoder(give).Encode(e)
 	give.Close() //nolint:errcheck // written or not, which the other end finds
@@ -101,7 +101,7 @@ func (e entry) begin(cmd *exec.Cmd) (code int, err error) {
 	if err = errors.Join(err, readErr); len(b) == 0 && err == nil {
 		return 0, nil
 	}
-	f := fault{exitNotExecutable, fmt.Sprintf("%s did not begin: %v", e.Command[0], err)}
+	f := launchFailure{exitNotExecutable, fmt.Sprintf("%s did not begin: %v", e.Command[0], err)}
 	_ = json.Unmarshal(b, &f) // of one that was killed nothing is known
 	cmd.Wait()                //nolint:errcheck // as it was told
 	return f.Code, errors.New(f.Why)
@@ -109,11 +109,11 @@ func (e entry) begin(cmd *exec.Cmd) (code int, err error) {
 
 // enterMain is the process between.
 func enterMain() int {
-	sealFiles()
+	closeOnExec()
 	debug.SetGCPercent(-1) // it is short, and may have no room for more threads
-	var e entry
+	var e Entry
 	err := json.NewDecoder(os.NewFile(3, "entry")).Decode(&e)
-	f := fault{Code: exitNotExecutable}
+	f := launchFailure{Code: exitNotExecutable}
 	if err == nil {
 		f.Code, err = e.enter(true)
 	}
@@ -123,7 +123,7 @@ func enterMain() int {
 }
 
 // enter becomes the program, or says why not. It ends with the shim where one is above it.
-func (e entry) enter(below bool) (code int, err error) {
+func (e Entry) enter(below bool) (code int, err error) {
 	if err := e.enterFence(); err != nil {
 		return exitNotExecutable, fmt.Errorf("cannot enter the task's device cgroup: %w", err)
 	}
@@ -133,7 +133,7 @@ func (e entry) enter(below bool) (code int, err error) {
 	}
 	err = people.SetLimits(e.Limits) // some can only be raised by root
 	if e.User != nil && err == nil {
-		if err = become(*e.User); !e.Typed {
+		if err = dropPrivileges(*e.User); !e.Typed {
 			noNewPrivileges()
 		}
 		if below {
@@ -146,7 +146,7 @@ func (e entry) enter(below bool) (code int, err error) {
 	if e.Umask != nil {
 		syscall.Umask(*e.Umask & 0o777)
 	}
-	if err := e.goTo(); err != nil {
+	if err := e.changeDir(); err != nil {
 		return exitNotExecutable, err
 	}
 	if err := e.Batch.apply(); err != nil {
@@ -163,7 +163,7 @@ func (e entry) enter(below bool) (code int, err error) {
 }
 
 // enterFence confines this thread, which executes the program.
-func (e entry) enterFence() error {
+func (e Entry) enterFence() error {
 	if e.NoSysAdmin {
 		if err := dropSysAdmin(); err != nil {
 			return err
@@ -175,8 +175,8 @@ func (e entry) enterFence() error {
 	return nil
 }
 
-// become makes this process a user's, with no way back.
-func become(u people.Person) (err error) {
+// dropPrivileges makes this process a user's, with no way back.
+func dropPrivileges(u people.Person) (err error) {
 	groups := make([]int, len(u.Groups))
 	for i, g := range u.Groups {
 		groups[i] = int(g)
@@ -196,9 +196,9 @@ func become(u people.Person) (err error) {
 	return nil
 }
 
-// goTo enters the working directory. Where it must be in one of some, it is looked at from
+// changeDir enters the working directory. Where it must be in one of some, it is looked at from
 // inside: nobody can put another in its place then.
-func (e entry) goTo() error {
+func (e Entry) changeDir() error {
 	switch err := os.Chdir(e.Dir); {
 	case errors.Is(err, fs.ErrPermission):
 		return fmt.Errorf("the working directory %s may not be entered by user %d: give another --dir", e.Dir, os.Getuid())

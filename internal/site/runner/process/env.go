@@ -11,22 +11,22 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// passed are the variables of the server that programs get too. The rest stays
+// serverVariables are the variables of the server that programs get too. The rest stays
 // with the server: it may hold secrets.
-var passed = []string{"PATH", "HOME", "USER", "LOGNAME", "LANG", "LC_ALL", "TZ", "TMPDIR", "LD_LIBRARY_PATH"}
+var serverVariables = []string{"PATH", "HOME", "USER", "LOGNAME", "LANG", "LC_ALL", "TZ", "TMPDIR", "LD_LIBRARY_PATH"}
 
-// markVariable names the member's folder to every process of it, so that what a
+// DirVariable names the member's folder to every process of it, so that what a
 // killed shim leaves behind is found again.
-const markVariable = "GPUPOOL_DIR"
+const DirVariable = "GPUPOOL_DIR"
 
-// surroundings are what a program finds beside what its task says: the environment of the shell
+// InheritedEnv are what a program finds beside what its task says: the environment of the shell
 // that it was typed in, or else some of the server's, with whom it runs as.
-func surroundings(shell people.Shell, u *people.Person, dir string) []string {
+func InheritedEnv(shell people.Shell, u *people.Person, dir string) []string {
 	env := program.WithoutGang(shell.Env())
 	if len(env) > 0 {
 		return append(env, "PWD="+dir)
 	}
-	for _, name := range passed {
+	for _, name := range serverVariables {
 		if v, ok := os.LookupEnv(name); ok {
 			env = append(env, name+"="+v)
 		}
@@ -38,13 +38,13 @@ func surroundings(shell people.Shell, u *people.Person, dir string) []string {
 	return append(env, "HOME="+cmp.Or(u.Home, dir), "USER="+name, "LOGNAME="+name)
 }
 
-// atOnce lets Python say what it prints when it prints it, as it does on a terminal: else a training
+// unbuffered lets Python say what it prints when it prints it, as it does on a terminal: else a training
 // looks as if it hung.
-var atOnce = []string{"PYTHONUNBUFFERED=1"}
+var unbuffered = []string{"PYTHONUNBUFFERED=1"}
 
 // environment is what a process sees. Later entries win: the task's own and its secrets over its
 // surroundings, and gpupool's over both, so that no task can claim devices by itself.
 func environment(folder string, s runner.Spec, surroundings, secrets, devices []string) []string {
-	env := slices.Concat(atOnce, surroundings, s.Env, secrets, devices, s.About(), []string{markVariable + "=" + folder})
-	return lastOf(s.WithGang(env))
+	env := slices.Concat(unbuffered, surroundings, s.Env, secrets, devices, s.About(), []string{DirVariable + "=" + folder})
+	return DedupEnv(s.WithGang(env))
 }

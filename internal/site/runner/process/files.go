@@ -18,7 +18,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// folder is what is kept of one member, and the only thing that the runner and the
+// Dir is what is kept of one member, and the only thing that the runner and the
 // shim share. Every file is written whole or not at all.
 //
 //	spec.json   what to run; written before the shim is launched; gone once forgotten
@@ -37,29 +37,29 @@ import (
 //	oom         made when a container was killed for its memory limit
 //	movable     present while it is suspended and could resume on other GPUs
 //	polls.json  present while it is suspended: the requests that do not wake it
-type folder string
+type Dir string
 
 const (
-	fileSpec    = "spec.json"
-	fileLock    = "lock"
-	fileStarted = "started"
-	fileMade    = "made"
-	fileState   = "state.json"
-	fileStop    = "stop.json"
-	fileExit    = "exit.json"
+	FileSpec    = "spec.json"
+	FileLock    = "lock"
+	FileStarted = "started"
+	FileMade    = "made"
+	FileState   = "state.json"
+	FileStop    = "stop.json"
+	FileExit    = "exit.json"
 	fileLog     = "log"
 	fileMarks   = "err"
-	fileSocket  = "socket"
-	fileErr     = "shim.err"
-	fileInit    = "init.pid"
-	fileOOM     = "oom"
-	fileMovable = "movable"
-	filePolls   = "polls.json"
-	dirWork     = "work"
+	FileSocket  = "socket"
+	FileShimLog = "shim.err"
+	FileInit    = "init.pid"
+	FileOOM     = "oom"
+	FileMovable = "movable"
+	FilePolls   = "polls.json"
+	DirWork     = "work"
 )
 
-// launch is the content of spec.json.
-type launch struct {
+// Launch is the content of spec.json.
+type Launch struct {
 	Spec      runner.Spec `json:"spec"`
 	LogMaxMiB int         `json:"log_max_mib"`
 	LogFiles  int         `json:"log_files"`
@@ -72,12 +72,12 @@ type launch struct {
 	Secrets   secrets.Store  `json:"secrets"`             // where they lie: never a value
 	Dirs      []string       `json:"dirs,omitempty"`      // that the working directory must be in
 	Boot      string         `json:"boot,omitempty"`      // Options.Boot when it was launched
-	Fence     *fencing       `json:"fence,omitempty"`     // nil: it can open every GPU
+	Fence     *DeviceFence   `json:"fence,omitempty"`     // nil: it can open every GPU
 	UUIDs     bool           `json:"uuids,omitempty"`     // Options.UUIDs
 }
 
-// programState is the content of state.json.
-type programState struct {
+// ProgramState is the content of state.json.
+type ProgramState struct {
 	PID     int       `json:"pid"`
 	Since   uint64    `json:"since"` // the kernel's start time of the pid, against its reuse; 0 = not known
 	Started time.Time `json:"started"`
@@ -85,18 +85,18 @@ type programState struct {
 	Container bool `json:"container,omitempty"` // PID is of what runs the container
 }
 
-// stopRequest is the content of stop.json.
-type stopRequest struct {
+// StopRequest is the content of stop.json.
+type StopRequest struct {
 	Kill   time.Time `json:"kill"`             // when what is left is killed
 	Signal string    `json:"signal,omitempty"` // that tells it, "USR1"; "" = TERM
 }
 
-func folderOf(root string, id runner.ID) folder {
-	return folder(filepath.Join(root, id.String()))
+func DirOf(root string, id runner.ID) Dir {
+	return Dir(filepath.Join(root, id.String()))
 }
 
-// parseID reads the name of a folder.
-func parseID(name string) (id runner.ID, ok bool) {
+// ParseID reads the name of a folder.
+func ParseID(name string) (id runner.ID, ok bool) {
 	parts := strings.Split(name, ".")
 	if len(parts) != 3 && len(parts) != 4 {
 		return id, false
@@ -111,16 +111,16 @@ func parseID(name string) (id runner.ID, ok bool) {
 	return id, err1 == nil && err2 == nil && err3 == nil && id.String() == name
 }
 
-func (f folder) path(name string) string { return filepath.Join(string(f), name) }
+func (f Dir) Path(name string) string { return filepath.Join(string(f), name) }
 
-func (f folder) has(name string) bool {
-	_, err := os.Lstat(f.path(name))
+func (f Dir) Has(name string) bool {
+	_, err := os.Lstat(f.Path(name))
 	return err == nil
 }
 
-// read decodes a file. It is false when there is none.
-func (f folder) read(name string, v any) (bool, error) {
-	b, err := os.ReadFile(f.path(name))
+// Read decodes a file. It is false when there is none.
+func (f Dir) Read(name string, v any) (bool, error) {
+	b, err := os.ReadFile(f.Path(name))
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return false, nil
@@ -128,35 +128,35 @@ func (f folder) read(name string, v any) (bool, error) {
 		return false, err
 	}
 	if err := json.Unmarshal(b, v); err != nil {
-		return false, fmt.Errorf("%s is damaged: %w", f.path(name), err)
+		return false, fmt.Errorf("%s is damaged: %w", f.Path(name), err)
 	}
 	return true, nil
 }
 
-// reserve keeps room for files that must be written also when the disk is full: else a
+// Reserve keeps room for files that must be written also when the disk is full: else a
 // program that fills it could not be ended.
-func (f folder) reserve(names ...string) error {
+func (f Dir) Reserve(names ...string) error {
 	for _, name := range names {
-		if err := os.WriteFile(f.path("."+name), []byte("room"), 0o600); err != nil {
+		if err := os.WriteFile(f.Path("."+name), []byte("room"), 0o600); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// write puts a file in place, durably.
-func (f folder) write(name string, v any) error { return f.put(name, v, true) }
+// Write puts a file in place, durably.
+func (f Dir) Write(name string, v any) error { return f.replace(name, v, true) }
 
-// writeVolatile is write without the two fsyncs, for what means nothing after a reboot, such as a
+// WriteVolatile is write without the two fsyncs, for what means nothing after a reboot, such as a
 // pid. Readers must accept that the file is then missing or empty.
-func (f folder) writeVolatile(name string, v any) error { return f.put(name, v, false) }
+func (f Dir) WriteVolatile(name string, v any) error { return f.replace(name, v, false) }
 
-func (f folder) put(name string, v any, durable bool) error {
+func (f Dir) replace(name string, v any, durable bool) error {
 	b, err := json.Marshal(v)
 	if err != nil {
 		return err
 	}
-	tmp, err := os.OpenFile(f.path("."+name), os.O_WRONLY, 0) // the room that was kept for it
+	tmp, err := os.OpenFile(f.Path("."+name), os.O_WRONLY, 0) // the room that was kept for it
 	if errors.Is(err, fs.ErrNotExist) {
 		tmp, err = os.CreateTemp(string(f), "."+name+"-*")
 	}
@@ -174,7 +174,7 @@ func (f folder) put(name string, v any, durable bool) error {
 		err = e
 	}
 	if err == nil {
-		err = os.Rename(tmp.Name(), f.path(name))
+		err = os.Rename(tmp.Name(), f.Path(name))
 	}
 	if err == nil && durable {
 		err = f.sync()
@@ -183,7 +183,7 @@ func (f folder) put(name string, v any, durable bool) error {
 }
 
 // sync makes the names in the folder durable.
-func (f folder) sync() error {
+func (f Dir) sync() error {
 	d, err := os.Open(string(f))
 	if err != nil {
 		return err
@@ -192,19 +192,19 @@ func (f folder) sync() error {
 	return d.Sync()
 }
 
-// away is an error while processes of a member run that nothing is kept of.
-func (f folder) away() error {
-	left := marked(markVariable, string(f))
+// checkNoOrphans is an error while processes of a member run that nothing is kept of.
+func (f Dir) checkNoOrphans() error {
+	left := WithEnv(DirVariable, string(f))
 	if len(left) == 0 {
 		return nil
 	}
 	return fmt.Errorf("its processes %v run, but their state in %s is gone: restore it, or kill them", left, f)
 }
 
-// claim decides, once for ever, that the caller and nobody else says whether the
+// Claim decides, once for ever, that the caller and nobody else says whether the
 // member runs. It is false when that was decided before.
-func (f folder) claim() (bool, error) {
-	c, err := os.OpenFile(f.path(fileStarted), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+func (f Dir) Claim() (bool, error) {
+	c, err := os.OpenFile(f.Path(FileStarted), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	switch {
 	case errors.Is(err, fs.ErrExist):
 		return false, nil
@@ -221,9 +221,9 @@ func (f folder) claim() (bool, error) {
 	return err == nil, err
 }
 
-// lock takes the member's lock without waiting; nil when another process has it.
-func (f folder) lock() (*os.File, error) {
-	l, err := os.OpenFile(f.path(fileLock), os.O_CREATE|os.O_RDWR, 0o600)
+// Lock takes the member's lock without waiting; nil when another process has it.
+func (f Dir) Lock() (*os.File, error) {
+	l, err := os.OpenFile(f.Path(FileLock), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, err
 	}
@@ -233,15 +233,15 @@ func (f folder) lock() (*os.File, error) {
 		if errors.Is(err, unix.EWOULDBLOCK) {
 			return nil, nil //nolint:nilnil // nil is the answer: someone else has it
 		}
-		return nil, fmt.Errorf("lock %s: %w", f.path(fileLock), err)
+		return nil, fmt.Errorf("lock %s: %w", f.Path(FileLock), err)
 	}
 	return l, nil
 }
 
-// shimPID reads who holds the lock; 0 when it has not said yet. The number of a shim that is
+// ShimPID reads who holds the lock; 0 when it has not said yet. The number of a shim that is
 // gone may be a stranger's by now, as after a reboot.
-func (f folder) shimPID() int {
-	b, err := os.ReadFile(f.path(fileLock))
+func (f Dir) ShimPID() int {
+	b, err := os.ReadFile(f.Path(FileLock))
 	if err != nil {
 		return 0
 	}

@@ -17,15 +17,15 @@ var errFormat1Shim = errors.New("it was started by an earlier release, which can
 
 // hasFormat1Shim reports whether the program runs under a shim that will never listen. Later shims
 // open their socket before they write the state file, and their spec names the boot.
-func (f folder) hasFormat1Shim() bool {
-	var l launch
-	known, err := f.read(fileSpec, &l)
-	return err == nil && known && l.Boot == "" && f.has(fileState) && !f.has(fileSocket)
+func (f Dir) hasFormat1Shim() bool {
+	var l Launch
+	known, err := f.Read(FileSpec, &l)
+	return err == nil && known && l.Boot == "" && f.Has(FileState) && !f.Has(FileSocket)
 }
 
 // format1Parts lists the log files among a directory's entries, oldest first. Their names hold no
 // positions, so these count from the oldest file that is left.
-func (f folder) format1Parts(entries []fs.DirEntry) (parts []part) {
+func (f Dir) format1Parts(entries []fs.DirEntry) (parts []segment) {
 	var names []string
 	for _, e := range entries { // sorted by name, and so by time
 		if strings.HasPrefix(e.Name(), fileLog+"-") {
@@ -34,8 +34,8 @@ func (f folder) format1Parts(entries []fs.DirEntry) (parts []part) {
 	}
 	at := int64(0)
 	for _, name := range append(names, fileLog) {
-		if info, err := os.Stat(f.path(name)); err == nil {
-			parts = append(parts, part{path: f.path(name), begin: at, format1: info})
+		if info, err := os.Stat(f.Path(name)); err == nil {
+			parts = append(parts, segment{path: f.Path(name), begin: at, format1: info})
 			at += info.Size()
 		}
 	}
@@ -44,7 +44,7 @@ func (f folder) format1Parts(entries []fs.DirEntry) (parts []part) {
 
 // alignFormat1 keeps the reader's position valid after the shim has deleted old files, which moves
 // the positions of the others. The open file is the fixed point.
-func (l *logReader) alignFormat1(parts []part) {
+func (l *Reader) alignFormat1(parts []segment) {
 	if l.file == nil || parts[0].format1 == nil {
 		return
 	}
@@ -53,7 +53,7 @@ func (l *logReader) alignFormat1(parts []part) {
 		return
 	}
 	shift := l.begin + open.Size() // it was deleted too: go on with the oldest that is left
-	if i := slices.IndexFunc(parts, func(p part) bool { return os.SameFile(p.format1, open) }); i >= 0 {
+	if i := slices.IndexFunc(parts, func(p segment) bool { return os.SameFile(p.format1, open) }); i >= 0 {
 		shift = l.begin - parts[i].begin
 	}
 	for i := range parts {

@@ -10,16 +10,16 @@ import (
 )
 
 // format1Member lays out a running member as a shim of data format 1 does, and holds its lock.
-func format1Member(t *testing.T, files map[string]string) (*Runner, runner.ID, folder) {
+func format1Member(t *testing.T, files map[string]string) (*Runner, runner.ID, Dir) {
 	t.Helper()
 	r, id := &Runner{root: t.TempDir()}, runner.ID{Task: 1, Epoch: 1}
-	f := folderOf(r.root, id)
-	files[fileSpec], files[fileState], files[fileStarted] = "{}", "{}", ""
+	f := DirOf(r.root, id)
+	files[FileSpec], files[FileState], files[FileStarted] = "{}", "{}", ""
 	err := os.Mkdir(string(f), 0o700)
 	for name, text := range files {
-		err = errors.Join(err, os.WriteFile(f.path(name), []byte(text), 0o600))
+		err = errors.Join(err, os.WriteFile(f.Path(name), []byte(text), 0o600))
 	}
-	lock, lockErr := f.lock()
+	lock, lockErr := f.Lock()
 	if err = errors.Join(err, lockErr); err != nil {
 		t.Fatal(err)
 	}
@@ -57,10 +57,10 @@ func TestFormat1Rotation(t *testing.T) {
 			t.Fatalf("got %q, %v, want %q", got, err, want)
 		}
 	}
-	write := func(name, text string) error { return os.WriteFile(f.path(name), []byte(text), 0o600) }
+	write := func(name, text string) error { return os.WriteFile(f.Path(name), []byte(text), 0o600) }
 	expect("a long first file\ntwo\n")
-	expect("three\n", os.Rename(f.path("log"), f.path(second)), os.Remove(f.path(first)), write("log", "three\n"))
-	expect("four\nfive\n", write(third, "four\n"), os.Remove(f.path(second)), os.Rename(f.path("log"), f.path("deleted")), write("log", "five\n"))
+	expect("three\n", os.Rename(f.Path("log"), f.Path(second)), os.Remove(f.Path(first)), write("log", "three\n"))
+	expect("four\nfive\n", write(third, "four\n"), os.Remove(f.Path(second)), os.Rename(f.Path("log"), f.Path("deleted")), write("log", "five\n"))
 }
 
 func TestFormat1ShimRefusesAtOnce(t *testing.T) {

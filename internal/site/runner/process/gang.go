@@ -65,10 +65,10 @@ func (r *Runner) reservePort(gang string) (int, error) {
 
 // hasMembers reports whether a member of a gang was started and is not forgotten.
 func (r *Runner) hasMembers(gang string) bool {
-	id, _ := parseID(gang)
+	id, _ := ParseID(gang)
 	for id.Member > 0 {
 		id.Member--
-		if folderOf(r.root, id).has(fileSpec) {
+		if DirOf(r.root, id).Has(FileSpec) {
 			return true
 		}
 	}

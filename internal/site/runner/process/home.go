@@ -26,7 +26,7 @@ func (o Options) Pack(s runner.Spec) ([]byte, error) {
 	u := o.UserOf(s.Tenant)
 	if s.User != nil {
 		var err error
-		if u, err = stillHere(*s.User); err != nil {
+		if u, err = submitter(*s.User); err != nil {
 			return nil, err
 		}
 	}
@@ -34,7 +34,7 @@ func (o Options) Pack(s runner.Spec) ([]byte, error) {
 		return nil, errors.New("the task has no user to run as: type it on the server, set process.default_user, or give an --image")
 	}
 	if u.UID == 0 {
-		return nil, errNoRoot
+		return nil, ErrNoRoot
 	}
 	shell, err := o.Secrets.Shell(s.Tenant, s.Shell)
 	if err != nil {
@@ -47,9 +47,9 @@ func (o Options) Pack(s runner.Spec) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	e := entry{Command: s.Command, Dir: cmp.Or(s.Dir, shell.Dir, u.Home), Dirs: o.Dirs, User: u, Umask: shell.Umask, Limits: shell.Limits, Batch: batchSetupOf(s)}
+	e := Entry{Command: s.Command, Dir: cmp.Or(s.Dir, shell.Dir, u.Home), Dirs: o.Dirs, User: u, Umask: shell.Umask, Limits: shell.Limits, Batch: BatchSetupOf(s)}
 	scratch := []string{program.ScratchVariable + "=" + program.PodScratch}
-	e.Env = slices.DeleteFunc(lastOf(s.WithGang(slices.Concat(atOnce, surroundings(shell, u, e.Dir), s.Env, values, s.About(), scratch))), func(kv string) bool {
+	e.Env = slices.DeleteFunc(DedupEnv(s.WithGang(slices.Concat(unbuffered, InheritedEnv(shell, u, e.Dir), s.Env, values, s.About(), scratch))), func(kv string) bool {
 		return strings.HasPrefix(kv, "CUDA_VISIBLE_DEVICES=") || strings.HasPrefix(kv, "NVIDIA_VISIBLE_DEVICES=") || strings.HasPrefix(kv, program.UUIDsVariable+"=") // see granted
 	})
 	if len(s.Devices) == 0 {
@@ -58,37 +58,37 @@ func (o Options) Pack(s runner.Spec) ([]byte, error) {
 	return json.Marshal(e)
 }
 
-var errNoRoot = errors.New("root runs nothing on the machines of a cluster: submit it as another user, or give an --image")
+var ErrNoRoot = errors.New("root runs nothing on the machines of a cluster: submit it as another user, or give an --image")
 
 // homeMain is that command.
 func homeMain(instead []string) int {
-	sealFiles()
-	var e entry
+	closeOnExec()
+	var e Entry
 	code := exitNotExecutable
 	err := json.NewDecoder(os.NewFile(3, "entry")).Decode(&e)
 	if err == nil && (e.User == nil || e.User.UID == 0) { // who may write the entry may do more, but not by accident
-		err = errNoRoot
+		err = ErrNoRoot
 	}
 	if err == nil && e.User.Name != "" {
 		var here people.Person // a number of the other machine may be that of another user here, or of another group
-		if here, err = known(e.User.User); err == nil {
+		if here, err = Resolve(e.User.User); err == nil {
 			e.User.GID, e.User.Groups = here.GID, here.Groups
 		}
 	}
 	if err == nil {
 		if len(instead) > 0 {
-			e.Command, e.Batch = instead, batchSetup{}
+			e.Command, e.Batch = instead, BatchSetup{}
 		}
-		e.Env = lastOf(append(e.Env, granted()...))
+		e.Env = DedupEnv(append(e.Env, grantedGPUs()...))
 		code, err = e.enter(false)
 	}
 	fmt.Fprintln(os.Stderr, "gpupool:", err)
 	return code
 }
 
-// granted are the GPUs that this was given, by their names, where they are told so: CUDA then looks at no others, which
+// grantedGPUs are the GPUs that this was given, by their names, where they are told so: CUDA then looks at no others, which
 // have their nodes in /dev, too.
-func granted() []string {
+func grantedGPUs() []string {
 	names := os.Getenv("NVIDIA_VISIBLE_DEVICES")
 	if !strings.HasPrefix(names, "GPU-") && !strings.HasPrefix(names, "MIG-") {
 		return nil

@@ -23,14 +23,14 @@ func TestEndingChildrenCauseNoSearch(t *testing.T) {
 	defer program.Wait() //nolint:errcheck // The shim kills it.
 	synctest.Test(t, func(t *testing.T) {
 		searches := 0
-		s := &shim{f: folder(t.TempDir()), pid: program.Process.Pid, descendants: func(int) []int { searches++; return nil }}
-		deaths := make(chan death, 401)
-		deaths <- death{pid: s.pid}
+		s := &shim{dir: Dir(t.TempDir()), pid: program.Process.Pid, descendants: func(int) []int { searches++; return nil }}
+		deaths := make(chan childExit, 401)
+		deaths <- childExit{pid: s.pid}
 		for child := range 400 {
-			deaths <- death{pid: -1 - child}
+			deaths <- childExit{pid: -1 - child}
 		}
 		close(deaths)
-		s.watch(nil, deaths)
+		s.wait(nil, deaths)
 		if searches != 1 {
 			t.Errorf("400 children caused %d searches for processes, want 1", searches)
 		}

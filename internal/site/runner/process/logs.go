@@ -17,7 +17,7 @@ import (
 // Logs implements runner.LogReader: the files of the member's output one after another, as far
 // as they are kept, and then what comes.
 func (r *Runner) Logs(ctx context.Context, id runner.ID, o runner.LogOptions) (runner.Log, error) {
-	f := folderOf(r.root, id)
+	f := DirOf(r.root, id)
 	all, err := f.parts()
 	if err != nil {
 		return nil, err
@@ -27,67 +27,67 @@ func (r *Runner) Logs(ctx context.Context, id runner.ID, o runner.LogOptions) (r
 		switch {
 		case err != nil:
 			return nil, err
-		case !known && !f.has(fileStarted):
+		case !known && !f.Has(FileStarted):
 			return nil, fmt.Errorf("there is no output of member %s: %w", id, fs.ErrNotExist)
 		}
 	}
-	l := &logReader{r: r, id: id, f: f, at: o.From, follow: o.Follow}
+	l := &Reader{r: r, id: id, dir: f, offset: o.From, follow: o.Follow}
 	if o.Tail > 0 {
-		if l.at, err = tail(all, o.Tail); err != nil {
+		if l.offset, err = tail(all, o.Tail); err != nil {
 			return nil, err
 		}
 	}
 	if o.Last > 0 && len(all) > 0 {
 		if info, err := os.Stat(all[len(all)-1].path); err == nil {
-			l.at = max(l.at, all[len(all)-1].begin+info.Size()-o.Last)
+			l.offset = max(l.offset, all[len(all)-1].begin+info.Size()-o.Last)
 		}
 	}
 	l.ctx, l.cancel = context.WithCancel(ctx)
 	return l, nil
 }
 
-// logReader reads output from a byte on. It is for one goroutine, but Close.
-type logReader struct {
+// Reader reads output from a byte on. It is for one goroutine, but Close.
+type Reader struct {
 	ctx    context.Context //nolint:containedctx // of the reader's life
 	cancel context.CancelFunc
 	r      *Runner
 	id     runner.ID
-	f      folder
+	dir    Dir
 	follow bool
 	ended  bool // the member had, before the last look
-	news   *news
+	news   *subscription
 
-	at    int64 // of the byte that comes next
-	file  *os.File
-	marks *os.File // nil where none are kept
-	begin int64    // of file
+	offset int64 // of the byte that comes next
+	file   *os.File
+	marks  *os.File // nil where none are kept
+	begin  int64    // of file
 
 	last   int64 // where the bytes read last stand
 	stderr bool  // and what they are
 }
 
 // Last implements runner.Log.
-func (l *logReader) Last() (at int64, stderr bool) { return l.last, l.stderr }
+func (l *Reader) Last() (at int64, stderr bool) { return l.last, l.stderr }
 
 // Close ends a follow.
-func (l *logReader) Close() error {
+func (l *Reader) Close() error {
 	l.cancel()
 	return nil
 }
 
 // Read implements io.Reader.
-func (l *logReader) Read(b []byte) (int, error) {
+func (l *Reader) Read(b []byte) (int, error) {
 	for len(b) > 0 {
 		if err := l.ctx.Err(); err != nil {
-			l.release()
+			l.closeFiles()
 			return 0, err
 		}
-		n, err := l.some(b)
+		n, err := l.readAvailable(b)
 		if n > 0 || err != nil {
 			return n, err
 		}
 		if !l.follow || l.ended {
-			l.release()
+			l.closeFiles()
 			return 0, io.EOF
 		}
 		if err := l.wait(); err != nil {
@@ -97,7 +97,7 @@ func (l *logReader) Read(b []byte) (int, error) {
 	return 0, nil
 }
 
-func (l *logReader) release() {
+func (l *Reader) closeFiles() {
 	if l.file != nil {
 		l.file.Close() //nolint:errcheck // only read
 	}
@@ -111,9 +111,9 @@ func (l *logReader) release() {
 }
 
 // wait returns when there may be more, or the member has ended.
-func (l *logReader) wait() error {
+func (l *Reader) wait() error {
 	if l.news == nil { // what came before it listens is found by the look that follows
-		l.news = l.r.listen(l.ctx, l.f, doNews)
+		l.news = l.r.subscribe(l.ctx, l.dir, OpFollow)
 	} else if err := l.news.wait(); err != nil {
 		return err
 	}
@@ -122,36 +122,36 @@ func (l *logReader) wait() error {
 	return nil
 }
 
-// some reads what is there: bytes of one stream, none at the end.
-func (l *logReader) some(b []byte) (int, error) {
+// readAvailable reads what is there: bytes of one stream, none at the end.
+func (l *Reader) readAvailable(b []byte) (int, error) {
 	for {
 		if l.file != nil {
-			n, err := l.file.ReadAt(b, l.at-l.begin)
+			n, err := l.file.ReadAt(b, l.offset-l.begin)
 			if n > 0 {
-				l.last = l.at
-				n, l.stderr = l.stream(n)
-				l.at += int64(n)
+				l.last = l.offset
+				n, l.stderr = l.sameStream(n)
+				l.offset += int64(n)
 				return n, nil
 			}
 			if err != nil && !errors.Is(err, io.EOF) {
 				return 0, err
 			}
 		}
-		if more, err := l.next(); !more {
+		if more, err := l.openNext(); !more {
 			return 0, err
 		}
 	}
 }
 
-// next opens the file in which the next byte is, when that is another one.
-func (l *logReader) next() (bool, error) {
-	all, err := l.f.parts()
+// openNext opens the file in which the next byte is, when that is another one.
+func (l *Reader) openNext() (bool, error) {
+	all, err := l.dir.parts()
 	if err != nil || len(all) == 0 {
 		return false, err
 	}
 	l.alignFormat1(all)
 	i := len(all) - 1
-	for i > 0 && all[i].begin > l.at {
+	for i > 0 && all[i].begin > l.offset {
 		i--
 	}
 	p := all[i]
@@ -171,13 +171,13 @@ func (l *logReader) next() (bool, error) {
 	if l.marks != nil {
 		l.marks.Close() //nolint:errcheck // only read
 	}
-	l.marks, _ = os.Open(p.marks)                             // without it all is standard output
-	l.file, l.begin, l.at = file, p.begin, max(l.at, p.begin) // what is not kept any more is passed over
+	l.marks, _ = os.Open(p.marks)                                     // without it all is standard output
+	l.file, l.begin, l.offset = file, p.begin, max(l.offset, p.begin) // what is not kept any more is passed over
 	return true, nil
 }
 
-// stream says how many of the next bytes are of one stream, and whether that is standard error.
-func (l *logReader) stream(n int) (int, bool) {
+// sameStream says how many of the next bytes are of one stream, and whether that is standard error.
+func (l *Reader) sameStream(n int) (int, bool) {
 	if l.marks == nil {
 		return n, false
 	}
@@ -196,7 +196,7 @@ func (l *logReader) stream(n int) (int, bool) {
 	// The first mark that ends behind the next byte.
 	low, high := 0, count
 	for low < high {
-		if mid := (low + high) / 2; read(mid).To > l.at {
+		if mid := (low + high) / 2; read(mid).To > l.offset {
 			high = mid
 		} else {
 			low = mid + 1
@@ -206,15 +206,15 @@ func (l *logReader) stream(n int) (int, bool) {
 		return n, false
 	}
 	m := read(low)
-	if m.From <= l.at {
-		return int(min(int64(n), m.To-l.at)), true
+	if m.From <= l.offset {
+		return int(min(int64(n), m.To-l.offset)), true
 	}
-	return int(min(int64(n), m.From-l.at)), false
+	return int(min(int64(n), m.From-l.offset)), false
 }
 
 // tail says where the last lines of the files taken together begin. That is looked for from
 // the end.
-func tail(all []part, lines int) (at int64, err error) {
+func tail(all []segment, lines int) (at int64, err error) {
 	text := false
 	for _, p := range slices.Backward(all) {
 		f, err := os.Open(p.path)
@@ -231,7 +231,7 @@ func tail(all []part, lines int) (at int64, err error) {
 		}
 		var from int64
 		if err == nil {
-			from, lines, err = backwards(f, end, lines)
+			from, lines, err = scanBack(f, end, lines)
 		}
 		f.Close() //nolint:errcheck // only read
 		if at = p.begin + from; err != nil || lines == 0 {
@@ -241,8 +241,8 @@ func tail(all []part, lines int) (at int64, err error) {
 	return at, nil
 }
 
-// backwards finds where the last lines before an end begin, and how many are in older files.
-func backwards(f io.ReaderAt, end int64, lines int) (from int64, left int, err error) {
+// scanBack finds where the last lines before an end begin, and how many are in older files.
+func scanBack(f io.ReaderAt, end int64, lines int) (from int64, left int, err error) {
 	var block [32 << 10]byte
 	for end > 0 {
 		b := block[:min(end, int64(len(block)))]

@@ -23,19 +23,19 @@ func TestTail(t *testing.T) {
 			text = bytes.ReplaceAll(text, []byte("ab"), bytes.Repeat([]byte("x"), 30<<10))
 		}
 		dir, rest := t.TempDir(), text
-		var parts []part
+		var parts []segment
 		for i := range 3 {
 			n := len(rest)
 			if i < 2 {
 				n = random.IntN(len(rest) + 1)
 			}
-			parts = append(parts, part{path: filepath.Join(dir, fmt.Sprint(i)), begin: int64(len(text) - len(rest))})
+			parts = append(parts, segment{path: filepath.Join(dir, fmt.Sprint(i)), begin: int64(len(text) - len(rest))})
 			if err := os.WriteFile(parts[i].path, rest[:n], 0o600); err != nil {
 				t.Fatal(err)
 			}
 			rest = rest[n:]
 		}
-		parts = append([]part{{path: filepath.Join(dir, "dropped")}}, parts...)
+		parts = append([]segment{{path: filepath.Join(dir, "dropped")}}, parts...)
 		for _, n := range []int{1, 2, 5, 1000} {
 			lines := strings.SplitAfter(string(text), "\n")
 			if lines[len(lines)-1] == "" {
@@ -57,7 +57,7 @@ func TestTailMemory(t *testing.T) {
 	}
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	if _, err := tail([]part{{path: name}}, 5); err != nil {
+	if _, err := tail([]segment{{path: name}}, 5); err != nil {
 		t.Fatal(err)
 	}
 	runtime.ReadMemStats(&after)

@@ -23,7 +23,7 @@ const mpsDeadline = 5 * time.Second
 // terminate_client has returned first (NVIDIA's MPS guide, "Client Early Termination"). A process that
 // handles the signal keeps its CUDA context, so that it can write a checkpoint.
 func (s *shim) terminateMPSClients(sig syscall.Signal, recipients func(syscall.Signal) []int) {
-	mps := s.l.Spec.MPS
+	mps := s.launch.Spec.MPS
 	if mps == nil || s.mpsTerminated {
 		return
 	}
@@ -46,18 +46,18 @@ func (s *shim) terminateMPSClients(sig syscall.Signal, recipients func(syscall.S
 // stopRecipients lists the processes that signalAll reaches.
 func (s *shim) stopRecipients(sig syscall.Signal) []int {
 	switch {
-	case !s.leads(sig):
+	case !s.leaderOnly(sig):
 		return proc.Below(os.Getpid())
-	case s.l.Container == nil:
+	case s.launch.Container == nil:
 		return []int{s.pid}
 	}
-	first, _, _ := containerPID(s.l.Container.PIDFile)
+	first, _, _ := ContainerPID(s.launch.Container.PIDFile)
 	return []int{first}
 }
 
-// passRecipients lists the processes that a signal from the task's user reaches.
-func (s *shim) passRecipients(sig syscall.Signal) []int {
-	if s.l.Container != nil {
+// signalRecipients lists the processes that a signal from the task's user reaches.
+func (s *shim) signalRecipients(sig syscall.Signal) []int {
+	if s.launch.Container != nil {
 		return s.stopRecipients(sig)
 	}
 	return slices.DeleteFunc(proc.Below(os.Getpid()), func(pid int) bool {

@@ -11,7 +11,7 @@ import (
 // hintOnRead gives a program without input an empty file in place of /dev/null, if its user sits at a terminal, and
 // tells them about -it once the program reads from it. Call the returned function when the program has ended.
 func (s *shim) hintOnRead(std *streams) (done func()) {
-	if std.program[0] != nil || s.l.Container != nil || !slices.Contains(s.l.Spec.Env, program.TerminalNotForwarded) {
+	if std.program[0] != nil || s.launch.Container != nil || !slices.Contains(s.launch.Spec.Env, program.TerminalNotForwarded) {
 		return func() {}
 	}
 	theirs, ours, err := emptyInput()
@@ -32,7 +32,7 @@ func (s *shim) hintOnRead(std *streams) (done func()) {
 			case <-tick.C:
 			}
 			if wasRead(ours) {
-				s.out.printf("the program read its standard input, which is not connected to your terminal; to type into it, use gpupool run -it")
+				s.log.Printf("the program read its standard input, which is not connected to your terminal; to type into it, use gpupool run -it")
 				return
 			}
 		}

@@ -15,14 +15,14 @@ import (
 // and oom_score_adj thousandths of the host's. A task's adjustment is 1000 minus the thousandths that it
 // is entitled to, as for Kubernetes' Burstable pods. So tasks go before the system's processes, and the
 // first to go is the one furthest above its entitlement.
-const maxOOMScoreAdj = 1000
+const MaxOOMScoreAdj = 1000
 
 // memoryCheckInterval is how often a shim compares its task's memory with the entitlement.
 const memoryCheckInterval = 2 * time.Second
 
-// entitledMiB is the host memory that a member may count on. The host of fake GPUs claims more memory than the
+// EntitledMiB is the host memory that a member may count on. The host of fake GPUs claims more memory than the
 // machine has, and a share of that entitles to nothing.
-func entitledMiB(s runner.Spec, hostMiB int64) int64 {
+func EntitledMiB(s runner.Spec, hostMiB int64) int64 {
 	if s.MemoryShare > hostMiB {
 		return s.MemoryMiB
 	}
@@ -31,17 +31,17 @@ func entitledMiB(s runner.Spec, hostMiB int64) int64 {
 
 // oomScoreAdj returns the adjustment that a member starts with, or 0 to leave it as inherited.
 func oomScoreAdj(s runner.Spec, hostMiB int64) int {
-	if hostMiB <= 0 || s.ID.Program != 0 && entitledMiB(s, hostMiB) == 0 { // A model's engine is covered by its worker's budget.
+	if hostMiB <= 0 || s.ID.Program != 0 && EntitledMiB(s, hostMiB) == 0 { // A model's engine is covered by its worker's budget.
 		return 0
 	}
-	return int(max(1, maxOOMScoreAdj-entitledMiB(s, hostMiB)*maxOOMScoreAdj/hostMiB))
+	return int(max(1, MaxOOMScoreAdj-EntitledMiB(s, hostMiB)*MaxOOMScoreAdj/hostMiB))
 }
 
-// hostMemoryMiB is 0 where there is no /proc.
-func hostMemoryMiB() int64 { return readCounters("/proc/meminfo")["MemTotal:"] >> 10 }
+// HostMemoryMiB is 0 where there is no /proc.
+func HostMemoryMiB() int64 { return ReadCounters("/proc/meminfo")["MemTotal:"] >> 10 }
 
-// readCounters reads a file of the kernel's whose lines start with a name and a number.
-func readCounters(path string) map[string]int64 {
+// ReadCounters reads a file of the kernel's whose lines start with a name and a number.
+func ReadCounters(path string) map[string]int64 {
 	b, _ := os.ReadFile(path) // A missing file has no counters.
 	counters := map[string]int64{}
 	for line := range strings.Lines(string(b)) {
@@ -60,12 +60,12 @@ func setOOMScoreAdj(pid, adj int) {
 // processes, so the initial adjustment does not catch a task that spreads its memory over many.
 func (s *shim) rankForOOM() {
 	root := os.Getpid()
-	if s.l.Container != nil {
-		if root = pidIn(s.l.Container.PIDFile); root == 0 {
+	if s.launch.Container != nil {
+		if root = ReadInt(s.launch.Container.PIDFile); root == 0 {
 			return
 		}
 	}
-	usedMiB, known := s.cg.residentMiB()
+	usedMiB, known := s.cgroup.ResidentMiB()
 	if !known {
 		var kib int64
 		for _, pid := range proc.Descendants(root) {
@@ -73,14 +73,14 @@ func (s *shim) rankForOOM() {
 		}
 		usedMiB = kib >> 10
 	}
-	over := usedMiB > entitledMiB(s.l.Spec, hostMemoryMiB())
+	over := usedMiB > EntitledMiB(s.launch.Spec, HostMemoryMiB())
 	if over == s.overEntitlement {
 		return
 	}
 	s.overEntitlement = over
-	adj := s.l.OOMScoreAdj
+	adj := s.launch.OOMScoreAdj
 	if over {
-		adj = maxOOMScoreAdj
+		adj = MaxOOMScoreAdj
 	}
 	for _, pid := range proc.Descendants(root) {
 		setOOMScoreAdj(pid, adj)

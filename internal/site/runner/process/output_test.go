@@ -8,13 +8,13 @@ import (
 // TestMarksComeFirst: a reader that finds a file of output without its marks takes all of it for
 // standard output. So there is never such a file, also when making the marks fails.
 func TestMarksComeFirst(t *testing.T) {
-	o := &output{f: folder(t.TempDir()), size: 1 << 20}
-	defer o.close()
-	if err := os.Mkdir(o.f.path(fileMarks+"-0"), 0o700); err != nil {
+	o := &Writer{dir: Dir(t.TempDir()), size: 1 << 20}
+	defer o.Close()
+	if err := os.Mkdir(o.dir.Path(fileMarks+"-0"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	o.printf("an error")
-	if all, err := o.f.parts(); err != nil || len(all) > 0 {
+	o.Printf("an error")
+	if all, err := o.dir.parts(); err != nil || len(all) > 0 {
 		t.Errorf("a reader finds %v, %v", all, err)
 	}
 }

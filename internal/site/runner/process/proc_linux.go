@@ -13,8 +13,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
-// adopt makes orphans below the shim its children, wherever they went.
-func adopt() {
+// becomeSubreaper makes orphans below the shim its children, wherever they went.
+func becomeSubreaper() {
 	unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) //nolint:errcheck // known since Linux 3.4
 }
 
@@ -25,9 +25,9 @@ func hasChildren() bool {
 	return !errors.Is(unix.Waitid(unix.P_ALL, 0, &info, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT|unix.WALL, nil), unix.ECHILD)
 }
 
-// sealFiles keeps every file but the three standard ones from the program. It does so one by one:
+// closeOnExec keeps every file but the three standard ones from the program. It does so one by one:
 // before Linux 5.11 they cannot be marked all at once.
-func sealFiles() {
+func closeOnExec() {
 	files, _ := os.ReadDir("/proc/self/fd")
 	for _, f := range files {
 		if fd, err := strconv.Atoi(f.Name()); err == nil && fd > 2 {
@@ -36,11 +36,11 @@ func sealFiles() {
 	}
 }
 
-// attributes put the program into a group of its own, into its control group, and
+// sysProcAttr put the program into a group of its own, into its control group, and
 // let it die with the shim.
-func attributes(cg *cgroup) *syscall.SysProcAttr {
+func sysProcAttr(cg *Group) *syscall.SysProcAttr {
 	a := &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	if fd := cg.fd(); fd >= 0 {
+	if fd := cg.FD(); fd >= 0 {
 		a.UseCgroupFD, a.CgroupFD = true, fd
 	}
 	return a
@@ -60,12 +60,12 @@ func dieWithShim() {
 	unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0) //nolint:errcheck // it knows the signal
 }
 
-// ownFile is this program, also when another lies at its path by now, or its user may not go there.
-func ownFile() string { return "/proc/self/exe" }
+// selfPath is this program, also when another lies at its path by now, or its user may not go there.
+func selfPath() string { return "/proc/self/exe" }
 
-// boot names the time in which the ids of processes mean something: it is another one after a
+// BootID names the time in which the ids of processes mean something: it is another one after a
 // reboot, and after a restart of the container in which all of this runs.
-func boot() string {
+func BootID() string {
 	b, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
 		return ""
@@ -79,8 +79,8 @@ func isShim(pid int, folder string) bool {
 	return err == nil && bytes.HasSuffix(b, []byte("\x00"+folder+"\x00"))
 }
 
-// marked lists the living processes that have a variable in their environment.
-func marked(variable, value string) (out []int) {
+// WithEnv lists the living processes that have a variable in their environment.
+func WithEnv(variable, value string) (out []int) {
 	mark := []byte(variable + "=" + value)
 	for _, pid := range proc.All() {
 		b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/environ")

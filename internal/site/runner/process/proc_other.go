@@ -14,18 +14,18 @@ import (
 // What only Linux can do is left out here: descendants that leave the program's
 // process group are not found.
 
-func adopt() {}
+func becomeSubreaper() {}
 
 func hasChildren() bool { return true }
 
-func sealFiles() {
+func closeOnExec() {
 	unix.CloseOnExec(3)
 	unix.CloseOnExec(4)
 }
 
-func attributes(*cgroup) *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
+func sysProcAttr(*Group) *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
 
-func (entry) beginDirectly(*exec.Cmd) bool { return false }
+func (Entry) launchDirectly(*exec.Cmd) bool { return false }
 
 func noNewPrivileges() {}
 
@@ -33,13 +33,13 @@ func dropSysAdmin() error { return nil }
 
 func dieWithShim() {}
 
-func ownFile() string { return os.Args[0] }
+func selfPath() string { return os.Args[0] }
 
-func boot() string { return "" }
+func BootID() string { return "" }
 
 func isShim(int, string) bool { return true }
 
-func marked(string, string) []int { return nil }
+func WithEnv(string, string) []int { return nil }
 
 func setNetwork(int) error { return errors.ErrUnsupported }
 

@@ -18,9 +18,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// batchSetup is the files that a program's process opens just before it executes the program. By then
+// BatchSetup is the files that a program's process opens just before it executes the program. By then
 // it is the task's user, in the task's directory, so it can open nothing that the program could not.
-type batchSetup struct {
+type BatchSetup struct {
 	Output  string           `json:"output,omitempty"`
 	Error   string           `json:"error,omitempty"`
 	Append  bool             `json:"append,omitempty"`
@@ -30,8 +30,8 @@ type batchSetup struct {
 	Scripts []work.Script    `json:"scripts,omitempty"`
 }
 
-func batchSetupOf(s runner.Spec) batchSetup {
-	b := batchSetup{Scripts: s.Scripts}
+func BatchSetupOf(s runner.Spec) BatchSetup {
+	b := BatchSetup{Scripts: s.Scripts}
 	if !s.Redirected() {
 		return b
 	}
@@ -56,7 +56,7 @@ func batchSetupOf(s runner.Spec) batchSetup {
 
 // apply redirects this process's output and warns of changed scripts. The task's log says where the
 // output went, and has the warnings too.
-func (b batchSetup) apply() error {
+func (b BatchSetup) apply() error {
 	var warnings strings.Builder
 	for _, script := range b.Scripts {
 		if scriptChanged(script) {
@@ -77,7 +77,7 @@ func (b batchSetup) apply() error {
 }
 
 // redirect points descriptors at the file that a pattern names, if there is one.
-func (b batchSetup) redirect(what, pattern string, descriptors ...int) error {
+func (b BatchSetup) redirect(what, pattern string, descriptors ...int) error {
 	if pattern == "" {
 		return nil
 	}
@@ -102,7 +102,7 @@ func (b batchSetup) redirect(what, pattern string, descriptors ...int) error {
 
 // open opens an output file, and creates its directory. Writes always append, so that members and
 // streams that share a file do not overwrite each other.
-func (b batchSetup) open(pattern string) (*os.File, error) {
+func (b BatchSetup) open(pattern string) (*os.File, error) {
 	path, err := b.Names.Expand(pattern)
 	if err != nil {
 		return nil, err
@@ -120,7 +120,7 @@ func (b batchSetup) open(pattern string) (*os.File, error) {
 
 // shared reports whether another member or another task of the array writes to the same path. The
 // file is then never truncated, because they start in any order.
-func (b batchSetup) shared(pattern, path string) bool {
+func (b BatchSetup) shared(pattern, path string) bool {
 	sameAs := func(other work.OutputNames) bool {
 		otherPath, _ := other.Expand(pattern)
 		return otherPath == path

@@ -57,9 +57,9 @@ type Options struct {
 
 // Runner implements runner.Runner and runner.LogReader over a folder.
 type Runner struct {
-	root string
-	o    Options
-	fell map[folder]bool // members whose shim was gone when this began: whatever ended the server ended them, too
+	root          string
+	o             Options
+	lostAtStartup map[Dir]bool // members whose shim was gone when this began: whatever ended the server ended them, too
 
 	forgets atomic.Int64
 	gangs   sync.Mutex // held while a gang's port is chosen
@@ -85,7 +85,7 @@ func New(root string, o Options) (*Runner, error) {
 		o.LogFiles = 3
 	}
 	if o.Boot == "" {
-		o.Boot = boot()
+		o.Boot = BootID()
 	}
 	if o.Work == "" {
 		o.Work = defaultWork
@@ -98,7 +98,7 @@ func New(root string, o Options) (*Runner, error) {
 	}
 	if o.Cgroup == "" {
 		var why string
-		if o.Cgroup, why = defaultCgroup(); why != "" {
+		if o.Cgroup, why = DefaultParent(); why != "" {
 			o.Log.Warn("CPU and memory limits are counted but not enforced", "why", why)
 		}
 	}
@@ -108,21 +108,21 @@ func New(root string, o Options) (*Runner, error) {
 			o.Log.Warn("tasks are not fenced: one that ignores CUDA_VISIBLE_DEVICES can use other tasks' GPUs, and is only warned", "why", err)
 		}
 	}
-	r := &Runner{root: root, o: o, fell: map[folder]bool{}}
+	r := &Runner{root: root, o: o, lostAtStartup: map[Dir]bool{}}
 	r.prune()
-	err := r.findFallen()
+	err := r.findLost()
 	return r, err
 }
 
 // Start implements runner.Runner.
 func (r *Runner) Start(ctx context.Context, s runner.Spec) error {
-	return r.begin(ctx, s, nil)
+	return r.start(ctx, s, nil)
 }
 
-// begin starts a member, as a process or in a container.
-func (r *Runner) begin(ctx context.Context, s runner.Spec, c *Container) error {
-	f := folderOf(r.root, s.ID)
-	if f.has(fileStarted) {
+// start starts a member, as a process or in a container.
+func (r *Runner) start(ctx context.Context, s runner.Spec, c *Container) error {
+	f := DirOf(r.root, s.ID)
+	if f.Has(FileStarted) {
 		return nil
 	}
 	confinement, err := r.Confine(s)
@@ -136,39 +136,39 @@ func (r *Runner) begin(ctx context.Context, s runner.Spec, c *Container) error {
 	if s.ID.Member > 0 { // whoever sits before a gang speaks to the first
 		s.Stdin, s.Terminal = false, work.Terminal{}
 	}
-	l := launch{Spec: s, Confinement: confinement, LogMaxMiB: r.o.LogMaxMiB, LogFiles: r.o.LogFiles, Container: c, Secrets: r.o.Secrets, Dirs: r.o.Dirs, Boot: r.o.Boot, UUIDs: r.o.UUIDs}
+	l := Launch{Spec: s, Confinement: confinement, LogMaxMiB: r.o.LogMaxMiB, LogFiles: r.o.LogFiles, Container: c, Secrets: r.o.Secrets, Dirs: r.o.Dirs, Boot: r.o.Boot, UUIDs: r.o.UUIDs}
 	if c == nil {
-		if err := r.asUser(&l); err != nil {
+		if err := r.setUser(&l); err != nil {
 			return err
 		}
 		r.planFence(&l)
 	}
-	err = f.reserve(fileStop, fileExit)
+	err = f.Reserve(FileStop, FileExit)
 	if err == nil {
-		err = f.write(fileSpec, l)
+		err = f.Write(FileSpec, l)
 	}
 	if err == nil {
-		err = r.launch(ctx, f)
+		err = r.launchShim(ctx, f)
 	}
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
 	// Only who claims may say that it never runs.
-	if mine, claimErr := f.claim(); !mine && claimErr == nil {
+	if mine, claimErr := f.Claim(); !mine && claimErr == nil {
 		return nil
 	}
-	os.Remove(f.path(fileSpec)) //nolint:errcheck // without it the member is not listed; the claim stands
+	os.Remove(f.Path(FileSpec)) //nolint:errcheck // without it the member is not listed; the claim stands
 	return fmt.Errorf("member %s could not be started: %w", s.ID, err)
 }
 
-// launch starts the shim and returns when it has taken over.
-func (r *Runner) launch(ctx context.Context, f folder) error {
+// launchShim starts the shim and returns when it has taken over.
+func (r *Runner) launchShim(ctx context.Context, f Dir) error {
 	ready, tell, err := os.Pipe()
 	if err != nil {
 		return err
 	}
 	defer ready.Close()
-	out, err := os.OpenFile(f.path(fileErr), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	out, err := os.OpenFile(f.Path(FileShimLog), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		tell.Close() //nolint:errcheck // never used
 		return err
@@ -190,41 +190,41 @@ func (r *Runner) launch(ctx context.Context, f folder) error {
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case strings.HasPrefix(string(b), shimReady):
+	case strings.HasPrefix(string(b), Ready):
 		return nil
 	case err != nil:
 		return err
 	}
-	said, _ := os.ReadFile(f.path(fileErr))
+	said, _ := os.ReadFile(f.Path(FileShimLog))
 	return fmt.Errorf("its shim failed: %s", strings.TrimSpace(string(said[max(0, len(said)-2000):])))
 }
 
 // Stop implements runner.Runner.
 func (r *Runner) Stop(_ context.Context, id runner.ID, grace time.Duration, signal string) error {
-	if _, err := signalOf(signal); err != nil {
+	if _, err := ParseSignal(signal); err != nil {
 		return fmt.Errorf("member %s could not be stopped: %w", id, err)
 	}
-	f := folderOf(r.root, id)
+	f := DirOf(r.root, id)
 	switch {
-	case !f.has(fileSpec):
-		return f.away()
-	case f.has(fileExit):
+	case !f.Has(FileSpec):
+		return f.checkNoOrphans()
+	case f.Has(FileExit):
 		return nil
 	}
-	want := stopRequest{Kill: time.Now().Add(grace), Signal: signal}
-	var before stopRequest
-	if known, err := f.read(fileStop, &before); err == nil && known && before.Kill.Before(want.Kill) {
+	want := StopRequest{Kill: time.Now().Add(grace), Signal: signal}
+	var before StopRequest
+	if known, err := f.Read(FileStop, &before); err == nil && known && before.Kill.Before(want.Kill) {
 		want.Kill = before.Kill
 	}
-	if err := f.write(fileStop, want); err != nil {
+	if err := f.Write(FileStop, want); err != nil {
 		return fmt.Errorf("member %s could not be stopped: %w", id, err)
 	}
-	if settled, err := r.settle(f); err != nil || settled {
+	if settled, err := r.recordLostExit(f); err != nil || settled {
 		return err
 	}
 	// The shim holds the lock. If it has not said its pid yet it looks at stop.json
 	// after it has.
-	if pid := f.shimPID(); pid > 0 {
+	if pid := f.ShimPID(); pid > 0 {
 		if err := syscall.Kill(pid, syscall.SIGUSR1); err != nil && !errors.Is(err, syscall.ESRCH) {
 			return fmt.Errorf("the shim of member %s could not be signalled: %w", id, err)
 		}
@@ -239,8 +239,8 @@ func (r *Runner) Status(id runner.ID) (runner.Status, error) {
 	if !known {
 		st.State = runner.Exited
 	}
-	f := folderOf(r.root, id)
-	st.Supervisor, st.PollsFile = r, f.path(filePolls)
+	f := DirOf(r.root, id)
+	st.Supervisor, st.PollsFile = r, f.Path(FilePolls)
 	if st.State == runner.Running {
 		st.Root = f.rootPID()
 	}
@@ -249,32 +249,32 @@ func (r *Runner) Status(id runner.ID) (runner.Status, error) {
 
 // status says where a member stands; ok is false for one that is not known.
 func (r *Runner) status(id runner.ID) (st runner.Status, ok bool, err error) {
-	f := folderOf(r.root, id)
+	f := DirOf(r.root, id)
 	st = runner.Status{ID: id, State: runner.Starting}
-	var p programState
-	if known, err := f.read(fileState, &p); err == nil && known {
+	var p ProgramState
+	if known, err := f.Read(FileState, &p); err == nil && known {
 		st.State, st.PID, st.Started = runner.Running, p.PID, p.Started
 		if p.Container {
-			if st.PID, st.Started, known = containerPID(f.path(fileInit)); !known { // its image may have to be fetched first
+			if st.PID, st.Started, known = ContainerPID(f.Path(FileInit)); !known { // its image may have to be fetched first
 				st.State = runner.Starting
 			}
 		}
 	}
 	for range 2 {
 		var x runner.Exit
-		if known, err := f.read(fileExit, &x); err != nil {
+		if known, err := f.Read(FileExit, &x); err != nil {
 			return st, true, err
 		} else if known {
 			st.State, st.Exit, st.PID = runner.Exited, &x, 0
 			return st, true, nil
 		}
-		if !f.has(fileSpec) {
+		if !f.Has(FileSpec) {
 			return st, false, nil
 		}
-		if !f.has(fileStarted) {
+		if !f.Has(FileStarted) {
 			return st, true, nil // its shim is on the way, or Start comes again
 		}
-		if settled, err := r.settle(f); err != nil || !settled {
+		if settled, err := r.recordLostExit(f); err != nil || !settled {
 			return st, true, err
 		}
 	}
@@ -283,21 +283,21 @@ func (r *Runner) status(id runner.ID) (st runner.Status, ok bool, err error) {
 
 // Wait implements runner.Runner.
 func (r *Runner) Wait(ctx context.Context, id runner.ID) (runner.Status, error) {
-	f := folderOf(r.root, id)
+	f := DirOf(r.root, id)
 	for {
 		st, known, err := r.status(id)
 		switch {
 		case err != nil:
 			return st, err
 		case !known:
-			if err := f.away(); err != nil {
+			if err := f.checkNoOrphans(); err != nil {
 				return st, err
 			}
 			return runner.Status{ID: id, State: runner.Exited, Exit: &runner.Exit{Lost: "the runner does not know it", Ended: time.Now()}}, nil
 		case st.State == runner.Exited:
 			return st, nil
 		}
-		end := r.listen(ctx, f, doEnd)
+		end := r.subscribe(ctx, f, OpEnd)
 		err = end.wait()
 		end.close()
 		if err != nil {
@@ -317,7 +317,7 @@ func (r *Runner) List(ctx context.Context) ([]runner.Status, error) {
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
-		id, ok := parseID(e.Name())
+		id, ok := ParseID(e.Name())
 		if !ok {
 			continue
 		}
@@ -335,7 +335,7 @@ func (r *Runner) List(ctx context.Context) ([]runner.Status, error) {
 // Forget implements runner.Runner. The claim and the logs stay, so that the member
 // never runs again and its output can still be read.
 func (r *Runner) Forget(_ context.Context, id runner.ID) error {
-	f := folderOf(r.root, id)
+	f := DirOf(r.root, id)
 	st, known, err := r.status(id)
 	switch {
 	case err != nil:
@@ -345,19 +345,19 @@ func (r *Runner) Forget(_ context.Context, id runner.ID) error {
 	case st.State != runner.Exited:
 		return fmt.Errorf("member %s is still %s: stop it first", id, st.State)
 	}
-	var l launch
-	if had, err := f.read(fileSpec, &l); err == nil && had && l.Container != nil {
+	var l Launch
+	if had, err := f.Read(FileSpec, &l); err == nil && had && l.Container != nil {
 		os.Remove(l.Container.CDI) //nolint:errcheck // the shim removed it, if it could
 	}
-	for _, name := range []string{fileSpec, fileState, fileStop, "." + fileStop, fileLock, fileExit, "." + fileExit, fileInit, fileOOM, fileMovable, filePolls, fileSocket} { // the spec first: without it nothing is known
-		if err := os.Remove(f.path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	for _, name := range []string{FileSpec, FileState, FileStop, "." + FileStop, FileLock, FileExit, "." + FileExit, FileInit, FileOOM, FileMovable, FilePolls, FileSocket} { // the spec first: without it nothing is known
+		if err := os.Remove(f.Path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("member %s cannot be forgotten: %w", id, err)
 		}
 	}
-	if info, err := os.Stat(f.path(fileErr)); err == nil && info.Size() == 0 {
-		os.Remove(f.path(fileErr)) //nolint:errcheck // empty
+	if info, err := os.Stat(f.Path(FileShimLog)); err == nil && info.Size() == 0 {
+		os.Remove(f.Path(FileShimLog)) //nolint:errcheck // empty
 	}
-	for _, dir := range []string{f.path(dirWork), r.workOf(id)} {
+	for _, dir := range []string{f.Path(DirWork), r.workDirOf(id)} {
 		os.Remove(dir) //nolint:errcheck // stays when there is something in it
 	}
 	if r.forgets.Add(1)%pruneEvery == 0 {
@@ -380,8 +380,8 @@ func (r *Runner) prune() {
 	}
 	var old []kept
 	for _, e := range entries {
-		id, ok := parseID(e.Name())
-		if !ok || folderOf(r.root, id).has(fileSpec) || !folderOf(r.root, id).has(fileStarted) {
+		id, ok := ParseID(e.Name())
+		if !ok || DirOf(r.root, id).Has(FileSpec) || !DirOf(r.root, id).Has(FileStarted) {
 			continue
 		}
 		if info, err := e.Info(); err == nil {
@@ -393,7 +393,7 @@ func (r *Runner) prune() {
 	})
 	for _, x := range old[:max(0, len(old)-r.o.KeepLogs)] {
 		id := x.ID
-		if err := errors.Join(os.RemoveAll(string(folderOf(r.root, id))), os.RemoveAll(r.workOf(id))); err != nil {
+		if err := errors.Join(os.RemoveAll(string(DirOf(r.root, id))), os.RemoveAll(r.workDirOf(id))); err != nil {
 			r.o.Log.Warn("old output cannot be removed", "member", id.String(), "err", err)
 		}
 	}

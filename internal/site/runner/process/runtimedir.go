@@ -10,19 +10,19 @@ import (
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
-// runtimeDir is a private directory that is removed when the member ends, however it ends.
-func runtimeDir(f folder, l launch) string {
+// RuntimeDir is a private directory that is removed when the member ends, however it ends.
+func RuntimeDir(f Dir, l Launch) string {
 	if l.User != nil { // Another user cannot pass through the server's directories.
 		return l.Work + ".run"
 	}
-	return f.path("task.run")
+	return f.Path("task.run")
 }
 
 // withRuntimeDir creates the runtime directory for a member that needs one, and names it in an inherited
 // environment. A Slurm job keeps its script there. A task from a login session gets it in place of the
 // session's, which logind removes at logout with the session bus in it.
 func (s *shim) withRuntimeDir(env []string) ([]string, error) {
-	dir, command := runtimeDir(s.f, s.l), s.l.Spec.Command
+	dir, command := RuntimeDir(s.dir, s.launch), s.launch.Spec.Command
 	var own []string
 	if len(command) > 2 && command[1] == "slurm" && command[2] == "_job" {
 		own = append(own, program.ScratchVariable+"="+dir)
@@ -47,7 +47,7 @@ func (s *shim) withRuntimeDir(env []string) ([]string, error) {
 		_ = os.RemoveAll(dir) // If one is left from a task with the same number, Mkdir reports it.
 		err = os.Mkdir(dir, 0o700)
 	}
-	if u := s.l.User; err == nil && u != nil {
+	if u := s.launch.User; err == nil && u != nil {
 		err = os.Chown(dir, int(u.UID), int(u.GID))
 	}
 	if err != nil {

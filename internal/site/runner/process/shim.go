@@ -22,9 +22,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// shimReady is what the shim says on descriptor 3 once Start may return: the member
+// Ready is what the shim says on descriptor 3 once Start may return: the member
 // runs, or has ended, or another shim has it.
-const shimReady = "ok"
+const Ready = "ok"
 
 // Exit codes of a shell for a program that cannot be executed.
 const (
@@ -38,24 +38,24 @@ func ShimMain(args []string) int {
 	// The program is told to die with the thread that started it, so that thread
 	// must live as long as the shim.
 	runtime.LockOSThread()
-	if len(args) == 1 && args[0] == enterWord {
+	if len(args) == 1 && args[0] == enterCommand {
 		return enterMain()
 	}
 	if len(args) > 0 && args[0] == HomeWord {
 		return homeMain(args[1:])
 	}
-	if len(args) == 2 && (args[0] == packWord || args[0] == unpackWord) {
-		return carryMain(args[0], args[1])
+	if len(args) == 2 && (args[0] == PackCommand || args[0] == UnpackCommand) {
+		return transferMain(args[0], args[1])
 	}
-	if len(args) == 2 && args[0] == shutdownWord {
+	if len(args) == 2 && args[0] == shutdownCommand {
 		return shutdownMain(args[1])
 	}
 	if len(args) != 1 {
 		fmt.Fprintln(os.Stderr, "this command is gpupool's own: it is run for each task, by gpupool serve")
 		return 2
 	}
-	sealFiles() // what came from the server open is not for the program
-	s := &shim{f: folder(args[0]), ready: os.NewFile(3, "ready"), descendants: proc.Descendants}
+	closeOnExec() // what came from the server open is not for the program
+	s := &shim{dir: Dir(args[0]), ready: os.NewFile(3, "ready"), descendants: proc.Descendants}
 	if err := s.run(); err != nil {
 		fmt.Fprintf(os.Stderr, "%s shim: %s\n", time.Now().UTC().Format(time.RFC3339), err)
 		return 1
@@ -64,35 +64,35 @@ func ShimMain(args []string) int {
 }
 
 type shim struct {
-	f     folder
-	ready *os.File // nil once told
-	l     launch
-	out   *output        // what the program says
-	in    *inlet         // where it is told something; nil: nowhere
-	todo  chan func()    // for the loop that watches the member
-	pid   int            // of the program, and its process group
-	asked stopRequest    // to end; its Kill is zero while nobody asked
-	told  syscall.Signal // that it got last; 0 = none
+	dir        Dir
+	ready      *os.File // nil once told
+	launch     Launch
+	log        *Writer        // what the program says
+	stdin      *inputSink     // where it is told something; nil: nowhere
+	calls      chan func()    // for the loop that watches the member
+	pid        int            // of the program, and its process group
+	stop       StopRequest    // to end; its Kill is zero while nobody asked
+	lastSignal syscall.Signal // that it got last; 0 = none
 
 	env    []string // of the program
-	entry  entry    // how it began, unless that was in a container
-	cg     *cgroup
-	beside map[int]chan<- runner.Exit // programs that run beside it, by their pids
+	entry  Entry    // how it began, unless that was in a container
+	cgroup *Group
+	execs  map[int]chan<- runner.Exit // programs that run beside it, by their pids
 
 	descendants func(root int) []int // proc.Descendants; a test counts the calls
 
 	overEntitlement bool // it uses more host memory than it is entitled to
 	mpsTerminated   bool // its MPS clients were terminated for SIGKILL
 
-	reaped bool // pid is no more
-	down   bool // it was told to end from outside gpupool, as when the machine goes down
+	reaped       bool // pid is no more
+	shuttingDown bool // it was told to end from outside gpupool, as when the machine goes down
 }
 
-// tell lets Start return.
-func (s *shim) tell() {
+// notifyReady lets Start return.
+func (s *shim) notifyReady() {
 	if s.ready != nil {
-		s.ready.WriteString(shimReady) //nolint:errcheck // whoever started us may be gone
-		s.ready.Close()                //nolint:errcheck // as above
+		s.ready.WriteString(Ready) //nolint:errcheck // whoever started us may be gone
+		s.ready.Close()            //nolint:errcheck // as above
 		s.ready = nil
 	}
 }
@@ -103,12 +103,12 @@ func (s *shim) run() error {
 	// program too, and some of these may be what tells it to save its work.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP, syscall.SIGINT, syscall.SIGPIPE, syscall.SIGUSR2)
 	signal.Notify(signals, syscall.SIGUSR1, syscall.SIGTERM)
-	lock, err := s.f.lock()
+	lock, err := s.dir.Lock()
 	if err != nil {
 		return err
 	}
 	if lock == nil { // another shim has the member
-		s.tell()
+		s.notifyReady()
 		return nil
 	}
 	defer runtime.KeepAlive(lock)
@@ -118,92 +118,92 @@ func (s *shim) run() error {
 	if _, err := lock.WriteString(strconv.Itoa(os.Getpid())); err != nil {
 		return err
 	}
-	known, err := s.f.read(fileSpec, &s.l)
+	known, err := s.dir.Read(FileSpec, &s.launch)
 	if err != nil || !known {
 		return errors.Join(err, errors.New("there is no spec"))
 	}
-	mine, err := s.f.claim()
+	mine, err := s.dir.Claim()
 	if err != nil {
 		return err
 	}
 	if !mine { // it ran before
-		s.tell()
+		s.notifyReady()
 		return nil
 	}
-	s.out = &output{f: s.f, size: int64(s.l.LogMaxMiB) << 20, keep: s.l.LogFiles}
-	s.todo, s.beside = make(chan func()), map[int]chan<- runner.Exit{}
-	exit := s.member(signals)
+	s.log = &Writer{dir: s.dir, size: int64(s.launch.LogMaxMiB) << 20, keep: s.launch.LogFiles}
+	s.calls, s.execs = make(chan func()), map[int]chan<- runner.Exit{}
+	exit := s.runMember(signals)
 	exit.Ended = time.Now()
-	err = s.f.write(fileExit, exit)
-	s.tell()
+	err = s.dir.Write(FileExit, exit)
+	s.notifyReady()
 	return err
 }
 
-// member runs the program and returns how it ended, when nothing of it is left.
-func (s *shim) member(signals <-chan os.Signal) runner.Exit {
-	defer s.out.close()
-	if s.stopAsked() {
+// runMember runs the program and returns how it ended, when nothing of it is left.
+func (s *shim) runMember(signals <-chan os.Signal) runner.Exit {
+	defer s.log.Close()
+	if s.readStopRequest() {
 		return runner.Exit{Code: 128 + int(syscall.SIGTERM), Signal: "SIGTERM"}
 	}
-	adopt()
-	cg, err := makeCgroup(s.l)
+	becomeSubreaper()
+	cg, err := Create(s.launch)
 	if err != nil {
-		s.out.printf("limits are not enforced: %s", err)
+		s.log.Printf("limits are not enforced: %s", err)
 	}
-	s.cg = cg
-	defer removeFence(s.l)
-	defer os.RemoveAll(runtimeDir(s.f, s.l)) //nolint:errcheck // What is left holds no GPU.
-	start := s.start
-	if s.l.Container != nil {
-		start = s.startContainer
+	s.cgroup = cg
+	defer RemoveFence(s.launch)
+	defer os.RemoveAll(RuntimeDir(s.dir, s.launch)) //nolint:errcheck // What is left holds no GPU.
+	start := s.launchProcess
+	if s.launch.Container != nil {
+		start = s.launchContainer
 	}
-	std, err := newStreams(s.l.Spec.Stdin, s.l.Spec.Split, s.l.Spec.Terminal, s.l.User)
+	std, err := newStreams(s.launch.Spec.Stdin, s.launch.Spec.Split, s.launch.Spec.Terminal, s.launch.User)
 	code := exitNotExecutable
 	if err == nil {
 		if std.in != nil {
-			s.in = &inlet{to: std.in, terminal: std.terminal}
+			s.stdin = &inputSink{to: std.in, terminal: std.terminal}
 		}
 		if err := s.listen(); err != nil {
 			fmt.Fprintln(os.Stderr, "socket:", err) // it runs all the same; nobody can be connected to it
 		}
 		defer s.hintOnRead(std)()
 		code, err = start(std)
-		std.begun()
+		std.closeProgramEnds()
 	}
 	if err != nil {
 		std.close()
-		cg.end()
+		cg.Destroy()
 		return s.cannot(code, err)
 	}
-	said := s.keep(std)
-	if err := s.f.writeVolatile(fileState, programState{PID: s.pid, Since: proc.StartTime(s.pid), Started: time.Now(), Container: s.l.Container != nil}); err != nil {
+	said := s.captureOutput(std)
+	if err := s.dir.WriteVolatile(FileState, ProgramState{PID: s.pid, Since: proc.StartTime(s.pid), Started: time.Now(), Container: s.launch.Container != nil}); err != nil {
 		fmt.Fprintln(os.Stderr, "state:", err) // it runs all the same; only its pid cannot be shown
 	}
-	s.tell()
-	exit := s.watch(signals, reapChildren())
-	if s.l.Container == nil {
+	s.notifyReady()
+	exit := s.wait(signals, reapChildren())
+	if s.launch.Container == nil {
 		exit.Used = childrenUsage()
 	}
-	if exit.Code != 0 && s.asked.Kill.IsZero() {
-		s.down = toldToo(signals)
+	if exit.Code != 0 && s.stop.Kill.IsZero() {
+		s.shuttingDown = receivesSIGTERM(signals)
 	}
 	end := said()
 	std.close()
-	exit.OOM = cg.oom()
-	if s.l.Container != nil {
-		s.endContainer(&exit, end)
+	exit.OOM = cg.OOMKilled()
+	if s.launch.Container != nil {
+		s.finishContainer(&exit, end)
 	}
-	if exit.OOM && s.l.Spec.MemoryMiB == 0 {
-		s.out.printf("the host ran out of memory, and the kernel killed this task: reserve what it needs with --memory")
+	if exit.OOM && s.launch.Spec.MemoryMiB == 0 {
+		s.log.Printf("the host ran out of memory, and the kernel killed this task: reserve what it needs with --memory")
 	}
-	cg.end()
-	exit.Down = s.down
+	cg.Destroy()
+	exit.Down = s.shuttingDown
 	return exit
 }
 
-// toldToo reports whether the shim is told to end, too, just after its program was: then
+// receivesSIGTERM reports whether the shim is told to end, too, just after its program was: then
 // everything on the machine is.
-func toldToo(signals <-chan os.Signal) bool {
+func receivesSIGTERM(signals <-chan os.Signal) bool {
 	select {
 	case sig := <-signals:
 		return sig == syscall.SIGTERM
@@ -214,22 +214,22 @@ func toldToo(signals <-chan os.Signal) bool {
 
 // cannot says in the member's log why its program was not executed.
 func (s *shim) cannot(code int, err error) runner.Exit {
-	s.out.printf("%s", err)
+	s.log.Printf("%s", err)
 	return runner.Exit{Code: code}
 }
 
-// stopAsked reads whether the member shall end, and remembers how and until when.
-func (s *shim) stopAsked() bool {
-	var req stopRequest
-	if known, err := s.f.read(fileStop, &req); err != nil || !known {
+// readStopRequest reads whether the member shall end, and remembers how and until when.
+func (s *shim) readStopRequest() bool {
+	var req StopRequest
+	if known, err := s.dir.Read(FileStop, &req); err != nil || !known {
 		return false
 	}
-	s.asked = req
+	s.stop = req
 	return true
 }
 
-// signalOf is the signal of a name without SIG; "" is TERM.
-func signalOf(name string) (syscall.Signal, error) {
+// ParseSignal is the signal of a name without SIG; "" is TERM.
+func ParseSignal(name string) (syscall.Signal, error) {
 	if name == "" {
 		return syscall.SIGTERM, nil
 	}
@@ -239,40 +239,40 @@ func signalOf(name string) (syscall.Signal, error) {
 	return unix.SignalNum("SIG" + name), nil
 }
 
-// start starts the program; on failure code is what a shell would exit with.
-func (s *shim) start(std *streams) (code int, err error) {
-	spec := s.l.Spec
+// launchProcess starts the program; on failure code is what a shell would exit with.
+func (s *shim) launchProcess(std *streams) (code int, err error) {
+	spec := s.launch.Spec
 	// Only here, so that what is secret is nowhere but in the program's environment.
-	shell, err := s.l.Secrets.Shell(spec.Tenant, spec.Shell)
+	shell, err := s.launch.Secrets.Shell(spec.Tenant, spec.Shell)
 	if err != nil {
 		return exitNotExecutable, err
 	}
-	values, err := s.l.Secrets.Env(spec.Tenant, spec.Secrets)
+	values, err := s.launch.Secrets.Env(spec.Tenant, spec.Secrets)
 	if err != nil {
 		return exitNotExecutable, err
 	}
 	dir := cmp.Or(spec.Dir, shell.Dir)
-	e := entry{Command: spec.Command, Dir: dir, Dirs: s.l.Dirs, User: s.l.User, Umask: shell.Umask, Limits: shell.Limits, Typed: shell.Limits != nil}
+	e := Entry{Command: spec.Command, Dir: dir, Dirs: s.launch.Dirs, User: s.launch.User, Umask: shell.Umask, Limits: shell.Limits, Typed: shell.Limits != nil}
 	if dir == "" {
 		e.Dirs = nil
-		if e.Dir, err = s.makeWork(shell.Upload); err != nil {
+		if e.Dir, err = s.prepareWorkDir(shell.Upload); err != nil {
 			return exitNotExecutable, err
 		}
 	}
-	e.Fence = s.raiseFence()
+	e.Fence = s.setUpFence()
 	e.NoSysAdmin = e.Fence != nil && slices.ContainsFunc(spec.GPUs, func(g driver.Device) bool { return g.MIG })
-	e.Cores, e.OOMScoreAdj = s.l.Cores, s.l.OOMScoreAdj
-	inherited, err := s.withRuntimeDir(surroundings(shell, s.l.User, e.Dir))
+	e.Cores, e.OOMScoreAdj = s.launch.Cores, s.launch.OOMScoreAdj
+	inherited, err := s.withRuntimeDir(InheritedEnv(shell, s.launch.User, e.Dir))
 	if err != nil {
 		return exitNotExecutable, err
 	}
-	e.Env = environment(string(s.f), spec, inherited, values, deviceEnv(s.l, e.Fence != nil))
+	e.Env = environment(string(s.dir), spec, inherited, values, deviceEnv(s.launch, e.Fence != nil))
 	s.env, s.entry = e.Env, e
-	e.Batch = batchSetupOf(spec)
-	cmd := &exec.Cmd{SysProcAttr: attributes(s.cg)}
-	std.give(cmd)
-	if !e.beginDirectly(cmd) {
-		if code, err := e.begin(cmd); err != nil {
+	e.Batch = BatchSetupOf(spec)
+	cmd := &exec.Cmd{SysProcAttr: sysProcAttr(s.cgroup)}
+	std.attach(cmd)
+	if !e.launchDirectly(cmd) {
+		if code, err := e.launchViaEnter(cmd); err != nil {
 			return code, err
 		}
 	}

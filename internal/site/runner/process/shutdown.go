@@ -13,8 +13,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// shutdownWord makes the shim's command call Shutdown. The unit gpupool-tasks.service names it.
-const shutdownWord = "shutdown"
+// shutdownCommand makes the shim's command call Shutdown. The unit gpupool-tasks.service names it.
+const shutdownCommand = "shutdown"
 
 // defaultGrace is the grace period at shutdown of a member whose launch names none.
 const defaultGrace = 10 * time.Second
@@ -30,8 +30,8 @@ func Running(root string) (map[runner.ID]int, error) {
 	}
 	shims := map[runner.ID]int{}
 	for _, e := range entries {
-		if id, ok := parseID(e.Name()); ok {
-			if pid := folderOf(root, id).shimPID(); pid > 0 {
+		if id, ok := ParseID(e.Name()); ok {
+			if pid := DirOf(root, id).ShimPID(); pid > 0 {
 				shims[id] = pid
 			}
 		}
@@ -48,8 +48,8 @@ func Shutdown(ctx context.Context, root string) (int, error) {
 	}
 	longest := defaultGrace
 	for id, pid := range shims { // order: all are signalled at once
-		var l launch
-		_, _ = folderOf(root, id).read(fileSpec, &l) // The shim has its own copy.
+		var l Launch
+		_, _ = DirOf(root, id).Read(FileSpec, &l) // The shim has its own copy.
 		longest = max(longest, l.Spec.Grace)
 		if err := syscall.Kill(pid, syscall.SIGTERM); err != nil && !errors.Is(err, syscall.ESRCH) {
 			return 0, fmt.Errorf("cannot signal the shim of task %d: %w", id.Task, err)
@@ -58,7 +58,7 @@ func Shutdown(ctx context.Context, root string) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, longest+shutdownMargin)
 	defer cancel()
 	for id := range shims { // order: all must end
-		for folderOf(root, id).shimPID() > 0 {
+		for DirOf(root, id).ShimPID() > 0 {
 			if ctx.Err() != nil {
 				return 0, fmt.Errorf("task %d has not ended, and may be stuck in a driver or a file system: %w", id.Task, ctx.Err())
 			}
@@ -79,6 +79,6 @@ func shutdownMain(root string) int {
 }
 
 // shutdownRequest is how a member is stopped when its machine goes down: as for any preemption.
-func shutdownRequest(s runner.Spec) stopRequest {
-	return stopRequest{Kill: time.Now().Add(cmp.Or(s.Grace, defaultGrace)), Signal: s.Signal}
+func shutdownRequest(s runner.Spec) StopRequest {
+	return StopRequest{Kill: time.Now().Add(cmp.Or(s.Grace, defaultGrace)), Signal: s.Signal}
 }

@@ -44,7 +44,7 @@ func newStreams(stdin, split bool, size work.Terminal, u *people.Person) (x *str
 		}
 	}
 	if err != nil {
-		x.begun()
+		x.closeProgramEnds()
 		x.close()
 	}
 	return x, err
@@ -74,11 +74,11 @@ func (x *streams) openTerminal(size work.Terminal, u *people.Person) error {
 	}
 	x.in = os.NewFile(uintptr(fd), "terminal")
 	x.out = x.in
-	return resize(x.in, size)
+	return Resize(x.in, size)
 }
 
-// begun lets go of what the program has now.
-func (x *streams) begun() {
+// closeProgramEnds lets go of what the program has now.
+func (x *streams) closeProgramEnds() {
 	for _, f := range x.program {
 		if f != nil {
 			f.Close() //nolint:errcheck // one may be there more than once
@@ -94,8 +94,8 @@ func (x *streams) close() {
 	}
 }
 
-// give makes them the standard files of a command.
-func (x *streams) give(cmd *exec.Cmd) {
+// attach makes them the standard files of a command.
+func (x *streams) attach(cmd *exec.Cmd) {
 	if x.program[0] != nil {
 		cmd.Stdin = x.program[0]
 	}
@@ -106,24 +106,24 @@ func (x *streams) give(cmd *exec.Cmd) {
 	}
 }
 
-// lastWordsKept is how much of the end of what a program says is known when it has ended.
-const lastWordsKept = 512
+// stderrTailSize is how much of the end of what a program says is known when it has ended.
+const stderrTailSize = 512
 
-// keep moves what the program says into its output, until nothing is left that could write.
+// captureOutput moves what the program says into its output, until nothing is left that could write.
 // It goes on where that cannot be kept: the program must not hang for it. The function that
 // it returns waits for the end, and says what the last words on standard error were.
-func (s *shim) keep(std *streams) func() string {
+func (s *shim) captureOutput(std *streams) func() string {
 	var all sync.WaitGroup
 	var last []byte
 	move := func(from *os.File, stderr bool) {
 		all.Go(func() {
-			to, buf := s.out.from(stderr), make([]byte, 32<<10)
+			to, buf := s.log.Stream(stderr), make([]byte, 32<<10)
 			for {
 				n, err := from.Read(buf)
 				to(buf[:n]) //nolint:errcheck // never fails
 				if stderr == (std.err != nil) {
-					last = append(last, buf[max(0, n-lastWordsKept):n]...)
-					last = last[max(0, len(last)-lastWordsKept):]
+					last = append(last, buf[max(0, n-stderrTailSize):n]...)
+					last = last[max(0, len(last)-stderrTailSize):]
 				}
 				if err != nil {
 					return

@@ -30,12 +30,12 @@ func (r *Runner) Suspend(ctx context.Context, id runner.ID) error {
 }
 
 func (r *Runner) suspend(ctx context.Context, id runner.ID) error {
-	f, all, err := r.runs(id)
+	f, all, err := r.processes(id)
 	if err != nil {
 		return err
 	}
-	var l launch
-	if known, err := f.read(fileSpec, &l); err != nil || !known {
+	var l Launch
+	if known, err := f.Read(FileSpec, &l); err != nil || !known {
 		return errors.Join(fmt.Errorf("member %s was not suspended: its spec cannot be read", id), err)
 	}
 	all.GPUs = len(l.Spec.Devices)
@@ -47,7 +47,7 @@ func (r *Runner) suspend(ctx context.Context, id runner.ID) error {
 	if err != nil {
 		return fmt.Errorf("member %s was not suspended: %w", id, err)
 	}
-	if f.has(fileStop) { // asked to end meanwhile: it shall get to use its grace
+	if f.Has(FileStop) { // asked to end meanwhile: it shall get to use its grace
 		return errors.Join(fmt.Errorf("member %s is being stopped", id), all.Undo(ctx))
 	}
 	return nil
@@ -55,20 +55,20 @@ func (r *Runner) suspend(ctx context.Context, id runner.ID) error {
 
 // noteMovable records whether a member could resume on other GPUs. A fence or a container admits only the
 // old ones, and an interactive task is likely to start new processes.
-func noteMovable(ctx context.Context, f folder, l launch, all freeze.Processes) {
+func noteMovable(ctx context.Context, f Dir, l Launch, all freeze.Processes) {
 	bound := l.Fence != nil || l.Container != nil || l.Spec.Stdin || l.Spec.Terminal != (work.Terminal{})
 	if bound || !all.Movable(ctx) {
-		os.Remove(f.path(fileMovable)) //nolint:errcheck // usually there is none
+		os.Remove(f.Path(FileMovable)) //nolint:errcheck // usually there is none
 		return
 	}
-	os.WriteFile(f.path(fileMovable), nil, 0o600) //nolint:errcheck // it resumes on its own GPUs, then
+	os.WriteFile(f.Path(FileMovable), nil, 0o600) //nolint:errcheck // it resumes on its own GPUs, then
 }
 
 // Pinned implements runner.Supervisor.
 func (r *Runner) Pinned(id runner.ID) []string {
-	f := folderOf(r.root, id)
-	var l launch
-	if _, err := f.read(fileSpec, &l); err != nil || f.has(fileMovable) {
+	f := DirOf(r.root, id)
+	var l Launch
+	if _, err := f.Read(FileSpec, &l); err != nil || f.Has(FileMovable) {
 		return nil
 	}
 	return l.Spec.Devices
@@ -76,17 +76,17 @@ func (r *Runner) Pinned(id runner.ID) []string {
 
 // Resume implements runner.Suspender.
 func (r *Runner) Resume(ctx context.Context, id runner.ID, was, devices []string) error {
-	_, all, err := r.runs(id)
+	_, all, err := r.processes(id)
 	if err != nil {
 		return err
 	}
 	return all.Thaw(ctx, was, devices)
 }
 
-// runs finds the processes of a member that runs: those below its shim, or below the init of its
+// processes finds the processes of a member that runs: those below its shim, or below the init of its
 // container.
-func (r *Runner) runs(id runner.ID) (folder, freeze.Processes, error) {
-	f := folderOf(r.root, id)
+func (r *Runner) processes(id runner.ID) (Dir, freeze.Processes, error) {
+	f := DirOf(r.root, id)
 	all := freeze.Processes{Checkpoint: r.o.Checkpoint}
 	st, known, err := r.status(id)
 	switch {
@@ -106,11 +106,11 @@ func (r *Runner) runs(id runner.ID) (folder, freeze.Processes, error) {
 }
 
 // rootPID is the init of a member's container, or else its shim. It is not suspended with the member. 0 = not known.
-func (f folder) rootPID() int {
-	if init := pidIn(f.path(fileInit)); init > 0 {
+func (f Dir) rootPID() int {
+	if init := ReadInt(f.Path(FileInit)); init > 0 {
 		return init
 	}
-	return max(f.shimPID(), 0)
+	return max(f.ShimPID(), 0)
 }
 
 // suspendable returns why a member's GPU memory could not be moved to host memory.

@@ -75,7 +75,7 @@ func TestCheckpoint(t *testing.T) {
 		}
 	}
 	for { // until the program is there: the shim's child is first another
-		if _, all, err := r.runs(id); err == nil && len(all.List()) == 1 {
+		if _, all, err := r.processes(id); err == nil && len(all.List()) == 1 {
 			if name, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", all.List()[0])); err == nil && string(name) == "sleep\n" {
 				break
 			}
@@ -90,7 +90,7 @@ func TestCheckpoint(t *testing.T) {
 		t.Fatalf("a checkpoint that fails: got %v", err)
 	}
 	is("lock", "checkpoint", "unlock")
-	_, all, err := r.runs(id)
+	_, all, err := r.processes(id)
 	if err != nil {
 		t.Fatal(err)
 	}

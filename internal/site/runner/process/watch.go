@@ -14,15 +14,15 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// death is the end of a child of the shim.
-type death struct {
+// childExit is the end of a child of the shim.
+type childExit struct {
 	pid    int
 	status unix.WaitStatus
 }
 
 // reapChildren reaps the shim's children, and closes the channel when none is left.
-func reapChildren() <-chan death {
-	deaths := make(chan death)
+func reapChildren() <-chan childExit {
+	deaths := make(chan childExit)
 	go func() {
 		defer close(deaths)
 		for {
@@ -33,30 +33,30 @@ func reapChildren() <-chan death {
 			case err != nil: // no child is left
 				return
 			case ws.Exited() || ws.Signaled():
-				deaths <- death{pid, ws}
+				deaths <- childExit{pid, ws}
 			}
 		}
 	}()
 	return deaths
 }
 
-// watch returns when nothing is left of the member, and ends it when asked to.
-func (s *shim) watch(signals <-chan os.Signal, deaths <-chan death) (exit runner.Exit) {
+// wait returns when nothing is left of the member, and ends it when asked to.
+func (s *shim) wait(signals <-chan os.Signal, deaths <-chan childExit) (exit runner.Exit) {
 	timer := time.NewTimer(time.Hour)
 	timer.Stop()
 	again := time.NewTimer(time.Hour)
 	again.Stop()
 	var memoryCheck <-chan time.Time
-	if s.l.OOMScoreAdj != 0 && s.l.OOMScoreAdj != maxOOMScoreAdj {
+	if s.launch.OOMScoreAdj != 0 && s.launch.OOMScoreAdj != MaxOOMScoreAdj {
 		memoryCheck = time.Tick(memoryCheckInterval)
 	}
 	stop := func() {
-		timer.Reset(time.Until(s.asked.Kill))
-		by, err := signalOf(s.asked.Signal)
+		timer.Reset(time.Until(s.stop.Kill))
+		by, err := ParseSignal(s.stop.Signal)
 		if err != nil { // of a newer gpupool
 			by = syscall.SIGTERM
 		}
-		if by == s.told { // asked again, as after a restart of the server
+		if by == s.lastSignal { // asked again, as after a restart of the server
 			return
 		}
 		s.terminateMPSClients(by, s.stopRecipients)
@@ -64,10 +64,10 @@ func (s *shim) watch(signals <-chan os.Signal, deaths <-chan death) (exit runner
 			again.Reset(10 * time.Millisecond)
 			return
 		}
-		s.told = by
+		s.lastSignal = by
 		s.signalAll(syscall.SIGCONT) // one that is suspended gets to use its grace
 	}
-	if s.stopAsked() { // before the pid was known to whoever asked
+	if s.readStopRequest() { // before the pid was known to whoever asked
 		stop()
 	}
 	for {
@@ -78,25 +78,25 @@ func (s *shim) watch(signals <-chan os.Signal, deaths <-chan death) (exit runner
 			}
 			if d.pid == s.pid && !s.reaped {
 				exit, s.reaped = exitOf(d.status), true
-				if s.l.Container != nil && s.leftContainer(exit) {
+				if s.launch.Container != nil && s.runtimeExitedEarly(exit) {
 					exit = exitOf(unix.WaitStatus(syscall.SIGTERM))
 				}
 				// What the program left is killed now, and what forked meanwhile by the timer. To look
 				// again for each child that ends would cost the square of their number.
 				s.kill()
 				timer.Reset(10 * time.Millisecond)
-			} else if told := s.beside[d.pid]; told != nil {
-				delete(s.beside, d.pid)
+			} else if told := s.execs[d.pid]; told != nil {
+				delete(s.execs, d.pid)
 				told <- exitOf(d.status)
 			}
-		case f := <-s.todo:
+		case f := <-s.calls:
 			f()
 		case sig := <-signals:
 			switch {
-			case s.stopAsked():
+			case s.readStopRequest():
 				stop()
-			case sig == syscall.SIGTERM && !s.down: // from outside the server, as when the machine goes down
-				s.asked, s.down = shutdownRequest(s.l.Spec), true
+			case sig == syscall.SIGTERM && !s.shuttingDown: // from outside the server, as when the machine goes down
+				s.stop, s.shuttingDown = shutdownRequest(s.launch.Spec), true
 				stop()
 			}
 		case <-memoryCheck:
@@ -113,17 +113,17 @@ func (s *shim) watch(signals <-chan os.Signal, deaths <-chan death) (exit runner
 // kill kills all that is left of the member.
 func (s *shim) kill() {
 	s.terminateMPSClients(syscall.SIGKILL, s.stopRecipients)
-	s.cg.kill()
+	s.cgroup.Kill()
 	s.signalAll(syscall.SIGKILL)
 }
 
 // signalAll signals the program's group and every descendant outside it, or the first process
 // alone where that is to see to the others. It is false when there will be someone to signal soon.
 func (s *shim) signalAll(sig syscall.Signal) bool {
-	if s.l.Container != nil {
+	if s.launch.Container != nil {
 		return s.signalContainer(sig)
 	}
-	if s.leads(sig) {
+	if s.leaderOnly(sig) {
 		syscall.Kill(s.pid, sig) //nolint:errcheck // gone already, then
 		return true
 	}
@@ -143,9 +143,9 @@ func (s *shim) signalAll(sig syscall.Signal) bool {
 	return true
 }
 
-// leads reports whether a signal is for the first process alone.
-func (s *shim) leads(sig syscall.Signal) bool {
-	return s.l.Spec.Leader && sig != syscall.SIGKILL && sig != syscall.SIGCONT
+// leaderOnly reports whether a signal is for the first process alone.
+func (s *shim) leaderOnly(sig syscall.Signal) bool {
+	return s.launch.Spec.Leader && sig != syscall.SIGKILL && sig != syscall.SIGCONT
 }
 
 // childrenUsage returns what the children that were reaped have used.
