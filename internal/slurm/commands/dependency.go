@@ -14,7 +14,7 @@ import (
 const dependencyProblem = "Job dependency problem: "
 
 func isDependencyRefusal(err error) bool {
-	return (hasCode(err, work.CodeConflict) || hasCode(err, work.CodeNotFound)) && strings.Contains(err.Error(), "dependency")
+	return (HasCode(err, work.CodeConflict) || HasCode(err, work.CodeNotFound)) && strings.Contains(err.Error(), "dependency")
 }
 
 // setDependencies translates --dependency. Only singleton, after and array elements need API calls.
@@ -68,7 +68,7 @@ func (c *invocation) resolveDependency(ctx context.Context, api *client.Client, 
 		if !slices.ContainsFunc(jobs, func(j record) bool { return j.State == string(work.Queued) }) {
 			return nil, nil
 		}
-		c.warnf("after:%s waits until that job has ended, not only until it has started", ref.text)
+		c.Warnf("after:%s waits until that job has ended, not only until it has started", ref.text)
 	}
 	if ref.indices == nil {
 		return []uint64{ref.id}, nil
@@ -76,7 +76,7 @@ func (c *invocation) resolveDependency(ctx context.Context, api *client.Client, 
 	var ids []uint64
 	for _, j := range jobs {
 		if j.ID == j.Array && j.Size > 1 {
-			c.warnf("a dependency on %s, the first task of its array, waits for the whole array", j.jobID())
+			c.Warnf("a dependency on %s, the first task of its array, waits for the whole array", j.jobID())
 		}
 		ids = append(ids, j.ID)
 	}
@@ -86,7 +86,7 @@ func (c *invocation) resolveDependency(ctx context.Context, api *client.Client, 
 // addNamesakes makes a job wait for the user's unfinished jobs of the same name.
 func addNamesakes(ctx context.Context, api *client.Client, spec *apitype.TaskSpec) error {
 	jobs, err := listJobs(ctx, api, client.TaskQuery{States: []string{activeStates}, Name: spec.Name}, nil)
-	me := currentUser()
+	me := CurrentUser()
 	for _, j := range jobs {
 		if id := j.arrayJobID(); j.User == me && !slices.Contains(spec.AfterAny, id) {
 			spec.AfterAny = append(spec.AfterAny, id)

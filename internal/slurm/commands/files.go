@@ -12,24 +12,24 @@ import (
 // noArrayIndex is what Slurm puts for %a outside an array.
 const noArrayIndex = "4294967294"
 
-// patternValues are the replacements of a filename pattern, by letter (sbatch(1), "filename pattern").
-type patternValues map[byte]string
+// PatternValues are the replacements of a filename pattern, by letter (sbatch(1), "filename pattern").
+type PatternValues map[byte]string
 
-func jobPatternValues(id, arrayID, arrayIndex, name, user, host string) patternValues {
-	return patternValues{
+func NewPatternValues(id, arrayID, arrayIndex, name, user, host string) PatternValues {
+	return PatternValues{
 		'j': id, 'J': id, 'A': cmp.Or(arrayID, id), 'a': cmp.Or(arrayIndex, noArrayIndex), 'x': name, 'u': user,
 		'N': host, 'n': "0", 't': "0", 's': "batch", '%': "%",
 	}
 }
 
-func (a *allocation) patternValues(node int) patternValues {
+func (a *allocation) patternValues(node int) PatternValues {
 	host := shortName(a.hosts[node])
-	return jobPatternValues(os.Getenv("GPUPOOL_TASK"), os.Getenv("GPUPOOL_ARRAY_ID"), os.Getenv("GPUPOOL_ARRAY_INDEX"), os.Getenv("GPUPOOL_NAME"), currentUser(), host)
+	return NewPatternValues(os.Getenv("GPUPOOL_TASK"), os.Getenv("GPUPOOL_ARRAY_ID"), os.Getenv("GPUPOOL_ARRAY_INDEX"), os.Getenv("GPUPOOL_NAME"), CurrentUser(), host)
 }
 
-// expand returns the absolute path that a pattern names. A number after % pads with zeros, and a
+// Expand returns the absolute path that a pattern names. A number after % pads with zeros, and a
 // backslash anywhere turns replacement off.
-func (v patternValues) expand(pattern, dir string) string {
+func (v PatternValues) Expand(pattern, dir string) string {
 	if strings.EqualFold(pattern, "none") {
 		return os.DevNull
 	}
@@ -43,7 +43,7 @@ func (v patternValues) expand(pattern, dir string) string {
 	return filepath.Join(dir, path)
 }
 
-func (v patternValues) replace(pattern string) string {
+func (v PatternValues) replace(pattern string) string {
 	var b strings.Builder
 	for {
 		literal, rest, found := strings.Cut(pattern, "%")
@@ -67,7 +67,7 @@ func (v patternValues) replace(pattern string) string {
 	}
 }
 
-func defaultOutput(isArray bool) string {
+func DefaultOutput(isArray bool) string {
 	if isArray {
 		return "slurm-%A_%a.out"
 	}

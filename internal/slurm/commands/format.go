@@ -39,8 +39,8 @@ type format[T any] struct {
 }
 
 // chooseFormat parses whichever of --format and --Format was given last, or else fallback.
-func chooseFormat[T any](opts options, fields []field[T], fallback string) (format[T], error) {
-	switch given := opts.last("format", "Format"); given.Name {
+func chooseFormat[T any](opts Options, fields []field[T], fallback string) (format[T], error) {
+	switch given := opts.Last("format", "Format"); given.Name {
 	case "Format":
 		return parseNamedFormat(given.Value, fields)
 	case "format":

@@ -39,10 +39,10 @@ func newOptionTable(spec string) optionTable {
 }
 
 // parse splits args into options and operands. Unless interspersed, the first operand ends the options.
-func (t optionTable) parse(args []string, interspersed bool) (opts options, operands []string, err error) {
+func (t optionTable) parse(args []string, interspersed bool) (opts Options, operands []string, err error) {
 	for len(args) > 0 {
 		arg := args[0]
-		var parsed options
+		var parsed Options
 		switch {
 		case arg == "--":
 			return opts, append(operands, args[1:]...), nil
@@ -63,7 +63,7 @@ func (t optionTable) parse(args []string, interspersed bool) (opts options, oper
 	return opts, operands, nil
 }
 
-func (t optionTable) parseLong(word string, rest []string) (options, []string, error) {
+func (t optionTable) parseLong(word string, rest []string) (Options, []string, error) {
 	name, value, attached := strings.Cut(word, "=")
 	o, err := t.findLong(name)
 	switch {
@@ -72,11 +72,11 @@ func (t optionTable) parseLong(word string, rest []string) (options, []string, e
 	case attached && !o.value:
 		return nil, nil, fmt.Errorf("option '--%s' doesn't allow an argument", o.names[0])
 	case attached || !o.value || o.optional:
-		return options{{o.names[0], value}}, rest, nil
+		return Options{{o.names[0], value}}, rest, nil
 	case len(rest) == 0:
 		return nil, nil, fmt.Errorf("option '--%s' requires an argument", o.names[0])
 	}
-	return options{{o.names[0], rest[0]}}, rest[1:], nil
+	return Options{{o.names[0], rest[0]}}, rest[1:], nil
 }
 
 func (t optionTable) findLong(name string) (option, error) {
@@ -99,8 +99,8 @@ func (t optionTable) findLong(name string) (option, error) {
 	return found, fmt.Errorf("option '--%s' is ambiguous: %s", name, strings.Join(candidates, ", "))
 }
 
-func (t optionTable) parseShort(letters string, rest []string) (options, []string, error) {
-	var opts options
+func (t optionTable) parseShort(letters string, rest []string) (Options, []string, error) {
+	var opts Options
 	for i, letter := range letters {
 		at := slices.IndexFunc(t, func(o option) bool { return o.short == string(letter) })
 		if at < 0 {
@@ -109,13 +109,13 @@ func (t optionTable) parseShort(letters string, rest []string) (options, []strin
 		o, attached := t[at], letters[i+1:]
 		switch {
 		case !o.value:
-			opts = append(opts, setting{Name: o.names[0]})
+			opts = append(opts, Option{Name: o.names[0]})
 		case attached != "" || o.optional:
-			return append(opts, setting{o.names[0], attached}), rest, nil
+			return append(opts, Option{o.names[0], attached}), rest, nil
 		case len(rest) == 0:
 			return nil, nil, fmt.Errorf("option requires an argument -- '%c'", letter)
 		default:
-			return append(opts, setting{o.names[0], rest[0]}), rest[1:], nil
+			return append(opts, Option{o.names[0], rest[0]}), rest[1:], nil
 		}
 	}
 	return opts, rest, nil
@@ -142,31 +142,31 @@ func (t optionTable) help() string {
 	return b.String()
 }
 
-// setting is an option as it was given, under its canonical name.
-type setting struct {
+// Option is an option as it was given, under its canonical name.
+type Option struct {
 	Name  string `json:"name"`
 	Value string `json:"value,omitempty"`
 }
 
-// options are settings in ascending order of precedence.
-type options []setting
+// Options are settings in ascending order of precedence.
+type Options []Option
 
-// last returns the setting that wins among options that override each other, or the zero setting.
-func (o options) last(names ...string) setting {
+// Last returns the setting that wins among options that override each other, or the zero setting.
+func (o Options) Last(names ...string) Option {
 	for _, s := range slices.Backward(o) {
 		if slices.Contains(names, s.Name) {
 			return s
 		}
 	}
-	return setting{}
+	return Option{}
 }
 
-func (o options) has(name string) bool { return o.last(name).Name != "" }
+func (o Options) Has(name string) bool { return o.Last(name).Name != "" }
 
-func (o options) get(name string) string { return o.last(name).Value }
+func (o Options) Get(name string) string { return o.Last(name).Value }
 
-// list returns the comma-separated values of all occurrences of an option.
-func (o options) list(name string) []string {
+// List returns the comma-separated values of all occurrences of an option.
+func (o Options) List(name string) []string {
 	var values []string
 	for _, s := range o {
 		if s.Name == name {

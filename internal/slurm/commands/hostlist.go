@@ -9,8 +9,8 @@ import (
 // maxHosts bounds the expansion of a host list.
 const maxHosts = 1 << 16
 
-// expandHosts expands a list such as "a[01-03,7],b".
-func expandHosts(list string) ([]string, error) {
+// Expand expands a list such as "a[01-03,7],b".
+func Expand(list string) ([]string, error) {
 	var hosts []string
 	names := []string{""} // the expansions of the current entry so far
 	for rest := list + ","; rest != ""; {
@@ -62,8 +62,8 @@ func expandRanges(ranges, prefix string) ([]string, bool) {
 	return out, true
 }
 
-// compressHosts is the inverse of expandHosts. It keeps the order and any repetitions.
-func compressHosts(hosts []string) string {
+// Compress is the inverse of expandHosts. It keeps the order and any repetitions.
+func Compress(hosts []string) string {
 	prefixOf := func(host string) string { return strings.TrimRight(host, "0123456789") }
 	numbered := func(host string) bool { return host != prefixOf(host) && len(host)-len(prefixOf(host)) < 10 }
 	var entries []string
@@ -78,15 +78,15 @@ func compressHosts(hosts []string) string {
 			for i := range numbers {
 				numbers[i] = hosts[i][len(prefix):]
 			}
-			entry = prefix + "[" + compressRanges(numbers) + "]"
+			entry = prefix + "[" + CompressRanges(numbers) + "]"
 		}
 		entries, hosts = append(entries, entry), hosts[n:]
 	}
 	return strings.Join(entries, ",")
 }
 
-// compressRanges joins decimal numbers, with consecutive ones as FIRST-LAST.
-func compressRanges(numbers []string) string {
+// CompressRanges joins decimal numbers, with consecutive ones as FIRST-LAST.
+func CompressRanges(numbers []string) string {
 	var ranges []string
 	for len(numbers) > 0 {
 		first, _ := strconv.Atoi(numbers[0])

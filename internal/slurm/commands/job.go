@@ -21,18 +21,18 @@ import (
 // Variables by which the commands talk to each other inside a job.
 const (
 	privatePrefix   = "GPUPOOL_SLURM_"
-	jobVariable     = privatePrefix + "JOB"     // the job, as JSON
-	scriptVariable  = privatePrefix + "SCRIPT_" // with a number: a piece of the script, in base64
-	stateVariable   = privatePrefix + "STATE"   // a directory for the job's step numbers and locks
-	devicesVariable = privatePrefix + "DEVICES" // CUDA_VISIBLE_DEVICES of the whole node
-	nodesVariable   = privatePrefix + "NODES"   // the names of the job's nodes, as a host list
+	Variable        = privatePrefix + "JOB"     // the job, as JSON
+	ScriptVariable  = privatePrefix + "SCRIPT_" // with a number: a piece of the script, in base64
+	StateVariable   = privatePrefix + "STATE"   // a directory for the job's step numbers and locks
+	DevicesVariable = privatePrefix + "DEVICES" // CUDA_VISIBLE_DEVICES of the whole node
+	NodesVariable   = privatePrefix + "NODES"   // the names of the job's nodes, as a host list
 )
 
-// job is what a submission tells its supervisor. Queued jobs outlive upgrades, so fields may only be added.
-type job struct {
-	Options    options   `json:"options"`
-	Request    resources `json:"request"`
-	Layout     layout    `json:"layout"`
+// Job is what a submission tells its supervisor. Queued jobs outlive upgrades, so fields may only be added.
+type Job struct {
+	Options    Options   `json:"options"`
+	Request    Resources `json:"request"`
+	Layout     Layout    `json:"layout"`
 	SubmitDir  string    `json:"submit_dir"`
 	SubmitHost string    `json:"submit_host"`
 	Exported   []string  `json:"exported,omitempty"` // the gangVariables that the user set
@@ -40,31 +40,31 @@ type job struct {
 	StepGPUs   int       `json:"step_gpus,omitempty"` // per node, as requested before --exclusive added the rest
 }
 
-// encode returns the variables that carry a job and its script.
-func (j job) encode(script []byte) ([]string, error) {
+// Encode returns the variables that carry a job and its script.
+func (j Job) Encode(script []byte) ([]string, error) {
 	described, err := json.Marshal(j)
-	env := []string{jobVariable + "=" + string(described)}
+	env := []string{Variable + "=" + string(described)}
 	for piece := range slices.Chunk(script, 90<<10) { // Linux limits one variable to 128 KiB.
-		env = append(env, fmt.Sprintf("%s%d=%s", scriptVariable, len(env), base64.StdEncoding.EncodeToString(piece)))
+		env = append(env, fmt.Sprintf("%s%d=%s", ScriptVariable, len(env), base64.StdEncoding.EncodeToString(piece)))
 	}
 	return env, err
 }
 
-// submittedJob returns the job that encode put into the environment.
-func submittedJob() (j job, err error) {
-	if json.Unmarshal([]byte(os.Getenv(jobVariable)), &j) != nil || j.Layout.Nodes < 1 {
-		err = errNoJob
+// FromEnvironment returns the job that encode put into the environment.
+func FromEnvironment() (j Job, err error) {
+	if json.Unmarshal([]byte(os.Getenv(Variable)), &j) != nil || j.Layout.Nodes < 1 {
+		err = ErrMissing
 	}
 	return j, err
 }
 
-var errNoJob = errors.New("the job's description is not in its environment: submit it again with sbatch or srun")
+var ErrMissing = errors.New("the job's description is not in its environment: submit it again with sbatch or srun")
 
-// submittedScript returns the script that encode put into the environment. A job of srun has none.
-func submittedScript() ([]byte, error) {
+// Script returns the script that encode put into the environment. A job of srun has none.
+func Script() ([]byte, error) {
 	var script []byte
 	for i := 1; ; i++ {
-		piece, err := base64.StdEncoding.DecodeString(os.Getenv(scriptVariable + strconv.Itoa(i)))
+		piece, err := base64.StdEncoding.DecodeString(os.Getenv(ScriptVariable + strconv.Itoa(i)))
 		if err != nil || len(piece) == 0 {
 			return script, err
 		}
@@ -74,7 +74,7 @@ func submittedScript() ([]byte, error) {
 
 // allocation is a running job, as seen from one of its nodes.
 type allocation struct {
-	job
+	Job
 	id    uint64
 	node  int      // the gang member that this process runs in
 	hosts []string // by node; see distinctNames
@@ -82,12 +82,12 @@ type allocation struct {
 }
 
 func currentAllocation() (*allocation, error) {
-	j, err := submittedJob()
-	a := &allocation{job: j, state: os.Getenv(stateVariable)}
+	j, err := FromEnvironment()
+	a := &allocation{Job: j, state: os.Getenv(StateVariable)}
 	a.id, _ = strconv.ParseUint(os.Getenv("GPUPOOL_TASK"), 10, 64)
 	a.node, _ = strconv.Atoi(os.Getenv("GPUPOOL_MEMBER"))
 	if err != nil || a.id == 0 || a.node >= a.Layout.Nodes {
-		return nil, errNoJob
+		return nil, ErrMissing
 	}
 	a.hosts = currentNodeNames(a.Layout.Nodes)
 	return a, nil
@@ -107,16 +107,16 @@ func (a *allocation) makeState() (cleanUp func(), err error) {
 	return func() { _ = os.RemoveAll(a.state) }, err
 }
 
-// insideJob reports whether this process belongs to a job, and not to a task that was started from one.
-func insideJob() bool {
-	return os.Getenv(stateVariable) != "" && os.Getenv("SLURM_JOB_ID") == os.Getenv("GPUPOOL_TASK")
+// InsideJob reports whether this process belongs to a job, and not to a task that was started from one.
+func InsideJob() bool {
+	return os.Getenv(StateVariable) != "" && os.Getenv("SLURM_JOB_ID") == os.Getenv("GPUPOOL_TASK")
 }
 
 // OutsideJob removes the variables of the surrounding Slurm job, if there is one, from an environment
 // that a new task is to inherit.
 func OutsideJob(env []string) []string {
-	state := lookup(env, stateVariable)
-	if state == "" && lookup(env, jobVariable) == "" {
+	state := Getenv(env, StateVariable)
+	if state == "" && Getenv(env, Variable) == "" {
 		return env
 	}
 	var outside []string
@@ -124,16 +124,16 @@ func OutsideJob(env []string) []string {
 		if path, ok := strings.CutPrefix(entry, "PATH="); ok {
 			entry = "PATH=" + strings.Join(slices.DeleteFunc(filepath.SplitList(path), func(dir string) bool { return dir == state }), ":")
 		}
-		if !hasAnyPrefix(entry, "SLURM_", "SLURMD_", privatePrefix, program.ScratchVariable+"=") {
+		if !HasAnyPrefix(entry, "SLURM_", "SLURMD_", privatePrefix, program.ScratchVariable+"=") {
 			outside = append(outside, entry)
 		}
 	}
 	return outside
 }
 
-// exportedEnvironment applies --export. Without ALL, what a login would set is kept, as are the variables
+// ExportedEnvironment applies --export. Without ALL, what a login would set is kept, as are the variables
 // by which the commands find the server.
-func exportedEnvironment(env []string, export string) []string {
+func ExportedEnvironment(env []string, export string) []string {
 	all := export == ""
 	var named []string
 	for _, item := range splitUnquoted(export) {
@@ -142,13 +142,13 @@ func exportedEnvironment(env []string, export string) []string {
 			all = true
 		case strings.Contains(item, "="):
 			named = append(named, item)
-		case lookup(env, item) != "":
-			named = append(named, item+"="+lookup(env, item))
+		case Getenv(env, item) != "":
+			named = append(named, item+"="+Getenv(env, item))
 		}
 	}
 	if !all {
 		env = slices.DeleteFunc(slices.Clone(env), func(entry string) bool {
-			return !hasAnyPrefix(entry, "SLURM", "GPUPOOL_", "CUDA_VISIBLE_DEVICES=", "CUDA_MPS_", "XDG_DATA_HOME=", "XDG_CONFIG_HOME=", "HOME=", "USER=", "LOGNAME=", "SHELL=")
+			return !HasAnyPrefix(entry, "SLURM", "GPUPOOL_", "CUDA_VISIBLE_DEVICES=", "CUDA_MPS_", "XDG_DATA_HOME=", "XDG_CONFIG_HOME=", "HOME=", "USER=", "LOGNAME=", "SHELL=")
 		})
 		env = append(env, "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
 	}
@@ -176,10 +176,10 @@ func splitUnquoted(list string) []string {
 	return append(items, item.String())
 }
 
-// gangVariables names the variables with which gpupool sets up torch.distributed for a gang. Under Slurm
+// GangVariables names the variables with which gpupool sets up torch.distributed for a gang. Under Slurm
 // they are the script's to set: Lightning would take RANK over SLURM_PROCID, and submitit refuses to
 // overwrite them.
-func gangVariables(env []string) []string {
+func GangVariables(env []string) []string {
 	names := []string{"MASTER_ADDR", "MASTER_PORT", "NODE_RANK", "NNODES", "RANK", "WORLD_SIZE", "LOCAL_RANK", "LOCAL_WORLD_SIZE"}
 	for _, entry := range env {
 		if name, _, _ := strings.Cut(entry, "="); strings.HasPrefix(name, "PET_") {
@@ -192,10 +192,10 @@ func gangVariables(env []string) []string {
 // environment returns the environment of the job's script. Later entries win.
 func (a *allocation) environment() []string {
 	env := os.Environ()
-	forGang := gangVariables(env)
+	forGang := GangVariables(env)
 	env = slices.DeleteFunc(env, func(entry string) bool {
 		name, _, _ := strings.Cut(entry, "=")
-		return strings.HasPrefix(name, scriptVariable) || a.Layout.Nodes > 1 && slices.Contains(forGang, name) && !slices.Contains(a.Exported, name)
+		return strings.HasPrefix(name, ScriptVariable) || a.Layout.Nodes > 1 && slices.Contains(forGang, name) && !slices.Contains(a.Exported, name)
 	})
 	// set skips empty and zero values, which stand for options that were not given.
 	set := func(value any, names ...string) {
@@ -209,19 +209,19 @@ func (a *allocation) environment() []string {
 	set(a.id, "JOB_ID", "JOBID")
 	set(os.Getenv("GPUPOOL_NAME"), "JOB_NAME")
 	set(os.Getenv("GPUPOOL_POOL"), "JOB_PARTITION")
-	set(cmp.Or(a.Options.get("account"), os.Getenv("GPUPOOL_TENANT")), "JOB_ACCOUNT")
-	set(cmp.Or(a.Options.get("qos"), "normal"), "JOB_QOS")
-	set(currentUser(), "JOB_USER")
+	set(cmp.Or(a.Options.Get("account"), os.Getenv("GPUPOOL_TENANT")), "JOB_ACCOUNT")
+	set(cmp.Or(a.Options.Get("qos"), "normal"), "JOB_QOS")
+	set(CurrentUser(), "JOB_USER")
 	set(strconv.Itoa(os.Getuid()), "JOB_UID")
 	set(strconv.Itoa(os.Getgid()), "JOB_GID")
-	set(clusterName, "CLUSTER_NAME")
+	set(ClusterName, "CLUSTER_NAME")
 	set(a.SubmitDir, "SUBMIT_DIR")
 	set(a.SubmitHost, "SUBMIT_HOST")
-	set(compressHosts(a.hosts), "JOB_NODELIST", "NODELIST")
+	set(Compress(a.hosts), "JOB_NODELIST", "NODELIST")
 	set(l.Nodes, "JOB_NUM_NODES", "NNODES")
-	set(l.tasksPerNode(), "TASKS_PER_NODE")
+	set(l.TasksPerNode(), "TASKS_PER_NODE")
 	set(l.CPUs, "CPUS_ON_NODE")
-	set(repeated(l.CPUs, l.Nodes), "JOB_CPUS_PER_NODE")
+	set(Repeated(l.CPUs, l.Nodes), "JOB_CPUS_PER_NODE")
 	set(l.GPUs, "GPUS_ON_NODE")
 	set("0", "PROCID", "LOCALID", "NODEID", "GTIDS")
 	if l.GPUs > 0 {
@@ -231,18 +231,18 @@ func (a *allocation) environment() []string {
 		set(l.Tasks, "NTASKS", "NPROCS")
 	}
 	for _, name := range []string{"ntasks-per-node", "ntasks-per-gpu", "cpus-per-task", "cpus-per-gpu", "gpus", "gpus-per-node", "gpus-per-task"} {
-		set(a.Options.get(name), strings.ToUpper(strings.ReplaceAll(name, "-", "_")))
+		set(a.Options.Get(name), strings.ToUpper(strings.ReplaceAll(name, "-", "_")))
 	}
-	set(a.Options.get("dependency"), "JOB_DEPENDENCY")
-	memory := a.Options.last("mem", "mem-per-cpu", "mem-per-gpu")
-	mib, _ := parseMemory(memory.Value)
+	set(a.Options.Get("dependency"), "JOB_DEPENDENCY")
+	memory := a.Options.Last("mem", "mem-per-cpu", "mem-per-gpu")
+	mib, _ := ParseMemory(memory.Value)
 	set(mib, map[string]string{"mem": "MEM_PER_NODE", "mem-per-cpu": "MEM_PER_CPU", "mem-per-gpu": "MEM_PER_GPU"}[memory.Name])
 	return append(append(env, a.arrayEnvironment()...), "SLURMD_NODENAME="+a.hosts[a.node], "HOSTNAME="+a.hosts[a.node],
-		"TMPDIR="+os.TempDir(), stateVariable+"="+a.state, devicesVariable+"="+devices, nodesVariable+"="+compressHosts(a.hosts))
+		"TMPDIR="+os.TempDir(), StateVariable+"="+a.state, DevicesVariable+"="+devices, NodesVariable+"="+Compress(a.hosts))
 }
 
 func (a *allocation) arrayEnvironment() []string {
-	array, err := work.ParseArray(a.Options.get("array"))
+	array, err := work.ParseArray(a.Options.Get("array"))
 	if err != nil {
 		return nil
 	}
@@ -253,8 +253,8 @@ func (a *allocation) arrayEnvironment() []string {
 	}
 }
 
-// lookup returns the last value of a variable.
-func lookup(env []string, name string) string {
+// Getenv returns the last value of a variable.
+func Getenv(env []string, name string) string {
 	for _, entry := range slices.Backward(env) {
 		if value, ok := strings.CutPrefix(entry, name+"="); ok {
 			return value
@@ -263,11 +263,11 @@ func lookup(env []string, name string) string {
 	return ""
 }
 
-func hasAnyPrefix(s string, prefixes ...string) bool {
+func HasAnyPrefix(s string, prefixes ...string) bool {
 	return slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(s, prefix) })
 }
 
-func currentUser() string {
+func CurrentUser() string {
 	if me, err := user.Current(); err == nil {
 		return me.Username
 	}

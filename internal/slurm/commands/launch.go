@@ -54,7 +54,7 @@ func (c *invocation) runStep(ctx context.Context, s *step) (status, error) {
 		return status{}, err
 	}
 	steps := s.nodeSteps()
-	if cmp.Or(s.opts.get("open-mode"), s.Options.get("open-mode")) != "append" {
+	if cmp.Or(s.opts.Get("open-mode"), s.Options.Get("open-mode")) != "append" {
 		if err := truncateOutputs(steps); err != nil {
 			return status{}, err
 		}
@@ -67,7 +67,7 @@ func (c *invocation) runStep(ctx context.Context, s *step) (status, error) {
 		ctx, cancel = context.WithTimeout(ctx, s.limit)
 		defer cancel()
 	}
-	inputs, err := broadcast(c.In, len(steps), s.opts.has("pty"))
+	inputs, err := broadcast(c.In, len(steps), s.opts.Has("pty"))
 	if err != nil {
 		return status{}, err
 	}
@@ -78,7 +78,7 @@ func (c *invocation) runStep(ctx context.Context, s *step) (status, error) {
 		return c.execNodeStep(ctx, s.id, s.places[i].node, steps[i], inputs[i])
 	})
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		c.errorf("*** STEP %d.%d CANCELLED DUE TO TIME LIMIT ***", s.id, s.number)
+		c.Errorf("*** STEP %d.%d CANCELLED DUE TO TIME LIMIT ***", s.id, s.number)
 	}
 	for _, p := range s.places {
 		closeAll(p.locks)
@@ -132,14 +132,14 @@ func (c *invocation) execNodeStep(ctx context.Context, id uint64, node int, step
 	// The description precedes the input. Kubernetes would put variables into a command line, where other
 	// users could read them.
 	input := io.MultiReader(strings.NewReader(fmt.Sprintf("%0*d%s", lengthDigits, len(described), described)), cmp.Or[io.Reader](in, strings.NewReader("")))
-	run := apitype.Exec{Command: []string{self, "slurm", stepCommand, strconv.Itoa(step.Number)}}
+	run := apitype.Exec{Command: []string{self, "slurm", StepCommand, strconv.Itoa(step.Number)}}
 	exit, err := api.Exec(ctx, id, node, run, client.Streams{In: input, Out: c.Out, Err: c.Err})
 	switch {
 	case ctx.Err() != nil:
 		// A container runtime does not end a command whose caller has gone.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 		defer cancel()
-		_ = signalNode(ctx, api, id, node, toStep(step.Number), syscall.SIGKILL) // The job may be ending too.
+		_ = SignalNode(ctx, api, id, node, toStep(step.Number), syscall.SIGKILL) // The job may be ending too.
 		return status{128 + int(syscall.SIGKILL), syscall.SIGKILL}, nil
 	case err != nil:
 		return status{}, fmt.Errorf("tasks on %s: %w", step.Host, err)
@@ -149,14 +149,14 @@ func (c *invocation) execNodeStep(ctx context.Context, id uint64, node int, step
 
 // isNodeVariable reports whether gpupool sets an environment entry for each node.
 func isNodeVariable(entry string) bool {
-	return hasAnyPrefix(entry, "GPUPOOL_", "CUDA_VISIBLE_DEVICES=", "NVIDIA_VISIBLE_DEVICES=", "CUDA_MPS_") && !hasAnyPrefix(entry, stateVariable, scriptVariable, nodesVariable)
+	return HasAnyPrefix(entry, "GPUPOOL_", "CUDA_VISIBLE_DEVICES=", "NVIDIA_VISIBLE_DEVICES=", "CUDA_MPS_") && !HasAnyPrefix(entry, StateVariable, ScriptVariable, NodesVariable)
 }
 
 // lengthDigits is the width of the length that precedes the description of a remote step.
 const lengthDigits = 8
 
-// runRemoteStep is the other end of execNodeStep.
-func (c *invocation) runRemoteStep(ctx context.Context) error {
+// RunRemoteStep is the other end of execNodeStep.
+func (c *invocation) RunRemoteStep(ctx context.Context) error {
 	var step nodeStep
 	// Nothing beyond the description may be read, because the tasks inherit the descriptor.
 	digits, _ := io.ReadAll(io.LimitReader(c.In, lengthDigits))
@@ -170,7 +170,7 @@ func (c *invocation) runRemoteStep(ctx context.Context) error {
 	defer stop()
 	setProcessName(launcherName)
 	ended, err := c.runNodeStep(ctx, step, c.In)
-	return cmp.Or(err, exitWith(ended.code))
+	return cmp.Or(err, ExitWith(ended.code))
 }
 
 // runNodeStep runs a step's tasks on this node.
@@ -185,9 +185,9 @@ func (c *invocation) runNodeStep(ctx context.Context, step nodeStep, in io.Reade
 		ended, err := c.runTask(ctx, step, task, inputs[i])
 		if ended.signal != 0 {
 			name := ended.signal.String()
-			c.errorf("%s: task %d: %s", step.Host, task.Rank, strings.ToUpper(name[:1])+name[1:])
+			c.Errorf("%s: task %d: %s", step.Host, task.Rank, strings.ToUpper(name[:1])+name[1:])
 		} else if ended.code != 0 {
-			c.errorf("%s: task %d: Exited with exit code %d", step.Host, task.Rank, ended.code)
+			c.Errorf("%s: task %d: Exited with exit code %d", step.Host, task.Rank, ended.code)
 		}
 		return ended, err
 	})
@@ -196,9 +196,9 @@ func (c *invocation) runNodeStep(ctx context.Context, step nodeStep, in io.Reade
 func (c *invocation) runTask(ctx context.Context, step nodeStep, task stepTask, in io.Reader) (status, error) {
 	env := step.taskEnvironment(task)
 	// Slurm looks in the working directory after PATH, and exits with execve's errno.
-	path, code, err := program.Find(step.Command[0], step.Dir, []string{"PATH=" + lookup(env, "PATH") + ":" + step.Dir})
+	path, code, err := program.Find(step.Command[0], step.Dir, []string{"PATH=" + Getenv(env, "PATH") + ":" + step.Dir})
 	if err != nil {
-		c.errorf("execve(): %s", err)
+		c.Errorf("execve(): %s", err)
 		return status{code: map[int]int{program.NotFound: int(syscall.ENOENT), program.NotExecutable: int(syscall.EACCES)}[code]}, nil
 	}
 	cmd := exec.CommandContext(ctx, path, step.Command[1:]...)
@@ -235,7 +235,7 @@ func (s nodeStep) taskEnvironment(task stepTask) []string {
 		"SLURM_PROCID=" + strconv.Itoa(task.Rank), "SLURM_LOCALID=" + strconv.Itoa(task.Local), "SLURM_NODEID=" + strconv.Itoa(task.Node),
 		"SLURM_GTIDS=" + strings.Join(ranks, ","), "SLURMD_NODENAME=" + s.Host, "PWD=" + s.Dir,
 	})
-	devices := cmp.Or(lookup(s.Env, devicesVariable), lookup(s.Env, "CUDA_VISIBLE_DEVICES"))
+	devices := cmp.Or(Getenv(s.Env, DevicesVariable), Getenv(s.Env, "CUDA_VISIBLE_DEVICES"))
 	if task.OwnGPUs {
 		all := strings.Split(devices, ",")
 		var own []string

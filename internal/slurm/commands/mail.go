@@ -22,26 +22,26 @@ import (
 // The supervisor mails the start of a job. Its end is mailed by another task, because a job may end
 // without a supervisor: killed, lost in a reboot, or cancelled in the queue.
 
-// mailTypes returns the events of all --mail-type options.
-func mailTypes(opts options) []string {
-	if strings.EqualFold(opts.get("mail-type"), "none") {
+// MailTypes returns the events of all --mail-type options.
+func MailTypes(opts Options) []string {
+	if strings.EqualFold(opts.Get("mail-type"), "none") {
 		return nil
 	}
-	types := strings.Fields(strings.ToUpper(strings.Join(opts.list("mail-type"), " ")))
+	types := strings.Fields(strings.ToUpper(strings.Join(opts.List("mail-type"), " ")))
 	if slices.Contains(types, "ALL") {
 		types = append(types, "BEGIN", "END", "FAIL", "REQUEUE", "INVALID_DEPEND")
 	}
 	return types
 }
 
-func wantsMail(opts options, events ...string) bool {
-	return slices.ContainsFunc(mailTypes(opts), func(t string) bool { return slices.Contains(events, t) })
+func WantsMail(opts Options, events ...string) bool {
+	return slices.ContainsFunc(MailTypes(opts), func(t string) bool { return slices.Contains(events, t) })
 }
 
-// mailsWholeArray reports whether one mail stands for all tasks of an array.
-func mailsWholeArray(opts options) bool { return opts.has("array") && !wantsMail(opts, "ARRAY_TASKS") }
+// MailsWholeArray reports whether one mail stands for all tasks of an array.
+func MailsWholeArray(opts Options) bool { return opts.Has("array") && !WantsMail(opts, "ARRAY_TASKS") }
 
-func findSendmail() (string, error) {
+func FindSendmail() (string, error) {
 	path, _, err := program.Find("sendmail", "", []string{"PATH=" + os.Getenv("PATH") + ":/usr/sbin:/usr/lib"})
 	if err != nil {
 		return "", errors.New("this host has no sendmail")
@@ -50,29 +50,29 @@ func findSendmail() (string, error) {
 }
 
 // setMail checks the mail options, and arranges the mail at the job's end.
-func (c *invocation) setMail(s *submission, opts options) error {
-	for _, t := range mailTypes(opts) {
+func (c *invocation) setMail(s *submission, opts Options) error {
+	for _, t := range MailTypes(opts) {
 		if !slices.Contains(strings.Fields("NONE ALL BEGIN END FAIL REQUEUE INVALID_DEPEND STAGE_OUT ARRAY_TASKS TIME_LIMIT TIME_LIMIT_50 TIME_LIMIT_80 TIME_LIMIT_90"), t) {
-			return badOption("Invalid --mail-type specification %q: expected BEGIN, END, FAIL, REQUEUE, TIME_LIMIT or ALL", t)
+			return BadOption("Invalid --mail-type specification %q: expected BEGIN, END, FAIL, REQUEUE, TIME_LIMIT or ALL", t)
 		}
 	}
-	if mailTypes(opts) == nil {
+	if MailTypes(opts) == nil {
 		return nil
 	}
-	_, err := findSendmail()
-	if to := opts.get("mail-user"); strings.HasPrefix(to, "-") || strings.ContainsFunc(to, unicode.IsControl) {
+	_, err := FindSendmail()
+	if to := opts.Get("mail-user"); strings.HasPrefix(to, "-") || strings.ContainsFunc(to, unicode.IsControl) {
 		err = fmt.Errorf("--mail-user=%q is not an address", to)
 	}
 	if err != nil {
 		c.warnOf(opts, err.Error(), "mail-type")
-		s.job.Options = append(s.job.Options, setting{"mail-type", "none"})
+		s.job.Options = append(s.job.Options, Option{"mail-type", "none"})
 		return nil
 	}
-	if wantsMail(opts, "TIME_LIMIT_50", "TIME_LIMIT_80", "TIME_LIMIT_90") {
-		c.warnf("--mail-type: no mail is sent at a percentage of the time limit")
+	if WantsMail(opts, "TIME_LIMIT_50", "TIME_LIMIT_80", "TIME_LIMIT_90") {
+		c.Warnf("--mail-type: no mail is sent at a percentage of the time limit")
 	}
-	if wantsMail(opts, "END", "FAIL", "TIME_LIMIT", "INVALID_DEPEND") {
-		s.spec.OnEnd = []string{s.spec.Command[0], "slurm", mailCommand}
+	if WantsMail(opts, "END", "FAIL", "TIME_LIMIT", "INVALID_DEPEND") {
+		s.spec.OnEnd = []string{s.spec.Command[0], "slurm", MailCommand}
 	}
 	return nil
 }
@@ -90,27 +90,27 @@ func submitArrayMail(ctx context.Context, api *client.Client, job apitype.TaskSp
 // mailStart reports the start of an attempt. A failure does not stop the job.
 func (s *supervisor) mailStart(ctx context.Context, restarts int) {
 	id := os.Getenv("GPUPOOL_TASK")
-	if mailsWholeArray(s.Options) && id != os.Getenv("GPUPOOL_ARRAY_ID") || !wantsMail(s.Options, "BEGIN") && (restarts == 0 || !wantsMail(s.Options, "REQUEUE")) {
+	if MailsWholeArray(s.Options) && id != os.Getenv("GPUPOOL_ARRAY_ID") || !WantsMail(s.Options, "BEGIN") && (restarts == 0 || !WantsMail(s.Options, "REQUEUE")) {
 		return
 	}
 	subject := fmt.Sprintf("Slurm Job_id=%s Name=%s Began", id, os.Getenv("GPUPOOL_NAME"))
 	if restarts > 0 {
 		subject += " again after it was Requeued"
 	}
-	if err := sendMail(ctx, s.Options, subject, "NodeList="+compressHosts(s.hosts)); err != nil {
-		s.warnf("%s", err)
+	if err := SendMail(ctx, s.Options, subject, "NodeList="+Compress(s.hosts)); err != nil {
+		s.Warnf("%s", err)
 	}
 }
 
 // mailEnd reports the end of the array that args names, or else of the task whose on-end command it is.
 func (c *invocation) mailEnd(ctx context.Context, args []string) error {
-	j, err1 := submittedJob()
+	j, err1 := FromEnvironment()
 	refs, err2 := parseJobRefs([]string{append(args, os.Getenv("GPUPOOL_ENDED_TASK"))[0]})
 	api, err3 := c.Connect()
 	if err := cmp.Or(err1, err2, err3); err != nil {
 		return err
 	}
-	jobs, err := patiently(ctx, func() ([]record, error) { return listJobs(ctx, api, client.TaskQuery{}, refs) })
+	jobs, err := Patiently(ctx, func() ([]record, error) { return listJobs(ctx, api, client.TaskQuery{}, refs) })
 	jobs = slices.DeleteFunc(jobs, func(j record) bool { return len(args) == 0 && j.ID != refs[0].id })
 	if len(jobs) == 0 {
 		return cmp.Or(err, errors.New("the job is no longer retained"))
@@ -120,13 +120,13 @@ func (c *invocation) mailEnd(ctx context.Context, args []string) error {
 	shown := jobs[max(failed, slices.IndexFunc(jobs, func(j record) bool { return j.state().code != "CD" && failed < 0 }), 0)]
 	var event string
 	switch {
-	case failed >= 0 && wantsMail(j.Options, "FAIL"):
+	case failed >= 0 && WantsMail(j.Options, "FAIL"):
 		event = "Failed"
-	case shown.state().code == "TO" && wantsMail(j.Options, "TIME_LIMIT"):
+	case shown.state().code == "TO" && WantsMail(j.Options, "TIME_LIMIT"):
 		event = "Reached time limit"
-	case shown.dependencyFailed() && wantsMail(j.Options, "INVALID_DEPEND"):
+	case shown.dependencyFailed() && WantsMail(j.Options, "INVALID_DEPEND"):
 		event = "Invalid dependency"
-	case wantsMail(j.Options, "END"):
+	case WantsMail(j.Options, "END"):
 		event = "Ended"
 	default:
 		return nil
@@ -137,17 +137,17 @@ func (c *invocation) mailEnd(ctx context.Context, args []string) error {
 	}
 	code, _ := shown.exitStatus()
 	subject := fmt.Sprintf("Slurm %s Name=%s %s, Run time %s, %s, ExitCode %d", what, shown.name(), event, longDuration(shown.elapsed()), shown.state().name, code)
-	return sendMail(ctx, j.Options, subject, append(shown.describe(), "Usage="+shown.tresUsage(true))...)
+	return SendMail(ctx, j.Options, subject, append(shown.describe(), "Usage="+shown.tresUsage(true))...)
 }
 
-func sendMail(ctx context.Context, opts options, subject string, lines ...string) error {
-	sendmail, err := findSendmail()
+func SendMail(ctx context.Context, opts Options, subject string, lines ...string) error {
+	sendmail, err := FindSendmail()
 	if err != nil {
 		return fmt.Errorf("no mail was sent: %w", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	to := cmp.Or(opts.get("mail-user"), currentUser())
+	to := cmp.Or(opts.Get("mail-user"), CurrentUser())
 	// -odi delivers before sendmail exits. A delivery in the background would be killed with the task.
 	cmd := exec.CommandContext(ctx, sendmail, append([]string{"-i", "-odi", "--"}, strings.Split(to, ",")...)...)
 	cmd.Stdin = strings.NewReader(fmt.Sprintf("To: %s\nSubject: %s\nAuto-Submitted: auto-generated\nMIME-Version: 1.0\nContent-Type: text/plain; charset=utf-8\n\n%s\n",

@@ -14,7 +14,7 @@ import (
 // currentNodeNames names the nodes of the job that this process belongs to.
 func currentNodeNames(count int) []string {
 	// The first node has chosen them for all, so that a change in the DNS cannot split the job.
-	if names, _ := expandHosts(os.Getenv(nodesVariable)); len(names) == count {
+	if names, _ := Expand(os.Getenv(NodesVariable)); len(names) == count {
 		return names
 	}
 	here, _ := os.Hostname()
@@ -34,13 +34,13 @@ func currentNodeNames(count int) []string {
 	if !resolve {
 		hosts = peers
 	}
-	return distinctNames(hosts, peers)
+	return DistinctNames(hosts, peers)
 }
 
-// distinctNames gives each node a name of its own that leads to its host, because scripts select nodes
+// DistinctNames gives each node a name of its own that leads to its host, because scripts select nodes
 // by name and also connect to them. The first node on a host keeps the host's name. The others get
 // spellings of its address, which getaddrinfo takes without any configuration.
-func distinctNames(hosts, addresses []string) []string {
+func DistinctNames(hosts, addresses []string) []string {
 	names, earlier := slices.Clone(hosts), map[string]int{}
 	for node, host := range hosts {
 		n := earlier[host]

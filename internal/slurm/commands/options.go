@@ -83,54 +83,54 @@ func unsupported(name string) string {
 }
 
 // alreadyTrue reports whether an otherwise ineffective option asks for what gpupool does anyway.
-func alreadyTrue(s setting, opts options) bool {
+func alreadyTrue(s Option, opts Options) bool {
 	value := strings.ToLower(s.Value)
 	switch s.Name {
 	case "gpu-bind":
-		return value == "none" || value == "per_task:"+opts.get("gpus-per-task")
+		return value == "none" || value == "per_task:"+opts.Get("gpus-per-task")
 	case "mpi":
 		return value == "none"
 	case "distribution":
-		return hasAnyPrefix(value, "block", "*")
+		return HasAnyPrefix(value, "block", "*")
 	case "get-user-env": // The exported environment takes precedence over a login shell's.
-		return !opts.has("export") || hasAnyPrefix(strings.ToUpper(opts.get("export")), "ALL")
+		return !opts.Has("export") || HasAnyPrefix(strings.ToUpper(opts.Get("export")), "ALL")
 	}
 	return false
 }
 
 // checkOptions refuses the unsupported options of a submission, and warns of the ineffective ones.
-func (c *invocation) checkOptions(opts options) error {
+func (c *invocation) checkOptions(opts Options) error {
 	for i, s := range opts {
-		if opts[i+1:].has(s.Name) || alreadyTrue(s, opts) {
+		if opts[i+1:].Has(s.Name) || alreadyTrue(s, opts) {
 			continue
 		}
 		if advice := unsupported(s.Name); advice != "" {
 			return fmt.Errorf("--%s is not supported: %s", s.Name, advice)
 		}
 		if why := ineffective(s.Name); why != "" {
-			c.warnf("--%s has no effect: %s", s.Name, why)
+			c.Warnf("--%s has no effect: %s", s.Name, why)
 		}
 	}
-	if mode := opts.get("open-mode"); opts.has("open-mode") && mode != "append" && mode != "truncate" {
-		return badOption("Invalid --open-mode specification %q: expected append or truncate", mode)
+	if mode := opts.Get("open-mode"); opts.Has("open-mode") && mode != "append" && mode != "truncate" {
+		return BadOption("Invalid --open-mode specification %q: expected append or truncate", mode)
 	}
 	return nil
 }
 
 // warnOf warns of each named option that was given.
-func (c *invocation) warnOf(opts options, why string, names ...string) {
+func (c *invocation) warnOf(opts Options, why string, names ...string) {
 	for _, name := range names {
-		if opts.has(name) {
-			c.warnf("--%s has no effect: %s", name, why)
+		if opts.Has(name) {
+			c.Warnf("--%s has no effect: %s", name, why)
 		}
 	}
 }
 
 // environmentOptions reads variables such as SBATCH_PARTITION. A variable is named after its option,
 // with the exceptions that sbatch(1) lists.
-func environmentOptions(prefix string, table optionTable) options {
+func environmentOptions(prefix string, table optionTable) Options {
 	renamed := map[string]string{"TIMELIMIT": "time", "ARRAY_INX": "array", "MEM_PER_NODE": "mem", "REQ_SWITCH": "switches", "DEBUG": "verbose"}
-	var opts options
+	var opts Options
 	for _, entry := range os.Environ() {
 		variable, value, _ := strings.Cut(entry, "=")
 		suffix, ok := strings.CutPrefix(variable, prefix)
@@ -147,7 +147,7 @@ func environmentOptions(prefix string, table optionTable) options {
 		}
 		off := value == "0" || strings.EqualFold(value, "no")
 		if table[i].value && value != "" || !table[i].value && !off {
-			opts = append(opts, setting{name, value})
+			opts = append(opts, Option{name, value})
 		}
 	}
 	return opts

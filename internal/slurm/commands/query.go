@@ -55,8 +55,8 @@ func splitJobLists(lists ...string) []string {
 }
 
 // jobsOption parses every occurrence of --jobs, and further lists.
-func jobsOption(opts options, more ...string) ([]jobRef, error) {
-	return parseJobRefs(splitJobLists(append(opts.list("jobs"), more...)...))
+func jobsOption(opts Options, more ...string) ([]jobRef, error) {
+	return parseJobRefs(splitJobLists(append(opts.List("jobs"), more...)...))
 }
 
 func (r jobRef) matches(j record) bool {
@@ -97,7 +97,7 @@ func queryJobs(ctx context.Context, api *client.Client, q client.TaskQuery, refs
 		case j.Redacted:
 			j.User = j.Tenant
 		default:
-			j.User = currentUser() // A server that does not switch users does not record them.
+			j.User = CurrentUser() // A server that does not switch users does not record them.
 		}
 		jobs = append(jobs, j)
 	}
@@ -109,9 +109,9 @@ type jobFilter struct {
 	users, names, partitions, accounts, qos, nodes, states []string
 }
 
-func newJobFilter(opts options) (f jobFilter, err error) {
-	f = jobFilter{names: opts.list("name"), partitions: opts.list("partition"), accounts: opts.list("account"), qos: opts.list("qos")}
-	for _, name := range opts.list("user") {
+func newJobFilter(opts Options) (f jobFilter, err error) {
+	f = jobFilter{names: opts.List("name"), partitions: opts.List("partition"), accounts: opts.List("account"), qos: opts.List("qos")}
+	for _, name := range opts.List("user") {
 		if _, err := strconv.Atoi(name); err == nil {
 			if u, err := user.LookupId(name); err == nil {
 				name = u.Username
@@ -119,10 +119,10 @@ func newJobFilter(opts options) (f jobFilter, err error) {
 		}
 		f.users = append(f.users, name)
 	}
-	if opts.has("me") {
-		f.users = []string{currentUser()}
+	if opts.Has("me") {
+		f.users = []string{CurrentUser()}
 	}
-	for _, name := range opts.list("states") {
+	for _, name := range opts.List("states") {
 		name = strings.ToUpper(name)
 		i := slices.IndexFunc(jobStates(), func(s jobState) bool { return name == s.name || name == s.code })
 		switch {
@@ -136,7 +136,7 @@ func newJobFilter(opts options) (f jobFilter, err error) {
 			f.states = append(f.states, jobStates()[i].name)
 		}
 	}
-	f.nodes, err = expandHosts(opts.get("nodelist"))
+	f.nodes, err = Expand(opts.Get("nodelist"))
 	return f, err
 }
 

@@ -128,7 +128,7 @@ func (j record) arrayLimit() string {
 func (j record) arrayTaskID() string {
 	switch {
 	case j.indices != nil:
-		return strings.TrimSuffix(compressRanges(j.indices)+"%"+j.arrayLimit(), "%")
+		return strings.TrimSuffix(CompressRanges(j.indices)+"%"+j.arrayLimit(), "%")
 	case j.Index != nil:
 		return strconv.Itoa(*j.Index)
 	}
@@ -165,7 +165,7 @@ func (j record) uid() string {
 
 // supervised returns the supervisor's arguments, or nil if the task did not come from sbatch or srun.
 func (j record) supervised() []string {
-	if len(j.Command) > 3 && j.Command[1] == "slurm" && j.Command[2] == jobCommand {
+	if len(j.Command) > 3 && j.Command[1] == "slurm" && j.Command[2] == SupervisorCommand {
 		return j.Command[3:]
 	}
 	return nil
@@ -173,14 +173,14 @@ func (j record) supervised() []string {
 
 // isMail reports whether the task only sends the mail of a job.
 func (j record) isMail() bool {
-	return len(j.Command) > 2 && j.Command[1] == "slurm" && j.Command[2] == mailCommand
+	return len(j.Command) > 2 && j.Command[1] == "slurm" && j.Command[2] == MailCommand
 }
 
 func (j record) dependencyFailed() bool { return j.Reason.Code == string(work.AfterFailed) }
 
 func (j record) isBatch() bool {
 	args := j.supervised()
-	return len(args) > 0 && hasAnyPrefix(args[0], scriptArgument, wrapArgument)
+	return len(args) > 0 && HasAnyPrefix(args[0], scriptArgument, wrapArgument)
 }
 
 func (j record) command() string {
@@ -200,7 +200,7 @@ func (j record) file(option string) string {
 	if !j.isBatch() {
 		return ""
 	}
-	pattern := cmp.Or(j.option(option), j.option("output"), defaultOutput(j.Array != 0))
+	pattern := cmp.Or(j.option(option), j.option("output"), DefaultOutput(j.Array != 0))
 	if option == "input" {
 		pattern = cmp.Or(j.option(option), "none")
 	}
@@ -208,7 +208,7 @@ func (j record) file(option string) string {
 	if j.indices != nil {
 		index = ""
 	}
-	return jobPatternValues(j.rawID(), strconv.FormatUint(j.arrayJobID(), 10), index, j.Name, j.User, j.nodeList()).expand(pattern, j.Dir)
+	return NewPatternValues(j.rawID(), strconv.FormatUint(j.arrayJobID(), 10), index, j.Name, j.User, j.nodeList()).Expand(pattern, j.Dir)
 }
 
 func (j record) nodes() int { return max(j.Gang, 1) }
@@ -223,9 +223,9 @@ func (j record) nodeList() string {
 		hosts[i] = m.Host
 	}
 	if len(slices.Compact(slices.Clone(hosts))) == 1 {
-		hosts = distinctNames(hosts, slices.Repeat([]string{"127.0.0.1"}, len(hosts)))
+		hosts = DistinctNames(hosts, slices.Repeat([]string{"127.0.0.1"}, len(hosts)))
 	}
-	return compressHosts(hosts)
+	return Compress(hosts)
 }
 
 func (j record) gresPerNode() string {

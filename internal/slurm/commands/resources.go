@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// resources is what the options of a job or step ask for. Zero means that an option was not given.
-type resources struct {
+// Resources is what the options of a job or step ask for. Zero means that an option was not given.
+type Resources struct {
 	Nodes        int    `json:"nodes,omitempty"`
 	Tasks        int    `json:"tasks,omitempty"`
 	TasksPerNode int    `json:"tasks_per_node,omitempty"`
@@ -23,11 +23,11 @@ type resources struct {
 	GPUType      string `json:"gpu_type,omitempty"`
 }
 
-// maxCount bounds every count, so that their products do not overflow.
-const maxCount = 1 << 16
+// MaxCount bounds every count, so that their products do not overflow.
+const MaxCount = 1 << 16
 
-func parseResources(opts options) (resources, error) {
-	var r resources
+func ParseResources(opts Options) (Resources, error) {
+	var r Resources
 	for _, count := range []struct {
 		name string
 		to   *int
@@ -35,16 +35,16 @@ func parseResources(opts options) (resources, error) {
 		{"nodes", &r.Nodes}, {"ntasks", &r.Tasks}, {"ntasks-per-node", &r.TasksPerNode}, {"ntasks-per-gpu", &r.TasksPerGPU},
 		{"cpus-per-task", &r.CPUsPerTask}, {"cpus-per-gpu", &r.CPUsPerGPU}, {"mincpus", &r.MinCPUs},
 	} {
-		if !opts.has(count.name) {
+		if !opts.Has(count.name) {
 			continue
 		}
-		text := opts.get(count.name)
+		text := opts.Get(count.name)
 		if count.name == "nodes" {
 			text, _, _ = strings.Cut(text, "-") // The minimum of a range satisfies it.
 		}
 		n, err := strconv.Atoi(text)
-		if err != nil || n < 1 || n > maxCount {
-			return r, &exitError{1, fmt.Sprintf("Invalid numeric value %q for --%s: expected 1 to %d", opts.get(count.name), count.name, maxCount)}
+		if err != nil || n < 1 || n > MaxCount {
+			return r, &exitError{1, fmt.Sprintf("Invalid numeric value %q for --%s: expected 1 to %d", opts.Get(count.name), count.name, MaxCount)}
 		}
 		*count.to = n
 	}
@@ -52,14 +52,14 @@ func parseResources(opts options) (resources, error) {
 	return r, err
 }
 
-func (r *resources) parseGPUs(opts options) error {
-	requests := options{opts.last("gpus"), opts.last("gpus-per-node"), opts.last("gpus-per-task")}
-	for _, gres := range (options{opts.last("gres")}).list("gres") {
+func (r *Resources) parseGPUs(opts Options) error {
+	requests := Options{opts.Last("gpus"), opts.Last("gpus-per-node"), opts.Last("gpus-per-task")}
+	for _, gres := range (Options{opts.Last("gres")}).List("gres") {
 		kind, rest, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(gres, "gres:"), "gres/"), ":")
 		switch {
 		case strings.EqualFold(kind, "none"):
 		case kind == "gpu":
-			requests = append(requests, setting{"gres", cmp.Or(rest, "1")})
+			requests = append(requests, Option{"gres", cmp.Or(rest, "1")})
 		default:
 			return &exitError{1, fmt.Sprintf("Invalid generic resource (gres) specification %q: expected gpu[:TYPE][:COUNT]", gres)}
 		}
@@ -95,22 +95,22 @@ func parseGPUCount(text string) (gpuType string, count int, ok bool) {
 	return gpuType, int(n), err == nil && !strings.ContainsAny(gpuType, ", ")
 }
 
-// layout is how a job or step is spread over nodes. Every node gets the same resources.
-type layout struct {
+// Layout is how a job or step is spread over nodes. Every node gets the same resources.
+type Layout struct {
 	Nodes int `json:"nodes"`
 	Tasks int `json:"tasks"`
 	GPUs  int `json:"gpus"` // per node
 	CPUs  int `json:"cpus"` // per node
 }
 
-func (r resources) layout() layout {
-	l := layout{Nodes: r.Nodes, Tasks: r.Tasks}
+func (r Resources) Layout() Layout {
+	l := Layout{Nodes: r.Nodes, Tasks: r.Tasks}
 	if l.Nodes == 0 {
 		l.Nodes = 1
 		if r.Tasks > 0 && r.TasksPerNode > 0 {
-			l.Nodes = ceilDiv(r.Tasks, r.TasksPerNode)
+			l.Nodes = CeilDiv(r.Tasks, r.TasksPerNode)
 		} else if r.GPUs > 0 && r.GPUsPerNode > 0 {
-			l.Nodes = ceilDiv(r.GPUs, r.GPUsPerNode)
+			l.Nodes = CeilDiv(r.GPUs, r.GPUsPerNode)
 		}
 	}
 	gpus := max(r.GPUs, r.GPUsPerNode*l.Nodes)
@@ -126,36 +126,36 @@ func (r resources) layout() layout {
 		l.Tasks = l.Nodes
 	}
 	l.Nodes = min(l.Nodes, l.Tasks)
-	tasks := l.tasksOn(0)
-	l.GPUs = max(r.GPUsPerNode, ceilDiv(r.GPUs, l.Nodes), r.GPUsPerTask*tasks)
+	tasks := l.TasksOn(0)
+	l.GPUs = max(r.GPUsPerNode, CeilDiv(r.GPUs, l.Nodes), r.GPUsPerTask*tasks)
 	if r.TasksPerGPU > 0 {
-		l.GPUs = max(l.GPUs, ceilDiv(tasks, r.TasksPerGPU))
+		l.GPUs = max(l.GPUs, CeilDiv(tasks, r.TasksPerGPU))
 	}
 	l.CPUs = max(tasks*max(r.CPUsPerTask, 1), r.CPUsPerGPU*l.GPUs, r.MinCPUs)
 	return l
 }
 
-// tasksOn returns the number of tasks on a node. The first nodes take the remainder.
-func (l layout) tasksOn(node int) int { return ceilDiv(l.Tasks-node, l.Nodes) }
+// TasksOn returns the number of tasks on a node. The first nodes take the remainder.
+func (l Layout) TasksOn(node int) int { return CeilDiv(l.Tasks-node, l.Nodes) }
 
-// tasksPerNode formats the distribution as SLURM_TASKS_PER_NODE has it, such as "3,2(x2)".
-func (l layout) tasksPerNode() string {
+// TasksPerNode formats the distribution as SLURM_TASKS_PER_NODE has it, such as "3,2(x2)".
+func (l Layout) TasksPerNode() string {
 	larger := l.Tasks % l.Nodes
-	rest := repeated(l.Tasks/l.Nodes, l.Nodes-larger)
+	rest := Repeated(l.Tasks/l.Nodes, l.Nodes-larger)
 	if larger == 0 {
 		return rest
 	}
-	return repeated(l.tasksOn(0), larger) + "," + rest
+	return Repeated(l.TasksOn(0), larger) + "," + rest
 }
 
-func repeated(value, times int) string {
+func Repeated(value, times int) string {
 	if times == 1 {
 		return strconv.Itoa(value)
 	}
 	return fmt.Sprintf("%d(x%d)", value, times)
 }
 
-func ceilDiv(a, b int) int { return (a + b - 1) / b }
+func CeilDiv(a, b int) int { return (a + b - 1) / b }
 
 // gpuRequest returns the GPUs of one node in the syntax of gpupool run --gpus.
 func gpuRequest(count int, gpuType string) (string, error) {
@@ -177,12 +177,12 @@ func migProfile(gpuType string) string {
 	return regexp.MustCompile(`\d+g\.\d+gb$`).FindString(gpuType)
 }
 
-// parseMemory reads a size whose default unit is MiB, and returns MiB.
-func parseMemory(text string) (int, bool) {
+// ParseMemory reads a size whose default unit is MiB, and returns MiB.
+func ParseMemory(text string) (int, bool) {
 	unit := strings.TrimLeft(text, "0123456789")
 	n, err := strconv.ParseUint(strings.TrimSuffix(text, unit), 10, 31)
 	shift, known := map[string]int{"K": 0, "": 10, "M": 10, "G": 20, "T": 30}[strings.TrimSuffix(strings.ToUpper(unit), "B")]
-	mib := ceilDiv(int(n)<<shift, 1024)
+	mib := CeilDiv(int(n)<<shift, 1024)
 	return mib, err == nil && known && mib < 1<<31 && !strings.EqualFold(unit, "B")
 }
 

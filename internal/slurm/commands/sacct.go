@@ -64,7 +64,7 @@ func accountingFields(units string) []accountingField {
 		{"AllocTRES", 10, false, record.tres}, {"ReqTRES", 10, true, record.tres},
 		{"NTasks", 8, false, func(j record) string { return map[bool]string{true: "1"}[j.batchStep] }},
 		{"QOS", 10, true, func(j record) string { return j.Priority }},
-		{"Cluster", 10, false, constant[record](clusterName)},
+		{"Cluster", 10, false, constant[record](ClusterName)},
 		{"Comment", 14, true, func(j record) string { return j.option("comment") }},
 		{"WCKey", 10, true, func(j record) string { return j.option("wckey") }},
 		{"WorkDir", 20, true, func(j record) string { return j.Dir }},
@@ -152,18 +152,18 @@ func (j record) accountingExitCode() string {
 }
 
 // accountingColumns parses a list of NAME[%[-]WIDTH]. A name may be abbreviated.
-func accountingColumns(opts options) ([]accountingField, error) {
-	items := opts.list("format")
+func accountingColumns(opts Options) ([]accountingField, error) {
+	items := opts.List("format")
 	switch {
-	case opts.has("brief"):
+	case opts.Has("brief"):
 		items = append([]string{"JobID", "State", "ExitCode"}, items...)
-	case opts.has("long"):
+	case opts.Has("long"):
 		items = append(strings.Split("JobID,JobIDRaw,JobName,Partition,MaxRSS,AveCPU,AllocCPUS,Elapsed,State,ExitCode,ReqMem,ReqTRES,AllocTRES,TRESUsageInAve", ","), items...)
 	case items == nil:
 		items = strings.Split(cmp.Or(os.Getenv("SACCT_FORMAT"), "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode"), ",")
 	}
-	units := strings.ToUpper(opts.get("units"))
-	if opts.has("noconvert") {
+	units := strings.ToUpper(opts.Get("units"))
+	if opts.Has("noconvert") {
 		units = "M"
 	}
 	if !slices.Contains([]string{"", "K", "M", "G", "T"}, units) {
@@ -189,8 +189,8 @@ func accountingColumns(opts options) ([]accountingField, error) {
 	return columns, nil
 }
 
-func (c *invocation) sacct(ctx context.Context, opts options, _ []string) error {
-	if opts.has("helpformat") {
+func (c *invocation) sacct(ctx context.Context, opts Options, _ []string) error {
+	if opts.Has("helpformat") {
 		for _, f := range accountingFields("") {
 			fmt.Fprintln(c.Out, f.name)
 		}
@@ -204,14 +204,14 @@ func (c *invocation) sacct(ctx context.Context, opts options, _ []string) error 
 	if err := cmp.Or(err1, err2, err3, err4); err != nil {
 		return err
 	}
-	if filter.users == nil && refs == nil && !opts.has("allusers") && os.Getuid() != 0 {
-		filter.users = []string{currentUser()}
+	if filter.users == nil && refs == nil && !opts.Has("allusers") && os.Getuid() != 0 {
+		filter.users = []string{CurrentUser()}
 	}
 	api, err := c.Connect()
 	if err != nil {
 		return err
 	}
-	q := client.TaskQuery{Since: from, Everyone: opts.has("allusers") || opts.has("user")}
+	q := client.TaskQuery{Since: from, Everyone: opts.Has("allusers") || opts.Has("user")}
 	if len(filter.names) == 1 {
 		q.Name = filter.names[0]
 	}
@@ -223,14 +223,14 @@ func (c *invocation) sacct(ctx context.Context, opts options, _ []string) error 
 		return err
 	}
 	jobs = slices.DeleteFunc(filter.apply(jobs, record.accountingState), func(j record) bool { return !to.IsZero() && j.Submitted.After(to) })
-	if !opts.has("array") && !selectsArrayTasks(refs) {
+	if !opts.Has("array") && !selectsArrayTasks(refs) {
 		jobs = collapseArrays(jobs)
 	}
 	var lines []record
 	for _, j := range jobs {
 		lines = append(lines, j)
 		wanted := refs == nil || slices.ContainsFunc(refs, func(r jobRef) bool { return r.matches(j) && (r.step == "" || r.step == "batch") })
-		if wanted && !opts.has("allocations") && j.isBatch() && j.startTime() != nil {
+		if wanted && !opts.Has("allocations") && j.isBatch() && j.startTime() != nil {
 			lines = append(lines, record{Task: j.Task, batchStep: true})
 		}
 	}
@@ -238,25 +238,25 @@ func (c *invocation) sacct(ctx context.Context, opts options, _ []string) error 
 }
 
 // accountingWindow returns the period to report; a zero time is no bound. Without --jobs it starts at midnight.
-func accountingWindow(opts options, now time.Time) (from, to time.Time, err error) {
-	if !opts.has("jobs") {
+func accountingWindow(opts Options, now time.Time) (from, to time.Time, err error) {
+	if !opts.Has("jobs") {
 		from, _ = parseTime("today", now, false)
 	}
 	for name, bound := range map[string]*time.Time{"starttime": &from, "endtime": &to} {
-		if !opts.has(name) {
+		if !opts.Has(name) {
 			continue
 		}
-		at, ok := parseTime(opts.get(name), now, false)
+		at, ok := parseTime(opts.Get(name), now, false)
 		if !ok {
-			return from, to, &exitError{1, fmt.Sprintf("Invalid time specification %q in --%s: expected a time such as now-2days or 2027-01-20T12:34", opts.get(name), name)}
+			return from, to, &exitError{1, fmt.Sprintf("Invalid time specification %q in --%s: expected a time such as now-2days or 2027-01-20T12:34", opts.Get(name), name)}
 		}
 		*bound = at
 	}
 	return from, to, nil
 }
 
-func (c *invocation) printAccounting(opts options, columns []accountingField, lines []record) error {
-	style, delimiter := opts.last("parsable", "parsable2").Name, cmp.Or(opts.get("delimiter"), "|")
+func (c *invocation) printAccounting(opts Options, columns []accountingField, lines []record) error {
+	style, delimiter := opts.Last("parsable", "parsable2").Name, cmp.Or(opts.Get("delimiter"), "|")
 	w := bufio.NewWriter(c.Out)
 	line := func(value func(accountingField) string) {
 		for i, column := range columns {
@@ -275,9 +275,9 @@ func (c *invocation) printAccounting(opts options, columns []accountingField, li
 		}
 		fmt.Fprintln(w)
 	}
-	if !opts.has("noheader") && style != "" {
+	if !opts.Has("noheader") && style != "" {
 		line(func(f accountingField) string { return f.name })
-	} else if !opts.has("noheader") {
+	} else if !opts.Has("noheader") {
 		line(func(f accountingField) string { return f.name[:min(len(f.name), max(f.width, -f.width))] })
 		line(func(f accountingField) string { return strings.Repeat("-", max(f.width, -f.width)) })
 	}

@@ -22,30 +22,30 @@ import (
 
 // salloc runs a shell or a command once, on the first node of a new job, as Slurm does with
 // LaunchParameters=use_interactive_step. The job ends with it.
-func (c *invocation) salloc(ctx context.Context, given options, command []string) error {
+func (c *invocation) salloc(ctx context.Context, given Options, command []string) error {
 	opts := slices.Concat(environmentOptions("SALLOC_", newOptionTable(sallocOptions)), given)
 	if err := c.checkOptions(opts); err != nil {
 		return err
 	}
 	name := "interactive"
 	switch {
-	case opts.has("no-shell"):
+	case opts.Has("no-shell"):
 		name, command = "no-shell", []string{"sleep", "2147483647"}
 	case len(command) == 0:
 		command = []string{cmp.Or(os.Getenv("SHELL"), "/bin/sh")}
 	}
-	if isTerminal(c.In) && isTerminal(c.Out) && !opts.has("no-shell") {
-		opts = append(opts, setting{Name: "pty"})
+	if isTerminal(c.In) && isTerminal(c.Out) && !opts.Has("no-shell") {
+		opts = append(opts, Option{Name: "pty"})
 	}
 	s, api, err := c.prepareAttached(ctx, opts, name, command)
 	if err != nil {
 		return err
 	}
-	if opts.has("no-shell") {
+	if opts.Has("no-shell") {
 		return s.explainRefusal("Job submit/allocate failed: ", c.allocateDetached(ctx, api, s))
 	}
-	code, err := c.Foreground(ctx, api, s.spec, opts.has("pty"))
-	return cmp.Or(s.explainRefusal("Job submit/allocate failed: ", err), exitWith(code))
+	code, err := c.Foreground(ctx, api, s.spec, opts.Has("pty"))
+	return cmp.Or(s.explainRefusal("Job submit/allocate failed: ", err), ExitWith(code))
 }
 
 // allocateDetached implements --no-shell: it returns once the job runs.
@@ -58,11 +58,11 @@ func (c *invocation) allocateDetached(ctx context.Context, api *client.Client, s
 		fmt.Fprintf(c.Err, "salloc: Pending job allocation %d\n", id)
 	}
 	for err == nil && !task.Terminal() && task.Started == nil {
-		if !sleep(waiting, 200*time.Millisecond) {
+		if !Sleep(waiting, 200*time.Millisecond) {
 			_, err := api.Cancel(ctx, id)
 			return cmp.Or[error](err, &exitError{1, fmt.Sprintf("Job allocation %d has been revoked.", id)})
 		}
-		task, err = patiently(ctx, func() (apitype.Task, error) { return api.Task(ctx, id) })
+		task, err = Patiently(ctx, func() (apitype.Task, error) { return api.Task(ctx, id) })
 	}
 	if err == nil && task.Terminal() {
 		return &exitError{1, fmt.Sprintf("Job allocation %d has been revoked: %s", id, task.Reason.Message)}
@@ -75,9 +75,9 @@ func (c *invocation) allocateDetached(ctx context.Context, api *client.Client, s
 
 // prepareAllocation sets up a job of salloc.
 func (s *supervisor) prepareAllocation(command []string) func(context.Context) (status, error) {
-	s.name = "salloc"
+	s.Name = "salloc"
 	announce := func(what string) {
-		if !s.Options.has("quiet") {
+		if !s.Options.Has("quiet") {
 			fmt.Fprintf(s.Err, "salloc: %s job allocation %d\n", what, s.id)
 		}
 	}
@@ -97,17 +97,17 @@ func (s *supervisor) prepareAllocation(command []string) func(context.Context) (
 	}
 }
 
-// joinArguments returns the command that runs srun inside a job of salloc, for srun --jobid.
-func joinArguments(opts options, command []string) ([]string, error) {
+// JoinArguments returns the command that runs srun inside a job of salloc, for srun --jobid.
+func JoinArguments(opts Options, command []string) ([]string, error) {
 	self, err1 := os.Executable()
-	dir, err2 := filepath.Abs(opts.get("chdir"))
-	encoded, err3 := json.Marshal(append(slices.Clone(opts), setting{"chdir", dir}))
-	return append([]string{self, "slurm", joinCommand, string(encoded)}, command...), cmp.Or(err1, err2, err3)
+	dir, err2 := filepath.Abs(opts.Get("chdir"))
+	encoded, err3 := json.Marshal(append(slices.Clone(opts), Option{"chdir", dir}))
+	return append([]string{self, "slurm", JoinCommand, string(encoded)}, command...), cmp.Or(err1, err2, err3)
 }
 
-// join is the other end of joinArguments. It starts with the task's environment, not with the job's.
-func (c *invocation) join(ctx context.Context, args []string) error {
-	var opts options
+// Join is the other end of joinArguments. It starts with the task's environment, not with the job's.
+func (c *invocation) Join(ctx context.Context, args []string) error {
+	var opts Options
 	if len(args) < 2 || json.Unmarshal([]byte(args[0]), &opts) != nil {
 		return errors.New("the step's description is damaged: use srun")
 	}
@@ -120,8 +120,8 @@ func (c *invocation) join(ctx context.Context, args []string) error {
 		return err
 	}
 	defer cleanUp()
-	if opts.last("ntasks", "ntasks-per-node", "ntasks-per-gpu").Name == "" { // As in Slurm, the job's task count is not inherited from outside.
-		opts = append(opts, setting{"ntasks-per-node", "1"})
+	if opts.Last("ntasks", "ntasks-per-node", "ntasks-per-gpu").Name == "" { // As in Slurm, the job's task count is not inherited from outside.
+		opts = append(opts, Option{"ntasks-per-node", "1"})
 	}
 	return c.srunStep(ctx, a, opts, args[1:], withCommandsOnPath(a.environment(), a.state))
 }

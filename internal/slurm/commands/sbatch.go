@@ -23,20 +23,20 @@ const (
 	wrapArgument   = "--wrap="
 )
 
-func (c *invocation) sbatch(ctx context.Context, given options, operands []string) error {
+func (c *invocation) sbatch(ctx context.Context, given Options, operands []string) error {
 	script, name, args, err := c.readScript(given, operands)
 	if err != nil {
 		return err
 	}
 	table := newOptionTable(sbatchOptions)
-	var inScript options
-	if !given.has("wrap") {
+	var inScript Options
+	if !given.Has("wrap") {
 		var skipped int
 		if inScript, skipped, err = directives(script, table); err != nil {
 			return err
 		}
 		if skipped > 0 {
-			c.warnf("line %d of the script has no effect: #SBATCH must start its line, before the first command", skipped)
+			c.Warnf("line %d of the script has no effect: #SBATCH must start its line, before the first command", skipped)
 		}
 	}
 	opts := slices.Concat(inScript, environmentOptions("SBATCH_", table), given)
@@ -44,14 +44,14 @@ func (c *invocation) sbatch(ctx context.Context, given options, operands []strin
 		return err
 	}
 	c.warnOf(inScript, "it belongs on the command line", "wrap")
-	if opts.get("kill-on-invalid-dep") == "no" {
+	if opts.Get("kill-on-invalid-dep") == "no" {
 		c.warnOf(opts, "a job whose dependency cannot be met is cancelled", "kill-on-invalid-dep")
 	}
 	s, api, err := c.prepare(ctx, opts, name, args)
 	if err != nil {
 		return err
 	}
-	if opts.last("requeue", "no-requeue").Name == "no-requeue" {
+	if opts.Last("requeue", "no-requeue").Name == "no-requeue" {
 		s.spec.Labels[labelPrefix+"requeue"] = "0"
 	}
 	if err := s.attachEnvironment(script); err != nil {
@@ -61,25 +61,25 @@ func (c *invocation) sbatch(ctx context.Context, given options, operands []strin
 	if err != nil {
 		return s.explainRefusal("Batch job submission failed: ", err)
 	}
-	if s.spec.OnEnd != nil && mailsWholeArray(opts) {
+	if s.spec.OnEnd != nil && MailsWholeArray(opts) {
 		if err := submitArrayMail(ctx, api, s.spec, task.ID); err != nil {
-			c.warnf("no mail will be sent when the array ends: %s", err)
+			c.Warnf("no mail will be sent when the array ends: %s", err)
 		}
 	}
 	c.announce(task, s.job)
-	if opts.has("wait") {
+	if opts.Has("wait") {
 		return waitForJob(ctx, api, task.ID)
 	}
 	return nil
 }
 
 // readScript returns the batch script, the job's default name and the supervisor's arguments.
-func (c *invocation) readScript(opts options, operands []string) (script []byte, name string, args []string, err error) {
-	if opts.has("wrap") {
+func (c *invocation) readScript(opts Options, operands []string) (script []byte, name string, args []string, err error) {
+	if opts.Has("wrap") {
 		if len(operands) > 0 {
 			return nil, "", nil, &exitError{1, "Script arguments not permitted with --wrap option"}
 		}
-		command := opts.get("wrap")
+		command := opts.Get("wrap")
 		summary := strings.ToValidUTF8(command[:min(len(command), 200)], "")
 		return []byte("#!/bin/sh\n" + command + "\n"), "wrap", []string{wrapArgument + summary}, nil
 	}
@@ -100,24 +100,24 @@ func (c *invocation) readScript(opts options, operands []string) (script []byte,
 	return script, name, args, checkScript(script)
 }
 
-func (c *invocation) submitBatch(ctx context.Context, api *client.Client, spec apitype.TaskSpec, opts options) (apitype.Task, error) {
-	spec.Array = opts.get("array")
-	if mailsWholeArray(opts) {
+func (c *invocation) submitBatch(ctx context.Context, api *client.Client, spec apitype.TaskSpec, opts Options) (apitype.Task, error) {
+	spec.Array = opts.Get("array")
+	if MailsWholeArray(opts) {
 		spec.OnEnd = nil
 	}
-	if _, err := work.ParseArray(spec.Array); opts.has("array") && err != nil {
+	if _, err := work.ParseArray(spec.Array); opts.Has("array") && err != nil {
 		return apitype.Task{}, &exitError{1, "Invalid job array specification: " + err.Error()}
 	}
-	if err := c.setDependencies(ctx, api, &spec, opts.get("dependency")); err != nil {
+	if err := c.setDependencies(ctx, api, &spec, opts.Get("dependency")); err != nil {
 		return apitype.Task{}, err
 	}
 	task, err := api.Submit(ctx, spec, "")
-	if !isDependencyRefusal(err) || !hasCode(err, work.CodeConflict) {
+	if !isDependencyRefusal(err) || !HasCode(err, work.CodeConflict) {
 		return task, err
 	}
 	// The server refuses a dependency that can no longer be met. Slurm accepts the job and cancels it,
 	// so a script that submits a pipeline does not fail just because an early job ended quickly.
-	c.warnf("the job is cancelled, because its dependency cannot be met: %s", err)
+	c.Warnf("the job is cancelled, because its dependency cannot be met: %s", err)
 	spec.After, spec.AfterAny, spec.AfterFailure, spec.AfterEach, spec.Hold = nil, nil, nil, nil, true
 	if task, err = api.Submit(ctx, spec, ""); err != nil {
 		return task, err
@@ -128,11 +128,11 @@ func (c *invocation) submitBatch(ctx context.Context, api *client.Client, spec a
 	return api.Cancel(ctx, task.ID)
 }
 
-func (c *invocation) announce(task apitype.Task, j job) {
+func (c *invocation) announce(task apitype.Task, j Job) {
 	switch {
-	case j.Options.has("parsable"):
+	case j.Options.Has("parsable"):
 		fmt.Fprintln(c.Out, task.ID)
-	case j.Options.has("quiet"):
+	case j.Options.Has("quiet"):
 		return
 	default:
 		fmt.Fprintln(c.Out, "Submitted batch job", task.ID)
@@ -141,17 +141,17 @@ func (c *invocation) announce(task apitype.Task, j job) {
 }
 
 // hintNoGPU tells a user at a terminal that a job sees no GPU. Clusters without GRES let every job see all.
-func (c *invocation) hintNoGPU(j job) {
-	asked := j.Options.last("gres", "gpus", "gpus-per-node", "gpus-per-task").Name != ""
+func (c *invocation) hintNoGPU(j Job) {
+	asked := j.Options.Last("gres", "gpus", "gpus-per-node", "gpus-per-task").Name != ""
 	if j.Layout.GPUs == 0 && !asked && isTerminal(c.Err) {
-		fmt.Fprintf(c.Err, "%s: the job gets no GPU; --gpus=1 requests one\n", c.name)
+		fmt.Fprintf(c.Err, "%s: the job gets no GPU; --gpus=1 requests one\n", c.Name)
 	}
 }
 
 // waitForJob waits for a job or a whole array, and exits with the highest exit code.
 func waitForJob(ctx context.Context, api *client.Client, id uint64) error {
 	tasks, err := api.WaitTasks(ctx, id)
-	for isAway(err) && sleep(ctx, time.Second) {
+	for IsAway(err) && Sleep(ctx, time.Second) {
 		tasks, err = api.WaitTasks(ctx, id) // Jobs outlive a restart of the server.
 	}
 	if err != nil {
@@ -164,5 +164,5 @@ func waitForJob(ctx context.Context, api *client.Client, id uint64) error {
 			code = max(code, status, 1)
 		}
 	}
-	return exitWith(code)
+	return ExitWith(code)
 }

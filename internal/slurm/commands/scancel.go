@@ -19,7 +19,7 @@ import (
 const scancelOptions = `u,user= me n,name|jobname= p,partition= A,account= q,qos= t,states|state= w,nodelist= s,signal= b,batch f,full
 	Q,quiet M,clusters|cluster=`
 
-func (c *invocation) scancel(ctx context.Context, opts options, operands []string) error {
+func (c *invocation) scancel(ctx context.Context, opts Options, operands []string) error {
 	filter, err1 := newJobFilter(opts)
 	refs, err2 := parseJobRefs(splitJobLists(operands...))
 	if err := cmp.Or(err1, err2); err != nil {
@@ -31,9 +31,9 @@ func (c *invocation) scancel(ctx context.Context, opts options, operands []strin
 	if i := slices.IndexFunc(refs, func(r jobRef) bool { return r.step != "" }); i >= 0 {
 		return fmt.Errorf("single steps such as %s cannot be cancelled: name the job, or signal the step's srun", refs[i].text)
 	}
-	sig, ok := parseSignal(cmp.Or(opts.get("signal"), "KILL"))
+	sig, ok := ParseSignal(cmp.Or(opts.Get("signal"), "KILL"))
 	if !ok {
-		return &exitError{1, "Unknown job signal: " + opts.get("signal")}
+		return &exitError{1, "Unknown job signal: " + opts.Get("signal")}
 	}
 	api, err := c.Connect()
 	if err != nil {
@@ -45,15 +45,15 @@ func (c *invocation) scancel(ctx context.Context, opts options, operands []strin
 		return err
 	}
 	jobs := filter.apply(slices.Clone(active), record.state)
-	if sig == syscall.SIGKILL && opts.last("batch", "full").Name == "" {
+	if sig == syscall.SIGKILL && opts.Last("batch", "full").Name == "" {
 		return c.cancelJobs(ctx, api, jobs, wholeArrays(refs, active, jobs))
 	}
-	to := map[string]audience{"": toSteps, "batch": toShell, "full": toAll}[opts.last("batch", "full").Name]
+	to := map[string]Audience{"": ToSteps, "batch": ToShell, "full": ToAll}[opts.Last("batch", "full").Name]
 	err = c.forEachJob(jobs, killFailure, func(j record) error { return signalJob(ctx, api, j, to, sig) })
 	for _, ref := range refs {
-		if !slices.ContainsFunc(active, ref.matches) && !opts.has("quiet") {
-			c.errorf(killFailure, ref.text, invalidJob)
-			err = exitWith(1)
+		if !slices.ContainsFunc(active, ref.matches) && !opts.Has("quiet") {
+			c.Errorf(killFailure, ref.text, invalidJob)
+			err = ExitWith(1)
 		}
 	}
 	return err
@@ -100,7 +100,7 @@ func (c *invocation) cancelJobs(ctx context.Context, api *client.Client, jobs []
 		if whole[j.Array] {
 			call = api.CancelArray
 		}
-		if _, err := call(ctx, j.ID); !hasCode(err, work.CodeConflict) { // A conflict means that it has ended.
+		if _, err := call(ctx, j.ID); !HasCode(err, work.CodeConflict) { // A conflict means that it has ended.
 			return err
 		}
 		return nil
@@ -108,7 +108,7 @@ func (c *invocation) cancelJobs(ctx context.Context, api *client.Client, jobs []
 	return cmp.Or(c.forEachJob(pending, killFailure, cancel), c.forEachJob(running, killFailure, cancel))
 }
 
-func signalJob(ctx context.Context, api *client.Client, j record, to audience, sig syscall.Signal) error {
+func signalJob(ctx context.Context, api *client.Client, j record, to Audience, sig syscall.Signal) error {
 	switch {
 	case j.State == string(work.Queued) && j.Array != 0:
 		return nil // The running tasks of its array are meant.
@@ -119,7 +119,7 @@ func signalJob(ctx context.Context, api *client.Client, j record, to audience, s
 	}
 	for node := range j.nodes() {
 		// A signal that ends the job also ends the command that sent it, before that has answered.
-		if err := signalNode(ctx, api, j.ID, node, to, sig); err != nil && !isEnding(ctx, api, j.ID) {
+		if err := SignalNode(ctx, api, j.ID, node, to, sig); err != nil && !isEnding(ctx, api, j.ID) {
 			return err
 		}
 	}
@@ -152,9 +152,9 @@ func (c *invocation) forEachJob(jobs []record, failure string, do func(record) e
 	code := 0
 	for i, err := range errs {
 		if err != nil {
-			c.errorf(failure, jobs[i].jobID(), err)
+			c.Errorf(failure, jobs[i].jobID(), err)
 			code = 1
 		}
 	}
-	return exitWith(code)
+	return ExitWith(code)
 }

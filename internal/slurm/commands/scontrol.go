@@ -24,7 +24,7 @@ const (
   hold|release|requeue JOB...       update JobId=JOB [TimeLimit=[+|-]TIME] [StartTime=TIME] [QOS=QOS]`
 )
 
-func (c *invocation) scontrol(ctx context.Context, opts options, args []string) error {
+func (c *invocation) scontrol(ctx context.Context, opts Options, args []string) error {
 	if len(args) == 0 {
 		return errors.New("expected a command such as show job: see scontrol --help")
 	}
@@ -42,7 +42,7 @@ func (c *invocation) scontrol(ctx context.Context, opts options, args []string) 
 	case "requeue":
 		// A job that requeues itself gets SIGTERM, perhaps before the answer, and submitit takes any
 		// exit code but 0 for a failure.
-		if insideJob() {
+		if InsideJob() {
 			signal.Ignore(syscall.SIGTERM)
 		}
 		return c.changeJobs(ctx, args[1:], func(api *client.Client, j record) error { return requeue(ctx, api, j) })
@@ -85,11 +85,11 @@ func (c *invocation) changeJobs(ctx context.Context, lists []string, change func
 		case slices.ContainsFunc(active, ref.matches):
 			continue
 		case slices.ContainsFunc(jobs, ref.matches):
-			c.errorf("Job has already finished for job %s; gpupool task rerun submits it again", ref.text)
+			c.Errorf("Job has already finished for job %s; gpupool task rerun submits it again", ref.text)
 		default:
-			c.errorf("%s for job %s", invalidJob, ref.text)
+			c.Errorf("%s for job %s", invalidJob, ref.text)
 		}
-		err = exitWith(1)
+		err = ExitWith(1)
 	}
 	return err
 }
@@ -113,7 +113,7 @@ func requeue(ctx context.Context, api *client.Client, j record) error {
 }
 
 func awaitStart(ctx context.Context, api *client.Client, id uint64) error {
-	for sleep(ctx, 20*time.Millisecond) {
+	for Sleep(ctx, 20*time.Millisecond) {
 		if task, err := api.Task(ctx, id); err != nil || task.State != string(work.Starting) {
 			return err
 		}
@@ -170,14 +170,14 @@ func (c *invocation) update(ctx context.Context, args []string) error {
 
 // parseNewLimit reads a time limit in the API's form, or with a sign, a difference to the current one.
 func parseNewLimit(text string) (limit string, difference time.Duration, ok bool) {
-	if hasAnyPrefix(text, "+", "-") {
-		difference, ok = parseTimeLimit(text[1:])
+	if HasAnyPrefix(text, "+", "-") {
+		difference, ok = ParseTimeLimit(text[1:])
 		if text[0] == '-' {
 			difference = -difference
 		}
 		return "", difference, ok
 	}
-	d, ok := parseTimeLimit(text)
+	d, ok := ParseTimeLimit(text)
 	if d == 0 {
 		return "none", 0, ok
 	}

@@ -44,7 +44,7 @@ func checkScript(script []byte) error {
 
 // directives returns the options of a script's #SBATCH lines. As in Slurm, only unindented lines before
 // the first command count. skipped is the number of the first other such line, or 0.
-func directives(script []byte, table optionTable) (opts options, skipped int, err error) {
+func directives(script []byte, table optionTable) (opts Options, skipped int, err error) {
 	inHeader, number := true, 0
 	for line := range strings.Lines(string(script)) {
 		number++
@@ -57,7 +57,7 @@ func directives(script []byte, table optionTable) (opts options, skipped int, er
 		case isDirective && inHeader && line[0] == '#':
 			parsed, err := parseDirective(rest, table)
 			if err != nil {
-				return nil, 0, badOption("line %d of the script: %s", number, err)
+				return nil, 0, BadOption("line %d of the script: %s", number, err)
 			}
 			opts = append(opts, parsed...)
 		case isDirective && skipped == 0:
@@ -72,7 +72,7 @@ func directives(script []byte, table optionTable) (opts options, skipped int, er
 	return opts, skipped, nil
 }
 
-func parseDirective(text string, table optionTable) (options, error) {
+func parseDirective(text string, table optionTable) (Options, error) {
 	words, err := splitDirective(text)
 	if err != nil {
 		return nil, err
@@ -84,7 +84,7 @@ func parseDirective(text string, table optionTable) (options, error) {
 	case operands[0] == "hetjob" || operands[0] == "packjob":
 		return nil, errors.New("heterogeneous jobs are not supported: submit each component as a job")
 	}
-	return nil, badOption("Invalid directive found in batch script: %s", operands[0])
+	return nil, BadOption("Invalid directive found in batch script: %s", operands[0])
 }
 
 // splitDirective splits at blanks, with quotes and backslashes as in a shell. An unquoted # starts a comment.

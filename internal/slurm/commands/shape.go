@@ -13,30 +13,30 @@ import (
 )
 
 // setResources works out a job's nodes, and what it gets on each.
-func (c *invocation) setResources(s *submission, opts options) (err error) {
-	if s.job.Request, err = parseResources(opts); err != nil {
+func (c *invocation) setResources(s *submission, opts Options) (err error) {
+	if s.job.Request, err = ParseResources(opts); err != nil {
 		return err
 	}
 	if err := c.selectNodes(s, opts); err != nil {
 		return err
 	}
 	c.warnOfHosts(s, opts)
-	memory := opts.last("mem", "mem-per-cpu", "mem-per-gpu")
-	if _, ok := parseMemory(memory.Value); !ok && memory.Name != "" {
-		return badOption("Invalid --%s specification %q: expected a size such as 4000 (MiB) or 16G", memory.Name, memory.Value)
+	memory := opts.Last("mem", "mem-per-cpu", "mem-per-gpu")
+	if _, ok := ParseMemory(memory.Value); !ok && memory.Name != "" {
+		return BadOption("Invalid --%s specification %q: expected a size such as 4000 (MiB) or 16G", memory.Name, memory.Value)
 	}
 	r, l := s.job.Request, s.chooseLayout(opts, memory)
 	if l.Nodes < r.Nodes {
-		c.warnf("can't run %d processes on %d nodes, setting nnodes to %d", l.Tasks, r.Nodes, l.Nodes)
+		c.Warnf("can't run %d processes on %d nodes, setting nnodes to %d", l.Tasks, r.Nodes, l.Nodes)
 	}
 	if r.GPUs%l.Nodes != 0 {
-		c.warnf("--gpus=%d is rounded up to %d, because each of the %d nodes gets the same number", r.GPUs, l.GPUs*l.Nodes, l.Nodes)
+		c.Warnf("--gpus=%d is rounded up to %d, because each of the %d nodes gets the same number", r.GPUs, l.GPUs*l.Nodes, l.Nodes)
 	}
-	mib := l.memoryMiB(memory)
-	if mode := opts.get("exclusive"); mode == "user" || mode == "mcs" {
-		c.warnf("--exclusive=%s has no effect: the job has its GPUs to itself, but not its nodes", mode)
-	} else if opts.has("exclusive") && c.takeWholeNodes(s, &l, mib) {
-		mib = max(mib, min(l.memoryMiB(memory), s.nodes[0].MemoryMiB*int64(l.CPUs)/int64(max(s.nodes[0].CPUs, l.CPUs))))
+	mib := l.MemoryMiB(memory)
+	if mode := opts.Get("exclusive"); mode == "user" || mode == "mcs" {
+		c.Warnf("--exclusive=%s has no effect: the job has its GPUs to itself, but not its nodes", mode)
+	} else if opts.Has("exclusive") && c.takeWholeNodes(s, &l, mib) {
+		mib = max(mib, min(l.MemoryMiB(memory), s.nodes[0].MemoryMiB*int64(l.CPUs)/int64(max(s.nodes[0].CPUs, l.CPUs))))
 	}
 	if memory.Name == "mem-per-gpu" && l.GPUs == 0 {
 		return errors.New("--mem-per-gpu needs GPUs: add --gpus, or use --mem")
@@ -66,7 +66,7 @@ func (s *submission) requestLayout() (err error) {
 		return err
 	}
 	if _, err := work.ParseGPUs(s.spec.GPUs); err != nil {
-		return fmt.Errorf("%s%w", impossibleRequest, err)
+		return fmt.Errorf("%s%w", ImpossibleRequest, err)
 	}
 	if l.Nodes > 1 {
 		s.spec.Members, s.spec.Spread = l.Nodes, len(s.site.Pools) > 0 // An older server refuses the field.
@@ -81,52 +81,52 @@ func (s *submission) requestLayout() (err error) {
 }
 
 // chooseLayout returns the layout on the fewest nodes that the options allow and that can hold the job.
-func (s *submission) chooseLayout(opts options, memory setting) layout {
+func (s *submission) chooseLayout(opts Options, memory Option) Layout {
 	r := s.job.Request
-	if listed, _ := expandHosts(opts.get("nodelist")); r.Nodes == 0 && len(listed) > 1 {
+	if listed, _ := Expand(opts.Get("nodelist")); r.Nodes == 0 && len(listed) > 1 {
 		r.Nodes = len(listed)
 	}
-	layoutOf := func() layout {
-		l := r.layout()
-		if opts.has("overcommit") {
+	layoutOf := func() Layout {
+		l := r.Layout()
+		if opts.Has("overcommit") {
 			l.CPUs = max(r.CPUsPerTask, r.CPUsPerGPU*l.GPUs, r.MinCPUs, 1)
 		}
 		return l
 	}
 	smallest, most := layoutOf(), r.Nodes
-	if _, upper, isRange := strings.Cut(opts.get("nodes"), "-"); isRange {
+	if _, upper, isRange := strings.Cut(opts.Get("nodes"), "-"); isRange {
 		most, _ = strconv.Atoi(upper)
 	} else if r.Nodes == 0 {
 		most = max(smallest.Tasks, r.GPUs)
 	}
-	for r.Nodes = smallest.Nodes; r.Nodes <= min(most, maxCount); r.Nodes++ {
+	for r.Nodes = smallest.Nodes; r.Nodes <= min(most, MaxCount); r.Nodes++ {
 		l := layoutOf()
-		if slices.ContainsFunc(s.nodes, func(n apitype.NodeType) bool { return l.fits(n, l.memoryMiB(memory)) }) {
+		if slices.ContainsFunc(s.nodes, func(n apitype.NodeType) bool { return l.Fits(n, l.MemoryMiB(memory)) }) {
 			return l
 		}
 	}
 	return smallest
 }
 
-func (l layout) fits(n apitype.NodeType, memoryMiB int64) bool {
+func (l Layout) Fits(n apitype.NodeType, memoryMiB int64) bool {
 	return l.GPUs <= n.GPUs && l.CPUs <= n.CPUs && memoryMiB <= n.MemoryMiB
 }
 
-// memoryMiB is the memory of one node under --mem, --mem-per-cpu or --mem-per-gpu.
-func (l layout) memoryMiB(memory setting) int64 {
-	mib, _ := parseMemory(memory.Value)
+// MemoryMiB is the memory of one node under --mem, --mem-per-cpu or --mem-per-gpu.
+func (l Layout) MemoryMiB(memory Option) int64 {
+	mib, _ := ParseMemory(memory.Value)
 	return int64(mib) * int64(map[string]int{"mem": 1, "mem-per-cpu": l.CPUs, "mem-per-gpu": l.GPUs}[memory.Name])
 }
 
 // takeWholeNodes implements --exclusive: it grows a layout to all GPUs and CPUs of the largest node
 // type that can hold the job. If there are too few such hosts, the job's nodes divide them.
-func (c *invocation) takeWholeNodes(s *submission, l *layout, memoryMiB int64) bool {
+func (c *invocation) takeWholeNodes(s *submission, l *Layout, memoryMiB int64) bool {
 	usable := slices.DeleteFunc(slices.Clone(s.nodes), func(n apitype.NodeType) bool {
 		return l.GPUs > n.GPUs || memoryMiB > n.MemoryMiB || n.GPUs > 0 && n.GPUs*len(n.Hosts) < l.Nodes
 	})
 	if len(usable) == 0 || s.job.Request.GPUType != "" { // a MIG instance, or a model that the pool lacks
 		if len(s.site.Pools) > 0 {
-			c.warnf("--exclusive has no effect: no whole nodes match the job, so it gets only the GPUs that --gres or --gpus ask for")
+			c.Warnf("--exclusive has no effect: no whole nodes match the job, so it gets only the GPUs that --gres or --gpus ask for")
 		}
 		return false
 	}
@@ -134,12 +134,12 @@ func (c *invocation) takeWholeNodes(s *submission, l *layout, memoryMiB int64) b
 		return []int{min(n.CPUs, l.CPUs), min(len(n.Hosts), l.Nodes), n.GPUs, len(n.Hosts)}
 	}
 	node := slices.MaxFunc(usable, func(a, b apitype.NodeType) int { return slices.Compare(rank(a), rank(b)) })
-	sharing := ceilDiv(l.Nodes, len(node.Hosts))
+	sharing := CeilDiv(l.Nodes, len(node.Hosts))
 	s.nodes, s.narrowed, s.job.StepGPUs = []apitype.NodeType{node}, true, l.GPUs
 	l.GPUs = max(l.GPUs, node.GPUs/sharing)
 	l.CPUs = max(l.CPUs, cmp.Or(node.CPUs*l.GPUs/max(node.GPUs, 1), node.CPUs/sharing))
 	if sharing > 1 {
-		c.warnf("--exclusive: the job's %d nodes share %d host(s), and get %d GPUs each", l.Nodes, len(node.Hosts), l.GPUs)
+		c.Warnf("--exclusive: the job's %d nodes share %d host(s), and get %d GPUs each", l.Nodes, len(node.Hosts), l.GPUs)
 	}
 	return true
 }

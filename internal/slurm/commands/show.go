@@ -15,23 +15,23 @@ import (
 )
 
 // show implements scontrol show.
-func (c *invocation) show(ctx context.Context, opts options, args []string) error {
+func (c *invocation) show(ctx context.Context, opts Options, args []string) error {
 	given, name, _ := strings.Cut(strings.Join(args, "="), "=")
 	entity := strings.TrimSuffix(strings.ToLower(given), "s")
 	switch entity {
 	case "hostname", "hostlist":
-		hosts, err := expandHosts(cmp.Or(strings.ReplaceAll(name, "=", ","), os.Getenv("SLURM_JOB_NODELIST")))
+		hosts, err := Expand(cmp.Or(strings.ReplaceAll(name, "=", ","), os.Getenv("SLURM_JOB_NODELIST")))
 		if err != nil || hosts == nil {
 			return cmp.Or(err, errors.New("host list is empty"))
 		}
 		if entity == "hostlist" {
-			hosts = []string{compressHosts(hosts)}
+			hosts = []string{Compress(hosts)}
 		}
 		fmt.Fprintln(c.Out, strings.Join(hosts, "\n"))
 		return nil
 	case "config":
 		fmt.Fprintf(c.Out, "%-23s = %s\n%-23s = %d\n%-23s = %.0f sec\n%-23s = %s\n",
-			"ClusterName", clusterName, "MaxArraySize", work.MaxArray+1, "MinJobAge", minJobAge.Seconds(), "SLURM_VERSION", release)
+			"ClusterName", ClusterName, "MaxArraySize", work.MaxArray+1, "MinJobAge", minJobAge.Seconds(), "SLURM_VERSION", release)
 		return nil
 	case "job", "jobid", "node", "partition":
 	case "re", "reservation":
@@ -51,7 +51,7 @@ func (c *invocation) show(ctx context.Context, opts options, args []string) erro
 		for i := range lines {
 			lines[i] = printable(lines[i])
 		}
-		if opts.has("oneliner") {
+		if opts.Has("oneliner") {
 			fmt.Fprintln(c.Out, strings.Join(lines, " "))
 		} else {
 			fmt.Fprint(c.Out, strings.Join(lines, "\n   "), "\n\n")
@@ -122,7 +122,7 @@ func (j record) describe() []string {
 }
 
 func describeNodes(ctx context.Context, api *client.Client, list string) ([][]string, error) {
-	names, err := expandHosts(list)
+	names, err := Expand(list)
 	if err != nil {
 		return nil, err
 	}

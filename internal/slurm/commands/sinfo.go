@@ -115,7 +115,7 @@ func (g nodeGroup) names() string {
 	for i, n := range g {
 		names[i] = n.Name
 	}
-	return compressHosts(names)
+	return Compress(names)
 }
 
 // usage returns allocated, idle, other and total, as counted by amounts.
@@ -176,30 +176,30 @@ func sinfoFields() []field[nodeGroup] {
 		{'r', "Root", "ROOT", fixed("no")},
 		{'h', "OverSubscribe", "OVERSUBSCRIBE", fixed("NO")},
 		{'g', "Groups", "GROUPS", fixed("all")},
-		{'V', "Cluster", "CLUSTER", fixed(clusterName)},
+		{'V', "Cluster", "CLUSTER", fixed(ClusterName)},
 	}
 }
 
-func sinfoDefaultFormat(opts options) string {
+func sinfoDefaultFormat(opts Options) string {
 	switch {
-	case opts.has("list-reasons"):
+	case opts.Has("list-reasons"):
 		return "%20E %N"
-	case opts.has("summarize"):
+	case opts.Has("summarize"):
 		return "%#P %.5a %.10l %.16F %N"
-	case opts.has("Node") && opts.has("long"):
+	case opts.Has("Node") && opts.Has("long"):
 		return "%#N %.6D %#P %.11T %4c %.6m %#G %20E"
-	case opts.has("Node"):
+	case opts.Has("Node"):
 		return "%#N %.6D %#.P %6t"
-	case opts.has("long"):
+	case opts.Has("long"):
 		return "%#P %.5a %.10l %.10s %.4r %.8h %.10g %.6D %.11T %N"
 	}
 	return cmp.Or(os.Getenv("SINFO_FORMAT"), "%#P %.5a %.10l %.6D %.6t %N")
 }
 
-func (c *invocation) sinfo(ctx context.Context, opts options, _ []string) error {
+func (c *invocation) sinfo(ctx context.Context, opts Options, _ []string) error {
 	fields := sinfoFields()
 	format, err1 := chooseFormat(opts, fields, sinfoDefaultFormat(opts))
-	names, err2 := expandHosts(opts.get("nodes"))
+	names, err2 := Expand(opts.Get("nodes"))
 	if err := cmp.Or(err1, err2); err != nil {
 		return err
 	}
@@ -207,7 +207,7 @@ func (c *invocation) sinfo(ctx context.Context, opts options, _ []string) error 
 	if err != nil {
 		return err
 	}
-	partitions, states := opts.list("partition"), opts.list("states")
+	partitions, states := opts.List("partition"), opts.List("states")
 	return c.iterate(ctx, opts, func() error {
 		nodes, err := listNodes(ctx, api)
 		if err != nil {
@@ -217,14 +217,14 @@ func (c *invocation) sinfo(ctx context.Context, opts options, _ []string) error 
 			long, short := n.state()
 			inState := slices.ContainsFunc(states, func(s string) bool { return slices.Contains([]string{long, short, "all"}, strings.ToLower(s)) })
 			return states != nil && !inState || names != nil && !slices.Contains(names, n.Name) ||
-				partitions != nil && !slices.Contains(partitions, n.Pool) || opts.has("list-reasons") && n.Up && !n.isDrained()
+				partitions != nil && !slices.Contains(partitions, n.Pool) || opts.Has("list-reasons") && n.Up && !n.isDrained()
 		})
-		groups := groupNodes(nodes, format, opts.has("Node"))
-		if err := sortRows(groups, opts.list("sort"), fields); err != nil {
+		groups := groupNodes(nodes, format, opts.Has("Node"))
+		if err := sortRows(groups, opts.List("sort"), fields); err != nil {
 			return err
 		}
 		c.printDate(opts)
-		return format.print(c.Out, groups, !opts.has("noheader"))
+		return format.print(c.Out, groups, !opts.Has("noheader"))
 	})
 }
 

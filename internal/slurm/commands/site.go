@@ -18,12 +18,12 @@ import (
 
 // fetchSite asks the server what a job's options refer to. The site is empty if they refer to nothing,
 // or if the server is older than this command. Names are then sent as they are.
-func fetchSite(ctx context.Context, api *client.Client, opts options) (apitype.SlurmSite, error) {
-	if opts.last("partition", "constraint", "exclusive", "nodelist", "exclude", "nodes", "ntasks", "gres", "gpus", "gpus-per-node", "gpus-per-task").Name == "" {
+func fetchSite(ctx context.Context, api *client.Client, opts Options) (apitype.SlurmSite, error) {
+	if opts.Last("partition", "constraint", "exclusive", "nodelist", "exclude", "nodes", "ntasks", "gres", "gpus", "gpus-per-node", "gpus-per-task").Name == "" {
 		return apitype.SlurmSite{}, nil
 	}
 	site, err := api.SlurmSite(ctx)
-	if hasCode(err, work.CodeNotFound) {
+	if HasCode(err, work.CodeNotFound) {
 		err = nil
 	}
 	return site, err
@@ -42,8 +42,8 @@ func findAlias(aliases []apitype.SlurmAlias, name string) (apitype.SlurmAlias, b
 
 // selectNodes applies a job's partition, GPU type and constraint, in that order of precedence. It sets
 // the task's pool, and narrows s.nodes to the node types that the job may use.
-func (c *invocation) selectNodes(s *submission, opts options) error {
-	partition, err := c.resolvePartition(s.site, opts.get("partition"))
+func (c *invocation) selectNodes(s *submission, opts Options) error {
+	partition, err := c.resolvePartition(s.site, opts.Get("partition"))
 	if err != nil {
 		return err
 	}
@@ -54,7 +54,7 @@ func (c *invocation) selectNodes(s *submission, opts options) error {
 	} else if mapped {
 		r.GPUType = gpuType.Model
 	}
-	terms := constraintTerms(opts.get("constraint"))
+	terms := constraintTerms(opts.Get("constraint"))
 	s.spec.Pool = cmp.Or(partition.Pool, gpuType.Pool)
 	for _, feature := range slices.Concat(terms...) {
 		alias, _ := findAlias(s.site.Constraints, feature)
@@ -67,7 +67,7 @@ func (c *invocation) selectNodes(s *submission, opts options) error {
 	pool := cmp.Or(s.spec.Pool, s.site.Pools[0])
 	s.nodes = slices.DeleteFunc(slices.Clone(s.site.Nodes), func(n apitype.NodeType) bool { return n.Pool != pool })
 	if r.GPUType == "" && partition.Model != "" && !s.narrow(partition.Model) {
-		return fmt.Errorf("%sslurm.partitions maps %s to %s, which pool %s lacks", impossibleRequest, opts.get("partition"), partition.Model, pool)
+		return fmt.Errorf("%sslurm.partitions maps %s to %s, which pool %s lacks", ImpossibleRequest, opts.Get("partition"), partition.Model, pool)
 	}
 	if r.GPUType != "" && migProfile(r.GPUType) == "" && s.narrow(r.GPUType) {
 		r.GPUType = ""
@@ -87,7 +87,7 @@ func (c *invocation) resolvePartition(site apitype.SlurmSite, list string) (apit
 			alias, known = apitype.SlurmAlias{Pool: name}, true
 		}
 		if known && len(names) > 1 && len(site.Pools) > 1 {
-			c.warnf("a job is queued in one partition: using %s", name)
+			c.Warnf("a job is queued in one partition: using %s", name)
 		}
 		if known {
 			return alias, nil
@@ -97,7 +97,7 @@ func (c *invocation) resolvePartition(site apitype.SlurmSite, list string) (apit
 	if len(site.Pools) > 1 {
 		return apitype.SlurmAlias{}, fmt.Errorf("%s%s is not one of %s; use -p or SBATCH_PARTITION, or %s", invalidPartition, list, strings.Join(site.Pools, ", "), advice)
 	}
-	c.warnf("there is no partition %s: using %s, the only one; %s", list, site.Pools[0], advice)
+	c.Warnf("there is no partition %s: using %s, the only one; %s", list, site.Pools[0], advice)
 	return apitype.SlurmAlias{}, nil
 }
 
@@ -126,10 +126,10 @@ func (c *invocation) applyConstraint(s *submission, terms [][]string) error {
 		}
 		switch term := strings.Join(features, "|"); {
 		case models == nil:
-			c.warnf("--constraint=%s has no effect: no node has that feature; %s", term, advice)
+			c.Warnf("--constraint=%s has no effect: no node has that feature; %s", term, advice)
 		case slices.Contains(models, "") || len(s.nodes) == 0:
 		case !s.narrow(models...):
-			return fmt.Errorf("%sno node has the feature %s and what else the job asks for; %s", impossibleRequest, term, advice)
+			return fmt.Errorf("%sno node has the feature %s and what else the job asks for; %s", ImpossibleRequest, term, advice)
 		}
 	}
 	return nil
@@ -181,9 +181,9 @@ func splitGPUName(name, architecture string) (family string, gib float64) {
 }
 
 // warnOfHosts warns of --nodelist and --exclude unless the scheduler cannot but follow them.
-func (c *invocation) warnOfHosts(s *submission, opts options) {
-	wanted, _ := expandHosts(opts.get("nodelist"))
-	excluded, _ := expandHosts(opts.get("exclude"))
+func (c *invocation) warnOfHosts(s *submission, opts Options) {
+	wanted, _ := Expand(opts.Get("nodelist"))
+	excluded, _ := Expand(opts.Get("exclude"))
 	var hosts []string
 	for _, n := range s.nodes {
 		hosts = append(hosts, n.Hosts...)

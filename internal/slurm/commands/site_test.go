@@ -87,7 +87,7 @@ func TestSeveralPools(t *testing.T) {
 		"-G1 -C legacy":                  {"pool=old ", noWarning},
 		"-G1 -C a100|h100":               {"gpus=1:A100-40GB|H100-80GB "},
 		"-G1 -C 80gb":                    {"gpus=1:H100-80GB "},
-		"-Ga100:1 -C h100":               {impossibleRequest, "slurm.constraints"},
+		"-Ga100:1 -C h100":               {ImpossibleRequest, "slurm.constraints"},
 		"--exclusive":                    {"gpus=8:H100-80GB cpus=64 "},
 		"--exclusive -N3":                {"members=3 gpus=4:A100-40GB ", noWarning},
 		"--exclusive -C a100":            {"gpus=4:A100-40GB "},
@@ -122,14 +122,14 @@ func TestGPUNames(t *testing.T) {
 // TestNodeNamesResolve asks the C library, as Python and torch do. Numeric names need no DNS.
 func TestNodeNamesResolve(t *testing.T) {
 	addresses := strings.Fields("10.0.0.9 10.0.0.9 10.0.0.9 10.0.0.10 10.0.0.10 127.0.0.1 127.0.0.1")
-	names := distinctNames(addresses, addresses)
+	names := DistinctNames(addresses, addresses)
 	if unique := slices.Compact(slices.Sorted(slices.Values(names))); len(unique) != len(names) {
 		t.Errorf("names repeat: %q", names)
 	}
-	if again, _ := expandHosts(compressHosts(names)); !slices.Equal(again, names) {
+	if again, _ := Expand(Compress(names)); !slices.Equal(again, names) {
 		t.Errorf("%q became %q in a host list", names, again)
 	}
-	if got := distinctNames([]string{"a", "a", "b"}, []string{"10.0.0.1", "10.0.0.1", "10.0.0.2"}); !slices.Equal(got, []string{"a", "10.0.0.1", "b"}) {
+	if got := DistinctNames([]string{"a", "a", "b"}, []string{"10.0.0.1", "10.0.0.1", "10.0.0.2"}); !slices.Equal(got, []string{"a", "10.0.0.1", "b"}) {
 		t.Errorf("got %q", got)
 	}
 	addresses[len(addresses)-1] = "127.0.0.2"

@@ -29,7 +29,7 @@ import (
 // release is the version of Slurm that the commands imitate.
 const release = "22.05.8"
 
-const clusterName = "gpupool"
+const ClusterName = "gpupool"
 
 // CLI is what the commands need from gpupool's own command line.
 type CLI struct {
@@ -55,7 +55,7 @@ type Command struct {
 
 	operands string
 	options  string // see newOptionTable
-	run      func(*invocation, context.Context, options, []string) error
+	run      func(*invocation, context.Context, Options, []string) error
 }
 
 // Commands lists the commands that users call.
@@ -74,11 +74,11 @@ func Commands() []Command {
 
 // Commands that gpupool itself runs inside a job. Queued jobs store the first two, so those must keep their names.
 const (
-	jobCommand    = "_job"
-	mailCommand   = "_mail"
-	joinCommand   = "_join"
-	stepCommand   = "_step"
-	signalCommand = "_signal"
+	SupervisorCommand = "_job"
+	MailCommand       = "_mail"
+	JoinCommand       = "_join"
+	StepCommand       = "_step"
+	SignalCommand     = "_signal"
 )
 
 func findCommand(name string) (Command, bool) {
@@ -103,75 +103,75 @@ func Invoked(argv []string) ([]string, bool) {
 		return nil, false
 	}
 	_, known := findCommand(argv[2])
-	return argv[2:], known || slices.Contains([]string{jobCommand, mailCommand, joinCommand, stepCommand, signalCommand}, argv[2])
+	return argv[2:], known || slices.Contains([]string{SupervisorCommand, MailCommand, JoinCommand, StepCommand, SignalCommand}, argv[2])
 }
 
 // invocation is one run of a command.
 type invocation struct {
 	CLI
-	name string
+	Name string
 }
 
 // Main runs the command that args names first, and returns its exit code.
 func (c CLI) Main(ctx context.Context, args []string) int {
-	in := &invocation{CLI: c, name: args[0]}
+	in := &invocation{CLI: c, Name: args[0]}
 	err := in.dispatch(ctx, args[1:])
 	if err == nil {
 		return 0
 	}
 	exit, coded := errors.AsType[*exitError](err)
 	if !coded {
-		in.errorf("%s", err)
+		in.Errorf("%s", err)
 		return 1
 	}
 	if exit.message != "" {
-		in.errorf("%s", exit.message)
+		in.Errorf("%s", exit.message)
 	}
 	return exit.code
 }
 
 func (c *invocation) dispatch(ctx context.Context, args []string) error {
-	switch c.name {
-	case jobCommand:
-		c.name = "slurmstepd"
-		return c.supervise(ctx, args)
-	case mailCommand:
-		c.name = "slurmctld"
+	switch c.Name {
+	case SupervisorCommand:
+		c.Name = "slurmstepd"
+		return c.Supervise(ctx, args)
+	case MailCommand:
+		c.Name = "slurmctld"
 		return c.mailEnd(ctx, args)
-	case joinCommand:
-		c.name = "srun"
-		return c.join(ctx, args)
-	case stepCommand:
-		c.name = "srun"
-		return c.runRemoteStep(ctx)
-	case signalCommand:
-		c.name = "scancel"
-		return signalFromArgs(args)
+	case JoinCommand:
+		c.Name = "srun"
+		return c.Join(ctx, args)
+	case StepCommand:
+		c.Name = "srun"
+		return c.RunRemoteStep(ctx)
+	case SignalCommand:
+		c.Name = "scancel"
+		return SignalLocal(args)
 	}
-	command, known := findCommand(c.name)
+	command, known := findCommand(c.Name)
 	if !known {
 		return errors.New("not a Slurm command that gpupool has: see gpupool slurm --help")
 	}
-	submits := c.name == "sbatch" || c.name == "srun" || c.name == "salloc"
+	submits := c.Name == "sbatch" || c.Name == "srun" || c.Name == "salloc"
 	table := newOptionTable(command.options + " h,help usage V,version")
 	opts, operands, err := table.parse(args, !submits)
 	switch {
 	case err != nil && submits:
-		return badOption("%s; see %s --help", err, c.name)
+		return BadOption("%s; see %s --help", err, c.Name)
 	case err != nil:
-		return fmt.Errorf("%w; see %s --help", err, c.name)
-	case opts.has("help") || opts.has("usage"):
+		return fmt.Errorf("%w; see %s --help", err, c.Name)
+	case opts.Has("help") || opts.Has("usage"):
 		fmt.Fprintf(c.Out, "%s. This is gpupool's %s: see docs/slurm.md.\n\nUsage: %s\n\nOptions:\n%s",
-			command.Summary, c.name, strings.TrimSpace(c.name+" [OPTION...] "+command.operands), table.help())
+			command.Summary, c.Name, strings.TrimSpace(c.Name+" [OPTION...] "+command.operands), table.help())
 		return nil
-	case opts.has("version"):
+	case opts.Has("version"):
 		fmt.Fprintf(c.Out, "slurm %s (gpupool %s)\n", release, c.Version)
 		return nil
 	case len(operands) > 0 && command.operands == "":
-		return fmt.Errorf("unexpected argument %q; see %s --help", operands[0], c.name)
+		return fmt.Errorf("unexpected argument %q; see %s --help", operands[0], c.Name)
 	}
-	if name := opts.get("clusters"); name != "" && name != "all" && name != clusterName {
-		c.warnf("--clusters=%s has no effect: the only cluster is %s", name, clusterName)
+	if name := opts.Get("clusters"); name != "" && name != "all" && name != ClusterName {
+		c.Warnf("--clusters=%s has no effect: the only cluster is %s", name, ClusterName)
 	}
 	return command.run(c, ctx, opts, operands)
 }
@@ -184,41 +184,41 @@ type exitError struct {
 
 func (e *exitError) Error() string { return e.message }
 
-func exitWith(code int) error {
+func ExitWith(code int) error {
 	if code == 0 {
 		return nil
 	}
 	return &exitError{code: code}
 }
 
-// badOption reports an option that sbatch or srun cannot parse, for which Slurm exits with 255.
-func badOption(format string, args ...any) error {
+// BadOption reports an option that sbatch or srun cannot parse, for which Slurm exits with 255.
+func BadOption(format string, args ...any) error {
 	return &exitError{255, fmt.Sprintf(format, args...)}
 }
 
-func (c *invocation) errorf(format string, args ...any) {
-	fmt.Fprintf(c.Err, "%s: error: %s\n", c.name, fmt.Sprintf(format, args...))
+func (c *invocation) Errorf(format string, args ...any) {
+	fmt.Fprintf(c.Err, "%s: error: %s\n", c.Name, fmt.Sprintf(format, args...))
 }
 
-func (c *invocation) warnf(format string, args ...any) {
-	fmt.Fprintf(c.Err, "%s: warning: %s\n", c.name, fmt.Sprintf(format, args...))
+func (c *invocation) Warnf(format string, args ...any) {
+	fmt.Fprintf(c.Err, "%s: warning: %s\n", c.Name, fmt.Sprintf(format, args...))
 }
 
-// hasCode reports whether err is an API error with that code.
-func hasCode(err error, code client.Code) bool {
+// HasCode reports whether err is an API error with that code.
+func HasCode(err error, code client.Code) bool {
 	refused, ok := errors.AsType[*client.Error](err)
 	return ok && refused.Code == code
 }
 
-// isAway reports whether a call failed only because the server is not there at the moment.
-func isAway(err error) bool {
-	return hasCode(err, client.CodeUnreachable) || hasCode(err, work.CodeUnavailable)
+// IsAway reports whether a call failed only because the server is not there at the moment.
+func IsAway(err error) bool {
+	return HasCode(err, client.CodeUnreachable) || HasCode(err, work.CodeUnavailable)
 }
 
-// patiently repeats a call for about as long as a restart of the server takes.
-func patiently[T any](ctx context.Context, call func() (T, error)) (T, error) {
+// Patiently repeats a call for about as long as a restart of the server takes.
+func Patiently[T any](ctx context.Context, call func() (T, error)) (T, error) {
 	result, err := call()
-	for left := 60; left > 0 && isAway(err) && sleep(ctx, time.Second); left-- {
+	for left := 60; left > 0 && IsAway(err) && Sleep(ctx, time.Second); left-- {
 		result, err = call()
 	}
 	return result, err

@@ -35,7 +35,7 @@ func translateAt(site apitype.SlurmSite, line string) string {
 		return err.Error()
 	}
 	return fmt.Sprintf("members=%d gpus=%s cpus=%g memory=%s tasks=%s limit=%s priority=%s pool=%s warnings=[%s]",
-		s.spec.Members, s.spec.GPUs, s.spec.CPUs, s.spec.Memory, s.job.Layout.tasksPerNode(), s.spec.MaxRuntime, s.spec.Priority, s.spec.Pool, &warnings)
+		s.spec.Members, s.spec.GPUs, s.spec.CPUs, s.spec.Memory, s.job.Layout.TasksPerNode(), s.spec.MaxRuntime, s.spec.Priority, s.spec.Pool, &warnings)
 }
 
 func TestOptionsBecomeTasks(t *testing.T) {
@@ -63,7 +63,7 @@ func TestOptionsBecomeTasks(t *testing.T) {
 		"--gres=gpu:-1":                          "Invalid generic resource",
 		"--gres=gpu:1g.5gb:2":                    "can have only one",
 		"--gres=gpu:a:1,gpu:b:1":                 "one type",
-		"--gres=gpu:999":                         impossibleRequest,
+		"--gres=gpu:999":                         ImpossibleRequest,
 		"--mem=1.5G":                             "Invalid --mem",
 		"--mem-per-gpu=1G":                       "needs GPUs",
 		"-t 1:2:3:4":                             "Invalid --time",
@@ -113,7 +113,7 @@ func TestParseTime(t *testing.T) {
 	} {
 		got := ""
 		if at, ok := parseTime(text, now, true); ok {
-			got = at.Format(timeLayout)
+			got = at.Format(TimeLayout)
 		}
 		if got != want {
 			t.Errorf("%q: got %q, want %q", text, got, want)
@@ -211,11 +211,11 @@ func FuzzHostList(f *testing.F) {
 	f.Add("a[08-10],b,c[1,3],c3")
 	f.Add("r[1-2]n[9-10],7,[")
 	f.Fuzz(func(t *testing.T, list string) {
-		hosts, err := expandHosts(list)
+		hosts, err := Expand(list)
 		if err != nil || strings.Contains(strings.Join(hosts, ""), "]") {
 			return
 		}
-		if again, err := expandHosts(compressHosts(hosts)); err != nil || !slices.Equal(again, hosts) {
+		if again, err := Expand(Compress(hosts)); err != nil || !slices.Equal(again, hosts) {
 			t.Errorf("%q: %q became %q: %v", list, hosts, again, err)
 		}
 	})
@@ -224,7 +224,7 @@ func FuzzHostList(f *testing.F) {
 func FuzzPattern(f *testing.F) {
 	f.Add("%A_%3a-%x.%%%")
 	f.Fuzz(func(t *testing.T, pattern string) {
-		if path := jobPatternValues("7", "", "", "job", "ann", "host").expand(pattern, "/work"); !filepath.IsAbs(path) {
+		if path := NewPatternValues("7", "", "", "job", "ann", "host").Expand(pattern, "/work"); !filepath.IsAbs(path) {
 			t.Errorf("%q names %q", pattern, path)
 		}
 	})

@@ -75,7 +75,7 @@ func squeueFields() []field[record] {
 		{0, "StdOut", "STDOUT", func(j record) string { return j.file("output") }},
 		{0, "StdErr", "STDERR", func(j record) string { return j.file("error") }},
 		{0, "RestartCnt", "RESTART_COUNT", number(func(j record) int { return j.Restarts })},
-		{0, "Cluster", "CLUSTER", constant[record](clusterName)},
+		{0, "Cluster", "CLUSTER", constant[record](ClusterName)},
 	}
 }
 
@@ -106,16 +106,16 @@ func (j record) nodesOrReason() string {
 	return j.nodeList()
 }
 
-func (c *invocation) squeue(ctx context.Context, given options, operands []string) error {
+func (c *invocation) squeue(ctx context.Context, given Options, operands []string) error {
 	opts := slices.Concat(environmentOptions("SQUEUE_", newOptionTable("sort= states= partition= account= qos= array all")), given)
 	fallback := cmp.Or(os.Getenv("SQUEUE_FORMAT"), "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R")
 	switch {
-	case opts.has("start"):
+	case opts.Has("start"):
 		fallback = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %20Y %R"
-		if !opts.has("states") {
-			opts = append(opts, setting{"states", "PD"})
+		if !opts.Has("states") {
+			opts = append(opts, Option{"states", "PD"})
 		}
-	case opts.has("long"):
+	case opts.Has("long"):
 		fallback = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R"
 	}
 	fields := squeueFields()
@@ -146,18 +146,18 @@ func (c *invocation) squeue(ctx context.Context, given options, operands []strin
 		}
 		if len(jobs) == 0 && len(refs) == 1 {
 			fmt.Fprintln(c.Err, "slurm_load_jobs error:", invalidJob)
-			return exitWith(1)
+			return ExitWith(1)
 		}
 		jobs = slices.DeleteFunc(filter.apply(jobs, record.state), func(j record) bool { return j.Terminal() && len(filter.states) == 0 })
-		if !opts.has("array") && !selectsArrayTasks(refs) {
+		if !opts.Has("array") && !selectsArrayTasks(refs) {
 			jobs = collapseArrays(jobs)
 		}
 		slices.SortStableFunc(jobs, queueOrder)
-		if err := sortRows(jobs, opts.list("sort"), fields); err != nil {
+		if err := sortRows(jobs, opts.List("sort"), fields); err != nil {
 			return err
 		}
 		c.printDate(opts)
-		return format.print(c.Out, jobs, !opts.has("noheader"))
+		return format.print(c.Out, jobs, !opts.Has("noheader"))
 	})
 }
 
@@ -172,27 +172,27 @@ func queueOrder(a, b record) int {
 	return cmp.Or(strings.Compare(a.Pool, b.Pool), cmp.Compare(rank(a), rank(b)))
 }
 
-func (c *invocation) printDate(opts options) {
-	if (opts.has("long") || opts.has("iterate")) && !opts.has("noheader") {
+func (c *invocation) printDate(opts Options) {
+	if (opts.Has("long") || opts.Has("iterate")) && !opts.Has("noheader") {
 		fmt.Fprintln(c.Out, time.Now().Format("Mon Jan 02 15:04:05 2006"))
 	}
 }
 
 // iterate calls report once, or every --iterate seconds.
-func (c *invocation) iterate(ctx context.Context, opts options, report func() error) error {
-	if !opts.has("iterate") {
+func (c *invocation) iterate(ctx context.Context, opts Options, report func() error) error {
+	if !opts.Has("iterate") {
 		return report()
 	}
-	interval, ok := multiple(opts.get("iterate"), time.Second)
+	interval, ok := ParseCount(opts.Get("iterate"), time.Second)
 	if !ok || interval == 0 {
-		return fmt.Errorf("--iterate=%s is not valid: expected a number of seconds", opts.get("iterate"))
+		return fmt.Errorf("--iterate=%s is not valid: expected a number of seconds", opts.Get("iterate"))
 	}
 	for {
 		if err := report(); err != nil {
 			return err
 		}
 		fmt.Fprintln(c.Out)
-		if !sleep(ctx, interval) {
+		if !Sleep(ctx, interval) {
 			return nil
 		}
 	}

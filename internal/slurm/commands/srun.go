@@ -14,7 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
-func (c *invocation) srun(ctx context.Context, given options, command []string) error {
+func (c *invocation) srun(ctx context.Context, given Options, command []string) error {
 	if len(command) == 0 {
 		return &exitError{1, "No command given to execute."}
 	}
@@ -26,8 +26,8 @@ func (c *invocation) srun(ctx context.Context, given options, command []string) 
 		return err
 	}
 	c.warnOf(opts, "srun waits for all of its tasks", "wait")
-	switch id := opts.get("jobid"); {
-	case insideJob() && (id == "" || id == os.Getenv("SLURM_JOB_ID")):
+	switch id := opts.Get("jobid"); {
+	case InsideJob() && (id == "" || id == os.Getenv("SLURM_JOB_ID")):
 		a, err := currentAllocation()
 		if err != nil {
 			return err
@@ -38,22 +38,22 @@ func (c *invocation) srun(ctx context.Context, given options, command []string) 
 	}
 	// Inside a job the SLURM_ variables describe that job. Outside, some are defaults for srun.
 	defaults := slices.DeleteFunc(environmentOptions("SLURM_", newOptionTable("partition= qos= time= account= gres= gpus=")),
-		func(setting) bool { return os.Getenv(jobVariable) != "" })
+		func(Option) bool { return os.Getenv(Variable) != "" })
 	return c.srunJob(ctx, slices.Concat(defaults, opts), command)
 }
 
 // srunJob submits a job that consists of one step, and stays attached to it.
-func (c *invocation) srunJob(ctx context.Context, opts options, command []string) error {
+func (c *invocation) srunJob(ctx context.Context, opts Options, command []string) error {
 	s, api, err := c.prepareAttached(ctx, opts, filepath.Base(command[0]), command)
 	if err != nil {
 		return err
 	}
-	code, err := c.Foreground(ctx, api, s.spec, opts.has("pty"))
-	return cmp.Or(s.explainRefusal("Unable to allocate resources: ", err), exitWith(code))
+	code, err := c.Foreground(ctx, api, s.spec, opts.Has("pty"))
+	return cmp.Or(s.explainRefusal("Unable to allocate resources: ", err), ExitWith(code))
 }
 
 // prepareAttached translates a job of srun or salloc.
-func (c *invocation) prepareAttached(ctx context.Context, opts options, name string, command []string) (*submission, *client.Client, error) {
+func (c *invocation) prepareAttached(ctx context.Context, opts Options, name string, command []string) (*submission, *client.Client, error) {
 	s, api, err := c.prepare(ctx, opts, name, command)
 	if err != nil {
 		return nil, nil, err
@@ -62,13 +62,13 @@ func (c *invocation) prepareAttached(ctx context.Context, opts options, name str
 		return nil, nil, err
 	}
 	c.hintNoGPU(s.job)
-	return s, api, c.setDependencies(ctx, api, &s.spec, opts.get("dependency"))
+	return s, api, c.setDependencies(ctx, api, &s.spec, opts.Get("dependency"))
 }
 
 // srunInOtherJob runs a step in an allocation of salloc. In any other job it runs one task on the first
 // node, as in srun --jobid=N --pty bash.
-func (c *invocation) srunInOtherJob(ctx context.Context, opts options, command []string) error {
-	refs, err := parseJobRefs([]string{opts.get("jobid")})
+func (c *invocation) srunInOtherJob(ctx context.Context, opts Options, command []string) error {
+	refs, err := parseJobRefs([]string{opts.Get("jobid")})
 	if err != nil {
 		return err
 	}
@@ -84,27 +84,27 @@ func (c *invocation) srunInOtherJob(ctx context.Context, opts options, command [
 		return &exitError{1, fmt.Sprintf("Unable to confirm allocation for job %s: %s", refs[0].text, invalidJob)}
 	}
 	if jobs[0].option("salloc") != "" {
-		if command, err = joinArguments(opts, command); err != nil {
+		if command, err = JoinArguments(opts, command); err != nil {
 			return err
 		}
 	} else {
 		for _, s := range opts {
 			if !slices.Contains([]string{"jobid", "pty", "overlap", "unbuffered", "quiet"}, s.Name) && ineffective(s.Name) == "" && !isHint(s.Name) {
-				c.warnf("--%s has no effect: with --jobid, srun runs one task on the job's first node", s.Name)
+				c.Warnf("--%s has no effect: with --jobid, srun runs one task on the job's first node", s.Name)
 			}
 		}
 	}
-	code, err := c.Exec(ctx, api, jobs[0].ID, command, opts.has("pty"))
-	return cmp.Or(err, exitWith(code))
+	code, err := c.Exec(ctx, api, jobs[0].ID, command, opts.Has("pty"))
+	return cmp.Or(err, ExitWith(code))
 }
 
 // srunStep runs a step of the job that this process belongs to.
-func (c *invocation) srunStep(ctx context.Context, a *allocation, opts options, command, env []string) error {
+func (c *invocation) srunStep(ctx context.Context, a *allocation, opts Options, command, env []string) error {
 	c.warnOf(opts, "it applies to a job, and this is a step", "begin", "dependency", "hold", "signal")
-	if memory := opts.last("mem", "mem-per-cpu", "mem-per-gpu"); memory.Name != "" && memory.Value != "0" && memory != a.Options.last(memory.Name) {
+	if memory := opts.Last("mem", "mem-per-cpu", "mem-per-gpu"); memory.Name != "" && memory.Value != "0" && memory != a.Options.Last(memory.Name) {
 		c.warnOf(opts, "steps share the job's memory limit", memory.Name)
 	}
-	step, err := a.planStep(opts, command, exportedEnvironment(env, opts.get("export")))
+	step, err := a.planStep(opts, command, ExportedEnvironment(env, opts.Get("export")))
 	if err != nil {
 		return err
 	}
@@ -116,14 +116,14 @@ func (c *invocation) srunStep(ctx context.Context, a *allocation, opts options, 
 	if err != nil {
 		return err
 	}
-	return exitWith(ended.code)
+	return ExitWith(ended.code)
 }
 
 // forwardSignals passes signals that were sent to srun on to its tasks.
 func (c *invocation) forwardSignals(ctx context.Context, s *step, signals <-chan os.Signal) {
 	for received := range signals {
 		sig, _ := received.(syscall.Signal)
-		if s.opts.has("pty") && (sig == syscall.SIGINT || sig == syscall.SIGQUIT) {
+		if s.opts.Has("pty") && (sig == syscall.SIGINT || sig == syscall.SIGQUIT) {
 			continue // The terminal has sent it to the program as well.
 		}
 		kill(proc.Below(os.Getpid()), sig)
@@ -133,10 +133,10 @@ func (c *invocation) forwardSignals(ctx context.Context, s *step, signals <-chan
 			}
 			api, err := c.Connect()
 			if err == nil {
-				err = signalNode(ctx, api, s.id, place.node, toStep(s.number), sig)
+				err = SignalNode(ctx, api, s.id, place.node, toStep(s.number), sig)
 			}
 			if err != nil && ctx.Err() == nil {
-				c.errorf("cannot signal the tasks on %s: %s", s.hosts[place.node], err)
+				c.Errorf("cannot signal the tasks on %s: %s", s.hosts[place.node], err)
 			}
 		}
 	}

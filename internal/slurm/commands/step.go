@@ -17,13 +17,13 @@ import (
 // step is one run of srun inside an allocation.
 type step struct {
 	*allocation
-	opts    options
+	opts    Options
 	command []string
 	env     []string
 	dir     string
 	limit   time.Duration // 0 = none
 
-	shape       layout // GPUs is 0 unless the step gets GPUs of its own
+	shape       Layout // GPUs is 0 unless the step gets GPUs of its own
 	gpusPerTask int
 	candidates  []int  // the nodes that it may run on
 	started     func() // optional; called once places is known
@@ -40,16 +40,16 @@ type place struct {
 }
 
 // planStep works out a step's size. What its options leave open is taken from the job.
-func (a *allocation) planStep(opts options, command, env []string) (*step, error) {
-	r, err := parseResources(opts)
+func (a *allocation) planStep(opts Options, command, env []string) (*step, error) {
+	r, err := ParseResources(opts)
 	if err != nil {
 		return nil, err
 	}
 	s := &step{allocation: a, opts: opts, command: command, env: env}
-	if s.limit, err = timeLimitOption(opts); err != nil {
+	if s.limit, err = TimeLimit(opts); err != nil {
 		return nil, err
 	}
-	if s.dir, err = filepath.Abs(opts.get("chdir")); err != nil {
+	if s.dir, err = filepath.Abs(opts.Get("chdir")); err != nil {
 		return nil, err
 	}
 	if s.candidates, err = a.candidateNodes(opts); err != nil {
@@ -58,24 +58,24 @@ func (a *allocation) planStep(opts options, command, env []string) (*step, error
 	if r.Nodes == 0 {
 		r.Nodes = len(s.candidates)
 		if r.Tasks > 0 && r.TasksPerNode > 0 {
-			r.Nodes = ceilDiv(r.Tasks, r.TasksPerNode)
+			r.Nodes = CeilDiv(r.Tasks, r.TasksPerNode)
 		}
 	}
 	if r.Tasks+r.TasksPerNode+r.TasksPerGPU == 0 {
-		r.Tasks = min(a.Layout.Tasks, r.Nodes*a.Layout.tasksOn(0))
+		r.Tasks = min(a.Layout.Tasks, r.Nodes*a.Layout.TasksOn(0))
 	}
-	if opts.last("gres", "gpus", "gpus-per-node", "gpus-per-task").Name == "" {
+	if opts.Last("gres", "gpus", "gpus-per-node", "gpus-per-task").Name == "" {
 		if r.GPUsPerTask = a.Request.GPUsPerTask; r.GPUsPerTask == 0 && a.StepGPUs < a.Layout.GPUs {
 			r.GPUsPerNode = a.StepGPUs
 		}
 	}
-	s.shape, s.gpusPerTask = r.layout(), r.GPUsPerTask
-	if opts.has("overcommit") || a.Options.has("overcommit") {
+	s.shape, s.gpusPerTask = r.Layout(), r.GPUsPerTask
+	if opts.Has("overcommit") || a.Options.Has("overcommit") {
 		s.shape.CPUs = min(s.shape.CPUs, a.Layout.CPUs)
 	}
 	switch {
 	case r.Nodes > len(s.candidates):
-		return nil, a.stepError(impossibleRequest+"%d nodes, and it can use %d", r.Nodes, len(s.candidates))
+		return nil, a.stepError(ImpossibleRequest+"%d nodes, and it can use %d", r.Nodes, len(s.candidates))
 	case s.shape.CPUs > a.Layout.CPUs:
 		return nil, a.stepError("More processors requested than permitted: %d per node, and the job has %d", s.shape.CPUs, a.Layout.CPUs)
 	case s.shape.GPUs > a.Layout.GPUs:
@@ -89,12 +89,12 @@ func (a *allocation) stepError(format string, args ...any) error {
 }
 
 // candidateNodes applies --nodelist, --exclude and --relative.
-func (a *allocation) candidateNodes(opts options) ([]int, error) {
-	wanted, err1 := expandHosts(opts.get("nodelist"))
-	excluded, err2 := expandHosts(opts.get("exclude"))
-	first, err3 := strconv.Atoi(cmp.Or(opts.get("relative"), "0"))
+func (a *allocation) candidateNodes(opts Options) ([]int, error) {
+	wanted, err1 := Expand(opts.Get("nodelist"))
+	excluded, err2 := Expand(opts.Get("exclude"))
+	first, err3 := strconv.Atoi(cmp.Or(opts.Get("relative"), "0"))
 	if err := cmp.Or(err1, err2, err3); err != nil {
-		return nil, badOption("%s", err)
+		return nil, BadOption("%s", err)
 	}
 	var nodes []int
 	for node, host := range a.hosts {
@@ -103,7 +103,7 @@ func (a *allocation) candidateNodes(opts options) ([]int, error) {
 		}
 	}
 	if nodes == nil {
-		return nil, a.stepError(impossibleRequest+"the job has %s", compressHosts(a.hosts))
+		return nil, a.stepError(ImpossibleRequest+"the job has %s", Compress(a.hosts))
 	}
 	return nodes, nil
 }
@@ -130,7 +130,7 @@ func (s *step) reserve(ctx context.Context) error {
 			return err
 		}
 		s.release()
-		if !sleep(ctx, 200*time.Millisecond) {
+		if !Sleep(ctx, 200*time.Millisecond) {
 			return ctx.Err()
 		}
 	}
@@ -186,7 +186,7 @@ func (s *step) idleFirst() []int {
 // lockSlots takes count of a node's total CPUs or GPUs, and returns their positions.
 func (s *step) lockSlots(p *place, kind string, count, total int) (slots []int, ok bool, err error) {
 	// A step inside a step would otherwise wait for its own parent.
-	overlap := s.opts.has("overlap") || lookup(s.env, "SLURM_STEP_ID") != "" && insideJob()
+	overlap := s.opts.Has("overlap") || Getenv(s.env, "SLURM_STEP_ID") != "" && InsideJob()
 	for slot := 0; slot < total && len(slots) < count; slot++ {
 		if !overlap {
 			lock, err := lockFile(filepath.Join(s.state, fmt.Sprintf("%s.%d.%d", kind, p.node, slot)), syscall.LOCK_EX|syscall.LOCK_NB)
@@ -240,25 +240,25 @@ func (s *step) nodeSteps() []nodeStep {
 		}
 	}
 	set(s.number, "STEP_ID", "STEPID")
-	set(compressHosts(hosts), "STEP_NODELIST")
+	set(Compress(hosts), "STEP_NODELIST")
 	set(s.shape.Nodes, "STEP_NUM_NODES")
 	set(s.shape.Tasks, "STEP_NUM_TASKS")
-	set(s.shape.tasksPerNode(), "STEP_TASKS_PER_NODE")
-	if !s.opts.has("preserve-env") {
+	set(s.shape.TasksPerNode(), "STEP_TASKS_PER_NODE")
+	if !s.opts.Has("preserve-env") {
 		set(s.shape.Nodes, "NNODES")
 		set(s.shape.Tasks, "NTASKS", "NPROCS")
-		set(s.shape.tasksPerNode(), "TASKS_PER_NODE")
+		set(s.shape.TasksPerNode(), "TASKS_PER_NODE")
 	}
-	for _, o := range []setting{{"cpus-per-task", "CPUS_PER_TASK"}, {"job-name", "JOB_NAME"}} {
-		if s.opts.has(o.Name) {
-			set(s.opts.get(o.Name), o.Value)
+	for _, o := range []Option{{"cpus-per-task", "CPUS_PER_TASK"}, {"job-name", "JOB_NAME"}} {
+		if s.opts.Has(o.Name) {
+			set(s.opts.Get(o.Name), o.Value)
 		}
 	}
 	steps := make([]nodeStep, len(s.places))
 	rank := 0
 	for i, p := range s.places {
-		steps[i] = nodeStep{Number: s.number, Command: s.command, Dir: s.dir, Host: hosts[i], Label: s.opts.has("label"), KillOnBadExit: s.killOnBadExit(), Env: env}
-		for local := range s.shape.tasksOn(i) {
+		steps[i] = nodeStep{Number: s.number, Command: s.command, Dir: s.dir, Host: hosts[i], Label: s.opts.Has("label"), KillOnBadExit: s.killOnBadExit(), Env: env}
+		for local := range s.shape.TasksOn(i) {
 			steps[i].Tasks = append(steps[i].Tasks, s.task(p, i, rank, local))
 			rank++
 		}
@@ -267,12 +267,12 @@ func (s *step) nodeSteps() []nodeStep {
 }
 
 func (s *step) killOnBadExit() bool {
-	return s.opts.has("kill-on-bad-exit") && s.opts.get("kill-on-bad-exit") != "0"
+	return s.opts.Has("kill-on-bad-exit") && s.opts.Get("kill-on-bad-exit") != "0"
 }
 
 // task describes one process of the step. index is its node's position within the step.
 func (s *step) task(p place, index, rank, local int) stepTask {
-	t := stepTask{Rank: rank, Local: local, Node: index, GPUs: p.gpus, OwnGPUs: s.shape.GPUs > 0 || s.opts.has("gres")}
+	t := stepTask{Rank: rank, Local: local, Node: index, GPUs: p.gpus, OwnGPUs: s.shape.GPUs > 0 || s.opts.Has("gres")}
 	if s.gpusPerTask > 0 {
 		t.GPUs = p.gpus[local*s.gpusPerTask : (local+1)*s.gpusPerTask]
 	}
@@ -280,7 +280,7 @@ func (s *step) task(p place, index, rank, local int) stepTask {
 	values['s'], values['n'], values['t'] = strconv.Itoa(s.number), strconv.Itoa(index), strconv.Itoa(rank)
 	values['J'] += "." + values['s']
 	path := func(option string) string {
-		pattern := s.opts.get(option)
+		pattern := s.opts.Get(option)
 		// A task's rank in place of a file selects the only task that keeps the stream.
 		only, err := strconv.Atoi(pattern)
 		switch {
@@ -289,13 +289,13 @@ func (s *step) task(p place, index, rank, local int) stepTask {
 		case err == nil:
 			return os.DevNull
 		}
-		return values.expand(pattern, s.dir)
+		return values.Expand(pattern, s.dir)
 	}
 	t.Stdin, t.Stdout, t.Stderr = path("input"), path("output"), path("error")
-	if !s.opts.has("error") {
+	if !s.opts.Has("error") {
 		t.Stderr = t.Stdout
 	}
-	if s.opts.has("pty") && rank > 0 {
+	if s.opts.Has("pty") && rank > 0 {
 		t.Stdin, t.Stdout, t.Stderr = os.DevNull, os.DevNull, os.DevNull
 	}
 	return t

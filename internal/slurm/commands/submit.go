@@ -24,14 +24,14 @@ const labelPrefix = "slurm."
 
 // Slurm's phrases, which scripts look for.
 const (
-	impossibleRequest = "Requested node configuration is not available: "
+	ImpossibleRequest = "Requested node configuration is not available: "
 	invalidPartition  = "Invalid partition name specified: "
 )
 
 // submission is a job that is being translated into a task.
 type submission struct {
 	spec apitype.TaskSpec
-	job  job
+	job  Job
 
 	site     apitype.SlurmSite
 	nodes    []apitype.NodeType // that the job may run on; nil if they are not known
@@ -39,7 +39,7 @@ type submission struct {
 }
 
 // prepare connects to the server and translates a job.
-func (c *invocation) prepare(ctx context.Context, opts options, defaultName string, args []string) (*submission, *client.Client, error) {
+func (c *invocation) prepare(ctx context.Context, opts Options, defaultName string, args []string) (*submission, *client.Client, error) {
 	api, err := c.Connect()
 	if err != nil {
 		return nil, nil, err
@@ -64,31 +64,31 @@ func (s *submission) hostCount() (n int) {
 }
 
 // newSubmission translates the options that sbatch, srun and salloc share. args become the supervisor's arguments.
-func (c *invocation) newSubmission(site apitype.SlurmSite, opts options, defaultName string, args []string) (*submission, error) {
+func (c *invocation) newSubmission(site apitype.SlurmSite, opts Options, defaultName string, args []string) (*submission, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
-	s := &submission{site: site, job: job{Allocation: c.name == "salloc"}}
-	s.job.Options = slices.DeleteFunc(slices.Clone(opts), func(s setting) bool { return s.Name == "wrap" })
+	s := &submission{site: site, job: Job{Allocation: c.Name == "salloc"}}
+	s.job.Options = slices.DeleteFunc(slices.Clone(opts), func(s Option) bool { return s.Name == "wrap" })
 	s.spec = apitype.TaskSpec{
-		Name: cmp.Or(opts.get("job-name"), defaultName), Command: append([]string{self, "slurm", jobCommand}, args...),
-		Hold: opts.has("hold"), TTL: "none", SignalTo: "leader", Labels: map[string]string{},
+		Name: cmp.Or(opts.Get("job-name"), defaultName), Command: append([]string{self, "slurm", SupervisorCommand}, args...),
+		Hold: opts.Has("hold"), TTL: "none", SignalTo: "leader", Labels: map[string]string{},
 	}
 	for _, name := range []string{"account", "comment", "wckey", "output", "error", "input", "partition", "cpus-per-task"} {
-		if value := opts.get(name); value != "" {
+		if value := opts.Get(name); value != "" {
 			s.spec.Labels[labelPrefix+name] = value
 		}
 	}
 	if s.job.Allocation {
 		s.spec.Labels[labelPrefix+"salloc"] = "1"
 	}
-	for _, translate := range []func(*submission, options) error{c.setResources, setPriority, setTimes, c.setDirectory, c.setMail} {
+	for _, translate := range []func(*submission, Options) error{c.setResources, setPriority, setTimes, c.setDirectory, c.setMail} {
 		if err := translate(s, opts); err != nil {
 			return nil, err
 		}
 	}
-	for _, word := range append([]string{s.spec.Dir, opts.get("output"), opts.get("error"), opts.get("input")}, args...) {
+	for _, word := range append([]string{s.spec.Dir, opts.Get("output"), opts.Get("error"), opts.Get("input")}, args...) {
 		if !utf8.ValidString(word) {
 			return nil, fmt.Errorf("%q is not UTF-8 and cannot be sent unchanged: put it into the script", word)
 		}
@@ -96,15 +96,15 @@ func (c *invocation) newSubmission(site apitype.SlurmSite, opts options, default
 	return s, nil
 }
 
-func setPriority(s *submission, opts options) error {
-	if opts.has("nice") {
-		nice, err := strconv.Atoi(cmp.Or(opts.get("nice"), "100"))
+func setPriority(s *submission, opts Options) error {
+	if opts.Has("nice") {
+		nice, err := strconv.Atoi(cmp.Or(opts.Get("nice"), "100"))
 		if err != nil {
-			return badOption("Invalid --nice value %q: expected an integer", opts.get("nice"))
+			return BadOption("Invalid --nice value %q: expected an integer", opts.Get("nice"))
 		}
 		s.spec.Priority = priorityOfNice(nice)
 	}
-	if qos := opts.get("qos"); slices.Contains([]string{"high", "normal", "low"}, qos) {
+	if qos := opts.Get("qos"); slices.Contains([]string{"high", "normal", "low"}, qos) {
 		s.spec.Priority = qos
 	}
 	return nil
@@ -114,8 +114,8 @@ func priorityOfNice(nice int) string {
 	return []string{"high", "normal", "low"}[cmp.Compare(nice, 0)+1]
 }
 
-func setTimes(s *submission, opts options) error {
-	limit, err := timeLimitOption(opts)
+func setTimes(s *submission, opts Options) error {
+	limit, err := TimeLimit(opts)
 	if err != nil {
 		return err
 	}
@@ -123,35 +123,35 @@ func setTimes(s *submission, opts options) error {
 	if limit > 0 {
 		s.spec.MaxRuntime = limit.String()
 	}
-	if opts.has("begin") {
-		at, ok := parseTime(opts.get("begin"), time.Now(), true)
+	if opts.Has("begin") {
+		at, ok := parseTime(opts.Get("begin"), time.Now(), true)
 		if !ok {
-			return badOption("Invalid --begin specification %q: expected a time such as 16:00, now+1hour or 2027-01-20T12:34", opts.get("begin"))
+			return BadOption("Invalid --begin specification %q: expected a time such as 16:00, now+1hour or 2027-01-20T12:34", opts.Get("begin"))
 		}
 		s.spec.Begin = at.UTC().Format(time.RFC3339)
 	}
-	if opts.has("signal") {
-		_, err = parseTimeSignal(opts.get("signal"))
+	if opts.Has("signal") {
+		_, err = ParseTimeSignal(opts.Get("signal"))
 	}
 	return err
 }
 
-func timeLimitOption(opts options) (time.Duration, error) {
-	limit, ok := parseTimeLimit(opts.get("time"))
-	if opts.has("time") && !ok {
-		return 0, badOption("Invalid --time specification %q: expected MINUTES, HOURS:MM:SS or DAYS-HOURS[:MM[:SS]]", opts.get("time"))
+func TimeLimit(opts Options) (time.Duration, error) {
+	limit, ok := ParseTimeLimit(opts.Get("time"))
+	if opts.Has("time") && !ok {
+		return 0, BadOption("Invalid --time specification %q: expected MINUTES, HOURS:MM:SS or DAYS-HOURS[:MM[:SS]]", opts.Get("time"))
 	}
 	return limit, nil
 }
 
-func (c *invocation) setDirectory(s *submission, opts options) (err error) {
-	if s.spec.Dir, err = filepath.Abs(opts.get("chdir")); err != nil {
+func (c *invocation) setDirectory(s *submission, opts Options) (err error) {
+	if s.spec.Dir, err = filepath.Abs(opts.Get("chdir")); err != nil {
 		return fmt.Errorf("cannot find the working directory: %w", err)
 	}
 	s.job.SubmitDir, _ = os.Getwd()
 	s.job.SubmitHost, _ = os.Hostname()
 	if info, err := os.Stat(s.spec.Dir); err != nil || !info.IsDir() {
-		c.warnf("%s is not a directory: the job fails unless it exists when the job starts", s.spec.Dir)
+		c.Warnf("%s is not a directory: the job fails unless it exists when the job starts", s.spec.Dir)
 	}
 	return nil
 }
@@ -159,10 +159,10 @@ func (c *invocation) setDirectory(s *submission, opts options) (err error) {
 // attachEnvironment adds the exported variables, the job's description and its script to the task. They
 // travel as the task's shell, which only the task itself can read and which is stored once for an array.
 func (s *submission) attachEnvironment(script []byte) error {
-	env := exportedEnvironment(OutsideJob(os.Environ()), s.job.Options.get("export"))
-	s.job.Options = slices.DeleteFunc(s.job.Options, func(o setting) bool { return o.Name == "export" }) // It may be too long for one variable.
-	s.job.Exported = slices.DeleteFunc(gangVariables(env), func(name string) bool { return lookup(env, name) == "" })
-	encoded, err := s.job.encode(script)
+	env := ExportedEnvironment(OutsideJob(os.Environ()), s.job.Options.Get("export"))
+	s.job.Options = slices.DeleteFunc(s.job.Options, func(o Option) bool { return o.Name == "export" }) // It may be too long for one variable.
+	s.job.Exported = slices.DeleteFunc(GangVariables(env), func(name string) bool { return Getenv(env, name) == "" })
+	encoded, err := s.job.Encode(script)
 	if err != nil {
 		return err
 	}
@@ -181,9 +181,9 @@ func (s *submission) explainRefusal(prefix string, err error) error {
 	text := refused.Detail
 	switch gpuType := s.job.Request.GPUType; {
 	case refused.Code == work.CodeImpossible && gpuType != "":
-		text = fmt.Sprintf("%s%s; an admin can map GPU type %s to a pool or a model with slurm.gpu_types in the server's configuration", impossibleRequest, text, gpuType)
+		text = fmt.Sprintf("%s%s; an admin can map GPU type %s to a pool or a model with slurm.gpu_types in the server's configuration", ImpossibleRequest, text, gpuType)
 	case refused.Code == work.CodeImpossible:
-		text = impossibleRequest + text
+		text = ImpossibleRequest + text
 	case isDependencyRefusal(err):
 		text = dependencyProblem + text
 	}

@@ -41,13 +41,13 @@ func statusOf(state *os.ProcessState) status {
 	return status{code: state.ExitCode()}
 }
 
-func (c *invocation) supervise(ctx context.Context, args []string) error {
+func (c *invocation) Supervise(ctx context.Context, args []string) error {
 	signals := catchSignals()
 	a, err := currentAllocation()
 	if err != nil {
 		return err
 	}
-	script, err := submittedScript()
+	script, err := Script()
 	if err != nil || len(args) == 0 {
 		return errors.New("the job is damaged: submit it again")
 	}
@@ -82,14 +82,14 @@ func (c *invocation) supervise(ctx context.Context, args []string) error {
 		// The task should end as its program did, and Go cannot die of every signal without a stack trace.
 		_ = syscall.Exec("/bin/sh", []string{"sh", "-c", fmt.Sprintf("ulimit -c 0; kill -%d $$; exit %d", ended.signal, ended.code)}, nil)
 	}
-	return cmp.Or(err, exitWith(ended.code))
+	return cmp.Or(err, ExitWith(ended.code))
 }
 
 // prepareStep sets up a job of srun, which consists of one step.
 func (s *supervisor) prepareStep(command []string) (func(context.Context) (status, error), error) {
-	s.name = "srun"
+	s.Name = "srun"
 	// The job's task has already applied these.
-	opts := slices.DeleteFunc(slices.Clone(s.Options), func(o setting) bool {
+	opts := slices.DeleteFunc(slices.Clone(s.Options), func(o Option) bool {
 		return slices.Contains([]string{"chdir", "export", "time", "nodes", "nodelist", "exclude", "relative"}, o.Name)
 	})
 	step, err := s.planStep(opts, command, s.env)
@@ -100,7 +100,7 @@ func (s *supervisor) prepareStep(command []string) (func(context.Context) (statu
 func (s *supervisor) prepareScript(ctx context.Context, script []byte, args []string) (func(context.Context) (status, error), error) {
 	s.env = append(s.env, "ENVIRONMENT=BATCH")
 	restarts := s.countRestarts(ctx)
-	if restarts > 0 && s.Options.last("requeue", "no-requeue").Name == "no-requeue" {
+	if restarts > 0 && s.Options.Last("requeue", "no-requeue").Name == "no-requeue" {
 		return nil, errors.New("the job was interrupted, and --no-requeue forbids running it again")
 	}
 	if restarts > 0 {
@@ -132,7 +132,7 @@ func (s *supervisor) countRestarts(ctx context.Context) int {
 	if epoch <= 1 {
 		return 0
 	}
-	task, err := patiently(ctx, func() (apitype.Task, error) { return s.task(ctx) })
+	task, err := Patiently(ctx, func() (apitype.Task, error) { return s.task(ctx) })
 	if err != nil {
 		return epoch - 1
 	}
@@ -145,22 +145,22 @@ func (s *supervisor) redirect() error {
 	if err != nil {
 		return err
 	}
-	values, truncate := s.patternValues(0), s.Options.get("open-mode") != "append"
-	output := cmp.Or(s.Options.get("output"), defaultOutput(s.Options.has("array")))
-	stdout, err := openOutput(values.expand(output, dir), truncate)
+	values, truncate := s.patternValues(0), s.Options.Get("open-mode") != "append"
+	output := cmp.Or(s.Options.Get("output"), DefaultOutput(s.Options.Has("array")))
+	stdout, err := openOutput(values.Expand(output, dir), truncate)
 	if err != nil {
 		return err
 	}
 	fmt.Fprintf(s.Out, "the job's output is in %s\n", stdout.Name()) // for gpupool logs
 	s.Out, s.Err = stdout, stdout
-	if pattern := s.Options.get("error"); pattern != "" {
-		stderr, err := openOutput(values.expand(pattern, dir), truncate)
+	if pattern := s.Options.Get("error"); pattern != "" {
+		stderr, err := openOutput(values.Expand(pattern, dir), truncate)
 		if err != nil {
 			return err
 		}
 		s.Err = stderr
 	}
-	s.In, err = os.Open(values.expand(cmp.Or(s.Options.get("input"), os.DevNull), dir))
+	s.In, err = os.Open(values.Expand(cmp.Or(s.Options.Get("input"), os.DevNull), dir))
 	return err
 }
 
@@ -168,7 +168,7 @@ func (s *supervisor) redirect() error {
 func (s *supervisor) watch(ctx context.Context, run func(context.Context) (status, error), signals <-chan os.Signal) (status, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if warning, err := parseTimeSignal(s.Options.get("signal")); err == nil {
+	if warning, err := ParseTimeSignal(s.Options.Get("signal")); err == nil {
 		go s.warnBeforeLimit(ctx, warning)
 	}
 	var ended status
@@ -194,12 +194,12 @@ func (s *supervisor) watch(ctx context.Context, run func(context.Context) (statu
 				if s.node > 0 {
 					cancel()
 				}
-			case s.Options.has("pty") && (sig == syscall.SIGINT || sig == syscall.SIGQUIT):
+			case s.Options.Has("pty") && (sig == syscall.SIGINT || sig == syscall.SIGQUIT):
 				// The terminal has sent it to the program as well.
 			case s.batch || s.Allocation:
-				kill(toShell.processes(), sig)
+				kill(ToShell.processes(), sig)
 			default:
-				kill(toSteps.processes(), sig)
+				kill(ToSteps.processes(), sig)
 			}
 		}
 	}
@@ -228,27 +228,27 @@ func (s *supervisor) terminate(ctx context.Context) []int {
 		case task.Reason.Code == string(work.RunLimit) || x.RunLeft == "0s":
 			cause = " DUE TO TIME LIMIT"
 		}
-		s.errorf("*** JOB %d ON %s CANCELLED AT %s%s ***", s.id, s.hosts[0], now.Format(timeLayout), cause)
+		s.Errorf("*** JOB %d ON %s CANCELLED AT %s%s ***", s.id, s.hosts[0], now.Format(TimeLayout), cause)
 	}
-	pids := toAll.processes()
+	pids := ToAll.processes()
 	kill(pids, syscall.SIGTERM)
 	if s.Allocation {
-		kill(toShell.processes(), syscall.SIGHUP) // An interactive shell ignores SIGTERM.
+		kill(ToShell.processes(), syscall.SIGHUP) // An interactive shell ignores SIGTERM.
 	}
 	return pids
 }
 
 // warnBeforeLimit implements --signal. It keeps asking for the limit, because scontrol may change it.
 // The server's times are only compared with each other: this host's wall clock may differ, or jump.
-func (s *supervisor) warnBeforeLimit(ctx context.Context, warning timeSignal) {
+func (s *supervisor) warnBeforeLimit(ctx context.Context, warning TimeSignal) {
 	var due time.Time
-	if limit, _ := timeLimitOption(s.Options); limit > 0 {
+	if limit, _ := TimeLimit(s.Options); limit > 0 {
 		due = s.began.Add(limit - warning.lead) // in case the server cannot be reached
 	}
 	var started *time.Time // the server's time for s.began
 	// A job that is shorter than the lead time should get as far as installing its handler. Slurm checks
 	// limits every 30 seconds, which has that effect.
-	for pause := 10 * time.Second; sleep(ctx, pause); {
+	for pause := 10 * time.Second; Sleep(ctx, pause); {
 		if task, err := s.task(ctx); err == nil && task.RunsUntil != nil && task.Started != nil {
 			started = cmp.Or(started, task.Started) // Waking a parked job sets Started anew.
 			due = s.began.Add(task.RunsUntil.Sub(*started) - warning.lead)
@@ -273,7 +273,7 @@ func (s *supervisor) awaitFirstNode(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for sleep(ctx, time.Second) {
+	for Sleep(ctx, time.Second) {
 		task, err := api.Task(ctx, s.id)
 		if err == nil && (len(task.Members) == 0 || task.Members[0].Exit != nil) {
 			break
@@ -290,8 +290,8 @@ func (s *supervisor) task(ctx context.Context) (apitype.Task, error) {
 	return api.Task(ctx, s.id)
 }
 
-// sleep reports whether d passed before ctx ended.
-func sleep(ctx context.Context, d time.Duration) bool {
+// Sleep reports whether d passed before ctx ended.
+func Sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-time.After(d):
 		return true

@@ -32,7 +32,7 @@ func TestSignalIgnoresTheWallClock(t *testing.T) {
 				return client.New("http://server", "token", client.WithHTTPClient(server))
 			}
 			s := &supervisor{invocation: &invocation{CLI: CLI{Connect: connect}}, allocation: &allocation{id: 1}, began: time.Now()}
-			s.warnBeforeLimit(t.Context(), timeSignal{to: "nobody", lead: time.Minute})
+			s.warnBeforeLimit(t.Context(), TimeSignal{to: "nobody", lead: time.Minute})
 			if took := time.Since(s.began); took != 59*time.Minute {
 				t.Errorf("with the server's clock off by %s, the signal came after %s", offset, took)
 			}

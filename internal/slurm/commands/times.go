@@ -9,12 +9,12 @@ import (
 )
 
 const (
-	day        = 24 * time.Hour
-	timeLayout = "2006-01-02T15:04:05"
+	Day        = 24 * time.Hour
+	TimeLayout = "2006-01-02T15:04:05"
 )
 
-// parseTimeLimit reads M, M:S, H:M:S, D-H, D-H:M or D-H:M:S and rounds up to minutes. Zero means no limit.
-func parseTimeLimit(text string) (time.Duration, bool) {
+// ParseTimeLimit reads M, M:S, H:M:S, D-H, D-H:M or D-H:M:S and rounds up to minutes. Zero means no limit.
+func ParseTimeLimit(text string) (time.Duration, bool) {
 	if slices.Contains([]string{"-1", "INFINITE", "UNLIMITED"}, strings.ToUpper(text)) {
 		return 0, true
 	}
@@ -24,7 +24,7 @@ func parseTimeLimit(text string) (time.Duration, bool) {
 	switch {
 	case hasDays:
 		parts = append([]string{days}, strings.Split(clock, ":")...)
-		units = []time.Duration{day, time.Hour, time.Minute, time.Second}
+		units = []time.Duration{Day, time.Hour, time.Minute, time.Second}
 	case len(parts) == 3:
 		units = []time.Duration{time.Hour, time.Minute, time.Second}
 	}
@@ -33,7 +33,7 @@ func parseTimeLimit(text string) (time.Duration, bool) {
 	}
 	var total time.Duration
 	for i, part := range parts {
-		d, ok := multiple(part, units[i])
+		d, ok := ParseCount(part, units[i])
 		if !ok {
 			return 0, false
 		}
@@ -42,10 +42,10 @@ func parseTimeLimit(text string) (time.Duration, bool) {
 	return (total + time.Minute - 1).Truncate(time.Minute), true
 }
 
-// multiple reads a count of units. It is limited to 50 years, so that sums do not overflow.
-func multiple(count string, unit time.Duration) (time.Duration, bool) {
+// ParseCount reads a count of units. It is limited to 50 years, so that sums do not overflow.
+func ParseCount(count string, unit time.Duration) (time.Duration, bool) {
 	n, err := strconv.ParseUint(count, 10, 31)
-	return time.Duration(n * uint64(unit)), err == nil && n <= uint64(50*365*day/unit)
+	return time.Duration(n * uint64(unit)), err == nil && n <= uint64(50*365*Day/unit)
 }
 
 // parseTime reads a point in time as --begin and --starttime take it. A time of day without a date is
@@ -98,12 +98,12 @@ func parseOffset(text string) (time.Duration, bool) {
 		return 0, true
 	}
 	unitName := strings.TrimLeft(text[1:], "0123456789")
-	units := map[string]time.Duration{"": time.Second, "second": time.Second, "minute": time.Minute, "hour": time.Hour, "day": day, "week": 7 * day}
+	units := map[string]time.Duration{"": time.Second, "second": time.Second, "minute": time.Minute, "hour": time.Hour, "day": Day, "week": 7 * Day}
 	unit, known := units[strings.TrimSuffix(unitName, "s")]
 	if !known {
 		return 0, false
 	}
-	d, ok := multiple(strings.TrimSuffix(text[1:], unitName), unit)
+	d, ok := ParseCount(strings.TrimSuffix(text[1:], unitName), unit)
 	if text[0] == '-' {
 		return -d, ok
 	}
@@ -114,7 +114,7 @@ func parseOffset(text string) (time.Duration, bool) {
 func longDuration(d time.Duration) string {
 	s := int64(max(d, 0) / time.Second)
 	clock := fmt.Sprintf("%02d:%02d:%02d", s/3600%24, s/60%60, s%60)
-	if d >= day {
+	if d >= Day {
 		return fmt.Sprintf("%d-%s", s/86400, clock)
 	}
 	return clock
@@ -134,5 +134,5 @@ func timestamp(t *time.Time, unset string) string {
 	if t == nil {
 		return unset
 	}
-	return t.Local().Format(timeLayout)
+	return t.Local().Format(TimeLayout)
 }
