@@ -19,12 +19,13 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner/podman"
 	"github.com/gpupool/gpupool/internal/site/runner/podman/podmantest"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
+	"github.com/gpupool/gpupool/internal/site/shim"
 	"github.com/gpupool/gpupool/internal/site/sitetest"
 )
 
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "__shim" {
-		os.Exit(process.ShimMain(os.Args[2:]))
+		os.Exit(shim.Main(os.Args[2:]))
 	}
 	os.Exit(m.Run())
 }

@@ -143,3 +143,12 @@ func number(s string) (uint32, error) {
 	}
 	return uint32(n), nil
 }
+
+// Resolve is how this machine knows that user.
+func Resolve(own work.User) (Person, error) {
+	now, err := ByID(own.UID)
+	if err != nil || now.Name != own.Name {
+		return now, fmt.Errorf("user %s, who submitted the task as number %d, is not on this machine", own.Name, own.UID)
+	}
+	return now, nil
+}

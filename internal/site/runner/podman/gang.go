@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/site/runner"
-	"github.com/gpupool/gpupool/internal/site/runner/process"
+	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
 // The containers of a gang are in one podman pod that shares only its network namespace. They reach
@@ -35,7 +35,7 @@ func (r *Runner) networkFlag(s runner.Spec, network string) (flag, value string)
 }
 
 // startContainer starts a member, after creating the pod of its gang if it needs one.
-func (r *Runner) startContainer(ctx context.Context, s runner.Spec, c process.Container) error {
+func (r *Runner) startContainer(ctx context.Context, s runner.Spec, c protocol.Container) error {
 	network, err := r.network(s.Container)
 	if err != nil || c.Refused != "" || !inPod(s, network) {
 		return r.StartIn(ctx, s, c)
@@ -47,7 +47,7 @@ func (r *Runner) startContainer(ctx context.Context, s runner.Spec, c process.Co
 		return ctx.Err()
 	}
 	if err != nil {
-		c = process.Container{Refused: "cannot create the network of the gang: " + err.Error()}
+		c = protocol.Container{Refused: "cannot create the network of the gang: " + err.Error()}
 	}
 	return r.StartIn(ctx, s, c)
 }

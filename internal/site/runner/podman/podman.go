@@ -25,6 +25,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/cdi"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
+	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
 // Options of a Runner. Zero values mean the defaults.
@@ -96,12 +97,12 @@ func (r *Runner) Start(ctx context.Context, s runner.Spec) error {
 	if err == nil && s.Image == "" {
 		return r.Runner.Start(ctx, s)
 	}
-	var c process.Container
+	var c protocol.Container
 	if err == nil {
 		c, err = r.container(s)
 	}
 	if err != nil {
-		c = process.Container{Refused: err.Error()}
+		c = protocol.Container{Refused: err.Error()}
 	}
 	return r.startContainer(ctx, s, c)
 }
@@ -128,11 +129,11 @@ func (r *Runner) Refuses(c work.Container) error {
 }
 
 // container says how a member is run.
-func (r *Runner) container(s runner.Spec) (process.Container, error) {
+func (r *Runner) container(s runner.Spec) (protocol.Container, error) {
 	// Two servers on a machine do not meet, nor one and what an earlier one left.
 	id := strings.ReplaceAll(s.ID.String(), ".", "-") + "-" + r.instance
 	name := "gpupool-" + id
-	c := process.Container{PIDFile: r.PIDFile(s.ID), Home: "/tmp", Name: name, Exec: r.podman("exec", "--interactive", "--detach-keys", ""),
+	c := protocol.Container{PIDFile: r.PIDFile(s.ID), Home: "/tmp", Name: name, Exec: r.podman("exec", "--interactive", "--detach-keys", ""),
 		Remove: r.podman("rm", "--force", "--ignore", "--volumes", "--time", "0", name),
 		Killed: r.podman("inspect", "--format", "{{.State.OOMKilled}}", name),
 		CDI:    filepath.Join(r.o.Devices, name+".json")}
@@ -221,7 +222,7 @@ func (r *Runner) podman(args ...string) []string {
 }
 
 // confine adds a member's confinement to the arguments of podman run.
-func confine(args []string, c process.Confinement) []string {
+func confine(args []string, c protocol.Confinement) []string {
 	if c.OOMScoreAdj != 0 {
 		args = append(args, "--oom-score-adj", strconv.Itoa(c.OOMScoreAdj))
 	}

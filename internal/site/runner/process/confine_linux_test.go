@@ -13,6 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
+	"github.com/gpupool/gpupool/internal/site/shim"
 )
 
 // startScript starts a shell script, and returns a function that reads its output once that has a line.
@@ -73,7 +74,7 @@ func TestShutdownIsAPreemption(t *testing.T) {
 	r, s := open(t, dir), runner.Spec{ID: runner.ID{Task: 1, Epoch: 1}, Signal: "USR1", Grace: time.Hour, Leader: true}
 	output := startScript(t, r, s, `trap 'echo TERM' TERM; trap 'echo saved; exit 0' USR1; echo up; while :; do sleep 0.05; done`)
 	output()
-	if n, err := process.Shutdown(bound(t), dir); n != 1 || err != nil {
+	if n, err := shim.Shutdown(bound(t), dir); n != 1 || err != nil {
 		t.Fatalf("Shutdown returned %d, %v", n, err)
 	}
 	if st, err := r.Status(s.ID); err != nil || st.Exit == nil || !st.Exit.Down || output() != "up\nsaved" {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/cdi"
-	"github.com/gpupool/gpupool/internal/site/runner/process"
+	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
 // TestContainerLeft: podman run exits with 0 when it is told to end, and leaves its container running.
@@ -19,7 +19,7 @@ func TestContainerLeft(t *testing.T) {
 	for name, run := range map[string]string{"while it runs": "sleep 1000 & echo $! > ", "before it is made": ": "} {
 		t.Run(name, func(t *testing.T) {
 			ctx, id, r := bound(t), runner.ID{Task: 1, Epoch: 1}, open(t, t.TempDir())
-			c := process.Container{
+			c := protocol.Container{
 				PIDFile: r.PIDFile(id), CDI: filepath.Join(t.TempDir(), "device.json"),
 				Run:     []string{"/bin/sh", "-c", run + r.PIDFile(id)},
 				Devices: cdi.Spec{Version: cdi.Version, Kind: "gpupool.dev/slice", Devices: []cdi.Device{{Name: "x"}}},

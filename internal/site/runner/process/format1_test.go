@@ -7,14 +7,15 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/site/runner"
+	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
 // format1Member lays out a running member as a shim of data format 1 does, and holds its lock.
-func format1Member(t *testing.T, files map[string]string) (*Runner, runner.ID, Dir) {
+func format1Member(t *testing.T, files map[string]string) (*Runner, runner.ID, protocol.Dir) {
 	t.Helper()
 	r, id := &Runner{root: t.TempDir()}, runner.ID{Task: 1, Epoch: 1}
-	f := DirOf(r.root, id)
-	files[FileSpec], files[FileState], files[FileStarted] = "{}", "{}", ""
+	f := protocol.DirOf(r.root, id)
+	files[protocol.FileSpec], files[protocol.FileState], files[protocol.FileStarted] = "{}", "{}", ""
 	err := os.Mkdir(string(f), 0o700)
 	for name, text := range files {
 		err = errors.Join(err, os.WriteFile(f.Path(name), []byte(text), 0o600))

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/site/runner"
+	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
 // dirPorts holds a symbolic link for each gang. Its name is the gang's port, and its target is
@@ -65,10 +66,10 @@ func (r *Runner) reservePort(gang string) (int, error) {
 
 // hasMembers reports whether a member of a gang was started and is not forgotten.
 func (r *Runner) hasMembers(gang string) bool {
-	id, _ := ParseID(gang)
+	id, _ := runner.ParseID(gang)
 	for id.Member > 0 {
 		id.Member--
-		if DirOf(r.root, id).Has(FileSpec) {
+		if protocol.DirOf(r.root, id).Has(protocol.FileSpec) {
 			return true
 		}
 	}

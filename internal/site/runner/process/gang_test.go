@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/gpupool/gpupool/internal/site/runner"
+	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
 func TestGangPorts(t *testing.T) {
@@ -46,16 +47,16 @@ func TestGangPorts(t *testing.T) {
 
 	check(os.Remove(link(second)))
 	check(os.Symlink("2.1.2", link(second)))
-	running := DirOf(root, runner.ID{Task: 2, Epoch: 1, Member: 1})
+	running := protocol.DirOf(root, runner.ID{Task: 2, Epoch: 1, Member: 1})
 	check(os.Mkdir(string(running), 0o700))
-	check(os.WriteFile(running.Path(FileSpec), nil, 0o600))
+	check(os.WriteFile(running.Path(protocol.FileSpec), nil, 0o600))
 	old := unix.NsecToTimeval(time.Now().Add(-time.Hour).UnixNano())
 	check(unix.Lutimes(link(second), []unix.Timeval{old, old}))
 	if port := portOf(1, 0); port == second {
 		t.Errorf("port %d was chosen although a running gang has reserved it", port)
 	}
 
-	check(os.Remove(running.Path(FileSpec)))
+	check(os.Remove(running.Path(protocol.FileSpec)))
 	portOf(3, 0)
 	if owner, _ := os.Readlink(link(second)); owner == "2.1.2" {
 		t.Errorf("port %d is still reserved for a gang that has ended", second)

@@ -16,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
+	"github.com/gpupool/gpupool/internal/site/shim"
 )
 
 // TestHome: what was typed here begins as its user on another machine of the same homes, in the same folder and
@@ -47,7 +48,7 @@ func TestHome(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer r.Close()
-		cmd := exec.CommandContext(bound(t), "chroot", append([]string{"/", exe, "__shim", process.HomeWord}, instead...)...)
+		cmd := exec.CommandContext(bound(t), "chroot", append([]string{"/", exe, "__shim", shim.HomeCommand}, instead...)...)
 		cmd.Env, cmd.ExtraFiles = []string{"NVIDIA_VISIBLE_DEVICES=GPU-of-the-node", "PATH=/"}, []*os.File{r}
 		var said bytes.Buffer
 		cmd.Stdout, cmd.Stderr = &said, &said

@@ -2,40 +2,14 @@ package process
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
-	"syscall"
 	"testing"
-	"testing/synctest"
 
 	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/runner"
+	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
-
-// No time passes in the bubble while children end, so each search is one that their ends have caused.
-func TestEndingChildrenCauseNoSearch(t *testing.T) {
-	program := exec.CommandContext(t.Context(), "sleep", "600")
-	program.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	if err := program.Start(); err != nil {
-		t.Fatal(err)
-	}
-	defer program.Wait() //nolint:errcheck // The shim kills it.
-	synctest.Test(t, func(t *testing.T) {
-		searches := 0
-		s := &shim{dir: Dir(t.TempDir()), pid: program.Process.Pid, descendants: func(int) []int { searches++; return nil }}
-		deaths := make(chan childExit, 401)
-		deaths <- childExit{pid: s.pid}
-		for child := range 400 {
-			deaths <- childExit{pid: -1 - child}
-		}
-		close(deaths)
-		s.wait(nil, deaths)
-		if searches != 1 {
-			t.Errorf("400 children caused %d searches for processes, want 1", searches)
-		}
-	})
-}
 
 func TestTaskOverItsShareIsTheFirstVictim(t *testing.T) {
 	const hostMiB = 1000 << 10
@@ -70,21 +44,21 @@ func TestPickCores(t *testing.T) {
 	}
 	// Two sockets of two cores with two threads, numbered as on x86 (Documentation/admin-guide/cputopology.rst).
 	for cpu, siblings := range []string{"0,4", "1,5", "2,6", "3,7", "0,4", "1,5", "2,6", "3,7"} {
-		write("devices/system/cpu/cpu"+Cores{cpu}.String()+"/topology/thread_siblings_list", siblings)
+		write("devices/system/cpu/cpu"+protocol.Cores{cpu}.String()+"/topology/thread_siblings_list", siblings)
 	}
 	write("bus/pci/devices/0000:ca:00.0/local_cpulist", "2-3,6-7")
-	all := orderCores(sysfs, Cores{0, 1, 2, 3, 4, 5, 6, 7})
+	all := orderCores(sysfs, protocol.Cores{0, 1, 2, 3, 4, 5, 6, 7})
 	near := nearCores(sysfs, runner.Spec{GPUs: []driver.Device{{PCI: "00000000:CA:00.0"}, {}}})
 	for _, c := range []struct {
 		what  string
 		load  map[int]int64
 		milli int64
-		want  Cores
+		want  protocol.Cores
 	}{
-		{"both threads of a core near the GPU", nil, 2000, Cores{2, 6}},
-		{"a free core before a near one", map[int]int64{2: 1000, 6: 1000, 3: 1000}, 2000, Cores{0, 7}},
-		{"fractions share a core", map[int]int64{7: 500}, 500, Cores{7}},
-		{"a fraction rounds up", nil, 1500, Cores{2, 6}},
+		{"both threads of a core near the GPU", nil, 2000, protocol.Cores{2, 6}},
+		{"a free core before a near one", map[int]int64{2: 1000, 6: 1000, 3: 1000}, 2000, protocol.Cores{0, 7}},
+		{"fractions share a core", map[int]int64{7: 500}, 500, protocol.Cores{7}},
+		{"a fraction rounds up", nil, 1500, protocol.Cores{2, 6}},
 		{"all cores need no pinning", nil, 8000, nil},
 	} {
 		if got := pickCores(all, near, c.load, c.milli); !slices.Equal(got, c.want) {

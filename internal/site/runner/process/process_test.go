@@ -17,6 +17,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
 	"github.com/gpupool/gpupool/internal/site/runner/runnertest"
+	"github.com/gpupool/gpupool/internal/site/shim"
 )
 
 // serverEnv makes the test binary a server that starts one member and waits to be
@@ -25,7 +26,7 @@ const serverEnv = "GPUPOOL_TEST_SERVER"
 
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "__shim" {
-		os.Exit(process.ShimMain(os.Args[2:]))
+		os.Exit(shim.Main(os.Args[2:]))
 	}
 	if dir := os.Getenv(serverEnv); dir != "" {
 		server(dir)

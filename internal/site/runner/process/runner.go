@@ -1,14 +1,10 @@
-// Package process runs members of tasks as processes of the operating system, with
-// a small shim of the same binary above each. The shim outlives the server, reaps
-// whatever the program leaves, and writes down the true end.
+// Package process runs the members of tasks as local processes, each under a shim (site/shim) that
+// outlives the server. This is the server's side, and runs as the server's user: it launches shims,
+// talks to them as site/shim/protocol defines, and cleans up after one that was killed.
 //
-// Who decides what is settled by files that only one process can make (see folder),
-// so that a member is started at most once and never orphaned whichever process is
-// killed when. A member costs one idle shim, and each Wait a connection to it; List
-// walks the members that are not forgotten.
-//
-// On Linux descendants are found wherever they hide; elsewhere (macOS) only those
-// that stay in the program's process group are ended with it.
+// A member is started at most once and is never orphaned, whichever process is killed at whatever
+// moment. It costs one idle shim, and each Wait one connection to that. List reads the directory
+// of every member.
 package process
 
 import (
@@ -31,12 +27,15 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/site/people"
+	"github.com/gpupool/gpupool/internal/site/proc"
 	"github.com/gpupool/gpupool/internal/site/runner"
+	"github.com/gpupool/gpupool/internal/site/runner/cgroup"
+	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
 // Options of a Runner. Zero values mean the defaults.
 type Options struct {
-	ShimCommand []string // runs ShimMain with the arguments that follow it; required
+	ShimCommand []string // runs Main with the arguments that follow it; required
 	Log         *slog.Logger
 	LogMaxMiB   int                      // size at which a log is rotated; default 16
 	LogFiles    int                      // rotated logs kept beside the current one; default 3
@@ -59,7 +58,7 @@ type Options struct {
 type Runner struct {
 	root          string
 	o             Options
-	lostAtStartup map[Dir]bool // members whose shim was gone when this began: whatever ended the server ended them, too
+	lostAtStartup map[protocol.Dir]bool // members whose shim was gone when this began: whatever ended the server ended them, too
 
 	forgets atomic.Int64
 	gangs   sync.Mutex // held while a gang's port is chosen
@@ -85,7 +84,7 @@ func New(root string, o Options) (*Runner, error) {
 		o.LogFiles = 3
 	}
 	if o.Boot == "" {
-		o.Boot = BootID()
+		o.Boot = proc.BootID()
 	}
 	if o.Work == "" {
 		o.Work = defaultWork
@@ -98,7 +97,7 @@ func New(root string, o Options) (*Runner, error) {
 	}
 	if o.Cgroup == "" {
 		var why string
-		if o.Cgroup, why = DefaultParent(); why != "" {
+		if o.Cgroup, why = cgroup.DefaultParent(); why != "" {
 			o.Log.Warn("CPU and memory limits are counted but not enforced", "why", why)
 		}
 	}
@@ -108,7 +107,7 @@ func New(root string, o Options) (*Runner, error) {
 			o.Log.Warn("tasks are not fenced: one that ignores CUDA_VISIBLE_DEVICES can use other tasks' GPUs, and is only warned", "why", err)
 		}
 	}
-	r := &Runner{root: root, o: o, lostAtStartup: map[Dir]bool{}}
+	r := &Runner{root: root, o: o, lostAtStartup: map[protocol.Dir]bool{}}
 	r.prune()
 	err := r.findLost()
 	return r, err
@@ -120,9 +119,9 @@ func (r *Runner) Start(ctx context.Context, s runner.Spec) error {
 }
 
 // start starts a member, as a process or in a container.
-func (r *Runner) start(ctx context.Context, s runner.Spec, c *Container) error {
-	f := DirOf(r.root, s.ID)
-	if f.Has(FileStarted) {
+func (r *Runner) start(ctx context.Context, s runner.Spec, c *protocol.Container) error {
+	f := protocol.DirOf(r.root, s.ID)
+	if f.Has(protocol.FileStarted) {
 		return nil
 	}
 	confinement, err := r.Confine(s)
@@ -136,16 +135,16 @@ func (r *Runner) start(ctx context.Context, s runner.Spec, c *Container) error {
 	if s.ID.Member > 0 { // whoever sits before a gang speaks to the first
 		s.Stdin, s.Terminal = false, work.Terminal{}
 	}
-	l := Launch{Spec: s, Confinement: confinement, LogMaxMiB: r.o.LogMaxMiB, LogFiles: r.o.LogFiles, Container: c, Secrets: r.o.Secrets, Dirs: r.o.Dirs, Boot: r.o.Boot, UUIDs: r.o.UUIDs}
+	l := protocol.Launch{Spec: s, Confinement: confinement, LogMaxMiB: r.o.LogMaxMiB, LogFiles: r.o.LogFiles, Container: c, Secrets: r.o.Secrets, Dirs: r.o.Dirs, Boot: r.o.Boot, UUIDs: r.o.UUIDs}
 	if c == nil {
 		if err := r.setUser(&l); err != nil {
 			return err
 		}
 		r.planFence(&l)
 	}
-	err = f.Reserve(FileStop, FileExit)
+	err = f.Reserve(protocol.FileStop, protocol.FileExit)
 	if err == nil {
-		err = f.Write(FileSpec, l)
+		err = f.Write(protocol.FileSpec, l)
 	}
 	if err == nil {
 		err = r.launchShim(ctx, f)
@@ -157,18 +156,18 @@ func (r *Runner) start(ctx context.Context, s runner.Spec, c *Container) error {
 	if mine, claimErr := f.Claim(); !mine && claimErr == nil {
 		return nil
 	}
-	os.Remove(f.Path(FileSpec)) //nolint:errcheck // without it the member is not listed; the claim stands
+	os.Remove(f.Path(protocol.FileSpec)) //nolint:errcheck // without it the member is not listed; the claim stands
 	return fmt.Errorf("member %s could not be started: %w", s.ID, err)
 }
 
 // launchShim starts the shim and returns when it has taken over.
-func (r *Runner) launchShim(ctx context.Context, f Dir) error {
+func (r *Runner) launchShim(ctx context.Context, f protocol.Dir) error {
 	ready, tell, err := os.Pipe()
 	if err != nil {
 		return err
 	}
 	defer ready.Close()
-	out, err := os.OpenFile(f.Path(FileShimLog), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	out, err := os.OpenFile(f.Path(protocol.FileShimLog), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		tell.Close() //nolint:errcheck // never used
 		return err
@@ -190,33 +189,33 @@ func (r *Runner) launchShim(ctx context.Context, f Dir) error {
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case strings.HasPrefix(string(b), Ready):
+	case strings.HasPrefix(string(b), protocol.Ready):
 		return nil
 	case err != nil:
 		return err
 	}
-	said, _ := os.ReadFile(f.Path(FileShimLog))
+	said, _ := os.ReadFile(f.Path(protocol.FileShimLog))
 	return fmt.Errorf("its shim failed: %s", strings.TrimSpace(string(said[max(0, len(said)-2000):])))
 }
 
 // Stop implements runner.Runner.
 func (r *Runner) Stop(_ context.Context, id runner.ID, grace time.Duration, signal string) error {
-	if _, err := ParseSignal(signal); err != nil {
+	if _, err := protocol.ParseSignal(signal); err != nil {
 		return fmt.Errorf("member %s could not be stopped: %w", id, err)
 	}
-	f := DirOf(r.root, id)
+	f := protocol.DirOf(r.root, id)
 	switch {
-	case !f.Has(FileSpec):
-		return f.checkNoOrphans()
-	case f.Has(FileExit):
+	case !f.Has(protocol.FileSpec):
+		return checkNoOrphans(f)
+	case f.Has(protocol.FileExit):
 		return nil
 	}
-	want := StopRequest{Kill: time.Now().Add(grace), Signal: signal}
-	var before StopRequest
-	if known, err := f.Read(FileStop, &before); err == nil && known && before.Kill.Before(want.Kill) {
+	want := protocol.StopRequest{Kill: time.Now().Add(grace), Signal: signal}
+	var before protocol.StopRequest
+	if known, err := f.Read(protocol.FileStop, &before); err == nil && known && before.Kill.Before(want.Kill) {
 		want.Kill = before.Kill
 	}
-	if err := f.Write(FileStop, want); err != nil {
+	if err := f.Write(protocol.FileStop, want); err != nil {
 		return fmt.Errorf("member %s could not be stopped: %w", id, err)
 	}
 	if settled, err := r.recordLostExit(f); err != nil || settled {
@@ -239,39 +238,39 @@ func (r *Runner) Status(id runner.ID) (runner.Status, error) {
 	if !known {
 		st.State = runner.Exited
 	}
-	f := DirOf(r.root, id)
-	st.Supervisor, st.PollsFile = r, f.Path(FilePolls)
+	f := protocol.DirOf(r.root, id)
+	st.Supervisor, st.PollsFile = r, f.Path(protocol.FilePolls)
 	if st.State == runner.Running {
-		st.Root = f.rootPID()
+		st.Root = rootPID(f)
 	}
 	return st, err
 }
 
 // status says where a member stands; ok is false for one that is not known.
 func (r *Runner) status(id runner.ID) (st runner.Status, ok bool, err error) {
-	f := DirOf(r.root, id)
+	f := protocol.DirOf(r.root, id)
 	st = runner.Status{ID: id, State: runner.Starting}
-	var p ProgramState
-	if known, err := f.Read(FileState, &p); err == nil && known {
+	var p protocol.ProgramState
+	if known, err := f.Read(protocol.FileState, &p); err == nil && known {
 		st.State, st.PID, st.Started = runner.Running, p.PID, p.Started
 		if p.Container {
-			if st.PID, st.Started, known = ContainerPID(f.Path(FileInit)); !known { // its image may have to be fetched first
+			if st.PID, st.Started, known = protocol.ContainerPID(f.Path(protocol.FileInit)); !known { // its image may have to be fetched first
 				st.State = runner.Starting
 			}
 		}
 	}
 	for range 2 {
 		var x runner.Exit
-		if known, err := f.Read(FileExit, &x); err != nil {
+		if known, err := f.Read(protocol.FileExit, &x); err != nil {
 			return st, true, err
 		} else if known {
 			st.State, st.Exit, st.PID = runner.Exited, &x, 0
 			return st, true, nil
 		}
-		if !f.Has(FileSpec) {
+		if !f.Has(protocol.FileSpec) {
 			return st, false, nil
 		}
-		if !f.Has(FileStarted) {
+		if !f.Has(protocol.FileStarted) {
 			return st, true, nil // its shim is on the way, or Start comes again
 		}
 		if settled, err := r.recordLostExit(f); err != nil || !settled {
@@ -283,21 +282,21 @@ func (r *Runner) status(id runner.ID) (st runner.Status, ok bool, err error) {
 
 // Wait implements runner.Runner.
 func (r *Runner) Wait(ctx context.Context, id runner.ID) (runner.Status, error) {
-	f := DirOf(r.root, id)
+	f := protocol.DirOf(r.root, id)
 	for {
 		st, known, err := r.status(id)
 		switch {
 		case err != nil:
 			return st, err
 		case !known:
-			if err := f.checkNoOrphans(); err != nil {
+			if err := checkNoOrphans(f); err != nil {
 				return st, err
 			}
 			return runner.Status{ID: id, State: runner.Exited, Exit: &runner.Exit{Lost: "the runner does not know it", Ended: time.Now()}}, nil
 		case st.State == runner.Exited:
 			return st, nil
 		}
-		end := r.subscribe(ctx, f, OpEnd)
+		end := r.subscribe(ctx, f, protocol.OpEnd)
 		err = end.wait()
 		end.close()
 		if err != nil {
@@ -317,7 +316,7 @@ func (r *Runner) List(ctx context.Context) ([]runner.Status, error) {
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
-		id, ok := ParseID(e.Name())
+		id, ok := runner.ParseID(e.Name())
 		if !ok {
 			continue
 		}
@@ -335,7 +334,7 @@ func (r *Runner) List(ctx context.Context) ([]runner.Status, error) {
 // Forget implements runner.Runner. The claim and the logs stay, so that the member
 // never runs again and its output can still be read.
 func (r *Runner) Forget(_ context.Context, id runner.ID) error {
-	f := DirOf(r.root, id)
+	f := protocol.DirOf(r.root, id)
 	st, known, err := r.status(id)
 	switch {
 	case err != nil:
@@ -345,19 +344,19 @@ func (r *Runner) Forget(_ context.Context, id runner.ID) error {
 	case st.State != runner.Exited:
 		return fmt.Errorf("member %s is still %s: stop it first", id, st.State)
 	}
-	var l Launch
-	if had, err := f.Read(FileSpec, &l); err == nil && had && l.Container != nil {
+	var l protocol.Launch
+	if had, err := f.Read(protocol.FileSpec, &l); err == nil && had && l.Container != nil {
 		os.Remove(l.Container.CDI) //nolint:errcheck // the shim removed it, if it could
 	}
-	for _, name := range []string{FileSpec, FileState, FileStop, "." + FileStop, FileLock, FileExit, "." + FileExit, FileInit, FileOOM, FileMovable, FilePolls, FileSocket} { // the spec first: without it nothing is known
+	for _, name := range []string{protocol.FileSpec, protocol.FileState, protocol.FileStop, "." + protocol.FileStop, protocol.FileLock, protocol.FileExit, "." + protocol.FileExit, protocol.FileInit, protocol.FileOOM, protocol.FileMovable, protocol.FilePolls, protocol.FileSocket} { // the spec first: without it nothing is known
 		if err := os.Remove(f.Path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("member %s cannot be forgotten: %w", id, err)
 		}
 	}
-	if info, err := os.Stat(f.Path(FileShimLog)); err == nil && info.Size() == 0 {
-		os.Remove(f.Path(FileShimLog)) //nolint:errcheck // empty
+	if info, err := os.Stat(f.Path(protocol.FileShimLog)); err == nil && info.Size() == 0 {
+		os.Remove(f.Path(protocol.FileShimLog)) //nolint:errcheck // empty
 	}
-	for _, dir := range []string{f.Path(DirWork), r.workDirOf(id)} {
+	for _, dir := range []string{f.Path(protocol.DirWork), r.workDirOf(id)} {
 		os.Remove(dir) //nolint:errcheck // stays when there is something in it
 	}
 	if r.forgets.Add(1)%pruneEvery == 0 {
@@ -380,8 +379,8 @@ func (r *Runner) prune() {
 	}
 	var old []kept
 	for _, e := range entries {
-		id, ok := ParseID(e.Name())
-		if !ok || DirOf(r.root, id).Has(FileSpec) || !DirOf(r.root, id).Has(FileStarted) {
+		id, ok := runner.ParseID(e.Name())
+		if !ok || protocol.DirOf(r.root, id).Has(protocol.FileSpec) || !protocol.DirOf(r.root, id).Has(protocol.FileStarted) {
 			continue
 		}
 		if info, err := e.Info(); err == nil {
@@ -393,7 +392,7 @@ func (r *Runner) prune() {
 	})
 	for _, x := range old[:max(0, len(old)-r.o.KeepLogs)] {
 		id := x.ID
-		if err := errors.Join(os.RemoveAll(string(DirOf(r.root, id))), os.RemoveAll(r.workDirOf(id))); err != nil {
+		if err := errors.Join(os.RemoveAll(string(protocol.DirOf(r.root, id))), os.RemoveAll(r.workDirOf(id))); err != nil {
 			r.o.Log.Warn("old output cannot be removed", "member", id.String(), "err", err)
 		}
 	}

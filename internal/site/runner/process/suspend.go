@@ -13,6 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/freeze"
 	"github.com/gpupool/gpupool/internal/site/proc"
 	"github.com/gpupool/gpupool/internal/site/runner"
+	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
 // Suspend implements runner.Suspender: every process below the shim is frozen. The shim goes on,
@@ -34,8 +35,8 @@ func (r *Runner) suspend(ctx context.Context, id runner.ID) error {
 	if err != nil {
 		return err
 	}
-	var l Launch
-	if known, err := f.Read(FileSpec, &l); err != nil || !known {
+	var l protocol.Launch
+	if known, err := f.Read(protocol.FileSpec, &l); err != nil || !known {
 		return errors.Join(fmt.Errorf("member %s was not suspended: its spec cannot be read", id), err)
 	}
 	all.GPUs = len(l.Spec.Devices)
@@ -47,7 +48,7 @@ func (r *Runner) suspend(ctx context.Context, id runner.ID) error {
 	if err != nil {
 		return fmt.Errorf("member %s was not suspended: %w", id, err)
 	}
-	if f.Has(FileStop) { // asked to end meanwhile: it shall get to use its grace
+	if f.Has(protocol.FileStop) { // asked to end meanwhile: it shall get to use its grace
 		return errors.Join(fmt.Errorf("member %s is being stopped", id), all.Undo(ctx))
 	}
 	return nil
@@ -55,20 +56,20 @@ func (r *Runner) suspend(ctx context.Context, id runner.ID) error {
 
 // noteMovable records whether a member could resume on other GPUs. A fence or a container admits only the
 // old ones, and an interactive task is likely to start new processes.
-func noteMovable(ctx context.Context, f Dir, l Launch, all freeze.Processes) {
+func noteMovable(ctx context.Context, f protocol.Dir, l protocol.Launch, all freeze.Processes) {
 	bound := l.Fence != nil || l.Container != nil || l.Spec.Stdin || l.Spec.Terminal != (work.Terminal{})
 	if bound || !all.Movable(ctx) {
-		os.Remove(f.Path(FileMovable)) //nolint:errcheck // usually there is none
+		os.Remove(f.Path(protocol.FileMovable)) //nolint:errcheck // usually there is none
 		return
 	}
-	os.WriteFile(f.Path(FileMovable), nil, 0o600) //nolint:errcheck // it resumes on its own GPUs, then
+	os.WriteFile(f.Path(protocol.FileMovable), nil, 0o600) //nolint:errcheck // it resumes on its own GPUs, then
 }
 
 // Pinned implements runner.Supervisor.
 func (r *Runner) Pinned(id runner.ID) []string {
-	f := DirOf(r.root, id)
-	var l Launch
-	if _, err := f.Read(FileSpec, &l); err != nil || f.Has(FileMovable) {
+	f := protocol.DirOf(r.root, id)
+	var l protocol.Launch
+	if _, err := f.Read(protocol.FileSpec, &l); err != nil || f.Has(protocol.FileMovable) {
 		return nil
 	}
 	return l.Spec.Devices
@@ -85,8 +86,8 @@ func (r *Runner) Resume(ctx context.Context, id runner.ID, was, devices []string
 
 // processes finds the processes of a member that runs: those below its shim, or below the init of its
 // container.
-func (r *Runner) processes(id runner.ID) (Dir, freeze.Processes, error) {
-	f := DirOf(r.root, id)
+func (r *Runner) processes(id runner.ID) (protocol.Dir, freeze.Processes, error) {
+	f := protocol.DirOf(r.root, id)
 	all := freeze.Processes{Checkpoint: r.o.Checkpoint}
 	st, known, err := r.status(id)
 	switch {
@@ -97,7 +98,7 @@ func (r *Runner) processes(id runner.ID) (Dir, freeze.Processes, error) {
 	case st.State != runner.Running:
 		return f, all, fmt.Errorf("member %s is %s: only a running one can be suspended", id, st.State)
 	}
-	top := f.rootPID()
+	top := rootPID(f)
 	if top <= 0 {
 		return f, all, fmt.Errorf("the shim of member %s has not said its pid", id)
 	}
@@ -106,8 +107,8 @@ func (r *Runner) processes(id runner.ID) (Dir, freeze.Processes, error) {
 }
 
 // rootPID is the init of a member's container, or else its shim. It is not suspended with the member. 0 = not known.
-func (f Dir) rootPID() int {
-	if init := ReadInt(f.Path(FileInit)); init > 0 {
+func rootPID(f protocol.Dir) int {
+	if init := proc.ReadInt(f.Path(protocol.FileInit)); init > 0 {
 		return init
 	}
 	return max(f.ShimPID(), 0)

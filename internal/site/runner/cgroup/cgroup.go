@@ -1,0 +1,220 @@
+// Package cgroup creates and removes the cgroups (v2) that limit the CPU and memory of tasks. The
+// server prepares the parent group, and each shim creates its member's group in it.
+//
+// Both run this code as the server's user, who must be root or have a delegated cgroup from systemd.
+// make test-server runs it under real kernels and systemd.
+package cgroup
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/site/proc"
+)
+
+const (
+	mountPoint = "/sys/fs/cgroup"
+
+	// protectedPercent of the host's memory is the most that memory.low protects for all tasks together.
+	// The kernel hands protection that is not used to whoever exceeds theirs, so it must be less than all.
+	// The systemd units have the same figure, because protection is limited by that of each ancestor.
+	protectedPercent = 80
+)
+
+// DefaultParent makes the group above those of members, or says why there is none.
+func DefaultParent() (path, why string) {
+	if runtime.GOOS != "linux" {
+		return "", "control groups need Linux"
+	}
+	self, err := os.ReadFile("/proc/self/cgroup")
+	if err != nil {
+		return "", err.Error()
+	}
+	return findParent(mountPoint, string(self))
+}
+
+// serverGroup is the one below that of its service in which systemd starts a server (254 and later;
+// DelegateSubgroup= of the unit). Only where no process is in the service's own group may that be
+// divided, and only there could systemd start the server again while tasks run.
+const serverGroup = "server"
+
+// findParent looks for a group that may be divided: what systemd gave to the service, else a new one
+// at the top, which takes root.
+func findParent(root, self string) (path, why string) {
+	b, err := os.ReadFile(filepath.Join(root, "cgroup.controllers"))
+	if err != nil {
+		return "", "this machine has no control groups of version 2 at " + root
+	}
+	for _, c := range []string{"cpu", "memory"} {
+		if !strings.Contains(" "+strings.TrimSpace(string(b))+" ", " "+c+" ") {
+			return "", "the control group controller " + c + " is not available"
+		}
+	}
+	_, own, _ := strings.Cut("\n"+self, "\n0::")
+	own, _, _ = strings.Cut(own, "\n")
+	service, group := filepath.Split(own)
+	if group == serverGroup {
+		path = filepath.Join(root, service, "tasks")
+		if prepareParent(filepath.Join(root, service), path) == nil {
+			return path, ""
+		}
+	}
+	path = filepath.Join(root, "gpupool")
+	err = prepareParent(root, path)
+	switch {
+	case err == nil:
+		return path, ""
+	case strings.HasSuffix(own, ".service"):
+		return "", "systemd gave it no group of its own to divide, which takes systemd 254 or later where the server is not root"
+	}
+	return "", "control groups are root's here, and systemd gives a part of them to a service (gpupool service install): " + err.Error()
+}
+
+// prepareParent makes a group whose children can be limited.
+func prepareParent(parent, path string) error {
+	if err := os.MkdirAll(path, 0o755); err != nil { //nolint:gosec // as the kernel makes them
+		return err
+	}
+	for _, p := range []string{parent, path} {
+		if err := write(p, "cgroup.subtree_control", "+cpu +memory"); err != nil {
+			return err
+		}
+	}
+	for _, p := range []string{parent, path} {
+		enableOptionalControllers(p)
+	}
+	return write(path, "memory.low", strconv.FormatInt(proc.HostMemoryMiB()<<20/100*protectedPercent, 10))
+}
+
+// enableOptionalControllers enables those that the kernel has, and that systemd has delegated.
+func enableOptionalControllers(group string) {
+	available, _ := os.ReadFile(filepath.Join(group, "cgroup.controllers")) //nolint:gosec // The path is the server's own cgroup.
+	for _, c := range []string{"cpuset", "pids"} {
+		if slices.Contains(strings.Fields(string(available)), c) {
+			_ = write(group, "cgroup.subtree_control", "+"+c) // Tasks run without it.
+		}
+	}
+}
+
+// RemoveCgroups removes the group that a server running as root has made outside systemd's tree, unless
+// tasks still run in it.
+func RemoveCgroups() {
+	if path := filepath.Join(mountPoint, "gpupool"); !populated(path) {
+		Remove(path)
+	}
+}
+
+func write(group, file, value string) error {
+	if err := os.WriteFile(filepath.Join(group, file), []byte(value), 0o644); err != nil { //nolint:gosec // as the kernel makes them
+		return fmt.Errorf("control group: %w", err)
+	}
+	return nil
+}
+
+// Group is the control group of one member; nil when it has none.
+type Group struct {
+	path string
+	dir  *os.File
+}
+
+// Create makes a member's group and writes its limits, by file name. Those in optional may fail.
+func Create(path string, required, optional map[string]string) (*Group, error) {
+	if err := os.MkdirAll(path, 0o755); err != nil { //nolint:gosec // This is the kernel's own mode.
+		return nil, err
+	}
+	for file, value := range required { // order: they are independent
+		if err := write(path, file, value); err != nil {
+			return nil, errors.Join(err, os.Remove(path))
+		}
+	}
+	for file, value := range optional { // order: as above
+		_ = write(path, file, value)
+	}
+	dir, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	return &Group{path, dir}, nil
+}
+
+// FD is what clone3 needs to start a process inside; -1 without a group.
+func (c *Group) FD() int {
+	if c == nil {
+		return -1
+	}
+	return int(c.dir.Fd())
+}
+
+func (c *Group) Kill() {
+	if c != nil {
+		Kill(c.path)
+	}
+}
+
+// Kill kills everything in a group. Before Linux 5.14 that is left to signals.
+func Kill(path string) { _ = write(path, "cgroup.kill", "1") }
+
+// OOMKilled reports whether the kernel killed a process of the group for lack of memory.
+func (c *Group) OOMKilled() bool {
+	return c != nil && proc.ReadCounters(filepath.Join(c.path, "memory.events"))["oom_kill"] > 0
+}
+
+// ResidentMiB is the group's memory without the page cache, which the kernel can drop.
+func (c *Group) ResidentMiB() (mib int64, known bool) {
+	if c == nil {
+		return 0, false
+	}
+	stat := proc.ReadCounters(filepath.Join(c.path, "memory.stat"))
+	return (stat["anon"] + stat["shmem"]) >> 20, len(stat) > 0
+}
+
+// Destroy returns when the group is empty, however long that takes: a process that hangs in the driver still
+// holds its GPU.
+func (c *Group) Destroy() {
+	if c == nil {
+		return
+	}
+	c.dir.Close() //nolint:errcheck // only held open
+	for !Destroy(c.path) {
+		time.Sleep(time.Second)
+	}
+}
+
+// Destroy kills what is in a group and removes it. It is false if processes are left after a second.
+func Destroy(path string) bool {
+	Kill(path)
+	Remove(path)
+	return !populated(path)
+}
+
+func populated(path string) bool {
+	return proc.ReadCounters(filepath.Join(path, "cgroup.events"))["populated"] != 0
+}
+
+// Remove removes an empty group and those below it. The kernel releases the last process a moment
+// after that exits.
+func Remove(path string) {
+	for range 100 {
+		if err := removeDirs(path); err == nil || errors.Is(err, os.ErrNotExist) {
+			return
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
+func removeDirs(path string) error {
+	entries, _ := os.ReadDir(path) // Remove reports the same error.
+	for _, e := range entries {
+		if e.IsDir() {
+			_ = removeDirs(filepath.Join(path, e.Name())) // As above.
+		}
+	}
+	return os.Remove(path)
+}

@@ -1,0 +1,49 @@
+package cgroup
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestParentEnablesControllers(t *testing.T) {
+	parent := filepath.Join(t.TempDir(), "gpupool")
+	if err := prepareParent(filepath.Dir(parent), parent); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := os.ReadFile(filepath.Join(parent, "cgroup.subtree_control")); string(got) != "+cpu +memory" {
+		t.Errorf("children may be limited by %q, %v", got, err)
+	}
+}
+
+// TestDelegatedCgroup: a service's tasks are limited in the groups that systemd gave to it, which is
+// all that a server may use which is not root.
+func TestDelegatedCgroup(t *testing.T) {
+	for _, x := range []struct{ what, self, closed, want, why string }{
+		{what: "a service", self: "0::/system.slice/gpupool.service/server\n", closed: "", want: "system.slice/gpupool.service/tasks"},
+		{what: "a service of a user", self: "12:pids:/x\n0::/user.slice/user@7.service/app.slice/gpupool.service/server\n", closed: ".", want: "user.slice/user@7.service/app.slice/gpupool.service/tasks"},
+		{what: "root in a shell", self: "0::/user.slice/session-1.scope\n", want: "gpupool"},
+		{what: "a user in a shell", self: "0::/user.slice/session-1.scope\n", closed: ".", why: "control groups are root's here"},
+		{what: "a service of an older systemd", self: "0::/system.slice/gpupool.service\n", closed: ".", why: "systemd 254"},
+	} {
+		root := t.TempDir()
+		own := filepath.Join(root, strings.TrimSpace(x.self[strings.LastIndex(x.self, "0::")+3:]))
+		if err := errors.Join(os.MkdirAll(own, 0o755), os.WriteFile(filepath.Join(root, "cgroup.controllers"), []byte("cpuset cpu io memory pids\n"), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		if x.closed != "" { // as a folder that is a file, which root cannot write to either
+			if err := os.MkdirAll(filepath.Join(root, x.closed, "cgroup.subtree_control"), 0o755); err != nil {
+				t.Fatal(err)
+			}
+		}
+		path, why := findParent(root, x.self)
+		if x.want != "" {
+			x.want = filepath.Join(root, x.want)
+		}
+		if path != x.want || (why == "") != (x.why == "") || !strings.Contains(why, x.why) {
+			t.Errorf("%s: got %q, %q; want %q, %q", x.what, path, why, x.want, x.why)
+		}
+	}
+}

@@ -1,0 +1,153 @@
+package process
+
+import (
+	"cmp"
+	"fmt"
+	"hash/crc32"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/gpupool/gpupool/internal/site/proc"
+	"github.com/gpupool/gpupool/internal/site/runner"
+	"github.com/gpupool/gpupool/internal/site/shim/protocol"
+)
+
+// readCores reads a list such as "0-3,8" from sysfs. A missing file is the empty set.
+func readCores(path string) (cores protocol.Cores) {
+	b, _ := os.ReadFile(path)
+	for span := range strings.SplitSeq(strings.TrimSpace(string(b)), ",") {
+		from, to, _ := strings.Cut(span, "-")
+		first, err1 := strconv.Atoi(from)
+		last, err2 := strconv.Atoi(cmp.Or(to, from))
+		for core := first; err1 == nil && err2 == nil && core <= last; core++ {
+			cores = append(cores, core)
+		}
+	}
+	return cores
+}
+
+// orderCores puts the hardware threads of one physical core next to each other, so that they go to the
+// same task.
+func orderCores(sysfs string, cores protocol.Cores) protocol.Cores {
+	physical := map[int]int{}
+	for _, core := range cores {
+		siblings := readCores(fmt.Sprintf("%s/devices/system/cpu/cpu%d/topology/thread_siblings_list", sysfs, core))
+		physical[core] = slices.Min(append(siblings, core))
+	}
+	slices.SortStableFunc(cores, func(a, b int) int { return cmp.Compare(physical[a], physical[b]) })
+	return cores
+}
+
+// nearCores returns the cores on the NUMA nodes of a member's GPUs.
+func nearCores(sysfs string, s runner.Spec) (near protocol.Cores) {
+	for _, g := range s.GPUs {
+		// NVML pads the PCI domain to eight digits, and sysfs to four.
+		if address := strings.ToLower(g.PCI); address != "" {
+			if len(address) == len("00000000:00:00.0") {
+				address = strings.TrimPrefix(address, "0000")
+			}
+			near = append(near, readCores(filepath.Join(sysfs, "bus", "pci", "devices", address, "local_cpulist"))...)
+		}
+	}
+	return near
+}
+
+// pickCores chooses the cores for a request, or none if it needs all. load is in thousandths of a core.
+// A core with room comes first, then one near the GPUs. Fractions are packed, to keep whole cores free.
+func pickCores(all, near protocol.Cores, load map[int]int64, milli int64) protocol.Cores {
+	n := (milli + 999) / 1000
+	if n == 0 || n >= int64(len(all)) {
+		return nil
+	}
+	rank := func(core int) []int64 {
+		far := int64(1)
+		if slices.Contains(near, core) {
+			far = 0
+		}
+		return []int64{max(0, load[core]+milli/n-1000), far, -load[core]}
+	}
+	best := slices.Clone(all)
+	slices.SortStableFunc(best, func(a, b int) int { return slices.Compare(rank(a), rank(b)) })
+	return slices.Sorted(slices.Values(best[:n]))
+}
+
+// dirCores has a coreClaim for each member that is pinned. It is on disk because servers restart and fail
+// over while members run.
+const dirCores = "cores"
+
+type coreClaim struct {
+	Cores protocol.Cores `json:"cores"`
+	Milli int64          `json:"milli"` // of each core
+}
+
+// claimCores returns the cores of a member, choosing them at the first call.
+func (r *Runner) claimCores(s runner.Spec) (protocol.Cores, error) {
+	if s.CPUMilli == 0 {
+		return nil, nil
+	}
+	r.cores.Lock()
+	defer r.cores.Unlock()
+	claims, load := protocol.Dir(filepath.Join(r.root, dirCores)), map[int]int64{}
+	entries, _ := os.ReadDir(string(claims)) // It is missing until the first claim.
+	for _, e := range entries {
+		var claim coreClaim
+		id, _ := runner.ParseID(e.Name())
+		f := protocol.DirOf(r.root, id)
+		_, err := claims.Read(e.Name(), &claim)
+		switch {
+		case err != nil || !f.Has(".") || f.Has(protocol.FileExit) || f.Has(protocol.FileStarted) && !f.Has(protocol.FileSpec):
+			_ = os.Remove(claims.Path(e.Name()))
+			continue
+		case id == s.ID:
+			return claim.Cores, nil
+		}
+		for _, core := range claim.Cores {
+			load[core] += claim.Milli
+		}
+	}
+	all := orderCores("/sys", allowedCores())
+	if len(all) > 0 { // Two servers on one machine should not both start at the first core.
+		start := int(crc32.ChecksumIEEE([]byte(r.root))>>1) % len(all)
+		if len(all) > 2 {
+			start -= start % 2
+		}
+		all = slices.Concat(all[start:], all[:start])
+	}
+	cores := pickCores(all, nearCores("/sys", s), load, s.CPUMilli)
+	if cores == nil {
+		return nil, nil
+	}
+	if err := os.MkdirAll(string(claims), 0o700); err != nil {
+		return nil, err
+	}
+	return cores, claims.WriteVolatile(s.ID.String(), coreClaim{cores, s.CPUMilli / int64(len(cores))})
+}
+
+// Confine returns a member's confinement. It is the same at every call until the member has ended.
+func (r *Runner) Confine(s runner.Spec) (c protocol.Confinement, err error) {
+	if err := os.MkdirAll(string(protocol.DirOf(r.root, s.ID)), 0o700); err != nil {
+		return c, fmt.Errorf("cannot create the state directory of member %s: %w", s.ID, err)
+	}
+	if r.o.Cgroup != "" {
+		c.Cgroup = filepath.Join(r.o.Cgroup, r.groupName(s.ID))
+	}
+	c.OOMScoreAdj = oomScoreAdj(s, proc.HostMemoryMiB())
+	c.Cores, err = r.claimCores(s)
+	return c, err
+}
+
+// groupName is the name of a member's cgroup, which no other server on the machine uses.
+func (r *Runner) groupName(id runner.ID) string {
+	return "gpupool-" + Instance(r.root) + "-" + id.String()
+}
+
+// oomScoreAdj returns the adjustment that a member starts with, or 0 to leave it as inherited.
+func oomScoreAdj(s runner.Spec, hostMiB int64) int {
+	if hostMiB <= 0 || s.ID.Program != 0 && protocol.EntitledMiB(s, hostMiB) == 0 { // A model's engine is covered by its worker's budget.
+		return 0
+	}
+	return int(max(1, protocol.MaxOOMScoreAdj-protocol.EntitledMiB(s, hostMiB)*protocol.MaxOOMScoreAdj/hostMiB))
+}

@@ -1,0 +1,44 @@
+package shim
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/site/program"
+)
+
+// hintOnRead gives a program without input an empty file in place of /dev/null, if its user sits at a terminal, and
+// tells them about -it once the program reads from it. Call the returned function when the program has ended.
+func (s *shim) hintOnRead(std *streams) (done func()) {
+	if std.program[0] != nil || s.launch.Container != nil || !slices.Contains(s.launch.Spec.Env, program.TerminalNotForwarded) {
+		return func() {}
+	}
+	theirs, ours, err := emptyInput()
+	if err != nil {
+		return func() {} // It runs with /dev/null, and without the hint.
+	}
+	std.program[0] = theirs
+	ended := make(chan struct{})
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		defer ours.Close()
+		tick := time.NewTicker(500 * time.Millisecond)
+		defer tick.Stop()
+		for last := false; !last; {
+			select {
+			case <-ended:
+				last = true
+			case <-tick.C:
+			}
+			if wasRead(ours) {
+				s.log.Printf("the program read its standard input, which is not connected to your terminal; to type into it, use gpupool run -it")
+				return
+			}
+		}
+	})
+	return func() {
+		close(ended)
+		wg.Wait()
+	}
+}

@@ -1,0 +1,47 @@
+//go:build !linux
+
+package shim
+
+import (
+	"errors"
+	"os"
+	"os/exec"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/gpupool/gpupool/internal/site/runner/cgroup"
+	"github.com/gpupool/gpupool/internal/site/shim/protocol"
+)
+
+// What only Linux can do is left out here: descendants that leave the program's
+// process group are not found.
+
+func becomeSubreaper() {}
+
+func hasChildren() bool { return true }
+
+func closeOnExec() {
+	unix.CloseOnExec(3)
+	unix.CloseOnExec(4)
+}
+
+func sysProcAttr(*cgroup.Group) *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
+
+func (entry) launchDirectly(*exec.Cmd) bool { return false }
+
+func noNewPrivileges() {}
+
+func dropSysAdmin() error { return nil }
+
+func dieWithShim() {}
+
+func selfPath() string { return os.Args[0] }
+
+func setNetwork(int) error { return errors.ErrUnsupported }
+
+func emptyInput() (theirs, ours *os.File, err error) { return nil, nil, errors.ErrUnsupported }
+
+func wasRead(*os.File) bool { return false }
+
+func pinThread(protocol.Cores) {}

@@ -1,0 +1,113 @@
+package shim
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/shim/protocol"
+)
+
+// batchSetup adds the shim's methods to a BatchSetup.
+type batchSetup protocol.BatchSetup
+
+// apply redirects this process's output and warns of changed scripts. The task's log says where the
+// output went, and has the warnings too.
+func (b batchSetup) apply() error {
+	var warnings strings.Builder
+	for _, script := range b.Scripts {
+		if scriptChanged(script) {
+			fmt.Fprintf(&warnings, "gpupool: warning: %s has changed since the task was submitted; the task runs its current version\n", script.Path)
+		}
+	}
+	fmt.Fprint(os.Stderr, warnings.String())
+	var err error
+	if b.Error == "" {
+		err = b.redirect("output", b.Output, 1, 2)
+	} else if err = b.redirect("standard output", b.Output, 1); err == nil {
+		err = b.redirect("standard error", b.Error, 2)
+	}
+	if err == nil && b.Output+b.Error != "" {
+		fmt.Fprint(os.Stderr, warnings.String())
+	}
+	return err
+}
+
+// redirect points descriptors at the file that a pattern names, if there is one.
+func (b batchSetup) redirect(what, pattern string, descriptors ...int) error {
+	if pattern == "" {
+		return nil
+	}
+	f, err := b.open(pattern)
+	if err != nil {
+		return fmt.Errorf("cannot open the file for the task's %s: %w", what, err)
+	}
+	defer f.Close()
+	file := int(f.Fd())
+	if err := unix.SetNonblock(file, false); err != nil {
+		return fmt.Errorf("cannot redirect the task's %s: %w", what, err)
+	}
+	path, _ := filepath.Abs(f.Name())
+	fmt.Fprintf(os.Stderr, "gpupool: %s goes to %s\n", what, path)
+	for _, fd := range descriptors {
+		if err := unix.Dup2(file, fd); err != nil {
+			return fmt.Errorf("cannot redirect the task's %s: %w", what, err)
+		}
+	}
+	return nil
+}
+
+// open opens an output file, and creates its directory. Writes always append, so that members and
+// streams that share a file do not overwrite each other.
+func (b batchSetup) open(pattern string) (*os.File, error) {
+	path, err := b.Names.Expand(pattern)
+	if err != nil {
+		return nil, err
+	}
+	if err := os.MkdirAll(filepath.Dir(path), 0o777); err != nil { //nolint:gosec // the task's umask applies
+		return nil, err
+	}
+	flags := os.O_WRONLY | os.O_CREATE | os.O_APPEND | syscall.O_NOCTTY
+	flags |= syscall.O_NONBLOCK // a FIFO without a reader would hang the start, for which the GPU would be blamed
+	if !b.Append && !b.shared(pattern, path) {
+		flags |= os.O_TRUNC
+	}
+	return os.OpenFile(path, flags, 0o666) //nolint:gosec // as above
+}
+
+// shared reports whether another member or another task of the array writes to the same path. The
+// file is then never truncated, because they start in any order.
+func (b batchSetup) shared(pattern, path string) bool {
+	sameAs := func(other work.OutputNames) bool {
+		otherPath, _ := other.Expand(pattern)
+		return otherPath == path
+	}
+	member, sibling := b.Names, b.Names
+	member.Member++
+	sibling.Task, sibling.Index = sibling.Task+1, sibling.Index+1
+	return b.Gang && sameAs(member) || b.InArray && sameAs(sibling)
+}
+
+// scriptChanged reports whether a script differs from its digest. One that is gone or unreadable is
+// left to the program, which has a better message.
+func scriptChanged(script work.Script) bool {
+	f, err := os.OpenFile(script.Path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
+		return false
+	}
+	sum := sha256.New()
+	_, err = io.Copy(sum, io.LimitReader(f, work.MaxScriptBytes+1))
+	return err == nil && hex.EncodeToString(sum.Sum(nil)) != script.SHA256
+}

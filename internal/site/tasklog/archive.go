@@ -1,0 +1,215 @@
+package tasklog
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/site/runner"
+)
+
+// Archive stores the output of members that run elsewhere, such as in pods, in the files that a
+// shim would write. Its size is bounded, because it shares a volume with the journal.
+type Archive struct {
+	root  string
+	limit int64 // bytes in all; a member keeps at most a quarter
+
+	mu       sync.Mutex
+	open     map[runner.ID]*Recording
+	sizes    map[runner.ID]int64 // as of each member's last rotation
+	finished []runner.ID         // the oldest first
+}
+
+const (
+	archiveParts = 256      // files of which a full archive consists
+	memberCost   = 16 << 10 // bytes that a member's directory and partly filled blocks take
+	fileComplete = "complete"
+)
+
+// OpenArchive opens the archive in a directory, which is created with the first recording.
+func OpenArchive(root string, limit int64) (*Archive, error) {
+	entries, err := os.ReadDir(root)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("cannot read the directory of task output: %w", err)
+	}
+	a := &Archive{root: root, limit: limit, open: map[runner.ID]*Recording{}, sizes: map[runner.ID]int64{}}
+	changed := map[runner.ID]time.Time{}
+	for _, e := range entries {
+		id, ok := runner.ParseID(e.Name())
+		if info, err := e.Info(); ok && err == nil {
+			a.measure(id)
+			a.finished, changed[id] = append(a.finished, id), info.ModTime()
+		}
+	}
+	slices.SortFunc(a.finished, func(x, y runner.ID) int { return cmp.Or(changed[x].Compare(changed[y]), cmp.Compare(x.Task, y.Task)) })
+	return a, nil
+}
+
+// Has reports whether the archive has a recording of a member, and whether that is complete.
+func (a *Archive) Has(id runner.ID) (found, complete bool) {
+	return exists(a.dir(id)), exists(filepath.Join(a.dir(id), fileComplete))
+}
+
+// Recording appends to the output of one member. Writing never fails: what does not fit on the disk is lost.
+type Recording struct {
+	archive *Archive
+	id      runner.ID
+	out     *Writer
+	closed  chan struct{}
+}
+
+// Record begins or continues the output of a member. Only one recording of a member may be open.
+func (a *Archive) Record(id runner.ID) (*Recording, error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if err := os.MkdirAll(a.dir(id), 0o700); err != nil {
+		return nil, fmt.Errorf("cannot create a directory for the output of member %s: %w", id, err)
+	}
+	r := &Recording{archive: a, id: id, closed: make(chan struct{})}
+	r.out = &Writer{dir: a.dir(id), size: a.limit / archiveParts, keep: archiveParts/4 - 1, offset: a.measure(id)}
+	a.open[id] = r
+	a.finished = slices.DeleteFunc(a.finished, func(x runner.ID) bool { return x == id })
+	return r, nil
+}
+
+// Stream returns a writer for standard output or standard error.
+func (r *Recording) Stream(stderr bool) io.Writer {
+	write := r.out.Stream(stderr)
+	return writer(func(b []byte) (int, error) {
+		r.out.mu.Lock()
+		rotates := r.out.offset-r.out.begin >= r.out.size
+		r.out.mu.Unlock()
+		n, err := write(b)
+		if rotates {
+			r.archive.mu.Lock()
+			defer r.archive.mu.Unlock()
+			r.archive.trim(r.id)
+		}
+		return n, err
+	})
+}
+
+// Offset is the offset of the next byte.
+func (r *Recording) Offset() int64 {
+	r.out.mu.Lock()
+	defer r.out.mu.Unlock()
+	return r.out.offset
+}
+
+// StartAt sets the offset of the first byte of an empty recording.
+func (r *Recording) StartAt(offset int64) {
+	r.out.mu.Lock()
+	defer r.out.mu.Unlock()
+	r.out.offset = offset
+}
+
+// Close ends a recording. One that is not complete can be continued, also by another server.
+func (r *Recording) Close(complete bool) {
+	r.out.mu.Lock()
+	r.out.Close()
+	r.out.mu.Unlock()
+	if complete {
+		_ = os.WriteFile(filepath.Join(r.out.dir, fileComplete), nil, 0o600) // without it, the recording is checked once more
+	}
+	a := r.archive
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	delete(a.open, r.id)
+	a.finished = append(a.finished, r.id)
+	a.trim(r.id)
+	close(r.closed)
+}
+
+// measure updates the size of a member, and returns the offset of the end of its output.
+func (a *Archive) measure(id runner.ID) (end int64) {
+	parts, _ := segments(a.dir(id)) // what cannot be listed cannot be removed either
+	a.sizes[id] = memberCost
+	for _, p := range parts {
+		if info, err := os.Stat(p.path); err == nil {
+			a.sizes[id] += info.Size()
+			end = p.begin + info.Size()
+		}
+		if info, err := os.Stat(p.marks); err == nil {
+			a.sizes[id] += info.Size()
+		}
+	}
+	return end
+}
+
+// trim keeps the archive within its limit after a member has grown. The oldest finished members go
+// first, while those take more than half. Then the largest members lose their oldest output.
+func (a *Archive) trim(grown runner.ID) {
+	a.measure(grown)
+	for {
+		var total, ofOpen int64
+		largest := grown
+		for id, size := range a.sizes { // order: any of the largest will do
+			total += size
+			if a.open[id] != nil {
+				ofOpen += size
+			}
+			if size > a.sizes[largest] {
+				largest = id
+			}
+		}
+		if total <= a.limit {
+			return
+		}
+		if total-ofOpen > a.limit/2 {
+			_ = os.RemoveAll(a.dir(a.finished[0])) // the next server tries again
+			delete(a.sizes, a.finished[0])
+			a.finished = a.finished[1:]
+			continue
+		}
+		parts, _ := segments(a.dir(largest))
+		if len(parts) < 2 || errors.Join(os.Remove(parts[0].path), os.Remove(parts[0].marks)) != nil {
+			return
+		}
+		a.measure(largest)
+	}
+}
+
+// Logs implements runner.LogReader. Following ends when the member's recording is closed.
+func (a *Archive) Logs(ctx context.Context, id runner.ID, o runner.LogOptions) (runner.Log, error) {
+	if !exists(a.dir(id)) {
+		return nil, fmt.Errorf("there is no output of member %s: %w", id, fs.ErrNotExist)
+	}
+	a.mu.Lock()
+	r := a.open[id]
+	a.mu.Unlock()
+	var more <-chan struct{}
+	return Open(ctx, a.dir(id), o, func(ctx context.Context) error {
+		switch {
+		case !exists(a.dir(id)):
+			return fmt.Errorf("the output of member %s was removed to free disk space", id)
+		case r == nil || !o.Follow:
+			return io.EOF
+		case more == nil:
+			var stop func()
+			more, stop = r.out.Subscribe()
+			context.AfterFunc(ctx, stop)
+		}
+		select {
+		case <-more:
+		case <-r.closed:
+			r = nil // One more read finds its last output.
+		case <-ctx.Done():
+		}
+		return nil
+	})
+}
+
+func (a *Archive) dir(id runner.ID) string { return filepath.Join(a.root, id.String()) }
+
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
+}

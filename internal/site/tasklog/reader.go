@@ -1,0 +1,222 @@
+package tasklog
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/site/runner"
+)
+
+// WaitFunc is called when a reader has reached the end of the log. It returns nil once there may be
+// more to read, or io.EOF if there will be no more. Its context ends when the reader is closed.
+type WaitFunc func(context.Context) error
+
+// Open returns a reader of the log in a directory, at the position that o selects.
+func Open(ctx context.Context, dir string, o runner.LogOptions, wait WaitFunc) (runner.Log, error) {
+	all, err := segments(dir)
+	if err != nil {
+		return nil, err
+	}
+	l := &Reader{dir: dir, offset: o.From, wait: wait}
+	if o.Tail > 0 {
+		if l.offset, err = tail(all, o.Tail); err != nil {
+			return nil, err
+		}
+	}
+	if o.Last > 0 && len(all) > 0 {
+		if info, err := os.Stat(all[len(all)-1].path); err == nil {
+			l.offset = max(l.offset, all[len(all)-1].begin+info.Size()-o.Last)
+		}
+	}
+	l.ctx, l.cancel = context.WithCancel(ctx)
+	return l, nil
+}
+
+// Reader implements runner.Log. Only Close may be called from another goroutine.
+type Reader struct {
+	ctx    context.Context //nolint:containedctx // Read has no parameter for it.
+	cancel context.CancelFunc
+	dir    string
+	wait   WaitFunc
+
+	offset int64 // of the next byte
+	file   *os.File
+	marks  *os.File // nil if the segment has none
+	begin  int64    // the offset of file's first byte
+
+	last   int64 // the offset of the bytes that were read last
+	stderr bool  // whether those are standard error
+}
+
+// Last implements runner.Log.
+func (l *Reader) Last() (at int64, stderr bool) { return l.last, l.stderr }
+
+// Close ends a follow.
+func (l *Reader) Close() error {
+	l.cancel()
+	return nil
+}
+
+// Read implements io.Reader.
+func (l *Reader) Read(b []byte) (int, error) {
+	for len(b) > 0 {
+		n, err := 0, l.ctx.Err()
+		if err == nil {
+			n, err = l.readAvailable(b)
+		}
+		if n > 0 || err != nil && l.ctx.Err() == nil {
+			return n, err
+		}
+		if err == nil {
+			err = l.wait(l.ctx)
+		}
+		if err != nil {
+			l.closeFiles()
+			return 0, err
+		}
+	}
+	return 0, nil
+}
+
+func (l *Reader) closeFiles() {
+	_, _ = l.file.Close(), l.marks.Close() // They were only read, and may be nil.
+	l.file, l.marks = nil, nil
+}
+
+// readAvailable reads what is there: bytes of one stream, none at the end.
+func (l *Reader) readAvailable(b []byte) (int, error) {
+	for {
+		if l.file != nil {
+			n, err := l.file.ReadAt(b, l.offset-l.begin)
+			if n > 0 {
+				l.last = l.offset
+				n, l.stderr = l.sameStream(n)
+				l.offset += int64(n)
+				return n, nil
+			}
+			if err != nil && !errors.Is(err, io.EOF) {
+				return 0, err
+			}
+		}
+		if more, err := l.openNext(); !more {
+			return 0, err
+		}
+	}
+}
+
+// openNext opens the file in which the next byte is, when that is another one.
+func (l *Reader) openNext() (bool, error) {
+	all, err := segments(l.dir)
+	if err != nil || len(all) == 0 {
+		return false, err
+	}
+	l.alignFormat1(all)
+	i := len(all) - 1
+	for i > 0 && all[i].begin > l.offset {
+		i--
+	}
+	p := all[i]
+	if l.file != nil && p.begin <= l.begin {
+		return false, nil
+	}
+	file, err := os.Open(p.path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return true, nil // dropped just now
+	}
+	if err != nil {
+		return false, err
+	}
+	l.closeFiles()
+	l.marks, _ = os.Open(p.marks)                                     // without it all is standard output
+	l.file, l.begin, l.offset = file, p.begin, max(l.offset, p.begin) // what is not kept any more is passed over
+	return true, nil
+}
+
+// sameStream says how many of the next bytes are of one stream, and whether that is standard error.
+func (l *Reader) sameStream(n int) (int, bool) {
+	if l.marks == nil {
+		return n, false
+	}
+	info, err := l.marks.Stat()
+	if err != nil {
+		return n, false
+	}
+	count := int(info.Size() / markSize)
+	read := func(i int) (m mark) {
+		var b [markSize]byte
+		if _, err := l.marks.ReadAt(b[:], int64(i)*markSize); err != nil {
+			return mark{}
+		}
+		return mark{int64(binary.LittleEndian.Uint64(b[:8])), int64(binary.LittleEndian.Uint64(b[8:]))}
+	}
+	// The first mark that ends behind the next byte.
+	low, high := 0, count
+	for low < high {
+		if mid := (low + high) / 2; read(mid).To > l.offset {
+			high = mid
+		} else {
+			low = mid + 1
+		}
+	}
+	if low == count {
+		return n, false
+	}
+	m := read(low)
+	if m.From <= l.offset {
+		return int(min(int64(n), m.To-l.offset)), true
+	}
+	return int(min(int64(n), m.From-l.offset)), false
+}
+
+// tail says where the last lines of the files taken together begin. That is looked for from
+// the end.
+func tail(all []segment, lines int) (at int64, err error) {
+	text := false
+	for _, p := range slices.Backward(all) {
+		f, err := os.Open(p.path)
+		if errors.Is(err, fs.ErrNotExist) {
+			break // dropped just now
+		}
+		if err != nil {
+			return 0, err
+		}
+		end, err := f.Seek(0, io.SeekEnd)
+		if !text && end > 0 {
+			text = true
+			end-- // a newline at the very end begins no line
+		}
+		var from int64
+		if err == nil {
+			from, lines, err = scanBack(f, end, lines)
+		}
+		f.Close() //nolint:errcheck // only read
+		if at = p.begin + from; err != nil || lines == 0 {
+			return at, err
+		}
+	}
+	return at, nil
+}
+
+// scanBack finds where the last lines before an end begin, and how many are in older files.
+func scanBack(f io.ReaderAt, end int64, lines int) (from int64, left int, err error) {
+	var block [32 << 10]byte
+	for end > 0 {
+		b := block[:min(end, int64(len(block)))]
+		end -= int64(len(b))
+		if _, err := f.ReadAt(b, end); err != nil {
+			return 0, lines, err
+		}
+		for i := bytes.LastIndexByte(b, '\n'); i >= 0; i = bytes.LastIndexByte(b[:i], '\n') {
+			if lines--; lines == 0 {
+				return end + int64(i) + 1, 0, nil
+			}
+		}
+	}
+	return 0, lines, nil
+}

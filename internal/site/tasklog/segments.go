@@ -1,0 +1,91 @@
+package tasklog
+
+import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// The files' names are these words, a dash, and the offset at which the segment begins.
+const (
+	fileLog   = "log"
+	fileMarks = "err"
+)
+
+// segment is a file of output.
+type segment struct {
+	path, marks string
+	begin       int64
+	format1     fs.FileInfo // nil unless the file is of data format 1
+}
+
+// parts lists the files of output, the oldest first.
+func segments(dir string) (out []segment, err error) {
+	entries, err := os.ReadDir(dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	for _, e := range entries {
+		if at, is := strings.CutPrefix(e.Name(), fileLog+"-"); is {
+			if n, err := strconv.ParseInt(at, 10, 64); err == nil {
+				out = append(out, segment{path: filepath.Join(dir, e.Name()), marks: filepath.Join(dir, fileMarks+"-"+at), begin: n})
+			}
+		}
+	}
+	if len(out) == 0 {
+		return format1Segments(dir, entries), nil
+	}
+	slices.SortFunc(out, func(a, b segment) int { return cmp.Compare(a.begin, b.begin) })
+	return out, nil
+}
+
+// LastFile returns the path of the newest segment in a directory, or "" if there is none.
+func LastFile(dir string) string {
+	if all, _ := segments(dir); len(all) > 0 {
+		return all[len(all)-1].path
+	}
+	return ""
+}
+
+// format1Segments lists the log files among a directory's entries, oldest first. Their names hold no
+// positions, so these count from the oldest file that is left.
+func format1Segments(dir string, entries []fs.DirEntry) (parts []segment) {
+	var names []string
+	for _, e := range entries { // sorted by name, and so by time
+		if strings.HasPrefix(e.Name(), fileLog+"-") {
+			names = append(names, e.Name())
+		}
+	}
+	at := int64(0)
+	for _, name := range append(names, fileLog) {
+		if info, err := os.Stat(filepath.Join(dir, name)); err == nil {
+			parts = append(parts, segment{path: filepath.Join(dir, name), begin: at, format1: info})
+			at += info.Size()
+		}
+	}
+	return parts
+}
+
+// alignFormat1 keeps the reader's position valid after the shim has deleted old files, which moves
+// the positions of the others. The open file is the fixed point.
+func (l *Reader) alignFormat1(parts []segment) {
+	if l.file == nil || parts[0].format1 == nil {
+		return
+	}
+	open, err := l.file.Stat()
+	if err != nil {
+		return
+	}
+	shift := l.begin + open.Size() // it was deleted too: go on with the oldest that is left
+	if i := slices.IndexFunc(parts, func(p segment) bool { return os.SameFile(p.format1, open) }); i >= 0 {
+		shift = l.begin - parts[i].begin
+	}
+	for i := range parts {
+		parts[i].begin += shift
+	}
+}
