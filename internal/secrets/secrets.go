@@ -10,6 +10,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -17,7 +18,6 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/input"
 )
 
 // Store is a folder with a folder for each tenant, and beside it what systemd hands to the
@@ -87,7 +87,8 @@ func (s Store) put(tenant, name string, value []byte) error {
 	return s.writeFile(tenant, name, value)
 }
 
-// writeFile writes a file of a tenant, whole or not at all.
+// writeFile atomically replaces a file of a tenant. Unlike fsutil.WriteFile it does not sync the
+// directory, because every submission stores a shell and would wait for a second fsync.
 func (s Store) writeFile(tenant, name string, value []byte) error {
 	dir := s.folder(tenant)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -97,14 +98,9 @@ func (s Store) writeFile(tenant, name string, value []byte) error {
 	if err != nil {
 		return fmt.Errorf("cannot store the secret: %w", err)
 	}
-	defer os.Remove(f.Name()) //nolint:errcheck // renamed already when all went well
-	if _, err = f.Write(value); err == nil {
-		err = f.Sync()
-	}
-	if e := f.Close(); err == nil {
-		err = e
-	}
-	if err == nil {
+	defer os.Remove(f.Name()) //nolint:errcheck // After the rename there is nothing to remove.
+	_, err = f.Write(value)
+	if err = cmp.Or(err, f.Sync(), f.Close()); err == nil {
 		err = os.Rename(f.Name(), filepath.Join(dir, name))
 	}
 	if err != nil {
@@ -207,7 +203,11 @@ func readIn(dir, file string, most int) ([]byte, error) {
 		return nil, err
 	}
 	defer f.Close()
-	return input.ReadAll(file, f, most)
+	b, err := io.ReadAll(io.LimitReader(f, int64(most)+1))
+	if err == nil && len(b) > most {
+		return nil, fmt.Errorf("%s: it is larger than the limit of %d bytes: is it the right file?", file, most)
+	}
+	return b, err
 }
 
 func unknownSecret(tenant, name string) error {

@@ -9,8 +9,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/gpupool/gpupool/internal/site/people"
 )
 
 func TestStore(t *testing.T) {
@@ -102,7 +100,7 @@ func TestStoreIsolation(t *testing.T) {
 // when nobody wants it.
 func TestShell(t *testing.T) {
 	s := Store{Dir: filepath.Join(t.TempDir(), "secrets")}
-	one := people.Shell{Dir: "/here", Environ: []byte("KEY=\xff")}
+	one := Shell{Dir: "/here", Environ: []byte("KEY=\xff")}
 	keep := func(tenant, submission string) string {
 		t.Helper()
 		name, err := s.KeepShell(tenant, submission, one)
@@ -157,7 +155,7 @@ func TestUploads(t *testing.T) {
 		if name == "left" {
 			continue
 		}
-		if _, err := s.KeepShell("a", "1", people.Shell{Dir: "/", Upload: name}); err != nil {
+		if _, err := s.KeepShell("a", "1", Shell{Dir: "/", Upload: name}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -172,5 +170,13 @@ func TestUploads(t *testing.T) {
 		if err == nil {
 			f.Close() //nolint:errcheck // only opened
 		}
+	}
+}
+
+// TestShellInATask: a task that is started from inside another has nothing of that one's share.
+func TestShellInATask(t *testing.T) {
+	s := Shell{Environ: []byte("A=1\x00CUDA_MPS_PIPE_DIRECTORY=/x\x00GPUPOOL_PART=1\x00GPUPOOL_ARRAY_ID=2\x00")}
+	if got := s.Env(); !slices.Equal(got, []string{"A=1"}) {
+		t.Errorf("got %q", got)
 	}
 }

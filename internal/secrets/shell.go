@@ -9,11 +9,11 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/site/people"
 )
 
 // The shell that a task was typed in is a secret, too: an environment holds keys. It lies beside
@@ -27,7 +27,7 @@ const maxShell = 4 << 20
 
 // KeepShell keeps a shell and returns its name. The same one of the same submission gets the same
 // name, so that a submission that is repeated is known as such.
-func (s Store) KeepShell(tenant, submission string, shell people.Shell) (name string, err error) {
+func (s Store) KeepShell(tenant, submission string, shell Shell) (name string, err error) {
 	if s.Dir == "" || !work.SecretName(tenant) {
 		return "", work.Errorf(work.CodeConflict, "this server keeps no shells of tenant %s: leave the shell out", tenant)
 	}
@@ -47,7 +47,7 @@ func (s Store) KeepShell(tenant, submission string, shell people.Shell) (name st
 }
 
 // Shell reads one that is kept; that of no name is empty.
-func (s Store) Shell(tenant, name string) (shell people.Shell, err error) {
+func (s Store) Shell(tenant, name string) (shell Shell, err error) {
 	if name == "" {
 		return shell, nil
 	}
@@ -58,10 +58,13 @@ func (s Store) Shell(tenant, name string) (shell people.Shell, err error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return shell, errors.New("the environment that the task was submitted with is not on this machine: submit it again")
 	}
-	if err == nil {
-		shell, err = people.ReadShell(b)
+	if err != nil {
+		return shell, err
 	}
-	return shell, err
+	if err := json.Unmarshal(b, &shell); err != nil {
+		return shell, fmt.Errorf("the shell that the task was typed in cannot be read: %w", err)
+	}
+	return shell, nil
 }
 
 // DropShell forgets a shell, and the folder that came with it; one that is not there is no error.
@@ -106,4 +109,26 @@ func (s Store) DropShells(wanted func(tenant, name string) bool) error {
 
 func isShell(tenant, name string) bool {
 	return work.SecretName(tenant) && strings.HasPrefix(name, shellPrefix) && work.SecretName(name[1:])
+}
+
+// Shell is the state of the shell from which a task was submitted, so that it can run as if started there.
+type Shell struct {
+	Dir     string        `json:"dir,omitempty"`
+	Environ []byte        `json:"environ,omitempty"` // KEY=VALUE entries, separated by zero bytes
+	Umask   *int          `json:"umask,omitempty"`
+	Limits  map[int]Limit `json:"limits,omitempty"` // by the kernel's resource number
+	Upload  string        `json:"upload,omitempty"` // an uploaded directory, in a copy of which the task runs
+}
+
+// Limit is a resource limit of setrlimit(2).
+type Limit struct {
+	Soft uint64 `json:"now"`
+	Hard uint64 `json:"most"`
+}
+
+// Env returns the environment, without the variables that describe a task from inside which it was submitted.
+func (s Shell) Env() []string {
+	return slices.DeleteFunc(strings.Split(string(s.Environ), "\x00"), func(kv string) bool {
+		return kv == "" || strings.HasPrefix(kv, "GPUPOOL_ARRAY_") || strings.HasPrefix(kv, "GPUPOOL_PART=") || strings.HasPrefix(kv, "CUDA_MPS_")
+	})
 }

@@ -9,11 +9,13 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/gpupool/gpupool/internal/secrets"
 )
 
 // LimitsOf reads the limits of a process of a user, by the system's numbers. That it is theirs is
 // looked at last: a number may be given to another process at any moment.
-func LimitsOf(pid int, uid uint32) (map[int]Limit, error) {
+func LimitsOf(pid int, uid uint32) (map[int]secrets.Limit, error) {
 	if pid <= 0 { // it is in a namespace that cannot be seen from here
 		return nil, errors.New("the process that calls cannot be seen by the server: call from outside its container")
 	}
@@ -21,7 +23,7 @@ func LimitsOf(pid int, uid uint32) (map[int]Limit, error) {
 	if err != nil {
 		return nil, fmt.Errorf("process %d, which called, has ended", pid)
 	}
-	out := map[int]Limit{}
+	out := map[int]secrets.Limit{}
 	for r, line := range slices.Collect(strings.Lines(string(b))) { // a heading, then each in the order of its number
 		if r == 0 {
 			continue
@@ -31,7 +33,7 @@ func LimitsOf(pid int, uid uint32) (map[int]Limit, error) {
 		if err := errors.Join(err1, err2); err != nil {
 			return nil, fmt.Errorf("the limits of process %d cannot be read: %w", pid, err)
 		}
-		out[r-1] = Limit{Now: now, Most: most}
+		out[r-1] = secrets.Limit{Soft: now, Hard: most}
 	}
 	if now, known := ownerOf(pid); !known || now != uid {
 		return nil, fmt.Errorf("process %d, which called, is not there any more", pid)
@@ -73,21 +75,21 @@ func narrow(resource int) bool {
 }
 
 // SetLimits gives this process the limits, as root; LastLimits does the rest, as anyone.
-func SetLimits(limits map[int]Limit) error { return set(limits, false) }
+func SetLimits(limits map[int]secrets.Limit) error { return set(limits, false) }
 
 // LastLimits sets what SetLimits left out. Nothing can go wrong after it but the next program.
-func LastLimits(limits map[int]Limit) error { return set(limits, true) }
+func LastLimits(limits map[int]secrets.Limit) error { return set(limits, true) }
 
 // set sets those that are narrow, or the others. None becomes wider than this process may make it.
-func set(limits map[int]Limit, which bool) error {
+func set(limits map[int]secrets.Limit, which bool) error {
 	for r, l := range limits { // order: each is of its own
 		if narrow(r) != which {
 			continue
 		}
-		err := unix.Setrlimit(r, &unix.Rlimit{Cur: l.Now, Max: l.Most})
+		err := unix.Setrlimit(r, &unix.Rlimit{Cur: l.Soft, Max: l.Hard})
 		var is unix.Rlimit
 		if errors.Is(err, unix.EPERM) && unix.Getrlimit(r, &is) == nil {
-			err = unix.Setrlimit(r, &unix.Rlimit{Cur: min(l.Now, is.Max), Max: min(l.Most, is.Max)})
+			err = unix.Setrlimit(r, &unix.Rlimit{Cur: min(l.Soft, is.Max), Max: min(l.Hard, is.Max)})
 		}
 		if err != nil {
 			return fmt.Errorf("limit %d cannot be set: %w", r, err)

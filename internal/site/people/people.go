@@ -1,8 +1,5 @@
-// Package people is who uses this machine: its users and groups as the system knows them, and
-// the shell that one of them typed a command in.
-//
-// A look-up reads a file, or asks getent where users come from a directory of the site. Nothing
-// here grows with the cluster.
+// Package people looks up this machine's users and groups, and reads and sets their resource limits.
+// A lookup reads a file, or runs getent if users come from a directory service.
 package people
 
 import (

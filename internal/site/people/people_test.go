@@ -4,7 +4,6 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"slices"
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -22,14 +21,6 @@ func TestParse(t *testing.T) {
 		if u, err := people.Parse(text); err == nil {
 			t.Errorf("%q was read as %s", text, u)
 		}
-	}
-}
-
-// TestShellInATask: a task that is started from inside another has nothing of that one's share.
-func TestShellInATask(t *testing.T) {
-	s := people.Shell{Environ: []byte("A=1\x00CUDA_MPS_PIPE_DIRECTORY=/x\x00GPUPOOL_PART=1\x00GPUPOOL_ARRAY_ID=2\x00")}
-	if got := s.Env(); !slices.Equal(got, []string{"A=1"}) {
-		t.Errorf("got %q", got)
 	}
 }
 

@@ -114,7 +114,7 @@ func (e entry) adoptSettings() (restore func(), ok bool) {
 	}
 	for resource, want := range e.Limits { // order: each is set alone
 		var own unix.Rlimit
-		limit := unix.Rlimit{Cur: want.Now, Max: want.Most}
+		limit := unix.Rlimit{Cur: want.Soft, Max: want.Hard}
 		if unix.Getrlimit(resource, &own) != nil {
 			return restore, false
 		}

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
@@ -31,7 +32,7 @@ func TestDirectStart(t *testing.T) {
 	e := entry{
 		Command: []string{"sh", "-c", `echo $(pwd) $(ulimit -n) $(umask) $(cat /proc/self/oom_score_adj) $(nproc) $(id -u) $(id -G) $(grep NoNewPrivs /proc/self/status)`},
 		Dir:     "/usr", Env: protocol.Environ{"PATH=/missing:/usr/bin:/bin"}, Umask: new(0o027), OOMScoreAdj: protocol.MaxOOMScoreAdj, Cores: protocol.Cores{core},
-		Limits: map[int]people.Limit{unix.RLIMIT_NOFILE: {Now: 999, Most: files.Max}},
+		Limits: map[int]secrets.Limit{unix.RLIMIT_NOFILE: {Soft: 999, Hard: files.Max}},
 	}
 	want := "/usr 999 0027 1000 1 "
 	if os.Getuid() == 0 {
@@ -81,7 +82,7 @@ func TestDirectStartDeclines(t *testing.T) {
 		"a script with DOS line breaks":   func(e *entry) { e.Command[0] = dir + "/dos" },
 		"a restricted directory":          func(e *entry) { e.Dirs = []string{"/usr"} },
 		"an output file":                  func(e *entry) { e.Batch.Output = "out" },
-		"a limit on memory":               func(e *entry) { e.Limits = map[int]people.Limit{unix.RLIMIT_AS: {Now: 1 << 30, Most: 1 << 30}} },
+		"a limit on memory":               func(e *entry) { e.Limits = map[int]secrets.Limit{unix.RLIMIT_AS: {Soft: 1 << 30, Hard: 1 << 30}} },
 		"a program of another user": func(e *entry) {
 			e.Command[0], e.User = dir+"/private", &people.Person{}
 			e.User.UID, e.User.GID = uint32(os.Getuid())+1, 65534

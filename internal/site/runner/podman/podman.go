@@ -303,7 +303,7 @@ func (r *Runner) devices(name string, s runner.Spec) (cdi.Spec, error) {
 	var e cdi.Edits
 	if len(s.Nodes) > 0 {
 		var err error
-		if e, err = cdi.Toolkit(cmp.Or(r.o.Toolkit, cdi.FindToolkit(""))); err != nil {
+		if e, err = toolkitEdits(cmp.Or(r.o.Toolkit, findToolkit(""))); err != nil {
 			return cdi.Spec{}, err
 		}
 	}

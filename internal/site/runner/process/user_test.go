@@ -120,7 +120,7 @@ func TestAsTyped(t *testing.T) {
 	next := uint64(0)
 	start := func(dir string, command ...string) runner.ID {
 		t.Helper()
-		shell, err := kept.KeepShell("t", "", people.Shell{Dir: dir, Environ: []byte("PATH=/usr/bin:/bin\x00HOME=/mine\x00KEY=a\nb"), Umask: new(0o027), Limits: map[int]people.Limit{7: {Now: 99, Most: 111}}})
+		shell, err := kept.KeepShell("t", "", secrets.Shell{Dir: dir, Environ: []byte("PATH=/usr/bin:/bin\x00HOME=/mine\x00KEY=a\nb"), Umask: new(0o027), Limits: map[int]secrets.Limit{7: {Soft: 99, Hard: 111}}})
 		if err != nil {
 			t.Fatal(err)
 		}

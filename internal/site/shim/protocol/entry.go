@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/fence"
@@ -26,14 +27,14 @@ import (
 // have: root would find, and tell, what is hidden from its user, and may not enter folders on a
 // file server that its user may.
 type Entry struct {
-	Command []string             `json:"command"`
-	Dir     string               `json:"dir"`
-	Dirs    []string             `json:"dirs,omitempty"` // that Dir must be in; empty: any
-	Env     Environ              `json:"env"`
-	Typed   bool                 `json:"typed,omitempty"` // by the user on this machine: programs such as sudo work as they do there
-	User    *people.Person       `json:"user,omitempty"`  // nil: the shim's own
-	Umask   *int                 `json:"umask,omitempty"`
-	Limits  map[int]people.Limit `json:"limits,omitempty"`
+	Command []string              `json:"command"`
+	Dir     string                `json:"dir"`
+	Dirs    []string              `json:"dirs,omitempty"` // that Dir must be in; empty: any
+	Env     Environ               `json:"env"`
+	Typed   bool                  `json:"typed,omitempty"` // by the user on this machine: programs such as sudo work as they do there
+	User    *people.Person        `json:"user,omitempty"`  // nil: the shim's own
+	Umask   *int                  `json:"umask,omitempty"`
+	Limits  map[int]secrets.Limit `json:"limits,omitempty"`
 
 	Batch BatchSetup `json:"batch,omitzero"` // only for the member's own program
 

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/program"
 	"github.com/gpupool/gpupool/internal/site/runner"
@@ -22,7 +23,7 @@ const DirVariable = "GPUPOOL_DIR"
 
 // InheritedEnv are what a program finds beside what its task says: the environment of the shell
 // that it was typed in, or else some of the server's, with whom it runs as.
-func InheritedEnv(shell people.Shell, u *people.Person, dir string) []string {
+func InheritedEnv(shell secrets.Shell, u *people.Person, dir string) []string {
 	env := program.WithoutGang(shell.Env())
 	if len(env) > 0 {
 		return append(env, "PWD="+dir)
