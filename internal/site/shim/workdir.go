@@ -77,12 +77,12 @@ func (s *shim) reuseWorkDir(dir string, of func(runner.ID) string) bool {
 }
 
 // withRuntimeDir creates the runtime directory for a member that needs one, and names it in an inherited
-// environment. A Slurm job keeps its script there. A task from a login session gets it in place of the
-// session's, which logind removes at logout with the session bus in it.
+// environment. A Slurm job keeps its script there, and a model worker the files of its engines. A task from
+// a login session gets it in place of the session's, which logind removes at logout with the session bus in it.
 func (s *shim) withRuntimeDir(env []string) ([]string, error) {
 	dir, command := protocol.RuntimeDir(s.dir, s.launch), s.launch.Spec.Command
 	var own []string
-	if len(command) > 2 && command[1] == "slurm" && command[2] == "_job" {
+	if len(command) > 2 && command[1] == "slurm" && command[2] == "_job" || len(command) > 1 && command[1] == "__worker" {
 		own = append(own, program.ScratchVariable+"="+dir)
 	}
 	env = slices.DeleteFunc(env, func(kv string) bool {
