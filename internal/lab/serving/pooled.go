@@ -17,7 +17,7 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/schedule"
-	"github.com/gpupool/gpupool/internal/models/worker"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
@@ -94,7 +94,7 @@ func (p *pooled) switches(ctx context.Context) (n int, err error) {
 		waking := map[string]bool{}
 		lines := bufio.NewScanner(out)
 		for lines.Buffer(nil, 1<<20); lines.Scan(); {
-			var r worker.Report
+			var r protocol.Report
 			if !bytes.HasPrefix(lines.Bytes(), []byte(`{"revision":`)) || json.Unmarshal(lines.Bytes(), &r) != nil {
 				continue
 			}

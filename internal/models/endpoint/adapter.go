@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/models/worker"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
 // loadedAdapter is a LoRA adapter that an engine should have loaded. The scheduler does not know
@@ -44,7 +44,7 @@ func (s *slot) evictAdapters() bool {
 
 // loadAdapter returns a ticket's adapter once the engine has loaded it, and nil until then. There is no
 // path on which the request goes to the engine without it.
-func (t *Ticket) loadAdapter(s *slot, status worker.Status) (*engine.Loaded, error) {
+func (t *Ticket) loadAdapter(s *slot, status protocol.Status) (*engine.Loaded, error) {
 	l, want := t.worker, t.Model.Adapter
 	if l.report.Protocol == 0 {
 		return nil, work.Errorf(work.CodeUnavailable, "adapter %s cannot be loaded, because worker %d runs an older gpupool: cancel that task, or rebuild the model's image", t.Model.Name, l.id.Task)

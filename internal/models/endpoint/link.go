@@ -9,7 +9,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule"
-	"github.com/gpupool/gpupool/internal/models/worker"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -25,11 +25,11 @@ type link struct {
 	prefetch string           // the cold model that starts next
 	draining bool             // it takes no new requests, and ends after its last
 	end      bool
-	revision uint64           // of the last Want
-	wants    chan worker.Want // holds the newest Want until it is transmitted
+	revision uint64             // of the last Want
+	wants    chan protocol.Want // holds the newest Want until it is transmitted
 
 	known    bool // it has reported, and the scheduler knows it
-	report   worker.Report
+	report   protocol.Report
 	capacity capacity // as the scheduler was last told
 }
 
@@ -37,7 +37,7 @@ type link struct {
 type slot struct {
 	// Engine keeps the command that the engine was started with, so that a change of the model does
 	// not restart it under running requests. Asked is 0 until the present State has been sent.
-	worker.Engine
+	protocol.Engine
 	observed schedule.Engine           // as the scheduler was last told
 	port     int                       // of the present instance
 	meter    *meter                    // its HTTP client
@@ -47,7 +47,7 @@ type slot struct {
 
 func (e *Endpoint) newLink(t Task) *link {
 	ctx, stop := context.WithCancel(e.ctx)
-	l := &link{Task: t, e: e, id: t.ID, slots: map[string]*slot{}, wants: make(chan worker.Want, 1)}
+	l := &link{Task: t, e: e, id: t.ID, slots: map[string]*slot{}, wants: make(chan protocol.Want, 1)}
 	l.http = &http.Transport{MaxIdleConnsPerHost: 256, IdleConnTimeout: time.Minute, DisableCompression: true, DialContext: l.dial}
 	l.stop = func() {
 		stop()
@@ -62,7 +62,7 @@ func (l *link) workerID() schedule.WorkerID { return work.TaskID(l.id.Task) }
 
 // newSlot returns a slot with the model's present command. A removed model has none.
 func (l *link) newSlot(name string) *slot {
-	s := &slot{Engine: worker.Engine{Model: name}, adapters: map[string]*loadedAdapter{}}
+	s := &slot{Engine: protocol.Engine{Model: name}, adapters: map[string]*loadedAdapter{}}
 	if m := l.e.models[name]; m != nil {
 		s.Engine = m.engine()
 	}
@@ -95,7 +95,7 @@ func (l *link) run(c schedule.Run) {
 func (l *link) sendWant() {
 	// The worker ignores older revisions, and the clock may have been set back.
 	l.revision = max(uint64(time.Now().UnixNano()), l.revision+1, l.report.Revision+1)
-	w := worker.Want{Revision: l.revision, End: l.end}
+	w := protocol.Want{Revision: l.revision, End: l.end}
 	if l.SliceMiB < l.DeviceMiB {
 		w.LimitMiB = l.SliceMiB
 	}

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/schedule"
-	"github.com/gpupool/gpupool/internal/models/worker"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -54,10 +54,10 @@ func (o one) start(t *testing.T) *Endpoint {
 	return e
 }
 
-func (e *Endpoint) says(s worker.Status) {
+func (e *Endpoint) says(s protocol.Status) {
 	s.Model = "m"
 	e.read(func() {
-		e.workers[1].applyReport(worker.Report{Revision: e.workers[1].revision, Engines: []worker.Status{s}})
+		e.workers[1].applyReport(protocol.Report{Revision: e.workers[1].revision, Engines: []protocol.Status{s}})
 	})
 }
 
@@ -66,8 +66,8 @@ func TestEndsSlowly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := one{told: make(chan string, 1000)}
 		e := o.start(t)
-		e.says(worker.Status{State: schedule.Awake, Port: 1})
-		e.says(worker.Status{State: schedule.Awake, Changes: schedule.Cold, Port: 1})
+		e.says(protocol.Status{State: schedule.Awake, Port: 1})
+		e.says(protocol.Status{State: schedule.Awake, Changes: schedule.Cold, Port: 1})
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second) // later a worker that idles may start it by itself
 		defer cancel()
 		go func() {
@@ -75,10 +75,10 @@ func TestEndsSlowly(t *testing.T) {
 			for len(o.told) > 0 {
 				<-o.told
 			}
-			e.says(worker.Status{State: schedule.Cold, Why: "it died"})
+			e.says(protocol.Status{State: schedule.Cold, Why: "it died"})
 			for said := range o.told {
 				if strings.Contains(said, `"state":"awake"`) {
-					e.says(worker.Status{State: schedule.Awake, Port: 2})
+					e.says(protocol.Status{State: schedule.Awake, Port: 2})
 					return
 				}
 			}
@@ -103,7 +103,7 @@ func TestNotKnownYet(t *testing.T) {
 				t.Errorf("it was told %s", said)
 			}
 		}
-		e.says(worker.Status{State: schedule.Awake, Port: 1})
+		e.says(protocol.Status{State: schedule.Awake, Port: 1})
 		synctest.Wait()
 		if len(o.told) != 1 {
 			t.Errorf("it was told %d times what its models are like now", len(o.told))
@@ -117,7 +117,7 @@ func TestAskedFirst(t *testing.T) {
 		e := one{told: make(chan string, 100)}.start(t)
 		go func() {
 			time.Sleep(time.Second)
-			e.says(worker.Status{State: schedule.Awake, Port: 1})
+			e.says(protocol.Status{State: schedule.Awake, Port: 1})
 		}()
 		if got, err := e.Ask(Ask{Model: e.Catalogue().Find("m", "")}).Engine(t.Context()); err != nil || got.Instance == "" {
 			t.Errorf("got %+v, %v", got, err)
@@ -132,13 +132,13 @@ func TestToldAgain(t *testing.T) {
 		o := one{told: make(chan string, 100), breaks: make(chan error)}
 		e := o.start(t)
 		const ahead = 1 << 62
-		e.read(func() { e.workers[1].applyReport(worker.Report{Revision: ahead}) })
+		e.read(func() { e.workers[1].applyReport(protocol.Report{Revision: ahead}) })
 		time.Sleep(20 * time.Second) // until its model is started ahead
 		for len(o.told) > 1 {
 			<-o.told
 		}
 		said := <-o.told
-		var w worker.Want
+		var w protocol.Want
 		if err := json.Unmarshal([]byte(said), &w); err != nil || w.Revision <= ahead {
 			t.Errorf("it was told %s (%v)", said, err)
 		}

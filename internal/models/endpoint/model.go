@@ -11,7 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/schedule"
-	"github.com/gpupool/gpupool/internal/models/worker"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
 // Model is a model behind the endpoint: one with engines of its own, or a LoRA adapter of such a model.
@@ -148,7 +148,7 @@ func (m *Model) program() string {
 }
 
 // engine is what a worker needs to start the model.
-func (m *Model) engine() worker.Engine {
-	return worker.Engine{Model: m.Name, Kind: m.Kind, Command: m.Command, Env: m.Env, Health: m.Health, Key: m.Key, LoRA: m.LoRA,
+func (m *Model) engine() protocol.Engine {
+	return protocol.Engine{Model: m.Name, Kind: m.Kind, Command: m.Command, Env: m.Env, Health: m.Health, Key: m.Key, LoRA: m.LoRA,
 		Dir: m.Dir, StopCommand: m.StopCommand, Start: m.Start, Stall: m.Stall}
 }

@@ -9,11 +9,11 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/schedule"
-	"github.com/gpupool/gpupool/internal/models/worker"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
 // applyReport turns a worker's report into events for the scheduler.
-func (l *link) applyReport(r worker.Report) {
+func (l *link) applyReport(r protocol.Report) {
 	if l.e.workers[l.workerID()] != l {
 		return
 	}
@@ -110,7 +110,7 @@ func (l *link) observe(s *slot) {
 }
 
 // event converts a status. A worker of the first protocol reports no abilities.
-func (l *link) event(s worker.Status) schedule.Engine {
+func (l *link) event(s protocol.Status) schedule.Engine {
 	ev := schedule.Engine{Worker: l.workerID(), Model: s.Model, State: s.State, Changes: s.Changes, Took: s.Took, Suspended: s.Suspended,
 		Abilities: schedule.Abilities{Sleeps: s.Sleeps, Pauses: s.Pauses, Reloads: s.Reloads, RoundsPinned: s.RoundsPinned},
 		GPUMiB:    s.GPUMiB, HostMiB: s.MainMiB, KVMiB: s.KVMiB, Why: s.Why, Permanent: s.Permanent, OutOfMemory: s.OutOfMemory, NeedKVMiB: s.NeedKVMiB}
@@ -121,13 +121,13 @@ func (l *link) event(s worker.Status) schedule.Engine {
 }
 
 // statusOf returns the status of a model's engine. One that is not reported is cold.
-func statusOf(r worker.Report, model string) worker.Status {
+func statusOf(r protocol.Report, model string) protocol.Status {
 	for _, s := range r.Engines {
 		if s.Model == model {
 			return s
 		}
 	}
-	return worker.Status{Model: model, State: schedule.Cold}
+	return protocol.Status{Model: model, State: schedule.Cold}
 }
 
 // capacity is the memory that a worker's engines may book.

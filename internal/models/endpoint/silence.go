@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/schedule"
-	"github.com/gpupool/gpupool/internal/models/worker"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
 // watchEvery is the interval at which silent engines and queued tasks are looked for.
@@ -73,7 +73,7 @@ func (e *Endpoint) watchSilence() {
 			case s.meter.waiting.Load() > 0 && s.State == schedule.Awake && s.observed.State == schedule.Awake:
 				s.meter.silence += watchEvery
 			}
-			if silence := s.meter.silence.Truncate(cmp.Or(s.Stall, worker.DefaultStall) / steps); silence != s.Silence {
+			if silence := s.meter.silence.Truncate(cmp.Or(s.Stall, protocol.DefaultStall) / steps); silence != s.Silence {
 				s.Silence, e.dirty[l] = silence, true
 			}
 		}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/schedule"
-	"github.com/gpupool/gpupool/internal/models/worker"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
 // Status is the present state of one model.
@@ -73,7 +73,7 @@ func (e *Endpoint) status(m *Model) Status {
 	return s
 }
 
-func hasAdapter(s worker.Status, a engine.Adapter) bool {
+func hasAdapter(s protocol.Status, a engine.Adapter) bool {
 	return slices.ContainsFunc(s.Adapters, func(x engine.Loaded) bool { return x.Adapter == a && x.Why == "" })
 }
 

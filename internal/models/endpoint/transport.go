@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/models/worker"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -54,8 +54,8 @@ const tailBytes = 1 << 20
 func (l *link) read(ctx context.Context, from *int64) error {
 	if *from < 0 {
 		*from = 0
-		var last *worker.Report
-		err := l.reports(ctx, runner.LogOptions{Last: tailBytes}, from, func(r worker.Report) { last = &r })
+		var last *protocol.Report
+		err := l.reports(ctx, runner.LogOptions{Last: tailBytes}, from, func(r protocol.Report) { last = &r })
 		if err != nil && !errors.Is(err, io.EOF) {
 			*from = -1
 			return err
@@ -64,11 +64,11 @@ func (l *link) read(ctx context.Context, from *int64) error {
 			l.e.do(func() { l.applyReport(*last) })
 		}
 	}
-	return l.reports(ctx, runner.LogOptions{Follow: true, From: *from}, from, func(r worker.Report) { l.e.do(func() { l.applyReport(r) }) })
+	return l.reports(ctx, runner.LogOptions{Follow: true, From: *from}, from, func(r protocol.Report) { l.e.do(func() { l.applyReport(r) }) })
 }
 
 // reports reads the output to its end, and advances from past each complete line.
-func (l *link) reports(ctx context.Context, o runner.LogOptions, from *int64, handle func(worker.Report)) error {
+func (l *link) reports(ctx context.Context, o runner.LogOptions, from *int64, handle func(protocol.Report)) error {
 	output, err := l.e.Programs.Logs(ctx, l.id, o)
 	if err != nil {
 		return err
@@ -94,7 +94,7 @@ func (l *link) reports(ctx context.Context, o runner.LogOptions, from *int64, ha
 			if !whole {
 				break
 			}
-			var r worker.Report
+			var r protocol.Report
 			if bytes.HasPrefix(line, []byte(`{"revision":`)) && json.Unmarshal(line, &r) == nil { // Otherwise it is the tail of a line.
 				handle(r)
 			}

@@ -17,26 +17,27 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 // The tests in this file run real engines.
 
 // llama is llama.cpp with SmolLM2-135M.
-func llama(t *testing.T, name string) Engine {
+func llama(t *testing.T, name string) protocol.Engine {
 	server, model := hosttest.LanguageModel(t)
-	return Engine{Model: name, Kind: "llama.cpp", Key: "key of " + name, KVTokens: 1024, Command: []string{server, "-m", model, "--port", "$PORT", "--alias", name, "-t", "1"}}
+	return protocol.Engine{Model: name, Kind: "llama.cpp", Key: "key of " + name, KVTokens: 1024, Command: []string{server, "-m", model, "--port", "$PORT", "--alias", name, "-t", "1"}}
 }
 
 // vllm is vLLM on a CPU, with one of the models that scripts/vllm.sh prepares. In float32, recomputing a paused
 // request does not change its tokens by rounding.
-func vllm(t *testing.T, name string) (e Engine, models string) {
+func vllm(t *testing.T, name string) (e protocol.Engine, models string) {
 	dir := os.Getenv("GPUPOOL_TEST_VLLM")
 	if dir == "" {
 		t.Skip("make test-vllm runs it")
 	}
 	models = filepath.Join(dir, "models")
-	return Engine{
+	return protocol.Engine{
 		Model: name, Kind: "vllm", Key: "secret", KVMiB: 256, Env: []string{"OMP_NUM_THREADS=1", "VLLM_CPU_OMP_THREADS_BIND=nobind"},
 		Command: []string{dir + "/bin/python", "-m", "vllm.entrypoints.openai.api_server", "--model", filepath.Join(models, name),
 			"--served-model-name", name, "--max-model-len", "512", "--dtype", "float32", "--enforce-eager"},
@@ -44,7 +45,7 @@ func vllm(t *testing.T, name string) (e Engine, models string) {
 }
 
 // checkPause swaps an engine out in the middle of a stream, which must end as it does without the swap.
-func checkPause(h *harness, e Engine, adapter *engine.Loaded, tokens int, whileAsleep func()) {
+func checkPause(h *harness, e protocol.Engine, adapter *engine.Loaded, tokens int, whileAsleep func()) {
 	h.t.Helper()
 	s := h.move(e, awake)
 	fields := h.prompt(e, s, adapter, tokens)
@@ -80,7 +81,7 @@ func checkPause(h *harness, e Engine, adapter *engine.Loaded, tokens int, whileA
 
 // checkAdapters wants different answers from the base model and from each adapter, and the same ones when each is
 // asked again after the others and after a sleep.
-func checkAdapters(h *harness, e Engine) Status {
+func checkAdapters(h *harness, e protocol.Engine) protocol.Status {
 	h.t.Helper()
 	s := h.withAdapters(e, e.Adapters...)
 	answers := func() []string {
@@ -106,7 +107,7 @@ func checkAdapters(h *harness, e Engine) Status {
 	return s
 }
 
-func checkKeyRequired(h *harness, s Status, path string) {
+func checkKeyRequired(h *harness, s protocol.Status, path string) {
 	h.t.Helper()
 	resp, err := request(h.t.Context(), s, "wrong key", path, struct{}{})
 	if err != nil {

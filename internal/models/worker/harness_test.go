@@ -15,6 +15,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
 // harness runs a worker and plays its server.
@@ -28,7 +29,7 @@ type harness struct {
 	patience time.Duration // only ends a test that would hang
 
 	mu   sync.Mutex
-	last Report
+	last protocol.Report
 	log  bytes.Buffer
 }
 
@@ -50,7 +51,7 @@ func newHarness(t *testing.T, o Options) *harness {
 		Run(o, Signals{Leave: h.leave, Woken: h.woken}, in, writerFunc(func(line []byte) {
 			h.mu.Lock()
 			defer h.mu.Unlock()
-			h.last = Report{}
+			h.last = protocol.Report{}
 			if err := json.Unmarshal(line, &h.last); err != nil {
 				t.Error(err)
 			}
@@ -72,22 +73,22 @@ func (h *harness) logged() string {
 	return h.log.String()
 }
 
-func (h *harness) report() Report {
+func (h *harness) report() protocol.Report {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.last
 }
 
 // want sends a desired state in which every engine is asked for anew.
-func (h *harness) want(engines ...Engine) {
+func (h *harness) want(engines ...protocol.Engine) {
 	h.t.Helper()
 	for i := range engines {
 		engines[i].Asked = h.revision + 1
 	}
-	h.send(Want{Engines: engines})
+	h.send(protocol.Want{Engines: engines})
 }
 
-func (h *harness) send(w Want) {
+func (h *harness) send(w protocol.Want) {
 	h.t.Helper()
 	h.revision++
 	w.Revision = h.revision
@@ -116,11 +117,11 @@ func (h *harness) awaitLog(text string, times int) (count int) {
 }
 
 // await waits for a report of the newest revision in which a model's status is as wanted. A failure ends the test.
-func (h *harness) await(model string, wanted func(Status) bool) (s Status) {
+func (h *harness) await(model string, wanted func(protocol.Status) bool) (s protocol.Status) {
 	h.t.Helper()
 	h.eventually("model "+model, func() bool {
 		r := h.report()
-		i := slices.IndexFunc(r.Engines, func(s Status) bool { return s.Model == model })
+		i := slices.IndexFunc(r.Engines, func(s protocol.Status) bool { return s.Model == model })
 		if i < 0 || r.Revision < h.revision {
 			return false
 		}
@@ -134,33 +135,35 @@ func (h *harness) await(model string, wanted func(Status) bool) (s Status) {
 }
 
 // move makes e the only engine, and waits until it is in that state.
-func (h *harness) move(e Engine, state schedule.State) Status {
+func (h *harness) move(e protocol.Engine, state schedule.State) protocol.Status {
 	h.t.Helper()
 	h.want(as(e, state))
 	return h.await(e.Model, at(state))
 }
 
 // withAdapters wants these adapters in an awake engine, and waits for their outcome.
-func (h *harness) withAdapters(e Engine, adapters ...engine.Adapter) Status {
+func (h *harness) withAdapters(e protocol.Engine, adapters ...engine.Adapter) protocol.Status {
 	h.t.Helper()
 	e.Adapters = adapters
 	h.want(as(e, schedule.Awake))
-	return h.await(e.Model, func(s Status) bool { return at(schedule.Awake)(s) && len(s.Adapters) == len(adapters) })
+	return h.await(e.Model, func(s protocol.Status) bool { return at(schedule.Awake)(s) && len(s.Adapters) == len(adapters) })
 }
 
-func as(e Engine, state schedule.State) Engine {
+func as(e protocol.Engine, state schedule.State) protocol.Engine {
 	e.State = state
 	return e
 }
 
-func at(state schedule.State) func(Status) bool {
-	return func(s Status) bool { return s.State == state && s.Changes == "" && s.Why == "" }
+func at(state schedule.State) func(protocol.Status) bool {
+	return func(s protocol.Status) bool { return s.State == state && s.Changes == "" && s.Why == "" }
 }
 
-func failed(s Status) bool { return s.State == schedule.Cold && s.Changes == "" && s.Why != "" }
+func failed(s protocol.Status) bool {
+	return s.State == schedule.Cold && s.Changes == "" && s.Why != ""
+}
 
 // request posts to an engine. The caller closes the body of the response.
-func request(ctx context.Context, s Status, key, path string, body any) (*http.Response, error) {
+func request(ctx context.Context, s protocol.Status, key, path string, body any) (*http.Response, error) {
 	b, err := json.Marshal(body)
 	if err != nil {
 		return nil, err
@@ -176,7 +179,7 @@ func request(ctx context.Context, s Status, key, path string, body any) (*http.R
 }
 
 // poke calls one of the mock engine's own endpoints.
-func (h *harness) poke(s Status, path string) {
+func (h *harness) poke(s protocol.Status, path string) {
 	if resp, err := request(h.t.Context(), s, "secret", path, nil); err == nil { // it may die of it
 		resp.Body.Close()
 	}
@@ -187,7 +190,7 @@ type completion struct {
 }
 
 // prompt is a greedy completion request, addressed as the gateway does.
-func (h *harness) prompt(e Engine, s Status, adapter *engine.Loaded, tokens int) map[string]json.RawMessage {
+func (h *harness) prompt(e protocol.Engine, s protocol.Status, adapter *engine.Loaded, tokens int) map[string]json.RawMessage {
 	h.t.Helper()
 	kind, err := engine.Find(e.Kind)
 	if err != nil {
@@ -205,7 +208,7 @@ func (h *harness) prompt(e Engine, s Status, adapter *engine.Loaded, tokens int)
 	return fields
 }
 
-func (h *harness) complete(e Engine, s Status, adapter *engine.Loaded, tokens int) string {
+func (h *harness) complete(e protocol.Engine, s protocol.Status, adapter *engine.Loaded, tokens int) string {
 	h.t.Helper()
 	resp, err := request(h.t.Context(), s, e.Key, "/v1/completions", h.prompt(e, s, adapter, tokens))
 	if err != nil {

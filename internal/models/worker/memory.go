@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
@@ -166,7 +167,7 @@ const (
 )
 
 // memoryFor tells an engine its share of the devices.
-func (w *worker) memoryFor(e Engine, greedy bool) engine.Memory {
+func (w *worker) memoryFor(e protocol.Engine, greedy bool) engine.Memory {
 	m := engine.Memory{BudgetMiB: e.GPUMiB, KVMiB: e.KVMiB, KVTokens: e.KVTokens}
 	for i, d := range w.sampled.devices {
 		if free := max(d.TotalMiB-d.UsedMiB, 1); i == 0 || free < m.FreeMiB {

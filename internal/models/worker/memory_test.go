@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
 // TestSleep: on real GPUs each engine leaves in the best way that it has, and reports what stays behind.
@@ -42,7 +44,7 @@ func TestSleep(t *testing.T) {
 				h.poke(s, "/begin")
 			}
 			h.want(as(e, asleep))
-			s = h.await("m", func(s Status) bool { return at(asleep)(s) || at(cold)(s) })
+			s = h.await("m", func(s protocol.Status) bool { return at(asleep)(s) || at(cold)(s) })
 			if (s.State == cold) != c.stopped || s.Asked != h.revision || c.kind != "command" && !c.stopped && s.GPUMiB != mockAsleepMiB {
 				t.Errorf("told to sleep: got %+v, want %+v", s, c)
 			}
@@ -98,7 +100,7 @@ func TestCapacity(t *testing.T) {
 		foreign("1000")
 		h.want()
 		h.eventually("the new capacity", func() bool { return h.report().GPUMiB == mockGPUMiB-1000 })
-		h.send(Want{LimitMiB: 20480})
+		h.send(protocol.Want{LimitMiB: 20480})
 		h.eventually("the share", func() bool { return h.report().GPUMiB == 20480 })
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
@@ -49,8 +50,8 @@ type mockEngine struct {
 }
 
 // mock is the desired state of a mock engine.
-func mock(kind, model string, env ...string) Engine {
-	return Engine{Model: model, Kind: kind, Key: "secret", Command: []string{os.Args[0], "--model", model, "--port", "$PORT"}, Env: append(env, "MOCK_KIND="+kind)}
+func mock(kind, model string, env ...string) protocol.Engine {
+	return protocol.Engine{Model: model, Kind: kind, Key: "secret", Command: []string{os.Args[0], "--model", model, "--port", "$PORT"}, Env: append(env, "MOCK_KIND="+kind)}
 }
 
 // mockGPU is a GPU that shows what mock engines hold. It returns the variable that puts an engine on it. With a

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
@@ -48,7 +49,7 @@ type process struct {
 }
 
 // launch starts an engine on a port of its own.
-func launch(e Engine, setup engine.Setup, log io.Writer) (*process, error) {
+func launch(e protocol.Engine, setup engine.Setup, log io.Writer) (*process, error) {
 	kind, err := engine.Find(e.Kind)
 	switch {
 	case err != nil:

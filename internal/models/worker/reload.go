@@ -6,11 +6,12 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
 // canTakeOver reports whether the donor's engine would serve e once it has loaded e's weights. Whether the two models
 // have the same architecture and tokenizer is for the scheduler to know.
-func canTakeOver(e Engine, donor *replica) bool {
+func canTakeOver(e protocol.Engine, donor *replica) bool {
 	if !donor.ready || !donor.can.Reloads {
 		return false
 	}
@@ -37,7 +38,7 @@ func (w *worker) takeOver(r, donor *replica) {
 		wake = w.waker(donor)
 	}
 	r.run, r.Port, r.KVMiB, r.StartedAs = donor.run, donor.Port, donor.KVMiB, cmp.Or(donor.StartedAs, donor.Model)
-	donor.Status, donor.run = Status{Model: donor.Model, State: schedule.Cold, Asked: donor.want.Asked}, run{}
+	donor.Status, donor.run = protocol.Status{Model: donor.Model, State: schedule.Cold, Asked: donor.want.Asked}, run{}
 	p := r.process
 	clear(r.heldMiB) // Other weights may take other memory.
 	r.spec, r.frozen, r.stall = r.want, false, stallWatch{}

@@ -10,12 +10,13 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
 // replica is one model on this worker. Only the worker's loop touches it.
 type replica struct {
-	Status
-	want Engine // the zero value once it is no longer wanted awake or asleep
+	protocol.Status
+	want protocol.Engine // the zero value once it is no longer wanted awake or asleep
 	run
 
 	failedAt  uint64 // the revision at which it failed; 0 if it did not
@@ -28,9 +29,9 @@ type replica struct {
 
 // run is the state that belongs to an engine's process, and moves with it when another model takes it over.
 type run struct {
-	process *process // nil while it is cold
-	spec    Engine   // what it serves
-	ready   bool     // its start is complete
+	process *process        // nil while it is cold
+	spec    protocol.Engine // what it serves
+	ready   bool            // its start is complete
 	can     engine.Abilities
 
 	frozen       bool // by SIGSTOP
@@ -58,7 +59,7 @@ type attempt struct {
 
 // satisfies reports whether a running engine can stay when e is wanted. Sizes, adapters and the origin of its weights
 // are no reason to restart it.
-func (r *run) satisfies(e Engine) bool {
+func (r *run) satisfies(e protocol.Engine) bool {
 	s := r.spec
 	startedAs := r.process.command.Args
 	sameCommand := slices.Equal(s.Command, e.Command) || r.reloaded() && slices.Equal(startedAs[:min(len(e.Command), len(startedAs))], e.Command)
@@ -204,7 +205,7 @@ func (w *worker) stop(r *replica, cause error) {
 		},
 		done: func() {
 			spec := r.spec
-			r.Status, r.run = Status{Model: r.Model, State: schedule.Cold, Asked: r.Asked, Took: r.Took}, run{}
+			r.Status, r.run = protocol.Status{Model: r.Model, State: schedule.Cold, Asked: r.Asked, Took: r.Took}, run{}
 			if cause == nil {
 				r.attempt = attempt{}
 			} else if ready || !w.retryStart(r, spec, p) {
@@ -228,7 +229,7 @@ func (r *replica) fail(cause error, c clues, revision uint64) {
 }
 
 // status completes the replica's report.
-func (w *worker) status(r *replica) Status {
+func (w *worker) status(r *replica) protocol.Status {
 	s := r.Status
 	s.Stalled = r.attempt.stalled
 	if r.ready {

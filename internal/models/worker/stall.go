@@ -8,11 +8,9 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
-
-// DefaultStall is how long an engine may leave requests without output while it is not computing.
-const DefaultStall = time.Minute
 
 const (
 	// A computing engine gets this many times DefaultStall, and only its metrics can show that it is stuck:
@@ -56,7 +54,7 @@ func (s *stallWatch) observe(a activity, timeout time.Duration) bool {
 	if timeout > 0 {
 		return stuck >= timeout
 	}
-	return min(stuck, a.silence-s.active) >= DefaultStall || a.hasWork && stuck >= computingStalls*DefaultStall
+	return min(stuck, a.silence-s.active) >= protocol.DefaultStall || a.hasWork && stuck >= computingStalls*protocol.DefaultStall
 }
 
 // checkProgress restarts an engine that passes its health checks and serves nothing.
@@ -69,7 +67,7 @@ func (w *worker) checkProgress(r *replica) {
 		return
 	}
 	r.stall.probed = silence
-	timeout := min(cmp.Or(r.want.Stall, DefaultStall)/12, probeTimeout)
+	timeout := min(cmp.Or(r.want.Stall, protocol.DefaultStall)/12, probeTimeout)
 	go func() {
 		a := p.sampleActivity(max(timeout, time.Second))
 		a.silence = silence

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
@@ -55,7 +56,7 @@ func TestSummaryQuotesTheCause(t *testing.T) {
 // A daemon holds the port of a command such as docker run -p.
 func TestDaemonHoldsThePort(t *testing.T) {
 	hosttest.Programs(t, "sleep")
-	p, err := launch(Engine{Kind: "command", Key: "secret", Command: []string{"sleep", "1000"}}, engine.Setup{}, t.Output())
+	p, err := launch(protocol.Engine{Kind: "command", Key: "secret", Command: []string{"sleep", "1000"}}, engine.Setup{}, t.Output())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,7 +71,7 @@ func TestDaemonHoldsThePort(t *testing.T) {
 	if _, err := p.awaitReady(t.Context(), time.Hour); err != nil {
 		t.Fatal(err)
 	}
-	resp, err := request(t.Context(), Status{Port: p.servingPort()}, "secret", "/", nil)
+	resp, err := request(t.Context(), protocol.Status{Port: p.servingPort()}, "secret", "/", nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
 // bringUp gives a cold replica an engine: that of Engine.From if it can, else a new one.
@@ -100,7 +101,7 @@ func (w *worker) suspend(r *replica) {
 }
 
 // retryStart reports whether a failed start deserves another try, and prepares that.
-func (w *worker) retryStart(r *replica, e Engine, p *process) bool {
+func (w *worker) retryStart(r *replica, e protocol.Engine, p *process) bool {
 	next := attempt{greedy: r.attempt.greedy, without: r.attempt.without}
 	switch rejected, outOfMemory := p.output.rejectedOptions(), p.output.clues().outOfMemory != ""; {
 	case len(rejected) > 0 && !outOfMemory:
@@ -124,9 +125,11 @@ func (w *worker) retryStart(r *replica, e Engine, p *process) bool {
 	return true
 }
 
-func isSizedByWorker(kind engine.Kind, e Engine) bool {
+func isSizedByWorker(kind engine.Kind, e protocol.Engine) bool {
 	o := kind.Options(e.Command, e.Env)
 	return kind.Sizable && o.Share == 0 && o.KVMiB == 0 && o.KVTokens == 0
 }
 
-func commandKey(e Engine) string { return strings.Join(slices.Concat(e.Command, e.Env), "\x00") }
+func commandKey(e protocol.Engine) string {
+	return strings.Join(slices.Concat(e.Command, e.Env), "\x00")
+}

@@ -1,3 +1,13 @@
+// Package worker is the process that holds GPUs for the model endpoint (gpupool __worker). It starts, sleeps,
+// wakes and stops engines as it is told, and measures their memory. It makes no scheduling decisions, and
+// its cost grows with its own engines only.
+//
+// It is an ordinary task of the tenant "models". It runs as the Unix user of its models, as do its engines:
+// the one that a model names, else process.default_user, else the server's own, which may be root. In a
+// container or a pod it runs as the user that a task of that image would.
+//
+// Its messages are in package protocol, and engine output goes to standard error. The server reaches it
+// through package client, and never imports this one.
 package worker
 
 import (
@@ -14,6 +24,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
 // Options describe where a worker runs.
@@ -54,10 +65,10 @@ const (
 // time runs in other goroutines, which hand their results to the loop through post.
 type worker struct {
 	o        Options
-	want     Want
+	want     protocol.Want
 	replicas map[string]*replica
 	leave    time.Time
-	reported Report
+	reported protocol.Report
 
 	readAhead   map[string]bool     // models whose files have been read since they were listed as cold
 	unsupported map[string][]string // by commandKey: options that the installed engine rejects
@@ -121,14 +132,14 @@ func (w *worker) read(in io.Reader) {
 			w.post(func() { w.want.End = true })
 			return
 		}
-		var want Want
+		var want protocol.Want
 		if line = bytes.TrimSpace(line); len(line) > 0 && json.Unmarshal(line, &want) != nil {
 			w.o.logf("ignoring a line of input that is not a desired state: %.100q", line)
 			continue
 		}
 		w.post(func() {
 			if want.Revision == 0 { // a request for a report
-				w.reported = Report{}
+				w.reported = protocol.Report{}
 			} else if want.Revision >= w.want.Revision && !w.want.End {
 				w.want = want
 			}
@@ -146,7 +157,7 @@ func (w *worker) post(f func()) {
 
 // step begins every change that is due.
 func (w *worker) step() {
-	wanted, cold := map[string]Engine{}, map[string]bool{}
+	wanted, cold := map[string]protocol.Engine{}, map[string]bool{}
 	for _, e := range w.want.Engines {
 		switch {
 		case w.want.End:
@@ -158,7 +169,7 @@ func (w *worker) step() {
 		default:
 			wanted[e.Model] = e
 			if w.replicas[e.Model] == nil {
-				w.replicas[e.Model] = &replica{Status: Status{Model: e.Model, State: schedule.Cold}}
+				w.replicas[e.Model] = &replica{Status: protocol.Status{Model: e.Model, State: schedule.Cold}}
 			}
 		}
 	}
@@ -218,8 +229,8 @@ func (w *worker) checkHealth() {
 
 // report writes the observed state, if it is new.
 func (w *worker) report(out io.Writer) {
-	report := Report{
-		Revision: w.want.Revision, Protocol: Protocol, Leave: w.leave, Freezes: w.o.Freezes,
+	report := protocol.Report{
+		Revision: w.want.Revision, Protocol: protocol.Version, Leave: w.leave, Freezes: w.o.Freezes,
 		MainMiB: w.o.MainMiB, MainFreeMiB: w.sampled.hostFreeMiB, GPUMiB: w.usableMiB(),
 	}
 	for _, r := range w.sortedReplicas() {

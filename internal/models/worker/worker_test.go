@@ -16,6 +16,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
@@ -94,15 +95,15 @@ func TestFailures(t *testing.T) {
 				h.move(e, asleep)
 				h.want(as(e, awake))
 			} else if c.then != "" {
-				h.poke(h.await("m", func(s Status) bool { return s.State == awake || failed(s) }), c.then)
+				h.poke(h.await("m", func(s protocol.Status) bool { return s.State == awake || failed(s) }), c.then)
 			}
 			s := h.await("m", failed)
 			if !strings.Contains(s.Why, c.why) || s.OutOfMemory != c.outOfMemory || s.NeedKVMiB != c.needKVMiB || s.Asked != h.revision {
 				t.Errorf("got %+v, want %+v", s, c)
 			}
 			e.State, e.Asked = awake, s.Asked
-			h.send(Want{Engines: []Engine{e}})
-			if again := h.await("m", func(Status) bool { return true }); !failed(again) {
+			h.send(protocol.Want{Engines: []protocol.Engine{e}})
+			if again := h.await("m", func(protocol.Status) bool { return true }); !failed(again) {
 				t.Errorf("it was restarted without being asked for: %+v", again)
 			}
 			h.move(mock("vllm", "m"), awake)
@@ -132,7 +133,7 @@ func TestAdapters(t *testing.T) {
 		t.Run(kind, func(t *testing.T) {
 			h, e := newHarness(t, Options{}), mock(kind, "base")
 			e.LoRA = engine.LoRA{Slots: 2, Rank: 8}
-			check := func(s Status, i int, want string) {
+			check := func(s protocol.Status, i int, want string) {
 				t.Helper()
 				if got := h.complete(e, s, &s.Adapters[i], 1); got != want || h.complete(e, s, nil, 1) != "base" {
 					t.Errorf("%+v answers %q, want %q, and the base model as itself", s.Adapters[i], got, want)
@@ -165,9 +166,9 @@ func TestSlowAdapter(t *testing.T) {
 	slow := engine.Adapter{Name: "slow", Path: filepath.Join(t.TempDir(), "a.slow")}
 	e.LoRA, e.Adapters = engine.LoRA{Slots: 2}, []engine.Adapter{slow, {Name: "fast", Path: "/fast"}}
 	h.want(as(e, awake))
-	h.await("base", func(s Status) bool { return len(s.Adapters) == 1 })
+	h.await("base", func(s protocol.Status) bool { return len(s.Adapters) == 1 })
 	h.want(as(e, asleep))
-	h.await("base", func(s Status) bool { return s.Changes == asleep })
+	h.await("base", func(s protocol.Status) bool { return s.Changes == asleep })
 	if err := os.WriteFile(slow.Path, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -212,7 +213,7 @@ func TestPreempted(t *testing.T) {
 	h.leave <- struct{}{}
 	h.eventually("a deadline", func() bool { return !h.report().Leave.IsZero() })
 	h.complete(e, s, nil, 1)
-	h.send(Want{End: true})
+	h.send(protocol.Want{End: true})
 	<-h.exited
 
 	h = newHarness(t, Options{Grace: time.Millisecond})
@@ -242,13 +243,13 @@ func TestReconnect(t *testing.T) {
 	h := newHarness(t, Options{})
 	h.move(mock("command", "m"), awake)
 	h.mu.Lock()
-	h.last = Report{}
+	h.last = protocol.Report{}
 	h.mu.Unlock()
 	if _, err := io.WriteString(h.in, `{"revision":99,"eng`+"\n\n"); err != nil {
 		t.Fatal(err)
 	}
-	if h.await("m", at(awake)); h.report().Protocol != Protocol {
-		t.Errorf("got %+v, want protocol %d", h.report(), Protocol)
+	if h.await("m", at(awake)); h.report().Protocol != protocol.Version {
+		t.Errorf("got %+v, want protocol %d", h.report(), protocol.Version)
 	}
 }
 
@@ -257,7 +258,7 @@ func TestStolenPort(t *testing.T) {
 	if proc.Stat(os.Getpid()) == nil {
 		t.Skip("the owner of a port is unknown without /proc")
 	}
-	p, err := launch(Engine{Kind: "llama.cpp", Key: "secret", Command: []string{"sleep", "1000"}}, engine.Setup{}, t.Output())
+	p, err := launch(protocol.Engine{Kind: "llama.cpp", Key: "secret", Command: []string{"sleep", "1000"}}, engine.Setup{}, t.Output())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,16 +1,14 @@
-// Package worker is the program of a task that holds GPUs for the model endpoint. It starts, sleeps,
-// wakes and stops engines as it is told, and measures their memory. It makes no scheduling decisions.
-//
-// It reads the desired state as lines of JSON on standard input (Want) and writes the observed state
-// as lines on standard output (Report). The shim above it keeps both, so a restarted server finds
-// its engines alive. Engine output goes to standard error. Its cost grows with its own engines only.
+// Package protocol defines the messages between the server and a model worker. Each is a line of JSON: the
+// server writes a [Want] to the worker's standard input, and the worker writes a [Report] to its standard
+// output. The shim keeps both streams, so a restarted server finds its engines alive.
 //
 // A client that connects begins with an empty line, which ends any half-written line and asks for a
-// report. After ten minutes without a client the input ends (see package process), and the worker
-// exits and frees its GPUs.
+// report. After ten minutes without a client the shim ends the input, and the worker exits.
 //
-// Workers outlive server upgrades and are copied into images, so both messages only ever gain fields.
-package worker
+// Workers outlive server upgrades and are copied into images, so each side must understand every release
+// that has a worker: 0.2.0 (version 0) and 0.3.0 (version 1). Both messages only ever gain fields, including
+// the types that they take from packages engine and schedule. The tests pin their encoded form.
+package protocol
 
 import (
 	"time"
@@ -19,9 +17,12 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
-// Protocol is what this worker reports in Report.Protocol. Workers that report 0 keep one engine awake
+// Version is what this worker reports in Report.Protocol. Workers that report 0 keep one engine awake
 // unless they measured room for more, cannot suspend a start, and know neither adapters nor reloading.
-const Protocol = 1
+const Version = 1
+
+// DefaultStall is how long an engine may leave requests without output while it is not computing.
+const DefaultStall = time.Minute
 
 // Want is the desired state of a worker. An engine that is not listed is stopped. One that is listed
 // as cold starts next, so its files are read ahead.
