@@ -2,9 +2,7 @@ package serving
 
 import (
 	"bufio"
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -94,8 +92,8 @@ func (p *pooled) switches(ctx context.Context) (n int, err error) {
 		waking := map[string]bool{}
 		lines := bufio.NewScanner(out)
 		for lines.Buffer(nil, 1<<20); lines.Scan(); {
-			var r protocol.Report
-			if !bytes.HasPrefix(lines.Bytes(), []byte(`{"revision":`)) || json.Unmarshal(lines.Bytes(), &r) != nil {
+			r, ok := protocol.ParseReport(lines.Bytes())
+			if !ok {
 				continue
 			}
 			for _, s := range r.Engines {

@@ -47,7 +47,7 @@ func (s *slot) evictAdapters() bool {
 func (t *Ticket) loadAdapter(s *slot, status protocol.Status) (*engine.Loaded, error) {
 	l, want := t.worker, t.Model.Adapter
 	if l.report.Protocol == 0 {
-		return nil, work.Errorf(work.CodeUnavailable, "adapter %s cannot be loaded, because worker %d runs an older gpupool: cancel that task, or rebuild the model's image", t.Model.Name, l.id.Task)
+		return nil, work.Errorf(work.CodeUnavailable, "adapter %s cannot be loaded, because worker %d runs an older gpupool: cancel that task, or rebuild the model's image", t.Model.Name, l.ID.Task)
 	}
 	var loaded *engine.Loaded
 	if i := slices.IndexFunc(status.Adapters, func(x engine.Loaded) bool { return x.Adapter == want }); i >= 0 {

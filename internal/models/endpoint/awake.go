@@ -22,7 +22,7 @@ func (e *Endpoint) AwakeEngines(name string) (all []AwakeEngine) {
 			for _, status := range l.report.Engines {
 				s := l.slots[status.Model]
 				if s != nil && s.State == schedule.Awake && status.State == schedule.Awake && status.Changes == "" && (name == "" || name == s.Model) {
-					all = append(all, AwakeEngine{Engine{URL: "http://127.0.0.1:" + strconv.Itoa(status.Port), Worker: l.id.Task, Key: s.Key, Client: l.http}, s.Model})
+					all = append(all, AwakeEngine{Engine{URL: "http://127.0.0.1:" + strconv.Itoa(status.Port), Worker: l.ID.Task, Key: s.Key, Client: l.conn.HTTP}, s.Model})
 				}
 			}
 		}

@@ -9,12 +9,12 @@ import (
 	"context"
 	"log/slog"
 	"maps"
-	"net"
 	"sync/atomic"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/worker/client"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -46,17 +46,10 @@ type Task struct {
 	SliceMiB  int64    // how much of that is the worker's
 }
 
-// Programs reaches running workers.
-type Programs interface {
-	Logs(ctx context.Context, id runner.ID, o runner.LogOptions) (runner.Log, error)
-	Input(ctx context.Context, id runner.ID) (runner.Input, error)
-	Dial(ctx context.Context, id runner.ID, port int) (net.Conn, error)
-}
-
 // Options configure an Endpoint.
 type Options struct {
 	Pool      Pool
-	Programs  Programs
+	Programs  client.Programs
 	Scheduler *schedule.Scheduler
 	Log       *slog.Logger
 

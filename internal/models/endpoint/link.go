@@ -1,32 +1,27 @@
 package endpoint
 
 import (
-	"context"
 	"maps"
-	"net/http"
 	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/worker/client"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
-	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
 // link is the endpoint's side of one worker: what it should run, and what it last reported.
 type link struct {
 	Task
 	e    *Endpoint
-	id   runner.ID
-	stop context.CancelFunc
-	http *http.Transport // to its engines
+	conn *client.Conn
 
 	slots    map[string]*slot // by model
 	prefetch string           // the cold model that starts next
 	draining bool             // it takes no new requests, and ends after its last
 	end      bool
-	revision uint64             // of the last Want
-	wants    chan protocol.Want // holds the newest Want until it is transmitted
+	revision uint64 // of the last Want
 
 	known    bool // it has reported, and the scheduler knows it
 	report   protocol.Report
@@ -46,19 +41,12 @@ type slot struct {
 }
 
 func (e *Endpoint) newLink(t Task) *link {
-	ctx, stop := context.WithCancel(e.ctx)
-	l := &link{Task: t, e: e, id: t.ID, slots: map[string]*slot{}, wants: make(chan protocol.Want, 1)}
-	l.http = &http.Transport{MaxIdleConnsPerHost: 256, IdleConnTimeout: time.Minute, DisableCompression: true, DialContext: l.dial}
-	l.stop = func() {
-		stop()
-		l.http.CloseIdleConnections()
-	}
-	go l.receive(ctx)
-	go l.transmit(ctx)
+	l := &link{Task: t, e: e, slots: map[string]*slot{}}
+	l.conn = client.Connect(e.ctx, e.Programs, t.ID, e.Log, func(r protocol.Report) { e.do(func() { l.applyReport(r) }) })
 	return l
 }
 
-func (l *link) workerID() schedule.WorkerID { return work.TaskID(l.id.Task) }
+func (l *link) workerID() schedule.WorkerID { return work.TaskID(l.ID.Task) }
 
 // newSlot returns a slot with the model's present command. A removed model has none.
 func (l *link) newSlot(name string) *slot {
@@ -114,11 +102,7 @@ func (l *link) sendWant() {
 		next.State = schedule.Cold
 		w.Engines = append(w.Engines, next)
 	}
-	select {
-	case <-l.wants: // It is superseded.
-	default:
-	}
-	l.wants <- w
+	l.conn.Send(w)
 }
 
 // releaseWait is how long a released worker may take to exit before its task is cancelled.

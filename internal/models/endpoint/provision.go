@@ -42,7 +42,7 @@ func (e *Endpoint) syncWorkers() <-chan struct{} {
 	running := map[work.TaskID]bool{}
 	for _, t := range tasks {
 		id := work.TaskID(t.ID.Task)
-		if l := e.workers[id]; l != nil && l.id != t.ID {
+		if l := e.workers[id]; l != nil && l.ID != t.ID {
 			e.removeWorker(l)
 		}
 		if running[id] = t.Runs; t.Runs && e.workers[id] == nil {
@@ -78,7 +78,7 @@ func (e *Endpoint) releaseIfUnused(l *link) {
 }
 
 func (e *Endpoint) removeWorker(l *link) {
-	l.stop()
+	l.conn.Close()
 	delete(e.workers, l.workerID())
 	delete(e.dirty, l)
 	if l.known {

@@ -26,7 +26,7 @@ func (l *link) applyReport(r protocol.Report) {
 	}
 	for _, status := range r.Engines { // This comes before any event, which may dispatch requests.
 		if s := l.slots[status.Model]; s != nil && (s.port != status.Port || s.meter == nil) {
-			s.port, s.instance, s.meter = status.Port, rand.Text(), &meter{next: l.http}
+			s.port, s.instance, s.meter = status.Port, rand.Text(), &meter{next: l.conn.HTTP}
 		}
 	}
 	if c := l.measureCapacity(); first || c != l.capacity {

@@ -66,7 +66,7 @@ func (e *Endpoint) status(m *Model) Status {
 		}
 		if (x.State != schedule.Cold || x.Changes != "" || x.Why != "") && (m.Base == "" || hasAdapter(x, m.Adapter)) {
 			spent, expected := e.Scheduler.Starting(now(), l.workerID(), m.engineName())
-			s.Copies = append(s.Copies, Copy{l.id.Task, l.Host, x.State, x.Changes, x.Why, x.Version, spent, expected})
+			s.Copies = append(s.Copies, Copy{l.ID.Task, l.Host, x.State, x.Changes, x.Why, x.Version, spent, expected})
 		}
 	}
 	slices.SortFunc(s.Copies, func(a, b Copy) int { return cmp.Compare(a.Task, b.Task) })

@@ -107,7 +107,7 @@ func (t *Ticket) deliver() {
 	if t.delivered || s == nil || s.State != schedule.Awake || status.State != schedule.Awake || status.Changes != "" || status.Port == 0 {
 		return
 	}
-	r := reply{engine: Engine{URL: "http://127.0.0.1:" + strconv.Itoa(status.Port), Worker: l.id.Task, Instance: s.instance, Kind: s.Kind, Key: s.Key, Client: s.meter, LoRA: s.LoRA}}
+	r := reply{engine: Engine{URL: "http://127.0.0.1:" + strconv.Itoa(status.Port), Worker: l.ID.Task, Instance: s.instance, Kind: s.Kind, Key: s.Key, Client: s.meter, LoRA: s.LoRA}}
 	if t.Model.Base != "" {
 		if r.engine.Adapter, r.err = t.loadAdapter(s, status); r.engine.Adapter == nil && r.err == nil {
 			return

@@ -11,6 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/worker/client"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -112,29 +113,14 @@ func (s *Serving) followLogs(ctx context.Context, positions map[runner.ID]int64,
 }
 
 // scanLog passes on the lines of a worker's output that have a prefix, without it. It returns the position
-// at which it stopped. A log that cannot be read counts as empty.
-func (s *Serving) scanLog(ctx context.Context, id runner.ID, o runner.LogOptions, prefix []byte, handle func(line []byte)) (position int64) {
-	log, err := s.Programs.Logs(ctx, id, o)
-	if err != nil {
-		return 0
-	}
-	defer log.Close()
-	partial := map[bool][]byte{} // by stream
-	for buffer := make([]byte, 32<<10); ; {
-		n, err := log.Read(buffer)
-		if err != nil {
-			return position
+// at which it stopped.
+func (s *Serving) scanLog(ctx context.Context, id runner.ID, o runner.LogOptions, prefix []byte, handle func(line []byte)) int64 {
+	position, _ := client.ScanLines(ctx, s.Programs, id, o, func(line []byte, _ bool) { // A log that cannot be read counts as empty.
+		if rest, ok := bytes.CutPrefix(line, prefix); ok {
+			handle(rest)
 		}
-		at, stream := log.Last()
-		text := slices.Concat(partial[stream], buffer[:n])
-		end := bytes.LastIndexByte(text, '\n') + 1
-		for line := range bytes.Lines(text[:end]) {
-			if rest, ok := bytes.CutPrefix(line, prefix); ok {
-				handle(rest)
-			}
-		}
-		position, partial[stream] = at+int64(n), text[end:]
-	}
+	})
+	return position
 }
 
 // recentWorkers lists the live workers and the last few that ended, oldest first.

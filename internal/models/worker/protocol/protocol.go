@@ -11,6 +11,8 @@
 package protocol
 
 import (
+	"bytes"
+	"encoding/json"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
@@ -117,6 +119,12 @@ type Report struct {
 
 	// Freezes says that the GPUs are fake, so any engine is paused by stopping its processes.
 	Freezes bool `json:"freezes"`
+}
+
+// ParseReport decodes a line of a worker's output, unless it is something else, such as the tail of a report.
+func ParseReport(line []byte) (r Report, ok bool) {
+	ok = bytes.HasPrefix(line, []byte(`{"revision":`)) && json.Unmarshal(line, &r) == nil
+	return r, ok
 }
 
 // Status is the observed state of one engine.

@@ -1,0 +1,76 @@
+package protocol
+
+import (
+	"encoding/json"
+	"reflect"
+	"strings"
+	"testing"
+)
+
+// The messages with every field set, as each version writes them. Running workers and servers of these
+// versions depend on them: add a line for a new version, and never change one.
+const (
+	want0 = `{"revision":7,"engines":[{"model":"m","kind":"vllm","command":["vllm"],"env":["A=b"],"health":"/h","key":"k",` +
+		`"state":"awake","gpu_mib":1,"busy":true,"start":2,"asked":3}],"end":true}`
+	report0 = `{"revision":7,"engines":[{"model":"m","state":"asleep","changes":"cold","why":"w","port":1,"took":2,"gpu_mib":3,` +
+		`"main_mib":4}],"leave":"2026-01-02T03:04:05Z","main_mib":5,"gpu_mib":6,"freezes":true}`
+
+	want1 = `{"revision":7,"engines":[{"model":"m","kind":"vllm","command":["vllm"],"env":["A=b"],"health":"/h","key":"k",` +
+		`"dir":"/d","stop_command":["s"],"state":"awake","gpu_mib":1,"kv_mib":2,"kv_tokens":3,"busy":true,` +
+		`"lora":{"slots":4,"rank":5,"all":[{"name":"a","path":"/a"}]},"adapters":[{"name":"a","path":"/a"}],` +
+		`"from":"f","weights":"/w","start":6,"silence":7,"stall":8,"asked":9}],"end":true,"limit_mib":10}`
+	report1 = `{"revision":7,"protocol":1,"engines":[{"model":"m","state":"asleep","changes":"cold","asked":1,"why":"w",` +
+		`"port":2,"took":3,"gpu_mib":4,"main_mib":5,"kv_mib":6,"suspended":true,"stalled":true,"version":"v","sleeps":true,` +
+		`"pauses":true,"reloads":true,"rounds_pinned":true,"started_as":"s","permanent":true,"out_of_memory":true,` +
+		`"need_kv_mib":7,"adapters":[{"name":"a","path":"/a","id":"i","why":"w"}]}],"leave":"2026-01-02T03:04:05Z",` +
+		`"main_mib":8,"main_free_mib":9,"gpu_mib":10,"freezes":true}`
+)
+
+func TestEncodedForm(t *testing.T) {
+	for _, c := range []struct {
+		line    string
+		message any
+		newest  bool
+	}{{want0, &Want{}, false}, {report0, &Report{}, false}, {want1, &Want{}, true}, {report1, &Report{}, true}} {
+		if err := json.Unmarshal([]byte(c.line), c.message); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := json.Marshal(c.message); err != nil || string(got) != c.line {
+			t.Errorf("got  %s (%v)\nwant %s", got, err, c.line)
+		}
+		if unset := unsetFields(reflect.ValueOf(c.message).Elem()); c.newest && len(unset) > 0 {
+			t.Errorf("%T has fields that no message here pins: %v", c.message, unset)
+		}
+	}
+}
+
+func unsetFields(v reflect.Value) (names []string) {
+	switch v.Kind() {
+	case reflect.Slice:
+		return unsetFields(v.Index(0))
+	case reflect.Struct:
+		for f, value := range v.Fields() {
+			switch {
+			case !f.IsExported():
+			case value.IsZero():
+				names = append(names, f.Name)
+			default:
+				names = append(names, unsetFields(value)...)
+			}
+		}
+	}
+	return names
+}
+
+func TestParseReport(t *testing.T) {
+	for line, want := range map[string]bool{
+		report0 + "\n": true,
+		strings.Replace(report1, `"freezes"`, `"of_a_later_release":1,"freezes"`, 1): true,
+		report1[:40]:               false,
+		`{"name":"a","path":"/a"}`: false,
+	} {
+		if r, ok := ParseReport([]byte(line)); ok != want || ok && r.Revision != 7 {
+			t.Errorf("%s: got %+v, %t", line, r, ok)
+		}
+	}
+}
