@@ -45,7 +45,7 @@ func (s *slot) evictAdapters() bool {
 // loadAdapter returns a ticket's adapter once the engine has loaded it, and nil until then. There is no
 // path on which the request goes to the engine without it.
 func (t *Ticket) loadAdapter(s *slot, status protocol.Status) (*engine.Loaded, error) {
-	l, want := t.worker, t.Model.Adapter
+	l, want := t.worker, t.Model.AsAdapter()
 	if l.report.Protocol == 0 {
 		return nil, work.Errorf(work.CodeUnavailable, "adapter %s cannot be loaded, because worker %d runs an older gpupool: cancel that task, or rebuild the model's image", t.Model.Name, l.ID.Task)
 	}

@@ -180,7 +180,7 @@ func (e *Endpoint) Serve(all []Model) {
 	e.do(func() {
 		maps.DeleteFunc(e.failures, func(name, _ string) bool {
 			m, was := c.find[name], before.find[name]
-			return m == nil || was == nil || was.program() != m.program() || was.Adapter != m.Adapter
+			return m == nil || was == nil || was.program() != m.program() || was.AsAdapter() != m.AsAdapter()
 		})
 		e.models, e.classes = map[string]*Model{}, map[string]Class{}
 		var models []schedule.Model

@@ -15,8 +15,8 @@ func (e *Endpoint) Load(m *Model) {
 		if e.loading[m.Name] {
 			return
 		}
-		t := e.Ask(Ask{Model: m})
-		t.load, e.loading[m.Name] = true, true
+		t := e.Ask(m, schedule.Ask{Load: true})
+		e.loading[m.Name] = true
 		delete(e.failures, m.Name)
 		e.retryNow(m.Class.String())
 		t.queue()

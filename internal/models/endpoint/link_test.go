@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/runner"
@@ -49,7 +50,7 @@ func (o one) Write(b []byte) (int, error) {
 func (o one) start(t *testing.T) *Endpoint {
 	e := New(Options{Pool: o, Programs: o, Scheduler: schedule.New(schedule.Config{}), Log: slog.New(slog.DiscardHandler)})
 	go e.Run(t.Context())
-	e.Serve([]Model{{Name: "m"}})
+	e.Serve([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
 	synctest.Wait()
 	return e
 }
@@ -83,7 +84,7 @@ func TestEndsSlowly(t *testing.T) {
 				}
 			}
 		}()
-		got, err := e.Ask(Ask{Model: e.Catalogue().Find("m", "")}).Engine(ctx)
+		got, err := e.Ask(e.Catalogue().Find("m", ""), schedule.Ask{}).Engine(ctx)
 		close(o.told)
 		if err != nil || got.URL != "http://127.0.0.1:2" {
 			t.Errorf("got %q, %v", got.URL, err)
@@ -96,7 +97,7 @@ func TestNotKnownYet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := one{told: make(chan string, 100)}
 		e := o.start(t)
-		e.Serve([]Model{{Name: "m"}, {Name: "another"}})
+		e.Serve([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}, {ModelSpec: apitype.ModelSpec{Name: "another"}}})
 		synctest.Wait()
 		for len(o.told) > 0 {
 			if said := <-o.told; said != "\n" {
@@ -119,7 +120,7 @@ func TestAskedFirst(t *testing.T) {
 			time.Sleep(time.Second)
 			e.says(protocol.Status{State: schedule.Awake, Port: 1})
 		}()
-		if got, err := e.Ask(Ask{Model: e.Catalogue().Find("m", "")}).Engine(t.Context()); err != nil || got.Instance == "" {
+		if got, err := e.Ask(e.Catalogue().Find("m", ""), schedule.Ask{}).Engine(t.Context()); err != nil || got.Instance == "" {
 			t.Errorf("got %+v, %v", got, err)
 		}
 	})

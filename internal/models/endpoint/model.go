@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
@@ -16,38 +17,22 @@ import (
 
 // Model is a model behind the endpoint: one with engines of its own, or a LoRA adapter of such a model.
 type Model struct {
-	Name    string
-	Aliases []string
-	Tenants []string // that may use it; none means all
-	Kind    string   // of its engine; see package engine
+	// ModelSpec is its definition, with the defaults that the server has resolved: Engine is set, Command has
+	// the option for FP8, and an adapter has the tenants and the context length of its base. The scheduler and
+	// the workers get their parts of it from scheduled and engine.
+	apitype.ModelSpec
+
 	Class   Class
 	Unready string // why it cannot be started now, or ""
 
 	First time.Duration // TTFT SLO
 	Next  time.Duration // inter-token latency SLO
 
-	// These tell the gateway how to list the model and how to rewrite its requests; see apitype.ModelSpec.
-	Unlisted      bool
-	ContextTokens int // as given, or from its command or files; 0 means unknown
-	UpstreamName  string
-	StripParams   []string
-	SetParams     map[string]any
-	Presets       map[string]map[string]any
+	// AdapterID is the engines' name for an adapter. An adapter has none of the fields below.
+	AdapterID string
 
-	// An adapter is served by the engines of the model named Base, and has none of the fields below.
-	Base    string
-	Adapter engine.Adapter
-
-	Command     []string
-	Env         []string
-	Health      string
-	Key         string // the API key of its engines
-	LoRA        engine.LoRA
-	Dir         string
-	StopCommand []string
-
-	// Zero selects the default; see apitype.ModelSpec.
-	TTL, Start, Wait, Stall time.Duration
+	Key  string // the API key of its engines
+	LoRA engine.LoRA
 
 	Memory  cost.Model
 	Family  string // see schedule.Model
@@ -56,16 +41,16 @@ type Model struct {
 	// Learn is called with what its engines show about its memory. It must not block, and may be nil.
 	Learn func(Lesson)
 
-	Pinned   bool
-	Copies   int
-	Parallel int
-	Slots    int   // its engine's own limit of concurrent requests; 0 means unknown
-	Demand   int64 // requests in earlier runs of the server, which order prewarming
+	Slots  int   // its engine's own limit of concurrent requests; 0 means unknown
+	Demand int64 // requests in earlier runs of the server, which order prewarming
 
 	LargerGPUs []string // kinds of GPUs on whose workers it can be a guest, while its own class gets none
 
 	sealed *schedule.Model
 }
+
+// AsAdapter is the adapter as its engines know it, or the zero value for a model with engines of its own.
+func (m *Model) AsAdapter() engine.Adapter { return engine.Adapter{Name: m.AdapterID, Path: m.Adapter} }
 
 // Seal computes once what the endpoint would otherwise compute at each change of any model. The model must
 // not be changed afterwards.
@@ -128,12 +113,13 @@ func (m *Model) scheduled() schedule.Model {
 	if m.sealed != nil {
 		return *m.sealed
 	}
+	t, _ := m.Timeouts() // The server has checked them.
 	x := schedule.Model{Name: m.Name, Class: schedule.Class{Name: m.Class.String(), Pool: m.Class.Pool, Milli: m.Class.milli()}, Fallback: m.fallback(),
 		Program: m.program(), Family: m.Family, Memory: m.Memory, Times: m.Memory.ExpectedTimes(), Demand: m.Demand,
 		// Requests that wait inside an engine are served in order of arrival, so they wait here for fair turns.
 		Parallel: cmp.Or(m.Parallel, m.Slots), EngineLimit: m.Parallel == 0 && m.Slots > 0, Pinned: m.Pinned, Copies: m.Copies, TTFT: m.First, ITL: m.Next,
-		TTL: m.TTL, StartWait: m.Start, Patience: m.Wait, External: m.engine().External()}
-	if kind, _ := engine.Find(m.Kind); kind.QuickStart { // An unknown kind is refused when it starts.
+		TTL: t.TTL, StartWait: t.Start, Patience: t.Wait, External: m.engine().External()}
+	if kind, _ := engine.Find(m.Engine); kind.QuickStart { // An unknown kind is refused when it starts.
 		x.Times.Start = x.Times.Reload + time.Second
 	}
 	return x
@@ -144,11 +130,12 @@ func (m *Model) program() string {
 	if m.sealed != nil {
 		return m.sealed.Program
 	}
-	return fmt.Sprintf("%q %q %q %q %q %q %q %v", m.Kind, m.Command, m.Env, m.Health, m.Key, m.Dir, m.StopCommand, m.LoRA)
+	return fmt.Sprintf("%q %q %q %q %q %q %q %v", m.Engine, m.Command, m.Env, m.Health, m.Key, m.Dir, m.StopCommand, m.LoRA)
 }
 
 // engine is what a worker needs to start the model.
 func (m *Model) engine() protocol.Engine {
-	return protocol.Engine{Model: m.Name, Kind: m.Kind, Command: m.Command, Env: m.Env, Health: m.Health, Key: m.Key, LoRA: m.LoRA,
-		Dir: m.Dir, StopCommand: m.StopCommand, Start: m.Start, Stall: m.Stall}
+	t, _ := m.Timeouts() // The server has checked them.
+	return protocol.Engine{Model: m.Name, Kind: m.Engine, Command: m.Command, Env: m.Env, Health: m.Health, Key: m.Key, LoRA: m.LoRA,
+		Dir: m.Dir, StopCommand: m.StopCommand, Start: t.Start, Stall: t.Stall}
 }

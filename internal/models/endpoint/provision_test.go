@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/site/runner"
@@ -35,8 +36,8 @@ func TestNoRoom(t *testing.T) {
 			}
 			e := New(Options{Pool: pool, Scheduler: schedule.New(schedule.Config{})})
 			go e.Run(t.Context())
-			e.Serve([]Model{{Name: "m"}})
-			_, err := e.Ask(Ask{Model: e.Catalogue().Find("m", "")}).Engine(t.Context())
+			e.Serve([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
+			_, err := e.Ask(e.Catalogue().Find("m", ""), schedule.Ask{}).Engine(t.Context())
 			if refused, is := errors.AsType[*work.Error](err); !is || refused.Code != work.CodeBusy || refused.Retry.Round(time.Second) != x.after {
 				t.Errorf("got %v, expected to be told to wait for %s", err, x.after)
 			}
@@ -87,13 +88,13 @@ func (c *crew) after(t *testing.T, d time.Duration) (asked int, why string) {
 	c.changed = make(chan struct{})
 	e := New(Options{Pool: c, Scheduler: schedule.New(schedule.Config{Patience: -1}), Log: slog.New(slog.DiscardHandler)})
 	go e.Run(t.Context())
-	e.Serve([]Model{{Name: "m"}})
-	go e.Ask(Ask{Model: e.Catalogue().Find("m", "")}).Engine(t.Context()) //nolint:errcheck // it waits
+	e.Serve([]Model{{ModelSpec: apitype.ModelSpec{Name: "m"}}})
+	go e.Ask(e.Catalogue().Find("m", ""), schedule.Ask{}).Engine(t.Context()) //nolint:errcheck // it waits
 	time.Sleep(d)
 	all, _ := e.Statuses()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.asked, all["m"].Shortage
+	return c.asked, all["m"].Reason
 }
 
 // TestRefusedOnce: a worker that the pool refuses is asked for again, though nothing else happens.
@@ -132,7 +133,7 @@ func TestOnlyModel(t *testing.T) {
 		c := &crew{changed: make(chan struct{}), becomes: func(*Task) error { return nil }}
 		e := New(Options{Pool: c, Scheduler: schedule.New(schedule.Config{}), Log: slog.New(slog.DiscardHandler)})
 		go e.Run(t.Context())
-		for _, all := range [][]Model{{{Name: "m", Pinned: true}}, nil, {{Name: "m", Pinned: true}}} {
+		for _, all := range [][]Model{{{ModelSpec: apitype.ModelSpec{Name: "m", Pinned: true}}}, nil, {{ModelSpec: apitype.ModelSpec{Name: "m", Pinned: true}}}} {
 			e.Serve(all)
 			time.Sleep(time.Second)
 			if tasks, _ := c.Tasks(); len(tasks) != len(all) {

@@ -63,7 +63,7 @@ func (e *Endpoint) watchSilence() {
 	for _, l := range e.workers { // order: each is watched alone
 		for name, s := range l.slots { // order: as above
 			if m := e.models[name]; m != nil {
-				s.Stall = m.Stall
+				s.Stall = m.engine().Stall
 			}
 			switch {
 			case s.meter == nil || s.Stall < 0:

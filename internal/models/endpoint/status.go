@@ -3,93 +3,99 @@ package endpoint
 import (
 	"cmp"
 	"slices"
-	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
-// Status is the present state of one model.
-type Status struct {
-	Copies           []Copy // its engines, by task
-	Waiting, Running int    // requests
-	Workers          int    // of its class
-	Shortage         string // why there are fewer of them than are needed
-	Loading          bool   // see Endpoint.Load
-	Unloading        bool   // some of its engines take no new requests, and have yet to stop
-	Failure          string // why it last failed, if it has not run since
-}
-
-// Copy is an engine of a model. For an adapter, it is an engine that has the adapter loaded.
-type Copy struct {
-	Task           uint64
-	Host           string
-	State, Changes schedule.State
-	Why, Version   string
-
-	Starting, Start time.Duration // while it starts: the time so far, and the time that is expected
-}
-
-// Statuses returns the state of each model, and how often engines were started or woken.
-func (e *Endpoint) Statuses() (all map[string]Status, switches uint64) {
-	all = map[string]Status{}
+// Statuses returns the state of each model, and how often engines were started or woken. Of each model only
+// the state, its reason, the copies and the requests are filled in.
+func (e *Endpoint) Statuses() (all map[string]apitype.Model, switches uint64) {
+	all = map[string]apitype.Model{}
 	e.read(func() {
 		switches = e.switches
-		for _, m := range e.Catalogue().All {
-			all[m.Name] = e.status(m)
-		}
 		for _, t := range e.tickets { // order: a sum
 			s := all[t.Model.Name]
-			if t.delivered {
+			if s.State = string(schedule.Cold); t.delivered {
 				s.Running++
 			} else {
 				s.Waiting++
 			}
 			all[t.Model.Name] = s
 		}
+		for _, m := range e.Catalogue().All {
+			all[m.Name] = e.withState(m, all[m.Name])
+		}
 	})
 	return all, switches
 }
 
-func (e *Endpoint) status(m *Model) Status {
-	class := m.Class.String()
-	s := Status{Shortage: e.shortage[class].Msg, Loading: e.loading[m.Name], Unloading: e.Scheduler.Retiring(m.Name),
-		Failure: cmp.Or(e.faults[class].why, e.failures[m.Name], e.failures[m.Base])}
-	for _, l := range e.workers { // order: sorted below
-		if l.Class == class {
-			s.Workers++
+// withState completes the status of a model whose requests have been counted.
+func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
+	const cold, asleep, awake = string(schedule.Cold), string(schedule.Asleep), string(schedule.Awake)
+	s.State, s.Copies, s.Loading, s.Unloading = cold, e.copies(m), e.loading[m.Name], e.Scheduler.Retiring(m.Name)
+	class, starting := m.Class.String(), false
+	for _, c := range s.Copies {
+		if c.State == awake || c.State == asleep && s.State == cold {
+			s.State = c.State
 		}
+		s.Reason, starting = cmp.Or(c.Why, s.Reason), starting || c.Changes == awake
+	}
+	if s.State == awake {
+		return s
+	}
+	switch s.Reason = cmp.Or(s.Reason, e.faults[class].why, e.failures[m.Name], e.failures[m.Base]); {
+	case s.Reason != "" || s.Waiting == 0:
+	case starting:
+		s.Reason = "waiting for its engine to listen on $PORT and pass its health check"
+	case e.hasWorker(class):
+		s.Reason = "waiting for GPU memory"
+	default:
+		s.Reason = e.shortage[class].Msg
+	}
+	return s
+}
+
+// copies lists a model's engines by task. For an adapter, they are the engines that have it loaded.
+func (e *Endpoint) copies(m *Model) (all []apitype.ModelCopy) {
+	for _, l := range e.workers { // order: sorted below
 		x := statusOf(l.report, m.engineName())
 		if x.Suspended { // To users it is still starting.
 			x.State, x.Changes = schedule.Cold, schedule.Awake
 		}
-		if (x.State != schedule.Cold || x.Changes != "" || x.Why != "") && (m.Base == "" || hasAdapter(x, m.Adapter)) {
+		if (x.State != schedule.Cold || x.Changes != "" || x.Why != "") && (m.Base == "" || hasAdapter(x, m.AsAdapter())) {
 			spent, expected := e.Scheduler.Starting(now(), l.workerID(), m.engineName())
-			s.Copies = append(s.Copies, Copy{l.ID.Task, l.Host, x.State, x.Changes, x.Why, x.Version, spent, expected})
+			all = append(all, apitype.ModelCopy{Task: l.ID.Task, Host: l.Host, State: string(x.State), Changes: string(x.Changes),
+				Why: x.Why, Version: x.Version, StartingS: spent.Seconds(), StartS: expected.Seconds()})
 		}
 	}
-	slices.SortFunc(s.Copies, func(a, b Copy) int { return cmp.Compare(a.Task, b.Task) })
-	return s
+	slices.SortFunc(all, func(a, b apitype.ModelCopy) int { return cmp.Compare(a.Task, b.Task) })
+	return all
 }
 
 func hasAdapter(s protocol.Status, a engine.Adapter) bool {
 	return slices.ContainsFunc(s.Adapters, func(x engine.Loaded) bool { return x.Adapter == a && x.Why == "" })
 }
 
-// Ledger is the memory ledger of a worker, with the place where it runs.
-type Ledger struct {
-	schedule.Ledger
-	Host    string
-	Devices []string
-}
-
-// Ledgers returns the ledgers of all workers.
-func (e *Endpoint) Ledgers() (all []Ledger) {
+// Ledgers returns the memory ledger of each worker.
+func (e *Endpoint) Ledgers() (all []apitype.ModelGPU) {
 	e.read(func() {
-		for _, x := range e.Scheduler.Ledgers() {
-			l := e.workers[x.Worker]
-			all = append(all, Ledger{x, l.Host, l.Devices})
+		for _, l := range e.Scheduler.Ledgers() {
+			w := e.workers[l.Worker]
+			g := apitype.ModelGPU{Task: w.ID.Task, Host: w.Host, Devices: append([]string{}, w.Devices...), CapacityMiB: l.CapacityMiB, BookedMiB: l.BookedMiB,
+				HostCapacityMiB: l.HostCapacityMiB, HostBookedMiB: l.HostBookedMiB, Engines: []apitype.ModelEngine{}}
+			for _, e := range l.Engines {
+				x := apitype.ModelEngine{Model: e.Model, State: string(e.State), GPUMiB: e.GPUMiB, HostMiB: e.HostMiB,
+					SwitchS: e.Switch.Seconds(), Displaces: e.Displaces, AwakeMiB: e.AwakeMiB, AsleepMiB: e.AsleepMiB,
+					KVTokens: e.KVTokens, SleepS: e.Times.Sleep.Seconds(), WakeS: e.Times.Wake.Seconds(), Pauses: e.Pauses}
+				if e.Want != e.State || e.Want == schedule.Cold {
+					x.Changes = string(e.Want)
+				}
+				g.Engines = append(g.Engines, x)
+			}
+			all = append(all, g)
 		}
 	})
 	return all

@@ -12,30 +12,12 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
-// Ask describes a request for a model.
-type Ask struct {
-	Model  *Model
-	Prompt int // tokens, estimated
-
-	Tenant string  // tenants take fair turns within a model
-	Weight float64 // the tenant's; 0 means 1
-
-	// Affinity is equal for requests that begin with the same prompt; 0 means none. They go to the
-	// replica that served the last of them while it has capacity, because it has their prefix cached.
-	Affinity uint64
-
-	// Worker is the Engine.Worker that holds state which the request refers to; 0 means any. The request
-	// waits for that worker's replica as long as there is one.
-	Worker uint64
-}
-
 // Ticket follows one request through the scheduler. Its owner must call Over.
 type Ticket struct {
-	Ask
+	Model *Model
 	e     *Endpoint
-	id    schedule.RequestID
+	ask   schedule.Ask
 	reply chan reply
-	load  bool // see Endpoint.Load
 	held  atomic.Bool
 
 	// These belong to the loop.
@@ -63,9 +45,10 @@ type Engine struct {
 	Adapter *engine.Loaded // that the request must select; nil for the base model
 }
 
-// Ask returns a ticket for a request. Ticket.Engine queues it.
-func (e *Endpoint) Ask(a Ask) *Ticket {
-	return &Ticket{Ask: a, e: e, id: schedule.RequestID(e.lastRequest.Add(1)), reply: make(chan reply, 1)}
+// Ask returns a ticket for a request, and fills in its ID and model. Ticket.Engine queues it.
+func (e *Endpoint) Ask(m *Model, a schedule.Ask) *Ticket {
+	a.Request, a.Model = schedule.RequestID(e.lastRequest.Add(1)), m.engineName()
+	return &Ticket{Model: m, e: e, ask: a, reply: make(chan reply, 1)}
 }
 
 // Engine waits for an engine. If that one fails before the first token, a second call finds another.
@@ -95,9 +78,8 @@ func (t *Ticket) queue() {
 	}
 	t.releaseAdapter()
 	t.held.Store(false)
-	t.e.tickets[t.id], t.worker, t.delivered = t, nil, false
-	t.e.step(schedule.Ask{Request: t.id, Model: t.Model.engineName(), Prompt: t.Prompt, Affinity: t.Affinity, Worker: work.TaskID(t.Worker), Load: t.load,
-		Tenant: t.Tenant, Weight: t.Weight})
+	t.e.tickets[t.ask.Request], t.worker, t.delivered = t, nil, false
+	t.e.step(t.ask)
 }
 
 // deliver hands a dispatched request its engine, once that is awake and has the request's adapter.
@@ -141,7 +123,7 @@ func (e *Endpoint) hasEngine(model string) bool {
 
 // Progress reports new tokens of the response, and its reserve as in schedule.Said.
 func (t *Ticket) Progress(tokens int, reserve time.Duration) {
-	t.e.do(func() { t.e.step(schedule.Said{Request: t.id, Tokens: tokens, Reserve: reserve}) })
+	t.e.do(func() { t.e.step(schedule.Said{Request: t.ask.Request, Tokens: tokens, Reserve: reserve}) })
 }
 
 // Held reports whether the response should build a reserve of tokens, because its engine may be paused.
@@ -151,7 +133,7 @@ func (t *Ticket) Held() bool { return t.held.Load() }
 func (t *Ticket) Over() {
 	t.e.do(func() {
 		t.releaseAdapter()
-		delete(t.e.tickets, t.id)
-		t.e.step(schedule.Over{Request: t.id})
+		delete(t.e.tickets, t.ask.Request)
+		t.e.step(schedule.Over{Request: t.ask.Request})
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
 // exchange is one request and its response.
@@ -47,10 +48,10 @@ var errEngineLost = errors.New("the engine is gone")
 
 // proxy gets the request answered and fills in x.usage. It returns http.ErrAbortHandler if the response
 // is incomplete and has no way to say so.
-func (x *exchange) proxy(w http.ResponseWriter, ask endpoint.Ask) error {
+func (x *exchange) proxy(w http.ResponseWriter, ask schedule.Ask) error {
 	m := x.model
 	x.usage = Usage{Model: m.Name, Tenant: x.caller.Tenant, Began: time.Now(), ttftSLO: m.First, itlSLO: m.Next}
-	x.ticket = x.g.Endpoint.Ask(ask)
+	x.ticket = x.g.Endpoint.Ask(m, ask)
 	x.client = newClient(w, x.r, &x.g.memory.unread)
 	defer x.client.close()
 	defer x.release()

@@ -98,8 +98,8 @@ func (x *exchange) routeByPath() error {
 		return x.g.unknownModel(name, x.caller)
 	}
 	// An engine's metrics show what all tenants do.
-	if !exposed(x.model.Kind, x.r.Method, x.path) && !(x.path == "/metrics" && x.isPoll() && x.caller.All) {
-		return &Error{Status: http.StatusNotFound, Code: "not_found", Message: fmt.Sprintf("%s is not an inference route of %s, and only those are exposed", truncate(x.path), x.model.Kind)}
+	if !exposed(x.model.Engine, x.r.Method, x.path) && !(x.path == "/metrics" && x.isPoll() && x.caller.All) {
+		return &Error{Status: http.StatusNotFound, Code: "not_found", Message: fmt.Sprintf("%s is not an inference route of %s, and only those are exposed", truncate(x.path), x.model.Engine)}
 	}
 	return nil
 }

@@ -151,7 +151,7 @@ func TestRoutes(t *testing.T) {
 // An engine's routes that change it, or show other tenants' requests, are refused before it is started.
 func TestHiddenEngineRoutes(t *testing.T) {
 	m := model("m")
-	m.Kind = "vllm"
+	m.Engine = "vllm"
 	w := start(t, 0, m)
 	for _, target := range []string{"POST /sleep", "POST /props", "GET /slots", "POST /v1/load_lora_adapter", "POST /v1/responses/..%2F..%2Fsleep"} {
 		if got := w.call(strings.Replace(target, " ", " /models/m", 1), ""); got.status != http.StatusNotFound || !strings.Contains(got.body, "not an inference route") {

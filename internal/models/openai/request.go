@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
 // Limits of a request's body.
@@ -123,7 +123,7 @@ func (x *exchange) readRequest(w http.ResponseWriter, admitted *admission) error
 func (x *exchange) namesModel() bool { return x.pathName != "" || x.r.URL.Query().Has("model") }
 
 // prepare parses and routes a request that has been read, and returns what the scheduler needs to know of it.
-func (x *exchange) prepare() (ask endpoint.Ask, err error) {
+func (x *exchange) prepare() (ask schedule.Ask, err error) {
 	q := &x.req
 	if q.spool != nil {
 		x.g.memory.parsing.Lock()
@@ -150,11 +150,11 @@ func (x *exchange) prepare() (ask endpoint.Ask, err error) {
 		return ask, err
 	}
 	m := x.model
-	if m.Unready != "" && (m.Base != "" || !x.g.Endpoint.Ask(endpoint.Ask{Model: m}).HasEngine()) {
+	if m.Unready != "" && (m.Base != "" || !x.g.Endpoint.Ask(m, schedule.Ask{}).HasEngine()) {
 		return ask, Refusal(work.CodeUnavailable, "model "+m.Name+" cannot start: "+m.Unready, time.Second)
 	}
 	q.applyPresets(m, x.pathName)
-	ask = endpoint.Ask{Model: m, Prompt: q.promptTokens(), Worker: x.worker, Tenant: x.caller.Tenant, Weight: x.caller.Weight}
+	ask = schedule.Ask{Prompt: q.promptTokens(), Worker: schedule.WorkerID(x.worker), Tenant: x.caller.Tenant, Weight: x.caller.Weight}
 	if generatesText(x.path) && (m.Copies > 1 || m.Base != "") {
 		ask.Affinity = q.affinityKey(x.caller.Tenant)
 	}

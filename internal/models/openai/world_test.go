@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/openai"
@@ -86,7 +87,8 @@ func callerOf(r *http.Request) openai.Caller {
 
 // model is one that the double answers for.
 func model(name string) endpoint.Model {
-	return endpoint.Model{Name: name, Kind: "command", Key: "k", Command: []string{os.Args[0]}, Env: []string{"ENGINE_DOUBLE=" + name}, Class: endpoint.Class{Request: work.Request{GPUs: 1}}, First: time.Minute, Next: time.Second}
+	spec := apitype.ModelSpec{Name: name, Engine: "command", Command: []string{os.Args[0]}, Env: []string{"ENGINE_DOUBLE=" + name}}
+	return endpoint.Model{ModelSpec: spec, Key: "k", Class: endpoint.Class{Request: work.Request{GPUs: 1}}, First: time.Minute, Next: time.Second}
 }
 
 // ask makes a request, and gives its status and its answer.

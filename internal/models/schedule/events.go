@@ -151,8 +151,8 @@ type (
 		Tenant string  // tenants take fair turns within a model
 		Weight float64 // the tenant's; 0 means 1
 
-		Affinity uint64   // equal for requests that share a prefix; 0 means none
-		Worker   WorkerID // whose replica must serve it, as long as that exists; 0 means any
+		Affinity uint64   // equal for requests that share a prefix, which a replica may have cached; 0 means none
+		Worker   WorkerID // whose replica holds its state and must serve it, as long as that exists; 0 means any
 
 		// Load marks an operator's request to load the model. It ends any backoff, waits for as long as a
 		// start may take, and is refused at the first failure.

@@ -146,7 +146,7 @@ func withAdapter(lora engine.LoRA, adapter, base *described) engine.LoRA {
 	if errors.Is(adapter.files.err, errReading) { // It must neither restart the engines nor make their start hang.
 		rank = 1
 	} else if base.kind.AdaptersAtStart {
-		lora.All = append(lora.All, adapter.Adapter)
+		lora.All = append(lora.All, adapter.AsAdapter())
 	}
 	lora.Slots, lora.Rank = cost.AdapterSlots, max(lora.Rank, slotRank(rank))
 	return lora

@@ -138,7 +138,7 @@ func (p proposal) checkAdapters(m *described) error {
 	}
 	for _, a := range m.options.StaticAdapters {
 		if m.kind.AdaptersAtStart && slices.Contains(m.Aliases, a.Name) {
-			return work.Errorf(work.CodeInvalid, "the alias %s does not select the adapter %s in %s: add it with gpupool models add %s --base %s --adapter %s", a.Name, a.Path, m.Kind, a.Name, m.Name, a.Path)
+			return work.Errorf(work.CodeInvalid, "the alias %s does not select the adapter %s in %s: add it with gpupool models add %s --base %s --adapter %s", a.Name, a.Path, m.Engine, a.Name, m.Name, a.Path)
 		}
 	}
 	return nil

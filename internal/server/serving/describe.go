@@ -39,8 +39,7 @@ func digest(parts ...any) string {
 
 // describe describes a model apart from the others and from the pool. base is that of an adapter.
 func (s *Serving) describe(k stored, base *described) (d *described, err error) {
-	d = &described{stored: k, Model: endpoint.Model{Name: k.Name, Aliases: k.Aliases, Tenants: k.Tenants, Unlisted: k.Unlisted,
-		ContextTokens: k.ContextLength, UpstreamName: k.UpstreamName, StripParams: k.StripParams, SetParams: k.SetParams, Presets: k.Presets}}
+	d = &described{stored: k, Model: endpoint.Model{ModelSpec: k.ModelSpec}}
 	if d.First, d.Next, err = k.Objectives(); err != nil {
 		return nil, err
 	}
@@ -50,14 +49,11 @@ func (s *Serving) describe(k stored, base *described) (d *described, err error) 
 	if k.Base != "" {
 		return d, s.describeAdapter(d, base)
 	}
-	d.Kind, d.Command, d.Env, d.Health, d.Key = cmp.Or(k.Engine, engine.Detect(k.Command)), k.Command, k.Env, k.Health, k.Key
+	d.Engine, d.Key = cmp.Or(k.Engine, engine.Detect(k.Command)), k.Key
 	if k.Revision == "" { // Earlier releases did not detect engines, and these may still be running.
-		d.Kind = cmp.Or(k.Engine, "command")
+		d.Engine = cmp.Or(k.Engine, "command")
 	}
-	d.Pinned, d.Copies, d.Parallel = k.Pinned, k.Copies, k.Parallel
-	timeouts, _ := k.Timeouts() // CheckForm has parsed them.
-	d.TTL, d.Start, d.Wait, d.Stall, d.Dir, d.StopCommand = timeouts.TTL, timeouts.Start, timeouts.Wait, timeouts.Stall, k.Dir, k.StopCommand
-	if d.kind, err = engine.Find(d.Kind); err != nil {
+	if d.kind, err = engine.Find(d.Engine); err != nil {
 		return nil, work.Errorf(work.CodeInvalid, "%s", err)
 	}
 	if k.FP8 {
@@ -73,7 +69,7 @@ func (s *Serving) describe(k stored, base *described) (d *described, err error) 
 	}
 	d.Class = endpoint.Class{Pool: cmp.Or(k.Pool, s.Pool), Image: k.Image, Request: task.Request, Secrets: k.Secrets, User: k.User, Network: k.Network}
 	for _, text := range k.Volumes {
-		volume, _ := work.ParseVolume(text) // as above
+		volume, _ := work.ParseVolume(text) // CheckForm has parsed it.
 		d.Class.Volumes = append(d.Class.Volumes, volume)
 	}
 	if err := containerOf(d.Class).Validate(); err != nil {
@@ -86,7 +82,7 @@ func (s *Serving) describe(k stored, base *described) (d *described, err error) 
 			return files{Info: info.Compact(), err: err}
 		})
 	}
-	d.ContextTokens = cmp.Or(k.ContextLength, d.contextTokens())
+	d.ContextLength = cmp.Or(k.ContextLength, d.contextTokens())
 	return d, nil
 }
 
@@ -178,7 +174,7 @@ func (s *Serving) describeAdapter(d, base *described) error {
 	case !base.kind.Adapters:
 		able := engine.NamesWhere(func(k engine.Kind) bool { return k.Adapters })
 		return work.Errorf(work.CodeInvalid, "adapter %s needs an engine that loads LoRA adapters (%s or %s), and %s has engine %s",
-			k.Name, strings.Join(able[:len(able)-1], ", "), able[len(able)-1], base.Name, base.Kind)
+			k.Name, strings.Join(able[:len(able)-1], ", "), able[len(able)-1], base.Name, base.Engine)
 	}
 	d.files.err = modelfile.ErrNotLocal
 	if s.canRead(base.Class) {
@@ -190,9 +186,9 @@ func (s *Serving) describeAdapter(d, base *described) error {
 		s.read(d, k.Revision+base.stored.Revision, touch, func() files { return readAdapter(k.Adapter, base) })
 	}
 	// The engine's name for it cannot be guessed by other tenants, and changes when it is added again.
-	d.Base, d.Adapter = base.Name, engine.Adapter{Name: "adapter-" + digest(k.Key, k.Revision), Path: k.Adapter}
-	d.Kind, d.Class, d.First, d.Next = base.Kind, base.Class, base.First, base.Next
-	d.ContextTokens = cmp.Or(d.ContextTokens, base.ContextTokens)
+	d.AdapterID = "adapter-" + digest(k.Key, k.Revision)
+	d.Engine, d.Class, d.First, d.Next = base.Engine, base.Class, base.First, base.Next
+	d.ContextLength = cmp.Or(d.ContextLength, base.ContextLength)
 	if len(d.Tenants) == 0 {
 		d.Tenants = base.Tenants
 	}
@@ -209,7 +205,7 @@ func readAdapter(path string, base *described) (f files) {
 	}
 	f.adapter, f.err = modelfile.ReadAdapter(path, of.Info)
 	if f.err == nil && base.kind.GGUF != (f.adapter.Format == modelfile.GGUF) {
-		f.err = fmt.Errorf("%s is in format %s, which %s cannot load: llama.cpp takes a GGUF file, other engines a PEFT directory", path, f.adapter.Format, base.Kind)
+		f.err = fmt.Errorf("%s is in format %s, which %s cannot load: llama.cpp takes a GGUF file, other engines a PEFT directory", path, f.adapter.Format, base.Engine)
 	}
 	return f
 }

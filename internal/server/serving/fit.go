@@ -141,7 +141,7 @@ func (d *described) tooLarge(v device, haveMiB int64, have string) string {
 
 // fit says how much memory a model needs and which models can be awake beside it.
 func (s *Serving) fit(d *described, all []*described) *apitype.ModelFit {
-	fit := &apitype.ModelFit{Engine: d.Kind}
+	fit := &apitype.ModelFit{Engine: d.Engine}
 	if d.Base != "" {
 		fit.Summary = fmt.Sprintf("It is loaded on demand into the engines of %s, and needs no GPU memory of its own.", d.Base)
 		if w := d.files.adapter.Warning; w != "" {

@@ -38,7 +38,7 @@ func (l learned) with(next learned) learned {
 
 // recall gives a model what was learned about its present command, and a way to learn more.
 func (s *Serving) recall(d *described) {
-	known := learned{For: digest(d.Kind, d.Command, d.Env, d.Dir, d.Class.Image, d.stored.GPUs, d.LoRA.Rank)}
+	known := learned{For: digest(d.Engine, d.Command, d.Env, d.Dir, d.Class.Image, d.stored.GPUs, d.LoRA.Rank)}
 	if l := d.stored.Learned; l != nil && l.For == known.For {
 		known = *l
 	}

@@ -127,7 +127,7 @@ func (m Machine) checkSecrets(secrets []string) error {
 func (s *Serving) checkStart(d *described) error {
 	err := s.Machine.checkSecrets(d.Class.Secrets)
 	if d.Base != "" {
-		err = s.checkReadable(d, d.Adapter.Path)
+		err = s.checkReadable(d, d.Adapter)
 	} else if err == nil {
 		err = cmp.Or(checkCommand(d), s.Programs.Refuses(containerOf(d.Class)), s.checkProgram(d), s.checkInputs(d))
 	}

@@ -1,11 +1,11 @@
 package serving
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
@@ -19,10 +19,12 @@ func (s *Serving) Models(tenant string, spec bool) []apitype.Model {
 		if !visible[k.Name] {
 			continue
 		}
-		m := apitype.Model{ID: k.Name, Object: "model", Created: k.Created.Unix(), OwnedBy: "gpupool", Aliases: k.Aliases, Fixed: k.Fixed, Usage: s.usage.of(k.Name, tenant)}
-		m.Unlisted, m.ContextLength = k.Unlisted, k.ContextLength
+		m := now[k.Name] // A standby server knows no state.
+		m.State, m.Copies = cmp.Or(m.State, string(schedule.Cold)), append([]apitype.ModelCopy{}, m.Copies...)
+		m.ID, m.Object, m.Created, m.OwnedBy = k.Name, "model", k.Created.Unix(), "gpupool"
+		m.Aliases, m.Fixed, m.Unlisted, m.ContextLength, m.Usage = k.Aliases, k.Fixed, k.Unlisted, k.ContextLength, s.usage.of(k.Name, tenant)
 		if served := s.endpoint.Catalogue().Find(k.Name, ""); served != nil {
-			m.ContextLength = served.ContextTokens
+			m.ContextLength = served.ContextLength
 		}
 		if visible[k.Base] {
 			m.Base = k.Base
@@ -33,7 +35,6 @@ func (s *Serving) Models(tenant string, spec bool) []apitype.Model {
 			}
 			m.RunsAs = s.runsAs(k)
 		}
-		fillStatus(&m, now[k.Name])
 		out = append(out, m)
 	}
 	return out
@@ -43,9 +44,7 @@ func (s *Serving) Models(tenant string, spec bool) []apitype.Model {
 func (s *Serving) Standing() (states map[string]int, waiting int, switches uint64) {
 	now, switches := s.endpoint.Statuses()
 	states = map[string]int{}
-	for _, x := range now { // order: sums
-		var m apitype.Model
-		fillStatus(&m, x)
+	for _, m := range now { // order: sums
 		states[m.State]++
 		waiting += m.Waiting
 	}
@@ -58,39 +57,12 @@ func (s *Serving) Awake() map[uint64][]string {
 	out := map[uint64][]string{}
 	for _, name := range slices.Sorted(maps.Keys(now)) {
 		for _, c := range now[name].Copies {
-			if c.State == schedule.Awake {
+			if c.State == string(schedule.Awake) {
 				out[c.Task] = append(out[c.Task], name)
 			}
 		}
 	}
 	return out
-}
-
-// fillStatus fills in a model's state.
-func fillStatus(m *apitype.Model, now endpoint.Status) {
-	m.State, m.Waiting, m.Running, m.Loading, m.Copies = "cold", now.Waiting, now.Running, now.Loading, []apitype.ModelCopy{}
-	m.Unloading = now.Unloading
-	for _, c := range now.Copies {
-		if state := string(c.State); state == "awake" || state == "asleep" && m.State == "cold" {
-			m.State = state
-		}
-		if c.Why != "" {
-			m.Reason = c.Why
-		}
-		m.Copies = append(m.Copies, apitype.ModelCopy{Task: c.Task, Host: c.Host, State: string(c.State), Changes: string(c.Changes), Why: c.Why, Version: c.Version,
-			StartingS: c.Starting.Seconds(), StartS: c.Start.Seconds()})
-	}
-	if m.State != "awake" && m.Reason == "" {
-		m.Reason = now.Failure
-	}
-	if m.State != "awake" && m.Waiting > 0 && m.Reason == "" {
-		if m.Reason = now.Shortage; now.Workers > 0 {
-			m.Reason = "waiting for GPU memory"
-		}
-		if slices.ContainsFunc(now.Copies, func(c endpoint.Copy) bool { return c.Changes == schedule.Awake }) {
-			m.Reason = "waiting for its engine to listen on $PORT and pass its health check"
-		}
-	}
 }
 
 // visibleTo is the set of models that a tenant may use. An adapter without tenants has those of its base.
@@ -119,24 +91,16 @@ func (s *Serving) Fit(name string) *apitype.ModelFit {
 }
 
 // Ledgers returns the memory ledger of each worker. Models that the tenant may not use have no name.
-func (s *Serving) Ledgers(tenant string) (all []apitype.ModelGPU) {
-	visible := visibleTo(tenant, s.all())
-	for _, l := range s.endpoint.Ledgers() {
-		g := apitype.ModelGPU{Task: uint64(l.Worker), Host: l.Host, Devices: append([]string{}, l.Devices...), CapacityMiB: l.CapacityMiB, BookedMiB: l.BookedMiB,
-			HostCapacityMiB: l.HostCapacityMiB, HostBookedMiB: l.HostBookedMiB, Engines: []apitype.ModelEngine{}}
-		for _, e := range l.Engines {
-			x := apitype.ModelEngine{State: string(e.State), GPUMiB: e.GPUMiB, HostMiB: e.HostMiB, SwitchS: e.Switch.Seconds(),
-				AwakeMiB: e.AwakeMiB, AsleepMiB: e.AsleepMiB, KVTokens: e.KVTokens, SleepS: e.Times.Sleep.Seconds(), WakeS: e.Times.Wake.Seconds(), Pauses: e.Pauses}
-			if e.Want != e.State || e.Want == schedule.Cold {
-				x.Changes = string(e.Want)
+func (s *Serving) Ledgers(tenant string) []apitype.ModelGPU {
+	visible, all := visibleTo(tenant, s.all()), s.endpoint.Ledgers()
+	for _, g := range all {
+		for i := range g.Engines {
+			e := &g.Engines[i]
+			if !visible[e.Model] && tenant != "" {
+				e.Model = ""
 			}
-			if visible[e.Model] || tenant == "" {
-				x.Model = e.Model
-			}
-			x.Displaces = slices.DeleteFunc(e.Displaces, func(name string) bool { return !visible[name] })
-			g.Engines = append(g.Engines, x)
+			e.Displaces = slices.DeleteFunc(e.Displaces, func(name string) bool { return !visible[name] })
 		}
-		all = append(all, g)
 	}
 	return all
 }
