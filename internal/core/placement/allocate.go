@@ -7,46 +7,46 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Take gives a part to a holder. The part must come from Find on this state, or
-// from a fact that once did.
+// Take allocates a part to a holder. The part must come from Find on the current state, or from the
+// replay of such a decision.
 func (c *Cluster) Take(w Holder, p work.Part) {
-	c.spend(c.Hosts[p.Host], p.CPUMilli, p.MemMiB)
-	c.change(p, func(s *work.Slice) {
+	c.chargeHost(c.Hosts[p.Host], p.CPUMilli, p.MemMiB)
+	c.updateSlices(p, func(s *work.Slice) {
 		g := c.GPUs[s.GPU]
-		c.put(g, len(g.Held), Held{w, *s})
+		c.addSlice(g, len(g.Held), Held{w, *s})
 	})
 }
 
-// change does something with each slice of a part and then moves its host in the
-// index. The GPUs of a part are in one bay, unless the capabilities of some have changed since.
-func (c *Cluster) change(p work.Part, do func(*work.Slice)) {
+// updateSlices calls do for each slice of a part, and reindexes the host. A part's GPUs are in one
+// device group, unless the capabilities of some have changed since it was placed.
+func (c *Cluster) updateSlices(p work.Part, do func(*work.Slice)) {
 	if len(p.Slices) == 0 {
 		return
 	}
 	h := c.Hosts[p.Host]
-	b := &h.bays[c.GPUs[p.Slices[0].GPU].bay]
-	was := b.at()
+	dg := &h.groups[c.GPUs[p.Slices[0].GPU].group]
+	was := dg.key()
 	for i := range p.Slices {
-		if next := &h.bays[c.GPUs[p.Slices[i].GPU].bay]; next != b {
-			c.settle(h, b, was)
-			b, was = next, next.at()
+		if next := &h.groups[c.GPUs[p.Slices[i].GPU].group]; next != dg {
+			h.reindexGroup(dg, was)
+			dg, was = next, next.key()
 		}
 		do(&p.Slices[i])
 	}
-	c.settle(h, b, was)
+	h.reindexGroup(dg, was)
 }
 
-// Free takes a part back from its owner.
+// Free releases a part. Slices that the owner does not hold are ignored.
 func (c *Cluster) Free(o work.Owner, p work.Part) {
-	c.change(p, func(s *work.Slice) {
+	c.updateSlices(p, func(s *work.Slice) {
 		g := c.GPUs[s.GPU]
-		c.drop(g, g.find(o, s))
+		c.removeSlice(g, g.heldIndex(o, s))
 	})
-	c.spend(c.Hosts[p.Host], -p.CPUMilli, -p.MemMiB)
+	c.chargeHost(c.Hosts[p.Host], -p.CPUMilli, -p.MemMiB)
 }
 
-// find is the position of an owner's slice among those that stand on a GPU.
-func (g *GPU) find(o work.Owner, s *work.Slice) int {
+// heldIndex returns the position of an owner's slice in Held, or -1.
+func (g *GPU) heldIndex(o work.Owner, s *work.Slice) int {
 	for i := range g.Held {
 		if x := &g.Held[i]; x.Owner == o && x.Slice.Start == s.Start {
 			return i
@@ -55,10 +55,9 @@ func (g *GPU) find(o work.Owner, s *work.Slice) int {
 	return -1
 }
 
-// put makes a slice stand on a GPU, at a position among those that do. The bay must be
-// settled afterwards.
-func (c *Cluster) put(g *GPU, at int, x Held) {
-	c.unindex(g)
+// addSlice inserts a slice into Held at the given position. Call reindexGroup afterwards.
+func (c *Cluster) addSlice(g *GPU, at int, x Held) {
+	c.unindexGPU(g)
 	g.Mode = x.Slice.Mode
 	g.Milli += x.Slice.Milli
 	switch x.Slice.Mode {
@@ -68,15 +67,15 @@ func (c *Cluster) put(g *GPU, at int, x Held) {
 		g.MemMiB += x.Slice.Share.MemMiB
 	}
 	g.Held = slices.Insert(g.Held, at, x)
-	c.index(g)
+	c.indexGPU(g)
 }
 
-// drop undoes put.
-func (c *Cluster) drop(g *GPU, at int) {
+// removeSlice undoes addSlice.
+func (c *Cluster) removeSlice(g *GPU, at int) {
 	if at < 0 {
 		return
 	}
-	c.unindex(g)
+	c.unindexGPU(g)
 	s := g.Held[at].Slice
 	g.Held = slices.Delete(g.Held, at, at+1)
 	g.Milli -= s.Milli
@@ -89,7 +88,7 @@ func (c *Cluster) drop(g *GPU, at int) {
 	if len(g.Held) == 0 {
 		g.Mode = gpu.ModeFree
 	}
-	c.index(g)
+	c.indexGPU(g)
 }
 
 func (c *Cluster) sliceMask(s work.Slice) gpu.Mask { return c.Board(s.GPU).Mask(s.Profile, s.Start) }

@@ -2,21 +2,20 @@ package placement
 
 import "math/bits"
 
-// set is an ordered set of small integers: a bitmap with summary levels above
-// it, so that the next member is found in a few word reads whatever the size.
-// The zero value is empty.
-type set struct {
+// bitset is an ordered set of small integers. Summary levels above the bitmap let next find a member
+// in a few word reads at any size. The zero value is empty.
+type bitset struct {
 	levels [][]uint64
 	n      int
 }
 
-func (s *set) len() int { return s.n }
+func (s *bitset) len() int { return s.n }
 
-func (s *set) has(i int) bool {
+func (s *bitset) has(i int) bool {
 	return len(s.levels) > 0 && i>>6 < len(s.levels[0]) && s.levels[0][i>>6]&(1<<(i&63)) != 0
 }
 
-func (s *set) add(i int) {
+func (s *bitset) add(i int) {
 	if s.has(i) {
 		return
 	}
@@ -28,8 +27,8 @@ func (s *set) add(i int) {
 	}
 }
 
-// grow makes room for i, adding summary levels until the top is one word.
-func (s *set) grow(i int) {
+// grow makes room for i, and adds summary levels until the top one is a single word.
+func (s *bitset) grow(i int) {
 	if i < 0 {
 		panic("a set has no negative members")
 	}
@@ -60,7 +59,7 @@ func summary(words []uint64) []uint64 {
 	return out
 }
 
-func (s *set) remove(i int) {
+func (s *bitset) remove(i int) {
 	if !s.has(i) {
 		return
 	}
@@ -75,7 +74,7 @@ func (s *set) remove(i int) {
 }
 
 // next returns the smallest member that is at least i, or -1.
-func (s *set) next(i int) int {
+func (s *bitset) next(i int) int {
 	for l := 0; l < len(s.levels); l++ {
 		if i>>6 >= len(s.levels[l]) {
 			return -1

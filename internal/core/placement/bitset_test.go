@@ -11,7 +11,7 @@ import (
 func TestSet(t *testing.T) {
 	member := rapid.OneOf(rapid.IntRange(0, 130), rapid.SampledFrom([]int{63, 64, 4095, 4096, 4097, 262143, 262144, 300000}))
 	rapid.Check(t, func(t *rapid.T) {
-		var s set
+		var s bitset
 		var list []int
 		t.Repeat(map[string]func(*rapid.T){
 			"add": func(t *rapid.T) {

@@ -2,93 +2,91 @@ package placement
 
 import "math/bits"
 
-// row is all hosts, or GPUs, in one state, in cells by how much CPU their hosts
-// have left: what a placement costs a host depends on that, so that looking at a
-// few members of each cell is nearly as good as looking at all.
-type row struct {
-	gpus  bool
-	n     int
-	used  uint32 // bit l: cells[l] has members
-	cells [cpuLevels]*cell
+// bucket holds the hosts, or the GPUs, that are in one state, binned by their hosts' free CPU. The
+// score of a placement depends on that CPU, so a few samples from each bin are nearly as good as all.
+type bucket struct {
+	ofGPUs   bool // the members are GPU numbers, not host numbers
+	size     int
+	nonEmpty uint32 // bit l is set if bins[l] has members
+	bins     [cpuLevels]*cpuBin
 }
 
-// cpuLevels is the number of steps that CPU is told apart by: two in each
-// doubling between a quarter of a core and a thousand.
+// cpuLevels is the number of bins: two for each doubling from a quarter of a core to a thousand cores.
 const cpuLevels = 26
 
-// cpuLevel returns the step of an amount of CPU.
-func cpuLevel(milli int64) int {
+// cpuLevelOf returns the bin for an amount of free CPU.
+func cpuLevelOf(milli int64) int {
 	if milli < 256 {
 		return 0
 	}
-	n := bits.Len64(uint64(milli)) // 9 and up
+	n := bits.Len64(uint64(milli)) // at least 9
 	return min(2*(n-9)+1+int(milli>>(n-2)&1), cpuLevels-1)
 }
 
-func (r *row) enter(level, i int, has amount) {
-	if r.cells[level] == nil {
-		r.cells[level] = &cell{gpus: r.gpus}
+func (b *bucket) insert(level, i int, has resources) {
+	if b.bins[level] == nil {
+		b.bins[level] = &cpuBin{ofGPUs: b.ofGPUs}
 	}
-	r.cells[level].enter(i, has)
-	r.used |= 1 << level
-	r.n++
+	b.bins[level].insert(i, has)
+	b.nonEmpty |= 1 << level
+	b.size++
 }
 
-func (r *row) leave(level, i int) {
-	r.cells[level].remove(i)
-	if r.cells[level].len() == 0 {
-		r.used &^= 1 << level
+func (b *bucket) remove(level, i int) {
+	b.bins[level].remove(i)
+	if b.bins[level].len() == 0 {
+		b.nonEmpty &^= 1 << level
 	}
-	r.n--
+	b.size--
 }
 
-// standing is hosts by how many GPUs of one model are free in them, and how many
-// of those in one NVLink domain at most.
-type standing struct {
-	rows  [][]*row // [free in the host][free in one domain]
-	hosts []int    // [free in the host] number of hosts
-	group *group   // that it is of; nil for a pool
+// hostIndex buckets hosts by their free GPUs of one model, and by the most of those that are in one
+// NVLink domain.
+type hostIndex struct {
+	buckets [][]*bucket     // [free][linked]
+	counts  []int           // [free] is the number of hosts
+	domain  *topologyDomain // nil in the index of a whole pool
 }
 
-func (s *standing) row(free, linked int) *row {
-	for len(s.rows) <= free {
-		s.rows = append(s.rows, make([]*row, len(s.rows)+1))
-		s.hosts = append(s.hosts, 0)
+func (hi *hostIndex) bucketFor(free, linked int) *bucket {
+	for len(hi.buckets) <= free {
+		hi.buckets = append(hi.buckets, make([]*bucket, len(hi.buckets)+1))
+		hi.counts = append(hi.counts, 0)
 	}
-	if s.rows[free][linked] == nil {
-		s.rows[free][linked] = &row{}
+	if hi.buckets[free][linked] == nil {
+		hi.buckets[free][linked] = &bucket{}
 	}
-	return s.rows[free][linked]
+	return hi.buckets[free][linked]
 }
 
-// room is how many members of n whole GPUs fit at most, by GPUs alone.
-func (s *standing) room(n int) int {
+// maxMembers returns how many members of n whole GPUs fit, ignoring CPU and memory.
+func (hi *hostIndex) maxMembers(n int) int {
 	sum := 0
-	for free := n; free < len(s.hosts); free++ {
-		sum += free / n * s.hosts[free]
+	for free := n; free < len(hi.counts); free++ {
+		sum += free / n * hi.counts[free]
 	}
 	return sum
 }
 
-// most is the largest number of free GPUs in one host.
-func (s *standing) most() int {
-	for free := len(s.hosts) - 1; free > 0; free-- {
-		if s.hosts[free] > 0 {
+// maxFree returns the largest number of free GPUs in one host.
+func (hi *hostIndex) maxFree() int {
+	for free := len(hi.counts) - 1; free > 0; free-- {
+		if hi.counts[free] > 0 {
 			return free
 		}
 	}
 	return 0
 }
 
-// levels is the shared GPUs of one tenant by how much of them is free.
-type levels struct {
-	have set // of thousandths
-	rows map[int]*row
+// shareIndex buckets the shared GPUs of one tenant by their free thousandths.
+type shareIndex struct {
+	freeMilli bitset // the keys of the buckets that are not empty
+	buckets   map[int]*bucket
 }
 
-func (l *levels) row(free int) *row {
-	if l.rows[free] == nil {
-		l.rows[free] = &row{gpus: true}
+func (si *shareIndex) bucketFor(free int) *bucket {
+	if si.buckets[free] == nil {
+		si.buckets[free] = &bucket{ofGPUs: true}
 	}
-	return l.rows[free]
+	return si.buckets[free]
 }

@@ -12,7 +12,7 @@ import (
 // A GPU whose capabilities limit what fits on it is indexed under a variant of its model, with a
 // model number of its own (gpu.Model.Limited). The search then needs no check for each GPU.
 //
-// Capabilities can change while slices stand. Those slices are always measured with the unlimited
+// Capabilities can change while slices are allocated. Slices are always measured with the unlimited
 // model, so they stay valid under any variant.
 
 // variant returns the model number under which a GPU is indexed.

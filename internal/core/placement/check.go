@@ -7,9 +7,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// Check verifies every invariant of the cluster and of its index by brute
-// force, and returns the first that is broken. It costs a walk over everything:
-// for tests, and for production behind the build tag invariants (package host).
+// Check recomputes the index and all counters by brute force, and returns the first violated
+// invariant. It visits everything, so it is meant for tests and fault simulation.
 func (c *Cluster) Check() error {
 	for _, g := range c.GPUs {
 		if g.Gone() {
@@ -20,33 +19,33 @@ func (c *Cluster) Check() error {
 		}
 	}
 	for _, h := range c.Hosts {
-		cpu, mem := h.CPUMilli+h.kept.cpu, h.MemMiB+h.kept.mem
-		if cpu > h.Info.CPUMilli || mem > h.Info.MemMiB || h.kept.cpu < 0 || h.kept.mem < 0 {
+		cpu, mem := h.CPUMilli+h.reserved.cpu, h.MemMiB+h.reserved.mem
+		if cpu > h.Info.CPUMilli || mem > h.Info.MemMiB || h.reserved.cpu < 0 || h.reserved.mem < 0 {
 			return fmt.Errorf("host %s has %d mCPU and %d MiB free of %d and %d", h.Info.Name, cpu, mem, h.Info.CPUMilli, h.Info.MemMiB)
 		}
-		if err := c.checkHostIndex(h); err != nil {
+		if err := c.checkHostBuckets(h); err != nil {
 			return fmt.Errorf("host %s: %w", h.Info.Name, err)
 		}
 	}
-	if err := c.checkRows(); err != nil {
+	if err := c.checkBuckets(); err != nil {
 		return err
 	}
-	if err := c.checkStandings(); err != nil {
+	if err := c.checkHostIndexes(); err != nil {
 		return err
 	}
 	return c.checkSums()
 }
 
-// checkSums verifies that what the shelves and shapes count is what there is.
+// checkSums verifies the counters of the model indexes and the host shapes.
 func (c *Cluster) checkSums() error {
 	type key struct {
 		pool  string
 		model int
 	}
-	free, cut, usable, bays := map[key]int{}, map[key]int{}, map[key]int{}, map[key]int{}
+	free, partitioned, usable, hosts := map[key]int{}, map[key]int{}, map[key]int{}, map[key]int{}
 	for _, h := range c.Hosts {
-		for i := range h.bays {
-			bays[key{h.Pool, h.bays[i].model}]++
+		for i := range h.groups {
+			hosts[key{h.Pool, h.groups[i].model}]++
 		}
 	}
 	for _, g := range c.GPUs {
@@ -59,34 +58,34 @@ func (c *Cluster) checkSums() error {
 		case gpu.ModeFree:
 			free[k]++
 		case gpu.ModeMIG:
-			cut[k]++
+			partitioned[k]++
 		case gpu.ModeWhole, gpu.ModeShared:
 		}
 	}
-	all, up := map[*shape]int{}, map[*shape]int{}
+	all, up := map[*hostShape]int{}, map[*hostShape]int{}
 	for _, h := range c.Hosts {
 		all[h.shape]++
-		if h.sound != nil {
-			up[h.sound]++
+		if h.usableShape != nil {
+			up[h.usableShape]++
 		}
-		if usable := h.Up && !h.Cordoned; usable != (h.sound != nil) || usable && h.sound != c.pools[h.Pool].shapeOf(c, h, false) {
+		if usable := h.schedulable(); usable != (h.usableShape != nil) || usable && h.usableShape != c.pools[h.Pool].shapeOf(c, h, false) {
 			return fmt.Errorf("host %s is counted under another shape than it has", h.Info.Name)
 		}
 	}
-	for name, p := range c.pools { // order: only a yes or no comes out
-		for m, s := range p.shelves {
+	for name, p := range c.pools { // order: any violation will do
+		for m, s := range p.byModel {
 			k := key{name, m}
-			if s != nil && s.bays != bays[k] {
-				return fmt.Errorf("pool %s has %d hosts with %s, counted %d", name, bays[k], s.geo.Model.Key, s.bays)
+			if s != nil && s.hostCount != hosts[k] {
+				return fmt.Errorf("pool %s has %d hosts with %s, counted %d", name, hosts[k], s.geo.Model.Key, s.hostCount)
 			}
-			if s != nil && (s.free != free[k] || s.part != cut[k] || s.usable != usable[k]) {
-				return fmt.Errorf("pool %s has %d free, %d cut and %d usable GPUs of %s; the index counts %d, %d and %d",
-					name, free[k], cut[k], usable[k], s.geo.Model.Key, s.free, s.part, s.usable)
+			if s != nil && (s.free != free[k] || s.partitioned != partitioned[k] || s.usable != usable[k]) {
+				return fmt.Errorf("pool %s has %d free, %d partitioned and %d usable GPUs of %s; the index counts %d, %d and %d",
+					name, free[k], partitioned[k], usable[k], s.geo.Model.Key, s.free, s.partitioned, s.usable)
 			}
 		}
 		for _, s := range p.shapes {
-			if s.all != all[s] || s.up != up[s] {
-				return fmt.Errorf("pool %s has %d hosts of a shape, %d usable; the index counts %d and %d", name, all[s], up[s], s.all, s.up)
+			if s.known != all[s] || s.usable != up[s] {
+				return fmt.Errorf("pool %s has %d hosts of a shape, %d usable; the index counts %d and %d", name, all[s], up[s], s.known, s.usable)
 			}
 		}
 	}
@@ -100,7 +99,7 @@ func (c *Cluster) checkGPU(g *GPU) error {
 	milli, mem := 0, int64(0)
 	for _, h := range g.Held {
 		if h.Slice.Mode != g.Mode || h.Slice.GPU != g.Number {
-			return fmt.Errorf("a slice of mode %s stands on a GPU of mode %s", h.Slice.Mode, g.Mode)
+			return fmt.Errorf("a slice of mode %s is on a GPU of mode %s", h.Slice.Mode, g.Mode)
 		}
 		milli += h.Slice.Milli
 		switch h.Slice.Mode {
@@ -124,26 +123,26 @@ func (c *Cluster) checkGPU(g *GPU) error {
 	case g.Mode == gpu.ModeShared && (len(g.Held) > c.Sharers || g.Milli > 1000 || mem > geo.Model.MemoryMiB):
 		return fmt.Errorf("%d tasks share %d thousandths and %d MiB", len(g.Held), g.Milli, mem)
 	}
-	return c.checkIndex(g)
+	return c.checkGPUIndex(g)
 }
 
-// checkIndex verifies that a GPU stands in the row of its state and nowhere else.
-func (c *Cluster) checkIndex(g *GPU) error {
+// checkGPUIndex verifies that a GPU is in the bucket of its state, and in no other.
+func (c *Cluster) checkGPUIndex(g *GPU) error {
 	h := c.Hosts[g.Host]
-	s := c.pools[h.Pool].shelves[g.model]
+	mi := c.pools[h.Pool].byModel[g.model]
 	use := c.usable(g)
-	if free := h.bays[g.bay].free&(1<<g.slot) != 0; free != (use && g.Mode == gpu.ModeFree) {
+	if free := h.groups[g.group].freeMask&(1<<g.slot) != 0; free != (use && g.Mode == gpu.ModeFree) {
 		return fmt.Errorf("free bit is %v", free)
 	}
-	for mask, r := range s.states {
-		if err := c.checkRow(r, g.Number, use && g.Mode == gpu.ModeMIG && gpu.Mask(mask) == g.Mask); err != nil {
+	for mask, b := range mi.byLayout {
+		if err := c.checkMembership(b, g.Number, use && g.Mode == gpu.ModeMIG && gpu.Mask(mask) == g.Mask); err != nil {
 			return fmt.Errorf("state %b: %w", mask, err)
 		}
 	}
-	for tenant, l := range s.shared { // order: only a yes or no comes out
-		for free, r := range l.rows { // order: only a yes or no comes out
-			want := use && g.Mode == gpu.ModeShared && tenant == g.Tenant && len(g.Held) < c.Sharers && s.sharable(g) == free
-			if err := c.checkRow(r, g.Number, want); err != nil {
+	for tenant, l := range mi.byTenant { // order: any violation will do
+		for free, b := range l.buckets { // order: any violation will do
+			want := use && g.Mode == gpu.ModeShared && tenant == g.Tenant && len(g.Held) < c.Sharers && mi.shareableMilli(g) == free
+			if err := c.checkMembership(b, g.Number, want); err != nil {
 				return fmt.Errorf("shared by %s with %d left: %w", tenant, free, err)
 			}
 		}
@@ -151,35 +150,35 @@ func (c *Cluster) checkIndex(g *GPU) error {
 	return nil
 }
 
-func (c *Cluster) checkHostIndex(h *Host) error {
-	use := h.Up && !h.Cordoned
-	if h.level != cpuLevel(h.CPUMilli) {
-		return fmt.Errorf("at level %d with %d mCPU", h.level, h.CPUMilli)
+func (c *Cluster) checkHostBuckets(h *Host) error {
+	use := h.schedulable()
+	if h.cpuLevel != cpuLevelOf(h.CPUMilli) {
+		return fmt.Errorf("at level %d with %d mCPU", h.cpuLevel, h.CPUMilli)
 	}
-	if err := c.checkRow(&c.pools[h.Pool].bare, h.Number, use && len(h.GPUs) == 0); err != nil {
+	if err := c.checkMembership(&c.pools[h.Pool].cpuOnly, h.Number, use && len(h.GPUs) == 0); err != nil {
 		return fmt.Errorf("hosts without GPUs: %w", err)
 	}
 	idle := int64(0)
-	usable := make([]int, len(h.bays))
+	usable := make([]int, len(h.groups))
 	for _, n := range h.GPUs {
 		if g := c.GPUs[n]; c.usable(g) {
-			idle += c.pools[h.Pool].shelves[g.model].idle(g)
-			usable[g.bay]++
+			idle += c.pools[h.Pool].byModel[g.model].idleMilli(g)
+			usable[g.group]++
 		}
 	}
-	if use && idle != h.idle {
-		return fmt.Errorf("%d thousandths idle, counted %d", idle, h.idle)
+	if use && idle != h.idleMilli {
+		return fmt.Errorf("%d thousandths idle, counted %d", idle, h.idleMilli)
 	}
-	for i := range h.bays {
-		b := &h.bays[i]
-		if use && b.usable != usable[i] {
-			return fmt.Errorf("%d GPUs are usable, counted %d", usable[i], b.usable)
+	for i := range h.groups {
+		dg := &h.groups[i]
+		if use && dg.usable != usable[i] {
+			return fmt.Errorf("%d GPUs are usable, counted %d", usable[i], dg.usable)
 		}
-		for _, s := range b.in {
-			for free, rows := range s.rows {
-				for linked, r := range rows {
-					if err := c.checkRow(r, h.Number, use && b.count() == free && b.linked() == linked); err != nil {
-						return fmt.Errorf("row of %d free GPUs, %d linked: %w", free, linked, err)
+		for _, s := range dg.indexes {
+			for free, buckets := range s.buckets {
+				for linked, b := range buckets {
+					if err := c.checkMembership(b, h.Number, use && dg.freeCount() == free && dg.maxLinked() == linked); err != nil {
+						return fmt.Errorf("bucket of %d free GPUs, %d linked: %w", free, linked, err)
 					}
 				}
 			}
@@ -188,63 +187,60 @@ func (c *Cluster) checkHostIndex(h *Host) error {
 	return nil
 }
 
-// checkRow verifies that a host or GPU stands in a row or not, in the cell of its
-// host's CPU, and that the cell knows of what the host has left.
-func (c *Cluster) checkRow(r *row, n int, want bool) error {
-	if r == nil {
+// checkMembership verifies that a host or GPU is in a bucket exactly if want is set. It must be in the
+// bin of its host's free CPU, whose bounds must cover the host.
+func (c *Cluster) checkMembership(b *bucket, n int, want bool) error {
+	if b == nil {
 		if want {
-			return fmt.Errorf("the row is missing")
+			return fmt.Errorf("the bucket is missing")
 		}
 		return nil
 	}
-	h := n
-	if r.gpus {
-		h = c.GPUs[n].Host
-	}
-	level, found := c.Hosts[h].level, false
-	for used := r.used; used != 0; used &= used - 1 {
+	h := c.hostOf(n, b.ofGPUs)
+	level, found := h.cpuLevel, false
+	for used := b.nonEmpty; used != 0; used &= used - 1 {
 		l := bits.TrailingZeros32(used)
-		s := r.cells[l]
-		if s == nil || !s.has(n) { // a wrong bit is told by checkRows
+		s := b.bins[l]
+		if s == nil || !s.has(n) { // bucket.check reports a wrong bit.
 			continue
 		}
 		if found = l == level; !found || !want {
-			return fmt.Errorf("%d stands in cell %d", n, l)
+			return fmt.Errorf("%d is in bin %d", n, l)
 		}
-		most := c.Hosts[h].all
-		if c.Hosts[h].lowered {
-			most = c.Hosts[h].left()
+		most := h.total
+		if h.boundLowered {
+			most = h.available()
 		}
-		if !s.word[n>>6].covers(most) || !s.over[n>>12].covers(s.word[n>>6]) {
-			return fmt.Errorf("cell %d thinks that less is left of %d than is", l, n)
+		if !s.wordBound[n>>6].covers(most) || !s.blockBound[n>>12].covers(s.wordBound[n>>6]) {
+			return fmt.Errorf("the bound of bin %d is too low for member %d", l, n)
 		}
 	}
 	if want && !found {
-		return fmt.Errorf("%d is missing in cell %d", n, level)
+		return fmt.Errorf("%d is missing from bin %d", n, level)
 	}
 	return nil
 }
 
-// checkRows verifies what each row counts.
-func (c *Cluster) checkRows() error {
-	for _, p := range c.pools { // order: only a yes or no comes out
-		rows := []*row{&p.bare}
-		for _, s := range p.shelves {
-			if s == nil {
+// checkBuckets verifies the counters of the buckets outside host indexes.
+func (c *Cluster) checkBuckets() error {
+	for _, p := range c.pools { // order: any violation will do
+		buckets := []*bucket{&p.cpuOnly}
+		for _, mi := range p.byModel {
+			if mi == nil {
 				continue
 			}
-			rows = append(rows, s.states...)
-			for _, l := range s.shared { // order: only a yes or no comes out
-				for free, r := range l.rows { // order: only a yes or no comes out
-					rows = append(rows, r)
-					if l.have.has(free) != (r.n > 0) {
-						return fmt.Errorf("%d GPUs with %d to share, the level says %v", r.n, free, l.have.has(free))
+			buckets = append(buckets, mi.byLayout...)
+			for _, l := range mi.byTenant { // order: any violation will do
+				for free, b := range l.buckets { // order: any violation will do
+					buckets = append(buckets, b)
+					if l.freeMilli.has(free) != (b.size > 0) {
+						return fmt.Errorf("%d GPUs with %d to share, the share index says %v", b.size, free, l.freeMilli.has(free))
 					}
 				}
 			}
 		}
-		for _, r := range rows {
-			if err := r.check(); err != nil {
+		for _, b := range buckets {
+			if err := b.check(); err != nil {
 				return err
 			}
 		}
@@ -252,57 +248,57 @@ func (c *Cluster) checkRows() error {
 	return nil
 }
 
-func (r *row) check() error {
-	if r == nil {
+func (b *bucket) check() error {
+	if b == nil {
 		return nil
 	}
 	n := 0
-	for l, s := range r.cells {
+	for l, s := range b.bins {
 		if s == nil {
-			s = &cell{}
+			s = &cpuBin{}
 		}
-		if n += s.len(); (s.len() > 0) != (r.used&(1<<l) != 0) {
-			return fmt.Errorf("cell %d has %d members, its bit says otherwise", l, s.len())
+		if n += s.len(); (s.len() > 0) != (b.nonEmpty&(1<<l) != 0) {
+			return fmt.Errorf("bin %d has %d members, its bit says otherwise", l, s.len())
 		}
 	}
-	if n != r.n {
-		return fmt.Errorf("a row has %d members, counted %d", n, r.n)
+	if n != b.size {
+		return fmt.Errorf("a bucket has %d members, counted %d", n, b.size)
 	}
 	return nil
 }
 
-// checkStandings verifies what standings and groups count.
-func (c *Cluster) checkStandings() error {
-	hosts, free := map[*standing]map[int]int{}, map[*standing]int{}
+// checkHostIndexes verifies the counters of the host indexes and topology domains.
+func (c *Cluster) checkHostIndexes() error {
+	hosts, free := map[*hostIndex]map[int]int{}, map[*hostIndex]int{}
 	for _, h := range c.Hosts {
-		for i := range h.bays {
-			b := &h.bays[i]
-			for _, s := range b.in {
+		for i := range h.groups {
+			dg := &h.groups[i]
+			for _, s := range dg.indexes {
 				if hosts[s] == nil {
 					hosts[s] = map[int]int{}
 				}
-				if h.Up && !h.Cordoned {
-					hosts[s][b.count()]++
-					free[s] += b.count()
+				if h.schedulable() {
+					hosts[s][dg.freeCount()]++
+					free[s] += dg.freeCount()
 				}
 			}
 		}
 	}
-	for s, counts := range hosts { // order: only a yes or no comes out
-		for _, rows := range s.rows {
-			for _, r := range rows {
-				if err := r.check(); err != nil {
+	for s, counts := range hosts { // order: any violation will do
+		for _, buckets := range s.buckets {
+			for _, b := range buckets {
+				if err := b.check(); err != nil {
 					return err
 				}
 			}
 		}
-		for n, have := range s.hosts {
+		for n, have := range s.counts {
 			if have != counts[n] {
 				return fmt.Errorf("%d hosts with %d free GPUs, counted %d", counts[n], n, have)
 			}
 		}
-		if g := s.group; g != nil && (g.free != free[s] || !g.order.have.has(g.free) || !g.order.groups[g.free].has(g.number)) {
-			return fmt.Errorf("a group has %d free GPUs, counted %d", free[s], g.free)
+		if g := s.domain; g != nil && (g.free != free[s] || !g.order.freeCounts.has(g.free) || !g.order.byFree[g.free].has(g.number)) {
+			return fmt.Errorf("a topology domain has %d free GPUs, counted %d", free[s], g.free)
 		}
 	}
 	return nil

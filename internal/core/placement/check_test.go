@@ -8,8 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// inUse is a cluster with something of everything on it: GPU 0 whole, GPU 1 cut,
-// GPU 2 free, GPU 3 (a T4) shared by tenant a; h2 has no GPU.
+// inUse returns a cluster with a GPU in every mode: GPU 0 whole, GPU 1 partitioned, GPU 2 free, and
+// GPU 3 (a T4) shared by tenant a. Host h2 has no GPU.
 func inUse(t *testing.T) *Cluster {
 	t.Helper()
 	c := NewCluster(testModels)
@@ -39,16 +39,16 @@ func inUse(t *testing.T) *Cluster {
 	return c
 }
 
-// TestCheckBites plants one fault for each thing Check looks at.
-func TestCheckBites(t *testing.T) {
-	shelf := func(c *Cluster, model string) *shelf {
+// TestCheckDetectsMutations breaks each invariant in turn, and expects Check to report it.
+func TestCheckDetectsMutations(t *testing.T) {
+	index := func(c *Cluster, model string) *modelIndex {
 		m, _ := c.Model(model)
-		return c.pools["p"].shelves[m]
+		return c.pools["p"].byModel[m]
 	}
 	for _, x := range []struct {
-		name  string
-		plant func(*Cluster)
-		want  string
+		name   string
+		mutate func(*Cluster)
+		want   string
 	}{
 		{"overlap", func(c *Cluster) { c.GPUs[1].Held[1].Slice.Start = c.GPUs[1].Held[0].Slice.Start }, "overlaps another slice"},
 		{"illegal start", func(c *Cluster) { c.GPUs[1].Held[0].Slice.Start = 1 }, "3g.40gb may not start there"},
@@ -56,8 +56,8 @@ func TestCheckBites(t *testing.T) {
 		{"mask", func(c *Cluster) { c.GPUs[1].Mask ^= 1 }, "sums are off: mask"},
 		{"milli", func(c *Cluster) { c.GPUs[0].Milli-- }, "sums are off"},
 		{"memory", func(c *Cluster) { c.GPUs[3].MemMiB++ }, "sums are off"},
-		{"mixed modes", func(c *Cluster) { c.GPUs[1].Mode = gpu.ModeShared }, "a slice of mode mig stands on a GPU of mode shared"},
-		{"wrong GPU", func(c *Cluster) { c.GPUs[0].Held[0].Slice.GPU = 2 }, "a slice of mode whole stands on"},
+		{"mixed modes", func(c *Cluster) { c.GPUs[1].Mode = gpu.ModeShared }, "a slice of mode mig is on a GPU of mode shared"},
+		{"wrong GPU", func(c *Cluster) { c.GPUs[0].Held[0].Slice.GPU = 2 }, "a slice of mode whole is on"},
 		{"lost slice", func(c *Cluster) { c.GPUs[0].Held, c.GPUs[0].Milli = nil, 0 }, "mode whole with 0 slices"},
 		{"two on a whole GPU", func(c *Cluster) {
 			c.GPUs[0].Held = append(c.GPUs[0].Held, c.GPUs[0].Held[0])
@@ -69,46 +69,46 @@ func TestCheckBites(t *testing.T) {
 			c.GPUs[3].Held[0].Slice.Share = &work.Share{Milli: 300, MemMiB: 20000}
 			c.GPUs[3].MemMiB = 20000
 		}, "and 20000 MiB"},
-		{"free bit", func(c *Cluster) { c.Hosts[0].bays[0].free = 0 }, "free bit is false"},
-		{"free bit of a taken GPU", func(c *Cluster) { c.Hosts[0].bays[0].free |= 1 }, "free bit is true"},
+		{"free bit", func(c *Cluster) { c.Hosts[0].groups[0].freeMask = 0 }, "free bit is false"},
+		{"free bit of a taken GPU", func(c *Cluster) { c.Hosts[0].groups[0].freeMask |= 1 }, "free bit is true"},
 		{"free bit of a broken GPU", func(c *Cluster) { c.GPUs[2].Health = gpu.HealthBroken }, "free bit is true"},
-		{"state row", func(c *Cluster) {
-			h100 := shelf(c, "H100-80GB")
-			h100.states[c.GPUs[1].Mask].leave(c.Hosts[0].level, 1)
-		}, "1 is missing in cell"},
-		{"shared row", func(c *Cluster) { shelf(c, "T4").shared["b"] = shelf(c, "T4").shared["a"] }, "shared by b with 700 left"},
-		{"shared level", func(c *Cluster) { shelf(c, "T4").shared["a"].have.remove(700) }, "the level says false"},
-		{"host row", func(c *Cluster) { c.Hosts[0].bays[0].in[0].rows[1][1].leave(c.Hosts[0].level, 0) }, "row of 1 free GPUs, 1 linked"},
-		{"bare row", func(c *Cluster) { c.pools["p"].bare.leave(c.Hosts[2].level, 2) }, "hosts without GPUs: 2 is missing"},
-		{"cell of a row", func(c *Cluster) { c.Hosts[2].CPUMilli = 100 }, "at level"},
-		{"bit of a cell", func(c *Cluster) { c.pools["p"].bare.used |= 1 }, "its bit says otherwise"},
-		{"most of a word", func(c *Cluster) { c.pools["p"].bare.cells[c.Hosts[2].level].word[0].mem = 7 }, "thinks that less is left"},
-		{"most of words", func(c *Cluster) { c.pools["p"].bare.cells[c.Hosts[2].level].over[0].cpu = 7 }, "thinks that less is left"},
-		{"idle", func(c *Cluster) { c.Hosts[0].idle++ }, "thousandths idle, counted"},
-		{"hosts by free GPUs", func(c *Cluster) { c.Hosts[0].bays[0].in[0].hosts[1] = 0 }, "1 hosts with 1 free GPUs, counted 0"},
-		{"free GPUs of a rack", func(c *Cluster) { c.Hosts[0].bays[0].in[0].group.free = 2 }, "a group has 1 free GPUs, counted 2"},
-		{"kept and given out all the same", func(c *Cluster) { c.GPUs[2].Kept = true }, "free bit is true"},
-		{"kept and not withheld", func(c *Cluster) {
+		{"state bucket", func(c *Cluster) {
+			h100 := index(c, "H100-80GB")
+			h100.byLayout[c.GPUs[1].Mask].remove(c.Hosts[0].cpuLevel, 1)
+		}, "1 is missing from bin"},
+		{"shared bucket", func(c *Cluster) { index(c, "T4").byTenant["b"] = index(c, "T4").byTenant["a"] }, "shared by b with 700 left"},
+		{"shared level", func(c *Cluster) { index(c, "T4").byTenant["a"].freeMilli.remove(700) }, "the share index says false"},
+		{"host bucket", func(c *Cluster) { c.Hosts[0].groups[0].indexes[0].buckets[1][1].remove(c.Hosts[0].cpuLevel, 0) }, "bucket of 1 free GPUs, 1 linked"},
+		{"CPU-only bucket", func(c *Cluster) { c.pools["p"].cpuOnly.remove(c.Hosts[2].cpuLevel, 2) }, "hosts without GPUs: 2 is missing"},
+		{"bin of a bucket", func(c *Cluster) { c.Hosts[2].CPUMilli = 100 }, "at level"},
+		{"bit of a bin", func(c *Cluster) { c.pools["p"].cpuOnly.nonEmpty |= 1 }, "its bit says otherwise"},
+		{"bound of a word", func(c *Cluster) { c.pools["p"].cpuOnly.bins[c.Hosts[2].cpuLevel].wordBound[0].mem = 7 }, "is too low for member"},
+		{"bound of a block", func(c *Cluster) { c.pools["p"].cpuOnly.bins[c.Hosts[2].cpuLevel].blockBound[0].cpu = 7 }, "is too low for member"},
+		{"idle", func(c *Cluster) { c.Hosts[0].idleMilli++ }, "thousandths idle, counted"},
+		{"hosts by free GPUs", func(c *Cluster) { c.Hosts[0].groups[0].indexes[0].counts[1] = 0 }, "1 hosts with 1 free GPUs, counted 0"},
+		{"free GPUs of a rack", func(c *Cluster) { c.Hosts[0].groups[0].indexes[0].domain.free = 2 }, "a topology domain has 1 free GPUs, counted 2"},
+		{"reserved and given out all the same", func(c *Cluster) { c.GPUs[2].Kept = true }, "free bit is true"},
+		{"reserved and not withheld", func(c *Cluster) {
 			c.Keep(work.Part{Host: 0, Slices: []work.Slice{{GPU: 1}}})
 			c.GPUs[1].Kept = false
-		}, "1 is missing in cell"},
-		{"not kept and withheld", func(c *Cluster) {
+		}, "1 is missing from bin"},
+		{"not reserved and withheld", func(c *Cluster) {
 			c.Keep(work.Part{Host: 0, Slices: []work.Slice{{GPU: 2}}})
 			c.GPUs[2].Kept = false
 		}, "free bit is false"},
-		{"kept CPU", func(c *Cluster) { c.Hosts[0].kept.cpu++ }, "has 8001 mCPU"},
-		{"kept CPU less than nothing", func(c *Cluster) { c.Hosts[2].kept.cpu-- }, "has 7999 mCPU"},
+		{"reserved CPU", func(c *Cluster) { c.Hosts[0].reserved.cpu++ }, "has 8001 mCPU"},
+		{"reserved CPU less than nothing", func(c *Cluster) { c.Hosts[2].reserved.cpu-- }, "has 7999 mCPU"},
 		{"CPU", func(c *Cluster) { c.Hosts[1].CPUMilli = -1 }, "with -1 mCPU"},
 		{"memory of a host", func(c *Cluster) { c.Hosts[2].MemMiB = 2000 }, "2000 MiB free"},
-		{"count of free GPUs", func(c *Cluster) { shelf(c, "H100-80GB").free++ }, "the index counts 2, 1 and 3"},
-		{"count of usable GPUs", func(c *Cluster) { shelf(c, "T4").usable-- }, "the index counts 0, 0 and 0"},
-		{"count of cut GPUs", func(c *Cluster) { shelf(c, "H100-80GB").part = 0 }, "the index counts 1, 0 and 3"},
-		{"count of hosts with a model", func(c *Cluster) { shelf(c, "T4").bays++ }, "has 1 hosts with T4, counted 2"},
-		{"count of hosts", func(c *Cluster) { c.Hosts[0].sound.up-- }, "has 1 hosts of a shape, 1 usable; the index counts 1 and 0"},
+		{"count of free GPUs", func(c *Cluster) { index(c, "H100-80GB").free++ }, "the index counts 2, 1 and 3"},
+		{"count of usable GPUs", func(c *Cluster) { index(c, "T4").usable-- }, "the index counts 0, 0 and 0"},
+		{"count of partitioned GPUs", func(c *Cluster) { index(c, "H100-80GB").partitioned = 0 }, "the index counts 1, 0 and 3"},
+		{"count of hosts with a model", func(c *Cluster) { index(c, "T4").hostCount++ }, "has 1 hosts with T4, counted 2"},
+		{"count of hosts", func(c *Cluster) { c.Hosts[0].usableShape.usable-- }, "has 1 hosts of a shape, 1 usable; the index counts 1 and 0"},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			c := inUse(t)
-			x.plant(c)
+			x.mutate(c)
 			if err := c.Check(); err == nil || !strings.Contains(err.Error(), x.want) {
 				t.Errorf("got %v, wanted %q", err, x.want)
 			}

@@ -52,8 +52,8 @@ func (c *Cluster) find(t *testing.T, id work.TaskID, r work.Request) (on, gpus [
 	return on, gpus
 }
 
-// TestGangStaysNear: a gang stands in the narrowest group that holds it, the tightest
-// of several, and beyond groups only when none does.
+// TestGangStaysNear checks that a gang gets the narrowest and fullest topology domain that holds it,
+// and spans domains only if none does.
 func TestGangStaysNear(t *testing.T) {
 	racks := []string{"r1", "r2", "r1", "r2", "r3", "r3", "r3", ""}
 	zones := []string{"z1", "z1", "z1", "z1", "z2", "z2", "z2", "z2"}
@@ -90,7 +90,7 @@ func TestGangStaysNear(t *testing.T) {
 	}
 }
 
-// TestGangOnFewestHosts: members share hosts.
+// TestGangOnFewestHosts checks that members share hosts.
 func TestGangOnFewestHosts(t *testing.T) {
 	c := hosts(t, 4, 4, nil)
 	for id, taken := range []int{3, 2, 1} { // h0 has 1 free GPU, h1 2, h2 3, h3 4
@@ -111,8 +111,8 @@ func TestGangOnFewestHosts(t *testing.T) {
 	}
 }
 
-// TestOnOneHost: who must go to one host, as a task that wakes there, has all its GPUs or none:
-// never a part of one, nor another host's.
+// TestOnOneHost checks that a request bound to a host, such as a waking task, gets all its GPUs there
+// or none.
 func TestOnOneHost(t *testing.T) {
 	c := hosts(t, 2, 3, nil)
 	at := func(gpus int) []work.Part {
@@ -128,7 +128,7 @@ func TestOnOneHost(t *testing.T) {
 	}
 }
 
-// TestNVLink: GPUs come from one domain, the tightest, and across only when they must.
+// TestNVLink checks that GPUs come from the smallest sufficient NVLink domain, if there is one.
 func TestNVLink(t *testing.T) {
 	c := hosts(t, 1, 8, func(_ int, h *gpu.HostInfo) {
 		for g, d := range []string{"a", "b", "a", "b", "a", "b", "b", "b"} { // three in a, five in b
@@ -157,7 +157,7 @@ func TestNVLink(t *testing.T) {
 	}
 }
 
-// TestChoiceFollowsDemand: what is asked for decides what is kept room for.
+// TestChoiceFollowsDemand checks that placements leave room for what was requested recently.
 func TestChoiceFollowsDemand(t *testing.T) {
 	start := func(asked ...string) int {
 		c := hosts(t, 1, 1, nil)
@@ -174,7 +174,7 @@ func TestChoiceFollowsDemand(t *testing.T) {
 	if got := start("2g.20gb"); got > 4 {
 		t.Errorf("2g starts at %d", got)
 	}
-	// CPU: a host whose cores are needed to feed its GPUs is spared by a task without GPUs.
+	// A task without GPUs avoids a host whose GPUs need all of its cores.
 	c := hosts(t, 2, 2, func(i int, h *gpu.HostInfo) { h.CPUMilli = []int64{20_000, 60_000}[i] })
 	for range 20 {
 		c.Asked("p", work.Request{GPUs: 1, CPUMilli: 10_000})
@@ -184,7 +184,8 @@ func TestChoiceFollowsDemand(t *testing.T) {
 	}
 }
 
-// TestDemandRestored: a cluster with the same holdings and demand chooses the same.
+// TestDemandRestored checks that a cluster with the same allocations and demand makes the same
+// choices.
 func TestDemandRestored(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := drawCluster(t)
@@ -196,6 +197,10 @@ func TestDemandRestored(t *testing.T) {
 		for id := range rapid.IntRange(0, 60).Draw(t, "tasks") {
 			q := Query{Pool: "p", Tenant: "a", Request: drawRequest(t)}
 			c.Asked("p", q.Request)
+			if q.Request.HostOnly() {
+				// Their CPU reaches the scores only at the next rebuild, and a restore is one (see DESIGN.md).
+				c.pool("p").demand.invalidate()
+			}
 			for i, p := range c.Find(q) {
 				h := held{Holder{Owner: work.Owner{Task: work.TaskID(id + 1), Epoch: 1, Member: i}, Tenant: "a"}, p}
 				c.Take(h.w, h.p)
@@ -225,13 +230,13 @@ func TestDemandRestored(t *testing.T) {
 	})
 }
 
-// TestDemandIsBounded: rare classes give way, old ones fade, and nothing overflows.
+// TestDemandIsBounded checks that rare classes are evicted, old ones decay, and nothing overflows.
 func TestDemandIsBounded(t *testing.T) {
 	c := hosts(t, 1, 1, nil)
-	for i := range 3 * window {
+	for i := range 3 * demandWindow {
 		c.Asked("p", work.Request{Milli: 10 * (1 + i%90), CPUMilli: 1 << 40, MemMiB: 1 << 40, Members: 16384})
 	}
-	for range 2 * window {
+	for range 2 * demandWindow {
 		c.Asked("p", work.Request{GPUs: 1})
 	}
 	d := c.Demand("p")
@@ -242,10 +247,10 @@ func TestDemandIsBounded(t *testing.T) {
 			t.Errorf("class %+v", x)
 		}
 	}
-	if len(d.Asked) > maxClasses || total > window {
+	if len(d.Asked) > maxClasses || total > demandWindow {
 		t.Errorf("%d classes of %d members", len(d.Asked), total)
 	}
-	if i := slices.IndexFunc(d.Expect, func(x Class) bool { return x.Request.GPUs == 1 }); i < 0 || d.Expect[i].Members < window/4 {
+	if i := slices.IndexFunc(d.Expect, func(x Class) bool { return x.Request.GPUs == 1 }); i < 0 || d.Expect[i].Members < demandWindow/4 {
 		t.Errorf("whole GPUs are all that is asked for now: %+v", d.Expect)
 	}
 }

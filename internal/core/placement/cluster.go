@@ -1,18 +1,9 @@
-// Package placement answers where a request fits: it keeps what every GPU and
-// host holds, an index over them, and makes the choice.
+// Package placement decides where a request fits. It tracks what is allocated on every GPU and host,
+// indexes them by state, and picks the placement that leaves the most room for the expected demand.
 //
-// The choice (score.go) takes the place after which the most of what is expected
-// still fits; what is expected is learned from what was asked lately (demand.go).
-// score.go says the formula, docs/numbers.md what it is worth.
-//
-// GPUs stand in rows by pool, model and state, hosts by their number of free GPUs,
-// and each row in cells by the CPU that is left (row.go). A decision weighs each
-// state once and looks at two members of each cell, so its cost follows the number
-// of different states and not the number of GPUs. Inside a cell the next member
-// with enough CPU and memory is found by a bitmap whose words know the most that is
-// left under them (cell.go). What still grows: that bitmap has one word for 64
-// hosts and one for 4,096; and the search for who gives room (package recall)
-// looks at every host of a pool if nobody there may be asked.
+// The cost of a decision grows with the number of distinct states, not with the number of GPUs.
+// Reservations, preemption searches and explanations visit every host of a pool. DESIGN.md describes
+// the score, the index and the invariants.
 package placement
 
 import (
@@ -23,103 +14,108 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// DefaultSharers is the number of tasks that share one GPU at most, unless set otherwise.
+// DefaultSharers is the default limit on the tasks that share one GPU.
 const DefaultSharers = 4
 
-// Holder is who takes a part.
+// Holder identifies the member of a task to which a part is allocated.
 type Holder struct {
 	work.Owner
 	Tenant   string
 	Priority work.Priority
 }
 
-// Held is a slice and who has it.
+// Held is an allocated slice and its holder.
 type Held struct {
 	Holder
 	Slice work.Slice
 }
 
-// Host is a machine and what is free of it. What a decision reads stands first, close
-// together: on large clusters its cost is that of the memory it touches.
+// Host is a machine and its free resources. The fields that a decision reads come first, because
+// cache misses dominate its cost on large clusters.
 type Host struct {
-	Number   int
-	CPUMilli int64 // free
-	MemMiB   int64 // free
-	Up       bool
-	Cordoned bool
-	lowered  bool       // some cell may think that less is left of this host than it has in all
-	stamp    uint32     // changes with everything that its outlook depends on
-	level    int        // its cells in the index
-	idle     int64      // thousandths of usable GPUs that are not taken
-	in       *poolIndex // of Pool
-	bays     []bay      // its GPUs by model
-	all      amount     // CPU and memory when nothing is taken
-	kept     amount     // of it, for tasks that wait: what is free is less by it, and may be less than nothing
-	outlook  outlook
-	GPUs     []int // numbers
-	Pool     string
-	Info     gpu.HostInfo
-	shape    *shape // with all its GPUs
-	sound    *shape // with those not out of use; nil while it cannot be used
+	Number       int
+	CPUMilli     int64 // free
+	MemMiB       int64 // free
+	Up           bool
+	Cordoned     bool
+	boundLowered bool   // some cpuBin's bound may be below total
+	generation   uint32 // incremented by every change that invalidates score
+	cpuLevel     int    // selects its cpuBin in each bucket
+	idleMilli    int64  // unallocated thousandths of its usable GPUs
+	pool         *poolIndex
+	groups       []deviceGroup // its GPUs, by model
+	total        resources
+	reserved     resources // already subtracted from CPUMilli and MemMiB, which can become negative
+	score        hostScore
+	GPUs         []int // GPU numbers
+	Pool         string
+	Info         gpu.HostInfo
+	shape        *hostShape // counts all of its GPUs
+	usableShape  *hostShape // omits GPUs that are out of service; nil while the host is not schedulable
 }
 
-// bay is the GPUs of one model in one host.
-type bay struct {
-	model  int
-	gpus   []int
-	free   uint64      // bit i: gpus[i] is free and usable
-	links  []uint64    // the NVLink domains, as bits; nil when all are one
-	in     []*standing // where it is indexed: the pool's, and one for each topology group
-	usable int         // GPUs that may be given out, whoever has them now
+func (h *Host) schedulable() bool { return h.Up && !h.Cordoned }
+
+func (h *Host) available() resources { return resources{h.CPUMilli, h.MemMiB} }
+
+// deviceGroup is the GPUs of one model in one host.
+type deviceGroup struct {
+	model    int
+	gpus     []int
+	freeMask uint64       // bit i is set if gpus[i] is free and usable
+	nvlinks  []uint64     // a mask for each NVLink domain; nil if there is only one
+	indexes  []*hostIndex // one for each of the host's topology domains, and the pool's
+	usable   int          // GPUs that are usable, whether allocated or not
 }
 
-// count is the number of free GPUs.
-func (b *bay) count() int { return bits.OnesCount64(b.free) }
+// freeCount returns the number of free GPUs.
+func (dg *deviceGroup) freeCount() int { return bits.OnesCount64(dg.freeMask) }
 
-// linked is how many of the free GPUs are in one NVLink domain at most.
-func (b *bay) linked() int {
-	if b.links == nil {
-		return b.count()
+// maxLinked returns the largest number of free GPUs in one NVLink domain.
+func (dg *deviceGroup) maxLinked() int {
+	if dg.nvlinks == nil {
+		return dg.freeCount()
 	}
 	n := 0
-	for _, l := range b.links {
-		n = max(n, bits.OnesCount64(b.free&l))
+	for _, l := range dg.nvlinks {
+		n = max(n, bits.OnesCount64(dg.freeMask&l))
 	}
 	return n
 }
 
-// GPU is a device and what stands on it. What a decision reads stands first.
+// GPU is a device and the slices allocated on it. The fields that a decision reads come first.
 type GPU struct {
 	Number int
 	Host   int
 
-	model, bay, slot int
-	board            int // number of its model without limits (limits.go)
+	model       int // number of the model variant under which it is indexed
+	group, slot int // it is Host.groups[group].gpus[slot]
+	board       int // number of its model without capability limits
 
 	Health gpu.Health
-	Kept   bool // for a task that waits: nobody else may have it (keep.go)
+	Kept   bool // reserved for a queued task, and hidden from searches
 	Mode   gpu.Mode
 	Mask   gpu.Mask
-	Milli  int   // taken, in thousandths
-	MemMiB int64 // taken by shares
+	Milli  int   // allocated, in thousandths
+	MemMiB int64 // allocated to shares
 	Held   []Held
-	Tenant string // ModeShared: who may have a further share of it; see circle
+	Tenant string // in ModeShared, who may get another share; see sharingKeyOf
 	ID     string
 	Model  string
-	Until  work.Time // of HealthSuspect
-	Why    string    // of a health other than ok
+	Until  work.Time // when HealthSuspect ends
+	Why    string    // the reason for any health other than ok
 }
 
-// Cluster is all hosts and GPUs, indexed.
+// Cluster holds all hosts and GPUs, and an index for each pool. It is not safe for concurrent use.
 type Cluster struct {
 	Hosts  []*Host
 	GPUs   []*GPU
 	models []*gpu.Geometry
 
-	// Sharers is the number of tasks that share one GPU at most.
+	// Sharers limits the tasks that share one GPU.
 	Sharers int
-	// Topology is the host labels that name groups of hosts near each other, the
-	// widest first: gangs stay within one group where they can. Set before AddHost.
+	// Topology lists the host labels that define topology domains, widest first. A gang stays within one
+	// domain if it can. Set it before adding hosts.
 	Topology []string
 	// NodeSets holds the sorted host names of each set that a request can name.
 	NodeSets map[string][]string
@@ -129,54 +125,68 @@ type Cluster struct {
 	pools   map[string]*poolIndex
 	scratch search
 
-	groupNames map[string]int
+	domainNumbers map[string]int
 }
 
 // poolIndex is the index of one pool.
 type poolIndex struct {
-	shelves []*shelf // by model number; nil where the pool has none
-	bySize  []int    // models that it has, the smallest memory first
-	bare    row      // hosts without a GPU
-	shapes  []*shape
-	demand  demand
-	groups  []groups // by topology level
-	trust   bool     // its tenants trust each other
+	byModel  []*modelIndex // by model number; nil for models that the pool never had
+	bySize   []int         // the numbers of its models, by ascending memory
+	cpuOnly  bucket        // hosts without GPUs
+	shapes   []*hostShape
+	demand   demand
+	topology []topologyLevel // parallel to Cluster.Topology
+	trust    bool            // different tenants may share a GPU
 }
 
-// shelf is the GPUs of one model in one pool.
-type shelf struct {
-	geo     *gpu.Geometry
-	free    int // free usable GPUs
-	usable  int // usable GPUs, whatever stands on them
-	bays    int // hosts that have such GPUs, usable or not
-	hosts   standing
-	part    int    // GPUs in states
-	sharing int    // GPUs that are shared
-	states  []*row // by mask; nil where none ever was
-	cut     set    // masks of which there are GPUs
-	shared  map[string]*levels
-	view    view
+// modelIndex indexes the usable GPUs of one model in one pool.
+type modelIndex struct {
+	geo         *gpu.Geometry
+	free        int // GPUs without slices
+	usable      int // GPUs in any mode
+	hostCount   int // hosts that have this model, schedulable or not
+	hosts       hostIndex
+	partitioned int                    // GPUs with MIG instances
+	sharedCount int                    // GPUs with shares
+	byLayout    []*bucket              // partitioned GPUs by mask; nil for masks that never occurred
+	layouts     bitset                 // the masks whose buckets are not empty
+	byTenant    map[string]*shareIndex // shared GPUs by sharing key
+	scores      scoreTable
 }
 
-// shape is hosts that are alike, to say quickly what could fit if they were empty.
-type shape struct {
+// hostShape counts identical hosts, so that feasibility checks need not visit each of them.
+type hostShape struct {
 	cpu, mem int64
 	models   []int
-	counts   []int
-	all      int // hosts that have this with all their GPUs
-	up       int // usable hosts that have this with those of their GPUs that are not out of use
+	counts   []int // GPUs of each of models
+	known    int   // hosts with this as their shape
+	usable   int   // hosts with this as their usableShape
 }
 
-// NewCluster makes an empty cluster that knows the given models. Geometries never
-// change and may be used by several clusters.
+func (s *hostShape) hosts(onlyUsable bool) int {
+	if onlyUsable {
+		return s.usable
+	}
+	return s.known
+}
+
+func (s *hostShape) gpusPerHost() (n int) {
+	for _, count := range s.counts {
+		n += count
+	}
+	return n
+}
+
+// NewCluster returns an empty cluster that knows the given models. Geometries are immutable, so
+// clusters can share them.
 func NewCluster(models []*gpu.Geometry) *Cluster {
-	c := &Cluster{Sharers: DefaultSharers, byName: map[string]int{}, byID: map[string]int{}, pools: map[string]*poolIndex{}, groupNames: map[string]int{},
+	c := &Cluster{Sharers: DefaultSharers, byName: map[string]int{}, byID: map[string]int{}, pools: map[string]*poolIndex{}, domainNumbers: map[string]int{},
 		NodeSets: map[string][]string{}}
 	c.models = slices.Clone(models)
 	return c
 }
 
-// SetModel makes a model known, or corrects it while no GPU of it is known.
+// SetModel adds a model, or replaces it. It may be replaced only while the cluster has no such GPU.
 func (c *Cluster) SetModel(m gpu.Model) {
 	if i, _ := c.Model(m.Key); i < 0 {
 		c.models = append(c.models, gpu.NewGeometry(m))
@@ -187,9 +197,9 @@ func (c *Cluster) SetModel(m gpu.Model) {
 			continue
 		}
 		c.models[i] = gpu.NewGeometry(m.Limited(old.Model.Limits))
-		for _, p := range c.pools { // order: each shelf is set alone
-			if i < len(p.shelves) && p.shelves[i] != nil {
-				p.shelves[i].geo, p.demand.ready = c.models[i], false
+		for _, p := range c.pools { // order: the pools are independent
+			if i < len(p.byModel) && p.byModel[i] != nil {
+				p.byModel[i].geo, p.demand.ready = c.models[i], false
 			}
 		}
 	}
@@ -205,22 +215,21 @@ func (c *Cluster) Model(key string) (int, *gpu.Geometry) {
 	return -1, nil
 }
 
-// CutByOthers are the models in a pool whose GPUs others cut, for good or on demand.
+// CutByOthers returns the models of a pool whose MIG instances gpupool does not create itself.
 func (c *Cluster) CutByOthers(pool string) (out []gpu.Model) {
-	if p := c.pools[pool]; p != nil {
-		for _, m := range p.bySize {
-			if p.shelves[m].bays > 0 && c.models[m].Model.CutByOthers() {
-				out = append(out, c.models[m].Model)
-			}
+	p := c.lookupPool(pool)
+	for _, m := range p.bySize {
+		if p.byModel[m].hostCount > 0 && c.models[m].Model.CutByOthers() {
+			out = append(out, c.models[m].Model)
 		}
 	}
 	return out
 }
 
-// Models are the geometries that are known, by number.
+// Models returns the known geometries, indexed by model number.
 func (c *Cluster) Models() []*gpu.Geometry { return c.models }
 
-// ModelAt is the model of a number.
+// ModelAt returns the model with the given number.
 func (c *Cluster) ModelAt(n int) gpu.Model { return c.models[n].Model }
 
 // Geometry returns the model of a GPU under the limits that the GPU has now.
@@ -242,9 +251,9 @@ func (c *Cluster) GPUByID(id string) *GPU {
 	return nil
 }
 
-// links returns NVLink domains as bits of the GPUs whose domains are named, or nil
-// when all are one. GPUs of which no domain is told are taken to be joined.
-func links(domains []string) []uint64 {
+// nvlinkMasks turns the NVLink domain of each GPU into a mask for each domain, or nil if there is only
+// one. GPUs that name no domain count as one domain.
+func nvlinkMasks(domains []string) []uint64 {
 	var names []string
 	var out []uint64
 	for i, name := range domains {
@@ -261,18 +270,27 @@ func links(domains []string) []uint64 {
 	return out
 }
 
-// enroll gives the bays of a host their places in the index of its pool.
-func (c *Cluster) enroll(h *Host) {
+// linkIndexes points a host's device groups at the indexes of its pool and its topology domains.
+func (c *Cluster) linkIndexes(h *Host) {
 	p := c.pool(h.Pool)
-	h.in = p
-	for i := range h.bays {
-		b := &h.bays[i]
-		p.stock(c, b.model)
-		p.shelves[b.model].bays++
-		b.in = append(p.groupsOf(c, h, b.model), &p.shelves[b.model].hosts)
+	h.pool = p
+	for i := range h.groups {
+		dg := &h.groups[i]
+		p.addModel(c, dg.model)
+		p.byModel[dg.model].hostCount++
+		dg.indexes = append(p.domainsOf(c, h, dg.model), &p.byModel[dg.model].hosts)
 	}
 }
 
+// lookupPool returns the index of a pool, or an empty one that is not stored.
+func (c *Cluster) lookupPool(name string) *poolIndex {
+	if p := c.pools[name]; p != nil {
+		return p
+	}
+	return &poolIndex{}
+}
+
+// pool returns the index of a pool, and creates it if necessary.
 func (c *Cluster) pool(name string) *poolIndex {
 	p := c.pools[name]
 	if p == nil {
@@ -282,29 +300,30 @@ func (c *Cluster) pool(name string) *poolIndex {
 	return p
 }
 
-// stock makes sure that the pool has a shelf for a model.
-func (p *poolIndex) stock(c *Cluster, model int) {
-	for len(p.shelves) <= model {
-		p.shelves = append(p.shelves, nil)
+// addModel creates the pool's index for a model, unless it exists.
+func (p *poolIndex) addModel(c *Cluster, model int) {
+	for len(p.byModel) <= model {
+		p.byModel = append(p.byModel, nil)
 	}
-	if p.shelves[model] == nil {
-		p.shelves[model] = &shelf{geo: c.models[model], shared: map[string]*levels{}}
+	if p.byModel[model] == nil {
+		p.byModel[model] = &modelIndex{geo: c.models[model], byTenant: map[string]*shareIndex{}}
 		p.bySize = append(p.bySize, model)
 		slices.SortFunc(p.bySize, c.compareModels)
 	}
 }
 
-// shapeOf finds the shape of a host, with its GPUs that are out of use or without.
-func (p *poolIndex) shapeOf(c *Cluster, h *Host, all bool) *shape {
-	s := &shape{cpu: h.Info.CPUMilli, mem: h.Info.MemMiB}
-	for _, b := range h.bays {
+// shapeOf returns the shape of a host, and creates it if it is new. Unless all is set, GPUs that are
+// out of service do not count.
+func (p *poolIndex) shapeOf(c *Cluster, h *Host, all bool) *hostShape {
+	s := &hostShape{cpu: h.Info.CPUMilli, mem: h.Info.MemMiB}
+	for _, dg := range h.groups {
 		n := 0
-		for _, g := range b.gpus {
+		for _, g := range dg.gpus {
 			if all || !c.GPUs[g].Health.Out() {
 				n++
 			}
 		}
-		s.models = append(s.models, b.model)
+		s.models = append(s.models, dg.model)
 		s.counts = append(s.counts, n)
 	}
 	for _, o := range p.shapes {
@@ -322,7 +341,7 @@ func (c *Cluster) SetUsable(n int, up, cordoned bool) {
 	c.changeHost(h, func() { h.Up, h.Cordoned = up, cordoned })
 }
 
-// SetHealth marks a GPU. Slices that stand on it stay.
+// SetHealth records the health of a GPU. Its slices stay allocated.
 func (c *Cluster) SetHealth(n int, health gpu.Health, until work.Time, why string) {
 	g := c.GPUs[n]
 	c.changeHost(c.Hosts[g.Host], func() { g.Health, g.Until, g.Why = health, until, why })

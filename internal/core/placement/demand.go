@@ -6,60 +6,59 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// How much of the past counts. Classes beyond maxClasses are too rare to weigh on a
-// choice: on openb, whose richest workload has 85, 64 classes pack no better than 32.
+// These constants bound the demand history. Classes beyond maxClasses are too rare to affect a
+// choice: on the openb trace, whose richest workload has 85, 64 classes pack no better than 32.
 const (
-	maxClasses = 32
-	window     = 8192 // members asked for, after which the past counts half
-	refreshMin = 16   // asked members between two refreshes at the least, and
-	refreshMax = 1024 // at the most
-	maxWeight  = 16   // members of one gang that count
+	maxClasses   = 32
+	demandWindow = 8192 // the history is halved when it holds this many members
+	refreshMin   = 16   // fewest members between two refreshes of the expected demand
+	refreshMax   = 1024 // most members between two refreshes
+	maxWeight    = 16   // a larger gang counts as this many members
 )
 
-// Class is requests that ask the same of GPUs, and how much of them there was.
+// Class sums up the requests that have the same GPU requirements.
 type Class struct {
-	Request  work.Request `json:"request"` // for one member, of GPUs alone
+	Request  work.Request `json:"request"` // one member's GPU requirements
 	Members  int64        `json:"members"`
 	CPUMilli int64        `json:"cpu_milli"`  // sum over the members
 	MemMiB   int64        `json:"memory_mib"` // sum over the members
 }
 
-// Demand is what was asked of a pool lately. Asked goes on changing; Expect is
-// Asked as it was at the last refresh, and what choices are made by.
+// Demand is a pool's recent requests. It is stored in snapshots.
 type Demand struct {
-	Asked  []Class `json:"asked,omitempty"`
-	Expect []Class `json:"expect,omitempty"`
-	Since  int64   `json:"since,omitempty"` // members asked for since the refresh
-	// Beside is the CPU asked for by members without GPUs, in thousandths of cores.
-	// They are no class: leaving them out packs GPUs better than counting them.
+	Asked  []Class `json:"asked,omitempty"`  // updated by every request
+	Expect []Class `json:"expect,omitempty"` // the copy from the last refresh, which scores use
+	Since  int64   `json:"since,omitempty"`  // members requested since that refresh
+	// Beside is the CPU requested by members without GPUs, in thousandths of a core. They form
+	// no class, because leaving them out packs GPUs better.
 	Beside int64 `json:"beside,omitempty"`
 }
 
-// demand is a Demand in the form that scores need.
+// demand is a Demand with the values that scoring derives from it.
 type demand struct {
 	Demand
-	epoch  uint32     // counts refreshes
-	ready  bool       // the shelves' views are of this epoch
-	weight int64      // members expected
-	cpu    float64    // CPU asked for in all, and
-	gpus   float64    // GPUs, both in thousandths
-	hungry bool       // some expected requests can run a host out of CPU or memory before GPUs
-	perCPU float64    // thousandths of GPUs that are asked for with a thousandth of a core
-	whole  float64    // weight of keeping hosts whole
-	class  []expected // Expect, in order
+	epoch         uint32        // counts refreshes
+	ready         bool          // the pool's score tables are up to date
+	weight        int64         // expected members
+	cpu           float64       // total expected CPU, in thousandths of a core
+	gpus          float64       // total expected GPUs, in thousandths
+	hostBound     bool          // some expected requests can exhaust a host's CPU or memory before its GPUs
+	perCPU        float64       // gpus divided by the CPU of the members that use GPUs
+	packingWeight float64       // how much it is worth to keep hosts entirely free
+	classes       []classWeight // parallel to Expect
 }
 
-// expected is a class as the score uses it.
-type expected struct {
-	weight int64
-	gpus   int     // of a member, when it asks for whole ones
-	hungry bool    // needs CPU or memory
-	perCPU float64 // thousandths of GPUs that a thousandth of a core feeds; huge = any
-	perMem float64 // the same for a MiB
+// classWeight is an expected class in the form that scoring uses.
+type classWeight struct {
+	weight   int64   // members
+	gpus     int     // whole GPUs of each member; 0 for a fraction
+	usesHost bool    // it requests CPU or memory
+	perCPU   float64 // thousandths of a GPU used with each thousandth of a core, up to unboundedRatio
+	perMem   float64 // the same for each MiB
 }
 
-// Asked tells that a tenant asked a pool for this, whether it fits or not: later
-// choices keep room for more of the same. It costs a look at 32 classes.
+// Asked adds a request to a pool's demand, whether it fits or not, so that later placements leave room
+// for more like it. It looks at up to maxClasses classes.
 func (c *Cluster) Asked(pool string, r work.Request) {
 	d := &c.pool(pool).demand
 	n := min(int64(r.Count()), maxWeight)
@@ -73,16 +72,16 @@ func (c *Cluster) Asked(pool string, r work.Request) {
 	for i := range d.Asked {
 		total += d.Asked[i].Members
 	}
-	if total >= window {
-		d.forget()
+	if total >= demandWindow {
+		d.decay()
 	}
 	if d.Since >= min(max(refreshMin, total/4), refreshMax) {
 		d.Expect, d.Since = slices.Clone(d.Asked), 0
-		d.refresh()
+		d.invalidate()
 	}
 }
 
-// classOf is what a request asks of GPUs; fractions to the hundredth.
+// classOf reduces a request to one member's GPU requirements, with fractions rounded up to hundredths.
 func classOf(r work.Request) work.Request {
 	r.CPUMilli, r.MemMiB, r.Members = 0, 0, 0
 	if r.Milli > 0 {
@@ -96,8 +95,8 @@ func sameClass(a, b *work.Request) bool {
 		a.Isolation == b.Isolation && slices.Equal(a.Models, b.Models)
 }
 
-// add counts n members. When there are too many classes the rarest gives way, but
-// only after it was outnumbered.
+// add counts n members. If the table is full, a new class wears down the rarest one, and replaces it
+// once it has outnumbered it.
 func (d *demand) add(r work.Request, n, cpu, mem int64) {
 	least := 0
 	for i := range d.Asked {
@@ -127,8 +126,8 @@ func (d *demand) add(r work.Request, n, cpu, mem int64) {
 	d.Asked[least] = x
 }
 
-// forget halves what was asked so far.
-func (d *demand) forget() {
+// decay halves the history.
+func (d *demand) decay() {
 	for i := range d.Asked {
 		x := &d.Asked[i]
 		x.Members, x.CPUMilli, x.MemMiB = x.Members/2, x.CPUMilli/2, x.MemMiB/2
@@ -137,52 +136,47 @@ func (d *demand) forget() {
 	d.Asked = slices.DeleteFunc(d.Asked, func(x Class) bool { return x.Members == 0 })
 }
 
-// refresh makes the next decision compute what scores need from Expect.
-func (d *demand) refresh() {
+// invalidate makes the next decision recompute the score tables and the hosts' scores.
+func (d *demand) invalidate() {
 	d.epoch++
 	d.ready = false
 }
 
-// weigh computes what scores need from Expect. need says how much of a GPU a member
-// of a class takes, in thousandths; hosts have at least cpu and mem for each
-// thousandth of their GPUs.
-func (d *demand) weigh(need func(class int) int, cpu, mem float64) {
-	d.hungry, d.weight, d.class, d.cpu, d.gpus = d.Beside > 0, 0, d.class[:0], 0, 0
+// computeWeights derives the scoring values from the expected classes. need returns the thousandths of
+// a GPU that one member of a class takes. cpu and mem are the least that any host has for each
+// thousandth of its GPUs.
+func (d *demand) computeWeights(need func(class int) int, cpu, mem float64) {
+	d.hostBound, d.weight, d.classes, d.cpu, d.gpus = d.Beside > 0, 0, d.classes[:0], 0, 0
 	for i, x := range d.Expect {
 		n := float64(x.Members) * float64(need(i))
-		e := expected{weight: x.Members, gpus: x.Request.GPUs, hungry: x.CPUMilli > 0 || x.MemMiB > 0,
+		e := classWeight{weight: x.Members, gpus: x.Request.GPUs, usesHost: x.CPUMilli > 0 || x.MemMiB > 0,
 			perCPU: ratio(n, x.CPUMilli), perMem: ratio(n, x.MemMiB)}
-		d.class = append(d.class, e)
+		d.classes = append(d.classes, e)
 		d.weight += x.Members
-		d.hungry = d.hungry || e.perCPU*cpu < 1 || e.perMem*mem < 1
+		d.hostBound = d.hostBound || e.perCPU*cpu < 1 || e.perMem*mem < 1
 		d.cpu += float64(x.CPUMilli)
-		d.gpus += float64(n) // rounded here: no fused multiply-add, so that all machines agree
+		d.gpus += float64(n) // The conversion prevents a fused multiply-add, so that all machines agree.
 	}
 	d.perCPU = ratio(d.gpus, int64(d.cpu))
 	d.cpu += float64(d.Beside)
 }
 
-// plenty stands for a ratio without bound; times any amount it fits an int64.
-const plenty = 1e6
+// unboundedRatio stands for a division by zero. Its product with any amount still fits an int64.
+const unboundedRatio = 1e6
 
 func ratio(a float64, b int64) float64 {
 	if b == 0 {
-		return plenty
+		return unboundedRatio
 	}
-	return min(a/float64(b), plenty)
+	return min(a/float64(b), unboundedRatio)
 }
 
-// Demand returns what a pool was asked for lately, to be kept with a snapshot.
-func (c *Cluster) Demand(pool string) Demand {
-	if p := c.pools[pool]; p != nil {
-		return p.demand.Demand
-	}
-	return Demand{}
-}
+// Demand returns a pool's recent demand, for a snapshot.
+func (c *Cluster) Demand(pool string) Demand { return c.lookupPool(pool).demand.Demand }
 
 // SetDemand restores what Demand returned.
 func (c *Cluster) SetDemand(pool string, d Demand) {
 	p := c.pool(pool)
 	p.demand.Demand = d
-	p.demand.refresh()
+	p.demand.invalidate()
 }

@@ -11,16 +11,21 @@ import (
 // ModelSet is a set of model numbers of a Cluster.
 type ModelSet map[int]bool
 
-// Query asks for a place.
+// Query is a request to be placed, with the constraints of this attempt.
 type Query struct {
 	Pool    string
 	Tenant  string
 	Request work.Request
-	Blocked ModelSet // models that may not be used: another task has the first right to them
-	Host    int      // 1 + the only one that will do; 0 = any
+	Blocked ModelSet // models that may not be used, because another task has priority for them
+	Host    int      // 1 + the number of the only acceptable host; 0 for any host
 
 	// KeepFree is the CPU and memory that a request without GPUs must leave free on a host. It may be nil.
 	KeepFree func(*Host) (cpuMilli, memMiB int64)
+}
+
+// allows reports whether the query may be placed on a model, given by its number and geometry.
+func (q *Query) allows(model int, geo *gpu.Geometry) bool {
+	return !q.Blocked[model] && serves(geo.Model, q.Request)
 }
 
 // leavesEnough reports whether one more member on a host would leave what KeepFree demands.
@@ -29,23 +34,22 @@ func (q *Query) leavesEnough(h *Host) bool {
 		return true
 	}
 	cpu, mem := q.KeepFree(h)
-	return amount{h.CPUMilli - cpu, h.MemMiB - mem}.covers(amount{q.Request.CPUMilli, q.Request.MemMiB})
+	return resources{h.CPUMilli - cpu, h.MemMiB - mem}.covers(resources{q.Request.CPUMilli, q.Request.MemMiB})
 }
 
-// Candidates returns the models of the pool that can serve a request, the
-// smallest first. A request for a host only has none.
-func (c *Cluster) Candidates(pool string, r work.Request) []int {
-	p := c.pools[pool]
-	if p == nil || r.HostOnly() {
+// Candidates returns the models of a pool that can serve a request, smallest first. A request
+// without GPUs has none.
+func (c *Cluster) Candidates(pool string, r work.Request) (models []int) {
+	if r.HostOnly() {
 		return nil
 	}
-	var out []int
+	p := c.lookupPool(pool)
 	for _, m := range p.bySize {
-		if p.shelves[m].bays > 0 && serves(p.shelves[m].geo.Model, r) {
-			out = append(out, m)
+		if p.byModel[m].hostCount > 0 && serves(p.byModel[m].geo.Model, r) {
+			models = append(models, m)
 		}
 	}
-	return out
+	return models
 }
 
 // serves reports whether GPUs of a model can serve a request at all.
@@ -59,20 +63,20 @@ func serves(m gpu.Model, r work.Request) bool {
 	return m.ServesWhole(r.GPUs, r.GPUMemMiB)
 }
 
-// Find proposes a part for each member of the request, or nil when they do not
-// all fit now. The cluster is unchanged afterwards.
+// Find proposes a part for each member of the request, or returns nil if they do not all fit now. It
+// allocates nothing.
 func (c *Cluster) Find(q Query) []work.Part {
 	p := c.pools[q.Pool]
 	if p == nil {
 		return nil
 	}
-	c.prepare(p)
+	c.refreshScores(p)
 	if q.Request.Count() > 1 {
-		return c.spread(p, q, c.findGang(p, q))
+		return c.spreadGang(p, q, c.findGang(p, q))
 	}
 	find := c.findOne
 	if q.Host > 0 {
-		find = func(p *poolIndex, q Query) (work.Part, bool) { return c.onHost(p, q, c.Hosts[q.Host-1]) }
+		find = func(p *poolIndex, q Query) (work.Part, bool) { return c.findOnHost(p, q, c.Hosts[q.Host-1]) }
 	}
 	part, ok := find(p, q)
 	if !ok {
@@ -81,87 +85,82 @@ func (c *Cluster) Find(q Query) []work.Part {
 	return []work.Part{part}
 }
 
-// findOne finds a place for one member.
+// findOne finds the best placement for one member.
 func (c *Cluster) findOne(p *poolIndex, q Query) (work.Part, bool) {
-	s := c.searching(p, q)
+	s := c.newSearch(p, q)
 	switch {
 	case q.Request.HostOnly():
-		s.hosts()
+		s.findHostOnly()
 	case q.Request.IsPart():
-		s.parts()
+		s.findFraction()
 	default:
-		if s.wholes(true); !s.ok {
-			s.wholes(false)
+		if s.findWhole(true); !s.found {
+			s.findWhole(false)
 		}
 	}
-	return s.part()
+	return s.result()
 }
 
-// search is the search for the best place of one member.
+// search is the state of the search for one member's best placement.
 type search struct {
-	c    *Cluster
-	p    *poolIndex
-	q    Query
-	need amount
-	fed  bool // CPU and memory cannot run out before GPUs do, and do not matter to the score
-	ok   bool
-	best choice
-	drop []int64 // scratch
+	c            *Cluster
+	p            *poolIndex
+	q            Query
+	need         resources
+	gpuBound     bool // GPUs run out before CPU and memory do, so the score can ignore those
+	found        bool
+	best         candidate
+	capacityLoss []int64 // reused for each option
 }
 
-// option is a way to place a member that many places share.
+// option is a way to place a member. It is the same for all members of a bucket.
 type option struct {
-	shelf *shelf
-	loss  int64    // what the loss of the GPUs grows by
-	takes int64    // thousandths
-	spare int64    // what stays idle of the GPU, or of the host's free GPUs: of equal options the tightest
-	gpus  int      // whole ones; 0 = a part
-	fit   work.Fit // of a part
-	start int      // of a MIG placement
-	drop  []int64  // what the classes' room shrinks by; nil when CPU and memory do not matter
+	model        *modelIndex
+	loss         int64    // the increase in fragmentation loss, plus the scarcity cost
+	milli        int64    // thousandths of GPUs that it takes
+	spare        int64    // what stays idle of the GPU, or of the host's free GPUs; less wins a tie
+	gpus         int      // whole GPUs; 0 for a fraction
+	fit          work.Fit // the form of a fraction
+	start        int      // the position of a MIG instance
+	capacityLoss []int64  // the decrease in the host's capacity for each class; nil if gpuBound
 }
 
-// choice is an option at a place.
-type choice struct {
+// candidate is an option on a particular host or GPU.
+type candidate struct {
 	option
-	loss int64
-	idle int64 // of the host
-	host int
-	gpu  int // -1 = any free one
+	loss     int64 // the option's loss plus the host's terms
+	hostIdle int64
+	host     int
+	gpu      int // -1 for any free GPU
 }
 
-func (c *Cluster) searching(p *poolIndex, q Query) *search {
+func (c *Cluster) newSearch(p *poolIndex, q Query) *search {
 	s := &c.scratch
-	*s = search{c: c, p: p, q: q, need: amount{q.Request.CPUMilli, q.Request.MemMiB}, fed: !p.demand.hungry && !q.Request.HostOnly(), drop: s.drop[:0]}
+	*s = search{c: c, p: p, q: q, need: resources{q.Request.CPUMilli, q.Request.MemMiB}, gpuBound: !p.demand.hostBound && !q.Request.HostOnly(), capacityLoss: s.capacityLoss[:0]}
 	return s
 }
 
-// open reports whether a model may serve the request.
-func (s *search) open(model int) bool {
-	return !s.q.Blocked[model] && serves(s.p.shelves[model].geo.Model, s.q.Request)
-}
+// samplesPerBin is how many members of a bin are scored. On the openb trace, two pack nearly as well
+// as all.
+const samplesPerBin = 2
 
-// looks is the number of members of a cell that are weighed: on openb two are
-// nearly as good as all.
-const looks = 2
-
-// weigh looks for a better place among the members of a row.
-func (s *search) weigh(r *row, o *option, fits func(n int) bool) {
-	if r == nil || r.n == 0 {
+// scanBucket scores an option on a sample of the bucket's members. fits, if not nil, filters them.
+func (s *search) scanBucket(b *bucket, o *option, fits func(n int) bool) {
+	if b == nil || b.size == 0 {
 		return
 	}
-	if s.fed && s.ok && o.loss > s.best.loss {
-		return // no member of the row can be better: the host can only add to it
+	if s.gpuBound && s.found && o.loss > s.best.loss {
+		return // The host's terms only add to the loss, so no member can be better.
 	}
-	low := cpuLevel(s.need.cpu)
-	for used := r.used >> low << low; used != 0; used &= used - 1 {
-		cell := r.cells[bits.TrailingZeros32(used)]
-		left := looks
-		for n := s.c.nextFit(cell, 0, s.need); n >= 0; n = s.c.nextFit(cell, n+1, s.need) {
-			if fits != nil && !fits(n) || restricted(&s.q.Request) && !s.c.MayBeOn(&s.q.Request, s.c.hostIn(r, n)) {
+	low := cpuLevelOf(s.need.cpu)
+	for used := b.nonEmpty >> low << low; used != 0; used &= used - 1 {
+		bin := b.bins[bits.TrailingZeros32(used)]
+		left := samplesPerBin
+		for n := s.c.nextFit(bin, 0, s.need); n >= 0; n = s.c.nextFit(bin, n+1, s.need) {
+			if fits != nil && !fits(n) || namesHosts(&s.q.Request) && !s.c.MayBeOn(&s.q.Request, s.c.hostOf(n, b.ofGPUs)) {
 				continue
 			}
-			s.consider(r, o, n)
+			s.consider(o, n, b.ofGPUs)
 			if left--; left == 0 {
 				break
 			}
@@ -169,34 +168,25 @@ func (s *search) weigh(r *row, o *option, fits func(n int) bool) {
 	}
 }
 
-// hostIn is the host that a member of a row is, or stands in.
-func (c *Cluster) hostIn(r *row, n int) *Host {
-	if r.gpus {
-		n = c.GPUs[n].Host
+// consider scores an option on one host or GPU, and keeps it if it is the best so far.
+func (s *search) consider(o *option, member int, isGPU bool) {
+	h, g := s.c.hostOf(member, isGPU), -1
+	if isGPU {
+		g = member
 	}
-	return c.Hosts[n]
-}
-
-// consider compares the option at one place with the best so far.
-func (s *search) consider(r *row, o *option, n int) {
-	host, g := n, -1
-	if r.gpus {
-		host, g = s.c.GPUs[n].Host, n
+	loss := o.loss + s.p.demand.packingCost(h, o.milli)
+	if !s.gpuBound {
+		before := s.c.scoreHost(s.p, h)
+		after := resources{h.CPUMilli - s.need.cpu, h.MemMiB - s.need.mem}
+		loss += s.p.demand.strandedLoss(after, h.idleMilli-o.milli, before.capacity, o.capacityLoss) - before.stranded
 	}
-	h := s.c.Hosts[host]
-	loss := o.loss + s.p.demand.tight(h, o.takes)
-	if !s.fed {
-		look := s.c.outlookOf(s.p, h)
-		after := amount{h.CPUMilli - s.need.cpu, h.MemMiB - s.need.mem}
-		loss += s.p.demand.unfed(after, h.idle-o.takes, look.room, o.drop) - look.unfed
-	}
-	if !s.ok || s.better(loss, h.idle, o) {
-		s.best, s.ok = choice{*o, loss, h.idle, host, g}, true
+	if !s.found || s.better(loss, h.idleMilli, o) {
+		s.best, s.found = candidate{*o, loss, h.idleMilli, h.Number, g}, true
 	}
 }
 
-// better compares an option at a host with the best so far: least loss, then the
-// fuller GPU, then the lower start, then the fuller host.
+// better reports whether an option on a host beats the best so far. It prefers the lower loss, then
+// the fuller GPU, then the lower MIG start, then the fuller host.
 func (s *search) better(loss, idle int64, o *option) bool {
 	y := &s.best
 	switch {
@@ -207,62 +197,62 @@ func (s *search) better(loss, idle int64, o *option) bool {
 	case o.start != y.start:
 		return o.start < y.start
 	}
-	return idle < y.idle
+	return idle < y.hostIdle
 }
 
-// part turns the best choice into a part.
-func (s *search) part() (work.Part, bool) {
-	if !s.ok {
+// result turns the best candidate into a part.
+func (s *search) result() (work.Part, bool) {
+	if !s.found {
 		return work.Part{}, false
 	}
 	x := &s.best
 	h := s.c.Hosts[x.host]
 	out := work.Part{Host: h.Number, CPUMilli: s.need.cpu, MemMiB: s.need.mem}
 	switch {
-	case x.shelf == nil:
+	case x.model == nil:
 	case x.gpus > 0:
-		out.Slices = h.bayOf(x.shelf).pick(x.gpus)
+		out.Slices = h.groupOf(x.model).pickFree(x.gpus)
 	default:
 		n := x.gpu
 		if n < 0 {
-			n = h.bayOf(x.shelf).pick(1)[0].GPU
+			n = h.groupOf(x.model).pickFree(1)[0].GPU
 		}
-		out.Slices = []work.Slice{x.shelf.slice(n, x.fit, x.start)}
+		out.Slices = []work.Slice{x.model.newSlice(n, x.fit, x.start)}
 	}
 	return out, true
 }
 
-// bayOf is the bay of a host that stands on a shelf.
-func (h *Host) bayOf(s *shelf) *bay {
-	for i := range h.bays {
-		if h.in.shelves[h.bays[i].model] == s {
-			return &h.bays[i]
+// groupOf returns the host's device group of the given model.
+func (h *Host) groupOf(mi *modelIndex) *deviceGroup {
+	for i := range h.groups {
+		if h.pool.byModel[h.groups[i].model] == mi {
+			return &h.groups[i]
 		}
 	}
-	return &bay{}
+	return &deviceGroup{}
 }
 
-// pick chooses n free GPUs: of the NVLink domain with the fewest that are enough,
-// else of the domains with the most.
-func (b *bay) pick(n int) []work.Slice {
-	free := b.free
-	for _, l := range b.links {
-		k, best := bits.OnesCount64(b.free&l), bits.OnesCount64(free)
-		if k >= n && (k < best || free == b.free) {
-			free = b.free & l
+// pickFree chooses n free GPUs from the smallest NVLink domain that has enough, or else from the
+// largest domains.
+func (dg *deviceGroup) pickFree(n int) []work.Slice {
+	free := dg.freeMask
+	for _, l := range dg.nvlinks {
+		k, best := bits.OnesCount64(dg.freeMask&l), bits.OnesCount64(free)
+		if k >= n && (k < best || free == dg.freeMask) {
+			free = dg.freeMask & l
 		}
 	}
 	out := make([]work.Slice, 0, n)
 	take := func(free uint64) {
 		for ; free != 0 && len(out) < n; free &= free - 1 {
-			out = append(out, work.Slice{GPU: b.gpus[bits.TrailingZeros64(free)], Mode: gpu.ModeWhole, Milli: 1000})
+			out = append(out, work.Slice{GPU: dg.gpus[bits.TrailingZeros64(free)], Mode: gpu.ModeWhole, Milli: 1000})
 		}
 	}
-	if b.links != nil && free == b.free { // no domain has enough
-		links := slices.Clone(b.links)
-		slices.SortStableFunc(links, func(x, y uint64) int { return bits.OnesCount64(b.free&y) - bits.OnesCount64(b.free&x) })
+	if dg.nvlinks != nil && free == dg.freeMask { // No domain has enough.
+		links := slices.Clone(dg.nvlinks)
+		slices.SortStableFunc(links, func(x, y uint64) int { return bits.OnesCount64(dg.freeMask&y) - bits.OnesCount64(dg.freeMask&x) })
 		for _, l := range links {
-			take(b.free & l)
+			take(dg.freeMask & l)
 		}
 		return out
 	}
@@ -270,100 +260,96 @@ func (b *bay) pick(n int) []work.Slice {
 	return out
 }
 
-func (s *shelf) slice(n int, fit work.Fit, start int) work.Slice {
+func (mi *modelIndex) newSlice(n int, fit work.Fit, start int) work.Slice {
 	if fit.Profile < 0 {
 		share := fit.Share
 		return work.Slice{GPU: n, Mode: gpu.ModeShared, Share: &share, Milli: fit.Milli}
 	}
-	return work.Slice{GPU: n, Mode: gpu.ModeMIG, Profile: s.geo.Model.Profiles[fit.Profile].Name, Start: start, Milli: fit.Milli}
+	return work.Slice{GPU: n, Mode: gpu.ModeMIG, Profile: mi.geo.Model.Profiles[fit.Profile].Name, Start: start, Milli: fit.Milli}
 }
 
-// hosts looks for a host for a member that needs no GPU: one without GPUs, else
-// where its CPU and memory are missed least.
-func (s *search) hosts() {
-	s.weigh(&s.p.bare, &option{}, nil)
-	if s.ok {
+// findHostOnly places a member that needs no GPU. It prefers a host without GPUs, and then the host
+// where it strands the fewest GPUs.
+func (s *search) findHostOnly() {
+	s.scanBucket(&s.p.cpuOnly, &option{}, nil)
+	if s.found {
 		return
 	}
 	for _, m := range s.p.bySize {
-		for free, rows := range s.p.shelves[m].hosts.rows {
-			for _, r := range rows {
-				s.weigh(r, &option{spare: int64(free)}, func(n int) bool { return s.q.leavesEnough(s.c.Hosts[n]) })
+		for free, buckets := range s.p.byModel[m].hosts.buckets {
+			for _, b := range buckets {
+				s.scanBucket(b, &option{spare: int64(free)}, func(n int) bool { return s.q.leavesEnough(s.c.Hosts[n]) })
 			}
 		}
 	}
 }
 
-// wholes looks for free GPUs of every model. A GPU that is fixed in MIG mode comes last, because its
-// largest instance has fewer SMs than the GPU and cannot be checkpointed.
-func (s *search) wholes(linked bool) {
+// findWhole searches the free GPUs of every model. A GPU that is fixed in MIG mode comes last, because
+// its largest instance has fewer SMs than the GPU and cannot be checkpointed.
+func (s *search) findWhole(linked bool) {
 	for _, migOnly := range [...]bool{false, true} {
 		for _, m := range s.p.bySize {
-			if sh := s.p.shelves[m]; (sh.geo.Model.Limits.MIG == gpu.MIGOn) == migOnly && s.open(m) {
-				s.whole(sh, &sh.hosts, s.q.Request.GPUs, linked)
+			if mi := s.p.byModel[m]; (mi.geo.Model.Limits.MIG == gpu.MIGOn) == migOnly && s.q.allows(m, mi.geo) {
+				s.scanWhole(mi, &mi.hosts, s.q.Request.GPUs, linked)
 			}
 		}
-		if s.ok {
+		if s.found {
 			return
 		}
 	}
 }
 
-// whole looks for n free GPUs in one host: within one NVLink domain, or across.
-func (s *search) whole(sh *shelf, in *standing, n int, linked bool) {
-	o := option{shelf: sh, gpus: n, takes: int64(n) * 1000}
-	for free := n; free < len(in.rows); free++ {
-		if in.hosts[free] == 0 {
+// scanWhole searches for n free GPUs in one host. It visits the hosts that have them in one NVLink
+// domain if linked is set, and the other hosts if not.
+func (s *search) scanWhole(mi *modelIndex, in *hostIndex, n int, linked bool) {
+	o := option{model: mi, gpus: n, milli: int64(n) * 1000}
+	for free := n; free < len(in.buckets); free++ {
+		if in.counts[free] == 0 {
 			continue
 		}
-		for domain, r := range in.rows[free] {
-			if r == nil || r.n == 0 || domain >= n != linked {
+		for domain, b := range in.buckets[free] {
+			if b == nil || b.size == 0 || domain >= n != linked {
 				continue
 			}
-			o.loss = sh.view.whole[free-n] - sh.view.whole[free] + sh.scarce(o.takes)
+			o.loss = mi.scores.whole[free-n] - mi.scores.whole[free] + mi.scarcityCost(o.milli)
 			o.spare = int64(free - n)
-			o.drop = s.dropWhole(sh, free, n)
-			s.weigh(r, &o, nil)
+			o.capacityLoss = s.capacityLossWhole(mi, free, n)
+			s.scanBucket(b, &o, nil)
 		}
 	}
 }
 
-func (s *shelf) scarce(takes int64) int64 { return int64(float64(takes) * s.view.scarce) }
-
-// dropWhole is what the room of each class shrinks by when n of so many free GPUs
-// of a host are taken.
-func (s *search) dropWhole(sh *shelf, free, n int) []int64 {
-	if s.fed {
-		return nil
-	}
-	s.drop = s.drop[:0]
-	for k := range s.p.demand.class {
-		d := int64(n * sh.view.forms[k].free)
-		if g := s.p.demand.class[k].gpus; g > 0 && sh.view.forms[k].can {
-			d = int64((free/g*g - (free-n)/g*g) * 1000)
-		}
-		s.drop = append(s.drop, d)
-	}
-	return s.drop
+func (mi *modelIndex) scarcityCost(milli int64) int64 {
+	return int64(float64(milli) * mi.scores.scarcity)
 }
 
-// dropPart is the same when one GPU goes from one state to another.
-func (s *search) dropPart(sh *shelf, free int, from, to state) []int64 {
-	if s.fed {
+// capacityLossWhole returns how much capacity each class loses when n of a host's free GPUs are taken.
+func (s *search) capacityLossWhole(mi *modelIndex, free, n int) []int64 {
+	if s.gpuBound {
 		return nil
 	}
-	s.drop = s.drop[:0]
-	for k := range s.p.demand.class {
-		d := -sh.room(k, to)
-		switch g := s.p.demand.class[k].gpus; {
-		case from.mode != gpu.ModeFree:
-			d += sh.room(k, from)
-		case g > 0 && sh.view.forms[k].can:
-			d += int64((free/g*g - (free-1)/g*g) * 1000)
-		default:
-			d += sh.room(k, from)
-		}
-		s.drop = append(s.drop, d)
+	s.capacityLoss = s.capacityLoss[:0]
+	for k := range s.p.demand.classes {
+		fit := &mi.scores.classFits[k]
+		s.capacityLoss = append(s.capacityLoss, fit.onFreeGPUs(free)-fit.onFreeGPUs(free-n))
 	}
-	return s.drop
+	return s.capacityLoss
+}
+
+// capacityLossPart returns how much capacity each class loses when one GPU changes its state. If the
+// GPU was free, free is the number of free GPUs that its host had.
+func (s *search) capacityLossPart(mi *modelIndex, free int, from, to gpuState) []int64 {
+	if s.gpuBound {
+		return nil
+	}
+	s.capacityLoss = s.capacityLoss[:0]
+	for k := range s.p.demand.classes {
+		before := mi.classCapacity(k, from)
+		if from.mode == gpu.ModeFree {
+			fit := &mi.scores.classFits[k]
+			before = fit.onFreeGPUs(free) - fit.onFreeGPUs(free-1)
+		}
+		s.capacityLoss = append(s.capacityLoss, before-mi.classCapacity(k, to))
+	}
+	return s.capacityLoss
 }

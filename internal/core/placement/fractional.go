@@ -5,50 +5,50 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// parts looks for room for a part of a GPU: on cut and shared ones in every form,
-// on free ones in the best form of the model.
-func (s *search) parts() {
+// findFraction places a fractional GPU. On partitioned and shared GPUs it tries every form of the
+// request, and on free GPUs only the model's preferred form.
+func (s *search) findFraction() {
 	for _, m := range s.p.bySize {
 		if s.q.Blocked[m] {
 			continue
 		}
-		sh := s.p.shelves[m]
-		if len(s.q.Request.Models) > 0 && !serves(sh.geo.Model, s.q.Request) {
+		mi := s.p.byModel[m]
+		if len(s.q.Request.Models) > 0 && !serves(mi.geo.Model, s.q.Request) {
 			continue
 		}
-		for i, fit := range s.q.Request.FitPart(sh.geo.Model) {
+		for i, fit := range s.q.Request.FitPart(mi.geo.Model) {
 			if fit.Profile >= 0 {
-				s.cut(sh, fit)
+				s.scanPartitioned(mi, fit)
 			} else {
-				s.shared(sh, fit)
+				s.scanShared(mi, fit)
 			}
-			if i == 0 && sh.free > 0 {
-				s.fresh(sh, fit)
+			if i == 0 && mi.free > 0 {
+				s.scanFree(mi, fit)
 			}
 		}
 	}
 }
 
-// cut looks at the GPUs that are cut already, state by state.
-func (s *search) cut(sh *shelf, fit work.Fit) {
-	if sh.part == 0 {
+// scanPartitioned searches the GPUs that already have MIG instances, layout by layout.
+func (s *search) scanPartitioned(mi *modelIndex, fit work.Fit) {
+	if mi.partitioned == 0 {
 		return
 	}
-	p := &sh.geo.Model.Profiles[fit.Profile]
-	var below func(int) bool // geometry does not imply the limit of, for example, one media-extension slice
+	p := &mi.geo.Model.Profiles[fit.Profile]
+	var below func(int) bool // The layout does not imply limits such as one media-extension instance.
 	if p.Attr != "" {
-		below = func(n int) bool { return sh.belowMax(s.c.GPUs[n], p) }
+		below = func(n int) bool { return mi.belowMax(s.c.GPUs[n], p) }
 	}
-	look := func(from gpu.Mask) {
-		o := s.cutting(sh, fit, state{mode: gpu.ModeMIG, mask: from}, 0)
-		s.weigh(sh.states[from], &o, below)
+	scan := func(from gpu.Mask) {
+		o := s.migOption(mi, fit, gpuState{mode: gpu.ModeMIG, mask: from}, 0)
+		s.scanBucket(mi.byLayout[from], &o, below)
 	}
-	if !s.fed {
-		sh.eachCut(fit, func(from gpu.Mask, _ int64) { look(from) })
+	if !s.gpuBound {
+		mi.eachLayout(fit, func(from gpu.Mask, _ int64) { scan(from) })
 		return
 	}
-	first, least := gpu.Mask(0), int64(0) // the likeliest state first: it spares looking at most others
-	sh.eachCut(fit, func(from gpu.Mask, loss int64) {
+	first, least := gpu.Mask(0), int64(0) // Trying the most promising layout first prunes most of the others.
+	mi.eachLayout(fit, func(from gpu.Mask, loss int64) {
 		if first == 0 || loss < least {
 			first, least = from, loss
 		}
@@ -56,27 +56,27 @@ func (s *search) cut(sh *shelf, fit work.Fit) {
 	if first == 0 {
 		return
 	}
-	look(first)
-	sh.eachCut(fit, func(from gpu.Mask, loss int64) {
-		if from != first && (!s.ok || loss <= s.best.loss) {
-			look(from)
+	scan(first)
+	mi.eachLayout(fit, func(from gpu.Mask, loss int64) {
+		if from != first && (!s.found || loss <= s.best.loss) {
+			scan(from)
 		}
 	})
 }
 
-// eachCut tells the states of cut GPUs that have room for a profile, and what their
-// loss grows by at its best start.
-func (s *shelf) eachCut(fit work.Fit, do func(from gpu.Mask, loss int64)) {
-	p := &s.geo.Model.Profiles[fit.Profile]
-	for m := s.cut.next(0); m >= 0; m = s.cut.next(m + 1) {
-		if from := gpu.Mask(m); s.geo.Starts(fit.Profile, from) != 0 {
-			do(from, s.view.mig[from|p.Mask(s.view.bestStart(s.geo, fit.Profile, from))]-s.view.mig[from])
+// eachLayout visits the layouts in use that have room for a profile, with the increase in loss at its
+// best start.
+func (mi *modelIndex) eachLayout(fit work.Fit, do func(from gpu.Mask, loss int64)) {
+	p := &mi.geo.Model.Profiles[fit.Profile]
+	for m := mi.layouts.next(0); m >= 0; m = mi.layouts.next(m + 1) {
+		if from := gpu.Mask(m); mi.geo.Starts(fit.Profile, from) != 0 {
+			do(from, mi.scores.mig[from|p.Mask(mi.scores.bestStart(mi.geo, fit.Profile, from))]-mi.scores.mig[from])
 		}
 	}
 }
 
-// belowMax checks the limit on instances of a profile.
-func (s *shelf) belowMax(g *GPU, p *gpu.Profile) bool {
+// belowMax reports whether a GPU has fewer instances of a profile than the profile allows.
+func (mi *modelIndex) belowMax(g *GPU, p *gpu.Profile) bool {
 	n := 0
 	for i := range g.Held {
 		if g.Held[i].Slice.Profile == p.Name {
@@ -86,67 +86,66 @@ func (s *shelf) belowMax(g *GPU, p *gpu.Profile) bool {
 	return n < p.Max
 }
 
-// shared looks at the GPUs that the tenant shares, by what is free of them.
-func (s *search) shared(sh *shelf, fit work.Fit) {
-	l := sh.shared[s.p.among(s.q.Tenant)]
+// scanShared searches the shared GPUs that the tenant may join, by their free thousandths.
+func (s *search) scanShared(mi *modelIndex, fit work.Fit) {
+	l := mi.byTenant[s.p.sharingKey(s.q.Tenant)]
 	if l == nil {
 		return
 	}
 	least := fit.Milli
-	if m := sh.geo.Model.MemoryMiB; m > 0 {
-		least = max(least, int(fit.Share.MemMiB*1000/m)) // rounded down, as sharable is: fits decides
+	if m := mi.geo.Model.MemoryMiB; m > 0 {
+		least = max(least, int(fit.Share.MemMiB*1000/m)) // This rounds down like shareableMilli, so fits has the last word.
 	}
-	fits := func(n int) bool { return sh.hasRoom(s.c.GPUs[n], fit, s.c.Sharers) }
-	for free := l.have.next(least); free >= 0; free = l.have.next(free + 1) {
-		o := s.sharing(sh, fit, state{mode: gpu.ModeShared, idle: free}, 0)
-		s.weigh(l.rows[free], &o, fits)
+	fits := func(n int) bool { return mi.hasRoom(s.c.GPUs[n], fit, s.c.Sharers) }
+	for free := l.freeMilli.next(least); free >= 0; free = l.freeMilli.next(free + 1) {
+		o := s.shareOption(mi, fit, gpuState{mode: gpu.ModeShared, idle: free}, 0)
+		s.scanBucket(l.buckets[free], &o, fits)
 	}
 }
 
-func (s *shelf) hasRoom(g *GPU, fit work.Fit, sharers int) bool {
-	return g.Milli+fit.Milli <= 1000 && g.MemMiB+fit.Share.MemMiB <= s.geo.Model.MemoryMiB && len(g.Held) < sharers
+func (mi *modelIndex) hasRoom(g *GPU, fit work.Fit, sharers int) bool {
+	return g.Milli+fit.Milli <= 1000 && g.MemMiB+fit.Share.MemMiB <= mi.geo.Model.MemoryMiB && len(g.Held) < sharers
 }
 
-// fresh looks at free GPUs, by how many of them their host has.
-func (s *search) fresh(sh *shelf, fit work.Fit) {
-	for free := 1; free < len(sh.hosts.rows); free++ {
-		if sh.hosts.hosts[free] == 0 {
+// scanFree searches the free GPUs, by how many their host has.
+func (s *search) scanFree(mi *modelIndex, fit work.Fit) {
+	for free := 1; free < len(mi.hosts.buckets); free++ {
+		if mi.hosts.counts[free] == 0 {
 			continue
 		}
 		var o option
 		if fit.Profile >= 0 {
-			o = s.cutting(sh, fit, state{mode: gpu.ModeFree}, free)
+			o = s.migOption(mi, fit, gpuState{mode: gpu.ModeFree}, free)
 		} else {
-			o = s.sharing(sh, fit, state{mode: gpu.ModeFree, idle: 1000}, free)
+			o = s.shareOption(mi, fit, gpuState{mode: gpu.ModeFree, idle: 1000}, free)
 		}
-		for _, r := range sh.hosts.rows[free] {
-			s.weigh(r, &o, nil)
+		for _, b := range mi.hosts.buckets[free] {
+			s.scanBucket(b, &o, nil)
 		}
 	}
 }
 
-// cutting is the option to cut a profile from a GPU in a state, which is one of so
-// many free ones of its host if it is free: at the start that leaves the least loss.
-func (s *search) cutting(sh *shelf, fit work.Fit, from state, free int) option {
-	o := option{shelf: sh, fit: fit, start: sh.view.bestStart(sh.geo, fit.Profile, from.mask)}
-	to := state{mode: gpu.ModeMIG, mask: from.mask | sh.geo.Model.Profiles[fit.Profile].Mask(o.start)}
-	o.loss = sh.view.mig[to.mask]
-	o.takes = sh.view.idle[from.mask] - sh.view.idle[to.mask]
-	o.spare = sh.view.idle[to.mask]
-	s.price(sh, &o, from, to, free)
+// migOption returns the option of creating a MIG instance at its best start. If the GPU is free, free
+// is the number of free GPUs in its host, and otherwise 0.
+func (s *search) migOption(mi *modelIndex, fit work.Fit, from gpuState, free int) option {
+	o := option{model: mi, fit: fit, start: mi.scores.bestStart(mi.geo, fit.Profile, from.mask)}
+	to := gpuState{mode: gpu.ModeMIG, mask: from.mask | mi.geo.Model.Profiles[fit.Profile].Mask(o.start)}
+	o.loss = mi.scores.mig[to.mask]
+	o.milli = mi.scores.idle[from.mask] - mi.scores.idle[to.mask]
+	o.spare = mi.scores.idle[to.mask]
+	s.finishOption(mi, &o, from, to, free)
 	return o
 }
 
-// bestStart is the start of a profile after which a board in a state has most left.
-// The profile must fit.
-func (v *view) bestStart(geo *gpu.Geometry, profile int, from gpu.Mask) int {
-	for len(v.starts) <= profile {
-		v.starts = append(v.starts, nil)
+// bestStart returns the position at which a profile leaves the best layout. The profile must fit.
+func (t *scoreTable) bestStart(geo *gpu.Geometry, profile int, from gpu.Mask) int {
+	for len(t.starts) <= profile {
+		t.starts = append(t.starts, nil)
 	}
-	if v.starts[profile] == nil {
-		v.starts[profile] = make([]int8, len(v.mig)) // start + 1; 0 = not known yet
+	if t.starts[profile] == nil {
+		t.starts[profile] = make([]int8, len(t.mig)) // start + 1, or 0 if not computed yet
 	}
-	known := &v.starts[profile][from]
+	known := &t.starts[profile][from]
 	if *known > 0 {
 		return int(*known) - 1
 	}
@@ -156,7 +155,7 @@ func (v *view) bestStart(geo *gpu.Geometry, profile int, from gpu.Mask) int {
 		if from&p.Mask(start) != 0 {
 			continue
 		}
-		if best < 0 || v.leaves(geo, from|p.Mask(start), from|p.Mask(best), start < best) {
+		if best < 0 || t.betterLayout(geo, from|p.Mask(start), from|p.Mask(best), start < best) {
 			best = start
 		}
 	}
@@ -164,33 +163,34 @@ func (v *view) bestStart(geo *gpu.Geometry, profile int, from gpu.Mask) int {
 	return best
 }
 
-// leaves reports whether state a leaves more than b: less loss, then more room for
-// profiles of which none was asked lately, then by position.
-func (v *view) leaves(geo *gpu.Geometry, a, b gpu.Mask, lower bool) bool {
+// betterLayout reports whether layout a beats b. It prefers the lower loss, then more room for
+// profiles that are not expected, and returns lower on a tie.
+func (t *scoreTable) betterLayout(geo *gpu.Geometry, a, b gpu.Mask, lower bool) bool {
 	switch {
-	case v.mig[a] != v.mig[b]:
-		return v.mig[a] < v.mig[b]
+	case t.mig[a] != t.mig[b]:
+		return t.mig[a] < t.mig[b]
 	case geo.Room(a) != geo.Room(b):
 		return geo.Room(a) > geo.Room(b)
 	}
 	return lower
 }
 
-// sharing is the option to share a GPU.
-func (s *search) sharing(sh *shelf, fit work.Fit, from state, free int) option {
-	to := state{mode: gpu.ModeShared, idle: from.idle - fit.Milli}
-	o := option{shelf: sh, fit: fit, takes: int64(fit.Milli), spare: int64(to.idle), loss: sh.view.loss(to)}
-	s.price(sh, &o, from, to, free)
+// shareOption returns the option of taking a share of a GPU. free is as in migOption.
+func (s *search) shareOption(mi *modelIndex, fit work.Fit, from gpuState, free int) option {
+	to := gpuState{mode: gpu.ModeShared, idle: from.idle - fit.Milli}
+	o := option{model: mi, fit: fit, milli: int64(fit.Milli), spare: int64(to.idle), loss: mi.scores.loss(to)}
+	s.finishOption(mi, &o, from, to, free)
 	return o
 }
 
-// price turns the loss after into what the loss grows by.
-func (s *search) price(sh *shelf, o *option, from, to state, free int) {
+// finishOption turns the option's loss from that of the new state into the increase, and adds the
+// scarcity cost and the capacity loss.
+func (s *search) finishOption(mi *modelIndex, o *option, from, to gpuState, free int) {
 	if free > 0 {
-		o.loss += sh.view.whole[free-1] - sh.view.whole[free]
+		o.loss += mi.scores.whole[free-1] - mi.scores.whole[free]
 	} else {
-		o.loss -= sh.view.loss(from)
+		o.loss -= mi.scores.loss(from)
 	}
-	o.loss += sh.scarce(o.takes)
-	o.drop = s.dropPart(sh, free, from, to)
+	o.loss += mi.scarcityCost(o.milli)
+	o.capacityLoss = s.capacityLossPart(mi, free, from, to)
 }

@@ -5,55 +5,54 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// findGang finds a place for every member, all or nothing. Members on whole GPUs
-// get one model and stand in the narrowest topology group that holds them all, on
-// the fewest hosts. Members on parts, which may have different models, follow each
-// other onto the same host while it has room.
+// findGang places all members or none. Members with whole GPUs get one model, in the narrowest
+// topology domain that holds them all and on the fewest hosts. Fractional members may get different
+// models, and each follows the previous one onto its host while that has room.
 func (c *Cluster) findGang(p *poolIndex, q Query) []work.Part {
 	t := c.Try()
 	defer t.Undo()
 	one, n := q, q.Request.Count()
 	one.Request.Members = 0
 	if q.Request.GPUs == 0 {
-		return c.gangOfParts(t, p, one, n)
+		return c.gangOfFractions(t, p, one, n)
 	}
 	for _, m := range p.bySize {
-		sh := p.shelves[m]
-		if q.Blocked[m] || !serves(sh.geo.Model, q.Request) || sh.hosts.room(one.Request.GPUs) < n {
+		mi := p.byModel[m]
+		if !q.allows(m, mi.geo) || mi.hosts.maxMembers(one.Request.GPUs) < n {
 			continue
 		}
 		var parts []work.Part
-		try := func(in *standing) bool {
-			parts = c.gangIn(t, p, sh, in, one, n)
+		try := func(in *hostIndex) bool {
+			parts = c.gangOfWholeGPUs(t, p, mi, in, one, n)
 			return parts != nil
 		}
-		if p.near(m, n, one.Request.GPUs, try) || try(&sh.hosts) {
+		if p.tryDomains(m, n, one.Request.GPUs, try) || try(&mi.hosts) {
 			return parts
 		}
 	}
 	return nil
 }
 
-// gangIn fills hosts of a standing with n members: each time the host that holds
-// the most of those that are left, tightly.
-func (c *Cluster) gangIn(t *Trial, p *poolIndex, sh *shelf, in *standing, q Query, n int) []work.Part {
+// gangOfWholeGPUs places n members on the hosts of an index. Each step takes the host that holds the
+// most of the remaining members, and among those the best-scoring one.
+func (c *Cluster) gangOfWholeGPUs(t *Trial, p *poolIndex, mi *modelIndex, in *hostIndex, q Query, n int) []work.Part {
 	mark := t.Mark()
 	parts := make([]work.Part, 0, n)
 	r := q.Request
-	together := n // that may fit in one host: what failed once fails again, as hosts only get fuller
+	together := n // Members for one host. It never grows, because hosts only get fuller.
 	for len(parts) < n {
-		together = min(together, n-len(parts), in.most()/r.GPUs)
+		together = min(together, n-len(parts), in.maxFree()/r.GPUs)
 		host := -1
 		for ; together > 0; together-- {
 			block := q
 			block.Request.GPUs, block.Request.CPUMilli, block.Request.MemMiB = r.GPUs*together, r.CPUMilli*int64(together), r.MemMiB*int64(together)
-			s := c.searching(p, block)
+			s := c.newSearch(p, block)
 			for _, linked := range []bool{true, false} {
-				if !s.ok {
-					s.whole(sh, in, block.Request.GPUs, linked)
+				if !s.found {
+					s.scanWhole(mi, in, block.Request.GPUs, linked)
 				}
 			}
-			if s.ok {
+			if s.found {
 				host = s.best.host
 				break
 			}
@@ -63,7 +62,7 @@ func (c *Cluster) gangIn(t *Trial, p *poolIndex, sh *shelf, in *standing, q Quer
 			return nil
 		}
 		for range together {
-			part := work.Part{Host: host, CPUMilli: r.CPUMilli, MemMiB: r.MemMiB, Slices: c.Hosts[host].bayOf(sh).pick(r.GPUs)}
+			part := work.Part{Host: host, CPUMilli: r.CPUMilli, MemMiB: r.MemMiB, Slices: c.Hosts[host].groupOf(mi).pickFree(r.GPUs)}
 			t.Take(Holder{Owner: work.Owner{Member: len(parts)}, Tenant: q.Tenant}, part)
 			parts = append(parts, part)
 		}
@@ -71,14 +70,14 @@ func (c *Cluster) gangIn(t *Trial, p *poolIndex, sh *shelf, in *standing, q Quer
 	return parts
 }
 
-// gangOfParts places members one after another.
-func (c *Cluster) gangOfParts(t *Trial, p *poolIndex, q Query, n int) []work.Part {
+// gangOfFractions places n members without whole GPUs, one after another.
+func (c *Cluster) gangOfFractions(t *Trial, p *poolIndex, q Query, n int) []work.Part {
 	parts := make([]work.Part, 0, n)
 	for i := range n {
 		var part work.Part
 		ok := false
 		if i > 0 {
-			part, ok = c.onHost(p, q, c.Hosts[parts[i-1].Host])
+			part, ok = c.findOnHost(p, q, c.Hosts[parts[i-1].Host])
 		}
 		if !ok {
 			part, ok = c.findOne(p, q)
@@ -92,56 +91,89 @@ func (c *Cluster) gangOfParts(t *Trial, p *poolIndex, q Query, n int) []work.Par
 	return parts
 }
 
-// onHost finds a place for a member on one host.
-func (c *Cluster) onHost(p *poolIndex, q Query, h *Host) (work.Part, bool) {
-	s := c.searching(p, q)
-	if !c.MayBeOn(&q.Request, h) || s.need != (amount{}) && !h.left().covers(s.need) { // a host may have given more than it has now
+// findOnHost places one member on the given host.
+func (c *Cluster) findOnHost(p *poolIndex, q Query, h *Host) (work.Part, bool) {
+	s := c.newSearch(p, q)
+	if !c.MayBeOn(&q.Request, h) || s.need != (resources{}) && !h.available().covers(s.need) { // An overcommitted host still takes a request for no CPU and memory.
 		return work.Part{}, false
 	}
 	if q.Request.HostOnly() {
 		return work.Part{Host: h.Number, CPUMilli: s.need.cpu, MemMiB: s.need.mem}, q.leavesEnough(h)
 	}
-	alone := &row{gpus: true}
-	for i := range h.bays {
-		b := &h.bays[i]
-		sh := p.shelves[b.model]
-		if q.Blocked[b.model] || !serves(sh.geo.Model, q.Request) {
+	for i := range h.groups {
+		dg := &h.groups[i]
+		mi := p.byModel[dg.model]
+		if !q.allows(dg.model, mi.geo) {
 			continue
 		}
 		if n := q.Request.GPUs; n > 0 {
-			if b.count() >= n {
-				return work.Part{Host: h.Number, CPUMilli: s.need.cpu, MemMiB: s.need.mem, Slices: b.pick(n)}, true
+			if dg.freeCount() >= n {
+				return work.Part{Host: h.Number, CPUMilli: s.need.cpu, MemMiB: s.need.mem, Slices: dg.pickFree(n)}, true
 			}
-			continue // a part will not do
+			continue
 		}
-		for k, fit := range q.Request.FitPart(sh.geo.Model) {
-			for _, n := range b.gpus {
-				if o, ok := s.onGPU(sh, c.GPUs[n], fit, k == 0, b); ok {
-					s.consider(alone, &o, n)
+		for k, fit := range q.Request.FitPart(mi.geo.Model) {
+			for _, n := range dg.gpus {
+				if o, ok := s.optionOnGPU(mi, c.GPUs[n], fit, k == 0, dg); ok {
+					s.consider(&o, n, true)
 				}
 			}
 		}
 	}
-	return s.part()
+	return s.result()
 }
 
-// onGPU is the option to put a part on one GPU, if it fits there.
-func (s *search) onGPU(sh *shelf, g *GPU, fit work.Fit, best bool, b *bay) (option, bool) {
+// optionOnGPU returns the option of placing a fraction on one GPU, if it fits there. A free GPU takes
+// only the preferred form.
+func (s *search) optionOnGPU(mi *modelIndex, g *GPU, fit work.Fit, preferred bool, dg *deviceGroup) (option, bool) {
 	if !s.c.usable(g) {
 		return option{}, false
 	}
 	from, free := stateOf(g), 0
 	switch {
-	case g.Mode == gpu.ModeFree && best:
-		free = b.count()
-	case g.Mode == gpu.ModeMIG && fit.Profile >= 0 && sh.geo.Starts(fit.Profile, g.Mask) != 0 &&
-		sh.belowMax(g, &sh.geo.Model.Profiles[fit.Profile]):
-	case g.Mode == gpu.ModeShared && fit.Profile < 0 && g.Tenant == s.p.among(s.q.Tenant) && sh.hasRoom(g, fit, s.c.Sharers):
+	case g.Mode == gpu.ModeFree && preferred:
+		free = dg.freeCount()
+	case g.Mode == gpu.ModeMIG && fit.Profile >= 0 && mi.geo.Starts(fit.Profile, g.Mask) != 0 &&
+		mi.belowMax(g, &mi.geo.Model.Profiles[fit.Profile]):
+	case g.Mode == gpu.ModeShared && fit.Profile < 0 && g.Tenant == s.p.sharingKey(s.q.Tenant) && mi.hasRoom(g, fit, s.c.Sharers):
 	default:
 		return option{}, false
 	}
 	if fit.Profile >= 0 {
-		return s.cutting(sh, fit, from, free), true
+		return s.migOption(mi, fit, from, free), true
 	}
-	return s.sharing(sh, fit, from, free), true
+	return s.shareOption(mi, fit, from, free), true
+}
+
+// spreadGang moves members that share a host to unused hosts with room, if the request asks for that.
+// It starts at the first member's host, because the hosts after it are likely in the same rack.
+func (c *Cluster) spreadGang(p *poolIndex, q Query, parts []work.Part) []work.Part {
+	if !q.Request.Spread || parts == nil || q.Request.IsPart() {
+		return parts
+	}
+	used := map[int]bool{}
+	var crowded []int
+	for i, part := range parts {
+		if used[part.Host] {
+			crowded = append(crowded, i)
+		}
+		used[part.Host] = true
+	}
+	if q.Request.GPUs > 0 { // Members of one gang get one model.
+		sameModel, first := ModelSet{}, c.GPUs[parts[0].Slices[0].GPU]
+		for m := range p.byModel {
+			sameModel[m] = m != first.model
+		}
+		q.Blocked = sameModel
+	}
+	for i := 0; i < len(c.Hosts) && len(crowded) > 0; i++ {
+		h := c.Hosts[(parts[0].Host+i)%len(c.Hosts)]
+		if used[h.Number] || h.pool != p || !h.schedulable() {
+			continue
+		}
+		if part, ok := c.findOnHost(p, q, h); ok {
+			parts[crowded[0]], crowded = part, crowded[1:]
+		}
+	}
+	return parts
 }

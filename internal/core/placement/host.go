@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// CheckHost says why a host cannot be added, or cannot have what it has now; or nil.
+// CheckHost returns an error if a host cannot be added or updated with the given inventory.
 func (c *Cluster) CheckHost(h gpu.HostInfo) error {
 	if h.Name == "" || h.CPUMilli < 0 || h.MemMiB < 0 {
 		return fmt.Errorf("host %q: expected a name and no negative CPU or memory", h.Name)
@@ -30,7 +30,8 @@ func (c *Cluster) CheckHost(h gpu.HostInfo) error {
 	return nil
 }
 
-// AddHost adds a host at the next numbers, not usable until SetUsable. CheckHost must have passed.
+// AddHost adds a host and its GPUs under the next unused numbers. The host is not schedulable until
+// SetUsable is called. CheckHost must have accepted it.
 func (c *Cluster) AddHost(info gpu.HostInfo, pool string) *Host {
 	n := len(c.Hosts)
 	gpus := make([]int, len(info.GPUs))
@@ -47,62 +48,62 @@ func (c *Cluster) SetPool(n int, pool string) {
 	c.SetHost(n, h.Info, pool, h.GPUs)
 }
 
-// SetHost states what a host has from now on, and the numbers of its GPUs. What stands on
-// those that stay is not touched; nothing may stand on others. A host without a name is
-// gone: its number is free, as are those of GPUs that no host has (FreeNumbers).
+// SetHost replaces the inventory of a host and the numbers of its GPUs. Allocations on the GPUs that
+// remain are kept, and the other GPUs must have none. An inventory without a name removes the host.
+// The numbers of removed hosts and GPUs can be reused.
 func (c *Cluster) SetHost(n int, info gpu.HostInfo, pool string, gpus []int) {
 	for len(c.Hosts) <= n {
-		h := &Host{Number: len(c.Hosts), in: c.pool("")}
+		h := &Host{Number: len(c.Hosts), pool: c.pool("")}
 		c.Hosts = append(c.Hosts, h)
 	}
 	h := c.Hosts[n]
 	c.changeHost(h, func() {
 		if h.shape != nil {
-			h.shape.all--
+			h.shape.known--
 		}
-		for i := range h.bays {
-			h.in.shelves[h.bays[i].model].bays--
+		for i := range h.groups {
+			h.pool.byModel[h.groups[i].model].hostCount--
 		}
 		h.Pool = pool
-		c.equip(h, info, gpus)
-		c.enroll(h)
-		h.shape = h.in.shapeOf(c, h, true)
-		h.shape.all++
+		c.setInventory(h, info, gpus)
+		c.linkIndexes(h)
+		h.shape = h.pool.shapeOf(c, h, true)
+		h.shape.known++
 	})
-	h.in.shapes = slices.DeleteFunc(h.in.shapes, func(s *shape) bool { return s.all+s.up == 0 })
+	h.pool.shapes = slices.DeleteFunc(h.pool.shapes, func(s *hostShape) bool { return s.known+s.usable == 0 })
 }
 
-// equip gives a host its CPU, memory and GPUs.
-func (c *Cluster) equip(h *Host, info gpu.HostInfo, gpus []int) {
+// setInventory sets the CPU, memory and GPUs of a host that is not indexed.
+func (c *Cluster) setInventory(h *Host, info gpu.HostInfo, gpus []int) {
 	if h.Info.Name != "" {
 		delete(c.byName, h.Info.Name)
 	}
 	if info.Name != "" {
 		c.byName[info.Name] = h.Number
 	}
-	h.CPUMilli += info.CPUMilli - h.all.cpu // less than nothing, where more is taken than it has now
-	h.MemMiB += info.MemMiB - h.all.mem
-	h.all, h.level = amount{info.CPUMilli, info.MemMiB}, cpuLevel(h.CPUMilli)
-	h.stamp++
+	h.CPUMilli += info.CPUMilli - h.total.cpu // It becomes negative if the host shrinks below its allocations.
+	h.MemMiB += info.MemMiB - h.total.mem
+	h.total, h.cpuLevel = resources{info.CPUMilli, info.MemMiB}, cpuLevelOf(h.CPUMilli)
+	h.generation++
 	for _, k := range h.GPUs {
 		g := c.GPUs[k]
 		if i := slices.Index(gpus, k); i < 0 || !info.GPUs[i].Same(gpu.GPUInfo{ID: g.ID, Model: g.Model}) {
 			delete(c.byID, g.ID)
-			c.GPUs[k] = noGPU(k)
+			c.GPUs[k] = goneGPU(k)
 		}
 	}
-	h.Info, h.GPUs, h.bays = info, slices.Clone(gpus), nil
-	var domains [][]string // by bay
+	h.Info, h.GPUs, h.groups = info, slices.Clone(gpus), nil
+	var domains [][]string // by device group
 	for i, gi := range info.GPUs {
 		m := c.variant(gi)
-		b := slices.IndexFunc(h.bays, func(b bay) bool { return b.model == m })
+		b := slices.IndexFunc(h.groups, func(b deviceGroup) bool { return b.model == m })
 		if b < 0 {
-			b = len(h.bays)
-			h.bays = append(h.bays, bay{model: m})
+			b = len(h.groups)
+			h.groups = append(h.groups, deviceGroup{model: m})
 			domains = append(domains, nil)
 		}
 		for len(c.GPUs) <= gpus[i] {
-			c.GPUs = append(c.GPUs, noGPU(len(c.GPUs)))
+			c.GPUs = append(c.GPUs, goneGPU(len(c.GPUs)))
 		}
 		g := c.GPUs[gpus[i]]
 		if g.Gone() {
@@ -110,25 +111,25 @@ func (c *Cluster) equip(h *Host, info gpu.HostInfo, gpus []int) {
 			c.byID[gi.ID] = g.Number
 		}
 		g.board, _ = c.Model(gi.Model)
-		g.model, g.bay, g.slot = m, b, len(h.bays[b].gpus)
-		h.bays[b].gpus = append(h.bays[b].gpus, g.Number)
+		g.model, g.group, g.slot = m, b, len(h.groups[b].gpus)
+		h.groups[b].gpus = append(h.groups[b].gpus, g.Number)
 		domains[b] = append(domains[b], gi.NVLink)
 	}
-	for i := range h.bays {
-		h.bays[i].links = links(domains[i])
+	for i := range h.groups {
+		h.groups[i].nvlinks = nvlinkMasks(domains[i])
 	}
 }
 
-// noGPU stands where a GPU was that no host has any more.
-func noGPU(n int) *GPU { return &GPU{Number: n, Health: gpu.HealthBroken, Mode: gpu.ModeFree} }
+// goneGPU returns the placeholder for an unused GPU number.
+func goneGPU(n int) *GPU { return &GPU{Number: n, Health: gpu.HealthBroken, Mode: gpu.ModeFree} }
 
-// Gone reports whether no host has the GPU any more: its number is free.
+// Gone reports whether the GPU was removed, so that its number is unused.
 func (g *GPU) Gone() bool { return g.ID == "" }
 
-// Gone reports whether the host was removed: its number is free.
+// Gone reports whether the host was removed, so that its number is unused.
 func (h *Host) Gone() bool { return h.Info.Name == "" }
 
-// FreeNumbers are the lowest numbers that no GPU has, or that are given up.
+// FreeNumbers returns the n lowest GPU numbers that are unused or listed in givenUp.
 func (c *Cluster) FreeNumbers(n int, givenUp []int) []int {
 	var out []int
 	for _, g := range c.GPUs {
@@ -145,11 +146,11 @@ func (c *Cluster) FreeNumbers(n int, givenUp []int) []int {
 	return out
 }
 
-// Bare reports whether nothing stands on a host and nothing of it is kept.
+// Bare reports whether nothing is allocated or reserved on a host.
 func (c *Cluster) Bare(n int) bool {
 	h := c.Hosts[n]
-	return h.left() == h.all && h.kept == amount{} && !slices.ContainsFunc(h.GPUs, func(k int) bool { return !c.GPUs[k].Bare() })
+	return h.available() == h.total && h.reserved == resources{} && !slices.ContainsFunc(h.GPUs, func(k int) bool { return !c.GPUs[k].Bare() })
 }
 
-// Bare reports whether nothing stands on a GPU and it is not kept.
+// Bare reports whether the GPU is neither allocated nor reserved.
 func (g *GPU) Bare() bool { return len(g.Held) == 0 && !g.Kept }

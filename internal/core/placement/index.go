@@ -6,187 +6,184 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// changeHost takes a host out of the index, changes it and puts it back.
+// changeHost removes a host from the index, applies a change, and indexes the host again.
 func (c *Cluster) changeHost(h *Host, change func()) {
-	c.eachBay(h, c.unindex)
-	if h.Up && !h.Cordoned {
-		c.withdraw(h)
+	c.updateGPUs(h, c.unindexGPU)
+	if h.schedulable() {
+		h.removeFromIndex()
 	}
-	h.in.demand.ready = false
+	h.pool.demand.ready = false
 	change()
-	h.in.demand.ready = false // what is scarce depends on what there is
-	if h.sound != nil {
-		h.sound.up--
-		h.sound = nil
+	h.pool.demand.ready = false // Scarcity depends on the supply.
+	if h.usableShape != nil {
+		h.usableShape.usable--
+		h.usableShape = nil
 	}
-	if h.Up && !h.Cordoned {
-		h.sound = c.pool(h.Pool).shapeOf(c, h, false)
-		h.sound.up++
-		c.present(h)
+	if h.schedulable() {
+		h.usableShape = c.pool(h.Pool).shapeOf(c, h, false)
+		h.usableShape.usable++
+		h.addToIndex()
 	}
-	c.eachBay(h, c.index)
+	c.updateGPUs(h, c.indexGPU)
 }
 
-// eachBay does something with every GPU, bay by bay.
-func (c *Cluster) eachBay(h *Host, do func(*GPU)) {
-	for i := range h.bays {
-		b := &h.bays[i]
-		was := b.at()
-		for _, n := range b.gpus {
+// updateGPUs calls do for every GPU of a host, and reindexes each device group afterwards.
+func (c *Cluster) updateGPUs(h *Host, do func(*GPU)) {
+	for i := range h.groups {
+		dg := &h.groups[i]
+		was := dg.key()
+		for _, n := range dg.gpus {
 			do(c.GPUs[n])
 		}
-		c.settle(h, b, was)
+		h.reindexGroup(dg, was)
 	}
 }
 
-// present makes a host known to the index, as one without usable GPUs yet.
-func (c *Cluster) present(h *Host) {
+// addToIndex adds a host to the index, at first without usable GPUs.
+func (h *Host) addToIndex() {
 	if len(h.GPUs) == 0 {
-		h.in.bare.enter(h.level, h.Number, h.all)
+		h.pool.cpuOnly.insert(h.cpuLevel, h.Number, h.total)
 	}
-	for i := range h.bays {
-		b := &h.bays[i]
-		b.free, b.usable = 0, 0
-		b.enter(h, b.at())
+	for i := range h.groups {
+		dg := &h.groups[i]
+		dg.freeMask, dg.usable = 0, 0
+		dg.addToIndexes(h, dg.key())
 	}
 }
 
-// withdraw undoes present, when none of the host's GPUs is indexed.
-func (c *Cluster) withdraw(h *Host) {
+// removeFromIndex undoes addToIndex. None of the host's GPUs may be indexed.
+func (h *Host) removeFromIndex() {
 	if len(h.GPUs) == 0 {
-		h.in.bare.leave(h.level, h.Number)
+		h.pool.cpuOnly.remove(h.cpuLevel, h.Number)
 	}
-	for i := range h.bays {
-		b := &h.bays[i]
-		b.leave(h, b.at())
-	}
-}
-
-func (h *Host) left() amount { return amount{h.CPUMilli, h.MemMiB} }
-
-// spot is what decides where in the index a bay stands.
-type spot struct{ free, linked int }
-
-func (b *bay) at() spot { return spot{b.count(), b.linked()} }
-
-// settle moves a host in the index after its bay has changed.
-func (c *Cluster) settle(h *Host, b *bay, was spot) {
-	if now := b.at(); now != was && h.Up && !h.Cordoned {
-		b.leave(h, was)
-		b.enter(h, now)
+	for i := range h.groups {
+		dg := &h.groups[i]
+		dg.removeFromIndexes(h, dg.key())
 	}
 }
 
-// enter puts a host into the rows of the number of free GPUs that the bay has.
-func (b *bay) enter(h *Host, at spot) {
-	for _, s := range b.in {
-		s.row(at.free, at.linked).enter(h.level, h.Number, h.all)
-		s.hosts[at.free]++
-		s.changed(at.free)
+// bucketKey selects the bucket of a device group in a hostIndex.
+type bucketKey struct{ free, linked int }
+
+func (dg *deviceGroup) key() bucketKey { return bucketKey{dg.freeCount(), dg.maxLinked()} }
+
+// reindexGroup moves a host to another bucket if the key of its device group has changed.
+func (h *Host) reindexGroup(dg *deviceGroup, was bucketKey) {
+	if now := dg.key(); now != was && h.schedulable() {
+		dg.removeFromIndexes(h, was)
+		dg.addToIndexes(h, now)
 	}
 }
 
-func (b *bay) leave(h *Host, at spot) {
-	for _, s := range b.in {
-		s.rows[at.free][at.linked].leave(h.level, h.Number)
-		s.hosts[at.free]--
-		s.changed(-at.free)
+// addToIndexes puts the host into the given bucket of each of the group's indexes.
+func (dg *deviceGroup) addToIndexes(h *Host, at bucketKey) {
+	for _, s := range dg.indexes {
+		s.bucketFor(at.free, at.linked).insert(h.cpuLevel, h.Number, h.total)
+		s.counts[at.free]++
+		s.addFree(at.free)
 	}
 }
 
-// sound reports whether a GPU can be given out as far as it is concerned itself.
-func (g *GPU) sound() bool { return g.Health == gpu.HealthOK && !g.Kept }
+func (dg *deviceGroup) removeFromIndexes(h *Host, at bucketKey) {
+	for _, s := range dg.indexes {
+		s.buckets[at.free][at.linked].remove(h.cpuLevel, h.Number)
+		s.counts[at.free]--
+		s.addFree(-at.free)
+	}
+}
+
+// schedulable reports whether the GPU is healthy and not reserved. It ignores the state of the host.
+func (g *GPU) schedulable() bool { return g.Health == gpu.HealthOK && !g.Kept }
 
 func (c *Cluster) usable(g *GPU) bool {
 	h := c.Hosts[g.Host]
-	return g.sound() && h.Up && !h.Cordoned
+	return g.schedulable() && h.schedulable()
 }
 
-// index puts a GPU into the row of its state, if it may be given out. The bay
-// must be settled afterwards.
-func (c *Cluster) index(g *GPU) {
+// indexGPU adds a usable GPU to the bucket of its state. Call reindexGroup afterwards.
+func (c *Cluster) indexGPU(g *GPU) {
 	h := c.Hosts[g.Host]
-	h.stamp++
-	g.Tenant = h.in.circle(g)
+	h.generation++
+	g.Tenant = h.pool.sharingKeyOf(g)
 	if !c.usable(g) {
 		return
 	}
-	s := h.in.shelves[g.model]
-	s.usable++
-	h.idle += s.idle(g)
-	b := &h.bays[g.bay]
-	b.usable++
+	mi := h.pool.byModel[g.model]
+	mi.usable++
+	h.idleMilli += mi.idleMilli(g)
+	dg := &h.groups[g.group]
+	dg.usable++
 	switch g.Mode {
 	case gpu.ModeFree:
-		b.free |= 1 << g.slot
-		s.free++
+		dg.freeMask |= 1 << g.slot
+		mi.free++
 	case gpu.ModeMIG:
-		s.part++
-		s.state(g.Mask).enter(h.level, g.Number, h.all)
-		s.cut.add(int(g.Mask))
+		mi.partitioned++
+		mi.layoutBucket(g.Mask).insert(h.cpuLevel, g.Number, h.total)
+		mi.layouts.add(int(g.Mask))
 	case gpu.ModeShared:
-		s.sharing++
+		mi.sharedCount++
 		if len(g.Held) < c.Sharers {
-			free := s.sharable(g)
-			l := s.sharedBy(g.Tenant)
-			l.row(free).enter(h.level, g.Number, h.all)
-			l.have.add(free)
+			free := mi.shareableMilli(g)
+			l := mi.shareIndexOf(g.Tenant)
+			l.bucketFor(free).insert(h.cpuLevel, g.Number, h.total)
+			l.freeMilli.add(free)
 		}
 	case gpu.ModeWhole:
 	}
 }
 
-// unindex undoes index; it must be called before the GPU changes.
-func (c *Cluster) unindex(g *GPU) {
+// unindexGPU undoes indexGPU. Call it before the GPU changes.
+func (c *Cluster) unindexGPU(g *GPU) {
 	h := c.Hosts[g.Host]
-	h.stamp++
+	h.generation++
 	if !c.usable(g) {
 		return
 	}
-	s := h.in.shelves[g.model]
-	s.usable--
-	h.idle -= s.idle(g)
-	b := &h.bays[g.bay]
-	b.usable--
+	mi := h.pool.byModel[g.model]
+	mi.usable--
+	h.idleMilli -= mi.idleMilli(g)
+	dg := &h.groups[g.group]
+	dg.usable--
 	switch g.Mode {
 	case gpu.ModeFree:
-		b.free &^= 1 << g.slot
-		s.free--
+		dg.freeMask &^= 1 << g.slot
+		mi.free--
 	case gpu.ModeMIG:
-		s.part--
-		if s.states[g.Mask].leave(h.level, g.Number); s.states[g.Mask].n == 0 {
-			s.cut.remove(int(g.Mask))
+		mi.partitioned--
+		if mi.byLayout[g.Mask].remove(h.cpuLevel, g.Number); mi.byLayout[g.Mask].size == 0 {
+			mi.layouts.remove(int(g.Mask))
 		}
 	case gpu.ModeShared:
-		s.sharing--
+		mi.sharedCount--
 		if len(g.Held) < c.Sharers {
-			free := s.sharable(g)
-			l := s.shared[g.Tenant]
-			if l.rows[free].leave(h.level, g.Number); l.rows[free].n == 0 {
-				l.have.remove(free)
+			free := mi.shareableMilli(g)
+			l := mi.byTenant[g.Tenant]
+			if l.buckets[free].remove(h.cpuLevel, g.Number); l.buckets[free].size == 0 {
+				l.freeMilli.remove(free)
 			}
 		}
 	case gpu.ModeWhole:
 	}
 }
 
-// sharable is how much of a shared GPU a further share may take at most, in
-// thousandths: of what is left of its compute and of its memory, the lesser.
-func (s *shelf) sharable(g *GPU) int {
+// shareableMilli returns the largest share, in thousandths, that still fits on a shared GPU: the
+// lesser of its free compute and its free memory.
+func (mi *modelIndex) shareableMilli(g *GPU) int {
 	free := 1000 - g.Milli
-	if m := s.geo.Model.MemoryMiB; m > 0 {
+	if m := mi.geo.Model.MemoryMiB; m > 0 {
 		free = min(free, int((m-g.MemMiB)*1000/m))
 	}
-	return max(free, 0) // shares may stand on a GPU that is limited to less memory since
+	return max(free, 0) // The GPU may have been limited to less memory after its shares were placed.
 }
 
-// idle is how much of a GPU is not taken, in thousandths.
-func (s *shelf) idle(g *GPU) int64 {
+// idleMilli returns the unallocated thousandths of a GPU.
+func (mi *modelIndex) idleMilli(g *GPU) int64 {
 	switch g.Mode {
 	case gpu.ModeFree:
 		return 1000
 	case gpu.ModeMIG:
-		return s.idleMIG(g.Mask)
+		return mi.idleMIG(g.Mask)
 	case gpu.ModeShared:
 		return int64(1000 - g.Milli)
 	case gpu.ModeWhole:
@@ -194,77 +191,78 @@ func (s *shelf) idle(g *GPU) int64 {
 	return 0
 }
 
-// idleMIG is the share of the memory units of a board that are not taken.
-func (s *shelf) idleMIG(state gpu.Mask) int64 {
-	units := s.geo.Model.Units
+// idleMIG returns the thousandths of a GPU's memory units that a layout leaves free.
+func (mi *modelIndex) idleMIG(state gpu.Mask) int64 {
+	units := mi.geo.Model.Units
 	return int64((units - bits.OnesCount16(uint16(state))) * 1000 / units)
 }
 
-func (s *shelf) state(m gpu.Mask) *row {
-	if s.states == nil {
-		s.states = make([]*row, 1<<s.geo.Model.Units)
+func (mi *modelIndex) layoutBucket(m gpu.Mask) *bucket {
+	if mi.byLayout == nil {
+		mi.byLayout = make([]*bucket, 1<<mi.geo.Model.Units)
 	}
-	if s.states[m] == nil {
-		s.states[m] = &row{gpus: true}
+	if mi.byLayout[m] == nil {
+		mi.byLayout[m] = &bucket{ofGPUs: true}
 	}
-	return s.states[m]
+	return mi.byLayout[m]
 }
 
-func (s *shelf) sharedBy(tenant string) *levels {
-	if s.shared[tenant] == nil {
-		s.shared[tenant] = &levels{rows: map[int]*row{}}
+func (mi *modelIndex) shareIndexOf(tenant string) *shareIndex {
+	if mi.byTenant[tenant] == nil {
+		mi.byTenant[tenant] = &shareIndex{buckets: map[int]*bucket{}}
 	}
-	return s.shared[tenant]
+	return mi.byTenant[tenant]
 }
 
-// spend takes CPU and memory from a host, or gives them back when negative.
-func (c *Cluster) spend(h *Host, cpu, mem int64) {
+// chargeHost subtracts CPU and memory from a host, or returns them if they are negative. It moves the
+// host and its GPUs to the right bins.
+func (c *Cluster) chargeHost(h *Host, cpu, mem int64) {
 	if cpu == 0 && mem == 0 {
 		return
 	}
-	h.stamp++
-	was := h.level
+	h.generation++
+	was := h.cpuLevel
 	h.CPUMilli -= cpu
 	h.MemMiB -= mem
-	h.level = cpuLevel(h.CPUMilli)
-	if !h.Up || h.Cordoned || h.level == was && (!h.lowered || cpu >= 0 && mem >= 0) {
+	h.cpuLevel = cpuLevelOf(h.CPUMilli)
+	if !h.schedulable() || h.cpuLevel == was && (!h.boundLowered || cpu >= 0 && mem >= 0) {
 		return
 	}
-	h.lowered = false
-	c.eachRow(h, func(r *row, i int) {
-		if h.level == was {
-			r.cells[was].raise(i, h.all)
+	h.boundLowered = false
+	c.eachBucket(h, func(b *bucket, i int) {
+		if h.cpuLevel == was {
+			b.bins[was].raiseBound(i, h.total)
 			return
 		}
-		r.leave(was, i)
-		r.enter(h.level, i, h.all)
+		b.remove(was, i)
+		b.insert(h.cpuLevel, i, h.total)
 	})
 }
 
-// eachRow tells the rows in which a usable host and its GPUs stand.
-func (c *Cluster) eachRow(h *Host, do func(r *row, i int)) {
-	p := h.in
+// eachBucket visits every bucket that holds a schedulable host or one of its GPUs, with that member.
+func (c *Cluster) eachBucket(h *Host, do func(b *bucket, i int)) {
+	p := h.pool
 	if len(h.GPUs) == 0 {
-		do(&p.bare, h.Number)
+		do(&p.cpuOnly, h.Number)
 	}
-	for i := range h.bays {
-		b := &h.bays[i]
-		free, linked := b.count(), b.linked()
-		for _, s := range b.in {
-			do(s.rows[free][linked], h.Number)
+	for i := range h.groups {
+		dg := &h.groups[i]
+		free, linked := dg.freeCount(), dg.maxLinked()
+		for _, s := range dg.indexes {
+			do(s.buckets[free][linked], h.Number)
 		}
 	}
 	for _, n := range h.GPUs {
 		g := c.GPUs[n]
-		if !g.sound() {
+		if !g.schedulable() {
 			continue
 		}
-		s := p.shelves[g.model]
+		s := p.byModel[g.model]
 		switch {
 		case g.Mode == gpu.ModeMIG:
-			do(s.states[g.Mask], n)
+			do(s.byLayout[g.Mask], n)
 		case g.Mode == gpu.ModeShared && len(g.Held) < c.Sharers:
-			do(s.shared[g.Tenant].rows[s.sharable(g)], n)
+			do(s.byTenant[g.Tenant].buckets[s.shareableMilli(g)], n)
 		}
 	}
 }

@@ -28,7 +28,7 @@ func drawCluster(t *rapid.T) *Cluster {
 	for h := range rapid.IntRange(1, 4).Draw(t, "hosts") {
 		info := gpu.HostInfo{Name: fmt.Sprint("h", h), CPUMilli: 1000 * rapid.Int64Range(0, 16).Draw(t, "cpus"), MemMiB: 1 << rapid.IntRange(10, 16).Draw(t, "mem"),
 			Labels: map[string]string{"rack": rapid.SampledFrom([]string{"", "r1", "r2"}).Draw(t, "rack"), "zone": rapid.SampledFrom([]string{"", "z"}).Draw(t, "zone")}}
-		for range rapid.IntRange(0, 2).Draw(t, "bays") {
+		for range rapid.IntRange(0, 2).Draw(t, "groups") {
 			model := testModels[rapid.IntRange(0, len(testModels)-1).Draw(t, "model")].Model.Key
 			for range rapid.IntRange(1, 3).Draw(t, "gpus") {
 				info.GPUs = append(info.GPUs, gpu.GPUInfo{ID: fmt.Sprintf("h%d.%d", h, len(info.GPUs)), Model: model,
@@ -54,7 +54,7 @@ func drawRequest(t *rapid.T) work.Request {
 		{Profile: "1g.10gb"}, {Profile: "1g.10gb+me"}, {Profile: "1g.20gb"}, {Profile: "2g.20gb"}, {Profile: "3g.40gb"},
 		{Profile: "4g.40gb"}, {Profile: "7g.80gb"}, {Profile: "1g.24gb"}, {Profile: "1g.24gb+gfx"}, {Profile: "2g.48gb"}, {Profile: "9g.99gb"},
 	}).Draw(t, "request")
-	if rapid.Bool().Draw(t, "hungry") {
+	if rapid.Bool().Draw(t, "uses host") {
 		r.CPUMilli = rapid.Int64Range(0, 6000).Draw(t, "cpu")
 		r.MemMiB = rapid.Int64Range(0, 8<<10).Draw(t, "ram")
 	}
@@ -74,7 +74,7 @@ func (c *Cluster) test(t *rapid.T, what string) {
 	}
 }
 
-// fits is the long way to say whether a slice may be put on a GPU.
+// fits decides by brute force whether a slice fits on a GPU.
 func (c *Cluster) fits(n int, tenant string, fit work.Fit) (starts []int, ok bool) {
 	g := c.GPUs[n]
 	geo := c.Geometry(n)
@@ -140,15 +140,12 @@ func (c *Cluster) capacity(q Query) int {
 		if h.Pool != q.Pool || !h.Up || h.Cordoned || r.Hosts != nil && !slices.Contains(r.Hosts, h.Info.Name) {
 			continue
 		}
-		if h.CPUMilli < 0 || h.MemMiB < 0 { // more is kept than is free: nobody new may come
-			continue
-		}
 		byHost := r.Count()
 		if r.CPUMilli > 0 {
-			byHost = min(byHost, int(h.CPUMilli/r.CPUMilli))
+			byHost = min(byHost, int(max(h.CPUMilli, 0)/r.CPUMilli))
 		}
 		if r.MemMiB > 0 {
-			byHost = min(byHost, int(h.MemMiB/r.MemMiB))
+			byHost = min(byHost, int(max(h.MemMiB, 0)/r.MemMiB))
 		}
 		whole, parts := c.room(h, q)
 		for m, free := range whole {
@@ -166,8 +163,8 @@ func (c *Cluster) capacity(q Query) int {
 	return max(total, slices.Max(perModel))
 }
 
-// capacityOf counts how many slices one GPU takes, by giving them. An empty GPU
-// is opened in the best form.
+// capacityOf counts the slices that fit on one GPU by allocating them. An empty GPU gets the preferred
+// form.
 func (c *Cluster) capacityOf(n int, tenant string, fits []work.Fit) int {
 	g := c.GPUs[n]
 	if g.Mode == gpu.ModeFree {
@@ -190,14 +187,14 @@ func (c *Cluster) capacityOf(n int, tenant string, fits []work.Fit) int {
 	return len(given)
 }
 
-// honest says what is wrong with a part that Find proposes, or "".
-func (c *Cluster) honest(q Query, p work.Part) string {
+// checkPart says what is wrong with a part that Find proposes, or "".
+func (c *Cluster) checkPart(q Query, p work.Part) string {
 	h := c.Hosts[p.Host]
 	r := q.Request
 	if r.Hosts != nil && !slices.Contains(r.Hosts, h.Info.Name) {
 		return "the host is none of those named"
 	}
-	if h.Pool != q.Pool || !h.Up || h.Cordoned || p.CPUMilli != r.CPUMilli || p.MemMiB != r.MemMiB || h.CPUMilli < r.CPUMilli || h.MemMiB < r.MemMiB {
+	if h.Pool != q.Pool || !h.Up || h.Cordoned || p.CPUMilli != r.CPUMilli || p.MemMiB != r.MemMiB || max(h.CPUMilli, 0) < r.CPUMilli || max(h.MemMiB, 0) < r.MemMiB {
 		return "the host is wrong"
 	}
 	whole, parts := c.room(h, q)
@@ -242,8 +239,8 @@ func (c *Cluster) dump() string {
 	return b.String()
 }
 
-// TestAgainstBruteForce takes and frees at random, breaks and moves things, and
-// asks after each change what walking every GPU would answer.
+// TestAgainstBruteForce changes a cluster at random, and compares each answer with a scan of every
+// GPU.
 func TestAgainstBruteForce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := drawCluster(t)
@@ -285,7 +282,7 @@ func TestAgainstBruteForce(t *testing.T) {
 			}
 			task++
 			for i, p := range parts { // one after the other: none may use what an earlier one took
-				if bad := c.honest(q, p); bad != "" {
+				if bad := c.checkPart(q, p); bad != "" {
 					t.Fatalf("Find(%+v) proposes %+v for member %d: %s\n%s", q, p, i, bad, c.dump())
 				}
 				o := work.Owner{Task: task, Epoch: 1, Member: i}
@@ -320,7 +317,7 @@ func TestAgainstBruteForce(t *testing.T) {
 				c.test(t, "SetHealth")
 			},
 			"keep": func(t *rapid.T) {
-				part, ok := drawKept(t, c)
+				part, ok := drawReserved(t, c)
 				if !ok {
 					t.Skip("nothing to keep")
 				}
@@ -372,15 +369,15 @@ func TestAgainstBruteForce(t *testing.T) {
 	})
 }
 
-// drawKept draws GPUs of one host that are not kept, whatever stands on them, and CPU
-// and memory of it that are not kept either.
-func drawKept(t *rapid.T, c *Cluster) (work.Part, bool) {
+// drawReserved draws GPUs, CPU and memory of one host that are not reserved yet. They may be
+// allocated.
+func drawReserved(t *rapid.T, c *Cluster) (work.Part, bool) {
 	h := c.Hosts[rapid.IntRange(0, len(c.Hosts)-1).Draw(t, "host")]
-	p := work.Part{Host: h.Number, CPUMilli: rapid.Int64Range(0, h.Info.CPUMilli-h.kept.cpu).Draw(t, "cpu"), MemMiB: rapid.Int64Range(0, h.Info.MemMiB-h.kept.mem).Draw(t, "ram")}
-	if len(h.bays) == 0 {
+	p := work.Part{Host: h.Number, CPUMilli: rapid.Int64Range(0, h.Info.CPUMilli-h.reserved.cpu).Draw(t, "cpu"), MemMiB: rapid.Int64Range(0, h.Info.MemMiB-h.reserved.mem).Draw(t, "ram")}
+	if len(h.groups) == 0 {
 		return p, p.CPUMilli+p.MemMiB > 0
 	}
-	for _, n := range h.bays[rapid.IntRange(0, len(h.bays)-1).Draw(t, "bay")].gpus { // a part is of one bay
+	for _, n := range h.groups[rapid.IntRange(0, len(h.groups)-1).Draw(t, "group")].gpus { // A part stays within one device group.
 		if !c.GPUs[n].Kept && rapid.Bool().Draw(t, "kept") {
 			p.Slices = append(p.Slices, work.Slice{GPU: n})
 		}
@@ -438,8 +435,7 @@ func (c *Cluster) testWhy(t *rapid.T, q Query) {
 	}
 }
 
-// TestPossible: what is said to be possible has a place on the empty hosts, and
-// what is refused has none, also for gangs.
+// TestPossible checks that a request, or a gang, is possible exactly if it fits on the empty hosts.
 func TestPossible(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := drawCluster(t)

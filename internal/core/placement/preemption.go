@@ -7,64 +7,60 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// Bay is the GPUs of one model in a host, for who looks at what others hold there.
+// Bay is the GPUs of one model in one host, as the search for preemption victims sees them.
 type Bay struct {
 	Host  *Host
 	Model *gpu.Geometry
 	GPUs  []int
 }
 
-// Bays visits what a host has that can serve a query.
-func (c *Cluster) Bays(host int, q Query, visit func(Bay) bool) bool {
+// Bays visits the device groups of a host that could serve a query, until visit returns false.
+func (c *Cluster) Bays(host int, q Query, visit func(Bay) bool) {
 	h := c.Hosts[host]
 	if !c.MayBeOn(&q.Request, h) {
-		return true
-	}
-	for i := range h.bays {
-		if b := &h.bays[i]; !q.Blocked[b.model] && serves(c.models[b.model].Model, q.Request) && !visit(Bay{h, c.models[b.model], b.gpus}) {
-			return false
-		}
-	}
-	return true
-}
-
-// Taken visits where one member might fit if others gave way, until it is told that it was enough:
-// for whole GPUs first where the fewest are short. It costs a look at every host of the pool.
-func (c *Cluster) Taken(q Query, visit func(Bay) bool) {
-	p, n := c.pools[q.Pool], q.Request.GPUs
-	if p == nil {
 		return
 	}
-	type place struct {
-		host        *Host
-		bay         *bay
-		short, most int
+	for i := range h.groups {
+		if dg := &h.groups[i]; q.allows(dg.model, c.models[dg.model]) && !visit(Bay{h, c.models[dg.model], dg.gpus}) {
+			return
+		}
+	}
+}
+
+// Taken visits the device groups where one member might fit after preemption, until visit returns
+// false. For whole GPUs, those that lack the fewest come first. It looks at every host.
+func (c *Cluster) Taken(q Query, visit func(Bay) bool) {
+	p, n := c.lookupPool(q.Pool), q.Request.GPUs
+	type site struct {
+		host    *Host
+		group   *deviceGroup
+		missing int
 	}
 	for _, m := range p.bySize {
-		if q.Blocked[m] || !serves(c.models[m].Model, q.Request) {
+		if !q.allows(m, c.models[m]) {
 			continue
 		}
-		var all []place
+		var sites []site
 		for _, h := range c.Hosts {
-			if h.in != p || !h.Up || h.Cordoned || !c.MayBeOn(&q.Request, h) {
+			if h.pool != p || !h.schedulable() || !c.MayBeOn(&q.Request, h) {
 				continue
 			}
-			for i := range h.bays {
-				b := &h.bays[i]
-				switch free := b.count(); {
-				case b.model != m || b.usable < n || n == 0 && b.usable == free:
-				case free > n: // only CPU or memory is short
-					all = append(all, place{h, b, free, b.usable})
+			for i := range h.groups {
+				dg := &h.groups[i]
+				switch free := dg.freeCount(); {
+				case dg.model != m || dg.usable < n || n == 0 && dg.usable == free:
+				case free > n: // Only CPU or memory is missing.
+					sites = append(sites, site{h, dg, free})
 				default:
-					all = append(all, place{h, b, n - free, b.usable})
+					sites = append(sites, site{h, dg, n - free})
 				}
 			}
 		}
 		if n > 0 {
-			slices.SortStableFunc(all, func(a, b place) int { return cmp.Or(a.short-b.short, a.most-b.most) })
+			slices.SortStableFunc(sites, func(a, b site) int { return cmp.Or(a.missing-b.missing, a.group.usable-b.group.usable) })
 		}
-		for _, x := range all {
-			if !visit(Bay{x.host, c.models[m], x.bay.gpus}) {
+		for _, s := range sites {
+			if !visit(Bay{s.host, c.models[m], s.group.gpus}) {
 				return
 			}
 		}

@@ -8,107 +8,105 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Keep withholds from everyone the GPUs of a part, whatever stands on them, and its
-// CPU and memory, until Unkeep. None of the GPUs may be kept already.
-func (c *Cluster) Keep(p work.Part) { c.keep(p, true) }
+// Keep reserves the GPUs, CPU and memory of a part, which hides them from all searches. Existing
+// allocations on those GPUs are not affected. None of the GPUs may be reserved already.
+func (c *Cluster) Keep(p work.Part) { c.setReserved(p, true) }
 
-// Unkeep undoes Keep with the same part.
-func (c *Cluster) Unkeep(p work.Part) { c.keep(p, false) }
+// Unkeep releases the reservation that was made with the same part.
+func (c *Cluster) Unkeep(p work.Part) { c.setReserved(p, false) }
 
-func (c *Cluster) keep(p work.Part, on bool) {
+func (c *Cluster) setReserved(p work.Part, on bool) {
 	h := c.Hosts[p.Host]
 	cpu, mem := p.CPUMilli, p.MemMiB
 	if !on {
 		cpu, mem = -cpu, -mem
 	}
-	h.kept.cpu += cpu
-	h.kept.mem += mem
-	c.spend(h, cpu, mem)
-	c.change(p, func(s *work.Slice) {
+	h.reserved.cpu += cpu
+	h.reserved.mem += mem
+	c.chargeHost(h, cpu, mem)
+	c.updateSlices(p, func(s *work.Slice) {
 		g := c.GPUs[s.GPU]
-		c.unindex(g)
+		c.unindexGPU(g)
 		g.Kept = on
-		c.index(g)
+		c.indexGPU(g)
 	})
 }
 
-// Usable reports whether a GPU can be given out, whoever holds it now.
+// Usable reports whether a GPU is healthy, not reserved, and on a schedulable host. It may be
+// allocated.
 func (c *Cluster) Usable(n int) bool { return c.usable(c.GPUs[n]) }
 
-// Cut reports whether a request may find no room for ever as smaller ones take what
-// comes free: it is for more than the smallest part, where there are parts.
+// Cut reports whether smaller fractional requests could starve this one by taking whatever becomes
+// free. That holds for a fraction above the smallest, and for whole GPUs while some GPUs of a suitable
+// model are partitioned or shared.
 func (c *Cluster) Cut(pool string, r work.Request) bool {
 	if r.IsPart() {
 		return c.LeastMilli(pool, r)/r.Count() > smallestMilli
 	}
 	for _, m := range c.Candidates(pool, r) {
-		if s := c.pools[pool].shelves[m]; s.part+s.sharing > 0 {
+		if mi := c.pools[pool].byModel[m]; mi.partitioned+mi.sharedCount > 0 {
 			return true
 		}
 	}
 	return false
 }
 
-// smallestMilli is a part that whatever comes free has room for: a seventh.
+// smallestMilli is a seventh of a GPU, which fits into whatever becomes free.
 const smallestMilli = 143
 
-// Holders says when a holder is expected to end, and what it holds.
+// Holders tells a reservation search when each holder is expected to end, and what it holds.
 type Holders interface {
 	Until(work.Owner) work.Time
 	Part(work.Owner) *work.Part
 }
 
-// Soonest finds where a request will fit the soonest if everyone ends when expected
-// and nobody new comes: the parts to keep for it, and when they will be free. Parts
-// name the GPUs only. Requests for a host alone have none.
+// Soonest finds where a request will fit first, if all holders end when expected and nothing new is
+// placed. It returns the parts to reserve, whose slices name only GPUs, and the time when they will be
+// free. A request without GPUs gets no reservation.
 //
-// It looks at every host of the pool and at the GPUs of up to soonestLooks of them, so it
-// is for the task that waits at the head of the line, and not for each decision.
+// It looks at every host of the pool, and at the GPUs of up to maxReservationHosts of them. Use it for
+// the task at the head of the queue, not for every decision.
 func (c *Cluster) Soonest(q Query, now work.Time, h Holders) (parts []work.Part, at work.Time, ok bool) {
-	if c.pools[q.Pool] == nil || q.Request.HostOnly() {
-		return nil, 0, false
-	}
-	x := &soonest{c: c, q: q, now: now, until: h.Until, part: h.Part}
+	rs := &reservationSearch{c: c, q: q, now: now, holders: h}
 	for _, m := range c.Candidates(q.Pool, q.Request) {
 		if q.Blocked[m] {
 			continue
 		}
-		if p, t, can := x.onModel(m); can && (!ok || t < at) {
+		if p, t, can := rs.searchModel(m); can && (!ok || t < at) {
 			parts, at, ok = p, t, true
 		}
 	}
 	return parts, at, ok
 }
 
-type soonest struct {
-	c     *Cluster
-	q     Query
-	now   work.Time
-	until func(work.Owner) work.Time
-	part  func(work.Owner) *work.Part
-	ends  []ending // scratch
+type reservationSearch struct {
+	c       *Cluster
+	q       Query
+	now     work.Time
+	holders Holders
+	ends    []gpuRelease // scratch
 }
 
-// ending is when a GPU will have room.
-type ending struct {
+// gpuRelease is the time when a GPU will have room.
+type gpuRelease struct {
 	at  work.Time
 	gpu int
 }
 
-// opening is a place for one member and when it will be free.
+// opening is a placement for one member, and the time when it will be free.
 type opening struct {
 	at   work.Time
 	part work.Part
-	busy int // its GPUs that are not free now: of openings at one time, those that waste least come first
+	busy int // its GPUs that are in use now; more wins a tie, because that idles fewer GPUs
 }
 
-func (x *soonest) onModel(model int) ([]work.Part, work.Time, bool) {
-	n := x.q.Request.Count()
+func (rs *reservationSearch) searchModel(model int) ([]work.Part, work.Time, bool) {
+	n := rs.q.Request.Count()
 	var all []opening
-	for _, h := range x.hosts(model, max(soonestLooks, n)) {
-		for i := range h.bays {
-			if h.bays[i].model == model {
-				all = x.onBay(h, &h.bays[i], all)
+	for _, h := range rs.candidateHosts(model, max(maxReservationHosts, n)) {
+		for i := range h.groups {
+			if h.groups[i].model == model {
+				all = rs.appendOpenings(h, &h.groups[i], all)
 			}
 		}
 	}
@@ -125,21 +123,21 @@ func (x *soonest) onModel(model int) ([]work.Part, work.Time, bool) {
 	return parts, all[n-1].at, true
 }
 
-// soonestLooks is the number of hosts that are weighed against each other.
-const soonestLooks = 256
+// maxReservationHosts limits the hosts that one search compares.
+const maxReservationHosts = 256
 
-// hosts lists the hosts of the pool that have GPUs of a model: in large pools only those
-// with the most that stand free, as many as are asked for.
-func (x *soonest) hosts(model, most int) []*Host {
+// candidateHosts returns up to most of the pool's hosts with a model, those with the most free GPUs
+// first.
+func (rs *reservationSearch) candidateHosts(model, most int) []*Host {
 	var byFree [work.MaxGPUsPerMember + 1][]*Host
 	n := 0
-	for _, h := range x.c.Hosts {
-		if h.Pool != x.q.Pool || !h.Up || h.Cordoned || !x.c.MayBeOn(&x.q.Request, h) {
+	for _, h := range rs.c.Hosts {
+		if h.Pool != rs.q.Pool || !h.schedulable() || !rs.c.MayBeOn(&rs.q.Request, h) {
 			continue
 		}
-		for i := range h.bays {
-			if b := &h.bays[i]; b.model == model {
-				byFree[b.count()] = append(byFree[b.count()], h)
+		for i := range h.groups {
+			if dg := &h.groups[i]; dg.model == model {
+				byFree[dg.freeCount()] = append(byFree[dg.freeCount()], h)
 				n++
 			}
 		}
@@ -151,90 +149,90 @@ func (x *soonest) hosts(model, most int) []*Host {
 	return out
 }
 
-// onBay adds the openings of the GPUs of one model in a host.
-func (x *soonest) onBay(h *Host, b *bay, all []opening) []opening {
-	ends := x.ends[:0]
+// appendOpenings appends the openings of one device group.
+func (rs *reservationSearch) appendOpenings(h *Host, b *deviceGroup, all []opening) []opening {
+	ends := rs.ends[:0]
 	for _, n := range b.gpus {
-		if g := x.c.GPUs[n]; g.sound() {
-			ends = append(ends, ending{x.onGPU(b.model, g), n})
+		if g := rs.c.GPUs[n]; g.schedulable() {
+			ends = append(ends, gpuRelease{rs.gpuReadyAt(b.model, g), n})
 		}
 	}
-	x.ends = ends
-	slices.SortFunc(ends, func(a, b ending) int { return cmp.Or(cmp.Compare(a.at, b.at), a.gpu-b.gpu) })
-	each := max(x.q.Request.GPUs, 1)
-	for member := 1; member*each <= len(ends) && member <= x.q.Request.Count(); member++ {
+	rs.ends = ends
+	slices.SortFunc(ends, func(a, b gpuRelease) int { return cmp.Or(cmp.Compare(a.at, b.at), a.gpu-b.gpu) })
+	each := max(rs.q.Request.GPUs, 1)
+	for member := 1; member*each <= len(ends) && member <= rs.q.Request.Count(); member++ {
 		mine := ends[(member-1)*each : member*each]
-		o := opening{at: mine[each-1].at, part: work.Part{Host: h.Number, CPUMilli: x.q.Request.CPUMilli, MemMiB: x.q.Request.MemMiB}}
+		o := opening{at: mine[each-1].at, part: work.Part{Host: h.Number, CPUMilli: rs.q.Request.CPUMilli, MemMiB: rs.q.Request.MemMiB}}
 		for _, e := range mine {
 			o.part.Slices = append(o.part.Slices, work.Slice{GPU: e.gpu})
-			if e.at > x.now {
+			if e.at > rs.now {
 				o.busy++
 			}
 		}
-		fed, ok := x.fed(h, amount{int64(member) * x.q.Request.CPUMilli, int64(member) * x.q.Request.MemMiB})
+		hostReady, ok := rs.hostReadyAt(h, resources{int64(member) * rs.q.Request.CPUMilli, int64(member) * rs.q.Request.MemMiB})
 		if !ok {
 			break
 		}
-		o.at = max(o.at, fed)
+		o.at = max(o.at, hostReady)
 		all = append(all, o)
 	}
 	return all
 }
 
-// onGPU is when a GPU has room for a member, or for its share of one.
-func (x *soonest) onGPU(model int, g *GPU) work.Time {
+// gpuReadyAt returns when a GPU will have room for a member: all of it, or the requested fraction.
+func (rs *reservationSearch) gpuReadyAt(model int, g *GPU) work.Time {
 	if len(g.Held) == 0 {
-		return x.now
+		return rs.now
 	}
-	if x.q.Request.GPUs > 0 && len(g.Held) == 1 { // the usual case
-		return max(x.until(g.Held[0].Owner), x.now)
+	if rs.q.Request.GPUs > 0 && len(g.Held) == 1 {
+		return max(rs.holders.Until(g.Held[0].Owner), rs.now)
 	}
 	all := make([]work.Time, len(g.Held))
 	for i := range g.Held {
-		all[i] = max(x.until(g.Held[i].Owner), x.now)
+		all[i] = max(rs.holders.Until(g.Held[i].Owner), rs.now)
 	}
 	best := slices.Max(all)
-	if x.q.Request.GPUs > 0 {
+	if rs.q.Request.GPUs > 0 {
 		return best
 	}
-	m := x.c.models[model].Model
-	for _, fit := range x.q.Request.FitPart(m) {
+	m := rs.c.models[model].Model
+	for _, fit := range rs.q.Request.FitPart(m) {
 		switch {
 		case g.Mode == gpu.ModeMIG && fit.Profile >= 0:
 			p := &m.Profiles[fit.Profile]
 			for _, start := range p.Starts {
-				best = min(best, x.last(g, all, func(s work.Slice) bool {
-					return x.c.sliceMask(s)&p.Mask(start) != 0 || p.Max == 1 && s.Profile == p.Name // only one may stand, wherever
+				best = min(best, rs.lastConflictEnd(g, all, func(s work.Slice) bool {
+					return rs.c.sliceMask(s)&p.Mask(start) != 0 || p.Max == 1 && s.Profile == p.Name // Such a profile conflicts at any position.
 				}))
 			}
-		case g.Mode == gpu.ModeShared && fit.Profile < 0 && g.Tenant == x.c.pools[x.q.Pool].among(x.q.Tenant):
-			best = min(best, x.sharing(g, all, fit, m.MemoryMiB))
+		case g.Mode == gpu.ModeShared && fit.Profile < 0 && g.Tenant == rs.c.pools[rs.q.Pool].sharingKey(rs.q.Tenant):
+			best = min(best, rs.shareReadyAt(g, all, fit, m.MemoryMiB))
 		}
 	}
 	return best
 }
 
-// last is when the last of the slices that are in the way has ended.
-func (x *soonest) last(g *GPU, ends []work.Time, inTheWay func(work.Slice) bool) work.Time {
-	at := x.now
+// lastConflictEnd returns when the last conflicting slice of a GPU will end.
+func (rs *reservationSearch) lastConflictEnd(g *GPU, ends []work.Time, conflicts func(work.Slice) bool) work.Time {
+	at := rs.now
 	for i := range g.Held {
-		if inTheWay(g.Held[i].Slice) {
+		if conflicts(g.Held[i].Slice) {
 			at = max(at, ends[i])
 		}
 	}
 	return at
 }
 
-// sharing is when enough shares of a GPU have ended for one more.
-func (x *soonest) sharing(g *GPU, ends []work.Time, fit work.Fit, memMiB int64) work.Time {
+// shareReadyAt returns when enough shares of a GPU will have ended to admit one more.
+func (rs *reservationSearch) shareReadyAt(g *GPU, ends []work.Time, fit work.Fit, memMiB int64) work.Time {
 	order := make([]int, len(ends))
 	for i := range order {
 		order[i] = i
 	}
 	slices.SortFunc(order, func(a, b int) int { return cmp.Or(cmp.Compare(ends[a], ends[b]), a-b) })
-	milli, mem, n, at := g.Milli, g.MemMiB, len(g.Held), x.now
+	milli, mem, n, at := g.Milli, g.MemMiB, len(g.Held), rs.now
 	for _, i := range order {
-		if milli+fit.Milli <= 1000 && mem+fit.Share.MemMiB <= memMiB && n < x.c.Sharers {
+		if milli+fit.Milli <= 1000 && mem+fit.Share.MemMiB <= memMiB && n < rs.c.Sharers {
 			break
 		}
 		milli, mem, n, at = milli-g.Held[i].Slice.Milli, mem-g.Held[i].Slice.Share.MemMiB, n-1, ends[i]
@@ -242,36 +240,36 @@ func (x *soonest) sharing(g *GPU, ends []work.Time, fit work.Fit, memMiB int64) 
 	return at
 }
 
-// fed is when a host has so much CPU and memory left, as far as that comes from
-// tasks on its GPUs.
-func (x *soonest) fed(h *Host, need amount) (work.Time, bool) {
-	has := h.left()
+// hostReadyAt returns when a host will have the given CPU and memory free, or false if it never can.
+// It counts only the releases of tasks on the host's GPUs.
+func (rs *reservationSearch) hostReadyAt(h *Host, need resources) (work.Time, bool) {
+	has := h.available()
 	if has.covers(need) {
-		return x.now, true
+		return rs.now, true
 	}
-	if !h.all.covers(need) {
+	if !h.total.covers(need) {
 		return 0, false
 	}
-	type giving struct {
+	type release struct {
 		at   work.Time
-		back amount
+		back resources
 	}
-	var ends []giving
+	var ends []release
 	seen := map[work.Owner]bool{}
 	for _, n := range h.GPUs {
-		for i := range x.c.GPUs[n].Held {
-			o := x.c.GPUs[n].Held[i].Owner
+		for i := range rs.c.GPUs[n].Held {
+			o := rs.c.GPUs[n].Held[i].Owner
 			if seen[o] {
 				continue
 			}
 			seen[o] = true
-			if p := x.part(o); p != nil {
-				ends = append(ends, giving{max(x.until(o), x.now), amount{p.CPUMilli, p.MemMiB}})
+			if p := rs.holders.Part(o); p != nil {
+				ends = append(ends, release{max(rs.holders.Until(o), rs.now), resources{p.CPUMilli, p.MemMiB}})
 			}
 		}
 	}
-	slices.SortStableFunc(ends, func(a, b giving) int { return cmp.Compare(a.at, b.at) })
-	at := x.now
+	slices.SortStableFunc(ends, func(a, b release) int { return cmp.Compare(a.at, b.at) })
+	at := rs.now
 	for _, e := range ends {
 		has.cpu += e.back.cpu
 		has.mem += e.back.mem
@@ -279,5 +277,5 @@ func (x *soonest) fed(h *Host, need amount) (work.Time, bool) {
 			break
 		}
 	}
-	return at, true // at the soonest: tasks without a GPU may hold the rest for longer
+	return at, true // This is a lower bound, because tasks without GPUs may hold the rest for longer.
 }

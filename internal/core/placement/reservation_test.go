@@ -14,8 +14,8 @@ import (
 
 const endless = work.Time(math.MaxInt64)
 
-// book is who holds what in a test.
-type book struct {
+// allocations records the parts of each task in a test.
+type allocations struct {
 	c    *Cluster
 	held map[work.Owner][]work.Part
 }
@@ -23,9 +23,9 @@ type book struct {
 // task is the owner that stands for all members.
 func task(o work.Owner) work.Owner { return work.Owner{Task: o.Task, Epoch: o.Epoch} }
 
-// drawBook fills a cluster at random.
-func drawBook(t *rapid.T) *book {
-	b := &book{drawCluster(t), map[work.Owner][]work.Part{}}
+// drawAllocations fills a cluster at random.
+func drawAllocations(t *rapid.T) *allocations {
+	b := &allocations{drawCluster(t), map[work.Owner][]work.Part{}}
 	for n := range rapid.IntRange(0, 12).Draw(t, "tasks") {
 		q := Query{Pool: "p", Tenant: rapid.SampledFrom([]string{"a", "b"}).Draw(t, "tenant"), Request: drawRequest(t)}
 		if rapid.IntRange(0, 3).Draw(t, "gang") == 0 {
@@ -41,8 +41,8 @@ func drawBook(t *rapid.T) *book {
 	return b
 }
 
-// drawEnds draws when the tasks of a book end; some are not expected to.
-func drawEnds(t *rapid.T, b *book) map[work.Owner]work.Time {
+// drawEnds draws the expected end of each task. Some have none.
+func drawEnds(t *rapid.T, b *allocations) map[work.Owner]work.Time {
 	ends := map[work.Owner]work.Time{}
 	for _, o := range b.owners() {
 		if ends[o] = work.Time(rapid.IntRange(0, 9).Draw(t, "end")); rapid.IntRange(0, 9).Draw(t, "endless") == 0 {
@@ -52,7 +52,7 @@ func drawEnds(t *rapid.T, b *book) map[work.Owner]work.Time {
 	return ends
 }
 
-func (b *book) owners() (out []work.Owner) {
+func (b *allocations) owners() (out []work.Owner) {
 	for o := range b.held { // order: sorted below
 		out = append(out, o)
 	}
@@ -61,7 +61,7 @@ func (b *book) owners() (out []work.Owner) {
 }
 
 // bare reports whether someone holds CPU or memory without a GPU.
-func (b *book) bare() bool {
+func (b *allocations) bare() bool {
 	for _, parts := range b.held { // order: only a yes or no comes out
 		if len(parts[0].Slices) == 0 {
 			return true
@@ -70,9 +70,9 @@ func (b *book) bare() bool {
 	return false
 }
 
-// holders is what Soonest asks.
+// holders implements Holders.
 type holders struct {
-	b    *book
+	b    *allocations
 	ends map[work.Owner]work.Time
 }
 
@@ -80,8 +80,8 @@ func (h holders) Until(o work.Owner) work.Time { return h.ends[task(o)] }
 
 func (h holders) Part(o work.Owner) *work.Part { return &h.b.held[task(o)][o.Member] }
 
-// soonest lets one task after the other end and asks Find when it has a place.
-func (b *book) soonest(q Query, now work.Time, ends map[work.Owner]work.Time) (work.Time, bool) {
+// soonest ends the tasks one by one, and returns the first time at which Find succeeds.
+func (b *allocations) soonest(q Query, now work.Time, ends map[work.Owner]work.Time) (work.Time, bool) {
 	t := b.c.Try()
 	defer t.Undo()
 	left := b.owners()
@@ -104,12 +104,11 @@ func (b *book) soonest(q Query, now work.Time, ends map[work.Owner]work.Time) (w
 	}
 }
 
-// TestSoonest: the time that is told is the one that letting everyone end finds; what
-// is to be kept are sound GPUs, and once everyone has ended who ends by then, and with
-// everything else kept by others, the request has its place there.
+// TestSoonest compares the predicted time with that of ending the tasks one by one. The reserved GPUs
+// must be usable, and must suffice for the request at that time.
 func TestSoonest(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		b := drawBook(t)
+		b := drawAllocations(t)
 		q := Query{Pool: "p", Tenant: rapid.SampledFrom([]string{"a", "b"}).Draw(t, "who"), Request: drawRequest(t)}
 		if q.Request.GPUs > 0 && rapid.Bool().Draw(t, "gang") {
 			q.Request.Members = rapid.IntRange(2, 4).Draw(t, "members")
@@ -117,13 +116,13 @@ func TestSoonest(t *testing.T) {
 		if q.Request.HostOnly() {
 			q.Request.GPUs = 1
 		}
-		fed := q.Request.CPUMilli > 0 || q.Request.MemMiB > 0
+		usesHost := q.Request.CPUMilli > 0 || q.Request.MemMiB > 0
 		for _, g := range b.c.GPUs {
 			if rapid.IntRange(0, 7).Draw(t, "ill") == 0 {
 				b.c.SetHealth(g.Number, gpu.HealthSuspect, 0, "")
 			}
 		}
-		if kept, ok := drawKept(t, b.c); ok && rapid.Bool().Draw(t, "keep") {
+		if kept, ok := drawReserved(t, b.c); ok && rapid.Bool().Draw(t, "keep") {
 			kept.CPUMilli, kept.MemMiB = 0, 0
 			b.c.Keep(kept)
 		}
@@ -135,7 +134,7 @@ func TestSoonest(t *testing.T) {
 			t.Fatalf("Soonest changed the cluster:\n%s\n%s", before, after)
 		}
 		want, can := b.soonest(q, now, ends)
-		if fed { // of CPU and memory only what comes from tasks with GPUs is looked at, and that at the soonest
+		if usesHost { // For CPU and memory, the prediction is only a lower bound.
 			if ok != can && can || ok && can && at > want && !b.bare() {
 				t.Fatalf("Soonest(%+v) = %v at %d, %v, but letting everyone end it is %d, %v\n%s%v", q, parts, at, ok, want, can, before, ends)
 			}
@@ -150,8 +149,8 @@ func TestSoonest(t *testing.T) {
 	})
 }
 
-// testKept lets everyone end by a time, keeps all other GPUs, and asks for the place.
-func (b *book) testKept(t *rapid.T, q Query, parts []work.Part, at work.Time, ends map[work.Owner]work.Time) {
+// testKept ends the tasks that are due, reserves all other GPUs, and expects the request to fit.
+func (b *allocations) testKept(t *rapid.T, q Query, parts []work.Part, at work.Time, ends map[work.Owner]work.Time) {
 	t.Helper()
 	seen := map[int]bool{}
 	for _, p := range parts {

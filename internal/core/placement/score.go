@@ -2,143 +2,131 @@ package placement
 
 import (
 	"math"
-	"math/bits"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// The score of a placement is how much the loss of its host grows, in thousandths
-// of GPUs times members expected. With the classes c that are expected, w(c) members
-// of each, the loss of a host is
-//
-//	Σ w(c)·(idle(h) − usable(c,h))                     what c cannot use of what is idle,
-//	+ Σ w(c)·max(0, room(c,h) − fed(c,h))              what c could use but cannot feed,
-//	+ 3·Σw·max(0, idle(h) − fed(all,h))                and what the mean request cannot feed,
-//	− 0.8·Σw'·idle(h)²/2·size(h)                       less what it is worth as a whole:
-//
-// where size is all of the host's GPUs and idle what is not taken of them; usable is
-// what is idle on GPUs where a member of c fits (of free GPUs, what whole multiples of
-// c's GPUs cover); room is how much members of c take if as many as fit are put
-// there; fed is how much GPU the CPU and memory left on the host are enough for. The
-// first sum is the fragmentation of Weng et al. (FGD, USENIX ATC '23) without tasks
-// that need no GPU; the rest is ours. An idle rest r, too little for something of
-// size s, is not all lost, as its neighbours end some day: r²/2s of it counts as
-// usable, of a GPU as of a group of GPUs. Scarce models are dearer by a tenth of their
-// share of restricted demand. Classes that MIG can serve count the loss of a cut GPU by
-// the placements it still allows instead (lossMIG); w' is the weight of those that ask
-// for whole GPUs. docs/numbers.md says what it is worth.
+// The score of a placement is the increase in its host's loss, in thousandths of a GPU times expected
+// members, and the lowest score wins. DESIGN.md derives the four terms: fragmentation, stranded GPUs,
+// packing and scarcity.
 
-// view is what a pool expects, seen on GPUs of one model.
-type view struct {
-	forms  []form   // by class
-	whole  []int64  // [n] loss of n free GPUs of a host
-	mig    []int64  // [state] loss of a cut GPU
-	share  []int64  // [idle thousandths] loss of a shared GPU
-	idle   []int64  // [state] what is not taken of a cut GPU
-	starts [][]int8 // [profile][state] where it is cut, once it was asked
-	scarce float64  // added to the score for each thousandth taken
+// scoreTable holds the precomputed fragmentation losses of one model under a pool's expected demand.
+type scoreTable struct {
+	classFits []classFit // by class
+	whole     []int64    // [n] is the loss of n free GPUs in one host
+	mig       []int64    // [mask] is the loss of a partitioned GPU
+	share     []int64    // [idle thousandths] is the loss of a shared GPU
+	idle      []int64    // [mask] is the idle thousandths of a partitioned GPU
+	starts    [][]int8   // [profile][mask] caches bestStart
+	scarcity  float64    // the cost of each thousandth that is taken
 }
 
-// form is how a class is served by a model.
-type form struct {
-	can   bool
-	mig   int // profile, or -1
-	milli int // of the profile
-	share int // thousandths, or 0
-	free  int // thousandths that members take of a free GPU at most
+// classFit describes how one model serves one class.
+type classFit struct {
+	servable     bool
+	gpus         int // whole GPUs of each member; 0 for a fraction
+	profile      int // the MIG profile, or -1
+	milli        int // thousandths of that profile
+	share        int // thousandths as a share, or 0
+	freeCapacity int // thousandths of a free GPU that fractional members can fill
 }
 
-// rest is how much of what is idle is lost to those who need more, of a GPU or a
-// group of GPUs of some size. Not all: what stands beside it ends some day, and the
-// more is idle, the likelier soon.
-func rest(idle, size int64) int64 { return idle - idle*idle/(2*size) }
+// onFreeGPUs returns the thousandths that the class can fill of n free GPUs in one host.
+func (f *classFit) onFreeGPUs(n int) int64 {
+	if f.gpus > 0 {
+		return int64(n / f.gpus * f.gpus * 1000)
+	}
+	return int64(n * f.freeCapacity)
+}
 
-// prior is the weight of one whole GPU that is always expected: a free GPU is not
-// cut while a cut one has room.
-const prior = 1
+// wastedMilli returns how much of an idle remainder is lost to requests of a larger size. Some of it
+// counts as usable, because its neighbours will end, and the larger it is, the sooner it is enough.
+func wastedMilli(idle, size int64) int64 { return idle - idle*idle/(2*size) }
 
-// prepare computes the views of a pool's shelves when what is expected, or what
-// there is, has changed.
-func (c *Cluster) prepare(p *poolIndex) {
+// priorWeight is the weight of one request for a whole GPU, which is always expected. It keeps a free
+// GPU from being partitioned while a partitioned one has room.
+const priorWeight = 1
+
+// refreshScores recomputes a pool's score tables if its demand or its supply has changed.
+func (c *Cluster) refreshScores(p *poolIndex) {
 	d := &p.demand
 	if d.ready {
 		return
 	}
 	for _, m := range p.bySize {
-		s := p.shelves[m]
-		s.view.forms = s.view.forms[:0]
+		mi := p.byModel[m]
+		mi.scores.classFits = mi.scores.classFits[:0]
 		for i := range d.Expect {
-			s.view.forms = append(s.view.forms, s.formOf(d.Expect[i].Request, c.Sharers))
+			mi.scores.classFits = append(mi.scores.classFits, mi.fitClass(d.Expect[i].Request, c.Sharers))
 		}
 	}
-	cpu, mem := p.supply()
-	d.weigh(p.need, cpu, mem)
+	cpu, mem := p.minHostSupply()
+	d.computeWeights(p.classMilli, cpu, mem)
 	for _, m := range p.bySize {
-		p.shelves[m].look(d)
+		p.byModel[m].buildScores(d)
 	}
-	p.scarcity()
-	d.whole = c.tightness(p)
+	p.priceScarcity()
+	d.packingWeight = p.packingWeight()
 	d.ready = true
 }
 
-// need is how much of a GPU a member of a class takes, in thousandths: where models
-// serve it differently the most.
-func (p *poolIndex) need(class int) int {
+// classMilli returns the thousandths that one member of a class takes, on the model where that is
+// most.
+func (p *poolIndex) classMilli(class int) int {
 	n := p.demand.Expect[class].Request.GPUs * 1000
 	for _, m := range p.bySize {
-		f := &p.shelves[m].view.forms[class]
+		f := &p.byModel[m].scores.classFits[class]
 		n = max(n, f.milli, f.share)
 	}
 	return max(n, 1)
 }
 
-// supply is the least CPU and memory that a usable host of the pool has for each
-// thousandth of its GPUs.
-func (p *poolIndex) supply() (cpu, mem float64) {
+// minHostSupply returns the least CPU and memory that any usable host has for each thousandth of its
+// GPUs.
+func (p *poolIndex) minHostSupply() (cpu, mem float64) {
 	cpu, mem = math.Inf(1), math.Inf(1)
 	for _, s := range p.shapes {
-		gpus := 0
-		for _, n := range s.counts {
-			gpus += n * 1000
-		}
-		if s.up > 0 && gpus > 0 {
+		if gpus := s.gpusPerHost() * 1000; s.usable > 0 && gpus > 0 {
 			cpu, mem = min(cpu, float64(s.cpu)/float64(gpus)), min(mem, float64(s.mem)/float64(gpus))
 		}
 	}
 	return cpu, mem
 }
 
-// look computes a shelf's view.
-func (s *shelf) look(d *demand) {
-	v := &s.view
-	v.whole = v.whole[:0]
+// buildScores computes the model's fragmentation losses.
+func (mi *modelIndex) buildScores(d *demand) {
+	t := &mi.scores
+	t.whole = t.whole[:0]
 	for n := range work.MaxGPUsPerMember + 1 {
 		loss := int64(0)
-		for i, f := range v.forms {
-			if g := d.class[i].gpus; g > 0 && f.can {
-				loss += d.class[i].weight * rest(int64(n%g)*1000, int64(g)*1000)
+		for i, f := range t.classFits {
+			if g := f.gpus; g > 0 {
+				loss += d.classes[i].weight * wastedMilli(int64(n%g)*1000, int64(g)*1000)
 			}
 		}
-		v.whole = append(v.whole, loss)
+		t.whole = append(t.whole, loss)
 	}
-	v.mig, v.idle, v.share, v.starts = v.mig[:0], v.idle[:0], v.share[:0], v.starts[:0]
-	if s.geo.Model.HasMIG() {
-		for state := range gpu.Mask(1) << s.geo.Model.Units {
-			v.mig = append(v.mig, s.lossMIG(d, state))
-			v.idle = append(v.idle, s.idleMIG(state))
+	t.mig, t.idle, t.share, t.starts = t.mig[:0], t.idle[:0], t.share[:0], t.starts[:0]
+	if mi.geo.Model.HasMIG() {
+		for state := range gpu.Mask(1) << mi.geo.Model.Units {
+			t.mig = append(t.mig, mi.lossMIG(d, state))
+			t.idle = append(t.idle, mi.idleMIG(state))
 		}
 	}
 	for idle := range 1001 {
-		v.share = append(v.share, s.lossShare(d, idle))
+		t.share = append(t.share, mi.lossShare(d, idle))
 	}
 }
 
-func (s *shelf) formOf(r work.Request, sharers int) form {
-	m := s.geo.Model
-	f := form{mig: -1, can: serves(m, r)}
-	if !f.can || r.GPUs > 0 {
+func (mi *modelIndex) fitClass(r work.Request, sharers int) classFit {
+	m := mi.geo.Model
+	f := classFit{profile: -1, servable: serves(m, r)}
+	if !f.servable {
+		return f
+	}
+	if f.gpus = r.GPUs; f.gpus > 0 {
 		return f
 	}
 	fits := r.FitPart(m)
@@ -146,247 +134,234 @@ func (s *shelf) formOf(r work.Request, sharers int) form {
 		if x.Profile < 0 {
 			f.share = max(x.Milli, 1)
 			if i == 0 {
-				f.free = min(1000/f.share, sharers) * f.share
+				f.freeCapacity = min(1000/f.share, sharers) * f.share
 			}
 			continue
 		}
-		f.mig, f.milli = x.Profile, x.Milli
+		f.profile, f.milli = x.Profile, x.Milli
 		if i == 0 {
-			f.free = s.geo.Count(x.Profile, 0) * x.Milli
+			f.freeCapacity = mi.geo.Count(x.Profile, 0) * x.Milli
 		}
 	}
 	return f
 }
 
-// lossMIG is the loss of a cut GPU: to classes that cannot be cut from it what is
-// idle, and to those that can the placements that are no longer possible. Each
-// profile that is expected counts once, by how many of it the board had room for and
-// has now: of the measures tried this refuses least in streams of MIG requests, and
-// weights by demand refuse more (gpupool lab bench mig).
-func (s *shelf) lossMIG(d *demand, state gpu.Mask) int64 {
-	lost, weight := int64(prior), int64(0)
-	var kinds []int
-	for i, f := range s.view.forms {
+// lossMIG returns the fragmentation loss of a partitioned GPU. Classes that cannot use MIG lose its
+// idle part. The others lose the instances that no longer fit, with every expected profile weighted
+// equally. Of the measures tried, this rejects the fewest MIG requests, and weighting by demand
+// rejects more (gpupool lab bench mig).
+func (mi *modelIndex) lossMIG(d *demand, state gpu.Mask) int64 {
+	lost, weight := int64(priorWeight), int64(0)
+	var profiles []int
+	for i, f := range mi.scores.classFits {
 		switch {
-		case !f.can:
-		case f.mig < 0:
-			lost += d.class[i].weight
+		case !f.servable:
+		case f.profile < 0:
+			lost += d.classes[i].weight
 		default:
-			weight += d.class[i].weight
-			if !slices.Contains(kinds, f.mig) {
-				kinds = append(kinds, f.mig)
+			weight += d.classes[i].weight
+			if !slices.Contains(profiles, f.profile) {
+				profiles = append(profiles, f.profile)
 			}
 		}
 	}
-	room := 0 // units
-	for _, p := range kinds {
-		room += s.geo.Model.Profiles[p].Units * (s.geo.Count(p, 0) - s.geo.Count(p, state))
+	lostUnits := 0
+	for _, p := range profiles {
+		lostUnits += mi.geo.Model.Profiles[p].Units * (mi.geo.Count(p, 0) - mi.geo.Count(p, state))
 	}
-	loss := lost * rest(s.idleMIG(state), 1000)
-	if len(kinds) > 0 {
-		loss += int64(room) * 1000 * weight / int64(s.geo.Model.Units*len(kinds))
+	loss := lost * wastedMilli(mi.idleMIG(state), 1000)
+	if len(profiles) > 0 {
+		loss += int64(lostUnits) * 1000 * weight / int64(mi.geo.Model.Units*len(profiles))
 	}
 	return loss
 }
 
-// lossShare is the loss of a shared GPU.
-func (s *shelf) lossShare(d *demand, idle int) int64 {
-	lost := int64(prior)
-	for i, f := range s.view.forms {
-		if f.can && (f.share == 0 || f.share > idle) {
-			lost += d.class[i].weight
+// lossShare returns the fragmentation loss of a shared GPU.
+func (mi *modelIndex) lossShare(d *demand, idle int) int64 {
+	lost := int64(priorWeight)
+	for i, f := range mi.scores.classFits {
+		if f.servable && (f.share == 0 || f.share > idle) {
+			lost += d.classes[i].weight
 		}
 	}
-	return lost * rest(int64(idle), 1000)
+	return lost * wastedMilli(int64(idle), 1000)
 }
 
-// scarcity makes models dearer that more of the restricted demand depends on: the
-// demand of each class presses on all models that can serve it, by their supply.
-func (p *poolIndex) scarcity() {
-	press := make([]float64, len(p.shelves))
+// priceScarcity raises the cost of the models on which restricted requests depend. The demand of each
+// class is spread over the usable GPUs of all models that can serve it.
+func (p *poolIndex) priceScarcity() {
+	pressure := make([]float64, len(p.byModel))
 	total, all := 0.0, 0.0
-	for i := range p.demand.class {
-		need := float64(p.demand.Expect[i].Members) * float64(p.need(i))
+	for i := range p.demand.classes {
+		need := float64(p.demand.Expect[i].Members) * float64(p.classMilli(i))
 		supply := 0.0
-		for _, s := range p.shelves {
-			if s != nil && s.view.forms[i].can {
-				supply += float64(s.usable)
+		for _, mi := range p.byModel {
+			if mi != nil && mi.scores.classFits[i].servable {
+				supply += float64(mi.usable)
 			}
 		}
-		for m, s := range p.shelves {
-			if s != nil && s.view.forms[i].can && supply > 0 {
-				press[m] += need / supply
+		for m, mi := range p.byModel {
+			if mi != nil && mi.scores.classFits[i].servable && supply > 0 {
+				pressure[m] += need / supply
 			}
 		}
 		total += need
 	}
 	least := -1.0
-	for m, s := range p.shelves {
-		if s != nil && s.usable > 0 {
-			all += float64(s.usable)
-			if least < 0 || press[m] < least {
-				least = press[m]
+	for m, mi := range p.byModel {
+		if mi != nil && mi.usable > 0 {
+			all += float64(mi.usable)
+			if least < 0 || pressure[m] < least {
+				least = pressure[m]
 			}
 		}
 	}
-	for m, s := range p.shelves {
-		if s != nil {
-			s.view.scarce = 0
+	for m, mi := range p.byModel {
+		if mi != nil {
+			mi.scores.scarcity = 0
 			if total > 0 && all > 0 {
-				s.view.scarce = max(press[m]-least, 0) / (total / all) / 10 * float64(p.demand.weight)
+				mi.scores.scarcity = max(pressure[m]-least, 0) / (total / all) / 10 * float64(p.demand.weight)
 			}
 		}
 	}
 }
 
-// strandedWeight is the weight of GPUs that the mean request cannot feed. On openb
-// anything from 2 to 6 packs about the same, 1 less well.
+// strandedWeight weights the GPUs that lack the CPU for an average request. On the openb trace, values
+// from 2 to 6 pack about equally well, and 1 packs worse.
 const strandedWeight = 3
 
-// wholeHosts is the weight, against the whole GPUs that are expected, of keeping
-// hosts whole for whoever needs many at once when their tasks have ended. On openb
-// from none to this much packs about the same; in replays of ITP's load tasks wait a
-// third less than with none.
-const wholeHosts = 0.8
+// wholeHostWeight weights keeping hosts free for large requests, relative to the expected demand for
+// whole GPUs. On the openb trace, values from 0 to this pack about equally well. On the ITP trace,
+// tasks wait a third less than with 0.
+const wholeHostWeight = 0.8
 
-// tightness is wholeHosts in the scale of the pool's scores. It fades where CPU runs
-// out before GPUs do, as there the fullest hosts are those that cannot feed what is
-// left of their GPUs.
-func (c *Cluster) tightness(p *poolIndex) float64 {
+// packingWeight scales wholeHostWeight to the pool's demand. It fades to zero where CPU runs out
+// before GPUs do, because there the fullest hosts lack the CPU for their remaining GPUs.
+func (p *poolIndex) packingWeight() float64 {
 	cpu, gpus := 0.0, 0.0
 	for _, s := range p.shapes {
-		for _, n := range s.counts {
-			gpus += float64(s.up*n) * 1000
-		}
+		gpus += float64(s.usable*s.gpusPerHost()) * 1000
 		if len(s.counts) > 0 {
-			cpu += float64(s.up) * float64(s.cpu)
+			cpu += float64(s.usable) * float64(s.cpu)
 		}
 	}
 	d := &p.demand
 	whole := 0.0
-	for i := range d.class {
-		if d.class[i].gpus > 0 {
-			whole += wholeHosts * float64(d.class[i].weight)
+	for i := range d.classes {
+		if d.classes[i].gpus > 0 {
+			whole += wholeHostWeight * float64(d.classes[i].weight)
 		}
 	}
 	if d.gpus == 0 || cpu == 0 || gpus == 0 {
 		return whole
 	}
-	taken := d.cpu / d.gpus * gpus / cpu // share of the CPU that is taken when all GPUs are
+	taken := d.cpu / d.gpus * gpus / cpu // the fraction of the CPU in use when all GPUs are
 	return whole * min(1, max(0, 4*(1-taken)))
 }
 
-// tight is what taking so much of a host adds to the score: a host that is idle to
-// a share x is worth x²/2 of it to those who need it whole.
-func (d *demand) tight(h *Host, takes int64) int64 {
-	if takes == 0 {
+// packingCost returns the packing term for taking some thousandths of a host. A host whose idle
+// fraction is x is worth x²/2 of its size to requests that need all of it.
+func (d *demand) packingCost(h *Host, milli int64) int64 {
+	if milli == 0 {
 		return 0
 	}
-	idle, t := float64(h.idle), float64(takes)
-	return int64(d.whole * (2*idle - t) * t / float64(2*1000*len(h.GPUs)))
+	idle, t := float64(h.idleMilli), float64(milli)
+	return int64(d.packingWeight * (2*idle - t) * t / float64(2*1000*len(h.GPUs)))
 }
 
-// state is what stands on one GPU, as a score sees it.
-type state struct {
+// gpuState is what the score needs to know about one GPU.
+type gpuState struct {
 	mode gpu.Mode // free, mig or shared
 	mask gpu.Mask
-	idle int // thousandths, of a shared one
+	idle int // thousandths, if it is shared
 }
 
-func stateOf(g *GPU) state { return state{g.Mode, g.Mask, 1000 - g.Milli} }
+func stateOf(g *GPU) gpuState { return gpuState{g.Mode, g.Mask, 1000 - g.Milli} }
 
-// loss of one GPU that is not free.
-func (v *view) loss(x state) int64 {
+// loss returns the fragmentation loss of a partitioned or shared GPU.
+func (t *scoreTable) loss(x gpuState) int64 {
 	switch x.mode {
 	case gpu.ModeMIG:
-		return v.mig[x.mask]
+		return t.mig[x.mask]
 	case gpu.ModeShared:
-		return v.share[max(x.idle, 0)]
+		return t.share[max(x.idle, 0)]
 	case gpu.ModeFree, gpu.ModeWhole:
 	}
 	return 0
 }
 
-// room is how much members of a class take of one GPU if as many as fit are put
-// there, in thousandths. Of free GPUs it counts only classes of parts.
-func (s *shelf) room(class int, x state) int64 {
-	f := &s.view.forms[class]
+// classCapacity returns the thousandths that a class could still fill of a partitioned or shared GPU.
+func (mi *modelIndex) classCapacity(class int, x gpuState) int64 {
+	f := &mi.scores.classFits[class]
 	switch x.mode {
-	case gpu.ModeFree:
-		return int64(f.free)
 	case gpu.ModeMIG:
-		if f.mig >= 0 {
-			return int64(s.geo.Count(f.mig, x.mask) * f.milli)
+		if f.profile >= 0 {
+			return int64(mi.geo.Count(f.profile, x.mask) * f.milli)
 		}
 	case gpu.ModeShared:
 		if f.share > 0 {
 			return int64(x.idle / f.share * f.share)
 		}
-	case gpu.ModeWhole:
+	case gpu.ModeFree, gpu.ModeWhole:
 	}
 	return 0
 }
 
-// outlook is what a host could still take, by class.
-type outlook struct {
-	epoch, stamp uint32
-	room         []int64 // thousandths that members of a class take if as many as fit are put there
-	unfed        int64   // the second and third sum of its loss
+// hostScore caches the terms of the loss that depend on a whole host.
+type hostScore struct {
+	epoch, generation uint32  // of the demand and the host from which it was computed
+	capacity          []int64 // [class] is the thousandths that it could fill, ignoring CPU and memory
+	stranded          int64   // the host's strandedLoss
 }
 
-// outlookOf returns a host's outlook, computing it anew when either has changed.
-func (c *Cluster) outlookOf(p *poolIndex, h *Host) *outlook {
-	o := &h.outlook
-	if o.epoch == p.demand.epoch && o.stamp == h.stamp && o.room != nil {
-		return o
+// scoreHost returns a host's score, and recomputes it if the host or the demand has changed.
+func (c *Cluster) scoreHost(p *poolIndex, h *Host) *hostScore {
+	score := &h.score
+	if score.epoch == p.demand.epoch && score.generation == h.generation && score.capacity != nil {
+		return score
 	}
-	o.epoch, o.stamp = p.demand.epoch, h.stamp
-	o.room = append(o.room[:0], make([]int64, len(p.demand.class))...)
-	for i := range h.bays {
-		b := &h.bays[i]
-		s := p.shelves[b.model]
-		free := bits.OnesCount64(b.free)
-		for k := range o.room {
-			if g := p.demand.class[k].gpus; g > 0 && s.view.forms[k].can {
-				o.room[k] += int64(free / g * g * 1000)
-			} else {
-				o.room[k] += int64(free) * int64(s.view.forms[k].free)
-			}
+	score.epoch, score.generation = p.demand.epoch, h.generation
+	score.capacity = append(score.capacity[:0], make([]int64, len(p.demand.classes))...)
+	for i := range h.groups {
+		dg := &h.groups[i]
+		mi, free := p.byModel[dg.model], dg.freeCount()
+		for k := range score.capacity {
+			score.capacity[k] += mi.scores.classFits[k].onFreeGPUs(free)
 		}
-		for _, n := range b.gpus {
+		for _, n := range dg.gpus {
 			g := c.GPUs[n]
-			if !g.sound() || g.Mode == gpu.ModeFree || g.Mode == gpu.ModeWhole {
+			if !g.schedulable() || g.Mode == gpu.ModeFree || g.Mode == gpu.ModeWhole {
 				continue
 			}
-			for k := range o.room {
-				o.room[k] += s.room(k, stateOf(g))
+			for k := range score.capacity {
+				score.capacity[k] += mi.classCapacity(k, stateOf(g))
 			}
 		}
 	}
-	o.unfed = p.demand.unfed(h.left(), h.idle, o.room, nil)
-	return o
+	score.stranded = p.demand.strandedLoss(h.available(), h.idleMilli, score.capacity, nil)
+	return score
 }
 
-// unfed is the second and third sum of the loss of a host that has so much left,
-// when drop is taken from the room that each class has.
-func (d *demand) unfed(left amount, idle int64, room, drop []int64) int64 {
+// strandedLoss returns the loss from GPUs that a host cannot use for lack of CPU or memory. It
+// subtracts capacityLoss, if that is not nil, from the capacity for each class.
+func (d *demand) strandedLoss(left resources, idle int64, capacity, capacityLoss []int64) int64 {
 	cpu, mem := float64(left.cpu), float64(left.mem)
 	sum := int64(0)
-	for k := range d.class {
-		x := &d.class[k]
-		if !x.hungry {
+	for k := range d.classes {
+		x := &d.classes[k]
+		if !x.usesHost {
 			continue
 		}
-		r := room[k]
-		if drop != nil {
-			r -= drop[k]
+		r := capacity[k]
+		if capacityLoss != nil {
+			r -= capacityLoss[k]
 		}
-		if fed := int64(min(cpu*x.perCPU, mem*x.perMem)); r > fed {
-			sum += x.weight * (r - fed)
+		if supported := int64(min(cpu*x.perCPU, mem*x.perMem)); r > supported {
+			sum += x.weight * (r - supported)
 		}
 	}
-	if fed := int64(cpu * d.perCPU); idle > fed {
-		sum += strandedWeight * d.weight * (idle - fed)
+	if supported := int64(cpu * d.perCPU); idle > supported {
+		sum += strandedWeight * d.weight * (idle - supported)
 	}
 	return sum
 }

@@ -2,108 +2,105 @@ package placement
 
 import "slices"
 
-// groups is the groups of hosts at one topology level of a pool, such as its
-// racks, by GPU model.
-type groups map[int]*byFree
+// topologyLevel holds a pool's domains at one level, such as its racks, by GPU model.
+type topologyLevel map[int]*domainIndex
 
-// group is the hosts of one rack, or whatever the label names.
-type group struct {
-	standing
+// topologyDomain is the hosts that have the same value of a topology label, such as one rack.
+type topologyDomain struct {
+	hostIndex
 	number int
 	free   int // GPUs
-	order  *byFree
+	order  *domainIndex
 }
 
-// byFree orders the groups with GPUs of one model by how many of those are free.
-type byFree struct {
-	list   map[int]*group // by number
-	have   set            // of numbers of free GPUs
-	groups map[int]*set
+// domainIndex orders the domains of one level by their free GPUs of one model.
+type domainIndex struct {
+	byNumber   map[int]*topologyDomain
+	freeCounts bitset          // the keys of byFree whose sets are not empty
+	byFree     map[int]*bitset // domain numbers
 }
 
-// groupsOf returns the groups that a host belongs to by its labels, narrowest
-// first, making those that are new.
-func (p *poolIndex) groupsOf(c *Cluster, h *Host, model int) []*standing {
-	var out []*standing
-	for len(p.groups) < len(c.Topology) {
-		p.groups = append(p.groups, groups{})
+// domainsOf returns the indexes of a host's domains, narrowest first, and creates those that are new.
+func (p *poolIndex) domainsOf(c *Cluster, h *Host, model int) []*hostIndex {
+	var out []*hostIndex
+	for len(p.topology) < len(c.Topology) {
+		p.topology = append(p.topology, topologyLevel{})
 	}
 	for l, label := range slices.Backward(c.Topology) {
 		if name := h.Info.Labels[label]; name != "" {
-			out = append(out, &p.groups[l].get(model, c.number(name)).standing)
+			out = append(out, &p.topology[l].domainOf(model, c.domainNumber(name)).hostIndex)
 		}
 	}
 	return out
 }
 
-// number is that of a group's name: in the order in which hosts with it were added,
-// so that it does not depend on what became of them since.
-func (c *Cluster) number(name string) int {
-	n, ok := c.groupNames[name]
+// domainNumber numbers domains in the order in which their first hosts were added, so that ties do not
+// depend on what happened to the hosts later.
+func (c *Cluster) domainNumber(name string) int {
+	n, ok := c.domainNumbers[name]
 	if !ok {
-		n = len(c.groupNames)
-		c.groupNames[name] = n
+		n = len(c.domainNumbers)
+		c.domainNumbers[name] = n
 	}
 	return n
 }
 
-func (s groups) get(model, number int) *group {
+func (s topologyLevel) domainOf(model, number int) *topologyDomain {
 	o := s[model]
 	if o == nil {
-		o = &byFree{list: map[int]*group{}, groups: map[int]*set{}}
+		o = &domainIndex{byNumber: map[int]*topologyDomain{}, byFree: map[int]*bitset{}}
 		s[model] = o
 	}
-	g := o.list[number]
+	g := o.byNumber[number]
 	if g == nil {
-		g = &group{number: number, order: o}
-		g.group = g
-		o.list[number] = g
+		g = &topologyDomain{number: number, order: o}
+		g.domain = g
+		o.byNumber[number] = g
 		o.add(g)
 	}
 	return g
 }
 
-func (o *byFree) add(g *group) {
-	if o.groups[g.free] == nil {
-		o.groups[g.free] = &set{}
+func (di *domainIndex) add(g *topologyDomain) {
+	if di.byFree[g.free] == nil {
+		di.byFree[g.free] = &bitset{}
 	}
-	o.groups[g.free].add(g.number)
-	o.have.add(g.free)
+	di.byFree[g.free].add(g.number)
+	di.freeCounts.add(g.free)
 }
 
-// changed tells that free GPUs came into a group, or left it.
-func (s *standing) changed(by int) {
-	g := s.group
+// addFree adjusts the number of free GPUs in the index's topology domain, if it has one.
+func (hi *hostIndex) addFree(by int) {
+	g := hi.domain
 	if g == nil || by == 0 {
 		return
 	}
-	at := g.order.groups[g.free]
+	at := g.order.byFree[g.free]
 	if at.remove(g.number); at.len() == 0 {
-		g.order.have.remove(g.free)
+		g.order.freeCounts.remove(g.free)
 	}
 	g.free += by
 	g.order.add(g)
 }
 
-// groupTries is the number of groups of one level that are tried for a gang.
-const groupTries = 16
+// maxDomainTries limits the domains of one level that are tried for a gang.
+const maxDomainTries = 16
 
-// near calls try with the groups that could hold a gang of n members with so many
-// GPUs each, the narrowest level first and the tightest group first, until one
-// works out.
-func (p *poolIndex) near(model, n, gpus int, try func(*standing) bool) bool {
-	for _, level := range slices.Backward(p.groups) {
+// tryDomains calls try with the domains that could hold n members of the given number of GPUs, until
+// it succeeds. It starts with the narrowest level, and within a level with the fewest free GPUs.
+func (p *poolIndex) tryDomains(model, n, gpus int, try func(*hostIndex) bool) bool {
+	for _, level := range slices.Backward(p.topology) {
 		order := level[model]
 		if order == nil {
 			continue
 		}
 		tries := 0
-		for free := order.have.next(n * gpus); free >= 0 && tries < groupTries; free = order.have.next(free + 1) {
-			at := order.groups[free]
-			for i := at.next(0); i >= 0 && tries < groupTries; i = at.next(i + 1) {
-				g := order.list[i]
+		for free := order.freeCounts.next(n * gpus); free >= 0 && tries < maxDomainTries; free = order.freeCounts.next(free + 1) {
+			at := order.byFree[free]
+			for i := at.next(0); i >= 0 && tries < maxDomainTries; i = at.next(i + 1) {
+				g := order.byNumber[i]
 				tries++
-				if g.room(gpus) >= n && try(&g.standing) {
+				if g.maxMembers(gpus) >= n && try(&g.hostIndex) {
 					return true
 				}
 			}

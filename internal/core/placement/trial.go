@@ -6,70 +6,70 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Trial is a what-if: it takes and frees parts for real and knows how to undo
-// everything. Between Try and Undo nothing else may change the cluster.
+// Trial changes the cluster tentatively, and keeps an undo log. Nothing else may change the cluster
+// between Try and Undo.
 type Trial struct {
 	c     *Cluster
 	steps []step
 }
 
-// step is one change, with what undoing it needs.
+// step is one entry of the undo log.
 type step struct {
 	owner work.Owner
 	part  work.Part
 	freed []freed // nil when the part was taken
 }
 
-// freed is a slice that was freed and its position among those of its GPU.
+// freed is a released slice and its former position in GPU.Held.
 type freed struct {
 	held Held
 	at   int
 }
 
-// Try begins a what-if.
+// Try starts a trial.
 func (c *Cluster) Try() *Trial { return &Trial{c: c} }
 
-// Take gives a part to a holder.
+// Take allocates a part to a holder.
 func (t *Trial) Take(w Holder, p work.Part) {
 	t.c.Take(w, p)
 	t.steps = append(t.steps, step{owner: w.Owner, part: p})
 }
 
-// Free takes a part back from its owner.
+// Free releases a part. Slices that the owner does not hold are ignored.
 func (t *Trial) Free(o work.Owner, p work.Part) {
 	x := step{owner: o, part: p, freed: make([]freed, 0, len(p.Slices))}
-	t.c.change(p, func(s *work.Slice) {
+	t.c.updateSlices(p, func(s *work.Slice) {
 		g := t.c.GPUs[s.GPU]
-		at := g.find(o, s)
+		at := g.heldIndex(o, s)
 		if at < 0 {
-			return // it does not stand there: nothing to free, nothing to undo
+			return
 		}
 		x.freed = append(x.freed, freed{g.Held[at], at})
-		t.c.drop(g, at)
+		t.c.removeSlice(g, at)
 	})
-	t.c.spend(t.c.Hosts[p.Host], -p.CPUMilli, -p.MemMiB)
+	t.c.chargeHost(t.c.Hosts[p.Host], -p.CPUMilli, -p.MemMiB)
 	t.steps = append(t.steps, x)
 }
 
-// Mark is a point to undo to.
+// Mark returns the current position in the undo log, for UndoTo.
 func (t *Trial) Mark() int { return len(t.steps) }
 
-// Undo takes back everything, so that the cluster is as it was before Try.
+// Undo restores the cluster to its state before Try.
 func (t *Trial) Undo() { t.UndoTo(0) }
 
-// UndoTo takes back what was done since a mark.
+// UndoTo reverts the changes made since a mark.
 func (t *Trial) UndoTo(mark int) {
 	for _, x := range slices.Backward(t.steps[mark:]) {
 		if x.freed == nil {
 			t.c.Free(x.owner, x.part)
 			continue
 		}
-		t.c.spend(t.c.Hosts[x.part.Host], x.part.CPUMilli, x.part.MemMiB)
+		t.c.chargeHost(t.c.Hosts[x.part.Host], x.part.CPUMilli, x.part.MemMiB)
 		last := len(x.freed)
-		t.c.change(x.part, func(*work.Slice) {
+		t.c.updateSlices(x.part, func(*work.Slice) {
 			if last--; last >= 0 {
 				f := &x.freed[last]
-				t.c.put(t.c.GPUs[f.held.Slice.GPU], f.at, f.held)
+				t.c.addSlice(t.c.GPUs[f.held.Slice.GPU], f.at, f.held)
 			}
 		})
 	}

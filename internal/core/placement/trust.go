@@ -6,15 +6,14 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// A GPU that is shared, and not cut, serves the tasks of one tenant; in a pool whose tenants
-// trust each other, those of all. No tenant has a slash in its name.
+// A shared GPU serves one tenant, or all tenants in a trusted pool. Its sharing key is that tenant's
+// name or one of these, which cannot collide because tenants' names have no slash.
 const (
-	everyone = "/everyone"
-	nobody   = "/nobody" // several tenants share it, and trust each other no more: nobody joins them
+	allTenants = "/everyone"
+	noTenant   = "/nobody" // several tenants share the GPU, but the pool is no longer trusted
 )
 
-// SetTrust says whether the tenants of a pool trust each other from now on. Who shares a GPU
-// goes on.
+// SetTrust sets whether different tenants of a pool may share a GPU. Existing shares are not affected.
 func (c *Cluster) SetTrust(pool string, trust bool) {
 	p := c.pool(pool)
 	if p.trust == trust {
@@ -22,35 +21,35 @@ func (c *Cluster) SetTrust(pool string, trust bool) {
 	}
 	p.trust = trust
 	for _, h := range c.Hosts {
-		if h.in == p {
+		if h.pool == p {
 			c.changeHost(h, func() {})
 		}
 	}
 }
 
-// among is with whom a tenant of the pool shares.
-func (p *poolIndex) among(tenant string) string {
+// sharingKey returns the key of the shared GPUs that a tenant may join.
+func (p *poolIndex) sharingKey(tenant string) string {
 	if p.trust {
-		return everyone
+		return allTenants
 	}
 	return tenant
 }
 
-// Together reports whether a tenant may share a GPU with those who are on it.
+// Together reports whether a tenant may share a GPU with its current holders.
 func (c *Cluster) Together(g *GPU, tenant string) bool {
-	return c.Hosts[g.Host].in.trust || !slices.ContainsFunc(g.Held, func(h Held) bool { return h.Tenant != tenant })
+	return c.Hosts[g.Host].pool.trust || !slices.ContainsFunc(g.Held, func(h Held) bool { return h.Tenant != tenant })
 }
 
-// circle is who may have a further share of a GPU.
-func (p *poolIndex) circle(g *GPU) string {
+// sharingKeyOf returns the sharing key of a GPU, or "" if it is not shared.
+func (p *poolIndex) sharingKeyOf(g *GPU) string {
 	if g.Mode != gpu.ModeShared {
 		return ""
 	}
 	first := g.Held[0].Tenant
 	for i := range g.Held {
 		if g.Held[i].Tenant != first && !p.trust {
-			return nobody
+			return noTenant
 		}
 	}
-	return p.among(first)
+	return p.sharingKey(first)
 }

@@ -1,0 +1,155 @@
+package placement
+
+import (
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// Possible reports whether a request would fit if the pool's hosts were empty. With onlyUsable, it
+// leaves out hosts that are not schedulable and GPUs that are out of service.
+func (c *Cluster) Possible(pool string, r work.Request, onlyUsable bool) bool {
+	p, models := c.lookupPool(pool), c.Candidates(pool, r)
+	if r.GPUs == 0 {
+		return c.fitsEmptyHosts(p, models, r, onlyUsable)
+	}
+	for i := range models { // Members of one gang get one model.
+		if c.fitsEmptyHosts(p, models[i:i+1], r, onlyUsable) {
+			return true
+		}
+	}
+	return false
+}
+
+// fitsEmptyHosts reports whether all members would fit on the given models if the hosts were empty.
+func (c *Cluster) fitsEmptyHosts(p *poolIndex, models []int, r work.Request, onlyUsable bool) bool {
+	members := 0
+	for _, name := range c.namedHosts(&r) {
+		h := c.HostByName(name)
+		if h == nil || h.pool != p {
+			continue
+		}
+		s := h.shape
+		if onlyUsable {
+			s = h.usableShape
+		}
+		if s != nil {
+			members += c.membersPerHost(s, models, r)
+		}
+	}
+	if namesHosts(&r) {
+		return members >= r.Count()
+	}
+	for _, s := range p.shapes {
+		if hosts := s.hosts(onlyUsable); hosts > 0 {
+			if members += hosts * c.membersPerHost(s, models, r); members >= r.Count() {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// Wanted returns the models on which a request would fit if the schedulable hosts were empty. A queued
+// task may block only these for the tasks behind it. They can be fewer than Candidates, if no host has
+// enough of a model, or enough CPU beside it.
+func (c *Cluster) Wanted(pool string, r work.Request) []int {
+	return slices.DeleteFunc(c.Candidates(pool, r), func(m int) bool {
+		one := r
+		if r.GPUs == 0 {
+			one.Members = 1 // Fractional members may get different models.
+		}
+		return !c.fitsEmptyHosts(c.pools[pool], []int{m}, one, true)
+	})
+}
+
+// membersPerHost returns how many members fit on an empty host of a shape.
+func (c *Cluster) membersPerHost(s *hostShape, models []int, r work.Request) int {
+	n := 0
+	if r.HostOnly() {
+		n = r.Count()
+	}
+	for i, m := range s.models {
+		if slices.Contains(models, m) {
+			n += c.membersPerGroup(m, s.counts[i], r)
+		}
+	}
+	if r.CPUMilli > 0 {
+		n = min(n, int(s.cpu/r.CPUMilli))
+	}
+	if r.MemMiB > 0 {
+		n = min(n, int(s.mem/r.MemMiB))
+	}
+	return n
+}
+
+// membersPerGroup returns how many members fit on empty GPUs of one model. Like Find, it uses the
+// preferred form of a fraction.
+func (c *Cluster) membersPerGroup(model, gpus int, r work.Request) int {
+	if r.GPUs > 0 {
+		return gpus / r.GPUs
+	}
+	m := c.models[model].Model
+	f := r.FitPart(m)[0]
+	if f.Profile >= 0 {
+		return gpus * m.Profiles[f.Profile].Max
+	}
+	n := min(1000/max(f.Milli, 1), c.Sharers)
+	if f.Share.MemMiB > 0 {
+		n = min(n, int(m.MemoryMiB/f.Share.MemMiB))
+	}
+	return gpus * n
+}
+
+// HasHosts reports whether a pool has any host, schedulable or not.
+func (c *Cluster) HasHosts(pool string) bool {
+	return slices.ContainsFunc(c.lookupPool(pool).shapes, func(s *hostShape) bool { return s.known > 0 })
+}
+
+// Capacity returns the totals of a pool's schedulable hosts: thousandths of GPUs that are in service,
+// thousandths of CPU cores, and MiB of host memory.
+func (c *Cluster) Capacity(pool string) (milli int, cpu, mem int64) {
+	for _, s := range c.lookupPool(pool).shapes {
+		milli += s.usable * s.gpusPerHost() * 1000
+		cpu += int64(s.usable) * s.cpu
+		mem += int64(s.usable) * s.mem
+	}
+	return milli, cpu, mem
+}
+
+// LeastMilli returns the fewest thousandths of GPUs that a request can take, over all of its members.
+func (c *Cluster) LeastMilli(pool string, r work.Request) int {
+	least := 0
+	if r.IsPart() {
+		for i, m := range c.Candidates(pool, r) {
+			for k, fit := range r.FitPart(c.models[m].Model) {
+				if i+k == 0 || fit.Milli < least {
+					least = fit.Milli
+				}
+			}
+		}
+	} else {
+		least = 1000*r.GPUs + r.QuotaMilli
+	}
+	return least * r.Count()
+}
+
+// PoolModels returns the number of GPU models in a pool.
+func (c *Cluster) PoolModels(pool string) (n int) {
+	for _, mi := range c.lookupPool(pool).byModel {
+		if mi != nil && mi.hostCount > 0 {
+			n++
+		}
+	}
+	return n
+}
+
+// FreeGPUs returns the number of free and usable GPUs in a pool.
+func (c *Cluster) FreeGPUs(pool string) (n int) {
+	for _, mi := range c.lookupPool(pool).byModel {
+		if mi != nil {
+			n += mi.free
+		}
+	}
+	return n
+}
