@@ -24,11 +24,12 @@ import (
 func (s *Server) state(ctx context.Context) (*loop.Host, error) {
 	s.facts.Drain() // of the host before
 	if s.traces != nil {
-		s.traces.Rest()
+		s.traces.Stop()
 	}
 	h, err := loop.Open(ctx, s.loop)
 	if err == nil {
-		s.metrics.Seed(h)
+		h.Read(s.tasks.Seed)
+		s.metrics.Seed(h.View())
 	}
 	return h, err
 }
@@ -51,7 +52,7 @@ func (s *Server) take(h *loop.Host) error {
 	}
 	h.Read(s.access.Shells.Seed)
 	if s.traces != nil {
-		h.Read(s.traces.Seed)
+		s.traces.Start(h.View().At)
 	}
 	return nil
 }

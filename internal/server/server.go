@@ -25,6 +25,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/cluster"
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/server/datadir"
+	"github.com/gpupool/gpupool/internal/server/lifecycle"
 	"github.com/gpupool/gpupool/internal/server/loop"
 	"github.com/gpupool/gpupool/internal/server/metrics"
 	"github.com/gpupool/gpupool/internal/server/notify"
@@ -63,9 +64,10 @@ type Server struct {
 	taken    bool         // another program has the port of the API
 	access   *access.Access
 	metrics  *metrics.Metrics
-	scrapes  string          // the token for who reads them
-	traces   *tracing.Tracer // nil: none
-	facts    *loop.Follower  // tells both what happens
+	scrapes  string             // the token for who reads them
+	traces   *tracing.Tracer    // nil: none
+	tasks    *lifecycle.Tracker // which both observe
+	facts    *loop.Follower     // tells all three what happens
 
 	site    Site
 	loop    loop.Config
@@ -100,15 +102,15 @@ func (s *Server) open(ctx context.Context) (err error) {
 	if s.scrapes, err = datadir.Token(filepath.Join(c.Server.Data, datadir.MetricsToken), "metrics", api.NewMetricsToken); err != nil {
 		return err
 	}
-	s.metrics = metrics.New(metricsOptions(c, s.o.Version))
-	s.facts = loop.NewFollower(s.metrics, s.access.Shells)
+	s.tasks = lifecycle.NewTracker()
+	s.metrics = metrics.New(metricsOptions(c, s.o.Version), s.tasks)
+	s.facts = loop.NewFollower(s.metrics, s.tasks, s.access.Shells)
 	id, err := datadir.Installation(c.Server.Data)
 	if err != nil {
 		return err
 	}
-	if s.traces, err = tracing.Open(c.Tracing, id, s.o.Version, s.o.Log); err == nil && s.traces != nil {
+	if s.traces, err = tracing.Open(c.Tracing, s.tasks, id, s.o.Version, s.o.Log); err == nil && s.traces != nil {
 		s.metrics.Traces(s.traces.Dropped)
-		s.facts.To = append(s.facts.To, s.traces)
 	}
 	return err
 }

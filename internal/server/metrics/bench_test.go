@@ -135,6 +135,7 @@ func BenchmarkFacts(b *testing.B) {
 	for b.Loop() {
 		for _, c := range h.commits {
 			w.m.Commit(c)
+			w.m.tasks.Commit(c)
 		}
 	}
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N)/float64(facts), "ns/fact")

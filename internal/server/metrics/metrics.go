@@ -7,6 +7,7 @@
 package metrics
 
 import (
+	"cmp"
 	"net/http"
 	"runtime"
 	"sync"
@@ -16,7 +17,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/lifecycle"
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
@@ -51,27 +53,31 @@ type Metrics struct {
 
 	dropped atomic.Pointer[func() uint64] // spans; nil: there are no traces
 
+	tasks *lifecycle.Tracker // its lock comes before mu
+
 	mu      sync.Mutex // of what follows
-	tracker *tracker
 	tenants bounded
 	view    *loop.View
 	gone    integrals
 	gpus    gpuCache
+
+	committed    work.Time // the engine's clock at the newest commit
+	pools        map[string]*staticUse
+	gpuModels    []string          // by GPU
+	suspectUntil map[int]work.Time // by GPU, after its last failed carve
 }
 
-// New makes a Metrics that shows nothing yet: let a loop.Follower tell it, and Seed it with
-// each host before that runs.
-func New(o Options) *Metrics {
-	if o.Tenants == 0 {
-		o.Tenants = DefaultTenants
+// New makes a Metrics that observes a tracker. Let a loop.Follower tell both, the Metrics first, and
+// Seed both with each host before that runs.
+func New(o Options, tasks *lifecycle.Tracker) *Metrics {
+	o.Tenants, o.GPUs = cmp.Or(o.Tenants, DefaultTenants), cmp.Or(o.GPUs, DefaultGPUs)
+	m := &Metrics{
+		opts: o, registry: prometheus.NewRegistry(), own: prometheus.NewRegistry(), tasks: tasks,
+		tenants: bounded{most: o.Tenants}, view: &loop.View{}, pools: map[string]*staticUse{}, suspectUntil: map[int]work.Time{},
 	}
-	if o.GPUs == 0 {
-		o.GPUs = DefaultGPUs
-	}
-	m := &Metrics{opts: o, registry: prometheus.NewRegistry(), own: prometheus.NewRegistry(), tenants: bounded{most: o.Tenants}, view: &loop.View{}}
+	tasks.Observe(m.countFact)
 	m.vecs = m.newVecs()
 	m.state = m.newState()
-	m.tracker = newTracker(m)
 	m.role = m.newRole()
 	m.models = m.newModels()
 	build := m.gauge("gpupool_build_info", "Always 1; the labels give the gpupool and Go versions.", "version", "goversion")
@@ -95,24 +101,29 @@ func New(o Options) *Metrics {
 // Traces says whom to ask how many spans were lost.
 func (m *Metrics) Traces(dropped func() uint64) { m.dropped.Store(&dropped) }
 
-// Seed tells what was there before the first fact, and forgets what another host told
-// before. The host must not run yet.
-func (m *Metrics) Seed(h *loop.Host) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.tracker = newTracker(m)
-	m.view = h.View()
-	for _, t := range m.view.Tenants {
-		m.tenants.name(t.Name)
-	}
-	h.Read(func(e *engine.Engine) { m.tracker.seed(e) })
-}
-
-// Commit implements loop.Watcher.
-func (m *Metrics) Commit(c loop.Commit) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.tracker.commit(&c)
+// Seed starts from the state of a host that does not run yet. The tracker must have been seeded.
+func (m *Metrics) Seed(v *loop.View) {
+	m.tasks.Read(func(tasks map[work.TaskID]*lifecycle.Task) {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		m.view, m.committed, m.gpuModels = v, v.At, make([]string, len(v.GPUs))
+		clear(m.pools)
+		clear(m.suspectUntil)
+		for _, t := range v.Tenants {
+			m.tenants.name(t.Name)
+		}
+		for _, p := range v.Pools {
+			m.initPool(p.Name)
+		}
+		for n, g := range v.GPUs {
+			if g.ID != "" {
+				m.initGPU(n, v.Hosts[g.Host].Pool, g.Model)
+			}
+		}
+		for _, t := range tasks { // order: sums
+			m.addStatic(t, 1, v.At)
+		}
+	})
 }
 
 // Published implements loop.Watcher.

@@ -19,6 +19,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/journal/memory"
+	"github.com/gpupool/gpupool/internal/server/lifecycle"
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
@@ -238,13 +239,11 @@ func TestAgreesWithEngine(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		again := New(Options{})
 		j := memory.New()
 		if err := j.Snapshot(t.Context(), 0, snapshot); err != nil {
 			t.Fatal(err)
 		}
-		again.Seed(openHost(t, w.cfg, again, j))
-		w.agrees(again, seed)
+		w.agrees(seeded(t, Options{}, w.cfg, j), seed)
 		if t.Failed() {
 			return
 		}
@@ -262,9 +261,7 @@ func TestChanged(t *testing.T) {
 	w.tell(engine.SetPools{Pools: []work.Pool{{Name: "lab", Mode: work.Dynamic}}})
 	w.now += 30 * 60 * second
 	w.agrees(w.m, 0)
-	if lab := w.m.tracker.pool("lab"); lab.static != 8 || lab.waiting[s.Priority].tasks != 1 {
-		t.Errorf("the new pool has %+v", lab)
-	}
+	w.has(`gpupool_static_gpus{pool="lab"} 8`, `gpupool_queue_tasks{pool="lab",priority="normal"} 1`)
 }
 
 // anything does something that a user or the outside may do.
@@ -305,14 +302,17 @@ func (w *world) anything(r *rand.Rand) {
 func (w *world) agrees(m *Metrics, seed uint64) {
 	w.t.Helper()
 	w.f.Drain()
-	m.tracker.waiting()
+	var tracked []*lifecycle.Task
+	m.tasks.Read(func(tasks map[work.TaskID]*lifecycle.Task) { tracked = slices.Collect(maps.Values(tasks)) })
 	for _, p := range w.e.Pools() {
 		n := 0
 		var oldest work.Time
-		for _, x := range m.tracker.pool(p.Name).waiting {
-			n += x.tasks + x.back
-			if x.oldest != 0 && (oldest == 0 || x.oldest < oldest) {
-				oldest = x.oldest
+		for _, x := range tracked {
+			if x.Spec.Pool != p.Name || !x.Waiting() {
+				continue
+			}
+			if n++; !x.Gated(w.e.Now()) && (oldest == 0 || x.EligibleSince() < oldest) {
+				oldest = x.EligibleSince()
 			}
 		}
 		var want work.Time
@@ -335,8 +335,16 @@ func (w *world) agrees(m *Metrics, seed uint64) {
 			}
 		}
 	}
-	if stand != len(m.tracker.parts) {
-		w.t.Errorf("seed %d: %d parts stand, the engine says %d", seed, len(m.tracker.parts), stand)
+	parts := 0
+	for _, x := range tracked {
+		for _, l := range x.Leases {
+			for _, p := range l.Parts {
+				parts += min(1, len(p.Slices))
+			}
+		}
+	}
+	if stand != parts {
+		w.t.Errorf("seed %d: %d parts stand, the engine says %d", seed, parts, stand)
 	}
 	if w.t.Failed() {
 		w.t.FailNow()
@@ -385,9 +393,11 @@ func TestSeriesDoNotGrow(t *testing.T) {
 	if a, b := count(10), count(500); a != b {
 		t.Errorf("%d series after 10 tasks, %d after 510", a, b)
 	}
-	if n := len(w.m.tracker.tasks) + len(w.m.tracker.parts) + len(w.m.tracker.after) + len(w.m.tracker.arrays); n != 0 {
-		t.Errorf("%d things are remembered of tasks that have ended", n)
-	}
+	w.m.tasks.Read(func(tasks map[work.TaskID]*lifecycle.Task) {
+		if len(tasks) != 0 {
+			t.Errorf("%d tasks that have ended are remembered", len(tasks))
+		}
+	})
 }
 
 // What is shown is what is defined, with these labels, and the page has it all.
@@ -455,9 +465,7 @@ func labelNames(m *dto.Metric) []string {
 
 // The view that a host publishes, and what it is told, reach the metrics.
 func TestSeeded(t *testing.T) {
-	m := New(Options{Bounds: map[string]float64{"waiting_above": 5}})
-	h := openHost(t, engine.Config{}, m, memory.New())
-	m.Seed(h)
+	m := seeded(t, Options{Bounds: map[string]float64{"waiting_above": 5}}, engine.Config{}, memory.New())
 	if got := m.scrape(t, ""); !strings.Contains(got, `gpupool_alert_bound{bound="waiting_above"} 5`) || !strings.Contains(got, "process_cpu_seconds_total") {
 		t.Error("there is no bound, or nothing about the process")
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/internal/server/lifecycle"
 )
 
 const rulesDir = "../../../deploy/prometheus/"
@@ -62,7 +63,7 @@ func TestRulesAreWhole(t *testing.T) {
 		}
 	}
 	known := map[string]bool{}
-	for _, d := range New(Options{}).Defs() {
+	for _, d := range New(Options{}, lifecycle.NewTracker()).Defs() {
 		known[d.Name] = true
 	}
 	texts := []string{rules, books}

@@ -6,6 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/lifecycle"
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
@@ -76,16 +77,19 @@ func (m *Metrics) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
 func (m *Metrics) Collect(ch chan<- prometheus.Metric) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	s := sink{ch}
-	now := work.TimeOf(time.Now())
-	s.gauge(m.state.viewedAt, float64(m.view.At)/1e9)
-	m.collectHardware(s)
-	m.collectPools(s)
-	waiting := m.collectQueue(s, now)
-	m.collectTenants(s, waiting, now)
-	m.collectSums(s, now)
+	m.tasks.Read(func(tasks map[work.TaskID]*lifecycle.Task) {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		s := sink{ch}
+		now := work.TimeOf(time.Now())
+		s.gauge(m.state.viewedAt, float64(m.view.At)/1e9)
+		m.collectHardware(s)
+		m.collectPools(s)
+		waiting := m.collectQueue(s, tasks, now)
+		m.collectTenants(s, waiting, now)
+		m.collectOverdue(s, tasks, now)
+		m.collectSavings(s, now)
+	})
 }
 
 // sink makes metrics of what is found.
@@ -129,31 +133,38 @@ func truth(b bool) float64 {
 	return 0
 }
 
-// collectQueue shows who waits, and returns it by tenant.
-func (m *Metrics) collectQueue(s sink, now work.Time) map[string]int {
-	for _, p := range m.view.Pools {
-		m.tracker.pool(p.Name) // an empty line is shown too
+// collectQueue shows the waiting tasks of each pool, and returns their number by tenant.
+func (m *Metrics) collectQueue(s sink, tasks map[work.TaskID]*lifecycle.Task, now work.Time) (byTenant map[string]int) {
+	type line struct {
+		pool     string
+		priority work.Priority
 	}
-	tenants := m.tracker.waiting()
-	for _, x := range m.view.Expiring {
-		w := &m.tracker.pool(x.Pool).waiting[x.Priority]
-		w.used = max(w.used, min(1, 1-x.At.Sub(now).Seconds()/x.TTL.Seconds()))
-	}
-	for name, p := range m.tracker.pools { // order: the registry sorts
-		back := 0
-		for i, w := range p.waiting {
-			prio, age := work.Priority(i).String(), 0.0
-			if w.tasks > 0 {
-				age = max(0, now.Sub(w.oldest).Seconds())
-			}
-			back += w.back
-			s.gauge(m.state.queue, float64(w.tasks), name, prio)
-			s.gauge(m.state.oldest, age, name, prio)
-			s.gauge(m.state.ttl, w.used, name, prio)
+	byTenant = map[string]int{}
+	gated, length, oldest, ttlUsed := map[string]int{}, map[line]int{}, map[line]time.Duration{}, map[line]float64{}
+	for _, t := range tasks { // order: sums and maxima
+		switch l := (line{t.Spec.Pool, t.Spec.Priority}); {
+		case t.Gated(m.committed):
+			gated[l.pool]++
+		case t.Waiting():
+			length[l]++
+			oldest[l] = max(oldest[l], now.Sub(t.EligibleSince()))
+			byTenant[m.tenants.name(t.Spec.Tenant)]++
 		}
-		s.gauge(m.state.back, float64(back), name)
 	}
-	return tenants
+	for _, x := range m.view.Expiring {
+		l := line{x.Pool, x.Priority}
+		ttlUsed[l] = max(ttlUsed[l], min(1, 1-x.At.Sub(now).Seconds()/x.TTL.Seconds()))
+	}
+	for pool := range m.pools { // order: the registry sorts
+		for _, priority := range []work.Priority{work.Low, work.Normal, work.High} {
+			l := line{pool, priority}
+			s.gauge(m.state.queue, float64(length[l]), pool, priority.String())
+			s.gauge(m.state.oldest, oldest[l].Seconds(), pool, priority.String())
+			s.gauge(m.state.ttl, ttlUsed[l], pool, priority.String())
+		}
+		s.gauge(m.state.back, float64(gated[pool]), pool)
+	}
+	return byTenant
 }
 
 // collectTenants shows what tenants have; those beyond the bound are one together.
@@ -184,35 +195,31 @@ func (m *Metrics) collectTenants(s sink, waiting map[string]int, now work.Time) 
 	}
 }
 
-// collectSums shows what is saved against whole GPUs for everyone, and what is overdue.
-func (m *Metrics) collectSums(s sink, now work.Time) {
-	type due struct {
-		n      int
-		oldest time.Duration
-	}
-	late := map[string]*due{}
-	for name := range m.tracker.pools { // order: each by itself
-		late[name] = &due{}
-	}
-	for _, p := range m.tracker.parts { // order: sums and a maximum
-		if p.leaving == 0 || p.leaving > now {
-			continue
+// collectOverdue shows the parts whose slices should be free by now.
+func (m *Metrics) collectOverdue(s sink, tasks map[work.TaskID]*lifecycle.Task, now work.Time) {
+	count, oldest := map[string]int{}, map[string]time.Duration{}
+	for _, t := range tasks { // order: sums and maxima
+		for _, l := range t.Leases {
+			for _, p := range l.Parts {
+				if len(p.Slices) > 0 && p.Due != 0 && p.Due <= now {
+					pool := m.poolOfGPU(p.Slices[0].GPU)
+					count[pool]++
+					oldest[pool] = max(oldest[pool], now.Sub(p.Due))
+				}
+			}
 		}
-		d := late[p.pool]
-		if d == nil {
-			d = &due{}
-			late[p.pool] = d
-		}
-		d.n++
-		d.oldest = max(d.oldest, now.Sub(p.leaving))
 	}
-	for name, d := range late { // order: the registry sorts
-		s.gauge(m.state.freeing, float64(d.n), name)
-		s.gauge(m.state.freeingOldest, d.oldest.Seconds(), name)
+	for pool := range m.pools { // order: the registry sorts
+		s.gauge(m.state.freeing, float64(count[pool]), pool)
+		s.gauge(m.state.freeingOldest, oldest[pool].Seconds(), pool)
 	}
-	for name, p := range m.tracker.pools { // order: the registry sorts
+}
+
+// collectSavings shows what is held, and what static allocation would hold.
+func (m *Metrics) collectSavings(s sink, now work.Time) {
+	for name, p := range m.pools { // order: the registry sorts
 		p.upTo(now)
-		s.gauge(m.state.static, float64(p.static), name)
+		s.gauge(m.state.static, float64(p.gpus), name)
 		s.counter(m.state.staticSeconds, p.seconds, name)
 	}
 	for name, x := range m.gone.byPool { // order: the registry sorts

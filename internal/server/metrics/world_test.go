@@ -15,6 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/journal/memory"
 	"github.com/gpupool/gpupool/internal/server/accounting"
+	"github.com/gpupool/gpupool/internal/server/lifecycle"
 	"github.com/gpupool/gpupool/internal/server/loop"
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
@@ -43,8 +44,8 @@ func newWorld(t testing.TB, gpus, perPool, tenants int) *world {
 			cfg.Models = append(cfg.Models, gpu.NewGeometry(m))
 		}
 	}
-	w := &world{t: t, m: New(Options{Version: "test"}), cfg: cfg, e: engine.New(cfg), now: work.TimeOf(time.Now().Add(-time.Hour))}
-	w.f, w.books = loop.NewFollower(w.m), accounting.Follow(w.e)
+	w := &world{t: t, m: New(Options{Version: "test"}, lifecycle.NewTracker()), cfg: cfg, e: engine.New(cfg), now: work.TimeOf(time.Now().Add(-time.Hour))}
+	w.f, w.books = loop.NewFollower(w.m, w.m.tasks), accounting.Follow(w.e)
 	var pools []work.Pool
 	inv := engine.Inventory{Driver: "fake"}
 	for h := range gpus / 8 {
@@ -186,12 +187,15 @@ func spec(tenant int, gpus string) work.Spec {
 	return work.Spec{Tenant: fmt.Sprintf("t%d", tenant), Pool: "p0", Priority: work.Normal, Request: r, Command: []string{"x"}, TTL: 2 * time.Hour}
 }
 
-// openHost is a host over a memory journal that does not run yet.
-func openHost(t testing.TB, cfg engine.Config, watch loop.Watcher, j *memory.Journal) *loop.Host {
+// seeded is a Metrics that starts from a journal, as after a restart.
+func seeded(t testing.TB, o Options, cfg engine.Config, j *memory.Journal) *Metrics {
 	t.Helper()
-	h, err := loop.Open(context.Background(), loop.Config{Engine: cfg, Journal: j, Watch: watch, Log: slog.New(slog.DiscardHandler)})
+	h, err := loop.Open(context.Background(), loop.Config{Engine: cfg, Journal: j, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return h
+	m := New(o, lifecycle.NewTracker())
+	h.Read(m.tasks.Seed)
+	m.Seed(h.View())
+	return m
 }

@@ -7,56 +7,44 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/server/loop"
+	"github.com/gpupool/gpupool/internal/server/lifecycle"
 )
 
 // maxSlices is the length of the list of slices in a span.
 const maxSlices = 512
 
-// fact turns a fact into what it means for its task.
-func (t *Tracer) fact(ev loop.Event) {
-	switch f := ev.Fact.(type) {
-	case engine.Submitted:
-		l := t.newLife(f.Task, f.Spec, ev.At)
-		if !l.sampled {
-			return
-		}
-		t.lives[f.Task] = l
-		if f.Array != 0 {
-			l.root.attrs = append(l.root.attrs, number("gpupool.array", int64(f.Array)), number("gpupool.array.index", int64(f.Index)))
-		}
-		l.begin(ev.At, "queue")
-		if f.Spec.Hold {
-			l.note(ev.At, "held")
-		}
-		return
-	case engine.Forgotten:
-		for _, id := range f.Tasks {
-			delete(t.lives, id)
+// observe turns a fact into spans and events of its task's trace.
+func (t *Tracer) observe(c *lifecycle.Change) {
+	if _, is := c.Fact.(engine.Submitted); is && t.lives != nil {
+		if l := t.follow(c.Task); l != nil {
+			l.begin(c.At, "queue")
+			if c.Task.Held {
+				l.note(c.At, "held")
+			}
 		}
 		return
 	}
-	l := t.lives[ev.Task]
-	if l == nil {
+	l := t.lives[c.Event.Task]
+	if l == nil || c.Task == nil {
 		return
 	}
-	if !l.lease(ev.At, ev.Fact) && !l.moved(ev.At, ev.Fact) {
-		l.remark(ev.At, ev.Fact)
-	}
-	if l.over() {
-		delete(t.lives, ev.Task)
+	l.leaseFact(c)
+	l.moveFact(c.At, c.Fact)
+	l.remark(c.At, c.Fact)
+	if c.Task.Done() {
+		delete(t.lives, c.Task.ID)
 	}
 }
 
-// lease takes the facts about what a task holds and how it stands.
-func (l *life) lease(at work.Time, fact engine.Fact) bool {
-	switch f := fact.(type) {
+// leaseFact handles the facts about a task's state and its leases.
+func (l *life) leaseFact(c *lifecycle.Change) {
+	at := c.At
+	switch f := c.Fact.(type) {
 	case engine.Placed:
 		l.placed(at, f)
 	case engine.Carved:
 		l.note(at, "slices made", number("gpupool.member", int64(f.Owner.Member)))
-		delete(l.uncut, f.Owner.Member)
-		l.cut(at)
+		l.endCarving(at)
 	case engine.Started:
 		l.note(at, "started", number("gpupool.member", int64(f.Owner.Member)))
 	case engine.Exited:
@@ -66,7 +54,7 @@ func (l *life) lease(at work.Time, fact engine.Fact) bool {
 			l.now.err = f.Exit.Reason().Msg
 		}
 	case engine.Became:
-		l.became(at, f)
+		l.became(at, f, c.Lease)
 	case engine.Closing:
 		l.closing(at, f)
 	case engine.FreeRetry:
@@ -74,22 +62,18 @@ func (l *life) lease(at work.Time, fact engine.Fact) bool {
 	case engine.Unclear:
 		l.note(at, "whether it runs is not known", text("gpupool.reason", f.Why))
 	case engine.Freed:
-		l.freed(at, f.Owner)
-	default:
-		return false
+		if c.Lease != nil && c.Lease.Closing {
+			l.endFreeing(at, c.Lease)
+		} else { // The task is parked.
+			l.note(at, "slices freed", number("gpupool.member", int64(f.Owner.Member)))
+		}
 	}
-	return true
 }
 
 func (l *life) placed(at work.Time, f engine.Placed) {
-	l.end(at)
-	l.epoch, l.parts, l.uncut, l.again = f.Epoch, len(f.Parts), map[int]bool{}, f.Runs != 0
 	var slices []string
 	length := 0
-	for i, p := range f.Parts {
-		if len(p.Slices) > 0 {
-			l.uncut[i] = true
-		}
+	for _, p := range f.Parts {
 		for _, s := range p.Slices {
 			if length < maxSlices {
 				slices = append(slices, s.String())
@@ -101,26 +85,25 @@ func (l *life) placed(at work.Time, f engine.Placed) {
 	// it is what is looked for by place and epoch.
 	l.begin(at, "placement", text("gpupool.slices", strings.Join(slices, ", ")), number("gpupool.parts", int64(len(f.Parts))))
 	l.begin(at, "carve")
-	l.cut(at)
+	l.endCarving(at)
 }
 
-// cut goes on once all slices are made.
-func (l *life) cut(at work.Time) {
-	if len(l.uncut) > 0 || !l.is("carve") {
-		return
-	}
-	switch {
-	case l.again:
+// endCarving begins the next span once all slices are created.
+func (l *life) endCarving(at work.Time) {
+	switch lease := l.task.Lease; {
+	case !l.is("carve") || lease.Any(engine.PhaseCarving):
+	case lease.Resumes:
 		l.begin(at, "resume")
 	case !l.spec.External():
 		l.begin(at, "start")
 	}
 }
 
-func (l *life) became(at work.Time, f engine.Became) {
-	if free := l.frees[l.epoch]; free != nil && free.phase == nil { // nothing of it runs any more
-		free.phase = &phase{name: "free", id: l.t.ids.span(l.id, l.epoch, "free", 0), begun: at, epoch: l.epoch}
-		l.freeDone(at, l.epoch)
+// became handles a change of state, by which the task may have left a lease.
+func (l *life) became(at work.Time, f engine.Became, left *lifecycle.Lease) {
+	if left != nil {
+		l.beginFreeing(at, left)
+		l.endFreeing(at, left)
 	}
 	switch f.State {
 	case work.Queued:
@@ -130,7 +113,6 @@ func (l *life) became(at work.Time, f engine.Became) {
 		if !l.is("run") {
 			l.begin(at, "run")
 		}
-		l.awake = false
 	case work.Yielding:
 		l.begin(at, "yield", reason(f.Reason)...)
 	case work.Parked:
@@ -142,7 +124,6 @@ func (l *life) became(at work.Time, f engine.Became) {
 
 // closing begins the end of a lease.
 func (l *life) closing(at work.Time, f engine.Closing) {
-	l.frees[f.Epoch] = &freeing{left: l.parts}
 	if l.is("carve", "start", "resume") && f.Then != work.StateCancel {
 		l.now.err = f.Reason.Msg
 	}
@@ -154,35 +135,26 @@ func (l *life) closing(at work.Time, f engine.Closing) {
 	}
 }
 
-func (l *life) freed(at work.Time, o work.Owner) {
-	free := l.frees[o.Epoch]
-	if free == nil { // it is suspended: others may have them
-		l.note(at, "slices freed", number("gpupool.member", int64(o.Member)))
-		return
-	}
-	free.left--
-	l.freeDone(at, o.Epoch)
+func (l *life) beginFreeing(at work.Time, lease *lifecycle.Lease) {
+	l.freeing[lease.Epoch] = &phase{name: "free", id: l.t.ids.span(l.task.ID, lease.Epoch, "free", 0), begun: at, epoch: lease.Epoch}
 }
 
-// freeDone ends the span of a lease of which nothing is left.
-func (l *life) freeDone(at work.Time, epoch uint32) {
-	free := l.frees[epoch]
-	if free.left > 0 || free.phase == nil {
-		return
+// endFreeing ends the span of a lease once all its parts are freed.
+func (l *life) endFreeing(at work.Time, lease *lifecycle.Lease) {
+	if p := l.freeing[lease.Epoch]; p != nil && lease.Freed() {
+		l.send(p, at)
+		delete(l.freeing, lease.Epoch)
 	}
-	l.send(free.phase, at)
-	delete(l.frees, epoch)
 }
 
-// moved takes the facts about tasks that are suspended, woken and resized.
-func (l *life) moved(at work.Time, fact engine.Fact) bool {
+// moveFact handles the facts about tasks that are suspended, woken and resized.
+func (l *life) moveFact(at work.Time, fact engine.Fact) {
 	switch f := fact.(type) {
 	case engine.Suspending:
 		l.begin(at, "suspend", reason(f.Reason)...)
 	case engine.Suspended:
 		l.asleep(at, number("gpupool.gpu_memory_mib", f.MemMiB))
 	case engine.Woken:
-		l.awake = true
 		if l.is("parked") {
 			l.begin(at, "wake")
 		}
@@ -200,20 +172,17 @@ func (l *life) moved(at work.Time, fact engine.Fact) bool {
 		for _, s := range f.Slices {
 			to = append(to, s.String())
 		}
-		l.size = &phase{name: "resize", id: l.t.ids.span(l.id, l.epoch, "resize", at), begun: at, epoch: l.epoch, attrs: append(reason(f.Reason), text("gpupool.to", strings.Join(to, ", ")))}
+		l.size = l.newPhase(at, "resize", at, append(reason(f.Reason), text("gpupool.to", strings.Join(to, ", "))))
 	case engine.Resized:
 		l.resized(at, "")
-	default:
-		return false
 	}
-	return true
 }
 
 // asleep begins the time without GPUs, once: of a task that could not go on, again.
 func (l *life) asleep(at work.Time, attrs ...*commonpb.KeyValue) {
 	switch {
 	case l.is("parked", "wake"):
-	case l.awake:
+	case l.task.Awake:
 		l.begin(at, "wake", attrs...)
 	default:
 		l.begin(at, "parked", attrs...)

@@ -2,11 +2,13 @@ package tracing
 
 import (
 	"cmp"
+	"slices"
 
 	commonpb "go.opentelemetry.io/proto/otlp/common/v1"
 	tracepb "go.opentelemetry.io/proto/otlp/trace/v1"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/lifecycle"
 )
 
 // maxEvents of one span; more are counted.
@@ -32,102 +34,93 @@ func (p *phase) event(at work.Time, name string, attrs ...*commonpb.KeyValue) {
 	p.events = append(p.events, &tracepb.Span_Event{TimeUnixNano: uint64(at), Name: name, Attributes: kept(attrs)})
 }
 
-// life is a task that has not ended, or still holds something.
+// life is the open spans of a task that has not ended, or still holds resources.
 type life struct {
 	t    *Tracer
-	id   work.TaskID
-	spec *work.Spec
+	task *lifecycle.Task
+	spec *work.Spec // when the trace began, so that all its spans have the same attributes
 	trace
 
-	root  phase
-	now   *phase // what it goes through; nil once it has ended
-	size  *phase // a resize beside it
-	epoch uint32
-	parts int                 // of the newest lease
-	uncut map[int]bool        // members of it whose slices are not made yet
-	again bool                // the newest lease is of a suspended task
-	awake bool                // it is suspended and wants to go on
-	ran   map[uint32]bool     // epochs that have a run already
-	frees map[uint32]*freeing // leases that are taken apart
+	root    phase
+	now     *phase            // nil once the task has ended
+	size    *phase            // a resize beside it
+	freeing map[uint32]*phase // by epoch
+	ran     map[uint32]bool   // epochs that have a run span already
 }
 
-// freeing is a lease that is taken apart.
-type freeing struct {
-	left  int // parts that still hold something
-	phase *phase
-}
-
-func (t *Tracer) newLife(id work.TaskID, spec *work.Spec, at work.Time) *life {
-	l := &life{t: t, id: id, spec: spec, trace: t.ids.of(id, spec.Trace), ran: map[uint32]bool{}, frees: map[uint32]*freeing{}}
-	l.root = phase{name: "task", id: t.ids.span(id, 0, "task", 0), begun: at, attrs: []*commonpb.KeyValue{
+// newLife begins the trace of a task. It returns nil if that is not sampled.
+func (t *Tracer) newLife(task *lifecycle.Task) *life {
+	spec := task.Spec
+	l := &life{t: t, task: task, spec: spec, trace: t.ids.of(task.ID, spec.Trace), ran: map[uint32]bool{}, freeing: map[uint32]*phase{}}
+	if !l.sampled {
+		return nil
+	}
+	l.root = phase{name: "task", id: t.ids.span(task.ID, 0, "task", 0), begun: task.Submitted, attrs: []*commonpb.KeyValue{
 		text("gpupool.name", spec.Name), text("gpupool.request", spec.Request.String()), text("gpupool.priority", spec.Priority.String()),
 		text("gpupool.class", string(spec.Class)), number("gpupool.members", int64(spec.Request.Count()))}}
+	if task.Array != 0 {
+		l.root.attrs = append(l.root.attrs, number("gpupool.array", int64(task.Array)), number("gpupool.array.index", int64(task.Index)))
+	}
 	return l
+}
+
+// follow is newLife for a task whose facts will be observed.
+func (t *Tracer) follow(task *lifecycle.Task) *life {
+	l := t.newLife(task)
+	if l != nil {
+		t.lives[task.ID] = l
+	}
+	return l
+}
+
+// newPhase opens a span at the task's epoch. salt tells apart the spans of one name and epoch.
+func (l *life) newPhase(at work.Time, name string, salt work.Time, attrs []*commonpb.KeyValue) *phase {
+	return &phase{name: name, id: l.t.ids.span(l.task.ID, l.task.Epoch, name, salt), begun: at, epoch: l.task.Epoch, attrs: attrs}
 }
 
 // begin ends what goes on, and begins something else.
 func (l *life) begin(at work.Time, name string, attrs ...*commonpb.KeyValue) {
 	l.end(at)
 	salt := at
-	if name == "run" && !l.ran[l.epoch] { // the one that the process was told of
-		l.ran[l.epoch], salt = true, 0
+	if name == "run" && !l.ran[l.task.Epoch] { // the one that the process was told of
+		l.ran[l.task.Epoch], salt = true, 0
 	}
-	l.now = &phase{name: name, id: l.t.ids.span(l.id, l.epoch, name, salt), begun: at, epoch: l.epoch, attrs: attrs}
+	l.now = l.newPhase(at, name, salt, attrs)
 }
 
 // end ends what goes on.
-func (l *life) end(at work.Time, attrs ...*commonpb.KeyValue) {
-	if l.now == nil {
-		return
+func (l *life) end(at work.Time) {
+	if l.now != nil {
+		l.send(l.now, at)
+		l.now = nil
 	}
-	l.now.attrs = append(l.now.attrs, attrs...)
-	l.send(l.now, at)
-	l.now = nil
 }
 
 // is reports whether it goes through one of these.
-func (l *life) is(names ...string) bool {
-	for _, n := range names {
-		if l.now != nil && l.now.name == n {
-			return true
-		}
-	}
-	return false
-}
+func (l *life) is(names ...string) bool { return l.now != nil && slices.Contains(names, l.now.name) }
 
 // note adds an event to what goes on, or to the whole.
 func (l *life) note(at work.Time, name string, attrs ...*commonpb.KeyValue) {
-	p := l.now
-	if p == nil {
-		p = &l.root
-	}
-	p.event(at, name, attrs...)
+	cmp.Or(l.now, &l.root).event(at, name, attrs...)
 }
-
-// over reports whether nothing is left to be told of it.
-func (l *life) over() bool { return l.root.id == nil && len(l.frees) == 0 }
 
 // finish ends the whole.
 func (l *life) finish(at work.Time, state work.State, why work.Reason) {
 	l.end(at)
-	if l.size != nil {
-		l.send(l.size, at)
-		l.size = nil
-	}
+	l.resized(at, "")
 	l.root.attrs = append(l.root.attrs, text("gpupool.state", string(state)), text("gpupool.reason.code", string(why.Code)), text("gpupool.reason", why.Msg))
 	if state == work.Failed || state == work.Expired {
 		l.root.err = why.Msg
 	}
-	l.root.epoch = l.epoch
+	l.root.epoch = l.task.Epoch
 	l.send(&l.root, at)
-	l.root.id = nil
 }
 
 // send hands over a span that has ended.
 func (l *life) send(p *phase, at work.Time) {
-	s := &tracepb.Span{TraceId: l.trace.trace[:], SpanId: p.id, ParentSpanId: l.rootID(), Name: p.name, Kind: tracepb.Span_SPAN_KIND_INTERNAL,
+	s := &tracepb.Span{TraceId: l.trace.trace[:], SpanId: p.id, ParentSpanId: l.root.id, Name: p.name, Kind: tracepb.Span_SPAN_KIND_INTERNAL,
 		StartTimeUnixNano: uint64(p.begun), EndTimeUnixNano: uint64(max(at, p.begun)), Events: p.events, DroppedEventsCount: p.dropped,
-		Attributes: kept(append([]*commonpb.KeyValue{number("gpupool.task", int64(l.id)), text("gpupool.tenant", l.spec.Tenant), text("gpupool.pool", l.spec.Pool),
+		Attributes: kept(append([]*commonpb.KeyValue{number("gpupool.task", int64(l.task.ID)), text("gpupool.tenant", l.spec.Tenant), text("gpupool.pool", l.spec.Pool),
 			number("gpupool.epoch", int64(p.epoch))}, p.attrs...)), Status: &tracepb.Status{}}
 	if p == &l.root {
 		s.ParentSpanId = l.parent
@@ -139,9 +132,6 @@ func (l *life) send(p *phase, at work.Time) {
 	}
 	l.t.put(s)
 }
-
-// rootID is the span of the whole, also when that was sent already.
-func (l *life) rootID() []byte { return l.t.ids.span(l.id, 0, "task", 0) }
 
 func text(key, value string) *commonpb.KeyValue {
 	return &commonpb.KeyValue{Key: key, Value: &commonpb.AnyValue{Value: &commonpb.AnyValue_StringValue{StringValue: value}}}

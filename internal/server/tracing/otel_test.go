@@ -11,7 +11,7 @@ func TestVariablesThatTurnTracingOff(t *testing.T) {
 		t.Run(variable[0], func(t *testing.T) {
 			t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", "http://127.0.0.1:1")
 			t.Setenv(variable[0], variable[1])
-			if tracer, err := Open(config.Tracing{Sample: 1}, "here", "1", nil); tracer != nil || err != nil {
+			if tracer, err := Open(config.Tracing{Sample: 1}, nil, "here", "1", nil); tracer != nil || err != nil {
 				t.Errorf("got %v, %v; want no tracer", tracer, err)
 			}
 		})

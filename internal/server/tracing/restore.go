@@ -5,92 +5,69 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/lifecycle"
 )
 
-// Seed works out from the engine what every task goes through, as after a restart: it comes
-// before the first fact of a host that decides. Where the engine does not know when that
-// began, the span begins when the server did something with the task last, and says so.
-func (t *Tracer) Seed(e *engine.Engine) {
-	t.lives = map[work.TaskID]*life{}
-	for _, x := range e.Tasks() {
-		if l := t.newLife(x.ID, x.Spec, x.Submitted); l.sampled && !x.State.Terminal() {
-			l.epoch = x.Epoch
-			if x.Array != 0 {
-				l.root.attrs = append(l.root.attrs, number("gpupool.array", int64(x.Array)), number("gpupool.array.index", int64(x.Index)))
-			}
-			l.root.event(e.Now(), "followed again", text("gpupool.state", string(x.State)))
-			t.lives[x.ID] = l
-			if x.State == work.Queued {
-				l.begin(x.Queued, "queue")
+// Start opens the spans of all tracked tasks, before the first fact of a host that leads.
+func (t *Tracer) Start(now work.Time) {
+	t.tasks.Read(func(tasks map[work.TaskID]*lifecycle.Task) {
+		t.lives = map[work.TaskID]*life{}
+		for _, task := range tasks { // order: each by itself
+			if l := t.follow(task); l != nil {
+				l.reopen(now)
 			}
 		}
-	}
-	for _, x := range e.Leases() {
-		of := e.Task(x.Task)
-		l := t.lives[x.Task]
-		switch {
-		case l == nil && (of == nil || !t.ids.of(of.ID, of.Spec.Trace).sampled):
-			continue
-		case l == nil: // it has ended, and is not free yet
-			l = t.newLife(of.ID, of.Spec, of.Submitted)
-			l.root.id, l.epoch = nil, of.Epoch
-			t.lives[of.ID] = l
-		}
-		l.restore(of, x, e.Now())
-	}
+	})
 }
 
-// Rest forgets all tasks: this server follows another, which tells of them.
-func (t *Tracer) Rest() { t.lives = nil }
+// Stop forgets all tasks: this server follows another, which exports their spans.
+func (t *Tracer) Stop() {
+	t.tasks.Read(func(map[work.TaskID]*lifecycle.Task) { t.lives = nil })
+}
 
-// restore is what a task that holds something goes through.
-func (l *life) restore(t *engine.Task, x *engine.Lease, now work.Time) {
-	left, uncut := 0, map[int]bool{}
-	for i, p := range x.Parts {
-		if p.Phase != engine.PhaseFreed {
-			left++
-		}
-		if p.Phase == engine.PhaseCarving {
-			uncut[i] = true
+// reopen opens the spans that were open before a restart. Where the start of one is unknown, it begins
+// at the task's last move, and says so.
+func (l *life) reopen(now work.Time) {
+	t := l.task
+	l.root.event(now, "followed again", text("gpupool.state", string(t.State)))
+	for _, lease := range t.Leases {
+		if lease != t.Lease {
+			l.beginFreeing(cmp.Or(t.Ended, t.Queued), lease)
 		}
 	}
-	if x.Closing {
-		l.frees[x.Epoch] = &freeing{left: left}
+	if t.State == work.Queued {
+		l.begin(t.Queued, "queue")
 	}
-	if x.Settled {
-		l.frees[x.Epoch].phase = &phase{name: "free", id: l.t.ids.span(l.id, x.Epoch, "free", 0), begun: cmp.Or(t.Ended, t.Queued), epoch: x.Epoch}
-		if left == 0 {
-			delete(l.frees, x.Epoch)
-		}
+	lease := t.Lease
+	if lease == nil {
 		return
 	}
-	l.parts, l.uncut, l.again, l.awake = len(x.Parts), uncut, x.Runs != 0, t.Awake
-	l.ran[x.Epoch] = t.Started >= x.Since // its run is begun below, or is over
-	guess := cmp.Or(max(t.Moved, x.Since), now)
-	switch p := x.Parts[0]; {
-	case x.Closing && t.State != work.Yielding:
-		l.begin(guess, "stop", text("gpupool.begun", "not before"))
-	case x.Closing:
-		l.begin(guess, "yield", text("gpupool.begun", "not before"))
-	case len(uncut) > 0:
-		l.begin(x.Since, "carve")
-	case p.Phase == engine.PhaseSuspending:
+	l.ran[t.Epoch] = t.Started >= lease.Since // Its run is begun below, or is over.
+	guess, guessed := cmp.Or(max(t.Moved, lease.Since), now), text("gpupool.begun", "not before")
+	switch {
+	case lease.Closing && t.State != work.Yielding:
+		l.begin(guess, "stop", guessed)
+	case lease.Closing:
+		l.begin(guess, "yield", guessed)
+	case lease.Any(engine.PhaseCarving):
+		l.begin(lease.Since, "carve")
+	case lease.Any(engine.PhaseSuspending):
 		l.begin(t.Moved, "suspend")
-	case t.State == work.Parked && p.Phase == engine.PhaseResuming:
-		l.begin(x.Since, "resume", text("gpupool.begun", "not before"))
+	case t.State == work.Parked && lease.Any(engine.PhaseResuming):
+		l.begin(lease.Since, "resume", guessed)
 	case t.State == work.Parked && t.Awake:
 		l.begin(t.Queued, "wake")
 	case t.State == work.Parked:
-		l.begin(guess, "parked", text("gpupool.begun", "not before"))
+		l.begin(guess, "parked", guessed)
 	case t.State == work.StateRunning:
-		l.ran[x.Epoch] = false
+		l.ran[t.Epoch] = false
 		l.begin(t.Started, "run")
 	case l.spec.External():
-		l.begin(x.Since, "carve")
+		l.begin(lease.Since, "carve")
 	default:
-		l.begin(x.Since, "start", text("gpupool.begun", "not before"))
+		l.begin(lease.Since, "start", guessed)
 	}
-	if x.Parts[0].To != nil {
-		l.size = &phase{name: "resize", id: l.t.ids.span(l.id, x.Epoch, "resize", t.Moved), begun: t.Moved, epoch: x.Epoch}
+	if lease.Resizing {
+		l.size = l.newPhase(t.Moved, "resize", t.Moved, nil)
 	}
 }

@@ -11,10 +11,11 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/server/config"
+	"github.com/gpupool/gpupool/internal/server/lifecycle"
 )
 
 // Open makes what sends traces where the settings say, or else the environment; nil for nowhere.
-func Open(set config.Tracing, installation, version string, log *slog.Logger) (*Tracer, error) {
+func Open(set config.Tracing, tasks *lifecycle.Tracker, installation, version string, log *slog.Logger) (*Tracer, error) {
 	to, err := endpoint(set.Endpoint)
 	if err != nil || to == "" {
 		return nil, err
@@ -30,7 +31,7 @@ func Open(set config.Tracing, installation, version string, log *slog.Logger) (*
 	who := pairs(os.Getenv("OTEL_RESOURCE_ATTRIBUTES"), ",")
 	who["service.name"] = cmp.Or(os.Getenv("OTEL_SERVICE_NAME"), who["service.name"], "gpupool")
 	who["service.version"], who["service.instance.id"] = version, installation
-	return New(Options{Endpoint: to, Headers: with, Sample: sample, Installation: installation, Resource: who, Log: log}), nil
+	return New(Options{Endpoint: to, Headers: with, Sample: sample, Installation: installation, Resource: who, Log: log}, tasks), nil
 }
 
 // sampledShare is the share of traces to send: that of OTEL_TRACES_SAMPLER, or else the configured one.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/lifecycle"
 )
 
 // Handler adds the span of the call that made a task: what of a wait was the API's.
@@ -16,18 +17,16 @@ func (t *Tracer) Handler(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
-		begun := time.Now()
+		begun := work.TimeOf(time.Now())
 		next.ServeHTTP(w, r)
 		_, number, _ := strings.Cut(strings.TrimPrefix(w.Header().Get("Location"), "/v1/"), "/")
 		id, err := strconv.ParseUint(number, 10, 64)
 		if err != nil {
 			return // only what was made says where it is
 		}
-		l := t.newLife(work.TaskID(id), &work.Spec{Trace: r.Header.Get("Traceparent")}, work.TimeOf(begun))
-		if !l.sampled {
-			return
+		task := &lifecycle.Task{ID: work.TaskID(id), Spec: &work.Spec{Trace: r.Header.Get("Traceparent")}}
+		if l := t.newLife(task); l != nil {
+			l.send(l.newPhase(begun, "submit", begun, nil), work.TimeOf(time.Now()))
 		}
-		at := work.TimeOf(begun)
-		l.send(&phase{name: "submit", id: t.ids.span(l.id, 0, "submit", at), begun: at}, work.TimeOf(time.Now()))
 	})
 }

@@ -8,6 +8,7 @@
 package tracing
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"sync/atomic"
@@ -16,7 +17,7 @@ import (
 	tracepb "go.opentelemetry.io/proto/otlp/trace/v1"
 
 	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/server/loop"
+	"github.com/gpupool/gpupool/internal/server/lifecycle"
 )
 
 // Options say where traces go. The zero values but for Endpoint and Installation are good.
@@ -34,22 +35,6 @@ type Options struct {
 	queue   int           // spans that wait at most; default 4096
 }
 
-func (o Options) withDefaults() Options {
-	if o.batch == 0 {
-		o.batch = time.Second
-	}
-	if o.timeout == 0 {
-		o.timeout = 10 * time.Second
-	}
-	if o.retry == 0 {
-		o.retry = 30 * time.Second
-	}
-	if o.queue == 0 {
-		o.queue = 4096
-	}
-	return o
-}
-
 // Tracer makes spans and sends them.
 type Tracer struct {
 	o       Options
@@ -58,7 +43,8 @@ type Tracer struct {
 	dropped atomic.Uint64
 	failing atomic.Bool // spans are being dropped, and the log says so
 
-	lives map[work.TaskID]*life // tasks that are followed; nil: another server decides, and tells of them
+	tasks *lifecycle.Tracker
+	lives map[work.TaskID]*life // under the tracker's lock; nil while another server leads
 
 	sending context.Context //nolint:containedctx // what is being sent ends with it
 	giveUp  context.CancelFunc
@@ -66,11 +52,13 @@ type Tracer struct {
 	sent    chan struct{} // closed when the exporter has ended
 }
 
-// New makes a Tracer; it sends from now on. Close ends it.
-func New(o Options) *Tracer {
-	o = o.withDefaults()
-	t := &Tracer{o: o, ids: ids{o.Installation, o.Sample}, spans: make(chan *tracepb.Span, o.queue), last: make(chan struct{}), sent: make(chan struct{})}
+// New makes a Tracer that observes a tracker between Start and Stop. Close ends it.
+func New(o Options, tasks *lifecycle.Tracker) *Tracer {
+	o.batch, o.queue = cmp.Or(o.batch, time.Second), cmp.Or(o.queue, 4096)
+	o.timeout, o.retry = cmp.Or(o.timeout, 10*time.Second), cmp.Or(o.retry, 30*time.Second)
+	t := &Tracer{o: o, tasks: tasks, ids: ids{o.Installation, o.Sample}, spans: make(chan *tracepb.Span, o.queue), last: make(chan struct{}), sent: make(chan struct{})}
 	t.sending, t.giveUp = context.WithCancel(context.Background())
+	tasks.Observe(t.observe)
 	go t.export()
 	return t
 }
@@ -84,20 +72,6 @@ func (t *Tracer) Traceparent(task work.TaskID, epoch uint32, parent string) stri
 	x := t.ids.of(task, parent)
 	return format(x.trace, t.ids.span(task, epoch, "run", 0), x.sampled)
 }
-
-// Commit implements loop.Watcher: it turns facts into spans, once Seed has told of the state
-// before them.
-func (t *Tracer) Commit(c loop.Commit) {
-	if t.lives == nil {
-		return
-	}
-	for _, ev := range c.Events {
-		t.fact(ev)
-	}
-}
-
-// Published implements loop.Watcher.
-func (t *Tracer) Published(*loop.View) {}
 
 // Close sends what is left, until ctx ends. All facts must have been told.
 func (t *Tracer) Close(ctx context.Context) {

@@ -22,6 +22,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/lifecycle"
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
@@ -95,7 +96,7 @@ const second = work.Time(time.Second)
 // say tells facts, at seconds since the beginning.
 func (f *told) say(at work.Time, facts ...engine.Fact) {
 	for _, x := range facts {
-		f.tr.Commit(loop.Commit{Events: []loop.Event{{At: at * second, Fact: x, Task: engine.TaskOf(x)}}})
+		f.tr.tasks.Commit(loop.Commit{Events: []loop.Event{{At: at * second, Fact: x, Task: engine.TaskOf(x)}}})
 	}
 }
 
@@ -125,8 +126,8 @@ func follow(t *testing.T, o Options) (*Tracer, *told, *log) {
 		o.Sample = 1
 	}
 	o.batch = time.Millisecond
-	tr := New(o)
-	tr.Seed(engine.New(engine.Config{}))
+	tr := New(o, lifecycle.NewTracker())
+	tr.Start(0)
 	return tr, &told{tr}, &said
 }
 
@@ -415,5 +416,20 @@ func TestSubmit(t *testing.T) {
 	trace := tr.ids.of(17, "")
 	if len(c.spans) != 1 || c.spans[0].GetName() != "submit" || !bytes.Equal(c.spans[0].GetTraceId(), trace.trace[:]) || !bytes.Equal(c.spans[0].GetParentSpanId(), tr.ids.span(17, 0, "task", 0)) {
 		t.Errorf("got %v", c.spans)
+	}
+}
+
+// A wake that cancels a parking is over with it: the next parking is not a wait for GPUs.
+func TestParkedAfterCancelledParking(t *testing.T) {
+	c := collect(t)
+	tr, f, _ := follow(t, Options{Endpoint: c.URL + "/v1/traces"})
+	o := work.Owner{Task: 1, Epoch: 1}
+	f.say(1, engine.Submitted{Task: 1, Spec: spec("x", "")}, placed(1, 0), engine.Carved{Owner: o}, became(work.StateRunning, "running"))
+	f.say(2, engine.Suspending{Owner: o}, engine.Woken{Task: 1}, engine.Resuming{Owner: o}, engine.Resumed{Owner: o})
+	f.say(3, engine.Suspending{Owner: o}, engine.Suspended{Owner: o}, became(work.Parked, "idle"))
+	f.say(9, engine.Closing{Task: 1, Epoch: 1, Then: work.StateCancel})
+	tr.Close(t.Context())
+	if got := c.lines(); !slices.Contains(got, "parked 3-9 epoch 1") {
+		t.Errorf("no span for the second parking in %q", got)
 	}
 }

@@ -1,0 +1,111 @@
+// Package lifecycle projects the engine's facts onto the state of each task, beside the writer. Metrics and
+// tracing both observe this one projection, and neither rebuilds task state by itself.
+//
+// It keeps one record for each task that is unfinished or still holds resources. A fact costs a look-up and
+// a walk over the parts of one lease.
+package lifecycle
+
+import (
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// Task is what the facts have said about a task so far.
+type Task struct {
+	ID     work.TaskID
+	Spec   *work.Spec
+	Array  work.TaskID // the first task of its array, or 0
+	Index  int
+	State  work.State
+	Epoch  uint32
+	Lease  *Lease   // the current one; nil while it is queued and after its end
+	Leases []*Lease // all that are not freed yet, oldest first
+
+	Held    bool
+	Awaits  int           // unfinished dependencies
+	Awake   bool          // it is suspended and has been woken
+	Planned work.MoveKind // the move that was last announced
+
+	Submitted, Ended work.Time
+	Queued           work.Time     // when it was last queued, released or woken
+	Started          work.Time     // when it last began to run
+	Moved            work.Time     // when it was last suspended or resized
+	Ran              time.Duration // before Started
+
+	moves map[work.MoveKind]work.Time // when each move in progress began, unless that was before Seed
+}
+
+// Lease is a task's allocation at one epoch.
+type Lease struct {
+	Epoch    uint32
+	Since    work.Time
+	Parts    []Part
+	Resumes  bool // its processes were started at an earlier epoch, and parked
+	Resizing bool
+	Closing  bool
+}
+
+// Part is what one member of a gang holds.
+type Part struct {
+	Slices []work.Slice // as they were placed; nil once they are freed
+	Phase  engine.Phase // exact for carving, parking and freeing; other phases are not told apart
+	Due    work.Time    // when its slices should be free; 0 while they are in use
+}
+
+// Waiting reports whether the task needs GPUs: it is queued, or it was parked and has been woken.
+func (t *Task) Waiting() bool {
+	return t.State == work.Queued || t.Awake && t.Lease != nil && t.Lease.Any(engine.PhaseParked)
+}
+
+// Gated reports whether a queued task is held, or waits for dependencies or its start time.
+func (t *Task) Gated(now work.Time) bool {
+	return t.State == work.Queued && (t.Held || t.Awaits > 0 || t.Spec.Begin > now)
+}
+
+// EligibleSince is when a waiting task became eligible to start.
+func (t *Task) EligibleSince() work.Time { return max(t.Queued, t.Spec.Begin) }
+
+// Done reports whether the task has ended and holds nothing. The tracker then forgets it.
+func (t *Task) Done() bool { return t.State.Terminal() && len(t.Leases) == 0 }
+
+// Any reports whether a part is in the phase.
+func (l *Lease) Any(phase engine.Phase) bool {
+	return slices.ContainsFunc(l.Parts, func(p Part) bool { return p.Phase == phase })
+}
+
+// Freed reports whether all parts are freed.
+func (l *Lease) Freed() bool {
+	return !slices.ContainsFunc(l.Parts, func(p Part) bool { return p.Phase != engine.PhaseFreed })
+}
+
+// taskOf copies a task from an engine.
+func taskOf(t *engine.Task, now work.Time) *Task {
+	out := &Task{
+		ID: t.ID, Spec: t.Spec, Array: t.Array, Index: t.Index, State: t.State, Epoch: t.Epoch, Held: t.Held, Awake: t.Awake,
+		Submitted: t.Submitted, Ended: t.Ended, Queued: t.Queued, Started: t.Started, Moved: t.Moved, Ran: t.Ran,
+	}
+	if t.Plan != nil {
+		out.Planned = t.Plan.Move
+	}
+	for l := range t.Leases() {
+		lease := &Lease{Epoch: l.Epoch, Since: l.Since, Resumes: l.Runs != 0, Resizing: l.Parts[0].To != nil, Closing: l.Closing}
+		for _, p := range l.Parts {
+			part := Part{Phase: p.Phase}
+			if p.Phase != engine.PhaseFreed {
+				part.Slices = p.Slices
+			}
+			if l.Closing {
+				part.Due = now
+			}
+			lease.Parts = append(lease.Parts, part)
+		}
+		out.Leases = slices.Insert(out.Leases, 0, lease)
+		if l == t.Lease() {
+			out.Lease = lease
+		}
+	}
+	return out
+}

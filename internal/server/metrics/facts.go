@@ -1,0 +1,218 @@
+package metrics
+
+import (
+	"errors"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/lifecycle"
+	"github.com/gpupool/gpupool/internal/server/loop"
+)
+
+// Commit implements loop.Watcher. It counts the commit; its facts come through the tracker.
+func (m *Metrics) Commit(c loop.Commit) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.committed = max(m.committed, c.At)
+	if c.Asked > 0 {
+		m.vecs.step.WithLabelValues().Observe(c.Stepped.Seconds() / float64(c.Asked))
+	}
+	if c.Stored > 0 {
+		m.vecs.journal.WithLabelValues().Observe(c.Stored.Seconds())
+	}
+	if c.Unsaved != nil {
+		m.vecs.unsaved.Inc()
+	}
+	for _, r := range c.Refused {
+		if submit, is := r.Event.(engine.Submit); is {
+			m.countRejection(submit.Spec.Pool, r.Err)
+		}
+	}
+}
+
+// countRejection counts a rejected submission. The pool is the caller's text, so it is a label only if it exists.
+func (m *Metrics) countRejection(pool string, err error) {
+	if !slices.ContainsFunc(m.view.Pools, func(p engine.PoolView) bool { return p.Name == pool }) {
+		pool = other
+	}
+	code := work.Code("internal")
+	if e, is := errors.AsType[*work.Error](err); is {
+		code = e.Code
+	}
+	m.vecs.rejected.WithLabelValues(pool, string(code)).Inc()
+}
+
+func (m *Metrics) countFact(c *lifecycle.Change) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.vecs.facts.WithLabelValues(c.Fact.Kind()).Inc()
+	m.countPoolFact(c.Fact)
+	if c.Task != nil {
+		m.countTaskFact(c)
+	}
+}
+
+// countPoolFact counts a fact about pools and hardware.
+func (m *Metrics) countPoolFact(f engine.Fact) {
+	v := &m.vecs
+	switch f := f.(type) {
+	case engine.PoolSet:
+		m.initPool(f.Pool.Name)
+	case engine.HostJoined:
+		for _, g := range f.Host.GPUs {
+			m.initGPU(len(m.gpuModels), f.Pool, g.Model)
+		}
+	case engine.HostSet:
+		for i, n := range f.GPUs {
+			m.initGPU(n, f.Pool, f.Info.GPUs[i].Model)
+		}
+	case engine.HostMoved:
+		for _, g := range m.view.GPUs {
+			if g.Host == f.Host {
+				v.carveFailed.WithLabelValues(f.Pool, g.Model)
+			}
+		}
+	case engine.GPUChanged:
+		if f.Strikes > 0 && f.Until > m.suspectUntil[f.GPU] { // Otherwise the fact repeats a failure.
+			m.suspectUntil[f.GPU] = f.Until
+			v.carveFailed.WithLabelValues(m.poolOfGPU(f.GPU), m.modelOfGPU(f.GPU)).Inc()
+		}
+	case engine.Faulted:
+		v.faults.WithLabelValues(m.poolOfGPU(f.GPU), m.modelOfGPU(f.GPU), f.Code).Inc()
+	case engine.AskedForMore:
+		v.asked.WithLabelValues(f.Pool).Inc()
+	case engine.ModeSet:
+		v.modeChanges.WithLabelValues(f.Pool, string(f.Mode)).Inc()
+		if f.By == engine.ByGuard {
+			v.fallbacks.WithLabelValues(f.Pool).Inc()
+		}
+	}
+}
+
+// initPool exports a pool's rare counters as 0. Prometheus sees no increase in a series that appears with
+// its first event, so no alert would fire.
+func (m *Metrics) initPool(pool string) {
+	m.vecs.fallbacks.WithLabelValues(pool)
+	m.vecs.freeRetries.WithLabelValues(pool)
+	m.vecs.asked.WithLabelValues(pool)
+	for _, move := range []work.MoveKind{work.MovePark, work.MoveWake, work.MoveResize, work.MoveRestart, work.MoveAway} {
+		m.vecs.moveFailed.WithLabelValues(pool, string(move))
+		m.vecs.moveDropped.WithLabelValues(pool, string(move))
+	}
+	m.pool(pool)
+}
+
+// initGPU notes the model of a GPU, which the view may not have yet, and exports its counter as 0.
+func (m *Metrics) initGPU(n int, pool, model string) {
+	for len(m.gpuModels) <= n {
+		m.gpuModels = append(m.gpuModels, other)
+	}
+	m.gpuModels[n] = model
+	m.vecs.carveFailed.WithLabelValues(pool, model)
+}
+
+func (m *Metrics) modelOfGPU(n int) string {
+	if n < 0 || n >= len(m.gpuModels) {
+		return other
+	}
+	return m.gpuModels[n]
+}
+
+// poolOfGPU is the pool of a GPU in the newest view.
+func (m *Metrics) poolOfGPU(n int) string {
+	if n < 0 || n >= len(m.view.GPUs) {
+		return other
+	}
+	return m.view.Hosts[m.view.GPUs[n].Host].Pool
+}
+
+func (m *Metrics) countTaskFact(c *lifecycle.Change) {
+	v, t := &m.vecs, c.Task
+	pool, tenant := t.Spec.Pool, m.tenants.name(t.Spec.Tenant)
+	if t.Lease != c.Was.Lease || t.Spec != c.Was.Spec {
+		m.addStatic(&c.Was, -1, c.At)
+		m.addStatic(t, 1, c.At)
+	}
+	if c.Move != "" {
+		v.move.WithLabelValues(pool, string(c.Move)).Observe(c.Took.Seconds())
+	}
+	switch f := c.Fact.(type) {
+	case engine.Submitted:
+		v.submitted.WithLabelValues(pool, t.Spec.Priority.String(), classOf(t.Spec)).Inc()
+		v.tenantSubmitted.WithLabelValues(tenant).Inc()
+	case engine.Placed:
+		if waited := c.At.Sub(t.EligibleSince()); !c.Lease.Resumes {
+			observe(v.wait.WithLabelValues(pool, t.Spec.Priority.String()), waited, t.ID)
+			v.tenantPlaced.WithLabelValues(tenant).Inc()
+			v.tenantWaited.WithLabelValues(tenant).Add(max(0, waited.Seconds()))
+		}
+	case engine.Carved:
+		if c.Part != nil && len(c.Part.Slices) > 0 {
+			s := c.Part.Slices[0]
+			v.carve.WithLabelValues(m.modelOfGPU(s.GPU), profileOf(s.Mode, s.Profile)).Observe(c.At.Sub(c.Lease.Since).Seconds())
+		}
+	case engine.FreeRetry:
+		if c.Part != nil && len(c.Part.Slices) > 0 {
+			v.freeRetries.WithLabelValues(m.poolOfGPU(c.Part.Slices[0].GPU)).Inc()
+		}
+	case engine.Dropped:
+		v.moveDropped.WithLabelValues(pool, string(t.Planned)).Inc()
+	case engine.MoveFailed:
+		v.moveFailed.WithLabelValues(pool, string(f.Move)).Inc()
+	case engine.Became:
+		switch {
+		case f.State == work.StateRunning && c.Was.State == work.Starting:
+			observe(v.start.WithLabelValues(pool), c.At.Sub(t.Lease.Since), t.ID)
+		case f.State == work.Queued:
+			v.requeued.WithLabelValues(pool, string(f.Reason.Code)).Inc()
+		case f.State.Terminal():
+			v.ended.WithLabelValues(pool, classOf(t.Spec), string(f.State), string(f.Reason.Code)).Inc()
+			v.tenantEnded.WithLabelValues(tenant, string(f.State)).Inc()
+			if t.Started != 0 {
+				observe(v.run.WithLabelValues(pool, classOf(t.Spec)), t.Ran, t.ID)
+			}
+		}
+	}
+}
+
+// observe records a duration with the task's ID as its exemplar, which unlike a label adds no series.
+func observe(o prometheus.Observer, d time.Duration, id work.TaskID) {
+	exemplar := prometheus.Labels{"task": strconv.FormatUint(uint64(id), 10)}
+	o.(prometheus.ExemplarObserver).ObserveWithExemplar(max(0, d.Seconds()), exemplar) //nolint:forcetypeassert // All histograms are.
+}
+
+// staticUse is what a pool's tasks would hold if each had whole GPUs from its start to its end, also while parked.
+type staticUse struct {
+	gpus    int
+	seconds float64 // GPU seconds up to at
+	at      work.Time
+}
+
+func (s *staticUse) upTo(at work.Time) {
+	if at > s.at {
+		s.seconds += float64(s.gpus) * at.Sub(s.at).Seconds()
+		s.at = at
+	}
+}
+
+// pool returns the static use of a pool. From then on, the pool has series.
+func (m *Metrics) pool(name string) *staticUse {
+	if m.pools[name] == nil {
+		m.pools[name] = &staticUse{}
+	}
+	return m.pools[name]
+}
+
+// addStatic adds a task that has a lease to its pool's static use, or with sign -1 subtracts it.
+func (m *Metrics) addStatic(t *lifecycle.Task, sign int, at work.Time) {
+	if t.Lease != nil {
+		p, whole := m.pool(t.Spec.Pool), t.Spec.Request.WholeGPUs()
+		p.upTo(at)
+		p.gpus += sign * whole.GPUs * whole.Count()
+	}
+}
