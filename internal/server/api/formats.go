@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/danielgtaylor/huma/v2"
+	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
 // text is what a string of the API may look like, and how that is said to people.
@@ -64,6 +65,11 @@ const exact = 1 << 53
 // fill puts into the document what its formats stand for, how large whole numbers may be, and that
 // what a body may leave out may be null too, as some clients write it.
 func fill(doc *huma.OpenAPI) {
+	kind := doc.Components.Schemas.Map()["ModelSpec"].Properties["engine"]
+	kind.Enum = nil // The public types cannot import the list of engines.
+	for _, name := range engine.Names() {
+		kind.Enum = append(kind.Enum, name)
+	}
 	known, seen := texts(), map[*huma.Schema]bool{}
 	var one func(s *huma.Schema)
 	one = func(s *huma.Schema) {

@@ -7,7 +7,9 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/input"
+	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
 // fill sets every field to the default in its tag.
@@ -182,6 +184,9 @@ func object(t reflect.Type) map[string]any {
 		}
 		if e := f.Tag.Get("enum"); e != "" {
 			p["enum"] = strings.Split(e, ",")
+		}
+		if t == reflect.TypeFor[apitype.ModelSpec]() && f.Name == "Engine" {
+			p["enum"] = engine.Names()
 		}
 		props[key(f)] = p
 	}

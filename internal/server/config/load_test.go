@@ -40,3 +40,10 @@ func TestErrorsNameLineAndKey(t *testing.T) {
 		}
 	}
 }
+
+func TestEngineInAnyCase(t *testing.T) {
+	c, err := Parse("f.yaml", []byte("models: [{name: m, engine: vLLM, command: [vllm]}]"))
+	if err != nil || c.Models[0].Engine != "vllm" {
+		t.Errorf("got %+v, %v; want the engine vllm", c.Models, err)
+	}
+}

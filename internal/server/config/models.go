@@ -4,14 +4,19 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
 // checkModels checks what can be checked without GPUs.
 func (c Config) checkModels() error {
 	seen := map[string]string{} // model by each of its names
 	for i, m := range c.Models {
+		if name := strings.ToLower(m.Engine); slices.Contains(engine.Names(), name) { // Like other enums, it may be in any case.
+			m.Engine, c.Models[i].Engine = name, name
+		}
 		_, _, err := m.Objectives()
 		_, sized := work.ParseGPUs(cmp.Or(m.GPUs, "1"))
 		switch {
@@ -19,8 +24,8 @@ func (c Config) checkModels() error {
 			return fmt.Errorf("models[%d].name: expected the name that requests use", i)
 		case seen[m.Name] == m.Name:
 			return fmt.Errorf("models[%d].name: model %s is named twice", i, m.Name)
-		case !slices.Contains([]string{"", "vllm", "sglang", "llama.cpp", "command"}, m.Engine):
-			return fmt.Errorf("models[%d].engine: expected vllm, sglang, llama.cpp or command, got %q", i, m.Engine)
+		case m.Engine != "" && !slices.Contains(engine.Names(), m.Engine):
+			return fmt.Errorf("models[%d].engine: expected %s or command, got %q", i, strings.Join(engine.Supported(), ", "), m.Engine)
 		case (m.Base != "" || m.Adapter != "" || len(m.Command) > 0) && m.CheckForm() != nil:
 			return fmt.Errorf("models[%d]: %w", i, m.CheckForm())
 		case len(m.Command) == 0 && m.Base == "":
