@@ -11,7 +11,7 @@ import (
 // Check verifies that what the books take to be held and lent now is what books say that begin
 // now; that a pool's days are the sum of its tenants'; that no day holds more than a day can; and
 // that nothing was held that a static site would not have held too, unless a task was given more
-// than it asked for. For tests, and for production behind the build tag invariants.
+// than it asked for. It is for tests and gpupool journal verify.
 func (b *Books) Check() error {
 	anew := begun(b.e)
 	for name, p := range b.pools { // order: any fault will do

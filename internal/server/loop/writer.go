@@ -134,11 +134,6 @@ func (w *Writer) Apply(ctx context.Context, now work.Time, evs ...engine.Event) 
 	start := w.clock()
 	b := w.Decide(now, evs...)
 	b.Unsaved = w.saved(false)
-	if checked {
-		if err := w.Check(); err != nil {
-			return Batch{}, fmt.Errorf("an invariant is broken, and nothing of this batch was kept: %w", err)
-		}
-	}
 	decided := w.clock()
 	if err := w.store(ctx, b.Facts); err != nil {
 		return Batch{}, err
