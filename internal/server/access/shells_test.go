@@ -9,7 +9,6 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/server/loop"
-	"github.com/gpupool/gpupool/internal/site/people"
 )
 
 // TestShellKeptForRerun: an environment is stored only as long as a task or its rerun may need it.
@@ -29,7 +28,7 @@ func TestShellKeptForRerun(t *testing.T) {
 		"failed and rerun":     {facts: []engine.Fact{failed, engine.Submitted{Task: 2, Spec: &work.Spec{}, RerunOf: 1}}},
 	} {
 		store := secrets.Store{Dir: t.TempDir()}
-		stored, err := store.KeepShell("a", "", people.Shell{Dir: "/work"})
+		stored, err := store.KeepShell("a", "", secrets.Shell{Dir: "/work"})
 		if err != nil {
 			t.Fatal(err)
 		}

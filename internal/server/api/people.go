@@ -9,6 +9,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/server/auth"
 	"github.com/gpupool/gpupool/internal/site/people"
 )
@@ -95,7 +96,7 @@ func (s *server) keepShell(ctx context.Context, spec *work.Spec, said *apitype.S
 	if said == nil {
 		return nil
 	}
-	shell := people.Shell{Dir: said.Dir, Environ: said.Environ}
+	shell := secrets.Shell{Dir: said.Dir, Environ: said.Environ}
 	if said.Upload != "" {
 		shell.Upload = uploadOf(who(ctx), said.Upload)
 	}

@@ -24,12 +24,13 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/fake"
 	"github.com/gpupool/gpupool/internal/site/local"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
+	"github.com/gpupool/gpupool/internal/site/shim"
 )
 
 // TestMain lets this binary be the shim of tasks, and run engines, as gpupool does.
 func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && os.Args[1] == shim {
-		os.Exit(process.ShimMain(os.Args[2:]))
+	if len(os.Args) > 1 && os.Args[1] == shimCommand {
+		os.Exit(shim.Main(os.Args[2:]))
 	}
 	if len(os.Args) > 1 && os.Args[1] == models {
 		os.Exit(worker.Main(os.Args[2:], worker.Tools{}))
@@ -41,7 +42,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-const shim, models = "__shim", "__worker"
+const shimCommand, models = "__shim", "__worker"
 
 // pool is a server with its clients.
 type pool struct {
@@ -84,7 +85,7 @@ func serve(t testing.TB, shape, settings string) *pool {
 	ok(t, err)
 	gpus, err := fake.New(hosts, gpu.Builtin(), fake.Options{Load: fake.LoadFile(filepath.Join(p.data, "fake-load"), func(err error) { t.Error(err) })})
 	ok(t, err)
-	runs, err := process.New(filepath.Join(p.data, "run"), process.Options{ShimCommand: []string{os.Args[0], shim}, Log: log})
+	runs, err := process.New(filepath.Join(p.data, "run"), process.Options{ShimCommand: []string{os.Args[0], shimCommand}, Log: log})
 	ok(t, err)
 	ready := make(chan string, 1)
 	s, err := server.Listen(t.Context(), server.Options{Config: c, Log: log, Ready: func(url string) { ready <- url }, Worker: []string{os.Args[0], models}})
@@ -215,7 +216,12 @@ func (p *pool) town() (running, waiting, failed uint64) {
 	p.submit(apitype.TaskSpec{Name: "sweep", Tenant: "vision", Pool: "research", GPUs: "3", Estimate: "1h", MaxRuntime: "2h", Priority: "low"})
 	p.submit(apitype.TaskSpec{Name: "eval", Tenant: "speech", Pool: "research", GPUs: "8", Estimate: "30m"})
 	p.submit(apitype.TaskSpec{Name: "held-back", Tenant: "speech", Pool: "serving", GPUs: "1", Hold: true})
-	time.Sleep(2500 * time.Millisecond) // two scans, so that use is known: a picture needs it, no assertion does
+	poll(p.t, "the use of GPUs has been sampled", func() bool {
+		t, err := p.admin.Task(p.t.Context(), running)
+		ok(p.t, err)
+		use := t.Members[0].Slices[0].Use
+		return use != nil && use.Compute > 0.5
+	})
 	return running, waiting, failed
 }
 

@@ -3,8 +3,6 @@ package web_test
 import (
 	"context"
 	"fmt"
-	"net/http"
-	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -14,18 +12,15 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// TestTenThousand opens the page over 10,000 fake GPUs and measures. Times are printed
-// and decide nothing, as the machine may have much else to do, unless
-// GPUPOOL_ENFORCE_SPEED is set.
-func TestTenThousand(t *testing.T) {
-	hosttest.Long(t)
+// openTenThousand opens the page over 10,000 fake GPUs, of which a third are held, while leases come and go.
+func openTenThousand(t testing.TB) *tab {
 	chromium(t)
 	p := serve(t, "1250x8xH100-80GB", "queue:\n  capacity: 0\n  ask_for_more_at: 0\nelastic:\n  scan_every: 5s\n")
 	for i := range 6 {
 		p.tenant(fmt.Sprintf("tenant-%d", i), apitype.TenantSpec{})
 	}
 	p.load("* 0.7 0.4\n")
-	// Half of the GPUs are held, in slices and whole: leases of many members are quick to make.
+	// Leases of many members are quick to make.
 	for i := range 24 {
 		_, err := p.admin.CreateLease(t.Context(), apitype.LeaseSpec{Tenant: fmt.Sprintf("tenant-%d", i%6), GPUs: []string{"1", "1g.10gb", "2g.20gb", "3g.40gb"}[i%4], Members: 400, LeaseTTL: "1h"}, "")
 		ok(t, err)
@@ -35,16 +30,33 @@ func TestTenThousand(t *testing.T) {
 		ok(t, err)
 		return pools[0].Waiting == 0 && pools[0].HeldGPUs > 3000
 	})
-	p.sizes()
 	b := open(t, p, desk, p.token, "/")
 	b.until("performance.getEntriesByName('gpupool:ready').length > 0")
-	ready := js[float64](b, "performance.getEntriesByName('gpupool:ready')[0]?.startTime ?? -1")
-	t.Logf("interactive after %.0f ms: every GPU known, the map drawn, keys and pointer listened to", ready)
-	within(t, "interactive", ready, 2000)
-
-	stop, told := p.churn(25)
-	defer stop()
+	t.Cleanup(p.churn(25))
 	b.until("gpupool.store.told > 50")
+	return b
+}
+
+// TestTenThousand: the page knows every GPU and follows the events, but draws only the GPUs in sight.
+func TestTenThousand(t *testing.T) {
+	hosttest.Long(t)
+	b := openTenThousand(t)
+	if n := js[int](b, "gpupool.store.fleet.gpus.length"); n != 10_000 {
+		t.Errorf("the page knows %d GPUs, want 10000", n)
+	}
+	if n := js[int](b, "gpupool.frame.view.shown.drawn"); n == 0 || n > 5000 {
+		t.Errorf("%d GPUs are drawn, want only those in sight", n)
+	}
+	b.picture("ten-thousand-1280-light")
+	b.visit("/events")
+	b.until("document.querySelectorAll('ol.told li').length > 0")
+	b.clean()
+}
+
+// BenchmarkTenThousand measures how soon that page is interactive, and its frame rates. Run it with -benchtime 1x.
+func BenchmarkTenThousand(t *testing.B) {
+	b := openTenThousand(t)
+	t.ReportMetric(js[float64](b, "performance.getEntriesByName('gpupool:ready')[0].startTime"), "ms-to-interactive")
 	frames := func(what string, while string) {
 		got := js[[]float64](b, `(async () => {
 			const view = gpupool.frame.view.shown || {}, paint = view.paint;
@@ -64,52 +76,18 @@ func TestTenThousand(t *testing.T) {
 			return [gaps.length / s, gaps[Math.floor(gaps.length * 0.95)], gaps.at(-1), (gpupool.store.told - told) / s, view.drawn || 0, painted / Math.max(1, paints)];
 		})()`)
 		t.Logf("%s: %.0f frames a second, 95 in 100 within %.0f ms, the longest %.0f ms, at %.0f events a second, %.0f GPUs in sight, drawn by %.1f ms of script", what, got[0], got[1], got[2], got[3], got[4], got[5])
-		within(t, what+": time of a frame", 1000/got[0], 1000/30.0)
+		t.ReportMetric(got[0], what+"-frames/s")
 	}
-	frames("standing still", "")
+	frames("still", "")
 	frames("scrolling", "scrollBy(0, 40);")
 	b.exec("scrollTo(0, 0); history.replaceState(null, '', '/?tenant=tenant-1'); dispatchEvent(new CustomEvent('gpupool:filtered'))")
-	frames("filtered by tenant", "")
+	frames("filtered", "")
 	b.visit("/events")
-	frames("the events", "")
-	t.Logf("%d leases came and went", told())
-	b.visit("/")
-	b.picture("ten-thousand-1280-light")
-	b.clean()
-}
-
-func within(t *testing.T, what string, got, want float64) {
-	t.Helper()
-	if got > want && os.Getenv("GPUPOOL_ENFORCE_SPEED") != "" {
-		t.Errorf("%s: %.0f ms, want %.0f at most", what, got, want)
-	}
-}
-
-// sizes prints what the page's first call costs.
-func (p *pool) sizes() {
-	for _, encoding := range []string{"identity", "gzip"} {
-		req, err := http.NewRequestWithContext(p.t.Context(), http.MethodGet, p.url+"/v1/map", nil)
-		ok(p.t, err)
-		req.Header.Set("Authorization", "Bearer "+p.token)
-		req.Header.Set("Accept-Encoding", encoding)
-		began := time.Now()
-		resp, err := http.DefaultClient.Do(req)
-		ok(p.t, err)
-		n := 0
-		buf := make([]byte, 1<<16)
-		for {
-			k, err := resp.Body.Read(buf)
-			if n += k; err != nil {
-				break
-			}
-		}
-		resp.Body.Close()
-		p.t.Logf("/v1/map as %s: %d KB in %d ms", encoding, n/1000, time.Since(began).Milliseconds())
-	}
+	frames("events", "")
 }
 
 // churn lets leases come and go, so many each second: each is about seven events.
-func (p *pool) churn(perSecond int) (stop func(), count func() int64) {
+func (p *pool) churn(perSecond int) (stop func()) {
 	const hands = 5 // so that one slow answer does not hold up the rest
 	ctx, cancel := context.WithCancel(context.Background())
 	var n atomic.Int64
@@ -140,5 +118,5 @@ func (p *pool) churn(perSecond int) (stop func(), count func() int64) {
 			}
 		})
 	}
-	return func() { cancel(); all.Wait() }, n.Load
+	return func() { cancel(); all.Wait() }
 }
