@@ -8,19 +8,20 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// Shadow returns what a static or shadow pool would hold in dynamic mode.
+// Shadow returns what a static or shadow pool would allocate in dynamic mode.
 func (c *Client) Shadow(ctx context.Context, pool string) (s apitype.Shadow, err error) {
 	err = c.do(ctx, get("/v1/pools/"+url.PathEscape(pool)+"/shadow", nil), &s)
 	return s, err
 }
 
-// CreateTenantToken creates a tenant token that never expires. It needs an admin.
+// CreateTenantToken creates a tenant token that never expires. Prefer [Client.MakeToken], whose tokens
+// have a name and an expiry. It requires the admin role.
 func (c *Client) CreateTenantToken(ctx context.Context, tenant string) (t apitype.Token, err error) {
 	err = c.do(ctx, call{method: http.MethodPost, path: tenantPath(tenant) + "/tokens"}, &t)
 	return t, err
 }
 
-// RevokeTenantTokens revokes all tokens of a tenant. It needs an admin.
+// RevokeTenantTokens revokes all tokens of a tenant. It requires the admin role.
 func (c *Client) RevokeTenantTokens(ctx context.Context, tenant string) error {
 	return c.do(ctx, call{method: http.MethodDelete, path: tenantPath(tenant) + "/tokens", again: true}, nil)
 }

@@ -15,32 +15,35 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// Attachment says how to be connected to a task.
+// Attachment holds the options of [Client.Attach].
 type Attachment struct {
 	Streams
-	Member int
-	Input  bool  // send input, and the size of our terminal
-	Last   int64 // only the last bytes of what was said before; 0 = all that is kept
+	Member int   // rank in the gang, from 0
+	Input  bool  // forward In and Resized to the program
+	Last   int64 // replay only this many bytes of earlier output; 0 replays all that is retained
 
-	// Away is told when the connection broke, and nil when there is one again. The task goes on
-	// meanwhile, and nothing is lost.
+	// Away, if set, is called with the error when the connection breaks, and with nil when it is restored.
+	// The task keeps running meanwhile, and no output is lost.
 	Away func(error)
-	// Again is told when the program is started again.
+	// Again, if set, is called when the task's program is restarted.
 	Again func()
 }
 
-// ErrInputGone says that a program was started again after it had taken more input than is kept.
+// ErrInputGone is returned by [Client.Attach] if the program was restarted after it had read more
+// input than the client can replay, which is 1 MiB.
 var ErrInputGone = errors.New("the task was restarted, and the input that it consumed cannot be replayed")
 
-// errAgain ends a connection to a program that was started again: each has one of its own, as input
-// may be on its way to the program before.
+// errAgain ends the connection to a program that was restarted. Each attempt gets a new connection,
+// because input for the previous one may still be in flight.
 var errAgain = errors.New("the task was restarted")
 
-// minPause is that between two tries to connect again; it grows to a second.
+// minPause is the first delay before a reconnect. It doubles up to a second.
 const minPause = 50 * time.Millisecond
 
-// Attach connects to a task's output, and to its input, until the task has ended. It comes back
-// after a broken connection or a server that was away, and goes on at the very byte.
+// Attach streams a task's output, and optionally its input, and returns nil when the task has ended.
+// After a broken connection or a server restart it reconnects, without a time limit, and resumes at
+// the same byte. It returns an error if ctx ends, if the server rejects the request, or with
+// [ErrInputGone].
 func (c *Client) Attach(ctx context.Context, id uint64, a Attachment) error {
 	x := &attachment{Attachment: a, c: c, id: id}
 	x.in.more.L = &x.in.mu
@@ -80,12 +83,12 @@ type attachment struct {
 	Attachment
 	c    *Client
 	id   uint64
-	next apitype.Place // what is to come; no epoch before the first word
-	size *apitype.Size // of our terminal, once it has changed
+	next apitype.Place // the next output byte; its epoch is 0 before the first message
+	size *apitype.Size // the local terminal's size, once it has changed
 	in   sender
 }
 
-// once is one connection, of which up is told; nil is the end of the task.
+// once serves one connection, and calls up when it is open. It returns nil if the task has ended.
 func (x *attachment) once(ctx context.Context, up func()) error {
 	q := values("input", strconv.FormatBool(x.Input), "member", strconv.Itoa(x.Member))
 	if x.next.Epoch > 0 {
@@ -98,7 +101,7 @@ func (x *attachment) once(ctx context.Context, up func()) error {
 	if err != nil {
 		return err
 	}
-	defer conn.CloseNow() //nolint:errcheck // closed already, mostly
+	defer conn.CloseNow() //nolint:errcheck // It is usually closed already.
 	up()
 	ctx, end := context.WithCancel(ctx)
 	defer end()
@@ -111,7 +114,7 @@ func (x *attachment) once(ctx context.Context, up func()) error {
 		switch {
 		case websocket.CloseStatus(err) == websocket.StatusNormalClosure:
 			return nil
-		case websocket.CloseStatus(err) == websocket.StatusServiceRestart: // of one that had said nothing yet
+		case websocket.CloseStatus(err) == websocket.StatusServiceRestart: // It was restarted before any output.
 			if x.Again != nil {
 				x.Again()
 			}
@@ -162,24 +165,24 @@ func (x *attachment) resize(ctx context.Context, conn *apitype.Line) {
 	}
 }
 
-// window is how much input is kept: after a broken connection what the program has not taken is
-// sent again, and all of it to one that is started again.
+// window is the size of the input buffer. After a reconnect, the unread part is sent again, and after
+// a restart all of it.
 const window = 1 << 20
 
-// sender keeps input. What was taken is forgotten when there is no room for more.
+// sender buffers input for replay. It discards what the program has read when the buffer is full.
 type sender struct {
 	mu   sync.Mutex
 	more sync.Cond
 	kept []byte
-	at   int64 // of the first byte kept, in all input
-	had  int64 // likewise, of the next that the program will take
-	sent int64 // likewise, of the next to send
-	all  bool  // nothing comes after what is kept
-	done bool  // the program takes no more
-	over bool  // nobody does
+	at   int64 // input offset of the first buffered byte
+	had  int64 // offset of the next byte that the program will read
+	sent int64 // offset of the next byte to send
+	all  bool  // the input has reached its end
+	done bool  // the program has closed its input
+	over bool  // Attach has returned
 }
 
-// fill reads input, as long as there is room for it.
+// fill reads input into the buffer, and blocks while that is full.
 func (s *sender) fill(from io.Reader) {
 	buf := make([]byte, apitype.StreamLimit/2)
 	for {
@@ -210,13 +213,13 @@ func (s *sender) stop() {
 	s.more.Broadcast()
 }
 
-// taken notes what the program has. With the first word of a connection sending begins there. It is
-// false when the program wants what is forgotten.
+// taken records how much the program has read. The first report on a connection sets where sending
+// resumes. It returns false if that input was already discarded.
 func (s *sender) taken(t apitype.Taken, first bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	defer s.more.Broadcast()
-	if t.Terminal { // what was typed into a connection that broke is not typed again
+	if t.Terminal { // Keystrokes are never replayed.
 		t.At = s.sent
 	}
 	if !t.Ended && t.At < s.at {
@@ -229,7 +232,7 @@ func (s *sender) taken(t apitype.Taken, first bool) bool {
 	return true
 }
 
-// send sends what there is, until the connection ends.
+// send sends buffered input until the connection ends.
 func (s *sender) send(ctx context.Context, conn *apitype.Line, terminal bool) {
 	stop := context.AfterFunc(ctx, func() {
 		s.mu.Lock()
@@ -243,7 +246,7 @@ func (s *sender) send(ctx context.Context, conn *apitype.Line, terminal bool) {
 			return
 		}
 		if last && !terminal {
-			send(ctx, conn, apitype.StreamClose, []byte{apitype.StreamIn}) //nolint:errcheck // who reads finds that it is gone
+			send(ctx, conn, apitype.StreamClose, []byte{apitype.StreamIn}) //nolint:errcheck // The reader notices a broken connection.
 		}
 		if last || len(b) == 0 {
 			return
@@ -251,7 +254,8 @@ func (s *sender) send(ctx context.Context, conn *apitype.Line, terminal bool) {
 	}
 }
 
-// next waits for what is to be sent, and says whether it is the last; nothing when there is no use.
+// next waits for input to send, and reports whether it is the last. It returns nothing if no more
+// input is wanted.
 func (s *sender) next(ctx context.Context, terminal bool) (b []byte, last bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -11,7 +11,8 @@ import (
 )
 
 // ChatCompletion posts a request in OpenAI's format to /v1/chat/completions, and returns the response
-// body for the caller to close. It is never retried. OpenAI's own SDKs also work with the endpoint.
+// body, which the caller must close. It is never retried. Any status other than 200 is an [*Error]
+// with the engine's or the gateway's message. OpenAI's own SDKs also work with this endpoint.
 func (c *Client) ChatCompletion(ctx context.Context, request any) (io.ReadCloser, error) {
 	body, err := json.Marshal(request)
 	if err != nil {

@@ -24,55 +24,60 @@ import (
 )
 
 const (
-	// defaultRetry bounds the retries of one call: short, as a person may be waiting
-	// to hear that no server runs.
+	// defaultRetry limits the retries of one call. It is short, because a user may be waiting to
+	// learn that no server is running.
 	defaultRetry = 2 * time.Second
-	// headerTimeout is longer than any wait that the server grants.
+	// headerTimeout exceeds the longest poll that the server allows.
 	headerTimeout = 2 * time.Minute
 	maxPageSize   = 1000
-	maxAnswer     = 64 << 20 // bytes of one answer that is not a stream
+	maxAnswer     = 64 << 20 // bytes in a response that is not a stream
 )
 
-// CodeUnreachable is the code of an Error when there was no answer from a server.
+// CodeUnreachable is the code of an [Error] for which no response arrived.
 const CodeUnreachable Code = "unreachable"
 
-// codeUnexpected is the code of an answer that gpupool would not give.
+// codeUnexpected is the code of a response that no gpupool server would send.
 const codeUnexpected Code = "unexpected"
 
-// Client calls one server with one token.
+// Client calls the API of one server with one identity. It is safe for concurrent use.
 type Client struct {
-	base  string // without a slash at the end
-	name  string // of the server, for people
+	base  string // without a trailing slash
+	name  string // the server's address as the user gave it
 	token string
 	http  *http.Client
 
-	source func(context.Context) (string, error) // of tokens; nil: token
+	source func(context.Context) (string, error) // replaces token, if set
 
-	sockets http.Client // for WebSockets, which begin in HTTP/1.1
+	sockets http.Client // for WebSockets, which need HTTP/1.1
 
 	retry time.Duration
 	trace string // W3C traceparent; "" = none
 
-	certified bool // it shows a certificate, or calls by a socket: a token is not needed
+	certified bool // a client certificate or a Unix socket makes a token unnecessary
 }
 
-// Option changes how a Client works.
+// Option configures a [Client]. Options are applied in order.
 type Option func(*Client)
 
-// WithRetry sets for how long a call that may be repeated is; default 2 s, 0 = never.
+// WithRetry sets how long a call is retried, with exponential backoff. The default is 2 s, and 0
+// disables retries. Any call is retried if it could not connect or was rate-limited. Idempotent calls
+// are also retried after a lost response or a status of 503.
 func WithRetry(d time.Duration) Option { return func(c *Client) { c.retry = d } }
 
-// WithHTTPClient sets the client underneath, for proxies and certificates. It must
-// have no overall timeout, as logs and events last.
+// WithHTTPClient replaces the underlying HTTP client, for example to set a proxy. Its Timeout must be
+// zero, because logs and events are long-lived streams. Its redirect policy is ignored.
 func WithHTTPClient(h *http.Client) Option { return func(c *Client) { c.http = h } }
 
-// New makes a client for a server such as http://127.0.0.1:8470, or that of a Unix socket, which
-// knows its callers without a token. Nothing is sent yet.
+// New returns a client for a URL such as "http://127.0.0.1:8470", or for a Unix socket such as
+// "unix:/run/gpupool/gpupool.sock". It does not connect yet.
+//
+// The token may be empty with a socket, a client certificate or [WithTokenSource]. Otherwise an empty
+// token is an error, as are a token with spaces and a malformed address.
 func New(server, token string, o ...Option) (*Client, error) {
 	name := server
 	socket, here := strings.CutPrefix(server, SocketPrefix)
 	if here {
-		server = "http://localhost" // nobody is asked where that is
+		server = "http://localhost" // The dialer ignores this host.
 	}
 	u, err := url.Parse(server)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.RawQuery != "" || u.Fragment != "" {
@@ -109,9 +114,8 @@ func New(server, token string, o ...Option) (*Client, error) {
 	return c, nil
 }
 
-// redirect follows a server that follows another to the one that leads, where this client
-// has a certificate to show and no token that would get into other hands. The API does not
-// redirect otherwise; whoever does is something else.
+// redirect follows a standby server's redirect to the leader, but only with a client certificate and
+// without a token that could leak. The API sends no other redirects.
 func (c *Client) redirect(to *http.Request, via []*http.Request) error {
 	if len(via) < 3 && c.certified && c.token == "" && c.source == nil && to.Response.StatusCode == http.StatusTemporaryRedirect && to.URL.Scheme == "https" && to.URL.Path == via[0].URL.Path {
 		return nil
@@ -119,23 +123,24 @@ func (c *Client) redirect(to *http.Request, via []*http.Request) error {
 	return http.ErrUseLastResponse
 }
 
-// Server is the address of the server, without a slash at the end.
+// Server returns the address that was given to [New], without a trailing slash.
 func (c *Client) Server() string { return c.name }
 
-// Error is a call that failed: refused by the server, or without an answer.
+// Error describes a call that the server rejected or did not answer.
 type Error struct {
-	Status int  // of HTTP; 0 without an answer
-	Code   Code // for programs
-	Title  string
-	Detail string // one sentence for people
-	// RetryAfter is when trying again may help; 0 = not by waiting.
+	Status int    // HTTP status; 0 if there was no response
+	Code   Code   // machine-readable, and stable across releases
+	Title  string // short summary, usually the HTTP status text
+	Detail string // human-readable explanation
+	// RetryAfter is how long to wait before a retry can succeed. It is 0 if waiting does not help.
 	RetryAfter time.Duration
 	cause      error
 }
 
+// Error returns Detail.
 func (e *Error) Error() string { return e.Detail }
 
-// Unwrap returns what lies beneath an unreachable server.
+// Unwrap returns the underlying network or decoding error, if there is one.
 func (e *Error) Unwrap() error { return e.cause }
 
 // call is one request.
@@ -145,12 +150,12 @@ type call struct {
 	query  url.Values
 	header http.Header
 	body   any
-	raw    []byte // in place of body: as it is
-	again  bool   // repeating it does no harm, even if it took effect already
+	raw    []byte // sent verbatim instead of body
+	again  bool   // the call is idempotent
 	accept string
 }
 
-// do makes a call and reads the answer into out, unless that is nil.
+// do makes a call and decodes the response into out, unless that is nil.
 func (c *Client) do(ctx context.Context, k call, out any) error {
 	resp, err := c.open(ctx, k)
 	if err != nil {
@@ -170,7 +175,7 @@ func (c *Client) do(ctx context.Context, k call, out any) error {
 	return nil
 }
 
-// open makes a call, again where that does no harm, and returns a good answer.
+// open makes a call, retries it where that is safe, and returns the successful response.
 func (c *Client) open(ctx context.Context, k call) (*http.Response, error) {
 	body := k.raw
 	if k.body != nil {
@@ -231,13 +236,13 @@ func (c *Client) once(ctx context.Context, k call, body []byte) (*http.Response,
 	}
 	defer resp.Body.Close()
 	refused := c.refusal(resp)
-	if resp.StatusCode == http.StatusServiceUnavailable && k.again || refused.Code == CodeRateLimited { // the latter was not looked at
+	if resp.StatusCode == http.StatusServiceUnavailable && k.again || refused.Code == CodeRateLimited { // A rate-limited call had no effect.
 		return nil, refused
 	}
 	return nil, backoff.Permanent(refused)
 }
 
-// identify says in a request who asks, and for what.
+// identify adds the authorization and trace headers.
 func (c *Client) identify(ctx context.Context, h http.Header) (err error) {
 	token := c.token
 	if c.source != nil {
@@ -254,7 +259,7 @@ func (c *Client) identify(ctx context.Context, h http.Header) (err error) {
 	return nil
 }
 
-// unanswered puts a failed request into words and says whether to try again.
+// unanswered converts a transport error, and marks it as permanent if a retry is not safe.
 func (c *Client) unanswered(err error, again bool) error {
 	e := &Error{Code: CodeUnreachable, Title: "unreachable", cause: err}
 	why := err
@@ -276,7 +281,7 @@ func (c *Client) unanswered(err error, again bool) error {
 	return backoff.Permanent(e)
 }
 
-// unreached is a request of which nothing was sent.
+// unreached returns the error for a request that was never sent.
 func (c *Client) unreached(why string, cause error) *Error {
 	if errors.Is(cause, fs.ErrPermission) {
 		return &Error{Code: CodeUnreachable, Title: "unreachable", cause: cause,
@@ -286,7 +291,7 @@ func (c *Client) unreached(why string, cause error) *Error {
 		Detail: fmt.Sprintf("cannot reach gpupool at %s: %s; is gpupool serve running? Set another address with --server or $GPUPOOL_SERVER", c.name, why)}
 }
 
-// refusal reads a problem.
+// refusal decodes an error response.
 func (c *Client) refusal(resp *http.Response) *Error {
 	e := &Error{Status: resp.StatusCode, Title: http.StatusText(resp.StatusCode)}
 	b, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
@@ -304,7 +309,7 @@ func get(path string, q url.Values) call {
 	return call{method: http.MethodGet, path: path, query: q, again: true}
 }
 
-// list walks a list, page by page. It ends with the first error.
+// list iterates over a paginated list. It stops at the first error.
 func list[T any](ctx context.Context, c *Client, path string, q url.Values) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		q := maps.Clone(q)
@@ -334,7 +339,8 @@ func list[T any](ctx context.Context, c *Client, path string, q url.Values) iter
 	}
 }
 
-// All walks a list to its end. It is never nil, so that in JSON it is a list.
+// All collects the items of a list, or returns its first error. An empty list yields an empty slice,
+// not nil, so that it encodes as [] in JSON.
 func All[T any](seq iter.Seq2[T, error]) ([]T, error) {
 	out := []T{}
 	for x, err := range seq {
@@ -346,7 +352,7 @@ func All[T any](seq iter.Seq2[T, error]) ([]T, error) {
 	return out, nil
 }
 
-// values makes a query of names and values, leaving out what is empty.
+// values builds a query from pairs of names and values, and omits empty values.
 func values(pairs ...string) url.Values {
 	q := url.Values{}
 	for pair := range slices.Chunk(pairs, 2) {

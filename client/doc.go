@@ -9,15 +9,15 @@
 //
 // # Calls
 //
-// Each API operation has one method, which makes one request. Lists are iterators that fetch 200
-// items at a time; [All] collects one. [Client.Events] reconnects where its stream broke off.
-// Idempotent calls are retried for two seconds by default (see [WithRetry]), and submissions are
-// made idempotent with a key.
+// Each API operation has a method. Long lists are iterators that fetch up to 1,000 items with each
+// request; [All] collects one. [Client.Events] reconnects where its stream broke off. Idempotent
+// calls are retried for two seconds by default (see [WithRetry]), and submissions are made idempotent
+// with a key. A method that requires the operator role also accepts an admin.
 //
 // # Errors
 //
 // A call that the server rejects, or does not answer, returns an [*Error]. Branch on its [Code];
-// the text may change between releases.
+// the text may change between releases. If the context ends first, the call returns its error.
 //
 // # Compatibility
 //

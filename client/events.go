@@ -16,26 +16,26 @@ import (
 )
 
 const (
-	// silence is how long the stream may be without a byte. The server says
-	// something every 15 s, so a longer silence is a dead connection.
+	// silence is the read timeout of the stream. The server sends a keepalive every 15 s.
 	silence = 45 * time.Second
 	// reconnectFor bounds the attempts after the stream was lost.
 	reconnectFor = time.Minute
 	maxLine      = 4 << 20 // bytes
 )
 
-// EventQuery says which events to follow; the zero value is all, from now on.
+// EventQuery selects events. The zero value follows all events from now on.
 type EventQuery struct {
-	Task  uint64 // only about this task
-	After uint64 // from behind this number on, as far as they are kept
-	All   bool   // from the oldest that is kept; After does not count then
-	Past  bool   // only what has happened
+	Task  uint64 // only events of this task; 0 for all
+	After uint64 // start after this sequence number; 0 starts now
+	All   bool   // start at the oldest retained event, ignoring After
+	Past  bool   // stop at the present instead of following
 }
 
-// Events follows what happens. When the connection is lost it connects again and
-// goes on where it was; an event of kind "gap" says that some were lost because
-// the server did not keep them. It ends with an error: ctx's, a refusal, or a
-// server that is away for more than a minute. With Past it ends without one.
+// Events streams events. After a lost connection it reconnects and resumes at the next event. An event
+// of kind "gap" means that the server no longer retained some of the requested ones.
+//
+// Unless Past is set, the sequence ends with an error: the context's, the server's rejection, or the
+// last failure after a minute without a connection.
 func (c *Client) Events(ctx context.Context, q EventQuery) iter.Seq2[apitype.Event, error] {
 	return func(yield func(apitype.Event, error) bool) {
 		s := stream{c: c, task: q.Task, past: q.Past, yield: yield}
@@ -51,16 +51,16 @@ func (c *Client) Events(ctx context.Context, q EventQuery) iter.Seq2[apitype.Eve
 	}
 }
 
-// errStop says that the one who ranges wants no more.
+// errStop ends the stream without an error.
 var errStop = errors.New("stop")
 
-// stream is one walk over events, across connections.
+// stream is one iteration over events, across reconnects.
 type stream struct {
 	c     *Client
 	task  uint64
-	past  bool   // it ends with what has happened
-	last  string // id to go on after; "" = from now
-	heard bool   // something came over the newest connection
+	past  bool   // stop at the present
+	last  string // the ID after which to resume; "" starts now
+	heard bool   // the current connection has delivered data
 	yield func(apitype.Event, error) bool
 }
 
@@ -81,7 +81,7 @@ func (s *stream) run(ctx context.Context) error {
 			s.heard = false
 			lostAt = time.Now()
 			wait.Reset()
-		case lostAt.IsZero(): // there never was a connection; open has tried for a while
+		case lostAt.IsZero(): // It never connected, and open has already retried.
 			return err
 		case time.Since(lostAt) > max(reconnectFor, s.c.retry):
 			return err
@@ -118,8 +118,7 @@ func (s *stream) connect(ctx context.Context) error {
 	return s.read(resp.Body, func() { s.heard = true; watchdog.Reset(silence) })
 }
 
-// read takes a text/event-stream apart: lines of "field: value", a blank line after
-// each event, comments begin with a colon.
+// read parses server-sent events: lines of "field: value", and a blank line after each event.
 func (s *stream) read(r io.Reader, alive func()) error {
 	lines := bufio.NewScanner(r)
 	lines.Buffer(make([]byte, 0, 64<<10), maxLine)

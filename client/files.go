@@ -9,11 +9,11 @@ import (
 	"strconv"
 )
 
-// piece is how much of a folder is sent at once: a broken connection costs no more.
+// piece is the size of one upload request, and so the most that a retry sends again.
 const piece = 512 << 10
 
-// Upload sends a gzipped tar archive of files that have so many bytes, and returns the name that a
-// task's shell knows it by.
+// Upload sends a gzipped tar archive in chunks, and returns the name to put into
+// [apitype.Shell.Upload]. size is the total size of the unpacked files, in bytes.
 func (c *Client) Upload(ctx context.Context, archive io.Reader, size int64) (name string, err error) {
 	name = rand.Text()
 	buf := make([]byte, piece)
@@ -23,7 +23,7 @@ func (c *Client) Upload(ctx context.Context, archive io.Reader, size int64) (nam
 		if err != nil && !over {
 			return "", err
 		}
-		if n == 0 { // the one before was the last
+		if n == 0 { // The previous chunk was the last.
 			return name, nil
 		}
 		q := values("at", strconv.FormatInt(at, 10), "size", strconv.FormatInt(size, 10))
@@ -36,7 +36,8 @@ func (c *Client) Upload(ctx context.Context, archive io.Reader, size int64) (nam
 	}
 }
 
-// Files reads what a task wrote into its own folder, as a tar archive.
+// Files returns a tar archive of the files that a task wrote in its own working directory. The caller
+// must close it.
 func (c *Client) Files(ctx context.Context, id uint64) (io.ReadCloser, error) {
 	resp, err := c.open(ctx, get(taskPath(id)+"/files", nil))
 	if err != nil {

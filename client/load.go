@@ -9,7 +9,8 @@ import (
 	"strings"
 )
 
-// WithIdleConnections keeps up to n connections open, for that many concurrent calls.
+// WithIdleConnections keeps up to n idle connections open, for that many concurrent calls. The default
+// is 16.
 func WithIdleConnections(n int) Option {
 	return func(c *Client) {
 		if t, ours := c.http.Transport.(*http.Transport); ours {
@@ -18,7 +19,8 @@ func WithIdleConnections(n int) Option {
 	}
 }
 
-// Memory returns the server's resident memory in bytes. It needs the right to read /metrics.
+// Memory returns the server's resident memory in bytes. It requires permission to read /metrics, and
+// fails unless the server runs on Linux.
 func (c *Client) Memory(ctx context.Context) (int64, error) {
 	k := get("/metrics", nil)
 	k.accept = "text/plain"

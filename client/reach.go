@@ -15,7 +15,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// socket opens a WebSocket. Refusals are those of other calls.
+// socket opens a WebSocket. Its errors are those of other calls.
 func (c *Client) socket(ctx context.Context, path string, q url.Values) (*apitype.Line, error) {
 	h := http.Header{}
 	if err := c.identify(ctx, h); err != nil {
@@ -38,7 +38,7 @@ func (c *Client) socket(ctx context.Context, path string, q url.Values) (*apityp
 	return nil, c.unanswered(err, true)
 }
 
-// broken is the end of a connection in the middle.
+// broken returns the error for a connection that ended prematurely.
 func (c *Client) broken(err error) error {
 	return &Error{Code: CodeUnreachable, Title: "connection broken", Detail: "the connection to gpupool at " + c.Server() + " broke", cause: err}
 }
@@ -55,41 +55,44 @@ func sendSize(ctx context.Context, conn *apitype.Line, s apitype.Size) error {
 	return send(ctx, conn, apitype.StreamResize, b)
 }
 
-// Signal passes a signal on to the programs of a task that runs.
+// Signal sends "TERM", "INT", "HUP", "USR1" or "USR2" to the processes of a running task. They may
+// handle or ignore it; to stop a task, use [Client.Cancel].
 func (c *Client) Signal(ctx context.Context, id uint64, name string) error {
 	return c.do(ctx, call{method: http.MethodPost, path: taskPath(id) + "/signal", body: apitype.Signal{Signal: name}}, nil)
 }
 
-// Forward passes on what comes between a connection and a port that a task listens on, until both
-// sides have ended.
+// Forward relays conn to a TCP port on which a member of a task listens, until both directions have
+// ended. It does not reconnect.
 func (c *Client) Forward(ctx context.Context, id uint64, member, port int, conn net.Conn) error {
 	s, err := c.socket(ctx, taskPath(id)+"/forward", values("port", strconv.Itoa(port), "member", strconv.Itoa(member)))
 	if err != nil {
 		return err
 	}
-	defer s.CloseNow() //nolint:errcheck // closed already, mostly
+	defer s.CloseNow() //nolint:errcheck // It is usually closed already.
 	ctx, end := context.WithCancel(ctx)
 	defer end()
 	go s.Live(ctx)
 	return apitype.Splice(ctx, s, conn)
 }
 
-// Streams are our ends of a program's standard files. What is nil is left out.
+// Streams are the local ends of a remote program's standard streams. A nil In provides no input, and a
+// nil Out or Err discards that output.
 type Streams struct {
 	In       io.Reader
 	Out, Err io.Writer
-	Resized  <-chan apitype.Size // of our terminal, which was told of once
+	Resized  <-chan apitype.Size // changes to the size of the local terminal
 }
 
-// Exec runs a program where a task runs, and returns how it ended. One that could not be run is an
-// error with an exit code that is not 0.
+// Exec runs a command in the environment of a task's member, and returns its exit status. A nonzero
+// exit code is not an error. If the command cannot be started, Exec returns an error together with the
+// exit code that a shell would give. It does not reconnect.
 func (c *Client) Exec(ctx context.Context, id uint64, member int, x apitype.Exec, s Streams) (apitype.Exit, error) {
 	var exit apitype.Exit
 	conn, err := c.socket(ctx, taskPath(id)+"/exec", values("member", strconv.Itoa(member)))
 	if err != nil {
 		return exit, err
 	}
-	defer conn.CloseNow() //nolint:errcheck // closed already, mostly
+	defer conn.CloseNow() //nolint:errcheck // It is usually closed already.
 	ctx, end := context.WithCancel(ctx)
 	defer end()
 	go conn.Live(ctx)
@@ -124,7 +127,7 @@ func (c *Client) Exec(ctx context.Context, id uint64, member int, x apitype.Exec
 	}
 }
 
-// show writes output where it belongs. Nobody reading it is no fault of the program.
+// show writes output to its stream. It ignores write errors, which are not the remote program's fault.
 func (s Streams) show(kind byte, b []byte) {
 	to := s.Out
 	if kind == apitype.StreamErr {
@@ -146,7 +149,7 @@ func hear(ctx context.Context, conn *apitype.Line) (kind byte, b []byte, err err
 	return b[0], b[1:], nil
 }
 
-// feed sends input and sizes until the connection ends.
+// feed sends input and terminal sizes until the connection ends.
 func feed(ctx context.Context, conn *apitype.Line, s Streams) {
 	go func() {
 		for {
@@ -154,7 +157,7 @@ func feed(ctx context.Context, conn *apitype.Line, s Streams) {
 			case <-ctx.Done():
 				return
 			case size := <-s.Resized:
-				sendSize(ctx, conn, size) //nolint:errcheck // who reads finds that it is gone
+				sendSize(ctx, conn, size) //nolint:errcheck // The reader notices a broken connection.
 			}
 		}
 	}()

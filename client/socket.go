@@ -10,13 +10,15 @@ import (
 	"strings"
 )
 
-// SocketPrefix begins the address of a server's Unix socket: unix:/run/gpupool/gpupool.sock.
+// SocketPrefix starts the address of a Unix socket, as in "unix:/run/gpupool/gpupool.sock".
 const SocketPrefix = "unix:"
 
-// Here reports whether the server is on this machine, and knows its user.
+// Here reports whether the client uses a Unix socket. The server is then on this machine, and
+// identifies the caller by its Unix user.
 func (c *Client) Here() bool { return strings.HasPrefix(c.name, SocketPrefix) }
 
-// BySocket connects to a Unix socket, whatever address is asked for.
+// BySocket returns a function for [net/http.Transport.DialContext] that connects to the Unix socket at
+// path, whatever address is requested.
 func BySocket(path string) func(context.Context, string, string) (net.Conn, error) {
 	return func(ctx context.Context, _, _ string) (net.Conn, error) {
 		at, done, err := SocketAt(path)
@@ -28,11 +30,12 @@ func BySocket(path string) func(context.Context, string, string) (net.Conn, erro
 	}
 }
 
-// maxSocket is the longest path that the kernel takes for a socket, on every system.
+// maxSocket is a length of socket paths that every supported system accepts.
 const maxSocket = 100
 
-// SocketAt is a socket's path as the kernel takes it: a long one is reached through its folder,
-// which stays open until done is called.
+// SocketAt returns a path to a Unix socket that is short enough to bind or connect to. On Linux, a
+// path over 100 bytes is replaced by one through an open descriptor of its directory. Call done to
+// close that descriptor.
 func SocketAt(path string) (at string, done func(), err error) {
 	if len(path) <= maxSocket || runtime.GOOS != "linux" {
 		return path, func() {}, nil
@@ -41,5 +44,5 @@ func SocketAt(path string) (at string, done func(), err error) {
 	if err != nil {
 		return "", nil, err
 	}
-	return fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), filepath.Base(path)), func() { dir.Close() }, nil //nolint:errcheck // only held open
+	return fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), filepath.Base(path)), func() { dir.Close() }, nil //nolint:errcheck // Nothing was written.
 }

@@ -8,14 +8,15 @@ import (
 	"os"
 )
 
-// TLS is what a client needs beside what its system knows. CA is who signs the server's
-// certificate; Cert and Key are shown to the server.
+// TLS names the PEM files for a TLS connection. CA is trusted in addition to the system's certificate
+// authorities. Cert and Key are a client certificate, and must be set together.
 type TLS struct {
-	CA, Cert, Key string // files; "" = none
-	Name          string // that the server's certificate must have; "" = that of its address
+	CA, Cert, Key string // paths; empty for none
+	Name          string // expected in the server's certificate; the default is the URL's host
 }
 
-// Config loads the files.
+// Config loads the files and returns a configuration for [WithTLS]. It fails if a file is unreadable
+// or invalid.
 func (c TLS) Config() (*tls.Config, error) {
 	out := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: c.Name}
 	if c.CA != "" {
@@ -40,12 +41,12 @@ func (c TLS) Config() (*tls.Config, error) {
 	return out, nil
 }
 
-// WithTLS makes a client use a configuration of TLS. It replaces nothing else of the
-// transport, and is of no use beside WithHTTPClient.
+// WithTLS sets the TLS configuration of the client's transport. If it has a client certificate, no
+// token is needed. With [WithHTTPClient], configure that client's transport instead.
 func WithTLS(config *tls.Config) Option {
 	return func(c *Client) {
 		if t, ours := c.http.Transport.(*http.Transport); ours {
-			t.TLSClientConfig = config.Clone() // a transport changes it
+			t.TLSClientConfig = config.Clone() // The transport modifies it.
 		}
 		c.certified = c.certified || len(config.Certificates) > 0
 	}

@@ -13,26 +13,28 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// Tokens lists all tokens by age. Admin only.
+// Tokens lists all API tokens by age, without their secret values. It requires the admin role.
 func (c *Client) Tokens(ctx context.Context) ([]apitype.TokenInfo, error) {
 	return All(list[apitype.TokenInfo](ctx, c, "/v1/tokens", nil))
 }
 
 func tokenPath(id string) string { return "/v1/tokens/" + url.PathEscape(id) }
 
-// MakeToken makes a token; it is shown this once. Admin only.
+// MakeToken creates an API token. Its secret value is returned only by this call. It requires the
+// admin role.
 func (c *Client) MakeToken(ctx context.Context, spec apitype.TokenSpec) (t apitype.NewToken, err error) {
 	err = c.do(ctx, call{method: http.MethodPost, path: "/v1/tokens", body: spec}, &t)
 	return t, err
 }
 
-// RotateToken replaces what a token is shown as. Admin only.
+// RotateToken gives a token a new secret value. The old one stays valid for the rotation's overlap. It
+// requires the admin role.
 func (c *Client) RotateToken(ctx context.Context, id string, r apitype.Rotation) (t apitype.NewToken, err error) {
 	err = c.do(ctx, call{method: http.MethodPost, path: tokenPath(id) + "/rotate", body: r}, &t)
 	return t, err
 }
 
-// RevokeToken makes a token worthless. Admin only.
+// RevokeToken invalidates a token. It requires the admin role.
 func (c *Client) RevokeToken(ctx context.Context, id string) error {
 	return c.do(ctx, call{method: http.MethodDelete, path: tokenPath(id)}, nil)
 }
@@ -41,30 +43,32 @@ func secretPath(tenant, name string) string {
 	return tenantPath(tenant) + "/secrets/" + url.PathEscape(name)
 }
 
-// Secrets names the secrets of a tenant.
+// Secrets lists the names of a tenant's secrets. Their values cannot be read back.
 func (c *Client) Secrets(ctx context.Context, tenant string) ([]string, error) {
 	var page apitype.Page[string]
 	err := c.do(ctx, get(tenantPath(tenant)+"/secrets", nil), &page)
 	return page.Items, err
 }
 
-// PutSecret keeps a value that tasks of the tenant can name.
+// PutSecret creates or replaces a secret, which the tenant's tasks can request as an environment
+// variable. The value may have up to 64 KiB.
 func (c *Client) PutSecret(ctx context.Context, tenant, name, value string) error {
 	return c.do(ctx, call{method: http.MethodPut, path: secretPath(tenant, name), body: apitype.SecretValue{Value: value}, again: true}, nil)
 }
 
-// DeleteSecret forgets a secret.
+// DeleteSecret removes a secret.
 func (c *Client) DeleteSecret(ctx context.Context, tenant, name string) error {
 	return c.do(ctx, call{method: http.MethodDelete, path: secretPath(tenant, name)}, nil)
 }
 
-// AuditQuery narrows an export; the zero value is all of it.
+// AuditQuery filters the audit log. Empty fields match all.
 type AuditQuery struct {
-	Since, Until string // a time in RFC 3339, or how long ago
-	Tenant, By   string
+	Since, Until string // a time in RFC 3339, or a duration before now, such as "24h"
+	Tenant, By   string // the caller's tenant and identity, as in apitype.AuditEntry
 }
 
-// Audit exports the audit log, the oldest entry first. It ends with the first error. Admin only.
+// Audit streams the matching entries of this server's audit log, oldest first. It stops at the first
+// error. It requires the admin role.
 func (c *Client) Audit(ctx context.Context, q AuditQuery) iter.Seq2[apitype.AuditEntry, error] {
 	return func(yield func(apitype.AuditEntry, error) bool) {
 		resp, err := c.open(ctx, get("/v1/audit", values("since", q.Since, "until", q.Until, "tenant", q.Tenant, "by", q.By)))

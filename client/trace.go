@@ -2,9 +2,8 @@ package client
 
 import "strings"
 
-// WithTrace sends a W3C traceparent with every call: tasks that are submitted join that
-// trace. One that is empty, or could not be a header, is not sent: a trace is no reason for
-// a call to fail.
+// WithTrace sends a W3C traceparent header with every call, so that submitted tasks join that trace. A
+// value that is empty or not valid in a header is ignored, because tracing must not make a call fail.
 func WithTrace(traceparent string) Option {
 	if strings.ContainsFunc(traceparent, func(r rune) bool { return r < '!' || r > '~' }) {
 		traceparent = ""

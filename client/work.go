@@ -16,16 +16,16 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// waitStep is the longest single request of a wait.
+// waitStep is the longest single poll of a wait.
 const waitStep = 30 * time.Second
 
-// TaskQuery narrows a list of tasks; the zero value is all of them.
+// TaskQuery filters a list of tasks. The zero value matches all that the caller may see.
 type TaskQuery struct {
-	States []string // "active" stands for all that have not ended
+	States []string // any of these states; "active" matches all tasks that have not ended
 	Tenant string
 	Pool   string
 	Name   string
-	Newest bool // newest first
+	Newest bool // list the newest first
 
 	PageSize int // tasks per request, for callers that stop early; 0 = as many as the server allows
 
@@ -35,9 +35,10 @@ type TaskQuery struct {
 	Brief    bool      // no start estimates, and no explanation of why a task does not fit; much cheaper
 }
 
-// Submit hands a task in. The key makes it safe to submit again: the same key and
-// task give the same task. An empty key is replaced by one of chance, so that at
-// least the retries of this call give one task.
+// Submit queues a task and returns it. For an array, it returns the first task.
+//
+// key is an idempotency key: submitting the same spec with the same key again returns the existing
+// task. If key is empty, a random one is used, so that this call's own retries create only one task.
 func (c *Client) Submit(ctx context.Context, spec apitype.TaskSpec, key string) (t apitype.Task, err error) {
 	err = c.do(ctx, submission("/v1/tasks", spec, key), &t)
 	return t, err
@@ -50,7 +51,7 @@ func submission(path string, spec any, key string) call {
 	return call{method: http.MethodPost, path: path, body: spec, header: http.Header{"Idempotency-Key": {key}}, again: true}
 }
 
-// Tasks lists tasks by number.
+// Tasks lists the matching tasks in the order of their IDs. It stops at the first error.
 func (c *Client) Tasks(ctx context.Context, q TaskQuery) iter.Seq2[apitype.Task, error] {
 	v := values("tenant", q.Tenant, "pool", q.Pool, "name", q.Name)
 	for _, s := range q.States {
@@ -77,7 +78,8 @@ func (c *Client) Tasks(ctx context.Context, q TaskQuery) iter.Seq2[apitype.Task,
 	return list[apitype.Task](ctx, c, "/v1/tasks", v)
 }
 
-// Task returns a task.
+// Task returns a task by its ID. The error has [CodeNotFound] if the task is unknown, no longer
+// retained, or another tenant's.
 func (c *Client) Task(ctx context.Context, id uint64) (t apitype.Task, err error) {
 	err = c.do(ctx, get(taskPath(id), nil), &t)
 	return t, err
@@ -85,7 +87,8 @@ func (c *Client) Task(ctx context.Context, id uint64) (t apitype.Task, err error
 
 func taskPath(id uint64) string { return "/v1/tasks/" + number(id) }
 
-// WaitTask returns the task when it has ended, or as it is after d.
+// WaitTask waits up to d for a task to end, and returns it. A timeout is not an error, so check
+// [apitype.Task.Terminal].
 func (c *Client) WaitTask(ctx context.Context, id uint64, d time.Duration) (apitype.Task, error) {
 	return waitFor(ctx, c, taskPath(id), d, apitype.Task.Terminal)
 }
@@ -123,19 +126,19 @@ func (c *Client) WaitTasks(ctx context.Context, ids ...uint64) ([]apitype.Task, 
 	}
 }
 
-// waitFor asks again until done holds or d is over. The server may answer early.
+// waitFor long-polls until done holds or d has passed. The server may respond early.
 func waitFor[T any](ctx context.Context, c *Client, path string, d time.Duration, done func(T) bool) (x T, err error) {
 	end := time.Now().Add(d)
 	for {
 		step := min(max(time.Until(end), 0), waitStep)
-		var next T // a fresh one: decoding leaves absent fields as they were
+		var next T // Decoding into x would keep the fields that the response omits.
 		if err := c.do(ctx, get(path, values("wait", step.Round(time.Millisecond).String())), &next); err != nil {
 			return x, err
 		}
 		if x = next; done(x) || !time.Now().Before(end) {
 			return x, nil
 		}
-		if err := sleep(ctx, 50*time.Millisecond); err != nil { // a server that is stopping does not wait
+		if err := sleep(ctx, 50*time.Millisecond); err != nil { // A server that is shutting down responds at once.
 			return x, err
 		}
 	}
@@ -152,63 +155,73 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// Cancel asks a task to end and returns it as it is then.
+// Cancel cancels a task. A running one gets SIGTERM, and SIGKILL after its grace period. Cancel does
+// not wait for that, so the returned task may not have ended yet.
 func (c *Client) Cancel(ctx context.Context, id uint64) (t apitype.Task, err error) {
 	err = c.do(ctx, call{method: http.MethodDelete, path: taskPath(id)}, &t)
 	return t, err
 }
 
-// CancelArray asks all unfinished tasks of a task's array to end, and returns the
-// task as it is then.
+// CancelArray is like [Client.Cancel] for all unfinished tasks of the array that id belongs to. It
+// returns the task id.
 func (c *Client) CancelArray(ctx context.Context, id uint64) (t apitype.Task, err error) {
 	err = c.do(ctx, call{method: http.MethodDelete, path: taskPath(id), query: values("array", "true")}, &t)
 	return t, err
 }
 
-// Act does one thing to a task and returns it as it is then: hold, release, checkpoint, finish,
-// park, wake or preempt.
+// Act applies an action to a task, and returns the task without waiting for the effect:
+//
+//   - "hold" keeps a queued task from starting, and "release" undoes that.
+//   - "checkpoint" records that the task has written a checkpoint.
+//   - "finish" records that its work is complete, so that a preemption does not requeue it.
+//   - "park" suspends it and lends its GPUs, and "wake" resumes it.
+//   - "preempt" stops it and requeues it.
 func (c *Client) Act(ctx context.Context, id uint64, what string) (t apitype.Task, err error) {
-	again := what != "park" && what != "preempt" // by then it may be woken, or run again
+	again := what != "park" && what != "preempt" // By the retry, the task may be running again.
 	err = c.do(ctx, call{method: http.MethodPost, path: taskPath(id) + "/" + what, again: again}, &t)
 	return t, err
 }
 
-// Rerun submits an ended task again; with array, all failed and expired tasks of its array.
+// Rerun submits an ended task again as a new task. With array set, it does so for all failed and
+// expired tasks of its array. It is not retried after a lost response.
 func (c *Client) Rerun(ctx context.Context, id uint64, array bool, spec apitype.RerunSpec) (r apitype.Rerun, err error) {
 	err = c.do(ctx, call{method: http.MethodPost, path: taskPath(id) + "/rerun", query: values("array", strconv.FormatBool(array)), body: spec}, &r)
 	return r, err
 }
 
-// Resize gives a task another size: GPUs of each member, or a fraction of one; auto leaves it
-// to its pool again.
+// Resize changes the GPUs of each member to a count such as "4" or a fraction such as "1/7".
+// [apitype.SizeAuto] restores automatic sizing. The task is resized in place if possible, and
+// otherwise restarted if it allows that.
 func (c *Client) Resize(ctx context.Context, id uint64, gpus string) (t apitype.Task, err error) {
 	err = c.do(ctx, call{method: http.MethodPost, path: taskPath(id) + "/resize", body: apitype.Resize{GPUs: gpus}}, &t)
 	return t, err
 }
 
-// Change gives a waiting task another priority or other limits.
+// Change updates the priority, queue TTL, start time or time limit of a queued task, or the time limit
+// of a running one.
 func (c *Client) Change(ctx context.Context, id uint64, to apitype.TaskChange) (t apitype.Task, err error) {
 	err = c.do(ctx, call{method: http.MethodPost, path: taskPath(id) + "/change", body: to, again: true}, &t)
 	return t, err
 }
 
-// Explain says why a task waits, where it sits, or how it ended.
+// Explain returns why a task is queued, where it runs, or how it ended.
 func (c *Client) Explain(ctx context.Context, id uint64) (x apitype.Explanation, err error) {
 	err = c.do(ctx, get(taskPath(id)+"/explain", nil), &x)
 	return x, err
 }
 
-// LogQuery says which part of a task's output to read.
+// LogQuery selects part of a task's output. The zero value is all that the first member has written in
+// the latest attempt.
 type LogQuery struct {
-	Member int
-	Follow bool // go on until the task has ended
-	Tail   int  // only the last lines; 0 = all
+	Member int  // rank in the gang, from 0
+	Follow bool // keep streaming until the task ends
+	Tail   int  // only this many lines from the end; 0 for all
 
-	Attempt uint32 // of an attempt that is over, the first being 1; 0 = the newest
+	Attempt uint32 // an earlier attempt, counted from 1; 0 for the latest
 }
 
-// Logs reads the output of a member. The caller closes it. A connection that is cut
-// shows as an error of Read other than io.EOF.
+// Logs returns the output of one member of a task. The caller must close it. If the connection breaks,
+// Read returns an error other than [io.EOF].
 func (c *Client) Logs(ctx context.Context, id uint64, q LogQuery) (io.ReadCloser, error) {
 	v := values()
 	if q.Member > 0 {
@@ -232,18 +245,19 @@ func (c *Client) Logs(ctx context.Context, id uint64, q LogQuery) (io.ReadCloser
 	return resp.Body, nil
 }
 
-// CreateLease asks for slices; see Submit for the key.
+// CreateLease requests GPUs for a program that gpupool does not start. The lease may be queued at
+// first; see [Client.WaitLease]. key is an idempotency key, as for [Client.Submit].
 func (c *Client) CreateLease(ctx context.Context, spec apitype.LeaseSpec, key string) (l apitype.Lease, err error) {
 	err = c.do(ctx, submission("/v1/leases", spec, key), &l)
 	return l, err
 }
 
-// Leases lists leases of outside clients that have not ended, by number.
+// Leases lists the leases that have not ended, in the order of their IDs.
 func (c *Client) Leases(ctx context.Context) iter.Seq2[apitype.Lease, error] {
 	return list[apitype.Lease](ctx, c, "/v1/leases", nil)
 }
 
-// Lease returns a lease.
+// Lease returns a lease by its ID.
 func (c *Client) Lease(ctx context.Context, id uint64) (l apitype.Lease, err error) {
 	err = c.do(ctx, get(leasePath(id), nil), &l)
 	return l, err
@@ -251,19 +265,21 @@ func (c *Client) Lease(ctx context.Context, id uint64) (l apitype.Lease, err err
 
 func leasePath(id uint64) string { return "/v1/leases/" + number(id) }
 
-// WaitLease returns the lease when it is held or has ended, or as it is after d.
+// WaitLease waits up to d for a lease to be granted or to end, and returns it. A timeout is not an
+// error, so check its State.
 func (c *Client) WaitLease(ctx context.Context, id uint64, d time.Duration) (apitype.Lease, error) {
 	return waitFor(ctx, c, leasePath(id), d, func(l apitype.Lease) bool { return l.State != "queued" && l.State != "starting" })
 }
 
-// RenewLease keeps a lease for another TTL.
+// RenewLease extends a lease by its lease TTL. The error has [CodeStaleEpoch] if the lease has been
+// granted again since that epoch.
 func (c *Client) RenewLease(ctx context.Context, id uint64, epoch uint32) (l apitype.Lease, err error) {
 	err = c.do(ctx, call{method: http.MethodPost, path: leasePath(id) + "/renew", body: apitype.Renewal{Epoch: epoch}, again: true}, &l)
 	return l, err
 }
 
-// RenewLeases keeps leases for another TTL, and says for each in turn how long it holds, and
-// whether it was asked back.
+// RenewLeases renews up to 1,000 leases, and returns a result for each in the same order. A lease that
+// is lost or being preempted is reported in its result, not as an error.
 func (c *Client) RenewLeases(ctx context.Context, leases []apitype.Held) ([]apitype.Term, error) {
 	var out apitype.Renewed
 	err := c.do(ctx, call{method: http.MethodPost, path: "/v1/leases/renew", body: apitype.Renewals{Leases: leases}, again: true}, &out)
@@ -273,7 +289,8 @@ func (c *Client) RenewLeases(ctx context.Context, leases []apitype.Held) ([]apit
 	return out.Leases, err
 }
 
-// ReleaseLease gives a lease back; with epoch 0 it must not be held yet.
+// ReleaseLease releases a lease that was granted at the given epoch. With epoch 0, it cancels a lease
+// that has not been granted yet.
 func (c *Client) ReleaseLease(ctx context.Context, id uint64, epoch uint32) error {
 	k := call{method: http.MethodDelete, path: leasePath(id)}
 	if epoch > 0 {

@@ -1,6 +1,8 @@
 // Package apitype has the JSON bodies of gpupool's HTTP API, shared by the server and the Go client.
 //
-// Sizes and durations are strings such as "20GiB" and "1h30m"; times are RFC 3339.
+// Sizes and durations are strings such as "20GiB" and "1h30m", unless a field's name gives a unit: MiB,
+// S for seconds, or Milli for thousandths of a GPU. Times are RFC 3339. Fields are documented in their
+// doc tags, from which the OpenAPI document is generated.
 package apitype
 
 import (
@@ -9,7 +11,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// TaskSpec is what a tenant submits.
+// TaskSpec is the request to submit a task. Only Command is required. The doc tag of each field gives
+// its meaning and its default.
 type TaskSpec struct {
 	Name      string   `json:"name,omitempty" maxLength:"256" doc:"Display name; need not be unique"`
 	Tenant    string   `json:"tenant,omitempty" maxLength:"128" doc:"Tenant to charge. Optional with a tenant's token; an admin may name any tenant"`
@@ -71,7 +74,8 @@ type TaskSpec struct {
 	Shell *Shell `json:"shell,omitempty" doc:"The submitting shell on the server's machine. It is visible only to the task's program, and is deleted when the task ends"`
 }
 
-// TaskChange is what is to be another with a waiting task. What is left out stays.
+// TaskChange updates a queued task, or the time limit of a running one. Empty fields are left
+// unchanged.
 type TaskChange struct {
 	Priority   string `json:"priority,omitempty" enum:"high,normal,low"`
 	MaxRuntime string `json:"max_runtime,omitempty" format:"span-or-none" maxLength:"32" doc:"Time limit over all attempts; none for no limit" example:"4h"`
@@ -79,7 +83,8 @@ type TaskChange struct {
 	Begin      string `json:"begin,omitempty" format:"time" maxLength:"64" doc:"Earliest start (RFC 3339); a time in the past means at once" example:"2026-12-03T22:00:00Z"`
 }
 
-// LeaseSpec asks for slices for an outside client to use.
+// LeaseSpec requests GPUs for a program that gpupool does not start. The client must renew the lease,
+// and release it when it is done.
 type LeaseSpec struct {
 	Name      string  `json:"name,omitempty" maxLength:"256" doc:"Display name; need not be unique"`
 	Tenant    string  `json:"tenant,omitempty" maxLength:"128" doc:"As for a task"`
@@ -102,13 +107,13 @@ type LeaseSpec struct {
 	Labels    map[string]string `json:"labels,omitempty" maxProperties:"32" doc:"As for a task"`
 }
 
-// Reason is a code for programs and a sentence for people.
+// Reason explains a state, with a stable code and a human-readable message.
 type Reason struct {
 	Code    string `json:"code" doc:"Machine-readable reason code" example:"waiting_for_gpus"`
 	Message string `json:"message" doc:"Human-readable explanation, with the arithmetic"`
 }
 
-// Exit is how a member ended.
+// Exit is the exit status of a member.
 type Exit struct {
 	Code   int    `json:"code" doc:"Exit code of the program; 128 + the signal number after a signal"`
 	Signal string `json:"signal,omitempty" doc:"The signal that ended it" example:"SIGKILL"`
@@ -116,7 +121,7 @@ type Exit struct {
 	Lost   string `json:"lost,omitempty" doc:"Why the real exit status is unknown"`
 }
 
-// Slice is what a member holds of one GPU.
+// Slice is a member's allocation on one GPU: all of it, a MIG instance or a share.
 type Slice struct {
 	GPU       int    `json:"gpu" doc:"Number of the GPU in this installation"`
 	GPUID     string `json:"gpu_id" doc:"UUID of the GPU"`
@@ -131,14 +136,15 @@ type Slice struct {
 	Use       *Use   `json:"use,omitempty" doc:"Latest utilisation sample; absent if unknown"`
 }
 
-// Use is a sample of the real use of a slice.
+// Use is a sample of the measured utilisation of a slice.
 type Use struct {
 	Compute   float64 `json:"compute" doc:"Compute utilisation of the slice, 0 to 1; negative if unknown"`
 	MemoryMiB int64   `json:"memory_mib" doc:"GPU memory in use; negative if unknown"`
 	Processes int     `json:"processes" doc:"Number of processes on the slice; negative if unknown"`
 }
 
-// Member is one member of a task and what it holds.
+// Member is one rank of a task's gang, with its host and its allocations. A task that is not a gang
+// has one member.
 type Member struct {
 	Member int     `json:"member"`
 	Host   string  `json:"host"`
@@ -149,7 +155,7 @@ type Member struct {
 	Enforcement string `json:"enforcement,omitempty" enum:"exclusive,hard,memory-capped,soft" doc:"Isolation of this member; see the task's enforcement"`
 }
 
-// Task is a task and where it stands.
+// Task is a submitted task and its current state.
 type Task struct {
 	ID         uint64     `json:"id"`
 	Name       string     `json:"name,omitempty"`
@@ -243,7 +249,7 @@ type Task struct {
 	Plan      *Plan             `json:"plan,omitempty" doc:"An announced restart or migration"`
 }
 
-// Forecast is how long a task runs, judged by tasks that ended.
+// Forecast is a task's predicted run time, based on similar tasks that have ended.
 type Forecast struct {
 	P50     string `json:"p50" doc:"Median run time" example:"40m"`
 	P90     string `json:"p90" doc:"90th percentile of the run time" example:"2h"`
@@ -251,14 +257,14 @@ type Forecast struct {
 	Samples int    `json:"samples" doc:"Number of ended tasks behind the forecast"`
 }
 
-// Reservation is GPUs that are kept for a waiting task.
+// Reservation lists the GPUs that the scheduler has reserved for a queued task.
 type Reservation struct {
 	At       *time.Time `json:"at,omitempty" doc:"When enough GPUs are expected to be free; absent if unknown"`
 	GPUs     []int      `json:"gpus" nullable:"false" doc:"Numbers of the reserved GPUs"`
 	Yielding int        `json:"yielding,omitempty" doc:"Number of tasks being preempted for it"`
 }
 
-// Progress is how far an array is.
+// Progress counts the tasks of an array by state.
 type Progress struct {
 	Size      int `json:"size"`
 	Waiting   int `json:"waiting"`
@@ -269,10 +275,10 @@ type Progress struct {
 	Cancelled int `json:"cancelled,omitempty"`
 }
 
-// Terminal reports whether the task has ended.
+// Terminal reports whether the task has ended: it succeeded, failed, was cancelled or expired.
 func (t Task) Terminal() bool { return work.State(t.State).Terminal() }
 
-// Explanation says why a task waits, where it sits, or how it ended.
+// Explanation says why a task is queued, where it runs, or how it ended.
 type Explanation struct {
 	Task    Task     `json:"task"`
 	Code    string   `json:"code" doc:"Machine-readable reason code" example:"waiting_for_gpus"`
@@ -286,7 +292,7 @@ type Explanation struct {
 	Array       *Progress    `json:"array,omitempty" doc:"Progress of its array"`
 }
 
-// Lease is a lease of an outside client.
+// Lease is the state of a request made with a [LeaseSpec].
 type Lease struct {
 	ID      uint64     `json:"id" doc:"ID of the task that holds the lease"`
 	Name    string     `json:"name,omitempty"`
@@ -306,7 +312,7 @@ type Lease struct {
 	Recalled    bool   `json:"recalled,omitempty" doc:"The lease is being preempted (see reason): it cannot be renewed and is revoked when it expires"`
 }
 
-// Event is a fact as the event stream shows it.
+// Event is one entry of the event stream, which reports the records of the server's journal.
 type Event struct {
 	Seq    uint64    `json:"seq" doc:"Sequence number; send it as Last-Event-ID to resume after this event"`
 	At     time.Time `json:"at"`
@@ -317,7 +323,7 @@ type Event struct {
 	Fact   any       `json:"fact" doc:"The journal record; its schema depends on the kind"`
 }
 
-// Self says who a token belongs to, and what the server is.
+// Self describes the authenticated caller and the server.
 type Self struct {
 	Role     string `json:"role" enum:"inference,viewer,tenant,operator,admin"`
 	Tenant   string `json:"tenant,omitempty" doc:"Absent for callers who see all tenants"`
@@ -334,7 +340,7 @@ type Self struct {
 	SharedHome bool `json:"shared_home,omitempty" doc:"The hosts share their users and home directories (kubernetes.shared_home)"`
 }
 
-// Page is one page of a list.
+// Page is one page of a paginated list.
 type Page[T any] struct {
 	Items []T    `json:"items" nullable:"false"`
 	Next  string `json:"next,omitempty" doc:"Cursor to pass as after for the next page; absent on the last page"`

@@ -7,7 +7,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Script is a file that a task's command runs, as it was at submission.
+// Script identifies a file that a task's command runs, by its digest at submission.
 type Script struct {
 	Path   string `json:"path" maxLength:"4096" doc:"Absolute, or relative to the task's working directory"`
 	SHA256 string `json:"sha256" pattern:"^[0-9a-f]{64}$" patternDescription:"64 hexadecimal digits" doc:"Digest of its content"`
@@ -20,7 +20,7 @@ type Webhook struct {
 	Error string `json:"error,omitempty" doc:"Why it failed"`
 }
 
-// TaskEnded is the body that a webhook receives.
+// TaskEnded is the JSON body that is posted to a task's webhook.
 type TaskEnded struct {
 	Text       string    `json:"text"` // one sentence, which chat services display
 	ID         uint64    `json:"id"`
@@ -59,7 +59,8 @@ func isHTTPURL(text string) bool {
 	return err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Hostname() != ""
 }
 
-// BeginTime parses the new start time. It is zero if that does not change.
+// BeginTime parses Begin. It returns the zero time if Begin is empty, and an error if it is not RFC
+// 3339.
 func (c TaskChange) BeginTime() (time.Time, error) {
 	if c.Begin == "" {
 		return time.Time{}, nil

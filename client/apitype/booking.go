@@ -6,7 +6,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Booking is GPUs that a tenant has to itself for a time.
+// Booking is an advance reservation of whole GPUs for one tenant.
 type Booking struct {
 	ID     uint64    `json:"id"`
 	Tenant string    `json:"tenant"`
@@ -16,7 +16,7 @@ type Booking struct {
 	To     time.Time `json:"to"`
 }
 
-// BookingSpec asks for one.
+// BookingSpec is the request to create a [Booking].
 type BookingSpec struct {
 	Tenant string `json:"tenant,omitempty" maxLength:"128" doc:"As for a task"`
 	Pool   string `json:"pool,omitempty" maxLength:"128" doc:"As for a task"`
@@ -25,7 +25,7 @@ type BookingSpec struct {
 	For    string `json:"for" format:"span" minLength:"1" maxLength:"32" doc:"Duration" example:"8h"`
 }
 
-// Work reads when it begins, 0 for now, and how long it lasts.
+// Work parses the start time, which is 0 for now, and the duration.
 func (s BookingSpec) Work() (from work.Time, lasts time.Duration, err error) {
 	if s.From != "" {
 		if from, err = moment("from", s.From); err != nil {

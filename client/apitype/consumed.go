@@ -1,6 +1,6 @@
 package apitype
 
-// Consumed is what a task has used, over all its members and attempts. CPU time and host memory are
+// Consumed is a task's resource usage, over all its members and attempts. CPU time and host memory are
 // added when a member ends, and are measured only for processes on the server's own machine.
 type Consumed struct {
 	UserCPUSeconds   float64  `json:"user_cpu_seconds,omitempty"`

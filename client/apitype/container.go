@@ -2,14 +2,14 @@ package apitype
 
 import "github.com/gpupool/gpupool/internal/core/work"
 
-// Volume is a folder or file of the host in a container.
+// Volume is a directory or file of the host that is mounted in a container.
 type Volume struct {
 	Source   string `json:"source" format:"path" maxLength:"4096" doc:"Absolute path on the host" example:"/data/sets"`
 	Target   string `json:"target,omitempty" format:"path" maxLength:"4096" doc:"Absolute path in the container; default: the same as on the host" example:"/data"`
 	ReadOnly bool   `json:"read_only,omitempty"`
 }
 
-// container converts what a task says of its container into core words.
+// container converts and validates the task's container options.
 func (s TaskSpec) container() (work.Container, error) {
 	out := work.Container{Image: s.Image, Network: s.Network}
 	for _, v := range s.Volumes {

@@ -9,10 +9,11 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// defaultLeaseTTL is how long an outside client may go without renewing.
+// defaultLeaseTTL is how long a lease lasts without a renewal.
 const defaultLeaseTTL = time.Minute
 
-// Work converts a submission into core words.
+// Work parses the spec into the scheduler's internal type, and returns an error for the first invalid
+// field. The server makes further checks, such as those of quotas.
 func (s TaskSpec) Work() (work.Spec, error) {
 	out := work.Spec{Name: s.Name, Tenant: s.Tenant, Pool: s.Pool, Class: work.Class(s.Class),
 		Command: s.Command, Dir: s.Dir, Env: s.Env, Secrets: s.Secrets}
@@ -56,7 +57,7 @@ func (s TaskSpec) Work() (work.Spec, error) {
 	return s.order(out)
 }
 
-// order adds what says when a task runs, for how long, and after what.
+// order adds the task's time limits, dependencies and array.
 func (s TaskSpec) order(out work.Spec) (work.Spec, error) {
 	for _, x := range []struct {
 		name, text string
@@ -93,7 +94,8 @@ func taskIDs(numbers []uint64) (out []work.TaskID) {
 	return out
 }
 
-// Work converts a request for a lease into core words.
+// Work parses the spec into the scheduler's internal type, and returns an error for the first invalid
+// field. The server makes further checks, such as those of quotas.
 func (s LeaseSpec) Work() (work.Spec, error) {
 	out := work.Spec{Name: s.Name, Tenant: s.Tenant, Pool: s.Pool, Class: work.Class(s.Class), LeaseTTL: defaultLeaseTTL,
 		Elastic: work.Elastic{GivesBack: s.GivesBack, NoShare: s.NoShare, Labels: maps.Clone(s.Labels)}}
@@ -138,7 +140,7 @@ func (s LeaseSpec) Work() (work.Spec, error) {
 func request(gpus, gpuMemory, isolation string, members int, cpus float64, memory string) (work.Request, error) {
 	if gpus == "" {
 		gpus = "1"
-		if gpuMemory != "" { // memory alone asks for a part that has it
+		if gpuMemory != "" { // Memory alone requests a fraction of that size.
 			gpus = gpuMemory
 			gpuMemory = ""
 		}
@@ -168,7 +170,8 @@ func request(gpus, gpuMemory, isolation string, members int, cpus float64, memor
 	return r, r.Validate()
 }
 
-// Work reads what is to be another; nil = nothing. No limit is 0.
+// Work parses the new priority, time limit (runs) and queue TTL (waits). A result is nil if it does
+// not change, and a duration is 0 for no limit.
 func (c TaskChange) Work() (priority *work.Priority, runs, waits *time.Duration, err error) {
 	if c.Priority != "" {
 		p, err := work.ParsePriority(c.Priority)
@@ -195,8 +198,7 @@ func (c TaskChange) Work() (priority *work.Priority, runs, waits *time.Duration,
 	return priority, runs, waits, nil
 }
 
-// ttl reads the longest wait in the queue: "none" means no end, which the core
-// writes as a negative duration.
+// ttl parses a queue TTL. "none" becomes a negative duration, which the scheduler reads as no limit.
 func ttl(s string) (time.Duration, error) {
 	if strings.EqualFold(s, "none") {
 		return -1, nil
@@ -204,7 +206,7 @@ func ttl(s string) (time.Duration, error) {
 	return duration("ttl", s)
 }
 
-// moment reads a time that the core's clock can hold.
+// moment parses a time within the range of the scheduler's clock.
 func moment(what, s string) (work.Time, error) {
 	t, err := time.Parse(time.RFC3339, s)
 	if err != nil || t.Year() < 1970 || t.Year() > 2200 {

@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Judged is how a task uses its GPUs, over a while.
+// Judged classifies a task's recent GPU utilisation.
 type Judged struct {
 	Kind      string    `json:"kind" doc:"idle, light, steady or hot. Later versions may add values" example:"idle"`
 	Since     time.Time `json:"since"`
@@ -17,8 +17,8 @@ type Judged struct {
 	Text      string    `json:"text" doc:"Human-readable description" example:"uses its GPUs"`
 }
 
-// Plan is a move of a running task that was announced. It is looked at again when its time
-// has come, and made if it is still of use.
+// Plan is an announced restart or migration of a running task. The scheduler re-evaluates it when it
+// is due, and carries it out only if it still helps.
 type Plan struct {
 	Move   string    `json:"move" doc:"restart: with another size. move: on other GPUs. Later versions may add values" example:"restart"`
 	At     time.Time `json:"at"`
@@ -28,15 +28,16 @@ type Plan struct {
 	Text   string    `json:"text" doc:"Human-readable description" example:"will be restarted with 2 GPUs at 2026-12-22 10:30:30Z, to make room for task 12"`
 }
 
-// Resize is another size for a task.
+// Resize is the request to change a task's GPUs.
 type Resize struct {
 	GPUs string `json:"gpus" format:"share-or-auto" minLength:"1" maxLength:"32" doc:"GPUs per member, whole or a fraction as in the original request; auto restores automatic sizing" example:"4"`
 }
 
-// SizeAuto leaves the size of a task to its pool.
+// SizeAuto is the value of [Resize.GPUs] that restores automatic sizing.
 const SizeAuto = "auto"
 
-// Milli is the size in thousandths of GPUs; 0 for auto.
+// Milli returns the size in thousandths of a GPU, or 0 for [SizeAuto]. It returns an error unless GPUs
+// is that, a count or a fraction.
 func (r Resize) Milli() (int, error) {
 	if strings.EqualFold(strings.TrimSpace(r.GPUs), SizeAuto) {
 		return 0, nil
@@ -48,7 +49,7 @@ func (r Resize) Milli() (int, error) {
 	return n, err
 }
 
-// upTo splits 2..8:H100-80GB into what is asked for, 2:H100-80GB, and the most, 8.
+// upTo splits a range such as 2..8:H100-80GB into the request, 2:H100-80GB, and the maximum, 8.
 func upTo(gpus, most string) (string, string, error) {
 	low, high, is := strings.Cut(gpus, "..")
 	high, model, has := strings.Cut(high, ":")
@@ -65,7 +66,7 @@ func upTo(gpus, most string) (string, string, error) {
 	return low, high, nil
 }
 
-// elastic is what may be done with the task while it runs.
+// elastic converts the options for idle reclaim, resizing and preemption.
 func (s TaskSpec) elastic(most string) (out work.Elastic, err error) {
 	out = work.Elastic{OnIdle: work.IdleAction(s.OnIdle), OnResize: work.ResizeAction(s.OnResize), Signal: s.Signal,
 		NoShare: s.NoShare, NoPreempt: s.NoPreempt, Labels: maps.Clone(s.Labels)}
@@ -76,7 +77,7 @@ func (s TaskSpec) elastic(most string) (out work.Elastic, err error) {
 	return out, err
 }
 
-// milliOf reads a number of GPUs, or a fraction of one, in thousandths; none is 0.
+// milliOf parses a count or a fraction of GPUs into thousandths. An empty text is 0.
 func milliOf(what, text string) (int, error) {
 	if text == "" {
 		return 0, nil

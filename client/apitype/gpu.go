@@ -2,7 +2,7 @@ package apitype
 
 import "time"
 
-// Host is a machine.
+// Host is a machine or a Kubernetes node, with its total and free resources.
 type Host struct {
 	Name          string            `json:"name"`
 	Driver        string            `json:"driver" doc:"Driver that manages it"`
@@ -17,8 +17,8 @@ type Host struct {
 	Labels        map[string]string `json:"labels,omitempty"`
 }
 
-// GPU is one device and its slices. Of other tenants' slices, a tenant sees only that
-// they are taken.
+// GPU is one device and its slices. A tenant sees that other tenants' slices are allocated, but not to
+// which tasks.
 type GPU struct {
 	GPU       int       `json:"gpu" doc:"Number in this installation"`
 	ID        string    `json:"id" doc:"UUID"`
@@ -46,7 +46,7 @@ type GPU struct {
 	LastFault   *GPUFault  `json:"last_fault,omitempty"`
 }
 
-// GPUCapabilities says what a GPU can do, as its driver has probed it.
+// GPUCapabilities lists the features of a GPU, as its driver has probed them.
 type GPUCapabilities struct {
 	MIGMode      string     `json:"mig_mode" enum:"on,off,none" doc:"Current MIG mode; none if the GPU has no MIG"`
 	MIGInstances []string   `json:"mig_instances,omitempty" doc:"Profiles of the existing instances, if the GPU is limited to those"`
@@ -62,13 +62,13 @@ type GPUCapabilities struct {
 	NVLinkPeers  []int      `json:"nvlink_peers,omitempty" doc:"Numbers of the other GPUs in its NVLink domain"`
 }
 
-// Capability is one feature of a GPU.
+// Capability says whether a GPU has a feature, and if not, why.
 type Capability struct {
 	Available bool   `json:"available"`
 	Why       string `json:"why,omitempty" doc:"Why it is not available"`
 }
 
-// Verdict is a request to take an unhealthy GPU out of service.
+// Verdict records who took a GPU out of service, when and why.
 type Verdict struct {
 	Do  string    `json:"do" enum:"cordon,drain,broken"`
 	Why string    `json:"why,omitempty"`
@@ -76,7 +76,7 @@ type Verdict struct {
 	At  time.Time `json:"at"`
 }
 
-// GPUFault is a fault of a program that the hardware reported.
+// GPUFault is an application error that the hardware reported, such as an XID.
 type GPUFault struct {
 	At   time.Time `json:"at"`
 	GPU  int       `json:"gpu"`
@@ -85,12 +85,12 @@ type GPUFault struct {
 	What string    `json:"what,omitempty" example:"GPU memory page fault"`
 }
 
-// GPUReason says why a GPU is cordoned or drained.
+// GPUReason is the body of a request to cordon, drain or uncordon a GPU.
 type GPUReason struct {
 	Reason string `json:"reason,omitempty" maxLength:"512" doc:"Shown with the GPU, and to the owners of its tasks" example:"new cable"`
 }
 
-// Holding is a slice on a GPU and who holds it.
+// Holding is a slice of a GPU and the task that holds it.
 type Holding struct {
 	Task   uint64 `json:"task,omitempty" doc:"Absent when it belongs to another tenant"`
 	Tenant string `json:"tenant,omitempty" doc:"Another tenant is named only to local users of the server's machine, and only if it is one of them"`

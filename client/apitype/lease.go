@@ -2,17 +2,17 @@ package apitype
 
 import "time"
 
-// Renewal names the lease that is to be kept.
+// Renewal is the request to renew one lease.
 type Renewal struct {
 	Epoch uint32 `json:"epoch" minimum:"1" doc:"Epoch at which the lease was granted"`
 }
 
-// Renewals names many leases that are to be kept.
+// Renewals is the request to renew several leases at once.
 type Renewals struct {
 	Leases []Held `json:"leases" nullable:"false" minItems:"1" maxItems:"1000" doc:"Leases to renew, without duplicates"`
 }
 
-// Held is a lease as its client knows it.
+// Held identifies a granted lease in [Renewals], and can report its utilisation.
 type Held struct {
 	ID    uint64 `json:"id" minimum:"1"`
 	Epoch uint32 `json:"epoch" minimum:"1" doc:"Epoch at which the lease was granted; a task finds it in GPUPOOL_EPOCH"`
@@ -20,12 +20,12 @@ type Held struct {
 	Load *float64 `json:"load,omitempty" minimum:"0" maximum:"1" doc:"Utilisation, 0 to 1. If reported at least once a minute it overrides the measured value; 0 means idle" example:"0.4"`
 }
 
-// Renewed says for each lease, in the order in which they were named, what became of it.
+// Renewed is the response to [Renewals], with one result for each lease in the same order.
 type Renewed struct {
 	Leases []Term `json:"leases" nullable:"false"`
 }
 
-// Term is for how long a lease holds.
+// Term is the result of renewing one lease.
 type Term struct {
 	ID       uint64     `json:"id"`
 	Expires  *time.Time `json:"expires,omitempty" doc:"New expiry; absent if the lease is lost (see reason), and for a task that is not being preempted"`

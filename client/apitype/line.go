@@ -8,23 +8,23 @@ import (
 	"github.com/coder/websocket"
 )
 
-// Line is a WebSocket whose ends tell each other that they are there, by empty text messages. Pings
-// would not do: their answer waits behind all that was sent before, and a program, or a person with
-// a pager, may leave that unread for as long as they like.
+// Line is a WebSocket whose ends send empty text messages as keepalives. WebSocket pings would not
+// work, because a pong queues behind earlier output, which a program or a pager may leave unread
+// indefinitely.
 type Line struct {
 	*websocket.Conn
-	Silence time.Duration // after which one who gave signs of life is gone; 0 = as TCP finds out
+	Silence time.Duration // read timeout for a peer that sends keepalives; 0 leaves it to TCP
 
-	lively atomic.Bool // the other end gives signs of life
+	lively atomic.Bool // the peer has sent a keepalive
 }
 
 const (
 	signEvery = 5 * time.Second
-	// Silence suits those who can connect again.
+	// Silence is the read timeout for clients that can reconnect. It spans four keepalives.
 	Silence = 20 * time.Second
 )
 
-// Live gives signs of life until the connection ends.
+// Live sends a keepalive every 5 s, and returns when ctx or the connection ends.
 func (l *Line) Live(ctx context.Context) {
 	beat := time.NewTicker(signEvery)
 	defer beat.Stop()
@@ -37,10 +37,11 @@ func (l *Line) Live(ctx context.Context) {
 	}
 }
 
-// Lively reports whether the other end gives signs of life.
+// Lively reports whether the peer has sent a keepalive.
 func (l *Line) Lively() bool { return l.lively.Load() }
 
-// Read returns the next message that says something.
+// Read returns the next message that is not a keepalive. Once the peer has sent a keepalive, Read
+// fails if nothing arrives for l.Silence.
 func (l *Line) Read(ctx context.Context) ([]byte, error) {
 	for {
 		kind, b, err := l.next(ctx)

@@ -1,8 +1,8 @@
 package apitype
 
-// Map is every GPU and what stands on it in one answer, small enough for 10,000 of
-// them: names stand once in a list, and elsewhere as their number in it, from 0.
-// Follow the event stream from Seq on to keep it as it is now.
+// Map lists all GPUs and their slices, compactly enough for 10,000 GPUs. Pools, tenants, models and
+// hosts are listed once, and referred to by their index, from 0. To keep it current, follow the event
+// stream from Seq.
 type Map struct {
 	Seq     uint64     `json:"seq" doc:"Event sequence number: the map includes all events up to it, and possibly later ones"`
 	Pools   []string   `json:"pools" nullable:"false"`
@@ -12,7 +12,7 @@ type Map struct {
 	GPUs    []MapGPU   `json:"gpus" nullable:"false" doc:"Indexed by GPU number"`
 }
 
-// MapModel is a GPU model.
+// MapModel is a GPU model in a [Map].
 type MapModel struct {
 	Name      string       `json:"name" example:"H100-80GB"`
 	Units     int          `json:"units" doc:"MIG memory slices of the GPU; 0 without MIG"`
@@ -26,14 +26,14 @@ type MapProfile struct {
 	Units int    `json:"units" doc:"Memory slices that the profile occupies"`
 }
 
-// MapHost is a host.
+// MapHost is a host in a [Map]. Pool is an index into Map.Pools.
 type MapHost struct {
 	Name string `json:"name"`
 	Pool int    `json:"pool"`
 	Up   bool   `json:"up"`
 }
 
-// MapGPU is a GPU.
+// MapGPU is a GPU in a [Map]. Host and Model are indexes into Map.Hosts and Map.Models.
 type MapGPU struct {
 	Host   int       `json:"host" doc:"Host number; -1 if this GPU was removed"`
 	Model  int       `json:"model"`
@@ -41,7 +41,7 @@ type MapGPU struct {
 	Slices [][]int64 `json:"slices" nullable:"false" doc:"One array per slice: task (0 = another tenant's), epoch, member, tenant (-1 = another), mode (0 whole, 1 mig, 2 shared), first memory slice, memory slices, thousandths of the GPU's compute, utilisation in percent (-1 = unknown)"`
 }
 
-// MapSlice is a slice in a Map before it is written as a row of numbers.
+// MapSlice is one element of [MapGPU.Slices], with named fields.
 type MapSlice struct {
 	Task         uint64
 	Epoch        uint32
@@ -52,7 +52,7 @@ type MapSlice struct {
 	Milli, Use   int
 }
 
-// Numbers is the row.
+// Numbers encodes the slice as an element of [MapGPU.Slices].
 func (s MapSlice) Numbers() []int64 {
 	mode := map[string]int64{"mig": 1, "shared": 2}[s.Mode]
 	return []int64{int64(s.Task), int64(s.Epoch), int64(s.Member), int64(s.Tenant), mode, int64(s.Start), int64(s.Units), int64(s.Milli), int64(s.Use)}

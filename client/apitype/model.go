@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// ModelSpec defines a model behind the endpoint. The configuration file uses the same fields.
+// ModelSpec defines a served model or a LoRA adapter. The configuration file uses the same fields.
 type ModelSpec struct {
 	Name    string   `json:"name" yaml:"name" minLength:"1" maxLength:"256" doc:"The name that requests use; it may contain spaces" example:"qwen-7b"`
 	Engine  string   `json:"engine,omitempty" yaml:"engine,omitempty" enum:"vllm,sglang,llama.cpp,command" doc:"Kind of engine, which decides how it is sized and put to sleep; detected from the command by default"`
@@ -113,7 +113,7 @@ type ModelFit struct {
 	Warnings  []string `json:"warnings,omitempty"`
 }
 
-// ModelUsage is a tenant's use of a model.
+// ModelUsage counts a tenant's requests to a model, and their tokens.
 type ModelUsage struct {
 	Tenant   string `json:"tenant"`
 	Requests int64  `json:"requests"`
@@ -125,13 +125,13 @@ type ModelUsage struct {
 	Judged int64 `json:"judged,omitempty" doc:"Requests that were judged so: streams and failures, unless the client left or was at fault"`
 }
 
-// Plus returns u with the counts of another usage added.
+// Plus returns the sum of both counts, with the tenant of u.
 func (u ModelUsage) Plus(x ModelUsage) ModelUsage {
 	return ModelUsage{Tenant: u.Tenant, Requests: u.Requests + x.Requests, Failed: u.Failed + x.Failed,
 		Prompt: u.Prompt + x.Prompt, Answer: u.Answer + x.Answer, Good: u.Good + x.Good, Judged: u.Judged + x.Judged}
 }
 
-// KeyUsage is the use of one model with one key.
+// KeyUsage counts the requests to one model with one API key.
 type KeyUsage struct {
 	ModelUsage
 	Key     string `json:"key" doc:"ID of the token, or of the user who needed none; empty for use before keys were counted"`
@@ -139,12 +139,12 @@ type KeyUsage struct {
 	Model   string `json:"model" doc:"That of a removed model ends in (removed)"`
 }
 
-// UsageList is the use of all models.
+// UsageList is the usage of all models, by key.
 type UsageList struct {
 	Items []KeyUsage `json:"items" nullable:"false"`
 }
 
-// ModelHost says where the engines of a new model would run.
+// ModelHost describes where the engines of a new model would run.
 type ModelHost struct {
 	Hostname string            `json:"hostname,omitempty" doc:"Of the server, whose files they see; absent if they run in containers"`
 	UID      int               `json:"uid" doc:"Their Unix user"`
@@ -153,7 +153,7 @@ type ModelHost struct {
 	Env      []string          `json:"env,omitempty" doc:"HF_HOME and its relatives in the server's environment, which they inherit"`
 }
 
-// ModelList is all models, as OpenAI's API lists them.
+// ModelList lists models in the format of OpenAI's API.
 type ModelList struct {
 	Object string  `json:"object" enum:"list"`
 	Data   []Model `json:"data" nullable:"false"`
@@ -195,7 +195,7 @@ type ModelEngine struct {
 	KVTokens  int     `json:"kv_tokens,omitempty" doc:"Size of its KV cache, if gpupool set it"`
 }
 
-// ModelGone says that a model was removed, as OpenAI's API does.
+// ModelGone confirms that a model was deleted, in the format of OpenAI's API.
 type ModelGone struct {
 	ID      string `json:"id"`
 	Object  string `json:"object" enum:"model"`

@@ -124,7 +124,8 @@ func modelFields() map[string]int {
 	return fields
 }
 
-// Apply returns a spec with the update's fields changed.
+// Apply returns a copy of a spec with the update's fields changed. It returns an error if Fields has
+// an unknown key, or "name".
 func (u ModelUpdate) Apply(to ModelSpec) (ModelSpec, error) {
 	fields := modelFields()
 	delete(fields, "name")
@@ -144,7 +145,8 @@ const (
 	nextToken  = 100 * time.Millisecond
 )
 
-// Objectives returns the TTFT and inter-token latency SLOs.
+// Objectives returns the SLOs for the time to first token and the inter-token latency. They default to
+// 10 s and 100 ms. It returns an error if one is not a valid duration.
 func (s ModelSpec) Objectives() (first, next time.Duration, err error) {
 	if first, err = duration("first_token", s.FirstToken); err != nil {
 		return 0, 0, err
@@ -158,7 +160,7 @@ func (s ModelSpec) Objectives() (first, next time.Duration, err error) {
 // ModelTimeouts are the timeouts of a ModelSpec. Zero selects the default, and a negative Stall means none.
 type ModelTimeouts struct{ TTL, Start, Wait, Stall time.Duration }
 
-// Timeouts parses the spec's timeouts.
+// Timeouts parses the spec's timeouts, and returns an error if one is not a valid duration.
 func (s ModelSpec) Timeouts() (t ModelTimeouts, err error) {
 	var errs [4]error
 	t.TTL, errs[0] = duration("ttl", s.TTL)

@@ -4,7 +4,7 @@ import (
 	"time"
 )
 
-// Pool is a named group of hosts with one policy.
+// Pool is a named group of hosts with one queue and one policy.
 type Pool struct {
 	Name      string  `json:"name"`
 	Mode      string  `json:"mode" enum:"static,shadow,dynamic" doc:"Effective mode"`
@@ -41,7 +41,7 @@ type Pool struct {
 	TenantModes map[string]string `json:"tenant_modes,omitempty" doc:"Tenants that a rollout has given a mode of their own"`
 }
 
-// Shadow is what a pool that is not dynamic would hold if it were.
+// Shadow estimates what a static or shadow pool would allocate in dynamic mode.
 type Shadow struct {
 	Pool       string `json:"pool"`
 	Mode       string `json:"mode" enum:"static,shadow"`
@@ -59,7 +59,7 @@ type Shadow struct {
 	Sentence string    `json:"sentence"`
 }
 
-// Loan is what a pool has lent to another, and how that came back.
+// Loan sums up the GPUs that a pool has lent to another, and how quickly it reclaimed them.
 type Loan struct {
 	Borrower string  `json:"borrower" doc:"The borrowing pool"`
 	GPUs     float64 `json:"gpus" doc:"GPUs currently lent"`
@@ -70,7 +70,7 @@ type Loan struct {
 	MeanS    float64 `json:"mean_s" doc:"Mean time to reclaim a loan, in seconds"`
 }
 
-// PoolMode is the mode that a pool shall have.
+// PoolMode is the request to set a pool's mode.
 type PoolMode struct {
 	Mode string `json:"mode" enum:"static,shadow,dynamic" doc:"static: whole, exclusive GPUs. shadow: like static, but reports what dynamic would do. dynamic: MIG slices and fractional GPUs; idle GPUs are reclaimed"`
 }

@@ -1,6 +1,6 @@
 package apitype
 
-// Problem is a refusal as RFC 9457 wants it, with a code for programs.
+// Problem is an error response in the format of RFC 9457, with a machine-readable code.
 type Problem struct {
 	Title  string  `json:"title" doc:"HTTP status text" example:"Conflict"`
 	Status int     `json:"status" doc:"HTTP status" example:"409"`
@@ -12,7 +12,7 @@ type Problem struct {
 	OpenAI *OpenAIError `json:"error,omitempty" doc:"The same error in OpenAI's format, on the model routes"`
 }
 
-// OpenAIError is a refusal as OpenAI's API has them.
+// OpenAIError is an error in the format of OpenAI's API.
 type OpenAIError struct {
 	Message string  `json:"message"`
 	Type    string  `json:"type"`
@@ -20,18 +20,19 @@ type OpenAIError struct {
 	Code    *string `json:"code"`
 }
 
-// Fault is one thing that is wrong with an input.
+// Fault is one validation error, and its location in the request.
 type Fault struct {
 	Where   string `json:"where" example:"body.members"`
 	Message string `json:"message"`
 }
 
+// Error returns Detail.
 func (p *Problem) Error() string { return p.Detail }
 
-// GetStatus is the HTTP status of the answer.
+// GetStatus returns the HTTP status of the response.
 func (p *Problem) GetStatus() int { return p.Status }
 
-// ContentType is that of a problem for an answer that would have been of type ct.
+// ContentType returns the media type of the error, given that of a successful response.
 func (p *Problem) ContentType(ct string) string {
 	if ct == "application/json" {
 		return "application/problem+json"

@@ -2,8 +2,8 @@ package apitype
 
 import "time"
 
-// Report is what was held of GPUs, beside what a static site would have held for the same
-// tasks. docs/savings.md defines every figure.
+// Report compares the GPU hours that were allocated with those that static allocation would have
+// needed for the same tasks. docs/savings.md defines every figure.
 type Report struct {
 	From  string      `json:"from" doc:"First day (UTC), inclusive" example:"2026-11-01"`
 	To    string      `json:"to" doc:"Last day, inclusive" example:"2026-11-30"`
@@ -14,7 +14,7 @@ type Report struct {
 	Total ReportRow   `json:"total" doc:"Total of everything that the caller may see"`
 }
 
-// ReportRow is the figures of a pool, a tenant or a day. Hours of GPUs are GPU hours.
+// ReportRow holds the figures of one pool, tenant or day.
 type ReportRow struct {
 	Pool   string  `json:"pool,omitempty"`
 	Tenant string  `json:"tenant,omitempty"`

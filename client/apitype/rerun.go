@@ -1,6 +1,6 @@
 package apitype
 
-// RerunSpec is what may be said about a rerun.
+// RerunSpec holds the options of a rerun. The zero value is valid.
 type RerunSpec struct {
 	Shell *Shell `json:"shell,omitempty" doc:"Used only if the directory and environment that the task was submitted with are no longer stored"`
 }

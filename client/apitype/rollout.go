@@ -2,7 +2,8 @@ package apitype
 
 import "time"
 
-// RolloutSpec starts a rollout.
+// RolloutSpec is the request to start a rollout, which changes the mode of pools or tenants one at a
+// time.
 type RolloutSpec struct {
 	Pools           []string `json:"pools" minItems:"1" maxItems:"100" doc:"Pools to change, in this order; exactly one if tenants are named"`
 	Tenants         []string `json:"tenants,omitempty" maxItems:"1000" doc:"Tenants of the one pool to change, in this order"`
@@ -37,7 +38,7 @@ type RolloutStep struct {
 	Trial    Measured `json:"trial"`
 }
 
-// Measured is how tasks were served during a baseline or a trial.
+// Measured holds the queue times and failures of a baseline or a trial.
 type Measured struct {
 	Waits     int     `json:"waits" doc:"Tasks that were placed, or still queued at the end"`
 	WaitMeanS float64 `json:"wait_mean_s" doc:"Their mean queue time within the period"`

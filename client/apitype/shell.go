@@ -1,6 +1,7 @@
 package apitype
 
-// Shell is what a command was typed in.
+// Shell is the working directory, environment and umask of the process that submits a task, for the
+// task to inherit.
 type Shell struct {
 	Dir     string `json:"dir,omitempty" maxLength:"4096" doc:"Working directory, unless dir is set. Not used for containers"`
 	Environ []byte `json:"environ,omitempty" doc:"The whole environment: KEY=VALUE entries separated by zero bytes"`

@@ -10,14 +10,14 @@ type SlurmSite struct {
 	SharedHome  bool         `json:"shared_home,omitempty" doc:"Tasks run on hosts that share their users and home directories"`
 }
 
-// SlurmAlias says what names of another Slurm site stand for here.
+// SlurmAlias maps names from another Slurm site to a pool or a GPU model.
 type SlurmAlias struct {
 	Names []string `json:"names" yaml:"names" nullable:"false" doc:"Name patterns, with * and ?."`
 	Pool  string   `json:"pool,omitempty" yaml:"pool,omitempty" doc:"Pool for jobs with such a name. Empty: the name selects none."`
 	Model string   `json:"model,omitempty" yaml:"model,omitempty" doc:"GPU model (H100-80GB) or family (H100) for them. Empty: any."`
 }
 
-// NodeType is the hosts of a pool that have the same number of GPUs of one model.
+// NodeType groups the hosts of a pool that have the same number of GPUs of one model.
 type NodeType struct {
 	Pool         string   `json:"pool"`
 	Hosts        []string `json:"hosts" nullable:"false"`

@@ -8,10 +8,11 @@ import (
 	"github.com/coder/websocket"
 )
 
-// Splice passes on what comes between a WebSocket and a connection, until neither side sends any
-// more. An empty message says that its side has ended.
+// Splice copies data both ways between a WebSocket and a connection, until both directions have ended.
+// An empty binary message half-closes its direction. Splice closes to if ctx ends or the copy towards
+// it fails; otherwise the caller must.
 func Splice(ctx context.Context, c *Line, to net.Conn) error {
-	stop := context.AfterFunc(ctx, func() { to.Close() }) //nolint:errcheck // then the read ends
+	stop := context.AfterFunc(ctx, func() { to.Close() }) //nolint:errcheck // This unblocks the read.
 	defer stop()
 	sent := make(chan error, 1)
 	go func() {
@@ -24,7 +25,7 @@ func Splice(ctx context.Context, c *Line, to net.Conn) error {
 					return
 				}
 			}
-			if err != nil { // a connection that broke has said all, too
+			if err != nil { // A broken connection counts as the end of its data.
 				sent <- c.Write(ctx, websocket.MessageBinary, nil)
 				return
 			}
@@ -33,7 +34,7 @@ func Splice(ctx context.Context, c *Line, to net.Conn) error {
 	for {
 		b, err := c.Read(ctx)
 		if err != nil {
-			to.Close() //nolint:errcheck // then the other direction ends
+			to.Close() //nolint:errcheck // This ends the other direction.
 			return errors.Join(err, <-sent)
 		}
 		if len(b) == 0 {
@@ -45,7 +46,7 @@ func Splice(ctx context.Context, c *Line, to net.Conn) error {
 		}
 	}
 	if half, can := to.(interface{ CloseWrite() error }); can {
-		half.CloseWrite() //nolint:errcheck // gone already, then
+		half.CloseWrite() //nolint:errcheck // It fails only if the connection is gone.
 	}
 	return <-sent
 }

@@ -2,57 +2,59 @@ package apitype
 
 import "fmt"
 
-// Attach and exec speak WebSocket: each message is binary, and its first byte says what the
-// rest is. The numbers are those that Kubernetes has for it.
+// These are the channels of the attach and exec WebSockets, numbered as in Kubernetes. Each message is
+// binary, and its first byte is the channel.
 const (
-	StreamIn     = 0   // input of the program
-	StreamOut    = 1   // its standard output, or its terminal
+	StreamIn     = 0   // the program's standard input
+	StreamOut    = 1   // its standard output, or the output of its terminal
 	StreamErr    = 2   // its standard error
 	StreamNote   = 3   // a Note in JSON
-	StreamResize = 4   // a Size in JSON: what its terminal is from now on
-	StreamClose  = 255 // the one after it ends: 0, its input
+	StreamResize = 4   // the terminal's new Size, in JSON
+	StreamClose  = 255 // closes the channel in the next byte, which is StreamIn
 )
 
-// StreamLimit is the size of a message at most.
+// StreamLimit is the maximum payload of one message, in bytes.
 const StreamLimit = 64 << 10
 
-// Note is what the server says beside output. One field is there.
+// Note is a control message from the server on the [StreamNote] channel.
 type Note struct {
-	From *Place `json:"from,omitempty"` // where the output that follows stands
-	In   *Taken `json:"in,omitempty"`
-	Exit *Exit  `json:"exit,omitempty"`  // how the program of exec ended
-	Why  string `json:"error,omitempty"` // why it did not run, with the exit code that a shell has for that
+	From *Place `json:"from,omitempty"`  // the position of the output that follows
+	In   *Taken `json:"in,omitempty"`    // how much input the program has read
+	Exit *Exit  `json:"exit,omitempty"`  // the exit status of an exec command
+	Why  string `json:"error,omitempty"` // why that command could not start; Exit then has a shell's code for it
 }
 
-// Place is a byte in the output of a task: what is shown after a connection broke begins there.
+// Place is a position in a task's output, at which a client can resume after a reconnect.
 type Place struct {
-	Epoch uint32 `json:"epoch"` // of the attempt
-	At    int64  `json:"at"`
+	Epoch uint32 `json:"epoch"` // identifies the attempt
+	At    int64  `json:"at"`    // offset in bytes
 }
 
-// Taken is how much input the program has taken. Send from there on.
+// Taken acknowledges input. After a reconnect, the client resumes sending at At.
 type Taken struct {
-	At       int64 `json:"at"`
-	Terminal bool  `json:"terminal,omitempty"` // it has one, where nothing is counted
-	Ended    bool  `json:"ended,omitempty"`    // it takes no more
+	At       int64 `json:"at"`                 // offset in bytes
+	Terminal bool  `json:"terminal,omitempty"` // the program has a terminal, whose input is not counted
+	Ended    bool  `json:"ended,omitempty"`    // the program accepts no more input
 }
 
-// Size is that of a terminal.
+// Size is the size of a terminal, in characters.
 type Size struct {
 	Cols uint16 `json:"cols"`
 	Rows uint16 `json:"rows"`
 }
 
+// String returns the size as COLUMNSxROWS, the format of [TaskSpec.Terminal].
 func (s Size) String() string { return fmt.Sprintf("%dx%d", s.Cols, s.Rows) }
 
-// Exec is the first message of exec, in JSON: a program to run where a task runs.
+// Exec is a command to run in a task's environment. It is the first message on the exec WebSocket, as
+// JSON text.
 type Exec struct {
 	Command []string `json:"command"`
-	Env     []string `json:"env,omitempty"` // KEY=VALUE, beside the task's
-	Size    *Size    `json:"terminal,omitempty"`
+	Env     []string `json:"env,omitempty"`      // KEY=VALUE, added to the task's environment
+	Size    *Size    `json:"terminal,omitempty"` // if set, the command gets a terminal of this size
 }
 
-// Signal is what is passed on to a task's programs.
+// Signal is the request to send a signal to a task's processes.
 type Signal struct {
 	Signal string `json:"signal" enum:"TERM,INT,HUP,USR1,USR2" doc:"Signal to send"`
 }

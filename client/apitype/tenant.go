@@ -1,6 +1,6 @@
 package apitype
 
-// TenantSpec is what an admin sets of a tenant.
+// TenantSpec is the request to set a tenant's quotas and fair-share weight.
 type TenantSpec struct {
 	LimitGPUs  float64 `json:"limit_gpus,omitempty" minimum:"0" doc:"Quota limit: most GPUs held at once; 0 = no limit"`
 	Guarantee  float64 `json:"guarantee_gpus,omitempty" minimum:"0" doc:"Guaranteed quota in GPUs: lent to others while unused, and reclaimed by preemption"`
@@ -11,7 +11,7 @@ type TenantSpec struct {
 	Limits *Resources `json:"limits,omitempty" doc:"Further quota limits; 0 = no limit, but forbids a GPU model. If absent, they stay as they are"`
 }
 
-// Resources are amounts that a tenant's quota limits besides its total of GPUs.
+// Resources are the amounts that a tenant's quota can limit, besides its total of GPUs.
 type Resources struct {
 	Models    map[string]float64 `json:"gpu_models,omitempty" maxProperties:"64" doc:"GPUs by model or family, such as H100"`
 	CPUs      float64            `json:"cpus,omitempty" minimum:"0" maximum:"100000000"`

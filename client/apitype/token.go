@@ -2,7 +2,7 @@ package apitype
 
 import "time"
 
-// TokenSpec asks for a token.
+// TokenSpec is the request to create an API token.
 type TokenSpec struct {
 	Name      string `json:"name,omitempty" maxLength:"128" doc:"Name that says what the token is for" example:"ci"`
 	Role      string `json:"role" enum:"inference,viewer,tenant,operator,admin" doc:"inference: calls models, and nothing else. viewer: read-only. tenant: also submits and manages its tenant's tasks. operator: manages all tenants' tasks and the pools. admin: also manages tenants and tokens"`
@@ -13,20 +13,20 @@ type TokenSpec struct {
 	Limits *TokenLimits `json:"limits,omitempty" doc:"Only for the role inference"`
 }
 
-// TokenLimits narrow what an inference key may do. Zero values mean no limit.
+// TokenLimits restrict a token with the inference role. Zero values mean no limit.
 type TokenLimits struct {
 	Models            []string `json:"models,omitempty" maxItems:"1000" doc:"The only models that it may call, by name or alias"`
 	RequestsPerMinute int      `json:"requests_per_minute,omitempty" minimum:"0" maximum:"1000000000" doc:"Its own rate limit"`
 	TokensPerMinute   int      `json:"tokens_per_minute,omitempty" minimum:"0" maximum:"1000000000" doc:"Its own limit of prompt and output tokens"`
 }
 
-// Rotation says how a token is replaced.
+// Rotation is the request to give a token a new secret value.
 type Rotation struct {
 	Overlap   string `json:"overlap,omitempty" format:"span" maxLength:"32" doc:"How long the old value stays valid; default: 24h" example:"1h"`
 	ExpiresIn string `json:"expires_in,omitempty" format:"span-or-never" maxLength:"32" doc:"Lifetime of the new value; default: the token's original lifetime"`
 }
 
-// TokenInfo is a token without what it is shown as, of which only a hash is kept.
+// TokenInfo describes a token. It omits the secret value, of which the server stores only a hash.
 type TokenInfo struct {
 	ID       string     `json:"id"`
 	Name     string     `json:"name,omitempty"`
@@ -43,18 +43,18 @@ type TokenInfo struct {
 	Limits *TokenLimits `json:"limits,omitempty" doc:"Only for the role inference"`
 }
 
-// NewToken is a token as it is shown once.
+// NewToken is a created or rotated token with its secret value, which cannot be retrieved later.
 type NewToken struct {
 	TokenInfo
 	Token string `json:"token"`
 }
 
-// SecretValue is the value of a secret, on its way in.
+// SecretValue is the request to store a secret.
 type SecretValue struct {
 	Value string `json:"value" minLength:"1" maxLength:"65536"`
 }
 
-// AuditEntry is one call in the audit log.
+// AuditEntry is one request in the audit log.
 type AuditEntry struct {
 	At        time.Time `json:"at"`
 	Request   string    `json:"request" doc:"Request ID, as in the response header X-Request-Id"`
@@ -75,14 +75,14 @@ type AuditEntry struct {
 	TookMS    float64   `json:"took_ms"`
 }
 
-// Session is how a browser is signed in.
+// Session is a sign-in link or a session token for the web UI.
 type Session struct {
 	Token   string    `json:"token" doc:"A single-use token for a sign-in link or, in exchange for that, the web UI's session token"`
 	URL     string    `json:"url" doc:"URL of the web UI"`
 	Expires time.Time `json:"expires"`
 }
 
-// Token is a new token of a tenant, as create-token returns it.
+// Token is the response of the create-token operation: a tenant token that never expires.
 type Token struct {
 	Tenant string `json:"tenant"`
 	Token  string `json:"token" doc:"Shown only once"`
