@@ -9,12 +9,14 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 const dependencyProblem = "Job dependency problem: "
 
 func isDependencyRefusal(err error) bool {
-	return (HasCode(err, work.CodeConflict) || HasCode(err, work.CodeNotFound)) && strings.Contains(err.Error(), "dependency")
+	return (console.HasCode(err, work.CodeConflict) || console.HasCode(err, work.CodeNotFound)) && strings.Contains(err.Error(), "dependency")
 }
 
 // setDependencies translates --dependency. Only singleton, after and array elements need API calls.
@@ -86,7 +88,7 @@ func (c *invocation) resolveDependency(ctx context.Context, api *client.Client, 
 // addNamesakes makes a job wait for the user's unfinished jobs of the same name.
 func addNamesakes(ctx context.Context, api *client.Client, spec *apitype.TaskSpec) error {
 	jobs, err := listJobs(ctx, api, client.TaskQuery{States: []string{activeStates}, Name: spec.Name}, nil)
-	me := CurrentUser()
+	me := job.CurrentUser()
 	for _, j := range jobs {
 		if id := j.arrayJobID(); j.User == me && !slices.Contains(spec.AfterAny, id) {
 			spec.AfterAny = append(spec.AfterAny, id)

@@ -10,6 +10,9 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 // field is something that squeue or sinfo can print of a row.
@@ -39,7 +42,7 @@ type format[T any] struct {
 }
 
 // chooseFormat parses whichever of --format and --Format was given last, or else fallback.
-func chooseFormat[T any](opts Options, fields []field[T], fallback string) (format[T], error) {
+func chooseFormat[T any](opts job.Options, fields []field[T], fallback string) (format[T], error) {
 	switch given := opts.Last("format", "Format"); given.Name {
 	case "Format":
 		return parseNamedFormat(given.Value, fields)
@@ -68,7 +71,7 @@ func parseLetterFormat[T any](text string, fields []field[T]) (format[T], error)
 		rest = c.parseWidth(rest)
 		i := slices.IndexFunc(fields, func(f field[T]) bool { return rest != "" && f.letter == rest[0] })
 		if i < 0 {
-			return f, &exitError{1, fmt.Sprintf("Invalid format specification: %%%s; %%all prints every field that is supported", part)}
+			return f, console.Failf("Invalid format specification: %%%s; %%all prints every field that is supported", part)
 		}
 		c.field, c.suffix = fields[i], rest[1:]
 		f.columns = append(f.columns, c)
@@ -87,7 +90,7 @@ func parseNamedFormat[T any](text string, fields []field[T]) (format[T], error) 
 			for i, f := range fields {
 				names[i] = f.name
 			}
-			return f, &exitError{1, fmt.Sprintf("Invalid format specification: %s; the fields are %s", name, strings.Join(names, ", "))}
+			return f, console.Failf("Invalid format specification: %s; the fields are %s", name, strings.Join(names, ", "))
 		}
 		c := column[T]{field: fields[i], width: 20}
 		if sized {
@@ -168,7 +171,7 @@ func sortRows[T any](rows []T, keys []string, fields []field[T]) error {
 		letter := strings.TrimLeft(key, "+-")
 		i := slices.IndexFunc(fields, func(f field[T]) bool { return letter == string(f.letter) })
 		if i < 0 {
-			return &exitError{1, fmt.Sprintf("Invalid sort specification: %s; expected letters of --format, such as P,-t", key)}
+			return console.Failf("Invalid sort specification: %s; expected letters of --format, such as P,-t", key)
 		}
 		slices.SortStableFunc(rows, func(a, b T) int {
 			if key[0] == '-' {

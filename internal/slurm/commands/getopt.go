@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 // option is one entry of a command's option table.
@@ -39,10 +41,10 @@ func newOptionTable(spec string) optionTable {
 }
 
 // parse splits args into options and operands. Unless interspersed, the first operand ends the options.
-func (t optionTable) parse(args []string, interspersed bool) (opts Options, operands []string, err error) {
+func (t optionTable) parse(args []string, interspersed bool) (opts job.Options, operands []string, err error) {
 	for len(args) > 0 {
 		arg := args[0]
-		var parsed Options
+		var parsed job.Options
 		switch {
 		case arg == "--":
 			return opts, append(operands, args[1:]...), nil
@@ -63,7 +65,7 @@ func (t optionTable) parse(args []string, interspersed bool) (opts Options, oper
 	return opts, operands, nil
 }
 
-func (t optionTable) parseLong(word string, rest []string) (Options, []string, error) {
+func (t optionTable) parseLong(word string, rest []string) (job.Options, []string, error) {
 	name, value, attached := strings.Cut(word, "=")
 	o, err := t.findLong(name)
 	switch {
@@ -72,11 +74,11 @@ func (t optionTable) parseLong(word string, rest []string) (Options, []string, e
 	case attached && !o.value:
 		return nil, nil, fmt.Errorf("option '--%s' doesn't allow an argument", o.names[0])
 	case attached || !o.value || o.optional:
-		return Options{{o.names[0], value}}, rest, nil
+		return job.Options{{Name: o.names[0], Value: value}}, rest, nil
 	case len(rest) == 0:
 		return nil, nil, fmt.Errorf("option '--%s' requires an argument", o.names[0])
 	}
-	return Options{{o.names[0], rest[0]}}, rest[1:], nil
+	return job.Options{{Name: o.names[0], Value: rest[0]}}, rest[1:], nil
 }
 
 func (t optionTable) findLong(name string) (option, error) {
@@ -99,8 +101,8 @@ func (t optionTable) findLong(name string) (option, error) {
 	return found, fmt.Errorf("option '--%s' is ambiguous: %s", name, strings.Join(candidates, ", "))
 }
 
-func (t optionTable) parseShort(letters string, rest []string) (Options, []string, error) {
-	var opts Options
+func (t optionTable) parseShort(letters string, rest []string) (job.Options, []string, error) {
+	var opts job.Options
 	for i, letter := range letters {
 		at := slices.IndexFunc(t, func(o option) bool { return o.short == string(letter) })
 		if at < 0 {
@@ -109,13 +111,13 @@ func (t optionTable) parseShort(letters string, rest []string) (Options, []strin
 		o, attached := t[at], letters[i+1:]
 		switch {
 		case !o.value:
-			opts = append(opts, Option{Name: o.names[0]})
+			opts = append(opts, job.Option{Name: o.names[0]})
 		case attached != "" || o.optional:
-			return append(opts, Option{o.names[0], attached}), rest, nil
+			return append(opts, job.Option{Name: o.names[0], Value: attached}), rest, nil
 		case len(rest) == 0:
 			return nil, nil, fmt.Errorf("option requires an argument -- '%c'", letter)
 		default:
-			return append(opts, Option{o.names[0], rest[0]}), rest[1:], nil
+			return append(opts, job.Option{Name: o.names[0], Value: rest[0]}), rest[1:], nil
 		}
 	}
 	return opts, rest, nil
@@ -140,38 +142,4 @@ func (t optionTable) help() string {
 		fmt.Fprintf(&b, "  %s --%s%s\n", short, o.names[0], value)
 	}
 	return b.String()
-}
-
-// Option is an option as it was given, under its canonical name.
-type Option struct {
-	Name  string `json:"name"`
-	Value string `json:"value,omitempty"`
-}
-
-// Options are settings in ascending order of precedence.
-type Options []Option
-
-// Last returns the setting that wins among options that override each other, or the zero setting.
-func (o Options) Last(names ...string) Option {
-	for _, s := range slices.Backward(o) {
-		if slices.Contains(names, s.Name) {
-			return s
-		}
-	}
-	return Option{}
-}
-
-func (o Options) Has(name string) bool { return o.Last(name).Name != "" }
-
-func (o Options) Get(name string) string { return o.Last(name).Value }
-
-// List returns the comma-separated values of all occurrences of an option.
-func (o Options) List(name string) []string {
-	var values []string
-	for _, s := range o {
-		if s.Name == name {
-			values = append(values, strings.FieldsFunc(s.Value, func(r rune) bool { return r == ',' })...)
-		}
-	}
-	return values
 }

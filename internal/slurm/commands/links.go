@@ -7,7 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/gpupool/gpupool/internal/site/program"
+	"github.com/gpupool/gpupool/internal/slurm/stepd"
 )
 
 // Install links the commands' names in dir to this binary, and returns the links. It changes nothing if
@@ -21,7 +21,7 @@ func Install(dir string) ([]string, error) {
 	for _, command := range Commands() {
 		for _, other := range append([]string{dir}, filepath.SplitList(os.Getenv("PATH"))...) {
 			path := filepath.Join(other, command.Name)
-			if _, err := os.Lstat(path); err == nil && !IsOwnLink(path, self) { //nolint:gosec // the user's own PATH
+			if _, err := os.Lstat(path); err == nil && !stepd.IsOwnLink(path, self) { //nolint:gosec // the user's own PATH
 				return nil, fmt.Errorf("%s exists and is not a link to gpupool, so nothing was installed: beside a real Slurm, use gpupool slurm %s", path, command.Name)
 			}
 		}
@@ -49,7 +49,7 @@ func Remove(dir string) ([]string, error) {
 	}
 	removed := []string{}
 	for _, command := range Commands() {
-		if link := filepath.Join(dir, command.Name); IsOwnLink(link, self) {
+		if link := filepath.Join(dir, command.Name); stepd.IsOwnLink(link, self) {
 			if err := os.Remove(link); err != nil {
 				return removed, err
 			}
@@ -57,29 +57,4 @@ func Remove(dir string) ([]string, error) {
 		}
 	}
 	return removed, nil
-}
-
-// IsOwnLink reports whether path links to a gpupool binary, which may since have moved.
-func IsOwnLink(path, self string) bool {
-	target, err := os.Readlink(path)
-	return err == nil && (target == self || filepath.Base(target) == "gpupool")
-}
-
-// withCommandsOnPath makes sure that a job finds these commands, and not none or a real Slurm's. If they
-// are not installed, it links them in dir and puts that first on PATH.
-func withCommandsOnPath(env []string, dir string) []string {
-	self, err := os.Executable()
-	if err != nil {
-		return env
-	}
-	if found, _, err := program.Find("srun", "", env); err == nil && IsOwnLink(found, self) {
-		return env
-	}
-	for _, command := range Commands() {
-		_ = os.Symlink(self, filepath.Join(dir, command.Name)) // On failure, the script reports the missing command.
-	}
-	if path := Getenv(env, "PATH"); path != "" {
-		dir += ":" + path
-	}
-	return append(env, "PATH="+dir)
 }

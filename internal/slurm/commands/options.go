@@ -5,6 +5,9 @@ import (
 	"os"
 	"slices"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 // allocationOptions are the options that sbatch, srun and salloc share.
@@ -83,7 +86,7 @@ func unsupported(name string) string {
 }
 
 // alreadyTrue reports whether an otherwise ineffective option asks for what gpupool does anyway.
-func alreadyTrue(s Option, opts Options) bool {
+func alreadyTrue(s job.Option, opts job.Options) bool {
 	value := strings.ToLower(s.Value)
 	switch s.Name {
 	case "gpu-bind":
@@ -91,15 +94,15 @@ func alreadyTrue(s Option, opts Options) bool {
 	case "mpi":
 		return value == "none"
 	case "distribution":
-		return HasAnyPrefix(value, "block", "*")
+		return job.HasAnyPrefix(value, "block", "*")
 	case "get-user-env": // The exported environment takes precedence over a login shell's.
-		return !opts.Has("export") || HasAnyPrefix(strings.ToUpper(opts.Get("export")), "ALL")
+		return !opts.Has("export") || job.HasAnyPrefix(strings.ToUpper(opts.Get("export")), "ALL")
 	}
 	return false
 }
 
 // checkOptions refuses the unsupported options of a submission, and warns of the ineffective ones.
-func (c *invocation) checkOptions(opts Options) error {
+func (c *invocation) checkOptions(opts job.Options) error {
 	for i, s := range opts {
 		if opts[i+1:].Has(s.Name) || alreadyTrue(s, opts) {
 			continue
@@ -112,25 +115,16 @@ func (c *invocation) checkOptions(opts Options) error {
 		}
 	}
 	if mode := opts.Get("open-mode"); opts.Has("open-mode") && mode != "append" && mode != "truncate" {
-		return BadOption("Invalid --open-mode specification %q: expected append or truncate", mode)
+		return console.BadOption("Invalid --open-mode specification %q: expected append or truncate", mode)
 	}
 	return nil
 }
 
-// warnOf warns of each named option that was given.
-func (c *invocation) warnOf(opts Options, why string, names ...string) {
-	for _, name := range names {
-		if opts.Has(name) {
-			c.Warnf("--%s has no effect: %s", name, why)
-		}
-	}
-}
-
 // environmentOptions reads variables such as SBATCH_PARTITION. A variable is named after its option,
 // with the exceptions that sbatch(1) lists.
-func environmentOptions(prefix string, table optionTable) Options {
+func environmentOptions(prefix string, table optionTable) job.Options {
 	renamed := map[string]string{"TIMELIMIT": "time", "ARRAY_INX": "array", "MEM_PER_NODE": "mem", "REQ_SWITCH": "switches", "DEBUG": "verbose"}
-	var opts Options
+	var opts job.Options
 	for _, entry := range os.Environ() {
 		variable, value, _ := strings.Cut(entry, "=")
 		suffix, ok := strings.CutPrefix(variable, prefix)
@@ -147,7 +141,7 @@ func environmentOptions(prefix string, table optionTable) Options {
 		}
 		off := value == "0" || strings.EqualFold(value, "no")
 		if table[i].value && value != "" || !table[i].value && !off {
-			opts = append(opts, Option{name, value})
+			opts = append(opts, job.Option{Name: name, Value: value})
 		}
 	}
 	return opts

@@ -2,7 +2,6 @@ package commands
 
 import (
 	"context"
-	"fmt"
 	"os/user"
 	"slices"
 	"strconv"
@@ -11,6 +10,9 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/hostlist"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 const (
@@ -29,8 +31,8 @@ type jobRef struct {
 func parseJobRefs(texts []string) ([]jobRef, error) {
 	var refs []jobRef
 	for _, text := range texts {
-		job, step, _ := strings.Cut(text, ".")
-		number, indices, indexed := strings.Cut(job, "_")
+		task, step, _ := strings.Cut(text, ".")
+		number, indices, indexed := strings.Cut(task, "_")
 		id, err := strconv.ParseUint(number, 10, 63)
 		ref := jobRef{text: text, id: id, step: step}
 		if err == nil && indexed && indices != "*" {
@@ -38,7 +40,7 @@ func parseJobRefs(texts []string) ([]jobRef, error) {
 			*ref.indices, err = work.ParseArray(strings.Trim(indices, "[]"))
 		}
 		if err != nil || id == 0 {
-			return nil, &exitError{1, fmt.Sprintf("Invalid job id %s: expected a form such as 7, 7_3 or 7_[1-3]", text)}
+			return nil, console.Failf("Invalid job id %s: expected a form such as 7, 7_3 or 7_[1-3]", text)
 		}
 		refs = append(refs, ref)
 	}
@@ -55,7 +57,7 @@ func splitJobLists(lists ...string) []string {
 }
 
 // jobsOption parses every occurrence of --jobs, and further lists.
-func jobsOption(opts Options, more ...string) ([]jobRef, error) {
+func jobsOption(opts job.Options, more ...string) ([]jobRef, error) {
 	return parseJobRefs(splitJobLists(append(opts.List("jobs"), more...)...))
 }
 
@@ -97,7 +99,7 @@ func queryJobs(ctx context.Context, api *client.Client, q client.TaskQuery, refs
 		case j.Redacted:
 			j.User = j.Tenant
 		default:
-			j.User = CurrentUser() // A server that does not switch users does not record them.
+			j.User = job.CurrentUser() // A server that does not switch users does not record them.
 		}
 		jobs = append(jobs, j)
 	}
@@ -109,7 +111,7 @@ type jobFilter struct {
 	users, names, partitions, accounts, qos, nodes, states []string
 }
 
-func newJobFilter(opts Options) (f jobFilter, err error) {
+func newJobFilter(opts job.Options) (f jobFilter, err error) {
 	f = jobFilter{names: opts.List("name"), partitions: opts.List("partition"), accounts: opts.List("account"), qos: opts.List("qos")}
 	for _, name := range opts.List("user") {
 		if _, err := strconv.Atoi(name); err == nil {
@@ -120,7 +122,7 @@ func newJobFilter(opts Options) (f jobFilter, err error) {
 		f.users = append(f.users, name)
 	}
 	if opts.Has("me") {
-		f.users = []string{CurrentUser()}
+		f.users = []string{job.CurrentUser()}
 	}
 	for _, name := range opts.List("states") {
 		name = strings.ToUpper(name)
@@ -131,12 +133,12 @@ func newJobFilter(opts Options) (f jobFilter, err error) {
 				f.states = append(f.states, s.name)
 			}
 		case i < 0:
-			return f, &exitError{1, fmt.Sprintf("Invalid job state specified: %s; expected a state such as PENDING, RUNNING, COMPLETED or all", name)}
+			return f, console.Failf("Invalid job state specified: %s; expected a state such as PENDING, RUNNING, COMPLETED or all", name)
 		default:
 			f.states = append(f.states, jobStates()[i].name)
 		}
 	}
-	f.nodes, err = Expand(opts.Get("nodelist"))
+	f.nodes, err = hostlist.Expand(opts.Get("nodelist"))
 	return f, err
 }
 

@@ -14,6 +14,8 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/slurm/hostlist"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 const null = "(null)"
@@ -128,7 +130,7 @@ func (j record) arrayLimit() string {
 func (j record) arrayTaskID() string {
 	switch {
 	case j.indices != nil:
-		return strings.TrimSuffix(CompressRanges(j.indices)+"%"+j.arrayLimit(), "%")
+		return strings.TrimSuffix(hostlist.CompressRanges(j.indices)+"%"+j.arrayLimit(), "%")
 	case j.Index != nil:
 		return strconv.Itoa(*j.Index)
 	}
@@ -165,7 +167,7 @@ func (j record) uid() string {
 
 // supervised returns the supervisor's arguments, or nil if the task did not come from sbatch or srun.
 func (j record) supervised() []string {
-	if len(j.Command) > 3 && j.Command[1] == "slurm" && j.Command[2] == SupervisorCommand {
+	if len(j.Command) > 3 && j.Command[1] == "slurm" && j.Command[2] == job.SupervisorCommand {
 		return j.Command[3:]
 	}
 	return nil
@@ -173,14 +175,14 @@ func (j record) supervised() []string {
 
 // isMail reports whether the task only sends the mail of a job.
 func (j record) isMail() bool {
-	return len(j.Command) > 2 && j.Command[1] == "slurm" && j.Command[2] == MailCommand
+	return len(j.Command) > 2 && j.Command[1] == "slurm" && j.Command[2] == job.MailCommand
 }
 
 func (j record) dependencyFailed() bool { return j.Reason.Code == string(work.AfterFailed) }
 
 func (j record) isBatch() bool {
 	args := j.supervised()
-	return len(args) > 0 && HasAnyPrefix(args[0], scriptArgument, wrapArgument)
+	return len(args) > 0 && job.HasAnyPrefix(args[0], scriptArgument, wrapArgument)
 }
 
 func (j record) command() string {
@@ -200,7 +202,7 @@ func (j record) file(option string) string {
 	if !j.isBatch() {
 		return ""
 	}
-	pattern := cmp.Or(j.option(option), j.option("output"), DefaultOutput(j.Array != 0))
+	pattern := cmp.Or(j.option(option), j.option("output"), job.DefaultOutput(j.Array != 0))
 	if option == "input" {
 		pattern = cmp.Or(j.option(option), "none")
 	}
@@ -208,7 +210,7 @@ func (j record) file(option string) string {
 	if j.indices != nil {
 		index = ""
 	}
-	return NewPatternValues(j.rawID(), strconv.FormatUint(j.arrayJobID(), 10), index, j.Name, j.User, j.nodeList()).Expand(pattern, j.Dir)
+	return job.NewPatternValues(j.rawID(), strconv.FormatUint(j.arrayJobID(), 10), index, j.Name, j.User, j.nodeList()).Expand(pattern, j.Dir)
 }
 
 func (j record) nodes() int { return max(j.Gang, 1) }
@@ -223,9 +225,9 @@ func (j record) nodeList() string {
 		hosts[i] = m.Host
 	}
 	if len(slices.Compact(slices.Clone(hosts))) == 1 {
-		hosts = DistinctNames(hosts, slices.Repeat([]string{"127.0.0.1"}, len(hosts)))
+		hosts = hostlist.DistinctNames(hosts, slices.Repeat([]string{"127.0.0.1"}, len(hosts)))
 	}
-	return Compress(hosts)
+	return hostlist.Compress(hosts)
 }
 
 func (j record) gresPerNode() string {
@@ -285,4 +287,17 @@ func (j record) dependency() string {
 		return null
 	}
 	return strings.Join(items, ",")
+}
+
+// formatMemory prints MiB in the largest unit that divides them.
+func formatMemory(mib int64) string {
+	switch {
+	case mib == 0:
+		return "0"
+	case mib%(1<<20) == 0:
+		return fmt.Sprintf("%dT", mib>>20)
+	case mib%(1<<10) == 0:
+		return fmt.Sprintf("%dG", mib>>10)
+	}
+	return fmt.Sprintf("%dM", mib)
 }

@@ -16,6 +16,8 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 const sacctOptions = `j,jobs= u,user|uid= a,allusers name= r,partition= A,account|accounts= q,qos= s,states|state= S,starttime= E,endtime=
@@ -64,7 +66,7 @@ func accountingFields(units string) []accountingField {
 		{"AllocTRES", 10, false, record.tres}, {"ReqTRES", 10, true, record.tres},
 		{"NTasks", 8, false, func(j record) string { return map[bool]string{true: "1"}[j.batchStep] }},
 		{"QOS", 10, true, func(j record) string { return j.Priority }},
-		{"Cluster", 10, false, constant[record](ClusterName)},
+		{"Cluster", 10, false, constant[record](job.ClusterName)},
 		{"Comment", 14, true, func(j record) string { return j.option("comment") }},
 		{"WCKey", 10, true, func(j record) string { return j.option("wckey") }},
 		{"WorkDir", 20, true, func(j record) string { return j.Dir }},
@@ -152,7 +154,7 @@ func (j record) accountingExitCode() string {
 }
 
 // accountingColumns parses a list of NAME[%[-]WIDTH]. A name may be abbreviated.
-func accountingColumns(opts Options) ([]accountingField, error) {
+func accountingColumns(opts job.Options) ([]accountingField, error) {
 	items := opts.List("format")
 	switch {
 	case opts.Has("brief"):
@@ -180,7 +182,7 @@ func accountingColumns(opts Options) ([]accountingField, error) {
 		i := slices.IndexFunc(fields, func(f accountingField) bool { return name != "" && strings.HasPrefix(strings.ToLower(f.name), name) })
 		n, err := strconv.Atoi(width)
 		if i < 0 || sized && (err != nil || n > maxWidth || n < -maxWidth) {
-			return nil, &exitError{1, fmt.Sprintf("Invalid field requested: %q; sacct --helpformat lists the fields", item)}
+			return nil, console.Failf("Invalid field requested: %q; sacct --helpformat lists the fields", item)
 		}
 		column := fields[i]
 		column.width = cmp.Or(n, column.width)
@@ -189,14 +191,14 @@ func accountingColumns(opts Options) ([]accountingField, error) {
 	return columns, nil
 }
 
-func (c *invocation) sacct(ctx context.Context, opts Options, _ []string) error {
+func (c *invocation) sacct(ctx context.Context, opts job.Options, _ []string) error {
 	if opts.Has("helpformat") {
 		for _, f := range accountingFields("") {
 			fmt.Fprintln(c.Out, f.name)
 		}
 		return nil
 	}
-	c.warnOf(opts, "only a job's last attempt is recorded", "duplicates")
+	c.WarnOf(opts, "only a job's last attempt is recorded", "duplicates")
 	columns, err1 := accountingColumns(opts)
 	filter, err2 := newJobFilter(opts)
 	refs, err3 := jobsOption(opts)
@@ -205,7 +207,7 @@ func (c *invocation) sacct(ctx context.Context, opts Options, _ []string) error 
 		return err
 	}
 	if filter.users == nil && refs == nil && !opts.Has("allusers") && os.Getuid() != 0 {
-		filter.users = []string{CurrentUser()}
+		filter.users = []string{job.CurrentUser()}
 	}
 	api, err := c.Connect()
 	if err != nil {
@@ -238,7 +240,7 @@ func (c *invocation) sacct(ctx context.Context, opts Options, _ []string) error 
 }
 
 // accountingWindow returns the period to report; a zero time is no bound. Without --jobs it starts at midnight.
-func accountingWindow(opts Options, now time.Time) (from, to time.Time, err error) {
+func accountingWindow(opts job.Options, now time.Time) (from, to time.Time, err error) {
 	if !opts.Has("jobs") {
 		from, _ = parseTime("today", now, false)
 	}
@@ -248,14 +250,14 @@ func accountingWindow(opts Options, now time.Time) (from, to time.Time, err erro
 		}
 		at, ok := parseTime(opts.Get(name), now, false)
 		if !ok {
-			return from, to, &exitError{1, fmt.Sprintf("Invalid time specification %q in --%s: expected a time such as now-2days or 2027-01-20T12:34", opts.Get(name), name)}
+			return from, to, console.Failf("Invalid time specification %q in --%s: expected a time such as now-2days or 2027-01-20T12:34", opts.Get(name), name)
 		}
 		*bound = at
 	}
 	return from, to, nil
 }
 
-func (c *invocation) printAccounting(opts Options, columns []accountingField, lines []record) error {
+func (c *invocation) printAccounting(opts job.Options, columns []accountingField, lines []record) error {
 	style, delimiter := opts.Last("parsable", "parsable2").Name, cmp.Or(opts.Get("delimiter"), "|")
 	w := bufio.NewWriter(c.Out)
 	line := func(value func(accountingField) string) {

@@ -14,6 +14,8 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 // The first argument of a batch job's supervisor says where the script came from, for listings. It is one
@@ -23,13 +25,13 @@ const (
 	wrapArgument   = "--wrap="
 )
 
-func (c *invocation) sbatch(ctx context.Context, given Options, operands []string) error {
+func (c *invocation) sbatch(ctx context.Context, given job.Options, operands []string) error {
 	script, name, args, err := c.readScript(given, operands)
 	if err != nil {
 		return err
 	}
 	table := newOptionTable(sbatchOptions)
-	var inScript Options
+	var inScript job.Options
 	if !given.Has("wrap") {
 		var skipped int
 		if inScript, skipped, err = directives(script, table); err != nil {
@@ -43,9 +45,9 @@ func (c *invocation) sbatch(ctx context.Context, given Options, operands []strin
 	if err := c.checkOptions(opts); err != nil {
 		return err
 	}
-	c.warnOf(inScript, "it belongs on the command line", "wrap")
+	c.WarnOf(inScript, "it belongs on the command line", "wrap")
 	if opts.Get("kill-on-invalid-dep") == "no" {
-		c.warnOf(opts, "a job whose dependency cannot be met is cancelled", "kill-on-invalid-dep")
+		c.WarnOf(opts, "a job whose dependency cannot be met is cancelled", "kill-on-invalid-dep")
 	}
 	s, api, err := c.prepare(ctx, opts, name, args)
 	if err != nil {
@@ -61,7 +63,7 @@ func (c *invocation) sbatch(ctx context.Context, given Options, operands []strin
 	if err != nil {
 		return s.explainRefusal("Batch job submission failed: ", err)
 	}
-	if s.spec.OnEnd != nil && MailsWholeArray(opts) {
+	if s.spec.OnEnd != nil && job.MailsWholeArray(opts) {
 		if err := submitArrayMail(ctx, api, s.spec, task.ID); err != nil {
 			c.Warnf("no mail will be sent when the array ends: %s", err)
 		}
@@ -74,10 +76,10 @@ func (c *invocation) sbatch(ctx context.Context, given Options, operands []strin
 }
 
 // readScript returns the batch script, the job's default name and the supervisor's arguments.
-func (c *invocation) readScript(opts Options, operands []string) (script []byte, name string, args []string, err error) {
+func (c *invocation) readScript(opts job.Options, operands []string) (script []byte, name string, args []string, err error) {
 	if opts.Has("wrap") {
 		if len(operands) > 0 {
-			return nil, "", nil, &exitError{1, "Script arguments not permitted with --wrap option"}
+			return nil, "", nil, console.Failf("Script arguments not permitted with --wrap option")
 		}
 		command := opts.Get("wrap")
 		summary := strings.ToValidUTF8(command[:min(len(command), 200)], "")
@@ -89,7 +91,7 @@ func (c *invocation) readScript(opts Options, operands []string) (script []byte,
 		name, args = filepath.Base(path), append([]string{scriptArgument + path}, operands[1:]...)
 		f, err := os.Open(operands[0])
 		if err != nil {
-			return nil, "", nil, &exitError{1, fmt.Sprintf("Unable to open file %s: %s", operands[0], errors.Unwrap(err))}
+			return nil, "", nil, console.Failf("Unable to open file %s: %s", operands[0], errors.Unwrap(err))
 		}
 		defer f.Close()
 		source = f
@@ -100,19 +102,19 @@ func (c *invocation) readScript(opts Options, operands []string) (script []byte,
 	return script, name, args, checkScript(script)
 }
 
-func (c *invocation) submitBatch(ctx context.Context, api *client.Client, spec apitype.TaskSpec, opts Options) (apitype.Task, error) {
+func (c *invocation) submitBatch(ctx context.Context, api *client.Client, spec apitype.TaskSpec, opts job.Options) (apitype.Task, error) {
 	spec.Array = opts.Get("array")
-	if MailsWholeArray(opts) {
+	if job.MailsWholeArray(opts) {
 		spec.OnEnd = nil
 	}
 	if _, err := work.ParseArray(spec.Array); opts.Has("array") && err != nil {
-		return apitype.Task{}, &exitError{1, "Invalid job array specification: " + err.Error()}
+		return apitype.Task{}, console.Failf("Invalid job array specification: %s", err)
 	}
 	if err := c.setDependencies(ctx, api, &spec, opts.Get("dependency")); err != nil {
 		return apitype.Task{}, err
 	}
 	task, err := api.Submit(ctx, spec, "")
-	if !isDependencyRefusal(err) || !HasCode(err, work.CodeConflict) {
+	if !isDependencyRefusal(err) || !console.HasCode(err, work.CodeConflict) {
 		return task, err
 	}
 	// The server refuses a dependency that can no longer be met. Slurm accepts the job and cancels it,
@@ -128,7 +130,7 @@ func (c *invocation) submitBatch(ctx context.Context, api *client.Client, spec a
 	return api.Cancel(ctx, task.ID)
 }
 
-func (c *invocation) announce(task apitype.Task, j Job) {
+func (c *invocation) announce(task apitype.Task, j job.Job) {
 	switch {
 	case j.Options.Has("parsable"):
 		fmt.Fprintln(c.Out, task.ID)
@@ -141,7 +143,7 @@ func (c *invocation) announce(task apitype.Task, j Job) {
 }
 
 // hintNoGPU tells a user at a terminal that a job sees no GPU. Clusters without GRES let every job see all.
-func (c *invocation) hintNoGPU(j Job) {
+func (c *invocation) hintNoGPU(j job.Job) {
 	asked := j.Options.Last("gres", "gpus", "gpus-per-node", "gpus-per-task").Name != ""
 	if j.Layout.GPUs == 0 && !asked && isTerminal(c.Err) {
 		fmt.Fprintf(c.Err, "%s: the job gets no GPU; --gpus=1 requests one\n", c.Name)
@@ -151,7 +153,7 @@ func (c *invocation) hintNoGPU(j Job) {
 // waitForJob waits for a job or a whole array, and exits with the highest exit code.
 func waitForJob(ctx context.Context, api *client.Client, id uint64) error {
 	tasks, err := api.WaitTasks(ctx, id)
-	for IsAway(err) && Sleep(ctx, time.Second) {
+	for console.IsAway(err) && console.Sleep(ctx, time.Second) {
 		tasks, err = api.WaitTasks(ctx, id) // Jobs outlive a restart of the server.
 	}
 	if err != nil {
@@ -164,5 +166,5 @@ func waitForJob(ctx context.Context, api *client.Client, id uint64) error {
 			code = max(code, status, 1)
 		}
 	}
-	return ExitWith(code)
+	return console.ExitWith(code)
 }

@@ -14,26 +14,29 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/job"
+	"github.com/gpupool/gpupool/internal/slurm/stepd"
 )
 
 const scancelOptions = `u,user= me n,name|jobname= p,partition= A,account= q,qos= t,states|state= w,nodelist= s,signal= b,batch f,full
 	Q,quiet M,clusters|cluster=`
 
-func (c *invocation) scancel(ctx context.Context, opts Options, operands []string) error {
+func (c *invocation) scancel(ctx context.Context, opts job.Options, operands []string) error {
 	filter, err1 := newJobFilter(opts)
 	refs, err2 := parseJobRefs(splitJobLists(operands...))
 	if err := cmp.Or(err1, err2); err != nil {
 		return err
 	}
 	if refs == nil && slices.Concat(filter.users, filter.names, filter.partitions, filter.accounts, filter.qos, filter.states, filter.nodes) == nil {
-		return &exitError{1, "No job identification provided"}
+		return console.Failf("No job identification provided")
 	}
 	if i := slices.IndexFunc(refs, func(r jobRef) bool { return r.step != "" }); i >= 0 {
 		return fmt.Errorf("single steps such as %s cannot be cancelled: name the job, or signal the step's srun", refs[i].text)
 	}
-	sig, ok := ParseSignal(cmp.Or(opts.Get("signal"), "KILL"))
+	sig, ok := job.ParseSignal(cmp.Or(opts.Get("signal"), "KILL"))
 	if !ok {
-		return &exitError{1, "Unknown job signal: " + opts.Get("signal")}
+		return console.Failf("Unknown job signal: %s", opts.Get("signal"))
 	}
 	api, err := c.Connect()
 	if err != nil {
@@ -48,12 +51,12 @@ func (c *invocation) scancel(ctx context.Context, opts Options, operands []strin
 	if sig == syscall.SIGKILL && opts.Last("batch", "full").Name == "" {
 		return c.cancelJobs(ctx, api, jobs, wholeArrays(refs, active, jobs))
 	}
-	to := map[string]Audience{"": ToSteps, "batch": ToShell, "full": ToAll}[opts.Last("batch", "full").Name]
+	to := map[string]job.Audience{"": job.ToSteps, "batch": job.ToShell, "full": job.ToAll}[opts.Last("batch", "full").Name]
 	err = c.forEachJob(jobs, killFailure, func(j record) error { return signalJob(ctx, api, j, to, sig) })
 	for _, ref := range refs {
 		if !slices.ContainsFunc(active, ref.matches) && !opts.Has("quiet") {
 			c.Errorf(killFailure, ref.text, invalidJob)
-			err = ExitWith(1)
+			err = console.ExitWith(1)
 		}
 	}
 	return err
@@ -100,7 +103,7 @@ func (c *invocation) cancelJobs(ctx context.Context, api *client.Client, jobs []
 		if whole[j.Array] {
 			call = api.CancelArray
 		}
-		if _, err := call(ctx, j.ID); !HasCode(err, work.CodeConflict) { // A conflict means that it has ended.
+		if _, err := call(ctx, j.ID); !console.HasCode(err, work.CodeConflict) { // A conflict means that it has ended.
 			return err
 		}
 		return nil
@@ -108,18 +111,18 @@ func (c *invocation) cancelJobs(ctx context.Context, api *client.Client, jobs []
 	return cmp.Or(c.forEachJob(pending, killFailure, cancel), c.forEachJob(running, killFailure, cancel))
 }
 
-func signalJob(ctx context.Context, api *client.Client, j record, to Audience, sig syscall.Signal) error {
+func signalJob(ctx context.Context, api *client.Client, j record, to job.Audience, sig syscall.Signal) error {
 	switch {
 	case j.State == string(work.Queued) && j.Array != 0:
 		return nil // The running tasks of its array are meant.
 	case j.State == string(work.Queued):
-		return &exitError{1, pendingJob}
+		return console.Failf(pendingJob)
 	case j.supervised() == nil:
 		return api.Signal(ctx, j.ID, strings.TrimPrefix(unix.SignalName(sig), "SIG"))
 	}
 	for node := range j.nodes() {
 		// A signal that ends the job also ends the command that sent it, before that has answered.
-		if err := SignalNode(ctx, api, j.ID, node, to, sig); err != nil && !isEnding(ctx, api, j.ID) {
+		if err := stepd.SignalNode(ctx, api, j.ID, node, to, sig); err != nil && !isEnding(ctx, api, j.ID) {
 			return err
 		}
 	}
@@ -139,7 +142,7 @@ func (c *invocation) forEachJob(jobs []record, failure string, do func(record) e
 	var all sync.WaitGroup
 	for i, j := range jobs {
 		if j.Redacted {
-			errs[i] = &exitError{1, "Access/permission denied"}
+			errs[i] = console.Failf("Access/permission denied")
 			continue
 		}
 		slots <- struct{}{}
@@ -156,5 +159,5 @@ func (c *invocation) forEachJob(jobs []record, failure string, do func(record) e
 			code = 1
 		}
 	}
-	return ExitWith(code)
+	return console.ExitWith(code)
 }

@@ -14,6 +14,8 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 const (
@@ -24,7 +26,7 @@ const (
   hold|release|requeue JOB...       update JobId=JOB [TimeLimit=[+|-]TIME] [StartTime=TIME] [QOS=QOS]`
 )
 
-func (c *invocation) scontrol(ctx context.Context, opts Options, args []string) error {
+func (c *invocation) scontrol(ctx context.Context, opts job.Options, args []string) error {
 	if len(args) == 0 {
 		return errors.New("expected a command such as show job: see scontrol --help")
 	}
@@ -42,7 +44,7 @@ func (c *invocation) scontrol(ctx context.Context, opts Options, args []string) 
 	case "requeue":
 		// A job that requeues itself gets SIGTERM, perhaps before the answer, and submitit takes any
 		// exit code but 0 for a failure.
-		if InsideJob() {
+		if job.InsideJob() {
 			signal.Ignore(syscall.SIGTERM)
 		}
 		return c.changeJobs(ctx, args[1:], func(api *client.Client, j record) error { return requeue(ctx, api, j) })
@@ -89,7 +91,7 @@ func (c *invocation) changeJobs(ctx context.Context, lists []string, change func
 		default:
 			c.Errorf("%s for job %s", invalidJob, ref.text)
 		}
-		err = ExitWith(1)
+		err = console.ExitWith(1)
 	}
 	return err
 }
@@ -99,7 +101,7 @@ func requeue(ctx context.Context, api *client.Client, j record) error {
 	case j.State == string(work.Yielding):
 		return nil // It is already on its way to the queue.
 	case j.State == string(work.Queued):
-		return &exitError{1, pendingJob}
+		return console.Failf(pendingJob)
 	case j.option("requeue") == "0":
 		return errors.New("it was submitted with --no-requeue")
 	}
@@ -113,7 +115,7 @@ func requeue(ctx context.Context, api *client.Client, j record) error {
 }
 
 func awaitStart(ctx context.Context, api *client.Client, id uint64) error {
-	for Sleep(ctx, 20*time.Millisecond) {
+	for console.Sleep(ctx, 20*time.Millisecond) {
 		if task, err := api.Task(ctx, id); err != nil || task.State != string(work.Starting) {
 			return err
 		}
@@ -170,14 +172,14 @@ func (c *invocation) update(ctx context.Context, args []string) error {
 
 // parseNewLimit reads a time limit in the API's form, or with a sign, a difference to the current one.
 func parseNewLimit(text string) (limit string, difference time.Duration, ok bool) {
-	if HasAnyPrefix(text, "+", "-") {
-		difference, ok = ParseTimeLimit(text[1:])
+	if job.HasAnyPrefix(text, "+", "-") {
+		difference, ok = job.ParseTimeLimit(text[1:])
 		if text[0] == '-' {
 			difference = -difference
 		}
 		return "", difference, ok
 	}
-	d, ok := ParseTimeLimit(text)
+	d, ok := job.ParseTimeLimit(text)
 	if d == 0 {
 		return "none", 0, ok
 	}

@@ -11,6 +11,8 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/site/program"
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 const directivePrefix = "#SBATCH"
@@ -44,7 +46,7 @@ func checkScript(script []byte) error {
 
 // directives returns the options of a script's #SBATCH lines. As in Slurm, only unindented lines before
 // the first command count. skipped is the number of the first other such line, or 0.
-func directives(script []byte, table optionTable) (opts Options, skipped int, err error) {
+func directives(script []byte, table optionTable) (opts job.Options, skipped int, err error) {
 	inHeader, number := true, 0
 	for line := range strings.Lines(string(script)) {
 		number++
@@ -57,7 +59,7 @@ func directives(script []byte, table optionTable) (opts Options, skipped int, er
 		case isDirective && inHeader && line[0] == '#':
 			parsed, err := parseDirective(rest, table)
 			if err != nil {
-				return nil, 0, BadOption("line %d of the script: %s", number, err)
+				return nil, 0, console.BadOption("line %d of the script: %s", number, err)
 			}
 			opts = append(opts, parsed...)
 		case isDirective && skipped == 0:
@@ -72,7 +74,7 @@ func directives(script []byte, table optionTable) (opts Options, skipped int, er
 	return opts, skipped, nil
 }
 
-func parseDirective(text string, table optionTable) (Options, error) {
+func parseDirective(text string, table optionTable) (job.Options, error) {
 	words, err := splitDirective(text)
 	if err != nil {
 		return nil, err
@@ -84,7 +86,7 @@ func parseDirective(text string, table optionTable) (Options, error) {
 	case operands[0] == "hetjob" || operands[0] == "packjob":
 		return nil, errors.New("heterogeneous jobs are not supported: submit each component as a job")
 	}
-	return nil, BadOption("Invalid directive found in batch script: %s", operands[0])
+	return nil, console.BadOption("Invalid directive found in batch script: %s", operands[0])
 }
 
 // splitDirective splits at blanks, with quotes and backslashes as in a shell. An unquoted # starts a comment.
@@ -118,16 +120,6 @@ func splitDirective(text string) ([]string, error) {
 		words = append(words, string(word))
 	}
 	return words, nil
-}
-
-// interpreter returns the command that a script's first line names, split as the kernel does.
-func interpreter(script []byte) []string {
-	first, _, _ := strings.Cut(string(script), "\n")
-	first = strings.TrimSpace(strings.TrimPrefix(first, "#!"))
-	if i := strings.IndexAny(first, " \t"); i >= 0 {
-		return []string{first[:i], strings.TrimSpace(first[i:])}
-	}
-	return []string{first}
 }
 
 // DirectiveWarning returns a warning if command runs a script with #SBATCH lines, which only sbatch

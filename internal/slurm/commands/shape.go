@@ -4,17 +4,21 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/hostlist"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 // setResources works out a job's nodes, and what it gets on each.
-func (c *invocation) setResources(s *submission, opts Options) (err error) {
-	if s.job.Request, err = ParseResources(opts); err != nil {
+func (c *invocation) setResources(s *submission, opts job.Options) (err error) {
+	if s.job.Request, err = job.ParseResources(opts); err != nil {
 		return err
 	}
 	if err := c.selectNodes(s, opts); err != nil {
@@ -22,8 +26,8 @@ func (c *invocation) setResources(s *submission, opts Options) (err error) {
 	}
 	c.warnOfHosts(s, opts)
 	memory := opts.Last("mem", "mem-per-cpu", "mem-per-gpu")
-	if _, ok := ParseMemory(memory.Value); !ok && memory.Name != "" {
-		return BadOption("Invalid --%s specification %q: expected a size such as 4000 (MiB) or 16G", memory.Name, memory.Value)
+	if _, ok := job.ParseMemory(memory.Value); !ok && memory.Name != "" {
+		return console.BadOption("Invalid --%s specification %q: expected a size such as 4000 (MiB) or 16G", memory.Name, memory.Value)
 	}
 	r, l := s.job.Request, s.chooseLayout(opts, memory)
 	if l.Nodes < r.Nodes {
@@ -66,7 +70,7 @@ func (s *submission) requestLayout() (err error) {
 		return err
 	}
 	if _, err := work.ParseGPUs(s.spec.GPUs); err != nil {
-		return fmt.Errorf("%s%w", ImpossibleRequest, err)
+		return fmt.Errorf("%s%w", console.ImpossibleRequest, err)
 	}
 	if l.Nodes > 1 {
 		s.spec.Members, s.spec.Spread = l.Nodes, len(s.site.Pools) > 0 // An older server refuses the field.
@@ -81,12 +85,12 @@ func (s *submission) requestLayout() (err error) {
 }
 
 // chooseLayout returns the layout on the fewest nodes that the options allow and that can hold the job.
-func (s *submission) chooseLayout(opts Options, memory Option) Layout {
+func (s *submission) chooseLayout(opts job.Options, memory job.Option) job.Layout {
 	r := s.job.Request
-	if listed, _ := Expand(opts.Get("nodelist")); r.Nodes == 0 && len(listed) > 1 {
+	if listed, _ := hostlist.Expand(opts.Get("nodelist")); r.Nodes == 0 && len(listed) > 1 {
 		r.Nodes = len(listed)
 	}
-	layoutOf := func() Layout {
+	layoutOf := func() job.Layout {
 		l := r.Layout()
 		if opts.Has("overcommit") {
 			l.CPUs = max(r.CPUsPerTask, r.CPUsPerGPU*l.GPUs, r.MinCPUs, 1)
@@ -99,28 +103,22 @@ func (s *submission) chooseLayout(opts Options, memory Option) Layout {
 	} else if r.Nodes == 0 {
 		most = max(smallest.Tasks, r.GPUs)
 	}
-	for r.Nodes = smallest.Nodes; r.Nodes <= min(most, MaxCount); r.Nodes++ {
+	for r.Nodes = smallest.Nodes; r.Nodes <= min(most, job.MaxCount); r.Nodes++ {
 		l := layoutOf()
-		if slices.ContainsFunc(s.nodes, func(n apitype.NodeType) bool { return l.Fits(n, l.MemoryMiB(memory)) }) {
+		if slices.ContainsFunc(s.nodes, func(n apitype.NodeType) bool { return fits(l, n, l.MemoryMiB(memory)) }) {
 			return l
 		}
 	}
 	return smallest
 }
 
-func (l Layout) Fits(n apitype.NodeType, memoryMiB int64) bool {
+func fits(l job.Layout, n apitype.NodeType, memoryMiB int64) bool {
 	return l.GPUs <= n.GPUs && l.CPUs <= n.CPUs && memoryMiB <= n.MemoryMiB
-}
-
-// MemoryMiB is the memory of one node under --mem, --mem-per-cpu or --mem-per-gpu.
-func (l Layout) MemoryMiB(memory Option) int64 {
-	mib, _ := ParseMemory(memory.Value)
-	return int64(mib) * int64(map[string]int{"mem": 1, "mem-per-cpu": l.CPUs, "mem-per-gpu": l.GPUs}[memory.Name])
 }
 
 // takeWholeNodes implements --exclusive: it grows a layout to all GPUs and CPUs of the largest node
 // type that can hold the job. If there are too few such hosts, the job's nodes divide them.
-func (c *invocation) takeWholeNodes(s *submission, l *Layout, memoryMiB int64) bool {
+func (c *invocation) takeWholeNodes(s *submission, l *job.Layout, memoryMiB int64) bool {
 	usable := slices.DeleteFunc(slices.Clone(s.nodes), func(n apitype.NodeType) bool {
 		return l.GPUs > n.GPUs || memoryMiB > n.MemoryMiB || n.GPUs > 0 && n.GPUs*len(n.Hosts) < l.Nodes
 	})
@@ -134,7 +132,7 @@ func (c *invocation) takeWholeNodes(s *submission, l *Layout, memoryMiB int64) b
 		return []int{min(n.CPUs, l.CPUs), min(len(n.Hosts), l.Nodes), n.GPUs, len(n.Hosts)}
 	}
 	node := slices.MaxFunc(usable, func(a, b apitype.NodeType) int { return slices.Compare(rank(a), rank(b)) })
-	sharing := CeilDiv(l.Nodes, len(node.Hosts))
+	sharing := job.CeilDiv(l.Nodes, len(node.Hosts))
 	s.nodes, s.narrowed, s.job.StepGPUs = []apitype.NodeType{node}, true, l.GPUs
 	l.GPUs = max(l.GPUs, node.GPUs/sharing)
 	l.CPUs = max(l.CPUs, cmp.Or(node.CPUs*l.GPUs/max(node.GPUs, 1), node.CPUs/sharing))
@@ -142,4 +140,24 @@ func (c *invocation) takeWholeNodes(s *submission, l *Layout, memoryMiB int64) b
 		c.Warnf("--exclusive: the job's %d nodes share %d host(s), and get %d GPUs each", l.Nodes, len(node.Hosts), l.GPUs)
 	}
 	return true
+}
+
+// gpuRequest returns the GPUs of one node in the syntax of gpupool run --gpus.
+func gpuRequest(count int, gpuType string) (string, error) {
+	if count == 0 || gpuType == "" {
+		return strconv.Itoa(count), nil
+	}
+	profile := migProfile(gpuType)
+	switch {
+	case profile == "":
+		return fmt.Sprintf("%d:%s", count, gpuType), nil
+	case count > 1:
+		return "", fmt.Errorf("%d MIG instances of type %s are requested: a node of a job can have only one", count, gpuType)
+	}
+	return profile, nil
+}
+
+// migProfile returns the profile that a GPU type names, often with the model first: a100_1g.5gb.
+func migProfile(gpuType string) string {
+	return regexp.MustCompile(`\d+g\.\d+gb$`).FindString(gpuType)
 }

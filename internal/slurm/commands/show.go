@@ -12,26 +12,29 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/hostlist"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 // show implements scontrol show.
-func (c *invocation) show(ctx context.Context, opts Options, args []string) error {
+func (c *invocation) show(ctx context.Context, opts job.Options, args []string) error {
 	given, name, _ := strings.Cut(strings.Join(args, "="), "=")
 	entity := strings.TrimSuffix(strings.ToLower(given), "s")
 	switch entity {
 	case "hostname", "hostlist":
-		hosts, err := Expand(cmp.Or(strings.ReplaceAll(name, "=", ","), os.Getenv("SLURM_JOB_NODELIST")))
+		hosts, err := hostlist.Expand(cmp.Or(strings.ReplaceAll(name, "=", ","), os.Getenv("SLURM_JOB_NODELIST")))
 		if err != nil || hosts == nil {
 			return cmp.Or(err, errors.New("host list is empty"))
 		}
 		if entity == "hostlist" {
-			hosts = []string{Compress(hosts)}
+			hosts = []string{hostlist.Compress(hosts)}
 		}
 		fmt.Fprintln(c.Out, strings.Join(hosts, "\n"))
 		return nil
 	case "config":
 		fmt.Fprintf(c.Out, "%-23s = %s\n%-23s = %d\n%-23s = %.0f sec\n%-23s = %s\n",
-			"ClusterName", ClusterName, "MaxArraySize", work.MaxArray+1, "MinJobAge", minJobAge.Seconds(), "SLURM_VERSION", release)
+			"ClusterName", job.ClusterName, "MaxArraySize", work.MaxArray+1, "MinJobAge", minJobAge.Seconds(), "SLURM_VERSION", release)
 		return nil
 	case "job", "jobid", "node", "partition":
 	case "re", "reservation":
@@ -74,7 +77,7 @@ func describeJobs(ctx context.Context, api *client.Client, id string) ([][]strin
 	case err != nil:
 		return nil, err
 	case jobs == nil && refs != nil:
-		return nil, &exitError{1, invalidJob}
+		return nil, console.Failf(invalidJob)
 	case jobs == nil:
 		return [][]string{{"No jobs in the system"}}, nil
 	case !selectsArrayTasks(refs):
@@ -122,7 +125,7 @@ func (j record) describe() []string {
 }
 
 func describeNodes(ctx context.Context, api *client.Client, list string) ([][]string, error) {
-	names, err := Expand(list)
+	names, err := hostlist.Expand(list)
 	if err != nil {
 		return nil, err
 	}

@@ -12,6 +12,8 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/slurm/hostlist"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 const sinfoOptions = `p,partition= n,nodes= t,states= N,Node l,long s,summarize R,list-reasons o,format= O,Format= h,noheader S,sort=
@@ -115,7 +117,7 @@ func (g nodeGroup) names() string {
 	for i, n := range g {
 		names[i] = n.Name
 	}
-	return Compress(names)
+	return hostlist.Compress(names)
 }
 
 // usage returns allocated, idle, other and total, as counted by amounts.
@@ -176,11 +178,11 @@ func sinfoFields() []field[nodeGroup] {
 		{'r', "Root", "ROOT", fixed("no")},
 		{'h', "OverSubscribe", "OVERSUBSCRIBE", fixed("NO")},
 		{'g', "Groups", "GROUPS", fixed("all")},
-		{'V', "Cluster", "CLUSTER", fixed(ClusterName)},
+		{'V', "Cluster", "CLUSTER", fixed(job.ClusterName)},
 	}
 }
 
-func sinfoDefaultFormat(opts Options) string {
+func sinfoDefaultFormat(opts job.Options) string {
 	switch {
 	case opts.Has("list-reasons"):
 		return "%20E %N"
@@ -196,10 +198,10 @@ func sinfoDefaultFormat(opts Options) string {
 	return cmp.Or(os.Getenv("SINFO_FORMAT"), "%#P %.5a %.10l %.6D %.6t %N")
 }
 
-func (c *invocation) sinfo(ctx context.Context, opts Options, _ []string) error {
+func (c *invocation) sinfo(ctx context.Context, opts job.Options, _ []string) error {
 	fields := sinfoFields()
 	format, err1 := chooseFormat(opts, fields, sinfoDefaultFormat(opts))
-	names, err2 := Expand(opts.Get("nodes"))
+	names, err2 := hostlist.Expand(opts.Get("nodes"))
 	if err := cmp.Or(err1, err2); err != nil {
 		return err
 	}

@@ -14,16 +14,19 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lazyregexp"
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/hostlist"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 // fetchSite asks the server what a job's options refer to. The site is empty if they refer to nothing,
 // or if the server is older than this command. Names are then sent as they are.
-func fetchSite(ctx context.Context, api *client.Client, opts Options) (apitype.SlurmSite, error) {
+func fetchSite(ctx context.Context, api *client.Client, opts job.Options) (apitype.SlurmSite, error) {
 	if opts.Last("partition", "constraint", "exclusive", "nodelist", "exclude", "nodes", "ntasks", "gres", "gpus", "gpus-per-node", "gpus-per-task").Name == "" {
 		return apitype.SlurmSite{}, nil
 	}
 	site, err := api.SlurmSite(ctx)
-	if HasCode(err, work.CodeNotFound) {
+	if console.HasCode(err, work.CodeNotFound) {
 		err = nil
 	}
 	return site, err
@@ -42,7 +45,7 @@ func findAlias(aliases []apitype.SlurmAlias, name string) (apitype.SlurmAlias, b
 
 // selectNodes applies a job's partition, GPU type and constraint, in that order of precedence. It sets
 // the task's pool, and narrows s.nodes to the node types that the job may use.
-func (c *invocation) selectNodes(s *submission, opts Options) error {
+func (c *invocation) selectNodes(s *submission, opts job.Options) error {
 	partition, err := c.resolvePartition(s.site, opts.Get("partition"))
 	if err != nil {
 		return err
@@ -61,13 +64,13 @@ func (c *invocation) selectNodes(s *submission, opts Options) error {
 		s.spec.Pool = cmp.Or(s.spec.Pool, alias.Pool)
 	}
 	if len(s.site.Pools) == 0 {
-		c.warnOf(opts, "the server is older than this command; restart it", "constraint", "exclusive")
+		c.WarnOf(opts, "the server is older than this command; restart it", "constraint", "exclusive")
 		return nil
 	}
 	pool := cmp.Or(s.spec.Pool, s.site.Pools[0])
 	s.nodes = slices.DeleteFunc(slices.Clone(s.site.Nodes), func(n apitype.NodeType) bool { return n.Pool != pool })
 	if r.GPUType == "" && partition.Model != "" && !s.narrow(partition.Model) {
-		return fmt.Errorf("%sslurm.partitions maps %s to %s, which pool %s lacks", ImpossibleRequest, opts.Get("partition"), partition.Model, pool)
+		return fmt.Errorf("%sslurm.partitions maps %s to %s, which pool %s lacks", console.ImpossibleRequest, opts.Get("partition"), partition.Model, pool)
 	}
 	if r.GPUType != "" && migProfile(r.GPUType) == "" && s.narrow(r.GPUType) {
 		r.GPUType = ""
@@ -129,7 +132,7 @@ func (c *invocation) applyConstraint(s *submission, terms [][]string) error {
 			c.Warnf("--constraint=%s has no effect: no node has that feature; %s", term, advice)
 		case slices.Contains(models, "") || len(s.nodes) == 0:
 		case !s.narrow(models...):
-			return fmt.Errorf("%sno node has the feature %s and what else the job asks for; %s", ImpossibleRequest, term, advice)
+			return fmt.Errorf("%sno node has the feature %s and what else the job asks for; %s", console.ImpossibleRequest, term, advice)
 		}
 	}
 	return nil
@@ -181,17 +184,17 @@ func splitGPUName(name, architecture string) (family string, gib float64) {
 }
 
 // warnOfHosts warns of --nodelist and --exclude unless the scheduler cannot but follow them.
-func (c *invocation) warnOfHosts(s *submission, opts Options) {
-	wanted, _ := Expand(opts.Get("nodelist"))
-	excluded, _ := Expand(opts.Get("exclude"))
+func (c *invocation) warnOfHosts(s *submission, opts job.Options) {
+	wanted, _ := hostlist.Expand(opts.Get("nodelist"))
+	excluded, _ := hostlist.Expand(opts.Get("exclude"))
 	var hosts []string
 	for _, n := range s.nodes {
 		hosts = append(hosts, n.Hosts...)
 	}
 	if hosts == nil || slices.ContainsFunc(hosts, func(host string) bool { return !slices.Contains(wanted, host) }) {
-		c.warnOf(opts, "the scheduler chooses the nodes", "nodelist")
+		c.WarnOf(opts, "the scheduler chooses the nodes", "nodelist")
 	}
 	if hosts == nil || slices.ContainsFunc(hosts, func(host string) bool { return slices.Contains(excluded, host) }) {
-		c.warnOf(opts, "the scheduler chooses the nodes", "exclude")
+		c.WarnOf(opts, "the scheduler chooses the nodes", "exclude")
 	}
 }

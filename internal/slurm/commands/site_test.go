@@ -2,13 +2,12 @@ package commands
 
 import (
 	"fmt"
-	"os/exec"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/internal/slurm/console"
 )
 
 func testNodes(pool, model, architecture string, hosts, gpus int, gpuMiB int64) apitype.NodeType {
@@ -87,7 +86,7 @@ func TestSeveralPools(t *testing.T) {
 		"-G1 -C legacy":                  {"pool=old ", noWarning},
 		"-G1 -C a100|h100":               {"gpus=1:A100-40GB|H100-80GB "},
 		"-G1 -C 80gb":                    {"gpus=1:H100-80GB "},
-		"-Ga100:1 -C h100":               {ImpossibleRequest, "slurm.constraints"},
+		"-Ga100:1 -C h100":               {console.ImpossibleRequest, "slurm.constraints"},
 		"--exclusive":                    {"gpus=8:H100-80GB cpus=64 "},
 		"--exclusive -N3":                {"members=3 gpus=4:A100-40GB ", noWarning},
 		"--exclusive -C a100":            {"gpus=4:A100-40GB "},
@@ -116,28 +115,6 @@ func TestGPUNames(t *testing.T) {
 				t.Errorf("%s describes %s: got %v", name, x.node.Model, !want)
 			}
 		}
-	}
-}
-
-// TestNodeNamesResolve asks the C library, as Python and torch do. Numeric names need no DNS.
-func TestNodeNamesResolve(t *testing.T) {
-	addresses := strings.Fields("10.0.0.9 10.0.0.9 10.0.0.9 10.0.0.10 10.0.0.10 127.0.0.1 127.0.0.1")
-	names := DistinctNames(addresses, addresses)
-	if unique := slices.Compact(slices.Sorted(slices.Values(names))); len(unique) != len(names) {
-		t.Errorf("names repeat: %q", names)
-	}
-	if again, _ := Expand(Compress(names)); !slices.Equal(again, names) {
-		t.Errorf("%q became %q in a host list", names, again)
-	}
-	if got := DistinctNames([]string{"a", "a", "b"}, []string{"10.0.0.1", "10.0.0.1", "10.0.0.2"}); !slices.Equal(got, []string{"a", "10.0.0.1", "b"}) {
-		t.Errorf("got %q", got)
-	}
-	addresses[len(addresses)-1] = "127.0.0.2"
-	resolve := "import socket, sys; print(*(socket.getaddrinfo(n, 1, flags=socket.AI_NUMERICHOST)[0][4][0] for n in sys.argv[1:]))"
-	hosttest.Programs(t, "python3")
-	out, err := exec.CommandContext(t.Context(), "python3", append([]string{"-c", resolve}, names...)...).Output()
-	if got := strings.Fields(string(out)); err != nil || !slices.Equal(got, addresses) {
-		t.Errorf("%q resolve to %q, want %q: %v", names, got, addresses, err)
 	}
 }
 

@@ -1,9 +1,9 @@
 // Package commands implements Slurm's user commands as clients of gpupool's HTTP API (docs/slurm.md).
+// They run as the user who calls them.
 //
-// A job is an ordinary task whose program is this binary. That supervisor (supervisor.go) sets the
-// SLURM_* variables, opens the output files and runs the script, so the server knows nothing of
-// Slurm but the admin's aliases (site.go). A submission is at most two API calls, and a listing is one
-// call per page of tasks.
+// A job is an ordinary task whose program is this binary, as the supervisor of package stepd. So the
+// server knows nothing of Slurm but the admin's aliases (site.go). A submission is at most two API
+// calls, and a listing is one call per page of tasks.
 //
 // Formats, messages and exit codes follow the manual pages and the observed behaviour of Slurm 22.05.
 package commands
@@ -17,19 +17,18 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"golang.org/x/term"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/job"
+	"github.com/gpupool/gpupool/internal/slurm/stepd"
 )
 
 // release is the version of Slurm that the commands imitate.
 const release = "22.05.8"
-
-const ClusterName = "gpupool"
 
 // CLI is what the commands need from gpupool's own command line.
 type CLI struct {
@@ -55,7 +54,7 @@ type Command struct {
 
 	operands string
 	options  string // see newOptionTable
-	run      func(*invocation, context.Context, Options, []string) error
+	run      func(*invocation, context.Context, job.Options, []string) error
 }
 
 // Commands lists the commands that users call.
@@ -71,15 +70,6 @@ func Commands() []Command {
 		{"scontrol", "Show, hold, release, requeue or update jobs", scontrolOperands, scontrolOptions, (*invocation).scontrol},
 	}
 }
-
-// Commands that gpupool itself runs inside a job. Queued jobs store the first two, so those must keep their names.
-const (
-	SupervisorCommand = "_job"
-	MailCommand       = "_mail"
-	JoinCommand       = "_join"
-	StepCommand       = "_step"
-	SignalCommand     = "_signal"
-)
 
 func findCommand(name string) (Command, bool) {
 	all := Commands()
@@ -103,50 +93,47 @@ func Invoked(argv []string) ([]string, bool) {
 		return nil, false
 	}
 	_, known := findCommand(argv[2])
-	return argv[2:], known || slices.Contains([]string{SupervisorCommand, MailCommand, JoinCommand, StepCommand, SignalCommand}, argv[2])
+	return argv[2:], known || slices.Contains([]string{job.SupervisorCommand, job.MailCommand, job.JoinCommand, job.StepCommand, job.SignalCommand}, argv[2])
 }
 
 // invocation is one run of a command.
 type invocation struct {
-	CLI
-	Name string
+	*console.Console
+	cli CLI
+}
+
+// inJob returns the side of the command that runs inside a job.
+func (c *invocation) inJob() *stepd.Program {
+	p := &stepd.Program{Console: c.Console}
+	for _, command := range Commands() {
+		p.Commands = append(p.Commands, command.Name)
+	}
+	return p
 }
 
 // Main runs the command that args names first, and returns its exit code.
 func (c CLI) Main(ctx context.Context, args []string) int {
-	in := &invocation{CLI: c, Name: args[0]}
-	err := in.dispatch(ctx, args[1:])
-	if err == nil {
-		return 0
-	}
-	exit, coded := errors.AsType[*exitError](err)
-	if !coded {
-		in.Errorf("%s", err)
-		return 1
-	}
-	if exit.message != "" {
-		in.Errorf("%s", exit.message)
-	}
-	return exit.code
+	in := &invocation{&console.Console{Name: args[0], In: c.In, Out: c.Out, Err: c.Err, Connect: c.Connect}, c}
+	return in.Report(in.dispatch(ctx, args[1:]))
 }
 
 func (c *invocation) dispatch(ctx context.Context, args []string) error {
 	switch c.Name {
-	case SupervisorCommand:
+	case job.SupervisorCommand:
 		c.Name = "slurmstepd"
-		return c.Supervise(ctx, args)
-	case MailCommand:
+		return c.inJob().Supervise(ctx, args)
+	case job.MailCommand:
 		c.Name = "slurmctld"
 		return c.mailEnd(ctx, args)
-	case JoinCommand:
+	case job.JoinCommand:
 		c.Name = "srun"
-		return c.Join(ctx, args)
-	case StepCommand:
+		return c.inJob().Join(ctx, args)
+	case job.StepCommand:
 		c.Name = "srun"
-		return c.RunRemoteStep(ctx)
-	case SignalCommand:
+		return c.inJob().RunRemoteStep(ctx)
+	case job.SignalCommand:
 		c.Name = "scancel"
-		return SignalLocal(args)
+		return stepd.SignalLocal(args)
 	}
 	command, known := findCommand(c.Name)
 	if !known {
@@ -157,7 +144,7 @@ func (c *invocation) dispatch(ctx context.Context, args []string) error {
 	opts, operands, err := table.parse(args, !submits)
 	switch {
 	case err != nil && submits:
-		return BadOption("%s; see %s --help", err, c.Name)
+		return console.BadOption("%s; see %s --help", err, c.Name)
 	case err != nil:
 		return fmt.Errorf("%w; see %s --help", err, c.Name)
 	case opts.Has("help") || opts.Has("usage"):
@@ -165,63 +152,15 @@ func (c *invocation) dispatch(ctx context.Context, args []string) error {
 			command.Summary, c.Name, strings.TrimSpace(c.Name+" [OPTION...] "+command.operands), table.help())
 		return nil
 	case opts.Has("version"):
-		fmt.Fprintf(c.Out, "slurm %s (gpupool %s)\n", release, c.Version)
+		fmt.Fprintf(c.Out, "slurm %s (gpupool %s)\n", release, c.cli.Version)
 		return nil
 	case len(operands) > 0 && command.operands == "":
 		return fmt.Errorf("unexpected argument %q; see %s --help", operands[0], c.Name)
 	}
-	if name := opts.Get("clusters"); name != "" && name != "all" && name != ClusterName {
-		c.Warnf("--clusters=%s has no effect: the only cluster is %s", name, ClusterName)
+	if name := opts.Get("clusters"); name != "" && name != "all" && name != job.ClusterName {
+		c.Warnf("--clusters=%s has no effect: the only cluster is %s", name, job.ClusterName)
 	}
 	return command.run(c, ctx, opts, operands)
-}
-
-// exitError ends a command with an exit code. Without a message, nothing is printed.
-type exitError struct {
-	code    int
-	message string
-}
-
-func (e *exitError) Error() string { return e.message }
-
-func ExitWith(code int) error {
-	if code == 0 {
-		return nil
-	}
-	return &exitError{code: code}
-}
-
-// BadOption reports an option that sbatch or srun cannot parse, for which Slurm exits with 255.
-func BadOption(format string, args ...any) error {
-	return &exitError{255, fmt.Sprintf(format, args...)}
-}
-
-func (c *invocation) Errorf(format string, args ...any) {
-	fmt.Fprintf(c.Err, "%s: error: %s\n", c.Name, fmt.Sprintf(format, args...))
-}
-
-func (c *invocation) Warnf(format string, args ...any) {
-	fmt.Fprintf(c.Err, "%s: warning: %s\n", c.Name, fmt.Sprintf(format, args...))
-}
-
-// HasCode reports whether err is an API error with that code.
-func HasCode(err error, code client.Code) bool {
-	refused, ok := errors.AsType[*client.Error](err)
-	return ok && refused.Code == code
-}
-
-// IsAway reports whether a call failed only because the server is not there at the moment.
-func IsAway(err error) bool {
-	return HasCode(err, client.CodeUnreachable) || HasCode(err, work.CodeUnavailable)
-}
-
-// Patiently repeats a call for about as long as a restart of the server takes.
-func Patiently[T any](ctx context.Context, call func() (T, error)) (T, error) {
-	result, err := call()
-	for left := 60; left > 0 && IsAway(err) && Sleep(ctx, time.Second); left-- {
-		result, err = call()
-	}
-	return result, err
 }
 
 func isTerminal(stream any) bool {

@@ -13,6 +13,8 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 // The commands themselves are tested against a server, and beside a real Slurm, by TestSlurm in cmd/gpupool.
@@ -26,7 +28,7 @@ func translateAt(site apitype.SlurmSite, line string) string {
 		return err.Error()
 	}
 	var warnings strings.Builder
-	c := &invocation{CLI: CLI{Err: &warnings}}
+	c := &invocation{Console: &console.Console{Err: &warnings}}
 	if err := c.checkOptions(opts); err != nil {
 		return err.Error()
 	}
@@ -63,7 +65,7 @@ func TestOptionsBecomeTasks(t *testing.T) {
 		"--gres=gpu:-1":                          "Invalid generic resource",
 		"--gres=gpu:1g.5gb:2":                    "can have only one",
 		"--gres=gpu:a:1,gpu:b:1":                 "one type",
-		"--gres=gpu:999":                         ImpossibleRequest,
+		"--gres=gpu:999":                         console.ImpossibleRequest,
 		"--mem=1.5G":                             "Invalid --mem",
 		"--mem-per-gpu=1G":                       "needs GPUs",
 		"-t 1:2:3:4":                             "Invalid --time",
@@ -83,7 +85,7 @@ func TestNoOptionIsIgnored(t *testing.T) {
 	// These ask for what gpupool does in any case.
 	const alwaysTrue = "wait-all-nodes ignore-pbs exact unbuffered all local clusters allclusters noconvert details"
 	var source strings.Builder
-	files, _ := filepath.Glob("*.go")
+	files, _ := filepath.Glob("../*/*.go")
 	for _, name := range files {
 		text, err := os.ReadFile(name)
 		if err != nil {
@@ -113,7 +115,7 @@ func TestParseTime(t *testing.T) {
 	} {
 		got := ""
 		if at, ok := parseTime(text, now, true); ok {
-			got = at.Format(TimeLayout)
+			got = at.Format(job.TimeLayout)
 		}
 		if got != want {
 			t.Errorf("%q: got %q, want %q", text, got, want)
@@ -204,28 +206,5 @@ func FuzzCommands(f *testing.F) {
 		}
 		// Without a server the commands stop before they translate a job.
 		translateAt(apitype.SlurmSite{Pools: []string{"p"}, Nodes: []apitype.NodeType{testNodes("p", "H100-80GB", "Hopper", 2, 4, 81559)}}, line)
-	})
-}
-
-func FuzzHostList(f *testing.F) {
-	f.Add("a[08-10],b,c[1,3],c3")
-	f.Add("r[1-2]n[9-10],7,[")
-	f.Fuzz(func(t *testing.T, list string) {
-		hosts, err := Expand(list)
-		if err != nil || strings.Contains(strings.Join(hosts, ""), "]") {
-			return
-		}
-		if again, err := Expand(Compress(hosts)); err != nil || !slices.Equal(again, hosts) {
-			t.Errorf("%q: %q became %q: %v", list, hosts, again, err)
-		}
-	})
-}
-
-func FuzzPattern(f *testing.F) {
-	f.Add("%A_%3a-%x.%%%")
-	f.Fuzz(func(t *testing.T, pattern string) {
-		if path := NewPatternValues("7", "", "", "job", "ann", "host").Expand(pattern, "/work"); !filepath.IsAbs(path) {
-			t.Errorf("%q names %q", pattern, path)
-		}
 	})
 }

@@ -12,6 +12,8 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 const squeueOptions = `j,jobs|job=? u,user|users= me n,name= p,partition|partitions= A,account|accounts= q,qos= t,states|state=
@@ -75,7 +77,7 @@ func squeueFields() []field[record] {
 		{0, "StdOut", "STDOUT", func(j record) string { return j.file("output") }},
 		{0, "StdErr", "STDERR", func(j record) string { return j.file("error") }},
 		{0, "RestartCnt", "RESTART_COUNT", number(func(j record) int { return j.Restarts })},
-		{0, "Cluster", "CLUSTER", constant[record](ClusterName)},
+		{0, "Cluster", "CLUSTER", constant[record](job.ClusterName)},
 	}
 }
 
@@ -106,14 +108,14 @@ func (j record) nodesOrReason() string {
 	return j.nodeList()
 }
 
-func (c *invocation) squeue(ctx context.Context, given Options, operands []string) error {
+func (c *invocation) squeue(ctx context.Context, given job.Options, operands []string) error {
 	opts := slices.Concat(environmentOptions("SQUEUE_", newOptionTable("sort= states= partition= account= qos= array all")), given)
 	fallback := cmp.Or(os.Getenv("SQUEUE_FORMAT"), "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R")
 	switch {
 	case opts.Has("start"):
 		fallback = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %20Y %R"
 		if !opts.Has("states") {
-			opts = append(opts, Option{"states", "PD"})
+			opts = append(opts, job.Option{Name: "states", Value: "PD"})
 		}
 	case opts.Has("long"):
 		fallback = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R"
@@ -146,7 +148,7 @@ func (c *invocation) squeue(ctx context.Context, given Options, operands []strin
 		}
 		if len(jobs) == 0 && len(refs) == 1 {
 			fmt.Fprintln(c.Err, "slurm_load_jobs error:", invalidJob)
-			return ExitWith(1)
+			return console.ExitWith(1)
 		}
 		jobs = slices.DeleteFunc(filter.apply(jobs, record.state), func(j record) bool { return j.Terminal() && len(filter.states) == 0 })
 		if !opts.Has("array") && !selectsArrayTasks(refs) {
@@ -172,18 +174,18 @@ func queueOrder(a, b record) int {
 	return cmp.Or(strings.Compare(a.Pool, b.Pool), cmp.Compare(rank(a), rank(b)))
 }
 
-func (c *invocation) printDate(opts Options) {
+func (c *invocation) printDate(opts job.Options) {
 	if (opts.Has("long") || opts.Has("iterate")) && !opts.Has("noheader") {
 		fmt.Fprintln(c.Out, time.Now().Format("Mon Jan 02 15:04:05 2006"))
 	}
 }
 
 // iterate calls report once, or every --iterate seconds.
-func (c *invocation) iterate(ctx context.Context, opts Options, report func() error) error {
+func (c *invocation) iterate(ctx context.Context, opts job.Options, report func() error) error {
 	if !opts.Has("iterate") {
 		return report()
 	}
-	interval, ok := ParseCount(opts.Get("iterate"), time.Second)
+	interval, ok := job.ParseCount(opts.Get("iterate"), time.Second)
 	if !ok || interval == 0 {
 		return fmt.Errorf("--iterate=%s is not valid: expected a number of seconds", opts.Get("iterate"))
 	}
@@ -192,7 +194,7 @@ func (c *invocation) iterate(ctx context.Context, opts Options, report func() er
 			return err
 		}
 		fmt.Fprintln(c.Out)
-		if !Sleep(ctx, interval) {
+		if !console.Sleep(ctx, interval) {
 			return nil
 		}
 	}

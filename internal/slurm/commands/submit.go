@@ -17,21 +17,20 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 // labelPrefix starts the labels that record options for squeue, sacct and scontrol.
 const labelPrefix = "slurm."
 
-// Slurm's phrases, which scripts look for.
-const (
-	ImpossibleRequest = "Requested node configuration is not available: "
-	invalidPartition  = "Invalid partition name specified: "
-)
+// invalidPartition is Slurm's phrase, which scripts look for.
+const invalidPartition = "Invalid partition name specified: "
 
 // submission is a job that is being translated into a task.
 type submission struct {
 	spec apitype.TaskSpec
-	job  Job
+	job  job.Job
 
 	site     apitype.SlurmSite
 	nodes    []apitype.NodeType // that the job may run on; nil if they are not known
@@ -39,7 +38,7 @@ type submission struct {
 }
 
 // prepare connects to the server and translates a job.
-func (c *invocation) prepare(ctx context.Context, opts Options, defaultName string, args []string) (*submission, *client.Client, error) {
+func (c *invocation) prepare(ctx context.Context, opts job.Options, defaultName string, args []string) (*submission, *client.Client, error) {
 	api, err := c.Connect()
 	if err != nil {
 		return nil, nil, err
@@ -50,7 +49,7 @@ func (c *invocation) prepare(ctx context.Context, opts Options, defaultName stri
 	}
 	s, err := c.newSubmission(site, opts, defaultName, args)
 	// On another host there is no socket, and the nodes of a job reach each other through the server.
-	if err == nil && site.SharedHome && s.job.Layout.Nodes > 1 && s.hostCount() > 1 && api.Here() && !c.HasLogin() {
+	if err == nil && site.SharedHome && s.job.Layout.Nodes > 1 && s.hostCount() > 1 && api.Here() && !c.cli.HasLogin() {
 		err = errors.New("a job of several nodes must reach the server from each of them: run gpupool login once")
 	}
 	return s, api, err
@@ -64,15 +63,15 @@ func (s *submission) hostCount() (n int) {
 }
 
 // newSubmission translates the options that sbatch, srun and salloc share. args become the supervisor's arguments.
-func (c *invocation) newSubmission(site apitype.SlurmSite, opts Options, defaultName string, args []string) (*submission, error) {
+func (c *invocation) newSubmission(site apitype.SlurmSite, opts job.Options, defaultName string, args []string) (*submission, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
-	s := &submission{site: site, job: Job{Allocation: c.Name == "salloc"}}
-	s.job.Options = slices.DeleteFunc(slices.Clone(opts), func(s Option) bool { return s.Name == "wrap" })
+	s := &submission{site: site, job: job.Job{Allocation: c.Name == "salloc"}}
+	s.job.Options = slices.DeleteFunc(slices.Clone(opts), func(s job.Option) bool { return s.Name == "wrap" })
 	s.spec = apitype.TaskSpec{
-		Name: cmp.Or(opts.Get("job-name"), defaultName), Command: append([]string{self, "slurm", SupervisorCommand}, args...),
+		Name: cmp.Or(opts.Get("job-name"), defaultName), Command: append([]string{self, "slurm", job.SupervisorCommand}, args...),
 		Hold: opts.Has("hold"), TTL: "none", SignalTo: "leader", Labels: map[string]string{},
 	}
 	for _, name := range []string{"account", "comment", "wckey", "output", "error", "input", "partition", "cpus-per-task"} {
@@ -83,7 +82,7 @@ func (c *invocation) newSubmission(site apitype.SlurmSite, opts Options, default
 	if s.job.Allocation {
 		s.spec.Labels[labelPrefix+"salloc"] = "1"
 	}
-	for _, translate := range []func(*submission, Options) error{c.setResources, setPriority, setTimes, c.setDirectory, c.setMail} {
+	for _, translate := range []func(*submission, job.Options) error{c.setResources, setPriority, setTimes, c.setDirectory, c.setMail} {
 		if err := translate(s, opts); err != nil {
 			return nil, err
 		}
@@ -96,11 +95,11 @@ func (c *invocation) newSubmission(site apitype.SlurmSite, opts Options, default
 	return s, nil
 }
 
-func setPriority(s *submission, opts Options) error {
+func setPriority(s *submission, opts job.Options) error {
 	if opts.Has("nice") {
 		nice, err := strconv.Atoi(cmp.Or(opts.Get("nice"), "100"))
 		if err != nil {
-			return BadOption("Invalid --nice value %q: expected an integer", opts.Get("nice"))
+			return console.BadOption("Invalid --nice value %q: expected an integer", opts.Get("nice"))
 		}
 		s.spec.Priority = priorityOfNice(nice)
 	}
@@ -114,8 +113,8 @@ func priorityOfNice(nice int) string {
 	return []string{"high", "normal", "low"}[cmp.Compare(nice, 0)+1]
 }
 
-func setTimes(s *submission, opts Options) error {
-	limit, err := TimeLimit(opts)
+func setTimes(s *submission, opts job.Options) error {
+	limit, err := job.TimeLimit(opts)
 	if err != nil {
 		return err
 	}
@@ -126,25 +125,17 @@ func setTimes(s *submission, opts Options) error {
 	if opts.Has("begin") {
 		at, ok := parseTime(opts.Get("begin"), time.Now(), true)
 		if !ok {
-			return BadOption("Invalid --begin specification %q: expected a time such as 16:00, now+1hour or 2027-01-20T12:34", opts.Get("begin"))
+			return console.BadOption("Invalid --begin specification %q: expected a time such as 16:00, now+1hour or 2027-01-20T12:34", opts.Get("begin"))
 		}
 		s.spec.Begin = at.UTC().Format(time.RFC3339)
 	}
 	if opts.Has("signal") {
-		_, err = ParseTimeSignal(opts.Get("signal"))
+		_, err = job.ParseTimeSignal(opts.Get("signal"))
 	}
 	return err
 }
 
-func TimeLimit(opts Options) (time.Duration, error) {
-	limit, ok := ParseTimeLimit(opts.Get("time"))
-	if opts.Has("time") && !ok {
-		return 0, BadOption("Invalid --time specification %q: expected MINUTES, HOURS:MM:SS or DAYS-HOURS[:MM[:SS]]", opts.Get("time"))
-	}
-	return limit, nil
-}
-
-func (c *invocation) setDirectory(s *submission, opts Options) (err error) {
+func (c *invocation) setDirectory(s *submission, opts job.Options) (err error) {
 	if s.spec.Dir, err = filepath.Abs(opts.Get("chdir")); err != nil {
 		return fmt.Errorf("cannot find the working directory: %w", err)
 	}
@@ -159,9 +150,9 @@ func (c *invocation) setDirectory(s *submission, opts Options) (err error) {
 // attachEnvironment adds the exported variables, the job's description and its script to the task. They
 // travel as the task's shell, which only the task itself can read and which is stored once for an array.
 func (s *submission) attachEnvironment(script []byte) error {
-	env := ExportedEnvironment(OutsideJob(os.Environ()), s.job.Options.Get("export"))
-	s.job.Options = slices.DeleteFunc(s.job.Options, func(o Option) bool { return o.Name == "export" }) // It may be too long for one variable.
-	s.job.Exported = slices.DeleteFunc(GangVariables(env), func(name string) bool { return Getenv(env, name) == "" })
+	env := job.ExportedEnvironment(job.OutsideJob(os.Environ()), s.job.Options.Get("export"))
+	s.job.Options = slices.DeleteFunc(s.job.Options, func(o job.Option) bool { return o.Name == "export" }) // It may be too long for one variable.
+	s.job.Exported = slices.DeleteFunc(job.GangVariables(env), func(name string) bool { return job.Getenv(env, name) == "" })
 	encoded, err := s.job.Encode(script)
 	if err != nil {
 		return err
@@ -181,11 +172,11 @@ func (s *submission) explainRefusal(prefix string, err error) error {
 	text := refused.Detail
 	switch gpuType := s.job.Request.GPUType; {
 	case refused.Code == work.CodeImpossible && gpuType != "":
-		text = fmt.Sprintf("%s%s; an admin can map GPU type %s to a pool or a model with slurm.gpu_types in the server's configuration", ImpossibleRequest, text, gpuType)
+		text = fmt.Sprintf("%s%s; an admin can map GPU type %s to a pool or a model with slurm.gpu_types in the server's configuration", console.ImpossibleRequest, text, gpuType)
 	case refused.Code == work.CodeImpossible:
-		text = ImpossibleRequest + text
+		text = console.ImpossibleRequest + text
 	case isDependencyRefusal(err):
 		text = dependencyProblem + text
 	}
-	return &exitError{1, prefix + text}
+	return console.Failf("%s%s", prefix, text)
 }

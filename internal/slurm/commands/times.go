@@ -2,51 +2,11 @@ package commands
 
 import (
 	"fmt"
-	"slices"
-	"strconv"
 	"strings"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
-
-const (
-	Day        = 24 * time.Hour
-	TimeLayout = "2006-01-02T15:04:05"
-)
-
-// ParseTimeLimit reads M, M:S, H:M:S, D-H, D-H:M or D-H:M:S and rounds up to minutes. Zero means no limit.
-func ParseTimeLimit(text string) (time.Duration, bool) {
-	if slices.Contains([]string{"-1", "INFINITE", "UNLIMITED"}, strings.ToUpper(text)) {
-		return 0, true
-	}
-	days, clock, hasDays := strings.Cut(text, "-")
-	parts := strings.Split(text, ":")
-	units := []time.Duration{time.Minute, time.Second}
-	switch {
-	case hasDays:
-		parts = append([]string{days}, strings.Split(clock, ":")...)
-		units = []time.Duration{Day, time.Hour, time.Minute, time.Second}
-	case len(parts) == 3:
-		units = []time.Duration{time.Hour, time.Minute, time.Second}
-	}
-	if len(parts) > len(units) {
-		return 0, false
-	}
-	var total time.Duration
-	for i, part := range parts {
-		d, ok := ParseCount(part, units[i])
-		if !ok {
-			return 0, false
-		}
-		total += d
-	}
-	return (total + time.Minute - 1).Truncate(time.Minute), true
-}
-
-// ParseCount reads a count of units. It is limited to 50 years, so that sums do not overflow.
-func ParseCount(count string, unit time.Duration) (time.Duration, bool) {
-	n, err := strconv.ParseUint(count, 10, 31)
-	return time.Duration(n * uint64(unit)), err == nil && n <= uint64(50*365*Day/unit)
-}
 
 // parseTime reads a point in time as --begin and --starttime take it. A time of day without a date is
 // the next such time if future is set, and otherwise today's.
@@ -98,12 +58,12 @@ func parseOffset(text string) (time.Duration, bool) {
 		return 0, true
 	}
 	unitName := strings.TrimLeft(text[1:], "0123456789")
-	units := map[string]time.Duration{"": time.Second, "second": time.Second, "minute": time.Minute, "hour": time.Hour, "day": Day, "week": 7 * Day}
+	units := map[string]time.Duration{"": time.Second, "second": time.Second, "minute": time.Minute, "hour": time.Hour, "day": job.Day, "week": 7 * job.Day}
 	unit, known := units[strings.TrimSuffix(unitName, "s")]
 	if !known {
 		return 0, false
 	}
-	d, ok := ParseCount(strings.TrimSuffix(text[1:], unitName), unit)
+	d, ok := job.ParseCount(strings.TrimSuffix(text[1:], unitName), unit)
 	if text[0] == '-' {
 		return -d, ok
 	}
@@ -114,7 +74,7 @@ func parseOffset(text string) (time.Duration, bool) {
 func longDuration(d time.Duration) string {
 	s := int64(max(d, 0) / time.Second)
 	clock := fmt.Sprintf("%02d:%02d:%02d", s/3600%24, s/60%60, s%60)
-	if d >= Day {
+	if d >= job.Day {
 		return fmt.Sprintf("%d-%s", s/86400, clock)
 	}
 	return clock
@@ -134,5 +94,5 @@ func timestamp(t *time.Time, unset string) string {
 	if t == nil {
 		return unset
 	}
-	return t.Local().Format(TimeLayout)
+	return t.Local().Format(job.TimeLayout)
 }

@@ -1,4 +1,4 @@
-package commands
+package stepd
 
 import (
 	"context"
@@ -11,13 +11,11 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/proc"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 // The supervisor and srun take these process names. A signal for a job goes to their descendants, and
@@ -31,27 +29,20 @@ func setProcessName(name string) {
 	_ = os.WriteFile("/proc/self/comm", []byte(name), 0) // Without /proc, no process is found in any case.
 }
 
-// Audience selects processes of a job.
-type Audience string
-
-const (
-	ToSteps Audience = "steps" // what srun started
-	ToShell Audience = "shell" // only the batch shell
-	ToAll   Audience = "all"
-)
-
 // toStep selects the tasks of one step, on a node other than srun's.
-func toStep(number int) Audience { return Audience(StepCommand + " " + strconv.Itoa(number)) }
+func toStep(number int) job.Audience {
+	return job.Audience(job.StepCommand + " " + strconv.Itoa(number))
+}
 
 // inThisMember reports whether a process belongs to the same member of the same task as this one.
 // Pods have no GPUPOOL_DIR, which tells apart the tasks of two servers on one machine.
 func inThisMember(pid int) bool {
 	env := strings.Split(readProc(pid, "environ"), "\x00")
-	return !slices.ContainsFunc([]string{"GPUPOOL_DIR", "GPUPOOL_TASK", "GPUPOOL_EPOCH", "GPUPOOL_MEMBER"}, func(name string) bool { return Getenv(env, name) != os.Getenv(name) })
+	return !slices.ContainsFunc([]string{"GPUPOOL_DIR", "GPUPOOL_TASK", "GPUPOOL_EPOCH", "GPUPOOL_MEMBER"}, func(name string) bool { return job.Getenv(env, name) != os.Getenv(name) })
 }
 
 // processes lists the audience's processes on the node that this process belongs to.
-func (to Audience) processes() []int {
+func processes(to job.Audience) []int {
 	var pids, own []int
 	for _, pid := range proc.All() {
 		name := strings.TrimSpace(readProc(pid, "comm"))
@@ -61,18 +52,18 @@ func (to Audience) processes() []int {
 		own = append(own, pid)
 		below := proc.Below(pid)
 		switch {
-		case to == ToAll || to == ToSteps && name == launcherName || isRemoteStep(pid, to):
+		case to == job.ToAll || to == job.ToSteps && name == launcherName || isRemoteStep(pid, to):
 			pids = append(pids, below...)
-		case to == ToShell && name == supervisorName && len(below) > 0:
+		case to == job.ToShell && name == supervisorName && len(below) > 0:
 			pids = append(pids, below[0])
 		}
 	}
 	slices.Sort(pids)
 	// A shell may replace itself with its last command. If that is srun, it passes the signal on.
-	return slices.DeleteFunc(slices.Compact(pids), func(pid int) bool { return to != ToShell && slices.Contains(own, pid) })
+	return slices.DeleteFunc(slices.Compact(pids), func(pid int) bool { return to != job.ToShell && slices.Contains(own, pid) })
 }
 
-func isRemoteStep(pid int, step Audience) bool {
+func isRemoteStep(pid int, step job.Audience) bool {
 	_, args, _ := strings.Cut(readProc(pid, "cmdline"), "\x00slurm\x00")
 	return strings.ReplaceAll(args, "\x00", " ") == string(step)+" "
 }
@@ -97,13 +88,13 @@ func catchSignals() chan os.Signal {
 
 // SignalNode signals processes on a node of a job. The API's own signal call cannot select an audience,
 // so this runs signalCommand there.
-func SignalNode(ctx context.Context, api *client.Client, id uint64, node int, to Audience, sig syscall.Signal) error {
+func SignalNode(ctx context.Context, api *client.Client, id uint64, node int, to job.Audience, sig syscall.Signal) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
 	var said strings.Builder
-	command := []string{self, "slurm", SignalCommand, string(to), strconv.Itoa(int(sig))}
+	command := []string{self, "slurm", job.SignalCommand, string(to), strconv.Itoa(int(sig))}
 	exit, err := api.Exec(ctx, id, node, apitype.Exec{Command: command}, client.Streams{Out: io.Discard, Err: &said})
 	if err == nil && exit.Code != 0 {
 		return fmt.Errorf("exit code %d: %s", exit.Code, strings.TrimSpace(said.String()))
@@ -115,48 +106,10 @@ func SignalLocal(args []string) error {
 	if len(args) != 2 {
 		return errors.New("expected an audience and a signal")
 	}
-	sig, ok := ParseSignal(args[1])
+	sig, ok := job.ParseSignal(args[1])
 	if !ok {
 		return fmt.Errorf("unknown signal %q", args[1])
 	}
-	kill(Audience(args[0]).processes(), sig)
+	kill(processes(job.Audience(args[0])), sig)
 	return nil
-}
-
-// ParseSignal reads a number, or a name with or without SIG.
-func ParseSignal(text string) (syscall.Signal, bool) {
-	if n, err := strconv.Atoi(text); err == nil {
-		return syscall.Signal(n), n > 0 && n <= 64
-	}
-	sig := unix.SignalNum("SIG" + strings.TrimPrefix(strings.ToUpper(text), "SIG"))
-	return sig, sig != 0
-}
-
-// TimeSignal is the value of --signal: a warning before the time limit.
-type TimeSignal struct {
-	signal syscall.Signal
-	to     Audience
-	lead   time.Duration
-}
-
-func ParseTimeSignal(text string) (TimeSignal, error) {
-	s := TimeSignal{to: ToSteps, lead: time.Minute}
-	flags, rest, flagged := strings.Cut(strings.ToUpper(text), ":")
-	if !flagged {
-		flags, rest = "", flags
-	}
-	if strings.Contains(flags, "B") {
-		s.to = ToShell
-	}
-	name, seconds, timed := strings.Cut(rest, "@")
-	n, err := strconv.ParseUint(seconds, 10, 16)
-	if timed {
-		s.lead = time.Duration(n) * time.Second
-	}
-	var ok bool
-	s.signal, ok = ParseSignal(name)
-	if !ok || timed && err != nil || strings.Trim(flags, "BR") != "" {
-		return s, BadOption("Invalid --signal specification %q: expected [B:]SIGNAL[@SECONDS], such as USR1@90", text)
-	}
-	return s, nil
 }

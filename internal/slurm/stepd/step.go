@@ -1,4 +1,4 @@
-package commands
+package stepd
 
 import (
 	"cmp"
@@ -12,18 +12,22 @@ import (
 	"strconv"
 	"syscall"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/hostlist"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 // step is one run of srun inside an allocation.
 type step struct {
 	*allocation
-	opts    Options
+	opts    job.Options
 	command []string
 	env     []string
 	dir     string
 	limit   time.Duration // 0 = none
 
-	shape       Layout // GPUs is 0 unless the step gets GPUs of its own
+	shape       job.Layout // GPUs is 0 unless the step gets GPUs of its own
 	gpusPerTask int
 	candidates  []int  // the nodes that it may run on
 	started     func() // optional; called once places is known
@@ -40,13 +44,13 @@ type place struct {
 }
 
 // planStep works out a step's size. What its options leave open is taken from the job.
-func (a *allocation) planStep(opts Options, command, env []string) (*step, error) {
-	r, err := ParseResources(opts)
+func (a *allocation) planStep(opts job.Options, command, env []string) (*step, error) {
+	r, err := job.ParseResources(opts)
 	if err != nil {
 		return nil, err
 	}
 	s := &step{allocation: a, opts: opts, command: command, env: env}
-	if s.limit, err = TimeLimit(opts); err != nil {
+	if s.limit, err = job.TimeLimit(opts); err != nil {
 		return nil, err
 	}
 	if s.dir, err = filepath.Abs(opts.Get("chdir")); err != nil {
@@ -58,7 +62,7 @@ func (a *allocation) planStep(opts Options, command, env []string) (*step, error
 	if r.Nodes == 0 {
 		r.Nodes = len(s.candidates)
 		if r.Tasks > 0 && r.TasksPerNode > 0 {
-			r.Nodes = CeilDiv(r.Tasks, r.TasksPerNode)
+			r.Nodes = job.CeilDiv(r.Tasks, r.TasksPerNode)
 		}
 	}
 	if r.Tasks+r.TasksPerNode+r.TasksPerGPU == 0 {
@@ -75,7 +79,7 @@ func (a *allocation) planStep(opts Options, command, env []string) (*step, error
 	}
 	switch {
 	case r.Nodes > len(s.candidates):
-		return nil, a.stepError(ImpossibleRequest+"%d nodes, and it can use %d", r.Nodes, len(s.candidates))
+		return nil, a.stepError(console.ImpossibleRequest+"%d nodes, and it can use %d", r.Nodes, len(s.candidates))
 	case s.shape.CPUs > a.Layout.CPUs:
 		return nil, a.stepError("More processors requested than permitted: %d per node, and the job has %d", s.shape.CPUs, a.Layout.CPUs)
 	case s.shape.GPUs > a.Layout.GPUs:
@@ -85,16 +89,16 @@ func (a *allocation) planStep(opts Options, command, env []string) (*step, error
 }
 
 func (a *allocation) stepError(format string, args ...any) error {
-	return &exitError{1, fmt.Sprintf("Unable to create step for job %d: ", a.id) + fmt.Sprintf(format, args...)}
+	return console.Failf("Unable to create step for job %d: %s", a.id, fmt.Sprintf(format, args...))
 }
 
 // candidateNodes applies --nodelist, --exclude and --relative.
-func (a *allocation) candidateNodes(opts Options) ([]int, error) {
-	wanted, err1 := Expand(opts.Get("nodelist"))
-	excluded, err2 := Expand(opts.Get("exclude"))
+func (a *allocation) candidateNodes(opts job.Options) ([]int, error) {
+	wanted, err1 := hostlist.Expand(opts.Get("nodelist"))
+	excluded, err2 := hostlist.Expand(opts.Get("exclude"))
 	first, err3 := strconv.Atoi(cmp.Or(opts.Get("relative"), "0"))
 	if err := cmp.Or(err1, err2, err3); err != nil {
-		return nil, BadOption("%s", err)
+		return nil, console.BadOption("%s", err)
 	}
 	var nodes []int
 	for node, host := range a.hosts {
@@ -103,7 +107,7 @@ func (a *allocation) candidateNodes(opts Options) ([]int, error) {
 		}
 	}
 	if nodes == nil {
-		return nil, a.stepError(ImpossibleRequest+"the job has %s", Compress(a.hosts))
+		return nil, a.stepError(console.ImpossibleRequest+"the job has %s", hostlist.Compress(a.hosts))
 	}
 	return nodes, nil
 }
@@ -130,7 +134,7 @@ func (s *step) reserve(ctx context.Context) error {
 			return err
 		}
 		s.release()
-		if !Sleep(ctx, 200*time.Millisecond) {
+		if !console.Sleep(ctx, 200*time.Millisecond) {
 			return ctx.Err()
 		}
 	}
@@ -186,7 +190,7 @@ func (s *step) idleFirst() []int {
 // lockSlots takes count of a node's total CPUs or GPUs, and returns their positions.
 func (s *step) lockSlots(p *place, kind string, count, total int) (slots []int, ok bool, err error) {
 	// A step inside a step would otherwise wait for its own parent.
-	overlap := s.opts.Has("overlap") || Getenv(s.env, "SLURM_STEP_ID") != "" && InsideJob()
+	overlap := s.opts.Has("overlap") || job.Getenv(s.env, "SLURM_STEP_ID") != "" && job.InsideJob()
 	for slot := 0; slot < total && len(slots) < count; slot++ {
 		if !overlap {
 			lock, err := lockFile(filepath.Join(s.state, fmt.Sprintf("%s.%d.%d", kind, p.node, slot)), syscall.LOCK_EX|syscall.LOCK_NB)
@@ -240,7 +244,7 @@ func (s *step) nodeSteps() []nodeStep {
 		}
 	}
 	set(s.number, "STEP_ID", "STEPID")
-	set(Compress(hosts), "STEP_NODELIST")
+	set(hostlist.Compress(hosts), "STEP_NODELIST")
 	set(s.shape.Nodes, "STEP_NUM_NODES")
 	set(s.shape.Tasks, "STEP_NUM_TASKS")
 	set(s.shape.TasksPerNode(), "STEP_TASKS_PER_NODE")
@@ -249,9 +253,9 @@ func (s *step) nodeSteps() []nodeStep {
 		set(s.shape.Tasks, "NTASKS", "NPROCS")
 		set(s.shape.TasksPerNode(), "TASKS_PER_NODE")
 	}
-	for _, o := range []Option{{"cpus-per-task", "CPUS_PER_TASK"}, {"job-name", "JOB_NAME"}} {
-		if s.opts.Has(o.Name) {
-			set(s.opts.Get(o.Name), o.Value)
+	for _, name := range []string{"cpus-per-task", "job-name"} {
+		if s.opts.Has(name) {
+			set(s.opts.Get(name), variableOf(name))
 		}
 	}
 	steps := make([]nodeStep, len(s.places))

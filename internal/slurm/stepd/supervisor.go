@@ -1,4 +1,10 @@
-package commands
+// Package stepd is what runs inside a Slurm job, in the place of slurmstepd: the supervisor on each of
+// the job's nodes, and the steps that srun starts. The supervisor sets the SLURM_* variables, opens
+// the output files, runs the script and passes signals on.
+//
+// All of it runs as the job's user, below the task's shim or in its pod. It reads the job as package
+// job defines it, and reaches the job's other nodes through the server's exec call.
+package stepd
 
 import (
 	"cmp"
@@ -10,18 +16,28 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/proc"
+	"github.com/gpupool/gpupool/internal/site/program"
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
+
+// Program is this binary while it runs inside a job.
+type Program struct {
+	*console.Console
+	Commands []string // the names under which the job must find it on PATH
+}
 
 // supervisor is the program of a job's task, on each of its nodes. On the first node it runs the batch
 // script or srun's command; on the others it keeps the node allocated for steps.
 type supervisor struct {
-	*invocation
+	*Program
 	*allocation
 	batch bool
 	env   []string
@@ -41,22 +57,22 @@ func statusOf(state *os.ProcessState) status {
 	return status{code: state.ExitCode()}
 }
 
-func (c *invocation) Supervise(ctx context.Context, args []string) error {
+func (c *Program) Supervise(ctx context.Context, args []string) error {
 	signals := catchSignals()
 	a, err := currentAllocation()
 	if err != nil {
 		return err
 	}
-	script, err := Script()
+	script, err := job.Script()
 	if err != nil || len(args) == 0 {
 		return errors.New("the job is damaged: submit it again")
 	}
-	s := &supervisor{invocation: c, allocation: a, batch: script != nil, began: time.Now()}
+	s := &supervisor{Program: c, allocation: a, batch: script != nil, began: time.Now()}
 	cleanUp, err := a.makeState()
 	if err != nil {
 		return err
 	}
-	s.env = withCommandsOnPath(s.environment(), s.state)
+	s.env = s.withCommandsOnPath(s.environment(), s.state)
 	var run func(context.Context) (status, error)
 	name := supervisorName
 	switch {
@@ -82,14 +98,14 @@ func (c *invocation) Supervise(ctx context.Context, args []string) error {
 		// The task should end as its program did, and Go cannot die of every signal without a stack trace.
 		_ = syscall.Exec("/bin/sh", []string{"sh", "-c", fmt.Sprintf("ulimit -c 0; kill -%d $$; exit %d", ended.signal, ended.code)}, nil)
 	}
-	return cmp.Or(err, ExitWith(ended.code))
+	return cmp.Or(err, console.ExitWith(ended.code))
 }
 
 // prepareStep sets up a job of srun, which consists of one step.
 func (s *supervisor) prepareStep(command []string) (func(context.Context) (status, error), error) {
 	s.Name = "srun"
 	// The job's task has already applied these.
-	opts := slices.DeleteFunc(slices.Clone(s.Options), func(o Option) bool {
+	opts := slices.DeleteFunc(slices.Clone(s.Options), func(o job.Option) bool {
 		return slices.Contains([]string{"chdir", "export", "time", "nodes", "nodelist", "exclude", "relative"}, o.Name)
 	})
 	step, err := s.planStep(opts, command, s.env)
@@ -119,7 +135,7 @@ func (s *supervisor) prepareScript(ctx context.Context, script []byte, args []st
 	return func(context.Context) (status, error) {
 		cmd := &exec.Cmd{Path: command[0], Args: command, Env: s.env, Stdin: s.In, Stdout: s.Out, Stderr: s.Err}
 		if err := cmd.Run(); cmd.ProcessState == nil {
-			return status{}, &exitError{2, fmt.Sprintf("cannot run the script's interpreter: %s", err)}
+			return status{}, console.Exitf(2, "cannot run the script's interpreter: %s", err)
 		}
 		return statusOf(cmd.ProcessState), nil
 	}, nil
@@ -132,7 +148,7 @@ func (s *supervisor) countRestarts(ctx context.Context) int {
 	if epoch <= 1 {
 		return 0
 	}
-	task, err := Patiently(ctx, func() (apitype.Task, error) { return s.task(ctx) })
+	task, err := console.Patiently(ctx, func() (apitype.Task, error) { return s.task(ctx) })
 	if err != nil {
 		return epoch - 1
 	}
@@ -146,7 +162,7 @@ func (s *supervisor) redirect() error {
 		return err
 	}
 	values, truncate := s.patternValues(0), s.Options.Get("open-mode") != "append"
-	output := cmp.Or(s.Options.Get("output"), DefaultOutput(s.Options.Has("array")))
+	output := cmp.Or(s.Options.Get("output"), job.DefaultOutput(s.Options.Has("array")))
 	stdout, err := openOutput(values.Expand(output, dir), truncate)
 	if err != nil {
 		return err
@@ -168,7 +184,7 @@ func (s *supervisor) redirect() error {
 func (s *supervisor) watch(ctx context.Context, run func(context.Context) (status, error), signals <-chan os.Signal) (status, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if warning, err := ParseTimeSignal(s.Options.Get("signal")); err == nil {
+	if warning, err := job.ParseTimeSignal(s.Options.Get("signal")); err == nil {
 		go s.warnBeforeLimit(ctx, warning)
 	}
 	var ended status
@@ -197,9 +213,9 @@ func (s *supervisor) watch(ctx context.Context, run func(context.Context) (statu
 			case s.Options.Has("pty") && (sig == syscall.SIGINT || sig == syscall.SIGQUIT):
 				// The terminal has sent it to the program as well.
 			case s.batch || s.Allocation:
-				kill(ToShell.processes(), sig)
+				kill(processes(job.ToShell), sig)
 			default:
-				kill(ToSteps.processes(), sig)
+				kill(processes(job.ToSteps), sig)
 			}
 		}
 	}
@@ -228,30 +244,30 @@ func (s *supervisor) terminate(ctx context.Context) []int {
 		case task.Reason.Code == string(work.RunLimit) || x.RunLeft == "0s":
 			cause = " DUE TO TIME LIMIT"
 		}
-		s.Errorf("*** JOB %d ON %s CANCELLED AT %s%s ***", s.id, s.hosts[0], now.Format(TimeLayout), cause)
+		s.Errorf("*** JOB %d ON %s CANCELLED AT %s%s ***", s.id, s.hosts[0], now.Format(job.TimeLayout), cause)
 	}
-	pids := ToAll.processes()
+	pids := processes(job.ToAll)
 	kill(pids, syscall.SIGTERM)
 	if s.Allocation {
-		kill(ToShell.processes(), syscall.SIGHUP) // An interactive shell ignores SIGTERM.
+		kill(processes(job.ToShell), syscall.SIGHUP) // An interactive shell ignores SIGTERM.
 	}
 	return pids
 }
 
 // warnBeforeLimit implements --signal. It keeps asking for the limit, because scontrol may change it.
 // The server's times are only compared with each other: this host's wall clock may differ, or jump.
-func (s *supervisor) warnBeforeLimit(ctx context.Context, warning TimeSignal) {
+func (s *supervisor) warnBeforeLimit(ctx context.Context, warning job.TimeSignal) {
 	var due time.Time
-	if limit, _ := TimeLimit(s.Options); limit > 0 {
-		due = s.began.Add(limit - warning.lead) // in case the server cannot be reached
+	if limit, _ := job.TimeLimit(s.Options); limit > 0 {
+		due = s.began.Add(limit - warning.Lead) // in case the server cannot be reached
 	}
 	var started *time.Time // the server's time for s.began
 	// A job that is shorter than the lead time should get as far as installing its handler. Slurm checks
 	// limits every 30 seconds, which has that effect.
-	for pause := 10 * time.Second; Sleep(ctx, pause); {
+	for pause := 10 * time.Second; console.Sleep(ctx, pause); {
 		if task, err := s.task(ctx); err == nil && task.RunsUntil != nil && task.Started != nil {
 			started = cmp.Or(started, task.Started) // Waking a parked job sets Started anew.
-			due = s.began.Add(task.RunsUntil.Sub(*started) - warning.lead)
+			due = s.began.Add(task.RunsUntil.Sub(*started) - warning.Lead)
 		} else if err == nil {
 			due = time.Time{}
 		}
@@ -260,7 +276,7 @@ func (s *supervisor) warnBeforeLimit(ctx context.Context, warning TimeSignal) {
 			continue
 		}
 		if time.Until(due) <= 0 {
-			kill(warning.to.processes(), warning.signal)
+			kill(processes(warning.To), warning.Signal)
 			return
 		}
 		pause = min(pause, time.Until(due))
@@ -273,7 +289,7 @@ func (s *supervisor) awaitFirstNode(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for Sleep(ctx, time.Second) {
+	for console.Sleep(ctx, time.Second) {
 		task, err := api.Task(ctx, s.id)
 		if err == nil && (len(task.Members) == 0 || task.Members[0].Exit != nil) {
 			break
@@ -290,12 +306,36 @@ func (s *supervisor) task(ctx context.Context) (apitype.Task, error) {
 	return api.Task(ctx, s.id)
 }
 
-// Sleep reports whether d passed before ctx ended.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
+// prepareAllocation sets up a job of salloc.
+func (s *supervisor) prepareAllocation(command []string) func(context.Context) (status, error) {
+	s.Name = "salloc"
+	announce := func(what string) {
+		if !s.Options.Has("quiet") {
+			fmt.Fprintf(s.Err, "salloc: %s job allocation %d\n", what, s.id)
+		}
 	}
+	return func(context.Context) (status, error) {
+		announce("Granted")
+		defer announce("Relinquishing")
+		dir, _ := os.Getwd()
+		path, _, err := program.Find(command[0], dir, s.env)
+		if err != nil {
+			return status{}, err
+		}
+		cmd := &exec.Cmd{Path: path, Args: command, Env: s.env, Stdin: s.In, Stdout: s.Out, Stderr: s.Err}
+		if err := cmd.Run(); cmd.ProcessState == nil {
+			return status{}, err
+		}
+		return statusOf(cmd.ProcessState), nil
+	}
+}
+
+// interpreter returns the command that a script's first line names, split as the kernel does.
+func interpreter(script []byte) []string {
+	first, _, _ := strings.Cut(string(script), "\n")
+	first = strings.TrimSpace(strings.TrimPrefix(first, "#!"))
+	if i := strings.IndexAny(first, " \t"); i >= 0 {
+		return []string{first[:i], strings.TrimSpace(first[i:])}
+	}
+	return []string{first}
 }

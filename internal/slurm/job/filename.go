@@ -1,4 +1,4 @@
-package commands
+package job
 
 import (
 	"cmp"
@@ -20,11 +20,6 @@ func NewPatternValues(id, arrayID, arrayIndex, name, user, host string) PatternV
 		'j': id, 'J': id, 'A': cmp.Or(arrayID, id), 'a': cmp.Or(arrayIndex, noArrayIndex), 'x': name, 'u': user,
 		'N': host, 'n': "0", 't': "0", 's': "batch", '%': "%",
 	}
-}
-
-func (a *allocation) patternValues(node int) PatternValues {
-	host := shortName(a.hosts[node])
-	return NewPatternValues(os.Getenv("GPUPOOL_TASK"), os.Getenv("GPUPOOL_ARRAY_ID"), os.Getenv("GPUPOOL_ARRAY_INDEX"), os.Getenv("GPUPOOL_NAME"), CurrentUser(), host)
 }
 
 // Expand returns the absolute path that a pattern names. A number after % pads with zeros, and a
@@ -72,17 +67,4 @@ func DefaultOutput(isArray bool) string {
 		return "slurm-%A_%a.out"
 	}
 	return "slurm-%j.out"
-}
-
-// openOutput opens an output file, and creates its directory as Slurm does since 23.02. Every write
-// appends, because the script and its steps may share the file.
-func openOutput(path string, truncate bool) (*os.File, error) {
-	if err := os.MkdirAll(filepath.Dir(path), 0o777); err != nil { //nolint:gosec // the user's umask applies
-		return nil, err
-	}
-	flags := os.O_WRONLY | os.O_CREATE | os.O_APPEND
-	if truncate {
-		flags |= os.O_TRUNC
-	}
-	return os.OpenFile(path, flags, 0o666) //nolint:gosec // the user's umask applies
 }

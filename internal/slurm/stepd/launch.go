@@ -1,4 +1,4 @@
-package commands
+package stepd
 
 import (
 	"bytes"
@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -22,6 +23,8 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/proc"
 	"github.com/gpupool/gpupool/internal/site/program"
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 // nodeStep is the part of a step that runs on one node.
@@ -49,7 +52,7 @@ type stepTask struct {
 }
 
 // runStep runs a step on all of its nodes, and returns the status with the highest code.
-func (c *invocation) runStep(ctx context.Context, s *step) (status, error) {
+func (c *Program) runStep(ctx context.Context, s *step) (status, error) {
 	if err := s.reserve(ctx); err != nil {
 		return status{}, err
 	}
@@ -121,7 +124,7 @@ func runAll(ctx context.Context, n int, failFast bool, run func(context.Context,
 }
 
 // execNodeStep runs a nodeStep on another node of the job, through the API.
-func (c *invocation) execNodeStep(ctx context.Context, id uint64, node int, step nodeStep, in io.Reader) (status, error) {
+func (c *Program) execNodeStep(ctx context.Context, id uint64, node int, step nodeStep, in io.Reader) (status, error) {
 	step.Env = slices.DeleteFunc(slices.Clone(step.Env), isNodeVariable)
 	described, err1 := json.Marshal(step)
 	self, err2 := os.Executable()
@@ -132,7 +135,7 @@ func (c *invocation) execNodeStep(ctx context.Context, id uint64, node int, step
 	// The description precedes the input. Kubernetes would put variables into a command line, where other
 	// users could read them.
 	input := io.MultiReader(strings.NewReader(fmt.Sprintf("%0*d%s", lengthDigits, len(described), described)), cmp.Or[io.Reader](in, strings.NewReader("")))
-	run := apitype.Exec{Command: []string{self, "slurm", StepCommand, strconv.Itoa(step.Number)}}
+	run := apitype.Exec{Command: []string{self, "slurm", job.StepCommand, strconv.Itoa(step.Number)}}
 	exit, err := api.Exec(ctx, id, node, run, client.Streams{In: input, Out: c.Out, Err: c.Err})
 	switch {
 	case ctx.Err() != nil:
@@ -149,14 +152,14 @@ func (c *invocation) execNodeStep(ctx context.Context, id uint64, node int, step
 
 // isNodeVariable reports whether gpupool sets an environment entry for each node.
 func isNodeVariable(entry string) bool {
-	return HasAnyPrefix(entry, "GPUPOOL_", "CUDA_VISIBLE_DEVICES=", "NVIDIA_VISIBLE_DEVICES=", "CUDA_MPS_") && !HasAnyPrefix(entry, StateVariable, ScriptVariable, NodesVariable)
+	return job.HasAnyPrefix(entry, "GPUPOOL_", "CUDA_VISIBLE_DEVICES=", "NVIDIA_VISIBLE_DEVICES=", "CUDA_MPS_") && !job.HasAnyPrefix(entry, job.StateVariable, job.ScriptVariable, job.NodesVariable)
 }
 
 // lengthDigits is the width of the length that precedes the description of a remote step.
 const lengthDigits = 8
 
 // RunRemoteStep is the other end of execNodeStep.
-func (c *invocation) RunRemoteStep(ctx context.Context) error {
+func (c *Program) RunRemoteStep(ctx context.Context) error {
 	var step nodeStep
 	// Nothing beyond the description may be read, because the tasks inherit the descriptor.
 	digits, _ := io.ReadAll(io.LimitReader(c.In, lengthDigits))
@@ -170,11 +173,11 @@ func (c *invocation) RunRemoteStep(ctx context.Context) error {
 	defer stop()
 	setProcessName(launcherName)
 	ended, err := c.runNodeStep(ctx, step, c.In)
-	return cmp.Or(err, ExitWith(ended.code))
+	return cmp.Or(err, console.ExitWith(ended.code))
 }
 
 // runNodeStep runs a step's tasks on this node.
-func (c *invocation) runNodeStep(ctx context.Context, step nodeStep, in io.Reader) (status, error) {
+func (c *Program) runNodeStep(ctx context.Context, step nodeStep, in io.Reader) (status, error) {
 	onlyFirst := !slices.ContainsFunc(step.Tasks[1:], func(t stepTask) bool { return t.Stdin == "" })
 	inputs, err := broadcast(in, len(step.Tasks), onlyFirst)
 	if err != nil {
@@ -193,10 +196,10 @@ func (c *invocation) runNodeStep(ctx context.Context, step nodeStep, in io.Reade
 	})
 }
 
-func (c *invocation) runTask(ctx context.Context, step nodeStep, task stepTask, in io.Reader) (status, error) {
+func (c *Program) runTask(ctx context.Context, step nodeStep, task stepTask, in io.Reader) (status, error) {
 	env := step.taskEnvironment(task)
 	// Slurm looks in the working directory after PATH, and exits with execve's errno.
-	path, code, err := program.Find(step.Command[0], step.Dir, []string{"PATH=" + Getenv(env, "PATH") + ":" + step.Dir})
+	path, code, err := program.Find(step.Command[0], step.Dir, []string{"PATH=" + job.Getenv(env, "PATH") + ":" + step.Dir})
 	if err != nil {
 		c.Errorf("execve(): %s", err)
 		return status{code: map[int]int{program.NotFound: int(syscall.ENOENT), program.NotExecutable: int(syscall.EACCES)}[code]}, nil
@@ -235,7 +238,7 @@ func (s nodeStep) taskEnvironment(task stepTask) []string {
 		"SLURM_PROCID=" + strconv.Itoa(task.Rank), "SLURM_LOCALID=" + strconv.Itoa(task.Local), "SLURM_NODEID=" + strconv.Itoa(task.Node),
 		"SLURM_GTIDS=" + strings.Join(ranks, ","), "SLURMD_NODENAME=" + s.Host, "PWD=" + s.Dir,
 	})
-	devices := cmp.Or(Getenv(s.Env, DevicesVariable), Getenv(s.Env, "CUDA_VISIBLE_DEVICES"))
+	devices := cmp.Or(job.Getenv(s.Env, job.DevicesVariable), job.Getenv(s.Env, "CUDA_VISIBLE_DEVICES"))
 	if task.OwnGPUs {
 		all := strings.Split(devices, ",")
 		var own []string
@@ -252,7 +255,7 @@ func (s nodeStep) taskEnvironment(task stepTask) []string {
 }
 
 // connectStreams gives a task its files or srun's streams. Call finish when the task has ended.
-func (c *invocation) connectStreams(cmd *exec.Cmd, task stepTask, label bool) (finish func(), err error) {
+func (c *Program) connectStreams(cmd *exec.Cmd, task stepTask, label bool) (finish func(), err error) {
 	var files []*os.File
 	var labelled []*labelWriter
 	finish = func() {
@@ -344,4 +347,17 @@ func (w *labelWriter) flush() {
 		fmt.Fprintf(w.to, "%s%s\n", w.label, bytes.TrimSuffix(w.partial, []byte("\n")))
 		w.partial = w.partial[:0]
 	}
+}
+
+// openOutput opens an output file, and creates its directory as Slurm does since 23.02. Every write
+// appends, because the script and its steps may share the file.
+func openOutput(path string, truncate bool) (*os.File, error) {
+	if err := os.MkdirAll(filepath.Dir(path), 0o777); err != nil { //nolint:gosec // the user's umask applies
+		return nil, err
+	}
+	flags := os.O_WRONLY | os.O_CREATE | os.O_APPEND
+	if truncate {
+		flags |= os.O_TRUNC
+	}
+	return os.OpenFile(path, flags, 0o666) //nolint:gosec // the user's umask applies
 }

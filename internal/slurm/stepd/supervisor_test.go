@@ -1,4 +1,4 @@
-package commands
+package stepd
 
 import (
 	"encoding/json"
@@ -12,6 +12,8 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/program"
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 // taskServer answers every call with one task.
@@ -31,8 +33,8 @@ func TestSignalIgnoresTheWallClock(t *testing.T) {
 			connect := func() (*client.Client, error) {
 				return client.New("http://server", "token", client.WithHTTPClient(server))
 			}
-			s := &supervisor{invocation: &invocation{CLI: CLI{Connect: connect}}, allocation: &allocation{id: 1}, began: time.Now()}
-			s.warnBeforeLimit(t.Context(), TimeSignal{to: "nobody", lead: time.Minute})
+			s := &supervisor{Program: &Program{Console: &console.Console{Connect: connect}}, allocation: &allocation{id: 1}, began: time.Now()}
+			s.warnBeforeLimit(t.Context(), job.TimeSignal{To: "nobody", Lead: time.Minute})
 			if took := time.Since(s.began); took != 59*time.Minute {
 				t.Errorf("with the server's clock off by %s, the signal came after %s", offset, took)
 			}

@@ -1,7 +1,11 @@
-package commands
+// Package hostlist reads and writes Slurm's host lists, such as node[01-03,7],gpu1. A list expands to
+// at most 65,536 names.
+package hostlist
 
 import (
 	"fmt"
+	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -101,4 +105,28 @@ func CompressRanges(numbers []string) string {
 		ranges, numbers = append(ranges, text), numbers[n:]
 	}
 	return strings.Join(ranges, ",")
+}
+
+// DistinctNames gives each node a name of its own that leads to its host, because scripts select nodes
+// by name and also connect to them. The first node on a host keeps the host's name. The others get
+// spellings of its address, which getaddrinfo takes without any configuration.
+func DistinctNames(hosts, addresses []string) []string {
+	names, earlier := slices.Clone(hosts), map[string]int{}
+	for node, host := range hosts {
+		n := earlier[host]
+		earlier[host]++
+		address, err := netip.ParseAddr(addresses[node])
+		switch b := address.AsSlice(); {
+		case n == 0 || err != nil:
+		case address.IsLoopback():
+			names[node] = fmt.Sprintf("127.0.%d.%d", (n+1)>>8, (n+1)&0xff)
+		case n == 1 && host != addresses[node]:
+			names[node] = addresses[node]
+		case address.Is4():
+			names[node] = fmt.Sprintf("%d.%d.%d.%s%o", b[0], b[1], b[2], strings.Repeat("0", n), b[3]) // octal, see inet_aton(3)
+		default:
+			names[node] = fmt.Sprintf("%s%%%d", address, n) // The zone of a global address is ignored.
+		}
+	}
+	return names
 }

@@ -1,11 +1,12 @@
-package commands
+package job
 
 import (
 	"cmp"
 	"fmt"
-	"regexp"
 	"strconv"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/slurm/console"
 )
 
 // Resources is what the options of a job or step ask for. Zero means that an option was not given.
@@ -44,7 +45,7 @@ func ParseResources(opts Options) (Resources, error) {
 		}
 		n, err := strconv.Atoi(text)
 		if err != nil || n < 1 || n > MaxCount {
-			return r, &exitError{1, fmt.Sprintf("Invalid numeric value %q for --%s: expected 1 to %d", opts.Get(count.name), count.name, MaxCount)}
+			return r, console.Failf("Invalid numeric value %q for --%s: expected 1 to %d", opts.Get(count.name), count.name, MaxCount)
 		}
 		*count.to = n
 	}
@@ -59,9 +60,9 @@ func (r *Resources) parseGPUs(opts Options) error {
 		switch {
 		case strings.EqualFold(kind, "none"):
 		case kind == "gpu":
-			requests = append(requests, Option{"gres", cmp.Or(rest, "1")})
+			requests = append(requests, Option{Name: "gres", Value: cmp.Or(rest, "1")})
 		default:
-			return &exitError{1, fmt.Sprintf("Invalid generic resource (gres) specification %q: expected gpu[:TYPE][:COUNT]", gres)}
+			return console.Failf("Invalid generic resource (gres) specification %q: expected gpu[:TYPE][:COUNT]", gres)
 		}
 	}
 	counts := map[string]*int{"gpus": &r.GPUs, "gpus-per-node": &r.GPUsPerNode, "gres": &r.GPUsPerNode, "gpus-per-task": &r.GPUsPerTask}
@@ -71,7 +72,7 @@ func (r *Resources) parseGPUs(opts Options) error {
 		}
 		gpuType, n, ok := parseGPUCount(s.Value)
 		if !ok {
-			return &exitError{1, fmt.Sprintf("Invalid generic resource (gres) specification %q in --%s: expected [TYPE:]COUNT, such as 2 for any two GPUs", s.Value, s.Name)}
+			return console.Failf("Invalid generic resource (gres) specification %q in --%s: expected [TYPE:]COUNT, such as 2 for any two GPUs", s.Value, s.Name)
 		}
 		if gpuType != "" && r.GPUType != "" && gpuType != r.GPUType {
 			return fmt.Errorf("GPU types %s and %s are both requested: a job has GPUs of one type", r.GPUType, gpuType)
@@ -157,26 +158,6 @@ func Repeated(value, times int) string {
 
 func CeilDiv(a, b int) int { return (a + b - 1) / b }
 
-// gpuRequest returns the GPUs of one node in the syntax of gpupool run --gpus.
-func gpuRequest(count int, gpuType string) (string, error) {
-	if count == 0 || gpuType == "" {
-		return strconv.Itoa(count), nil
-	}
-	profile := migProfile(gpuType)
-	switch {
-	case profile == "":
-		return fmt.Sprintf("%d:%s", count, gpuType), nil
-	case count > 1:
-		return "", fmt.Errorf("%d MIG instances of type %s are requested: a node of a job can have only one", count, gpuType)
-	}
-	return profile, nil
-}
-
-// migProfile returns the profile that a GPU type names, often with the model first: a100_1g.5gb.
-func migProfile(gpuType string) string {
-	return regexp.MustCompile(`\d+g\.\d+gb$`).FindString(gpuType)
-}
-
 // ParseMemory reads a size whose default unit is MiB, and returns MiB.
 func ParseMemory(text string) (int, bool) {
 	unit := strings.TrimLeft(text, "0123456789")
@@ -186,15 +167,8 @@ func ParseMemory(text string) (int, bool) {
 	return mib, err == nil && known && mib < 1<<31 && !strings.EqualFold(unit, "B")
 }
 
-// formatMemory prints MiB in the largest unit that divides them.
-func formatMemory(mib int64) string {
-	switch {
-	case mib == 0:
-		return "0"
-	case mib%(1<<20) == 0:
-		return fmt.Sprintf("%dT", mib>>20)
-	case mib%(1<<10) == 0:
-		return fmt.Sprintf("%dG", mib>>10)
-	}
-	return fmt.Sprintf("%dM", mib)
+// MemoryMiB is the memory of one node under --mem, --mem-per-cpu or --mem-per-gpu.
+func (l Layout) MemoryMiB(memory Option) int64 {
+	mib, _ := ParseMemory(memory.Value)
+	return int64(mib) * int64(map[string]int{"mem": 1, "mem-per-cpu": l.CPUs, "mem-per-gpu": l.GPUs}[memory.Name])
 }

@@ -1,0 +1,40 @@
+package console
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// HasCode reports whether err is an API error with that code.
+func HasCode(err error, code client.Code) bool {
+	refused, ok := errors.AsType[*client.Error](err)
+	return ok && refused.Code == code
+}
+
+// IsAway reports whether a call failed only because the server is not there at the moment.
+func IsAway(err error) bool {
+	return HasCode(err, client.CodeUnreachable) || HasCode(err, work.CodeUnavailable)
+}
+
+// Patiently repeats a call for about as long as a restart of the server takes.
+func Patiently[T any](ctx context.Context, call func() (T, error)) (T, error) {
+	result, err := call()
+	for left := 60; left > 0 && IsAway(err) && Sleep(ctx, time.Second); left-- {
+		result, err = call()
+	}
+	return result, err
+}
+
+// Sleep reports whether d passed before ctx ended.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

@@ -1,0 +1,115 @@
+package job
+
+import (
+	"os"
+	"os/user"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/gpupool/gpupool/internal/site/program"
+)
+
+// InsideJob reports whether this process belongs to a job, and not to a task that was started from one.
+func InsideJob() bool {
+	return os.Getenv(StateVariable) != "" && os.Getenv("SLURM_JOB_ID") == os.Getenv("GPUPOOL_TASK")
+}
+
+// OutsideJob removes the variables of the surrounding Slurm job, if there is one, from an environment
+// that a new task is to inherit.
+func OutsideJob(env []string) []string {
+	state := Getenv(env, StateVariable)
+	if state == "" && Getenv(env, Variable) == "" {
+		return env
+	}
+	var outside []string
+	for _, entry := range env {
+		if path, ok := strings.CutPrefix(entry, "PATH="); ok {
+			entry = "PATH=" + strings.Join(slices.DeleteFunc(filepath.SplitList(path), func(dir string) bool { return dir == state }), ":")
+		}
+		if !HasAnyPrefix(entry, "SLURM_", "SLURMD_", privatePrefix, program.ScratchVariable+"=") {
+			outside = append(outside, entry)
+		}
+	}
+	return outside
+}
+
+// ExportedEnvironment applies --export. Without ALL, what a login would set is kept, as are the variables
+// by which the commands find the server.
+func ExportedEnvironment(env []string, export string) []string {
+	all := export == ""
+	var named []string
+	for _, item := range splitUnquoted(export) {
+		switch {
+		case strings.EqualFold(item, "ALL"):
+			all = true
+		case strings.Contains(item, "="):
+			named = append(named, item)
+		case Getenv(env, item) != "":
+			named = append(named, item+"="+Getenv(env, item))
+		}
+	}
+	if !all {
+		env = slices.DeleteFunc(slices.Clone(env), func(entry string) bool {
+			return !HasAnyPrefix(entry, "SLURM", "GPUPOOL_", "CUDA_VISIBLE_DEVICES=", "CUDA_MPS_", "XDG_DATA_HOME=", "XDG_CONFIG_HOME=", "HOME=", "USER=", "LOGNAME=", "SHELL=")
+		})
+		env = append(env, "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
+	}
+	return slices.Concat(env, named)
+}
+
+// splitUnquoted splits at the commas outside quotes, and drops the quotes.
+func splitUnquoted(list string) []string {
+	var items []string
+	var item strings.Builder
+	var quote rune
+	for i, r := range list {
+		switch {
+		case quote != 0 && r == quote:
+			quote = 0
+		case quote == 0 && (r == '"' || r == '\'') && strings.ContainsRune(list[i+1:], r):
+			quote = r
+		case quote == 0 && r == ',':
+			items = append(items, item.String())
+			item.Reset()
+		default:
+			item.WriteRune(r)
+		}
+	}
+	return append(items, item.String())
+}
+
+// GangVariables names the variables with which gpupool sets up torch.distributed for a gang. Under Slurm
+// they are the script's to set: Lightning would take RANK over SLURM_PROCID, and submitit refuses to
+// overwrite them.
+func GangVariables(env []string) []string {
+	names := []string{"MASTER_ADDR", "MASTER_PORT", "NODE_RANK", "NNODES", "RANK", "WORLD_SIZE", "LOCAL_RANK", "LOCAL_WORLD_SIZE"}
+	for _, entry := range env {
+		if name, _, _ := strings.Cut(entry, "="); strings.HasPrefix(name, "PET_") {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// Getenv returns the last value of a variable.
+func Getenv(env []string, name string) string {
+	for _, entry := range slices.Backward(env) {
+		if value, ok := strings.CutPrefix(entry, name+"="); ok {
+			return value
+		}
+	}
+	return ""
+}
+
+func HasAnyPrefix(s string, prefixes ...string) bool {
+	return slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(s, prefix) })
+}
+
+func CurrentUser() string {
+	if me, err := user.Current(); err == nil {
+		return me.Username
+	}
+	return strconv.Itoa(os.Getuid())
+}

@@ -1,0 +1,83 @@
+// Package job defines the stored form of a Slurm job: what sbatch, srun and salloc put into a task for
+// the supervisor (slurm/stepd), and how both sides read the options in it. It runs as the job's user.
+//
+// A job is the command "gpupool slurm _job ARG...", with a Job and the script in its environment.
+// Queued jobs outlive an upgrade, so the supervisor must understand the jobs of 0.3.0, the first
+// release with Slurm's commands, and of all later ones.
+// Names and encodings never change, and fields may only be added. TestStoredForm pins them.
+package job
+
+import (
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+)
+
+const ClusterName = "gpupool"
+
+// Commands that gpupool itself runs inside a job. Queued jobs store the first two, so those must keep their names.
+const (
+	SupervisorCommand = "_job"
+	MailCommand       = "_mail"
+	JoinCommand       = "_join"
+	StepCommand       = "_step"
+	SignalCommand     = "_signal"
+)
+
+// Variables by which the commands talk to each other inside a job.
+const (
+	privatePrefix   = "GPUPOOL_SLURM_"
+	Variable        = privatePrefix + "JOB"     // the job, as JSON
+	ScriptVariable  = privatePrefix + "SCRIPT_" // with a number: a piece of the script, in base64
+	StateVariable   = privatePrefix + "STATE"   // a directory for the job's step numbers and locks
+	DevicesVariable = privatePrefix + "DEVICES" // CUDA_VISIBLE_DEVICES of the whole node
+	NodesVariable   = privatePrefix + "NODES"   // the names of the job's nodes, as a host list
+)
+
+// Job is what a submission tells its supervisor. Queued jobs outlive upgrades, so fields may only be added.
+type Job struct {
+	Options    Options   `json:"options"`
+	Request    Resources `json:"request"`
+	Layout     Layout    `json:"layout"`
+	SubmitDir  string    `json:"submit_dir"`
+	SubmitHost string    `json:"submit_host"`
+	Exported   []string  `json:"exported,omitempty"` // the gangVariables that the user set
+	Allocation bool      `json:"salloc,omitempty"`
+	StepGPUs   int       `json:"step_gpus,omitempty"` // per node, as requested before --exclusive added the rest
+}
+
+// Encode returns the variables that carry a job and its script.
+func (j Job) Encode(script []byte) ([]string, error) {
+	described, err := json.Marshal(j)
+	env := []string{Variable + "=" + string(described)}
+	for piece := range slices.Chunk(script, 90<<10) { // Linux limits one variable to 128 KiB.
+		env = append(env, fmt.Sprintf("%s%d=%s", ScriptVariable, len(env), base64.StdEncoding.EncodeToString(piece)))
+	}
+	return env, err
+}
+
+// FromEnvironment returns the job that encode put into the environment.
+func FromEnvironment() (j Job, err error) {
+	if json.Unmarshal([]byte(os.Getenv(Variable)), &j) != nil || j.Layout.Nodes < 1 {
+		err = ErrMissing
+	}
+	return j, err
+}
+
+var ErrMissing = errors.New("the job's description is not in its environment: submit it again with sbatch or srun")
+
+// Script returns the script that encode put into the environment. A job of srun has none.
+func Script() ([]byte, error) {
+	var script []byte
+	for i := 1; ; i++ {
+		piece, err := base64.StdEncoding.DecodeString(os.Getenv(ScriptVariable + strconv.Itoa(i)))
+		if err != nil || len(piece) == 0 {
+			return script, err
+		}
+		script = append(script, piece...)
+	}
+}

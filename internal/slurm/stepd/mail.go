@@ -1,0 +1,59 @@
+package stepd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"mime"
+	"os"
+	"os/exec"
+	"strings"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/site/program"
+	"github.com/gpupool/gpupool/internal/slurm/hostlist"
+	"github.com/gpupool/gpupool/internal/slurm/job"
+)
+
+func FindSendmail() (string, error) {
+	path, _, err := program.Find("sendmail", "", []string{"PATH=" + os.Getenv("PATH") + ":/usr/sbin:/usr/lib"})
+	if err != nil {
+		return "", errors.New("this host has no sendmail")
+	}
+	return path, nil
+}
+
+// mailStart reports the start of an attempt. A failure does not stop the job.
+func (s *supervisor) mailStart(ctx context.Context, restarts int) {
+	id := os.Getenv("GPUPOOL_TASK")
+	if job.MailsWholeArray(s.Options) && id != os.Getenv("GPUPOOL_ARRAY_ID") || !job.WantsMail(s.Options, "BEGIN") && (restarts == 0 || !job.WantsMail(s.Options, "REQUEUE")) {
+		return
+	}
+	subject := fmt.Sprintf("Slurm Job_id=%s Name=%s Began", id, os.Getenv("GPUPOOL_NAME"))
+	if restarts > 0 {
+		subject += " again after it was Requeued"
+	}
+	if err := SendMail(ctx, s.Options, subject, "NodeList="+hostlist.Compress(s.hosts)); err != nil {
+		s.Warnf("%s", err)
+	}
+}
+
+func SendMail(ctx context.Context, opts job.Options, subject string, lines ...string) error {
+	sendmail, err := FindSendmail()
+	if err != nil {
+		return fmt.Errorf("no mail was sent: %w", err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	to := cmp.Or(opts.Get("mail-user"), job.CurrentUser())
+	// -odi delivers before sendmail exits. A delivery in the background would be killed with the task.
+	cmd := exec.CommandContext(ctx, sendmail, append([]string{"-i", "-odi", "--"}, strings.Split(to, ",")...)...)
+	cmd.Stdin = strings.NewReader(fmt.Sprintf("To: %s\nSubject: %s\nAuto-Submitted: auto-generated\nMIME-Version: 1.0\nContent-Type: text/plain; charset=utf-8\n\n%s\n",
+		to, mime.QEncoding.Encode("utf-8", subject), strings.Join(lines, "\n")))
+	cmd.WaitDelay = time.Second
+	if said, err := cmd.CombinedOutput(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
+		return fmt.Errorf("no mail was sent: %s: %w: %s", sendmail, err, strings.TrimSpace(string(said)))
+	}
+	return nil
+}

@@ -1,0 +1,94 @@
+package stepd
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+
+	"github.com/gpupool/gpupool/internal/site/proc"
+	"github.com/gpupool/gpupool/internal/slurm/console"
+	"github.com/gpupool/gpupool/internal/slurm/job"
+)
+
+// RunStep runs srun as a step of the job that this process belongs to.
+func (c *Program) RunStep(ctx context.Context, opts job.Options, command []string) error {
+	a, err := currentAllocation()
+	if err != nil {
+		return err
+	}
+	return c.srunStep(ctx, a, opts, command, os.Environ())
+}
+
+func (c *Program) srunStep(ctx context.Context, a *allocation, opts job.Options, command, env []string) error {
+	c.WarnOf(opts, "it applies to a job, and this is a step", "begin", "dependency", "hold", "signal")
+	if memory := opts.Last("mem", "mem-per-cpu", "mem-per-gpu"); memory.Name != "" && memory.Value != "0" && memory != a.Options.Last(memory.Name) {
+		c.WarnOf(opts, "steps share the job's memory limit", memory.Name)
+	}
+	step, err := a.planStep(opts, command, job.ExportedEnvironment(env, opts.Get("export")))
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	step.started = func() { go c.forwardSignals(ctx, step, catchSignals()) }
+	setProcessName(launcherName)
+	ended, err := c.runStep(ctx, step)
+	return cmp.Or(err, console.ExitWith(ended.code))
+}
+
+// forwardSignals passes signals that were sent to srun on to its tasks.
+func (c *Program) forwardSignals(ctx context.Context, s *step, signals <-chan os.Signal) {
+	for received := range signals {
+		sig, _ := received.(syscall.Signal)
+		if s.opts.Has("pty") && (sig == syscall.SIGINT || sig == syscall.SIGQUIT) {
+			continue // The terminal has sent it to the program as well.
+		}
+		kill(proc.Below(os.Getpid()), sig)
+		for _, place := range s.places {
+			if place.node == s.node {
+				continue
+			}
+			api, err := c.Connect()
+			if err == nil {
+				err = SignalNode(ctx, api, s.id, place.node, toStep(s.number), sig)
+			}
+			if err != nil && ctx.Err() == nil {
+				c.Errorf("cannot signal the tasks on %s: %s", s.hosts[place.node], err)
+			}
+		}
+	}
+}
+
+// JoinArguments returns the command that runs srun inside a job of salloc, for srun --jobid.
+func JoinArguments(opts job.Options, command []string) ([]string, error) {
+	self, err1 := os.Executable()
+	dir, err2 := filepath.Abs(opts.Get("chdir"))
+	encoded, err3 := json.Marshal(append(slices.Clone(opts), job.Option{Name: "chdir", Value: dir}))
+	return append([]string{self, "slurm", job.JoinCommand, string(encoded)}, command...), cmp.Or(err1, err2, err3)
+}
+
+// Join is the other end of joinArguments. It starts with the task's environment, not with the job's.
+func (c *Program) Join(ctx context.Context, args []string) error {
+	var opts job.Options
+	if len(args) < 2 || json.Unmarshal([]byte(args[0]), &opts) != nil {
+		return errors.New("the step's description is damaged: use srun")
+	}
+	a, err := currentAllocation()
+	if err != nil {
+		return err
+	}
+	cleanUp, err := a.makeState()
+	if err != nil {
+		return err
+	}
+	defer cleanUp()
+	if opts.Last("ntasks", "ntasks-per-node", "ntasks-per-gpu").Name == "" { // As in Slurm, the job's task count is not inherited from outside.
+		opts = append(opts, job.Option{Name: "ntasks-per-node", Value: "1"})
+	}
+	return c.srunStep(ctx, a, opts, args[1:], c.withCommandsOnPath(a.environment(), a.state))
+}
