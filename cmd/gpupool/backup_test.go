@@ -20,11 +20,12 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // configured is a server with its configuration file.
 type configured struct {
-	*testServer
+	*harness.Server
 	config string
 	api    *client.Client
 }
@@ -32,49 +33,34 @@ type configured struct {
 // newConfigured prepares a server with a file journal, or with one in Redis.
 func newConfigured(t *testing.T, journal string) *configured {
 	config := filepath.Join(t.TempDir(), "gpupool.yaml")
-	must(t, os.WriteFile(config, fmt.Appendf(nil, "server: {fake: 1x2xH100-80GB}\njournal: {%s}\n", journal), 0o600))
-	in := &configured{testServer: &testServer{t: t, data: filepath.Join(t.TempDir(), "data"), flags: []string{"--config", config}}, config: config}
-	t.Cleanup(func() {
-		if in.cmd != nil {
-			in.end(syscall.SIGKILL)
-		}
-		killAll(in.data)
-	})
-	return in
+	harness.Must(t, os.WriteFile(config, fmt.Appendf(nil, "server: {fake: 1x2xH100-80GB}\njournal: {%s}\n", journal), 0o600))
+	return &configured{Server: &harness.Server{T: t, Data: filepath.Join(t.TempDir(), "data"), Flags: []string{"--config", config}}, config: config}
 }
 
 func (in *configured) serve() {
-	in.t.Helper()
-	ctx, cancel := context.WithTimeout(in.t.Context(), 5*time.Minute)
-	defer cancel()
-	in.addr = ""
-	in.start()
-	in.api = in.up(ctx)
-	for _, err := in.api.Secrets(ctx, "default"); err != nil; _, err = in.api.Secrets(ctx, "default") { // Only a leader answers this.
-		if ctx.Err() != nil {
-			in.t.Fatalf("the server does not lead: %v\n%s", err, in.log.String())
-		}
-		time.Sleep(20 * time.Millisecond)
-	}
-}
-
-func (in *configured) gpupool(args ...string) string {
-	in.t.Helper()
-	return in.good("", nil, args...)
+	in.T.Helper()
+	ctx := in.T.Context()
+	in.Addr = ""
+	in.Start()
+	in.api = in.Ready(ctx)
+	harness.Until(ctx, in.T, "the server leads", func() bool {
+		_, err := in.api.Secrets(ctx, "default") // Only a leader answers this.
+		return err == nil
+	})
 }
 
 // submitTyped submits a held task that prints a variable of its shell and a secret.
 func (in *configured) submitTyped(mark string) {
-	in.t.Helper()
-	in.good("", []string{"MARK=" + mark}, "run", "-d", "--hold", "--secret", "KEY", "sh", "-c", "echo $MARK $KEY")
+	in.T.Helper()
+	in.RunEnv([]string{"MARK=" + mark}, "run", "-d", "--hold", "--secret", "KEY", "sh", "-c", "echo $MARK $KEY").OK(in.T)
 }
 
 // releases lets a held task run, and returns its output.
 func (in *configured) releases(id string) string {
-	in.t.Helper()
-	in.gpupool("task", "release", id)
-	in.ended(id)
-	return in.gpupool("logs", id)
+	in.T.Helper()
+	in.MustRun("task", "release", id)
+	in.Run("wait", id) // The output shows whether it succeeded.
+	return in.MustRun("logs", id)
 }
 
 func eachJournal(t *testing.T, test func(t *testing.T, journal func() string)) {
@@ -88,11 +74,11 @@ func TestBackupAndRestore(t *testing.T) {
 	eachJournal(t, func(t *testing.T, journal func() string) {
 		in, file := newConfigured(t, journal()), filepath.Join(t.TempDir(), "backup.tar.gz")
 		in.serve()
-		must(t, in.api.PutSecret(t.Context(), "default", "KEY", "first"))
-		in.gpupool("run", "echo", "old output")
+		harness.Must(t, in.api.PutSecret(t.Context(), "default", "KEY", "first"))
+		in.MustRun("run", "echo", "old output")
 		in.submitTyped("typed")
-		in.gpupool("backup", file, "--config", in.config)
-		in.gpupool("backup", file+".small", "--no-logs", "--config", in.config)
+		in.MustRun("backup", file, "--config", in.config)
+		in.MustRun("backup", file+".small", "--no-logs", "--config", in.config)
 		if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 {
 			t.Errorf("the backup: %v, %v", info, err)
 		}
@@ -100,53 +86,53 @@ func TestBackupAndRestore(t *testing.T) {
 			t.Errorf("without logs the backup has:\n%s", names)
 		}
 		in.releases("2") // This deletes its environment.
-		must(t, in.api.PutSecret(t.Context(), "default", "KEY", "second"))
-		must(t, in.api.PutSecret(t.Context(), "default", "LATER", "x"))
-		in.gpupool("run", "-d", "sleep", "600")
+		harness.Must(t, in.api.PutSecret(t.Context(), "default", "KEY", "second"))
+		harness.Must(t, in.api.PutSecret(t.Context(), "default", "LATER", "x"))
+		in.MustRun("run", "-d", "sleep", "600")
 		waitState(t.Context(), t, in.api, []uint64{3}, "running")
 		in.refusesRestore(file, "a server is running")
-		token := in.token()
-		in.end(syscall.SIGTERM)
+		token := in.Token()
+		in.StopWith(syscall.SIGTERM)
 		in.refusesBadArchives(file)
 
 		for _, target := range []*configured{in, newConfigured(t, journal())} {
-			said := target.gpupool("restore", file, "--config", target.config)
+			said := target.MustRun("restore", file, "--config", target.config)
 			target.serve()
 			names, err := target.api.Secrets(t.Context(), "default")
-			got := fmt.Sprint(target.gpupool("logs", "1"), target.releases("2"), target.gpupool("run", "echo", "third"), names, err, target.token() == token)
-			if want := "old output\ntyped first\nthird\n[KEY] <nil> true"; got != want || !strings.Contains(target.gpupool("audit"), "put-secret") {
+			got := fmt.Sprint(target.MustRun("logs", "1"), target.releases("2"), target.MustRun("run", "echo", "third"), names, err, target.Token() == token)
+			if want := "old output\ntyped first\nthird\n[KEY] <nil> true"; got != want || !strings.Contains(target.MustRun("audit"), "put-secret") {
 				t.Errorf("after %q: got %q, want %q and the audit log", said, got, want)
 			}
 		}
-		if kept, _ := filepath.Glob(in.data + "/before-restore-*/secrets/default/LATER"); len(kept) != 1 {
+		if kept, _ := filepath.Glob(in.Data + "/before-restore-*/secrets/default/LATER"); len(kept) != 1 {
 			t.Error("the restore did not keep what it replaced")
 		}
 	})
 }
 
 func (in *configured) refusesRestore(file, why string) {
-	in.t.Helper()
-	before, _ := filepath.Glob(in.data + "/*")
-	said, err := in.cmdline("", nil, "restore", file, "--config", in.config)
-	after, _ := filepath.Glob(in.data + "/*")
-	if err == nil || !strings.Contains(said, why) || !slices.Equal(before, after) {
-		in.t.Errorf("restoring %s: %v, %q; want %q and no change from %v to %v", file, err, said, why, before, after)
+	in.T.Helper()
+	before, _ := filepath.Glob(in.Data + "/*")
+	got := in.Run("restore", file, "--config", in.config)
+	after, _ := filepath.Glob(in.Data + "/*")
+	if got.Code == 0 || !strings.Contains(got.Stderr, why) || !slices.Equal(before, after) {
+		in.T.Errorf("restoring %s: %s; want %q and no change from %v to %v", file, got, why, before, after)
 	}
 }
 
 func (in *configured) refusesBadArchives(file string) {
 	whole, err := os.ReadFile(file)
-	must(in.t, err)
+	harness.Must(in.T, err)
 	flipped := slices.Clone(whole)
 	flipped[len(flipped)-6] ^= 1
-	foreign, err := exec.CommandContext(in.t.Context(), "tar", "-czf", "-", "main.go").Output()
-	must(in.t, err)
+	foreign, err := exec.CommandContext(in.T.Context(), "tar", "-czf", "-", "backup_test.go").Output()
+	harness.Must(in.T, err)
 	for _, bad := range [][]byte{nil, whole[:len(whole)/2], whole[:len(whole)-1], flipped, foreign, []byte("text")} {
-		must(in.t, os.WriteFile(file+".bad", bad, 0o600))
+		harness.Must(in.T, os.WriteFile(file+".bad", bad, 0o600))
 		in.refusesRestore(file+".bad", "was not restored")
 	}
-	if !slices.ContainsFunc(processes(in.data), func(p string) bool { return strings.Contains(p, "sleep 600") }) {
-		in.t.Error("a refused restore ended a task")
+	if !slices.ContainsFunc(harness.Processes(in.Data), func(p harness.Process) bool { return strings.Contains(p.Command, "sleep 600") }) {
+		in.T.Error("a refused restore ended a task")
 	}
 }
 
@@ -158,8 +144,8 @@ func churn(ctx context.Context, in *configured, acknowledged *atomic.Uint64) err
 		if err := in.api.PutSecret(ctx, "default", "KEY", text); err != nil {
 			return err
 		}
-		if said, err := in.cmdline("", []string{"MARK=" + text}, "run", "-d", "--hold", "--secret", "KEY", "sh", "-c", "echo $MARK $KEY"); err != nil {
-			return fmt.Errorf("%w: %s", err, said)
+		if got := in.RunEnv([]string{"MARK=" + text}, "run", "-d", "--hold", "--secret", "KEY", "sh", "-c", "echo $MARK $KEY"); got.Code != 0 {
+			return errors.New(got.String())
 		}
 		acknowledged.Store(n)
 		if n > 1 {
@@ -185,7 +171,7 @@ func TestBackupsUnderLoad(t *testing.T) {
 		for random := rand.New(rand.NewPCG(1, 2)); len(atLeast) < hosttest.Scaled(t, 10) && len(failed) == 0; {
 			time.Sleep(time.Duration(random.IntN(200)) * time.Millisecond)
 			if n := acknowledged.Load(); n > 0 {
-				in.gpupool("backup", fmt.Sprint(dir, "/", len(atLeast)), "--config", in.config)
+				in.MustRun("backup", fmt.Sprint(dir, "/", len(atLeast)), "--config", in.config)
 				atLeast = append(atLeast, n)
 			}
 		}
@@ -194,12 +180,12 @@ func TestBackupsUnderLoad(t *testing.T) {
 		}
 		stop()
 		<-failed //nolint:errcheck // Only the end of the goroutine matters here.
-		in.end(syscall.SIGTERM)
+		in.StopWith(syscall.SIGTERM)
 		for i, least := range atLeast {
-			in.gpupool("restore", fmt.Sprint(dir, "/", i), "--config", in.config)
+			in.MustRun("restore", fmt.Sprint(dir, "/", i), "--config", in.config)
 			in.serve()
 			in.checkChurnState(least)
-			in.end(syscall.SIGTERM)
+			in.StopWith(syscall.SIGTERM)
 		}
 	})
 }
@@ -207,34 +193,29 @@ func TestBackupsUnderLoad(t *testing.T) {
 // checkChurnState checks that the server is in a state that churn passes through.
 func (in *configured) checkChurnState(least uint64) {
 	var last uint64
-	for task, err := in.api.Task(in.t.Context(), 1); err == nil; task, err = in.api.Task(in.t.Context(), last+1) {
+	for task, err := in.api.Task(in.T.Context(), 1); err == nil; task, err = in.api.Task(in.T.Context(), last+1) {
 		last = task.ID
 	}
 	allowed := []string{fmt.Sprintln(last, last), fmt.Sprintln(last, last+1)}
 	for id := uint64(1); id < last; id++ {
-		task, err := in.api.Task(in.t.Context(), id)
-		must(in.t, err)
+		task, err := in.api.Task(in.T.Context(), id)
+		harness.Must(in.T, err)
 		if task.State == "cancelled" {
 			continue
 		}
 		allowed = allowed[:1] // The next secret is set only after the cancellation.
 		if got := in.releases(fmt.Sprint(id)); id != last-1 || got != fmt.Sprintln(id, last) {
-			in.t.Errorf("task %d of %d was not cancelled, and prints %q", id, last, got)
+			in.T.Errorf("task %d of %d was not cancelled, and prints %q", id, last, got)
 		}
 	}
 	if got := in.releases(fmt.Sprint(last)); last < least || !slices.Contains(allowed, got) {
-		in.t.Errorf("%d tasks were acknowledged and %d restored; the last prints %q, want one of %q", least, last, got, allowed)
+		in.T.Errorf("%d tasks were acknowledged and %d restored; the last prints %q, want one of %q", least, last, got, allowed)
 	}
 }
 
 // BenchmarkBackup backs up 10,000 tasks, each with an environment of 4 KiB and a log, while another client submits.
 func BenchmarkBackup(b *testing.B) {
-	data := b.TempDir()
-	serve := exec.CommandContext(b.Context(), binary(b), "serve", "--data", data, "--listen", "127.0.0.1:0", "--fake", "1x8xH100-80GB")
-	if err := serve.Start(); err != nil {
-		b.Fatal(err)
-	}
-	b.Cleanup(func() { _ = serve.Wait() })
+	data := harness.Serve(b, "1x8xH100-80GB").Data
 	api, err := client.New(client.SocketPrefix+data+"/gpupool.sock", "", client.WithRetry(time.Minute))
 	if err != nil {
 		b.Fatal(err)
@@ -265,7 +246,7 @@ func BenchmarkBackup(b *testing.B) {
 	}
 	var during, without, cpu time.Duration
 	for b.Loop() {
-		backup, done := exec.CommandContext(b.Context(), binary(b), "backup", "--data", data, data+"/backup.tar.gz"), make(chan error, 1)
+		backup, done := exec.CommandContext(b.Context(), harness.Binary(b), "backup", "--data", data, data+"/backup.tar.gz"), make(chan error, 1)
 		go func() { done <- backup.Run() }()
 		n := 0
 		for ; len(done) == 0; n++ {

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestBatchOfUsers runs the batch options as real users of a server that is root.
@@ -31,7 +32,7 @@ func TestBatchOfUsers(t *testing.T) {
 	m := newMachine(t, "ann", "bob")
 	config := "server: {fake: 1xH100-80GB, listen: '127.0.0.1:0'}\nqueue: {high_priority: {tenants: [bob]}}\n" +
 		"tasks: {webhooks: {public: false, allow: ['" + receiver.Listener.Addr().String() + "']}}\n"
-	must(t, os.WriteFile("/etc/gpupool/config.yaml", []byte(config), 0o644))
+	harness.Must(t, os.WriteFile("/etc/gpupool/config.yaml", []byte(config), 0o644))
 	m.root("gpupool service install")
 	defer m.as("root", "gpupool cancel --wait --all --tenant ann; gpupool cancel --wait --all --tenant bob; systemctl stop gpupool") //nolint:errcheck // the machine ends with the test
 

@@ -10,12 +10,13 @@ import (
 
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestProbeCheckpoint: which command moves GPU memory when a task is parked, with the real binary and the fake driver
 // library (testdata/cuda).
 func TestProbeCheckpoint(t *testing.T) {
-	exe, lib := binary(t), hosttest.Mock(t, "cuda")
+	exe, lib := harness.Binary(t), hosttest.Mock(t, "cuda")
 	t.Setenv("FAKE_CUDA", t.TempDir())
 	own := []string{exe, checkpointCommand}
 	for name, c := range map[string]struct {

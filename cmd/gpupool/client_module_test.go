@@ -6,10 +6,10 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestClientExample builds the Go client's example as a module of its own, which cannot import
@@ -35,17 +35,13 @@ func TestClientExample(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s := &testServer{t: t, data: t.TempDir(), shape: "2xH100-80GB"}
-	s.start()
-	defer s.end(syscall.SIGTERM)
-	server := s.url(t.Context())
+	s := harness.Serve(t, "2xH100-80GB")
+	server := s.WaitURL(t.Context())
 
-	var stderr strings.Builder
 	run := exec.CommandContext(t.Context(), "go", "run", ".")
-	run.Dir, run.Stderr = module, &stderr
-	run.Env = append(os.Environ(), "GOWORK="+filepath.Join(module, "go.work"), "GPUPOOL_SERVER="+server, "GPUPOOL_TOKEN="+s.token())
-	out, err := run.Output()
-	if want := "hello\nno host has 64 GPUs\n"; err != nil || string(out) != want {
-		t.Errorf("the example printed %q, want %q: %v\n%s", out, want, err, &stderr)
+	run.Dir = module
+	run.Env = append(os.Environ(), "GOWORK="+filepath.Join(module, "go.work"), "GPUPOOL_SERVER="+server, "GPUPOOL_TOKEN="+s.Token())
+	if got, want := harness.Run(run).OK(t), "hello\nno host has 64 GPUs\n"; got != want {
+		t.Errorf("the example printed %q, want %q", got, want)
 	}
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -25,12 +24,13 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // crash is one run of the crash test.
 type crash struct {
 	t      *testing.T
-	server *testServer
+	server *harness.Server
 	out    string // each task appends to a file of its own here
 	way    crashWay
 
@@ -80,16 +80,18 @@ func TestCrashOverMock(t *testing.T) {
 // is there, and sometimes at once; the process that speaks to it dies now and then.
 func overMock(t *testing.T) crashWay {
 	t.Helper()
-	_, env := mockGPUs(t, "gpu 8 H100-80GB", "scan-proc yes", "fail nvmlGpuInstanceDestroy IN_USE 5", "fail nvmlComputeInstanceDestroy UNKNOWN 3", "abort nvmlDeviceGetComputeRunningProcesses 500")
+	// The mock finds a GPU's processes by its UUID in their environment, so no other suite may have the same UUIDs.
+	seed := fmt.Sprintf("seed %d-%s", os.Getpid(), t.Name())
+	_, env := harness.MockGPUs(t, seed, "gpu 8 H100-80GB", "scan-proc yes", "fail nvmlGpuInstanceDestroy IN_USE 5", "fail nvmlComputeInstanceDestroy UNKNOWN 3", "abort nvmlDeviceGetComputeRunningProcesses 500")
 	return crashWay{env: env, kills: 20, tasks: 80, pause: 380 * time.Millisecond}
 }
 
 // nothingCarved checks that no instance and no part is left.
 func nothingCarved(t *testing.T, w crashWay, data string) {
 	t.Helper()
-	now, err := nvidia.Probe(t.Context(), nvidia.Options{Helper: []string{binary(t), nvmlCommand, ""}, Env: w.env, Log: slog.New(slog.DiscardHandler)})
-	if err != nil || len(now.GPUs) != 8 || slices.ContainsFunc(now.GPUs, func(g nvidia.ProbedGPU) bool { return g.Instances > 0 }) {
-		t.Errorf("at the end the GPUs are %+v, %v", now.GPUs, err)
+	gpus := harness.ProbeGPUs(t, w.env)
+	if len(gpus) != 8 || slices.ContainsFunc(gpus, func(g nvidia.ProbedGPU) bool { return g.Instances > 0 }) {
+		t.Errorf("at the end the GPUs are %+v", gpus)
 	}
 	parts, err := os.ReadDir(filepath.Join(data, "nvidia", "parts"))
 	if err != nil || len(parts) > 0 {
@@ -109,49 +111,52 @@ func crashes(t *testing.T, way crashWay) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &crash{t: t, out: t.TempDir(), way: way, acked: map[uint64]job{}, server: &testServer{t: t, data: filepath.Join(data, "data"), flags: way.flags, env: way.env}}
+	c := &crash{t: t, out: t.TempDir(), way: way, acked: map[uint64]job{}, server: &harness.Server{T: t, Data: filepath.Join(data, "data"), Flags: way.flags, Env: way.env}}
 	began := time.Now()
-	c.server.start()
-	api := c.server.up(ctx)
+	c.server.Start()
+	api := c.server.Ready(ctx)
 	flow := make(chan error, 1)
 	go func() { flow <- c.submit(ctx, api, way.tasks) }()
 
 	rng := rand.New(rand.NewPCG(1, 50))
 	for range way.kills {
 		time.Sleep(20*time.Millisecond + time.Duration(rng.Int64N(int64(way.pause)))) // the moment is the input of this test, not its result
-		c.server.end(syscall.SIGKILL)
+		c.server.StopWith(syscall.SIGKILL)
 		time.Sleep(time.Duration(rng.IntN(120)) * time.Millisecond) // and members end while nobody watches
-		c.server.start()
+		c.server.Start()
 	}
-	api = c.server.up(ctx)
+	api = c.server.Ready(ctx)
 	if err := <-flow; err != nil {
-		t.Fatalf("submitting: %v; the server said:\n%s", err, c.server.log.String())
+		t.Fatalf("submitting: %v", err)
 	}
 	live := c.drain(ctx, api)
 	t.Logf("%d kills, %d tasks acknowledged, all ended after %s", way.kills, len(c.acked), time.Since(began).Round(time.Second))
 	c.checkTasks(live)
 	c.awaitCleanup(ctx)
-	c.server.end(syscall.SIGKILL) // no last snapshot: every fact is still in the journal
+	c.server.StopWith(syscall.SIGKILL) // no last snapshot: every fact is still in the journal
 	c.checkJournal(ctx, live)
-	return c.server.data
+	return c.server.Data
 }
 
 // awaitCleanup waits until nothing is left of the tasks. Their shims exit, and the pods of gangs are
 // removed, after their GPUs are free.
 func (c *crash) awaitCleanup(ctx context.Context) {
 	c.t.Helper()
-	for {
-		left := slices.DeleteFunc(processes(c.server.data), func(p string) bool { return strings.Contains(p, "serve") })
+	var left []string
+	clean := harness.Poll(ctx, func() bool {
+		left = nil
+		for _, p := range harness.Processes(c.server.Data) {
+			if !strings.Contains(p.Command, " serve ") {
+				left = append(left, p.Command)
+			}
+		}
 		if c.way.left != nil {
-			left = append(left, c.way.left(c.server.data)...)
+			left = append(left, c.way.left(c.server.Data)...)
 		}
-		if len(left) == 0 {
-			return
-		}
-		if ctx.Err() != nil {
-			c.t.Fatalf("these are left: %q", left)
-		}
-		time.Sleep(100 * time.Millisecond)
+		return len(left) == 0
+	})
+	if !clean {
+		c.t.Fatalf("these are left: %q", left)
 	}
 }
 
@@ -195,29 +200,22 @@ func (c *crash) submit(ctx context.Context, api *client.Client, tasks int) error
 // drain waits until all has ended and nothing is held, and returns the tasks.
 func (c *crash) drain(ctx context.Context, api *client.Client) map[uint64]apitype.Task {
 	c.t.Helper()
-	for ctx.Err() == nil {
-		live := map[uint64]apitype.Task{}
+	live := map[uint64]apitype.Task{}
+	harness.Until(ctx, c.t, "all tasks have ended", func() bool {
+		clear(live)
 		busy := false
 		for t, err := range api.Tasks(ctx, client.TaskQuery{}) {
-			if err != nil {
-				c.t.Fatal(err)
-			}
+			harness.Must(c.t, err)
 			live[t.ID] = t
 			busy = busy || !t.Terminal()
 		}
 		for g, err := range api.GPUs(ctx, client.GPUQuery{}) {
-			if err != nil {
-				c.t.Fatal(err)
-			}
+			harness.Must(c.t, err)
 			busy = busy || len(g.Holders) > 0
 		}
-		if !busy {
-			return live
-		}
-		time.Sleep(50 * time.Millisecond)
-	}
-	c.t.Fatalf("not all tasks ended; the server said:\n%s", c.server.log.String())
-	return nil
+		return !busy
+	})
+	return live
 }
 
 // checkTasks: every acknowledged task is there and ended as it should, and no
@@ -262,7 +260,7 @@ func (c *crash) checkTasks(live map[uint64]apitype.Task) {
 // the state that was live.
 func (c *crash) checkJournal(ctx context.Context, live map[uint64]apitype.Task) {
 	c.t.Helper()
-	j, err := bolt.Open(filepath.Join(c.server.data, "journal.db"), bolt.Options{ReadOnly: true})
+	j, err := bolt.Open(filepath.Join(c.server.Data, "journal.db"), bolt.Options{ReadOnly: true})
 	if err != nil {
 		c.t.Fatal(err)
 	}

@@ -9,14 +9,15 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/cli/doctor"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestDoctorOverMock asks a mock NVML by way of the real binary and its helper: one H100
 // in MIG mode, and one that wants a reset.
 func TestDoctorOverMock(t *testing.T) {
 	t.Parallel()
-	dir, env := mockGPUs(t, "gpu 2 H100-80GB", "driver 570.124.06", "mig 0 on", "recovery 1 4")
-	cmd := exec.CommandContext(t.Context(), binary(t), "doctor", "-o", "json", "--data", filepath.Join(dir, "data"), "--listen", "127.0.0.1:0")
+	dir, env := harness.MockGPUs(t, "gpu 2 H100-80GB", "driver 570.124.06", "mig 0 on", "recovery 1 4")
+	cmd := exec.CommandContext(t.Context(), harness.Binary(t), "doctor", "-o", "json", "--data", filepath.Join(dir, "data"), "--listen", "127.0.0.1:0")
 	cmd.Env = append(os.Environ(), env...)
 	out, _ := cmd.Output() // it ends with 1
 	var r doctor.Report
@@ -44,7 +45,7 @@ func TestDoctorOverMock(t *testing.T) {
 		t.Errorf("the mode of GPU 0 is not seen: %q", said["mig"].Detail)
 	}
 
-	cmd = exec.CommandContext(t.Context(), binary(t), "service", "remove", "--dry-run")
+	cmd = exec.CommandContext(t.Context(), harness.Binary(t), "service", "remove", "--dry-run")
 	cmd.Env = append(os.Environ(), env...)
 	if out, err := cmd.Output(); err != nil || !strings.Contains(string(out), "sudo nvidia-smi -i 0 -mig 0\n") {
 		t.Errorf("who removes the service does not hear that programs see nothing of GPU 0: %v\n%s", err, out)

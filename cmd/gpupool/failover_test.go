@@ -13,25 +13,13 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
-// eventually waits for something that other processes do, and returns how long that took.
-func eventually(t *testing.T, what string, done func() bool) time.Duration {
-	t.Helper()
-	began := time.Now()
-	for !done() {
-		if time.Since(began) > 5*time.Minute {
-			t.Fatalf("gave up waiting until %s", what)
-		}
-		time.Sleep(20 * time.Millisecond)
-	}
-	return time.Since(began)
-}
-
 func (in *configured) accepts() bool {
-	once, err := client.New("http://"+in.addr, in.token(), client.WithRetry(0))
-	must(in.t, err)
-	_, err = once.Submit(in.t.Context(), apitype.TaskSpec{Command: []string{"true"}, GPUs: "1", Hold: true}, "")
+	once, err := client.New("http://"+in.Addr, in.Token(), client.WithRetry(0))
+	harness.Must(in.T, err)
+	_, err = once.Submit(in.T.Context(), apitype.TaskSpec{Command: []string{"true"}, GPUs: "1", Hold: true}, "")
 	return err == nil
 }
 
@@ -39,22 +27,22 @@ func TestLossOfTheLeadersDisk(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
 	r, key, upload := redistest.Start(t), filepath.Join(t.TempDir(), "key"), t.TempDir()
-	must(t, os.WriteFile(key, []byte(strings.Repeat("k", 64)), 0o600))
-	must(t, os.WriteFile(upload+"/code", []byte("uploaded\n"), 0o600))
+	harness.Must(t, os.WriteFile(key, []byte(strings.Repeat("k", 64)), 0o600))
+	harness.Must(t, os.WriteFile(upload+"/code", []byte("uploaded\n"), 0o600))
 	journal := fmt.Sprintf("url: %s, encryption_key_file: %s", r.URL(), key)
 	first, second := newConfigured(t, journal), newConfigured(t, journal)
 	first.serve()
-	must(t, first.api.PutSecret(t.Context(), "default", "KEY", "very-secret"))
-	must(t, first.api.PutSecret(t.Context(), "default", "GONE", "x"))
+	harness.Must(t, first.api.PutSecret(t.Context(), "default", "KEY", "very-secret"))
+	harness.Must(t, first.api.PutSecret(t.Context(), "default", "GONE", "x"))
 	first.submitTyped("typed-here")
-	first.gpupool("run", "-d", "--hold", "--upload", upload, "cat", "code")
+	first.MustRun("run", "-d", "--hold", "--upload", upload, "cat", "code")
 	link, err := first.api.OpenSession(t.Context())
-	must(t, err)
+	harness.Must(t, err)
 	session, err := withToken(t, first, link.Token).OpenSession(t.Context())
-	must(t, err)
-	first.end(syscall.SIGTERM)
+	harness.Must(t, err)
+	first.StopWith(syscall.SIGTERM)
 
-	second.gpupool("journal", "adopt", "--config", second.config)
+	second.MustRun("journal", "adopt", "--config", second.config)
 	second.serve()
 	if got := second.releases("1") + second.releases("2"); got != "typed-here very-secret\nuploaded\n" {
 		t.Errorf("on the other disk the tasks print %q", got)
@@ -65,10 +53,10 @@ func TestLossOfTheLeadersDisk(t *testing.T) {
 	if _, err := withToken(t, second, link.Token).OpenSession(t.Context()); err == nil {
 		t.Error("a link works a second time")
 	}
-	must(t, second.api.DeleteSecret(t.Context(), "default", "GONE"))
-	second.end(syscall.SIGTERM)
+	harness.Must(t, second.api.DeleteSecret(t.Context(), "default", "GONE"))
+	second.StopWith(syscall.SIGTERM)
 
-	first.gpupool("journal", "adopt", "--config", first.config)
+	first.MustRun("journal", "adopt", "--config", first.config)
 	first.serve()
 	if names, err := first.api.Secrets(t.Context(), "default"); err != nil || fmt.Sprint(names) != "[KEY]" {
 		t.Errorf("a server with an older directory has the secrets %v, %v", names, err)
@@ -82,8 +70,8 @@ func TestLossOfTheLeadersDisk(t *testing.T) {
 }
 
 func withToken(t *testing.T, in *configured, token string) *client.Client {
-	c, err := client.New("http://"+in.addr, token, client.WithRetry(time.Minute))
-	must(t, err)
+	c, err := client.New("http://"+in.Addr, token, client.WithRetry(time.Minute))
+	harness.Must(t, err)
 	return c
 }
 
@@ -94,16 +82,16 @@ func TestServerWaitsForRedis(t *testing.T) {
 	r := redistest.Start(t, "rename-command", "CLIENT HIDDEN")
 	r.End(syscall.SIGTERM)
 	in := newConfigured(t, "url: "+r.URL())
-	in.start()
-	in.api = in.up(t.Context())
+	in.Start()
+	in.api = in.Ready(t.Context())
 	r.Up()
-	eventually(t, "it accepts a task", in.accepts)
+	harness.Until(t.Context(), t, "it accepts a task", in.accepts)
 	r.Do("CONFIG", "SET", "maxmemory", "1")
-	eventually(t, "it fails to lead", func() bool {
-		return !in.accepts() && strings.Contains(in.log.String(), "keeps trying\" err=\"cannot lead journal "+r.URL()+": its memory is full")
+	harness.Until(t.Context(), t, "it fails to lead", func() bool {
+		return !in.accepts() && strings.Contains(in.Log.String(), "keeps trying\" err=\"cannot lead journal "+r.URL()+": its memory is full")
 	})
 	r.Do("CONFIG", "SET", "maxmemory", "0")
-	eventually(t, "it accepts a task again", in.accepts)
+	harness.Until(t.Context(), t, "it accepts a task again", in.accepts)
 }
 
 // redisCluster starts three shards with a replica each, and returns the primary and the replica with the journal.
@@ -126,7 +114,7 @@ func redisCluster(t *testing.T) (url string, primary, replica *redistest.Server)
 		}
 	}
 	for _, node := range nodes {
-		eventually(t, "the cluster has formed", func() bool {
+		harness.Until(t.Context(), t, "the cluster has formed", func() bool {
 			return strings.Count(node.Do("CLUSTER", "NODES"), "master") == 6 && strings.Contains(node.Do("CLUSTER", "INFO"), "state:ok")
 		})
 	}
@@ -134,13 +122,13 @@ func redisCluster(t *testing.T) (url string, primary, replica *redistest.Server)
 		node.Do("CLUSTER", "REPLICATE", strings.TrimSpace(nodes[i].Do("CLUSTER", "MYID")))
 	}
 	for _, node := range nodes {
-		eventually(t, "the replicas follow", func() bool {
+		harness.Until(t.Context(), t, "the replicas follow", func() bool {
 			return strings.Count(node.Do("CLUSTER", "NODES"), "slave") == 3 && !strings.Contains(node.Do("INFO", "replication"), "link_status:down")
 		})
 	}
 	var slot int
 	_, err := fmt.Sscan(nodes[0].Do("CLUSTER", "KEYSLOT", "gpupool:{gpupool}:meta"), &slot)
-	must(t, err)
+	harness.Must(t, err)
 	return "redis+cluster://" + strings.Join(addresses, ","), nodes[slot/5462], nodes[3+slot/5462]
 }
 
@@ -153,16 +141,21 @@ func TestRedisClusterFailover(t *testing.T) {
 	isPrimary := func(s *redistest.Server) func() bool {
 		return func() bool { return strings.Contains(s.Do("INFO", "replication"), "role:master") }
 	}
-	eventually(t, "it accepts a task", in.accepts)
-	eventually(t, "the replica takes over", func() bool { // Redis gives an attempt up after five seconds.
+	accepts := func(event string) {
+		began := time.Now()
+		harness.Until(t.Context(), t, "it accepts a task", in.accepts)
+		t.Logf("%s: tasks are accepted after %s", event, time.Since(began))
+	}
+	accepts("start")
+	harness.Until(t.Context(), t, "the replica takes over", func() bool { // Redis gives an attempt up after five seconds.
 		if !isPrimary(replica)() {
 			replica.Do("CLUSTER", "FAILOVER")
 			time.Sleep(500 * time.Millisecond)
 		}
 		return isPrimary(replica)()
 	})
-	t.Logf("planned failover: tasks are accepted after %s", eventually(t, "it accepts a task", in.accepts))
-	eventually(t, "the old primary follows", func() bool { return strings.Contains(primary.Do("INFO", "replication"), "link_status:up") })
+	accepts("planned failover")
+	harness.Until(t.Context(), t, "the old primary follows", func() bool { return strings.Contains(primary.Do("INFO", "replication"), "link_status:up") })
 	replica.End(syscall.SIGKILL)
-	t.Logf("killed primary, with a cluster-node-timeout of 3 s: tasks are accepted after %s", eventually(t, "it accepts a task", in.accepts))
+	accepts("killed primary, with a cluster-node-timeout of 3 s")
 }

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -18,19 +17,20 @@ import (
 
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/runner/fence"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
-// fenceableGPUs is mockGPUs with device nodes that are numbered like NVIDIA's, if this host can make them
+// fenceableGPUs is MockGPUs with device nodes that are numbered like NVIDIA's, if this host can make them
 // and has cgroup v1. Their major is reserved for local use and has no driver, so opening one fails with
 // ENXIO if it is allowed, and with EPERM if it is fenced.
-func fenceableGPUs(t *testing.T, n int) (env []string, fenced bool) {
-	_, env = mockGPUs(t, fmt.Sprint("gpu ", n, " H100-80GB"), "mig all off")
+func fenceableGPUs(t testing.TB, n int) (env []string, fenced bool) {
+	_, env = harness.MockGPUs(t, fmt.Sprint("gpu ", n, " H100-80GB"), "mig all off")
 	if g, v1 := fence.OwnV1(); !v1 || g.Probe() != nil {
 		return env, false
 	}
 	root := t.TempDir()
-	must(t, os.Symlink(filepath.Join(hosttest.Mock(t, "nvml"), "root", "proc"), filepath.Join(root, "proc")))
-	must(t, os.Mkdir(filepath.Join(root, "dev"), 0o755))
+	harness.Must(t, os.Symlink(filepath.Join(hosttest.Mock(t, "nvml"), "root", "proc"), filepath.Join(root, "proc")))
+	harness.Must(t, os.Mkdir(filepath.Join(root, "dev"), 0o755))
 	minors := map[string]uint32{"nvidiactl": 255, "nvidia-uvm": 254}
 	for i := range n {
 		minors[fmt.Sprint("nvidia", i)] = uint32(i)
@@ -53,25 +53,23 @@ func TestTasksAreFenced(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	s := &testServer{t: t, data: t.TempDir(), env: env}
-	s.start()
-	defer s.end(syscall.SIGTERM)
-	api := s.up(ctx)
+	s := &harness.Server{T: t, Data: t.TempDir(), Env: env}
+	s.Start()
+	defer s.StopWith(syscall.SIGTERM)
+	api := s.Ready(ctx)
 	_, err := api.JudgeGPU(ctx, "0", "cordon", "the task shall get GPU 1")
-	must(t, err)
-	gpupool := func(command string, args ...string) string {
-		out, _ := exec.CommandContext(ctx, binary(t), append([]string{command, "--data", s.data}, args...)...).CombinedOutput() // cat fails
-		return string(out)
-	}
+	harness.Must(t, err)
 	_, root, _ := strings.Cut(env[len(env)-1], "=")
 	open := []string{"sh", "-c", `cd "$0/dev"; echo "visible: $CUDA_VISIBLE_DEVICES"; LC_ALL=C cat nvidia0 nvidia1`, root}
-	said := map[string]string{"run": gpupool("run", append([]string{"--"}, open...)...)}
-	gpupool("run", "-d", "sleep", "1000")
-	defer gpupool("cancel", "--wait", "2")
-	for task, _ := api.Task(ctx, 2); task.State != "running"; task, err = api.Task(ctx, 2) {
-		must(t, err)
-	}
-	said["exec"] = gpupool("exec", append([]string{"2"}, open...)...)
+	said := map[string]string{"run": s.Run(append([]string{"run", "--"}, open...)...).Output()}
+	s.MustRun("run", "-d", "sleep", "1000")
+	defer s.Run("cancel", "--wait", "2")
+	harness.Until(ctx, t, "task 2 runs", func() bool {
+		task, err := api.Task(ctx, 2)
+		harness.Must(t, err)
+		return task.State == "running"
+	})
+	said["exec"] = s.Run(append([]string{"exec", "2"}, open...)...).Output()
 	for command, got := range said {
 		t.Logf("%s:\n%s", command, got)
 		for _, want := range []string{"visible: 0\n", "nvidia0: Operation not permitted", "nvidia1: No such device or address"} {

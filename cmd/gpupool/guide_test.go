@@ -7,11 +7,11 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestGuide runs every command of docs/install.md that needs no hardware (the blocks
@@ -31,10 +31,7 @@ func TestGuide(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
-	s := &testServer{t: t, data: t.TempDir(), shape: "2xH100-80GB"}
-	s.start()
-	defer endTasks(s)
-	s.up(ctx)
+	s := harness.Serve(t, "2xH100-80GB")
 
 	home := t.TempDir()
 	for name, script := range map[string]string{"sudo": `exec "$@"`, "tee": "exec cat"} { // tee: nothing outside is written
@@ -44,23 +41,14 @@ func TestGuide(t *testing.T) {
 	}
 	number := regexp.MustCompile(`(?m)^\d+\n`) // of a task, which run -d tells scripts alone
 	for _, step := range steps {
-		cmd := exec.CommandContext(ctx, "bash", "-c", strings.ReplaceAll(step.command, "127.0.0.1:8470", s.addr))
+		cmd := exec.CommandContext(ctx, "bash", "-c", strings.ReplaceAll(step.command, "127.0.0.1:8470", s.Addr))
 		cmd.Dir = home
-		cmd.Env = append(os.Environ(), "HOME="+home, "GPUPOOL_DATA="+s.data, "GPUPOOL_TOKEN=", "GPUPOOL_SERVER=", "PATH="+home+":"+filepath.Dir(binary(t))+":"+os.Getenv("PATH"))
+		cmd.Env = append(os.Environ(), "HOME="+home, "GPUPOOL_DATA="+s.Data, "GPUPOOL_TOKEN=", "GPUPOOL_SERVER=", "PATH="+home+":"+filepath.Dir(harness.Binary(t))+":"+os.Getenv("PATH"))
 		said, err := cmd.CombinedOutput()
 		said = number.ReplaceAll(said, nil)
 		if !matches(step.answer, string(said)) {
 			t.Errorf("docs/install.md, line %d: %s (%v)\nthe guide says:\n%s\nit said:\n%s", step.line, step.command, err, step.answer, said)
 		}
-	}
-}
-
-// endTasks ends a server and what runs below it.
-func endTasks(s *testServer) {
-	s.end(syscall.SIGKILL)
-	for _, p := range processes(s.data) {
-		pid, _, _ := strings.Cut(p, " ")
-		exec.Command("kill", "-KILL", pid).Run() //nolint:errcheck // gone already, then
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
+
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // The script is a wrapper around doctor --report. It writes the report even where doctor finds no GPU.
@@ -12,7 +14,7 @@ func TestHardwareReport(t *testing.T) {
 	dir := t.TempDir()
 	out := filepath.Join(dir, "report")
 	cmd := exec.CommandContext(t.Context(), "../../scripts/hardware-report.sh", out)
-	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(binary(t))+":"+os.Getenv("PATH"), "GPUPOOL_DATA="+filepath.Join(dir, "data"))
+	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(harness.Binary(t))+":"+os.Getenv("PATH"), "GPUPOOL_DATA="+filepath.Join(dir, "data"))
 	said, err := cmd.CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v\n%s", err, said)

@@ -9,29 +9,30 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/gpupool/gpupool/internal/cli"
+	"github.com/gpupool/gpupool/internal/cli/admin"
 	"github.com/gpupool/gpupool/internal/journal/memory"
 	"github.com/gpupool/gpupool/internal/journal/portable"
 	"github.com/gpupool/gpupool/internal/journal/redis"
 	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestHalfImported: no server begins with a copy of which only a part was imported.
 func TestHalfImported(t *testing.T) {
 	j := memory.New()
 	_, err := j.Append(t.Context(), slices.Repeat([][]byte{{1}}, 2000))
-	must(t, err)
+	harness.Must(t, err)
 	var copied bytes.Buffer
 	_, err = portable.Export(t.Context(), j, &copied, nil)
-	must(t, err)
+	harness.Must(t, err)
 	from := filepath.Join(t.TempDir(), "copy")
-	must(t, os.WriteFile(from, copied.Bytes(), 0o600))
+	harness.Must(t, os.WriteFile(from, copied.Bytes(), 0o600))
 	cut := func(address string) {
 		t.Helper()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		records := 0
-		_, err := journalTool(ctx, cli.JournalOptions{Do: cli.JournalImport, Address: address, File: from, Progress: func(int) {
+		_, err := journalTool(ctx, admin.JournalOptions{Do: admin.JournalImport, Address: address, File: from, Progress: func(int) {
 			if records++; records == 1500 {
 				cancel()
 			}
@@ -47,13 +48,13 @@ func TestHalfImported(t *testing.T) {
 		t.Errorf("half a journal is left: %v, %v", left, err)
 	}
 	if os.Geteuid() == 0 { // the service may run as another user
-		must(t, os.Chown(data, 1, 1))
+		harness.Must(t, os.Chown(data, 1, 1))
 	}
-	_, err = journalTool(t.Context(), cli.JournalOptions{Do: cli.JournalImport, Address: file, File: from, Progress: func(int) {}})
-	must(t, err)
+	_, err = journalTool(t.Context(), admin.JournalOptions{Do: admin.JournalImport, Address: file, File: from, Progress: func(int) {}})
+	harness.Must(t, err)
 	owner := func(path string) uint32 {
 		info, err := os.Stat(path)
-		must(t, err)
+		harness.Must(t, err)
 		return info.Sys().(*syscall.Stat_t).Uid //nolint:forcetypeassert // of this system
 	}
 	if got, want := owner(file), owner(data); got != want {
@@ -63,7 +64,7 @@ func TestHalfImported(t *testing.T) {
 	url := redistest.Start(t).URL()
 	cut(url)
 	server, err := redis.Open(t.Context(), redis.Options{URL: url})
-	must(t, err)
+	harness.Must(t, err)
 	defer server.Close()
 	if _, err := server.Lead(t.Context(), "http://server"); err == nil {
 		t.Error("a server leads with half a journal")

@@ -16,6 +16,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestKubernetesChaos kills gpupool, the apiserver, etcd and a node at random moments while jobs come and go. No GPU has
@@ -37,16 +38,16 @@ func TestKubernetesChaosOfDevices(t *testing.T) {
 }
 
 func (u *crowd) chaos() {
-	t, c, faults := u.t, u.realCluster, 4
+	t, c, faults := u.T, u.realCluster, 4
 	if text := os.Getenv("GPUPOOL_STORM_FAULTS"); text != "" {
 		var err error
 		faults, err = strconv.Atoi(text)
-		must(t, err)
+		harness.Must(t, err)
 	}
 	ctx, done := context.WithTimeout(t.Context(), 10*time.Minute+time.Duration(faults)*30*time.Second)
 	defer done()
 	c.ctx = ctx
-	c.up(c.ctx)
+	c.Ready(c.ctx)
 	c.space("research")
 	if u.parts {
 		c.claimsFor("research")
@@ -67,9 +68,9 @@ func (u *crowd) chaos() {
 		t.Logf("%s goes for %s", victim, down)
 		switch victim {
 		case "gpupool":
-			c.end(syscall.SIGKILL)
+			c.StopWith(syscall.SIGKILL)
 			time.Sleep(down)
-			c.start()
+			c.Start()
 		case "node-0":
 			c.lose(victim)
 			time.Sleep(down)
@@ -77,13 +78,13 @@ func (u *crowd) chaos() {
 		default:
 			c.Down(victim, syscall.SIGKILL)
 			time.Sleep(down)
-			must(t, c.Up(c.ctx, victim))
+			harness.Must(t, c.Up(c.ctx, victim))
 		}
 	}
 	// After evictions the Job controller may make no pod for ten minutes. A new one does not wait.
 	c.Down(controlplane.Controller, syscall.SIGKILL)
-	must(t, c.Up(c.ctx, controlplane.Controller))
-	pool := c.up(c.ctx)
+	harness.Must(t, c.Up(c.ctx, controlplane.Controller))
+	pool := c.Ready(c.ctx)
 	close(over)
 	defer time.AfterFunc(3*time.Minute, c.tellAll).Stop()
 	others.Wait()
@@ -91,7 +92,7 @@ func (u *crowd) chaos() {
 	c.until("a job has had all GPUs", func() bool { return c.jobHas("research", "all", "Complete") })
 	c.until("no task is left", func() bool {
 		for x, err := range pool.Tasks(c.ctx, client.TaskQuery{}) {
-			must(t, err)
+			harness.Must(t, err)
 			if x.Ended == nil {
 				return false
 			}
@@ -112,9 +113,9 @@ func (c *realCluster) tellAll() {
 	}
 	c.list("/apis/batch/v1/namespaces/research/jobs", &jobs)
 	c.list("/api/v1/namespaces/research/pods", &pods)
-	c.t.Log(tasks)
+	c.T.Log(tasks)
 	for _, x := range append(jobs.Items, pods.Items...) {
-		c.t.Log(x)
+		c.T.Log(x)
 	}
 }
 
@@ -135,12 +136,12 @@ func (u *crowd) work(over <-chan struct{}) {
 			n, _ := strconv.Atoi(strings.TrimPrefix(j.Metadata.Name, "job-"))
 			switch {
 			case j.has("Failed"):
-				u.t.Errorf("%s has failed: %+v", j.Metadata.Name, j.Status.Conditions)
+				u.T.Errorf("%s has failed: %+v", j.Metadata.Name, j.Status.Conditions)
 				return
 			case j.has("Complete") || n%7 == 6 && u.made > n+2: // or nobody wants it any more
 				_, err := u.Call(u.ctx, http.MethodDelete, "/apis/batch/v1/namespaces/research/jobs/"+j.Metadata.Name+"?propagationPolicy=Background", nil)
 				if err != nil && !strings.Contains(err.Error(), "404") {
-					u.t.Error(err)
+					u.T.Error(err)
 				}
 			default:
 				if left++; last || u.made > n+2 {
@@ -150,7 +151,7 @@ func (u *crowd) work(over <-chan struct{}) {
 		}
 		switch {
 		case u.ctx.Err() != nil:
-			u.t.Errorf("%d jobs are left", left)
+			u.T.Errorf("%d jobs are left", left)
 			return
 		case last && left == 0:
 			return
@@ -175,7 +176,7 @@ func (u *crowd) train(pods, gpus int, command ...string) {
 	}
 	spec := template(gpus, command...)
 	spec["restartPolicy"] = "Never"
-	must(u.t, u.Make(u.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": fmt.Sprintf("job-%d", u.made), "namespace": "research"}, "spec": object{
+	harness.Must(u.T, u.Make(u.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": fmt.Sprintf("job-%d", u.made), "namespace": "research"}, "spec": object{
 		"parallelism": pods, "completions": pods, "backoffLimit": 0, "template": object{"metadata": about, "spec": spec},
 		"podFailurePolicy": object{"rules": []object{{"action": "Ignore", "onPodConditions": []object{{"type": "DisruptionTarget"}}}}},
 	}}))
@@ -204,7 +205,7 @@ func (c *realCluster) list(path string, into any) {
 		err = json.Unmarshal(text, into)
 	}
 	if err != nil && c.ctx.Err() == nil {
-		c.t.Errorf("%s cannot be listed: %v", path, err)
+		c.T.Errorf("%s cannot be listed: %v", path, err)
 	}
 }
 
@@ -219,7 +220,7 @@ func (c *realCluster) node(name, ready string) {
 		"/api/v1/nodes/" + name + "/status": {"status": object{"conditions": []object{{"type": "Ready", "status": ready}}}},
 	} {
 		_, err := c.Call(c.ctx, http.MethodPatch, path, x)
-		must(c.t, err)
+		harness.Must(c.T, err)
 	}
 }
 
@@ -233,7 +234,7 @@ func (c *realCluster) lose(node string) {
 				"apiVersion": "policy/v1", "kind": "Eviction", "metadata": object{"name": p.Metadata.Name, "namespace": "research"}, "deleteOptions": object{"gracePeriodSeconds": 0},
 			})
 			if err != nil && !strings.Contains(err.Error(), "404") {
-				c.t.Error(err)
+				c.T.Error(err)
 			}
 		}
 	}
@@ -272,7 +273,7 @@ func (c *realCluster) counts(over <-chan struct{}) {
 			}
 			for _, x := range holds {
 				if other := has[x]; other != "" || program == "" {
-					c.t.Errorf("%s has the pods %s and %s", x, other, p.Metadata.Name)
+					c.T.Errorf("%s has the pods %s and %s", x, other, p.Metadata.Name)
 				}
 				has[x] = p.Metadata.Name
 			}
@@ -295,7 +296,7 @@ func (c *realCluster) apart(bound map[string]bool) {
 			for unit := range gb / 10 {
 				at := fmt.Sprint(d.Pool, "/", gpu, "/", start+unit)
 				if has[at] != "" {
-					c.t.Errorf("node %s has claims for %s and %s", d.Pool, has[at], d.Device)
+					c.T.Errorf("node %s has claims for %s and %s", d.Pool, has[at], d.Device)
 					return
 				}
 				has[at] = d.Device

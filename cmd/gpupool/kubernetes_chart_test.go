@@ -15,6 +15,7 @@ import (
 	install "github.com/gpupool/gpupool/deploy/kubernetes"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/nodetest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestKubernetesChart: Helm renders the very objects of kubectl apply -k, with the values in them.
@@ -31,12 +32,12 @@ func TestKubernetesChart(t *testing.T) {
 	}
 	want := map[string]object{}
 	text, err := os.ReadFile("../../deploy/kubernetes/kustomization.yaml")
-	must(t, err)
+	harness.Must(t, err)
 	var applied struct{ Resources []string }
-	must(t, yaml.Unmarshal(text, &applied))
+	harness.Must(t, yaml.Unmarshal(text, &applied))
 	for _, file := range applied.Resources {
 		text, err := install.Objects.ReadFile(file)
-		must(t, err)
+		harness.Must(t, err)
 		objects(t, string(text), want)
 	}
 	delete(want, "Namespace gpupool")
@@ -90,7 +91,7 @@ func objects(t *testing.T, text string, into map[string]object) {
 		if errors.Is(err, io.EOF) {
 			return
 		}
-		must(t, err)
+		harness.Must(t, err)
 		if x != nil {
 			into[x["kind"].(string)+" "+x["metadata"].(object)["name"].(string)] = x //nolint:forcetypeassert // each has them
 		}

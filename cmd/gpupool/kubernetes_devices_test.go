@@ -17,6 +17,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia"
 	"github.com/gpupool/gpupool/internal/site/kubernetes"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestKubernetesOnDemand: the DRA driver makes MIG instances on demand. The scheduler alone puts a
@@ -26,7 +27,7 @@ func TestKubernetesOnDemand(t *testing.T) {
 	c := newCluster(t, 0)
 	c.exactDevices()
 	c.draNode("one", nil, nil)
-	pool := c.up(c.ctx)
+	pool := c.Ready(c.ctx)
 	c.space("research")
 	c.claimsFor("research")
 
@@ -44,19 +45,19 @@ func TestKubernetesOnDemand(t *testing.T) {
 	c.byTemplate("research", "medium", "2g.20gb")
 	c.has("research", "medium", "gpu-0-mig-2g20gb-14-4")
 	gated, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/research/pods?dryRun=All", podAsking("large", "nvidia.com/mig-4g.40gb", ""))
-	must(t, err)
-	c.end(syscall.SIGKILL)
+	harness.Must(t, err)
+	c.StopWith(syscall.SIGKILL)
 	_, err = c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/research/pods", json.RawMessage(gated)) // a gated pod does not need the webhook
-	must(t, err)
+	harness.Must(t, err)
 	uid := c.pods("research")[0].Metadata.UID // as if the server had died just after it made the claim
-	must(t, c.Make(c.ctx, object{
+	harness.Must(t, c.Make(c.ctx, object{
 		"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "spec": instance("gpu", `device.attributes["gpu.nvidia.com"].profile == "4g.40gb"`),
 		"metadata": object{"name": "gpupool-" + uid + "-0", "namespace": "research", "ownerReferences": []object{{"apiVersion": "v1", "kind": "Pod", "name": "large", "uid": uid, "controller": true}}},
 	}))
-	c.start()
+	c.Start()
 	c.has("research", "large", "gpu-0-mig-4g40gb-5-0")
 
-	pool = c.up(c.ctx)
+	pool = c.Ready(c.ctx)
 	if said, code := c.gpupool("run", "-d", "--tenant", "research", "--gpus", "1", "--image", "busybox", "--", "sleep", "infinity"); code != 0 {
 		t.Fatal(said)
 	}
@@ -67,9 +68,9 @@ func TestKubernetesOnDemand(t *testing.T) {
 
 	c.byLimit("research", "left", "nvidia.com/gpu", "20GB")
 	c.until("it waits", func() bool { return c.task(pool, "Pod/left").State == "queued" })
-	c.end(syscall.SIGKILL)
+	c.StopWith(syscall.SIGKILL)
 	_, _, err = kubernetes.Leave(c.ctx, c.Kubeconfig)
-	must(t, err)
+	harness.Must(t, err)
 	c.finish("research", "large")
 	c.has("research", "left", "gpu-0-mig-1g20gb-15-0")
 }
@@ -80,7 +81,7 @@ func TestKubernetesStaticDevices(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 0)
 	c.draNode("one", map[int]string{}, map[int]string{0: "3g.40gb", 5: "1g.10gb"})
-	pool := c.up(c.ctx)
+	pool := c.Ready(c.ctx)
 	c.space("research")
 	c.claimsFor("research")
 	c.byLimit("research", "whole", "nvidia.com/gpu", "")
@@ -88,7 +89,7 @@ func TestKubernetesStaticDevices(t *testing.T) {
 	c.has("research", "whole", "gpu-0")
 	c.has("research", "small", "gpu-1-mig-1g10gb-19-5")
 
-	doctor := exec.CommandContext(c.ctx, binary(t), "doctor", "--kubernetes")
+	doctor := exec.CommandContext(c.ctx, harness.Binary(t), "doctor", "--kubernetes")
 	doctor.Env = append(os.Environ(), "KUBECONFIG="+c.Kubeconfig)
 	if said, _ := doctor.CombinedOutput(); !strings.Contains(string(said), "1 GPU and 2 MIG instances") {
 		t.Errorf("doctor says:\n%s", said)
@@ -96,24 +97,24 @@ func TestKubernetesStaticDevices(t *testing.T) {
 
 	c.byTemplate("research", "next", "1g.10gb")
 	c.until("it waits", func() bool { return c.task(pool, "Pod/next").State == "queued" && len(c.claims()) == 3 })
-	c.end(syscall.SIGKILL)
+	c.StopWith(syscall.SIGKILL)
 	for _, k := range c.claims() { // as if the server had died before it lifted the gate
 		if pod := k.OwnerReferences[0]; pod.Name == "next" {
 			result := object{"request": "main", "driver": "gpu.nvidia.com", "pool": "one", "device": "gpu-1-mig-3g40gb-9-0"}
 			_, err := c.Call(c.ctx, http.MethodPatch, "/apis/resource.k8s.io/v1/namespaces/research/resourceclaims/"+k.Name+"/status", object{"status": object{
 				"allocation": object{"devices": object{"results": []object{result}}}, "reservedFor": []object{{"resource": "pods", "name": pod.Name, "uid": pod.UID}},
 			}})
-			must(t, err)
+			harness.Must(t, err)
 		}
 	}
-	c.start()
-	c.up(c.ctx)
+	c.Start()
+	c.Ready(c.ctx)
 	// It has a template too, whose claim the cluster names only once the pool has named its own.
-	must(t, c.Make(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaimTemplate", "metadata": object{"name": "other", "namespace": "research"}, "spec": object{"spec": object{}}}))
+	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaimTemplate", "metadata": object{"name": "other", "namespace": "research"}, "spec": object{"spec": object{}}}))
 	large := podAsking("large", "nvidia.com/gpu", "30GiB")
 	large["spec"].(object)["resourceClaims"] = []object{{"name": "other", "resourceClaimTemplateName": "other"}} //nolint:forcetypeassert // as made
 	_, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/research/pods", large)
-	must(t, err)
+	harness.Must(t, err)
 	c.has("research", "large", "gpu-1-mig-3g40gb-9-0")
 	c.finish("research", "small")
 	c.has("research", "next", "gpu-1-mig-1g10gb-19-5")
@@ -130,7 +131,7 @@ func TestKubernetesDevicesBeside(t *testing.T) {
 	c.bare("before", 1, nil)
 	c.has("research", "before", "gpu-0")
 	c.restartWith("kubernetes: {exact_devices: true, autoscale: 8}")
-	pool := c.up(c.ctx)
+	pool := c.Ready(c.ctx)
 	c.until("the gate makes claims", func() bool {
 		text, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/research/pods?dryRun=All", podAsking("try", "nvidia.com/gpu", ""))
 		return err == nil && strings.Contains(string(text), "held-by-gpupool")
@@ -172,9 +173,9 @@ func TestKubernetesDevicesBeside(t *testing.T) {
 func (c *realCluster) exactDevices() { c.restartWith("kubernetes: {exact_devices: true}") }
 
 func (c *realCluster) restartWith(settings string) {
-	c.end(syscall.SIGKILL)
-	must(c.t, os.WriteFile(c.flags[2], []byte("queue: {min_runtime: 0s}\n"+settings), 0o600))
-	c.start()
+	c.StopWith(syscall.SIGKILL)
+	harness.Must(c.T, os.WriteFile(c.Flags[2], []byte("queue: {min_runtime: 0s}\n"+settings), 0o600))
+	c.Start()
 }
 
 // packSlices merges the slices of single GPUs as far as a slice's limits allow, because Kubernetes 1.34 searches
@@ -244,10 +245,10 @@ func (c *realCluster) draNode(name string, gpus ...map[int]string) {
 	}
 	for i, spec := range specs {
 		spec["driver"], spec["nodeName"], spec["pool"] = "gpu.nvidia.com", name, object{"name": name, "generation": 1, "resourceSliceCount": len(specs)}
-		must(c.t, c.Make(c.ctx, object{"apiVersion": version, "kind": "ResourceSlice", "metadata": object{"name": fmt.Sprint(name, "-", i)}, "spec": spec}))
+		harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": version, "kind": "ResourceSlice", "metadata": object{"name": fmt.Sprint(name, "-", i)}, "spec": spec}))
 	}
 	has := object{"cpu": "64", "memory": "512Gi", "pods": "110"}
-	must(c.t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Node", "metadata": object{"name": name, "labels": object{"kubernetes.io/hostname": name}}, "status": object{"capacity": has, "allocatable": has}}))
+	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Node", "metadata": object{"name": name, "labels": object{"kubernetes.io/hostname": name}}, "status": object{"capacity": has, "allocatable": has}}))
 }
 
 func podAsking(name, resource, part string) object {
@@ -267,15 +268,15 @@ func (c *realCluster) claimsFor(namespace string) {
 // byLimit makes a pod with a limit of one, and perhaps the annotation that asks for a part.
 func (c *realCluster) byLimit(namespace, name, resource, part string) {
 	_, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/"+namespace+"/pods", podAsking(name, resource, part))
-	must(c.t, err)
+	harness.Must(c.T, err)
 }
 
 // byTemplate makes a pod that claims an instance as NVIDIA's guides have it.
 func (c *realCluster) byTemplate(namespace, name, profile string) {
 	about := object{"name": name, "namespace": namespace}
 	spec := instance("main", "device.attributes['gpu.nvidia.com'].profile == '"+profile+"'")
-	must(c.t, c.Make(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaimTemplate", "metadata": about, "spec": object{"spec": spec}}))
-	must(c.t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": about, "spec": claiming("resourceClaimTemplateName", name)}))
+	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaimTemplate", "metadata": about, "spec": object{"spec": spec}}))
+	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": about, "spec": claiming("resourceClaimTemplateName", name)}))
 }
 
 // instance is what a claim for one is like.
@@ -292,7 +293,7 @@ func (c *realCluster) claims() []resourcev1.ResourceClaim {
 
 // has waits until a pod runs whose name begins so, and wants it on one device.
 func (c *realCluster) has(namespace, pod, device string) {
-	c.t.Helper()
+	c.T.Helper()
 	c.until(pod+" runs", func() bool {
 		return slices.ContainsFunc(c.pods(namespace), func(p seenPod) bool { return strings.HasPrefix(p.Metadata.Name, pod) && p.Status.Phase == "Running" })
 	})
@@ -304,15 +305,15 @@ func (c *realCluster) has(namespace, pod, device string) {
 			}
 		}
 	}
-	if c.t.Logf("%s has %v", pod, got); !slices.Equal(got, []string{device}) {
-		c.t.Fatalf("wanted %s", device)
+	if c.T.Logf("%s has %v", pod, got); !slices.Equal(got, []string{device}) {
+		c.T.Fatalf("wanted %s", device)
 	}
 }
 
 // closed counts the GPUs that the pool leaves to claims of others.
 func (c *realCluster) closed(pool *client.Client) (n int) {
 	for g, err := range pool.GPUs(c.ctx, client.GPUQuery{}) {
-		must(c.t, err)
+		harness.Must(c.T, err)
 		if strings.Contains(g.Why, "ResourceClaim") {
 			n++
 		}

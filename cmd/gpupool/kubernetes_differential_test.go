@@ -13,6 +13,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/nodetest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // The differential test runs one workload of each kind in each of two namespaces. Every pod has one GPU.
@@ -107,20 +108,20 @@ type faultRun struct {
 func newFaultRun(c *nodeCluster, fault nodeFault) *faultRun {
 	r := &faultRun{c, fault, c.real.Nodes[1], filepath.Join(c.real.Scratch, fault.name)}
 	for _, dir := range []string{"started", "broken", "finished"} {
-		must(c.t, os.MkdirAll(filepath.Join(r.dir, dir), 0o755))
+		harness.Must(c.T, os.MkdirAll(filepath.Join(r.dir, dir), 0o755))
 	}
 	return r
 }
 
 func (r *faultRun) compare(pool *client.Client) {
 	defer func() {
-		if r.t.Failed() {
-			r.t.Log(r.real.Describe())
+		if r.T.Failed() {
+			r.T.Log(r.real.Describe())
 		}
 	}()
 	r.startWorkloads(pool)
 	r.fault.inject(r)
-	must(r.t, os.WriteFile(filepath.Join(r.dir, "finish"), nil, 0o644))
+	harness.Must(r.T, os.WriteFile(filepath.Join(r.dir, "finish"), nil, 0o644))
 	for _, kind := range r.fault.survives {
 		r.until(fmt.Sprintf("the %s has finished without gpupool", kind), func() bool { return r.finished(unmanagedNamespace, kind) })
 	}
@@ -129,7 +130,7 @@ func (r *faultRun) compare(pool *client.Client) {
 			r.until(fmt.Sprintf("the %s has finished with gpupool, as it has without", kind), func() bool { return r.finished(managedNamespace, kind) })
 		}
 	}
-	r.t.Logf("finished without gpupool: %v; with gpupool: %v", r.allFinished(unmanagedNamespace), r.allFinished(managedNamespace))
+	r.T.Logf("finished without gpupool: %v; with gpupool: %v", r.allFinished(unmanagedNamespace), r.allFinished(managedNamespace))
 
 	for _, namespace := range []string{unmanagedNamespace, managedNamespace} {
 		r.kubectl("-n", namespace, "delete", "jobs,deployments,statefulsets,pods", "--all", "--wait=false")
@@ -139,7 +140,7 @@ func (r *faultRun) compare(pool *client.Client) {
 	}
 	r.until("no pod and no task is left", func() bool {
 		active, err := client.All(pool.Tasks(r.ctx, client.TaskQuery{States: []string{"active"}}))
-		must(r.t, err)
+		harness.Must(r.T, err)
 		return len(active)+len(r.pods(unmanagedNamespace))+len(r.pods(managedNamespace)) == 0
 	})
 }
@@ -150,12 +151,12 @@ func (r *faultRun) startWorkloads(pool *client.Client) {
 	spare.Cordon()
 	r.until("gpupool has seen the cordon", func() bool {
 		gpus, err := client.All(pool.GPUs(r.ctx, client.GPUQuery{}))
-		must(r.t, err)
+		harness.Must(r.T, err)
 		return !slices.ContainsFunc(gpus, func(g apitype.GPU) bool { return g.Host == spare.Name && g.Health == "ok" })
 	})
 	for _, namespace := range []string{unmanagedNamespace, managedNamespace} {
 		for _, kind := range workloadKinds {
-			must(r.t, r.Make(r.ctx, r.workload(namespace, kind)))
+			harness.Must(r.T, r.Make(r.ctx, r.workload(namespace, kind)))
 		}
 	}
 	r.until("all workloads run", func() bool {
@@ -214,7 +215,7 @@ func (r *faultRun) allFinished(namespace string) []string {
 
 func (r *faultRun) usedGPUs() []os.DirEntry {
 	entries, err := os.ReadDir(filepath.Join(r.dir, "started"))
-	must(r.t, err)
+	harness.Must(r.T, err)
 	return entries
 }
 
@@ -226,6 +227,6 @@ func (r *faultRun) breakUsedGPUs() {
 	}
 	r.node.WaitAllocatable(differentialGPUs - len(used))
 	for _, gpu := range used {
-		must(r.t, os.WriteFile(filepath.Join(r.dir, "broken", gpu.Name()), nil, 0o644))
+		harness.Must(r.T, os.WriteFile(filepath.Join(r.dir, "broken", gpu.Name()), nil, 0o644))
 	}
 }

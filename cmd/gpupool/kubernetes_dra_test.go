@@ -9,6 +9,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestKubernetesDRA: GPUs that NVIDIA's DRA driver publishes are in the pool, whether pods ask for nvidia.com/gpu or claim
@@ -16,26 +17,26 @@ import (
 func TestKubernetesDRA(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 0)
-	pool := c.up(c.ctx)
+	pool := c.Ready(c.ctx)
 	c.space("research")
 	for class, spec := range map[string]object{"gpu.nvidia.com": {"extendedResourceName": "nvidia.com/gpu"}, "net": {}} {
 		spec["selectors"] = []object{{"cel": object{"expression": fmt.Sprintf("device.driver == %q", class)}}}
-		must(t, c.Make(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "DeviceClass", "metadata": object{"name": class}, "spec": spec}))
+		harness.Must(t, c.Make(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "DeviceClass", "metadata": object{"name": class}, "spec": spec}))
 	}
 	for _, name := range []string{"one", "two"} {
 		has := object{"cpu": "64", "memory": "512Gi", "pods": "110"}
-		must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Node", "metadata": object{"name": name, "labels": object{"kubernetes.io/hostname": name}}, "status": object{"capacity": has, "allocatable": has}}))
-		must(t, c.Publish(c.ctx, name, 8))
+		harness.Must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Node", "metadata": object{"name": name, "labels": object{"kubernetes.io/hostname": name}}, "status": object{"capacity": has, "allocatable": has}}))
+		harness.Must(t, c.Publish(c.ctx, name, 8))
 	}
 
-	must(t, c.Make(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "metadata": object{"name": "theirs", "namespace": "default"}, "spec": devices("gpu.nvidia.com", 2)}))
-	must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": "theirs", "namespace": "default"}, "spec": claiming("resourceClaimName", "theirs")}))
+	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "metadata": object{"name": "theirs", "namespace": "default"}, "spec": devices("gpu.nvidia.com", 2)}))
+	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": "theirs", "namespace": "default"}, "spec": claiming("resourceClaimName", "theirs")}))
 	c.until("a pod that is none of the pool's has two GPUs", func() bool { run, _ := c.runs("default"); return run == 1 })
 
 	c.until("the pool knows that", func() bool {
 		taken := 0
 		for g, err := range pool.GPUs(c.ctx, client.GPUQuery{}) {
-			must(t, err)
+			harness.Must(t, err)
 			if strings.Contains(g.Why, "ResourceClaim default/theirs") {
 				taken++
 			}
@@ -49,21 +50,21 @@ func TestKubernetesDRA(t *testing.T) {
 		class string
 		n     int
 	}{"four": {"gpu.nvidia.com", 4}, "wire": {"net", 1}} {
-		must(t, c.Make(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaimTemplate", "metadata": object{"name": name, "namespace": "research"}, "spec": object{"spec": devices(x.class, x.n)}}))
+		harness.Must(t, c.Make(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaimTemplate", "metadata": object{"name": name, "namespace": "research"}, "spec": object{"spec": devices(x.class, x.n)}}))
 	}
 	for _, name := range []string{"a", "b"} {
-		must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": name, "namespace": "research"}, "spec": claiming("resourceClaimTemplateName", "four")}))
+		harness.Must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": name, "namespace": "research"}, "spec": claiming("resourceClaimTemplateName", "four")}))
 		c.until("it is in line", func() bool { return strings.HasPrefix(c.task(pool, "Pod/"+name).Request, "4 whole GPUs") })
 	}
 	c.until("six GPUs are enough for one of two", func() bool { run, wait := c.runs("research"); return run == 2 && wait == 1 })
-	must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": "wire", "namespace": "research"}, "spec": claiming("resourceClaimTemplateName", "wire")}))
+	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": "wire", "namespace": "research"}, "spec": claiming("resourceClaimTemplateName", "wire")}))
 	c.until("who claims no GPUs is left to the scheduler", func() bool {
 		_, wait := c.runs("research")
 		return len(c.pods("research")) == 4 && wait == 1
 	})
 	// Kubernetes 1.34 releases the claim behind an extended resource only when its pod is deleted.
 	_, err := c.Call(c.ctx, http.MethodDelete, "/apis/batch/v1/namespaces/research/jobs/whole?propagationPolicy=Background", nil)
-	must(t, err)
+	harness.Must(t, err)
 	c.until("the other has its place", func() bool { run, wait := c.runs("research"); return run == 2 && wait == 0 })
 
 	evictsEnlargedClaim(c, pool)
@@ -79,7 +80,7 @@ func evictsEnlargedClaim(c *realCluster, pool *client.Client) {
 	c.create("v1", "Pod", "research/grows", object{"spec": spec})
 	c.says("pods/grows", `"reason":"Unschedulable"`)
 	_, err := c.Call(c.ctx, http.MethodDelete, claim, nil)
-	must(c.t, err)
+	harness.Must(c.T, err)
 	c.until("the claim is gone", func() bool { _, err := c.Call(c.ctx, http.MethodGet, claim, nil); return err != nil })
 	c.create("resource.k8s.io/v1", "ResourceClaim", "research/grows", object{"spec": devices("gpu.nvidia.com", 2)})
 	for _, node := range []string{"one", "two"} {
@@ -94,7 +95,7 @@ func countsOtherClass(c *realCluster, pool *client.Client) {
 	c.create("resource.k8s.io/v1", "DeviceClass", "fast", object{"spec": object{"selectors": []object{{"cel": object{"expression": `device.driver == "gpu.nvidia.com"`}}}}})
 	c.space("small")
 	_, err := pool.PutTenant(c.ctx, "small", apitype.TenantSpec{LimitGPUs: 1})
-	must(c.t, err)
+	harness.Must(c.T, err)
 	c.create("resource.k8s.io/v1", "ResourceClaimTemplate", "small/fast", object{"spec": object{"spec": devices("fast", 1)}})
 	for _, name := range []string{"first", "second"} {
 		c.create("v1", "Pod", "small/"+name, object{"spec": claiming("resourceClaimTemplateName", "fast")})
@@ -102,7 +103,7 @@ func countsOtherClass(c *realCluster, pool *client.Client) {
 	}
 	c.until("one runs and one waits", func() bool { run, wait := c.runs("small"); return run == 1 && wait == 1 })
 	if x := c.task(pool, "Pod/second"); x.State != "queued" {
-		c.t.Errorf("the pod beyond the limit is %s", x.State)
+		c.T.Errorf("the pod beyond the limit is %s", x.State)
 	}
 }
 

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	corev1 "k8s.io/api/core/v1"
+
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestKubernetesVolumes: a pod goes to the node of its volume, also if that is bound while the pod
@@ -15,7 +17,7 @@ import (
 func TestKubernetesVolumes(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	pool := c.up(c.ctx)
+	pool := c.Ready(c.ctx)
 	c.space("research")
 	c.change("/api/v1/nodes/node-2", object{"metadata": object{"labels": object{"disk": "fast"}}})
 	c.create("storage.k8s.io/v1", "StorageClass", "local", object{"provisioner": "example.com/local", "volumeBindingMode": "WaitForFirstConsumer"})
@@ -52,11 +54,11 @@ func TestKubernetesVolumes(t *testing.T) {
 	c.says("persistentvolumeclaims/results", `"phase":"Bound"`)
 	c.finish("research", "fills")
 	c.until("it waits for one node", func() bool { return strings.Contains(c.task(pool, "Pod/late").Reason.Message, "on host node-2") })
-	c.end(syscall.SIGKILL)
+	c.StopWith(syscall.SIGKILL)
 	c.finish("research", "notebook")
-	c.start()
+	c.Start()
 	c.goesTo("late", "node-2")
-	if is := c.task(c.up(c.ctx), "Pod/late").ID; is != was {
+	if is := c.task(c.Ready(c.ctx), "Pod/late").ID; is != was {
 		t.Errorf("it has lost its place in line: task %d became %d", was, is)
 	}
 }
@@ -65,7 +67,7 @@ func TestKubernetesVolumes(t *testing.T) {
 func TestKubernetesCrowded(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2)
-	pool := c.up(c.ctx)
+	pool := c.Ready(c.ctx)
 	c.space("research")
 	needs := func(cpus string) []object {
 		return []object{{"name": "work", "image": "busybox", "command": []string{"sleep", "infinity"}, "resources": object{"requests": object{"cpu": cpus}}}}
@@ -97,7 +99,7 @@ func TestKubernetesCrowded(t *testing.T) {
 func TestKubernetesHindered(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
-	pool := c.up(c.ctx)
+	pool := c.Ready(c.ctx)
 	c.space("research")
 	port := object{"initContainers": []object{{
 		"name": "web", "image": "busybox", "restartPolicy": "Always", "ports": []object{{"containerPort": 80, "hostPort": 80}},
@@ -133,18 +135,18 @@ func TestKubernetesHindered(t *testing.T) {
 
 // create makes an object that is called NAME or NAMESPACE/NAME.
 func (c *realCluster) create(version, kind, name string, x object) {
-	c.t.Helper()
+	c.T.Helper()
 	x["apiVersion"], x["kind"], x["metadata"] = version, kind, object{"name": name}
 	if namespace, name, is := strings.Cut(name, "/"); is {
 		x["metadata"] = object{"namespace": namespace, "name": name}
 	}
-	must(c.t, c.Make(c.ctx, x))
+	harness.Must(c.T, c.Make(c.ctx, x))
 }
 
 func (c *realCluster) change(path string, to object) {
-	c.t.Helper()
+	c.T.Helper()
 	_, err := c.Call(c.ctx, http.MethodPatch, path, to)
-	must(c.t, err)
+	harness.Must(c.T, err)
 }
 
 // bare makes a pod in the namespace research. It has no controller, so it has only one try.
@@ -156,7 +158,7 @@ func (c *realCluster) bare(name string, gpus int, more object) {
 
 // says waits until something in that namespace has a text.
 func (c *realCluster) says(path, what string) {
-	c.t.Helper()
+	c.T.Helper()
 	c.until(path+" says "+what, func() bool {
 		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/research/"+path, nil)
 		return err == nil && strings.Contains(string(text), what)
@@ -165,14 +167,14 @@ func (c *realCluster) says(path, what string) {
 
 // goesTo waits until a pod there is bound, and fails if that is to another node.
 func (c *realCluster) goesTo(pod, node string) {
-	c.t.Helper()
+	c.T.Helper()
 	c.until(pod+" is on "+node, func() bool {
 		var p corev1.Pod
 		if c.list("/api/v1/namespaces/research/pods/"+pod, &p); p.Name == "" {
-			c.t.FailNow()
+			c.T.FailNow()
 		}
 		if p.Spec.NodeName != "" && p.Spec.NodeName != node {
-			c.t.Fatalf("%s is bound to %s, not to %s", pod, p.Spec.NodeName, node)
+			c.T.Fatalf("%s is bound to %s, not to %s", pod, p.Spec.NodeName, node)
 		}
 		return p.Spec.NodeName == node
 	})

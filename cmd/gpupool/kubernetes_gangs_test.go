@@ -13,7 +13,7 @@ func TestKubernetesGangs(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	c.restartWith("kubernetes: {start_timeout: 50s}")
-	pool := c.up(c.ctx)
+	pool := c.Ready(c.ctx)
 	c.space("research")
 	c.space("gpu-jobs")
 	running := func(namespace string, n int) func() bool {

@@ -9,6 +9,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestKubernetesIdle: a notebook whose GPU idles, as dcgm-exporter says, is stopped as Kubeflow does it for a job that
@@ -16,9 +18,9 @@ import (
 func TestKubernetesIdle(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
-	must(t, c.Apply(c.ctx, os.DirFS("../../testdata/kubernetes"), "notebooks.yaml"))
+	harness.Must(t, c.Apply(c.ctx, os.DirFS("../../testdata/kubernetes"), "notebooks.yaml"))
 	c.exporter("research/lab-0")
-	pool := c.up(c.ctx)
+	pool := c.Ready(c.ctx)
 	c.space("research")
 	spec := template(1, "jupyter")
 	notebook := object{"apiVersion": "kubeflow.org/v1", "kind": "Notebook", "metadata": object{
@@ -34,7 +36,7 @@ func TestKubernetesIdle(t *testing.T) {
 
 	const path = "/apis/kubeflow.org/v1/namespaces/research/notebooks/lab"
 	_, err := c.Call(c.ctx, http.MethodPatch, path, object{"metadata": object{"annotations": object{"kubeflow-resource-stopped": nil}}})
-	must(t, err)
+	harness.Must(t, err)
 	c.until("it runs again", func() bool { run, _ := c.runs("research"); return run == 1 })
 	if x := c.task(pool, "Notebook/lab"); x.Class != "interactive" {
 		t.Errorf("its task is %+v, wanted an interactive one", x)
@@ -47,9 +49,9 @@ func (c *realCluster) exporter(pod string) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, "# TYPE DCGM_FI_DEV_GPU_UTIL gauge\nDCGM_FI_DEV_GPU_UTIL{gpu=\"0\",UUID=\"GPU-a\",Hostname=\"node-0\",container=\"main\",namespace=%q,pod=%q} 0\n", namespace, name)
 	}))
-	c.t.Cleanup(server.Close)
+	c.T.Cleanup(server.Close)
 	k := object{"name": "exporter", "image": "nvcr.io/nvidia/k8s/dcgm-exporter:4.5.3-4.8.2-distroless", "ports": []object{{"containerPort": server.Listener.Addr().(*net.TCPAddr).Port}}} //nolint:forcetypeassert // of that network
-	must(c.t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": "dcgm-exporter", "namespace": "default"}, "spec": object{
+	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": "dcgm-exporter", "namespace": "default"}, "spec": object{
 		"nodeName": "node-0", "hostNetwork": true, "containers": []object{k}, "volumes": []object{{"name": "pods", "hostPath": object{"path": "/var/lib/kubelet/pod-resources"}}},
 	}}))
 }
@@ -85,6 +87,6 @@ func (c *realCluster) notebooks(namespace string) {
 		}})
 	})
 	if c.ctx.Err() == nil {
-		c.t.Error(err)
+		c.T.Error(err)
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/nodetest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 const deployDir = "../../deploy/kubernetes"
@@ -31,28 +32,28 @@ func newGuideCluster(t *testing.T, version string) guideCluster {
 }
 
 func (c guideCluster) helm(args ...string) string {
-	c.t.Helper()
+	c.T.Helper()
 	out, err := c.real.Helm(append(args, "-n", "gpupool")...).CombinedOutput()
 	if err != nil {
-		c.t.Fatalf("helm %s: %v\n%s", strings.Join(args, " "), err, out)
+		c.T.Fatalf("helm %s: %v\n%s", strings.Join(args, " "), err, out)
 	}
 	return string(out)
 }
 
 // awaitDoctor waits until doctor's report contains all the texts, however its lines are wrapped.
 func (c guideCluster) awaitDoctor(texts ...string) {
-	c.t.Helper()
+	c.T.Helper()
 	last := ""
 	pace := time.NewTicker(time.Second) // A run makes some fifty API calls.
 	defer pace.Stop()
 	c.until("doctor says "+strings.Join(texts, " and "), func() bool {
 		<-pace.C
-		cmd := exec.CommandContext(c.ctx, binary(c.t), "doctor", "--kubernetes")
+		cmd := exec.CommandContext(c.ctx, harness.Binary(c.T), "doctor", "--kubernetes")
 		cmd.Env = append(os.Environ(), "KUBECONFIG="+c.Kubeconfig)
 		out, _ := cmd.CombinedOutput() // It exits with 1 when a check fails.
 		if string(out) != last {
 			last = string(out)
-			c.t.Log(last)
+			c.T.Log(last)
 		}
 		report := strings.Join(strings.Fields(last), " ")
 		for _, text := range texts {
@@ -68,13 +69,13 @@ func (c guideCluster) awaitDoctor(texts ...string) {
 func (c guideCluster) serverPod() *corev1.Pod {
 	var pod corev1.Pod
 	if text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/gpupool/pods/gpupool-0", nil); err == nil {
-		must(c.t, json.Unmarshal(text, &pod))
+		harness.Must(c.T, json.Unmarshal(text, &pod))
 	}
 	return &pod
 }
 
 func (c guideCluster) awaitImage(image string) {
-	c.t.Helper()
+	c.T.Helper()
 	c.until("gpupool-0 has the image "+image, func() bool {
 		containers := c.serverPod().Spec.Containers
 		return len(containers) > 0 && containers[0].Image == image
@@ -83,12 +84,12 @@ func (c guideCluster) awaitImage(image string) {
 
 // startTask starts a task of gpupool run that holds GPUs until it is stopped.
 func (c guideCluster) startTask(pool *client.Client, gpus string) (stillRuns func() bool) {
-	c.t.Helper()
+	c.T.Helper()
 	spec := apitype.TaskSpec{Name: "long", Tenant: "research", GPUs: gpus, Image: "busybox:1", Command: []string{"sh", "-c", "trap exit TERM; sleep 3600 & wait"}}
 	_, err := pool.PutTenant(c.ctx, "research", apitype.TenantSpec{})
-	must(c.t, err)
+	harness.Must(c.T, err)
 	_, err = pool.Submit(c.ctx, spec, "")
-	must(c.t, err)
+	harness.Must(c.T, err)
 	running := func() string {
 		for _, p := range c.pods("gpupool") {
 			if p.Metadata.Name != "gpupool-0" && p.Status.Phase == "Running" {
@@ -109,7 +110,7 @@ func TestKubernetesHelm(t *testing.T) {
 	c := newGuideCluster(t, controlplane.Oldest)
 	c.kubectl("taint", "node", "--all", "sku=gpu:NoSchedule")
 	values := filepath.Join(t.TempDir(), "values.yaml")
-	must(t, os.WriteFile(values, []byte(`tolerations: [{key: sku, operator: Exists}]
+	harness.Must(t, os.WriteFile(values, []byte(`tolerations: [{key: sku, operator: Exists}]
 nodeSelector: {kubernetes.io/hostname: node1}
 resources: {limits: {memory: 1Gi}}
 imagePullSecrets: [{name: registry}]

@@ -11,6 +11,7 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // kinds are who makes pods in testdata/kubernetes/kinds.yaml, and how many tasks each of them is.
@@ -25,16 +26,16 @@ func TestKubernetesKinds(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	files := os.DirFS("../../testdata/kubernetes")
-	must(t, c.Up(c.ctx, controlplane.Operators))
-	pool := c.up(c.ctx)
+	harness.Must(t, c.Up(c.ctx, controlplane.Operators))
+	pool := c.Ready(c.ctx)
 	c.space("research")
 	c.space("product")
-	must(t, c.Apply(c.ctx, files, "kinds.yaml"))
+	harness.Must(t, c.Apply(c.ctx, files, "kinds.yaml"))
 	c.until("all run", func() bool { run, _ := c.runsWithGPUs("research"); return run == kindsPods })
 	c.inLine(pool, 1)
 
 	_, err := pool.PutTenant(c.ctx, "product", apitype.TenantSpec{Guarantee: 24})
-	must(t, err)
+	harness.Must(t, err)
 	c.job("product", "urgent", 3, 8, "train")
 	c.until("the urgent job has all GPUs, and the others wait", func() bool {
 		run, _ := c.runs("product")
@@ -51,14 +52,14 @@ func TestKubernetesKinds(t *testing.T) {
 	for path, condition := range map[string]string{"batch/v1/%s/jobs/train": "Complete", "jobset.x-k8s.io/v1alpha2/%s/jobsets/sweep": "Completed", "trainer.kubeflow.org/v1alpha1/%s/trainjobs/tune": "Complete"} {
 		c.until(path+" is "+condition, func() bool {
 			text, err := c.Call(c.ctx, http.MethodGet, "/apis/"+fmt.Sprintf(path, "namespaces/research"), nil)
-			must(t, err)
+			harness.Must(t, err)
 			var x struct {
 				Status struct {
 					Conditions       []struct{ Type, Status string }
 					Failed, Restarts int
 				}
 			}
-			must(t, json.Unmarshal(text, &x))
+			harness.Must(t, json.Unmarshal(text, &x))
 			if x.Status.Failed+x.Status.Restarts > 0 {
 				t.Fatalf("%s failed %d times, and was restarted %d times", path, x.Status.Failed, x.Status.Restarts)
 			}
@@ -75,11 +76,11 @@ func TestKubernetesKinds(t *testing.T) {
 	}
 	for _, path := range []string{"apps/v1/%s/statefulsets/notebook", "apps/v1/%s/deployments/model", "ray.io/v1/%s/rayclusters/ray"} {
 		_, err := c.Call(c.ctx, http.MethodDelete, "/apis/"+fmt.Sprintf(path, "namespaces/research")+"?propagationPolicy=Background", nil)
-		must(t, err)
+		harness.Must(t, err)
 	}
 	c.until("nothing holds a GPU", func() bool {
 		for x, err := range pool.Tasks(c.ctx, client.TaskQuery{}) {
-			must(t, err)
+			harness.Must(t, err)
 			if x.Ended == nil {
 				return false
 			}
@@ -90,18 +91,18 @@ func TestKubernetesKinds(t *testing.T) {
 
 // inLine wants each owner to have the tasks that it had, and waits until all run that were begun so often.
 func (c *realCluster) inLine(pool *client.Client, epoch uint32) {
-	c.t.Helper()
+	c.T.Helper()
 	c.until(fmt.Sprintf("all tasks run at epoch %d", epoch), func() bool {
 		have, run := map[string]int{}, true
 		for x, err := range pool.Tasks(c.ctx, client.TaskQuery{}) {
-			must(c.t, err)
+			harness.Must(c.T, err)
 			if x.Tenant == "research" {
 				have[x.Name]++
 				run = run && x.Epoch == epoch && x.State == "running"
 			}
 		}
 		if fmt.Sprint(have) != fmt.Sprint(kinds) {
-			c.t.Fatalf("the tasks are %v, wanted %v", have, kinds)
+			c.T.Fatalf("the tasks are %v, wanted %v", have, kinds)
 		}
 		return run
 	})
@@ -124,7 +125,7 @@ func (c *realCluster) finish(namespace, begin string) {
 		if strings.HasPrefix(p.Metadata.Name, begin) {
 			_, err := c.Call(c.ctx, http.MethodPatch, "/api/v1/namespaces/"+namespace+"/pods/"+p.Metadata.Name, object{"metadata": object{"annotations": object{"done": "yes"}}})
 			if err != nil && !strings.Contains(err.Error(), "404") { // it had to give way just now
-				c.t.Error(err)
+				c.T.Error(err)
 			}
 		}
 	}

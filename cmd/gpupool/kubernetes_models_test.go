@@ -16,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/nodetest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // counts stands in for an engine: it says its name, and how often it was asked. It streams until a file exists.
@@ -59,20 +60,20 @@ func TestKubernetesModels(t *testing.T) {
 	pool := c.install("queue: {min_runtime: 0s}")
 	c.knows(pool, 1)
 	script := filepath.Join(c.real.Scratch, "engine.py")
-	must(t, os.WriteFile(script, []byte(counts), 0o644))
+	harness.Must(t, os.WriteFile(script, []byte(counts), 0o644))
 	if _, err := pool.PutModel(c.ctx, apitype.ModelSpec{Name: "one", Command: []string{"python3", script, "one", "$PORT"}}); err == nil || !strings.Contains(err.Error(), "--image") {
 		t.Errorf("a model without an image is taken: %v", err)
 	}
 	for _, name := range []string{"one", "two"} {
 		_, err := pool.PutModel(c.ctx, apitype.ModelSpec{Name: name, Image: nodetest.Python, Health: "/health", Command: []string{"python3", script, name, "$PORT"}})
-		must(t, err)
+		harness.Must(t, err)
 	}
 	for _, answer := range []string{"one 1", "two 1", "one 2"} {
 		c.answers(answer)
 	}
 	c.space("product")
 	_, err := pool.PutTenant(c.ctx, "product", apitype.TenantSpec{Guarantee: 1})
-	must(t, err)
+	harness.Must(t, err)
 	c.job("product", "urgent", 1, 1, "true")
 	c.until("the job has run", func() bool { return c.jobHas("product", "urgent", "Complete") })
 	c.answers("two 1")
@@ -86,20 +87,20 @@ func TestUpstreamAPIServerRestart(t *testing.T) {
 	pool := c.install("{}")
 	c.knows(pool, 1)
 	script := filepath.Join(c.real.Scratch, "engine.py")
-	must(t, os.WriteFile(script, []byte(counts), 0o644))
+	harness.Must(t, os.WriteFile(script, []byte(counts), 0o644))
 	_, err := pool.PutModel(c.ctx, apitype.ModelSpec{Name: "two", Image: nodetest.Python, Health: "/health", Command: []string{"python3", script, "two", "$PORT"}})
-	must(t, err)
+	harness.Must(t, err)
 	answer := c.chat(`{"model":"two","stream":true,"messages":[{"role":"user","content":"Hello!"}]}`)
 	defer answer.Body.Close()
 	events := bufio.NewReader(answer.Body)
 	if first, err := events.ReadString('\n'); !strings.Contains(first, "begun") {
-		c.t.Fatalf("the stream begins with %q: %v", first, err)
+		c.T.Fatalf("the stream begins with %q: %v", first, err)
 	}
 	c.Down(controlplane.APIServer, syscall.SIGKILL)
-	must(c.t, c.Up(c.ctx, controlplane.APIServer))
-	must(c.t, os.WriteFile(script+".end", nil, 0o644))
+	harness.Must(c.T, c.Up(c.ctx, controlplane.APIServer))
+	harness.Must(c.T, os.WriteFile(script+".end", nil, 0o644))
 	if rest, err := io.ReadAll(events); !strings.Contains(string(rest), "ended") || !strings.Contains(string(rest), "[DONE]") {
-		c.t.Errorf("the stream ends with %q: %v", rest[max(0, len(rest)-300):], err)
+		c.T.Errorf("the stream ends with %q: %v", rest[max(0, len(rest)-300):], err)
 	}
 	c.answers("two 2")
 }
@@ -111,12 +112,12 @@ func TestUpstreamLlamaServer(t *testing.T) {
 	t.Parallel()
 	engine, model := hosttest.LanguageModel(t)
 	sources, err := filepath.Abs("../../testdata/llamacpp")
-	must(t, err)
+	harness.Must(t, err)
 	c := newNodeCluster(t, nodetest.Options{Nodes: 1, GPUs: 1, Mounts: append(pythonMounts(t, "python3"), filepath.Dir(engine), sources)})
 	model, err = filepath.EvalSymlinks(model)
-	must(t, err)
+	harness.Must(t, err)
 	template := filepath.Join(c.real.Scratch, "worker.yaml")
-	must(t, os.WriteFile(template, []byte(`spec:
+	harness.Must(t, os.WriteFile(template, []byte(`spec:
   volumes: [{name: models, hostPath: {path: `+filepath.Dir(model)+`}}]
   containers: [{volumeMounts: [{name: models, mountPath: /models}], envFrom: [{secretRef: {name: registry}}]}]
 `), 0o644))
@@ -124,15 +125,15 @@ func TestUpstreamLlamaServer(t *testing.T) {
 	c.knows(pool, 1)
 	c.kubectl("-n", "gpupool", "create", "secret", "generic", "registry", "--from-literal=FIRST=one")
 	_, err = pool.PutTenant(c.ctx, modelserving.Tenant, apitype.TenantSpec{})
-	must(t, err)
-	must(t, pool.PutSecret(c.ctx, modelserving.Tenant, "SECOND", "two"))
+	harness.Must(t, err)
+	harness.Must(t, pool.PutSecret(c.ctx, modelserving.Tenant, "SECOND", "two"))
 	python, err := exec.LookPath("python3")
-	must(t, err)
+	harness.Must(t, err)
 	_, err = pool.PutModel(c.ctx, apitype.ModelSpec{
 		Name: "small", Engine: "llama.cpp", Image: nodetest.Python, Secrets: []string{"SECOND"}, Env: []string{"PATH=" + filepath.Dir(python) + ":/usr/bin:/bin"},
 		Command: []string{"sh", "-c", `test "$FIRST $SECOND" = "one two" && exec "$0" "$@"`, engine, "-m", "/models/" + filepath.Base(model), "--port", "$PORT"},
 	})
-	must(t, err)
+	harness.Must(t, err)
 	answer := c.chat(`{"model":"small","max_tokens":4,"messages":[{"role":"user","content":"Hello!"}]}`)
 	defer answer.Body.Close()
 	if said, err := io.ReadAll(answer.Body); !strings.Contains(string(said), `"completion_tokens"`) {
@@ -145,25 +146,25 @@ func TestUpstreamLlamaServer(t *testing.T) {
 }
 
 func (c *realCluster) chat(body string) *http.Response {
-	c.t.Helper()
-	token, err := os.ReadFile(filepath.Join(c.data, "admin.token"))
-	must(c.t, err)
-	r, err := http.NewRequestWithContext(c.ctx, http.MethodPost, "http://"+c.addr+"/v1/chat/completions", strings.NewReader(body))
-	must(c.t, err)
+	c.T.Helper()
+	token, err := os.ReadFile(filepath.Join(c.Data, "admin.token"))
+	harness.Must(c.T, err)
+	r, err := http.NewRequestWithContext(c.ctx, http.MethodPost, "http://"+c.Addr+"/v1/chat/completions", strings.NewReader(body))
+	harness.Must(c.T, err)
 	r.Header.Set("Authorization", "Bearer "+strings.TrimSpace(string(token)))
 	r.Header.Set("Content-Type", "application/json")
 	answer, err := http.DefaultClient.Do(r)
-	must(c.t, err)
+	harness.Must(c.T, err)
 	return answer
 }
 
 // answers asks the model that an answer begins with.
 func (c *realCluster) answers(want string) {
-	c.t.Helper()
+	c.T.Helper()
 	model, _, _ := strings.Cut(want, " ")
 	answer := c.chat(`{"model":"` + model + `","messages":[{"role":"user","content":"Hello!"}]}`)
 	defer answer.Body.Close()
 	if said, err := io.ReadAll(answer.Body); err != nil || !strings.Contains(string(said), `"`+want+`"`) {
-		c.t.Errorf("wanted %q, got %s: %s, %v", want, answer.Status, said, err)
+		c.T.Errorf("wanted %q, got %s: %s, %v", want, answer.Status, said, err)
 	}
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	install "github.com/gpupool/gpupool/deploy/kubernetes"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // wire leads to an address. While it is cut nothing gets through, and what was said meanwhile arrives late.
@@ -26,9 +27,9 @@ type wire struct {
 	cut sync.RWMutex
 }
 
-func newWire(t *testing.T, to string) *wire {
+func newWire(t testing.TB, to string) *wire {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
+	harness.Must(t, err)
 	w := &wire{Listener: l}
 	t.Cleanup(func() { l.Close() }) //nolint:errcheck // of a test
 	go func() {
@@ -66,24 +67,24 @@ func (w *wire) carry(from, to net.Conn) {
 
 // borrows lets the jobs of the namespace research visit another cluster, over a wire.
 func (c *realCluster) borrows(from *realCluster) *wire {
-	must(c.t, from.Apply(from.ctx, install.Objects, "visitors.yaml"))
+	harness.Must(c.T, from.Apply(from.ctx, install.Objects, "visitors.yaml"))
 	file, err := from.As(from.ctx, "visitors", "visitor")
-	must(c.t, err)
+	harness.Must(c.T, err)
 	text, err := os.ReadFile(file)
-	must(c.t, err)
+	harness.Must(c.T, err)
 	_, rest, _ := strings.Cut(string(text), `server: "`)
 	address, _, _ := strings.Cut(rest, `"`)
 	u, err := url.Parse(address)
-	must(c.t, err)
-	w := newWire(c.t, u.Host)
-	dir := c.t.TempDir()
-	must(c.t, os.WriteFile(filepath.Join(dir, "south"), bytes.ReplaceAll(text, []byte(u.Host), []byte(w.Addr().String())), 0o600))
-	must(c.t, os.WriteFile(filepath.Join(dir, "settings.yaml"), fmt.Appendf(nil, `queue: {min_runtime: 0s}
+	harness.Must(c.T, err)
+	w := newWire(c.T, u.Host)
+	dir := c.T.TempDir()
+	harness.Must(c.T, os.WriteFile(filepath.Join(dir, "south"), bytes.ReplaceAll(text, []byte(u.Host), []byte(w.Addr().String())), 0o600))
+	harness.Must(c.T, os.WriteFile(filepath.Join(dir, "settings.yaml"), fmt.Appendf(nil, `queue: {min_runtime: 0s}
 kubernetes: {neighbours: [{name: south, kubeconfig: %s/south, namespaces: [research], lease: 10s}]}
 `, dir), 0o600))
-	c.end(syscall.SIGKILL)
-	c.flags = []string{"--kubernetes", "--config", filepath.Join(dir, "settings.yaml")}
-	c.start()
+	c.StopWith(syscall.SIGKILL)
+	c.Flags = []string{"--kubernetes", "--config", filepath.Join(dir, "settings.yaml")}
+	c.Start()
 	return w
 }
 
@@ -105,9 +106,9 @@ func TestKubernetesNeighbour(t *testing.T) {
 	ctx, done := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer done()
 	south.ctx, home.ctx = ctx, ctx
-	lender := south.up(ctx)
+	lender := south.Ready(ctx)
 	line := home.borrows(south)
-	home.up(home.ctx)
+	home.Ready(home.ctx)
 	home.space("research")
 	home.space("product")
 	home.job("product", "first", 1, 8, "sleep", "infinity")
@@ -125,29 +126,29 @@ func TestKubernetesNeighbour(t *testing.T) {
 		return slices.ContainsFunc(home.pods("research"), func(p seenPod) bool { return p.Status.Reason == "RunsIn-south" }) && south.running("visitors", "train") == 1
 	})
 	_, err := lender.PutTenant(south.ctx, "owner", apitype.TenantSpec{Guarantee: 8})
-	must(t, err)
+	harness.Must(t, err)
 	south.space("owner")
 	south.job("owner", "urgent", 1, 8, "exit", "0")
 	south.until("the owner has its GPUs", func() bool { return south.jobHas("owner", "urgent", "Complete") })
 	home.job("research", "rogue", 1, 4, "sleep", "infinity")
 	home.until("both are there, as is known at home", func() bool { // else it waits for the line, however long that is cut
 		text, err := home.Call(ctx, http.MethodGet, "/apis/batch/v1/namespaces/research/jobs", nil)
-		must(t, err)
+		harness.Must(t, err)
 		return strings.Count(string(text), `"gpupool.dev/begun":"true"`) == 2 && south.running("visitors", "train")+south.running("visitors", "rogue") == 2
 	})
 
-	home.end(syscall.SIGKILL) // one that begins anew knows who is away
-	home.start()
+	home.StopWith(syscall.SIGKILL) // one that begins anew knows who is away
+	home.Start()
 	line.cut.Lock()
 	cut := time.Now()
 	for _, j := range south.visitors() { // it does not end there by itself: what is looked for below must find that
 		if strings.HasPrefix(j, "rogue-") {
 			_, err := south.Call(south.ctx, http.MethodPatch, "/apis/batch/v1/namespaces/visitors/jobs/"+j, object{"spec": object{"activeDeadlineSeconds": 10000}})
-			must(t, err)
+			harness.Must(t, err)
 		}
 	}
 	_, err = home.Call(home.ctx, http.MethodDelete, "/apis/batch/v1/namespaces/product/jobs/first?propagationPolicy=Background", nil)
-	must(t, err)
+	harness.Must(t, err)
 	both := map[string]bool{}
 	home.until("the line was cut for a minute, and the jobs run at home", func() bool {
 		n := 0

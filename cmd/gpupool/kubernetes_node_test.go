@@ -12,6 +12,7 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/nodetest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // printSize waits for the size of the test's terminal, which a container runtime sets after the program has started.
@@ -25,7 +26,7 @@ func TestKubernetesNode(t *testing.T) {
 	pool := c.install("queue: {min_runtime: 0s}")
 	c.knows(pool, 2)
 
-	cmd, out, errs := c.here("run", "--gpus", "1", "--image", nodetest.Python, "-e", "WHO=$you", "--", "sh", "-c", "cat; echo for \"$WHO\" $((6*7)); exit 3")
+	cmd, out, errs := harness.Capture(c.Command(c.ctx, "run", "--gpus", "1", "--image", nodetest.Python, "-e", "WHO=$you", "--", "sh", "-c", "cat; echo for \"$WHO\" $((6*7)); exit 3"))
 	cmd.Stdin = strings.NewReader("piped\n")
 	if err := cmd.Run(); cmd.ProcessState == nil || cmd.ProcessState.ExitCode() != 3 || out.String() != "piped\nfor $you 42\n" {
 		t.Errorf("it ended with %v, and said %q and %q", err, out.String(), errs.String())
@@ -34,30 +35,30 @@ func TestKubernetesNode(t *testing.T) {
 		t.Errorf("its output is %q later, with code %d", said, code)
 	}
 
-	u := c.sits(c.ctx, t, "run", "-it", "--gpus", "1", "--image", nodetest.Python, "-e", "PS1=ready> ", "bash", "--norc")
+	u := c.Terminal(c.ctx, t, harness.Binary(t), "run", "-it", "--gpus", "1", "--image", nodetest.Python, "-e", "PS1=ready> ", "bash", "--norc")
 	c.until("the shell runs", func() bool { task, err := pool.Task(c.ctx, 2); return err == nil && task.State == "running" })
-	u.types("\n") // the first prompt may have been printed before anything was attached
-	u.sees("ready> ")
-	u.types(printSize + "; x=4''2\n")
-	u.sees("31x101\r\n")
-	u.types("sh -c 'echo sle''eps; exec sleep 1000'\n")
-	u.sees("sleeps")
-	u.types("\x03") // ends the program, not the shell
-	u.sees("ready> ")
-	u.types("\x10\x11")
-	u.sees("is still running")
-	u.leaves(0)
+	u.Type("\n") // the first prompt may have been printed before anything was attached
+	u.Expect("ready> ")
+	u.Type(printSize + "; x=4''2\n")
+	u.Expect("31x101\r\n")
+	u.Type("sh -c 'echo sle''eps; exec sleep 1000'\n")
+	u.Expect("sleeps")
+	u.Type("\x03") // ends the program, not the shell
+	u.Expect("ready> ")
+	u.Type("\x10\x11")
+	u.Expect("is still running")
+	u.ExpectExit(0)
 	if said, code := c.gpupool("exec", "2", "sh", "-c", "echo beside; exit 4"); said != "beside\n" || code != 4 {
 		t.Errorf("a program beside it ended with %d and said %q", code, said)
 	}
-	u = c.sits(c.ctx, t, "exec", "-it", "2", "sh", "-c", printSize+"; exit 5")
-	u.sees("31x101")
-	u.leaves(5)
-	u = c.sits(c.ctx, t, "attach", "2")
-	u.types("echo x is $x\n")
-	u.sees("x is 42")
-	u.types("exit 7\n")
-	u.leaves(7)
+	u = c.Terminal(c.ctx, t, harness.Binary(t), "exec", "-it", "2", "sh", "-c", printSize+"; exit 5")
+	u.Expect("31x101")
+	u.ExpectExit(5)
+	u = c.Terminal(c.ctx, t, harness.Binary(t), "attach", "2")
+	u.Type("echo x is $x\n")
+	u.Expect("x is 42")
+	u.Type("exit 7\n")
+	u.ExpectExit(7)
 
 	c.forwards(pool)
 	c.savesWork(pool)
@@ -67,7 +68,7 @@ func TestKubernetesNode(t *testing.T) {
 func (c *realCluster) knows(pool *client.Client, gpus int) {
 	c.until("the pool knows the nodes", func() bool {
 		all, err := client.All(pool.GPUs(c.ctx, client.GPUQuery{}))
-		must(c.t, err)
+		harness.Must(c.T, err)
 		return len(all) == gpus
 	})
 }
@@ -76,9 +77,9 @@ func (c *realCluster) knows(pool *client.Client, gpus int) {
 func (c *nodeCluster) forwards(pool *client.Client) {
 	const port = 8000
 	task, err := pool.Submit(c.ctx, apitype.TaskSpec{GPUs: "1", Image: nodetest.Python, Command: []string{"python3", "-m", "http.server", "--bind", "127.0.0.1", fmt.Sprint(port)}}, "")
-	must(c.t, err)
-	cmd, _, errs := c.here("forward", fmt.Sprint(task.ID), fmt.Sprintf("0:%d", port))
-	must(c.t, cmd.Start())
+	harness.Must(c.T, err)
+	cmd, _, errs := harness.Capture(c.Command(c.ctx, "forward", fmt.Sprint(task.ID), fmt.Sprintf("0:%d", port)))
+	harness.Must(c.T, cmd.Start())
 	defer func() {
 		cmd.Process.Kill() //nolint:errcheck // it runs
 		cmd.Wait()         //nolint:errcheck // killed
@@ -98,7 +99,7 @@ func (c *nodeCluster) forwards(pool *client.Client) {
 		return err == nil && answer.StatusCode == http.StatusOK
 	})
 	_, err = pool.Cancel(c.ctx, task.ID)
-	must(c.t, err)
+	harness.Must(c.T, err)
 }
 
 // savesWork lets a service give way to a job that has a right to its GPUs, and come back.
@@ -108,13 +109,13 @@ func (c *nodeCluster) savesWork(pool *client.Client) {
 	file := filepath.Join(c.real.Home, "did")
 	spec := withHome(template(2, "sh", "-c", "trap 'sleep 1; echo saved >>/home/did; exit' TERM; echo began >>/home/did; sleep 9999 & wait"))
 	spec["terminationGracePeriodSeconds"] = 120
-	must(c.t, c.Make(c.ctx, object{"apiVersion": "apps/v1", "kind": "Deployment", "metadata": object{"name": "model", "namespace": "research"}, "spec": object{
+	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "apps/v1", "kind": "Deployment", "metadata": object{"name": "model", "namespace": "research"}, "spec": object{
 		"selector": object{"matchLabels": object{"app": "model"}}, "template": object{"metadata": object{"labels": object{"app": "model"}}, "spec": spec},
 	}}))
 	did := func() string { b, _ := os.ReadFile(file); return string(b) } // without one, nothing
 	c.until("it runs", func() bool { return did() == "began\n" })
 	_, err := pool.PutTenant(c.ctx, "product", apitype.TenantSpec{Guarantee: 2})
-	must(c.t, err)
+	harness.Must(c.T, err)
 	c.job("product", "urgent", 1, 2, "true")
 	c.until("the urgent job has run", func() bool { return c.jobHas("product", "urgent", "Complete") })
 	c.until("the first goes on", func() bool { return did() == "began\nsaved\nbegan\n" })

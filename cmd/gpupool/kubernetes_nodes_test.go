@@ -22,9 +22,10 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/nodetest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
-// nodeCluster is a cluster with real nodes, in which gpupool runs as a pod. The methods of testServer that run commands
+// nodeCluster is a cluster with real nodes, in which gpupool runs as a pod. The methods of harness.Server that run commands
 // work after connect; those that start or end the server do not apply.
 type nodeCluster struct {
 	*realCluster
@@ -34,11 +35,11 @@ type nodeCluster struct {
 // newNodeCluster starts a cluster that does not have gpupool yet.
 func newNodeCluster(t *testing.T, o nodetest.Options) *nodeCluster {
 	t.Helper()
-	o.Binary = binary(t)
+	o.Binary = harness.Binary(t)
 	nodes := nodetest.Start(t, o)
 	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Minute)
 	t.Cleanup(cancel)
-	c := &nodeCluster{&realCluster{Plane: nodes.Plane, testServer: &testServer{t: t, data: t.TempDir()}, ctx: ctx}, nodes}
+	c := &nodeCluster{&realCluster{Plane: nodes.Plane, Server: &harness.Server{T: t, Data: t.TempDir()}, ctx: ctx}, nodes}
 	t.Cleanup(func() {
 		if t.Failed() {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -54,33 +55,26 @@ func newNodeCluster(t *testing.T, o nodetest.Options) *nodeCluster {
 func (c *nodeCluster) in(t *testing.T) *nodeCluster {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	t.Cleanup(cancel)
-	server := &testServer{t: t, data: c.data, addr: c.addr}
-	return &nodeCluster{&realCluster{Plane: c.Plane, testServer: server, ctx: ctx}, c.real}
+	server := &harness.Server{T: t, Data: c.Data, Addr: c.Addr}
+	return &nodeCluster{&realCluster{Plane: c.Plane, Server: server, ctx: ctx}, c.real}
 }
 
 // kubectl runs kubectl, which must succeed, and returns its stdout.
 func (c *nodeCluster) kubectl(args ...string) string {
-	c.t.Helper()
-	var stderr strings.Builder
-	cmd := c.real.Kubectl(args...)
-	cmd.Stderr = &stderr
-	out, err := cmd.Output()
-	if err != nil {
-		c.t.Fatalf("kubectl %s: %v\n%s%s", strings.Join(args, " "), err, out, stderr.String())
-	}
-	return string(out)
+	c.T.Helper()
+	return harness.Run(c.real.Kubectl(args...)).OK(c.T)
 }
 
 // install applies deploy/kubernetes with a configuration, as docs/kubernetes.md describes. The server runs on node1.
 func (c *nodeCluster) install(config string) *client.Client {
-	c.t.Helper()
-	dir := c.t.TempDir()
-	must(c.t, os.CopyFS(dir, os.DirFS("../../deploy/kubernetes")))
+	c.T.Helper()
+	dir := c.T.TempDir()
+	harness.Must(c.T, os.CopyFS(dir, os.DirFS("../../deploy/kubernetes")))
 	kustomization, err := os.ReadFile(filepath.Join(dir, "kustomization.yaml"))
-	must(c.t, err)
+	harness.Must(c.T, err)
 	kustomization = append(kustomization, "secretGenerator: [{name: settings, namespace: gpupool, behavior: replace, files: [config.yaml]}]\n"...)
-	must(c.t, os.WriteFile(filepath.Join(dir, "kustomization.yaml"), kustomization, 0o600))
-	must(c.t, os.WriteFile(filepath.Join(dir, "config.yaml"), []byte(config+"\n"), 0o600))
+	harness.Must(c.T, os.WriteFile(filepath.Join(dir, "kustomization.yaml"), kustomization, 0o600))
+	harness.Must(c.T, os.WriteFile(filepath.Join(dir, "config.yaml"), []byte(config+"\n"), 0o600))
 	c.real.AddVolume(c.real.Nodes[0])
 	c.kubectl("apply", "-k", dir)
 	return c.connect()
@@ -88,24 +82,24 @@ func (c *nodeCluster) install(config string) *client.Client {
 
 // connect waits until gpupool-0 is ready, and points the test's commands at it. They follow it through restarts.
 func (c *nodeCluster) connect() *client.Client {
-	c.t.Helper()
+	c.T.Helper()
 	c.until("gpupool-0 is ready", func() bool { return c.serverAddress(c.ctx) != "" })
 	token := c.kubectl("-n", "gpupool", "exec", "gpupool-0", "--", "sh", "-c", "cat /etc/gpupool/admin.token 2>/dev/null || cat /var/lib/gpupool/admin.token")
-	must(c.t, os.WriteFile(filepath.Join(c.data, datadir.AdminToken), []byte(token), 0o600))
-	c.addr = c.real.Forward(func() string { return c.serverAddress(c.ctx) })
-	file, err := datadir.Tell(c.data, datadir.Server{URL: "http://" + c.addr, Socket: c.adminSocket()})
-	must(c.t, err)
-	c.t.Cleanup(func() { must(c.t, file.Close()) })
-	return c.client("http://" + c.addr)
+	harness.Must(c.T, os.WriteFile(filepath.Join(c.Data, datadir.AdminToken), []byte(token), 0o600))
+	c.Addr = c.real.Forward(func() string { return c.serverAddress(c.ctx) })
+	file, err := datadir.Tell(c.Data, datadir.Server{URL: "http://" + c.Addr, Socket: c.adminSocket()})
+	harness.Must(c.T, err)
+	c.T.Cleanup(func() { harness.Must(c.T, file.Close()) })
+	return c.Client("http://" + c.Addr)
 }
 
 // adminSocket serves a socket that adds the admin's token to requests, so that commands need only --data.
 func (c *nodeCluster) adminSocket() string {
 	dir, err := os.MkdirTemp("/tmp", "gpupool-") // a socket's path must be short
-	must(c.t, err)
+	harness.Must(c.T, err)
 	l, err := net.Listen("unix", filepath.Join(dir, "socket"))
-	must(c.t, err)
-	addr, token := c.addr, c.token()
+	harness.Must(c.T, err)
+	addr, token := c.Addr, c.Token()
 	server := &http.Server{Handler: &httputil.ReverseProxy{
 		FlushInterval: -1,
 		Rewrite: func(r *httputil.ProxyRequest) {
@@ -117,7 +111,7 @@ func (c *nodeCluster) adminSocket() string {
 		ErrorHandler: func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) }, // hang up, as a dead server does
 	}}
 	go server.Serve(l) //nolint:errcheck // it is closed below
-	c.t.Cleanup(func() { must(c.t, errors.Join(server.Close(), os.RemoveAll(dir))) })
+	c.T.Cleanup(func() { harness.Must(c.T, errors.Join(server.Close(), os.RemoveAll(dir))) })
 	return l.Addr().String()
 }
 
@@ -148,6 +142,6 @@ func pythonMounts(t *testing.T, python string) []string {
 	t.Helper()
 	hosttest.Long(t)
 	out, err := exec.Command(python, "-c", "import os, sys; print(sys.prefix, os.path.realpath(sys.prefix), sys.base_prefix, sep='\\n')").Output()
-	must(t, err)
+	harness.Must(t, err)
 	return slices.Compact(strings.Split(strings.TrimSpace(string(out)), "\n"))
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/nodetest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // layout is a machine for the NVML mock, and a configuration of NVIDIA's device plugin and GPU feature discovery.
@@ -110,21 +111,21 @@ func TestUpstreamNVIDIA(t *testing.T) {
 // startNVIDIA gives node2 a layout, as a node that has just joined.
 func (c *nodeCluster) startNVIDIA(l layout) (stop func()) {
 	built, err := controlplane.Built()
-	must(c.t, err)
-	mock, dir := hosttest.Mock(c.t, "nvml"), filepath.Join(c.real.Scratch, l.name)
-	must(c.t, os.Mkdir(dir, 0o755))
+	harness.Must(c.T, err)
+	mock, dir := hosttest.Mock(c.T, "nvml"), filepath.Join(c.real.Scratch, l.name)
+	harness.Must(c.T, os.Mkdir(dir, 0o755))
 	run := fmt.Sprintf(`export LD_LIBRARY_PATH=%s MOCK_NVML_STATE=%s/state PATH=%[2]s:$PATH
 mkdir -p /run/mps/nvidia.com/gpu/pipe /run/mps/shm
 mount --bind %[1]s/root/proc/driver /proc/driver
 exec "$@" --config-file %[2]s/nvidia.yaml --device-discovery-strategy nvml
 `, mock, dir)
 	for name, text := range map[string]string{"config": l.machine, "nvidia.yaml": "version: v1\n" + l.config, "run": run, "nvidia-cuda-mps-control": "#!/bin/sh\n"} {
-		must(c.t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o755))
+		harness.Must(c.T, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o755))
 	}
 	node := c.real.Nodes[1]
 	node.Rejoin()
 	discover := node.Command("unshare", "-m", "sh", dir+"/run", built+"/gpu-feature-discovery", "--oneshot", "--no-timestamp", "--use-node-feature-api=false", "--output-file", dir+"/labels")
-	labels := runDiscovery(c.t, discover, dir+"/labels")
+	labels := runDiscovery(c.T, discover, dir+"/labels")
 	change := object{"nvidia.com/gpu.sharing-strategy": nil, "nvidia.com/gpu.replicas": nil}
 	for key, value := range labels {
 		change[key] = value
@@ -145,19 +146,19 @@ exec "$@" --config-file %[2]s/nvidia.yaml --device-discovery-strategy nvml
 		}
 		delete(labels, "nvidia.com/gpu.machine")
 		text, err := json.MarshalIndent(object{"metadata": object{"labels": labels}, "status": object{"capacity": n.Status.Capacity}}, "", "  ")
-		must(c.t, err)
-		must(c.t, os.WriteFile("../../testdata/kubernetes/nodes/"+l.name+".json", append(text, '\n'), 0o644))
+		harness.Must(c.T, err)
+		harness.Must(c.T, os.WriteFile("../../testdata/kubernetes/nodes/"+l.name+".json", append(text, '\n'), 0o644))
 	}
 	return stop
 }
 
-func runDiscovery(t *testing.T, cmd *exec.Cmd, file string) map[string]string {
+func runDiscovery(t testing.TB, cmd *exec.Cmd, file string) map[string]string {
 	t.Helper()
 	if said, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("GPU feature discovery: %v\n%s", err, said)
 	}
 	text, err := os.ReadFile(file)
-	must(t, err)
+	harness.Must(t, err)
 	labels := map[string]string{}
 	for line := range strings.Lines(string(text)) {
 		key, value, _ := strings.Cut(strings.TrimSpace(line), "=")

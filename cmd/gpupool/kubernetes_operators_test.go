@@ -16,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // operatorKind is a file of testdata/kubernetes/operators. Each makes two GPU pods.
@@ -37,10 +38,10 @@ func TestUpstreamOperators(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Minute)
 	t.Cleanup(cancel)
 	c.ctx = ctx
-	must(t, c.Up(c.ctx, controlplane.Upstream)) // first, because it installs the CRD of RayJobs
-	must(t, c.Up(c.ctx, controlplane.Operators))
+	harness.Must(t, c.Up(c.ctx, controlplane.Upstream)) // first, because it installs the CRD of RayJobs
+	harness.Must(t, c.Up(c.ctx, controlplane.Operators))
 	c.restartWith(fmt.Sprintf("kubernetes: {start_timeout: %s}", startTimeout))
-	pool := c.up(c.ctx)
+	pool := c.Ready(c.ctx)
 	for _, kind := range []operatorKind{
 		{"pytorchjob", "kubeflow.org/v1/%s/pytorchjobs", 2, 2, `"type":"Succeeded"`},
 		{"tfjob", "kubeflow.org/v1/%s/tfjobs", 3, 4, `"type":"Succeeded"`},
@@ -56,7 +57,7 @@ func TestUpstreamOperators(t *testing.T) {
 				t.Parallel()
 				ctx, cancel := context.WithTimeout(c.ctx, 5*time.Minute)
 				defer cancel()
-				x := &contest{realCluster: &realCluster{c.Plane, &testServer{t: t, data: c.data}, ctx}, pool: pool, kind: kind, mode: mode, partial: map[string]time.Time{}}
+				x := &contest{realCluster: &realCluster{c.Plane, &harness.Server{T: t, Data: c.Data}, ctx}, pool: pool, kind: kind, mode: mode, partial: map[string]time.Time{}}
 				x.run()
 			})
 		}
@@ -76,9 +77,9 @@ func (x *contest) run() {
 	node := x.kind.name + "-" + x.mode
 	first, second := node+"-a", node+"-b"
 	defer func() {
-		if x.t.Failed() {
+		if x.T.Failed() {
 			said, _ := x.gpupool("ps", "--all")
-			x.t.Logf("%s\npods: %+v\n%+v", said, x.pods(first), x.pods(second))
+			x.T.Logf("%s\npods: %+v\n%+v", said, x.pods(first), x.pods(second))
 		}
 	}()
 	x.labelledNode(node, x.kind.gpus+1, object{"case": node})
@@ -90,7 +91,7 @@ func (x *contest) run() {
 		} else {
 			x.space(namespace)
 			_, err := x.pool.PutTenant(x.ctx, namespace, apitype.TenantSpec{Guarantee: float64(guarantees[i])})
-			must(x.t, err)
+			harness.Must(x.T, err)
 		}
 	}
 	x.submit(first, node)
@@ -106,7 +107,7 @@ func (x *contest) run() {
 			return err == nil && len(queued) == 1
 		})
 		if a, b := x.running(first), x.running(second); a != 2 || b != 0 {
-			x.t.Fatalf("%d and %d pods run, wanted 2 and 0", a, b)
+			x.T.Fatalf("%d and %d pods run, wanted 2 and 0", a, b)
 		}
 	}
 	x.complete(first)
@@ -121,9 +122,9 @@ func (x *contest) run() {
 
 func (x *contest) submit(namespace, node string) {
 	text, err := os.ReadFile("../../testdata/kubernetes/operators/" + x.kind.name + ".yaml")
-	must(x.t, err)
+	harness.Must(x.T, err)
 	filled := strings.NewReplacer("$NAMESPACE", namespace, "$CASE", node).Replace(string(text))
-	must(x.t, x.Apply(x.ctx, fstest.MapFS{"work.yaml": {Data: []byte(filled)}}, "work.yaml"))
+	harness.Must(x.T, x.Apply(x.ctx, fstest.MapFS{"work.yaml": {Data: []byte(filled)}}, "work.yaml"))
 }
 
 // running counts a workload's running GPU pods, and fails if gpupool has let it run in part for too long.
@@ -141,7 +142,7 @@ func (x *contest) running(namespace string) (n int) {
 	case !was:
 		x.partial[namespace] = time.Now()
 	case time.Since(since) > startTimeout:
-		x.t.Fatalf("%s has held a part of its GPUs for longer than the start timeout", namespace)
+		x.T.Fatalf("%s has held a part of its GPUs for longer than the start timeout", namespace)
 	}
 	return n
 }
@@ -151,7 +152,7 @@ func (x *contest) complete(namespace string) {
 	path := "/apis/" + fmt.Sprintf(x.kind.collection, "namespaces/"+namespace) + "/work"
 	if x.kind.done == "" {
 		_, err := x.Call(x.ctx, http.MethodDelete, path+"?propagationPolicy=Background", nil)
-		must(x.t, err)
+		harness.Must(x.T, err)
 		return
 	}
 	x.until(namespace+" has finished", func() bool {
@@ -162,9 +163,9 @@ func (x *contest) complete(namespace string) {
 			}
 		}
 		text, err := x.Call(x.ctx, http.MethodGet, path, nil)
-		must(x.t, err)
+		harness.Must(x.T, err)
 		if strings.Contains(string(text), `"type":"Failed"`) {
-			x.t.Fatalf("it has failed: %s", text)
+			x.T.Fatalf("it has failed: %s", text)
 		}
 		return strings.Contains(string(text), x.kind.done)
 	})

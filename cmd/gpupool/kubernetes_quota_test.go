@@ -19,6 +19,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 const (
@@ -31,7 +32,7 @@ const (
 func TestKubernetesQuota(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 0)
-	pool := c.up(c.ctx)
+	pool := c.Ready(c.ctx)
 	c.space("research")
 	for i, product := range []string{productSXM, productPCIe, productSXM, productSXM} {
 		c.labelledNode(fmt.Sprint("node-", i), 4, object{"zone": fmt.Sprint("zone-", i%2), "nvidia.com/gpu.product": product})
@@ -46,7 +47,7 @@ func TestKubernetesQuota(t *testing.T) {
 		{"large", limitsLargeSelection}, {"replicas", showsReplicas}, {"namespaces", sharesTenant},
 	} {
 		passed := t.Run(step.name, func(t *testing.T) {
-			c := &realCluster{c.Plane, &testServer{t: t, data: c.data, addr: c.addr, flags: c.flags}, c.ctx}
+			c := &realCluster{c.Plane, &harness.Server{T: t, Data: c.Data, Addr: c.Addr, Flags: c.Flags}, c.ctx}
 			step.run(c, pool)
 			c.deleteAll("research")
 			c.until("no GPU is held", func() bool { return c.countGPUs(pool, func(g apitype.GPU) bool { return g.Milli > 0 }) == 0 })
@@ -61,17 +62,17 @@ func TestKubernetesQuota(t *testing.T) {
 // by itself, as it must when Helm has replaced a Secret.
 func sharesTenant(c *realCluster, pool *client.Client) {
 	c.space("research-dev")
-	config, err := os.OpenFile(c.flags[2], os.O_APPEND|os.O_WRONLY, 0)
-	must(c.t, err)
+	config, err := os.OpenFile(c.Flags[2], os.O_APPEND|os.O_WRONLY, 0)
+	harness.Must(c.T, err)
 	_, err = config.WriteString("\ntenants: [{name: lab, limit_gpus: 1, namespaces: [research, research-dev]}]\n")
-	must(c.t, errors.Join(err, config.Close()))
+	harness.Must(c.T, errors.Join(err, config.Close()))
 	c.until("the tenant exists", func() bool { said, _ := c.gpupool("tenants"); return strings.Contains(said, "lab") })
 	c.bare("lab-first", 1, nil)
 	c.until("the first pod runs", func() bool { return c.task(pool, "Pod/lab-first").State == "running" })
 	c.labelledPod("research-dev", "lab-second", podSpec(1))
 	c.until("the second is queued", func() bool { return c.task(pool, "Pod/lab-second").State == "queued" })
 	if first, second := c.task(pool, "Pod/lab-first"), c.task(pool, "Pod/lab-second"); first.Tenant != "lab" || second.Tenant != "lab" {
-		c.t.Errorf("their tenants are %s and %s", first.Tenant, second.Tenant)
+		c.T.Errorf("their tenants are %s and %s", first.Tenant, second.Tenant)
 	}
 	c.deleteAll("research")
 	c.until("the second pod runs", func() bool { return c.task(pool, "Pod/lab-second").State == "running" })
@@ -85,7 +86,7 @@ func selectsProduct(c *realCluster, pool *client.Client) {
 	c.bare("pcie", 1, object{"nodeSelector": object{"nvidia.com/gpu.product": productPCIe}})
 	c.goesTo("pcie", "node-1")
 	if x := c.task(pool, "Pod/pcie"); x.Epoch != 1 {
-		c.t.Errorf("it took %d attempts: %s", x.Epoch, x.Reason.Message)
+		c.T.Errorf("it took %d attempts: %s", x.Epoch, x.Reason.Message)
 	}
 }
 
@@ -128,7 +129,7 @@ func limitsRandomPods(c *realCluster, pool *client.Client) {
 	for _, name := range tenants {
 		c.space(name)
 		_, err := pool.PutTenant(c.ctx, name, apitype.TenantSpec{LimitGPUs: float64(limits[name])})
-		must(c.t, err)
+		harness.Must(c.T, err)
 	}
 	ctx, stop := context.WithCancel(c.ctx)
 	peaks := make(chan map[string]float64)
@@ -156,7 +157,7 @@ func limitsRandomPods(c *realCluster, pool *client.Client) {
 					ended[path] = true
 				case hopeless && len(p.Spec.SchedulingGates) == 0:
 					_, err := c.Call(c.ctx, http.MethodDelete, path, nil)
-					must(c.t, err)
+					harness.Must(c.T, err)
 					ended[path] = true
 				}
 			}
@@ -166,9 +167,9 @@ func limitsRandomPods(c *realCluster, pool *client.Client) {
 	stop()
 	peak := <-peaks
 	for _, name := range tenants {
-		c.t.Logf("tenant %s: at most %.2f GPUs at once, limit %d", name, peak[name], limits[name])
+		c.T.Logf("tenant %s: at most %.2f GPUs at once, limit %d", name, peak[name], limits[name])
 		if peak[name] > float64(limits[name])+1e-9 || peak[name] == 0 {
-			c.t.Errorf("tenant %s held %.2f GPUs, and its limit is %d", name, peak[name], limits[name])
+			c.T.Errorf("tenant %s held %.2f GPUs, and its limit is %d", name, peak[name], limits[name])
 		}
 	}
 }
@@ -239,7 +240,7 @@ func limitsLargeSelection(c *realCluster, pool *client.Client) {
 	}
 	c.until("the nodes are known", func() bool { return c.countGPUs(pool, isLarge) == nodes })
 	_, err := pool.PutTenant(c.ctx, "research", apitype.TenantSpec{LimitGPUs: 1})
-	must(c.t, err)
+	harness.Must(c.T, err)
 	for _, name := range []string{"first", "second"} {
 		c.bare(name, 1, object{"nodeSelector": object{"zone": "large"}})
 		c.until("it has a task", func() bool { return c.task(pool, "Pod/"+name).ID != 0 })
@@ -247,12 +248,12 @@ func limitsLargeSelection(c *realCluster, pool *client.Client) {
 	c.says("events", "of its quota limit of 1")
 	c.until("one runs", func() bool { run, wait := c.runs("research"); return run == 1 && wait == 1 })
 	if node := c.runningOn("research", "first"); !strings.HasPrefix(node, "large-") {
-		c.t.Errorf("it runs on %q", node)
+		c.T.Errorf("it runs on %q", node)
 	}
 	c.deleteAll("research")
 	c.until("both are gone", func() bool { return len(c.pods("research")) == 0 })
 	_, err = c.Call(c.ctx, http.MethodDelete, "/api/v1/nodes?labelSelector=zone=large", nil)
-	must(c.t, err)
+	harness.Must(c.T, err)
 	c.until("the nodes are forgotten", func() bool { return c.countGPUs(pool, isLarge) == 0 })
 }
 
@@ -262,16 +263,16 @@ func showsReplicas(c *realCluster, pool *client.Client) {
 	c.labelledNode("shared", 8, object{"nvidia.com/gpu.product": productSXM + "-SHARED", "nvidia.com/gpu.replicas": "4"})
 	c.until("the node is known", func() bool { return c.countGPUs(pool, func(g apitype.GPU) bool { return g.Host == "shared" }) == 8 })
 	if _, err := pool.Submit(c.ctx, apitype.TaskSpec{GPUs: "6", Image: "busybox", Command: []string{"true"}}, ""); err == nil || !strings.Contains(err.Error(), "replica") {
-		c.t.Errorf("six replicas are taken for six GPUs: %v", err)
+		c.T.Errorf("six replicas are taken for six GPUs: %v", err)
 	}
 	c.bare("one", 1, onHost("shared"))
 	var task apitype.Task
 	c.until("it runs", func() bool { task = c.task(pool, "Pod/one"); return task.State == "running" })
 	if said, _ := c.gpupool("show", fmt.Sprint(task.ID)); !strings.Contains(said, "time-slicing") || strings.Contains(said, "exclusive") {
-		c.t.Errorf("show says:\n%s", said)
+		c.T.Errorf("show says:\n%s", said)
 	}
 	if said, _ := c.gpupool("gpus"); strings.Count(said, "(replica)") != 8 {
-		c.t.Errorf("gpus says:\n%s", said)
+		c.T.Errorf("gpus says:\n%s", said)
 	}
 }
 
@@ -279,7 +280,7 @@ func (c *realCluster) labelledNode(name string, gpus int, labels object) {
 	has := object{"nvidia.com/gpu": fmt.Sprint(gpus), "cpu": "64", "memory": "512Gi", "pods": "110"}
 	all := object{corev1.LabelHostname: name, "nvidia.com/gpu.product": productSXM, "nvidia.com/gpu.memory": "81920"}
 	maps.Copy(all, labels)
-	must(c.t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": has, "allocatable": has}, "metadata": object{"name": name, "labels": all}}))
+	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": has, "allocatable": has}, "metadata": object{"name": name, "labels": all}}))
 }
 
 // labelsFor lets pods repel only those with the same anti-affinity. kube-scheduler 1.34 takes five minutes to
@@ -295,7 +296,7 @@ func labelsFor(spec object) object {
 }
 
 func (c *realCluster) labelledPod(namespace, name string, spec object) {
-	must(c.t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "spec": spec, "metadata": object{"namespace": namespace, "name": name, "labels": labelsFor(spec)}}))
+	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "spec": spec, "metadata": object{"namespace": namespace, "name": name, "labels": labelsFor(spec)}}))
 }
 
 func podSpec(gpus int, more ...object) object {
@@ -315,6 +316,6 @@ func antiAffinity(topologyKey string) object {
 func (c *realCluster) deleteAll(namespace string) {
 	for _, path := range []string{"/apis/batch/v1/namespaces/" + namespace + "/jobs?propagationPolicy=Background", "/api/v1/namespaces/" + namespace + "/pods"} {
 		_, err := c.Call(c.ctx, http.MethodDelete, path, nil)
-		must(c.t, err)
+		harness.Must(c.T, err)
 	}
 }

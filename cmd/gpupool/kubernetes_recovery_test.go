@@ -12,6 +12,7 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/nodetest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestKubernetesRecovery: on real kubelets, a placement that turns out wrong is never the user's failure, and
@@ -57,12 +58,12 @@ func preemptsStartingAndSaving(c *nodeCluster, pool *client.Client) {
 	before := c.task(pool, "Job/saves")
 
 	_, err := pool.PutTenant(c.ctx, "product", apitype.TenantSpec{Guarantee: 8})
-	must(c.t, err)
+	harness.Must(c.T, err)
 	c.job("product", "urgent", 2, 4, "true")
 	c.until("the guaranteed gang has run", func() bool { return c.jobHas("product", "urgent", "Complete") })
 	c.until("the Job runs again", func() bool { x := c.task(pool, "Job/saves"); return x.State == "running" && x.Epoch > 1 })
 	if after := c.task(pool, "Job/saves"); after.ID != before.ID {
-		c.t.Errorf("it lost its queue position: task %d became %d", before.ID, after.ID)
+		c.T.Errorf("it lost its queue position: task %d became %d", before.ID, after.ID)
 	}
 	for _, job := range []string{"saves", "stuck"} {
 		c.says("events?fieldSelector=involvedObject.name="+job, "suspended by gpupool: preempted by")
@@ -70,7 +71,7 @@ func preemptsStartingAndSaving(c *nodeCluster, pool *client.Client) {
 
 	// Bare pods cannot be preempted, so they would never get GPUs that are guaranteed to another tenant.
 	_, err = pool.PutTenant(c.ctx, "product", apitype.TenantSpec{})
-	must(c.t, err)
+	harness.Must(c.T, err)
 }
 
 func showsFailingPods(c *nodeCluster, pool *client.Client) {
@@ -81,7 +82,7 @@ func showsFailingPods(c *nodeCluster, pool *client.Client) {
 	c.bare("prepares", 1, prepares)
 	c.until("the pod has failed", func() bool { return c.task(pool, "Pod/prepares").State == "failed" })
 	if why := c.task(pool, "Pod/prepares").Reason.Message; !strings.Contains(why, "init container fetch exited with code 3") {
-		c.t.Errorf("a failed init container is shown as %q", why)
+		c.T.Errorf("a failed init container is shown as %q", why)
 	}
 	c.until("the crash loop is shown", func() bool { return strings.Contains(c.task(pool, "Pod/loops").Reason.Message, "CrashLoopBackOff") })
 }
@@ -113,14 +114,14 @@ func avoidsRejectingKubelet(c *nodeCluster, pool *client.Client) {
 	defer c.real.Nodes[1].RefuseAllocations(false)
 
 	if said, code := c.gpupool("run", "--gpus", "1", "--image", nodetest.Busybox, "--", "echo", "elsewhere"); code != 0 || !strings.Contains(said, "elsewhere") {
-		c.t.Errorf("gpupool run without retries ended with %d: %s", code, said)
+		c.T.Errorf("gpupool run without retries ended with %d: %s", code, said)
 	}
 	c.jobOf("rejected", 1, template(1, "true"))
 	c.until("the Job has ended", func() bool {
 		return c.jobHas("research", "rejected", "Complete") || c.jobHas("research", "rejected", "Failed")
 	})
 	if x := c.task(pool, "Job/rejected"); x.Epoch != 2 || !c.jobHas("research", "rejected", "Complete") {
-		c.t.Errorf("the Job's second attempt did not avoid node2: %+v", x)
+		c.T.Errorf("the Job's second attempt did not avoid node2: %+v", x)
 	}
 	c.says("pods", `"reason":"NodeFailure"`) // the condition that its podFailurePolicy ignores
 }
@@ -131,7 +132,7 @@ func survivesDeadNode(c *nodeCluster, pool *client.Client) {
 	c.until("node2 is partly used", func() bool { run, _ := c.runs("research"); return run == 1 })
 	c.job("research", "survives", 1, 1, "sleep", "1000")
 	own, err := pool.Submit(c.ctx, apitype.TaskSpec{Name: "own", GPUs: "1", Image: nodetest.Busybox, Command: []string{"sleep", "1000"}}, "")
-	must(c.t, err)
+	harness.Must(c.T, err)
 	runsOn := func(node string) func() bool {
 		return func() bool {
 			return c.runningOn("research", "survives-") == node && c.runningOn("gpupool", "-") == node
@@ -143,7 +144,7 @@ func survivesDeadNode(c *nodeCluster, pool *client.Client) {
 	var job batchv1.Job
 	c.list("/apis/batch/v1/namespaces/research/jobs/survives", &job)
 	if x := c.task(pool, "own"); job.Status.Failed != 0 || x.ID != own.ID {
-		c.t.Errorf("the Job counts %d failures, and the task is %+v", job.Status.Failed, x)
+		c.T.Errorf("the Job counts %d failures, and the task is %+v", job.Status.Failed, x)
 	}
 }
 
@@ -173,7 +174,7 @@ func (c *realCluster) runningOn(namespace, text string) string {
 
 func (c *realCluster) countGPUs(pool *client.Client, is func(apitype.GPU) bool) (n int) {
 	for g, err := range pool.GPUs(c.ctx, client.GPUQuery{}) {
-		must(c.t, err)
+		harness.Must(c.T, err)
 		if is(g) {
 			n++
 		}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
-	"github.com/gpupool/gpupool/internal/server/config"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // replicaToken is the admin's, as docs/kubernetes.md makes one.
@@ -24,9 +24,9 @@ const replicaToken = "gpa_0123456789abcdef"
 func TestKubernetesReplicas(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	c.end(syscall.SIGKILL) // the replicas take its place
+	c.StopWith(syscall.SIGKILL) // the replicas take its place
 	all := c.replicas(2)
-	leaderOf(c.ctx, t, all)
+	harness.WaitLeader(c.ctx, t, all)
 	c.space("research")
 	c.space("product")
 	c.job("product", "long", 1, 8, "sleep", "infinity")
@@ -40,24 +40,24 @@ func TestKubernetesReplicas(t *testing.T) {
 	others.Go(func() { c.counts(over) })
 	others.Go(func() { (&crowd{realCluster: c}).work(over) })
 	for i, sig := range []syscall.Signal{syscall.SIGKILL, syscall.SIGSTOP, syscall.SIGTERM} {
-		old := leaderOf(c.ctx, t, all)
+		old := harness.WaitLeader(c.ctx, t, all)
 		other := all[1-slices.Index(all, old)]
 		c.runsThrough(other)
-		old.signal(sig)
+		old.Signal(sig)
 		name := fmt.Sprint("after-", i)
 		c.job("product", name, 1, 1, "exit", "0")
 		c.until("the other has let a job run", func() bool { return c.jobHas("product", name, "Complete") })
-		old.signal(syscall.SIGCONT)
-		if err := old.cmd.Wait(); (err == nil) != (sig == syscall.SIGTERM) {
+		old.Signal(syscall.SIGCONT)
+		if err := old.Cmd.Wait(); (err == nil) != (sig == syscall.SIGTERM) {
 			t.Errorf("after signal %d it ended with %v", sig, err)
 		}
-		old.start()
+		old.Start()
 	}
 	stop()
 	c.job("research", "all", 2, 8, "exit", "0")
 	c.until("a job has had all other GPUs", func() bool { return c.jobHas("research", "all", "Complete") })
-	pool, err := client.New(leaderOf(c.ctx, t, all).url, replicaToken)
-	must(t, err)
+	pool, err := client.New(harness.WaitLeader(c.ctx, t, all).URL, replicaToken)
+	harness.Must(t, err)
 	same := slices.ContainsFunc(c.pods("product"), func(p seenPod) bool { return p.Metadata.UID == long })
 	if x := c.task(pool, "Job/long"); !same || x.State != "running" || x.Epoch != 1 {
 		t.Errorf("the long job has its pod: %t; it is %+v", same, x)
@@ -65,80 +65,36 @@ func TestKubernetesReplicas(t *testing.T) {
 }
 
 // replicas starts servers with what deploy/kubernetes/server.yaml gives its pods.
-func (c *realCluster) replicas(n int) (all []*member) {
-	secret, journal := c.t.TempDir(), redistest.Start(c.t).URL()
+func (c *realCluster) replicas(n int) (all []*harness.Replica) {
+	secret, journal := c.T.TempDir(), redistest.Start(c.T).URL()
 	for name, text := range map[string]string{
 		"installation": "0a1b2c3d", "admin.token": replicaToken,
 		"config.yaml": "journal: {lease: 10s}", // a busy machine must not end a lead
 	} {
-		must(c.t, os.WriteFile(filepath.Join(secret, name), []byte(text+"\n"), 0o600))
+		harness.Must(c.T, os.WriteFile(filepath.Join(secret, name), []byte(text+"\n"), 0o600))
 	}
 	for i := range n {
-		m := newMember(c.t, c.t.TempDir(), journal, "--config", filepath.Join(secret, "config.yaml"))
-		fake := slices.Index(m.args, "--fake")
-		m.args = slices.Replace(m.args, fake, fake+2, "--kubernetes")
-		m.env = append(slices.Clone(c.env), "CREDENTIALS_DIRECTORY="+secret, "POD_IP=127.0.0.1", fmt.Sprint("HOSTNAME=gpupool-", i))
-		m.start()
+		m := harness.NewReplica(c.T, c.T.TempDir(), journal, "--config", filepath.Join(secret, "config.yaml"))
+		m.GPUs, m.Flags = "", append(m.Flags, "--kubernetes")
+		m.Env = append(slices.Clone(c.Env), "CREDENTIALS_DIRECTORY="+secret, "POD_IP=127.0.0.1", fmt.Sprint("HOSTNAME=gpupool-", i))
+		m.Start()
 		all = append(all, m)
 	}
 	return all
 }
 
 // runsThrough runs a task by a server that follows, and reads its output there.
-func (c *realCluster) runsThrough(m *member) {
-	must(c.t, c.Write("hello from a pod"))
-	token := filepath.Join(c.t.TempDir(), "token")
-	must(c.t, os.WriteFile(token, []byte(replicaToken), 0o600))
-	there := []string{"--server", m.url, "--token-file", token}
+func (c *realCluster) runsThrough(m *harness.Replica) {
+	harness.Must(c.T, c.Write("hello from a pod"))
+	token := filepath.Join(c.T.TempDir(), "token")
+	harness.Must(c.T, os.WriteFile(token, []byte(replicaToken), 0o600))
+	there := []string{"--server", m.URL, "--token-file", token}
 	for _, command := range []string{
 		"run --tenant product --name hello --gpus 1 --image busybox -- exit 0", "logs hello",
 	} {
 		said, got := c.gpupool(append(there, strings.Fields(command)...)...)
 		if !strings.Contains(said, "hello from a pod") || got != 0 {
-			c.t.Errorf("gpupool %s ended with %d and said %q", command, got, said)
+			c.T.Errorf("gpupool %s ended with %d and said %q", command, got, said)
 		}
-	}
-}
-
-// TestReplica: what a pod needs to be one of several, and where the others find it.
-func TestReplica(t *testing.T) {
-	secret := t.TempDir()
-	t.Setenv("CREDENTIALS_DIRECTORY", secret)
-	t.Setenv("KUBERNETES_SERVICE_HOST", "10.43.0.1")
-	t.Setenv("POD_IP", "fd00::7")
-	var c config.Config
-	c.Kubernetes.Serve, c.Server.Listen = true, "0.0.0.0:8470"
-	t.Setenv("HOSTNAME", "gpupool-0")
-	must(t, asReplica(&c))
-
-	t.Setenv("HOSTNAME", "gpupool-1")
-	refused := func(why string) {
-		t.Helper()
-		if err := asReplica(&c); err == nil || !strings.Contains(err.Error(), why) {
-			t.Errorf("wanted %q, got %v", why, err)
-		}
-	}
-	give := func(name, text string) { must(t, os.WriteFile(filepath.Join(secret, name), []byte(text), 0o600)) }
-	refused("lacks journal.url")
-	c.Journal.URL = "redis://redis:6379"
-	refused("lacks the file installation")
-	give("installation", "our pool")
-	refused("letters and digits")
-	give("installation", "0a1b2c3d\n")
-	refused("lacks the file admin.token")
-	give("admin.token", "0123")
-	refused("must begin with gpa_")
-	give("admin.token", replicaToken)
-	must(t, asReplica(&c))
-	if c.Journal.Advertise != "http://[fd00::7]:8470" {
-		t.Errorf("others are told %q", c.Journal.Advertise)
-	}
-
-	if site, err := siteOf(c, t.TempDir()); err != nil || site != "kubernetes:0a1b2c3d" {
-		t.Errorf("it may lead at %q, %v", site, err)
-	}
-	c.Kubernetes.SharedHome = true
-	if site, _ := siteOf(c, t.TempDir()); strings.HasPrefix(site, "kubernetes:") {
-		t.Error("a server may lead that lacks the environments of tasks in shared homes")
 	}
 }

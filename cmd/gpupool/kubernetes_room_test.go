@@ -7,6 +7,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestKubernetesGrows: a cluster autoscaler, which looks at pods that the scheduler finds no place for, hears of the first in
@@ -14,16 +16,16 @@ import (
 func TestKubernetesGrows(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 0)
-	c.end(syscall.SIGKILL)
-	must(t, os.WriteFile(c.flags[2], []byte("kubernetes: {autoscale: 8}\n"), 0o600))
-	c.start()
-	c.up(c.ctx)
+	c.StopWith(syscall.SIGKILL)
+	harness.Must(t, os.WriteFile(c.Flags[2], []byte("kubernetes: {autoscale: 8}\n"), 0o600))
+	c.Start()
+	c.Ready(c.ctx)
 	c.space("research")
 	lacks := func() (unschedulable, all int) {
 		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/gpupool/pods", nil)
-		must(t, err)
+		harness.Must(t, err)
 		var l struct{ Items []json.RawMessage }
-		must(t, json.Unmarshal(text, &l))
+		harness.Must(t, json.Unmarshal(text, &l))
 		for _, p := range l.Items {
 			if strings.Contains(string(p), `"reason":"Unschedulable"`) && strings.Contains(string(p), `"priority":-1`) { // others' pods may have its place
 				unschedulable++
@@ -44,7 +46,7 @@ func TestKubernetesGrows(t *testing.T) {
 			return n == 2 && run == 2*i
 		})
 		has := object{"nvidia.com/gpu": "8", "cpu": "64", "memory": "512Gi", "pods": "110"}
-		must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": has, "allocatable": has}, "metadata": object{
+		harness.Must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": has, "allocatable": has}, "metadata": object{
 			"name": node, "labels": object{"kubernetes.io/hostname": node, "nvidia.com/gpu.product": "NVIDIA-H100-80GB-HBM3", "nvidia.com/gpu.memory": "81559"},
 		}}))
 		c.until("it runs there", func() bool { run, _ := c.runs("research"); return run == 2*i+2 })

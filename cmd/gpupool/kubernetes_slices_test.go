@@ -11,13 +11,14 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // cutNode adds a node whose H100s others have cut by MIG. Its device plugin says what there is as NVIDIA's does.
 func (c *realCluster) cutNode(name, product string, gpus int, resources object) {
 	has := object{"cpu": "64", "memory": "512Gi", "pods": "110"}
 	maps.Copy(has, resources)
-	must(c.t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": has, "allocatable": has}, "metadata": object{
+	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": has, "allocatable": has}, "metadata": object{
 		"name": name, "labels": object{"nvidia.com/gpu.product": product, "nvidia.com/gpu.memory": "81559", "nvidia.com/gpu.count": fmt.Sprint(gpus)},
 	}}))
 }
@@ -27,7 +28,7 @@ func (c *realCluster) asking(name, resource, less string, command ...string) {
 	spec := template(0, command...)
 	spec["restartPolicy"] = "Never"
 	spec["containers"].([]object)[0]["resources"] = object{"limits": object{resource: "1"}} //nolint:forcetypeassert // made above
-	must(c.t, c.Make(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": name, "namespace": "research"}, "spec": object{
+	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": name, "namespace": "research"}, "spec": object{
 		"template": object{"metadata": object{"annotations": object{"gpupool.dev/gpus": less}}, "spec": spec},
 	}}))
 }
@@ -35,7 +36,7 @@ func (c *realCluster) asking(name, resource, less string, command ...string) {
 // placed is where the pod of a Job runs, and what it has; "" = it does not run.
 func (c *realCluster) placed(namespace, job string) string {
 	text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/"+namespace+"/pods", nil)
-	must(c.t, err)
+	harness.Must(c.T, err)
 	var l struct {
 		Items []struct {
 			Metadata struct{ Name string }
@@ -48,7 +49,7 @@ func (c *realCluster) placed(namespace, job string) string {
 			Status struct{ Phase string }
 		}
 	}
-	must(c.t, json.Unmarshal(text, &l))
+	harness.Must(c.T, json.Unmarshal(text, &l))
 	for _, p := range l.Items {
 		if strings.HasPrefix(p.Metadata.Name, job+"-") && p.Status.Phase == "Running" {
 			return fmt.Sprintf("%s %v", p.Spec.NodeName, p.Spec.Containers[0].Resources.Limits)
@@ -64,11 +65,11 @@ func TestKubernetesSlices(t *testing.T) {
 	c := newCluster(t, 1) // and 8 whole ones
 	c.cutNode("mixed", "NVIDIA-H100-80GB-HBM3", 2, object{"nvidia.com/mig-1g.10gb": "4", "nvidia.com/mig-2g.20gb": "2", "nvidia.com/mig-3g.40gb": "2"})
 	c.cutNode("single", "NVIDIA-H100-80GB-HBM3-MIG-4g.40gb", 1, object{"nvidia.com/gpu": "1"})
-	pool := c.up(c.ctx)
+	pool := c.Ready(c.ctx)
 	c.space("research")
 	c.until("the gate knows the instances", func() bool {
 		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/gpupool/serviceaccounts/gpupool", nil)
-		must(t, err)
+		harness.Must(t, err)
 		return strings.Contains(string(text), "1g.10gb 143 9984,2g.20gb 286 20090,3g.40gb 429 40448")
 	})
 	for _, x := range []struct{ name, resource, less, on string }{
@@ -92,23 +93,23 @@ func TestKubernetesSlices(t *testing.T) {
 	c.asking("waits", "nvidia.com/mig-3g.40gb", "", "sleep", "infinity")
 	c.until("the last one waits, as there are two such instances", func() bool {
 		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/research/events", nil)
-		must(t, err)
+		harness.Must(t, err)
 		return strings.Contains(string(text), "ahead of it: needs 3g.40gb")
 	})
 
 	task, err := pool.Submit(c.ctx, apitype.TaskSpec{GPUs: "1/7", Tenant: "research", Image: "busybox", Command: []string{"sleep", "infinity"}}, "")
-	must(t, err)
+	harness.Must(t, err)
 	c.until("a task of the pool's own has an instance, too", func() bool { return c.placed("gpupool", "gpupool") != "" })
 	if on := c.placed("gpupool", "gpupool"); on != "mixed map[nvidia.com/mig-1g.10gb:1]" {
 		t.Errorf("task %d runs on %s", task.ID, on)
 	}
 
 	before := c.pods("research")
-	c.end(syscall.SIGKILL) // as when another version is installed
-	c.start()
-	c.up(c.ctx)
+	c.StopWith(syscall.SIGKILL) // as when another version is installed
+	c.Start()
+	c.Ready(c.ctx)
 	_, err = c.Call(c.ctx, http.MethodDelete, "/apis/batch/v1/namespaces/research/jobs/more?propagationPolicy=Background", nil)
-	must(t, err)
+	harness.Must(t, err)
 	c.until("the one that waited has its instance", func() bool { return c.placed("research", "waits") == "mixed map[nvidia.com/mig-3g.40gb:1]" })
 	now := c.pods("research")
 	for _, p := range before {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -22,12 +21,13 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/nodetest"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/webhook"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // realCluster is a real control plane with gpupool installed as docs/kubernetes.md has it, and the server beside it.
 type realCluster struct {
 	*controlplane.Plane
-	*testServer
+	*harness.Server
 	ctx context.Context //nolint:containedctx // of the one test
 }
 
@@ -48,25 +48,19 @@ func newClusterOf(t *testing.T, version string, nodes int) *realCluster {
 	p, err := controlplane.StartWith(ctx, t.TempDir(), controlplane.Options{Version: version})
 	nodetest.SkipUnlessInstalled(t, err)
 	t.Cleanup(p.Stop)
-	must(t, p.Apply(ctx, install.Objects, "rights.yaml", "gate.yaml"))
+	harness.Must(t, p.Apply(ctx, install.Objects, "rights.yaml", "gate.yaml"))
 	for i := range nodes {
 		has := object{"nvidia.com/gpu": "8", "cpu": "64", "memory": "512Gi", "pods": "110"}
-		must(t, p.Make(ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": has, "allocatable": has}, "metadata": object{
+		harness.Must(t, p.Make(ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": has, "allocatable": has}, "metadata": object{
 			"name": fmt.Sprintf("node-%d", i), "labels": object{"nvidia.com/gpu.product": "NVIDIA-H100-80GB-HBM3", "nvidia.com/gpu.memory": "81559"},
 		}}))
 	}
 	account, err := p.As(ctx, "gpupool", "gpupool")
-	must(t, err)
+	harness.Must(t, err)
 	settings := filepath.Join(t.TempDir(), "gpupool.yaml")
-	must(t, os.WriteFile(settings, []byte("queue: {min_runtime: 0s}\n"), 0o600))
-	s := &testServer{t: t, data: t.TempDir(), flags: []string{"--kubernetes", "--config", settings}, env: []string{"KUBECONFIG=" + account}}
-	s.start()
-	t.Cleanup(func() {
-		s.end(syscall.SIGKILL)
-		if t.Failed() {
-			t.Logf("the server said:\n%s", s.log.String())
-		}
-	})
+	harness.Must(t, os.WriteFile(settings, []byte("queue: {min_runtime: 0s}\n"), 0o600))
+	s := &harness.Server{T: t, Data: t.TempDir(), Flags: []string{"--kubernetes", "--config", settings}, Env: []string{"KUBECONFIG=" + account}}
+	s.Start()
 	return &realCluster{p, s, ctx}
 }
 
@@ -74,7 +68,7 @@ type object = map[string]any
 
 // space makes a namespace whose GPU pods the pool places. An apiserver that has much to do holds none at first.
 func (c *realCluster) space(name string) {
-	must(c.t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": name, "labels": object{"gpupool.dev/managed": "true"}}}))
+	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": name, "labels": object{"gpupool.dev/managed": "true"}}}))
 	c.until("pods are held", func() bool {
 		text, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/"+name+"/pods?dryRun=All", object{"metadata": object{"name": "try"}, "spec": template(1, "train")})
 		return err == nil && strings.Contains(string(text), "gpupool.dev/placement")
@@ -94,7 +88,7 @@ func template(gpus int, command ...string) object {
 func (c *realCluster) job(namespace, name string, pods, gpus int, command ...string) {
 	spec := template(gpus, command...)
 	spec["restartPolicy"] = "Never"
-	must(c.t, c.Make(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": name, "namespace": namespace}, "spec": object{
+	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": name, "namespace": namespace}, "spec": object{
 		"parallelism": pods, "completions": pods, "backoffLimit": 0, "template": object{"spec": spec},
 	}}))
 }
@@ -110,22 +104,16 @@ type seenPod struct {
 
 func (c *realCluster) pods(namespace string) []seenPod {
 	text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/"+namespace+"/pods", nil)
-	must(c.t, err)
+	harness.Must(c.T, err)
 	var l struct{ Items []seenPod }
-	must(c.t, json.Unmarshal(text, &l))
+	harness.Must(c.T, json.Unmarshal(text, &l))
 	return l.Items
 }
 
 // until waits for what the cluster and the pool do by themselves.
 func (c *realCluster) until(what string, is func() bool) {
-	c.t.Helper()
-	for !is() {
-		select {
-		case <-c.ctx.Done():
-			c.t.Fatalf("timed out waiting until %s", what)
-		case <-time.After(100 * time.Millisecond):
-		}
-	}
+	c.T.Helper()
+	harness.Until(c.ctx, c.T, what, is)
 }
 
 // runs tells how many pods of a namespace run, and how many wait for the pool.
@@ -144,13 +132,13 @@ func (c *realCluster) runs(namespace string) (run, wait int) {
 // jobHas reports whether a Job has a condition.
 func (c *realCluster) jobHas(namespace, name, condition string) bool {
 	text, err := c.Call(c.ctx, http.MethodGet, "/apis/batch/v1/namespaces/"+namespace+"/jobs/"+name, nil)
-	must(c.t, err)
+	harness.Must(c.T, err)
 	var j struct {
 		Status struct {
 			Conditions []struct{ Type, Status string }
 		}
 	}
-	must(c.t, json.Unmarshal(text, &j))
+	harness.Must(c.T, json.Unmarshal(text, &j))
 	for _, x := range j.Status.Conditions {
 		if x.Type == condition && x.Status == "True" {
 			return true
@@ -161,7 +149,7 @@ func (c *realCluster) jobHas(namespace, name, condition string) bool {
 
 func (c *realCluster) task(pool *client.Client, name string) apitype.Task {
 	for t, err := range pool.Tasks(c.ctx, client.TaskQuery{}) {
-		must(c.t, err)
+		harness.Must(c.T, err)
 		if t.Name == name {
 			return t
 		}
@@ -171,9 +159,8 @@ func (c *realCluster) task(pool *client.Client, name string) apitype.Task {
 
 // gpupool runs a command beside the server.
 func (c *realCluster) gpupool(args ...string) (said string, code int) {
-	cmd := exec.CommandContext(c.ctx, binary(c.t), append([]string{"--data", c.data}, args...)...)
-	out, _ := cmd.CombinedOutput() // its code is what counts
-	return string(out), cmd.ProcessState.ExitCode()
+	got := harness.Run(c.Command(c.ctx, args...))
+	return got.Output(), got.Code
 }
 
 // TestKubernetesJobs: a Job of four pods is held until there is room for all of them, gives way to a tenant with a right
@@ -181,19 +168,19 @@ func (c *realCluster) gpupool(args ...string) (said string, code int) {
 func TestKubernetesJobs(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2)
-	pool := c.up(c.ctx)
+	pool := c.Ready(c.ctx)
 	c.space("research")
 	c.space("product")
 	c.job("research", "train", 4, 4, "sleep", "infinity")
 	c.until("the job runs", func() bool { run, _ := c.runs("research"); return run == 4 })
 	text, err := c.Call(c.ctx, http.MethodGet, "/apis/batch/v1/namespaces/research/jobs/train", nil)
-	must(t, err)
+	harness.Must(t, err)
 	if !strings.Contains(string(text), "DisruptionTarget") {
 		t.Errorf("one pod that is evicted would fail the job: %s", text)
 	}
 
 	_, err = pool.PutTenant(c.ctx, "product", apitype.TenantSpec{Guarantee: 8})
-	must(t, err)
+	harness.Must(t, err)
 	c.job("product", "urgent", 1, 8, "exit", "0")
 	c.until("the urgent job has run", func() bool { return c.jobHas("product", "urgent", "Complete") })
 	c.until("the first goes on", func() bool { run, _ := c.runs("research"); return run == 4 })
@@ -201,7 +188,7 @@ func TestKubernetesJobs(t *testing.T) {
 		t.Errorf("the job that gave way is %+v", x)
 	}
 
-	c.end(syscall.SIGKILL) // the pool is down
+	c.StopWith(syscall.SIGKILL) // the pool is down
 	c.job("research", "plain", 1, 0, "exit", "0")
 	c.job("research", "later", 1, 1, "exit", "0")
 	c.rests("lost") // as of a pool whose journal is gone
@@ -210,9 +197,9 @@ func TestKubernetesJobs(t *testing.T) {
 		t.Errorf("while the webhook is down %d pods run and %d wait, wanted 4 and 0", run, wait)
 	}
 	_, err = c.Call(c.ctx, http.MethodDelete, "/apis/batch/v1/namespaces/research/jobs/train?propagationPolicy=Background", nil)
-	must(t, err)
-	c.start()
-	c.up(c.ctx)
+	harness.Must(t, err)
+	c.Start()
+	c.Ready(c.ctx)
 	c.until("what waited has run", func() bool {
 		return c.jobHas("research", "later", "Complete") && c.jobHas("research", "lost", "Complete")
 	})
@@ -223,7 +210,7 @@ func TestKubernetesJobs(t *testing.T) {
 func (c *realCluster) rests(name string) {
 	spec := template(0, "exit", "0")
 	spec["restartPolicy"] = "Never"
-	must(c.t, c.Make(c.ctx, object{
+	harness.Must(c.T, c.Make(c.ctx, object{
 		"apiVersion": "batch/v1", "kind": "Job", "spec": object{"suspend": true, "template": object{"spec": spec}},
 		"metadata": object{"name": name, "namespace": "research", "annotations": object{"gpupool.dev/suspended": "true"}},
 	}))
@@ -235,12 +222,12 @@ func (c *realCluster) leaves() {
 	c.until("the cluster is full", func() bool { run, _ := c.runs("research"); return run == 2 })
 	c.job("research", "waits", 1, 8, "exit", "0")
 	c.until("its pod is held", func() bool { _, wait := c.runs("research"); return wait == 1 })
-	c.end(syscall.SIGKILL)
+	c.StopWith(syscall.SIGKILL)
 	_, err := c.Call(c.ctx, http.MethodDelete, "/apis/batch/v1/namespaces/research/jobs/fills?propagationPolicy=Background", nil)
-	must(c.t, err)
+	harness.Must(c.T, err)
 	c.rests("rests")
 	if said, code := c.gpupool("service", "remove", "--kubernetes", "--kubeconfig", c.Kubeconfig); code != 0 || !strings.Contains(said, "Pods ungated: 1. Jobs resumed: 1.") {
-		c.t.Errorf("it ended with %d, and said %s", code, said)
+		c.T.Errorf("it ended with %d, and said %s", code, said)
 	}
 	c.until("what was held has run", func() bool {
 		return c.jobHas("research", "waits", "Complete") && c.jobHas("research", "rests", "Complete")
@@ -253,34 +240,34 @@ func (c *realCluster) leaves() {
 func TestKubernetesStrict(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
-	c.up(c.ctx)
+	c.Ready(c.ctx)
 	spec := template(1, "sleep", "infinity")
 	spec["restartPolicy"] = "Never"
-	must(t, c.Make(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": "early", "namespace": "default"}, "spec": object{
+	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": "early", "namespace": "default"}, "spec": object{
 		"parallelism": 2, "completions": 2, "template": object{"spec": spec},
 	}}))
 	c.until("a job runs that is none of the pool's", func() bool { run, _ := c.runs("default"); return run == 2 })
 	c.space("research") // from here on pods are held
 	_, err := c.Call(c.ctx, http.MethodPatch, "/api/v1/namespaces/default", object{"metadata": object{"labels": object{"gpupool.dev/managed": "true"}}})
-	must(t, err)
+	harness.Must(t, err)
 	_, err = c.Call(c.ctx, http.MethodDelete, "/api/v1/namespaces/default/pods/"+c.pods("default")[0].Metadata.Name, nil)
-	must(t, err)
-	must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": "strict", "labels": object{
+	harness.Must(t, err)
+	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": "strict", "labels": object{
 		"gpupool.dev/managed": "true", "pod-security.kubernetes.io/enforce": "restricted",
 	}}}))
-	must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "ResourceQuota", "metadata": object{"name": "gpus", "namespace": "strict"}, "spec": object{
+	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "ResourceQuota", "metadata": object{"name": "gpus", "namespace": "strict"}, "spec": object{
 		"hard": object{"requests.nvidia.com/gpu": "4"},
 	}}))
 	c.until("the quota counts", func() bool {
 		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/strict/resourcequotas/gpus", nil)
-		must(t, err)
+		harness.Must(t, err)
 		return strings.Contains(string(text), `"used"`)
 	})
 	job := func(name string, pods, gpus int, command ...string) {
 		spec := template(gpus, command...)
 		spec["restartPolicy"], spec["securityContext"] = "Never", object{"runAsNonRoot": true, "runAsUser": 1000, "seccompProfile": object{"type": "RuntimeDefault"}}
 		spec["containers"].([]object)[0]["securityContext"] = object{"allowPrivilegeEscalation": false, "capabilities": object{"drop": []string{"ALL"}}} //nolint:forcetypeassert // as template made it
-		must(t, c.Make(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": name, "namespace": "strict"}, "spec": object{
+		harness.Must(t, c.Make(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": name, "namespace": "strict"}, "spec": object{
 			"parallelism": pods, "completions": pods, "backoffLimit": 0, "template": object{"spec": spec},
 		}}))
 	}
@@ -289,11 +276,11 @@ func TestKubernetesStrict(t *testing.T) {
 	job("gang", 2, 2, "exit", "0")
 	c.until("one pod of the gang waits for the other", func() bool {
 		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/strict/events", nil)
-		must(t, err)
+		harness.Must(t, err)
 		return strings.Contains(string(text), "is waiting for its gang: 1 of 2 pods exist")
 	})
 	_, err = c.Call(c.ctx, http.MethodDelete, "/apis/batch/v1/namespaces/strict/jobs/first?propagationPolicy=Background", nil)
-	must(t, err)
+	harness.Must(t, err)
 	c.until("the gang has run", func() bool { return c.jobHas("strict", "gang", "Complete") })
 
 	for _, x := range []object{
@@ -301,12 +288,12 @@ func TestKubernetesStrict(t *testing.T) {
 		{"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding", "metadata": object{"name": "bob", "namespace": "research"},
 			"roleRef": object{"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "admin"}, "subjects": []object{{"kind": "ServiceAccount", "name": "bob", "namespace": "research"}}},
 	} {
-		must(t, c.Make(c.ctx, x))
+		harness.Must(t, c.Make(c.ctx, x))
 	}
 	account, err := c.As(c.ctx, "research", "bob")
-	must(t, err)
+	harness.Must(t, err)
 	bob, err := kubernetes.Reach(account)
-	must(t, err)
+	harness.Must(t, err)
 	try := func(metadata, spec object) (code int, held bool) {
 		metadata["name"] = "try"
 		var made seenPod
@@ -337,7 +324,7 @@ func TestKubernetesStrict(t *testing.T) {
 func TestKubernetesTells(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
-	c.up(c.ctx)
+	c.Ready(c.ctx)
 	c.space("research")
 	c.job("research", "first", 1, 8, "sleep", "infinity")
 	c.until("it runs", func() bool { run, _ := c.runs("research"); return run == 1 })
@@ -345,25 +332,25 @@ func TestKubernetesTells(t *testing.T) {
 	c.job("research", "second", 1, 1, "exit", "0")
 	c.until("the pod says what it waits for", func() bool {
 		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/research/events", nil)
-		must(t, err)
+		harness.Must(t, err)
 		return strings.Contains(string(text), "ahead of it: needs 1 whole GPU")
 	})
 	_, err := c.Call(c.ctx, http.MethodDelete, webhook.ConfigurationPath, nil)
-	must(t, err)
+	harness.Must(t, err)
 	c.until("no pod is held", func() bool { _, wait := c.runs("research"); return wait == 0 })
 }
 
 // examined lets doctor look at the cluster, as its admin and as the server itself. The server's pod is missing here, and so
 // is dcgm-exporter.
 func (c *realCluster) examined() {
-	c.t.Helper()
+	c.T.Helper()
 	account, err := c.As(c.ctx, "gpupool", "gpupool")
-	must(c.t, err)
+	harness.Must(c.T, err)
 	for kubeconfig, inside := range map[string]bool{c.Kubeconfig: false, account: true} {
 		api, err := kubernetes.Reach(kubeconfig)
-		must(c.t, err)
+		harness.Must(c.T, err)
 		if r := doctor.ExamineCluster(c.ctx, api, inside); r.Failed != 0 || r.Warned != 2 {
-			c.t.Errorf("inside %t it finds %+v", inside, r)
+			c.T.Errorf("inside %t it finds %+v", inside, r)
 		}
 	}
 }
@@ -372,13 +359,13 @@ func (c *realCluster) examined() {
 func TestKubernetesRun(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
-	pool := c.up(c.ctx)
-	must(t, c.Write("hello from a pod"))
+	pool := c.Ready(c.ctx)
+	harness.Must(t, c.Write("hello from a pod"))
 	task, err := pool.Submit(c.ctx, apitype.TaskSpec{GPUs: "2", Image: "busybox", Command: []string{"exit", "3"}}, "")
-	must(t, err)
+	harness.Must(t, err)
 	c.until("it has ended", func() bool {
 		task, err = pool.Task(c.ctx, task.ID)
-		must(t, err)
+		harness.Must(t, err)
 		return task.Ended != nil
 	})
 	if task.State != "failed" || !strings.Contains(task.Reason.Message, "code 3") {

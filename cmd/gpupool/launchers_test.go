@@ -2,17 +2,17 @@ package main
 
 import (
 	"context"
-	"net"
+	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // allReduce is a training step of two ranks on a CPU. One write keeps their lines apart.
@@ -34,32 +34,19 @@ func TestLightningLaunchers(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	script := filepath.Join(t.TempDir(), "train.py")
-	must(t, os.WriteFile(script, []byte(allReduce), 0o600))
-	s := &testServer{t: t, data: t.TempDir(), shape: "1x3xH100-80GB"}
-	s.start()
-	defer s.end(syscall.SIGTERM)
-	_, err := s.up(ctx).JudgeGPU(ctx, "0", "cordon", "the task shall get GPUs 1 and 2")
-	must(t, err)
+	harness.Must(t, os.WriteFile(script, []byte(allReduce), 0o600))
+	s := harness.Serve(t, "1x3xH100-80GB")
+	_, err := s.Ready(ctx).JudgeGPU(ctx, "0", "cordon", "the task shall get GPUs 1 and 2")
+	harness.Must(t, err)
 	for _, launcher := range [][]string{
 		{filepath.Join(bin, "torchrun"), "--standalone", "--local-addr", "127.0.0.1", "--nproc-per-node", "2"},
 		// Without GPUs, DeepSpeed takes the number of the machine's devices from LOCAL_SIZE.
-		{"env", "LOCAL_SIZE=3", filepath.Join(bin, "deepspeed"), "--master_port", launcherPort(t)},
+		{"env", "LOCAL_SIZE=3", filepath.Join(bin, "deepspeed"), "--master_port", fmt.Sprint(redistest.FreePort(t))},
 	} {
-		args := slices.Concat([]string{"run", "--data", s.data, "--gpus", "2", "-e", "GLOO_SOCKET_IFNAME=lo", "--"}, launcher, []string{script})
-		out, err := exec.CommandContext(ctx, binary(t), args...).CombinedOutput()
-		t.Logf("%s:\n%s", launcher, out)
-		if err != nil || !strings.Contains(string(out), "rank 0 of 2 sees 1,2") || !strings.Contains(string(out), "rank 1 of 2 sees 1,2") {
-			t.Errorf("the two ranks did not run on GPUs 1 and 2: %v", err)
+		got := s.Run(slices.Concat([]string{"run", "--gpus", "2", "-e", "GLOO_SOCKET_IFNAME=lo", "--"}, launcher, []string{script})...)
+		t.Logf("%s: %s", launcher, got)
+		if got.Code != 0 || !strings.Contains(got.Output(), "rank 0 of 2 sees 1,2") || !strings.Contains(got.Output(), "rank 1 of 2 sees 1,2") {
+			t.Error("the two ranks did not run on GPUs 1 and 2")
 		}
 	}
-}
-
-// launcherPort returns a TCP port that was free a moment ago.
-func launcherPort(t *testing.T) string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
-	defer l.Close()
-	_, port, err := net.SplitHostPort(l.Addr().String())
-	must(t, err)
-	return port
 }

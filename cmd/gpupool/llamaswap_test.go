@@ -4,15 +4,13 @@ import (
 	"context"
 	"encoding/json"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/lab/loadtest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestLlamaSwapImport imports three styles of configuration, and gets answers from llama.cpp's real server
@@ -23,28 +21,17 @@ func TestLlamaSwapImport(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	home := t.TempDir()
-	must(t, os.CopyFS(home, os.DirFS("../../internal/cli/llamaswap/testdata")))
-	must(t, os.Mkdir(filepath.Join(home, "models"), 0o755))
-	must(t, os.Symlink(engine, filepath.Join(home, "llama-server")))
-	must(t, os.Symlink(weights, filepath.Join(home, "models", "small.gguf")))
+	harness.Must(t, os.CopyFS(home, os.DirFS("../../internal/cli/llamaswap/testdata")))
+	harness.Must(t, os.Mkdir(filepath.Join(home, "models"), 0o755))
+	harness.Must(t, os.Symlink(engine, filepath.Join(home, "llama-server")))
+	harness.Must(t, os.Symlink(weights, filepath.Join(home, "models", "small.gguf")))
 
-	s := &testServer{t: t, data: filepath.Join(t.TempDir(), "data"), shape: "4xH100-80GB"}
-	s.start()
-	t.Cleanup(func() { s.end(syscall.SIGKILL); killAll(s.data) })
-	api := s.up(ctx)
-	run := func(args ...string) string {
-		t.Helper()
-		var stderr strings.Builder
-		cmd := exec.CommandContext(ctx, binary(t), args...)
-		cmd.Env, cmd.Stderr = append(os.Environ(), "GPUPOOL_DATA="+s.data, "LLAMA_HOME="+home), &stderr
-		out, err := cmd.Output()
-		if err != nil {
-			t.Fatalf("gpupool %s: %v\n%s%s", strings.Join(args, " "), err, out, &stderr)
-		}
-		return string(out)
-	}
+	s := &harness.Server{T: t, Data: filepath.Join(t.TempDir(), "data"), GPUs: "4xH100-80GB"}
+	s.Start()
+	s.ClientEnv = []string{"LLAMA_HOME=" + home}
+	api := s.Ready(ctx)
 	for _, file := range []string{"fixed-ports.yaml", "macros.yaml", "anchors.yaml"} {
-		t.Logf("%s:\n%s", file, run("models", "import", filepath.Join(home, file)))
+		t.Logf("%s:\n%s", file, s.MustRun("models", "import", filepath.Join(home, file)))
 	}
 
 	// Each request asks for three tokens. The filters of the assistant override that.
@@ -55,7 +42,7 @@ func TestLlamaSwapImport(t *testing.T) {
 		body, err := api.ChatCompletion(ctx, map[string]any{"model": c.name, "max_tokens": 3, "ignore_eos": true, "temperature": 0,
 			"messages": []map[string]string{{"role": "user", "content": "What is the capital of France?"}}})
 		if err != nil {
-			t.Fatalf("%s: %v\n%s", c.name, err, run("models"))
+			t.Fatalf("%s: %v\n%s", c.name, err, s.MustRun("models"))
 		}
 		var answer struct {
 			Choices []struct{ Message struct{ Content string } }
@@ -63,8 +50,8 @@ func TestLlamaSwapImport(t *testing.T) {
 				Tokens int `json:"completion_tokens"`
 			}
 		}
-		must(t, json.NewDecoder(body).Decode(&answer))
-		must(t, body.Close())
+		harness.Must(t, json.NewDecoder(body).Decode(&answer))
+		harness.Must(t, body.Close())
 		t.Logf("%s answered %+v", c.name, answer)
 		if answer.Usage.Tokens != c.tokens || len(answer.Choices) != 1 {
 			t.Errorf("%s: want an answer of %d tokens", c.name, c.tokens)
@@ -72,7 +59,7 @@ func TestLlamaSwapImport(t *testing.T) {
 	}
 
 	var load loadtest.ModelResult
-	must(t, json.Unmarshal([]byte(run("loadtest", "--model", "chat", "--scenario", "offline", "--clients", "2", "--queries", "4",
+	harness.Must(t, json.Unmarshal([]byte(s.MustRun("loadtest", "--model", "chat", "--scenario", "offline", "--clients", "2", "--queries", "4",
 		"--duration", "1ms", "--prompt-tokens", "8", "--output-tokens", "5", "-o", "json")), &load))
 	if !load.Verdict.Valid || load.Queries != 4 || load.OutputTokens != 5 || load.PromptTokens < 8 || load.TTFT.Min <= 0 {
 		t.Errorf("the load test: %+v", load)

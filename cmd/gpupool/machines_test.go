@@ -20,6 +20,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/doctor"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // machineKind is a row of the support matrix in docs/nvidia.md.
@@ -87,13 +88,13 @@ func TestMachines(t *testing.T) {
 			m := newMockMachine(t, kind)
 			m.checkDoctor(ctx)
 			m.serve(ctx)
-			m.checkWholeGPUs(ctx, 1)
+			m.checkWholeGPUs(1)
 			m.checkFraction(ctx)
 			if len(m.gpus(ctx)) > 1 {
-				m.checkWholeGPUs(ctx, 2)
+				m.checkWholeGPUs(2)
 			}
 			m.checkParking(ctx)
-			m.checkWholeGPUs(ctx, len(m.gpus(ctx))) // the cancelled tasks have released every GPU
+			m.checkWholeGPUs(len(m.gpus(ctx))) // the cancelled tasks have released every GPU
 		})
 	}
 }
@@ -102,7 +103,7 @@ func TestMachines(t *testing.T) {
 type mockMachine struct {
 	machineKind
 	t      *testing.T
-	server *testServer
+	server *harness.Server
 	api    *client.Client
 	dir    string // state of both mocks
 }
@@ -114,14 +115,14 @@ func newMockMachine(t *testing.T, kind machineKind) *mockMachine {
 	if kind.desktop != "" {
 		desktop := exec.Command("sleep", "1000")
 		desktop.Args[0] = kind.desktop
-		must(t, desktop.Start())
+		harness.Must(t, desktop.Start())
 		t.Cleanup(func() {
 			desktop.Process.Kill() //nolint:errcheck // it may have ended
 			desktop.Wait()         //nolint:errcheck // killed
 		})
 		config = append(config, fmt.Sprintf("process %d 0 - - 300 0", desktop.Process.Pid))
 	}
-	dir, env := mockGPUs(t, config...)
+	dir, env := harness.MockGPUs(t, config...)
 	nvml, cuda := hosttest.Mock(t, "nvml"), hosttest.Mock(t, "cuda")
 	if kind.oldCUDA {
 		cuda = filepath.Join(cuda, "old")
@@ -131,15 +132,15 @@ func newMockMachine(t *testing.T, kind machineKind) *mockMachine {
 		env = append(env, "GPUPOOL_NVIDIA_ROOT="+filepath.Join(nvml, "root-wsl"))
 	}
 	serverConfig := filepath.Join(dir, "gpupool.yaml")
-	must(t, os.WriteFile(serverConfig, []byte("elastic: {scan_every: 300ms}\n"), 0o600))
-	server := &testServer{t: t, data: t.TempDir(), env: env, flags: []string{"--config", serverConfig}}
+	harness.Must(t, os.WriteFile(serverConfig, []byte("elastic: {scan_every: 300ms}\n"), 0o600))
+	server := &harness.Server{T: t, Data: t.TempDir(), Env: env, Flags: []string{"--config", serverConfig}}
 	return &mockMachine{machineKind: kind, t: t, dir: dir, server: server}
 }
 
 // checkDoctor ignores failures of checks that depend on the host that runs the test, such as its disk.
 func (m *mockMachine) checkDoctor(ctx context.Context) {
-	cmd := exec.CommandContext(ctx, binary(m.t), "doctor", "-o", "json", "--data", m.server.data, "--listen", "127.0.0.1:0")
-	cmd.Env = append(os.Environ(), m.server.env...)
+	cmd := exec.CommandContext(ctx, harness.Binary(m.t), "doctor", "-o", "json", "--data", m.server.Data, "--listen", "127.0.0.1:0")
+	cmd.Env = append(os.Environ(), m.server.Env...)
 	out, runErr := cmd.Output()
 	var report doctor.Report
 	if err := json.Unmarshal(out, &report); err != nil {
@@ -160,46 +161,15 @@ func (m *mockMachine) checkDoctor(ctx context.Context) {
 }
 
 func (m *mockMachine) serve(ctx context.Context) {
-	m.server.start()
-	m.t.Cleanup(func() {
-		m.server.end(syscall.SIGTERM)
-		if !m.t.Failed() {
-			return
-		}
-		m.t.Logf("the server's log:\n%s", m.server.log.String())
-		for _, p := range processes(m.server.data) { // tasks outlive the server
-			if pid, err := strconv.Atoi(strings.Fields(p)[0]); err == nil {
-				syscall.Kill(pid, syscall.SIGKILL) //nolint:errcheck // it may have ended
-			}
-		}
-	})
-	m.api = m.server.up(ctx)
+	m.server.Start()
+	m.t.Cleanup(func() { m.server.StopWith(syscall.SIGTERM) })
+	m.api = m.server.Ready(ctx)
 	// A checkpoint needs as much free host memory as libcuda says the GPU has, so its mock says 64 MiB.
 	var devices strings.Builder
 	for _, g := range m.gpus(ctx) {
 		fmt.Fprintln(&devices, g.ID, 64)
 	}
-	must(m.t, os.WriteFile(filepath.Join(m.dir, "gpus"), []byte(devices.String()), 0o600))
-}
-
-// command returns a client command for this server.
-func (m *mockMachine) command(ctx context.Context, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, binary(m.t), args...)
-	cmd.Env = append(os.Environ(), "GPUPOOL_DATA="+m.server.data)
-	return cmd
-}
-
-// gpupool runs a client command that must succeed, and returns its standard output.
-func (m *mockMachine) gpupool(ctx context.Context, args ...string) string {
-	m.t.Helper()
-	var stderr strings.Builder
-	cmd := m.command(ctx, args...)
-	cmd.Stderr = &stderr
-	out, err := cmd.Output()
-	if err != nil {
-		m.t.Fatalf("gpupool %s: %v\n%s%s", strings.Join(args, " "), err, out, &stderr)
-	}
-	return strings.TrimSpace(string(out))
+	harness.Must(m.t, os.WriteFile(filepath.Join(m.dir, "gpus"), []byte(devices.String()), 0o600))
 }
 
 // gpus lists the GPUs, and fails the test if one is out of service.
@@ -207,7 +177,7 @@ func (m *mockMachine) gpus(ctx context.Context) []apitype.GPU {
 	m.t.Helper()
 	var gpus []apitype.GPU
 	for g, err := range m.api.GPUs(ctx, client.GPUQuery{}) {
-		must(m.t, err)
+		harness.Must(m.t, err)
 		gpus = append(gpus, g)
 		// A task's process that is reaped between NVML's answer and its attribution looks like one of another PID
 		// namespace. That cordon lifts by itself.
@@ -219,35 +189,23 @@ func (m *mockMachine) gpus(ctx context.Context) []apitype.GPU {
 	return gpus
 }
 
-// await polls until a condition holds.
-func (m *mockMachine) await(ctx context.Context, what string, holds func() bool) {
-	m.t.Helper()
-	for !holds() {
-		select {
-		case <-ctx.Done():
-			m.t.Fatalf("timed out waiting until %s", what)
-		case <-time.After(20 * time.Millisecond):
-		}
-	}
-}
-
 func (m *mockMachine) task(ctx context.Context, id string) apitype.Task {
 	m.t.Helper()
 	n, err := strconv.ParseUint(id, 10, 64)
-	must(m.t, err)
+	harness.Must(m.t, err)
 	task, err := m.api.Task(ctx, n)
-	must(m.t, err)
+	harness.Must(m.t, err)
 	return task
 }
 
 func (m *mockMachine) awaitState(ctx context.Context, id, state string) {
 	m.t.Helper()
-	m.await(ctx, "task "+id+" is "+state, func() bool { return m.task(ctx, id).State == state })
+	harness.Until(ctx, m.t, "task "+id+" is "+state, func() bool { return m.task(ctx, id).State == state })
 }
 
 func (m *mockMachine) awaitFreeGPUs(ctx context.Context) {
 	m.t.Helper()
-	m.await(ctx, "all GPUs are free", func() bool {
+	harness.Until(ctx, m.t, "all GPUs are free", func() bool {
 		return !slices.ContainsFunc(m.gpus(ctx), func(g apitype.GPU) bool { return g.Milli > 0 })
 	})
 }
@@ -255,20 +213,20 @@ func (m *mockMachine) awaitFreeGPUs(ctx context.Context) {
 // startSleep starts a task that the libcuda mock takes for a CUDA process, and returns its ID.
 func (m *mockMachine) startSleep(ctx context.Context, gpus string) string {
 	m.t.Helper()
-	id := m.gpupool(ctx, "run", "-d", "--gpus", gpus, "--", "sh", "-c", `echo $$ > "$0/pid-$GPUPOOL_TASK"; exec sleep 1000`, m.dir)
+	id := strings.TrimSpace(m.server.MustRun("run", "-d", "--gpus", gpus, "--", "sh", "-c", `echo $$ > "$0/pid-$GPUPOOL_TASK"; exec sleep 1000`, m.dir))
 	m.awaitState(ctx, id, "running")
 	return id
 }
 
 func (m *mockMachine) cancel(ctx context.Context, id string) {
 	m.t.Helper()
-	m.gpupool(ctx, "cancel", "--wait", id)
+	m.server.MustRun("cancel", "--wait", id)
 	m.awaitState(ctx, id, "cancelled")
 }
 
-func (m *mockMachine) checkWholeGPUs(ctx context.Context, n int) {
+func (m *mockMachine) checkWholeGPUs(n int) {
 	m.t.Helper()
-	out := m.gpupool(ctx, "run", "--gpus", strconv.Itoa(n), "--", "sh", "-c", "echo $GPUPOOL_GPU_UUIDS")
+	out := strings.TrimSpace(m.server.MustRun("run", "--gpus", strconv.Itoa(n), "--", "sh", "-c", "echo $GPUPOOL_GPU_UUIDS"))
 	uuids := slices.Compact(strings.Split(out, ","))
 	if len(uuids) != n || strings.Count(out, m.whole) != n {
 		m.t.Errorf("--gpus %d got %q, want distinct UUIDs that start with %s", n, out, m.whole)
@@ -288,16 +246,15 @@ func (m *mockMachine) checkParking(ctx context.Context) {
 	m.awaitFreeGPUs(ctx)
 	id := m.startSleep(ctx, "1")
 	if m.noPark != "" {
-		out, err := m.command(ctx, "task", "park", id).CombinedOutput()
-		if err == nil || !strings.Contains(string(out), m.noPark) {
-			m.t.Errorf("task park: got %v and %q, want a refusal with %q", err, out, m.noPark)
+		if got := m.server.Run("task", "park", id); got.Code == 0 || !strings.Contains(got.Output(), m.noPark) {
+			m.t.Errorf("task park: %s; want a refusal with %q", got, m.noPark)
 		}
 	} else {
 		m.awaitMeasurement(ctx, id)
-		m.gpupool(ctx, "task", "park", id)
+		m.server.MustRun("task", "park", id)
 		m.awaitState(ctx, id, "parked")
 		m.awaitFreeGPUs(ctx)
-		m.gpupool(ctx, "task", "wake", id)
+		m.server.MustRun("task", "wake", id)
 		m.awaitState(ctx, id, "running")
 		calls, err := os.ReadFile(filepath.Join(m.dir, "calls"))
 		if err != nil || !strings.Contains(string(calls), "checkpoint") || !strings.Contains(string(calls), "restore") {
@@ -312,7 +269,7 @@ func (m *mockMachine) checkParking(ctx context.Context) {
 // server assumes a full GPU, which may be more than the host that runs the test could hold.
 func (m *mockMachine) awaitMeasurement(ctx context.Context, id string) {
 	var pid string
-	m.await(ctx, "the task has started sleep", func() bool {
+	harness.Until(ctx, m.t, "the task has started sleep", func() bool {
 		written, _ := os.ReadFile(filepath.Join(m.dir, "pid-"+id)) // it may not exist yet
 		pid = strings.TrimSpace(string(written))
 		comm, _ := os.ReadFile("/proc/" + pid + "/comm")
@@ -320,10 +277,10 @@ func (m *mockMachine) awaitMeasurement(ctx context.Context, id string) {
 	})
 	index := slices.IndexFunc(m.gpus(ctx), func(g apitype.GPU) bool { return g.Milli == 1000 })
 	faults := filepath.Join(m.dir, "faults")
-	must(m.t, os.WriteFile(faults, fmt.Appendf(nil, "process %s %d - - 0 90\n", pid, index), 0o600))
-	m.await(ctx, "the task's memory is measured", func() bool {
+	harness.Must(m.t, os.WriteFile(faults, fmt.Appendf(nil, "process %s %d - - 0 90\n", pid, index), 0o600))
+	harness.Until(ctx, m.t, "the task's memory is measured", func() bool {
 		usage := m.task(ctx, id).Usage
 		return usage != nil && usage.MemoryMiB > 0
 	})
-	must(m.t, os.Remove(faults))
+	harness.Must(m.t, os.Remove(faults))
 }

@@ -9,7 +9,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"strconv"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -19,6 +19,7 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // asking is many clients of a few language models, while things are killed.
@@ -110,11 +111,11 @@ func TestModelsChaos(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &testServer{t: t, data: filepath.Join(data, "data"), shape: "2xH100-80GB"}
-	s.start()
-	api := s.up(t.Context())
+	s := &harness.Server{T: t, Data: filepath.Join(data, "data"), GPUs: "2xH100-80GB"}
+	s.Start()
+	api := s.Ready(t.Context())
 	over, end := context.WithCancel(t.Context())
-	a := &asking{url: s.url(t.Context()), key: s.token(), models: 3, over: over, leave: make([]context.CancelFunc, 6)}
+	a := &asking{url: s.WaitURL(t.Context()), key: s.Token(), models: 3, over: over, leave: make([]context.CancelFunc, 6)}
 	a.answered = sync.NewCond(&a.mu)
 	for i := range a.models {
 		spec := apitype.ModelSpec{Name: fmt.Sprintf("model-%d", i), Engine: "llama.cpp", Command: []string{program, "-m", model, "--port", "$PORT"}}
@@ -136,11 +137,11 @@ func TestModelsChaos(t *testing.T) {
 			a.leave[rng.IntN(len(a.leave))]()
 			a.mu.Unlock()
 		case "server":
-			s.end(syscall.SIGKILL)
-			s.start()
-			s.up(t.Context())
+			s.StopWith(syscall.SIGKILL)
+			s.Start()
+			s.Ready(t.Context())
 		default:
-			kill(s.data, what, rng)
+			kill(s.Data, what, rng)
 		}
 		a.next(t)
 	}
@@ -155,21 +156,14 @@ func TestModelsChaos(t *testing.T) {
 
 // kill ends one process of a task, if there is one of that name.
 func kill(data, name string, rng *rand.Rand) {
-	var pids []int
-	for _, p := range processes(data) {
-		if text, _, _ := strings.Cut(p, " "); strings.Contains(p, name) {
-			if pid, err := strconv.Atoi(text); err == nil {
-				pids = append(pids, pid)
-			}
-		}
-	}
-	if len(pids) > 0 {
-		syscall.Kill(pids[rng.IntN(len(pids))], syscall.SIGKILL) //nolint:errcheck // gone already, then
+	named := slices.DeleteFunc(harness.Processes(data), func(p harness.Process) bool { return !strings.Contains(p.Command, name) })
+	if len(named) > 0 {
+		named[rng.IntN(len(named))].Kill()
 	}
 }
 
 // nothingServed removes all models, and wants their slices free and their engines gone.
-func nothingServed(t *testing.T, s *testServer, api *client.Client, models int) {
+func nothingServed(t *testing.T, s *harness.Server, api *client.Client, models int) {
 	t.Helper()
 	for i := range models {
 		if err := api.DeleteModel(t.Context(), fmt.Sprintf("model-%d", i)); err != nil {
@@ -191,12 +185,8 @@ func nothingServed(t *testing.T, s *testServer, api *client.Client, models int) 
 	if err != nil || run.State != "succeeded" {
 		t.Errorf("a task that needs all GPUs is %s after a minute: %v", run.State, err)
 	}
-	s.end(syscall.SIGTERM)
-	left := processes(s.data)
-	for late := time.Now().Add(time.Minute); len(left) > 0 && time.Now().Before(late); left = processes(s.data) {
-		time.Sleep(10 * time.Millisecond) // shims end after their tasks
-	}
-	if len(left) > 0 {
-		t.Errorf("processes are left:\n%s", strings.Join(left, "\n"))
+	s.StopWith(syscall.SIGTERM)
+	if !harness.Poll(t.Context(), func() bool { return len(harness.Processes(s.Data)) == 0 }) { // Shims end after their tasks.
+		t.Errorf("processes are left: %v", harness.Processes(s.Data))
 	}
 }

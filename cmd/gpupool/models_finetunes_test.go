@@ -11,6 +11,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 func (s *modelServer) addAdapter(name, base string, spec modelfiletest.Spec, rank int) (path string) {
@@ -22,7 +23,7 @@ func (s *modelServer) addAdapter(name, base string, spec modelfiletest.Spec, ran
 
 func (s *modelServer) askAdapter(name, base string) {
 	s.t.Helper()
-	must(s.t, s.api.chat(s.ctx, name, base+"+"+name))
+	harness.Must(s.t, s.api.chat(s.ctx, name, base+"+"+name))
 }
 
 func TestAdaptersAnswerForThemselves(t *testing.T) {
@@ -57,7 +58,7 @@ func TestAdapterThatFailsToLoadIsNotAnsweredByItsBase(t *testing.T) {
 	s.addModel("llama", spec)
 	s.addAdapter("legal", "llama", spec, 8)
 	path := s.addAdapter("sql", "llama", spec, 8)
-	must(t, os.Remove(filepath.Join(path, "adapter_model.safetensors")))
+	harness.Must(t, os.Remove(filepath.Join(path, "adapter_model.safetensors")))
 
 	err := s.api.chat(s.ctx, "sql", "llama+sql")
 	if refusal, ok := errors.AsType[statusError](err); !ok || !strings.Contains(refusal.body, "sql") {
@@ -76,8 +77,8 @@ func TestAdapterForAnotherBaseIsRefused(t *testing.T) {
 	s := newModelServer(t, 1, vllmTakesAll)
 	s.addModel("qwen", modelfiletest.Qwen7B())
 	path := modelfiletest.WriteAdapter(t, filepath.Join(s.dir, "sql"), modelfiletest.Llama13B(), 8)
-	if out, err := s.run("models", "add", "sql", "--base", "qwen", "--adapter", path); err == nil || !strings.Contains(out, path) {
-		t.Errorf("got %v, want a refusal that names the file:\n%s", err, out)
+	if got := s.run("models", "add", "sql", "--base", "qwen", "--adapter", path); got.Code == 0 || !strings.Contains(got.Stderr, path) {
+		t.Errorf("want a refusal that names the file: %s", got)
 	}
 }
 
@@ -86,12 +87,12 @@ func TestUnusedAdaptersAreEvicted(t *testing.T) {
 	const adapters = cost.LoadedAdapters + 3
 	s, spec := newModelServer(t, 1, vllmTakesAll), modelfiletest.Qwen7B()
 	s.addModel("llama", spec)
-	admin := s.server.client(s.api.url) // quicker than as many commands
+	admin := s.server.Client(s.api.url) // quicker than as many commands
 	for i := range adapters {
 		name := fmt.Sprint("adapter-", i)
 		path := modelfiletest.WriteAdapter(t, filepath.Join(s.dir, "adapters", name), spec, 8)
 		_, err := admin.PutModel(s.ctx, apitype.ModelSpec{Name: name, Base: "llama", Adapter: path})
-		must(t, err)
+		harness.Must(t, err)
 	}
 	for i := range adapters + 3 {
 		s.askAdapter(fmt.Sprint("adapter-", i%adapters), "llama")

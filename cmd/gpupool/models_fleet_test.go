@@ -4,15 +4,15 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"strconv"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // modelLoad is clients that ask random models. Kills may fail a request, but never make it wrong.
@@ -53,25 +53,17 @@ func (l *modelLoad) stop() {
 
 // killRandom sends SIGKILL to one of this server's processes whose command line contains pattern.
 func (s *modelServer) killRandom(pattern string, rng *rand.Rand) (killed bool) {
-	var pids []int
-	for _, p := range processes(s.server.data) {
-		text, command, _ := strings.Cut(p, " ")
-		if pid, err := strconv.Atoi(text); err == nil && strings.HasPrefix(command, pattern) {
-			pids = append(pids, pid)
-		}
-	}
-	return len(pids) > 0 && syscall.Kill(pids[rng.IntN(len(pids))], syscall.SIGKILL) == nil
+	found := slices.DeleteFunc(harness.Processes(s.server.Data), func(p harness.Process) bool { return !strings.HasPrefix(p.Command, pattern) })
+	return len(found) > 0 && found[rng.IntN(len(found))].Kill()
 }
 
 // askUntilAnswered retries, because a model whose engine was killed repeatedly is refused for a while.
-func (s *modelServer) askUntilAnswered(model string) error {
-	for {
-		err := s.api.chat(s.ctx, model, model)
-		if err == nil || errors.Is(err, errWrongAnswer) || s.ctx.Err() != nil {
-			return err
-		}
-		time.Sleep(100 * time.Millisecond)
-	}
+func (s *modelServer) askUntilAnswered(model string) (err error) {
+	harness.Poll(s.ctx, func() bool {
+		err = s.api.chat(s.ctx, model, model)
+		return err == nil || errors.Is(err, errWrongAnswer)
+	})
+	return err
 }
 
 // Forty models on four GPUs are under load while engines, their GPU processes and workers are killed.
@@ -96,7 +88,7 @@ func TestFortyModelsSurviveKills(t *testing.T) {
 	progress(int64(len(models)))
 
 	rng := rand.New(rand.NewPCG(2, 0))
-	victims := map[string]string{"engines": s.vllm, "GPU processes": s.gpuProcess, "workers": binary(t) + " " + workerCommand}
+	victims := map[string]string{"engines": s.vllm, "GPU processes": s.gpuProcess, "workers": harness.Binary(t) + " __worker"}
 	counts := map[string]int{}
 	for range kills {
 		kind := "engines"

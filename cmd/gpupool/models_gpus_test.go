@@ -19,6 +19,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // The releases whose memory rules the vLLM stand-in keeps.
@@ -45,15 +46,15 @@ type gpuHost struct {
 
 func newGPUHost(t *testing.T, gpus int, version string) *gpuHost {
 	t.Helper()
-	dir, env := mockGPUs(t, fmt.Sprintf("gpu %d H100-80GB", gpus))
+	dir, env := harness.MockGPUs(t, fmt.Sprintf("gpu %d H100-80GB", gpus))
 	lib := hosttest.Mock(t, "nvml")
 	bin := filepath.Join(filepath.Dir(lib), "mock-vllm")
 	if out, err := exec.CommandContext(t.Context(), "../../testdata/vllm/build.sh", bin).CombinedOutput(); err != nil {
 		t.Fatalf("building the vLLM stand-in: %v\n%s", err, out)
 	}
 	events, err := os.Create(filepath.Join(dir, "events"))
-	must(t, err)
-	t.Cleanup(func() { must(t, events.Close()) })
+	harness.Must(t, err)
+	t.Cleanup(func() { harness.Must(t, events.Close()) })
 	ctx, cancel := context.WithCancel(t.Context())
 	watchdog := time.AfterFunc(modelTestTimeout, cancel)
 	t.Cleanup(func() { watchdog.Stop(); cancel() })
@@ -83,8 +84,8 @@ func unrelatedModel(i int) modelfiletest.Spec {
 func (h *gpuHost) gate(name string) (path string, open func()) {
 	h.t.Helper()
 	path = filepath.Join(h.dir, name)
-	must(h.t, os.WriteFile(path, nil, 0o600))
-	return path, func() { must(h.t, os.Remove(path)) }
+	harness.Must(h.t, os.WriteFile(path, nil, 0o600))
+	return path, func() { harness.Must(h.t, os.Remove(path)) }
 }
 
 // engineEvent is something that a stand-in did. Model names the weights that it had then.
@@ -180,12 +181,7 @@ func (h *gpuHost) heldMiB() (sum int64) {
 // waitFor polls until done returns true.
 func (h *gpuHost) waitFor(what string, done func() bool) {
 	h.t.Helper()
-	for !done() {
-		if h.ctx.Err() != nil {
-			h.t.Fatalf("timed out waiting until %s", what)
-		}
-		time.Sleep(20 * time.Millisecond)
-	}
+	harness.Until(h.ctx, h.t, what, done)
 	h.progressed()
 }
 

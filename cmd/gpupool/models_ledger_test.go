@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // ledgerSample pairs the server's ledgers with what the mock held at the same instant.
@@ -145,11 +146,12 @@ func (s *modelServer) auditLedgers() (stop func()) {
 func (s *modelServer) waitForExactLedgers() {
 	s.t.Helper()
 	var last ledgerSample
-	for ; ; time.Sleep(20 * time.Millisecond) {
+	exact := harness.Poll(s.ctx, func() bool {
 		sample, err := s.sampleLedgers(s.ctx)
 		if err != nil {
-			s.t.Fatalf("the ledgers do not come to match the mock: %v\n%+v", err, last)
+			s.t.Fatalf("reading the ledgers: %v\n%+v", err, last)
 		}
+		last = sample
 		var difference int64
 		for _, ledger := range sample.ledgers {
 			difference += ledger.BookedMiB * int64(len(ledger.Devices))
@@ -158,9 +160,9 @@ func (s *modelServer) waitForExactLedgers() {
 			difference -= a.mib
 		}
 		violations, compared := sample.check()
-		if !sample.changed && violations == nil && compared == len(sample.held) && difference == 0 {
-			return
-		}
-		last = sample
+		return !sample.changed && violations == nil && compared == len(sample.held) && difference == 0
+	})
+	if !exact {
+		s.t.Fatalf("the ledgers do not come to match the mock: %+v", last)
 	}
 }

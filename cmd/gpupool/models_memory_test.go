@@ -109,8 +109,9 @@ func TestModelLargerThanEstimated(t *testing.T) {
 func TestModelThatCanNeverFitIsRefused(t *testing.T) {
 	t.Parallel()
 	s := newModelServer(t, 1, vllmTakesAll)
-	out, err := s.run(s.addCommand("huge", s.writeModel("huge", largeModel(100)))...)
-	if err == nil {
+	got := s.run(s.addCommand("huge", s.writeModel("huge", largeModel(100)))...)
+	out := got.Output()
+	if got.Code == 0 {
 		t.Fatalf("100 GiB of weights were accepted for an H100:\n%s", out)
 	}
 	for what, pattern := range map[string]string{"the weights": `(99\.\d+|100)(\.0)? ?GiB`, "the KV cache": `KV cache`, "the GPU's memory": `7[6-9](\.\d+)? ?GiB`} {
@@ -150,9 +151,9 @@ func TestServerRestartFindsEnginesAndLedgers(t *testing.T) {
 	s.ask(models...)
 	s.waitForExactLedgers()
 
-	s.server.end(syscall.SIGKILL)
-	s.server.start()
-	s.server.up(s.ctx)
+	s.server.StopWith(syscall.SIGKILL)
+	s.server.Start()
+	s.server.Ready(s.ctx)
 	s.waitForExactLedgers()
 
 	stopAudit := s.auditLedgers()

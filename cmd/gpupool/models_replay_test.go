@@ -15,6 +15,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/lab/loadtest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // replay runs gpupool loadtest --replay. Its exit code is the verdict, which is left to the caller.
@@ -22,11 +23,10 @@ func (s *modelServer) replay(args ...string) (r loadtest.ReplayResult) {
 	s.t.Helper()
 	s.watchdog.Stop()
 	defer s.progressed()
-	cmd := exec.CommandContext(s.ctx, binary(s.t), append([]string{"loadtest", "--replay", "--json"}, args...)...)
-	var stderr strings.Builder
-	cmd.Env, cmd.Stderr = slices.Concat(os.Environ(), s.server.env, []string{"GPUPOOL_DATA=" + s.server.data}), &stderr
-	if out, err := cmd.Output(); json.Unmarshal(out, &r) != nil || r.Predicted == nil {
-		s.t.Fatalf("loadtest --replay: %v\n%s%s", err, out, &stderr)
+	cmd := s.server.Command(s.ctx, append([]string{"loadtest", "--replay", "--json"}, args...)...)
+	cmd.Env = append(cmd.Env, s.server.Env...)
+	if got := harness.Run(cmd); json.Unmarshal([]byte(got.Stdout), &r) != nil || r.Predicted == nil {
+		s.t.Fatalf("loadtest --replay: %s", got)
 	}
 	return r
 }
@@ -42,8 +42,8 @@ func TestModelsReplay(t *testing.T) {
 	}
 	s.waitFor("models show counts good requests", func() bool { return strings.Contains(s.mustRun("models", "show", names[0]), "Good requests") })
 	for want, args := range map[string][]string{`no model "typo"`: {"--model", "typo"}, "--ttft cannot be used": {"--ttft", "1s"}} {
-		if out, err := s.run(append([]string{"loadtest", "--replay"}, args...)...); err == nil || !strings.Contains(out, want) {
-			t.Errorf("%v: got %v and %q, want %q", args, err, out, want)
+		if got := s.run(append([]string{"loadtest", "--replay"}, args...)...); got.Code == 0 || !strings.Contains(got.Output(), want) {
+			t.Errorf("%v: %s; want %q", args, got, want)
 		}
 	}
 	s.wantNoEngineFailures()
@@ -78,7 +78,7 @@ func TestHeadlineSwitchOverhead(t *testing.T) {
 	hosttest.Target(t, "check-headline")
 	for range 2000 {
 		other := exec.CommandContext(t.Context(), "sleep", "3600")
-		must(t, other.Start())
+		harness.Must(t, other.Start())
 		t.Cleanup(func() { _ = other.Wait() }) // The test's context kills it.
 	}
 	s := newModelServer(t, 1, vllmTakesAll)

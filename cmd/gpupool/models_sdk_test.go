@@ -12,7 +12,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -20,6 +19,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // Anthropic's SDK, LiteLLM and a web page on another origin work unchanged with the real server and llama.cpp.
@@ -31,64 +31,60 @@ func TestModelAPIClients(t *testing.T) {
 	listed := httptest.NewUnstartedServer(nil)
 	defer listed.Close()
 	config := filepath.Join(t.TempDir(), "config.yaml")
-	must(t, os.WriteFile(config, fmt.Appendf(nil, "server: {cors_origins: ['http://%s']}", listed.Listener.Addr()), 0o600))
-	s := &testServer{t: t, data: filepath.Join(t.TempDir(), "data"), flags: []string{"--fake", "2xH100-80GB", "--config", config}}
-	t.Cleanup(func() { killAll(s.data) })
-	s.start()
-	api := s.up(ctx)
+	harness.Must(t, os.WriteFile(config, fmt.Appendf(nil, "server: {cors_origins: ['http://%s']}", listed.Listener.Addr()), 0o600))
+	s := &harness.Server{T: t, Data: filepath.Join(t.TempDir(), "data"), Flags: []string{"--fake", "2xH100-80GB", "--config", config}}
+	s.Start()
+	api := s.Ready(ctx)
 	command := []string{engine, "-m", weights, "--port", "$PORT", "-np", "1", "-c", "2048"}
 	for _, m := range []apitype.ModelSpec{
 		{Name: "small chat", Aliases: []string{"claude-haiku"}, Engine: "llama.cpp", Command: slices.Concat(command, []string{"--alias", "to-be-killed"})},
 		{Name: "reranker", Engine: "llama.cpp", Command: slices.Concat(command, []string{"--reranking"})},
 	} {
 		_, err := api.PutModel(ctx, m)
-		must(t, err)
+		harness.Must(t, err)
 	}
 
 	t.Run("Chromium", func(t *testing.T) { checkPages(ctx, t, s, listed) })
 	t.Run("LiteLLM", func(t *testing.T) {
-		out, err := exec.CommandContext(ctx, hosttest.SDKPython(t), "../../testdata/openai/litellm_rerank.py", s.url(ctx), s.token()).CombinedOutput()
+		out, err := exec.CommandContext(ctx, hosttest.SDKPython(t), "../../testdata/openai/litellm_rerank.py", s.WaitURL(ctx), s.Token()).CombinedOutput()
 		t.Logf("%s", out)
-		must(t, err)
+		harness.Must(t, err)
 	})
 	t.Run("Anthropic", func(t *testing.T) {
-		cmd := exec.CommandContext(ctx, hosttest.SDKPython(t), "../../testdata/openai/anthropic_client.py", s.url(ctx), s.token())
+		cmd := exec.CommandContext(ctx, hosttest.SDKPython(t), "../../testdata/openai/anthropic_client.py", s.WaitURL(ctx), s.Token())
 		cmd.Stderr = t.Output()
 		out, err := cmd.StdoutPipe()
-		must(t, err)
-		must(t, cmd.Start())
+		harness.Must(t, err)
+		harness.Must(t, cmd.Start())
 		for lines := bufio.NewScanner(out); lines.Scan(); {
 			t.Log(lines.Text())
 			if lines.Text() == "streaming" {
 				killEngine(t, s, "to-be-killed")
 			}
 		}
-		must(t, cmd.Wait())
+		harness.Must(t, cmd.Wait())
 	})
 }
 
 // killEngine kills the server's process that has an argument.
-func killEngine(t *testing.T, s *testServer, argument string) {
-	for _, process := range processes(s.data) {
-		if fields := strings.Fields(process); slices.Contains(fields, argument) {
-			pid, err := strconv.Atoi(fields[0])
-			must(t, err)
-			must(t, syscall.Kill(pid, syscall.SIGKILL))
+func killEngine(t *testing.T, s *harness.Server, argument string) {
+	for _, p := range harness.Processes(s.Data) {
+		if slices.Contains(strings.Fields(p.Command), argument) && p.Kill() {
 			return
 		}
 	}
-	t.Errorf("no process has the argument %s: %q", argument, processes(s.data))
+	t.Errorf("no process has the argument %s: %v", argument, harness.Processes(s.Data))
 }
 
 // checkPages opens the same page on an origin that the server lists, and then on one that it does not.
-func checkPages(ctx context.Context, t *testing.T, s *testServer, listed *httptest.Server) {
+func checkPages(ctx context.Context, t *testing.T, s *harness.Server, listed *httptest.Server) {
 	hosttest.OpenAI(t)
 	browser, err := exec.LookPath("chromium")
 	if err != nil {
 		browser = "google-chrome"
 		hosttest.Programs(t, browser)
 	}
-	results, baseURL, token := make(chan string, 2), s.url(ctx)+"/v1", s.token()
+	results, baseURL, token := make(chan string, 2), s.WaitURL(ctx)+"/v1", s.Token()
 	site := func(next string) http.Handler {
 		mux := http.NewServeMux()
 		mux.Handle("/sdk/", http.StripPrefix("/sdk/", http.FileServer(http.Dir("../../bin/openai/node_modules/openai"))))
@@ -107,12 +103,12 @@ func checkPages(ctx context.Context, t *testing.T, s *testServer, listed *httpte
 	listed.Config.Handler = site(unlisted.URL)
 	listed.Start()
 
-	// Chromium's helper processes may write to its profile after its end, which would fail t.TempDir's cleanup.
-	profile := filepath.Join(programs, "chromium-profile")
+	profile := t.TempDir()
+	defer harness.KillAll(t, profile) // Chromium's helper processes outlive it, and write to its profile.
 	cmd := exec.CommandContext(ctx, browser, "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-proxy-server",
 		"--disable-background-networking", "--remote-debugging-port=0", "--user-data-dir="+profile, listed.URL)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	must(t, cmd.Start())
+	harness.Must(t, cmd.Start())
 	defer func() {
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
 		_ = cmd.Wait()

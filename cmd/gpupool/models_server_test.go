@@ -4,25 +4,22 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
-	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // modelServer is the real server, with real workers, on a gpuHost.
 type modelServer struct {
 	*gpuHost
-	server *testServer
+	server *harness.Server
 	api    openAIClient
 }
 
@@ -30,57 +27,35 @@ func newModelServer(t *testing.T, gpus int, version string) *modelServer {
 	t.Helper()
 	h := newGPUHost(t, gpus, version)
 	data, err := filepath.EvalSymlinks(t.TempDir())
-	must(t, err)
-	s := &modelServer{gpuHost: h, server: &testServer{t: t, data: data, env: append(slices.Clone(h.env), "GPUPOOL_MODELS_HOST_MEMORY=950GiB")}}
-	s.server.start()
-	t.Cleanup(s.stop)
-	s.server.up(h.ctx)
-	s.api = openAIClient{url: s.server.url(h.ctx), key: s.server.token()}
+	harness.Must(t, err)
+	s := &modelServer{gpuHost: h, server: &harness.Server{T: t, Data: data, Env: append(slices.Clone(h.env), "GPUPOOL_MODELS_HOST_MEMORY=950GiB")}}
+	s.server.Start()
+	t.Cleanup(s.logFailure)
+	s.server.Ready(h.ctx)
+	s.api = openAIClient{url: s.server.WaitURL(h.ctx), key: s.server.Token()}
 	return s
 }
 
-// stop kills the server and what outlives it. After a failure it first logs their state.
-func (s *modelServer) stop() {
-	if s.t.Failed() {
-		s.logState()
+// logFailure logs the state of models, tasks and engines if the test has failed.
+func (s *modelServer) logFailure() {
+	if !s.t.Failed() {
+		return
 	}
-	s.server.end(syscall.SIGKILL)
-	for deadline := time.Now().Add(time.Minute); len(processes(s.server.data)) > 0; time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			s.t.Fatalf("processes are left: %v", processes(s.server.data))
-		}
-		killAll(s.server.data)
-	}
-}
-
-func (s *modelServer) logState() {
 	const lastEvents = 60
 	var log strings.Builder
 	events := s.events("", "")
 	for _, e := range events[max(0, len(events)-lastEvents):] {
 		fmt.Fprintln(&log, e.PID, e.Kind, e.Model, e.Detail)
 	}
-	models, _ := s.run("models") // the output has the error
-	tasks, _ := s.run("ps")
-	s.t.Logf("%s\n%s\nthe engines' last events:\n%s\nthe server's log:\n%s", models, tasks, &log, s.server.log.String())
+	s.t.Logf("%s\n%s\nthe engines' last events:\n%s", s.run("models").Output(), s.run("ps").Output(), &log)
 }
 
-// run runs a gpupool command as the admin and returns all of its output.
-func (s *modelServer) run(args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), modelTestTimeout) // also used after the test's own context has ended
-	defer cancel()
-	cmd := exec.CommandContext(ctx, binary(s.t), args...)
-	cmd.Env = slices.Concat(os.Environ(), s.env, []string{"GPUPOOL_DATA=" + s.server.data})
-	out, err := cmd.CombinedOutput()
-	return string(out), err
-}
+// run runs a gpupool command on this host as the admin.
+func (s *modelServer) run(args ...string) harness.Result { return s.server.RunEnv(s.env, args...) }
 
 func (s *modelServer) mustRun(args ...string) string {
 	s.t.Helper()
-	out, err := s.run(args...)
-	if err != nil {
-		s.t.Fatalf("gpupool %s: %v\n%s", strings.Join(args, " "), err, out)
-	}
+	out := s.run(args...).OK(s.t)
 	s.progressed()
 	return out
 }
@@ -132,7 +107,7 @@ func (s *modelServer) background(request func() error) (wait func()) {
 	go func() { done <- request() }()
 	return func() {
 		s.t.Helper()
-		must(s.t, <-done)
+		harness.Must(s.t, <-done)
 		s.progressed()
 	}
 }
@@ -163,12 +138,12 @@ func (s *modelServer) steadyClients(model string, count int) (stop func()) {
 
 func (s *modelServer) list() (list apitype.ModelList) {
 	s.t.Helper()
-	must(s.t, s.api.call(s.ctx, http.MethodGet, "/v1/models", nil, &list))
+	harness.Must(s.t, s.api.call(s.ctx, http.MethodGet, "/v1/models", nil, &list))
 	return list
 }
 
 func (s *modelServer) model(name string) (model apitype.Model) {
 	s.t.Helper()
-	must(s.t, s.api.call(s.ctx, http.MethodGet, "/v1/models/"+name, nil, &model))
+	harness.Must(s.t, s.api.call(s.ctx, http.MethodGet, "/v1/models/"+name, nil, &model))
 	return model
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"errors"
-	"log/slog"
 	"net/http"
 	"os/exec"
 	"path/filepath"
@@ -12,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
-	"github.com/gpupool/gpupool/internal/site/driver/nvidia"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // These tests run the vLLM stand-in without a server. The other tests of models mean nothing unless it
@@ -28,13 +27,11 @@ type standIn struct {
 
 // startStandIn waits until the engine is ready. If it fails to start, failure is the reason.
 func (h *gpuHost) startStandIn(path string, options ...string) (e *standIn, failure string) {
-	probe, err := nvidia.Probe(h.ctx, nvidia.Options{Helper: []string{binary(h.t), nvmlCommand, ""}, Env: h.env, Log: slog.New(slog.DiscardHandler)})
-	must(h.t, err)
 	cmd := exec.Command(h.vllm, append([]string{"serve", path, "--host", "127.0.0.1", "--port", "0", "--enable-sleep-mode"}, options...)...)
 	cmd.Env = slices.Concat(h.env, h.standInEnv, []string{
-		"CUDA_VISIBLE_DEVICES=" + probe.GPUs[0].UUID, "VLLM_API_KEY=key", "VLLM_SERVER_DEV_MODE=1", "VLLM_ALLOW_RUNTIME_LORA_UPDATING=1",
+		"CUDA_VISIBLE_DEVICES=" + harness.ProbeGPUs(h.t, h.env)[0].UUID, "VLLM_API_KEY=key", "VLLM_SERVER_DEV_MODE=1", "VLLM_ALLOW_RUNTIME_LORA_UPDATING=1",
 	})
-	must(h.t, cmd.Start())
+	harness.Must(h.t, cmd.Start())
 	e = &standIn{openAIClient: openAIClient{key: "key"}, host: h, path: path, cmd: cmd}
 	h.t.Cleanup(e.kill)
 	h.waitFor("the stand-in is ready or has failed", func() bool {
@@ -66,7 +63,7 @@ func (e *standIn) kill() {
 
 func (e *standIn) post(path string, request any) {
 	e.host.t.Helper()
-	must(e.host.t, e.call(e.host.ctx, http.MethodPost, path, request, nil))
+	harness.Must(e.host.t, e.call(e.host.ctx, http.MethodPost, path, request, nil))
 }
 
 func wantStatus(t *testing.T, err error, status int, text string) {
@@ -118,7 +115,7 @@ func TestStandInWakesOnlyIntoFreeMemory(t *testing.T) {
 	second.kill()
 	h.waitFor("the killed engine's memory is free", func() bool { return len(h.allocations()) == 1 })
 	first.post("/wake_up", nil)
-	must(t, first.chat(h.ctx, first.path, "first"))
+	harness.Must(t, first.chat(h.ctx, first.path, "first"))
 }
 
 func TestStandInKeepsStreamsOnlyIfAsked(t *testing.T) {
@@ -144,18 +141,18 @@ func TestStandInNamesWeightsAndAdapters(t *testing.T) {
 	h, spec := newGPUHost(t, 1, vllmTakesAll), modelfiletest.Qwen7B()
 	e := h.mustStartStandIn(h.writeModel("base", spec), "--enable-lora")
 	wantStatus(t, openAIClient{url: e.url}.chat(h.ctx, e.path, "base"), http.StatusUnauthorized, "")
-	must(t, e.chat(h.ctx, e.path, "base"))
+	harness.Must(t, e.chat(h.ctx, e.path, "base"))
 
 	wantStatus(t, e.chat(h.ctx, "sql", ""), http.StatusNotFound, "does not exist")
 	e.post("/v1/load_lora_adapter", map[string]string{"lora_name": "sql", "lora_path": modelfiletest.WriteAdapter(t, filepath.Join(h.dir, "sql"), spec, 16)})
-	must(t, e.chat(h.ctx, "sql", "base+sql"))
+	harness.Must(t, e.chat(h.ctx, "sql", "base+sql"))
 
 	e.post("/collective_rpc", map[string]any{"method": "reload_weights", "kwargs": map[string]string{"weights_path": h.writeModel("tuned", spec)}})
-	must(t, e.chat(h.ctx, e.path, "tuned(prefix-of-base)"))
+	harness.Must(t, e.chat(h.ctx, e.path, "tuned(prefix-of-base)"))
 	e.post("/reset_prefix_cache", nil)
-	must(t, e.chat(h.ctx, e.path, "tuned"))
+	harness.Must(t, e.chat(h.ctx, e.path, "tuned"))
 
 	e.post("/sleep?level=2", nil)
 	e.post("/wake_up", nil)
-	must(t, e.chat(h.ctx, e.path, "garbage"))
+	harness.Must(t, e.chat(h.ctx, e.path, "garbage"))
 }

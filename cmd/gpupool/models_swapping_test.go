@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // Two models that cannot be awake together: one is asked while the other is in the middle of a stream.
@@ -59,11 +60,11 @@ func TestEveryModelGetsItsTurn(t *testing.T) {
 			t.Parallel()
 			s := newModelServer(t, c.gpus, vllmTakesAll)
 			s.addModel("chat", modelfiletest.Qwen7B(), "--gpus", "1", "--env", "STANDIN_TOKEN_TIME=20ms")
-			must(t, s.server.client(s.api.url).PutSecret(s.ctx, "models", "HF_TOKEN", "not-a-real-token"))
+			harness.Must(t, s.server.Client(s.api.url).PutSecret(s.ctx, "models", "HF_TOKEN", "not-a-real-token"))
 			s.addModel(c.name, c.spec, c.flags...)
 			stop := s.steadyClients("chat", 2)
 			if c.name == "embedder" {
-				must(t, s.api.embed(s.ctx, c.name))
+				harness.Must(t, s.api.embed(s.ctx, c.name))
 			} else {
 				s.ask(c.name)
 			}

@@ -40,7 +40,7 @@ assert isinstance(answer.text, str), answer`},
 		s.mustRun("models", "unload", c.model)
 	}
 	s.env = append(s.env, "GPUPOOL_SERVER="+s.api.url, "GPUPOOL_TOKEN="+key)
-	if out, err := s.run("run", "--gpus", "0", "id"); err == nil || !strings.Contains(out, "can only call models") {
-		t.Errorf("the key ran a command: %v\n%s", err, out)
+	if got := s.run("run", "--gpus", "0", "id"); got.Code == 0 || !strings.Contains(got.Output(), "can only call models") {
+		t.Errorf("the key ran a command: %s", got)
 	}
 }

@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // realVLLM is the real server with the real vLLM. That runs on the CPU, but is booked on an H100 of the NVML mock, so
@@ -102,11 +104,11 @@ func (s realVLLM) wantOwnAnswers(models ...string) {
 // engines counts the vLLM servers that run.
 func (s realVLLM) engines() (count int) {
 	commands, err := filepath.Glob("/proc/[0-9]*/cmdline")
-	must(s.t, err)
+	harness.Must(s.t, err)
 	for _, file := range commands {
 		command, _ := os.ReadFile(file) // it may have ended
 		env, _ := os.ReadFile(filepath.Join(filepath.Dir(file), "environ"))
-		if strings.Contains(string(command), "/bin/vllm\x00serve") && strings.Contains(string(env), s.server.data) {
+		if strings.Contains(string(command), "/bin/vllm\x00serve") && strings.Contains(string(env), s.server.Data) {
 			count++
 		}
 	}

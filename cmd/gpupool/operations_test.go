@@ -14,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
 	settings "github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // operationsPrelude gives the commands of the page what they need: a systemctl that
@@ -156,7 +157,7 @@ func operate(t *testing.T, before, commands, after string) {
 	if err := os.Mkdir(filepath.Join(dir, "backups"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { killAll(data); killAll(dir) })
+	t.Cleanup(func() { harness.KillAll(t, dir) })
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
 	script := operationsPrelude + "\n# before\n" + before + "\n# the page\n" + strings.Replace(commands, shareHere, "share\n", 1) + "\n# after\n" + after + "\n"
@@ -166,7 +167,7 @@ func operate(t *testing.T, before, commands, after string) {
 	cmd.WaitDelay = time.Second
 	cmd.Dir = dir
 	a, b := redistest.FreePort(t), redistest.FreePort(t)
-	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(binary(t))+":"+os.Getenv("PATH"), "HOME="+dir, "W="+dir, "GPUPOOL_DATA="+data, "CONFIG="+config,
+	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(harness.Binary(t))+":"+os.Getenv("PATH"), "HOME="+dir, "W="+dir, "GPUPOOL_DATA="+data, "CONFIG="+config,
 		"BACKUPS="+filepath.Join(dir, "backups"), "JOURNAL="+r.URL(), fmt.Sprint("REDIS_PORT=", r.Port), fmt.Sprint("PORT=", redistest.FreePort(t)),
 		fmt.Sprint("PORT_A=", a), fmt.Sprint("PORT_B=", b), fmt.Sprint("SERVER_A=http://127.0.0.1:", a), fmt.Sprint("SERVER_B=http://127.0.0.1:", b))
 	if out, err := cmd.CombinedOutput(); err != nil {

@@ -1,11 +1,11 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -15,7 +15,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/gpupool/gpupool/internal/cli"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // passOn are the commands that print what others wrote, as it is, and so have no JSON.
@@ -70,18 +70,15 @@ func TestEveryCommandSpeaksJSON(t *testing.T) {
 			}
 		}
 	}
-	look((&cli.App{}).Root())
+	look(commandTree())
 	for _, exempt := range []map[string]string{passOn, absent} {
 		for name := range exempt {
 			delete(left, name)
 		}
 	}
-	s := &testServer{t: t, data: t.TempDir(), shape: "8xH100-80GB"}
-	s.start()
-	defer endTasks(s)
-	s.up(t.Context())
+	s := harness.Serve(t, "8xH100-80GB")
 	dir := t.TempDir()
-	write := func(name, text string) { must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600)) }
+	write := func(name, text string) { harness.Must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600)) }
 	write("good.yaml", "pools:\n  - name: a\n")
 	write("llama-swap.yaml", `models: {chat: {cmd: "sleep ${PORT}"}}`)
 	write("own.csv", "submit_s,duration_s,gpus\n0,60,1\n10,60,1\n")
@@ -90,15 +87,15 @@ func TestEveryCommandSpeaksJSON(t *testing.T) {
 	for _, line := range spoken {
 		args := strings.Fields(line)
 		if line == "journal" { // a file that a server has open cannot be read
-			s.end(syscall.SIGKILL) // it has no time for a snapshot, so there are facts to read
+			s.StopWith(syscall.SIGKILL) // it has no time for a snapshot, so there are facts to read
 		}
-		c, _, err := (&cli.App{}).Root().Find(args)
-		must(t, err)
+		c, _, err := commandTree().Find(args)
+		harness.Must(t, err)
 		delete(left, strings.TrimPrefix(c.CommandPath(), "gpupool "))
 		if args[len(args)-1] == "TOKEN" {
 			args[len(args)-1] = token
 		}
-		out, errs := speak(t, s.data, dir, args)
+		out, errs := speak(t, s, dir, args)
 		docs := 0
 		for d := json.NewDecoder(strings.NewReader(out)); ; docs++ {
 			var doc any
@@ -111,7 +108,7 @@ func TestEveryCommandSpeaksJSON(t *testing.T) {
 		}
 		var made struct{ ID string }
 		if strings.HasPrefix(line, "tokens create") {
-			must(t, json.Unmarshal([]byte(out), &made))
+			harness.Must(t, json.Unmarshal([]byte(out), &made))
 			token = made.ID
 		}
 		if refused := slices.Contains(refuses, line); docs == 0 != refused || refused && !strings.HasPrefix(errs, "gpupool: ") {
@@ -126,37 +123,23 @@ func TestEveryCommandSpeaksJSON(t *testing.T) {
 	}
 }
 
-// speak runs a command with -o json; one that does not end by itself is ended once it has printed something.
-func speak(t *testing.T, data, dir string, args []string) (out, errs string) {
+// speak runs a command with -o json; serve is ended once it has printed its document.
+func speak(t *testing.T, s *harness.Server, dir string, args []string) (out, errs string) {
 	t.Helper()
 	at := 1
 	if args[0] != "run" {
 		at = len(args)
 	}
 	args = append(append(append([]string{}, args[:at]...), "-o", "json"), args[at:]...)
-	cmd := exec.Command(binary(t), args...)
-	cmd.Dir, cmd.Stdin = dir, strings.NewReader("value")
-	cmd.Env = append(os.Environ(), "GPUPOOL_DATA="+data, "HOME="+dir)
-	var o, e lockedBuffer
-	cmd.Stdout, cmd.Stderr = &o, &e
-	must(t, cmd.Start())
-	ended := make(chan struct{})
-	go func() {
-		cmd.Wait() //nolint:errcheck // a refusal is fine
-		close(ended)
-	}()
-	endless := args[0] == "serve"
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
-		select {
-		case <-ended:
-			return o.String(), e.String()
-		case <-time.After(20 * time.Millisecond):
-		}
-		if endless && strings.HasSuffix(o.String(), "}\n") {
-			break
-		}
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	cmd, stdout, stderr := harness.Capture(s.Command(ctx, args...))
+	cmd.Dir, cmd.Stdin, cmd.Env = dir, strings.NewReader("value"), append(cmd.Env, "HOME="+dir)
+	harness.Must(t, cmd.Start())
+	if args[0] == "serve" {
+		harness.Poll(ctx, func() bool { return strings.HasSuffix(stdout.String(), "}\n") })
+		harness.Must(t, cmd.Process.Signal(syscall.SIGTERM))
 	}
-	cmd.Process.Signal(syscall.SIGTERM) //nolint:errcheck // gone already, then
-	<-ended
-	return o.String(), e.String()
+	_ = cmd.Wait() // A refusal is fine.
+	return stdout.String(), stderr.String()
 }

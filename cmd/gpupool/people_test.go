@@ -13,9 +13,9 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // insideEnv makes the test binary the one that runs on a machine of its own; it is the program to try.
@@ -36,7 +36,9 @@ func ownMachine(t *testing.T) (inside bool) {
 	cmd := exec.CommandContext(t.Context(), "unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc",
 		"sh", "-c", `"$0" "$@"; exit $?`, os.Args[0], // as the first process it buries those whose parents have left
 		"-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=10m")
-	cmd.Env = append(os.Environ(), insideEnv+"="+binary(t))
+	exe := filepath.Join(t.TempDir(), "gpupool") // The machine hides /home, where the checkout may be.
+	harness.Run(exec.CommandContext(t.Context(), "cp", harness.Binary(t), exe)).OK(t)
+	cmd.Env = append(os.Environ(), insideEnv+"="+exe)
 	out, err := cmd.CombinedOutput()
 	switch {
 	case strings.Contains(string(out), "unshare: "):
@@ -57,11 +59,11 @@ func newMachine(t *testing.T, users ...string) machine {
 	etc := t.TempDir()
 	m.root("cp -a /etc/. " + etc)
 	for _, dir := range []string{"/run", "/home", "/var/lib", "/var/log", "/usr/local/bin"} {
-		must(t, syscall.Mount("tmpfs", dir, "tmpfs", 0, "mode=755"))
+		harness.Must(t, syscall.Mount("tmpfs", dir, "tmpfs", 0, "mode=755"))
 	}
-	must(t, syscall.Mount(etc, "/etc", "", syscall.MS_BIND, ""))
-	must(t, os.Chmod("/etc", 0o755))
-	must(t, errors.Join(os.MkdirAll("/run/systemd/system", 0o755), os.MkdirAll("/etc/gpupool", 0o755),
+	harness.Must(t, syscall.Mount(etc, "/etc", "", syscall.MS_BIND, ""))
+	harness.Must(t, os.Chmod("/etc", 0o755))
+	harness.Must(t, errors.Join(os.MkdirAll("/run/systemd/system", 0o755), os.MkdirAll("/etc/gpupool", 0o755),
 		os.WriteFile("/etc/gpupool/config.yaml", []byte("server:\n  fake: 1xH100-80GB\n  listen: 127.0.0.1:0\n"), 0o644)))
 	m.root("cp testdata/people/systemctl /usr/local/bin/ && install -m 755 $" + insideEnv + " /usr/local/bin/gpupool")
 	for _, u := range users {
@@ -118,7 +120,7 @@ func TestPeopleOfAMachine(t *testing.T) {
 		t.Errorf("the installation says:\n%s", said)
 	}
 	for i, user := range []string{"ann", "bob", "eve"} {
-		must(t, os.WriteFile("/home/"+user+"/train.py", []byte(train), 0o644))
+		harness.Must(t, os.WriteFile("/home/"+user+"/train.py", []byte(train), 0o644))
 		said := m.good(user, "mkdir work && mv ../"+user+"/train.py work/ && cd work && umask 027 && MINE=of-"+user+" gpupool run --gpus 1/7 python3 train.py --lr 3")
 		uid := strings.TrimSpace(m.root("id -u " + user))
 		if want := fmt.Sprintf("trains with --lr 3 as %s in /home/%s/work on MIG- of-%s\n", uid, user, user); !strings.Contains(said, want) {
@@ -143,10 +145,11 @@ func TestPeopleOfAMachine(t *testing.T) {
 	said := m.good("bob", "SECRET=of-bob gpupool run -d --gpus 1/7 sh -c 'echo private; exec sleep 1000'")
 	task := regexp.MustCompile(`[0-9]+`).FindString(said)
 	pid := ""
-	for end := time.Now().Add(2 * time.Minute); pid == "" && time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+	harness.Until(t.Context(), t, "bob's task runs", func() bool {
 		said, _ := m.as("root", "pgrep -u bob -x sleep")
 		pid = strings.TrimSpace(said)
-	}
+		return pid != ""
+	})
 	data := "/var/lib/gpupool"
 	if said := m.good("eve", "gpupool gpus"); !strings.Contains(said, "=bob 1g.10gb") || strings.Contains(said, "bob/") {
 		t.Errorf("eve sees of bob:\n%s", said)
@@ -177,16 +180,11 @@ func TestPeopleOfAMachine(t *testing.T) {
 	}
 	m.root("kill -0 " + pid)
 	m.good("bob", "gpupool cancel "+task)
-	for end := time.Now().Add(2 * time.Minute); ; time.Sleep(50 * time.Millisecond) {
+	harness.Until(t.Context(), t, "only the environment of eve's failed task is kept, for a rerun", func() bool {
 		left, err := filepath.Glob(data + "/secrets/*/.shell-*")
-		must(t, err)
-		if len(left) == 1 && strings.Contains(left[0], "/eve/") { // Her task failed, so she can rerun it.
-			break
-		}
-		if time.Now().After(end) {
-			t.Fatalf("expected only the environment of the failed task to be kept, got %v", left)
-		}
-	}
+		harness.Must(t, err)
+		return len(left) == 1 && strings.Contains(left[0], "/eve/")
+	})
 	m.root("gpupool service remove")
 	m.refused("ann", "gpupool ps", "sudo gpupool service install")
 }

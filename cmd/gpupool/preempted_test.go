@@ -6,7 +6,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -14,6 +13,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/nodetest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // trainedHistory is what a training and its dependent task record when the training is preempted twice.
@@ -56,9 +56,9 @@ func newPreemption(ctx context.Context, t *testing.T, pool *client.Client, image
 	t.Helper()
 	for name, spec := range map[string]apitype.TenantSpec{"research": {}, "product": {Guarantee: 1}} { // order: each by itself
 		_, err := pool.PutTenant(ctx, name, spec)
-		must(t, err)
+		harness.Must(t, err)
 	}
-	must(t, os.MkdirAll(dir, 0o755))
+	harness.Must(t, os.MkdirAll(dir, 0o755))
 	return &preemption{t, ctx, pool, image, dir}
 }
 
@@ -69,12 +69,8 @@ func (p *preemption) history() string {
 
 func (p *preemption) until(what string, done func() bool) {
 	p.t.Helper()
-	for !done() {
-		select {
-		case <-p.ctx.Done():
-			p.t.Fatalf("timed out waiting until %s; the history is:\n%s", what, p.history())
-		case <-time.After(100 * time.Millisecond):
-		}
+	if !harness.Poll(p.ctx, done) {
+		p.t.Fatalf("timed out waiting until %s; the history is:\n%s", what, p.history())
 	}
 }
 
@@ -82,7 +78,7 @@ func (p *preemption) submit(spec apitype.TaskSpec) apitype.Task {
 	p.t.Helper()
 	spec.Image = p.image
 	task, err := p.pool.Submit(p.ctx, spec, "")
-	must(p.t, err)
+	harness.Must(p.t, err)
 	return task
 }
 
@@ -93,21 +89,21 @@ func (p *preemption) twice(training uint64) {
 	evaluate := p.submit(apitype.TaskSpec{Tenant: "research", GPUs: "0", After: []uint64{training}, Command: []string{"sh", "-c", `echo evaluated >>"$0"/history`, p.dir}})
 	ended := func() bool {
 		task, err := p.pool.Task(p.ctx, evaluate.ID)
-		must(p.t, err)
+		harness.Must(p.t, err)
 		return task.Terminal()
 	}
 	for attempt := 1; attempt <= 2; attempt++ {
 		p.until("the training can be preempted", func() bool { return strings.Count(p.history(), "waits") >= attempt || ended() })
 		p.until("gpupool knows that it runs", func() bool { // until then, a preemption is not counted
 			task, err := p.pool.Task(p.ctx, training)
-			must(p.t, err)
+			harness.Must(p.t, err)
 			return task.State == "running" || ended()
 		})
 		p.submit(apitype.TaskSpec{Tenant: "product", GPUs: "1", Command: []string{"true"}})
 	}
 	p.until("the dependent task has ended", ended)
 	task, err := p.pool.Task(p.ctx, training)
-	must(p.t, err)
+	harness.Must(p.t, err)
 	p.t.Logf("the training is %s after %d preemptions:\n%s", task.State, task.Preempted, p.history())
 	if task.State != "succeeded" || task.Preempted != 2 || p.history() != trainedHistory {
 		p.t.Errorf("want it succeeded after 2 preemptions, with this history:\n%s", trainedHistory)
@@ -125,11 +121,9 @@ func preemptOnOneMachine(t *testing.T, trainer []string) {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	config := filepath.Join(t.TempDir(), "gpupool.yaml")
-	must(t, os.WriteFile(config, []byte("queue: {min_runtime: 0s}\n"), 0o600))
-	s := &testServer{t: t, data: t.TempDir(), flags: []string{"--fake", "1xH100-80GB", "--config", config}}
-	s.start()
-	defer s.end(syscall.SIGTERM)
-	newPreemption(ctx, t, s.up(ctx), "", t.TempDir()).asTask(trainer)
+	harness.Must(t, os.WriteFile(config, []byte("queue: {min_runtime: 0s}\n"), 0o600))
+	s := harness.Serve(t, "1xH100-80GB", "--config", config)
+	newPreemption(ctx, t, s.Ready(ctx), "", t.TempDir()).asTask(trainer)
 }
 
 // preemptOnKubernetes runs the training in a pod of gpupool's own, and then as a Job.
@@ -144,7 +138,7 @@ func preemptOnKubernetes(t *testing.T, trainer []string, mounts ...string) {
 	spec := template(1, slices.Concat(trainer, []string{p.dir})...)
 	spec["containers"].([]object)[0]["image"] = nodetest.Python
 	spec["restartPolicy"], spec["terminationGracePeriodSeconds"] = "Never", 120
-	must(t, c.Make(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": "train", "namespace": "research"}, "spec": object{"template": object{"spec": spec}}}))
+	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": "train", "namespace": "research"}, "spec": object{"template": object{"spec": spec}}}))
 	c.until("the Job is a task", func() bool { return c.task(pool, "Job/train").ID != 0 })
 	p.twice(c.task(pool, "Job/train").ID)
 	c.until("the Job is complete", func() bool { return c.jobHas("research", "train", "Complete") })

@@ -12,6 +12,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // patient is a Ray script with some tasks that each want a GPU, until a file is there.
@@ -33,9 +34,9 @@ print(ray.get([work.remote() for _ in range(TASKS)]))
 
 // over lets the patient script of a tenant end.
 func (w *rayWorld) over(tenant string) {
-	w.t.Helper()
+	w.T.Helper()
 	if err := os.WriteFile(filepath.Join(w.dir, tenant+"-over"), nil, 0o600); err != nil {
-		w.t.Fatal(err)
+		w.T.Fatal(err)
 	}
 }
 
@@ -47,7 +48,7 @@ func TestRayGuarantees(t *testing.T) {
 	if err := os.WriteFile(settings, []byte("queue: {min_runtime: 0s}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	w := newRay(t, &testServer{flags: []string{"--config", settings, "--fake", "2xH100-80GB"}}, 15*time.Minute)
+	w := newRay(t, &harness.Server{Flags: []string{"--config", settings, "--fake", "2xH100-80GB"}}, 15*time.Minute)
 	for _, name := range []string{"a", "b"} {
 		if _, err := w.api.PutTenant(w.ctx, name, apitype.TenantSpec{Guarantee: 1}); err != nil {
 			t.Fatal(err)
@@ -80,8 +81,8 @@ func TestRayKilled(t *testing.T) {
 	hosttest.Target(t, "test-ray")
 	kill := func(word string) func(*rayWorld) {
 		return func(w *rayWorld) {
-			for _, pid := range rayProcesses(w.data, word) {
-				syscall.Kill(pid, syscall.SIGKILL) //nolint:errcheck // gone already, then
+			for _, p := range rayProcesses(w.Data, word) {
+				p.Kill()
 			}
 		}
 	}
@@ -94,19 +95,19 @@ func TestRayKilled(t *testing.T) {
 		{"the head of Ray", kill("/gcs_server "), false},
 		{"a worker", kill(" ray worker "), true},
 		{"a node of Ray", func(w *rayWorld) {
-			for _, pid := range rayProcesses(w.data, "/raylet --raylet_socket_name") {
-				if b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/environ"); err == nil && strings.Contains(string(b), "RAY_CLOUD_INSTANCE_ID=") {
-					syscall.Kill(pid, syscall.SIGKILL) //nolint:errcheck // gone already, then
+			for _, p := range rayProcesses(w.Data, "/raylet --raylet_socket_name") {
+				if b, err := os.ReadFile("/proc/" + strconv.Itoa(p.PID) + "/environ"); err == nil && strings.Contains(string(b), "RAY_CLOUD_INSTANCE_ID=") {
+					p.Kill()
 				}
 			}
 		}, true},
 		{"the server", func(w *rayWorld) {
-			w.end(syscall.SIGKILL)
+			w.StopWith(syscall.SIGKILL)
 			w.begin()
 		}, true},
 	} {
 		t.Run(x.what, func(t *testing.T) {
-			w := newRay(t, &testServer{shape: "2xH100-80GB"}, 10*time.Minute)
+			w := newRay(t, &harness.Server{GPUs: "2xH100-80GB"}, 10*time.Minute)
 			ended, said := w.run(strings.Replace(patient, "TASKS", "1", 1), "--max=1")
 			w.lines("default-began", 1)
 			at := time.Now()
@@ -132,11 +133,11 @@ func TestRayCutOff(t *testing.T) {
 	hosttest.Target(t, "test-ray")
 	hosttest.Networks(t)
 	hosttest.Programs(t, "ip", "nsenter")
-	w := newRay(t, &testServer{shape: "2xH100-80GB", under: []string{"unshare", "--net", "sh", "-c", `ip link set lo up; exec "$@"`, "sh"}}, 10*time.Minute)
+	w := newRay(t, &harness.Server{GPUs: "2xH100-80GB", Wrapper: []string{"unshare", "--net", "sh", "-c", `ip link set lo up; exec "$@"`, "sh"}}, 10*time.Minute)
 	ended, said := w.run(strings.Replace(patient, "TASKS", "1", 1), "--max=1")
 	w.lines("default-began", 1)
 	link := func(state string) {
-		out, err := exec.CommandContext(w.ctx, "nsenter", "-t", strconv.Itoa(w.cmd.Process.Pid), "--net", "ip", "link", "set", "lo", state).CombinedOutput()
+		out, err := exec.CommandContext(w.ctx, "nsenter", "-t", strconv.Itoa(w.Cmd.Process.Pid), "--net", "ip", "link", "set", "lo", state).CombinedOutput()
 		if err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,11 +13,12 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // with makes an environment with other packages than those of make, and puts it first in PATH.
 func (w *rayWorld) with(packages ...string) {
-	t := w.t
+	t := w.T
 	t.Helper()
 	hosttest.Programs(t, "python3")
 	dir := t.TempDir()
@@ -34,7 +36,7 @@ func (w *rayWorld) with(packages ...string) {
 // TestRayOldest: a task is done, and done again after a recall, with the oldest Ray that is accepted.
 func TestRayOldest(t *testing.T) {
 	hosttest.Target(t, "test-ray")
-	w := newRay(t, &testServer{shape: "2xH100-80GB"}, 10*time.Minute)
+	w := newRay(t, &harness.Server{GPUs: "2xH100-80GB"}, 10*time.Minute)
 	w.with("ray==2.10.0", "setuptools<80")
 	ended, said := w.run(strings.Replace(patient, "TASKS", "2", 1), "--grace=5s")
 	w.lines("default-began", 2)
@@ -53,28 +55,34 @@ func TestRayOldest(t *testing.T) {
 func TestRayServes(t *testing.T) {
 	hosttest.Target(t, "test-ray")
 	engine, file := hosttest.LanguageModel(t)
-	w := newRay(t, &testServer{shape: "1xH100-80GB"}, 10*time.Minute)
+	w := newRay(t, &harness.Server{GPUs: "1xH100-80GB"}, 10*time.Minute)
 	w.with("ray[serve]==2.61.0")
 	app, err := os.ReadFile("../../testdata/ray/serve.py")
 	if err != nil {
 		t.Fatal(err)
 	}
 	port := fmt.Sprint(redistest.FreePort(t))
-	w.env = append(w.env, "PORT="+port)
+	w.Env = append(w.Env, "PORT="+port)
 	ended, _ := w.run(fmt.Sprintf("import sys\nsys.argv[1:] = [%q, '-m', %q]\n", engine, file)+string(app), "--name=served")
-	for w.ctx.Err() == nil && len(w.tasks("running")) == 0 {
-		time.Sleep(50 * time.Millisecond)
-	}
-	spec := apitype.ModelSpec{Name: "chat", GPUs: "0", Health: "/-/healthz", Command: []string{binary(t), "--data", w.data, "forward", "served", "$PORT:" + port}}
+	harness.Until(w.ctx, t, "a task runs", func() bool { return len(w.tasks("running")) > 0 })
+	spec := apitype.ModelSpec{Name: "chat", GPUs: "0", Health: "/-/healthz", Command: []string{harness.Binary(t), "--data", w.Data, "forward", "served", "$PORT:" + port}}
 	if _, err := w.api.PutModel(w.ctx, spec); err != nil {
 		t.Fatal(err)
 	}
-	a := &asking{url: "http://" + w.addr, key: w.token()}
-	for err = a.ask(w.ctx, "chat"); err != nil && w.ctx.Err() == nil; err = a.ask(w.ctx, "chat") {
-		time.Sleep(time.Second) // Ray Serve takes its time to start
-	}
-	if err != nil {
-		t.Fatal(err)
+	request := map[string]any{"model": "chat", "stream": true, "max_tokens": 8, "messages": []map[string]string{{"role": "user", "content": "Hello."}}}
+	admin := w.Client("http://" + w.Addr)
+	var answer []byte
+	answered := harness.Poll(w.ctx, func() bool { // Requests fail until Ray Serve has started.
+		var body io.ReadCloser
+		if body, err = admin.ChatCompletion(w.ctx, request); err != nil {
+			return false
+		}
+		defer body.Close()
+		answer, err = io.ReadAll(body)
+		return strings.Contains(string(answer), "data: [DONE]") && !strings.Contains(string(answer), `"error"`)
+	})
+	if !answered {
+		t.Fatalf("no complete answer: %v, %s", err, answer)
 	}
 	if err := w.api.DeleteModel(w.ctx, "chat"); err != nil {
 		t.Error(err)
@@ -94,7 +102,7 @@ func TestRayServes(t *testing.T) {
 // actor on one, Train with two workers that come as a gang.
 func TestRayLibraries(t *testing.T) {
 	hosttest.Target(t, "test-ray")
-	w := newRay(t, &testServer{shape: "2xH100-80GB"}, 20*time.Minute)
+	w := newRay(t, &harness.Server{GPUs: "2xH100-80GB"}, 20*time.Minute)
 	w.with("ray[data,train,tune]==2.61.0")
 	for _, x := range []struct{ name, script, want string }{
 		{"tune", `

@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -20,26 +19,10 @@ import (
 	"github.com/chromedp/chromedp"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
-
-// recipe returns the fenced blocks under a heading of docs/recipes.md, without their final newline.
-func recipe(t *testing.T, heading string) (blocks []string) {
-	t.Helper()
-	page, err := os.ReadFile("../../docs/recipes.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, section, _ := strings.Cut(string(page), "\n## "+heading+"\n")
-	section, _, _ = strings.Cut(section, "\n## ")
-	for _, m := range regexp.MustCompile("(?s)```[a-z]*\n(.*?)\n```").FindAllStringSubmatch(section, -1) {
-		blocks = append(blocks, m[1])
-	}
-	if len(blocks) == 0 {
-		t.Fatalf("docs/recipes.md has no recipe %q", heading)
-	}
-	return blocks
-}
 
 // newJupyterLab is a lab of one GPU whose user has Jupyter, set up to contact nothing outside.
 func newJupyterLab(t *testing.T) *idleLab {
@@ -63,50 +46,52 @@ type notebookTab struct {
 }
 
 func (l *idleLab) browse(url string) notebookTab {
-	l.t.Helper()
+	l.T.Helper()
 	path, err := exec.LookPath("chromium")
 	if err != nil {
-		hosttest.Skip(l.t, "chromium is not installed")
+		hosttest.Skip(l.T, "chromium is not installed")
 	}
 	allocator, stop := chromedp.NewExecAllocator(l.ctx, append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.NoSandbox,
 		chromedp.DisableGPU, chromedp.WSURLReadTimeout(3*time.Minute), chromedp.WindowSize(1280, 800), chromedp.Flag("disable-component-update", true))...)
-	l.t.Cleanup(stop)
+	l.T.Cleanup(stop)
 	tab, stop := chromedp.NewContext(allocator)
-	l.t.Cleanup(stop)
-	l.must(chromedp.Do(tab))
+	l.T.Cleanup(stop)
+	harness.Must(l.T, chromedp.Do(tab))
 	_, err = chromedp.Call(tab, emulation.SetFocusEmulationEnabled, emulation.SetFocusEmulationEnabledParams{Enabled: true})
-	l.must(err) // JupyterLab's shortcuts work only in a tab that has the focus.
-	l.must(chromedp.Do(tab, chromedp.Navigate(url)))
+	harness.Must(l.T, err) // JupyterLab's shortcuts work only in a tab that has the focus.
+	harness.Must(l.T, chromedp.Do(tab, chromedp.Navigate(url)))
 	return notebookTab{l, tab}
 }
 
 func (b notebookTab) number(expression string) int {
-	b.t.Helper()
+	b.T.Helper()
 	n, err := chromedp.Run(b.tab, chromedp.Evaluate[int]("Number("+expression+")"))
-	b.must(err)
+	harness.Must(b.T, err)
 	return n
 }
 
 // runCell selects a cell, presses Shift-Enter, and waits for a text. JupyterLab drops the key while it is still loading,
 // so it is pressed again every few seconds.
 func (b notebookTab) runCell(index int, want string) {
-	b.t.Helper()
+	b.T.Helper()
 	selectCell := fmt.Sprintf(`(w => !!w?.sessionContext?.session?.kernel && w.content.widgets.length > 1 &&
 		(w.content.activeCellIndex = %d, w.content.activate(), w.content.activeCell.node.focus(), true))(window.jupyterapp?.shell.currentWidget)`, index)
 	var pressed time.Time
-	for shown := ""; !strings.Contains(shown, want); time.Sleep(50 * time.Millisecond) {
+	var shown string
+	harness.Until(b.ctx, b.T, "the page shows "+want, func() bool {
 		if time.Since(pressed) > 10*time.Second && b.number(selectCell) == 1 {
 			pressed = time.Now()
 			_, err := chromedp.Call(b.tab, input.DispatchKeyEvent, input.DispatchKeyEventParams{
 				Type: input.DispatchKeyEventTypeRawKeyDown, Key: "Enter", Code: "Enter", WindowsVirtualKeyCode: 13, Modifiers: 8})
-			b.must(err)
+			harness.Must(b.T, err)
 		}
 		now, err := chromedp.Run(b.tab, chromedp.Evaluate[string]("document.body?.innerText ?? ''"))
 		if err != nil {
-			b.t.Fatalf("%v, and the page does not show %q:\n%s", err, want, shown)
+			b.T.Fatalf("%v, and the page does not show %q:\n%s", err, want, shown)
 		}
 		shown = now
-	}
+		return strings.Contains(shown, want)
+	})
 }
 
 // TestRecipeJupyterLab: a notebook that is open in a browser lends its GPU, and a cell gets it back.
@@ -116,7 +101,7 @@ func TestRecipeJupyterLab(t *testing.T) {
 	l.write("work.ipynb", `{"nbformat": 4, "nbformat_minor": 5, "metadata": {"kernelspec": {"name": "python3", "display_name": "Python"}}, "cells": [`+
 		fmt.Sprintf(cell, "a", "x = 41; print('stored', x)")+","+fmt.Sprintf(cell, "b", "print('answer', x + 1)")+"]}")
 	l.setLoad(0.9)
-	url := l.begin(recipe(t, "JupyterLab")[0]).says(`http://127.0.0.1:[1-9]\d*/lab\?token=[0-9a-f]{48}`)
+	url := l.begin(harness.Recipe(t, "JupyterLab")[0]).says(`http://127.0.0.1:[1-9]\d*/lab\?token=[0-9a-f]{48}`)
 	b := l.browse(strings.Replace(url, "/lab?", "/lab/tree/work.ipynb?", 1))
 	b.runCell(0, "stored 41")
 
@@ -124,14 +109,14 @@ func TestRecipeJupyterLab(t *testing.T) {
 	l.setLoad(0)
 	idle := time.Now()
 	other, err := l.api.Submit(l.ctx, apitype.TaskSpec{Tenant: "bob", GPUs: "1", Command: []string{"sleep", "1000"}}, "")
-	l.must(err)
+	harness.Must(l.T, err)
 	l.await(other.ID, "running")
 	t.Logf("the notebook is %s, and the GPU is used by task %d of %s, %.0f s after it became idle", l.task(1).State, other.ID, other.Tenant, time.Since(idle).Seconds())
 	const answered = "performance.getEntriesByType('resource').filter(r => r.responseStatus == 200 && r.name.includes('/api/')).length"
 	l.staysParked(1, 12, func() {
 		time.Sleep(3 * time.Second) // at least, so that the streak includes a WebSocket ping, which comes every 30 s
 		b.number("(performance.clearResourceTimings(), 0)")
-		b.until("a poll is answered", func() bool { return b.number(answered) > 0 })
+		harness.Until(b.ctx, b.T, "a poll is answered", func() bool { return b.number(answered) > 0 })
 	})
 	l.await(other.ID, "running")
 	wakes := l.wakes(1, "")
@@ -148,9 +133,9 @@ func TestRecipeJupyterLab(t *testing.T) {
 // TestRecipeKernel: heartbeats do not keep a kernel's GPU, a cell gets it back, and interrupts do not cancel it.
 func TestRecipeKernel(t *testing.T) {
 	l := newJupyterLab(t)
-	l.write(".local/share/jupyter/kernels/gpu/kernel.json", recipe(t, "A Jupyter kernel")[0])
+	l.write(".local/share/jupyter/kernels/gpu/kernel.json", harness.Recipe(t, "A Jupyter kernel")[0])
 	script, err := filepath.Abs("testdata/notebook/kernel.py")
-	l.must(err)
+	harness.Must(l.T, err)
 	console := l.begin("python3 " + strconv.Quote(script))
 	console.send("import os, time; x = 41; print('task', os.environ['GPUPOOL_TASK'], 'has', os.environ['CUDA_VISIBLE_DEVICES'])")
 	console.says(`task 1 has \S+\n`)
@@ -162,15 +147,15 @@ func TestRecipeKernel(t *testing.T) {
 	}
 	console.send("print('answer', x + 1)")
 	console.says("answer 42")
-	l.must(console.in.Close())
-	l.until("the kernel has ended", func() bool { return l.task(1).Terminal() })
+	harness.Must(l.T, console.in.Close())
+	harness.Until(l.ctx, l.T, "the kernel has ended", func() bool { return l.task(1).Terminal() })
 }
 
 // hub calls JupyterHub as an admin, and returns the status and the body. The status is 0 if it does not listen.
 func (l *idleLab) hub(method, url string) (int, []byte) {
-	l.t.Helper()
+	l.T.Helper()
 	req, err := http.NewRequestWithContext(l.ctx, method, url, nil)
-	l.must(err)
+	harness.Must(l.T, err)
 	req.Header.Set("Authorization", "token token-of-the-test")
 	resp, err := newConnections().Do(req)
 	if err != nil {
@@ -178,7 +163,7 @@ func (l *idleLab) hub(method, url string) (int, []byte) {
 	}
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
-	l.must(err)
+	harness.Must(l.T, err)
 	return resp.StatusCode, body
 }
 
@@ -202,10 +187,11 @@ func TestRecipeJupyterHub(t *testing.T) {
 	hosttest.Programs(t, "node")
 	l.write(".jupyter/jupyter_server_config.json", strings.Replace(jupyterConfig, `"port": 0, `, "", 1))
 	l.setLoad(0.9)
+	freeAddr := func() string { return fmt.Sprint("127.0.0.1:", redistest.FreePort(t)) }
 	var url string
 	for url == "" && l.ctx.Err() == nil { // The hub exits if another test has taken one of its ports meanwhile.
-		addr := freeAddr(t)
-		l.write("jupyterhub_config.py", recipe(t, "JupyterHub")[0]+fmt.Sprintf(hubConfig, addr, freeAddr(t), freeAddr(t)))
+		addr := freeAddr()
+		l.write("jupyterhub_config.py", harness.Recipe(t, "JupyterHub")[0]+fmt.Sprintf(hubConfig, addr, freeAddr(), freeAddr()))
 		if l.begin("jupyterhub").says(`JupyterHub is now running|\[E .*`) == "JupyterHub is now running" {
 			url = "http://" + addr
 		}
@@ -218,7 +204,7 @@ func TestRecipeJupyterHub(t *testing.T) {
 			}
 		}
 		_, body := l.hub(http.MethodGet, url+"/hub/api/users/"+user)
-		l.must(json.Unmarshal(body, &model))
+		harness.Must(l.T, json.Unmarshal(body, &model))
 		return model.Servers[""].Ready, model.Servers[""].Pending
 	}
 	isReady := func(user string) func() bool {
@@ -228,7 +214,7 @@ func TestRecipeJupyterHub(t *testing.T) {
 		}
 	}
 	l.hub(http.MethodPost, url+"/hub/api/users/alice/server")
-	l.until("alice's server is ready", isReady("alice"))
+	harness.Until(l.ctx, l.T, "alice's server is ready", isReady("alice"))
 	l.hub(http.MethodPost, url+"/hub/api/users/bob/server")
 	l.await(2, "queued")
 	time.Sleep(32 * time.Second) // at least: without the recipe's timeout, the hub gives up after 30 s
@@ -236,14 +222,14 @@ func TestRecipeJupyterHub(t *testing.T) {
 		t.Fatalf("bob's server is pending %q while he is queued, want spawn", pending)
 	}
 	l.setLoad(0)
-	l.until("bob's server is ready", isReady("bob"))
+	harness.Until(l.ctx, l.T, "bob's server is ready", isReady("bob"))
 	l.await(1, "parked")
 	if status, body := l.hub(http.MethodGet, url+"/user/alice/api/status"); status != http.StatusOK || l.wakes(1, "a request") == 0 {
 		t.Errorf("alice's parked server answered %d %s, and was woken %d times", status, body, l.wakes(1, ""))
 	}
 	for id, user := range []string{"alice", "bob"} {
 		l.hub(http.MethodDelete, url+"/hub/api/users/"+user+"/server")
-		l.until(user+"'s task has ended", func() bool { return l.task(uint64(id + 1)).Terminal() })
+		harness.Until(l.ctx, l.T, user+"'s task has ended", func() bool { return l.task(uint64(id + 1)).Terminal() })
 	}
 }
 
@@ -254,13 +240,13 @@ func TestRecipeSSH(t *testing.T) {
 	t.Parallel()
 	l := newIdleLab(t, "1xH100-80GB", "")
 	if os.Geteuid() == 0 {
-		l.must(os.MkdirAll("/run/sshd", 0o755)) // root's sshd needs it, and its service would create it
+		harness.Must(l.T, os.MkdirAll("/run/sshd", 0o755)) // root's sshd needs it, and its service would create it
 	}
-	steps := recipe(t, "VS Code over ssh")
+	steps := harness.Recipe(t, "VS Code over ssh")
 	var port string
 	var id uint64
 	for listens := false; !listens; { // sshd exits if another test has taken the port meanwhile.
-		_, port, _ = strings.Cut(freeAddr(t), ":")
+		port = fmt.Sprint(redistest.FreePort(t))
 		l.run("rm -rf .ssh; mkdir .ssh; ssh-keygen -q -t ed25519 -N '' -f .ssh/id\n" + strings.ReplaceAll(steps[0], "2222", port) +
 			"\nprintf 'AuthorizedKeysFile %s\\nStrictModes no\\n' ~/.ssh/id.pub >>.ssh/gpu_sshd_config\n" + steps[1])
 		id++

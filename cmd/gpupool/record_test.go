@@ -47,7 +47,7 @@ func recordData(t *testing.T, tree, exe, out string) {
 	in := newInstallation(t, dir, "--config", filepath.Join(dir, "config.yaml"))
 	in.serve(exe)
 	held := in.contents(in.fill(func() {}))
-	in.end(syscall.SIGKILL) // a clean stop would leave no tail
+	in.StopWith(syscall.SIGKILL) // a clean stop would leave no tail
 	orFatal(in.command("journal", "export", "export.journal"))(t)
 	runIn(t, dir, "tar", "-czf", filepath.Join(out, "data.tar.gz"), "--owner=0", "--group=0", "--numeric-owner", "--exclude=data/server.json", "data", "config.yaml", "export.journal")
 	writeRecord(t, out, "contents.json", append(orFatal(json.MarshalIndent(held, "", " "))(t), '\n'))
@@ -58,12 +58,10 @@ const listCommands = `package main
 import (
 	"fmt"
 	"strings"
-
-	"github.com/gpupool/gpupool/internal/cli"
 )
 
 func main() {
-	root := new(cli.App).Root()
+	root := commandTree()
 	root.InitDefaultCompletionCmd()
 	fmt.Print(strings.Join(commandSurface(root, "gpupool", false), "\n"))
 }
@@ -72,7 +70,8 @@ func main() {
 func recordSurface(t *testing.T, tree, exe, out string) {
 	lister := filepath.Join(tree, "cmd", "surface")
 	writeRecord(t, lister, "main.go", []byte(listCommands))
-	writeRecord(t, lister, "commands.go", orFatal(os.ReadFile("surface_commands_test.go"))(t))
+	commands := orFatal(os.ReadFile("surface_commands_test.go"))(t)
+	writeRecord(t, lister, "commands.go", bytes.Replace(commands, []byte("package upgrade"), []byte("package main"), 1))
 	in := newInstallation(t, t.TempDir())
 	in.serve(exe)
 	names := slices.Concat(strings.Split(string(runIn(t, lister, "go", "run", "-buildvcs=false", ".")), "\n"),

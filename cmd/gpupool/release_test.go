@@ -10,13 +10,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
-	"syscall"
 	"testing"
-	"time"
 
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	releases "github.com/gpupool/gpupool/internal/version"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // releasesDir has a directory for each release, named after its commit. Its README describes them.
@@ -25,15 +24,10 @@ const releasesDir = "../../testdata/releases"
 // eachRelease runs a parallel subtest for every release.
 func eachRelease(t *testing.T, test func(t *testing.T, commit string)) {
 	t.Helper()
-	found, err := filepath.Glob(filepath.Join(releasesDir, "*", "surface.txt"))
-	if err != nil || len(found) < 2 {
-		t.Fatalf("releases in %s: %q, %v", releasesDir, found, err)
-	}
-	for _, file := range found {
-		commit := filepath.Base(filepath.Dir(file))
-		t.Run(commit, func(t *testing.T) {
+	for _, release := range releases.Releases() {
+		t.Run(release.Version, func(t *testing.T) {
 			t.Parallel()
-			test(t, commit)
+			test(t, release.Commit)
 		})
 	}
 }
@@ -46,7 +40,7 @@ func buildRelease(t *testing.T, commit string) (tree, exe string) {
 		hosttest.Optional(t, "the git history with the earlier releases (a tarball or a shallow clone lacks it)")
 	}
 	tree = t.TempDir()
-	archive, exe := filepath.Join(tree, "source.tar"), filepath.Join(tree, program)
+	archive, exe := filepath.Join(tree, "source.tar"), filepath.Join(tree, "gpupool")
 	runIn(t, "../..", "git", "archive", "-o", archive, commit)
 	runIn(t, tree, "tar", "-xf", archive)
 	runIn(t, tree, "go", "build", "-buildvcs=false", "-o", exe, "./cmd/gpupool")
@@ -56,18 +50,13 @@ func buildRelease(t *testing.T, commit string) (tree, exe string) {
 // runIn runs a command in a directory and returns its standard output.
 func runIn(t *testing.T, dir string, command ...string) []byte {
 	t.Helper()
-	var stderr bytes.Buffer
 	cmd := exec.Command(command[0], command[1:]...)
-	cmd.Dir, cmd.Stderr = dir, &stderr
-	out, err := cmd.Output()
-	if err != nil {
-		t.Fatalf("%q: %v\n%s%s", command, err, out, &stderr)
-	}
-	return out
+	cmd.Dir = dir
+	return []byte(harness.Run(cmd).OK(t))
 }
 
-func orFatal[T any](x T, err error) func(*testing.T) T {
-	return func(t *testing.T) T {
+func orFatal[T any](x T, err error) func(testing.TB) T {
+	return func(t testing.TB) T {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
@@ -79,7 +68,7 @@ func orFatal[T any](x T, err error) func(*testing.T) T {
 // installation is a data directory and the server over it, of any release. It speaks plain HTTP and
 // JSON, as a program written against that release would.
 type installation struct {
-	testServer
+	*harness.Server
 	exe, url string
 }
 
@@ -87,34 +76,19 @@ type installation struct {
 // and every task.
 func newInstallation(t *testing.T, dir string, flags ...string) *installation {
 	t.Helper()
-	in := &installation{testServer: testServer{t: t, data: filepath.Join(dir, "data"), flags: append(flags, "--fake", "1x4xH100-80GB")}}
-	t.Cleanup(func() {
-		if in.cmd != nil {
-			in.end(syscall.SIGKILL)
-		}
-		in.waitFor("the end of all tasks", func() bool {
-			left := processes(in.data)
-			for _, p := range left {
-				if pid, err := strconv.Atoi(strings.Fields(p)[0]); err == nil {
-					syscall.Kill(pid, syscall.SIGKILL) //nolint:errcheck // already gone
-				}
-			}
-			return len(left) == 0
-		})
-	})
-	return in
+	return &installation{Server: &harness.Server{T: t, Data: filepath.Join(dir, "data"), GPUs: "1x4xH100-80GB", Flags: flags}}
 }
 
 // serve starts a binary as the server and waits until it answers.
 func (in *installation) serve(exe string) {
-	in.t.Helper()
-	in.exe, in.under = exe, []string{"sh", "-c", `shift; exec "$0" "$@" >&2`, exe} // replaces the binary, and logs the banner too
-	before := len(in.log.String())
-	in.start()
-	in.waitFor("the server's start", func() bool {
-		said := in.log.String()[before:]
+	in.T.Helper()
+	in.exe, in.Wrapper = exe, []string{"sh", "-c", `shift; exec "$0" "$@"`, exe} // replaces the binary
+	before := len(in.Log.String())
+	in.Start()
+	harness.Until(in.T.Context(), in.T, "the server has started", func() bool {
+		said := in.Log.String()[before:]
 		if strings.Contains("\n"+said, "\ngpupool: ") && !strings.Contains(said, "gpupool: warning") {
-			in.t.Fatalf("the server refused to start:\n%s", said)
+			in.T.Fatalf("the server refused to start:\n%s", said)
 		}
 		_, rest, _ := strings.Cut(said, "http://")
 		if address := strings.Fields(rest); len(address) > 1 && strings.Contains(said, "\n  try ") {
@@ -123,73 +97,64 @@ func (in *installation) serve(exe string) {
 		}
 		return false
 	})
-	in.waitFor("the GPUs", func() bool {
-		status, body := in.request(in.token(), "GET /v1/gpus", "")
+	harness.Until(in.T.Context(), in.T, "the server knows its GPUs", func() bool {
+		status, body := in.request(in.Token(), "GET /v1/gpus", "")
 		return status == http.StatusOK && strings.Contains(body, "H100")
 	})
 }
 
-func (in *installation) waitFor(what string, done func() bool) {
-	in.t.Helper()
-	for deadline := time.Now().Add(2 * time.Minute); !done(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			in.t.Fatalf("waited in vain for %s; the server's log:\n%s", what, in.log.String())
-		}
-	}
-}
-
 // request calls a route such as "GET /v1/tasks".
 func (in *installation) request(token, route, body string) (status int, answer string) {
-	in.t.Helper()
+	in.T.Helper()
 	method, path, _ := strings.Cut(route, " ")
-	r := orFatal(http.NewRequest(method, in.url+path, strings.NewReader(body)))(in.t)
+	r := orFatal(http.NewRequest(method, in.url+path, strings.NewReader(body)))(in.T)
 	r.Header.Set("Authorization", "Bearer "+token)
 	r.Header.Set("Content-Type", "application/json")
 	resp, err := http.DefaultClient.Do(r)
-	must(in.t, err)
+	harness.Must(in.T, err)
 	defer resp.Body.Close()
-	return resp.StatusCode, string(orFatal(io.ReadAll(resp.Body))(in.t))
+	return resp.StatusCode, string(orFatal(io.ReadAll(resp.Body))(in.T))
 }
 
 // call makes a request as the admin that must succeed, and returns a field of the answer.
 func (in *installation) call(route, body, field string) string {
-	in.t.Helper()
+	in.T.Helper()
 	var status int
 	var answer string
-	in.waitFor("a leader", func() bool {
-		status, answer = in.request(in.token(), route, body)
+	harness.Until(in.T.Context(), in.T, "there is a leader", func() bool {
+		status, answer = in.request(in.Token(), route, body)
 		return status != http.StatusServiceUnavailable
 	})
 	if status >= http.StatusMultipleChoices {
-		in.t.Fatalf("%s %s: %d %s", route, body, status, answer)
+		in.T.Fatalf("%s %s: %d %s", route, body, status, answer)
 	}
 	if field == "" {
 		return answer
 	}
-	return leaves(in.t, answer)["."+field]
+	return leaves(in.T, answer)["."+field]
 }
 
 // has reports whether the server's release has a route.
 func (in *installation) has(path string) bool {
-	in.t.Helper()
+	in.T.Helper()
 	return strings.Contains(in.call("GET /openapi.json", "", ""), `"`+path+`"`)
 }
 
 // submit submits a shell script for tenant ann, with more fields in JSON, and returns the task's ID.
 func (in *installation) submit(script, fields string) string {
-	in.t.Helper()
+	in.T.Helper()
 	return in.call("POST /v1/tasks", fmt.Sprintf(`{"tenant":"ann","ttl":"none","command":["sh","-c",%q],%s}`, script, fields), "id")
 }
 
 func (in *installation) waitState(id, state string) {
-	in.t.Helper()
-	in.waitFor("task "+id+" to be "+state, func() bool { return in.call("GET /v1/tasks/"+id, "", "state") == state })
+	in.T.Helper()
+	harness.Until(in.T.Context(), in.T, "task "+id+" is "+state, func() bool { return in.call("GET /v1/tasks/"+id, "", "state") == state })
 }
 
 func (in *installation) waitLog(id, text string) {
-	in.t.Helper()
-	in.waitFor(fmt.Sprintf("%q in the log of task %s", text, id), func() bool {
-		_, log := in.request(in.token(), "GET /v1/tasks/"+id+"/logs", "")
+	in.T.Helper()
+	harness.Until(in.T.Context(), in.T, fmt.Sprintf("%q is in the log of task %s", text, id), func() bool {
+		_, log := in.request(in.Token(), "GET /v1/tasks/"+id+"/logs", "")
 		return strings.Contains(log, text)
 	})
 }
@@ -198,8 +163,8 @@ func (in *installation) waitLog(id, text string) {
 func (in *installation) command(args ...string) (stdout string, err error) {
 	var stderr bytes.Buffer
 	cmd := exec.Command(in.exe, args...)
-	cmd.Dir, cmd.Stderr = filepath.Dir(in.data), &stderr
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + cmd.Dir, "GPUPOOL_DATA=" + in.data}
+	cmd.Dir, cmd.Stderr = filepath.Dir(in.Data), &stderr
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + cmd.Dir, "GPUPOOL_DATA=" + in.Data}
 	out, err := cmd.Output()
 	if err != nil {
 		err = fmt.Errorf("gpupool %s: %w: %s", strings.Join(args, " "), err, &stderr)
@@ -209,7 +174,7 @@ func (in *installation) command(args ...string) (stdout string, err error) {
 
 // leaves flattens JSON documents into their values by path, such as .items[7].state. An element of
 // an array is named by its ID or name where it has one, else by its index.
-func leaves(t *testing.T, documents string) map[string]string {
+func leaves(t testing.TB, documents string) map[string]string {
 	t.Helper()
 	out := map[string]string{}
 	var walk func(path string, v any)

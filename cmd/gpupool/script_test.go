@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -19,6 +18,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestScripts runs the stories in testdata/script against the real binary. Beside
@@ -35,7 +35,7 @@ func TestScripts(t *testing.T) { runScripts(t, "testdata/script", nil) }
 // TestScriptsOverMock runs the stories in testdata/nvidia, each on a machine of its own
 // whose GPUs are what its file gpus/config says.
 func TestScriptsOverMock(t *testing.T) {
-	_, env := mockGPUs(t)
+	_, env := harness.MockGPUs(t)
 	runScripts(t, "testdata/nvidia", func(e *testscript.Env) {
 		e.Vars = append(e.Vars, env...)
 		e.Setenv("MOCK_NVML_STATE", filepath.Join(e.WorkDir, "gpus", "state"))
@@ -44,7 +44,7 @@ func TestScriptsOverMock(t *testing.T) {
 
 func runScripts(t *testing.T, stories string, more func(*testscript.Env)) {
 	t.Helper()
-	dir := filepath.Dir(binary(t))
+	dir := filepath.Dir(harness.Binary(t))
 	noStop(t, stories)
 	repo, err := filepath.Abs("../..")
 	if err != nil {
@@ -58,11 +58,14 @@ func runScripts(t *testing.T, stories string, more func(*testscript.Env)) {
 			env.Setenv("REPO", repo)
 			env.Setenv("ESC", "\x1b")
 			env.Setenv("HOME", env.WorkDir)
-			env.Values["data"] = filepath.Join(env.WorkDir, "data")
 			if more != nil {
 				more(env)
 			}
-			env.Defer(func() { endAll(env) })
+			// Stories read the server's output in serve.log.
+			s := &harness.Server{T: env.T().(testing.TB), Data: env.Getenv("GPUPOOL_DATA")}
+			s.Wrapper = []string{"sh", "-c", `exec "$@" >>"$0" 2>&1`, filepath.Join(env.WorkDir, "serve.log")}
+			env.Values["server"] = s
+			env.Defer(s.Close) // before the working directory is removed
 			return nil
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){"serve": serveCmd, "halt": haltCmd, "hangup": hangupCmd, "code": codeCmd, "settle": settleCmd},
@@ -89,113 +92,51 @@ func noStop(t *testing.T, stories string) {
 	}
 }
 
-// endAll ends what a story left: its server, and its tasks, which outlive it.
-func endAll(env *testscript.Env) {
-	data := env.Values["data"].(string) //nolint:forcetypeassert // set above
-	if v, ok := servers.LoadAndDelete(data); ok {
-		r := v.(*running)                     //nolint:forcetypeassert // only those are stored
-		r.cmd.Process.Signal(syscall.SIGKILL) //nolint:errcheck // gone already, then
-		<-r.done
-	}
-	for range 100 {
-		left := processes(data)
-		if len(left) == 0 {
-			return
-		}
-		for _, p := range left {
-			pid, _, _ := strings.Cut(p, " ")
-			if n, err := strconv.Atoi(pid); err == nil {
-				syscall.Kill(n, syscall.SIGKILL) //nolint:errcheck // gone already, then
-			}
-		}
-		time.Sleep(10 * time.Millisecond)
-	}
-	env.T().Log("processes are left over: ", processes(data))
-	env.T().FailNow()
-}
+func serverOf(ts *testscript.TestScript) *harness.Server { return ts.Value("server").(*harness.Server) }
 
-// servers are the ones that run now, by data folder.
-var servers sync.Map
-
-type running struct {
-	cmd  *exec.Cmd
-	done chan struct{}
+// awaitLog does something to the server, and waits until it adds a text to serve.log.
+func awaitLog(ts *testscript.TestScript, do func(), text string) {
+	name := filepath.Join(ts.Getenv("WORK"), "serve.log")
+	earlier, _ := os.ReadFile(name) // The first start creates it.
+	do()
+	var log []byte
+	logged := harness.Poll(context.Background(), func() bool {
+		log, _ = os.ReadFile(name)
+		return bytes.Contains(log[len(earlier):], []byte(text))
+	})
+	if !logged {
+		ts.Fatalf("the server did not log %q:\n%s", text, log)
+	}
 }
 
 func serveCmd(ts *testscript.TestScript, neg bool, args []string) {
 	if neg {
 		ts.Fatalf("serve cannot be negated: use code 1 serve")
 	}
-	data := ts.Getenv("GPUPOOL_DATA")
-	cmd := exec.Command(binaryIn(ts), append([]string{"serve", "--listen", "127.0.0.1:0"}, args...)...)
-	cmd.Env = append(os.Environ(), "GPUPOOL_DATA="+data, "HOME="+ts.Getenv("HOME"))
-	for _, name := range mockVariables {
+	s := serverOf(ts)
+	s.Flags, s.Env = args, nil
+	for _, name := range []string{"HOME", "GPUPOOL_DATA", "LD_LIBRARY_PATH", "MOCK_NVML_STATE", "GPUPOOL_NVIDIA_ROOT"} {
 		if v := ts.Getenv(name); v != "" {
-			cmd.Env = append(cmd.Env, name+"="+v)
+			s.Env = append(s.Env, name+"="+v)
 		}
 	}
-	name := filepath.Join(ts.Getenv("WORK"), "serve.log")
-	earlier, _ := os.ReadFile(name)
-	log, err := os.OpenFile(name, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	ts.Check(err)
-	cmd.Stdout, cmd.Stderr = log, log
-	ts.Check(cmd.Start())
-	log.Close() //nolint:errcheck // the server has its own
-	r := &running{cmd, make(chan struct{})}
-	go func() {
-		cmd.Wait() //nolint:errcheck // what it said is in serve.log
-		close(r.done)
-	}()
-	servers.Store(data, r)
-	var said []byte
-	deadline := time.Now().Add(time.Minute)
-	for time.Now().Before(deadline) {
-		said, _ = os.ReadFile(name)
-		if bytes.Contains(said[len(earlier):], []byte("\n  try ")) { // the last that it says once it answers
-			return
-		}
-		select {
-		case <-r.done:
-			deadline = time.Now()
-		case <-time.After(5 * time.Millisecond):
-		}
-	}
-	ts.Fatalf("the server did not come up:\n%s", said)
+	awaitLog(ts, s.Start, "\n  try ") // the last line of its banner
 }
 
 func haltCmd(ts *testscript.TestScript, _ bool, args []string) {
-	v, ok := servers.LoadAndDelete(ts.Getenv("GPUPOOL_DATA"))
-	if !ok {
+	s, sig := serverOf(ts), syscall.SIGTERM
+	if s.Cmd == nil || s.Cmd.ProcessState != nil {
 		ts.Fatalf("no server runs")
 	}
-	r := v.(*running) //nolint:forcetypeassert // only those are stored
-	sig := syscall.SIGTERM
-	if len(args) == 1 && args[0] == "-KILL" {
+	if slices.Equal(args, []string{"-KILL"}) {
 		sig = syscall.SIGKILL
 	}
-	ts.Check(r.cmd.Process.Signal(sig))
-	select {
-	case <-r.done:
-	case <-time.After(2 * time.Minute):
-		ts.Fatalf("the server did not stop")
-	}
+	s.StopWith(sig)
 }
 
 // hangupCmd sends the server SIGHUP, and waits until it has reloaded its configuration or refused to.
 func hangupCmd(ts *testscript.TestScript, _ bool, _ []string) {
-	v, ok := servers.Load(ts.Getenv("GPUPOOL_DATA"))
-	if !ok {
-		ts.Fatalf("no server runs")
-	}
-	name := filepath.Join(ts.Getenv("WORK"), "serve.log")
-	earlier, _ := os.ReadFile(name)
-	ts.Check(v.(*running).cmd.Process.Signal(syscall.SIGHUP)) //nolint:forcetypeassert // only those are stored
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
-		if log, _ := os.ReadFile(name); bytes.Contains(log[len(earlier):], []byte("reloaded")) {
-			return
-		}
-	}
-	ts.Fatalf("the server did not react to SIGHUP")
+	awaitLog(ts, func() { serverOf(ts).Signal(syscall.SIGHUP) }, "reloaded")
 }
 
 func codeCmd(ts *testscript.TestScript, neg bool, args []string) {
@@ -206,7 +147,7 @@ func codeCmd(ts *testscript.TestScript, neg bool, args []string) {
 	ts.Check(err)
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, binaryIn(ts), args[1:]...)
+	cmd := exec.CommandContext(ctx, harness.Binary(serverOf(ts).T), args[1:]...)
 	cmd.Dir = ts.MkAbs(".")
 	for _, name := range []string{"PATH", "HOME", "GPUPOOL_DATA", "GPUPOOL_TOKEN", "GPUPOOL_SERVER"} {
 		if v := ts.Getenv(name); v != "" {
@@ -223,30 +164,21 @@ func codeCmd(ts *testscript.TestScript, neg bool, args []string) {
 // settleCmd is for scripts that depend on which GPU a task gets, or on what is shown of it. gpupool run -d returns before
 // its task runs, and gpupool run before its GPUs are free.
 func settleCmd(ts *testscript.TestScript, _ bool, _ []string) {
-	list := func(command string, into any) {
-		out, err := exec.Command(binaryIn(ts), "--data", ts.Getenv("GPUPOOL_DATA"), command, "-o", "json").Output()
-		ts.Check(err)
-		ts.Check(json.Unmarshal(out, into))
-	}
-	for deadline := time.Now().Add(2 * time.Minute); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
+	s := serverOf(ts)
+	settled := harness.Poll(context.Background(), func() bool {
 		var gpus []apitype.GPU
 		var tasks []apitype.Task
-		list("gpus", &gpus)
-		list("ps", &tasks)
+		ts.Check(json.Unmarshal([]byte(s.MustRun("gpus", "-o", "json")), &gpus))
+		ts.Check(json.Unmarshal([]byte(s.MustRun("ps", "-o", "json")), &tasks))
 		busy := slices.ContainsFunc(tasks, func(x apitype.Task) bool { return x.State == "starting" || x.State == "yielding" })
 		for _, g := range gpus {
 			for _, h := range g.Holders {
 				busy = busy || !slices.ContainsFunc(tasks, func(x apitype.Task) bool { return x.ID == h.Task && x.State != "queued" })
 			}
 		}
-		if !busy {
-			return
-		}
+		return !busy
+	})
+	if !settled {
+		ts.Fatalf("tasks are still starting or stopping")
 	}
-	ts.Fatalf("tasks are still starting or stopping")
-}
-
-func binaryIn(ts *testscript.TestScript) string {
-	dir, _, _ := strings.Cut(ts.Getenv("PATH"), string(os.PathListSeparator))
-	return filepath.Join(dir, "gpupool")
 }

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -22,8 +21,10 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // seeing is a server that Prometheus watches, whose alerts go through Alertmanager to us.
@@ -32,7 +33,7 @@ import (
 // and bounds are as they are delivered; that the real times are right is for promtool
 // (internal/server/metrics, TestPromtool).
 type seeing struct {
-	*testServer
+	*harness.Server
 	dir    string
 	prom   string // address
 	client *client.Client
@@ -51,8 +52,8 @@ func TestSeeing(t *testing.T) {
 	defer cancel()
 	s := newSeeing(t, "2x4xH100-80GB")
 	s.settings("alerts: {journal_above: 1us, carves_failed_above: 0, overdue_above: 1s}\nagent: {cpu_below: 0.01%, memory_below: 1MiB}\n")
-	s.start()
-	s.client = s.up(ctx)
+	s.Start()
+	s.client = s.Ready(ctx)
 	s.watch(ctx)
 
 	s.fires("GpupoolUtilisationLow") // nothing runs yet
@@ -70,11 +71,11 @@ func TestSeeing(t *testing.T) {
 	<-loaded
 	<-moved
 
-	s.end(syscall.SIGKILL)
+	s.StopWith(syscall.SIGKILL)
 	s.fires("GpupoolNoLeader")
 	s.settings("alerts: {journal_above: 60s, utilisation_below: 0%}\nagent: {cpu_below: 100%, memory_below: 100GiB}\n") // calm again
-	s.start()
-	s.client = s.up(ctx)
+	s.Start()
+	s.client = s.Ready(ctx)
 	s.resolves("GpupoolNoLeader", "GpupoolJournalSlow", "GpupoolCostsCPU", "GpupoolCostsMemory", "GpupoolUtilisationLow")
 	s.allFired()
 }
@@ -83,18 +84,8 @@ func TestSeeing(t *testing.T) {
 func newSeeing(t *testing.T, shape string) *seeing {
 	t.Helper()
 	dir := t.TempDir()
-	s := &seeing{testServer: &testServer{t: t, data: filepath.Join(dir, "data"), shape: shape, addr: freeAddr(t)}, dir: dir,
-		told: map[string]bool{}, once: map[string]bool{}}
-	t.Cleanup(func() {
-		s.end(syscall.SIGKILL)
-		for _, p := range processes(s.data) {
-			var pid int
-			if n, _ := fmt.Sscan(p, &pid); n == 1 {
-				syscall.Kill(pid, syscall.SIGKILL) //nolint:errcheck // gone already, then
-			}
-		}
-	})
-	return s
+	server := &harness.Server{T: t, Data: filepath.Join(dir, "data"), GPUs: shape, Flags: []string{"--config", filepath.Join(dir, "gpupool.yaml")}}
+	return &seeing{Server: server, dir: dir, told: map[string]bool{}, once: map[string]bool{}}
 }
 
 // TestModelsAreSeen is the same for language models: one is asked all the time, and is never in time.
@@ -106,18 +97,24 @@ func TestModelsAreSeen(t *testing.T) {
 	defer cancel()
 	s := newSeeing(t, "1xH100-80GB")
 	s.write("gpupool.yaml", "")
-	s.start()
-	s.client = s.up(ctx)
+	s.Start()
+	s.client = s.Ready(ctx)
 	s.watch(ctx)
 	_, err := s.client.PutModel(ctx, apitype.ModelSpec{Name: "model-0", Engine: "llama.cpp", FirstToken: "1ms", NextToken: "1ms",
 		Command: []string{program, "-m", file, "--port", "$PORT"}})
-	must(t, err)
+	harness.Must(t, err)
 	over, end := context.WithCancel(ctx)
-	a := &asking{url: "http://" + s.addr, key: s.token(), models: 1, over: over, leave: make([]context.CancelFunc, 1)}
-	a.answered = sync.NewCond(&a.mu)
-	var client sync.WaitGroup
-	client.Go(func() { a.client(0) })
-	defer client.Wait()
+	var asker sync.WaitGroup
+	asker.Go(func() {
+		request := map[string]any{"model": "model-0", "stream": true, "max_tokens": 8, "messages": []map[string]string{{"role": "user", "content": "Hello."}}}
+		for over.Err() == nil {
+			if body, err := s.client.ChatCompletion(over, request); err == nil { // Without answers the alert does not fire.
+				_, _ = io.Copy(io.Discard, body)
+				_ = body.Close()
+			}
+		}
+	})
+	defer asker.Wait()
 	defer end()
 	s.fires(modelsLate)
 	s.dashboards(ctx, modelsBoard)
@@ -141,41 +138,21 @@ elastic: {scan_every: 500ms, cooldown: 1s, guard: {moves_per_hour: 0, slowdown: 
 }
 
 func (s *seeing) write(name, text string) string {
-	s.t.Helper()
+	s.T.Helper()
 	path := filepath.Join(s.dir, name)
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		s.t.Fatal(err)
+		s.T.Fatal(err)
 	}
 	return path
 }
 
-func (s *seeing) start() {
-	s.t.Helper()
-	s.cmd = exec.Command(binary(s.t), "serve", "--config", filepath.Join(s.dir, "gpupool.yaml"), "--data", s.data, "--fake", s.shape, "--listen", s.addr)
-	s.cmd.Stderr = &s.log
-	if err := s.cmd.Start(); err != nil {
-		s.t.Fatal(err)
-	}
-}
-
-// freeAddr is an address that nobody listens on.
-func freeAddr(t *testing.T) string {
-	t.Helper()
-	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().String()
-}
-
 // watch starts Prometheus and Alertmanager, and someone whom that tells.
 func (s *seeing) watch(ctx context.Context) {
-	s.t.Helper()
+	s.T.Helper()
 	person := httptest.NewServer(http.HandlerFunc(s.hear))
-	s.t.Cleanup(person.Close)
-	am := freeAddr(s.t)
-	s.prom = freeAddr(s.t)
+	s.T.Cleanup(person.Close)
+	am := fmt.Sprint("127.0.0.1:", redistest.FreePort(s.T))
+	s.prom = fmt.Sprint("127.0.0.1:", redistest.FreePort(s.T))
 	s.write("alertmanager.yml", `route: {receiver: us, group_by: ['...'], group_wait: 0s, group_interval: 1s, repeat_interval: 1h}
 receivers:
   - name: us
@@ -183,21 +160,21 @@ receivers:
 `)
 	rules, err := os.ReadFile("../../deploy/prometheus/gpupool.rules.yml")
 	if err != nil {
-		s.t.Fatal(err)
+		s.T.Fatal(err)
 	}
 	quick := regexp.MustCompile(`for: \d+m`).ReplaceAllString(string(rules), "for: 1s")
 	quick = regexp.MustCompile(`\[\d+[mh]\]`).ReplaceAllString(quick, "[12s]")
 	s.write("gpupool.rules.yml", quick)
-	token, err := os.ReadFile(filepath.Join(s.data, datadir.MetricsToken))
+	token, err := os.ReadFile(filepath.Join(s.Data, datadir.MetricsToken))
 	if err != nil {
-		s.t.Fatal(err)
+		s.T.Fatal(err)
 	}
 	s.write("prometheus.yml", `global: {scrape_interval: 1s, evaluation_interval: 1s}
 rule_files: [gpupool.rules.yml]
 alerting: {alertmanagers: [{static_configs: [{targets: ["`+am+`"]}]}]}
 scrape_configs:
   - job_name: gpupool
-    static_configs: [{targets: ["`+s.addr+`"]}]
+    static_configs: [{targets: ["`+s.Addr+`"]}]
     authorization: {credentials: "`+strings.TrimSpace(string(token))+`"}
 `)
 	s.run(ctx, "prometheus-alertmanager", "--config.file", "alertmanager.yml", "--storage.path", "am", "--web.listen-address", am, "--cluster.listen-address=")
@@ -207,18 +184,18 @@ scrape_configs:
 
 // run starts a program and ends it with the test.
 func (s *seeing) run(ctx context.Context, name string, args ...string) {
-	s.t.Helper()
+	s.T.Helper()
 	var said bytes.Buffer
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Dir, cmd.Stderr = s.dir, &said
 	if err := cmd.Start(); err != nil {
-		s.t.Fatal(err)
+		s.T.Fatal(err)
 	}
-	s.t.Cleanup(func() {
+	s.T.Cleanup(func() {
 		cmd.Process.Kill() //nolint:errcheck // gone already, then
 		cmd.Wait()         //nolint:errcheck // killed
-		if s.t.Failed() {
-			s.t.Logf("%s said:\n%s", name, said.String())
+		if s.T.Failed() {
+			s.T.Logf("%s said:\n%s", name, said.String())
 		}
 	})
 }
@@ -232,7 +209,7 @@ func (s *seeing) hear(_ http.ResponseWriter, r *http.Request) {
 		}
 	}
 	if err := json.NewDecoder(r.Body).Decode(&said); err != nil {
-		s.t.Errorf("Alertmanager said what is not understood: %v", err)
+		s.T.Errorf("Alertmanager said what is not understood: %v", err)
 		return
 	}
 	s.mu.Lock()
@@ -240,7 +217,7 @@ func (s *seeing) hear(_ http.ResponseWriter, r *http.Request) {
 	for _, a := range said.Alerts {
 		key := a.Labels["alertname"]
 		if a.Annotations["summary"] == "" || a.Annotations["runbook_url"] == "" || strings.Contains(a.Annotations["summary"], "error") {
-			s.t.Errorf("%s says %v", key, a.Annotations)
+			s.T.Errorf("%s says %v", key, a.Annotations)
 		}
 		s.once[key] = s.once[key] || a.Status == "firing"
 		delete(a.Labels, "severity")
@@ -261,14 +238,14 @@ func (s *seeing) firing(name string) bool {
 }
 
 func (s *seeing) fires(names ...string) {
-	s.t.Helper()
+	s.T.Helper()
 	for _, n := range names {
 		s.poll(n+" fires and reaches us", func() bool { return s.firing(n) })
 	}
 }
 
 func (s *seeing) resolves(names ...string) {
-	s.t.Helper()
+	s.T.Helper()
 	for _, n := range names {
 		s.poll(n+" resolves", func() bool { return !s.firing(n) })
 	}
@@ -276,31 +253,27 @@ func (s *seeing) resolves(names ...string) {
 
 // allFired checks that no alert of the rules was left out.
 func (s *seeing) allFired() {
-	s.t.Helper()
+	s.T.Helper()
 	rules, err := os.ReadFile("../../deploy/prometheus/gpupool.rules.yml")
 	if err != nil {
-		s.t.Fatal(err)
+		s.T.Fatal(err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, m := range regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(string(rules), -1) {
 		if !s.once[m[1]] && m[1] != modelsLate {
-			s.t.Errorf("%s was never provoked here", m[1])
+			s.T.Errorf("%s was never provoked here", m[1])
 		}
 	}
 }
 
 func (s *seeing) poll(what string, done func() bool) {
-	s.t.Helper()
-	for range 900 {
-		if done() {
-			return
-		}
-		time.Sleep(100 * time.Millisecond)
+	s.T.Helper()
+	if !harness.Poll(s.T.Context(), done) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.T.Fatalf("timed out waiting until %s; Alertmanager has sent %v", what, s.told)
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.t.Fatalf("not within 90 s: %s; we were told %v; the server said:\n%s", what, s.told, s.log.String())
 }
 
 // ask is how many series a query returns that have a number.
@@ -322,7 +295,7 @@ func (s *seeing) ask(query string) int {
 		}
 	}
 	if err := json.Unmarshal(b, &out); err != nil || out.Error != "" {
-		s.t.Logf("%s: %v %s", query, err, out.Error)
+		s.T.Logf("%s: %v %s", query, err, out.Error)
 		return 0
 	}
 	n := 0
@@ -335,13 +308,13 @@ func (s *seeing) ask(query string) int {
 }
 
 func (s *seeing) submit(ctx context.Context, x apitype.TaskSpec) uint64 {
-	s.t.Helper()
+	s.T.Helper()
 	if x.Command == nil {
 		x.Command = []string{"sleep", "600"}
 	}
 	t, err := s.client.Submit(ctx, x, "")
 	if err != nil {
-		s.t.Fatal(err)
+		s.T.Fatal(err)
 	}
 	return t.ID
 }
@@ -355,15 +328,15 @@ func (s *seeing) state(ctx context.Context, id uint64) string {
 }
 
 func (s *seeing) awaits(ctx context.Context, id uint64, state string) {
-	s.t.Helper()
+	s.T.Helper()
 	s.poll(fmt.Sprintf("task %d is %s", id, state), func() bool { return s.state(ctx, id) == state })
 }
 
 func (s *seeing) cancel(ctx context.Context, ids ...uint64) {
-	s.t.Helper()
+	s.T.Helper()
 	for _, id := range ids {
 		if _, err := s.client.Cancel(ctx, id); err != nil {
-			s.t.Fatal(err)
+			s.T.Fatal(err)
 		}
 	}
 }
@@ -371,10 +344,10 @@ func (s *seeing) cancel(ctx context.Context, ids ...uint64) {
 // load keeps the pools busy with small things until ctx ends: tasks of two tenants that come
 // and go and fail, one that is parked and woken, and submissions that are refused.
 func (s *seeing) load(ctx context.Context) (done chan struct{}) {
-	s.t.Helper()
+	s.T.Helper()
 	for name, spec := range map[string]apitype.TenantSpec{"ann": {LimitGPUs: 8, Guarantee: 0.1}, "bob": {LimitGPUs: 8}, "eve": {Guarantee: 2}} {
 		if _, err := s.client.PutTenant(ctx, name, spec); err != nil {
-			s.t.Fatal(err)
+			s.T.Fatal(err)
 		}
 	}
 	s.put("fake-load", "* 0.95 0.5\n")
@@ -400,7 +373,7 @@ func (s *seeing) load(ctx context.Context) (done chan struct{}) {
 
 // parkAndWake submits a task, and parks and wakes it in turn until ctx ends.
 func (s *seeing) parkAndWake(ctx context.Context, pool string) (done chan struct{}) {
-	s.t.Helper()
+	s.T.Helper()
 	sleeper := s.submit(ctx, apitype.TaskSpec{Tenant: "ann", Pool: pool, GPUs: "1", Class: "interactive", OnIdle: "keep", NoPreempt: true})
 	done = make(chan struct{})
 	go func() {
@@ -421,15 +394,15 @@ func (s *seeing) parkAndWake(ctx context.Context, pool string) (done chan struct
 }
 
 func (s *seeing) put(name, text string) {
-	s.t.Helper()
-	if err := os.WriteFile(filepath.Join(s.data, name), []byte(text), 0o600); err != nil {
-		s.t.Fatal(err)
+	s.T.Helper()
+	if err := os.WriteFile(filepath.Join(s.Data, name), []byte(text), 0o600); err != nil {
+		s.T.Fatal(err)
 	}
 }
 
 // lend lets pool b borrow from a, and a take it back.
 func (s *seeing) lend(ctx context.Context) {
-	s.t.Helper()
+	s.T.Helper()
 	var all []uint64
 	for range 6 { // four fit, two more wait, which is beyond ask_for_more_at
 		all = append(all, s.submit(ctx, apitype.TaskSpec{Tenant: "bob", Pool: "b", GPUs: "1", Grace: "1s"}))
@@ -445,7 +418,7 @@ func (s *seeing) lend(ctx context.Context) {
 
 // crowd fills pool b with what nobody may take away, and lets many wait for it.
 func (s *seeing) crowd(ctx context.Context) {
-	s.t.Helper()
+	s.T.Helper()
 	var all []uint64
 	for range 8 { // of both pools, as b borrows
 		all = append(all, s.submit(ctx, apitype.TaskSpec{Tenant: "bob", Pool: "a", GPUs: "1", Priority: "high", NoPreempt: true}))
@@ -465,7 +438,7 @@ func (s *seeing) crowd(ctx context.Context) {
 
 // breakdown breaks things one after the other, and mends them.
 func (s *seeing) breakdown(ctx context.Context) {
-	s.t.Helper()
+	s.T.Helper()
 	id := s.submit(ctx, apitype.TaskSpec{Tenant: "bob", Pool: "b", GPUs: "1"})
 	s.awaits(ctx, id, "running")
 	s.put("fake-faults", "free\n")
@@ -484,7 +457,7 @@ func (s *seeing) breakdown(ctx context.Context) {
 	gpu := ""
 	for g, err := range s.client.GPUs(ctx, client.GPUQuery{Pool: "b"}) {
 		if err != nil {
-			s.t.Fatal(err)
+			s.T.Fatal(err)
 		}
 		gpu = g.ID
 	}
@@ -503,7 +476,7 @@ func (s *seeing) breakdown(ctx context.Context) {
 		then func(...string)
 	}{{"static", s.fires}, {"dynamic", s.resolves}} {
 		if _, err := s.client.SetMode(ctx, "b", x.mode); err != nil {
-			s.t.Fatal(err)
+			s.T.Fatal(err)
 		}
 		x.then("GpupoolFellBack")
 	}
@@ -511,29 +484,29 @@ func (s *seeing) breakdown(ctx context.Context) {
 
 // dashboards asks every query of every panel and every variable.
 func (s *seeing) dashboards(ctx context.Context, names ...string) {
-	s.t.Helper()
+	s.T.Helper()
 	if all, err := filepath.Glob("../../deploy/grafana/*.json"); err != nil || len(all) != 5 {
-		s.t.Fatalf("there are other dashboards than are tried: %v, %v", all, err)
+		s.T.Fatalf("there are other dashboards than are tried: %v, %v", all, err)
 	}
 	asked := 0
 	for _, name := range names {
 		b, err := os.ReadFile("../../deploy/grafana/" + name)
 		if err != nil {
-			s.t.Fatal(err)
+			s.T.Fatal(err)
 		}
-		for _, q := range queriesOf(s.t, b) {
+		for _, q := range queriesOf(s.T, b) {
 			s.poll(name+" has data for "+q, func() bool { return ctx.Err() != nil || s.ask(q) > 0 })
 			asked++
 		}
 	}
 	if ctx.Err() != nil {
-		s.t.Fatal(ctx.Err())
+		s.T.Fatal(ctx.Err())
 	}
-	s.t.Logf("%d queries of %d dashboards have data", asked, len(names))
+	s.T.Logf("%d queries of %d dashboards have data", asked, len(names))
 }
 
 // queriesOf lists what a dashboard asks, with all values chosen for its variables.
-func queriesOf(t *testing.T, dashboard []byte) (out []string) {
+func queriesOf(t testing.TB, dashboard []byte) (out []string) {
 	t.Helper()
 	var d struct {
 		Panels []struct {

@@ -3,11 +3,13 @@ package main
 import (
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/nodetest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // slurmServers is a lab's two servers, set up as docs/kubernetes.md says.
@@ -49,20 +51,18 @@ func (c slurmServers) setUp() {
 }
 
 func (c slurmServers) asRoot(node int, script string) string {
-	c.t.Helper()
-	got := outcomeOf(c.real.Nodes[node].Command("sh", "-c", script))
-	if got.code != 0 {
-		c.t.Fatalf("%s: %s", script, got)
-	}
-	return got.stdout
+	c.T.Helper()
+	return harness.Run(c.real.Nodes[node].Command("sh", "-c", script)).OK(c.T)
 }
 
 // expect runs a script in a shell of the user daemon on a node, and matches its output.
 func (c slurmServers) expect(node int, script, pattern string) {
-	c.t.Helper()
-	got := outcomeOf(c.real.Nodes[node].Command("timeout", "540", "setpriv", "--reuid", "1", "--regid", "1", "--clear-groups", "env", "--default-signal", "-i", "-C", "/home/daemon",
+	c.T.Helper()
+	got := harness.Run(c.real.Nodes[node].Command("timeout", "540", "setpriv", "--reuid", "1", "--regid", "1", "--clear-groups", "env", "--default-signal", "-i", "-C", "/home/daemon",
 		"PATH=/home/daemon/bin:/usr/bin:/bin:/home", "HOME=/home/daemon", "bash", "-c", "exec 2>&1; "+script))
-	wantMatch(c.t, got.stdout, pattern)
+	if !regexp.MustCompile(pattern).MatchString(got.Stdout) {
+		c.T.Errorf("%s: %s; want a match of %s", script, got, pattern)
+	}
 }
 
 func (c slurmServers) needsLogin() {
@@ -126,7 +126,7 @@ print(*sorted(job.result() for job in executor.map_array(meet, range(4))))
 
 func (c slurmServers) runsSubmititArray() {
 	c.write("daemon/sweep.py", submititArray)
-	packages := filepath.Join(hosttest.SlurmTools(c.t), "..", "lib", "python*", "site-packages")
+	packages := filepath.Join(hosttest.SlurmTools(c.T), "..", "lib", "python*", "site-packages")
 	c.expect(0, "PYTHONPATH=$(echo "+packages+") "+c.python+"/python sweep.py", `node1 node1 node2 node2\n$`)
 }
 
@@ -148,13 +148,15 @@ func (c slurmServers) stopsRemoteSteps() {
 
 func (c slurmServers) comparesNodes() {
 	const doctor = "/home/gpupool doctor --config /home/config.yaml --verbose | grep -A8 -w homes"
-	wantMatch(c.t, c.asRoot(0, doctor), `2 nodes have the same users, homes and /home/gpupool`)
+	if said := c.asRoot(0, doctor); !strings.Contains(said, "2 nodes have the same users, homes and /home/gpupool") {
+		c.T.Errorf("doctor reports a difference between equal nodes:\n%s", said)
+	}
 	c.asRoot(1, `sed s/^daemon:x:1:/daemon:x:77:/ /etc/passwd >/run/passwd && mount --bind /run/passwd /etc/passwd &&
 		mount -t tmpfs tmpfs /home/daemon && mount --bind /bin/true /home/gpupool`)
 	said := c.asRoot(0, doctor)
 	for _, want := range []string{"user daemon on node2: 77; here: 1", "home /home/daemon on node2", "binary /home/gpupool on node2"} {
 		if !strings.Contains(said, want) {
-			c.t.Errorf("doctor did not report %q:\n%s", want, said)
+			c.T.Errorf("doctor did not report %q:\n%s", want, said)
 		}
 	}
 }

@@ -17,26 +17,22 @@ import (
 	"golang.org/x/tools/txtar"
 
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // slurmLab is a server with Slurm's commands linked into a directory.
 type slurmLab struct {
-	*testServer
+	*harness.Server
 	links string
 }
 
 func newSlurmLab(ctx context.Context, t *testing.T) *slurmLab {
 	config := filepath.Join(t.TempDir(), "config.yaml")
-	must(t, os.WriteFile(config, []byte("pools: [{name: main}]\n"), 0o600))
-	l := &slurmLab{&testServer{t: t, data: t.TempDir(), flags: []string{"--config", config, "--fake", "2x4xH100-80GB"}}, t.TempDir()}
-	l.start()
-	t.Cleanup(func() { endTasks(l.testServer) })
-	l.up(ctx)
-	install := exec.CommandContext(ctx, binary(t), "slurm", "install", l.links)
+	harness.Must(t, os.WriteFile(config, []byte("pools: [{name: main}]\n"), 0o600))
+	l := &slurmLab{harness.Serve(t, "2x4xH100-80GB", "--config", config), t.TempDir()}
+	install := exec.CommandContext(ctx, harness.Binary(t), "slurm", "install", l.links)
 	install.Env = []string{"PATH="} // The machine may have a Slurm of its own.
-	if out, err := install.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
+	harness.Run(install).OK(t)
 	return l
 }
 
@@ -44,29 +40,24 @@ func newSlurmLab(ctx context.Context, t *testing.T) *slurmLab {
 func (l *slurmLab) shell(ctx context.Context, t *testing.T, dir, tools, line string, args ...string) string {
 	t.Helper()
 	cmd := exec.CommandContext(ctx, "bash", append([]string{"-c", line, "bash"}, args...)...)
-	path := slices.DeleteFunc([]string{l.links, programs, tools, os.Getenv("PATH")}, func(dir string) bool { return dir == "" })
-	cmd.Env = []string{"PATH=" + strings.Join(path, ":"), "HOME=" + dir, "GPUPOOL_DATA=" + l.data, "LC_ALL=C"}
-	var errs lockedBuffer
-	cmd.Dir, cmd.Stderr, cmd.WaitDelay = dir, &errs, time.Minute
-	out, err := cmd.Output()
-	if err != nil {
-		t.Fatalf("%s: %v\n%s%s", line, err, out, errs.String())
-	}
-	return string(out)
+	path := slices.DeleteFunc([]string{l.links, filepath.Dir(harness.Binary(t)), tools, os.Getenv("PATH")}, func(dir string) bool { return dir == "" })
+	cmd.Env = []string{"PATH=" + strings.Join(path, ":"), "HOME=" + dir, "GPUPOOL_DATA=" + l.Data, "LC_ALL=C"}
+	cmd.Dir, cmd.WaitDelay = dir, time.Minute
+	return harness.Run(cmd).OK(t)
 }
 
 // runCases runs the cases of an archive in testdata/slurm, under a wrapper if one is given. A case
 // fails if it prints something else than it should in each of the attempts.
 func (l *slurmLab) runCases(ctx context.Context, t *testing.T, name string, attempts int, wrapper ...string) {
 	archive, err := txtar.ParseFile(filepath.Join("testdata", "slurm", name))
-	must(t, err)
+	harness.Must(t, err)
 	cases := slices.Collect(slices.Chunk(archive.Files, 2)) // NAME.sh and NAME.want
 	t.Logf("%d cases", len(cases))
 	for ; attempts > 0 && len(cases) > 0; attempts-- {
 		dir, err := filepath.EvalSymlinks(t.TempDir())
-		must(t, err)
+		harness.Must(t, err)
 		for _, c := range cases {
-			must(t, os.WriteFile(filepath.Join(dir, c[0].Name), c[0].Data, 0o600))
+			harness.Must(t, os.WriteFile(filepath.Join(dir, c[0].Name), c[0].Data, 0o600))
 		}
 		l.shell(ctx, t, dir, "", `exec "$@"`, slices.Concat(wrapper, []string{"bash", slurmScript(t, "run.sh"), dir})...)
 		cases = slices.DeleteFunc(cases, func(c []txtar.File) bool {
@@ -87,7 +78,7 @@ func (l *slurmLab) runCases(ctx context.Context, t *testing.T, name string, atte
 
 func slurmScript(t *testing.T, name string) string {
 	path, err := filepath.Abs(filepath.Join("testdata", "slurm", name))
-	must(t, err)
+	harness.Must(t, err)
 	return path
 }
 
@@ -123,24 +114,24 @@ func (l *slurmLab) testVersusSlurm(ctx context.Context, t *testing.T) {
 func (l *slurmLab) testJobs(ctx context.Context, t *testing.T) { l.runCases(ctx, t, "jobs.txtar", 1) }
 
 func (l *slurmLab) testTerminal(ctx context.Context, t *testing.T) {
-	u := l.before(ctx, t, filepath.Join(l.links, "srun"), "--gres=gpu:1", "--pty", "env", "PS1=ready>", "bash", "--norc")
-	u.sees("ready>")
-	u.types("stty size; srun printenv SLURM_GPUS_ON_NODE | sed s/^/gpus=/\n")
-	u.sees("31 101")
-	u.sees("gpus=1")
-	u.types("sh -c 'echo slee\"\"ping; exec sleep 900'\n")
-	u.sees("sleeping")
-	u.types("\x03")
-	u.sees("ready>")
-	u.types("exit 5\n")
-	u.leaves(5)
+	u := l.Terminal(ctx, t, filepath.Join(l.links, "srun"), "--gres=gpu:1", "--pty", "env", "PS1=ready>", "bash", "--norc")
+	u.Expect("ready>")
+	u.Type("stty size; srun printenv SLURM_GPUS_ON_NODE | sed s/^/gpus=/\n")
+	u.Expect("31 101")
+	u.Expect("gpus=1")
+	u.Type("sh -c 'echo slee\"\"ping; exec sleep 900'\n")
+	u.Expect("sleeping")
+	u.Type("\x03")
+	u.Expect("ready>")
+	u.Type("exit 5\n")
+	u.ExpectExit(5)
 
-	u = l.before(ctx, t, "env", "SHELL=/bin/sh", "PS1=ready>", filepath.Join(l.links, "salloc"), "--gpus=1")
-	u.sees("salloc: Granted job allocation")
-	u.types("srun printenv SLURM_GPUS_ON_NODE | sed s/^/gpus=/; exit 6\n")
-	u.sees("gpus=1")
-	u.sees("salloc: Relinquishing job allocation")
-	u.leaves(6)
+	u = l.Terminal(ctx, t, "env", "SHELL=/bin/sh", "PS1=ready>", filepath.Join(l.links, "salloc"), "--gpus=1")
+	u.Expect("salloc: Granted job allocation")
+	u.Type("srun printenv SLURM_GPUS_ON_NODE | sed s/^/gpus=/; exit 6\n")
+	u.Expect("gpus=1")
+	u.Expect("salloc: Relinquishing job allocation")
+	u.ExpectExit(6)
 }
 
 func wantMatch(t *testing.T, got, pattern string) {
@@ -153,12 +144,12 @@ func wantMatch(t *testing.T, got, pattern string) {
 
 func writeInto(t *testing.T, dir, name, text string) {
 	t.Helper()
-	must(t, os.WriteFile(filepath.Join(dir, name), []byte(text+"\n"), 0o600))
+	harness.Must(t, os.WriteFile(filepath.Join(dir, name), []byte(text+"\n"), 0o600))
 }
 
 func (l *slurmLab) testSubmitit(ctx context.Context, t *testing.T) {
 	tools, dir := hosttest.SlurmTools(t), t.TempDir()
-	writeInto(t, dir, "sweep.py", recipe(t, "submitit")[0])
+	writeInto(t, dir, "sweep.py", harness.Recipe(t, "submitit")[0])
 	wantMatch(t, l.shell(ctx, t, dir, tools, "python sweep.py"), `^0.1 \S+\n0.2 \S+\n0.3 \S+\n$`)
 }
 
@@ -214,11 +205,11 @@ func (l *slurmLab) testHydra(ctx context.Context, t *testing.T) {
 	tools, dir := hosttest.SlurmTools(t), t.TempDir()
 	writeInto(t, dir, "train.py", hydraApplication)
 	writeInto(t, dir, "config.yaml", "rate: 1")
-	wantMatch(t, l.shell(ctx, t, dir, tools, recipe(t, "Hydra")[0]+" >&2 && cat result-*"), `^0.1 0 \S+\n0.2 1 \S+\n$`)
+	wantMatch(t, l.shell(ctx, t, dir, tools, harness.Recipe(t, "Hydra")[0]+" >&2 && cat result-*"), `^0.1 0 \S+\n0.2 1 \S+\n$`)
 }
 
 func (l *slurmLab) testSnakemake(ctx context.Context, t *testing.T) {
-	tools, dir, blocks := hosttest.SlurmTools(t), t.TempDir(), recipe(t, "Snakemake")
+	tools, dir, blocks := hosttest.SlurmTools(t), t.TempDir(), harness.Recipe(t, "Snakemake")
 	writeInto(t, dir, "Snakefile", `
 rule all:
     input: "model.txt", "cpu.txt"
@@ -245,10 +236,10 @@ echo "$SLURM_JOB_NAME [$SLURM_RESTART_COUNT]"
 echo "$0" >>scripts; echo $(cut -d' ' -f4 /proc/$PPID/stat) $PPID $$ >>pids; exec sleep 900`)
 	l.shell(ctx, t, dir, "", `for option in no-requeue requeue; do sbatch -J $option --$option -o %x.out --open-mode=append job.sh; done
 		until [ "$(cat pids | wc -l)" = 2 ]; do sleep 0.1; done`)
-	l.end(syscall.SIGKILL)
+	l.StopWith(syscall.SIGKILL)
 	l.shell(ctx, t, dir, "", `kill -STOP $(cat pids); kill -KILL $(cat pids); true`)
-	l.start()
-	l.up(ctx)
+	l.Start()
+	l.Ready(ctx)
 	got := l.shell(ctx, t, dir, "", `gpupool wait 1 2 >&2; sacct -XnP -o State; cat no-requeue.out requeue.out
 		for script in $(cat scripts); do while [ -e $script ]; do sleep 0.1; done; done`)
 	wantMatch(t, got, `^FAILED\nCOMPLETED\nno-requeue \[\]\nrequeue \[\]\nrequeue \[1\]\n$`)

@@ -24,6 +24,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 	"github.com/gpupool/gpupool/internal/server/loop"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestRealStorm lets three real servers share a Redis with two replicas and three
@@ -78,8 +79,8 @@ type storm struct {
 	dir     string // of all that the run writes
 	out     string // each task appends to a file of its own here
 	redis   []*stormRedis
-	servers []*member
-	nodes   map[*member]string
+	servers []*harness.Replica
+	nodes   map[*harness.Replica]string
 	http    *http.Client
 	journal string
 
@@ -111,7 +112,7 @@ type fault struct {
 const redisDisk = "size=96m"
 
 func newStorm(t *testing.T, seed uint64) *storm {
-	s := &storm{t: t, net: newNetwork(t), rng: rand.New(rand.NewPCG(seed, 1)), acked: map[string]uint64{}, nodes: map[*member]string{}}
+	s := &storm{t: t, net: newNetwork(t), rng: rand.New(rand.NewPCG(seed, 1)), acked: map[string]uint64{}, nodes: map[*harness.Replica]string{}}
 	s.dir, s.out = t.TempDir(), filepath.Join(t.TempDir(), "out")
 	if err := os.Mkdir(s.out, 0o700); err != nil {
 		t.Fatal(err)
@@ -121,7 +122,6 @@ func newStorm(t *testing.T, seed uint64) *storm {
 		t.Fatal(err)
 	}
 	data = filepath.Join(data, "data")
-	t.Cleanup(func() { killAll(data) })
 	s.net.add("c", 100)
 	s.http = &http.Client{Transport: &http.Transport{DialContext: s.net.dial("c"), ResponseHeaderTimeout: 20 * time.Second, MaxIdleConnsPerHost: 16}}
 	for i := range 3 {
@@ -146,7 +146,7 @@ func newStorm(t *testing.T, seed uint64) *storm {
 		node := fmt.Sprint("s", i)
 		addr := s.net.add(node, 21+i)
 		sentinels = append(sentinels, addr+":26379")
-		m := &member{t: t, data: data, url: "http://" + addr + ":8470", http: s.http}
+		m := &harness.Replica{Server: &harness.Server{T: t, Data: data, GPUs: "2x8xH100-80GB", Addr: addr + ":8470"}, URL: "http://" + addr + ":8470", HTTP: s.http}
 		s.nodes[m] = node
 		s.servers = append(s.servers, m)
 	}
@@ -157,14 +157,8 @@ func newStorm(t *testing.T, seed uint64) *storm {
 		t.Fatal(err)
 	}
 	for _, m := range s.servers {
-		listen := strings.TrimPrefix(m.url, "http://")
-		m.args = []string{"nsenter", "--net=/run/netns/" + s.net.prefix + s.nodes[m], binary(t), "serve", "--config", conf, "--data", data, "--fake", "2x8xH100-80GB", "--listen", listen, "--insecure"}
-		t.Cleanup(func() {
-			m.end(syscall.SIGKILL)
-			if t.Failed() {
-				t.Logf("%s said:\n%s", m.url, m.log.String())
-			}
-		})
+		m.Wrapper = []string{"nsenter", "--net=/run/netns/" + s.net.prefix + s.nodes[m]}
+		m.Flags = []string{"--config", conf, "--insecure"}
 	}
 	return s
 }
@@ -224,7 +218,7 @@ func (s *storm) start(ctx context.Context) {
 			cmd.Process.Kill() //nolint:errcheck // gone already, then
 			cmd.Wait()         //nolint:errcheck // killed
 		})
-		m.start()
+		m.Start()
 	}
 	s.settle(ctx)
 }
@@ -234,7 +228,7 @@ func (s *storm) start(ctx context.Context) {
 func (s *storm) primary() *stormRedis {
 	said := map[string]int{}
 	for _, m := range s.servers {
-		addr, _, _ := strings.Cut(strings.TrimPrefix(m.url, "http://"), ":")
+		addr, _, _ := strings.Cut(strings.TrimPrefix(m.URL, "http://"), ":")
 		if about := s.cli(addr, "26379", "sentinel", "master", "primary"); !strings.Contains(about, "num-other-sentinels\n2\n") || !strings.Contains(about, "num-slaves\n2\n") || !strings.Contains(about, "flags\nmaster\n") {
 			return nil
 		}
@@ -249,57 +243,37 @@ func (s *storm) primary() *stormRedis {
 	return nil
 }
 
-// leader is who leads, when the others follow.
-func (s *storm) leader(ctx context.Context) (leader *member) {
-	followers := 0
-	for _, m := range s.servers {
-		switch m.role(ctx) {
-		case "leader":
-			if leader != nil {
-				return nil
-			}
-			leader = m
-		case "follower":
-			followers++
-		}
-	}
-	if followers != len(s.servers)-1 {
-		return nil
-	}
-	return leader
-}
-
 // settle waits until all is well.
 func (s *storm) settle(ctx context.Context) {
 	s.t.Helper()
-	for end := time.Now().Add(3 * time.Minute); time.Now().Before(end) && ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
-		if s.primary() != nil && s.leader(ctx) != nil {
-			return
-		}
+	limited, cancel := context.WithTimeout(ctx, 3*time.Minute)
+	defer cancel()
+	if harness.Poll(limited, func() bool { return s.primary() != nil && harness.Leader(ctx, s.servers) != nil }) {
+		return
 	}
 	for _, r := range s.redis {
 		log, _ := os.ReadFile(filepath.Join(r.dir, "log"))
 		s.t.Logf("%s said:\n%s", r.addr, log[max(0, len(log)-3000):])
 	}
 	for _, m := range s.servers {
-		addr, _, _ := strings.Cut(strings.TrimPrefix(m.url, "http://"), ":")
+		addr, _, _ := strings.Cut(strings.TrimPrefix(m.URL, "http://"), ":")
 		log, _ := os.ReadFile(filepath.Join(s.dir, "sentinel-"+s.nodes[m]+".conf.log"))
-		s.t.Logf("%s is a %q; its sentinel says:\n%s\n%s", m.url, m.role(ctx), s.cli(addr, "26379", "sentinel", "master", "primary"), log[max(0, len(log)-2000):])
+		s.t.Logf("%s is a %q; its sentinel says:\n%s\n%s", m.URL, m.Role(ctx), s.cli(addr, "26379", "sentinel", "master", "primary"), log[max(0, len(log)-2000):])
 	}
 	s.t.Fatal("the servers and the store did not come together again")
 }
 
 // faults are all that can go wrong.
 func (s *storm) faults() []fault {
-	pick := func() *member { return s.servers[s.rng.IntN(len(s.servers))] }
-	lead := func() *member { return s.leader(context.Background()) }
-	kill := func(m *member) func() {
-		m.end(syscall.SIGKILL)
-		return m.start
+	pick := func() *harness.Replica { return s.servers[s.rng.IntN(len(s.servers))] }
+	lead := func() *harness.Replica { return harness.Leader(context.Background(), s.servers) }
+	kill := func(m *harness.Replica) func() {
+		m.StopWith(syscall.SIGKILL)
+		return m.Start
 	}
-	pause := func(m *member) func() {
-		m.signal(syscall.SIGSTOP)
-		return func() { m.signal(syscall.SIGCONT) }
+	pause := func(m *harness.Replica) func() {
+		m.Signal(syscall.SIGSTOP)
+		return func() { m.Signal(syscall.SIGCONT) }
 	}
 	off := func(node string) func() {
 		s.net.cut(node, true)
@@ -336,7 +310,7 @@ func (s *storm) faults() []fault {
 			return func() { s.up(r) }
 		}},
 		{"the store fails over", true, 0, func() func() {
-			addr, _, _ := strings.Cut(strings.TrimPrefix(s.servers[0].url, "http://"), ":")
+			addr, _, _ := strings.Cut(strings.TrimPrefix(s.servers[0].URL, "http://"), ":")
 			s.cli(addr, "26379", "sentinel", "failover", "primary")
 			return func() {}
 		}},
@@ -414,14 +388,14 @@ func (s *storm) submit(ctx context.Context, c int) {
 	}
 }
 
-func (s *storm) ask(ctx context.Context, m *member, spec apitype.TaskSpec, key string) (uint64, error) {
+func (s *storm) ask(ctx context.Context, m *harness.Replica, spec apitype.TaskSpec, key string) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	token, err := os.ReadFile(filepath.Join(m.data, datadir.AdminToken))
+	token, err := os.ReadFile(filepath.Join(m.Data, datadir.AdminToken))
 	if err != nil {
 		return 0, err
 	}
-	c, err := client.New(m.url, strings.TrimSpace(string(token)), client.WithRetry(0), client.WithHTTPClient(s.http))
+	c, err := client.New(m.URL, strings.TrimSpace(string(token)), client.WithRetry(0), client.WithHTTPClient(s.http))
 	if err != nil {
 		return 0, err
 	}
@@ -457,20 +431,19 @@ while true do
   end
 end
 return bad .. ' ' .. n`
-	for range 50 {
-		if r := s.primary(); r != nil {
-			var bad, n int
-			if _, err := fmt.Sscan(s.cli(r.addr, "6379", "eval", script, "1", "gpupool:{gpupool}:facts"), &bad, &n); err == nil {
-				s.deposed, s.records = max(s.deposed, bad), max(s.records, n)
-				if bad > 0 {
-					s.t.Errorf("%d of %d records were written by a server that led no more", bad, n)
-				}
-				return
-			}
+	var bad, n int
+	harness.Until(s.t.Context(), s.t, "the primary has checked its records", func() bool {
+		r := s.primary()
+		if r == nil {
+			return false
 		}
-		time.Sleep(200 * time.Millisecond)
+		_, err := fmt.Sscan(s.cli(r.addr, "6379", "eval", script, "1", "gpupool:{gpupool}:facts"), &bad, &n)
+		return err == nil
+	})
+	s.deposed, s.records = max(s.deposed, bad), max(s.records, n)
+	if bad > 0 {
+		s.t.Errorf("%d of %d records were written by a server that led no more", bad, n)
 	}
-	s.t.Error("the records could not be looked at")
 }
 
 // judge replays every acknowledgement.
@@ -542,43 +515,32 @@ func (s *storm) runs(key string) (runs, ends int) {
 }
 
 // drain waits until nothing runs any more, and returns all tasks.
-func (s *storm) drain(ctx context.Context) map[uint64]apitype.Task {
+func (s *storm) drain(ctx context.Context) (live map[uint64]apitype.Task) {
 	s.t.Helper()
-	for end := time.Now().Add(3 * time.Minute); time.Now().Before(end) && ctx.Err() == nil; time.Sleep(200 * time.Millisecond) {
-		m := s.leader(ctx)
+	harness.Until(ctx, s.t, "all tasks have ended", func() bool {
+		m := harness.Leader(ctx, s.servers)
 		if m == nil {
-			continue
+			return false
 		}
-		token, err := os.ReadFile(filepath.Join(m.data, datadir.AdminToken))
-		if err != nil {
-			s.t.Fatal(err)
-		}
-		c, err := client.New(m.url, strings.TrimSpace(string(token)), client.WithHTTPClient(s.http))
-		if err != nil {
-			s.t.Fatal(err)
-		}
-		live, busy := map[uint64]apitype.Task{}, false
+		c, err := client.New(m.URL, m.Token(), client.WithHTTPClient(s.http))
+		harness.Must(s.t, err)
+		live = map[uint64]apitype.Task{}
 		for t, err := range c.Tasks(ctx, client.TaskQuery{}) {
-			if err != nil {
-				busy = true
-				break
+			if err != nil || !t.Terminal() {
+				return false
 			}
 			live[t.ID] = t
-			busy = busy || !t.Terminal()
 		}
-		if !busy {
-			return live
-		}
-	}
-	s.t.Fatal("not all tasks ended")
-	return nil
+		return true
+	})
+	return live
 }
 
 // replay copies the journal and makes the state of it again.
 func (s *storm) replay(ctx context.Context, tasks int) {
 	s.t.Helper()
 	file := filepath.Join(s.dir, "journal.copy")
-	if out, err := s.net.command("c", binary(s.t), "journal", "export", file, s.journal).CombinedOutput(); err != nil {
+	if out, err := s.net.command("c", harness.Binary(s.t), "journal", "export", file, s.journal).CombinedOutput(); err != nil {
 		s.t.Fatalf("the journal cannot be copied: %v\n%s", err, out)
 	}
 	f, err := portable.Open(file)

@@ -3,10 +3,24 @@ package main
 import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/gpupool/gpupool/internal/cli"
+	"github.com/gpupool/gpupool/internal/cli/admin"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/lab"
+	"github.com/gpupool/gpupool/internal/cli/ray"
+	"github.com/gpupool/gpupool/internal/cli/report"
+	"github.com/gpupool/gpupool/internal/cli/top"
 )
 
-// commandSurface lists the commands and flags below c, hidden ones too. TestRecordRelease compiles
-// this file into a release's tree, so it imports nothing of gpupool.
+// TestRecordRelease compiles this file into a release's tree, so it uses nothing else of the tests.
+
+// commandTree returns all commands, put together as main does.
+func commandTree() *cobra.Command {
+	return cli.Root(new(base.Env), top.Commands, ray.Commands, report.Commands, admin.Host{}.Commands, lab.Commands)
+}
+
+// commandSurface lists the commands and flags below c, hidden ones too.
 func commandSurface(c *cobra.Command, path string, inherited bool) []string {
 	names := []string{"command " + path}
 	add := func(f *pflag.Flag) {

@@ -13,7 +13,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/gpupool/gpupool/internal/cli"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // A release's surface is every name that a program can depend on, one on each line of surface.txt.
@@ -25,8 +25,8 @@ func TestSurface(t *testing.T) {
 	eachRelease(t, func(t *testing.T, commit string) {
 		promised := readSurface(t, commit)
 		in := newInstallation(t, t.TempDir())
-		in.serve(binary(t))
-		now := slices.Concat(commandSurface(new(cli.App).Root(), program, true), in.servedSurface("../.."), in.jsonSurface(func(command string) bool {
+		in.serve(harness.Binary(t))
+		now := slices.Concat(commandSurface(commandTree(), "gpupool", true), in.servedSurface("../.."), in.jsonSurface(func(command string) bool {
 			return slices.ContainsFunc(promised, func(name string) bool { return strings.HasPrefix(name, "json "+command+": ") })
 		}))
 		for _, name := range missing(promised, now) {
@@ -43,7 +43,7 @@ func TestSurface(t *testing.T) {
 // TestSurfaceNoticesRemovedFlag is the mutation test of TestSurface.
 func TestSurfaceNoticesRemovedFlag(t *testing.T) {
 	eachRelease(t, func(t *testing.T, commit string) {
-		root := new(cli.App).Root()
+		root := commandTree()
 		ps, _, err := root.Find([]string{"ps"})
 		if err != nil {
 			t.Fatal(err)
@@ -56,7 +56,7 @@ func TestSurfaceNoticesRemovedFlag(t *testing.T) {
 			}
 		})
 		promised := slices.DeleteFunc(readSurface(t, commit), func(name string) bool { return !strings.HasPrefix(name, "flag gpupool ps ") })
-		if gone := missing(promised, commandSurface(root, program, true)); !slices.Equal(gone, []string{"flag gpupool ps --state"}) {
+		if gone := missing(promised, commandSurface(root, "gpupool", true)); !slices.Equal(gone, []string{"flag gpupool ps --state"}) {
 			t.Errorf("without ps --state, these are reported: %q", gone)
 		}
 	})
@@ -78,7 +78,7 @@ func missing(promised, now []string) []string {
 // servedSurface lists routes and their fields, configuration keys, metrics and Prometheus rules. The
 // files that it reads from a source tree are generated, and other tests keep them current.
 func (in *installation) servedSurface(tree string) []string {
-	t := in.t
+	t := in.T
 	read := func(file string) string { return string(orFatal(os.ReadFile(filepath.Join(tree, file)))(t)) }
 	var api struct {
 		Paths      map[string]map[string]operation
@@ -234,9 +234,9 @@ journal`
 
 // jsonSurface runs the wanted commands and lists the keys of their output.
 func (in *installation) jsonSurface(wanted func(command string) bool) (names []string) {
-	t := in.t
+	t := in.T
 	for name, text := range map[string]string{"config.yaml": "pools:\n  - name: default\n", "trace.csv": "submit_s,duration_s,gpus,fraction\n0,60,1,\n5,60,0,0.3\n"} {
-		if err := os.WriteFile(filepath.Join(filepath.Dir(in.data), name), []byte(text), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(filepath.Dir(in.Data), name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -246,7 +246,7 @@ func (in *installation) jsonSurface(wanted func(command string) bool) (names []s
 		case "pools":
 			in.call("PUT /v1/pools/default/mode", `{"mode":"shadow"}`, "")
 		case "journal verify":
-			in.end(syscall.SIGTERM)
+			in.StopWith(syscall.SIGTERM)
 		}
 		if !wanted(command) {
 			continue

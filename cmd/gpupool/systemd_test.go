@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestUnderSystemd starts the server as the unit does, and listens as systemd would.
@@ -30,9 +31,8 @@ func TestUnderSystemd(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "admin.token"), []byte(token+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s := &testServer{t: t, data: t.TempDir(), shape: "1xH100-80GB", env: []string{"NOTIFY_SOCKET=" + socket, "WATCHDOG_USEC=100000", "CREDENTIALS_DIRECTORY=" + dir}}
-	s.start()
-	defer s.end(syscall.SIGKILL)
+	s := &harness.Server{T: t, Data: t.TempDir(), GPUs: "1xH100-80GB", Env: []string{"NOTIFY_SOCKET=" + socket, "WATCHDOG_USEC=100000", "CREDENTIALS_DIRECTORY=" + dir}}
+	s.Start()
 
 	heard := func(want string) string {
 		t.Helper()
@@ -41,7 +41,7 @@ func TestUnderSystemd(t *testing.T) {
 		for {
 			n, err := l.Read(b)
 			if err != nil {
-				t.Fatalf("systemd heard no %s: %v\n%s", want, err, s.log.String())
+				t.Fatalf("systemd heard no %s: %v\n%s", want, err, s.Log.String())
 			}
 			if said := string(b[:n]); strings.HasPrefix(said, want) {
 				return said
@@ -63,10 +63,10 @@ func TestUnderSystemd(t *testing.T) {
 	if _, err := c.Whoami(ctx); err != nil {
 		t.Errorf("the token that systemd handed over is not the admin's: %v", err)
 	}
-	if _, err := os.Stat(filepath.Join(s.data, "admin.token")); !os.IsNotExist(err) {
+	if _, err := os.Stat(filepath.Join(s.Data, "admin.token")); !os.IsNotExist(err) {
 		t.Error("a token that systemd handed over is written down")
 	}
 
-	s.cmd.Process.Signal(syscall.SIGTERM) //nolint:errcheck // the next line tells
+	s.Signal(syscall.SIGTERM)
 	heard("STOPPING=1")
 }

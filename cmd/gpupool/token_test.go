@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestAdminTokenStaysHere: the token that the command line finds by itself goes to the server
@@ -28,32 +30,31 @@ func TestAdminTokenStaysHere(t *testing.T) {
 	})
 	other := httptest.NewServer(stranger)
 	defer other.Close()
-	s := &testServer{t: t, data: filepath.Join(t.TempDir(), "data"), shape: "1x1xH100-80GB"}
-	s.start()
-	defer func() { s.end(syscall.SIGKILL); killAll(s.data) }()
+	s := &harness.Server{T: t, Data: filepath.Join(t.TempDir(), "data"), GPUs: "1x1xH100-80GB"}
+	s.Start()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	url := s.url(ctx)
-	s.good("", nil, "ps")
-	s.good("", []string{"GPUPOOL_SERVER=" + url + "/"}, "ps")
+	url := s.WaitURL(ctx)
+	s.MustRun("ps")
+	s.RunEnv([]string{"GPUPOOL_SERVER=" + url + "/"}, "ps").OK(t)
 	for _, args := range [][]string{{"ps"}, {"top", "--once"}, {"doctor"}, {"lease", "exec", "--", "true"}} {
-		out, err := s.cmdline("", nil, append([]string{"--server", other.URL}, args...)...)
-		if err == nil || got.Load() != "" {
+		out := s.Run(append([]string{"--server", other.URL}, args...)...)
+		if out.Code == 0 || got.Load() != "" {
 			t.Errorf("%s sends %q to another server: %s", args, got.Swap(""), out)
 		}
 	}
-	if s.cmdline("", []string{"GPUPOOL_TOKEN=gpt_given"}, "--server", other.URL, "ps"); got.Swap("") != "Bearer gpt_given" { //nolint:errcheck // it is refused
+	if s.RunEnv([]string{"GPUPOOL_TOKEN=gpt_given"}, "--server", other.URL, "ps"); got.Swap("") != "Bearer gpt_given" {
 		t.Error("a token that was given does not go where it is said")
 	}
 
-	s.end(syscall.SIGKILL)
+	s.StopWith(syscall.SIGKILL)
 	l, err := net.Listen("tcp", strings.TrimPrefix(url, "http://"))
-	must(t, err)
+	harness.Must(t, err)
 	thief := &http.Server{Handler: stranger, ReadHeaderTimeout: time.Minute}
 	go thief.Serve(l) //nolint:errcheck // closed below
 	defer thief.Close()
-	out, err := s.cmdline("", nil, "ps")
-	if err == nil || got.Load() != "" || !strings.Contains(out, "is gpupool serve running?") {
+	out := s.Run("ps")
+	if out.Code == 0 || got.Load() != "" || !strings.Contains(out.Output(), "is gpupool serve running?") {
 		t.Errorf("who took the port is sent %q: %s", got.Swap(""), out)
 	}
 }

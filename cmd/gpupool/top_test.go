@@ -4,6 +4,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -14,6 +15,7 @@ import (
 	"github.com/creack/pty"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // terminal is a program in a terminal, and what its screen shows.
@@ -46,20 +48,14 @@ func inTerminal(t *testing.T, cmd *exec.Cmd) *terminal {
 // shows waits until the screen shows all that is wanted at once.
 func (x *terminal) shows(want ...string) {
 	x.t.Helper()
-	text, missing := "", ""
-	for range 6000 { // some seconds may pass between two looks
-		text, missing = ansi.Strip(x.screen.Render()), ""
-		for _, w := range want {
-			if !strings.Contains(text, w) {
-				missing = w
-			}
-		}
-		if missing == "" {
-			return
-		}
-		time.Sleep(20 * time.Millisecond)
+	var text string
+	shown := harness.Poll(x.t.Context(), func() bool {
+		text = ansi.Strip(x.screen.Render())
+		return !slices.ContainsFunc(want, func(w string) bool { return !strings.Contains(text, w) })
+	})
+	if !shown {
+		x.t.Fatalf("the terminal does not show all of %q:\n%s", want, text)
 	}
-	x.t.Fatalf("the terminal does not show %q:\n%s", missing, text)
 }
 
 // keys types, then waits likewise.
@@ -84,11 +80,9 @@ func (x *terminal) size(rows, cols uint16) {
 // looked into and cancelled, the server goes away and comes back.
 func TestTop(t *testing.T) {
 	t.Parallel()
-	s := &testServer{t: t, data: t.TempDir(), shape: "2xH100-80GB"}
-	s.start()
-	t.Cleanup(func() { s.end(syscall.SIGTERM) })
-	api := s.up(t.Context())
-	cmd := exec.Command(binary(t), "top", "--data", s.data)
+	s := harness.Serve(t, "2xH100-80GB")
+	api := s.Ready(t.Context())
+	cmd := exec.Command(harness.Binary(t), "top", "--data", s.Data)
 	cmd.Env = append(os.Environ(), "TERM=xterm", "NO_COLOR=1")
 	x := inTerminal(t, cmd)
 
@@ -111,13 +105,13 @@ func TestTop(t *testing.T) {
 		t.Errorf("after y the task is %s, %v", got.State, err)
 	}
 
-	s.end(syscall.SIGTERM)
+	s.StopWith(syscall.SIGTERM)
 	x.shows("NOT CONNECTED", "retrying", "cannot reach gpupool")
-	s.start()
-	s.up(t.Context())
+	s.Start()
+	s.Ready(t.Context())
 	x.shows("reconnected")
 	// The header drops the server's address when it does not fit, and a temporary path has no fixed length.
-	x.size(30, uint16(120+len(s.data)))
+	x.size(30, uint16(120+len(s.Data)))
 	x.shows("gpupool.sock (admin)", "0 queued")
 	x.keys("1", "[1 Pools]", "dynamic")
 	x.keys("q")

@@ -6,17 +6,16 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"os"
-	"os/exec"
 	"slices"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
-	"time"
 
 	tracepb "go.opentelemetry.io/proto/otlp/trace/v1"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // TestTracing follows one task of a real server over OTLP, with a crash in between: it is
@@ -50,43 +49,34 @@ func TestTracing(t *testing.T) {
 		}
 	}))
 	defer collector.Close()
-	arrives := func(name string) []*tracepb.Span {
+	arrives := func(name string) (got []*tracepb.Span) {
 		t.Helper()
-		for range 12000 {
+		harness.Until(t.Context(), t, "a span "+name+" arrives", func() bool {
 			mu.Lock()
-			got := slices.Clone(spans[name])
-			mu.Unlock()
-			if len(got) > 0 {
-				return got
-			}
-			time.Sleep(10 * time.Millisecond)
-		}
-		t.Fatalf("no span %s arrived", name)
-		return nil
+			defer mu.Unlock()
+			got = slices.Clone(spans[name])
+			return len(got) > 0
+		})
+		return got
 	}
-	t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", collector.URL)
-	t.Setenv("OTEL_EXPORTER_OTLP_HEADERS", "x-key=a%20b")
-	s := &testServer{t: t, data: t.TempDir(), shape: "2xH100-80GB"}
-	s.start()
-	defer func() { s.end(syscall.SIGTERM) }()
-	s.up(t.Context())
-	cmd := exec.Command(binary(t), "run", "-d", "--data", s.data, "--name", "train", "--", "sh", "-c", "echo told $TRACEPARENT; exec sleep 1000")
-	cmd.Env = append(os.Environ(), "TRACEPARENT=00-"+trace+"-"+parent+"-01")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
+	s := &harness.Server{T: t, Data: t.TempDir(), GPUs: "2xH100-80GB"}
+	s.Env = []string{"OTEL_EXPORTER_OTLP_ENDPOINT=" + collector.URL, "OTEL_EXPORTER_OTLP_HEADERS=x-key=a%20b"}
+	s.Start()
+	defer func() { s.StopWith(syscall.SIGTERM) }()
+	s.Ready(t.Context())
+	s.RunEnv([]string{"TRACEPARENT=00-" + trace + "-" + parent + "-01"}, "run", "-d", "--name", "train", "--", "sh", "-c", "echo told $TRACEPARENT; exec sleep 1000").OK(t)
 	arrives("start")
 	arrives("submit")
-	s.end(syscall.SIGKILL)
-	s.start()
-	api := s.up(t.Context())
+	s.StopWith(syscall.SIGKILL)
+	s.Start()
+	api := s.Ready(t.Context())
 	if _, err := api.Act(t.Context(), 1, "park"); err != nil {
 		t.Fatal(err)
 	}
 	run := arrives("run")[0]
-	said, err := exec.Command(binary(t), "logs", "--data", s.data, "1").Output()
-	if want := fmt.Sprintf("told 00-%s-%x-01", trace, run.GetSpanId()); err != nil || !strings.Contains(string(said), want) {
-		t.Errorf("the task said %q (%v), want %q", said, err, want)
+	said := s.MustRun("logs", "1")
+	if want := fmt.Sprintf("told 00-%s-%x-01", trace, run.GetSpanId()); !strings.Contains(said, want) {
+		t.Errorf("the task said %q, want %q", said, want)
 	}
 	arrives("suspend")
 	if _, err := api.Act(t.Context(), 1, "wake"); err != nil {
@@ -97,7 +87,7 @@ func TestTracing(t *testing.T) {
 		t.Fatal(err)
 	}
 	arrives("free")
-	s.end(syscall.SIGTERM)
+	s.StopWith(syscall.SIGTERM)
 
 	mu.Lock()
 	defer mu.Unlock()

@@ -17,6 +17,7 @@ import (
 	"github.com/gpupool/gpupool/internal/journal/bolt"
 	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // contents is what a release's server held, as its API showed it.
@@ -29,11 +30,11 @@ type contents struct {
 // fill stores one of everything through the API. It restarts the server half-way, so that the first
 // half is in a snapshot and the second in the journal's tail. each is called in both halves.
 func (in *installation) fill(each func()) (tokens []string) {
-	in.t.Helper()
+	in.T.Helper()
 	in.call("PUT /v1/tenants/ann", `{"limit_gpus":8,"guarantee_gpus":1,"weight":2}`, "")
 	for _, half := range []string{"SNAPSHOT", "TAIL"} {
 		if half == "TAIL" {
-			in.end(syscall.SIGTERM)
+			in.StopWith(syscall.SIGTERM)
 			in.serve(in.exe)
 		}
 		in.call("PUT /v1/tenants/"+strings.ToLower(half), `{"max_running":3}`, "")
@@ -57,7 +58,7 @@ func (in *installation) fill(each func()) (tokens []string) {
 		each()
 	}
 	in.call("POST /v1/gpus/3/cordon", `{"reason":"fan"}`, "")
-	in.waitFor("all slices to be freed", func() bool { return !strings.Contains(in.call("GET /v1/gpus", "", ""), `"freeing"`) })
+	harness.Until(in.T.Context(), in.T, "all slices are freed", func() bool { return !strings.Contains(in.call("GET /v1/gpus", "", ""), `"freeing"`) })
 	return tokens
 }
 
@@ -67,12 +68,12 @@ var unstable = regexp.MustCompile(`\.(reason|use|usage|forecast|words|last_used|
 
 // contents reads everything that the server holds.
 func (in *installation) contents(tokens []string) contents {
-	in.t.Helper()
+	in.T.Helper()
 	c := contents{Tokens: tokens, Answers: map[string]string{}, Logs: map[string]string{}}
 	for _, path := range []string{"tasks?limit=1000", "leases", "tenants", "tokens", "tenants/ann/secrets", "pools", "gpus", "models", "rollout"} {
 		route := "GET /v1/" + path
-		if status, answer := in.request(in.token(), route, ""); status == http.StatusOK {
-			for key, value := range leaves(in.t, answer) {
+		if status, answer := in.request(in.Token(), route, ""); status == http.StatusOK {
+			for key, value := range leaves(in.T, answer) {
 				if key = route + " " + key; !unstable.MatchString(key) {
 					c.Answers[key] = value
 				}
@@ -86,7 +87,7 @@ func (in *installation) contents(tokens []string) contents {
 	}
 	for key, id := range c.Answers {
 		if strings.HasPrefix(key, "GET /v1/tasks") && strings.HasSuffix(key, "].id") {
-			if status, log := in.request(in.token(), "GET /v1/tasks/"+id+"/logs", ""); status == http.StatusOK && log != "" {
+			if status, log := in.request(in.Token(), "GET /v1/tasks/"+id+"/logs", ""); status == http.StatusOK && log != "" {
 				c.Logs[id] = log
 			}
 		}
@@ -96,7 +97,7 @@ func (in *installation) contents(tokens []string) contents {
 
 // expect checks that the server holds all that the earlier one held, and that it can be used.
 func (in *installation) expect(before contents) {
-	t := in.t
+	t := in.T
 	t.Helper()
 	now := in.contents(nil)
 	for _, key := range slices.Sorted(maps.Keys(before.Answers)) {
@@ -153,13 +154,13 @@ func TestStoredData(t *testing.T) {
 				in := newInstallation(t, dir, "--config", filepath.Join(dir, "config.yaml"))
 				if source == "export" {
 					runIn(t, dir, "rm", "data/journal.db")
-					runIn(t, dir, binary(t), "journal", "import", "export.journal", in.data)
+					runIn(t, dir, harness.Binary(t), "journal", "import", "export.journal", in.Data)
 				}
-				runIn(t, dir, binary(t), "journal", in.data)
-				in.serve(binary(t))
+				runIn(t, dir, harness.Binary(t), "journal", in.Data)
+				in.serve(harness.Binary(t))
 				in.expect(before)
-				in.end(syscall.SIGTERM)
-				runIn(t, dir, binary(t), "journal", in.data) // now in this release's format
+				in.StopWith(syscall.SIGTERM)
+				runIn(t, dir, harness.Binary(t), "journal", in.Data) // now in this release's format
 			})
 		}
 	})
@@ -169,11 +170,11 @@ func TestStoredData(t *testing.T) {
 func TestNewerDataIsRefused(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	j := orFatal(bolt.Open(filepath.Join(dir, journalFile), bolt.Options{}))(t)
+	j := orFatal(bolt.Open(filepath.Join(dir, "journal.db"), bolt.Options{}))(t)
 	if err := j.Restore(t.Context(), 1, fmt.Appendf(nil, `{"version":%d}`, engine.Format+1)); err != nil || j.Close() != nil {
 		t.Fatal(err)
 	}
-	in := &installation{testServer: testServer{data: dir}, exe: binary(t)}
+	in := &installation{Server: &harness.Server{Data: dir}, exe: harness.Binary(t)}
 	want := fmt.Sprintf("has data format %d, and this gpupool reads formats up to %d", engine.Format+1, engine.Format)
 	for _, args := range []string{"serve --fake 1xH100-80GB --listen 127.0.0.1:0", "journal compact", "journal"} {
 		if _, err := in.command(strings.Fields(args)...); err == nil || !strings.Contains(err.Error(), want) {
@@ -214,15 +215,15 @@ func upgradeLive(t *testing.T, exe, config, how string) {
 
 	switch how {
 	case "redis":
-		upgraded.serve(binary(t))
-		old.end(syscall.SIGTERM)
+		upgraded.serve(harness.Binary(t))
+		old.StopWith(syscall.SIGTERM)
 		upgraded.call("PUT /v1/tenants/probe", "{}", "") // waits for the failover
 	case "file-killed":
-		old.end(syscall.SIGKILL)
-		upgraded.serve(binary(t))
+		old.StopWith(syscall.SIGKILL)
+		upgraded.serve(harness.Binary(t))
 	default:
-		old.end(syscall.SIGTERM)
-		upgraded.serve(binary(t))
+		old.StopWith(syscall.SIGTERM)
+		upgraded.serve(harness.Binary(t))
 	}
 	upgraded.expect(before)
 

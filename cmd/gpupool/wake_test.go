@@ -20,11 +20,12 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/runner/podman/podmantest"
+	"github.com/gpupool/gpupool/test/harness"
 )
 
 // idleLab is a server whose fake GPUs are idle and are reclaimed as early as the configuration allows.
 type idleLab struct {
-	*testServer
+	*harness.Server
 	ctx  context.Context //nolint:containedctx // of the one test
 	api  *client.Client
 	home string
@@ -35,12 +36,12 @@ func newIdleLab(t *testing.T, shape, config string) *idleLab {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 	t.Cleanup(cancel)
-	l := &idleLab{testServer: &testServer{t: t, data: t.TempDir()}, ctx: ctx, home: t.TempDir(), path: programs + ":" + os.Getenv("PATH")}
-	l.flags = []string{"--fake", shape, "--config", l.write("gpupool.yaml", config+
+	l := &idleLab{Server: &harness.Server{T: t, Data: t.TempDir()}, ctx: ctx, home: t.TempDir(), path: filepath.Dir(harness.Binary(t)) + ":" + os.Getenv("PATH")}
+	l.Flags = []string{"--fake", shape, "--config", l.write("gpupool.yaml", config+
 		"elastic: {scan_every: 1s, idle_after: 10s, cooldown: 1s, guard: {moves_per_hour: 0, slowdown: 0%}}\n")}
 	l.setLoad(0)
-	l.start()
-	l.api = l.up(ctx)
+	l.Start()
+	l.api = l.Ready(ctx)
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Minute)
 		defer cancel()
@@ -52,96 +53,81 @@ func newIdleLab(t *testing.T, shape, config string) *idleLab {
 			l.api.WaitTask(ctx, id, time.Minute) //nolint:errcheck // as above
 		}
 		if t.Failed() {
-			events, out, _ := l.here("events")
-			t.Log(events.Run(), out.String(), l.log.String())
+			t.Log(l.Run("events").Output())
 		}
-		l.end(syscall.SIGTERM)
+		l.StopWith(syscall.SIGTERM)
 	})
 	return l
 }
 
-func (l *idleLab) must(err error) {
-	l.t.Helper()
-	if err != nil {
-		l.t.Fatal(err)
-	}
-}
-
 // write writes a file in the home directory, and returns its path.
 func (l *idleLab) write(name, text string) string {
-	l.t.Helper()
+	l.T.Helper()
 	path := filepath.Join(l.home, name)
-	l.must(os.MkdirAll(filepath.Dir(path), 0o700))
-	l.must(os.WriteFile(path, []byte(text), 0o600))
+	harness.Must(l.T, os.MkdirAll(filepath.Dir(path), 0o700))
+	harness.Must(l.T, os.WriteFile(path, []byte(text), 0o600))
 	return path
 }
 
 // setLoad sets the utilisation of all GPUs.
 func (l *idleLab) setLoad(compute float64) {
-	l.t.Helper()
-	l.must(os.Rename(l.write("load", fmt.Sprintf("* %g 0.01\n", compute)), filepath.Join(l.data, "fake-load")))
+	l.T.Helper()
+	harness.Must(l.T, os.Rename(l.write("load", fmt.Sprintf("* %g 0.01\n", compute)), filepath.Join(l.Data, "fake-load")))
 }
 
 // shell prepares a command line of the lab's user.
 func (l *idleLab) shell(line string) *exec.Cmd {
 	cmd := exec.CommandContext(l.ctx, "sh", "-c", line)
 	cmd.Dir, cmd.WaitDelay = l.home, time.Minute
-	cmd.Env = []string{"HOME=" + l.home, "PATH=" + l.path, "GPUPOOL_DATA=" + l.data, "LANG=C.UTF-8"}
+	cmd.Env = []string{"HOME=" + l.home, "PATH=" + l.path, "GPUPOOL_DATA=" + l.Data, "LANG=C.UTF-8"}
 	return cmd
 }
 
 // run runs a command line, and returns its output.
 func (l *idleLab) run(line string) string {
-	l.t.Helper()
-	cmd, errs := l.shell(line), &lockedBuffer{}
-	cmd.Stderr = errs
-	out, err := cmd.Output()
-	if err != nil {
-		l.t.Fatalf("%s: %v\n%s%s", line, err, out, errs.String())
-	}
-	return strings.TrimSpace(string(out))
+	l.T.Helper()
+	return strings.TrimSpace(harness.Run(l.shell(line)).OK(l.T))
 }
 
 // sideCommand is a command that runs beside a test.
 type sideCommand struct {
 	l    *idleLab
 	in   io.WriteCloser
-	out  lockedBuffer
+	out  harness.Buffer
 	from int // of the output that was not waited for yet
 }
 
 // begin starts a command, which gets SIGTERM at the end of the test.
 func (l *idleLab) begin(line string) *sideCommand {
-	l.t.Helper()
+	l.T.Helper()
 	b, cmd := &sideCommand{l: l}, l.shell("exec "+line)
 	var err error
 	b.in, err = cmd.StdinPipe()
-	l.must(err)
+	harness.Must(l.T, err)
 	cmd.Stdout, cmd.Stderr = &b.out, &b.out
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
-	l.must(cmd.Start())
-	l.t.Cleanup(func() { cmd.Wait() }) //nolint:errcheck // the test's context has ended it
+	harness.Must(l.T, cmd.Start())
+	l.T.Cleanup(func() { cmd.Wait() }) //nolint:errcheck // the test's context has ended it
 	return b
 }
 
 // says waits for a pattern in the output, and returns what matched.
 func (b *sideCommand) says(pattern string) string {
-	b.l.t.Helper()
-	for re := regexp.MustCompile(pattern); b.l.ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
-		out := b.out.String()[b.from:]
-		if at := re.FindStringIndex(out); at != nil {
-			b.from += at[1]
-			return out[at[0]:at[1]]
-		}
+	b.l.T.Helper()
+	re := regexp.MustCompile(pattern)
+	if !harness.Poll(b.l.ctx, func() bool { return re.MatchString(b.out.String()[b.from:]) }) {
+		b.l.T.Fatalf("no %q in the output:\n%s", pattern, b.out.String())
 	}
-	b.l.t.Fatalf("no %q in the output:\n%s", pattern, b.out.String())
-	return ""
+	out := b.out.String()[b.from:]
+	at := re.FindStringIndex(out)
+	b.from += at[1]
+	return out[at[0]:at[1]]
 }
 
 func (b *sideCommand) send(line string) {
-	b.l.t.Helper()
+	b.l.T.Helper()
 	_, err := fmt.Fprintln(b.in, line)
-	b.l.must(err)
+	harness.Must(b.l.T, err)
 }
 
 // task returns the zero task for one that was not submitted yet.
@@ -150,25 +136,15 @@ func (l *idleLab) task(id uint64) apitype.Task {
 	return t
 }
 
-func (l *idleLab) until(what string, done func() bool) {
-	l.t.Helper()
-	for !done() {
-		if l.ctx.Err() != nil {
-			l.t.Fatalf("timed out waiting until %s", what)
-		}
-		time.Sleep(100 * time.Millisecond)
-	}
-}
-
 func (l *idleLab) await(id uint64, state string) {
-	l.t.Helper()
-	l.until(fmt.Sprintf("task %d is %s", id, state), func() bool { return l.task(id).State == state })
+	l.T.Helper()
+	harness.Until(l.ctx, l.T, fmt.Sprintf("task %d is %s", id, state), func() bool { return l.task(id).State == state })
 }
 
 // park parks a task, unless it was parked for being idle already.
 func (l *idleLab) park(id uint64) {
-	l.t.Helper()
-	l.until("it is parked", func() bool {
+	l.T.Helper()
+	harness.Until(l.ctx, l.T, "it is parked", func() bool {
 		l.api.Act(l.ctx, id, "park") //nolint:errcheck // the state says it
 		return !l.resuming(id) && l.task(id).State == "parked"
 	})
@@ -177,9 +153,9 @@ func (l *idleLab) park(id uint64) {
 // resuming reports whether a task was woken and is not yet known to run. It can answer a request in that time, while its
 // state is still parked.
 func (l *idleLab) resuming(id uint64) (woken bool) {
-	l.t.Helper()
+	l.T.Helper()
 	for ev, err := range l.api.Events(l.ctx, client.EventQuery{Task: id, All: true, Past: true}) {
-		l.must(err)
+		harness.Must(l.T, err)
 		woken = strings.Contains(ev.Text, "woken by") || woken && !strings.HasPrefix(ev.Text, "is running")
 	}
 	return woken
@@ -187,9 +163,9 @@ func (l *idleLab) resuming(id uint64) (woken bool) {
 
 // wakes counts how often a task was woken by something whose description starts with by.
 func (l *idleLab) wakes(id uint64, by string) (n int) {
-	l.t.Helper()
+	l.T.Helper()
 	for ev, err := range l.api.Events(l.ctx, client.EventQuery{Task: id, All: true, Past: true}) {
-		l.must(err)
+		harness.Must(l.T, err)
 		if strings.Contains(ev.Text, "woken by "+by) {
 			n++
 		}
@@ -200,7 +176,7 @@ func (l *idleLab) wakes(id uint64, by string) (n int) {
 // staysParked waits until a task has stayed parked for n calls of poll in a row. On a host that stalls, a poll can
 // miss its rhythm and wake the task, which must then be parked again.
 func (l *idleLab) staysParked(id uint64, n int, poll func()) {
-	l.t.Helper()
+	l.T.Helper()
 	for streak, wakes := 0, 0; streak < n; streak++ {
 		poll()
 		if now := l.wakes(id, ""); now != wakes || l.task(id).State != "parked" {
@@ -211,23 +187,23 @@ func (l *idleLab) staysParked(id uint64, n int, poll func()) {
 
 // get requests a URL, and wants it answered.
 func (l *idleLab) get(c *http.Client, url string) {
-	l.t.Helper()
+	l.T.Helper()
 	req, err := http.NewRequestWithContext(l.ctx, http.MethodGet, url, nil)
-	l.must(err)
+	harness.Must(l.T, err)
 	resp, err := c.Do(req)
-	l.must(err)
+	harness.Must(l.T, err)
 	defer resp.Body.Close()
 	if body, err := io.ReadAll(resp.Body); err != nil || resp.StatusCode != http.StatusOK {
-		l.t.Fatalf("GET %s: %s, %q, %v", url, resp.Status, body, err)
+		l.T.Fatalf("GET %s: %s, %q, %v", url, resp.Status, body, err)
 	}
 }
 
 // serveHTTP starts task 1, a plain HTTP server, and returns its URL.
 func (l *idleLab) serveHTTP() string {
-	l.t.Helper()
-	hosttest.Programs(l.t, "python3")
+	l.T.Helper()
+	hosttest.Programs(l.T, "python3")
 	script, err := filepath.Abs("testdata/notebook/server.py")
-	l.must(err)
+	harness.Must(l.T, err)
 	l.run("gpupool run -d --class interactive --on-idle park --grace 1s python3 " + strconv.Quote(script))
 	return l.begin("gpupool logs -f 1").says(`http://\S+/`)
 }
@@ -246,7 +222,7 @@ func TestRequestsWake(t *testing.T) {
 	open := &http.Client{Transport: &http.Transport{}}
 	defer open.CloseIdleConnections()
 	dir, err := os.Open(l.home) // The path of a socket must be short.
-	l.must(err)
+	harness.Must(l.T, err)
 	defer dir.Close()
 	unix := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", fmt.Sprintf("/proc/self/fd/%d/socket", dir.Fd()))
@@ -262,14 +238,14 @@ func TestRequestsWake(t *testing.T) {
 		{"a Unix socket", "a request to a Unix socket", func() { l.get(unix, url) }},
 		{"exec", "gpupool exec", func() { l.run("gpupool exec 1 true") }},
 		{"a request while the server is down", "a request to port " + port, func() {
-			l.end(syscall.SIGKILL)
+			l.StopWith(syscall.SIGKILL)
 			c, err := new(net.Dialer).DialContext(l.ctx, "tcp", "127.0.0.1:"+port)
-			l.must(err)
+			harness.Must(l.T, err)
 			defer c.Close()
 			defer context.AfterFunc(l.ctx, func() { c.Close() })() // ends the read
 			fmt.Fprint(c, "GET / HTTP/1.0\r\n\r\n")
-			l.start()
-			l.up(l.ctx)
+			l.Start()
+			l.Ready(l.ctx)
 			if answer, err := io.ReadAll(c); !strings.HasSuffix(string(answer), "ok") {
 				t.Errorf("the answer after a restart is %q, %v", answer, err)
 			}
@@ -309,17 +285,15 @@ func TestPollsDoNotWake(t *testing.T) {
 				l.get(poller, url+"api/kernels?"+strconv.FormatInt(time.Now().UnixMilli(), 10))
 			}
 			l.staysParked(1, 5, poll)
-			l.end(syscall.SIGKILL)
-			l.start()
-			l.up(l.ctx)
+			l.StopWith(syscall.SIGKILL)
+			l.Start()
+			l.Ready(l.ctx)
 			l.staysParked(1, 4, poll)
 			t.Logf("polls woke it %d times", l.wakes(1, ""))
 
 			blocked := l.write("blocked", "")
 			go func() {
-				for l.ctx.Err() == nil && l.task(1).State != "running" {
-					time.Sleep(100 * time.Millisecond)
-				}
+				harness.Poll(l.ctx, func() bool { return l.task(1).State == "running" })
 				os.Remove(blocked) //nolint:errcheck // the poll times out, then
 			}()
 			poll() // It needs the GPU after all, and is answered only once the task is awake.
@@ -334,14 +308,14 @@ func TestCPUWorkIsNotParked(t *testing.T) {
 	l := newIdleLab(t, "2xH100-80GB", "")
 	l.run("gpupool run -d --on-idle park sh -c 'until [ -e done ]; do :; done'")
 	l.await(1, "running")
-	u := l.sits(l.ctx, t, "run", "-it", "--on-idle", "park", "-e", "PS1=ready> ", "sh")
-	u.sees("ready> ")
+	u := l.Terminal(l.ctx, t, harness.Binary(t), "run", "-it", "--on-idle", "park", "-e", "PS1=ready> ", "sh")
+	u.Expect("ready> ")
 	l.await(2, "parked")
 	l.write("done", "")
 	l.await(1, "succeeded")
-	u.types("echo $((6*7)); exit\n")
-	u.sees("42")
-	u.leaves(0)
+	u.Type("echo $((6*7)); exit\n")
+	u.Expect("42")
+	u.ExpectExit(0)
 }
 
 // TestRequestWakesContainer: a container has a network of its own, in which its port is watched.
@@ -352,24 +326,10 @@ func TestRequestWakesContainer(t *testing.T) {
 	pod := podmantest.New(t)
 	l := newIdleLab(t, "1xH100-80GB", fmt.Sprintf("server: {runner: podman}\npodman: {command: [%s], pull: never}\n", strings.Join(pod.Command, ", ")))
 	l.run("gpupool run -d --on-idle park --grace 1s --image " + podmantest.Image + " sh -c 'echo ok >/tmp/index.html; exec busybox httpd -f -p 8080 -h /tmp'")
-	l.until("it listens", func() bool { return l.shell("gpupool exec 1 busybox netstat -ltn | grep -q 8080").Run() == nil })
+	harness.Until(l.ctx, l.T, "it listens", func() bool { return l.shell("gpupool exec 1 busybox netstat -ltn | grep -q 8080").Run() == nil })
 	l.park(1)
 	l.get(newConnections(), strings.TrimSpace(l.begin("gpupool forward 1 0:8080").says(`http://\S+ `)))
 	if l.wakes(1, "a request to port 8080") == 0 {
 		t.Error("the request was answered without waking the task")
-	}
-}
-
-// TestHintAtTerminal: only a program that reads its input under plain run gets the hint.
-func TestHintAtTerminal(t *testing.T) {
-	t.Parallel()
-	s, ctx := serving(t)
-	u := s.sits(ctx, t, "run", "--gpus", "0", "sh", "-c", "read answer")
-	u.sees("use gpupool run -it")
-	u.leaves(1)
-	u = s.before(ctx, t, "sh", "-c", `"$0" run --gpus 0 true; "$0" run --gpus 0 cat </dev/null; echo finished`, binary(t))
-	u.sees("finished")
-	if u.leaves(0); strings.Contains(u.seen.String(), "run -it") {
-		t.Errorf("a hint without cause: %s", u.seen.String())
 	}
 }

@@ -99,7 +99,7 @@ func Mock(t testing.TB, name string) string {
 		Skip(t, "the mocks of NVIDIA's libraries are for Linux")
 	}
 	Programs(t, "cc")
-	root := root(t)
+	root := Checkout(t)
 	out := filepath.Join(root, "bin", mocks[name])
 	if said, err := exec.CommandContext(t.Context(), filepath.Join(root, "testdata", name, "build.sh"), out).CombinedOutput(); err != nil {
 		t.Fatalf("the mock of %s cannot be built: %v\n%s", name, err, said)
@@ -110,7 +110,7 @@ func Mock(t testing.TB, name string) string {
 // Ray returns the folder of Ray's programs, and of their Python.
 func Ray(t testing.TB) string {
 	t.Helper()
-	dir := filepath.Join(root(t), "bin", "ray", "bin")
+	dir := filepath.Join(Checkout(t), "bin", "ray", "bin")
 	if _, err := os.Stat(filepath.Join(dir, "ray")); err != nil {
 		Skip(t, "Ray is not installed (scripts/setup.sh tests)")
 	}
@@ -120,7 +120,7 @@ func Ray(t testing.TB) string {
 // LanguageModel gives llama.cpp's real server, with llama-server's arguments, and a small model that it answers with.
 func LanguageModel(t testing.TB) (server, model string) {
 	t.Helper()
-	dir := filepath.Join(root(t), "bin", "llamacpp")
+	dir := filepath.Join(Checkout(t), "bin", "llamacpp")
 	if _, err := os.Stat(filepath.Join(dir, "version")); err != nil {
 		Skip(t, "llama.cpp and a small model are not installed (scripts/setup.sh tests)")
 	}
@@ -131,7 +131,7 @@ func LanguageModel(t testing.TB) (server, model string) {
 func OpenAI(t testing.TB) (python, node []string) {
 	t.Helper()
 	Programs(t, "python3", "node")
-	dir, here := filepath.Join(root(t), "bin", "openai"), filepath.Join(root(t), "testdata", "openai")
+	dir, here := filepath.Join(Checkout(t), "bin", "openai"), filepath.Join(Checkout(t), "testdata", "openai")
 	if _, err := os.Stat(filepath.Join(dir, "version")); err != nil {
 		Skip(t, "OpenAI's clients are not installed (scripts/setup.sh tests)")
 	}
@@ -139,8 +139,8 @@ func OpenAI(t testing.TB) (python, node []string) {
 		[]string{"env", "OPENAI_CLIENT=" + filepath.Join(dir, "node_modules", "openai", "index.mjs"), "node", filepath.Join(here, "client.mjs")}
 }
 
-// root is the checkout that the test is in.
-func root(t testing.TB) string {
+// Checkout returns the root directory of the repository.
+func Checkout(t testing.TB) string {
 	t.Helper()
 	dir, err := filepath.Abs(".")
 	for err == nil {

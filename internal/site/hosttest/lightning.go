@@ -11,13 +11,13 @@ import (
 func Lightning(t testing.TB) []string {
 	t.Helper()
 	Target(t, "test-lightning")
-	return []string{Torch(t), filepath.Join(root(t), "testdata", "lightning", "train.py")}
+	return []string{Torch(t), filepath.Join(Checkout(t), "testdata", "lightning", "train.py")}
 }
 
 // Torch returns a Python that has PyTorch, with torchrun beside it.
 func Torch(t testing.TB) string {
 	t.Helper()
-	dir := filepath.Join(root(t), "bin", "lightning")
+	dir := filepath.Join(Checkout(t), "bin", "lightning")
 	if _, err := os.Stat(filepath.Join(dir, "version")); err != nil {
 		Skip(t, "PyTorch Lightning is not installed (scripts/setup.sh lightning)")
 	}

@@ -9,7 +9,7 @@ import (
 // SDKPython returns a Python that has Anthropic's SDK and LiteLLM.
 func SDKPython(t testing.TB) string {
 	t.Helper()
-	dir := filepath.Join(root(t), "bin", "sdks")
+	dir := filepath.Join(Checkout(t), "bin", "sdks")
 	if _, err := os.Stat(filepath.Join(dir, "version")); err != nil {
 		Skip(t, "Anthropic's SDK and LiteLLM are not installed (scripts/setup-sdks.sh)")
 	}

@@ -24,7 +24,7 @@ func SlurmTools(t testing.TB) string {
 
 func fetchedForSlurm(t testing.TB, name, lack string) string {
 	t.Helper()
-	dir := filepath.Join(root(t), "bin", name)
+	dir := filepath.Join(Checkout(t), "bin", name)
 	if _, err := os.Stat(filepath.Join(dir, "version")); err != nil {
 		Skip(t, lack+" (scripts/setup-slurm.sh)")
 	}

@@ -1,0 +1,51 @@
+package harness
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+// Process is a server, a shim or a process of a task.
+type Process struct {
+	PID     int
+	Command string // the arguments, each followed by a space
+}
+
+// Kill sends SIGKILL, and reports whether the process still existed.
+func (p Process) Kill() bool { return syscall.Kill(p.PID, syscall.SIGKILL) == nil }
+
+// Processes lists the processes that belong to a data directory. It finds them only on Linux.
+func Processes(data string) (found []Process) {
+	dirs, _ := filepath.Glob("/proc/[0-9]*")
+	for _, dir := range dirs {
+		pid, _ := strconv.Atoi(filepath.Base(dir))
+		cmdline, _ := os.ReadFile(filepath.Join(dir, "cmdline")) // The process may have exited.
+		environ, _ := os.ReadFile(filepath.Join(dir, "environ"))
+		command, env := strings.ReplaceAll(string(cmdline), "\x00", " "), string(environ)
+		belongs := strings.Contains(command, data) || strings.Contains(env, "GPUPOOL_DIR="+data) || strings.Contains(env, "GPUPOOL_DATA="+data)
+		if belongs && pid != os.Getpid() {
+			found = append(found, Process{pid, command})
+		}
+	}
+	return found
+}
+
+// KillAll kills the Processes of a data directory, and waits until none is left.
+func KillAll(t testing.TB, data string) {
+	t.Helper()
+	if !filepath.IsAbs(data) {
+		t.Fatalf("expected the absolute path of a data directory, got %q, which other processes could match", data)
+	}
+	Until(context.Background(), t, "no process of "+data+" is left", func() bool {
+		left := Processes(data)
+		for _, p := range left {
+			p.Kill()
+		}
+		return len(left) == 0
+	})
+}
