@@ -1,0 +1,99 @@
+package kubernetes
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/goccy/go-yaml"
+	"github.com/google/go-cmp/cmp"
+
+	install "github.com/gpupool/gpupool/deploy/kubernetes"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/nodetest"
+	"github.com/gpupool/gpupool/test/harness"
+)
+
+// TestKubernetesChart: Helm renders the very objects of kubectl apply -k, with the values in them.
+func TestKubernetesChart(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	helm := nodetest.Tool(t, "helm")
+	show := func(namespace, values string, flags ...string) (string, string) {
+		var said bytes.Buffer
+		cmd := exec.CommandContext(t.Context(), helm, append([]string{"template", "gpupool", deployDir, "-n", namespace, "-f", "-"}, flags...)...)
+		cmd.Stdin, cmd.Stderr = strings.NewReader(values), &said
+		out, _ := cmd.Output() // what it said is looked at
+		return string(out), said.String()
+	}
+	want := map[string]object{}
+	text, err := os.ReadFile("../../../deploy/kubernetes/kustomization.yaml")
+	harness.Must(t, err)
+	var applied struct{ Resources []string }
+	harness.Must(t, yaml.Unmarshal(text, &applied))
+	for _, file := range applied.Resources {
+		text, err := install.Objects.ReadFile(file)
+		harness.Must(t, err)
+		objects(t, string(text), want)
+	}
+	delete(want, "Namespace gpupool")
+	pod := want["StatefulSet gpupool"]["spec"].(object)["template"].(object)         //nolint:forcetypeassert // as written there
+	pod["spec"].(object)["containers"].([]any)[0].(object)["image"] = "here:5000/x"  //nolint:forcetypeassert // as above
+	want["StatefulSet gpupool"]["spec"].(object)["podManagementPolicy"] = "Parallel" //nolint:forcetypeassert // as above
+	delete(want["Secret settings"], "data")
+	want["Secret settings"]["stringData"] = object{"config.yaml": "queue:\n  ttl: 2h", "more": "x"}
+	claim := want["StatefulSet gpupool"]["spec"].(object)["volumeClaimTemplates"].([]any)[0].(object)["spec"].(object) //nolint:forcetypeassert // as above
+	claim["storageClassName"], claim["resources"] = "fast", object{"requests": object{"storage": "5Gi"}}
+
+	shown, said := show("gpupool", "{image: 'here:5000/x', storage: {class: fast, size: 5Gi}, settings: {queue: {ttl: 2h}}, files: {more: x}}")
+	got := map[string]object{}
+	objects(t, shown, got)
+	if len(got) == 0 {
+		t.Fatal(said)
+	}
+	of := got["StatefulSet gpupool"]["spec"].(object)["template"].(object)["metadata"].(object) //nolint:forcetypeassert // as above
+	if of["annotations"] == nil {
+		t.Error("new settings would not start the server anew")
+	}
+	delete(of, "annotations")
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("the chart makes others (-manifests +chart):\n%s", diff)
+	}
+	if shown, _ := show("gpupool", ""); !strings.Contains(shown, "image: gpupool:latest\n") { // make release gives it a version
+		t.Errorf("without values it makes\n%s", shown)
+	}
+	if _, said := show("gpupool", "replicas: 2"); !strings.Contains(said, "need settings.journal.url") {
+		t.Errorf("of replicas that would be two pools it says %q", said)
+	}
+	two := "{replicas: 2, settings: {journal: {url: 'redis://r'}}, files: {installation: a, admin.token: b}}"
+	if shown, said := show("gpupool", two); !strings.Contains(shown, "replicas: 2\n") {
+		t.Errorf("for two replicas it says %q, and makes\n%s", said, shown)
+	}
+	if _, said := show("else", ""); !strings.Contains(said, "give --namespace gpupool") {
+		t.Errorf("in another namespace it says %q", said)
+	}
+	shown, said = show("gpupool", "", "--api-versions", "admissionregistration.k8s.io/v1/MutatingAdmissionPolicy")
+	if strings.Count(shown, "kind: MutatingAdmissionPolicy\n") != 3 || !strings.Contains(shown, "kind: MutatingWebhookConfiguration\n") {
+		t.Errorf("for a cluster with admission policies it says %q, and makes\n%s", said, shown)
+	}
+}
+
+// objects reads YAML documents into a map by kind and name.
+func objects(t *testing.T, text string, into map[string]object) {
+	t.Helper()
+	for d := yaml.NewDecoder(strings.NewReader(text)); ; {
+		var x object
+		err := d.Decode(&x)
+		if errors.Is(err, io.EOF) {
+			return
+		}
+		harness.Must(t, err)
+		if x != nil {
+			into[x["kind"].(string)+" "+x["metadata"].(object)["name"].(string)] = x //nolint:forcetypeassert // each has them
+		}
+	}
+}

@@ -1,0 +1,181 @@
+package kubernetes
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	install "github.com/gpupool/gpupool/deploy/kubernetes"
+	"github.com/gpupool/gpupool/test/harness"
+)
+
+// wire leads to an address. While it is cut nothing gets through, and what was said meanwhile arrives late.
+type wire struct {
+	net.Listener
+	cut sync.RWMutex
+}
+
+func newWire(t testing.TB, to string) *wire {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	harness.Must(t, err)
+	w := &wire{Listener: l}
+	t.Cleanup(func() { l.Close() }) //nolint:errcheck // of a test
+	go func() {
+		for {
+			near, err := l.Accept()
+			if err != nil {
+				return
+			}
+			go func() {
+				far, err := net.Dial("tcp", to)
+				if err != nil {
+					near.Close() //nolint:errcheck // of a test
+					return
+				}
+				go w.carry(near, far)
+				w.carry(far, near)
+			}()
+		}
+	}()
+	return w
+}
+
+func (w *wire) carry(from, to net.Conn) {
+	defer to.Close()
+	for b := make([]byte, 32<<10); ; {
+		n, err := from.Read(b)
+		w.cut.RLock()
+		_, bad := to.Write(b[:n])
+		w.cut.RUnlock()
+		if err != nil || bad != nil {
+			return
+		}
+	}
+}
+
+// borrows lets the jobs of the namespace research visit another cluster, over a wire.
+func (c *realCluster) borrows(from *realCluster) *wire {
+	harness.Must(c.T, from.Apply(from.ctx, install.Objects, "visitors.yaml"))
+	file, err := from.As(from.ctx, "visitors", "visitor")
+	harness.Must(c.T, err)
+	text, err := os.ReadFile(file)
+	harness.Must(c.T, err)
+	_, rest, _ := strings.Cut(string(text), `server: "`)
+	address, _, _ := strings.Cut(rest, `"`)
+	u, err := url.Parse(address)
+	harness.Must(c.T, err)
+	w := newWire(c.T, u.Host)
+	dir := c.T.TempDir()
+	harness.Must(c.T, os.WriteFile(filepath.Join(dir, "south"), bytes.ReplaceAll(text, []byte(u.Host), []byte(w.Addr().String())), 0o600))
+	harness.Must(c.T, os.WriteFile(filepath.Join(dir, "settings.yaml"), fmt.Appendf(nil, `queue: {min_runtime: 0s}
+kubernetes: {neighbours: [{name: south, kubeconfig: %s/south, namespaces: [research], lease: 10s}]}
+`, dir), 0o600))
+	c.StopWith(syscall.SIGKILL)
+	c.Flags = []string{"--kubernetes", "--config", filepath.Join(dir, "settings.yaml")}
+	c.Start()
+	return w
+}
+
+// running counts the pods of a job that run in a cluster, whatever it is called there.
+func (c *realCluster) running(namespace, job string) (n int) {
+	for _, p := range c.pods(namespace) {
+		if strings.HasPrefix(p.Metadata.Name, job+"-") && p.Status.Phase == "Running" {
+			n++
+		}
+	}
+	return n
+}
+
+// TestKubernetesNeighbour: jobs that wait use the idle GPUs of another cluster, which recalls them as it does its own. When
+// the line between the two is cut for a minute, a job begins again at home, and never runs in both.
+func TestKubernetesNeighbour(t *testing.T) {
+	t.Parallel()
+	south, home := newCluster(t, 1), newCluster(t, 1)
+	ctx, done := context.WithTimeout(t.Context(), 10*time.Minute)
+	defer done()
+	south.ctx, home.ctx = ctx, ctx
+	lender := south.Ready(ctx)
+	line := home.borrows(south)
+	home.Ready(home.ctx)
+	home.space("research")
+	home.space("product")
+	home.job("product", "first", 1, 8, "sleep", "infinity")
+	home.until("the cluster is full", func() bool { return home.running("product", "first") == 1 })
+	home.job("research", "quick", 2, 2, "exit", "0")
+	home.job("research", "train", 1, 4, "sleep", "infinity")
+	home.until("a job has run over there", func() bool { return home.jobHas("research", "quick", "Complete") })
+	for _, p := range home.pods("research") {
+		if p.Spec.NodeName != "" {
+			t.Errorf("a pod ran at home, where no GPU was free: %+v", p)
+		}
+	}
+
+	home.until("another runs there, and its pod says so", func() bool {
+		return slices.ContainsFunc(home.pods("research"), func(p seenPod) bool { return p.Status.Reason == "RunsIn-south" }) && south.running("visitors", "train") == 1
+	})
+	_, err := lender.PutTenant(south.ctx, "owner", apitype.TenantSpec{Guarantee: 8})
+	harness.Must(t, err)
+	south.space("owner")
+	south.job("owner", "urgent", 1, 8, "exit", "0")
+	south.until("the owner has its GPUs", func() bool { return south.jobHas("owner", "urgent", "Complete") })
+	home.job("research", "rogue", 1, 4, "sleep", "infinity")
+	home.until("both are there, as is known at home", func() bool { // else it waits for the line, however long that is cut
+		text, err := home.Call(ctx, http.MethodGet, "/apis/batch/v1/namespaces/research/jobs", nil)
+		harness.Must(t, err)
+		return strings.Count(string(text), `"gpupool.dev/begun":"true"`) == 2 && south.running("visitors", "train")+south.running("visitors", "rogue") == 2
+	})
+
+	home.StopWith(syscall.SIGKILL) // one that begins anew knows who is away
+	home.Start()
+	line.cut.Lock()
+	cut := time.Now()
+	for _, j := range south.visitors() { // it does not end there by itself: what is looked for below must find that
+		if strings.HasPrefix(j, "rogue-") {
+			_, err := south.Call(south.ctx, http.MethodPatch, "/apis/batch/v1/namespaces/visitors/jobs/"+j, object{"spec": object{"activeDeadlineSeconds": 10000}})
+			harness.Must(t, err)
+		}
+	}
+	_, err = home.Call(home.ctx, http.MethodDelete, "/apis/batch/v1/namespaces/product/jobs/first?propagationPolicy=Background", nil)
+	harness.Must(t, err)
+	both := map[string]bool{}
+	home.until("the line was cut for a minute, and the jobs run at home", func() bool {
+		n := 0
+		for _, job := range []string{"train", "rogue"} {
+			if home.running("research", job) > 0 { // and does from now on
+				n++
+				both[job] = both[job] || south.running("visitors", job) > 0
+			}
+		}
+		return n == 2 && time.Since(cut) > time.Minute
+	})
+	line.cut.Unlock()
+	home.until("nobody is there any more", func() bool { return len(south.visitors()) == 0 })
+	if both["train"] || !both["rogue"] {
+		t.Errorf("in both clusters ran %v, wanted only the one whose deadline was taken away", both)
+	}
+	if home.running("research", "train") != 1 || home.jobHas("research", "train", "Failed") {
+		t.Error("the job does not go on at home")
+	}
+}
+
+// visitors are the jobs of the other cluster.
+func (c *realCluster) visitors() (names []string) {
+	var l struct{ Items []seenJob }
+	c.list("/apis/batch/v1/namespaces/visitors/jobs", &l)
+	for _, j := range l.Items {
+		names = append(names, j.Metadata.Name)
+	}
+	return names
+}

@@ -1,0 +1,121 @@
+package kubernetes
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/test/harness"
+)
+
+// cutNode adds a node whose H100s others have cut by MIG. Its device plugin says what there is as NVIDIA's does.
+func (c *realCluster) cutNode(name, product string, gpus int, resources object) {
+	has := object{"cpu": "64", "memory": "512Gi", "pods": "110"}
+	maps.Copy(has, resources)
+	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": has, "allocatable": has}, "metadata": object{
+		"name": name, "labels": object{"nvidia.com/gpu.product": product, "nvidia.com/gpu.memory": "81559", "nvidia.com/gpu.count": fmt.Sprint(gpus)},
+	}}))
+}
+
+// asking makes a Job of one pod that asks for a resource, and perhaps by an annotation for less.
+func (c *realCluster) asking(name, resource, less string, command ...string) {
+	spec := template(0, command...)
+	spec["restartPolicy"] = "Never"
+	spec["containers"].([]object)[0]["resources"] = object{"limits": object{resource: "1"}} //nolint:forcetypeassert // made above
+	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": name, "namespace": "research"}, "spec": object{
+		"template": object{"metadata": object{"annotations": object{"gpupool.dev/gpus": less}}, "spec": spec},
+	}}))
+}
+
+// placed is where the pod of a Job runs, and what it has; "" = it does not run.
+func (c *realCluster) placed(namespace, job string) string {
+	text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/"+namespace+"/pods", nil)
+	harness.Must(c.T, err)
+	var l struct {
+		Items []struct {
+			Metadata struct{ Name string }
+			Spec     struct {
+				NodeName   string
+				Containers []struct {
+					Resources struct{ Limits map[string]string }
+				}
+			}
+			Status struct{ Phase string }
+		}
+	}
+	harness.Must(c.T, json.Unmarshal(text, &l))
+	for _, p := range l.Items {
+		if strings.HasPrefix(p.Metadata.Name, job+"-") && p.Status.Phase == "Running" {
+			return fmt.Sprintf("%s %v", p.Spec.NodeName, p.Spec.Containers[0].Resources.Limits)
+		}
+	}
+	return ""
+}
+
+// TestKubernetesSlices: GPUs that a cluster's admins have cut by MIG are used as they are cut, whichever way the device
+// plugin offers their instances. Who asks for a part of a GPU gets the smallest that is large enough.
+func TestKubernetesSlices(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1) // and 8 whole ones
+	c.cutNode("mixed", "NVIDIA-H100-80GB-HBM3", 2, object{"nvidia.com/mig-1g.10gb": "4", "nvidia.com/mig-2g.20gb": "2", "nvidia.com/mig-3g.40gb": "2"})
+	c.cutNode("single", "NVIDIA-H100-80GB-HBM3-MIG-4g.40gb", 1, object{"nvidia.com/gpu": "1"})
+	pool := c.Ready(c.ctx)
+	c.space("research")
+	c.until("the gate knows the instances", func() bool {
+		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/gpupool/serviceaccounts/gpupool", nil)
+		harness.Must(t, err)
+		return strings.Contains(string(text), "1g.10gb 143 9984,2g.20gb 286 20090,3g.40gb 429 40448")
+	})
+	for _, x := range []struct{ name, resource, less, on string }{
+		{"profile", "nvidia.com/mig-2g.20gb", "", "mixed map[nvidia.com/mig-2g.20gb:1]"},
+		{"seventh", "nvidia.com/gpu", "1/7", "mixed map[nvidia.com/mig-1g.10gb:1]"},
+		{"memory", "nvidia.com/gpu", "30GiB", "mixed map[nvidia.com/mig-3g.40gb:1]"},
+		{"half", "nvidia.com/gpu", "0.5", "single map[nvidia.com/gpu:1]"},
+		{"most", "nvidia.com/gpu", "0.9", "node-0 map[nvidia.com/gpu:1]"},
+		{"whole", "nvidia.com/gpu", "", "node-0 map[nvidia.com/gpu:1]"},
+	} {
+		c.asking(x.name, x.resource, x.less, "sleep", "infinity")
+		c.until(x.name+" runs on "+x.on, func() bool {
+			on := c.placed("research", x.name)
+			if on != "" && on != x.on {
+				t.Fatalf("%s runs on %s, wanted %s", x.name, on, x.on)
+			}
+			return on != ""
+		})
+	}
+	c.asking("more", "nvidia.com/mig-3g.40gb", "", "sleep", "infinity")
+	c.asking("waits", "nvidia.com/mig-3g.40gb", "", "sleep", "infinity")
+	c.until("the last one waits, as there are two such instances", func() bool {
+		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/research/events", nil)
+		harness.Must(t, err)
+		return strings.Contains(string(text), "ahead of it: needs 3g.40gb")
+	})
+
+	task, err := pool.Submit(c.ctx, apitype.TaskSpec{GPUs: "1/7", Tenant: "research", Image: "busybox", Command: []string{"sleep", "infinity"}}, "")
+	harness.Must(t, err)
+	c.until("a task of the pool's own has an instance, too", func() bool { return c.placed("gpupool", "gpupool") != "" })
+	if on := c.placed("gpupool", "gpupool"); on != "mixed map[nvidia.com/mig-1g.10gb:1]" {
+		t.Errorf("task %d runs on %s", task.ID, on)
+	}
+
+	before := c.pods("research")
+	c.StopWith(syscall.SIGKILL) // as when another version is installed
+	c.Start()
+	c.Ready(c.ctx)
+	_, err = c.Call(c.ctx, http.MethodDelete, "/apis/batch/v1/namespaces/research/jobs/more?propagationPolicy=Background", nil)
+	harness.Must(t, err)
+	c.until("the one that waited has its instance", func() bool { return c.placed("research", "waits") == "mixed map[nvidia.com/mig-3g.40gb:1]" })
+	now := c.pods("research")
+	for _, p := range before {
+		same := func(o seenPod) bool { return o.Metadata.UID == p.Metadata.UID }
+		if !strings.HasPrefix(p.Metadata.Name, "more-") && !slices.ContainsFunc(now, same) {
+			t.Errorf("pod %s did not outlive the server's restart", p.Metadata.Name)
+		}
+	}
+}

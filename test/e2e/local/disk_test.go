@@ -1,0 +1,69 @@
+//go:build linux
+
+package local
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
+)
+
+// TestTaskFillsDisk: a task that fills the disk of the journal stops nobody else's work, and not the
+// server. New tasks are refused until there is room, which folders that were sent for no task give.
+func TestTaskFillsDisk(t *testing.T) {
+	t.Parallel()
+	data := t.TempDir()
+	if err := syscall.Mount("tmpfs", data, "tmpfs", 0, "size=160m"); err != nil {
+		hosttest.Skip(t, "a small disk to fill, which takes root")
+	}
+	defer syscall.Unmount(data, syscall.MNT_DETACH) //nolint:errcheck // it is mounted
+	s := &harness.Server{T: t, Data: data, GPUs: "1xH100-80GB"}
+	s.Start()
+	defer s.Close() // before the disk goes
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	c := s.Ready(ctx)
+	submit := func(script string) (apitype.Task, error) {
+		return c.Submit(ctx, apitype.TaskSpec{Tenant: "default", GPUs: "1/7", Command: []string{"sh", "-c", script}, Dir: data}, "")
+	}
+	other, err := submit("while ! [ -e go ]; do sleep 0.1; done")
+	harness.Must(t, err)
+	greedy, err := submit("cat /dev/zero >file; while :; do sleep 1; done")
+	harness.Must(t, err)
+	harness.Until(ctx, t, "the disk is full", func() bool {
+		var disk syscall.Statfs_t
+		return syscall.Statfs(data, &disk) == nil && disk.Bavail == 0
+	})
+	if _, err = submit("true"); err == nil || !strings.Contains(err.Error(), "nearly full") {
+		t.Errorf("a task on a full disk: %v", err)
+	}
+	for range 300 { // facts, which the journal must have room for
+		_, err := c.PutTenant(ctx, "t", apitype.TenantSpec{LimitGPUs: float64(time.Now().Nanosecond())})
+		harness.Must(t, err)
+	}
+	_, err = c.Cancel(ctx, greedy.ID)
+	harness.Must(t, err)
+	greedy, err = c.WaitTask(ctx, greedy.ID, time.Minute)
+	if harness.Must(t, err); greedy.State != "cancelled" {
+		t.Errorf("the greedy task is %s", greedy.State)
+	}
+	harness.Must(t, os.Remove(filepath.Join(data, "file")))
+	harness.Must(t, os.WriteFile(filepath.Join(data, "go"), nil, 0o600))
+	if other, err = c.WaitTask(ctx, other.ID, time.Minute); err != nil || other.State != "succeeded" {
+		t.Errorf("another's task is %s, %v", other.State, err)
+	}
+	left := filepath.Join(data, "secrets", ".uploads", "left.someone")
+	harness.Must(t, errors.Join(os.MkdirAll(filepath.Dir(left), 0o700), os.WriteFile(left, make([]byte, 120<<20), 0o600),
+		os.Chtimes(left, time.Time{}, time.Now().Add(-2*time.Hour))))
+	_, err = submit("true")
+	harness.Must(t, err)
+}

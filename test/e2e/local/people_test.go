@@ -1,0 +1,190 @@
+//go:build linux
+
+package local
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
+)
+
+// insideEnv makes the test binary the one that runs on a machine of its own; it is the program to try.
+const insideEnv = "GPUPOOL_TEST_PEOPLE"
+
+// ownMachine runs the test again where users, services, homes and processes are none of this
+// machine's, and end with the test.
+func ownMachine(t *testing.T) (inside bool) {
+	t.Helper()
+	if os.Getenv(insideEnv) != "" {
+		return true
+	}
+	hosttest.Root(t, "make users")
+	hosttest.Programs(t, "unshare", "useradd", "groupadd", "su", "setsid", "setpriv")
+	if _, err := os.Stat("/usr/bin/python3"); err != nil {
+		hosttest.Skip(t, "a python3 for all users is not installed")
+	}
+	cmd := exec.CommandContext(t.Context(), "unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc",
+		"sh", "-c", `"$0" "$@"; exit $?`, os.Args[0], // as the first process it buries those whose parents have left
+		"-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=10m")
+	exe := filepath.Join(t.TempDir(), "gpupool") // The machine hides /home, where the checkout may be.
+	harness.Run(exec.CommandContext(t.Context(), "cp", harness.Binary(t), exe)).OK(t)
+	cmd.Env = append(os.Environ(), insideEnv+"="+exe)
+	out, err := cmd.CombinedOutput()
+	switch {
+	case strings.Contains(string(out), "unshare: "):
+		hosttest.Skip(t, "namespaces of mounts and processes cannot be made")
+	case err != nil:
+		t.Fatalf("%v\n%s", err, out)
+	}
+	return false
+}
+
+// machine is what a test does on a machine of its own.
+type machine struct{ *testing.T }
+
+// newMachine has fake GPUs, some users, and a systemd that knows one service.
+func newMachine(t *testing.T, users ...string) machine {
+	t.Helper()
+	m := machine{t}
+	etc := t.TempDir()
+	m.root("cp -a /etc/. " + etc)
+	for _, dir := range []string{"/run", "/home", "/var/lib", "/var/log", "/usr/local/bin"} {
+		harness.Must(t, syscall.Mount("tmpfs", dir, "tmpfs", 0, "mode=755"))
+	}
+	harness.Must(t, syscall.Mount(etc, "/etc", "", syscall.MS_BIND, ""))
+	harness.Must(t, os.Chmod("/etc", 0o755))
+	harness.Must(t, errors.Join(os.MkdirAll("/run/systemd/system", 0o755), os.MkdirAll("/etc/gpupool", 0o755),
+		os.WriteFile("/etc/gpupool/config.yaml", []byte("server:\n  fake: 1xH100-80GB\n  listen: 127.0.0.1:0\n"), 0o644)))
+	m.root("cp testdata/people/systemctl /usr/local/bin/ && install -m 755 $" + insideEnv + " /usr/local/bin/gpupool")
+	for _, u := range users {
+		m.root("userdel --force " + u + " 2>/dev/null; useradd --create-home --shell /bin/sh " + u)
+	}
+	return m
+}
+
+// as runs a line in the login shell of a user.
+func (m machine) as(user, line string) (said string, err error) {
+	cmd := exec.CommandContext(m.Context(), "su", "-", user, "-c", line)
+	if user == "root" {
+		cmd = exec.CommandContext(m.Context(), "sh", "-c", line)
+		cmd.Env = append(slices.DeleteFunc(os.Environ(), func(kv string) bool { return strings.HasPrefix(kv, "GPUPOOL_DATA=") }), "HOME=/root", "PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
+	}
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+// root runs what must go well.
+func (m machine) root(line string) string { return m.good("root", line) }
+
+func (m machine) good(user, line string) string {
+	m.Helper()
+	said, err := m.as(user, line)
+	if err != nil {
+		log, _ := os.ReadFile("/var/log/gpupool.log")
+		m.Fatalf("%s: %s: %v\n%s\nthe server said:\n%s", user, line, err, said, log)
+	}
+	return said
+}
+
+// refused runs what must not work, and wants to hear why.
+func (m machine) refused(user, line, why string) {
+	m.Helper()
+	if said, err := m.as(user, line); err == nil || !strings.Contains(said, why) {
+		m.Errorf("%s: %s: %v, %q; want a refusal that says %q", user, line, err, said, why)
+	}
+}
+
+const train = `import os, sys
+print("trains with", *sys.argv[1:], "as", os.getuid(), "in", os.getcwd(), "on", os.environ["CUDA_VISIBLE_DEVICES"][:4], os.environ["MINE"])
+open("model", "w").write("weights")
+`
+
+// TestPeopleOfAMachine: on a machine where gpupool was installed as a service, users who were made
+// just now type a command as before with gpupool run in front. What is one's is not another's.
+func TestPeopleOfAMachine(t *testing.T) {
+	if !ownMachine(t) {
+		return
+	}
+	m := newMachine(t, "ann", "bob", "eve")
+	if said := m.root("gpupool service install"); !strings.Contains(said, "Every user of this machine can now run") || !strings.Contains(said, "gpupool run --gpus 1/7 python3 train.py") {
+		t.Errorf("the installation says:\n%s", said)
+	}
+	for i, user := range []string{"ann", "bob", "eve"} {
+		harness.Must(t, os.WriteFile("/home/"+user+"/train.py", []byte(train), 0o644))
+		said := m.good(user, "mkdir work && mv ../"+user+"/train.py work/ && cd work && umask 027 && MINE=of-"+user+" gpupool run --gpus 1/7 python3 train.py --lr 3")
+		uid := strings.TrimSpace(m.root("id -u " + user))
+		if want := fmt.Sprintf("trains with --lr 3 as %s in /home/%s/work on MIG- of-%s\n", uid, user, user); !strings.Contains(said, want) {
+			t.Errorf("user %d got %q, want %q", i, said, want)
+		}
+		if got := m.root("stat -c '%U %A' /home/" + user + "/work/model"); got != user+" -rw-r-----\n" {
+			t.Errorf("their file is %s", got)
+		}
+	}
+
+	if said := m.good("ann", "gpupool run --gpus 0 --upload work sh -c 'ls; echo new >out' && gpupool task fetch 4 back && cat back/out"); !strings.HasPrefix(said, "model\ntrain.py\n") || !strings.HasSuffix(said, "new\n") {
+		t.Errorf("in a folder that was sent there is %s", said)
+	}
+	m.root("install -m 4755 /usr/bin/id /usr/local/bin/as-root") // as sudo and apptainer are
+	if said := m.good("ann", "gpupool run --gpus 0 as-root -u"); said != "0\n" {
+		t.Errorf("a program that changes the user runs as %s", said)
+	}
+	if said := m.good("ann", "setpriv --no-new-privs gpupool run --gpus 0 as-root -u"); said != m.root("id -u ann") { // as in a task that came by a token
+		t.Errorf("a task gave another more than it may itself: that runs as %s", said)
+	}
+
+	said := m.good("bob", "SECRET=of-bob gpupool run -d --gpus 1/7 sh -c 'echo private; exec sleep 1000'")
+	task := regexp.MustCompile(`[0-9]+`).FindString(said)
+	pid := ""
+	harness.Until(t.Context(), t, "bob's task runs", func() bool {
+		said, _ := m.as("root", "pgrep -u bob -x sleep")
+		pid = strings.TrimSpace(said)
+		return pid != ""
+	})
+	data := "/var/lib/gpupool"
+	if said := m.good("eve", "gpupool gpus"); !strings.Contains(said, "=bob 1g.10gb") || strings.Contains(said, "bob/") {
+		t.Errorf("eve sees of bob:\n%s", said)
+	}
+	m.refused("eve", "gpupool logs "+task, "not found")
+	m.refused("eve", "gpupool show "+task, "not found")
+	m.refused("eve", "gpupool cancel "+task, "not found")
+	m.refused("eve", "gpupool run --tenant bob id", "cannot submit for tenant bob")
+	m.refused("eve", "kill "+pid, "")
+	m.refused("eve", "cat /proc/"+pid+"/environ", "ermission denied")
+	m.refused("eve", "ls "+data, "ermission denied")
+	m.refused("eve", "cat "+data+"/run/"+task+".1.0/log*", "ermission denied")
+	m.refused("eve", "gpupool tokens", "only an admin")
+	m.refused("eve", "cd /home/bob/work && gpupool run --gpus 1/7 cat model", "ermission denied") // nor by a task of her own
+	if said := m.good("eve", "gpupool ps -a; gpupool events --since 1h 2>/dev/null | head -50; ps axww -o args"); strings.Contains(said, "of-bob") {
+		t.Errorf("eve sees what is bob's: %s", said)
+	}
+	if said := m.good("bob", "gpupool logs "+task); said != "private\n" {
+		t.Errorf("bob reads %q", said)
+	}
+	if said := m.root("grep -rl SECRET=of-bob " + data + " | grep -v secrets/bob/ || true"); said != "" {
+		t.Errorf("bob's environment is in %s", said)
+	}
+
+	m.root("install -m 755 $" + insideEnv + " /usr/local/bin/gpupool") // an upgrade
+	if said := m.root("gpupool service install"); !strings.Contains(said, "systemctl restart gpupool.service") {
+		t.Errorf("the newer program is not started: %s", said)
+	}
+	m.root("kill -0 " + pid)
+	m.good("bob", "gpupool cancel "+task)
+	harness.Until(t.Context(), t, "only the environment of eve's failed task is kept, for a rerun", func() bool {
+		left, err := filepath.Glob(data + "/secrets/*/.shell-*")
+		harness.Must(t, err)
+		return len(left) == 1 && strings.Contains(left[0], "/eve/")
+	})
+	m.root("gpupool service remove")
+	m.refused("ann", "gpupool ps", "sudo gpupool service install")
+}

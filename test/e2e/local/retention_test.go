@@ -1,0 +1,42 @@
+package local
+
+import (
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/internal/server/datadir"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
+)
+
+func TestOutputRetention(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	s := harness.Serve(t, "2x2xH100-80GB")
+	s.MustRun("run", "-d", "head", "-c", "90000000", "/dev/zero")
+	s.Run("wait", "1")
+	var stderr strings.Builder
+	harness.Must(t, s.Ready(t.Context()).Attach(t.Context(), 1, client.Attachment{Streams: client.Streams{Out: io.Discard, Err: &stderr}}))
+	if !strings.Contains(stderr.String(), "MiB of earlier output are not retained") {
+		t.Errorf("a client that missed output is told %q", stderr.String())
+	}
+
+	s.StopWith(syscall.SIGTERM)
+	kept := map[string]bool{"1.1.0": true, "1.2.0": false, "2.1.0": false} // the journal knows only the first attempt
+	for name := range kept {
+		harness.Must(t, os.MkdirAll(filepath.Join(s.Data, datadir.Output, name), 0o700))
+	}
+	s.Start()
+	s.Ready(t.Context())
+	s.MustRun("run", "true")
+	for name, want := range kept {
+		if _, err := os.Stat(filepath.Join(s.Data, datadir.Output, name)); (err == nil) != want {
+			t.Errorf("recording %s: %v; want it kept: %t", name, err, want)
+		}
+	}
+}

@@ -1,0 +1,168 @@
+package local
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/creack/pty"
+
+	"github.com/gpupool/gpupool/test/harness"
+)
+
+// TestTerminal: a shell on a GPU, as one would sit before it.
+func TestTerminal(t *testing.T) {
+	t.Parallel()
+	s, ctx := harness.Serve(t, "1xH100-80GB"), t.Context()
+	u := s.Terminal(ctx, t, harness.Binary(t), "run", "-it", "--gpus", "1", "-e", "PS1=ready> ", "sh")
+	u.Expect("ready> ")
+	u.Type("stty size; echo $TERM\n")
+	u.Expect("31 101\r\nxterm\r\n")
+	if err := pty.Setsize(u.TTY, &pty.Winsize{Cols: 60, Rows: 20}); err != nil {
+		t.Fatal(err)
+	}
+	u.Type("until [ \"$(stty size)\" = '20 60' ]; do sleep 0.02; done; echo re''sized\n")
+	u.Expect("resized")
+	u.Expect("ready> ")
+	u.Type("sh -c 'echo sle''eps; exec sleep 1000'\n") // Ctrl-C ends the program, not the shell
+	u.Expect("sleeps")
+	u.Type("\x03")
+	u.Expect("ready> ")
+	u.Type("sh -c 'echo sto''ps; kill -TSTP $$; echo go''es on'\n")
+	u.Expect("stops")
+	u.Expect("ready> ")
+	u.Type("jobs; x=4''2; fg\n")
+	u.Expect("topped")
+	u.Expect("goes on")
+
+	// The client dies without a word; the shell is still there for the next one.
+	u.Cmd.Process.Kill() //nolint:errcheck // it runs
+	u.Cmd.Wait()         //nolint:errcheck // killed
+	u = s.Terminal(ctx, t, harness.Binary(t), "attach", "1")
+	u.Type("echo x is $x\n")
+	u.Expect("x is 42")
+
+	// The server is killed and comes back.
+	s.StopWith(syscall.SIGKILL)
+	u.Expect("waiting for the server")
+	s.Start()
+	s.Ready(ctx)
+	u.Type("echo sti''ll $x\n")
+	u.Expect("still 42")
+
+	// One lets go of it, and comes back.
+	u.Type("\x10\x11")
+	u.Expect("detached from task 1")
+	u.ExpectExit(0)
+	u = s.Terminal(ctx, t, harness.Binary(t), "attach", "1")
+	u.Type("exit 7\n")
+	u.ExpectExit(7)
+}
+
+// TestLeaseTerminal: lease run leaves the terminal to others in the background, and gives it back.
+func TestLeaseTerminal(t *testing.T) {
+	t.Parallel()
+	s, ctx := harness.Serve(t, "1xH100-80GB"), t.Context()
+	u := s.Terminal(ctx, t, "sh", "-c", `set -m; "$0" lease run cat & wait; read x; echo got $x
+		"$0" lease run sh -c 'read y; echo has $y'; read z; echo again $z`, harness.Binary(t))
+	for _, says := range []string{"got", "has", "again"} {
+		u.Type("it\n")
+		u.Expect(says + " it")
+	}
+	u.ExpectExit(0)
+}
+
+// TestRunOverRestart: while the server is away a program goes on, takes what is piped in, and none
+// of what it says is lost.
+func TestRunOverRestart(t *testing.T) {
+	t.Parallel()
+	s, ctx := harness.Serve(t, "1xH100-80GB"), t.Context()
+	gate := filepath.Join(t.TempDir(), "gate")
+	cmd, out, errs := harness.Capture(s.Command(ctx, "run", "sh", "-c", "cat; echo begins; while [ ! -e "+gate+" ]; do sleep 0.02; done; echo apart >&2; echo ends; exit 3"))
+	in, err := cmd.StdinPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	fmt.Fprintln(in, "before")
+	harness.Until(ctx, t, "it has said something", func() bool { return strings.Contains(out.String(), "before\n") })
+	s.StopWith(syscall.SIGKILL)
+	harness.Until(ctx, t, "the server is missed", func() bool { return strings.Contains(errs.String(), "waiting for the server") })
+	fmt.Fprintln(in, "meanwhile")
+	in.Close() //nolint:errcheck // as above
+	if err := os.WriteFile(gate, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	s.Start()
+	s.Ready(ctx)
+	cmd.Wait() //nolint:errcheck // the code says it
+	if want := "before\nmeanwhile\nbegins\nends\n"; out.String() != want || cmd.ProcessState.ExitCode() != 3 || !strings.HasSuffix(errs.String(), "apart\n") || strings.Contains(errs.String(), "cancelling") {
+		t.Errorf("exit code %d, want 3; it said %q, want %q, and beside that %s", cmd.ProcessState.ExitCode(), out.String(), want, errs.String())
+	}
+}
+
+// TestInterrupted: Ctrl-C is the program's, also when it comes twice at once, as from timeout and
+// make, and also when the server is away.
+func TestInterrupted(t *testing.T) {
+	t.Parallel()
+	s, ctx := harness.Serve(t, "1xH100-80GB"), t.Context()
+	const script = "trap 'n=$((n+1)); echo heard $n' INT; echo ready; until [ \"$n\" ]; do sleep 0.02; done; sleep 0.2; exit 9"
+	for _, away := range []bool{false, true} {
+		cmd, out, errs := harness.Capture(s.Command(ctx, "run", "sh", "-c", script))
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		harness.Until(ctx, t, "it is ready", func() bool { return out.String() == "ready\n" })
+		if away {
+			s.StopWith(syscall.SIGKILL)
+		}
+		for range 2 {
+			cmd.Process.Signal(syscall.SIGINT) //nolint:errcheck // it runs
+		}
+		if away {
+			harness.Until(ctx, t, "the server is missed", func() bool { return strings.Contains(errs.String(), "waiting for the server") })
+			s.Start()
+			s.Ready(ctx)
+		}
+		cmd.Wait() //nolint:errcheck // the code says it
+		if out.String() != "ready\nheard 1\n" || cmd.ProcessState.ExitCode() != 9 {
+			t.Errorf("server away %t: exit code %d, want 9; it said %q and %s", away, cmd.ProcessState.ExitCode(), out.String(), errs.String())
+		}
+	}
+	cmd, out, errs := harness.Capture(s.Command(ctx, "run", "--gpus", "0", "sh", "-c", "echo runs; exec sleep 1000")) // the GPU may not be free again yet
+	look, seen, _ := harness.Capture(s.Command(ctx, "attach", "3"))
+	for i, c := range []*exec.Cmd{cmd, look} {
+		if err := c.Start(); err != nil {
+			t.Fatal(err)
+		}
+		harness.Until(ctx, t, "it runs", func() bool { return []*harness.Buffer{out, seen}[i].String() == "runs\n" })
+	}
+	look.Process.Signal(syscall.SIGINT)                   //nolint:errcheck // it runs
+	if look.Wait(); look.ProcessState.ExitCode() != 130 { //nolint:errcheck // the code says it
+		t.Errorf("attach: exit code %d, want 130 as after SIGINT", look.ProcessState.ExitCode())
+	}
+	cmd.Process.Signal(syscall.SIGTERM)                                        //nolint:errcheck // it runs
+	if cmd.Wait(); cmd.ProcessState.ExitCode() != 143 || errs.String() != "" { //nolint:errcheck // the code says it
+		t.Errorf("exit code %d, want 143 as after SIGTERM, and nothing said; got %s", cmd.ProcessState.ExitCode(), errs.String())
+	}
+}
+
+// TestHintAtTerminal: only a program that reads its input under plain run gets the hint.
+func TestHintAtTerminal(t *testing.T) {
+	t.Parallel()
+	s, ctx := harness.Serve(t, "1xH100-80GB"), t.Context()
+	u := s.Terminal(ctx, t, harness.Binary(t), "run", "--gpus", "0", "sh", "-c", "read answer")
+	u.Expect("use gpupool run -it")
+	u.ExpectExit(1)
+	u = s.Terminal(ctx, t, "sh", "-c", `"$0" run --gpus 0 true; "$0" run --gpus 0 cat </dev/null; echo finished`, harness.Binary(t))
+	u.Expect("finished")
+	if u.ExpectExit(0); strings.Contains(u.Screen.String(), "run -it") {
+		t.Errorf("a hint without cause: %s", u.Screen.String())
+	}
+}

@@ -1,0 +1,161 @@
+package recovery
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
+)
+
+func (in *configured) accepts() bool {
+	once, err := client.New("http://"+in.Addr, in.Token(), client.WithRetry(0))
+	harness.Must(in.T, err)
+	_, err = once.Submit(in.T.Context(), apitype.TaskSpec{Command: []string{"true"}, GPUs: "1", Hold: true}, "")
+	return err == nil
+}
+
+func TestLossOfTheLeadersDisk(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	r, key, upload := redistest.Start(t), filepath.Join(t.TempDir(), "key"), t.TempDir()
+	harness.Must(t, os.WriteFile(key, []byte(strings.Repeat("k", 64)), 0o600))
+	harness.Must(t, os.WriteFile(upload+"/code", []byte("uploaded\n"), 0o600))
+	journal := fmt.Sprintf("url: %s, encryption_key_file: %s", r.URL(), key)
+	first, second := newConfigured(t, journal), newConfigured(t, journal)
+	first.serve()
+	harness.Must(t, first.api.PutSecret(t.Context(), "default", "KEY", "very-secret"))
+	harness.Must(t, first.api.PutSecret(t.Context(), "default", "GONE", "x"))
+	first.submitTyped("typed-here")
+	first.MustRun("run", "-d", "--hold", "--upload", upload, "cat", "code")
+	link, err := first.api.OpenSession(t.Context())
+	harness.Must(t, err)
+	session, err := withToken(t, first, link.Token).OpenSession(t.Context())
+	harness.Must(t, err)
+	first.StopWith(syscall.SIGTERM)
+
+	second.MustRun("journal", "adopt", "--config", second.config)
+	second.serve()
+	if got := second.releases("1") + second.releases("2"); got != "typed-here very-secret\nuploaded\n" {
+		t.Errorf("on the other disk the tasks print %q", got)
+	}
+	if _, err := withToken(t, second, session.Token).Whoami(t.Context()); err != nil {
+		t.Errorf("the web UI's session has ended: %v", err)
+	}
+	if _, err := withToken(t, second, link.Token).OpenSession(t.Context()); err == nil {
+		t.Error("a link works a second time")
+	}
+	harness.Must(t, second.api.DeleteSecret(t.Context(), "default", "GONE"))
+	second.StopWith(syscall.SIGTERM)
+
+	first.MustRun("journal", "adopt", "--config", first.config)
+	first.serve()
+	if names, err := first.api.Secrets(t.Context(), "default"); err != nil || fmt.Sprint(names) != "[KEY]" {
+		t.Errorf("a server with an older directory has the secrets %v, %v", names, err)
+	}
+	files, _ := filepath.Glob(r.Dir + "/appendonlydir/*")
+	for _, file := range files {
+		if b, _ := os.ReadFile(file); strings.Contains(string(b), "very-secret") || strings.Contains(string(b), "typed-here") {
+			t.Errorf("%s has a secret in clear text", file)
+		}
+	}
+}
+
+func withToken(t *testing.T, in *configured, token string) *client.Client {
+	c, err := client.New("http://"+in.Addr, token, client.WithRetry(time.Minute))
+	harness.Must(t, err)
+	return c
+}
+
+// Google's Memorystore blocks CLIENT.
+func TestServerWaitsForRedis(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	r := redistest.Start(t, "rename-command", "CLIENT HIDDEN")
+	r.End(syscall.SIGTERM)
+	in := newConfigured(t, "url: "+r.URL())
+	in.Start()
+	in.api = in.Ready(t.Context())
+	r.Up()
+	harness.Until(t.Context(), t, "it accepts a task", in.accepts)
+	r.Do("CONFIG", "SET", "maxmemory", "1")
+	harness.Until(t.Context(), t, "it fails to lead", func() bool {
+		return !in.accepts() && strings.Contains(in.Log.String(), "keeps trying\" err=\"cannot lead journal "+r.URL()+": its memory is full")
+	})
+	r.Do("CONFIG", "SET", "maxmemory", "0")
+	harness.Until(t.Context(), t, "it accepts a task again", in.accepts)
+}
+
+// redisCluster starts three shards with a replica each, and returns the primary and the replica with the journal.
+func redisCluster(t *testing.T) (url string, primary, replica *redistest.Server) {
+	var nodes []*redistest.Server
+	var addresses []string
+	firstBus := ""
+	for i := range 6 {
+		bus := fmt.Sprint(redistest.FreePort(t))
+		node := redistest.Start(t, "cluster-enabled", "yes", "cluster-port", bus, "cluster-node-timeout", "3000", "cluster-replica-validity-factor", "0", "appendfsync", "everysec")
+		nodes, addresses = append(nodes, node), append(addresses, fmt.Sprint("127.0.0.1:", node.Port))
+		if i < 3 {
+			node.Do("CLUSTER", "SET-CONFIG-EPOCH", fmt.Sprint(i+1))
+			node.Do("CLUSTER", "ADDSLOTSRANGE", fmt.Sprint(i*5462), fmt.Sprint(min(i*5462+5461, 16383)))
+		}
+		if i == 0 {
+			firstBus = bus
+		} else {
+			node.Do("CLUSTER", "MEET", "127.0.0.1", fmt.Sprint(nodes[0].Port), firstBus)
+		}
+	}
+	for _, node := range nodes {
+		harness.Until(t.Context(), t, "the cluster has formed", func() bool {
+			return strings.Count(node.Do("CLUSTER", "NODES"), "master") == 6 && strings.Contains(node.Do("CLUSTER", "INFO"), "state:ok")
+		})
+	}
+	for i, node := range nodes[3:] {
+		node.Do("CLUSTER", "REPLICATE", strings.TrimSpace(nodes[i].Do("CLUSTER", "MYID")))
+	}
+	for _, node := range nodes {
+		harness.Until(t.Context(), t, "the replicas follow", func() bool {
+			return strings.Count(node.Do("CLUSTER", "NODES"), "slave") == 3 && !strings.Contains(node.Do("INFO", "replication"), "link_status:down")
+		})
+	}
+	var slot int
+	_, err := fmt.Sscan(nodes[0].Do("CLUSTER", "KEYSLOT", "gpupool:{gpupool}:meta"), &slot)
+	harness.Must(t, err)
+	return "redis+cluster://" + strings.Join(addresses, ","), nodes[slot/5462], nodes[3+slot/5462]
+}
+
+// The times are logged, and do not decide. TestSlotMapStaysFresh in package redis guards the mechanism.
+func TestRedisClusterFailover(t *testing.T) {
+	hosttest.Long(t)
+	url, primary, replica := redisCluster(t)
+	in := newConfigured(t, fmt.Sprintf("url: %q", url))
+	in.serve()
+	isPrimary := func(s *redistest.Server) func() bool {
+		return func() bool { return strings.Contains(s.Do("INFO", "replication"), "role:master") }
+	}
+	accepts := func(event string) {
+		began := time.Now()
+		harness.Until(t.Context(), t, "it accepts a task", in.accepts)
+		t.Logf("%s: tasks are accepted after %s", event, time.Since(began))
+	}
+	accepts("start")
+	harness.Until(t.Context(), t, "the replica takes over", func() bool { // Redis gives an attempt up after five seconds.
+		if !isPrimary(replica)() {
+			replica.Do("CLUSTER", "FAILOVER")
+			time.Sleep(500 * time.Millisecond)
+		}
+		return isPrimary(replica)()
+	})
+	accepts("planned failover")
+	harness.Until(t.Context(), t, "the old primary follows", func() bool { return strings.Contains(primary.Do("INFO", "replication"), "link_status:up") })
+	replica.End(syscall.SIGKILL)
+	accepts("killed primary, with a cluster-node-timeout of 3 s")
+}

@@ -1,0 +1,212 @@
+package upgrade
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/internal/version"
+	"github.com/gpupool/gpupool/test/harness"
+)
+
+// releasesDir has a directory for each release, named after its commit. Its README describes them.
+const releasesDir = "../../../testdata/releases"
+
+// eachRelease runs a parallel subtest for every release.
+func eachRelease(t *testing.T, test func(t *testing.T, commit string)) {
+	t.Helper()
+	for _, release := range version.Releases() {
+		t.Run(release.Version, func(t *testing.T) {
+			t.Parallel()
+			test(t, release.Commit)
+		})
+	}
+}
+
+// buildRelease builds a release from the git history. It returns the source tree and the binary.
+func buildRelease(t *testing.T, commit string) (tree, exe string) {
+	t.Helper()
+	hosttest.Programs(t, "git", "tar")
+	if exec.Command("git", "cat-file", "-e", commit+"^{commit}").Run() != nil {
+		hosttest.Optional(t, "the git history with the earlier releases (a tarball or a shallow clone lacks it)")
+	}
+	tree = t.TempDir()
+	archive, exe := filepath.Join(tree, "source.tar"), filepath.Join(tree, "gpupool")
+	runIn(t, "../../..", "git", "archive", "-o", archive, commit)
+	runIn(t, tree, "tar", "-xf", archive)
+	runIn(t, tree, "go", "build", "-buildvcs=false", "-o", exe, "./cmd/gpupool")
+	return tree, exe
+}
+
+// runIn runs a command in a directory and returns its standard output.
+func runIn(t *testing.T, dir string, command ...string) []byte {
+	t.Helper()
+	cmd := exec.Command(command[0], command[1:]...)
+	cmd.Dir = dir
+	return []byte(harness.Run(cmd).OK(t))
+}
+
+func orFatal[T any](x T, err error) func(testing.TB) T {
+	return func(t testing.TB) T {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return x
+	}
+}
+
+// installation is a data directory and the server over it, of any release. It speaks plain HTTP and
+// JSON, as a program written against that release would.
+type installation struct {
+	*harness.Server
+	exe, url string
+}
+
+// newInstallation serves four fake GPUs from dir/data. At the end of the test it kills the server
+// and every task.
+func newInstallation(t *testing.T, dir string, flags ...string) *installation {
+	t.Helper()
+	return &installation{Server: &harness.Server{T: t, Data: filepath.Join(dir, "data"), GPUs: "1x4xH100-80GB", Flags: flags}}
+}
+
+// serve starts a binary as the server and waits until it answers.
+func (in *installation) serve(exe string) {
+	in.T.Helper()
+	in.exe, in.Wrapper = exe, []string{"sh", "-c", `shift; exec "$0" "$@"`, exe} // replaces the binary
+	before := len(in.Log.String())
+	in.Start()
+	harness.Until(in.T.Context(), in.T, "the server has started", func() bool {
+		said := in.Log.String()[before:]
+		if strings.Contains("\n"+said, "\ngpupool: ") && !strings.Contains(said, "gpupool: warning") {
+			in.T.Fatalf("the server refused to start:\n%s", said)
+		}
+		_, rest, _ := strings.Cut(said, "http://")
+		if address := strings.Fields(rest); len(address) > 1 && strings.Contains(said, "\n  try ") {
+			in.url = "http://" + strings.TrimRight(address[0], ",;")
+			return true
+		}
+		return false
+	})
+	harness.Until(in.T.Context(), in.T, "the server knows its GPUs", func() bool {
+		status, body := in.request(in.Token(), "GET /v1/gpus", "")
+		return status == http.StatusOK && strings.Contains(body, "H100")
+	})
+}
+
+// request calls a route such as "GET /v1/tasks".
+func (in *installation) request(token, route, body string) (status int, answer string) {
+	in.T.Helper()
+	method, path, _ := strings.Cut(route, " ")
+	r := orFatal(http.NewRequest(method, in.url+path, strings.NewReader(body)))(in.T)
+	r.Header.Set("Authorization", "Bearer "+token)
+	r.Header.Set("Content-Type", "application/json")
+	resp, err := http.DefaultClient.Do(r)
+	harness.Must(in.T, err)
+	defer resp.Body.Close()
+	return resp.StatusCode, string(orFatal(io.ReadAll(resp.Body))(in.T))
+}
+
+// call makes a request as the admin that must succeed, and returns a field of the answer.
+func (in *installation) call(route, body, field string) string {
+	in.T.Helper()
+	var status int
+	var answer string
+	harness.Until(in.T.Context(), in.T, "there is a leader", func() bool {
+		status, answer = in.request(in.Token(), route, body)
+		return status != http.StatusServiceUnavailable
+	})
+	if status >= http.StatusMultipleChoices {
+		in.T.Fatalf("%s %s: %d %s", route, body, status, answer)
+	}
+	if field == "" {
+		return answer
+	}
+	return leaves(in.T, answer)["."+field]
+}
+
+// has reports whether the server's release has a route.
+func (in *installation) has(path string) bool {
+	in.T.Helper()
+	return strings.Contains(in.call("GET /openapi.json", "", ""), `"`+path+`"`)
+}
+
+// submit submits a shell script for tenant ann, with more fields in JSON, and returns the task's ID.
+func (in *installation) submit(script, fields string) string {
+	in.T.Helper()
+	return in.call("POST /v1/tasks", fmt.Sprintf(`{"tenant":"ann","ttl":"none","command":["sh","-c",%q],%s}`, script, fields), "id")
+}
+
+func (in *installation) waitState(id, state string) {
+	in.T.Helper()
+	harness.Until(in.T.Context(), in.T, "task "+id+" is "+state, func() bool { return in.call("GET /v1/tasks/"+id, "", "state") == state })
+}
+
+func (in *installation) waitLog(id, text string) {
+	in.T.Helper()
+	harness.Until(in.T.Context(), in.T, fmt.Sprintf("%q is in the log of task %s", text, id), func() bool {
+		_, log := in.request(in.Token(), "GET /v1/tasks/"+id+"/logs", "")
+		return strings.Contains(log, text)
+	})
+}
+
+// command runs the server's own binary as a client, in the directory above the data.
+func (in *installation) command(args ...string) (stdout string, err error) {
+	var stderr bytes.Buffer
+	cmd := exec.Command(in.exe, args...)
+	cmd.Dir, cmd.Stderr = filepath.Dir(in.Data), &stderr
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + cmd.Dir, "GPUPOOL_DATA=" + in.Data}
+	out, err := cmd.Output()
+	if err != nil {
+		err = fmt.Errorf("gpupool %s: %w: %s", strings.Join(args, " "), err, &stderr)
+	}
+	return string(out), err
+}
+
+// leaves flattens JSON documents into their values by path, such as .items[7].state. An element of
+// an array is named by its ID or name where it has one, else by its index.
+func leaves(t testing.TB, documents string) map[string]string {
+	t.Helper()
+	out := map[string]string{}
+	var walk func(path string, v any)
+	walk = func(path string, v any) {
+		switch v := v.(type) {
+		case map[string]any:
+			for key, x := range v {
+				walk(path+"."+key, x)
+			}
+		case []any:
+			for i, x := range v {
+				var name any = i
+				if fields, is := x.(map[string]any); is && fields["id"] != nil {
+					name = fields["id"]
+				} else if is && fields["name"] != nil {
+					name = fields["name"]
+				}
+				walk(fmt.Sprintf("%s[%v]", path, name), x)
+			}
+		default:
+			out[path] = fmt.Sprint(v)
+		}
+	}
+	d := json.NewDecoder(strings.NewReader(documents))
+	d.UseNumber()
+	for {
+		var v any
+		if err := d.Decode(&v); errors.Is(err, io.EOF) {
+			return out
+		} else if err != nil {
+			t.Fatalf("not JSON: %v\n%.500s", err, documents)
+		}
+		walk("", v)
+	}
+}
