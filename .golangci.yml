@@ -117,8 +117,8 @@ linters:
       # Tests may be lax where they show no bug: fixed permissions, fixed seeds, helper parameters that never vary.
       - path: _test\.go$
         linters: [gosec, unparam, noctx]
-      # Conformance suites and the node harness are tests that other packages' tests import.
-      - path: (driver|runner|journal|node)test/
+      # Conformance suites and harnesses are test code that other packages' tests import.
+      - path: (driver|runner|journal|node)test/|test/harness/
         linters: [gosec, unparam, noctx]
 
 formatters:

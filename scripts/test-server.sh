@@ -3,7 +3,7 @@
 # Arguments go to go test, such as -run TestServer/trixie/reboot.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-previous=67c9fe43
+previous=$(awk '!/^#/ && NF == 3 {commit = $2} END {print commit}' internal/version/releases.txt)
 
 # deb TREE VERSION FILE
 deb() {

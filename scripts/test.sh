@@ -2,8 +2,8 @@
 # Runs the tests, then says what was skipped and why: test.sh [-short] [PACKAGE...]
 #
 # With -short it runs every package briefly; without it, the packages that have long tests, in full. The race detector
-# is on only for concurrent packages: elsewhere it finds nothing and takes ten times as long. The tests of cmd/gpupool
-# and of the web UI mostly wait for other programs, so four run at once.
+# is on only for concurrent packages: elsewhere it finds nothing and takes ten times as long. The suites of test/e2e
+# and the web UI's tests mostly wait for other programs, so four tests of a package run at once.
 #
 #   GPUPOOL_TEST_LOG=FILE    keeps the output of go test -json
 #   GPUPOOL_TEST_SKIP=REGEXP leaves out these tests
@@ -18,7 +18,7 @@ if [[ $# -gt 0 ]]; then
 elif [[ -n $short ]]; then
   packages=$(go list ./... ./testdata/nvml)
 else
-  packages=$(go list $(grep -rlE 'hosttest\.Long|testing\.Short' --include='*_test.go' client cmd internal | xargs -n 1 dirname | sort -u | sed 's,^,./,'))
+  packages=$(go list ./test/e2e/... $(grep -rlE 'hosttest\.Long|testing\.Short' --include='*_test.go' client cmd internal | xargs -n 1 dirname | sort -u | sed 's,^,./,'))
 fi
 
 export GOGC=${GOGC:-400} # Memory for speed, in the compiler and in the tests.
@@ -27,7 +27,7 @@ export GORACE=atexit_sleep_ms=0 # else each program of a test sleeps a second at
 if [[ $(go env CGO_ENABLED) != 1 ]] || ! command -v "$(go env CC)" >/dev/null; then
   race= && echo "Without a C compiler there is no race detector, and no test of NVIDIA GPUs."
 fi
-longest='/(cmd/gpupool|server/web|server/api|runner/podman|driver/nvidia)$' # they begin first
+longest='/(e2e/(local|models|monitoring|notebooks|recovery|slurm|upgrade)|server/(web|api)|runner/podman|driver/nvidia)$' # they begin first
 packages=$(grep -E "$longest" <<<"$packages"; grep -vE "$longest" <<<"$packages") || true
 watched=$(grep -E '/(client|internal/(server|site|journal|models))(/|$)' <<<"$packages" | grep -vE '/(server/(web|accounting)|models/schedule)$' || true)
 others=$(grep -vxF "${watched:-none}" <<<"$packages" || true)
@@ -36,6 +36,12 @@ atonce=
 if [[ -n $short && $(nproc 2>/dev/null || echo 4) -lt 4 ]]; then atonce=-p=4; fi
 skip=${GPUPOOL_TEST_SKIP:-}
 export short atonce race watched others skip
+
+# All suites share one binary. A suite that runs alone builds it itself, in the same way (test/harness).
+if grep -qE '/(test/e2e/|cmd/gpupool$)' <<<"$packages"; then
+  export GPUPOOL_TEST_BINARY=$PWD/bin/test/gpupool
+  go build -buildvcs=false -ldflags '-s -w' -o "$GPUPOOL_TEST_BINARY" ./cmd/gpupool
+fi
 
 # make lint vets.
 log=${GPUPOOL_TEST_LOG:-}

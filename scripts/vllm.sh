@@ -28,4 +28,4 @@ answers=internal/models/sizing/testdata/vllm_kv
 cp "$answers.jsonl" "$out/kv.jsonl"
 "$out/bin/python" "$answers.py" "$out/kv.jsonl"
 diff "$answers.jsonl" "$out/kv.jsonl"
-GPUPOOL_TEST_VLLM=$out go test -p 1 -count 1 -timeout 2h -v -run '^TestRealVLLM' ./internal/models/worker ./cmd/gpupool
+GPUPOOL_TEST_VLLM=$out go test -p 1 -count 1 -timeout 2h -v -run '^TestRealVLLM' ./internal/models/worker ./test/e2e/models
