@@ -31,7 +31,7 @@ func Main(m *testing.M) {
 			os.Exit(1)
 		}
 	}
-	os.Exit(m.Run())
+	m.Run()
 }
 
 // build updates bin/test/gpupool. Suites that start together take turns, and all but the first find it current.

@@ -260,6 +260,7 @@ func TestSecretsOnTheMachine(t *testing.T) {
 // TestAdminTokenRotates: the one in the data folder is written anew, the one before counts
 // for as long as said, and after a restart it is the same.
 func TestAdminTokenRotates(t *testing.T) {
+	t.Parallel()
 	s, _, _ := secure(t)
 	first := s.Token()
 	s.MustRun("tokens", "rotate", "admin", "--overlap", "1h")
@@ -285,6 +286,7 @@ func TestAdminTokenRotates(t *testing.T) {
 
 // TestNotInTheOpen: without TLS other machines are served only where that is said.
 func TestNotInTheOpen(t *testing.T) {
+	t.Parallel()
 	data := t.TempDir()
 	s := &harness.Server{T: t, Data: data, GPUs: "1x1xH100-80GB", Addr: "0.0.0.0:0"}
 	if out := s.Run("serve", "--fake", s.GPUs, "--listen", s.Addr); out.Code == 0 || !strings.Contains(out.Output(), "--insecure") {

@@ -16,6 +16,7 @@ import (
 // internal packages, and runs it against a real server.
 func TestClientExample(t *testing.T) {
 	hosttest.Long(t)
+	t.Parallel()
 	hosttest.Programs(t, "go")
 	root, err := filepath.Abs("../../..")
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 
 // The script is a wrapper around doctor --report. It writes the report even where doctor finds no GPU.
 func TestHardwareReport(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	out := filepath.Join(dir, "report")
 	cmd := exec.CommandContext(t.Context(), "../../../scripts/hardware-report.sh", out)

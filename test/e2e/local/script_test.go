@@ -30,11 +30,15 @@ import (
 //	settle              wait until no task is starting or stopping, and ended ones have freed their GPUs
 //
 // A command named stop is testscript's own: it ends the story there, and passes it.
-func TestScripts(t *testing.T) { runScripts(t, "testdata/script", nil) }
+func TestScripts(t *testing.T) {
+	t.Parallel()
+	runScripts(t, "testdata/script", nil)
+}
 
 // TestScriptsOverMock runs the stories in testdata/nvidia, each on a machine of its own
 // whose GPUs are what its file gpus/config says.
 func TestScriptsOverMock(t *testing.T) {
+	t.Parallel()
 	_, env := harness.MockGPUs(t)
 	runScripts(t, "testdata/nvidia", func(e *testscript.Env) {
 		e.Vars = append(e.Vars, env...)

@@ -16,6 +16,7 @@ import (
 
 // TestUnderSystemd starts the server as the unit does, and listens as systemd would.
 func TestUnderSystemd(t *testing.T) {
+	t.Parallel()
 	dir, err := os.MkdirTemp("", "s") //nolint:usetesting // a short one: paths of sockets end after 107 bytes
 	if err != nil {
 		t.Fatal(err)

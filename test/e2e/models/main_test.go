@@ -3,9 +3,20 @@
 package models
 
 import (
+	"errors"
+	"log"
+	"os"
 	"testing"
 
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-func TestMain(m *testing.M) { harness.Main(m) }
+func TestMain(m *testing.M) {
+	// A worker that is killed leaves the temporary directories of its engines.
+	temp, err := os.MkdirTemp("", "m")
+	if err = errors.Join(err, os.Setenv("TMPDIR", temp)); err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(temp) //nolint:errcheck // The results are already reported.
+	harness.Main(m)
+}

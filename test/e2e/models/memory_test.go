@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 // forEachVLLM runs a test in parallel under the memory rules of both releases.
@@ -24,6 +25,9 @@ func forEachVLLM(t *testing.T, test func(t *testing.T, version string)) {
 func TestTwelveModelsOnOneGPU(t *testing.T) {
 	t.Parallel()
 	forEachVLLM(t, func(t *testing.T, version string) {
+		if version != vllmTakesAll {
+			hosttest.Long(t)
+		}
 		s := newModelServer(t, 1, version)
 		models := s.addUnrelatedModels(12)
 		stopAudit := s.auditLedgers()

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/test/harness"
 )
 
@@ -80,14 +81,18 @@ func TestSlowLoadBlocksNoReadyModel(t *testing.T) {
 	for _, c := range []struct {
 		name        string
 		clientWaits bool
+		long        bool
 		spec        modelfiletest.Spec
 	}{
-		{"client waits", true, modelfiletest.Qwen7B()}, // its weights can stay while its start is suspended
-		{"client waits and the weights must go", true, largeModel(45)},
-		{"client gave up", false, modelfiletest.Qwen7B()},
-		{"client gave up and the weights must go", false, largeModel(45)},
+		{"client waits", true, false, modelfiletest.Qwen7B()}, // its weights can stay while its start is suspended
+		{"client waits and the weights must go", true, true, largeModel(45)},
+		{"client gave up", false, false, modelfiletest.Qwen7B()},
+		{"client gave up and the weights must go", false, false, largeModel(45)},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			if c.long {
+				hosttest.Long(t)
+			}
 			t.Parallel()
 			s := newModelServer(t, 1, vllmTakesAll)
 			stall, finishLoad := s.gate("stall")

@@ -47,6 +47,7 @@ type seeing struct {
 // data, and every alert fires when it is provoked, reaches Alertmanager, and resolves.
 func TestSeeing(t *testing.T) {
 	hosttest.Long(t)
+	t.Parallel()
 	hosttest.Programs(t, "prometheus", "prometheus-alertmanager")
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 	defer cancel()
@@ -85,12 +86,14 @@ func newSeeing(t *testing.T, shape string) *seeing {
 	t.Helper()
 	dir := t.TempDir()
 	server := &harness.Server{T: t, Data: filepath.Join(dir, "data"), GPUs: shape, Flags: []string{"--config", filepath.Join(dir, "gpupool.yaml")}}
+	server.Env = []string{"TMPDIR=" + dir} // for what a killed worker leaves
 	return &seeing{Server: server, dir: dir, told: map[string]bool{}, once: map[string]bool{}}
 }
 
 // TestModelsAreSeen is the same for language models: one is asked all the time, and is never in time.
 func TestModelsAreSeen(t *testing.T) {
 	hosttest.Long(t)
+	t.Parallel()
 	hosttest.Programs(t, "prometheus", "prometheus-alertmanager")
 	program, file := hosttest.LanguageModel(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)

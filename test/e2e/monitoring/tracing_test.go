@@ -21,6 +21,7 @@ import (
 // TestTracing follows one task of a real server over OTLP, with a crash in between: it is
 // one trace, below the span of who submitted it, and the process knows where it belongs.
 func TestTracing(t *testing.T) {
+	t.Parallel()
 	const trace, parent = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
 	var mu sync.Mutex
 	spans := map[string][]*tracepb.Span{}

@@ -167,6 +167,9 @@ func (l *idleLab) hub(method, url string) (int, []byte) {
 	return resp.StatusCode, body
 }
 
+// hubDefaults shortens the hub's default of 30 s. Unless the recipe raises it, the hub gives up on a user who is queued.
+const hubDefaults = "c.Spawner.http_timeout = 1\n"
+
 // hubConfig lets the hub run without Unix accounts. Its spawner is the default one, except that it does not change user.
 const hubConfig = `
 import os
@@ -191,7 +194,7 @@ func TestRecipeJupyterHub(t *testing.T) {
 	var url string
 	for url == "" && l.ctx.Err() == nil { // The hub exits if another test has taken one of its ports meanwhile.
 		addr := freeAddr()
-		l.write("jupyterhub_config.py", harness.Recipe(t, "JupyterHub")[0]+fmt.Sprintf(hubConfig, addr, freeAddr(), freeAddr()))
+		l.write("jupyterhub_config.py", hubDefaults+harness.Recipe(t, "JupyterHub")[0]+fmt.Sprintf(hubConfig, addr, freeAddr(), freeAddr()))
 		if l.begin("jupyterhub").says(`JupyterHub is now running|\[E .*`) == "JupyterHub is now running" {
 			url = "http://" + addr
 		}
@@ -217,7 +220,6 @@ func TestRecipeJupyterHub(t *testing.T) {
 	harness.Until(l.ctx, l.T, "alice's server is ready", isReady("alice"))
 	l.hub(http.MethodPost, url+"/hub/api/users/bob/server")
 	l.await(2, "queued")
-	time.Sleep(32 * time.Second) // at least: without the recipe's timeout, the hub gives up after 30 s
 	if _, pending := server("bob"); pending != "spawn" {
 		t.Fatalf("bob's server is pending %q while he is queued, want spawn", pending)
 	}

@@ -212,60 +212,73 @@ func newConnections() *http.Client {
 	return &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 }
 
-// TestRequestsWake: each way of reaching a parked task wakes it, and is then answered.
+// TestRequestsWake: each way of reaching a parked task wakes it, and is then answered. Each has a task of its own
+// that is parked for being idle, so that no earlier request can be what wakes it.
 func TestRequestsWake(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
-	l := newIdleLab(t, "1xH100-80GB", "")
-	url := l.serveHTTP()
-	port := strings.TrimSuffix(url[strings.LastIndexByte(url, ':')+1:], "/")
+	const byPort = "a request to port PORT"
+	for _, way := range []struct {
+		name, by string
+		prepare  func(l *idleLab, url, port string) (request func())
+	}{
+		{"a new connection", byPort, func(l *idleLab, url, _ string) func() { return func() { l.get(newConnections(), url) } }},
+		{"an open connection", byPort, (*idleLab).overOpenConnection},
+		{"forward", byPort, (*idleLab).overForward},
+		{"a Unix socket", "a request to a Unix socket", (*idleLab).overUnixSocket},
+		{"exec", "gpupool exec", func(l *idleLab, _, _ string) func() { return func() { l.run("gpupool exec 1 true") } }},
+		{"a request while the server is down", byPort, (*idleLab).whileServerIsDown},
+	} {
+		t.Run(way.name, func(t *testing.T) {
+			t.Parallel()
+			l := newIdleLab(t, "1xH100-80GB", "")
+			url := l.serveHTTP()
+			port := strings.TrimSuffix(url[strings.LastIndexByte(url, ':')+1:], "/")
+			request, by := way.prepare(l, url, port), strings.Replace(way.by, "PORT", port, 1)
+			harness.Until(l.ctx, t, "it is parked", func() bool { return !l.resuming(1) && l.task(1).State == "parked" })
+			before := l.wakes(1, by)
+			request()
+			if l.wakes(1, by) <= before {
+				t.Errorf("the request was answered, but the task was not woken by %s", by)
+			}
+		})
+	}
+}
+
+func (l *idleLab) overOpenConnection(url, _ string) func() {
 	open := &http.Client{Transport: &http.Transport{}}
-	defer open.CloseIdleConnections()
+	l.T.Cleanup(open.CloseIdleConnections)
+	l.get(open, url)
+	return func() { l.get(open, url+strings.Repeat("a", 30)) } // of another size, so that it is no poll
+}
+
+func (l *idleLab) overForward(_, port string) func() {
+	forwarded := strings.TrimSpace(l.begin("gpupool forward 1 0:" + port).says(`http://\S+ `))
+	return func() { l.get(newConnections(), forwarded) }
+}
+
+func (l *idleLab) overUnixSocket(url, _ string) func() {
 	dir, err := os.Open(l.home) // The path of a socket must be short.
 	harness.Must(l.T, err)
-	defer dir.Close()
+	l.T.Cleanup(func() { _ = dir.Close() })
 	unix := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", fmt.Sprintf("/proc/self/fd/%d/socket", dir.Fd()))
 	}}}
-	forwarded := l.begin("gpupool forward 1 0:" + port).says(`http://\S+ `)
-	for _, way := range []struct {
-		name, by string
-		request  func()
-	}{
-		{"a new connection", "a request to port " + port, func() { l.get(open, url) }},
-		{"an open connection", "a request to port " + port, func() { l.get(open, url+strings.Repeat("a", 30)) }},
-		{"forward", "a request to port " + port, func() { l.get(newConnections(), strings.TrimSpace(forwarded)+"/"+strings.Repeat("b", 60)) }},
-		{"a Unix socket", "a request to a Unix socket", func() { l.get(unix, url) }},
-		{"exec", "gpupool exec", func() { l.run("gpupool exec 1 true") }},
-		{"a request while the server is down", "a request to port " + port, func() {
-			l.StopWith(syscall.SIGKILL)
-			c, err := new(net.Dialer).DialContext(l.ctx, "tcp", "127.0.0.1:"+port)
-			harness.Must(l.T, err)
-			defer c.Close()
-			defer context.AfterFunc(l.ctx, func() { c.Close() })() // ends the read
-			fmt.Fprint(c, "GET / HTTP/1.0\r\n\r\n")
-			l.Start()
-			l.Ready(l.ctx)
-			if answer, err := io.ReadAll(c); !strings.HasSuffix(string(answer), "ok") {
-				t.Errorf("the answer after a restart is %q, %v", answer, err)
-			}
-		}},
-	} {
-		// A request that arrived just before the task was parked wakes it again, and the next one then finds it awake.
-		for attempt := 1; ; attempt++ {
-			l.park(1)
-			before := l.wakes(1, way.by)
-			if strings.Contains(way.name, "down") { // A new server has no earlier events.
-				before = 0
-			}
-			way.request()
-			if l.wakes(1, way.by) > before {
-				break
-			}
-			t.Logf("%s was answered, but task 1 was not woken by %s:\n%s", way.name, way.by, l.run("gpupool events"))
-			if attempt == 5 {
-				t.FailNow()
-			}
+	return func() { l.get(unix, url) }
+}
+
+func (l *idleLab) whileServerIsDown(_, port string) func() {
+	return func() {
+		l.StopWith(syscall.SIGKILL)
+		c, err := new(net.Dialer).DialContext(l.ctx, "tcp", "127.0.0.1:"+port)
+		harness.Must(l.T, err)
+		defer c.Close()
+		defer context.AfterFunc(l.ctx, func() { c.Close() })() // ends the read
+		fmt.Fprint(c, "GET / HTTP/1.0\r\n\r\n")
+		l.Start()
+		l.Ready(l.ctx)
+		if answer, err := io.ReadAll(c); !strings.HasSuffix(string(answer), "ok") {
+			l.T.Errorf("the answer after a restart is %q, %v", answer, err)
 		}
 	}
 }

@@ -46,33 +46,25 @@ func (l *slurmLab) shell(ctx context.Context, t *testing.T, dir, tools, line str
 	return harness.Run(cmd).OK(t)
 }
 
-// runCases runs the cases of an archive in testdata/slurm, under a wrapper if one is given. A case
-// fails if it prints something else than it should in each of the attempts.
-func (l *slurmLab) runCases(ctx context.Context, t *testing.T, name string, attempts int, wrapper ...string) {
+// runCases runs the cases of an archive in testdata/slurm, under a wrapper if one is given, and compares
+// what each prints with what it should.
+func (l *slurmLab) runCases(ctx context.Context, t *testing.T, name string, wrapper ...string) {
 	archive, err := txtar.ParseFile(filepath.Join("testdata", "slurm", name))
 	harness.Must(t, err)
 	cases := slices.Collect(slices.Chunk(archive.Files, 2)) // NAME.sh and NAME.want
-	t.Logf("%d cases", len(cases))
-	for ; attempts > 0 && len(cases) > 0; attempts-- {
-		dir, err := filepath.EvalSymlinks(t.TempDir())
-		harness.Must(t, err)
-		for _, c := range cases {
-			harness.Must(t, os.WriteFile(filepath.Join(dir, c[0].Name), c[0].Data, 0o600))
-		}
-		l.shell(ctx, t, dir, "", `exec "$@"`, slices.Concat(wrapper, []string{"bash", slurmScript(t, "run.sh"), dir})...)
-		cases = slices.DeleteFunc(cases, func(c []txtar.File) bool {
-			base := filepath.Join(dir, strings.TrimSuffix(c[0].Name, ".sh"))
-			got, _ := os.ReadFile(base + ".got")
-			errs, _ := os.ReadFile(filepath.Join(base, "errors"))
-			diff := cmp.Diff(string(c[1].Data), string(got))
-			if diff != "" {
-				t.Logf("%s (-want +got):\n%s\n%s", c[0].Name, diff, errs)
-			}
-			return diff == ""
-		})
-	}
+	dir, err := filepath.EvalSymlinks(t.TempDir())
+	harness.Must(t, err)
 	for _, c := range cases {
-		t.Errorf("%s printed something else than %s", c[0].Name, c[1].Name)
+		harness.Must(t, os.WriteFile(filepath.Join(dir, c[0].Name), c[0].Data, 0o600))
+	}
+	l.shell(ctx, t, dir, "", `exec "$@"`, slices.Concat(wrapper, []string{"bash", slurmScript(t, "run.sh"), dir})...)
+	for _, c := range cases {
+		base := filepath.Join(dir, strings.TrimSuffix(c[0].Name, ".sh"))
+		got, _ := os.ReadFile(base + ".got")
+		errs, _ := os.ReadFile(filepath.Join(base, "errors"))
+		if diff := cmp.Diff(string(c[1].Data), string(got)); diff != "" {
+			t.Errorf("%s (-want +got):\n%s\n%s", c[0].Name, diff, errs)
+		}
 	}
 }
 
@@ -100,18 +92,17 @@ func TestSlurm(t *testing.T) {
 	all.Wait()
 }
 
-// testRealSlurm and testVersusSlurm hold Slurm and gpupool to the same expected output. Only Slurm gets
-// further attempts, because its accounting database is updated asynchronously.
+// testRealSlurm and testVersusSlurm hold Slurm and gpupool to the same expected output.
 func (l *slurmLab) testRealSlurm(ctx context.Context, t *testing.T) {
-	l.runCases(ctx, t, "versus.txtar", 3, "bash", slurmScript(t, "real.sh"), hosttest.Slurm(t), t.TempDir())
+	l.runCases(ctx, t, "versus.txtar", "bash", slurmScript(t, "real.sh"), hosttest.Slurm(t), t.TempDir())
 }
 
 func (l *slurmLab) testVersusSlurm(ctx context.Context, t *testing.T) {
 	hosttest.Root(t, "match the user names that Slurm printed")
-	l.runCases(ctx, t, "versus.txtar", 1)
+	l.runCases(ctx, t, "versus.txtar")
 }
 
-func (l *slurmLab) testJobs(ctx context.Context, t *testing.T) { l.runCases(ctx, t, "jobs.txtar", 1) }
+func (l *slurmLab) testJobs(ctx context.Context, t *testing.T) { l.runCases(ctx, t, "jobs.txtar") }
 
 func (l *slurmLab) testTerminal(ctx context.Context, t *testing.T) {
 	u := l.Terminal(ctx, t, filepath.Join(l.links, "srun"), "--gres=gpu:1", "--pty", "env", "PS1=ready>", "bash", "--norc")

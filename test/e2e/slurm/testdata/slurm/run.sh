@@ -12,9 +12,11 @@ await() {
 }
 
 # ended JOB [ROWS] waits until accounting has the end of a job: of that many rows, steps included.
-# Slurm may record a step before its job, which is named "allocation" until its own record follows.
+# Slurm's accounting is asynchronous. It may record a step before its job, which is named "allocation" until its own
+# record follows, keep an array's pending row for a while, and have the end of a job that squeue shows as completing.
 ended() {
   await "[[ \$(sacct -nP -j $1 -o State,JobName | grep -v '|allocation' | grep -cE '^(COMPLETED|FAILED|CANCELLED|TIMEOUT)') -ge ${2:-2} ]]"
+  await "[[ -z \$(squeue -h -j $1) ]] && ! sacct -nP -j $1 -o State | grep -E '^(PENDING|RUNNING)'"
 }
 
 # status prints a command's output and exit code. Error messages are free to say more than Slurm's.
