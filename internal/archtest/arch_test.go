@@ -24,6 +24,7 @@ var rules = []struct {
 	{"name", checkNames},
 	{"init", checkInit},
 	{"size", checkSize},
+	{"owners", checkOwners},
 }
 
 // TestModule holds the module's own source to every rule.

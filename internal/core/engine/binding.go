@@ -263,7 +263,7 @@ const maxAvoidedHosts = 8
 // avoidFailedHosts notes the hosts on which the task's lease has just failed, so that the next
 // attempt prefers others. Only a cluster has failures that its inventory does not show, such as a
 // kubelet that rejects pods.
-func (t *Task) avoidFailedHosts(why work.Code) {
+func (*taskStore) avoidFailedHosts(t *Task, why work.Code) {
 	if !t.pool.AsCut || t.lease == nil || !isAllocFailure(why) && why != work.HostLost {
 		return
 	}

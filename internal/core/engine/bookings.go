@@ -193,7 +193,7 @@ func (bp *bookingPolicy) review(b *booking.Entry) {
 	if bp.now >= b.From {
 		bp.evictIntruders(b)
 	}
-	bp.pools.byName[b.Pool].needsPass = true
+	bp.pools.wake(bp.pools.byName[b.Pool])
 }
 
 func (bp *bookingPolicy) replaceFailedGPUs(b *booking.Entry) {

@@ -226,7 +226,7 @@ func (e *Engine) fire(t timer.Timer) {
 	case timer.Warn:
 		e.taskControl.warnOfTimeLimit(x)
 	case timer.Review, timer.Backoff, timer.Preempt:
-		x.pool.needsPass = true
+		e.pools.wake(x.pool)
 	case timer.Idle:
 		e.idle.handleIdle(x)
 	case timer.Resize:

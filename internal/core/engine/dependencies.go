@@ -85,7 +85,7 @@ func (ts *taskStore) notifyDependents(t *Task) {
 		}
 		succeeded := t.State == work.Succeeded
 		if !succeeded && ts.mustSucceed(o, t) || succeeded && slices.ContainsFunc(o.Spec.AfterFailure, ts.allSucceeded) {
-			ts.orphans = append(ts.orphans, id)
+			ts.orphans.add(id)
 		}
 		o.Awaits--
 		if !o.gated() {
@@ -104,11 +104,8 @@ func (ts *taskStore) mustSucceed(o, t *Task) bool {
 
 // ungate enqueues a task that was gated. Its age counts from now.
 func (ts *taskStore) ungate(t *Task) {
-	t.Since, t.Queued = ts.now, ts.now
-	ts.pools.enqueue(t)
-	t.pool.arrivals = append(t.pool.arrivals, t.ID)
-	ts.pools.startTTL(t)
-	ts.deadlines.watchBackoff(t)
+	t.Since = ts.now
+	ts.pools.arrive(t)
 }
 
 func (ts *taskStore) applyHeld(f Held) {

@@ -28,7 +28,7 @@ type elasticity struct {
 func (el *elasticity) review(p *pool) {
 	el.deadlines.watchResizable(p)
 	if p.queue.Len() > 0 {
-		p.needsPass = true
+		el.pools.wake(p)
 		return
 	}
 	grows := false

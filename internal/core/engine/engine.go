@@ -157,7 +157,7 @@ func (e *Engine) Step(now work.Time, ev Event) Output {
 	e.fireTimers()
 	ev.happen(e)
 	e.hardware.reconcileHealth()
-	for again := true; again; again = len(e.taskStore.onEndDue) > 0 { // a preemption can end a task
+	for again := true; again; again = !e.taskStore.onEndDue.empty() { // a preemption can end a task
 		e.taskControl.cancelOrphans()
 		e.admission.submitOnEnd()
 		e.scheduler.run()
@@ -206,8 +206,6 @@ func (e *Engine) apply(fact Fact) {
 		e.registry.Apply(fact)
 	case Rebound:
 		e.leases.applyRebound(f)
-	case StatusNoted:
-		e.tasks[f.Task].Reason.Msg = f.Status
 	case ModelLearned, HostShares, NodeSetChanged:
 		e.inventory.Apply(e.now, fact)
 	case HostJoined, HostSet:
@@ -237,12 +235,18 @@ func (e *Engine) apply(fact Fact) {
 		e.taskStore.applyFaulted(f)
 	case Booked, BookingSeen, BookingOver:
 		e.bookings.Apply(e.now, fact)
-	case PoolSet, ModeSet, Reserved, AskedForMore:
+	case PoolSet, ModeSet, Reserved, Judged, AskedForMore:
 		e.pools.apply(fact)
-	case Submitted, Became, Held, Checkpointed, Changed, Sized, Planned, Dropped, Judged, Woken, MoveFailed, Shadowed, Warned, Attended, Forgotten, BeginReached, Notified:
+	case Submitted, Became, Held, Checkpointed, Changed, Sized, Planned, Shadowed, Warned, Attended, Forgotten, BeginReached, Notified, StatusNoted:
 		e.taskStore.apply(fact)
-	case Suspending, Suspended, Resuming, Resumed, Resizing, Resized:
+	case Suspended, Woken, Resuming, Resizing, Resized, MoveFailed:
 		e.leases.applyMove(fact)
+	case Suspending, Resumed, Dropped:
+		e.leases.applyMove(fact)
+		e.taskStore.apply(fact)
+	case Closing, Progressed, Recalled:
+		e.leases.apply(fact)
+		e.taskStore.apply(fact)
 	default:
 		e.leases.apply(fact)
 	}

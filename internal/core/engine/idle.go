@@ -147,7 +147,9 @@ func (ip *idlePolicy) handleIdle(t *Task) {
 		}
 		fallthrough
 	case work.IdleYield:
-		p.needsPass = p.needsPass || p.queue.Len() > 0 // a queued task may want its GPUs
+		if p.queue.Len() > 0 { // A queued task may want its GPUs.
+			ip.pools.wake(p)
+		}
 	}
 }
 

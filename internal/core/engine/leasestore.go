@@ -64,7 +64,7 @@ func (ls *leaseStore) apply(f Fact) {
 		ls.scheduleRetry(f)
 	case Progressed:
 		l := ls.leaseAt(f.Task, f.Epoch)
-		l.Progress, l.task.Reason.Msg = ls.now, f.What
+		l.Progress = ls.now
 		ls.deadlines.watchAllocation(l)
 	case Freed:
 		ls.applyFreed(f.Owner)
@@ -74,7 +74,7 @@ func (ls *leaseStore) apply(f Fact) {
 		ls.timers.Add(f.Expires, timer.Lease, l.owner(0))
 	case Recalled:
 		l := ls.leaseAt(f.Task, f.Epoch)
-		l.Recalled, l.For, l.task.Reason = !f.Off, f.For, f.Reason
+		l.Recalled, l.For = !f.Off, f.For
 	default:
 		panic(fmt.Sprintf("fact %T has no apply", f))
 	}
@@ -149,14 +149,14 @@ func (ls *leaseStore) applyClosing(f Closing) {
 // countRestart clears a pending resize, and counts the close if it is for a resize or a move.
 func (ls *leaseStore) countRestart(l *Lease) {
 	t := l.task
-	t.Plan = nil
 	for _, p := range l.Parts {
 		p.To, p.Back = nil, nil
 	}
 	if l.Reason.Code != work.Resized && l.Reason.Code != work.Moved {
 		return
 	}
-	t.Again, t.pool.restarts = appendLastHour(t.Again, ls.now, 1), appendLastHour(t.pool.restarts, ls.now, 1)
+	ls.pools.countRestart(t)
+	t.Again = appendLastHour(slices.Clone(t.Again), ls.now, 1) // Snapshots share the old slice.
 	t.Moved, t.Moves = ls.now, t.Moves+1
 }
 
@@ -266,6 +266,9 @@ func (ls *leaseStore) hasSeveralUsers(gpu int) bool {
 
 // detach separates a task from its lease, if it has one. The resources are released later, by Freed.
 func (ls *leaseStore) detach(t *Task) {
+	if t.State == work.Queued {
+		t.Awake, t.Homed, t.Backfill = false, false, Backfill{}
+	}
 	l := t.lease
 	if l == nil {
 		return

@@ -23,16 +23,20 @@ func (ls *leaseStore) applyMove(f Fact) {
 		l, p := ls.mustPart(f.Owner)
 		p.Phase, l.For = PhaseSuspending, f.For
 		t := l.task
-		t.Reason, t.Moved, t.Moves = f.Reason, ls.now, t.Moves+1
-		mem := t.Use.MemMiB
-		ls.pools.clearUse(t)
-		t.Use.MemMiB = mem // what moves to host memory
+		t.Moved, t.Moves = ls.now, t.Moves+1
+		ls.pools.suspendUse(t)
 	case Suspended:
 		l, p := ls.mustPart(f.Owner)
 		p.Phase, p.Extra = PhaseVacating, f.MemMiB
 		l.task.Homed = l.task.Homed || f.Pinned
 		if f.CopyRate != 0 {
 			ls.copyRates[ls.hostName(l)] = f.CopyRate
+		}
+	case Woken:
+		t := ls.tasks[f.Task]
+		t.Awake = true
+		if t.lease.Parts[0].Phase == PhaseParked {
+			ls.pools.enqueueWoken(t)
 		}
 	case Resuming:
 		l, p := ls.mustPart(f.Owner)
@@ -45,15 +49,29 @@ func (ls *leaseStore) applyMove(f Fact) {
 		l.task.Awake, l.task.Home = false, nil
 		ls.pools.clearUse(l.task)
 		l.task.window = nil // samples from the suspension say nothing
-		if l.task.State == work.StateRunning {
-			l.task.Reason = work.Reasonf(work.Running, "parking was cancelled, and it keeps running")
-		}
 	case Resizing:
 		ls.applyResizing(f)
 	case Resized:
 		ls.applyResized(f.Owner)
+	case MoveFailed:
+		ls.applyMoveFailed(f)
+	case Dropped:
+		ls.tasks[f.Task].Moved = ls.now
 	}
 }
+
+func (ls *leaseStore) applyMoveFailed(f MoveFailed) {
+	t := ls.tasks[f.Task]
+	t.Stuck++
+	t.Moved = ls.now
+	t.Homed = t.Homed || t.Home != nil && t.lease.Parts[0].Phase == PhaseResuming
+	if f.Move == work.MoveResize {
+		ls.undoResize(t)
+	}
+}
+
+// forgetFailedMoves ends the longer cooldown of a task that runs again.
+func (*leaseStore) forgetFailedMoves(t *Task) { t.Stuck = 0 }
 
 // applyParked completes parking once the slices are free.
 func (ls *leaseStore) applyParked(l *Lease, p *Part) {
@@ -80,7 +98,7 @@ func (ls *leaseStore) addReturnRights(t *Task, p *Part) {
 	for _, s := range p.Was {
 		ls.returnRights[s.GPU] = append(ls.returnRights[s.GPU], t)
 	}
-	t.pool.parked++
+	ls.pools.countParked(t, 1)
 }
 
 // dropReturnRights dequeues a parked task that wakes or ends, and drops its claim on its old GPUs.
@@ -97,7 +115,7 @@ func (ls *leaseStore) dropReturnRights(l *Lease) {
 		}
 	}
 	p.Was = nil
-	t.pool.parked--
+	ls.pools.countParked(t, -1)
 	if t.inQueue {
 		ls.pools.withdraw(t)
 		ls.pools.countWaiting(t, -1)

@@ -353,12 +353,11 @@ func (lc *lifecycle) cancelRecall(l *Lease, why string) {
 
 // cancelRecalls withdraws the recalls whose preemptors were placed elsewhere or left the queue.
 func (lc *lifecycle) cancelRecalls() {
-	for _, id := range lc.pools.reprieved {
+	for id := range lc.pools.reprieved.drain {
 		if t := lc.tasks[id]; t != nil && t.lease != nil {
 			lc.cancelRecall(t.lease, "the preemption was cancelled")
 		}
 	}
-	lc.pools.reprieved = lc.pools.reprieved[:0]
 }
 
 func (lc *lifecycle) recallNeeded(l *Lease) bool {

@@ -207,7 +207,7 @@ var queueMutations = []mutation{
 			}
 			e.record(f)
 			if t := e.tasks[s.Task]; t.inQueue {
-				t.pool.dequeue(t)
+				e.pools.dequeue(t)
 				e.pools.enqueue(t)
 				t.pool.queue.Remove(t.kind, t.item)
 				t.item.Turn = -t.item.Turn

@@ -139,7 +139,7 @@ var mutations = []mutation{
 			if b, ok := f.(Became); ok && b.State == work.Queued {
 				e.record(f)
 				t := e.tasks[b.Task]
-				e.pools.byName[t.Spec.Pool].dequeue(t)
+				e.pools.dequeue(t)
 				return nil
 			}
 			return f

@@ -44,7 +44,7 @@ func (e *Engine) PendingWebhooks() []work.TaskID {
 // trackEndHooks notes what an ended task is still owed.
 func (ts *taskStore) trackEndHooks(t *Task) {
 	if t.OnEndPending() {
-		ts.onEndDue = append(ts.onEndDue, t.ID)
+		ts.onEndDue.add(t.ID)
 	}
 	if t.WebhookPending() {
 		ts.webhooks[t.ID] = true
@@ -61,12 +61,11 @@ func (ts *taskStore) applyNotified(f Notified) {
 // each replaces a task that was admitted, and nobody is there to retry a rejection. Package quota limits
 // how many of them run at once.
 func (ad *admission) submitOnEnd() {
-	for _, id := range ad.taskStore.onEndDue {
+	for id := range ad.taskStore.onEndDue.drain {
 		if t := ad.tasks[id]; t != nil && t.OnEndPending() {
 			ad.emit(Submitted{Task: ad.taskStore.lastID + 1, Spec: onEndSpec(t), OnEndOf: id})
 		}
 	}
-	ad.taskStore.onEndDue = ad.taskStore.onEndDue[:0]
 }
 
 // onEndSpec is the spec of an ended task's on-end command.

@@ -68,17 +68,6 @@ func (p *pool) backfillReservation() *Reservation {
 	return nil
 }
 
-func (p *pool) dequeue(t *Task) {
-	if !t.inQueue {
-		return
-	}
-	t.inQueue = false
-	removed := p.queue.Remove(t.kind, t.item)
-	if removed && t.kind.Host == 0 && t.Spec.Request.HostOnly() {
-		p.hostOnly--
-	}
-}
-
 // timeLimit is the first of the pool's time limits that applies to a task.
 func (p *pool) timeLimit(s *work.Spec) work.TimeLimit {
 	for _, b := range p.TimeLimits {

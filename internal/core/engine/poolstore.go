@@ -21,10 +21,10 @@ type poolStore struct {
 	deadlines *deadlines
 
 	byName     map[string]*pool
-	all        []*pool          // in order of creation
-	throttled  map[*array]*Task // arrays with a limit and queued tasks, each with one of its tasks
-	reprieved  []work.TaskID    // victims whose preemptor no longer waits for them, in this Step
-	ttlPending []*Task          // tasks with a TTL that were enqueued in this Step
+	all        []*pool               // in order of creation
+	throttled  map[*array]*Task      // arrays with a limit and queued tasks, each with one of its tasks
+	reprieved  worklist[work.TaskID] // victims whose preemptor no longer waits for them, in this Step
+	ttlPending worklist[*Task]       // tasks with a TTL that were enqueued in this Step
 }
 
 func (ps *poolStore) apply(f Fact) {
@@ -35,6 +35,8 @@ func (ps *poolStore) apply(f Fact) {
 		ps.applyMode(f)
 	case Reserved:
 		ps.applyReserved(f)
+	case Judged:
+		ps.setUse(f)
 	case AskedForMore:
 		ps.byName[f.Pool].scaleOutAt = ps.now
 	}
@@ -134,6 +136,14 @@ func (ps *poolStore) countWaiting(t *Task, sign int) {
 	t.pool.shares.AddWaiting(t.Spec.Tenant, sign)
 }
 
+// countParked counts a task that is parked (sign 1), or no longer is (-1).
+func (*poolStore) countParked(t *Task, sign int) { t.pool.parked += sign }
+
+// countRestart counts a restart for a resize or a move against the pool's hourly limit.
+func (ps *poolStore) countRestart(t *Task) {
+	t.pool.restarts = appendLastHour(t.pool.restarts, ps.now, 1)
+}
+
 func (ps *poolStore) countInArray(t *Task, sign int) {
 	a := ps.arrays[t.Array]
 	if a == nil || a.limit == 0 {
@@ -208,7 +218,8 @@ func (ps *poolStore) quotaVictims(f Reserved) (n int) {
 func (ps *poolStore) unreserve(t *Task) {
 	p := t.pool
 	if i := slices.IndexFunc(p.reservations, func(r *Reservation) bool { return r.Task == t.ID }); i >= 0 {
-		ps.reprieved = append(append(ps.reprieved, p.reservations[i].Givers...), p.reservations[i].Victims...)
+		ps.reprieved.add(p.reservations[i].Givers...)
+		ps.reprieved.add(p.reservations[i].Victims...)
 		if p.reservations[i].preempts() { // the tenant may now claim that quota elsewhere
 			ps.wakeTenant(t.Spec.Tenant)
 		}
@@ -263,6 +274,13 @@ func (ps *poolStore) clearUse(t *Task) {
 	ps.updateResizable(t, t.State == work.StateRunning)
 }
 
+// suspendUse clears the use of a task that is being parked, except for the memory that moves to the host.
+func (ps *poolStore) suspendUse(t *Task) {
+	mem := t.Use.MemMiB
+	ps.clearUse(t)
+	t.Use.MemMiB = mem
+}
+
 // updateResizable keeps a task's membership in its pool's resizable list up to date.
 func (ps *poolStore) updateResizable(t *Task, runs bool) {
 	p := t.pool
@@ -288,11 +306,17 @@ func (ps *poolStore) rebuildResizable(p *pool) {
 	}
 }
 
+// wake requests a full scheduling pass over a pool in this Step.
+func (*poolStore) wake(p *pool) { p.needsPass = true }
+
+// markScheduled notes that a pool's queue has been considered as it is now.
+func (*poolStore) markScheduled(p *pool) { p.needsPass, p.arrivals = false, p.arrivals[:0] }
+
 // wakeTenant requests a pass in every pool where a tenant waits, since quotas span pools.
 func (ps *poolStore) wakeTenant(name string) {
 	for _, p := range ps.all {
 		if p.shares.Waiting(name) > 0 {
-			p.needsPass = true
+			ps.wake(p)
 		}
 	}
 }
@@ -301,7 +325,7 @@ func (ps *poolStore) wakeTenant(name string) {
 func (ps *poolStore) wakeAll() {
 	ps.quota.InvalidateGuarantees()
 	for _, p := range ps.all {
-		p.needsPass = true
+		ps.wake(p)
 	}
 }
 
@@ -310,6 +334,13 @@ func (ps *poolStore) snapshot(x *smallState) {
 		x.Pools = append(x.Pools, p.Pool)
 		x.Demand = append(x.Demand, ps.cluster.Demand(p.Name))
 		x.Lines = append(x.Lines, poolState{p.reservations, p.scaleOutAt, p.preemptions, p.override, p.restarts, p.tenantModes, modeState{p.modeChange, p.fallbacks}})
+	}
+}
+
+// restoreModes restores the overrides of modes. Queued tasks' requests depend on them, so it runs before those.
+func (ps *poolStore) restoreModes(s snapshot) {
+	for i, x := range s.Lines {
+		ps.all[i].override, ps.all[i].tenantModes = x.Mode, x.Tenants
 	}
 }
 

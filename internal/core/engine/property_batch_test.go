@@ -97,7 +97,7 @@ func TestBatchMutations(t *testing.T) {
 			t.Deferred = true
 			e.pools.withdraw(t)
 		})},
-		{bug: "an on-end command is lost", want: "was not submitted", mutator: after(func(e *Engine, _ Became) { e.taskStore.onEndDue = nil })},
+		{bug: "an on-end command is lost", want: "was not submitted", mutator: after(func(e *Engine, _ Became) { e.taskStore.onEndDue.reset() })},
 		{bug: "an on-end command runs twice", want: "submitted twice", mutator: after(func(e *Engine, f Submitted) {
 			if t := e.tasks[f.OnEndOf]; t != nil && e.tasks[f.Task-1].OnEndOf != t.ID {
 				e.emit(Submitted{Task: f.Task + 1, Spec: f.Spec, OnEndOf: t.ID})

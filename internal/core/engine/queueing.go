@@ -63,23 +63,52 @@ func (ps *poolStore) insert(t *Task) {
 	}
 }
 
-func (ps *poolStore) enqueueWoken(t *Task) {
-	t.Queued = ps.now
-	ps.countWaiting(t, 1)
-	ps.enqueue(t)
+// arrive enqueues a task that has just become eligible. If it is the only one, it needs no full pass.
+func (ps *poolStore) arrive(t *Task) {
+	ps.beginWait(t)
 	t.pool.arrivals = append(t.pool.arrivals, t.ID)
+}
+
+func (ps *poolStore) enqueueWoken(t *Task) {
+	ps.countWaiting(t, 1)
+	ps.arrive(t)
+}
+
+// requeue enqueues a task that has lost its lease.
+func (ps *poolStore) requeue(t *Task) {
+	t.Due = 0
+	ps.countWaiting(t, 1)
+	ps.beginWait(t)
+}
+
+func (ps *poolStore) beginWait(t *Task) {
+	t.Queued = ps.now
+	ps.enqueue(t)
+	ps.startTTL(t)
+	ps.deadlines.watchBackoff(t)
+}
+
+func (ps *poolStore) dequeue(t *Task) {
+	if !t.inQueue {
+		return
+	}
+	t.inQueue = false
+	removed := t.pool.queue.Remove(t.kind, t.item)
+	if removed && t.kind.Host == 0 && t.Spec.Request.HostOnly() {
+		t.pool.hostOnly--
+	}
 }
 
 // withdraw removes a task from the queue and drops its reservation.
 func (ps *poolStore) withdraw(t *Task) {
-	t.pool.dequeue(t)
+	ps.dequeue(t)
 	ps.unreserve(t)
 }
 
 // requeueAll recomputes the line and turn of every queued task.
 func (ps *poolStore) requeueAll(p *pool) {
 	for _, t := range ps.queuedTasks(p) {
-		p.dequeue(t)
+		ps.dequeue(t)
 		ps.enqueue(t)
 		ps.startTTL(t)
 	}
@@ -102,7 +131,7 @@ func (ps *poolStore) startTTL(t *Task) {
 		return
 	}
 	t.ttl = ttlUse{offset: t.ttlUsed(ps.now), queued: t.Queued}
-	ps.ttlPending = append(ps.ttlPending, t)
+	ps.ttlPending.add(t)
 }
 
 // turn is a task's sort key within its tenant; lower goes first.

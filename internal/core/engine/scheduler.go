@@ -41,19 +41,16 @@ func (sc *scheduler) run() {
 	}
 	for _, p := range sc.pools.all {
 		p.scheduled = p.needsPass || len(p.arrivals) > 0
-		if !p.needsPass && len(p.arrivals) > 0 {
-			p.needsPass = sc.tryArrivals(p) || p.needsPass
-		}
-		if p.needsPass {
+		if p.needsPass || len(p.arrivals) > 0 && (sc.tryArrivals(p) || p.needsPass) { // An arrival can wake its pool.
 			sc.pass(p)
 		}
-		p.needsPass, p.arrivals = false, p.arrivals[:0]
+		sc.pools.markScheduled(p)
 		sc.requestScaleOut(p)
 	}
 	for _, p := range sc.pools.all {
 		if p.backlogged() && slices.ContainsFunc(p.BorrowFrom, sc.mayLendNow) {
 			sc.pass(p)
-			p.needsPass = false
+			sc.pools.markScheduled(p)
 		}
 	}
 }

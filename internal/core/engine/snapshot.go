@@ -167,9 +167,7 @@ func restore(cfg Config, s snapshot) (e *Engine, err error) {
 	for _, p := range s.Pools {
 		e.record(PoolSet{p})
 	}
-	for i, l := range s.Lines {
-		e.pools.all[i].override, e.pools.all[i].tenantModes = l.Mode, l.Tenants
-	}
+	e.pools.restoreModes(s)
 	e.bookings.Restore(s.Entries)
 	for i, d := range s.Demand {
 		e.cluster.SetDemand(s.Pools[i].Name, d)

@@ -12,7 +12,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Task is a unit of work and its state. The exported fields are stored in snapshots.
+// Task is a unit of work and its state. The exported fields are stored in snapshots. taskStore owns the
+// fields that are declared here, and each embedded struct names its own owner.
 type Task struct {
 	ID        work.TaskID       `json:"id"`
 	Spec      *work.Spec        `json:"spec"` // immutable: facts and commands share it
@@ -20,13 +21,10 @@ type Task struct {
 	Reason    work.Reason       `json:"reason"`
 	Submitted work.Time         `json:"submitted"`
 	Since     work.Time         `json:"since,omitempty"`   // its age in the queue counts from here: submission, or the end of a hold or dependency
-	Queued    work.Time         `json:"queued"`            // when it was last queued
 	Started   work.Time         `json:"started,omitempty"` // when it last began to run
 	Ended     work.Time         `json:"ended,omitempty"`
-	Epoch     uint32            `json:"epoch,omitempty"`    // of its newest lease
 	Failures  int               `json:"failures,omitempty"` // allocations that failed
 	Preempted int               `json:"preempted,omitempty"`
-	Exit      *work.Exit        `json:"exit,omitempty"`    // of the member that decided the end
 	Said      forecast.Forecast `json:"said"`              // the run time predicted at submission
 	Ran       time.Duration     `json:"ran,omitempty"`     // run time in earlier attempts
 	Saved     time.Duration     `json:"saved,omitempty"`   // the part of Ran that checkpoints preserved
@@ -35,10 +33,7 @@ type Task struct {
 	Index     int               `json:"index,omitempty"`   // in its array
 	Held      bool              `json:"held,omitempty"`    // on hold
 	Amended   bool              `json:"amended,omitempty"` // it was changed since it was submitted
-	Turn      work.Time         `json:"turn,omitempty"`    // its sort key in the queue, fixed when it was enqueued
 	Awaits    int               `json:"awaits,omitempty"`  // unfinished dependencies
-	Due       work.Time         `json:"due,omitempty"`     // only in formats up to 3
-	Backfill  Backfill          `json:"backfill,omitzero"`
 
 	RerunOf  work.TaskID `json:"rerun_of,omitempty"` // the ended task that it replaces
 	RerunAs  work.TaskID `json:"rerun_as,omitempty"` // the task that replaces it
@@ -52,46 +47,66 @@ type Task struct {
 	Notified  bool          `json:"notified,omitempty"`   // its webhook was delivered or given up
 	NotifyErr string        `json:"notify_err,omitempty"` // why it was given up
 
-	Use     elastic.Use   `json:"use,omitzero"`       // how busy its GPUs are
-	Awake   bool          `json:"awake,omitempty"`    // it is parked and has been woken
-	Home    []work.Slice  `json:"home,omitempty"`     // its old slices, while it wakes on other GPUs
-	Homed   bool          `json:"homed,omitempty"`    // it can resume only on its old GPUs
 	Carried time.Duration `json:"carried,omitempty"`  // run time of this attempt before it was last parked
-	Moved   work.Time     `json:"moved,omitempty"`    // when it was last parked, resized or moved
-	Moves   int           `json:"moves,omitempty"`    // how often
-	Stuck   int           `json:"stuck,omitempty"`    // consecutive failed moves
 	Size    *work.Request `json:"size,omitempty"`     // what it was resized to; nil = as submitted
 	SizedBy string        `json:"sized_by,omitempty"` // the user who pinned that size, if any
 	Plan    *Plan         `json:"plan,omitempty"`     // an announced restart
-	Again   []work.Time   `json:"again,omitempty"`    // restarts for a resize or a move within the last hour
 	Told    Told          `json:"told,omitzero"`
 	Left    work.Time     `json:"left,omitempty"` // since when its terminal is detached; 0 if attached or it has none
 	Shade   Shade         `json:"shade,omitzero"`
 
-	Only    int        `json:"only,omitempty"`    // 1 + its last GPU; 0 if it had none or several
-	Drained int        `json:"drained,omitempty"` // attempts that ended because a GPU was drained or broke
 	Retried int        `json:"retried,omitempty"` // retries after its own failures
-	Struck  int        `json:"struck,omitempty"`  // consecutive GPU failures soon after its start
 	Faults  int        `json:"faults,omitempty"`  // reported on its slices
 	Fault   *FaultSeen `json:"fault,omitempty"`   // the last of them
 
-	Interrupted int         `json:"interrupted,omitempty"` // attempts that ran until their host went down
-	Used        *work.Usage `json:"used,omitempty"`        // by the members that have ended
-
 	AvoidHosts []int `json:"avoid_hosts,omitempty"` // where its last attempts failed through no fault of its own
 
-	links
+	pool   *pool
+	hasKey bool // Spec has an idempotency key
+
+	queueState
+	leaseState
+	taskCaches
 }
 
-// links are derived from the rest of the state and are not stored.
-type links struct {
-	pool                     *pool
-	lease                    *Lease     // nil while queued and after the end
-	hasKey                   bool       // Spec has an idempotency key
-	newestLease              *Lease     // its newest lease that still holds resources; see Lease.older
-	kind                     queue.Kind // its line, while it is in the queue
-	item                     queue.Item // its entry there
-	inQueue                  bool
+// queueState is the part of a task that poolStore owns, because it decides the task's place in its pool's lists.
+type queueState struct {
+	Queued work.Time   `json:"queued"`         // when it was last queued
+	Turn   work.Time   `json:"turn,omitempty"` // its sort key in the queue, fixed when it was enqueued
+	Due    work.Time   `json:"due,omitempty"`  // only in formats up to 3
+	Use    elastic.Use `json:"use,omitzero"`   // how busy its GPUs are
+
+	kind    queue.Kind // its line, while it is in the queue
+	item    queue.Item // its entry there
+	inQueue bool
+}
+
+// leaseState is the part of a task that leaseStore owns: its leases, and what has happened to them.
+type leaseState struct {
+	Epoch    uint32      `json:"epoch,omitempty"` // of its newest lease
+	Exit     *work.Exit  `json:"exit,omitempty"`  // of the member that decided the end
+	Used     *work.Usage `json:"used,omitempty"`  // by the members that have ended
+	Backfill Backfill    `json:"backfill,omitzero"`
+	Only     int         `json:"only,omitempty"` // 1 + its last GPU; 0 if it had none or several
+
+	Awake bool         `json:"awake,omitempty"` // it is parked and has been woken
+	Home  []work.Slice `json:"home,omitempty"`  // its old slices, while it wakes on other GPUs
+	Homed bool         `json:"homed,omitempty"` // it can resume only on its old GPUs
+	Moved work.Time    `json:"moved,omitempty"` // when it was last parked, resized or moved
+	Moves int          `json:"moves,omitempty"` // how often
+	Stuck int          `json:"stuck,omitempty"` // consecutive failed moves
+	Again []work.Time  `json:"again,omitempty"` // restarts for a resize or a move within the last hour
+
+	Drained     int `json:"drained,omitempty"`     // attempts that ended because a GPU was drained or broke
+	Struck      int `json:"struck,omitempty"`      // consecutive GPU failures soon after its start
+	Interrupted int `json:"interrupted,omitempty"` // attempts that ran until their host went down
+
+	lease       *Lease // nil while queued and after the end
+	newestLease *Lease // its newest lease that still holds resources; see Lease.older
+}
+
+// taskCaches are filled by policies and are not stored. Any component may reset one.
+type taskCaches struct {
 	nextPreemptAt            work.Time // limits the rate of searches for victims
 	nextReserveAt            work.Time // limits the rate of searches for a reservation
 	failedSearch             failedSearch

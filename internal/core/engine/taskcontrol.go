@@ -206,9 +206,7 @@ func (tc *taskControl) warnOfTimeLimit(t *Task) {
 
 // cancelOrphans cancels, transitively, the tasks whose dependencies can no longer be met.
 func (tc *taskControl) cancelOrphans() {
-	for len(tc.taskStore.orphans) > 0 {
-		id := tc.taskStore.orphans[0]
-		tc.taskStore.orphans = tc.taskStore.orphans[1:]
+	for id := range tc.taskStore.orphans.drain {
 		t := tc.tasks[id]
 		if t == nil || t.State != work.Queued {
 			continue

@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"cmp"
 	"fmt"
 	"iter"
 	"maps"
@@ -9,7 +8,6 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/elastic"
 	"github.com/gpupool/gpupool/internal/core/engine/timer"
-	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -26,8 +24,8 @@ type taskStore struct {
 	ended      []work.TaskID                 // oldest first
 	keys       map[string]work.TaskID        // by tenant and idempotency key
 	dependents map[work.TaskID][]work.TaskID // the tasks that wait for a task to end
-	orphans    []work.TaskID                 // tasks to cancel in this Step because a dependency failed
-	onEndDue   []work.TaskID                 // ended tasks whose on-end commands are submitted in this Step
+	orphans    worklist[work.TaskID]         // tasks to cancel in this Step because a dependency failed
+	onEndDue   worklist[work.TaskID]         // ended tasks whose on-end commands are submitted in this Step
 	webhooks   map[work.TaskID]bool          // ended tasks whose webhooks are pending
 }
 
@@ -54,28 +52,12 @@ func (ts *taskStore) apply(f Fact) {
 		ts.applyAttended(f)
 	case Forgotten:
 		ts.applyForgotten(f.Tasks)
-	case Judged:
-		ts.pools.setUse(f)
-	case Woken:
-		t := ts.tasks[f.Task]
-		t.Awake = true
-		if t.lease.Parts[0].Phase == PhaseParked {
-			ts.pools.enqueueWoken(t)
-		}
-	case MoveFailed:
-		t := ts.tasks[f.Task]
-		t.Stuck++
-		t.Moved = ts.now
-		t.Homed = t.Homed || t.Home != nil && t.lease.Parts[0].Phase == PhaseResuming
-		if f.Move == work.MoveResize {
-			ts.leases.undoResize(t)
-		}
 	case Shadowed:
 		ts.tasks[f.Task].Shade.Told = f.Move == work.MovePark
 	case Sized:
 		t := ts.tasks[f.Task]
 		in := t.inQueue
-		t.pool.dequeue(t)
+		ts.pools.dequeue(t)
 		t.Size, t.SizedBy = f.Request, f.By
 		if in {
 			ts.pools.enqueue(t)
@@ -85,15 +67,36 @@ func (ts *taskStore) apply(f Fact) {
 		t.Plan = &f.Plan
 		ts.timers.Add(f.Plan.At, timer.Plan, work.Owner{Task: t.ID, Epoch: t.Epoch})
 	case Dropped:
-		t := ts.tasks[f.Task]
-		t.Plan, t.Moved = nil, ts.now
+		ts.tasks[f.Task].Plan = nil
+	case Closing:
+		ts.tasks[f.Task].Plan = nil
+	default:
+		ts.applyReason(f)
+	}
+}
+
+// applyReason updates the reason that users see after a fact about a task's lease.
+func (ts *taskStore) applyReason(fact Fact) {
+	switch f := fact.(type) {
+	case StatusNoted:
+		ts.tasks[f.Task].Reason.Msg = f.Status
+	case Progressed:
+		ts.tasks[f.Task].Reason.Msg = f.What
+	case Recalled:
+		ts.tasks[f.Task].Reason = f.Reason
+	case Suspending:
+		ts.tasks[f.Owner.Task].Reason = f.Reason
+	case Resumed:
+		if t := ts.tasks[f.Owner.Task]; t.State == work.StateRunning {
+			t.Reason = work.Reasonf(work.Running, "parking was cancelled, and it keeps running")
+		}
 	}
 }
 
 func (ts *taskStore) applySubmitted(f Submitted) {
 	p := ts.pools.byName[f.Spec.Pool]
-	t := &Task{ID: f.Task, Spec: f.Spec, State: work.Queued, Submitted: ts.now, Since: ts.now, Queued: ts.now, Said: f.Said,
-		Array: f.Array, Index: f.Index, RerunOf: f.RerunOf, OnEndOf: f.OnEndOf, Held: f.Spec.Hold, links: links{pool: p}}
+	t := &Task{ID: f.Task, Spec: f.Spec, State: work.Queued, Submitted: ts.now, Since: ts.now, Said: f.Said,
+		Array: f.Array, Index: f.Index, RerunOf: f.RerunOf, OnEndOf: f.OnEndOf, Held: f.Spec.Hold, pool: p, queueState: queueState{Queued: ts.now}}
 	if f.Spec.Terminal != (work.Terminal{}) {
 		t.Left = ts.now // until a user attaches
 	}
@@ -108,15 +111,13 @@ func (ts *taskStore) applySubmitted(f Submitted) {
 	ts.index(t)
 	ts.registerDependencies(t)
 	if len(f.Spec.AfterEach) > 0 { // its counterpart may have failed already
-		ts.orphans = append(ts.orphans, t.ID)
+		ts.orphans.add(t.ID)
 	}
 	ts.deferStart(t)
 	ts.pools.countWaiting(t, 1)
 	ts.cluster.Asked(p.Name, p.grants(f.Spec, f.Spec.Request))
 	if !t.gated() {
-		ts.pools.enqueue(t)
-		p.arrivals = append(p.arrivals, t.ID)
-		ts.pools.startTTL(t)
+		ts.pools.arrive(t)
 	}
 }
 
@@ -160,7 +161,8 @@ func (ts *taskStore) applyBecame(f Became) {
 		ts.requeue(t, was, f.Reason.Code)
 	case f.State == work.StateRunning:
 		t.expectedEnd = 0
-		t.Started, t.Failures, t.Stuck = ts.now, 0, 0
+		t.Started, t.Failures = ts.now, 0
+		ts.leases.forgetFailedMoves(t)
 		ts.deadlines.watchRun(t)
 	case f.State == work.Yielding:
 		t.Saved += t.savedWork(t.endOfRun(ts.now))
@@ -191,9 +193,8 @@ func (ts *taskStore) requeue(t *Task, was work.State, why work.Code) {
 	if why != work.Resized && why != work.Moved && t.SizedBy == "" { // back to the submitted size
 		t.Size = nil
 	}
-	t.Queued, t.Due, t.Carried, t.Awake, t.Homed = ts.now, 0, 0, false, false
-	t.Finished, t.Backfill = false, Backfill{}
-	t.avoidFailedHosts(why)
+	t.Carried, t.Finished = 0, false
+	ts.avoidFailedHosts(t, why)
 	if was == work.Starting && isAllocFailure(why) {
 		t.Failures++
 	}
@@ -206,10 +207,7 @@ func (ts *taskStore) requeue(t *Task, was work.State, why work.Code) {
 	if t.renewsLimit(why) {
 		t.LimitFrom, t.Saved = t.Ran, 0 // predictions are capped by the limit, so they start again too
 	}
-	ts.pools.countWaiting(t, 1)
-	ts.pools.enqueue(t)
-	ts.pools.startTTL(t)
-	ts.deadlines.watchBackoff(t)
+	ts.pools.requeue(t)
 	ts.leases.detach(t)
 }
 
@@ -220,72 +218,6 @@ func (ts *taskStore) finishRun(t *Task, f Became) {
 		ts.predictor.forecast.Learn(t.forecastJob(), t.Said, t.Saved+t.Carried+ran)
 	}
 	t.Ran += ran
-}
-
-func (ts *taskStore) applyChanged(f Changed) {
-	t := ts.tasks[f.Task]
-	in := t.inQueue
-	t.pool.dequeue(t)
-	if f.Request != nil && !onlyMoreHosts(t.Spec.Request, *f.Request) {
-		ts.pools.unreserve(t)
-	}
-	t.Spec, t.expectedEnd, t.Amended = f.On(t.Spec), 0, f.Kept
-	if f.Pool != "" {
-		ts.changePool(t, ts.pools.byName[f.Pool], in || t.State == work.Queued)
-	}
-	if in {
-		ts.pools.enqueue(t)
-		ts.pools.startTTL(t)
-	}
-	if f.Begin != nil {
-		ts.reschedule(t)
-	}
-	ts.deadlines.watchRun(t)
-}
-
-// On returns a copy of the spec with the change applied.
-func (f Changed) On(s *work.Spec) *work.Spec {
-	out := *s
-	out.Priority, out.MaxRuntime, out.TTL, out.Granted = f.Priority, f.MaxRuntime, f.TTL, f.Granted
-	out.Pool = cmp.Or(f.Pool, s.Pool)
-	out.Request = *cmp.Or(f.Request, &s.Request)
-	out.Begin = *cmp.Or(f.Begin, &s.Begin)
-	return &out
-}
-
-// onlyMoreHosts reports whether a reservation for the old request still suits the new one.
-func onlyMoreHosts(was, is work.Request) bool {
-	lost := func(host string) bool { return !slices.Contains(is.Hosts, host) }
-	fewer := len(is.Hosts) > 0 && (len(was.Hosts) == 0 || slices.ContainsFunc(was.Hosts, lost))
-	was.Hosts = is.Hosts
-	return !fewer && queue.ShapeOf(was) == queue.ShapeOf(is)
-}
-
-// changePool moves a task and its accounting to another pool.
-func (ts *taskStore) changePool(t *Task, to *pool, waits bool) {
-	use := t.Use
-	ts.pools.unreserve(t)
-	ts.pools.clearUse(t)
-	ts.pools.updateResizable(t, false)
-	count := func(sign int) {
-		if waits {
-			ts.pools.countWaiting(t, sign)
-		}
-		for l := range t.Leases() {
-			for _, p := range l.Parts {
-				if p.Phase != PhaseFreed {
-					ts.leases.charge(l, p, sign)
-				}
-				if len(p.Was) > 0 {
-					t.pool.parked += sign
-				}
-			}
-		}
-	}
-	count(-1)
-	t.pool = to
-	count(1)
-	ts.pools.setUse(Judged{t.ID, use})
 }
 
 func (ts *taskStore) applyWarned(f Warned) {
@@ -375,12 +307,8 @@ func (ts *taskStore) snapshot() []*Task {
 	return copied(len(ts.tasks), maps.Values(ts.tasks), (*Task).copyTo) // order: sorted when encoded
 }
 
-// copyTo copies the stored fields. Only Again is modified in place, so the rest can be shared.
-func (t *Task) copyTo(to *Task) {
-	*to = *t
-	to.links = links{}
-	to.Again = slices.Clone(t.Again)
-}
+// copyTo copies a task for a snapshot. No stored slice or pointer is modified in place, so they can be shared.
+func (t *Task) copyTo(to *Task) { *to = *t }
 
 func (ts *taskStore) restore(s snapshot) {
 	ts.lastID, ts.ended = s.LastID, s.Ended

@@ -90,7 +90,8 @@ func (t *Task) Expires() work.Time {
 
 // restartTTLs gives every queued task its whole TTL after recovery.
 func (tt *ttlPolicy) restartTTLs() {
-	tt.lines, tt.stale, tt.next, tt.pools.ttlPending = map[lineKey]*stopwatch{}, true, 0, nil
+	tt.lines, tt.stale, tt.next = map[lineKey]*stopwatch{}, true, 0
+	tt.pools.ttlPending.reset()
 	for _, t := range tt.tasks { // order: each by itself
 		t.ttl = ttlUse{}
 		tt.pools.startTTL(t)
@@ -99,13 +100,11 @@ func (tt *ttlPolicy) restartTTLs() {
 
 // updateTTLs starts and stops the stopwatches at the end of a Step.
 func (tt *ttlPolicy) updateTTLs() {
-	for _, t := range tt.pools.ttlPending {
+	for t := range tt.pools.ttlPending.drain {
 		if t.mayExpire() {
 			tt.enterWatch(t)
 		}
 	}
-	clear(tt.pools.ttlPending)
-	tt.pools.ttlPending = tt.pools.ttlPending[:0]
 	if len(tt.lines) == 0 {
 		return
 	}

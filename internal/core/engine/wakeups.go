@@ -30,10 +30,11 @@ func (wk *wakeups) observe(f Fact) {
 	case Became:
 		wk.wakeForState(f)
 	case Held, Reserved, Sized: // its queue position or reservation changes
-		wk.tasks[TaskOf(f)].pool.needsPass = true
+		wk.pools.wake(wk.tasks[TaskOf(f)].pool)
 	case Changed:
 		p := wk.tasks[f.Task].pool
-		cmp.Or(wk.pools.byName[f.Pool], p).needsPass, p.needsPass = true, true
+		wk.pools.wake(p)
+		wk.pools.wake(cmp.Or(wk.pools.byName[f.Pool], p))
 	case Placed:
 		if f.Runs != 0 {
 			wk.wakeHost(f.Parts[0].Host) // its parked lease releases host memory
@@ -85,13 +86,13 @@ func (wk *wakeups) wakeForState(f Became) {
 	t := wk.tasks[f.Task]
 	if f.State != work.Queued && !f.State.Terminal() {
 		if f.State == work.StateRunning && t.pool.hostOnly > 0 && t.pool.HostShare > 0 {
-			t.pool.needsPass = true // What it holds of its share need not be kept free.
+			wk.pools.wake(t.pool) // What it holds of its share need not be kept free.
 		}
 		return
 	}
 	a := wk.arrays[t.Array]
 	if t.lease == nil || f.State == work.Queued || a != nil && a.limit > 0 {
-		t.pool.needsPass = true
+		wk.pools.wake(t.pool)
 	}
 	if t.lease != nil && (t.OnEndOf != 0 || wk.quota.Limited(t.Spec.Tenant)) {
 		wk.pools.wakeTenant(t.Spec.Tenant)
@@ -116,7 +117,7 @@ func (wk *wakeups) wakeForPart(o work.Owner) {
 func (wk *wakeups) wakeHost(n int) {
 	h := wk.cluster.Hosts[n]
 	if p := wk.pools.byName[h.Pool]; p != nil {
-		p.needsPass = true
+		wk.pools.wake(p)
 	}
 	if len(wk.leases.returnRights) == 0 {
 		return
@@ -128,4 +129,8 @@ func (wk *wakeups) wakeHost(n int) {
 	}
 }
 
-func (wk *wakeups) wakeIfQueued(t *Task) { t.pool.needsPass = t.pool.needsPass || t.inQueue }
+func (wk *wakeups) wakeIfQueued(t *Task) {
+	if t.inQueue {
+		wk.pools.wake(t.pool)
+	}
+}

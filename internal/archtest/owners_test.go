@@ -1,0 +1,108 @@
+package archtest
+
+import (
+	"go/ast"
+	"go/types"
+	"maps"
+	"slices"
+	"strings"
+)
+
+// sharedState are the engine's types that several components can reach.
+var sharedState = []string{"Task", "pool", "taskStore", "leaseStore", "poolStore", "wakeups"}
+
+// checkOwners requires that each field of the engine's shared state is assigned by the methods of
+// one type (docs/adr/022-engine-components.md). The compiler cannot, as they are in one package.
+func checkOwners(t *tree) (found []violation) {
+	i := slices.IndexFunc(t.pkgs, func(p *pkg) bool { return p.path == "core/engine" })
+	if i < 0 {
+		return nil
+	}
+	engine := t.check(t.pkgs[i])
+	writers := map[*types.Var]map[string]bool{}
+	for _, name := range sharedState {
+		if o := engine.pkg.Scope().Lookup(name); o != nil {
+			addFields(writers, o.Type())
+		}
+	}
+	for _, f := range t.pkgs[i].product() {
+		for _, decl := range f.syntax.Decls {
+			if fn, ok := decl.(*ast.FuncDecl); ok {
+				for _, field := range assignedFields(engine.info, fn) {
+					if by := writers[field]; by != nil {
+						by[receiverName(fn)] = true
+					}
+				}
+			}
+		}
+	}
+	for _, field := range slices.SortedFunc(maps.Keys(writers), func(a, b *types.Var) int { return int(a.Pos() - b.Pos()) }) {
+		if by := slices.Sorted(maps.Keys(writers[field])); len(by) > 1 {
+			found = append(found, t.at(field.Pos(), "field %s is assigned by %s: give it one owner", field.Name(), strings.Join(by, " and ")))
+		}
+	}
+	return found
+}
+
+// addFields registers the fields of a struct, and those of the structs that it embeds by value.
+func addFields(writers map[*types.Var]map[string]bool, t types.Type) {
+	s, ok := t.Underlying().(*types.Struct)
+	if !ok {
+		return
+	}
+	for field := range s.Fields() {
+		switch {
+		case !field.Embedded():
+			writers[field] = map[string]bool{}
+		case field.Name() != "taskCaches": // Any component may reset a cache.
+			addFields(writers, field.Type())
+		}
+	}
+}
+
+// assignedFields lists the fields that a function assigns, whole or in part, except in local copies.
+func assignedFields(info *types.Info, fn *ast.FuncDecl) (fields []*types.Var) {
+	var target func(ast.Expr)
+	target = func(x ast.Expr) {
+		switch x := ast.Unparen(x).(type) {
+		case *ast.IndexExpr:
+			target(x.X)
+		case *ast.SelectorExpr:
+			_, byValue := info.TypeOf(x.X).Underlying().(*types.Struct)
+			if _, isCopy := x.X.(*ast.Ident); byValue && isCopy {
+				return
+			}
+			if field, ok := info.Uses[x.Sel].(*types.Var); ok {
+				fields = append(fields, field)
+			}
+			if byValue {
+				target(x.X)
+			}
+		}
+	}
+	ast.Inspect(fn, func(n ast.Node) bool {
+		switch n := n.(type) {
+		case *ast.AssignStmt:
+			for _, x := range n.Lhs {
+				target(x)
+			}
+		case *ast.IncDecStmt:
+			target(n.X)
+		case *ast.CallExpr:
+			if name, ok := n.Fun.(*ast.Ident); ok && (name.Name == "clear" || name.Name == "delete") {
+				target(n.Args[0])
+			}
+		}
+		return true
+	})
+	return fields
+}
+
+// receiverName is the type of which fn is a method, or else the name of fn.
+func receiverName(fn *ast.FuncDecl) string {
+	if fn.Recv == nil {
+		return fn.Name.Name
+	}
+	name, _, _ := strings.Cut(strings.TrimPrefix(types.ExprString(fn.Recv.List[0].Type), "*"), "[")
+	return name
+}

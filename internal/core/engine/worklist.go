@@ -1,0 +1,23 @@
+package engine
+
+// worklist holds what a store has noticed while applying facts, for a policy to act on later in the same Step.
+type worklist[T any] struct{ items []T }
+
+func (w *worklist[T]) add(items ...T) { w.items = append(w.items, items...) }
+
+func (w *worklist[T]) empty() bool { return len(w.items) == 0 }
+
+// drain yields the items in order, including those added meanwhile, and leaves the list empty.
+func (w *worklist[T]) drain(yield func(T) bool) {
+	for i := 0; i < len(w.items); i++ {
+		if !yield(w.items[i]) {
+			break
+		}
+	}
+	w.reset()
+}
+
+func (w *worklist[T]) reset() {
+	clear(w.items)
+	w.items = w.items[:0]
+}
