@@ -24,7 +24,7 @@ type admin struct {
 	bookingPolicy *bookingPolicy
 }
 
-func (am *admin) setPools(pools []work.Pool) error {
+func validatePools(pools []work.Pool) error {
 	seen := map[string]bool{}
 	for _, p := range pools {
 		switch {
@@ -45,9 +45,16 @@ func (am *admin) setPools(pools []work.Pool) error {
 		}
 		seen[p.Name] = true
 	}
-	all := slices.Clone(pools)
+	return nil
+}
+
+func (am *admin) setPools(pools []work.Pool) error {
+	if err := validatePools(pools); err != nil {
+		return err
+	}
+	all, seen := slices.Clone(pools), map[string]bool{}
 	for i := range all {
-		all[i].Place = i + 1
+		all[i].Place, seen[all[i].Name] = i+1, true
 	}
 	for _, p := range am.pools.all {
 		if len(pools) > 0 && !seen[p.Name] {

@@ -20,6 +20,8 @@ type backfill struct {
 	predictor *predictor
 	pools     *poolStore
 	placer    *placer
+
+	needsReservation func(*pool, *Task) bool // canStarve
 }
 
 const (
@@ -36,7 +38,7 @@ const (
 // caller has suspended the pool's reservation if it is the task's own or the task overrides it.
 func (bf *backfill) reserve(p *pool, t *Task) {
 	held := p.backfillReservation()
-	if held != nil && held.Task != t.ID && !bf.takesOver(t, held) || bf.cfg.Rules.Past != Reserve {
+	if held != nil && held.Task != t.ID && !bf.takesOver(t, held) {
 		return
 	}
 	defer bf.placer.hideBooked(t)()
@@ -45,7 +47,7 @@ func (bf *backfill) reserve(p *pool, t *Task) {
 		bf.enforce(held)
 		return
 	}
-	if !mine && (bf.now < p.nextReserveAt || bf.now < t.nextReserveAt) || !bf.canStarve(p, t) {
+	if !mine && (bf.now < p.nextReserveAt || bf.now < t.nextReserveAt) || !bf.needsReservation(p, t) {
 		return
 	}
 	release := bf.hide(bf.placer.forbiddenLentGPUs(t))

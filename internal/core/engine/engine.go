@@ -22,6 +22,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/forecast"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/placement"
+	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -35,7 +36,7 @@ type Config struct {
 	Grace        time.Duration   // from SIGTERM to SIGKILL unless the task sets it; default 10 s
 	MaxGrace     time.Duration   // the longest grace period that a task may set; default 10 min, at least Grace
 	KeepEnded    int             // ended tasks that are retained; default 10,000
-	Rules        Rules           // alternative policies, for benchmarks
+	Rules        Rules           // baseline policies, for benchmarks (baseline.go)
 	Forecast     forecast.Config // how run times are predicted
 }
 
@@ -134,12 +135,17 @@ func New(cfg Config) *Engine {
 	e.taskControl = &taskControl{step: st, bookings: e.bookings, pools: e.pools, taskStore: e.taskStore, placer: e.placer, lifecycle: e.lifecycle}
 	e.admin = &admin{st, e.quota, e.bookings, e.registry, e.pools, e.leases, e.taskStore, e.bookingPolicy}
 	e.preemption = &preemption{st, e.quota, e.predictor, e.pools, e.leases, e.wakeups, e.placer, e.lifecycle}
-	e.backfill = &backfill{st, e.predictor, e.pools, e.placer}
-	e.scheduler = &scheduler{st, e.bookings, e.pools, e.placer, e.lifecycle, e.preemption, e.backfill}
+	e.backfill = &backfill{step: st, predictor: e.predictor, pools: e.pools, placer: e.placer}
+	e.scheduler = &scheduler{step: st, bookings: e.bookings, pools: e.pools, placer: e.placer, lifecycle: e.lifecycle,
+		preemption: e.preemption, backfill: e.backfill}
 	e.estimator = &estimator{env, e.bookings, e.predictor, e.pools, e.leases, e.placer}
 	e.explainer = &explainer{env, e.inventory, e.quota, e.bookings, e.predictor, e.pools, e.leases, e.taskStore, e.placer, e.estimator}
 	e.ttl = &ttlPolicy{step: st, bookings: e.bookings, pools: e.pools, leases: e.leases, placer: e.placer, explainer: e.explainer,
 		lines: map[lineKey]*stopwatch{}}
+
+	e.pools.turnOf, e.pools.headStartOf = e.pools.turn, queue.HeadStart
+	e.backfill.needsReservation, e.scheduler.schedule = e.backfill.canStarve, e.scheduler.schedulePool
+	cfg.Rules.install(e)
 	return e
 }
 

@@ -98,7 +98,7 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 		if ex.placer.find(t, q) == nil {
 			return work.Reasonf(work.WaitGPUs, "needs %s; the free GPUs are lent by parked tasks, and a non-preemptible task (no-preempt) cannot borrow them", r)
 		}
-		return ex.whyNotStarted(p, t)
+		return ex.whyNotStarted(t)
 	}
 	if why := ex.whyWithheld(t, q); why.Code != "" {
 		return why
@@ -176,12 +176,9 @@ func (ex *explainer) whyBooked(t *Task) work.Reason {
 }
 
 // whyNotStarted explains a task that fits.
-func (ex *explainer) whyNotStarted(p *pool, t *Task) work.Reason {
+func (ex *explainer) whyNotStarted(t *Task) work.Reason {
 	if _, why := ex.placer.choose(t, ex.placer.query(t)); why.Code != "" {
 		return why
-	}
-	if len(p.blocked) > 0 {
-		return work.Reasonf(work.WaitTurn, "it would fit now, but a task ahead of it in the queue needs the same GPU model")
 	}
 	return work.Reasonf(work.WaitTurn, "it fits now and is next in the queue")
 }

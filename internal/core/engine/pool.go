@@ -8,7 +8,6 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/gpu"
-	"github.com/gpupool/gpupool/internal/core/placement"
 	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -17,12 +16,11 @@ import (
 type pool struct {
 	work.Pool
 	queue         queue.Queue
-	waiting       int           // queued tasks, including gated ones
-	hostOnly      int           // tasks in the queue that need no GPU
-	needsPass     bool          // the whole queue must be scheduled in this Step; see wakeups
-	arrivals      []work.TaskID // tasks enqueued since the last pass
-	scheduled     bool          // it was scheduled in this Step, so other pools may borrow
-	blocked       placement.ModelSet
+	waiting       int            // queued tasks, including gated ones
+	hostOnly      int            // tasks in the queue that need no GPU
+	needsPass     bool           // the whole queue must be scheduled in this Step; see wakeups
+	arrivals      []work.TaskID  // tasks enqueued since the last pass
+	scheduled     bool           // it was scheduled in this Step, so other pools may borrow
 	reservations  []*Reservation // oldest first
 	shares        *quota.Shares
 	training      int         // thousandths of GPUs held by its tasks that are neither inference nor interactive

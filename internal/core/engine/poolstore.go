@@ -8,7 +8,6 @@ import (
 	"github.com/gpupool/gpupool/internal/core/elastic"
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/gpu"
-	"github.com/gpupool/gpupool/internal/core/placement"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -19,6 +18,10 @@ type poolStore struct {
 	quota     *quota.Ledger
 	predictor *predictor
 	deadlines *deadlines
+
+	// The order of the queue: turn and queue.HeadStart.
+	turnOf      func(*Task) work.Time
+	headStartOf func(used, entitled, weight float64) work.Time
 
 	byName     map[string]*pool
 	all        []*pool               // in order of creation
@@ -57,7 +60,7 @@ func (ps *poolStore) applyPool(p work.Pool) {
 		ps.deadlines.watchPool(old)
 		return
 	}
-	ps.byName[p.Name] = &pool{Pool: p, shares: ps.quota.AddPool(p.Name), blocked: placement.ModelSet{}, number: len(ps.all)}
+	ps.byName[p.Name] = &pool{Pool: p, shares: ps.quota.AddPool(p.Name), number: len(ps.all)}
 	ps.all = append(ps.all, ps.byName[p.Name])
 }
 

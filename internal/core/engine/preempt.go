@@ -59,8 +59,8 @@ func (pe *preemption) preemptFor(t *Task) bool {
 // that is being released anyway is reserved only by a guaranteed quota; any other task waits for its turn.
 func (x *preemptor) carryOut(plan recall.Plan, ok bool) bool {
 	pe, t := x.pe, x.task
-	freeing := !slices.ContainsFunc(plan.From, func(r recall.Victim) bool { return r.Action != alreadyLeaving })
-	if claims := x.underQuota && len(plan.From) > 0 && pe.cfg.Rules.Yields == nil; !ok || freeing && !claims {
+	freeing := allLeaving(plan)
+	if claims := x.underQuota && len(plan.From) > 0; !ok || freeing && !claims {
 		if generation, known := x.generation(); known {
 			t.failedSearch = failedSearch{generation, x.retryAt, ok}
 		}
@@ -84,6 +84,11 @@ func (x *preemptor) carryOut(plan recall.Plan, ok bool) bool {
 		pe.lifecycle.preempt(r, reasons[i], t.ID)
 	}
 	return true
+}
+
+// allLeaving reports whether a plan needs only capacity that is being released anyway.
+func allLeaving(plan recall.Plan) bool {
+	return !slices.ContainsFunc(plan.From, func(r recall.Victim) bool { return r.Action != alreadyLeaving })
 }
 
 // worthRestarts reports whether the waiting time that t saves outweighs the GPU time that restarts waste.

@@ -2,39 +2,15 @@ package engine
 
 import (
 	"slices"
-	"time"
 
 	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Rules replace the scheduler's policies so that benchmarks can compare others on the same engine. The zero value
-// selects the defaults: package queue's score, backfill and guaranteed quotas.
-type Rules struct {
-	// Turn is a task's sort key, lower first, given its predicted run time and attained GPU time.
-	Turn func(t *Task, length, had time.Duration) work.Time
-	// HeadStart moves a tenant forward, given its usage and entitlement as fractions of the pool.
-	HeadStart func(had, entitled float64) work.Time
-	// Yields reports whether a task with attained GPU time had is preempted for one with other.
-	Yields func(had, other time.Duration) bool
-
-	Past Past
-}
-
-// Past says which tasks may start ahead of a task that does not fit.
-type Past int
-
-// The backfill policies.
-const (
-	Reserve Past = iota // tasks that do not delay it (backfill.go)
-	Never               // none that could use the same GPU models
-	Anyone              // any task that fits
-)
-
 // enqueue computes a task's turn and adds it to its pool's queue.
 func (ps *poolStore) enqueue(t *Task) {
 	p := t.pool
-	t.Turn = ps.turn(p, t)
+	t.Turn = ps.turnOf(t)
 	if t.State == work.Queued && t.losesPosition() {
 		t.Turn = ps.lastTurn(p, t)
 	}
@@ -135,11 +111,8 @@ func (ps *poolStore) startTTL(t *Task) {
 }
 
 // turn is a task's sort key within its tenant; lower goes first.
-func (ps *poolStore) turn(p *pool, t *Task) work.Time {
-	said := ps.predictor.queuedRunTime(t)
-	if other := ps.cfg.Rules.Turn; other != nil {
-		return other(t, said.Typical, t.attainedService(ps.now))
-	}
+func (ps *poolStore) turn(t *Task) work.Time {
+	p, said := t.pool, ps.predictor.queuedRunTime(t)
 	j := queue.Job{Since: t.Since, Priority: t.Spec.Priority, Rank: t.Spec.Rank, Latency: t.Spec.Class.Latency(), Length: said.Typical}
 	if t.Spec.Deadline != 0 && p.HighPriority.Allows(t.Spec.Tenant) { // a deadline raises a task to high priority
 		j.Latest = t.Spec.Deadline - work.Time(said.P90)
@@ -164,13 +137,7 @@ func (ps *poolStore) headStart(p *pool, tenant string) work.Time {
 	if !ok {
 		return 0
 	}
-	switch other := ps.cfg.Rules; {
-	case other.HeadStart != nil:
-		return other.HeadStart(used, entitled)
-	case other.Turn != nil:
-		return 0
-	}
-	return queue.HeadStart(used, entitled, p.priorityWeight())
+	return ps.headStartOf(used, entitled, p.priorityWeight())
 }
 
 // rank orders a pool's tasks: those within their guaranteed quota first, then by turn and fair share.

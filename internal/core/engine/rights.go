@@ -38,7 +38,7 @@ func (t *Task) mayPreemptMore(n int, now work.Time) bool {
 func (x *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
 	pe, t := x.pe, x.task
 	x.retryNoLaterThan(t.Queued.Add(t.pool.MinRuntime))
-	if x.sawProtected || pe.cfg.Rules.Yields != nil {
+	if x.sawProtected {
 		return recall.Plan{}, false
 	}
 	weaker := pe.suspendAll(slices.DeleteFunc(slices.Clone(t.pool.reservations), func(r *Reservation) bool {

@@ -16,8 +16,18 @@ type scheduler struct {
 	pools      *poolStore
 	placer     *placer
 	lifecycle  *lifecycle
-	preemption *preemption
+	preemption preemptionPolicy
 	backfill   *backfill
+
+	schedule func(*pool) // schedulePool
+}
+
+// preemptionPolicy is what the scheduler asks of preemption, whose methods are documented there.
+type preemptionPolicy interface {
+	mayClaimQuota(*Task) bool
+	preemptFor(*Task) bool
+	preemptAtLimit(*Task) bool
+	awaitsOwnQuota(*Reservation) bool
 }
 
 // outcome is the result of trying to place a task.
@@ -41,8 +51,8 @@ func (sc *scheduler) run() {
 	}
 	for _, p := range sc.pools.all {
 		p.scheduled = p.needsPass || len(p.arrivals) > 0
-		if p.needsPass || len(p.arrivals) > 0 && (sc.tryArrivals(p) || p.needsPass) { // An arrival can wake its pool.
-			sc.pass(p)
+		if p.scheduled {
+			sc.schedule(p)
 		}
 		sc.pools.markScheduled(p)
 		sc.requestScaleOut(p)
@@ -55,6 +65,13 @@ func (sc *scheduler) run() {
 	}
 }
 
+// schedulePool makes a full pass over a pool's queue, unless trying its new tasks is enough.
+func (sc *scheduler) schedulePool(p *pool) {
+	if p.needsPass || sc.tryArrivals(p) || p.needsPass { // Starting an arrival can wake its pool.
+		sc.pass(p)
+	}
+}
+
 // mayLendNow reports whether a pool was scheduled in this Step and has an empty queue.
 func (sc *scheduler) mayLendNow(name string) bool {
 	p := sc.pools.byName[name]
@@ -64,7 +81,7 @@ func (sc *scheduler) mayLendNow(name string) bool {
 // tryArrivals is the fast path when only a new task arrived: the tasks before it still do not fit. It reports whether a
 // full pass is needed after all, to order several arrivals, to borrow, to preempt by quota, or to change a reservation.
 func (sc *scheduler) tryArrivals(p *pool) bool {
-	if len(p.arrivals) > 1 || sc.cfg.Rules.Past == Never && p.queue.Len() > 1 || len(p.BorrowFrom) > 0 && p.backlogged() && p.queue.Len() == p.AskAt+1 {
+	if len(p.arrivals) > 1 || len(p.BorrowFrom) > 0 && p.backlogged() && p.queue.Len() == p.AskAt+1 {
 		return true
 	}
 	for _, id := range p.arrivals {
@@ -97,7 +114,7 @@ func (sc *scheduler) needsPassFor(p *pool, t *Task) bool {
 	case r != nil:
 		return sc.backfill.mayBackfill(t, r)
 	}
-	return sc.now >= p.nextReserveAt && sc.cfg.Rules.Past == Reserve && t.State != work.Parked && sc.backfill.canStarve(p, t)
+	return sc.now >= p.nextReserveAt && t.State != work.Parked && sc.backfill.needsReservation(p, t)
 }
 
 // pass visits a pool's queue in rank order. When a reservation ends or moves, it starts again, so that
@@ -113,11 +130,9 @@ func (sc *scheduler) pass(p *pool) {
 
 // walk attempts to start the first task of each line. It reports false as soon as the backfill reservation has changed.
 func (sc *scheduler) walk(p *pool) (done bool) {
-	clear(p.blocked)
-	models := sc.cluster.PoolModels(p.Name)
 	p.backfillLines = p.backfillLines[:0]
 	unvisited := p.backfillReservation()
-	for w := p.queue.Walk(sc.pools.rank(p)); len(p.blocked) == 0 || len(p.blocked) < models || p.hostOnly > 0; { // a pool without GPUs may borrow
+	for w := p.queue.Walk(sc.pools.rank(p)); ; {
 		line, item, ok := w.Next()
 		if !ok {
 			break
@@ -242,9 +257,6 @@ func (sc *scheduler) tryPlace(p *pool, t *Task, backfilling *Reservation) outcom
 		return overQuota
 	}
 	q := sc.placer.query(t)
-	if len(p.blocked) > 0 {
-		q.Blocked = p.blocked
-	}
 	switch parts, why := sc.placer.choose(t, q); {
 	case why.Code != "":
 		return overQuota
@@ -258,11 +270,6 @@ func (sc *scheduler) tryPlace(p *pool, t *Task, backfilling *Reservation) outcom
 	}
 	if !sc.cluster.Possible(p.Name, q.Request, true) {
 		return unschedulable
-	}
-	if sc.cfg.Rules.Past == Never {
-		for _, m := range sc.cluster.Wanted(p.Name, q.Request) {
-			p.blocked[m] = true
-		}
 	}
 	return noCapacity
 }

@@ -307,11 +307,6 @@ func (t *Task) unsavedWork(now work.Time) time.Duration {
 	return now.Sub(t.Started) + t.Carried - t.savedWork(now)
 }
 
-// attainedService is the GPU time that the task has received.
-func (t *Task) attainedService(now work.Time) time.Duration {
-	return time.Duration(float64(t.RunTime(now)) * gpus(leastMilli(t.pool.requestOf(t))))
-}
-
 // gpuTime converts a duration to GPU milliseconds on everything that the task holds.
 func (t *Task) gpuTime(d time.Duration) int64 {
 	return d.Milliseconds() * int64(t.lease.milli()) / 1000

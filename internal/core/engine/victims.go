@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"math"
 	"slices"
 	"time"
 
@@ -100,11 +99,8 @@ func (pe *preemption) newPreemptor(t *Task) *preemptor {
 }
 
 // mayClaimQuota reports whether a task fits within its tenant's guaranteed quota, counting what is already being
-// preempted for the tenant. Benchmarks replace this rule with Rules.Yields.
+// preempted for the tenant.
 func (pe *preemption) mayClaimQuota(t *Task) bool {
-	if yields := pe.cfg.Rules.Yields; yields != nil {
-		return yields(math.MaxInt64, t.attainedService(pe.now))
-	}
 	return pe.pools.withinGuarantee(t) && pe.pools.pendingDemand(t).Milli+pe.minMilli(t) <= pe.quota.Headroom(t.Spec.Tenant)
 }
 
@@ -226,11 +222,6 @@ func (x *preemptor) ifEntitled(v *Task, c *recall.Offer) bool {
 		return false
 	}
 	c.Action = work.MoveYield
-	if yields := pe.cfg.Rules.Yields; yields != nil {
-		attained := v.attainedService(pe.now)
-		c.Price = int64(1<<40 - attained/time.Second) // the most attained service is the cheapest
-		return x.underQuota && yields(attained, x.task.attainedService(pe.now))
-	}
 	c.Price = max(1, v.gpuTime(v.unsavedWork(pe.now))) // a task that has not started is always cheaper
 	switch {
 	case x.takesBack(v):
@@ -277,7 +268,7 @@ func (x *preemptor) ifBorrower(v *Task, c *recall.Offer) bool {
 // loses no work, so it costs nothing and the minimum run time does not protect it.
 func (x *preemptor) ifStarting(v *Task, c *recall.Offer) bool {
 	c.Action, c.OutsideQuota = work.MoveYield, x.pe.borrows(v.lease) && x.reclaimsLoan || x.takesBack(v)
-	return x.takesBack(v) || !v.nonPreemptible() && x.pe.cfg.Rules.Yields == nil && x.hasClaimOn(v)
+	return x.takesBack(v) || !v.nonPreemptible() && x.hasClaimOn(v)
 }
 
 // hasClaimOn reports whether the preemptor's guaranteed quota or its pool's loan entitles it to a task's GPUs.
@@ -288,9 +279,6 @@ func (x *preemptor) hasClaimOn(v *Task) bool {
 // budget is the most milli that a tenant may lose: what it holds above its guaranteed quota, less what is already
 // closing. Two tenants therefore never preempt each other in turn.
 func (x *preemptor) budget(tenant string) int {
-	if x.pe.cfg.Rules.Yields != nil {
-		return math.MaxInt
-	}
 	most, known := x.budgets[tenant]
 	if !known {
 		most = -x.pe.quota.Headroom(tenant) - x.pe.leases.closingMilli(tenant)

@@ -187,9 +187,6 @@ func (e *Engine) Positions(pool string) map[work.TaskID]int {
 	return nil
 }
 
-// ArrayTasks lists the retained tasks of the array that begins with id. Any other ID stands for itself.
-func (e *Engine) ArrayTasks(id work.TaskID) []work.TaskID { return e.arrays.members(id) }
-
 // Dependencies lists the tasks that must end before t starts, with arrays expanded.
 func (e *Engine) Dependencies(t *Task) []work.TaskID { return e.taskStore.dependencies(t) }
 
