@@ -24,6 +24,7 @@ var rules = []struct {
 	{"name", checkNames},
 	{"init", checkInit},
 	{"size", checkSize},
+	{"methods", checkMethods},
 	{"owners", checkOwners},
 }
 
@@ -44,7 +45,7 @@ func TestModule(t *testing.T) {
 		})
 	}
 	tr.limits = soft
-	for _, v := range checkSize(tr) {
+	for _, v := range append(checkSize(tr), checkMethods(tr)...) {
 		t.Logf("soft limit: %s", v)
 	}
 }
@@ -59,7 +60,7 @@ func TestRulesBite(t *testing.T) {
 	for _, name := range archives {
 		t.Run(strings.TrimSuffix(filepath.Base(name), ".txtar"), func(t *testing.T) {
 			want, fsys := readArchive(t, name)
-			tr, err := parseTree(fsys, limits{file: 40, function: 16})
+			tr, err := parseTree(fsys, limits{file: 40, function: 16, methods: 3})
 			if err != nil {
 				t.Fatal(err)
 			}
