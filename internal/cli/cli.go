@@ -95,7 +95,7 @@ func Root(a *base.Env, others ...Subject) *cobra.Command {
 	f.StringVar(&a.Flags.Data, "data", "", "data directory of the local server (default: $GPUPOOL_DATA, else ~/.local/share/gpupool)")
 	f.StringVarP(&a.Flags.Output, "output", "o", "table", "output format: table, wide, json or yaml")
 	f.BoolFunc("json", "same as -o json", func(string) error { a.Flags.Output = "json"; return nil })
-	_ = root.RegisterFlagCompletionFunc("output", cobra.FixedCompletions(base.Outputs, cobra.ShellCompDirectiveNoFileComp))
+	base.Choices(root, "output", base.Outputs...)
 	root.PersistentPreRunE = func(*cobra.Command, []string) error { return a.CheckOutput() }
 
 	f.StringVar(&a.Flags.TLS.CA, "ca", "", "the same as $GPUPOOL_CA")

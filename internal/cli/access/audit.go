@@ -27,21 +27,16 @@ func (a *app) auditCmd() *cobra.Command {
 		Example: `  gpupool audit --since 24h
   gpupool audit --tenant ann -o json | jq -r '[.at, .name, .operation, .status] | @csv'`,
 		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
-			query := q
-			var err error
-			if query.Since, err = days(q.Since); err != nil {
-				return err
-			}
-			if query.Until, err = days(q.Until); err != nil {
+			if err := expandDays(&q.Since, &q.Until); err != nil {
 				return err
 			}
 			if asCSV && a.Structured() {
 				return base.Usagef("--csv and -o %s contradict each other: choose one", a.Flags.Output)
 			}
 			if asCSV {
-				return writeAuditCSV(a.Out, api.Audit(ctx, query))
+				return writeAuditCSV(a.Out, api.Audit(ctx, q))
 			}
-			for e, err := range api.Audit(ctx, query) {
+			for e, err := range api.Audit(ctx, q) {
 				if err != nil {
 					return err
 				}
@@ -86,11 +81,7 @@ func writeAuditCSV(out io.Writer, entries iter.Seq2[apitype.AuditEntry, error]) 
 		}
 		row := []string{e.At.Format(time.RFC3339Nano), e.Request, e.Operation, e.Method, e.Path, e.Object, e.By, e.Name, e.How, e.Role, e.Tenant,
 			e.From, e.Forwarded, fmt.Sprint(e.Status), e.Code, fmt.Sprint(e.TookMS), fmt.Sprint(e.Omitted)}
-		for i, cell := range row {
-			if cell != "" && strings.ContainsRune("=+-@\t\r", rune(cell[0])) { // a spreadsheet would run it as a formula
-				row[i] = "'" + cell
-			}
-		}
+		format.EscapeFormulas(row)
 		if err := w.Write(row); err != nil {
 			return err
 		}

@@ -6,13 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/internal/cli/base"
@@ -100,7 +98,7 @@ func (a *app) obtainToken(ctx context.Context, api *client.Client, l *login.Logi
 	}
 	if !paste {
 		provider, err := api.LoginProvider(ctx)
-		if e, ok := errors.AsType[*client.Error](err); err != nil && (!ok || e.Status != http.StatusNotFound) { // An older server lacks the route.
+		if err != nil && !base.IsNotFound(err) { // An older server lacks the route.
 			return err
 		}
 		if provider.DeviceURL != "" {
@@ -111,10 +109,8 @@ func (a *app) obtainToken(ctx context.Context, api *client.Client, l *login.Logi
 		}
 	}
 	var pasted []byte
-	if f, ok := a.In.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
-		fmt.Fprint(a.Err, "Token (an admin creates one with gpupool tokens create): ")
-		pasted, err = term.ReadPassword(int(f.Fd()))
-		fmt.Fprintln(a.Err)
+	if base.IsTerminal(a.In) {
+		pasted, err = a.ReadHidden("Token (an admin creates one with gpupool tokens create): ")
 	} else {
 		pasted, err = io.ReadAll(io.LimitReader(a.In, 64<<10))
 	}

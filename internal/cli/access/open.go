@@ -27,7 +27,7 @@ browser, prints the link.`,
 				return err
 			}
 			link := s.URL + "/#in=" + s.Token
-			if base.OnTerminal(a.Out) && browse(link) == nil {
+			if base.IsTerminal(a.Out) && browse(link) == nil {
 				fmt.Fprintf(a.Out, "opening %s in your browser\n", s.URL)
 				return nil
 			}

@@ -32,20 +32,7 @@ func (a *app) quotaCmd() *cobra.Command {
   gpupool quota set vision --guarantee 4 --limit 8    4 guaranteed, and up to 4 more if free
   gpupool quota set vision --limit-model H100=2 --limit-cpus 64 --limit-memory 512GiB
   gpupool quota set vision --limit none`,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
-			if len(args) == 0 {
-				tenants, err := api.Tenants(ctx)
-				if err != nil {
-					return err
-				}
-				return a.printTenants(tenants)
-			}
-			t, err := api.Tenant(ctx, args[0])
-			if err != nil {
-				return err
-			}
-			return a.printTenants([]apitype.Tenant{t})
-		}),
+		RunE: base.Query(a.Env, fetchTenants, a.tenantTable),
 	}
 	c.AddCommand(a.quotaSetCmd())
 	return c

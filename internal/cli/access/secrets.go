@@ -4,12 +4,10 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"os"
 	"strings"
 	"unicode/utf8"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/internal/cli/base"
@@ -83,10 +81,8 @@ func (a *app) ofTenant(named *string, f func(ctx context.Context, api *client.Cl
 
 // readSecret reads a value from standard input, on a terminal without showing it.
 func (a *app) readSecret(raw bool) (string, error) {
-	if f, ok := a.In.(*os.File); ok && base.IsTerminal(f) {
-		fmt.Fprint(a.Err, "value (not shown): ")
-		b, err := term.ReadPassword(int(f.Fd()))
-		fmt.Fprintln(a.Err)
+	if base.IsTerminal(a.In) {
+		b, err := a.ReadHidden("value (not shown): ")
 		return string(b), err
 	}
 	const maxSecret = 64 << 10

@@ -35,40 +35,41 @@ func Commands(env *base.Env) []*cobra.Command {
 func (a *app) tenantsCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use: "tenants", Short: "List, create, change or remove tenants", Args: cobra.NoArgs,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
-			tenants, err := api.Tenants(ctx)
-			if err != nil {
-				return err
-			}
-			return a.printTenants(tenants)
-		}),
+		RunE: base.Query(a.Env, fetchTenants, a.tenantTable),
 	}
 	c.AddCommand(a.tenantSet("create", "Create a tenant and its first token", true), a.tenantSet("set", "Change a tenant's quotas or fair-share weight", false),
-		a.tenantRemove())
+		a.RemoveNamed("tenant", "TENANT", "Remove a tenant that has no unfinished tasks", (*client.Client).DeleteTenant))
 	return c
 }
 
-func (a *app) printTenants(tenants []apitype.Tenant) error {
-	return a.Print(tenants, func(w io.Writer, _ bool) {
-		if len(tenants) == 0 {
-			fmt.Fprintln(a.Err, "no tenants yet: gpupool tenants create NAME")
-			return
+// fetchTenants returns the tenant that is named, or else all.
+func fetchTenants(ctx context.Context, api *client.Client, names []string) ([]apitype.Tenant, error) {
+	if len(names) == 0 {
+		return api.Tenants(ctx)
+	}
+	t, err := api.Tenant(ctx, names[0])
+	return []apitype.Tenant{t}, err
+}
+
+func (a *app) tenantTable(w io.Writer, tenants []apitype.Tenant, _ bool) {
+	if len(tenants) == 0 {
+		fmt.Fprintln(a.Err, "no tenants yet: gpupool tenants create NAME")
+		return
+	}
+	head := []string{"TENANT", "HELD GPUS", "LIMIT", "GUARANTEE", "WEIGHT", "RUNNING", "WAITING", "TOKENS"}
+	if slices.ContainsFunc(tenants, func(t apitype.Tenant) bool { return t.Limits != nil }) {
+		head = append(head, "OTHER LIMITS")
+	}
+	var rows [][]string
+	for _, t := range tenants {
+		limit := "none"
+		if t.LimitGPUs > 0 {
+			limit = format.Count(t.LimitGPUs)
 		}
-		head := []string{"TENANT", "HELD GPUS", "LIMIT", "GUARANTEE", "WEIGHT", "RUNNING", "WAITING", "TOKENS"}
-		if slices.ContainsFunc(tenants, func(t apitype.Tenant) bool { return t.Limits != nil }) {
-			head = append(head, "OTHER LIMITS")
-		}
-		var rows [][]string
-		for _, t := range tenants {
-			limit := "none"
-			if t.LimitGPUs > 0 {
-				limit = format.Count(t.LimitGPUs)
-			}
-			rows = append(rows, []string{t.Name, format.Count(t.HeldGPUs), limit, format.Count(t.Guarantee), format.Count(t.Weight),
-				format.OutOf(t.Running, t.MaxRunning), format.OutOf(t.Waiting, t.MaxWaiting), fmt.Sprint(t.Tokens), resourceLimits(t)}[:len(head)])
-		}
-		format.Table(w, head, rows)
-	})
+		rows = append(rows, []string{t.Name, format.Count(t.HeldGPUs), limit, format.Count(t.Guarantee), format.Count(t.Weight),
+			format.OutOf(t.Running, t.MaxRunning), format.OutOf(t.Waiting, t.MaxWaiting), fmt.Sprint(t.Tokens), resourceLimits(t)}[:len(head)])
+	}
+	format.Table(w, head, rows)
 }
 
 func (a *app) tenantSet(name, short string, create bool) *cobra.Command {
@@ -97,7 +98,7 @@ func (a *app) tenantSet(name, short string, create bool) *cobra.Command {
 			if create {
 				return a.makeToken(ctx, api, apitype.TokenSpec{Role: "tenant", Tenant: args[0], ExpiresIn: expires})
 			}
-			return a.Print(t, func(w io.Writer, _ bool) { fmt.Fprintf(w, "tenant %s updated\n", t.Name) })
+			return a.Say(t, "tenant %s updated", t.Name)
 		}),
 	}
 	flags = newQuotaFlags(c)
@@ -105,14 +106,4 @@ func (a *app) tenantSet(name, short string, create bool) *cobra.Command {
 		expiresFlag(c, &expires)
 	}
 	return c
-}
-
-func (a *app) tenantRemove() *cobra.Command {
-	return base.RemoveCmd("TENANT", "Remove a tenant that has no unfinished tasks", cobra.ExactArgs(1),
-		a.Call(func(ctx context.Context, api *client.Client, args []string) error {
-			if err := api.DeleteTenant(ctx, args[0]); err != nil {
-				return err
-			}
-			return a.Say(map[string]string{"removed": args[0]}, "tenant %s removed", args[0])
-		}))
 }

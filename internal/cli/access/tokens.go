@@ -25,8 +25,10 @@ func (a *app) tokensCmd() *cobra.Command {
   gpupool tokens create --role viewer --name dashboards
   gpupool tokens rotate 3f0a9c21d4 --overlap 2h
   gpupool tokens rotate admin`,
+		RunE: base.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.TokenInfo, error) {
+			return api.Tokens(ctx)
+		}, a.tokenTable),
 	}
-	c.RunE = a.Call(a.listTokens)
 	c.AddCommand(a.tokenCreate(), a.tokenRotate(), base.RemoveCmd("TOKEN...", "Revoke tokens", cobra.MinimumNArgs(1),
 		a.Call(func(ctx context.Context, api *client.Client, args []string) error {
 			for _, id := range args {
@@ -39,22 +41,16 @@ func (a *app) tokensCmd() *cobra.Command {
 	return c
 }
 
-func (a *app) listTokens(ctx context.Context, api *client.Client, _ []string) error {
-	tokens, err := api.Tokens(ctx)
-	if err != nil {
-		return err
+func (a *app) tokenTable(w io.Writer, tokens []apitype.TokenInfo, _ bool) {
+	if len(tokens) == 0 {
+		fmt.Fprintln(a.Err, "no tokens yet: gpupool tokens create --role tenant --tenant NAME")
+		return
 	}
-	return a.Print(tokens, func(w io.Writer, _ bool) {
-		if len(tokens) == 0 {
-			fmt.Fprintln(a.Err, "no tokens yet: gpupool tokens create --role tenant --tenant NAME")
-			return
-		}
-		var rows [][]string
-		for _, t := range tokens {
-			rows = append(rows, []string{t.ID, t.Name, roleOf(t), t.Tenant, made(t), ends(t), used(t.LastUsed)})
-		}
-		format.Table(w, []string{"TOKEN", "NAME", "ROLE", "TENANT", "MADE", "EXPIRES", "LAST USED"}, rows)
-	})
+	var rows [][]string
+	for _, t := range tokens {
+		rows = append(rows, []string{t.ID, t.Name, roleOf(t), t.Tenant, made(t), ends(t), used(t.LastUsed)})
+	}
+	format.Table(w, []string{"TOKEN", "NAME", "ROLE", "TENANT", "MADE", "EXPIRES", "LAST USED"}, rows)
 }
 
 func roleOf(t apitype.TokenInfo) string {
@@ -129,7 +125,7 @@ func (a *app) tokenCreate() *cobra.Command {
 	f.StringVar(&spec.Name, "name", "", "name that says what the token is for")
 	f.BoolVar(&spec.ReadOnly, "read-only", false, "allow read requests only")
 	expiresFlag(c, &spec.ExpiresIn)
-	_ = c.RegisterFlagCompletionFunc("role", cobra.FixedCompletions([]string{"inference", "viewer", "tenant", "operator", "admin"}, cobra.ShellCompDirectiveNoFileComp))
+	base.Choices(c, "role", "inference", "viewer", "tenant", "operator", "admin")
 	return c
 }
 
@@ -137,8 +133,8 @@ func expiresFlag(c *cobra.Command, to *string) {
 	c.Flags().StringVar(to, "expires", "90d", "lifetime of the token: 90d, 12h or never")
 }
 
-func (a *app) makeToken(ctx context.Context, api *client.Client, s apitype.TokenSpec) (err error) {
-	if s.ExpiresIn, err = days(s.ExpiresIn); err != nil {
+func (a *app) makeToken(ctx context.Context, api *client.Client, s apitype.TokenSpec) error {
+	if err := expandDays(&s.ExpiresIn); err != nil {
 		return err
 	}
 	t, err := api.MakeToken(ctx, s)
@@ -155,15 +151,10 @@ func (a *app) tokenRotate() *cobra.Command {
 		Long: `Issues a new secret for a token and keeps its ID, role and name. The ID admin means the admin token
 in the server's data directory, whose file is rewritten.`,
 		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
-			s := r
-			var err error
-			if s.ExpiresIn, err = days(s.ExpiresIn); err != nil {
+			if err := expandDays(&r.ExpiresIn, &r.Overlap); err != nil {
 				return err
 			}
-			if s.Overlap, err = days(s.Overlap); err != nil {
-				return err
-			}
-			t, err := api.RotateToken(ctx, args[0], s)
+			t, err := api.RotateToken(ctx, args[0], r)
 			if err != nil {
 				return err
 			}
@@ -192,17 +183,20 @@ func (a *app) showToken(t apitype.NewToken) error {
 	})
 }
 
-// days reads 90d, and leaves the rest to the server.
-func days(text string) (string, error) {
-	n, is := strings.CutSuffix(text, "d")
-	if !is {
-		return text, nil
+// expandDays rewrites durations such as 90d in hours, and leaves all others to the server.
+func expandDays(durations ...*string) error {
+	for _, text := range durations {
+		n, is := strings.CutSuffix(*text, "d")
+		if !is {
+			continue
+		}
+		d, err := strconv.ParseFloat(n, 64)
+		if err != nil || d < 0 || d > 3650 {
+			return base.Usagef("invalid duration %q: expected a value such as 90d, 12h or never", *text)
+		}
+		*text = time.Duration(d * 24 * float64(time.Hour)).String()
 	}
-	d, err := strconv.ParseFloat(n, 64)
-	if err != nil || d < 0 || d > 3650 {
-		return "", base.Usagef("invalid duration %q: expected a value such as 90d, 12h or never", text)
-	}
-	return (time.Duration(d * 24 * float64(time.Hour))).String(), nil
+	return nil
 }
 
 // tokenWords names a token.

@@ -20,8 +20,10 @@ type DoctorOptions struct {
 	TLS    client.TLS
 }
 
-// doctorColours by level.
-var doctorColours = map[doctor.Level]string{doctor.OK: "32", doctor.Skip: "2", doctor.Warn: "33", doctor.Fail: "31"}
+func (a *app) paintLevel(l doctor.Level, text string) string {
+	codes := map[doctor.Level]string{doctor.OK: "32", doctor.Skip: "2", doctor.Warn: "33", doctor.Fail: "31"}
+	return a.Colours().Paint(codes[l], text)
+}
 
 func (a *app) doctorCmd() *cobra.Command {
 	var s serveFlags
@@ -56,10 +58,7 @@ Exit codes: 0 if no check fails (there may be warnings), 1 if one does, 2 for a 
 			if err != nil {
 				return err
 			}
-			colour := a.Colours()
-			if err := a.Print(r, func(w io.Writer, wide bool) {
-				r.Write(w, s.verbose || wide, func(l doctor.Level, text string) string { return colour.Paint(doctorColours[l], text) })
-			}); err != nil {
+			if err := a.Print(r, func(w io.Writer, wide bool) { r.Write(w, s.verbose || wide, a.paintLevel) }); err != nil {
 				return err
 			}
 			if reportFile != "" {
@@ -68,10 +67,7 @@ Exit codes: 0 if no check fails (there may be warnings), 1 if one does, 2 for a 
 				}
 				fmt.Fprintf(a.Err, "wrote the hardware report to %s\n", reportFile)
 			}
-			if code := r.Exit(); code != 0 {
-				return base.Exit(code)
-			}
-			return nil
+			return base.Exit(r.Exit())
 		},
 	}
 	s.add(c, "show skipped checks, and the details of each check")

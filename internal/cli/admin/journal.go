@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -110,10 +111,9 @@ stop the server first. Tasks keep running.`,
 }
 
 // journal fills in what the options leave open, and runs.
-func (a *app) journal(ctx context.Context, o JournalOptions, args []string, file string, says func(io.Writer, JournalReport)) error {
+func (a *app) journal(ctx context.Context, o JournalOptions, args []string, file string, says func(io.Writer, JournalReport)) (err error) {
 	o.Config = config.Default()
 	if file = a.ofService(a.installer(false).Kept(), file); file != "" {
-		var err error
 		if o.Config, err = a.loadConfig(file); err != nil {
 			return err
 		}
@@ -121,12 +121,7 @@ func (a *app) journal(ctx context.Context, o JournalOptions, args []string, file
 	if o.Do == JournalExport || o.Do == JournalImport || o.Do == JournalBackup || o.Do == JournalRestore {
 		o.File, args = args[0], args[1:]
 	}
-	given := a.Flags.Data
-	if given == "" {
-		given = o.Config.Server.Data
-	}
-	var err error
-	if o.Data, err = base.DataDir(given); err != nil {
+	if o.Data, err = base.DataDir(cmp.Or(a.Flags.Data, o.Config.Server.Data)); err != nil {
 		return err
 	}
 	switch {
@@ -148,4 +143,49 @@ func (a *app) journal(ctx context.Context, o JournalOptions, args []string, file
 		return err
 	}
 	return a.Print(r, func(w io.Writer, _ bool) { says(w, r) })
+}
+
+func (a *app) backupCmd() *cobra.Command {
+	var file string
+	o := JournalOptions{Do: JournalBackup}
+	c := &cobra.Command{
+		Use: "backup FILE", Short: "Back up the server's data while it runs", Args: cobra.ExactArgs(1),
+		Long: `Writes one archive with the journal, tasks' environments, scripts and logs, secrets, tokens, model
+usage and the audit log. Only its owner can read it. With - as FILE, it goes to standard output.
+
+Run it on the server's machine, as root or as the server's user.`,
+		Example: `  sudo gpupool backup /srv/backups/gpupool.tar.gz
+  sudo gpupool backup --no-logs - | age -r "$RECIPIENT" >gpupool.tar.gz.age`,
+		RunE: func(c *cobra.Command, args []string) error {
+			if args[0] != "-" {
+				return a.journal(c.Context(), o, args, file, func(w io.Writer, r JournalReport) {
+					fmt.Fprintf(w, "%s holds %d tasks, and the journal up to record %d\n", r.File, r.Tasks, r.Last)
+				})
+			}
+			if base.IsTerminal(a.Out) {
+				return base.Usagef("standard output is a terminal: redirect it, or name a file")
+			}
+			return a.journal(c.Context(), o, args, file, nil)
+		},
+	}
+	c.Flags().StringVar(&file, "config", "", "server configuration file (default: the installed service's)")
+	c.Flags().BoolVar(&o.NoLogs, "no-logs", false, "leave out the output of tasks")
+	return c
+}
+
+func (a *app) restoreCmd() *cobra.Command {
+	var file string
+	c := &cobra.Command{
+		Use: "restore FILE", Short: "Replace the server's data with a backup", Args: cobra.ExactArgs(1),
+		Long: `Checks an archive of gpupool backup, preempts the tasks that still run, and replaces the server's
+data. What it replaces is kept in the data directory. Stop all servers first.`,
+		Example: `  sudo systemctl stop gpupool && sudo gpupool restore gpupool.tar.gz && sudo systemctl start gpupool`,
+		RunE: func(c *cobra.Command, args []string) error {
+			return a.journal(c.Context(), JournalOptions{Do: JournalRestore}, args, file, func(w io.Writer, r JournalReport) {
+				fmt.Fprintf(w, "restored %d tasks from %s, and ended %d that were running. The replaced data is in %s\n", r.Tasks, r.File, r.Ended, r.Kept)
+			})
+		},
+	}
+	c.Flags().StringVar(&file, "config", "", "server configuration file (default: the installed service's)")
+	return c
 }

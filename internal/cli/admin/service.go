@@ -90,17 +90,18 @@ func (a *app) examined(ctx context.Context, u systemd.Unit) error {
 		}
 		return x.Level != doctor.Fail && x.Level != doctor.Warn
 	})
-	colour := a.Colours()
-	r.Write(a.Out, false, func(l doctor.Level, text string) string { return colour.Paint(doctorColours[l], text) })
+	r.Write(a.Out, false, a.paintLevel)
 	if len(stops) > 0 {
 		return fmt.Errorf("nothing was installed, because the service would not start: %s", strings.Join(stops, "; "))
 	}
 	return nil
 }
 
+func runsAsRoot(u systemd.Unit) bool { return u.User == "" || u.User == "root" }
+
 // settings are the defaults, except that token tenants and inference engines run as two unprivileged users.
 func settings(u systemd.Unit) string {
-	if u.User != "" && u.User != "root" {
+	if !runsAsRoot(u) {
 		return config.Example()
 	}
 	users := "\n  default_user: nobody\n  users: {models: " + systemd.ModelsUser + "}\n"
@@ -110,7 +111,7 @@ func settings(u systemd.Unit) string {
 // installed says what to type now.
 func (a *app) installed(u systemd.Unit) {
 	who := "Every user of this machine"
-	if u.User != "" && u.User != "root" {
+	if !runsAsRoot(u) {
 		who = "User " + u.User + ", and others only with a token,"
 	}
 	fmt.Fprintf(a.Out, "\nThe service is running. %s can now run:\n\n  gpupool run --gpus 1/7 python3 train.py    on a seventh of a GPU; without "+
@@ -135,51 +136,53 @@ The unit runs this executable from its current path, so install it in /usr/local
 		Example: `  sudo install -m 755 gpupool /usr/local/bin/ && sudo /usr/local/bin/gpupool service install
   gpupool service install --dry-run
   sudo gpupool service install --user ada --data /srv/gpupool`,
-		RunE: func(c *cobra.Command, _ []string) error {
-			in := a.installer(s.dryRun)
-			u, err := s.unit(a, in.Kept())
-			if err != nil {
-				return err
-			}
-			if s.dryRun || !in.Booted() {
-				text, err := u.Text()
-				if err != nil {
-					return err
-				}
-				fmt.Fprintf(a.Out, "%s\n", text)
-			}
-			if strings.HasPrefix(u.Binary, "/tmp/") || strings.HasPrefix(u.Binary, "/home/") || strings.HasPrefix(u.Binary, "/root/") {
-				fmt.Fprintf(a.Err, "gpupool: the unit runs %s, which others may change or remove: sudo install -m 755 %s /usr/local/bin/\n", u.Binary, u.Binary)
-			}
-			if u.User != "" && u.User != "root" {
-				fmt.Fprintf(a.Err, "gpupool: as user %s the server cannot create MIG instances or run tasks as other users\n", u.User)
-			}
-			if in.Booted() && !s.dryRun {
-				if err := a.examined(c.Context(), u); err != nil {
-					return err
-				}
-			}
-			_, missing := os.Stat(u.Config)
-			if missing != nil && cmp.Or(u.User, "root") == "root" && (in.Booted() || s.dryRun) {
-				if err := in.AddModelsUser(c.Context()); err != nil {
-					return err
-				}
-			}
-			err = in.Install(c.Context(), u, settings(u))
-			switch {
-			case errors.Is(err, systemd.ErrAbsent):
-				return fmt.Errorf("%w. Use your init system to run this (see the unit above): %s serve --config %s --data %s", err, u.Binary, u.Config, u.Data)
-			case err == nil && !s.dryRun:
-				a.installed(u)
-			}
-			return err
-		},
+		RunE: func(c *cobra.Command, _ []string) error { return a.install(c.Context(), s) },
 	}
 	f := c.Flags()
 	f.StringVar(&s.user, "user", "", "user to run the server as (default root, which MIG and running tasks as their users require)")
 	f.StringVar(&s.config, "config", "", "configuration file, created if missing (default "+serviceConfig+")")
 	f.BoolVar(&s.dryRun, "dry-run", false, "print the unit and the planned steps without changing anything")
 	return c
+}
+
+func (a *app) install(ctx context.Context, s serviceFlags) error {
+	in := a.installer(s.dryRun)
+	u, err := s.unit(a, in.Kept())
+	if err != nil {
+		return err
+	}
+	if s.dryRun || !in.Booted() {
+		text, err := u.Text()
+		if err != nil {
+			return err
+		}
+		fmt.Fprintf(a.Out, "%s\n", text)
+	}
+	if strings.HasPrefix(u.Binary, "/tmp/") || strings.HasPrefix(u.Binary, "/home/") || strings.HasPrefix(u.Binary, "/root/") {
+		fmt.Fprintf(a.Err, "gpupool: the unit runs %s, which others may change or remove: sudo install -m 755 %s /usr/local/bin/\n", u.Binary, u.Binary)
+	}
+	if !runsAsRoot(u) {
+		fmt.Fprintf(a.Err, "gpupool: as user %s the server cannot create MIG instances or run tasks as other users\n", u.User)
+	}
+	if in.Booted() && !s.dryRun {
+		if err := a.examined(ctx, u); err != nil {
+			return err
+		}
+	}
+	_, missing := os.Stat(u.Config)
+	if missing != nil && runsAsRoot(u) && (in.Booted() || s.dryRun) {
+		if err := in.AddModelsUser(ctx); err != nil {
+			return err
+		}
+	}
+	err = in.Install(ctx, u, settings(u))
+	switch {
+	case errors.Is(err, systemd.ErrAbsent):
+		return fmt.Errorf("%w. Use your init system to run this (see the unit above): %s serve --config %s --data %s", err, u.Binary, u.Config, u.Data)
+	case err == nil && !s.dryRun:
+		a.installed(u)
+	}
+	return err
 }
 
 func (a *app) serviceRemoveCmd() *cobra.Command {

@@ -82,5 +82,10 @@ func IsNotFound(err error) bool {
 	return is && e.Status == http.StatusNotFound
 }
 
-// Exit ends a command with an exit code, and without a message.
-func Exit(code int) error { return &ExitError{Code: code} }
+// Exit ends a command with an exit code, and without a message. It returns nil for 0.
+func Exit(code int) error {
+	if code == 0 {
+		return nil
+	}
+	return &ExitError{Code: code}
+}

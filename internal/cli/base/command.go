@@ -2,12 +2,15 @@ package base
 
 import (
 	"cmp"
+	"context"
+	"io"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -46,12 +49,20 @@ func SameAs(parent *cobra.Command, use string, args cobra.PositionalArgs, switch
 	return c
 }
 
-// Priorities, for completion.
-func Priorities() (out []string) {
+// Choices lets the shell complete a flag with fixed values.
+func Choices(c *cobra.Command, flag string, values ...string) {
+	_ = c.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
+}
+
+// SchedulingChoices completes --priority and --class, and --isolation if c has it.
+func SchedulingChoices(c *cobra.Command) {
+	var priorities []string
 	for p := range work.Priority(work.Priorities) {
-		out = append(out, p.String())
+		priorities = append(priorities, p.String())
 	}
-	return out
+	Choices(c, "priority", priorities...)
+	Choices(c, "class", "training", "inference", "interactive")
+	Choices(c, "isolation", "mig", "shared", "any")
 }
 
 func RegisterLabels(c *cobra.Command, to *[]string) {
@@ -111,4 +122,25 @@ func Hidden(aliases ...*cobra.Command) []*cobra.Command {
 		c.Hidden = true
 	}
 	return aliases
+}
+
+// Query returns a command that fetches one value from the server and prints it, with table for people.
+func Query[T any](a *Env, fetch func(ctx context.Context, api *client.Client, args []string) (T, error), table func(w io.Writer, v T, wide bool)) func(*cobra.Command, []string) error {
+	return a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		v, err := fetch(ctx, api, args)
+		if err != nil {
+			return err
+		}
+		return a.Print(v, func(w io.Writer, wide bool) { table(w, v, wide) })
+	})
+}
+
+// RemoveNamed returns the remove command for a kind of object that has a name.
+func (a *Env) RemoveNamed(kind, use, short string, remove func(*client.Client, context.Context, string) error) *cobra.Command {
+	return RemoveCmd(use, short, cobra.ExactArgs(1), a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+		if err := remove(api, ctx, args[0]); err != nil {
+			return err
+		}
+		return a.Say(map[string]string{"removed": args[0]}, "%s %s removed", kind, args[0])
+	}))
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/fsutil"
 )
 
 var Outputs = []string{"table", "wide", "json", "yaml"}
@@ -54,14 +54,20 @@ func (a *Env) Say(v any, format string, args ...any) error {
 // Structured reports whether a program reads what is printed.
 func (a *Env) Structured() bool { return a.Flags.Output == "json" || a.Flags.Output == "yaml" }
 
-func IsTerminal(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
+// Terminal returns a stream as a file if it is a terminal, and otherwise nil.
+func Terminal(stream any) *os.File {
+	if f, ok := stream.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
+		return f
+	}
+	return nil
+}
 
 // Colours paints words, on a terminal and unless NO_COLOR is set.
 type Colours bool
 
 func (a *Env) Colours() Colours {
 	_, off := os.LookupEnv("NO_COLOR")
-	return Colours(OnTerminal(a.Out) && !off)
+	return Colours(IsTerminal(a.Out) && !off)
 }
 
 func (c Colours) Paint(code, s string) string {
@@ -96,10 +102,14 @@ func (a *Env) DecodeOutput(into any, run func() error) error {
 	return json.Unmarshal(printed.Bytes(), into)
 }
 
-// OnTerminal reports whether w is a terminal.
-func OnTerminal(w io.Writer) bool {
-	f, ok := w.(*os.File)
-	return ok && IsTerminal(f)
+// IsTerminal reports whether a stream is a terminal.
+func IsTerminal(stream any) bool { return Terminal(stream) != nil }
+
+// ReadHidden prompts for a line on the terminal of standard input, and does not echo it.
+func (a *Env) ReadHidden(prompt string) ([]byte, error) {
+	fmt.Fprint(a.Err, prompt)
+	defer fmt.Fprintln(a.Err)
+	return term.ReadPassword(int(Terminal(a.In).Fd()))
 }
 
 // PrintEvent writes one event: a line for people, or a JSON document a line.
@@ -115,40 +125,27 @@ func (a *Env) PrintEvent(ev apitype.Event) error {
 	return err
 }
 
-// WriteReport replaces the file only when the page is whole.
+// WriteReport replaces the file only once the report is complete.
 func (a *Env) WriteReport(path string, write func(io.Writer) error) error {
-	f, err := os.CreateTemp(filepath.Dir(path), ".report-*")
-	if err != nil {
-		return fmt.Errorf("cannot write the report: %w", err)
-	}
-	defer os.Remove(f.Name()) //nolint:errcheck // gone already when all went well
-	err = write(f)
-	if e := f.Close(); err == nil {
-		err = e
-	}
-	if err == nil {
-		err = os.Chmod(f.Name(), 0o644) //nolint:gosec // a report is for everyone to read
-	}
-	if err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
+	if err := fsutil.Replace(path, 0o644, write); err != nil {
 		return fmt.Errorf("cannot write the report: %w", err)
 	}
 	fmt.Fprintf(a.Err, "report written to %s\n", path)
 	return nil
 }
 
-// ByteProgress is a bar for what is sent or fetched; -1 = nobody knows how much.
+// ByteProgress returns a progress bar for a transfer. The size is -1 if it is unknown.
 func (a *Env) ByteProgress(what string, size int64) *progressbar.ProgressBar {
-	return progressbar.NewOptions64(size,
-		progressbar.OptionSetDescription(what), progressbar.OptionSetWriter(a.Err), progressbar.OptionSetVisibility(OnTerminal(a.Err)),
-		progressbar.OptionShowBytes(true), progressbar.OptionSetWidth(30), progressbar.OptionThrottle(65*time.Millisecond), progressbar.OptionClearOnFinish())
+	return a.progressBar(what, size, progressbar.OptionShowBytes(true))
 }
 
-// Progress is a bar on a terminal and silent elsewhere.
+// Progress returns a progress bar that counts. Like ByteProgress, it is shown only on a terminal.
 func (a *Env) Progress(what string) *progressbar.ProgressBar {
-	return progressbar.NewOptions(-1,
-		progressbar.OptionSetDescription(what), progressbar.OptionSetWriter(a.Err), progressbar.OptionSetVisibility(OnTerminal(a.Err)),
-		progressbar.OptionShowCount(), progressbar.OptionSetWidth(30), progressbar.OptionThrottle(65*time.Millisecond), progressbar.OptionClearOnFinish())
+	return a.progressBar(what, -1, progressbar.OptionShowCount())
+}
+
+func (a *Env) progressBar(what string, size int64, unit progressbar.Option) *progressbar.ProgressBar {
+	return progressbar.NewOptions64(size,
+		progressbar.OptionSetDescription(what), progressbar.OptionSetWriter(a.Err), progressbar.OptionSetVisibility(IsTerminal(a.Err)),
+		unit, progressbar.OptionSetWidth(30), progressbar.OptionThrottle(65*time.Millisecond), progressbar.OptionClearOnFinish())
 }

@@ -174,18 +174,14 @@ func enforcement(kind string) string {
 	return kind + " (" + means + ")"
 }
 
-func gpuNumbers(ns []int) string {
-	var out []string
-	for _, n := range ns {
-		out = append(out, fmt.Sprint(n))
-	}
-	switch len(out) {
+func gpuNumbers(numbers []int) string {
+	switch len(numbers) {
 	case 0:
 		return "CPU and memory"
 	case 1:
-		return "GPU " + out[0]
+		return "GPU " + Numbers(numbers)
 	}
-	return "GPUs " + strings.Join(out, ", ")
+	return "GPUs " + Numbers(numbers)
 }
 
 // basis says in words what a forecast rests on.

@@ -71,3 +71,26 @@ func OutOf(n, most int) string {
 	}
 	return fmt.Sprintf("%d of %d", n, most)
 }
+
+// List writes each of some values with text, and joins them with a separator.
+func List[T any](values []T, separator string, text func(T) string) string {
+	texts := make([]string, len(values))
+	for i, v := range values {
+		texts[i] = text(v)
+	}
+	return strings.Join(texts, separator)
+}
+
+// Numbers joins numbers with commas.
+func Numbers[N int | uint64](numbers []N) string {
+	return List(numbers, ", ", func(n N) string { return fmt.Sprint(n) })
+}
+
+// EscapeFormulas keeps a spreadsheet from running the cells of a CSV row as formulas.
+func EscapeFormulas(row []string) {
+	for i, cell := range row {
+		if strings.IndexAny(cell, "=+-@\t\r") == 0 {
+			row[i] = "'" + cell
+		}
+	}
+}

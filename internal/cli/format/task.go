@@ -99,13 +99,9 @@ func StartTime(t apitype.Task, now time.Time) string {
 func Placement(t apitype.Task) string {
 	var out []string
 	for _, m := range t.Members {
-		var on []string
-		for _, s := range m.Slices {
-			on = append(on, slots(s))
-		}
 		at := m.Host
-		if len(on) > 0 {
-			at += ":" + strings.Join(on, "+")
+		if len(m.Slices) > 0 {
+			at += ":" + List(m.Slices, "+", slots)
 		}
 		out = append(out, at)
 	}

@@ -65,3 +65,6 @@ func LocalTimes(sentence string) string {
 		return out
 	})
 }
+
+// Seconds is Duration for a number of seconds.
+func Seconds(s float64) string { return Duration(time.Duration(s * float64(time.Second))) }

@@ -48,7 +48,8 @@ docs/savings.md defines every figure and says what is not modelled.`,
 			if err := s.check(c); err != nil {
 				return err
 			}
-			return a.measure("reading", s.html, func(progress func(done, total int)) (finding, error) {
+			var progress progressFunc
+			return a.measure("reading", s.html, &progress, func() (finding, error) {
 				if s.csv == "-" {
 					return assess.FromReader(c.Context(), "standard input", a.In, s.Options)
 				}
@@ -88,9 +89,7 @@ func (s *assessFlags) registerLegacy(c *cobra.Command) {
 	f.Float64Var(&s.days, "days", 7, "the same as --since, in days")
 	f.StringVar(&s.until, "end", "", "the same as --until")
 	f.StringVar(&s.html, "html", "", "the same as --report")
-	for _, name := range []string{"days", "end", "html"} {
-		f.Lookup(name).Hidden = true
-	}
+	base.HideFlags(f, "days", "end", "html")
 }
 
 // maxDays is the most that is looked at.

@@ -1,15 +1,19 @@
 package lab
 
 import (
+	"errors"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	install "github.com/gpupool/gpupool/deploy/kubernetes"
 	"github.com/gpupool/gpupool/internal/cli/base"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/lab/bench"
+	"github.com/gpupool/gpupool/internal/lab/pods"
 )
 
 func (a *app) benchCmd() *cobra.Command {
@@ -23,12 +27,7 @@ deterministic; timings depend on the machine.`
 	return c
 }
 
-func withReport(c *cobra.Command, path *string) {
-	c.Flags().StringVar(path, "report", "", "write an HTML report to this file")
-}
-
 func (a *app) benchPackingCmd() *cobra.Command {
-	var report string
 	var o bench.PackingOptions
 	c := &cobra.Command{
 		Use: "packing --trace DIR", Short: "Measure GPU allocation rate, compared with published results", Args: cobra.NoArgs,
@@ -45,25 +44,22 @@ https://github.com/hkust-adsl/kubernetes-scheduler-simulator.
 Not measured: queueing, task completion, preemption, quotas, isolation, GPU memory and speed.`,
 		Example: `  gpupool lab bench packing --trace /data/openb
   gpupool lab bench packing --trace /data/openb --workload default --rules all --report out.html`,
-		RunE: func(c *cobra.Command, _ []string) error {
+		PreRunE: func(*cobra.Command, []string) error {
 			if o.Trace == "" {
 				return base.Usagef("no trace: give --trace DIR, a directory with a node list and pod lists")
 			}
 			if o.Seeds < 1 || o.Seeds > maxBenchSeeds {
 				return base.Usagef("--seeds %d is out of range: expected 1 to %d", o.Seeds, maxBenchSeeds)
 			}
-			return a.measure("packing", report, func(progress func(done, total int)) (finding, error) {
-				o.Progress = progress
-				return bench.Packing(c.Context(), o)
-			})
+			return nil
 		},
 	}
+	experiment(a, c, &o, &o.Progress, bench.Packing)
 	f := c.Flags()
 	f.StringVar(&o.Trace, "trace", "", "directory with a node list and pod lists")
 	f.IntVar(&o.Seeds, "seeds", 10, "runs of each workload; the published figures are means of 10")
 	f.StringSliceVar(&o.Workloads, "workload", nil, "only these pod lists (default all)")
 	f.StringSliceVar(&o.Rules, "rules", bench.DefaultPackingRules(), "published policies to run as well: "+strings.Join(bench.PackingRules(), ",")+", or all, or none")
-	withReport(c, &report)
 	_ = c.MarkFlagDirname("trace")
 	_ = c.RegisterFlagCompletionFunc("rules", completeList(func() []string { return append(bench.PackingRules(), "all", "none") }))
 	_ = c.RegisterFlagCompletionFunc("workload", completeList(func() []string { return bench.PackingWorkloads(o.Trace) }))
@@ -88,7 +84,6 @@ func completeList(names func() []string) cobra.CompletionFunc {
 }
 
 func (a *app) benchMIGCmd() *cobra.Command {
-	var report string
 	var o bench.MIGOptions
 	c := &cobra.Command{
 		Use: "mig", Short: "Measure the rejection rate of MIG requests, compared with other policies", Args: cobra.NoArgs,
@@ -102,16 +97,11 @@ Not measured: queueing, the time to create MIG instances, hardware, and anything
 do besides placement.`,
 		Example: `  gpupool lab bench mig
   gpupool lab bench mig --gpus 256 --loads 0.7,0.85 --mix small-heavy --model A100-80GB`,
-		RunE: func(c *cobra.Command, _ []string) error {
-			if err := positive(map[string]int{"--gpus": o.GPUs, "--seeds": o.Seeds, "--requests": o.Requests}); err != nil {
-				return err
-			}
-			return a.measure("mig", report, func(progress func(done, total int)) (finding, error) {
-				o.Progress = progress
-				return bench.MIG(c.Context(), o)
-			})
+		PreRunE: func(*cobra.Command, []string) error {
+			return positive(map[string]int{"--gpus": o.GPUs, "--seeds": o.Seeds, "--requests": o.Requests})
 		},
 	}
+	experiment(a, c, &o, &o.Progress, bench.MIG)
 	f := c.Flags()
 	f.IntVar(&o.GPUs, "gpus", 64, "cluster size in GPUs, 8 per host")
 	f.Float64SliceVar(&o.Loads, "loads", []float64{0.70, 0.85, 0.95, 1.05}, "offered loads, as fractions of capacity")
@@ -119,14 +109,12 @@ do besides placement.`,
 	f.IntVar(&o.Requests, "requests", 150_000, "measured requests per stream")
 	f.StringVar(&o.Mix, "mix", "balanced", "mix of slice sizes: "+strings.Join(migMixes(), ", "))
 	f.StringVar(&o.Model, "model", "H100-80GB", "GPU model with seven slices")
-	withReport(c, &report)
-	_ = c.RegisterFlagCompletionFunc("mix", cobra.FixedCompletions(migMixes(), cobra.ShellCompDirectiveNoFileComp))
-	_ = c.RegisterFlagCompletionFunc("model", cobra.FixedCompletions(sevenSlices(), cobra.ShellCompDirectiveNoFileComp))
+	base.Choices(c, "mix", migMixes()...)
+	base.Choices(c, "model", sevenSlices()...)
 	return c
 }
 
 func (a *app) benchEngineCmd() *cobra.Command {
-	var report string
 	var o bench.EngineOptions
 	c := &cobra.Command{
 		Use: "engine", Short: "Measure placement throughput at several cluster sizes", Args: cobra.NoArgs,
@@ -138,15 +126,9 @@ These are in-memory decisions. Not measured: the journal, the API, drivers, runn
 start-up. Do not compare them with another scheduler's submit-to-start latency.`,
 		Example: `  gpupool lab bench engine
   gpupool lab bench engine --gpus 1000,100000 -o json`,
-		RunE: func(c *cobra.Command, _ []string) error {
-			return a.measure("engine", report, func(progress func(done, total int)) (finding, error) {
-				o.Progress = progress
-				return bench.Engine(c.Context(), o)
-			})
-		},
 	}
+	experiment(a, c, &o, &o.Progress, bench.Engine)
 	c.Flags().IntSliceVar(&o.GPUs, "gpus", []int{1_000, 8_000, 10_000, 100_000}, "cluster sizes in GPUs, multiples of 8")
-	withReport(c, &report)
 	return c
 }
 
@@ -171,4 +153,127 @@ func positive(flags map[string]int) error {
 		}
 	}
 	return nil
+}
+
+func (a *app) benchQueueCmd() *cobra.Command {
+	var o bench.QueueOptions
+	c := &cobra.Command{
+		Use: "queue --trace PATH", Short: "Measure queue wait under gpupool's policy and five others", Args: cobra.NoArgs,
+		Long: `Replays real traces through the production engine, on fake hardware in virtual time, under six
+policies: FIFO, FIFO with backfill, fair share, least attained service, shortest job first with an
+oracle, and gpupool's own. All get the same tasks, cluster and start-up costs, and none may drop
+work.
+
+Clusters have hosts of 8 H100s, sized so that the trace's load is closest to each --demand. Load is
+the requested GPU time divided by the cluster's GPU time from the first submission to the last.
+
+PATH is a trace as for gpupool lab simulate, or a directory with several: itp, philly, openb (then
+itp+openb is replayed too). The table shows which targets gpupool met and which it missed. Misses do
+not affect the exit code.
+
+Not measured: a journal on disk, the API, real processes and real GPUs.`,
+		Example: `  gpupool lab bench queue --trace testdata/traces/itp --demand 0.85
+  gpupool lab bench queue --trace $TRACES --report queue.html`,
+		PreRunE: func(*cobra.Command, []string) error {
+			if o.Trace == "" {
+				return base.Usagef("no trace: give --trace PATH, for example --trace testdata/traces/itp")
+			}
+			if len(o.Demands) == 0 {
+				return base.Usagef("--demand is empty: expected shares of the cluster's GPUs, such as 0.7,0.85")
+			}
+			return nil
+		},
+	}
+	experiment(a, c, &o, &o.Progress, bench.Queue)
+	f := c.Flags()
+	f.StringVar(&o.Trace, "trace", "", "a trace, or a directory of traces")
+	f.Float64SliceVar(&o.Demands, "demand", bench.DefaultDemands(), "offered loads, as fractions of the cluster's GPUs")
+	f.Uint64Var(&o.Seed, "seed", 1, "random seed, for the request shapes of itp+openb")
+	_ = c.MarkFlagDirname("trace")
+	return c
+}
+
+func (a *app) benchElasticCmd() *cobra.Command {
+	var o bench.ElasticOptions
+	c := &cobra.Command{
+		Use: "elastic", Short: "Measure the GPUs saved by lending idle ones, and what it costs", Args: cobra.NoArgs,
+		Long: `Replays workloads with mostly idle GPUs through the production engine, on fake hardware in virtual
+time: a model market, notebooks that lend to training, a company's silos, and training with
+published utilisation. Each runs once partitioned, and once pooled on the fewest GPUs that suffice.
+
+--trace is a directory that holds serving, itp, philly, openb and utilisation. Without serving, the
+market is synthetic; silos and training are skipped if their traces are missing. The table shows
+which targets were met, and gives a bound or a reason for each miss. Misses do not affect the exit
+code.
+
+Not measured: a journal on disk, the API, real processes and real GPUs.`,
+		Example: `  gpupool lab bench elastic
+  gpupool lab bench elastic --trace $TRACES --report elastic.html`,
+	}
+	experiment(a, c, &o, &o.Progress, bench.Elastic)
+	f := c.Flags()
+	f.StringVar(&o.Trace, "trace", "", "directory of public traces (default: synthetic workloads only)")
+	f.StringSliceVar(&o.Only, "only", nil, "only these scenarios (default all)")
+	f.Uint64Var(&o.Seed, "seed", 1, "random seed")
+	_ = c.MarkFlagDirname("trace")
+	_ = c.RegisterFlagCompletionFunc("only", completeList(bench.ElasticScenarios))
+	return c
+}
+
+func (a *app) benchKubernetesCmd() *cobra.Command {
+	var o pods.Options
+	c := &cobra.Command{
+		Use: "kubernetes", Short: "Measure pod scheduling throughput with and without gpupool", Args: cobra.NoArgs,
+		Long: `Starts a real Kubernetes control plane on this machine, with simulated nodes of 8 GPUs, and measures
+how many pods per second go from creation to a node: with kube-scheduler alone, and through
+gpupool's queue, for bare pods and for those of Jobs. It then fills the cluster and
+measures how long an 8-GPU job within its guaranteed quota waits, and how long until a gang of 80
+GPUs is told why it cannot start. Finally it repeats the throughput test with dynamic resource
+allocation (DRA) in place of a device plugin, without and with kubernetes.exact_devices.
+
+Install a control plane once with scripts/controlplane.sh in a checkout; add the word source for
+Kubernetes 1.37, which has admission policies. It shares this machine with gpupool, so compare the
+ratios, not the rates.
+
+Not measured: real nodes, image pulls and container shutdown.`,
+		Example: `  gpupool lab bench kubernetes --json
+  gpupool lab bench kubernetes --nodes 100 --pods 600 --waiting 1000`,
+		PreRunE: func(*cobra.Command, []string) error {
+			if o.Nodes < 10 || o.Pods < 1 || o.Pods > 8*o.Nodes || o.Waiting < 0 {
+				return base.Usagef("invalid sizes (%d nodes, %d pods, %d queued): expected at least 10 nodes, and a GPU for each pod", o.Nodes, o.Pods, o.Waiting)
+			}
+			program, err := os.Executable()
+			if err != nil {
+				return errors.Join(errors.New("cannot find the gpupool executable, which the benchmark runs as its server"), err)
+			}
+			o.Program, o.Objects = program, install.Objects
+			return nil
+		},
+	}
+	experiment(a, c, &o, &o.Progress, pods.Measure)
+	f := c.Flags()
+	f.IntVar(&o.Nodes, "nodes", 1000, "simulated nodes of 8 GPUs")
+	f.IntVar(&o.Pods, "pods", 2000, "pods to schedule in each configuration")
+	f.IntVar(&o.Waiting, "waiting", 0, "pods kept queued in gpupool during the run")
+	f.BoolVar(&o.Exact, "exact-devices", false, "with DRA, measure gpupool only with kubernetes.exact_devices")
+	return c
+}
+
+func (a *app) benchSimulateCmd() *cobra.Command {
+	var o bench.SimulateOptions
+	c := &cobra.Command{
+		Use: "simulate", Short: "Measure the simulator's throughput on generated tasks", Args: cobra.NoArgs,
+		Long: `Generates tasks for several clusters and simulates each cluster on one core, with the engine that
+the server uses. The journal, the API, real processes and real GPUs are not measured.`,
+		PreRunE: func(*cobra.Command, []string) error {
+			return positive(map[string]int{"--tasks": o.Tasks, "--clusters": o.Clusters})
+		},
+	}
+	experiment(a, c, &o, &o.Progress, bench.Simulate)
+	f := c.Flags()
+	f.IntVar(&o.Tasks, "tasks", 1_000_000, "total number of tasks")
+	f.IntVar(&o.Clusters, "clusters", 4, "number of clusters that share them")
+	f.StringVar(&o.Hosts, "hosts", "200x8xH100-80GB", "shape of each cluster")
+	f.Uint64Var(&o.Seed, "seed", 1, "seed for the generated tasks")
+	return c
 }

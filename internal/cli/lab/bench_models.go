@@ -16,7 +16,6 @@ import (
 )
 
 func (a *app) benchModelsCmd() *cobra.Command {
-	var report string
 	var o bench.ModelsOptions
 	var live bool
 	var rates []float64
@@ -44,20 +43,19 @@ router mode, with the same binary and requests. It takes minutes and needs an id
 		Example: `  gpupool lab bench models
   gpupool lab bench models --only one-server --json
   gpupool lab bench models --live --engine llama-server --gguf small.gguf`,
-		RunE: func(c *cobra.Command, _ []string) error {
-			if err := positive(map[string]int{"--models": o.Models, "--seeds": o.Seeds}); err != nil {
-				return err
-			}
+	}
+	report := reportFlag(c)
+	c.RunE = func(c *cobra.Command, _ []string) error {
+		if err := positive(map[string]int{"--models": o.Models, "--seeds": o.Seeds}); err != nil {
+			return err
+		}
+		o.NoOneServer = c.Flags().Changed("models") && o.Only == ""
+		return a.measure("models", *report, &o.Progress, func() (finding, error) {
 			if live {
-				return a.measure("models", report, func(progress func(done, total int)) (finding, error) {
-					return a.liveModels(c.Context(), l, rates, progress)
-				})
+				return a.liveModels(c.Context(), l, rates, o.Progress)
 			}
-			return a.measure("models", report, func(progress func(done, total int)) (finding, error) {
-				o.Progress, o.NoOneServer = progress, c.Flags().Changed("models") && o.Only == ""
-				return bench.Models(c.Context(), o)
-			})
-		},
+			return bench.Models(c.Context(), o)
+		})
 	}
 	f := c.Flags()
 	f.StringVar(&o.Trace, "trace", "", "directory of public traces, or a file of requests (default: synthetic)")
@@ -70,7 +68,6 @@ router mode, with the same binary and requests. It takes minutes and needs an id
 	f.StringVar(&l.Model, "gguf", "bin/llamacpp/small.gguf", "the model that it loads, for --live")
 	f.DurationVar(&l.Long, "for", 2*time.Minute, "duration at each rate, for --live")
 	f.Float64SliceVar(&rates, "rates", []float64{0.5, 0.9, 1.3}, "requests per second, for --live")
-	withReport(c, &report)
 	_ = c.MarkFlagFilename("trace")
 	return c
 }

@@ -3,17 +3,19 @@
 package lab
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"github.com/gpupool/gpupool/internal/cli/base"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/lab/bench"
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
-	"github.com/spf13/cobra"
 )
 
 // app holds the commands of this package.
@@ -32,18 +34,36 @@ type finding interface {
 	Page(wide bool) htmlreport.Page
 }
 
-// measure runs something under a progress bar and shows what it found; also as a page in the file report, if one is named.
-func (a *app) measure(what, report string, run func(progress func(done, total int)) (finding, error)) error {
+// progressFunc is told how far an experiment is.
+type progressFunc = func(done, total int)
+
+// experiment makes c run an experiment with the options at o, and adds --report. progress is the
+// field of those options that reports to the progress bar.
+func experiment[O any, F finding](a *app, c *cobra.Command, o *O, progress *progressFunc, run func(context.Context, O) (F, error)) {
+	report := reportFlag(c)
+	c.RunE = func(c *cobra.Command, _ []string) error {
+		return a.measure(c.Name(), *report, progress, func() (finding, error) { return run(c.Context(), *o) })
+	}
+}
+
+func reportFlag(c *cobra.Command) *string {
+	return c.Flags().String("report", "", "write an HTML report to this file")
+}
+
+// measure runs something under a progress bar, whose function it stores in progress. It prints the
+// finding, writes it to the file report if one is named, and exits with 1 if it has a verdict that is bad.
+func (a *app) measure(what, report string, progress *progressFunc, run func() (finding, error)) error {
 	if report != "" { // better refused now than after the run
 		if err := writable(report); err != nil {
 			return err
 		}
 	}
 	bar := a.Progress(what)
-	r, err := run(func(done, total int) {
+	*progress = func(done, total int) {
 		bar.ChangeMax(total)
 		_ = bar.Set(done)
-	})
+	}
+	r, err := run()
 	_ = bar.Exit()
 	if unusable, ok := errors.AsType[*bench.OptionError](err); ok {
 		return base.Usage(unusable)
@@ -56,7 +76,13 @@ func (a *app) measure(what, report string, run func(progress func(done, total in
 			return err
 		}
 	}
-	return a.show(r)
+	if err := a.show(r); err != nil {
+		return err
+	}
+	if verdict, ok := r.(interface{ Passed() bool }); ok && !verdict.Passed() {
+		return base.Exit(base.ExitFailure)
+	}
+	return nil
 }
 
 // show prints what was found.

@@ -2,10 +2,13 @@ package lab
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/internal/cli/base"
@@ -79,9 +82,9 @@ and the exit code is 1 if the run is invalid. See docs/loadtest.md.`,
 	f.BoolVar(&o.Run, "run", false, "run the tasks instead of holding them")
 	f.BoolVar(&o.Keep, "keep", false, "leave the tasks in the queue")
 	f.IntVar(&soak, "soak", 0, "submit and cancel this many tasks, and show the server's memory")
-	withReport(c, &report)
-	_ = c.RegisterFlagCompletionFunc("scenario", cobra.FixedCompletions([]cobra.Completion{"single-stream", "multi-stream", "server", "offline"}, cobra.ShellCompDirectiveNoFileComp))
-	_ = c.RegisterFlagCompletionFunc("shapes", cobra.FixedCompletions([]cobra.Completion{"plain", "training", "inference", "mixed"}, cobra.ShellCompDirectiveNoFileComp))
+	f.StringVar(&report, "report", "", "write an HTML report to this file")
+	base.Choices(c, "scenario", "single-stream", "multi-stream", "server", "offline")
+	base.Choices(c, "shapes", "plain", "training", "inference", "mixed")
 	return c
 }
 
@@ -94,20 +97,12 @@ func (a *app) runLoad(ctx context.Context, o loadtest.Options, soak int, report 
 	if o.Site, err = siteOf(ctx, api, o.Pool); err != nil {
 		return err
 	}
-	var result *loadtest.Result
-	err = a.measure("loadtest", report, func(progress func(done, total int)) (_ finding, err error) {
-		o.Progress = progress
+	return a.measure("loadtest", report, &o.Progress, func() (finding, error) {
 		if soak > 0 {
-			result, err = loadtest.RunSoak(ctx, api, o, soak, api.Memory)
-		} else {
-			result, err = loadtest.Run(ctx, api, o)
+			return loadtest.RunSoak(ctx, api, o, soak, api.Memory)
 		}
-		return result, err
+		return loadtest.Run(ctx, api, o)
 	})
-	if err == nil && !result.Passed() {
-		return base.Exit(base.ExitFailure)
-	}
-	return err
 }
 
 func checkLoad(o loadtest.Options, soak int) error {
@@ -146,4 +141,94 @@ func siteOf(ctx context.Context, api *client.Client, pool string) (s loadtest.Si
 		}
 	}
 	return s, nil
+}
+
+// registerModelLoadFlags adds the flags of loadtest --model. The limits and the output length default to
+// those of MLPerf Inference for Llama 3.1 8B.
+func registerModelLoadFlags(f *pflag.FlagSet, o *loadtest.ModelOptions) {
+	f.StringVar(&o.Model, "model", "", "model to load test, instead of task submission")
+	f.DurationVar(&o.TTFT, "ttft", 2*time.Second, "limit of the p99 time to first token")
+	f.DurationVar(&o.TPOT, "tpot", 100*time.Millisecond, "limit of the p99 time per output token")
+	f.IntVar(&o.PromptTokens, "prompt-tokens", 128, "approximate length of each prompt")
+	f.IntVar(&o.OutputTokens, "output-tokens", 128, "length of each response")
+}
+
+// rejectFlags returns a usage error if one of the flags was given.
+func rejectFlags(f *pflag.FlagSet, why string, names ...string) error {
+	for _, name := range names {
+		if f.Changed(name) {
+			return base.Usagef("--%s %s", name, why)
+		}
+	}
+	return nil
+}
+
+// completeModelLoad applies the defaults that differ for a model, and checks the options.
+func completeModelLoad(f *pflag.FlagSet, o *loadtest.ModelOptions) error {
+	const maxTokens = 1_000_000
+	if !f.Changed("scenario") {
+		o.Scenario = loadtest.Server
+	}
+	if !f.Changed("queries") && o.Scenario == loadtest.Server {
+		o.Queries = 662 // the fewest in which early stopping accepts one late query
+	}
+	switch {
+	case o.Model == "":
+		return base.Usagef("--model is empty: expected a name from gpupool models")
+	case o.Scenario != loadtest.Server && o.Scenario != loadtest.Offline:
+		return base.Usagef("--scenario %s is for task submission: with --model use server or offline", o.Scenario)
+	case o.TTFT <= 0 || o.TPOT <= 0:
+		return base.Usagef("expected a positive --ttft and --tpot, got %s and %s", o.TTFT, o.TPOT)
+	case o.PromptTokens < 1 || o.OutputTokens < 2 || max(o.PromptTokens, o.OutputTokens) > maxTokens:
+		return base.Usagef("expected --prompt-tokens from 1 and --output-tokens from 2, up to %d, got %d and %d", maxTokens, o.PromptTokens, o.OutputTokens)
+	case o.Scenario == loadtest.Offline:
+		if err := rejectFlags(f, "applies only to --scenario server", "qps", "ttft", "tpot"); err != nil {
+			return err
+		}
+	}
+	return rejectFlags(f, "is for task submission, and cannot be used with --model", "bound", "shapes", "tenant", "pool", "run", "keep", "soak")
+}
+
+func (a *app) runModelLoad(ctx context.Context, f *pflag.FlagSet, o loadtest.ModelOptions, report string) error {
+	if err := completeModelLoad(f, &o); err != nil {
+		return err
+	}
+	api, err := a.Connect(client.WithIdleConnections(maxLoadClients)) // New connections would count as latency.
+	if err != nil {
+		return err
+	}
+	run := loadtest.RunModel
+	if o.Scenario == loadtest.Server && !f.Changed("qps") {
+		run = loadtest.FindPeak
+	}
+	o.OnTrial = func(t loadtest.Trial) {
+		if base.IsTerminal(a.Err) {
+			fmt.Fprint(a.Err, "\r\x1b[K") // Clear the progress bar.
+		}
+		fmt.Fprintln(a.Err, t)
+	}
+	return a.measure("loadtest", report, &o.Progress, func() (finding, error) { return run(ctx, api, o) })
+}
+
+func (a *app) runReplay(ctx context.Context, f *pflag.FlagSet, given loadtest.ModelOptions, report string) error {
+	if err := rejectFlags(f, "cannot be used with --replay, which takes lengths from the benchmark and limits from each model's SLOs",
+		"ttft", "tpot", "prompt-tokens", "output-tokens", "scenario", "clients", "queries", "bound", "shapes", "tenant", "pool", "run", "keep", "soak"); err != nil {
+		return err
+	}
+	o := loadtest.ReplayOptions{Duration: 10 * time.Minute, Seed: given.Seed}
+	if f.Changed("model") {
+		o.Models = strings.Split(given.Model, ",")
+	}
+	if f.Changed("duration") {
+		o.Duration = given.Duration
+	}
+	if f.Changed("qps") {
+		o.QPS = given.QPS
+	}
+	api, err := a.Connect(client.WithRetry(0), client.WithIdleConnections(maxLoadClients)) // A retry would hide a failure.
+	if err != nil {
+		return err
+	}
+	fmt.Fprintln(a.Err, "starting and timing the models first; gpupool models shows the progress")
+	return a.measure("loadtest", report, &o.Progress, func() (finding, error) { return loadtest.Replay(ctx, api, o) })
 }

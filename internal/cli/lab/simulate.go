@@ -1,6 +1,7 @@
 package lab
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"time"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/cli/base"
 	"github.com/gpupool/gpupool/internal/lab/sim"
+	"github.com/gpupool/gpupool/internal/lab/storm"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
@@ -21,12 +23,9 @@ type simFlags struct {
 	seed   uint64
 	report string
 	pods   string
-
-	warnings func() io.Writer
 }
 
 func (s *simFlags) register(c *cobra.Command) {
-	s.warnings = c.ErrOrStderr
 	f := c.Flags()
 	f.StringVar(&s.hosts, "hosts", "", "cluster, such as 200x8xH100-80GB or 8xH100-80GB,4x4xA100-40GB (default: the trace's own, else 200x8xH100-80GB)")
 	f.Float64Var(&s.load, "scale-load", 1, "scale the load: 1.3 adds 30 %, 0.5 halves it")
@@ -37,7 +36,7 @@ func (s *simFlags) register(c *cobra.Command) {
 }
 
 // setup reads the trace and makes the cluster.
-func (s *simFlags) setup(path string) (sim.Setup, string, error) {
+func (s *simFlags) setup(path string, warnings io.Writer) (sim.Setup, string, error) {
 	var none sim.Setup
 	if s.load <= 0 || s.load > 1000 {
 		return none, "", base.Usagef("--scale-load %g is out of range: expected more than 0, 1 for the trace as it is", s.load)
@@ -50,27 +49,19 @@ func (s *simFlags) setup(path string) (sim.Setup, string, error) {
 		return none, "", err
 	}
 	for _, w := range t.Warnings {
-		fmt.Fprintf(s.warnings(), "gpupool: warning: %s\n", w)
+		fmt.Fprintf(warnings, "gpupool: warning: %s\n", w)
 	}
 	if s.load != 1 {
 		t = t.Scale(s.load, s.seed)
 	}
 	setup := sim.Setup{Trace: t, Until: s.until, Seed: s.seed}
-	cluster := s.hosts
-	switch {
-	case s.hosts != "":
-		if setup.Hosts, err = sim.ParseHosts(s.hosts); err != nil {
-			return none, "", base.Usage(err)
-		}
-	case len(t.Hosts) > 0:
-		setup.Hosts, cluster = sim.HostsOf(t), fmt.Sprintf("the trace's own %d hosts", len(t.Hosts))
-	default:
-		cluster = defaultCluster
-		if setup.Hosts, err = sim.ParseHosts(cluster); err != nil {
-			return none, "", err
-		}
+	if s.hosts == "" && len(t.Hosts) > 0 {
+		setup.Hosts = sim.HostsOf(t)
+		return setup, fmt.Sprintf("the trace's own %d hosts", len(t.Hosts)), nil
 	}
-	return setup, cluster, nil
+	cluster := cmp.Or(s.hosts, defaultCluster)
+	setup.Hosts, err = sim.ParseHosts(cluster)
+	return setup, cluster, base.Usage(err)
 }
 
 const defaultCluster = "200x8xH100-80GB"
@@ -99,12 +90,11 @@ Slurm's accounting data works too:
 			if s.trace == "" {
 				return base.Usagef("no trace: give --trace PATH, for example --trace testdata/traces/itp")
 			}
-			setup, cluster, err := s.setup(s.trace)
+			setup, cluster, err := s.setup(s.trace, a.Err)
 			if err != nil {
 				return err
 			}
-			return a.measure("replaying "+setup.Trace.Name, s.report, func(progress func(done, total int)) (finding, error) {
-				setup.Progress = progress
+			return a.measure("replaying "+setup.Trace.Name, s.report, &setup.Progress, func() (finding, error) {
 				return sim.Compare(c.Context(), setup, cluster)
 			})
 		},
@@ -125,7 +115,7 @@ pooled allocation and compares the two, so an oversized cluster does not count a
 lower bound holds for any scheduler that gives every task its full request.`,
 		Example: `  gpupool lab plan testdata/traces/itp+openb --hosts 60x8xH100-80GB`,
 		RunE: func(c *cobra.Command, args []string) error {
-			setup, cluster, err := s.setup(args[0])
+			setup, cluster, err := s.setup(args[0], a.Err)
 			if err != nil {
 				return err
 			}
@@ -142,5 +132,54 @@ lower bound holds for any scheduler that gives every task its full request.`,
 		},
 	}
 	s.register(c)
+	return c
+}
+
+// maxStormSeeds is more than anyone has time for.
+const maxStormSeeds = 10_000_000
+
+func (a *app) stormCmd() *cobra.Command {
+	var o storm.Options
+	c := &cobra.Command{
+		Use: "storm", Short: "Run deterministic fault simulations and check the invariants", Args: cobra.NoArgs,
+		Long: `Simulates a pool from a seed, on fake hardware in virtual time, with the production engine, journal
+writer and site. Injected faults: server crashes, torn journal writes, unreachable drivers and
+runners, late, duplicated and reordered messages, clock jumps, and hosts and GPUs that come and go.
+
+After each step it checks all invariants, that replaying the journal gives the same state, and that
+nothing acknowledged was lost or done twice. Once the faults stop, all work must finish and nothing
+may leak.
+
+The same seeds give the same output. A failure is shrunk to a minimal sequence of steps, which
+--keep saves. No server is needed. See docs/numbers.md.
+
+Not simulated: real drivers, processes, disks and networks, and several servers at once.`,
+		Example: `  gpupool lab storm --seeds 10000
+  gpupool lab storm --seeds 1 --seed 1570 --keep /tmp/storm
+  gpupool lab storm --seeds 1000 -o json`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			if err := positive(map[string]int{"--seeds": o.Seeds, "--steps": o.Steps}); err != nil {
+				return err
+			}
+			if o.Seeds > maxStormSeeds || o.Steps > maxStormSeeds {
+				return base.Usagef("expected at most %d seeds and steps, got %d and %d", maxStormSeeds, o.Seeds, o.Steps)
+			}
+			var r *storm.Result
+			err := a.measure("storm", "", &o.Progress, func() (_ finding, err error) {
+				r, err = storm.Run(c.Context(), o)
+				return r, err
+			})
+			if err == nil && r.Violations > 0 {
+				return base.Exit(base.ExitFailure)
+			}
+			return err
+		},
+	}
+	f := c.Flags()
+	f.IntVar(&o.Seeds, "seeds", 1000, "number of simulations")
+	f.Uint64Var(&o.Seed, "seed", 0, "first seed; the others follow in sequence")
+	f.IntVar(&o.Steps, "steps", storm.DefaultSteps, "steps per simulation")
+	f.StringVar(&o.Keep, "keep", "", "directory for a log of each failure")
+	_ = c.MarkFlagDirname("keep")
 	return c
 }

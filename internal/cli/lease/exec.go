@@ -48,7 +48,7 @@ func (a *app) execWith(ctx context.Context, api *client.Client, l apitype.Lease,
 	cmd.Env = append(append(os.Environ(), devices...), fmt.Sprintf("GPUPOOL_TASK=%d", l.ID), fmt.Sprintf("GPUPOOL_EPOCH=%d", l.Epoch))
 	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = a.In, a.Out, a.Err, time.Second
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: pgid} // all that it starts can be ended with it
-	if in, is := a.In.(*os.File); is && base.IsTerminal(in) {
+	if in := base.Terminal(a.In); in != nil {
 		fd := int(in.Fd())
 		switch front, err := unix.IoctlGetInt(fd, unix.TIOCGPGRP); {
 		case err != nil: // of another session: it is read as a file is
@@ -81,9 +81,6 @@ func (a *app) execWith(ctx context.Context, api *client.Client, l apitype.Lease,
 		fmt.Fprintf(a.Err, "gpupool: lease %d was %s\n", l.ID, err)
 	}
 	code := cmd.ProcessState.ExitCode()
-	if code == 0 {
-		return nil
-	}
 	if by, is := cmd.ProcessState.Sys().(syscall.WaitStatus); is && by.Signaled() {
 		code = 128 + int(by.Signal()) // as a shell says it
 	}

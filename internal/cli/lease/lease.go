@@ -19,6 +19,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/base"
 	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // app holds the commands of this package.
@@ -44,13 +45,9 @@ renewed. Its epoch is a fencing token: it changes whenever the lease is granted 
 		Example: `  gpupool lease                                         list active leases
   gpupool lease run --gpus 1 docker run --gpus all …    hold one while a local command runs
   gpupool lease acquire --gpus 1 --lease-ttl 8h`,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
-			ls, err := client.All(api.Leases(ctx))
-			if err != nil {
-				return err
-			}
-			return a.Print(ls, func(w io.Writer, _ bool) { leaseTable(w, ls) })
-		}),
+		RunE: base.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.Lease, error) {
+			return client.All(api.Leases(ctx))
+		}, leaseTable),
 	}
 	c.AddCommand(a.leaseAcquire(), a.leaseRun(), a.leaseRenew(), a.leaseRelease())
 	return c
@@ -60,9 +57,10 @@ renewed. Its epoch is a fencing token: it changes whenever the lease is granted 
 // program that gpupool does not run, and so can neither suspend, restart nor resize.
 type leaseFlags struct {
 	apitype.LeaseSpec
-	labels []string
-	key    string
-	retry  time.Duration
+	labels  []string
+	key     string
+	retry   time.Duration
+	checked work.Spec // set by read
 }
 
 // read checks what was given, before anything is sent.
@@ -73,7 +71,7 @@ func (s *leaseFlags) read() (err error) {
 	if s.retry < 0 {
 		return base.Usagef("--retry %s is negative: expected a duration such as 10m", s.retry)
 	}
-	_, err = s.Work()
+	s.checked, err = s.Work()
 	return base.Usage(err)
 }
 
@@ -101,9 +99,7 @@ func (s *leaseFlags) register(c *cobra.Command) {
 	f.StringVar(&s.key, "idempotency-key", "", "requests with the same key create only one lease")
 	base.NormalizeFlags(c)
 	c.Annotations = map[string]string{base.MainFlags: "gpus lease-ttl name pool priority"}
-	for name, values := range map[string][]string{"class": {"training", "inference", "interactive"}, "priority": base.Priorities(), "isolation": {"mig", "shared", "any"}} { // order: of no matter
-		_ = c.RegisterFlagCompletionFunc(name, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
-	}
+	base.SchedulingChoices(c)
 }
 
 func (a *app) leaseAcquire() *cobra.Command {
@@ -111,25 +107,19 @@ func (a *app) leaseAcquire() *cobra.Command {
 	var noWait bool
 	c := &cobra.Command{
 		Use: "acquire", Short: "Request GPUs and wait until they are allocated", Args: cobra.NoArgs,
-		RunE: func(c *cobra.Command, _ []string) error {
-			if err := s.read(); err != nil {
-				return err
-			}
-			api, err := a.Connect()
-			if err != nil {
-				return err
-			}
-			l, err := a.acquire(c.Context(), api, &s, !noWait)
+		PreRunE: func(*cobra.Command, []string) error { return s.read() },
+		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+			l, err := a.acquire(ctx, api, &s, !noWait)
 			if err != nil {
 				return err
 			}
 			return a.Print(l, func(w io.Writer, _ bool) {
-				leaseTable(w, []apitype.Lease{l})
+				leaseTable(w, []apitype.Lease{l}, false)
 				if more := s.Most - max(s.Members, 1); more > 0 {
 					fmt.Fprintf(w, "leases %d to %d have one member each, and are granted when capacity allows\n", l.ID+1, l.ID+uint64(more))
 				}
 			})
-		},
+		}),
 	}
 	s.register(c)
 	c.Flags().BoolVar(&noWait, "no-wait", false, "return immediately, even if the lease is queued")
@@ -161,7 +151,7 @@ func (a *app) acquire(ctx context.Context, api *client.Client, s *leaseFlags, wa
 	return l, err
 }
 
-func leaseTable(w io.Writer, ls []apitype.Lease) {
+func leaseTable(w io.Writer, ls []apitype.Lease, _ bool) {
 	var rows [][]string
 	for _, l := range ls {
 		expires := ""
@@ -180,27 +170,19 @@ func (a *app) leaseRun() *cobra.Command {
 	var s leaseFlags
 	c := &cobra.Command{
 		Use: "run [flags] COMMAND [ARG...]", Short: "Run a local command under a lease that is renewed while it runs", Args: cobra.MinimumNArgs(1),
-		RunE: func(c *cobra.Command, args []string) error {
-			if err := s.read(); err != nil {
+		PreRunE: func(*cobra.Command, []string) error {
+			if err := s.read(); err != nil || s.Most <= 0 {
 				return err
 			}
-			if s.Most > 0 {
-				return base.Usagef("lease run holds a single lease: omit --max-members, or use gpupool lease acquire")
-			}
-			api, err := a.Connect()
-			if err != nil {
-				return err
-			}
-			l, err := a.acquire(c.Context(), api, &s, true)
-			if err != nil {
-				return err
-			}
-			spec, err := s.Work()
-			if err != nil {
-				return base.Usage(err)
-			}
-			return a.execWith(c.Context(), api, l, spec.LeaseTTL, cmp.Or(spec.Grace, spec.LeaseTTL), args)
+			return base.Usagef("lease run holds a single lease: omit --max-members, or use gpupool lease acquire")
 		},
+		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+			l, err := a.acquire(ctx, api, &s, true)
+			if err != nil {
+				return err
+			}
+			return a.execWith(ctx, api, l, s.checked.LeaseTTL, cmp.Or(s.checked.Grace, s.checked.LeaseTTL), args)
+		}),
 	}
 	s.register(c)
 	c.Flags().SetInterspersed(false)

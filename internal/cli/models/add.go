@@ -2,10 +2,8 @@ package models
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"slices"
 	"strings"
 
@@ -140,10 +138,10 @@ A model that does not exist yet is added.`,
 			flags.spec.Image = before.Spec.Image // It decides whether relative paths are this machine's.
 		}
 		given, badFlag := flags.parse(args)
-		switch refusal, _ := errors.AsType[*client.Error](err); {
+		switch {
 		case badFlag != nil:
 			return badFlag
-		case refusal != nil && refusal.Status == http.StatusNotFound && (len(given.Command) > 0 || given.Base != ""):
+		case base.IsNotFound(err) && (len(given.Command) > 0 || given.Base != ""):
 			if err := finishModelSpec(&given); err != nil {
 				return err
 			}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
 // modelFlags are the flags of models add and models set.
@@ -27,7 +28,7 @@ func (m *modelFlags) add(f *pflag.FlagSet) {
 	s := &m.spec
 	f.SetInterspersed(true)
 	f.BoolVar(&m.wait, "wait", false, "load the model now, and show its output until it is ready")
-	f.StringVar(&s.Engine, "engine", "", "vllm, sglang, llama.cpp, or command for any other (default: detected from the command)")
+	f.StringVar(&s.Engine, "engine", "", strings.Join(engine.Supported(), ", ")+", or command for any other (default: detected from the command)")
 	f.StringVar(&s.GPUs, "gpus", "", "reserve a fixed size: 1, 2, 1/7, 20GiB, 3g.40gb (default: sized from the model's files)")
 	f.BoolVar(&s.FP8, "fp8", false, "quantise the weights to FP8 as they load (vLLM and SGLang); it changes outputs")
 	f.StringVar(&s.Base, "base", "", "for a LoRA adapter: the model whose engines load it")

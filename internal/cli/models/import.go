@@ -231,11 +231,10 @@ func writeIndented(w io.Writer, title string, lines []string) {
 
 // quoteWords shows where the words of a command begin and end.
 func quoteWords(words []string) string {
-	quoted := slices.Clone(words)
-	for i, word := range words {
+	return format.List(words, " ", func(word string) string {
 		if word == "" || strings.ContainsAny(word, " \t\n\"'") {
-			quoted[i] = strconv.Quote(word)
+			return strconv.Quote(word)
 		}
-	}
-	return strings.Join(quoted, " ")
+		return word
+	})
 }

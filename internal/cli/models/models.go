@@ -8,7 +8,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -50,7 +49,7 @@ unless -o wide is given.`,
 					rows = append(rows, []string{m.ID, stateOf(m), places(m), fmt.Sprint(m.Running), fmt.Sprint(m.Waiting), total(m), memoryOf(m, list.GPUs), switchOf(m, list.GPUs), cmp.Or(reasonOf(m), "–")})
 				}
 				format.Table(w, []string{"MODEL", "STATE", "TASKS", "ANSWERING", "WAITING", "TOKENS", "GPU MEMORY", "NEXT SWITCH", "REASON"}, rows)
-				if f, ok := a.Out.(*os.File); !wide && (!ok || !base.IsTerminal(f)) { // Scripts read one model a line from standard output.
+				if !wide && !base.IsTerminal(a.Out) { // Scripts read one model a line from standard output.
 					w = a.Err
 				}
 				showWarmUp(w, list.Data)
@@ -60,7 +59,8 @@ unless -o wide is given.`,
 	}
 	ls := *c
 	ls.Use, ls.Aliases, ls.Short, ls.Long = "list", []string{"ls"}, "List models", ""
-	c.AddCommand(&ls, a.modelAdd(), a.modelSet(), a.modelImport(), a.modelShow(), a.modelUsage(), a.modelLoad(), a.modelUnload(), a.modelLogs(), a.modelRemove())
+	c.AddCommand(&ls, a.modelAdd(), a.modelSet(), a.modelImport(), a.modelShow(), a.modelUsage(), a.modelLoad(), a.modelUnload(), a.modelLogs(),
+		a.RemoveNamed("model", "NAME", "Remove a model; its running requests finish", (*client.Client).DeleteModel))
 	return c
 }
 
@@ -132,17 +132,13 @@ func (a *app) address(api *client.Client) string {
 func (a *app) modelShow() *cobra.Command {
 	return &cobra.Command{
 		Use: "show NAME", Short: "Show a model's state, definition and usage", Args: cobra.ExactArgs(1),
-		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
-			m, err := api.Model(ctx, args[0])
-			if err != nil {
-				return err
-			}
-			return a.Print(m, func(w io.Writer, _ bool) { showModel(w, m) })
-		}),
+		RunE: base.Query(a.Env, func(ctx context.Context, api *client.Client, args []string) (apitype.Model, error) {
+			return api.Model(ctx, args[0])
+		}, showModel),
 	}
 }
 
-func showModel(w io.Writer, m apitype.Model) {
+func showModel(w io.Writer, m apitype.Model, _ bool) {
 	rows := [][]string{{"Model", m.ID}, {"State", stateOf(m)}, {"Requests", fmt.Sprintf("%d running, %d waiting", m.Running, m.Waiting)}}
 	if reason := reasonOf(m); reason != "" {
 		rows = append(rows, []string{"Reason", reason})
@@ -164,11 +160,9 @@ func showModel(w io.Writer, m apitype.Model) {
 		}
 		rows = append(rows, []string{"Replica", says})
 	}
-	for _, u := range m.Usage {
-		rows = append(rows, []string{"Tenant " + u.Tenant, fmt.Sprintf("%d requests, %d failed; %d tokens in, %d out", u.Requests, u.Failed, u.Prompt, u.Answer)})
-	}
 	var good, judged int64
 	for _, u := range m.Usage {
+		rows = append(rows, []string{"Tenant " + u.Tenant, fmt.Sprintf("%d requests, %d failed; %d tokens in, %d out", u.Requests, u.Failed, u.Prompt, u.Answer)})
 		good, judged = good+u.Good, judged+u.Judged
 	}
 	if judged > 0 {
@@ -204,14 +198,4 @@ func specRows(m apitype.Model) (rows [][]string) {
 		rows = append(rows, []string{"Warning", warning})
 	}
 	return rows
-}
-
-func (a *app) modelRemove() *cobra.Command {
-	return base.RemoveCmd("NAME", "Remove a model; its running requests finish", cobra.ExactArgs(1),
-		a.Call(func(ctx context.Context, api *client.Client, args []string) error {
-			if err := api.DeleteModel(ctx, args[0]); err != nil {
-				return err
-			}
-			return a.Say(map[string]string{"removed": args[0]}, "model %s removed", args[0])
-		}))
 }

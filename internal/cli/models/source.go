@@ -14,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/hub"
@@ -88,9 +89,10 @@ func isThisHost(host apitype.ModelHost) bool {
 }
 
 func (s sourceAdder) chooseEngine(gguf bool) (engine.Kind, error) {
-	suited, advice := []string{"vllm", "sglang"}, "install vLLM (pip install vllm), or add a GGUF version of the model for llama.cpp"
+	suited := engine.NamesWhere(func(k engine.Kind) bool { return k.Serve != nil && k.GGUF == gguf })
+	advice := "install vLLM (pip install vllm), or add a GGUF version of the model for llama.cpp"
 	if gguf {
-		suited, advice = []string{"llama.cpp"}, "install llama.cpp, so that llama-server is in your PATH"
+		advice = "install llama.cpp, so that llama-server is in your PATH"
 	}
 	if wanted := s.spec.Engine; wanted != "" {
 		if !slices.Contains(suited, wanted) {
@@ -205,17 +207,14 @@ func (a *app) passHubVariables(ctx context.Context, api *client.Client, s *apity
 	}
 	host, _ := api.ModelHost(ctx, s.Pool) // An older server counts as another machine.
 	variables = slices.DeleteFunc(variables, func(entry string) bool { return slices.Contains(host.Env, entry) })
-	var names []string
-	for _, entry := range variables {
-		names = append(names, name(entry))
-	}
+	names := format.List(variables, ", ", name)
 	switch {
-	case len(names) == 0:
+	case len(variables) == 0:
 	case isThisHost(host):
 		s.Env = append(variables, s.Env...)
-		fmt.Fprintln(a.Err, "note: its engine gets your", strings.Join(names, ", "))
+		fmt.Fprintln(a.Err, "note: its engine gets your", names)
 	default:
-		fmt.Fprintf(a.Err, "note: its engine runs elsewhere, and does not get your %s: pass on what it needs with -e\n", strings.Join(names, ", "))
+		fmt.Fprintf(a.Err, "note: its engine runs elsewhere, and does not get your %s: pass on what it needs with -e\n", names)
 	}
 }
 

@@ -42,7 +42,10 @@ The format may be csv too.`,
 			all = sumUsage(all, by)
 			head, rows := usageTable(all, by)
 			if a.Flags.Output == "csv" {
-				return writeUsageCSV(a.Out, head, rows)
+				for _, row := range rows {
+					format.EscapeFormulas(row)
+				}
+				return csv.NewWriter(a.Out).WriteAll(append([][]string{head}, rows...))
 			}
 			return a.Print(all, func(w io.Writer, _ bool) {
 				format.Table(w, strings.Split(strings.ToUpper(strings.ReplaceAll(strings.Join(head, ","), "_", " ")), ","), rows)
@@ -97,16 +100,4 @@ func usageTable(all []apitype.KeyUsage, by []string) (head []string, rows [][]st
 		rows = append(rows, columns(u.Tenant, u.Key, u.KeyName, u.Model, fmt.Sprint(u.Requests), fmt.Sprint(u.Failed), fmt.Sprint(u.Prompt), fmt.Sprint(u.Answer)))
 	}
 	return columns("tenant", "key", "key_name", "model", "requests", "failed", "prompt_tokens", "completion_tokens"), rows
-}
-
-// writeUsageCSV keeps spreadsheets from running a name as a formula.
-func writeUsageCSV(w io.Writer, head []string, rows [][]string) error {
-	for _, row := range rows {
-		for i, cell := range row {
-			if strings.IndexAny(cell, "=+-@\t\r") == 0 {
-				row[i] = "'" + cell
-			}
-		}
-	}
-	return csv.NewWriter(w).WriteAll(append([][]string{head}, rows...))
 }

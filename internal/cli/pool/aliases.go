@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -18,11 +17,7 @@ func (a *app) setModeAlias() *cobra.Command {
 	return &cobra.Command{
 		Use: "set-mode POOL MODE", Short: "The same as gpupool pools set POOL --mode MODE", Args: cobra.ExactArgs(2),
 		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
-			p, err := api.SetMode(ctx, args[0], args[1])
-			if err != nil {
-				return err
-			}
-			return a.Say(p, "pool %s is %s", p.Name, p.Mode)
+			return a.setMode(ctx, api, args[0], args[1])
 		}),
 	}
 }
@@ -87,7 +82,7 @@ func (a *app) lendingAlias() *cobra.Command {
 				for _, l := range p.Lent {
 					row := []string{p.Name, l.Borrower, format.Count(l.GPUs), format.Count(l.GPUHours), fmt.Sprint(l.Loans), fmt.Sprint(l.Called), "", ""}
 					if l.Called > 0 {
-						row[6], row[7] = format.Duration(time.Duration(l.MeanS*float64(time.Second))), format.Duration(time.Duration(l.LongestS*float64(time.Second)))
+						row[6], row[7] = format.Seconds(l.MeanS), format.Seconds(l.LongestS)
 					}
 					loans, rows = append(loans, loan{p.Name, l}), append(rows, row)
 				}

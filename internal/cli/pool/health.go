@@ -105,11 +105,8 @@ func judged(g apitype.GPU) string {
 
 // leftOn says what is still on a GPU.
 func leftOn(g apitype.GPU) string {
-	var all []string
-	for _, h := range g.Holders {
-		all = append(all, format.Holder(h)+" "+h.Phase)
-	}
-	return fmt.Sprintf("%d still on it (%s)", len(all), strings.Join(all, ", "))
+	holders := format.List(g.Holders, ", ", func(h apitype.Holding) string { return format.Holder(h) + " " + h.Phase })
+	return fmt.Sprintf("%d still on it (%s)", len(g.Holders), holders)
 }
 
 // drainLook is how often it is looked whether a GPU is drained.

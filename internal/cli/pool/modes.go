@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -41,16 +40,20 @@ A pool that moves tasks too often falls back to static until its mode is set aga
 			if mode == "" {
 				return base.Usagef("nothing to set: give --mode %s", strings.Join(modes(), "|"))
 			}
-			p, err := api.SetMode(ctx, args[0], mode)
-			if err != nil {
-				return err
-			}
-			return a.Say(p, "pool %s is %s", p.Name, p.Mode)
+			return a.setMode(ctx, api, args[0], mode)
 		}),
 	}
 	c.Flags().StringVar(&mode, "mode", "", strings.Join(modes(), ", "))
-	_ = c.RegisterFlagCompletionFunc("mode", cobra.FixedCompletions(modes(), cobra.ShellCompDirectiveNoFileComp))
+	base.Choices(c, "mode", modes()...)
 	return c
+}
+
+func (a *app) setMode(ctx context.Context, api *client.Client, pool, mode string) error {
+	p, err := api.SetMode(ctx, pool, mode)
+	if err != nil {
+		return err
+	}
+	return a.Say(p, "pool %s is %s", p.Name, p.Mode)
 }
 
 // aboutPool is what there is to say of a pool beside the table.
@@ -73,8 +76,7 @@ func aboutPool(p apitype.Pool) (out []string) {
 	for _, l := range p.Lent {
 		line := fmt.Sprintf("pool %s has lent %s GPUs to %s now, %s GPU hours so far", p.Name, format.Count(l.GPUs), l.Borrower, format.Count(l.GPUHours))
 		if l.Called > 0 {
-			seconds := func(s float64) string { return format.Duration(time.Duration(s * float64(time.Second))) }
-			line += fmt.Sprintf("; of %d loans, %d were reclaimed, taking %s on average and %s at most", l.Loans, l.Called, seconds(l.MeanS), seconds(l.LongestS))
+			line += fmt.Sprintf("; of %d loans, %d were reclaimed, taking %s on average and %s at most", l.Loans, l.Called, format.Seconds(l.MeanS), format.Seconds(l.LongestS))
 		}
 		out = append(out, line)
 	}

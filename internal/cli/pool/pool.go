@@ -37,18 +37,14 @@ names, and a dot is free. A whole GPU is a solid bar, and shares fill the bar in
 
 With -o wide, CAN lists what each GPU supports, and the lines below the table say why it lacks
 the rest. See docs/nvidia.md for capabilities and health states.`,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
-			gpus, err := client.All(api.GPUs(ctx, q))
-			if err != nil {
-				return err
-			}
-			return a.Print(gpus, func(w io.Writer, wide bool) { gpuTable(w, gpus, wide) })
-		}),
+		RunE: base.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.GPU, error) {
+			return client.All(api.GPUs(ctx, q))
+		}, gpuTable),
 	}
 	c.Flags().StringVar(&q.Host, "host", "", "only GPUs of this host")
 	c.Flags().StringVar(&q.Pool, "pool", "", "only GPUs of this pool")
 	c.Flags().StringVar(&q.Health, "health", "", "only GPUs with this health: "+strings.Join(healths, ", "))
-	_ = c.RegisterFlagCompletionFunc("health", cobra.FixedCompletions(healths, cobra.ShellCompDirectiveNoFileComp))
+	base.Choices(c, "health", healths...)
 	c.AddCommand(a.cordonCmd(), a.drainCmd(), a.uncordonCmd())
 	return c
 }
@@ -86,60 +82,50 @@ func gpuTable(w io.Writer, gpus []apitype.GPU, wide bool) {
 func (a *app) hostsCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use: "hosts", Short: "List hosts with their free GPUs, CPUs and memory", Args: cobra.NoArgs,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
-			hosts, err := client.All(api.Hosts(ctx))
-			if err != nil {
-				return err
-			}
-			return a.Print(hosts, func(w io.Writer, _ bool) {
-				var rows [][]string
-				for _, h := range hosts {
-					state := "up"
-					if !h.Up {
-						state = "away"
-					}
-					rows = append(rows, []string{h.Name, state, h.Pool, fmt.Sprintf("%d of %d", h.FreeGPUs, len(h.GPUs)),
-						fmt.Sprintf("%s of %s", format.Count(h.FreeCPUs), format.Count(h.CPUs)), fmt.Sprintf("%d of %d GiB", h.FreeMemoryMiB>>10, h.MemoryMiB>>10), h.Driver})
-				}
-				format.Table(w, []string{"HOST", "STATE", "POOL", "FREE GPUS", "FREE CPUS", "FREE MEMORY", "DRIVER"}, rows)
-			})
-		}),
+		RunE: base.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.Host, error) {
+			return client.All(api.Hosts(ctx))
+		}, hostTable),
 	}
-	c.AddCommand(base.RemoveCmd("HOST", "Remove an unreachable host (done automatically after a day)", cobra.ExactArgs(1),
-		a.Call(func(ctx context.Context, api *client.Client, args []string) error {
-			if err := api.DeleteHost(ctx, args[0]); err != nil {
-				return err
-			}
-			return a.Say(map[string]string{"removed": args[0]}, "host %s removed", args[0])
-		})))
+	c.AddCommand(a.RemoveNamed("host", "HOST", "Remove an unreachable host (done automatically after a day)", (*client.Client).DeleteHost))
 	return c
+}
+
+func hostTable(w io.Writer, hosts []apitype.Host, _ bool) {
+	var rows [][]string
+	for _, h := range hosts {
+		state := "up"
+		if !h.Up {
+			state = "away"
+		}
+		rows = append(rows, []string{h.Name, state, h.Pool, fmt.Sprintf("%d of %d", h.FreeGPUs, len(h.GPUs)),
+			fmt.Sprintf("%s of %s", format.Count(h.FreeCPUs), format.Count(h.CPUs)), fmt.Sprintf("%d of %d GiB", h.FreeMemoryMiB>>10, h.MemoryMiB>>10), h.Driver})
+	}
+	format.Table(w, []string{"HOST", "STATE", "POOL", "FREE GPUS", "FREE CPUS", "FREE MEMORY", "DRIVER"}, rows)
 }
 
 func (a *app) poolsCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use: "pools", Short: "List pools, or change one", Args: cobra.NoArgs,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
-			pools, err := api.Pools(ctx)
-			if err != nil {
-				return err
-			}
-			return a.Print(pools, func(w io.Writer, _ bool) {
-				var rows [][]string
-				for _, p := range pools {
-					rows = append(rows, []string{p.Name, p.Mode, fmt.Sprint(p.Hosts), fmt.Sprint(p.GPUs), fmt.Sprint(p.FreeGPUs),
-						format.Count(p.HeldGPUs), fmt.Sprint(p.Unusable), fmt.Sprint(p.Running), fmt.Sprint(p.Parked), poolWaiting(p), refuses(p), p.TTL})
-				}
-				format.Table(w, []string{"POOL", "MODE", "HOSTS", "GPUS", "FREE", "HELD", "UNUSABLE", "RUNNING", "PARKED", "WAITING", "QUEUE LIMIT BY PRIORITY", "TTL"}, rows)
-				for _, p := range pools {
-					for _, line := range aboutPool(p) {
-						fmt.Fprintln(a.Err, format.Printable(line))
-					}
-				}
-			})
-		}),
+		RunE: base.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.Pool, error) {
+			return api.Pools(ctx)
+		}, a.poolTable),
 	}
 	c.AddCommand(a.poolSetCmd())
 	return c
+}
+
+func (a *app) poolTable(w io.Writer, pools []apitype.Pool, _ bool) {
+	var rows [][]string
+	for _, p := range pools {
+		rows = append(rows, []string{p.Name, p.Mode, fmt.Sprint(p.Hosts), fmt.Sprint(p.GPUs), fmt.Sprint(p.FreeGPUs),
+			format.Count(p.HeldGPUs), fmt.Sprint(p.Unusable), fmt.Sprint(p.Running), fmt.Sprint(p.Parked), poolWaiting(p), refuses(p), p.TTL})
+	}
+	format.Table(w, []string{"POOL", "MODE", "HOSTS", "GPUS", "FREE", "HELD", "UNUSABLE", "RUNNING", "PARKED", "WAITING", "QUEUE LIMIT BY PRIORITY", "TTL"}, rows)
+	for _, p := range pools {
+		for _, line := range aboutPool(p) {
+			fmt.Fprintln(a.Err, format.Printable(line))
+		}
+	}
 }
 
 // refuses returns the queue lengths at which a pool rejects each priority.

@@ -17,16 +17,16 @@ import (
 func (a *app) rolloutCmd() *cobra.Command {
 	status := &cobra.Command{
 		Use: "status", Short: "Show the running rollout, else the last one", Args: cobra.NoArgs,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
-			return a.printRollout(api.Rollout(ctx))
-		}),
+		RunE: base.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) (apitype.Rollout, error) {
+			return api.Rollout(ctx)
+		}, rolloutText),
 	}
 	var keep bool
 	stop := &cobra.Command{
 		Use: "stop", Short: "Stop the rollout and roll back its changes", Args: cobra.NoArgs,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
-			return a.printRollout(api.StopRollout(ctx, keep))
-		}),
+		RunE: base.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) (apitype.Rollout, error) {
+			return api.StopRollout(ctx, keep)
+		}, rolloutText),
 	}
 	stop.Flags().BoolVar(&keep, "keep", false, "keep the modes that it has set")
 	c := base.GroupCmd("rollout", "Change pool modes in stages, with automatic rollback", a.rolloutStartCmd(), status, stop)
@@ -57,9 +57,9 @@ func (a *app) rolloutStartCmd() *cobra.Command {
 			}
 			return nil
 		},
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
-			return a.printRollout(api.StartRollout(ctx, spec))
-		}),
+		RunE: base.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) (apitype.Rollout, error) {
+			return api.StartRollout(ctx, spec)
+		}, rolloutText),
 	}
 	f := c.Flags()
 	f.StringSliceVar(&spec.Pools, "pools", nil, "pools to change, in this order")
@@ -69,19 +69,14 @@ func (a *app) rolloutStartCmd() *cobra.Command {
 	f.StringVar(&spec.Step, "step", "1h", "length of each baseline and each trial")
 	f.Float64Var(&spec.MaxWaitRatio, "max-wait-ratio", 1.2, "allowed mean wait, as a multiple of the baseline's, plus 10 s")
 	f.Float64Var(&spec.MaxMoreFailures, "max-more-failures", 0.05, "allowed increase of the failure rate, from 0 to 1")
-	_ = c.RegisterFlagCompletionFunc("to", cobra.FixedCompletions([]string{"dynamic", "shadow"}, cobra.ShellCompDirectiveNoFileComp))
+	base.Choices(c, "to", "dynamic", "shadow")
 	return c
 }
 
-func (a *app) printRollout(r apitype.Rollout, err error) error {
-	if err != nil {
-		return err
+func rolloutText(w io.Writer, r apitype.Rollout, _ bool) {
+	indent := ""
+	for _, line := range r.Summary {
+		fmt.Fprintln(w, indent+format.Printable(line))
+		indent = "  "
 	}
-	return a.Print(r, func(w io.Writer, _ bool) {
-		indent := ""
-		for _, line := range r.Summary {
-			fmt.Fprintln(w, indent+format.Printable(line))
-			indent = "  "
-		}
-	})
 }

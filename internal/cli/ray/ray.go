@@ -4,6 +4,7 @@
 package ray
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -44,7 +45,9 @@ Ray must be installed in your script's environment: pip install ray.`
 // rayFlags are the flags of a cluster. They go to its head as they were given.
 type rayFlags struct {
 	ray.Options
-	set *pflag.FlagSet
+	set     *pflag.FlagSet
+	streams task.StreamFlags
+	detach  bool
 }
 
 func (r *rayFlags) register(c *cobra.Command) {
@@ -62,14 +65,13 @@ func (r *rayFlags) register(c *cobra.Command) {
 	r.set = f
 	c.PreRunE = func(*cobra.Command, []string) error { return r.check() }
 	c.Flags().AddFlagSet(f)
-	c.Flags().SetInterspersed(false)                                                                                                  // what follows the command is the command's
-	for name, values := range map[string][]string{"class": {"training", "inference", "interactive"}, "priority": base.Priorities()} { // order: of no matter
-		_ = c.RegisterFlagCompletionFunc(name, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
-	}
+	c.Flags().SetInterspersed(false) // what follows the command is the command's
+	base.SchedulingChoices(c)
 }
 
-// registerPods registers the flags of clusters whose workers are pods.
-func (r *rayFlags) registerPods(c *cobra.Command) {
+// registerStart adds the flags of run and attach, which do not go to the head.
+func (r *rayFlags) registerStart(c *cobra.Command) {
+	c.Flags().BoolVarP(&r.detach, "detach", "d", false, "run in the background: print the task ID and return")
 	c.Flags().StringVar(&r.Worker.Image, "image", "", "on Kubernetes: worker image, with the same Ray and Python versions as here")
 	c.Flags().StringArrayVarP(&r.Worker.Env, "env", "e", nil, "environment of the workers, KEY=VALUE")
 }
@@ -124,8 +126,6 @@ func rayID() string { return strings.ToLower(rand.Text()[:8]) }
 
 func (a *app) rayRun() *cobra.Command {
 	var r rayFlags
-	var here task.StreamFlags
-	var detach bool
 	c := &cobra.Command{
 		Use: "run [flags] COMMAND [ARG...]", Short: "Run a Ray script in a cluster that stops when the script exits", Args: cobra.MinimumNArgs(1),
 		Example: `  gpupool ray run python3 train.py
@@ -133,19 +133,18 @@ func (a *app) rayRun() *cobra.Command {
   gpupool ray run -d --name sweep python3 tune.py
   gpupool ray run --image rayproject/ray:2.61.0-py312-gpu python3 train.py`,
 		RunE: func(c *cobra.Command, args []string) error {
-			return a.rayStart(c.Context(), &r, &here, detach, "", args)
+			return a.rayStart(c.Context(), &r, "", args)
 		},
 	}
-	r.registerPods(c)
-	c.Flags().BoolVarP(&detach, "detach", "d", false, "run in the background: print the task ID and return")
-	here.Register(c)
+	r.registerStart(c)
+	r.streams.Register(c)
 	r.register(c)
 	return c
 }
 
 // rayStart runs a cluster's task before the user, or in the background. One whose workers are pods has its head and its
 // script right here, as a notebook in the cluster would: they need no image.
-func (a *app) rayStart(ctx context.Context, r *rayFlags, streams *task.StreamFlags, detach bool, address string, command []string) error {
+func (a *app) rayStart(ctx context.Context, r *rayFlags, address string, command []string) error {
 	api, err := a.Connect()
 	if err != nil {
 		return err
@@ -156,7 +155,7 @@ func (a *app) rayStart(ctx context.Context, r *rayFlags, streams *task.StreamFla
 		}
 	}
 	if r.Worker.Image != "" {
-		if detach {
+		if r.detach {
 			return base.Usagef("--detach cannot be used with --image, because the head runs in this process")
 		}
 		x := ray.Cluster{API: api, ID: rayID(), Options: r.Options, Address: address, Command: command, Here: format.LocalTimes, In: a.In, Out: a.Out, Err: a.Err}
@@ -173,12 +172,11 @@ func (a *app) rayStart(ctx context.Context, r *rayFlags, streams *task.StreamFla
 	if err != nil {
 		return err
 	}
-	return task.Run(ctx, a.Env, api, spec, *streams, detach)
+	return task.Run(ctx, a.Env, api, spec, r.streams, r.detach)
 }
 
 func (a *app) rayAttach() *cobra.Command {
 	var r rayFlags
-	var detach bool
 	c := &cobra.Command{
 		Use: "attach [flags] ADDRESS", Short: "Autoscale an existing Ray cluster with the pool's GPUs", Args: cobra.ExactArgs(1),
 		Long: `Autoscales a cluster that you started yourself, until Ctrl-C. Start its head without Ray's monitor:
@@ -186,11 +184,10 @@ func (a *app) rayAttach() *cobra.Command {
   RAY_enable_autoscaler_v2=1 ray start --head --num-gpus=0 --no-monitor`,
 		Example: `  gpupool ray attach 192.0.2.7:6379`,
 		RunE: func(c *cobra.Command, args []string) error {
-			return a.rayStart(c.Context(), &r, &task.StreamFlags{}, detach, args[0], nil)
+			return a.rayStart(c.Context(), &r, args[0], nil)
 		},
 	}
-	r.registerPods(c)
-	c.Flags().BoolVarP(&detach, "detach", "d", false, "run in the background: print the task ID and return")
+	r.registerStart(c)
 	r.register(c)
 	return c
 }
@@ -229,7 +226,7 @@ func (a *app) rayUp() *cobra.Command {
 func nameFree(ctx context.Context, api *client.Client, r *rayFlags) error {
 	there, err := ownHeads(ctx, api, r.Worker.Tenant, r.Name)
 	if err != nil || len(there) > 0 {
-		return cmpErr(err, "Ray cluster %s already exists: gpupool ray status %s shows how to connect", r.Name, r.Name)
+		return cmp.Or(err, fmt.Errorf("Ray cluster %s already exists: gpupool ray status %s shows how to connect", r.Name, r.Name))
 	}
 	return nil
 }
@@ -318,14 +315,11 @@ func (a *app) rayDown() *cobra.Command {
 		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
 			heads, err := ownHeads(ctx, api, "", args[0])
 			if err != nil || len(heads) == 0 {
-				return cmpErr(err, "you have no Ray cluster %s: gpupool ray status lists them", args[0])
+				return cmp.Or(err, fmt.Errorf("you have no Ray cluster %s: gpupool ray status lists them", args[0]))
 			}
 			if len(heads) > 1 { // each ray run without a name has that of ray up, too
-				var ids []string
-				for _, h := range heads {
-					ids = append(ids, fmt.Sprint(h.ID))
-				}
-				return fmt.Errorf("several Ray clusters have the name %s: stop one with gpupool cancel ID, where ID is one of %s", args[0], strings.Join(ids, ", "))
+				ids := format.List(heads, ", ", func(h apitype.Task) string { return fmt.Sprint(h.ID) })
+				return fmt.Errorf("several Ray clusters have the name %s: stop one with gpupool cancel ID, where ID is one of %s", args[0], ids)
 			}
 			if _, err := api.Cancel(ctx, heads[0].ID); err != nil {
 				return err
@@ -341,13 +335,10 @@ func (a *app) rayHead() *cobra.Command {
 	x := ray.Cluster{Here: format.LocalTimes, In: a.In, Out: a.Out, Err: a.Err}
 	c := &cobra.Command{
 		Use: "head [COMMAND...]", Short: "Run the head and autoscaler of a Ray cluster", Hidden: true,
-		RunE: func(c *cobra.Command, args []string) (err error) {
-			if x.API, err = a.Connect(); err != nil {
-				return err
-			}
-			x.Options, x.Command = r.Options, args
-			return exits(x.Run(c.Context()))
-		},
+		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+			x.API, x.Options, x.Command = api, r.Options, args
+			return exits(x.Run(ctx))
+		}),
 	}
 	r.register(c)
 	c.Flags().StringVar(&x.ID, "id", "", "label of all its tasks")
@@ -360,12 +351,10 @@ func (a *app) rayWorker() *cobra.Command {
 	x := ray.Worker{Address: os.Getenv("RAY_ADDRESS"), Log: a.Err}
 	c := &cobra.Command{
 		Use: "worker", Short: "Run a Ray worker", Hidden: true, Args: cobra.NoArgs,
-		RunE: func(c *cobra.Command, _ []string) (err error) {
-			if x.API, err = a.Connect(); err != nil {
-				return err
-			}
-			return exits(x.Run(c.Context()))
-		},
+		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+			x.API = api
+			return exits(x.Run(ctx))
+		}),
 	}
 	f := c.Flags()
 	f.StringVar(&x.Slice, "slice", "", "the slice that the worker runs on")
@@ -383,12 +372,4 @@ func exits(code int, err error) error {
 		return err
 	}
 	return &base.ExitError{Code: code, Err: err}
-}
-
-// cmpErr is err, or else what was found instead.
-func cmpErr(err error, format string, args ...any) error {
-	if err != nil {
-		return err
-	}
-	return fmt.Errorf(format, args...)
 }

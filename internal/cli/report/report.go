@@ -97,7 +97,7 @@ not counted. The web UI plots them under Savings.`,
 	f.Float64Var(&r.price, "price", 0, "price per GPU hour; 0 omits costs")
 	f.StringVar(&r.currency, "currency", "USD", "currency label for --price")
 	r.registerExportFlags(f)
-	_ = c.RegisterFlagCompletionFunc("by", cobra.FixedCompletions(reportBy, cobra.ShellCompDirectiveNoFileComp))
+	base.Choices(c, "by", reportBy...)
 	return c
 }
 

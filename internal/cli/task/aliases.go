@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -23,14 +22,7 @@ func (a *app) taskActionAliases() (aliases []*cobra.Command) {
 		{"wake", "wake", "task ID is woken; it is STATE"},
 		{"preempt", "requeue", "task ID is being sent back to the queue"},
 	} {
-		aliases = append(aliases, a.actionCmd(x.name+" TASK...", "The same as gpupool task "+x.successor, "", action{
-			do: func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error) {
-				return api.Act(ctx, id, x.name)
-			},
-			say: func(t apitype.Task) string {
-				return strings.NewReplacer("ID", fmt.Sprint(t.ID), "STATE", t.State).Replace(x.says)
-			},
-		}))
+		aliases = append(aliases, a.actionCmd(x.name+" TASK...", "The same as gpupool task "+x.successor, "", simpleAction(x.name, x.says)))
 	}
 	return aliases
 }
@@ -78,11 +70,7 @@ func (a *app) getAlias() *cobra.Command {
 }
 
 func taskFields(w io.Writer, t apitype.Task) {
-	line := func(name, value string) {
-		if value != "" {
-			fmt.Fprintf(w, "%-10s %s\n", name, format.Printable(value))
-		}
-	}
+	line := fieldWriter(w)
 	line("task", fmt.Sprint(t.ID))
 	line("tenant", t.Tenant)
 	taskDetail(w, apitype.Explanation{Task: t})

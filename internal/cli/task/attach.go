@@ -40,7 +40,7 @@ detaches and leaves the task running.`,
 			}
 			f := following{}
 			if t.OnTerminal && !t.Terminal() {
-				if _, err := (&StreamFlags{terminal: true}).size(a); err != nil {
+				if !base.IsTerminal(a.In) {
 					return fmt.Errorf("task %d has a terminal, but standard input is not one: use gpupool logs -f %d to see its output", id, id)
 				}
 				f = following{input: true, terminal: true, last: scrollback}
@@ -84,7 +84,7 @@ GPUs and environment. The command ends when the task ends or you disconnect.`,
 				command = command[1:]
 			}
 			return a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
-				if base.OnTerminal(a.Err) {
+				if base.IsTerminal(a.Err) {
 					a.noteParked(ctx, api, id)
 				}
 				return a.exec(ctx, api, id, member, apitype.Exec{Command: command, Size: size}, here.hasInput(a))

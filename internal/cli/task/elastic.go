@@ -29,9 +29,9 @@ func (s *specFlags) registerElastic(c *cobra.Command) {
 	f.BoolVar(&s.spec.NoShare, "no-share", false, "never share its GPUs or shrink it for other tasks")
 	f.BoolVar(&s.spec.NoPreempt, "no-preempt", false, "make it non-preemptible; it then cannot borrow GPUs that are guaranteed to others")
 	base.RegisterLabels(c, &s.labels)
-	for name, values := range map[string][]string{"on-idle": {"keep", "share", "park", "yield", "stop"}, "on-resize": {"restart"}, "resize-signal": work.Signals()} { // order: of no matter
-		_ = c.RegisterFlagCompletionFunc(name, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
-	}
+	base.Choices(c, "on-idle", "keep", "share", "park", "yield", "stop")
+	base.Choices(c, "on-resize", "restart")
+	base.Choices(c, "resize-signal", work.Signals()...)
 }
 
 // resizeCmd gives one task another size.
@@ -90,11 +90,7 @@ func taskElastic(line func(name, value string), t apitype.Task) {
 	if t.NoPreempt {
 		line("preempt", "never")
 	}
-	var labels []string
-	for _, k := range slices.Sorted(maps.Keys(t.Labels)) {
-		labels = append(labels, k+"="+t.Labels[k])
-	}
-	line("labels", strings.Join(labels, ", "))
+	line("labels", format.List(slices.Sorted(maps.Keys(t.Labels)), ", ", func(k string) string { return k + "=" + t.Labels[k] }))
 }
 
 // sizeNow is what each member holds of GPUs, of a task that may have several sizes.

@@ -37,7 +37,7 @@ func (a *app) run(ctx context.Context, api *client.Client, spec apitype.TaskSpec
 		fmt.Fprintf(a.Err, "task %d is queued: %s\n", t.ID, format.LocalTimes(t.Reason.Message))
 		a.doubt(api, spec)
 		go a.warnBorrowedAtStart(alive, api, t.ID)
-	} else if base.OnTerminal(a.Err) {
+	} else if base.IsTerminal(a.Err) {
 		fmt.Fprintf(a.Err, "task %d\n", t.ID)
 	}
 	r := &relay{a: a, api: api, id: t.ID, leave: leave, session: spec.Terminal != ""}
@@ -269,4 +269,25 @@ func (r *relay) last() syscall.Signal { return syscall.Signal(r.passed.Load()) }
 func (r *relay) left() error {
 	fmt.Fprintf(r.a.Err, "task %d may still be running: see gpupool show %d\n", r.id, r.id)
 	return base.Exit(128 + int(syscall.SIGINT))
+}
+
+// quickSuccession is the longest pause between two interrupts that count as one series. A Jupyter kernel or a debugger is
+// interrupted many times in its life, and must not be cancelled for that.
+const quickSuccession = 1500 * time.Millisecond
+
+// cancelAfter is how many interrupts in quick succession cancel a task.
+const cancelAfter = 3
+
+// interrupts counts the Ctrl-Cs of the current series.
+type interrupts struct {
+	count int
+	last  time.Time
+}
+
+// add counts one more. A series that has cancelled the task goes on, so that one more interrupt exits at any time.
+func (i *interrupts) add(now time.Time) {
+	if i.count < cancelAfter && now.Sub(i.last) >= quickSuccession {
+		i.count = 0
+	}
+	i.count, i.last = i.count+1, now
 }

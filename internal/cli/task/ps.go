@@ -163,7 +163,7 @@ func totalRunTime(t apitype.Task) string {
 	if t.Started == nil {
 		return ""
 	}
-	return format.Duration(time.Duration(t.RunSeconds * float64(time.Second)))
+	return format.Seconds(t.RunSeconds)
 }
 
 // owner is a task's tenant. Another tenant's task has its user too, if that has a name of its own.

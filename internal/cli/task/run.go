@@ -35,9 +35,8 @@ type specFlags struct {
 	after, afterAny         []string
 	afterFailure, afterEach []string
 	onEnd                   string
-	labels, env             []string
-	container               containerFlags
-	more                    envFlags
+	labels, env, envFiles   []string
+	volumes, secrets        []string
 }
 
 func (s *specFlags) register(c *cobra.Command) {
@@ -74,17 +73,11 @@ func (s *specFlags) register(c *cobra.Command) {
 	f.StringVar(&s.key, "idempotency-key", "", "submissions with the same key create only one task")
 	s.registerBatch(c)
 	s.registerElastic(c)
-	s.container.register(c, &s.spec)
-	s.more.register(c)
+	s.registerEnvironment(c)
 	base.NormalizeFlags(c)
-	complete := func(name string, values ...string) {
-		_ = c.RegisterFlagCompletionFunc(name, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
-	}
-	complete("priority", base.Priorities()...)
-	complete("class", "training", "inference", "interactive")
-	complete("isolation", "mig", "shared", "any")
-	complete("signal", "all", "leader")
-	complete("gpus", "1", "2", "4", "8", "1/7", "2/7", "0.5", "1g.10gb", "3g.40gb", "20GiB")
+	base.SchedulingChoices(c)
+	base.Choices(c, "signal", "all", "leader")
+	base.Choices(c, "gpus", "1", "2", "4", "8", "1/7", "2/7", "0.5", "1g.10gb", "3g.40gb", "20GiB")
 }
 
 // read puts the task file and the flags together.
@@ -103,10 +96,10 @@ func (s *specFlags) read(c *cobra.Command, in io.Reader, command []string) (apit
 	if spec.Labels, err = base.WithLabels(spec.Labels, s.labels); err != nil {
 		return spec, err
 	}
-	if err := s.container.read(&spec); err != nil {
+	if err := s.readVolumes(&spec); err != nil {
 		return spec, err
 	}
-	if err := s.more.read(&spec, c.ErrOrStderr()); err != nil {
+	if err := s.readEnv(&spec, c.ErrOrStderr()); err != nil {
 		return spec, err
 	}
 	if len(command) > 0 {
@@ -306,7 +299,7 @@ func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.
 	}
 	a.doubt(api, spec)
 	return a.Print(t, func(w io.Writer, _ bool) {
-		if !base.OnTerminal(w) { // a script wants the number alone
+		if !base.IsTerminal(w) { // a script wants the number alone
 			fmt.Fprintln(w, t.ID)
 			w = a.Err
 		}

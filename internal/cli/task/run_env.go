@@ -1,32 +1,39 @@
 package task
 
 import (
+	"context"
 	"fmt"
 	"io"
+	"os"
+	"strings"
+	"syscall"
 
 	"github.com/spf13/cobra"
 
+	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/input"
+	"github.com/gpupool/gpupool/internal/slurm/commands"
 )
 
-// envFlags are the flags of run about what a task finds in its environment.
-type envFlags struct {
-	files   []string
-	secrets []string
+// registerEnvironment adds the flags of run for a task's container and its environment.
+func (s *specFlags) registerEnvironment(c *cobra.Command) {
+	f := c.Flags()
+	f.StringVar(&s.spec.Image, "image", "", "run in a container of this image")
+	f.StringArrayVarP(&s.volumes, "volume", "v", nil, "mount a directory in the container: SOURCE[:TARGET][:ro]")
+	f.StringVar(&s.spec.Network, "network", "", "container network: none, bridge or host (default: set by the server)")
+	f.StringArrayVar(&s.envFiles, "env-file", nil, "read KEY=VALUE lines from a file, without variable expansion; they are stored with the task, so use --secret for passwords")
+	f.StringArrayVar(&s.secrets, "secret", nil, "set a variable from a secret (see gpupool secrets): VARIABLE=NAME, or NAME")
+	base.Choices(c, "network", work.Networks()...)
 }
 
-func (e *envFlags) register(c *cobra.Command) {
-	c.Flags().StringArrayVar(&e.files, "env-file", nil, "read KEY=VALUE lines from a file, without variable expansion; they are stored with the task, so use --secret for passwords")
-	c.Flags().StringArrayVar(&e.secrets, "secret", nil, "set a variable from a secret (see gpupool secrets): VARIABLE=NAME, or NAME")
-}
-
-// read puts files before the flags --env, which win over them.
-func (e *envFlags) read(spec *apitype.TaskSpec, warnings io.Writer) error {
-	spec.Secrets = append(spec.Secrets, e.secrets...)
+// readEnv puts the variables of files before those of --env, which override them.
+func (s *specFlags) readEnv(spec *apitype.TaskSpec, warnings io.Writer) error {
+	spec.Secrets = append(spec.Secrets, s.secrets...)
 	var env []string
-	for _, f := range e.files {
+	for _, f := range s.envFiles {
 		lines, err := readEnvFile(f, warnings)
 		if err != nil {
 			return err
@@ -51,4 +58,56 @@ func readEnvFile(path string, warnings io.Writer) ([]string, error) {
 		fmt.Fprintf(warnings, "gpupool: warning: %s\n", doubt)
 	}
 	return env, base.Usage(err)
+}
+
+// readVolumes joins volumes to those of the task file.
+func (s *specFlags) readVolumes(spec *apitype.TaskSpec) error {
+	for _, text := range s.volumes {
+		if source, _, _ := strings.Cut(text, ":"); strings.HasPrefix(source, ".") || strings.HasPrefix(source, "~") {
+			abs, err := base.AbsolutePath(source)
+			if err != nil {
+				return err
+			}
+			text = abs + text[len(source):]
+		}
+		v, err := work.ParseVolume(text)
+		if err != nil {
+			return base.Usagef("%s", err)
+		}
+		spec.Volumes = append(spec.Volumes, apitype.Volume(v))
+	}
+	return nil
+}
+
+// LocalShell says what a command was typed in, so that it runs as if gpupool were not there. A
+// server elsewhere has other folders, and no business with this environment.
+func LocalShell(api *client.Client) *apitype.Shell {
+	if !api.Here() {
+		return nil
+	}
+	return currentShell()
+}
+
+// typedOnHomeHost is typedHere for a host that shares the server's users and home directories.
+func typedOnHomeHost(ctx context.Context, api *client.Client) *apitype.Shell {
+	if self, _ := api.Whoami(ctx); !self.SharedHome { // If the server cannot be reached, the submission says so.
+		return nil
+	}
+	here, _ := os.Hostname()
+	for host, err := range api.Hosts(ctx) {
+		if err == nil && strings.EqualFold(host.Name, here) { // A kubelet names its node in lower case.
+			return currentShell()
+		}
+	}
+	return nil
+}
+
+func currentShell() *apitype.Shell {
+	dir, err := os.Getwd()
+	if err != nil {
+		dir = "" // it was removed: the task gets one of its own
+	}
+	mask := syscall.Umask(0o077) // there is no other way to ask
+	syscall.Umask(mask)
+	return &apitype.Shell{Dir: dir, Environ: []byte(strings.Join(commands.OutsideJob(os.Environ()), "\x00")), Umask: fmt.Sprintf("%03o", mask)}
 }

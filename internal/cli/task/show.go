@@ -46,14 +46,19 @@ func (a *app) showCmd() *cobra.Command {
 	}
 }
 
-// taskDetail shows what a task was submitted as and what it holds: all that explained does not say.
-func taskDetail(w io.Writer, x apitype.Explanation) {
-	t := x.Task
-	line := func(name, value string) {
+// fieldWriter returns a function that writes a name and its value in a line, unless the value is empty.
+func fieldWriter(w io.Writer) func(name, value string) {
+	return func(name, value string) {
 		if value != "" {
 			fmt.Fprintf(w, "%-10s %s\n", name, format.Printable(value))
 		}
 	}
+}
+
+// taskDetail shows what a task was submitted as and what it holds: all that explained does not say.
+func taskDetail(w io.Writer, x apitype.Explanation) {
+	t := x.Task
+	line := fieldWriter(w)
 	if t.Index != nil {
 		line("array", fmt.Sprintf("%s of %d tasks (%s)", format.TaskRef(t), t.Size, t.ArraySpec))
 	}
@@ -101,10 +106,10 @@ func taskDetail(w io.Writer, x apitype.Explanation) {
 
 // taskOrder shows what says when a task runs, for how long, and after what.
 func taskOrder(line func(name, value string), t apitype.Task) {
-	line("after", names(t.After))
-	line("after any", names(t.AfterAny))
-	line("after fail", names(t.AfterFailure))
-	line("after each", names(t.AfterEach))
+	line("after", format.Numbers(t.After))
+	line("after any", format.Numbers(t.AfterAny))
+	line("after fail", format.Numbers(t.AfterFailure))
+	line("after each", format.Numbers(t.AfterEach))
 	if t.Begin != nil && t.Begin.After(t.Submitted) {
 		line("begin", t.Begin.Local().Format(time.DateTime))
 	}
@@ -116,14 +121,6 @@ func taskOrder(line func(name, value string), t apitype.Task) {
 	if t.Checkpoint != "" {
 		line("checkpoint", "every "+t.Checkpoint)
 	}
-}
-
-func names(ids []uint64) string {
-	var out []string
-	for _, id := range ids {
-		out = append(out, fmt.Sprint(id))
-	}
-	return strings.Join(out, ", ")
 }
 
 func use(u *apitype.Use) string {
@@ -138,4 +135,13 @@ func stamp(t *time.Time) string {
 		return ""
 	}
 	return fmt.Sprintf("%s (%s ago)", t.Local().Format("2006-01-02 15:04:05"), format.Ago(*t))
+}
+
+// taskContainer shows the container of a task.
+func taskContainer(line func(name, value string), t apitype.Task) {
+	line("image", t.Image)
+	for _, v := range t.Volumes {
+		line("volume", work.Volume(v).String())
+	}
+	line("network", t.Network)
 }

@@ -58,8 +58,8 @@ func (a *app) srunExec(ctx context.Context, api *client.Client, id uint64, comma
 
 // ownsTerminal reports whether standard input is a terminal that this process can read without being stopped.
 func (a *app) ownsTerminal() bool {
-	in, ok := a.In.(*os.File)
-	if !ok || !base.IsTerminal(in) {
+	in := base.Terminal(a.In)
+	if in == nil {
 		return false
 	}
 	group, err := unix.IoctlGetInt(int(in.Fd()), unix.TIOCGPGRP)
@@ -84,10 +84,7 @@ func (a *app) slurmCmd() *cobra.Command {
 		c.AddCommand(&cobra.Command{
 			Use: command.Name, Short: command.Summary, DisableFlagParsing: true,
 			RunE: func(c *cobra.Command, args []string) error {
-				if code := Slurm(c.Context(), a.Env, append([]string{command.Name}, args...)); code != 0 {
-					return base.Exit(code)
-				}
-				return nil
+				return base.Exit(Slurm(c.Context(), a.Env, append([]string{command.Name}, args...)))
 			},
 		})
 	}

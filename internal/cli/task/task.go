@@ -37,6 +37,18 @@ type action struct {
 	say func(t apitype.Task) string
 }
 
+// simpleAction asks the server to do verb. ID and STATE in says stand for those of the task.
+func simpleAction(verb, says string) action {
+	return action{
+		do: func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error) {
+			return api.Act(ctx, id, verb)
+		},
+		say: func(t apitype.Task) string {
+			return strings.NewReplacer("ID", fmt.Sprint(t.ID), "STATE", t.State).Replace(says)
+		},
+	}
+}
+
 // each runs an action on every task that is named: one that refuses must not keep the
 // others as they were. With -o json or yaml the tasks are shown as they are then.
 func (a *app) each(c *cobra.Command, args []string, x action) error {
@@ -118,14 +130,7 @@ func (a *app) taskCmd() *cobra.Command {
 			"Preempts running tasks (SIGTERM, grace period, SIGKILL) and requeues them. They restart when\ncapacity is available.",
 			"task ID is being requeued"},
 	} {
-		c.AddCommand(a.actionCmd(x.name+" TASK...", x.short, x.long, action{
-			do: func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error) {
-				return api.Act(ctx, id, x.does)
-			},
-			say: func(t apitype.Task) string {
-				return strings.NewReplacer("ID", fmt.Sprint(t.ID), "STATE", t.State).Replace(x.says)
-			},
-		}))
+		c.AddCommand(a.actionCmd(x.name+" TASK...", x.short, x.long, simpleAction(x.does, x.says)))
 	}
 	c.AddCommand(a.resizeCmd(), a.setTaskCmd(), a.rerunCmd(), a.taskFetchCmd())
 	return c

@@ -45,8 +45,7 @@ func (s *StreamFlags) hasInput(a *app) bool {
 // wantsTerminal reports whether a command does nothing without a terminal, and one is here: a shell that is
 // given nothing to do.
 func wantsTerminal(a *app, command []string) bool {
-	in, is := a.In.(*os.File)
-	return len(command) == 1 && is && base.IsTerminal(in) && base.OnTerminal(a.Out) &&
+	return len(command) == 1 && base.IsTerminal(a.In) && base.IsTerminal(a.Out) &&
 		slices.Contains([]string{"bash", "sh", "zsh", "fish", "python", "python3", "ipython", "julia", "R"}, filepath.Base(command[0]))
 }
 
@@ -55,8 +54,8 @@ func (s *StreamFlags) size(a *app) (*apitype.Size, error) {
 	if !s.terminal {
 		return nil, nil //nolint:nilnil // none is asked for
 	}
-	in, is := a.In.(*os.File)
-	if !is || !base.IsTerminal(in) {
+	in := base.Terminal(a.In)
+	if in == nil {
 		return nil, base.Usagef("-t (--tty) gives the task a terminal, and standard input is none: omit it. For a time limit, use --max-runtime")
 	}
 	size := sizeOf(in)
@@ -77,7 +76,7 @@ func (s *StreamFlags) read(a *app, spec *apitype.TaskSpec, detach, taken bool) e
 	default:
 		spec.Stdin = !taken && s.hasInput(a)
 		spec.Split = !sameFile(a.Out, a.Err)
-		if in, is := a.In.(*os.File); is && base.IsTerminal(in) && !spec.Stdin {
+		if base.IsTerminal(a.In) && !spec.Stdin {
 			spec.Env = append(spec.Env, program.TerminalNotForwarded)
 		}
 	}
@@ -122,7 +121,7 @@ func sizeOf(f *os.File) apitype.Size {
 // types ctrl-p ctrl-q lets go of it. A program that has a terminal again draws anew. The function that
 // is returned takes it back.
 func (a *app) lend(s *client.Streams, again bool, letGo func()) (back func(), err error) {
-	in := a.In.(*os.File) //nolint:forcetypeassert // a terminal is one
+	in := base.Terminal(a.In)
 	was, err := term.MakeRaw(int(in.Fd()))
 	if err != nil {
 		return nil, err

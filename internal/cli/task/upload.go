@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -76,13 +77,7 @@ func load(dir string) (c cargo, err error) {
 
 // largest names what a folder has most of.
 func (c cargo) largest() string {
-	names := slices.SortedFunc(func(yield func(string) bool) {
-		for n := range c.large { // order: sorted
-			if !yield(n) {
-				return
-			}
-		}
-	}, func(a, b string) int { return cmp.Or(cmp.Compare(c.large[b], c.large[a]), strings.Compare(a, b)) })
+	names := slices.SortedFunc(maps.Keys(c.large), func(a, b string) int { return cmp.Or(cmp.Compare(c.large[b], c.large[a]), strings.Compare(a, b)) })
 	var out []string
 	for _, n := range names[:min(len(names), 3)] {
 		if c.large[n] < c.size/10 {

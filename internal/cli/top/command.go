@@ -38,9 +38,9 @@ func watch(ctx context.Context, a *base.Env, api *client.Client, once bool) erro
 	}
 	_, plain := os.LookupEnv("NO_COLOR")
 	o := Options{Source: FromServer(api), Words: topWords(), Server: api.Server(), Self: self,
-		Colour: base.OnTerminal(a.Out) && !plain, Out: a.Out, In: a.In}
+		Colour: base.IsTerminal(a.Out) && !plain, Out: a.Out, In: a.In}
 	in, is := a.In.(*os.File)
-	live := is && base.IsTerminal(in) && base.OnTerminal(a.Out) && os.Getenv("TERM") != "dumb"
+	live := is && base.IsTerminal(in) && base.IsTerminal(a.Out) && os.Getenv("TERM") != "dumb"
 	if once || !live || a.Structured() {
 		if !once && !live && !a.Structured() {
 			fmt.Fprintln(a.Err, "no interactive terminal: printing one frame, as with --once")
