@@ -5,13 +5,13 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"time"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/internal/cli/base"
-	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
 // onceRows are the rows of each table that top --once prints.
@@ -36,11 +36,9 @@ func watch(ctx context.Context, a *base.Env, api *client.Client, once bool) erro
 	if err != nil {
 		return err
 	}
-	_, plain := os.LookupEnv("NO_COLOR")
-	o := Options{Source: FromServer(api), Words: topWords(), Server: api.Server(), Self: self,
-		Colour: base.IsTerminal(a.Out) && !plain, Out: a.Out, In: a.In}
-	in, is := a.In.(*os.File)
-	live := is && base.IsTerminal(in) && base.IsTerminal(a.Out) && os.Getenv("TERM") != "dumb"
+	o := Options{Source: server{api}, Server: api.Server(), Self: self,
+		Colour: bool(a.Colours()), Out: a.Out, In: a.In, Now: time.Now}
+	live := base.IsTerminal(a.In) && base.IsTerminal(a.Out) && os.Getenv("TERM") != "dumb"
 	if once || !live || a.Structured() {
 		if !once && !live && !a.Structured() {
 			fmt.Fprintln(a.Err, "no interactive terminal: printing one frame, as with --once")
@@ -65,11 +63,4 @@ func terminalWidth(out io.Writer) int {
 		}
 	}
 	return 120
-}
-
-// topWords lets the live view say things as the commands do.
-func topWords() Words {
-	return Words{
-		Event: format.Event, Here: format.LocalTimes, Explain: format.Explanation, Bar: format.GPUBar, Ref: format.TaskRef, Where: format.Placement, Start: format.StartTime, Span: format.Duration, Count: format.Count,
-	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -105,7 +106,7 @@ func (d *detail) layout(m *model) {
 
 func (d *detail) taskLines(m *model) []string {
 	var out []string
-	say := func(format string, args ...any) { out = append(out, clean(fmt.Sprintf(format, args...))) }
+	say := func(text string, args ...any) { out = append(out, format.Printable(fmt.Sprintf(text, args...))) }
 	head := func(s string) { out = append(out, "", m.s.head.Render(s)) }
 	switch {
 	case d.err != nil:
@@ -117,8 +118,8 @@ func (d *detail) taskLines(m *model) []string {
 	}
 	x, now := d.Explanation, m.o.Now()
 	t := x.Task
-	say("task %s of %s (%s): %s", m.o.Words.Ref(t), t.Tenant, t.State, m.o.Words.Here(x.Message))
-	for _, line := range m.o.Words.Explain(x, now) {
+	say("task %s of %s (%s): %s", format.TaskRef(t), t.Tenant, t.State, format.LocalTimes(x.Message))
+	for _, line := range format.Explanation(x, now) {
 		say("  %s", line)
 	}
 	say("  %s", about(t))
@@ -129,7 +130,7 @@ func (d *detail) taskLines(m *model) []string {
 	}
 	head("Events")
 	for _, ev := range d.timeline {
-		say("%s  %s", at(ev.At), m.o.Words.Event(ev))
+		say("%s  %s", at(ev.At), format.Event(ev))
 	}
 	if len(d.timeline) == 0 {
 		say("no recent events")
@@ -167,8 +168,8 @@ func busy(u *apitype.Use) string {
 }
 
 func gpuLines(g apitype.GPU, m *model) (out []string) {
-	say := func(format string, args ...any) { out = append(out, clean(fmt.Sprintf(format, args...))) }
-	bar, _ := m.o.Words.Bar(g)
+	say := func(text string, args ...any) { out = append(out, format.Printable(fmt.Sprintf(text, args...))) }
+	bar, _ := format.GPUBar(g)
 	say("GPU %d: %s on %s, pool %s", g.GPU, g.Model, g.Host, g.Pool)
 	say("  %s, %s %s", g.ID, g.Health, g.Why)
 	if g.HealthBy != "" {

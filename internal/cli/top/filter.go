@@ -152,11 +152,11 @@ func (m *model) refilter() {
 	m.ledger = ledgerRows(m.snap, m.filter.text)
 }
 
-// next is the name after one in a list that begins with "" for all.
-func next(name string, names []string) string {
-	i := slices.Index(names, name)
-	if i+1 < len(names) {
-		return names[i+1]
+// next cycles a filter through the names of a list. The empty name, which means all, follows the last.
+func next[T any](current string, list []T, name func(T) string) string {
+	i := slices.IndexFunc(list, func(x T) bool { return name(x) == current })
+	if i+1 == len(list) || i < 0 && current != "" {
+		return ""
 	}
-	return ""
+	return name(list[i+1])
 }

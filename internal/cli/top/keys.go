@@ -84,9 +84,9 @@ func (m *model) viewKey(name string) tea.Cmd {
 			return m.hurry()
 		}
 	case "t":
-		m.filter.tenant = next(m.filter.tenant, append([]string{""}, tenantNames(m.snap)...))
+		m.filter.tenant = next(m.filter.tenant, m.snap.Tenants, func(t apitype.Tenant) string { return t.Name })
 	case "o":
-		m.filter.pool = next(m.filter.pool, append([]string{""}, poolNames(m.snap)...))
+		m.filter.pool = next(m.filter.pool, m.snap.Pools, func(p apitype.Pool) string { return p.Name })
 	case "esc":
 		m.filter = filter{}
 	default:
@@ -94,20 +94,6 @@ func (m *model) viewKey(name string) tea.Cmd {
 	}
 	m.refilter()
 	return nil
-}
-
-func tenantNames(s Snapshot) (out []string) {
-	for _, t := range s.Tenants {
-		out = append(out, t.Name)
-	}
-	return out
-}
-
-func poolNames(s Snapshot) (out []string) {
-	for _, p := range s.Pools {
-		out = append(out, p.Name)
-	}
-	return out
 }
 
 func (m *model) show(t tab) tea.Cmd {

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
 // ledgerRow is a line of the Models view: a worker's totals, or one of its engines.
@@ -117,10 +118,8 @@ func switchCost(e apitype.ModelEngine) string {
 	if e.SwitchS < 0.1 {
 		text = "< 0.1 s"
 	}
-	separator := ", displaces "
-	for _, name := range e.Displaces {
-		text += separator + modelLabel(name)
-		separator = ", "
+	if len(e.Displaces) > 0 {
+		text += ", displaces " + format.List(e.Displaces, ", ", modelLabel)
 	}
 	return text
 }

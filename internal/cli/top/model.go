@@ -112,9 +112,6 @@ type model struct {
 }
 
 func newModel(ctx context.Context, o Options) *model {
-	if o.Now == nil {
-		o.Now = time.Now
-	}
 	m := &model{ctx: ctx, o: o, s: stylesFor(o), width: 80, height: 24, input: textinput.New(), tab: tasksTab}
 	m.input.Prompt = "/"
 	m.input.CharLimit = 128
@@ -286,21 +283,7 @@ func (m *model) settle() {
 }
 
 // rows is how many there are in the list of the view.
-func (m *model) rows() int {
-	switch m.tab {
-	case poolsTab:
-		return len(m.snap.Pools)
-	case gpusTab:
-		return len(m.gpus)
-	case tasksTab:
-		return len(m.tasks)
-	case tenantsTab:
-		return len(m.snap.Tenants)
-	case modelsTab:
-		return len(m.ledger)
-	}
-	return len(m.events)
-}
+func (m *model) rows() int { return m.table().rows }
 
 // visible is how many rows fit on the screen: all lines but header, tabs, head and foot.
 func (m *model) visible() int { return max(m.height-frameLines-1, 1) }

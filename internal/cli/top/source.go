@@ -21,9 +21,6 @@ const (
 // server is a Source: the API.
 type server struct{ api *client.Client }
 
-// FromServer shows what a server says.
-func FromServer(api *client.Client) Source { return server{api} }
-
 // Look is the one of Source.
 func (s server) Look(ctx context.Context, w Want) (out Snapshot, err error) {
 	begun := time.Now()

@@ -5,6 +5,8 @@ import (
 
 	"charm.land/lipgloss/v2"
 	"github.com/charmbracelet/x/ansi"
+
+	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
 // column is one of a table. The last takes what is left of the width.
@@ -31,7 +33,7 @@ func (t table) draw(width, lines, top, cursor int, s styles) []string {
 	for i := top; i < min(top+lines-1, t.rows); i++ {
 		row := t.row(i)
 		for c := range row {
-			row[c] = clean(row[c])
+			row[c] = format.Printable(row[c])
 		}
 		cells = append(cells, row)
 	}
@@ -50,10 +52,7 @@ func (t table) draw(width, lines, top, cursor int, s styles) []string {
 		}
 		out = append(out, text)
 	}
-	for len(out) < lines {
-		out = append(out, "")
-	}
-	return out
+	return fit(out, lines)
 }
 
 func (t table) titles() (out []string) {
@@ -143,16 +142,6 @@ func line(row []string, widths []int, columns []column, paint func(int, string) 
 func pad(s string, width int) string {
 	s = ansi.Truncate(s, width, "…")
 	return s + strings.Repeat(" ", max(width-ansi.StringWidth(s), 0))
-}
-
-// clean keeps what a tenant wrote from moving the cursor of who reads it.
-func clean(s string) string {
-	return strings.Map(func(r rune) rune {
-		if r < ' ' || r >= 0x7f && r < 0xa0 {
-			return ' '
-		}
-		return r
-	}, s)
 }
 
 // styles are the colours, none where there shall be none.

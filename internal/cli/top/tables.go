@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
 // share of what there is; 0 of nothing.
@@ -15,21 +16,13 @@ func share(part, whole float64) float64 {
 	return part / whole
 }
 
-// ofMost writes a number, and the most that it may be.
-func ofMost(n, most int) string {
-	if most > 0 {
-		return fmt.Sprintf("%d of %d", n, most)
-	}
-	return fmt.Sprint(n)
-}
-
-func poolTable(pools []apitype.Pool, w Words, s styles) table {
+func poolTable(pools []apitype.Pool, s styles) table {
 	return table{columns: []column{{title: "POOL"}, {title: "MODE"}, {title: "USE"}, {title: "HELD", right: true}, {title: "FREE", right: true}, {title: "BROKEN", right: true, late: true},
 		{title: "RUNNING", right: true}, {title: "IDLE", right: true, late: true}, {title: "PARKED", right: true, late: true}, {title: "WAITING"}}, rows: len(pools),
 		row: func(i int) []string {
 			p := pools[i]
-			return []string{p.Name, p.Mode, barOf(share(p.HeldGPUs, float64(p.GPUs)), 12), fmt.Sprintf("%s of %d", w.Count(p.HeldGPUs), p.GPUs), fmt.Sprint(p.FreeGPUs), fmt.Sprint(p.Unusable),
-				fmt.Sprint(p.Running), fmt.Sprint(p.Idle), fmt.Sprint(p.Parked), ofMost(p.Waiting, p.Capacity)}
+			return []string{p.Name, p.Mode, barOf(share(p.HeldGPUs, float64(p.GPUs)), 12), fmt.Sprintf("%s of %d", format.Count(p.HeldGPUs), p.GPUs), fmt.Sprint(p.FreeGPUs), fmt.Sprint(p.Unusable),
+				fmt.Sprint(p.Running), fmt.Sprint(p.Idle), fmt.Sprint(p.Parked), format.OutOf(p.Waiting, p.Capacity)}
 		},
 		paint: func(i, c int, cell string) string {
 			if c == 1 {
@@ -39,12 +32,12 @@ func poolTable(pools []apitype.Pool, w Words, s styles) table {
 		}}
 }
 
-func gpuTable(gpus []apitype.GPU, shown []int, w Words, s styles) table {
+func gpuTable(gpus []apitype.GPU, shown []int, s styles) table {
 	return table{columns: []column{{title: "GPU", right: true}, {title: "HOST"}, {title: "MODEL", late: true}, {title: "POOL", late: true}, {title: "SLICES"}, {title: "HELD", right: true}, {title: "USE", right: true}, {title: "HOLDERS"}},
 		rows: len(shown),
 		row: func(i int) []string {
 			g := gpus[shown[i]]
-			bar, holders := w.Bar(g)
+			bar, holders := format.GPUBar(g)
 			if g.Health != "ok" {
 				holders = strings.TrimSpace(strings.TrimSuffix(g.Health+": "+g.Why, ": ") + " " + holders)
 			}
@@ -75,7 +68,6 @@ func useOf(g apitype.GPU) string {
 }
 
 func taskTable(tasks []apitype.Task, shown []int, o Options, s styles) table {
-	w := o.Words
 	return table{columns: []column{{title: "TASK"}, {title: "TENANT"}, {title: "NAME"}, {title: "REQUEST"}, {title: "STATE"}, {title: "AGE", right: true}, {title: "START", late: true}, {title: "POOL", late: true}, {title: "WHERE"}},
 		rows: len(shown),
 		row: func(i int) []string {
@@ -84,7 +76,7 @@ func taskTable(tasks []apitype.Task, shown []int, o Options, s styles) table {
 			if t.Held {
 				state = "held"
 			}
-			return []string{w.Ref(t), t.Tenant, t.Name, t.Request, state, w.Span(o.Now().Sub(t.Submitted)), w.Start(t, o.Now()), t.Pool, w.Where(t)}
+			return []string{format.TaskRef(t), t.Tenant, t.Name, t.Request, state, format.Duration(o.Now().Sub(t.Submitted)), format.StartTime(t, o.Now()), t.Pool, format.Placement(t)}
 		},
 		paint: func(i, c int, cell string) string {
 			if c == 4 {
@@ -94,17 +86,17 @@ func taskTable(tasks []apitype.Task, shown []int, o Options, s styles) table {
 		}}
 }
 
-func tenantTable(tenants []apitype.Tenant, w Words) table {
+func tenantTable(tenants []apitype.Tenant) table {
 	return table{columns: []column{{title: "TENANT"}, {title: "QUOTA"}, {title: "HELD", right: true}, {title: "LIMIT", right: true}, {title: "GUARANTEE", right: true}, {title: "WEIGHT", right: true, late: true}, {title: "RUNNING"}, {title: "WAITING"}},
 		rows: len(tenants),
 		row: func(i int) []string {
 			t := tenants[i]
 			limit, bar := "none", ""
 			if t.LimitGPUs > 0 {
-				limit, bar = w.Count(t.LimitGPUs), barOf(share(t.HeldGPUs, t.LimitGPUs), 12)
+				limit, bar = format.Count(t.LimitGPUs), barOf(share(t.HeldGPUs, t.LimitGPUs), 12)
 			} else if t.Guarantee > 0 {
 				bar = barOf(share(t.HeldGPUs, t.Guarantee), 12)
 			}
-			return []string{t.Name, bar, w.Count(t.HeldGPUs), limit, w.Count(t.Guarantee), w.Count(t.Weight), ofMost(t.Running, t.MaxRunning), ofMost(t.Waiting, t.MaxWaiting)}
+			return []string{t.Name, bar, format.Count(t.HeldGPUs), limit, format.Count(t.Guarantee), format.Count(t.Weight), format.OutOf(t.Running, t.MaxRunning), format.OutOf(t.Waiting, t.MaxWaiting)}
 		}}
 }

@@ -71,29 +71,15 @@ const (
 	Release Action = "release"
 )
 
-// Words are how the command line says things, so that both say the same.
-type Words struct {
-	Event   func(apitype.Event) string
-	Here    func(string) string // a sentence of the server, with its times in this zone
-	Explain func(apitype.Explanation, time.Time) []string
-	Bar     func(apitype.GPU) (bar, holders string)
-	Ref     func(apitype.Task) string // 17, or 12[3] in an array
-	Where   func(apitype.Task) string
-	Start   func(apitype.Task, time.Time) string
-	Span    func(time.Duration) string
-	Count   func(float64) string // of GPUs
-}
-
 // Options are what a view is made of.
 type Options struct {
 	Source Source
-	Words  Words
 	Server string       // its address, to be shown
 	Self   apitype.Self // whom the token belongs to
 	Colour bool
 	Out    io.Writer
 	In     io.Reader
-	Now    func() time.Time // nil: time.Now
+	Now    func() time.Time
 }
 
 // Run shows the pool until the user quits or ctx ends.

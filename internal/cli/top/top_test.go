@@ -80,24 +80,7 @@ type screen struct {
 func show(t *testing.T, w *world, width, height int) *screen {
 	t.Helper()
 	s := &screen{t: t, now: noon()}
-	words := Words{
-		Event:   func(ev apitype.Event) string { return fmt.Sprint(ev.Fact) },
-		Here:    func(s string) string { return s },
-		Explain: func(x apitype.Explanation, _ time.Time) []string { return x.Detail },
-		Bar: func(g apitype.GPU) (string, string) {
-			var who []string
-			for _, h := range g.Holders {
-				who = append(who, fmt.Sprintf("a=%s/%d", h.Tenant, h.Task))
-			}
-			return "[" + strings.Repeat("a", len(who)) + strings.Repeat("·", max(8-len(who), 0)) + "]", strings.Join(who, " ")
-		},
-		Ref:   func(t apitype.Task) string { return fmt.Sprint(t.ID) },
-		Where: func(t apitype.Task) string { return t.Reason.Message },
-		Start: func(apitype.Task, time.Time) string { return "" },
-		Span:  func(d time.Duration) string { return d.Truncate(time.Second).String() },
-		Count: func(f float64) string { return fmt.Sprintf("%g", f) },
-	}
-	s.m = newModel(t.Context(), Options{Source: w, Words: words, Server: "http://127.0.0.1:8470", Self: apitype.Self{Role: "admin"}, Now: func() time.Time { return s.now }})
+	s.m = newModel(t.Context(), Options{Source: w, Server: "http://127.0.0.1:8470", Self: apitype.Self{Role: "admin"}, Now: func() time.Time { return s.now }})
 	s.run(s.m.look())
 	s.send(tea.WindowSizeMsg{Width: width, Height: height})
 	return s
@@ -217,18 +200,18 @@ func small() *world {
 	w.snap.Tasks[1].Pool = "lab"
 	w.snap.Tenants = []apitype.Tenant{{Name: "llm", HeldGPUs: 4, Weight: 1, Running: 1}, {Name: "vision", HeldGPUs: 1.4, LimitGPUs: 4, Guarantee: 2, Weight: 1, Running: 2, MaxRunning: 10}}
 	for i := range 8 {
-		g := apitype.GPU{GPU: i, Host: "fake-0001", Model: "H100-80GB", Pool: "default", Health: "ok", Mode: "mig", Units: 8, ID: fmt.Sprint("GPU-", i)}
+		g := apitype.GPU{GPU: i, Host: "fake-0001", Model: "H100-80GB", Pool: "default", Health: "ok", Mode: "mig", Profile: "1g.10gb", Units: 1, Units: 8, ID: fmt.Sprint("GPU-", i)}
 		if i < 2 {
 			g.Milli = 143
-			g.Holders = []apitype.Holding{{Task: uint64(i + 1), Tenant: "vision", Name: "train", Phase: "running", Slice: apitype.Slice{Mode: "mig", Milli: 143, Text: "1g.10gb at 0", Use: &apitype.Use{Compute: 0.5}}}}
+			g.Holders = []apitype.Holding{{Task: uint64(i + 1), Tenant: "vision", Name: "train", Phase: "running", Slice: apitype.Slice{Mode: "mig", Profile: "1g.10gb", Units: 1, Milli: 143, Text: "1g.10gb at 0", Use: &apitype.Use{Compute: 0.5}}}}
 		}
 		w.snap.GPUs = append(w.snap.GPUs, g)
 	}
 	w.snap.GPUs[7].Health, w.snap.GPUs[7].Why = "broken", "XID 79"
 	w.events = []apitype.Event{
-		{Seq: 1, At: noon().Add(-time.Hour), Kind: "task.submitted", Task: 1, Tenant: "vision", Fact: "submitted as train"},
-		{Seq: 2, At: noon().Add(-time.Minute), Kind: "task.state", Task: 1, Tenant: "vision", Fact: "is running"},
-		{Seq: 3, At: noon(), Kind: "host.joined", Fact: "host fake-0001 with 8 GPUs joined pool default"},
+		{Seq: 1, At: noon().Add(-time.Hour), Kind: "task.submitted", Task: 1, Tenant: "vision", Text: "submitted as train"},
+		{Seq: 2, At: noon().Add(-time.Minute), Kind: "task.state", Task: 1, Tenant: "vision", Text: "is running"},
+		{Seq: 3, At: noon(), Kind: "host.joined", Text: "host fake-0001 with 8 GPUs joined pool default"},
 	}
 	w.details = Detail{Explanation: apitype.Explanation{Task: w.snap.Tasks[0], Message: "it runs for 1m", Detail: []string{"holds 1g.10gb at 0 of GPU 0"}}, Log: "epoch 1\nloss\t0.5\x1b[2J\n"}
 	return w
@@ -414,15 +397,11 @@ func testManyGPUs(t *testing.T) {
 	}
 	s := show(t, w, 80, 24)
 	s.keys("2")
-	drawn := 0
-	bar := s.m.o.Words.Bar
-	s.m.o.Words.Bar = func(g apitype.GPU) (string, string) { drawn++; return bar(g) }
-	for range 100 {
-		s.keys("j")
-		s.m.frame()
-	}
-	if drawn > 100*24 {
-		t.Errorf("100 frames of 24 lines drew %d GPUs", drawn)
+	drawn, gpus := 0, s.m.table()
+	row := gpus.row
+	gpus.row = func(i int) []string { drawn++; return row(i) }
+	if gpus.draw(80, 24, 5000, 5000, s.m.s); gpus.rows != 10_000 || drawn > 24 {
+		t.Errorf("a frame of 24 lines drew %d of %d GPUs", drawn, gpus.rows)
 	}
 	s.keys("G")
 	s.has("fake-1249")
@@ -442,7 +421,7 @@ func testEventsStay(t *testing.T) {
 	w := small()
 	s := show(t, w, 80, 24)
 	s.keys("5", "j")
-	s.send(eventMsg{of: s.m.stream, events: []apitype.Event{{Seq: 4, Kind: "task.state", Task: 2, Fact: "new"}}})
+	s.send(eventMsg{of: s.m.stream, events: []apitype.Event{{Seq: 4, Kind: "task.state", Task: 2, Text: "new"}}})
 	if c := s.m.lists[eventsTab]; c.at != 2 {
 		t.Errorf("the cursor is on row %d, want 2", c.at)
 	}

@@ -8,6 +8,8 @@ import (
 
 	tea "charm.land/bubbletea/v2"
 	"github.com/charmbracelet/x/ansi"
+
+	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
 // frameLines are those around the list: header, views, message and keys.
@@ -70,17 +72,17 @@ func (m *model) header() string {
 		right = "NOT CONNECTED " + right
 	}
 	left := fmt.Sprintf("gpupool %s (%s)", strings.TrimPrefix(m.o.Server, "http://"), who)
-	if all := "  " + sums(m.snap, m.o.Words); !m.looked.IsZero() {
+	if all := "  " + sums(m.snap); !m.looked.IsZero() {
 		if ansi.StringWidth(left+all)+len(right) >= m.width { // how the pool is matters more than where
 			left = "gpupool"
 		}
 		left += all
 	}
-	return m.s.title.Render(pad(clean(left), max(m.width-len(right)-1, 0)) + " " + right)
+	return m.s.title.Render(pad(format.Printable(left), max(m.width-len(right)-1, 0)) + " " + right)
 }
 
 // sums adds the pools up.
-func sums(s Snapshot, w Words) string {
+func sums(s Snapshot) string {
 	var held float64
 	var gpus, free, running, waiting, parked int
 	for _, p := range s.Pools {
@@ -88,7 +90,7 @@ func sums(s Snapshot, w Words) string {
 		gpus, free = gpus+p.GPUs, free+p.FreeGPUs
 		running, waiting, parked = running+p.Running, waiting+p.Waiting, parked+p.Parked
 	}
-	out := fmt.Sprintf("%s of %d GPUs allocated, %d free; %d running, %d queued", w.Count(held), gpus, free, running, waiting)
+	out := fmt.Sprintf("%s of %d GPUs allocated, %d free; %d running, %d queued", format.Count(held), gpus, free, running, waiting)
 	if parked > 0 {
 		out += fmt.Sprintf(", %d parked", parked)
 	}
@@ -105,7 +107,7 @@ func (m *model) tabLine() string {
 		b.WriteString(name)
 	}
 	if f := m.filter.words(); f != "" {
-		b.WriteString("  only " + clean(f))
+		b.WriteString("  only " + format.Printable(f))
 	}
 	return b.String()
 }
@@ -121,20 +123,20 @@ func (m *model) message() string {
 		if t.Name != "" {
 			name = " (" + t.Name + ")"
 		}
-		return m.s.warn.Render(clean(fmt.Sprintf("%s task %s of %s%s? y/n", m.ask.what, m.o.Words.Ref(t), t.Tenant, name)))
+		return m.s.warn.Render(format.Printable(fmt.Sprintf("%s task %s of %s%s? y/n", m.ask.what, format.TaskRef(t), t.Tenant, name)))
 	case m.link.lost != nil:
-		text := fmt.Sprintf("retrying in %s: %s", m.o.Words.Span(max(m.link.again.Sub(now), 0)+time.Second-1), m.link.lost)
+		text := fmt.Sprintf("retrying in %s: %s", format.Duration(max(m.link.again.Sub(now), 0)+time.Second-1), m.link.lost)
 		if m.looking {
 			text = "retrying now: " + m.link.lost.Error()
 		}
 		if !m.looked.IsZero() {
-			text = "as of " + m.o.Words.Span(now.Sub(m.looked)) + " ago; " + text
+			text = "as of " + format.Duration(now.Sub(m.looked)) + " ago; " + text
 		}
-		return m.s.bad.Render(clean(text))
+		return m.s.bad.Render(format.Printable(text))
 	case m.notice != "":
-		return clean(m.notice)
+		return format.Printable(m.notice)
 	}
-	return m.s.warn.Render(clean(m.remark()))
+	return m.s.warn.Render(format.Printable(m.remark()))
 }
 
 // remark is what there is to say of the row under the cursor.
@@ -149,7 +151,7 @@ func (m *model) remark() string {
 		return "no matching tasks: f changes the state filter, esc clears all filters"
 	case m.tab == tasksTab:
 		t := m.snap.Tasks[m.tasks[c.at]]
-		return m.o.Words.Here(t.Reason.Message)
+		return format.LocalTimes(t.Reason.Message)
 	case m.tab == gpusTab && m.snap.GPUs == nil:
 		return "loading GPUs …"
 	case m.tab == modelsTab:
@@ -172,8 +174,7 @@ func (m *model) keyLine() string {
 		return "j/k move  enter worker  / search  █ awake ▒ asleep · free  ? help  q quit"
 	case m.tab == gpusTab:
 		return "j/k move  enter detail  / search  t tenant  o pool  1-6 views  ? help  q quit"
-	}
-	if m.tab == eventsTab {
+	case m.tab == eventsTab:
 		return "j/k move  enter its task  1-6 or tab views  ? help  q quit"
 	}
 	return "j/k move  enter its tasks  1-6 or tab views  ? help  q quit"
@@ -203,13 +204,13 @@ func helpLines() []string {
 func (m *model) table() table {
 	switch m.tab {
 	case poolsTab:
-		return poolTable(m.snap.Pools, m.o.Words, m.s)
+		return poolTable(m.snap.Pools, m.s)
 	case gpusTab:
-		return gpuTable(m.snap.GPUs, m.gpus, m.o.Words, m.s)
+		return gpuTable(m.snap.GPUs, m.gpus, m.s)
 	case tasksTab:
 		return taskTable(m.snap.Tasks, m.tasks, m.o, m.s)
 	case tenantsTab:
-		return tenantTable(m.snap.Tenants, m.o.Words)
+		return tenantTable(m.snap.Tenants)
 	case modelsTab:
 		return ledgerTable(m.ledger, m.s)
 	}
@@ -224,16 +225,13 @@ func (m *model) eventTable() table {
 			if ev.Task != 0 {
 				task = fmt.Sprint(ev.Task)
 			}
-			return []string{at(ev.At), ev.Kind, task, ev.Tenant, m.o.Words.Event(ev)}
+			return []string{at(ev.At), ev.Kind, task, ev.Tenant, format.Event(ev)}
 		}}
 }
 
 // PrintOnce writes one frame for a width: every view below the other, each with so many
 // rows at most.
 func PrintOnce(w io.Writer, s Snapshot, o Options, width, rows int) error {
-	if o.Now == nil {
-		o.Now = time.Now
-	}
 	st := stylesFor(o)
 	all := func(n int) (out []int) {
 		for i := range n {
@@ -241,14 +239,14 @@ func PrintOnce(w io.Writer, s Snapshot, o Options, width, rows int) error {
 		}
 		return out
 	}
-	lines := []string{st.title.Render(clean(sums(s, o.Words)))}
+	lines := []string{st.title.Render(format.Printable(sums(s)))}
 	type section struct {
 		name string
 		table
 	}
 	sections := []section{
-		{"pools", poolTable(s.Pools, o.Words, st)}, {"GPUs", gpuTable(s.GPUs, all(len(s.GPUs)), o.Words, st)},
-		{"unfinished tasks", taskTable(s.Tasks, all(len(s.Tasks)), o, st)}, {"tenants", tenantTable(s.Tenants, o.Words)},
+		{"pools", poolTable(s.Pools, st)}, {"GPUs", gpuTable(s.GPUs, all(len(s.GPUs)), st)},
+		{"unfinished tasks", taskTable(s.Tasks, all(len(s.Tasks)), o, st)}, {"tenants", tenantTable(s.Tenants)},
 	}
 	if ledger := ledgerRows(s, ""); len(ledger) > 0 {
 		sections = append(sections, section{"models", ledgerTable(ledger, st)})
