@@ -18,6 +18,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"slices"
+	"sync"
 	"syscall"
 	"time"
 
@@ -84,22 +85,15 @@ func (c Cluster) Run(ctx context.Context) (code int, err error) {
 	if err := os.Setenv("RAY_ADDRESS", h.address); err != nil { // for the script, and the workers
 		return 0, err
 	}
-	if os.Getenv(trainPatience) == "" {
-		if err := os.Setenv(trainPatience, trainWaits); err != nil {
-			return 0, err
-		}
+	if err := os.Setenv(trainPatience, cmp.Or(os.Getenv(trainPatience), trainWaits)); err != nil {
+		return 0, err
 	}
 	fed, stop := context.WithCancel(ctx)
 	f := &feeder{Cluster: c, gcs: newGCS(h.address, token()), limits: l, workers: map[uint64]*worker{}, said: map[string]bool{}}
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		f.run(fed)
-	}()
-	defer func() {
-		stop()
-		<-done
-	}()
+	var feeding sync.WaitGroup
+	feeding.Go(func() { f.run(fed) })
+	defer feeding.Wait()
+	defer stop()
 	return c.attend(signals, h)
 }
 
@@ -130,13 +124,11 @@ const (
 func (c Cluster) attend(signals <-chan os.Signal, h head) (int, error) {
 	if len(c.Command) == 0 {
 		fmt.Fprintf(c.Out, "Ray is up at %s\n", h.address)
-		for {
-			select {
-			case <-signals:
-				return 0, nil
-			case err := <-h.ended():
-				return 0, h.lost(err)
-			}
+		select {
+		case <-signals:
+			return 0, nil
+		case err := <-h.ended():
+			return 0, h.lost(err)
 		}
 	}
 	script := exec.Command(c.Command[0], c.Command[1:]...) //nolint:noctx // it ends by itself, or is told to
@@ -193,15 +185,16 @@ func (c Cluster) limits(ctx context.Context) (limits, error) {
 func (c Cluster) endWorkers(ctx context.Context) error {
 	tasks, err := c.tasks(ctx)
 	for _, t := range tasks {
-		if _, e := c.API.Cancel(ctx, t.ID); e != nil && !ended(e) {
-			err = e
-		}
+		err = cmp.Or(c.cancel(ctx, t.ID), err)
 	}
 	return err
 }
 
-// ended reports whether something cannot be done to a task because it has ended.
-func ended(err error) bool {
-	e, is := errors.AsType[*client.Error](err)
-	return is && e.Code == work.CodeConflict
+// cancel cancels a task, unless it has ended already.
+func (c Cluster) cancel(ctx context.Context, id uint64) error {
+	_, err := c.API.Cancel(ctx, id)
+	if e, is := errors.AsType[*client.Error](err); is && e.Code == work.CodeConflict {
+		return nil
+	}
+	return err
 }

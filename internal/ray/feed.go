@@ -76,7 +76,7 @@ func (f *feeder) step(ctx context.Context) error {
 		if w.needless++; w.needless < 10 {
 			continue
 		}
-		if _, err := f.API.Cancel(ctx, id); err != nil && !ended(err) {
+		if err := f.cancel(ctx, id); err != nil {
 			return err
 		}
 	}
@@ -207,10 +207,7 @@ func (f *feeder) order(ctx context.Context, o size) error {
 	if spec.Image != "" {
 		f.inPod(&spec, o)
 	} else {
-		dir, err := os.Getwd()
-		if err != nil {
-			dir = ""
-		}
+		dir, _ := os.Getwd() // If it was removed, the worker gets a directory of its own.
 		spec.Shell = &apitype.Shell{Dir: dir, Environ: []byte(strings.Join(os.Environ(), "\x00"))}
 	}
 	t, err := f.API.Submit(ctx, spec, "")

@@ -1,6 +1,7 @@
 package ray
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -123,9 +124,7 @@ func (h head) ended() <-chan error {
 // lost is the error of a head that ended by itself, with what it said last.
 func (h head) lost(why error) error {
 	b, _ := os.ReadFile(filepath.Join(h.folder.path, saidFile))
-	if why == nil {
-		why = errors.New("it ended")
-	}
+	why = cmp.Or(why, errors.New("it ended"))
 	return fmt.Errorf("the Ray head failed: %w\n%s", why, strings.TrimSpace(string(b[max(0, len(b)-2000):])))
 }
 

@@ -73,10 +73,7 @@ func packages(program, pattern string) (names []string) {
 	if err != nil {
 		return nil
 	}
-	found, err := filepath.Glob(filepath.Join(filepath.Dir(path), "..", "lib", "python*", "*-packages", pattern))
-	if err != nil {
-		return nil
-	}
+	found, _ := filepath.Glob(filepath.Join(filepath.Dir(path), "..", "lib", "python*", "*-packages", pattern)) // A path that is no pattern has none.
 	for _, x := range found {
 		names = append(names, filepath.Base(x))
 	}

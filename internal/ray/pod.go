@@ -81,7 +81,7 @@ func (f *feeder) rest(ctx context.Context, s State) {
 				return
 			}
 		}
-		if _, err := f.API.Cancel(ctx, id); err != nil && !ended(err) {
+		if err := f.cancel(ctx, id); err != nil {
 			fmt.Fprintf(f.Err, "gpupool: cannot stop idle worker %d: %s\n", id, err)
 		}
 	}

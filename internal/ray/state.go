@@ -62,7 +62,6 @@ type label struct {
 type node struct {
 	id       string // Ray's
 	instance string // what its worker named it
-	kind     string
 	free     amounts
 	total    amounts
 	labels   map[string]string
@@ -177,8 +176,6 @@ func parseNode(m []byte) node {
 			n.id = hex.EncodeToString(f.bytes)
 		case 2:
 			n.instance = string(f.bytes)
-		case 3:
-			n.kind = string(f.bytes)
 		case 4:
 			n.free.add(f.bytes)
 		case 5:

@@ -34,15 +34,15 @@ func (e *exam) byGPU(describe func(GPU) string) string {
 	return strings.Join(texts, "; ")
 }
 
-// indicesWhere lists GPUs as nvidia-smi -i takes them.
-func (e *exam) indicesWhere(match func(GPU) bool) string {
+// indicesWhere lists the indices of the GPUs that match.
+func (e *exam) indicesWhere(separator string, match func(GPU) bool) string {
 	var indices []string
 	for _, g := range e.gpus {
 		if match(g) {
 			indices = append(indices, fmt.Sprint(g.Index))
 		}
 	}
-	return strings.Join(indices, ",")
+	return strings.Join(indices, separator)
 }
 
 // allocation checks that GPUs can be allocated whole, and several to one task.
@@ -68,7 +68,7 @@ func (e *exam) allocation() Result {
 	if !slices.ContainsFunc(e.gpus, GPU.usable) {
 		r = fail(MIG, "%s", limits)
 	}
-	return r.fix("sudo nvidia-smi -i " + e.indicesWhere(func(g GPU) bool { return g.Capabilities.MIG == gpu.MIGOn }) + " -mig 0    # on the host, for whole GPUs")
+	return r.fix("sudo nvidia-smi -i " + e.indicesWhere(",", func(g GPU) bool { return g.Capabilities.MIG == gpu.MIGOn }) + " -mig 0    # on the host, for whole GPUs")
 }
 
 // queries checks the optional NVML queries.

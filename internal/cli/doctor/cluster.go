@@ -5,8 +5,9 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
-	"strconv"
 	"strings"
+
+	core "k8s.io/api/core/v1"
 )
 
 // Apiserver answers questions about a Kubernetes cluster, in JSON.
@@ -54,8 +55,7 @@ func ExamineCluster(ctx context.Context, api Apiserver, inside bool) Report {
 		{"gpu-pod", x.gpuPod}, {"plain-pod", x.plainPod},
 	} {
 		res := c.run()
-		res.Group, res.Check = "Cluster", c.name
-		if r.add(res); c.name == "apiserver" && res.Level == Fail {
+		if r.add("Cluster", c.name, res); c.name == "apiserver" && res.Level == Fail {
 			break
 		}
 	}
@@ -125,45 +125,33 @@ func (x *cluster) rights() Result {
 	return ok("%s has the %d rights that it needs", who, len(needs))
 }
 
-type node struct {
-	Metadata struct {
-		Name   string
-		Labels map[string]string
-	}
-	Spec   struct{ Taints []struct{ Key string } }
-	Status struct {
-		Capacity, Allocatable map[string]string
-		Conditions            []condition
-	}
-}
-
-func countGPUs(resources map[string]string) (whole, parts int) {
+func countGPUs(resources core.ResourceList) (whole, parts int) {
 	for name, amount := range resources { // order: sums
-		n, _ := strconv.Atoi(amount) // GPU quantities are integers.
+		n := int(amount.Value())
 		if name == wholeGPU {
 			whole += n
-		} else if strings.HasPrefix(name, partOfGPUs) {
+		} else if strings.HasPrefix(string(name), partOfGPUs) {
 			parts += n
 		}
 	}
 	return whole, parts
 }
 
-// problem says why some of a node's GPUs cannot be used, or returns "".
-func (n *node) problem() string {
-	if status := findCondition(n.Status.Conditions, "Ready").Status; status != "True" && status != "" {
-		return n.Metadata.Name + " is not ready"
+// nodeProblem says why some of a node's GPUs cannot be used, or returns "".
+func nodeProblem(n *core.Node) string {
+	if slices.ContainsFunc(n.Status.Conditions, func(c core.NodeCondition) bool { return c.Type == core.NodeReady && c.Status != core.ConditionTrue }) {
+		return n.Name + " is not ready"
 	}
 	whole, parts := countGPUs(n.Status.Capacity)
 	usableWhole, usableParts := countGPUs(n.Status.Allocatable)
 	if unusable := whole + parts - usableWhole - usableParts; unusable > 0 {
-		return fmt.Sprintf("%s has %s, or its device plugin is down", n.Metadata.Name, plural(unusable, "unhealthy GPU"))
+		return fmt.Sprintf("%s has %s, or its device plugin is down", n.Name, plural(unusable, "unhealthy GPU"))
 	}
 	return ""
 }
 
 func (x *cluster) nodes() Result {
-	var l struct{ Items []*node }
+	var l core.NodeList
 	if _, err := x.get("/api/v1/nodes", &l); err != nil {
 		return fail(GPUs, "the nodes cannot be listed: %s", oneLine(err.Error()))
 	}
@@ -172,24 +160,24 @@ func (x *cluster) nodes() Result {
 	whole, parts := 0, 0
 	for _, n := range l.Items {
 		w, p := countGPUs(n.Status.Capacity)
-		product := n.Metadata.Labels["nvidia.com/gpu.product"]
-		if d, is := published[n.Metadata.Name]; w+p == 0 && is {
+		product := n.Labels["nvidia.com/gpu.product"]
+		if d, is := published[n.Name]; w+p == 0 && is {
 			w, p, product = d.whole, d.parts, d.product
 		}
-		if w+p == 0 && published[n.Metadata.Name].product == "" {
+		if w+p == 0 && published[n.Name].product == "" {
 			continue
 		}
-		whole, parts, with = whole+w, parts+p, append(with, n.Metadata.Name)
-		if slices.Contains(n.Spec.Taints, struct{ Key string }{labelHeld}) {
+		whole, parts, with = whole+w, parts+p, append(with, n.Name)
+		if slices.ContainsFunc(n.Spec.Taints, func(t core.Taint) bool { return t.Key == labelHeld }) {
 			x.tainted++
 		}
-		if problem := n.problem(); problem != "" {
+		if problem := nodeProblem(&n); problem != "" {
 			problems = append(problems, problem)
 		}
 		if product == "" {
-			nameless = append(nameless, n.Metadata.Name)
+			nameless = append(nameless, n.Name)
 		}
-		detail = append(detail, fmt.Sprintf("%s: %d GPUs, %d MIG instances, %s", n.Metadata.Name, w, p, product))
+		detail = append(detail, fmt.Sprintf("%s: %d GPUs, %d MIG instances, %s", n.Name, w, p, product))
 	}
 	switch {
 	case len(with) == 0:
@@ -243,11 +231,9 @@ func (x *cluster) published() map[string]devices {
 
 // accountAnnotations returns what the server has published on its ServiceAccount.
 func (x *cluster) accountAnnotations() (map[string]string, error) {
-	var account struct {
-		Metadata struct{ Annotations map[string]string }
-	}
+	var account core.ServiceAccount
 	_, err := x.get("/api/v1/namespaces/"+space+"/serviceaccounts/"+space, &account)
-	return account.Metadata.Annotations, err
+	return account.Annotations, err
 }
 
 // idle asks whether the server knows which GPUs idle. Where it does not, it has written why on its account: what keeps it
@@ -269,9 +255,7 @@ func (x *cluster) idle() Result {
 }
 
 func (x *cluster) namespaces() Result {
-	var l struct {
-		Items []struct{ Metadata struct{ Name string } }
-	}
+	var l core.NamespaceList
 	switch code, err := x.get("/api/v1/namespaces?labelSelector="+labelHeld+"%3Dtrue", &l); {
 	case code == http.StatusForbidden:
 		return skip("this account may not list namespaces")
@@ -279,7 +263,7 @@ func (x *cluster) namespaces() Result {
 		return fail(Start, "the namespaces cannot be listed: %s", oneLine(err.Error()))
 	}
 	for _, n := range l.Items {
-		x.held = append(x.held, n.Metadata.Name)
+		x.held = append(x.held, n.Name)
 	}
 	if len(x.held) == 0 {
 		return warn("no namespace is in the pool yet: pods get their GPUs past it").fix("kubectl label namespace NAME " + labelHeld + "=true")
@@ -326,9 +310,7 @@ func (x *cluster) try(resources map[string]any) (held bool, err error) {
 		"capabilities": map[string]any{"drop": []string{"ALL"}}, "seccompProfile": map[string]string{"type": "RuntimeDefault"},
 	}}
 	pod := map[string]any{"apiVersion": "v1", "kind": "Pod", "metadata": map[string]string{"generateName": "gpupool-doctor-"}, "spec": map[string]any{"containers": []any{k}}}
-	var made struct {
-		Spec struct{ SchedulingGates []struct{ Name string } }
-	}
+	var made core.Pod
 	_, err = x.api.Ask(x, http.MethodPost, "/api/v1/namespaces/"+x.held[0]+"/pods?dryRun=All", pod, &made)
-	return slices.ContainsFunc(made.Spec.SchedulingGates, func(g struct{ Name string }) bool { return g.Name == gate }), err
+	return slices.ContainsFunc(made.Spec.SchedulingGates, func(g core.PodSchedulingGate) bool { return g.Name == gate }), err
 }

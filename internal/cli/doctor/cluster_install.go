@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/goccy/go-yaml"
+	core "k8s.io/api/core/v1"
 
 	deploy "github.com/gpupool/gpupool/deploy/kubernetes"
 )
@@ -105,36 +106,17 @@ func (x *cluster) policy() Result {
 	return d.result(ok("admission policies gate pods without calling the webhook"), applyPolicy)
 }
 
-type condition struct{ Type, Status, Message string }
-
-func findCondition(all []condition, kind string) condition {
-	for _, c := range all {
+func podCondition(p *core.Pod, kind core.PodConditionType) core.PodCondition {
+	for _, c := range p.Status.Conditions {
 		if c.Type == kind {
 			return c
 		}
 	}
-	return condition{}
-}
-
-type serverPod struct {
-	Metadata struct {
-		Name   string
-		Labels map[string]string
-	}
-	Spec   struct{ NodeName string }
-	Status struct {
-		Phase             string
-		Conditions        []condition
-		ContainerStatuses []struct {
-			State struct {
-				Waiting struct{ Reason, Message string }
-			}
-		}
-	}
+	return core.PodCondition{}
 }
 
 func (x *cluster) server() Result {
-	var l struct{ Items []serverPod }
+	var l core.PodList
 	if _, err := x.get("/api/v1/namespaces/"+space+"/pods?labelSelector=app%3Dgpupool", &l); err != nil {
 		return fail(Start, "cannot list the server's pods: %s", oneLine(err.Error()))
 	}
@@ -142,10 +124,10 @@ func (x *cluster) server() Result {
 		return warn("no server runs in the namespace %s: GPU pods do not start until one does, here or elsewhere", space).fix(install)
 	}
 	var ready []string
-	var unready []serverPod
+	var unready []core.Pod
 	for _, p := range l.Items {
-		if findCondition(p.Status.Conditions, "Ready").Status == "True" {
-			ready = append(ready, p.Metadata.Name)
+		if podCondition(&p, core.PodReady).Status == core.ConditionTrue {
+			ready = append(ready, p.Name)
 		} else {
 			unready = append(unready, p)
 		}
@@ -155,18 +137,18 @@ func (x *cluster) server() Result {
 	}
 	why, fix := x.whyNotReady(&unready[0])
 	if len(ready) > 0 {
-		return warn("pod %s is not ready: %s", unready[0].Metadata.Name, why).fix(fix...)
+		return warn("pod %s is not ready: %s", unready[0].Name, why).fix(fix...)
 	}
-	return fail(Start, "pod %s is not ready, so no GPU pod starts: %s", unready[0].Metadata.Name, why).fix(fix...)
+	return fail(Start, "pod %s is not ready, so no GPU pod starts: %s", unready[0].Name, why).fix(fix...)
 }
 
-func (x *cluster) whyNotReady(p *serverPod) (why string, fix []string) {
-	kubectl, name := "kubectl -n "+space+" ", p.Metadata.Name
+func (x *cluster) whyNotReady(p *core.Pod) (why string, fix []string) {
+	kubectl, name := "kubectl -n "+space+" ", p.Name
 	var set struct {
 		Status struct{ UpdateRevision string }
 	}
 	_, err := x.get("/apis/apps/v1/namespaces/"+space+"/statefulsets/"+space, &set)
-	if err == nil && set.Status.UpdateRevision != p.Metadata.Labels["controller-revision-hash"] {
+	if err == nil && set.Status.UpdateRevision != p.Labels["controller-revision-hash"] {
 		return "it has an outdated spec, and a StatefulSet does not replace a pod that is not ready", []string{kubectl + "delete pod " + name}
 	}
 	if p.Spec.NodeName == "" {
@@ -174,12 +156,12 @@ func (x *cluster) whyNotReady(p *serverPod) (why string, fix []string) {
 			return why, []string{"kubectl get storageclass", "kubectl annotate storageclass NAME storageclass.kubernetes.io/is-default-class=true"}
 		}
 	}
-	why = "it is " + strings.ToLower(p.Status.Phase) + " and has not passed its readiness probe"
-	if c := findCondition(p.Status.Conditions, "PodScheduled"); c.Message != "" {
+	why = "it is " + strings.ToLower(string(p.Status.Phase)) + " and has not passed its readiness probe"
+	if c := podCondition(p, core.PodScheduled); c.Message != "" {
 		why = oneLine(c.Message)
 	}
 	for _, c := range p.Status.ContainerStatuses {
-		if waiting := c.State.Waiting; waiting.Reason != "" {
+		if waiting := c.State.Waiting; waiting != nil && waiting.Reason != "" {
 			why = strings.TrimSuffix(waiting.Reason+": "+oneLine(waiting.Message), ": ")
 		}
 	}
@@ -206,17 +188,11 @@ func (x *cluster) whyNoVolume(name string) string {
 
 type workload struct {
 	Metadata struct{ Namespace, Name string }
-	Spec     struct {
-		Template struct {
-			Spec struct {
-				Tolerations []struct{ Key, Operator string }
-			}
-		}
-	}
+	Spec     struct{ Template core.PodTemplateSpec }
 }
 
 func (w *workload) toleratesTaint() bool {
-	return slices.ContainsFunc(w.Spec.Template.Spec.Tolerations, func(t struct{ Key, Operator string }) bool {
+	return slices.ContainsFunc(w.Spec.Template.Spec.Tolerations, func(t core.Toleration) bool {
 		return t.Key == labelHeld || t.Key == "" && t.Operator == "Exists"
 	})
 }

@@ -153,16 +153,15 @@ func Examine(ctx context.Context, o Options) Report {
 	e := newExam(ctx, o)
 	r := Report{GPUs: e.gpus, machine: e.asked.Report}
 	for _, c := range checks() {
-		res := c.run(e)
-		res.Group, res.Check = c.group, c.name
-		r.add(res)
+		r.add(c.group, c.name, c.run(e))
 	}
 	r.Verdict = verdict(r.Results, e)
 	return r
 }
 
-// add counts a result.
-func (r *Report) add(x Result) {
+// add records and counts the result of a check.
+func (r *Report) add(group, check string, x Result) {
+	x.Group, x.Check = group, check
 	switch x.Level {
 	case OK:
 		r.Passed++

@@ -252,42 +252,24 @@ func lessVersion(a, b string) bool {
 	return len(as) < len(bs)
 }
 
+// boards maps words in the driver's name of a GPU to its model. The first match counts.
+var boards = []struct{ family, variant, model string }{
+	{"GB300", "", "GB300"}, {"B300", "", "B300"},
+	{"GB200", "", "GB200-186GB"}, {"B200", "", "B200-180GB"},
+	{"GH200", "144", "GH200-144GB"}, {"GH200", "", "GH200-96GB"}, {"H200", "", "H200-141GB"},
+	{"H100", "NVL", "H100-94GB"}, {"H100", "", "H100-80GB"},
+	{"A100", "40GB", "A100-40GB"}, {"A100", "", "A100-80GB"},
+	{"RTX PRO 6000", "", "RTX-PRO-6000-Blackwell"},
+}
+
 // board finds what is known of a GPU by the name that the driver gives it.
 func board(g GPU) (gpu.Model, bool) {
-	name := strings.ToUpper(g.Name)
-	has := func(words ...string) bool {
-		return !slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(name, w) })
+	name, models := strings.ToUpper(g.Name), gpu.Builtin()
+	for _, b := range boards {
+		i := slices.IndexFunc(models, func(m gpu.Model) bool { return m.Key == b.model })
+		if i >= 0 && strings.Contains(name, b.family) && strings.Contains(name, b.variant) {
+			return models[i], true
+		}
 	}
-	key := ""
-	switch {
-	case has("GB300"):
-		key = "GB300"
-	case has("B300"):
-		key = "B300"
-	case has("GB200"):
-		key = "GB200-186GB"
-	case has("B200"):
-		key = "B200-180GB"
-	case has("GH200", "144"):
-		key = "GH200-144GB"
-	case has("GH200"):
-		key = "GH200-96GB"
-	case has("H200"):
-		key = "H200-141GB"
-	case has("H100", "NVL"):
-		key = "H100-94GB"
-	case has("H100"):
-		key = "H100-80GB"
-	case has("A100", "40GB"):
-		key = "A100-40GB"
-	case has("A100"):
-		key = "A100-80GB"
-	case has("RTX PRO 6000"):
-		key = "RTX-PRO-6000-Blackwell"
-	}
-	i := slices.IndexFunc(gpu.Builtin(), func(m gpu.Model) bool { return m.Key == key })
-	if i < 0 {
-		return gpu.Model{}, false
-	}
-	return gpu.Builtin()[i], true
+	return gpu.Model{}, false
 }

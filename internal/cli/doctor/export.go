@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"runtime"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
 // Export returns the report for gpupool's maintainers. The NVML mock can load it as a machine, for which
@@ -11,7 +13,7 @@ import (
 // name paths, users and processes.
 func (r Report) Export(version string) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "# Hardware report of gpupool %s on %s/%s.\n", printable(version), runtime.GOOS, runtime.GOARCH)
+	fmt.Fprintf(&b, "# Hardware report of gpupool %s on %s/%s.\n", format.Printable(version), runtime.GOOS, runtime.GOARCH)
 	b.WriteString("# It contains no host names, user names, paths, processes, serial numbers or UUIDs.\n")
 	b.WriteString("# To replay it, set MOCK_NVML_CONFIG to this file (testdata/nvml/README.md).\n#\n")
 	fmt.Fprintf(&b, "# %s\n", r.Summary())
@@ -19,7 +21,7 @@ func (r Report) Export(version string) string {
 		fmt.Fprintf(&b, "#   %-4s  %s\n", x.Level, x.Check)
 	}
 	for _, g := range r.GPUs {
-		fmt.Fprintf(&b, "#\n# GPU %d: %s, %d MiB, MIG %s\n", g.Index, printable(g.Name), g.MemoryMiB, g.MIG)
+		fmt.Fprintf(&b, "#\n# GPU %d: %s, %d MiB, MIG %s\n", g.Index, format.Printable(g.Name), g.MemoryMiB, g.MIG)
 		can := g.Capabilities
 		for _, c := range []struct{ name, whyNot string }{
 			{"whole", can.NoWhole}, {"multi-gpu", can.NoMultiGPU}, {"mig-change", can.NoMIGChange}, {"mps", can.NoMPS}, {"checkpoint", can.NoCheckpoint},
@@ -30,7 +32,7 @@ func (r Report) Export(version string) string {
 			case c.whyNot == "":
 				fmt.Fprintf(&b, "#   %s: yes\n", c.name)
 			default:
-				fmt.Fprintf(&b, "#   %s: no: %s\n", c.name, withoutPaths(printable(c.whyNot)))
+				fmt.Fprintf(&b, "#   %s: no: %s\n", c.name, withoutPaths(format.Printable(c.whyNot)))
 			}
 		}
 	}

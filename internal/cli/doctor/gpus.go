@@ -265,22 +265,13 @@ func (e *exam) fabric() Result {
 
 // persistence: does the driver stay loaded while nobody uses a GPU?
 func (e *exam) persistence() Result {
-	var off []string
-	known := 0
-	for _, g := range e.gpus {
-		if g.Persistence != "" {
-			known++
-		}
-		if g.Persistence == "off" {
-			off = append(off, fmt.Sprint(g.Index))
-		}
-	}
+	off := e.indicesWhere(", ", func(g GPU) bool { return g.Persistence == "off" })
 	switch {
-	case known == 0:
+	case !slices.ContainsFunc(e.gpus, func(g GPU) bool { return g.Persistence != "" }):
 		return skip("the persistence mode is unknown")
-	case len(off) == 0:
+	case off == "":
 		return ok("persistence mode is on: the driver stays loaded between tasks")
 	}
-	return warn("persistence mode is off on GPU %s: tasks start more slowly, and Hopper and later lose their MIG mode when the driver unloads", strings.Join(off, ", ")).
+	return warn("persistence mode is off on GPU %s: tasks start more slowly, and Hopper and later lose their MIG mode when the driver unloads", off).
 		fix("sudo systemctl enable --now nvidia-persistenced || sudo nvidia-smi -pm 1")
 }

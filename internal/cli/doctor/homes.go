@@ -12,6 +12,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	core "k8s.io/api/core/v1"
 )
 
 // SharedHome describes a cluster with kubernetes.shared_home, as seen from the server's machine.
@@ -41,12 +43,10 @@ done`
 // ExamineHomes adds the checks of shared homes to a cluster's report. It runs a short pod on each node.
 func ExamineHomes(ctx context.Context, api Apiserver, o SharedHome, r Report) Report {
 	x := &cluster{Context: ctx, api: api}
-	results := []Result{x.sharedHomes(o), sharedListen(o.Listen)}
-	for i, name := range []string{"homes", "listen"} {
-		results[i].Group, results[i].Check = "Cluster", name
-		r.add(results[i])
-	}
-	if results[0].Level == Fail {
+	homes := x.sharedHomes(o)
+	r.add("Cluster", "homes", homes)
+	r.add("Cluster", "listen", sharedListen(o.Listen))
+	if homes.Level == Fail {
 		r.Verdict = "tasks without an image cannot run on every node yet"
 	}
 	return r
@@ -61,13 +61,13 @@ func sharedListen(listen string) Result {
 }
 
 func (x *cluster) sharedHomes(o SharedHome) Result {
-	var list struct{ Items []*node }
+	var list core.NodeList
 	_, err := x.get("/api/v1/nodes", &list)
 	listed, _ := exec.CommandContext(x, "sh", "-c", listSubjects).Output() // A machine may have no users.
 	subjects := string(listed) + "binary " + o.Binary
 	var names []string
 	for _, n := range list.Items {
-		names, subjects = append(names, n.Metadata.Name), subjects+"\nnode "+n.Metadata.Name
+		names, subjects = append(names, n.Name), subjects+"\nnode "+n.Name
 	}
 	here, err2 := exec.CommandContext(x, "sh", "-c", survey, "sh", subjects).Output()
 	if err := cmp.Or(err, err2); err != nil {

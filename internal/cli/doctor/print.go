@@ -1,9 +1,12 @@
 package doctor
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
 // Write writes the report for people: a line for each check, with its fixes. Skipped checks
@@ -26,14 +29,14 @@ func (r Report) Write(w io.Writer, verbose bool, paint func(Level, string) strin
 			group = x.Group
 			fmt.Fprintf(w, "%s\n", group)
 		}
-		fmt.Fprintf(w, "  %s  %-*s  %s\n", paint(x.Level, fmt.Sprintf("%-4s", x.Level)), wide, x.Check, printable(x.Text))
+		fmt.Fprintf(w, "  %s  %-*s  %s\n", paint(x.Level, fmt.Sprintf("%-4s", x.Level)), wide, x.Check, format.Printable(x.Text))
 		if verbose {
 			for _, d := range x.Detail {
-				fmt.Fprintf(w, "%s%s\n", indent, printable(d))
+				fmt.Fprintf(w, "%s%s\n", indent, format.Printable(d))
 			}
 		}
 		for _, f := range x.Fix {
-			fmt.Fprintf(w, "%s$ %s\n", indent, printable(f))
+			fmt.Fprintf(w, "%s$ %s\n", indent, format.Printable(f))
 		}
 	}
 	if len(skipped) > 0 {
@@ -45,26 +48,11 @@ func (r Report) Write(w io.Writer, verbose bool, paint func(Level, string) strin
 // Summary is the last line: the counts, and what gpupool would do here.
 func (r Report) Summary() string {
 	var counts []string
-	for _, c := range []struct {
-		n     int
-		level Level
-	}{{r.Failed, Fail}, {r.Warned, Warn}} {
-		if c.n > 0 {
-			counts = append(counts, fmt.Sprintf("%d %s", c.n, c.level))
-		}
+	if r.Failed > 0 {
+		counts = append(counts, fmt.Sprintf("%d fail", r.Failed))
 	}
-	if len(counts) == 0 {
-		counts = append(counts, "all ok")
+	if r.Warned > 0 {
+		counts = append(counts, fmt.Sprintf("%d warn", r.Warned))
 	}
-	return strings.Join(counts, ", ") + ": " + r.Verdict
-}
-
-// printable keeps what other programs wrote from moving the cursor.
-func printable(s string) string {
-	return strings.Map(func(r rune) rune {
-		if r < ' ' || r == 0x7f || r >= 0x80 && r < 0xa0 {
-			return ' '
-		}
-		return r
-	}, s)
+	return cmp.Or(strings.Join(counts, ", "), "all ok") + ": " + r.Verdict
 }

@@ -14,21 +14,17 @@ type Server struct {
 
 // AddServer adds those checks. They only warn, so the verdict stands.
 func (r *Report) AddServer(s Server) {
-	add := func(check string, x Result) {
-		x.Group, x.Check = "gpupool", check
-		r.add(x)
-	}
 	switch {
 	case s.Issuer == "":
 	case s.IssuerErr != nil:
-		add("oidc", warn("%s", oneLine(s.IssuerErr.Error())).fix("curl "+strings.TrimRight(s.Issuer, "/")+"/.well-known/openid-configuration"))
+		r.add("gpupool", "oidc", warn("%s", oneLine(s.IssuerErr.Error())).fix("curl "+strings.TrimRight(s.Issuer, "/")+"/.well-known/openid-configuration"))
 	case !s.DeviceFlow:
-		add("oidc", warn("%s offers no device flow: gpupool login will ask for a token", s.Issuer))
+		r.add("gpupool", "oidc", warn("%s offers no device flow: gpupool login will ask for a token", s.Issuer))
 	default:
-		add("oidc", ok("the OIDC issuer %s responds", s.Issuer))
+		r.add("gpupool", "oidc", ok("the OIDC issuer %s responds", s.Issuer))
 	}
 	if s.TaskUser != "" && (s.EngineUser == "" || s.EngineUser == s.TaskUser) {
-		add("engines", warn("inference engines run as %s, so token tenants' tasks can read their secrets: set process.users.models to another user", s.TaskUser).
+		r.add("gpupool", "engines", warn("inference engines run as %s, so token tenants' tasks can read their secrets: set process.users.models to another user", s.TaskUser).
 			fix("sudo useradd --system --create-home --home-dir /var/lib/gpupool-models gpupool-models"))
 	}
 }

@@ -8,38 +8,32 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// client is a program known to keep GPUs open.
+// client is a program that keeps GPUs open.
 type client struct {
-	service string // systemd's name of it
-	why     string
-	blocks  bool // changes of MIG mode
-	stop    string
+	what string
+	stop string // the command that stops it; empty if it does not block a change of MIG mode
 }
 
-// known says what a program is.
-func known(name string) (client, bool) {
-	unit := func(service, why string) (client, bool) {
-		return client{service: service, why: why, blocks: true, stop: "sudo systemctl stop " + service}, true
-	}
+func clientOf(p proc) client {
 	switch {
-	case name == "nv-hostengine":
-		return unit("nvidia-dcgm", "DCGM host engine")
-	case name == "dcgm-exporter":
-		return unit("dcgm-exporter", "DCGM exporter")
-	case strings.HasPrefix(name, "nvsm"):
-		return unit("nvsm", "NVIDIA System Management")
-	case name == "nvidia-device-plugin":
-		return client{service: name, why: "Kubernetes device plugin", blocks: true, stop: "kubectl label node \"$(hostname)\" nvidia.com/gpu.deploy.device-plugin=false --overwrite"}, true
-	case name == "nvidia-persistenced":
-		return client{service: name, why: "persistence daemon, does not block"}, true
-	case name == "nv-fabricmanager":
-		return client{service: "nvidia-fabricmanager", why: "Fabric Manager, does not block"}, true
-	case strings.HasPrefix(name, "nvidia-cuda-mps"):
-		return client{service: name, why: "MPS", blocks: true, stop: "echo quit | sudo nvidia-cuda-mps-control"}, true
-	case name == "gpupool":
-		return client{service: "gpupool", why: "this server"}, true
+	case p.name == "nv-hostengine":
+		return client{"DCGM host engine", "sudo systemctl stop nvidia-dcgm"}
+	case p.name == "dcgm-exporter":
+		return client{"DCGM exporter", "sudo systemctl stop dcgm-exporter"}
+	case strings.HasPrefix(p.name, "nvsm"):
+		return client{"NVIDIA System Management", "sudo systemctl stop nvsm"}
+	case p.name == "nvidia-device-plugin":
+		return client{"Kubernetes device plugin", `kubectl label node "$(hostname)" nvidia.com/gpu.deploy.device-plugin=false --overwrite`}
+	case p.name == "nvidia-persistenced":
+		return client{what: "persistence daemon, does not block"}
+	case p.name == "nv-fabricmanager":
+		return client{what: "Fabric Manager, does not block"}
+	case strings.HasPrefix(p.name, "nvidia-cuda-mps"):
+		return client{"MPS", "echo quit | sudo nvidia-cuda-mps-control"}
+	case p.name == "gpupool":
+		return client{what: "this server"}
 	}
-	return client{}, false
+	return client{"unknown client", fmt.Sprintf("sudo kill %d    # %s, after asking its owner", p.pid, p.name)}
 }
 
 // clients: who holds GPUs open, and so stops MIG mode from changing?
@@ -52,12 +46,9 @@ func (e *exam) clients() Result {
 		if len(p.nodes) == 0 {
 			continue
 		}
-		c, is := known(p.name)
-		if !is {
-			c = client{why: "unknown client", blocks: true, stop: fmt.Sprintf("sudo kill %d    # %s, after asking its owner", p.pid, p.name)}
-		}
-		lines = append(lines, fmt.Sprintf("%s, %s: %s", p, c.why, strings.Join(p.nodes, " ")))
-		if c.blocks {
+		c := clientOf(p)
+		lines = append(lines, fmt.Sprintf("%s, %s: %s", p, c.what, strings.Join(p.nodes, " ")))
+		if c.stop != "" {
 			block = append(block, p.String())
 			fixes = append(fixes, c.stop)
 		}
@@ -69,21 +60,18 @@ func (e *exam) clients() Result {
 	if !e.can(capPtrace) {
 		blind = "; this user sees only its own processes"
 	}
+	hold := "hold"
+	if len(block) == 1 {
+		hold = "holds"
+	}
 	wanted := slices.ContainsFunc(e.gpus, func(g GPU) bool { return g.MIG == "off" && g.Capabilities.NoMIGChange == "" || g.pending() })
 	switch {
 	case len(block) > 0 && wanted:
-		return warn("the MIG mode cannot change while %s %s GPUs open, so fractions are shares%s", strings.Join(block, ", "), oneOr(len(block), "holds", "hold"), blind).fix(fixes...).with(lines...)
+		return warn("the MIG mode cannot change while %s %s GPUs open, so fractions are shares%s", strings.Join(block, ", "), hold, blind).fix(fixes...).with(lines...)
 	case len(block) > 0:
-		return ok("%s %s GPUs open, but the MIG mode need not change%s", strings.Join(block, ", "), oneOr(len(block), "holds", "hold"), blind).with(lines...)
+		return ok("%s %s GPUs open, but the MIG mode need not change%s", strings.Join(block, ", "), hold, blind).with(lines...)
 	}
 	return ok("no process blocks a change of MIG mode%s", blind).with(lines...)
-}
-
-func oneOr(n int, one, many string) string {
-	if n == 1 {
-		return one
-	}
-	return many
 }
 
 // caps checks the capability nodes that grant access to MIG.

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -99,18 +100,11 @@ func run(ctx context.Context, name string, args ...string) (string, error) {
 		return "", fmt.Errorf("%s did not finish within %s", name, runLimit)
 	}
 	if ended, is := errors.AsType[*exec.ExitError](err); is {
-		return string(out), fmt.Errorf("%s %s: %s", name, strings.Join(args, " "), last(string(ended.Stderr), err.Error()))
+		said := strings.TrimSpace(string(ended.Stderr))
+		lastLine := strings.TrimSpace(said[strings.LastIndex(said, "\n")+1:])
+		return string(out), fmt.Errorf("%s %s: %s", name, strings.Join(args, " "), cmp.Or(lastLine, err.Error()))
 	}
 	return string(out), err
-}
-
-// last is the last line that says something, or else what.
-func last(s, otherwise string) string {
-	lines := strings.Split(strings.TrimSpace(s), "\n")
-	if l := strings.TrimSpace(lines[len(lines)-1]); l != "" {
-		return l
-	}
-	return otherwise
 }
 
 // readDisk writes a small file into dir, if there is one, and removes it.

@@ -40,9 +40,9 @@ func (i Installer) writeCompanions(ctx context.Context, u Unit) (changed bool, e
 	if err != nil {
 		return false, err
 	}
-	tasks, err1 := i.write(tasksUnitFile, text, 0o644)
-	slice, err2 := i.write(sliceFile, sliceText, 0o644)
-	logind, err3 := i.write(logindFile, logindText, 0o644)
+	tasks, err1 := i.write(tasksUnitFile, text)
+	slice, err2 := i.write(sliceFile, sliceText)
+	logind, err3 := i.write(logindFile, logindText)
 	if logind {
 		i.reloadLogind(ctx)
 	}

@@ -1,6 +1,7 @@
 package systemd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,8 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/fsutil"
 )
 
 const (
@@ -97,7 +100,7 @@ func (i Installer) Install(ctx context.Context, u Unit, settings string) error {
 	if err := i.settings(u, settings); err != nil {
 		return err
 	}
-	changed, err := i.write(UnitFile, text, 0o644)
+	changed, err := i.write(UnitFile, text)
 	if err != nil {
 		return err
 	}
@@ -132,10 +135,7 @@ func (i Installer) replaced(ctx context.Context, u Unit) bool {
 
 // dataFolder makes the folder, and gives it to who runs the service.
 func (i Installer) dataFolder(u Unit) error {
-	owner := "root"
-	if u.User != "" {
-		owner = u.User
-	}
+	owner := cmp.Or(u.User, "root")
 	uid, gid, err := ids(owner)
 	if err != nil {
 		return err
@@ -175,12 +175,12 @@ func (i Installer) settings(u Unit, text string) error {
 		i.say("keep %s", u.Config)
 		return nil
 	}
-	_, err := i.write(u.Config, text, 0o644)
+	_, err := i.write(u.Config, text)
 	return err
 }
 
 // write puts a file in place whole, unless it says the same already.
-func (i Installer) write(path, text string, mode fs.FileMode) (changed bool, err error) { //nolint:unparam // Each caller states its file's mode.
+func (i Installer) write(path, text string) (changed bool, err error) {
 	at := i.path(path)
 	was, err := os.ReadFile(at)
 	switch {
@@ -197,11 +197,10 @@ func (i Installer) write(path, text string, mode fs.FileMode) (changed bool, err
 	if err := os.MkdirAll(filepath.Dir(at), 0o755); err != nil { //nolint:gosec // as all of /etc
 		return false, err
 	}
-	tmp := at + ".new"
-	if err := os.WriteFile(tmp, []byte(text), mode); err != nil {
+	if err := fsutil.WriteFile(at, []byte(text), 0o644); err != nil {
 		return false, fmt.Errorf("%w: install as root: sudo gpupool service install", err)
 	}
-	return true, os.Rename(tmp, at)
+	return true, nil
 }
 
 func (i Installer) systemctl(ctx context.Context, args ...string) error {
@@ -220,10 +219,7 @@ func (i Installer) state(ctx context.Context, ask string) string {
 	}
 	said, _ := i.Systemctl(ctx, ask, Name) // it fails for every state but the best, and says which
 	word, _, _ := strings.Cut(said, "\n")
-	if word == "" {
-		return "unknown"
-	}
-	return word
+	return cmp.Or(word, "unknown")
 }
 
 // stale tells whether systemd has not read the unit that is there, as after an install that
