@@ -20,6 +20,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/backup"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
+	"github.com/gpupool/gpupool/internal/site/shim"
 )
 
 // writeBackup is gpupool backup.
@@ -118,7 +119,7 @@ func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 		return r, err
 	}
 	run := filepath.Join(o.Data, "run")
-	if r.Ended, err = process.Shutdown(ctx, run); err != nil {
+	if r.Ended, err = shim.Shutdown(ctx, run); err != nil {
 		return r, err
 	}
 	r.Kept, err = staged.Install([]string{journalFile, seenFile}, func(kept string) error {

@@ -1,14 +1,17 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"hash/fnv"
 	"log/slog"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
@@ -17,18 +20,6 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/fake"
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia"
 )
-
-// nvmlCommand makes this binary the helper that speaks to NVML (see package nvidia).
-const nvmlCommand = "__nvml"
-
-// nvmlMain is the helper: its one argument is the library, if the settings name one.
-func nvmlMain(args []string) int {
-	library := ""
-	if len(args) > 0 {
-		library = args[0]
-	}
-	return nvidia.HelperMain(library)
-}
 
 // openDriver opens the GPUs to serve: the NVIDIA GPUs of this machine, unless fake ones
 // are asked for or there are none. It returns the driver's name, and what to call its GPUs.
@@ -79,11 +70,8 @@ func nvidiaOptions(ctx context.Context, cfg config.Config, log *slog.Logger) (nv
 	}, nil
 }
 
-// unlock undoes nvidia.lock where the service is removed.
-func unlock() error { return nvidia.Unlock(nvidiaRoot()) }
-
-// hidden are the GPUs that are left in MIG mode and not cut; none where nobody tells.
-func hidden(ctx context.Context) (gpus []string) {
+// emptyMIG lists the GPUs in MIG mode that have no instance, or none if NVML does not respond.
+func emptyMIG(ctx context.Context) (gpus []string) {
 	h, _ := hardwareOf(config.Default())(ctx)
 	for _, g := range h.GPUs {
 		if g.MIG == "on" && g.Instances == 0 {
@@ -144,4 +132,32 @@ func fakeDriver(shape, data string, log *slog.Logger) (driver.Driver, string, er
 	}
 	faults := func(err error) { log.Warn("invalid line in the fake-faults file", "err", err) }
 	return fake.Faulty(d, filepath.Join(data, "fake-faults"), faults), fmt.Sprintf("fake GPUs (%s), %s: processes are real, GPUs are not", shape, why), nil
+}
+
+// probeWait bounds the probe of the driver library.
+const probeWait = 20 * time.Second
+
+// probeCheckpoint returns the command that moves a parked task's GPU memory to host memory, or why tasks
+// on real GPUs cannot be parked: a process that is merely stopped would keep its GPU. The driver library
+// is loaded in another process, as everywhere.
+func probeCheckpoint(ctx context.Context, exe string, c config.Config) (command []string, whyNot string) {
+	if configured := c.Elastic.Checkpoint; len(configured) > 0 {
+		if _, err := exec.LookPath(configured[0]); err != nil {
+			return nil, "elastic.gpu_checkpoint cannot be run: " + err.Error()
+		}
+		return configured, ""
+	}
+	if c.Server.Fake != "" {
+		return nil, ""
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeWait)
+	defer cancel()
+	probe := exec.CommandContext(ctx, exe, checkpointCommand, "--probe")
+	probe.WaitDelay = time.Second
+	out, err := probe.CombinedOutput()
+	if err != nil {
+		said, _, _ := strings.Cut(strings.TrimSpace(strings.ToValidUTF8(string(out), "?")), "\n")
+		return nil, cmp.Or(said, "the probe of libcuda.so.1 failed: "+err.Error())
+	}
+	return []string{exe, checkpointCommand}, ""
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/cli/admin"
+	"github.com/gpupool/gpupool/internal/fsutil"
 	"github.com/gpupool/gpupool/internal/journal"
 	"github.com/gpupool/gpupool/internal/journal/bolt"
 	"github.com/gpupool/gpupool/internal/journal/portable"
@@ -22,14 +23,12 @@ import (
 
 // journalTool does what a command of the group journal asks for.
 func journalTool(ctx context.Context, o admin.JournalOptions) (r admin.JournalReport, err error) {
-	r.Journal = shownAddress(o.Address)
+	r.Journal, r.File = shownAddress(o.Address), o.File
 	o.Config.Server.Data = o.Data
 	switch o.Do {
 	case admin.JournalBackup:
-		r.File = o.File
 		return writeBackup(ctx, o, r)
 	case admin.JournalRestore:
-		r.File = o.File
 		return restoreBackup(ctx, o, r)
 	}
 	writes := o.Do == admin.JournalImport || o.Do == admin.JournalCompact
@@ -67,12 +66,13 @@ func journalAction(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 	switch o.Do {
 	case admin.JournalExport:
 		err = patiently(func() error {
-			r, err = exportJournal(ctx, o, r, j)
-			return err
+			return writeWhole(o.File, func(w io.Writer) (err error) {
+				r.Last, err = portable.Export(ctx, j, w, func(uint64) { o.Progress(1) })
+				return err
+			})
 		})
 		return r, err
 	case admin.JournalImport:
-		r.File = o.File
 		from, err := portable.Open(o.File)
 		if err != nil {
 			return r, err
@@ -187,34 +187,18 @@ func patiently(read func() error) (err error) {
 	return err
 }
 
-// exportJournal writes a copy.
-func exportJournal(ctx context.Context, o admin.JournalOptions, r admin.JournalReport, j journal.Journal) (admin.JournalReport, error) {
-	r.File = o.File
-	err := writeWhole(o.File, func(w io.Writer) (err error) {
-		r.Last, err = portable.Export(ctx, j, w, func(uint64) { o.Progress(1) })
-		return err
-	})
-	return r, err
-}
-
 // writeWhole writes a file that only its owner can read, and that appears when it is whole.
 func writeWhole(path string, write func(io.Writer) error) error {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		return fmt.Errorf("cannot write the backup: %s is not a regular file", path)
 	}
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*")
-	if err != nil {
+	began := false
+	err := fsutil.Replace(path, 0o600, func(w io.Writer) error {
+		began = true
+		return write(w)
+	})
+	if err != nil && !began {
 		return fmt.Errorf("cannot write the backup: %w", err)
-	}
-	defer os.Remove(f.Name()) //nolint:errcheck // renamed already when all went well
-	if err = write(f); err == nil {
-		err = f.Sync()
-	}
-	if e := f.Close(); err == nil {
-		err = e
-	}
-	if err == nil {
-		err = os.Rename(f.Name(), path)
 	}
 	return err
 }

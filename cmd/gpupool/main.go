@@ -19,9 +19,12 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/report"
 	"github.com/gpupool/gpupool/internal/cli/task"
 	"github.com/gpupool/gpupool/internal/cli/top"
-	"github.com/gpupool/gpupool/internal/site/checkpoint"
+	"github.com/gpupool/gpupool/internal/site/checkpoint/cudahelper"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia"
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/nvmlhelper"
 	"github.com/gpupool/gpupool/internal/site/kubernetes"
-	"github.com/gpupool/gpupool/internal/site/runner/process"
+	"github.com/gpupool/gpupool/internal/site/runner/cgroup"
+	"github.com/gpupool/gpupool/internal/site/shim"
 	"github.com/gpupool/gpupool/internal/slurm/commands"
 	release "github.com/gpupool/gpupool/internal/version"
 )
@@ -29,33 +32,48 @@ import (
 // version is set by the linker (see Makefile).
 var version = ""
 
+// The first argument chooses a helper process. Running tasks and installed units have these words
+// in their command lines, so they never change.
+const (
+	shimCommand       = "__shim"
+	nvmlCommand       = "__nvml"
+	checkpointCommand = "__checkpoint"
+	workerCommand     = "__worker"
+)
+
 func main() { os.Exit(run()) }
 
+// run is every process that this binary can be.
 func run() int {
 	env := &base.Env{Version: release.Current(version), Out: os.Stdout, Err: os.Stderr, In: os.Stdin}
-	if args, ok := commands.Invoked(os.Args); ok {
+	if args, ok := commands.Invoked(os.Args); ok { // sbatch, squeue and the others, by the name of a link
 		return task.Slurm(context.Background(), env, args)
 	}
-	if len(os.Args) > 1 && os.Args[1] == shimCommand {
-		return process.ShimMain(os.Args[2:])
+	if len(os.Args) > 1 {
+		switch args := os.Args[2:]; os.Args[1] {
+		case shimCommand: // supervises one member of a task, and outlives the server
+			return shim.Main(args)
+		case nvmlCommand: // calls NVML for the server; its argument is the library, if one is configured
+			return nvmlhelper.Main(append(args, "")[0])
+		case checkpointCommand: // moves a parked task's GPU memory to host memory and back
+			return cudahelper.Main(args, os.Stdout, os.Stderr)
+		case workerCommand: // runs inference engines on a GPU, as a task of the pool
+			return workerMain(args)
+		}
 	}
-	if len(os.Args) > 1 && os.Args[1] == checkpointCommand {
-		return checkpoint.Main(os.Args[2:], os.Stdout, os.Stderr)
-	}
-	if len(os.Args) > 1 && os.Args[1] == nvmlCommand {
-		return nvmlMain(os.Args[2:])
-	}
-	if len(os.Args) > 1 && os.Args[1] == workerCommand {
-		return workerMain(os.Args[2:])
-	}
+	return commandLine(env)
+}
+
+// commandLine runs one of gpupool's commands. The server is one of them: gpupool serve.
+func commandLine(env *base.Env) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	host := admin.Host{Serve: serve, Journal: journalTool, Doctor: examine, Unlock: releaseMachine, EmptyMIG: hidden, LeaveCluster: kubernetes.Leave}
+	host := admin.Host{Serve: serve, Journal: journalTool, Doctor: examine, Unlock: releaseMachine, EmptyMIG: emptyMIG, LeaveCluster: kubernetes.Leave}
 	return cli.Main(ctx, env, os.Args[1:], top.Commands, ray.Commands, report.Commands, host.Commands, lab.Commands)
 }
 
 // releaseMachine undoes what a server has changed outside its own files.
 func releaseMachine() error {
-	process.RemoveCgroups()
-	return unlock()
+	cgroup.RemoveCgroups()
+	return nvidia.Unlock(nvidiaRoot())
 }

@@ -18,10 +18,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/podman"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
+	"github.com/gpupool/gpupool/internal/site/shim"
+	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
-
-// shimCommand makes this binary the shim of one member (see package process).
-const shimCommand = "__shim"
 
 // openRunner makes the runner that the settings say. All of them keep members in one folder,
 // so that another setting finds what runs.
@@ -59,7 +58,7 @@ func openRunner(ctx context.Context, c config.Config, log *slog.Logger) (local.R
 // configureGPUs sets how tasks are told of their GPUs, fenced and parked. The driver is open already.
 func configureGPUs(ctx context.Context, o *process.Options, exe string, c config.Config) {
 	o.UUIDs = c.Process.VisibleDevices == "uuids"
-	if c.Server.Fake != "" || !served(filepath.Join(c.Server.Data, "nvidia")) {
+	if c.Server.Fake != "" || !served(nvidiaDir(c)) {
 		o.Checkpoint = c.Elastic.Checkpoint
 		o.UUIDs = o.UUIDs || loaded("") // the number of a fake GPU would name a real one
 		return
@@ -84,7 +83,7 @@ func sharedHome(c config.Config) (*kubernetes.Home, error) {
 	}
 	o := process.Options{Secrets: access.Secrets(c), Dirs: c.Tasks.Dirs}
 	o.Users, o.DefaultUser, err = users(c.Process)
-	return &kubernetes.Home{Program: []string{exe, shimCommand, process.HomeWord}, Pack: o.Pack}, err
+	return &kubernetes.Home{Program: []string{exe, shimCommand, shim.HomeCommand}, Pack: o.Pack}, err
 }
 
 // users reads whom tasks run as. That a task of a wrong user would fail is found here.
@@ -125,7 +124,7 @@ type noImages struct{ *process.Runner }
 // Start implements runner.Runner.
 func (r noImages) Start(ctx context.Context, s runner.Spec) error {
 	if err := r.Refuses(s.Container); err != nil {
-		return r.StartIn(ctx, s, process.Container{Refused: err.Error()})
+		return r.StartIn(ctx, s, protocol.Container{Refused: err.Error()})
 	}
 	return r.Runner.Start(ctx, s)
 }

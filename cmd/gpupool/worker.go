@@ -2,18 +2,22 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
+	"net"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/models/worker"
+	"github.com/gpupool/gpupool/internal/server/config"
 	modelserving "github.com/gpupool/gpupool/internal/server/serving"
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia"
+	"github.com/gpupool/gpupool/internal/site/kubernetes"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/relay"
 )
-
-// workerCommand makes this binary the program of a task that runs engines for the model endpoint.
-const workerCommand = "__worker"
 
 func workerMain(args []string) int {
 	exe, err := os.Executable()
@@ -50,4 +54,76 @@ func workerMain(args []string) int {
 			return devices, err
 		},
 	})
+}
+
+// installFlag makes the worker command the init container of a worker's pod.
+const installFlag = "--install"
+
+// podWorkers says how model workers run in a cluster.
+func podWorkers(k config.Kubernetes) (w kubernetes.Workers, err error) {
+	exe, err := os.Executable()
+	if err != nil {
+		return w, err
+	}
+	w.Tenant, w.Command = modelserving.Tenant, []string{exe, workerCommand}
+	if k.PodTemplate != "" {
+		if w.Template, err = kubernetes.ReadPodTemplate(k.PodTemplate); err != nil {
+			return w, err
+		}
+	}
+	if os.Getenv("GPUPOOL_WEBHOOK_PORT") == "" { // only the server's pod has it
+		return w, nil
+	}
+	_, command, err := modelserving.MountProgram(exe)
+	if err != nil {
+		return w, fmt.Errorf("cannot find the files that workers need to run gpupool: %w", err)
+	}
+	w.Dir, w.Install, w.Installed = filepath.Dir(modelserving.ContainerLoader), []string{exe, workerCommand, installFlag}, append(command, workerCommand) //nolint:gocritic // command is not used again.
+	w.ServerPod, err = os.Hostname()
+	return w, err
+}
+
+// installWorker copies this program, with its loader and C library, to where an engine's image can run it.
+func installWorker(exe string) error {
+	files, _, err := modelserving.MountProgram(exe)
+	for _, f := range files {
+		err = errors.Join(err, copyExecutable(f.Source, f.Target))
+	}
+	return err
+}
+
+func copyExecutable(source, target string) error {
+	from, err := os.Open(source)
+	if err != nil {
+		return err
+	}
+	defer from.Close()
+	if err := os.MkdirAll(filepath.Dir(target), 0o755); err != nil { //nolint:gosec // the engine's image may have any user
+		return err
+	}
+	to, err := os.OpenFile(target, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o755) //nolint:gosec // as above
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(to, from)
+	return errors.Join(err, to.Close())
+}
+
+// prepareWorkerPod takes the worker's standard input from the relay, if its pod has one.
+func prepareWorkerPod() error {
+	hash := os.Getenv(relay.Variable)
+	if hash == "" {
+		return nil
+	}
+	l, err := net.ListenTCP("tcp", &net.TCPAddr{Port: relay.Port})
+	if err != nil {
+		return err
+	}
+	stdin, input, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	os.Stdin = stdin
+	go relay.Serve(l, hash, input)
+	return nil
 }

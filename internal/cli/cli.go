@@ -9,7 +9,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 
@@ -38,7 +37,7 @@ func ownCommands(env *base.Env) []*cobra.Command {
 
 // Main runs a command line and returns the exit code.
 func Main(ctx context.Context, a *base.Env, args []string, others ...Subject) int {
-	root := Root(a, others...)
+	root := build(a, others, args)
 	// Registering completions visits every flag of every command, a quarter of the start-up time.
 	if slices.Contains(args, cobra.ShellCompRequestCmd) || slices.Contains(args, cobra.ShellCompNoDescRequestCmd) {
 		a.RegisterCompletions(root)
@@ -69,8 +68,26 @@ func Main(ctx context.Context, a *base.Env, args []string, others ...Subject) in
 	return code
 }
 
-// Root builds the tree of commands.
-func Root(a *base.Env, others ...Subject) *cobra.Command {
+// Root builds the whole tree of commands.
+func Root(a *base.Env, others ...Subject) *cobra.Command { return build(a, others, nil) }
+
+// build adds subjects to the root until it has the command that args begin with, or else all of
+// them. Building the rest would only delay the command.
+func build(a *base.Env, others []Subject, args []string) *cobra.Command {
+	root := rootCmd(a)
+	for _, commands := range subjects(others) {
+		root.AddCommand(commands(a)...)
+		if len(args) > 0 && base.Child(root, args[0]) != nil {
+			break
+		}
+	}
+	addSynonyms(root)
+	base.NormalizeFlags(root)
+	usageArgs(root)
+	return root
+}
+
+func rootCmd(a *base.Env) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "gpupool",
 		Short: "GPU scheduler and model gateway",
@@ -102,10 +119,6 @@ func Root(a *base.Env, others ...Subject) *cobra.Command {
 	f.StringVar(&a.Flags.TLS.Cert, "cert", "", "the same as $GPUPOOL_CERT")
 	f.StringVar(&a.Flags.TLS.Key, "key", "", "the same as $GPUPOOL_KEY")
 	base.HideFlags(f, "ca", "cert", "key")
-	for _, commands := range subjects(others) {
-		root.AddCommand(commands(a)...)
-	}
-	addSynonyms(root)
 	root.SetHelpFunc(func(c *cobra.Command, _ []string) {
 		if c.HasParent() {
 			commandHelp(a.Out, c)
@@ -113,8 +126,6 @@ func Root(a *base.Env, others ...Subject) *cobra.Command {
 		}
 		overview(a.Out, root)
 	})
-	base.NormalizeFlags(root)
-	usageArgs(root)
 	return root
 }
 
@@ -140,9 +151,7 @@ func versionCmd(a *base.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "version", Short: "Print the version", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			return a.Print(map[string]string{"version": a.Version}, func(w io.Writer, _ bool) {
-				fmt.Fprintf(w, "gpupool %s\n", a.Version)
-			})
+			return a.Say(map[string]string{"version": a.Version}, "gpupool %s", a.Version)
 		},
 	}
 }

@@ -21,9 +21,16 @@ func HideFlags(flags *pflag.FlagSet, names ...string) {
 	}
 }
 
-func Child(parent *cobra.Command, name string) *cobra.Command {
-	all := parent.Commands()
-	return all[slices.IndexFunc(all, func(c *cobra.Command) bool { return c.Name() == name })]
+// Child returns the command at a path of names below c, such as "task set", or nil if there is none.
+func Child(c *cobra.Command, path string) *cobra.Command {
+	for name := range strings.SplitSeq(path, " ") {
+		i := slices.IndexFunc(c.Commands(), func(sub *cobra.Command) bool { return sub.Name() == name })
+		if i < 0 {
+			return nil
+		}
+		c = c.Commands()[i]
+	}
+	return c
 }
 
 // Renamed takes a command out of an unused copy of its group and gives it another name.
