@@ -200,7 +200,7 @@ func small() *world {
 	w.snap.Tasks[1].Pool = "lab"
 	w.snap.Tenants = []apitype.Tenant{{Name: "llm", HeldGPUs: 4, Weight: 1, Running: 1}, {Name: "vision", HeldGPUs: 1.4, LimitGPUs: 4, Guarantee: 2, Weight: 1, Running: 2, MaxRunning: 10}}
 	for i := range 8 {
-		g := apitype.GPU{GPU: i, Host: "fake-0001", Model: "H100-80GB", Pool: "default", Health: "ok", Mode: "mig", Profile: "1g.10gb", Units: 1, Units: 8, ID: fmt.Sprint("GPU-", i)}
+		g := apitype.GPU{GPU: i, Host: "fake-0001", Model: "H100-80GB", Pool: "default", Health: "ok", Mode: "mig", Units: 8, ID: fmt.Sprint("GPU-", i)}
 		if i < 2 {
 			g.Milli = 143
 			g.Holders = []apitype.Holding{{Task: uint64(i + 1), Tenant: "vision", Name: "train", Phase: "running", Slice: apitype.Slice{Mode: "mig", Profile: "1g.10gb", Units: 1, Milli: 143, Text: "1g.10gb at 0", Use: &apitype.Use{Compute: 0.5}}}}
