@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/gpupool/gpupool/internal/cli/base"
 )
@@ -42,11 +43,12 @@ func TestReference(t *testing.T) {
 func reference(root *cobra.Command) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s\n## Global flags\n\n```text\n%s```\n", referenceIntro, flagUsages(root.PersistentFlags()))
+	var listed []*cobra.Command
 	for _, g := range sections {
 		fmt.Fprintf(&b, "\n## %s\n", g.title)
 		for name := range strings.FieldsSeq(g.commands) {
 			c := base.Child(root, name)
-			fmt.Fprintf(&b, "\n### %s\n\n```text\n%s```\n", c.Name(), strings.Join(referenceEntries(c), "\n"))
+			fmt.Fprintf(&b, "\n### %s\n\n```text\n%s```\n", c.Name(), strings.Join(referenceEntries(c, &listed), "\n"))
 		}
 	}
 	return b.String()
@@ -54,7 +56,7 @@ func reference(root *cobra.Command) string {
 
 // referenceEntries describes c and its subcommands. The experiments under lab are listed without
 // their flags, and the shells of completion not at all.
-func referenceEntries(c *cobra.Command) []string {
+func referenceEntries(c *cobra.Command, listed *[]*cobra.Command) []string {
 	var b strings.Builder
 	fmt.Fprint(&b, strings.Replace(c.UseLine(), " [flags]", "", 1))
 	if len(c.Aliases) > 0 {
@@ -62,20 +64,65 @@ func referenceEntries(c *cobra.Command) []string {
 	}
 	fmt.Fprintf(&b, "\n  %s.\n", c.Short)
 	if !strings.HasPrefix(c.CommandPath(), "gpupool lab") {
-		for i, g := range flagGroupsOf(c) {
-			if i > 0 {
-				fmt.Fprintf(&b, "  %s:\n", g.title)
-			}
-			fmt.Fprint(&b, flagUsages(g.flags))
-		}
+		fmt.Fprint(&b, referenceFlags(c, *listed))
+		*listed = append(*listed, c)
 	}
 	entries := []string{b.String()}
 	for _, sub := range c.Commands() {
 		if sub.IsAvailableCommand() && c.Name() != "completion" {
-			entries = append(entries, referenceEntries(sub)...)
+			entries = append(entries, referenceEntries(sub, listed)...)
 		}
 	}
 	return entries
+}
+
+// referenceFlags describes the flags of c. If most of them are those of a command that is already
+// listed, it refers to that command and describes only the differences.
+func referenceFlags(c *cobra.Command, listed []*cobra.Command) string {
+	const leastShared = 5
+	var b strings.Builder
+	for _, other := range listed {
+		own, missing, shared := flagDifference(c, other)
+		if shared < leastShared || shared < 3*len(missing) {
+			continue
+		}
+		fmt.Fprintf(&b, "  Takes the flags of %s", other.CommandPath())
+		if len(missing) > 0 {
+			fmt.Fprintf(&b, ", except %s", strings.Join(missing, ", "))
+		}
+		if !own.HasFlags() {
+			return b.String() + ".\n"
+		}
+		return b.String() + ", and:\n" + flagUsages(own)
+	}
+	for i, g := range flagGroupsOf(c) {
+		if i > 0 {
+			fmt.Fprintf(&b, "  %s:\n", g.title)
+		}
+		fmt.Fprint(&b, flagUsages(g.flags))
+	}
+	return b.String()
+}
+
+// flagDifference returns the flags of c that other lacks or describes differently, the names of the
+// flags that only other has, and the number that are the same.
+func flagDifference(c, other *cobra.Command) (own *pflag.FlagSet, missing []string, shared int) {
+	own = pflag.NewFlagSet("", pflag.ContinueOnError)
+	c.LocalFlags().VisitAll(func(f *pflag.Flag) {
+		switch o := other.LocalFlags().Lookup(f.Name); {
+		case f.Hidden || f.Name == "help":
+		case o != nil && !o.Hidden && o.Usage == f.Usage && o.DefValue == f.DefValue && o.Shorthand == f.Shorthand:
+			shared++
+		default:
+			own.AddFlag(f)
+		}
+	})
+	other.LocalFlags().VisitAll(func(o *pflag.Flag) {
+		if f := c.LocalFlags().Lookup(o.Name); !o.Hidden && o.Name != "help" && (f == nil || f.Hidden) {
+			missing = append(missing, "--"+o.Name)
+		}
+	})
+	return own, missing, shared
 }
 
 // TestRunHelp: the everyday flags come first, and every other flag is in a named group.
