@@ -1556,7 +1556,7 @@ components:
             - string
             - "null"
         image:
-          description: Container image of the engine. On Kubernetes it must contain gpupool at the same path as the server
+          description: Container image of the engine. If the server runs outside its Kubernetes cluster, it must contain gpupool at the same path
           maxLength: 1024
           pattern: ^([^\x00-\x20\x7f-][^\x00-\x20\x7f]*)?$
           patternDescription: an image such as docker.io/library/python:3.12

@@ -8,11 +8,11 @@ import (
 // ModelSpec defines a served model or a LoRA adapter. The configuration file uses the same fields.
 type ModelSpec struct {
 	Name    string   `json:"name" yaml:"name" minLength:"1" maxLength:"256" doc:"The name that requests use; it may contain spaces" example:"qwen-7b"`
-	Engine  string   `json:"engine,omitempty" yaml:"engine,omitempty" enum:"vllm,sglang,llama.cpp,command" doc:"Kind of engine, which decides how it is sized and put to sleep; detected from the command by default"`
+	Engine  string   `json:"engine,omitempty" yaml:"engine,omitempty" doc:"Kind of engine, which decides how it is sized and put to sleep; detected from the command by default"`
 	Command []string `json:"command" yaml:"command,omitempty" required:"false" format:"no-zero" maxItems:"4096" doc:"Starts the engine, which must listen on 127.0.0.1 at $PORT. An adapter has none" example:"[\"vllm\",\"serve\",\"Qwen/Qwen2.5-7B-Instruct\",\"--port\",\"$PORT\"]"`
 	GPUs    string   `json:"gpus,omitempty" yaml:"gpus,omitempty" format:"gpus" maxLength:"256" doc:"A count, a fraction, a MIG profile or an amount of memory; by default the engine is sized from the model's files and shares a GPU" example:"20GiB"`
 	Pool    string   `json:"pool,omitempty" yaml:"pool,omitempty" maxLength:"128" doc:"Pool to run in; default: the first"`
-	Image   string   `json:"image,omitempty" yaml:"image,omitempty" format:"image" maxLength:"1024" doc:"Container image of the engine. On Kubernetes it must contain gpupool at the same path as the server"`
+	Image   string   `json:"image,omitempty" yaml:"image,omitempty" format:"image" maxLength:"1024" doc:"Container image of the engine. If the server runs outside its Kubernetes cluster, it must contain gpupool at the same path"`
 	Aliases []string `json:"aliases,omitempty" yaml:"aliases,omitempty" maxItems:"100" doc:"Other names for the model"`
 	Env     []string `json:"env,omitempty" yaml:"env,omitempty" format:"variable" maxItems:"4096" doc:"Environment of the engine, KEY=VALUE"`
 	Secrets []string `json:"secrets,omitempty" yaml:"secrets,omitempty" maxItems:"256" doc:"Environment from secrets of the tenant models: NAME or VARIABLE=NAME" example:"[\"HF_TOKEN\"]"`
