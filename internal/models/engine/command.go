@@ -11,7 +11,7 @@ import (
 type Command struct {
 	Args []string
 	Env  []string // KEY=VALUE; the last one counts
-	Dir  string   // a directory of its own, which only its user can enter
+	Dir  string   // a directory of its own, which only its user can enter; it exists only if there are Files
 
 	// Set by Prepare.
 	Files     map[string]string // to be written to Dir

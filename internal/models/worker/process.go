@@ -20,6 +20,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/proc"
+	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 const (
@@ -63,10 +64,7 @@ func launch(e protocol.Engine, setup engine.Setup, log io.Writer) (*process, err
 	if err != nil {
 		return nil, err
 	}
-	dir, err := os.MkdirTemp("", "gpupool-engine-")
-	if err != nil {
-		return nil, errors.Join(err, reservation.Close())
-	}
+	dir := filepath.Join(scratchDir(), "gpupool-engine-"+rand.Text())
 	p := &process{
 		kind: kind, health: cmp.Or(e.Health, kind.Health), port: port, reserved: reservation, exited: make(chan struct{}),
 		client: &engine.Client{Base: "http://127.0.0.1:" + strconv.Itoa(port), Key: e.Key},
@@ -86,18 +84,33 @@ func launch(e protocol.Engine, setup engine.Setup, log io.Writer) (*process, err
 	return p, nil
 }
 
+// scratchDir is the directory that the shim removes when the task ends, even if the worker is killed. A
+// container cannot see that, but its own temporary directory ends with it.
+func scratchDir() string {
+	dir := os.Getenv(program.ScratchVariable)
+	if _, err := os.Stat(dir); err != nil { //nolint:gosec // The shim sets the variable.
+		return os.TempDir()
+	}
+	return dir
+}
+
 func (p *process) exec() error {
+	if len(p.command.Files) > 0 {
+		if err := os.Mkdir(p.command.Dir, 0o700); err != nil {
+			return err
+		}
+	}
 	for name, text := range p.command.Files { // order: each is written alone
 		if err := os.WriteFile(filepath.Join(p.command.Dir, name), []byte(text), 0o600); err != nil {
 			return err
 		}
 	}
 	args := expand(p.command.Args, "PORT", strconv.Itoa(p.port))
-	program, err := engine.LookPath(args[0], p.dir, p.command.Env)
+	path, err := engine.LookPath(args[0], p.dir, p.command.Env)
 	if err != nil {
 		return permanentError{err}
 	}
-	p.cmd = exec.Command(program, args[1:]...) //nolint:noctx // stop ends it, with its children
+	p.cmd = exec.Command(path, args[1:]...) //nolint:noctx // stop ends it, with its children
 	p.cmd.Args[0], p.cmd.Dir = args[0], p.dir
 	p.cmd.Env, p.cmd.Stdout, p.cmd.Stderr, p.cmd.WaitDelay = p.command.Env, p.output, p.output, time.Second
 	if err := spawn(p.cmd); err != nil {

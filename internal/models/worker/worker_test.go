@@ -18,6 +18,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/proc"
+	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 const awake, asleep, cold = schedule.Awake, schedule.Asleep, schedule.Cold
@@ -312,4 +313,28 @@ func TestFindGPUs(t *testing.T) {
 			t.Errorf("%s: got %+v, want %+v", env, got, want)
 		}
 	}
+}
+
+// A killed worker cleans up nothing, so its engines' files must be where the shim removes them.
+func TestEngineFilesGoWithTheTask(t *testing.T) {
+	temporary, scratch := t.TempDir(), t.TempDir()
+	t.Setenv("TMPDIR", temporary)
+	t.Setenv(program.ScratchVariable, scratch)
+	h := newHarness(t, Options{})
+	check := func(kind string, inScratch, inTemporary int) {
+		t.Helper()
+		h.move(mock(kind, "m"), awake)
+		a, _ := filepath.Glob(filepath.Join(scratch, "*"))
+		b, _ := filepath.Glob(filepath.Join(temporary, "*"))
+		if len(a) != inScratch || len(b) != inTemporary {
+			t.Errorf("%s: got %v and %v, want %d in the task's directory and %d outside", kind, a, b, inScratch, inTemporary)
+		}
+		h.want()
+		h.eventually("the engine to stop", func() bool { return len(h.report().Engines) == 0 })
+	}
+	check("vllm", 1, 0)
+	check("command", 0, 0) // It needs no files, and those of the stopped engine are gone.
+
+	t.Setenv(program.ScratchVariable, filepath.Join(scratch, "outside the container"))
+	check("sglang", 0, 1)
 }
