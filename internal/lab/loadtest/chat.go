@@ -1,18 +1,15 @@
 package loadtest
 
 import (
-	"bufio"
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
 	"strings"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/lab/serving"
 	"github.com/gpupool/gpupool/internal/models/slo"
 )
 
@@ -58,59 +55,14 @@ func streamChat(ctx context.Context, api ModelAPI, o ModelOptions, due time.Time
 	return readStream(body, due, slo.Stream{TTFT: o.TTFT, ITL: o.TPOT})
 }
 
-// chunk is one event of a streamed chat completion.
-type chunk struct {
-	Choices []struct {
-		Delta struct {
-			Content          string            `json:"content"`
-			Reasoning        string            `json:"reasoning"`
-			ReasoningContent string            `json:"reasoning_content"`
-			ToolCalls        []json.RawMessage `json:"tool_calls"`
-		} `json:"delta"`
-		FinishReason string `json:"finish_reason"`
-	} `json:"choices"`
-	Usage struct {
-		Prompt     int `json:"prompt_tokens"`
-		Completion int `json:"completion_tokens"`
-	} `json:"usage"`
-	Error any `json:"error"`
-}
-
-// readStream times a response. Keep-alives and the chunk that only announces the role are not tokens.
-// An engine that reports no usage is taken to send one token in each chunk.
+// readStream times a response. An engine that reports no usage is taken to send one token in each chunk.
 func readStream(body io.Reader, due time.Time, limits slo.Stream) (s sample, err error) {
 	s.stream = limits
-	finished := false
-	lines := bufio.NewScanner(body)
-	lines.Buffer(nil, 4<<20)
-	for lines.Scan() {
-		data, isData := bytes.CutPrefix(lines.Bytes(), []byte("data:"))
-		data = bytes.TrimSpace(data)
-		finished = finished || string(data) == "[DONE]"
-		if !isData || len(data) == 0 || string(data) == "[DONE]" {
-			continue
-		}
-		var c chunk
-		if err := json.Unmarshal(data, &c); err != nil || c.Error != nil {
-			return s, fmt.Errorf("the stream failed: %.300s", data)
-		}
-		s.promptTokens, s.outputTokens = max(s.promptTokens, c.Usage.Prompt), max(s.outputTokens, c.Usage.Completion)
-		for _, choice := range c.Choices {
-			finished = finished || choice.FinishReason != ""
-			if d := choice.Delta; d.Content+d.Reasoning+d.ReasoningContent != "" || len(d.ToolCalls) > 0 {
-				s.stream.Add(time.Since(due), 0, 1)
-			}
-		}
-	}
+	s.promptTokens, s.outputTokens, err = serving.ReadChat(body, func() { s.stream.Add(time.Since(due), 0, 1) })
 	chunks := s.stream.Tokens
 	s.ttft, s.latency, s.outputTokens = s.stream.First, time.Since(due), cmp.Or(s.outputTokens, chunks)
-	switch {
-	case lines.Err() != nil:
-		return s, fmt.Errorf("the stream broke off: %w", lines.Err())
-	case !finished:
-		return s, errors.New("the response is not a complete event stream")
-	case chunks == 0 || s.outputTokens < 2:
-		return s, fmt.Errorf("TPOT needs at least two tokens of text, and the response had %d", min(chunks, s.outputTokens))
+	if err == nil && (chunks == 0 || s.outputTokens < 2) {
+		err = fmt.Errorf("TPOT needs at least two tokens of text, and the response had %d", min(chunks, s.outputTokens))
 	}
-	return s, nil
+	return s, err
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sort"
 	"sync"
 	"time"
 )
@@ -223,5 +222,5 @@ func (o Options) allowedLate() int {
 	for range o.arrivalTimes() {
 		n++
 	}
-	return sort.Search(n, func(late int) bool { return !isConfident(late+1, n, Server.percentile()) })
+	return maxSlow(n, Server.percentile())
 }

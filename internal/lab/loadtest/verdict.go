@@ -25,10 +25,8 @@ func Scenarios() []Scenario { return []Scenario{SingleStream, MultiStream, Serve
 
 // percentile is the scenario's target percentile (mlperf.conf of github.com/mlcommons/inference).
 func (s Scenario) percentile() float64 {
-	switch s {
-	case SingleStream, Offline:
+	if s == SingleStream || s == Offline {
 		return 0.90
-	case MultiStream, Server:
 	}
 	return 0.99
 }
@@ -65,14 +63,9 @@ func latencyOf(all []time.Duration) Latency {
 	for _, d := range all {
 		sum += d
 	}
-	q := func(p float64) float64 { return millis(percentileOf(all, p)) }
+	q := func(p float64) float64 { return millis(all[min(int(float64(len(all))*p), len(all)-1)]) } // LoadGen's index
 	return Latency{Mean: millis(sum) / float64(len(all)), Min: millis(all[0]), Max: millis(all[len(all)-1]),
 		P50: q(0.5), P90: q(0.9), P95: q(0.95), P97: q(0.97), P99: q(0.99), P999: q(0.999)}
-}
-
-// percentileOf returns the value at index count × p, as LoadGen does.
-func percentileOf(sorted []time.Duration, p float64) time.Duration {
-	return sorted[min(int(float64(len(sorted))*p), len(sorted)-1)]
 }
 
 func millis(d time.Duration) float64 { return float64(d) / 1e6 }
@@ -85,10 +78,7 @@ func binomialCDF(t, n int, p float64) float64 {
 	}
 	q := 1 - p
 	lg := func(x int) float64 { v, _ := math.Lgamma(float64(x) + 1); return v }
-	first := t
-	if mode := int(float64(n+1) * q); mode < t { // the largest term of those that are summed
-		first = mode
-	}
+	first := min(t, int(float64(n+1)*q)) // the largest term of those that are summed
 	term := func(k int) float64 {
 		return math.Exp(lg(n) - lg(k) - lg(n-k) + float64(k)*math.Log(q) + float64(n-k)*math.Log(p))
 	}
@@ -114,22 +104,18 @@ func binomialCDF(t, n int, p float64) float64 {
 // percentile p is within the bound.
 func isConfident(t, n int, p float64) bool { return n > t && binomialCDF(t, n, p) < 1-confidence }
 
+// maxSlow is the most slow queries out of n with which isConfident holds, or 0.
+func maxSlow(n int, p float64) int {
+	return sort.Search(n, func(slow int) bool { return !isConfident(slow+1, n, p) })
+}
+
 // earlyStoppingEstimate is LoadGen's upper estimate of a percentile: it discards as many of the
 // slowest queries as isConfident allows. It returns false if there are too few queries.
 func earlyStoppingEstimate(sorted []time.Duration, p float64) (time.Duration, bool) {
-	n := len(sorted)
-	if !isConfident(1, n, p) {
-		return 0, false
+	if slow := maxSlow(len(sorted), p); slow > 0 {
+		return sorted[len(sorted)-slow], true
 	}
-	lo, hi := 1, n // confident at lo, not at hi
-	for hi-lo > 1 {
-		if mid := (lo + hi) / 2; isConfident(mid, n, p) {
-			lo = mid
-		} else {
-			hi = mid
-		}
-	}
-	return sorted[n-lo], true
+	return 0, false
 }
 
 // Verdict says whether a run is valid, and if not, why.

@@ -1,7 +1,8 @@
 package serving
 
 import (
-	"container/heap"
+	"slices"
+	"sort"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -15,38 +16,24 @@ type due struct {
 	stale uint64
 }
 
-// agenda is what is due, the next first.
+// agenda is what is due, the next first. It has a few entries for each GPU, so a sorted list will do.
 type agenda struct {
 	list []due
 	n    uint64
 }
 
-func (a *agenda) Len() int { return len(a.list) }
-func (a *agenda) Less(i, j int) bool {
-	x, y := &a.list[i], &a.list[j]
-	return x.at < y.at || x.at == y.at && x.n < y.n
-}
-func (a *agenda) Swap(i, j int) { a.list[i], a.list[j] = a.list[j], a.list[i] }
-
-// Push implements heap.Interface.
-func (a *agenda) Push(x any) { a.list = append(a.list, x.(due)) }
-
-// Pop implements heap.Interface.
-func (a *agenda) Pop() any {
-	x := a.list[len(a.list)-1]
-	a.list = a.list[:len(a.list)-1]
-	return x
-}
-
-// add returns the number that identifies the entry.
+// add returns the number that identifies the entry. Of those due at one time, the first added comes first.
 func (a *agenda) add(x due) uint64 {
 	a.n++
 	x.n = a.n
-	heap.Push(a, x)
+	a.list = slices.Insert(a.list, sort.Search(len(a.list), func(i int) bool { return a.list[i].at > x.at }), x)
 	return x.n
 }
 
-func (a *agenda) pop() due { return heap.Pop(a).(due) }
+func (a *agenda) pop() (x due) {
+	x, a.list = a.list[0], a.list[1:]
+	return x
+}
 
 // next is when the next is due; 0 = nothing is.
 func (a *agenda) next() work.Time {

@@ -17,7 +17,6 @@ type Costs struct {
 	Switch  time.Duration // one sleep plus one wake, for a model of switchMiB; 0 leaves them to package cost
 	HostMiB int64         // host memory for each eight GPUs
 
-	NoSleep  bool // engines are stopped and started, never put to sleep
 	NoPause  bool // engines sleep only between requests
 	WholeGPU bool // every model is declared with --gpus 1
 
@@ -48,9 +47,6 @@ func (c Costs) times(m *Model) cost.Times {
 
 // switchTo is the time that a policy with one reusable engine on each GPU needs to change to a model.
 func (c Costs) switchTo(m *Model) time.Duration {
-	if c.NoSleep {
-		return cost.ColdStart
-	}
 	return 2 * c.times(m).Wake
 }
 
@@ -63,13 +59,10 @@ type scheduler interface {
 // cluster runs a scheduler against simulated workers.
 type cluster struct {
 	lab
-	costs  Costs
 	sched  scheduler
 	gpus   []*simGPU
 	byID   map[schedule.WorkerID]*simGPU
 	lender lender // nil if the workers are fixed
-	due    agenda
-	now    work.Time
 	inbox  []schedule.Event
 
 	tally Score
@@ -105,7 +98,7 @@ func fixed(t *Traffic, gpus int, c Costs, o Objectives, s scheduler) *cluster {
 }
 
 func newCluster(t *Traffic, c Costs, o Objectives, s scheduler) *cluster {
-	p := &cluster{lab: newLab(t, o), costs: c, sched: s, byID: map[schedule.WorkerID]*simGPU{}, now: begin}
+	p := &cluster{lab: newLab(t, c, o), sched: s, byID: map[schedule.WorkerID]*simGPU{}}
 	var all []schedule.Model
 	for i := range t.Models {
 		if t.base(i) != i {
@@ -113,7 +106,7 @@ func newCluster(t *Traffic, c Costs, o Objectives, s scheduler) *cluster {
 		}
 		// The scheduler gets the endpoint's default estimates, not the times that it will be charged.
 		m := &t.Models[i]
-		all = append(all, schedule.Model{Name: engineName(i), Memory: p.memory(i), Times: Costs{}.times(m), Family: m.Family,
+		all = append(all, schedule.Model{Name: engineName(i), Memory: p.memory(i), Times: Costs{}.times(m),
 			TTFT: cmp.Or(m.ttft, o.First), ITL: cmp.Or(m.itl, o.Next)})
 	}
 	p.send(schedule.Models{All: all})
@@ -123,7 +116,7 @@ func newCluster(t *Traffic, c Costs, o Objectives, s scheduler) *cluster {
 // memory is a model as "gpupool models add" would describe it.
 func (p *cluster) memory(model int) cost.Model {
 	m := p.traffic.Models[model].Memory
-	m.Sizable, m.Sleeps = true, !p.costs.NoSleep
+	m.Sizable, m.Sleeps = true, true
 	if p.costs.WholeGPU {
 		m.Share = 1
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
-// simGPU is a simulated worker. Sleeps, wakes and reloads share its PCIe link and so run one after
+// simGPU is a simulated worker. Sleeps and wakes share its PCIe link and so run one after
 // another; starts and stops run beside them. Awake engines share its compute equally.
 type simGPU struct {
 	id       schedule.WorkerID
@@ -56,19 +56,12 @@ const (
 	adapterLoad = 500 * time.Millisecond
 )
 
-// change begins to bring an engine to a state.
+// change begins to bring an engine to a state. The models have no family, so none is reloaded.
 func (p *cluster) change(g *simGPU, c schedule.Run) {
 	model := engineIndex(c.Model)
 	memory, times := p.memory(model), p.costs.times(&p.traffic.Models[model])
 	e, transfer := g.engines[model], time.Duration(0)
 	switch {
-	case c.From != "":
-		e = g.engines[engineIndex(c.From)]
-		delete(g.engines, e.index)
-		if transfer = times.Reload; e.state == schedule.Asleep {
-			transfer += times.Wake
-		}
-		e.index, g.engines[model] = model, e
 	case e == nil:
 		e = &simEngine{machine: machine{lab: &p.lab}, index: model, state: schedule.Cold, startLeft: times.Start, kvMiB: c.KVMiB, hostMiB: memory.ProcessMiB()}
 		g.engines[model] = e
@@ -83,7 +76,7 @@ func (p *cluster) change(g *simGPU, c schedule.Run) {
 		e.ends = p.now.Add(stopTime)
 	case c.State == schedule.Awake:
 		e.gpuMiB, e.ends = memory.BaseMiB()+e.kvMiB, p.now.Add(e.startLeft)
-		if e.startLeft == 0 && transfer == 0 {
+		if e.startLeft == 0 {
 			transfer = times.Wake
 		}
 		p.switched(p.now)
@@ -175,7 +168,7 @@ func (p *cluster) happen(x due) {
 func (p *cluster) status(g *simGPU, e *simEngine) schedule.Engine {
 	return schedule.Engine{Worker: g.id, Model: engineName(e.index), State: e.state, Took: e.ends.Sub(e.began),
 		Suspended: e.state == schedule.Asleep && e.startLeft > 0, KVMiB: e.kvMiB, GPUMiB: e.gpuMiB, HostMiB: e.hostMiB,
-		Abilities: schedule.Abilities{Sleeps: !p.costs.NoSleep, Pauses: !p.costs.NoSleep && !p.costs.NoPause, Reloads: true}}
+		Abilities: schedule.Abilities{Sleeps: true, Pauses: !p.costs.NoPause}}
 }
 
 // advance works out what an awake engine has done until now, and admits waiting requests in order.

@@ -1,21 +1,15 @@
 package serving
 
 import (
-	"bufio"
-	"bytes"
-	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"net/http"
-	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
+
+	"github.com/gpupool/gpupool/client"
 )
 
 // Live is a benchmark with real engines on this machine. Its GPUs are fake: each stands for one awake
@@ -37,32 +31,6 @@ type Live struct {
 type LiveScore struct {
 	Score
 	First95 float64 // p95 TTFT in seconds
-	Failed  int     // requests without a complete response
-}
-
-// system is a running server under test.
-type system interface {
-	endpoint() (url, key string)
-	switches(ctx context.Context) (int, error) // model loads and wakes since it started
-	close() error
-}
-
-// Pooled measures gpupool, from a cold start.
-func (l *Live) Pooled(ctx context.Context) (LiveScore, error) {
-	p, err := startPooled(ctx, l)
-	if err != nil {
-		return LiveScore{}, err
-	}
-	return l.measure(ctx, p)
-}
-
-// Router measures llama-server in router mode, from a cold start and with the same requests as Pooled.
-func (l *Live) Router(ctx context.Context) (LiveScore, error) {
-	r, err := startRouter(ctx, l)
-	if err != nil {
-		return LiveScore{}, err
-	}
-	return l.measure(ctx, r)
 }
 
 // question is one request.
@@ -107,9 +75,8 @@ func engineFlags() []string {
 
 func modelName(i int) string { return fmt.Sprintf("model-%02d", i+1) }
 
-// measure sends each request at its time, whether or not earlier ones have finished, then closes s.
-func (l *Live) measure(ctx context.Context, s system) (out LiveScore, err error) {
-	defer func() { err = errors.Join(err, s.close()) }()
+// measure sends each request at its time, whether or not earlier ones have finished.
+func (l *Live) measure(ctx context.Context, api *client.Client) (out LiveScore, _ error) {
 	var clients sync.WaitGroup
 	var mu sync.Mutex
 	all, start := &ledger{}, time.Now()
@@ -123,7 +90,7 @@ func (l *Live) measure(ctx context.Context, s system) (out LiveScore, err error)
 		}
 		clients.Go(func() {
 			m := meter{came: begin.Add(q.at)}
-			err := streamCompletion(ctx, s, q, func() {
+			err := streamCompletion(ctx, api, q, func() {
 				mu.Lock()
 				defer mu.Unlock()
 				m.tokens(l.Objectives, begin.Add(time.Since(start)), 0, 1, all)
@@ -131,7 +98,7 @@ func (l *Live) measure(ctx context.Context, s system) (out LiveScore, err error)
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
-				out.Failed++
+				all.failed++
 				fmt.Fprintf(l.Log, "%s failed after %d tokens: %s\n", modelName(q.model), m.n, err)
 				m = meter{came: m.came} // a broken response attains nothing
 			}
@@ -143,62 +110,21 @@ func (l *Live) measure(ctx context.Context, s system) (out LiveScore, err error)
 	if len(all.firsts) > 0 {
 		out.First95 = all.firsts[(len(all.firsts)-1)*95/100].Seconds()
 	}
-	if err := ctx.Err(); err != nil {
-		return out, err
-	}
-	out.Switches, err = s.switches(ctx)
-	return out, err
+	return out, ctx.Err()
 }
 
 // streamCompletion sends a request and calls token for each token as it arrives.
-func streamCompletion(ctx context.Context, s system, q question, token func()) error {
+func streamCompletion(ctx context.Context, api *client.Client, q question, token func()) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	url, key := s.endpoint()
-	body, err := json.Marshal(map[string]any{
+	body, err := api.ChatCompletion(ctx, map[string]any{
 		"model": modelName(q.model), "stream": true, "max_tokens": q.tokens, "ignore_eos": true,
 		"messages": []map[string]string{{"role": "user", "content": fmt.Sprintf("Tell me a story about the number %d.", q.tokens)}},
 	})
 	if err != nil {
 		return err
 	}
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, url+"/v1/chat/completions", bytes.NewReader(body))
-	if err != nil {
-		return err
-	}
-	r.Header.Set("Authorization", "Bearer "+key)
-	r.Header.Set("Content-Type", "application/json")
-	resp, err := http.DefaultClient.Do(r)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		message, _ := io.ReadAll(io.LimitReader(resp.Body, 300))
-		return fmt.Errorf("%s: %s", resp.Status, message)
-	}
-	lines := bufio.NewScanner(resp.Body)
-	lines.Buffer(nil, 1<<20)
-	for lines.Scan() {
-		data, is := strings.CutPrefix(lines.Text(), "data: ")
-		if !is {
-			continue
-		}
-		if data == "[DONE]" {
-			return nil
-		}
-		var chunk struct {
-			Error   json.RawMessage
-			Choices []struct{ Delta struct{ Content string } }
-		}
-		switch err := json.Unmarshal([]byte(data), &chunk); {
-		case err != nil:
-			return err
-		case chunk.Error != nil:
-			return errors.New(string(chunk.Error))
-		case slices.ContainsFunc(chunk.Choices, func(c struct{ Delta struct{ Content string } }) bool { return c.Delta.Content != "" }):
-			token()
-		}
-	}
-	return cmp.Or(lines.Err(), io.ErrUnexpectedEOF)
+	defer body.Close()
+	_, _, err = ReadChat(body, token)
+	return err
 }

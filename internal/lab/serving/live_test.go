@@ -1,7 +1,6 @@
 package serving
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"net/http"
@@ -12,12 +11,6 @@ import (
 	"testing"
 	"time"
 )
-
-type testSystem struct{ *httptest.Server }
-
-func (s testSystem) endpoint() (url, key string)           { return s.URL, "" }
-func (s testSystem) switches(context.Context) (int, error) { return 0, nil }
-func (s testSystem) close() error                          { s.Close(); return nil }
 
 func TestLiveCountsBrokenResponsesAsFailed(t *testing.T) {
 	const token = `data: {"choices": [{"delta": {"content": "a"}}]}` + "\n\n"
@@ -33,7 +26,12 @@ func TestLiveCountsBrokenResponsesAsFailed(t *testing.T) {
 		{token + `data: {"error": "unloaded"}` + "\n\ndata: [DONE]\n\n", requests, 0},
 	} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, c.body) }))
-		got, err := l.measure(t.Context(), testSystem{server})
+		t.Cleanup(server.Close)
+		api, err := connect(server.URL, "key")
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, err := l.measure(t.Context(), api)
 		if err != nil || got.Answers != requests || got.Failed != c.failed || got.Attainment != c.attainment {
 			t.Errorf("%q: got %+v, %v; want %d of %d failed and attainment %g", c.body, got, err, c.failed, requests, c.attainment)
 		}

@@ -46,6 +46,9 @@ type machine struct {
 // lab is what all machines of a run share.
 type lab struct {
 	ledger
+	costs      Costs
+	due        agenda
+	now        work.Time
 	traffic    *Traffic
 	objectives Objectives
 	answers    []*answer // of all requests that came
@@ -55,9 +58,24 @@ type lab struct {
 	hopeless   bool      // the goal cannot be attained any more
 }
 
-func newLab(t *Traffic, o Objectives) lab {
+func newLab(t *Traffic, c Costs, o Objectives) lab {
 	early := sort.Search(len(t.Requests), func(i int) bool { return t.Requests[i].At >= t.From+o.WarmUp })
-	return lab{traffic: t, objectives: o, left: len(t.Requests), warm: len(t.Requests) - early}
+	return lab{now: begin, traffic: t, costs: c, objectives: o, left: len(t.Requests), warm: len(t.Requests) - early}
+}
+
+// play runs a policy that reacts only to arrivals and to its agenda, to the end of the traffic.
+func (l *lab) play(machines []*machine, arrive func(*answer), happen func(due)) Score {
+	for {
+		at := sooner(l.due.next(), l.arrival())
+		if !l.goesOn(at) {
+			return l.result(machines)
+		}
+		if l.now = at; at == l.arrival() {
+			arrive(l.arrives(at))
+		} else {
+			happen(l.due.pop())
+		}
+	}
 }
 
 // finish ends a request.

@@ -24,7 +24,6 @@ type Night struct {
 	Mean          float64 // that it held
 	TrainingHours float64 // GPU hours in which training ran
 	Preempted     int     // training that was sent back to its place in line
-	Failed        int     // answers that broke
 }
 
 // Of the night.
@@ -83,7 +82,9 @@ type later struct {
 // Overnight lets an endpoint and training share a pool: the endpoint has a right to its GPUs and leaves
 // them when it does not need them; training uses what is left, and is sent away when they are needed.
 func Overnight(t *Traffic, c Costs, o Objectives) (*Night, error) {
-	l := &landlord{writer: loop.NewWriter(engine.Config{Models: []*gpu.Geometry{gpu.NewGeometry(h100())}}), tenants: map[work.TaskID]*tenancy{}, seen: begin, night: Night{GPUs: nightGPUs, Least: nightGPUs}}
+	models := gpu.Builtin()
+	h100 := gpu.NewGeometry(models[slices.IndexFunc(models, func(m gpu.Model) bool { return m.Key == "H100-80GB" })])
+	l := &landlord{writer: loop.NewWriter(engine.Config{Models: []*gpu.Geometry{h100}}), tenants: map[work.TaskID]*tenancy{}, seen: begin, night: Night{GPUs: nightGPUs, Least: nightGPUs}}
 	l.pool = newCluster(t, c, o, schedule.New(schedule.Config{}))
 	l.pool.lender = l
 	evs := []engine.Event{
@@ -99,19 +100,9 @@ func Overnight(t *Traffic, c Costs, o Objectives) (*Night, error) {
 	l.tell(begin, evs...)
 	l.night.Score = l.pool.run()
 	l.count(l.pool.now)
-	l.night.Failed = l.pool.failed
 	hours := time.Duration(l.pool.now - begin).Hours()
 	l.night.Mean /= hours
 	return &l.night, l.err
-}
-
-func h100() gpu.Model {
-	for _, m := range gpu.Builtin() {
-		if m.Key == "H100-80GB" {
-			return m
-		}
-	}
-	return gpu.Model{Key: "H100-80GB"}
 }
 
 func nightHosts() []gpu.HostInfo {

@@ -11,11 +11,8 @@ import (
 // joins it.
 type plain struct {
 	lab
-	costs Costs
-	gpus  []*plainGPU
-	line  []*answer
-	due   agenda
-	now   work.Time
+	gpus []*plainGPU
+	line []*answer
 }
 
 type plainGPU struct {
@@ -34,32 +31,17 @@ func Between(t *Traffic, gpus int, c Costs, o Objectives) Score {
 func Apart(t *Traffic, o Objectives) Score { return runPlain(t, len(t.Models), Costs{}, o, true) }
 
 func runPlain(t *Traffic, gpus int, c Costs, o Objectives, apart bool) Score {
-	p := &plain{lab: newLab(t, o), costs: c}
+	p := &plain{lab: newLab(t, c, o)}
+	var machines []*machine
 	for i := range gpus {
-		g := &plainGPU{holds: -1}
-		g.lab = &p.lab
+		g := &plainGPU{machine: machine{lab: &p.lab}, holds: -1}
 		if apart {
 			g.holds, g.ready = i, true
 			g.wake(begin, &t.Models[i], nil)
 		}
-		p.gpus = append(p.gpus, g)
+		p.gpus, machines = append(p.gpus, g), append(machines, &g.machine)
 	}
-	for {
-		at, arrives := sooner(p.due.next(), p.arrival()), p.arrival()
-		if !p.goesOn(at) {
-			break
-		}
-		if p.now = at; at == arrives {
-			p.asked(p.arrives(at))
-		} else {
-			p.happens(p.due.pop())
-		}
-	}
-	var all []*machine
-	for _, g := range p.gpus {
-		all = append(all, &g.machine)
-	}
-	return p.result(all)
+	return p.play(machines, p.asked, p.happens)
 }
 
 // sooner is the earlier of two times, of which 0 is never.
@@ -70,8 +52,13 @@ func sooner(a, b work.Time) work.Time {
 	return a
 }
 
+// holder is the first GPU that has a request's model and room for it, or -1.
+func (p *plain) holder(a *answer) int {
+	return slices.IndexFunc(p.gpus, func(g *plainGPU) bool { return g.holds == a.Model && len(g.under) < p.traffic.Models[a.Model].Most })
+}
+
 func (p *plain) asked(a *answer) {
-	i := slices.IndexFunc(p.gpus, func(g *plainGPU) bool { return g.holds == a.Model && len(g.under) < p.traffic.Models[a.Model].Most })
+	i := p.holder(a)
 	if i < 0 {
 		p.line = append(p.line, a)
 		free := -1 // the one that has been idle longest
@@ -95,9 +82,7 @@ func (p *plain) asked(a *answer) {
 
 // take gives a GPU to the model of who waits longest and has none.
 func (p *plain) take(gpu int) {
-	i := slices.IndexFunc(p.line, func(a *answer) bool {
-		return !slices.ContainsFunc(p.gpus, func(g *plainGPU) bool { return g.holds == a.Model && len(g.under) < p.traffic.Models[a.Model].Most })
-	})
+	i := slices.IndexFunc(p.line, func(a *answer) bool { return p.holder(a) < 0 })
 	if i < 0 {
 		return
 	}

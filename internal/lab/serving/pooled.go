@@ -6,10 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/gpupool/gpupool/client"
@@ -19,73 +17,58 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// pooled is a gpupool server on fake GPUs, with the models behind its endpoint.
-type pooled struct {
-	dir string
-	cmd *exec.Cmd
-	api *client.Client
-	url string
-	key string
-	log *os.File
-}
-
-func startPooled(ctx context.Context, l *Live) (p *pooled, err error) {
+// Pooled measures a gpupool server on fake GPUs, from a cold start.
+func (l *Live) Pooled(ctx context.Context) (score LiveScore, err error) {
 	dir, err := os.MkdirTemp("", "gpupool-live-")
 	if err != nil {
-		return nil, err
+		return score, err
 	}
-	p = &pooled{dir: dir}
-	defer func() {
-		if err != nil {
-			p.close() //nolint:errcheck // the first error says more
-		}
-	}()
-	if p.log, err = os.Create(filepath.Join(dir, "log")); err != nil {
-		return p, err
-	}
+	defer os.RemoveAll(dir) //nolint:errcheck // a temporary directory
 	data := filepath.Join(dir, "data")
-	p.cmd = exec.Command(l.Program, "serve", "--fake", fmt.Sprintf("%dxH100-80GB", l.GPUs), "--data", data, "--listen", "127.0.0.1:0") //nolint:noctx // close stops it
-	p.cmd.Stdout, p.cmd.Stderr = p.log, p.log
-	if err := p.cmd.Start(); err != nil {
-		return p, err
+	s, err := startServer(dir, l.Program, "serve", "--fake", fmt.Sprintf("%dxH100-80GB", l.GPUs), "--data", data, "--listen", "127.0.0.1:0")
+	if err != nil {
+		return score, err
 	}
-	for late := time.Now().Add(startTimeout); ; time.Sleep(20 * time.Millisecond) {
-		s, err := datadir.Find(data)
-		if err == nil && s.Runs {
-			p.url = s.URL
-			break
-		}
-		if time.Now().After(late) || ctx.Err() != nil {
-			log, _ := os.ReadFile(p.log.Name())
-			return p, fmt.Errorf("gpupool serve did not start: %w\n%s", err, log)
-		}
+	defer s.stop()
+	var url string
+	listens := func(context.Context) bool {
+		found, err := datadir.Find(data)
+		url = found.URL
+		return err == nil && found.Runs
+	}
+	if !s.await(ctx, listens) {
+		return score, fmt.Errorf("gpupool serve did not start:\n%s", s.output())
 	}
 	token, err := os.ReadFile(filepath.Join(data, datadir.AdminToken))
 	if err != nil {
-		return p, err
+		return score, err
 	}
-	p.key = strings.TrimSpace(string(token))
-	if p.api, err = client.New(p.url, p.key); err != nil {
-		return p, err
+	api, err := connect(url, strings.TrimSpace(string(token)))
+	if err != nil {
+		return score, err
 	}
+	defer func() { err = errors.Join(err, removeModels(api)) }() // Their engines would outlive the server.
 	command := append([]string{l.Server, "-m", l.Model, "--port", "$PORT"}, engineFlags()...)
 	for i := range l.Models {
 		// A whole GPU each, so that as many models are awake as in the router.
-		s := apitype.ModelSpec{Name: modelName(i), Engine: "llama.cpp", GPUs: "1", Command: command, Parallel: parallel}
-		if _, err := p.api.PutModel(ctx, s); err != nil {
-			return p, err
+		spec := apitype.ModelSpec{Name: modelName(i), Engine: "llama.cpp", GPUs: "1", Command: command, Parallel: parallel}
+		if _, err := api.PutModel(ctx, spec); err != nil {
+			return score, err
 		}
 	}
-	return p, nil
+	if score, err = l.measure(ctx, api); err == nil {
+		score.Switches, err = countSwitches(ctx, api)
+	}
+	return score, err
 }
 
-// switches counts the starts and wakes in the workers' reports.
-func (p *pooled) switches(ctx context.Context) (n int, err error) {
-	for t, err := range p.api.Tasks(ctx, client.TaskQuery{Name: "models", States: []string{"running", "succeeded", "failed", "cancelled"}}) {
+// countSwitches counts the starts and wakes in the workers' reports.
+func countSwitches(ctx context.Context, api *client.Client) (n int, err error) {
+	for t, err := range api.Tasks(ctx, client.TaskQuery{Name: "models", States: []string{"running", "succeeded", "failed", "cancelled"}}) {
 		if err != nil {
 			return n, err
 		}
-		out, err := p.api.Logs(ctx, t.ID, client.LogQuery{})
+		out, err := api.Logs(ctx, t.ID, client.LogQuery{})
 		if err != nil {
 			return n, err
 		}
@@ -111,44 +94,27 @@ func (p *pooled) switches(ctx context.Context) (n int, err error) {
 	return n, nil
 }
 
-func (p *pooled) endpoint() (url, key string) { return p.url, p.key }
-
-// close stops the engines, which would outlive the server, and then the server.
-func (p *pooled) close() error {
-	defer os.RemoveAll(p.dir) //nolint:errcheck // a temporary directory
-	if p.cmd == nil || p.cmd.Process == nil {
-		return nil
-	}
-	err := p.removeModels()
-	p.cmd.Process.Signal(syscall.SIGTERM) //nolint:errcheck // it may have exited
-	p.cmd.Wait()                          //nolint:errcheck // it was signalled
-	return err
-}
-
 // removeModels removes every model and waits until all workers have exited.
-func (p *pooled) removeModels() error {
-	if p.api == nil {
-		return nil
-	}
+func removeModels(api *client.Client) error {
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
-	all, err := p.api.Models(ctx)
+	all, err := api.Models(ctx)
 	if err != nil {
 		return err
 	}
 	for _, m := range all {
-		if err := p.api.DeleteModel(ctx, m.ID); err != nil {
+		if err := api.DeleteModel(ctx, m.ID); err != nil {
 			return err
 		}
 	}
 	for left := true; left; {
 		left = false
-		for t, err := range p.api.Tasks(ctx, client.TaskQuery{States: []string{"active"}}) {
+		for t, err := range api.Tasks(ctx, client.TaskQuery{States: []string{"active"}}) {
 			if err != nil {
 				return fmt.Errorf("engines may be left: %w", err)
 			}
 			left = true
-			if _, err := p.api.WaitTask(ctx, t.ID, time.Second); err != nil {
+			if _, err := api.WaitTask(ctx, t.ID, time.Second); err != nil {
 				return fmt.Errorf("engines may be left: %w", err)
 			}
 		}

@@ -20,11 +20,8 @@ const (
 // model; others write answers, in rounds in which each model has a turn.
 type published struct {
 	lab
-	costs   Costs
 	readers []*reader
 	writers []*writer
-	due     agenda
-	now     work.Time
 }
 
 // reader is a GPU that reads prompts.
@@ -46,7 +43,6 @@ type writer struct {
 	turns   int      // left of this round
 	end     work.Time
 	last    *Model // that was awake last
-	begins  work.Time
 	active  bool
 }
 
@@ -64,33 +60,22 @@ func Published(t *Traffic, gpus int, c Costs, o Objectives) Score {
 }
 
 func publishedOn(t *Traffic, readers, writers int, c Costs, o Objectives) Score {
-	p := &published{lab: newLab(t, o), costs: c}
+	p := &published{lab: newLab(t, c, o)}
 	for range readers {
 		p.readers = append(p.readers, &reader{})
 	}
+	var machines []*machine
 	for range writers {
-		w := &writer{}
-		w.lab = &p.lab
-		p.writers = append(p.writers, w)
+		w := &writer{machine: machine{lab: &p.lab}}
+		p.writers, machines = append(p.writers, w), append(machines, &w.machine)
 	}
-	for {
-		at, arrives := sooner(p.due.next(), p.arrival()), p.arrival()
-		if !p.goesOn(at) {
-			break
-		}
-		if p.now = at; at == arrives {
-			p.asked(p.arrives(at))
-		} else if x := p.due.pop(); x.model < 0 {
+	return p.play(machines, p.asked, func(x due) {
+		if x.model < 0 {
 			p.wrote(x)
 		} else {
 			p.read(x.gpu)
 		}
-	}
-	var all []*machine
-	for _, w := range p.writers {
-		all = append(all, &w.machine)
-	}
-	return p.result(all)
+	})
 }
 
 // asked gives a request to a group of its model that is not full, or to the GPU with the fewest.
@@ -155,7 +140,7 @@ func (p *published) decodes(a *answer) {
 	for i, w := range p.writers {
 		for k, b := range w.batches {
 			here := k == 0 && w.active
-			if n := len(b.under); b.model != a.Model || max(n, w.awake(here)) >= p.traffic.Models[a.Model].Most {
+			if most := p.traffic.Models[a.Model].Most; b.model != a.Model || len(b.under) >= most || here && len(w.under) >= most {
 				continue
 			}
 			if here {
@@ -167,22 +152,11 @@ func (p *published) decodes(a *answer) {
 			return
 		}
 	}
-	i := slices.IndexFunc(p.writers, func(w *writer) bool {
-		return len(w.batches) == len(slices.MinFunc(p.writers, func(a, b *writer) int { return cmp.Compare(len(a.batches), len(b.batches)) }).batches)
-	})
-	w := p.writers[i]
+	w := slices.MinFunc(p.writers, func(a, b *writer) int { return cmp.Compare(len(a.batches), len(b.batches)) })
 	w.batches = append(w.batches, &batch{model: a.Model, under: []*answer{a}})
 	if len(w.batches) == 1 {
-		p.turn(i)
+		p.turn(slices.Index(p.writers, w))
 	}
-}
-
-// awake is how many answers the engine has whose turn it is.
-func (w *writer) awake(here bool) int {
-	if !here {
-		return 0
-	}
-	return len(w.under)
 }
 
 // turn begins the next turn of a GPU, after a round the next round.
@@ -203,7 +177,7 @@ func (p *published) turn(gpu int) {
 		w.last, at = m, at.Add(p.costs.switchTo(m))
 		p.switched(p.now)
 	}
-	w.begins, w.end, w.active = at, at.Add(b.quota), false
+	w.end, w.active = at.Add(b.quota), false
 	w.stale++
 	p.due.add(due{at: at, gpu: gpu, model: -1, stale: w.stale})
 }

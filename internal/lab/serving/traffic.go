@@ -20,10 +20,9 @@ import (
 type Model struct {
 	Name   string
 	Memory cost.Model
-	Family string // see schedule.Model
-	Read   fit    // a prompt
-	Step   fit    // one token for each answer under way
-	Most   int    // requests at a time when it has a GPU to itself
+	Read   fit // a prompt
+	Step   fit // one token for each answer under way
+	Most   int // requests at a time when it has a GPU to itself
 
 	vocabularyMiB int64 // of the weights: embeddings and output layer, which FP8 leaves in 16 bits
 

@@ -4,13 +4,14 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/fsutil"
 )
 
 // Repository is the model's id on Hugging Face. Its licence is Apache-2.0.
@@ -54,18 +55,12 @@ func downloadFile(ctx context.Context, url, path, checksum string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o750); err != nil {
 		return err
 	}
-	partial, err := os.CreateTemp(filepath.Dir(path), ".partial-")
-	if err != nil {
+	return fsutil.Replace(path, 0o644, func(w io.Writer) error {
+		hash := sha256.New()
+		_, err := io.Copy(io.MultiWriter(w, hash), response.Body)
+		if got := hex.EncodeToString(hash.Sum(nil)); err == nil && got != checksum {
+			return fmt.Errorf("expected the SHA-256 %s, got %s", checksum, got)
+		}
 		return err
-	}
-	defer os.Remove(partial.Name()) //nolint:errcheck // it is gone once renamed
-	hash := sha256.New()
-	_, err = io.Copy(io.MultiWriter(partial, hash), response.Body)
-	if err := errors.Join(err, partial.Chmod(0o644), partial.Close()); err != nil {
-		return err
-	}
-	if got := hex.EncodeToString(hash.Sum(nil)); got != checksum {
-		return fmt.Errorf("expected the SHA-256 %s, got %s", checksum, got)
-	}
-	return os.Rename(partial.Name(), path)
+	})
 }

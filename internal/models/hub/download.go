@@ -237,5 +237,5 @@ func (r *Repo) fetch(ctx context.Context, f File, blob string, progress io.Write
 	if have > f.Size || f.LFS.SHA256 != "" && hex.EncodeToString(sum.Sum(nil)) != f.LFS.SHA256 {
 		return errors.Join(fmt.Errorf("%s arrived damaged: run the command again", f.Name), os.Remove(out.Name()))
 	}
-	return cmp.Or(out.Sync(), os.Rename(out.Name(), blob))
+	return cmp.Or(out.Sync(), os.Rename(out.Name(), blob)) // Package fsutil would discard the part that can be resumed.
 }

@@ -1,0 +1,62 @@
+package serving
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+)
+
+// chunk is one event of a streamed chat completion.
+type chunk struct {
+	Choices []struct {
+		Delta struct {
+			Content          string            `json:"content"`
+			Reasoning        string            `json:"reasoning"`
+			ReasoningContent string            `json:"reasoning_content"`
+			ToolCalls        []json.RawMessage `json:"tool_calls"`
+		} `json:"delta"`
+		FinishReason string `json:"finish_reason"`
+	} `json:"choices"`
+	Usage struct {
+		Prompt     int `json:"prompt_tokens"`
+		Completion int `json:"completion_tokens"`
+	} `json:"usage"`
+	Error any `json:"error"`
+}
+
+// ReadChat reads a streamed chat completion, and calls token for each token as it arrives. Keep-alives and the
+// chunk that only announces the role are not tokens. It returns the engine's own counts, or 0 without them.
+func ReadChat(body io.Reader, token func()) (promptTokens, outputTokens int, _ error) {
+	finished := false
+	lines := bufio.NewScanner(body)
+	lines.Buffer(nil, 4<<20)
+	for lines.Scan() {
+		data, isData := bytes.CutPrefix(lines.Bytes(), []byte("data:"))
+		data = bytes.TrimSpace(data)
+		finished = finished || string(data) == "[DONE]"
+		if !isData || len(data) == 0 || string(data) == "[DONE]" {
+			continue
+		}
+		var c chunk
+		if err := json.Unmarshal(data, &c); err != nil || c.Error != nil {
+			return 0, 0, fmt.Errorf("the stream failed: %.300s", data)
+		}
+		promptTokens, outputTokens = max(promptTokens, c.Usage.Prompt), max(outputTokens, c.Usage.Completion)
+		for _, choice := range c.Choices {
+			finished = finished || choice.FinishReason != ""
+			if d := choice.Delta; d.Content+d.Reasoning+d.ReasoningContent != "" || len(d.ToolCalls) > 0 {
+				token()
+			}
+		}
+	}
+	switch {
+	case lines.Err() != nil:
+		return 0, 0, fmt.Errorf("the stream broke off: %w", lines.Err())
+	case !finished:
+		return 0, 0, errors.New("the response is not a complete event stream")
+	}
+	return promptTokens, outputTokens, nil
+}
