@@ -11,10 +11,8 @@ const adapterConfigName = "adapter_config.json"
 
 // AdapterInfo describes a LoRA adapter.
 type AdapterInfo struct {
-	Path    string
 	Format  string // of its weights; Safetensors and PyTorch are PEFT directories
 	Rank    int    // the largest of any module
-	SizeMiB int64
 	Warning string // a doubt that is no reason to refuse the adapter
 }
 
@@ -51,18 +49,17 @@ func readPEFT(dir string, base Info) (AdapterInfo, error) {
 	if strings.HasSuffix(class, "ForCausalLM") && strings.HasSuffix(base.Architecture, "ForCausalLM") && class != base.Architecture {
 		return AdapterInfo{}, wrongBase(configPath, base, fmt.Errorf("expected the architecture %s, got %s", base.Architecture, class))
 	}
-	info := AdapterInfo{Path: dir, Format: Safetensors, Rank: int(c.count("r")), Warning: peftWarning(c, base)}
+	info := AdapterInfo{Format: Safetensors, Rank: int(c.count("r")), Warning: peftWarning(c, base)}
 	patterns := c.child("rank_pattern")
 	for module := range patterns {
 		info.Rank = max(info.Rank, int(patterns.count(module)))
 	}
 	weights := filepath.Join(dir, "adapter_model.safetensors")
 	if pickled := filepath.Join(dir, "adapter_model.bin"); !exists(weights) && exists(pickled) {
-		bytes, err := parseFile(pickled, pyTorchSize)
-		if err != nil {
+		if _, err := parseFile(pickled, pyTorchSize); err != nil {
 			return AdapterInfo{}, err
 		}
-		info.Format, info.SizeMiB = PyTorch, toMiB(bytes)
+		info.Format = PyTorch
 		return info, nil
 	}
 	tensors, err := parseFile(weights, parseSafetensors)
@@ -105,7 +102,7 @@ func readGGUFAdapter(path string, base Info) (AdapterInfo, error) {
 	case base.Format == GGUF && h.architecture() != base.Architecture:
 		return AdapterInfo{}, wrongBase(path, base, fmt.Errorf("expected the architecture %s, got %s", base.Architecture, h.architecture()))
 	}
-	return lora{tensors: h.tensors}.describe(AdapterInfo{Path: path, Format: GGUF}, path, base)
+	return lora{tensors: h.tensors}.describe(AdapterInfo{Format: GGUF}, path, base)
 }
 
 func wrongBase(file string, base Info, mismatch error) error {

@@ -24,8 +24,8 @@ func TestAdapterFitsItsBase(t *testing.T) {
 		{gguf, mustRead(t, modelfiletest.WriteGGUF(t, filepath.Join(dir, "m.gguf"), spec)), ""},
 	} {
 		got, err := ReadAdapter(c.adapter, c.base)
-		if err != nil || got.Rank != 16 || got.SizeMiB != 10 || !strings.Contains(got.Warning, c.warning) || (got.Warning == "") != (c.warning == "") {
-			t.Errorf("%s on %q: got %+v, %v; want rank 16, 10 MiB and the warning %q", c.adapter, c.base.Path, got, err, c.warning)
+		if err != nil || got.Rank != 16 || !strings.Contains(got.Warning, c.warning) || (got.Warning == "") != (c.warning == "") {
+			t.Errorf("%s on %q: got %+v, %v; want rank 16 and the warning %q", c.adapter, c.base.Path, got, err, c.warning)
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package modelfile
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"crypto/subtle"
 	"encoding/hex"
@@ -14,51 +13,15 @@ import (
 	"strings"
 )
 
-// Difference says in a few words why two models are not of one family. It returns "" if they are.
-func Difference(a, b Info) string {
-	switch {
-	case a.Family == "" || b.Family == "":
-		return cmp.Or(a.noFamily, b.noFamily, "the model's files have not been read")
-	case a.Family == b.Family:
-		return ""
-	case a.Architecture != b.Architecture:
-		return fmt.Sprintf("the architectures differ (%s, %s)", a.Architecture, b.Architecture)
-	}
-	var different []string
-	for _, traits := range []map[string]string{a.traits, b.traits} {
-		for name := range traits {
-			if a.traits[name] != b.traits[name] {
-				different = append(different, name)
-			}
-		}
-	}
-	slices.Sort(different)
-	different = slices.Compact(different)
-	const shown = 3
-	if len(different) > shown {
-		return fmt.Sprintf("they differ in %s and %d more", strings.Join(different[:shown], ", "), len(different)-shown)
-	}
-	return "they differ in " + cmp.Or(strings.Join(different, ", "), "their files")
-}
-
 // setFamily hashes everything that an engine keeps when it reloads weights.
 func (info *Info) setFamily(config object) error {
-	switch {
-	case info.Quantized:
-		info.noFamily = "quantized weights cannot be reloaded"
-		return nil
-	case info.Format != Safetensors:
-		info.noFamily = "only safetensors weights can be compared"
+	if info.Quantized || info.Format != Safetensors { // Quantized weights cannot be reloaded, and pickles cannot be compared.
 		return nil
 	}
 	traits := map[string]string{}
 	hasTokenizer, err := addFileTraits(traits, info.Path)
-	if err != nil {
+	if err != nil || !hasTokenizer {
 		return err
-	}
-	if !hasTokenizer {
-		info.noFamily = "there are no tokenizer files to compare"
-		return nil
 	}
 	addKeyTraits(traits, "config.json", config)
 	var layout [sha256.Size]byte // The order of tensors does not matter.
@@ -67,7 +30,7 @@ func (info *Info) setFamily(config object) error {
 		subtle.XORBytes(layout[:], layout[:], sum[:])
 	}
 	traits["tensor names, shapes or types"] = hex.EncodeToString(layout[:])
-	info.traits, info.Family = traits, digest(traits)
+	info.Family = digest(traits)
 	return nil
 }
 
@@ -116,7 +79,7 @@ func addFileTraits(traits map[string]string, dir string) (hasTokenizer bool, err
 	return hasTokenizer, nil
 }
 
-// addKeyTraits adds each key of a JSON file on its own, so that Difference can name it.
+// addKeyTraits adds each key of a JSON file that matters. An absent file equals one without such keys.
 func addKeyTraits(traits map[string]string, file string, o object) {
 	const maxKeys = 1 << 10
 	if len(o) > maxKeys {

@@ -2,7 +2,6 @@ package modelfile
 
 import (
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
@@ -15,19 +14,19 @@ func TestFamily(t *testing.T) {
 	for _, c := range []struct {
 		change        func(*spec)
 		file, content string
-		want          string // "" for one family
+		differs       string // in what; "" for one family
 	}{
 		{change: config(map[string]any{"_name_or_path": "x", "use_cache": false, "transformers_version": "5", "rope_scaling": nil})},
 		{change: func(s *spec) { s.ChatTemplate = "overridden" }, file: "chat_template.jinja", content: modelfiletest.Tiny().ChatTemplate},
 		{file: "README.md", content: "a fine-tune"},
-		{change: config(map[string]any{"rope_theta": 1e6}), want: "config.json's rope_theta"},
-		{change: config(map[string]any{"quantization_config": map[string]any{"quant_method": "fp8"}}), want: "quantized"},
-		{change: func(s *spec) { s.ChatTemplate = "other" }, want: "chat template"},
-		{change: func(s *spec) { s.Architecture = "Other" }, want: "architectures differ"},
-		{change: func(s *spec) { s.Vocabulary, s.Config = 257, map[string]any{"vocab_size": 256} }, want: "tensor names, shapes"},
-		{file: "tokenizer.json", content: "{}", want: "tokenizer.json"},
-		{file: "modeling.py", content: "pass", want: "modeling.py"},
-		{file: "generation_config.json", content: `{"eos_token_id": 0, "temperature": 0.6}`, want: "temperature"},
+		{change: config(map[string]any{"rope_theta": 1e6}), differs: "config.json's rope_theta"},
+		{change: config(map[string]any{"quantization_config": map[string]any{"quant_method": "fp8"}}), differs: "quantized"},
+		{change: func(s *spec) { s.ChatTemplate = "other" }, differs: "chat template"},
+		{change: func(s *spec) { s.Architecture = "Other" }, differs: "architectures differ"},
+		{change: func(s *spec) { s.Vocabulary, s.Config = 257, map[string]any{"vocab_size": 256} }, differs: "tensor names, shapes"},
+		{file: "tokenizer.json", content: "{}", differs: "tokenizer.json"},
+		{file: "modeling.py", content: "pass", differs: "modeling.py"},
+		{file: "generation_config.json", content: `{"eos_token_id": 0, "temperature": 0.6}`, differs: "temperature"},
 	} {
 		s := modelfiletest.Tiny()
 		if c.change != nil {
@@ -38,13 +37,12 @@ func TestFamily(t *testing.T) {
 			put(t, filepath.Join(dir, c.file), c.content)
 		}
 		other := mustRead(t, dir)
-		got, same := Difference(base, other), c.want == ""
-		if !strings.Contains(got, c.want) || (got == "") != same || (base.Family == other.Family) != same {
-			t.Errorf("got %q with the families %q and %q, want %q", got, base.Family, other.Family, c.want)
+		if same := base.Family == other.Family; base.Family == "" || same != (c.differs == "") {
+			t.Errorf("got the families %q and %q for models that differ in %q", base.Family, other.Family, c.differs)
 		}
 	}
 	gguf := mustRead(t, modelfiletest.WriteGGUF(t, filepath.Join(t.TempDir(), "m.gguf"), modelfiletest.Tiny()))
-	if Difference(gguf, gguf) == "" || Difference(Info{}, Info{}) == "" {
-		t.Error("models without a family were taken for one family")
+	if gguf.Family != "" {
+		t.Error("a GGUF model has a family, although it cannot be reloaded")
 	}
 }

@@ -37,12 +37,10 @@ func readGGUFModel(path string) (Info, error) {
 	if len(h.tensors) == 0 || h.architecture() == "" {
 		return Info{}, fmt.Errorf("%s: expected a model, got a GGUF file without tensors or architecture", path)
 	}
-	info := Info{
+	return Info{
 		Path: paths[0], Format: GGUF, Architecture: h.architecture(), WeightsMiB: toMiB(h.dataBytes),
 		ContextTokens: int(h.count("context_length")), Layers: int(h.count("block_count")), KV: h.kvCache(), tensors: h.tensors,
-		noFamily: "GGUF weights cannot be reloaded",
-	}
-	return info, nil
+	}, nil
 }
 
 func (h ggufHeader) architecture() string { return h.metadata.text("general.architecture") }

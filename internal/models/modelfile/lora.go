@@ -39,7 +39,7 @@ func parseModule(path string) (module, bool) {
 	return module{layer, part[2]}, true
 }
 
-// describe completes info with rank and size, and checks the weights in file against base.
+// describe completes info with the rank, and checks the weights in file against base.
 func (l lora) describe(info AdapterInfo, file string, base Info) (AdapterInfo, error) {
 	shapes, rank, err := l.adaptedShapes()
 	if err != nil {
@@ -48,7 +48,7 @@ func (l lora) describe(info AdapterInfo, file string, base Info) (AdapterInfo, e
 	if err := l.checkFit(shapes, base); err != nil {
 		return AdapterInfo{}, wrongBase(file, base, err)
 	}
-	info.Rank, info.SizeMiB = max(info.Rank, rank), toMiB(loadedBytes(l.tensors, false))
+	info.Rank = max(info.Rank, rank)
 	return info, nil
 }
 

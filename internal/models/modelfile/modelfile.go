@@ -40,13 +40,11 @@ type Info struct {
 	// ContextTokens is the engine's default maximum length, or 0 if the files state none.
 	ContextTokens int
 	// Family is equal for two models if one engine can serve both by reloading weights. It is empty
-	// for a model that cannot share an engine; Difference says why.
+	// for a model that cannot share an engine.
 	Family string
 
-	source   string            // as the user wrote it
-	tensors  map[string]tensor // nil for PyTorch files; see also Compact
-	traits   map[string]string // what Family is the hash of
-	noFamily string            // why Family is empty
+	source  string            // as the user wrote it
+	tensors map[string]tensor // nil for PyTorch files; see also Compact
 }
 
 // Read describes the model at source: a directory, a GGUF file, or a Hugging Face id. An id is looked
@@ -89,8 +87,8 @@ func isExpert(tensor string) bool {
 	return strings.Contains(tensor, ".experts.") || strings.Contains(tensor, "_exps.")
 }
 
-// Compact returns an Info that is small enough to keep for each of thousands of models. Difference no
-// longer says why, and adapters of a model with very many tensors are checked only by their layers.
+// Compact returns an Info that is small enough to keep for each of thousands of models. Adapters of a
+// model with very many tensors are then checked only by their layers.
 func (info Info) Compact() Info {
 	const maxKept = 1 << 12
 	kept := map[string]tensor{}
@@ -99,7 +97,7 @@ func (info Info) Compact() Info {
 			kept[name] = t
 		}
 	}
-	if info.traits, info.tensors = nil, kept; len(kept) == 0 || len(kept) > maxKept {
+	if info.tensors = kept; len(kept) == 0 || len(kept) > maxKept {
 		info.tensors = nil
 	}
 	return info
