@@ -38,27 +38,7 @@ func (e *engine) handler() (http.Handler, error) {
 	for pattern, h := range routes {
 		mux.HandleFunc(pattern, h)
 	}
-	if !e.opts.enabled("--disable-fastapi-docs") { // entrypoints/launchers/app.py, build_app
-		mux.HandleFunc("GET /openapi.json", func(w http.ResponseWriter, _ *http.Request) { reply(w, 200, openAPI(routes)) })
-	}
 	return e.authenticate(mux)
-}
-
-// openAPI has the form that FastAPI gives it, with parameters only for /sleep.
-func openAPI(routes map[string]http.HandlerFunc) object {
-	paths := object{}
-	for pattern := range routes {
-		method, path, _ := strings.Cut(pattern, " ")
-		operation := object{"responses": object{"200": object{"description": "Successful Response"}}}
-		if path == "/sleep" {
-			operation["parameters"] = []object{
-				{"name": "level", "in": "query", "required": false, "schema": object{"type": "integer", "minimum": 0, "maximum": 2, "default": 1}},
-				{"name": "mode", "in": "query", "required": false, "schema": object{"type": "string", "enum": []string{"abort", "wait", "keep"}, "default": "abort"}},
-			}
-		}
-		paths[path] = object{strings.ToLower(method): operation}
-	}
-	return object{"openapi": "3.1.0", "info": object{"title": "FastAPI", "version": "0.1.0"}, "paths": paths}
 }
 
 // authenticate asks for the API key below /v1 only (entrypoints/serve/middleware/authenticate.py). A
