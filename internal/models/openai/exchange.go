@@ -14,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/slo"
 )
 
 // exchange is one request and its response.
@@ -50,7 +51,7 @@ var errEngineLost = errors.New("the engine is gone")
 // is incomplete and has no way to say so.
 func (x *exchange) proxy(w http.ResponseWriter, ask schedule.Ask) error {
 	m := x.model
-	x.usage = Usage{Model: m.Name, Tenant: x.caller.Tenant, Began: time.Now(), ttftSLO: m.First, itlSLO: m.Next}
+	x.usage = Usage{Model: m.Name, Tenant: x.caller.Tenant, Began: time.Now(), stream: slo.Stream{TTFT: m.First, ITL: m.Next}}
 	x.ticket = x.g.Endpoint.Ask(m, ask)
 	x.client = newClient(w, x.r, &x.g.memory.unread)
 	defer x.client.close()
@@ -67,7 +68,6 @@ func (x *exchange) proxy(w http.ResponseWriter, ask schedule.Ask) error {
 	if x.usage.Prompt == 0 && x.usage.Tokens > 0 { // The stream ended before the engine reported it.
 		x.usage.Prompt = ask.Prompt
 	}
-	x.usage.Took = time.Since(x.usage.Began)
 	return err
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/openai"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 // TestAnswers: whole answers and streams reach the client as the engine gives them, under the name that was asked.
@@ -134,6 +135,7 @@ func (w *world) state(name string) (s state) {
 
 // TestClientLeaves: a client that goes away frees its place at once, and one that does not read holds up nobody.
 func TestClientLeaves(t *testing.T) {
+	hosttest.Long(t)
 	m := model("m")
 	m.Parallel = 1
 	w := start(t, 1, m)

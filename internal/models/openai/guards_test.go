@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/models/openai"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 func manyFields(n int) string {
@@ -51,6 +52,7 @@ func TestUnparsedBodiesDoNotBypassParams(t *testing.T) {
 }
 
 func TestLargeBodiesWaitOnDisk(t *testing.T) {
+	hosttest.Long(t)
 	m := model("m")
 	m.SetParams = map[string]any{"max_tokens": 4}
 	w := start(t, 1, m)

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/models/slo"
 )
 
 // pacedStream is a pacer between an engine that writes a token each 10 ms and a client that keeps what it gets.
@@ -22,7 +24,7 @@ type pacedStream struct {
 func newPacedStream(t *testing.T) *pacedStream {
 	s := &pacedStream{t: t, got: httptest.NewRecorder()}
 	s.resp = &http.Response{StatusCode: http.StatusOK}
-	s.x = &exchange{usage: Usage{Began: time.Now(), ttftSLO: 3 * time.Second, itlSLO: 100 * time.Millisecond},
+	s.x = &exchange{usage: Usage{Began: time.Now(), stream: slo.Stream{TTFT: 3 * time.Second, ITL: 100 * time.Millisecond}},
 		client: newClient(s.got, httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/v1/completions", nil), new(atomic.Int64))}
 	return s
 }

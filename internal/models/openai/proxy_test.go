@@ -20,6 +20,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/openai"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 // script is a response that the mock engine plays. After each piece but the last it waits for POST /next.
@@ -306,6 +307,7 @@ func (zeros) Read(p []byte) (int, error) {
 }
 
 func TestUploadIsNotHeldInMemory(t *testing.T) {
+	hosttest.Long(t)
 	const size = 100 << 20
 	w := start(t, 1, model("whisper"))
 	w.state("whisper")

@@ -104,12 +104,9 @@ func (x *exchange) readRequest(w http.ResponseWriter, admitted *admission) error
 		return err
 	}
 	var err error
-	switch {
-	case isForm:
-		err = x.readForm(body, params["boundary"])
-	case body.onDisk:
-		err = x.readOpaque(body)
-	default:
+	if body.onDisk {
+		err = x.readUpload(body, isForm, params["boundary"])
+	} else {
 		err = x.readJSON(body)
 	}
 	if body.err != nil && !errors.Is(body.err, io.EOF) {

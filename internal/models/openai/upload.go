@@ -64,25 +64,23 @@ func (u *upload) payload(model string) payload {
 	}}
 }
 
-// readOpaque stores a body of unknown format.
-func (x *exchange) readOpaque(body io.Reader) (err error) {
+// readUpload stores a body that is not JSON: a multipart form, or one of unknown format.
+func (x *exchange) readUpload(body io.Reader, isForm bool, boundary string) (err error) {
 	if isResponsesPath(x.path) {
 		return invalid("expected a JSON object as the body of %s", truncate(x.path))
 	}
-	if x.req.upload, err = newUpload(x.g.Dir); err == nil {
+	switch x.req.upload, err = newUpload(x.g.Dir); {
+	case err != nil:
+	case isForm:
+		err = x.copyForm(body, boundary)
+	default:
 		_, err = io.Copy(x.req.upload, body)
 	}
 	return x.uploadError(err)
 }
 
-// readForm stores a multipart form, and finds its model field wherever that is.
-func (x *exchange) readForm(body io.Reader, boundary string) (err error) {
-	if isResponsesPath(x.path) {
-		return invalid("expected a JSON object as the body of %s", truncate(x.path))
-	}
-	if x.req.upload, err = newUpload(x.g.Dir); err != nil {
-		return x.uploadError(err)
-	}
+// copyForm stores a multipart form, and finds its model field wherever that is.
+func (x *exchange) copyForm(body io.Reader, boundary string) error {
 	x.req.upload.fields = map[string]bool{}
 	limited := &io.LimitedReader{R: body}
 	in, out := multipart.NewReader(limited, boundary), multipart.NewWriter(x.req.upload)
@@ -101,13 +99,13 @@ func (x *exchange) readForm(body io.Reader, boundary string) (err error) {
 			if _, err = io.Copy(io.Discard, body); err == nil {
 				err = out.Close()
 			}
-			return x.uploadError(err)
+			return err
 		}
 		if err == nil {
 			err = x.copyPart(out, part)
 		}
 		if err != nil {
-			return x.uploadError(err)
+			return err
 		}
 	}
 	return invalid("a multipart form may have at most %d parts", maxParts)

@@ -18,18 +18,16 @@ type Usage struct {
 
 	Prompt, Tokens int
 	Began          time.Time
-	First          time.Duration // TTFT of a stream; 0 if no token came
-	Took           time.Duration
+	First          time.Duration   // TTFT of a stream; 0 if no token came
 	Gaps           []time.Duration // inter-token latencies of a stream
 
 	// A reader at the pace of the model's SLOs spends OnTime reading tokens and Late waiting for them.
 	OnTime, Late time.Duration
 
-	native          map[int][2]int // prompt and output tokens by choice, as the engines' own routes report them
-	ttftSLO, itlSLO time.Duration
-	stream          slo.Stream
-	due             time.Time // of the next token
-	last            time.Time
+	native map[int][2]int // prompt and output tokens by choice, as the engines' own routes report them
+	stream slo.Stream     // with the model's SLOs
+	due    time.Time      // of the next token
+	last   time.Time
 }
 
 // Judged reports whether the request counts as good or bad: it is a stream that its client read to the end,
@@ -44,12 +42,11 @@ func (u *Usage) Good() bool { return !u.Left && u.Error == "" && u.stream.Good()
 
 // timeToken records when a token of a stream went to the client.
 func (u *Usage) timeToken(now time.Time) {
-	u.stream.TTFT, u.stream.ITL = u.ttftSLO, u.itlSLO
 	u.stream.Add(now.Sub(u.Began), 0, 1)
 	if u.First == 0 {
 		u.First = max(now.Sub(u.Began), 1)
-		u.due = u.Began.Add(u.ttftSLO)
-		u.OnTime = min(now.Sub(u.Began), u.ttftSLO)
+		u.due = u.Began.Add(u.stream.TTFT)
+		u.OnTime = min(now.Sub(u.Began), u.stream.TTFT)
 	} else {
 		u.Gaps = append(u.Gaps, now.Sub(u.last))
 	}
@@ -58,8 +55,8 @@ func (u *Usage) timeToken(now time.Time) {
 		u.Late += late
 		u.due = now
 	}
-	u.due = u.due.Add(u.itlSLO)
-	u.OnTime += u.itlSLO
+	u.due = u.due.Add(u.stream.ITL)
+	u.OnTime += u.stream.ITL
 }
 
 // counts are token counts in all the forms in which engines report them.
