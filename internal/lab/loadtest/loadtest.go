@@ -107,9 +107,9 @@ func Run(ctx context.Context, api API, o Options) (*Result, error) {
 	case MultiStream:
 		lasted, err = l.stream(ctx, samplesPerQuery)
 	case Server:
-		lasted, err = l.o.runServer(ctx, func(due time.Time) { l.query(ctx, due) })
+		lasted, err = l.o.runServer(ctx, func(due time.Time) { l.query(ctx, due, 1) })
 	case Offline:
-		lasted, err = l.o.runOffline(ctx, func(due time.Time) { l.query(ctx, due) })
+		lasted, err = l.o.runOffline(ctx, func(due time.Time) { l.query(ctx, due, 1) })
 	}
 	if err != nil {
 		return nil, err
@@ -197,36 +197,31 @@ func (l *load) stream(ctx context.Context, samples int) (time.Duration, error) {
 		}
 		start := time.Now()
 		issued = start.Sub(l.began)
-		ids := make([]uint64, samples)
-		acked := make([]bool, samples)
-		var all sync.WaitGroup
-		for i := range samples {
-			all.Go(func() { ids[i], acked[i] = l.submit(ctx) })
-		}
-		all.Wait()
-		l.count(time.Since(start), acked)
-		for _, id := range ids {
-			l.cancel(ctx, id)
-		}
+		l.query(ctx, start, samples)
 	}
 	return issued, nil
 }
 
-// count counts a query, and records its latency if all its submissions were acknowledged.
-func (l *load) count(d time.Duration, acked []bool) {
+// query submits some tasks at once, and cancels them outside the measured time. Its latency counts only if all
+// were acknowledged.
+func (l *load) query(ctx context.Context, due time.Time, samples int) {
+	ids, acked := make([]uint64, samples), make([]bool, samples)
+	var others sync.WaitGroup
+	for i := 1; i < samples; i++ {
+		others.Go(func() { ids[i], acked[i] = l.submit(ctx) })
+	}
+	ids[0], acked[0] = l.submit(ctx)
+	others.Wait()
+	took := time.Since(due)
 	l.mu.Lock()
-	defer l.mu.Unlock()
 	l.r.Queries++
 	if !slices.Contains(acked, false) {
-		l.times = append(l.times, d)
+		l.times = append(l.times, took)
 	}
-}
-
-// query submits one task, and cancels it outside the measured time.
-func (l *load) query(ctx context.Context, due time.Time) {
-	id, ok := l.submit(ctx)
-	l.count(time.Since(due), []bool{ok})
-	l.cancel(ctx, id)
+	l.mu.Unlock()
+	for _, id := range ids {
+		l.cancel(ctx, id)
+	}
 }
 
 func (l *load) result(lasted time.Duration) (*Result, error) {

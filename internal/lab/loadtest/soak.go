@@ -51,7 +51,7 @@ func RunSoak(ctx context.Context, api API, o Options, tasks int, memory func(con
 	for done := 0; done < tasks; {
 		n := min((tasks+soakSamples-1)/soakSamples, tasks-done)
 		batch := Options{Clients: o.Clients, Queries: n}
-		if _, err := batch.runOffline(ctx, func(due time.Time) { l.query(ctx, due) }); err != nil {
+		if _, err := batch.runOffline(ctx, func(due time.Time) { l.query(ctx, due, 1) }); err != nil {
 			return nil, err
 		}
 		done += n
