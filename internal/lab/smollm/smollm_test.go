@@ -1,7 +1,6 @@
 package smollm
 
 import (
-	"crypto/sha256"
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
@@ -118,16 +117,11 @@ func TestLoadNamesATruncatedFile(t *testing.T) {
 }
 
 func TestDownloadKeepsOnlyVerifiedFiles(t *testing.T) {
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "weights") }))
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, strings.Repeat("other", 200)) }))
 	defer server.Close()
 	dir := t.TempDir()
 	err := Download(t.Context(), server.URL, dir, io.Discard)
-	if left, _ := os.ReadDir(dir); err == nil || !strings.Contains(err.Error(), "SHA-256") || len(left) > 0 {
+	if left, _ := os.ReadDir(dir); err == nil || !strings.Contains(err.Error(), "config.json arrived damaged") || len(left) > 0 {
 		t.Errorf("with other content: got %v, and the files %v", err, left)
-	}
-	path := filepath.Join(dir, "file")
-	must(t, downloadFile(t.Context(), server.URL, path, fmt.Sprintf("%x", sha256.Sum256([]byte("weights")))))
-	if got, err := os.ReadFile(path); err != nil || string(got) != "weights" {
-		t.Errorf("got %q, %v", got, err)
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/models/hub"
 )
 
 // Container describes a command that starts its engine through docker, podman or nerdctl. The engine's
@@ -17,7 +19,7 @@ type Container struct {
 
 // FindContainer returns nil unless the command, or the shell script that it is, starts a container.
 func FindContainer(command []string) *Container {
-	words, script := command, isShell(command) && len(command) > 2
+	words, script := command, IsScript(command) && len(command) > 2
 	if script {
 		words = strings.Fields(command[2])
 	}
@@ -68,7 +70,7 @@ func (c *Container) Prepare(command *Command, label, key string) bool {
 		return false
 	}
 	options := []string{"--label", label}
-	if devices := getenv(command.Env, "GPUPOOL_GPU_UUIDS"); devices != "" {
+	if devices := hub.Getenv(command.Env, "GPUPOOL_GPU_UUIDS"); devices != "" {
 		options = append(options, "-e", "CUDA_VISIBLE_DEVICES="+devices)
 	}
 	for _, name := range []string{"API_KEY", "LLAMA_API_KEY", "VLLM_API_KEY"} { // By name, so that ps does not show the key.

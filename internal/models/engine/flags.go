@@ -158,18 +158,8 @@ func parseShare(text string) float64 {
 	return share
 }
 
-// getenv finds a variable in a list of KEY=VALUE. The last one counts.
-func getenv(env []string, name string) (value string) {
-	for _, kv := range env {
-		if v, ok := strings.CutPrefix(kv, name+"="); ok {
-			value = v
-		}
-	}
-	return value
-}
-
-// isShell reports whether a command is a script for a shell, to which no option can be added.
-func isShell(command []string) bool {
+// IsScript reports whether a command is a script for a shell, to which no option can be added.
+func IsScript(command []string) bool {
 	return len(command) > 1 && strings.HasSuffix(filepath.Base(command[0]), "sh") &&
 		strings.HasPrefix(command[1], "-") && !strings.HasPrefix(command[1], "--") && strings.HasSuffix(command[1], "c")
 }

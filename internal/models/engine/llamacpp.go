@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/models/hub"
 )
 
 // llamaCPP is llama.cpp's llama-server. Its key covers everything but its health and its list of models.
@@ -57,14 +59,14 @@ func llamaCPP() Kind {
 func prepareLlamaCPP(c *Command, s Setup) error {
 	c.Env = append(c.Env, "LLAMA_API_KEY="+s.Key, "LLAMA_ARG_ENDPOINT_METRICS=1")
 	if !c.user.has("--port") { // With both, it logs a warning.
-		c.setDefault("LLAMA_ARG_PORT", getenv(c.Env, "PORT"))
+		c.setDefault("LLAMA_ARG_PORT", hub.Getenv(c.Env, "PORT"))
 	}
 	if m := s.Memory; m.KVTokens > 0 {
 		c.setDefault("LLAMA_ARG_CTX_SIZE", strconv.Itoa(m.KVTokens))
 	} else if margin := m.FreeMiB - m.BudgetMiB; m.BudgetMiB > 0 && margin > 1024 { // --fit takes all but this margin
 		c.setDefault("LLAMA_ARG_FIT_TARGET", strconv.FormatInt(margin, 10))
 	}
-	if s.LoRA.IsZero() || isShell(c.Args) {
+	if s.LoRA.IsZero() || IsScript(c.Args) {
 		return nil
 	}
 	c.setDefault("LLAMA_ARG_CACHE_RAM", "0") // that cache restores a prompt whichever adapter computed it
@@ -105,7 +107,7 @@ func withLlamaEnv(f flags, env []string) flags {
 		{"OVERRIDE_TENSOR", "-ot"}, {"MMPROJ", "-mm"}, {"SPEC_DRAFT_MODEL", "-md"}, {"MODEL_DRAFT", "-md"},
 		{"SPEC_DRAFT_HF_REPO", "-hfd"}, {"DEVICE", "-dev"}, {"N_PARALLEL", "-np"}, {"SWA_FULL", "--swa-full"},
 	} {
-		if value := getenv(env, "LLAMA_ARG_"+v[0]); value != "" {
+		if value := hub.Getenv(env, "LLAMA_ARG_"+v[0]); value != "" {
 			options = append(options, flag{v[1], []string{value}})
 		}
 	}

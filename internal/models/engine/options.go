@@ -53,7 +53,7 @@ func Detect(command []string) string {
 		return name
 	}
 	for _, k := range kinds() {
-		if i := findProgram(command, k.isProgram); i >= 0 && i < earliest && !isShell(command) {
+		if i := findProgram(command, k.isProgram); i >= 0 && i < earliest && !IsScript(command) {
 			name, earliest = k.Name, i
 		}
 	}
@@ -62,7 +62,7 @@ func Detect(command []string) string {
 
 // Options reads a command and its environment.
 func (k Kind) Options(command, env []string) Options {
-	if k.options == nil || isShell(command) {
+	if k.options == nil || IsScript(command) {
 		return Options{}
 	}
 	return k.options(parseFlags(command, k.isProgram), env)

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/models/hub"
 )
 
 // LookPath finds a program as a shell in the directory dir would. It searches the PATH of env, and then
@@ -18,7 +20,7 @@ func LookPath(name, dir string, env []string) (string, error) {
 		return name, checkExecutable(name)
 	}
 	var searched []string
-	for _, entry := range slices.Concat(filepath.SplitList(getenv(env, "PATH")), filepath.SplitList(os.Getenv("PATH"))) {
+	for _, entry := range slices.Concat(filepath.SplitList(hub.Getenv(env, "PATH")), filepath.SplitList(os.Getenv("PATH"))) {
 		if !filepath.IsAbs(entry) || slices.Contains(searched, entry) {
 			continue
 		}
@@ -41,9 +43,6 @@ func checkExecutable(path string) error {
 	return nil
 }
 
-// IsScript reports whether a command is a shell with a script, such as sh -c '…'.
-func IsScript(command []string) bool { return isShell(command) }
-
 // IsInputFile reports whether a word's extension says that an engine reads it: weights, a script or a template.
 func IsInputFile(word string) bool {
 	extensions := []string{".gguf", ".safetensors", ".bin", ".pt", ".onnx", ".py", ".sh", ".jinja"}
@@ -52,7 +51,7 @@ func IsInputFile(word string) bool {
 
 // FixedPort returns the port that the command of a known engine gives in place of $PORT, or "".
 func (k Kind) FixedPort(command []string) string {
-	if k.Program == "" || isShell(command) || FindContainer(command) != nil {
+	if k.Program == "" || IsScript(command) || FindContainer(command) != nil {
 		return ""
 	}
 	if port := parseFlags(command, k.isProgram).value("--port"); !strings.Contains(port, "PORT") {

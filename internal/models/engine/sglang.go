@@ -45,7 +45,7 @@ func sgLang() Kind {
 
 // prepareSGLang passes the key in a file, because every user of the host can read a command line.
 func prepareSGLang(c *Command, s Setup) error {
-	if isShell(c.Args) || c.user.has("--config") {
+	if IsScript(c.Args) || c.user.has("--config") {
 		return errors.New("SGLang takes only one --config, and gpupool passes its key in that: give its own command with options, without a shell or --config")
 	}
 	c.Files = map[string]string{"key.yaml": `{"api-key":` + string(jsonString(s.Key)) + `}`}

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/models/hub"
 )
 
 //go:embed guard.py
@@ -76,12 +78,12 @@ func serveVLLM(r Recipe) []string {
 }
 
 func prepareVLLM(c *Command, s Setup) error {
-	if isShell(c.Args) {
+	if IsScript(c.Args) {
 		return errors.New("expected vLLM's own command, got a shell script, to which the options that protect it cannot be added: remove the shell")
 	}
 	c.Files = map[string]string{"gpupool_guard.py": guard}
 	path := c.Dir
-	if inherited := getenv(c.Env, "PYTHONPATH"); inherited != "" {
+	if inherited := hub.Getenv(c.Env, "PYTHONPATH"); inherited != "" {
 		path += string(os.PathListSeparator) + inherited
 	}
 	c.Env = append(c.Env, "VLLM_API_KEY="+s.Key, "VLLM_SERVER_DEV_MODE=1", "PYTHONPATH="+path)
@@ -114,10 +116,10 @@ func prepareVLLMSleep(c *Command) {
 	c.offer("--mm-processor-cache-gb", "0")
 
 	name := "PYTORCH_CUDA_ALLOC_CONF" // It overrides the newer name.
-	if getenv(c.Env, name) == "" && getenv(c.Env, "PYTORCH_ALLOC_CONF") != "" {
+	if hub.Getenv(c.Env, name) == "" && hub.Getenv(c.Env, "PYTORCH_ALLOC_CONF") != "" {
 		name = "PYTORCH_ALLOC_CONF"
 	}
-	if given := getenv(c.Env, name); !strings.Contains(given, ExactPinning) && !slices.Contains(c.setup.Without, ExactPinning) {
+	if given := hub.Getenv(c.Env, name); !strings.Contains(given, ExactPinning) && !slices.Contains(c.setup.Without, ExactPinning) {
 		c.Env = append(c.Env, name+"="+strings.TrimPrefix(given+","+ExactPinning+":1", ","))
 		c.Optional = append(c.Optional, ExactPinning)
 	}

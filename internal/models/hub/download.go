@@ -39,9 +39,12 @@ type File struct {
 	Size int64  `json:"size"`
 	Type string `json:"type"`
 	Blob string `json:"oid"`
-	LFS  struct {
-		SHA256 string `json:"oid"`
-	} `json:"lfs"`
+	LFS  LFS    `json:"lfs"`
+}
+
+// LFS is the checksum of a large file.
+type LFS struct {
+	SHA256 string `json:"oid"`
 }
 
 // ErrUnreachable means that the hub was not asked or did not answer, so a cached copy is the best there is.
@@ -100,16 +103,16 @@ func (f File) blob() string { return cmp.Or(f.LFS.SHA256, f.Blob) }
 
 // get requests a path of the hub from an offset on, and explains its refusals.
 func (r *Repo) get(ctx context.Context, path string, from int64) (*http.Response, error) {
-	if offline := strings.ToLower(lookup(r.env, "HF_HUB_OFFLINE")); offline == "1" || offline == "true" || offline == "yes" || offline == "on" {
+	if offline := strings.ToLower(Getenv(r.env, "HF_HUB_OFFLINE")); offline == "1" || offline == "true" || offline == "yes" || offline == "on" {
 		return nil, fmt.Errorf("%w, because HF_HUB_OFFLINE is set", ErrUnreachable)
 	}
-	site := strings.TrimSuffix(cmp.Or(lookup(r.env, "HF_ENDPOINT"), "https://huggingface.co"), "/")
+	site := strings.TrimSuffix(cmp.Or(Getenv(r.env, "HF_ENDPOINT"), "https://huggingface.co"), "/")
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, site+path, nil)
 	if err != nil {
 		return nil, fmt.Errorf("expected a URL in HF_ENDPOINT: %w", err)
 	}
 	saved, _ := os.ReadFile(place(r.env, "HF_TOKEN_PATH", "HF_HOME/token", "XDG_CACHE_HOME/huggingface/token", "HOME/.cache/huggingface/token")) // Most models need none.
-	if token := strings.TrimSpace(cmp.Or(lookup(r.env, "HF_TOKEN"), lookup(r.env, "HUGGING_FACE_HUB_TOKEN"), string(saved))); token != "" {
+	if token := strings.TrimSpace(cmp.Or(Getenv(r.env, "HF_TOKEN"), Getenv(r.env, "HUGGING_FACE_HUB_TOKEN"), string(saved))); token != "" {
 		req.Header.Set("Authorization", "Bearer "+token)
 	}
 	if from > 0 {
@@ -132,14 +135,10 @@ func (r *Repo) get(ctx context.Context, path string, from int64) (*http.Response
 	return nil, fmt.Errorf("%w: %s answered %s; try again later", ErrUnreachable, site, resp.Status)
 }
 
-func (r *Repo) dir(cache string) string {
-	return filepath.Join(cache, "models--"+strings.ReplaceAll(r.id, "/", "--"))
-}
-
 // Missing is how many bytes of some files are not in a cache yet.
 func (r *Repo) Missing(files []File, cache string) (bytes int64) {
 	for _, f := range files {
-		blob := filepath.Join(r.dir(cache), "blobs", f.blob())
+		blob := filepath.Join(RepoDir(cache, r.id), "blobs", f.blob())
 		bytes += max(f.Size-sizeOf(blob)-sizeOf(blob+partial), 0)
 	}
 	return bytes
@@ -159,7 +158,7 @@ const partial = ".incomplete"
 // what arrives, from several goroutines.
 func (r *Repo) Download(ctx context.Context, files []File, cache string, progress io.Writer) (dir string, err error) {
 	const advice = "free some space, or set HF_HOME to a directory on another disk"
-	repo := r.dir(cache)
+	repo := RepoDir(cache, r.id)
 	if err := errors.Join(os.MkdirAll(filepath.Join(repo, "blobs"), 0o755), os.MkdirAll(filepath.Join(repo, "refs"), 0o755)); err != nil { //nolint:gosec // Engines of other users read it.
 		return "", fmt.Errorf("cannot write to the cache %s, so set HF_HOME to another directory: %w", cache, err)
 	}
@@ -197,6 +196,11 @@ func link(blob, path string) error {
 		return err
 	}
 	return nil
+}
+
+// Fetch downloads one file of a model's main branch to a path outside the cache.
+func Fetch(ctx context.Context, id string, env []string, f File, path string) error {
+	return (&Repo{Commit: "main", id: id, env: env}).fetch(ctx, f, path, io.Discard)
 }
 
 // fetch downloads one file, or the rest of it. The blob appears only once it is complete and checked.

@@ -9,7 +9,8 @@ import (
 	"strings"
 )
 
-func lookup(env []string, name string) string {
+// Getenv finds a variable in a list of KEY=VALUE.
+func Getenv(env []string, name string) string {
 	for _, entry := range slices.Backward(env) { // the last entry wins, as in os/exec
 		if value, ok := strings.CutPrefix(entry, name+"="); ok {
 			return value
@@ -22,9 +23,9 @@ func lookup(env []string, name string) string {
 func place(env []string, candidates ...string) string {
 	for _, candidate := range candidates {
 		variable, below, _ := strings.Cut(candidate, "/")
-		dir := os.Expand(lookup(env, variable), func(name string) string { return lookup(env, name) })
+		dir := os.Expand(Getenv(env, variable), func(name string) string { return Getenv(env, name) })
 		if rest, ok := strings.CutPrefix(dir, "~/"); ok {
-			dir = filepath.Join(lookup(env, "HOME"), rest)
+			dir = filepath.Join(Getenv(env, "HOME"), rest)
 		}
 		if dir != "" {
 			return filepath.Join(dir, below)
@@ -36,6 +37,11 @@ func place(env []string, candidates ...string) string {
 // Cache follows huggingface_hub's constants.py. It returns "" if env names no cache.
 func Cache(env []string) string {
 	return place(env, "HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE", "HF_HOME/hub", "XDG_CACHE_HOME/huggingface/hub", "HOME/.cache/huggingface/hub")
+}
+
+// RepoDir is the directory of a model in a cache.
+func RepoDir(cache, id string) string {
+	return filepath.Join(cache, "models--"+strings.ReplaceAll(id, "/", "--"))
 }
 
 // Inherited returns the variables that say where models are cached and how the hub is reached. Tokens are

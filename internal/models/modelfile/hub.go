@@ -45,7 +45,7 @@ func hubSnapshot(source, revision string, env []string) (string, error) {
 	if cache == "" {
 		return "", fmt.Errorf("%s: %w", source, ErrNotLocal)
 	}
-	repo := filepath.Join(cache, "models--"+strings.ReplaceAll(id, "/", "--"))
+	repo := hub.RepoDir(cache, id)
 	ref := filepath.Join(repo, "refs", revision)
 	commit, err := readSmallFile(ref)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -12,6 +12,7 @@ import (
 	"os"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -131,7 +132,7 @@ type pool struct {
 type task struct {
 	endpoint.Task
 	in    *io.PipeWriter
-	leave chan struct{}
+	leave chan os.Signal
 	ended chan struct{}
 
 	mu   sync.Mutex
@@ -201,7 +202,7 @@ func (p *pool) Submit(_ context.Context, c endpoint.Class) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.last++
-	p.all = append(p.all, &task{Task: endpoint.Task{ID: runner.ID{Task: p.last}, Class: c.String(), Host: "here"}, leave: make(chan struct{}, 1), ended: make(chan struct{}), more: make(chan struct{})})
+	p.all = append(p.all, &task{Task: endpoint.Task{ID: runner.ID{Task: p.last}, Class: c.String(), Host: "here"}, leave: make(chan os.Signal, 1), ended: make(chan struct{}), more: make(chan struct{})})
 	p.update()
 	return nil
 }
@@ -210,7 +211,7 @@ func (p *pool) Starts(work.TaskID) work.Time { return 0 }
 
 func (p *pool) Cancel(_ context.Context, id work.TaskID) error {
 	if t := p.find(runner.ID{Task: uint64(id)}); t != nil && t.in != nil {
-		t.leave <- struct{}{}
+		t.leave <- syscall.SIGTERM
 	} else if t != nil {
 		p.mu.Lock()
 		defer p.mu.Unlock()

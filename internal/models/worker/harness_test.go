@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -22,8 +23,8 @@ import (
 type harness struct {
 	t        *testing.T
 	in       *io.PipeWriter
-	leave    chan struct{}
-	woken    chan struct{}
+	leave    chan os.Signal
+	woken    chan os.Signal
 	exited   chan struct{}
 	revision uint64
 	patience time.Duration // only ends a test that would hang
@@ -40,7 +41,7 @@ func (w writerFunc) Write(b []byte) (int, error) { w(b); return len(b), nil }
 func newHarness(t *testing.T, o Options) *harness {
 	t.Helper()
 	in, send := io.Pipe()
-	h := &harness{t: t, in: send, leave: make(chan struct{}), woken: make(chan struct{}), exited: make(chan struct{}), patience: 3 * time.Minute}
+	h := &harness{t: t, in: send, leave: make(chan os.Signal), woken: make(chan os.Signal), exited: make(chan struct{}), patience: 3 * time.Minute}
 	o.Log = writerFunc(func(b []byte) {
 		h.mu.Lock()
 		defer h.mu.Unlock()

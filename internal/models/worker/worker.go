@@ -19,6 +19,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"os"
 	"reflect"
 	"slices"
 	"time"
@@ -51,8 +52,8 @@ func (o *Options) logf(format string, args ...any) { fmt.Fprintf(o.Log, format+"
 
 // Signals are the events that reach a worker beside its input.
 type Signals struct {
-	Leave <-chan struct{} // the task is being preempted
-	Woken <-chan struct{} // all processes of the task got SIGCONT, including frozen engines
+	Leave <-chan os.Signal // the task is being preempted
+	Woken <-chan os.Signal // all processes of the task got SIGCONT, including frozen engines
 }
 
 const (

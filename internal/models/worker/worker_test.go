@@ -211,7 +211,7 @@ func TestReload(t *testing.T) {
 func TestPreempted(t *testing.T) {
 	h, e := newHarness(t, Options{Grace: time.Hour}), mock("command", "m")
 	s := h.move(e, awake)
-	h.leave <- struct{}{}
+	h.leave <- syscall.SIGTERM
 	h.eventually("a deadline", func() bool { return !h.report().Leave.IsZero() })
 	h.complete(e, s, nil, 1)
 	h.send(protocol.Want{End: true})
@@ -219,7 +219,7 @@ func TestPreempted(t *testing.T) {
 
 	h = newHarness(t, Options{Grace: time.Millisecond})
 	h.move(e, awake)
-	h.leave <- struct{}{}
+	h.leave <- syscall.SIGTERM
 	<-h.exited
 	if pids := proc.Below(os.Getpid()); len(pids) > 0 {
 		t.Errorf("processes %v are left", pids)
@@ -235,7 +235,7 @@ func TestRefreeze(t *testing.T) {
 	if len(pids) != 1 || syscall.Kill(pids[0], syscall.SIGCONT) != nil {
 		t.Fatalf("got processes %v, want one that can be continued", pids)
 	}
-	h.woken <- struct{}{}
+	h.woken <- syscall.SIGCONT
 	h.eventually("the engine to be frozen", func() bool { return proc.Stat(pids[0])[0] == "T" })
 }
 

@@ -126,8 +126,8 @@ func (d *described) source() string {
 }
 
 // canRead reports whether the engines of a class see the same files as this server.
-func (s *Serving) canRead(c endpoint.Class) bool {
-	return !s.Remote && cmp.Or(c.Image, s.Machine.DefaultImage) == ""
+func (o *Options) canRead(c endpoint.Class) bool {
+	return !o.Remote && cmp.Or(c.Image, o.Machine.DefaultImage) == ""
 }
 
 // engineEnv is the part of an engine's environment that says where its Hugging Face cache is.

@@ -138,7 +138,7 @@ func (p *pool) recentWorkers() (ids []runner.ID) {
 			if scanned > tasksScanned || len(ids) == limit {
 				return
 			}
-			if t.Spec.Tenant == Tenant && t.Spec.Labels[label] != "" && t.State.Terminal() {
+			if isWorker(t.Spec) && t.State.Terminal() {
 				ids = append(ids, runner.ID{Task: uint64(t.ID), Epoch: t.Program()})
 			}
 		}

@@ -1,7 +1,6 @@
 package serving
 
 import (
-	"cmp"
 	"context"
 	"os"
 	"slices"
@@ -17,6 +16,8 @@ import (
 
 // label is the task label that holds a worker's class.
 const label = "worker"
+
+func isWorker(s *work.Spec) bool { return s.Tenant == Tenant && s.Labels[label] != "" }
 
 // grace is the time in which a preempted worker finishes its requests and stops its engines.
 const grace = 30 * time.Second
@@ -48,7 +49,7 @@ func (p *pool) follow(ctx context.Context, models func()) {
 				case engine.ServedSet, engine.HostJoined, engine.HostSet, engine.HostMoved, engine.HostChanged:
 					models()
 				case engine.Submitted:
-					if f.Spec.Tenant == Tenant && f.Spec.Labels[label] != "" {
+					if isWorker(f.Spec) {
 						p.add(f.Task)
 					}
 				default:
@@ -67,7 +68,7 @@ func (p *pool) find() {
 	var ids []work.TaskID
 	p.o.Host.Read(func(e *engine.Engine) {
 		for _, t := range e.Tasks() {
-			if t.Spec.Tenant == Tenant && t.Spec.Labels[label] != "" && !t.State.Terminal() {
+			if isWorker(t.Spec) && !t.State.Terminal() {
 				ids = append(ids, t.ID)
 			}
 		}
@@ -139,7 +140,7 @@ func locate(t *endpoint.Task, e *engine.Engine, part work.Part) {
 func (p *pool) spec(c endpoint.Class) work.Spec {
 	s := work.Spec{Name: "models", Tenant: Tenant, Pool: c.Pool, Class: work.Inference, Request: c.Request, Command: p.o.Worker, Secrets: c.Secrets, User: c.User, Grace: grace, TTL: -1}
 	s.Priority = work.Normal
-	if !p.o.Remote && cmp.Or(c.Image, p.o.Machine.DefaultImage) == "" {
+	if p.o.canRead(c) {
 		s.Env = hub.Inherited(os.Environ())
 	}
 	s.Container, s.Stdin, s.Split = containerOf(c), true, true

@@ -37,24 +37,21 @@ type tenantUsage struct {
 }
 
 func readUsage(file string, log *slog.Logger) *usage {
-	u := &usage{file: file, log: log}
-	defer func() {
-		if u.all == nil {
-			u.all = map[string]map[string]tenantUsage{}
-		}
-	}()
+	u := &usage{file: file, log: log, all: map[string]map[string]tenantUsage{}}
 	if file == "" {
 		return u
 	}
+	var stored map[string]map[string]tenantUsage
 	b, err := os.ReadFile(file)
 	if err == nil {
-		err = json.Unmarshal(b, &u.all)
+		err = json.Unmarshal(b, &stored)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		log.Error("what models were asked is not known, and not kept from now on: repair the file or remove it, and start again", "file", file, "err", err)
-		u.file, u.all = "", nil
+		u.file, stored = "", nil
 	}
-	for _, tenants := range u.all { // order: each is completed alone
+	for model, tenants := range stored { // order: each is completed alone
+		u.all[model] = tenants
 		for name, t := range tenants { // order: as above
 			if t.Keys == nil {
 				tenants[name] = tenantUsage{t.ModelUsage, map[string]apitype.KeyUsage{"": {ModelUsage: t.ModelUsage}}}
@@ -133,6 +130,9 @@ func (u *usage) forget(model string) {
 	}
 	delete(u.all, model)
 }
+
+// FlushUsage writes the usage totals to their file now, for a backup.
+func (s *Serving) FlushUsage() { s.usage.keep() }
 
 // UsageByKey lists the use of each model by each key, sorted by tenant, key and model.
 func (s *Serving) UsageByKey() []apitype.KeyUsage {
