@@ -113,7 +113,7 @@ func (l *link) observe(s *slot) {
 func (l *link) event(s protocol.Status) schedule.Engine {
 	ev := schedule.Engine{Worker: l.workerID(), Model: s.Model, State: s.State, Changes: s.Changes, Took: s.Took, Suspended: s.Suspended,
 		Abilities: schedule.Abilities{Sleeps: s.Sleeps, Pauses: s.Pauses, Reloads: s.Reloads, RoundsPinned: s.RoundsPinned},
-		GPUMiB:    s.GPUMiB, HostMiB: s.MainMiB, KVMiB: s.KVMiB, Why: s.Why, Permanent: s.Permanent, OutOfMemory: s.OutOfMemory, NeedKVMiB: s.NeedKVMiB}
+		GPUMiB:    s.GPUMiB, HostMiB: s.HostMiB, KVMiB: s.KVMiB, Why: s.Why, Permanent: s.Permanent, OutOfMemory: s.OutOfMemory, NeedKVMiB: s.NeedKVMiB}
 	if m := l.e.models[s.Model]; l.report.Protocol == 0 && m != nil {
 		ev.Sleeps = m.Memory.Sleeps
 	}
@@ -150,21 +150,21 @@ func (l *link) measureCapacity() capacity {
 // hold already. An engine that is changing state holds more than it has reported, so the last figure
 // stands until none is.
 func (e *Endpoint) hostCapacity(l *link) int64 {
-	if e.HostMiB > 0 || l.report.MainFreeMiB == 0 {
-		return cmp.Or(e.HostMiB, l.report.MainMiB)
+	if e.HostMiB > 0 || l.report.HostFreeMiB == 0 {
+		return cmp.Or(e.HostMiB, l.report.HostMiB)
 	}
-	sum := l.report.MainFreeMiB
+	sum := l.report.HostFreeMiB
 	for _, other := range e.workers { // order: a sum
 		for _, s := range other.report.Engines {
 			if other.Host != l.Host {
 				break
 			}
 			if s.Changes != "" {
-				return cmp.Or(e.hostMiB[l.Host], l.report.MainMiB)
+				return cmp.Or(e.hostMiB[l.Host], l.report.HostMiB)
 			}
-			sum += s.MainMiB
+			sum += s.HostMiB
 		}
 	}
-	e.hostMiB[l.Host] = min(sum, l.report.MainMiB)
+	e.hostMiB[l.Host] = min(sum, l.report.HostMiB)
 	return e.hostMiB[l.Host]
 }

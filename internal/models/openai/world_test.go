@@ -158,7 +158,7 @@ func (p *pool) update() {
 			in, out := io.Pipe()
 			t.in = out
 			go func() {
-				worker.Run(worker.Options{Freezes: true, MainMiB: 1 << 20, Grace: 10 * time.Second, Log: io.Discard}, worker.Signals{Leave: t.leave}, in, t)
+				worker.Run(worker.Options{Freezes: true, HostMiB: 1 << 20, Grace: 10 * time.Second, Log: io.Discard}, worker.Signals{Leave: t.leave}, in, t)
 				in.Close() //nolint:errcheck // nobody writes any more
 				close(t.ended)
 				p.mu.Lock()

@@ -49,8 +49,8 @@ func (o *Options) measure(ctx context.Context, processes ...*process) sample {
 			o.logf("cannot measure GPU memory: %s", err)
 		}
 	}
-	if o.MainFree != nil {
-		s.hostFreeMiB = o.MainFree()
+	if o.HostFree != nil {
+		s.hostFreeMiB = o.HostFree()
 	}
 	if len(processes) == 0 {
 		return s
@@ -93,7 +93,7 @@ func (w *worker) survey() {
 					r.watchStart(u, s.began)
 				}
 				if measured && r.Changes == "" && r.changedAt.Before(s.began) && (s.devices != nil || w.o.Devices == nil) {
-					r.GPUMiB, r.MainMiB = u.gpuMiB, steady(r.MainMiB, u.hostMiB)
+					r.GPUMiB, r.HostMiB = u.gpuMiB, steady(r.HostMiB, u.hostMiB)
 				}
 			}
 			if changes == w.changes {

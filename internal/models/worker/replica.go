@@ -173,7 +173,7 @@ func (w *worker) complete(r *replica, op operation, took time.Duration, u usage)
 		op.done()
 		return
 	}
-	r.GPUMiB, r.MainMiB = u.gpuMiB, u.hostMiB
+	r.GPUMiB, r.HostMiB = u.gpuMiB, u.hostMiB
 	op.done()
 	w.survey()
 }

@@ -40,8 +40,8 @@ type Options struct {
 	Devices  func(ctx context.Context) ([]Device, error) // measures GPU memory; nil if nothing can
 	LimitMiB int64                                       // the default of Want.LimitMiB
 
-	MainMiB  int64        // see Report
-	MainFree func() int64 // measures Report.MainFreeMiB; may be nil
+	HostMiB  int64        // see Report
+	HostFree func() int64 // measures Report.HostFreeMiB; may be nil
 
 	Examine time.Duration // interval and timeout of health checks; default 20 s
 	Grace   time.Duration // between preemption and SIGKILL
@@ -165,7 +165,7 @@ func (w *worker) step() {
 		case e.State == schedule.Cold:
 			cold[e.Model] = true
 			if !w.readAhead[e.Model] {
-				go readAhead(e, cmp.Or(w.sampled.hostFreeMiB, w.o.MainMiB))
+				go readAhead(e, cmp.Or(w.sampled.hostFreeMiB, w.o.HostMiB))
 			}
 		default:
 			wanted[e.Model] = e
@@ -232,7 +232,7 @@ func (w *worker) checkHealth() {
 func (w *worker) report(out io.Writer) {
 	report := protocol.Report{
 		Revision: w.want.Revision, Protocol: protocol.Version, Leave: w.leave, Freezes: w.o.Freezes,
-		MainMiB: w.o.MainMiB, MainFreeMiB: w.sampled.hostFreeMiB, GPUMiB: w.usableMiB(),
+		HostMiB: w.o.HostMiB, HostFreeMiB: w.sampled.hostFreeMiB, GPUMiB: w.usableMiB(),
 	}
 	for _, r := range w.sortedReplicas() {
 		report.Engines = append(report.Engines, w.status(r))

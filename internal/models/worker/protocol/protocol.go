@@ -108,10 +108,10 @@ type Report struct {
 	Engines  []Status  `json:"engines"`
 	Leave    time.Time `json:"leave,omitzero"` // the worker was preempted and must be gone by then
 
-	// MainMiB is the host memory that all engines on the host may use together. It does not shrink as
-	// engines use it. MainFreeMiB is what is available right now; 0 means unknown.
-	MainMiB     int64 `json:"main_mib"`
-	MainFreeMiB int64 `json:"main_free_mib,omitempty"`
+	// HostMiB is the host memory that all engines on the host may use together. It does not shrink as
+	// engines use it. HostFreeMiB is what is available right now; 0 means unknown.
+	HostMiB     int64 `json:"main_mib"`
+	HostFreeMiB int64 `json:"main_free_mib,omitempty"`
 
 	// GPUMiB is the memory on each device that this worker's engines can use together: what is free
 	// plus what they hold, on the fullest device. It is 0 if that is unknown, as on fake GPUs.
@@ -139,7 +139,7 @@ type Status struct {
 
 	// Measured in the present state, and again from time to time; 0 means unknown.
 	GPUMiB  int64 `json:"gpu_mib,omitempty"` // on the device where it holds most
-	MainMiB int64 `json:"main_mib,omitempty"`
+	HostMiB int64 `json:"main_mib,omitempty"`
 
 	KVMiB     int64 `json:"kv_mib,omitempty"`    // Engine.KVMiB as it was started
 	Suspended bool  `json:"suspended,omitempty"` // State is asleep, but its start is not complete
