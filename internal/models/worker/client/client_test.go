@@ -1,0 +1,59 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/site/runner"
+)
+
+// output is a worker's log, which is read one piece at a time.
+type output struct {
+	Programs
+	pieces []piece
+	last   piece
+	at     int64
+}
+
+type piece struct {
+	text   string
+	stderr bool
+}
+
+func (o *output) Logs(context.Context, runner.ID, runner.LogOptions) (runner.Log, error) {
+	return o, nil
+}
+func (o *output) Last() (at int64, stderr bool) { return o.at, o.last.stderr }
+func (o *output) Close() error                  { return nil }
+
+func (o *output) Read(b []byte) (int, error) {
+	if len(o.pieces) == 0 {
+		return 0, io.EOF
+	}
+	o.at += int64(len(o.last.text))
+	o.last, o.pieces = o.pieces[0], o.pieces[1:]
+	return copy(b, o.last.text), nil
+}
+
+func TestScanLinesNeverResumesWithinAReport(t *testing.T) {
+	for _, c := range []struct {
+		pieces []piece
+		lines  []piece
+		next   int64
+	}{
+		{next: 100},
+		{[]piece{{"a", false}, {"x\ny", true}, {"b\n", false}}, []piece{{"x\n", true}, {"ab\n", false}}, 106},
+		{[]piece{{"a\n", false}, {"b", false}, {"x\n", true}}, []piece{{"a\n", false}, {"x\n", true}}, 102},
+	} {
+		var lines []piece
+		next, err := ScanLines(t.Context(), &output{pieces: c.pieces, at: 100}, runner.ID{}, runner.LogOptions{From: 100}, func(line []byte, stderr bool) {
+			lines = append(lines, piece{string(line), stderr})
+		})
+		if !errors.Is(err, io.EOF) || next != c.next || !slices.Equal(lines, c.lines) {
+			t.Errorf("%v: got %v, the offset %d and %v; want %v and %d", c.pieces, lines, next, err, c.lines, c.next)
+		}
+	}
+}
