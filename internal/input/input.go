@@ -67,15 +67,15 @@ func Closest(name string, candidates []string) (closest string) {
 		if len(name) > len(c)+best {
 			continue
 		}
-		if d := editDistance(name, c); d < best {
+		if d := EditDistance(name, c); d < best {
 			closest, best = c, d
 		}
 	}
 	return closest
 }
 
-// editDistance is the Levenshtein distance in bytes.
-func editDistance(a, b string) int {
+// EditDistance is the Levenshtein distance in bytes.
+func EditDistance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j
