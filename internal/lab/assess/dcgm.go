@@ -254,10 +254,7 @@ func promTime(d time.Duration) string { return fmt.Sprintf("%dms", d.Millisecond
 
 func (r *row) cells(s slot, n int) []float32 {
 	if r.values[s] == nil {
-		r.values[s] = make([]float32, n)
-		for i := range r.values[s] {
-			r.values[s][i] = float32(math.NaN())
-		}
+		r.values[s] = slices.Repeat([]float32{float32(math.NaN())}, n)
 	}
 	return r.values[s]
 }

@@ -2,6 +2,7 @@ package assess
 
 import (
 	"math"
+	"slices"
 	"strings"
 	"unicode"
 
@@ -16,7 +17,7 @@ const memorySlack = 0.06
 // "A100-80GB"; of those that differ in memory alone the one of the name, else the one of
 // the memory that was measured. It returns nil for what the tables do not know.
 func modelOf(models []gpu.Model, name string, memMiB float64) *gpu.Model {
-	words := wordsOf(name)
+	words := strings.FieldsFunc(strings.ToLower(name), func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) })
 	var like []*gpu.Model
 	for i := range models {
 		m := &models[i]
@@ -24,10 +25,10 @@ func modelOf(models []gpu.Model, name string, memMiB float64) *gpu.Model {
 			return m
 		}
 		series, size := splitKey(m.Key)
-		if !all(words, series) {
+		if slices.ContainsFunc(series, func(w string) bool { return !slices.Contains(words, w) }) {
 			continue
 		}
-		if size != "" && words[size] {
+		if slices.Contains(words, size) {
 			return m
 		}
 		like = append(like, m)
@@ -55,21 +56,4 @@ func splitKey(key string) (series []string, size string) {
 		}
 	}
 	return series, size
-}
-
-func wordsOf(name string) map[string]bool {
-	out := map[string]bool{}
-	for _, w := range strings.FieldsFunc(strings.ToLower(name), func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }) {
-		out[w] = true
-	}
-	return out
-}
-
-func all(words map[string]bool, of []string) bool {
-	for _, w := range of {
-		if !words[w] {
-			return false
-		}
-	}
-	return true
 }

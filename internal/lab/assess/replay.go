@@ -34,27 +34,14 @@ const (
 	shortest   = time.Hour // that a pod must have been measured
 )
 
-// means are the ways to need fewer GPUs that are in use.
-type means struct {
-	name, what string
-	parts      bool // who needs little gets a part of a GPU
-}
-
-func stages() []means {
-	return []means{
-		{name: "parking", what: "idle pods are suspended and their GPUs lent out"},
-		{name: "slices", what: "small workloads get a MIG slice or a fractional GPU", parts: true},
-	}
-}
-
 // needs finds how many GPUs the same work needs, by each means and those before it.
 func (x *Result) needs(ctx context.Context, pools []*pool, o Options) error {
 	all := Needed{GPUs: x.GPUs, P99: x.GPUs, Most: x.GPUs, Mean: float64(x.GPUs)}
 	x.Means = []Means{{Name: "installed", What: "GPUs in the metrics", Soon: all, Cautious: all},
-		{Name: "held now", What: "peak allocation"}}
-	for _, s := range stages() {
-		x.Means = append(x.Means, Means{Name: s.name, What: s.what})
-	}
+		{Name: "held now", What: "peak allocation"},
+		{Name: "parking", What: "idle pods are suspended and their GPUs lent out"},
+		{Name: "slices", What: "small workloads get a MIG slice or a fractional GPU"}}
+	now, parking, slicing := &x.Means[1], &x.Means[2], &x.Means[3]
 	x.held = make([]int32, x.record.n)
 	for _, p := range pools {
 		held := Needed{GPUs: int(slices.Max(p.held))}
@@ -62,32 +49,32 @@ func (x *Result) needs(ctx context.Context, pools []*pool, o Options) error {
 			x.held[i] += n
 			held.Mean += float64(n) / float64(len(p.held))
 		}
-		x.Means[1].Soon.add(held)
-		x.Means[1].Cautious.add(held)
-		for _, cautious := range []bool{false, true} {
-			best, after := held, soonAfter
-			if cautious {
-				after = max(o.IdleAfter, soonAfter)
-			}
-			for i, m := range stages() {
-				n, err := x.record.replay(ctx, p, m, after, best)
-				if err != nil {
-					return err
-				}
-				into := &x.Means[i+2].Soon
-				if cautious {
-					into = &x.Means[i+2].Cautious
-				}
-				into.add(n)
-				best = n
-				best.Pods = 0
-			}
+		now.Soon.add(held)
+		now.Cautious.add(held)
+		if err := x.record.addNeeds(ctx, p, soonAfter, held, &parking.Soon, &slicing.Soon); err != nil {
+			return err
+		}
+		if err := x.record.addNeeds(ctx, p, max(o.IdleAfter, soonAfter), held, &parking.Cautious, &slicing.Cautious); err != nil {
+			return err
 		}
 	}
-	if n := x.Means[2].Soon; n.parks > 0 {
+	if n := parking.Soon; n.parks > 0 {
 		x.Parking = &Parking{n.GPUs, n.parks, n.wakes, (n.resuming / time.Duration(max(n.wakes, 1))).Round(100 * time.Millisecond).String()}
 	}
 	return nil
+}
+
+// addNeeds adds to the totals what a pool needs with parking alone, and with slices as well.
+func (r *record) addNeeds(ctx context.Context, p *pool, parkAfter time.Duration, held Needed, parking, slicing *Needed) error {
+	n, err := r.replay(ctx, p, false, parkAfter, held)
+	if err != nil {
+		return err
+	}
+	parking.add(n)
+	n.Pods = 0
+	n, err = r.replay(ctx, p, true, parkAfter, n)
+	slicing.add(n)
+	return err
 }
 
 // soonAfter is how long a pod idles before it is parked where only GPUs count.
@@ -102,21 +89,19 @@ func (n *Needed) add(x Needed) {
 
 // replay seeks the fewest GPUs, and no more than were enough before, on which gpupool's own engine does the same work in
 // time. Work waits less on more GPUs, if not at every step.
-func (r *record) replay(ctx context.Context, p *pool, m means, after time.Duration, before Needed) (Needed, error) {
-	t, pods := r.trace(p, m)
+func (r *record) replay(ctx context.Context, p *pool, withSlices bool, after time.Duration, before Needed) (Needed, error) {
+	t, pods := r.trace(p, withSlices)
 	if len(t.Tasks) == 0 {
 		return before, nil
 	}
 	best := before
 	for low, high := 1, before.GPUs; low <= high; {
 		mid := (low + high) / 2
-		o, err := sim.Run(ctx, sim.Setup{Trace: t, Hosts: p.hosts(mid), Times: atOnce, GiveUp: mostLate, Elastic: work.PoolElastic{
-			OnIdle: map[work.Class]work.IdleAction{work.Interactive: work.IdlePark}, After: map[work.Class]time.Duration{work.Interactive: after}, Cooldown: 5 * time.Second,
-		}}, work.Dynamic)
+		o, err := sim.Run(ctx, sim.Setup{Trace: t, Hosts: p.hosts(mid), Times: atOnce, GiveUp: mostLate, Elastic: sim.ParkAfter(after)}, work.Dynamic)
 		switch {
 		case err != nil:
 			return best, fmt.Errorf("%s cannot be replayed: %w", p.name, err)
-		case o.Stopped() || o.Finished < len(t.Tasks):
+		case o.Stopped || o.Finished < len(t.Tasks):
 			low = mid + 1
 		default:
 			best, high = Needed{GPUs: mid, Pods: pods, parks: o.Parks, wakes: o.Wakes, resuming: o.Resuming}, mid-1
@@ -129,18 +114,15 @@ func (r *record) replay(ctx context.Context, p *pool, m means, after time.Durati
 // hosts are as many GPUs in hosts of the most common kind, and what is left in one more.
 func (p *pool) hosts(gpus int) (out []gpu.HostInfo) {
 	for left := gpus; left > 0; left -= p.host {
-		h := gpu.HostInfo{Name: fmt.Sprintf("host-%05d", len(out)), Driver: "fake", CPUMilli: 1 << 30, MemMiB: roomMiB}
-		for i := range min(left, p.host) {
-			h.GPUs = append(h.GPUs, gpu.GPUInfo{ID: fmt.Sprintf("%s-%d", h.Name, i), Model: p.name})
-		}
-		out = append(out, h)
+		name := fmt.Sprintf("host-%05d", len(out))
+		out = append(out, sim.FakeHost(workload.Host{Name: name, GPUs: min(left, p.host), Model: p.name, CPUMilli: 1 << 30, MemoryMiB: roomMiB}))
 	}
 	return out
 }
 
-// trace is what was held of a pool as work to replay, and how many pods are under a means. A pod computes when it did;
+// trace is what was held of a pool as work to replay, and how many pods are parked or, withSlices, get a slice. A pod computes when it did;
 // in between it idles, and may be parked.
-func (r *record) trace(p *pool, m means) (*workload.Trace, int) {
+func (r *record) trace(p *pool, withSlices bool) (*workload.Trace, int) {
 	t := &workload.Trace{Name: p.name}
 	pods := map[*pod]bool{}
 	for i := range p.runs {
@@ -148,10 +130,10 @@ func (r *record) trace(p *pool, m means) (*workload.Trace, int) {
 		task := r.task(x)
 		if x.profile != nil {
 			task.GPUs, task.Milli, task.GPUMemoryMiB = 0, p.kind.Milli(*x.profile), x.profile.MemoryMiB
-		} else if milli, mem := r.part(x, p); m.parts && milli > 0 {
+		} else if milli, mem := r.part(x, p); withSlices && milli > 0 {
 			task.GPUs, task.Milli, task.GPUMemoryMiB = 0, milli, mem
 			pods[x.pod] = true
-		} else if !m.parts && slices.ContainsFunc(x.parts, func(s part) bool { return s.state == idle }) {
+		} else if !withSlices && slices.ContainsFunc(x.parts, func(s part) bool { return s.state == idle }) {
 			pods[x.pod] = true
 		}
 		t.Tasks = append(t.Tasks, task)

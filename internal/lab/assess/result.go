@@ -34,8 +34,6 @@ type Result struct {
 
 	record *record
 	held   []int32 // GPUs, by step
-	use    [101]uint32
-	mem    [101]uint32
 }
 
 // Model is the GPUs of one model.
@@ -149,8 +147,7 @@ func analyse(ctx context.Context, r *record, o Options, source string, metrics [
 	x.Holders = r.settle()
 	r.short(r.steps(o.IdleFor))
 	pools := r.pools()
-	x.use, x.mem = r.held.use, r.held.memory
-	x.Use, x.Memory = quantiles(x.use), quantiles(x.mem)
+	x.Use, x.Memory = quantiles(r.held.use), quantiles(r.held.memory)
 	x.count()
 	x.models(pools)
 	x.holders()

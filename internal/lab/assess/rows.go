@@ -1,6 +1,7 @@
 package assess
 
 import (
+	"cmp"
 	"fmt"
 	"strconv"
 	"strings"
@@ -125,10 +126,7 @@ func (x *Result) namespaceTable() htmlreport.Section {
 	t := htmlreport.Section{Title: "Who holds idle GPUs", Head: []string{"NAMESPACE", "ALLOCATED GPU-H", "IDLE GPU-H", "IDLE", "USE UNKNOWN", "LONGEST IDLE"},
 		Means: "Idle shares are of the time that was measured."}
 	for _, n := range x.Namespaces {
-		name := n.Name
-		if name == "" {
-			name = "(none)"
-		}
+		name := cmp.Or(n.Name, "(none)")
 		t.Rows = append(t.Rows, []string{name, hours(n.Held), hours(n.Idle), percent(n.Idle, n.Held-n.Unknown), percent(n.Unknown, n.Held), n.Longest})
 	}
 	return t

@@ -4,7 +4,6 @@ import (
 	"math"
 	"slices"
 	"sort"
-	"strings"
 
 	"github.com/gpupool/gpupool/internal/lab/published"
 )
@@ -101,13 +100,9 @@ func newBoundProblem(hosts []published.Host, tasks []published.Task) *boundProbl
 
 // addKinds fills in kindOf, kinds, grid and slots.
 func (p *boundProblem) addKinds() {
-	type key struct {
-		cpu, mem, gpus, milli int64
-		models                string
-	}
-	known := map[key]int{}
+	known := map[published.TaskKey]int{}
 	for j, t := range p.tasks {
-		k := key{t.CPUMilli, t.MemMiB, int64(t.GPUs), int64(t.Milli), strings.Join(t.Models, "\x00")}
+		k := t.Key()
 		i, ok := known[k]
 		if !ok {
 			if i = -1; slices.ContainsFunc(p.shapes, func(s boundShape) bool { return s.takes(&t) }) {

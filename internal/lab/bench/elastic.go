@@ -4,27 +4,25 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"os"
 	"path/filepath"
-	"runtime"
+	"slices"
+	"strings"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lab/scenario"
 	"github.com/gpupool/gpupool/internal/lab/sim"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
 // ElasticOptions say what Elastic replays.
 type ElasticOptions struct {
-	Trace   string   // a folder that holds serving, itp, philly, openb and utilisation; what it lacks is drawn or left out
-	Only    []string // scenarios, by name; none = all
-	Seed    uint64   // 0 = 1
-	Models  int      // of the market; 0 = 200
-	Users   int      // of notebooks; 0 = 64
-	Workers int      // scenarios at a time; 0 = as many as there are CPUs. The numbers are the same for any number
+	Trace  string   // a folder that holds serving, itp, philly, openb and utilisation; what it lacks is drawn or left out
+	Only   []string // scenarios, by name; none = all
+	Seed   uint64   // 0 = 1
+	Models int      // of the market; 0 = 200
+	Users  int      // of notebooks; 0 = 64
 
 	// Progress is told how many scenarios are done, of how many. May be nil.
 	Progress func(done, total int)
@@ -115,110 +113,89 @@ func Elastic(ctx context.Context, o ElasticOptions) (*ElasticResult, error) {
 	if len(names) == 0 {
 		names = ElasticScenarios()
 	}
-	r := &ElasticResult{Experiment: "elastic", Trace: o.Trace, Seed: o.Seed, Scenarios: make([]ElasticScenario, len(names))}
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(cmp.Or(max(o.Workers, 0), runtime.GOMAXPROCS(0)))
-	count := queueCounter{total: len(names), told: o.Progress}
-	for i, name := range names {
-		run, err := o.scenario(name)
-		if err != nil {
-			return nil, err
+	for _, name := range names {
+		if !slices.Contains(ElasticScenarios(), name) {
+			return nil, unusable("scenario %q is not known: expected %v", name, ElasticScenarios())
 		}
-		done := count.of()
-		g.Go(func() error {
-			if err := ctx.Err(); err != nil {
-				return err
-			}
-			from := time.Now()
-			s, err := run(ctx)
-			if err != nil {
-				return fmt.Errorf("scenario %s: %w", name, err)
-			}
-			s.Name, s.WallS = name, time.Since(from).Seconds()
-			if s.Skipped == "" {
-				s.aim()
-			}
-			r.Scenarios[i] = *s
-			if done != nil {
-				done(1, 1)
-			}
-			return nil
-		})
 	}
-	if err := g.Wait(); err != nil {
+	scenarios, err := scenario.Run(ctx, len(names), o.Progress, func(ctx context.Context, i int) (ElasticScenario, error) {
+		started := time.Now()
+		s, err := o.run(ctx, names[i])
+		if err != nil {
+			return ElasticScenario{}, fmt.Errorf("scenario %s: %w", names[i], err)
+		}
+		s.Name, s.WallS = names[i], time.Since(started).Seconds()
+		if s.Skipped == "" {
+			s.checkTargets()
+		}
+		return *s, nil
+	})
+	if err != nil {
 		return nil, err
 	}
+	r := &ElasticResult{Experiment: "elastic", Trace: o.Trace, Seed: o.Seed, Scenarios: scenarios}
 	r.Notes, r.WallS = elasticNotes(r), time.Since(began).Seconds()
 	return r, nil
 }
 
-// scenario is how a scenario is run.
-func (o *ElasticOptions) scenario(name string) (func(context.Context) (*ElasticScenario, error), error) {
+// run runs one of ElasticScenarios.
+func (o *ElasticOptions) run(ctx context.Context, name string) (*ElasticScenario, error) {
 	switch name {
 	case "market":
-		return o.market, nil
+		return o.market(ctx)
 	case "notebooks":
-		return o.notebooks, nil
-	case "silos-itp":
-		return func(ctx context.Context) (*ElasticScenario, error) { return o.silos(ctx, "itp") }, nil
-	case "silos-philly":
-		return func(ctx context.Context) (*ElasticScenario, error) { return o.silos(ctx, "philly") }, nil
+		return o.notebooks(ctx)
 	case "training-itp+openb":
-		return func(ctx context.Context) (*ElasticScenario, error) { return o.training(ctx, "itp+openb", "pai") }, nil
+		return o.training(ctx, "itp+openb", "pai")
 	case "training-philly":
-		return func(ctx context.Context) (*ElasticScenario, error) { return o.training(ctx, "philly", "philly") }, nil
+		return o.training(ctx, "philly", "philly")
 	}
-	return nil, unusable("scenario %q is not known: expected %v", name, ElasticScenarios())
+	return o.silos(ctx, strings.TrimPrefix(name, "silos-"))
 }
 
 // has reports whether the folder of traces holds a folder.
-func (o *ElasticOptions) has(name string) bool {
-	if o.Trace == "" {
-		return false
-	}
-	info, err := os.Stat(filepath.Join(o.Trace, name))
-	return err == nil && info.IsDir()
-}
+func (o *ElasticOptions) has(name string) bool { return o.Trace != "" && hasTrace(o.Trace, name) }
 
 // elasticHosts is so many GPUs in full hosts, and a smaller last one for the rest. Each
 // has all the main memory of a host.
 func elasticHosts(gpus int) ([]gpu.HostInfo, error) {
-	shape := ""
+	var shapes []string
 	if n := gpus / elasticEach; n > 0 {
-		shape = fmt.Sprintf("%dx%dx%s", n, elasticEach, elasticModel)
+		shapes = append(shapes, fmt.Sprintf("%dx%dx%s", n, elasticEach, elasticModel))
 	}
 	if rest := gpus % elasticEach; rest > 0 {
-		if shape != "" {
-			shape += ","
-		}
-		shape += fmt.Sprintf("%dx%s", rest, elasticModel)
+		shapes = append(shapes, fmt.Sprintf("%dx%s", rest, elasticModel))
 	}
-	hosts, err := sim.ParseHosts(shape)
+	hosts, err := sim.ParseHosts(strings.Join(shapes, ","))
 	for i := range hosts {
 		hosts[i].MemMiB = hostMiB
 	}
 	return hosts, err
 }
 
-// parkSoon is what pools of services and notebooks do with those that idle.
-func parkSoon(after time.Duration) work.PoolElastic {
-	return work.PoolElastic{
-		OnIdle:   map[work.Class]work.IdleAction{work.Interactive: work.IdlePark, work.Inference: work.IdlePark},
-		After:    map[work.Class]time.Duration{work.Interactive: after, work.Inference: after},
-		Cooldown: 5 * time.Second,
+// replayOn runs a simulation on elasticHosts(gpus).
+func replayOn(ctx context.Context, gpus int, s sim.Setup, mode work.PoolMode) (*sim.Outcome, error) {
+	var err error
+	if s.Hosts, err = elasticHosts(gpus); err != nil {
+		return nil, err
 	}
+	return sim.Run(ctx, s, mode)
 }
 
-// windowOf is the part of a trace between two times, its first task at 0.
-func windowOf(t *workload.Trace, from, to time.Duration) *workload.Trace {
-	out := *t.Until(to)
-	for len(out.Tasks) > 0 && out.Tasks[0].Submit < from {
-		out.Tasks = out.Tasks[1:]
+// busiestWindow reads a trace and returns the part that starts with its busiest week, shifted to
+// time 0, and where that part starts in the trace.
+func (o *ElasticOptions) busiestWindow(name string, length time.Duration) (*workload.Trace, time.Duration, error) {
+	t, err := workload.Read(filepath.Join(o.Trace, name), workload.Options{Seed: o.Seed})
+	if err != nil {
+		return nil, 0, err
 	}
-	for i := range out.Tasks { // Until made them our own
-		out.Tasks[i].Submit -= from
+	from := busiest(t)
+	t = t.Until(from + length)
+	t.Tasks = slices.DeleteFunc(t.Tasks, func(x workload.Task) bool { return x.Submit < from })
+	for i := range t.Tasks {
+		t.Tasks[i].Submit -= from
 	}
-	return &out
+	return t, from, nil
 }
 
 // busiest is when the week begins, counted from the trace's start, in which most tasks are

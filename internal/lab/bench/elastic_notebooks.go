@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -51,12 +50,11 @@ func (o *ElasticOptions) notebooks(ctx context.Context) (*ElasticScenario, error
 		return nil, err
 	}
 	s := &ElasticScenario{Synthetic: w.all.Synthetic, Tasks: len(w.books.Tasks), GPUsStatic: static.GPUs, GPUsPooled: pooled.GPUs, Runs: w.runs,
-		Bound: int(math.Ceil((static.WorkHours + taken(w.books)) / w.end.Hours())), BoundIs: "GPUs on which cells and training, each done once and without a pause, fill all the time"}
-	s.of(static, pooled)
-	s.requests(static, pooled)
+		Bound: int(math.Ceil((static.WorkHours + w.books.RequestTime().Hours()) / w.end.Hours())), BoundIs: "GPUs on which cells and training, each done once and without a pause, fill all the time"}
+	s.setCommon(static, pooled)
+	s.setRequestFigures(static, pooled)
 	s.IdleStatic, s.IdlePooled = new(static.IdleAll), new(pooled.IdleAll)
 	s.IdleWaiting, s.UnusedWaiting = nil, nil // training always waits: it would be the same
-	s.WaitP99S = new(pooled.RequestP99)
 	s.MovesPerTask = ratio(float64(pooled.Moves), float64(len(w.books.Tasks)))
 	s.Beside = &ElasticBeside{GPUs: w.left, HoursApart: static.WorkHours, Hours: pooled.WorkHours, Preemptions: pooled.Preemptions}
 	s.notes = append(s.notes, fmt.Sprintf("training beside them: tasks of one GPU, more than there is time for, which leave when they are told to; apart it has %d GPUs and does %.0f GPU hours in %.0f h, pooled it is only a borrower and does %.0f, told to leave %d times; each time it starts it loads for %s and reads %d GiB at 1 GiB/s, and it loses what it did since its last checkpoint, one every %s",
@@ -154,12 +152,11 @@ func (o *ElasticOptions) backlog(hours float64) (out []workload.Task, made strin
 		return hours > 0
 	}
 	if o.has("itp") {
-		t, err := workload.Read(filepath.Join(o.Trace, "itp"), workload.Options{Seed: o.Seed})
+		t, _, err := o.busiestWindow("itp", besideFor)
 		if err != nil {
 			return nil, "", err
 		}
-		from := busiest(t)
-		for _, x := range windowOf(t, from, from+besideFor).Tasks {
+		for _, x := range t.Tasks {
 			if x.GPUs == 1 && !add(x.Tenant, x.Duration) {
 				return out, "training of one GPU and 10 min to 24 h from ITP, which is taken to compute whenever it has loaded", nil
 			}
@@ -180,7 +177,7 @@ func (w *shared) run(ctx context.Context, books, training int) (*sim.Outcome, er
 		return nil, err
 	}
 	mode := work.Dynamic
-	mine := work.Pool{Name: poolOfBooks, Hosts: []string{"n-*"}, Elastic: parkSoon(notebookAfter)}
+	mine := work.Pool{Name: poolOfBooks, Hosts: []string{"n-*"}, Elastic: sim.ParkAfter(notebookAfter)}
 	other := work.Pool{Name: poolBeside, Hosts: []string{"t-*"}}
 	if training > 0 {
 		own, err := namedHosts("t", training)
@@ -204,15 +201,4 @@ func namedHosts(name string, gpus int) ([]gpu.HostInfo, error) {
 		}
 	}
 	return hosts, err
-}
-
-// taken is the GPU hours that all requests of a trace take.
-func taken(t *workload.Trace) float64 {
-	sum := time.Duration(0)
-	for i := range t.Tasks {
-		for _, r := range t.Tasks[i].Requests {
-			sum += r.Takes
-		}
-	}
-	return sum.Hours()
 }

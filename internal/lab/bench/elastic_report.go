@@ -11,12 +11,10 @@ import (
 
 // ElasticTarget is what a scenario should reach, and whether it did.
 type ElasticTarget struct {
-	Name  string   `json:"name"`
-	Least *float64 `json:"least,omitempty"`
-	Most  *float64 `json:"most,omitempty"`
-	Got   *float64 `json:"got"`
-	Met   bool     `json:"met"`
-	Why   string   `json:"why,omitempty"` // it was not met
+	Target
+	Got *float64 `json:"got"`
+	Met bool     `json:"met"`
+	Why string   `json:"why,omitempty"` // it was not met
 
 	Bound     *float64 `json:"bound,omitempty"`     // no policy can do better than this on the workload
 	BoundIs   string   `json:"bound_is,omitempty"`  //
@@ -27,21 +25,13 @@ type ElasticTarget struct {
 func (s *ElasticScenario) bounded(bound *float64, is string) {
 	t := &s.Targets[len(s.Targets)-1]
 	t.Bound, t.BoundIs = bound, is
-	if bound != nil && !t.Met {
-		t.Forbidden = t.Most != nil && *bound > *t.Most || t.Least != nil && *bound < *t.Least
-	}
+	t.Forbidden = bound != nil && !t.Met && t.missedBy(*bound) > 0
 }
 
-// aim sets a scenario's targets beside what came out.
-func (s *ElasticScenario) aim() {
-	least := func(name string, x float64, got *float64, why string) {
-		t := ElasticTarget{Name: name, Least: new(x), Got: got, Met: got != nil && *got >= x}
-		s.add(t, why)
-	}
-	most := func(name string, x float64, got *float64, why string) {
-		t := ElasticTarget{Name: name, Most: new(x), Got: got, Met: got != nil && *got <= x}
-		s.add(t, why)
-	}
+// checkTargets compares the scenario's figures with its targets.
+func (s *ElasticScenario) checkTargets() {
+	least := func(name string, x float64, got *float64, why string) { s.addTarget(Target{name, &x, nil}, got, why) }
+	most := func(name string, x float64, got *float64, why string) { s.addTarget(Target{name, nil, &x}, got, why) }
 	if s.ShadowError != nil {
 		most("shadow_error", 0.10, new(math.Abs(*s.ShadowError)), "it takes every task to be on any host with the same chance, and a wake to be late only where no GPU may be taken: where popular tasks share a host, or the search is held to requests that wait for other reasons, it is off")
 	}
@@ -76,42 +66,28 @@ func (s *ElasticScenario) aim() {
 // sharedMost is how many tasks share a GPU at most.
 const sharedMost = 4
 
-func (s *ElasticScenario) add(t ElasticTarget, why string) {
-	if t.Got == nil {
-		why = "nothing to tell it by: nobody waited"
-	}
-	if !t.Met {
+// addTarget records a target and its figure. why explains a miss.
+func (s *ElasticScenario) addTarget(target Target, got *float64, why string) {
+	t := ElasticTarget{Target: target, Got: got}
+	switch {
+	case got == nil:
+		t.Why = "nothing to tell it by: nobody waited"
+	case target.missedBy(*got) > 0:
 		t.Why = why
+	default:
+		t.Met = true
 	}
 	s.Targets = append(s.Targets, t)
 }
 
-func (t *ElasticTarget) wanted() string {
-	if t.Least != nil {
-		return fmt.Sprintf("at least %.3g", *t.Least)
-	}
-	return fmt.Sprintf("at most %.3g", *t.Most)
-}
-
 // Page shows the scenarios and which targets were met.
 func (r *ElasticResult) Page(wide bool) htmlreport.Page {
-	all := htmlreport.Section{Title: "Workloads, apart and pooled", Head: []string{"scenario"}}
-	for _, c := range elasticColumns() {
-		if !c.wide || wide {
-			all.Head = append(all.Head, c.name)
-		}
-	}
+	all := htmlreport.Section{Title: "Workloads, apart and pooled"}
 	targets := htmlreport.Section{Title: "Targets", Head: []string{"scenario", "target", "wanted", "got", "bound", "met"}}
 	met, of, forbidden, silent := 0, 0, 0, 0
 	for i := range r.Scenarios {
 		s := &r.Scenarios[i]
-		row := []string{s.Name}
-		for _, c := range elasticColumns() {
-			if !c.wide || wide {
-				row = append(row, c.cell(s))
-			}
-		}
-		all.Rows = append(all.Rows, row)
+		all.AddRow(s.cells(wide)...)
 		for k := range s.Targets {
 			t := &s.Targets[k]
 			word := "no: " + t.Why
@@ -123,74 +99,49 @@ func (r *ElasticResult) Page(wide bool) htmlreport.Page {
 			case t.Forbidden:
 				forbidden, word = forbidden+1, "cannot be: the bound is "+t.BoundIs
 			}
-			targets.Rows = append(targets.Rows, []string{s.Name, t.Name, t.wanted(), plain(t.Got), plain(t.Bound), word})
+			targets.Rows = append(targets.Rows, []string{s.Name, t.Name, t.describe(threeDigits), orDash(t.Got, threeDigits), orDash(t.Bound, threeDigits), word})
 		}
 	}
 	targets.After = []string{fmt.Sprintf("targets met: %d of %d; a bound of the workload forbids %d, and %d cannot be told", met, of, forbidden, silent)}
 	return htmlreport.Page{Title: "GPUs that idle, given away", Sections: []htmlreport.Section{all, targets}, Notes: r.Notes}
 }
 
-// elasticColumn is a column of the table; a wide one is shown only on demand.
-type elasticColumn struct {
-	name string
-	wide bool
-	cell func(s *ElasticScenario) string
-}
-
-func elasticColumns() []elasticColumn {
-	gpus := func(of func(s *ElasticScenario) int) func(s *ElasticScenario) string {
-		return func(s *ElasticScenario) string {
-			if of(s) == 0 {
-				return "-"
-			}
-			return fmt.Sprint(of(s))
+// cells is the scenario's row in the table of workloads.
+func (s *ElasticScenario) cells(wide bool) []htmlreport.Cell {
+	gpus := func(head string, n int) htmlreport.Cell {
+		if n == 0 {
+			return htmlreport.Col(head, "-")
 		}
+		return htmlreport.Col(head, "%d", n)
 	}
-	percent := func(of func(s *ElasticScenario) *float64) func(s *ElasticScenario) string {
-		return func(s *ElasticScenario) string {
-			if x := of(s); x != nil {
-				return fmt.Sprintf("%.1f %%", 100**x)
-			}
-			return "-"
-		}
+	figure := func(head string, x *float64, format func(float64) string) htmlreport.Cell {
+		return htmlreport.Col(head, "%s", orDash(x, format))
 	}
-	value := func(of func(s *ElasticScenario) *float64) func(s *ElasticScenario) string {
-		return func(s *ElasticScenario) string { return plain(of(s)) }
-	}
-	return []elasticColumn{
-		{"GPUs apart", false, gpus(func(s *ElasticScenario) int { return s.GPUsStatic })},
-		{"pooled", false, gpus(func(s *ElasticScenario) int { return s.GPUsPooled })},
-		{"shadow said", false, gpus(func(s *ElasticScenario) int { return s.GPUsShadow })},
-		{"bound", false, gpus(func(s *ElasticScenario) int { return s.Bound })},
-		{"saving", false, percent(func(s *ElasticScenario) *float64 { return s.Saving })},
-		{"idle apart", false, percent(func(s *ElasticScenario) *float64 { return s.IdleStatic })},
-		{"idle pooled", false, percent(func(s *ElasticScenario) *float64 { return s.IdlePooled })},
-		{"unused pooled", true, percent(func(s *ElasticScenario) *float64 { return s.UnusedPooled })},
-		{"idle, some wait", true, percent(func(s *ElasticScenario) *float64 { return s.IdleWaiting })},
-		{"unused, some wait", true, percent(func(s *ElasticScenario) *float64 { return s.UnusedWaiting })},
-		{"in 10 s apart", false, percent(func(s *ElasticScenario) *float64 { return s.WithinStatic })},
-		{"in 10 s", false, percent(func(s *ElasticScenario) *float64 { return s.Within })},
-		{"mean wait ratio", true, value(func(s *ElasticScenario) *float64 { return s.WaitMeanRatio })},
-		{"p99 wait", true, func(s *ElasticScenario) string {
-			if s.WaitP99S == nil {
-				return "-"
-			}
-			return sim.Seconds(*s.WaitP99S)
-		}},
-		{"slowdown p95", false, value(func(s *ElasticScenario) *float64 { return s.SlowdownP95 })},
-		{"apart", true, value(func(s *ElasticScenario) *float64 { return s.SlowdownStatic })},
-		{"of a task", true, value(func(s *ElasticScenario) *float64 { return s.SlowdownTasks })},
-		{"moves/task", false, value(func(s *ElasticScenario) *float64 { return s.MovesPerTask })},
-		{"ran", true, func(s *ElasticScenario) string { return fmt.Sprintf("%.1f s", s.WallS) }},
+	return []htmlreport.Cell{
+		htmlreport.Col("scenario", "%s", s.Name),
+		gpus("GPUs apart", s.GPUsStatic),
+		gpus("pooled", s.GPUsPooled),
+		gpus("shadow said", s.GPUsShadow),
+		gpus("bound", s.Bound),
+		figure("saving", s.Saving, htmlreport.Percent),
+		figure("idle apart", s.IdleStatic, htmlreport.Percent),
+		figure("idle pooled", s.IdlePooled, htmlreport.Percent),
+		figure("unused pooled", s.UnusedPooled, htmlreport.Percent).If(wide),
+		figure("idle, some wait", s.IdleWaiting, htmlreport.Percent).If(wide),
+		figure("unused, some wait", s.UnusedWaiting, htmlreport.Percent).If(wide),
+		figure("in 10 s apart", s.WithinStatic, htmlreport.Percent),
+		figure("in 10 s", s.Within, htmlreport.Percent),
+		figure("mean wait ratio", s.WaitMeanRatio, threeDigits).If(wide),
+		figure("p99 wait", s.WaitP99S, sim.Seconds).If(wide),
+		figure("slowdown p95", s.SlowdownP95, threeDigits),
+		figure("apart", s.SlowdownStatic, threeDigits).If(wide),
+		figure("of a task", s.SlowdownTasks, threeDigits).If(wide),
+		figure("moves/task", s.MovesPerTask, threeDigits),
+		htmlreport.Col("ran", "%.1f s", s.WallS).If(wide),
 	}
 }
 
-func plain(x *float64) string {
-	if x == nil {
-		return "-"
-	}
-	return fmt.Sprintf("%.3g", *x)
-}
+func threeDigits(x float64) string { return fmt.Sprintf("%.3g", x) }
 
 // elasticNotes says what a reader must know to take the numbers for what they are.
 func elasticNotes(r *ElasticResult) []string {

@@ -40,11 +40,7 @@ func (o *ElasticOptions) market(ctx context.Context) (*ElasticScenario, error) {
 	if err != nil {
 		return nil, err
 	}
-	hosts, err := elasticHosts(len(t.Tasks))
-	if err != nil {
-		return nil, err
-	}
-	alone, err := sim.Run(ctx, sim.Setup{Trace: t, Hosts: hosts, Elastic: parkSoon(serviceAfter)}, work.Dynamic)
+	alone, err := replayOn(ctx, len(t.Tasks), sim.Setup{Trace: t, Elastic: sim.ParkAfter(serviceAfter)}, work.Dynamic)
 	if err != nil {
 		return nil, err
 	}
@@ -81,12 +77,8 @@ func atOnce(t *workload.Trace) int {
 func services(ctx context.Context, t *workload.Trace, apart int, after time.Duration, good func(*sim.Outcome) bool) (*ElasticScenario, error) {
 	s := &ElasticScenario{Synthetic: t.Synthetic, GPUsStatic: apart, Tasks: len(t.Tasks)}
 	run := func(gpus int, mode work.PoolMode, giveUp float64) (*sim.Outcome, error) {
-		hosts, err := elasticHosts(gpus)
-		if err != nil {
-			return nil, err
-		}
 		s.Runs++
-		return sim.Run(ctx, sim.Setup{Trace: t, Hosts: hosts, Elastic: parkSoon(after), GiveUp: giveUp}, mode)
+		return replayOn(ctx, gpus, sim.Setup{Trace: t, Elastic: sim.ParkAfter(after), GiveUp: giveUp}, mode)
 	}
 	static, err := run(apart, work.Static, 0)
 	if err != nil {
@@ -97,7 +89,7 @@ func services(ctx context.Context, t *workload.Trace, apart int, after time.Dura
 	s.Bound, s.BoundIs = max(1, int(math.Ceil(busy/static.Virtual.Hours()-1e-9))), "GPUs that are busy on average with a GPU for each task; fewer cannot do the same work with as many requests at once"
 	fewest, pooled, err := sim.Fewest(s.Bound, apart, nil, func(gpus int) (*sim.Outcome, bool, error) {
 		x, err := run(gpus, work.Dynamic, mostLate)
-		return x, err == nil && !x.Stopped() && good(x), err
+		return x, err == nil && !x.Stopped && good(x), err
 	})
 	if err == nil && pooled == nil { // no fewer than apart: that is the answer, good or bad
 		pooled, err = run(fewest, work.Dynamic, 0)
@@ -107,22 +99,28 @@ func services(ctx context.Context, t *workload.Trace, apart int, after time.Dura
 	}
 	s.GPUsPooled = fewest
 	s.GPUsShadow, s.ShadowError = static.Shadow.GPUs, ratio(float64(static.Shadow.GPUs-fewest), float64(fewest))
-	s.of(static, pooled)
+	s.setCommon(static, pooled)
 	s.WaitMeanRatio = ratio(pooled.RequestMean, static.RequestMean)
-	s.WaitP99S = new(pooled.RequestP99)
-	s.requests(static, pooled)
+	s.setRequestFigures(static, pooled)
 	return s, nil
 }
 
-// requests fills in what workloads have that requests come to.
-func (s *ElasticScenario) requests(static, pooled *sim.Outcome) {
+// setRequestFigures fills in the latencies of a workload that serves requests.
+func (s *ElasticScenario) setRequestFigures(static, pooled *sim.Outcome) {
 	s.SlowdownP95, s.SlowdownStatic, s.SlowdownTasks = new(pooled.RequestSlow), new(static.RequestSlow), new(pooled.TaskSlow)
-	s.SlowdownRatio = ratio(pooled.RequestSlow, static.RequestSlow)
+	s.SlowdownRatio, s.WaitP99S = ratio(pooled.RequestSlow, static.RequestSlow), new(pooled.RequestP99)
 	s.WithinStatic, s.Within, s.Requests = new(static.Within10s), new(pooled.Within10s), pooled.Requests
 }
 
-// of fills in what all scenarios have.
-func (s *ElasticScenario) of(static, pooled *sim.Outcome) {
+// setTaskFigures fills in the latencies of a batch workload.
+func (s *ElasticScenario) setTaskFigures(static, pooled *sim.Outcome) {
+	s.SlowdownP95, s.SlowdownStatic = new(pooled.SlowdownP95), new(static.SlowdownP95)
+	s.SlowdownRatio = ratio(pooled.SlowdownP95, static.SlowdownP95)
+	s.WaitMeanRatio, s.WaitP99S = ratio(pooled.WaitMean, static.WaitMean), new(pooled.WaitP99)
+}
+
+// setCommon fills in the figures that all scenarios have.
+func (s *ElasticScenario) setCommon(static, pooled *sim.Outcome) {
 	s.Saving = new(1 - float64(s.GPUsPooled)/float64(s.GPUsStatic))
 	s.IdleStatic, s.IdlePooled, s.UnusedStatic, s.UnusedPooled = new(static.Idle), new(pooled.Idle), new(static.Unused), new(pooled.Unused)
 	if pooled.WaitingHours > 0 { // else nobody waited: it says nothing

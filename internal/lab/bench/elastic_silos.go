@@ -4,13 +4,13 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lab/sim"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
@@ -40,38 +40,33 @@ func (o *ElasticOptions) silos(ctx context.Context, name string) (*ElasticScenar
 	if !o.has(name) {
 		return &ElasticScenario{Skipped: fmt.Sprintf("there is no directory %s at %q: give --trace with the public traces", name, o.Trace)}, nil
 	}
-	t, err := workload.Read(filepath.Join(o.Trace, name), workload.Options{Seed: o.Seed})
+	t, from, err := o.busiestWindow(name, silosFor)
 	if err != nil {
 		return nil, err
 	}
-	from := busiest(t)
-	w := newSiloed(windowOf(t, from, from+silosFor).Silos())
+	w := newSiloed(t)
 	if err := w.apart(ctx); err != nil {
 		return nil, err
 	}
-	sum := 0
-	for _, n := range w.size {
-		sum += n
-	}
+	sum := stats.Sum(w.size)
 	static, err := w.run(ctx, w.size, false)
 	if err != nil {
 		return nil, err
 	}
-	common, one, err := w.fewest(ctx, w.most(), sum, func(n int) (*sim.Outcome, error) { return w.one(ctx, w.all, n) })
+	common, one, err := fewestHosts(slices.Max(w.least), sum, func(n int) (*sim.Outcome, error) { return w.one(ctx, w.all, n) })
 	if err != nil {
 		return nil, err
 	}
-	lent, pooled, err := w.fewest(ctx, w.lowest(), sum, func(n int) (*sim.Outcome, error) { return w.run(ctx, w.split(n), true) })
+	lent, pooled, err := fewestHosts(stats.Sum(w.least), sum, func(n int) (*sim.Outcome, error) { return w.run(ctx, w.split(n), true) })
 	if err != nil {
 		return nil, err
 	}
 	s := &ElasticScenario{Synthetic: t.Synthetic, Tasks: len(w.all.Tasks), GPUsStatic: sum * elasticEach, GPUsPooled: lent * elasticEach, GPUsCommon: common * elasticEach,
 		Bound: common * elasticEach, BoundIs: "what the search found for one pool for all, in hosts of 8, at the same 99th percentile of waits; not a strict bound: waits do not fall at every step, and another order of the queue may do with fewer", Runs: w.runs}
-	s.of(static, pooled)
+	s.setCommon(static, pooled)
+	s.setTaskFigures(static, pooled)
 	s.IdleStatic, s.IdlePooled, s.UnusedStatic, s.UnusedPooled, s.MovesPerTask = nil, nil, nil, nil, nil // the trace does not say what tasks use
-	s.SlowdownP95, s.SlowdownStatic, s.SlowdownRatio = new(pooled.SlowdownP95), new(static.SlowdownP95), ratio(pooled.SlowdownP95, static.SlowdownP95)
 	s.OverCommon = ratio(float64(lent), float64(common))
-	s.WaitMeanRatio, s.WaitP99S = ratio(pooled.WaitMean, static.WaitMean), new(pooled.WaitP99)
 	s.notes = append(s.notes, fmt.Sprintf("days %.0f to %.0f of the trace, tasks of up to %d GPUs (%d larger ones, with %.1f %% of the GPU hours, are left out), %d silos; apart needs %.2f times what one pool does, lending %.2f times; the one pool waits %.0f s at the 99th percentile, lending %.0f s",
 		from.Hours()/24, (from+silosFor).Hours()/24, siloGang, w.dropped, 100*w.lost, len(w.names), float64(sum)/float64(common), float64(lent)/float64(common), one.WaitP99, pooled.WaitP99))
 	return s, nil
@@ -90,6 +85,7 @@ func newSiloed(t *workload.Trace) *siloed {
 	t.Tasks = slices.DeleteFunc(t.Tasks, func(x workload.Task) bool { return x.GPUs > siloGang })
 	for i := range t.Tasks {
 		x := &t.Tasks[i]
+		x.Pool = cmp.Or(x.Pool, x.Tenant) // the readers call ITP's clusters and Philly's virtual clusters tenants
 		k := slices.Index(w.names, x.Pool)
 		if k < 0 {
 			k = len(w.names)
@@ -100,25 +96,10 @@ func newSiloed(t *workload.Trace) *siloed {
 	return w
 }
 
-func (w *siloed) most() int { return slices.Max(w.least) }
-
-// lowest is the fewest hosts with which every silo has room for its largest task.
-func (w *siloed) lowest() int {
-	sum := 0
-	for _, n := range w.least {
-		sum += n
-	}
-	return sum
-}
-
 // one replays a trace on hosts that all may use.
 func (w *siloed) one(ctx context.Context, t *workload.Trace, hosts int) (*sim.Outcome, error) {
-	h, err := elasticHosts(hosts * elasticEach)
-	if err != nil {
-		return nil, err
-	}
 	w.runs++
-	return sim.Run(ctx, sim.Setup{Trace: t, Hosts: h}, work.Dynamic)
+	return replayOn(ctx, hosts*elasticEach, sim.Setup{Trace: t}, work.Dynamic)
 }
 
 // apart sizes each silo for itself.
@@ -133,7 +114,7 @@ func (w *siloed) apart(ctx context.Context) error {
 				gpus += x.GPUs
 			}
 		}
-		n, _, err := w.fewest(ctx, w.least[i], min((gpus+elasticEach-1)/elasticEach+1, 2000), func(n int) (*sim.Outcome, error) { return w.one(ctx, &own, n) })
+		n, _, err := fewestHosts(w.least[i], min((gpus+elasticEach-1)/elasticEach+1, 2000), func(n int) (*sim.Outcome, error) { return w.one(ctx, &own, n) })
 		if err != nil {
 			return fmt.Errorf("silo %s: %w", name, err)
 		}
@@ -142,13 +123,10 @@ func (w *siloed) apart(ctx context.Context) error {
 	return nil
 }
 
-// fewest seeks the fewest hosts with which waits are short enough: doubling first, as most
-// is far above.
-func (w *siloed) fewest(ctx context.Context, least, most int, run func(n int) (*sim.Outcome, error)) (int, *sim.Outcome, error) {
+// fewestHosts finds the fewest hosts that meet siloP99. It doubles before it bisects, because most is
+// far above the answer.
+func fewestHosts(least, most int, run func(n int) (*sim.Outcome, error)) (int, *sim.Outcome, error) {
 	good := func(n int) (*sim.Outcome, bool, error) {
-		if err := ctx.Err(); err != nil {
-			return nil, false, err
-		}
 		o, err := run(n)
 		return o, err == nil && o.Rejected == 0 && o.WaitP99 <= siloP99.Seconds(), err
 	}
@@ -167,15 +145,11 @@ func (w *siloed) fewest(ctx context.Context, least, most int, run func(n int) (*
 // split gives each silo hosts in proportion to what it needs apart, and as many as its
 // largest task needs.
 func (w *siloed) split(hosts int) []int {
-	sum := 0
-	for _, n := range w.size {
-		sum += n
-	}
 	out := slices.Clone(w.least)
-	for left := hosts - w.lowest(); left > 0; left-- { // each to who has least of its share
+	for left := hosts - stats.Sum(w.least); left > 0; left-- { // each to who has least of its share
 		next := 0
 		for i := range out {
-			if cmp.Compare(float64(out[i])/float64(w.size[i]), float64(out[next])/float64(w.size[next])) < 0 {
+			if float64(out[i])/float64(w.size[i]) < float64(out[next])/float64(w.size[next]) {
 				next = i
 			}
 		}
@@ -197,11 +171,7 @@ func (w *siloed) run(ctx context.Context, sizes []int, lend bool) (*sim.Outcome,
 		hosts = append(hosts, own...)
 		if lend {
 			p.AskAt = 1
-			for j := range w.names {
-				if k := (i + j) % len(w.names); k != i {
-					p.BorrowFrom = append(p.BorrowFrom, w.names[k])
-				}
-			}
+			p.BorrowFrom = slices.Concat(w.names[i+1:], w.names[:i])
 		}
 		pools = append(pools, p)
 	}

@@ -5,11 +5,14 @@ import (
 	"encoding/json"
 	"strings"
 	"testing"
+
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 // TestElasticDrawn runs what can be drawn, twice: the numbers are the same, and what needs
 // traces says that it did not run.
 func TestElasticDrawn(t *testing.T) {
+	hosttest.Long(t)
 	var texts [2]string
 	for i := range texts {
 		r, err := Elastic(context.Background(), ElasticOptions{Models: 12, Users: 6, Only: []string{"market", "notebooks", "silos-itp", "training-philly"}})

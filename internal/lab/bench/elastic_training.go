@@ -34,12 +34,11 @@ func (o *ElasticOptions) training(ctx context.Context, name, cdf string) (*Elast
 	if !o.has("itp") || !o.has("openb") || !o.has("philly") || !o.has("utilisation") {
 		return &ElasticScenario{Skipped: fmt.Sprintf("there are no directories itp, openb, philly and utilisation at %q: give --trace with the public traces", o.Trace)}, nil
 	}
-	t, err := workload.Read(filepath.Join(o.Trace, name), workload.Options{Seed: o.Seed})
+	t, from, err := o.busiestWindow(name, trainingFor)
 	if err != nil {
 		return nil, err
 	}
-	from := busiest(t)
-	if t, err = windowOf(t, from, from+trainingFor).Utilise(file, o.Seed); err != nil {
+	if t, err = t.Utilise(file, o.Seed); err != nil {
 		return nil, err
 	}
 	size, err := newQueuePlan(t, trainingDemand)
@@ -67,10 +66,8 @@ func (o *ElasticOptions) training(ctx context.Context, name, cdf string) (*Elast
 	}
 	s := &ElasticScenario{Synthetic: t.Synthetic, Tasks: len(t.Tasks), GPUsStatic: static.GPUs, GPUsPooled: pooled.GPUs, GPUsKept: kept.GPUs, Runs: w.runs,
 		Bound: w.least * queueHostGPUs, BoundIs: "GPUs of the largest task, in whole hosts"}
-	s.of(static, pooled)
-	s.WaitMeanRatio, s.WaitP99S = ratio(pooled.WaitMean, static.WaitMean), new(pooled.WaitP99)
-	s.SlowdownP95, s.SlowdownStatic = new(pooled.SlowdownP95), new(static.SlowdownP95)
-	s.SlowdownRatio = ratio(pooled.SlowdownP95, static.SlowdownP95)
+	s.setCommon(static, pooled)
+	s.setTaskFigures(static, pooled)
 	s.computing, s.several = t.Computing(0.05), several(t)
 	s.notes = append(s.notes, fmt.Sprintf("days %.0f to %.0f of the trace; %.0f GPU hours of the pool go by while a task waits; pooled needs %d GPUs where no task is resized or restarted, and %d with %d resizes, restarts and moves",
 		from.Hours()/24, (from+trainingFor).Hours()/24, pooled.WaitingHours, kept.GPUs, pooled.GPUs, pooled.Resizes))
@@ -96,7 +93,7 @@ func (w *trained) fewest(ctx context.Context, t *workload.Trace, mode work.PoolM
 	try := func(hosts int) (*sim.Outcome, bool, error) {
 		w.runs++
 		o, err := sim.Run(ctx, sim.Setup{Trace: t, Hosts: w.hosts[:hosts], Elastic: x, Slow: mostSlow}, mode)
-		return o, err == nil && o.Rejected == 0 && !o.Stopped() && o.SlowdownP95 <= mostSlow, err
+		return o, err == nil && o.Rejected == 0 && !o.Stopped && o.SlowdownP95 <= mostSlow, err
 	}
 	best, ok, err := try(len(w.hosts))
 	if err != nil || !ok {

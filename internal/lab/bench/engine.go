@@ -12,6 +12,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/placement"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
+	"github.com/gpupool/gpupool/internal/lab/scenario"
+	"github.com/gpupool/gpupool/internal/lab/sim"
+	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
 // EngineOptions says what Engine measures. Zero values mean the defaults.
@@ -74,24 +77,13 @@ func Engine(ctx context.Context, o EngineOptions) (*EngineResult, error) {
 		Notes: []string{fmt.Sprintf("%s %s/%s, one goroutine on one core; rates are those of the fastest of many stretches, times medians of %d", runtime.Version(), runtime.GOOS, runtime.GOARCH, engineRepeats)},
 	}
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
-	for i, n := range o.GPUs {
-		if n < 80 || n%8 != 0 || n > maxEngineGPUs {
-			return nil, unusable("%d GPUs: expected a multiple of 8, from 80 to %d", n, maxEngineGPUs)
-		}
-		if err := ctx.Err(); err != nil {
-			return nil, err
-		}
-		if o.Progress != nil {
-			o.Progress(i, len(o.GPUs))
-		}
-		s, err := engineSize(ctx, n)
-		if err != nil {
-			return nil, err
-		}
-		out.Sizes = append(out.Sizes, s)
-	}
-	if o.Progress != nil {
-		o.Progress(len(o.GPUs), len(o.GPUs))
+	// With GOMAXPROCS at 1 the sizes run one after another, and do not disturb each other's timing.
+	var err error
+	out.Sizes, err = scenario.Run(ctx, len(o.GPUs), o.Progress, func(ctx context.Context, i int) (EngineSize, error) {
+		return engineSize(ctx, o.GPUs[i])
+	})
+	if err != nil {
+		return nil, err
 	}
 	out.WallS = time.Since(began).Seconds()
 	return out, nil
@@ -119,6 +111,9 @@ func (r *EngineResult) Page(bool) htmlreport.Page {
 const maxEngineGPUs = 4_000_000
 
 func engineSize(ctx context.Context, gpus int) (EngineSize, error) {
+	if gpus < 80 || gpus%8 != 0 || gpus > maxEngineGPUs {
+		return EngineSize{}, unusable("%d GPUs: expected a multiple of 8, from 80 to %d", gpus, maxEngineGPUs)
+	}
 	out := EngineSize{GPUs: gpus, Hosts: gpus / 8}
 	before := heap()
 	w := newDecider(gpus)
@@ -162,7 +157,7 @@ type heldPart struct {
 const enginePool = "p"
 
 func emptyCluster(gpus int) *placement.Cluster {
-	c := placement.NewCluster(geometries("H100-80GB"))
+	c := placement.NewCluster(sim.Geometries("H100-80GB"))
 	for h := range gpus / 8 {
 		c.AddHost(engineHost(h), enginePool)
 		c.SetUsable(h, true, false)
@@ -172,20 +167,7 @@ func emptyCluster(gpus int) *placement.Cluster {
 
 // engineHost is a host of 8 H100s as they are sold: 112 cores and 2 TiB.
 func engineHost(n int) gpu.HostInfo {
-	info := gpu.HostInfo{Name: fmt.Sprint("h", n), Driver: "bench", CPUMilli: 112_000, MemMiB: 2 << 20}
-	for g := range 8 {
-		info.GPUs = append(info.GPUs, gpu.GPUInfo{ID: fmt.Sprint(n, ".", g), Model: "H100-80GB"})
-	}
-	return info
-}
-
-func geometries(models ...string) (out []*gpu.Geometry) {
-	for _, m := range gpu.Builtin() {
-		if slices.Contains(models, m.Key) {
-			out = append(out, gpu.NewGeometry(m))
-		}
-	}
-	return out
+	return sim.FakeHost(workload.Host{Name: fmt.Sprint("h", n), GPUs: 8, Model: "H100-80GB", CPUMilli: 112_000, MemoryMiB: 2 << 20})
 }
 
 func newDecider(gpus int) *decider {
@@ -274,9 +256,4 @@ func (d *decider) measure() (decisions, ends, placed float64) {
 		endsPerS = append(endsPerS, float64(ended)/ending.Seconds())
 	}
 	return slices.Max(perS), slices.Max(endsPerS), float64(took) / float64(n)
-}
-
-func median(xs []float64) float64 {
-	slices.Sort(xs)
-	return xs[len(xs)/2]
 }

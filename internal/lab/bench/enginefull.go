@@ -9,6 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/placement"
 	"github.com/gpupool/gpupool/internal/core/recall"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lab/sim"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // full is a cluster without a free GPU.
@@ -57,7 +59,7 @@ func (f *full) reclaim() (ms float64, tasks int) {
 			tasks = -1
 		}
 	}
-	return median(times), tasks
+	return stats.Median(times), tasks
 }
 
 // infeasible times the answer that a gang of 80 GPUs cannot fit.
@@ -74,7 +76,7 @@ func (f *full) infeasible() float64 {
 		}
 		times = append(times, 1000*time.Since(began).Seconds())
 	}
-	return median(times)
+	return stats.Median(times)
 }
 
 // stepper drives an engine whose drivers and runners answer at once and well.
@@ -83,78 +85,56 @@ type stepper struct {
 	now     work.Time
 	steps   int
 	running []work.Owner
-	due     []work.Want
+	pending []engine.Event
+	err     error // the first that the engine returned
 }
 
-func (s *stepper) step(ev engine.Event) error {
-	out := s.e.Step(s.now, ev)
-	s.steps++
-	s.due = append(s.due, out.Commands...)
-	return out.Err
-}
-
-// settle answers commands until there are none.
-func (s *stepper) settle() error {
-	for len(s.due) > 0 {
-		c := s.due[0]
-		s.due = s.due[1:]
-		if c.Do == work.Start {
-			s.running = append(s.running, c.Owner)
-		}
-		ev := engine.Done(c, c.GPUIDs)
-		if ev == nil {
-			continue
-		}
-		if err := s.step(ev); err != nil {
-			return err
+// step gives the engine an event, and then answers its commands until there are none.
+func (s *stepper) step(first engine.Event) {
+	s.pending = append(s.pending[:0], first)
+	for i := 0; i < len(s.pending) && s.err == nil; i++ {
+		out := s.e.Step(s.now, s.pending[i])
+		s.steps++
+		s.err = out.Err
+		for _, c := range out.Commands {
+			if c.Do == work.Start {
+				s.running = append(s.running, c.Owner)
+			}
+			if answer := engine.Done(c, c.GPUIDs); answer != nil {
+				s.pending = append(s.pending, answer)
+			}
 		}
 	}
-	return nil
 }
 
 // stepRate times whole lives of tasks on a cluster that is half full.
 func stepRate(gpus int) (steps, tasks float64, err error) {
-	s := &stepper{e: engine.New(engine.Config{Models: geometries("H100-80GB"), KeepEnded: 1000}), now: 1}
-	inv := engine.Inventory{Driver: "bench"}
+	s := &stepper{e: engine.New(engine.Config{Models: sim.Geometries("H100-80GB"), KeepEnded: 1000}), now: 1}
+	inv := engine.Inventory{Driver: "fake"}
 	for h := range gpus / 8 {
 		inv.Hosts = append(inv.Hosts, engineHost(h))
 	}
-	for _, ev := range []engine.Event{engine.SetPools{Pools: []work.Pool{{Name: enginePool, Mode: work.Dynamic}}}, engine.SetTenant{Tenant: work.Tenant{Name: "t"}}, inv} {
-		if err := s.step(ev); err != nil {
-			return 0, 0, err
-		}
-	}
+	s.step(engine.SetPools{Pools: []work.Pool{{Name: enginePool, Mode: work.Dynamic}}})
+	s.step(engine.SetTenant{Tenant: work.Tenant{Name: "t"}})
+	s.step(inv)
 	next := 0
-	submit := func() error {
+	submit := func() {
 		next++
 		s.now++
-		err := s.step(engine.Submit{Spec: work.Spec{Tenant: "t", Pool: enginePool, Priority: work.Normal, Request: engineAsk(next), Command: []string{"train"}}})
-		if err != nil {
-			return err
-		}
-		return s.settle()
+		s.step(engine.Submit{Spec: work.Spec{Tenant: "t", Pool: enginePool, Priority: work.Normal, Request: engineAsk(next), Command: []string{"train"}}})
 	}
 	for range gpus / 4 { // of 1.7 GPUs in the mean
-		if err := submit(); err != nil {
-			return 0, 0, err
-		}
+		submit()
 	}
 	s.steps = 0
 	lives := 0
 	began := time.Now()
-	for ; time.Since(began) < time.Second/2; lives++ {
-		o := s.running[0]
+	for ; s.err == nil && time.Since(began) < time.Second/2; lives++ {
+		oldest := s.running[0]
 		s.running = s.running[1:]
-		if err := s.step(engine.ProcessExited{Owner: o}); err != nil {
-			return 0, 0, err
-		}
-		if err := s.settle(); err != nil {
-			return 0, 0, err
-		}
-		if err := submit(); err != nil {
-			return 0, 0, err
-		}
+		s.step(engine.ProcessExited{Owner: oldest})
+		submit()
 	}
 	took := time.Since(began).Seconds()
-	return float64(s.steps) / took, float64(lives) / took, nil
+	return float64(s.steps) / took, float64(lives) / took, s.err
 }

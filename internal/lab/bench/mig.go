@@ -12,6 +12,8 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
+	"github.com/gpupool/gpupool/internal/lab/scenario"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // MIGOptions says what MIG measures. Zero values mean the defaults.
@@ -79,23 +81,20 @@ func MIG(ctx context.Context, o MIGOptions) (*MIGResult, error) {
 	for _, r := range rules {
 		out.Rules = append(out.Rules, r.name)
 	}
-	done, total := 0, len(o.Loads)*o.Seeds*len(rules)
+	counter := scenario.NewCounter(len(o.Loads)*o.Seeds*len(rules), o.Progress)
 	for _, load := range o.Loads {
-		sums := make([]migSum, len(rules))
-		for seed := range o.Seeds {
-			s := ask.stream(uint64(seed), load, o.GPUs, o.Requests)
-			for i, r := range rules {
-				c, err := s.run(ctx, r.make(o.GPUs))
-				if err != nil {
-					return nil, err
-				}
-				sums[i].add(c)
-				if done++; o.Progress != nil {
-					o.Progress(done, total)
-				}
+		var bySeed [][]migCount
+		for seed := range o.Seeds { // one at a time, because a stream can take hundreds of megabytes
+			stream := ask.stream(uint64(seed), load, o.GPUs, o.Requests)
+			counts, err := scenario.Run(ctx, len(rules), counter.Part(), func(ctx context.Context, i int) (migCount, error) {
+				return stream.run(ctx, rules[i].make(o.GPUs))
+			})
+			if err != nil {
+				return nil, err
 			}
+			bySeed = append(bySeed, counts)
 		}
-		out.Loads = append(out.Loads, migLoad(load, rules, sums))
+		out.Loads = append(out.Loads, migLoad(load, out.Rules, bySeed))
 	}
 	out.WallS = time.Since(began).Seconds()
 	return out, nil
@@ -123,23 +122,13 @@ func (r *MIGResult) Page(wide bool) htmlreport.Page {
 }
 
 func (o MIGOptions) withDefaults() MIGOptions {
-	if o.GPUs == 0 {
-		o.GPUs = 64
-	}
+	o.GPUs = cmp.Or(o.GPUs, 64)
+	o.Seeds = cmp.Or(o.Seeds, 5)
+	o.Requests = cmp.Or(o.Requests, 150_000)
+	o.Mix = cmp.Or(o.Mix, "balanced")
+	o.Model = cmp.Or(o.Model, "H100-80GB")
 	if len(o.Loads) == 0 {
 		o.Loads = []float64{0.70, 0.85, 0.95, 1.05}
-	}
-	if o.Seeds == 0 {
-		o.Seeds = 5
-	}
-	if o.Requests == 0 {
-		o.Requests = 150_000
-	}
-	if o.Mix == "" {
-		o.Mix = "balanced"
-	}
-	if o.Model == "" {
-		o.Model = "H100-80GB"
 	}
 	return o
 }
@@ -319,23 +308,17 @@ func (c *migCount) count(q *migRequest, placed bool) {
 	}
 }
 
-// migSum gathers the outcomes of one rule at one load, a run at a time.
-type migSum struct {
-	refused  []float64 // share, by seed
-	weighted float64   // sum of shares
-}
-
-func (s *migSum) add(c migCount) {
-	s.refused = append(s.refused, float64(c.refused)/float64(c.asked))
-	s.weighted += float64(c.refusedUnits) / float64(c.askedUnits)
-}
-
-// migLoad turns sums into means and deviations.
-func migLoad(load float64, rules []migRule, sums []migSum) MIGLoad {
+// migLoad averages each rule's rejection rates over the seeds.
+func migLoad(load float64, rules []string, bySeed [][]migCount) MIGLoad {
 	out := MIGLoad{Load: load, Refused: map[string]float64{}, RefusedSD: map[string]float64{}, RefusedWeighted: map[string]float64{}}
-	for i, r := range rules {
-		out.Refused[r.name], out.RefusedSD[r.name] = meanSD(sums[i].refused)
-		out.RefusedWeighted[r.name] = sums[i].weighted / float64(len(sums[i].refused))
+	for i, rule := range rules {
+		var refused, weighted []float64
+		for _, counts := range bySeed {
+			refused = append(refused, float64(counts[i].refused)/float64(counts[i].asked))
+			weighted = append(weighted, float64(counts[i].refusedUnits)/float64(counts[i].askedUnits))
+		}
+		out.Refused[rule], out.RefusedSD[rule] = stats.MeanSD(refused)
+		out.RefusedWeighted[rule] = stats.Mean(weighted)
 	}
 	return out
 }

@@ -9,6 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/placement"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lab/sim"
+	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
 // migSpot is where a slice stands.
@@ -27,8 +29,7 @@ type migRule struct {
 	make func(gpus int) migPlacer
 }
 
-// rules returns the rules to compare, gpupool's first. Whose the others are, and where
-// they are described: shared/facts/peers.md, sections 3 and 3b.
+// rules returns the rules to compare, gpupool's first. The comment on each of the others names its project.
 func (a *migAsk) rules() []migRule {
 	flat := func(n int) migFlat { return migFlat{geo: a.geo, taken: make([]gpu.Mask, n)} }
 	return []migRule{
@@ -55,10 +56,7 @@ const (
 func newMIGPool(geo *gpu.Geometry, gpus int) *migPool {
 	p := &migPool{geo: geo, c: placement.NewCluster([]*gpu.Geometry{geo}), parts: map[int]work.Part{}}
 	for first := 0; first < gpus; first += migHostGPUs {
-		h := gpu.HostInfo{Name: fmt.Sprintf("host-%d", first/migHostGPUs)}
-		for i := first; i < min(first+migHostGPUs, gpus); i++ {
-			h.GPUs = append(h.GPUs, gpu.GPUInfo{ID: fmt.Sprintf("gpu-%d", i), Model: geo.Model.Key})
-		}
+		h := sim.FakeHost(workload.Host{Name: fmt.Sprintf("host-%d", first/migHostGPUs), GPUs: min(migHostGPUs, gpus-first), Model: geo.Model.Key})
 		p.c.SetUsable(p.c.AddHost(h, migPoolName).Number, true, false)
 	}
 	return p

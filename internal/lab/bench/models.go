@@ -7,13 +7,11 @@ import (
 	"math"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/gpupool/gpupool/internal/lab/scenario"
 	"github.com/gpupool/gpupool/internal/lab/serving"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 	"github.com/gpupool/gpupool/internal/models/cost"
@@ -116,27 +114,19 @@ func Models(ctx context.Context, o ModelsOptions) (*ModelsResult, error) {
 	if _, err := o.market(1, time.Minute, o.Seed); err != nil {
 		return nil, err
 	}
-	parts, notes := make([][]ModelsScenario, len(runs)), make([][]string, len(runs))
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(runtime.GOMAXPROCS(0))
-	count := queueCounter{total: len(runs), told: o.Progress}
-	for i, r := range runs {
-		done := count.of()
-		g.Go(func() (err error) {
-			if err := ctx.Err(); err != nil {
-				return err
-			}
-			if parts[i], notes[i], err = r.run(); done != nil {
-				done(1, 1)
-			}
-			return err
-		})
-	}
-	if err := g.Wait(); err != nil {
+	parts, err := scenario.Run(ctx, len(runs), o.Progress, func(_ context.Context, i int) (part ModelsResult, err error) {
+		part.Scenarios, part.Notes, err = runs[i].run()
+		return part, err
+	})
+	if err != nil {
 		return nil, err
 	}
-	return &ModelsResult{Experiment: "models", Trace: o.Trace, Seed: o.Seed, Scenarios: slices.Concat(parts...),
-		Notes: slices.Compact(slices.Concat(modelsNotes(), slices.Concat(notes...))), WallS: time.Since(began).Seconds()}, nil
+	r := &ModelsResult{Experiment: "models", Trace: o.Trace, Seed: o.Seed, Notes: modelsNotes(), WallS: time.Since(began).Seconds()}
+	for _, part := range parts {
+		r.Scenarios = append(r.Scenarios, part.Scenarios...)
+		r.Notes = slices.Compact(append(r.Notes, part.Notes...))
+	}
+	return r, nil
 }
 
 // modelsRunner measures the scenarios that --only selects by one key.
@@ -173,10 +163,8 @@ func (o *ModelsOptions) market(models int, length time.Duration, seed uint64) (*
 		return workload.ReadAsked(o.Trace, seed)
 	}
 	dir := o.Trace
-	if below := filepath.Join(dir, "serving"); dir != "" {
-		if _, err := os.Stat(below); err == nil {
-			dir = below
-		}
+	if _, err := os.Stat(filepath.Join(dir, "serving")); dir != "" && err == nil {
+		dir = filepath.Join(dir, "serving")
 	}
 	return workload.DrawAsked(dir, workload.AskedOptions{Models: models, Rate: modelsRate, Length: length, Seed: seed})
 }
@@ -230,12 +218,15 @@ type policy func(*serving.Traffic, int, serving.Costs, serving.Objectives) servi
 func (o *ModelsOptions) cold(move time.Duration) ModelsScenario {
 	t := serving.Poisson(o.Seed, o.Models, modelsRate, modelsHour)
 	name := fmt.Sprintf("%d models asked now and then, switch %.3g s", o.Models, move.Seconds())
+	return pooled(name, t, func(p policy, gpus int) (serving.Score, bool) { return attains(p, t, gpus, modelsCosts(move)) })
+}
+
+// attains runs a policy and reports whether it reaches modelsGoal.
+func attains(p policy, t *serving.Traffic, gpus int, c serving.Costs) (serving.Score, bool) {
 	aim := modelsObjectives
 	aim.Goal = modelsGoal
-	return pooled(name, t, func(p policy, gpus int) (serving.Score, bool) {
-		s := p(t, gpus, modelsCosts(move), aim)
-		return s, !s.Stopped && s.Attainment >= modelsGoal
-	})
+	s := p(t, gpus, c, aim)
+	return s, !s.Stopped && s.Attainment >= modelsGoal
 }
 
 // beside is how few GPUs do for engines that cannot stop in the middle of an answer, and take no more GPU memory than they
@@ -243,15 +234,10 @@ func (o *ModelsOptions) cold(move time.Duration) ModelsScenario {
 func (o *ModelsOptions) beside() ModelsScenario {
 	t := serving.Poisson(o.Seed, o.Models, modelsRate, modelsHour)
 	name := fmt.Sprintf("%d models that cannot pause, with GPU memory for two or three", o.Models)
-	aim := modelsObjectives
-	aim.Goal = modelsGoal
 	seek := func(p policy, wholeGPU bool) ModelsRun {
 		c := modelsCosts(cost.PlannedSwitch)
 		c.NoPause, c.WholeGPU = true, wholeGPU
-		gpus, s := fewestGPUs(o.Models/6, 1, o.Models, func(n int) (serving.Score, bool) {
-			s := p(t, n, c, aim)
-			return s, !s.Stopped && s.Attainment >= modelsGoal
-		})
+		gpus, s := fewestGPUs(o.Models/6, 1, o.Models, func(n int) (serving.Score, bool) { return attains(p, t, n, c) })
 		return modelsRun(name, t, gpus, s)
 	}
 	return ModelsScenario{ModelsRun: seek(serving.Gpupool, false), Baselines: map[string]ModelsRun{alone: seek(serving.Gpupool, true), between: seek(serving.Between, true)}}

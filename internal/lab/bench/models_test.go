@@ -43,6 +43,7 @@ func TestColdModels(t *testing.T) {
 
 // TestBeside: where GPUs have memory for several models, those wake sooner that cannot pause, and fewer GPUs do.
 func TestBeside(t *testing.T) {
+	hosttest.Long(t)
 	o := ModelsOptions{Seed: 2, Models: 40}
 	x := o.beside()
 	if one := x.Baselines[alone]; x.GPUs >= one.GPUs || x.Attainment < modelsGoal {

@@ -1,21 +1,20 @@
 package bench
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/placement"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lab/published"
+	"github.com/gpupool/gpupool/internal/lab/scenario"
+	"github.com/gpupool/gpupool/internal/lab/sim"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
@@ -36,7 +35,6 @@ type PackingOptions struct {
 	Seeds     int      // runs per workload
 	Workloads []string // names of pod lists; none = all
 	Rules     []string // published rules to run too, see PackingRules; none = DefaultPackingRules, "all" and "none" are understood
-	Workers   int      // runs at a time; 0 = as many as there are CPUs. The results are the same for any number
 	Progress  func(done, total int)
 }
 
@@ -125,25 +123,17 @@ func Packing(ctx context.Context, o PackingOptions) (*PackingResult, error) {
 // packingRules understands names of rules, "all" and "none".
 func packingRules(names []string) ([]published.Rule, error) {
 	switch {
-	case len(names) == 0:
-		names = DefaultPackingRules()
-	case len(names) == 1 && names[0] == "none":
-		return nil, nil
-	case len(names) == 1 && names[0] == "all":
+	case len(names) == 0, slices.Equal(names, []string{"all"}):
 		return published.Rules(), nil
+	case slices.Equal(names, []string{"none"}):
+		return nil, nil
 	}
 	for _, name := range names {
 		if !slices.Contains(PackingRules(), name) {
 			return nil, unusable("rule %q is not known: there are %s, all (alone), none (alone)", name, strings.Join(PackingRules(), ", "))
 		}
 	}
-	var out []published.Rule
-	for _, r := range published.Rules() { // each once, in one order
-		if slices.Contains(names, string(r)) {
-			out = append(out, r)
-		}
-	}
-	return out, nil
+	return slices.DeleteFunc(published.Rules(), func(r published.Rule) bool { return !slices.Contains(names, string(r)) }), nil
 }
 
 // check refuses a list whose pods ask for so little that offering enough of them would take for ever.
@@ -200,113 +190,59 @@ type packingRun struct {
 
 // runAll runs every workload with every seed, several at a time, and returns the runs by workload, then seed.
 func (in *packingInput) runAll(ctx context.Context, o PackingOptions, rules []published.Rule) ([]packingRun, error) {
-	ctx, stop := context.WithCancelCause(ctx)
-	defer stop(nil)
-	out := make([]packingRun, len(in.workloads)*o.Seeds)
-	next := make(chan int)
-	var workers sync.WaitGroup
-	count := packingCounter{total: len(out) + len(in.workloads)*min(o.Seeds, besideSeeds)*len(rules), told: o.Progress}
-	for range max(1, min(cmp.Or(o.Workers, runtime.GOMAXPROCS(0)), len(out))) {
-		workers.Go(func() {
-			for i := range next {
-				w := &in.workloads[i/o.Seeds]
-				beside := i%o.Seeds < besideSeeds
-				also := rules
-				if !beside {
-					also = nil
-				}
-				run, err := in.run(ctx, w, also, beside, firstSeed+uint64(i%o.Seeds), count.step)
-				if err != nil {
-					stop(err)
-					return
-				}
-				out[i] = run
-			}
-		})
-	}
-	for i := range out {
-		select {
-		case next <- i:
-			continue
-		case <-ctx.Done():
-		}
-		break
-	}
-	close(next)
-	workers.Wait()
-	return out, context.Cause(ctx)
+	runs := len(in.workloads) * o.Seeds
+	counter := scenario.NewCounter(runs+len(in.workloads)*min(o.Seeds, besideSeeds)*len(rules), o.Progress)
+	return scenario.Run(ctx, runs, nil, func(ctx context.Context, i int) (packingRun, error) {
+		return in.run(ctx, &in.workloads[i/o.Seeds], rules, i%o.Seeds, counter)
+	})
 }
 
-// packingCounter tells how far all runs together are, in the order in which that grows.
-type packingCounter struct {
-	mu    sync.Mutex
-	done  int
-	total int
-	told  func(done, total int)
-}
-
-func (c *packingCounter) step() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.done++; c.told != nil {
-		c.told(c.done, c.total)
-	}
-}
-
-// run offers one list of tasks to every rule and to gpupool. Hosts stand in the same order for all: of equally good
-// ones it decides.
-func (in *packingInput) run(ctx context.Context, w *packingWorkload, rules []published.Rule, bound bool, seed uint64, step func()) (packingRun, error) {
+// run offers the tasks of the nth seed to gpupool and, for the first besideSeeds, to every rule. All get the hosts in
+// the same order, because it breaks ties.
+func (in *packingInput) run(ctx context.Context, w *packingWorkload, rules []published.Rule, n int, counter *scenario.Counter) (packingRun, error) {
+	seed := firstSeed + uint64(n)
 	tasks := arrivals(w.pods, in.gpus(), rand.New(rand.NewPCG(seed, 0)))
 	order := func() *rand.Rand { return rand.New(rand.NewPCG(seed, 1)) }
-	total := float64(in.gpus() * milliGPU)
-	out := packingRun{offered: len(tasks)}
-	if bound {
-		out.bound = packingBound(in.hosts, tasks)
+	percentAllocated := func(c packer) float64 {
+		for i := 0; i < len(tasks) && ctx.Err() == nil; i++ {
+			c.Place(tasks[i])
+		}
+		counter.Add(1)
+		return float64(c.Allocated()) / float64(in.gpus()*milliGPU) * 100
 	}
-	for _, rule := range rules {
-		c, err := published.New(rule, in.hosts, w.pods, order()) // which draws the order of hosts first
-		if err != nil {
-			return out, err
+	out := packingRun{offered: len(tasks)}
+	if n < besideSeeds {
+		out.bound = packingBound(in.hosts, tasks)
+		for _, rule := range rules {
+			c, err := published.New(rule, in.hosts, w.pods, order()) // which draws the order of hosts first
+			if err != nil {
+				return out, err
+			}
+			out.rules = append(out.rules, percentAllocated(c))
 		}
-		if err := offer(ctx, tasks, func(_ int, t *published.Task) error {
-			c.Place(*t)
-			return nil
-		}); err != nil {
-			return out, err
-		}
-		out.rules = append(out.rules, float64(c.Allocated())/total*100)
-		step()
 	}
 	c, err := newPackingCluster(in.hosts, order().Perm(len(in.hosts)))
 	if err != nil {
 		return out, err
 	}
-	if err := offer(ctx, tasks, c.place); err != nil {
-		return out, err
-	}
-	out.gpupool = float64(c.allocated()) / total * 100
-	step()
-	return out, nil
+	out.gpupool = percentAllocated(c)
+	return out, ctx.Err()
 }
 
-// offer gives tasks to place, one by one, until ctx ends.
-func offer(ctx context.Context, tasks []published.Task, place func(n int, t *published.Task) error) error {
-	for i := range tasks {
-		if i%256 == 0 && ctx.Err() != nil {
-			return ctx.Err()
-		}
-		if err := place(i, &tasks[i]); err != nil {
-			return err
-		}
-	}
-	return nil
+// packer is a cluster under one placement policy.
+type packer interface {
+	Place(published.Task) bool
+	Allocated() int64 // thousandths of a GPU
 }
 
 // packingPool is the pool and the tenant that the experiment uses: it knows neither.
 const packingPool = "default"
 
 // packingCluster is the experiment's cluster as gpupool sees it.
-type packingCluster struct{ *placement.Cluster }
+type packingCluster struct {
+	*placement.Cluster
+	offered work.TaskID
+}
 
 // newPackingCluster makes an empty cluster of hosts in an order. Its models have no MIG and a memory that is not known:
 // the experiment knows GPUs by thousandths and by name.
@@ -323,28 +259,25 @@ func newPackingCluster(hosts []published.Host, order []int) (*packingCluster, er
 	c.Sharers = milliGPU // as many tasks on one GPU as there are thousandths: no limit, as published
 	for _, i := range order {
 		h := hosts[i]
-		info := gpu.HostInfo{Name: fmt.Sprintf("host-%d", i), CPUMilli: h.CPUMilli, MemMiB: h.MemMiB}
-		for k := range h.GPUs {
-			info.GPUs = append(info.GPUs, gpu.GPUInfo{ID: fmt.Sprintf("host-%d-%d", i, k), Model: h.Model})
-		}
+		info := sim.FakeHost(workload.Host{Name: fmt.Sprintf("host-%d", i), GPUs: h.GPUs, Model: h.Model, CPUMilli: h.CPUMilli, MemoryMiB: h.MemMiB})
 		if err := c.CheckHost(info); err != nil {
 			return nil, err
 		}
 		c.SetUsable(c.AddHost(info, packingPool).Number, true, false)
 	}
-	return &packingCluster{c}, nil
+	return &packingCluster{Cluster: c}, nil
 }
 
-// place offers a task: gpupool first learns that it is asked for, as it would in the pool, then looks for a place.
-func (c *packingCluster) place(n int, t *published.Task) error {
-	r := requestOf(t)
+// Place records the demand, as a pool would, and then places the task if it fits.
+func (c *packingCluster) Place(t published.Task) bool {
+	c.offered++
+	r := requestOf(&t)
 	c.Asked(packingPool, r)
 	parts := c.Find(placement.Query{Pool: packingPool, Tenant: packingPool, Request: r})
-	if len(parts) == 0 {
-		return nil
+	if len(parts) > 0 {
+		c.Take(placement.Holder{Owner: work.Owner{Task: c.offered}, Tenant: packingPool, Priority: work.Normal}, parts[0])
 	}
-	c.Take(placement.Holder{Owner: work.Owner{Task: work.TaskID(n + 1)}, Tenant: packingPool, Priority: work.Normal}, parts[0])
-	return nil
+	return len(parts) > 0
 }
 
 // requestOf turns a task into a request: less than one GPU is a share.
@@ -361,10 +294,10 @@ func requestOf(t *published.Task) work.Request {
 	return r
 }
 
-// allocated counts what stands on the GPUs in the end, in thousandths of one.
-func (c *packingCluster) allocated() (milli int) {
+// Allocated returns how much of the GPUs is taken, in thousandths of one.
+func (c *packingCluster) Allocated() (milli int64) {
 	for _, g := range c.GPUs {
-		milli += g.Milli
+		milli += int64(g.Milli)
 	}
 	return milli
 }

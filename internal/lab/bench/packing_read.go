@@ -1,8 +1,6 @@
 package bench
 
 import (
-	"errors"
-	"io/fs"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -55,7 +53,7 @@ func readPacking(dir string, only []string) (*packingInput, error) {
 	if len(in.hosts) == 0 {
 		return nil, &workload.Error{Path: dir, Msg: "no host has a GPU"}
 	}
-	figures, err := readPublished(filepath.Join(dir, "published.csv"))
+	figures, err := workload.PublishedAllocations(dir)
 	if err != nil {
 		return nil, err
 	}
@@ -98,36 +96,4 @@ func podOf(x workload.Task) published.Task {
 		out.Milli = milliGPU
 	}
 	return out
-}
-
-// readPublished reads the mean allocations in percent, by workload and policy. There may be none.
-func readPublished(path string) (map[string]map[string]float64, error) {
-	f, err := workload.OpenFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	t, err := workload.NewTable(path, f)
-	if err != nil {
-		return nil, err
-	}
-	if err := t.Need("workload", "policy", "allocation_percent_mean"); err != nil {
-		return nil, err
-	}
-	out := map[string]map[string]float64{}
-	return out, t.Each(func() error {
-		x, known, err := t.Number("allocation_percent_mean", 100)
-		if err != nil || !known {
-			return err
-		}
-		name := t.Text("workload")
-		if out[name] == nil {
-			out[name] = map[string]float64{}
-		}
-		out[name][t.Text("policy")] = x
-		return nil
-	})
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
 	"github.com/gpupool/gpupool/internal/lab/published"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // summary turns the runs of a workload, one for each seed, into what is shown.
@@ -34,29 +35,15 @@ func (w *packingWorkload) summary(rules []published.Rule, runs []packingRun) Pac
 	out.TasksOffered, out.UpperBound = int(math.Round(offered.Mean)), bound.Mean
 	out.Gpupool, out.GpupoolSD, out.GpupoolSeeds = ours.Mean, ours.SD, seeds
 	if fgd, ok := w.published[policyFGD]; ok {
-		above := round4(ours.Mean - fgd)
-		out.Above = &above
+		out.Above = new(round4(ours.Mean - fgd))
 	}
 	return out
 }
 
 // spread is the mean and the standard deviation, to four decimals: further ones say nothing and differ between machines.
 func spread(xs []float64) Spread {
-	mean, sd := meanSD(xs)
+	mean, sd := stats.MeanSD(xs)
 	return Spread{round4(mean), round4(sd)}
-}
-
-// meanSD is the mean and the standard deviation of a sample, 0 for one value.
-func meanSD(xs []float64) (mean, sd float64) {
-	sum, squares := 0.0, 0.0
-	for _, x := range xs {
-		sum += x
-	}
-	mean = sum / float64(len(xs))
-	for _, x := range xs {
-		squares += (x - mean) * (x - mean)
-	}
-	return mean, math.Sqrt(squares / float64(max(len(xs)-1, 1)))
 }
 
 func round4(x float64) float64 { return math.Round(x*1e4) / 1e4 }
@@ -70,8 +57,7 @@ func (r *PackingResult) compare() {
 		}
 	}
 	if len(above) > 0 {
-		mean, least := spread(above).Mean, slices.Min(above)
-		r.AboveMean, r.AboveMin = &mean, &least
+		r.AboveMean, r.AboveMin = new(spread(above).Mean), new(slices.Min(above))
 	}
 }
 
@@ -102,75 +88,31 @@ func packingNotes(r *PackingResult, rules []published.Rule) []string {
 
 // Page shows the result; wide adds columns that are seldom of interest. Columns in which nothing stands are left out.
 func (r *PackingResult) Page(wide bool) htmlreport.Page {
-	above := "above published FGD: nothing was published for these workloads"
+	s := htmlreport.Section{After: []string{"above published FGD: nothing was published for these workloads"}}
 	if r.AboveMean != nil {
-		above = fmt.Sprintf("above published FGD: %+.2f points in the mean, %+.2f at the least (%s)", *r.AboveMean, *r.AboveMin, r.least())
+		worst := slices.IndexFunc(r.Workloads, func(w PackingWorkload) bool { return w.Above != nil && *w.Above == *r.AboveMin })
+		s.After[0] = fmt.Sprintf("above published FGD: %+.2f points in the mean, %+.2f at the least (%s)", *r.AboveMean, *r.AboveMin, r.Workloads[worst].Name)
 	}
-	s := htmlreport.Section{Rows: make([][]string, len(r.Workloads)), After: []string{above}}
-	for _, c := range packingColumns() {
-		cells := make([]string, len(r.Workloads))
-		for i := range r.Workloads {
-			cells[i] = c.cell(&r.Workloads[i])
+	for _, w := range r.Workloads {
+		theirs, above := "", ""
+		if w.Above != nil {
+			theirs, above = fmt.Sprintf("%.2f", w.Published[policyFGD]), fmt.Sprintf("%+.2f", *w.Above)
 		}
-		if c.wide && !wide || strings.Join(cells, "") == "" {
-			continue
-		}
-		s.Head = append(s.Head, c.name)
-		for i, cell := range cells {
-			s.Rows[i] = append(s.Rows[i], cell)
-		}
+		fgd, ranFGD := w.Baselines[string(published.FGD)] // every workload runs the same rules
+		other := bestOther(w.Baselines)
+		s.AddRow(
+			htmlreport.Col("workload", "%s", w.Name),
+			htmlreport.Col("tasks offered", "%d", w.TasksOffered).If(wide),
+			htmlreport.Col("published FGD", "%s", theirs).If(r.AboveMean != nil),
+			htmlreport.Col("our FGD", "%.2f", fgd.Mean).If(ranFGD),
+			htmlreport.Col("best other", "%s", other).If(other != ""),
+			htmlreport.Col("gpupool", "%.2f", w.Gpupool),
+			htmlreport.Col("sd", "%.2f", w.GpupoolSD).If(wide),
+			htmlreport.Col("upper bound", "%.2f", w.UpperBound),
+			htmlreport.Col("above published FGD", "%s", above).If(r.AboveMean != nil),
+		)
 	}
 	return htmlreport.Page{Title: fmt.Sprintf("Percent allocated of %d GPUs on %d hosts, mean of %d seeds", r.GPUs, r.Hosts, r.Seeds), Sections: []htmlreport.Section{s}, Notes: r.Notes}
-}
-
-// packingColumn is a column of the table; a wide one is shown only on demand.
-type packingColumn struct {
-	name string
-	wide bool
-	cell func(w *PackingWorkload) string
-}
-
-func packingColumns() []packingColumn {
-	return []packingColumn{
-		{"workload", false, func(w *PackingWorkload) string { return w.Name }},
-		{"tasks offered", true, func(w *PackingWorkload) string { return fmt.Sprint(w.TasksOffered) }},
-		{"published FGD", false, func(w *PackingWorkload) string { return percentOf(w.Published, policyFGD) }},
-		{"our FGD", false, func(w *PackingWorkload) string { return meanOf(w.Baselines, published.FGD) }},
-		{"best other", false, func(w *PackingWorkload) string { return bestOther(w.Baselines) }},
-		{"gpupool", false, func(w *PackingWorkload) string { return fmt.Sprintf("%.2f", w.Gpupool) }},
-		{"sd", true, func(w *PackingWorkload) string { return fmt.Sprintf("%.2f", w.GpupoolSD) }},
-		{"upper bound", false, func(w *PackingWorkload) string { return fmt.Sprintf("%.2f", w.UpperBound) }},
-		{"above published FGD", false, func(w *PackingWorkload) string {
-			if w.Above == nil {
-				return ""
-			}
-			return fmt.Sprintf("%+.2f", *w.Above)
-		}},
-	}
-}
-
-// least is the workload that is the least above the published figure.
-func (r *PackingResult) least() string {
-	for _, w := range r.Workloads {
-		if w.Above != nil && *w.Above == *r.AboveMin {
-			return w.Name
-		}
-	}
-	return ""
-}
-
-func percentOf(m map[string]float64, key string) string {
-	if x, ok := m[key]; ok {
-		return fmt.Sprintf("%.2f", x)
-	}
-	return ""
-}
-
-func meanOf(m map[string]Spread, rule published.Rule) string {
-	if x, ok := m[string(rule)]; ok {
-		return fmt.Sprintf("%.2f", x.Mean)
-	}
-	return ""
 }
 
 // bestOther is the best of the rules that ran, FGD apart.

@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -102,8 +103,8 @@ func TestPackingLegal(t *testing.T) {
 			t.Fatal(err)
 		}
 		pods := drawPods(t, 0)
-		if err := offer(context.Background(), pods, c.place); err != nil {
-			t.Fatal(err)
+		for _, pod := range pods {
+			c.Place(pod)
 		}
 		if err := c.Check(); err != nil {
 			t.Fatal(err)
@@ -125,8 +126,8 @@ func TestPackingLegal(t *testing.T) {
 			}
 			sum += milli
 		}
-		if sum != c.allocated() {
-			t.Fatalf("%d thousandths are allocated, counted %d", c.allocated(), sum)
+		if sum != int(c.Allocated()) {
+			t.Fatalf("%d thousandths are allocated, counted %d", int(c.Allocated()), sum)
 		}
 	})
 }
@@ -137,11 +138,11 @@ func TestNoSharingLimit(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := offer(context.Background(), slices.Repeat([]published.Task{{GPUs: 1, Milli: 10}}, 101), c.place); err != nil {
-		t.Fatal(err)
+	for range 101 {
+		c.Place(published.Task{GPUs: 1, Milli: 10})
 	}
-	if c.allocated() != 1000 {
-		t.Errorf("a hundredth a hundred times: %d thousandths are allocated", c.allocated())
+	if c.Allocated() != 1000 {
+		t.Errorf("a hundredth a hundred times: %d thousandths are allocated", c.Allocated())
 	}
 }
 
@@ -258,7 +259,7 @@ func TestPackingDeterministic(t *testing.T) {
 	o := PackingOptions{Trace: folder(t, map[string]string{"node": nodes.String(), "a": manyPods(), "b": manyPods()}), Seeds: 5, Rules: []string{"all"}}
 	var want *PackingResult
 	for _, workers := range []int{1, 3, 16} {
-		o.Workers = workers
+		setWorkers(t, workers)
 		told, total := 0, 0
 		o.Progress = func(done, all int) {
 			if done != told+1 {
@@ -317,7 +318,8 @@ func TestPackingNames(t *testing.T) {
 
 func TestPackingCancel(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
-	o := PackingOptions{Trace: folder(t, map[string]string{"node": nodesCSV, "a": manyPods()}), Seeds: 500, Workers: 2}
+	o := PackingOptions{Trace: folder(t, map[string]string{"node": nodesCSV, "a": manyPods()}), Seeds: 500}
+	setWorkers(t, 2)
 	last := 0
 	o.Progress = func(done, _ int) {
 		if last = done; done == 3 {
@@ -395,4 +397,11 @@ func TestPackingOpenb(t *testing.T) {
 	if w.Gpupool < 90 || w.Gpupool > w.UpperBound || w.UpperBound > 100 {
 		t.Errorf("gpupool %.2f %%, upper bound %.2f", w.Gpupool, w.UpperBound)
 	}
+}
+
+// setWorkers sets how many runs the test's benchmarks make at a time.
+func setWorkers(t *testing.T, n int) {
+	t.Helper()
+	before := runtime.GOMAXPROCS(n)
+	t.Cleanup(func() { runtime.GOMAXPROCS(before) })
 }

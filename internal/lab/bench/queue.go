@@ -5,19 +5,16 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
-	"sync"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lab/scenario"
 	"github.com/gpupool/gpupool/internal/lab/sim"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
@@ -26,7 +23,6 @@ type QueueOptions struct {
 	Trace   string    // a trace, or a folder that holds folders of traces: itp, philly, openb
 	Demands []float64 // of GPUs, as shares of the cluster; none = DefaultDemands
 	Seed    uint64    // of the shapes of itp+openb; 0 = 1
-	Workers int       // runs at a time; 0 = as many as there are CPUs. The numbers are the same for any number
 
 	// Progress is told how many tasks have ended in all runs, of how many. May be nil.
 	Progress func(done, total int)
@@ -81,20 +77,13 @@ func queuePolicies() []queuePolicy {
 // QueueResult is what several policies made of the same traces. The same options give
 // the same numbers, but for times.
 type QueueResult struct {
-	Experiment string        `json:"experiment"` // "queue"
-	Trace      string        `json:"trace"`
-	Seed       uint64        `json:"seed"`
-	Targets    []QueueTarget `json:"targets"`
-	Runs       []QueueRun    `json:"runs"`
-	WallS      float64       `json:"wall_s"`
-	Notes      []string      `json:"notes"`
-}
-
-// QueueTarget is what gpupool should reach in each run.
-type QueueTarget struct {
-	Name  string   `json:"name"`
-	Least *float64 `json:"least,omitempty"`
-	Most  *float64 `json:"most,omitempty"`
+	Experiment string     `json:"experiment"` // "queue"
+	Trace      string     `json:"trace"`
+	Seed       uint64     `json:"seed"`
+	Targets    []Target   `json:"targets"`
+	Runs       []QueueRun `json:"runs"`
+	WallS      float64    `json:"wall_s"`
+	Notes      []string   `json:"notes"`
 }
 
 // QueueRun is a trace on a cluster of a size.
@@ -199,19 +188,13 @@ func (o *QueueOptions) plans() ([]*queuePlan, error) {
 // queueTraces lists the traces at a path: those that a folder holds in folders of their
 // own, or the path itself.
 func queueTraces(path string) []string {
-	has := func(name string) bool {
-		info, err := os.Stat(filepath.Join(path, name))
-		return err == nil && info.IsDir()
-	}
-	itp, philly, openb := has("itp"), has("philly"), has("openb")
 	var out []string
-	if itp {
-		out = append(out, filepath.Join(path, "itp"))
+	for _, name := range []string{"itp", "philly"} {
+		if hasTrace(path, name) {
+			out = append(out, filepath.Join(path, name))
+		}
 	}
-	if philly {
-		out = append(out, filepath.Join(path, "philly"))
-	}
-	if itp && openb {
+	if hasTrace(path, "itp") && hasTrace(path, "openb") {
 		out = append(out, filepath.Join(path, "itp+openb"))
 	}
 	if len(out) == 0 {
@@ -221,10 +204,7 @@ func queueTraces(path string) []string {
 }
 
 func newQueuePlan(t *workload.Trace, demand float64) (*queuePlan, error) {
-	span := 0.0
-	for i := range t.Tasks {
-		span = t.Tasks[i].Submit.Seconds() // they are in order
-	}
+	span := t.Span().Seconds()
 	if span == 0 {
 		return nil, unusable("trace %s: all its tasks were submitted at once, so what share of a cluster they ask for cannot be said", t.Name)
 	}
@@ -258,31 +238,24 @@ func hostsFor(t *workload.Trace, span, demand float64) (hosts []gpu.HostInfo, as
 	return hosts, asked, err
 }
 
-// replay makes all runs, several at a time. Each has its place for what comes of it, and
-// shares nothing with the others but the trace, which nobody changes.
+// replay fills in each plan's result for every policy, and its fairness comparison. The runs share
+// only the trace, which they do not change.
 func (o *QueueOptions) replay(ctx context.Context, plans []*queuePlan) error {
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(cmp.Or(max(o.Workers, 0), runtime.GOMAXPROCS(0)))
-	policies := queuePolicies()
-	count := queueCounter{told: o.Progress}
+	policies, tasks := queuePolicies(), 0
 	for _, p := range plans {
-		count.total += len(policies) * len(p.trace.Tasks)
+		tasks += len(p.trace.Tasks)
 	}
-	for _, p := range plans {
-		g.Go(func() (err error) {
+	counter := scenario.NewCounter(len(policies)*tasks, o.Progress)
+	perPlan := 1 + len(policies)
+	_, err := scenario.Run(ctx, len(plans)*perPlan, nil, func(ctx context.Context, i int) (_ struct{}, err error) {
+		if p, policy := plans[i/perPlan], i%perPlan-1; policy < 0 {
 			p.run.Fairness, err = p.fairness(ctx)
-			return err
-		})
-		for i, policy := range policies {
-			g.Go(func() (err error) {
-				if err = ctx.Err(); err == nil {
-					p.run.Policies[i], err = p.replay(ctx, policy, count.of())
-				}
-				return err
-			})
+		} else {
+			p.run.Policies[policy], err = p.replay(ctx, policies[policy], counter.Part())
 		}
-	}
-	return g.Wait()
+		return struct{}{}, err
+	})
+	return err
 }
 
 func (p *queuePlan) replay(ctx context.Context, policy queuePolicy, progress func(done, total int)) (QueuePolicy, error) {
@@ -294,36 +267,8 @@ func (p *queuePlan) replay(ctx context.Context, policy queuePolicy, progress fun
 	out := QueuePolicy{Name: policy.name, Finished: o.Finished, Rejected: o.Rejected, WaitMean: o.WaitMean, WaitP50: o.WaitP50, WaitP99: o.WaitP99,
 		SlowdownMean: o.SlowdownMean, SlowdownP99: o.SlowdownP99, JCTMean: o.JCTMean, Preemptions: o.Preemptions,
 		WallS: time.Since(began).Seconds(), waits: o.Waits}
-	if n := len(o.Waits); n > 0 {
-		out.WaitMax = o.Waits[n-1]
-	}
-	if o.Said > 0 {
-		share := float64(o.Within) / float64(o.Said)
-		out.Coverage = &share
-	}
+	out.WaitMax, out.Coverage = stats.Quantile(o.Waits, 1), ratio(float64(o.Within), float64(o.Said))
 	return out, nil
-}
-
-// queueCounter adds up how far all runs are.
-type queueCounter struct {
-	mu          sync.Mutex
-	done, total int
-	told        func(done, total int)
-}
-
-// of is the progress of one of the runs.
-func (c *queueCounter) of() func(done, total int) {
-	if c.told == nil {
-		return nil
-	}
-	before := 0
-	return func(done, _ int) {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.done += done - before
-		before = done
-		c.told(c.done, c.total)
-	}
 }
 
 // check fails if a policy dropped work: its waits would be of other tasks than the others'.

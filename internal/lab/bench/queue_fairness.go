@@ -51,7 +51,7 @@ func (p *queuePlan) fairness(ctx context.Context) (*Fairness, error) {
 		return nil, nil //nolint:nilnil // There is nothing to compare.
 	}
 	out, guarantees := &Fairness{AllowedS: (fairMinRuntime + fairGrace).Seconds()}, map[string]int{}
-	span := p.trace.Tasks[len(p.trace.Tasks)-1].Submit.Seconds()
+	span := p.trace.Span().Seconds()
 	for _, name := range slices.Sorted(maps.Keys(byTenant)) {
 		own := *p.trace
 		own.Tasks = byTenant[name]

@@ -18,7 +18,7 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 	wanted := []string{"wanted", "", ""}
 	for i := range goals {
 		s.Head = append(s.Head, goals[i].head)
-		wanted = append(wanted, goals[i].wanted())
+		wanted = append(wanted, goals[i].describe(goals[i].text))
 	}
 	s.Rows = append(s.Rows, wanted)
 	of := 0
@@ -29,7 +29,7 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 		for _, g := range goals {
 			cell := "-"
 			if x := g.value(run); x != nil {
-				if cell = g.text(*x); g.short(*x) > 0 {
+				if cell = g.text(*x); g.missedBy(*x) > 0 {
 					cell += " missed"
 				}
 			}
@@ -64,54 +64,25 @@ func (r *QueueRun) section(wide bool) htmlreport.Section {
 		demand += fmt.Sprintf(" (%.3f with whole hosts)", r.Offered)
 	}
 	s := htmlreport.Section{Title: fmt.Sprintf("%s at demand %s: %d GPUs, %d hosts of %s, %d tasks", r.Trace, demand, r.GPUs, r.Hosts, queueHostType, r.Tasks)}
-	var names []string
-	var waits [][]float64
-	for i := range r.Policies {
-		names, waits = append(names, r.Policies[i].Name), append(waits, r.Policies[i].waits)
-	}
-	s.Plot = sim.WaitsPlot(names, waits...)
-	for _, c := range queueColumns() {
-		if c.wide && !wide {
-			continue
-		}
-		s.Head = append(s.Head, c.name)
-		for i := range r.Policies {
-			if len(s.Rows) <= i {
-				s.Rows = append(s.Rows, nil)
-			}
-			s.Rows[i] = append(s.Rows[i], c.cell(&r.Policies[i]))
-		}
+	s.Plot = sim.WaitsPlot()
+	for _, p := range r.Policies {
+		s.AddRow(
+			htmlreport.Col("policy", "%s", p.Name),
+			htmlreport.Col("mean wait", "%s", sim.Seconds(p.WaitMean)),
+			htmlreport.Col("median", "%s", sim.Seconds(p.WaitP50)),
+			htmlreport.Col("p99", "%s", sim.Seconds(p.WaitP99)),
+			htmlreport.Col("longest", "%s", sim.Seconds(p.WaitMax)),
+			htmlreport.Col("slowdown", "%.1f", p.SlowdownMean),
+			htmlreport.Col("its p99", "%.1f", p.SlowdownP99).If(wide),
+			htmlreport.Col("mean to end", "%s", sim.Seconds(p.JCTMean)).If(wide),
+			htmlreport.Col("starved", "%d", p.Starved),
+			htmlreport.Col("within p90", "%s", orDash(p.Coverage, htmlreport.Percent)),
+			htmlreport.Col("preempted", "%d", p.Preemptions),
+			htmlreport.Col("ran", "%.1f s", p.WallS).If(wide),
+		)
+		s.Plot.Curves = append(s.Plot.Curves, sim.WaitCurve(p.Name, p.waits))
 	}
 	return s
-}
-
-// queueColumn is a column of a run's table; a wide one is shown only on demand.
-type queueColumn struct {
-	name string
-	wide bool
-	cell func(p *QueuePolicy) string
-}
-
-func queueColumns() []queueColumn {
-	return []queueColumn{
-		{"policy", false, func(p *QueuePolicy) string { return p.Name }},
-		{"mean wait", false, func(p *QueuePolicy) string { return sim.Seconds(p.WaitMean) }},
-		{"median", false, func(p *QueuePolicy) string { return sim.Seconds(p.WaitP50) }},
-		{"p99", false, func(p *QueuePolicy) string { return sim.Seconds(p.WaitP99) }},
-		{"longest", false, func(p *QueuePolicy) string { return sim.Seconds(p.WaitMax) }},
-		{"slowdown", false, func(p *QueuePolicy) string { return fmt.Sprintf("%.1f", p.SlowdownMean) }},
-		{"its p99", true, func(p *QueuePolicy) string { return fmt.Sprintf("%.1f", p.SlowdownP99) }},
-		{"mean to end", true, func(p *QueuePolicy) string { return sim.Seconds(p.JCTMean) }},
-		{"starved", false, func(p *QueuePolicy) string { return fmt.Sprint(p.Starved) }},
-		{"within p90", false, func(p *QueuePolicy) string {
-			if p.Coverage == nil {
-				return "-"
-			}
-			return fmt.Sprintf("%.1f %%", 100**p.Coverage)
-		}},
-		{"preempted", false, func(p *QueuePolicy) string { return fmt.Sprint(p.Preemptions) }},
-		{"ran", true, func(p *QueuePolicy) string { return fmt.Sprintf("%.1f s", p.WallS) }},
-	}
 }
 
 // queueNotes says what a reader must know to take the numbers for what they are.
@@ -128,10 +99,8 @@ func queueNotes(plans []*queuePlan) []string {
 	for _, p := range queuePolicies() {
 		out = append(out, p.name+": "+p.what)
 	}
-	said := map[string]bool{}
 	once := func(s string) {
-		if s != "" && !said[s] {
-			said[s] = true
+		if !slices.Contains(out, s) {
 			out = append(out, s)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/lab/workload"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files")
@@ -131,8 +132,8 @@ func TestQueueGoals(t *testing.T) {
 		{"mean_below_fifo", 0.5, 0}, {"mean_below_fifo", 0.25, 0.25}, {"p99_over_fifo", 1.10, 0}, {"p99_over_fifo", 1.35, 0.25},
 		{"starved", 0, 0}, {"starved", 3, 3}, {"p90_coverage", 0.85, 0}, {"p90_coverage", 0.95, 0}, {"p90_coverage", 0.75, 0.1}, {"p90_coverage", 1, 0.05},
 	} {
-		g := queueGoals()[slices.IndexFunc(queueGoals(), func(g queueGoal) bool { return g.name == x.goal })]
-		if got := g.short(x.value); math.Abs(got-x.short) > 1e-12 {
+		g := queueGoals()[slices.IndexFunc(queueGoals(), func(g queueGoal) bool { return g.Name == x.goal })]
+		if got := g.missedBy(x.value); math.Abs(got-x.short) > 1e-12 {
 			t.Errorf("%s %g is off by %g, want %g", x.goal, x.value, got, x.short)
 		}
 	}
@@ -171,10 +172,12 @@ func TestQueueDropped(t *testing.T) {
 // TestQueueGolden holds the numbers of the trace that ships, and that gpupool meets its targets there. They do not
 // depend on how many runs are made at a time.
 func TestQueueGolden(t *testing.T) {
+	hosttest.Long(t)
 	var texts []string
 	for _, workers := range []int{1, 4} {
+		setWorkers(t, workers)
 		most, told := 0, 0
-		r, err := Queue(t.Context(), QueueOptions{Trace: shipped + "itp", Demands: []float64{0.7}, Workers: workers, Progress: func(done, total int) {
+		r, err := Queue(t.Context(), QueueOptions{Trace: shipped + "itp", Demands: []float64{0.7}, Progress: func(done, total int) {
 			if told, most = told+1, max(most, done); total != 6*3094 || done > total || done < most {
 				t.Errorf("told %d of %d after %d", done, total, most)
 			}

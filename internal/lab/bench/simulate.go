@@ -1,23 +1,21 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
 	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
-	"strconv"
-	"strings"
-	"sync"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
+	"github.com/gpupool/gpupool/internal/lab/scenario"
 	"github.com/gpupool/gpupool/internal/lab/sim"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // SimulateOptions set the size of the simulation. Zero values mean the defaults.
@@ -62,18 +60,10 @@ type SimulateResult struct {
 const maxSimulated = 100_000_000
 
 func (o SimulateOptions) withDefaults() (SimulateOptions, []gpu.HostInfo, error) {
-	if o.Tasks == 0 {
-		o.Tasks = 1_000_000
-	}
-	if o.Seed == 0 {
-		o.Seed = 1
-	}
-	if o.Hosts == "" {
-		o.Hosts = "200x8xH100-80GB"
-	}
-	if o.Clusters == 0 {
-		o.Clusters = min(4, max(o.Tasks, 1))
-	}
+	o.Tasks = cmp.Or(o.Tasks, 1_000_000)
+	o.Seed = cmp.Or(o.Seed, 1)
+	o.Hosts = cmp.Or(o.Hosts, "200x8xH100-80GB")
+	o.Clusters = cmp.Or(o.Clusters, min(4, max(o.Tasks, 1)))
 	if o.Tasks < 1 || o.Tasks > maxSimulated {
 		return o, nil, unusable("%d tasks is out of range: expected 1 to %d", o.Tasks, maxSimulated)
 	}
@@ -135,33 +125,12 @@ func Simulate(ctx context.Context, o SimulateOptions) (*SimulateResult, error) {
 
 // run simulates the clusters, as many at a time as there are cores.
 func (o SimulateOptions) run(ctx context.Context, hosts []gpu.HostInfo) ([]*sim.Outcome, error) {
-	outs := make([]*sim.Outcome, o.Clusters)
-	var mu sync.Mutex
-	ended := make([]int, o.Clusters)
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(runtime.GOMAXPROCS(0))
-	for i := range outs {
-		g.Go(func() (err error) {
-			n := o.Tasks*(i+1)/o.Clusters - o.Tasks*i/o.Clusters
-			seed := o.Seed*maxClusters + uint64(i)
-			s := sim.Setup{Trace: generateTasks(n, seed, sim.GPUCount(hosts)), Hosts: hosts, Seed: seed}
-			if o.Progress != nil {
-				s.Progress = func(done, _ int) {
-					mu.Lock()
-					defer mu.Unlock()
-					ended[i] = done
-					sum := 0
-					for _, n := range ended {
-						sum += n
-					}
-					o.Progress(sum, o.Tasks)
-				}
-			}
-			outs[i], err = sim.Run(ctx, s, work.Dynamic)
-			return err
-		})
-	}
-	return outs, g.Wait()
+	counter := scenario.NewCounter(o.Tasks, o.Progress)
+	return scenario.Run(ctx, o.Clusters, nil, func(ctx context.Context, i int) (*sim.Outcome, error) {
+		n := o.Tasks*(i+1)/o.Clusters - o.Tasks*i/o.Clusters
+		trace := generateTasks(n, o.Seed*maxClusters+uint64(i), sim.GPUCount(hosts))
+		return sim.Run(ctx, sim.Setup{Trace: trace, Hosts: hosts, Progress: counter.Part()}, work.Dynamic)
+	})
 }
 
 func simulateNotes() []string {
@@ -176,15 +145,8 @@ func simulateNotes() []string {
 
 // peakMemory returns the process's peak memory in MiB, and a note on its source.
 func peakMemory() (mib float64, how string) {
-	if b, err := os.ReadFile("/proc/self/status"); err == nil {
-		for line := range strings.Lines(string(b)) {
-			fields := strings.Fields(line)
-			if len(fields) == 3 && fields[0] == "VmHWM:" {
-				if kib, err := strconv.ParseFloat(fields[1], 64); err == nil {
-					return kib / 1024, "peak memory: VmHWM of /proc/self/status, the most that the whole process ever had resident"
-				}
-			}
-		}
+	if mib := stats.PeakResidentMiB(os.Getpid()); mib > 0 {
+		return mib, "peak memory: VmHWM of /proc/self/status, the most that the whole process ever had resident"
 	}
 	sample := []metrics.Sample{{Name: "/memory/classes/total:bytes"}}
 	metrics.Read(sample)

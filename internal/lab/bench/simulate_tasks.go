@@ -55,7 +55,10 @@ func sizeMixText() string {
 // Tasks that would need more than the whole cluster are drawn again as one GPU.
 func generateTasks(n int, seed uint64, gpus int) *workload.Trace {
 	rng := rand.New(rand.NewPCG(seed, 0x51a7e))
-	tenants, busy := zipfTenants()
+	tenants, busy := make([]string, generatedTenants), workload.Zipf(generatedTenants, 1)
+	for i := range tenants {
+		tenants[i] = fmt.Sprintf("tenant-%02d", i+1)
+	}
 	perSecond := generatedLoad * float64(gpus) / (meanTaskGPUs(gpus) * meanTaskSeconds())
 	tasks := make([]workload.Task, n)
 	at := 0.0 // seconds
@@ -71,20 +74,6 @@ func generateTasks(n int, seed uint64, gpus int) *workload.Trace {
 		at += rng.ExpFloat64() / rate
 	}
 	return &workload.Trace{Name: "generated", Synthetic: "all of it", Tasks: tasks}
-}
-
-// zipfTenants names the tenants, each with less work than the one before.
-func zipfTenants() (names []string, shares []float64) {
-	sum := 0.0
-	for i := range generatedTenants {
-		names = append(names, fmt.Sprintf("tenant-%02d", i+1))
-		shares = append(shares, 1/float64(i+1))
-		sum += shares[i]
-	}
-	for i := range shares {
-		shares[i] /= sum
-	}
-	return names, shares
 }
 
 // drawIndex draws an index by its share of 1.

@@ -3,6 +3,7 @@ package htmlreport_test
 import (
 	"encoding/xml"
 	"errors"
+	"fmt"
 	"io"
 	"math"
 	"slices"
@@ -83,5 +84,15 @@ func TestAxes(t *testing.T) {
 		if got := strings.Join(labels, ","); got != c.x+","+c.y || d.Lines[0].Path != c.path {
 			t.Errorf("%s: labels %s and path %s, want %s,%s and %s", name, got, d.Lines[0].Path, c.x, c.y, c.path)
 		}
+	}
+}
+
+func TestAddRow(t *testing.T) {
+	var s htmlreport.Section
+	for _, n := range []int{1, 2} {
+		s.AddRow(htmlreport.Col("n", "%d", n), htmlreport.Col("hidden", "x").If(false), htmlreport.Col("share", "%s", htmlreport.Percent(float64(n)/8)).If(true))
+	}
+	if got, want := fmt.Sprintf("%q %q", s.Head, s.Rows), `["n" "share"] [["1" "12.5 %"] ["2" "25.0 %"]]`; got != want {
+		t.Errorf("got %s, want %s", got, want)
 	}
 }

@@ -1,7 +1,6 @@
 package pods
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -19,6 +18,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
 )
@@ -31,7 +31,7 @@ type cluster struct {
 	account string // kubeconfig of gpupool's own
 	server  *exec.Cmd
 	pool    *client.Client
-	peak    float64 // MiB that a server has used
+	peak    float64 // resident MiB of the servers that have ended
 	queued  bool    // Kueue has a queue
 }
 
@@ -267,21 +267,11 @@ func (c *cluster) serve(ctx context.Context, exact bool) error {
 // rest ends the server.
 func (c *cluster) rest() {
 	if c.server != nil {
-		c.peak = max(c.peak, c.memory())
+		c.peak = max(c.peak, stats.PeakResidentMiB(c.server.Process.Pid))
 		c.server.Process.Signal(syscall.SIGTERM) //nolint:errcheck // gone already, then
 		c.server.Wait()                          //nolint:errcheck // it was told to end
 		c.server = nil
 	}
-}
-
-// memory is the most that a server has used, in MiB; 0 where that cannot be seen.
-func (c *cluster) memory() (mib float64) {
-	if c.server != nil {
-		text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.server.Process.Pid)) // only Linux has it
-		_, rest, _ := bytes.Cut(text, []byte("VmHWM:"))
-		fmt.Sscan(string(rest), &mib) //nolint:errcheck // as above
-	}
-	return max(c.peak, mib/1024)
 }
 
 // crowd lets pods wait that may not be placed, as one of them has all that their tenant may have.

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
 )
 
@@ -156,18 +157,16 @@ func (r *Result) measure(ctx context.Context, o Options, dra bool) error {
 	for _, way := range ways {
 		x := rates[way]
 		perPod := func(i int) float64 { return cpu[way][i].Seconds() * 1000 / float64(each*rounds) }
-		r.Runs = append(r.Runs, Run{way, median(x), slices.Min(x), slices.Max(x), median(shares[way]), perPod(0), perPod(1), perPod(2)})
+		r.Runs = append(r.Runs, Run{way, stats.Median(x), slices.Min(x), slices.Max(x), stats.Median(shares[way]), perPod(0), perPod(1), perPod(2)})
 	}
 	if !dra {
 		if r.ReclaimS, r.CannotFitS, err = c.full(ctx); err != nil {
 			return err
 		}
 	}
-	r.ServerMiB = max(r.ServerMiB, c.memory())
+	r.ServerMiB = max(r.ServerMiB, c.peak)
 	return nil
 }
-
-func median(of []float64) float64 { return slices.Sorted(slices.Values(of))[len(of)/2] }
 
 // Page shows the ways beside each other.
 func (r *Result) Page(bool) htmlreport.Page {

@@ -57,7 +57,7 @@ type Cluster struct {
 	policy  policy
 	tieRNG  *rand.Rand // nil: of equal hosts the first; else one drawn among them
 	hosts   []host     // in the order that decides ties
-	classes map[classKey]*class
+	classes map[TaskKey]*class
 	changed []int // hosts, oldest change first
 	placed  []placement
 	milli   int64
@@ -74,11 +74,20 @@ type host struct {
 	kinds []bool // which Task.kind runs here
 }
 
-// classKey is what tells one task from another.
-type classKey struct {
+// TaskKey is equal for tasks that request the same.
+type TaskKey struct {
 	cpu, mem    int64
 	gpus, milli int
 	models      string
+}
+
+// Key returns the task's key, without the fields that a CPU-only task ignores.
+func (t *Task) Key() TaskKey {
+	key := TaskKey{cpu: t.CPUMilli, mem: t.MemMiB, gpus: t.GPUs}
+	if t.GPUs > 0 {
+		key.milli, key.models = t.Milli, strings.Join(t.Models, "|")
+	}
+	return key
 }
 
 // class is a distinct task and its score on every host.
@@ -115,7 +124,7 @@ func New(rule Rule, hosts []Host, mix []Task, rng *rand.Rand) (*Cluster, error) 
 			return nil, fmt.Errorf("task %d of the mix: %w", i, err)
 		}
 	}
-	c := &Cluster{classes: map[classKey]*class{}}
+	c := &Cluster{classes: map[TaskKey]*class{}}
 	switch rule {
 	case Random:
 		c.policy, c.tieRNG = random{rng}, rng
@@ -219,10 +228,7 @@ func (c *Cluster) Place(t Task) bool {
 
 // class returns what is known about a task, beginning with its score on every host.
 func (c *Cluster) class(t *Task) *class {
-	key := classKey{cpu: t.CPUMilli, mem: t.MemMiB, gpus: t.GPUs}
-	if t.GPUs > 0 {
-		key.milli, key.models = t.Milli, strings.Join(t.Models, "|")
-	}
+	key := t.Key()
 	k := c.classes[key]
 	if k == nil {
 		k = &class{task: *t, score: make([]int, len(c.hosts)), seen: len(c.changed)}

@@ -4,7 +4,8 @@ import (
 	"cmp"
 	"math"
 	"slices"
-	"strings"
+
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // FGD is Fragmentation Gradient Descent (Weng et al., "Beware of Fragmentation", USENIX ATC '23): it takes the host
@@ -61,7 +62,7 @@ func (f *fgd) consider(h *host, t *Task) (score, at int) {
 	lost := f.lost[h.Model]
 	f.sorted = append(f.sorted[:0], h.free...)
 	slices.Sort(f.sorted)
-	before := lost.of(h.cpu, f.sorted)
+	before := lost.row(h.cpu).of(f.sorted)
 	row := lost.row(h.cpu - t.CPUMilli)
 	if !t.share() {
 		// The idle GPUs are the last; once taken they have nothing free and so come first.
@@ -110,13 +111,11 @@ type typicalTask struct {
 
 // typical returns the most frequent tasks that make up typicalPercent of the mix.
 func typical(mix []Task) []typicalTask {
-	found := map[classKey]int{}
+	found := map[TaskKey]int{}
 	var tasks []typicalTask
 	for _, t := range mix {
-		key := classKey{cpu: t.CPUMilli, gpus: t.GPUs}
-		if t.GPUs > 0 {
-			key.milli, key.models = t.Milli, strings.Join(t.Models, "|")
-		}
+		key := t.Key()
+		key.mem = 0
 		i, ok := found[key]
 		if !ok {
 			i = len(tasks)
@@ -199,13 +198,8 @@ func (l *lossTable) row(cpu int64) *lossRow {
 }
 
 // of returns what is lost of free GPUs, given least first, in thousandths times the weight of the typical tasks.
-func (l *lossTable) of(cpu int64, free []int) int64 { return l.row(cpu).of(free) }
-
 func (r *lossRow) of(free []int) int64 {
-	total := 0
-	for _, f := range free {
-		total += f
-	}
+	total := stats.Sum(free)
 	sum := r.never * int64(total)
 	i, small := 0, 0 // GPUs with too little for this want, and what is free on them
 	for _, w := range r.wants {

@@ -45,7 +45,7 @@ func TestLossTable(t *testing.T) {
 		}
 		slices.Sort(free)
 		cpu := int64(rng.IntN(9000))
-		if got, want := l.of(cpu, free), lostByDefinition(model, cpu, free, tasks); got != want {
+		if got, want := l.row(cpu).of(free), lostByDefinition(model, cpu, free, tasks); got != want {
 			t.Fatalf("%v with CPU %d: got %d, want %d", free, cpu, got, want)
 		}
 		if i := rng.IntN(len(free) + 1); i < len(free) {

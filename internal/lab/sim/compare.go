@@ -2,9 +2,12 @@ package sim
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lab/scenario"
+	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
 // Comparison is a trace replayed static and pooled on the same cluster.
@@ -27,18 +30,13 @@ type Comparison struct {
 // Compare replays the trace in both modes.
 func Compare(ctx context.Context, s Setup, cluster string) (*Comparison, error) {
 	began := time.Now()
-	whole := s.Progress
-	half := func(from int) {
-		if whole != nil {
-			s.Progress = func(done, total int) { whole(from*total+done, 2*total) }
-		}
-	}
-	half(0)
+	counter := scenario.NewCounter(2*len(s.Trace.Tasks), s.Progress)
+	s.Progress = counter.Part()
 	static, err := Run(ctx, s, work.Static)
 	if err != nil {
 		return nil, err
 	}
-	half(1)
+	s.Progress = counter.Part()
 	pooled, err := Run(ctx, s, work.Dynamic)
 	if err != nil {
 		return nil, err
@@ -55,17 +53,9 @@ func Compare(ctx context.Context, s Setup, cluster string) (*Comparison, error) 
 // notes says what a reader must know to take the numbers for what they are.
 func notes(s Setup) []string {
 	var out []string
-	have := map[string]bool{}
-	for _, h := range s.Hosts {
-		for _, g := range h.GPUs {
-			have[g.Model] = true
-		}
-	}
-	for _, t := range s.Trace.Tasks {
-		if len(t.Models) > 0 && !have[t.Models[0]] {
-			out = append(out, "GPU models that the trace asks for and the cluster lacks are not asked for")
-			break
-		}
+	have := modelNames(s.Hosts)
+	if slices.ContainsFunc(s.Trace.Tasks, func(t workload.Task) bool { return len(t.Models) > 0 && !have[t.Models[0]] }) {
+		out = append(out, "GPU models that the trace asks for and the cluster lacks are not asked for")
 	}
 	for _, x := range s.Trace.Skipped {
 		out = append(out, x.String())

@@ -3,11 +3,13 @@ package sim
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lab/workload"
+	"github.com/gpupool/gpupool/internal/site/driver/fake"
 )
 
 // demands turns the tasks of a trace into submissions to the simulated cluster, one
@@ -31,7 +33,7 @@ func newDemands(t *workload.Trace, hosts []gpu.HostInfo, pools []work.Pool) (*de
 			return nil, fmt.Errorf("trace %s, task %d: %w", t.Name, i+1, err)
 		}
 	}
-	d := &demands{tasks: t.Tasks, have: map[string]bool{}, pools: map[string]bool{}, first: poolName}
+	d := &demands{tasks: t.Tasks, have: modelNames(hosts), pools: map[string]bool{}, first: poolName}
 	for i := range pools {
 		d.pools[pools[i].Name] = true
 	}
@@ -40,9 +42,6 @@ func newDemands(t *workload.Trace, hosts []gpu.HostInfo, pools []work.Pool) (*de
 	}
 	for _, h := range hosts {
 		d.most = max(d.most, len(h.GPUs))
-		for _, g := range h.GPUs {
-			d.have[g.Model] = true
-		}
 	}
 	return d, nil
 }
@@ -114,15 +113,21 @@ func GPUSeconds(t *workload.Trace, hosts []gpu.HostInfo) float64 {
 
 func tenantsOf(t *workload.Trace) []string {
 	seen := map[string]bool{}
-	var out []string
 	for i := range t.Tasks {
-		if name := tenantOf(&t.Tasks[i]); !seen[name] {
-			seen[name] = true
-			out = append(out, name)
+		seen[tenantOf(&t.Tasks[i])] = true
+	}
+	return slices.Sorted(maps.Keys(seen))
+}
+
+// modelNames returns the set of the hosts' GPU models.
+func modelNames(hosts []gpu.HostInfo) map[string]bool {
+	names := map[string]bool{}
+	for _, h := range hosts {
+		for _, g := range h.GPUs {
+			names[g.Model] = true
 		}
 	}
-	slices.Sort(out)
-	return out
+	return names
 }
 
 // modelsOf finds the models of the hosts' GPUs in the built-in tables. One that is
@@ -147,15 +152,33 @@ func modelsOf(hosts []gpu.HostInfo) ([]gpu.Model, []*gpu.Geometry) {
 	return models, geometries
 }
 
+// Geometries returns the MIG geometries of built-in GPU models.
+func Geometries(models ...string) (out []*gpu.Geometry) {
+	for _, m := range gpu.Builtin() {
+		if slices.Contains(models, m.Key) {
+			out = append(out, gpu.NewGeometry(m))
+		}
+	}
+	return out
+}
+
+// ParseHosts reads a cluster shape such as 200x8xH100-80GB.
+func ParseHosts(shape string) ([]gpu.HostInfo, error) { return fake.ParseHosts(shape) }
+
+// FakeHost returns a simulated host, whose GPUs are named after it.
+func FakeHost(h workload.Host) gpu.HostInfo {
+	info := gpu.HostInfo{Name: h.Name, Driver: "fake", CPUMilli: h.CPUMilli, MemMiB: h.MemoryMiB}
+	for i := range h.GPUs {
+		info.GPUs = append(info.GPUs, gpu.GPUInfo{ID: fmt.Sprintf("%s-%d", h.Name, i), Model: h.Model})
+	}
+	return info
+}
+
 // HostsOf turns the hosts that a trace brings into a cluster.
 func HostsOf(t *workload.Trace) []gpu.HostInfo {
 	var out []gpu.HostInfo
 	for _, h := range t.Hosts {
-		info := gpu.HostInfo{Name: h.Name, Driver: "fake", CPUMilli: h.CPUMilli, MemMiB: h.MemoryMiB}
-		for i := range h.GPUs {
-			info.GPUs = append(info.GPUs, gpu.GPUInfo{ID: fmt.Sprintf("%s-%d", h.Name, i), Model: h.Model})
-		}
-		out = append(out, info)
+		out = append(out, FakeHost(h))
 	}
 	return out
 }

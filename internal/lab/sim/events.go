@@ -21,40 +21,29 @@ func (e *events) clear() {
 	e.list, e.submit, e.carve, e.start, e.exit, e.free = e.list[:0], e.submit[:0], e.carve[:0], e.start[:0], e.exit[:0], e.free[:0]
 }
 
-// again makes the next element of a slice usable and returns it. What was pointed to
-// before stays where it is, also when the slice has to grow.
-func again[E any](s *[]E) *E {
-	var none E
-	*s = append(*s, none)
-	return &(*s)[len(*s)-1]
+// addEvent stores an event in one of e's buffers and lists it. Earlier pointers stay valid when the
+// buffer grows, because they keep the old array.
+func addEvent[E any, P interface {
+	*E
+	engine.Event
+}](e *events, buffer *[]E, ev E) P {
+	*buffer = append(*buffer, ev)
+	stored := P(&(*buffer)[len(*buffer)-1])
+	e.list = append(e.list, stored)
+	return stored
 }
 
-func (e *events) submission() *work.Spec {
-	ev := again(&e.submit)
-	e.list = append(e.list, ev)
-	return &ev.Spec
-}
-
-func (e *events) happened(x agendum) {
-	switch x.what {
+func (e *events) happened(what happening, o work.Owner) {
+	switch what {
 	case carved:
-		ev := again(&e.carve)
-		ev.Owner = x.owner
-		e.list = append(e.list, ev)
+		addEvent(e, &e.carve, engine.CarveDone{Owner: o})
 	case started:
-		ev := again(&e.start)
-		ev.Owner = x.owner
-		e.list = append(e.list, ev)
-	case exited, stopped:
-		ev := again(&e.exit)
-		ev.Owner = x.owner
-		if x.what == stopped {
-			ev.Exit = work.Exit{Code: 143, Signal: "SIGTERM"}
-		}
-		e.list = append(e.list, ev)
+		addEvent(e, &e.start, engine.StartDone{Owner: o})
+	case exited:
+		addEvent(e, &e.exit, engine.ProcessExited{Owner: o})
+	case stopped:
+		addEvent(e, &e.exit, engine.ProcessExited{Owner: o, Exit: work.Exit{Code: 143, Signal: "SIGTERM"}})
 	case freed:
-		ev := again(&e.free)
-		ev.Owner = x.owner
-		e.list = append(e.list, ev)
+		addEvent(e, &e.free, engine.FreeDone{Owner: o})
 	}
 }

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -68,35 +69,32 @@ const (
 	nextLook  = 30 * time.Second
 )
 
-// Defaults of a pool that does something with idle tasks. Moves are not limited: the
-// numbers shall say what they come to.
-const (
-	parkAfter    = 10 * time.Minute
-	moveCooldown = 5 * time.Second
-)
+// ParkAfter is the policy of a pool that parks services and notebooks after an idle time.
+func ParkAfter(idle time.Duration) work.PoolElastic {
+	return work.PoolElastic{
+		OnIdle:   map[work.Class]work.IdleAction{work.Interactive: work.IdlePark, work.Inference: work.IdlePark},
+		After:    map[work.Class]time.Duration{work.Interactive: idle, work.Inference: idle},
+		Cooldown: 5 * time.Second,
+	}
+}
 
-// pools is what the engine is told of the cluster's pools.
+// pools returns the cluster's pools in a mode. Moves are not limited unless the setup says so, because the
+// results should show how many there are.
 func (s Setup) pools(mode work.PoolMode) []work.Pool {
-	out := slices.Clone(s.Pools)
-	for i := range out {
-		out[i].Mode = mode
-		if out[i].Elastic.Guard == (work.Guard{}) {
-			out[i].Elastic.Guard = work.NoGuard()
+	pools := slices.Clone(s.Pools)
+	if len(pools) == 0 {
+		x := s.Elastic
+		if x.OnIdle == nil && mode == work.Dynamic {
+			park := ParkAfter(10 * time.Minute)
+			x.OnIdle, x.After, x.Cooldown = park.OnIdle, park.After, park.Cooldown
 		}
+		pools = []work.Pool{{Name: poolName, Elastic: x}}
 	}
-	if len(out) > 0 {
-		return out
+	for i := range pools {
+		pools[i].Mode = mode
+		pools[i].Elastic.Guard = cmp.Or(pools[i].Elastic.Guard, work.NoGuard())
 	}
-	x := s.Elastic
-	if x.OnIdle == nil && mode == work.Dynamic {
-		x.OnIdle = map[work.Class]work.IdleAction{work.Interactive: work.IdlePark, work.Inference: work.IdlePark}
-		x.After = map[work.Class]time.Duration{work.Interactive: parkAfter, work.Inference: parkAfter}
-		x.Cooldown = moveCooldown
-	}
-	if x.Guard == (work.Guard{}) {
-		x.Guard = work.NoGuard()
-	}
-	return []work.Pool{{Name: poolName, Mode: mode, Elastic: x}}
+	return pools
 }
 
 // born notes a task that was submitted, if its use is known.
@@ -344,9 +342,7 @@ func (s *simulation) ended(now work.Time, l *life, evs *events) {
 	was := l.state
 	s.freeze(now, l, absent)
 	if was == running || was == loading {
-		ev := again(&evs.exit)
-		ev.Owner = l.owner
-		evs.list = append(evs.list, ev)
+		evs.happened(exited, l.owner)
 		return
 	}
 	evs.list = append(evs.list, engine.Cancel{Task: l.task, By: "the end of its time"})
@@ -373,7 +369,7 @@ func (s *simulation) steady(id work.TaskID) float64 {
 	if s.lives[id-1] != nil {
 		return 0
 	}
-	if u := s.setup.Trace.Tasks[s.row[id-1]].Utilisation; u >= 0 {
+	if u := s.traceTask(id).Utilisation; u >= 0 {
 		return u
 	}
 	return 1

@@ -38,11 +38,11 @@ func (s *simulation) memory(x *workload.Task) int64 {
 }
 
 func (s *simulation) parkPrice(id work.TaskID) elastic.Price {
-	return elastic.CopyRate(9830).ParkPrice(s.memory(&s.setup.Trace.Tasks[s.row[id-1]]))
+	return elastic.CopyRate(9830).ParkPrice(s.memory(s.traceTask(id)))
 }
 
 func (s *simulation) restartPrice(id work.TaskID) elastic.Price {
-	return elastic.RestartPrice(s.memory(&s.setup.Trace.Tasks[s.row[id-1]]))
+	return elastic.RestartPrice(s.memory(s.traceTask(id)))
 }
 
 func (s *simulation) beatSoon(now work.Time) {

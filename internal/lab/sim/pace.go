@@ -50,7 +50,7 @@ type seat struct {
 
 // loadOf is what a task loads when it starts, which its duration includes.
 func (s *simulation) loadOf(id work.TaskID) time.Duration {
-	return min(s.setup.Trace.Tasks[s.row[id-1]].Load, s.duration(id))
+	return min(s.traceTask(id).Load, s.duration(id))
 }
 
 // reads is what it takes to read the work that is kept, on top of that: as long as saving it.
@@ -209,10 +209,7 @@ func (s *simulation) worked(now work.Time, x agendum, evs *events) {
 	s.halts(now, p.id, true)
 	delete(s.paces, p.id)
 	for i := range p.ways {
-		ev := again(&evs.exit)
-		ev.Owner = p.owner
-		ev.Owner.Member = i
-		evs.list = append(evs.list, ev)
+		evs.happened(exited, work.Owner{Task: p.id, Epoch: p.owner.Epoch, Member: i})
 	}
 }
 
@@ -225,10 +222,9 @@ func (s *simulation) halts(now work.Time, id work.TaskID, ends bool) {
 	p.count(now)
 	p.goes, p.rate, p.ends, p.turns = false, 0, 0, 0
 	s.repace(now, p)
-	if !ends {
-		return
+	if ends {
+		s.sits(p, nil)
 	}
-	s.sits(p, nil)
 }
 
 // continues lets a suspended task go on, on the seats it has now.

@@ -189,8 +189,8 @@ func TestSlowRunsEnd(t *testing.T) {
 	s := setup(t, "1xH100-80GB", task(0, 100, 1, 0), task(0, 100, 1, 0), task(0, 100, 1, 0))
 	for limit, want := range map[float64]bool{0: false, 1.1: true, 10: false} {
 		s.Slow = limit
-		if o := run(t, s, work.Static); o.Stopped() != want {
-			t.Errorf("slowdowns of up to %g: ended early: %v", limit, o.Stopped())
+		if o := run(t, s, work.Static); o.Stopped != want {
+			t.Errorf("slowdowns of up to %g: ended early: %v", limit, o.Stopped)
 		}
 	}
 }

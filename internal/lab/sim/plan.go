@@ -147,25 +147,13 @@ func (p *planner) goodEnough(ctx context.Context, mode work.PoolMode, hosts int)
 		name = "static"
 	}
 	p.report(fmt.Sprintf("%s on %d GPUs", name, GPUCount(s.Hosts)))
-	run, err := newSimulation(ctx, s, mode)
+	// Give up once a task is rejected, or the waits so far exceed the target's mean over the whole trace.
+	budget := p.target.WaitMean * float64(len(s.Trace.Tasks)) * (1 + 1e-9)
+	s.hopeless = func(r *recorder) bool { return r.waitSum > budget || r.out.Rejected > 0 }
+	o, err := Run(ctx, s, mode)
 	if err != nil {
 		return nil, false, err
 	}
-	run.stop = p.hopeless
-	if err := run.loop(ctx); err != nil {
-		return nil, false, err
-	}
 	p.runs++
-	o := run.rec.outcome()
-	return o, !o.stopped && o.Finished >= p.target.Finished && o.WaitMean <= p.target.WaitMean*(1+1e-9) && o.WaitP99 <= p.target.WaitP99, nil
-}
-
-// hopeless ends a run whose waits are already too long for the mean over the whole
-// trace, or that refused a task.
-func (p *planner) hopeless(r *recorder) bool {
-	budget := p.target.WaitMean * float64(r.sim.total()) * (1 + 1e-9)
-	if r.waitSum > budget || r.out.Rejected > 0 {
-		r.out.stopped = true
-	}
-	return r.out.stopped
+	return o, !o.Stopped && o.Finished >= p.target.Finished && o.WaitMean <= p.target.WaitMean*(1+1e-9) && o.WaitP99 <= p.target.WaitP99, nil
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/server/accounting"
 )
 
@@ -60,15 +61,14 @@ type Outcome struct {
 	Parks, Wakes int
 	Resuming     time.Duration // summed over the wakes
 	Saved        Saved         // by its books
-	stopped      bool          // ended early as hopeless
+	Stopped      bool          // the run was ended early as hopeless, so its figures are incomplete
 }
 
 // holding is what the recorder keeps of a lease.
 type holding struct {
 	parts []work.Part
 	epoch uint32
-	left  int   // parts not yet freed
-	older int32 // of the same task; as in taskRow
+	left  int // parts not yet freed
 }
 
 type taskRow struct {
@@ -83,19 +83,17 @@ type taskRow struct {
 	lit             bool    // it counts as computing
 	waiting         bool    // in line, for the first time or again from the beginning
 	parked, woken   bool
-	holds           int32 // 1 + its newest holding in recorder.leases, 0 = none
+	leases          []holding // not yet freed, oldest first
 }
 
 // recorder turns the facts of a run into numbers.
 type recorder struct {
 	sim       *simulation
-	rows      []taskRow // by task number - 1
-	leases    []holding
-	spare     []int32 // of leases, 1 + those that are over
-	onGPU     []int32 // slices on each GPU
-	busyOn    []int32 // of those, the ones that compute
-	busyGPUs  int     // with one that does
-	memMiB    int64   // of the cluster's first GPU model
+	rows      []taskRow   // by task number - 1
+	onGPU     sliceCounts // slices on each GPU
+	busyOn    sliceCounts // of those, the ones that compute
+	busyGPUs  int         // with one that does
+	memMiB    int64       // of the cluster's first GPU model
 	last      work.Time
 	inUse     int
 	heldMilli int64
@@ -113,8 +111,8 @@ func newRecorder(s *simulation) *recorder {
 	r := &recorder{sim: s, last: epoch}
 	r.rows = make([]taskRow, 0, s.total())
 	r.out.Waits = make([]float64, 0, s.total())
-	r.onGPU = make([]int32, GPUCount(s.setup.Hosts))
-	r.busyOn = make([]int32, len(r.onGPU))
+	r.onGPU = make(sliceCounts, GPUCount(s.setup.Hosts))
+	r.busyOn = make(sliceCounts, len(r.onGPU))
 	r.out.GPUs = len(r.onGPU)
 	if gpus := s.writer.Engine.GPUs(); len(gpus) > 0 {
 		if _, m := s.writer.Engine.Cluster().Model(gpus[0].Model); m != nil {
@@ -128,7 +126,7 @@ func (r *recorder) done() int {
 	return r.out.Finished + r.out.Failed + r.out.Expired + r.out.Rejected
 }
 
-func (r *recorder) reject(error) {
+func (r *recorder) reject() {
 	r.out.Tasks++
 	r.out.Rejected++
 	r.out.Decisions++
@@ -143,7 +141,7 @@ func (r *recorder) take(now work.Time, facts []engine.Fact) {
 		case engine.Submitted:
 			r.rows = append(r.rows, taskRow{submitted: r.sim.submitted(f.Task), queued: r.sim.submitted(f.Task), asked: int32(asked(f.Spec.Request, r.memMiB))})
 			r.out.Tasks++
-			r.joined(&r.rows[len(r.rows)-1])
+			setFlag(&r.rows[len(r.rows)-1].waiting, true, &r.inLine)
 		case engine.Placed:
 			r.placed(now, f)
 		case engine.Freed:
@@ -178,76 +176,65 @@ func (r *recorder) placed(now work.Time, f engine.Placed) {
 	if f.Runs != 0 { // it goes on where it was suspended
 		r.uses.moves++
 		row.resuming = now
-		r.calm(row)
+		setFlag(&row.woken, false, &r.uses.woken)
 	} else {
-		r.left(row)
+		setFlag(&row.waiting, false, &r.inLine)
 		r.out.Decisions++
 		row.placed = now
 		row.waited += now.Sub(row.queued)
 		r.waitSum += now.Sub(row.queued).Seconds()
 	}
-	row.holds = r.keep(holding{f.Parts, f.Epoch, len(f.Parts), row.holds})
+	row.leases = append(row.leases, holding{f.Parts, f.Epoch, len(f.Parts)})
 	for _, p := range f.Parts {
 		r.heldMilli += int64(p.Milli())
-		for _, s := range p.Slices {
-			if r.onGPU[s.GPU]++; r.onGPU[s.GPU] == 1 {
-				r.inUse++
-			}
-		}
+		r.inUse += r.onGPU.add(p, 1)
 	}
 }
 
-// keep puts a holding where there is room, and returns 1 + its place.
-func (r *recorder) keep(h holding) int32 {
-	if last := len(r.spare) - 1; last >= 0 {
-		i := r.spare[last]
-		r.spare = r.spare[:last]
-		r.leases[i-1] = h
-		return i
+// sliceCounts counts slices by GPU.
+type sliceCounts []int32
+
+// add counts a part's slices in (by 1) or out (by -1), and returns the change in the number of GPUs that have any.
+func (c sliceCounts) add(p work.Part, by int32) (change int) {
+	for _, s := range p.Slices {
+		c[s.GPU] += by
+		if first, last := by > 0 && c[s.GPU] == 1, by < 0 && c[s.GPU] == 0; first || last {
+			change += int(by)
+		}
 	}
-	r.leases = append(r.leases, h)
-	return int32(len(r.leases))
+	return change
+}
+
+// leaseAt returns the index in leases of an epoch, or -1.
+func (row *taskRow) leaseAt(epoch uint32) int {
+	return slices.IndexFunc(row.leases, func(h holding) bool { return h.epoch == epoch })
 }
 
 func (r *recorder) freed(o work.Owner) {
-	at := &r.rows[o.Task-1].holds
-	for *at != 0 && r.leases[*at-1].epoch != o.Epoch {
-		at = &r.leases[*at-1].older
-	}
-	if *at == 0 { // a suspended task ends: its GPUs were freed before
+	row := &r.rows[o.Task-1]
+	i := row.leaseAt(o.Epoch)
+	if i < 0 { // a suspended task ends: its GPUs were freed before
 		return
 	}
-	h := &r.leases[*at-1]
-	p := &h.parts[o.Member]
-	r.heldMilli -= int64(p.Milli())
-	for _, s := range p.Slices {
-		if r.onGPU[s.GPU]--; r.onGPU[s.GPU] == 0 {
-			r.inUse--
-		}
-	}
+	h := &row.leases[i]
+	r.heldMilli -= int64(h.parts[o.Member].Milli())
+	r.inUse += r.onGPU.add(h.parts[o.Member], -1)
 	if h.left--; h.left == 0 {
-		r.spare = append(r.spare, *at)
-		*at = h.older
-		*h = holding{}
+		row.leases = slices.Concat(row.leases[:i], row.leases[i+1:]) // unlike Delete, it frees the array of a finished task
 	}
 }
 
 func (r *recorder) became(now work.Time, f engine.Became) {
 	row := &r.rows[f.Task-1]
 	if row.running != 0 && f.State != work.StateRunning {
-		if ran := now.Sub(row.running); r.sim.setup.ChargeLost && f.Reason.Code == work.Preempted {
-			if every := r.sim.setup.Saves; every > 0 {
-				ran %= every
-			}
-			row.waited += ran
-		}
+		r.chargeLostWork(row, now, f.Reason)
 		r.ran(row, now)
 		r.sim.computes(now, f.Task, 0)
 	}
 	back := row.parked
-	r.sleeps(row, f.State == work.Parked)
+	r.setParked(row, f.State == work.Parked)
 	if f.State != work.Parked {
-		r.calm(row)
+		setFlag(&row.woken, false, &r.uses.woken)
 	}
 	switch f.State {
 	case work.StateRunning:
@@ -262,7 +249,7 @@ func (r *recorder) became(now work.Time, f engine.Became) {
 		r.starts++
 	case work.Queued:
 		row.queued = now
-		r.joined(row)
+		setFlag(&row.waiting, true, &r.inLine)
 	case work.Yielding:
 		r.out.Decisions++
 		if f.Reason.Code == work.Resized || f.Reason.Code == work.Moved {
@@ -274,11 +261,11 @@ func (r *recorder) became(now work.Time, f engine.Became) {
 	case work.Succeeded:
 		r.finished(now, row, f.Task)
 	case work.Expired:
-		r.left(row)
+		setFlag(&row.waiting, false, &r.inLine)
 		r.out.Expired++
 		r.out.Decisions++
 	case work.StateCancel:
-		r.left(row)
+		setFlag(&row.waiting, false, &r.inLine)
 		if r.sim.over(f.Task) { // it was parked, or in line again, when its time was over
 			r.finished(now, row, f.Task)
 			break
@@ -288,6 +275,18 @@ func (r *recorder) became(now work.Time, f engine.Became) {
 		r.out.Failed++
 	case work.Starting, work.Parked:
 	}
+}
+
+// chargeLostWork counts the run time since a preempted task's last checkpoint as waiting, if the setup asks for that.
+func (r *recorder) chargeLostWork(row *taskRow, now work.Time, why work.Reason) {
+	if !r.sim.setup.ChargeLost || why.Code != work.Preempted {
+		return
+	}
+	lost := now.Sub(row.running)
+	if every := r.sim.setup.Saves; every > 0 {
+		lost %= every
+	}
+	row.waited += lost
 }
 
 func (r *recorder) finished(now work.Time, row *taskRow, id work.TaskID) {
@@ -306,16 +305,14 @@ func (r *recorder) ran(row *taskRow, now work.Time) {
 	row.running = 0
 }
 
-// finish ends a run that was cut off.
-func (r *recorder) finish(now work.Time) {
-	if now <= r.last {
-		return
-	}
-	r.pass(now)
+// hopeless reports whether the run has already missed one of its setup's limits.
+func (r *recorder) hopeless() bool {
+	s := &r.sim.setup
+	late := float64(len(r.uses.waits) - r.uses.within)
+	return s.GiveUp > 0 && late > s.GiveUp*float64(r.sim.requests) ||
+		s.Slow > 0 && 20*r.slow > len(s.Trace.Tasks) ||
+		s.hopeless != nil && s.hopeless(r)
 }
-
-// Stopped reports whether a run was ended early, so that its numbers are not whole.
-func (o *Outcome) Stopped() bool { return o.stopped }
 
 func (r *recorder) outcome() *Outcome {
 	o := &r.out
@@ -346,9 +343,9 @@ func (r *recorder) outcome() *Outcome {
 	o.TenantWaits = r.waitsByTenant()
 	slices.Sort(o.Waits)
 	slices.Sort(o.Slowdowns)
-	o.WaitMean, o.StartupMean = mean(o.Waits), r.startupSum/max(r.starts, 1)
-	o.SlowdownMean, o.SlowdownP95, o.SlowdownP99 = mean(o.Slowdowns), quantile(o.Slowdowns, 0.95), quantile(o.Slowdowns, 0.99)
-	o.WaitP50, o.WaitP95, o.WaitP99 = quantile(o.Waits, 0.50), quantile(o.Waits, 0.95), quantile(o.Waits, 0.99)
+	o.WaitMean, o.StartupMean = stats.Mean(o.Waits), r.startupSum/max(r.starts, 1)
+	o.SlowdownMean, o.SlowdownP95, o.SlowdownP99 = stats.Mean(o.Slowdowns), stats.Quantile(o.Slowdowns, 0.95), stats.Quantile(o.Slowdowns, 0.99)
+	o.WaitP50, o.WaitP95, o.WaitP99 = stats.Quantile(o.Waits, 0.50), stats.Quantile(o.Waits, 0.95), stats.Quantile(o.Waits, 0.99)
 	if o.Finished > 0 {
 		o.JCTMean = r.jctSum / float64(o.Finished)
 	}
@@ -371,32 +368,13 @@ func (r *recorder) waitsByTenant() map[string][]float64 {
 }
 
 // TenantWaitP99 is the 99th percentile of a tenant's waits, in seconds.
-func (o *Outcome) TenantWaitP99(tenant string) float64 { return quantile(o.TenantWaits[tenant], 0.99) }
+func (o *Outcome) TenantWaitP99(tenant string) float64 {
+	return stats.Quantile(o.TenantWaits[tenant], 0.99)
+}
 
 // slowdown is how much longer a task took than it runs: bounded, as is usual, so that
 // tasks of a second do not outweigh all others (Feitelson et al., JSSPP '97).
 func slowdown(took, runs time.Duration) float64 {
 	const least = 10 * time.Second
 	return max(float64(took)/float64(max(runs, least)), 1)
-}
-
-func mean(xs []float64) float64 {
-	sum := 0.0
-	for _, x := range xs {
-		sum += x
-	}
-	return sum / float64(max(len(xs), 1))
-}
-
-// quantile is the nearest-rank quantile of sorted values: the smallest that at
-// least a share q of them do not exceed.
-func quantile(sorted []float64, q float64) float64 {
-	if len(sorted) == 0 {
-		return 0
-	}
-	i := int(q * float64(len(sorted)))
-	if float64(i) < q*float64(len(sorted)) {
-		i++
-	}
-	return sorted[min(max(i-1, 0), len(sorted)-1)]
 }

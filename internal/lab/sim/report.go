@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // Page shows a comparison that was run here.
@@ -21,7 +22,7 @@ func (c *Comparison) Page(bool) htmlreport.Page {
 				"Idle: held GPU time that the requests did not ask for. TTL, back-pressure and limits are off."},
 		{Title: "GPUs in use over time", Plot: c.overTime("GPUs in use", c.static.InUse, c.pooled.InUse)},
 		{Title: "Queue length over time", Plot: c.overTime("queued tasks", c.static.InLine, c.pooled.InLine)},
-		{Title: "Distribution of queue wait", Plot: WaitsPlot([]string{"static", "pooled"}, c.static.Waits, c.pooled.Waits)},
+		{Title: "Distribution of queue wait", Plot: WaitsPlot(WaitCurve("static", c.static.Waits), WaitCurve("pooled", c.pooled.Waits))},
 	}
 	return p
 }
@@ -103,19 +104,20 @@ func (c *Comparison) overTime(y string, static, pooled []Point) *htmlreport.Plot
 	return &htmlreport.Plot{X: name, Y: y, Curves: []htmlreport.Curve{{Name: "static", Points: curve(static)}, {Name: "pooled", Points: curve(pooled)}}}
 }
 
-// WaitsPlot is the cumulative distribution of sorted waits, in seconds, by name.
-func WaitsPlot(names []string, waits ...[]float64) *htmlreport.Plot {
+// WaitsPlot plots curves made by WaitCurve.
+func WaitsPlot(curves ...htmlreport.Curve) *htmlreport.Plot {
+	return &htmlreport.Plot{X: "queue wait", Y: "cumulative fraction of tasks", Scale: htmlreport.LogSeconds, Curves: curves}
+}
+
+// WaitCurve is the cumulative distribution of sorted waits, in seconds.
+func WaitCurve(name string, sorted []float64) htmlreport.Curve {
 	const n = 200 // quantiles
-	out := &htmlreport.Plot{X: "queue wait", Y: "cumulative fraction of tasks", Scale: htmlreport.LogSeconds}
-	for i, sorted := range waits {
-		c := htmlreport.Curve{Name: names[i]}
-		for k := range n + 1 {
-			q := float64(k) / n
-			c.Points = append(c.Points, htmlreport.Point{X: quantile(sorted, q), Y: q})
-		}
-		out.Curves = append(out.Curves, c)
+	c := htmlreport.Curve{Name: name}
+	for k := range n + 1 {
+		q := float64(k) / n
+		c.Points = append(c.Points, htmlreport.Point{X: stats.Quantile(sorted, q), Y: q})
 	}
-	return out
+	return c
 }
 
 // thinned keeps at most n steps of a curve, each the greatest value of its share

@@ -38,8 +38,7 @@ func savedOf(b *accounting.Books, took time.Duration) Saved {
 		if known == 0 {
 			return nil
 		}
-		x := float64(a[accounting.Idle]) / float64(known)
-		return &x
+		return new(float64(a[accounting.Idle]) / float64(known))
 	}
 	s := Saved{StaticHours: hours(d.Static.Sum()), HeldHours: hours(d.Held.Sum()), StaticPeak: int(d.PeakStatic), InUsePeak: int(d.PeakInUse),
 		StaticIdle: idle(d.Static), HeldIdle: idle(d.Held)}

@@ -9,8 +9,10 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
@@ -52,6 +54,8 @@ type Setup struct {
 
 	// Progress is told how many tasks have ended, of how many. May be nil.
 	Progress func(done, total int)
+
+	hopeless func(*recorder) bool // a further reason to end a run early; may be nil
 }
 
 // poolName is the one pool of a simulated cluster. TTL, back-pressure and limits
@@ -74,7 +78,6 @@ type simulation struct {
 	requests int             // of all tasks
 	beats    bool            // idle tasks are measured now and then
 	rec      *recorder
-	stop     func(*recorder) bool // ends a hopeless run early; may be nil
 }
 
 // epoch is when virtual time begins. Any fixed value does; 0 means "never" to the engine.
@@ -100,11 +103,8 @@ func newSimulation(ctx context.Context, s Setup, mode work.PoolMode) (*simulatio
 	if len(s.Trace.Tasks) == 0 {
 		return nil, fmt.Errorf("trace %s holds no task to replay", s.Trace.Name)
 	}
-	if s.Times == (fake.Times{}) {
-		s.Times = fake.DefaultTimes()
-	}
 	models, geometries := modelsOf(s.Hosts)
-	hw, err := fake.NewHardware(s.Hosts, models, s.Times)
+	hw, err := fake.NewHardware(s.Hosts, models, cmp.Or(s.Times, fake.DefaultTimes()))
 	if err != nil {
 		return nil, err
 	}
@@ -133,12 +133,6 @@ func newSimulation(ctx context.Context, s Setup, mode work.PoolMode) (*simulatio
 	for i := range s.Trace.Tasks {
 		sim.requests += len(s.Trace.Tasks[i].Requests)
 	}
-	if s.GiveUp > 0 || s.Slow > 0 {
-		sim.stop = func(r *recorder) bool {
-			r.out.stopped = s.GiveUp > 0 && r.tooLate(s.GiveUp) || s.Slow > 0 && 20*r.slow > len(s.Trace.Tasks)
-			return r.out.stopped
-		}
-	}
 	sim.rec = newRecorder(sim)
 	return sim, nil
 }
@@ -159,45 +153,53 @@ func (s *simulation) loop(ctx context.Context) error {
 		if !ok || s.setup.Until > 0 && now > epoch.Add(s.setup.Until) {
 			break
 		}
-		evs.clear()
-		for s.due.any() && s.due.next() <= now { // what ends makes room before new work asks for it
-			if x := s.due.pop(); x.what < ofUse {
-				evs.happened(x)
-			} else {
-				s.lived(now, x, &evs)
-			}
-		}
-		first, firstEvent := s.next, len(evs.list)
-		for s.next < s.total() && s.submitAt(s.next) <= now {
-			s.submission(evs.submission())
-			s.next++
-		}
-		if len(evs.list) == 0 {
-			evs.list = append(evs.list, engine.Tick{}) // a deadline of the engine
-		}
-		b, err := s.writer.Apply(ctx, now, evs.list...)
-		if err != nil {
+		if err := s.step(ctx, now, &evs); err != nil {
 			return err
 		}
-		for i := first; i < s.next; i++ {
-			s.answered(now, i, b.Replies[firstEvent+i-first])
-		}
-		s.rec.take(now, b.Facts)
-		for _, c := range b.Commands {
-			if err := s.carryOut(now, c); err != nil {
-				return err
-			}
-		}
-		if s.stop != nil && s.stop(s.rec) {
+		if s.rec.hopeless() {
+			s.rec.out.Stopped = true
 			break
 		}
 	}
 	s.leave()
-	if s.setup.Until > 0 {
-		s.rec.finish(epoch.Add(s.setup.Until))
+	if end := epoch.Add(s.setup.Until); s.setup.Until > 0 && end > s.rec.last {
+		s.rec.pass(end)
 	}
 	if s.setup.Progress != nil {
 		s.setup.Progress(s.rec.done(), s.total())
+	}
+	return nil
+}
+
+// step gives the engine all events of one instant, and carries out its commands.
+func (s *simulation) step(ctx context.Context, now work.Time, evs *events) error {
+	evs.clear()
+	for s.due.any() && s.due.next() <= now { // what ends makes room before new work asks for it
+		if x := s.due.pop(); x.what < ofUse {
+			evs.happened(x.what, x.owner)
+		} else {
+			s.lived(now, x, evs)
+		}
+	}
+	first, firstEvent := s.next, len(evs.list)
+	for ; s.next < s.total() && s.submitAt(s.next) <= now; s.next++ {
+		s.submission(&addEvent(evs, &evs.submit, engine.Submit{}).Spec)
+	}
+	if len(evs.list) == 0 {
+		evs.list = append(evs.list, engine.Tick{}) // a deadline of the engine
+	}
+	b, err := s.writer.Apply(ctx, now, evs.list...)
+	if err != nil {
+		return err
+	}
+	for i := first; i < s.next; i++ {
+		s.answered(now, i, b.Replies[firstEvent+i-first])
+	}
+	s.rec.take(now, b.Facts)
+	for _, c := range b.Commands {
+		if err := s.carryOut(now, c); err != nil {
+			return err
+		}
 	}
 	return nil
 }
@@ -212,23 +214,19 @@ func (s *simulation) submitAt(i int) work.Time { return epoch.Add(s.setup.Trace.
 // nextInstant is when something is due: a submission, an answer of the hardware,
 // the end of a process, or a deadline of the engine.
 func (s *simulation) nextInstant() (work.Time, bool) {
-	at, ok := work.Time(0), false
-	consider := func(t work.Time) {
-		if !ok || t < at {
-			at, ok = t, true
-		}
-	}
+	const never = work.Time(math.MaxInt64)
+	at := never
 	if s.due.any() {
-		consider(s.due.next())
+		at = s.due.next()
 	}
 	if s.next < s.total() {
-		consider(s.submitAt(s.next))
+		at = min(at, s.submitAt(s.next))
 	}
-	if !ok {
+	if at == never {
 		return 0, false // deadlines alone change nothing any more
 	}
 	if t, wants := s.writer.Engine.DeadlineBefore(at); wants {
-		consider(t)
+		at = min(at, t)
 	}
 	return max(at, s.writer.Engine.Now()), true
 }
@@ -242,14 +240,17 @@ func (s *simulation) submission(spec *work.Spec) {
 	}
 }
 
-// duration is how long a task runs.
-func (s *simulation) duration(id work.TaskID) time.Duration {
-	return s.setup.Trace.Tasks[s.row[id-1]].Duration
+// traceTask returns the row of the trace that a task of the engine came from.
+func (s *simulation) traceTask(id work.TaskID) *workload.Task {
+	return &s.setup.Trace.Tasks[s.row[id-1]]
 }
+
+// duration is how long a task runs.
+func (s *simulation) duration(id work.TaskID) time.Duration { return s.traceTask(id).Duration }
 
 func (s *simulation) answered(now work.Time, i int, r loop.Reply) {
 	if r.Err != nil {
-		s.rec.reject(r.Err)
+		s.rec.reject()
 		return
 	}
 	for len(s.row) < int(r.Task) {
@@ -271,12 +272,16 @@ func (s *simulation) part(c work.Want) driver.Part {
 // carryOut does at once what a command asks and notes when its answer is due.
 func (s *simulation) carryOut(now work.Time, c work.Want) error {
 	switch c.Do {
-	case work.Carve:
-		took, err := s.hw.Carve(s.part(c))
-		if err != nil { // the engine only asks for what the hardware can do, and no faults were asked for
+	case work.Carve, work.Resize:
+		took, err := s.hw.Carve(s.part(c)) // a part that exists gets its new sizes
+		if err != nil {                    // the engine only asks for what the hardware can do, and no faults were asked for
 			return fmt.Errorf("the fake hardware refused what the engine decided for %s: %w", c.Owner, err)
 		}
-		s.due.add(now, took, carved, c.Owner)
+		if c.Do == work.Resize {
+			s.due.add(now, took+resizing, resized, c.Owner)
+		} else {
+			s.due.add(now, took, carved, c.Owner)
+		}
 	case work.Free:
 		took, err := s.hw.Free(c.Host, c.Owner)
 		if err != nil {
@@ -298,12 +303,6 @@ func (s *simulation) carryOut(now work.Time, c work.Want) error {
 		s.suspends(now, c.Owner)
 	case work.Resume:
 		s.due.add(now, s.parkPrice(c.Owner.Task).Resume, resumed, c.Owner)
-	case work.Resize:
-		took, err := s.hw.Carve(s.part(c)) // a part that stands gets its new sizes
-		if err != nil {
-			return fmt.Errorf("the fake hardware refused what the engine decided for %s: %w", c.Owner, err)
-		}
-		s.due.add(now, took+resizing, resized, c.Owner)
 	case work.Watch:
 	}
 	return nil

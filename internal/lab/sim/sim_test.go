@@ -150,6 +150,7 @@ func drawTasks(rng *rand.Rand, n int) []workload.Task {
 // Whatever comes in comes out somewhere, no more is used than held, and never are
 // more GPUs in use than there are.
 func TestConservation(t *testing.T) {
+	hosttest.Long(t)
 	for seed := range uint64(60) {
 		rng := rand.New(rand.NewPCG(seed, 9))
 		s := setup(t, "2x8xH100-80GB,1x4xA100-40GB,1x4xT4", drawTasks(rng, 60)...)
@@ -187,6 +188,7 @@ func compare(t testing.TB) *Comparison {
 
 // TestGolden holds the numbers of the demo: a change of policy shows here.
 func TestGolden(t *testing.T) {
+	hosttest.Long(t)
 	texts := [2]string{}
 	for i := range texts {
 		c := compare(t)
@@ -374,17 +376,6 @@ func TestPlan(t *testing.T) {
 }
 
 func TestSmall(t *testing.T) {
-	for _, x := range []struct {
-		q    float64
-		want float64
-	}{{0, 1}, {0.5, 5}, {0.95, 10}, {0.99, 10}, {1, 10}, {0.11, 2}} {
-		if got := quantile([]float64{1, 2, 3, 4, 5, 6, 7, 8, 9, 10}, x.q); got != x.want {
-			t.Errorf("quantile %g is %g, want %g", x.q, got, x.want)
-		}
-	}
-	if quantile(nil, 0.5) != 0 {
-		t.Error("the quantile of nothing is not 0")
-	}
 	for _, x := range [][3]int{{16, 8, 8}, {12, 8, 4}, {20, 8, 4}, {17, 8, 1}, {64, 8, 8}, {10, 8, 2}, {9, 8, 1}, {12, 6, 6}} {
 		if got := perMember(x[0], x[1]); got != x[2] {
 			t.Errorf("%d GPUs on hosts of %d: members of %d, want %d", x[0], x[1], got, x[2])

@@ -7,6 +7,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // Uses is what tasks did with what they held, where the trace says what they do.
@@ -89,11 +90,6 @@ func (u *useRecord) left(wait time.Duration) {
 
 func (u *useRecord) done(took, takes time.Duration) { u.slow = append(u.slow, slowdown(took, takes)) }
 
-// tooLate reports whether more than a share of all requests of a trace have begun too late.
-func (r *recorder) tooLate(most float64) bool {
-	return float64(len(r.uses.waits)-r.uses.within) > most*float64(r.sim.requests)
-}
-
 // setBusy says what share of what it asked for a task uses from now on.
 func (r *recorder) setBusy(now work.Time, id work.TaskID, share float64) {
 	r.pass(now)
@@ -101,33 +97,27 @@ func (r *recorder) setBusy(now work.Time, id work.TaskID, share float64) {
 	r.uses.busyMilli += (share - row.busy) * float64(row.asked)
 	row.busy = share
 	lit := share >= idleMark
-	if lit == row.lit || row.holds == 0 {
+	if lit == row.lit || len(row.leases) == 0 {
 		return
 	}
 	row.lit = lit
-	for _, p := range r.leases[row.holds-1].parts {
-		for _, s := range p.Slices {
-			if lit {
-				if r.busyOn[s.GPU]++; r.busyOn[s.GPU] == 1 {
-					r.busyGPUs++
-				}
-			} else if r.busyOn[s.GPU]--; r.busyOn[s.GPU] == 0 {
-				r.busyGPUs--
-			}
-		}
+	by := int32(-1)
+	if lit {
+		by = 1
+	}
+	for _, p := range row.leases[len(row.leases)-1].parts {
+		r.busyGPUs += r.busyOn.add(p, by)
 	}
 }
 
 // resized notes that a part has other slices, of the same GPUs.
 func (r *recorder) resized(f engine.Resizing) {
-	at := r.rows[f.Owner.Task-1].holds
-	for at != 0 && r.leases[at-1].epoch != f.Owner.Epoch {
-		at = r.leases[at-1].older
-	}
-	if at == 0 {
+	row := &r.rows[f.Owner.Task-1]
+	i := row.leaseAt(f.Owner.Epoch)
+	if i < 0 {
 		return
 	}
-	h := &r.leases[at-1]
+	h := &row.leases[i]
 	h.parts = slices.Clone(h.parts) // the fact's
 	p := &h.parts[f.Owner.Member]
 	r.heldMilli -= int64(p.Milli())
@@ -138,29 +128,15 @@ func (r *recorder) resized(f engine.Resizing) {
 	r.uses.moves++
 }
 
-// joined and left are of the line of those who have not started.
-func (r *recorder) joined(row *taskRow) {
-	if row.waiting {
-		return
+// setFlag sets a task's flag, and keeps count of the tasks that have it set.
+func setFlag(flag *bool, on bool, count *int) {
+	switch {
+	case on && !*flag:
+		*count++
+	case !on && *flag:
+		*count--
 	}
-	row.waiting = true
-	r.inLine++
-}
-
-func (r *recorder) left(row *taskRow) {
-	if !row.waiting {
-		return
-	}
-	row.waiting = false
-	r.inLine--
-}
-
-// calm is told that a task is not woken any more: it goes on, or has ended.
-func (r *recorder) calm(row *taskRow) {
-	if row.woken {
-		row.woken = false
-		r.uses.woken--
-	}
+	*flag = on
 }
 
 // moved counts moves.
@@ -174,31 +150,23 @@ func (r *recorder) moved(f engine.Fact) {
 		r.out.Parks++
 		r.uses.moves++
 	case engine.Woken:
-		if row := &r.rows[f.Task-1]; !row.woken {
-			row.woken = true
-			r.uses.woken++
-		}
+		setFlag(&r.rows[f.Task-1].woken, true, &r.uses.woken)
 	case engine.Resuming:
 		r.rows[f.Owner.Task-1].resuming = r.last
 		r.uses.moves++
-		r.calm(&r.rows[f.Owner.Task-1])
+		setFlag(&r.rows[f.Owner.Task-1].woken, false, &r.uses.woken)
 	case engine.Resumed:
 		r.out.Wakes++
 		r.out.Resuming += r.last.Sub(r.rows[f.Owner.Task-1].resuming)
-		r.calm(&r.rows[f.Owner.Task-1])
+		setFlag(&r.rows[f.Owner.Task-1].woken, false, &r.uses.woken)
 	}
 }
 
-// sleeps notes that a task is parked from now on, or is not.
-func (r *recorder) sleeps(row *taskRow, is bool) {
-	if is != row.parked {
-		row.parked = is
-		if is {
-			r.uses.parkedMilli += int64(row.asked)
-		} else {
-			r.uses.parkedMilli -= int64(row.asked)
-		}
-	}
+// setParked records whether a task is parked, and counts the GPUs that parked tasks do without.
+func (r *recorder) setParked(row *taskRow, parked bool) {
+	change := 0
+	setFlag(&row.parked, parked, &change)
+	r.uses.parkedMilli += int64(change) * int64(row.asked)
 }
 
 // usesOf fills in Uses, for a trace that says anything about it.
@@ -211,9 +179,9 @@ func (r *recorder) usesOf(o *Outcome) {
 	slices.Sort(u.slow)
 	o.Requests, o.Begun, o.Moves = u.requests, u.begun, u.moves
 	o.Within10s = float64(u.within) / float64(max(u.requests, 1))
-	o.RequestP50, o.RequestP95, o.RequestP99 = quantile(u.waits, 0.50), quantile(u.waits, 0.95), quantile(u.waits, 0.99)
-	o.RequestMean = mean(u.waits)
-	o.RequestSlow = quantile(u.slow, 0.95)
+	o.RequestP50, o.RequestP95, o.RequestP99 = stats.Quantile(u.waits, 0.50), stats.Quantile(u.waits, 0.95), stats.Quantile(u.waits, 0.99)
+	o.RequestMean = stats.Mean(u.waits)
+	o.RequestSlow = stats.Quantile(u.slow, 0.95)
 	var tasks []float64
 	for _, l := range r.sim.lives {
 		if l != nil && l.takes > 0 {
@@ -221,7 +189,7 @@ func (r *recorder) usesOf(o *Outcome) {
 		}
 	}
 	slices.Sort(tasks)
-	o.TaskSlow = quantile(tasks, 0.95)
+	o.TaskSlow = stats.Quantile(tasks, 0.95)
 	o.MovesPerTask = float64(u.moves) / float64(max(o.Tasks, 1))
 	o.ParkedHours = u.parkedTime / 1000 / 3600
 	for _, id := range slices.Sorted(maps.Keys(r.sim.paces)) {

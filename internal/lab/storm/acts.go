@@ -17,61 +17,61 @@ import (
 )
 
 // act plays one step.
-func (w *world) act(a act) error {
+func (w *world) act(a act) {
 	if w.outside(a) {
-		return nil
+		return
 	}
 	if w.srv == nil {
 		if w.chance(40) {
-			return nil // it stays down
+			return // it stays down
 		}
-		return w.restart()
+		w.restart()
+		return
 	}
 	switch a {
 	case submits:
-		return w.submit(w.newRequest())
+		w.submit(w.newRequest())
 	case retries:
-		return w.retry()
+		w.retry()
 	case cancels:
-		return w.cancel()
+		w.cancel()
 	case leases:
-		return w.leaseCall()
+		w.leaseCall()
 	case asks:
-		return w.ask()
+		w.ask()
 	case settings:
-		return w.settle()
+		w.settle()
 	case carries:
 		for range 1 + w.rng.IntN(5) {
 			w.carryOne()
 		}
 	case answers:
-		return w.deliver()
+		w.deliver()
 	case observes:
 		if !w.cutOff[0] {
 			w.post("observe", w.look())
 		}
 	case measures:
-		return w.apply(call{ev: w.used()})
+		w.send(w.used())
 	case ticks:
 		if at, ok := w.srv.writer.Engine.NextDeadline(); ok && w.chance(50) { // as a host's timer does
 			w.now = w.now.Add(max(min(at.Sub(w.clock()), 10*time.Minute), 0))
 		}
-		return w.apply(call{ev: engine.Tick{}})
+		w.send(engine.Tick{})
 	case lulls:
 		if len(w.srv.inbox)+len(w.srv.lanes) > 0 {
 			w.fault("delay")
 		}
 		w.now = w.now.Add(pick(w, 20*time.Second, 40*time.Second, 3*time.Minute))
-		return w.apply(call{ev: engine.Tick{}})
+		w.send(engine.Tick{})
 	case rests:
-		return w.quiet()
+		w.quiet()
 	case crashes:
 		w.fault("crash")
 		w.crash()
 	case diskFaults:
 		w.disk.next = fate(1 + w.rng.IntN(fateCount-1))
 	}
-	return nil
 }
 
 // outside plays what needs no server, and reports whether that is all.
@@ -230,7 +230,7 @@ func (w *world) jump() {
 }
 
 // deliver lets mail reach the writer: some of it, from any place first, now and then twice.
-func (w *world) deliver() error {
+func (w *world) deliver() {
 	s := w.srv
 	var calls []call
 	w.seen = nil
@@ -240,12 +240,7 @@ func (w *world) deliver() error {
 			break
 		}
 		i := w.rng.IntN(len(s.inbox))
-		for j := range i { // what comes from one place stays in order
-			if s.inbox[j].from == s.inbox[i].from {
-				i = j
-				break
-			}
-		}
+		i = slices.IndexFunc(s.inbox, func(m mail) bool { return m.from == s.inbox[i].from }) // what comes from one place stays in order
 		x := s.inbox[i]
 		if i > 0 {
 			w.fault("reorder")
@@ -261,13 +256,13 @@ func (w *world) deliver() error {
 		case engine.ProcessExited:
 			down = down || x.Exit.Down
 		}
-		if w.bug.answer != nil {
-			if ev = w.bug.answer(w, ev); ev == nil {
+		if w.hooks.answer != nil {
+			if ev = w.hooks.answer(ev); ev == nil {
 				continue
 			}
 		}
 		calls = append(calls, call{ev: ev, replied: s.kept(x.ev)})
-		if !w.plan.temper.calm && !w.gentle && w.chance(6) {
+		if w.faulty() && w.chance(6) {
 			w.fault("duplicate")
 			calls = append(calls, call{ev: ev})
 		}
@@ -275,30 +270,28 @@ func (w *world) deliver() error {
 	if down {
 		w.seen = nil
 	}
-	if len(calls) == 0 {
-		return nil
+	if len(calls) > 0 {
+		w.apply(calls...)
 	}
-	return w.apply(calls...)
 }
 
 // kept lets a runner forget a member once its end is in the journal.
-func (s *server) kept(ev engine.Event) func(loop.Reply) error {
+func (s *server) kept(ev engine.Event) func(loop.Reply) {
 	x, is := ev.(engine.ProcessExited)
 	if !is {
 		return nil
 	}
-	return func(r loop.Reply) error {
+	return func(r loop.Reply) {
 		if r.Err == nil {
 			s.hands.Forget(context.Background(), local.IDOf(work.Want{Owner: x.Owner})) //nolint:errcheck // one that runs is ended, and forgotten later
 		}
-		return nil
 	}
 }
 
 // carryOne goes on with one lane, as far as its other side can be reached.
 func (w *world) carryOne() {
 	s := w.srv
-	if len(s.told) > 0 && !w.plan.temper.calm && !w.gentle && w.chance(4) {
+	if len(s.told) > 0 && w.faulty() && w.chance(4) {
 		w.fault("late_word")
 		w.command(s.told[w.rng.IntN(len(s.told))])
 	}
@@ -320,7 +313,7 @@ func (w *world) carryOn(l *lane) {
 		w.driver.HalfCarves(0)
 		w.driver.HalfFrees(0)
 		w.machines.fail = false
-		if !w.cutOff[0] && !w.cutOff[1] && !w.plan.temper.calm && !w.gentle && w.chance(3) {
+		if !w.cutOff[0] && !w.cutOff[1] && w.faulty() && w.chance(3) {
 			w.fault("command_twice")
 			l.todo = slices.Insert(l.todo, 1, c)
 		}
@@ -352,11 +345,7 @@ func (w *world) carry(s *server, c work.Want) engine.Event {
 	if c.Do == work.Watch || c.Do == work.Resume || c.Do == work.Stop {
 		w.watch(c.Owner)
 	}
-	hands := s.hands
-	if w.bug.credulous { // these remember nothing
-		hands = &local.Hands{GPUs: w.driver, Programs: w.machines}
-	}
-	devices, err := hands.Do(context.Background(), c)
+	devices, err := s.hands.Do(context.Background(), c)
 	switch {
 	case errors.Is(err, freeze.ErrElsewhere):
 		w.fault("resume_refused")
@@ -394,7 +383,7 @@ func (w *world) hostAway(c work.Want) bool {
 
 // sabotage lets the next call fail, now and then.
 func (w *world) sabotage(c work.Want) {
-	if w.plan.temper.calm || w.gentle || !w.chance(12) {
+	if !w.faulty() || !w.chance(12) {
 		return
 	}
 	switch c.Do {

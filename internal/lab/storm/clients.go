@@ -31,27 +31,27 @@ type clients struct {
 }
 
 // submit sends a request, and notes what comes back.
-func (w *world) submit(r *request) error {
-	return w.apply(call{engine.Submit{Spec: r.spec}, func(x loop.Reply) error { return w.submitted(r, x) }})
+func (w *world) submit(r *request) {
+	w.apply(call{engine.Submit{Spec: r.spec}, func(x loop.Reply) { w.submitted(r, x) }})
 }
 
-func (w *world) submitted(r *request, x loop.Reply) error {
+func (w *world) submitted(r *request, x loop.Reply) {
 	var why *work.Error
 	switch {
 	case errors.As(x.Err, &why) && why.Code == work.CodeUnavailable:
 		r.unknown = true
-		return nil
+		return
 	case x.Err != nil && r.first != 0 && !r.forgotten:
-		return broke("doubled", "the key of request %s was answered with %v", r.mark, x.Err)
+		fail("doubled", "the key of request %s was answered with %v", r.mark, x.Err)
 	case x.Err != nil:
 		if r.first == 0 {
 			r.refused = true
 		}
-		return nil
+		return
 	case r.first == x.Task:
-		return nil
+		return
 	case r.first != 0 && !r.forgotten:
-		return broke("doubled", "request %s with key %s was acknowledged as task %d, and again as task %d", r.mark, r.spec.Key, r.first, x.Task)
+		fail("doubled", "request %s with key %s was acknowledged as task %d, and again as task %d", r.mark, r.spec.Key, r.first, x.Task)
 	}
 	r.first, r.unknown, r.forgotten = x.Task, false, false
 	r.cancelled = map[work.TaskID]bool{}
@@ -60,7 +60,6 @@ func (w *world) submitted(r *request, x loop.Reply) error {
 		w.clients.byTask[id] = r
 		w.clients.tasks = append(w.clients.tasks, id)
 	}
-	return nil
 }
 
 func (w *world) newRequest() *request {
@@ -74,7 +73,7 @@ func (w *world) newRequest() *request {
 }
 
 // retry sends a request again that has a key: because its fate is not known, or for no reason.
-func (w *world) retry() error {
+func (w *world) retry() {
 	var all, unsure []*request
 	for _, r := range w.clients.requests {
 		if r.spec.Key == "" || r.refused || r.forgotten {
@@ -88,12 +87,11 @@ func (w *world) retry() error {
 	switch {
 	case len(unsure) > 0 && w.chance(80):
 		w.fault("client_retry_unsure")
-		return w.submit(pick(w, unsure...))
+		w.submit(pick(w, unsure...))
 	case len(all) > 0:
 		w.fault("client_retry")
-		return w.submit(pick(w, all...))
+		w.submit(pick(w, all...))
 	}
-	return nil
 }
 
 // task picks one of those that were acknowledged, mostly a late one.
@@ -108,24 +106,23 @@ func (w *world) task() (work.TaskID, bool) {
 	return pick(w, known...), true
 }
 
-func (w *world) cancel() error {
+func (w *world) cancel() {
 	id, ok := w.task()
 	if !ok {
-		return nil
+		return
 	}
-	return w.apply(call{engine.Cancel{Task: id, By: "ann"}, func(x loop.Reply) error {
+	w.apply(call{engine.Cancel{Task: id, By: "ann"}, func(x loop.Reply) {
 		if x.Err == nil {
 			w.clients.byTask[id].cancelled[id] = true
 		}
-		return nil
 	}})
 }
 
 // leaseCall lets an outside client renew or give back, at the epoch that it knows.
-func (w *world) leaseCall() error {
+func (w *world) leaseCall() {
 	id, ok := w.task()
 	if !ok {
-		return nil
+		return
 	}
 	for _, x := range slices.Backward(w.clients.tasks) { // rather one that is a lease
 		if w.clients.byTask[x].spec.External() && w.chance(70) {
@@ -134,12 +131,12 @@ func (w *world) leaseCall() error {
 		}
 	}
 	epoch := uint32(w.rng.IntN(3))
-	return w.apply(call{ev: pick[engine.Event](w, engine.Renew{Task: id, Epoch: 1}, engine.Renew{Task: id, Epoch: epoch}, engine.Release{Task: id, Epoch: epoch})})
+	w.send(pick[engine.Event](w, engine.Renew{Task: id, Epoch: 1}, engine.Renew{Task: id, Epoch: epoch}, engine.Release{Task: id, Epoch: epoch}))
 }
 
 // ask does something with a task, as its user or an operator, mostly something that can be
 // done with one as it stands.
-func (w *world) ask() error {
+func (w *world) ask() {
 	what := []int{holdIt, letGo, saveIt, sendBack, wakeIt, parkIt}
 	if w.plan.temper.idle {
 		what = []int{letGo, saveIt, wakeIt, wakeIt, parkIt, parkIt, parkIt}
@@ -153,12 +150,12 @@ func (w *world) ask() error {
 		id, ok = pick(w, fit...), true
 	}
 	if !ok {
-		return nil
+		return
 	}
 	ev := []engine.Event{holdIt: engine.Hold{Task: id, On: true, By: "ann"}, letGo: engine.Hold{Task: id, By: "ann"}, saveIt: engine.Checkpoint{Task: id},
 		sendBack: engine.Preempt{Task: id, By: "ann"}, wakeIt: engine.Wake{Task: id, By: "ann"}, parkIt: engine.Park{Task: id, By: "ann"},
 		resizeIt: engine.Resize{Task: id, Milli: pick(w, 0, 400, 500, 1000, 2000, 3000), By: "ann"}}[x]
-	return w.apply(call{ev: ev})
+	w.send(ev)
 }
 
 // What can be asked for.
@@ -192,15 +189,16 @@ func (w *world) fitFor(what int) (out []work.TaskID) {
 }
 
 // settle changes pools, tenants or modes.
-func (w *world) settle() error {
+func (w *world) settle() {
 	if w.chance(20) { // an operator's word on a GPU, which only operators take back
 		es := w.srv.writer.Engine
 		if n := len(es.GPUs()); n > 0 {
-			return w.apply(call{ev: engine.JudgeGPU{GPU: w.rng.IntN(n), Do: pick(w, gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictCordon, gpu.VerdictDrain), Why: "looks odd", By: "ann"}})
+			w.send(engine.JudgeGPU{GPU: w.rng.IntN(n), Do: pick(w, gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictCordon, gpu.VerdictDrain), Why: "looks odd", By: "ann"})
+			return
 		}
 	}
 	w.fault("config_change")
 	pools := w.somePools()
-	return w.apply(call{ev: pick[engine.Event](w, engine.SetPools{Pools: pools}, engine.SetPools{Pools: pools[:1]}, engine.SetTenant{Tenant: w.tenant("b")}, engine.SetTenant{Tenant: w.tenant("c")},
-		engine.RemoveTenant{Name: "c"}, engine.SetMode{Pool: pick(w, "main", "rest"), Mode: pick(w, work.Dynamic, work.Dynamic, work.Static, work.Shadow), By: "ann"})})
+	w.send(pick[engine.Event](w, engine.SetPools{Pools: pools}, engine.SetPools{Pools: pools[:1]}, engine.SetTenant{Tenant: w.tenant("b")}, engine.SetTenant{Tenant: w.tenant("c")},
+		engine.RemoveTenant{Name: "c"}, engine.SetMode{Pool: pick(w, "main", "rest"), Mode: pick(w, work.Dynamic, work.Dynamic, work.Static, work.Shadow), By: "ann"}))
 }

@@ -31,9 +31,6 @@ type disk struct {
 	next  fate
 	tried [][]byte // what the last append was asked to store
 	fresh [][]byte // what was stored since the ledger last looked
-	tail  [][]byte // what a torn append left behind
-	lied  bool     // a planted bug: an append that failed was taken for done
-	bug   *planted
 }
 
 // Append implements journal.Journal.
@@ -43,35 +40,15 @@ func (d *disk) Append(ctx context.Context, records [][]byte) (uint64, error) {
 	if was != noSnap {
 		d.next = kept
 	}
-	switch was {
-	case refused:
-		if d.bug.eager {
-			d.lied = true
-			return 0, nil
-		}
-		if d.bug.retries { // it asks again, and does not look whether the first try went through
-			return d.append(ctx, records)
-		}
+	if was == refused || was == torn { // a journal discards a torn append when it loads
 		return 0, errDisk
-	case torn:
-		d.tail = append([][]byte(nil), records[:len(records)/2]...)
-		return 0, errDisk
-	case unheard:
-		if _, err := d.append(ctx, records); err != nil {
-			return 0, err
-		}
-		if d.bug.retries {
-			return d.append(ctx, records)
-		}
-		return 0, errDisk
-	case kept, noSnap:
 	}
-	return d.append(ctx, records)
-}
-
-func (d *disk) append(ctx context.Context, records [][]byte) (uint64, error) {
 	d.fresh = append(d.fresh, records...)
-	return d.Journal.Append(ctx, records)
+	seq, err := d.Journal.Append(ctx, records)
+	if err == nil && was == unheard {
+		return 0, errDisk
+	}
+	return seq, err
 }
 
 // Snapshot implements journal.Journal.
@@ -83,27 +60,9 @@ func (d *disk) Snapshot(ctx context.Context, seq uint64, state []byte) error {
 	return d.Journal.Snapshot(ctx, seq, state)
 }
 
-// Load implements journal.Journal. It leaves out what a torn append left behind, as every
-// journal must.
+// Load implements journal.Journal. A fault that was pending is forgotten.
 func (d *disk) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
 	d.next = kept
-	if d.bug.trustsTail && len(d.tail) > 0 {
-		if _, err := d.Journal.Append(ctx, d.tail); err != nil {
-			return err
-		}
-	}
-	d.tail = nil
-	if f := d.bug.read; f != nil {
-		plain := record
-		record = func(seq uint64, b []byte) error {
-			if b = f(b); b == nil {
-				return nil
-			}
-			return plain(seq, b)
-		}
-		whole := snapshot
-		snapshot = func(seq uint64, b []byte) error { return whole(seq, f(b)) }
-	}
 	if err := d.Journal.Load(ctx, snapshot, record); err != nil {
 		return fmt.Errorf("load: %w", err)
 	}

@@ -2,6 +2,7 @@ package storm
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -21,49 +22,36 @@ const (
 
 // drain heals everything outside and lets all work come to an end: nothing that was
 // acknowledged may be left over, and nothing of it may stand or run.
-func (w *world) drain() error {
+func (w *world) drain() {
 	w.heal()
 	if w.srv == nil {
-		if err := w.restart(); err != nil {
-			return err
-		}
+		w.restart()
 	}
 	w.skew = max(0, w.srv.writer.Engine.Now().Sub(w.now)) // the clock is set right, and the engine's time has come
 	for _, t := range w.srv.writer.Engine.Tenants() {     // Quotas may rightly keep a suspended or non-preemptible task waiting.
 		t.LimitGPUs, t.MaxRunning, t.GuaranteeGPUs = 0, 0, 0
-		if err := w.apply(call{ev: engine.SetTenant{Tenant: t}}); err != nil {
-			return err
-		}
+		w.send(engine.SetTenant{Tenant: t})
 	}
 	for _, g := range w.srv.writer.Engine.GPUs() { // refused where no operator said anything
-		if err := w.apply(call{ev: engine.JudgeGPU{GPU: g.Number, Do: gpu.VerdictNone, By: "storm"}}); err != nil {
-			return err
-		}
+		w.send(engine.JudgeGPU{GPU: g.Number, Do: gpu.VerdictNone, By: "storm"})
 	}
 	for round := range drainRounds {
 		w.healed = round > 2 // what was under way has arrived
-		if err := w.round(round); err != nil {
-			return err
-		}
-		if done, err := w.ended(false); done || err != nil {
-			if err != nil {
-				return err
-			}
+		w.round(round)
+		left := w.unfinished()
+		if left == nil {
 			break
 		}
 		if round == drainRounds-1 {
-			_, err := w.ended(true)
-			return err
+			fail(left.kind, "%s", left.what)
 		}
 	}
 	for _, t := range w.srv.writer.Engine.Tasks() { // what can never be placed as things are
 		if !t.State.Terminal() {
-			if err := w.apply(call{ev: engine.Cancel{Task: t.ID, By: "storm"}}); err != nil {
-				return err
-			}
+			w.send(engine.Cancel{Task: t.ID, By: "storm"})
 		}
 	}
-	return w.empty()
+	w.empty()
 }
 
 // heal ends all faults.
@@ -89,44 +77,32 @@ func (w *world) heal() {
 }
 
 // round lets a little time pass in which everything outside does what it is told.
-func (w *world) round(n int) error {
+func (w *world) round(n int) {
 	w.now = w.now.Add(11 * time.Second)
 	if n%8 == 7 {
 		w.now = w.now.Add(2 * time.Minute)
 	}
 	w.post("observe", w.look())
-	if err := w.quiet(); err != nil {
-		return err
-	}
+	w.quiet()
 	for _, t := range w.srv.writer.Engine.Tasks() {
-		var ev engine.Event
 		switch {
 		case t.Held && t.State == work.Queued:
-			ev = engine.Hold{Task: t.ID, By: "storm"}
+			w.send(engine.Hold{Task: t.ID, By: "storm"})
 		case t.State == work.Parked && !t.Awake:
-			ev = engine.Wake{Task: t.ID, By: "storm"}
-		default:
-			continue
-		}
-		if err := w.apply(call{ev: ev}); err != nil {
-			return err
+			w.send(engine.Wake{Task: t.ID, By: "storm"})
 		}
 	}
-	if err := w.apply(call{ev: engine.Tick{}}); err != nil {
-		return err
-	}
-	if err := w.quiet(); err != nil {
-		return err
-	}
+	w.send(engine.Tick{})
+	w.quiet()
 	for _, m := range w.machines.those(func(m *member) bool { return m.runs() && !m.suspended }) {
 		w.machines.end(m, runner.Exit{})
 	}
 	w.report()
-	return w.quiet()
+	w.quiet()
 }
 
 // quiet lets everything arrive that is under way and can.
-func (w *world) quiet() error {
+func (w *world) quiet() {
 	was := w.gentle
 	w.gentle = true
 	defer func() { w.gentle = was }()
@@ -140,44 +116,32 @@ func (w *world) quiet() error {
 			w.exit(m, runner.Exit{Code: 143, Signal: "SIGTERM"})
 		}
 		if len(w.srv.inbox) == 0 {
-			return nil
+			return
 		}
-		if err := w.deliver(); err != nil {
-			return err
-		}
+		w.deliver()
 	}
-	return nil
 }
 
-// ended reports whether only that is left which can never be placed as things are, and what
-// comes after it. If it must be so, what else is left is a violation.
-func (w *world) ended(must bool) (bool, error) {
+// unfinished returns what keeps a drain from ending, or nil if the only tasks left can never be placed
+// on this cluster, or depend on one that cannot.
+func (w *world) unfinished() *violation {
 	e := w.srv.writer.Engine
 	for _, t := range e.Tasks() {
 		if t.State.Terminal() {
 			continue
 		}
-		why := e.Why(t)
-		switch why.Code {
-		case work.WaitCapacity, work.WaitReserve, work.WaitAfter:
-			continue
+		if why := e.Why(t); why.Code != work.WaitCapacity && why.Code != work.WaitReserve && why.Code != work.WaitAfter {
+			return &violation{"stuck", fmt.Sprintf("task %d is %s for ever: %s %s", t.ID, t.State, why.Code, why.Msg)}
 		}
-		if must {
-			return false, broke("stuck", "task %d is %s for ever: %s %s", t.ID, t.State, why.Code, why.Msg)
-		}
-		return false, nil
 	}
 	if ls := e.Leases(); len(ls) > 0 {
-		if must {
-			return false, leftOver(ls[0])
-		}
-		return false, nil
+		return &violation{"leaked", leftOver(ls[0])}
 	}
-	return true, nil
+	return nil
 }
 
-func leftOver(l *engine.Lease) error {
-	return broke("leaked", "lease %d.%d is left over: its first part is %s", l.Task, l.Epoch, l.Parts[0].Phase)
+func leftOver(l *engine.Lease) string {
+	return fmt.Sprintf("lease %d.%d is left over: its first part is %s", l.Task, l.Epoch, l.Parts[0].Phase)
 }
 
 // idle reports whether no task is left and no lease.
@@ -187,46 +151,40 @@ func (w *world) idle() bool {
 }
 
 // empty checks that nothing is left anywhere, before and after a restart.
-func (w *world) empty() error {
+func (w *world) empty() {
 	for round := range lastRounds {
-		if err := w.round(round); err != nil {
-			return err
-		}
+		w.round(round)
 		if w.idle() {
 			break
 		}
 	}
 	if err := w.srv.writer.Snapshot(context.Background()); err != nil {
-		return broke("recovery", "the last snapshot: %v", err)
+		fail("recovery", "the last snapshot: %v", err)
 	}
-	if err := w.restart(); err != nil {
-		return err
-	}
-	if err := w.quiet(); err != nil {
-		return err
-	}
+	w.restart()
+	w.quiet()
 	e := w.srv.writer.Engine
 	for _, t := range e.Tasks() {
 		if !t.State.Terminal() {
-			return broke("stuck", "task %d is %s after everything was cancelled: %s", t.ID, t.State, e.Why(t).Msg)
+			fail("stuck", "task %d is %s after everything was cancelled: %s", t.ID, t.State, e.Why(t).Msg)
 		}
 	}
 	if ls := e.Leases(); len(ls) > 0 {
-		return leftOver(ls[0])
+		fail("leaked", "%s", leftOver(ls[0]))
 	}
 	if parts := w.look().Parts; len(parts) > 0 {
-		return broke("leaked", "slices stand for %s on %s, and nobody has a lease", parts[0].Owner, parts[0].Host)
+		fail("leaked", "slices stand for %s on %s, and nobody has a lease", parts[0].Owner, parts[0].Host)
 	}
 	if ms := w.machines.those(func(m *member) bool { return !m.refused }); len(ms) > 0 {
 		if ms[0].runs() {
-			return broke("leaked", "%s runs, and nobody has a lease", ms[0].owner())
+			fail("leaked", "%s runs, and nobody has a lease", ms[0].owner())
 		}
-		return broke("leaked", "%s ended, and its end was never taken note of", ms[0].owner())
+		fail("leaked", "%s ended, and its end was never taken note of", ms[0].owner())
 	}
 	for _, g := range e.GPUs() {
 		if len(g.Held) > 0 {
-			return broke("leaked", "GPU %d is held by %s, and nobody has a lease", g.Number, g.Held[0].Owner)
+			fail("leaked", "GPU %d is held by %s, and nobody has a lease", g.Number, g.Held[0].Owner)
 		}
 	}
-	return w.same()
+	w.same()
 }

@@ -1,11 +1,9 @@
 package storm
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -23,10 +21,8 @@ type machines struct {
 	driver        *fake.Driver
 	members       map[runner.ID]*member
 	order         []*member // as they were started
-	starts        int       // of processes
-	doubled       int       // of those, at an epoch that had run before
+	doubled       int       // processes started at an epoch that had run before
 	fail          bool      // the next call that can fail does
-	bug           *planted
 }
 
 // member is a process and what is known of it.
@@ -44,10 +40,6 @@ type member struct {
 func (m *member) owner() work.Owner { return local.OwnerOf(m.id) }
 
 func (m *member) runs() bool { return m.exit == nil && !m.refused }
-
-func newMachines(d *fake.Driver, bug *planted) *machines {
-	return &machines{driver: d, members: map[runner.ID]*member{}, bug: bug}
-}
 
 func (r *machines) fails() error {
 	if r.fail {
@@ -70,7 +62,7 @@ func (r *machines) Start(_ context.Context, s runner.Spec) error {
 	switch {
 	case m != nil && m.refused:
 		return errors.New("it was refused before")
-	case m != nil && !r.bug.startsAgain:
+	case m != nil:
 		return nil
 	}
 	if again := r.members[s.ID]; again != nil {
@@ -83,7 +75,6 @@ func (r *machines) Start(_ context.Context, s runner.Spec) error {
 		m.refused = true
 		return err
 	}
-	r.starts++
 	r.attach(m, m.owner())
 	return nil
 }
@@ -207,12 +198,4 @@ func (r *machines) those(f func(*member) bool) (out []*member) {
 		}
 	}
 	return out
-}
-
-// sorted lists owners in their order.
-func sorted(os []work.Owner) []work.Owner {
-	slices.SortFunc(os, func(a, b work.Owner) int {
-		return cmp.Or(cmp.Compare(a.Task, b.Task), cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Member, b.Member))
-	})
-	return os
 }

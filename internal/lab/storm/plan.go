@@ -58,6 +58,7 @@ type plan struct {
 	seed   uint64
 	temper temper
 	steps  []step
+	mutate func(*world) // plants a bug; nil except in mutation tests
 }
 
 // planOf draws the history of a seed.

@@ -2,8 +2,10 @@ package storm
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"hash/fnv"
+	"maps"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
@@ -20,11 +22,21 @@ import (
 type server struct {
 	writer   *loop.Writer
 	twin     *loop.Writer // gets the same events, and must decide the same
-	hands    *local.Hands
+	hands    hands
 	lanes    []*lane
 	told     []work.Want // what was told once may be heard again, much later
 	inbox    []mail
 	watching map[work.Owner]bool
+}
+
+// hands is the part of local.Hands that a server uses.
+type hands interface {
+	Anew()
+	Accept(work.Want) error
+	Do(context.Context, work.Want) (devices []string, err error)
+	Ended(runner.ID)
+	ExitOf(runner.ID, runner.Status) work.Exit
+	Forget(context.Context, runner.ID) error
 }
 
 // lane is the commands for one owner that are not carried out yet. The first is under way.
@@ -45,32 +57,24 @@ type mail struct {
 // call is an event with someone who waits for its reply.
 type call struct {
 	ev      engine.Event
-	replied func(loop.Reply) error // nil: nobody
+	replied func(loop.Reply) // nil: nobody
 }
 
 // restart lets a new server recover.
-func (w *world) restart() error {
+func (w *world) restart() {
 	ctx := context.Background()
-	writer, err := loop.Recover(ctx, w.cfg, w.disk, w.every)
-	if err != nil {
-		return broke("recovery", "%v", err)
-	}
-	twin, err := loop.Recover(ctx, w.cfg, w.disk, 0)
-	if err != nil {
-		return broke("recovery", "%v", err)
-	}
+	writer, err := loop.Recover(ctx, w.cfg, w.journal, w.every)
+	check("recovery", err)
+	twin, err := loop.Recover(ctx, w.cfg, w.journal, 0)
+	check("recovery", err)
 	// Every other time it is the same process, which lost its journal and leads again.
 	if w.hands == nil || w.steps%2 == 0 {
-		w.hands = &local.Hands{GPUs: w.driver, Programs: w.machines}
+		w.hands = w.newHands()
 	}
 	w.hands.Anew()
 	w.srv = &server{writer: writer, twin: twin, watching: map[work.Owner]bool{}, hands: w.hands}
-	if err := w.ledger.Add(writer.Engine, nil); err != nil { // the time of its last fact
-		return broke("replay", "%v", err)
-	}
-	if err := w.same(); err != nil {
-		return err
-	}
+	check("replay", w.ledger.Add(writer.Engine, nil)) // the time of its last fact
+	w.same()
 	var owners []work.Owner
 	seen, _ := w.machines.List(ctx)
 	for _, st := range seen {
@@ -78,18 +82,14 @@ func (w *world) restart() error {
 	}
 	w.post("start", engine.Resume{})
 	w.post("start", engine.ProcessesSeen{Site: "fake", Owners: owners})
-	return w.nothingLost()
+	w.nothingLost()
 }
 
 // same compares what the journal gives with the state, byte for byte.
-func (w *world) same() error {
-	if w.bug.blind {
-		return nil
+func (w *world) same() {
+	if !w.hooks.skipCompare {
+		check("replay", w.ledger.Same(w.srv.writer.Engine))
 	}
-	if err := w.ledger.Same(w.srv.writer.Engine); err != nil {
-		return broke("replay", "%v", err)
-	}
-	return nil
 }
 
 // crash ends the server at once. What is under way happened, or did not; nobody hears of it.
@@ -134,8 +134,8 @@ func (w *world) report() {
 	if w.srv == nil || w.cutOff[1] {
 		return
 	}
-	for _, o := range sorted(keys(w.srv.watching)) {
-		id := runner.ID{Task: uint64(o.Task), Epoch: o.Epoch, Member: o.Member}
+	for _, o := range slices.SortedFunc(maps.Keys(w.srv.watching), compareOwners) {
+		id := local.IDOf(work.Want{Owner: o})
 		if m := w.machines.known(id); m != nil && (m.runs() || w.away[m.host]) {
 			continue
 		}
@@ -149,115 +149,77 @@ func (w *world) report() {
 	}
 }
 
-func keys(m map[work.Owner]bool) (out []work.Owner) {
-	for o := range m { // order: sorted by whoever calls
-		out = append(out, o)
-	}
-	return out
+func compareOwners(a, b work.Owner) int {
+	return cmp.Or(cmp.Compare(a.Task, b.Task), cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Member, b.Member))
 }
 
-// apply hands events to the writer together, and does with the outcome what a host does.
-func (w *world) apply(calls ...call) error {
+// send applies one event whose reply is not needed.
+func (w *world) send(ev engine.Event) { w.apply(call{ev: ev}) }
+
+// apply gives events to the writer as one batch, checks the result, and sends the replies and commands.
+func (w *world) apply(calls ...call) {
 	s := w.srv
 	evs := make([]engine.Event, len(calls))
-	w.resuming, w.returning = false, false
 	for i, c := range calls {
 		evs[i] = c.ev
 		w.note("step %d, %s: %T %+v", w.steps, w.clock().Sub(begins), c.ev, c.ev)
-		switch c.ev.(type) {
-		case engine.Resume:
-			w.resuming = true
-		case engine.Inventory:
-			w.returning = true
-		}
+	}
+	if w.hooks.beforeApply != nil {
+		w.hooks.beforeApply(evs)
 	}
 	fate := w.disk.next
 	b, err := s.writer.Apply(context.Background(), w.clock(), evs...)
-	if err := w.heard(s, evs); err != nil {
-		return err
-	}
-	if err != nil {
+	w.heard(s, evs)
+	if err != nil { // the server's state counts for nothing now, and callers learn that the result is unknown
 		w.fault(fateNames[fate])
-		return w.failed(calls, err)
-	}
-	// After a failed append its state counts for nothing: then the next server is asked.
-	if err := w.known(s.writer.Engine); err != nil {
-		return err
+		w.crash()
+		b = loop.Batch{Replies: slices.Repeat([]loop.Reply{{Err: work.Errorf(work.CodeUnavailable, "%s", err)}}, len(calls))}
+	} else {
+		w.known(s.writer.Engine)
 	}
 	if b.Unsaved != nil {
 		w.fault(fateNames[noSnap])
 	}
-	if err := w.leave(calls, b); err != nil {
-		return err
-	}
-	if w.disk.lied { // a planted bug: all that left before the append failed
-		w.disk.lied = false
-		w.crash()
-	}
-	return nil
-}
-
-// failed ends a server whose journal failed: who waits is told that nothing is certain.
-func (w *world) failed(calls []call, err error) error {
-	w.crash()
-	for _, c := range calls {
-		if c.replied != nil {
-			if err := c.replied(loop.Reply{Err: work.Errorf(work.CodeUnavailable, "%s", err)}); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-// leave lets replies and commands go.
-func (w *world) leave(calls []call, b loop.Batch) error {
 	for i, c := range calls {
 		if c.replied != nil {
-			if err := c.replied(b.Replies[i]); err != nil {
-				return err
-			}
+			c.replied(b.Replies[i])
 		}
 	}
 	for _, c := range b.Commands {
 		w.command(c)
 	}
-	return nil
+	if w.hooks.afterApply != nil {
+		w.hooks.afterApply()
+	}
 }
 
 // command puts a command into its owner's lane.
 func (w *world) command(c work.Want) {
 	s := w.srv
 	w.note("    > %s %+v", c.Do, c)
-	if w.bug.order != nil && !w.bug.order(w, c) {
+	if w.hooks.command != nil && !w.hooks.command(c) {
 		return
 	}
 	if c.Do != work.Watch && c.Do != work.Stop && c.Do != work.Free { // those bring nothing back
 		s.told = append(s.told, c)
 	}
-	if err := s.hands.Accept(c); err != nil && !w.bug.credulous {
+	if err := s.hands.Accept(c); err != nil {
 		w.note("      refused: %s", err)
 		return
 	}
 	if i := slices.IndexFunc(s.lanes, func(l *lane) bool { return l.owner == c.Owner }); i >= 0 {
 		s.lanes[i].todo = append(s.lanes[i].todo, c)
-		if w.bug.unordered {
-			slices.Reverse(s.lanes[i].todo)
-		}
 		return
 	}
 	s.lanes = append(s.lanes, &lane{owner: c.Owner, todo: []work.Want{c}})
 }
 
 // heard lets the ledger see what the disk holds of the last append, and checks everything.
-func (w *world) heard(s *server, evs []engine.Event) error {
-	e := s.writer.Engine
+func (w *world) heard(s *server, evs []engine.Event) {
 	var facts []engine.Fact
 	for _, rec := range w.disk.take() {
 		_, f, err := engine.Decode(rec)
-		if err != nil {
-			return broke("replay", "%v", err)
-		}
+		check("replay", err)
 		facts = append(facts, f)
 		w.kinds[f.Kind()]++
 		w.note("    + %s", rec)
@@ -266,22 +228,15 @@ func (w *world) heard(s *server, evs []engine.Event) error {
 		w.digest = w.digest*31 + h.Sum64()
 	}
 	w.facts += len(facts)
-	if err := w.sameDecisions(s, evs); err != nil {
-		return err
-	}
-	if err := w.ledger.Add(e, facts); err != nil {
-		return broke("doubled", "%v", err)
-	}
+	w.sameDecisions(s, evs)
+	check("doubled", w.ledger.Add(s.writer.Engine, facts))
 	if err := s.writer.Check(); err != nil {
-		return broke("invariant", "after %T: %v", evs[0], err)
+		fail("invariant", "after %T: %v", evs[0], err)
 	}
-	if err := w.truths(facts); err != nil {
-		return err
-	}
+	w.truths(facts)
 	if len(facts) > 0 && w.facts/compareEvery != (w.facts-len(facts))/compareEvery {
-		return w.same()
+		w.same()
 	}
-	return nil
 }
 
 // compareEvery is how many facts there are between two comparisons of whole states; there is
@@ -289,25 +244,22 @@ func (w *world) heard(s *server, evs []engine.Event) error {
 const compareEvery = 8
 
 // sameDecisions gives the same events to the twin: it decides the same.
-func (w *world) sameDecisions(s *server, evs []engine.Event) error {
+func (w *world) sameDecisions(s *server, evs []engine.Event) {
 	n, tried := 0, w.disk.tried
 	w.disk.tried = nil
 	for _, f := range s.twin.Decide(w.clock(), evs...).Facts {
 		b, err := engine.Encode(s.twin.Engine.Now(), f)
-		if err != nil {
-			return err
-		}
+		check("broken", err)
 		if n >= len(tried) || !bytes.Equal(b, tried[n]) {
 			was := "nothing"
 			if n < len(tried) {
 				was = string(tried[n])
 			}
-			return broke("undecided", "the same events gave other facts after %T: %s and %s", evs[0], was, b)
+			fail("undecided", "the same events gave other facts after %T: %s and %s", evs[0], was, b)
 		}
 		n++
 	}
 	if n != len(tried) {
-		return broke("undecided", "the same events gave %d facts and %d", len(tried), n)
+		fail("undecided", "the same events gave %d facts and %d", len(tried), n)
 	}
-	return nil
 }

@@ -1,10 +1,6 @@
 package storm
 
-import (
-	"slices"
-
-	"github.com/gpupool/gpupool/internal/core/gpu"
-)
+import "slices"
 
 // shrinkTries bounds how often a history is played again to make it shorter.
 const shrinkTries = 1500
@@ -12,13 +8,13 @@ const shrinkTries = 1500
 // shrink returns the shortest history that it can find in which the same kind of thing goes
 // wrong: steps are left out, many at a time, then fewer, then one by one (delta debugging).
 // Each step has a seed of its own, so what is left does what it did.
-func shrink(p plan, kind string, fails func(plan) string) plan {
+func shrink(p plan, kind string) plan {
 	tries := 0
 	still := func(steps []step) bool {
 		tries++
 		q := p
 		q.steps = steps
-		return fails(q) == kind
+		return play(q, nil).kind == kind
 	}
 	for size := (len(p.steps) + 1) / 2; size > 0 && tries < shrinkTries; {
 		cut := false
@@ -30,22 +26,10 @@ func shrink(p plan, kind string, fails func(plan) string) plan {
 			}
 			at = end
 		}
-		switch {
-		case !cut || size > len(p.steps):
+		// After a cut the same size is tried again, because what is left may have needed what was cut.
+		if !cut || size > len(p.steps) {
 			size = min(size/2, (len(p.steps)+1)/2)
-		case size == 1: // once more, as what was left out may have been what another was needed for
 		}
 	}
 	return p
-}
-
-// failing plays a history and returns the kind of what went wrong, or "".
-func failing(geometries []*gpu.Geometry, bug *planted) func(plan) string {
-	return func(p plan) string {
-		w, err := newWorld(p, geometries, bug)
-		if err != nil {
-			return ""
-		}
-		return kindOf(w.play())
-	}
 }

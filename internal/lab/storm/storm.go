@@ -14,21 +14,16 @@ package storm
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
-	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
+	"github.com/gpupool/gpupool/internal/lab/scenario"
 )
 
 // DefaultSteps is how many steps a history has unless told otherwise.
@@ -39,11 +34,10 @@ const keptFailures = 5
 
 // Options say what is played. Zero values mean the defaults.
 type Options struct {
-	Seeds   int    // histories; default 1000
-	Seed    uint64 // of the first; the others follow
-	Steps   int    // of each history; default DefaultSteps
-	Workers int    // histories at a time; default as many as there are cores
-	Keep    string // folder for what failed: a log for each; "" = nowhere
+	Seeds int    // histories; default 1000
+	Seed  uint64 // of the first; the others follow
+	Steps int    // of each history; default DefaultSteps
+	Keep  string // folder for what failed: a log for each; "" = nowhere
 
 	// Progress is told how many histories were played, of how many. May be nil.
 	Progress func(done, total int)
@@ -83,69 +77,27 @@ type outcome struct {
 	faults              map[Fault]int
 	kinds               map[string]int
 	digest              uint64
-	err                 error
+	violation           // zero if there was none
 }
 
-// Run plays the histories, as many at a time as there are workers.
+// Run plays the histories, one on each core.
 func Run(ctx context.Context, o Options) (*Result, error) {
-	o.Seeds, o.Steps, o.Workers = cmp.Or(o.Seeds, 1000), cmp.Or(o.Steps, DefaultSteps), cmp.Or(o.Workers, runtime.GOMAXPROCS(0))
-	return run(ctx, o, &planted{})
-}
-
-func run(ctx context.Context, o Options, bug *planted) (*Result, error) {
+	o.Seeds, o.Steps = cmp.Or(o.Seeds, 1000), cmp.Or(o.Steps, DefaultSteps)
 	start := time.Now()
-	geometries := models()
-	outs := make([]outcome, o.Seeds)
-	var mu sync.Mutex
-	next, done := 0, 0
-	var workers errgroup.Group
-	for range min(o.Workers, o.Seeds) {
-		workers.Go(func() error {
-			for {
-				mu.Lock()
-				i := next
-				next++
-				mu.Unlock()
-				if i >= o.Seeds {
-					return nil
-				}
-				if err := ctx.Err(); err != nil {
-					return err
-				}
-				out, err := playOne(planOf(o.Seed+uint64(i), o.Steps), geometries, bug)
-				if err != nil {
-					return err
-				}
-				mu.Lock()
-				outs[i] = out
-				done++
-				if o.Progress != nil {
-					o.Progress(done, o.Seeds)
-				}
-				mu.Unlock()
-			}
-		})
-	}
-	if err := workers.Wait(); err != nil {
+	outs, err := scenario.Run(ctx, o.Seeds, o.Progress, func(_ context.Context, i int) (outcome, error) {
+		return play(planOf(o.Seed+uint64(i), o.Steps), nil), nil
+	})
+	if err != nil {
 		return nil, err
 	}
 	r := o.sum(outs)
 	for i := range r.Failures {
-		if err := o.describe(&r.Failures[i], geometries, bug); err != nil {
+		if err := o.describe(&r.Failures[i]); err != nil {
 			return nil, err
 		}
 	}
 	r.TookS = time.Since(start).Seconds()
 	return r, nil
-}
-
-func playOne(p plan, geometries []*gpu.Geometry, bug *planted) (outcome, error) {
-	w, err := newWorld(p, geometries, bug)
-	if err != nil {
-		return outcome{}, err
-	}
-	err = w.play()
-	return outcome{w.steps, w.facts, len(w.clients.tasks), w.faults, w.kinds, w.digest, err}, nil
 }
 
 // sum adds the outcomes up, in the order of their seeds.
@@ -161,22 +113,18 @@ func (o Options) sum(outs []outcome) *Result {
 			r.Happened[k] += n
 		}
 		digest = digest*1_000_003 + x.digest
-		if x.err == nil {
+		if x.kind == "" {
 			continue
 		}
 		r.Violations++
-		v, is := errors.AsType[*violation](x.err)
-		if !is {
-			v = &violation{"broken", x.err.Error()}
-		}
-		switch v.kind {
+		switch x.kind {
 		case "lost":
 			r.Lost++
 		case "doubled":
 			r.Doubled++
 		}
 		if seed := o.Seed + uint64(i); len(r.Failures) < keptFailures {
-			r.Failures = append(r.Failures, Failure{Seed: seed, Kind: v.kind, What: v.what, Step: x.steps,
+			r.Failures = append(r.Failures, Failure{Seed: seed, Kind: x.kind, What: x.what, Step: x.steps,
 				Again: fmt.Sprintf("gpupool lab storm --seeds 1 --seed %d --steps %d", seed, o.Steps)})
 		}
 	}
@@ -185,27 +133,17 @@ func (o Options) sum(outs []outcome) *Result {
 }
 
 // describe shrinks a history that failed and writes down what is left of it.
-func (o Options) describe(f *Failure, geometries []*gpu.Geometry, bug *planted) error {
+func (o Options) describe(f *Failure) error {
 	p := planOf(f.Seed, o.Steps)
 	p.steps = p.steps[:min(f.Step, len(p.steps))]
-	fails := failing(geometries, bug)
-	if fails(p) != f.Kind {
+	if play(p, nil).kind != f.Kind {
 		return nil // it takes more than its steps: that is told as it is
 	}
-	p = shrink(p, f.Kind, fails)
+	p = shrink(p, f.Kind)
 	f.Shrunk = len(p.steps)
-	w, err := newWorld(p, geometries, bug)
-	if err != nil {
-		return err
-	}
 	var log strings.Builder
-	w.log = &log
 	fmt.Fprintf(&log, "%s: %s, shrunk to %d steps\n", f.Again, f.Kind, f.Shrunk)
-	if err := w.play(); err != nil {
-		if v, is := errors.AsType[*violation](err); is {
-			f.What = v.what
-		}
-	}
+	f.What = play(p, &log).what
 	if o.Keep == "" {
 		return nil
 	}

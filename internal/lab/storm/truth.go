@@ -31,19 +31,16 @@ func newTruth() truth {
 }
 
 // truths checks new facts against what happened.
-func (w *world) truths(facts []engine.Fact) error {
+func (w *world) truths(facts []engine.Fact) {
 	for _, f := range facts {
-		if err := w.isTrue(f); err != nil {
-			return err
-		}
+		w.isTrue(f)
 	}
 	if w.machines.doubled > 0 {
-		return broke("doubled", "%d processes were started at an epoch that had run before", w.machines.doubled)
+		fail("doubled", "%d processes were started at an epoch that had run before", w.machines.doubled)
 	}
-	return nil
 }
 
-func (w *world) isTrue(f engine.Fact) error {
+func (w *world) isTrue(f engine.Fact) {
 	switch f := f.(type) {
 	case engine.HostJoined:
 		w.truth.hosts = append(w.truth.hosts, f.Host.Name)
@@ -64,29 +61,29 @@ func (w *world) isTrue(f engine.Fact) error {
 		}
 	case engine.Started:
 		if m := w.memberOf(f.Owner); m == nil || m.refused {
-			return broke("untrue", "member %s is said to run, and was never started", f.Owner)
+			fail("untrue", "member %s is said to run, and was never started", f.Owner)
 		}
 	case engine.Exited:
-		return w.trueExit(f)
+		w.trueExit(f)
 	case engine.Freed:
-		if w.stands(f.Owner) {
-			return broke("untrue", "%s is said to be freed, and its slices stand", f.Owner)
+		if slices.ContainsFunc(w.look().Parts, func(p engine.SeenPart) bool { return p.Owner == f.Owner }) {
+			fail("untrue", "%s is said to be freed, and its slices stand", f.Owner)
 		}
 	case engine.Closing:
 		if f.Reason.Code == work.HostLost && w.answersLate(f) {
-			return broke("untrue", "the lease of task %d at epoch %d closes, and its host only does not answer: %s", f.Task, f.Epoch, f.Reason.Msg)
+			fail("untrue", "the lease of task %d at epoch %d closes, and its host only does not answer: %s", f.Task, f.Epoch, f.Reason.Msg)
 		}
 		if w.truth.placed[epoch{f.Task, f.Epoch}] {
 			switch f.Reason.Code {
 			case work.CarveFailed, work.AllocTimeout, work.StartFailed, work.HostLost, work.MoveFailed:
-				return broke("stuck", "nothing fails any more, and the lease of task %d at epoch %d closes: %s", f.Task, f.Epoch, f.Reason.Msg)
+				fail("stuck", "nothing fails any more, and the lease of task %d at epoch %d closes: %s", f.Task, f.Epoch, f.Reason.Msg)
 			}
 		}
 	case engine.Became:
 		waited := w.truth.queued[f.Task] // then its lease was left behind before, perhaps with a host
 		w.truth.queued[f.Task] = f.State == work.Queued
 		if !waited && (f.State.Terminal() || f.State == work.Queued) {
-			return w.trueEnd(f)
+			w.trueEnd(f)
 		}
 	case engine.Forgotten:
 		for _, id := range f.Tasks {
@@ -96,7 +93,6 @@ func (w *world) isTrue(f engine.Fact) error {
 			}
 		}
 	}
-	return nil
 }
 
 // answersLate reports whether a host of a lease was just said to be there, and not to answer, and no
@@ -130,83 +126,67 @@ func (w *world) memberOf(o work.Owner) *member {
 }
 
 // trueExit: a member that is said to have ended has, and as is said.
-func (w *world) trueExit(f engine.Exited) error {
+func (w *world) trueExit(f engine.Exited) {
 	m := w.memberOf(f.Owner)
 	switch {
 	case strings.HasPrefix(f.Exit.Lost, "never started") && m != nil && !m.refused:
-		return broke("doubled", "member %s ran, and is said to have %s", f.Owner, f.Exit.Lost)
-	case f.Exit.Lost != "" && (m == nil || m.refused || m.exit != nil):
-		return nil
+		fail("doubled", "member %s ran, and is said to have %s", f.Owner, f.Exit.Lost)
+	case f.Exit.Lost != "" && (m == nil || m.refused || m.exit != nil): // nothing is claimed of how it ended
 	case m == nil:
-		return broke("untrue", "member %s is said to have ended, and never ran", f.Owner)
+		fail("untrue", "member %s is said to have ended, and never ran", f.Owner)
 	case m.exit == nil:
-		return broke("untrue", "member %s is said to have ended, and runs", f.Owner)
+		fail("untrue", "member %s is said to have ended, and runs", f.Owner)
 	case m.exit.Code != f.Exit.Code || m.exit.Signal != f.Exit.Signal:
-		return broke("untrue", "member %s ended with %+v, and is said to have ended with %+v", f.Owner, *m.exit, f.Exit)
+		fail("untrue", "member %s ended with %+v, and is said to have ended with %+v", f.Owner, *m.exit, f.Exit)
 	}
-	return nil
 }
 
 // trueEnd: when a task ends or is in line again, no member of its lease runs on a host that
 // the engine sees. A task that was interrupted has not succeeded.
-func (w *world) trueEnd(f engine.Became) error {
+func (w *world) trueEnd(f engine.Became) {
 	o := work.Owner{Task: f.Task, Epoch: w.truth.newest[f.Task]}
 	for ; ; o.Member++ {
 		m := w.memberOf(o)
 		switch {
 		case m == nil:
-			return nil
+			return
 		case m.stopping && f.State == work.Succeeded:
-			return broke("lost", "task %d has succeeded, but its member %s was interrupted by a stop signal", f.Task, m.owner())
+			fail("lost", "task %d has succeeded, but its member %s was interrupted by a stop signal", f.Task, m.owner())
 		case m.runs() && w.truth.up[m.host]:
-			return broke("untrue", "task %d is %s, and its member %s runs on %s", f.Task, f.State, m.owner(), m.host)
+			fail("untrue", "task %d is %s, and its member %s runs on %s", f.Task, f.State, m.owner(), m.host)
 		}
 	}
-}
-
-// stands reports whether the driver has slices for an owner, as far as it can be reached.
-func (w *world) stands(o work.Owner) bool {
-	for _, p := range w.look().Parts {
-		if p.Owner == o {
-			return true
-		}
-	}
-	return false
 }
 
 // known: every task that was acknowledged is there, as it was submitted, until it has ended
 // and is forgotten.
-func (w *world) known(e *engine.Engine) error {
+func (w *world) known(e *engine.Engine) {
 	for _, id := range w.clients.tasks {
 		r := w.clients.byTask[id]
 		switch t := e.Task(id); {
 		case t == nil && w.truth.forgotten[id]:
 		case t == nil:
-			return broke("lost", "task %d was acknowledged, and is not known", id)
+			fail("lost", "task %d was acknowledged, and is not known", id)
 		case markOf(t.Spec) != r.mark:
-			return broke("lost", "task %d was acknowledged for request %s, and is that of %s", id, r.mark, markOf(t.Spec))
+			fail("lost", "task %d was acknowledged for request %s, and is that of %s", id, r.mark, markOf(t.Spec))
 		case t.State.Terminal() && r.cancelled[id] && t.State != work.StateCancel:
-			return broke("lost", "the cancellation of task %d was acknowledged, and it is %s", id, t.State)
+			fail("lost", "the cancellation of task %d was acknowledged, and it is %s", id, t.State)
 		}
 	}
-	return nil
 }
 
 // nothingLost checks, once a server has recovered, what was acknowledged, and that no request
 // became two tasks.
-func (w *world) nothingLost() error {
+func (w *world) nothingLost() {
 	e := w.srv.writer.Engine
-	if err := w.known(e); err != nil {
-		return err
-	}
+	w.known(e)
 	tasks := map[string]int{}
 	for _, t := range e.Tasks() {
 		tasks[markOf(t.Spec)]++
 	}
 	for _, r := range w.clients.requests {
 		if n := tasks[r.mark]; n > r.size && r.spec.Key != "" {
-			return broke("doubled", "request %s with key %s became %d tasks, and asked for %d", r.mark, r.spec.Key, n, r.size)
+			fail("doubled", "request %s with key %s became %d tasks, and asked for %d", r.mark, r.spec.Key, n, r.size)
 		}
 	}
-	return nil
 }

@@ -2,20 +2,24 @@ package storm
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"runtime/debug"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/journal"
 	"github.com/gpupool/gpupool/internal/journal/memory"
+	"github.com/gpupool/gpupool/internal/lab/sim"
+	"github.com/gpupool/gpupool/internal/lab/workload"
 	"github.com/gpupool/gpupool/internal/server/loop"
 	"github.com/gpupool/gpupool/internal/site/driver/fake"
 	"github.com/gpupool/gpupool/internal/site/local"
+	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
 // Fault names a kind of fault.
@@ -34,20 +38,21 @@ type world struct {
 	driver   *fake.Driver
 	machines *machines
 	disk     *disk
+	journal  journal.Journal // the disk, as servers see it
+	newHands func() hands
 	away     map[string]bool
 	broken   map[string]bool
 	cutOff   [2]bool // driver, runner: calls do not come back
 
-	srv     *server      // nil: it is down
-	hands   *local.Hands // of the last server
+	srv     *server // nil: it is down
+	hands   hands   // of the last server
 	clients clients
 	truth   truth
 	ledger  *engine.Ledger
 	log     *strings.Builder // nil: not kept
-	bug     *planted
+	hooks   hooks
 
-	seen                *engine.Inventory // what is delivered now
-	resuming, returning bool              // what is taken lets a restart, or the return of a host, give commands again
+	seen *engine.Inventory // what is delivered now
 
 	gentle bool // nothing fails now
 	healed bool // nothing fails any more, and what failed before has had its effects
@@ -59,90 +64,99 @@ type world struct {
 	every  int // facts between snapshots
 }
 
+// hooks are where mutation tests plant bugs, beside world.journal and world.newHands. All are zero in a real storm.
+type hooks struct {
+	answer      func(engine.Event) engine.Event // replaces an answer; nil drops it
+	command     func(work.Want) bool            // false drops a command
+	beforeApply func([]engine.Event)
+	afterApply  func()
+	skipCompare bool // whole states are not compared, so that another check must find the bug
+}
+
 // violation is something that must always hold and did not.
 type violation struct {
-	kind string // "invariant", "replay", "lost", "doubled", "untrue", "leaked", "stuck", "undecided", "panic", "recovery"
+	kind string // "invariant", "replay", "lost", "doubled", "untrue", "leaked", "stuck", "undecided", "panic", "recovery", "broken"
 	what string
 }
 
-func (v *violation) Error() string { return v.kind + ": " + v.what }
+// fail ends the simulation with a violation, as t.Fatal ends a test: it unwinds to play.
+func fail(kind, format string, args ...any) {
+	panic(&violation{kind, fmt.Sprintf(format, args...)})
+}
 
-func broke(kind, format string, args ...any) error {
-	return &violation{kind, fmt.Sprintf(format, args...)}
+// check fails with a violation of that kind unless err is nil.
+func check(kind string, err error) {
+	if err != nil {
+		fail(kind, "%v", err)
+	}
 }
 
 // models are those of the GPUs in a storm. Their tables are read only.
-func models() (out []*gpu.Geometry) {
-	for _, m := range gpu.Builtin() {
-		if m.Key == "H100-80GB" || m.Key == "T4" {
-			out = append(out, gpu.NewGeometry(m))
-		}
-	}
-	return out
-}
+var models = sync.OnceValue(func() []*gpu.Geometry { return sim.Geometries("H100-80GB", "T4") })
 
 // begins is when histories begin: when those in testdata/scenarios do.
 var begins = work.TimeOf(time.Date(2026, 12, 1, 8, 0, 0, 0, time.UTC))
 
-func newWorld(p plan, geometries []*gpu.Geometry, bug *planted) (*world, error) {
-	w := &world{plan: p, now: begins, away: map[string]bool{}, broken: map[string]bool{}, faults: map[Fault]int{}, kinds: map[string]int{}, bug: bug,
-		cfg: engine.Config{Models: geometries, KeepEnded: 20, AllocRetries: 3}}
+// setUp draws the cluster and its settings.
+func (w *world) setUp() {
 	w.rng = rand.New(&w.pcg)
-	w.pcg.Seed(p.seed, 4)
+	w.pcg.Seed(w.plan.seed, 4)
 	w.every = 10 + w.rng.IntN(100)
-	for h := range 2 + w.rng.IntN(2) {
-		info := gpu.HostInfo{Name: fmt.Sprintf("h%d", h), Driver: "fake", CPUMilli: 16000, MemMiB: 64 << 10}
-		if p.temper.idle {
-			info.CPUMilli, info.MemMiB = 64000, 512<<10
+	for i := range 2 + w.rng.IntN(2) {
+		h := workload.Host{Name: fmt.Sprintf("h%d", i), GPUs: 1 + w.rng.IntN(4), Model: "H100-80GB", CPUMilli: 16000, MemoryMiB: 64 << 10}
+		if w.plan.temper.idle {
+			h.CPUMilli, h.MemoryMiB = 64000, 512<<10
 		}
-		model := "H100-80GB"
-		if h == 2 {
-			model = "T4"
+		if i == 2 {
+			h.Model = "T4"
 		}
-		for g := range 1 + w.rng.IntN(4) {
-			info.GPUs = append(info.GPUs, gpu.GPUInfo{ID: fmt.Sprintf("h%d-%d", h, g), Model: model})
-		}
-		w.hosts = append(w.hosts, info)
+		w.hosts = append(w.hosts, sim.FakeHost(h))
 	}
 	var err error
 	none := fake.Times{SetMIG: -1, SetMIGSlow: -1, Create: -1, Destroy: -1, Whole: -1, Share: -1}
-	if w.driver, err = fake.New(w.hosts, gpu.Builtin(), fake.Options{Times: none}); err != nil {
-		return nil, err
-	}
-	w.machines = newMachines(w.driver, bug)
-	w.disk = &disk{Journal: memory.New(), bug: bug}
+	w.driver, err = fake.New(w.hosts, gpu.Builtin(), fake.Options{Times: none})
+	check("broken", err)
+	w.machines = &machines{driver: w.driver, members: map[runner.ID]*member{}}
+	w.newHands = func() hands { return &local.Hands{GPUs: w.driver, Programs: w.machines} }
+	w.disk = &disk{Journal: memory.New()}
+	w.journal = w.disk
 	w.ledger = engine.NewLedger(w.cfg)
 	w.clients = clients{byTask: map[work.TaskID]*request{}}
 	w.truth = newTruth()
-	return w, nil
+	if w.plan.mutate != nil {
+		w.plan.mutate(w)
+	}
 }
 
-// play plays the history to its end and returns what did not hold, if anything.
-func (w *world) play() (err error) {
+// play simulates a plan until its end or its first violation. log may be nil.
+func play(p plan, log *strings.Builder) (out outcome) {
+	w := &world{plan: p, now: begins, log: log, away: map[string]bool{}, broken: map[string]bool{}, faults: map[Fault]int{}, kinds: map[string]int{},
+		cfg: engine.Config{Models: models(), KeepEnded: 20, AllocRetries: 3}}
 	defer func() {
-		if r := recover(); r != nil {
-			err = broke("panic", "%v\n%s", r, where(debug.Stack()))
+		out = outcome{steps: w.steps, facts: w.facts, acked: len(w.clients.tasks), faults: w.faults, kinds: w.kinds, digest: w.digest}
+		switch r := recover().(type) {
+		case nil:
+		case *violation:
+			out.violation = *r
+		default:
+			out.violation = violation{"panic", fmt.Sprintf("%v\n%s", r, where(debug.Stack()))}
 		}
 	}()
-	if err := w.restart(); err != nil {
-		return err
-	}
+	w.setUp()
+	w.restart()
 	for _, ev := range []engine.Event{engine.SetPools{Pools: w.somePools()}, engine.SetTenant{Tenant: w.tenant("a")}, engine.SetTenant{Tenant: w.tenant("b")},
 		engine.SetTenant{Tenant: w.tenant("c")}, w.look()} {
-		if err := w.apply(call{ev: ev}); err != nil {
-			return err
-		}
+		w.send(ev)
 	}
-	for _, s := range w.plan.steps {
+	for _, s := range p.steps {
 		w.pcg.Seed(s.seed, 5)
 		w.steps++
 		w.now = w.now.Add(time.Duration(w.rng.IntN(1500)) * time.Millisecond)
-		if err := w.act(s.act); err != nil {
-			return err
-		}
+		w.act(s.act)
 	}
-	w.pcg.Seed(w.plan.seed, 6)
-	return w.drain()
+	w.pcg.Seed(p.seed, 6)
+	w.drain()
+	return out
 }
 
 // where is the part of a stack that says where a panic came from.
@@ -158,6 +172,9 @@ func where(stack []byte) string {
 }
 
 func (w *world) chance(percent int) bool { return w.rng.IntN(100) < percent }
+
+// faulty reports whether faults may be injected now.
+func (w *world) faulty() bool { return !w.plan.temper.calm && !w.gentle }
 
 func pick[T any](w *world, xs ...T) T { return xs[w.rng.IntN(len(xs))] }
 
@@ -183,12 +200,4 @@ func (w *world) look() engine.Inventory {
 		panic(err) // no fault of Observe is ever asked for
 	}
 	return loop.Inventory("fake", inv)
-}
-
-// kindOf is the kind of a violation, or "" for another error.
-func kindOf(err error) string {
-	if v, ok := errors.AsType[*violation](err); ok {
-		return v.kind
-	}
-	return ""
 }

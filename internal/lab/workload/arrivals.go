@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sort"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // window is how long a client's rate is taken to stay the same.
@@ -22,13 +24,7 @@ type client struct {
 	cv   []float64 // coefficient of variation of the gaps in it
 }
 
-func (c *client) mean() float64 {
-	sum := 0.0
-	for _, r := range c.rate {
-		sum += r
-	}
-	return sum / float64(len(c.rate))
-}
+func (c *client) mean() float64 { return stats.Mean(c.rate) }
 
 // days is the number of days at which a pattern can begin.
 func (c *client) days() int { return max(1, len(c.rate)/int(24*time.Hour/window)) }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"math/rand/v2"
 	"os"
@@ -64,17 +65,13 @@ func DrawAsked(dir string, o AskedOptions) (*Asked, error) {
 	}
 	s, from := fitted(o.Seed), []string{"popularity by formula", "bursts by formula"}
 	if dir != "" {
-		f, err := OpenFile(filepath.Join(dir, filepath.FromSlash(popularityFile)))
+		counts, err := parseFile(filepath.Join(dir, filepath.FromSlash(popularityFile)), func(_ string, r io.Reader) ([]float64, error) {
+			return readPopularity(popularityFile, r)
+		})
 		if err == nil {
-			s.counts, err = readPopularity(popularityFile, f)
-			f.Close()
-			from[0] = "measured popularity (genai2026)"
-		}
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			s.counts, s.zipf, from[0] = counts, fitZipf(counts), "measured popularity (genai2026)"
+		} else if !errors.Is(err, fs.ErrNotExist) {
 			return nil, err
-		}
-		if s.counts != nil {
-			s.zipf = fitZipf(s.counts)
 		}
 		name := filepath.Join(dir, filepath.FromSlash(clientsFile))
 		if _, err := os.Stat(name); err == nil {
@@ -112,20 +109,16 @@ var askedColumns = [][4]string{
 
 // ReadAsked reads requests from a CSV file of Aegaeon's workloads, Azure's traces or genai2026.
 func ReadAsked(file string, seed uint64) (*Asked, error) {
-	f, err := OpenFile(file)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	tab, err := NewTable(file, f)
-	if err != nil {
-		return nil, err
-	}
-	return tab.anyAsked(rand.New(rand.NewPCG(seed, 0x7ead)))
+	return parseFile(file, func(path string, r io.Reader) (*Asked, error) {
+		return newTable(path, r, input.TableOptions{}).anyAsked(rand.New(rand.NewPCG(seed, 0x7ead)))
+	})
 }
 
 // anyAsked reads requests in the format that the header tells.
-func (t *Table) anyAsked(rng *rand.Rand) (*Asked, error) {
+func (t *table) anyAsked(rng *rand.Rand) (*Asked, error) {
+	if t.err != nil {
+		return nil, t.err
+	}
 	known := slices.IndexFunc(askedColumns, func(c [4]string) bool {
 		return !slices.ContainsFunc(c[:], func(name string) bool { return name != "" && !t.Has(name) })
 	})
@@ -135,40 +128,31 @@ func (t *Table) anyAsked(rng *rand.Rand) (*Asked, error) {
 	return t.asked(askedColumns[known], rng)
 }
 
-func (t *Table) asked(columns [4]string, rng *rand.Rand) (*Asked, error) {
+func (t *table) asked(columns [4]string, rng *rand.Rand) (*Asked, error) {
 	out, models := &Asked{How: "requests as recorded in " + t.path}, map[string]int{}
 	if columns[2] == "" {
 		out.How += "; tokens as in Aegaeon's workloads"
 	}
-	err := t.Each(func() error {
+	err := t.eachRow(func() {
 		at, err := clock(t.Text(columns[0]))
 		if err != nil {
-			return t.Bad("%s: expected a time such as 2026-11-16 18:15:46.68 or 18:15:46.68, got %q", columns[0], t.Text(columns[0]))
+			t.reject("%s: expected a time such as 2026-11-16 18:15:46.68 or 18:15:46.68, got %q", columns[0], t.Text(columns[0]))
 		}
 		name := t.Text(columns[1])
 		if columns[1] != "" && name == "" {
-			return nil // a request that names no model
+			return // a request that names no model
 		}
 		if _, ok := models[name]; !ok {
 			models[name] = len(models)
 		}
 		prompt, answer := Tokens(rng)
 		if columns[2] != "" {
-			p, err := t.Count(columns[2], maxTokens)
-			if err != nil {
-				return err
-			}
-			a, err := t.Count(columns[3], maxTokens)
-			if err != nil {
-				return err
-			}
-			prompt, answer = max(1, int(p)), max(1, int(a))
+			prompt, answer = max(1, int(t.count(columns[2], maxTokens))), max(1, int(t.count(columns[3], maxTokens)))
 		}
 		if len(out.Requests) == maxRequests {
-			return t.Bad("expected at most %d requests", maxRequests)
+			t.reject("expected at most %d requests", maxRequests)
 		}
 		out.Requests = append(out.Requests, Ask{at, models[name], prompt, answer})
-		return nil
 	})
 	if err == nil && len(out.Requests) == 0 {
 		err = &Error{Path: t.path, Msg: "it holds no request that names a model"}

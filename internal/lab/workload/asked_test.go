@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/input"
 )
 
 func TestReadAsked(t *testing.T) {
@@ -100,10 +102,7 @@ func FuzzAsked(f *testing.F) {
 	f.Add("request time,model name,input length,output length\n00:00:00.054,m,1514,380\n")
 	f.Add("timestamp,contexttokens,generatedtokens\n0001-01-01 00:00:00,1e7,\n9999-01-01 00:00:00,1,1\n")
 	f.Fuzz(func(t *testing.T, text string) {
-		tab, err := NewTable("f.csv", strings.NewReader(text))
-		if err != nil {
-			return
-		}
+		tab := newTable("f.csv", strings.NewReader(text), input.TableOptions{})
 		got, err := tab.anyAsked(fixed())
 		if err != nil {
 			return

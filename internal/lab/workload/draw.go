@@ -5,6 +5,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // dist is a distribution that can be drawn from.
@@ -54,8 +56,8 @@ func seconds(s float64) time.Duration {
 	return time.Duration(min(s, maxSeconds) * float64(time.Second))
 }
 
-// zipf returns the shares of n ranks, rank r's as r^-s.
-func zipf(n int, s float64) []float64 {
+// Zipf returns the shares of n ranks, rank r's as r^-s.
+func Zipf(n int, s float64) []float64 {
 	out := make([]float64, n)
 	for i := range out {
 		out[i] = math.Pow(float64(i+1), -s)
@@ -65,10 +67,7 @@ func zipf(n int, s float64) []float64 {
 
 // normal scales shares to a sum of 1.
 func normal(shares []float64) []float64 {
-	sum := 0.0
-	for _, x := range shares {
-		sum += x
-	}
+	sum := stats.Sum(shares)
 	for i := range shares {
 		shares[i] /= sum
 	}
@@ -87,7 +86,7 @@ func fitZipf(counts []float64) float64 {
 	}
 	want, low, high := expect(shares), 0.0, 10.0
 	for range 60 {
-		if s := (low + high) / 2; expect(zipf(len(counts), s)) > want {
+		if s := (low + high) / 2; expect(Zipf(len(counts), s)) > want {
 			low = s
 		} else {
 			high = s

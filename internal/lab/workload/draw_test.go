@@ -32,7 +32,7 @@ func TestGamma(t *testing.T) {
 
 func TestFitZipf(t *testing.T) {
 	for _, s := range []float64{0.5, 1, 1.43, 3} {
-		if got := fitZipf(zipf(87, s)); math.Abs(got-s) > 1e-9 {
+		if got := fitZipf(Zipf(87, s)); math.Abs(got-s) > 1e-9 {
 			t.Errorf("the shares of exponent %g fit %g", s, got)
 		}
 	}
@@ -113,6 +113,7 @@ func TestNotebooks(t *testing.T) {
 	}
 }
 
+// TestNotebooksDescribed holds the drawn sessions to the distributions that Notebooks documents.
 func TestNotebooksDescribed(t *testing.T) {
 	got, err := Notebooks(NotebookOptions{Seed: 1})
 	x := mustDraw(t, got, err)
@@ -126,8 +127,22 @@ func TestNotebooksDescribed(t *testing.T) {
 			}
 		}
 	}
-	t.Logf("%s: %d sessions of median %.1f h, %d cells of median %.0f s, p95 %.0f s, gaps median %.1f, p90 %.1f, p99 %.1f min, busy %.4f", x.Synthetic, len(x.Tasks), quantile(lengths, 0.5),
-		len(cells), quantile(cells, 0.5), quantile(cells, 0.95), quantile(pauses, 0.5), quantile(pauses, 0.9), quantile(pauses, 0.99), duty(x))
+	for _, c := range []struct {
+		what           string
+		got, low, high float64
+	}{
+		{"sessions of 64 users on four days in five", float64(len(x.Tasks)), 230, 280},
+		{"median session in hours", quantile(lengths, 0.5), 3.5, 4.5},
+		{"median cell in seconds", quantile(cells, 0.5), 18, 22},
+		{"p99 cell in minutes", quantile(cells, 0.99) / 60, 4, 7},
+		{"median gap in minutes, which is within a burst", quantile(pauses, 0.5), 0.4, 0.8},
+		{"p90 gap in minutes, which is between bursts", quantile(pauses, 0.9), 8, 25},
+		{"busy share", duty(x), 0.12, 0.13},
+	} {
+		if c.got < c.low || c.got > c.high {
+			t.Errorf("%s: got %.3g, want %g to %g", c.what, c.got, c.low, c.high)
+		}
+	}
 }
 
 func TestBuiltin(t *testing.T) {
@@ -146,21 +161,6 @@ func TestBuiltin(t *testing.T) {
 	}
 	if x, err := Read("market", Options{}); err != nil || len(x.Tasks) != 1 {
 		t.Errorf("a file of that name: %v", err)
-	}
-}
-
-func TestSilos(t *testing.T) {
-	x := mustRead(t, shipped+"/itp", Options{})
-	x.Tasks[3].Pool = "own"
-	pools := map[string]int{}
-	for i, task := range x.Silos().Tasks {
-		pools[task.Pool]++
-		if want := x.Tasks[i].Tenant; task.Pool != want && i != 3 || task.Tenant != want {
-			t.Fatalf("task %d of %s is in pool %s", i, want, task.Pool)
-		}
-	}
-	if len(pools) != 5 || pools["own"] != 1 || x.Tasks[0].Pool != "" {
-		t.Errorf("pools %v; the original's is %q", pools, x.Tasks[0].Pool)
 	}
 }
 

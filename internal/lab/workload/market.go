@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"time"
 )
 
@@ -43,7 +44,7 @@ const (
 // Market draws a market of models: services that are always on, each with one GPU to
 // itself as long as nothing is shared, and the requests that come to them.
 //
-// What is measured comes from a folder such as ../shared/traces/serving; with dir ""
+// What is measured comes from a folder that holds genai2026 and servegen; with dir ""
 // it comes from formulas fitted to the same data (see fitted), and no file is read.
 //
 //   - Popularity: the requests for each base model of genai2026 (25 rows name none). For more models than
@@ -109,13 +110,14 @@ func (o *MarketOptions) check() error {
 
 // popularity returns the shares of n models, and where they are from.
 func (s *serving) popularity(n int) (shares []float64, how string) {
-	if s.counts == nil {
-		return zipf(n, s.zipf), fmt.Sprintf("as a Zipf law of exponent %.2f", s.zipf)
-	}
 	if n <= len(s.counts) {
-		return normal(append([]float64(nil), s.counts[:n]...)), fmt.Sprintf("of the first %d of %d models as counted", n, len(s.counts))
+		return normal(slices.Clone(s.counts[:n])), fmt.Sprintf("of the first %d of %d models as counted", n, len(s.counts))
 	}
-	return zipf(n, s.zipf), fmt.Sprintf("as a Zipf law of exponent %.2f fitted to %d models", s.zipf, len(s.counts))
+	how = fmt.Sprintf("as a Zipf law of exponent %.2f", s.zipf)
+	if s.counts != nil {
+		how += fmt.Sprintf(" fitted to %d models", len(s.counts))
+	}
+	return Zipf(n, s.zipf), how
 }
 
 // replicas is how many GPUs serve a model that keeps w busy.

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
@@ -91,7 +92,7 @@ func TestReplicas(t *testing.T) {
 	}
 	// As popularity and duty are given, so is the number of GPUs: the mean duty over them is asked for.
 	for _, duty := range []float64{0.01, 0.07, 0.2} {
-		shares := zipf(300, 1.2)
+		shares := Zipf(300, 1.2)
 		w, gpus := busyGPUs(shares, duty, 0.25), 0
 		for _, p := range shares {
 			gpus += replicas(w*p, 0.25)
@@ -147,7 +148,7 @@ func waits(x *Trace) string {
 			free += r.Takes
 		}
 	}
-	return fmt.Sprintf("mean %.0f, median %.0f, p90 %.0f, p99 %.0f, at most %.0f s", mean(list), quantile(list, 0.5), quantile(list, 0.9), quantile(list, 0.99), quantile(list, 1))
+	return fmt.Sprintf("mean %.0f, median %.0f, p90 %.0f, p99 %.0f, at most %.0f s", stats.Mean(list), quantile(list, 0.5), quantile(list, 0.9), quantile(list, 0.99), quantile(list, 1))
 }
 
 // describe prints what a market is like.
@@ -180,7 +181,7 @@ func describe(t *testing.T, x *Trace) (loads []float64) {
 	t.Logf("CV of gaps: all %.2f; models with 20 requests (%d): median %.2f, p90 %.2f; without a request: %d services", cv(all), len(cvs), quantile(cvs, 0.5), quantile(cvs, 0.9),
 		len(slices.DeleteFunc(slices.Clone(busy), func(f float64) bool { return f > 0 })))
 	t.Logf("load median %.1f p95 %.1f s; takes median %.1f mean %.1f p95 %.1f s; memory median %.0f p95 %.0f MiB; top model %.3f of requests",
-		quantile(loads, 0.5), quantile(loads, 0.95), quantile(takes, 0.5), mean(takes), quantile(takes, 0.95), quantile(memory, 0.5), quantile(memory, 0.95), float64(top)/float64(n))
+		quantile(loads, 0.5), quantile(loads, 0.95), quantile(takes, 0.5), stats.Mean(takes), quantile(takes, 0.95), quantile(memory, 0.5), quantile(memory, 0.95), float64(top)/float64(n))
 	return loads
 }
 
@@ -192,6 +193,7 @@ func TestMarketDescribed(t *testing.T) {
 // TestMarketShared draws from the real files and holds the result against what the
 // data says.
 func TestMarketShared(t *testing.T) {
+	hosttest.Long(t)
 	dir := filepath.Join(shared, "serving")
 	hosttest.Data(t, shared)
 	for _, o := range []MarketOptions{{Seed: 1}, {Seed: 1, Models: 80}, {Seed: 1, Models: 1000}, {Seed: 1, Length: 7 * 24 * time.Hour}} {

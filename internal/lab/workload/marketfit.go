@@ -1,10 +1,8 @@
 package workload
 
 import (
-	"cmp"
 	"math"
 	"math/rand/v2"
-	"slices"
 )
 
 // Fits of genai2026. "By likelihood" is the mean and deviation of the logarithms.
@@ -88,17 +86,4 @@ func fittedClient(rng *rand.Rand, u float64) client {
 		c.rate[rng.IntN(fitWindows)] = 1 // a client has calls, or it would not be one
 	}
 	return c
-}
-
-// byRate sorts clients, the busiest first.
-func byRate(list []client) {
-	slices.SortStableFunc(list, func(a, b client) int { return cmp.Compare(b.mean(), a.mean()) })
-}
-
-func mean(values []float64) float64 {
-	sum := 0.0
-	for _, v := range values {
-		sum += v
-	}
-	return sum / float64(len(values))
 }

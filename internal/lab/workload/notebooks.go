@@ -13,10 +13,8 @@ type NotebookOptions struct {
 	Seed  uint64
 }
 
-// Assumptions of Notebooks. None is measured: the one published trace of notebooks
-// with their cells is not among the public ones we hold, and ../shared/facts says of
-// notebooks only that they keep GPUs idle (peers.md 27: determined#3884,
-// odh-manifests#265, dstack#2374).
+// Assumptions of Notebooks. None is measured: we have no public trace of notebooks with their cells,
+// only reports that they keep GPUs idle (determined#3884, odh-manifests#265, dstack#2374).
 const (
 	workDays    = 5           // from a Monday on
 	busyShare   = 0.125       // mean share of a session in which a cell runs

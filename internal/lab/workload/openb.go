@@ -2,13 +2,16 @@ package workload
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
+
+	"github.com/gpupool/gpupool/internal/input"
 )
 
 // openbModels turns openb's names of GPU models into ours. G2 and G3 are names
@@ -40,74 +43,37 @@ func readOpenb(dir string, o Options) (*Trace, error) {
 
 // addPods reads a pod list. A pod's duration is its deletion less its scheduling
 // (its creation where that is empty).
-func (t *Trace) addPods(tab *Table) error {
-	if err := tab.need(podColumns); err != nil {
-		return err
-	}
+func (t *Trace) addPods(tab *table) error {
+	tab.need(podColumns)
 	t.Source, t.Licence = "Alibaba openb, gpu-v2023 (alibaba/clusterdata; the simulator's repository that carries the lists)", "Apache-2.0"
-	return tab.Each(func() error {
-		x, why, err := tab.pod()
-		switch {
-		case err != nil:
-			return err
-		case why != "":
-			t.skip(why)
-		default:
-			t.Tasks = append(t.Tasks, x)
+	return tab.eachRow(func() {
+		priority := openbPriority[tab.Text("qos")]
+		if priority == "" {
+			tab.reject("qos: expected LS, Guaranteed, Burstable or BE, got %q", tab.Text("qos"))
 		}
-		return nil
+		x := tab.podRequest()
+		x.Name, x.Tenant, x.Priority, x.Utilisation = tab.Text("name"), "openb", priority, -1
+		x.Submit = tab.seconds("creation_time")
+		if tab.Text("deletion_time") == "" {
+			t.skip("their deletion is not known")
+			return
+		}
+		deleted, started := tab.seconds("deletion_time"), x.Submit
+		if tab.Text("scheduled_time") != "" {
+			started = tab.seconds("scheduled_time")
+		}
+		if x.Duration = deleted - started; x.Duration <= 0 {
+			t.skip("they ran for no time")
+			return
+		}
+		t.Tasks = append(t.Tasks, x)
 	})
 }
 
-// pod reads a row; why says when it cannot be replayed.
-func (t *Table) pod() (x Task, why string, err error) {
-	x = Task{Name: t.Text("name"), Tenant: "openb", Priority: openbPriority[t.Text("qos")], Utilisation: -1}
-	if x.Priority == "" {
-		return x, "", t.Bad("qos: expected LS, Guaranteed, Burstable or BE, got %q", t.Text("qos"))
-	}
-	if err := t.shape(&x); err != nil {
-		return x, "", err
-	}
-	var begun, deleted time.Duration
-	if x.Submit, err = t.seconds("creation_time"); err != nil {
-		return x, "", err
-	}
-	if t.Text("deletion_time") == "" {
-		return x, "their deletion is not known", nil
-	}
-	if deleted, err = t.seconds("deletion_time"); err != nil {
-		return x, "", err
-	}
-	begun = x.Submit
-	if t.Text("scheduled_time") != "" {
-		if begun, err = t.seconds("scheduled_time"); err != nil {
-			return x, "", err
-		}
-	}
-	if x.Duration = deleted - begun; x.Duration <= 0 {
-		return x, "they ran for no time", nil
-	}
-	return x, "", nil
-}
-
-// shape reads what a pod asks for.
-func (t *Table) shape(x *Task) (err error) {
-	if x.CPUMilli, err = t.Count("cpu_milli", maxAmount); err != nil {
-		return err
-	}
-	if x.MemoryMiB, err = t.Count("memory_mib", maxAmount); err != nil {
-		return err
-	}
-	gpus, err := t.Count("num_gpu", hostGPUs)
-	if err != nil {
-		return err
-	}
-	milli, err := t.Count("gpu_milli", 1000)
-	if err != nil {
-		return err
-	}
-	x.GPUs = int(gpus)
-	if gpus == 1 && milli > 0 && milli < 1000 {
+// podRequest reads the resources that a pod requests.
+func (t *table) podRequest() Task {
+	x := Task{CPUMilli: t.count("cpu_milli", maxAmount), MemoryMiB: t.count("memory_mib", maxAmount), GPUs: int(t.count("num_gpu", hostGPUs))}
+	if milli := t.count("gpu_milli", 1000); x.GPUs == 1 && milli > 0 && milli < 1000 {
 		x.GPUs, x.Milli = 0, int(milli)
 	}
 	if spec := t.Text("gpu_spec"); spec != "" {
@@ -115,73 +81,60 @@ func (t *Table) shape(x *Task) (err error) {
 			x.Models = append(x.Models, modelName(m))
 		}
 	}
-	return nil
+	return x
 }
 
-// Shapes reads what the pods of a list ask for, and not when.
-func Shapes(path string) (out []Task, err error) {
-	f, err := OpenFile(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	tab, err := NewTable(path, f)
-	if err != nil {
-		return nil, err
-	}
-	if err := tab.Need("cpu_milli", "memory_mib", "num_gpu", "gpu_milli"); err != nil {
-		return nil, err
-	}
-	return out, tab.Each(func() error {
-		var x Task
-		err := tab.shape(&x)
-		out = append(out, x)
-		return err
+// Shapes reads the requests of a pod list, without their times.
+func Shapes(path string) ([]Task, error) {
+	return parseFile(path, func(path string, r io.Reader) (pods []Task, err error) {
+		tab := newTable(path, r, input.TableOptions{}, "cpu_milli", "memory_mib", "num_gpu", "gpu_milli")
+		err = tab.eachRow(func() { pods = append(pods, tab.podRequest()) })
+		return pods, err
 	})
 }
 
 // Nodes reads the hosts with GPUs in a folder of openb.
-func Nodes(dir string) ([]Host, error) {
-	path := filepath.Join(dir, gpuNodes)
-	f, err := OpenFile(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	return readNodes(path, f)
-}
+func Nodes(dir string) ([]Host, error) { return parseFile(filepath.Join(dir, gpuNodes), readNodes) }
 
 // readNodes reads a node list.
-func readNodes(path string, r io.Reader) ([]Host, error) {
-	tab, err := NewTable(path, r)
-	if err != nil {
-		return nil, err
-	}
-	if err := tab.need(nodeColumns); err != nil {
-		return nil, err
-	}
-	var out []Host
+func readNodes(path string, r io.Reader) (hosts []Host, err error) {
+	tab := newTable(path, r, input.TableOptions{})
+	tab.need(nodeColumns)
 	seen := map[string]bool{}
-	err = tab.Each(func() error {
+	err = tab.eachRow(func() {
 		h := Host{Name: tab.Text("sn"), Model: modelName(tab.Text("model"))}
 		if h.Name == "" || seen[h.Name] {
-			return tab.Bad("sn: expected a name that no other node has, got %q", h.Name)
+			tab.reject("sn: expected a name that no other node has, got %q", h.Name)
 		}
 		seen[h.Name] = true
-		gpus, err := tab.Count("gpu", hostGPUs)
-		if err != nil {
-			return err
+		if h.GPUs = int(tab.count("gpu", hostGPUs)); h.GPUs > 0 && h.Model == "" {
+			tab.reject("model: expected a GPU model, got nothing")
 		}
-		if h.GPUs = int(gpus); gpus > 0 && h.Model == "" {
-			return tab.Bad("model: expected a GPU model, got nothing")
-		}
-		if h.CPUMilli, err = tab.Count("cpu_milli", maxAmount); err != nil {
-			return err
-		}
-		h.MemoryMiB, err = tab.Count("memory_mib", maxAmount)
-		out = append(out, h)
-		return err
+		h.CPUMilli, h.MemoryMiB = tab.count("cpu_milli", maxAmount), tab.count("memory_mib", maxAmount)
+		hosts = append(hosts, h)
 	})
+	return hosts, err
+}
+
+// PublishedAllocations reads published.csv in a folder of openb: the mean GPU allocation in percent, by
+// workload and policy. The file is optional.
+func PublishedAllocations(dir string) (map[string]map[string]float64, error) {
+	const column = "allocation_percent_mean"
+	out, err := parseFile(filepath.Join(dir, "published.csv"), func(path string, r io.Reader) (map[string]map[string]float64, error) {
+		out := map[string]map[string]float64{}
+		tab := newTable(path, r, input.TableOptions{}, "workload", "policy", column)
+		return out, tab.eachRow(func() {
+			if name := tab.Text("workload"); tab.Text(column) != "" {
+				if out[name] == nil {
+					out[name] = map[string]float64{}
+				}
+				out[name][tab.Text("policy")] = tab.number(column, 100)
+			}
+		})
+	})
+	if errors.Is(err, fs.ErrNotExist) {
+		err = nil
+	}
 	return out, err
 }
 

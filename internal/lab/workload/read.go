@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 
 	"github.com/gpupool/gpupool/internal/input"
@@ -106,21 +107,14 @@ func listFiles(dir string) ([]string, error) {
 
 // readFile adds the tasks of one file.
 func (t *Trace) readFile(path string) error {
-	f, err := OpenFile(path)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	return t.add(path, f)
+	_, err := parseFile(path, func(path string, r io.Reader) (*Trace, error) { return t, t.add(path, r) })
+	return err
 }
 
 // add reads one file of whichever format its header says.
 func (t *Trace) add(path string, r io.Reader) error {
 	known := slices.Concat(itpColumns, phillyColumns, podColumns, nodeColumns, ownColumns, sacctColumns, []string{"utilization"})
-	tab, err := newTable(path, r, input.TableOptions{Known: known})
-	if err != nil {
-		return err
-	}
+	tab := newTable(path, r, input.TableOptions{Known: known})
 	if err := t.addRows(tab); err != nil {
 		return err
 	}
@@ -130,8 +124,10 @@ func (t *Trace) add(path string, r io.Reader) error {
 	return nil
 }
 
-func (t *Trace) addRows(tab *Table) error {
+func (t *Trace) addRows(tab *table) error {
 	switch path := tab.path; {
+	case tab.err != nil:
+		return tab.err
 	case tab.Has("submission_time"):
 		return t.addITP(tab, TenantName(baseName(path)))
 	case tab.Has("gpu_time"):
@@ -149,39 +145,50 @@ func (t *Trace) addRows(tab *Table) error {
 }
 
 // addITP reads a file of Microsoft's ITP clusters; the file's name is the tenant.
-func (t *Trace) addITP(tab *Table, cluster string) error {
-	if err := tab.need(itpColumns); err != nil {
-		return err
-	}
+func (t *Trace) addITP(tab *table, cluster string) error {
+	tab.need(itpColumns)
 	t.Source, t.Licence = "Microsoft ITP (microsoft/elasticflow-traces)", "MIT"
-	return tab.Each(func() error {
-		x := Task{Name: tab.Text("job_id"), Tenant: cluster, Priority: "normal", Utilisation: -1}
-		return t.addWhole(tab, x, "submission_time", "num_gpu")
+	return tab.eachRow(func() {
+		t.addWholeGPUs(Task{
+			Name:     tab.Text("job_id"),
+			Tenant:   cluster,
+			Submit:   tab.instant("submission_time"),
+			Duration: tab.seconds("duration"),
+			GPUs:     int(tab.count("num_gpu", maxGPUs)),
+		})
 	})
 }
 
-// addWhole finishes a row of a trace that knows whole GPUs only.
-func (t *Trace) addWhole(tab *Table, x Task, submit, gpus string) error {
-	var err error
-	if submit != "" {
-		if x.Submit, err = tab.instant(submit); err != nil {
-			return err
-		}
-	}
-	if x.Duration, err = tab.seconds("duration"); err != nil {
-		return err
-	}
-	n, err := tab.Count(gpus, maxGPUs)
-	if err != nil {
-		return err
-	}
-	x.GPUs = int(n)
-	t.addIfReplayable(x)
-	return nil
+// addPhilly reads Microsoft's Philly; the virtual cluster is the tenant.
+func (t *Trace) addPhilly(tab *table) error {
+	tab.need(phillyColumns)
+	t.Source, t.Licence = "Microsoft Philly (msr-fiddle/philly-traces)", "CC BY 4.0"
+	return tab.eachRow(func() {
+		t.addWholeGPUs(Task{
+			Tenant:   TenantName(tab.Text("cluster")),
+			Submit:   t.sinceStart(tab, "timestamp", "2017-10-09 07:01:55"),
+			Duration: tab.seconds("duration"),
+			GPUs:     int(tab.count("num_gpus", maxGPUs)),
+		})
+	})
 }
 
-// addIfReplayable adds a task of whole GPUs, or counts it as skipped.
-func (t *Trace) addIfReplayable(x Task) {
+// sinceStart reads a date and returns its distance from the first date of the trace.
+func (t *Trace) sinceStart(tab *table, column, example string) time.Duration {
+	at, err := tab.Time(column)
+	tab.keep(err)
+	if at.Year() < 2000 || at.Year() > 2100 {
+		tab.reject("%s: expected a time such as %s, got %q", column, example, tab.Text(column))
+	}
+	if t.Start.IsZero() {
+		t.Start = at
+	}
+	return at.Sub(t.Start)
+}
+
+// addWholeGPUs adds a task of a format without fractions, priorities and utilisation, or counts it as skipped.
+func (t *Trace) addWholeGPUs(x Task) {
+	x.Priority, x.Utilisation = "normal", -1
 	switch {
 	case x.Duration == 0:
 		t.skip("they ran for no time")
@@ -193,56 +200,31 @@ func (t *Trace) addIfReplayable(x Task) {
 }
 
 // addOwn reads a file of our own format.
-func (t *Trace) addOwn(tab *Table) error {
+func (t *Trace) addOwn(tab *table) error {
 	tab.Alias("utilisation", "utilization")
-	if err := tab.need(ownColumns[:2], ownColumns[2:]...); err != nil {
-		return err
-	}
+	tab.need(ownColumns[:2], ownColumns[2:]...)
 	t.Source = tab.path
-	return tab.Each(func() error {
-		x, err := tab.own()
-		if err == nil {
-			t.Tasks = append(t.Tasks, x)
-		}
-		return err
-	})
+	return tab.eachRow(func() { t.Tasks = append(t.Tasks, tab.own()) })
 }
 
 // own reads a row of our own format.
-func (t *Table) own() (Task, error) {
+func (t *table) own() Task {
 	x := Task{Name: t.Text("name"), Tenant: TenantName(t.Text("tenant")), Pool: t.Text("pool"), Utilisation: -1,
 		Priority: cmp.Or(strings.ToLower(t.Text("priority")), "normal"), Class: strings.ToLower(t.Text("class"))}
-	var err error
-	if x.Submit, err = t.instant("submit_s"); err != nil {
-		return x, err
-	}
-	if x.Duration, err = t.seconds("duration_s"); err != nil {
-		return x, err
-	}
-	gpus, err := t.Count("gpus", maxGPUs)
-	if err != nil {
-		return x, err
-	}
-	fraction, _, err := t.Quantity("fraction", 1, input.Fraction)
-	if err != nil {
-		return x, err
-	}
-	memory, _, err := t.Quantity("gpu_memory_mib", maxAmount, input.MiB)
-	if err != nil {
-		return x, err
-	}
-	x.GPUMemoryMiB = int64(math.Ceil(memory))
+	x.Submit = t.instant("submit_s")
+	x.Duration = t.seconds("duration_s")
+	gpus := t.count("gpus", maxGPUs)
+	fraction := t.quantity("fraction", 1, input.Fraction)
+	x.GPUMemoryMiB = int64(math.Ceil(t.quantity("gpu_memory_mib", maxAmount, input.MiB)))
 	if !t.Missing("utilisation") {
-		if x.Utilisation, _, err = t.Quantity("utilisation", 1, input.Fraction); err != nil {
-			return x, err
-		}
+		x.Utilisation = t.quantity("utilisation", 1, input.Fraction)
 	}
 	x.GPUs, x.Milli = int(gpus), int(fraction*1000+0.5)
 	switch {
 	case x.Duration == 0:
-		return x, t.Bad("duration_s: expected more than 0")
+		t.reject("duration_s: expected more than 0")
 	case gpus > 0 && fraction > 0:
-		return x, t.Bad("expected gpus or fraction, got both (%d and %g)", gpus, fraction)
+		t.reject("expected gpus or fraction, got both (%d and %g)", gpus, fraction)
 	case x.Milli >= 1000:
 		x.GPUs, x.Milli = 1, 0
 	case fraction > 0 && x.Milli == 0:
@@ -251,10 +233,10 @@ func (t *Table) own() (Task, error) {
 		x.GPUs = 1
 	}
 	if x.Priority != "high" && x.Priority != "normal" && x.Priority != "low" {
-		return x, t.Bad("priority: expected high, normal or low, got %q", x.Priority)
+		t.reject("priority: expected high, normal or low, got %q", x.Priority)
 	}
 	if x.Class != "" && x.Class != Training && x.Class != Inference && x.Class != Interactive {
-		return x, t.Bad("class: expected training, inference or interactive, got %q", x.Class)
+		t.reject("class: expected training, inference or interactive, got %q", x.Class)
 	}
-	return x, nil
+	return x
 }

@@ -12,7 +12,7 @@ const SacctCommand = "sacct -aXP -S now-30days -o JobID,JobName,User,Submit,Elap
 var sacctColumns = []string{"jobid", "jobidraw", "jobname", "user", "account", "submit", "elapsed", "elapsedraw", "alloctres"}
 
 // addSacct reads the output of Slurm's sacct. The user, or else the account, is the tenant.
-func (t *Trace) addSacct(tab *Table) error {
+func (t *Trace) addSacct(tab *table) error {
 	tab.Alias("jobid", "jobidraw", "job_id")
 	tab.Alias("alloctres", "alloc_tres")
 	tab.Alias("elapsed", "elapsedraw")
@@ -21,36 +21,25 @@ func (t *Trace) addSacct(tab *Table) error {
 		return tab.HeaderError("this output of sacct lacks Submit, Elapsed or AllocTRES: make it with %s", SacctCommand)
 	}
 	t.Source = tab.path
-	return tab.Each(func() error {
+	return tab.eachRow(func() {
 		if strings.Contains(tab.Text("jobid"), ".") { // a step runs inside its job's allocation
-			return nil
+			return
 		}
-		at, err := tab.Time("submit")
-		if err != nil {
-			return err
-		}
-		if at.Year() < 2000 || at.Year() > 2100 {
-			return tab.Bad("submit: expected a time such as 2026-10-06T10:00:00, got %q", tab.Text("submit"))
-		}
-		if t.Start.IsZero() {
-			t.Start = at
-		}
-		x := Task{Name: cmp.Or(tab.Text("jobname"), tab.Text("jobid")), Tenant: TenantName(tab.Text("user")), Priority: "normal", Submit: at.Sub(t.Start), Utilisation: -1}
-		if x.Duration, err = tab.seconds("elapsed"); err != nil {
-			return err
-		}
-		if x.GPUs, err = allocatedGPUs(tab); err == nil {
-			t.addIfReplayable(x)
-		}
-		return err
+		t.addWholeGPUs(Task{
+			Name:     cmp.Or(tab.Text("jobname"), tab.Text("jobid")),
+			Tenant:   TenantName(tab.Text("user")),
+			Submit:   t.sinceStart(tab, "submit", "2026-10-06T10:00:00"),
+			Duration: tab.seconds("elapsed"),
+			GPUs:     allocatedGPUs(tab),
+		})
 	})
 }
 
 // allocatedGPUs reads AllocTRES, which has a total (gres/gpu=4), counts by type (gres/gpu:a100=4) or both.
-func allocatedGPUs(tab *Table) (int, error) {
+func allocatedGPUs(tab *table) int {
 	resources := tab.Text("alloctres")
 	if strings.HasSuffix(resources, "+") {
-		return 0, tab.Bad("alloctres: sacct has truncated %q: make the file with %s", resources, SacctCommand)
+		tab.reject("alloctres: sacct has truncated %q: make the file with %s", resources, SacctCommand)
 	}
 	total, byType := 0, 0
 	for resource := range strings.SplitSeq(resources, ",") {
@@ -61,7 +50,7 @@ func allocatedGPUs(tab *Table) (int, error) {
 		}
 		n, err := strconv.Atoi(count)
 		if err != nil || n < 0 || n > maxGPUs-byType {
-			return 0, tab.Bad("alloctres: expected 0 to %d GPUs, got %q", maxGPUs, resource)
+			tab.reject("alloctres: expected 0 to %d GPUs, got %q", maxGPUs, resource)
 		}
 		if typed {
 			byType += n
@@ -69,5 +58,5 @@ func allocatedGPUs(tab *Table) (int, error) {
 			total = n
 		}
 	}
-	return cmp.Or(total, byType), nil
+	return cmp.Or(total, byType)
 }

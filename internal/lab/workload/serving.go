@@ -2,10 +2,12 @@ package workload
 
 import (
 	"archive/tar"
+	"cmp"
 	"compress/gzip"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path"
 	"path/filepath"
@@ -13,6 +15,7 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/input"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // Bounds of an archive: a packed file may hold far more than it weighs.
@@ -87,28 +90,22 @@ type sample struct {
 
 // addSamples reads a file of genai2026 with the columns value and container_ip.
 func addSamples(out []sample, file string, r io.Reader) ([]sample, error) {
-	tab, err := NewTable(file, r)
-	if err != nil {
-		return nil, err
-	}
-	if err := tab.need([]string{"value", "container_ip"}, "timestamp_anon"); err != nil {
-		return nil, err
-	}
+	tab := newTable(file, r, input.TableOptions{})
+	tab.need([]string{"value", "container_ip"}, "timestamp_anon")
 	names := map[string]string{} // one copy of each name: a file has 144 in 160,000 rows
-	err = tab.Each(func() error {
-		v, present, err := tab.Number("value", 1e15)
-		if err != nil || !present {
-			return err
+	err := tab.eachRow(func() {
+		if tab.Text("value") == "" {
+			return
 		}
+		v := tab.number("value", 1e15)
 		if len(out) == maxSamples {
-			return tab.Bad("expected at most %d rows", maxSamples)
+			tab.reject("expected at most %d rows", maxSamples)
 		}
 		name := tab.Text("container_ip")
 		if _, known := names[name]; !known {
 			names[name] = name
 		}
 		out = append(out, sample{v, names[name]})
-		return nil
 	})
 	return out, err
 }
@@ -149,18 +146,13 @@ func positive(samples []sample, unit float64) []float64 {
 
 // peaks returns each container's largest value.
 func peaks(samples []sample) []sample {
-	var out []sample
-	index := map[string]int{}
+	largest := map[string]sample{}
 	for _, s := range samples {
-		i, known := index[s.container]
-		if !known {
-			i = len(out)
-			index[s.container] = i
-			out = append(out, s)
+		if s.value >= largest[s.container].value {
+			largest[s.container] = s
 		}
-		out[i].value = max(out[i].value, s.value)
 	}
-	return out
+	return slices.Collect(maps.Values(largest)) // order: positive sorts them
 }
 
 // addClient reads a file of ServeGen: rows without a header of a window's start (s),
@@ -168,31 +160,17 @@ func peaks(samples []sample) []sample {
 // without calls has no family.
 func addClient(file string, r io.Reader) (client, error) {
 	var c client
-	tab, err := newTable(file, r, input.TableOptions{Columns: []string{"start", "rate", "cv", "family", "first", "second"}})
-	if err != nil {
-		return c, err
-	}
-	err = tab.Each(func() error {
-		start, _, err := tab.Number("start", maxSeconds)
-		if err != nil {
-			return err
-		}
+	tab := newTable(file, r, input.TableOptions{Columns: []string{"start", "rate", "cv", "family", "first", "second"}})
+	err := tab.eachRow(func() {
+		start := tab.number("start", maxSeconds)
 		if want := window.Seconds() * float64(len(c.rate)); start != want || len(c.rate) == maxWindows {
-			return tab.Bad("expected windows of %g s, the next at %g and at most %d of them, got one at %g", window.Seconds(), want, maxWindows, start)
+			tab.reject("expected windows of %g s, the next at %g and at most %d of them, got one at %g", window.Seconds(), want, maxWindows, start)
 		}
-		rate, _, err := tab.Number("rate", 1e6)
-		if err != nil {
-			return err
-		}
-		cv, _, err := tab.Number("cv", 1e6)
-		if err != nil {
-			return err
-		}
+		rate, cv := tab.number("rate", 1e6), tab.number("cv", 1e6)
 		if cv == 0 || tab.Text("family") == "" {
 			cv = 1 // too few calls for one to be measured
 		}
 		c.rate, c.cv = append(c.rate, rate), append(c.cv, min(max(cv, minCV), maxCV))
-		return nil
 	})
 	return c, err
 }
@@ -202,7 +180,7 @@ func readClients(file string) ([]client, error) {
 	var out []client
 	err := withTar(file, func(name string, r io.Reader) error {
 		c, err := addClient(file+"/"+name, r)
-		if err == nil && len(c.rate) > 0 && c.mean() > 0 {
+		if err == nil && c.mean() > 0 {
 			out = append(out, c)
 		}
 		return err
@@ -213,54 +191,33 @@ func readClients(file string) ([]client, error) {
 	if len(out) == 0 {
 		return nil, &Error{Path: file, Msg: "it holds no client with calls: expected chunk-N-trace.csv of start,rate,cv,family,…"}
 	}
-	byRate(out)
+	slices.SortStableFunc(out, func(a, b client) int { return cmp.Compare(b.mean(), a.mean()) })
 	return out, nil
 }
 
 // readPopularity counts the requests of each base model, the most popular first.
 func readPopularity(file string, r io.Reader) ([]float64, error) {
-	tab, err := NewTable(file, r)
-	if err != nil {
+	const column = "checkpoint_model_version_id"
+	tab := newTable(file, r, input.TableOptions{}, column)
+	requests := map[string]float64{}
+	if err := tab.eachRow(func() { requests[tab.Text(column)]++ }); err != nil {
 		return nil, err
 	}
-	if err := tab.Need("checkpoint_model_version_id"); err != nil {
-		return nil, err
-	}
-	index := map[string]int{}
-	var counts []float64
-	err = tab.Each(func() error {
-		name := tab.Text("checkpoint_model_version_id")
-		if name == "" {
-			return nil
-		}
-		i, known := index[name]
-		if !known {
-			i = len(counts)
-			index[name], counts = i, append(counts, 0)
-		}
-		counts[i]++
-		return nil
-	})
-	if err != nil {
-		return nil, err
-	}
-	if len(counts) == 0 {
+	delete(requests, "")
+	if len(requests) == 0 {
 		return nil, &Error{Path: file, Msg: "it names no base model"}
 	}
-	slices.SortFunc(counts, func(a, b float64) int { return int(b - a) })
+	counts := slices.Sorted(maps.Values(requests))
+	slices.Reverse(counts)
 	return counts, nil
 }
 
 // readServing reads what a market is made of from a serving folder.
 func readServing(dir string) (*serving, error) {
 	at := func(name string) string { return filepath.Join(dir, filepath.FromSlash(name)) }
-	f, err := OpenFile(at(popularityFile))
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
 	s := &serving{}
-	if s.counts, err = readPopularity(at(popularityFile), f); err != nil {
+	var err error
+	if s.counts, err = parseFile(at(popularityFile), readPopularity); err != nil {
 		return nil, err
 	}
 	s.zipf = fitZipf(s.counts)
@@ -292,6 +249,6 @@ func readServing(dir string) (*serving, error) {
 	for _, d := range duty {
 		s.duty += d.value / 100 / float64(len(duty))
 	}
-	s.takes, s.takesMean, s.loads, s.memory = oneOf(takes), mean(takes), oneOf(loads), oneOf(memory)
+	s.takes, s.takesMean, s.loads, s.memory = oneOf(takes), stats.Mean(takes), oneOf(loads), oneOf(memory)
 	return s, nil
 }

@@ -22,56 +22,103 @@ const (
 	maxAmount   = 1 << 40 // MiB or thousandths of a core
 )
 
-// Table is a file of a trace.
-type Table struct {
-	*input.Table
-	path     string
-	warnings []string
+// table is a file of a trace. It keeps its first error, as bufio.Scanner does: a row's fields are
+// read without a check after each one, and eachRow stops at the end of a row that had an error.
+type table struct {
+	*input.Table // nil if the header could not be read
+	path         string
+	warnings     []string
+	err          error
 }
 
-// OpenFile opens a file of a trace.
-func OpenFile(path string) (io.ReadCloser, error) {
+// parseFile opens a file of a trace and hands it to parse.
+func parseFile[T any](path string, parse func(path string, r io.Reader) (T, error)) (result T, err error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, fmt.Errorf("the trace cannot be read: %w", err)
+		return result, fmt.Errorf("the trace cannot be read: %w", err)
 	}
-	return f, nil
+	defer f.Close()
+	return parse(path, f)
 }
 
-// NewTable reads the header of a table.
-func NewTable(path string, r io.Reader) (*Table, error) {
-	return newTable(path, r, input.TableOptions{})
+// newTable reads the header, which must have the required columns.
+func newTable(path string, r io.Reader, o input.TableOptions, required ...string) *table {
+	t := &table{path: path}
+	if t.Table, t.err = input.NewTable(path, r, o); t.err == nil {
+		t.err = t.Need(required...)
+	}
+	return t
 }
 
-func newTable(path string, r io.Reader, o input.TableOptions) (*Table, error) {
-	t, err := input.NewTable(path, r, o)
-	if err != nil {
-		return nil, err
+// keep records err unless an earlier error is recorded.
+func (t *table) keep(err error) {
+	if t.err == nil {
+		t.err = err
 	}
-	return &Table{Table: t, path: path}, nil
+}
+
+// reject records an error about the current row.
+func (t *table) reject(format string, args ...any) { t.keep(t.Bad(format, args...)) }
+
+// eachRow calls read for every row until the table has an error, and returns that error.
+func (t *table) eachRow(read func()) error {
+	if t.err != nil {
+		return t.err
+	}
+	return t.Each(func() error {
+		read()
+		return t.err
+	})
 }
 
 // need refuses a table that lacks a required column, or seems to misspell an optional one. Any other
 // column is ignored with a warning.
-func (t *Table) need(required []string, optional ...string) error {
-	if err := t.Need(required...); err != nil {
-		return err
+func (t *table) need(required []string, optional ...string) {
+	if t.err != nil {
+		return
 	}
+	t.keep(t.Need(required...))
 	all := slices.Concat(required, optional)
 	absent, others := slices.DeleteFunc(slices.Clone(optional), t.Has), t.Others(all...)
 	for _, name := range others {
 		if meant := input.Closest(name, absent); meant != "" {
-			return t.HeaderError("column %q is not known: did you mean %s?", name, meant)
+			t.keep(t.HeaderError("column %q is not known: did you mean %s?", name, meant))
 		}
 	}
 	if len(others) > 0 {
 		t.warnings = append(t.warnings, fmt.Sprintf("Columns not used: %s. This format has %s.", strings.Join(others, ", "), strings.Join(all, ", ")))
 	}
-	return nil
+}
+
+// count reads a whole number from 0 to most. An empty field is 0.
+func (t *table) count(column string, most float64) int64 {
+	n, err := t.Count(column, most)
+	t.keep(err)
+	return n
+}
+
+// number reads a number from 0 to most. An empty field is 0.
+func (t *table) number(column string, most float64) float64 {
+	f, _, err := t.Number(column, most)
+	t.keep(err)
+	return f
+}
+
+// quantity is number for a field that may have a unit.
+func (t *table) quantity(column string, most float64, units input.Units) float64 {
+	f, _, err := t.Quantity(column, most, units)
+	t.keep(err)
+	return f
 }
 
 // seconds reads a required time or duration: seconds, or a duration such as 2h or 1:30:00.
-func (t *Table) seconds(column string) (time.Duration, error) {
+func (t *table) seconds(column string) time.Duration {
+	d, err := t.parseSeconds(column)
+	t.keep(err)
+	return d
+}
+
+func (t *table) parseSeconds(column string) (time.Duration, error) {
 	f, present, err := t.Quantity(column, maxSeconds, input.Seconds)
 	if err != nil {
 		if d, bad := work.ParseDuration(t.Text(column)); bad == nil && d >= 0 && d <= maxSeconds*time.Second {
@@ -84,16 +131,17 @@ func (t *Table) seconds(column string) (time.Duration, error) {
 }
 
 // instant reads a time of submission: seconds since any fixed moment, such as 1970, or a date.
-func (t *Table) instant(column string) (time.Duration, error) {
-	d, err := t.seconds(column)
+func (t *table) instant(column string) time.Duration {
+	d, err := t.parseSeconds(column)
 	if err == nil {
-		return d, nil
+		return d
 	}
 	if f, _, bad := t.Number(column, maxUnixTime); bad == nil && f > 0 {
-		return time.Duration(math.Round(f * float64(time.Second))), nil
+		return time.Duration(math.Round(f * float64(time.Second)))
 	}
 	if at, bad := t.Time(column); bad == nil && strings.Contains(t.Text(column), ":") && at.Unix() > 0 && at.Unix() <= maxUnixTime {
-		return time.Duration(at.UnixNano()), nil
+		return time.Duration(at.UnixNano())
 	}
-	return 0, err
+	t.keep(err)
+	return 0
 }

@@ -17,7 +17,7 @@
 //	pool            that it is submitted to; empty = the only one
 //
 // Market and Notebooks draw workloads that no public trace has: services of models
-// with their calls, and notebooks with their cells. Utilise and Silos add to a trace
+// with their calls, and notebooks with their cells. Utilise and Restartable add to a trace
 // what its data does not say.
 //
 // Reading costs a pass over the files and a sort of the tasks.
@@ -161,6 +161,22 @@ func (t *Trace) Until(d time.Duration) *Trace {
 		x.Requests = x.Requests[:k:k]
 	}
 	return &out
+}
+
+// Span is the time from the first submission to the last.
+func (t *Trace) Span() time.Duration {
+	if len(t.Tasks) == 0 {
+		return 0
+	}
+	return t.Tasks[len(t.Tasks)-1].Submit
+}
+
+// RequestTime is the GPU time that all requests take.
+func (t *Trace) RequestTime() (sum time.Duration) {
+	for i := range t.Tasks {
+		sum += takes(t.Tasks[i].Requests)
+	}
+	return sum
 }
 
 // jitter is how far a copy that Scale makes may lie behind its original, so that

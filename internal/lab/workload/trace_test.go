@@ -104,6 +104,7 @@ func TestMixed(t *testing.T) {
 }
 
 func TestShared(t *testing.T) {
+	hosttest.Long(t)
 	hosttest.Data(t, shared)
 	for _, x := range []struct {
 		path           string

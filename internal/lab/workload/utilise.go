@@ -6,8 +6,11 @@ import (
 	"math/rand/v2"
 	"path/filepath"
 	"slices"
+	"sort"
 	"strings"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/input"
 )
 
 // CDF is a distribution of the utilisation of GPUs: points of a share (0 to 1) and how
@@ -26,43 +29,22 @@ const (
 	cdfEnd   = 99  // per cent that the last row must reach
 )
 
-// ReadCDF reads a file of gpu_util_percent,cumulative_percent.
-func ReadCDF(path string) (*CDF, error) {
-	f, err := OpenFile(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	return parseCDF(path, f)
-}
-
+// parseCDF reads a file of gpu_util_percent,cumulative_percent.
 func parseCDF(path string, r io.Reader) (*CDF, error) {
-	tab, err := NewTable(path, r)
-	if err != nil {
-		return nil, err
-	}
-	if err := tab.need([]string{"gpu_util_percent", "cumulative_percent"}); err != nil {
-		return nil, err
-	}
+	tab := newTable(path, r, input.TableOptions{})
+	tab.need([]string{"gpu_util_percent", "cumulative_percent"})
 	c := &CDF{name: strings.TrimSuffix(filepath.Base(path), ".csv")}
 	at, below := 0.0, 0.0
-	err = tab.Each(func() error {
-		x, okX, err := tab.Number("gpu_util_percent", 100)
-		if err != nil {
-			return err
-		}
-		y, okY, err := tab.Number("cumulative_percent", 100)
+	err := tab.eachRow(func() {
+		x, y := tab.number("gpu_util_percent", 100), tab.number("cumulative_percent", 100)
 		switch {
-		case err != nil:
-			return err
-		case !okX || !okY:
-			return tab.Bad("expected gpu_util_percent and cumulative_percent, got nothing")
+		case tab.Text("gpu_util_percent") == "" || tab.Text("cumulative_percent") == "":
+			tab.reject("expected gpu_util_percent and cumulative_percent, got nothing")
 		case x < at-cdfSlack || y < below-cdfSlack:
-			return tab.Bad("a cumulative distribution does not fall: after %g,%g came %g,%g", at, below, x, y)
+			tab.reject("a cumulative distribution does not fall: after %g,%g came %g,%g", at, below, x, y)
 		}
 		at, below = max(at, x), max(below, y)
 		c.points = append(c.points, cdfPoint{at / 100, below / 100})
-		return nil
 	})
 	if err != nil {
 		return nil, err
@@ -79,12 +61,7 @@ func parseCDF(path string, r io.Reader) (*CDF, error) {
 // Quantile returns the share that q of the samples are at or below, linear between
 // the points.
 func (c *CDF) Quantile(q float64) float64 {
-	i, _ := slices.BinarySearchFunc(c.points, q, func(p cdfPoint, q float64) int {
-		if p.below < q {
-			return -1
-		}
-		return 1
-	})
+	i := sort.Search(len(c.points), func(i int) bool { return c.points[i].below >= q })
 	if i == 0 || i == len(c.points) {
 		return c.points[min(i, len(c.points)-1)].at
 	}
@@ -103,7 +80,7 @@ const (
 
 // Utilise is UtiliseBy with the distribution of a file.
 func (t *Trace) Utilise(cdfFile string, seed uint64) (*Trace, error) {
-	c, err := ReadCDF(cdfFile)
+	c, err := parseFile(cdfFile, parseCDF)
 	if err != nil {
 		return nil, err
 	}
