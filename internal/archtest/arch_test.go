@@ -19,6 +19,7 @@ var rules = []struct {
 	check func(*tree) []violation
 }{
 	{"imports", checkImports},
+	{"links", checkLinks},
 	{"pure", checkPure},
 	{"comment", checkComments},
 	{"name", checkNames},
@@ -113,6 +114,22 @@ func TestTable(t *testing.T) {
 		for _, folder := range append(strings.Fields(r.may), r.pkg) {
 			if !slices.ContainsFunc(tr.pkgs, func(p *pkg) bool { return below(p.path, folder) }) {
 				t.Errorf("the row of %s names %s, where no package is", r.pkg, folder)
+			}
+		}
+	}
+	var linked []string
+	for _, p := range tr.pkgs {
+		linked = append(linked, p.path)
+		for _, f := range p.product() {
+			for _, spec := range f.syntax.Imports {
+				linked = append(linked, importPath(spec))
+			}
+		}
+	}
+	for _, r := range linkRules {
+		for pattern := range strings.FieldsSeq(r.pkgs + " " + r.never) {
+			if !slices.ContainsFunc(linked, func(name string) bool { return matches(pattern, name) }) {
+				t.Errorf("the rule that %s names %s, where no package is", r.because, pattern)
 			}
 		}
 	}

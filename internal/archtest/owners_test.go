@@ -51,7 +51,8 @@ func addFields(writers map[*types.Var]map[string]bool, t types.Type) {
 		return
 	}
 	for field := range s.Fields() {
-		switch {
+		switch _, isFunc := field.Type().(*types.Signature); {
+		case isFunc: // It is wiring, not state.
 		case !field.Embedded():
 			writers[field] = map[string]bool{}
 		case field.Name() != "taskCaches": // Any component may reset a cache.

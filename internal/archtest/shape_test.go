@@ -18,8 +18,8 @@ var (
 	soft = limits{file: 400, function: 60, methods: 80}   // is printed: time to look at the shape
 )
 
-// vagueNames are package names that say nothing about what is inside.
-var vagueNames = strings.Fields("util utils common helper helpers manager types models misc shared base lib")
+// vagueNames are package names that say nothing about what is inside. Here "models" means language models.
+var vagueNames = strings.Fields("util utils common helper helpers manager types misc shared base lib")
 
 // sentenceEnd matches the end of a sentence, but not of "e.g." or "i.e." in its middle.
 var sentenceEnd = regexp.MustCompile(`[A-Za-z0-9)\]"'` + "`" + `]{2,}[.!?](\s|$)`)
