@@ -11,10 +11,10 @@ import (
 	"strings"
 )
 
-// Available is how many MiB of main memory a process may still take, and how that comes. The least of what the machine and its
-// control groups have left counts: the driver's copy is charged to the process.
+// Available returns how many more MiB a process may allocate, and a sentence that explains the
+// figure. It is the least of what the machine and the process's cgroups have left.
 func Available(root fs.FS, pid int) (mib int64, why string, err error) {
-	info, err := table(root, "proc/meminfo")
+	info, err := readNumbers(root, "proc/meminfo")
 	if err != nil {
 		return 0, "", err
 	}
@@ -33,7 +33,7 @@ func Available(root fs.FS, pid int) (mib int64, why string, err error) {
 	for line := range strings.Lines(string(b)) {
 		group, v2 := strings.CutPrefix(strings.TrimSpace(line), "0::")
 		for v2 && group != "/" && group != "." && group != "" {
-			if left, limit, limited := groupRoom(root, group); limited && left < mib {
+			if left, limit, limited := cgroupAvailable(root, group); limited && left < mib {
 				mib, why = left, fmt.Sprintf("Its cgroup %s has %d MiB left of its limit of %d MiB", group, left, limit)
 			}
 			group = path.Dir(group)
@@ -42,10 +42,10 @@ func Available(root fs.FS, pid int) (mib int64, why string, err error) {
 	return mib, why, nil
 }
 
-// Capacity is the host memory, in MiB, that a process and others like it may use together, however much of it is in use:
-// that of the machine less a reserve, or the lowest limit of the process's control groups.
+// Capacity is the host memory, in MiB, that a process and its siblings may use together, however
+// much of it is in use: the machine's less a reserve, or the lowest limit of the process's cgroups.
 func Capacity(root fs.FS, pid int) (mib int64, err error) {
-	info, err := table(root, "proc/meminfo")
+	info, err := readNumbers(root, "proc/meminfo")
 	if err != nil {
 		return 0, err
 	}
@@ -54,7 +54,7 @@ func Capacity(root fs.FS, pid int) (mib int64, err error) {
 	for line := range strings.Lines(string(b)) {
 		group, more := strings.CutPrefix(strings.TrimSpace(line), "0::")
 		for ; more; group = path.Dir(group) {
-			if _, limit, limited := groupRoom(root, group); limited {
+			if _, limit, limited := cgroupAvailable(root, group); limited {
 				mib = min(mib, limit)
 			}
 			more = group != path.Dir(group) // in a container the root has a limit too
@@ -66,9 +66,9 @@ func Capacity(root fs.FS, pid int) (mib int64, err error) {
 // reserveMiB is the host memory that is left to the system: 5 %, and at least 2 GiB.
 func reserveMiB(meminfo map[string]int64) int64 { return max(meminfo["MemTotal:"]/1024/20, 2048) }
 
-// groupRoom is what a control group has left of its own limit, in MiB. What it holds of files and has not used lately
-// gives way.
-func groupRoom(root fs.FS, group string) (left, limit int64, limited bool) {
+// cgroupAvailable returns what a cgroup has left of its own limit, in MiB. Inactive page cache
+// counts as free.
+func cgroupAvailable(root fs.FS, group string) (left, limit int64, limited bool) {
 	dir := path.Join("sys/fs/cgroup", group)
 	number := func(name string) (int64, bool) {
 		b, err := fs.ReadFile(root, path.Join(dir, name))
@@ -80,14 +80,14 @@ func groupRoom(root fs.FS, group string) (left, limit int64, limited bool) {
 	if !limited || !known {
 		return 0, 0, false
 	}
-	if stat, err := table(root, path.Join(dir, "memory.stat")); err == nil {
+	if stat, err := readNumbers(root, path.Join(dir, "memory.stat")); err == nil {
 		used -= stat["inactive_file"]
 	}
 	return (limit - used) >> 20, limit >> 20, true
 }
 
-// table reads lines of a name and a number.
-func table(root fs.FS, name string) (map[string]int64, error) {
+// readNumbers parses a file whose lines each hold a name and a number.
+func readNumbers(root fs.FS, name string) (map[string]int64, error) {
 	b, err := fs.ReadFile(root, name)
 	if err != nil {
 		return nil, fmt.Errorf("/%s cannot be read, so whether GPU memory would fit into host memory is not known: %w", name, err)

@@ -25,31 +25,30 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hostmem"
 )
 
-// lockWait is how long a lock waits for the GPU work that was begun: an idle process has none.
-const lockWait = 30 * time.Second
+// defaultLockTimeout is how long a lock waits for running kernels. An idle process has none.
+const defaultLockTimeout = 30 * time.Second
 
-// refusal says why a step was not tried.
+// refusal is the reason that an action was not attempted.
 type refusal string
 
 func (r refusal) Error() string { return string(r) }
 
 func refuse(format string, args ...any) error { return refusal(fmt.Sprintf(format, args...)) }
 
-// Main does one step and returns the exit code. The steps are those of NVIDIA's cuda-checkpoint: --get-state --pid N,
-// which prints the state, and --action lock|checkpoint|restore|unlock --pid N, with --timeout MS for a lock and
-// --device-map OLD=NEW,... for a restore. Beside them --held-mib N says how much GPU memory the process holds, where the
-// caller knows it, and --probe whether this machine can do it at all.
+// Main runs one command of package protocol and returns the exit code. --held-mib N gives the GPU
+// memory of the process, if the caller knows it. --probe checks whether this machine can checkpoint
+// at all.
 func Main(args []string, out, errs io.Writer) int {
 	c, err := parse(args)
 	if err != nil {
 		fmt.Fprintf(errs, "%s; this command is gpupool's own, with the arguments of NVIDIA's cuda-checkpoint\n", err)
 		return protocol.ExitUsage
 	}
-	os.Unsetenv("CUDA_VISIBLE_DEVICES") //nolint:errcheck // cannot fail; GPUs that the server does not see would have no place in a map
+	os.Unsetenv("CUDA_VISIBLE_DEVICES") //nolint:errcheck // It cannot fail. A device map must name every GPU.
 	c.root = os.DirFS("/")
-	said, err := c.run()
-	if said != "" {
-		fmt.Fprintln(out, said)
+	output, err := c.run()
+	if output != "" {
+		fmt.Fprintln(out, output)
 	}
 	if err == nil {
 		return 0
@@ -61,14 +60,14 @@ func Main(args []string, out, errs io.Writer) int {
 	return protocol.ExitFailed
 }
 
-// command is one step.
+// command is a parsed command line.
 type command struct {
-	step  string
-	pid   int
-	wait  time.Duration // of a lock
-	pairs []pair        // of a restore
-	held  int64         // MiB of GPU memory; under 0 = not known
-	root  fs.FS         // of the file system
+	action      string
+	pid         int
+	lockTimeout time.Duration // of a lock
+	pairs       []gpuPair     // of a restore
+	heldMiB     int64         // GPU memory of the process; negative if unknown
+	root        fs.FS         // of the file system
 }
 
 func parse(args []string) (c command, err error) {
@@ -76,11 +75,11 @@ func parse(args []string) (c command, err error) {
 	f.SetOutput(io.Discard)
 	probe := f.Bool("probe", false, "")
 	state := f.Bool("get-state", false, "")
-	f.StringVar(&c.step, "action", "", "")
+	f.StringVar(&c.action, "action", "", "")
 	f.IntVar(&c.pid, "pid", 0, "")
-	ms := f.Uint("timeout", uint(lockWait.Milliseconds()), "")
+	ms := f.Uint("timeout", uint(defaultLockTimeout.Milliseconds()), "")
 	devices := f.String("device-map", "", "")
-	f.Int64Var(&c.held, "held-mib", -1, "")
+	f.Int64Var(&c.heldMiB, "held-mib", -1, "")
 	if err := f.Parse(args); err != nil {
 		return c, err
 	}
@@ -88,55 +87,55 @@ func parse(args []string) (c command, err error) {
 	switch {
 	case f.NArg() > 0:
 		return c, fmt.Errorf("%q is too much", f.Arg(0))
-	case *probe && !*state && c.step == "":
-		c.step = "probe"
+	case *probe && !*state && c.action == "":
+		c.action = "probe"
 		return c, nil
-	case *state && !*probe && c.step == "":
-		c.step = "get-state"
-	case *probe, *state, !slices.Contains(steps, c.step):
+	case *state && !*probe && c.action == "":
+		c.action = "get-state"
+	case *probe, *state, !slices.Contains(steps, c.action):
 		return c, errors.New("expected one of --probe, --get-state and --action lock, checkpoint, restore or unlock")
 	}
 	if c.pid <= 0 {
 		return c, errors.New("expected --pid with the number of a process")
 	}
-	c.wait = time.Duration(*ms) * time.Millisecond
+	c.lockTimeout = time.Duration(*ms) * time.Millisecond
 	if *devices != "" {
 		c.pairs, err = parsePairs(*devices)
 	}
 	return c, err
 }
 
-// run does the step.
-func (c command) run() (said string, err error) {
+// run performs the action, and returns what to print.
+func (c command) run() (output string, err error) {
 	lib, version, err := open()
 	if err != nil {
 		return "", err
 	}
-	switch c.step {
+	switch c.action {
 	case "probe":
 		return fmt.Sprintf("GPU memory can be checkpointed: the driver serves CUDA %s", version), nil
 	case "get-state":
 		return lib.stateOf(c.pid)
 	case protocol.Lock:
-		return "", failed(c, lib.lock(int32(c.pid), &lockArgs{timeoutMS: uint32(c.wait.Milliseconds())}))
+		return "", actionError(c, lib.lock(int32(c.pid), &lockArgs{timeoutMS: uint32(c.lockTimeout.Milliseconds())}))
 	case protocol.Checkpoint:
-		if err := c.fits(lib); err != nil {
+		if err := c.checkFits(lib); err != nil {
 			return "", err
 		}
-		return "", lib.after(c, lib.checkpoint(int32(c.pid), nil))
+		return "", lib.copyError(c, lib.checkpoint(int32(c.pid), nil))
 	case protocol.Restore:
 		return "", c.restore(lib, version)
 	default:
-		return "", failed(c, lib.unlock(int32(c.pid), nil))
+		return "", actionError(c, lib.unlock(int32(c.pid), nil))
 	}
 }
 
-// restore needs a library that is initialised, or the driver's persistence mode.
+// restore initializes CUDA first, because otherwise the driver needs persistence mode.
 func (c command) restore(lib *library, v cudaVersion) error {
-	if len(c.pairs) > 0 && v < versionMoves {
-		return refuse("process %d cannot resume on other GPUs: that needs driver 580 (CUDA %s), and this driver serves CUDA %s", c.pid, versionMoves, v)
+	if len(c.pairs) > 0 && v < versionDeviceMap {
+		return refuse("process %d cannot resume on other GPUs: that needs driver 580 (CUDA %s), and this driver serves CUDA %s", c.pid, versionDeviceMap, v)
 	}
-	if r := lib.start(0); r != success {
+	if r := lib.init(0); r != success {
 		return refuse("the GPUs cannot be reached: cuInit: %s", r)
 	}
 	var args *restoreArgs
@@ -145,39 +144,40 @@ func (c command) restore(lib *library, v cudaVersion) error {
 		if err != nil {
 			return err
 		}
-		c.pairs = complete(c.pairs, all)
+		c.pairs = completeDeviceMap(c.pairs, all)
 		args = &restoreArgs{pairs: &c.pairs[0], count: uint32(len(c.pairs))}
 	}
-	return lib.after(c, lib.restore(int32(c.pid), args))
+	return lib.copyError(c, lib.restore(int32(c.pid), args))
 }
 
-// complete gives every GPU a place in a map, as the driver wants it. One whose place is taken has
-// that of whoever came there, or of whoever took that.
-func complete(pairs []pair, all []uuid) []pair {
+// completeDeviceMap extends a map to a permutation of all GPUs, which the driver requires. A GPU
+// that is already a target gets the start of the chain that leads to it.
+func completeDeviceMap(pairs []gpuPair, all []uuid) []gpuPair {
 	out := slices.Clone(pairs)
 	for _, u := range all {
-		if slices.ContainsFunc(pairs, func(p pair) bool { return p.from == u }) {
+		if slices.ContainsFunc(pairs, func(p gpuPair) bool { return p.from == u }) {
 			continue
 		}
 		to := u
 		for range pairs {
-			if i := slices.IndexFunc(pairs, func(p pair) bool { return p.to == to }); i >= 0 {
+			if i := slices.IndexFunc(pairs, func(p gpuPair) bool { return p.to == to }); i >= 0 {
 				to = pairs[i].from
 			}
 		}
-		out = append(out, pair{u, to})
+		out = append(out, gpuPair{u, to})
 	}
 	return out
 }
 
-// fits refuses what the driver could not checkpoint, or main memory not take.
-func (c command) fits(lib *library) error {
+// checkFits refuses a process that the driver cannot checkpoint, or whose GPU memory does not fit
+// into host memory.
+func (c command) checkFits(lib *library) error {
 	devices, err := wholeGPUs(c.root, c.pid)
 	if err != nil {
 		return err
 	}
-	held, word := c.held, ""
-	if held < 0 { // the driver does not tell it of another process: no more than its GPUs have
+	held, word := c.heldMiB, ""
+	if held < 0 { // libcuda does not report it for another process, so assume that its GPUs are full.
 		if held, err = lib.memoryOf(devices); err != nil {
 			return err
 		}
@@ -193,14 +193,14 @@ func (c command) fits(lib *library) error {
 	return nil
 }
 
-// parsePairs reads OLD=NEW,OLD=NEW.
-func parsePairs(text string) (out []pair, err error) {
+// parsePairs parses OLD=NEW,OLD=NEW.
+func parsePairs(text string) (out []gpuPair, err error) {
 	for p := range strings.SplitSeq(text, ",") {
 		from, to, ok := strings.Cut(p, "=")
 		if !ok {
 			return nil, fmt.Errorf("expected OLD=NEW in --device-map, got %q", p)
 		}
-		var x pair
+		var x gpuPair
 		if x.from, err = parseUUID(from); err == nil {
 			x.to, err = parseUUID(to)
 		}
@@ -212,7 +212,8 @@ func parsePairs(text string) (out []pair, err error) {
 	return out, nil
 }
 
-// wholeGPUs lists the GPUs that a process was given, and refuses one that has only parts of them; empty: not said.
+// wholeGPUs lists the GPUs in a process's environment, which may name none. It refuses a process
+// that uses MPS or a MIG instance.
 func wholeGPUs(root fs.FS, pid int) (devices []string, err error) {
 	b, err := fs.ReadFile(root, fmt.Sprintf("proc/%d/environ", pid))
 	if err != nil {

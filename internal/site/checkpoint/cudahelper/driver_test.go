@@ -303,8 +303,8 @@ func TestElsewhere(t *testing.T) {
 // TestComplete: whoever is moved onto a GPU takes its place in the map, and so on.
 func TestComplete(t *testing.T) {
 	a, b, c, d := uuid{1}, uuid{2}, uuid{3}, uuid{4}
-	got := complete([]pair{{a, b}, {b, c}}, []uuid{a, b, c, d})
-	if want := []pair{{a, b}, {b, c}, {c, a}, {d, d}}; !slices.Equal(got, want) {
+	got := completeDeviceMap([]gpuPair{{a, b}, {b, c}}, []uuid{a, b, c, d})
+	if want := []gpuPair{{a, b}, {b, c}, {c, a}, {d, d}}; !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }

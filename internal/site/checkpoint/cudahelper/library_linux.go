@@ -6,8 +6,8 @@ import (
 	"github.com/ebitengine/purego"
 )
 
-// open loads the driver library and looks every function up, as calling one that an older library lacks would end this
-// process. Without cgo the library could be loaded too, but the binary would then not be static any more (ADR 10).
+// open loads libcuda and looks up every function first, because calling a missing one would end the
+// process. purego could do that without cgo too, but the binary would no longer be static (ADR 10).
 func open() (*library, cudaVersion, error) {
 	const name = "libcuda.so.1"
 	h, err := purego.Dlopen(name, purego.RTLD_NOW|purego.RTLD_LOCAL)
@@ -28,7 +28,7 @@ func open() (*library, cudaVersion, error) {
 		to   any
 		name string
 	}{
-		{&lib.start, "cuInit"}, {&lib.deviceCount, "cuDeviceGetCount"}, {&lib.deviceUUID, "cuDeviceGetUuid_v2"}, {&lib.deviceTotal, "cuDeviceTotalMem_v2"},
+		{&lib.init, "cuInit"}, {&lib.deviceCount, "cuDeviceGetCount"}, {&lib.deviceUUID, "cuDeviceGetUuid_v2"}, {&lib.deviceTotal, "cuDeviceTotalMem_v2"},
 		{&lib.state, "cuCheckpointProcessGetState"}, {&lib.lock, "cuCheckpointProcessLock"}, {&lib.checkpoint, "cuCheckpointProcessCheckpoint"},
 		{&lib.restore, "cuCheckpointProcessRestore"}, {&lib.unlock, "cuCheckpointProcessUnlock"},
 	} {

@@ -2,7 +2,7 @@
 
 package cudahelper
 
-// open says why there is no driver library here.
+// open always fails in this build.
 func open() (*library, cudaVersion, error) {
 	return nil, 0, refuse("this gpupool cannot load NVIDIA's driver library: it takes Linux and a build with cgo (CGO_ENABLED=1), as the driver for NVIDIA GPUs does; elastic.gpu_checkpoint can name NVIDIA's cuda-checkpoint instead")
 }
