@@ -8,7 +8,9 @@
 package driver
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
@@ -139,6 +141,16 @@ type Fault struct {
 	What  string     // in words, such as "GPU memory page fault"
 }
 
+// AppendFault adds a fault to those of its GPU, and keeps the order and the bound that Fault describes.
+func AppendFault(faults []Fault, f Fault) []Fault {
+	if n := len(faults); n > 0 && !f.At.After(faults[n-1].At) {
+		f.At = faults[n-1].At.Add(time.Nanosecond)
+	}
+	const kept = 64
+	faults = append(faults, f)
+	return faults[max(0, len(faults)-kept):]
+}
+
 // Seen is a part that stands on a host.
 type Seen struct {
 	Host  string
@@ -190,3 +202,13 @@ type Error struct {
 }
 
 func (e *Error) Error() string { return e.Msg }
+
+// Errorf returns an *Error with a formatted message.
+func Errorf(code Code, format string, args ...any) error {
+	return &Error{Code: code, Msg: fmt.Sprintf(format, args...)}
+}
+
+// CompareOwners orders owners by task, epoch and member.
+func CompareOwners(a, b work.Owner) int {
+	return cmp.Or(cmp.Compare(a.Task, b.Task), cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Member, b.Member))
+}

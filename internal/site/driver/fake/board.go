@@ -1,7 +1,7 @@
 package fake
 
 import (
-	"fmt"
+	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -43,14 +43,10 @@ type share struct {
 	memMiB int64
 }
 
-func refuse(code driver.Code, format string, args ...any) error {
-	return &driver.Error{Code: code, Msg: fmt.Sprintf(format, args...)}
-}
-
 // alive refuses every call on a board that was lost.
 func (b *Board) alive() error {
 	if b.lost != "" {
-		return refuse(driver.ErrLost, "the GPU does not answer: %s", b.lost)
+		return driver.Errorf(driver.ErrLost, "the GPU does not answer: %s", b.lost)
 	}
 	return nil
 }
@@ -61,9 +57,9 @@ func (b *Board) SetMIG(on bool) error {
 	case b.lost != "":
 		return b.alive()
 	case !b.geo.Model.HasMIG():
-		return refuse(driver.ErrIllegal, "%s has no MIG", b.geo.Model.Key)
+		return driver.Errorf(driver.ErrIllegal, "%s has no MIG", b.geo.Model.Key)
 	case b.mig != on && (len(b.gis) > 0 || len(b.shares) > 0 || b.whole != nil):
-		return refuse(driver.ErrInUse, "MIG mode cannot change while the GPU is in use")
+		return driver.Errorf(driver.ErrInUse, "MIG mode cannot change while the GPU is in use")
 	}
 	b.mig = on
 	return nil
@@ -75,21 +71,21 @@ func (b *Board) CreateGI(profile string, start int) (int, error) {
 		return 0, err
 	}
 	if !b.mig {
-		return 0, refuse(driver.ErrMode, "a GPU instance needs MIG mode, which is off")
+		return 0, driver.Errorf(driver.ErrMode, "a GPU instance needs MIG mode, which is off")
 	}
 	i := b.geo.Index(profile)
 	if i < 0 {
-		return 0, refuse(driver.ErrIllegal, "%s has no profile %s", b.geo.Model.Key, profile)
+		return 0, driver.Errorf(driver.ErrIllegal, "%s has no profile %s", b.geo.Model.Key, profile)
 	}
 	p := b.geo.Model.Profiles[i]
 	if start < 0 || start >= b.geo.Model.Units || b.geo.Starts(i, 0)&(1<<start) == 0 {
-		return 0, refuse(driver.ErrIllegal, "%s may not start at %d; it may at %v", profile, start, p.Starts)
+		return 0, driver.Errorf(driver.ErrIllegal, "%s may not start at %d; it may at %v", profile, start, p.Starts)
 	}
 	compute, same := p.Compute, 1
 	for _, g := range b.gis {
 		q := b.geo.Model.Profiles[g.profile]
 		if q.Mask(g.start)&p.Mask(start) != 0 {
-			return 0, refuse(driver.ErrOverlap, "%s at %d would overlap %s at %d", profile, start, q.Name, g.start)
+			return 0, driver.Errorf(driver.ErrOverlap, "%s at %d would overlap %s at %d", profile, start, q.Name, g.start)
 		}
 		compute += q.Compute
 		if g.profile == i {
@@ -97,7 +93,7 @@ func (b *Board) CreateGI(profile string, start int) (int, error) {
 		}
 	}
 	if compute > b.geo.Model.Slices || same > p.Max {
-		return 0, refuse(driver.ErrOverlap, "%s at %d needs more compute slices than are left", profile, start)
+		return 0, driver.Errorf(driver.ErrOverlap, "%s at %d needs more compute slices than are left", profile, start)
 	}
 	b.nextGI++
 	b.gis = append(b.gis, &instance{id: b.nextGI, profile: i, start: start})
@@ -113,7 +109,7 @@ func (b *Board) gi(id int) (*instance, error) {
 			return g, nil
 		}
 	}
-	return nil, refuse(driver.ErrNoDevice, "there is no GPU instance %d", id)
+	return nil, driver.Errorf(driver.ErrNoDevice, "there is no GPU instance %d", id)
 }
 
 // CreateCI makes the compute instance of a GPU instance.
@@ -123,7 +119,7 @@ func (b *Board) CreateCI(gi int) error {
 		return err
 	}
 	if g.ci {
-		return refuse(driver.ErrOverlap, "GPU instance %d has its compute instance already", gi)
+		return driver.Errorf(driver.ErrOverlap, "GPU instance %d has its compute instance already", gi)
 	}
 	g.ci = true
 	return nil
@@ -136,9 +132,9 @@ func (b *Board) DestroyCI(gi int) error {
 	case err != nil:
 		return err
 	case !g.ci:
-		return refuse(driver.ErrNoDevice, "GPU instance %d has no compute instance", gi)
+		return driver.Errorf(driver.ErrNoDevice, "GPU instance %d has no compute instance", gi)
 	case g.procs > 0:
-		return refuse(driver.ErrInUse, "%d processes use GPU instance %d", g.procs, gi)
+		return driver.Errorf(driver.ErrInUse, "%d processes use GPU instance %d", g.procs, gi)
 	}
 	g.ci = false
 	return nil
@@ -151,14 +147,9 @@ func (b *Board) DestroyGI(gi int) error {
 	case err != nil:
 		return err
 	case g.ci:
-		return refuse(driver.ErrInUse, "GPU instance %d still has its compute instance", gi)
+		return driver.Errorf(driver.ErrInUse, "GPU instance %d still has its compute instance", gi)
 	}
-	for i := range b.gis {
-		if b.gis[i] == g {
-			b.gis = append(b.gis[:i], b.gis[i+1:]...)
-			break
-		}
-	}
+	b.gis = slices.DeleteFunc(b.gis, func(x *instance) bool { return x == g })
 	return nil
 }
 
@@ -168,9 +159,9 @@ func (b *Board) takeWhole(o work.Owner) error {
 	case b.lost != "":
 		return b.alive()
 	case b.mig:
-		return refuse(driver.ErrMode, "the GPU is in MIG mode")
+		return driver.Errorf(driver.ErrMode, "the GPU is in MIG mode")
 	case b.whole != nil || len(b.shares) > 0:
-		return refuse(driver.ErrOverlap, "the GPU is in use")
+		return driver.Errorf(driver.ErrOverlap, "the GPU is in use")
 	}
 	b.all = use{owner: o}
 	b.whole = &b.all
@@ -187,13 +178,13 @@ func (b *Board) takeShare(o work.Owner, s work.Share) error {
 	case b.lost != "":
 		return b.alive()
 	case b.mig:
-		return refuse(driver.ErrMode, "the GPU is in MIG mode")
+		return driver.Errorf(driver.ErrMode, "the GPU is in MIG mode")
 	case b.whole != nil:
-		return refuse(driver.ErrOverlap, "the GPU is in use as a whole")
+		return driver.Errorf(driver.ErrOverlap, "the GPU is in use as a whole")
 	case s.Milli < 1 || s.MemMiB < 0:
-		return refuse(driver.ErrIllegal, "a share of %d/1000 and %d MiB is no share", s.Milli, s.MemMiB)
+		return driver.Errorf(driver.ErrIllegal, "a share of %d/1000 and %d MiB is no share", s.Milli, s.MemMiB)
 	case s.Milli > 1000-milli || s.MemMiB > b.geo.Model.MemoryMiB-mem && b.geo.Model.MemoryMiB > 0:
-		return refuse(driver.ErrOverlap, "a share of %d/1000 and %d MiB is more than is left beside %d/1000 and %d MiB of %d",
+		return driver.Errorf(driver.ErrOverlap, "a share of %d/1000 and %d MiB is more than is left beside %d/1000 and %d MiB of %d",
 			s.Milli, s.MemMiB, milli, mem, b.geo.Model.MemoryMiB)
 	}
 	b.shares = append(b.shares, share{use{owner: o}, s.Milli, s.MemMiB})
@@ -204,7 +195,7 @@ func (b *Board) takeShare(o work.Owner, s work.Share) error {
 func (b *Board) free(o work.Owner) error {
 	if b.whole != nil && b.whole.owner == o {
 		if b.whole.procs > 0 {
-			return refuse(driver.ErrInUse, "%d processes use the GPU", b.whole.procs)
+			return driver.Errorf(driver.ErrInUse, "%d processes use the GPU", b.whole.procs)
 		}
 		b.whole = nil
 	}
@@ -213,7 +204,7 @@ func (b *Board) free(o work.Owner) error {
 		case s.owner != o:
 			i++
 		case s.procs > 0:
-			return refuse(driver.ErrInUse, "%d processes use the share", s.procs)
+			return driver.Errorf(driver.ErrInUse, "%d processes use the share", s.procs)
 		default:
 			b.shares = append(b.shares[:i], b.shares[i+1:]...)
 		}

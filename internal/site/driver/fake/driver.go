@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"hash/fnv"
+	"maps"
 	"math"
 	"slices"
 	"sync"
@@ -103,9 +104,9 @@ func (d *Driver) enter(ctx context.Context, host string) error {
 	}
 	switch {
 	case closed:
-		return refuse(driver.ErrForbidden, "the driver was closed")
+		return driver.Errorf(driver.ErrForbidden, "the driver was closed")
 	case gone:
-		return refuse(driver.ErrNoDevice, "host %s does not answer", host)
+		return driver.Errorf(driver.ErrNoDevice, "host %s does not answer", host)
 	}
 	return nil
 }
@@ -128,7 +129,7 @@ func (d *Driver) carve(p driver.Part) ([]string, time.Duration, error) {
 	known := d.hw.parts[p.Owner]
 	if known == nil && d.faults.carveFails > 0 {
 		d.faults.carveFails--
-		return nil, 0, refuse(d.faults.carveErr, "told to fail")
+		return nil, 0, driver.Errorf(d.faults.carveErr, "told to fail")
 	}
 	half := known == nil && d.faults.halfCarves > 0 && len(p.Slices) > 0
 	if half {
@@ -146,7 +147,7 @@ func (d *Driver) carve(p driver.Part) ([]string, time.Duration, error) {
 	x.carved.Slices = slices.Clone(p.Slices) // of a part that stood: its new sizes
 	if half {
 		x.unclear = true
-		return nil, 0, refuse(driver.ErrUnclear, "%d slices of %s were made, then the driver failed", len(p.Slices), p.Owner)
+		return nil, 0, driver.Errorf(driver.ErrUnclear, "%d slices of %s were made, then the driver failed", len(p.Slices), p.Owner)
 	}
 	if x.carved.devices == nil {
 		for _, s := range p.Slices {
@@ -193,7 +194,7 @@ func (d *Driver) free(host string, o work.Owner) (time.Duration, error) {
 				}
 			}
 		}
-		return 0, refuse(driver.ErrUnclear, "the compute instances of %s were destroyed, then the driver failed", o)
+		return 0, driver.Errorf(driver.ErrUnclear, "the compute instances of %s were destroyed, then the driver failed", o)
 	}
 	return d.hw.Free(host, o)
 }
@@ -267,20 +268,7 @@ func (d *Driver) usedModels() (out []gpu.Model) {
 }
 
 func (d *Driver) owners() []work.Owner {
-	out := make([]work.Owner, 0, len(d.hw.parts))
-	for o := range d.hw.parts {
-		out = append(out, o)
-	}
-	slices.SortFunc(out, func(a, b work.Owner) int {
-		switch {
-		case a.Task != b.Task:
-			return int(a.Task) - int(b.Task)
-		case a.Epoch != b.Epoch:
-			return int(a.Epoch) - int(b.Epoch)
-		}
-		return a.Member - b.Member
-	})
-	return out
+	return slices.SortedFunc(maps.Keys(d.hw.parts), driver.CompareOwners)
 }
 
 // Usage implements driver.Driver. The load of a part wobbles around its mean.

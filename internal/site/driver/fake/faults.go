@@ -48,12 +48,8 @@ func (d *Driver) forgetParts(gone func(*part) bool) {
 	for o, p := range d.hw.parts {
 		if gone(p) {
 			for _, b := range p.boards {
-				for _, u := range b.uses() {
-					if u.owner == o {
-						u.procs = 0 // a program that lost one of its GPUs dies
-					}
-				}
-				b.free(o) //nolint:errcheck // no process holds it
+				b.setProcesses(o, 0) // a program that lost one of its GPUs dies
+				b.free(o)            //nolint:errcheck // no process holds it
 			}
 			delete(d.hw.parts, o)
 		}
@@ -106,15 +102,17 @@ func (d *Driver) Slow(t time.Duration) {
 func (d *Driver) Stick(o work.Owner, procs int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	p := d.hw.parts[o]
-	if p == nil {
-		return
+	if p := d.hw.parts[o]; p != nil {
+		for _, b := range p.boards {
+			b.setProcesses(o, procs)
+		}
 	}
-	for _, b := range p.boards {
-		for _, u := range b.uses() {
-			if u.owner == o {
-				u.procs = procs
-			}
+}
+
+func (b *Board) setProcesses(o work.Owner, procs int) {
+	for _, u := range b.uses() {
+		if u.owner == o {
+			u.procs = procs
 		}
 	}
 }

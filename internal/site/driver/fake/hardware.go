@@ -40,7 +40,7 @@ type Hardware struct {
 	times  Times
 	boards map[string]*Board // by UUID
 	parts  map[work.Owner]*part
-	freed  freedOwners
+	freed  driver.FreedOwners
 }
 
 // part is what stands for an owner. Hardware only needs to know where; it is small
@@ -61,20 +61,17 @@ type carved struct {
 // NewHardware makes empty boards. Every GPU's model must be among the models.
 func NewHardware(hosts []gpu.HostInfo, models []gpu.Model, t Times) (*Hardware, error) {
 	h := &Hardware{hosts: hosts, models: models, times: t, boards: map[string]*Board{}, parts: map[work.Owner]*part{}}
-	geos := map[string]*gpu.Geometry{}
+	byKey, geos := map[string]gpu.Model{}, map[string]*gpu.Geometry{}
 	for _, m := range models {
 		if err := m.Validate(); err != nil {
 			return nil, err
 		}
+		byKey[m.Key] = m
 	}
 	for _, host := range hosts {
 		for _, g := range host.GPUs {
-			if geos[g.Model] == nil {
-				for _, m := range models {
-					if m.Key == g.Model {
-						geos[g.Model] = gpu.NewGeometry(m)
-					}
-				}
+			if m, known := byKey[g.Model]; known && geos[g.Model] == nil {
+				geos[g.Model] = gpu.NewGeometry(m)
 			}
 			switch {
 			case geos[g.Model] == nil:
@@ -93,12 +90,12 @@ func NewHardware(hosts []gpu.HostInfo, models []gpu.Model, t Times) (*Hardware, 
 func (h *Hardware) Carve(p driver.Part) (time.Duration, error) {
 	if old := h.parts[p.Owner]; old != nil {
 		if old.unclear {
-			return 0, refuse(driver.ErrUnclear, "an earlier try for %s is half done: free it first", p.Owner)
+			return 0, driver.Errorf(driver.ErrUnclear, "an earlier try for %s is half done: free it first", p.Owner)
 		}
 		return h.resize(old, &p)
 	}
-	if h.freed.has(p.Owner) {
-		return 0, refuse(driver.ErrFreed, "%s was freed already: an owner is never used twice", p.Owner)
+	if h.freed.Has(p.Owner) {
+		return 0, driver.Errorf(driver.ErrFreed, "%s was freed already: an owner is never used twice", p.Owner)
 	}
 	made := &part{}
 	made.boards = made.one[:0]
@@ -126,7 +123,7 @@ func (h *Hardware) Carve(p driver.Part) (time.Duration, error) {
 func (h *Hardware) boardOf(host, id string) (*Board, error) {
 	b := h.boards[id]
 	if b == nil || b.host != host {
-		return nil, refuse(driver.ErrNoDevice, "host %s has no GPU %s", host, id)
+		return nil, driver.Errorf(driver.ErrNoDevice, "host %s has no GPU %s", host, id)
 	}
 	return b, nil
 }
@@ -148,7 +145,7 @@ func (h *Hardware) carve(b *Board, o work.Owner, s *driver.Slice) (time.Duration
 		return took + h.times.Whole, b.takeWhole(o)
 	case gpu.ModeShared:
 		if s.Share == nil {
-			return 0, refuse(driver.ErrIllegal, "a shared slice needs its share")
+			return 0, driver.Errorf(driver.ErrIllegal, "a shared slice needs its share")
 		}
 		return took + h.times.Share, b.takeShare(o, *s.Share)
 	case gpu.ModeMIG:
@@ -159,14 +156,14 @@ func (h *Hardware) carve(b *Board, o work.Owner, s *driver.Slice) (time.Duration
 		b.gis[len(b.gis)-1].owner = o
 		return took + h.times.Create, b.CreateCI(gi)
 	}
-	return 0, refuse(driver.ErrIllegal, "a slice cannot be made in mode %q", s.Mode)
+	return 0, driver.Errorf(driver.ErrIllegal, "a slice cannot be made in mode %q", s.Mode)
 }
 
 // Free destroys what stands for the owner and returns how long that takes.
 func (h *Hardware) Free(host string, o work.Owner) (time.Duration, error) {
 	p := h.parts[o]
 	if p == nil {
-		h.freed.add(o)
+		h.freed.Add(o)
 		return 0, nil
 	}
 	var took time.Duration
@@ -182,7 +179,7 @@ func (h *Hardware) Free(host string, o work.Owner) (time.Duration, error) {
 		}
 	}
 	delete(h.parts, o)
-	h.freed.add(o)
+	h.freed.Add(o)
 	return took, nil
 }
 

@@ -1,14 +1,9 @@
 package fake
 
 import (
-	"time"
-
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
-
-// keptFaults is how many faults of one GPU are reported at most.
-const keptFaults = 64
 
 // Judge lets the driver want something done with a GPU, in place of what it wanted
 // before; gpu.VerdictNone is the all-clear. What stands on the GPU goes on. For a GPU
@@ -28,12 +23,7 @@ func (d *Driver) Judge(v driver.Verdict) {
 func (d *Driver) Fault(f driver.Fault) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	all := d.faults.reported[f.GPUID]
-	if n := len(all); n > 0 && !f.At.After(all[n-1].At) {
-		f.At = all[n-1].At.Add(time.Nanosecond)
-	}
-	all = append(all, f)
-	d.faults.reported[f.GPUID] = all[max(0, len(all)-keptFaults):]
+	d.faults.reported[f.GPUID] = driver.AppendFault(d.faults.reported[f.GPUID], f)
 }
 
 // Share says how tasks share the GPUs of all hosts from now on: gpu.SharingMPS, or ""

@@ -13,11 +13,11 @@ import (
 // none, and returns how long that takes. The GPUs and the instances stay.
 func (h *Hardware) resize(old *part, p *driver.Part) (time.Duration, error) {
 	if len(p.Slices) != len(old.boards) {
-		return 0, refuse(driver.ErrIllegal, "%s stands with %d slices and %d are asked for: free it, and carve for a new owner", p.Owner, len(old.boards), len(p.Slices))
+		return 0, driver.Errorf(driver.ErrIllegal, "%s stands with %d slices and %d are asked for: free it, and carve for a new owner", p.Owner, len(old.boards), len(p.Slices))
 	}
 	for i := range p.Slices {
 		if b, err := h.boardOf(p.Host, p.Slices[i].GPUID); err != nil || b != old.boards[i] {
-			return 0, refuse(driver.ErrIllegal, "%s stands on other GPUs than %s: free it, and carve for a new owner", p.Owner, p.Slices[i].GPUID)
+			return 0, driver.Errorf(driver.ErrIllegal, "%s stands on other GPUs than %s: free it, and carve for a new owner", p.Owner, p.Slices[i].GPUID)
 		}
 	}
 	var undo []func()
@@ -90,9 +90,9 @@ func (b *Board) resize(o work.Owner, want []*driver.Slice) (undo func(), err err
 	case b.lost != "":
 		return nil, b.alive()
 	case len(held) != len(want): // someone else was at the board
-		return nil, refuse(driver.ErrUnclear, "%s holds %d slices of the GPU where %d were made: free it", o, len(held), len(want))
+		return nil, driver.Errorf(driver.ErrUnclear, "%s holds %d slices of the GPU where %d were made: free it", o, len(held), len(want))
 	case cut || slices.ContainsFunc(want, func(s *driver.Slice) bool { return s.Mode == gpu.ModeMIG }):
-		return nil, refuse(driver.ErrIllegal, "MIG instances never change in place: free %s, and carve for a new owner", o)
+		return nil, driver.Errorf(driver.ErrIllegal, "MIG instances never change in place: free %s, and carve for a new owner", o)
 	}
 	return b.reshape(o, held, want)
 }
@@ -119,7 +119,7 @@ func (b *Board) reshape(o work.Owner, held []use, want []*driver.Slice) (undo fu
 				b.shares[len(b.shares)-1].procs = procs
 			}
 		default:
-			err = refuse(driver.ErrIllegal, "a slice in mode %q with share %v cannot be made of what %s holds", s.Mode, s.Share, o)
+			err = driver.Errorf(driver.ErrIllegal, "a slice in mode %q with share %v cannot be made of what %s holds", s.Mode, s.Share, o)
 		}
 		if err != nil {
 			undo()

@@ -36,9 +36,9 @@ func (d *Driver) Access(ctx context.Context, host string, o work.Owner) (driver.
 		return a, err
 	}
 	defer release()
-	r := d.record(o)
+	r := d.parts.get(o)
 	if r == nil || r.State != standing {
-		return a, refuse(driver.ErrNoDevice, "%s has no slices on host %s", o, host)
+		return a, driver.Errorf(driver.ErrNoDevice, "%s has no slices on host %s", o, host)
 	}
 	nodes := []node{{"/dev/nvidiactl", []string{"-c", "255"}}, {"/dev/nvidia-uvm", []string{"-u", "-c", "0"}}, {path: "/dev/nvidia-uvm-tools"}}
 	for i := range r.Slices {
@@ -66,14 +66,14 @@ func (d *Driver) Access(ctx context.Context, host string, o work.Owner) (driver.
 func (d *Driver) device(ctx context.Context, r *record, p *piece) (driver.Device, error) {
 	c := d.card(p.GPUID)
 	if c == nil {
-		return driver.Device{}, refuse(driver.ErrNoDevice, "there is no GPU %s", p.GPUID)
+		return driver.Device{}, driver.Errorf(driver.ErrNoDevice, "there is no GPU %s", p.GPUID)
 	}
 	l, err := d.look(ctx, c)
 	if err != nil {
 		return driver.Device{}, unchanged(explain("cannot query GPU "+p.GPUID, err))
 	}
 	if p.mig() && r.find(p, l) == nil {
-		return driver.Device{}, refuse(driver.ErrNoDevice, "the MIG instance of %s on GPU %s no longer exists", r.Owner, p.GPUID)
+		return driver.Device{}, driver.Errorf(driver.ErrNoDevice, "the MIG instance of %s on GPU %s no longer exists", r.Owner, p.GPUID)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()

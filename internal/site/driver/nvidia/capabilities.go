@@ -28,7 +28,7 @@ const (
 
 // capabilities derives what a GPU can do from the last look at it and at the others. d.mu is held.
 func (d *Driver) capabilities(c *card, now time.Time) gpu.Capabilities {
-	can := gpu.Capabilities{NoMPS: d.mps.unavailable(), NoMemoryQuery: c.at.NoMemory}
+	can := gpu.Capabilities{NoMPS: d.mps.missing, NoMemoryQuery: c.at.NoMemory}
 	if l := c.last; l != nil {
 		can.NoMemoryQuery, can.NoProcessQuery, can.NoUtilization = l.NoMemory, l.NoProcs, l.NoUse
 	}

@@ -159,8 +159,10 @@ func TestUsualPlaces(t *testing.T) {
 		}
 		for i, got := range withUsualPlaces(ps) {
 			p := want.Profiles[i]
-			if !slices.EqualFunc(got.Places, p.Starts, func(at protocol.Placement, start int) bool { return at == protocol.Placement{Start: start, Size: p.Units} }) {
-				t.Errorf("%s %s: got %v, want size %d at %v", want.Key, p.Name, got.Places, p.Units, p.Starts)
+			if !slices.EqualFunc(got.Placements, p.Starts, func(at protocol.Placement, start int) bool {
+				return at == protocol.Placement{Start: start, Size: p.Units}
+			}) {
+				t.Errorf("%s %s: got %v, want size %d at %v", want.Key, p.Name, got.Placements, p.Units, p.Starts)
 			}
 		}
 	}

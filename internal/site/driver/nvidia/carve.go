@@ -1,6 +1,7 @@
 package nvidia
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,7 +20,7 @@ func (d *Driver) hold(ctx context.Context, o work.Owner, more []driver.Slice) (f
 		return nil, err
 	}
 	var gpus []string
-	if r := d.record(o); r != nil {
+	if r := d.parts.get(o); r != nil {
 		gpus = r.on()
 	}
 	for _, s := range more {
@@ -56,29 +57,16 @@ func (d *Driver) carvePart(ctx context.Context, p driver.Part) ([]string, error)
 	}
 	defer release()
 	ctx = context.WithoutCancel(ctx) // what has begun ends: each call has its own bound
-	r := d.record(p.Owner)
+	r := d.parts.get(p.Owner)
 	switch {
 	case r != nil && (r.Why != "" || r.State == freeing):
-		return nil, refuse(driver.ErrUnclear, "the state of %s is unclear (%s): free it first", p.Owner, orHalf(r.Why))
+		return nil, driver.Errorf(driver.ErrUnclear, "the state of %s is unclear (%s): free it first", p.Owner, cmp.Or(r.Why, "it is partly freed"))
 	case r != nil:
 		return d.again(ctx, p, r.clone())
-	case d.wasFreed(p.Owner):
-		return nil, refuse(driver.ErrFreed, "%s was already freed, and an owner is never reused", p.Owner)
+	case d.parts.wasFreed(p.Owner):
+		return nil, driver.Errorf(driver.ErrFreed, "%s was already freed, and an owner is never reused", p.Owner)
 	}
 	return d.carve(ctx, p)
-}
-
-func orHalf(why string) string {
-	if why == "" {
-		return "it is partly freed"
-	}
-	return why
-}
-
-func (d *Driver) wasFreed(o work.Owner) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.freed.is[o]
 }
 
 // carve makes a part of which nothing stands.
@@ -91,7 +79,7 @@ func (d *Driver) carve(ctx context.Context, p driver.Part) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := d.keep(r); err != nil {
+	if err := d.parts.put(r); err != nil {
 		return nil, fmt.Errorf("cannot store the plan for %s, so nothing was created: %w", p.Owner, err)
 	}
 	return d.build(ctx, r, bays)
@@ -100,8 +88,8 @@ func (d *Driver) carve(ctx context.Context, p driver.Part) ([]string, error) {
 // again answers a Carve for an owner that has a record: the same part, another size, a
 // plan that a crash cut short, or instances that a reset took.
 func (d *Driver) again(ctx context.Context, p driver.Part, r *record) ([]string, error) {
-	if r.State == making && !slices.EqualFunc(r.Slices, p.Slices, func(x piece, s driver.Slice) bool { return sameSlice(x.asked(), s) }) {
-		return nil, refuse(driver.ErrUnclear, "%s was partly created with other slices: free it first", p.Owner)
+	if r.State == making && !r.isFor(p) {
+		return nil, driver.Errorf(driver.ErrUnclear, "%s was partly created with other slices: free it first", p.Owner)
 	}
 	if !r.anyMIG() {
 		if r.State == standing {
@@ -132,10 +120,10 @@ func (d *Driver) again(ctx context.Context, p driver.Part, r *record) ([]string,
 	case found == migs:
 		return d.resize(ctx, p, r)
 	case found > 0 || migs < len(r.Slices):
-		return nil, refuse(driver.ErrUnclear, "only %d of the %d MIG instances of %s exist: free it first", found, migs, p.Owner)
+		return nil, driver.Errorf(driver.ErrUnclear, "only %d of the %d MIG instances of %s exist: free it first", found, migs, p.Owner)
 	}
 	d.o.Log.Warn("recreating MIG instances that have disappeared", "part", p.Owner.String())
-	if err := d.forget(p.Owner); err != nil {
+	if err := d.parts.remove(p.Owner); err != nil {
 		return nil, err
 	}
 	return d.carve(ctx, p)
@@ -146,6 +134,11 @@ func (r *record) slices() (out []driver.Slice) {
 		out = append(out, p.Slice)
 	}
 	return out
+}
+
+// isFor reports whether a record has exactly the slices that a part asks for.
+func (r *record) isFor(p driver.Part) bool {
+	return slices.EqualFunc(r.Slices, p.Slices, func(x piece, s driver.Slice) bool { return sameSlice(x.asked(), s) })
 }
 
 // sameSlice compares what is asked for, not how the pool numbers it.
@@ -161,7 +154,7 @@ func (d *Driver) build(ctx context.Context, r *record, bays map[string]*bay) ([]
 	err := d.steps(ctx, r, bays)
 	if err == nil {
 		r.State, r.Before = standing, nil
-		if err = d.keep(r); err == nil {
+		if err = d.parts.put(r); err == nil {
 			return r.devices(), nil
 		}
 		err = fmt.Errorf("cannot record that %s was created: %w", r.Owner, err)
@@ -169,17 +162,17 @@ func (d *Driver) build(ctx context.Context, r *record, bays map[string]*bay) ([]
 	}
 	if undo := d.tear(ctx, r); undo != nil {
 		r.Why = fmt.Sprintf("it was partly created (%v), and the rollback failed: %v", err, undo)
-		if e := d.keep(r); e != nil {
+		if e := d.parts.put(r); e != nil {
 			d.o.Log.Error("cannot record that a part was partly created", "part", r.Owner.String(), "err", e)
 		}
-		return nil, refuse(driver.ErrUnclear, "%s", r.Why)
+		return nil, driver.Errorf(driver.ErrUnclear, "%s", r.Why)
 	}
-	if e := d.forget(r.Owner); e != nil {
+	if e := d.parts.remove(r.Owner); e != nil {
 		return nil, errors.Join(err, e)
 	}
 	d.quitMPS(r)
 	if e, is := errors.AsType[*driver.Error](err); is && e.Code == driver.ErrUnclear {
-		return nil, refuse(driver.ErrHardware, "%s; rolled back", e.Msg)
+		return nil, driver.Errorf(driver.ErrHardware, "%s; rolled back", e.Msg)
 	}
 	return nil, err
 }
@@ -250,7 +243,7 @@ func (d *Driver) step(ctx context.Context, r *record, p *piece, b *bay) error {
 		return err
 	}
 	if got.UUID == "" {
-		return refuse(driver.ErrHardware, "the driver gave MIG instance %d of GPU %s no UUID", p.GI, p.GPUID)
+		return driver.Errorf(driver.ErrHardware, "the driver gave MIG instance %d of GPU %s no UUID", p.GI, p.GPUID)
 	}
 	p.CI, p.UUID = got.CI, got.UUID
 	return nil
@@ -259,21 +252,21 @@ func (d *Driver) step(ctx context.Context, r *record, p *piece, b *bay) error {
 // resize gives a part that stands other sizes, or leaves it as it is. Nothing changes
 // on the hardware: limits are given to programs when they start.
 func (d *Driver) resize(ctx context.Context, p driver.Part, r *record) ([]string, error) {
-	if slices.EqualFunc(r.Slices, p.Slices, func(x piece, s driver.Slice) bool { return sameSlice(x.asked(), s) }) {
+	if r.isFor(p) {
 		return r.devices(), nil
 	}
 	if len(p.Slices) != len(r.Slices) {
-		return nil, refuse(driver.ErrIllegal, "%s has %d slices, not %d: free it and allocate for a new owner", p.Owner, len(r.Slices), len(p.Slices))
+		return nil, driver.Errorf(driver.ErrIllegal, "%s has %d slices, not %d: free it and allocate for a new owner", p.Owner, len(r.Slices), len(p.Slices))
 	}
 	fresh := r.clone()
 	for i, s := range p.Slices {
 		switch old := r.Slices[i]; {
 		case s.GPUID != old.GPUID:
-			return nil, refuse(driver.ErrIllegal, "%s is on GPU %s, not %s: free it and allocate for a new owner", p.Owner, old.GPUID, s.GPUID)
+			return nil, driver.Errorf(driver.ErrIllegal, "%s is on GPU %s, not %s: free it and allocate for a new owner", p.Owner, old.GPUID, s.GPUID)
 		case sameSlice(s, old.asked()):
 			continue
 		case old.mig() || s.Mode == gpu.ModeMIG:
-			return nil, refuse(driver.ErrIllegal, "a MIG instance cannot be resized: free %s and allocate for a new owner", p.Owner)
+			return nil, driver.Errorf(driver.ErrIllegal, "a MIG instance cannot be resized: free %s and allocate for a new owner", p.Owner)
 		}
 		fresh.Slices[i].Slice = s
 	}
@@ -295,7 +288,7 @@ func (d *Driver) resize(ctx context.Context, p driver.Part, r *record) ([]string
 			}
 		}
 	}
-	if err := d.keep(fresh); err != nil {
+	if err := d.parts.put(fresh); err != nil {
 		return nil, err
 	}
 	d.quitMPS(fresh)

@@ -26,7 +26,7 @@ func (d *Driver) discover(ctx context.Context) error {
 	if err != nil {
 		return explain("cannot count the GPUs", err)
 	}
-	d.version, d.count = *hi.Hello, got.Count
+	d.version, d.count = *hi.Versions, got.Count
 	if d.count == 0 && len(d.host.GPUs) == 0 {
 		return ErrNone
 	}
@@ -58,11 +58,10 @@ func (d *Driver) discover(ctx context.Context) error {
 // addGPU adds the GPU of an NVML index. It tries several times, because tasks lose a GPU that is
 // taken to be gone.
 func (d *Driver) addGPU(ctx context.Context, index int) error {
-	got, err := d.lib.call(ctx, protocol.Request{Op: protocol.OpDescribe, Index: index})
-	for range looksFailed - 1 {
-		if err != nil && ctx.Err() == nil {
-			got, err = d.lib.call(ctx, protocol.Request{Op: protocol.OpDescribe, Index: index})
-		}
+	describe := protocol.Request{Op: protocol.OpDescribe, Index: index}
+	got, err := d.lib.call(ctx, describe)
+	for tries := 1; tries < looksFailed && err != nil && ctx.Err() == nil; tries++ {
+		got, err = d.lib.call(ctx, describe)
 	}
 	if err != nil {
 		return err
@@ -191,7 +190,7 @@ func (d *Driver) firstLook(ctx context.Context, c *card) error {
 	if err != nil {
 		return err
 	}
-	static := len(l.GIs) > 0 && len(d.foreign(c, l)) == len(l.GIs)
+	static := len(l.GIs) > 0 && d.parts.on(c.UUID).countForeign(l) == len(l.GIs)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	c.last, c.static = l, static
@@ -205,7 +204,7 @@ func (d *Driver) destroyIdleInstances(ctx context.Context, c *card) {
 		return
 	}
 	for i := range l.GIs {
-		if g := &l.GIs[i]; len(g.Procs) == 0 && d.pieceOn(c.UUID, g, l) == nil {
+		if g := &l.GIs[i]; len(g.Procs) == 0 && d.parts.on(c.UUID).pieceOf(g, l) == nil {
 			if err := d.destroy(ctx, c.UUID, *g); err != nil {
 				d.o.Log.Warn("cannot remove a MIG instance from an adopted GPU", "gpu", c.UUID, "instance", g.ID, "err", err)
 			}

@@ -25,7 +25,7 @@ const commLength = 15
 
 // ignored reports whether a process belongs to the desktop, or to the list of Options.Ignore. A task's
 // own processes are never ignored, whatever they are called.
-func (d *Driver) ignored(pid int) bool {
+func ignored(pid int, patterns []string) bool {
 	comm := program(pid)
 	cmdline, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline") // the process may have ended
 	argv0, _, _ := strings.Cut(strings.ReplaceAll(string(cmdline), "\x00", " "), " ")
@@ -34,17 +34,17 @@ func (d *Driver) ignored(pid int) bool {
 		byArgv0, _ := path.Match(pattern, path.Base(argv0))
 		return byComm || byArgv0 || len(comm) == commLength && strings.HasPrefix(pattern, comm)
 	}
-	return (slices.ContainsFunc(displayPrograms, matches) || slices.ContainsFunc(d.o.Ignore, matches)) && !startedByUs(pid)
+	return (slices.ContainsFunc(displayPrograms, matches) || slices.ContainsFunc(patterns, matches)) && !startedByUs(pid)
 }
 
 // dropBystanders removes the processes that are no users of a GPU from a look: MPS servers, and ignored
 // programs with their memory.
-func (d *Driver) dropBystanders(l *protocol.GPUState) {
+func dropBystanders(l *protocol.GPUState, patterns []string) {
 	l.Procs = slices.DeleteFunc(l.Procs, func(p protocol.Process) bool {
-		if d.mps.serves(p.PID) {
+		if strings.HasPrefix(program(p.PID), "nvidia-cuda-mps") {
 			return true
 		}
-		ignored := d.ignored(p.PID)
+		ignored := ignored(p.PID, patterns)
 		if ignored && l.UsedMiB > 0 {
 			l.UsedMiB = max(l.UsedMiB-max(p.UsedMiB, 0), 0)
 		}

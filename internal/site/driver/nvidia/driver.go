@@ -1,6 +1,7 @@
 package nvidia
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,7 +23,7 @@ import (
 // Options of a Driver.
 type Options struct {
 	Dir     string        // for its files; it alone uses it
-	Helper  []string      // the program, with its arguments, that runs HelperMain
+	Helper  []string      // the program, with its arguments, that runs nvmlhelper.Main
 	Env     []string      // for the helper, beside this process's own
 	Timeout time.Duration // of one call to NVML, default 10 s; MIG steps may take three times as long, a mode change six times
 	Host    string        // the name of this machine in the pool; default its host name
@@ -49,7 +50,7 @@ type Options struct {
 type Driver struct {
 	o     Options
 	lib   library
-	store store
+	parts partTable
 	locks locks // of owners ("owner 17.1.0") and of GPUs (their UUIDs)
 	boot  string
 	mps   *daemons
@@ -64,8 +65,6 @@ type Driver struct {
 
 	mu     sync.Mutex // of all below
 	closed bool
-	parts  map[work.Owner]*record
-	freed  freed
 	host   machine
 	cards  map[string]*card // by UUID, those of host
 	health health
@@ -138,7 +137,7 @@ func (o Options) library() (library, error) {
 			return nil, fmt.Errorf("nvidia.ignore_processes: expected a program name without a directory, such as Xorg or kwin_*, got %q", pattern)
 		}
 	}
-	return newHelper(helperOptions{Command: o.Helper, Env: o.Env, Timeout: o.Timeout, Log: o.Log}), nil
+	return &helper{o: helperOptions{Command: o.Helper, Env: o.Env, Timeout: cmp.Or(o.Timeout, 10*time.Second), Log: o.Log}}, nil
 }
 
 func newDriver(o Options, lib library) *Driver {
@@ -158,7 +157,7 @@ func open(ctx context.Context, o Options, lib library) (*Driver, error) {
 		err = d.claim(ctx)
 	}
 	if err == nil && o.Lock {
-		err = errors.Join(d.lockForBoot(), d.lockOut())
+		err = errors.Join(lockForBoot(o.Root), d.lockOut())
 	} else if err == nil && os.Geteuid() == 0 {
 		err = Unlock(o.Root)
 	}
@@ -171,20 +170,21 @@ func open(ctx context.Context, o Options, lib library) (*Driver, error) {
 
 // prepare reads what is kept.
 func (d *Driver) prepare() (err error) {
-	if d.store, err = openStore(d.o.Dir); err != nil {
+	if d.parts.store, err = openStore(d.o.Dir); err != nil {
 		return err
 	}
 	if d.boot, err = bootID(d.o.Root); err != nil {
 		return err
 	}
-	if d.parts, err = d.store.records(); err != nil {
+	records, err := d.parts.store.records()
+	if err != nil {
 		return err
 	}
-	for o, r := range d.parts {
+	d.parts.reset(records)
+	for _, r := range d.parts.all() {
 		if r.Boot != d.boot { // the machine was started since: nothing of it stands
-			d.o.Log.Info("slices from before the last reboot are gone", "part", o.String())
-			delete(d.parts, o)
-			if err := d.store.drop(o); err != nil {
+			d.o.Log.Info("slices from before the last reboot are gone", "part", r.Owner.String())
+			if err := d.parts.remove(r.Owner); err != nil {
 				return err
 			}
 		}
@@ -214,26 +214,15 @@ func (d *Driver) Again() error {
 	d.mps.mu.Unlock()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.parts, d.health = now.parts, now.health
+	d.parts.reset(now.parts.records)
+	d.health = now.health
 	for _, k := range now.host.GPUs {
 		if c := d.cards[k.UUID]; c != nil { // MIG mode may have been switched on, which settles the geometry
 			c.known, c.geo = k, gpu.NewGeometry(k.Model)
-			c.static = c.static && !d.createdOn(k.UUID)
+			c.static = c.static && !d.parts.on(k.UUID).hasOwnInstance()
 		}
 	}
 	return nil
-}
-
-// createdOn reports whether gpupool has created a MIG instance on a GPU. d.mu is held.
-func (d *Driver) createdOn(gpuID string) bool {
-	for _, r := range d.parts { // order: only a yes or no comes out
-		for _, p := range r.Slices {
-			if p.GPUID == gpuID && p.mig() && !p.Borrowed {
-				return true
-			}
-		}
-	}
-	return false
 }
 
 // measure compares the machine with what it was. Small differences come with a new
@@ -243,16 +232,10 @@ func (d *Driver) measure() error {
 	if err != nil {
 		return err
 	}
-	if d.host.Name == "" {
-		d.host.Name = d.o.Host
-		if d.host.Name == "" {
-			if d.host.Name, err = os.Hostname(); err != nil {
-				return err
-			}
+	if d.host.Name = cmp.Or(d.o.Host, d.host.Name); d.host.Name == "" {
+		if d.host.Name, err = os.Hostname(); err != nil {
+			return err
 		}
-	}
-	if d.o.Host != "" {
-		d.host.Name = d.o.Host
 	}
 	if !near(d.host.CPUMilli, cpu) || !near(d.host.MemMiB, mem) {
 		d.host.CPUMilli, d.host.MemMiB = cpu, mem
@@ -264,10 +247,8 @@ func near(was, is int64) bool { return is >= was-was/20 && is <= was+was/20 }
 
 func pids(ps []protocol.Process) string {
 	var out []string
-	for _, p := range ps {
-		if out = append(out, strconv.Itoa(p.PID)); len(out) == 8 {
-			break
-		}
+	for _, p := range ps[:min(len(ps), 8)] {
+		out = append(out, strconv.Itoa(p.PID))
 	}
 	return "pid " + strings.Join(out, ", ")
 }
@@ -281,15 +262,12 @@ func (d *Driver) enter(ctx context.Context, host string) error {
 	defer d.mu.Unlock()
 	switch {
 	case d.closed:
-		return refuse(driver.ErrForbidden, "the NVIDIA driver is closed")
+		return driver.Errorf(driver.ErrForbidden, "the NVIDIA driver is closed")
 	case host != "" && host != d.host.Name:
-		return refuse(driver.ErrNoDevice, "this driver manages host %s, not %s", d.host.Name, host)
+		return driver.Errorf(driver.ErrNoDevice, "this driver manages host %s, not %s", d.host.Name, host)
 	}
 	return nil
 }
-
-// Restarts counts how often the NVML helper had to be started again.
-func (d *Driver) Restarts() int64 { return d.lib.restarts() }
 
 // Close implements driver.Driver.
 func (d *Driver) Close() error {

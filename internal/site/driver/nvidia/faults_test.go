@@ -107,7 +107,7 @@ func TestProcessesKeepSlices(t *testing.T) {
 	d := m.open(m.options("one"))
 	mustCarve(t, d, partOf(d, 1, d.mig(0, "1g.10gb", 0)))
 	mustCarve(t, d, partOf(d, 2, d.whole(1)))
-	gi := d.record(ownerOf(1)).Slices[0].GI
+	gi := d.parts.get(ownerOf(1)).Slices[0].GI
 	m.happen(fmt.Sprintf("process 4001 0 %d 0 700 40", gi), "process 4002 1 - - 900 60")
 	for n := 1; n <= 2; n++ {
 		wantCode(t, d.Free(t.Context(), "one", ownerOf(n)), driver.ErrInUse)
@@ -215,7 +215,7 @@ func TestXIDs(t *testing.T) {
 	if v := verdicts(t, d); len(v) != 0 {
 		t.Fatalf("nothing ails, and %+v is said", v)
 	}
-	hit := d.record(ownerOf(2)).Slices[0].GI
+	hit := d.parts.get(ownerOf(2)).Slices[0].GI
 	m.happen(fmt.Sprintf("xid 31 0 %d 0", hit))
 	var faults []driver.Fault
 	until(t, "XID 31", func() bool {
@@ -485,8 +485,11 @@ func TestOldAilment(t *testing.T) {
 		if err := d.health.load(file, boot); err != nil {
 			t.Fatal(err)
 		}
-		if a, over := d.judge(c, now); over || a.Mend != mend {
+		if a, over := d.health.judge(c, now); over || a.Mend != mend {
 			t.Errorf("boot %s: %+v, over: %v", boot, a, over)
 		}
 	}
 }
+
+// Restarts counts how often the NVML helper had to be started again.
+func (d *Driver) Restarts() int64 { return d.lib.restarts() }

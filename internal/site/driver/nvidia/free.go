@@ -9,6 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
+	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
 // Free implements driver.Driver. It goes on where an earlier one stopped.
@@ -32,14 +33,12 @@ func (d *Driver) freePart(ctx context.Context, host string, o work.Owner) error 
 	}
 	defer release()
 	ctx = context.WithoutCancel(ctx)
-	if r := d.record(o); r != nil {
+	if r := d.parts.get(o); r != nil {
 		if err := d.free(ctx, r); err != nil {
 			return err
 		}
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.freed.add(o)
+	d.parts.markFreed(o)
 	return nil
 }
 
@@ -47,14 +46,14 @@ func (d *Driver) free(ctx context.Context, r *record) error {
 	if r.State == standing {
 		r = r.clone()
 		r.State = freeing
-		if err := d.keep(r); err != nil {
+		if err := d.parts.put(r); err != nil {
 			return fmt.Errorf("cannot record that %s is being freed, so nothing was changed: %w", r.Owner, err)
 		}
 	}
 	if err := d.tear(ctx, r); err != nil {
 		return err
 	}
-	if err := d.forget(r.Owner); err != nil {
+	if err := d.parts.remove(r.Owner); err != nil {
 		return err
 	}
 	d.quitMPS(r)
@@ -110,7 +109,7 @@ func (d *Driver) unused(r *record, p *piece, l *protocol.GPUState) error {
 	case gpu.ModeWhole:
 		procs = l.Procs
 	case gpu.ModeShared:
-		procs = d.procsOf(r.Owner, p.GPUID, l.Procs)
+		procs = d.parts.on(p.GPUID).procsOf(r.Owner, l.Procs)
 	case gpu.ModeFree:
 	}
 	procs = withoutStrays(r.Owner, procs)
@@ -119,7 +118,7 @@ func (d *Driver) unused(r *record, p *piece, l *protocol.GPUState) error {
 		if r.inUse >= inUseAtMost && p.Mode != gpu.ModeShared {
 			d.end(r, procs)
 		}
-		return refuse(driver.ErrInUse, "%d processes still use the slice of %s on GPU %s (%s)", len(procs), r.Owner, p.GPUID, pids(procs))
+		return driver.Errorf(driver.ErrInUse, "%d processes still use the slice of %s on GPU %s (%s)", len(procs), r.Owner, p.GPUID, pids(procs))
 	}
 	return nil
 }
@@ -134,7 +133,7 @@ func (d *Driver) end(r *record, procs []protocol.Process) {
 		return
 	}
 	for _, p := range procs {
-		if f := stat(p.PID); len(f) > 0 && f[0] == "T" || startedByUs(p.PID) {
+		if f := proc.Stat(p.PID); len(f) > 0 && f[0] == "T" || startedByUs(p.PID) {
 			continue // a suspended task, whose memory the driver cannot move
 		}
 		is, err := os.FindProcess(p.PID) // a number that is used again is another process
@@ -162,7 +161,7 @@ func (d *Driver) destroy(ctx context.Context, gpuID string, g protocol.GPUInstan
 		case isFault(err, protocol.NotFound):
 			return nil
 		case isFault(err, protocol.InUse) && began:
-			return refuse(driver.ErrUnclear, "%s of GPU %s is still in use after its compute instances were destroyed: %s; free it again", what, gpuID, err)
+			return driver.Errorf(driver.ErrUnclear, "%s of GPU %s is still in use after its compute instances were destroyed: %s; free it again", what, gpuID, err)
 		}
 		return explain(fmt.Sprintf("cannot destroy %s of GPU %s", what, gpuID), err)
 	}

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
-	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
@@ -32,8 +31,7 @@ type xa struct {
 
 // Bounds of what is told.
 const (
-	faultsKept = 64
-	faultsFor  = time.Hour
+	faultsFor = time.Hour
 	// settleFor is how long after an XID the driver's word that nothing is to be done
 	// is not believed yet.
 	settleFor = time.Minute
@@ -62,27 +60,26 @@ func (h *health) load(file, boot string) error {
 
 // hear takes in the XIDs that were reported since the last time.
 func (d *Driver) hear(events []protocol.Event) error {
-	changed := false
+	if len(events) == 0 {
+		return nil
+	}
 	for _, e := range events {
 		x, known := xids[e.XID]
 		if !known {
 			x.what = "unclassified"
 		}
-		o := d.hit(e)
+		o := d.parts.on(e.GPU).ownerHitBy(e)
 		d.o.Log.Warn("the driver reports an XID", "xid", e.XID, "what", x.what, "gpu", e.GPU, "part", o.String())
 		d.mu.Lock()
 		d.health.Seen[e.XID]++
 		if x.fault {
-			d.health.note(e, o, x)
+			f := driver.Fault{GPUID: e.GPU, At: e.At, Owner: o, Code: fmt.Sprintf("XID %d", e.XID), What: x.what}
+			d.health.faults[e.GPU] = driver.AppendFault(d.health.faults[e.GPU], f)
 		}
 		if old, ails := d.health.Ails[e.GPU]; x.do != gpu.VerdictNone && (!ails || weight(x.do) >= weight(xids[old.XID].do)) {
 			d.health.Ails[e.GPU] = xa{XID: e.XID, At: e.At}
 		}
 		d.mu.Unlock()
-		changed = true
-	}
-	if !changed {
-		return nil
 	}
 	return d.saveHealth()
 }
@@ -94,35 +91,6 @@ func (d *Driver) saveHealth() error {
 	h := health{Boot: d.health.Boot, Ails: maps.Clone(d.health.Ails), Seen: maps.Clone(d.health.Seen)}
 	d.mu.Unlock()
 	return putFile(d.health.file, h)
-}
-
-// note keeps a fault of a program. Two of one GPU never have the same time.
-func (h *health) note(e protocol.Event, o work.Owner, x xid) {
-	fs, at := h.faults[e.GPU], e.At
-	if n := len(fs); n > 0 && !at.After(fs[n-1].At) {
-		at = fs[n-1].At.Add(time.Nanosecond)
-	}
-	fs = append(fs, driver.Fault{GPUID: e.GPU, At: at, Owner: o, Code: fmt.Sprintf("XID %d", e.XID), What: x.what})
-	h.faults[e.GPU] = fs[max(len(fs)-faultsKept, 0):]
-}
-
-// hit is whose slice an event hit; zero where nobody can say.
-func (d *Driver) hit(e protocol.Event) work.Owner {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	var on []work.Owner
-	for o, r := range d.parts {
-		for _, p := range r.Slices {
-			if p.GPUID == e.GPU && (e.GI == protocol.WholeGPU || p.mig() && p.Made && p.GI == e.GI) {
-				on = append(on, o)
-				break
-			}
-		}
-	}
-	if len(on) == 1 {
-		return on[0]
-	}
-	return work.Owner{}
 }
 
 func weight(v gpu.Verdict) int { return slices.Index(gpu.Verdicts(), v) }
@@ -139,14 +107,14 @@ func (a *ailment) worse(do gpu.Verdict, why, mend string) {
 	}
 }
 
-// judge says what is to be done with a GPU. d.mu is held.
-func (d *Driver) judge(c *card, now time.Time) (a ailment, over bool) {
+// judge says what is to be done with a GPU. Driver.mu is held.
+func (h *health) judge(c *card, now time.Time) (a ailment, over bool) {
 	a.GPUID = c.UUID
 	if c.absent {
 		a.worse(gpu.VerdictBroken, "NVML no longer lists it", "check the kernel log (dmesg), then reboot")
 		return a, false
 	}
-	if x, ails := d.health.Ails[c.UUID]; ails {
+	if x, ails := h.Ails[c.UUID]; ails {
 		row := xids[x.XID]
 		if row.mend == reset && c.last != nil && c.last.Recovery < 0 {
 			row.mend = reboot // drivers before 565 do not say whether a reset was done, and has helped
@@ -172,7 +140,7 @@ func (d *Driver) judge(c *card, now time.Time) (a ailment, over bool) {
 		switch {
 		case l.RemapFailed:
 			a.worse(gpu.VerdictCordon, "memory row remapping failed", c.cure(replace))
-		case l.RemapWaits:
+		case l.RemapPending:
 			a.worse(gpu.VerdictCordon, "a memory row remapping is pending", c.cure(reset))
 		case l.Recovery < 0 && l.ECC > 0: // a driver that does not say what is to be done
 			a.worse(gpu.VerdictCordon, fmt.Sprintf("%d uncorrected ECC errors", l.ECC), c.cure(reset))

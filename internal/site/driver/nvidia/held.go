@@ -28,7 +28,7 @@ type DeviceMemory struct {
 
 // NewHolders takes the command that serves NVML.
 func NewHolders(command []string) *Holders {
-	return &Holders{lib: newHelper(helperOptions{Command: command, Timeout: 5 * time.Second, Log: slog.New(slog.DiscardHandler)})}
+	return &Holders{lib: &helper{o: helperOptions{Command: command, Timeout: 5 * time.Second, Log: slog.New(slog.DiscardHandler)}}}
 }
 
 // Memory measures devices, named by UUID as in CUDA_VISIBLE_DEVICES, or all that NVML shows if ids is empty. It leaves
@@ -50,10 +50,10 @@ func (h *Holders) Memory(ctx context.Context, ids []string) (devices []DeviceMem
 		if err != nil {
 			return nil, err
 		}
-		if wanted(g.UUID) && !r.Look.MIG {
-			devices = append(devices, deviceMemory(g.UUID, g.MemoryMiB, r.Look.UsedMiB, r.Look.Procs))
+		if wanted(g.UUID) && !r.State.MIG {
+			devices = append(devices, deviceMemory(g.UUID, g.MemoryMiB, r.State.UsedMiB, r.State.Procs))
 		}
-		for _, gi := range r.Look.GIs {
+		for _, gi := range r.State.GIs {
 			i := slices.IndexFunc(gi.CIs, func(ci protocol.ComputeInstance) bool { return wanted(ci.UUID) })
 			if i < 0 {
 				continue

@@ -64,13 +64,6 @@ const (
 	longWait  = 5 * time.Second
 )
 
-func newHelper(o helperOptions) *helper {
-	if o.Timeout == 0 {
-		o.Timeout = 10 * time.Second
-	}
-	return &helper{o: o}
-}
-
 func (h *helper) restarts() int64 { return max(h.started.Load()-1, 0) }
 
 // call implements library. A look that failed because another call took the helper
@@ -84,8 +77,8 @@ func (h *helper) call(ctx context.Context, r protocol.Request) (protocol.Respons
 		resp, err := s.call(ctx, r, h.patience(r.Op))
 		lost, is := errors.AsType[*lostAnswer](err)
 		switch {
-		case err == nil && resp.Fault != nil:
-			return protocol.Response{}, resp.Fault
+		case err == nil && resp.Err != nil:
+			return protocol.Response{}, resp.Err
 		case err == nil:
 			h.worked()
 			return resp, nil
@@ -266,18 +259,13 @@ func (s *session) read(answers *os.File) {
 	close(s.gone)
 }
 
-func (s *session) ended() bool {
-	select {
-	case <-s.done:
-		return true
-	default:
-		return false
-	}
-}
+func (s *session) ended() bool { return isClosed(s.done) }
 
-func (s *session) reaped() bool {
+func (s *session) reaped() bool { return isClosed(s.gone) }
+
+func isClosed(c <-chan struct{}) bool {
 	select {
-	case <-s.gone:
+	case <-c:
 		return true
 	default:
 		return false

@@ -88,14 +88,14 @@ func (d *Driver) pieceFor(s driver.Slice, b *bay) piece {
 func (b *bay) borrow(p *piece) error {
 	i := slices.IndexFunc(b.l.GIs, func(g protocol.GPUInstance) bool { return g.Profile == p.ProfileID && g.Start == p.Start && g.Usable() })
 	if i < 0 {
-		return refuse(driver.ErrIllegal, "GPU %s has no instance %s at %d, and gpupool creates none on it: gpupool gpus -o wide says why", p.GPUID, p.Profile, p.Start)
+		return driver.Errorf(driver.ErrIllegal, "GPU %s has no instance %s at %d, and gpupool creates none on it: gpupool gpus -o wide says why", p.GPUID, p.Profile, p.Start)
 	}
 	g := &b.l.GIs[i]
 	switch {
 	case slices.Contains(b.borrowed, g.ID):
-		return refuse(driver.ErrOverlap, "instance %s at %d of GPU %s belongs to another task", p.Profile, p.Start, p.GPUID)
+		return driver.Errorf(driver.ErrOverlap, "instance %s at %d of GPU %s belongs to another task", p.Profile, p.Start, p.GPUID)
 	case len(g.Procs) > 0:
-		return refuse(driver.ErrInUse, "instance %s of GPU %s is used by processes that gpupool did not start (%s): end them", p.Profile, p.GPUID, pids(g.Procs))
+		return driver.Errorf(driver.ErrInUse, "instance %s of GPU %s is used by processes that gpupool did not start (%s): end them", p.Profile, p.GPUID, pids(g.Procs))
 	}
 	b.borrowed = append(b.borrowed, g.ID)
 	p.Made, p.GI, p.CI, p.UUID = true, g.ID, g.CIs[0].ID, g.CIs[0].UUID

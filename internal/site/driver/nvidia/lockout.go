@@ -36,7 +36,7 @@ func (d *Driver) mayOpen() map[string][]uint32 {
 	may := map[string][]uint32{}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for _, r := range d.parts { // order: sorted below
+	for _, r := range d.parts.all() {
 		if r.State != standing || r.User == nil || r.User.UID == 0 {
 			continue
 		}
@@ -83,14 +83,14 @@ func (d *Driver) lockOut() error {
 }
 
 // lockForBoot writes lockFile, so that it stays locked when the driver is loaded anew.
-func (d *Driver) lockForBoot() error {
+func lockForBoot(root string) error {
 	if os.Geteuid() != 0 {
 		return errors.New("nvidia.lock needs root: run the server as root, or remove the setting")
 	}
 	options := fmt.Sprintf("NVreg_DeviceFileUID=0 NVreg_DeviceFileGID=%d NVreg_DeviceFileMode=0%o\n", keeperGroup(), lockedMode)
 	text := "# Written by gpupool, as nvidia.lock is set. It removes this file when that is not set any more.\n" +
 		"options nvidia " + options + "options nvidia-current " + options // Debian's name for it
-	name := below(d.o.Root, lockFile)
+	name := below(root, lockFile)
 	if was, err := os.ReadFile(name); err == nil && string(was) == text {
 		return nil
 	}

@@ -8,6 +8,8 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
 // below is a file of the machine whose root is root; "" = this one.
@@ -76,22 +78,10 @@ func environ(pid int, name string) string {
 
 // started is when a process began, in ticks since the machine did; 0 = there is none.
 func started(pid int) uint64 {
-	f := stat(pid)
+	f := proc.Stat(pid)
 	if len(f) < 20 || f[0] == "Z" {
 		return 0
 	}
-	t, err := strconv.ParseUint(f[19], 10, 64)
-	if err != nil {
-		return 0
-	}
+	t, _ := strconv.ParseUint(f[19], 10, 64) // The kernel writes a number.
 	return t
-}
-
-// stat is what the kernel says of a process after its name: its state, its parent, and so on.
-func stat(pid int) []string {
-	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-	if err != nil {
-		return nil
-	}
-	return strings.Fields(string(b[bytes.LastIndexByte(b, ')')+1:])) // a name may hold anything
 }

@@ -86,7 +86,7 @@ func raw(t testing.TB, d *Driver, gpuID string) *protocol.GPUState {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return got.Look
+	return got.State
 }
 
 func TestConformsOverMockLibrary(t *testing.T) {

@@ -21,7 +21,7 @@ func (d *Driver) setMode(ctx context.Context, b *bay, mig bool) error {
 		verb, flag = "enable", 1
 	}
 	if b.c.Model.SlowMode {
-		return refuse(driver.ErrMode, "cannot %s MIG on GPU %s: on %s that needs a GPU reset, which gpupool never does; stop what uses the GPU, then run nvidia-smi -i %d -mig %d",
+		return driver.Errorf(driver.ErrMode, "cannot %s MIG on GPU %s: on %s that needs a GPU reset, which gpupool never does; stop what uses the GPU, then run nvidia-smi -i %d -mig %d",
 			verb, b.c.UUID, b.c.Model.Arch, b.c.at.Index, flag)
 	}
 	err := d.switchMode(ctx, b, mig)
@@ -38,7 +38,7 @@ func (d *Driver) setMode(ctx context.Context, b *bay, mig bool) error {
 	}
 	d.noteMIGFailure(b.c, migFailure{why: "changing the MIG mode failed: " + why}, err)
 	if isFault(err, protocol.InUse, protocol.ResetRequired) || errors.Is(err, errModeUnchanged) {
-		return refuse(driver.ErrMode, "cannot %s MIG on GPU %s: %s", verb, b.c.UUID, why)
+		return driver.Errorf(driver.ErrMode, "cannot %s MIG on GPU %s: %s", verb, b.c.UUID, why)
 	}
 	return err
 }
@@ -95,5 +95,5 @@ func (b *bay) checkProfile(p *piece) error {
 	if ok && q.Name == p.Profile && q.Units == p.Size && slices.Contains(q.Starts, p.Start) {
 		return nil
 	}
-	return refuse(driver.ErrIllegal, "the driver's MIG profiles of GPU %s differ from the built-in table (%s); they are used from now on", b.c.UUID, differs(b.c.Model))
+	return driver.Errorf(driver.ErrIllegal, "the driver's MIG profiles of GPU %s differ from the built-in table (%s); they are used from now on", b.c.UUID, differs(b.c.Model))
 }

@@ -28,7 +28,7 @@ func modelOf(g protocol.GPUInfo, ps []protocol.Profile) (m gpu.Model, settled bo
 	if !g.HasMIG {
 		return m, true, m.Validate()
 	}
-	settled = slices.ContainsFunc(ps, func(p protocol.Profile) bool { return len(p.Places) > 0 })
+	settled = slices.ContainsFunc(ps, func(p protocol.Profile) bool { return len(p.Placements) > 0 })
 	if !settled && (known.HasMIG() || len(ps) == 0) {
 		m.Units, m.Slices, m.Profiles = known.Units, known.Slices, known.Profiles
 		return m, false, m.Validate()
@@ -63,7 +63,7 @@ func withUsualPlaces(ps []protocol.Profile) []protocol.Profile {
 	for i, p := range ps {
 		size := max(int(math.Round(float64(p.MemoryMiB)*float64(units)/float64(max(full.MemoryMiB, 1)))), 1)
 		for start := 0; start+size <= units && start+p.Compute <= full.Compute; start += size {
-			ps[i].Places = append(ps[i].Places, protocol.Placement{Start: start, Size: size})
+			ps[i].Placements = append(ps[i].Placements, protocol.Placement{Start: start, Size: size})
 		}
 	}
 	return ps
@@ -71,11 +71,11 @@ func withUsualPlaces(ps []protocol.Profile) []protocol.Profile {
 
 func profileOf(g protocol.GPUInfo, p protocol.Profile) (gpu.Profile, error) {
 	q := gpu.Profile{Name: nameOf(g, p), ID: p.ID, Compute: p.Compute, Max: p.Max, SMs: p.SMs, MemoryMiB: p.MemoryMiB, Attr: p.Attr, Confidence: reported}
-	if len(p.Places) == 0 {
+	if len(p.Placements) == 0 {
 		return q, fmt.Errorf("the driver lists no placement for profile %s, unlike for others", q.Name)
 	}
-	q.Units = p.Places[0].Size
-	for _, x := range p.Places {
+	q.Units = p.Placements[0].Size
+	for _, x := range p.Placements {
 		if x.Size != q.Units {
 			return q, fmt.Errorf("the driver says that profile %s takes %d memory units at one place and %d at another", q.Name, q.Units, x.Size)
 		}

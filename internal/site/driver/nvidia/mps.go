@@ -15,8 +15,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
 // MPS says how shares of a GPU are kept apart.
@@ -57,16 +57,11 @@ const socketMax = 107
 
 // openMPS finds the program, and the daemons that an earlier run started.
 func openMPS(o MPS, dir string, log *slog.Logger) (*daemons, error) {
-	if o.Dir == "" {
-		o.Dir = dir
-	}
-	m := &daemons{dir: o.Dir, private: o.PrivateShm && os.Geteuid() == 0, log: log, running: map[string]daemon{}}
+	m := &daemons{dir: cmp.Or(o.Dir, dir), private: o.PrivateShm && os.Geteuid() == 0, log: log, running: map[string]daemon{}}
 	if o.Off {
 		m.missing = "nvidia.sharing is time-slices"
 	} else {
-		if o.Program == "" {
-			o.Program = "nvidia-cuda-mps-control"
-		}
+		o.Program = cmp.Or(o.Program, "nvidia-cuda-mps-control")
 		path, err := exec.LookPath(o.Program)
 		if err != nil {
 			m.missing = filepath.Base(o.Program) + " is not installed"
@@ -94,9 +89,6 @@ func openMPS(o MPS, dir string, log *slog.Logger) (*daemons, error) {
 
 func (m *daemons) on() bool { return m.program != "" }
 
-// unavailable returns why MPS is not used, or "" if it is.
-func (m *daemons) unavailable() string { return m.missing }
-
 // folder is where the daemon of a GPU has its pipe and log.
 func (m *daemons) folder(gpuID string) string {
 	return filepath.Join(m.dir, strings.TrimPrefix(gpuID, "GPU-"))
@@ -106,13 +98,6 @@ func (m *daemons) pipe(gpuID string) string { return filepath.Join(m.folder(gpuI
 
 func (m *daemons) env(gpuID string) []string {
 	return append(os.Environ(), "CUDA_VISIBLE_DEVICES="+gpuID, "CUDA_MPS_PIPE_DIRECTORY="+m.pipe(gpuID), "CUDA_MPS_LOG_DIRECTORY="+filepath.Join(m.folder(gpuID), "log"))
-}
-
-// serves tells whether a process is an MPS server: not a program that uses a GPU, but
-// what programs use it through.
-func (m *daemons) serves(pid int) bool {
-	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/comm")
-	return err == nil && strings.HasPrefix(string(b), "nvidia-cuda-mps")
 }
 
 func (m *daemons) known(gpuID string) daemon {
@@ -141,7 +126,7 @@ func (m *daemons) start(ctx context.Context, gpuID string) error {
 		m.log.Warn("an MPS daemon exited, and its clients lost their GPU; restarting it", "gpu", gpuID, "pid", old.PID)
 	}
 	if n := len(m.pipe(gpuID)) + len("/control_lock"); n > socketMax {
-		return refuse(driver.ErrHardware, "the MPS pipe directory %s is too long for a socket path: use a shorter data directory", m.pipe(gpuID))
+		return driver.Errorf(driver.ErrHardware, "the MPS pipe directory %s is too long for a socket path: use a shorter data directory", m.pipe(gpuID))
 	}
 	err := os.MkdirAll(m.pipe(gpuID), 0o711) //nolint:gosec // other users' programs must find the pipe; first, as what is above must be open to them too
 	if err == nil {
@@ -200,13 +185,11 @@ const shmVar = "GPUPOOL_MPS_SHM"
 // orphan finds a daemon that was started just before the server crashed. It goes by the process table,
 // because version 535 writes no pid file in the foreground.
 func (m *daemons) orphan(gpuID string) (daemon, bool) {
-	dirs, _ := filepath.Glob("/proc/[0-9]*") // the pattern is valid
-	for _, dir := range dirs {
-		command, _ := os.ReadFile(dir + "/cmdline") // empty if it has exited
+	for _, pid := range proc.All() {
+		command, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline") // empty if it has exited
 		if !strings.HasSuffix(string(command), filepath.Base(m.program)+"\x00-f\x00") {
 			continue
 		}
-		pid, _ := strconv.Atoi(filepath.Base(dir))
 		if uid, known := uidOf(pid); known && int(uid) == os.Geteuid() && environ(pid, "CUDA_MPS_PIPE_DIRECTORY") == m.pipe(gpuID) {
 			p := daemon{GPU: gpuID, PID: pid, Started: started(pid), Shm: environ(pid, shmVar)}
 			return p, p.alive()
@@ -230,7 +213,7 @@ func (m *daemons) ready(ctx context.Context, p daemon) error {
 			return nil
 		}
 		if !p.alive() || ctx.Err() != nil {
-			return refuse(driver.ErrHardware, "the MPS daemon of GPU %s does not answer (%v): see %s", p.GPU, err, filepath.Join(m.folder(p.GPU), "log"))
+			return driver.Errorf(driver.ErrHardware, "the MPS daemon of GPU %s does not answer (%v): see %s", p.GPU, err, filepath.Join(m.folder(p.GPU), "log"))
 		}
 		pause(ctx, mpsLook)
 	}
@@ -319,7 +302,7 @@ func (m *daemons) daemonOf(r *record) *driver.MPS {
 // quitMPS ends the daemons of GPUs on which a part was the last to share.
 func (d *Driver) quitMPS(r *record) {
 	for _, id := range r.on() {
-		if d.sharers(id, work.Owner{}) == 0 {
+		if !d.parts.on(id).needsMPS() {
 			d.mps.quit(id)
 		}
 	}

@@ -1,7 +1,6 @@
 package nvidia
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -9,7 +8,6 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
-	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
@@ -79,10 +77,9 @@ func (d *Driver) watch(ctx context.Context, c *card) {
 	case err != nil:
 		c.fault, c.lost = err.Error(), isFault(err, protocol.GPULost)
 		c.failed++
-		if isFault(err, protocol.GPULost) {
+		if c.lost { // That error comes at once, so there is no need to back off.
 			c.failed = max(c.failed, looksFailed)
-		}
-		if c.failed >= looksFailed && !isFault(err, protocol.GPULost) { // an answer costs nothing
+		} else if c.failed >= looksFailed {
 			c.retry = now.Add(retryAfter)
 		}
 	default:
@@ -100,7 +97,7 @@ func (d *Driver) watch(ctx context.Context, c *card) {
 // says what is odd about the GPU. Its lock is held.
 func (d *Driver) tend(ctx context.Context, c *card, l *protocol.GPUState) (odd string) {
 	id := c.UUID
-	for _, r := range d.recordsOn(id) {
+	for _, r := range d.parts.on(id).parts {
 		if r.Why != "" {
 			odd = fmt.Sprintf("unclear state: %s: %s", r.Owner, r.Why)
 		}
@@ -108,11 +105,11 @@ func (d *Driver) tend(ctx context.Context, c *card, l *protocol.GPUState) (odd s
 			continue
 		}
 		d.o.Log.Warn("the MIG instances of a part have disappeared", "part", r.Owner.String(), "gpu", id)
-		if err := d.forget(r.Owner); err != nil {
+		if err := d.parts.remove(r.Owner); err != nil {
 			d.o.Log.Error("cannot remove the record of a part", "part", r.Owner.String(), "err", err)
 		}
 	}
-	if d.sharers(id, work.Owner{}) > 0 {
+	if d.parts.on(id).needsMPS() {
 		if err := d.mps.start(ctx, id); err != nil {
 			d.o.Log.Error("cannot start the MPS daemon of a shared GPU", "gpu", id, "err", err)
 			odd = "cannot start its MPS daemon: " + err.Error()
@@ -122,7 +119,7 @@ func (d *Driver) tend(ctx context.Context, c *card, l *protocol.GPUState) (odd s
 		odd = d.checkInstances(c, l)
 	}
 	if odd == "" {
-		odd = d.outsiders(c, l, time.Now())
+		odd = d.parts.on(id).outsiders(c, l, time.Now())
 	}
 	return odd
 }
@@ -130,7 +127,7 @@ func (d *Driver) tend(ctx context.Context, c *card, l *protocol.GPUState) (odd s
 // checkInstances returns the reason to cordon a GPU on which MIG instances have appeared while gpupool
 // manages it, or "".
 func (d *Driver) checkInstances(c *card, l *protocol.GPUState) string {
-	foreign := len(d.foreign(c, l))
+	foreign := d.parts.on(c.UUID).countForeign(l)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	c.static = c.static && foreign > 0
@@ -140,26 +137,10 @@ func (d *Driver) checkInstances(c *card, l *protocol.GPUState) string {
 	return fmt.Sprintf("it has MIG instances that gpupool did not make (%d): destroy them, or restart gpupool to use them as they are", foreign)
 }
 
-func (d *Driver) recordsOn(id string) (out []*record) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for _, r := range d.parts {
-		if slices.Contains(r.on(), id) {
-			out = append(out, r)
-		}
-	}
-	slices.SortFunc(out, func(a, b *record) int { return byOwner(a.Owner, b.Owner) })
-	return out
-}
-
-func byOwner(a, b work.Owner) int {
-	return cmp.Or(cmp.Compare(a.Task, b.Task), cmp.Compare(a.Epoch, b.Epoch), a.Member-b.Member)
-}
-
 // inventory puts together what was seen.
 func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 	d.mu.Lock()
-	inv := driver.Inventory{}
+	inv, parts := driver.Inventory{}, d.parts.all()
 	h := gpu.HostInfo{Name: d.host.Name, Driver: "nvidia", CPUMilli: d.host.CPUMilli, MemMiB: d.host.MemMiB}
 	if d.mps.on() {
 		h.Sharing = gpu.SharingMPS
@@ -172,9 +153,9 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 		can := d.capabilities(c, now)
 		h.GPUs = append(h.GPUs, gpu.GPUInfo{ID: k.UUID, Model: c.Model.Key, NVLink: domains[k.UUID], Capabilities: can})
 		if !slices.ContainsFunc(inv.Models, func(m gpu.Model) bool { return m.Key == c.Model.Key }) {
-			inv.Models = append(inv.Models, d.announce(c.Model.Key))
+			inv.Models = append(inv.Models, d.announce(c.Model.Key, parts))
 		}
-		a, over := d.judge(c, now)
+		a, over := d.health.judge(c, now)
 		if c.odd != "" {
 			a.worse(gpu.VerdictCordon, c.odd, "")
 		}
@@ -206,11 +187,10 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 		}
 	}
 	inv.Hosts = []gpu.HostInfo{h}
-	for o, r := range d.parts {
-		inv.Parts = append(inv.Parts, driver.Seen{Host: r.Host, Owner: o})
+	for _, r := range parts {
+		inv.Parts = append(inv.Parts, driver.Seen{Host: r.Host, Owner: r.Owner})
 	}
 	d.mu.Unlock()
-	slices.SortFunc(inv.Parts, func(a, b driver.Seen) int { return byOwner(a.Owner, b.Owner) })
 	if ended {
 		return inv, d.saveHealth()
 	}
@@ -219,9 +199,9 @@ func (d *Driver) inventory(now time.Time) (driver.Inventory, error) {
 
 // announce returns the model to report for a key. The scheduler takes no new geometry while tasks run on
 // the model, so the last one is repeated until they have ended. d.mu is held.
-func (d *Driver) announce(key string) gpu.Model {
+func (d *Driver) announce(key string, parts []*record) gpu.Model {
 	last, announced := d.announced[key]
-	for _, r := range d.parts { // order: only a yes or no comes out
+	for _, r := range parts {
 		if announced && slices.ContainsFunc(r.on(), func(id string) bool { return d.cards[id] != nil && d.cards[id].Model.Key == key }) {
 			return last
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
+	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
 // A GPU is cordoned while a process that gpupool did not start runs on it, with that process as the reason.
@@ -23,9 +24,9 @@ import (
 const lingers = time.Minute
 
 // outsiders returns the reason to cordon a GPU for processes that do not belong there, or "".
-func (d *Driver) outsiders(c *card, l *protocol.GPUState, now time.Time) string {
-	procs, alone := allProcs(l), d.users(c.UUID) == 0
-	strays := d.strays(c.UUID, procs)
+func (o occupancy) outsiders(c *card, l *protocol.GPUState, now time.Time) string {
+	procs, alone := allProcs(l), len(o.parts) == 0
+	strays := o.strays(procs)
 	procs = slices.DeleteFunc(procs, func(p protocol.Process) bool {
 		return isStray(strays, p) || exiting(p.PID) || !alone && (started(p.PID) == 0 || startedByUs(p.PID))
 	})
@@ -45,7 +46,7 @@ func (d *Driver) outsiders(c *card, l *protocol.GPUState, now time.Time) string 
 // that NVML listed a moment ago would look like a stranger's.
 func exiting(pid int) bool {
 	const pfExiting = 0x4 // in the flags of /proc/PID/stat; include/linux/sched.h
-	f := stat(pid)
+	f := proc.Stat(pid)
 	if len(f) < 7 {
 		return false
 	}
@@ -64,12 +65,11 @@ func allProcs(l *protocol.GPUState) []protocol.Process {
 
 // strays picks the processes of tasks that hold nothing of a GPU. Only a task that is not fenced can have
 // such processes.
-func (d *Driver) strays(gpuID string, procs []protocol.Process) (strays []driver.Stray) {
-	holders := d.recordsOn(gpuID)
+func (o occupancy) strays(procs []protocol.Process) (strays []driver.Stray) {
 	for _, p := range procs {
-		o, ours := ownerOfProcess(p.PID)
-		if ours && !slices.ContainsFunc(holders, func(r *record) bool { return r.Owner.Task == o.Task }) {
-			strays = append(strays, driver.Stray{Owner: o, PID: p.PID})
+		owner, ours := ownerOfProcess(p.PID)
+		if ours && !slices.ContainsFunc(o.parts, func(r *record) bool { return r.Owner.Task == owner.Task }) {
+			strays = append(strays, driver.Stray{Owner: owner, PID: p.PID})
 		}
 	}
 	return strays
@@ -115,14 +115,11 @@ func ownerOfProcess(pid int) (o work.Owner, ours bool) {
 
 // parent is the process that is above another; 0 = not known.
 func parent(pid int) int {
-	f := stat(pid)
+	f := proc.Stat(pid)
 	if len(f) < 2 {
 		return 0
 	}
-	n, err := strconv.Atoi(f[1])
-	if err != nil {
-		return 0
-	}
+	n, _ := strconv.Atoi(f[1]) // The kernel writes a number.
 	return n
 }
 

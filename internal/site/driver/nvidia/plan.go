@@ -17,7 +17,7 @@ import (
 type bay struct {
 	c      *card
 	l      *protocol.GPUState
-	others int // parts
+	others int // slices of other parts
 	whole  bool
 	milli  int   // of shares
 	mem    int64 // MiB, of shares
@@ -38,11 +38,11 @@ func (d *Driver) bays(ctx context.Context, p driver.Part, own *record) (map[stri
 		c := d.card(s.GPUID)
 		switch {
 		case c == nil:
-			return nil, refuse(driver.ErrNoDevice, "host %s has no GPU %s", p.Host, s.GPUID)
+			return nil, driver.Errorf(driver.ErrNoDevice, "host %s has no GPU %s", p.Host, s.GPUID)
 		case c.absent:
-			return nil, refuse(driver.ErrLost, "GPU %s has disappeared", s.GPUID)
+			return nil, driver.Errorf(driver.ErrLost, "GPU %s has disappeared", s.GPUID)
 		case c.why != "":
-			return nil, refuse(driver.ErrForbidden, "GPU %s may not be used: %s", s.GPUID, c.why)
+			return nil, driver.Errorf(driver.ErrForbidden, "GPU %s may not be used: %s", s.GPUID, c.why)
 		}
 		l, err := d.look(ctx, c)
 		if err != nil {
@@ -51,12 +51,12 @@ func (d *Driver) bays(ctx context.Context, p driver.Part, own *record) (map[stri
 		b := &bay{c: c, l: l}
 		d.mu.Lock()
 		c.last = l
-		for o, r := range d.parts {
-			if o != p.Owner {
-				b.count(r)
+		d.mu.Unlock()
+		for _, held := range d.parts.on(s.GPUID).pieces {
+			if held.part.Owner != p.Owner {
+				b.count(held.piece)
 			}
 		}
-		d.mu.Unlock()
 		for i := range l.GIs {
 			if own == nil || !slices.ContainsFunc(own.Slices, func(p piece) bool { return p.mig() && p.GPUID == s.GPUID && own.find(&p, l) == &l.GIs[i] }) {
 				b.taken = append(b.taken, l.GIs[i])
@@ -70,32 +70,23 @@ func (d *Driver) bays(ctx context.Context, p driver.Part, own *record) (map[stri
 // unchanged says of an error that nothing was done: a look changes nothing.
 func unchanged(err error) error {
 	if e, is := err.(*driver.Error); is && e.Code == driver.ErrUnclear { //nolint:errorlint // made just now
-		return refuse(driver.ErrHardware, "%s; nothing was changed", e.Msg)
+		return driver.Errorf(driver.ErrHardware, "%s; nothing was changed", e.Msg)
 	}
 	return err
 }
 
-// count adds what a part of someone else has of the GPU.
-func (b *bay) count(r *record) {
-	here := false
-	for _, p := range r.Slices {
-		if p.GPUID != b.c.UUID {
-			continue
+// count adds a slice that another part holds on the GPU.
+func (b *bay) count(p *piece) {
+	b.others++
+	switch p.Mode {
+	case gpu.ModeWhole:
+		b.whole = true
+	case gpu.ModeShared:
+		b.share(p.Slice.Slice)
+	case gpu.ModeMIG, gpu.ModeFree: // the look shows it
+		if p.Borrowed {
+			b.borrowed = append(b.borrowed, p.GI)
 		}
-		here = true
-		switch p.Mode {
-		case gpu.ModeWhole:
-			b.whole = true
-		case gpu.ModeShared:
-			b.share(p.Slice.Slice)
-		case gpu.ModeMIG, gpu.ModeFree: // the look shows it
-			if p.Borrowed {
-				b.borrowed = append(b.borrowed, p.GI)
-			}
-		}
-	}
-	if here {
-		b.others++
 	}
 }
 
@@ -111,22 +102,22 @@ func (b *bay) add(s work.Slice) error {
 		return b.addMIG(s)
 	case gpu.ModeWhole:
 		if b.whole || b.shares > 0 {
-			return refuse(driver.ErrOverlap, "GPU %s is in use", id)
+			return driver.Errorf(driver.ErrOverlap, "GPU %s is in use", id)
 		}
 	case gpu.ModeShared:
 		switch {
 		case s.Share == nil || s.Share.Milli < 1 || s.Share.MemMiB < 0:
-			return refuse(driver.ErrIllegal, "a share needs at least 1/1000 of the compute, and memory that is not negative")
+			return driver.Errorf(driver.ErrIllegal, "a share needs at least 1/1000 of the compute, and memory that is not negative")
 		case b.whole:
-			return refuse(driver.ErrOverlap, "GPU %s is allocated whole", id)
+			return driver.Errorf(driver.ErrOverlap, "GPU %s is allocated whole", id)
 		case s.Share.Milli > 1000-b.milli || s.Share.MemMiB > b.c.Model.MemoryMiB-b.mem:
-			return refuse(driver.ErrOverlap, "a share of %d/1000 and %d MiB does not fit: %d/1000 and %d of %d MiB are allocated", s.Share.Milli, s.Share.MemMiB, b.milli, b.mem, b.c.Model.MemoryMiB)
+			return driver.Errorf(driver.ErrOverlap, "a share of %d/1000 and %d MiB does not fit: %d/1000 and %d of %d MiB are allocated", s.Share.Milli, s.Share.MemMiB, b.milli, b.mem, b.c.Model.MemoryMiB)
 		}
 	default:
-		return refuse(driver.ErrIllegal, "cannot create a slice in mode %q", s.Mode)
+		return driver.Errorf(driver.ErrIllegal, "cannot create a slice in mode %q", s.Mode)
 	}
 	if n := len(b.taken) + len(b.placed); n > 0 {
-		return refuse(driver.ErrMode, "GPU %s has %d MIG instances: it can be used whole or shared once they are destroyed", id, n)
+		return driver.Errorf(driver.ErrMode, "GPU %s has %d MIG instances: it can be used whole or shared once they are destroyed", id, n)
 	}
 	if s.Mode == gpu.ModeWhole {
 		b.whole = true
@@ -141,17 +132,17 @@ func (b *bay) addMIG(s work.Slice) error {
 	i := b.c.geo.Index(s.Profile)
 	switch {
 	case i < 0:
-		return refuse(driver.ErrIllegal, "%s has no profile %s", m.Key, s.Profile)
+		return driver.Errorf(driver.ErrIllegal, "%s has no profile %s", m.Key, s.Profile)
 	case !slices.Contains(m.Profiles[i].Starts, s.Start):
-		return refuse(driver.ErrIllegal, "%s cannot be placed at %d; its placements are %v", s.Profile, s.Start, m.Profiles[i].Starts)
+		return driver.Errorf(driver.ErrIllegal, "%s cannot be placed at %d; its placements are %v", s.Profile, s.Start, m.Profiles[i].Starts)
 	case b.whole || b.shares > 0:
-		return refuse(driver.ErrMode, "GPU %s is in use without MIG: instances can be created once it is free", b.c.UUID)
+		return driver.Errorf(driver.ErrMode, "GPU %s is in use without MIG: instances can be created once it is free", b.c.UUID)
 	}
 	p := m.Profiles[i]
 	compute, same := p.Compute, 1
 	beside := func(name string, id, start, units int) error {
 		if start < s.Start+p.Units && s.Start < start+units {
-			return refuse(driver.ErrOverlap, "%s at %d would overlap %s at %d", p.Name, s.Start, name, start)
+			return driver.Errorf(driver.ErrOverlap, "%s at %d would overlap %s at %d", p.Name, s.Start, name, start)
 		}
 		if j := slices.IndexFunc(m.Profiles, func(q gpu.Profile) bool { return q.ID == id }); j >= 0 {
 			compute += m.Profiles[j].Compute
@@ -173,7 +164,7 @@ func (b *bay) addMIG(s work.Slice) error {
 		}
 	}
 	if compute > m.Slices || same > p.Max {
-		return refuse(driver.ErrOverlap, "%s at %d needs more compute slices than are left", p.Name, s.Start)
+		return driver.Errorf(driver.ErrOverlap, "%s at %d needs more compute slices than are left", p.Name, s.Start)
 	}
 	b.placed = append(b.placed, gpu.Placed{Profile: p.Name, Start: s.Start})
 	return nil
@@ -182,7 +173,7 @@ func (b *bay) addMIG(s work.Slice) error {
 // idle refuses a GPU that someone uses beside gpupool.
 func (b *bay) idle() error {
 	if b.others == 0 && len(b.l.Procs) > 0 {
-		return refuse(driver.ErrInUse, "GPU %s is used by %d processes that gpupool did not start (%s): end them", b.c.UUID, len(b.l.Procs), pids(b.l.Procs))
+		return driver.Errorf(driver.ErrInUse, "GPU %s is used by %d processes that gpupool did not start (%s): end them", b.c.UUID, len(b.l.Procs), pids(b.l.Procs))
 	}
 	return nil
 }
@@ -203,7 +194,7 @@ func (d *Driver) plan(p driver.Part, bays map[string]*bay) (*record, error) {
 			return nil, err
 		}
 		r.Slices = append(r.Slices, x)
-		r.Turns = r.Turns || s.Mode == gpu.ModeShared && d.servesAnother(r.User, s.GPUID)
+		r.Turns = r.Turns || s.Mode == gpu.ModeShared && d.parts.on(s.GPUID).servesAnother(r.User)
 		r.Before[s.GPUID] = nil
 		for _, g := range b.l.GIs {
 			r.Before[s.GPUID] = append(r.Before[s.GPUID], g.ID)

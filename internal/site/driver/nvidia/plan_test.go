@@ -3,7 +3,6 @@ package nvidia
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -92,7 +91,7 @@ func TestUndoFails(t *testing.T) {
 	if err != nil || len(inv.Parts) != 1 || len(inv.Verdicts) != 1 || !strings.Contains(inv.Verdicts[0].Why, "unclear state") {
 		t.Errorf("it must be shown, and its GPU cordoned: %+v, %v", inv, err)
 	}
-	if d = openSim(t, s, d.o); len(d.parts) != 1 {
+	if d = openSim(t, s, d.o); len(d.parts.all()) != 1 {
 		t.Fatal("a restart forgot it")
 	}
 	broken = false
@@ -272,15 +271,17 @@ func TestModels(t *testing.T) {
 		}
 	}
 	h100 := protocol.GPUInfo{Name: "NVIDIA H100 80GB HBM3", MemoryMiB: 81559, HasMIG: true}
-	good := protocol.Profile{ID: 19, Compute: 1, Max: 7, MemoryMiB: 9984, Places: []protocol.Placement{{Start: 0, Size: 1}, {Start: 1, Size: 1}}}
+	good := protocol.Profile{ID: 19, Compute: 1, Max: 7, MemoryMiB: 9984, Placements: []protocol.Placement{{Start: 0, Size: 1}, {Start: 1, Size: 1}}}
 	m, _, err := modelOf(h100, []protocol.Profile{good})
 	if err != nil || m.Profiles[0].Name != "1g.10gb" {
 		t.Errorf("an older driver's profile is %+v, %v", m, err)
 	}
 	for what, spoil := range map[string]func(p *protocol.Profile){
-		"no place":       func(p *protocol.Profile) { p.Places = nil },
-		"two sizes":      func(p *protocol.Profile) { p.Places = []protocol.Placement{{Start: 0, Size: 1}, {Start: 2, Size: 2}} },
-		"off the board":  func(p *protocol.Profile) { p.Places = []protocol.Placement{{Start: 99, Size: 42}} },
+		"no place": func(p *protocol.Profile) { p.Placements = nil },
+		"two sizes": func(p *protocol.Profile) {
+			p.Placements = []protocol.Placement{{Start: 0, Size: 1}, {Start: 2, Size: 2}}
+		},
+		"off the board":  func(p *protocol.Profile) { p.Placements = []protocol.Placement{{Start: 99, Size: 42}} },
 		"too much":       func(p *protocol.Profile) { p.MemoryMiB = 90000 },
 		"no slices":      func(p *protocol.Profile) { p.Compute = 0 },
 		"the same twice": func(p *protocol.Profile) { p.ID = 19 },
@@ -343,17 +344,6 @@ func TestXIDEnds(t *testing.T) {
 	s.events = []protocol.Event{{GPU: s.gpus[1].UUID, XID: 79, GI: protocol.WholeGPU, At: time.Now()}}
 	if inv, err = d.Observe(t.Context()); err != nil || len(inv.Verdicts) != 2 || inv.Verdicts[0].Do != gpu.VerdictCordon || inv.Verdicts[1].Do != gpu.VerdictBroken {
 		t.Errorf("XID 79 is the whole machine's: %+v, %v", inv.Verdicts, err)
-	}
-}
-
-func TestFreedIsBounded(t *testing.T) {
-	var f freed
-	rng := rand.New(rand.NewPCG(1, 2))
-	for i := range 3 * freedKept {
-		f.add(work.Owner{Task: work.TaskID(i), Epoch: rng.Uint32()})
-	}
-	if len(f.is) != freedKept || len(f.ring) != freedKept {
-		t.Errorf("%d owners are kept, want %d", len(f.is), freedKept)
 	}
 }
 

@@ -45,7 +45,7 @@ func (d *Driver) report(ctx context.Context, gpus []ProbedGPU) string {
 		if err != nil {
 			b.WriteString("# NVML crashed or hung while its raw answers were read.\n")
 		}
-		writeAnswers(&b, c, got.Answers)
+		writeAnswers(&b, c, got.Queries)
 	}
 	return b.String()
 }
@@ -107,9 +107,9 @@ func writeState(b *strings.Builder, g ProbedGPU, c *card) {
 	if l.ECC > 0 {
 		fmt.Fprintf(b, "ecc %d 0 %d\n", g.Index, l.ECC)
 	}
-	if l.RemapWaits || l.RemapFailed {
+	if l.RemapPending || l.RemapFailed {
 		bit := map[bool]int{true: 1}
-		fmt.Fprintf(b, "remapped %d 0 1 %d %d\n", g.Index, bit[l.RemapWaits], bit[l.RemapFailed])
+		fmt.Fprintf(b, "remapped %d 0 1 %d %d\n", g.Index, bit[l.RemapPending], bit[l.RemapFailed])
 	}
 }
 

@@ -98,7 +98,7 @@ func (s *sim) do(r protocol.Request) (out protocol.Response, err error) {
 		if s.hi != nil {
 			return out, s.hi
 		}
-		return protocol.Response{Hello: &protocol.Versions{Driver: "580.1"}}, nil
+		return protocol.Response{Versions: &protocol.Versions{Driver: "580.1"}}, nil
 	case protocol.OpCount:
 		return protocol.Response{Count: len(s.gpus)}, nil
 	case protocol.OpDescribe:
@@ -125,14 +125,14 @@ func (s *sim) do(r protocol.Request) (out protocol.Response, err error) {
 			l.GIs[i].CIs = slices.Clone(l.GIs[i].CIs)
 		}
 		l.Procs = slices.Clone(l.Procs)
-		out.Look = &l
+		out.State = &l
 		return out, nil
 	case protocol.OpProfiles:
 		for _, p := range g.model.Profiles {
 			x := protocol.Profile{Name: "MIG " + p.Name, ID: p.ID, Compute: p.Compute, Max: p.Max, SMs: p.SMs, MemoryMiB: p.MemoryMiB, Attr: p.Attr}
 			for _, st := range p.Starts {
 				if g.places || g.MIG {
-					x.Places = append(x.Places, protocol.Placement{Start: st, Size: p.Units})
+					x.Placements = append(x.Placements, protocol.Placement{Start: st, Size: p.Units})
 				}
 			}
 			out.Profiles = append(out.Profiles, x)
@@ -140,10 +140,10 @@ func (s *sim) do(r protocol.Request) (out protocol.Response, err error) {
 		return out, nil
 	case protocol.OpUtilization:
 		for _, gi := range r.GIs {
-			out.Use = append(out.Use, protocol.Utilization{GI: gi, Compute: 0.5})
+			out.Utilization = append(out.Utilization, protocol.Utilization{GI: gi, Compute: 0.5})
 		}
 		if len(r.GIs) == 0 {
-			out.Use = []protocol.Utilization{{GI: protocol.WholeGPU, Compute: 0.25}}
+			out.Utilization = []protocol.Utilization{{GI: protocol.WholeGPU, Compute: 0.25}}
 		}
 		return out, nil
 	}

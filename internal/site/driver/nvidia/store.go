@@ -7,10 +7,12 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/fsutil"
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
@@ -84,24 +86,15 @@ func (r *record) devices() []string {
 
 // on lists the GPUs of a record, each once, in order of their slices.
 func (r *record) on() (out []string) {
-	seen := map[string]bool{}
 	for _, p := range r.Slices {
-		if !seen[p.GPUID] {
-			seen[p.GPUID] = true
+		if !slices.Contains(out, p.GPUID) {
 			out = append(out, p.GPUID)
 		}
 	}
 	return out
 }
 
-func (r *record) anyMIG() bool {
-	for _, p := range r.Slices {
-		if p.mig() {
-			return true
-		}
-	}
-	return false
-}
+func (r *record) anyMIG() bool { return slices.ContainsFunc(r.Slices, piece.mig) }
 
 // store keeps records and what is known of the machine in a folder.
 type store struct{ dir string }
@@ -145,7 +138,7 @@ func (s store) drop(o work.Owner) error {
 		return nil
 	}
 	if err == nil {
-		err = syncDir(filepath.Join(s.dir, "parts"))
+		err = fsutil.SyncDir(filepath.Join(s.dir, "parts"))
 	}
 	return err
 }
@@ -190,58 +183,11 @@ func putFile(name string, v any) error {
 	}
 	defer dir.Close()
 	syscall.Flock(int(dir.Fd()), syscall.LOCK_SH) //nolint:errcheck // where there are no locks, nobody sweeps
-	f, err := os.CreateTemp(filepath.Dir(name), "."+filepath.Base(name)+"-*")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(f.Name()) //nolint:errcheck // renamed already when all went well
-	if _, err = f.Write(append(b, '\n')); err == nil {
-		err = f.Sync()
-	}
-	if e := f.Close(); err == nil {
-		err = e
-	}
-	if err == nil {
-		err = os.Rename(f.Name(), name)
-	}
-	if err == nil {
-		err = dir.Sync()
-	}
-	return err
+	return fsutil.WriteFile(name, append(b, '\n'), 0o600)
 }
 
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	defer d.Close()
-	return d.Sync()
-}
-
-// freed remembers the owners that were freed last. A late command is late by seconds,
-// so a bound is enough; a restart leaves no command behind.
-type freed struct {
-	is   map[work.Owner]bool
-	ring []work.Owner
-	next int
-}
-
-const freedKept = 1 << 14
-
-func (f *freed) add(o work.Owner) {
-	if f.is == nil {
-		f.is, f.ring = map[work.Owner]bool{}, make([]work.Owner, 0, 64)
-	}
-	if f.is[o] {
-		return
-	}
-	f.is[o] = true
-	if len(f.ring) < freedKept {
-		f.ring = append(f.ring, o)
-		return
-	}
-	delete(f.is, f.ring[f.next])
-	f.ring[f.next] = o
-	f.next = (f.next + 1) % freedKept
+func (r *record) clone() *record {
+	c := *r
+	c.Slices = slices.Clone(r.Slices)
+	return &c
 }

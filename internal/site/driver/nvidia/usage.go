@@ -18,22 +18,18 @@ func (d *Driver) Usage(ctx context.Context) ([]driver.Sample, error) {
 		return nil, err
 	}
 	other := d.dcgm.read(ctx, d.o.Log)
-	var mu sync.Mutex
-	var out []driver.Sample
+	gpus := d.hostGPUs()
+	byGPU := make([][]driver.Sample, len(gpus))
 	var all sync.WaitGroup
-	for _, k := range d.hostGPUs() {
-		all.Go(func() {
-			got := d.sample(ctx, d.card(k.UUID), other)
-			mu.Lock()
-			defer mu.Unlock()
-			out = append(out, got...)
-		})
+	for i, k := range gpus {
+		all.Go(func() { byGPU[i] = d.sample(ctx, d.card(k.UUID), other) })
 	}
 	all.Wait()
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	slices.SortStableFunc(out, func(a, b driver.Sample) int { return byOwner(a.Owner, b.Owner) })
+	out := slices.Concat(byGPU...)
+	slices.SortStableFunc(out, func(a, b driver.Sample) int { return driver.CompareOwners(a.Owner, b.Owner) })
 	return out, nil
 }
 
@@ -45,88 +41,76 @@ func (d *Driver) sample(ctx context.Context, c *card, other readings) []driver.S
 		return nil
 	}
 	defer release()
-	records := d.recordsOn(id)
-	if len(records) == 0 {
-		return d.sampleUnheld(c)
+	held := d.parts.on(id)
+	if len(held.parts) == 0 {
+		return held.sampleUnheld(c)
 	}
 	var l *protocol.GPUState
 	if !c.absent && !time.Now().Before(c.retry) {
 		l, _ = d.look(ctx, c) // Observe reports it; here it is not known
 	}
-	var gis []int
-	if l != nil {
-		for _, r := range records {
-			for i := range r.Slices {
-				if p := &r.Slices[i]; p.GPUID == id && p.mig() {
-					if g := r.find(p, l); g != nil {
-						gis = append(gis, g.ID)
-					}
-				}
-			}
-		}
-	}
 	busy := map[int]float64{}
 	if l != nil {
+		var gis []int
+		for _, p := range held.pieces {
+			if g := p.part.find(p.piece, l); p.mig() && g != nil {
+				gis = append(gis, g.ID)
+			}
+		}
 		if got, err := d.lib.call(ctx, protocol.Request{Op: protocol.OpUtilization, GPU: id, GIs: gis}); err == nil {
-			for _, u := range got.Use {
+			for _, u := range got.Utilization {
 				busy[u.GI] = u.Compute
 			}
 		}
 	}
 	now := time.Now()
 	var out []driver.Sample
-	for _, r := range records {
-		for i := range r.Slices {
-			p := &r.Slices[i]
-			if p.GPUID != id {
-				continue
-			}
-			s := driver.Sample{At: now, GPUID: id, Owner: r.Owner, Compute: -1, MemMiB: -1, Procs: -1}
-			if l != nil {
-				d.measureOne(&s, r, p, l, busy, other)
-			}
-			s.MemMiB = min(s.MemMiB, c.Model.MemoryMiB)
-			out = append(out, s)
+	for _, p := range held.pieces {
+		s := driver.Sample{At: now, GPUID: id, Owner: p.part.Owner, Compute: -1, MemMiB: -1, Procs: -1}
+		if l != nil {
+			held.measure(&s, p, l, busy, other)
 		}
+		s.MemMiB = min(s.MemMiB, c.Model.MemoryMiB)
+		out = append(out, s)
 	}
 	return out
 }
 
 // sampleUnheld reports the strays on a GPU that no task holds, as of the last Observe, in a sample without
 // an owner.
-func (d *Driver) sampleUnheld(c *card) []driver.Sample {
+func (o occupancy) sampleUnheld(c *card) []driver.Sample {
 	if c.last == nil {
 		return nil
 	}
-	strays := d.strays(c.UUID, allProcs(c.last))
+	strays := o.strays(allProcs(c.last))
 	if len(strays) == 0 {
 		return nil
 	}
 	return []driver.Sample{{At: time.Now(), GPUID: c.UUID, Compute: -1, MemMiB: -1, Procs: -1, Strays: strays}}
 }
 
-// measureOne fills in what is known of one slice.
-func (d *Driver) measureOne(s *driver.Sample, r *record, p *piece, l *protocol.GPUState, busy map[int]float64, other readings) {
+// measure fills in what is known of one slice.
+func (o occupancy) measure(s *driver.Sample, p heldPiece, l *protocol.GPUState, busy map[int]float64, other readings) {
 	at := func(gi int) float64 {
 		if v, has := busy[gi]; has && v >= 0 {
 			return v
 		}
-		if v, has := other[reading{p.GPUID, gi}]; has {
+		if v, has := other[reading{o.gpuID, gi}]; has {
 			return v
 		}
 		return -1
 	}
 	switch p.Mode {
 	case gpu.ModeMIG:
-		if g := r.find(p, l); g != nil {
+		if g := p.part.find(p.piece, l); g != nil {
 			s.Compute, s.MemMiB, s.Procs = at(g.ID), g.UsedMiB, len(g.Procs)
-			d.discountStrays(s, g.Procs)
+			o.discountStrays(s, g.Procs)
 		}
 	case gpu.ModeWhole:
 		s.Compute, s.MemMiB, s.Procs = at(protocol.WholeGPU), l.UsedMiB, len(l.Procs)
-		d.discountStrays(s, l.Procs)
+		o.discountStrays(s, l.Procs)
 	case gpu.ModeShared:
-		d.measureShare(s, r, p, l, at(protocol.WholeGPU))
+		o.measureShare(s, p, l, at(protocol.WholeGPU))
 	case gpu.ModeFree:
 	}
 	if l.NoProcs == "" {
@@ -135,7 +119,7 @@ func (d *Driver) measureOne(s *driver.Sample, r *record, p *piece, l *protocol.G
 	s.Procs = -1
 	if p.Mode == gpu.ModeShared { // Without a process list, memory can be attributed only to a GPU's sole user.
 		s.ShareMiB, s.MemMiB = 0, -1
-		if d.users(p.GPUID) == 1 {
+		if len(o.parts) == 1 {
 			s.MemMiB = l.UsedMiB
 		}
 	}
@@ -143,8 +127,8 @@ func (d *Driver) measureOne(s *driver.Sample, r *record, p *piece, l *protocol.G
 
 // discountStrays takes other tasks' processes out of the sample of an exclusive slice. Its compute cannot
 // be split between them.
-func (d *Driver) discountStrays(s *driver.Sample, procs []protocol.Process) {
-	s.Strays = d.strays(s.GPUID, procs)
+func (o occupancy) discountStrays(s *driver.Sample, procs []protocol.Process) {
+	s.Strays = o.strays(procs)
 	if len(s.Strays) > 0 {
 		own := withoutStrays(s.Owner, procs)
 		s.Compute, s.MemMiB, s.Procs = -1, memory(own), len(own)
@@ -153,11 +137,11 @@ func (d *Driver) discountStrays(s *driver.Sample, procs []protocol.Process) {
 
 // measureShare says what is known of a share: all that the GPU does where it is the
 // only one; beside others, what its own processes hold.
-func (d *Driver) measureShare(s *driver.Sample, r *record, p *piece, l *protocol.GPUState, busy float64) {
-	procs := d.procsOf(r.Owner, p.GPUID, l.Procs)
+func (o occupancy) measureShare(s *driver.Sample, p heldPiece, l *protocol.GPUState, busy float64) {
+	procs := o.procsOf(s.Owner, l.Procs)
 	s.Procs, s.MemMiB = len(procs), memory(procs)
-	s.ShareMiB, s.Strays = p.Share.MemMiB, d.strays(p.GPUID, l.Procs)
-	if d.users(p.GPUID) > 1 || len(s.Strays) > 0 {
+	s.ShareMiB, s.Strays = p.Share.MemMiB, o.strays(l.Procs)
+	if len(o.parts) > 1 || len(s.Strays) > 0 {
 		return
 	}
 	if s.MemMiB < 0 {
@@ -181,12 +165,12 @@ func memory(procs []protocol.Process) (sum int64) {
 
 // procsOf picks an owner's processes of those on a GPU. If it is the only holder, processes that gpupool
 // did not start count too: a lease's client starts its own.
-func (d *Driver) procsOf(o work.Owner, gpuID string, all []protocol.Process) (out []protocol.Process) {
-	if d.users(gpuID) <= 1 {
-		return withoutStrays(o, all)
+func (o occupancy) procsOf(holder work.Owner, all []protocol.Process) (out []protocol.Process) {
+	if len(o.parts) <= 1 {
+		return withoutStrays(holder, all)
 	}
 	for _, p := range all {
-		if owner, ours := ownerOfProcess(p.PID); ours && owner.Task == o.Task && owner.Member == o.Member {
+		if owner, ours := ownerOfProcess(p.PID); ours && owner.Task == holder.Task && owner.Member == holder.Member {
 			out = append(out, p)
 		}
 	}

@@ -9,14 +9,14 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// instances reads the GPU instances of a device in MIG mode, and the processes on them. MIG devices can
+// readInstances reads the GPU instances of a device in MIG mode, and the processes on them. MIG devices can
 // be listed without privileges, so they stand in for the instances that NVML does not list.
-func (t *translator) instances(d nvml.Device, l *protocol.GPUState) *protocol.Error {
-	migs, f := t.migDevices(d)
+func (s *server) readInstances(d nvml.Device, l *protocol.GPUState) *protocol.Error {
+	migs, f := s.migDevices(d)
 	if f != nil {
 		return f
 	}
-	l.GIs, f = t.listInstances(d)
+	l.GIs, f = s.listInstances(d)
 	if f != nil && !f.Unavailable() {
 		return f
 	}
@@ -24,30 +24,30 @@ func (t *translator) instances(d nvml.Device, l *protocol.GPUState) *protocol.Er
 	for _, m := range migs {
 		i := slices.IndexFunc(l.GIs, func(g protocol.GPUInstance) bool { return g.ID == m.gi })
 		if i < 0 {
-			i, l.GIs = len(l.GIs), append(l.GIs, t.instanceOf(d, m))
+			i, l.GIs = len(l.GIs), append(l.GIs, s.instanceOf(d, m))
 		}
 		g := &l.GIs[i]
 		g.CIs = append(slices.DeleteFunc(g.CIs, func(c protocol.ComputeInstance) bool { return c.ID == m.ci }), protocol.ComputeInstance{ID: m.ci, UUID: m.uuid})
-		procs, f := t.processes(m.handle)
+		procs, f := s.processes(m.handle)
 		if f != nil && f.Fatal() {
 			return f
 		}
 		g.Procs = append(g.Procs, procs...)
-		_, g.UsedMiB, _ = t.memory(m.handle) // -1 if it fails
+		_, g.UsedMiB, _ = s.memory(m.handle) // -1 if it fails
 	}
 	return nil
 }
 
 // instanceOf describes the GPU instance of a MIG device: by its placement if NVML gives that, else by
 // its size.
-func (t *translator) instanceOf(d nvml.Device, m migDevice) protocol.GPUInstance {
-	if g, f := t.instance(d, m.gi); f == nil && t.has("nvmlGpuInstanceGetInfo") {
+func (s *server) instanceOf(d nvml.Device, m migDevice) protocol.GPUInstance {
+	if g, f := s.gpuInstance(d, m.gi); f == nil && s.hasSymbol("nvmlGpuInstanceGetInfo") {
 		if info, ret := g.GetInfo(); ret == nvml.SUCCESS {
 			return protocol.GPUInstance{ID: m.gi, Profile: int(info.ProfileId), Start: int(info.Placement.Start), Size: int(info.Placement.Size)}
 		}
 	}
 	x := protocol.GPUInstance{ID: m.gi, Profile: protocol.UnknownProfile, Start: -1}
-	if t.has("nvmlDeviceGetAttributes_v2", "nvmlDeviceGetAttributes") {
+	if s.hasSymbol("nvmlDeviceGetAttributes_v2", "nvmlDeviceGetAttributes") {
 		if a, ret := m.handle.GetAttributes(); ret == nvml.SUCCESS {
 			x.Slices, x.MemoryMiB = int(a.GpuInstanceSliceCount), int64(a.MemorySizeMB)
 		}
@@ -56,27 +56,25 @@ func (t *translator) instanceOf(d nvml.Device, m migDevice) protocol.GPUInstance
 }
 
 // listInstances lists the GPU instances of a device with their compute instances. It needs privileges.
-func (t *translator) listInstances(d nvml.Device) (out []protocol.GPUInstance, f *protocol.Error) {
-	for _, s := range []string{"nvmlDeviceGetGpuInstances", "nvmlGpuInstanceGetInfo", "nvmlGpuInstanceGetComputeInstanceProfileInfo", "nvmlGpuInstanceGetComputeInstances"} {
-		if f := t.need(s); f != nil {
-			return nil, f
-		}
+func (s *server) listInstances(d nvml.Device) (out []protocol.GPUInstance, f *protocol.Error) {
+	if f := s.requireAll("nvmlDeviceGetGpuInstances", "nvmlGpuInstanceGetInfo", "nvmlGpuInstanceGetComputeInstanceProfileInfo", "nvmlGpuInstanceGetComputeInstances"); f != nil {
+		return nil, f
 	}
-	if f := t.need("nvmlComputeInstanceGetInfo_v2", "nvmlComputeInstanceGetInfo"); f != nil {
+	if f := s.requireSymbol("nvmlComputeInstanceGetInfo_v2", "nvmlComputeInstanceGetInfo"); f != nil {
 		return nil, f
 	}
 	seen := map[uint32]bool{}
-	f = t.eachProfile(d, func(_ int, info nvml.GpuInstanceProfileInfo) *protocol.Error {
+	f = s.eachProfile(d, func(_ int, info nvml.GpuInstanceProfileInfo) *protocol.Error {
 		if info.InstanceCount == 0 {
 			return nil
 		}
 		gis, ret := d.GetGpuInstances(&info)
-		if f := t.failed("nvmlDeviceGetGpuInstances", ret); f != nil {
+		if f := callError("nvmlDeviceGetGpuInstances", ret); f != nil {
 			return f
 		}
 		for _, g := range gis {
 			gi, ret := g.GetInfo()
-			if f := t.failed("nvmlGpuInstanceGetInfo", ret); f != nil {
+			if f := callError("nvmlGpuInstanceGetInfo", ret); f != nil {
 				return f
 			}
 			if seen[gi.Id] {
@@ -84,7 +82,7 @@ func (t *translator) listInstances(d nvml.Device) (out []protocol.GPUInstance, f
 			}
 			seen[gi.Id] = true
 			x := protocol.GPUInstance{ID: int(gi.Id), Profile: int(gi.ProfileId), Start: int(gi.Placement.Start), Size: int(gi.Placement.Size), UsedMiB: -1}
-			if f := t.inside(g, &x); f != nil {
+			if f := s.readComputeInstances(g, &x); f != nil {
 				return f
 			}
 			out = append(out, x)
@@ -94,27 +92,27 @@ func (t *translator) listInstances(d nvml.Device) (out []protocol.GPUInstance, f
 	return out, f
 }
 
-// inside fills in the compute instances of a GPU instance.
-func (t *translator) inside(g nvml.GpuInstance, x *protocol.GPUInstance) *protocol.Error {
+// readComputeInstances fills in the compute instances of a GPU instance.
+func (s *server) readComputeInstances(g nvml.GpuInstance, x *protocol.GPUInstance) *protocol.Error {
 	seen := map[uint32]bool{}
 	for p := range nvml.COMPUTE_INSTANCE_PROFILE_COUNT {
 		info, ret := g.GetComputeInstanceProfileInfo(p, nvml.COMPUTE_INSTANCE_ENGINE_PROFILE_SHARED)
 		if ret == nvml.ERROR_NOT_SUPPORTED || ret == nvml.ERROR_INVALID_ARGUMENT {
 			continue
 		}
-		if f := t.failed("nvmlGpuInstanceGetComputeInstanceProfileInfo", ret); f != nil {
+		if f := callError("nvmlGpuInstanceGetComputeInstanceProfileInfo", ret); f != nil {
 			return f
 		}
 		if info.InstanceCount == 0 {
 			continue
 		}
 		cis, ret := g.GetComputeInstances(&info)
-		if f := t.failed("nvmlGpuInstanceGetComputeInstances", ret); f != nil {
+		if f := callError("nvmlGpuInstanceGetComputeInstances", ret); f != nil {
 			return f
 		}
 		for _, c := range cis {
 			ci, ret := c.GetInfo()
-			if f := t.failed("nvmlComputeInstanceGetInfo", ret); f != nil {
+			if f := callError("nvmlComputeInstanceGetInfo", ret); f != nil {
 				return f
 			}
 			if !seen[ci.Id] {

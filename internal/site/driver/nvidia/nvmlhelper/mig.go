@@ -3,16 +3,17 @@
 package nvmlhelper
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/NVIDIA/go-nvml/pkg/nvml"
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// setMIG switches MIG mode. The driver answers twice: to the call, and to whether the
-// mode is in force now.
-func (t *translator) setMIG(d nvml.Device, on bool) *protocol.Error {
-	if f := t.need("nvmlDeviceSetMigMode"); f != nil {
+// setMIG switches the MIG mode. NVML returns two codes: whether it accepted the mode, and whether
+// the mode is in force.
+func (s *server) setMIG(d nvml.Device, on bool) *protocol.Error {
+	if f := s.requireSymbol("nvmlDeviceSetMigMode"); f != nil {
 		return f
 	}
 	mode := nvml.DEVICE_MIG_DISABLE
@@ -20,18 +21,18 @@ func (t *translator) setMIG(d nvml.Device, on bool) *protocol.Error {
 		mode = nvml.DEVICE_MIG_ENABLE
 	}
 	activation, ret := d.SetMigMode(mode)
-	if f := t.failed("nvmlDeviceSetMigMode", ret); f != nil {
+	if f := callError("nvmlDeviceSetMigMode", ret); f != nil {
 		return f
 	}
-	return t.failed("nvmlDeviceSetMigMode (activation)", activation)
+	return callError("nvmlDeviceSetMigMode (activation)", activation)
 }
 
 // maxProfiles bounds the search for profiles; nvml.h of 2026 numbers 18.
 const maxProfiles = 64
 
-// eachProfile walks the profiles that the GPU has.
-func (t *translator) eachProfile(d nvml.Device, visit func(enum int, info nvml.GpuInstanceProfileInfo) *protocol.Error) *protocol.Error {
-	if f := t.need("nvmlDeviceGetGpuInstanceProfileInfo"); f != nil {
+// eachProfile calls visit for each GPU instance profile that the GPU supports.
+func (s *server) eachProfile(d nvml.Device, visit func(enum int, info nvml.GpuInstanceProfileInfo) *protocol.Error) *protocol.Error {
+	if f := s.requireSymbol("nvmlDeviceGetGpuInstanceProfileInfo"); f != nil {
 		return f
 	}
 	for enum := range maxProfiles {
@@ -45,7 +46,7 @@ func (t *translator) eachProfile(d nvml.Device, visit func(enum int, info nvml.G
 		case nvml.ERROR_INVALID_ARGUMENT:
 			return nil
 		default:
-			return t.failed("nvmlDeviceGetGpuInstanceProfileInfo", ret)
+			return callError("nvmlDeviceGetGpuInstanceProfileInfo", ret)
 		}
 	}
 	return nil
@@ -53,24 +54,24 @@ func (t *translator) eachProfile(d nvml.Device, visit func(enum int, info nvml.G
 
 // profiles lists the MIG profiles of a GPU. Their placements are missing where NVML does not give them:
 // without privileges, and on some drivers while MIG is off.
-func (t *translator) profiles(d nvml.Device) (out []protocol.Profile, unprivileged bool, f *protocol.Error) {
-	if f := t.need("nvmlDeviceGetGpuInstancePossiblePlacements_v2", "nvmlDeviceGetGpuInstancePossiblePlacements"); f != nil {
+func (s *server) profiles(d nvml.Device) (out []protocol.Profile, unprivileged bool, f *protocol.Error) {
+	if f := s.requireSymbol("nvmlDeviceGetGpuInstancePossiblePlacements_v2", "nvmlDeviceGetGpuInstancePossiblePlacements"); f != nil {
 		return nil, false, f
 	}
-	f = t.eachProfile(d, func(enum int, info nvml.GpuInstanceProfileInfo) *protocol.Error {
-		p := protocol.Profile{ID: int(info.Id), Compute: int(info.SliceCount), Max: int(info.InstanceCount), SMs: int(info.MultiprocessorCount), MemoryMiB: int64(info.MemorySizeMB), Attr: attrs[enum]}
-		if t.has("nvmlDeviceGetGpuInstanceProfileInfoV") {
+	f = s.eachProfile(d, func(enum int, info nvml.GpuInstanceProfileInfo) *protocol.Error {
+		p := protocol.Profile{ID: int(info.Id), Compute: int(info.SliceCount), Max: int(info.InstanceCount), SMs: int(info.MultiprocessorCount), MemoryMiB: int64(info.MemorySizeMB), Attr: profileVariants[enum]}
+		if s.hasSymbol("nvmlDeviceGetGpuInstanceProfileInfoV") {
 			if v2, ret := d.GetGpuInstanceProfileInfoV(enum).V2(); ret == nvml.SUCCESS {
-				p.Name = text(v2.Name[:])
+				p.Name = cString(v2.Name[:])
 			}
 		}
 		places, ret := d.GetGpuInstancePossiblePlacements(&info)
-		if f := t.failed("nvmlDeviceGetGpuInstancePossiblePlacements", ret); f != nil && !f.Unavailable() {
+		if f := callError("nvmlDeviceGetGpuInstancePossiblePlacements", ret); f != nil && !f.Unavailable() {
 			return f
 		}
 		unprivileged = unprivileged || ret == nvml.ERROR_NO_PERMISSION
 		for _, x := range places {
-			p.Places = append(p.Places, protocol.Placement{Start: int(x.Start), Size: int(x.Size)})
+			p.Placements = append(p.Placements, protocol.Placement{Start: int(x.Start), Size: int(x.Size)})
 		}
 		out = append(out, p)
 		return nil
@@ -82,8 +83,8 @@ func (t *translator) profiles(d nvml.Device) (out []protocol.Profile, unprivileg
 	return out, unprivileged, f
 }
 
-// attrs is what the variants of profiles are called.
-var attrs = map[int]string{
+// profileVariants holds the suffixes of profile names, by NVML's profile number.
+var profileVariants = map[int]string{
 	nvml.GPU_INSTANCE_PROFILE_1_SLICE_REV1: "me", nvml.GPU_INSTANCE_PROFILE_2_SLICE_REV1: "me",
 	nvml.GPU_INSTANCE_PROFILE_1_SLICE_GFX: "gfx", nvml.GPU_INSTANCE_PROFILE_2_SLICE_GFX: "gfx", nvml.GPU_INSTANCE_PROFILE_4_SLICE_GFX: "gfx", gfx3: "gfx",
 	nvml.GPU_INSTANCE_PROFILE_1_SLICE_NO_ME: "no_me", nvml.GPU_INSTANCE_PROFILE_2_SLICE_NO_ME: "no_me",
@@ -92,45 +93,36 @@ var attrs = map[int]string{
 
 const gfx3 = 17 // 3_SLICE_GFX
 
-func (t *translator) createGI(d nvml.Device, r protocol.Request) (int, *protocol.Error) {
-	if f := t.need("nvmlDeviceCreateGpuInstanceWithPlacement"); f != nil {
-		return 0, f
-	}
-	if f := t.need("nvmlGpuInstanceGetInfo"); f != nil {
+func (s *server) createGI(d nvml.Device, r protocol.Request) (int, *protocol.Error) {
+	if f := s.requireAll("nvmlDeviceCreateGpuInstanceWithPlacement", "nvmlGpuInstanceGetInfo"); f != nil {
 		return 0, f
 	}
 	gi, ret := d.CreateGpuInstanceWithPlacement(&nvml.GpuInstanceProfileInfo{Id: uint32(r.Profile)}, &nvml.GpuInstancePlacement{Start: uint32(r.Start), Size: uint32(r.Size)})
-	if f := t.failed("nvmlDeviceCreateGpuInstanceWithPlacement", ret); f != nil {
+	if f := callError("nvmlDeviceCreateGpuInstanceWithPlacement", ret); f != nil {
 		return 0, f
 	}
 	info, ret := gi.GetInfo()
-	return int(info.Id), t.failed("nvmlGpuInstanceGetInfo", ret)
+	return int(info.Id), callError("nvmlGpuInstanceGetInfo", ret)
 }
 
-func (t *translator) instance(d nvml.Device, gi int) (nvml.GpuInstance, *protocol.Error) {
-	if f := t.need("nvmlDeviceGetGpuInstanceById"); f != nil {
+func (s *server) gpuInstance(d nvml.Device, gi int) (nvml.GpuInstance, *protocol.Error) {
+	if f := s.requireSymbol("nvmlDeviceGetGpuInstanceById"); f != nil {
 		return nil, f
 	}
 	g, ret := d.GetGpuInstanceById(gi)
-	return g, t.failed("nvmlDeviceGetGpuInstanceById", ret)
+	return g, callError("nvmlDeviceGetGpuInstanceById", ret)
 }
 
-// How long a compute instance may take to get its name.
+// These bound the wait for the MIG device of a new compute instance, which has its UUID.
 const (
-	nameTries = 20
-	namePause = 50 * time.Millisecond
+	uuidTries = 20
+	uuidPause = 50 * time.Millisecond
 )
 
-// createCI makes the one compute instance that spans a GPU instance.
-func (t *translator) createCI(d nvml.Device, gi int) (int, string, *protocol.Error) {
-	g, f := t.instance(d, gi)
-	if f == nil {
-		f = t.need("nvmlGpuInstanceGetComputeInstanceProfileInfo")
-	}
-	if f == nil {
-		f = t.need("nvmlGpuInstanceCreateComputeInstance")
-	}
-	if f != nil {
+// createCI creates a compute instance that spans a GPU instance, and returns its ID and UUID.
+func (s *server) createCI(d nvml.Device, gi int) (int, string, *protocol.Error) {
+	g, f := s.gpuInstance(d, gi)
+	if f := cmp.Or(f, s.requireAll("nvmlGpuInstanceGetComputeInstanceProfileInfo", "nvmlGpuInstanceCreateComputeInstance")); f != nil {
 		return 0, "", f
 	}
 	var whole nvml.ComputeInstanceProfileInfo
@@ -143,15 +135,15 @@ func (t *translator) createCI(d nvml.Device, gi int) (int, string, *protocol.Err
 		return 0, "", &protocol.Error{Call: "nvmlGpuInstanceGetComputeInstanceProfileInfo", Code: protocol.NotSupported, Text: "the GPU instance has no profile for a compute instance"}
 	}
 	ci, ret := g.CreateComputeInstance(&whole)
-	if f := t.failed("nvmlGpuInstanceCreateComputeInstance", ret); f != nil {
+	if f := callError("nvmlGpuInstanceCreateComputeInstance", ret); f != nil {
 		return 0, "", f
 	}
 	info, ret := ci.GetInfo()
-	if f := t.failed("nvmlComputeInstanceGetInfo", ret); f != nil {
+	if f := callError("nvmlComputeInstanceGetInfo", ret); f != nil {
 		return 0, "", f
 	}
-	for range nameTries {
-		migs, f := t.migDevices(d)
+	for range uuidTries {
+		migs, f := s.migDevices(d)
 		if f != nil {
 			return 0, "", f
 		}
@@ -160,38 +152,29 @@ func (t *translator) createCI(d nvml.Device, gi int) (int, string, *protocol.Err
 				return m.ci, m.uuid, nil
 			}
 		}
-		time.Sleep(namePause)
+		time.Sleep(uuidPause)
 	}
 	return 0, "", &protocol.Error{Call: "nvmlDeviceGetMigDeviceHandleByIndex", Code: protocol.NotFound, Text: "the compute instance was created, but no MIG device appeared"}
 }
 
-func (t *translator) destroyCI(d nvml.Device, gi, ci int) *protocol.Error {
-	g, f := t.instance(d, gi)
-	if f == nil {
-		f = t.need("nvmlGpuInstanceGetComputeInstanceById")
-	}
-	if f == nil {
-		f = t.need("nvmlComputeInstanceDestroy")
-	}
-	if f != nil {
+func (s *server) destroyCI(d nvml.Device, gi, ci int) *protocol.Error {
+	g, f := s.gpuInstance(d, gi)
+	if f := cmp.Or(f, s.requireAll("nvmlGpuInstanceGetComputeInstanceById", "nvmlComputeInstanceDestroy")); f != nil {
 		return f
 	}
 	c, ret := g.GetComputeInstanceById(ci)
-	if f := t.failed("nvmlGpuInstanceGetComputeInstanceById", ret); f != nil {
+	if f := callError("nvmlGpuInstanceGetComputeInstanceById", ret); f != nil {
 		return f
 	}
-	return t.failed("nvmlComputeInstanceDestroy", c.Destroy())
+	return callError("nvmlComputeInstanceDestroy", c.Destroy())
 }
 
-func (t *translator) destroyGI(d nvml.Device, gi int) *protocol.Error {
-	g, f := t.instance(d, gi)
-	if f == nil {
-		f = t.need("nvmlGpuInstanceDestroy")
-	}
-	if f != nil {
+func (s *server) destroyGI(d nvml.Device, gi int) *protocol.Error {
+	g, f := s.gpuInstance(d, gi)
+	if f := cmp.Or(f, s.requireSymbol("nvmlGpuInstanceDestroy")); f != nil {
 		return f
 	}
-	return t.failed("nvmlGpuInstanceDestroy", g.Destroy())
+	return callError("nvmlGpuInstanceDestroy", g.Destroy())
 }
 
 // migDevice is a MIG device: one compute instance.
@@ -201,14 +184,12 @@ type migDevice struct {
 	handle nvml.Device
 }
 
-func (t *translator) migDevices(d nvml.Device) (out []migDevice, f *protocol.Error) {
-	for _, s := range []string{"nvmlDeviceGetMaxMigDeviceCount", "nvmlDeviceGetMigDeviceHandleByIndex", "nvmlDeviceGetGpuInstanceId", "nvmlDeviceGetComputeInstanceId"} {
-		if f := t.need(s); f != nil {
-			return nil, f
-		}
+func (s *server) migDevices(d nvml.Device) (out []migDevice, f *protocol.Error) {
+	if f := s.requireAll("nvmlDeviceGetMaxMigDeviceCount", "nvmlDeviceGetMigDeviceHandleByIndex", "nvmlDeviceGetGpuInstanceId", "nvmlDeviceGetComputeInstanceId"); f != nil {
+		return nil, f
 	}
 	n, ret := d.GetMaxMigDeviceCount()
-	if f := t.failed("nvmlDeviceGetMaxMigDeviceCount", ret); f != nil {
+	if f := callError("nvmlDeviceGetMaxMigDeviceCount", ret); f != nil {
 		return nil, f
 	}
 	for i := range n {
@@ -216,7 +197,7 @@ func (t *translator) migDevices(d nvml.Device) (out []migDevice, f *protocol.Err
 		if ret == nvml.ERROR_NOT_FOUND || ret == nvml.ERROR_INVALID_ARGUMENT {
 			continue
 		}
-		if f := t.failed("nvmlDeviceGetMigDeviceHandleByIndex", ret); f != nil {
+		if f := callError("nvmlDeviceGetMigDeviceHandleByIndex", ret); f != nil {
 			return nil, f
 		}
 		m := migDevice{handle: h}
@@ -225,7 +206,7 @@ func (t *translator) migDevices(d nvml.Device) (out []migDevice, f *protocol.Err
 		m.ci, rets[1] = h.GetComputeInstanceId()
 		m.uuid, rets[2] = h.GetUUID()
 		for k, call := range []string{"nvmlDeviceGetGpuInstanceId", "nvmlDeviceGetComputeInstanceId", "nvmlDeviceGetUUID"} {
-			if f := t.failed(call, rets[k]); f != nil {
+			if f := callError(call, rets[k]); f != nil {
 				return nil, f
 			}
 		}

@@ -15,12 +15,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// Main is the helper: it carries out requests from standard input and answers
-// on file descriptor 3, until the input ends. library names libnvidia-ml.so; "" is
-// the one that the system finds. It returns the exit code.
+// Main serves requests until standard input ends, and returns the exit code. library is the path of
+// libnvidia-ml.so, or "" for the one that the dynamic linker finds.
 //
-// Nothing is decided here. A call of NVML that the installed driver does not have ends
-// the process, so each one is looked up first.
+// Calling a function that the installed library lacks ends the process, so each is looked up first.
 func Main(library string) int {
 	out := os.NewFile(3, "answers")
 	if out == nil {
@@ -31,7 +29,7 @@ func Main(library string) int {
 	if library != "" {
 		opts = append(opts, nvml.WithLibraryPath(library))
 	}
-	t := &translator{lib: nvml.New(opts...), devices: map[string]nvml.Device{}, samples: map[sampled]*sample{}, known: map[string]bool{}}
+	s := &server{lib: nvml.New(opts...), devices: map[string]nvml.Device{}, samples: map[sampleKey]*sample{}, symbols: map[string]bool{}}
 	var writing sync.Mutex
 	for {
 		var r protocol.Request
@@ -39,10 +37,10 @@ func Main(library string) int {
 			if err != io.EOF { //nolint:errorlint // readFrame returns it as it is
 				fmt.Fprintln(os.Stderr, err)
 			}
-			return 0 // at once, also where a call hangs
+			return 0 // Do not wait for calls that hang.
 		}
-		go func() { // calls on different GPUs go side by side
-			a := t.answer(r)
+		go func() {
+			a := s.dispatch(r)
 			a.ID = r.ID
 			writing.Lock()
 			defer writing.Unlock()
@@ -53,91 +51,91 @@ func Main(library string) int {
 	}
 }
 
-// translator turns requests into NVML calls.
-type translator struct {
+// server holds the NVML library and what is cached between requests.
+type server struct {
 	lib nvml.Interface
 
-	starting sync.Mutex
-	ready    bool
-	version  protocol.Versions
+	initMu  sync.Mutex
+	ready   bool
+	version protocol.Versions
 
 	mu      sync.Mutex
 	devices map[string]nvml.Device // by UUID
-	samples map[sampled]*sample
-	known   map[string]bool // symbols that were looked up
+	samples map[sampleKey]*sample
+	symbols map[string]bool // caches hasSymbol
 	events  []protocol.Event
 }
 
-func (t *translator) answer(r protocol.Request) protocol.Response {
+func (s *server) dispatch(r protocol.Request) protocol.Response {
 	var out protocol.Response
-	if out.Fault = t.start(); out.Fault != nil {
+	if out.Err = s.initialize(); out.Err != nil {
 		return out
 	}
 	switch r.Op {
 	case protocol.OpHello:
-		out.Hello = &t.version
+		out.Versions = &s.version
 		return out
 	case protocol.OpCount:
-		out.Count, out.Fault = t.count()
+		out.Count, out.Err = s.count()
 		return out
 	case protocol.OpDescribe:
-		out.GPU, out.Fault = t.describe(r.Index)
+		out.GPU, out.Err = s.describe(r.Index)
 		return out
 	case protocol.OpEvents:
-		t.mu.Lock()
-		out.Events, t.events = t.events, nil
-		t.mu.Unlock()
+		s.mu.Lock()
+		out.Events, s.events = s.events, nil
+		s.mu.Unlock()
 		return out
 	}
-	d, f := t.device(r.GPU)
+	d, f := s.deviceByUUID(r.GPU)
 	if f != nil {
-		out.Fault = f
+		out.Err = f
 		return out
 	}
 	switch r.Op {
 	case protocol.OpState:
-		out.Look, out.Fault = t.look(d, r.On)
+		out.State, out.Err = s.state(d, r.On)
 	case protocol.OpProfiles:
-		out.Profiles, out.Unprivileged, out.Fault = t.profiles(d)
+		out.Profiles, out.Unprivileged, out.Err = s.profiles(d)
 	case protocol.OpPeers:
-		out.Peers, out.Fault = t.peers(d, r.GPU)
+		out.Peers, out.Err = s.peers(d, r.GPU)
 	case protocol.OpRawQueries:
-		out.Answers = t.answers(d)
+		out.Queries = s.rawQueries(d)
 	case protocol.OpSetMIG:
-		out.Fault = t.setMIG(d, r.On)
+		out.Err = s.setMIG(d, r.On)
 	case protocol.OpCreateGI:
-		out.GI, out.Fault = t.createGI(d, r)
+		out.GI, out.Err = s.createGI(d, r)
 	case protocol.OpCreateCI:
-		out.CI, out.UUID, out.Fault = t.createCI(d, r.GI)
+		out.CI, out.UUID, out.Err = s.createCI(d, r.GI)
 	case protocol.OpDestroyCI:
-		out.Fault = t.destroyCI(d, r.GI, r.CI)
+		out.Err = s.destroyCI(d, r.GI, r.CI)
 	case protocol.OpDestroyGI:
-		out.Fault = t.destroyGI(d, r.GI)
+		out.Err = s.destroyGI(d, r.GI)
 	case protocol.OpUtilization:
-		out.Use, out.Fault = t.use(d, r.GPU, r.GIs)
+		out.Utilization, out.Err = s.utilization(d, r.GPU, r.GIs)
 	default:
-		out.Fault = &protocol.Error{Call: r.Op, Code: protocol.FunctionNotFound, Text: "the helper does not know this operation"}
+		out.Err = &protocol.Error{Call: r.Op, Code: protocol.FunctionNotFound, Text: "the helper does not know this operation"}
 	}
 	return out
 }
 
-// failed makes a fault of a return code; nil is success.
-func (t *translator) failed(call string, ret nvml.Return) *protocol.Error {
+// callError converts an NVML return code. It is nil for success.
+func callError(call string, ret nvml.Return) *protocol.Error {
 	if ret == nvml.SUCCESS {
 		return nil
 	}
 	return &protocol.Error{Call: call, Code: int(ret), Text: ret.Error()}
 }
 
-// has says whether the driver has one of these functions.
-func (t *translator) has(symbols ...string) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, s := range symbols {
-		found, seen := t.known[s]
+// hasSymbol reports whether the library has any of these versions of a function.
+func (s *server) hasSymbol(symbols ...string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, name := range symbols {
+		found, seen := s.symbols[name]
 		if !seen {
-			found = t.lib.Extensions().LookupSymbol(s) == nil
-			t.known[s] = found
+			found = s.lib.Extensions().LookupSymbol(name) == nil
+			s.symbols[name] = found
 		}
 		if found {
 			return true
@@ -146,73 +144,83 @@ func (t *translator) has(symbols ...string) bool {
 	return false
 }
 
-// need is the fault of a function that the driver does not have.
-func (t *translator) need(symbols ...string) *protocol.Error {
-	if t.has(symbols...) {
+// requireSymbol returns an error unless the library has one of these versions of a function.
+func (s *server) requireSymbol(symbols ...string) *protocol.Error {
+	if s.hasSymbol(symbols...) {
 		return nil
 	}
 	return &protocol.Error{Call: symbols[0], Code: protocol.FunctionNotFound, Text: "the installed NVIDIA driver is too old to have this function"}
 }
 
-// start initialises NVML, once it can be.
-func (t *translator) start() *protocol.Error {
-	t.starting.Lock()
-	defer t.starting.Unlock()
-	if t.ready {
-		return nil
+// requireAll returns the error of the first of these functions that the library lacks.
+func (s *server) requireAll(symbols ...string) *protocol.Error {
+	for _, name := range symbols {
+		if f := s.requireSymbol(name); f != nil {
+			return f
+		}
 	}
-	if f := t.failed("nvmlInit", t.lib.Init()); f != nil {
-		return f
-	}
-	if f := t.need("nvmlInit_v2", "nvmlInit"); f != nil {
-		return f
-	}
-	t.ready = true
-	if t.has("nvmlSystemGetDriverVersion") {
-		t.version.Driver, _ = t.lib.SystemGetDriverVersion()
-	}
-	if t.has("nvmlSystemGetNVMLVersion") {
-		t.version.NVML, _ = t.lib.SystemGetNVMLVersion()
-	}
-	if t.has("nvmlSystemGetCudaDriverVersion") {
-		t.version.CUDA, _ = t.lib.SystemGetCudaDriverVersion()
-	}
-	go t.listen() // a GPU that hangs holds up nothing else
 	return nil
 }
 
-func (t *translator) count() (int, *protocol.Error) {
-	if f := t.need("nvmlDeviceGetCount_v2", "nvmlDeviceGetCount"); f != nil {
-		return 0, f
+// initialize initializes NVML. After a failure, the next request tries again.
+func (s *server) initialize() *protocol.Error {
+	s.initMu.Lock()
+	defer s.initMu.Unlock()
+	if s.ready {
+		return nil
 	}
-	n, ret := t.lib.DeviceGetCount()
-	return n, t.failed("nvmlDeviceGetCount", ret)
+	if f := callError("nvmlInit", s.lib.Init()); f != nil {
+		return f
+	}
+	if f := s.requireSymbol("nvmlInit_v2", "nvmlInit"); f != nil {
+		return f
+	}
+	s.ready = true
+	if s.hasSymbol("nvmlSystemGetDriverVersion") {
+		s.version.Driver, _ = s.lib.SystemGetDriverVersion()
+	}
+	if s.hasSymbol("nvmlSystemGetNVMLVersion") {
+		s.version.NVML, _ = s.lib.SystemGetNVMLVersion()
+	}
+	if s.hasSymbol("nvmlSystemGetCudaDriverVersion") {
+		s.version.CUDA, _ = s.lib.SystemGetCudaDriverVersion()
+	}
+	go s.watchXIDs() // It may hang with a GPU.
+	return nil
 }
 
-// handle finds the GPU of an index and its UUID.
-func (t *translator) handle(index int) (nvml.Device, string, *protocol.Error) {
-	d, ret := t.lib.DeviceGetHandleByIndex(index)
-	if f := t.failed("nvmlDeviceGetHandleByIndex", ret); f != nil {
+func (s *server) count() (int, *protocol.Error) {
+	if f := s.requireSymbol("nvmlDeviceGetCount_v2", "nvmlDeviceGetCount"); f != nil {
+		return 0, f
+	}
+	n, ret := s.lib.DeviceGetCount()
+	return n, callError("nvmlDeviceGetCount", ret)
+}
+
+// deviceByIndex returns the handle and the UUID of a GPU.
+func (s *server) deviceByIndex(index int) (nvml.Device, string, *protocol.Error) {
+	d, ret := s.lib.DeviceGetHandleByIndex(index)
+	if f := callError("nvmlDeviceGetHandleByIndex", ret); f != nil {
 		return nil, "", f
 	}
 	uuid, ret := d.GetUUID()
-	if f := t.failed("nvmlDeviceGetUUID", ret); f != nil {
+	if f := callError("nvmlDeviceGetUUID", ret); f != nil {
 		return nil, "", f
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.devices[uuid] = d
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.devices[uuid] = d
 	return d, uuid, nil
 }
 
-func (t *translator) describe(index int) (*protocol.GPUInfo, *protocol.Error) {
-	d, uuid, f := t.handle(index)
+func (s *server) describe(index int) (*protocol.GPUInfo, *protocol.Error) {
+	d, uuid, f := s.deviceByIndex(index)
 	if f != nil {
 		return nil, f
 	}
 	g := &protocol.GPUInfo{Index: index, UUID: uuid, Minor: -1}
 	name, ret := d.GetName()
-	if f := t.failed("nvmlDeviceGetName", ret); f != nil && !f.Unavailable() {
+	if f := callError("nvmlDeviceGetName", ret); f != nil && !f.Unavailable() {
 		return nil, f
 	}
 	g.Name = name
@@ -220,18 +228,18 @@ func (t *translator) describe(index int) (*protocol.GPUInfo, *protocol.Error) {
 		g.Minor = minor
 	}
 	if pci, ret := d.GetPciInfo(); ret == nvml.SUCCESS {
-		g.PCI = text(pci.BusId[:])
+		g.PCI = cString(pci.BusId[:])
 	}
-	if t.has("nvmlDeviceGetArchitecture") {
+	if s.hasSymbol("nvmlDeviceGetArchitecture") {
 		if arch, ret := d.GetArchitecture(); ret == nvml.SUCCESS {
 			g.Arch = archName(arch)
 		}
 	}
-	if t.has("nvmlDeviceGetMigMode") {
+	if s.hasSymbol("nvmlDeviceGetMigMode") {
 		_, _, ret := d.GetMigMode()
 		g.HasMIG = ret == nvml.SUCCESS
 	}
-	g.MemoryMiB, _, f = t.memory(d)
+	g.MemoryMiB, _, f = s.memory(d)
 	if f != nil && f.Fatal() {
 		return nil, f
 	}
@@ -242,20 +250,20 @@ func (t *translator) describe(index int) (*protocol.GPUInfo, *protocol.Error) {
 }
 
 // peers lists the GPUs that a GPU reaches over NVLink, directly or through an NVSwitch.
-func (t *translator) peers(d nvml.Device, uuid string) (peers []string, f *protocol.Error) {
-	if f := t.need("nvmlDeviceGetP2PStatus"); f != nil {
+func (s *server) peers(d nvml.Device, uuid string) (peers []string, f *protocol.Error) {
+	if f := s.requireSymbol("nvmlDeviceGetP2PStatus"); f != nil {
 		return nil, f
 	}
-	t.mu.Lock()
-	others := maps.Clone(t.devices)
-	t.mu.Unlock()
+	s.mu.Lock()
+	others := maps.Clone(s.devices)
+	s.mu.Unlock()
 	delete(others, uuid)
 	for id, other := range others {
 		status, ret := d.GetP2PStatus(other, nvml.P2P_CAPS_INDEX_NVLINK)
 		if ret == nvml.SUCCESS && status == nvml.P2P_STATUS_OK {
 			peers = append(peers, id)
 		}
-		f = cmp.Or(f, t.failed("nvmlDeviceGetP2PStatus", ret))
+		f = cmp.Or(f, callError("nvmlDeviceGetP2PStatus", ret))
 	}
 	if len(peers) > 0 {
 		return peers, nil
@@ -263,45 +271,45 @@ func (t *translator) peers(d nvml.Device, uuid string) (peers []string, f *proto
 	return nil, f
 }
 
-// device finds the handle of a GPU, without asking any other: that one may hang.
-func (t *translator) device(uuid string) (nvml.Device, *protocol.Error) {
-	t.mu.Lock()
-	d := t.devices[uuid]
-	t.mu.Unlock()
+// deviceByUUID returns the handle of a GPU without querying any other, which might hang.
+func (s *server) deviceByUUID(uuid string) (nvml.Device, *protocol.Error) {
+	s.mu.Lock()
+	d := s.devices[uuid]
+	s.mu.Unlock()
 	if d != nil {
 		return d, nil
 	}
-	d, ret := t.lib.DeviceGetHandleByUUID(uuid)
-	if f := t.failed("nvmlDeviceGetHandleByUUID", ret); f != nil {
+	d, ret := s.lib.DeviceGetHandleByUUID(uuid)
+	if f := callError("nvmlDeviceGetHandleByUUID", ret); f != nil {
 		return nil, f
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.devices[uuid] = d
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.devices[uuid] = d
 	return d, nil
 }
 
-// listen has the driver report XIDs, as far as it can.
-func (t *translator) listen() {
-	if !t.has("nvmlEventSetCreate") || !t.has("nvmlDeviceRegisterEvents") || !t.has("nvmlEventSetWait_v2", "nvmlEventSetWait") {
+// watchXIDs subscribes to the XIDs of all GPUs that support it.
+func (s *server) watchXIDs() {
+	if !s.hasSymbol("nvmlEventSetCreate") || !s.hasSymbol("nvmlDeviceRegisterEvents") || !s.hasSymbol("nvmlEventSetWait_v2", "nvmlEventSetWait") {
 		return
 	}
-	n, f := t.count()
+	n, f := s.count()
 	if f != nil {
 		return
 	}
-	set, ret := t.lib.EventSetCreate()
+	set, ret := s.lib.EventSetCreate()
 	if ret != nvml.SUCCESS {
 		return
 	}
 	heard := false
 	for i := range n {
-		if d, _, f := t.handle(i); f == nil {
+		if d, _, f := s.deviceByIndex(i); f == nil {
 			heard = d.RegisterEvents(nvml.EventTypeXidCriticalError, set) == nvml.SUCCESS || heard
 		}
 	}
 	if heard {
-		t.wait(set)
+		s.collectXIDs(set)
 	}
 }
 
@@ -310,63 +318,49 @@ const (
 	maxEvents  = 1000
 )
 
-// wait collects XIDs until the process ends.
-func (t *translator) wait(set nvml.EventSet) {
-	instances := t.has("nvmlEventSetWait_v2") // the first version does not tell them
+// collectXIDs collects XIDs until the process ends.
+func (s *server) collectXIDs(set nvml.EventSet) {
+	instances := s.hasSymbol("nvmlEventSetWait_v2") // The first version does not name the instance.
 	for {
 		e, ret := set.Wait(waitMillis)
-		switch ret {
-		case nvml.SUCCESS:
-		case nvml.ERROR_TIMEOUT:
-			continue
-		default: // such as a GPU that was lost: a look says which
+		if ret != nvml.SUCCESS && ret != nvml.ERROR_TIMEOUT { // A GPU may be lost, which OpState reports.
 			time.Sleep(waitMillis * time.Millisecond)
+		}
+		if ret != nvml.SUCCESS || e.EventType != nvml.EventTypeXidCriticalError {
 			continue
 		}
-		if e.EventType != nvml.EventTypeXidCriticalError {
-			continue
-		}
-		t.mu.Lock()
+		s.mu.Lock()
 		ev := protocol.Event{XID: int(e.EventData), GI: protocol.WholeGPU, At: time.Now()}
-		for uuid, d := range t.devices {
+		for uuid, d := range s.devices {
 			if d == e.Device {
 				ev.GPU = uuid
 			}
 		}
-		if instances && int32(e.GpuInstanceId) >= 0 { // else 0xFFFFFFFF
+		if instances && int32(e.GpuInstanceId) >= 0 { // It is 0xFFFFFFFF for the whole GPU.
 			ev.GI = int(e.GpuInstanceId)
 		}
-		if len(t.events) < maxEvents {
-			t.events = append(t.events, ev)
+		if len(s.events) < maxEvents {
+			s.events = append(s.events, ev)
 		}
-		t.mu.Unlock()
+		s.mu.Unlock()
 	}
 }
 
 func archName(a nvml.DeviceArchitecture) string {
-	switch a {
-	case nvml.DEVICE_ARCH_PASCAL:
-		return "Pascal"
-	case nvml.DEVICE_ARCH_VOLTA:
-		return "Volta"
-	case nvml.DEVICE_ARCH_TURING:
-		return "Turing"
-	case nvml.DEVICE_ARCH_AMPERE:
-		return "Ampere"
-	case nvml.DEVICE_ARCH_ADA:
-		return "Ada"
-	case nvml.DEVICE_ARCH_HOPPER:
-		return "Hopper"
-	case nvml.DEVICE_ARCH_BLACKWELL:
-		return "Blackwell"
-	case nvml.DEVICE_ARCH_RUBIN:
-		return "Rubin"
-	}
-	return ""
+	return map[nvml.DeviceArchitecture]string{
+		nvml.DEVICE_ARCH_PASCAL:    "Pascal",
+		nvml.DEVICE_ARCH_VOLTA:     "Volta",
+		nvml.DEVICE_ARCH_TURING:    "Turing",
+		nvml.DEVICE_ARCH_AMPERE:    "Ampere",
+		nvml.DEVICE_ARCH_ADA:       "Ada",
+		nvml.DEVICE_ARCH_HOPPER:    "Hopper",
+		nvml.DEVICE_ARCH_BLACKWELL: "Blackwell",
+		nvml.DEVICE_ARCH_RUBIN:     "Rubin",
+	}[a]
 }
 
-// text is a C string in an array.
-func text(b []int8) string {
+// cString converts a NUL-terminated C array.
+func cString(b []int8) string {
 	out := make([]byte, 0, len(b))
 	for _, c := range b {
 		if c == 0 {

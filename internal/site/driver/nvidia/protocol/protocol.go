@@ -15,37 +15,35 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 )
 
-// The operations of the helper: each is one step on the hardware, or one look at it.
+// The operations, with the fields of Request and Response that each uses. All that concern one GPU
+// name it in Request.GPU.
 const (
-	OpHello       = "hello"      // initialise; what driver there is
-	OpCount       = "count"      // how many GPUs there are
-	OpDescribe    = "describe"   // the GPU of an index, what does not change
-	OpState       = "look"       // one GPU, what does; On: it is known to have MIG
-	OpProfiles    = "profiles"   // one GPU's MIG geometry
+	OpHello       = "hello"      // → Versions
+	OpCount       = "count"      // → Count
+	OpDescribe    = "describe"   // Index → GPU
+	OpState       = "look"       // On (the GPU supports MIG) → State
+	OpProfiles    = "profiles"   // → Profiles, Unprivileged
 	OpSetMIG      = "set_mig"    // On
 	OpCreateGI    = "create_gi"  // Profile, Start, Size → GI
-	OpCreateCI    = "create_ci"  // GI → CI, UUID; it spans the instance
+	OpCreateCI    = "create_ci"  // GI → CI, UUID; it spans the GPU instance
 	OpDestroyCI   = "destroy_ci" // GI, CI
 	OpDestroyGI   = "destroy_gi" // GI
-	OpUtilization = "use"        // GIs → how busy they are; none: the GPU itself
-	OpPeers       = "peers"      // one GPU's NVLink peers
-	OpRawQueries  = "answers"    // the raw answers of one GPU to every query, for a report
-	OpEvents      = "events"     // what the driver reported since the last time
+	OpUtilization = "use"        // GIs (none for the whole GPU) → Utilization
+	OpPeers       = "peers"      // → Peers, over NVLink
+	OpRawQueries  = "answers"    // → Queries, for doctor's report
+	OpEvents      = "events"     // → Events since the previous call
 )
 
-// Mutates says whether an operation may have happened although its answer was lost.
+// Mutates reports whether an operation changes the hardware, and so must not simply be repeated.
 func Mutates(op string) bool {
-	switch op {
-	case OpSetMIG, OpCreateGI, OpCreateCI, OpDestroyCI, OpDestroyGI:
-		return true
-	}
-	return false
+	return slices.Contains([]string{OpSetMIG, OpCreateGI, OpCreateCI, OpDestroyCI, OpDestroyGI}, op)
 }
 
-// Request is what the helper is asked. Which fields count depends on Op.
+// Request is one operation. Op decides which other fields count, and the response repeats ID.
 type Request struct {
 	ID      uint64 `json:"id"`
 	Op      string `json:"op"`
@@ -60,34 +58,34 @@ type Request struct {
 	GIs     []int  `json:"gis,omitempty"`
 }
 
-// Response is what it answers: a fault, or the fields of the operation.
+// Response holds either Err or the results of the operation.
 type Response struct {
-	ID       uint64        `json:"id"`
-	Fault    *Error        `json:"fault,omitempty"`
-	Hello    *Versions     `json:"hello,omitempty"`
-	Count    int           `json:"count,omitempty"`
-	GPU      *GPUInfo      `json:"gpu,omitempty"`
-	Look     *GPUState     `json:"look,omitempty"`
-	Profiles []Profile     `json:"profiles,omitempty"`
-	GI       int           `json:"gi,omitempty"`
-	CI       int           `json:"ci,omitempty"`
-	UUID     string        `json:"uuid,omitempty"`
-	Use      []Utilization `json:"use,omitempty"`
-	Events   []Event       `json:"events,omitempty"`
-	Peers    []string      `json:"peers,omitempty"` // UUIDs
-	Answers  []RawQuery    `json:"answers,omitempty"`
+	ID          uint64        `json:"id"`
+	Err         *Error        `json:"fault,omitempty"`
+	Versions    *Versions     `json:"hello,omitempty"`
+	Count       int           `json:"count,omitempty"`
+	GPU         *GPUInfo      `json:"gpu,omitempty"`
+	State       *GPUState     `json:"look,omitempty"`
+	Profiles    []Profile     `json:"profiles,omitempty"`
+	GI          int           `json:"gi,omitempty"`
+	CI          int           `json:"ci,omitempty"`
+	UUID        string        `json:"uuid,omitempty"`
+	Utilization []Utilization `json:"use,omitempty"`
+	Events      []Event       `json:"events,omitempty"`
+	Peers       []string      `json:"peers,omitempty"` // UUIDs
+	Queries     []RawQuery    `json:"answers,omitempty"`
 	// Unprivileged says that NVML refused to list the placements of profiles.
 	Unprivileged bool `json:"unprivileged,omitempty"`
 }
 
-// Versions says what there is.
+// Versions are those of the installed NVIDIA software.
 type Versions struct {
 	Driver string `json:"driver"` // version
 	NVML   string `json:"nvml"`
 	CUDA   int    `json:"cuda"` // such as 12020; 0 = not known
 }
 
-// RawQuery is what NVML returned for one query.
+// RawQuery is the result of one NVML call, as text.
 type RawQuery struct {
 	Call  string `json:"call"`
 	Arg   string `json:"arg,omitempty"`
@@ -95,7 +93,7 @@ type RawQuery struct {
 	Value string `json:"value,omitempty"`
 }
 
-// GPUInfo is a GPU as far as it never changes while the driver is loaded.
+// GPUInfo is what never changes about a GPU while the kernel driver is loaded.
 type GPUInfo struct {
 	Index     int    `json:"index"`
 	UUID      string `json:"uuid"`
@@ -110,13 +108,13 @@ type GPUInfo struct {
 	Unified   bool   `json:"unified,omitempty"`   // it has no memory of its own
 }
 
-// GPUState is what changes on one GPU. Numbers are -1 where the driver does not say.
+// GPUState is what can change about a GPU. A number is -1 if NVML does not report it.
 type GPUState struct {
-	Minor      int           `json:"minor_now"`   // a change of MIG mode may give it another
+	Minor      int           `json:"minor_now"`   // may change with the MIG mode
 	MIG        bool          `json:"mig"`         // in force
 	MIGPending bool          `json:"mig_pending"` // after the next reset
 	GIs        []GPUInstance `json:"gis,omitempty"`
-	Procs      []Process     `json:"procs,omitempty"` // that use the GPU, outside instances
+	Procs      []Process     `json:"procs,omitempty"` // on the GPU but on none of its instances
 	UsedMiB    int64         `json:"used_mib"`
 
 	// Why an optional query has no answer; empty if it has.
@@ -126,15 +124,15 @@ type GPUState struct {
 	// Unprivileged says that NVML refused to list the GPU instances, so GIs comes from MIG devices.
 	Unprivileged bool `json:"unprivileged,omitempty"`
 
-	ECC         int64  `json:"ecc"` // uncorrected errors since the driver was loaded
-	RemapWaits  bool   `json:"remap_waits,omitempty"`
-	RemapFailed bool   `json:"remap_failed,omitempty"`
-	Recovery    int    `json:"recovery"`         // what the driver wants done: field 230
-	Fabric      string `json:"fabric,omitempty"` // why the GPU has not joined its NVLink fabric
-	Clocks      uint64 `json:"clocks"`           // why clocks are held down: bits
+	ECC          int64  `json:"ecc"` // uncorrected errors since the driver was loaded
+	RemapPending bool   `json:"remap_waits,omitempty"`
+	RemapFailed  bool   `json:"remap_failed,omitempty"`
+	Recovery     int    `json:"recovery"`         // the GPU recovery action, NVML's field 230
+	Fabric       string `json:"fabric,omitempty"` // why the GPU has not joined its NVLink fabric
+	Clocks       uint64 `json:"clocks"`           // bitmask of clock event (throttle) reasons
 }
 
-// GPUInstance is a GPU instance with its compute instances.
+// GPUInstance is a MIG GPU instance with its compute instances.
 type GPUInstance struct {
 	ID      int               `json:"id"`
 	Profile int               `json:"profile"`
@@ -143,7 +141,7 @@ type GPUInstance struct {
 	CIs     []ComputeInstance `json:"cis,omitempty"`
 	Procs   []Process         `json:"procs,omitempty"`
 	UsedMiB int64             `json:"used_mib"`
-	// The size is set where Profile is unknownProfile.
+	// The size is set where Profile is UnknownProfile.
 	Slices    int   `json:"slices,omitempty"`
 	MemoryMiB int64 `json:"memory_mib,omitempty"`
 }
@@ -151,13 +149,13 @@ type GPUInstance struct {
 // UnknownProfile is the profile of an instance that is known only by its MIG device.
 const UnknownProfile = -1
 
-// ComputeInstance is a compute instance and the name that a program knows it by.
+// ComputeInstance is a MIG compute instance. CUDA programs name it by UUID.
 type ComputeInstance struct {
 	ID   int    `json:"id"`
 	UUID string `json:"uuid,omitempty"`
 }
 
-// Process uses a GPU.
+// Process is a compute process on a GPU or an instance.
 type Process struct {
 	PID     int   `json:"pid"`
 	UsedMiB int64 `json:"used_mib"` // -1 = not known
@@ -165,40 +163,41 @@ type Process struct {
 
 // Profile is one MIG profile as the driver lists it.
 type Profile struct {
-	Name      string      `json:"name,omitempty"` // "" from an older driver
-	ID        int         `json:"id"`
-	Compute   int         `json:"compute"`
-	Max       int         `json:"max"`
-	SMs       int         `json:"sms"`
-	MemoryMiB int64       `json:"memory_mib"`
-	Places    []Placement `json:"places,omitempty"` // none: MIG mode is off, where the driver does not say
-	Attr      string      `json:"attr,omitempty"`
+	Name       string      `json:"name,omitempty"` // "" from an older driver
+	ID         int         `json:"id"`
+	Compute    int         `json:"compute"`
+	Max        int         `json:"max"`
+	SMs        int         `json:"sms"`
+	MemoryMiB  int64       `json:"memory_mib"`
+	Placements []Placement `json:"places,omitempty"` // some drivers list none while MIG is off
+	Attr       string      `json:"attr,omitempty"`
 }
 
-// Placement is where an instance of a profile may stand.
+// Placement is a range of memory slices that an instance of a profile may occupy.
 type Placement struct {
 	Start int `json:"start"`
 	Size  int `json:"size"`
 }
 
-// Utilization is how busy an instance is, or the GPU itself (GI -1), 0 to 1; -1 = not known (yet).
+// Utilization is the compute utilization of an instance or of the WholeGPU, from 0 to 1, or -1 if
+// it is not known yet.
 type Utilization struct {
 	GI      int     `json:"gi"`
 	Compute float64 `json:"compute"`
 }
 
-// WholeGPU is the id of an instance where an event hit the whole GPU.
+// WholeGPU stands in for an instance ID in an event or a utilization that concerns the GPU itself.
 const WholeGPU = -1
 
-// Event is an XID.
+// Event is an XID error.
 type Event struct {
 	GPU string    `json:"gpu"` // UUID; "" = not known
 	XID int       `json:"xid"`
-	GI  int       `json:"gi"` // everywhere: the whole GPU
-	At  time.Time `json:"at"` // a server that waits to lead asks for it much later
+	GI  int       `json:"gi"` // or WholeGPU
+	At  time.Time `json:"at"` // a standby server collects it much later
 }
 
-// Error is an NVML call that was refused.
+// Error is a failed NVML call.
 type Error struct {
 	Call string `json:"call"`
 	Code int    `json:"code"` // nvmlReturn_t
@@ -209,7 +208,7 @@ func (f *Error) Error() string {
 	return fmt.Sprintf("%s: %s (NVML error %d)", f.Call, f.Text, f.Code)
 }
 
-// NVML's return codes, as far as they decide something.
+// The values of nvmlReturn_t that callers act on.
 const (
 	InvalidArgument       = 2
 	NotSupported          = 3
@@ -224,10 +223,10 @@ const (
 	InsufficientResources = 23
 )
 
-// maxFrame bounds a message: far above what 64 GPUs can say.
+// maxFrame bounds a message. It is far above what 64 GPUs need.
 const maxFrame = 8 << 20
 
-// WriteFrame sends a value: its length in four bytes, then itself as JSON.
+// WriteFrame writes a value as JSON, after its length in four big-endian bytes.
 func WriteFrame(w io.Writer, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
@@ -240,7 +239,7 @@ func WriteFrame(w io.Writer, v any) error {
 	return err
 }
 
-// ReadFrame receives what writeFrame sent. io.EOF is the end between two messages.
+// ReadFrame reads what WriteFrame wrote. It returns io.EOF only between two messages.
 func ReadFrame(r io.Reader, v any) error {
 	var head [4]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {

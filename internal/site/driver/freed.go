@@ -1,15 +1,15 @@
-package fake
+package driver
 
 import "github.com/gpupool/gpupool/internal/core/work"
 
-// freedKept is how many freed owners are remembered, to refuse a Carve that comes
-// after its Free. A late command is late by seconds, so the last ones are enough.
+// freedKept is how many freed owners are remembered. A late command is late by seconds, and none
+// survives a restart.
 const freedKept = 1 << 16
 
-// freedOwners remembers the owners that were freed last. It is a ring with hash
-// chains over it and not a map, because each free adds one and drops one, which in
-// a map of this size cost more than the freeing itself.
-type freedOwners struct {
+// FreedOwners remembers the owners that were freed last, so that a driver can refuse a Carve that
+// arrives after its Free. It is a ring with hash chains, because in a map of this size the insert
+// and delete of each Free cost a simulation more than the Free itself.
+type FreedOwners struct {
 	ring  []freedOwner
 	next  int     // where the oldest is, once the ring is full
 	heads []int32 // by hash: 1 + the newest in the ring, 0 = none
@@ -20,7 +20,8 @@ type freedOwner struct {
 	older int32 // of the same hash; as in heads
 }
 
-func (f *freedOwners) has(o work.Owner) bool {
+// Has reports whether an owner is remembered.
+func (f *FreedOwners) Has(o work.Owner) bool {
 	if f.heads == nil {
 		return false
 	}
@@ -31,8 +32,9 @@ func (f *freedOwners) has(o work.Owner) bool {
 	return i != 0
 }
 
-func (f *freedOwners) add(o work.Owner) {
-	if f.has(o) {
+// Add remembers an owner, in place of the oldest once the ring is full.
+func (f *FreedOwners) Add(o work.Owner) {
+	if f.Has(o) {
 		return
 	}
 	if f.heads == nil {
@@ -51,8 +53,8 @@ func (f *freedOwners) add(o work.Owner) {
 	*head = int32(i) + 1
 }
 
-// drop takes the oldest of all, and so the last of its chain, out of it.
-func (f *freedOwners) drop(i int32) {
+// drop unlinks the oldest entry, which is the last of its chain.
+func (f *FreedOwners) drop(i int32) {
 	at := &f.heads[hashOf(f.ring[i-1].owner)]
 	for *at != i {
 		at = &f.ring[*at-1].older
@@ -60,8 +62,7 @@ func (f *freedOwners) drop(i int32) {
 	*at = 0
 }
 
-// hashOf lets tasks of about the same time lie side by side: what is asked next is
-// in the processor's cache then.
+// hashOf keeps tasks with close IDs in neighbouring buckets, for the CPU cache.
 func hashOf(o work.Owner) uint64 {
 	return (uint64(o.Task) + uint64(o.Epoch)*0x9e37 + uint64(o.Member)*0x79b9) % freedKept
 }
