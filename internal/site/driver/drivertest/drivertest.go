@@ -7,12 +7,10 @@ package drivertest
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
-	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
@@ -38,296 +36,157 @@ type Check struct {
 
 // Checks lists the rules.
 func Checks() []Check {
-	run := func(f func(*bench) error) func(context.Context, driver.Driver) error {
-		return func(ctx context.Context, d driver.Driver) error {
-			b, err := newBench(ctx, d)
-			if err != nil {
-				return err
-			}
-			return f(b)
-		}
-	}
 	return []Check{
-		{"carves whole GPUs, instances and shares", run(carves)}, {"repeating a carve or a free changes nothing", run(repeats)},
-		{"refuses what overlaps or may not be", run(refuses)}, {"makes all slices or none", run(allOrNone)},
-		{"names devices in the order of the slices", run(inOrder)}, {"several slices on one GPU", run(sameGPU)},
-		{"an owner is never used twice", run(neverTwice)}, {"shows what stands", run(shows)},
-		{"resizes shares in place", run(resizes)}, {"a refused resize leaves the old size", run(resizeRefused)},
-		{"resizes all slices or none", run(resizeAll)},
-		{"samples every slice", run(samples)}, {"a cancelled call does nothing", run(cancelled)},
-		{"random histories", run(histories)},
+		{"carves whole GPUs, instances and shares", onBench(carves)},
+		{"repeating a carve or a free changes nothing", onBench(repeats)},
+		{"refuses what overlaps or may not be", onBench(refuses)},
+		{"makes all slices or none", onBench(allOrNone)},
+		{"names devices in the order of the slices", onBench(inOrder)},
+		{"several slices on one GPU", onBench(sameGPU)},
+		{"an owner is never used twice", onBench(neverTwice)},
+		{"shows what stands", onBench(shows)},
+		{"resizes shares in place", onBench(resizes)},
+		{"a refused resize leaves the old size", onBench(resizeRefused)},
+		{"resizes all slices or none", onBench(resizeAll)},
+		{"samples every slice", onBench(samples)},
+		{"a cancelled call does nothing", onBench(cancelled)},
+		{"random histories", onBench(histories)},
 	}
 }
 
-// bench is a driver and what it showed at first.
-type bench struct {
-	ctx   context.Context //nolint:containedctx // of the one check that it serves
-	d     driver.Driver
-	hosts []gpu.HostInfo
-	model gpu.Model
-	next  work.TaskID
-}
-
-func newBench(ctx context.Context, d driver.Driver) (*bench, error) {
-	inv, err := d.Observe(ctx)
-	if err != nil {
-		return nil, err
-	}
-	b := &bench{ctx: ctx, d: d, hosts: inv.Hosts}
-	if len(inv.Hosts) < 2 || len(inv.Hosts[0].GPUs) < 2 || len(inv.Hosts[1].GPUs) < 2 || len(inv.Parts) > 0 {
-		return nil, fmt.Errorf("expected two empty hosts with two GPUs each, got %+v", inv)
-	}
-	for _, m := range inv.Models {
-		if m.Key == inv.Hosts[0].GPUs[0].Model {
-			b.model = m
-		}
-	}
-	if !b.model.HasMIG() {
-		return nil, fmt.Errorf("expected a GPU with MIG, got model %+v", b.model)
-	}
-	return b, nil
-}
-
-func (b *bench) owner() work.Owner {
-	b.next++
-	return work.Owner{Task: b.next, Epoch: 1}
-}
-
-func whole() work.Slice { return work.Slice{Mode: gpu.ModeWhole, Milli: 1000} }
-
-func mig(profile string, start int) work.Slice {
-	return work.Slice{Mode: gpu.ModeMIG, Profile: profile, Start: start}
-}
-
-func share(milli int, mem int64) work.Slice {
-	return work.Slice{Mode: gpu.ModeShared, Share: &work.Share{Milli: milli, MemMiB: mem}, Milli: milli}
-}
-
-// part asks for slices, one on each of the host's GPUs in turn.
-func (b *bench) part(o work.Owner, host int, slices ...work.Slice) driver.Part {
-	p := driver.Part{Owner: o, Tenant: "a", Host: b.hosts[host].Name}
-	for i, s := range slices {
-		p.Slices = append(p.Slices, driver.Slice{GPUID: b.hosts[host].GPUs[i].ID, Slice: s})
-	}
-	return p
-}
-
-func (b *bench) carve(p driver.Part) ([]string, error) { return b.d.Carve(b.ctx, p) }
-
-func (b *bench) free(p driver.Part) error { return b.d.Free(b.ctx, p.Host, p.Owner) }
-
-// standing lists the owners that stand.
-func (b *bench) standing() ([]work.Owner, error) {
-	inv, err := b.d.Observe(b.ctx)
-	var out []work.Owner
-	for _, p := range inv.Parts {
-		out = append(out, p.Owner)
-	}
-	slices.SortFunc(out, func(x, y work.Owner) int { return int(x.Task) - int(y.Task) })
-	return out, err
-}
-
-func expectCode(what string, err error, want ...driver.Code) error {
-	var e *driver.Error
-	if !errors.As(err, &e) || !slices.Contains(want, e.Code) {
-		return fmt.Errorf("%s: got %w, want an error of %v", what, err, want)
-	}
-	return nil
-}
-
-func carves(b *bench) error {
-	small := b.model.Profiles[0].Name
+func carves(b *bench) {
 	parts := []driver.Part{
-		b.part(b.owner(), 0, whole(), mig(small, 0)), b.part(b.owner(), 1, share(300, 1000), whole()),
+		b.part(b.owner(), 0, whole(), b.small(0)), b.part(b.owner(), 1, share(300, 1000), whole()),
 		b.part(b.owner(), 1, share(700, 1000)), // beside the first share
 	}
 	seen := map[string]bool{}
 	for _, p := range parts {
-		devices, err := b.carve(p)
-		if err != nil {
-			return fmt.Errorf("carve %+v: %w", p, err)
-		}
-		if len(devices) != len(p.Slices) {
-			return fmt.Errorf("%d slices gave devices %v", len(p.Slices), devices)
-		}
-		for i, dev := range devices {
-			if dev == "" || p.Slices[i].Mode != gpu.ModeShared && seen[dev] {
-				return fmt.Errorf("device %q is empty or was given before", dev)
-			}
+		for i, dev := range b.carve(p) {
+			b.require(dev != "" && (p.Slices[i].Mode == gpu.ModeShared || !seen[dev]), "device %q is empty or was given before", dev)
 			seen[dev] = true
 		}
 	}
-	for _, p := range parts {
-		if err := b.free(p); err != nil {
-			return err
-		}
-	}
-	return nil
+	b.free(parts...)
 }
 
-func repeats(b *bench) error {
-	p := b.part(b.owner(), 0, mig(b.model.Profiles[0].Name, b.model.Profiles[0].Starts[0]), mig(b.model.Profiles[0].Name, b.model.Profiles[0].Starts[0]))
-	first, err := b.carve(p)
-	if err != nil {
-		return err
-	}
-	again, err := b.carve(p)
-	if err != nil || !slices.Equal(first, again) {
-		return fmt.Errorf("a carve gave %v, repeated %v, %w", first, again, err)
-	}
-	for range 2 {
-		if err := b.free(p); err != nil {
-			return fmt.Errorf("free: %w", err)
-		}
-	}
-	if left, err := b.standing(); err != nil || len(left) > 0 {
-		return fmt.Errorf("after freeing %v stand, %w", left, err)
-	}
+func repeats(b *bench) {
+	p := b.part(b.owner(), 0, b.small(0), b.small(0))
+	b.expectDevices(p, b.carve(p))
+	b.free(p, p)
+	b.expectStanding()
 	q := b.part(b.owner(), 0, whole(), whole()) // the place is free again
-	if _, err := b.carve(q); err != nil {
-		return fmt.Errorf("what was freed cannot be used: %w", err)
-	}
-	return b.free(q)
+	b.carve(q)
+	b.free(q)
 }
 
-func refuses(b *bench) error {
+func refuses(b *bench) {
 	small, last := b.model.Profiles[0], b.model.Profiles[len(b.model.Profiles)-1]
-	cut, busy := b.part(b.owner(), 0, mig(small.Name, small.Starts[0])), b.part(b.owner(), 1, whole())
-	shared := driver.Part{Owner: b.owner(), Tenant: "a", Host: b.hosts[1].Name, Slices: []driver.Slice{{GPUID: b.hosts[1].GPUs[1].ID, Slice: share(600, 1000)}}}
-	for _, p := range []driver.Part{cut, busy, shared} {
-		if _, err := b.carve(p); err != nil {
-			return err
-		}
-	}
-	before, err := b.standing()
-	if err != nil {
-		return err
-	}
-	on := func(host, gpu int, s work.Slice) driver.Part {
-		return driver.Part{Owner: b.owner(), Tenant: "a", Host: b.hosts[host].Name, Slices: []driver.Slice{{GPUID: b.hosts[host].GPUs[gpu].ID, Slice: s}}}
-	}
-	elsewhere := on(0, 1, whole())
+	cut, busy, shared := b.on(0, 0, b.small(0)), b.on(1, 0, whole()), b.on(1, 1, share(600, 1000))
+	b.carve(cut)
+	b.carve(busy)
+	b.carve(shared)
+	elsewhere := b.on(0, 1, whole())
 	elsewhere.Host = b.hosts[1].Name
-	nowhere := on(0, 1, whole())
+	nowhere := b.on(0, 1, whole())
 	nowhere.Slices[0].GPUID = "GPU-none"
-	for _, x := range []struct {
-		what string
-		p    driver.Part
-		want []driver.Code
-	}{
-		{"the same place twice", on(0, 0, mig(small.Name, small.Starts[0])), []driver.Code{driver.ErrOverlap}},
-		{"a larger profile over it", on(0, 0, mig(last.Name, last.Starts[0])), []driver.Code{driver.ErrOverlap}},
-		{"a start that is none", on(0, 0, mig(small.Name, b.model.Units)), []driver.Code{driver.ErrIllegal}},
-		{"a negative start", on(0, 0, mig(small.Name, -1)), []driver.Code{driver.ErrIllegal}},
-		{"a profile that is none", on(0, 0, mig("9g.900gb", 0)), []driver.Code{driver.ErrIllegal}},
-		{"an instance on a GPU in use", on(1, 0, mig(small.Name, small.Starts[0])), []driver.Code{driver.ErrMode, driver.ErrOverlap}},
-		{"the whole of a cut GPU", on(0, 0, whole()), []driver.Code{driver.ErrMode, driver.ErrOverlap}},
-		{"the whole of a GPU in use", on(1, 0, whole()), []driver.Code{driver.ErrOverlap}},
-		{"a share of a cut GPU", on(0, 0, share(100, 100)), []driver.Code{driver.ErrMode}},
-		{"more shares than a GPU has compute", on(1, 1, share(500, 100)), []driver.Code{driver.ErrOverlap}},
-		{"more shares than a GPU has memory", on(1, 1, share(100, b.model.MemoryMiB)), []driver.Code{driver.ErrOverlap}},
-		{"a GPU of another host", elsewhere, []driver.Code{driver.ErrNoDevice}},
-		{"a GPU that is none", nowhere, []driver.Code{driver.ErrNoDevice}},
-	} {
-		_, err := b.carve(x.p)
-		if err := expectCode(x.what, err, x.want...); err != nil {
-			return err
-		}
-		if after, err := b.standing(); err != nil || !slices.Equal(before, after) {
-			return fmt.Errorf("%s: refused, and now %v stand instead of %v, %w", x.what, after, before, err)
-		}
+	refused := func(what string, p driver.Part, want ...driver.Code) {
+		b.during = what
+		b.expectRefusal(p, want...)
+		b.expectStanding(cut, busy, shared)
 	}
-	return nil
+	refused("the same place twice", b.on(0, 0, b.small(0)), driver.ErrOverlap)
+	refused("a larger profile over it", b.on(0, 0, mig(last.Name, last.Starts[0])), driver.ErrOverlap)
+	refused("a start that is none", b.on(0, 0, mig(small.Name, b.model.Units)), driver.ErrIllegal)
+	refused("a negative start", b.on(0, 0, mig(small.Name, -1)), driver.ErrIllegal)
+	refused("a profile that is none", b.on(0, 0, mig("9g.900gb", 0)), driver.ErrIllegal)
+	refused("an instance on a GPU in use", b.on(1, 0, b.small(0)), driver.ErrMode, driver.ErrOverlap)
+	refused("the whole of a cut GPU", b.on(0, 0, whole()), driver.ErrMode, driver.ErrOverlap)
+	refused("the whole of a GPU in use", b.on(1, 0, whole()), driver.ErrOverlap)
+	refused("a share of a cut GPU", b.on(0, 0, share(100, 100)), driver.ErrMode)
+	refused("more shares than a GPU has compute", b.on(1, 1, share(500, 100)), driver.ErrOverlap)
+	refused("more shares than a GPU has memory", b.on(1, 1, share(100, b.model.MemoryMiB)), driver.ErrOverlap)
+	refused("a GPU of another host", elsewhere, driver.ErrNoDevice)
+	refused("a GPU that is none", nowhere, driver.ErrNoDevice)
 }
 
-func allOrNone(b *bench) error {
-	small := b.model.Profiles[0]
-	block := driver.Part{Owner: b.owner(), Tenant: "a", Host: b.hosts[0].Name, Slices: []driver.Slice{{GPUID: b.hosts[0].GPUs[1].ID, Slice: mig(small.Name, small.Starts[0])}}}
-	if _, err := b.carve(block); err != nil {
-		return err
-	}
-	both := b.part(b.owner(), 0, mig(small.Name, small.Starts[0]), mig(small.Name, small.Starts[0]))
-	_, err := b.carve(both)
-	if err := expectCode("two slices of which the second overlaps", err, driver.ErrOverlap); err != nil {
-		return err
-	}
-	if left, err := b.standing(); err != nil || !slices.Equal(left, []work.Owner{block.Owner}) {
-		return fmt.Errorf("a refused part left something: %v, %w", left, err)
-	}
-	first := b.part(b.owner(), 0, mig(small.Name, small.Starts[0])) // where the first slice would have been
-	if _, err := b.carve(first); err != nil {
-		return fmt.Errorf("a refused part kept its first place: %w", err)
-	}
-	if err := b.free(first); err != nil {
-		return err
-	}
-	return b.free(block)
+// allOrNone asks for two slices of which the second overlaps another part.
+func allOrNone(b *bench) {
+	block := b.on(0, 1, b.small(0))
+	b.carve(block)
+	b.expectRefusal(b.part(b.owner(), 0, b.small(0), b.small(0)), driver.ErrOverlap)
+	b.expectStanding(block)
+	first := b.on(0, 0, b.small(0)) // where the first slice would have been
+	b.carve(first)
+	b.free(first, block)
 }
 
-func neverTwice(b *bench) error {
-	p := b.part(b.owner(), 0, whole())
-	if err := b.free(p); err != nil { // before it was ever carved, as after a lost answer
-		return fmt.Errorf("freeing what is not there: %w", err)
+// inOrder names each whole GPU alone, then asks for two in the other order.
+func inOrder(b *bench) {
+	var alone []string
+	for i := range 2 {
+		p := b.on(0, i, whole())
+		alone = append(alone, b.carve(p)...)
+		b.free(p)
 	}
-	_, err := b.carve(p)
-	if err := expectCode("a carve that comes after its free", err, driver.ErrFreed); err != nil {
-		return err
-	}
-	p = b.part(b.owner(), 0, whole())
-	if _, err := b.carve(p); err != nil {
-		return err
-	}
-	if err := b.free(p); err != nil {
-		return err
-	}
-	_, err = b.carve(p)
-	return expectCode("a carve for an owner that was freed", err, driver.ErrFreed)
+	p := b.part(b.owner(), 0, whole(), whole())
+	slices.Reverse(p.Slices)
+	slices.Reverse(alone)
+	b.expectDevices(p, alone)
+	b.free(p)
 }
 
-func shows(b *bench) error {
-	p, q := b.part(b.owner(), 0, whole(), whole()), b.part(b.owner(), 1, mig(b.model.Profiles[0].Name, 0))
-	for _, x := range []driver.Part{p, q} {
-		if _, err := b.carve(x); err != nil {
-			return err
-		}
-	}
-	inv, err := b.d.Observe(b.ctx)
-	if err != nil || len(inv.Parts) != 2 {
-		return fmt.Errorf("two parts stand, shown are %+v, %w", inv.Parts, err)
-	}
-	for _, seen := range inv.Parts {
-		if seen != (driver.Seen{Host: p.Host, Owner: p.Owner}) && seen != (driver.Seen{Host: q.Host, Owner: q.Owner}) {
-			return fmt.Errorf("part %+v was never made", seen)
-		}
-	}
-	if err := b.free(p); err != nil {
-		return err
-	}
-	if left, err := b.standing(); err != nil || !slices.Equal(left, []work.Owner{q.Owner}) {
-		return fmt.Errorf("after freeing %v, %v stand, %w", p.Owner, left, err)
-	}
-	return b.free(q)
+// sameGPU puts several slices of one part on one GPU. If they overlap, the first must not be left.
+func sameGPU(b *bench) {
+	b.expectRefusal(b.on(0, 0, b.small(1), b.small(0), b.small(0)), driver.ErrOverlap)
+	b.expectStanding()
+	p := b.on(0, 0, b.small(0), b.small(1))
+	devices := b.carve(p)
+	b.require(devices[0] != devices[1], "two slices of one part on one GPU are devices %v", devices)
+	b.free(p)
 }
 
-func samples(b *bench) error {
-	p := b.part(b.owner(), 0, mig(b.model.Profiles[0].Name, 0), whole())
-	if _, err := b.carve(p); err != nil {
-		return err
+func neverTwice(b *bench) {
+	p := b.on(0, 0, whole())
+	b.free(p) // before it was ever carved, as after a lost answer
+	b.expectRefusal(p, driver.ErrFreed)
+	p = b.on(0, 0, whole())
+	b.carve(p)
+	b.free(p)
+	b.expectRefusal(p, driver.ErrFreed)
+}
+
+func shows(b *bench) {
+	p, q := b.part(b.owner(), 0, whole(), whole()), b.on(1, 0, b.small(0))
+	b.carve(p)
+	b.carve(q)
+	b.expectStanding(p, q)
+	b.free(p)
+	b.expectStanding(q)
+	b.free(q)
+}
+
+func samples(b *bench) {
+	p := b.part(b.owner(), 0, b.small(0), whole())
+	b.carve(p)
+	for _, s := range b.expectSamples(2) {
+		b.require(s.Owner == p.Owner && s.Compute <= 1 && s.MemMiB <= b.model.MemoryMiB && !s.At.IsZero() && s.GPUID != "", "sample %+v cannot be", s)
 	}
-	got, err := b.d.Usage(b.ctx)
-	if err != nil || len(got) != 2 {
-		return fmt.Errorf("two slices stand, sampled are %+v, %w", got, err)
+	b.free(p)
+	b.expectSamples(0)
+}
+
+// cancelled calls must say so, and what they did must be undone by a free.
+func cancelled(b *bench) {
+	ctx, cancel := context.WithCancel(b.ctx)
+	cancel()
+	p := b.on(0, 0, whole())
+	_, carve := b.d.Carve(ctx, p)
+	free := b.d.Free(ctx, p.Host, b.owner())
+	_, observe := b.d.Observe(ctx)
+	_, usage := b.d.Usage(ctx)
+	for call, err := range map[string]error{"carve": carve, "free": free, "observe": observe, "usage": usage} {
+		b.require(errors.Is(err, context.Canceled), "a cancelled %s returned %v", call, err)
 	}
-	for _, s := range got {
-		if s.Owner != p.Owner || s.Compute > 1 || s.MemMiB > b.model.MemoryMiB || s.At.IsZero() || s.GPUID == "" {
-			return fmt.Errorf("sample %+v cannot be", s)
-		}
-	}
-	if err := b.free(p); err != nil {
-		return err
-	}
-	if got, err = b.d.Usage(b.ctx); err != nil || len(got) != 0 {
-		return fmt.Errorf("nothing stands, sampled are %+v, %w", got, err)
-	}
-	return nil
+	b.free(p)
+	b.expectStanding()
 }

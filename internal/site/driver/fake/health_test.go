@@ -2,6 +2,7 @@ package fake_test
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"time"
 
@@ -9,29 +10,35 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/driver/drivertest"
-	"github.com/gpupool/gpupool/internal/site/driver/fake"
 )
 
-// ills lets the GPUs of a fake driver ail.
-func ills(d *fake.Driver) drivertest.Ills {
-	judge := func(do gpu.Verdict) func(string) {
-		return func(id string) { d.Judge(driver.Verdict{GPUID: id, Do: do, Why: "for a test"}) }
-	}
-	return drivertest.Ills{
-		Cordon: judge(gpu.VerdictCordon), Drain: judge(gpu.VerdictDrain),
-		Lose:  func(id string) { d.LoseGPU(id, "for a test") },
-		Clear: func(id string) { judge(gpu.VerdictNone)(id); d.LoseGPU(id, "") },
+// healthCheck runs one check on a new fake driver, whose inventory look may falsify.
+func healthCheck(t *testing.T, name string, look func(*driver.Inventory)) error {
+	d := open(t, "2x2xH100-80GB", noTime)
+	checks := drivertest.HealthChecks(drivertest.Injector{
+		Verdict: func(id string, do gpu.Verdict) {
+			if do == gpu.VerdictBroken {
+				d.LoseGPU(id, "for a test")
+				return
+			}
+			d.Judge(driver.Verdict{GPUID: id, Do: do, Why: "for a test"})
+			if do == gpu.VerdictNone {
+				d.LoseGPU(id, "")
+			}
+		},
 		Fault: func(id string, o work.Owner) {
 			d.Fault(driver.Fault{GPUID: id, At: time.Unix(1, 0), Owner: o, Code: "XID 31", What: "GPU memory page fault"})
 		},
-	}
+	})
+	return checks[slices.IndexFunc(checks, func(c drivertest.Check) bool { return c.Name == name })].Run(t.Context(), sees{d, look})
 }
 
 func TestHealth(t *testing.T) {
-	drivertest.RunHealth(t, func(t *testing.T) (driver.Driver, drivertest.Ills) {
-		d := open(t, "2x2xH100-80GB", noTime)
-		return d, ills(d)
-	})
+	for _, c := range drivertest.HealthChecks(drivertest.Injector{}) {
+		if err := healthCheck(t, c.Name, func(*driver.Inventory) {}); err != nil {
+			t.Errorf("%s: %v", c.Name, err)
+		}
+	}
 }
 
 // TestHealthChecksCatch shows each rule catching a driver that breaks it.
@@ -43,17 +50,8 @@ func TestHealthChecksCatch(t *testing.T) {
 		"loses a GPU":                func(inv *driver.Inventory) { inv.Verdicts = append(inv.Verdicts, inv.Verdicts...) },
 		"reports faults of programs": func(inv *driver.Inventory) { now = now.Add(1); shift(inv, now) },
 	} {
-		for _, c := range drivertest.HealthChecks() {
-			if c.Name != name {
-				continue
-			}
-			inner := open(t, "2x2xH100-80GB", noTime)
-			healthy := c.Run(t.Context(), inner, ills(inner))
-			inner = open(t, "2x2xH100-80GB", noTime)
-			failed := c.Run(t.Context(), sees{inner, look}, ills(inner))
-			if healthy != nil || failed == nil {
-				t.Errorf("%s: a good driver %v, a bad one %v", name, healthy, failed)
-			}
+		if healthCheck(t, name, look) == nil {
+			t.Errorf("%s: a bad driver passes", name)
 		}
 	}
 }

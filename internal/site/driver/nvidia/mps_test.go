@@ -13,7 +13,6 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
-	"github.com/gpupool/gpupool/internal/site/driver/drivertest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
@@ -54,7 +53,7 @@ func TestRealMPS(t *testing.T) {
 	hosttest.Long(t)
 	for _, version := range []string{"535", "550"} {
 		t.Run(version, func(t *testing.T) {
-			dir := drivertest.RealNVIDIA(t, version)
+			dir := realNVIDIA(t, version)
 			t.Setenv("LD_LIBRARY_PATH", filepath.Join(dir, "lib"))
 			o := mpsOptions(t)
 			o.MPS.Program = filepath.Join(dir, "bin", "nvidia-cuda-mps-control")

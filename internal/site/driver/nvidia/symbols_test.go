@@ -13,7 +13,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/gpupool/gpupool/internal/site/driver/drivertest"
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
@@ -28,7 +27,7 @@ func TestSymbolsOfRealLibraries(t *testing.T) {
 		t.Fatalf("the sources name only %v and %v", nvmlNames, cudaNames)
 	}
 	for _, branch := range []string{"535", "550"} {
-		lib := filepath.Join(drivertest.RealNVIDIA(t, branch), "lib")
+		lib := filepath.Join(realNVIDIA(t, branch), "lib")
 		inNVML, inCUDA := exportedSymbols(t, filepath.Join(lib, "libnvidia-ml.so.1")), exportedSymbols(t, filepath.Join(lib, "libcuda.so.1"))
 		for _, name := range nvmlNames {
 			if !inNVML[name] {
@@ -52,7 +51,7 @@ func TestRealLibraryWithoutGPU(t *testing.T) {
 	}
 	for _, branch := range []string{"535", "550"} {
 		o := options(t, "one")
-		o.Helper = []string{os.Args[0], "__nvml", filepath.Join(drivertest.RealNVIDIA(t, branch), "lib", "libnvidia-ml.so.1")}
+		o.Helper = []string{os.Args[0], "__nvml", filepath.Join(realNVIDIA(t, branch), "lib", "libnvidia-ml.so.1")}
 		if _, err := New(t.Context(), o); !errors.Is(err, ErrNone) || !isFault(err, protocol.DriverNotLoaded) {
 			t.Errorf("NVML %s: got %v, want ErrNone because the driver is not loaded", branch, err)
 		}
