@@ -9,15 +9,16 @@ import (
 	"strings"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
+
 	corev1 "k8s.io/api/core/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podctl"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
-	"github.com/gpupool/gpupool/internal/site/kubernetes/podio"
 	"github.com/gpupool/gpupool/internal/site/runner"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
 // Refuses implements local.Runner.
@@ -87,7 +88,7 @@ func (c *Cluster) createPod(ctx context.Context, s runner.Spec, packed map[strin
 		}
 	}
 	if c.recorders.Wraps(want.Spec.Containers[0].Image) {
-		podio.Wrap(want, s)
+		wrapper.Wrap(want, s)
 	}
 	if err := c.nodes.CheckFit(want, s.Host); err != nil {
 		return nil, err

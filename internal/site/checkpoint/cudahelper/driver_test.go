@@ -22,6 +22,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
+	"github.com/gpupool/gpupool/internal/site/shim"
 )
 
 const (
@@ -33,7 +34,7 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 1 {
 		switch os.Args[1] {
 		case "__shim":
-			os.Exit(process.ShimMain(os.Args[2:]))
+			os.Exit(shim.Main(os.Args[2:]))
 		case "__checkpoint":
 			os.Exit(Main(os.Args[2:], os.Stdout, os.Stderr))
 		}

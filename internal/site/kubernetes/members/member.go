@@ -6,14 +6,15 @@ import (
 	"strings"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
+
 	corev1 "k8s.io/api/core/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/inventory"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
-	"github.com/gpupool/gpupool/internal/site/kubernetes/podio"
 	"github.com/gpupool/gpupool/internal/site/runner"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 )
 
 // member is a program: the pod that it runs in, and how it ended.
@@ -59,7 +60,7 @@ func idsOf(p *corev1.Pod) (out []string) {
 // exitOf is how a pod has ended, or nil. Who was ended by the cluster goes on elsewhere. A task of the pool's own that
 // cannot begin has ended; others are their controllers' business.
 func exitOf(p *corev1.Pod, adopted bool) *runner.Exit {
-	x := runner.Exit{Ended: time.Now(), Down: podinfo.IsDisrupted(p) || podio.LacksShell(p)}
+	x := runner.Exit{Ended: time.Now(), Down: podinfo.IsDisrupted(p) || wrapper.LacksShell(p)}
 	for _, s := range p.Status.ContainerStatuses {
 		if t := s.State.Terminated; t != nil {
 			x.Ended = cmp.Or(t.FinishedAt.Time, x.Ended)

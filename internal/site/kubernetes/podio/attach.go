@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -109,4 +110,51 @@ func (rs *Recorders) recorderWithInput(id runner.ID) (*recorder, error) {
 		return nil, errors.New("it has no input")
 	}
 	return r, nil
+}
+
+// StreamsOf returns the input and terminal of a member. Only the first of a gang has them.
+func StreamsOf(s runner.Spec) work.Streams {
+	if s.ID.Member > 0 {
+		return work.Streams{}
+	}
+	return s.Streams
+}
+
+// handshake is the stream on which the wrapper answers. It passes on what follows wrapper.LineStarting.
+type handshake struct {
+	to       io.Writer
+	attached event
+	started  event
+	pending  []byte
+}
+
+func newHandshake(to io.Writer) *handshake {
+	return &handshake{to: to, attached: newEvent(), started: newEvent()}
+}
+
+// Write implements io.Writer.
+func (h *handshake) Write(b []byte) (int, error) {
+	if h.started.fired() {
+		return h.to.Write(b)
+	}
+	h.pending = append(h.pending, b...)
+	for !h.started.fired() {
+		line, rest, whole := bytes.Cut(h.pending, []byte("\n"))
+		if !whole {
+			return len(b), nil
+		}
+		h.pending = rest
+		switch string(bytes.TrimSuffix(line, []byte("\r"))) { // other lines are a terminal's echo
+		case wrapper.LineAttached:
+			h.attached.fire()
+		case wrapper.LineStarting:
+			h.started.fire()
+		}
+	}
+	if len(h.pending) > 0 {
+		if _, err := h.to.Write(h.pending); err != nil {
+			return 0, err
+		}
+	}
+	return len(b), nil
 }

@@ -11,10 +11,11 @@ import (
 	"slices"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/runner"
+	corev1 "k8s.io/api/core/v1"
 )
 
 // When the attach stream is lost, as at a restart of the server, the recording goes on from the kubelet's
@@ -54,7 +55,7 @@ func (l *lines) add(b []byte, stderr bool) {
 		if piece[len(piece)-1] != '\n' {
 			return
 		}
-		if !isHandshake(*line) && !bytes.Contains(*line, []byte(notePrefix+interrupted)) {
+		if !isHandshake(*line) && !bytes.Contains(*line, []byte(wrapper.NotePrefix+interrupted)) {
 			hash := fnv.New64a()
 			hash.Write(*line)
 			l.hashes = append(l.hashes, hash.Sum64())
@@ -65,7 +66,7 @@ func (l *lines) add(b []byte, stderr bool) {
 
 func isHandshake(line []byte) bool {
 	line = bytes.TrimSpace(line)
-	return string(line) == lineAttached || string(line) == lineStarting
+	return string(line) == wrapper.LineAttached || string(line) == wrapper.LineStarting
 }
 
 // Write implements io.Writer, for a log.
@@ -153,8 +154,8 @@ func (r *recorder) loggedLines(ctx context.Context) (*lines, error) {
 	}
 	defer in.Close()
 	text := bufio.NewReader(in)
-	first, _ := text.Peek(len(lineAttached)) // an error comes again
-	l := &lines{whole: isHandshake(first)}   // the wrapper's first answer shows that it was not rotated
+	first, _ := text.Peek(len(wrapper.LineAttached)) // an error comes again
+	l := &lines{whole: isHandshake(first)}           // the wrapper's first answer shows that it was not rotated
 	_, err = io.Copy(l, text)
 	return l, err
 }
@@ -162,7 +163,7 @@ func (r *recorder) loggedLines(ctx context.Context) (*lines, error) {
 // copyLog records from the kubelet's log until the pod has ended. clean says that the attach stream
 // seemed to end with the container, so that the log is only checked.
 func (r *recorder) copyLog(ctx context.Context, clean bool) {
-	c := &logCopy{recorder: r, clean: clean, lastStream: time.Now(), exact: wrapped(r.pod.Load()) && (r.resumed || r.fresh)}
+	c := &logCopy{recorder: r, clean: clean, lastStream: time.Now(), exact: wrapper.IsWrapped(r.pod.Load()) && (r.resumed || r.fresh)}
 	for failures := 0; ; {
 		ended := r.ended.fired()
 		err := c.pass(ctx, !ended)
@@ -213,7 +214,7 @@ func (c *logCopy) pass(ctx context.Context, follow bool) error {
 	}
 	c.clean = false
 	empty := c.out.Offset() == 0
-	if empty && !wrapped(c.pod.Load()) {
+	if empty && !wrapper.IsWrapped(c.pod.Load()) {
 		log.whole = c.fresh || len(log.hashes) < recentLines // a file is rotated at 10 MiB
 	}
 	skip, certain := have.resumeIn(log)

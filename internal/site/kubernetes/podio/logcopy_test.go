@@ -9,12 +9,14 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
+
 	corev1 "k8s.io/api/core/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubetest"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	"github.com/gpupool/gpupool/internal/site/runner"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
 func podOfTask(phase corev1.PodPhase, annotations map[string]string) *corev1.Pod {
@@ -27,7 +29,7 @@ func podOfTask(phase corev1.PodPhase, annotations map[string]string) *corev1.Pod
 
 // TestRecordingResumes: a server finds an unfinished recording, and a pod that has ended meanwhile.
 func TestRecordingResumes(t *testing.T) {
-	const head = lineAttached + "\n" + lineStarting + "\n"
+	const head = wrapper.LineAttached + "\n" + wrapper.LineStarting + "\n"
 	for name, c := range map[string]struct {
 		stdout, stderr string // recorded before
 		log            string // the kubelet's current file
@@ -37,7 +39,7 @@ func TestRecordingResumes(t *testing.T) {
 		"repeated lines":          {stdout: "x\nx\n", log: head + "x\nx\nx\n", want: "x\nx\nx\n", note: noteDegraded},
 		"half a line":             {stdout: "a\nb\r1", stderr: "w\n", log: head + "w\na\nb\r12\nc", want: "a\nb\r12\nc", note: noteDegraded},
 		"half a progress bar":     {stdout: "a\n", stderr: "\r1%", log: head + "a\n\r1%\r2%\n", want: "a\n\r1%\r2%\n", note: noteDegraded},
-		"an earlier note":         {stdout: "a\n", stderr: "\r1%\r" + notePrefix + noteDegraded + "\n", log: head + "a\nb\n", want: "a\nb\n", note: noteDegraded},
+		"an earlier note":         {stdout: "a\n", stderr: "\r1%\r" + wrapper.NotePrefix + noteDegraded + "\n", log: head + "a\nb\n", want: "a\nb\n", note: noteDegraded},
 		"rotated before the end":  {stdout: "a\nb\nc\nx\nx\n", log: "c\nx\nx\nx\nd\n", want: "a\nb\nc\nx\nx\nx\nd\n", note: noteDegraded},
 		"rotated after the end":   {stdout: "a\nb\n", log: "y\nz\n", want: "a\nb\ny\nz\n", note: noteGap},
 		"rotated, repeated lines": {stdout: "x\nx\nx\n", log: "x\nx\n", want: "x\nx\nx\nx\nx\n", note: noteGap},
@@ -60,7 +62,7 @@ func TestRecordingResumes(t *testing.T) {
 			fmt.Fprint(before.Stream(true), c.stderr)
 			before.Close(false)
 
-			rs.Observe(id, podOfTask(corev1.PodSucceeded, map[string]string{annotationWrapped: "0"}), false)
+			rs.Observe(id, podOfTask(corev1.PodSucceeded, map[string]string{wrapper.Annotation: "0"}), false)
 			wait.Wait()
 			stdout, stderr := readRecording(t.Context(), t, rs, id)
 			if note := strings.TrimPrefix(stderr, c.stderr); stdout != c.want || !strings.Contains(note, c.note) || (note == "") != (c.note == "") {
@@ -94,13 +96,13 @@ func TestOtherReplicasOffset(t *testing.T) {
 	rs := NewRecorders(kubetest.Answering(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "y\nz\n") }))
 	kubetest.Must(t, rs.StoreIn(t.Context(), &wait, t.TempDir()))
 	id := runner.ID{Task: 1, Epoch: 1}
-	rs.Observe(id, podOfTask(corev1.PodSucceeded, map[string]string{annotationWrapped: "0"}), false)
+	rs.Observe(id, podOfTask(corev1.PodSucceeded, map[string]string{wrapper.Annotation: "0"}), false)
 	rs.lookup(id)
 	wait.Wait()
 	l, err := rs.archive.Logs(t.Context(), id, runner.LogOptions{From: 20 << 20})
 	kubetest.Must(t, err)
 	defer l.Close()
-	if text, err := io.ReadAll(l); string(text) != notePrefix+noteGap+"\ny\nz\n" || err != nil {
+	if text, err := io.ReadAll(l); string(text) != wrapper.NotePrefix+noteGap+"\ny\nz\n" || err != nil {
 		t.Errorf("got %q, %v", text, err)
 	}
 }
@@ -116,11 +118,11 @@ func TestForbiddenLog(t *testing.T) {
 func TestHandshakeIsNotRecorded(t *testing.T) {
 	var out strings.Builder
 	h := newHandshake(&out)
-	for _, b := range []byte("\r\n" + lineAttached + "\r\n:\r\n" + lineStarting + "\r\n$ " + lineAttached + "\n") {
+	for _, b := range []byte("\r\n" + wrapper.LineAttached + "\r\n:\r\n" + wrapper.LineStarting + "\r\n$ " + wrapper.LineAttached + "\n") {
 		_, err := h.Write([]byte{b})
 		kubetest.Must(t, err)
 	}
-	if want := "$ " + lineAttached + "\n"; out.String() != want || !h.attached.fired() {
+	if want := "$ " + wrapper.LineAttached + "\n"; out.String() != want || !h.attached.fired() {
 		t.Errorf("got %q, want %q", out.String(), want)
 	}
 }

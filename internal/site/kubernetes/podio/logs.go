@@ -11,12 +11,13 @@ import (
 	"strings"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	"github.com/gpupool/gpupool/internal/site/runner"
+	corev1 "k8s.io/api/core/v1"
 )
 
 // Logs returns a member's output: that of gpupool's own pods from their recordings, and that of adopted pods from the
@@ -24,8 +25,8 @@ import (
 func (rs *Recorders) Logs(ctx context.Context, id runner.ID, why string, o runner.LogOptions) (runner.Log, error) {
 	pod, recorded, current := rs.lookup(id)
 	switch {
-	case why != "" && (pod == nil || !LacksShell(pod)):
-		return &log{in: io.NopCloser(strings.NewReader(notePrefix + why + "\n")), stderr: true}, nil
+	case why != "" && (pod == nil || !wrapper.LacksShell(pod)):
+		return &log{in: io.NopCloser(strings.NewReader(wrapper.NotePrefix + why + "\n")), stderr: true}, nil
 	case !recorded && pod == nil:
 		return nil, fmt.Errorf("there is no output of member %s: %w", id, fs.ErrNotExist)
 	case !recorded:

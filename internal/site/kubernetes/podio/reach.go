@@ -11,17 +11,18 @@ import (
 	"strings"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
+	"github.com/gpupool/gpupool/internal/site/runner"
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/client-go/tools/remotecommand"
 	"k8s.io/client-go/transport/spdy"
 	"k8s.io/client-go/util/exec"
 	"k8s.io/streaming/pkg/httpstream"
-
-	"github.com/gpupool/gpupool/internal/core/work"
-	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
-	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
-	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
 // stream connects to a program: by a WebSocket, or by SPDY where the cluster is older than that.
@@ -63,8 +64,8 @@ func (s sizes) tell(x work.Terminal) {
 
 // WithPeers makes a command that runs beside a member see its gang's addresses, which the pod's environment lacks.
 func (rs *Recorders) WithPeers(id runner.ID, pod *corev1.Pod, command []string) []string {
-	if peers, _ := rs.peers(id, peersNeeded(pod)); len(peers) > 0 {
-		return append([]string{wrapperShell, "-c", startCommands(peers) + `; exec "$@"`, "gpupool"}, command...)
+	if peers, _ := rs.peers(id, wrapper.PeersNeeded(pod)); len(peers) > 0 {
+		return append([]string{wrapper.Shell, "-c", wrapper.StartCommands(peers) + `; exec "$@"`, "gpupool"}, command...)
 	}
 	return command
 }
@@ -144,8 +145,8 @@ func Signal(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, name string
 	command := []string{"kill", "-s", strings.TrimPrefix(name, "SIG"), "1"}
 	if pod.Annotations[podinfo.AnnotationHome] != "" { // where 1 is the machine's own
 		command = []string{"sh", "-c", `kill -s "$0" "$(cat /tmp/pid)"`, command[2]}
-	} else if wrapped(pod) { // all processes of the pod but its sandbox and this shell, since slim images have no kill program
-		command = []string{wrapperShell, "-c", `kill -s "$0" -1`, command[2]}
+	} else if wrapper.IsWrapped(pod) { // all processes of the pod but its sandbox and this shell, since slim images have no kill program
+		command = []string{wrapper.Shell, "-c", `kill -s "$0" -1`, command[2]}
 	}
 	s, err := Exec(ctx, a, pod, runner.Exec{Command: command})
 	if err != nil {

@@ -9,12 +9,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
-	"k8s.io/client-go/tools/remotecommand"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
+	"github.com/gpupool/gpupool/internal/site/tasklog"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	"github.com/gpupool/gpupool/internal/site/runner"
-	"github.com/gpupool/gpupool/internal/site/runner/process"
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/client-go/tools/remotecommand"
 )
 
 const (
@@ -35,7 +36,7 @@ const (
 type recorder struct {
 	all     *Recorders
 	id      runner.ID
-	out     *process.Recording
+	out     *tasklog.Recording
 	fresh   bool // the container had not started when this recorder did
 	resumed bool // an earlier run of the server began this recording
 
@@ -80,7 +81,7 @@ func (e event) await(ctx context.Context, limit time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-func newRecorder(all *Recorders, id runner.ID, p *corev1.Pod, out *process.Recording, resumed bool) *recorder {
+func newRecorder(all *Recorders, id runner.ID, p *corev1.Pod, out *tasklog.Recording, resumed bool) *recorder {
 	r := &recorder{
 		all: all, id: id, out: out, fresh: p.Status.Phase == corev1.PodPending && out.Offset() == 0, resumed: resumed,
 		running: newEvent(), ended: newEvent(), started: newEvent(), caughtUp: newEvent(), done: newEvent(), input: newInput(),
@@ -131,7 +132,7 @@ func (w *recorded) Write(b []byte) (int, error) {
 // note adds a line of gpupool's own to standard error. It overwrites an unfinished line, such as a
 // progress bar: to finish that would add a line that the kubelet's log does not have.
 func (r *recorder) note(text string) {
-	text = notePrefix + strings.ReplaceAll(text, "\n", " ")
+	text = wrapper.NotePrefix + strings.ReplaceAll(text, "\n", " ")
 	if r.midLine.Load() {
 		text = "\r" + text
 	}
@@ -152,7 +153,7 @@ func (r *recorder) run(ctx context.Context) {
 		return
 	}
 	pod, clean := r.pod.Load(), false
-	attached := wrapped(pod) && r.waitsForServer(ctx)
+	attached := wrapper.IsWrapped(pod) && r.waitsForServer(ctx)
 	if attached {
 		clean = r.startCommand(ctx)
 	}
@@ -163,7 +164,7 @@ func (r *recorder) run(ctx context.Context) {
 	case k.TTY && (!r.ended.fired() || r.out.Offset() > 0):
 		r.followTerminal(ctx, attached, clean)
 	default:
-		if k.Stdin && !wrapped(pod) {
+		if k.Stdin && !wrapper.IsWrapped(pod) {
 			defer r.attachInput(ctx)()
 		} else { // the runtime has closed it with the first stream
 			r.input.broken.fire()
@@ -176,13 +177,13 @@ func (r *recorder) run(ctx context.Context) {
 // explainFailedStart records why the container could not be started, if that is so.
 func (r *recorder) explainFailedStart() bool {
 	pod := r.pod.Load()
-	why := startFailure(pod)
+	why := wrapper.StartFailure(pod)
 	switch {
 	case why == "" || !r.ended.fired():
 		return false
 	case r.out.Offset() > 0:
-	case LacksShell(pod):
-		r.note("the image has no " + wrapperShell + ", so the task is restarted without it: its output comes in whole lines, on one stream")
+	case wrapper.LacksShell(pod):
+		r.note("the image has no " + wrapper.Shell + ", so the task is restarted without it: its output comes in whole lines, on one stream")
 	default:
 		r.note("the container could not be started: " + why)
 	}
@@ -201,7 +202,7 @@ func (r *recorder) waitsForServer(ctx context.Context) bool {
 			text, err = io.ReadAll(in)
 			in.Close()
 			if err == nil {
-				return strings.TrimSpace(strings.ReplaceAll(string(text), lineAttached, "")) == ""
+				return strings.TrimSpace(strings.ReplaceAll(string(text), wrapper.LineAttached, "")) == ""
 			}
 		}
 		if !r.ended.await(ctx, retryPause) {
@@ -215,7 +216,7 @@ func (r *recorder) waitsForServer(ctx context.Context) bool {
 // reports whether that ended without an error, as it does with the container.
 func (r *recorder) startCommand(ctx context.Context) (clean bool) {
 	r.caughtUp.fire()
-	size := peersNeeded(r.pod.Load())
+	size := wrapper.PeersNeeded(r.pod.Load())
 	peers, known := r.all.peers(r.id, size)
 	for ; !known; peers, known = r.all.peers(r.id, size) {
 		if !r.ended.await(ctx, retryPause/10) || r.ended.fired() {
@@ -223,7 +224,7 @@ func (r *recorder) startCommand(ctx context.Context) (clean bool) {
 		}
 	}
 	for since := time.Now(); !r.ended.fired(); {
-		sent, err := r.attach(ctx, startCommands(peers))
+		sent, err := r.attach(ctx, wrapper.StartCommands(peers))
 		if sent && (r.started.fired() || !r.stillWaits(ctx)) {
 			return err == nil && r.ended.await(ctx, exitPatience)
 		}

@@ -9,12 +9,13 @@ import (
 	"strconv"
 	"sync"
 
-	corev1 "k8s.io/api/core/v1"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
+	"github.com/gpupool/gpupool/internal/site/tasklog"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	"github.com/gpupool/gpupool/internal/site/runner"
-	"github.com/gpupool/gpupool/internal/site/runner/process"
+	corev1 "k8s.io/api/core/v1"
 )
 
 // archiveLimit bounds the stored output of all pods. The manifests give the server a volume of 1 GiB.
@@ -27,7 +28,7 @@ const AnnotationPort = "gpupool.dev/port"
 // created. A running pod costs one connection through the API server.
 type Recorders struct {
 	api     *kubeapi.Client
-	archive *process.Archive // nil: output is read from the kubelet only
+	archive *tasklog.Archive // nil: output is read from the kubelet only
 	life    context.Context  //nolint:containedctx // of the cluster
 	wait    *sync.WaitGroup
 
@@ -47,7 +48,7 @@ func NewRecorders(a *kubeapi.Client) *Recorders {
 func (rs *Recorders) StoreIn(life context.Context, wait *sync.WaitGroup, dir string) (err error) {
 	if dir != "" {
 		rs.life, rs.wait = life, wait
-		rs.archive, err = process.OpenArchive(dir, archiveLimit)
+		rs.archive, err = tasklog.OpenArchive(dir, archiveLimit)
 	}
 	return err
 }
@@ -64,7 +65,7 @@ func (rs *Recorders) Observe(id runner.ID, p *corev1.Pod, gone bool) {
 	if gone {
 		delete(rs.pods, id)
 	}
-	if LacksShell(p) {
+	if wrapper.LacksShell(p) {
 		rs.unwrapped[p.Spec.Containers[0].Image] = true
 	}
 	if port, err := strconv.Atoi(p.Annotations[AnnotationPort]); err == nil {
@@ -83,7 +84,7 @@ func (rs *Recorders) Observe(id runner.ID, p *corev1.Pod, gone bool) {
 
 // hasEnded reports whether a pod's container has run or failed to start, and will not run again.
 func hasEnded(p *corev1.Pod) bool {
-	return p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed || LacksShell(p) ||
+	return p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed || wrapper.LacksShell(p) ||
 		slices.ContainsFunc(p.Status.ContainerStatuses, func(s corev1.ContainerStatus) bool {
 			return p.Annotations[podinfo.AnnotationAdopted] == "" && s.Name == podinfo.ContainerName && s.State.Terminated != nil
 		})

@@ -1,0 +1,127 @@
+// Package wrapper is the shell script that holds a task's command until the server has attached to its
+// pod, and the lines that the two exchange. Package podio is the server's side.
+//
+// A container's log has whole lines only, drops the CR of CRLF, merges the two streams and is rotated.
+// An attach stream has none of these faults, but lacks what was written before it began. So the command
+// of a task's pod is wrapped in a shell script that waits until the server has attached:
+//
+//  1. The server sends empty lines until the script answers LineAttached. Standard error is the last
+//     stream that containerd connects (pkg/cri/io/container_io.go), so both are connected then.
+//  2. The server sends a line of shell commands, which exports the addresses of a gang.
+//  3. The script writes LineStarting and executes the task's command in its own place.
+//
+// The Go code runs in the server. The script runs in the task's container, as the user of its image,
+// or with kubernetes.shared_home as root, until gpupool's program on the node changes to the task's user.
+//
+// Pods outlive an upgrade of the server, and their logs keep the script's answers. The two lines and
+// the annotation must therefore stay as the first release with a wrapper has them, which is 0.3.0.
+package wrapper
+
+import (
+	"fmt"
+	"net/netip"
+	"regexp"
+	"strconv"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
+	"github.com/gpupool/gpupool/internal/site/program"
+	"github.com/gpupool/gpupool/internal/site/runner"
+)
+
+const (
+	// Annotation marks a wrapped pod. Its value is the number of peer addresses that the script needs.
+	Annotation = "gpupool.dev/wrapped"
+
+	// Shell runs the script. An image without it gets no wrapper.
+	Shell = "/bin/sh"
+)
+
+// The script's answers, on standard error. NotePrefix starts every line that is gpupool's own.
+const (
+	NotePrefix   = "gpupool: "
+	LineAttached = NotePrefix + "attached"
+	LineStarting = NotePrefix + "starting"
+)
+
+// Wrap makes the container of a pod wait for the server.
+func Wrap(p *corev1.Pod, s runner.Spec) {
+	k := &p.Spec.Containers[0]
+	// Input ends if the server dies during the handshake. Only a command that needs neither input nor peers can start then.
+	withoutServer := "break"
+	if k.Stdin || len(s.Gang.Hosts) > 0 && !p.Spec.HostNetwork {
+		withoutServer = `{ echo "` + NotePrefix + `lost the server before the start" >&2; exit 125; }`
+	}
+	script := `while read -r gpupool_start || ` + withoutServer + `; [ -z "$gpupool_start" ]; do echo "` + LineAttached + `" >&2; done; ` +
+		`eval "$gpupool_start"; echo "` + LineStarting + `" >&2; exec "$@"`
+	switch {
+	case k.TTY:
+		script = fmt.Sprintf("stty cols %d rows %d 2>/dev/null; %s", s.Terminal.Cols, s.Terminal.Rows, script)
+	case !k.Stdin:
+		script += " </dev/null"
+	}
+	// Some shells do not pass on variables whose names they cannot use themselves, such as a.b.
+	var foreign []string
+	shellName := regexp.MustCompile(`^[A-Za-z_]\w*$`)
+	for _, v := range k.Env {
+		if !shellName.MatchString(v.Name) && v.ValueFrom == nil {
+			foreign = append(foreign, podinfo.Literal(v.Name)+"="+v.Value)
+		}
+	}
+	if len(foreign) > 0 {
+		k.Command = append(append([]string{"env", "--"}, foreign...), k.Command...)
+	}
+	// Without StdinOnce, containerd drops the rest of one output stream as soon as the other has ended.
+	k.Stdin, k.StdinOnce = true, !k.TTY
+	k.Command, k.Args = []string{Shell, "-c", podinfo.Literal(script), "gpupool"}, k.Command
+	p.Annotations[Annotation] = "0"
+	if !p.Spec.HostPID {
+		// As process 1, the program would ignore every signal that it does not handle.
+		p.Spec.ShareProcessNamespace = new(true)
+		p.Annotations[Annotation] = fmt.Sprint(len(s.Gang.Hosts))
+	}
+}
+
+// IsWrapped reports whether a pod's command waits for the server.
+func IsWrapped(p *corev1.Pod) bool { return p.Annotations[Annotation] != "" }
+
+// PeersNeeded is the size of a pod's gang if its addresses come from the wrapper, and 0 otherwise.
+func PeersNeeded(p *corev1.Pod) int {
+	n, _ := strconv.Atoi(p.Annotations[Annotation])
+	return n
+}
+
+// StartFailure is why the runtime could not start a pod's container, if so. containerd reports a
+// terminated container, and CRI-O a waiting one.
+func StartFailure(p *corev1.Pod) string {
+	for _, s := range p.Status.ContainerStatuses {
+		if t := s.State.Terminated; t != nil && (t.Reason == "StartError" || t.Reason == "ContainerCannotRun") {
+			return t.Message
+		}
+		if w := s.State.Waiting; w != nil && (w.Reason == "CreateContainerError" || w.Reason == "RunContainerError") {
+			return w.Message
+		}
+	}
+	return ""
+}
+
+// LacksShell reports whether a pod failed only because its image cannot run the wrapper. Its task is
+// requeued, and its next pod has no wrapper.
+func LacksShell(p *corev1.Pod) bool {
+	return IsWrapped(p) && strings.Contains(StartFailure(p), Shell)
+}
+
+// StartCommands is the line that lets the wrapper go on. The user's own MASTER_ADDR wins.
+func StartCommands(peers []netip.Addr) string {
+	if len(peers) == 0 {
+		return ":"
+	}
+	var list []string
+	for _, ip := range peers {
+		list = append(list, ip.String())
+	}
+	return fmt.Sprintf(`export %s=%s MASTER_ADDR="${MASTER_ADDR-%s}" PET_MASTER_ADDR="${PET_MASTER_ADDR-%s}"`,
+		program.PeersVariable, strings.Join(list, ","), list[0], runner.EndpointHost(list[0]))
+}
