@@ -149,11 +149,11 @@ func (c *Cluster) replace(ctx context.Context, s runner.Spec) {
 		if err == nil {
 			err = c.ungateAndBind(ctx, s, pod, true)
 		}
-		if err == nil || ctx.Err() != nil { // a server that ends reports nothing of its members
+		if err == nil || ctx.Err() != nil { // A server that is shutting down reports nothing.
 			return
 		}
 		c.o.Log.Warn("cannot replace a failed pod", "err", err)
-		if now := kubeapi.StatusCode(err); now == http.StatusNotFound || now == http.StatusConflict { // it is gone itself: the next has the place
+		if now := kubeapi.StatusCode(err); now == http.StatusNotFound || now == http.StatusConflict { // The new pod is gone too, and the next one gets the place.
 			return
 		}
 		c.pods.Release(s.ID, &runner.Exit{Down: true, Lost: err.Error()})
@@ -173,9 +173,9 @@ func (c *Cluster) resumeJob(task work.TaskID) {
 	})
 }
 
-// excuse keeps a pod's failure, which its node has caused, from counting against its Job.
-func (c *Cluster) excuse(p *corev1.Pod, why string) {
-	c.wait.Go(func() { c.evictor.Excuse(c.life, p, why) })
+// markDisrupted keeps a pod's failure, which its node has caused, from counting against its Job.
+func (c *Cluster) markDisrupted(p *corev1.Pod, why string) {
+	c.wait.Go(func() { c.evictor.MarkDisrupted(c.life, p, why) })
 }
 
 // Recover implements site.Adopter.
@@ -187,7 +187,7 @@ func (c *Cluster) Intake(ctx context.Context, q site.Queue) { c.intake(q).Run(ct
 func (c *Cluster) intake(q site.Queue) *intake.Intake {
 	return intake.New(intake.Parts{
 		API: c.api, Nodes: c.nodes, Pods: c.pods, Binder: c.binder, Evictor: c.evictor, Owners: c.owners, Visits: c.visits,
-		Exporters: c.exporters, SeePod: c.seePod, Log: c.o.Log, Namespace: c.o.Namespace, Installation: c.o.Installation,
+		Exporters: c.exporters, UpdatePod: c.updatePod, Log: c.o.Log, Namespace: c.o.Namespace, Installation: c.o.Installation,
 		NewGPUs: c.o.NewGPUs, StartTimeout: c.o.StartTimeout, WithoutDRA: c.withoutDRA,
 	}, q)
 }

@@ -10,11 +10,11 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 )
 
-// Asker asks an apiserver in JSON, as kubectl does, for who looks at a cluster from outside. The answer's code is 0 where
-// there was none.
+// Asker calls an API server in JSON, as kubectl does. It is for commands that inspect a cluster
+// from outside, such as doctor.
 type Asker struct{ api *kubeapi.Client }
 
-// Reach finds a cluster as Open does, and does not speak to it yet.
+// Reach loads a cluster's configuration as Open does, and does not connect yet.
 func Reach(kubeconfig string) (*Asker, error) {
 	a, _, err := kubeapi.Connect(kubeconfig)
 	return &Asker{a}, err
@@ -23,7 +23,8 @@ func Reach(kubeconfig string) (*Asker, error) {
 // Where is the address of the cluster.
 func (a *Asker) Where() string { return a.api.Config.Host }
 
-// Ask makes one call. Body and answer may be nil.
+// Ask makes one call and returns its HTTP status, or 0 if there was no response. body and answer
+// may be nil.
 func (a *Asker) Ask(ctx context.Context, method, path string, body, answer any) (int, error) {
 	r := a.api.Verb(method).RequestURI(path).SetHeader("Accept", runtime.ContentTypeJSON)
 	if body != nil {

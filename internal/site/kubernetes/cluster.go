@@ -1,12 +1,13 @@
 // Package kubernetes is a driver and a runner for a Kubernetes cluster: nodes with GPUs are hosts, and programs run in
 // pods. Package local makes a site of the two, as it does on one machine.
 //
-// GPUs are given out as they are, whole or as the MIG instances that they are cut into, by their number on a node: the
-// scheduler counts them, and the device plugin says which ones a pod gets. With DRA the pool can say it (pin.go).
-// All pods and volumes of the cluster are watched, as any pod may have GPUs, CPU or memory; a few
-// kilobytes are kept of each. What is asked of the cluster grows with the pods that begin and end,
-// never with those that run. A node whose other pods change costs a fact in the journal, at most
-// one in 5 s. When nodes change, 100 waiting tasks a second are compared with all of them.
+// GPUs are scheduled as the cluster offers them, whole or as MIG instances, by their number on a
+// node. kube-scheduler counts them, and the device plugin chooses which ones a pod gets. With DRA,
+// gpupool can choose them itself (podctl/claims.go). All pods and volumes are watched, since any
+// pod may use GPUs, CPU or memory, and a few kilobytes are kept of each. API calls grow with the
+// pods that start and end, not with those that run. A change of a node's other pods costs one fact
+// in the journal, at most every 5 s. When nodes change, 100 queued tasks a second are compared with
+// all of them.
 package kubernetes
 
 import (
@@ -45,10 +46,10 @@ type Options struct {
 	Kubeconfig   string        // default: as kubectl finds its cluster, or the pod's own
 	Namespace    string        // of the pods that it makes; default: as kubectl has it, or the pod's own
 	Installation string        // tells its pods from those of another gpupool in the cluster
-	Image        string        // of tasks that name none; "" = they are refused, or run at home
-	Home         *Home         // nil: no program runs in its node's own files
-	NewGPUs      int           // that who waits may ask a cluster autoscaler for
-	ExactDevices bool          // with DRA the pool chooses whole GPUs too, and has MIG instances made on demand
+	Image        string        // for tasks that name none; if empty, they need Home
+	Home         *Home         // nil unless tasks may run in their node's file system
+	NewGPUs      int           // the most that queued pods may request from a cluster autoscaler
+	ExactDevices bool          // with DRA, gpupool also chooses whole GPUs, and has MIG instances created on demand
 	Tolerate     []string      // keys of taints that do not keep the pool off a node
 	Output       string        // directory for the output of its own pods; "" = it is read from the kubelet only
 	StartTimeout time.Duration // for all pods of a task to run; default 5 minutes
@@ -61,11 +62,11 @@ type Options struct {
 // Cluster implements driver.Driver, local.Runner and site.Adopter. It feeds the watches to its components, each of
 // which has its own lock, and itself creates and starts pods.
 type Cluster struct {
-	o     Options
-	api   *kubeapi.Client
-	wait  sync.WaitGroup
-	life  context.Context //nolint:containedctx // from Open to Close
-	leave context.CancelFunc
+	o      Options
+	api    *kubeapi.Client
+	wait   sync.WaitGroup
+	life   context.Context //nolint:containedctx // from Open to Close
+	cancel context.CancelFunc
 
 	nodes      *inventory.Inventory
 	pods       *members.Table
@@ -85,16 +86,16 @@ func newCluster(a *kubeapi.Client, o Options) *Cluster {
 	o.StartTimeout = cmp.Or(o.StartTimeout, 5*time.Minute)
 	c := &Cluster{o: o, api: a, recorders: podio.NewRecorders(a), owners: workload.NewOwners(a.GetJSON)}
 	c.nodes = inventory.New(o.Namespace, o.Tolerate, o.ExactDevices)
-	c.pods = members.NewTable(o.Installation, o.Namespace, c.nodes, members.Reactions{TaskEnded: c.resumeJob, NodeFault: c.excuse, Replacement: c.replace})
+	c.pods = members.NewTable(o.Installation, o.Namespace, c.nodes, members.Reactions{TaskEnded: c.resumeJob, NodeFault: c.markDisrupted, Replacement: c.replace})
 	c.binder, c.evictor = podctl.NewBinder(a, c.nodes, o.Installation, o.Log), podctl.NewEvictor(a, c.owners, o.Log)
 	c.exporters, c.visits = utilisation.New(c.nodes, c.pods), multicluster.New(a, c.pods, o.Installation, o.Log)
 	return c
 }
 
-// firstLook bounds the first list of all nodes and pods.
-const firstLook = 2 * time.Minute
+// initialSyncTimeout bounds the first list of all nodes and pods.
+const initialSyncTimeout = 2 * time.Minute
 
-// Open connects to a cluster. Nothing of it is known before Look.
+// Open connects to a cluster. It knows no nodes or pods until Look is called.
 func Open(ctx context.Context, o Options) (*Cluster, error) {
 	a, namespace, err := kubeapi.Connect(o.Kubeconfig)
 	if err != nil {
@@ -107,10 +108,10 @@ func Open(ctx context.Context, o Options) (*Cluster, error) {
 			return nil, err
 		}
 	}
-	first, done := context.WithTimeout(ctx, firstLook)
+	first, done := context.WithTimeout(ctx, initialSyncTimeout)
 	defer done()
-	for _, what := range []string{"nodes", "pods"} { // else the reason would only be in the log of the watch
-		err := kubeapi.Retry(first, func() error { // after a reboot it may come up later than this
+	for _, what := range []string{"nodes", "pods"} { // Otherwise an error would only be in the informer's log.
+		err := kubeapi.Retry(first, func() error { // After a reboot, the API server may start later than gpupool.
 			err := a.Get().Resource(what).Param("limit", "1").Do(first).Error()
 			if err != nil {
 				c.o.Log.Warn("the Kubernetes API server is not reachable yet", "err", err)
@@ -121,32 +122,32 @@ func Open(ctx context.Context, o Options) (*Cluster, error) {
 			return nil, fmt.Errorf("the Kubernetes cluster at %s does not allow listing its %s: %w", a.Config.Host, what, err)
 		}
 	}
-	c.life, c.leave = context.WithCancel(context.WithoutCancel(ctx))
+	c.life, c.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	return c, c.recorders.StoreIn(c.life, &c.wait, o.Output)
 }
 
-// Look begins to watch the cluster, and returns once it is known what is there. It is called once,
-// by the server that decides: another would never hear which pods to forget.
+// Look starts the informers and waits until they have synced. Only the leader calls it, once: a
+// standby would never learn which pods to forget.
 func (c *Cluster) Look(ctx context.Context) error {
 	a := c.api
-	first, done := context.WithTimeout(ctx, firstLook)
+	first, done := context.WithTimeout(ctx, initialSyncTimeout)
 	defer done()
 	inv := c.nodes
-	all := []watched{watch(a.RESTClient, "nodes", &corev1.Node{}, inv.SeeNode), watch(a.RESTClient, "pods", &corev1.Pod{}, c.seePod)}
-	notShown := c.whyHidden(first, a.DRA, "resourceslices")
+	all := []informer{newInformer(a.RESTClient, "nodes", &corev1.Node{}, inv.UpdateNode), newInformer(a.RESTClient, "pods", &corev1.Pod{}, c.updatePod)}
+	notShown := c.checkListable(first, a.DRA, "resourceslices")
 	c.withoutDRA = kubeapi.StatusCode(notShown) == http.StatusNotFound
-	if notShown == nil && c.shows(first, a.DRA, "resourceclaims") { // both, or devices would be given twice
-		// Nodes are read with what is published of them, and claims with the pods that they are for.
-		all = slices.Insert(all, 0, watch(a.DRA, "resourceslices", &resourcev1.ResourceSlice{}, inv.SeeSlice))
-		all = append(all, watch(a.DRA, "resourceclaims", &resourcev1.ResourceClaim{}, inv.SeeClaim))
+	if notShown == nil && c.canList(first, a.DRA, "resourceclaims") { // With only one of them, devices would be assigned twice.
+		// Slices sync before their nodes, and claims after their pods.
+		all = slices.Insert(all, 0, newInformer(a.DRA, "resourceslices", &resourcev1.ResourceSlice{}, inv.UpdateResourceSlice))
+		all = append(all, newInformer(a.DRA, "resourceclaims", &resourcev1.ResourceClaim{}, inv.UpdateResourceClaim))
 	}
-	if c.shows(first, a.Storage, "storageclasses") &&
-		c.shows(first, a.RESTClient, "persistentvolumes") && c.shows(first, a.RESTClient, "persistentvolumeclaims") {
+	if c.canList(first, a.Storage, "storageclasses") &&
+		c.canList(first, a.RESTClient, "persistentvolumes") && c.canList(first, a.RESTClient, "persistentvolumeclaims") {
 		inv.WatchVolumes()
 		all = append(all,
-			watch(a.Storage, "storageclasses", &storagev1.StorageClass{}, inv.SeeStorageClass),
-			watch(a.RESTClient, "persistentvolumes", &corev1.PersistentVolume{}, inv.SeeVolume),
-			watch(a.RESTClient, "persistentvolumeclaims", &corev1.PersistentVolumeClaim{}, inv.SeeVolumeClaim))
+			newInformer(a.Storage, "storageclasses", &storagev1.StorageClass{}, inv.UpdateStorageClass),
+			newInformer(a.RESTClient, "persistentvolumes", &corev1.PersistentVolume{}, inv.UpdateVolume),
+			newInformer(a.RESTClient, "persistentvolumeclaims", &corev1.PersistentVolumeClaim{}, inv.UpdateVolumeClaim))
 	}
 	for _, w := range all {
 		c.wait.Go(func() { w.RunWithContext(c.life) })
@@ -158,31 +159,32 @@ func (c *Cluster) Look(ctx context.Context) error {
 	return nil
 }
 
-// seePod takes in a pod as it is now. The inventory comes first, so that a pod's resources are free
-// by the time that the engine learns of its end.
-func (c *Cluster) seePod(p *corev1.Pod, gone bool) {
+// updatePod passes a pod's latest state to all components. The inventory comes first, so that a
+// pod's resources are free by the time that the engine learns of its end.
+func (c *Cluster) updatePod(p *corev1.Pod, gone bool) {
 	var o work.Owner
 	if id, ours := c.pods.ProgramOf(p); ours {
 		o = members.OwnerOfProgram(id)
 		c.recorders.Observe(id, p, gone)
 	}
-	c.nodes.SeeResident(p, o, gone)
+	c.nodes.UpdatePod(p, o, gone)
 	c.pods.Observe(p, gone)
 	c.exporters.Observe(c.life, &c.wait, p, gone)
 }
 
-func (c *Cluster) shows(ctx context.Context, from *rest.RESTClient, resource string) bool {
-	return c.whyHidden(ctx, from, resource) == nil
+func (c *Cluster) canList(ctx context.Context, from *rest.RESTClient, resource string) bool {
+	return c.checkListable(ctx, from, resource) == nil
 }
 
-// whyHidden returns an error if a cluster lacks a kind, or if the server may not see it: its permissions
-// may be those of an older version. A call that fails for another reason says neither.
-func (c *Cluster) whyHidden(ctx context.Context, from *rest.RESTClient, resource string) error {
+// checkListable returns an error if the cluster lacks a resource, or if the server may not list it:
+// its RBAC rules may be those of an older version. Any other failure proves neither, and returns
+// nil.
+func (c *Cluster) checkListable(ctx context.Context, from *rest.RESTClient, resource string) error {
 	list := func(of *rest.RESTClient, what string) error {
 		return of.Get().Resource(what).Param("limit", "1").Do(ctx).Error()
 	}
 	var not error
-	kubeapi.Retry(ctx, func() error { //nolint:errcheck // then it is listed until that works
+	kubeapi.Retry(ctx, func() error { //nolint:errcheck // The informer keeps trying.
 		err := list(from, resource)
 		if kubeapi.StatusCode(err) == http.StatusForbidden {
 			if list(c.api.RESTClient, "nodes") != nil {
@@ -206,22 +208,22 @@ func (c *Cluster) whyHidden(ctx context.Context, from *rest.RESTClient, resource
 // Where is the address of the cluster.
 func (c *Cluster) Where() string { return c.api.Config.Host }
 
-// Close implements driver.Driver: what runs in the cluster goes on.
+// Close implements driver.Driver. Pods keep running.
 func (c *Cluster) Close() error {
-	c.leave()
+	c.cancel()
 	c.wait.Wait()
 	return nil
 }
 
-// watched is all objects of a kind.
-type watched struct {
+// informer watches all objects of one resource.
+type informer struct {
 	cache.Controller
 
 	resource string
 }
 
-// watch lets f see each object of a kind as it is now.
-func watch[T runtime.Object](from *rest.RESTClient, resource string, kind T, f func(x T, gone bool)) watched {
+// newInformer calls f with the latest state of each object of a resource.
+func newInformer[T runtime.Object](from *rest.RESTClient, resource string, kind T, f func(x T, gone bool)) informer {
 	tell := func(x any, gone bool) {
 		if last, is := x.(cache.DeletedFinalStateUnknown); is {
 			x = last.Obj
@@ -229,25 +231,25 @@ func watch[T runtime.Object](from *rest.RESTClient, resource string, kind T, f f
 		f(x.(T), gone) //nolint:forcetypeassert // as listed
 	}
 	_, w := cache.NewInformerWithOptions(cache.InformerOptions{
-		ListerWatcher: cache.NewListWatchFromClient(from, resource, "", fields.Everything()), ObjectType: kind, Transform: slim,
+		ListerWatcher: cache.NewListWatchFromClient(from, resource, "", fields.Everything()), ObjectType: kind, Transform: trimObject,
 		Handler: cache.ResourceEventHandlerFuncs{
 			AddFunc: func(x any) { tell(x, false) }, UpdateFunc: func(_, x any) { tell(x, false) }, DeleteFunc: func(x any) { tell(x, true) },
 		},
 	})
-	return watched{w, resource}
+	return informer{w, resource}
 }
 
-// slim drops what is never looked at, before it is kept.
-func slim(x any) (any, error) {
+// trimObject drops the fields that gpupool never reads, before the informer caches an object.
+func trimObject(x any) (any, error) {
 	switch x := x.(type) {
 	case *corev1.Node:
 		x.ManagedFields, x.Status.Images = nil, nil
 	case *corev1.Pod:
-		if utilisation.IsExporter(x) && podinfo.AsksOf(x) == nil {
+		if utilisation.IsExporter(x) && podinfo.GPUsOf(x) == nil {
 			return utilisation.Slim(x), nil
 		}
-		if podinfo.AsksOf(x) == nil && !podinfo.IsGated(x) && x.Annotations[podinfo.AnnotationProgram] == "" {
-			return podinfo.Outline(x), nil
+		if podinfo.GPUsOf(x) == nil && !podinfo.IsGated(x) && x.Annotations[podinfo.AnnotationProgram] == "" {
+			return podinfo.Summary(x), nil
 		}
 		var kept []corev1.Volume
 		for _, v := range x.Spec.Volumes {

@@ -43,7 +43,7 @@ func TestAllocates(t *testing.T) {
 			x.says = x.says[1:]
 		})}
 		c.o.Log = slog.New(slog.DiscardHandler)
-		if got := c.shows(t.Context(), c.api.DRA, "resourceslices"); got != x.want || len(x.says) > 0 {
+		if got := c.canList(t.Context(), c.api.DRA, "resourceslices"); got != x.want || len(x.says) > 0 {
 			t.Errorf("%t, and %v was never heard", got, x.says)
 		}
 	}
@@ -55,10 +55,10 @@ func TestSlowUngate(t *testing.T) {
 		a := kubetest.Answering(t, nil)
 		a.Client = &http.Client{Transport: unanswered{}}
 		c := newCluster(a, Options{})
-		c.life, c.leave = context.WithCancel(t.Context())
+		c.life, c.cancel = context.WithCancel(t.Context())
 		p := kubetest.Pod("p", 1, 0)
 		p.Name, p.Namespace, p.Spec.SchedulingGates = "p", "a", []corev1.PodSchedulingGate{{Name: podinfo.Gate}}
-		c.seePod(p, false)
+		c.updatePod(p, false)
 		c.pods.Add(members.NewTaskPods(site.Adopted{Task: 1, Members: 1}, []*corev1.Pod{p}))
 		s := runner.Spec{ID: runner.ID{Task: 1, Epoch: 1}, Adopted: "a"}
 		kubetest.Must(t, c.Start(t.Context(), s))
@@ -83,9 +83,9 @@ func TestPreparesWithGPUs(t *testing.T) {
 	gpus := func(n int64) corev1.ResourceRequirements {
 		return corev1.ResourceRequirements{Limits: kubetest.Resources(map[corev1.ResourceName]int64{podinfo.ResourceGPU: n})}
 	}
-	kept, err := slim(&corev1.Pod{Spec: corev1.PodSpec{InitContainers: []corev1.Container{{Resources: gpus(2)}}, Containers: []corev1.Container{{Resources: gpus(1)}}}})
+	kept, err := trimObject(&corev1.Pod{Spec: corev1.PodSpec{InitContainers: []corev1.Container{{Resources: gpus(2)}}, Containers: []corev1.Container{{Resources: gpus(1)}}}})
 	kubetest.Must(t, err)
-	if got := podinfo.AsksOf(kept.(*corev1.Pod)); !maps.Equal(got, podinfo.Asks{podinfo.ResourceGPU: 2}) { //nolint:forcetypeassert // as it was
+	if got := podinfo.GPUsOf(kept.(*corev1.Pod)); !maps.Equal(got, podinfo.GPUCounts{podinfo.ResourceGPU: 2}) { //nolint:forcetypeassert // as it was
 		t.Errorf("it asks for %v", got)
 	}
 }
@@ -115,7 +115,7 @@ DCGM_FI_DEV_FB_USED{gpu="0",UUID="GPU-a",device="nvidia0",Hostname="one",contain
 		c.life = t.Context()
 		node := kubetest.Node("one", "")
 		node.Status.Conditions = up.Conditions
-		c.nodes.SeeNode(node, false)
+		c.nodes.UpdateNode(node, false)
 		c.nodes.Assign(o, inventory.Assignment{Host: "one", GPUs: []string{"one/3"}})
 		notebook.Annotations = map[string]string{podinfo.AnnotationProgram: "/7.1.0"}
 		c.pods.Observe(notebook, false)
@@ -137,9 +137,9 @@ DCGM_FI_DEV_FB_USED{gpu="0",UUID="GPU-a",device="nvidia0",Hostname="one",contain
 			Spec: corev1.PodSpec{NodeName: "one", Containers: []corev1.Container{{Image: "nvcr.io/nvidia/k8s/dcgm-exporter:4.5.3-4.8.2-distroless", Ports: []corev1.ContainerPort{{ContainerPort: int32(number)}}}}},
 		}
 		see := func(gone bool) {
-			kept, err := slim(pod.DeepCopy())
+			kept, err := trimObject(pod.DeepCopy())
 			kubetest.Must(t, err)
-			c.seePod(kept.(*corev1.Pod), gone) //nolint:forcetypeassert // as given
+			c.updatePod(kept.(*corev1.Pod), gone) //nolint:forcetypeassert // as given
 		}
 		see(false)
 		looks("one that only has the name of its image", "", "no dcgm-exporter runs on one")

@@ -16,13 +16,15 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Where nodes share their users and homes, a task without an image runs as on one machine. Its pod has the node's root folder,
-// processes, network and shared memory; the cluster holds it to its GPUs, CPU and memory. It begins as root with three rights:
-// to change its root folder, its user and its groups. gpupool's program on the node does the last two, and none is left.
+// With kubernetes.shared_home, nodes share their users and home directories, and a task without an
+// image runs as it would on one machine. Its pod has the node's root directory, PID, network and
+// IPC namespaces, and the cluster limits its GPUs, CPU and memory. It starts as root, with the
+// capabilities to chroot, to change its user and groups, and to send signals. gpupool's binary on
+// the node then changes to the task's user, which drops them all.
 
-// Home says how programs begin there.
+// Home configures tasks that run in their node's file system.
 type Home struct {
-	Program []string                          // reads what Pack gave on descriptor 3; words after it are a program to run in place of that one
+	Program []string                          // reads Pack's output from descriptor 3; further arguments replace the task's command
 	Pack    func(runner.Spec) ([]byte, error) // an error is final
 }
 
@@ -33,18 +35,19 @@ const (
 	homeBegin  = "echo $$ >/tmp/pid; " + homeEnter
 )
 
-// enter is a command that begins in the container, and goes on in the node's files as the task's user.
+// enter returns a command that starts in the container, and continues in the node's file system as
+// the task's user.
 func (h *Home) enter(how string, command ...string) []string {
 	return append(append([]string{"sh", "-c", how, "sh"}, h.Program...), command...)
 }
 
-// atHome reports whether a program runs in its node's own files.
-func (c *Cluster) atHome(s runner.Spec) bool {
+// usesHostFS reports whether a task runs in its node's file system.
+func (c *Cluster) usesHostFS(s runner.Spec) bool {
 	return c.o.Home != nil && s.Image == "" && s.Adopted == ""
 }
 
-// intoHome lets a pod run there.
-func (c *Cluster) intoHome(p *corev1.Pod, s runner.Spec) {
+// applyHostFS changes a pod to run in its node's file system.
+func (c *Cluster) applyHostFS(p *corev1.Pod, s runner.Spec) {
 	root, follow, mode := int64(0), corev1.MountPropagationHostToContainer, int32(0o400) // homes may be mounted later
 	p.Annotations[podinfo.AnnotationHome] = "true"
 	p.Spec.HostPID, p.Spec.HostNetwork, p.Spec.HostIPC = true, true, true
@@ -56,21 +59,21 @@ func (c *Cluster) intoHome(p *corev1.Pod, s runner.Spec) {
 	k := &p.Spec.Containers[0]
 	k.Image, k.Command, k.WorkingDir, k.Env = cmp.Or(c.o.Image, homeImage), nil, "", nil
 	for _, word := range c.o.Home.enter(homeBegin) {
-		k.Command = append(k.Command, podinfo.Literal(word))
+		k.Command = append(k.Command, podinfo.EscapeVariables(word))
 	}
 	k.VolumeMounts = []corev1.VolumeMount{{Name: "node", MountPath: "/node", MountPropagation: &follow}, {Name: homePacked, MountPath: "/gpupool", ReadOnly: true}}
 	k.VolumeMounts = append(k.VolumeMounts, corev1.VolumeMount{Name: "scratch", MountPath: "/node" + program.PodScratch})
 	if s.Gang.Port != 0 {
 		p.Annotations[podio.AnnotationPort] = strconv.Itoa(s.Gang.Port)
 	}
-	// What a profile forbids its user may do there outside of a pod.
+	// The profiles would only forbid what the user may do on the node anyway.
 	k.SecurityContext.SeccompProfile.Type, k.SecurityContext.AppArmorProfile = corev1.SeccompProfileTypeUnconfined, &corev1.AppArmorProfile{Type: corev1.AppArmorProfileTypeUnconfined}
 	k.SecurityContext.RunAsUser = &root
 	k.SecurityContext.Capabilities = &corev1.Capabilities{Drop: []corev1.Capability{"ALL"}, Add: []corev1.Capability{"SYS_CHROOT", "SETUID", "SETGID", "KILL"}}
 }
 
-// handOver gives a pod what only its program may see. It goes with the pod at the latest, which waits for it.
-func (c *Cluster) handOver(ctx context.Context, p *corev1.Pod, packed map[string][]byte) error {
+// createSecret stores what only the task may read. The pod waits for the Secret, and owns it.
+func (c *Cluster) createSecret(ctx context.Context, p *corev1.Pod, packed map[string][]byte) error {
 	x := corev1.Secret{Data: packed, ObjectMeta: metav1.ObjectMeta{
 		Name: p.Name, Namespace: p.Namespace, OwnerReferences: []metav1.OwnerReference{{APIVersion: "v1", Kind: "Pod", Name: p.Name, UID: p.UID}},
 	}}
@@ -83,13 +86,13 @@ func (c *Cluster) handOver(ctx context.Context, p *corev1.Pod, packed map[string
 	})
 }
 
-// takeAway forgets it once the program has ended.
-func (c *Cluster) takeAway(ctx context.Context, p *corev1.Pod) error {
+// deleteSecret deletes a pod's Secret once its task has ended.
+func (c *Cluster) deleteSecret(ctx context.Context, p *corev1.Pod) error {
 	if !hasSecret(p) {
 		return nil
 	}
 	err := c.api.Delete().Namespace(p.Namespace).Resource("secrets").Name(p.Name).Do(ctx).Error()
-	if apierrors.IsNotFound(err) || apierrors.IsForbidden(err) && p.Annotations[podinfo.AnnotationHome] == "" { // then it goes with the pod
+	if apierrors.IsNotFound(err) || apierrors.IsForbidden(err) && p.Annotations[podinfo.AnnotationHome] == "" { // It is garbage-collected with the pod.
 		return nil
 	}
 	return err

@@ -21,14 +21,14 @@ var gates = []string{
 	kubeapi.AdmissionAPI + "/mutatingadmissionpolicies/gpupool-jobs", kubeapi.AdmissionAPI + "/validatingadmissionpolicybindings/gpupool",
 }
 
-// An apiserver goes on holding new pods for a moment after the gate was removed.
+// An API server keeps gating new pods for a moment after the webhook is removed.
 const (
-	lookAgain = 500 * time.Millisecond
-	quiet     = 3 * time.Second
+	leavePollInterval = 500 * time.Millisecond
+	leaveQuietPeriod  = 3 * time.Second
 )
 
-// Leave removes the gate, and lets all go that the pool holds: pods that wait are left to the scheduler, and jobs that were
-// suspended for others go on. It needs an admin's rights and no server, and may be called again.
+// Leave removes the admission objects, ungates all queued pods, and resumes the jobs that gpupool
+// has suspended. It needs a cluster admin's permissions and no server, and is idempotent.
 func Leave(ctx context.Context, kubeconfig string) (pods, jobs int, err error) {
 	a, _, err := kubeapi.Connect(kubeconfig)
 	if err != nil {
@@ -43,9 +43,9 @@ func Leave(ctx context.Context, kubeconfig string) (pods, jobs int, err error) {
 		}
 	}
 	c := newCluster(a, Options{})
-	for last := time.Now(); time.Since(last) < quiet; {
-		n, err := c.binder.LiftAll(ctx)
-		if err != nil && (ctx.Err() != nil || time.Since(last) > firstLook) {
+	for last := time.Now(); time.Since(last) < leaveQuietPeriod; {
+		n, err := c.binder.RemoveAllGates(ctx)
+		if err != nil && (ctx.Err() != nil || time.Since(last) > initialSyncTimeout) {
 			return pods, 0, fmt.Errorf("could not ungate all pods: %w; try again", err)
 		}
 		if pods += n; n > 0 {
@@ -53,7 +53,7 @@ func Leave(ctx context.Context, kubeconfig string) (pods, jobs int, err error) {
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(lookAgain):
+		case <-time.After(leavePollInterval):
 		}
 	}
 	for _, path := range workload.SuspendableCollections() {

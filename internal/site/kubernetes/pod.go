@@ -18,12 +18,13 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// nameOf is the name of a program's pod, for ever: so it is made once.
-func (c *Cluster) nameOf(id runner.ID) string {
+// podName is deterministic, so that a retry cannot create a second pod.
+func (c *Cluster) podName(id runner.ID) string {
 	return "gpupool-" + c.o.Installation + "-" + strings.ReplaceAll(id.String(), ".", "-")
 }
 
-// podFor is the pod of a program. It names its node, and leaves it to the scheduler to see whether there is room.
+// podFor builds the pod of a task's member. It is pinned by node affinity, so kube-scheduler still
+// checks that it fits.
 func (c *Cluster) podFor(s runner.Spec) *corev1.Pod {
 	limits := podinfo.Quantities(s.CPUMilli, s.MemoryMiB)
 	for r, n := range c.nodes.LimitsFor(s.Host, s.Devices) { // order: each is set alone
@@ -37,7 +38,7 @@ func (c *Cluster) podFor(s runner.Spec) *corev1.Pod {
 		SecurityContext: &corev1.SecurityContext{AllowPrivilegeEscalation: &no, SeccompProfile: &corev1.SeccompProfile{Type: corev1.SeccompProfileTypeRuntimeDefault}},
 	}
 	for _, word := range s.Command {
-		k.Command = append(k.Command, podinfo.Literal(word))
+		k.Command = append(k.Command, podinfo.EscapeVariables(word))
 	}
 	env := map[string]string{}
 	for _, kv := range s.WithGang(slices.Concat([]string{"PYTHONUNBUFFERED=1"}, s.Env, s.About())) { // the last one wins
@@ -45,27 +46,27 @@ func (c *Cluster) podFor(s runner.Spec) *corev1.Pod {
 		env[name] = value
 	}
 	for _, name := range slices.Sorted(maps.Keys(env)) {
-		k.Env = append(k.Env, corev1.EnvVar{Name: name, Value: podinfo.Literal(env[name])})
+		k.Env = append(k.Env, corev1.EnvVar{Name: name, Value: podinfo.EscapeVariables(env[name])})
 	}
 	p := &corev1.Pod{
 		ObjectMeta: metav1.ObjectMeta{
-			Name: c.nameOf(s.ID), Namespace: c.o.Namespace, Labels: map[string]string{podinfo.LabelManaged: "true"},
+			Name: c.podName(s.ID), Namespace: c.o.Namespace, Labels: map[string]string{podinfo.LabelManaged: "true"},
 			Annotations: map[string]string{podinfo.AnnotationProgram: c.o.Installation + "/" + s.ID.String(), podinfo.AnnotationNumbers: inventory.NumbersOf(s.Devices), "gpupool.dev/tenant": s.Tenant, "gpupool.dev/name": s.Name},
 		},
 		Spec: corev1.PodSpec{
-			Containers: []corev1.Container{k}, RestartPolicy: corev1.RestartPolicyNever, Affinity: podinfo.OnNode(s.Host), Tolerations: c.nodes.Tolerating(nil),
+			Containers: []corev1.Container{k}, RestartPolicy: corev1.RestartPolicyNever, Affinity: podinfo.AffinityTo(s.Host), Tolerations: c.nodes.WithTolerations(nil),
 			AutomountServiceAccountToken: &no, EnableServiceLinks: &no,
 			// The runtime's 64 MiB are too few for data loaders and NCCL. The kubelet sizes this by the pod's memory limit, or else the node's memory.
 			Volumes: []corev1.Volume{{Name: "shm", VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{Medium: corev1.StorageMediumMemory}}}},
 		},
 	}
-	if len(c.nodes.Chosen(s)) > 0 {
+	if len(c.nodes.ChosenDevices(s)) > 0 {
 		podctl.ClaimLate(p)
 	}
-	if c.atHome(s) {
-		c.intoHome(p, s)
+	if c.usesHostFS(s) {
+		c.applyHostFS(p, s)
 	}
-	if len(s.Secrets) > 0 && !c.atHome(s) {
+	if len(s.Secrets) > 0 && !c.usesHostFS(s) {
 		readSecrets(p, s.Secrets)
 	}
 	return p
@@ -92,7 +93,7 @@ func (c *Cluster) joinGang(s *runner.Spec) {
 		return
 	}
 	s.Gang.Port = podPort
-	if !c.atHome(*s) {
+	if !c.usesHostFS(*s) {
 		return
 	}
 	for _, host := range s.Gang.Hosts {

@@ -34,25 +34,26 @@ func (c *Cluster) Refuses(x work.Container) error {
 	return nil
 }
 
-// Start implements runner.Runner: it makes a pod, or lets one go that others made, and returns when that is on its node.
+// Start implements runner.Runner. It creates a pod, or ungates an adopted one, and returns once the
+// pod is bound.
 func (c *Cluster) Start(ctx context.Context, s runner.Spec) error {
 	c.joinGang(&s)
 	if pod, known := c.pods.Begin(s); known {
 		if pod == nil || s.Adopted != "" || pod.Status.Phase != corev1.PodPending || !hasSecret(pod) && !podinfo.HasClaimTemplate(pod) {
 			return nil
 		}
-		packed, err := c.pack(s) // a server that died may not have come to it
+		packed, err := c.secretData(s) // An earlier server may have crashed before it provisioned the pod.
 		if err == nil {
-			err = c.equip(ctx, pod, s, packed)
+			err = c.provision(ctx, pod, s, packed)
 		}
 		return err
 	}
-	packed, why := c.pack(s)
-	if why != nil { // trying again would not help
+	packed, why := c.secretData(s)
+	if why != nil { // A retry would not help.
 		c.pods.Refuse(s.ID, why)
 		return nil
 	}
-	ctx, done := context.WithTimeout(ctx, podinfo.BindWait)
+	ctx, done := context.WithTimeout(ctx, podinfo.BindTimeout)
 	defer done()
 	var err error
 	if s.Adopted != "" {
@@ -83,7 +84,7 @@ func (c *Cluster) createPod(ctx context.Context, s runner.Spec, packed map[strin
 	if c.isWorker(s) {
 		token := rand.Text()
 		c.pods.SetRelayToken(s.ID, token)
-		if err := c.intoWorker(ctx, want, s, token); err != nil {
+		if err := c.applyWorker(ctx, want, s, token); err != nil {
 			return nil, err
 		}
 	}
@@ -97,32 +98,33 @@ func (c *Cluster) createPod(ctx context.Context, s runner.Spec, packed map[strin
 	if err != nil {
 		return nil, fmt.Errorf("the cluster rejected its pod: %w", err)
 	}
-	if err := c.equip(ctx, pod, s, packed); err != nil { // it must not begin once the task is elsewhere
+	if err := c.provision(ctx, pod, s, packed); err != nil { // The pod must not start after the task has been placed again.
 		return nil, errors.Join(err, c.api.DeletePod(context.WithoutCancel(ctx), pod, 0))
 	}
 	return pod, nil
 }
 
-// equip gives a pod of the pool's own what it needs to begin.
-func (c *Cluster) equip(ctx context.Context, pod *corev1.Pod, s runner.Spec, packed map[string][]byte) (err error) {
+// provision creates the claims and the Secret that one of gpupool's own pods waits for.
+func (c *Cluster) provision(ctx context.Context, pod *corev1.Pod, s runner.Spec, packed map[string][]byte) (err error) {
 	if len(pod.Status.ResourceClaimStatuses) == 0 {
 		err = c.binder.Pin(ctx, pod, s)
 	}
 	if err == nil && packed != nil {
-		err = c.handOver(ctx, pod, packed)
+		err = c.createSecret(ctx, pod, packed)
 	}
 	return err
 }
 
-// pack gives what only the program may see, if anything, or says why it may not run.
-func (c *Cluster) pack(s runner.Spec) (map[string][]byte, error) {
+// secretData returns the content of a pod's Secret, or nil if it needs none. An error means that
+// the task cannot run.
+func (c *Cluster) secretData(s runner.Spec) (map[string][]byte, error) {
 	if s.Adopted != "" {
 		return nil, nil
 	}
 	if err := c.Refuses(s.Container); err != nil {
 		return nil, err
 	}
-	if c.atHome(s) {
+	if c.usesHostFS(s) {
 		packed, err := c.o.Home.Pack(s)
 		return map[string][]byte{homePacked: packed}, err
 	}
@@ -153,11 +155,11 @@ func (c *Cluster) awaitBinding(ctx context.Context, s runner.Spec, pod *corev1.P
 			return nil
 		}
 	}
-	if c.isBoundInTime(ctx, s) || s.Adopted != "" && ctx.Err() != nil { // a server that ends evicts nothing
+	if c.isBoundInTime(ctx, s) || s.Adopted != "" && ctx.Err() != nil { // A server that is shutting down evicts nothing.
 		return nil
 	}
 	why := c.pods.GiveUp(s.ID)
-	ctx, done := context.WithTimeout(context.WithoutCancel(ctx), goesWithin)
+	ctx, done := context.WithTimeout(context.WithoutCancel(ctx), deleteTimeout)
 	defer done()
 	remove := c.api.DeletePod
 	if s.Adopted != "" {
@@ -168,7 +170,7 @@ func (c *Cluster) awaitBinding(ctx context.Context, s runner.Spec, pod *corev1.P
 		_, err = c.pods.AwaitExit(ctx, s.ID)
 	}
 	if err != nil {
-		return nil // it may run: that is seen
+		return nil // The pod may still start, which the informer will report.
 	}
 	return fmt.Errorf("kube-scheduler cannot fit pod %s on node %s: %s", pod.Name, s.Host, why)
 }
@@ -205,10 +207,10 @@ func (c *Cluster) awaitAdmission(ctx context.Context, id runner.ID) error {
 	return errors.Join(errors.New(podinfo.NodeFault(pod)), c.api.DeletePod(context.WithoutCancel(ctx), pod, 0))
 }
 
-// goesWithin is how long a pod may take to go that has not begun.
-const goesWithin = 10 * time.Second
+// deleteTimeout is how long the deletion of a pod that has not started may take.
+const deleteTimeout = 10 * time.Second
 
-// Stop implements runner.Runner. A pod is told by SIGTERM, whatever signal was asked for: a cluster knows no other.
+// Stop implements runner.Runner. Kubernetes always sends SIGTERM, whichever signal was requested.
 func (c *Cluster) Stop(ctx context.Context, id runner.ID, grace time.Duration, _ string) error {
 	pod, alone, err := c.pods.Stop(id)
 	if pod == nil {
@@ -233,13 +235,14 @@ func (c *Cluster) Status(id runner.ID) (runner.Status, error) { return c.pods.St
 // List implements runner.Runner.
 func (c *Cluster) List(context.Context) ([]runner.Status, error) { return c.pods.List(), nil }
 
-// Forget implements runner.Runner: the pod stays for its output, until many others have ended. Those of others are theirs.
+// Forget implements runner.Runner. A pod is kept for its output until many later ones have ended.
+// Adopted pods are left to their controllers.
 func (c *Cluster) Forget(ctx context.Context, id runner.ID) error {
 	pod, began, oldest, err := c.pods.Forget(id)
 	if pod == nil || pod.Annotations[podinfo.AnnotationAdopted] != "" {
 		return err
 	}
-	if err := c.takeAway(ctx, pod); err != nil {
+	if err := c.deleteSecret(ctx, pod); err != nil {
 		return err
 	}
 	if namespace, name, _ := strings.Cut(oldest, "/"); name != "" {
@@ -247,10 +250,10 @@ func (c *Cluster) Forget(ctx context.Context, id runner.ID) error {
 			return err
 		}
 	}
-	if !began { // it would be tried again and again
+	if !began { // The kubelet would retry it forever.
 		return c.api.DeletePod(ctx, pod, 0)
 	}
-	err = c.api.PatchPod(ctx, pod, []byte(`{"metadata":{"labels":{"`+podinfo.LabelOver+`":"true"}}}`))
+	err = c.api.PatchPod(ctx, pod, []byte(`{"metadata":{"labels":{"`+podinfo.LabelEnded+`":"true"}}}`))
 	if kubeapi.StatusCode(err) == http.StatusNotFound {
 		return nil
 	}
@@ -259,8 +262,8 @@ func (c *Cluster) Forget(ctx context.Context, id runner.ID) error {
 
 var errSuspend = errors.New("a pod cannot be suspended")
 
-// Suspend implements runner.Suspender: no cluster can.
+// Suspend implements runner.Suspender. Kubernetes cannot suspend a pod.
 func (c *Cluster) Suspend(context.Context, runner.ID) error { return errSuspend }
 
-// Resume implements runner.Suspender. What was never suspended runs.
+// Resume implements runner.Suspender.
 func (c *Cluster) Resume(context.Context, runner.ID, []string, []string) error { return errSuspend }

@@ -25,7 +25,7 @@ func (c *Cluster) Logs(ctx context.Context, id runner.ID, o runner.LogOptions) (
 	return c.recorders.Logs(ctx, id, why, o)
 }
 
-// Wrote implements runner.LogReader. What a pod wrote is removed with it.
+// Wrote implements runner.LogReader. A pod's files are deleted with it.
 func (c *Cluster) Wrote(context.Context, runner.ID) (io.ReadCloser, error) {
 	return nil, fs.ErrNotExist
 }
@@ -59,7 +59,7 @@ func (c *Cluster) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runne
 	}
 	x.Command = c.recorders.WithPeers(id, pod, x.Command)
 	if pod.Annotations[podinfo.AnnotationHome] != "" {
-		if c.o.Home == nil { // it would be root there
+		if c.o.Home == nil { // The command would run as root on the node.
 			return nil, errors.New("it runs in the node's file system, which the configuration no longer allows (kubernetes.shared_home)")
 		}
 		x.Command = c.o.Home.enter(homeEnter, x.Command...)

@@ -39,7 +39,7 @@ const annotationRelay = "gpupool.dev/relay" // the pod is reached through packag
 
 func (c *Cluster) isWorker(s runner.Spec) bool {
 	w := c.o.Workers
-	return len(w.Command) > 0 && s.Tenant == w.Tenant && slices.Equal(s.Command, w.Command) && !c.atHome(s)
+	return len(w.Command) > 0 && s.Tenant == w.Tenant && slices.Equal(s.Command, w.Command) && !c.usesHostFS(s)
 }
 
 // ReadPodTemplate reads the pod into which workers are merged. Its first container stands for the worker's.
@@ -54,7 +54,7 @@ func ReadPodTemplate(file string) (*corev1.Pod, error) {
 		d.DisallowUnknownFields()
 		err = d.Decode(&p)
 	}
-	if err == nil && (p.Spec.NodeName != "" || p.Spec.NodeSelector != nil || p.Spec.Affinity != nil || podinfo.AsksOf(&p) != nil) {
+	if err == nil && (p.Spec.NodeName != "" || p.Spec.NodeSelector != nil || p.Spec.Affinity != nil || podinfo.GPUsOf(&p) != nil) {
 		err = errors.New("gpupool chooses a worker's node and GPUs: remove nodeName, nodeSelector, affinity and GPU limits, and give the model a pool")
 	}
 	if err != nil {
@@ -63,8 +63,8 @@ func ReadPodTemplate(file string) (*corev1.Pod, error) {
 	return &p, nil
 }
 
-// intoWorker completes the pod of a worker. token admits the server to its relay.
-func (c *Cluster) intoWorker(ctx context.Context, p *corev1.Pod, s runner.Spec, token string) error {
+// applyWorker completes the pod of a worker. token admits the server to its relay.
+func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod, s runner.Spec, token string) error {
 	w := c.o.Workers
 	if w.ServerPod != "" {
 		var server corev1.Pod
@@ -93,7 +93,7 @@ func (c *Cluster) intoWorker(ctx context.Context, p *corev1.Pod, s runner.Spec, 
 	return nil
 }
 
-// mergeTemplate lays what gpupool must say of a pod over a template.
+// mergeTemplate overlays the fields that gpupool must set on a pod template.
 func mergeTemplate(p, t *corev1.Pod) {
 	for to, from := range map[*map[string]string]map[string]string{&p.Labels: t.Labels, &p.Annotations: t.Annotations} { // order: each by itself
 		all := map[string]string{}

@@ -24,8 +24,8 @@ var plurals = map[string]string{
 	"DeviceClass": "deviceclasses", "PriorityClass": "priorityclasses", "StorageClass": "storageclasses",
 }
 
-// Call asks the apiserver something as an admin does, in JSON. The body may be nil. While the apiserver or its etcd is
-// down, it is asked again until ctx ends.
+// Call makes a JSON request as the cluster's admin. The body may be nil. While the API server or
+// its etcd is down, it retries until ctx ends.
 func (p *Plane) Call(ctx context.Context, method, path string, body any) ([]byte, error) {
 	var in []byte
 	if body != nil {
@@ -84,7 +84,7 @@ func client(dial func(ctx context.Context, addr string) (net.Conn, error)) *http
 	return &http.Client{Transport: t}
 }
 
-// Apply makes the objects of YAML files, as kubectl create does.
+// Apply creates the objects in YAML files, as kubectl create does.
 func (p *Plane) Apply(ctx context.Context, in fs.FS, files ...string) error {
 	for _, file := range files {
 		text, err := fs.ReadFile(in, file)
@@ -107,8 +107,8 @@ func (p *Plane) Apply(ctx context.Context, in fs.FS, files ...string) error {
 	return nil
 }
 
-// Watch tells of each change of what is at a path, until f has seen enough. What was there before comes first, and
-// again when the apiserver ends a watch, as it does with one that lags behind.
+// Watch calls f for each change of the objects at a path, until f has seen enough. Existing objects
+// come first, and again when the API server ends a watch, as it does with one that lags.
 func (p *Plane) Watch(ctx context.Context, path string, f func(object json.RawMessage) (enough bool, err error)) error {
 	for {
 		if err := p.watch(ctx, path, f); ctx.Err() != nil || !errors.Is(err, io.EOF) {
@@ -137,7 +137,7 @@ func (p *Plane) watch(ctx context.Context, path string, f func(object json.RawMe
 			Object json.RawMessage
 		}
 		err := d.Decode(&change)
-		if err == nil && change.Type == "ERROR" { // whoever lags behind is told so, and begins anew
+		if err == nil && change.Type == "ERROR" { // The watch has lagged, and starts again.
 			err = io.EOF
 		}
 		if err != nil {
@@ -149,7 +149,7 @@ func (p *Plane) watch(ctx context.Context, path string, f func(object json.RawMe
 	}
 }
 
-// Make makes an object.
+// Make creates an object.
 func (p *Plane) Make(ctx context.Context, x map[string]any) error {
 	version, kind := fmt.Sprint(x["apiVersion"]), fmt.Sprint(x["kind"])
 	path := "/apis/" + version
@@ -167,7 +167,7 @@ func (p *Plane) Make(ctx context.Context, x map[string]any) error {
 	return err
 }
 
-// As writes a kubeconfig of a service account, which has no more rights than it was given.
+// As writes a kubeconfig for a service account, and returns its path.
 func (p *Plane) As(ctx context.Context, namespace, account string) (string, error) {
 	text, err := p.Call(ctx, http.MethodPost, "/api/v1/namespaces/"+namespace+"/serviceaccounts/"+account+"/token", map[string]any{
 		"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": map[string]any{},
@@ -194,7 +194,7 @@ current-context: lab
 `, p.ports[APIServer], token, namespace)
 }
 
-// Publish tells of the GPUs of a simulated node as NVIDIA's DRA driver does, in place of its device plugin.
+// Publish creates the ResourceSlice that NVIDIA's DRA driver would publish for a simulated node.
 func (p *Plane) Publish(ctx context.Context, node string, gpus int) error {
 	type object = map[string]any
 	devices := make([]object, gpus)

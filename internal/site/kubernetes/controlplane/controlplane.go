@@ -111,7 +111,7 @@ func StartWith(ctx context.Context, dir string, o Options) (*Plane, error) {
 	return p, nil
 }
 
-// there waits until something can be read.
+// there waits until a path can be read.
 func (p *Plane) there(ctx context.Context, path string) error {
 	for {
 		if _, err := p.Call(ctx, http.MethodGet, path, nil); err == nil {
@@ -325,7 +325,7 @@ func (p *Plane) Said(name string) string {
 	return string(bytes.Join(lines[max(0, len(lines)-20):], []byte("\n")))
 }
 
-// Write appends to what every pod seems to have said.
+// Write appends a line to the log that all simulated pods share.
 func (p *Plane) Write(line string) error {
 	f, err := os.OpenFile(p.file("pod.log"), os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {
@@ -345,7 +345,7 @@ func (p *Plane) Down(name string, by syscall.Signal) {
 	}
 }
 
-// CPU is how long one of the programs has used a core since it started; 0 where that cannot be seen.
+// CPU is the processor time that one of the programs has used, or 0 if that is not known.
 func (p *Plane) CPU(name string) (used time.Duration) {
 	if cmd := p.running[name]; cmd != nil {
 		if f := proc.Stat(cmd.Process.Pid); len(f) > 12 {

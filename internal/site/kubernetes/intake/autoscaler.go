@@ -15,21 +15,22 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// A cluster autoscaler adds nodes for pods that the scheduler finds no place for. Those at the gate are not among them, or it
-// would add nodes for all that ever waits. So the pool asks for what is really lacking: for each pod of who came first, one
-// is made that wants the same, may go to new nodes only, and does nothing. It goes as soon as the other has a place, and at
-// once where the scheduler needs its own.
+// A cluster autoscaler adds nodes for unschedulable pods. It ignores gated ones, or it would add
+// nodes for the whole queue. So gpupool requests only what is really lacking. For each pod at the
+// front of the queue it creates a placeholder, which has the same requests, may run only on new
+// nodes, and does nothing. The placeholder is deleted once the real pod is placed, and
+// kube-scheduler preempts it for any other pod.
 
-// askForNodes makes the pods that ask for room, and removes those that are needed no more.
-func (in *Intake) askForNodes(ctx context.Context) {
-	if in.NewGPUs == 0 && in.asked { // else some may be left from other settings
+// syncPlaceholders creates the placeholder pods that are needed, and deletes the others.
+func (in *Intake) syncPlaceholders(ctx context.Context) {
+	if in.NewGPUs == 0 && in.placeholdersSynced { // An earlier configuration may have left some.
 		return
 	}
-	want := in.lacksRoom()
+	want := in.wantedPlaceholders()
 	var have corev1.PodList
-	err := in.API.Get().Namespace(in.Namespace).Resource("pods").Param("labelSelector", podinfo.LabelRoom+"="+in.Installation).Do(ctx).Into(&have)
+	err := in.API.Get().Namespace(in.Namespace).Resource("pods").Param("labelSelector", podinfo.LabelPlaceholder+"="+in.Installation).Do(ctx).Into(&have)
 	if err != nil {
-		want = nil // it is not known who is there
+		want = nil // It is unknown which exist.
 	}
 	for i := range have.Items {
 		p := &have.Items[i]
@@ -39,7 +40,7 @@ func (in *Intake) askForNodes(ctx context.Context) {
 			err = e
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(want)) { // one that is refused keeps nobody else from having room
+	for _, name := range slices.Sorted(maps.Keys(want)) { // One that is rejected does not hold up the others.
 		p := want[name]
 		_, e := in.API.CreatePod(ctx, p)
 		if kubeapi.StatusCode(e) == http.StatusForbidden { // the PriorityClass may be missing: the server was upgraded without its manifests
@@ -50,19 +51,19 @@ func (in *Intake) askForNodes(ctx context.Context) {
 			err = e
 		}
 	}
-	if in.asked = err == nil; err != nil {
+	if in.placeholdersSynced = err == nil; err != nil {
 		in.Log.Warn("cannot request more nodes from the cluster autoscaler", "err", err)
 	}
 }
 
-// lacksRoom are the pods to make, by their names: for whole gangs, as far as the settings go.
-func (in *Intake) lacksRoom() map[string]*corev1.Pod {
-	var line, large []*podTask // the latter are too large for any node that there is, and have no task
+// wantedPlaceholders returns the placeholder pods by name: for whole gangs, up to NewGPUs.
+func (in *Intake) wantedPlaceholders() map[string]*corev1.Pod {
+	var queued, large []*podTask // the latter are too large for any node that there is, and have no task
 	for _, name := range slices.Sorted(maps.Keys(in.groups)) {
 		g := in.groups[name]
 		for _, k := range g.tasks {
 			if k.Waits && k.incompleteSince.IsZero() {
-				line = append(line, k)
+				queued = append(queued, k)
 			}
 		}
 		if g.large && len(g.free) > 0 {
@@ -70,13 +71,13 @@ func (in *Intake) lacksRoom() map[string]*corev1.Pod {
 			large = append(large, &podTask{TaskPods: members.NewTaskPods(site.Adopted{Members: len(pods)}, pods)})
 		}
 	}
-	slices.SortFunc(line, func(a, b *podTask) int { return cmp.Compare(a.Task, b.Task) })
+	slices.SortFunc(queued, func(a, b *podTask) int { return cmp.Compare(a.Task, b.Task) })
 	out, left := map[string]*corev1.Pod{}, in.NewGPUs
-	for _, k := range append(line, large...) {
+	for _, k := range append(queued, large...) {
 		pods, _ := in.Pods.GatedPodsOf(k.TaskPods)
 		gpus := 0
 		for _, p := range pods {
-			for _, n := range podinfo.AsksOf(p) { // order: a sum
+			for _, n := range podinfo.GPUsOf(p) { // order: a sum
 				gpus += n
 			}
 		}
@@ -85,8 +86,8 @@ func (in *Intake) lacksRoom() map[string]*corev1.Pod {
 		}
 		left -= gpus
 		for _, p := range pods {
-			room := in.Nodes.RoomFor(p, in.Installation)
-			out[room.Name] = room
+			placeholder := in.Nodes.PlaceholderFor(p, in.Installation)
+			out[placeholder.Name] = placeholder
 		}
 	}
 	return out

@@ -58,7 +58,7 @@ func TestRoom(t *testing.T) {
 		}}}}}
 		in.groups["a"].tasks = append(in.groups["a"].tasks, in.queued(site.Adopted{Task: work.TaskID(i + 1), Waits: true}, p))
 	}
-	in.askForNodes(t.Context())
+	in.syncPlaceholders(t.Context())
 	if want := []string{"delete gpupool-room-8", "create gpupool-room-7", "create gpupool-room-8"}; !slices.Equal(did, want) {
 		t.Errorf("%q, wanted %q", did, want)
 	}

@@ -22,7 +22,7 @@ func (in *Intake) countClaims(ctx context.Context, p *corev1.Pod) (*corev1.Pod, 
 	if current, claimed := in.Pods.GatedPod(p.UID); claimed.GPUs != nil || len(p.Spec.ResourceClaims) == 0 {
 		return cmp.Or(current, p), nil
 	}
-	all := podinfo.ClaimedGPUs{GPUs: podinfo.Asks{}}
+	all := podinfo.ClaimedGPUs{GPUs: podinfo.GPUCounts{}}
 	for _, k := range p.Spec.ResourceClaims {
 		x := in.readClaim(ctx, p.Namespace, k)
 		if x.Err != nil {

@@ -12,8 +12,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 )
 
-// Between two ticks so many tasks are explained that have just come, and as many of those that wait, each so often. That
-// costs the cluster an event for each pod.
+// Each tick explains at most explainAtOnce new tasks and as many older ones, and each task at most
+// once in explainEvery. An explanation costs the cluster one event for each pod.
 const (
 	explainTick   = 500 * time.Millisecond
 	explainAtOnce = 5
@@ -39,7 +39,7 @@ func (in *Intake) dueForExplanation() (due []*podTask) {
 	return due
 }
 
-// explain tells pods at the gate what their tasks wait for.
+// explain records on gated pods why their tasks are queued.
 func (in *Intake) explain(tasks []*podTask) {
 	if len(tasks) == 0 {
 		return

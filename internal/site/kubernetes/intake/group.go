@@ -59,7 +59,7 @@ func scope(w workload.Workload) string { return fmt.Sprint(w.UID, "/", w.Gang.Un
 
 // groupName tells a pod's group from others. A replacement with other terms is thus queued anew.
 func groupName(w workload.Workload, p *corev1.Pod) string {
-	g, terms := w.Gang, podinfo.KeyOf(p)
+	g, terms := w.Gang, podinfo.RequestKey(p)
 	if g.Uneven() {
 		terms = "uneven"
 	}
@@ -100,7 +100,7 @@ func groupName(w workload.Workload, p *corev1.Pod) string {
 // recoveredName returns the name that earlier releases gave a pod's group, if a task from the journal still waits
 // for the pod under it. That task keeps its queue position through an upgrade.
 func (in *Intake) recoveredName(w workload.Workload, p *corev1.Pod) string {
-	name := string(w.UID) + " " + podinfo.KeyOf(p) + " " + w.Path
+	name := string(w.UID) + " " + podinfo.RequestKey(p) + " " + w.Path
 	places, g := 0, in.groups[name]
 	if g == nil {
 		return ""
@@ -136,8 +136,8 @@ func (in *Intake) assignGroup(ctx context.Context, p *corev1.Pod) string {
 		in.recordEvent(p, "is waiting, because "+err.Error())
 		return ""
 	}
-	if podinfo.AsksOf(p) == nil {
-		in.pass(ctx, p, "was left to kube-scheduler, because it claims no GPUs")
+	if podinfo.GPUsOf(p) == nil {
+		in.ungateUnqueued(ctx, p, "was left to kube-scheduler, because it claims no GPUs")
 		return ""
 	}
 	if why := in.Nodes.WhyBlocked(p); why != "" { // the next resync looks again
@@ -208,7 +208,7 @@ func (in *Intake) submitGroups(ctx context.Context, names []string) {
 		if delete(in.settling, name); g == nil {
 			continue
 		}
-		if in.fillVacancies(ctx, g); in.Visits.IsAway(g.UID) || time.Since(g.refused) < in.pause {
+		if in.fillVacancies(ctx, g); in.Visits.IsAway(g.UID) || time.Since(g.refused) < in.retryPause {
 			continue
 		}
 		for {
@@ -238,8 +238,8 @@ func (in *Intake) submitGroups(ctx context.Context, names []string) {
 		}
 	}
 	made = slices.DeleteFunc(made, func(k *podTask) bool { return k.Task == 0 })
-	made = made[max(0, len(made)-explainAtOnce+in.newly):]
-	in.newly += len(made)
+	made = made[max(0, len(made)-explainAtOnce+in.explainedNew):]
+	in.explainedNew += len(made)
 	in.explain(made)
 }
 
@@ -270,7 +270,7 @@ func (in *Intake) recordSubmission(k *podTask, err error) {
 	tooLarge := k.Members > 1 && is && (g.large || refused.Code == work.CodeLimit)
 	g.refused = time.Time{}
 	if err == nil {
-		k.next = time.Now().Add(waitsHere)
+		k.nextDispatch = time.Now().Add(localWait)
 		in.Pods.Add(k.TaskPods)
 		return
 	}
@@ -286,7 +286,7 @@ func (in *Intake) recordSubmission(k *podTask, err error) {
 		g.free, g.singly, in.settling[k.Name] = append(g.free, pods...), true, true
 	default:
 		g.free, g.refused = append(g.free, pods...), time.Now()
-		in.pause += time.Duration(len(pods)) * refusedPause
+		in.retryPause += time.Duration(len(pods)) * refusedPause
 		in.refuse(pods, err)
 	}
 }
@@ -319,7 +319,7 @@ func (in *Intake) fillVacancies(ctx context.Context, g *group) {
 			whole = append(whole, k)
 		}
 	}
-	if in.Visits.IsAway(g.UID) { // they are held until it is back
+	if in.Visits.IsAway(g.UID) { // Its tasks stay on hold until the job returns.
 		return
 	}
 	for _, k := range whole {

@@ -39,8 +39,8 @@ type podTask struct {
 
 	basis inventory.Basis // of its request
 
-	next  time.Time     // when a neighbour cluster may be tried for it
-	pause time.Duration // between two such tries
+	nextDispatch  time.Time     // when a neighbour cluster may be tried for it
+	dispatchPause time.Duration // between two such tries
 }
 
 // Parts is what the intake works with.
@@ -53,7 +53,7 @@ type Parts struct {
 	Owners    *workload.Owners
 	Visits    *multicluster.Visits
 	Exporters *utilisation.Exporters
-	SeePod    func(p *corev1.Pod, gone bool) // feeds all components, as the watch does
+	UpdatePod func(p *corev1.Pod, gone bool) // feeds all components, as the watch does
 	Log       *slog.Logger
 
 	Namespace, Installation string
@@ -66,20 +66,20 @@ type Parts struct {
 // alone uses its fields.
 type Intake struct {
 	Parts
-	q         site.Queue
-	groups    map[string]*group
-	groupOf   map[types.UID]string
-	scopeOf   map[types.UID]string // of present pods whose owners have been read
-	settling  map[string]bool      // groups whose cohort may still grow
-	split     map[string]bool      // scopes of uneven gangs that cannot be placed as one task
-	lastEvent map[types.UID]string // the text of each gated pod's last event
-	events    chan podEvent        // waiting to be sent
-	newly     int                  // tasks that were explained on arrival since the last tick
-	noted     map[string]string    // what was last written on the server's ServiceAccount, by annotation
-	asked     bool                 // the autoscaler's placeholder pods are up to date
-	pause     time.Duration        // between two submissions of a rejected group
-	round     int                  // counts resyncs
-	readsLeft int                  // of the owners of incomplete gangs, until the next resync
+	q                  site.Queue
+	groups             map[string]*group
+	groupOf            map[types.UID]string
+	scopeOf            map[types.UID]string // of present pods whose owners have been read
+	settling           map[string]bool      // groups whose cohort may still grow
+	split              map[string]bool      // scopes of uneven gangs that cannot be placed as one task
+	lastEvent          map[types.UID]string // the text of each gated pod's last event
+	events             chan podEvent        // waiting to be sent
+	explainedNew       int                  // tasks that were explained on arrival since the last tick
+	annotations        map[string]string    // what was last written on the server's ServiceAccount, by annotation
+	placeholdersSynced bool                 // the autoscaler's placeholder pods are up to date
+	retryPause         time.Duration        // between two submissions of a rejected group
+	round              int                  // counts resyncs
+	readsLeft          int                  // of the owners of incomplete gangs, until the next resync
 
 	templates map[string]podinfo.ClaimedGPUs // claims and their templates, as read since the last resync
 	nodeSets  map[string][]string            // those that the latest requests name; see defineNodeSets
@@ -91,14 +91,14 @@ func New(parts Parts, q site.Queue) *Intake {
 	return &Intake{
 		Parts: parts, q: q, groups: map[string]*group{}, groupOf: map[types.UID]string{}, lastEvent: map[types.UID]string{},
 		scopeOf: map[types.UID]string{}, settling: map[string]bool{}, split: map[string]bool{},
-		events: make(chan podEvent, maxPendingEvents), noted: map[string]string{}, templates: map[string]podinfo.ClaimedGPUs{}, nodeSets: map[string][]string{},
+		events: make(chan podEvent, maxPendingEvents), annotations: map[string]string{}, templates: map[string]podinfo.ClaimedGPUs{}, nodeSets: map[string][]string{},
 	}
 }
 
 const (
 	// readsPerResync bounds the owners of incomplete gangs, and the pods, that one resync reads from the API server.
 	readsPerResync = 20
-	// refusedPause is added to intake.pause for each rejected pod, so that retries cost little however many there are.
+	// refusedPause is added to Intake.retryPause for each rejected pod, so that retries cost little however many there are.
 	refusedPause = 5 * time.Millisecond
 	// resyncEvery is how often all pods are compared with all tasks.
 	resyncEvery = 5 * time.Second
@@ -121,7 +121,7 @@ func (in *Intake) Run(ctx context.Context, wait *sync.WaitGroup) {
 		}
 		g.tasks, known[g.Path] = append(g.tasks, k), true
 	}
-	for _, path := range workload.SuspendableCollections() { // a pool that was here before may have left some, which have no pods to be known by
+	for _, path := range workload.SuspendableCollections() { // An earlier installation may have left suspended jobs, which have no pods.
 		if _, err := in.Evictor.ResumeAll(ctx, path, known); err != nil {
 			in.Log.Warn("jobs suspended by another gpupool installation may stay suspended", "kind", path, "err", err)
 		}
@@ -147,11 +147,11 @@ func (in *Intake) Run(ctx context.Context, wait *sync.WaitGroup) {
 			if time.Since(resynced) >= resyncEvery {
 				in.publish(ctx)
 				in.resync(ctx)
-				in.askForNodes(ctx)
-				in.send(ctx)
+				in.syncPlaceholders(ctx)
+				in.dispatchToNeighbours(ctx)
 				resynced = time.Now()
 			}
-			in.newly = 0
+			in.explainedNew = 0
 			in.submitGroups(ctx, slices.Sorted(maps.Keys(in.settling)))
 			if !in.Binder.IsBusy() { // in a burst, the API server's time is better spent on pods that can start
 				in.explain(in.dueForExplanation())
@@ -186,12 +186,12 @@ func (in *Intake) handleDepartures(ctx context.Context, gone []*corev1.Pod) {
 	}
 }
 
-// pass ungates a pod without queueing it.
-func (in *Intake) pass(ctx context.Context, p *corev1.Pod, why string) {
-	if o := metav1.GetControllerOf(p); o != nil && in.Visits.IsAway(o.UID) { // once it is back
+// ungateUnqueued ungates a pod without queueing it.
+func (in *Intake) ungateUnqueued(ctx context.Context, p *corev1.Pod, why string) {
+	if o := metav1.GetControllerOf(p); o != nil && in.Visits.IsAway(o.UID) { // It is ungated when its job returns.
 		return
 	}
-	err := in.Binder.Lift(ctx, p)
+	err := in.Binder.RemoveGate(ctx, p)
 	if err == nil {
 		in.recordEvent(p, why)
 	} else if kubeapi.StatusCode(err) != http.StatusNotFound {

@@ -11,36 +11,37 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/webhook"
 )
 
-// annotationUnmeasured is where doctor finds what keeps the server from knowing which GPUs idle: only it can tell.
+// annotationUnmeasured tells doctor why the server cannot measure some GPUs. Only the server can
+// find that out.
 const annotationUnmeasured = "gpupool.dev/unmeasured"
 
-// publish lists the MIG instances that the cluster has. The gate needs them, as it cannot be changed what a pod asks for
-// once it is there.
+// publish writes the cluster's MIG profiles and claimed resources on the server's ServiceAccount.
+// Admission needs them, because a pod's requests cannot be changed after its creation.
 func (in *Intake) publish(ctx context.Context) {
-	text := in.Nodes.ToClaim()
-	if err := in.note(ctx, webhook.AnnotationClaimed, text); err != nil && text != "" {
+	text := in.Nodes.ClaimedResources()
+	if err := in.annotate(ctx, webhook.AnnotationClaimed, text); err != nil && text != "" {
 		in.Log.Warn("cannot publish gpupool's device choices to the admission policy", "err", err)
 	}
-	text = in.Nodes.Instances()
-	if err := in.note(ctx, webhook.AnnotationInstances, text); err != nil && text != "" {
+	text = in.Nodes.MIGProfiles()
+	if err := in.annotate(ctx, webhook.AnnotationInstances, text); err != nil && text != "" {
 		in.Log.Warn("cannot publish the cluster's MIG profiles to the admission policy: fractional requests get a whole GPU", "err", err)
 	}
 	text = in.Exporters.Unmeasured()
-	if why, _, _ := strings.Cut(text, "\n"); why != "" && text != in.noted[annotationUnmeasured] {
+	if why, _, _ := strings.Cut(text, "\n"); why != "" && text != in.annotations[annotationUnmeasured] {
 		in.Log.Warn("GPU utilisation is unknown for some GPUs", "why", why)
 	}
-	in.note(ctx, annotationUnmeasured, text) //nolint:errcheck // the log has it, too
+	in.annotate(ctx, annotationUnmeasured, text) //nolint:errcheck // the log has it, too
 }
 
-// note writes on the server's account, if it is something else than before.
-func (in *Intake) note(ctx context.Context, annotation, text string) error {
-	if was, is := in.noted[annotation]; is && was == text {
+// annotate sets an annotation of the server's ServiceAccount, unless it has that value already.
+func (in *Intake) annotate(ctx context.Context, annotation, text string) error {
+	if was, is := in.annotations[annotation]; is && was == text {
 		return nil
 	}
 	body := fmt.Sprintf(`{"metadata":{"annotations":{%q:%q}}}`, annotation, text)
 	err := in.API.Patch(types.MergePatchType).Namespace("gpupool").Resource("serviceaccounts").Name("gpupool").Body([]byte(body)).Do(ctx).Error()
 	if err == nil || !kubeapi.IsTransient(err) {
-		in.noted[annotation] = text
+		in.annotations[annotation] = text
 	}
 	return err
 }

@@ -64,7 +64,7 @@ func (in *Intake) taskOf(name string, w workload.Workload, size int, pods ...*co
 func (in *Intake) gangRequest(g workload.Gang, size int, pods []*corev1.Pod) (work.Request, error) {
 	pods = slices.Clone(pods)
 	slices.SortStableFunc(pods, func(a, b *corev1.Pod) int {
-		return podinfo.AsksOf(b)[podinfo.ResourceGPU] - podinfo.AsksOf(a)[podinfo.ResourceGPU]
+		return podinfo.GPUsOf(b)[podinfo.ResourceGPU] - podinfo.GPUsOf(a)[podinfo.ResourceGPU]
 	})
 	r, err := in.requestFor(pods)
 	if r.Members = size; err != nil || len(pods) == size || r.QuotaMilli > 0 {
@@ -72,10 +72,10 @@ func (in *Intake) gangRequest(g workload.Gang, size int, pods []*corev1.Pod) (wo
 	}
 	for _, role := range g.Roles {
 		p := role.Pod()
-		cpuMilli, memMiB := podinfo.Largest([]*corev1.Pod{p})
+		cpuMilli, memMiB := podinfo.MaxRequests([]*corev1.Pod{p})
 		r.CPUMilli, r.MemMiB = max(r.CPUMilli, cpuMilli), max(r.MemMiB, memMiB)
 		if r.GPUs > 0 {
-			r.GPUs = max(r.GPUs, podinfo.AsksOf(p)[podinfo.ResourceGPU])
+			r.GPUs = max(r.GPUs, podinfo.GPUsOf(p)[podinfo.ResourceGPU])
 		}
 	}
 	return r, nil
@@ -94,13 +94,13 @@ func (in *Intake) requestFor(pods []*corev1.Pod) (work.Request, error) {
 	if err != nil {
 		return r, err
 	}
-	asked, _ := podinfo.AsksOf(pods[0]).Only()
+	asked, _ := podinfo.GPUsOf(pods[0]).Only()
 	mustPin := claimed && (r.IsPart() || in.Nodes.ChoosesDevices()) || r.IsPart() && asked == podinfo.ResourceGPU // see podctl.Binder.MustPin
 	if !placeable || opaque || mustPin && slices.ContainsFunc(pods, podinfo.DependsOnOtherPods) {
-		return work.Request{QuotaMilli: in.Nodes.QuotaFor(podinfo.AsksOf(pods[0])), Members: len(pods)}, nil
+		return work.Request{QuotaMilli: in.Nodes.QuotaFor(podinfo.GPUsOf(pods[0])), Members: len(pods)}, nil
 	}
 	r.Members, r.Hosts = len(pods), nodes.Names
-	r.CPUMilli, r.MemMiB = podinfo.Largest(pods)
+	r.CPUMilli, r.MemMiB = podinfo.MaxRequests(pods)
 	if len(nodes.Names) > maxInlineHosts {
 		r.Hosts, r.NodeSet = nil, fmt.Sprintf("%.8x", sha256.Sum256([]byte(nodes.Key)))
 		in.nodeSets[r.NodeSet] = nodes.Names

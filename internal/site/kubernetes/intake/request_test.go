@@ -38,7 +38,7 @@ func TestTemplates(t *testing.T) {
 		}
 		fmt.Fprint(w, `{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaimTemplate", "spec": {"spec": {"devices": {"requests": [{"name": "a", "exactly": {"deviceClassName": "net", "count": 1}}]}}}}`)
 	}), nil)
-	in.Nodes.SeeNode(kubetest.Node("one", ""), false)
+	in.Nodes.UpdateNode(kubetest.Node("one", ""), false)
 	pod := func(uid, template string) *corev1.Pod {
 		return &corev1.Pod{ObjectMeta: metav1.ObjectMeta{UID: types.UID(uid), Namespace: "research"}, Spec: corev1.PodSpec{
 			ResourceClaims: []corev1.PodResourceClaim{{ResourceClaimTemplateName: &template}},
@@ -83,8 +83,8 @@ func TestZone(t *testing.T) {
 	p.Spec.Volumes = make([]corev1.Volume, 1)
 	p.Spec.Volumes[0].PersistentVolumeClaim = &corev1.PersistentVolumeClaimVolumeSource{ClaimName: "data"}
 	in := newTestIntake(nil, q)
-	in.Nodes.SeeNode(kubetest.Node("a", "east"), false)
-	in.Nodes.SeeNode(kubetest.Node("b", "west"), false)
+	in.Nodes.UpdateNode(kubetest.Node("a", "east"), false)
+	in.Nodes.UpdateNode(kubetest.Node("b", "west"), false)
 	hindered := func(when string, want bool) {
 		if why := in.Nodes.WhyBlocked(p); (why != "") != want {
 			t.Errorf("%s: hindered by %q", when, why)
@@ -95,30 +95,30 @@ func TestZone(t *testing.T) {
 	hindered("no claim", true)
 	data := &corev1.PersistentVolumeClaim{ObjectMeta: metav1.ObjectMeta{Name: "data"}}
 	data.Spec.StorageClassName = new("disk")
-	in.Nodes.SeeVolumeClaim(data, false)
+	in.Nodes.UpdateVolumeClaim(data, false)
 	hindered("the disk is being made", true)
 	late := storagev1.VolumeBindingWaitForFirstConsumer
-	in.Nodes.SeeStorageClass(&storagev1.StorageClass{ObjectMeta: metav1.ObjectMeta{Name: "disk"}, VolumeBindingMode: &late}, false)
+	in.Nodes.UpdateStorageClass(&storagev1.StorageClass{ObjectMeta: metav1.ObjectMeta{Name: "disk"}, VolumeBindingMode: &late}, false)
 	hindered("the claim waits for its pod", false)
 	data.Spec.VolumeName = "disk"
-	in.Nodes.SeeVolumeClaim(data, false)
+	in.Nodes.UpdateVolumeClaim(data, false)
 	hindered("the watch of volumes is behind", true)
 	disk := &corev1.PersistentVolume{ObjectMeta: metav1.ObjectMeta{Name: "disk"}}
 	disk.Spec.NodeAffinity = &corev1.VolumeNodeAffinity{Required: &corev1.NodeSelector{NodeSelectorTerms: []corev1.NodeSelectorTerm{{
 		MatchExpressions: []corev1.NodeSelectorRequirement{{Key: "zone", Operator: "In", Values: []string{"west"}}},
 	}}}}
-	in.Nodes.SeeVolume(disk, false)
+	in.Nodes.UpdateVolume(disk, false)
 	hindered("bound", false)
 
 	if in.Nodes.CheckFit(p, "a") == nil || in.Nodes.CheckFit(p, "b") != nil {
 		t.Error("it is not let go to its zone alone")
 	}
-	if where := in.Nodes.RoomFor(p, "").Spec.Affinity.String(); !strings.Contains(where, "west") {
+	if where := in.Nodes.PlaceholderFor(p, "").Spec.Affinity.String(); !strings.Contains(where, "west") {
 		t.Errorf("an autoscaler may add a node in another zone: %s", where)
 	}
 	k := in.queued(site.Adopted{}, p)
 	for _, n := range []*corev1.Node{kubetest.Node("c", "east"), kubetest.Node("d", "east"), kubetest.Node("e", "west")} {
-		in.Nodes.SeeNode(n, false)
+		in.Nodes.UpdateNode(n, false)
 		in.refit(t.Context(), workload.Gang{}, k)
 	}
 	if want := []string{"b", "b e"}; !slices.Equal(q.hosts, want) {
@@ -132,13 +132,13 @@ func TestNodeSet(t *testing.T) {
 	p, q := kubetest.Pod("p", 1, 0), &amended{}
 	p.Spec.NodeSelector = map[string]string{"zone": "west"}
 	in := newTestIntake(nil, q)
-	in.Nodes.SeeNode(kubetest.Node("odd", "east"), false)
+	in.Nodes.UpdateNode(kubetest.Node("odd", "east"), false)
 	for i := range 250 {
-		in.Nodes.SeeNode(kubetest.Node(fmt.Sprint(i), "west"), false)
+		in.Nodes.UpdateNode(kubetest.Node(fmt.Sprint(i), "west"), false)
 	}
 	k := in.queued(site.Adopted{}, p)
 	in.refit(t.Context(), workload.Gang{}, k)
-	in.Nodes.SeeNode(kubetest.Node("new", "west"), false)
+	in.Nodes.UpdateNode(kubetest.Node("new", "west"), false)
 	in.refit(t.Context(), workload.Gang{}, k)
 	if set := q.sets[k.Request.NodeSet]; len(set) != 251 || slices.Contains(set, "odd") || len(q.hosts) != 1 {
 		t.Errorf("after %d amendments its set is %v", len(q.hosts), set)
@@ -153,8 +153,8 @@ func TestKubeletRestarts(t *testing.T) {
 	restarted := kubetest.Node("b", "west")
 	restarted.Status.Capacity = kubetest.Resources(map[corev1.ResourceName]int64{podinfo.ResourceGPU: 0})
 	restarted.Status.Allocatable = restarted.Status.Capacity
-	in.Nodes.SeeNode(kubetest.Node("a", "east"), false)
-	in.Nodes.SeeNode(restarted, false)
+	in.Nodes.UpdateNode(kubetest.Node("a", "east"), false)
+	in.Nodes.UpdateNode(restarted, false)
 	if r, err := in.requestFor([]*corev1.Pod{p}); err != nil || r.String() != "1 whole GPU on host b" {
 		t.Errorf("it asks for %s: %v", r, err)
 	}
@@ -167,7 +167,7 @@ func TestSharedNames(t *testing.T) {
 		n, p := kubetest.Node("n", ""), kubetest.Pod("p", 0, 0)
 		n.Status.Capacity = kubetest.Resources(map[corev1.ResourceName]int64{name: 16})
 		n.Status.Allocatable, n.Status.Conditions = n.Status.Capacity, []corev1.NodeCondition{{Type: corev1.NodeReady, Status: corev1.ConditionTrue}}
-		in.Nodes.SeeNode(n, false)
+		in.Nodes.UpdateNode(n, false)
 		p.Spec.Containers[0].Resources.Limits = kubetest.Resources(map[corev1.ResourceName]int64{name: 1})
 		if r, err := in.requestFor([]*corev1.Pod{p}); err != nil || r.QuotaMilli != milli {
 			t.Errorf("%s: it asks for %s: %v", name, r, err)
@@ -181,8 +181,8 @@ func TestSharedNames(t *testing.T) {
 // TestUnlikeGang: a gang gets the nodes that suit all its pods. Without any it is admitted by quota.
 func TestUnlikeGang(t *testing.T) {
 	in := newTestIntake(nil, nil)
-	in.Nodes.SeeNode(kubetest.Node("a", "east"), false)
-	in.Nodes.SeeNode(kubetest.Node("b", "west"), false)
+	in.Nodes.UpdateNode(kubetest.Node("a", "east"), false)
+	in.Nodes.UpdateNode(kubetest.Node("b", "west"), false)
 	free, east, west := kubetest.Pod("", 1, 1), kubetest.Pod("", 1, 4), kubetest.Pod("", 1, 2)
 	east.Spec.NodeSelector, west.Spec.NodeSelector = map[string]string{"zone": "east"}, map[string]string{"zone": "west"}
 	if r, err := in.requestFor([]*corev1.Pod{free, east, free}); err != nil || !slices.Equal(r.Hosts, []string{"a"}) || r.CPUMilli != 4000 {
@@ -206,7 +206,7 @@ func TestRequests(t *testing.T) {
 		"single": {h100 + "-MIG-3g.40gb", map[corev1.ResourceName]int64{podinfo.ResourceGPU: 2}},
 	} {
 		labels := map[string]string{podinfo.LabelProduct: x.product, "nvidia.com/gpu.memory": "81559", "nvidia.com/gpu.count": "1"}
-		in.Nodes.SeeNode(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: name, Labels: labels}, Status: corev1.NodeStatus{Capacity: kubetest.Resources(x.has)}}, false)
+		in.Nodes.UpdateNode(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: name, Labels: labels}, Status: corev1.NodeStatus{Capacity: kubetest.Resources(x.has)}}, false)
 	}
 	type limits = map[corev1.ResourceName]int64
 	for _, x := range []struct {

@@ -31,10 +31,10 @@ func (in *Intake) resync(ctx context.Context) {
 	in.readsLeft = readsPerResync
 	in.reconcileGroups(ctx, slices.Sorted(maps.Keys(in.groups)))
 	in.requeueOverdue(ctx)
-	in.pause = 0
+	in.retryPause = 0
 	for _, g := range in.groups { // order: a sum
 		if !g.refused.IsZero() {
-			in.pause += time.Duration(len(g.free)) * refusedPause
+			in.retryPause += time.Duration(len(g.free)) * refusedPause
 		}
 	}
 	in.submitShrunk(ctx)
@@ -56,7 +56,7 @@ func (in *Intake) findUnseen(ctx context.Context) {
 		var now corev1.Pod
 		err := in.API.Get().Namespace(p.Namespace).Resource("pods").Name(p.Name).Do(ctx).Into(&now)
 		if kubeapi.StatusCode(err) == http.StatusNotFound || err == nil && now.UID != p.UID {
-			in.SeePod(p, true)
+			in.UpdatePod(p, true)
 		}
 	}
 }
@@ -112,7 +112,7 @@ func (in *Intake) ungateIfUninstalled(ctx context.Context) bool {
 	}
 	in.Log.Warn("the scheduling gate was removed: leaving queued pods to kube-scheduler", "pods", len(held))
 	for _, p := range held {
-		in.pass(ctx, p, "was left to kube-scheduler, because gpupool's scheduling gate was removed")
+		in.ungateUnqueued(ctx, p, "was left to kube-scheduler, because gpupool's scheduling gate was removed")
 	}
 	for _, a := range in.q.Adopted() {
 		if a.Waits {

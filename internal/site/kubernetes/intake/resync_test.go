@@ -167,7 +167,7 @@ func newTestIntake(a *kubeapi.Client, q site.Queue) *Intake {
 	pods := members.NewTable("", "gpupool", nodes, members.Reactions{TaskEnded: func(work.TaskID) {}})
 	return New(Parts{
 		API: a, Nodes: nodes, Pods: pods, Binder: podctl.NewBinder(a, nodes, "", log), Evictor: podctl.NewEvictor(a, owners, log), Owners: owners,
-		Visits: multicluster.New(a, pods, "", log), SeePod: pods.Observe, Log: log, Namespace: "gpupool", StartTimeout: time.Hour,
+		Visits: multicluster.New(a, pods, "", log), UpdatePod: pods.Observe, Log: log, Namespace: "gpupool", StartTimeout: time.Hour,
 	}, q)
 }
 
@@ -187,7 +187,7 @@ func TestNoteAgain(t *testing.T) {
 		w.WriteHeader(http.StatusInternalServerError)
 	}), nil)
 	for range 2 {
-		if in.note(t.Context(), annotationUnmeasured, "nvidia.com/gpu") == nil {
+		if in.annotate(t.Context(), annotationUnmeasured, "nvidia.com/gpu") == nil {
 			t.Error("it is taken to be written")
 		}
 	}

@@ -13,24 +13,25 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// ToClaim are the resources whose devices the pool chooses. Instances that a device plugin offers
-// too are asked of that: a pod cannot ask in both ways.
-func (inv *Inventory) ToClaim() string {
+// ClaimedResources is the value of webhook.AnnotationClaimed: the resources whose devices gpupool
+// chooses through DRA. A profile that a device plugin offers too is left to the plugin, since a pod
+// cannot request it both ways.
+func (inv *Inventory) ClaimedResources() string {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	plugin := map[string]bool{}
 	for _, n := range inv.byName { // order: a set
-		for r := range podinfo.AsksIn(n.Status.Capacity) { // order: as above
-			plugin[string(r)] = plugin[string(r)] || n.told == nil
+		for r := range podinfo.GPUsIn(n.Status.Capacity) { // order: as above
+			plugin[string(r)] = plugin[string(r)] || n.original == nil
 		}
 	}
 	plugin[string(podinfo.ResourceGPU)] = !inv.exactDevices
 	return strings.Join(slices.DeleteFunc(slices.Sorted(maps.Keys(plugin)), func(r string) bool { return plugin[r] }), ",")
 }
 
-// Instances are the profiles that nodes offer as resources of their own, the smallest first: the name of each, thousandths
-// of a GPU, and MiB.
-func (inv *Inventory) Instances() string {
+// MIGProfiles is the value of webhook.AnnotationInstances: the profiles that nodes offer as
+// resources of their own, smallest first, each as "name thousandths MiB".
+func (inv *Inventory) MIGProfiles() string {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	type kind struct {

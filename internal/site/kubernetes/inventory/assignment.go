@@ -20,7 +20,7 @@ type Assignment struct {
 	budget *podinfo.Load // of an adopted pod, which may grow beyond it in place
 }
 
-// Carve notes whose some GPUs are. kube-scheduler counts them only once a pod has them.
+// Carve assigns GPUs to a member. kube-scheduler counts them only once its pod is bound.
 func (inv *Inventory) Carve(p driver.Part) ([]string, error) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
@@ -34,13 +34,13 @@ func (inv *Inventory) Carve(p driver.Part) ([]string, error) {
 		switch {
 		case i < 0:
 			return nil, &driver.Error{Code: driver.ErrNoDevice, Msg: "there is no GPU " + s.GPUID}
-		case !stands(n.models[n.host.GPUs[i].Model], s.Slice):
+		case !sliceExists(n.models[n.host.GPUs[i].Model], s.Slice):
 			return nil, &driver.Error{Code: driver.ErrIllegal, Msg: fmt.Sprintf("%s was requested, but gpupool does not repartition a cluster's GPUs", s.Slice)}
 		}
 		mine.GPUs = append(mine.GPUs, deviceOf(s))
 	}
 	for _, id := range mine.GPUs {
-		if o := inv.holder[id]; inv.held(id) && o != p.Owner {
+		if o := inv.holder[id]; inv.isAssigned(id) && o != p.Owner {
 			return nil, &driver.Error{Code: driver.ErrOverlap, Msg: fmt.Sprintf("%s still holds GPU %s, which is assigned to %s", o, id, p.Owner)}
 		}
 	}
@@ -105,8 +105,8 @@ func (inv *Inventory) Assignments() map[work.Owner]Assignment {
 	return maps.Clone(inv.parts)
 }
 
-// held reports whether a device is assigned. The caller holds the lock.
-func (inv *Inventory) held(id string) bool {
+// isAssigned reports whether a device is assigned. The caller holds the lock.
+func (inv *Inventory) isAssigned(id string) bool {
 	_, held := inv.holder[id]
 	return held
 }
@@ -125,7 +125,7 @@ func DevicesOf(all []driver.Slice) (names []string) {
 	return names
 }
 
-// NumbersOf are those of GPUs on their node, as a pod keeps them.
+// NumbersOf returns the value of podinfo.AnnotationNumbers for some devices.
 func NumbersOf(ids []string) string {
 	out := make([]string, len(ids))
 	for i, id := range ids {

@@ -15,8 +15,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// A node's GPUs are what NVIDIA's GPU feature discovery (GFD) and DRA driver say they are. The built-in table only
-// adds where on a board a MIG instance can stand, and a board that it lacks gets a geometry that holds what the node has.
+// A node's GPUs are what NVIDIA's GPU feature discovery (GFD) and DRA driver say they are. The
+// built-in table only adds the placements of MIG instances, and a board that it lacks gets a
+// geometry that fits what the node has.
 
 // GFD labels each resource with its name and a suffix (internal/lm/resource.go of NVIDIA/k8s-device-plugin).
 const (
@@ -60,7 +61,7 @@ func gpusIn(n *corev1.Node) (whole, cut []gpu.Model) {
 	}
 	m := nvidia.ModelNamed(a.board, podinfo.ParseCount(n.Labels[labelMemory]))
 	memory, instances, replicated := map[string]int64{}, map[string]int{}, map[string]int{}
-	for r, k := range podinfo.AsksIn(n.Status.Capacity) { // order: each is set alone
+	for r, k := range podinfo.GPUsIn(n.Status.Capacity) { // order: each is set alone
 		profile := podinfo.ProfileOf(r)
 		if profile == "" || strings.HasSuffix(string(r), ".shared") { // those are admitted by quota alone
 			continue
@@ -85,7 +86,7 @@ func gpusIn(n *corev1.Node) (whole, cut []gpu.Model) {
 // maxBoards bounds a label that no machine has.
 const maxBoards = 64
 
-// partitioned deals instances out to about so many boards.
+// partitioned distributes instances over approximately that number of boards.
 func partitioned(board gpu.Model, instances map[string]int, boards int, replicas bool) []gpu.Model {
 	cut, _ := board.CutAs(instances, boards) // none, if a name is no profile's
 	for i := range cut {

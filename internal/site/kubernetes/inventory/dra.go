@@ -20,16 +20,16 @@ import (
 // nvidia.com/gpu, or claim devices by a template. gpupool chooses MIG instances itself, and whole GPUs with
 // kubernetes.exact_devices. Otherwise kube-scheduler chooses them, and gpupool only counts.
 
-// allocation is devices that a claim has, and the pods that it has them for.
+// allocation is the devices of a ResourceClaim, and the pods that it is reserved for.
 type allocation struct {
 	namespace string
 	devices   []string
 	pods      []resourcev1.ResourceClaimConsumerReference
-	byLimit   bool // the scheduler made it for a pod that asks for nvidia.com/gpu, and is counted by that
+	byLimit   bool // kube-scheduler created it for a limit of nvidia.com/gpu, which is counted instead
 }
 
-// SeeClaim takes in which devices a claim has.
-func (inv *Inventory) SeeClaim(k *resourcev1.ResourceClaim, gone bool) {
+// UpdateResourceClaim records which devices a claim has.
+func (inv *Inventory) UpdateResourceClaim(k *resourcev1.ResourceClaim, gone bool) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	name := k.Namespace + "/" + k.Name
@@ -44,7 +44,7 @@ func (inv *Inventory) SeeClaim(k *resourcev1.ResourceClaim, gone bool) {
 		if d.Driver != podinfo.ClassGPU || d.AdminAccess != nil && *d.AdminAccess { // a monitor takes nothing
 			continue
 		}
-		if inv.allocated[d.Pool] == nil { // which is called as its node
+		if inv.allocated[d.Pool] == nil { // The pool is named after its node.
 			inv.allocated[d.Pool] = map[string]*allocation{}
 		}
 		a := inv.allocated[d.Pool][name]
@@ -68,13 +68,14 @@ func (inv *Inventory) UsesDRA(node string) bool {
 	return inv.published[node] != nil
 }
 
-// forRoom reports whether the pod only asks for a node: it goes as soon as another is placed.
-func (inv *Inventory) forRoom(a *allocation) bool {
-	return a.namespace == inv.namespace && len(a.pods) == 1 && strings.HasPrefix(a.pods[0].Name, podinfo.RoomName)
+// isPlaceholder reports whether a claim belongs to an autoscaler placeholder, which yields to any
+// real pod.
+func (inv *Inventory) isPlaceholder(a *allocation) bool {
+	return a.namespace == inv.namespace && len(a.pods) == 1 && strings.HasPrefix(a.pods[0].Name, podinfo.PlaceholderPrefix)
 }
 
-// ours reports whether the engine accounts for a claim's devices on a node, or is about to.
-func (inv *Inventory) ours(a *allocation, node string) bool {
+// isAccounted reports whether the engine accounts for a claim's devices on a node, or is about to.
+func (inv *Inventory) isAccounted(a *allocation, node string) bool {
 	return slices.ContainsFunc(a.pods, func(r resourcev1.ResourceClaimConsumerReference) bool {
 		o, managed := inv.managed[r.UID]
 		return managed && (o == work.Owner{} || inv.holdsDevices(o, node))
@@ -84,7 +85,7 @@ func (inv *Inventory) ours(a *allocation, node string) bool {
 // GPUsOfClaim counts the GPUs of a claim. Where its requests leave that open it counts the most: the
 // largest alternative, a whole GPU for an unknown MIG profile, and a whole node for "all".
 func (inv *Inventory) GPUsOfClaim(of resourcev1.DeviceClaim) podinfo.ClaimedGPUs {
-	out := podinfo.ClaimedGPUs{GPUs: podinfo.Asks{}}
+	out := podinfo.ClaimedGPUs{GPUs: podinfo.GPUCounts{}}
 	for _, r := range of.Requests {
 		if resource := ResourceFor(r); resource != "" {
 			out.GPUs[resource] += int(min(r.Exactly.Count, work.MaxGPUsPerMember))
@@ -122,10 +123,11 @@ func (inv *Inventory) mostGPUsOnNode() int {
 	return most
 }
 
-// byProfile is how NVIDIA's guides choose a MIG instance.
+// byProfile matches the selector with which NVIDIA's guides choose a MIG profile.
 var byProfile = lazyregexp.New(`^\s*device\.attributes\[['"]gpu\.nvidia\.com['"]\]\.profile\s*==\s*['"]([\w.+-]+)['"]\s*$`)
 
-// ResourceFor is the resource that a request is for some of; "" = it cannot be said so.
+// ResourceFor returns the extended resource that is equivalent to a device request, or "" if there
+// is none.
 func ResourceFor(r resourcev1.DeviceRequest) corev1.ResourceName {
 	switch x := r.Exactly; {
 	case x == nil || x.AllocationMode == resourcev1.DeviceAllocationModeAll || x.AdminAccess != nil || x.Capacity != nil:
@@ -157,7 +159,7 @@ func (inv *Inventory) AllocatedMilli() map[types.UID]int {
 			}
 			milli := 0
 			for _, d := range a.devices {
-				if at, known := p.spots[d]; at.whole {
+				if at, known := p.footprints[d]; at.whole {
 					milli += 1000
 				} else if known {
 					milli += smallestInstanceMilli
@@ -171,11 +173,12 @@ func (inv *Inventory) AllocatedMilli() map[types.UID]int {
 	return held
 }
 
-// Chosen names the devices of a program as their driver does; none where the scheduler chooses.
-func (inv *Inventory) Chosen(s runner.Spec) (names []string) {
+// ChosenDevices returns the DRA driver's names of a member's devices, or nil if kube-scheduler
+// chooses them.
+func (inv *Inventory) ChosenDevices(s runner.Spec) (names []string) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	if n := inv.byName[s.Host]; n == nil || n.told == nil {
+	if n := inv.byName[s.Host]; n == nil || n.original == nil {
 		return nil
 	}
 	for _, id := range s.Devices {
@@ -186,8 +189,9 @@ func (inv *Inventory) Chosen(s runner.Spec) (names []string) {
 	return names
 }
 
-// Vacant says who else has something of some devices. A claim has them a moment longer than its pod.
-func (inv *Inventory) Vacant(node string, devices []string, pod types.UID) error {
+// CheckUnallocated returns an error if another pod's claim overlaps some devices. A claim keeps its
+// devices a moment longer than its pod.
+func (inv *Inventory) CheckUnallocated(node string, devices []string, pod types.UID) error {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	p := inv.published[node]
@@ -196,8 +200,8 @@ func (inv *Inventory) Vacant(node string, devices []string, pod types.UID) error
 			continue
 		}
 		for _, has := range a.devices {
-			x := p.spots[has]
-			if slices.ContainsFunc(devices, func(d string) bool { return p.spots[d].card == x.card && p.spots[d].mask&x.mask != 0 }) {
+			x := p.footprints[has]
+			if slices.ContainsFunc(devices, func(d string) bool { return p.footprints[d].draGPU == x.draGPU && p.footprints[d].mask&x.mask != 0 }) {
 				return fmt.Errorf("the ResourceClaim %s has %s on node %s", name, has, node)
 			}
 		}

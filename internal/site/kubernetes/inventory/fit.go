@@ -18,7 +18,7 @@ import (
 
 // gpupool evaluates the part of kube-scheduler's filters that depends only on a pod and a node:
 // before the pod is queued, while it waits, and once more before it is ungated. The other filters
-// are left to kube-scheduler, which may then choose another node (see follow.go).
+// are left to kube-scheduler, which may then choose another node (see intake/follow.go).
 
 // WhyBlocked says what keeps a pod off every node, or "". Such a pod would hold GPUs in vain.
 func (inv *Inventory) WhyBlocked(p *corev1.Pod) string {
@@ -29,18 +29,18 @@ func (inv *Inventory) WhyBlocked(p *corev1.Pod) string {
 	}
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	_, lacks := inv.volumes.of(p)
+	_, lacks := inv.volumes.constraints(p)
 	return lacks
 }
 
 // Eligibility is the nodes that a pod's selectors, volumes and other resources allow, of those with its kind of GPU.
 type Eligibility struct {
-	All   bool     // every such node; names is then nil
+	All   bool     // every such node; Names is then nil
 	Names []string // sorted, and shared between pods
 	Key   string   // the same for pods with the same constraints
 }
 
-// maxEligibilities bounds the cache of eligibleNodes.
+// maxEligibilities bounds the cache of EligibleNodes.
 const maxEligibilities = 1000
 
 // EligibleNodes evaluates a pod against every node, once for all pods with the same constraints.
@@ -48,8 +48,8 @@ const maxEligibilities = 1000
 func (inv *Inventory) EligibleNodes(p *corev1.Pod, claimed bool) Eligibility {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	tied, _ := inv.volumes.of(p)
-	asked, _ := podinfo.AsksOf(p).Only()
+	tied, _ := inv.volumes.constraints(p)
+	asked, _ := podinfo.GPUsOf(p).Only()
 	required, other := podinfo.RequiredNodeAffinity(p), podinfo.OtherRequests(p)
 	if required == nil && len(p.Spec.NodeSelector)+len(tied)+len(other) == 0 && !claimed && podinfo.ProfileOf(asked) == "" {
 		return Eligibility{All: true}
@@ -64,8 +64,8 @@ func (inv *Inventory) EligibleNodes(p *corev1.Pod, claimed bool) Eligibility {
 			continue
 		}
 		// Only what is published can be claimed. Of that, only whole GPUs can be had by a limit too.
-		serves := claimed == (n.told != nil) || !claimed && asked == podinfo.ResourceGPU
-		if fits, err := selector.Match(n.Node); err == nil && fits && serves && shortOf(other, n.Node, nil) == "" && inv.volumes.reached(tied, n.Node) {
+		serves := claimed == (n.original != nil) || !claimed && asked == podinfo.ResourceGPU
+		if fits, err := selector.Match(n.Node); err == nil && fits && serves && shortResource(other, n.Node, nil) == "" && inv.volumes.reachableFrom(tied, n.Node) {
 			e.Names = append(e.Names, name)
 		} else {
 			e.All = false
@@ -115,18 +115,18 @@ func (inv *Inventory) CheckFit(p *corev1.Pod, node string) error {
 	if n == nil {
 		return errors.New("there is no node " + node)
 	}
-	if why := inv.whyClosed(n.Node); why != "" {
+	if why := inv.whyUnschedulable(n.Node); why != "" {
 		return fmt.Errorf("node %s accepts no pods: %s", node, why)
 	}
-	tied, _ := inv.volumes.of(p)
-	if wanted, _ := nodeaffinity.GetRequiredNodeAffinity(p).Match(n.Node); !wanted || !inv.volumes.reached(tied, n.Node) {
+	tied, _ := inv.volumes.constraints(p)
+	if wanted, _ := nodeaffinity.GetRequiredNodeAffinity(p).Match(n.Node); !wanted || !inv.volumes.reachableFrom(tied, n.Node) {
 		return fmt.Errorf("pod %s or its volumes cannot be placed on node %s", p.Name, node)
 	}
 	needs := podinfo.LoadOf(p)
-	if free, _ := inv.spare(n); needs.CPUMilli > free.CPUMilli || needs.Bytes > free.Bytes {
+	if free, _ := inv.freeLoad(n); needs.CPUMilli > free.CPUMilli || needs.Bytes > free.Bytes {
 		return fmt.Errorf("other pods are using the CPU or memory that pod %s needs on node %s", p.Name, node)
 	}
-	for r, wanted := range podinfo.AsksOf(p) { // order: any one is enough
+	for r, wanted := range podinfo.GPUsOf(p) { // order: any one is enough
 		free := podinfo.Amount(n.Status.Allocatable, r)
 		for _, x := range inv.residents[node] { // order: a sum
 			free -= x.gpus[r]
@@ -184,7 +184,7 @@ func (inv *Inventory) checkOtherResources(p *corev1.Pod, node string) error {
 	if n == nil {
 		return nil
 	}
-	short := shortOf(podinfo.OtherRequests(p), n.Node, residents)
+	short := shortResource(podinfo.OtherRequests(p), n.Node, residents)
 	for _, r := range residents { // order: any one is enough
 		if short != "" && r.other[short] > 0 && r.owner != (work.Owner{}) && !strings.HasPrefix(r.name, p.Namespace+"/") {
 			return fmt.Errorf("pods of another namespace are using the %s that pod %s needs on node %s", short, p.Name, node)

@@ -20,19 +20,19 @@ import (
 func TestWrongNode(t *testing.T) {
 	c := New("", nil, false)
 	n, p := kubetest.Node("n", ""), kubetest.Pod("p", 1, 0)
-	c.SeeNode(n, false)
+	c.UpdateNode(n, false)
 	running := kubetest.Pod("running", 8, 0)
 	running.Spec.NodeName = "n"
 	owner := work.Owner{Task: 1, Epoch: 1}
-	c.SeeResident(running, owner, false)
+	c.UpdatePod(running, owner, false)
 	c.Assign(owner, Assignment{Host: "n", GPUs: strings.Fields("n/0 n/1 n/2 n/3 n/4 n/5 n/6 n/7")})
 	n = n.DeepCopy()
 	n.Status.Allocatable = kubetest.Resources(map[corev1.ResourceName]int64{podinfo.ResourceGPU: 7})
-	c.SeeNode(n, false)
+	c.UpdateNode(n, false)
 	if v := c.verdicts(c.byName["n"]); len(v) != 1 || !strings.Contains(v[0].Why, "offers 7 of 8") {
 		t.Errorf("with a dead GPU under a pod: %+v", v)
 	}
-	c.SeeResident(running, owner, true)
+	c.UpdatePod(running, owner, true)
 	if c.CheckFit(kubetest.Pod("", 8, 0), "n") == nil || c.CheckFit(p, "n") != nil {
 		t.Error("not exactly the healthy GPUs are free")
 	}
@@ -46,7 +46,7 @@ func TestSpare(t *testing.T) {
 	c := New("", nil, false)
 	owner := work.Owner{Task: 1, Epoch: 1}
 	c.SetBudget(owner, runner.Spec{Host: "n", CPUMilli: 8000})
-	c.SeeNode(kubetest.Node("n", ""), false)
+	c.UpdateNode(kubetest.Node("n", ""), false)
 	ours, grown, placeholder, ended := kubetest.Pod("ours", 1, 8), kubetest.Pod("ours", 1, 10), kubetest.Pod("room", 0, 30), kubetest.Pod("web", 0, 4)
 	placeholder.Spec.Priority, ended.Status.Phase = new(int32(-1)), corev1.PodFailed
 	for i, x := range []struct {
@@ -55,11 +55,11 @@ func TestSpare(t *testing.T) {
 	}{{kubetest.Pod("web", 0, 4), 60, 60}, {ours, 52, 60}, {grown, 50, 58}, {placeholder, 50, 58}, {ended, 54, 62}} {
 		x.pod.Spec.NodeName = "n"
 		if x.pod.UID == "ours" {
-			c.SeeResident(x.pod, owner, false)
+			c.UpdatePod(x.pod, owner, false)
 		} else {
-			c.SeeResident(podinfo.Outline(x.pod), work.Owner{}, false)
+			c.UpdatePod(podinfo.Summary(x.pod), work.Owner{}, false)
 		}
-		if free, pools := c.spare(c.byName["n"]); free.CPUMilli != 1000*x.free || pools.CPUMilli != 1000*x.pools {
+		if free, pools := c.freeLoad(c.byName["n"]); free.CPUMilli != 1000*x.free || pools.CPUMilli != 1000*x.pools {
 			t.Errorf("step %d: %v are free and %v the pool's, wanted %d and %d CPUs", i, free, pools, x.free, x.pools)
 		}
 		if c.CheckFit(kubetest.Pod("", 1, x.free), "n") != nil || c.CheckFit(kubetest.Pod("", 1, x.free+1), "n") == nil {
@@ -79,11 +79,11 @@ func TestNoEvictionForOthers(t *testing.T) {
 	}
 	c, n := New("", nil, false), kubetest.Node("a", "east")
 	n.Status.Allocatable[corev1.ResourceEphemeralStorage] = resource.MustParse("1000Gi")
-	c.SeeNode(n, false)
-	c.SeeNode(kubetest.Node("diskless", "east"), false)
+	c.UpdateNode(n, false)
+	c.UpdateNode(kubetest.Node("diskless", "east"), false)
 	placed := withDisk("placed", "owner", 0)
 	placed.Spec.NodeName = "a"
-	c.SeeResident(placed, work.Owner{Task: 1, Epoch: 1}, false)
+	c.UpdatePod(placed, work.Owner{Task: 1, Epoch: 1}, false)
 	polite := withDisk("p", "guest", 1000)
 	polite.Spec.PreemptionPolicy = new(corev1.PreemptNever)
 	for p, refused := range map[*corev1.Pod]bool{withDisk("p", "guest", 1000): true, withDisk("p", "guest", 0): false, withDisk("p", "owner", 1000): false, polite: false} {

@@ -32,7 +32,7 @@ type Inventory struct {
 
 	mu        sync.Mutex
 	byName    map[string]*node
-	cut       int                    // nodes with MIG instances
+	migNodes  int                    // nodes with MIG instances
 	changes   int                    // counts the changes that can make other nodes eligible for a pod
 	eligible  map[string]Eligibility // a cache, cleared by each such change
 	volumes   volumes
@@ -60,14 +60,14 @@ func New(namespace string, tolerate []string, exactDevices bool) *Inventory {
 // ChoosesDevices reports whether gpupool also chooses the whole GPUs that DRA offers.
 func (inv *Inventory) ChoosesDevices() bool { return inv.exactDevices }
 
-// node is a node, and what the pool sees in it.
+// node is a Kubernetes node, and the host that it is to the engine.
 type node struct {
 	*corev1.Node
 
-	told   *corev1.Node // as the cluster tells of it, where its GPUs are published instead
-	host   gpu.HostInfo
-	models map[string]gpu.Model // of its GPUs
-	cut    bool                 // some of them are
+	original *corev1.Node // without the GPUs from ResourceSlices; nil if it uses the device plugin
+	host     gpu.HostInfo
+	models   map[string]gpu.Model // of its GPUs
+	hasMIG   bool                 // some of its GPUs are partitioned
 }
 
 // Observe lists the nodes with GPUs as hosts.
@@ -82,16 +82,16 @@ func (inv *Inventory) Observe() driver.Inventory {
 	for _, name := range slices.Sorted(maps.Keys(inv.byName)) {
 		n := inv.byName[name]
 		switch {
-		case len(n.host.GPUs) == 0 && !ours[name] && podinfo.AsksIn(n.Status.Capacity) != nil && ready(n.Node):
+		case len(n.host.GPUs) == 0 && !ours[name] && podinfo.GPUsIn(n.Status.Capacity) != nil && isReady(n.Node):
 			// Only kube-scheduler can place its GPUs. It is a host without any, as a task for quota alone needs one.
 		case len(n.host.GPUs) == 0 && !ours[name] && !hadGPUs(n.Node):
 			continue
-		case !ready(n.Node), len(n.host.GPUs) == 0: // a kubelet that has just begun tells of none, and its pods run on
+		case !isReady(n.Node), len(n.host.GPUs) == 0: // A restarted kubelet reports no GPUs while its pods keep running.
 			out.Away = append(out.Away, name)
 			continue
 		}
 		h := n.host
-		_, has := inv.spare(n)
+		_, has := inv.freeLoad(n)
 		h.CPUMilli, h.MemMiB = has.CPUMilli, has.Bytes/podinfo.MiB
 		out.Hosts = append(out.Hosts, h)
 		for _, key := range slices.Sorted(maps.Keys(n.models)) {
@@ -116,8 +116,8 @@ func hadGPUs(n *corev1.Node) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Keys(n.Status.Capacity)), podinfo.IsGPU)
 }
 
-// SeeNode takes in a node as it is now.
-func (inv *Inventory) SeeNode(n *corev1.Node, gone bool) {
+// UpdateNode records the latest state of a node.
+func (inv *Inventory) UpdateNode(n *corev1.Node, gone bool) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	inv.setNode(n, gone)
@@ -129,18 +129,18 @@ func (inv *Inventory) setNode(n *corev1.Node, gone bool) {
 	if !gone {
 		is = nodeOf(n)
 		if p := inv.published[n.Name]; p != nil && len(is.host.GPUs) == 0 {
-			p.join(is)
+			p.addTo(is)
 		}
 		inv.byName[n.Name] = is
 	}
-	if was.cut {
-		inv.cut--
+	if was.hasMIG {
+		inv.migNodes--
 	}
-	if is.cut {
-		inv.cut++
+	if is.hasMIG {
+		inv.migNodes++
 	}
-	had, has := podinfo.AsksIn(was.Status.Capacity), podinfo.AsksIn(is.Status.Capacity)
-	if !maps.Equal(had, has) || (was.told == nil) != (is.told == nil) || has != nil && !maps.Equal(was.Labels, is.Labels) {
+	had, has := podinfo.GPUsIn(was.Status.Capacity), podinfo.GPUsIn(is.Status.Capacity)
+	if !maps.Equal(had, has) || (was.original == nil) != (is.original == nil) || has != nil && !maps.Equal(was.Labels, is.Labels) {
 		inv.changes++
 		clear(inv.eligible)
 	}
@@ -148,7 +148,8 @@ func (inv *Inventory) setNode(n *corev1.Node, gone bool) {
 
 const replicasMayRepeat = "it is a replica, and two of those may be the same GPU"
 
-// nodeOf describes a node. It has the GPUs that its machine has, also those that are not allocatable now.
+// nodeOf describes a node. It lists all GPUs in its capacity, including those that are not
+// allocatable now.
 func nodeOf(n *corev1.Node) *node {
 	h := gpu.HostInfo{Name: n.Name, Labels: map[string]string{}}
 	for key, as := range map[string]string{corev1.LabelTopologyZone: "zone", "rack": "rack", "topology.kubernetes.io/rack": "rack"} { // order: one of them is set
@@ -164,7 +165,7 @@ func nodeOf(n *corev1.Node) *node {
 	if slices.ContainsFunc(cut, func(m gpu.Model) bool { return m.Replica }) {
 		h.Sharing = gpu.SharingReplicas
 	}
-	x := &node{Node: n, models: map[string]gpu.Model{}, cut: len(cut) > 0}
+	x := &node{Node: n, models: map[string]gpu.Model{}, hasMIG: len(cut) > 0}
 	for i, m := range whole {
 		h.GPUs, x.models[m.Key] = append(h.GPUs, gpu.GPUInfo{ID: DeviceID(n.Name, strconv.Itoa(i)), Model: m.Key, Capabilities: can}), m
 	}
@@ -178,7 +179,7 @@ func nodeOf(n *corev1.Node) *node {
 // DeviceID names a GPU by its node and its number there, or an instance of one.
 func DeviceID(node, number string) string { return node + "/" + number }
 
-func ready(n *corev1.Node) bool {
+func isReady(n *corev1.Node) bool {
 	return slices.ContainsFunc(n.Status.Conditions, func(c corev1.NodeCondition) bool {
 		return c.Type == corev1.NodeReady && c.Status == corev1.ConditionTrue
 	})
@@ -199,7 +200,7 @@ func (inv *Inventory) AcceptsPods(name string) bool {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	n := inv.byName[name]
-	return n != nil && inv.whyClosed(n.Node) == ""
+	return n != nil && inv.whyUnschedulable(n.Node) == ""
 }
 
 // ReadyGPUNodes lists the nodes that have GPUs and are ready, by name.
@@ -207,7 +208,7 @@ func (inv *Inventory) ReadyGPUNodes() (names []string) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(inv.byName)) {
-		if n := inv.byName[name]; len(n.host.GPUs) > 0 && ready(n.Node) {
+		if n := inv.byName[name]; len(n.host.GPUs) > 0 && isReady(n.Node) {
 			names = append(names, name)
 		}
 	}
@@ -218,8 +219,8 @@ func (inv *Inventory) ReadyGPUNodes() (names []string) {
 // otherwise as many as other pods use or the device plugin has withdrawn. Kubernetes does not say which
 // devices those are, so idle ones stand for them first.
 func (inv *Inventory) verdicts(n *node) (out []driver.Verdict) {
-	closed, cards := inv.whyClosed(n.Node), inv.closedCards(n)
-	lacks, why := inv.lacks(n)
+	closed, cards := inv.whyUnschedulable(n.Node), inv.exactGPUs(n)
+	lacks, why := inv.unavailable(n)
 	var busy []string
 	for _, g := range slices.Backward(n.host.GPUs) {
 		own, exact := cards[g.ID]
@@ -230,11 +231,11 @@ func (inv *Inventory) verdicts(n *node) (out []driver.Verdict) {
 		if own != "" || exact {
 			continue
 		}
-		if inv.held(g.ID) {
+		if inv.isAssigned(g.ID) {
 			busy = append(busy, g.ID)
 		}
 		for _, r := range resourcesOf(n, n.models[g.Model]) {
-			if free := inv.idle(g.ID, n.models[g.Model], r); lacks[r] > 0 && free > 0 {
+			if free := inv.countIdle(g.ID, n.models[g.Model], r); lacks[r] > 0 && free > 0 {
 				lacks[r] -= free
 				out = append(out, driver.Verdict{GPUID: g.ID, Do: gpu.VerdictCordon, Why: why})
 				break
@@ -249,10 +250,10 @@ func (inv *Inventory) verdicts(n *node) (out []driver.Verdict) {
 	return out
 }
 
-// lacks is how much of a node's resources the engine cannot have, and why.
-func (inv *Inventory) lacks(n *node) (lacks podinfo.Asks, why string) {
-	lacks = podinfo.Asks{}
-	for _, r := range slices.Sorted(maps.Keys(podinfo.AsksIn(n.Status.Capacity))) {
+// unavailable returns how much of each of a node's GPU resources the engine cannot use, and why.
+func (inv *Inventory) unavailable(n *node) (lacks podinfo.GPUCounts, why string) {
+	lacks = podinfo.GPUCounts{}
+	for _, r := range slices.Sorted(maps.Keys(podinfo.GPUsIn(n.Status.Capacity))) {
 		has, now := podinfo.Amount(n.Status.Capacity, r), podinfo.Amount(n.Status.Allocatable, r)
 		lacks[r] = has - now
 		if has > now {
@@ -278,11 +279,11 @@ func (inv *Inventory) lacks(n *node) (lacks podinfo.Asks, why string) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(inv.allocated[n.Name])) {
 		a, p := inv.allocated[n.Name][name], inv.published[n.Name]
-		if p == nil || a.byLimit || inv.ours(a, n.Name) {
+		if p == nil || a.byLimit || inv.isAccounted(a, n.Name) {
 			continue
 		}
 		for _, d := range a.devices {
-			if at, known := p.spots[d]; known && (!at.exact || n.told == nil) {
+			if at, known := p.footprints[d]; known && (!at.exact || n.original == nil) {
 				lacks[podinfo.ResourceGPU]++
 				why = cmp.Or(why, "the ResourceClaim "+name+" uses it, and belongs to no pod that gpupool has placed")
 			}
@@ -291,14 +292,14 @@ func (inv *Inventory) lacks(n *node) (lacks podinfo.Asks, why string) {
 	return lacks, why
 }
 
-// whyClosed says why gpupool's pods may not go to a node, or "".
-func (inv *Inventory) whyClosed(n *corev1.Node) string {
+// whyUnschedulable says why gpupool's pods may not go to a node, or "".
+func (inv *Inventory) whyUnschedulable(n *corev1.Node) string {
 	if n.Spec.Unschedulable {
 		return "the node is cordoned (kubectl uncordon " + n.Name + ")"
 	}
 	for _, t := range n.Spec.Taints {
-		if t.Effect != corev1.TaintEffectPreferNoSchedule && !slices.ContainsFunc(inv.Tolerating(nil), func(x corev1.Toleration) bool { return x.Key == t.Key }) {
-			if strings.HasPrefix(t.Key, "node.kubernetes.io/") { // it tells of trouble
+		if t.Effect != corev1.TaintEffectPreferNoSchedule && !slices.ContainsFunc(inv.WithTolerations(nil), func(x corev1.Toleration) bool { return x.Key == t.Key }) {
+			if strings.HasPrefix(t.Key, "node.kubernetes.io/") { // It reports a node condition.
 				return "the node has the taint " + t.ToString()
 			}
 			return "the node has the taint " + t.ToString() + ", which is not in kubernetes.tolerate"
@@ -310,8 +311,8 @@ func (inv *Inventory) whyClosed(n *corev1.Node) string {
 // ToleratesMore reports whether taints are tolerated beyond those for which the gate adds tolerations.
 func (inv *Inventory) ToleratesMore() bool { return len(inv.tolerate) > 0 }
 
-// Tolerating adds tolerations for the taints that keep other pods off the pool's nodes.
-func (inv *Inventory) Tolerating(has []corev1.Toleration) []corev1.Toleration {
+// WithTolerations adds tolerations for the taints that keep other pods off the pool's nodes.
+func (inv *Inventory) WithTolerations(has []corev1.Toleration) []corev1.Toleration {
 	for _, key := range append([]string{string(podinfo.ResourceGPU), podinfo.LabelManaged}, inv.tolerate...) {
 		if t := (corev1.Toleration{Key: key, Operator: corev1.TolerationOpExists}); key != "" && !slices.Contains(has, t) {
 			has = append(slices.Clip(has), t)

@@ -14,8 +14,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// shortOf names a resource of which a node has less than is wanted, beside what some pods take, or returns "".
-func shortOf(wanted podinfo.Amounts, n *corev1.Node, beside map[types.UID]resident) corev1.ResourceName {
+// shortResource names a resource of which a node has too little left beside some pods, or returns
+// "".
+func shortResource(wanted podinfo.Amounts, n *corev1.Node, beside map[types.UID]resident) corev1.ResourceName {
 	for _, r := range slices.Sorted(maps.Keys(wanted)) {
 		free := n.Status.Allocatable.Name(r, "").Value()
 		if strings.HasPrefix(string(r), podinfo.HostPortPrefix) {
@@ -34,15 +35,15 @@ func shortOf(wanted podinfo.Amounts, n *corev1.Node, beside map[types.UID]reside
 // resident is a pod on a node.
 type resident struct {
 	podinfo.Load
-	gpus     podinfo.Asks
+	gpus     podinfo.GPUCounts
 	other    podinfo.Amounts // what else it takes of the node
 	priority int32
 	name     string     // with its namespace
 	owner    work.Owner // zero: it is not gpupool's
 }
 
-// SeeResident notes what a pod takes of its node. o is its member, if it has one.
-func (inv *Inventory) SeeResident(p *corev1.Pod, o work.Owner, gone bool) {
+// UpdatePod records what a pod uses of its node. o is its member, if it has one.
+func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	ours := o != work.Owner{}
@@ -58,14 +59,14 @@ func (inv *Inventory) SeeResident(p *corev1.Pod, o work.Owner, gone bool) {
 	if node == "" {
 		return
 	}
-	r := resident{Load: podinfo.LoadOf(p), gpus: podinfo.AsksOf(p), other: podinfo.OtherRequests(p), priority: podinfo.PriorityOf(p), owner: o}
+	r := resident{Load: podinfo.LoadOf(p), gpus: podinfo.GPUsOf(p), other: podinfo.OtherRequests(p), priority: podinfo.PriorityOf(p), owner: o}
 	if ours {
 		inv.lowestPriority = min(inv.lowestPriority, r.priority)
 	}
 	if !ours && p.Spec.Priority != nil && *p.Spec.Priority < 0 { // kube-scheduler preempts it for any other pod
 		r.Load = podinfo.Load{}
 	}
-	placeholder := p.Labels[podinfo.LabelRoom] != "" && p.Namespace == inv.namespace
+	placeholder := p.Labels[podinfo.LabelPlaceholder] != "" && p.Namespace == inv.namespace
 	if gone || podinfo.IsTerminal(p) || placeholder || r.Load == (podinfo.Load{}) && r.gpus == nil && r.other == nil {
 		delete(inv.residents[node], p.UID)
 		if len(inv.residents[node]) == 0 {
@@ -82,9 +83,9 @@ func (inv *Inventory) SeeResident(p *corev1.Pod, o work.Owner, gone bool) {
 	inv.residents[node][p.UID] = r
 }
 
-// spare is what is free on a node, and what the engine has there: that and what it gave to tasks.
-// The caller holds the lock.
-func (inv *Inventory) spare(n *node) (free, pools podinfo.Load) {
+// freeLoad returns what is free on a node, and the engine's capacity there: that plus what its
+// tasks use. The caller holds the lock.
+func (inv *Inventory) freeLoad(n *node) (free, pools podinfo.Load) {
 	free = podinfo.Load{CPUMilli: n.Status.Allocatable.Cpu().MilliValue(), Bytes: n.Status.Allocatable.Memory().Value()}
 	var given podinfo.Load
 	for _, r := range inv.residents[n.Name] { // order: sums
@@ -108,7 +109,7 @@ const workerMemoryPercent = 75
 // ReserveMemory gives a worker host memory for its sleeping models. It sizes those by its limit, and the request keeps
 // the kubelet from evicting it for them. The request is lower only if other pods have left less.
 func (inv *Inventory) ReserveMemory(r *corev1.ResourceRequirements, host string) {
-	milli := int64(inv.QuotaFor(podinfo.AsksIn(r.Limits)))
+	milli := int64(inv.QuotaFor(podinfo.GPUsIn(r.Limits)))
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	n := inv.byName[host]
@@ -116,7 +117,7 @@ func (inv *Inventory) ReserveMemory(r *corev1.ResourceRequirements, host string)
 		return
 	}
 	share := n.Status.Allocatable.Memory().Value() / podinfo.MiB * cmp.Or(milli, 1000) / 1000 / int64(len(n.host.GPUs)) * workerMemoryPercent / 100
-	free, _ := inv.spare(n)
+	free, _ := inv.freeLoad(n)
 	if share > 0 {
 		r.Limits[corev1.ResourceMemory] = *resource.NewQuantity(share*podinfo.MiB, resource.BinarySI)
 		requests := corev1.ResourceList{corev1.ResourceMemory: *resource.NewQuantity(min(share, free.Bytes/podinfo.MiB)*podinfo.MiB, resource.BinarySI)}

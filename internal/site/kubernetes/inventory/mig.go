@@ -14,12 +14,12 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// productMIG stands between a GPU's name and a profile in the label of the product.
+// productMIG separates the GPU's name from the profile in the product label.
 const productMIG = "-MIG-"
 
-// resourcesOf are those that a GPU of a node is offered as.
+// resourcesOf lists the resources as which a node offers one of its GPUs.
 func resourcesOf(n *node, m gpu.Model) (out []corev1.ResourceName) {
-	if !m.CutByOthers() || n.told == nil && strings.Contains(n.Labels[podinfo.LabelProduct], productMIG) {
+	if !m.CutByOthers() || n.original == nil && strings.Contains(n.Labels[podinfo.LabelProduct], productMIG) {
 		return []corev1.ResourceName{podinfo.ResourceGPU}
 	}
 	if m.Cut == "" {
@@ -31,8 +31,8 @@ func resourcesOf(n *node, m gpu.Model) (out []corev1.ResourceName) {
 	return out
 }
 
-// stands reports whether a slice is there on a GPU of a model.
-func stands(m gpu.Model, s work.Slice) bool {
+// sliceExists reports whether a GPU of a model offers a slice.
+func sliceExists(m gpu.Model, s work.Slice) bool {
 	if s.Mode == gpu.ModeWhole {
 		return m.Cut == ""
 	}
@@ -40,7 +40,7 @@ func stands(m gpu.Model, s work.Slice) bool {
 	return s.Mode == gpu.ModeMIG && m.CutByOthers() && known && slices.Contains(p.Starts, s.Start)
 }
 
-// deviceOf names a slice: a whole GPU by its own name, and an instance by that, its profile and its place.
+// deviceOf names a slice: a whole GPU by its ID, and a MIG instance as ID/PROFILE/START.
 func deviceOf(s driver.Slice) string {
 	if s.Mode == gpu.ModeWhole {
 		return s.GPUID
@@ -48,10 +48,10 @@ func deviceOf(s driver.Slice) string {
 	return fmt.Sprintf("%s/%s/%d", s.GPUID, s.Profile, s.Start)
 }
 
-// idle is how much of a resource the pool does not use of a GPU.
-func (inv *Inventory) idle(id string, m gpu.Model, r corev1.ResourceName) (n int) {
+// countIdle counts the unassigned devices of a resource on one GPU.
+func (inv *Inventory) countIdle(id string, m gpu.Model, r corev1.ResourceName) (n int) {
 	if m.Cut == "" {
-		if inv.held(id) {
+		if inv.isAssigned(id) {
 			return 0
 		}
 		return 1
@@ -61,7 +61,7 @@ func (inv *Inventory) idle(id string, m gpu.Model, r corev1.ResourceName) (n int
 			continue
 		}
 		for _, start := range p.Starts {
-			if !inv.held(fmt.Sprintf("%s/%s/%d", id, p.Name, start)) {
+			if !inv.isAssigned(fmt.Sprintf("%s/%s/%d", id, p.Name, start)) {
 				n++
 			}
 		}
@@ -69,11 +69,11 @@ func (inv *Inventory) idle(id string, m gpu.Model, r corev1.ResourceName) (n int
 	return n
 }
 
-// LimitsFor asks the cluster for what a program was given.
-func (inv *Inventory) LimitsFor(host string, devices []string) podinfo.Asks {
+// LimitsFor returns the resource limits that request a member's devices.
+func (inv *Inventory) LimitsFor(host string, devices []string) podinfo.GPUCounts {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	out := podinfo.Asks{}
+	out := podinfo.GPUCounts{}
 	for _, id := range devices {
 		r := podinfo.ResourceGPU
 		if at := strings.Split(id, "/"); len(at) == 4 {
@@ -86,8 +86,9 @@ func (inv *Inventory) LimitsFor(host string, devices []string) podinfo.Asks {
 	return out
 }
 
-// cutsFor counts the models of GPUs that are cut and could serve a request, whatever the nodes call their instances.
-func (inv *Inventory) cutsFor(r work.Request) int {
+// countMIGModels counts the models of partitioned GPUs that could serve a request, under any
+// resource name.
+func (inv *Inventory) countMIGModels(r work.Request) int {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	r.Models = nil
@@ -102,11 +103,12 @@ func (inv *Inventory) cutsFor(r work.Request) int {
 	return len(seen)
 }
 
-// offer are the models that nodes have as a resource, the smallest first of those that are cut.
-func (inv *Inventory) offer(r corev1.ResourceName, nodes Eligibility) (whole, cut []gpu.Model) {
+// modelsOffering returns the GPU models that some nodes offer as a resource: whole ones, and
+// partitioned ones with the smallest first.
+func (inv *Inventory) modelsOffering(r corev1.ResourceName, nodes Eligibility) (whole, cut []gpu.Model) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
-	if r == podinfo.ResourceGPU && inv.cut == 0 { // as in most clusters
+	if r == podinfo.ResourceGPU && inv.migNodes == 0 { // as in most clusters
 		return nil, nil
 	}
 	for name, n := range inv.byName { // order: they are sorted

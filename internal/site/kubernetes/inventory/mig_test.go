@@ -61,7 +61,7 @@ func TestTakenInstances(t *testing.T) {
 	if got := out(); got != "" {
 		t.Errorf("nothing is taken, and the pool cannot have %s", got)
 	}
-	c.residents["n"] = map[types.UID]resident{"a": {gpus: podinfo.Asks{kind: 2}, name: "default/theirs"}}
+	c.residents["n"] = map[types.UID]resident{"a": {gpus: podinfo.GPUCounts{kind: 2}, name: "default/theirs"}}
 	if got := out(); got != "n/mig-1" {
 		t.Errorf("with two taken the pool cannot have %q", got)
 	}

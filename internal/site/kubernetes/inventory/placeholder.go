@@ -10,8 +10,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// RoomFor is the pod that asks for the room of another.
-func (inv *Inventory) RoomFor(p *corev1.Pod, installation string) *corev1.Pod {
+// PlaceholderFor returns a pod with the requests of p that fits only on a new node, and so makes a
+// cluster autoscaler add one.
+func (inv *Inventory) PlaceholderFor(p *corev1.Pod, installation string) *corev1.Pod {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	old := []string{""}
@@ -31,9 +32,9 @@ func (inv *Inventory) RoomFor(p *corev1.Pod, installation string) *corev1.Pod {
 	}
 	atOnce, no := int64(0), false
 	room := &corev1.Pod{
-		ObjectMeta: metav1.ObjectMeta{Name: podinfo.RoomName + string(p.UID), Namespace: inv.namespace, Labels: map[string]string{podinfo.LabelRoom: installation}},
+		ObjectMeta: metav1.ObjectMeta{Name: podinfo.PlaceholderPrefix + string(p.UID), Namespace: inv.namespace, Labels: map[string]string{podinfo.LabelPlaceholder: installation}},
 		Spec: corev1.PodSpec{
-			NodeSelector: p.Spec.NodeSelector, Tolerations: inv.Tolerating(p.Spec.Tolerations), TerminationGracePeriodSeconds: &atOnce, AutomountServiceAccountToken: &no, PriorityClassName: podinfo.RoomClass,
+			NodeSelector: p.Spec.NodeSelector, Tolerations: inv.WithTolerations(p.Spec.Tolerations), TerminationGracePeriodSeconds: &atOnce, AutomountServiceAccountToken: &no, PriorityClassName: podinfo.PlaceholderClass,
 			Affinity: &corev1.Affinity{NodeAffinity: &corev1.NodeAffinity{RequiredDuringSchedulingIgnoredDuringExecution: where}},
 		},
 	}
@@ -41,8 +42,8 @@ func (inv *Inventory) RoomFor(p *corev1.Pod, installation string) *corev1.Pod {
 	room.Spec.InitContainers, room.Spec.Containers = like.InitContainers, like.Containers
 	for _, all := range [][]corev1.Container{like.InitContainers, like.Containers} {
 		for i, k := range all {
-			k.Resources.Claims = nil // which it does not have; GPUs among them are limits by now (podinfo.WithGPUs)
-			all[i] = corev1.Container{Name: k.Name, Image: podinfo.RoomImage, Resources: k.Resources, RestartPolicy: k.RestartPolicy}
+			k.Resources.Claims = nil // podinfo.WithGPUs has turned claimed GPUs into limits.
+			all[i] = corev1.Container{Name: k.Name, Image: podinfo.PlaceholderImage, Resources: k.Resources, RestartPolicy: k.RestartPolicy}
 		}
 	}
 	return room

@@ -29,9 +29,9 @@ func (inv *Inventory) PreemptionPolicy(p *corev1.Pod) work.Preemption {
 // GPURequest translates a pod's GPUs into a request for some nodes. placeable is false if the engine
 // has no form for them, or if none of those nodes has them.
 func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Request, placeable bool, err error) {
-	resource, n := podinfo.AsksOf(p).Only()
+	resource, n := podinfo.GPUsOf(p).Only()
 	fraction := p.Annotations[podinfo.AnnotationGPUs]
-	whole, cut := inv.offer(resource, nodes)
+	whole, cut := inv.modelsOffering(resource, nodes)
 	switch profile := podinfo.ProfileOf(resource); {
 	case n == 0, resource == podinfo.ResourceSharedGPU, !nodes.All && len(nodes.Names) == 0, profile != "" && (n > 1 || len(cut) == 0), len(whole) == 0 && len(cut) > 0 && n > 1:
 		return r, false, nil
@@ -46,7 +46,7 @@ func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Reque
 		if err != nil {
 			return r, false, fmt.Errorf("the annotation %s must be a fraction of one GPU, such as 1/7 or 20GiB: %w", podinfo.AnnotationGPUs, err)
 		}
-	case len(whole) == 0 && len(cut) > 0: // what is called a GPU there is an instance
+	case len(whole) == 0 && len(cut) > 0: // Those nodes offer MIG instances as nvidia.com/gpu.
 		r.Profile = cut[0].Profiles[0].Name
 	}
 	r.Models = nil
@@ -58,18 +58,18 @@ func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Reque
 	if !r.IsPart() || len(r.Models) == 0 {
 		return work.Request{GPUs: n}, true, nil
 	}
-	if inv.cutsFor(r) == len(r.Models) { // then it need not be said
+	if inv.countMIGModels(r) == len(r.Models) { // No model is excluded.
 		r.Models = nil
 	}
 	return r, true, nil
 }
 
 // QuotaFor is the most that some GPUs and MIG instances can amount to, in thousandths of GPUs.
-func (inv *Inventory) QuotaFor(a podinfo.Asks) (milli int) {
+func (inv *Inventory) QuotaFor(a podinfo.GPUCounts) (milli int) {
 	for r, n := range a { // order: a sum
 		each := 0
 		if profile := strings.TrimSuffix(podinfo.ProfileOf(r), "+shared"); profile != "" {
-			_, models := inv.offer(r, Eligibility{All: true})
+			_, models := inv.modelsOffering(r, Eligibility{All: true})
 			if len(models) == 0 {
 				models = gpu.Builtin()
 			}
@@ -99,7 +99,7 @@ func (inv *Inventory) BasisOf(pods []*corev1.Pod) Basis {
 	defer inv.mu.Unlock()
 	var all []string
 	for _, p := range pods {
-		tied, _ := inv.volumes.of(p)
+		tied, _ := inv.volumes.constraints(p)
 		all = append(append(all, string(p.UID)), tied...)
 	}
 	return Basis{strings.Join(all, " "), inv.changes}
@@ -107,7 +107,7 @@ func (inv *Inventory) BasisOf(pods []*corev1.Pod) Basis {
 
 // AnyAwaitsPlugin reports whether a node that suits a pod lacks its GPUs only until the device plugin is back.
 func (inv *Inventory) AnyAwaitsPlugin(p *corev1.Pod) bool {
-	asked, _ := podinfo.AsksOf(p).Only()
+	asked, _ := podinfo.GPUsOf(p).Only()
 	nodes := inv.EligibleNodes(p, false)
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
@@ -127,6 +127,6 @@ func (inv *Inventory) RequestOnNode(p *corev1.Pod, members int) *work.Request {
 		return nil
 	}
 	r.Members = members
-	r.CPUMilli, r.MemMiB = podinfo.Largest([]*corev1.Pod{p})
+	r.CPUMilli, r.MemMiB = podinfo.MaxRequests([]*corev1.Pod{p})
 	return &r
 }

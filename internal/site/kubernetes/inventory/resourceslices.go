@@ -15,10 +15,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// NVIDIA's DRA driver publishes a device for each whole GPU and each MIG instance. Where it makes
-// instances on demand, it publishes one for each profile at each place. Those overlap.
+// NVIDIA's DRA driver publishes a device for each whole GPU and each MIG instance. If it creates
+// instances on demand, it publishes one for each profile at each placement, and those overlap.
 
-// device is what is kept of one: a node has hundreds, of kilobytes each.
+// device is what is cached of a published device. A node has hundreds, of several kilobytes each.
 type device struct {
 	name    string // gpu-3, or gpu-3-mig-1g10gb-19-4
 	gpu     string // UUID of the GPU that it is, or is a part of
@@ -69,10 +69,10 @@ func devicesIn(s *resourcev1.ResourceSlice) (out []device) {
 
 // published are the GPUs of a node in ResourceSlices.
 type published struct {
-	slices map[string]resourceSlice
-	cards  []*card
-	spots  map[string]spot   // by the names of devices
-	names  map[string]string // of the devices that the pool chooses, by what it calls them (deviceOf)
+	slices     map[string]resourceSlice
+	gpus       []*draGPU
+	footprints map[string]footprint // by the names of devices
+	names      map[string]string    // the driver's names of the devices that gpupool chooses, by deviceOf
 }
 
 type resourceSlice struct {
@@ -80,27 +80,27 @@ type resourceSlice struct {
 	devices []device
 }
 
-// card is a GPU that is published.
-type card struct {
+// draGPU is a GPU in a ResourceSlice.
+type draGPU struct {
 	id    string
 	model gpu.Model
 	share bool   // it is one of several replicas of a GPU
-	exact bool   // the pool chooses its devices; else the scheduler does, and the pool counts
+	exact bool   // gpupool chooses its devices; otherwise kube-scheduler does, and gpupool only counts
 	taint string // as of a device
 }
 
-// spot is what a device takes of its GPU.
-type spot struct {
-	*card
-	mask  gpu.Mask
-	whole bool   // it is a GPU, not a MIG instance
-	given string // what the pool calls it; "" = the pool never chooses it
+// footprint is what a device occupies of its GPU.
+type footprint struct {
+	*draGPU
+	mask     gpu.Mask
+	whole    bool   // it is a GPU, not a MIG instance
+	deviceID string // as from deviceOf; empty if gpupool never chooses it
 }
 
-const allOfIt = ^gpu.Mask(0)
+const wholeMask = ^gpu.Mask(0)
 
-// SeeSlice takes in what a DRA driver publishes of a node.
-func (inv *Inventory) SeeSlice(s *resourcev1.ResourceSlice, gone bool) {
+// UpdateResourceSlice records what a DRA driver publishes of a node.
+func (inv *Inventory) UpdateResourceSlice(s *resourcev1.ResourceSlice, gone bool) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	if s.Spec.Driver != podinfo.ClassGPU || s.Spec.NodeName == nil {
@@ -115,18 +115,18 @@ func (inv *Inventory) SeeSlice(s *resourcev1.ResourceSlice, gone bool) {
 	if p.slices[s.Name] = (resourceSlice{s.Spec.Pool, devicesIn(s)}); gone {
 		delete(p.slices, s.Name)
 	}
-	s.Spec.Devices, s.Spec.SharedCounters = nil, nil // the watch keeps it, and tells only of its end
-	p.read(name, inv.exactDevices)
+	s.Spec.Devices, s.Spec.SharedCounters = nil, nil // The informer caches it, and only its deletion needs the cached copy.
+	p.rebuild(name, inv.exactDevices)
 	if n := inv.byName[name]; n != nil {
-		inv.setNode(cmp.Or(n.told, n.Node), false)
+		inv.setNode(cmp.Or(n.original, n.Node), false)
 	} else if len(p.slices) == 0 {
 		delete(inv.published, name)
 	}
 }
 
-// read makes out which GPUs there are. What is being written anew is as before until it is complete.
-// When all is gone, as while the driver is replaced, the GPUs are still the node's, and not offered.
-func (p *published) read(node string, exact bool) {
+// rebuild derives a node's GPUs from its slices. An incomplete generation changes nothing. If all
+// slices are gone, as during an upgrade of the driver, the node keeps its GPUs but offers none.
+func (p *published) rebuild(node string, exact bool) {
 	var last resourcev1.ResourcePool
 	var devices []device
 	var read int64
@@ -140,7 +140,7 @@ func (p *published) read(node string, exact bool) {
 	}
 	switch {
 	case read == 0:
-		for _, k := range p.cards {
+		for _, k := range p.gpus {
 			k.taint = "the DRA driver on its node publishes no devices"
 		}
 		return
@@ -152,7 +152,7 @@ func (p *published) read(node string, exact bool) {
 	for _, d := range devices {
 		of[d.gpu] = append(of[d.gpu], d)
 	}
-	p.cards, p.spots, p.names = nil, map[string]spot{}, map[string]string{}
+	p.gpus, p.footprints, p.names = nil, map[string]footprint{}, map[string]string{}
 	counted := 0
 	for _, d := range devices {
 		if d != of[d.gpu][0] {
@@ -160,7 +160,7 @@ func (p *published) read(node string, exact bool) {
 		}
 		if d.shares > 1 { // as with the device plugin's time-slicing, each share counts as a GPU
 			for range d.shares {
-				p.add(&card{id: DeviceID(node, "share-"+strconv.Itoa(len(p.cards))), share: true}, of[d.gpu][:1])
+				p.add(&draGPU{id: DeviceID(node, "share-"+strconv.Itoa(len(p.gpus))), share: true}, of[d.gpu][:1])
 			}
 			continue
 		}
@@ -170,34 +170,34 @@ func (p *published) read(node string, exact bool) {
 		} else if !exact {
 			number, counted = strconv.Itoa(counted), counted+1
 		}
-		p.add(&card{id: DeviceID(node, number), exact: exact || d.profile != ""}, of[d.gpu])
+		p.add(&draGPU{id: DeviceID(node, number), exact: exact || d.profile != ""}, of[d.gpu])
 	}
 }
 
-// add takes in a GPU with its devices. If it can be had whole, that is the first. A GPU whose
-// instances are not understood is left to the scheduler.
-func (p *published) add(k *card, all []device) {
+// add records a GPU with its devices, of which the whole GPU, if offered, is the first. A GPU whose
+// instances are not understood is left to kube-scheduler.
+func (p *published) add(k *draGPU, all []device) {
 	if k.model = modelOf(all, k.exact); k.model.Key == "" {
 		return
 	}
-	p.cards = append(p.cards, k)
+	p.gpus = append(p.gpus, k)
 	met := map[string]int{}
 	for _, d := range all {
-		at := spot{card: k, mask: allOfIt, whole: d.profile == ""}
+		at := footprint{draGPU: k, mask: wholeMask, whole: d.profile == ""}
 		switch profile, known := k.model.Profile(d.profile); {
 		case d.profile == "" && k.exact:
-			at.given = k.id
+			at.deviceID = k.id
 		case known && k.model.CutByOthers():
-			if !k.model.OnDemand { // any place will do for one that stands, as none overlap
+			if !k.model.OnDemand { // Static instances never overlap, so any placement will do.
 				d.start = profile.Starts[met[d.profile]]
 				met[d.profile]++
 			}
 			if slices.Contains(profile.Starts, d.start) {
-				at.mask, at.given = profile.Mask(d.start), fmt.Sprintf("%s/%s/%d", k.id, d.profile, d.start)
+				at.mask, at.deviceID = profile.Mask(d.start), fmt.Sprintf("%s/%s/%d", k.id, d.profile, d.start)
 			}
 		}
-		if p.spots[d.name] = at; at.given != "" {
-			p.names[at.given] = d.name
+		if p.footprints[d.name] = at; at.deviceID != "" {
+			p.names[at.deviceID] = d.name
 		}
 		k.taint = cmp.Or(k.taint, d.taint)
 	}
@@ -238,35 +238,35 @@ func modelOf(all []device, exact bool) gpu.Model {
 	return gpu.Model{}
 }
 
-// join gives a node its GPUs, as if the device plugin told of them.
-func (p *published) join(n *node) {
+// addTo adds the published GPUs to a node, as if a device plugin had reported them.
+func (p *published) addTo(n *node) {
 	with := *n.Node
-	n.told, n.Node = n.Node, &with
-	has, offers := podinfo.Asks{}, podinfo.Asks{}
-	for _, k := range p.cards {
+	n.original, n.Node = n.Node, &with
+	has, offers := podinfo.GPUCounts{}, podinfo.GPUCounts{}
+	for _, k := range p.gpus {
 		can := podCapabilities()
 		if k.share {
 			n.host.Sharing, can.NoMultiGPU = gpu.SharingReplicas, replicasMayRepeat
 		}
 		n.host.GPUs, n.models[k.model.Key] = append(n.host.GPUs, gpu.GPUInfo{ID: k.id, Model: k.model.Key, Capabilities: can}), k.model
 		for _, r := range resourcesOf(n, k.model) {
-			if has[r]++; k.exact || k.taint == "" { // see closedCards
+			if has[r]++; k.exact || k.taint == "" { // see exactGPUs
 				offers[r]++
 			}
 		}
 	}
-	with.Status.Capacity, with.Status.Allocatable = has.Beside(with.Status.Capacity), offers.Beside(with.Status.Allocatable)
+	with.Status.Capacity, with.Status.Allocatable = has.AddedTo(with.Status.Capacity), offers.AddedTo(with.Status.Allocatable)
 }
 
-// closedCards has each GPU of a node whose devices the pool chooses, and why it cannot be had; "" =
-// it can. The caller holds the lock.
-func (inv *Inventory) closedCards(n *node) map[string]string {
+// exactGPUs maps each GPU of a node whose devices gpupool chooses to the reason that it is
+// unavailable, or to "". The caller holds the lock.
+func (inv *Inventory) exactGPUs(n *node) map[string]string {
 	p := inv.published[n.Name]
-	if n.told == nil || len(p.names) == 0 {
+	if n.original == nil || len(p.names) == 0 {
 		return nil
 	}
 	out := map[string]string{}
-	for _, k := range p.cards {
+	for _, k := range p.gpus {
 		if k.exact {
 			out[k.id] = k.taint
 		}
@@ -274,7 +274,7 @@ func (inv *Inventory) closedCards(n *node) map[string]string {
 	for _, name := range slices.Sorted(maps.Keys(inv.allocated[n.Name])) {
 		a := inv.allocated[n.Name][name]
 		for _, d := range a.devices {
-			if at, known := p.spots[d]; known && at.exact && !inv.forRoom(a) && (!inv.ours(a, n.Name) || !inv.held(at.given)) {
+			if at, known := p.footprints[d]; known && at.exact && !inv.isPlaceholder(a) && (!inv.isAccounted(a, n.Name) || !inv.isAssigned(at.deviceID)) {
 				out[at.id] = "the ResourceClaim " + name + " has " + d + ", which gpupool did not assign to it"
 			}
 		}

@@ -21,7 +21,7 @@ import (
 // TestPublished: which GPUs a node has in ResourceSlices, while they are written anew, ail, or are gone with their driver.
 func TestPublished(t *testing.T) {
 	c := New("", nil, false)
-	c.SeeNode(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "n"}}, false)
+	c.UpdateNode(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "n"}}, false)
 	slice := func(name string, generation, of int64, devices ...string) *resourcev1.ResourceSlice {
 		on := "n"
 		s := &resourcev1.ResourceSlice{ObjectMeta: metav1.ObjectMeta{Name: name}, Spec: resourcev1.ResourceSliceSpec{
@@ -57,14 +57,14 @@ func TestPublished(t *testing.T) {
 		{"so is the other", slice("b", 2, 2), true, "3 0"},
 		{"the driver is back", slice("c", 1, 1, "gpu 0"), false, "1 1"},
 	} {
-		c.SeeSlice(x.s, x.gone)
+		c.UpdateResourceSlice(x.s, x.gone)
 		n := c.byName["n"]
 		got := fmt.Sprint(len(n.host.GPUs), podinfo.Amount(n.Status.Allocatable, podinfo.ResourceGPU))
 		if got != x.want || slices.ContainsFunc(slices.Sorted(maps.Keys(n.models)), func(key string) bool { return key != "H100-80GB" }) {
 			t.Errorf("%s: %s of %v, wanted %s", x.name, got, slices.Sorted(maps.Keys(n.models)), x.want)
 		}
-		if x.want == "3 2" && (c.published["n"].spots["mig-of-gpu-2"].mask != allOfIt || c.published["n"].spots["mig-of-another"].card != nil) {
-			t.Errorf("%s: %v hold whole GPUs", x.name, c.published["n"].spots)
+		if x.want == "3 2" && (c.published["n"].footprints["mig-of-gpu-2"].mask != wholeMask || c.published["n"].footprints["mig-of-another"].draGPU != nil) {
+			t.Errorf("%s: %v hold whole GPUs", x.name, c.published["n"].footprints)
 		}
 	}
 }
@@ -72,7 +72,7 @@ func TestPublished(t *testing.T) {
 // TestGPUsOfClaim: every claim for GPUs is counted, at the most that it can amount to.
 func TestGPUsOfClaim(t *testing.T) {
 	c := New("", nil, false)
-	c.SeeNode(kubetest.Node("n", ""), false)
+	c.UpdateNode(kubetest.Node("n", ""), false)
 	type exact = resourcev1.ExactDeviceRequest
 	selected := []resourcev1.DeviceSelector{{CEL: &resourcev1.CELDeviceSelector{Expression: "true"}}}
 	for name, x := range map[string]struct {
@@ -136,7 +136,7 @@ func TestModelOf(t *testing.T) {
 // TestVacant: nobody but the pool keeps a device that it allocates from being given twice.
 func TestVacant(t *testing.T) {
 	p := &published{slices: map[string]resourceSlice{"a": {devices: slices.Concat(onDemand("gpu-0"), onDemand("gpu-1"))}}}
-	p.read("n", true)
+	p.rebuild("n", true)
 	for _, x := range []struct {
 		has, wants string
 		free       bool
@@ -151,10 +151,10 @@ func TestVacant(t *testing.T) {
 	} {
 		a := &allocation{devices: []string{x.has}, pods: []resourcev1.ResourceClaimConsumerReference{{UID: "first"}}}
 		c := &Inventory{published: map[string]*published{"n": p}, allocated: map[string]map[string]*allocation{"n": {"a/b": a}}}
-		if err := c.Vacant("n", []string{x.wants}, "second"); (err == nil) != x.free {
+		if err := c.CheckUnallocated("n", []string{x.wants}, "second"); (err == nil) != x.free {
 			t.Errorf("%s beside %s: %v", x.wants, x.has, err)
 		}
-		if err := c.Vacant("n", []string{x.wants}, "first"); err != nil {
+		if err := c.CheckUnallocated("n", []string{x.wants}, "first"); err != nil {
 			t.Errorf("a pod is in its own way: %v", err)
 		}
 	}
@@ -173,8 +173,8 @@ func TestConsumableShares(t *testing.T) {
 				Capacity:   map[resourcev1.QualifiedName]resourcev1.DeviceCapacity{"memory": {Value: resource.MustParse("81559Mi")}, "shares": {Value: resource.MustParse("4")}},
 			})
 		}
-		inv.SeeNode(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "n"}}, false)
-		inv.SeeSlice(s, false)
+		inv.UpdateNode(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "n"}}, false)
+		inv.UpdateResourceSlice(s, false)
 		n := inv.byName["n"]
 		if len(n.host.GPUs) != 8 || n.host.Sharing != gpu.SharingReplicas || podinfo.Amount(n.Status.Allocatable, podinfo.ResourceGPU) != 8 {
 			t.Errorf("exact %t: %+v offers %v", exact, n.host, n.Status.Allocatable)

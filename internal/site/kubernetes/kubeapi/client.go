@@ -22,8 +22,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/webhook"
 )
 
-// Client speaks to the apiserver about nodes, pods and events. It knows the types of the core group, and of two more:
-// client-go's clientset knows all there are, and is ten times as large (docs/adr/018-kubernetes.md).
+// Client is a REST client for the core, resource and storage API groups. client-go's clientset
+// knows all groups, and is ten times as large (docs/adr/018-kubernetes.md).
 type Client struct {
 	*rest.RESTClient
 	DRA        *rest.RESTClient // for resource.k8s.io
@@ -82,7 +82,7 @@ func (a *Client) GetJSON(ctx context.Context, path string) ([]byte, error) {
 	return a.Get().RequestURI(path).SetHeader("Accept", runtime.ContentTypeJSON).DoRaw(ctx)
 }
 
-// CreatePod makes a pod. One of that name that is there already is no error.
+// CreatePod creates a pod, or returns the existing one of that name.
 func (a *Client) CreatePod(ctx context.Context, p *corev1.Pod) (*corev1.Pod, error) {
 	p, err := a.ownedByInstallation(ctx, p)
 	var made corev1.Pod
@@ -113,7 +113,8 @@ func (a *Client) ownedByInstallation(ctx context.Context, p *corev1.Pod) (*corev
 	return p, err
 }
 
-// DeletePod deletes a pod, and lets it have so long to end. One that is gone is no error, nor is another of its name.
+// DeletePod deletes a pod with a grace period. It is no error if the pod is gone, or has been
+// replaced.
 func (a *Client) DeletePod(ctx context.Context, p *corev1.Pod, seconds int64) error {
 	o := metav1.DeleteOptions{GracePeriodSeconds: &seconds}
 	if p.UID != "" {
@@ -131,7 +132,7 @@ func (a *Client) PatchPod(ctx context.Context, p *corev1.Pod, body []byte, parts
 	return a.Patch(types.StrategicMergePatchType).Namespace(p.Namespace).Resource("pods").Name(p.Name).SubResource(parts...).Body(body).Do(ctx).Error()
 }
 
-// StatusCode says what an HTTP status was, or 0.
+// StatusCode returns the HTTP status of an API error, or 0.
 func StatusCode(err error) int32 {
 	var s apierrors.APIStatus
 	if errors.As(err, &s) {

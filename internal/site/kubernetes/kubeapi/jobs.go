@@ -11,10 +11,10 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 )
 
-// MergePatch is a merge patch.
+// MergePatch is a JSON object, as a patch or a part of one.
 type MergePatch = map[string]any
 
-// ListJobs lists those with a label, in one namespace or in all.
+// ListJobs lists the Jobs that match a label selector, in one namespace or, with "", in all.
 func (a *Client) ListJobs(ctx context.Context, namespace, label string) (out []*batchv1.Job, err error) {
 	var l batchv1.JobList
 	text, err := a.Get().AbsPath(jobsPath(namespace)).Param("labelSelector", label).SetHeader("Accept", "application/json").DoRaw(ctx)
@@ -48,7 +48,7 @@ func (a *Client) CreateJob(ctx context.Context, j *batchv1.Job) (*batchv1.Job, e
 	return &made, json.Unmarshal(text, &made)
 }
 
-// PatchJob changes this very job, and no other of its name.
+// PatchJob applies a merge patch to a Job. It fails if another Job has taken its name.
 func (a *Client) PatchJob(ctx context.Context, j *batchv1.Job, what MergePatch) error {
 	meta, _ := what["metadata"].(MergePatch) // it may have none yet
 	if meta == nil {
@@ -62,7 +62,7 @@ func (a *Client) PatchJob(ctx context.Context, j *batchv1.Job, what MergePatch) 
 	return a.Patch(types.MergePatchType).AbsPath(jobsPath(j.Namespace), j.Name).Body(body).Do(ctx).Error()
 }
 
-// DeleteJob deletes a job, which goes once its pods are gone.
+// DeleteJob deletes a Job in the foreground, so that it exists until its pods are gone.
 func (a *Client) DeleteJob(ctx context.Context, j *batchv1.Job) error {
 	if j.DeletionTimestamp != nil {
 		return nil

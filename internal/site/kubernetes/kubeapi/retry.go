@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// Retry asks the cluster again for what it did not answer, as long as there is time: it may have been done.
+// Retry repeats a call after transient errors, with exponential backoff, until ctx ends. The call
+// must be idempotent, since one without a response may have succeeded.
 func Retry(ctx context.Context, ask func() error) error {
 	for pause := 50 * time.Millisecond; ; pause = min(2*pause, 2*time.Second) {
 		err := ask()
@@ -22,8 +23,8 @@ func Retry(ctx context.Context, ask func() error) error {
 	}
 }
 
-// IsTransient reports whether another try may help. An apiserver that has just begun knows no rights yet: then it says that an
-// account cannot do this or that, as it does where the rights are missing.
+// IsTransient reports whether a retry may help. That includes RBAC denials, because an API server
+// that has just started denies everything in the same words until it has loaded its roles.
 func IsTransient(err error) bool {
 	switch c := StatusCode(err); c {
 	case 0, http.StatusTooManyRequests:

@@ -11,35 +11,35 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// seeGate takes in a pod as it is now, and reports whether it is still gated. member says that it
-// carries the annotations of one.
-func (t *Table) seeGate(p *corev1.Pod, gone, member bool) bool {
-	waited := t.waits[p.UID] != nil
+// updateGate records a pod's latest state, and reports whether it is still gated. member says that
+// it carries the annotations of one.
+func (t *Table) updateGate(p *corev1.Pod, gone, member bool) bool {
+	waited := t.gated[p.UID] != nil
 	if !gone && podinfo.IsGated(p) {
-		if t.there[p.UID] && !waited { // this is older than the answer to the patch that ungated it
+		if t.live[p.UID] && !waited { // this is older than the answer to the patch that ungated it
 			return true
 		}
-		t.there[p.UID], t.waits[p.UID] = true, podinfo.WithGPUs(p, t.claimed[p.UID].GPUs)
+		t.live[p.UID], t.gated[p.UID] = true, podinfo.WithGPUs(p, t.claimed[p.UID].GPUs)
 		if !waited {
-			t.noteArrived(t.waits[p.UID])
+			t.noteArrived(t.gated[p.UID])
 		}
 		return true
 	}
 	if gone || !member && len(p.Spec.SchedulingGates) == 0 {
-		delete(t.there, p.UID)
+		delete(t.live, p.UID)
 	} else if member {
-		t.there[p.UID] = true
+		t.live[p.UID] = true
 	}
 	if waited && (gone || p.DeletionTimestamp != nil) {
-		t.noteLeft(p)
+		t.noteDeparted(p)
 	}
-	delete(t.waits, p.UID)
+	delete(t.gated, p.UID)
 	delete(t.claimed, p.UID)
 	return false
 }
 
-// seePresence keeps the list of pods from which it is judged whether a controller will create more.
-func (t *Table) seePresence(p *corev1.Pod, gone bool) {
+// updatePresence keeps the list of pods from which it is judged whether a controller will create more.
+func (t *Table) updatePresence(p *corev1.Pod, gone bool) {
 	if gone || p.DeletionTimestamp != nil || p.Status.Phase == corev1.PodFailed || len(p.OwnerReferences) == 0 {
 		if delete(t.present[p.Namespace], p.UID); len(t.present[p.Namespace]) == 0 {
 			delete(t.present, p.Namespace)
@@ -59,7 +59,7 @@ func (t *Table) noteArrived(p *corev1.Pod) {
 	}
 }
 
-func (t *Table) noteLeft(p *corev1.Pod) {
+func (t *Table) noteDeparted(p *corev1.Pod) {
 	if t.queue != nil {
 		t.pending.Departed = append(t.pending.Departed, p)
 		t.notify()
@@ -72,7 +72,7 @@ func (t *Table) notify() {
 	t.changed = make(chan struct{})
 }
 
-// Changes is what has happened to pods since the intake last looked.
+// Changes is what has happened to pods since the last TakeChanges.
 type Changes struct {
 	Arrived   []*corev1.Pod   // at the gate
 	Departed  []*corev1.Pod   // from their tasks
@@ -84,7 +84,7 @@ type Changes struct {
 func (t *Table) Open(q site.Queue) []*TaskPods {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.queue, t.pending.Arrived = q, slices.Collect(maps.Values(t.waits))
+	t.queue, t.pending.Arrived = q, slices.Collect(maps.Values(t.gated))
 	return slices.Collect(maps.Values(t.tasks))
 }
 
@@ -108,14 +108,14 @@ func (t *Table) ArriveAgain(p *corev1.Pod) {
 func (t *Table) Reconsider(p *corev1.Pod) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.noteLeft(p)
+	t.noteDeparted(p)
 }
 
 // GatedPod returns a pod and what its claims amount to, or nil if it is not at the gate.
 func (t *Table) GatedPod(uid types.UID) (p *corev1.Pod, claimed podinfo.ClaimedGPUs) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.waits[uid], t.claimed[uid]
+	return t.gated[uid], t.claimed[uid]
 }
 
 // IsGated reports whether a pod is at the gate.
@@ -128,14 +128,14 @@ func (t *Table) IsGated(uid types.UID) bool {
 func (t *Table) AllGated() []*corev1.Pod {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return slices.Collect(maps.Values(t.waits))
+	return slices.Collect(maps.Values(t.gated))
 }
 
 // CountGated returns the number of pods at the gate.
 func (t *Table) CountGated() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return len(t.waits)
+	return len(t.gated)
 }
 
 // SetClaimed records what a gated pod's claims amount to, and returns a copy that asks for those GPUs as limits.
@@ -143,8 +143,8 @@ func (t *Table) SetClaimed(p *corev1.Pod, claimed podinfo.ClaimedGPUs) *corev1.P
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p = podinfo.WithGPUs(p, claimed.GPUs)
-	if t.waits[p.UID] != nil {
-		t.claimed[p.UID], t.waits[p.UID] = claimed, p
+	if t.gated[p.UID] != nil {
+		t.claimed[p.UID], t.gated[p.UID] = claimed, p
 	}
 	return p
 }

@@ -20,7 +20,7 @@ func (t *Table) Begin(s runner.Spec) (pod *corev1.Pod, known bool) {
 	if m := t.members[s.ID]; m != nil {
 		return m.pod, true
 	}
-	t.members[s.ID] = &member{spec: s, since: time.Now(), news: make(chan struct{})}
+	t.members[s.ID] = &member{spec: s, since: time.Now(), updated: make(chan struct{})}
 	return nil, false
 }
 
@@ -37,7 +37,7 @@ func (t *Table) change(id runner.ID, f func(*member)) {
 func (t *Table) Refuse(id runner.ID, why error) {
 	t.change(id, func(m *member) {
 		m.refused, m.exit = why.Error(), &runner.Exit{Code: 126, Ended: time.Now()}
-		m.changed()
+		m.notify()
 	})
 }
 
@@ -51,7 +51,7 @@ func (t *Table) FailStart(id runner.ID, err error) {
 	t.change(id, func(m *member) {
 		if m.exit == nil {
 			m.exit = &runner.Exit{Down: true, Lost: err.Error(), Ended: time.Now()}
-			m.changed()
+			m.notify()
 			t.memberEnded(id, m)
 		}
 	})
@@ -68,11 +68,12 @@ func (t *Table) RelayToken(id runner.ID) (token string) {
 	return token
 }
 
-// NoteStarted takes in a pod that has just been created or ungated, unless the watch has delivered it already.
+// NoteStarted records a pod that has just been created or ungated, unless the informer has
+// delivered it already.
 func (t *Table) NoteStarted(id runner.ID, pod *corev1.Pod) {
 	t.change(id, func(m *member) {
 		if m.pod == nil || m.pod.UID != pod.UID {
-			t.see(pod, false)
+			t.update(pod, false)
 			m.unseen = 1
 		}
 	})
@@ -81,7 +82,7 @@ func (t *Table) NoteStarted(id runner.ID, pod *corev1.Pod) {
 // GiveUp notes that a member's unbound pod is about to be removed, and says what it waited for.
 func (t *Table) GiveUp(id runner.ID) (why string) {
 	t.change(id, func(m *member) {
-		why = m.why()
+		why = m.waitReason()
 		t.markStopped(id, m)
 	})
 	return cmp.Or(why, "it has not responded yet")
@@ -105,10 +106,10 @@ func (t *Table) Stop(id runner.ID) (pod *corev1.Pod, alone bool, err error) {
 		return nil, false, nil
 	}
 	t.markStopped(id, m)
-	t.endAbsent(id, m)
+	t.endVacant(id, m)
 	if m.awaited {
 		m.exit = &runner.Exit{Code: 143, Signal: "SIGTERM", Ended: time.Now()}
-		m.changed()
+		m.notify()
 		t.memberEnded(id, m)
 		t.notify()
 	}
@@ -122,7 +123,7 @@ func (t *Table) Stop(id runner.ID) (pod *corev1.Pod, alone bool, err error) {
 }
 
 // WhyStopping asks the engine why a task is being stopped. While the server starts, only what
-// Recover was told is known.
+// Restore was given is known.
 func (t *Table) WhyStopping(task work.TaskID) work.Reason {
 	t.mu.Lock()
 	q, k := t.queue, t.tasks[task]
@@ -136,8 +137,8 @@ func (t *Table) WhyStopping(task work.TaskID) work.Reason {
 	return work.Reason{}
 }
 
-// overKept is how many pods that have ended are kept for their output.
-const overKept = 1000
+// maxEndedPods is how many pods that have ended are kept for their output.
+const maxEndedPods = 1000
 
 // Forget drops a member that has ended, and returns its pod, if any. began says that its container was created.
 // oldest is the NAMESPACE/NAME of an ended pod that must make room for it, or "".
@@ -154,12 +155,12 @@ func (t *Table) Forget(id runner.ID) (pod *corev1.Pod, began bool, oldest string
 	if m.exit == nil {
 		return nil, false, "", fmt.Errorf("pod %s is still running and cannot be removed", m.pod.Name)
 	}
-	if len(t.over) >= overKept {
-		oldest = t.over[0]
+	if len(t.ended) >= maxEndedPods {
+		oldest = t.ended[0]
 	}
-	began = m.exit.Code != cannotBegin
+	began = m.exit.Code != exitCannotStart
 	if delete(t.members, id); !began { // The reason stands in for its output.
-		t.members[id] = &member{refused: m.why(), exit: m.exit, news: make(chan struct{})}
+		t.members[id] = &member{refused: m.waitReason(), exit: m.exit, updated: make(chan struct{})}
 	}
 	return m.pod, began, oldest, nil
 }

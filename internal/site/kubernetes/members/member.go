@@ -17,18 +17,18 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 )
 
-// member is a program: the pod that it runs in, and how it ended.
+// member is a started member of a task: its pod, and how it ended.
 type member struct {
-	pod     *corev1.Pod   // nil: it is being made, or there never was one
-	exit    *runner.Exit  // nil: it may run
-	stopped bool          // it was told to end
-	unseen  int           // resyncs, from 1, in which the watch has not told of its pod; 0 = it has
+	pod     *corev1.Pod   // nil while it is being created, or if there never was one
+	exit    *runner.Exit  // nil while it may still run
+	stopped bool          // Stop was called
+	unseen  int           // resyncs, from 1, since which the informer has not delivered its pod; 0 once it has
 	refused string        // why there never was a pod
-	news    chan struct{} // closed and made anew when something of it changes
+	updated chan struct{} // closed and replaced at each change
 
-	spec   runner.Spec  // of an adopted one, so that another pod can take its place
-	absent time.Time    // since when there is none for it
-	last   *runner.Exit // how that one ended, if it is known
+	spec        runner.Spec  // of an adopted one, so that another pod can take its place
+	vacantSince time.Time    // zero while it has a pod
+	lastExit    *runner.Exit // of the pod that left, if known
 
 	awaited bool      // its pod is created only once others of its gang run
 	since   time.Time // when its start, or that of its latest pod, began
@@ -41,14 +41,14 @@ type member struct {
 	unschedulableSince time.Time
 }
 
-// changed wakes whoever waits for something of a member.
-func (m *member) changed() {
-	close(m.news)
-	m.news = make(chan struct{})
+// notify wakes the goroutines that wait for a change of the member.
+func (m *member) notify() {
+	close(m.updated)
+	m.updated = make(chan struct{})
 }
 
-// idsOf are the GPUs that a pod was given.
-func idsOf(p *corev1.Pod) (out []string) {
+// deviceIDs returns the devices that a pinned pod was assigned.
+func deviceIDs(p *corev1.Pod) (out []string) {
 	for text := range strings.SplitSeq(p.Annotations[podinfo.AnnotationNumbers], ",") {
 		if text != "" {
 			out = append(out, inventory.DeviceID(p.Spec.NodeName, text))
@@ -57,8 +57,8 @@ func idsOf(p *corev1.Pod) (out []string) {
 	return out
 }
 
-// exitOf is how a pod has ended, or nil. Who was ended by the cluster goes on elsewhere. A task of the pool's own that
-// cannot begin has ended; others are their controllers' business.
+// exitOf returns how a pod has ended, or nil. A disruption requeues its task. One of gpupool's own
+// pods that cannot start counts as ended, while an adopted one is left to its controller.
 func exitOf(p *corev1.Pod, adopted bool) *runner.Exit {
 	x := runner.Exit{Ended: time.Now(), Down: podinfo.IsDisrupted(p) || wrapper.LacksShell(p)}
 	for _, s := range p.Status.ContainerStatuses {
@@ -67,8 +67,8 @@ func exitOf(p *corev1.Pod, adopted bool) *runner.Exit {
 			if x.Code == 0 {
 				x.Code, x.OOM = int(t.ExitCode), t.Reason == "OOMKilled"
 			}
-		} else if w := s.State.Waiting; w != nil && !adopted && podinfo.IsHopeless(w.Reason) && !awaitsSecret(p, w) {
-			x.Code = cannotBegin
+		} else if w := s.State.Waiting; w != nil && !adopted && podinfo.IsStartError(w.Reason) && !awaitsSecret(p, w) {
+			x.Code = exitCannotStart
 			return &x
 		}
 	}
@@ -94,11 +94,12 @@ func awaitsSecret(p *corev1.Pod, w *corev1.ContainerStateWaiting) bool {
 	return p.Annotations[podinfo.AnnotationSecrets] != "" && strings.Contains(w.Message, `secret "`+p.Name+`" not found`)
 }
 
-// cannotBegin is the exit code of a container that could not be made, as podman and docker have it.
-const cannotBegin = 125
+// exitCannotStart is the exit code of a container that could not be created, as in podman and
+// docker.
+const exitCannotStart = 125
 
-// why is what a container waits for, in the cluster's words.
-func (m *member) why() string {
+// waitReason says what a member's pod waits for, in Kubernetes' words.
+func (m *member) waitReason() string {
 	if m.pod == nil {
 		return m.refused
 	}
@@ -123,12 +124,12 @@ func (m *member) why() string {
 	return ""
 }
 
-// state is where a member stands.
+// state returns the member's state for the runner.
 func (m *member) state() runner.State {
 	switch {
 	case m.exit != nil:
 		return runner.Exited
-	case !m.absent.IsZero(): // another takes its place
+	case !m.vacantSince.IsZero(): // It waits for a replacement pod.
 		return runner.Running
 	case m.pod != nil && m.pod.Status.Phase == corev1.PodRunning:
 		return runner.Running
@@ -136,9 +137,10 @@ func (m *member) state() runner.State {
 	return runner.Starting
 }
 
-// seeAdopted takes in the state of an adopted pod. The member ends with it if it has done its work, was
-// told to end, or has no controller. Otherwise it keeps its place for the next pod.
-func (m *member) seeAdopted(x *runner.Exit, gone bool) *runner.Exit {
+// adoptedExit turns the exit of an adopted pod into that of its member. The member ends with its
+// pod if that has succeeded, was stopped, or has no controller. Otherwise it keeps its GPUs for the
+// next pod, and the result is nil.
+func (m *member) adoptedExit(x *runner.Exit, gone bool) *runner.Exit {
 	owner := metav1.GetControllerOf(m.pod)
 	switch {
 	case x == nil && !gone:
@@ -152,15 +154,15 @@ func (m *member) seeAdopted(x *runner.Exit, gone bool) *runner.Exit {
 			x.Down = false
 		}
 		return x
-	case m.absent.IsZero():
-		m.absent, m.last = time.Now(), x
+	case m.vacantSince.IsZero():
+		m.vacantSince, m.lastExit = time.Now(), x
 	}
 	return nil
 }
 
 // isMisplaced reports whether the engine must be told where an adopted member's pod is.
 func (m *member) isMisplaced() bool {
-	if m.spec.Adopted == "" || m.pod == nil || m.exit != nil || m.stopped || !m.absent.IsZero() || podinfo.IsPinned(m.pod) {
+	if m.spec.Adopted == "" || m.pod == nil || m.exit != nil || m.stopped || !m.vacantSince.IsZero() || podinfo.IsPinned(m.pod) {
 		return false
 	}
 	if node := m.pod.Spec.NodeName; node != "" {
@@ -177,7 +179,7 @@ func (m *member) isRejected() bool {
 	wait := unschedulableWait
 	switch {
 	case podinfo.HasClaimTemplate(m.pod) && podinfo.IsPinned(m.pod): // kube-scheduler may learn of its claims late
-		wait = podinfo.BindWait
+		wait = podinfo.BindTimeout
 	case !podinfo.IsUnschedulable(m.pod):
 		wait = undecidedWait
 	case m.pod.Status.NominatedNodeName == m.spec.Host:

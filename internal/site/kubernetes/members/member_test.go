@@ -28,7 +28,7 @@ func TestExitZeroOfDeletedPod(t *testing.T) {
 	} {
 		id := runner.ID{Task: 1, Epoch: 1}
 		c := newTable("x")
-		c.members[id] = &member{news: make(chan struct{})}
+		c.members[id] = &member{updated: make(chan struct{})}
 		p := &corev1.Pod{
 			ObjectMeta: metav1.ObjectMeta{
 				Name: "a", Namespace: "gpupool", Annotations: map[string]string{podinfo.AnnotationProgram: "x/1.1.0"},
@@ -41,7 +41,7 @@ func TestExitZeroOfDeletedPod(t *testing.T) {
 		if tc.evicted {
 			p.Status.Conditions = []corev1.PodCondition{{Type: corev1.DisruptionTarget, Status: corev1.ConditionTrue}}
 		}
-		c.see(p, false)
+		c.update(p, false)
 		if x := c.members[id].exit; x == nil || (x.Lost != "") != tc.lost || x.Down != tc.down {
 			t.Errorf("%s: got exit %+v, want lost %v and down %v", name, x, tc.lost, tc.down)
 		}

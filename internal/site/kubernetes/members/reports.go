@@ -71,7 +71,7 @@ func (t *Table) Trim(k *TaskPods) []site.Binding {
 		if m := t.members[programOfOwner(o)]; p.Done {
 			keep = 0
 		} else if m != nil && m.exit == nil && m.pod != nil && m.pod.Spec.NodeName == p.Host && len(m.pod.Spec.ResourceClaims) == 0 {
-			keep = cmp.Or(podinfo.AsksOf(m.pod)[podinfo.ResourceGPU], keep)
+			keep = cmp.Or(podinfo.GPUsOf(m.pod)[podinfo.ResourceGPU], keep)
 		}
 		if keep < len(p.Slices) {
 			all = append(all, site.Binding{Owner: o, Keep: &keep})
@@ -102,18 +102,18 @@ func (t *Table) Troubles() map[work.TaskID]site.Status {
 func (t *Table) troubleOf(m *member) string {
 	p := m.pod
 	switch {
-	case !m.absent.IsZero() && m.last != nil && m.last.Lost != "":
-		return m.last.Lost + "; its GPUs are held for a replacement"
-	case !m.absent.IsZero() && m.last != nil:
-		return fmt.Sprintf("it exited with code %d; its GPUs are held for a replacement", m.last.Code)
-	case !m.absent.IsZero():
+	case !m.vacantSince.IsZero() && m.lastExit != nil && m.lastExit.Lost != "":
+		return m.lastExit.Lost + "; its GPUs are held for a replacement"
+	case !m.vacantSince.IsZero() && m.lastExit != nil:
+		return fmt.Sprintf("it exited with code %d; its GPUs are held for a replacement", m.lastExit.Code)
+	case !m.vacantSince.IsZero():
 		return "it was deleted; its GPUs are held for a replacement"
 	case p.Spec.NodeName != "" && t.nodes.IsUnreachable(p.Spec.NodeName):
 		return "its node " + p.Spec.NodeName + " is unreachable; Kubernetes evicts it when its toleration for that ends"
 	case podinfo.CrashLoop(p) != "":
 		return podinfo.CrashLoop(p)
 	case p.Status.Phase == corev1.PodPending: // a replacement, as the engine ignores this until the task runs
-		return m.why()
+		return m.waitReason()
 	}
 	return ""
 }
@@ -124,7 +124,7 @@ func (t *Table) Stranded() []*corev1.Pod {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, m := range t.members { // order: each by itself
-		if p := m.pod; p != nil && m.exit == nil && m.absent.IsZero() && p.DeletionTimestamp != nil && p.Spec.NodeName != "" && t.nodes.IsUnreachable(p.Spec.NodeName) {
+		if p := m.pod; p != nil && m.exit == nil && m.vacantSince.IsZero() && p.DeletionTimestamp != nil && p.Spec.NodeName != "" && t.nodes.IsUnreachable(p.Spec.NodeName) {
 			pods = append(pods, p)
 		}
 	}
@@ -168,10 +168,10 @@ func (t *Table) Overdue(k *TaskPods, timeout time.Duration, incomplete bool) sit
 			continue
 		}
 		holds = holds || len(m.spec.Devices) > 0 || m.pod != nil && m.pod.Spec.NodeName != ""
-		pending, waited := m.absent.IsZero() && m.pod != nil && m.pod.Status.Phase == corev1.PodPending, time.Since(m.since)
+		pending, waited := m.vacantSince.IsZero() && m.pod != nil && m.pod.Status.Phase == corev1.PodPending, time.Since(m.since)
 		switch limit := timeout / stuckDivisor; {
 		case pending && waited > limit && podinfo.IsStuck(m.pod):
-			x.Why = fmt.Sprintf("pod %s cannot start after %s: %s", m.pod.Name, work.FormatDuration(limit), cmp.Or(m.why(), "no scheduler binds it"))
+			x.Why = fmt.Sprintf("pod %s cannot start after %s: %s", m.pod.Name, work.FormatDuration(limit), cmp.Or(m.waitReason(), "no scheduler binds it"))
 			x.Always = k.Members > 1
 		case x.Why != "":
 		case pending && waited > slow:

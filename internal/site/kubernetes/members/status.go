@@ -10,7 +10,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// await returns a member once it is as wanted. One that is not known is nil.
+// await waits until a member satisfies a condition. It returns nil for an unknown member.
 func (t *Table) await(ctx context.Context, id runner.ID, is func(*member) bool) (*member, error) {
 	for {
 		t.mu.Lock()
@@ -19,7 +19,7 @@ func (t *Table) await(ctx context.Context, id runner.ID, is func(*member) bool) 
 			t.mu.Unlock()
 			return m, nil
 		}
-		news := m.news
+		news := m.updated
 		t.mu.Unlock()
 		select {
 		case <-news:
@@ -34,7 +34,7 @@ func (t *Table) await(ctx context.Context, id runner.ID, is func(*member) bool) 
 func (t *Table) AwaitBound(ctx context.Context, id runner.ID) (pod *corev1.Pod, rejected bool, err error) {
 	_, err = t.await(ctx, id, func(m *member) bool {
 		pod, rejected = m.pod, m.isRejected()
-		return m.exit != nil || !m.absent.IsZero() || pod != nil && pod.Spec.NodeName != ""
+		return m.exit != nil || !m.vacantSince.IsZero() || pod != nil && pod.Spec.NodeName != ""
 	})
 	return pod, rejected, err
 }
@@ -68,8 +68,8 @@ func (t *Table) AwaitOutput(ctx context.Context, id runner.ID, follow bool) (why
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if m != nil && m.exit != nil && (m.pod == nil || m.exit.Code == cannotBegin) {
-		why = m.why()
+	if m != nil && m.exit != nil && (m.pod == nil || m.exit.Code == exitCannotStart) {
+		why = m.waitReason()
 	}
 	return why, nil
 }
@@ -84,7 +84,7 @@ func (t *Table) AwaitGated(ctx context.Context, id runner.ID) (*corev1.Pod, erro
 			return nil, errors.New("it was stopped before it had a pod")
 		}
 		if k := t.tasks[work.TaskID(id.Task)]; k != nil && id.Member < len(k.pods) {
-			if p := t.waits[k.pods[id.Member]]; p != nil {
+			if p := t.gated[k.pods[id.Member]]; p != nil {
 				t.mu.Unlock()
 				return p, nil
 			}
@@ -102,7 +102,7 @@ func (t *Table) AwaitGated(ctx context.Context, id runner.ID) (*corev1.Pod, erro
 	}
 }
 
-// AwaitLate is awaitGated for a member whose pod is created only once others of its gang run. It returns no pod and
+// AwaitLate is AwaitGated for a member whose pod is created only once others of its gang run. It returns no pod and
 // no error if the member has ended meanwhile.
 func (t *Table) AwaitLate(ctx context.Context, id runner.ID) (*corev1.Pod, error) {
 	t.change(id, func(m *member) { m.awaited = true })
@@ -137,7 +137,7 @@ func statusOf(id runner.ID, m *member) runner.Status {
 	if m == nil {
 		return runner.Status{ID: id, State: runner.Exited, Exit: &runner.Exit{Lost: "its pod does not exist"}}
 	}
-	st := runner.Status{ID: id, State: m.state(), Exit: m.exit, Waits: m.why()}
+	st := runner.Status{ID: id, State: m.state(), Exit: m.exit, Waits: m.waitReason()}
 	if m.pod != nil && m.pod.Status.StartTime != nil {
 		st.Started = m.pod.Status.StartTime.Time
 	}
@@ -148,7 +148,7 @@ func statusOf(id runner.ID, m *member) runner.Status {
 func (t *Table) Running(id runner.ID) (*corev1.Pod, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if m := t.members[id]; m != nil && m.pod != nil && m.absent.IsZero() && m.state() == runner.Running {
+	if m := t.members[id]; m != nil && m.pod != nil && m.vacantSince.IsZero() && m.state() == runner.Running {
 		return m.pod, nil
 	}
 	return nil, runner.ErrNotRunning
@@ -160,7 +160,7 @@ func (t *Table) Started() map[work.Owner]*corev1.Pod {
 	defer t.mu.Unlock()
 	out := map[work.Owner]*corev1.Pod{}
 	for id, m := range t.members { // order: a map again
-		if m.exit == nil && m.pod != nil && m.absent.IsZero() && m.pod.Status.StartTime != nil {
+		if m.exit == nil && m.pod != nil && m.vacantSince.IsZero() && m.pod.Status.StartTime != nil {
 			out[OwnerOfProgram(id)] = m.pod
 		}
 	}

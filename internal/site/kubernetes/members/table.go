@@ -31,13 +31,13 @@ type Table struct {
 
 	mu      sync.Mutex
 	listed  bool                                 // the first list of pods is complete
-	waits   map[types.UID]*corev1.Pod            // at the gate
+	gated   map[types.UID]*corev1.Pod            // at the gate
 	claimed map[types.UID]podinfo.ClaimedGPUs    // of those: what they get through ResourceClaims
-	there   map[types.UID]bool                   // pods that are gated or members, and not deleted
+	live    map[types.UID]bool                   // pods that are gated or members, and not deleted
 	present map[string]map[types.UID]*corev1.Pod // by namespace: GPU pods that have neither failed nor been deleted
 	tasks   map[work.TaskID]*TaskPods
 	members map[runner.ID]*member
-	over    []string // ended pods that are kept for their output, the oldest first
+	ended   []string // ended pods that are kept for their output, the oldest first
 
 	queue   site.Queue // nil until the intake runs
 	pending Changes
@@ -55,7 +55,7 @@ type Reactions struct {
 func NewTable(installation, namespace string, nodes *inventory.Inventory, on Reactions) *Table {
 	return &Table{
 		installation: installation, namespace: namespace, nodes: nodes, on: on, changed: make(chan struct{}),
-		waits: map[types.UID]*corev1.Pod{}, claimed: map[types.UID]podinfo.ClaimedGPUs{}, there: map[types.UID]bool{},
+		gated: map[types.UID]*corev1.Pod{}, claimed: map[types.UID]podinfo.ClaimedGPUs{}, live: map[types.UID]bool{},
 		present: map[string]map[types.UID]*corev1.Pod{}, tasks: map[work.TaskID]*TaskPods{}, members: map[runner.ID]*member{},
 	}
 }
@@ -67,61 +67,61 @@ func (t *Table) MarkListed() {
 	t.listed = true
 }
 
-// Observe takes in a pod as it is now.
+// Observe records the latest state of a pod.
 func (t *Table) Observe(p *corev1.Pod, gone bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.seePresence(p, gone)
-	t.see(p, gone)
+	t.updatePresence(p, gone)
+	t.update(p, gone)
 }
 
-// see takes a pod in as it is now. The caller holds the lock.
-func (t *Table) see(p *corev1.Pod, gone bool) {
+// update records the latest state of a pod. The caller holds the lock.
+func (t *Table) update(p *corev1.Pod, gone bool) {
 	id, ours := t.ProgramOf(p)
-	switch stillGated := t.seeGate(p, gone, ours); {
+	switch stillGated := t.updateGate(p, gone, ours); {
 	case stillGated, !ours:
-	case p.Labels[podinfo.LabelOver] != "" && p.Namespace == t.namespace: // elsewhere pods are others', and run on
-		t.seeOver(id, p.Namespace+"/"+p.Name, gone)
+	case p.Labels[podinfo.LabelEnded] != "" && p.Namespace == t.namespace: // In other namespaces the label is not gpupool's.
+		t.updateEnded(id, p.Namespace+"/"+p.Name, gone)
 	default:
-		t.seeMember(id, p, gone)
+		t.updateMember(id, p, gone)
 	}
 }
 
-// seeOver is for pods that are kept for their output.
-func (t *Table) seeOver(id runner.ID, name string, gone bool) {
+// updateEnded tracks the ended pods that are kept for their output.
+func (t *Table) updateEnded(id runner.ID, name string, gone bool) {
 	delete(t.members, id)
-	if i := slices.Index(t.over, name); i < 0 && !gone {
-		t.over = append(t.over, name)
+	if i := slices.Index(t.ended, name); i < 0 && !gone {
+		t.ended = append(t.ended, name)
 	} else if i >= 0 && gone {
-		t.over = slices.Delete(t.over, i, i+1)
+		t.ended = slices.Delete(t.ended, i, i+1)
 	}
 }
 
-func (t *Table) seeMember(id runner.ID, p *corev1.Pod, gone bool) {
+func (t *Table) updateMember(id runner.ID, p *corev1.Pod, gone bool) {
 	adopted := p.Annotations[podinfo.AnnotationAdopted] != ""
 	m, x := t.members[id], exitOf(p, adopted)
 	switch {
 	case m == nil && (gone || x != nil && t.listed): // it was forgotten
 		return
 	case m == nil:
-		m = &member{news: make(chan struct{}), since: time.Now()}
+		m = &member{updated: make(chan struct{}), since: time.Now()}
 		t.members[id] = m
-	case m.exit != nil: // for good
+	case m.exit != nil: // An exit is final.
 		return
-	case m.pod != nil && m.pod.UID != p.UID && (m.absent.IsZero() || gone || x != nil): // one that had its place before
+	case m.pod != nil && m.pod.UID != p.UID && (m.vacantSince.IsZero() || gone || x != nil): // This is an earlier pod of the member.
 		return
 	}
 	if m.pod == nil || m.pod.UID != p.UID {
-		m.absent, m.since = time.Time{}, time.Now()
+		m.vacantSince, m.since = time.Time{}, time.Now()
 	}
 	m.pod, m.unseen = p, 0
 	if x != nil && x.Code == 0 && !x.Down && !m.stopped && podinfo.DeletedBefore(p, x.Ended) {
 		x.Lost = cmp.Or(x.Lost, "its pod was deleted") // exit code 0 after SIGTERM is not success
 	}
 	if adopted {
-		x = t.seeAdoptedMember(id, m, x, gone)
+		x = t.updateAdoptedMember(id, m, x, gone)
 	}
-	if m.exit = x; x == nil && gone && (!adopted || m.absent.IsZero()) {
+	if m.exit = x; x == nil && gone && (!adopted || m.vacantSince.IsZero()) {
 		m.exit = &runner.Exit{Lost: "its pod was deleted", Ended: time.Now()}
 		if m.stopped {
 			m.exit = &runner.Exit{Code: 143, Signal: "SIGTERM", Ended: time.Now()}
@@ -131,28 +131,28 @@ func (t *Table) seeMember(id runner.ID, p *corev1.Pod, gone bool) {
 		t.memberEnded(id, m)
 	}
 	if m.exit == nil && p.Spec.NodeName != "" {
-		t.nodes.AssignIfUnknown(OwnerOfProgram(id), inventory.Assignment{Host: p.Spec.NodeName, GPUs: idsOf(p)})
+		t.nodes.AssignIfUnknown(OwnerOfProgram(id), inventory.Assignment{Host: p.Spec.NodeName, GPUs: deviceIDs(p)})
 	}
-	m.changed()
+	m.notify()
 }
 
-// seeAdoptedMember returns the exit of an adopted member, if its pod's is final, and tells the
+// updateAdoptedMember returns the exit of an adopted member, if its pod's is final, and tells the
 // intake what it must do about the pod.
-func (t *Table) seeAdoptedMember(id runner.ID, m *member, x *runner.Exit, gone bool) *runner.Exit {
-	p, present := m.pod, m.absent.IsZero()
+func (t *Table) updateAdoptedMember(id runner.ID, m *member, x *runner.Exit, gone bool) *runner.Exit {
+	p, present := m.pod, m.vacantSince.IsZero()
 	if !podinfo.CannotBind(p) {
 		m.unschedulableSince = time.Time{}
 	} else if m.unschedulableSince.IsZero() {
 		m.unschedulableSince = time.Now()
 	}
-	x = m.seeAdopted(x, gone)
+	x = m.adoptedExit(x, gone)
 	switch {
-	case present && !m.absent.IsZero():
+	case present && !m.vacantSince.IsZero():
 		if why := podinfo.NodeFault(p); why != "" && !gone && !podinfo.IsDisrupted(p) {
 			t.on.NodeFault(p, why)
 		}
 		t.vacate(work.TaskID(id.Task), id.Member, p.UID)
-		t.noteLeft(p)
+		t.noteDeparted(p)
 	case x == nil && m.isMisplaced():
 		t.pending.Misplaced = true
 		t.notify()
@@ -160,7 +160,7 @@ func (t *Table) seeAdoptedMember(id runner.ID, m *member, x *runner.Exit, gone b
 	return x
 }
 
-// ProgramOf says which program runs in a pod, if it is one of this pool.
+// ProgramOf returns the member that a pod runs, if the pod belongs to this installation.
 func (t *Table) ProgramOf(p *corev1.Pod) (id runner.ID, ours bool) {
 	installation, text, _ := strings.Cut(p.Annotations[podinfo.AnnotationProgram], "/")
 	if installation != t.installation || text == "" {
@@ -170,15 +170,15 @@ func (t *Table) ProgramOf(p *corev1.Pod) (id runner.ID, ours bool) {
 	return id, n >= 3
 }
 
-// endAbsent gives up the place of a member whose pod is gone. The caller holds the lock.
-func (t *Table) endAbsent(id runner.ID, m *member) {
-	if m.exit != nil || m.absent.IsZero() {
+// endVacant gives up the place of a member whose pod is gone. The caller holds the lock.
+func (t *Table) endVacant(id runner.ID, m *member) {
+	if m.exit != nil || m.vacantSince.IsZero() {
 		return
 	}
-	if m.exit = m.last; m.exit == nil {
+	if m.exit = m.lastExit; m.exit == nil {
 		m.exit = &runner.Exit{Lost: "its pod was deleted", Ended: time.Now()}
 	}
-	m.changed()
+	m.notify()
 	t.memberEnded(id, m)
 }
 

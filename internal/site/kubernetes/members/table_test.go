@@ -19,9 +19,9 @@ import (
 func TestSaysItIsOver(t *testing.T) {
 	id := runner.ID{Task: 1, Epoch: 1}
 	c := newTable("x")
-	c.members[id] = &member{news: make(chan struct{})}
-	c.see(&corev1.Pod{ObjectMeta: metav1.ObjectMeta{
-		Name: "a", Namespace: "research", Labels: map[string]string{podinfo.LabelOver: "true"}, Annotations: map[string]string{podinfo.AnnotationProgram: "x/1.1.0", podinfo.AnnotationAdopted: "a"},
+	c.members[id] = &member{updated: make(chan struct{})}
+	c.update(&corev1.Pod{ObjectMeta: metav1.ObjectMeta{
+		Name: "a", Namespace: "research", Labels: map[string]string{podinfo.LabelEnded: "true"}, Annotations: map[string]string{podinfo.AnnotationProgram: "x/1.1.0", podinfo.AnnotationAdopted: "a"},
 	}}, false)
 	if c.members[id] == nil {
 		t.Error("it is forgotten")
@@ -31,9 +31,9 @@ func TestSaysItIsOver(t *testing.T) {
 // TestNodeCloses: no pod takes the place of another on a node that was cordoned meanwhile. Its task finds a new place.
 func TestNodeCloses(t *testing.T) {
 	n := &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "n"}, Spec: corev1.NodeSpec{Unschedulable: true}}
-	m := &member{spec: runner.Spec{Host: "n", Devices: []string{"n/0"}}, absent: time.Now(), last: &runner.Exit{Code: 1}, news: make(chan struct{})}
+	m := &member{spec: runner.Spec{Host: "n", Devices: []string{"n/0"}}, vacantSince: time.Now(), lastExit: &runner.Exit{Code: 1}, updated: make(chan struct{})}
 	c := newTable("")
-	c.nodes.SeeNode(n, false)
+	c.nodes.UpdateNode(n, false)
 	c.members[runner.ID{Task: 1, Epoch: 1}] = m
 	c.replace(t.Context(), &TaskPods{Adopted: site.Adopted{Task: 1, Epoch: 1}, pods: []types.UID{"next"}}, 0)
 	if m.exit == nil || !m.exit.Down {
@@ -47,7 +47,7 @@ func TestLeadsAgain(t *testing.T) {
 	for range 2 {
 		c.Restore([]site.Adopted{{Task: 1, Members: 1, Epoch: 1, Parts: []site.Part{{Host: "n", Runs: true}}}})
 	}
-	if m := c.members[runner.ID{Task: 1, Epoch: 1}]; m == nil || m.absent.IsZero() {
+	if m := c.members[runner.ID{Task: 1, Epoch: 1}]; m == nil || m.vacantSince.IsZero() {
 		t.Errorf("its place is %+v", m)
 	}
 }
@@ -58,7 +58,7 @@ func TestUnschedulableKeepsGPUs(t *testing.T) {
 	for nominated, wait := range map[string]time.Duration{"": unschedulableWait, "n": nominatedWait} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newTable("")
-			m := &member{spec: runner.Spec{Adopted: "a", Host: "n", Devices: []string{"n/0"}}, news: make(chan struct{})}
+			m := &member{spec: runner.Spec{Adopted: "a", Host: "n", Devices: []string{"n/0"}}, updated: make(chan struct{})}
 			c.members[runner.ID{Task: 1, Epoch: 1}] = m
 			p := kubetest.Pod("p", 1, 0)
 			p.Annotations, p.Status.NominatedNodeName = map[string]string{podinfo.AnnotationProgram: "/1.1.0", podinfo.AnnotationAdopted: "a"}, nominated
@@ -101,9 +101,9 @@ func TestNodeFault(t *testing.T) {
 // TestOldNews: the watch may tell of a pod's claim when its gate has been lifted already.
 func TestOldNews(t *testing.T) {
 	c := newTable("")
-	c.there["a"] = true
-	c.see(&corev1.Pod{ObjectMeta: metav1.ObjectMeta{UID: "a"}, Spec: corev1.PodSpec{SchedulingGates: []corev1.PodSchedulingGate{{Name: podinfo.Gate}}}}, false)
-	if len(c.waits) > 0 {
+	c.live["a"] = true
+	c.update(&corev1.Pod{ObjectMeta: metav1.ObjectMeta{UID: "a"}, Spec: corev1.PodSpec{SchedulingGates: []corev1.PodSchedulingGate{{Name: podinfo.Gate}}}}, false)
+	if len(c.gated) > 0 {
 		t.Error("a pod that was let go waits again")
 	}
 }

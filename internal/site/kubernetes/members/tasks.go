@@ -17,11 +17,11 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// TaskPods is an adopted task and the pods that are its members. Only the intake changes Adopted, through update.
+// TaskPods is an adopted task and the pods that are its members. Only the intake changes Adopted, through Update.
 type TaskPods struct {
 	site.Adopted
 	pods      []types.UID    // by member; "" = there is none now
-	retired   map[int]uint32 // members that have ended well, with the epoch; they get no other pod
+	retired   map[int]uint32 // members that have succeeded, with the epoch; they get no other pod
 	abandoned bool           // its controller creates no more pods
 }
 
@@ -38,7 +38,7 @@ func (k *TaskPods) program(member int) runner.ID {
 	return runner.ID{Task: uint64(k.Task), Epoch: k.Epoch, Member: member}
 }
 
-// Restore takes in the adopted tasks of the journal.
+// Restore loads the adopted tasks of the journal.
 func (t *Table) Restore(all []site.Adopted) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -55,14 +55,14 @@ func (t *Table) Restore(all []site.Adopted) {
 			t.nodes.SetBudget(OwnerOfProgram(s.ID), s)
 			if m := t.members[s.ID]; m != nil && m.pod != nil {
 				k.pods[i], m.spec = m.pod.UID, s
-			} else if m == nil && p.Runs { // it went while nobody looked
-				t.members[s.ID] = &member{spec: s, absent: time.Now(), news: make(chan struct{})}
+			} else if m == nil && p.Runs { // Its pod disappeared while the server was down.
+				t.members[s.ID] = &member{spec: s, vacantSince: time.Now(), updated: make(chan struct{})}
 			}
 		}
 	}
 }
 
-// Add takes in a task that the engine has accepted.
+// Add records a task that the engine has accepted.
 func (t *Table) Add(k *TaskPods) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -70,7 +70,7 @@ func (t *Table) Add(k *TaskPods) {
 	t.notify() // it may have been told to start already
 }
 
-// Update takes in a task as the engine has it now.
+// Update records a task's latest state in the engine.
 func (t *Table) Update(k *TaskPods, a site.Adopted) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -104,14 +104,14 @@ func (t *Table) GatedPodsOf(k *TaskPods) (pods []*corev1.Pod, enough bool) {
 
 func (t *Table) gatedPodsLocked(k *TaskPods) (pods []*corev1.Pod, enough bool) {
 	for _, uid := range k.pods {
-		if p := t.waits[uid]; p != nil {
+		if p := t.gated[uid]; p != nil {
 			pods = append(pods, p)
 		}
 	}
 	return pods, len(pods) == len(k.pods) || len(pods) > 0 && podinfo.IsStaggered(k.Name)
 }
 
-// Places counts the members of a task that have not ended well, and reports whether any member lacks a pod.
+// Places counts the members of a task that have not succeeded, and reports whether any member lacks a pod.
 func (t *Table) Places(k *TaskPods) (n int, vacant bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -123,7 +123,7 @@ func (t *Table) VacateUngated(k *TaskPods) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i, uid := range k.pods {
-		if t.waits[uid] == nil {
+		if t.gated[uid] == nil {
 			k.pods[i] = ""
 		}
 	}
@@ -135,7 +135,7 @@ func (t *Table) IsVacating(k *TaskPods) bool {
 	defer t.mu.Unlock()
 	for i := range k.pods {
 		m := t.members[k.program(i)]
-		if k.Members > 1 && m != nil && m.exit == nil && !m.stopped && m.absent.IsZero() && m.pod != nil && m.pod.DeletionTimestamp != nil {
+		if k.Members > 1 && m != nil && m.exit == nil && !m.stopped && m.vacantSince.IsZero() && m.pod != nil && m.pod.DeletionTimestamp != nil {
 			return true
 		}
 	}
@@ -160,14 +160,14 @@ func (t *Table) Fill(ctx context.Context, k *TaskPods, free []*corev1.Pod) []*co
 
 // podForVacancy returns the index of the pod that takes a member's place, or -1. The caller holds the lock.
 func (t *Table) podForVacancy(k *TaskPods, i int, free []*corev1.Pod) int {
-	if _, retired := k.retired[i]; retired || t.there[k.pods[i]] { // which "" never is; a controller may have deleted the one before, too
+	if _, retired := k.retired[i]; retired || t.live[k.pods[i]] { // which "" never is; a controller may have deleted the one before, too
 		return -1
 	}
 	m := t.members[k.program(i)]
 	if m == nil || m.exit != nil || m.stopped || m.pod == nil || len(m.pod.Spec.ResourceClaims) > 0 {
 		return 0
 	}
-	return slices.IndexFunc(free, func(p *corev1.Pod) bool { return podinfo.KeyOf(p) == podinfo.KeyOf(m.pod) }) // the member may have been trimmed to that
+	return slices.IndexFunc(free, func(p *corev1.Pod) bool { return podinfo.RequestKey(p) == podinfo.RequestKey(m.pod) }) // the member may have been trimmed to that
 }
 
 // replace has a new pod started in the place of a member's failed one. If the node caused the failure, the task is
@@ -175,13 +175,13 @@ func (t *Table) podForVacancy(k *TaskPods, i int, free []*corev1.Pod) int {
 func (t *Table) replace(ctx context.Context, k *TaskPods, i int) {
 	id := k.program(i)
 	m := t.members[id]
-	if m == nil || m.exit != nil || m.absent.IsZero() || m.replacement == k.pods[i] {
+	if m == nil || m.exit != nil || m.vacantSince.IsZero() || m.replacement == k.pods[i] {
 		return
 	}
 	m.replacement = k.pods[i]
 	if why := t.whyNotInPlace(k, m); why != "" {
-		m.last = &runner.Exit{Down: true, Lost: why, Ended: time.Now()}
-		t.endAbsent(id, m)
+		m.lastExit = &runner.Exit{Down: true, Lost: why, Ended: time.Now()}
+		t.endVacant(id, m)
 		return
 	}
 	t.on.Replacement(ctx, m.spec)
@@ -207,7 +207,7 @@ func (t *Table) vacate(task work.TaskID, member int, pod types.UID) {
 	}
 }
 
-// retire closes a member's place until its task is requeued: the member has ended well, and its gang may run on.
+// retire closes a member's place until its task is requeued: the member has succeeded, and its gang may run on.
 func (t *Table) retire(id runner.ID) {
 	if k := t.tasks[work.TaskID(id.Task)]; k != nil {
 		if k.retired == nil {
@@ -237,15 +237,15 @@ func (t *Table) VacanciesOf(ctx context.Context, k *TaskPods) (vacant map[runner
 			continue
 		}
 		sample = cmp.Or(sample, m.pod)
-		if t.waits[k.pods[i]] != nil { // it may have arrived before the intake knew of this epoch
+		if t.gated[k.pods[i]] != nil { // it may have arrived before the intake knew of this epoch
 			t.replace(ctx, k, i)
 		}
-		if t.waits[k.pods[i]] != nil || m.absent.IsZero() && m.pod != nil {
+		if t.gated[k.pods[i]] != nil || m.vacantSince.IsZero() && m.pod != nil {
 			occupied = true
 			continue
 		}
-		v := Vacancy{Since: m.absent, Unstarted: m.absent.IsZero(), Awaited: m.awaited}
-		if v.Failed = m.last != nil && m.pod != nil && !podinfo.DeletedBefore(m.pod, m.last.Ended); v.Unstarted {
+		v := Vacancy{Since: m.vacantSince, Unstarted: m.vacantSince.IsZero(), Awaited: m.awaited}
+		if v.Failed = m.lastExit != nil && m.pod != nil && !podinfo.DeletedBefore(m.pod, m.lastExit.Ended); v.Unstarted {
 			v.Since = m.since
 		}
 		if vacant == nil {
@@ -265,11 +265,11 @@ func (t *Table) Release(id runner.ID, x *runner.Exit) {
 		return
 	}
 	if x != nil {
-		x.Ended, m.last = time.Now(), x
+		x.Ended, m.lastExit = time.Now(), x
 	}
 	if m.awaited {
-		m.absent = time.Now()
+		m.vacantSince = time.Now()
 	}
-	t.endAbsent(id, m)
+	t.endVacant(id, m)
 	t.notify()
 }

@@ -34,7 +34,7 @@ func TestNeedsHome(t *testing.T) {
 	} {
 		var p corev1.PodTemplateSpec
 		change(&p)
-		if got := needsHome(&p); !strings.Contains(got, needs) || (got == "") != (needs == "") {
+		if got := localDependency(&p); !strings.Contains(got, needs) || (got == "") != (needs == "") {
 			t.Errorf("it needs %q, wanted %q", got, needs)
 		}
 	}
@@ -47,18 +47,18 @@ func TestLost(t *testing.T) {
 	j := &batchv1.Job{ObjectMeta: metav1.ObjectMeta{Name: "a"}}
 	j.Spec.Template.Spec.TerminationGracePeriodSeconds = &grace
 	v := &visit{job: j}
-	if !v.lost(heard) {
+	if !v.leaseExpired(heard) {
 		t.Error("one that was never told to begin stays away")
 	}
-	v.told = true
-	if v.lost(heard.Add(24 * time.Hour)) {
+	v.resumed = true
+	if v.leaseExpired(heard.Add(24 * time.Hour)) {
 		t.Error("one that may hear late that it is to begin comes home")
 	}
-	v.begun, v.until = true, heard.Add(time.Minute)
-	if v.lost(heard.Add(2 * time.Minute)) {
+	v.started, v.leaseEnd = true, heard.Add(time.Minute)
+	if v.leaseExpired(heard.Add(2 * time.Minute)) {
 		t.Error("it comes home while it may have its grace")
 	}
-	if !v.lost(heard.Add(2*time.Minute + surely + time.Second)) {
+	if !v.leaseExpired(heard.Add(2*time.Minute + leaseMargin + time.Second)) {
 		t.Error("it never comes home")
 	}
 }

@@ -17,15 +17,15 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/workload"
 )
 
-// What jobs carry, here and there.
+// The labels and annotations of a visiting Job and its copy.
 const (
-	LabelNeighbour  = "gpupool.dev/neighbour" // where a job of this cluster is
-	annotationBegun = "gpupool.dev/begun"     // it was seen to run there, so it has a deadline
-	labelVisitor    = workload.LabelVisitor   // of which installation a job there is
+	LabelNeighbour  = "gpupool.dev/neighbour" // on a local Job: the neighbour that it visits
+	annotationBegun = "gpupool.dev/begun"     // on a local Job: its copy has started, and so has a lease
+	labelVisitor    = workload.LabelVisitor   // on a copy: the installation that sent it
 )
 
-// needsHome says what a pod needs of its own cluster; "" = it can go anywhere.
-func needsHome(t *corev1.PodTemplateSpec) string {
+// localDependency names what ties a pod to its own cluster, or returns "".
+func localDependency(t *corev1.PodTemplateSpec) string {
 	s := &t.Spec
 	for _, v := range s.Volumes {
 		if v.EmptyDir == nil {
@@ -67,12 +67,13 @@ func needsHome(t *corev1.PodTemplateSpec) string {
 	return ""
 }
 
-// visitorName is what a job is called over there.
+// visitorName is the name of a Job's copy.
 func visitorName(j *batchv1.Job) string {
 	return strings.TrimRight(j.Name[:min(len(j.Name), 40)], "-.") + "-" + string(j.UID[:8])
 }
 
-// visitor is a job as it is made over there. It waits until it is told to begin: a late word that makes it does no harm.
+// visitor builds the copy of a Job. It is created suspended, so that a delayed create request does
+// no harm.
 func (n *neighbour) visitor(j *batchv1.Job) *batchv1.Job {
 	yes, no, none, lease := true, false, int32(0), int64(n.Lease/time.Second)
 	t := *j.Spec.Template.DeepCopy()
@@ -87,18 +88,18 @@ func (n *neighbour) visitor(j *batchv1.Job) *batchv1.Job {
 	t.Annotations[podinfo.AnnotationPriority] = "low"
 	t.Spec.RestartPolicy, t.Spec.PriorityClassName, t.Spec.AutomountServiceAccountToken = corev1.RestartPolicyNever, "", &no
 	for _, all := range [][]corev1.Container{t.Spec.InitContainers, t.Spec.Containers} {
-		for i := range all { // so its last words come home with the pod's end
+		for i := range all { // The end of its log then returns in the pod's status.
 			all[i].TerminationMessagePolicy = corev1.TerminationMessageFallbackToLogsOnError
 		}
 	}
 	once := batchv1.Failed
 	return &batchv1.Job{
 		TypeMeta:   metav1.TypeMeta{APIVersion: "batch/v1", Kind: "Job"},
-		ObjectMeta: metav1.ObjectMeta{Name: visitorName(j), Namespace: n.space, Labels: map[string]string{labelVisitor: n.home.installation}},
+		ObjectMeta: metav1.ObjectMeta{Name: visitorName(j), Namespace: n.namespace, Labels: map[string]string{labelVisitor: n.home.installation}},
 		Spec: batchv1.JobSpec{
 			Suspend: &yes, ActiveDeadlineSeconds: &lease, BackoffLimit: &none, PodReplacementPolicy: &once, Template: t,
 			Parallelism: j.Spec.Parallelism, Completions: j.Spec.Completions, CompletionMode: j.Spec.CompletionMode,
-			// One that is recalled goes home: it must not begin again there by itself.
+			// A preempted copy must fail and return, and not restart in the neighbour.
 			PodFailurePolicy: &batchv1.PodFailurePolicy{Rules: []batchv1.PodFailurePolicyRule{{
 				Action:          batchv1.PodFailurePolicyActionFailJob,
 				OnPodConditions: []batchv1.PodFailurePolicyOnPodConditionsPattern{{Type: corev1.DisruptionTarget, Status: corev1.ConditionTrue}},
@@ -109,8 +110,9 @@ func (n *neighbour) visitor(j *batchv1.Job) *batchv1.Job {
 
 func suspended(j *batchv1.Job) bool { return j.Spec.Suspend != nil && *j.Spec.Suspend }
 
-// endOf says how a job has ended. Nothing of it runs then; nil = it has not.
-func endOf(j *batchv1.Job) *batchv1.JobCondition {
+// finalCondition returns the condition that has ended a Job, or nil. With one, none of its pods
+// runs.
+func finalCondition(j *batchv1.Job) *batchv1.JobCondition {
 	i := slices.IndexFunc(j.Status.Conditions, func(c batchv1.JobCondition) bool {
 		return c.Status == corev1.ConditionTrue && (c.Type == batchv1.JobComplete || c.Type == batchv1.JobFailed)
 	})
@@ -120,15 +122,18 @@ func endOf(j *batchv1.Job) *batchv1.JobCondition {
 	return &j.Status.Conditions[i]
 }
 
-// endedItself reports whether a pod has done its work, or failed in it.
-func endedItself(p *corev1.Pod, well bool) bool {
-	return p.DeletionTimestamp == nil && !podinfo.IsDisrupted(p) && (well && p.Status.Phase == corev1.PodSucceeded || !well && p.Status.Phase == corev1.PodFailed)
+// endedOnItsOwn reports whether a pod has succeeded, or else failed, without being deleted or
+// disrupted.
+func endedOnItsOwn(p *corev1.Pod, succeeded bool) bool {
+	return p.DeletionTimestamp == nil && !podinfo.IsDisrupted(p) && (succeeded && p.Status.Phase == corev1.PodSucceeded || !succeeded && p.Status.Phase == corev1.PodFailed)
 }
 
-func indexOf(p *corev1.Pod) string { return p.Annotations[batchv1.JobCompletionIndexAnnotation] }
+func completionIndex(p *corev1.Pod) string {
+	return p.Annotations[batchv1.JobCompletionIndexAnnotation]
+}
 
-// unsend removes from a job that it is away.
-func unsend(ctx context.Context, a *kubeapi.Client, j *batchv1.Job) error {
+// clearNeighbourLabel marks a Job as local again.
+func clearNeighbourLabel(ctx context.Context, a *kubeapi.Client, j *batchv1.Job) error {
 	err := a.PatchJob(ctx, j, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"labels": kubeapi.MergePatch{LabelNeighbour: nil}, "annotations": kubeapi.MergePatch{annotationBegun: nil}}})
 	if kubeapi.StatusCode(err) == http.StatusNotFound || kubeapi.StatusCode(err) == http.StatusUnprocessableEntity { // it is gone, and another may have its name
 		return nil
@@ -136,8 +141,8 @@ func unsend(ctx context.Context, a *kubeapi.Client, j *batchv1.Job) error {
 	return err
 }
 
-// sayEnd lets a pod that never had a node end as another did.
-func sayEnd(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, as corev1.PodStatus) error {
+// setFinalStatus gives a pod that was never scheduled the final status of its counterpart.
+func setFinalStatus(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, as corev1.PodStatus) error {
 	body, err := json.Marshal(kubeapi.MergePatch{"status": kubeapi.MergePatch{"phase": as.Phase, "reason": as.Reason, "startTime": as.StartTime, "containerStatuses": as.ContainerStatuses}})
 	if err != nil {
 		return err

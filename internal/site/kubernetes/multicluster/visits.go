@@ -29,7 +29,7 @@ type Visits struct {
 	installation string
 	log          *slog.Logger
 	neighbours   []*neighbour
-	event        func(*corev1.Pod, string) // set by start
+	event        func(*corev1.Pod, string) // set by Start
 
 	mu   sync.Mutex
 	away map[types.UID]*visit
@@ -42,7 +42,7 @@ func New(a *kubeapi.Client, pods *members.Table, installation string, log *slog.
 
 // AddNeighbour reads a neighbour's kubeconfig, and does not connect to it yet.
 func (vs *Visits) AddNeighbour(x Neighbour) error {
-	n, err := meet(x)
+	n, err := newNeighbour(x)
 	if err == nil {
 		n.home, vs.neighbours = vs, append(vs.neighbours, n)
 	}
@@ -54,7 +54,7 @@ func (vs *Visits) Start(ctx context.Context, wait *sync.WaitGroup, event func(*c
 	if len(vs.neighbours) == 0 {
 		return nil
 	}
-	if err := kubeapi.Retry(ctx, func() error { return vs.remember(ctx) }); err != nil {
+	if err := kubeapi.Retry(ctx, func() error { return vs.restore(ctx) }); err != nil {
 		return err
 	}
 	vs.event = event
@@ -64,8 +64,9 @@ func (vs *Visits) Start(ctx context.Context, wait *sync.WaitGroup, event func(*c
 	return nil
 }
 
-// remember finds the jobs that were away before this server began. Nothing is put in line before that is known.
-func (vs *Visits) remember(ctx context.Context) error {
+// restore finds the Jobs that were in neighbours when the server started. No pod may be queued
+// before that.
+func (vs *Visits) restore(ctx context.Context) error {
 	jobs, err := vs.api.ListJobs(ctx, "", LabelNeighbour)
 	if err != nil {
 		vs.log.Warn("not queueing pods until the jobs in other clusters are listed", "err", err)
@@ -74,16 +75,16 @@ func (vs *Visits) remember(ctx context.Context) error {
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
 	for _, j := range jobs {
-		v := &visit{at: j.Labels[LabelNeighbour], job: j, told: true, since: time.Now()}
-		v.sent.Store(true)
+		v := &visit{neighbour: j.Labels[LabelNeighbour], job: j, resumed: true, since: time.Now()}
+		v.labelled.Store(true)
 		if j.Annotations[annotationBegun] != "" {
-			v.begun = true
+			v.started = true
 		} else {
-			v.ends = "it had not started there"
+			v.endReason = "it had not started there"
 		}
 		for _, n := range vs.neighbours {
-			if n.Name == v.at {
-				v.until = time.Now().Add(n.Lease)
+			if n.Name == v.neighbour {
+				v.leaseEnd = time.Now().Add(n.Lease)
 			}
 		}
 		vs.away[j.UID] = v
@@ -98,14 +99,15 @@ func (vs *Visits) IsAway(job types.UID) bool {
 	return vs.away[job] != nil
 }
 
-// Available returns the neighbours that answer, and have found room for every job that was sent to them.
+// Available returns the neighbours that are reachable, and have admitted every Job that was sent to
+// them.
 func (vs *Visits) Available() (all []Neighbour) {
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
 	for _, n := range vs.neighbours {
-		busy := n.mute.Load()
+		busy := n.unreachable.Load()
 		for _, v := range vs.away { // order: any
-			busy = busy || v.at == n.Name && !v.room.Load()
+			busy = busy || v.neighbour == n.Name && !v.admitted.Load()
 		}
 		if !busy {
 			all = append(all, n.Neighbour)
@@ -114,7 +116,8 @@ func (vs *Visits) Available() (all []Neighbour) {
 	return all
 }
 
-// Send lets the Job at a path go to a neighbour, if hold succeeds. stays says that it can only run in this cluster.
+// Send sends the Job at a path to a neighbour, if hold succeeds. stays says that it can only run in
+// this cluster.
 func (vs *Visits) Send(ctx context.Context, to, path string, hold func() bool) (stays bool, err error) {
 	text, err := vs.api.GetJSON(ctx, path)
 	var j batchv1.Job
@@ -124,18 +127,18 @@ func (vs *Visits) Send(ctx context.Context, to, path string, hold func() bool) (
 	if err != nil {
 		return false, err
 	}
-	if needs := needsHome(&j.Spec.Template); needs != "" {
-		vs.say(ctx, &j, corev1.PodReasonSchedulingGated, "can only run in this cluster, because it has "+needs)
+	if needs := localDependency(&j.Spec.Template); needs != "" {
+		vs.setStatus(ctx, &j, corev1.PodReasonSchedulingGated, "can only run in this cluster, because it has "+needs)
 		return true, nil
 	}
 	if !hold() {
 		return false, nil
 	}
-	v := &visit{at: to, job: &j, since: time.Now()}
+	v := &visit{neighbour: to, job: &j, since: time.Now()}
 	vs.mu.Lock()
 	vs.away[j.UID] = v
 	vs.mu.Unlock()
-	defer v.sent.Store(true) // also after an error, since the label may have been set
+	defer v.labelled.Store(true) // also after an error, since the label may have been set
 	return false, vs.api.PatchJob(ctx, &j, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"labels": kubeapi.MergePatch{LabelNeighbour: to}}})
 }
 
@@ -143,7 +146,7 @@ func (vs *Visits) sentTo(neighbour string) map[types.UID]*visit {
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
 	out := maps.Clone(vs.away)
-	maps.DeleteFunc(out, func(_ types.UID, v *visit) bool { return v.at != neighbour || !v.sent.Load() })
+	maps.DeleteFunc(out, func(_ types.UID, v *visit) bool { return v.neighbour != neighbour || !v.labelled.Load() })
 	return out
 }
 
@@ -164,11 +167,11 @@ func (vs *Visits) gatedPodsOf(job types.UID) []*corev1.Pod {
 	})
 }
 
-// say tells the pods of a job that are at the gate what becomes of it: in a word for kubectl get, and in a sentence for
-// kubectl describe.
-func (vs *Visits) say(ctx context.Context, j *batchv1.Job, brief, what string) {
+// setStatus shows on a Job's gated pods where it runs: as a reason for kubectl get, and as a
+// sentence for kubectl describe.
+func (vs *Visits) setStatus(ctx context.Context, j *batchv1.Job, brief, what string) {
 	for _, p := range vs.gatedPodsOf(j.UID) {
-		reason := strings.TrimPrefix(brief, corev1.PodReasonSchedulingGated) // that one is said anyway
+		reason := strings.TrimPrefix(brief, corev1.PodReasonSchedulingGated) // kubectl shows that one by itself
 		body := fmt.Sprintf(`{"status":{"reason":%q,"conditions":[{"type":"PodScheduled","status":"False","reason":%q,"message":%q}]}}`, reason, brief, what)
 		if err := vs.api.PatchPod(ctx, p, []byte(body), "status"); err != nil {
 			vs.log.Debug("cannot record a pod's remote location", "pod", p.Namespace+"/"+p.Name, "err", err)

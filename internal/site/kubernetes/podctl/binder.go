@@ -22,7 +22,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Binder ungates pods, and directs kube-scheduler to the node and the DRA devices (pin.go) that the
+// Binder ungates pods, and directs kube-scheduler to the node and the DRA devices (claims.go) that the
 // engine chose. It never binds a pod itself, so kube-scheduler's filters always apply.
 type Binder struct {
 	api          *kubeapi.Client
@@ -64,12 +64,12 @@ func (b *Binder) MustPin(p *corev1.Pod, s runner.Spec) bool {
 	if len(s.Devices) == 0 {
 		return false
 	}
-	asked, _ := podinfo.AsksOf(p).Only()
+	asked, _ := podinfo.GPUsOf(p).Only()
 	disguisedMIG := asked == podinfo.ResourceGPU && inventory.GPUOf(s.Devices[0]) != s.Devices[0] // elsewhere that name may mean a whole GPU
-	return disguisedMIG || podinfo.HasClaimTemplate(p) && len(b.inventory.Chosen(s)) > 0
+	return disguisedMIG || podinfo.HasClaimTemplate(p) && len(b.inventory.ChosenDevices(s)) > 0
 }
 
-// Ungate lifts the gate of a member's pod.
+// Ungate removes the scheduling gate of a member's pod, and steers the pod to its node.
 func (b *Binder) Ungate(ctx context.Context, p *corev1.Pod, s runner.Spec, how Steering) (*corev1.Pod, error) {
 	select {
 	case b.slots <- struct{}{}:
@@ -86,10 +86,10 @@ func (b *Binder) Ungate(ctx context.Context, p *corev1.Pod, s runner.Spec, how S
 	if err := b.Pin(ctx, p, s); err != nil {
 		return nil, err
 	}
-	spec := b.ungated(p)
+	spec := b.ungatePatch(p)
 	notes := map[string]string{podinfo.AnnotationProgram: b.installation + "/" + s.ID.String(), podinfo.AnnotationAdopted: s.Adopted}
 	if how == PinNode {
-		spec["affinity"], notes[podinfo.AnnotationNumbers] = alsoOn(p.Spec.Affinity, s.Host), inventory.NumbersOf(s.Devices)
+		spec["affinity"], notes[podinfo.AnnotationNumbers] = narrowToNode(p.Spec.Affinity, s.Host), inventory.NumbersOf(s.Devices)
 	}
 	patch, err := json.Marshal(kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"uid": p.UID, "annotations": notes}, "spec": spec})
 	if err != nil {
@@ -123,18 +123,18 @@ func (b *Binder) Nominate(ctx context.Context, p *corev1.Pod, node string) {
 	}
 }
 
-// ungated is the patch of a pod's spec that lifts the gate.
-func (b *Binder) ungated(p *corev1.Pod) map[string]any {
+// ungatePatch is the patch of a pod's spec that removes the scheduling gate.
+func (b *Binder) ungatePatch(p *corev1.Pod) map[string]any {
 	spec := map[string]any{"schedulingGates": []any{map[string]string{"$patch": "delete", "name": podinfo.Gate}}}
-	if b.inventory.ToleratesMore() && podinfo.AsksOf(p) != nil {
-		spec["tolerations"] = b.inventory.Tolerating(p.Spec.Tolerations)
+	if b.inventory.ToleratesMore() && podinfo.GPUsOf(p) != nil {
+		spec["tolerations"] = b.inventory.WithTolerations(p.Spec.Tolerations)
 	}
 	return spec
 }
 
-// alsoOn narrows a pod's affinity to one node. A gated pod may gain such terms, but not lose any.
-func alsoOn(a *corev1.Affinity, node string) *corev1.Affinity {
-	here := podinfo.OnNode(node)
+// narrowToNode narrows a pod's affinity to one node. A gated pod may gain such terms, but not lose any.
+func narrowToNode(a *corev1.Affinity, node string) *corev1.Affinity {
+	here := podinfo.AffinityTo(node)
 	if a == nil {
 		return here
 	}
@@ -154,8 +154,8 @@ func alsoOn(a *corev1.Affinity, node string) *corev1.Affinity {
 	return a
 }
 
-// LiftAll lifts the gate of all pods that are held now.
-func (b *Binder) LiftAll(ctx context.Context) (n int, err error) {
+// RemoveAllGates ungates all gated pods, and returns their number.
+func (b *Binder) RemoveAllGates(ctx context.Context) (n int, err error) {
 	for next := "first"; next != ""; {
 		var l corev1.PodList
 		ask := b.api.Get().Resource("pods").Param("labelSelector", podinfo.LabelManaged+"=true").Param("limit", "500")
@@ -169,10 +169,10 @@ func (b *Binder) LiftAll(ctx context.Context) (n int, err error) {
 			if !podinfo.IsGated(&l.Items[i]) {
 				continue
 			}
-			switch e := b.Lift(ctx, &l.Items[i]); {
+			switch e := b.RemoveGate(ctx, &l.Items[i]); {
 			case e == nil:
 				n++
-			case kubeapi.StatusCode(e) != http.StatusNotFound: // the others go all the same
+			case kubeapi.StatusCode(e) != http.StatusNotFound: // The other pods are still ungated.
 				err = e
 			}
 		}
@@ -181,12 +181,12 @@ func (b *Binder) LiftAll(ctx context.Context) (n int, err error) {
 	return n, err
 }
 
-// Lift lets a pod go wherever the scheduler has room for it.
-func (b *Binder) Lift(ctx context.Context, p *corev1.Pod) error {
-	if err := b.provide(ctx, p, "", nil); err != nil {
+// RemoveGate ungates a pod, and leaves its placement to kube-scheduler.
+func (b *Binder) RemoveGate(ctx context.Context, p *corev1.Pod) error {
+	if err := b.ensureClaims(ctx, p, "", nil); err != nil {
 		return err
 	}
-	patch, err := json.Marshal(map[string]any{"metadata": map[string]any{"uid": p.UID}, "spec": b.ungated(p)})
+	patch, err := json.Marshal(map[string]any{"metadata": map[string]any{"uid": p.UID}, "spec": b.ungatePatch(p)})
 	if err != nil {
 		return err
 	}

@@ -24,17 +24,18 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// The scheduler takes the first device that fits, and no selector can name the place of a MIG
-// instance. So the pool allocates a pod's claims itself, before the scheduler sees the pod
-// (docs/adr/018-kubernetes.md). Each step may be done twice.
+// kube-scheduler takes the first device that fits, and no selector can name the placement of a MIG
+// instance. So gpupool allocates a pod's claims itself, before kube-scheduler sees the pod
+// (docs/adr/018-kubernetes.md). Every step is idempotent.
 
-// lateTemplate begins the names of templates that never exist. The gate puts one in the place of a
-// limit, and the pool makes the claim: held-by-gpupool.2.gpu, held-by-gpupool.1.mig-1g.10gb.
+// lateTemplate is the prefix of ResourceClaimTemplates that never exist, such as
+// held-by-gpupool.2.gpu or held-by-gpupool.1.mig-1g.10gb. The webhook puts one in place of a limit,
+// and gpupool creates the claim later.
 const lateTemplate = "held-by-gpupool."
 
 const vendor = "nvidia.com/"
 
-// LateClaim is what such a template stands for.
+// LateClaim returns the claim that such a template's name stands for.
 func LateClaim(template string) (of resourcev1.DeviceClaim, is bool) {
 	rest, is := strings.CutPrefix(template, lateTemplate)
 	count, what, _ := strings.Cut(rest, ".")
@@ -47,40 +48,41 @@ func LateClaim(template string) (of resourcev1.DeviceClaim, is bool) {
 	return of, is && x.Count > 0
 }
 
-// ClaimLate does to a pod of the pool's own what the gate does to those of others.
+// ClaimLate replaces the GPU limit of one of gpupool's own pods with such a template, as the
+// webhook does for other pods.
 func ClaimLate(p *corev1.Pod) {
 	k := &p.Spec.Containers[0].Resources
-	r, n := podinfo.AsksIn(k.Limits).Only()
+	r, n := podinfo.GPUsIn(k.Limits).Only()
 	template := lateTemplate + strconv.Itoa(n) + "." + strings.TrimPrefix(string(r), vendor)
 	delete(k.Limits, r)
 	k.Claims = []corev1.ResourceClaim{{Name: "gpupool"}}
 	p.Spec.ResourceClaims = []corev1.PodResourceClaim{{Name: "gpupool", ResourceClaimTemplateName: &template}}
 }
 
-// Pin gives a pod's claims the devices that the pool chose for it.
+// Pin allocates the devices that the engine chose to a pod's claims.
 func (b *Binder) Pin(ctx context.Context, p *corev1.Pod, s runner.Spec) error {
 	if !podinfo.HasClaimTemplate(p) {
 		return nil
 	}
-	ctx, done := context.WithTimeout(ctx, podinfo.BindWait)
+	ctx, done := context.WithTimeout(ctx, podinfo.BindTimeout)
 	defer done()
-	devices := b.inventory.Chosen(s)
+	devices := b.inventory.ChosenDevices(s)
 	err := kubeapi.Retry(ctx, func() error {
-		err := b.provide(ctx, p, s.Host, devices)
+		err := b.ensureClaims(ctx, p, s.Host, devices)
 		if kubeapi.StatusCode(err) == http.StatusConflict {
-			return errors.New("a claim was modified concurrently") // that is tried again
+			return errors.New("a claim was modified concurrently") // Without a status code, it is retried.
 		}
 		return err
 	})
-	if err != nil { // not wrapped: a claim that is gone must not be taken for a pod that is
+	if err != nil { // It is not wrapped, or a missing claim would be mistaken for a missing pod.
 		return fmt.Errorf("pod %s/%s cannot have its devices: %s", p.Namespace, p.Name, err.Error())
 	}
 	return nil
 }
 
-// provide makes the claims that a pod lacks, and deals devices out to all that it has. Without
-// devices the scheduler chooses them.
-func (b *Binder) provide(ctx context.Context, p *corev1.Pod, node string, devices []string) error {
+// ensureClaims creates the claims that a pod lacks, and distributes devices among all its claims.
+// Without devices, kube-scheduler chooses them.
+func (b *Binder) ensureClaims(ctx context.Context, p *corev1.Pod, node string, devices []string) error {
 	var others []string
 	for i, named := range p.Spec.ResourceClaims {
 		if named.ResourceClaimTemplateName == nil {
@@ -91,11 +93,11 @@ func (b *Binder) provide(ctx context.Context, p *corev1.Pod, node string, device
 			others = append(others, named.Name)
 			continue
 		}
-		k, err := makeClaim(ctx, b.api, p, i, of)
+		k, err := createClaim(ctx, b.api, p, i, of)
 		if err == nil {
-			devices, err = b.deal(ctx, k, p, node, devices)
+			devices, err = b.allocateChecked(ctx, k, p, node, devices)
 		}
-		if err == nil { // only now the scheduler learns of it
+		if err == nil { // kube-scheduler learns of the claim only now.
 			const status = `{"metadata":{"uid":%q},"status":{"resourceClaimStatuses":[{"name":%q,"resourceClaimName":%q}]}}`
 			err = b.api.PatchPod(ctx, p, fmt.Appendf(nil, status, p.UID, named.Name, k.Name), "status")
 		}
@@ -103,13 +105,13 @@ func (b *Binder) provide(ctx context.Context, p *corev1.Pod, node string, device
 			return err
 		}
 	}
-	for _, name := range others { // last: the cluster names none of them while a late one is missing
+	for _, name := range others { // These come last: the claim controller names none while a late one is missing.
 		if len(devices) == 0 {
 			break
 		}
 		k, err := claimOf(ctx, b.api, p, name)
 		if err == nil {
-			devices, err = b.deal(ctx, k, p, node, devices)
+			devices, err = b.allocateChecked(ctx, k, p, node, devices)
 		}
 		if err != nil {
 			return err
@@ -118,13 +120,14 @@ func (b *Binder) provide(ctx context.Context, p *corev1.Pod, node string, device
 	return nil
 }
 
-// deal allocates a claim, and looks before and after that nobody else has its devices: the scheduler
-// may be as quick. Each look waits until the watch has told of the claim, and so of all before it.
-func (b *Binder) deal(ctx context.Context, k *resourcev1.ResourceClaim, p *corev1.Pod, node string, devices []string) (left []string, err error) {
+// allocateChecked allocates a claim, and checks before and after that no other claim has its
+// devices, since kube-scheduler may race with it. Each check waits until the informer has delivered
+// this claim, and so all earlier changes.
+func (b *Binder) allocateChecked(ctx context.Context, k *resourcev1.ResourceClaim, p *corev1.Pod, node string, devices []string) (left []string, err error) {
 	if len(devices) == 0 {
 		return nil, nil
 	}
-	look := func() error {
+	check := func() error {
 		for pause := time.Millisecond; !b.inventory.HasSeen(k); pause = min(2*pause, time.Second) {
 			select {
 			case <-ctx.Done():
@@ -132,31 +135,32 @@ func (b *Binder) deal(ctx context.Context, k *resourcev1.ResourceClaim, p *corev
 			case <-time.After(pause):
 			}
 		}
-		return b.inventory.Vacant(node, devices, p.UID)
+		return b.inventory.CheckUnallocated(node, devices, p.UID)
 	}
-	if err = look(); err == nil {
+	if err = check(); err == nil {
 		left, err = allocate(ctx, b.api, k, p, node, devices)
 	}
 	if err == nil {
-		err = look()
+		err = check()
 	}
 	return left, err
 }
 
-func claims(a *kubeapi.Client, verb, namespace string) *rest.Request {
+func claimRequest(a *kubeapi.Client, verb, namespace string) *rest.Request {
 	return a.DRA.Verb(verb).Namespace(namespace).Resource("resourceclaims")
 }
 
-// makeClaim makes one of a pod's claims, once. The cluster removes it when the pod has ended.
-func makeClaim(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, i int, of resourcev1.DeviceClaim) (*resourcev1.ResourceClaim, error) {
+// createClaim creates one of a pod's claims, unless it exists. Kubernetes deletes it when the pod
+// has ended.
+func createClaim(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, i int, of resourcev1.DeviceClaim) (*resourcev1.ResourceClaim, error) {
 	k := &resourcev1.ResourceClaim{Spec: resourcev1.ResourceClaimSpec{Devices: of}, ObjectMeta: metav1.ObjectMeta{
 		Name: fmt.Sprintf("gpupool-%s-%d", p.UID, i), Finalizers: []string{resourcev1.Finalizer},
 		OwnerReferences: []metav1.OwnerReference{{APIVersion: "v1", Kind: "Pod", Name: p.Name, UID: p.UID, Controller: new(true)}},
 	}}
 	var made resourcev1.ResourceClaim
-	err := claims(a, http.MethodPost, p.Namespace).Body(k).Do(ctx).Into(&made)
+	err := claimRequest(a, http.MethodPost, p.Namespace).Body(k).Do(ctx).Into(&made)
 	if kubeapi.StatusCode(err) == http.StatusConflict {
-		err = claims(a, http.MethodGet, p.Namespace).Name(k.Name).Do(ctx).Into(&made)
+		err = claimRequest(a, http.MethodGet, p.Namespace).Name(k.Name).Do(ctx).Into(&made)
 		if err == nil && !reflect.DeepEqual(made.Spec, k.Spec) {
 			err = apierrors.NewBadRequest("the existing ResourceClaim " + k.Name + " is for other devices: delete it")
 		}
@@ -164,7 +168,7 @@ func makeClaim(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, i int, of 
 	return &made, err
 }
 
-// claimOf reads a claim that the cluster makes for a pod from a template.
+// claimOf reads a claim that Kubernetes creates for a pod from a template.
 func claimOf(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, name string) (*resourcev1.ResourceClaim, error) {
 	var now corev1.Pod
 	if err := a.Get().Namespace(p.Namespace).Resource("pods").Name(p.Name).Do(ctx).Into(&now); err != nil {
@@ -173,18 +177,18 @@ func claimOf(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, name string)
 	for _, s := range now.Status.ResourceClaimStatuses {
 		if s.Name == name && s.ResourceClaimName != nil && now.UID == p.UID {
 			var k resourcev1.ResourceClaim
-			return &k, claims(a, http.MethodGet, p.Namespace).Name(*s.ResourceClaimName).Do(ctx).Into(&k)
+			return &k, claimRequest(a, http.MethodGet, p.Namespace).Name(*s.ResourceClaimName).Do(ctx).Into(&k)
 		}
 	}
 	return nil, fmt.Errorf("the cluster has not created its claim %s yet", name)
 }
 
-// allocate gives a claim as many of the devices as it asks for, and returns the others. A claim
-// that is for something else too is left to the scheduler.
+// allocate gives a claim as many of the devices as it requests, and returns the others. A claim
+// that also requests something else is left to kube-scheduler.
 func allocate(ctx context.Context, a *kubeapi.Client, k *resourcev1.ResourceClaim, p *corev1.Pod, node string, devices []string) ([]string, error) {
 	want := &resourcev1.AllocationResult{
-		NodeSelector:        podinfo.OnNode(node).NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution,
-		AllocationTimestamp: new(metav1.Now()), // else the scheduler adds one, and is refused
+		NodeSelector:        podinfo.AffinityTo(node).NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution,
+		AllocationTimestamp: new(metav1.Now()), // Otherwise kube-scheduler tries to add one, and fails.
 	}
 	left := devices
 	for _, r := range k.Spec.Devices.Requests {
@@ -210,27 +214,27 @@ func allocate(ctx context.Context, a *kubeapi.Client, k *resourcev1.ResourceClai
 		if slices.EqualFunc(has.Devices.Results, want.Devices.Results, same) {
 			return left, nil
 		}
-		if err := release(ctx, a, k); err != nil { // it is of a start that failed
+		if err := release(ctx, a, k); err != nil { // The allocation is left from a failed start.
 			return nil, err
 		}
 	}
-	if !slices.Contains(k.Finalizers, resourcev1.Finalizer) { // only with it the cluster takes the devices back
+	if !slices.Contains(k.Finalizers, resourcev1.Finalizer) { // Without it, Kubernetes never deallocates the claim.
 		k.Finalizers = append(k.Finalizers, resourcev1.Finalizer)
-		if err := put(ctx, a, k); err != nil {
+		if err := updateClaim(ctx, a, k); err != nil {
 			return nil, err
 		}
 	}
 	k.Status.Allocation = want
 	k.Status.ReservedFor = []resourcev1.ResourceClaimConsumerReference{{Resource: "pods", Name: p.Name, UID: p.UID}}
-	return left, put(ctx, a, k, "status")
+	return left, updateClaim(ctx, a, k, "status")
 }
 
-// put writes a claim, unless it has changed since it was read.
-func put(ctx context.Context, a *kubeapi.Client, k *resourcev1.ResourceClaim, parts ...string) error {
-	return claims(a, http.MethodPut, k.Namespace).Name(k.Name).SubResource(parts...).Body(k).Do(ctx).Into(k)
+// updateClaim writes a claim, unless it has changed since it was read.
+func updateClaim(ctx context.Context, a *kubeapi.Client, k *resourcev1.ResourceClaim, parts ...string) error {
+	return claimRequest(a, http.MethodPut, k.Namespace).Name(k.Name).SubResource(parts...).Body(k).Do(ctx).Into(k)
 }
 
-// release takes a claim's devices away, if the pod that it is for is still at the gate.
+// release deallocates a claim, if its pod is still gated.
 func release(ctx context.Context, a *kubeapi.Client, k *resourcev1.ResourceClaim) error {
 	for _, r := range k.Status.ReservedFor {
 		var p corev1.Pod
@@ -242,11 +246,11 @@ func release(ctx context.Context, a *kubeapi.Client, k *resourcev1.ResourceClaim
 		}
 	}
 	k.Status = resourcev1.ResourceClaimStatus{}
-	return put(ctx, a, k, "status")
+	return updateClaim(ctx, a, k, "status")
 }
 
-// Unpin takes devices back from pods that got them and were not let go, as the server died or the
-// cluster did not answer.
+// Unpin deallocates the claims of pods that were never ungated, because the server crashed or the
+// API server did not respond.
 func (b *Binder) Unpin(ctx context.Context, isGated func(types.UID) bool) {
 	stale := slices.DeleteFunc(b.inventory.ClaimsOfSinglePods(), func(a inventory.PodClaim) bool { return !isGated(a.Pod) })
 	ctx, done := context.WithTimeout(ctx, 5*time.Second)
@@ -256,7 +260,7 @@ func (b *Binder) Unpin(ctx context.Context, isGated func(types.UID) bool) {
 			continue
 		}
 		var k resourcev1.ResourceClaim
-		err := claims(b.api, http.MethodGet, a.Namespace).Name(a.Name).Do(ctx).Into(&k)
+		err := claimRequest(b.api, http.MethodGet, a.Namespace).Name(a.Name).Do(ctx).Into(&k)
 		if err == nil {
 			err = release(ctx, b.api, &k)
 		}

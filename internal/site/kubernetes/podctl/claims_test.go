@@ -24,7 +24,7 @@ func TestLateWatch(t *testing.T) {
 		device := resourcev1.Device{Name: "gpu-0", Attributes: map[resourcev1.QualifiedName]resourcev1.DeviceAttribute{
 			"type": {StringValue: new("gpu")}, "uuid": {StringValue: new("gpu-0")}, "productName": {StringValue: new("NVIDIA H100 80GB HBM3")},
 		}}
-		nodes.SeeSlice(&resourcev1.ResourceSlice{Spec: resourcev1.ResourceSliceSpec{
+		nodes.UpdateResourceSlice(&resourcev1.ResourceSlice{Spec: resourcev1.ResourceSliceSpec{
 			Driver: podinfo.ClassGPU, NodeName: &on, Pool: resourcev1.ResourcePool{Name: on, ResourceSliceCount: 1}, Devices: []resourcev1.Device{device},
 		}}, false)
 		mine := &resourcev1.ResourceClaim{ObjectMeta: metav1.ObjectMeta{Name: "mine", ResourceVersion: "10"}}
@@ -32,10 +32,10 @@ func TestLateWatch(t *testing.T) {
 		theirs.Status.Allocation = &resourcev1.AllocationResult{}
 		theirs.Status.Allocation.Devices.Results = []resourcev1.DeviceRequestAllocationResult{{Driver: podinfo.ClassGPU, Pool: "n", Device: "gpu-0"}}
 		time.AfterFunc(20*time.Second, func() {
-			nodes.SeeClaim(theirs, false)
-			nodes.SeeClaim(mine, false)
+			nodes.UpdateResourceClaim(theirs, false)
+			nodes.UpdateResourceClaim(mine, false)
 		})
-		if _, err := NewBinder(nil, nodes, "", nil).deal(t.Context(), mine, &corev1.Pod{}, "n", []string{"gpu-0"}); err == nil || !strings.Contains(err.Error(), "theirs") {
+		if _, err := NewBinder(nil, nodes, "", nil).allocateChecked(t.Context(), mine, &corev1.Pod{}, "n", []string{"gpu-0"}); err == nil || !strings.Contains(err.Error(), "theirs") {
 			t.Errorf("the device is another's: %v", err)
 		}
 	})
@@ -54,7 +54,7 @@ func TestForgedClaim(t *testing.T) {
 				{"name": "gpu", "exactly": {"deviceClassName": "gpu.nvidia.com", "allocationMode": "ExactCount", "count": %d}}]}}}`, count)
 		})
 		of, _ := LateClaim(lateTemplate + "1.gpu")
-		if _, err := makeClaim(t.Context(), a, &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "a"}}, 0, of); (err == nil) != taken {
+		if _, err := createClaim(t.Context(), a, &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "a"}}, 0, of); (err == nil) != taken {
 			t.Errorf("a claim for %d GPUs is there: %v", count, err)
 		}
 	}

@@ -134,9 +134,9 @@ func (e *Evictor) Evict(ctx context.Context, p *corev1.Pod, seconds int64) error
 	return err
 }
 
-// Excuse marks a Job's pod that failed through its node's fault as disrupted, so that the Job's
+// MarkDisrupted marks a Job's pod that failed through its node's fault as disrupted, so that the Job's
 // podFailurePolicy ignores the failure. The Job controller waits up to a second before it counts one.
-func (e *Evictor) Excuse(ctx context.Context, p *corev1.Pod, why string) {
+func (e *Evictor) MarkDisrupted(ctx context.Context, p *corev1.Pod, why string) {
 	o, err := e.owners.Of(ctx, p, time.Time{})
 	if err == nil && o.IgnoresDisruptions {
 		err = e.patchStatus(ctx, p, kubeapi.MergePatch{"conditions": disruption("NodeFailure", why)})
@@ -168,8 +168,9 @@ func (e *Evictor) patchStatus(ctx context.Context, p *corev1.Pod, status kubeapi
 	return err
 }
 
-// ResumeAll lets those jobs of a kind go on that the pool has suspended, but for some.
-func (e *Evictor) ResumeAll(ctx context.Context, path string, but map[string]bool) (n int, err error) {
+// ResumeAll resumes the jobs of a collection that gpupool has suspended, except those whose paths
+// are listed.
+func (e *Evictor) ResumeAll(ctx context.Context, path string, except map[string]bool) (n int, err error) {
 	text, err := e.api.GetJSON(ctx, path)
 	if kubeapi.StatusCode(err) == http.StatusNotFound { // the cluster has no such kind
 		return 0, nil
@@ -189,13 +190,13 @@ func (e *Evictor) ResumeAll(ctx context.Context, path string, but map[string]boo
 	for i := range l.Items {
 		m := &l.Items[i].Metadata
 		job := version + "namespaces/" + m.Namespace + "/" + plural + "/" + m.Name
-		if m.Annotations[workload.AnnotationSuspended] == "" || but[job] {
+		if m.Annotations[workload.AnnotationSuspended] == "" || except[job] {
 			continue
 		}
 		switch failed := e.Suspend(ctx, job, field, false); {
 		case failed == nil:
 			n++
-		case kubeapi.StatusCode(failed) != http.StatusNotFound: // the others go on all the same
+		case kubeapi.StatusCode(failed) != http.StatusNotFound: // The other jobs are still resumed.
 			err = errors.Join(err, failed)
 		}
 	}

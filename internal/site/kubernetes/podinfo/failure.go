@@ -8,7 +8,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// ReasonNodeLost is the status reason of a pod that evictor.markFailed has ended.
+// ReasonNodeLost is the status reason of a pod that podctl's MarkFailed has ended.
 const ReasonNodeLost = "NodeLost"
 
 // NodeFault says how a failed pod's node caused the failure, or "" if it did not. The reasons are

@@ -8,8 +8,8 @@ import (
 	"k8s.io/component-helpers/resource"
 )
 
-// Load is CPU and memory that pods have asked for. Every node has pods that are not the pool's,
-// and the scheduler counts those too.
+// Load is the CPU and memory that pods request. Every node also has pods that gpupool does not
+// manage, and kube-scheduler counts those too.
 type Load struct{ CPUMilli, Bytes int64 }
 
 // MiB is in bytes.
@@ -50,8 +50,8 @@ func OtherRequests(p *corev1.Pod) (out Amounts) {
 	return out
 }
 
-// Largest is what each member of a gang needs, as any pod may get any of its places.
-func Largest(pods []*corev1.Pod) (cpuMilli, memMiB int64) {
+// MaxRequests is what each member of a gang needs, since any of its pods may become any member.
+func MaxRequests(pods []*corev1.Pod) (cpuMilli, memMiB int64) {
 	for _, p := range pods {
 		l := LoadOf(p)
 		cpuMilli, memMiB = max(cpuMilli, l.CPUMilli), max(memMiB, (l.Bytes+MiB-1)/MiB)
@@ -59,8 +59,8 @@ func Largest(pods []*corev1.Pod) (cpuMilli, memMiB int64) {
 	return cpuMilli, memMiB
 }
 
-// Outline is what is kept of a pod without GPUs: where it is, and the sum of what it takes there.
-func Outline(p *corev1.Pod) *corev1.Pod {
+// Summary is what is cached of a pod without GPUs: its node, and the sum of its requests.
+func Summary(p *corev1.Pod) *corev1.Pod {
 	out := &corev1.Pod{}
 	out.Namespace, out.Name, out.UID, out.ResourceVersion = p.Namespace, p.Name, p.UID, p.ResourceVersion
 	out.Spec.NodeName, out.Spec.Priority, out.Status.Phase = p.Spec.NodeName, p.Spec.Priority, p.Status.Phase

@@ -18,8 +18,8 @@ const (
 
 // What gpupool writes on pods.
 const (
-	LabelManaged      = "gpupool.dev/managed" // it may go where only gpupool's pods may
-	LabelOver         = "gpupool.dev/over"    // its end is in the journal, and it is kept for its output
+	LabelManaged      = "gpupool.dev/managed" // also the key of the taint that reserves nodes for gpupool
+	LabelEnded        = "gpupool.dev/over"    // its end is in the journal, and it is kept for its output
 	AnnotationProgram = "gpupool.dev/program" // INSTALLATION/TASK.EPOCH.MEMBER[.PROGRAM]
 	AnnotationNumbers = "gpupool.dev/numbers" // of a pinned pod: its GPUs on the node, as the engine counts them
 	AnnotationAdopted = "gpupool.dev/adopted" // its task, as work.Spec.Adopted, if another controller created it
@@ -39,28 +39,28 @@ const (
 // Gate is the scheduling gate that holds pods until they are placed.
 const Gate = "gpupool.dev/placement"
 
-// ResourceGPU is what NVIDIA's device plugin calls a GPU. Which of them a pod gets is its business, so they have numbers
-// here, and no UUIDs.
+// ResourceGPU is the resource of NVIDIA's device plugin. The plugin chooses which GPUs a pod gets,
+// so gpupool knows them by number and not by UUID.
 const ResourceGPU corev1.ResourceName = "nvidia.com/gpu"
 
-// GPUs that the cluster's admins have cut by MIG are used as they are cut. The device plugin offers their instances in one
-// of two ways, which it calls strategies: "mixed" has a resource for each profile; with "single" an instance is called
-// nvidia.com/gpu, too, and only the name of the node's product says what it is.
+// gpupool uses a cluster's static MIG layout as it is. The device plugin has two MIG strategies.
+// With "mixed", each profile is a resource. With "single", an instance is called nvidia.com/gpu
+// too, and only the node's product label names its profile.
 
-// ResourceMIG begins the names of resources that are instances: nvidia.com/mig-1g.10gb.
+// ResourceMIG is the prefix of MIG resources, as in nvidia.com/mig-1g.10gb.
 const ResourceMIG = "nvidia.com/mig-"
 
 // ResourceSharedGPU is a time-sliced replica where the device plugin has renameByDefault. Such pods are
 // admitted by quota alone, as are those that ask for MIG instances with the same suffix.
 const ResourceSharedGPU = ResourceGPU + ".shared"
 
-// ContainerName is the name of the one that a program runs in.
+// ContainerName names the container of a task's command in gpupool's own pods.
 const ContainerName = "task"
 
 // What marks the placeholder pods that ask a cluster autoscaler for nodes.
 const (
-	LabelRoom = "gpupool.dev/room" // of whose pool
-	RoomName  = "gpupool-room-"    // and the UID of the pod that waits
-	RoomImage = "registry.k8s.io/pause:3.10"
-	RoomClass = "gpupool-room" // a PriorityClass below that of all others
+	LabelPlaceholder  = "gpupool.dev/room" // its value is the installation
+	PlaceholderPrefix = "gpupool-room-"    // followed by the UID of the queued pod
+	PlaceholderImage  = "registry.k8s.io/pause:3.10"
+	PlaceholderClass  = "gpupool-room" // a PriorityClass below that of all others
 )

@@ -22,19 +22,19 @@ func HasClaimTemplate(p *corev1.Pod) bool {
 
 // ClaimedGPUs is what a pod gets through ResourceClaims.
 type ClaimedGPUs struct {
-	GPUs   Asks  // the most that they can amount to
-	Opaque bool  // only kube-scheduler can choose the devices
-	Err    error // why a claim or a template cannot be read
+	GPUs   GPUCounts // the most that they can amount to
+	Opaque bool      // only kube-scheduler can choose the devices
+	Err    error     // why a claim or a template cannot be read
 }
 
-// WithGPUs is a pod that asks for more.
-func WithGPUs(p *corev1.Pod, more Asks) *corev1.Pod {
+// WithGPUs returns a pod whose first container has these additional limits. It does not change p.
+func WithGPUs(p *corev1.Pod, more GPUCounts) *corev1.Pod {
 	if len(more) == 0 {
 		return p
 	}
 	p = p.DeepCopy()
 	r := &p.Spec.Containers[0].Resources
-	r.Limits = more.Beside(r.Limits)
+	r.Limits = more.AddedTo(r.Limits)
 	return p
 }
 
@@ -60,7 +60,8 @@ func MayPreempt(p *corev1.Pod) bool {
 	return p.Spec.PreemptionPolicy == nil || *p.Spec.PreemptionPolicy != corev1.PreemptNever
 }
 
-// IsPlain reports whether checkFit covers all that kube-scheduler will ask of a pod's node.
+// IsPlain reports whether inventory.CheckFit covers all that kube-scheduler will ask of a pod's
+// node.
 func IsPlain(p *corev1.Pod) bool {
 	return !DependsOnOtherPods(p) && OtherRequests(p) == nil && len(p.Spec.Volumes)+len(p.Spec.ResourceClaims) == 0 && usesKubeScheduler(p)
 }
@@ -80,20 +81,20 @@ func Quantities(cpuMilli, memMiB int64) corev1.ResourceList {
 // PriorityOf is the value of a pod's PriorityClass, or 0.
 func PriorityOf(p *corev1.Pod) int32 { return *cmp.Or(p.Spec.Priority, new(int32)) }
 
-// Asks is how much is asked for of each resource that is GPUs.
-type Asks map[corev1.ResourceName]int
+// GPUCounts holds quantities of GPU resources.
+type GPUCounts map[corev1.ResourceName]int
 
 // IsGPU reports whether a resource is GPUs, their replicas or MIG instances.
 func IsGPU(r corev1.ResourceName) bool {
 	return r == ResourceGPU || r == ResourceSharedGPU || strings.HasPrefix(string(r), ResourceMIG)
 }
 
-// AsksIn are the GPUs among resources. Most pods have none, and get nil.
-func AsksIn(of corev1.ResourceList) (out Asks) {
+// GPUsIn returns the GPU resources of a list. Most pods have none, and get nil.
+func GPUsIn(of corev1.ResourceList) (out GPUCounts) {
 	for r := range of { // order: each is set alone
 		if n := Amount(of, r); n > 0 && IsGPU(r) {
 			if out == nil {
-				out = Asks{}
+				out = GPUCounts{}
 			}
 			out[r] = n
 		}
@@ -101,13 +102,14 @@ func AsksIn(of corev1.ResourceList) (out Asks) {
 	return out
 }
 
-// AsksOf are the GPUs that a pod asks for, as the scheduler counts them: also of containers that only prepare it.
-func AsksOf(p *corev1.Pod) Asks {
-	return AsksIn(helpers.AggregateContainerLimits(p, helpers.PodResourcesOptions{}))
+// GPUsOf returns the GPUs that a pod requests, counted as kube-scheduler does, with init
+// containers.
+func GPUsOf(p *corev1.Pod) GPUCounts {
+	return GPUsIn(helpers.AggregateContainerLimits(p, helpers.PodResourcesOptions{}))
 }
 
-// Only is the one resource that is asked for, and how much of it; none where there are several.
-func (a Asks) Only() (r corev1.ResourceName, n int) {
+// Only returns the single resource and its count, or zero values if there are none or several.
+func (a GPUCounts) Only() (r corev1.ResourceName, n int) {
 	if len(a) == 1 {
 		for r, n = range a { // order: there is one
 		}
@@ -121,12 +123,12 @@ func Amount(of corev1.ResourceList, r corev1.ResourceName) int {
 	return int(min(q.Value(), work.MaxGPUsPerMember))
 }
 
-// ResourceOf is what a profile is called among resources: 1g.10gb+me is nvidia.com/mig-1g.10gb.me.
+// ResourceOf returns the resource name of a MIG profile: 1g.10gb+me is nvidia.com/mig-1g.10gb.me.
 func ResourceOf(profile string) corev1.ResourceName {
 	return corev1.ResourceName(ResourceMIG + strings.ReplaceAll(profile, "+", "."))
 }
 
-// ProfileOf is the profile that a resource is; "" = it is none.
+// ProfileOf returns the MIG profile of a resource name, or "".
 func ProfileOf(r corev1.ResourceName) string {
 	name, is := strings.CutPrefix(string(r), ResourceMIG)
 	if !is {
@@ -145,10 +147,10 @@ func ParseCount(label string) int64 {
 	return n
 }
 
-// KeyOf tells pods apart that ask for GPUs in different ways. It has no space.
-func KeyOf(p *corev1.Pod) string {
+// RequestKey is equal for pods that request the same GPUs. It contains no space.
+func RequestKey(p *corev1.Pod) string {
 	var out []string
-	a := AsksOf(p)
+	a := GPUsOf(p)
 	for _, r := range slices.Sorted(maps.Keys(a)) {
 		out = append(out, strings.Repeat(ProfileOf(r)+":", min(len(ProfileOf(r)), 1))+strconv.Itoa(a[r]))
 	}
@@ -158,11 +160,12 @@ func KeyOf(p *corev1.Pod) string {
 	return strings.Join(out, ",")
 }
 
-// Literal keeps a cluster from reading $(NAME) in a text.
-func Literal(text string) string { return strings.ReplaceAll(text, "$", "$$") }
+// EscapeVariables keeps the kubelet from expanding $(NAME) in a command or a variable.
+func EscapeVariables(text string) string { return strings.ReplaceAll(text, "$", "$$") }
 
-// OnNode lets a pod go to one node only. It is not bound there: the scheduler still looks at CPU, memory and volumes.
-func OnNode(name string) *corev1.Affinity {
+// AffinityTo restricts a pod to one node. Unlike with nodeName, kube-scheduler still checks CPU,
+// memory and volumes.
+func AffinityTo(name string) *corev1.Affinity {
 	return &corev1.Affinity{NodeAffinity: &corev1.NodeAffinity{RequiredDuringSchedulingIgnoredDuringExecution: &corev1.NodeSelector{
 		NodeSelectorTerms: []corev1.NodeSelectorTerm{{MatchFields: []corev1.NodeSelectorRequirement{
 			{Key: "metadata.name", Operator: corev1.NodeSelectorOpIn, Values: []string{name}},
@@ -170,8 +173,8 @@ func OnNode(name string) *corev1.Affinity {
 	}}}
 }
 
-// Beside are resources with these added.
-func (a Asks) Beside(others corev1.ResourceList) corev1.ResourceList {
+// AddedTo returns a copy of a resource list with these GPUs added.
+func (a GPUCounts) AddedTo(others corev1.ResourceList) corev1.ResourceList {
 	out := corev1.ResourceList{}
 	maps.Copy(out, others)
 	for r, n := range a { // order: each is set alone

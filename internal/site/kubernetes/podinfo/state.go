@@ -58,26 +58,27 @@ func DeletedBefore(p *corev1.Pod, at time.Time) bool {
 	return !requested.After(at)
 }
 
-// IsDisrupted reports whether the cluster took the pod's place away: it is not the program's fault.
+// IsDisrupted reports whether the cluster has ended a pod through no fault of its own, as by an
+// eviction.
 func IsDisrupted(p *corev1.Pod) bool {
 	return slices.ContainsFunc(p.Status.Conditions, func(c corev1.PodCondition) bool {
 		return c.Type == corev1.DisruptionTarget && c.Status == corev1.ConditionTrue
 	})
 }
 
-// IsHopeless are reasons for which a container waits that no time mends. One that cannot be fetched may be there later, and
-// is tried again by the node; but whoever waits for it should hear of it.
-func IsHopeless(reason string) bool {
+// IsStartError reports whether a container's waiting reason needs someone to act. The kubelet
+// retries an image pull, but the user should hear of the failure.
+func IsStartError(reason string) bool {
 	return slices.Contains([]string{"InvalidImageName", "ErrImageNeverPull", "ImagePullBackOff", "CreateContainerConfigError", "CreateContainerError", "RunContainerError"}, reason)
 }
 
-// BindWait is how long the scheduler may take to find that a pod has room on its node. The engine gives up before, and
-// tries elsewhere.
-const BindWait = 35 * time.Second
+// BindTimeout is how long kube-scheduler may take to bind a pod. The engine gives up earlier, and
+// tries another node.
+const BindTimeout = 35 * time.Second
 
-// IsStuck reports whether a pending pod waits for something other than time.
+// IsStuck reports whether a pending pod will not start by just waiting.
 func IsStuck(p *corev1.Pod) bool {
 	return CannotBind(p) || slices.ContainsFunc(slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses), func(s corev1.ContainerStatus) bool {
-		return s.State.Waiting != nil && IsHopeless(s.State.Waiting.Reason)
+		return s.State.Waiting != nil && IsStartError(s.State.Waiting.Reason)
 	})
 }

@@ -96,7 +96,7 @@ func (rs *Recorders) Input(ctx context.Context, id runner.ID) (runner.Input, err
 func (rs *Recorders) Resize(id runner.ID, size work.Terminal) error {
 	r, err := rs.recorderWithInput(id)
 	if err == nil {
-		sizes{news: r.input.sizes}.tell(size)
+		sizeQueue{updates: r.input.sizes}.push(size)
 	}
 	return err
 }

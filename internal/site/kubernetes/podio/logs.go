@@ -49,7 +49,7 @@ func mainContainer(p *corev1.Pod) string {
 		return name
 	}
 	for _, k := range p.Spec.Containers {
-		if len(podinfo.AsksIn(k.Resources.Limits)) > 0 || len(k.Resources.Claims) > 0 {
+		if len(podinfo.GPUsIn(k.Resources.Limits)) > 0 || len(k.Resources.Claims) > 0 {
 			return k.Name
 		}
 	}
@@ -71,7 +71,7 @@ func kubeletLog(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, o runner.
 			return nil, logError(p, err)
 		}
 		defer in.Close()
-		begin, err := lastOf(in, o.Tail, o.Last)
+		begin, err := tailOffset(in, o.Tail, o.Last)
 		if err != nil {
 			return nil, logError(p, err)
 		}
@@ -99,8 +99,9 @@ func logError(p *corev1.Pod, err error) error {
 	return work.Errorf(work.CodeConflict, "cannot read the log of pod %s (%s); use: kubectl -n %s logs %s -c %s", p.Name, why, p.Namespace, p.Name, mainContainer(p))
 }
 
-// lastOf finds where the last lines, or the last bytes, of a text begin; 0 = all.
-func lastOf(in io.Reader, lines int, last int64) (int64, error) {
+// tailOffset returns the offset of the last lines, or the last bytes, of a text. A count of 0 means
+// no limit.
+func tailOffset(in io.Reader, lines int, last int64) (int64, error) {
 	var begins []int64 // of the last lines, the oldest first
 	buf, size, fresh := make([]byte, 64<<10), int64(0), true
 	for {
@@ -133,7 +134,7 @@ func lastOf(in io.Reader, lines int, last int64) (int64, error) {
 	}
 }
 
-// log is output that comes from the cluster.
+// log is a runner.Log that reads from the kubelet.
 type log struct {
 	in       io.ReadCloser
 	at, next int64

@@ -25,7 +25,7 @@ import (
 	"k8s.io/streaming/pkg/httpstream"
 )
 
-// stream connects to a program: by a WebSocket, or by SPDY where the cluster is older than that.
+// stream connects to a container by WebSocket, or by SPDY on older clusters.
 func stream(a *kubeapi.Client, p *corev1.Pod, subresource string, o runtime.Object) (remotecommand.Executor, error) {
 	url := a.Post().Namespace(p.Namespace).Resource("pods").Name(p.Name).SubResource(subresource).VersionedParams(o, a.Parameters).URL()
 	first, err := remotecommand.NewWebSocketExecutor(a.Config, http.MethodGet, url.String())
@@ -39,26 +39,26 @@ func stream(a *kubeapi.Client, p *corev1.Pod, subresource string, o runtime.Obje
 	return remotecommand.NewFallbackExecutor(first, second, func(err error) bool { return httpstream.IsUpgradeFailure(err) || httpstream.IsHTTPSProxyError(err) })
 }
 
-// sizes tell a terminal its size.
-type sizes struct {
-	news chan work.Terminal
-	over <-chan struct{} // it is gone
+// sizeQueue passes the size of a terminal to an exec or attach stream.
+type sizeQueue struct {
+	updates chan work.Terminal
+	closed  <-chan struct{} // the stream has ended
 }
 
 // Next implements remotecommand.TerminalSizeQueue.
-func (s sizes) Next() *remotecommand.TerminalSize {
+func (s sizeQueue) Next() *remotecommand.TerminalSize {
 	select {
-	case x := <-s.news:
+	case x := <-s.updates:
 		return &remotecommand.TerminalSize{Width: x.Cols, Height: x.Rows}
-	case <-s.over:
+	case <-s.closed:
 		return nil
 	}
 }
 
-func (s sizes) tell(x work.Terminal) {
+func (s sizeQueue) push(x work.Terminal) {
 	select {
-	case s.news <- x:
-	default: // it changes faster than it can be told
+	case s.updates <- x:
+	default: // The size changes faster than it can be sent.
 	}
 }
 
@@ -87,11 +87,11 @@ func Exec(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, x runner.Exec
 		toIn.Close()    //nolint:errcheck // never fails
 	}
 	if tty {
-		queue := sizes{make(chan work.Terminal, 16), ctx.Done()}
-		queue.tell(x.Terminal)
+		queue := sizeQueue{make(chan work.Terminal, 16), ctx.Done()}
+		queue.push(x.Terminal)
 		o.TerminalSizeQueue = queue
 		s.Resize = func(t work.Terminal) error {
-			queue.tell(t)
+			queue.push(t)
 			return nil
 		}
 	} else {
@@ -110,7 +110,7 @@ func Exec(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, x runner.Exec
 		closeAll()
 		ended <- withKubectl(err, pod, "exec -it "+pod.Name+" -c "+mainContainer(pod)+" -- COMMAND")
 	}()
-	s.Wait = func() (runner.Exit, error) { return exitBy(<-ended) }
+	s.Wait = func() (runner.Exit, error) { return exitFromError(<-ended) }
 	return s, nil
 }
 
@@ -128,8 +128,8 @@ func withKubectl(err error, p *corev1.Pod, command string) error {
 	return fmt.Errorf("the server lacks the permission to enter pod %s; use: kubectl -n %s %s", p.Name, p.Namespace, command)
 }
 
-// exitBy reads how a program beside a pod's own ended.
-func exitBy(err error) (runner.Exit, error) {
+// exitFromError converts the result of an exec stream.
+func exitFromError(err error) (runner.Exit, error) {
 	var coded exec.CodeExitError
 	switch {
 	case err == nil:
@@ -143,7 +143,7 @@ func exitBy(err error) (runner.Exit, error) {
 // Signal sends a signal to a pod's program. Kubernetes has no call for that, so the container's own kill does it.
 func Signal(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, name string) error {
 	command := []string{"kill", "-s", strings.TrimPrefix(name, "SIG"), "1"}
-	if pod.Annotations[podinfo.AnnotationHome] != "" { // where 1 is the machine's own
+	if pod.Annotations[podinfo.AnnotationHome] != "" { // PID 1 is the node's init there.
 		command = []string{"sh", "-c", `kill -s "$0" "$(cat /tmp/pid)"`, command[2]}
 	} else if wrapper.IsWrapped(pod) { // all processes of the pod but its sandbox and this shell, since slim images have no kill program
 		command = []string{wrapper.Shell, "-c", `kill -s "$0" -1`, command[2]}
@@ -153,15 +153,15 @@ func Signal(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, name string
 		return err
 	}
 	defer s.Close()
-	go io.Copy(io.Discard, s.Out) //nolint:errcheck // it says nothing
-	why, _ := io.ReadAll(s.Err)   // the exit says more
+	go io.Copy(io.Discard, s.Out) //nolint:errcheck // kill prints nothing
+	why, _ := io.ReadAll(s.Err)   // Wait reports a broken stream
 	if x, err := s.Wait(); err != nil || x.Code != 0 {
 		return errors.Join(fmt.Errorf("the container's kill ended with code %d: %s", x.Code, why), err)
 	}
 	return nil
 }
 
-// protocol of streams to a port.
+// protocolForward is the subprotocol of port forwarding.
 const protocolForward = "portforward.k8s.io"
 
 // PortForward connects to a port of a pod through the API server.
@@ -181,11 +181,11 @@ func PortForward(a *kubeapi.Client, pod *corev1.Pod, port int) (net.Conn, error)
 	h.Set(corev1.StreamType, corev1.StreamTypeError)
 	fault, err := line.CreateStream(h)
 	if err == nil {
-		fault.Close() //nolint:errcheck // nothing is said to it
+		fault.Close() //nolint:errcheck // the error stream is only read
 		h.Set(corev1.StreamType, corev1.StreamTypeData)
 		var data io.ReadWriteCloser
 		if data, err = line.CreateStream(h); err == nil {
-			return &forwarded{ReadWriteCloser: data, line: line}, nil
+			return &forwarded{ReadWriteCloser: data, conn: line}, nil
 		}
 	}
 	return nil, errors.Join(err, line.Close())
@@ -194,16 +194,16 @@ func PortForward(a *kubeapi.Client, pod *corev1.Pod, port int) (net.Conn, error)
 // forwarded is a connection to a port of a pod.
 type forwarded struct {
 	io.ReadWriteCloser
-	line io.Closer
+	conn io.Closer
 }
 
-// CloseWrite says that no more will be sent.
+// CloseWrite half-closes the connection.
 func (f *forwarded) CloseWrite() error { return f.ReadWriteCloser.Close() }
 
 // Close implements net.Conn.
-func (f *forwarded) Close() error { return f.line.Close() }
+func (f *forwarded) Close() error { return f.conn.Close() }
 
-// LocalAddr implements net.Conn, as all below: what there is of it lies in the cluster.
+// LocalAddr implements net.Conn, as do the methods below. A stream has no addresses or deadlines.
 func (f *forwarded) LocalAddr() net.Addr              { return &net.TCPAddr{} }
 func (f *forwarded) RemoteAddr() net.Addr             { return &net.TCPAddr{} } // see LocalAddr
 func (f *forwarded) SetDeadline(time.Time) error      { return nil }            // see LocalAddr

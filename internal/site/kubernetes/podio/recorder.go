@@ -264,7 +264,7 @@ func (r *recorder) attach(ctx context.Context, start string) (sent bool, err err
 	o := remotecommand.StreamOptions{Stdin: stdin, Stdout: r.stream(false), Tty: tty}
 	answers := &o.Stdout
 	if tty {
-		o.TerminalSizeQueue = sizes{r.input.sizes, ctx.Done()}
+		o.TerminalSizeQueue = sizeQueue{r.input.sizes, ctx.Done()}
 	} else {
 		o.Stderr, answers = r.stream(true), &o.Stderr
 	}

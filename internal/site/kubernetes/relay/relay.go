@@ -1,9 +1,13 @@
 // Package relay connects the server to a model worker's pod by the pod's IP address, so that tokens do not pass through
 // the API server. Engines listen on the pod's loopback only, and the relay admits only the server that created the pod.
 //
-// A connection begins with one line, "TOKEN PORT", and is answered with one line that is empty on success. Port 0 is the
-// worker's standard input. The pod knows only the token's hash, so reading its spec gives no access. Each connection costs
-// two goroutines in the worker.
+// A connection begins with one line, "TOKEN PORT", and is answered with one line that is empty on
+// success. Port 0 is the worker's standard input. The pod knows only the token's hash, so reading
+// its spec gives no access. Each connection costs two goroutines in the worker.
+//
+// Dial runs in the server, and Serve in the worker, as the user of the worker's pod. Both are always of one
+// release: a pod gets its binary from the image of the server that creates it, and the token is never
+// stored, so a later server deletes the pod instead of connecting.
 package relay
 
 import (

@@ -27,16 +27,17 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// How busy GPUs are is told by NVIDIA's dcgm-exporter, which most clusters have on each node. Each is asked itself: a
-// Prometheus behind them would have to be found, gives their labels other names, and tells old numbers like new ones.
+// Most clusters run NVIDIA's dcgm-exporter on each node. gpupool scrapes them directly: a
+// Prometheus would have to be found, renames their labels, and returns stale samples like fresh
+// ones.
 
-// An exporter measures every 30 s, unless it was told otherwise, and then tells how busy a GPU was for a moment. So the
-// highest of some looks counts, which are a minute apart.
+// By default an exporter samples every 30 s, and reports the utilisation at that moment. So the
+// maximum of several scrapes counts, which together span a minute.
 const (
-	useEvery = 20 * time.Second
-	useLooks = 4
-	useWait  = 5 * time.Second // for an answer
-	useOld   = 3 * useEvery    // by then it is not known any more
+	scrapeInterval = 20 * time.Second
+	scrapeWindow   = 4
+	scrapeTimeout  = 5 * time.Second
+	maxScrapeAge   = 3 * scrapeInterval // after which the utilisation is unknown
 )
 
 // Exporters follows the dcgm-exporters of a cluster.
@@ -53,23 +54,24 @@ func New(nodes *inventory.Inventory, pods *members.Table) *Exporters {
 	return &Exporters{nodes: nodes, pods: pods, byPod: map[types.UID]*exporter{}}
 }
 
-// exporter is a dcgm-exporter, and what it said last.
+// exporter is a dcgm-exporter and its latest scrapes.
 type exporter struct {
-	pod   *corev1.Pod
-	leave context.CancelFunc
-	looks []look // the oldest first
-	err   error  // why the last one failed
+	pod     *corev1.Pod
+	stop    context.CancelFunc
+	scrapes []scrape // the oldest first
+	err     error    // why the last one failed
 }
 
-// look is what an exporter said at a time, by pod.
-type look struct {
+// scrape is what an exporter reported at one time, by pod.
+type scrape struct {
 	at   time.Time
 	pods map[string][]dcgm.Use
 }
 
-// IsExporter reports whether a pod is a dcgm-exporter, by the name of its image: its labels are others in each way to install
-// it. It must see the kubelet's list of who has which GPU. Ordinary users may mount nothing of a node, so they cannot pose
-// as one, and have others' pods taken to idle.
+// IsExporter reports whether a pod is a dcgm-exporter. It goes by the image's name, since the
+// labels differ between installation methods. The pod must also mount the kubelet's pod-resources
+// socket. Ordinary users cannot use hostPath, so they cannot pose as an exporter and make other
+// pods look idle.
 func IsExporter(p *corev1.Pod) bool {
 	sees := func(v corev1.Volume) bool { return v.HostPath != nil && path.Base(v.HostPath.Path) == "pod-resources" }
 	return slices.ContainsFunc(p.Spec.Volumes, sees) && slices.ContainsFunc(p.Spec.Containers, func(k corev1.Container) bool {
@@ -80,9 +82,9 @@ func IsExporter(p *corev1.Pod) bool {
 	})
 }
 
-// Slim is what is kept of the pod of an exporter.
+// Slim is what is cached of an exporter's pod.
 func Slim(p *corev1.Pod) *corev1.Pod {
-	out := podinfo.Outline(p)
+	out := podinfo.Summary(p)
 	out.OwnerReferences, out.Spec.Volumes, out.Status.PodIP = p.OwnerReferences, p.Spec.Volumes, p.Status.PodIP
 	for _, k := range p.Spec.Containers {
 		out.Spec.Containers = append(out.Spec.Containers, corev1.Container{Image: k.Image, Ports: k.Ports})
@@ -90,8 +92,8 @@ func Slim(p *corev1.Pod) *corev1.Pod {
 	return out
 }
 
-// whereOf is the address of an exporter's numbers.
-func whereOf(p *corev1.Pod) string {
+// metricsURL is where an exporter serves its metrics.
+func metricsURL(p *corev1.Pod) string {
 	port := int32(9400)
 	for _, k := range p.Spec.Containers {
 		for _, x := range k.Ports {
@@ -101,7 +103,7 @@ func whereOf(p *corev1.Pod) string {
 	return "http://" + net.JoinHostPort(p.Status.PodIP, strconv.Itoa(int(port))) + "/metrics"
 }
 
-// Observe follows an exporter as long as it runs, and life lasts.
+// Observe starts to poll an exporter while its pod runs, at most until life ends.
 func (e *Exporters) Observe(life context.Context, wait *sync.WaitGroup, p *corev1.Pod, gone bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -109,51 +111,52 @@ func (e *Exporters) Observe(life context.Context, wait *sync.WaitGroup, p *corev
 	x := e.byPod[p.UID]
 	switch {
 	case x != nil && !runs:
-		x.leave()
+		x.stop()
 		delete(e.byPod, p.UID)
 	case x == nil && runs:
 		ctx, leave := context.WithCancel(life)
-		x = &exporter{pod: p, leave: leave}
+		x = &exporter{pod: p, stop: leave}
 		e.byPod[p.UID] = x
-		wait.Go(func() { e.follow(ctx, x) })
+		wait.Go(func() { e.poll(ctx, x) })
 	}
 }
 
-// follow asks an exporter again and again.
-func (e *Exporters) follow(ctx context.Context, x *exporter) {
-	client := http.Client{Timeout: useWait, Transport: &http.Transport{DisableKeepAlives: true}} // of a thousand each open connection would take memory
-	for pause := rand.N(useEvery); ; pause = useEvery {                                          // they are not all asked at once
+// poll scrapes an exporter until ctx ends.
+func (e *Exporters) poll(ctx context.Context, x *exporter) {
+	client := http.Client{Timeout: scrapeTimeout, Transport: &http.Transport{DisableKeepAlives: true}} // A thousand idle connections would cost memory.
+	for pause := rand.N(scrapeInterval); ; pause = scrapeInterval {                                    // The random start spreads the scrapes.
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(pause):
 		}
-		uses, err := dcgm.Read(ctx, &client, whereOf(x.pod))
+		uses, err := dcgm.Read(ctx, &client, metricsURL(x.pod))
 		e.mu.Lock()
-		x.took(time.Now(), uses, err)
+		x.record(time.Now(), uses, err)
 		e.mu.Unlock()
 	}
 }
 
-// took takes in what an exporter said.
-func (x *exporter) took(at time.Time, uses []dcgm.Use, err error) {
+// record adds a scrape, or notes its error.
+func (x *exporter) record(at time.Time, uses []dcgm.Use, err error) {
 	if x.err = err; err != nil {
 		return
 	}
-	l := look{at: at, pods: map[string][]dcgm.Use{}}
+	l := scrape{at: at, pods: map[string][]dcgm.Use{}}
 	for _, u := range uses {
 		l.pods[u.Pod] = append(l.pods[u.Pod], u)
 	}
-	x.looks = append(x.looks[max(0, len(x.looks)-useLooks+1):], l)
+	x.scrapes = append(x.scrapes[max(0, len(x.scrapes)-scrapeWindow+1):], l)
 }
 
-// of is how the GPUs of a pod were used lately, which began then and has so many; nil = that is not known.
-func (x *exporter) of(pod string, began time.Time, gpus int, now time.Time) []dcgm.Use {
-	if len(x.looks) < useLooks || now.Sub(x.looks[useLooks-1].at) > useOld || x.looks[0].at.Before(began) {
+// usageOf returns the recent utilisation of each of a pod's GPUs, or nil unless every scrape has
+// all of them and is from after the pod began.
+func (x *exporter) usageOf(pod string, began time.Time, gpus int, now time.Time) []dcgm.Use {
+	if len(x.scrapes) < scrapeWindow || now.Sub(x.scrapes[scrapeWindow-1].at) > maxScrapeAge || x.scrapes[0].at.Before(began) {
 		return nil
 	}
 	var out []dcgm.Use
-	for _, l := range x.looks {
+	for _, l := range x.scrapes {
 		uses := l.pods[pod]
 		if len(uses) != gpus {
 			return nil
@@ -172,28 +175,28 @@ func (x *exporter) of(pod string, began time.Time, gpus int, now time.Time) []dc
 	return out
 }
 
-// onNodes are the exporters by their nodes. Where there are two, the one that said something last counts.
-func (e *Exporters) onNodes() map[string]*exporter {
+// byNode returns the exporter of each node. Of two, the one that was scraped last counts.
+func (e *Exporters) byNode() map[string]*exporter {
 	out := map[string]*exporter{}
 	for _, x := range e.byPod { // order: the newest counts
-		if y := out[x.pod.Spec.NodeName]; y == nil || x.said().After(y.said()) {
+		if y := out[x.pod.Spec.NodeName]; y == nil || x.lastScrape().After(y.lastScrape()) {
 			out[x.pod.Spec.NodeName] = x
 		}
 	}
 	return out
 }
 
-func (x *exporter) said() (at time.Time) {
-	if n := len(x.looks); n > 0 {
-		at = x.looks[n-1].at
+func (x *exporter) lastScrape() (at time.Time) {
+	if n := len(x.scrapes); n > 0 {
+		at = x.scrapes[n-1].at
 	}
 	return at
 }
 
-// nameless reports whether it tells of GPUs, and of no pod that has one.
-func (x *exporter) nameless() bool {
-	n := len(x.looks)
-	return n > 0 && len(x.looks[n-1].pods) == 1 && x.looks[n-1].pods[""] != nil
+// lacksPodLabels reports whether the last scrape has GPUs but attributes none to a pod.
+func (x *exporter) lacksPodLabels() bool {
+	n := len(x.scrapes)
+	return n > 0 && len(x.scrapes[n-1].pods) == 1 && x.scrapes[n-1].pods[""] != nil
 }
 
 // Usage returns a sample for each assigned device. What no exporter reports is unknown, not idle.
@@ -203,11 +206,11 @@ func (e *Exporters) Usage() (out []driver.Sample) {
 	if len(e.byPod) == 0 {
 		return nil
 	}
-	on, pods, now := e.onNodes(), e.pods.Started(), time.Now()
+	on, pods, now := e.byNode(), e.pods.Started(), time.Now()
 	for o, p := range e.nodes.Assignments() { // order: the server sorts them
 		var uses []dcgm.Use
 		if x, pod := on[p.Host], pods[o]; x != nil && pod != nil {
-			uses = x.of(pod.Namespace+"/"+pod.Name, pod.Status.StartTime.Time, len(p.GPUs), now)
+			uses = x.usageOf(pod.Namespace+"/"+pod.Name, pod.Status.StartTime.Time, len(p.GPUs), now)
 		}
 		for i, id := range p.GPUs {
 			s := driver.Sample{At: now, GPUID: inventory.GPUOf(id), Owner: o, Compute: -1, MemMiB: -1}
@@ -220,11 +223,12 @@ func (e *Exporters) Usage() (out []driver.Sample) {
 	return out
 }
 
-// Unmeasured says where it is not known how GPUs are used, and below that what to type; "" = it is known, or will be soon.
+// Unmeasured says on which nodes the utilisation is unknown, and on a second line the command that
+// fixes it. It returns "" if it is known everywhere, or soon will be.
 func (e *Exporters) Unmeasured() string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	on, used := e.onNodes(), e.used()
+	on, used := e.byNode(), e.busyNodes()
 	var lack, fail, mute []string
 	for _, name := range e.nodes.ReadyGPUNodes() {
 		switch x := on[name]; {
@@ -232,17 +236,17 @@ func (e *Exporters) Unmeasured() string {
 			lack = append(lack, name)
 		case x.err != nil:
 			fail = append(fail, name)
-		case x.nameless() && used[name]:
+		case x.lacksPodLabels() && used[name]:
 			mute = append(mute, name)
 		}
 	}
 	switch {
 	case len(lack) > 0:
-		return "no dcgm-exporter runs on " + some(lack) +
+		return "no dcgm-exporter runs on " + summarizeNodes(lack) +
 			"\nhelm upgrade -i dcgm-exporter dcgm-exporter --repo https://nvidia.github.io/dcgm-exporter/helm-charts --namespace nvidia --create-namespace --set serviceMonitor.enabled=false"
 	case len(fail) > 0:
 		x := on[fail[0]]
-		return fmt.Sprintf("dcgm-exporter on %s is not reachable from the server at %s: %s\nkubectl -n %s get networkpolicies,pods", some(fail), whereOf(x.pod), cause(x.err), x.pod.Namespace)
+		return fmt.Sprintf("dcgm-exporter on %s is not reachable from the server at %s: %s\nkubectl -n %s get networkpolicies,pods", summarizeNodes(fail), metricsURL(x.pod), cause(x.err), x.pod.Namespace)
 	case len(mute) > 0:
 		p := on[mute[0]].pod
 		kind := "pod/" + p.Name
@@ -253,31 +257,31 @@ func (e *Exporters) Unmeasured() string {
 		if e.nodes.UsesDRA(mute[0]) {
 			variables += " KUBERNETES_ENABLE_DRA=true"
 		}
-		return fmt.Sprintf("dcgm-exporter on %s does not report pod labels\nkubectl -n %s set env %s %s", some(mute), p.Namespace, kind, variables)
+		return fmt.Sprintf("dcgm-exporter on %s does not report pod labels\nkubectl -n %s set env %s %s", summarizeNodes(mute), p.Namespace, kind, variables)
 	}
 	return ""
 }
 
-// used are the nodes of which pods of the pool have had GPUs for some looks.
-func (e *Exporters) used() map[string]bool {
+// busyNodes returns the nodes on which a managed pod has run for a whole window of scrapes.
+func (e *Exporters) busyNodes() map[string]bool {
 	out := map[string]bool{}
 	for _, p := range e.pods.Started() { // order: a set
-		if time.Since(p.Status.StartTime.Time) > useLooks*useEvery {
+		if time.Since(p.Status.StartTime.Time) > scrapeWindow*scrapeInterval {
 			out[p.Spec.NodeName] = true
 		}
 	}
 	return out
 }
 
-// some names one of several nodes.
-func some(nodes []string) string {
+// summarizeNodes names the first node and counts the others.
+func summarizeNodes(nodes []string) string {
 	if len(nodes) == 1 {
 		return nodes[0]
 	}
 	return fmt.Sprintf("%s and %d more nodes", nodes[0], len(nodes)-1)
 }
 
-// cause leaves out of an error what is another one each time.
+// cause strips the parts of an error that differ each time, such as the local port.
 func cause(err error) string {
 	if op, is := errors.AsType[*net.OpError](err); is {
 		return op.Err.Error()

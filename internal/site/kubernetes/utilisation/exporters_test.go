@@ -42,15 +42,15 @@ func TestUseIsKnownLate(t *testing.T) {
 		var e exporter
 		now := start
 		for _, l := range x.looks {
-			now = now.Add(useEvery)
+			now = now.Add(scrapeInterval)
 			var err error
 			if l == nil {
 				err = errors.New("no answer")
 			}
-			e.took(now, l, err)
+			e.record(now, l, err)
 		}
 		got := []float64{}
-		for _, u := range e.of(pod, start.Add(x.began), 1, now.Add(x.later)) {
+		for _, u := range e.usageOf(pod, start.Add(x.began), 1, now.Add(x.later)) {
 			got = append(got, u.Compute)
 		}
 		if fmt.Sprint(got) != x.want {

@@ -67,7 +67,7 @@ func Wrap(p *corev1.Pod, s runner.Spec) {
 	shellName := regexp.MustCompile(`^[A-Za-z_]\w*$`)
 	for _, v := range k.Env {
 		if !shellName.MatchString(v.Name) && v.ValueFrom == nil {
-			foreign = append(foreign, podinfo.Literal(v.Name)+"="+v.Value)
+			foreign = append(foreign, podinfo.EscapeVariables(v.Name)+"="+v.Value)
 		}
 	}
 	if len(foreign) > 0 {
@@ -75,7 +75,7 @@ func Wrap(p *corev1.Pod, s runner.Spec) {
 	}
 	// Without StdinOnce, containerd drops the rest of one output stream as soon as the other has ended.
 	k.Stdin, k.StdinOnce = true, !k.TTY
-	k.Command, k.Args = []string{Shell, "-c", podinfo.Literal(script), "gpupool"}, k.Command
+	k.Command, k.Args = []string{Shell, "-c", podinfo.EscapeVariables(script), "gpupool"}, k.Command
 	p.Annotations[Annotation] = "0"
 	if !p.Spec.HostPID {
 		// As process 1, the program would ignore every signal that it does not handle.
