@@ -1,4 +1,4 @@
-# For a cluster whose idle GPUs another one may use (docs/kubernetes.md). Visitors are a tenant, whose jobs are recalled as others are.
+# For a cluster whose idle GPUs another one may use (docs/kubernetes-reference.md). Visitors are a tenant, whose jobs are recalled as others are.
 apiVersion: v1
 kind: Namespace
 metadata: {name: visitors, labels: {gpupool.dev/managed: "true", pod-security.kubernetes.io/enforce: baseline}} # no pod of theirs reaches its node

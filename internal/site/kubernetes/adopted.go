@@ -153,7 +153,7 @@ func (c *Cluster) replace(ctx context.Context, s runner.Spec) {
 			return
 		}
 		c.o.Log.Warn("cannot replace a failed pod", "err", err)
-		if now := kubeapi.StatusCode(err); now == http.StatusNotFound || now == http.StatusConflict { // The new pod is gone too, and the next one gets the place.
+		if kubeapi.HasStatus(err, http.StatusNotFound, http.StatusConflict) { // The new pod is gone too, and the next one gets the place.
 			return
 		}
 		c.pods.Release(s.ID, &runner.Exit{Down: true, Lost: err.Error()})

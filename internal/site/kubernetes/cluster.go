@@ -192,7 +192,7 @@ func (c *Cluster) checkListable(ctx context.Context, from *rest.RESTClient, reso
 			}
 			err = list(from, resource)
 		}
-		if kubeapi.StatusCode(err) == http.StatusForbidden || kubeapi.StatusCode(err) == http.StatusNotFound {
+		if kubeapi.HasStatus(err, http.StatusForbidden, http.StatusNotFound) {
 			not, err = err, nil
 		}
 		return err

@@ -26,7 +26,7 @@ import (
 func plane(t *testing.T) *controlplane.Plane {
 	t.Helper()
 	hosttest.Long(t)
-	p, err := controlplane.Start(t.Context(), t.TempDir())
+	p, err := controlplane.StartWith(t.Context(), t.TempDir(), controlplane.Options{})
 	if errors.Is(err, controlplane.ErrNotBuilt) {
 		hosttest.Optional(t, "a Kubernetes control plane, which make test-kubernetes builds")
 	}

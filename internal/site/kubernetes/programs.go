@@ -253,11 +253,8 @@ func (c *Cluster) Forget(ctx context.Context, id runner.ID) error {
 	if !began { // The kubelet would retry it forever.
 		return c.api.DeletePod(ctx, pod, 0)
 	}
-	err = c.api.PatchPod(ctx, pod, []byte(`{"metadata":{"labels":{"`+podinfo.LabelEnded+`":"true"}}}`))
-	if kubeapi.StatusCode(err) == http.StatusNotFound {
-		return nil
-	}
-	return err
+	err = c.api.PatchPod(ctx, pod, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"labels": kubeapi.MergePatch{podinfo.LabelEnded: "true"}}})
+	return kubeapi.IgnoreStatus(err, http.StatusNotFound)
 }
 
 var errSuspend = errors.New("a pod cannot be suspended")

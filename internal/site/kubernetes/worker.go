@@ -67,8 +67,8 @@ func ReadPodTemplate(file string) (*corev1.Pod, error) {
 func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod, s runner.Spec, token string) error {
 	w := c.o.Workers
 	if w.ServerPod != "" {
-		var server corev1.Pod
-		if err := c.api.Get().Namespace(c.o.Namespace).Resource("pods").Name(w.ServerPod).Do(ctx).Into(&server); err != nil {
+		server, err := c.api.GetPod(ctx, c.o.Namespace, w.ServerPod)
+		if err != nil {
 			return fmt.Errorf("cannot read the server's own pod, whose image has the worker's binary: %w", err)
 		}
 		k, own := &p.Spec.Containers[0], server.Spec.Containers[0]

@@ -312,6 +312,7 @@ func TestComplete(t *testing.T) {
 
 // TestUndo: whichever step fails, what was done before it is undone, and the member runs on as before.
 func TestUndo(t *testing.T) {
+	hosttest.Long(t)
 	m := newMember(t, runner.Spec{Devices: []string{gpuA}})
 	for name, c := range map[string]struct {
 		fail   string

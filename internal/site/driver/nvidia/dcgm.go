@@ -10,23 +10,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// exporter is a dcgm-exporter, for what NVML does not tell: how busy MIG instances of an
-// A100 are.
-type exporter struct {
-	url    string
-	client *http.Client
-}
-
-const exporterWait = 2 * time.Second
-
-func newExporter(url string) *exporter {
-	if url == "" {
-		return nil
-	}
-	return &exporter{url, &http.Client{Timeout: exporterWait}}
-}
-
-// reading is what a number is of: an instance of a GPU, or everywhere.
+// reading is what a number is of: an instance of a GPU, or protocol.WholeGPU.
 type reading struct {
 	gpu string
 	gi  int
@@ -34,14 +18,14 @@ type reading struct {
 
 type readings map[reading]float64
 
-// read asks the exporter. What it does not say stays unknown.
-func (x *exporter) read(ctx context.Context, log *slog.Logger) readings {
-	if x == nil {
+// readDCGM asks dcgm-exporter for what NVML does not report: the utilization of an A100's MIG instances.
+func readDCGM(ctx context.Context, url string, log *slog.Logger) readings {
+	if url == "" {
 		return nil
 	}
-	uses, err := dcgm.Read(ctx, x.client, x.url)
+	uses, err := dcgm.Read(ctx, &http.Client{Timeout: 2 * time.Second}, url)
 	if err != nil && ctx.Err() == nil {
-		log.Warn("dcgm-exporter does not say how busy GPUs are", "url", x.url, "err", err)
+		log.Warn("dcgm-exporter does not say how busy GPUs are", "url", url, "err", err)
 	}
 	got := readings{}
 	for _, u := range uses {

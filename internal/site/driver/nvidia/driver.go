@@ -54,7 +54,6 @@ type Driver struct {
 	locks locks // of owners ("owner 17.1.0") and of GPUs (their UUIDs)
 	boot  string
 	mps   *daemons
-	dcgm  *exporter
 
 	version protocol.Versions
 	count   int  // of GPUs that NVML counts, including those that cannot be identified
@@ -199,7 +198,6 @@ func (d *Driver) prepare() (err error) {
 	if d.mps, err = openMPS(d.o.MPS, filepath.Join(d.o.Dir, "mps"), d.o.Log); err != nil {
 		return err
 	}
-	d.dcgm = newExporter(d.o.DCGM)
 	return d.measure()
 }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 func ownerOf(n int) work.Owner { return work.Owner{Task: work.TaskID(n), Epoch: 1} }
@@ -285,6 +286,7 @@ func TestLostGPU(t *testing.T) {
 // TestHangs lets a look and a step hang: the helper is killed each time, and what was
 // half made is undone.
 func TestHangs(t *testing.T) {
+	hosttest.Long(t)
 	m := newMock(t, "gpu 2 H100-80GB")
 	o := m.options("one")
 	o.Timeout = 5 * time.Second // long beside what a helper needs to start on a busy machine, short beside a minute

@@ -17,7 +17,7 @@ func (d *Driver) Usage(ctx context.Context) ([]driver.Sample, error) {
 	if err := d.enter(ctx, ""); err != nil {
 		return nil, err
 	}
-	other := d.dcgm.read(ctx, d.o.Log)
+	other := readDCGM(ctx, d.o.DCGM, d.o.Log)
 	gpus := d.hostGPUs()
 	byGPU := make([][]driver.Sample, len(gpus))
 	var all sync.WaitGroup

@@ -16,13 +16,9 @@ import (
 	"time"
 
 	"github.com/goccy/go-yaml"
+	"k8s.io/apimachinery/pkg/api/meta"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 )
-
-// plurals are how the kinds that are applied here are called in paths.
-var plurals = map[string]string{
-	"MutatingAdmissionPolicy": "mutatingadmissionpolicies", "ValidatingAdmissionPolicy": "validatingadmissionpolicies",
-	"DeviceClass": "deviceclasses", "PriorityClass": "priorityclasses", "StorageClass": "storageclasses",
-}
 
 // Call makes a JSON request as the cluster's admin. The body may be nil. While the API server or
 // its etcd is down, it retries until ctx ends.
@@ -50,19 +46,24 @@ func (p *Plane) Call(ctx context.Context, method, path string, body any) ([]byte
 	}
 }
 
-// ask is one call. Its code is 0 where there was no answer.
-func (p *Plane) ask(ctx context.Context, method, path string, body []byte) (out []byte, code int, err error) {
-	r, err := http.NewRequestWithContext(ctx, method, fmt.Sprintf("https://127.0.0.1:%d%s", p.ports[APIServer], path), bytes.NewReader(body))
+// send makes one request as the cluster's admin.
+func (p *Plane) send(ctx context.Context, method, url string, body []byte) (*http.Response, error) {
+	r, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
 	if err != nil {
-		return nil, 0, err
+		return nil, err
 	}
 	r.Header.Set("Authorization", "Bearer "+p.token)
 	r.Header.Set("Accept", "application/json")
-	r.Header.Set("Content-Type", map[string]string{http.MethodPatch: "application/merge-patch+json"}[method])
-	if method != http.MethodPatch {
-		r.Header.Set("Content-Type", "application/json")
+	r.Header.Set("Content-Type", "application/json")
+	if method == http.MethodPatch {
+		r.Header.Set("Content-Type", "application/merge-patch+json")
 	}
-	answer, err := p.http.Do(r)
+	return p.http.Do(r)
+}
+
+// ask is one call of the API server. code is 0 if there was no response.
+func (p *Plane) ask(ctx context.Context, method, path string, body []byte) (out []byte, code int, err error) {
+	answer, err := p.send(ctx, method, "https://"+p.Address()+path, body)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -118,15 +119,11 @@ func (p *Plane) Watch(ctx context.Context, path string, f func(object json.RawMe
 }
 
 func (p *Plane) watch(ctx context.Context, path string, f func(object json.RawMessage) (enough bool, err error)) error {
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("https://127.0.0.1:%d%s", p.ports[APIServer], path), http.NoBody)
-	if err != nil {
-		return err
+	query := "?watch=true"
+	if strings.Contains(path, "?") {
+		query = "&watch=true"
 	}
-	query := r.URL.Query()
-	query.Set("watch", "true")
-	r.URL.RawQuery = query.Encode()
-	r.Header.Set("Authorization", "Bearer "+p.token)
-	answer, err := p.http.Do(r)
+	answer, err := p.send(ctx, http.MethodGet, "https://"+p.Address()+path+query, nil)
 	if err != nil {
 		return err
 	}
@@ -159,11 +156,8 @@ func (p *Plane) Make(ctx context.Context, x map[string]any) error {
 	if m, is := x["metadata"].(map[string]any); is && m["namespace"] != nil {
 		path += "/namespaces/" + fmt.Sprint(m["namespace"])
 	}
-	plural := plurals[kind]
-	if plural == "" {
-		plural = strings.ToLower(kind) + "s"
-	}
-	_, err := p.Call(ctx, http.MethodPost, path+"/"+plural, x)
+	plural, _ := meta.UnsafeGuessKindToResource(schema.GroupVersionKind{Kind: kind})
+	_, err := p.Call(ctx, http.MethodPost, path+"/"+plural.Resource, x)
 	return err
 }
 

@@ -13,6 +13,9 @@ import (
 	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/x509"
+
+	"k8s.io/apimachinery/pkg/util/wait"
+
 	_ "embed"
 	"encoding/pem"
 	"errors"
@@ -75,9 +78,6 @@ type Options struct {
 	Dial  func(ctx context.Context, addr string) (net.Conn, error)
 }
 
-// Start starts a control plane with the default options.
-func Start(ctx context.Context, dir string) (*Plane, error) { return StartWith(ctx, dir, Options{}) }
-
 // StartWith starts a control plane that keeps its files in dir, and waits until it serves.
 func StartWith(ctx context.Context, dir string, o Options) (*Plane, error) {
 	p := &Plane{
@@ -104,25 +104,19 @@ func StartWith(ctx context.Context, dir string, o Options) (*Plane, error) {
 			return nil, err
 		}
 	}
-	if err := p.there(ctx, "/api/v1/namespaces/default/serviceaccounts/default"); err != nil { // without it no pod is taken
+	if err := p.awaitPath(ctx, "/api/v1/namespaces/default/serviceaccounts/default"); err != nil { // without it no pod is taken
 		p.Stop()
 		return nil, err
 	}
 	return p, nil
 }
 
-// there waits until a path can be read.
-func (p *Plane) there(ctx context.Context, path string) error {
-	for {
-		if _, err := p.Call(ctx, http.MethodGet, path, nil); err == nil {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(100 * time.Millisecond):
-		}
-	}
+// awaitPath waits until a path can be read.
+func (p *Plane) awaitPath(ctx context.Context, path string) error {
+	return wait.PollUntilContextCancel(ctx, pollInterval, true, func(ctx context.Context) (bool, error) {
+		_, err := p.Call(ctx, http.MethodGet, path, nil)
+		return err == nil, nil
+	})
 }
 
 // prepare writes the files that the programs share, and finds their ports.
@@ -262,7 +256,7 @@ func (p *Plane) InstallKueue(ctx context.Context, namespace string) error {
 		return err
 	}
 	for _, kind := range []string{"workloads", "resourceflavors", "clusterqueues", "localqueues"} {
-		if err := p.there(ctx, "/apis/kueue.x-k8s.io/v1beta2/"+kind); err != nil {
+		if err := p.awaitPath(ctx, "/apis/kueue.x-k8s.io/v1beta2/"+kind); err != nil {
 			return err
 		}
 	}
@@ -285,6 +279,8 @@ func (p *Plane) InstallKueue(ctx context.Context, namespace string) error {
 // startWait bounds the start of one program, also on a machine that has much else to do.
 const startWait = 5 * time.Minute
 
+const pollInterval = 100 * time.Millisecond
+
 // serves waits until a program says that it is ready.
 func (p *Plane) serves(ctx context.Context, name string) error {
 	url := fmt.Sprintf("https://127.0.0.1:%d/healthz", p.ports[name])
@@ -296,33 +292,29 @@ func (p *Plane) serves(ctx context.Context, name string) error {
 	case Operators, Upstream, Kueue:
 		url = fmt.Sprintf("http://127.0.0.1:%d/healthz", p.ports[name])
 	}
-	ctx, cancel := context.WithTimeout(ctx, startWait)
-	defer cancel()
-	for {
-		r, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
-		if err != nil {
-			return err
-		}
-		r.Header.Set("Authorization", "Bearer "+p.token)
-		if answer, err := p.http.Do(r); err == nil {
+	err := wait.PollUntilContextTimeout(ctx, pollInterval, startWait, true, func(ctx context.Context) (bool, error) {
+		answer, err := p.send(ctx, http.MethodGet, url, nil)
+		if err == nil {
 			answer.Body.Close()
-			if answer.StatusCode == http.StatusOK {
-				return nil
-			}
 		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("%s does not serve: %w; it said last:\n%s", name, ctx.Err(), p.Said(name))
-		case <-time.After(100 * time.Millisecond):
-		}
+		return err == nil && answer.StatusCode == http.StatusOK, nil
+	})
+	if err != nil {
+		return fmt.Errorf("%s does not serve: %w; it said last:\n%s", name, err, Tail(p.file(name+".log")))
 	}
+	return nil
 }
 
-// Said is the end of what a program wrote.
-func (p *Plane) Said(name string) string {
-	b, _ := os.ReadFile(p.file(name + ".log")) // without one it said nothing
-	lines := bytes.Split(bytes.TrimSpace(b), []byte("\n"))
-	return string(bytes.Join(lines[max(0, len(lines)-20):], []byte("\n")))
+// Tail returns the end of a log file.
+func Tail(file string) string {
+	text, _ := os.ReadFile(file) // A missing log is an empty one.
+	return LastLines(text, 20)
+}
+
+// LastLines returns the last n lines of a text.
+func LastLines(text []byte, n int) string {
+	lines := bytes.Split(bytes.TrimSpace(text), []byte("\n"))
+	return string(bytes.Join(lines[max(0, len(lines)-n):], []byte("\n")))
 }
 
 // Write appends a line to the log that all simulated pods share.

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -53,8 +52,7 @@ func (in *Intake) resync(ctx context.Context) {
 // broken until they were deleted, it never will.
 func (in *Intake) findUnseen(ctx context.Context) {
 	for _, p := range in.Pods.Unseen(readsPerResync) {
-		var now corev1.Pod
-		err := in.API.Get().Namespace(p.Namespace).Resource("pods").Name(p.Name).Do(ctx).Into(&now)
+		now, err := in.API.GetPod(ctx, p.Namespace, p.Name)
 		if kubeapi.StatusCode(err) == http.StatusNotFound || err == nil && now.UID != p.UID {
 			in.UpdatePod(p, true)
 		}
@@ -104,10 +102,7 @@ func (in *Intake) reconcileGroups(ctx context.Context, groups []string) {
 // ungateIfUninstalled leaves all gated pods to kube-scheduler once the gate's admission objects are removed.
 func (in *Intake) ungateIfUninstalled(ctx context.Context) bool {
 	held := in.Pods.AllGated()
-	if len(held) == 0 {
-		return false
-	}
-	if !in.API.GateRemoved(ctx) {
+	if len(held) == 0 || !in.API.GateRemoved(ctx) {
 		return false
 	}
 	in.Log.Warn("the scheduling gate was removed: leaving queued pods to kube-scheduler", "pods", len(held))

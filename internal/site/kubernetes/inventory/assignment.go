@@ -1,7 +1,6 @@
 package inventory
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -35,13 +34,13 @@ func (inv *Inventory) Carve(p driver.Part) ([]string, error) {
 		case i < 0:
 			return nil, &driver.Error{Code: driver.ErrNoDevice, Msg: "there is no GPU " + s.GPUID}
 		case !sliceExists(n.models[n.host.GPUs[i].Model], s.Slice):
-			return nil, &driver.Error{Code: driver.ErrIllegal, Msg: fmt.Sprintf("%s was requested, but gpupool does not repartition a cluster's GPUs", s.Slice)}
+			return nil, driver.Errorf(driver.ErrIllegal, "%s was requested, but gpupool does not repartition a cluster's GPUs", s.Slice)
 		}
 		mine.GPUs = append(mine.GPUs, deviceOf(s))
 	}
 	for _, id := range mine.GPUs {
 		if o := inv.holder[id]; inv.isAssigned(id) && o != p.Owner {
-			return nil, &driver.Error{Code: driver.ErrOverlap, Msg: fmt.Sprintf("%s still holds GPU %s, which is assigned to %s", o, id, p.Owner)}
+			return nil, driver.Errorf(driver.ErrOverlap, "%s still holds GPU %s, which is assigned to %s", o, id, p.Owner)
 		}
 	}
 	inv.assignLocked(p.Owner, mine)

@@ -22,8 +22,8 @@ func (inv *Inventory) PlaceholderFor(p *corev1.Pod, installation string) *corev1
 		}
 	}
 	where := &corev1.NodeSelector{NodeSelectorTerms: []corev1.NodeSelectorTerm{{}}}
-	if a := p.Spec.Affinity; a != nil && a.NodeAffinity != nil && a.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution != nil {
-		where = a.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution.DeepCopy()
+	if required := podinfo.RequiredNodeAffinity(p); required != nil {
+		where = required.DeepCopy()
 	}
 	inv.volumes.narrow(where, p)
 	for i := range where.NodeSelectorTerms {
@@ -31,7 +31,7 @@ func (inv *Inventory) PlaceholderFor(p *corev1.Pod, installation string) *corev1
 		t.MatchExpressions = append(t.MatchExpressions, corev1.NodeSelectorRequirement{Key: corev1.LabelHostname, Operator: corev1.NodeSelectorOpNotIn, Values: old})
 	}
 	atOnce, no := int64(0), false
-	room := &corev1.Pod{
+	placeholder := &corev1.Pod{
 		ObjectMeta: metav1.ObjectMeta{Name: podinfo.PlaceholderPrefix + string(p.UID), Namespace: inv.namespace, Labels: map[string]string{podinfo.LabelPlaceholder: installation}},
 		Spec: corev1.PodSpec{
 			NodeSelector: p.Spec.NodeSelector, Tolerations: inv.WithTolerations(p.Spec.Tolerations), TerminationGracePeriodSeconds: &atOnce, AutomountServiceAccountToken: &no, PriorityClassName: podinfo.PlaceholderClass,
@@ -39,12 +39,12 @@ func (inv *Inventory) PlaceholderFor(p *corev1.Pod, installation string) *corev1
 		},
 	}
 	like := p.Spec.DeepCopy()
-	room.Spec.InitContainers, room.Spec.Containers = like.InitContainers, like.Containers
+	placeholder.Spec.InitContainers, placeholder.Spec.Containers = like.InitContainers, like.Containers
 	for _, all := range [][]corev1.Container{like.InitContainers, like.Containers} {
 		for i, k := range all {
 			k.Resources.Claims = nil // podinfo.WithGPUs has turned claimed GPUs into limits.
 			all[i] = corev1.Container{Name: k.Name, Image: podinfo.PlaceholderImage, Resources: k.Resources, RestartPolicy: k.RestartPolicy}
 		}
 	}
-	return room
+	return placeholder
 }

@@ -4,9 +4,11 @@ package kubeapi
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 
 	corev1 "k8s.io/api/core/v1"
 	resourcev1 "k8s.io/api/resource/v1"
@@ -91,7 +93,7 @@ func (a *Client) CreatePod(ctx context.Context, p *corev1.Pod) (*corev1.Pod, err
 	}
 	err = a.Post().Namespace(p.Namespace).Resource("pods").Body(p).Do(ctx).Into(&made)
 	if apierrors.IsAlreadyExists(err) {
-		err = a.Get().Namespace(p.Namespace).Resource("pods").Name(p.Name).Do(ctx).Into(&made)
+		return a.GetPod(ctx, p.Namespace, p.Name)
 	}
 	return &made, err
 }
@@ -127,9 +129,24 @@ func (a *Client) DeletePod(ctx context.Context, p *corev1.Pod, seconds int64) er
 	return err
 }
 
-// PatchPod changes a pod: by a merge patch, which adds to what is there.
-func (a *Client) PatchPod(ctx context.Context, p *corev1.Pod, body []byte, parts ...string) error {
-	return a.Patch(types.StrategicMergePatchType).Namespace(p.Namespace).Resource("pods").Name(p.Name).SubResource(parts...).Body(body).Do(ctx).Error()
+// GetPod reads a pod.
+func (a *Client) GetPod(ctx context.Context, namespace, name string) (*corev1.Pod, error) {
+	var p corev1.Pod
+	return &p, a.Get().Namespace(namespace).Resource("pods").Name(name).Do(ctx).Into(&p)
+}
+
+// PatchPod applies a strategic merge patch to a pod, or to one of its subresources.
+func (a *Client) PatchPod(ctx context.Context, p *corev1.Pod, patch MergePatch, subresource ...string) error {
+	body, err := json.Marshal(patch)
+	if err != nil {
+		return err
+	}
+	return a.Patch(types.StrategicMergePatchType).Namespace(p.Namespace).Resource("pods").Name(p.Name).SubResource(subresource...).Body(body).Do(ctx).Error()
+}
+
+// PatchPodStatus patches the status of a pod. It fails if another pod has taken its name.
+func (a *Client) PatchPodStatus(ctx context.Context, p *corev1.Pod, status MergePatch) error {
+	return a.PatchPod(ctx, p, MergePatch{"metadata": MergePatch{"uid": p.UID}, "status": status}, "status")
 }
 
 // StatusCode returns the HTTP status of an API error, or 0.
@@ -139,6 +156,17 @@ func StatusCode(err error) int32 {
 		return s.Status().Code
 	}
 	return 0
+}
+
+// HasStatus reports whether an API error has one of these HTTP statuses.
+func HasStatus(err error, codes ...int32) bool { return slices.Contains(codes, StatusCode(err)) }
+
+// IgnoreStatus returns nil in place of an API error with one of these HTTP statuses.
+func IgnoreStatus(err error, codes ...int32) error {
+	if HasStatus(err, codes...) {
+		return nil
+	}
+	return err
 }
 
 // AdmissionAPI is the path of webhooks and admission policies.

@@ -69,10 +69,7 @@ func (a *Client) DeleteJob(ctx context.Context, j *batchv1.Job) error {
 	}
 	body := fmt.Sprintf(`{"propagationPolicy":"Foreground","preconditions":{"uid":%q}}`, j.UID)
 	err := a.Delete().AbsPath(jobsPath(j.Namespace), j.Name).SetHeader("Content-Type", "application/json").Body([]byte(body)).Do(ctx).Error()
-	if StatusCode(err) == http.StatusNotFound {
-		return nil
-	}
-	return err
+	return IgnoreStatus(err, http.StatusNotFound)
 }
 
 // PodsOfJob lists the pods of a job.

@@ -50,9 +50,7 @@ func (t *Table) Drop(id runner.ID) {
 func (t *Table) FailStart(id runner.ID, err error) {
 	t.change(id, func(m *member) {
 		if m.exit == nil {
-			m.exit = &runner.Exit{Down: true, Lost: err.Error(), Ended: time.Now()}
-			m.notify()
-			t.memberEnded(id, m)
+			t.end(id, m, &runner.Exit{Down: true, Lost: err.Error(), Ended: time.Now()})
 		}
 	})
 }
@@ -108,9 +106,7 @@ func (t *Table) Stop(id runner.ID) (pod *corev1.Pod, alone bool, err error) {
 	t.markStopped(id, m)
 	t.endVacant(id, m)
 	if m.awaited {
-		m.exit = &runner.Exit{Code: 143, Signal: "SIGTERM", Ended: time.Now()}
-		m.notify()
-		t.memberEnded(id, m)
+		t.end(id, m, &runner.Exit{Code: 143, Signal: "SIGTERM", Ended: time.Now()})
 		t.notify()
 	}
 	switch {

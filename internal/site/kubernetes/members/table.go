@@ -172,12 +172,14 @@ func (t *Table) ProgramOf(p *corev1.Pod) (id runner.ID, ours bool) {
 
 // endVacant gives up the place of a member whose pod is gone. The caller holds the lock.
 func (t *Table) endVacant(id runner.ID, m *member) {
-	if m.exit != nil || m.vacantSince.IsZero() {
-		return
+	if m.exit == nil && !m.vacantSince.IsZero() {
+		t.end(id, m, cmp.Or(m.lastExit, &runner.Exit{Lost: "its pod was deleted", Ended: time.Now()}))
 	}
-	if m.exit = m.lastExit; m.exit == nil {
-		m.exit = &runner.Exit{Lost: "its pod was deleted", Ended: time.Now()}
-	}
+}
+
+// end sets the exit of a member that has no pod. The caller holds the lock.
+func (t *Table) end(id runner.ID, m *member, x *runner.Exit) {
+	m.exit = x
 	m.notify()
 	t.memberEnded(id, m)
 }

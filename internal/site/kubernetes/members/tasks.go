@@ -43,10 +43,10 @@ func (t *Table) Restore(all []site.Adopted) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, a := range all {
-		k := &TaskPods{Adopted: a, pods: make([]types.UID, a.Members)}
+		k := NewTaskPods(a, nil)
 		t.tasks[a.Task] = k
 		for i, p := range a.Parts {
-			s := runner.Spec{ID: runner.ID{Task: uint64(a.Task), Epoch: a.Epoch, Member: i}, Host: p.Host, Devices: inventory.DevicesOf(p.Slices), Adopted: a.Name}
+			s := runner.Spec{ID: k.program(i), Host: p.Host, Devices: inventory.DevicesOf(p.Slices), Adopted: a.Name}
 			s.CPUMilli, s.MemoryMiB, s.Members = a.Request.CPUMilli, a.Request.MemMiB, a.Members
 			if p.Done {
 				t.retire(s.ID)

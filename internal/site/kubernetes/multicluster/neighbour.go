@@ -105,19 +105,6 @@ func (t clockReader) RoundTrip(r *http.Request) (*http.Response, error) {
 	return answer, err
 }
 
-// watch looks after visits until ctx ends. They go on.
-func (n *neighbour) watch(ctx context.Context) {
-	tick := time.NewTicker(visitTick)
-	defer tick.Stop()
-	for ctx.Err() == nil {
-		n.reconcile(ctx)
-		select {
-		case <-ctx.Done():
-		case <-tick.C:
-		}
-	}
-}
-
 // reconcile compares the visits with the Jobs that exist in the neighbour.
 func (n *neighbour) reconcile(ctx context.Context) {
 	visits := n.activeVisits(ctx)

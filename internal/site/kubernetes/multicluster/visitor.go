@@ -2,7 +2,6 @@ package multicluster
 
 import (
 	"context"
-	"encoding/json"
 	"net/http"
 	"slices"
 	"strings"
@@ -135,20 +134,11 @@ func completionIndex(p *corev1.Pod) string {
 // clearNeighbourLabel marks a Job as local again.
 func clearNeighbourLabel(ctx context.Context, a *kubeapi.Client, j *batchv1.Job) error {
 	err := a.PatchJob(ctx, j, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"labels": kubeapi.MergePatch{LabelNeighbour: nil}, "annotations": kubeapi.MergePatch{annotationBegun: nil}}})
-	if kubeapi.StatusCode(err) == http.StatusNotFound || kubeapi.StatusCode(err) == http.StatusUnprocessableEntity { // it is gone, and another may have its name
-		return nil
-	}
-	return err
+	return kubeapi.IgnoreStatus(err, http.StatusNotFound, http.StatusUnprocessableEntity) // it is gone, and another may have its name
 }
 
 // setFinalStatus gives a pod that was never scheduled the final status of its counterpart.
 func setFinalStatus(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, as corev1.PodStatus) error {
-	body, err := json.Marshal(kubeapi.MergePatch{"status": kubeapi.MergePatch{"phase": as.Phase, "reason": as.Reason, "startTime": as.StartTime, "containerStatuses": as.ContainerStatuses}})
-	if err != nil {
-		return err
-	}
-	if err = a.PatchPod(ctx, p, body, "status"); kubeapi.StatusCode(err) == http.StatusNotFound {
-		return nil
-	}
-	return err
+	status := kubeapi.MergePatch{"phase": as.Phase, "reason": as.Reason, "startTime": as.StartTime, "containerStatuses": as.ContainerStatuses}
+	return kubeapi.IgnoreStatus(a.PatchPod(ctx, p, kubeapi.MergePatch{"status": status}, "status"), http.StatusNotFound)
 }

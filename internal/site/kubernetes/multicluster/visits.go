@@ -5,7 +5,6 @@ package multicluster
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"log/slog"
 	"maps"
 	"slices"
@@ -13,13 +12,16 @@ import (
 	"sync"
 	"time"
 
+	"k8s.io/apimachinery/pkg/util/wait"
+
 	batchv1 "k8s.io/api/batch/v1"
+
 	corev1 "k8s.io/api/core/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/members"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 )
 
 // Visits knows which jobs of this cluster run in its neighbours. None of their pods starts here.
@@ -50,7 +52,7 @@ func (vs *Visits) AddNeighbour(x Neighbour) error {
 }
 
 // Start finds the jobs that are away, and looks after them until ctx ends. event records an event on a pod.
-func (vs *Visits) Start(ctx context.Context, wait *sync.WaitGroup, event func(*corev1.Pod, string)) error {
+func (vs *Visits) Start(ctx context.Context, running *sync.WaitGroup, event func(*corev1.Pod, string)) error {
 	if len(vs.neighbours) == 0 {
 		return nil
 	}
@@ -59,7 +61,7 @@ func (vs *Visits) Start(ctx context.Context, wait *sync.WaitGroup, event func(*c
 	}
 	vs.event = event
 	for _, n := range vs.neighbours {
-		wait.Go(func() { n.watch(ctx) })
+		running.Go(func() { wait.NonSlidingUntilWithContext(ctx, n.reconcile, visitTick) })
 	}
 	return nil
 }
@@ -172,8 +174,9 @@ func (vs *Visits) gatedPodsOf(job types.UID) []*corev1.Pod {
 func (vs *Visits) setStatus(ctx context.Context, j *batchv1.Job, brief, what string) {
 	for _, p := range vs.gatedPodsOf(j.UID) {
 		reason := strings.TrimPrefix(brief, corev1.PodReasonSchedulingGated) // kubectl shows that one by itself
-		body := fmt.Sprintf(`{"status":{"reason":%q,"conditions":[{"type":"PodScheduled","status":"False","reason":%q,"message":%q}]}}`, reason, brief, what)
-		if err := vs.api.PatchPod(ctx, p, []byte(body), "status"); err != nil {
+		scheduled := kubeapi.MergePatch{"type": corev1.PodScheduled, "status": corev1.ConditionFalse, "reason": brief, "message": what}
+		patch := kubeapi.MergePatch{"status": kubeapi.MergePatch{"reason": reason, "conditions": []any{scheduled}}}
+		if err := vs.api.PatchPod(ctx, p, patch, "status"); err != nil {
 			vs.log.Debug("cannot record a pod's remote location", "pod", p.Namespace+"/"+p.Name, "err", err)
 		}
 		vs.event(p, what)

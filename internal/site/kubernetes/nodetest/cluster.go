@@ -10,6 +10,9 @@ package nodetest
 import (
 	"cmp"
 	"context"
+
+	"k8s.io/apimachinery/pkg/util/wait"
+
 	_ "embed"
 	"errors"
 	"fmt"
@@ -94,7 +97,7 @@ func Start(t testing.TB, o Options) *Cluster {
 	c.must(writeImages(filepath.Join(dir, "images.tar"), filepath.Join(links["debian"], "bin", "busybox")))
 	c.startControlPlane()
 	var background sync.WaitGroup
-	background.Go(func() { c.removeStalledPods(t.Context()) })
+	background.Go(func() { wait.UntilWithContext(t.Context(), c.removeStalledPods, 5*time.Second) })
 	t.Cleanup(background.Wait)
 	for i := range o.Nodes {
 		c.Nodes = append(c.Nodes, newNode(c, i+1))
@@ -207,7 +210,7 @@ func (c *Cluster) Describe() string {
 	for _, args := range []string{"get nodes", "get pods -A -o wide", deletions, "get events -A --field-selector type=Warning --sort-by lastTimestamp"} {
 		argv := append(c.Enter(), Tool(c.t, "kubectl"), "--kubeconfig", c.Kubeconfig, "--cache-dir", filepath.Join(c.dir, "tools"))
 		text, _ := exec.CommandContext(ctx, argv[0], append(argv[1:], strings.Fields(args)...)...).CombinedOutput() // it prints its errors
-		fmt.Fprintf(&out, "kubectl %s\n%s\n", args, lastLines(text, 40))
+		fmt.Fprintf(&out, "kubectl %s\n%s\n", args, controlplane.LastLines(text, 40))
 	}
 	return out.String()
 }

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
+
 	corev1 "k8s.io/api/core/v1"
 )
 
@@ -164,7 +166,7 @@ func (n *Node) StartKubelet() {
 // kubeletErrors returns the end of the kubelet's log, without its informational lines.
 func (n *Node) kubeletErrors() string {
 	log, _ := os.ReadFile(filepath.Join(n.dir, "kubelet.log")) // a missing log is an empty one
-	return lastLines(regexp.MustCompile(`(?m)^I\d{4} .*\n`).ReplaceAll(log, nil), 10)
+	return controlplane.LastLines(regexp.MustCompile(`(?m)^I\d{4} .*\n`).ReplaceAll(log, nil), 10)
 }
 
 // StopPlugin stops the device plugin. The kubelet soon reports no allocatable GPUs, and running pods keep theirs.

@@ -2,12 +2,13 @@ package nodetest
 
 import (
 	"bufio"
-	"bytes"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
 	"syscall"
+
+	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
 )
 
 // script is a running network.sh or node.sh.
@@ -42,7 +43,7 @@ func startScript(log string, argv ...string) (*script, error) {
 	}
 	if _, err := fmt.Fscanln(s.out, &s.pid); err != nil {
 		s.close()
-		return nil, fmt.Errorf("setting up namespaces: %w\n%s", err, tail(log))
+		return nil, fmt.Errorf("setting up namespaces: %w\n%s", err, controlplane.Tail(log))
 	}
 	return s, nil
 }
@@ -52,10 +53,10 @@ func (s *script) run(command string) error {
 	fmt.Fprintln(s.in, command) // if this fails, so does the read
 	var code int
 	if _, err := fmt.Fscanln(s.out, &code); err != nil {
-		return fmt.Errorf("%s: %w\n%s", command, err, tail(s.log))
+		return fmt.Errorf("%s: %w\n%s", command, err, controlplane.Tail(s.log))
 	}
 	if code != 0 {
-		return fmt.Errorf("%s: exit code %d\n%s", command, code, tail(s.log))
+		return fmt.Errorf("%s: exit code %d\n%s", command, code, controlplane.Tail(s.log))
 	}
 	return nil
 }
@@ -64,14 +65,4 @@ func (s *script) run(command string) error {
 func (s *script) close() {
 	s.in.Close() //nolint:errcheck // nothing is buffered
 	s.cmd.Wait() //nolint:errcheck // its exit code is that of the last command
-}
-
-func tail(file string) string {
-	text, _ := os.ReadFile(file) // a missing log is an empty one
-	return lastLines(text, 20)
-}
-
-func lastLines(text []byte, n int) string {
-	lines := bytes.Split(bytes.TrimSpace(text), []byte("\n"))
-	return string(bytes.Join(lines[max(0, len(lines)-n):], []byte("\n")))
 }

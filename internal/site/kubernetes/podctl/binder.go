@@ -117,8 +117,7 @@ func (b *Binder) Ungate(ctx context.Context, p *corev1.Pod, s runner.Spec, how S
 func (b *Binder) Nominate(ctx context.Context, p *corev1.Pod, node string) {
 	ctx, done := context.WithTimeout(ctx, nominateWait)
 	defer done()
-	body := fmt.Appendf(nil, `{"metadata":{"uid":%q},"status":{"nominatedNodeName":%q}}`, p.UID, node)
-	if err := b.api.PatchPod(ctx, p, body, "status"); err != nil {
+	if err := b.api.PatchPodStatus(ctx, p, kubeapi.MergePatch{"nominatedNodeName": node}); err != nil {
 		b.log.Debug("cannot nominate a node for a pod", "pod", p.Namespace+"/"+p.Name, "err", err)
 	}
 }
@@ -186,9 +185,5 @@ func (b *Binder) RemoveGate(ctx context.Context, p *corev1.Pod) error {
 	if err := b.ensureClaims(ctx, p, "", nil); err != nil {
 		return err
 	}
-	patch, err := json.Marshal(map[string]any{"metadata": map[string]any{"uid": p.UID}, "spec": b.ungatePatch(p)})
-	if err != nil {
-		return err
-	}
-	return b.api.PatchPod(ctx, p, patch)
+	return b.api.PatchPod(ctx, p, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"uid": p.UID}, "spec": b.ungatePatch(p)})
 }

@@ -98,8 +98,8 @@ func (b *Binder) ensureClaims(ctx context.Context, p *corev1.Pod, node string, d
 			devices, err = b.allocateChecked(ctx, k, p, node, devices)
 		}
 		if err == nil { // kube-scheduler learns of the claim only now.
-			const status = `{"metadata":{"uid":%q},"status":{"resourceClaimStatuses":[{"name":%q,"resourceClaimName":%q}]}}`
-			err = b.api.PatchPod(ctx, p, fmt.Appendf(nil, status, p.UID, named.Name, k.Name), "status")
+			claim := corev1.PodResourceClaimStatus{Name: named.Name, ResourceClaimName: &k.Name}
+			err = b.api.PatchPodStatus(ctx, p, kubeapi.MergePatch{"resourceClaimStatuses": []any{claim}})
 		}
 		if err != nil {
 			return err
@@ -170,8 +170,8 @@ func createClaim(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, i int, o
 
 // claimOf reads a claim that Kubernetes creates for a pod from a template.
 func claimOf(ctx context.Context, a *kubeapi.Client, p *corev1.Pod, name string) (*resourcev1.ResourceClaim, error) {
-	var now corev1.Pod
-	if err := a.Get().Namespace(p.Namespace).Resource("pods").Name(p.Name).Do(ctx).Into(&now); err != nil {
+	now, err := a.GetPod(ctx, p.Namespace, p.Name)
+	if err != nil {
 		return nil, err
 	}
 	for _, s := range now.Status.ResourceClaimStatuses {
@@ -237,11 +237,11 @@ func updateClaim(ctx context.Context, a *kubeapi.Client, k *resourcev1.ResourceC
 // release deallocates a claim, if its pod is still gated.
 func release(ctx context.Context, a *kubeapi.Client, k *resourcev1.ResourceClaim) error {
 	for _, r := range k.Status.ReservedFor {
-		var p corev1.Pod
-		if err := a.Get().Namespace(k.Namespace).Resource("pods").Name(r.Name).Do(ctx).Into(&p); err != nil {
+		p, err := a.GetPod(ctx, k.Namespace, r.Name)
+		if err != nil {
 			return err
 		}
-		if p.UID != r.UID || !podinfo.IsGated(&p) {
+		if p.UID != r.UID || !podinfo.IsGated(p) {
 			return fmt.Errorf("the ResourceClaim %s is in use by pod %s", k.Name, r.Name)
 		}
 	}

@@ -128,10 +128,7 @@ func (e *Evictor) Evict(ctx context.Context, p *corev1.Pod, seconds int64) error
 	}
 	err = e.api.Post().Namespace(p.Namespace).Resource("pods").Name(p.Name).SubResource("eviction").
 		SetHeader("Content-Type", "application/json").Body(body).Do(ctx).Error()
-	if kubeapi.StatusCode(err) == http.StatusNotFound || kubeapi.StatusCode(err) == http.StatusConflict {
-		return nil
-	}
-	return err
+	return kubeapi.IgnoreStatus(err, http.StatusNotFound, http.StatusConflict)
 }
 
 // MarkDisrupted marks a Job's pod that failed through its node's fault as disrupted, so that the Job's
@@ -158,14 +155,7 @@ func disruption(reason, message string) []kubeapi.MergePatch {
 }
 
 func (e *Evictor) patchStatus(ctx context.Context, p *corev1.Pod, status kubeapi.MergePatch) error {
-	body, err := json.Marshal(kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"uid": p.UID}, "status": status})
-	if err == nil {
-		err = e.api.PatchPod(ctx, p, body, "status")
-	}
-	if kubeapi.StatusCode(err) == http.StatusNotFound {
-		return nil
-	}
-	return err
+	return kubeapi.IgnoreStatus(e.api.PatchPodStatus(ctx, p, status), http.StatusNotFound)
 }
 
 // ResumeAll resumes the jobs of a collection that gpupool has suspended, except those whose paths

@@ -5,7 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
-	"sync"
+	"sync/atomic"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/wrapper"
@@ -19,9 +19,7 @@ type input struct {
 	sizes  chan work.Terminal
 	eof    event // no client sends more
 	broken event // the program receives no more
-
-	mu    sync.Mutex
-	taken int64
+	taken  atomic.Int64
 }
 
 func newInput() *input {
@@ -54,17 +52,14 @@ func (in *input) Write(b []byte) (int, error) {
 	case <-in.broken.c:
 		return 0, runner.ErrNotRunning
 	}
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	in.taken += int64(len(b))
+	in.taken.Add(int64(len(b)))
 	return len(b), nil
 }
 
 // Taken implements runner.Input.
 func (in *input) Taken() (int64, bool) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	return in.taken, in.eof.fired() || in.broken.fired()
+	closed := in.eof.fired() || in.broken.fired() // It is read first, so that the count is then final.
+	return in.taken.Load(), closed
 }
 
 // End implements runner.Input.

@@ -171,7 +171,7 @@ func (r *recorder) copyLog(ctx context.Context, clean bool) {
 		if ended && err != nil {
 			failures++
 		}
-		gone := kubeapi.StatusCode(err) == http.StatusNotFound || kubeapi.StatusCode(err) == http.StatusBadRequest
+		gone := kubeapi.HasStatus(err, http.StatusNotFound, http.StatusBadRequest)
 		switch {
 		case ctx.Err() != nil || ended && err == nil:
 			return

@@ -82,10 +82,7 @@ func Exec(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, x runner.Exec
 	out, fromOut := io.Pipe()
 	o := remotecommand.StreamOptions{Stdin: in, Stdout: fromOut, Tty: tty}
 	s := &runner.Session{In: toIn, Out: out, Close: hangUp} // Without a terminal Resize is nil, which lets the caller end the input.
-	closeAll := func() {
-		fromOut.Close() //nolint:errcheck // never fails
-		toIn.Close()    //nolint:errcheck // never fails
-	}
+	pipes := []io.Closer{fromOut, toIn}
 	if tty {
 		queue := sizeQueue{make(chan work.Terminal, 16), ctx.Done()}
 		queue.push(x.Terminal)
@@ -96,18 +93,15 @@ func Exec(ctx context.Context, a *kubeapi.Client, pod *corev1.Pod, x runner.Exec
 		}
 	} else {
 		said, fromErr := io.Pipe()
-		s.Err, o.Stderr = said, fromErr
-		all := closeAll
-		closeAll = func() {
-			all()
-			fromErr.Close() //nolint:errcheck // never fails
-		}
+		s.Err, o.Stderr, pipes = said, fromErr, append(pipes, fromErr)
 	}
 	ended := make(chan error, 1)
 	go func() {
 		err := e.StreamWithContext(ctx, o)
 		hangUp()
-		closeAll()
+		for _, pipe := range pipes {
+			pipe.Close() //nolint:errcheck // never fails
+		}
 		ended <- withKubectl(err, pod, "exec -it "+pod.Name+" -c "+mainContainer(pod)+" -- COMMAND")
 	}()
 	s.Wait = func() (runner.Exit, error) { return exitFromError(<-ended) }

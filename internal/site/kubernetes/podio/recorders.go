@@ -84,7 +84,7 @@ func (rs *Recorders) Observe(id runner.ID, p *corev1.Pod, gone bool) {
 
 // hasEnded reports whether a pod's container has run or failed to start, and will not run again.
 func hasEnded(p *corev1.Pod) bool {
-	return p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed || wrapper.LacksShell(p) ||
+	return podinfo.IsTerminal(p) || wrapper.LacksShell(p) ||
 		slices.ContainsFunc(p.Status.ContainerStatuses, func(s corev1.ContainerStatus) bool {
 			return p.Annotations[podinfo.AnnotationAdopted] == "" && s.Name == podinfo.ContainerName && s.State.Terminated != nil
 		})

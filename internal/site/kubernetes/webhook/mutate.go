@@ -7,22 +7,16 @@ import (
 	"strconv"
 	"strings"
 
-	corev1 "k8s.io/api/core/v1"
-	"k8s.io/apimachinery/pkg/api/resource"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 
 	"github.com/gpupool/gpupool/internal/lazyregexp"
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
 )
 
 // This file does in Go what deploy/kubernetes/policy.yaml does in CEL. Change both together:
 // TestKubernetesAdmission compares them. Which objects are mutated at all is decided by the
 // matchConditions in gate.yaml, so that other objects never depend on this server.
-
-const (
-	gate               = "gpupool.dev/placement"
-	managed            = "gpupool.dev/managed"
-	annotationFraction = "gpupool.dev/gpus"
-	wholeGPU           = "nvidia.com/gpu"
-)
 
 // Annotations of gpupool's ServiceAccount, in which the leader publishes what admission needs to
 // know about the cluster's GPUs.
@@ -78,7 +72,7 @@ func mutateJob() patch {
 func mutatePod(pod *corev1.Pod, published map[string]string) patch {
 	var p patch
 	p.addGate(pod)
-	p.requestInstance(pod, smallestProfile(pod.Annotations[annotationFraction], published[AnnotationInstances]))
+	p.requestInstance(pod, smallestProfile(pod.Annotations[podinfo.AnnotationGPUs], published[AnnotationInstances]))
 	p.requestClaims(pod, strings.Split(published[AnnotationClaimed], ","))
 	return p
 }
@@ -87,9 +81,9 @@ func (p *patch) addGate(pod *corev1.Pod) {
 	if len(pod.Labels) == 0 {
 		p.add("/metadata/labels", map[string]string{})
 	}
-	p.add("/metadata/labels/"+escape(managed), "true")
-	p.appendTo("/spec/schedulingGates", len(pod.Spec.SchedulingGates), corev1.PodSchedulingGate{Name: gate})
-	for i, key := range []string{wholeGPU, managed} {
+	p.add("/metadata/labels/"+escape(podinfo.LabelManaged), "true")
+	p.appendTo("/spec/schedulingGates", len(pod.Spec.SchedulingGates), corev1.PodSchedulingGate{Name: podinfo.Gate})
+	for i, key := range []string{string(podinfo.ResourceGPU), podinfo.LabelManaged} {
 		p.appendTo("/spec/tolerations", len(pod.Spec.Tolerations)+i, corev1.Toleration{Key: key, Operator: corev1.TolerationOpExists})
 	}
 }
@@ -99,7 +93,7 @@ func (p *patch) addGate(pod *corev1.Pod) {
 func (p *patch) requestInstance(pod *corev1.Pod, profile string) {
 	var withGPU []int
 	for i := range pod.Spec.Containers {
-		if requests(&pod.Spec.Containers[i], wholeGPU) {
+		if requests(&pod.Spec.Containers[i], string(podinfo.ResourceGPU)) {
 			withGPU = append(withGPU, i)
 		}
 	}
@@ -107,17 +101,17 @@ func (p *patch) requestInstance(pod *corev1.Pod, profile string) {
 		return
 	}
 	limits := pod.Spec.Containers[withGPU[0]].Resources.Limits
-	count := limits[wholeGPU]
+	count := limits[podinfo.ResourceGPU]
 	if count.String() != "1" {
 		return
 	}
-	instance := corev1.ResourceName("nvidia.com/mig-" + strings.ReplaceAll(profile, "+", "."))
+	instance := podinfo.ResourceOf(profile)
 	for _, kind := range []string{"limits", "requests"} {
 		path := fmt.Sprintf("/spec/containers/%d/resources/%s/", withGPU[0], kind)
 		p.add(path+escape(instance), "1")
-		p.remove(path + escape(wholeGPU))
+		p.remove(path + escape(podinfo.ResourceGPU))
 	}
-	delete(limits, wholeGPU)
+	delete(limits, podinfo.ResourceGPU)
 	limits[instance] = count
 }
 

@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
+
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/component-helpers/resource"
 )
@@ -46,8 +48,6 @@ type Role struct {
 
 func alone() Gang { return Gang{Size: 1, Wanted: Unknown} }
 
-const wholeGPU corev1.ResourceName = "nvidia.com/gpu"
-
 // Pod is what a pod of the role requests. The API server defaults requests to limits in pods, but not in templates.
 func (r Role) Pod() *corev1.Pod {
 	p := &corev1.Pod{ObjectMeta: r.Template.ObjectMeta, Spec: *r.Template.Spec.DeepCopy()}
@@ -70,7 +70,7 @@ func (r Role) devices() (kind string, count int64, uses bool) {
 	for name, q := range limits { // order: sorted below
 		switch {
 		case q.IsZero():
-		case name == wholeGPU:
+		case name == podinfo.ResourceGPU:
 			count = q.Value()
 		case strings.HasPrefix(string(name), "nvidia.com/"):
 			parts = append(parts, fmt.Sprint(name, "=", q.Value()))
@@ -83,7 +83,7 @@ func (r Role) devices() (kind string, count int64, uses bool) {
 			}
 		}
 	}
-	if fraction := r.Template.Annotations["gpupool.dev/gpus"]; fraction != "" && count > 0 {
+	if fraction := r.Template.Annotations[podinfo.AnnotationGPUs]; fraction != "" && count > 0 {
 		parts = append(parts, strings.ReplaceAll(fraction, " ", ""))
 	}
 	slices.Sort(parts)

@@ -12,30 +12,35 @@ type kindInfo struct {
 	group, kind string
 	new         func() Kind
 	suspendable []string // the versions in which its objects are listed, if gpupool may suspend them
+	backsOff    bool     // see Workload.BacksOff
 }
 
+// resource is the kind's name in API paths and RBAC rules.
+func (k kindInfo) resource() string { return strings.ToLower(k.kind) + "s" }
+
+// kinds is the only list of the kinds that gpupool knows.
 func kinds() []kindInfo {
 	kubeflow := func() Kind { return &kubeflowJob{} }
 	replicated := func() Kind { return &replicaSet{} }
 	v1 := []string{"v1"}
 	return []kindInfo{
-		{"batch", "Job", func() Kind { return &job{} }, v1},
-		{"jobset.x-k8s.io", "JobSet", func() Kind { return &jobSet{} }, []string{"v1alpha2"}},
-		{"trainer.kubeflow.org", "TrainJob", func() Kind { return &trainJob{} }, []string{"v1alpha1"}},
-		{"kubeflow.org", "PyTorchJob", kubeflow, v1},
-		{"kubeflow.org", "TFJob", kubeflow, v1},
-		{"kubeflow.org", "XGBoostJob", kubeflow, v1},
-		{"kubeflow.org", "PaddleJob", kubeflow, v1},
-		{"kubeflow.org", "JAXJob", kubeflow, v1},
-		{"kubeflow.org", "MPIJob", kubeflow, []string{"v1", "v2beta1"}},
-		{"ray.io", "RayJob", func() Kind { return &rayJob{} }, v1},
-		{"ray.io", "RayCluster", func() Kind { return &rayCluster{} }, v1},
-		{"leaderworkerset.x-k8s.io", "LeaderWorkerSet", func() Kind { return &leaderWorkerSet{} }, nil},
-		{"apps", "ReplicaSet", replicated, nil},
-		{"apps", "Deployment", replicated, nil},
-		{"apps", "StatefulSet", replicated, nil},
-		{"apps", "DaemonSet", func() Kind { return &independent{} }, nil},
-		{"", "Pod", func() Kind { return &independent{} }, nil}, // such as Spark's driver
+		{"batch", "Job", func() Kind { return &job{} }, v1, true},
+		{"jobset.x-k8s.io", "JobSet", func() Kind { return &jobSet{} }, []string{"v1alpha2"}, true},
+		{"trainer.kubeflow.org", "TrainJob", func() Kind { return &trainJob{} }, []string{"v1alpha1"}, true},
+		{"kubeflow.org", "PyTorchJob", kubeflow, v1, false},
+		{"kubeflow.org", "TFJob", kubeflow, v1, false},
+		{"kubeflow.org", "XGBoostJob", kubeflow, v1, false},
+		{"kubeflow.org", "PaddleJob", kubeflow, v1, false},
+		{"kubeflow.org", "JAXJob", kubeflow, v1, false},
+		{"kubeflow.org", "MPIJob", kubeflow, []string{"v1", "v2beta1"}, false},
+		{"ray.io", "RayJob", func() Kind { return &rayJob{} }, v1, false},
+		{"ray.io", "RayCluster", func() Kind { return &rayCluster{} }, v1, false},
+		{"leaderworkerset.x-k8s.io", "LeaderWorkerSet", func() Kind { return &leaderWorkerSet{} }, nil, false},
+		{"apps", "ReplicaSet", replicated, nil, false},
+		{"apps", "Deployment", replicated, nil, false},
+		{"apps", "StatefulSet", replicated, nil, false},
+		{"apps", "DaemonSet", func() Kind { return &independent{} }, nil, false},
+		{"", "Pod", func() Kind { return &independent{} }, nil, false}, // such as Spark's driver
 	}
 }
 
@@ -54,7 +59,7 @@ func newKind(t metav1.TypeMeta) Kind {
 func SuspendableCollections() (paths []string) {
 	for _, k := range kinds() {
 		for _, version := range k.suspendable {
-			paths = append(paths, "/apis/"+k.group+"/"+version+"/"+strings.ToLower(k.kind)+"s")
+			paths = append(paths, "/apis/"+k.group+"/"+version+"/"+k.resource())
 		}
 	}
 	return paths
@@ -70,5 +75,5 @@ func SuspendFieldOf(t metav1.TypeMeta) []string {
 
 // BacksOff reports whether its pods are created by Jobs, which wait for minutes between two tries.
 func (w Workload) BacksOff() bool {
-	return slices.Contains([]string{"jobs", "jobsets", "trainjobs"}, w.resource())
+	return slices.ContainsFunc(kinds(), func(k kindInfo) bool { return k.backsOff && k.resource() == w.resource() })
 }

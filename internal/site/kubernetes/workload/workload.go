@@ -1,8 +1,10 @@
 // Package workload says what a pod's controllers want: which pods form a gang, how many there will be, how to
 // suspend them, and whether they have ended. It reads owners as JSON and imports no operator's code.
 //
-// To support another operator, add a file that implements Kind, a row to the table in kinds, and a rule to
-// deploy/kubernetes/rights.yaml. Each owner is read once for all pods that it creates within a few seconds.
+// To support another operator, implement Kind, add a row to the table in kinds.go, and grant access
+// in deploy/kubernetes/rights.yaml, which the Helm chart includes. Admission gates pods, whoever
+// owns them, and needs no change. Each owner is read once for all pods that it creates within a few
+// seconds.
 package workload
 
 import (
