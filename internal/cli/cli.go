@@ -36,18 +36,18 @@ func ownCommands(env *base.Env) []*cobra.Command {
 }
 
 // Main runs a command line and returns the exit code.
-func Main(ctx context.Context, a *base.Env, args []string, others ...Subject) int {
-	root := build(a, others, args)
+func Main(ctx context.Context, env *base.Env, args []string, others ...Subject) int {
+	root := buildTree(env, others, args)
 	// Registering completions visits every flag of every command, a quarter of the start-up time.
 	if slices.Contains(args, cobra.ShellCompRequestCmd) || slices.Contains(args, cobra.ShellCompNoDescRequestCmd) {
-		a.RegisterCompletions(root)
+		env.RegisterCompletions(root)
 	}
 	root.SetArgs(args)
 	err := root.ExecuteContext(ctx)
 	if err == nil {
 		return 0
 	}
-	err = unknown(root, err)
+	err = suggestCommand(root, err)
 	code := base.ExitFailure
 	var coded *base.ExitError
 	var cfg *config.Error
@@ -61,22 +61,22 @@ func Main(ctx context.Context, a *base.Env, args []string, others ...Subject) in
 		code = base.ExitUsage
 	}
 	if errors.Is(err, context.Canceled) {
-		fmt.Fprintln(a.Err, "gpupool: interrupted")
+		fmt.Fprintln(env.Err, "gpupool: interrupted")
 		return 130
 	}
-	fmt.Fprintf(a.Err, "gpupool: %s\n", base.Message(err))
+	fmt.Fprintf(env.Err, "gpupool: %s\n", base.Message(err))
 	return code
 }
 
 // Root builds the whole tree of commands.
-func Root(a *base.Env, others ...Subject) *cobra.Command { return build(a, others, nil) }
+func Root(env *base.Env, others ...Subject) *cobra.Command { return buildTree(env, others, nil) }
 
-// build adds subjects to the root until it has the command that args begin with, or else all of
+// buildTree adds subjects to the root until it has the command that args begin with, or else all of
 // them. Building the rest would only delay the command.
-func build(a *base.Env, others []Subject, args []string) *cobra.Command {
-	root := rootCmd(a)
+func buildTree(env *base.Env, others []Subject, args []string) *cobra.Command {
+	root := rootCmd(env)
 	for _, commands := range subjects(others) {
-		root.AddCommand(commands(a)...)
+		root.AddCommand(commands(env)...)
 		if len(args) > 0 && base.Child(root, args[0]) != nil {
 			break
 		}
@@ -87,7 +87,7 @@ func build(a *base.Env, others []Subject, args []string) *cobra.Command {
 	return root
 }
 
-func rootCmd(a *base.Env) *cobra.Command {
+func rootCmd(env *base.Env) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "gpupool",
 		Short: "GPU scheduler and model gateway",
@@ -97,44 +97,44 @@ func rootCmd(a *base.Env) *cobra.Command {
   gpupool run --gpus 1/7 python3 test.py     on a seventh of a GPU
   gpupool run -d --gpus 2 ./long.sh          in the background; see gpupool ps`,
 		SilenceErrors: true, SilenceUsage: true,
-		Version: a.Version,
+		Version: env.Version,
 	}
-	root.SetOut(a.Out)
-	root.SetErr(a.Err)
-	root.SetIn(a.In)
+	root.SetOut(env.Out)
+	root.SetErr(env.Err)
+	root.SetIn(env.In)
 	root.CompletionOptions.DisableDefaultCmd = true
 	root.SetVersionTemplate("gpupool {{.Version}}\n")
-	root.SetFlagErrorFunc(flagFault)
+	root.SetFlagErrorFunc(flagError)
 	f := root.PersistentFlags()
-	f.StringVar(&a.Flags.Server, "server", "", "server address (default: $GPUPOOL_SERVER, else the local server)")
-	f.StringVar(&a.Flags.Token, "token", "", "API token; prefer $GPUPOOL_TOKEN, which other users cannot see in ps")
-	f.StringVar(&a.Flags.TokenFile, "token-file", "", "read the API token from this file")
-	f.StringVar(&a.Flags.Data, "data", "", "data directory of the local server (default: $GPUPOOL_DATA, else ~/.local/share/gpupool)")
-	f.StringVarP(&a.Flags.Output, "output", "o", "table", "output format: table, wide, json or yaml")
-	f.BoolFunc("json", "same as -o json", func(string) error { a.Flags.Output = "json"; return nil })
+	f.StringVar(&env.Flags.Server, "server", "", "server address (default: $GPUPOOL_SERVER, else the local server)")
+	f.StringVar(&env.Flags.Token, "token", "", "API token; prefer $GPUPOOL_TOKEN, which other users cannot see in ps")
+	f.StringVar(&env.Flags.TokenFile, "token-file", "", "read the API token from this file")
+	f.StringVar(&env.Flags.Data, "data", "", "data directory of the local server (default: $GPUPOOL_DATA, else ~/.local/share/gpupool)")
+	f.StringVarP(&env.Flags.Output, "output", "o", "table", "output format: table, wide, json or yaml")
+	f.BoolFunc("json", "same as -o json", func(string) error { env.Flags.Output = "json"; return nil })
 	base.Choices(root, "output", base.Outputs...)
-	root.PersistentPreRunE = func(*cobra.Command, []string) error { return a.CheckOutput() }
+	root.PersistentPreRunE = func(*cobra.Command, []string) error { return env.CheckOutput() }
 
-	f.StringVar(&a.Flags.TLS.CA, "ca", "", "the same as $GPUPOOL_CA")
-	f.StringVar(&a.Flags.TLS.Cert, "cert", "", "the same as $GPUPOOL_CERT")
-	f.StringVar(&a.Flags.TLS.Key, "key", "", "the same as $GPUPOOL_KEY")
+	f.StringVar(&env.Flags.TLS.CA, "ca", "", "the same as $GPUPOOL_CA")
+	f.StringVar(&env.Flags.TLS.Cert, "cert", "", "the same as $GPUPOOL_CERT")
+	f.StringVar(&env.Flags.TLS.Key, "key", "", "the same as $GPUPOOL_KEY")
 	base.HideFlags(f, "ca", "cert", "key")
 	root.SetHelpFunc(func(c *cobra.Command, _ []string) {
 		if c.HasParent() {
-			commandHelp(a.Out, c)
+			commandHelp(env.Out, c)
 			return
 		}
-		overview(a.Out, root)
+		rootHelp(env.Out, root)
 	})
 	return root
 }
 
-// usageArgs makes wrong arguments errors of usage that say where to look.
+// usageArgs turns cobra's errors about arguments into usage errors that point to the help.
 func usageArgs(c *cobra.Command) {
 	if check := c.Args; check != nil {
 		c.Args = func(c *cobra.Command, args []string) error {
 			if err := check(c, args); err != nil {
-				if strings.Contains(err.Error(), " arg(s)") { // cobra's own, which do not say of what
+				if strings.Contains(err.Error(), " arg(s)") { // Cobra's message does not say which arguments it expects.
 					err = fmt.Errorf("expected %s, got %d argument(s)", c.UseLine(), len(args))
 				}
 				return base.Usagef("%w: see %s --help", err, c.CommandPath())
@@ -147,11 +147,11 @@ func usageArgs(c *cobra.Command) {
 	}
 }
 
-func versionCmd(a *base.Env) *cobra.Command {
+func versionCmd(env *base.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "version", Short: "Print the version", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			return a.Say(map[string]string{"version": a.Version}, "gpupool %s", a.Version)
+			return env.Say(map[string]string{"version": env.Version}, "gpupool %s", env.Version)
 		},
 	}
 }

@@ -14,11 +14,11 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/base"
 )
 
-// helpWidth is how wide help is.
+// helpWidth is the column at which help is wrapped.
 const helpWidth = 100
 
-// overview prints the top-level help.
-func overview(w io.Writer, root *cobra.Command) {
+// rootHelp prints the top-level help.
+func rootHelp(w io.Writer, root *cobra.Command) {
 	fmt.Fprintf(w, "%s\n", root.Long)
 	for _, s := range sections {
 		fmt.Fprintf(w, "\n%s:\n", s.title)
@@ -105,9 +105,9 @@ func flagGroupsOf(c *cobra.Command) (groups []flagGroup) {
 	return groups
 }
 
-// foreign maps flags of Docker and Slurm to the nearest of ours. They are suggested, not accepted,
+// foreignFlags maps flags of Docker and Slurm to the nearest of ours. They are suggested, not accepted,
 // because their meaning or their values differ. For exact equivalents see addSynonyms.
-func foreign() map[string]string {
+func foreignFlags() map[string]string {
 	return map[string]string{
 		"--gres": "--gpus", "--gpus-per-node": "--gpus", "--gpus-per-task": "--gpus", "--nodes": "--members", "--ntasks": "--members", "--dependency": "--after", "--begin": "--hold",
 		"--user": "--tenant", "--namespace": "--tenant", "--mount": "--volume", "--export": "--env", "--requeue": "--retries 1", "--restart": "--retries", "--net": "--network", "--workdir": "--dir",
@@ -129,15 +129,15 @@ func nearFlag(c *cobra.Command, word string) (near string) {
 	return near
 }
 
-// flagFault says what is wrong with a flag, and how one that people know from elsewhere is called here.
-func flagFault(c *cobra.Command, err error) error {
+// flagError turns an error about a flag into a usage error, and suggests our flag for one of Docker's or Slurm's.
+func flagError(c *cobra.Command, err error) error {
 	var long *pflag.NotExistError
 	if errors.As(err, &long) && slices.Contains([]string{"run", "ps", "queue"}, c.Name()) {
 		name := "--" + long.GetSpecifiedName()
 		if long.GetSpecifiedShortnames() != "" {
 			name = "-" + long.GetSpecifiedName()[:1]
 		}
-		if here := foreign()[name]; here != "" {
+		if here := foreignFlags()[name]; here != "" {
 			return base.Usagef("unknown flag %s: use %s, or see %s --help", name, here, c.CommandPath())
 		}
 	}

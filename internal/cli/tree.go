@@ -20,8 +20,8 @@ var sections = []struct{ title, commands string }{
 	{"More", "login logout lab completion version"},
 }
 
-// elsewhere says how what people know from other tools is called here.
-func elsewhere() map[string]string {
+// foreignCommands maps the commands of other tools to ours.
+func foreignCommands() map[string]string {
 	return map[string]string{
 		"kill": "cancel", "stop": "cancel", "scancel": "cancel", "rm": "cancel", "list": "ps", "ls": "ps", "status": "ps", "squeue": "ps",
 		"sinfo": "gpus", "nvidia-smi": "gpus", "srun": "run", "sbatch": "slurm sbatch", "start": "run", "inspect": "show", "describe": "show",
@@ -31,16 +31,16 @@ func elsewhere() map[string]string {
 	}
 }
 
-// unknown puts cobra's word for a command that does not exist into ours: what it is called here,
-// what is near it, or where to look. Other errors it leaves alone.
-func unknown(root *cobra.Command, err error) error {
+// suggestCommand replaces cobra's error for an unknown command with a suggestion: our name for it, a similar command, or
+// the help. It returns other errors unchanged.
+func suggestCommand(root *cobra.Command, err error) error {
 	var name, of string
 	if _, e := fmt.Sscanf(err.Error(), "unknown command %q for %q", &name, &of); e != nil {
 		return err
 	}
 	of = strings.TrimPrefix(strings.TrimPrefix(of, root.Name()), " ")
 	called := strings.TrimSpace(of + " " + name)
-	if here := elsewhere()[called]; here != "" {
+	if here := foreignCommands()[called]; here != "" {
 		return base.Usagef("unknown command %q: try gpupool %s", called, here)
 	}
 	parent, _, e := root.Find(strings.Fields(of))
@@ -57,7 +57,7 @@ func unknown(root *cobra.Command, err error) error {
 }
 
 // completionCmd prints what a shell needs to complete the commands.
-func completionCmd(a *base.Env) *cobra.Command {
+func completionCmd(env *base.Env) *cobra.Command {
 	var bare bool
 	c := &cobra.Command{
 		Use: "completion SHELL", Short: "Print a shell completion script for bash, fish or zsh",
@@ -72,7 +72,7 @@ func completionCmd(a *base.Env) *cobra.Command {
 	for _, shell := range []string{"bash", "fish", "zsh", "powershell"} {
 		c.AddCommand(&cobra.Command{
 			Use: shell, Short: "Print the completion script for " + shell, Args: cobra.NoArgs, Hidden: shell == "powershell",
-			RunE: func(c *cobra.Command, _ []string) error { return writeCompletion(a.Out, c.Root(), shell, !bare) },
+			RunE: func(c *cobra.Command, _ []string) error { return writeCompletion(env.Out, c.Root(), shell, !bare) },
 		})
 	}
 	c.PersistentFlags().BoolVar(&bare, "no-descriptions", false, "complete names only")
@@ -96,8 +96,8 @@ func writeCompletion(w io.Writer, root *cobra.Command, shell string, described b
 	return root.GenPowerShellCompletion(w)
 }
 
-// addSynonyms accepts the names that Slurm and Kubernetes users know for our commands and flags.
-// Help mentions them, unlike the names of earlier releases (see addAliases).
+// addSynonyms accepts the names that Slurm and Kubernetes users know for our commands and flags. Help mentions
+// them, unlike the names of earlier releases (see base.Hidden).
 func addSynonyms(root *cobra.Command) {
 	const taskFilters = "partition=pool account=tenant"
 	for _, x := range []struct{ path, names, flags string }{

@@ -40,7 +40,7 @@ func (a *app) auditCmd() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				if err := a.printCall(e); err != nil {
+				if err := a.printAuditEntry(e); err != nil {
 					return err
 				}
 			}
@@ -57,8 +57,8 @@ func (a *app) auditCmd() *cobra.Command {
 	return c
 }
 
-// printCall writes one entry: a line for people, or a JSON document a line.
-func (a *app) printCall(e apitype.AuditEntry) error {
+// printAuditEntry writes one entry: a line for people, or a JSON document a line.
+func (a *app) printAuditEntry(e apitype.AuditEntry) error {
 	if a.Structured() {
 		enc := json.NewEncoder(a.Out)
 		enc.SetEscapeHTML(false)

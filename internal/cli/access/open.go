@@ -34,7 +34,7 @@ browser, prints the link.`,
 			return a.Print(map[string]any{"url": link, "expires": s.Expires}, func(w io.Writer, _ bool) {
 				fmt.Fprintln(w, link)
 				if u, err := url.Parse(s.URL); err == nil && u.Hostname() == "127.0.0.1" {
-					host, _ := os.Hostname() // else it is said in general
+					host, _ := os.Hostname() // The hint has a placeholder otherwise.
 					fmt.Fprintf(a.Err, "Single use, valid until %s. From another machine, first run: ssh -L %s:%s %s\n", s.Expires.Local().Format("15:04"), u.Port(), u.Host, cmp.Or(host, "HOST"))
 				}
 			})
@@ -42,8 +42,8 @@ browser, prints the link.`,
 	}
 }
 
-// browse shows a link in a browser. It goes there by a file that only its user can read: others
-// see the arguments of every program, and could be faster.
+// browse opens a link in a browser. It passes the link in a private file, because other users can read a command
+// line and could use the link first.
 func browse(link string) error {
 	program := "xdg-open"
 	if runtime.GOOS == "darwin" {
@@ -60,7 +60,7 @@ func browse(link string) error {
 		err = e
 	}
 	if err == nil {
-		err = exec.Command(program, f.Name()).Run() //nolint:noctx,gosec // it returns at once; both words are ours
+		err = exec.Command(program, f.Name()).Run() //nolint:noctx,gosec // It returns at once, and both words are ours.
 	}
 	return err
 }

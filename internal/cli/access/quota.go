@@ -181,7 +181,7 @@ func (q *quotaFlags) applyLimits(limits *apitype.Resources) (err error) {
 	return nil
 }
 
-// orNone lets a number that is a limit be none.
+// orNone is a numeric limit that also accepts the word none.
 type orNone struct{ pflag.Value }
 
 // Set implements pflag.Value.

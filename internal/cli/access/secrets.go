@@ -28,7 +28,7 @@ lines or API responses.`,
 	var raw bool
 	set := &cobra.Command{
 		Use: "set NAME", Short: "Store a secret, read from standard input", Args: cobra.ExactArgs(1),
-		RunE: a.ofTenant(&tenant, func(ctx context.Context, api *client.Client, tenant string, args []string) error {
+		RunE: a.onTenant(&tenant, func(ctx context.Context, api *client.Client, tenant string, args []string) error {
 			value, err := a.readSecret(raw)
 			if err != nil {
 				return err
@@ -40,7 +40,7 @@ lines or API responses.`,
 		}),
 	}
 	set.Flags().BoolVar(&raw, "raw", false, "store the value unchanged, including a byte-order mark and surrounding line breaks")
-	c.RunE = a.ofTenant(&tenant, func(ctx context.Context, api *client.Client, tenant string, _ []string) error {
+	c.RunE = a.onTenant(&tenant, func(ctx context.Context, api *client.Client, tenant string, _ []string) error {
 		names, err := api.Secrets(ctx, tenant)
 		if err != nil {
 			return err
@@ -52,7 +52,7 @@ lines or API responses.`,
 		})
 	})
 	c.AddCommand(set, base.RemoveCmd("NAME", "Delete a secret; running tasks keep its value", cobra.ExactArgs(1),
-		a.ofTenant(&tenant, func(ctx context.Context, api *client.Client, tenant string, args []string) error {
+		a.onTenant(&tenant, func(ctx context.Context, api *client.Client, tenant string, args []string) error {
 			if err := api.DeleteSecret(ctx, tenant, args[0]); err != nil {
 				return err
 			}
@@ -61,8 +61,8 @@ lines or API responses.`,
 	return c
 }
 
-// ofTenant runs a command about a tenant: the one named, the caller's, or the only one.
-func (a *app) ofTenant(named *string, f func(ctx context.Context, api *client.Client, tenant string, args []string) error) func(*cobra.Command, []string) error {
+// onTenant runs a command about a tenant: the one named, the caller's, or the only one.
+func (a *app) onTenant(named *string, f func(ctx context.Context, api *client.Client, tenant string, args []string) error) func(*cobra.Command, []string) error {
 	return a.Call(func(ctx context.Context, api *client.Client, args []string) error {
 		tenant := *named
 		if tenant == "" {

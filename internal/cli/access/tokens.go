@@ -48,7 +48,7 @@ func (a *app) tokenTable(w io.Writer, tokens []apitype.TokenInfo, _ bool) {
 	}
 	var rows [][]string
 	for _, t := range tokens {
-		rows = append(rows, []string{t.ID, t.Name, roleOf(t), t.Tenant, made(t), ends(t), used(t.LastUsed)})
+		rows = append(rows, []string{t.ID, t.Name, roleOf(t), t.Tenant, createdText(t), expiryText(t), lastUsedText(t.LastUsed)})
 	}
 	format.Table(w, []string{"TOKEN", "NAME", "ROLE", "TENANT", "MADE", "EXPIRES", "LAST USED"}, rows)
 }
@@ -70,14 +70,14 @@ func roleOf(t apitype.TokenInfo) string {
 	return role
 }
 
-func made(t apitype.TokenInfo) string {
+func createdText(t apitype.TokenInfo) string {
 	if t.Created.IsZero() {
 		return "by an older version"
 	}
 	return format.Ago(t.Created) + " ago"
 }
 
-func ends(t apitype.TokenInfo) string {
+func expiryText(t apitype.TokenInfo) string {
 	switch {
 	case t.Expires == nil:
 		return "never"
@@ -87,7 +87,7 @@ func ends(t apitype.TokenInfo) string {
 	return "in " + format.Duration(time.Until(*t.Expires))
 }
 
-func used(at *time.Time) string {
+func lastUsedText(at *time.Time) string {
 	if at == nil {
 		return ""
 	}
@@ -173,7 +173,7 @@ func (a *app) showToken(t apitype.NewToken) error {
 		if t.Role == "inference" {
 			variable = "OPENAI_API_KEY"
 		}
-		fmt.Fprintf(a.Err, "%s, which expires %s; it is shown only once. Use it with: export %s=…\n", tokenWords(t.TokenInfo), ends(t.TokenInfo), variable)
+		fmt.Fprintf(a.Err, "%s, which expires %s; it is shown only once. Use it with: export %s=…\n", describeToken(t.TokenInfo), expiryText(t.TokenInfo), variable)
 		if t.Expires != nil {
 			fmt.Fprintf(a.Err, "rotate it before then: gpupool tokens rotate %s\n", t.ID)
 		}
@@ -199,8 +199,8 @@ func expandDays(durations ...*string) error {
 	return nil
 }
 
-// tokenWords names a token.
-func tokenWords(t apitype.TokenInfo) string {
+// describeToken describes a token by its ID, name, role and tenant.
+func describeToken(t apitype.TokenInfo) string {
 	s := "token " + t.ID
 	if t.Name != "" {
 		s += " (" + t.Name + ")"

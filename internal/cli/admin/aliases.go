@@ -52,7 +52,7 @@ func (a *app) compactAlias() *cobra.Command {
 	return &cobra.Command{
 		Use: "compact [ADDRESS]", Short: "Store a snapshot now and drop the records before it", Args: cobra.MaximumNArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
-			return a.journal(c.Context(), JournalOptions{Do: JournalCompact}, args, c.Flag("config").Value.String(), func(w io.Writer, r JournalReport) {
+			return a.runJournal(c.Context(), JournalOptions{Do: JournalCompact}, args, c.Flag("config").Value.String(), func(w io.Writer, r JournalReport) {
 				fmt.Fprintf(w, "%s has a snapshot at record %d; %d records were dropped\n", r.Journal, r.Last, r.Records)
 			})
 		},

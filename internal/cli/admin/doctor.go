@@ -13,10 +13,10 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// DoctorOptions say which pool doctor looks at: the settings that serve would take.
+// DoctorOptions are the configuration that serve would use, and the server to check.
 type DoctorOptions struct {
 	ServeOptions
-	Server string // address of a server to ask; empty: the one that uses the data folder
+	Server string // the server's address; empty means the one that uses the data directory
 	TLS    client.TLS
 }
 
@@ -49,7 +49,7 @@ Exit codes: 0 if no check fails (there may be warnings), 1 if one does, 2 for a 
   gpupool doctor --kubernetes
   gpupool doctor -o json | jq '.results[] | select(.level == "fail")'`,
 		RunE: func(c *cobra.Command, _ []string) error {
-			s.file = a.ofService(a.installer(false).Kept(), s.file)
+			s.file = a.serviceConfigFile(a.installer(false).Kept(), s.file)
 			o, err := s.options(c, a)
 			if err != nil {
 				return err

@@ -15,7 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/config"
 )
 
-// What can be done with a journal.
+// Operations on a journal.
 const (
 	JournalExport  = "export"
 	JournalImport  = "import"
@@ -27,30 +27,30 @@ const (
 	JournalRestore = "restore"
 )
 
-// JournalOptions is what a command of the group journal was asked for.
+// JournalOptions describe one operation of journal, backup or restore.
 type JournalOptions struct {
 	Do      string // one of the constants above
-	Address string // of the journal: a file, a data folder, or the URL of a shared one
-	File    string // the copy to write or read; "" = none
-	Data    string // this server's data folder, for adopt
+	Address string // a journal file, a data directory, or the URL of a shared journal
+	File    string // the export or backup to write or read, if any
+	Data    string // this server's data directory, for adopt
 	Config  config.Config
 	NoLogs  bool // for backup: leave out the output of tasks
 
-	Progress func(done int)            // called now and then with records done; never nil
-	Show     func(apitype.Event) error // for inspect: takes a fact
+	Progress func(done int)            // called with the number of further records processed; never nil
+	Show     func(apitype.Event) error // for inspect: prints a fact
 	Task     uint64                    // for inspect: only facts about it; 0 = all
 	From, To uint64                    // for inspect: the range of records, inclusive; 0 = unbounded
 	Tail     int                       // for inspect: only this many of the newest; 0 = all
 	Follow   bool                      // for inspect: keep printing new records of a shared journal
 }
 
-// JournalReport is what there is to say of a journal afterwards.
+// JournalReport is the result of an operation on a journal.
 type JournalReport struct {
 	Journal  string `json:"journal"`
 	Snapshot uint64 `json:"snapshot"` // the record that the snapshot stands for; 0 = none
 	Records  int    `json:"records"`  // after the snapshot
 	Last     uint64 `json:"last"`
-	Tasks    int    `json:"tasks"`           // in the state that follows; 0 where it was not made
+	Tasks    int    `json:"tasks"`           // after replay; 0 if the journal was not replayed
 	File     string `json:"file,omitempty"`  // that was written or read
 	Site     string `json:"site,omitempty"`  // from where adopt moved the journal
 	Ended    int    `json:"ended,omitempty"` // tasks that a restore has ended
@@ -78,16 +78,16 @@ stop the server first. Tasks keep running.`,
 			}
 			if facts || look.Follow || look.From > 0 || look.To > 0 || look.Tail > 0 {
 				look.Do = JournalInspect
-				return a.journal(c.Context(), look, args, file, nil)
+				return a.runJournal(c.Context(), look, args, file, nil)
 			}
-			return a.journal(c.Context(), JournalOptions{Do: JournalVerify}, args, file, func(w io.Writer, r JournalReport) {
+			return a.runJournal(c.Context(), JournalOptions{Do: JournalVerify}, args, file, func(w io.Writer, r JournalReport) {
 				fmt.Fprintf(w, "%s is intact: snapshot at %d, %d records after it, up to %d; %d tasks, all invariants hold\n", r.Journal, r.Snapshot, r.Records, r.Last, r.Tasks)
 			})
 		},
 	}
 	add := func(use, short string, o JournalOptions, args int, says func(w io.Writer, r JournalReport)) {
 		c.AddCommand(&cobra.Command{Use: use, Short: short, Args: cobra.RangeArgs(args, args+1), RunE: func(c *cobra.Command, args []string) error {
-			return a.journal(c.Context(), o, args, file, says)
+			return a.runJournal(c.Context(), o, args, file, says)
 		}})
 	}
 	add("export FILE [ADDRESS]", "Copy the journal alone to a file", JournalOptions{Do: JournalExport}, 1, func(w io.Writer, r JournalReport) {
@@ -110,10 +110,10 @@ stop the server first. Tasks keep running.`,
 	return c
 }
 
-// journal fills in what the options leave open, and runs.
-func (a *app) journal(ctx context.Context, o JournalOptions, args []string, file string, says func(io.Writer, JournalReport)) (err error) {
+// runJournal completes the options from the flags and the configuration, and runs the operation.
+func (a *app) runJournal(ctx context.Context, o JournalOptions, args []string, file string, says func(io.Writer, JournalReport)) (err error) {
 	o.Config = config.Default()
-	if file = a.ofService(a.installer(false).Kept(), file); file != "" {
+	if file = a.serviceConfigFile(a.installer(false).Kept(), file); file != "" {
 		if o.Config, err = a.loadConfig(file); err != nil {
 			return err
 		}
@@ -158,14 +158,14 @@ Run it on the server's machine, as root or as the server's user.`,
   sudo gpupool backup --no-logs - | age -r "$RECIPIENT" >gpupool.tar.gz.age`,
 		RunE: func(c *cobra.Command, args []string) error {
 			if args[0] != "-" {
-				return a.journal(c.Context(), o, args, file, func(w io.Writer, r JournalReport) {
+				return a.runJournal(c.Context(), o, args, file, func(w io.Writer, r JournalReport) {
 					fmt.Fprintf(w, "%s holds %d tasks, and the journal up to record %d\n", r.File, r.Tasks, r.Last)
 				})
 			}
 			if base.IsTerminal(a.Out) {
 				return base.Usagef("standard output is a terminal: redirect it, or name a file")
 			}
-			return a.journal(c.Context(), o, args, file, nil)
+			return a.runJournal(c.Context(), o, args, file, nil)
 		},
 	}
 	c.Flags().StringVar(&file, "config", "", "server configuration file (default: the installed service's)")
@@ -181,7 +181,7 @@ func (a *app) restoreCmd() *cobra.Command {
 data. What it replaces is kept in the data directory. Stop all servers first.`,
 		Example: `  sudo systemctl stop gpupool && sudo gpupool restore gpupool.tar.gz && sudo systemctl start gpupool`,
 		RunE: func(c *cobra.Command, args []string) error {
-			return a.journal(c.Context(), JournalOptions{Do: JournalRestore}, args, file, func(w io.Writer, r JournalReport) {
+			return a.runJournal(c.Context(), JournalOptions{Do: JournalRestore}, args, file, func(w io.Writer, r JournalReport) {
 				fmt.Fprintf(w, "restored %d tasks from %s, and ended %d that were running. The replaced data is in %s\n", r.Tasks, r.File, r.Ended, r.Kept)
 			})
 		},

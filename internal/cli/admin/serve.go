@@ -37,7 +37,7 @@ func (s *serveFlags) add(c *cobra.Command, verbose string) {
 	f.BoolVarP(&s.verbose, "verbose", "v", false, verbose)
 }
 
-// options are the flags over the file over the defaults.
+// options merges the flags, the configuration file and the defaults, in that order of precedence.
 func (s *serveFlags) options(c *cobra.Command, a *app) (ServeOptions, error) {
 	cfg := config.Default()
 	var err error
@@ -46,7 +46,7 @@ func (s *serveFlags) options(c *cobra.Command, a *app) (ServeOptions, error) {
 			return ServeOptions{}, err
 		}
 	}
-	underFlags(c, func() { s.Config = cfg })
+	reapplyFlags(c, func() { s.Config = cfg })
 	cfg = s.Config
 	cfg.NVIDIA.Adopt, cfg.NVIDIA.Exclude = append(cfg.NVIDIA.Adopt, s.adopt...), append(cfg.NVIDIA.Exclude, s.exclude...)
 	if c.Flags().Changed("journal") {
@@ -127,7 +127,7 @@ func adminTokenFile(data string) string {
 	return filepath.Join(data, datadir.AdminToken)
 }
 
-// ServeOptions is what serve was asked for, flags over file over defaults.
+// ServeOptions are the configuration of serve, and its callbacks.
 type ServeOptions struct {
 	Config  config.Config
 	Version string
@@ -140,9 +140,9 @@ type ServeOptions struct {
 	Reload     func() (config.Config, error)
 }
 
-// underFlags lets put write into the variables of a command's flags what stood elsewhere, such
-// as in a file: the flags that were given win over it. Those that are lists are left alone.
-func underFlags(c *cobra.Command, put func()) {
+// reapplyFlags calls put, which overwrites the variables of c's flags, and then sets the flags that were given
+// again, so that they take precedence. It skips list flags.
+func reapplyFlags(c *cobra.Command, put func()) {
 	given := map[*pflag.Flag]string{}
 	c.Flags().Visit(func(f *pflag.Flag) {
 		if _, list := f.Value.(pflag.SliceValue); !list {
@@ -151,6 +151,6 @@ func underFlags(c *cobra.Command, put func()) {
 	})
 	put()
 	for f, text := range given { // order: each has a variable of its own
-		_ = f.Value.Set(text) // it was understood once
+		_ = f.Value.Set(text) // It was parsed once already.
 	}
 }

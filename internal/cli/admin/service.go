@@ -18,7 +18,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/config"
 )
 
-// Where the service keeps things unless told otherwise.
+// Default paths of the service.
 const (
 	serviceData   = "/var/lib/gpupool"
 	serviceConfig = "/etc/gpupool/config.yaml"
@@ -37,8 +37,8 @@ Tasks keep running while it is stopped or upgraded. Check it with systemctl stat
 	return c
 }
 
-// unit is the service of this very program. What is not said stays as it was installed; the data
-// folder is never that of the user who installs it.
+// unit returns the unit that runs this executable. What the flags leave out stays as it was installed. The data
+// directory never defaults to that of the installing user.
 func (s *serviceFlags) unit(a *app, was systemd.Unit) (systemd.Unit, error) {
 	exe, err := os.Executable()
 	if err == nil {
@@ -54,9 +54,9 @@ func (s *serviceFlags) unit(a *app, was systemd.Unit) (systemd.Unit, error) {
 	return u, base.Usage(u.Check())
 }
 
-// ofService returns the settings file to look at. Who names no other settings or data folder, and may
-// read those of the installed service, means that one.
-func (a *app) ofService(was systemd.Unit, file string) string {
+// serviceConfigFile returns the configuration file to use. It chooses the installed service's file and data directory if
+// the caller names no others and may read them.
+func (a *app) serviceConfigFile(was systemd.Unit, file string) string {
 	other := file != "" && file != was.Config || cmp.Or(a.Flags.Data, os.Getenv("GPUPOOL_DATA"), was.Data) != was.Data
 	if _, err := os.ReadDir(was.Data); err != nil || other {
 		return file
@@ -69,9 +69,9 @@ func (a *app) installer(dryRun bool) systemd.Installer {
 	return systemd.Installer{Out: a.Out, DryRun: dryRun, Systemctl: systemd.Systemctl}
 }
 
-// examined looks at the machine as doctor does, and says only what is wrong. What keeps the service
-// from starting ends the installation before anything is changed.
-func (a *app) examined(ctx context.Context, u systemd.Unit) error {
+// checkMachine runs the checks of doctor and prints the problems. It fails if the service would not start, before
+// anything is changed.
+func (a *app) checkMachine(ctx context.Context, u systemd.Unit) error {
 	cfg := config.Default()
 	if _, err := os.Stat(u.Config); err == nil {
 		if cfg, err = a.loadConfig(u.Config); err != nil {
@@ -99,8 +99,9 @@ func (a *app) examined(ctx context.Context, u systemd.Unit) error {
 
 func runsAsRoot(u systemd.Unit) bool { return u.User == "" || u.User == "root" }
 
-// settings are the defaults, except that token tenants and inference engines run as two unprivileged users.
-func settings(u systemd.Unit) string {
+// initialConfig returns the default configuration, in which token tenants and inference engines run as two unprivileged
+// users if the service is root's.
+func initialConfig(u systemd.Unit) string {
 	if !runsAsRoot(u) {
 		return config.Example()
 	}
@@ -108,8 +109,8 @@ func settings(u systemd.Unit) string {
 	return strings.Replace(config.Example(), "\n  default_user: \"\"\n", users, 1)
 }
 
-// installed says what to type now.
-func (a *app) installed(u systemd.Unit) {
+// printNextSteps prints what users can do next.
+func (a *app) printNextSteps(u systemd.Unit) {
 	who := "Every user of this machine"
 	if !runsAsRoot(u) {
 		who = "User " + u.User + ", and others only with a token,"
@@ -165,7 +166,7 @@ func (a *app) install(ctx context.Context, s serviceFlags) error {
 		fmt.Fprintf(a.Err, "gpupool: as user %s the server cannot create MIG instances or run tasks as other users\n", u.User)
 	}
 	if in.Booted() && !s.dryRun {
-		if err := a.examined(ctx, u); err != nil {
+		if err := a.checkMachine(ctx, u); err != nil {
 			return err
 		}
 	}
@@ -175,12 +176,12 @@ func (a *app) install(ctx context.Context, s serviceFlags) error {
 			return err
 		}
 	}
-	err = in.Install(ctx, u, settings(u))
+	err = in.Install(ctx, u, initialConfig(u))
 	switch {
 	case errors.Is(err, systemd.ErrAbsent):
 		return fmt.Errorf("%w. Use your init system to run this (see the unit above): %s serve --config %s --data %s", err, u.Binary, u.Config, u.Data)
 	case err == nil && !s.dryRun:
-		a.installed(u)
+		a.printNextSteps(u)
 	}
 	return err
 }
@@ -231,7 +232,7 @@ resumes suspended jobs. This needs cluster-admin permissions, but no gpupool ser
 	return c
 }
 
-// leaveCluster lets all go that the pool holds in a cluster.
+// leaveCluster ungates the pods and resumes the jobs that gpupool holds in a cluster.
 func (a *app) leaveCluster(ctx context.Context, kubeconfig string) error {
 	pods, jobs, err := a.LeaveCluster(ctx, kubeconfig)
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 // TestServiceSettings: who comes to an installed service with a token runs nothing as root.
 func TestServiceSettings(t *testing.T) {
 	for user, want := range map[string]string{"": "nobody", "root": "nobody", "ada": ""} {
-		c, err := config.Parse("installed", []byte(settings(systemd.Unit{User: user})))
+		c, err := config.Parse("installed", []byte(initialConfig(systemd.Unit{User: user})))
 		if apart := c.Process.Users["models"] == systemd.ModelsUser; err != nil || c.Process.DefaultUser != want || apart != (want != "") {
 			t.Errorf("as %q tasks of others run as %q, %v; want %q", user, c.Process.DefaultUser, err, want)
 		}
@@ -47,13 +47,13 @@ func TestOfService(t *testing.T) {
 	} {
 		t.Setenv("GPUPOOL_DATA", x.env)
 		a := app{Env: &base.Env{Flags: base.GlobalFlags{Data: x.data}}}
-		if file := a.ofService(was, x.file); file != x.wantFile || a.Flags.Data != x.wantData {
+		if file := a.serviceConfigFile(was, x.file); file != x.wantFile || a.Flags.Data != x.wantData {
 			t.Errorf("%+v: got %q and %q", x, a.Flags.Data, file)
 		}
 	}
 	t.Setenv("GPUPOOL_DATA", "")
 	for _, none := range []systemd.Unit{{}, {Data: "/not/there", Config: was.Config}} {
-		if a := (&app{Env: new(base.Env)}); a.ofService(none, "") != "" || a.Flags.Data != "" {
+		if a := (&app{Env: new(base.Env)}); a.serviceConfigFile(none, "") != "" || a.Flags.Data != "" {
 			t.Errorf("%+v is taken for a service", none)
 		}
 	}

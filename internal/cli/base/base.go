@@ -43,7 +43,7 @@ type GlobalFlags struct {
 // ExitError carries an exit code.
 type ExitError struct {
 	Code int
-	Err  error // nil: nothing is left to say
+	Err  error // nil if there is no message to print
 }
 
 func (e *ExitError) Error() string {
@@ -55,12 +55,12 @@ func (e *ExitError) Error() string {
 
 func (e *ExitError) Unwrap() error { return e.Err }
 
-// Usagef is a fault in how a command was called.
+// Usagef returns a usage error, which has exit code 2.
 func Usagef(format string, args ...any) error {
 	return &ExitError{ExitUsage, fmt.Errorf(format, args...)}
 }
 
-// Usage marks an error as one of usage.
+// Usage turns an error into a usage error. It returns nil for nil.
 func Usage(err error) error {
 	if err == nil {
 		return nil
@@ -68,7 +68,7 @@ func Usage(err error) error {
 	return &ExitError{ExitUsage, err}
 }
 
-// Message is an error for a person: of the API only its sentence.
+// Message returns an error's text. For an error of the API that is the server's sentence, in local time.
 func Message(err error) string {
 	if api, ok := errors.AsType[*client.Error](err); ok {
 		return format.LocalTimes(api.Error())
@@ -76,7 +76,7 @@ func Message(err error) string {
 	return err.Error()
 }
 
-// IsNotFound reports whether the server does not know what was asked for.
+// IsNotFound reports whether the server answered 404.
 func IsNotFound(err error) bool {
 	e, is := errors.AsType[*client.Error](err)
 	return is && e.Status == http.StatusNotFound

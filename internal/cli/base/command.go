@@ -72,11 +72,12 @@ func SchedulingChoices(c *cobra.Command) {
 	Choices(c, "isolation", "mig", "shared", "any")
 }
 
+// RegisterLabels adds the repeatable flag --label.
 func RegisterLabels(c *cobra.Command, to *[]string) {
 	c.Flags().StringArrayVar(to, "label", nil, "label KEY=VALUE, matched by idle exemptions (repeatable)")
 }
 
-// WithLabels adds labels as they are written to those there are.
+// WithLabels parses KEY=VALUE texts and adds them to a map of labels, which may be nil.
 func WithLabels(to map[string]string, texts []string) (map[string]string, error) {
 	for _, kv := range texts {
 		k, v, is := strings.Cut(kv, "=")
@@ -117,7 +118,7 @@ func GroupCmd(use, short string, commands ...*cobra.Command) *cobra.Command {
 	return c
 }
 
-// RemoveCmd is the one word for what takes something away.
+// RemoveCmd returns a command named remove, with the aliases that all such commands have.
 func RemoveCmd(use, short string, args cobra.PositionalArgs, run func(*cobra.Command, []string) error) *cobra.Command {
 	return &cobra.Command{Use: strings.TrimSpace("remove " + use), Aliases: []string{"rm", "delete"}, Short: short, Args: args, RunE: run}
 }
@@ -132,22 +133,22 @@ func Hidden(aliases ...*cobra.Command) []*cobra.Command {
 }
 
 // Query returns a command that fetches one value from the server and prints it, with table for people.
-func Query[T any](a *Env, fetch func(ctx context.Context, api *client.Client, args []string) (T, error), table func(w io.Writer, v T, wide bool)) func(*cobra.Command, []string) error {
-	return a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+func Query[T any](env *Env, fetch func(ctx context.Context, api *client.Client, args []string) (T, error), table func(w io.Writer, v T, wide bool)) func(*cobra.Command, []string) error {
+	return env.Call(func(ctx context.Context, api *client.Client, args []string) error {
 		v, err := fetch(ctx, api, args)
 		if err != nil {
 			return err
 		}
-		return a.Print(v, func(w io.Writer, wide bool) { table(w, v, wide) })
+		return env.Print(v, func(w io.Writer, wide bool) { table(w, v, wide) })
 	})
 }
 
 // RemoveNamed returns the remove command for a kind of object that has a name.
-func (a *Env) RemoveNamed(kind, use, short string, remove func(*client.Client, context.Context, string) error) *cobra.Command {
-	return RemoveCmd(use, short, cobra.ExactArgs(1), a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+func (env *Env) RemoveNamed(kind, use, short string, remove func(*client.Client, context.Context, string) error) *cobra.Command {
+	return RemoveCmd(use, short, cobra.ExactArgs(1), env.Call(func(ctx context.Context, api *client.Client, args []string) error {
 		if err := remove(api, ctx, args[0]); err != nil {
 			return err
 		}
-		return a.Say(map[string]string{"removed": args[0]}, "%s %s removed", kind, args[0])
+		return env.Say(map[string]string{"removed": args[0]}, "%s %s removed", kind, args[0])
 	}))
 }

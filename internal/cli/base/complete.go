@@ -14,55 +14,55 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
-// offers list what there is, with a word about each, for the shell to complete.
-type offers func(ctx context.Context, api *client.Client) ([]cobra.Completion, error)
+// candidateFunc lists completions, each as a word, a tab and a description.
+type candidateFunc func(ctx context.Context, api *client.Client) ([]cobra.Completion, error)
 
-// whatCompletes says what stands for each placeholder in the use of a command; flags of these
-// names are completed alike.
-func whatCompletes() map[string]offers {
-	return map[string]offers{
+// candidatesByPlaceholder maps the placeholders in a command's usage line to their completions. Flags of the same names are
+// completed alike.
+func candidatesByPlaceholder() map[string]candidateFunc {
+	return map[string]candidateFunc{
 		"TASK": tasksWhere(client.TaskQuery{States: []string{"active"}}), "ENDED": tasksWhere(client.TaskQuery{Newest: true}),
 		"GPU": func(ctx context.Context, api *client.Client) ([]cobra.Completion, error) {
 			gpus, err := client.All(api.GPUs(ctx, client.GPUQuery{}))
-			return offer(gpus, err, func(g apitype.GPU) string { return fmt.Sprintf("%d\t%s on %s, %s", g.GPU, g.Model, g.Host, g.Health) })
+			return candidates(gpus, err, func(g apitype.GPU) string { return fmt.Sprintf("%d\t%s on %s, %s", g.GPU, g.Model, g.Host, g.Health) })
 		},
 		"HOST": func(ctx context.Context, api *client.Client) ([]cobra.Completion, error) {
 			hosts, err := client.All(api.Hosts(ctx))
-			return offer(hosts, err, func(h apitype.Host) string { return fmt.Sprintf("%s\t%d GPUs", h.Name, len(h.GPUs)) })
+			return candidates(hosts, err, func(h apitype.Host) string { return fmt.Sprintf("%s\t%d GPUs", h.Name, len(h.GPUs)) })
 		},
 		"LEASE": func(ctx context.Context, api *client.Client) ([]cobra.Completion, error) {
 			leases, err := client.All(api.Leases(ctx))
-			return offer(leases, err, func(l apitype.Lease) string { return fmt.Sprintf("%d\t%s of %s %s", l.ID, l.Request, l.Tenant, l.Name) })
+			return candidates(leases, err, func(l apitype.Lease) string { return fmt.Sprintf("%d\t%s of %s %s", l.ID, l.Request, l.Tenant, l.Name) })
 		},
 		"POOL": func(ctx context.Context, api *client.Client) ([]cobra.Completion, error) {
 			pools, err := api.Pools(ctx)
-			return offer(pools, err, func(p apitype.Pool) string { return fmt.Sprintf("%s\t%d of %d GPUs free", p.Name, p.FreeGPUs, p.GPUs) })
+			return candidates(pools, err, func(p apitype.Pool) string { return fmt.Sprintf("%s\t%d of %d GPUs free", p.Name, p.FreeGPUs, p.GPUs) })
 		},
 		"TENANT": func(ctx context.Context, api *client.Client) ([]cobra.Completion, error) {
 			tenants, err := api.Tenants(ctx)
-			return offer(tenants, err, func(t apitype.Tenant) string { return fmt.Sprintf("%s\t%s GPUs", t.Name, format.Count(t.HeldGPUs)) })
+			return candidates(tenants, err, func(t apitype.Tenant) string { return fmt.Sprintf("%s\t%s GPUs", t.Name, format.Count(t.HeldGPUs)) })
 		},
 		"TOKEN": func(ctx context.Context, api *client.Client) ([]cobra.Completion, error) {
 			tokens, err := api.Tokens(ctx)
-			return offer(tokens, err, func(t apitype.TokenInfo) string { return fmt.Sprintf("%s\t%s %s %s", t.ID, t.Role, t.Tenant, t.Name) })
+			return candidates(tokens, err, func(t apitype.TokenInfo) string { return fmt.Sprintf("%s\t%s %s %s", t.ID, t.Role, t.Tenant, t.Name) })
 		},
 	}
 }
 
-func offer[T any](all []T, err error, word func(T) string) (out []cobra.Completion, _ error) {
+func candidates[T any](all []T, err error, word func(T) string) (out []cobra.Completion, _ error) {
 	for _, x := range all {
 		out = append(out, strings.TrimSpace(word(x)))
 	}
 	return out, err
 }
 
-// mostOffered is as many tasks as anyone reads.
-const mostOffered = 100
+// maxTaskCandidates limits the number of tasks that are completed.
+const maxTaskCandidates = 100
 
-func tasksWhere(q client.TaskQuery) offers {
+func tasksWhere(q client.TaskQuery) candidateFunc {
 	return func(ctx context.Context, api *client.Client) (out []cobra.Completion, _ error) {
 		for t, err := range api.Tasks(ctx, q) {
-			if err != nil || len(out) == mostOffered {
+			if err != nil || len(out) == maxTaskCandidates {
 				return out, err
 			}
 			out = append(out, strings.TrimSpace(fmt.Sprintf("%s\t%s %s %s", format.TaskRef(t), t.State, t.Tenant, t.Name)))
@@ -73,8 +73,8 @@ func tasksWhere(q client.TaskQuery) offers {
 
 // RegisterCompletions gives a completion function to every command and flag that has none: the
 // objects that its placeholder names, files if it takes any, and otherwise nothing.
-func (a *Env) RegisterCompletions(c *cobra.Command) {
-	kinds := whatCompletes()
+func (env *Env) RegisterCompletions(c *cobra.Command) {
+	kinds := candidatesByPlaceholder()
 	words := strings.Fields(c.Use)[1:]
 	if c.ValidArgsFunction == nil && len(c.ValidArgs) == 0 && !takesFiles(words) {
 		c.ValidArgsFunction = cobra.NoFileCompletions
@@ -84,7 +84,7 @@ func (a *Env) RegisterCompletions(c *cobra.Command) {
 				if name == "TASK" && slices.Contains([]string{"show", "logs"}, c.Name()) {
 					name = "ENDED"
 				}
-				c.ValidArgsFunction = a.completer(kinds[name], more)
+				c.ValidArgsFunction = env.completer(kinds[name], more)
 				break
 			}
 		}
@@ -96,34 +96,34 @@ func (a *Env) RegisterCompletions(c *cobra.Command) {
 		}
 		switch kind := kinds[flags[f.Name]]; {
 		case kind != nil:
-			_ = c.RegisterFlagCompletionFunc(f.Name, a.completer(kind, true))
+			_ = c.RegisterFlagCompletionFunc(f.Name, env.completer(kind, true))
 		case !takesFiles([]string{strings.ToUpper(f.Name)}):
 			_ = c.RegisterFlagCompletionFunc(f.Name, cobra.NoFileCompletions)
 		}
 	})
 	for _, sub := range c.Commands() {
-		a.RegisterCompletions(sub)
+		env.RegisterCompletions(sub)
 	}
 }
 
-// takesFiles reports whether one of the words stands for a file or a folder.
+// takesFiles reports whether one of the placeholders stands for a file or a directory.
 func takesFiles(words []string) bool {
 	return slices.ContainsFunc(words, func(w string) bool {
 		return slices.Contains([]string{"ADDRESS", "COMMAND", "FILE", "TRACE", "DIR", "CONFIG", "REPORT", "KEEP", "CSV", "VOLUME", "ENV-FILE", "TOKEN-FILE", "BASIC-AUTH-FILE", "CA-FILE"}, strings.Trim(w, "[]"))
 	})
 }
 
-// completer asks the server. Without more it offers nothing for a second argument.
-func (a *Env) completer(what offers, more bool) cobra.CompletionFunc {
+// completer gets completions from the server. Unless more is set, it completes only the first argument.
+func (env *Env) completer(what candidateFunc, more bool) cobra.CompletionFunc {
 	return func(c *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		if len(args) > 0 && !more {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
-		api, err := a.Connect()
+		api, err := env.Connect()
 		if err != nil {
 			return nil, cobra.ShellCompDirectiveError
 		}
-		out, _ := what(c.Context(), api) // as many as came
+		out, _ := what(c.Context(), api) // After an error, offer what has arrived.
 		for i, line := range out {       // Descriptions hold other users' text, which must neither drive the terminal nor add a candidate.
 			word, description, _ := strings.Cut(line, "\t")
 			out[i] = strings.TrimSpace(format.Printable(word) + "\t" + format.Printable(description))
@@ -133,4 +133,6 @@ func (a *Env) completer(what offers, more bool) cobra.CompletionFunc {
 }
 
 // CompleteTask completes one unfinished task.
-func (a *Env) CompleteTask() cobra.CompletionFunc { return a.completer(whatCompletes()["TASK"], false) }
+func (env *Env) CompleteTask() cobra.CompletionFunc {
+	return env.completer(candidatesByPlaceholder()["TASK"], false)
+}

@@ -23,7 +23,7 @@ import (
 // DefaultServer is where a server listens unless told otherwise.
 const DefaultServer = "http://127.0.0.1:8470"
 
-// DataDir is the data folder: the one given, $GPUPOOL_DATA, or a folder of the user.
+// DataDir returns the data directory: the given one, $GPUPOOL_DATA, or the user's default.
 func DataDir(given string) (string, error) {
 	if given != "" {
 		return given, nil
@@ -49,26 +49,26 @@ func DataDir(given string) (string, error) {
 // take a sixth of their CPU time.
 const clientGCPercent = 400
 
-// Connect finds the server, and a token where that does not know its users.
-func (a *Env) Connect(options ...client.Option) (*client.Client, error) {
+// Connect returns a client of the server. It needs a token, a login or a certificate, except on a local socket.
+func (env *Env) Connect(options ...client.Option) (*client.Client, error) {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(clientGCPercent)
 	}
-	token, err := a.GivenToken()
+	token, err := env.GivenToken()
 	if err != nil {
 		return nil, err
 	}
-	server, err := a.FindServer()
+	server, err := env.FindServer()
 	if err != nil {
 		return nil, err
 	}
-	source := a.rereadToken(token)
-	if token == "" && a.FindTLS(server).Cert == "" {
-		if source, err = a.useLogin(&server); err != nil {
+	source := env.rereadToken(token)
+	if token == "" && env.FindTLS(server).Cert == "" {
+		if source, err = env.useLogin(&server); err != nil {
 			return nil, err
 		}
 	}
-	config, err := a.FindTLS(server).Config()
+	config, err := env.FindTLS(server).Config()
 	if err != nil {
 		return nil, Usage(err)
 	}
@@ -81,7 +81,7 @@ func (a *Env) Connect(options ...client.Option) (*client.Client, error) {
 	case server.Socket != "" && !certified:
 		address = client.SocketPrefix + server.Socket
 	case token == "" && source == nil && !certified:
-		if given := cmp.Or(a.Flags.Server, os.Getenv("GPUPOOL_SERVER")); given != "" {
+		if given := cmp.Or(env.Flags.Server, os.Getenv("GPUPOOL_SERVER")); given != "" {
 			return nil, fmt.Errorf("the server at %s requires a token: run gpupool login, or ask an admin for one (gpupool tokens create) and set $GPUPOOL_TOKEN", given)
 		}
 		return nil, errors.New("no gpupool server is running on this machine. To start one for all users: sudo gpupool service install. To try it " +
@@ -95,9 +95,9 @@ func (a *Env) Connect(options ...client.Option) (*client.Client, error) {
 }
 
 // Call runs a command that needs the server.
-func (a *Env) Call(f func(ctx context.Context, api *client.Client, args []string) error) func(*cobra.Command, []string) error {
+func (env *Env) Call(f func(ctx context.Context, api *client.Client, args []string) error) func(*cobra.Command, []string) error {
 	return func(c *cobra.Command, args []string) error {
-		api, err := a.Connect()
+		api, err := env.Connect()
 		if err != nil {
 			return err
 		}
@@ -105,16 +105,16 @@ func (a *Env) Call(f func(ctx context.Context, api *client.Client, args []string
 	}
 }
 
-// FindServer says where the server is: the one that was named, the user's own, or that of this
-// machine. Those here have a socket.
-func (a *Env) FindServer() (datadir.Server, error) {
-	data, err := DataDir(a.Flags.Data)
+// FindServer returns the server that was named, or else the user's own, or else the machine's. Local servers have
+// a socket.
+func (env *Env) FindServer() (datadir.Server, error) {
+	data, err := DataDir(env.Flags.Data)
 	if err != nil {
 		return datadir.Server{}, err
 	}
-	given := strings.TrimRight(cmp.Or(a.Flags.Server, os.Getenv("GPUPOOL_SERVER")), "/")
+	given := strings.TrimRight(cmp.Or(env.Flags.Server, os.Getenv("GPUPOOL_SERVER")), "/")
 	own, err := datadir.Find(data)
-	_, none := errors.AsType[*fs.PathError](err) // or another user's
+	_, none := errors.AsType[*fs.PathError](err) // The directory is missing, or another user's.
 	if path, here := strings.CutPrefix(given, client.SocketPrefix); here {
 		return datadir.Server{Socket: path}, nil
 	}
@@ -123,19 +123,19 @@ func (a *Env) FindServer() (datadir.Server, error) {
 		return datadir.Server{URL: given}, nil //nolint:nilerr // another server was asked for
 	case err != nil && !none:
 		return own, err
-	case own.Runs || a.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != "":
+	case own.Runs || env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != "":
 	default:
 		if _, err := os.Stat(datadir.Everyone); err == nil || errors.Is(err, fs.ErrPermission) {
 			return datadir.Server{URL: DefaultServer, Socket: datadir.Everyone}, nil
 		}
 	}
 	own.URL = cmp.Or(own.URL, DefaultServer)
-	return own, nil // one that is down may be on its way back
+	return own, nil // A server that is down may be restarting.
 }
 
-// FindTLS says whose certificates are trusted, and which is shown.
-func (a *Env) FindTLS(server datadir.Server) client.TLS {
-	given := a.Flags.TLS
+// FindTLS returns the CA and the client certificate from the flags, the environment or the server's record.
+func (env *Env) FindTLS(server datadir.Server) client.TLS {
+	given := env.Flags.TLS
 	t := client.TLS{CA: cmp.Or(given.CA, os.Getenv("GPUPOOL_CA")), Cert: cmp.Or(given.Cert, os.Getenv("GPUPOOL_CERT")), Key: cmp.Or(given.Key, os.Getenv("GPUPOOL_KEY"))}
 	if t.CA == "" {
 		t.CA, t.Name = server.CA, server.Name
@@ -143,33 +143,33 @@ func (a *Env) FindTLS(server datadir.Server) client.TLS {
 	return t
 }
 
-// GivenToken is the token that the user gave, wherever it is to go; "" = none.
-func (a *Env) GivenToken() (string, error) {
-	if a.Flags.Token != "" {
-		return a.Flags.Token, nil
+// GivenToken returns the token from the flags or the environment, or "" if there is none.
+func (env *Env) GivenToken() (string, error) {
+	if env.Flags.Token != "" {
+		return env.Flags.Token, nil
 	}
-	if a.Flags.TokenFile == "" {
+	if env.Flags.TokenFile == "" {
 		return os.Getenv("GPUPOOL_TOKEN"), nil
 	}
-	b, err := input.ReadFile(a.Flags.TokenFile)
+	b, err := input.ReadFile(env.Flags.TokenFile)
 	if err != nil {
 		return "", fmt.Errorf("cannot read the token: %w", err)
 	}
-	t, err := input.Secret(a.Flags.TokenFile, b)
+	t, err := input.Secret(env.Flags.TokenFile, b)
 	if err != nil {
 		return "", err
 	}
 	if t = strings.TrimSpace(t); t == "" {
-		return "", fmt.Errorf("%s is empty: expected a token", a.Flags.TokenFile)
+		return "", fmt.Errorf("%s is empty: expected a token", env.Flags.TokenFile)
 	}
 	return t, nil
 }
 
 // useLogin points a command at the server that the user has logged in to, and returns the option with its
 // token. That is nil if there is no such login, or if a server on this machine is meant.
-func (a *Env) useLogin(server *datadir.Server) (client.Option, error) {
-	named := cmp.Or(a.Flags.Server, os.Getenv("GPUPOOL_SERVER")) != ""
-	local := server.Runs || server.Socket == datadir.Everyone || a.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != ""
+func (env *Env) useLogin(server *datadir.Server) (client.Option, error) {
+	named := cmp.Or(env.Flags.Server, os.Getenv("GPUPOOL_SERVER")) != ""
+	local := server.Runs || server.Socket == datadir.Everyone || env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != ""
 	if named && server.Socket != "" || !named && local {
 		return nil, nil //nolint:nilnil // No login applies.
 	}
@@ -189,12 +189,12 @@ func (a *Env) useLogin(server *datadir.Server) (client.Option, error) {
 
 // rereadToken returns an option that follows a --token-file which something else keeps fresh. It is nil for a
 // pipe, which can be read only once.
-func (a *Env) rereadToken(first string) client.Option {
-	if info, err := os.Stat(a.Flags.TokenFile); err != nil || !info.Mode().IsRegular() || a.Flags.Token != "" {
+func (env *Env) rereadToken(first string) client.Option {
+	if info, err := os.Stat(env.Flags.TokenFile); err != nil || !info.Mode().IsRegular() || env.Flags.Token != "" {
 		return nil
 	}
 	return client.WithTokenSource(func(context.Context) (string, error) {
-		token, _ := a.GivenToken() // The file may be in the middle of being rewritten.
+		token, _ := env.GivenToken() // The file may be in the middle of being rewritten.
 		return cmp.Or(token, first), nil
 	})
 }

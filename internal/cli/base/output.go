@@ -18,41 +18,43 @@ import (
 	"github.com/gpupool/gpupool/internal/fsutil"
 )
 
+// Outputs are the values of --output.
 var Outputs = []string{"table", "wide", "json", "yaml"}
 
-func (a *Env) CheckOutput() error {
+// CheckOutput rejects an unknown output format.
+func (env *Env) CheckOutput() error {
 	switch {
-	case slices.Contains(Outputs, a.Flags.Output):
+	case slices.Contains(Outputs, env.Flags.Output):
 		return nil
-	case strings.ContainsAny(a.Flags.Output, "./%"): // as for sbatch
-		return Usagef("unknown output format %q: use table, wide, json or yaml; gpupool run --output-file writes a task's output to a file", a.Flags.Output)
+	case strings.ContainsAny(env.Flags.Output, "./%"): // as for sbatch
+		return Usagef("unknown output format %q: use table, wide, json or yaml; gpupool run --output-file writes a task's output to a file", env.Flags.Output)
 	}
-	return Usagef("unknown output format %q: use table, wide, json or yaml", a.Flags.Output)
+	return Usagef("unknown output format %q: use table, wide, json or yaml", env.Flags.Output)
 }
 
 // Print shows v as JSON or YAML, or lets table write it for people; wide asks for
 // more columns.
-func (a *Env) Print(v any, table func(w io.Writer, wide bool)) error {
-	switch a.Flags.Output {
+func (env *Env) Print(v any, table func(w io.Writer, wide bool)) error {
+	switch env.Flags.Output {
 	case "json":
-		enc := json.NewEncoder(a.Out)
+		enc := json.NewEncoder(env.Out)
 		enc.SetIndent("", "  ")
 		enc.SetEscapeHTML(false)
 		return enc.Encode(v)
 	case "yaml":
-		return writeYAML(a.Out, v)
+		return writeYAML(env.Out, v)
 	}
-	table(a.Out, a.Flags.Output == "wide")
+	table(env.Out, env.Flags.Output == "wide")
 	return nil
 }
 
 // Say shows what was done: v as JSON or YAML, or a sentence.
-func (a *Env) Say(v any, format string, args ...any) error {
-	return a.Print(v, func(w io.Writer, _ bool) { fmt.Fprintf(w, format+"\n", args...) })
+func (env *Env) Say(v any, format string, args ...any) error {
+	return env.Print(v, func(w io.Writer, _ bool) { fmt.Fprintf(w, format+"\n", args...) })
 }
 
-// Structured reports whether a program reads what is printed.
-func (a *Env) Structured() bool { return a.Flags.Output == "json" || a.Flags.Output == "yaml" }
+// Structured reports whether the output format is JSON or YAML.
+func (env *Env) Structured() bool { return env.Flags.Output == "json" || env.Flags.Output == "yaml" }
 
 // Terminal returns a stream as a file if it is a terminal, and otherwise nil.
 func Terminal(stream any) *os.File {
@@ -65,11 +67,13 @@ func Terminal(stream any) *os.File {
 // Colours paints words, on a terminal and unless NO_COLOR is set.
 type Colours bool
 
-func (a *Env) Colours() Colours {
+// Colours returns the colours for standard output.
+func (env *Env) Colours() Colours {
 	_, off := os.LookupEnv("NO_COLOR")
-	return Colours(IsTerminal(a.Out) && !off)
+	return Colours(IsTerminal(env.Out) && !off)
 }
 
+// Paint wraps s in the ANSI attribute code.
 func (c Colours) Paint(code, s string) string {
 	if !c || s == "" {
 		return s
@@ -77,6 +81,7 @@ func (c Colours) Paint(code, s string) string {
 	return "\x1b[" + code + "m" + s + "\x1b[0m"
 }
 
+// State paints a task's or a GPU's state.
 func (c Colours) State(s string) string {
 	switch s {
 	case "running", "succeeded", "ok":
@@ -90,12 +95,12 @@ func (c Colours) State(s string) string {
 }
 
 // DecodeOutput runs a command with -o json and decodes its output instead of printing it.
-func (a *Env) DecodeOutput(into any, run func() error) error {
+func (env *Env) DecodeOutput(into any, run func() error) error {
 	var printed bytes.Buffer
-	out, format := a.Out, a.Flags.Output
-	a.Out, a.Flags.Output = &printed, "json"
+	out, format := env.Out, env.Flags.Output
+	env.Out, env.Flags.Output = &printed, "json"
 	err := run()
-	a.Out, a.Flags.Output = out, format
+	env.Out, env.Flags.Output = out, format
 	if err != nil {
 		return err
 	}
@@ -106,46 +111,46 @@ func (a *Env) DecodeOutput(into any, run func() error) error {
 func IsTerminal(stream any) bool { return Terminal(stream) != nil }
 
 // ReadHidden prompts for a line on the terminal of standard input, and does not echo it.
-func (a *Env) ReadHidden(prompt string) ([]byte, error) {
-	fmt.Fprint(a.Err, prompt)
-	defer fmt.Fprintln(a.Err)
-	return term.ReadPassword(int(Terminal(a.In).Fd()))
+func (env *Env) ReadHidden(prompt string) ([]byte, error) {
+	fmt.Fprint(env.Err, prompt)
+	defer fmt.Fprintln(env.Err)
+	return term.ReadPassword(int(Terminal(env.In).Fd()))
 }
 
 // PrintEvent writes one event: a line for people, or a JSON document a line.
-func (a *Env) PrintEvent(ev apitype.Event) error {
-	if a.Structured() {
-		return json.NewEncoder(a.Out).Encode(ev)
+func (env *Env) PrintEvent(ev apitype.Event) error {
+	if env.Structured() {
+		return json.NewEncoder(env.Out).Encode(ev)
 	}
 	about := ""
 	if ev.Task != 0 {
 		about = fmt.Sprintf("task %d of %s", ev.Task, ev.Tenant)
 	}
-	_, err := fmt.Fprintf(a.Out, "%s  %-15s %-20s %s\n", ev.At.Local().Format("15:04:05.000"), ev.Kind, about, format.Truncate(format.Printable(format.Event(ev)), 160))
+	_, err := fmt.Fprintf(env.Out, "%s  %-15s %-20s %s\n", ev.At.Local().Format("15:04:05.000"), ev.Kind, about, format.Truncate(format.Printable(format.Event(ev)), 160))
 	return err
 }
 
 // WriteReport replaces the file only once the report is complete.
-func (a *Env) WriteReport(path string, write func(io.Writer) error) error {
+func (env *Env) WriteReport(path string, write func(io.Writer) error) error {
 	if err := fsutil.Replace(path, 0o644, write); err != nil {
 		return fmt.Errorf("cannot write the report: %w", err)
 	}
-	fmt.Fprintf(a.Err, "report written to %s\n", path)
+	fmt.Fprintf(env.Err, "report written to %s\n", path)
 	return nil
 }
 
 // ByteProgress returns a progress bar for a transfer. The size is -1 if it is unknown.
-func (a *Env) ByteProgress(what string, size int64) *progressbar.ProgressBar {
-	return a.progressBar(what, size, progressbar.OptionShowBytes(true))
+func (env *Env) ByteProgress(what string, size int64) *progressbar.ProgressBar {
+	return env.progressBar(what, size, progressbar.OptionShowBytes(true))
 }
 
 // Progress returns a progress bar that counts. Like ByteProgress, it is shown only on a terminal.
-func (a *Env) Progress(what string) *progressbar.ProgressBar {
-	return a.progressBar(what, -1, progressbar.OptionShowCount())
+func (env *Env) Progress(what string) *progressbar.ProgressBar {
+	return env.progressBar(what, -1, progressbar.OptionShowCount())
 }
 
-func (a *Env) progressBar(what string, size int64, unit progressbar.Option) *progressbar.ProgressBar {
+func (env *Env) progressBar(what string, size int64, unit progressbar.Option) *progressbar.ProgressBar {
 	return progressbar.NewOptions64(size,
-		progressbar.OptionSetDescription(what), progressbar.OptionSetWriter(a.Err), progressbar.OptionSetVisibility(IsTerminal(a.Err)),
+		progressbar.OptionSetDescription(what), progressbar.OptionSetWriter(env.Err), progressbar.OptionSetVisibility(IsTerminal(env.Err)),
 		unit, progressbar.OptionSetWidth(30), progressbar.OptionThrottle(65*time.Millisecond), progressbar.OptionClearOnFinish())
 }

@@ -23,9 +23,10 @@ type TaskRef struct {
 	Name    string
 }
 
+// ParseRef parses a reference to a task.
 func ParseRef(s string) (TaskRef, error) {
 	number, rest, indexed := strings.Cut(s, "[")
-	id, err := taskID(number)
+	id, err := parseTaskID(number)
 	if err == nil && !indexed {
 		return TaskRef{id: id}, nil
 	}
@@ -40,7 +41,7 @@ func ParseRef(s string) (TaskRef, error) {
 	return TaskRef{id: id, index: int(n), Indexed: true}, nil
 }
 
-// ParseRefs reads them all before the server is asked for anything.
+// ParseRefs parses all references, so that a typo is reported before any request is sent.
 func ParseRefs(args []string) ([]TaskRef, error) {
 	var out []TaskRef
 	for _, s := range args {
@@ -53,11 +54,10 @@ func ParseRefs(args []string) ([]TaskRef, error) {
 	return out, nil
 }
 
-// Resolve is the number of the task: of one in an array it follows from what the array
-// was submitted as.
+// Resolve returns the task's ID. That of an array task follows from the array's indices.
 func (r TaskRef) Resolve(ctx context.Context, api *client.Client) (uint64, error) {
 	if r.Name != "" {
-		return named(ctx, api, r.Name)
+		return findByName(ctx, api, r.Name)
 	}
 	if !r.Indexed {
 		return r.id, nil
@@ -77,17 +77,17 @@ func (r TaskRef) Resolve(ctx context.Context, api *client.Client) (uint64, error
 	return t.Array + uint64(position), nil
 }
 
-// named is the task of a name that runs or waits, else the last that did. Of several that run or
-// wait people mean one, and only they know which. Admins with a tenant of their own mean that one's:
-// who ends train by habit must not end another's.
-func named(ctx context.Context, api *client.Client, name string) (uint64, error) {
+// findByName returns the unfinished task with a name, or else the latest that had it. Several unfinished tasks are an
+// error, unless they form one array. It searches only the caller's own tenant, even for an admin, so that
+// cancelling a common name cannot hit another tenant's task.
+func findByName(ctx context.Context, api *client.Client, name string) (uint64, error) {
 	me, err := api.Whoami(ctx)
 	if err != nil {
 		return 0, err
 	}
 	var active []string
 	var last uint64
-	arrays := map[uint64]bool{} // 0 for what is of none
+	arrays := map[uint64]bool{} // 0 stands for tasks outside any array
 	for t, err := range api.Tasks(ctx, client.TaskQuery{Tenant: me.Pays, Name: name, Newest: true}) {
 		if err != nil {
 			return 0, err
@@ -106,7 +106,7 @@ func named(ctx context.Context, api *client.Client, name string) (uint64, error)
 	switch {
 	case len(active) > 1 && len(arrays) == 1 && !arrays[0]:
 		for array := range arrays {
-			last = array // its first stands for all
+			last = array // The first task stands for the array.
 		}
 	case last == 0:
 		return 0, fmt.Errorf("you have no task named %s: gpupool ps -a lists your tasks", name)
@@ -116,8 +116,8 @@ func named(ctx context.Context, api *client.Client, name string) (uint64, error)
 	return last, nil
 }
 
-// taskID reads a task's number.
-func taskID(s string) (uint64, error) {
+// parseTaskID parses a task ID.
+func parseTaskID(s string) (uint64, error) {
 	var id uint64
 	if _, err := fmt.Sscanf(s, "%d", &id); err != nil || fmt.Sprint(id) != s || id == 0 {
 		return 0, Usagef("expected a task ID such as 17, got %q: gpupool ps lists them", s)
@@ -126,13 +126,13 @@ func taskID(s string) (uint64, error) {
 }
 
 // OnTask runs a command about the task that is its first argument.
-func (a *Env) OnTask(f func(ctx context.Context, api *client.Client, id uint64) error) func(*cobra.Command, []string) error {
+func (env *Env) OnTask(f func(ctx context.Context, api *client.Client, id uint64) error) func(*cobra.Command, []string) error {
 	return func(c *cobra.Command, args []string) error {
 		r, err := ParseRef(args[0]) // before the server is asked for anything
 		if err != nil {
 			return err
 		}
-		return a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+		return env.Call(func(ctx context.Context, api *client.Client, _ []string) error {
 			id, err := r.Resolve(ctx, api)
 			if err != nil {
 				return err

@@ -15,8 +15,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// RetrySubmission tries to hand something in, until retry is over or waiting ends; key is made up where there is none.
-func RetrySubmission[T any](waiting context.Context, a *Env, key string, retry time.Duration, try func(key string) (T, error)) (T, error) {
+// RetrySubmission repeats a submission for as long as the server answers with Retry-After, until retry has passed
+// or waiting ends. All attempts have one idempotency key, which is random if key is empty.
+func RetrySubmission[T any](waiting context.Context, env *Env, key string, retry time.Duration, try func(key string) (T, error)) (T, error) {
 	if key == "" {
 		key = rand.Text()
 	}
@@ -27,7 +28,7 @@ func RetrySubmission[T any](waiting context.Context, a *Env, key string, retry t
 		if err == nil || !is || refused.RetryAfter <= 0 {
 			return t, err
 		}
-		// Later than told, and each at another moment: many may have been told the same.
+		// Add jitter, because many clients may have got the same Retry-After.
 		wait := refused.RetryAfter + mathrand.N(refused.RetryAfter/4+time.Second)
 		left := time.Until(end)
 		switch {
@@ -37,7 +38,7 @@ func RetrySubmission[T any](waiting context.Context, a *Env, key string, retry t
 			return t, fmt.Errorf("%s; gave up after %s", refused.Detail, work.FormatDuration(retry))
 		}
 		wait = min(wait, left) // a last try when the time is over
-		fmt.Fprintf(a.Err, "%s; retrying in %s, giving up in %s\n", refused.Detail, format.Duration(wait.Round(time.Second)), format.Duration(left))
+		fmt.Fprintf(env.Err, "%s; retrying in %s, giving up in %s\n", refused.Detail, format.Duration(wait.Round(time.Second)), format.Duration(left))
 		select {
 		case <-time.After(wait):
 		case <-waiting.Done():
@@ -46,7 +47,7 @@ func RetrySubmission[T any](waiting context.Context, a *Env, key string, retry t
 	}
 }
 
-// offerRetry says that waiting can be left to gpupool.
+// offerRetry suggests --retry if the queue is full.
 func offerRetry(e *client.Error) error {
 	if e.Code != work.CodeBusy {
 		return e
@@ -54,7 +55,7 @@ func offerRetry(e *client.Error) error {
 	return fmt.Errorf("%s, or retry automatically with --retry 10m", e.Detail)
 }
 
-// RetryUnreachable asks for a task until the server is there to answer.
+// RetryUnreachable repeats a request about a task until the server answers.
 func RetryUnreachable[T any](said io.Writer, id uint64, ask func() (T, error)) (T, error) {
 	for away := ReportOutage(said, id); ; time.Sleep(time.Second) {
 		x, err := ask()
@@ -65,13 +66,14 @@ func RetryUnreachable[T any](said io.Writer, id uint64, ask func() (T, error)) (
 	}
 }
 
-// IsUnreachable reports whether it is the server that fails, and not what was asked.
+// IsUnreachable reports whether the server is down or failing, as opposed to rejecting the request.
 func IsUnreachable(err error) bool {
 	e, is := errors.AsType[*client.Error](err)
 	return is && (e.Code == client.CodeUnreachable || e.Status >= http.StatusInternalServerError)
 }
 
-// ReportOutage says once that the server is waited for.
+// ReportOutage returns a function that prints one message for each outage of the server. A nil error ends an
+// outage.
 func ReportOutage(w io.Writer, id uint64) func(error) {
 	said := false
 	return func(err error) {

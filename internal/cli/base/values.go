@@ -130,7 +130,7 @@ func apiArray(s string) string {
 	return s
 }
 
-// IsUnlimited tells whether a word says that there is no limit.
+// IsUnlimited reports whether a word means that there is no limit.
 func IsUnlimited(text string) bool {
 	return text == "0" || input.MeansNone(text)
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/gpupool/gpupool/internal/input"
 )
 
-// ParseFutureTime reads a time to come as people write it, here: 9:00, "Thu 9:00", "tomorrow 14:30", a date with
-// a time, how long from now, or RFC 3339.
+// ParseFutureTime parses a future time in the local zone: 9:00, "Thu 9:00", "tomorrow 14:30", a date with a time,
+// a duration from now, or RFC 3339.
 func ParseFutureTime(text string, now time.Time) (time.Time, error) {
 	if t, ok := nextClockTime(text, now); ok {
 		return t, nil

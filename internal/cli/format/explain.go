@@ -20,7 +20,7 @@ func sizeText(t apitype.Task) string {
 	return fmt.Sprintf("%s, set by %s", t.Resized, t.ResizedBy)
 }
 
-// explainElastic is what explain says of a task's use, its size and what is planned.
+// explainElastic describes a task's utilisation, its size and what is planned for it.
 func explainElastic(t apitype.Task) (out []string) {
 	if t.Usage != nil {
 		out = append(out, LocalTimes(t.Usage.Text))
@@ -34,22 +34,22 @@ func explainElastic(t apitype.Task) (out []string) {
 	return out
 }
 
-// Explanation is everything there is to say of a task beside the reason, a sentence each.
+// Explanation returns the sentences that show prints below a task's reason.
 func Explanation(x apitype.Explanation, now time.Time) (out []string) {
 	say := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	t := x.Task
 	if t.State == "queued" {
-		out = append(out, waits(x, now)...)
+		out = append(out, explainQueued(x, now)...)
 	}
 	if t.State == "failed" && t.Exit != nil {
 		say("output: gpupool logs %d", t.ID)
 	}
-	out = append(out, reruns(t)...)
+	out = append(out, explainReruns(t)...)
 	if t.Borrowed != "" {
 		say("%s", LocalTimes(t.Borrowed))
 	}
 	if f := t.Forecast; f != nil && f.Basis != "none" && !t.Terminal() {
-		say("expected run time: median %s, p90 %s, based on %s", f.P50, f.P90, basis(*f))
+		say("expected run time: median %s, p90 %s, based on %s", f.P50, f.P90, explainBasis(*f))
 	}
 	if x.RunLeft != "" {
 		say("time limit: %s, with %s left", t.MaxRuntime, x.RunLeft)
@@ -57,7 +57,7 @@ func Explanation(x apitype.Explanation, now time.Time) (out []string) {
 	if t.Deadline != nil && !t.Terminal() {
 		say("deadline: %s", Until(*t.Deadline, now))
 	}
-	if e := enforcement(t.Enforcement); e != "" {
+	if e := explainIsolation(t.Enforcement); e != "" {
 		say("isolation: %s", e)
 	}
 	if t.Preempted > 0 {
@@ -69,7 +69,7 @@ func Explanation(x apitype.Explanation, now time.Time) (out []string) {
 	if t.TimeoutRequeues > 0 {
 		say("requeued at its time limit %d of at most %d times", t.TimedOut, t.TimeoutRequeues)
 	}
-	out = append(out, endHooks(t)...)
+	out = append(out, explainEndHooks(t)...)
 	if t.Epoch > 1 {
 		say("attempt %d; previous output: gpupool logs %d --attempt %d", t.Epoch, t.ID, t.Epoch-1)
 	}
@@ -83,7 +83,7 @@ func Explanation(x apitype.Explanation, now time.Time) (out []string) {
 	return out
 }
 
-// arrayProgress counts the tasks of an array by how they stand.
+// arrayProgress counts the tasks of an array by state.
 func arrayProgress(p apitype.Progress) string {
 	text := fmt.Sprintf("%d done, %d failed, ", p.Succeeded, p.Failed-p.Expired-p.Cancelled)
 	if p.Expired > 0 {
@@ -95,8 +95,8 @@ func arrayProgress(p apitype.Progress) string {
 	return text + fmt.Sprintf("%d running, %d queued, of %d", p.Running, p.Waiting, p.Size)
 }
 
-// reruns says which tasks a task replaces or is replaced by, or how to run it again.
-func reruns(t apitype.Task) (out []string) {
+// explainReruns says which tasks a task replaces or is replaced by, or how to run it again.
+func explainReruns(t apitype.Task) (out []string) {
 	if t.RerunOf != 0 {
 		out = append(out, fmt.Sprintf("a rerun of task %d", t.RerunOf))
 	}
@@ -109,8 +109,8 @@ func reruns(t apitype.Task) (out []string) {
 	return out
 }
 
-// endHooks says what became of a task's on-end command and its webhook.
-func endHooks(t apitype.Task) (out []string) {
+// explainEndHooks says what became of a task's on-end command and its webhook.
+func explainEndHooks(t apitype.Task) (out []string) {
 	if t.OnEndOf != 0 {
 		out = append(out, fmt.Sprintf("the on-end command of task %d", t.OnEndOf))
 	}
@@ -123,8 +123,8 @@ func endHooks(t apitype.Task) (out []string) {
 	return out
 }
 
-// waits is what there is to say of a task that waits.
-func waits(x apitype.Explanation, now time.Time) (out []string) {
+// explainQueued describes a queued task: its position, expected start, reservation and TTL.
+func explainQueued(x apitype.Explanation, now time.Time) (out []string) {
 	say := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	t := x.Task
 	kept := t.Held || x.Code == string(work.WaitAfter) || x.Code == string(work.WaitBegin) // it has no queue position
@@ -161,8 +161,8 @@ func waits(x apitype.Explanation, now time.Time) (out []string) {
 	return out
 }
 
-// enforcement says what a kind of it means.
-func enforcement(kind string) string {
+// explainIsolation explains a kind of isolation.
+func explainIsolation(kind string) string {
 	means := map[work.Enforcement]string{
 		work.EnforcedExclusive: "whole GPUs, not shared", work.EnforcedHard: "MIG: compute, memory and faults are isolated in hardware",
 		work.EnforcedMemory: "MPS: memory is capped, but a fault affects all tasks on the GPU",
@@ -184,8 +184,8 @@ func gpuNumbers(numbers []int) string {
 	return "GPUs " + Numbers(numbers)
 }
 
-// basis says in words what a forecast rests on.
-func basis(f apitype.Forecast) string {
+// explainBasis says which earlier tasks a forecast is based on.
+func explainBasis(f apitype.Forecast) string {
 	what := map[string]string{
 		"task_model": "the tenant's tasks with this name, command, request and GPU model", "task": "the tenant's tasks with this name, command and request",
 		"tenant_request": "the tenant's tasks with this request", "tenant": "the tenant's tasks",

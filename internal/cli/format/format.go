@@ -10,6 +10,7 @@ import (
 	"text/tabwriter"
 )
 
+// SomeNames lists a few names, and counts the rest.
 func SomeNames(names []string) string {
 	const most = 4
 	if len(names) > most+1 {
@@ -33,7 +34,7 @@ func Table(w io.Writer, head []string, rows [][]string) {
 		fmt.Fprintln(t, strings.Join(r, "\t"))
 	}
 	t.Flush()
-	_ = buffered.Flush() // as for every other line of output, a reader that left is no fault
+	_ = buffered.Flush() // A closed pipe is no error, as for all other output.
 }
 
 // Printable replaces control characters, so that what a tenant wrote cannot drive the reader's terminal.
@@ -46,10 +47,12 @@ func Printable(s string) string {
 	}, s)
 }
 
+// Count writes a number with at most two decimals.
 func Count(f float64) string {
 	return strings.TrimSuffix(strings.TrimRight(fmt.Sprintf("%.2f", f), "0"), ".")
 }
 
+// Times writes "once" or "3 times".
 func Times(n int) string {
 	if n == 1 {
 		return "once"
@@ -57,6 +60,7 @@ func Times(n int) string {
 	return fmt.Sprintf("%d times", n)
 }
 
+// Truncate shortens s to n characters, the last of them an ellipsis.
 func Truncate(s string, n int) string {
 	if r := []rune(s); len(r) > n {
 		return string(r[:n-1]) + "…"
@@ -64,7 +68,7 @@ func Truncate(s string, n int) string {
 	return s
 }
 
-// OutOf writes a number, and what it may be at most where there is such a limit.
+// OutOf writes a number with its limit, as in "3 of 8". A limit of 0 means none.
 func OutOf(n, most int) string {
 	if most == 0 {
 		return fmt.Sprint(n)

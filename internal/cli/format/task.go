@@ -11,7 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Event is an event in words; one that has none, of a server of another version, as it is.
+// Event returns an event's text, or its fact as JSON if a server of another version sent no text.
 func Event(ev apitype.Event) string {
 	if ev.Text != "" {
 		return LocalTimes(ev.Text)
@@ -25,7 +25,7 @@ func Event(ev apitype.Event) string {
 
 const shareCells = 8 // of a bar for a GPU without MIG instances
 
-// GPUBar makes the bar of a GPU and names who holds what.
+// GPUBar draws a GPU's slices as a bar, and returns the legend of its letters.
 func GPUBar(g apitype.GPU) (bar, holders string) {
 	cells := g.Units
 	if cells == 0 || g.Mode == "shared" {
@@ -56,6 +56,7 @@ func GPUBar(g apitype.GPU) (bar, holders string) {
 	return "[" + string(row) + "]", strings.Join(names, " ")
 }
 
+// Holder names the tenant and task that hold a slice, with its size and utilisation.
 func Holder(h apitype.Holding) string {
 	who := cmp.Or(h.Tenant, "another tenant")
 	if h.Task != 0 {
@@ -74,7 +75,7 @@ func Holder(h apitype.Holding) string {
 	return who + what
 }
 
-// TaskRef is how ps names a task.
+// TaskRef returns a task's ID, or 12[3] for an array task.
 func TaskRef(t apitype.Task) string {
 	if t.Index == nil {
 		return fmt.Sprint(t.ID)
@@ -95,13 +96,13 @@ func StartTime(t apitype.Task, now time.Time) string {
 	return "~" + Clock(*t.ExpectedStart, now)
 }
 
-// Placement says in few words what a task holds, or why it holds nothing.
+// Placement returns a task's hosts and slices, or else its exit code or the reason why it is queued.
 func Placement(t apitype.Task) string {
 	var out []string
 	for _, m := range t.Members {
 		at := m.Host
 		if len(m.Slices) > 0 {
-			at += ":" + List(m.Slices, "+", slots)
+			at += ":" + List(m.Slices, "+", sliceText)
 		}
 		out = append(out, at)
 	}
@@ -118,8 +119,8 @@ func Placement(t apitype.Task) string {
 	return ""
 }
 
-// slots writes a slice as GPU/profile@start.
-func slots(s apitype.Slice) string {
+// sliceText writes a slice as GPU/profile@start.
+func sliceText(s apitype.Slice) string {
 	switch s.Mode {
 	case "mig":
 		return fmt.Sprintf("%d/%s@%d", s.GPU, s.Profile, s.Start)

@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-// Ago says how long ago t was, in people's units.
+// Ago writes the time since t.
 func Ago(t time.Time) string { return Duration(time.Since(t)) }
 
 // Duration writes a duration with its two leading units.
@@ -26,7 +26,7 @@ func Duration(d time.Duration) string {
 	return fmt.Sprintf("%dd%02dh", int(d.Hours())/24, int(d.Hours())%24)
 }
 
-// Until writes a time to come, or one that is over.
+// Until writes a time with its distance from now, as in "14:30, in 5m00s".
 func Until(t, now time.Time) string {
 	if d := t.Sub(now); d > 0 {
 		return fmt.Sprintf("%s, in %s", Clock(t, now), Duration(d))
@@ -43,15 +43,15 @@ func Clock(t, now time.Time) string {
 	return t.Format("Mon 2 Jan 15:04")
 }
 
-// inSentence is how the server writes a time in a sentence.
-var inSentence = lazyregexp.New(`\b\d{4}-\d\d-\d\d \d\d:\d\d(:\d\d)?Z`)
+// serverTime is how the server writes a time in a sentence.
+var serverTime = lazyregexp.New(`\b\d{4}-\d\d-\d\d \d\d:\d\d(:\d\d)?Z`)
 
 // LocalTimes puts the times in a sentence of the server into the zone of this machine.
 func LocalTimes(sentence string) string {
 	if !strings.Contains(sentence, "Z") { // most have no time, and the search is slow for long lists
 		return sentence
 	}
-	return inSentence().ReplaceAllStringFunc(sentence, func(s string) string {
+	return serverTime().ReplaceAllStringFunc(sentence, func(s string) string {
 		t, err := time.Parse("2006-01-02 15:04:05Z", s)
 		if err != nil {
 			if t, err = time.Parse("2006-01-02 15:04Z", s); err != nil {

@@ -92,7 +92,7 @@ func (s *assessFlags) registerLegacy(c *cobra.Command) {
 	base.HideFlags(f, "days", "end", "html")
 }
 
-// maxDays is the most that is looked at.
+// maxDays is the longest period that can be assessed.
 const maxDays = 366
 
 func (s *assessFlags) check(c *cobra.Command) error {
@@ -137,7 +137,7 @@ func (s *assessFlags) check(c *cobra.Command) error {
 	return nil
 }
 
-// from reads where to begin.
+// from sets the start of the period from --since.
 func (s *assessFlags) from() error {
 	if at, err := input.ParseTime(s.since, time.UTC); err == nil && at.Year() > 1970 { // 7 is not a Unix time
 		s.From = at

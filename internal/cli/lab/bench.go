@@ -66,10 +66,10 @@ Not measured: queueing, task completion, preemption, quotas, isolation, GPU memo
 	return c
 }
 
-// maxBenchSeeds is more than anyone needs, and few enough to end.
+// maxBenchSeeds bounds --seeds, so that a typo does not run for ever.
 const maxBenchSeeds = 1000
 
-// completeList completes the last of several names with commas between them, by names that do not stand there yet.
+// completeList completes the last item of a comma-separated list, with the names that are not in it yet.
 func completeList(names func() []string) cobra.CompletionFunc {
 	return func(_ *cobra.Command, _ []string, typed string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		before := typed[:strings.LastIndex(typed, ",")+1]
@@ -132,10 +132,10 @@ start-up. Do not compare them with another scheduler's submit-to-start latency.`
 	return c
 }
 
-// migMixes is what --mix knows.
+// migMixes returns the values of --mix.
 func migMixes() []string { return []string{"balanced", "small-heavy", "large-heavy"} }
 
-// sevenSlices is the models whose board has seven compute slices.
+// sevenSlices returns the GPU models that have seven compute slices.
 func sevenSlices() (out []string) {
 	for _, m := range gpu.Builtin() {
 		if m.Slices == 7 {
@@ -145,7 +145,7 @@ func sevenSlices() (out []string) {
 	return out
 }
 
-// positive refuses flags of 0, which experiments take for the default, and less.
+// positive rejects values below 1. The experiments would take 0 for their default.
 func positive(flags map[string]int) error {
 	for _, name := range slices.Sorted(maps.Keys(flags)) {
 		if flags[name] < 1 {

@@ -29,7 +29,7 @@ func Commands(env *base.Env) []*cobra.Command {
 	return append(base.Hidden(a.simulateCmd(), a.planCmd(), a.stormCmd(), bench), a.labCmd(), a.assessCmd(), a.loadtestCmd())
 }
 
-// finding is what a simulation, an experiment or an assessment found; wide, with more columns.
+// finding is the result of a simulation, an experiment or an assessment.
 type finding interface {
 	Page(wide bool) htmlreport.Page
 }
@@ -53,7 +53,7 @@ func reportFlag(c *cobra.Command) *string {
 // measure runs something under a progress bar, whose function it stores in progress. It prints the
 // finding, writes it to the file report if one is named, and exits with 1 if it has a verdict that is bad.
 func (a *app) measure(what, report string, progress *progressFunc, run func() (finding, error)) error {
-	if report != "" { // better refused now than after the run
+	if report != "" { // Fail now rather than after the run.
 		if err := writable(report); err != nil {
 			return err
 		}

@@ -135,7 +135,7 @@ lower bound holds for any scheduler that gives every task its full request.`,
 	return c
 }
 
-// maxStormSeeds is more than anyone has time for.
+// maxStormSeeds bounds --seeds and --steps, so that a typo does not run for ever.
 const maxStormSeeds = 10_000_000
 
 func (a *app) stormCmd() *cobra.Command {

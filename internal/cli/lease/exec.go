@@ -20,10 +20,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
-// execWith runs a command as long as its lease holds, and gives the lease back. When it is asked
-// back it is taken after grace.
+// execWith runs a command for as long as its lease holds, and then releases the lease. A preempted lease expires
+// after grace.
 func (a *app) execWith(ctx context.Context, api *client.Client, l apitype.Lease, ttl, grace time.Duration, args []string) error {
-	ttl = min(ttl, grace) // for so long it surely holds after a renewal
+	ttl = min(ttl, grace) // A renewal guarantees only the shorter of the two.
 	alive := context.WithoutCancel(ctx)
 	defer func() {
 		bound, cancel := context.WithTimeout(alive, max(ttl/4, time.Second))
@@ -32,7 +32,7 @@ func (a *app) execWith(ctx context.Context, api *client.Client, l apitype.Lease,
 			fmt.Fprintf(a.Err, "gpupool: lease %d: %s\n", l.ID, base.Message(err))
 		}
 	}()
-	renew := func(ctx context.Context) error { return renewed(ctx, api, l) }
+	renew := func(ctx context.Context) error { return renewOnce(ctx, api, l) }
 	sent := time.Now()
 	first, cancel := context.WithTimeout(alive, ttl/4)
 	defer cancel()
@@ -40,58 +40,58 @@ func (a *app) execWith(ctx context.Context, api *client.Client, l apitype.Lease,
 		return err
 	}
 	devices := program.DeviceEnv(l.Devices, deviceNumbers(first, api, l))
-	pgid, err := guard()
+	pgid, err := startWatchdog()
 	if err != nil {
 		return err
 	}
-	cmd := exec.Command(args[0], args[1:]...) //nolint:noctx,gosec // the user's own; attend ends it
+	cmd := exec.Command(args[0], args[1:]...) //nolint:noctx,gosec // It is the user's own command, and supervise ends it.
 	cmd.Env = append(append(os.Environ(), devices...), fmt.Sprintf("GPUPOOL_TASK=%d", l.ID), fmt.Sprintf("GPUPOOL_EPOCH=%d", l.Epoch))
 	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = a.In, a.Out, a.Err, time.Second
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: pgid} // all that it starts can be ended with it
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: pgid} // Its children can then be killed with it.
 	if in := base.Terminal(a.In); in != nil {
 		fd := int(in.Fd())
 		switch front, err := unix.IoctlGetInt(fd, unix.TIOCGPGRP); {
-		case err != nil: // of another session: it is read as a file is
-		case front != unix.Getpgrp(): // who reads it from the background is stopped, and would keep its GPUs
+		case err != nil: // It is another session's terminal, and can be read like a file.
+		case front != unix.Getpgrp(): // Reading from the background would stop the command, which would keep its GPUs.
 			cmd.Stdin = nil
 		default:
-			// Keys go to it. One that Ctrl-Z stops would keep its GPUs, and this terminal.
+			// The command gets the keyboard. Ctrl-Z would stop it while it holds the GPUs and the terminal.
 			cmd.SysProcAttr.Foreground, cmd.SysProcAttr.Ctty = true, fd
 			signal.Ignore(syscall.SIGTSTP)
 			defer func() {
-				signal.Ignore(syscall.SIGTTOU)                     // else it stops who takes it back
-				unix.IoctlSetPointerInt(fd, unix.TIOCSPGRP, front) //nolint:errcheck // it hung up, then
+				signal.Ignore(syscall.SIGTTOU)                     // Otherwise taking the terminal back stops this process.
+				unix.IoctlSetPointerInt(fd, unix.TIOCSPGRP, front) //nolint:errcheck // An error means that the terminal hung up.
 			}()
 		}
 	}
-	group := func(s syscall.Signal) { syscall.Kill(-pgid, s) } //nolint:errcheck // gone already, then
-	defer group(syscall.SIGKILL)                               // what it left behind holds the GPUs too
+	group := func(s syscall.Signal) { syscall.Kill(-pgid, s) } //nolint:errcheck // An error means that the group is gone.
+	defer group(syscall.SIGKILL)                               // Processes that the command left behind hold the GPUs too.
 	if err := cmd.Start(); err != nil {
 		return err
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
-	err = attend(ctx, ttl, grace, sent, renew, ended, group)
+	err = supervise(ctx, ttl, grace, sent, renew, ended, group)
 	switch {
 	case err == nil:
 		return nil
 	case errors.Is(err, errLost):
 		return fmt.Errorf("lease %d %w", l.ID, err)
-	case errors.Is(err, errAsked): // and its program ended in time, in its own way
+	case errors.Is(err, errPreempted): // The command ended in time, so its own exit code counts.
 		fmt.Fprintf(a.Err, "gpupool: lease %d was %s\n", l.ID, err)
 	}
 	code := cmd.ProcessState.ExitCode()
 	if by, is := cmd.ProcessState.Sys().(syscall.WaitStatus); is && by.Signaled() {
-		code = 128 + int(by.Signal()) // as a shell says it
+		code = 128 + int(by.Signal()) // as in a shell
 	}
 	return base.Exit(code)
 }
 
-// guard makes a process group that is killed when this process is, as nobody renews the lease then.
-func guard() (group int, err error) {
+// startWatchdog creates a process group that is killed when this process dies, since the lease is then no longer renewed.
+func startWatchdog() (group int, err error) {
 	sh := exec.Command("sh", "-c", `trap "" HUP INT QUIT TERM TSTP; read over; kill -KILL 0`) //nolint:noctx // it outlives this process
 	sh.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	if _, err = sh.StdinPipe(); err == nil { // which nobody writes to, and which ends with this process
+	if _, err = sh.StdinPipe(); err == nil { // Nothing is written to the pipe, which closes when this process ends.
 		err = sh.Start()
 	}
 	if err != nil {
@@ -101,18 +101,18 @@ func guard() (group int, err error) {
 	return sh.Process.Pid, nil
 }
 
-// errLost is why a program had to end before its time.
+// errLost says that a command was killed because its lease could not be kept.
 var errLost = errors.New("is lost, and what used it was ended")
 
-// errTaken is the answer that nothing is held any more.
-var errTaken = errors.New("taken back")
+// errEnded is the server's answer that the lease has ended.
+var errEnded = errors.New("taken back")
 
-// errAsked is the answer that the lease is to be given back.
-var errAsked = errors.New("asked back")
+// errPreempted is the server's answer that the lease is being preempted.
+var errPreempted = errors.New("asked back")
 
-// renewed renews a lease. One that cannot be renewed and still holds is used until it is nearly
-// over, unless it was to be given back when it is asked for.
-func renewed(ctx context.Context, api *client.Client, l apitype.Lease) error {
+// renewOnce renews a lease once. A lease that cannot be renewed but is still valid is used until it nearly expires,
+// unless it is preemptible.
+func renewOnce(ctx context.Context, api *client.Client, l apitype.Lease) error {
 	terms, err := api.RenewLeases(ctx, []apitype.Held{{ID: l.ID, Epoch: l.Epoch}})
 	if err != nil || terms[0].Reason == nil {
 		return err
@@ -120,19 +120,18 @@ func renewed(ctx context.Context, api *client.Client, l apitype.Lease) error {
 	why := errors.New(format.LocalTimes(terms[0].Reason.Message))
 	switch {
 	case terms[0].Expires == nil:
-		return fmt.Errorf("%w: %w", errTaken, why)
+		return fmt.Errorf("%w: %w", errEnded, why)
 	case l.GivesBack:
-		return fmt.Errorf("%w: %w", errAsked, why)
+		return fmt.Errorf("%w: %w", errPreempted, why)
 	}
 	return why
 }
 
-// attend keeps a lease until the program that uses it has ended. Where it cannot, the program
-// is told to end, and is killed, before the server may give the GPUs to another. The server
-// counts from when it heard of the last renewal; here it is counted from when that was sent,
-// and an eighth is left, as the clocks may differ. One that is asked back is taken no sooner than
-// grace after the last renewal: the program is told at once, and has that time.
-func attend(ctx context.Context, ttl, grace time.Duration, sent time.Time, renew func(context.Context) error, ended <-chan error, tell func(syscall.Signal)) error {
+// supervise renews a lease until its command has ended. If that fails, the command gets SIGTERM and then SIGKILL
+// before the server may reassign the GPUs. The server counts from when it received the last renewal; this counts
+// from when that was sent, and leaves an eighth as a margin for clock drift. A preempted lease lasts for grace
+// after its last renewal: the command gets SIGTERM at once, and has that time.
+func supervise(ctx context.Context, ttl, grace time.Duration, sent time.Time, renew func(context.Context) error, ended <-chan error, tell func(syscall.Signal)) error {
 	alive, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	lost := make(chan loss, 1)
@@ -145,7 +144,7 @@ func attend(ctx context.Context, ttl, grace time.Duration, sent time.Time, renew
 		case err := <-ended:
 			return cmp.Or(why, err)
 		case l := <-lost:
-			if why = l.why; !errors.Is(why, errAsked) {
+			if why = l.why; !errors.Is(why, errPreempted) {
 				why = fmt.Errorf("%w: %s", errLost, base.Message(l.why))
 			}
 			tell(syscall.SIGTERM)
@@ -157,7 +156,7 @@ func attend(ctx context.Context, ttl, grace time.Duration, sent time.Time, renew
 				force = time.After(10 * time.Second)
 			}
 		case <-force:
-			if errors.Is(why, errAsked) {
+			if errors.Is(why, errPreempted) {
 				why = fmt.Errorf("%w: %w", errLost, why)
 			}
 			tell(syscall.SIGKILL)
@@ -165,14 +164,14 @@ func attend(ctx context.Context, ttl, grace time.Duration, sent time.Time, renew
 	}
 }
 
-// loss is why a lease cannot be kept, and by when nothing may use it any more.
+// loss says why a lease cannot be kept, and when its command must have ended.
 type loss struct {
 	why error
 	end time.Time
 }
 
-// keepLease renews a lease until ctx ends. It returns why that does not work any more when a
-// quarter of the lease is left, or at once when it was taken or asked back.
+// keepLease renews a lease until ctx ends. It gives up when only a quarter of the TTL is left, or at once if the
+// lease has ended or is being preempted.
 func keepLease(ctx context.Context, ttl, grace time.Duration, sent time.Time, renew func(context.Context) error) loss {
 	tick := time.NewTicker(ttl / 6)
 	defer tick.Stop()
@@ -193,9 +192,9 @@ func keepLease(ctx context.Context, ttl, grace time.Duration, sent time.Time, re
 		switch {
 		case err == nil:
 			sent = began
-		case errors.Is(err, errTaken):
+		case errors.Is(err, errEnded):
 			return loss{err, time.Now().Add(ttl / 8)}
-		case errors.Is(err, errAsked):
+		case errors.Is(err, errPreempted):
 			return loss{err, sent.Add(grace * 7 / 8)}
 		case errors.Is(err, context.DeadlineExceeded):
 			why = errors.New("the server does not answer")

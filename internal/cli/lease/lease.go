@@ -126,8 +126,7 @@ func (a *app) leaseAcquire() *cobra.Command {
 	return c
 }
 
-// acquire asks for a lease and waits for it. When it is interrupted nothing is
-// left waiting.
+// acquire requests a lease and waits for it. An interrupt cancels the request.
 func (a *app) acquire(ctx context.Context, api *client.Client, s *leaseFlags, wait bool) (apitype.Lease, error) {
 	l, err := base.RetrySubmission(ctx, a.Env, s.key, s.retry, func(key string) (apitype.Lease, error) { return api.CreateLease(ctx, s.LeaseSpec, key) })
 	for told := false; err == nil && wait && (l.State == "queued" || l.State == "starting"); {
@@ -199,7 +198,7 @@ Inside gpupool run or gpupool lease run, LEASE defaults to the program's own.`,
 		Example: "  while gpupool lease renew --load $(how-busy); do sleep 20; done",
 	}
 	c.RunE = func(_ *cobra.Command, args []string) error {
-		if len(args) == 0 { // told to every program
+		if len(args) == 0 { // Every task and every command of lease run has these variables.
 			args = []string{os.Getenv("GPUPOOL_TASK")}
 			if epoch, err := strconv.ParseUint(os.Getenv("GPUPOOL_EPOCH"), 10, 32); err == nil && !c.Flags().Changed("epoch") {
 				h.Epoch = uint32(epoch)

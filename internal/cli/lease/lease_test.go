@@ -35,7 +35,7 @@ func TestLeaseAttended(t *testing.T) {
 		"refused later":    {func(_ context.Context, n int) error { return map[bool]error{true: refused}[n > 5] }, 9 * time.Second, true},
 		"hangs later":      {hang(func(n int) bool { return n > 5 }), 9 * time.Second, true},
 		"never answers":    {hang(func(int) bool { return true }), 0, true},
-		"taken back":       {func(context.Context, int) error { return errTaken }, 0, true},
+		"taken back":       {func(context.Context, int) error { return errEnded }, 0, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -56,7 +56,7 @@ func TestLeaseAttended(t *testing.T) {
 					ended <- nil
 				}()
 				began := time.Now()
-				err := attend(t.Context(), ttl, ttl, began, renew, ended, func(s syscall.Signal) {
+				err := supervise(t.Context(), ttl, ttl, began, renew, ended, func(s syscall.Signal) {
 					if told = told || s == syscall.SIGTERM; s == syscall.SIGKILL {
 						if left := ttl - time.Since(heard); left < ttl/10 {
 							t.Errorf("killed %s before the lease can expire, want a tenth of it", left)
@@ -82,11 +82,11 @@ func TestLeaseAskedBack(t *testing.T) {
 		var told, killed time.Duration
 		renew := func(context.Context) error {
 			if time.Since(began) > 2*time.Minute {
-				return errAsked
+				return errPreempted
 			}
 			return nil
 		}
-		err := attend(t.Context(), ttl, grace, began, renew, ended, func(s syscall.Signal) {
+		err := supervise(t.Context(), ttl, grace, began, renew, ended, func(s syscall.Signal) {
 			if s == syscall.SIGTERM {
 				told = time.Since(began)
 				return

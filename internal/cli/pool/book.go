@@ -82,7 +82,7 @@ func (a *app) book(ctx context.Context, api *client.Client, gpus string, spec ap
 	if err != nil {
 		return err
 	}
-	return a.Say(b, "booked: %s of pool %s, %s; to cancel: gpupool book remove %d", work.GPUList(b.GPUs), b.Pool, fromTo(b), b.ID)
+	return a.Say(b, "booked: %s of pool %s, %s; to cancel: gpupool book remove %d", work.GPUList(b.GPUs), b.Pool, bookingPeriod(b), b.ID)
 }
 
 func (a *app) listBookings(ctx context.Context, api *client.Client) error {
@@ -97,14 +97,14 @@ func (a *app) listBookings(ctx context.Context, api *client.Client) error {
 		}
 		var rows [][]string
 		for _, b := range all {
-			rows = append(rows, []string{fmt.Sprint(b.ID), b.Tenant, fromTo(b), fmt.Sprint(len(b.GPUs)), b.Pool, work.GPUList(b.GPUs)})
+			rows = append(rows, []string{fmt.Sprint(b.ID), b.Tenant, bookingPeriod(b), fmt.Sprint(len(b.GPUs)), b.Pool, work.GPUList(b.GPUs)})
 		}
 		format.Table(w, []string{"BOOKING", "TENANT", "WHEN", "GPUS", "POOL", "WHICH"}, rows)
 	})
 }
 
-// fromTo says when a booking begins and ends, here.
-func fromTo(b apitype.Booking) string {
+// bookingPeriod writes a booking's start and end in local time.
+func bookingPeriod(b apitype.Booking) string {
 	from, to := b.From.Local(), b.To.Local()
 	layout := "15:04"
 	if from.YearDay() != to.YearDay() {

@@ -16,23 +16,23 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// healths are what --health takes.
-var healths = []string{string(gpu.HealthOK), string(gpu.HealthSuspect), string(gpu.HealthCordoned), string(gpu.HealthDraining), string(gpu.HealthDrained), string(gpu.HealthBroken)}
+// healthStates are the values of --health.
+var healthStates = []string{string(gpu.HealthOK), string(gpu.HealthSuspect), string(gpu.HealthCordoned), string(gpu.HealthDraining), string(gpu.HealthDrained), string(gpu.HealthBroken)}
 
-// whyAiling says why a GPU is not ok, who says so, and what mends it.
-func whyAiling(g apitype.GPU) string {
+// whyUnhealthy says why a GPU is unhealthy, who reported it, and how to fix it.
+func whyUnhealthy(g apitype.GPU) string {
 	words := format.LocalTimes(g.Why)
 	if g.HealthBy != "" {
 		words = strings.TrimPrefix(words+", by "+g.HealthBy, ", ")
 	}
 	if g.Mend != "" {
-		words += "; " + mending(g)
+		words += "; " + fixText(g)
 	}
 	return words
 }
 
-// mending says what mends a GPU, once it is empty.
-func mending(g apitype.GPU) string {
+// fixText says how to fix a GPU.
+func fixText(g apitype.GPU) string {
 	what := "to fix it"
 	if strings.Contains(g.Mend, "reset") {
 		what = "reset needed"
@@ -50,16 +50,16 @@ func faultCount(g apitype.GPU) string {
 	return fmt.Sprintf("%d, %s %s ago", g.Faults, g.LastFault.Code, format.Ago(g.LastFault.At))
 }
 
-// gpuAction does something to GPUs that are named.
+// gpuAction is one of the commands that change GPUs' health.
 type gpuAction struct {
 	verb   string // cordon, drain or uncordon
 	reason string
-	wait   bool // until nothing is on them
+	wait   bool // until the GPUs are empty
 }
 
-// judge runs an action on every GPU that is named: one that refuses does not keep the
-// others from it. With -o json or yaml the GPUs are shown as they are at the end.
-func (a *app) judge(ctx context.Context, api *client.Client, names []string, x *gpuAction) error {
+// applyAction applies an action to each named GPU, also after one has failed. With -o json or yaml it prints the GPUs'
+// final state.
+func (a *app) applyAction(ctx context.Context, api *client.Client, names []string, x *gpuAction) error {
 	failed := false
 	done := []apitype.GPU{}
 	for _, name := range names {
@@ -76,14 +76,14 @@ func (a *app) judge(ctx context.Context, api *client.Client, names []string, x *
 	}
 	for i := range done {
 		if x.wait {
-			if err := a.untilDrained(ctx, api, &done[i]); err != nil {
+			if err := a.awaitDrained(ctx, api, &done[i]); err != nil {
 				return err
 			}
 		}
 	}
 	err := a.Print(done, func(w io.Writer, _ bool) {
 		for _, g := range done {
-			fmt.Fprintln(w, format.Printable(judged(g)))
+			fmt.Fprintln(w, format.Printable(actionResult(g)))
 		}
 	})
 	if err == nil && failed {
@@ -92,39 +92,39 @@ func (a *app) judge(ctx context.Context, api *client.Client, names []string, x *
 	return err
 }
 
-// judged says how a GPU is after a word on it.
-func judged(g apitype.GPU) string {
+// actionResult describes a GPU after an action.
+func actionResult(g apitype.GPU) string {
 	switch g.Health {
 	case string(gpu.HealthOK):
 		return fmt.Sprintf("GPU %d is schedulable again", g.GPU)
 	case string(gpu.HealthDraining):
-		return fmt.Sprintf("GPU %d is draining: %s", g.GPU, leftOn(g))
+		return fmt.Sprintf("GPU %d is draining: %s", g.GPU, remainingText(g))
 	}
-	return strings.TrimSuffix(fmt.Sprintf("GPU %d is %s: %s", g.GPU, g.Health, whyAiling(g)), ": ")
+	return strings.TrimSuffix(fmt.Sprintf("GPU %d is %s: %s", g.GPU, g.Health, whyUnhealthy(g)), ": ")
 }
 
-// leftOn says what is still on a GPU.
-func leftOn(g apitype.GPU) string {
+// remainingText lists what still runs on a GPU.
+func remainingText(g apitype.GPU) string {
 	holders := format.List(g.Holders, ", ", func(h apitype.Holding) string { return format.Holder(h) + " " + h.Phase })
 	return fmt.Sprintf("%d still on it (%s)", len(g.Holders), holders)
 }
 
-// drainLook is how often it is looked whether a GPU is drained.
-const drainLook = time.Second
+// drainPoll is how often a draining GPU is polled.
+const drainPoll = time.Second
 
-// untilDrained waits until nothing is left on a GPU, and says what is whenever that has
-// changed. It gives up where the drain was called off.
-func (a *app) untilDrained(ctx context.Context, api *client.Client, g *apitype.GPU) error {
+// awaitDrained waits until a GPU is empty, and prints its tasks whenever they change. It fails if the drain is
+// cancelled.
+func (a *app) awaitDrained(ctx context.Context, api *client.Client, g *apitype.GPU) error {
 	told := ""
 	for g.Health == string(gpu.HealthDraining) {
-		if now := leftOn(*g); now != told {
+		if now := remainingText(*g); now != told {
 			told = now
 			fmt.Fprintf(a.Err, "GPU %d: %s\n", g.GPU, format.Printable(now))
 		}
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(drainLook):
+		case <-time.After(drainPoll):
 		}
 		next, err := api.GPU(ctx, fmt.Sprint(g.GPU))
 		if err != nil {
@@ -141,7 +141,9 @@ func (a *app) untilDrained(ctx context.Context, api *client.Client, g *apitype.G
 func (a *app) gpuActionCmd(short, long string, x *gpuAction) *cobra.Command {
 	return &cobra.Command{
 		Use: x.verb + " GPU...", Short: short, Long: long, Args: cobra.MinimumNArgs(1),
-		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error { return a.judge(ctx, api, args, x) }),
+		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+			return a.applyAction(ctx, api, args, x)
+		}),
 	}
 }
 

@@ -56,8 +56,8 @@ func (a *app) setMode(ctx context.Context, api *client.Client, pool, mode string
 	return a.Say(p, "pool %s is %s", p.Name, p.Mode)
 }
 
-// aboutPool is what there is to say of a pool beside the table.
-func aboutPool(p apitype.Pool) (out []string) {
+// poolNotes returns the notes on a pool that follow the table.
+func poolNotes(p apitype.Pool) (out []string) {
 	if p.Warning != "" {
 		out = append(out, fmt.Sprintf("pool %s: %s", p.Name, p.Warning))
 	}

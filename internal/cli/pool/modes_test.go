@@ -8,7 +8,7 @@ import (
 )
 
 func TestAboutPool(t *testing.T) {
-	got := aboutPool(apitype.Pool{Name: "p", Mode: "static", Fallback: "pool p fell back", ModeLog: []string{"a move"}, Shadow: &apitype.Shadow{Sentence: "static holds 249 GPUs"}, Lent: []apitype.Loan{
+	got := poolNotes(apitype.Pool{Name: "p", Mode: "static", Fallback: "pool p fell back", ModeLog: []string{"a move"}, Shadow: &apitype.Shadow{Sentence: "static holds 249 GPUs"}, Lent: []apitype.Loan{
 		{Borrower: "q", GPUs: 1.5, GPUHours: 20.25, Loans: 7, Called: 2, MeanS: 12, LongestS: 75}, {Borrower: "r", Loans: 1}}})
 	want := `pool p fell back
   a move

@@ -43,8 +43,8 @@ the rest. See docs/nvidia.md for capabilities and health states.`,
 	}
 	c.Flags().StringVar(&q.Host, "host", "", "only GPUs of this host")
 	c.Flags().StringVar(&q.Pool, "pool", "", "only GPUs of this pool")
-	c.Flags().StringVar(&q.Health, "health", "", "only GPUs with this health: "+strings.Join(healths, ", "))
-	base.Choices(c, "health", healths...)
+	c.Flags().StringVar(&q.Health, "health", "", "only GPUs with this health: "+strings.Join(healthStates, ", "))
+	base.Choices(c, "health", healthStates...)
 	c.AddCommand(a.cordonCmd(), a.drainCmd(), a.uncordonCmd())
 	return c
 }
@@ -58,7 +58,7 @@ func gpuTable(w io.Writer, gpus []apitype.GPU, wide bool) {
 	for _, g := range gpus {
 		bar, holders := format.GPUBar(g)
 		if g.Health != "ok" {
-			holders = strings.TrimSpace(whyAiling(g) + " " + holders)
+			holders = strings.TrimSpace(whyUnhealthy(g) + " " + holders)
 		}
 		if g.Replica {
 			g.Model += " (replica)"
@@ -118,18 +118,18 @@ func (a *app) poolTable(w io.Writer, pools []apitype.Pool, _ bool) {
 	var rows [][]string
 	for _, p := range pools {
 		rows = append(rows, []string{p.Name, p.Mode, fmt.Sprint(p.Hosts), fmt.Sprint(p.GPUs), fmt.Sprint(p.FreeGPUs),
-			format.Count(p.HeldGPUs), fmt.Sprint(p.Unusable), fmt.Sprint(p.Running), fmt.Sprint(p.Parked), poolWaiting(p), refuses(p), p.TTL})
+			format.Count(p.HeldGPUs), fmt.Sprint(p.Unusable), fmt.Sprint(p.Running), fmt.Sprint(p.Parked), poolWaiting(p), queueLimits(p), p.TTL})
 	}
 	format.Table(w, []string{"POOL", "MODE", "HOSTS", "GPUS", "FREE", "HELD", "UNUSABLE", "RUNNING", "PARKED", "WAITING", "QUEUE LIMIT BY PRIORITY", "TTL"}, rows)
 	for _, p := range pools {
-		for _, line := range aboutPool(p) {
+		for _, line := range poolNotes(p) {
 			fmt.Fprintln(a.Err, format.Printable(line))
 		}
 	}
 }
 
-// refuses returns the queue lengths at which a pool rejects each priority.
-func refuses(p apitype.Pool) string {
+// queueLimits returns the queue lengths at which a pool rejects each priority.
+func queueLimits(p apitype.Pool) string {
 	var out []string
 	if p.LowUpTo != nil {
 		out = append(out, fmt.Sprintf("low %d", *p.LowUpTo))

@@ -65,7 +65,7 @@ func (r *rayFlags) register(c *cobra.Command) {
 	r.set = f
 	c.PreRunE = func(*cobra.Command, []string) error { return r.check() }
 	c.Flags().AddFlagSet(f)
-	c.Flags().SetInterspersed(false) // what follows the command is the command's
+	c.Flags().SetInterspersed(false) // Flags after the command are the command's.
 	base.SchedulingChoices(c)
 }
 
@@ -93,7 +93,7 @@ func (r *rayFlags) check() error {
 	return nil
 }
 
-// rayTask is the task that a cluster is: its head with what feeds it, and the script.
+// rayTask returns the task that runs a cluster's head, its autoscaler and the script.
 func (a *app) rayTask(api *client.Client, r *rayFlags, more ...string) (apitype.TaskSpec, error) {
 	spec := r.Worker
 	if spec.Shell = task.LocalShell(api); spec.Shell == nil {
@@ -142,15 +142,15 @@ func (a *app) rayRun() *cobra.Command {
 	return c
 }
 
-// rayStart runs a cluster's task before the user, or in the background. One whose workers are pods has its head and its
-// script right here, as a notebook in the cluster would: they need no image.
+// rayStart runs a cluster's task, in the foreground or detached. If the workers are pods, the head and the script
+// run in this process instead, so that they need no image.
 func (a *app) rayStart(ctx context.Context, r *rayFlags, address string, command []string) error {
 	api, err := a.Connect()
 	if err != nil {
 		return err
 	}
 	if r.set.Changed("name") {
-		if err := nameFree(ctx, api, r); err != nil {
+		if err := checkNameFree(ctx, api, r); err != nil {
 			return err
 		}
 	}
@@ -159,7 +159,7 @@ func (a *app) rayStart(ctx context.Context, r *rayFlags, address string, command
 			return base.Usagef("--detach cannot be used with --image, because the head runs in this process")
 		}
 		x := ray.Cluster{API: api, ID: rayID(), Options: r.Options, Address: address, Command: command, Here: format.LocalTimes, In: a.In, Out: a.Out, Err: a.Err}
-		return exits(x.Run(ctx))
+		return exitWith(x.Run(ctx))
 	}
 	var more []string
 	if address != "" {
@@ -203,7 +203,7 @@ func (a *app) rayUp() *cobra.Command {
 				}
 			}
 			return a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
-				if err := nameFree(ctx, api, &r); err != nil {
+				if err := checkNameFree(ctx, api, &r); err != nil {
 					return err
 				}
 				spec, err := a.rayTask(api, &r)
@@ -222,8 +222,8 @@ func (a *app) rayUp() *cobra.Command {
 	return c
 }
 
-// nameFree refuses the name of a cluster that is there: who ends one would end both.
-func nameFree(ctx context.Context, api *client.Client, r *rayFlags) error {
+// checkNameFree rejects the name of a running cluster, because ray down could not tell the two apart.
+func checkNameFree(ctx context.Context, api *client.Client, r *rayFlags) error {
 	there, err := ownHeads(ctx, api, r.Worker.Tenant, r.Name)
 	if err != nil || len(there) > 0 {
 		return cmp.Or(err, fmt.Errorf("Ray cluster %s already exists: gpupool ray status %s shows how to connect", r.Name, r.Name))
@@ -231,7 +231,7 @@ func nameFree(ctx context.Context, api *client.Client, r *rayFlags) error {
 	return nil
 }
 
-// ownHeads finds clusters of a tenant by name, where none is said of the caller's own.
+// ownHeads returns a tenant's clusters with a name. The tenant defaults to the caller's.
 func ownHeads(ctx context.Context, api *client.Client, tenant, name string) ([]apitype.Task, error) {
 	if tenant == "" {
 		me, err := api.Whoami(ctx)
@@ -256,18 +256,18 @@ func (a *app) rayReady(ctx context.Context, api *client.Client, t apitype.Task) 
 			return fmt.Errorf("the Ray cluster %s %s (see gpupool logs %d): %s", t.Name, t.State, t.ID, t.Reason.Message)
 		}
 	}
-	return a.Print(t, func(w io.Writer, _ bool) { raySay(w, t) })
+	return a.Print(t, func(w io.Writer, _ bool) { writeCluster(w, t) })
 }
 
-// raySay says of a cluster how to use it.
-func raySay(w io.Writer, t apitype.Task) {
+// writeCluster prints a cluster's state and how to connect to it.
+func writeCluster(w io.Writer, t apitype.Task) {
 	fmt.Fprintf(w, "%s: Ray in task %d, %s\n", format.Printable(t.Name), t.ID, t.State)
 	if path := ray.Environment(t.Labels[ray.Label]); path != "" {
 		fmt.Fprintf(w, "to use it from a shell here: . %s\n", path)
 	}
 }
 
-// rayHeads finds clusters that have not ended; "" = of any tenant or name.
+// rayHeads returns the heads of running clusters. An empty tenant or name matches all.
 func rayHeads(ctx context.Context, api *client.Client, tenant, name string) (out []apitype.Task, err error) {
 	for t, err := range api.Tasks(ctx, client.TaskQuery{States: []string{"active"}, Tenant: tenant, Name: name}) {
 		if err != nil {
@@ -301,7 +301,7 @@ func (a *app) rayStatus() *cobra.Command {
 					return
 				}
 				for _, h := range heads {
-					raySay(w, h)
+					writeCluster(w, h)
 				}
 				task.WriteTable(a.Env, w, tasks, wide, false)
 			})
@@ -317,7 +317,7 @@ func (a *app) rayDown() *cobra.Command {
 			if err != nil || len(heads) == 0 {
 				return cmp.Or(err, fmt.Errorf("you have no Ray cluster %s: gpupool ray status lists them", args[0]))
 			}
-			if len(heads) > 1 { // each ray run without a name has that of ray up, too
+			if len(heads) > 1 { // Clusters of ray run share the default name.
 				ids := format.List(heads, ", ", func(h apitype.Task) string { return fmt.Sprint(h.ID) })
 				return fmt.Errorf("several Ray clusters have the name %s: stop one with gpupool cancel ID, where ID is one of %s", args[0], ids)
 			}
@@ -337,7 +337,7 @@ func (a *app) rayHead() *cobra.Command {
 		Use: "head [COMMAND...]", Short: "Run the head and autoscaler of a Ray cluster", Hidden: true,
 		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
 			x.API, x.Options, x.Command = api, r.Options, args
-			return exits(x.Run(ctx))
+			return exitWith(x.Run(ctx))
 		}),
 	}
 	r.register(c)
@@ -353,7 +353,7 @@ func (a *app) rayWorker() *cobra.Command {
 		Use: "worker", Short: "Run a Ray worker", Hidden: true, Args: cobra.NoArgs,
 		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
 			x.API = api
-			return exits(x.Run(ctx))
+			return exitWith(x.Run(ctx))
 		}),
 	}
 	f := c.Flags()
@@ -366,8 +366,8 @@ func (a *app) rayWorker() *cobra.Command {
 	return c
 }
 
-// exits passes on the exit code of a program.
-func exits(code int, err error) error {
+// exitWith passes on the exit code of a program, with its error.
+func exitWith(code int, err error) error {
 	if code == 0 {
 		return err
 	}

@@ -99,7 +99,7 @@ func savingsCSV(w io.Writer, s *savings) error {
 // savingsPage is the report's table, with plots of static against pooled by day.
 func savingsPage(s *savings, days []apitype.ReportRow) htmlreport.Page {
 	page := htmlreport.Page{Title: "What pooling saved", Intro: s.sentences()}
-	if s.nothing() {
+	if s.empty() {
 		return page
 	}
 	table := htmlreport.Section{Head: s.head(false)}

@@ -45,7 +45,7 @@ type savings struct {
 	Saved *saved `json:"saved,omitempty"` // with a price
 }
 
-// saved is the money for the GPU hours that static would have held and nobody did.
+// saved is the value of the GPU hours that static allocation would have needed in addition.
 type saved struct {
 	Price     float64  `json:"price_per_gpu_hour"`
 	Currency  string   `json:"currency"`
@@ -82,7 +82,7 @@ not counted. The web UI plots them under Savings.`,
 			if err != nil {
 				return err
 			}
-			s := &savings{Report: got, Saved: r.worth(got.Total)}
+			s := &savings{Report: got, Saved: r.priceSavings(got.Total)}
 			write := func(w io.Writer) error { return a.writeSavings(ctx, w, api, s) }
 			if r.file != "" {
 				return a.WriteReport(r.file, write)
@@ -126,8 +126,8 @@ func (r *reportFlags) check() error {
 // monthHours is a twelfth of a year of 365.25 days.
 const monthHours = 365.25 * 24 / 12
 
-// worth prices the GPU hours that were saved. It returns nil without a price.
-func (r *reportFlags) worth(x apitype.ReportRow) *saved {
+// priceSavings prices the GPU hours that were saved. It returns nil without a price.
+func (r *reportFlags) priceSavings(x apitype.ReportRow) *saved {
 	if r.price == 0 {
 		return nil
 	}
@@ -144,13 +144,13 @@ func (r *reportFlags) worth(x apitype.ReportRow) *saved {
 	return m
 }
 
-// nothing reports whether there is nothing to show.
-func (s *savings) nothing() bool { return s.Total.StaticHours == 0 && s.Total.HeldHours == 0 }
+// empty reports whether no GPU was allocated in the period.
+func (s *savings) empty() bool { return s.Total.StaticHours == 0 && s.Total.HeldHours == 0 }
 
-// savingsTable is a row for each, a total, and what follows from it in sentences.
+// savingsTable writes a row for each group, the total and a summary.
 func savingsTable(w io.Writer, s *savings, wide bool) {
 	fmt.Fprintln(w, s.sentences()[0])
-	if s.nothing() {
+	if s.empty() {
 		return
 	}
 	var rows [][]string
@@ -165,10 +165,10 @@ func savingsTable(w io.Writer, s *savings, wide bool) {
 	}
 }
 
-// all are the rows and the total.
+// all returns the rows and the total.
 func (s *savings) all() []apitype.ReportRow { return append(slices.Clone(s.Rows), s.Total) }
 
-// head names what cells shows.
+// head returns the table's column titles.
 func (s *savings) head(wide bool) []string {
 	head := []string{strings.ToUpper(s.By), "STATIC GPU-H", "HELD GPU-H", "SAVING", "STATIC GPUS", "GPUS IN USE", "FEWER", "IDLE STATIC", "IDLE HELD", "UNKNOWN"}
 	if s.Saved != nil {
@@ -182,7 +182,7 @@ func (s *savings) head(wide bool) []string {
 
 func nameOf(x apitype.ReportRow) string { return cmp.Or(x.Pool, x.Tenant, x.Day, "TOTAL") }
 
-// cells of a row; GPUs are the most at once and the mean.
+// cells formats a row. GPU counts are the peak and the mean.
 func (s *savings) cells(x apitype.ReportRow, wide bool) []string {
 	both := func(peak int, mean float64) string { return fmt.Sprintf("%d, %.1f", peak, mean) }
 	inUse, fewer := "", ""
@@ -223,7 +223,7 @@ func percent(x, of float64) string {
 	return fmt.Sprintf("%.1f %%", 100*x/of)
 }
 
-// idleShare is of the time that was measured; without any it is not known, and not none.
+// idleShare is the idle percentage of the measured time, or unknown if none was measured.
 func idleShare(idle, all, unknown float64) string {
 	switch known := all - unknown; {
 	case all == 0:
@@ -242,11 +242,11 @@ func meanWait(sum float64, n int) string {
 	return time.Duration(sum / float64(n) * float64(time.Second)).Round(time.Second).String()
 }
 
-// sentences say what the report is about, and what follows from its total. There is always one.
+// sentences summarises the report in at least one sentence.
 func (s *savings) sentences() []string {
 	t := s.Total
 	when := fmt.Sprintf("%s to %s UTC", s.Since.UTC().Format("2006-01-02 15:04"), s.Until.UTC().Format("2006-01-02 15:04"))
-	if s.nothing() {
+	if s.empty() {
 		return []string{"No GPU was allocated from " + when + ": there is nothing to compare yet. Accounting starts with the first task that gets a GPU."}
 	}
 	out := []string{fmt.Sprintf("From %s (%s): static allocation would have used %s GPU hours for the same tasks, gpupool used %s: %s saved.",

@@ -27,7 +27,7 @@ func (a *app) taskActionAliases() (aliases []*cobra.Command) {
 	return aliases
 }
 
-// These aliases print another shape than their successors do. addAliases lists them all.
+// These aliases print another shape than their successors do. Commands lists them all.
 
 // submitAlias is run -d, but prints "task 17 queued" where that prints the number alone.
 func (a *app) submitAlias() *cobra.Command {
@@ -46,7 +46,7 @@ func (a *app) submitAlias() *cobra.Command {
 		if err := a.DecodeOutput(&t, func() error { return run(c, args) }); err != nil {
 			return err
 		}
-		fmt.Fprintln(a.Out, submitted(t))
+		fmt.Fprintln(a.Out, submittedText(t))
 		if t.State == "queued" {
 			fmt.Fprintf(a.Err, "%s\nfollow it: gpupool show %d, gpupool logs -f %[2]d\n", format.LocalTimes(t.Reason.Message), t.ID)
 		}

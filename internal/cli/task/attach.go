@@ -20,7 +20,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-// scrollback is how much of what a terminal showed before is shown to who comes to it.
+// scrollback is how much of a terminal's earlier output attach replays.
 const scrollback = 16 << 10 // bytes
 
 func (a *app) attachCmd() *cobra.Command {
@@ -38,12 +38,12 @@ detaches and leaves the task running.`,
 			if err != nil {
 				return err
 			}
-			f := following{}
+			f := followOptions{}
 			if t.OnTerminal && !t.Terminal() {
 				if !base.IsTerminal(a.In) {
 					return fmt.Errorf("task %d has a terminal, but standard input is not one: use gpupool logs -f %d to see its output", id, id)
 				}
-				f = following{input: true, terminal: true, last: scrollback}
+				f = followOptions{input: true, terminal: true, last: scrollback}
 			}
 			left, err := a.follow(ctx, api, id, f)
 			if left || errors.Is(err, context.Canceled) {
@@ -51,10 +51,10 @@ detaches and leaves the task running.`,
 				if left {
 					return nil
 				}
-				return base.Exit(128 + int(syscall.SIGINT)) // a script must not take it for done
+				return base.Exit(128 + int(syscall.SIGINT)) // A script must not take this for success.
 			}
 			if err == nil {
-				t, err = a.ended(ctx, api, t)
+				t, err = a.awaitEnd(ctx, api, t)
 			}
 			if err != nil {
 				return err
@@ -93,7 +93,7 @@ GPUs and environment. The command ends when the task ends or you disconnect.`,
 	}
 	here.Register(c)
 	c.Flags().IntVarP(&member, "member", "m", 0, "index of the gang member")
-	c.Flags().SetInterspersed(false) // what follows the task is the command's
+	c.Flags().SetInterspersed(false) // Flags after the task are the command's.
 	return c
 }
 
@@ -111,7 +111,7 @@ func (a *app) exec(ctx context.Context, api *client.Client, id uint64, member in
 	}
 	if x.Size != nil {
 		x.Env = terminalEnv()
-		back, err := a.lend(&s, false, func() {})
+		back, err := a.forwardTerminal(&s, false, func() {})
 		if err != nil {
 			return err
 		}
@@ -178,29 +178,29 @@ func forward(ctx context.Context, api *client.Client, said io.Writer, l net.List
 	}
 }
 
-// apart reports whether ports of a task are surely others than those of this machine. Where they are
-// the same there is nothing to do, and opening one here could take it from the program.
-func apart(api *client.Client, spec apitype.TaskSpec) bool {
+// hasOwnPorts reports whether a task's ports are certainly not this machine's. Otherwise forwarding is needless, and
+// listening here could take a port away from the task.
+func hasOwnPorts(api *client.Client, spec apitype.TaskSpec) bool {
 	at, err := url.Parse(api.Server())
 	here := api.Here() || err != nil || at.Hostname() == "localhost" || net.ParseIP(at.Hostname()).IsLoopback()
 	return !here || spec.Image != "" && spec.Network != "host"
 }
 
-// addresses passes output on, and makes addresses in it work that are of the machine of the task:
-// a notebook prints http://localhost:8888, and that may be elsewhere.
-type addresses struct {
-	said io.Writer       // for what gpupool says
+// autoForwarder passes a task's output on, and forwards each local port that it mentions: a notebook prints
+// http://localhost:8888, but may run on another machine.
+type autoForwarder struct {
+	said io.Writer       // for gpupool's own messages
 	ctx  context.Context //nolint:containedctx // of the output
 	api  *client.Client
 	id   uint64
 	to   io.Writer
-	end  []byte          // of what was written before: an address may come in two parts
+	end  []byte          // the end of the previous write, because an address may be split across two
 	seen map[string]bool // ports
 }
 
 var localAddress = lazyregexp.New(`https?://(?:localhost|127\.0\.0\.1|0\.0\.0\.0):(\d{2,5})\b`)
 
-func (x *addresses) Write(b []byte) (int, error) {
+func (x *autoForwarder) Write(b []byte) (int, error) {
 	text := slices.Concat(x.end, b)
 	for _, m := range localAddress().FindAllSubmatch(text, -1) {
 		if port := string(m[1]); !x.seen[port] {
@@ -215,7 +215,7 @@ func (x *addresses) Write(b []byte) (int, error) {
 	return x.to.Write(b)
 }
 
-func (x *addresses) open(port string) {
+func (x *autoForwarder) open(port string) {
 	n, err := strconv.ParseUint(port, 10, 16)
 	if err != nil || n < 1024 {
 		return

@@ -25,7 +25,7 @@ func TestAddresses(t *testing.T) {
 	ctx, end := context.WithCancel(t.Context())
 	defer end()
 	var out, said bytes.Buffer
-	x := &addresses{said: &said, ctx: ctx, id: 7, to: &out}
+	x := &autoForwarder{said: &said, ctx: ctx, id: 7, to: &out}
 	text := fmt.Sprintf("see http://example.org:%s\nor http://localhost:%s/lab?token=1\nand http://localhost:%s/tree\n", port, port, port)
 	for _, part := range []string{text[:45], text[45:]} {
 		if _, err := io.WriteString(x, part); err != nil {
@@ -51,7 +51,7 @@ func TestApart(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := apart(api, apitype.TaskSpec{Image: x.image, Network: x.network}); got != x.want {
+		if got := hasOwnPorts(api, apitype.TaskSpec{Image: x.image, Network: x.network}); got != x.want {
 			t.Errorf("%+v: got %t", x, got)
 		}
 	}
@@ -60,7 +60,7 @@ func TestApart(t *testing.T) {
 // TestLetGo: ctrl-p goes to the program at once, and only ctrl-q after it lets go.
 func TestLetGo(t *testing.T) {
 	gone := false
-	k := &keys{from: strings.NewReader("a\x10b\x11c\x10\x11d"), letGo: func() { gone = true }}
+	k := &detachReader{from: strings.NewReader("a\x10b\x11c\x10\x11d"), detach: func() { gone = true }}
 	got, err := io.ReadAll(k)
 	if err != nil || string(got) != "a\x10b\x11c\x10" || !gone {
 		t.Errorf("got %q, %v, let go %t", got, err, gone)

@@ -18,7 +18,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// registerElastic adds the flags that say what may be done with a task while it runs.
+// registerElastic adds the flags for idle and elastic tasks.
 func (s *specFlags) registerElastic(c *cobra.Command) {
 	f := c.Flags()
 	f.StringVar(&s.spec.OnIdle, "on-idle", "", "action when its GPUs are idle: keep, share (with its tenant's tasks), park (suspend it and lend the GPUs), yield (preempt it if tasks are queued) or stop; suspend and preempt are aliases (default: the pool's policy for its class)")
@@ -57,7 +57,7 @@ which requires --on-resize restart. The size is pinned until "gpupool task resiz
 		if err != nil {
 			return base.Usage(err)
 		}
-		return a.each(c, args[:1], action{
+		return a.applyAction(c, args[:1], action{
 			do: func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error) {
 				return api.Resize(ctx, id, size)
 			},
@@ -72,7 +72,7 @@ which requires --on-resize restart. The size is pinned until "gpupool task resiz
 	return c
 }
 
-// taskElastic shows what may be done with a task while it runs, and what is.
+// taskElastic shows a task's idle action, size range and labels.
 func taskElastic(line func(name, value string), t apitype.Task) {
 	line("on idle", t.OnIdle)
 	if t.OnResize != "" {
@@ -93,7 +93,7 @@ func taskElastic(line func(name, value string), t apitype.Task) {
 	line("labels", format.List(slices.Sorted(maps.Keys(t.Labels)), ", ", func(k string) string { return k + "=" + t.Labels[k] }))
 }
 
-// sizeNow is what each member holds of GPUs, of a task that may have several sizes.
+// sizeNow returns the current GPUs per member of an elastic task.
 func sizeNow(t apitype.Task) string {
 	if len(t.Members) == 0 || t.Resized == "" && t.MinGPUs == 0 && t.MaxGPUs == 0 {
 		return ""
@@ -108,21 +108,21 @@ func sizeNow(t apitype.Task) string {
 	return format.Count(float64(milli) / 1000)
 }
 
-// useWord says in a word or two how a task uses its GPUs, for a column.
-func useWord(u *apitype.Judged, now time.Time) string {
+// utilisationText describes a task's utilisation in a word or two.
+func utilisationText(u *apitype.Judged, now time.Time) string {
 	switch {
 	case u == nil:
 		return ""
 	case u.Kind == "idle":
-		return "idle " + forHowLong(now.Sub(u.Since))
+		return "idle " + roundDuration(now.Sub(u.Since))
 	case u.Kind == "light":
 		return fmt.Sprintf("light %.0f %%", 100*u.Compute)
 	}
 	return u.Kind
 }
 
-// forHowLong is a duration in one unit.
-func forHowLong(d time.Duration) string {
+// roundDuration writes a duration in its largest unit.
+func roundDuration(d time.Duration) string {
 	switch {
 	case d < time.Minute:
 		return fmt.Sprintf("%ds", int(max(d, 0).Seconds()))

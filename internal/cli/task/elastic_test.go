@@ -93,7 +93,7 @@ func TestElasticShown(t *testing.T) {
 		{nil, ""}, {&apitype.Judged{Kind: "light", Compute: 0.301}, "light 30 %"}, {&apitype.Judged{Kind: "hot"}, "hot"}, {&apitype.Judged{Kind: "idle", Since: now.Add(-50 * time.Hour)}, "idle 2d"},
 		{&apitype.Judged{Kind: "idle", Since: now.Add(-3 * time.Hour)}, "idle 3h"}, {&apitype.Judged{Kind: "idle", Since: now.Add(time.Second)}, "idle 0s"},
 	} {
-		if got := useWord(x.use, now); got != x.want {
+		if got := utilisationText(x.use, now); got != x.want {
 			t.Errorf("%+v: got %q, want %q", x.use, got, x.want)
 		}
 	}

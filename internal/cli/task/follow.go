@@ -22,12 +22,12 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// run runs a task as if it were here: its output and its exit code come here, signals and input
-// go there. ctx ends with the first Ctrl-C, which is the task's once there is one.
-func (a *app) run(ctx context.Context, api *client.Client, spec apitype.TaskSpec, s *specFlags) error {
+// runAttached submits a task and behaves like its command: it streams output, forwards signals and input, and passes on
+// the exit code. ctx ends at the first Ctrl-C, which belongs to the task once it is submitted.
+func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.TaskSpec, s *specFlags) error {
 	alive, leave := context.WithCancel(context.WithoutCancel(ctx))
 	defer leave()
-	signals, stop := catch()
+	signals, stop := catchSignals()
 	defer stop()
 	t, err := a.submit(alive, ctx, api, spec, s)
 	if err != nil {
@@ -35,30 +35,30 @@ func (a *app) run(ctx context.Context, api *client.Client, spec apitype.TaskSpec
 	}
 	if t.State == "queued" {
 		fmt.Fprintf(a.Err, "task %d is queued: %s\n", t.ID, format.LocalTimes(t.Reason.Message))
-		a.doubt(api, spec)
+		a.warnMissingProgram(api, spec)
 		go a.warnBorrowedAtStart(alive, api, t.ID)
 	} else if base.IsTerminal(a.Err) {
 		fmt.Fprintf(a.Err, "task %d\n", t.ID)
 	}
 	r := &relay{a: a, api: api, id: t.ID, leave: leave, session: spec.Terminal != ""}
-	go r.pass(alive, signals)
-	left, err := a.follow(alive, api, t.ID, following{terminal: spec.Terminal != "", input: spec.Stdin || spec.Terminal != "", ports: spec.Class == string(work.Interactive) && apart(api, spec), unread: r.unread(alive)})
+	go r.forwardSignals(alive, signals)
+	left, err := a.follow(alive, api, t.ID, followOptions{terminal: spec.Terminal != "", input: spec.Stdin || spec.Terminal != "", ports: spec.Class == string(work.Interactive) && hasOwnPorts(api, spec), brokenPipe: r.onBrokenPipe(alive)})
 	switch {
 	case left:
 		fmt.Fprintf(a.Err, "task %d is still running; to reattach: gpupool attach %d\n", t.ID, t.ID)
 		return nil
 	case alive.Err() != nil:
-		return r.left()
-	case errors.Is(err, client.ErrInputGone): // it would wait for it for ever
+		return r.exitEarly()
+	case errors.Is(err, client.ErrInputGone): // The task would wait for its input for ever.
 		fmt.Fprintf(a.Err, "cancelling task %d: %s\n", t.ID, err)
-		r.until(alive, r.cancel)
+		r.retryUnreachable(alive, r.cancel)
 	case err != nil:
 		fmt.Fprintf(a.Err, "gpupool: %s\n", base.Message(err))
 	}
-	t, err = a.ended(alive, api, t)
+	t, err = a.awaitEnd(alive, api, t)
 	switch {
 	case alive.Err() != nil:
-		return r.left()
+		return r.exitEarly()
 	case err != nil:
 		fmt.Fprintf(a.Err, "task %d was not cancelled; to reattach: gpupool attach %[1]d\n", t.ID)
 		return err
@@ -126,8 +126,8 @@ func (a *app) warnBorrowedAtStart(ctx context.Context, api *client.Client, id ui
 	}
 }
 
-// ended waits for the end of a task, also while the server is away.
-func (a *app) ended(ctx context.Context, api *client.Client, t apitype.Task) (apitype.Task, error) {
+// awaitEnd waits until a task has ended, also across an outage of the server.
+func (a *app) awaitEnd(ctx context.Context, api *client.Client, t apitype.Task) (apitype.Task, error) {
 	for !t.Terminal() {
 		now, err := base.RetryUnreachable(a.Err, t.ID, func() (apitype.Task, error) { return api.WaitTask(ctx, t.ID, 30*time.Second) })
 		if err != nil {
@@ -138,7 +138,7 @@ func (a *app) ended(ctx context.Context, api *client.Client, t apitype.Task) (ap
 	return t, nil
 }
 
-// exitWith passes on how a task ended. Of a signal that came from here nothing need be said.
+// exitWith passes on a task's exit status. It prints no reason for a signal that this process forwarded.
 func (a *app) exitWith(t apitype.Task, passed syscall.Signal) error {
 	switch {
 	case t.State == "succeeded":
@@ -159,8 +159,8 @@ func (a *app) exitWith(t apitype.Task, passed syscall.Signal) error {
 	return fmt.Errorf("task %d %s: %s", t.ID, t.State, format.LocalTimes(t.Reason.Message))
 }
 
-// catch takes the signals that are for a task. What is ignored, as SIGHUP is after nohup, stays so.
-func catch() (signals chan os.Signal, stop func()) {
+// catchSignals subscribes to the signals that are forwarded. Ignored ones, such as SIGHUP under nohup, stay ignored.
+func catchSignals() (signals chan os.Signal, stop func()) {
 	signals = make(chan os.Signal, 16)
 	for _, name := range work.Signals() {
 		if sig := unix.SignalNum("SIG" + name); !signal.Ignored(sig) {
@@ -179,14 +179,14 @@ type relay struct {
 	api     *client.Client
 	id      uint64
 	leave   func()
-	session bool // it outlives the terminal that it was begun on
+	session bool // The task has a terminal, and survives a hangup.
 
-	passed atomic.Int32 // the last signal that asks it to end
+	passed atomic.Int32 // the last terminating signal that was forwarded
 }
 
-// pass passes on what comes. A program may go on after Ctrl-C, as it may in a shell: three in quick
-// succession cancel the task, and one more leaves it.
-func (r *relay) pass(ctx context.Context, signals <-chan os.Signal) {
+// forwardSignals forwards signals until ctx ends. A program may survive Ctrl-C, as in a shell: three in quick succession
+// cancel the task, and one more exits without waiting.
+func (r *relay) forwardSignals(ctx context.Context, signals <-chan os.Signal) {
 	var last os.Signal
 	var at time.Time
 	for presses := (interrupts{}); ; {
@@ -207,15 +207,15 @@ func (r *relay) pass(ctx context.Context, signals <-chan os.Signal) {
 			case presses.count == cancelAfter:
 				r.passed.Store(int32(n))
 				fmt.Fprintf(r.a.Err, "cancelling task %d; press Ctrl-C again to exit without waiting\n", r.id)
-				go r.until(ctx, r.cancel)
+				go r.retryUnreachable(ctx, r.cancel)
 			default:
 				ends := n != syscall.SIGUSR1 && n != syscall.SIGUSR2
 				if ends {
 					r.passed.Store(int32(n))
 				}
-				go r.until(ctx, func(ctx context.Context) error {
+				go r.retryUnreachable(ctx, func(ctx context.Context) error {
 					err := r.api.Signal(ctx, r.id, strings.TrimPrefix(unix.SignalName(n), "SIG"))
-					if isConflict(err) && ends { // it does not run: nobody is there to end
+					if isConflict(err) && ends { // The task is not running, so cancel it instead.
 						return r.cancel(ctx)
 					}
 					return err
@@ -225,12 +225,12 @@ func (r *relay) pass(ctx context.Context, signals <-chan os.Signal) {
 	}
 }
 
-// unread ends the task as SIGPIPE ends a program here, once.
-func (r *relay) unread(ctx context.Context) func() {
-	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // else it would end this program, and the task would go on
+// onBrokenPipe returns a function that cancels the task once, as SIGPIPE would end a local command.
+func (r *relay) onBrokenPipe(ctx context.Context) func() {
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // Otherwise SIGPIPE would end this process, and leave the task running.
 	return sync.OnceFunc(func() {
 		r.passed.Store(int32(syscall.SIGPIPE))
-		go r.until(ctx, r.cancel)
+		go r.retryUnreachable(ctx, r.cancel)
 	})
 }
 
@@ -247,9 +247,8 @@ func isConflict(err error) bool {
 	return is && e.Code == work.CodeConflict
 }
 
-// until does something once the server is there: what a user wants to end must not go on because
-// that was away.
-func (r *relay) until(ctx context.Context, do func(context.Context) error) {
+// retryUnreachable repeats a request until the server answers, so that an outage does not lose a signal or a cancellation.
+func (r *relay) retryUnreachable(ctx context.Context, do func(context.Context) error) {
 	for {
 		err := do(ctx)
 		if err == nil || ctx.Err() != nil {
@@ -265,8 +264,8 @@ func (r *relay) until(ctx context.Context, do func(context.Context) error) {
 
 func (r *relay) last() syscall.Signal { return syscall.Signal(r.passed.Load()) }
 
-// left is how run ends when its user has not waited for the task to end.
-func (r *relay) left() error {
+// exitEarly is the result of run if the user did not wait for the task to end.
+func (r *relay) exitEarly() error {
 	fmt.Fprintf(r.a.Err, "task %d may still be running: see gpupool show %d\n", r.id, r.id)
 	return base.Exit(128 + int(syscall.SIGINT))
 }

@@ -34,7 +34,7 @@ func TestOnlyQuickInterruptsCancel(t *testing.T) {
 			})
 			signals := make(chan os.Signal)
 			r := &relay{a: &app{Env: &base.Env{Err: &bytes.Buffer{}}}, api: api, id: 7}
-			go r.pass(t.Context(), signals)
+			go r.forwardSignals(t.Context(), signals)
 			for range c.presses {
 				signals <- syscall.SIGINT
 				time.Sleep(c.pause)

@@ -120,13 +120,13 @@ func mentionExpired(ctx context.Context, w io.Writer, api *client.Client, q clie
 }
 
 // WriteTable writes tasks as ps does. all says that ended tasks were asked for.
-func WriteTable(a *base.Env, w io.Writer, tasks []apitype.Task, wide, all bool) {
+func WriteTable(env *base.Env, w io.Writer, tasks []apitype.Task, wide, all bool) {
 	if len(tasks) == 0 {
 		hint := "no tasks"
 		if !all {
 			hint = "you have no unfinished tasks; gpupool ps -a includes ended ones, gpupool gpus shows all allocations"
 		}
-		fmt.Fprintln(a.Err, hint)
+		fmt.Fprintln(env.Err, hint)
 		return
 	}
 	head := []string{"TASK", "TENANT", "NAME", "REQUEST", "STATE", "AGE", "START", "WHERE"}
@@ -151,7 +151,7 @@ func WriteTable(a *base.Env, w io.Writer, tasks []apitype.Task, wide, all bool) 
 			row = slices.Insert(row, runTimeColumn, totalRunTime(t))
 		}
 		if wide {
-			row = append(row, t.Pool, t.Priority, useWord(t.Usage, now), sizeNow(t), t.Enforcement, format.Truncate(strings.Join(t.Command, " "), 40), format.LocalTimes(t.Reason.Message), fmt.Sprint(t.ID))
+			row = append(row, t.Pool, t.Priority, utilisationText(t.Usage, now), sizeNow(t), t.Enforcement, format.Truncate(strings.Join(t.Command, " "), 40), format.LocalTimes(t.Reason.Message), fmt.Sprint(t.ID))
 		}
 		rows = append(rows, row)
 	}

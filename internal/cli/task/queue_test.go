@@ -36,12 +36,12 @@ func TestDeadline(t *testing.T) {
 		"": "", "8h": "2026-12-03T04:00:00Z", "1h30m": "2026-12-02T21:30:00Z", "2026-12-04 08:00": local("2026-12-04 08:00"), "2026-12-04T08:00": local("2026-12-04 08:00"),
 		"2026-12-04T08:00:00+02:00": "2026-12-04T06:00:00Z",
 	} {
-		if got, err := deadline(text, now); got != want || err != nil {
+		if got, err := parseDeadline(text, now); got != want || err != nil {
 			t.Errorf("%q: got %q, %v, want %q", text, got, err, want)
 		}
 	}
 	for text, want := range map[string]string{"soon": "is not a valid time", "-1h": "is in the past", "2020-01-01T00:00:00Z": "is in the past", "2026-12-03": "is not a valid time"} {
-		if _, err := deadline(text, now); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := parseDeadline(text, now); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want %q", text, err, want)
 		}
 	}
@@ -57,7 +57,7 @@ func TestQueueFlags(t *testing.T) {
 		}
 		spec, err := s.read(c, strings.NewReader("after: [1]\nmax_runtime: 1h\nhold: true\ncommand: [y]\n"), c.Flags().Args())
 		if err == nil {
-			err = s.findAfter(t.Context(), nil, &spec) // numbers need no server
+			err = s.resolveDependencies(t.Context(), nil, &spec) // numbers need no server
 		}
 		return spec, err
 	}
@@ -241,7 +241,7 @@ func TestSignalParked(t *testing.T) {
 		var errs bytes.Buffer
 		signals := make(chan os.Signal)
 		r := &relay{a: &app{Env: &base.Env{Err: &errs}}, api: api, id: 7}
-		go r.pass(t.Context(), signals)
+		go r.forwardSignals(t.Context(), signals)
 		for _, sig := range []syscall.Signal{syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGTERM} {
 			signals <- sig
 			synctest.Wait()
@@ -255,7 +255,7 @@ func TestSignalParked(t *testing.T) {
 // TestRunServerLost: run waits for a server that is away, and not for a task that a server does
 // not know.
 func TestRunServerLost(t *testing.T) {
-	_, stop := catch() // the first time it starts what must not be of the bubble
+	_, stop := catchSignals() // the first time it starts what must not be of the bubble
 	stop()
 	synctest.Test(t, func(t *testing.T) {
 		back := time.Now().Add(10 * time.Minute)
@@ -273,7 +273,7 @@ func TestRunServerLost(t *testing.T) {
 		var errs bytes.Buffer
 		a := &app{Env: &base.Env{Err: &errs, Out: io.Discard}}
 		ctx, done := context.WithCancel(t.Context())
-		err := a.run(ctx, api, apitype.TaskSpec{}, &specFlags{})
+		err := a.runAttached(ctx, api, apitype.TaskSpec{}, &specFlags{})
 		done() // as main does at its end
 		synctest.Wait()
 		if err == nil || !strings.Contains(err.Error(), "not known") || strings.Count(errs.String(), "waiting for the server") != 1 || time.Now().Before(back) {

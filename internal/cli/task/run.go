@@ -122,16 +122,16 @@ func (s *specFlags) read(c *cobra.Command, in io.Reader, command []string) (apit
 			return spec, err
 		}
 	}
-	if err := allText(spec); err != nil {
+	if err := checkUTF8(spec); err != nil {
 		return spec, err
 	}
-	if spec.Deadline, err = deadline(spec.Deadline, time.Now()); err != nil {
+	if spec.Deadline, err = parseDeadline(spec.Deadline, time.Now()); err != nil {
 		return spec, base.Usage(err)
 	}
 	if err := s.readBatch(&spec); err != nil {
 		return spec, err
 	}
-	if _, err := spec.Work(); err != nil { // said here, before anything is sent
+	if _, err := spec.Work(); err != nil { // Reject it before anything is sent.
 		return spec, base.Usage(s.locate(err))
 	}
 	if s.upload != "" && (spec.Dir != "" || spec.Image != "") {
@@ -143,8 +143,8 @@ func (s *specFlags) read(c *cobra.Command, in io.Reader, command []string) (apit
 	return spec, nil
 }
 
-// allText refuses names that would arrive changed.
-func allText(spec apitype.TaskSpec) error {
+// checkUTF8 rejects text that is not UTF-8, which JSON would alter.
+func checkUTF8(spec apitype.TaskSpec) error {
 	for _, word := range slices.Concat(spec.Command, spec.OnEnd, []string{spec.OutputFile, spec.ErrorFile}) {
 		if !utf8.ValidString(word) {
 			return base.Usagef("%q is not UTF-8 and cannot be sent unchanged: put the command into a script", word)
@@ -164,8 +164,8 @@ func allText(spec apitype.TaskSpec) error {
 	return nil
 }
 
-// findAfter finds the tasks to wait for.
-func (s *specFlags) findAfter(ctx context.Context, api *client.Client, spec *apitype.TaskSpec) error {
+// resolveDependencies resolves the task's dependencies to IDs.
+func (s *specFlags) resolveDependencies(ctx context.Context, api *client.Client, spec *apitype.TaskSpec) error {
 	for _, x := range []struct {
 		from []string
 		to   *[]uint64
@@ -175,7 +175,7 @@ func (s *specFlags) findAfter(ctx context.Context, api *client.Client, spec *api
 			return err
 		}
 		if len(refs) > 0 {
-			*x.to = nil // not those of the file too
+			*x.to = nil // The flags replace those of the job file.
 		}
 		for _, r := range refs {
 			id, err := r.Resolve(ctx, api)
@@ -188,9 +188,9 @@ func (s *specFlags) findAfter(ctx context.Context, api *client.Client, spec *api
 	return nil
 }
 
-// doubt warns of a program that is not there now, before its turn comes. It may be in the image that tasks run in,
-// or be made by then.
-func (a *app) doubt(api *client.Client, spec apitype.TaskSpec) {
+// warnMissingProgram warns if a queued task's program does not exist. That is no error, because it may be in the tasks' image
+// or be built in the meantime.
+func (a *app) warnMissingProgram(api *client.Client, spec apitype.TaskSpec) {
 	dir, err := os.Getwd()
 	if err != nil || !api.Here() || spec.Image != "" || spec.Dir != "" || spec.Shell != nil && spec.Shell.Upload != "" || len(spec.After)+len(spec.AfterAny)+len(spec.AfterFailure)+len(spec.AfterEach) > 0 {
 		return
@@ -200,8 +200,8 @@ func (a *app) doubt(api *client.Client, spec apitype.TaskSpec) {
 	}
 }
 
-// deadline puts a time as people write it into the words of the API.
-func deadline(text string, now time.Time) (string, error) {
+// parseDeadline converts a deadline as people write it for the API.
+func parseDeadline(text string, now time.Time) (string, error) {
 	if text == "" {
 		return "", nil
 	}
@@ -253,7 +253,7 @@ Flags before the command are gpupool's; those after it are passed to the command
 			if err != nil {
 				return err
 			}
-			if err := s.findAfter(c.Context(), api, &spec); err != nil {
+			if err := s.resolveDependencies(c.Context(), api, &spec); err != nil {
 				return err
 			}
 			if s.upload != "" {
@@ -265,12 +265,12 @@ Flags before the command are gpupool's; those after it are passed to the command
 				spec.Scripts = scriptsOf(spec.Command, spec.Dir)
 			}
 			if !api.Here() && spec.Image == "" && spec.Shell == nil {
-				spec.Shell = typedOnHomeHost(c.Context(), api)
+				spec.Shell = homeHostShell(c.Context(), api)
 			}
 			if detach {
 				return a.runDetached(c.Context(), api, spec, &s)
 			}
-			return a.run(c.Context(), api, spec, &s)
+			return a.runAttached(c.Context(), api, spec, &s)
 		},
 	}
 	c.Flags().BoolVarP(&detach, "detach", "d", false, "run in the background and print the task ID")
@@ -287,7 +287,7 @@ Idle and elastic tasks: on-idle min max on-resize resize-signal
 Environment: dir upload env-file secret network interactive tty
 Submission: label retry idempotency-key`,
 	}
-	c.Flags().SetInterspersed(false) // what follows the command is the command's
+	c.Flags().SetInterspersed(false) // Flags after the command are the command's.
 	return c
 }
 
@@ -297,13 +297,13 @@ func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.
 	if err != nil {
 		return err
 	}
-	a.doubt(api, spec)
+	a.warnMissingProgram(api, spec)
 	return a.Print(t, func(w io.Writer, _ bool) {
 		if !base.IsTerminal(w) { // a script wants the number alone
 			fmt.Fprintln(w, t.ID)
 			w = a.Err
 		}
-		fmt.Fprintln(w, submitted(t))
+		fmt.Fprintln(w, submittedText(t))
 		if t.State != "queued" {
 			return
 		}
@@ -315,17 +315,15 @@ func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.
 	})
 }
 
-// submitted says what became of a submission.
-func submitted(t apitype.Task) string {
+// submittedText describes a task or an array that was just submitted.
+func submittedText(t apitype.Task) string {
 	if t.Array == 0 {
 		return fmt.Sprintf("task %d %s", t.ID, t.State)
 	}
 	return fmt.Sprintf("tasks %d-%d queued (array %d of %d)", t.ID, t.ID+uint64(t.Size)-1, t.Array, t.Size)
 }
 
-// submit hands a task in. Where the server says when trying again may help, it is
-// tried again as told, until s.retry is over or waiting ends. One key for all tries
-// makes sure that the task is accepted once.
+// submit submits a task, and retries as --retry allows or until waiting ends.
 func (a *app) submit(ctx, waiting context.Context, api *client.Client, spec apitype.TaskSpec, s *specFlags) (apitype.Task, error) {
 	if spec.Shell == nil {
 		spec.Shell = LocalShell(api)
@@ -351,7 +349,7 @@ func Run(ctx context.Context, env *base.Env, api *client.Client, spec apitype.Ta
 	if detach {
 		return a.runDetached(ctx, api, spec, &specFlags{})
 	}
-	return a.run(ctx, api, spec, &specFlags{})
+	return a.runAttached(ctx, api, spec, &specFlags{})
 }
 
 // Submit is Run for a task that is neither followed nor printed.

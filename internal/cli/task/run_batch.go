@@ -123,7 +123,7 @@ func digestScript(path string) (sum string, isScript bool) {
 // runTime reads how long a task may run, also as people write it for Slurm.
 type runTime struct {
 	pflag.Value
-	none string // what stands for no end
+	none string // the value that means no limit
 }
 
 func runTimeFlag(c *cobra.Command, none string) {

@@ -15,7 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/base"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/input"
-	"github.com/gpupool/gpupool/internal/slurm/commands"
+	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
 // registerEnvironment adds the flags of run for a task's container and its environment.
@@ -79,8 +79,8 @@ func (s *specFlags) readVolumes(spec *apitype.TaskSpec) error {
 	return nil
 }
 
-// LocalShell says what a command was typed in, so that it runs as if gpupool were not there. A
-// server elsewhere has other folders, and no business with this environment.
+// LocalShell returns this shell's directory, environment and umask, so that a task runs as if it were typed here.
+// It returns nil for a remote server, which has other directories and must not see this environment.
 func LocalShell(api *client.Client) *apitype.Shell {
 	if !api.Here() {
 		return nil
@@ -88,8 +88,8 @@ func LocalShell(api *client.Client) *apitype.Shell {
 	return currentShell()
 }
 
-// typedOnHomeHost is typedHere for a host that shares the server's users and home directories.
-func typedOnHomeHost(ctx context.Context, api *client.Client) *apitype.Shell {
+// homeHostShell is LocalShell for a host that shares the server's users and home directories.
+func homeHostShell(ctx context.Context, api *client.Client) *apitype.Shell {
 	if self, _ := api.Whoami(ctx); !self.SharedHome { // If the server cannot be reached, the submission says so.
 		return nil
 	}
@@ -105,9 +105,9 @@ func typedOnHomeHost(ctx context.Context, api *client.Client) *apitype.Shell {
 func currentShell() *apitype.Shell {
 	dir, err := os.Getwd()
 	if err != nil {
-		dir = "" // it was removed: the task gets one of its own
+		dir = "" // It was removed, so the task gets a directory of its own.
 	}
-	mask := syscall.Umask(0o077) // there is no other way to ask
+	mask := syscall.Umask(0o077) // The umask can be read only by setting it.
 	syscall.Umask(mask)
-	return &apitype.Shell{Dir: dir, Environ: []byte(strings.Join(commands.OutsideJob(os.Environ()), "\x00")), Umask: fmt.Sprintf("%03o", mask)}
+	return &apitype.Shell{Dir: dir, Environ: []byte(strings.Join(job.OutsideJob(os.Environ()), "\x00")), Umask: fmt.Sprintf("%03o", mask)}
 }

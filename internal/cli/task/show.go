@@ -55,7 +55,7 @@ func fieldWriter(w io.Writer) func(name, value string) {
 	}
 }
 
-// taskDetail shows what a task was submitted as and what it holds: all that explained does not say.
+// taskDetail shows a task's fields, except those that format.Explanation covers.
 func taskDetail(w io.Writer, x apitype.Explanation) {
 	t := x.Task
 	line := fieldWriter(w)
@@ -104,7 +104,7 @@ func taskDetail(w io.Writer, x apitype.Explanation) {
 	}
 }
 
-// taskOrder shows what says when a task runs, for how long, and after what.
+// taskOrder shows a task's dependencies, start time, output files and time limits.
 func taskOrder(line func(name, value string), t apitype.Task) {
 	line("after", format.Numbers(t.After))
 	line("after any", format.Numbers(t.AfterAny))

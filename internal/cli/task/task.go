@@ -31,7 +31,7 @@ func Commands(env *base.Env) []*cobra.Command {
 	}, base.Hidden(append(a.taskActionAliases(), a.submitAlias(), a.getAlias(), a.resizeCmd())...)...)
 }
 
-// action does something to one task; say puts what became of it into words.
+// action changes one task. say describes the result.
 type action struct {
 	do  func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error)
 	say func(t apitype.Task) string
@@ -49,16 +49,16 @@ func simpleAction(verb, says string) action {
 	}
 }
 
-// each runs an action on every task that is named: one that refuses must not keep the
-// others as they were. With -o json or yaml the tasks are shown as they are then.
-func (a *app) each(c *cobra.Command, args []string, x action) error {
+// applyAction applies an action to each named task, also after one has failed. With -o json or yaml it prints the tasks'
+// new state.
+func (a *app) applyAction(c *cobra.Command, args []string, x action) error {
 	do := func(ctx context.Context, api *client.Client, _ base.TaskRef, id uint64) (apitype.Task, error) {
 		return x.do(ctx, api, id)
 	}
 	return forEachTask(a, c, args, do, x.say)
 }
 
-// forEachTask is each for any kind of result.
+// forEachTask is applyAction for any type of result.
 func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context.Context, *client.Client, base.TaskRef, uint64) (T, error), say func(T) string) error {
 	refs, err := base.ParseRefs(args)
 	if err != nil {
@@ -102,11 +102,11 @@ func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context
 func (a *app) actionCmd(use, short, long string, x action) *cobra.Command {
 	return &cobra.Command{
 		Use: use, Short: short, Long: long, Args: cobra.MinimumNArgs(1),
-		RunE: func(c *cobra.Command, args []string) error { return a.each(c, args, x) },
+		RunE: func(c *cobra.Command, args []string) error { return a.applyAction(c, args, x) },
 	}
 }
 
-// taskCmd holds what can be done to tasks that wait or run.
+// taskCmd groups the commands that change queued and running tasks.
 func (a *app) taskCmd() *cobra.Command {
 	c := base.GroupCmd("task", "Hold, park, wake, resize, preempt or rerun tasks, or fetch their files")
 	for _, x := range []struct{ name, does, short, long, says string }{
@@ -211,12 +211,12 @@ func (a *app) cancelCmd() *cobra.Command {
 	}
 	c.RunE = func(c *cobra.Command, args []string) (err error) {
 		if all {
-			args, err = a.unfinished(c.Context(), tenant)
+			args, err = a.unfinishedTasks(c.Context(), tenant)
 		}
 		if err != nil {
 			return err
 		}
-		return a.each(c, args, x)
+		return a.applyAction(c, args, x)
 	}
 	c.Flags().BoolVar(&all, "all", false, "cancel all of your tasks")
 	c.Flags().StringVar(&tenant, "tenant", "", "with --all: cancel this tenant's tasks")
@@ -225,8 +225,8 @@ func (a *app) cancelCmd() *cobra.Command {
 	return c
 }
 
-// unfinished lists the tasks of a tenant that have not ended, by default of whoever asks.
-func (a *app) unfinished(ctx context.Context, tenant string) (refs []string, err error) {
+// unfinishedTasks lists a tenant's unfinished tasks. The tenant defaults to the caller's.
+func (a *app) unfinishedTasks(ctx context.Context, tenant string) (refs []string, err error) {
 	api, err := a.Connect()
 	if err != nil {
 		return nil, err

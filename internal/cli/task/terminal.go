@@ -25,13 +25,13 @@ import (
 // StreamFlags are the flags of run and exec about input and a terminal.
 type StreamFlags struct{ input, terminal bool }
 
+// Register adds the flags to c.
 func (s *StreamFlags) Register(c *cobra.Command) {
 	c.Flags().BoolVarP(&s.input, "interactive", "i", false, "forward input from a terminal too (piped input always is)")
 	c.Flags().BoolVarP(&s.terminal, "tty", "t", false, "allocate a terminal, as in -it bash")
 }
 
-// hasInput reports whether there is input to pass on. Nobody reads what nobody writes: /dev/null is
-// none.
+// hasInput reports whether there is input to forward. /dev/null counts as none.
 func (s *StreamFlags) hasInput(a *app) bool {
 	in, is := a.In.(*os.File)
 	if !is || base.IsTerminal(in) {
@@ -42,17 +42,17 @@ func (s *StreamFlags) hasInput(a *app) bool {
 	return err1 == nil && err2 == nil && !os.SameFile(here, null)
 }
 
-// wantsTerminal reports whether a command does nothing without a terminal, and one is here: a shell that is
-// given nothing to do.
+// wantsTerminal reports whether a command is an interactive shell without arguments, and the user has a terminal
+// for it.
 func wantsTerminal(a *app, command []string) bool {
 	return len(command) == 1 && base.IsTerminal(a.In) && base.IsTerminal(a.Out) &&
 		slices.Contains([]string{"bash", "sh", "zsh", "fish", "python", "python3", "ipython", "julia", "R"}, filepath.Base(command[0]))
 }
 
-// size is that of the user's terminal, where the program is to have one.
+// size returns the size of the user's terminal, or nil if the task gets none.
 func (s *StreamFlags) size(a *app) (*apitype.Size, error) {
 	if !s.terminal {
-		return nil, nil //nolint:nilnil // none is asked for
+		return nil, nil //nolint:nilnil // No terminal was requested.
 	}
 	in := base.Terminal(a.In)
 	if in == nil {
@@ -62,7 +62,7 @@ func (s *StreamFlags) size(a *app) (*apitype.Size, error) {
 	return &size, nil
 }
 
-// read says in a task what its streams are.
+// read sets a task's terminal, input and output. taken says that the job file has used up standard input.
 func (s *StreamFlags) read(a *app, spec *apitype.TaskSpec, detach, taken bool) error {
 	size, err := s.size(a)
 	switch {
@@ -96,8 +96,8 @@ func terminalEnv() (env []string) {
 	return env
 }
 
-// sameFile reports whether what is written to one goes where the other's goes: then the order of
-// both is worth more than telling them apart.
+// sameFile reports whether two streams lead to the same file. Keeping the order of their lines then matters more
+// than separating them.
 func sameFile(a, b io.Writer) bool {
 	x, is1 := a.(*os.File)
 	y, is2 := b.(*os.File)
@@ -117,22 +117,21 @@ func sizeOf(f *os.File) apitype.Size {
 	return apitype.Size{Cols: uint16(min(cols, 1<<16-1)), Rows: uint16(min(rows, 1<<16-1))}
 }
 
-// lend gives the user's terminal to a program elsewhere: each key goes there, and its size. Whoever
-// types ctrl-p ctrl-q lets go of it. A program that has a terminal again draws anew. The function that
-// is returned takes it back.
-func (a *app) lend(s *client.Streams, again bool, letGo func()) (back func(), err error) {
+// forwardTerminal puts the user's terminal into raw mode, and forwards its keys and size to s. Ctrl-p Ctrl-q calls detach.
+// redraw makes a program that is reattached repaint its screen. The returned function restores the terminal.
+func (a *app) forwardTerminal(s *client.Streams, redraw bool, detach func()) (restore func(), err error) {
 	in := base.Terminal(a.In)
 	was, err := term.MakeRaw(int(in.Fd()))
 	if err != nil {
 		return nil, err
 	}
 	changed, sizes, ctx := make(chan os.Signal, 1), make(chan apitype.Size, 1), make(chan struct{})
-	if size := sizeOf(in); again && size.Rows > 1 {
-		size.Rows-- // another size makes it draw
+	if size := sizeOf(in); redraw && size.Rows > 1 {
+		size.Rows-- // A change of size makes the program repaint.
 		sizes <- size
 	}
 	signal.Notify(changed, syscall.SIGWINCH)
-	changed <- syscall.SIGWINCH // it is told once in any case
+	changed <- syscall.SIGWINCH // Send the size once in any case.
 	go func() {
 		for {
 			select {
@@ -147,33 +146,33 @@ func (a *app) lend(s *client.Streams, again bool, letGo func()) (back func(), er
 			}
 		}
 	}()
-	s.In, s.Resized = &keys{from: in, letGo: letGo}, sizes
+	s.In, s.Resized = &detachReader{from: in, detach: detach}, sizes
 	return func() {
 		signal.Stop(changed)
 		close(ctx)
-		term.Restore(int(in.Fd()), was) //nolint:errcheck // it was one before
+		term.Restore(int(in.Fd()), was) //nolint:errcheck // It was a terminal a moment ago.
 	}, nil
 }
 
-// Keys that let go of a program, as docker has them.
+// The keys that detach, as in Docker.
 const (
 	ctrlP = 'P' - '@'
 	ctrlQ = 'Q' - '@'
 )
 
-// keys are what is typed. Ctrl-p goes on at once, as programs use it: only the ctrl-q that follows
-// is kept back.
-type keys struct {
-	from  io.Reader
-	letGo func()
-	first bool // ctrl-p was the last key
+// detachReader reads keys until Ctrl-p Ctrl-q. Ctrl-p is forwarded at once, because programs use it; only the
+// Ctrl-q after it is withheld.
+type detachReader struct {
+	from   io.Reader
+	detach func()
+	first  bool // ctrl-p was the last key
 }
 
-func (k *keys) Read(b []byte) (int, error) {
+func (k *detachReader) Read(b []byte) (int, error) {
 	n, err := k.from.Read(b)
 	for i, key := range b[:n] {
 		if k.first && key == ctrlQ {
-			k.letGo()
+			k.detach()
 			return i, io.EOF
 		}
 		k.first = key == ctrlP
@@ -181,53 +180,53 @@ func (k *keys) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// raw writes lines to a terminal that was lent: it does not go back to the first column by itself.
-type raw struct{ to io.Writer }
+// crlfWriter writes lines to a terminal in raw mode, which needs carriage returns.
+type crlfWriter struct{ to io.Writer }
 
-func (r raw) Write(b []byte) (int, error) {
+func (r crlfWriter) Write(b []byte) (int, error) {
 	_, err := r.to.Write(bytes.ReplaceAll(b, []byte("\n"), []byte("\r\n")))
 	return len(b), err
 }
 
-// following says what comes from here to a task.
-type following struct {
+// followOptions say how the user is connected to a task.
+type followOptions struct {
 	input    bool
-	terminal bool  // the user's is lent to it
-	ports    bool  // addresses of this machine that it prints are made to work
-	last     int64 // only the last bytes of what it said before; 0 = all
+	terminal bool  // forward the user's terminal
+	ports    bool  // forward the local ports that the task prints
+	last     int64 // replay only this many bytes of earlier output; 0 means all
 
-	unread func() // called when nobody reads its output any more, as after | head; nil: that ends this program
+	brokenPipe func() // called when the output's reader has gone, as after | head; if nil, SIGPIPE ends this process
 }
 
-// pipe tells when nobody reads any more.
-type pipe struct {
+// pipeWatcher reports when the reader of the output has gone.
+type pipeWatcher struct {
 	io.Writer
-	unread func()
+	brokenPipe func()
 }
 
-func (p pipe) Write(b []byte) (int, error) {
+func (p pipeWatcher) Write(b []byte) (int, error) {
 	n, err := p.Writer.Write(b)
 	if errors.Is(err, syscall.EPIPE) {
-		p.unread()
+		p.brokenPipe()
 	}
 	return n, err
 }
 
-// follow connects the user to a task until that has ended, or they let go of it.
-func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f following) (left bool, err error) {
+// follow connects the user to a task until it has ended, or the user detaches.
+func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f followOptions) (left bool, err error) {
 	ctx, end := context.WithCancel(ctx)
 	defer end()
 	x := client.Attachment{Streams: client.Streams{Out: a.Out, Err: a.Err}, Input: f.input, Last: f.last}
-	if f.unread != nil {
-		x.Out = pipe{a.Out, f.unread}
+	if f.brokenPipe != nil {
+		x.Out = pipeWatcher{a.Out, f.brokenPipe}
 	}
-	said := a.Err // what gpupool says
+	said := a.Err // for gpupool's own messages
 	if f.input {
 		x.In = a.In
 	}
 	var letGo atomic.Bool
 	if f.terminal {
-		back, err := a.lend(&x.Streams, f.last > 0, func() {
+		back, err := a.forwardTerminal(&x.Streams, f.last > 0, func() {
 			letGo.Store(true)
 			end()
 		})
@@ -235,12 +234,12 @@ func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f follo
 			return false, err
 		}
 		defer back()
-		said = raw{a.Err}
+		said = crlfWriter{a.Err}
 	}
 	x.Away = base.ReportOutage(said, id)
 	x.Again = func() { fmt.Fprintf(said, "task %d was interrupted and is restarting: see gpupool show %d\n", id, id) }
 	if f.ports {
-		x.Out = &addresses{said: said, ctx: ctx, api: api, id: id, to: x.Out}
+		x.Out = &autoForwarder{said: said, ctx: ctx, api: api, id: id, to: x.Out}
 	}
 	err = api.Attach(ctx, id, x)
 	return letGo.Load(), err

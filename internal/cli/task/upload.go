@@ -24,23 +24,23 @@ import (
 	"github.com/gpupool/gpupool/internal/site/parcel"
 )
 
-// cargo is the files of a folder that are sent with a task.
-type cargo struct {
+// uploadSet is the files of a directory that are sent with a task.
+type uploadSet struct {
 	dir   string
 	names []string
 	size  int64
-	large map[string]int64 // by what is at the top of the folder
+	large map[string]int64 // bytes by top-level entry
 }
 
-// load lists what is in a folder, but what git ignores there, and git's own.
-func load(dir string) (c cargo, err error) {
+// listUpload lists a directory, except for .git and what git ignores.
+func listUpload(dir string) (c uploadSet, err error) {
 	if c.dir, err = base.AbsolutePath(dir); err != nil {
 		return c, err
 	}
 	if info, err := os.Stat(c.dir); err != nil || !info.IsDir() {
 		return c, base.Usagef("--upload %s: expected a directory, such as . for the current one", dir)
 	}
-	top := c.dir // of the repository: its ignore files count too
+	top := c.dir // The repository's ignore files apply too.
 	for d := c.dir; d != filepath.Dir(d); d = filepath.Dir(d) {
 		if _, err := os.Stat(filepath.Join(d, ".git")); err == nil {
 			top = d
@@ -75,8 +75,8 @@ func load(dir string) (c cargo, err error) {
 	return c, err
 }
 
-// largest names what a folder has most of.
-func (c cargo) largest() string {
+// largest names the largest top-level entries.
+func (c uploadSet) largest() string {
 	names := slices.SortedFunc(maps.Keys(c.large), func(a, b string) int { return cmp.Or(cmp.Compare(c.large[b], c.large[a]), strings.Compare(a, b)) })
 	var out []string
 	for _, n := range names[:min(len(names), 3)] {
@@ -88,9 +88,9 @@ func (c cargo) largest() string {
 	return strings.Join(out, ", ")
 }
 
-// upload sends a folder, so that a task runs in a copy of it.
+// upload uploads a directory, so that the task runs in a copy of it.
 func (a *app) upload(ctx context.Context, api *client.Client, dir string, spec *apitype.TaskSpec) error {
-	c, err := load(dir)
+	c, err := listUpload(dir)
 	if err != nil {
 		return err
 	}
@@ -102,8 +102,8 @@ func (a *app) upload(ctx context.Context, api *client.Client, dir string, spec *
 		to.CloseWithError(errors.Join(err, z.Close()))
 	}()
 	name, err := api.Upload(ctx, from, c.size)
-	from.Close() //nolint:errcheck // whoever writes hears of it
-	bar.Finish() //nolint:errcheck // only a picture
+	from.Close() //nolint:errcheck // This stops the writer.
+	bar.Finish() //nolint:errcheck // The bar is only decoration.
 	if refused, is := errors.AsType[*client.Error](err); is && refused.Code == work.CodeLimit {
 		return fmt.Errorf("%s; the largest entries: %s. List files to exclude in .gitignore", refused.Detail, c.largest())
 	}
@@ -150,7 +150,7 @@ func (a *app) fetch(ctx context.Context, api *client.Client, id uint64, dir stri
 		fmt.Fprintf(a.Err, "skipped %s: it was modified locally\n", name)
 		return true
 	}}.Unpack(io.TeeReader(r, bar), dir)
-	bar.Finish() //nolint:errcheck // only a picture
+	bar.Finish() //nolint:errcheck // The bar is only decoration.
 	if err != nil {
 		return fmt.Errorf("after %d files: %w", n, err)
 	}

@@ -88,7 +88,7 @@ func (a *app) waitFor(ctx context.Context, api *client.Client, refs []base.TaskR
 				err = fmt.Errorf("%d tasks of array %d ended too long ago to know whether they succeeded", t.Size-len(tasks), t.Array)
 			}
 		} else {
-			tasks[0], err = a.ended(ctx, api, t)
+			tasks[0], err = a.awaitEnd(ctx, api, t)
 		}
 		if err != nil {
 			return nil, err

@@ -18,39 +18,39 @@ import (
 const onceRows = 40
 
 // Commands returns gpupool top.
-func Commands(a *base.Env) []*cobra.Command {
+func Commands(env *base.Env) []*cobra.Command {
 	var once bool
 	c := &cobra.Command{
 		Use: "top", Short: "Watch pools, GPUs, tasks, tenants and events live", Args: cobra.NoArgs,
 		Long: `A live view of pools, GPU allocations, tasks, tenants, events and the GPU memory of models. ? lists
 the keys and q quits. Tasks can be cancelled, parked, woken and held from the list. With --once, or
 without a terminal, it prints the first rows of each table and exits (-o json prints all rows).`,
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error { return watch(ctx, a, api, once) }),
+		RunE: env.Call(func(ctx context.Context, api *client.Client, _ []string) error { return watch(ctx, env, api, once) }),
 	}
 	c.Flags().BoolVar(&once, "once", false, "print one frame and exit")
 	return []*cobra.Command{c}
 }
 
-func watch(ctx context.Context, a *base.Env, api *client.Client, once bool) error {
+func watch(ctx context.Context, env *base.Env, api *client.Client, once bool) error {
 	self, err := api.Whoami(ctx)
 	if err != nil {
 		return err
 	}
 	o := Options{Source: server{api}, Server: api.Server(), Self: self,
-		Colour: bool(a.Colours()), Out: a.Out, In: a.In, Now: time.Now}
-	live := base.IsTerminal(a.In) && base.IsTerminal(a.Out) && os.Getenv("TERM") != "dumb"
-	if once || !live || a.Structured() {
-		if !once && !live && !a.Structured() {
-			fmt.Fprintln(a.Err, "no interactive terminal: printing one frame, as with --once")
+		Colour: bool(env.Colours()), Out: env.Out, In: env.In, Now: time.Now}
+	live := base.IsTerminal(env.In) && base.IsTerminal(env.Out) && os.Getenv("TERM") != "dumb"
+	if once || !live || env.Structured() {
+		if !once && !live && !env.Structured() {
+			fmt.Fprintln(env.Err, "no interactive terminal: printing one frame, as with --once")
 		}
 		s, err := o.Source.Look(ctx, Want{GPUs: true, Models: true})
 		if err != nil {
 			return err
 		}
-		if a.Structured() {
-			return a.Print(s, nil)
+		if env.Structured() {
+			return env.Print(s, nil)
 		}
-		return PrintOnce(a.Out, s, o, terminalWidth(a.Out), onceRows)
+		return PrintOnce(env.Out, s, o, terminalWidth(env.Out), onceRows)
 	}
 	return Run(ctx, o)
 }
