@@ -46,7 +46,8 @@ func main() { os.Exit(run()) }
 // run is every process that this binary can be.
 func run() int {
 	env := &base.Env{Version: release.Current(version), Out: os.Stdout, Err: os.Stderr, In: os.Stdin}
-	if args, ok := commands.Invoked(os.Args); ok { // sbatch, squeue and the others, by the name of a link
+	if args, ok := commands.Invoked(os.Args); ok {
+		// sbatch, squeue and the others; also the supervisor that runs inside their jobs (slurm/stepd).
 		return task.Slurm(context.Background(), env, args)
 	}
 	if len(os.Args) > 1 {

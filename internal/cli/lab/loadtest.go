@@ -70,6 +70,15 @@ and the exit code is 1 if the run is invalid. See docs/loadtest.md.`,
 	registerModelLoadFlags(f, &model)
 	f.BoolVar(&replay, "replay", false, "replay the model benchmark's workload, for 10m at 0.037 requests/s for each model by default")
 	f.StringVar(&scenario, "scenario", string(loadtest.Offline), "single-stream, multi-stream, server (default for a model) or offline")
+	registerLoadFlags(f, &o)
+	f.IntVar(&soak, "soak", 0, "submit and cancel this many tasks, and show the server's memory")
+	f.StringVar(&report, "report", "", "write an HTML report to this file")
+	base.Choices(c, "scenario", "single-stream", "multi-stream", "server", "offline")
+	base.Choices(c, "shapes", "plain", "training", "inference", "mixed")
+	return c
+}
+
+func registerLoadFlags(f *pflag.FlagSet, o *loadtest.Options) {
 	f.IntVar(&o.Clients, "clients", 64, "concurrent clients, in offline and --soak")
 	f.DurationVar(&o.Duration, "duration", time.Minute, "minimum duration of a run; MLPerf's rules ask for 10m")
 	f.IntVar(&o.Queries, "queries", 100, "minimum queries of a run; 662 for a model in server")
@@ -81,11 +90,6 @@ and the exit code is 1 if the run is invalid. See docs/loadtest.md.`,
 	f.StringVar(&o.Pool, "pool", "", "pool to submit to (default the first)")
 	f.BoolVar(&o.Run, "run", false, "run the tasks instead of holding them")
 	f.BoolVar(&o.Keep, "keep", false, "leave the tasks in the queue")
-	f.IntVar(&soak, "soak", 0, "submit and cancel this many tasks, and show the server's memory")
-	f.StringVar(&report, "report", "", "write an HTML report to this file")
-	base.Choices(c, "scenario", "single-stream", "multi-stream", "server", "offline")
-	base.Choices(c, "shapes", "plain", "training", "inference", "mixed")
-	return c
 }
 
 func (a *app) runLoad(ctx context.Context, o loadtest.Options, soak int, report string) error {

@@ -49,20 +49,7 @@ func (a *app) execWith(ctx context.Context, api *client.Client, l apitype.Lease,
 	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = a.In, a.Out, a.Err, time.Second
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: pgid} // Its children can then be killed with it.
 	if in := base.Terminal(a.In); in != nil {
-		fd := int(in.Fd())
-		switch front, err := unix.IoctlGetInt(fd, unix.TIOCGPGRP); {
-		case err != nil: // It is another session's terminal, and can be read like a file.
-		case front != unix.Getpgrp(): // Reading from the background would stop the command, which would keep its GPUs.
-			cmd.Stdin = nil
-		default:
-			// The command gets the keyboard. Ctrl-Z would stop it while it holds the GPUs and the terminal.
-			cmd.SysProcAttr.Foreground, cmd.SysProcAttr.Ctty = true, fd
-			signal.Ignore(syscall.SIGTSTP)
-			defer func() {
-				signal.Ignore(syscall.SIGTTOU)                     // Otherwise taking the terminal back stops this process.
-				unix.IoctlSetPointerInt(fd, unix.TIOCSPGRP, front) //nolint:errcheck // An error means that the terminal hung up.
-			}()
-		}
+		defer shareTerminal(cmd, int(in.Fd()))()
 	}
 	group := func(s syscall.Signal) { syscall.Kill(-pgid, s) } //nolint:errcheck // An error means that the group is gone.
 	defer group(syscall.SIGKILL)                               // Processes that the command left behind hold the GPUs too.
@@ -85,6 +72,23 @@ func (a *app) execWith(ctx context.Context, api *client.Client, l apitype.Lease,
 		code = 128 + int(by.Signal()) // as in a shell
 	}
 	return base.Exit(code)
+}
+
+// shareTerminal gives cmd the terminal if this process has it, and returns a function that takes it back.
+func shareTerminal(cmd *exec.Cmd, fd int) (takeBack func()) {
+	switch front, err := unix.IoctlGetInt(fd, unix.TIOCGPGRP); {
+	case err != nil: // It is another session's terminal, and can be read like a file.
+	case front != unix.Getpgrp(): // Reading from the background would stop the command, which would keep its GPUs.
+		cmd.Stdin = nil
+	default:
+		cmd.SysProcAttr.Foreground, cmd.SysProcAttr.Ctty = true, fd
+		signal.Ignore(syscall.SIGTSTP) // Ctrl-Z would stop the command while it holds the GPUs and the terminal.
+		return func() {
+			signal.Ignore(syscall.SIGTTOU)                     // Otherwise taking the terminal back stops this process.
+			unix.IoctlSetPointerInt(fd, unix.TIOCSPGRP, front) //nolint:errcheck // An error means that the terminal hung up.
+		}
+	}
+	return func() {}
 }
 
 // startWatchdog creates a process group that is killed when this process dies, since the lease is then no longer renewed.

@@ -102,30 +102,6 @@ func (a *app) showFailedMember(ctx context.Context, api *client.Client, t apityp
 	}
 }
 
-// warnBorrowed tells the user that a task that was just submitted may be preempted.
-func (a *app) warnBorrowed(t apitype.Task) {
-	if t.Borrowed != "" {
-		fmt.Fprintf(a.Err, "task %d: %s; it then restarts from the beginning or from its own checkpoint\n", t.ID, format.LocalTimes(t.Borrowed))
-	}
-}
-
-// warnBorrowedAtStart is warnBorrowed for a task that was queued first. It polls the brief list, which costs the server
-// least and holds no connection.
-func (a *app) warnBorrowedAtStart(ctx context.Context, api *client.Client, id uint64) {
-	for queued := true; queued; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(2 * time.Second):
-		}
-		tasks, err := client.All(api.Tasks(ctx, client.TaskQuery{IDs: []uint64{id}, States: []string{"queued"}, Brief: true}))
-		queued = err != nil || len(tasks) > 0
-	}
-	if t, err := api.Task(ctx, id); err == nil {
-		a.warnBorrowed(t)
-	}
-}
-
 // awaitEnd waits until a task has ended, also across an outage of the server.
 func (a *app) awaitEnd(ctx context.Context, api *client.Client, t apitype.Task) (apitype.Task, error) {
 	for !t.Terminal() {

@@ -2,10 +2,8 @@ package task
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -17,10 +15,8 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/base"
-	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/input"
-	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 // specFlags are the flags of run: the fields of a task file.
@@ -131,16 +127,21 @@ func (s *specFlags) read(c *cobra.Command, in io.Reader, command []string) (apit
 	if err := s.readBatch(&spec); err != nil {
 		return spec, err
 	}
-	if _, err := spec.Work(); err != nil { // Reject it before anything is sent.
-		return spec, base.Usage(s.locate(err))
+	return spec, s.check(spec)
+}
+
+// check rejects a task before anything is sent.
+func (s *specFlags) check(spec apitype.TaskSpec) error {
+	if _, err := spec.Work(); err != nil {
+		return base.Usage(s.locate(err))
 	}
 	if s.upload != "" && (spec.Dir != "" || spec.Image != "") {
-		return spec, base.Usagef("--upload sets the task's working directory: omit --dir and --image")
+		return base.Usagef("--upload sets the task's working directory: omit --dir and --image")
 	}
 	if s.retry < 0 {
-		return spec, base.Usagef("--retry %s is negative: expected a duration such as 10m", s.retry)
+		return base.Usagef("--retry %s is negative: expected a duration such as 10m", s.retry)
 	}
-	return spec, nil
+	return nil
 }
 
 // checkUTF8 rejects text that is not UTF-8, which JSON would alter.
@@ -188,18 +189,6 @@ func (s *specFlags) resolveDependencies(ctx context.Context, api *client.Client,
 	return nil
 }
 
-// warnMissingProgram warns if a queued task's program does not exist. That is no error, because it may be in the tasks' image
-// or be built in the meantime.
-func (a *app) warnMissingProgram(api *client.Client, spec apitype.TaskSpec) {
-	dir, err := os.Getwd()
-	if err != nil || !api.Here() || spec.Image != "" || spec.Dir != "" || spec.Shell != nil && spec.Shell.Upload != "" || len(spec.After)+len(spec.AfterAny)+len(spec.AfterFailure)+len(spec.AfterEach) > 0 {
-		return
-	}
-	if _, _, err := program.Find(spec.Command[0], dir, append(os.Environ(), spec.Env...)); err != nil {
-		fmt.Fprintf(a.Err, "warning: the task may fail to start: %s\n", err)
-	}
-}
-
 // parseDeadline converts a deadline as people write it for the API.
 func parseDeadline(text string, now time.Time) (string, error) {
 	if text == "" {
@@ -218,7 +207,7 @@ func parseDeadline(text string, now time.Time) (string, error) {
 func (a *app) runCmd() *cobra.Command {
 	var s specFlags
 	var detach bool
-	var here StreamFlags
+	var streams StreamFlags
 	c := &cobra.Command{
 		Use: "run [flags] COMMAND [ARG...]", Short: "Submit a command as a task and stream its output",
 		Long: `Queues a command and runs it when its GPUs are free. Output, exit code, signals and piped input
@@ -236,45 +225,10 @@ Flags before the command are gpupool's; those after it are passed to the command
   gpupool run -d --gpus 2..8 --on-resize restart --grace 2m torchrun train.py
   gpupool run -d --begin 22:00 --output-file train-%j.log --on-end ./notify.sh ./train.sh
   gpupool run -f job.yaml`,
-		RunE: func(c *cobra.Command, args []string) error {
-			spec, err := s.read(c, a.In, args)
-			if err != nil {
-				return err
-			}
-			a.warnOfDirectives(spec)
-			if spec.Array != "" && !detach {
-				return base.Usagef("an array cannot run in the foreground: use gpupool run -d --array %s, then gpupool wait and gpupool logs", spec.Array)
-			}
-			here.terminal = here.terminal || !detach && s.file == "" && spec.OutputFile+spec.ErrorFile == "" && wantsTerminal(a, spec.Command)
-			if err := here.read(a, &spec, detach, s.file == "-"); err != nil {
-				return err
-			}
-			api, err := a.Connect()
-			if err != nil {
-				return err
-			}
-			if err := s.resolveDependencies(c.Context(), api, &spec); err != nil {
-				return err
-			}
-			if s.upload != "" {
-				if err := a.upload(c.Context(), api, s.upload, &spec); err != nil {
-					return err
-				}
-			}
-			if api.Here() && spec.Image == "" && s.upload == "" {
-				spec.Scripts = scriptsOf(spec.Command, spec.Dir)
-			}
-			if !api.Here() && spec.Image == "" && spec.Shell == nil {
-				spec.Shell = homeHostShell(c.Context(), api)
-			}
-			if detach {
-				return a.runDetached(c.Context(), api, spec, &s)
-			}
-			return a.runAttached(c.Context(), api, spec, &s)
-		},
+		RunE: func(c *cobra.Command, args []string) error { return a.runCommand(c, args, &s, streams, detach) },
 	}
 	c.Flags().BoolVarP(&detach, "detach", "d", false, "run in the background and print the task ID")
-	here.Register(c)
+	streams.Register(c)
 	s.register(c)
 	c.Annotations = map[string]string{
 		base.MainFlags: "gpus detach name env image volume cpus memory max-runtime priority pool file",
@@ -291,68 +245,39 @@ Submission: label retry idempotency-key`,
 	return c
 }
 
-// runDetached submits a task and says how to follow it.
-func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.TaskSpec, s *specFlags) error {
-	t, err := a.submit(ctx, ctx, api, spec, s)
+func (a *app) runCommand(c *cobra.Command, args []string, s *specFlags, streams StreamFlags, detach bool) error {
+	spec, err := s.read(c, a.In, args)
 	if err != nil {
 		return err
 	}
-	a.warnMissingProgram(api, spec)
-	return a.Print(t, func(w io.Writer, _ bool) {
-		if !base.IsTerminal(w) { // a script wants the number alone
-			fmt.Fprintln(w, t.ID)
-			w = a.Err
-		}
-		fmt.Fprintln(w, submittedText(t))
-		if t.State != "queued" {
-			return
-		}
-		fmt.Fprintf(a.Err, "%s\n", format.LocalTimes(t.Reason.Message))
-		if t.WaitsUntil != nil {
-			fmt.Fprintf(a.Err, "it expires at %s if it is still queued behind other tenants; --ttl none disables that\n", format.Clock(*t.WaitsUntil, time.Now()))
-		}
-		fmt.Fprintf(a.Err, "follow it: gpupool show %d, gpupool logs -f %d\n", t.ID, t.ID)
-	})
-}
-
-// submittedText describes a task or an array that was just submitted.
-func submittedText(t apitype.Task) string {
-	if t.Array == 0 {
-		return fmt.Sprintf("task %d %s", t.ID, t.State)
+	a.warnOfDirectives(spec)
+	if spec.Array != "" && !detach {
+		return base.Usagef("an array cannot run in the foreground: use gpupool run -d --array %s, then gpupool wait and gpupool logs", spec.Array)
 	}
-	return fmt.Sprintf("tasks %d-%d queued (array %d of %d)", t.ID, t.ID+uint64(t.Size)-1, t.Array, t.Size)
-}
-
-// submit submits a task, and retries as --retry allows or until waiting ends.
-func (a *app) submit(ctx, waiting context.Context, api *client.Client, spec apitype.TaskSpec, s *specFlags) (apitype.Task, error) {
-	if spec.Shell == nil {
-		spec.Shell = LocalShell(api)
-	}
-	t, err := base.RetrySubmission(waiting, a.Env, s.key, s.retry, func(key string) (apitype.Task, error) {
-		t, err := api.Submit(ctx, spec, key)
-		if refused, is := errors.AsType[*client.Error](err); is && refused.Status == http.StatusUnprocessableEntity && spec.Scripts != nil {
-			spec.Scripts = nil // a server that was not restarted since an upgrade does not know the field
-			return api.Submit(ctx, spec, key)
-		}
-		return t, err
-	})
-	a.warnBorrowed(t)
-	return t, err
-}
-
-// Run submits a task that another command has put together, as run does.
-func Run(ctx context.Context, env *base.Env, api *client.Client, spec apitype.TaskSpec, streams StreamFlags, detach bool) error {
-	a := &app{env}
-	if err := streams.read(a, &spec, detach, false); err != nil {
+	streams.terminal = streams.terminal || !detach && s.file == "" && spec.OutputFile+spec.ErrorFile == "" && wantsTerminal(a, spec.Command)
+	if err := streams.read(a, &spec, detach, s.file == "-"); err != nil {
 		return err
 	}
-	if detach {
-		return a.runDetached(ctx, api, spec, &specFlags{})
+	api, err := a.Connect()
+	if err != nil {
+		return err
 	}
-	return a.runAttached(ctx, api, spec, &specFlags{})
-}
-
-// Submit is Run for a task that is neither followed nor printed.
-func Submit(ctx context.Context, env *base.Env, api *client.Client, spec apitype.TaskSpec) (apitype.Task, error) {
-	return (&app{env}).submit(ctx, ctx, api, spec, &specFlags{})
+	if err := s.resolveDependencies(c.Context(), api, &spec); err != nil {
+		return err
+	}
+	if s.upload != "" {
+		if err := a.upload(c.Context(), api, s.upload, &spec); err != nil {
+			return err
+		}
+	}
+	if api.Here() && spec.Image == "" && s.upload == "" {
+		spec.Scripts = scriptsOf(spec.Command, spec.Dir)
+	}
+	if !api.Here() && spec.Image == "" && spec.Shell == nil {
+		spec.Shell = homeHostShell(c.Context(), api)
+	}
+	if detach {
+		return a.runDetached(c.Context(), api, spec, s)
+	}
+	return a.runAttached(c.Context(), api, spec, s)
 }

@@ -1,0 +1,119 @@
+package task
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"time"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/site/program"
+)
+
+// Run submits a task that another command has put together, as run does.
+func Run(ctx context.Context, env *base.Env, api *client.Client, spec apitype.TaskSpec, streams StreamFlags, detach bool) error {
+	a := &app{env}
+	if err := streams.read(a, &spec, detach, false); err != nil {
+		return err
+	}
+	if detach {
+		return a.runDetached(ctx, api, spec, &specFlags{})
+	}
+	return a.runAttached(ctx, api, spec, &specFlags{})
+}
+
+// Submit is Run for a task that is neither followed nor printed.
+func Submit(ctx context.Context, env *base.Env, api *client.Client, spec apitype.TaskSpec) (apitype.Task, error) {
+	return (&app{env}).submit(ctx, ctx, api, spec, &specFlags{})
+}
+
+// submit submits a task, and retries as --retry allows or until waiting ends.
+func (a *app) submit(ctx, waiting context.Context, api *client.Client, spec apitype.TaskSpec, s *specFlags) (apitype.Task, error) {
+	if spec.Shell == nil {
+		spec.Shell = LocalShell(api)
+	}
+	t, err := base.RetrySubmission(waiting, a.Env, s.key, s.retry, func(key string) (apitype.Task, error) {
+		t, err := api.Submit(ctx, spec, key)
+		if refused, is := errors.AsType[*client.Error](err); is && refused.Status == http.StatusUnprocessableEntity && spec.Scripts != nil {
+			spec.Scripts = nil // a server that was not restarted since an upgrade does not know the field
+			return api.Submit(ctx, spec, key)
+		}
+		return t, err
+	})
+	a.warnBorrowed(t)
+	return t, err
+}
+
+// runDetached submits a task and says how to follow it.
+func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.TaskSpec, s *specFlags) error {
+	t, err := a.submit(ctx, ctx, api, spec, s)
+	if err != nil {
+		return err
+	}
+	a.warnMissingProgram(api, spec)
+	return a.Print(t, func(w io.Writer, _ bool) {
+		if !base.IsTerminal(w) { // a script wants the number alone
+			fmt.Fprintln(w, t.ID)
+			w = a.Err
+		}
+		fmt.Fprintln(w, submittedText(t))
+		if t.State != "queued" {
+			return
+		}
+		fmt.Fprintf(a.Err, "%s\n", format.LocalTimes(t.Reason.Message))
+		if t.WaitsUntil != nil {
+			fmt.Fprintf(a.Err, "it expires at %s if it is still queued behind other tenants; --ttl none disables that\n", format.Clock(*t.WaitsUntil, time.Now()))
+		}
+		fmt.Fprintf(a.Err, "follow it: gpupool show %d, gpupool logs -f %d\n", t.ID, t.ID)
+	})
+}
+
+// submittedText describes a task or an array that was just submitted.
+func submittedText(t apitype.Task) string {
+	if t.Array == 0 {
+		return fmt.Sprintf("task %d %s", t.ID, t.State)
+	}
+	return fmt.Sprintf("tasks %d-%d queued (array %d of %d)", t.ID, t.ID+uint64(t.Size)-1, t.Array, t.Size)
+}
+
+// warnMissingProgram warns if a queued task's program does not exist. That is no error, because it may be in the tasks' image
+// or be built in the meantime.
+func (a *app) warnMissingProgram(api *client.Client, spec apitype.TaskSpec) {
+	dir, err := os.Getwd()
+	if err != nil || !api.Here() || spec.Image != "" || spec.Dir != "" || spec.Shell != nil && spec.Shell.Upload != "" || len(spec.After)+len(spec.AfterAny)+len(spec.AfterFailure)+len(spec.AfterEach) > 0 {
+		return
+	}
+	if _, _, err := program.Find(spec.Command[0], dir, append(os.Environ(), spec.Env...)); err != nil {
+		fmt.Fprintf(a.Err, "warning: the task may fail to start: %s\n", err)
+	}
+}
+
+// warnBorrowed tells the user that a task that was just submitted may be preempted.
+func (a *app) warnBorrowed(t apitype.Task) {
+	if t.Borrowed != "" {
+		fmt.Fprintf(a.Err, "task %d: %s; it then restarts from the beginning or from its own checkpoint\n", t.ID, format.LocalTimes(t.Borrowed))
+	}
+}
+
+// warnBorrowedAtStart is warnBorrowed for a task that was queued first. It polls the brief list, which costs the server
+// least and holds no connection.
+func (a *app) warnBorrowedAtStart(ctx context.Context, api *client.Client, id uint64) {
+	for queued := true; queued; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(2 * time.Second):
+		}
+		tasks, err := client.All(api.Tasks(ctx, client.TaskQuery{IDs: []uint64{id}, States: []string{"queued"}, Brief: true}))
+		queued = err != nil || len(tasks) > 0
+	}
+	if t, err := api.Task(ctx, id); err == nil {
+		a.warnBorrowed(t)
+	}
+}
