@@ -12,7 +12,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/internal/cli/admin"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/doctor"
 	"github.com/gpupool/gpupool/internal/journal/bolt"
 	"github.com/gpupool/gpupool/internal/journal/redis"
@@ -112,7 +112,7 @@ func askServer(url, data string, trust client.TLS) func(context.Context) (string
 	if url == "" {
 		info, err := datadir.Find(data)
 		if _, none := os.Stat(datadir.Everyone); err != nil && none == nil { // this machine has one for all its users
-			info, err = datadir.Server{URL: base.DefaultServer, Socket: datadir.Everyone}, nil
+			info, err = datadir.Server{URL: cmdenv.DefaultServer, Socket: datadir.Everyone}, nil
 		}
 		if err != nil {
 			return nil

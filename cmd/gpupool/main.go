@@ -13,7 +13,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/cli"
 	"github.com/gpupool/gpupool/internal/cli/admin"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/lab"
 	"github.com/gpupool/gpupool/internal/cli/ray"
 	"github.com/gpupool/gpupool/internal/cli/report"
@@ -45,7 +45,7 @@ func main() { os.Exit(run()) }
 
 // run is every process that this binary can be.
 func run() int {
-	env := &base.Env{Version: release.Current(version), Out: os.Stdout, Err: os.Stderr, In: os.Stdin}
+	env := &cmdenv.Env{Version: release.Current(version), Out: os.Stdout, Err: os.Stderr, In: os.Stdin}
 	if args, ok := commands.Invoked(os.Args); ok {
 		// sbatch, squeue and the others; also the supervisor that runs inside their jobs (slurm/stepd).
 		return task.Slurm(context.Background(), env, args)
@@ -66,7 +66,7 @@ func run() int {
 }
 
 // commandLine runs one of gpupool's commands. The server is one of them: gpupool serve.
-func commandLine(env *base.Env) int {
+func commandLine(env *cmdenv.Env) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	host := admin.Host{Serve: serve, Journal: journalTool, Doctor: examine, Unlock: releaseMachine, EmptyMIG: emptyMIG, LeaveCluster: kubernetes.Leave}

@@ -1,5 +1,5 @@
 // Package cli is the command line's root: global flags, help and exit codes, over the commands that
-// are clients of the HTTP API. Those are in packages by subject, and share package base.
+// are clients of the HTTP API. Those are in packages by subject, and share package cmdenv.
 //
 // It links no scheduler, server, simulator or terminal UI: main adds the commands that need them.
 // A command costs one or a few calls; lists are fetched page by page.
@@ -15,7 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/internal/cli/access"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/lease"
 	"github.com/gpupool/gpupool/internal/cli/models"
 	"github.com/gpupool/gpupool/internal/cli/pool"
@@ -24,19 +24,19 @@ import (
 )
 
 // A Subject builds the top-level commands of one package.
-type Subject func(*base.Env) []*cobra.Command
+type Subject func(*cmdenv.Env) []*cobra.Command
 
 // subjects returns the client's own subjects and the others, the most used first.
 func subjects(others []Subject) []Subject {
 	return append([]Subject{task.Commands, pool.Commands, lease.Commands, models.Commands, access.Commands, ownCommands}, others...)
 }
 
-func ownCommands(env *base.Env) []*cobra.Command {
+func ownCommands(env *cmdenv.Env) []*cobra.Command {
 	return []*cobra.Command{completionCmd(env), versionCmd(env)}
 }
 
 // Main runs a command line and returns the exit code.
-func Main(ctx context.Context, env *base.Env, args []string, others ...Subject) int {
+func Main(ctx context.Context, env *cmdenv.Env, args []string, others ...Subject) int {
 	root := buildTree(env, others, args)
 	// Registering completions visits every flag of every command, a quarter of the start-up time.
 	if slices.Contains(args, cobra.ShellCompRequestCmd) || slices.Contains(args, cobra.ShellCompNoDescRequestCmd) {
@@ -48,8 +48,8 @@ func Main(ctx context.Context, env *base.Env, args []string, others ...Subject) 
 		return 0
 	}
 	err = suggestCommand(root, err)
-	code := base.ExitFailure
-	var coded *base.ExitError
+	code := cmdenv.ExitFailure
+	var coded *cmdenv.ExitError
 	var cfg *config.Error
 	switch {
 	case errors.As(err, &coded):
@@ -58,36 +58,36 @@ func Main(ctx context.Context, env *base.Env, args []string, others ...Subject) 
 			return code
 		}
 	case errors.As(err, &cfg):
-		code = base.ExitUsage
+		code = cmdenv.ExitUsage
 	}
 	if errors.Is(err, context.Canceled) {
 		fmt.Fprintln(env.Err, "gpupool: interrupted")
 		return 130
 	}
-	fmt.Fprintf(env.Err, "gpupool: %s\n", base.Message(err))
+	fmt.Fprintf(env.Err, "gpupool: %s\n", cmdenv.Message(err))
 	return code
 }
 
 // Root builds the whole tree of commands.
-func Root(env *base.Env, others ...Subject) *cobra.Command { return buildTree(env, others, nil) }
+func Root(env *cmdenv.Env, others ...Subject) *cobra.Command { return buildTree(env, others, nil) }
 
 // buildTree adds subjects to the root until it has the command that args begin with, or else all of
 // them. Building the rest would only delay the command.
-func buildTree(env *base.Env, others []Subject, args []string) *cobra.Command {
+func buildTree(env *cmdenv.Env, others []Subject, args []string) *cobra.Command {
 	root := rootCmd(env)
 	for _, commands := range subjects(others) {
 		root.AddCommand(commands(env)...)
-		if len(args) > 0 && base.Child(root, args[0]) != nil {
+		if len(args) > 0 && cmdenv.Child(root, args[0]) != nil {
 			break
 		}
 	}
 	addSynonyms(root)
-	base.NormalizeFlags(root)
+	cmdenv.NormalizeFlags(root)
 	usageArgs(root)
 	return root
 }
 
-func rootCmd(env *base.Env) *cobra.Command {
+func rootCmd(env *cmdenv.Env) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "gpupool",
 		Short: "GPU scheduler and model gateway",
@@ -112,13 +112,13 @@ func rootCmd(env *base.Env) *cobra.Command {
 	f.StringVar(&env.Flags.Data, "data", "", "data directory of the local server (default: $GPUPOOL_DATA, else ~/.local/share/gpupool)")
 	f.StringVarP(&env.Flags.Output, "output", "o", "table", "output format: table, wide, json or yaml")
 	f.BoolFunc("json", "same as -o json", func(string) error { env.Flags.Output = "json"; return nil })
-	base.Choices(root, "output", base.Outputs...)
+	cmdenv.Choices(root, "output", cmdenv.Outputs...)
 	root.PersistentPreRunE = func(*cobra.Command, []string) error { return env.CheckOutput() }
 
 	f.StringVar(&env.Flags.TLS.CA, "ca", "", "the same as $GPUPOOL_CA")
 	f.StringVar(&env.Flags.TLS.Cert, "cert", "", "the same as $GPUPOOL_CERT")
 	f.StringVar(&env.Flags.TLS.Key, "key", "", "the same as $GPUPOOL_KEY")
-	base.HideFlags(f, "ca", "cert", "key")
+	cmdenv.HideFlags(f, "ca", "cert", "key")
 	root.SetHelpFunc(func(c *cobra.Command, _ []string) {
 		if c.HasParent() {
 			commandHelp(env.Out, c)
@@ -137,7 +137,7 @@ func usageArgs(c *cobra.Command) {
 				if strings.Contains(err.Error(), " arg(s)") { // Cobra's message does not say which arguments it expects.
 					err = fmt.Errorf("expected %s, got %d argument(s)", c.UseLine(), len(args))
 				}
-				return base.Usagef("%w: see %s --help", err, c.CommandPath())
+				return cmdenv.Usagef("%w: see %s --help", err, c.CommandPath())
 			}
 			return nil
 		}
@@ -147,7 +147,7 @@ func usageArgs(c *cobra.Command) {
 	}
 }
 
-func versionCmd(env *base.Env) *cobra.Command {
+func versionCmd(env *cmdenv.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "version", Short: "Print the version", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {

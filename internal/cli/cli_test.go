@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 )
 
 func TestExitCodes(t *testing.T) {
@@ -61,7 +61,7 @@ func TestLeaseExecEnds(t *testing.T) {
 	began := time.Now()
 	code, out, errs := runApp(t.Context(), "--server", s.URL, "--token", "x", "lease", "run", "--lease-ttl", "10s", "--",
 		"sh", "-c", `trap "" TERM INT; sleep 200 & echo $$ $! > $HERE/new; mv $HERE/new $HERE/pids; wait; echo ran on`)
-	if code != base.ExitFailure || strings.Contains(out, "ran on") || !strings.Contains(errs, "lease 7 is lost") {
+	if code != cmdenv.ExitFailure || strings.Contains(out, "ran on") || !strings.Contains(errs, "lease 7 is lost") {
 		t.Errorf("exit code %d after %s: %s%s", code, time.Since(began), out, errs)
 	}
 	pids, err := os.ReadFile(filepath.Join(dir, "pids"))

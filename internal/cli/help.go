@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 )
 
 // helpWidth is the column at which help is wrapped.
@@ -23,7 +23,7 @@ func rootHelp(w io.Writer, root *cobra.Command) {
 	for _, s := range sections {
 		fmt.Fprintf(w, "\n%s:\n", s.title)
 		for name := range strings.FieldsSeq(s.commands) {
-			listCommands(w, base.Child(root, name))
+			listCommands(w, cmdenv.Child(root, name))
 		}
 	}
 	fmt.Fprintf(w, "\nGlobal flags:\n%s\nRun gpupool COMMAND --help for details and examples.\n", flagUsages(root.PersistentFlags()))
@@ -86,8 +86,8 @@ func flagGroupsOf(c *cobra.Command) (groups []flagGroup) {
 			groups = append(groups, flagGroup{title, flags})
 		}
 	}
-	add("Flags", strings.Fields(c.Annotations[base.MainFlags]))
-	for line := range strings.Lines(c.Annotations[base.FlagGroups]) {
+	add("Flags", strings.Fields(c.Annotations[cmdenv.MainFlags]))
+	for line := range strings.Lines(c.Annotations[cmdenv.FlagGroups]) {
 		title, names, _ := strings.Cut(line, ":")
 		add(title, strings.Fields(names))
 	}
@@ -138,16 +138,16 @@ func flagError(c *cobra.Command, err error) error {
 			name = "-" + long.GetSpecifiedName()[:1]
 		}
 		if here := foreignFlags()[name]; here != "" {
-			return base.Usagef("unknown flag %s: use %s, or see %s --help", name, here, c.CommandPath())
+			return cmdenv.Usagef("unknown flag %s: use %s, or see %s --help", name, here, c.CommandPath())
 		}
 	}
 	if bad, is := errors.AsType[*pflag.InvalidValueError](err); is && bad.GetFlag().Name == "retry" && c.Name() == "run" {
-		return base.Usagef("--retry takes a duration such as 10m, for which a submission to a full queue is repeated; got %q. To restart a task that fails, use --retries", bad.GetValue())
+		return cmdenv.Usagef("--retry takes a duration such as 10m, for which a submission to a full queue is repeated; got %q. To restart a task that fails, use --retries", bad.GetValue())
 	}
 	if long != nil {
 		if near := nearFlag(c, long.GetSpecifiedName()); near != "" {
-			return base.Usagef("unknown flag --%s: did you mean --%s? See %s --help", long.GetSpecifiedName(), near, c.CommandPath())
+			return cmdenv.Usagef("unknown flag --%s: did you mean --%s? See %s --help", long.GetSpecifiedName(), near, c.CommandPath())
 		}
 	}
-	return base.Usagef("%w: see %s --help", err, c.CommandPath())
+	return cmdenv.Usagef("%w: see %s --help", err, c.CommandPath())
 }

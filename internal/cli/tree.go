@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 )
 
 // sections list the top-level commands in the order in which help shows them.
@@ -41,23 +41,23 @@ func suggestCommand(root *cobra.Command, err error) error {
 	of = strings.TrimPrefix(strings.TrimPrefix(of, root.Name()), " ")
 	called := strings.TrimSpace(of + " " + name)
 	if here := foreignCommands()[called]; here != "" {
-		return base.Usagef("unknown command %q: try gpupool %s", called, here)
+		return cmdenv.Usagef("unknown command %q: try gpupool %s", called, here)
 	}
 	parent, _, e := root.Find(strings.Fields(of))
 	if e != nil {
 		return errors.Join(err, e)
 	}
 	if !parent.HasAvailableSubCommands() {
-		return base.Usagef("%s takes no %q: see %s --help", parent.CommandPath(), name, parent.CommandPath())
+		return cmdenv.Usagef("%s takes no %q: see %s --help", parent.CommandPath(), name, parent.CommandPath())
 	}
 	if near := parent.SuggestionsFor(name); len(near) > 0 {
-		return base.Usagef("unknown command %q: try %s %s", called, parent.CommandPath(), near[0])
+		return cmdenv.Usagef("unknown command %q: try %s %s", called, parent.CommandPath(), near[0])
 	}
-	return base.Usagef("unknown command %q: see %s --help", called, parent.CommandPath())
+	return cmdenv.Usagef("unknown command %q: see %s --help", called, parent.CommandPath())
 }
 
 // completionCmd prints what a shell needs to complete the commands.
-func completionCmd(env *base.Env) *cobra.Command {
+func completionCmd(env *cmdenv.Env) *cobra.Command {
 	var bare bool
 	c := &cobra.Command{
 		Use: "completion SHELL", Short: "Print a shell completion script for bash, fish or zsh",
@@ -66,7 +66,7 @@ func completionCmd(env *base.Env) *cobra.Command {
   gpupool completion zsh | sudo tee /usr/local/share/zsh/site-functions/_gpupool >/dev/null`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
-			return base.Usagef("unknown shell %q: use bash, fish, zsh or powershell", args[0])
+			return cmdenv.Usagef("unknown shell %q: use bash, fish, zsh or powershell", args[0])
 		},
 	}
 	for _, shell := range []string{"bash", "fish", "zsh", "powershell"} {
@@ -76,7 +76,7 @@ func completionCmd(env *base.Env) *cobra.Command {
 		})
 	}
 	c.PersistentFlags().BoolVar(&bare, "no-descriptions", false, "complete names only")
-	base.HideFlags(c.PersistentFlags(), "no-descriptions")
+	cmdenv.HideFlags(c.PersistentFlags(), "no-descriptions")
 	return c
 }
 
@@ -97,7 +97,7 @@ func writeCompletion(w io.Writer, root *cobra.Command, shell string, described b
 }
 
 // addSynonyms accepts the names that Slurm and Kubernetes users know for our commands and flags. Help mentions
-// them, unlike the names of earlier releases (see base.Hidden).
+// them, unlike the names of earlier releases (see cmdenv.Hidden).
 func addSynonyms(root *cobra.Command) {
 	const taskFilters = "partition=pool account=tenant"
 	for _, x := range []struct{ path, names, flags string }{
@@ -115,9 +115,9 @@ func addSynonyms(root *cobra.Command) {
 		{"task wake", "resume", ""},
 		{"task set", "", "time=max-runtime"},
 	} {
-		if c := base.Child(root, x.path); c != nil { // It is missing if its subject was not built.
+		if c := cmdenv.Child(root, x.path); c != nil { // It is missing if its subject was not built.
 			c.Aliases = append(c.Aliases, strings.Fields(x.names)...)
-			base.AcceptFlags(c, x.flags)
+			cmdenv.AcceptFlags(c, x.flags)
 		}
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/internal/cli/admin"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/lab"
 	"github.com/gpupool/gpupool/internal/cli/ray"
 	"github.com/gpupool/gpupool/internal/cli/report"
@@ -44,7 +44,7 @@ func TestTree(t *testing.T) {
 			look(sub)
 		}
 	}
-	look(Root(new(base.Env), others...))
+	look(Root(new(cmdenv.Env), others...))
 	t.Logf("%d commands", n)
 	for _, x := range []struct {
 		args []string
@@ -52,7 +52,7 @@ func TestTree(t *testing.T) {
 	}{
 		{[]string{"kill", "3"}, "try gpupool cancel"}, {[]string{"squeue"}, "try gpupool ps"}, {[]string{"lab", "nonsense"}, "see gpupool lab --help"}, {[]string{"ps", "x"}, `gpupool ps takes no "x"`},
 	} {
-		if code, _, errs := runApp(t.Context(), x.args...); code != base.ExitUsage || !strings.Contains(errs, x.want) {
+		if code, _, errs := runApp(t.Context(), x.args...); code != cmdenv.ExitUsage || !strings.Contains(errs, x.want) {
 			t.Errorf("%q: exit code %d, %s; want %s", x.args, code, errs, x.want)
 		}
 	}
@@ -67,7 +67,7 @@ var others = []Subject{top.Commands, ray.Commands, report.Commands, admin.Host{}
 
 func runApp(ctx context.Context, args ...string) (code int, out, errs string) {
 	var o, e bytes.Buffer
-	env := &base.Env{Version: "v1", Out: &o, Err: &e, In: strings.NewReader("")}
+	env := &cmdenv.Env{Version: "v1", Out: &o, Err: &e, In: strings.NewReader("")}
 	code = Main(ctx, env, append([]string{}, args...), others...) // Given nil, cobra would take the test's arguments.
 	return code, o.String(), e.String()
 }

@@ -15,7 +15,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
@@ -31,7 +31,7 @@ func (a *app) auditCmd() *cobra.Command {
 				return err
 			}
 			if asCSV && a.Structured() {
-				return base.Usagef("--csv and -o %s contradict each other: choose one", a.Flags.Output)
+				return cmdenv.Usagef("--csv and -o %s contradict each other: choose one", a.Flags.Output)
 			}
 			if asCSV {
 				return writeAuditCSV(a.Out, api.Audit(ctx, q))
@@ -53,7 +53,7 @@ func (a *app) auditCmd() *cobra.Command {
 	f.StringVar(&q.Tenant, "tenant", "", "only requests from this tenant")
 	f.StringVar(&q.By, "by", "", "only requests from this token or user ID (see gpupool tokens)")
 	f.BoolVar(&asCSV, "csv", false, "print CSV with a header")
-	base.HideFlags(f, "csv")
+	cmdenv.HideFlags(f, "csv")
 	return c
 }
 

@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/client"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/login"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
@@ -38,7 +38,7 @@ Commands then go to this server, unless one runs on this machine or you name ano
 func (a *app) loginServer(args []string, all login.Logins) (string, error) {
 	server := cmp.Or(strings.Join(args, ""), a.Flags.Server, os.Getenv("GPUPOOL_SERVER"), all.Current)
 	if server == "" || strings.HasPrefix(server, client.SocketPrefix) {
-		return "", base.Usagef("name the server, such as https://gpus.example.org:8470; on its own machine no login is needed")
+		return "", cmdenv.Usagef("name the server, such as https://gpus.example.org:8470; on its own machine no login is needed")
 	}
 	if !strings.Contains(server, "://") {
 		server = "https://" + server
@@ -59,7 +59,7 @@ func (a *app) logIn(ctx context.Context, args []string, paste bool) error {
 	trust := a.FindTLS(datadir.Server{CA: all.Servers[server].CA})
 	config, err := trust.Config()
 	if err != nil {
-		return base.Usage(err)
+		return cmdenv.Usage(err)
 	}
 	var l login.Login
 	if trust.CA != "" {
@@ -67,7 +67,7 @@ func (a *app) logIn(ctx context.Context, args []string, paste bool) error {
 	}
 	api, err := client.New(server, "", client.WithTLS(config), client.WithTokenSource(func(context.Context) (string, error) { return l.Token, nil }))
 	if err != nil {
-		return base.Usage(err)
+		return cmdenv.Usage(err)
 	}
 	if err := a.obtainToken(ctx, api, &l, paste); err != nil {
 		return err
@@ -98,7 +98,7 @@ func (a *app) obtainToken(ctx context.Context, api *client.Client, l *login.Logi
 	}
 	if !paste {
 		provider, err := api.LoginProvider(ctx)
-		if err != nil && !base.IsNotFound(err) { // An older server lacks the route.
+		if err != nil && !cmdenv.IsNotFound(err) { // An older server lacks the route.
 			return err
 		}
 		if provider.DeviceURL != "" {
@@ -109,14 +109,14 @@ func (a *app) obtainToken(ctx context.Context, api *client.Client, l *login.Logi
 		}
 	}
 	var pasted []byte
-	if base.IsTerminal(a.In) {
+	if cmdenv.IsTerminal(a.In) {
 		pasted, err = a.ReadHidden("Token (an admin creates one with gpupool tokens create): ")
 	} else {
 		pasted, err = io.ReadAll(io.LimitReader(a.In, 64<<10))
 	}
 	words := strings.Fields(string(pasted))
 	if err != nil || len(words) != 1 {
-		return errors.Join(base.Usagef("expected a token on standard input: one word such as gpk_…"), err)
+		return errors.Join(cmdenv.Usagef("expected a token on standard input: one word such as gpk_…"), err)
 	}
 	l.Token = words[0]
 	return nil

@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/client"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 )
 
 func (a *app) openCmd() *cobra.Command {
@@ -27,7 +27,7 @@ browser, prints the link.`,
 				return err
 			}
 			link := s.URL + "/#in=" + s.Token
-			if base.IsTerminal(a.Out) && browse(link) == nil {
+			if cmdenv.IsTerminal(a.Out) && browse(link) == nil {
 				fmt.Fprintf(a.Out, "opening %s in your browser\n", s.URL)
 				return nil
 			}

@@ -16,7 +16,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -32,7 +32,7 @@ func (a *app) quotaCmd() *cobra.Command {
   gpupool quota set vision --guarantee 4 --limit 8    4 guaranteed, and up to 4 more if free
   gpupool quota set vision --limit-model H100=2 --limit-cpus 64 --limit-memory 512GiB
   gpupool quota set vision --limit none`,
-		RunE: base.Query(a.Env, fetchTenants, a.tenantTable),
+		RunE: cmdenv.Query(a.Env, fetchTenants, a.tenantTable),
 	}
 	c.AddCommand(a.quotaSetCmd())
 	return c
@@ -43,12 +43,12 @@ func (a *app) quotaSetCmd() *cobra.Command {
 	flags := newQuotaFlags(c)
 	c.RunE = a.Call(func(ctx context.Context, api *client.Client, args []string) error {
 		if !anyChanged(c, "limit", "guarantee", "limit-model", "limit-cpus", "limit-memory", "max-waiting", "max-running", "weight") {
-			return base.Usagef("nothing to set: give --limit, --guarantee, --max-waiting, --max-running or --weight, or --limit-model, --limit-cpus or --limit-memory")
+			return cmdenv.Usagef("nothing to set: give --limit, --guarantee, --max-waiting, --max-running or --weight, or --limit-model, --limit-cpus or --limit-memory")
 		}
 		was, err := api.Tenant(ctx, args[0])
 		done := "updated"
 		switch {
-		case base.IsNotFound(err):
+		case cmdenv.IsNotFound(err):
 			done = "created"
 		case err != nil:
 			return err
@@ -126,7 +126,7 @@ func newQuotaFlags(c *cobra.Command) *quotaFlags {
 		flag := f.Lookup(name)
 		flag.Value = orNone{flag.Value}
 	}
-	base.AcceptFlags(c, "gpus=limit nominal-quota=guarantee max-queued=max-waiting max-jobs=max-running fairshare=weight cpus=limit-cpus memory=limit-memory")
+	cmdenv.AcceptFlags(c, "gpus=limit nominal-quota=guarantee max-queued=max-waiting max-jobs=max-running fairshare=weight cpus=limit-cpus memory=limit-memory")
 	return q
 }
 
@@ -161,7 +161,7 @@ func (q *quotaFlags) applyLimits(limits *apitype.Resources) (err error) {
 		limits.MemoryMiB = 0
 	case q.memory != "":
 		if limits.MemoryMiB, err = work.ParseMiB(q.memory); err != nil {
-			return base.Usagef("--limit-memory: %s", err)
+			return cmdenv.Usagef("--limit-memory: %s", err)
 		}
 	}
 	if limits.Models == nil {
@@ -174,7 +174,7 @@ func (q *quotaFlags) applyLimits(limits *apitype.Resources) (err error) {
 		}
 		n, err := strconv.ParseFloat(text, 64)
 		if err != nil || !(n >= 0 && n <= 1e6) {
-			return base.Usagef("--limit-model %s=%s: expected a number of GPUs or none, as in H100=2", model, text)
+			return cmdenv.Usagef("--limit-model %s=%s: expected a number of GPUs or none, as in H100=2", model, text)
 		}
 		limits.Models[model] = n
 	}
@@ -186,7 +186,7 @@ type orNone struct{ pflag.Value }
 
 // Set implements pflag.Value.
 func (f orNone) Set(text string) error {
-	if base.IsUnlimited(text) {
+	if cmdenv.IsUnlimited(text) {
 		text = "0"
 	}
 	if f.Value.Set(text) != nil {

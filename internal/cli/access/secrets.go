@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/client"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/input"
 )
 
@@ -51,7 +51,7 @@ lines or API responses.`,
 			}
 		})
 	})
-	c.AddCommand(set, base.RemoveCmd("NAME", "Delete a secret; running tasks keep its value", cobra.ExactArgs(1),
+	c.AddCommand(set, cmdenv.RemoveCmd("NAME", "Delete a secret; running tasks keep its value", cobra.ExactArgs(1),
 		a.onTenant(&tenant, func(ctx context.Context, api *client.Client, tenant string, args []string) error {
 			if err := api.DeleteSecret(ctx, tenant, args[0]); err != nil {
 				return err
@@ -71,7 +71,7 @@ func (a *app) onTenant(named *string, f func(ctx context.Context, api *client.Cl
 			case err != nil:
 				return err
 			case len(all) != 1:
-				return base.Usagef("there are %d tenants: choose one with --tenant", len(all))
+				return cmdenv.Usagef("there are %d tenants: choose one with --tenant", len(all))
 			}
 			tenant = all[0].Name
 		}
@@ -81,18 +81,18 @@ func (a *app) onTenant(named *string, f func(ctx context.Context, api *client.Cl
 
 // readSecret reads a value from standard input, on a terminal without showing it.
 func (a *app) readSecret(raw bool) (string, error) {
-	if base.IsTerminal(a.In) {
+	if cmdenv.IsTerminal(a.In) {
 		b, err := a.ReadHidden("value (not shown): ")
 		return string(b), err
 	}
 	const maxSecret = 64 << 10
 	b, err := input.ReadAll("standard input", a.In, maxSecret)
 	if err != nil {
-		return "", base.Usagef("cannot read the value: %w", err)
+		return "", cmdenv.Usagef("cannot read the value: %w", err)
 	}
 	if raw {
 		if !utf8.Valid(b) {
-			return "", base.Usagef("the value is not UTF-8 and cannot be sent unchanged: encode it, for example with base64")
+			return "", cmdenv.Usagef("the value is not UTF-8 and cannot be sent unchanged: encode it, for example with base64")
 		}
 		return string(b), nil
 	}
@@ -100,5 +100,5 @@ func (a *app) readSecret(raw bool) (string, error) {
 	if value != strings.TrimSpace(value) {
 		fmt.Fprintln(a.Err, "gpupool: warning: the value begins or ends with a space, which is kept")
 	}
-	return value, base.Usage(err)
+	return value, cmdenv.Usage(err)
 }

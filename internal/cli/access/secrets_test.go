@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 )
 
 func TestReadSecret(t *testing.T) {
@@ -20,7 +20,7 @@ func TestReadSecret(t *testing.T) {
 		{file: "p\xe4ss", raw: true},
 	} {
 		var errs bytes.Buffer
-		got, err := (&app{Env: &base.Env{In: strings.NewReader(x.file), Err: &errs}}).readSecret(x.raw)
+		got, err := (&app{Env: &cmdenv.Env{In: strings.NewReader(x.file), Err: &errs}}).readSecret(x.raw)
 		if got != x.want || (err != nil) != (x.want == "") || !strings.Contains(errs.String(), x.warning) {
 			t.Errorf("%q: got %q, %v and warning %q, want %q", x.file, got, err, errs.String(), x.want)
 		}

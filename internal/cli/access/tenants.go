@@ -14,28 +14,28 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
 // app holds the commands of this package.
-type app struct{ *base.Env }
+type app struct{ *cmdenv.Env }
 
 // Commands returns the commands about tenants and credentials.
-func Commands(env *base.Env) []*cobra.Command {
+func Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env}
 	secrets, tokens, tenants, audit := a.secretsCmd(), a.tokensCmd(), a.tenantsCmd(), a.auditCmd()
-	secrets.AddCommand(base.Hidden(base.SameAs(secrets, "list", cobra.NoArgs))...)
-	tokens.AddCommand(base.Hidden(base.SameAs(tokens, "list", cobra.NoArgs), a.revokeTokenAlias())...)
-	tenants.AddCommand(base.Hidden(a.tenantTokenAlias(), a.tenantRevokeAlias())...)
-	audit.AddCommand(base.Hidden(a.auditExportAlias())...)
+	secrets.AddCommand(cmdenv.Hidden(cmdenv.SameAs(secrets, "list", cobra.NoArgs))...)
+	tokens.AddCommand(cmdenv.Hidden(cmdenv.SameAs(tokens, "list", cobra.NoArgs), a.revokeTokenAlias())...)
+	tenants.AddCommand(cmdenv.Hidden(a.tenantTokenAlias(), a.tenantRevokeAlias())...)
+	audit.AddCommand(cmdenv.Hidden(a.auditExportAlias())...)
 	return []*cobra.Command{tenants, a.quotaCmd(), tokens, secrets, audit, a.loginCmd(), a.logoutCmd(), a.openCmd()}
 }
 
 func (a *app) tenantsCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use: "tenants", Short: "List, create, change or remove tenants", Args: cobra.NoArgs,
-		RunE: base.Query(a.Env, fetchTenants, a.tenantTable),
+		RunE: cmdenv.Query(a.Env, fetchTenants, a.tenantTable),
 	}
 	c.AddCommand(a.tenantSet("create", "Create a tenant and its first token", true), a.tenantSet("set", "Change a tenant's quotas or fair-share weight", false),
 		a.RemoveNamed("tenant", "TENANT", "Remove a tenant that has no unfinished tasks", (*client.Client).DeleteTenant))
@@ -81,7 +81,7 @@ func (a *app) tenantSet(name, short string, create bool) *cobra.Command {
 			was, err := api.Tenant(ctx, args[0])
 			known := err == nil
 			switch {
-			case err != nil && !base.IsNotFound(err):
+			case err != nil && !cmdenv.IsNotFound(err):
 				return err
 			case known && create:
 				return fmt.Errorf("tenant %s already exists: change it with gpupool tenants set, or add a token with gpupool tokens create --tenant %s", args[0], args[0])

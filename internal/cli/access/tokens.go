@@ -13,7 +13,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
@@ -25,11 +25,11 @@ func (a *app) tokensCmd() *cobra.Command {
   gpupool tokens create --role viewer --name dashboards
   gpupool tokens rotate 3f0a9c21d4 --overlap 2h
   gpupool tokens rotate admin`,
-		RunE: base.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.TokenInfo, error) {
+		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.TokenInfo, error) {
 			return api.Tokens(ctx)
 		}, a.tokenTable),
 	}
-	c.AddCommand(a.tokenCreate(), a.tokenRotate(), base.RemoveCmd("TOKEN...", "Revoke tokens", cobra.MinimumNArgs(1),
+	c.AddCommand(a.tokenCreate(), a.tokenRotate(), cmdenv.RemoveCmd("TOKEN...", "Revoke tokens", cobra.MinimumNArgs(1),
 		a.Call(func(ctx context.Context, api *client.Client, args []string) error {
 			for _, id := range args {
 				if err := api.RevokeToken(ctx, id); err != nil {
@@ -108,7 +108,7 @@ func (a *app) tokenCreate() *cobra.Command {
 			}
 		}
 		if f.Changed("models") && len(limits.Models) == 0 {
-			return base.Usagef("--models is empty: name the models, or leave it out to allow all")
+			return cmdenv.Usagef("--models is empty: name the models, or leave it out to allow all")
 		}
 		for _, name := range limits.Models {
 			if _, err := api.Model(ctx, name); err != nil {
@@ -125,7 +125,7 @@ func (a *app) tokenCreate() *cobra.Command {
 	f.StringVar(&spec.Name, "name", "", "name that says what the token is for")
 	f.BoolVar(&spec.ReadOnly, "read-only", false, "allow read requests only")
 	expiresFlag(c, &spec.ExpiresIn)
-	base.Choices(c, "role", "inference", "viewer", "tenant", "operator", "admin")
+	cmdenv.Choices(c, "role", "inference", "viewer", "tenant", "operator", "admin")
 	return c
 }
 
@@ -192,7 +192,7 @@ func expandDays(durations ...*string) error {
 		}
 		d, err := strconv.ParseFloat(n, 64)
 		if err != nil || d < 0 || d > 3650 {
-			return base.Usagef("invalid duration %q: expected a value such as 90d, 12h or never", *text)
+			return cmdenv.Usagef("invalid duration %q: expected a value such as 90d, 12h or never", *text)
 		}
 		*text = time.Duration(d * 24 * float64(time.Hour)).String()
 	}

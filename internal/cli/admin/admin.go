@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/doctor"
 )
 
@@ -31,20 +31,20 @@ type Host struct {
 
 // app holds the commands of this package.
 type app struct {
-	*base.Env
+	*cmdenv.Env
 	Host
 }
 
 // Commands returns the commands that work on the server's machine.
-func (h Host) Commands(env *base.Env) []*cobra.Command {
+func (h Host) Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env, h}
 	service, config, journal := a.serviceCmd(), a.configCmd(), a.journalCmd()
-	service.AddCommand(base.Hidden(base.Renamed(a.serviceCmd(), "remove", "uninstall"), a.serviceStatusAlias())...)
-	config.AddCommand(unlessFile(base.Hidden(
-		base.SameAs(config, "check FILE", cobra.ExactArgs(1)), base.SameAs(config, "example", cobra.NoArgs),
-		base.SameAs(config, "schema", cobra.NoArgs, "schema"), a.rulesAlias(config)))...)
-	journal.AddCommand(unlessFile(base.Hidden(
-		base.SameAs(journal, "verify [ADDRESS]", cobra.MaximumNArgs(1)),
-		base.SameAs(journal, "inspect [ADDRESS]", cobra.MaximumNArgs(1), "facts"), a.compactAlias()))...)
+	service.AddCommand(cmdenv.Hidden(cmdenv.Renamed(a.serviceCmd(), "remove", "uninstall"), a.serviceStatusAlias())...)
+	config.AddCommand(unlessFile(cmdenv.Hidden(
+		cmdenv.SameAs(config, "check FILE", cobra.ExactArgs(1)), cmdenv.SameAs(config, "example", cobra.NoArgs),
+		cmdenv.SameAs(config, "schema", cobra.NoArgs, "schema"), a.rulesAlias(config)))...)
+	journal.AddCommand(unlessFile(cmdenv.Hidden(
+		cmdenv.SameAs(journal, "verify [ADDRESS]", cobra.MaximumNArgs(1)),
+		cmdenv.SameAs(journal, "inspect [ADDRESS]", cobra.MaximumNArgs(1), "facts"), a.compactAlias()))...)
 	return []*cobra.Command{a.serveCmd(), a.doctorCmd(), service, config, a.backupCmd(), a.restoreCmd(), journal}
 }

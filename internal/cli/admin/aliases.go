@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/systemd"
 )
 
@@ -38,7 +38,7 @@ func unlessFile(aliases []*cobra.Command) []*cobra.Command {
 
 // rulesAlias also takes a configuration file, as it once read alerts.for from there.
 func (a *app) rulesAlias(config *cobra.Command) *cobra.Command {
-	c := base.SameAs(config, "rules [FILE]", cobra.MaximumNArgs(1), "rules")
+	c := cmdenv.SameAs(config, "rules [FILE]", cobra.MaximumNArgs(1), "rules")
 	c.PreRunE = func(_ *cobra.Command, args []string) (err error) {
 		if len(args) > 0 {
 			_, err = a.loadConfig(args[0])

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/client"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/doctor"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
@@ -67,7 +67,7 @@ Exit codes: 0 if no check fails (there may be warnings), 1 if one does, 2 for a 
 				}
 				fmt.Fprintf(a.Err, "wrote the hardware report to %s\n", reportFile)
 			}
-			return base.Exit(r.Exit())
+			return cmdenv.Exit(r.Exit())
 		},
 	}
 	s.add(c, "show skipped checks, and the details of each check")

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/server/config"
 )
 
@@ -74,7 +74,7 @@ stop the server first. Tasks keep running.`,
   gpupool journal export backup.journal`,
 		RunE: func(c *cobra.Command, args []string) error {
 			if look.Tail < 0 {
-				return base.Usagef("--tail %d is out of range: expected 0 or more", look.Tail)
+				return cmdenv.Usagef("--tail %d is out of range: expected 0 or more", look.Tail)
 			}
 			if facts || look.Follow || look.From > 0 || look.To > 0 || look.Tail > 0 {
 				look.Do = JournalInspect
@@ -106,7 +106,7 @@ stop the server first. Tasks keep running.`,
 	c.Flags().Uint64Var(&look.To, "to", 0, "print facts up to this record")
 	c.Flags().IntVar(&look.Tail, "tail", 0, "print only this many of the newest facts")
 	c.Flags().BoolVarP(&look.Follow, "follow", "f", false, "keep printing new facts of a shared journal")
-	base.HideFlags(c.Flags(), "from", "to", "tail", "follow")
+	cmdenv.HideFlags(c.Flags(), "from", "to", "tail", "follow")
 	return c
 }
 
@@ -121,7 +121,7 @@ func (a *app) runJournal(ctx context.Context, o JournalOptions, args []string, f
 	if o.Do == JournalExport || o.Do == JournalImport || o.Do == JournalBackup || o.Do == JournalRestore {
 		o.File, args = args[0], args[1:]
 	}
-	if o.Data, err = base.DataDir(cmp.Or(a.Flags.Data, o.Config.Server.Data)); err != nil {
+	if o.Data, err = cmdenv.DataDir(cmp.Or(a.Flags.Data, o.Config.Server.Data)); err != nil {
 		return err
 	}
 	switch {
@@ -162,8 +162,8 @@ Run it on the server's machine, as root or as the server's user.`,
 					fmt.Fprintf(w, "%s holds %d tasks, and the journal up to record %d\n", r.File, r.Tasks, r.Last)
 				})
 			}
-			if base.IsTerminal(a.Out) {
-				return base.Usagef("standard output is a terminal: redirect it, or name a file")
+			if cmdenv.IsTerminal(a.Out) {
+				return cmdenv.Usagef("standard output is a terminal: redirect it, or name a file")
 			}
 			return a.runJournal(c.Context(), o, args, file, nil)
 		},

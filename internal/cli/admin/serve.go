@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/models"
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/server/datadir"
@@ -51,11 +51,11 @@ func (s *serveFlags) options(c *cobra.Command, a *app) (ServeOptions, error) {
 	cfg.NVIDIA.Adopt, cfg.NVIDIA.Exclude = append(cfg.NVIDIA.Adopt, s.adopt...), append(cfg.NVIDIA.Exclude, s.exclude...)
 	if c.Flags().Changed("journal") {
 		if err := cfg.Check(); err != nil {
-			return ServeOptions{}, base.Usage(err)
+			return ServeOptions{}, cmdenv.Usage(err)
 		}
 	}
 	chosen := a.Flags.Data != "" || cfg.Server.Data != "" || os.Getenv("GPUPOOL_DATA") != ""
-	if cfg.Server.Data, err = base.DataDir(cmp.Or(a.Flags.Data, cfg.Server.Data)); err != nil {
+	if cfg.Server.Data, err = cmdenv.DataDir(cmp.Or(a.Flags.Data, cfg.Server.Data)); err != nil {
 		return ServeOptions{}, err
 	}
 	if cfg.Server.Socket == "" {
@@ -97,7 +97,7 @@ are reattached when it starts. SIGHUP reloads the tenants and models of the conf
 			o.Ready = func(url, data, hardware string) {
 				data, _ = filepath.Abs(data)
 				where := "" // for a command typed in another shell
-				if usual, err := base.DataDir(""); (err != nil || usual != data) && o.Config.Server.Socket != datadir.Everyone {
+				if usual, err := cmdenv.DataDir(""); (err != nil || usual != data) && o.Config.Server.Socket != datadir.Everyone {
 					where = "--data " + data + " "
 				}
 				if _, err := os.Stat(datadir.Everyone); err == nil && o.Config.Server.Socket != datadir.Everyone {

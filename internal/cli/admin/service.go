@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/doctor"
 	"github.com/gpupool/gpupool/internal/cli/systemd"
 	"github.com/gpupool/gpupool/internal/server/config"
@@ -31,7 +31,7 @@ type serviceFlags struct {
 }
 
 func (a *app) serviceCmd() *cobra.Command {
-	c := base.GroupCmd("service", "Install or remove the systemd service", a.asLines(a.serviceInstallCmd()), a.asLines(a.serviceRemoveCmd()))
+	c := cmdenv.GroupCmd("service", "Install or remove the systemd service", a.asLines(a.serviceInstallCmd()), a.asLines(a.serviceRemoveCmd()))
 	c.Long = `Installs gpupool as a systemd service that starts at boot and is restarted if it fails or hangs.
 Tasks keep running while it is stopped or upgraded. Check it with systemctl status gpupool.`
 	return c
@@ -51,7 +51,7 @@ func (s *serviceFlags) unit(a *app, was systemd.Unit) (systemd.Unit, error) {
 		Binary: exe, User: cmp.Or(s.user, was.User),
 		Data: cmp.Or(a.Flags.Data, was.Data, serviceData), Config: cmp.Or(s.config, was.Config, serviceConfig),
 	}
-	return u, base.Usage(u.Check())
+	return u, cmdenv.Usage(u.Check())
 }
 
 // serviceConfigFile returns the configuration file to use. It chooses the installed service's file and data directory if
@@ -189,7 +189,7 @@ func (a *app) install(ctx context.Context, s serviceFlags) error {
 func (a *app) serviceRemoveCmd() *cobra.Command {
 	var dryRun, cluster, preempt bool
 	var kubeconfig string
-	c := base.RemoveCmd("", "Stop the service and remove its unit", cobra.NoArgs, func(c *cobra.Command, _ []string) error {
+	c := cmdenv.RemoveCmd("", "Stop the service and remove its unit", cobra.NoArgs, func(c *cobra.Command, _ []string) error {
 		if cluster {
 			return a.leaveCluster(c.Context(), kubeconfig)
 		}

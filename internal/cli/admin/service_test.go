@@ -3,7 +3,7 @@ package admin
 import (
 	"testing"
 
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/systemd"
 	"github.com/gpupool/gpupool/internal/server/config"
 )
@@ -21,14 +21,14 @@ func TestServiceSettings(t *testing.T) {
 // TestServiceUpdated: an update without flags leaves the pool its user, journal and settings.
 func TestServiceUpdated(t *testing.T) {
 	was := systemd.Unit{User: "ada", Data: "/srv/gpupool", Config: "/etc/gpupool/mine.yaml"}
-	u, err := new(serviceFlags).unit((&app{Env: new(base.Env)}), was)
+	u, err := new(serviceFlags).unit((&app{Env: new(cmdenv.Env)}), was)
 	if u.Binary = ""; err != nil || u != was {
 		t.Errorf("%+v becomes %+v, %v", was, u, err)
 	}
-	if u, err := (&serviceFlags{user: "root"}).unit((&app{Env: new(base.Env)}), was); err != nil || u.User != "root" || u.Data != was.Data {
+	if u, err := (&serviceFlags{user: "root"}).unit((&app{Env: new(cmdenv.Env)}), was); err != nil || u.User != "root" || u.Data != was.Data {
 		t.Errorf("given back to root: %+v, %v", u, err)
 	}
-	if u, err := new(serviceFlags).unit((&app{Env: new(base.Env)}), systemd.Unit{}); err != nil || u.User != "" || u.Data != serviceData || u.Config != serviceConfig {
+	if u, err := new(serviceFlags).unit((&app{Env: new(cmdenv.Env)}), systemd.Unit{}); err != nil || u.User != "" || u.Data != serviceData || u.Config != serviceConfig {
 		t.Errorf("the first: %+v, %v", u, err)
 	}
 }
@@ -46,14 +46,14 @@ func TestOfService(t *testing.T) {
 		{data: "/other", file: was.Config, wantData: "/other", wantFile: was.Config},
 	} {
 		t.Setenv("GPUPOOL_DATA", x.env)
-		a := app{Env: &base.Env{Flags: base.GlobalFlags{Data: x.data}}}
+		a := app{Env: &cmdenv.Env{Flags: cmdenv.GlobalFlags{Data: x.data}}}
 		if file := a.serviceConfigFile(was, x.file); file != x.wantFile || a.Flags.Data != x.wantData {
 			t.Errorf("%+v: got %q and %q", x, a.Flags.Data, file)
 		}
 	}
 	t.Setenv("GPUPOOL_DATA", "")
 	for _, none := range []systemd.Unit{{}, {Data: "/not/there", Config: was.Config}} {
-		if a := (&app{Env: new(base.Env)}); a.serviceConfigFile(none, "") != "" || a.Flags.Data != "" {
+		if a := (&app{Env: new(cmdenv.Env)}); a.serviceConfigFile(none, "") != "" || a.Flags.Data != "" {
 			t.Errorf("%+v is taken for a service", none)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/input"
 	"github.com/gpupool/gpupool/internal/lab/assess"
@@ -76,7 +76,7 @@ docs/savings.md defines every figure and says what is not modelled.`,
 	f.StringVar(&s.Currency, "currency", s.Currency, "currency label for --price")
 	f.StringVar(&s.html, "report", "", "write an HTML report to this file")
 	s.registerLegacy(c)
-	base.NormalizeFlags(c)
+	cmdenv.NormalizeFlags(c)
 	for _, name := range []string{"prometheus", "since", "until", "step", "idle-below", "idle-for", "idle-after", "price", "currency"} {
 		_ = c.RegisterFlagCompletionFunc(name, cobra.NoFileCompletions)
 	}
@@ -89,7 +89,7 @@ func (s *assessFlags) registerLegacy(c *cobra.Command) {
 	f.Float64Var(&s.days, "days", 7, "the same as --since, in days")
 	f.StringVar(&s.until, "end", "", "the same as --until")
 	f.StringVar(&s.html, "html", "", "the same as --report")
-	base.HideFlags(f, "days", "end", "html")
+	cmdenv.HideFlags(f, "days", "end", "html")
 }
 
 // maxDays is the longest period that can be assessed.
@@ -98,15 +98,15 @@ const maxDays = 366
 func (s *assessFlags) check(c *cobra.Command) error {
 	switch {
 	case s.URL == "" && s.csv == "":
-		return base.Usagef("nothing to read: give --prometheus URL, or --csv FILE: see %s --help", c.CommandPath())
+		return cmdenv.Usagef("nothing to read: give --prometheus URL, or --csv FILE: see %s --help", c.CommandPath())
 	case s.URL != "" && s.csv != "":
-		return base.Usagef("give either --prometheus or --csv, not both")
+		return cmdenv.Usagef("give either --prometheus or --csv, not both")
 	case s.csv != "" && (s.TokenFile != "" || s.BasicFile != "" || s.CAFile != ""):
-		return base.Usagef("--token-file, --basic-auth-file and --ca-file apply to --prometheus, not to --csv")
+		return cmdenv.Usagef("--token-file, --basic-auth-file and --ca-file apply to --prometheus, not to --csv")
 	case !(s.days > 0 && s.days <= maxDays):
-		return base.Usagef("%g days is out of range: expected more than 0 and at most %d", s.days, maxDays)
+		return cmdenv.Usagef("%g days is out of range: expected more than 0 and at most %d", s.days, maxDays)
 	case c.Flags().Changed("days") && c.Flags().Changed("since"):
-		return base.Usagef("give either --since or --days, not both")
+		return cmdenv.Usagef("give either --since or --days, not both")
 	}
 	s.IdleBelow = s.below / 100
 	if s.csv == "" || c.Flags().Changed("until") || c.Flags().Changed("end") {
@@ -115,18 +115,18 @@ func (s *assessFlags) check(c *cobra.Command) error {
 	if s.until != "" {
 		at, err := input.ParseTime(s.until, time.UTC)
 		if err != nil || at.Year() <= 1970 {
-			return base.Usagef("--until: expected a time such as 2026-11-30T00:00:00Z, got %q", s.until)
+			return cmdenv.Usagef("--until: expected a time such as 2026-11-30T00:00:00Z, got %q", s.until)
 		}
 		s.To = at
 	}
 	if s.csv != "" && !c.Flags().Changed("step") {
 		s.Step = 0
 	} else if err := s.Options.Check(); err != nil {
-		return base.Usage(err)
+		return cmdenv.Usage(err)
 	}
 	if c.Flags().Changed("days") {
 		if s.To.IsZero() {
-			return base.Usagef("--days of a CSV file are counted from its end: give --end too")
+			return cmdenv.Usagef("--days of a CSV file are counted from its end: give --end too")
 		}
 		s.From = s.To.Add(-time.Duration(math.Round(s.days*86400)) * time.Second)
 		return nil
@@ -146,9 +146,9 @@ func (s *assessFlags) from() error {
 	d, err := work.ParseDuration(s.since)
 	switch {
 	case err != nil || d <= 0 || d > maxDays*24*time.Hour:
-		return base.Usagef("--since %s is out of range: expected a time, or more than 0 and at most %dd", s.since, maxDays)
+		return cmdenv.Usagef("--since %s is out of range: expected a time, or more than 0 and at most %dd", s.since, maxDays)
 	case s.To.IsZero():
-		return base.Usagef("--since %s of a CSV file is counted from its end: give --until too", s.since)
+		return cmdenv.Usagef("--since %s of a CSV file is counted from its end: give --until too", s.since)
 	}
 	s.From = s.To.Add(-d)
 	return nil

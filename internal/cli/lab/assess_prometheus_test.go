@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/cli"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/lab/assess"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
@@ -70,7 +70,7 @@ func startPrometheus(t *testing.T, openMetrics string) string {
 func assessed(t *testing.T, args ...string) (out, errs string, code int) {
 	t.Helper()
 	var o, e bytes.Buffer
-	a := &base.Env{Version: "v1", Out: &o, Err: &e, In: strings.NewReader("")}
+	a := &cmdenv.Env{Version: "v1", Out: &o, Err: &e, In: strings.NewReader("")}
 	code = cli.Main(t.Context(), a, append([]string{"assess"}, args...), Commands)
 	return o.String(), e.String(), code
 }
@@ -104,7 +104,7 @@ func TestAssessPrometheus(t *testing.T) {
 		_ = os.WriteFile(keep, b, 0o600)
 	}
 	// A time of which it has nothing.
-	if _, errs, code := assessed(t, "--prometheus", url, "--until", "2020-01-01T00:00:00Z"); code != base.ExitFailure || !strings.Contains(errs, "nothing of dcgm-exporter") || !strings.Contains(errs, "install dcgm-exporter") {
+	if _, errs, code := assessed(t, "--prometheus", url, "--until", "2020-01-01T00:00:00Z"); code != cmdenv.ExitFailure || !strings.Contains(errs, "nothing of dcgm-exporter") || !strings.Contains(errs, "install dcgm-exporter") {
 		t.Errorf("exit code %d: %s", code, errs)
 	}
 }

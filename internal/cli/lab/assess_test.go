@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/lab/assess"
 )
 
@@ -71,11 +71,11 @@ func TestAssessUsage(t *testing.T) {
 		{"--prometheus http://p --price -1", "a price of -1 is out of range"},
 		{"--prometheus http://p --until yesterday", "--until: expected a time"},
 	} {
-		if _, errs, code := assessed(t, strings.Fields(x.args)...); code != base.ExitUsage || !strings.Contains(errs, x.want) {
+		if _, errs, code := assessed(t, strings.Fields(x.args)...); code != cmdenv.ExitUsage || !strings.Contains(errs, x.want) {
 			t.Errorf("%q: exit code %d, %s; want %q", x.args, code, errs, x.want)
 		}
 	}
-	if _, errs, code := assessed(t, "--csv", "/nowhere/readings.csv"); code != base.ExitFailure || !strings.Contains(errs, "cannot be read") {
+	if _, errs, code := assessed(t, "--csv", "/nowhere/readings.csv"); code != cmdenv.ExitFailure || !strings.Contains(errs, "cannot be read") {
 		t.Errorf("exit code %d, %s", code, errs)
 	}
 }

@@ -10,14 +10,14 @@ import (
 	"github.com/spf13/cobra"
 
 	install "github.com/gpupool/gpupool/deploy/kubernetes"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/lab/bench"
 	"github.com/gpupool/gpupool/internal/lab/pods"
 )
 
 func (a *app) benchCmd() *cobra.Command {
-	c := base.GroupCmd("bench", "Benchmark gpupool against published policies and baselines",
+	c := cmdenv.GroupCmd("bench", "Benchmark gpupool against published policies and baselines",
 		a.benchPackingCmd(), a.benchMIGCmd(), a.benchQueueCmd(), a.benchElasticCmd(), a.benchModelsCmd(), a.benchEngineCmd(), a.benchKubernetesCmd())
 	c.Long = `Reproduces the experiments behind gpupool's figures: packing density, MIG rejection rate, queue wait
 and scheduling throughput. No server is needed. The results of packing, mig and queue are
@@ -46,10 +46,10 @@ Not measured: queueing, task completion, preemption, quotas, isolation, GPU memo
   gpupool lab bench packing --trace /data/openb --workload default --rules all --report out.html`,
 		PreRunE: func(*cobra.Command, []string) error {
 			if o.Trace == "" {
-				return base.Usagef("no trace: give --trace DIR, a directory with a node list and pod lists")
+				return cmdenv.Usagef("no trace: give --trace DIR, a directory with a node list and pod lists")
 			}
 			if o.Seeds < 1 || o.Seeds > maxBenchSeeds {
-				return base.Usagef("--seeds %d is out of range: expected 1 to %d", o.Seeds, maxBenchSeeds)
+				return cmdenv.Usagef("--seeds %d is out of range: expected 1 to %d", o.Seeds, maxBenchSeeds)
 			}
 			return nil
 		},
@@ -109,8 +109,8 @@ do besides placement.`,
 	f.IntVar(&o.Requests, "requests", 150_000, "measured requests per stream")
 	f.StringVar(&o.Mix, "mix", "balanced", "mix of slice sizes: "+strings.Join(migMixes(), ", "))
 	f.StringVar(&o.Model, "model", "H100-80GB", "GPU model with seven slices")
-	base.Choices(c, "mix", migMixes()...)
-	base.Choices(c, "model", sevenSlices()...)
+	cmdenv.Choices(c, "mix", migMixes()...)
+	cmdenv.Choices(c, "model", sevenSlices()...)
 	return c
 }
 
@@ -149,7 +149,7 @@ func sevenSlices() (out []string) {
 func positive(flags map[string]int) error {
 	for _, name := range slices.Sorted(maps.Keys(flags)) {
 		if flags[name] < 1 {
-			return base.Usagef("%s %d is out of range: expected 1 or more", name, flags[name])
+			return cmdenv.Usagef("%s %d is out of range: expected 1 or more", name, flags[name])
 		}
 	}
 	return nil
@@ -176,10 +176,10 @@ Not measured: a journal on disk, the API, real processes and real GPUs.`,
   gpupool lab bench queue --trace $TRACES --report queue.html`,
 		PreRunE: func(*cobra.Command, []string) error {
 			if o.Trace == "" {
-				return base.Usagef("no trace: give --trace PATH, for example --trace testdata/traces/itp")
+				return cmdenv.Usagef("no trace: give --trace PATH, for example --trace testdata/traces/itp")
 			}
 			if len(o.Demands) == 0 {
-				return base.Usagef("--demand is empty: expected shares of the cluster's GPUs, such as 0.7,0.85")
+				return cmdenv.Usagef("--demand is empty: expected shares of the cluster's GPUs, such as 0.7,0.85")
 			}
 			return nil
 		},
@@ -240,7 +240,7 @@ Not measured: real nodes, image pulls and container shutdown.`,
   gpupool lab bench kubernetes --nodes 100 --pods 600 --waiting 1000`,
 		PreRunE: func(*cobra.Command, []string) error {
 			if o.Nodes < 10 || o.Pods < 1 || o.Pods > 8*o.Nodes || o.Waiting < 0 {
-				return base.Usagef("invalid sizes (%d nodes, %d pods, %d queued): expected at least 10 nodes, and a GPU for each pod", o.Nodes, o.Pods, o.Waiting)
+				return cmdenv.Usagef("invalid sizes (%d nodes, %d pods, %d queued): expected at least 10 nodes, and a GPU for each pod", o.Nodes, o.Pods, o.Waiting)
 			}
 			program, err := os.Executable()
 			if err != nil {

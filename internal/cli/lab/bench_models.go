@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/lab/bench"
 	"github.com/gpupool/gpupool/internal/lab/serving"
 )
@@ -77,21 +77,21 @@ func (a *app) liveModels(ctx context.Context, l serving.Live, rates []float64, p
 	const maxRate = 1000
 	for _, rate := range rates {
 		if math.IsNaN(rate) || rate <= 0 || rate > maxRate {
-			return nil, base.Usagef("--rates: expected requests per second above 0 and at most %d, got %g", maxRate, rate)
+			return nil, cmdenv.Usagef("--rates: expected requests per second above 0 and at most %d, got %g", maxRate, rate)
 		}
 	}
 	if l.Long <= 0 {
-		return nil, base.Usagef("--for: expected a positive duration such as 1m, got %s", l.Long)
+		return nil, cmdenv.Usagef("--for: expected a positive duration such as 1m, got %s", l.Long)
 	}
 	server, err := exec.LookPath(l.Server)
 	if err != nil {
 		server, err = exec.LookPath("./" + l.Server)
 	}
 	if err != nil {
-		return nil, base.Usagef("cannot find the program %s: pass llama.cpp's llama-server with --engine (conda-forge and Homebrew have it as llama.cpp)", l.Server)
+		return nil, cmdenv.Usagef("cannot find the program %s: pass llama.cpp's llama-server with --engine (conda-forge and Homebrew have it as llama.cpp)", l.Server)
 	}
 	if _, err := os.Stat(l.Model); err != nil {
-		return nil, base.Usagef("cannot find the model %s: pass a GGUF file with --gguf, or run scripts/setup.sh models in a checkout", l.Model)
+		return nil, cmdenv.Usagef("cannot find the model %s: pass a GGUF file with --gguf, or run scripts/setup.sh models in a checkout", l.Model)
 	}
 	if l.Server, err = filepath.Abs(server); err != nil {
 		return nil, err

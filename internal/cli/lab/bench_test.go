@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/cli"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 )
 
 // benchDir is a folder of the packing experiment in which every rule comes to the same numbers.
@@ -34,7 +34,7 @@ func benchDir(t *testing.T) string {
 
 func runApp(ctx context.Context, args ...string) (code int, out, errs string) {
 	var o, e bytes.Buffer
-	env := &base.Env{Version: "v1", Out: &o, Err: &e, In: strings.NewReader("")}
+	env := &cmdenv.Env{Version: "v1", Out: &o, Err: &e, In: strings.NewReader("")}
 	code = cli.Main(ctx, env, append([]string{}, args...), Commands) // Given nil, cobra would take the test's arguments.
 	return code, o.String(), e.String()
 }

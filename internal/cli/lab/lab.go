@@ -12,21 +12,21 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/lab/bench"
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
 )
 
 // app holds the commands of this package.
-type app struct{ *base.Env }
+type app struct{ *cmdenv.Env }
 
 // Commands returns the commands that measure and simulate.
-func Commands(env *base.Env) []*cobra.Command {
+func Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env}
 	bench := a.benchCmd()
 	bench.AddCommand(a.benchSimulateCmd())
-	return append(base.Hidden(a.simulateCmd(), a.planCmd(), a.stormCmd(), bench), a.labCmd(), a.assessCmd(), a.loadtestCmd())
+	return append(cmdenv.Hidden(a.simulateCmd(), a.planCmd(), a.stormCmd(), bench), a.labCmd(), a.assessCmd(), a.loadtestCmd())
 }
 
 // finding is the result of a simulation, an experiment or an assessment.
@@ -66,7 +66,7 @@ func (a *app) measure(what, report string, progress *progressFunc, run func() (f
 	r, err := run()
 	_ = bar.Exit()
 	if unusable, ok := errors.AsType[*bench.OptionError](err); ok {
-		return base.Usage(unusable)
+		return cmdenv.Usage(unusable)
 	}
 	if err != nil {
 		return err
@@ -80,7 +80,7 @@ func (a *app) measure(what, report string, progress *progressFunc, run func() (f
 		return err
 	}
 	if verdict, ok := r.(interface{ Passed() bool }); ok && !verdict.Passed() {
-		return base.Exit(base.ExitFailure)
+		return cmdenv.Exit(cmdenv.ExitFailure)
 	}
 	return nil
 }

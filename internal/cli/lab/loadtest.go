@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/gpupool/gpupool/client"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/lab/loadtest"
 )
 
@@ -73,8 +73,8 @@ and the exit code is 1 if the run is invalid. See docs/loadtest.md.`,
 	registerLoadFlags(f, &o)
 	f.IntVar(&soak, "soak", 0, "submit and cancel this many tasks, and show the server's memory")
 	f.StringVar(&report, "report", "", "write an HTML report to this file")
-	base.Choices(c, "scenario", "single-stream", "multi-stream", "server", "offline")
-	base.Choices(c, "shapes", "plain", "training", "inference", "mixed")
+	cmdenv.Choices(c, "scenario", "single-stream", "multi-stream", "server", "offline")
+	cmdenv.Choices(c, "shapes", "plain", "training", "inference", "mixed")
 	return c
 }
 
@@ -112,17 +112,17 @@ func (a *app) runLoad(ctx context.Context, o loadtest.Options, soak int, report 
 func checkLoad(o loadtest.Options, soak int) error {
 	switch {
 	case !slices.Contains(loadtest.Scenarios(), o.Scenario):
-		return base.Usagef("unknown --scenario %s: use single-stream, multi-stream, server or offline", o.Scenario)
+		return cmdenv.Usagef("unknown --scenario %s: use single-stream, multi-stream, server or offline", o.Scenario)
 	case !slices.Contains([]string{"plain", "training", "inference", "mixed"}, o.Shapes):
-		return base.Usagef("unknown --shapes %s: use plain, training, inference or mixed", o.Shapes)
+		return cmdenv.Usagef("unknown --shapes %s: use plain, training, inference or mixed", o.Shapes)
 	case o.Clients < 1 || o.Clients > maxLoadClients:
-		return base.Usagef("--clients %d is out of range: expected 1 to %d", o.Clients, maxLoadClients)
+		return cmdenv.Usagef("--clients %d is out of range: expected 1 to %d", o.Clients, maxLoadClients)
 	case o.Duration <= 0 || o.Bound <= 0 || !(o.QPS >= 1e-3 && o.QPS <= 1e6):
-		return base.Usagef("expected a positive --duration and --bound, and a --qps from 0.001 to 1000000, got %s, %s and %g", o.Duration, o.Bound, o.QPS)
+		return cmdenv.Usagef("expected a positive --duration and --bound, and a --qps from 0.001 to 1000000, got %s, %s and %g", o.Duration, o.Bound, o.QPS)
 	case soak < 0:
-		return base.Usagef("--soak %d is out of range: expected 1 or more", soak)
+		return cmdenv.Usagef("--soak %d is out of range: expected 1 or more", soak)
 	case soak > 0 && (o.Run || o.Keep):
-		return base.Usagef("--soak cancels what it submits: leave out --run and --keep")
+		return cmdenv.Usagef("--soak cancels what it submits: leave out --run and --keep")
 	}
 	return positive(map[string]int{"--queries": o.Queries})
 }
@@ -161,7 +161,7 @@ func registerModelLoadFlags(f *pflag.FlagSet, o *loadtest.ModelOptions) {
 func rejectFlags(f *pflag.FlagSet, why string, names ...string) error {
 	for _, name := range names {
 		if f.Changed(name) {
-			return base.Usagef("--%s %s", name, why)
+			return cmdenv.Usagef("--%s %s", name, why)
 		}
 	}
 	return nil
@@ -178,13 +178,13 @@ func completeModelLoad(f *pflag.FlagSet, o *loadtest.ModelOptions) error {
 	}
 	switch {
 	case o.Model == "":
-		return base.Usagef("--model is empty: expected a name from gpupool models")
+		return cmdenv.Usagef("--model is empty: expected a name from gpupool models")
 	case o.Scenario != loadtest.Server && o.Scenario != loadtest.Offline:
-		return base.Usagef("--scenario %s is for task submission: with --model use server or offline", o.Scenario)
+		return cmdenv.Usagef("--scenario %s is for task submission: with --model use server or offline", o.Scenario)
 	case o.TTFT <= 0 || o.TPOT <= 0:
-		return base.Usagef("expected a positive --ttft and --tpot, got %s and %s", o.TTFT, o.TPOT)
+		return cmdenv.Usagef("expected a positive --ttft and --tpot, got %s and %s", o.TTFT, o.TPOT)
 	case o.PromptTokens < 1 || o.OutputTokens < 2 || max(o.PromptTokens, o.OutputTokens) > maxTokens:
-		return base.Usagef("expected --prompt-tokens from 1 and --output-tokens from 2, up to %d, got %d and %d", maxTokens, o.PromptTokens, o.OutputTokens)
+		return cmdenv.Usagef("expected --prompt-tokens from 1 and --output-tokens from 2, up to %d, got %d and %d", maxTokens, o.PromptTokens, o.OutputTokens)
 	case o.Scenario == loadtest.Offline:
 		if err := rejectFlags(f, "applies only to --scenario server", "qps", "ttft", "tpot"); err != nil {
 			return err
@@ -206,7 +206,7 @@ func (a *app) runModelLoad(ctx context.Context, f *pflag.FlagSet, o loadtest.Mod
 		run = loadtest.FindPeak
 	}
 	o.OnTrial = func(t loadtest.Trial) {
-		if base.IsTerminal(a.Err) {
+		if cmdenv.IsTerminal(a.Err) {
 			fmt.Fprint(a.Err, "\r\x1b[K") // Clear the progress bar.
 		}
 		fmt.Fprintln(a.Err, t)

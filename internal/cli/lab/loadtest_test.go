@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/lab/loadtest"
 )
 
@@ -13,7 +13,7 @@ func TestLoadtestRefuses(t *testing.T) {
 		"--queries 0", "--soak -1", "--soak 10 --keep", "--soak 10 --run", "more",
 		"--ttft 1s", "--output-tokens 5", "--model=", "--model m --scenario single-stream", "--model m --bound 1s", "--model m --soak 5", "--model m --tenant a", "--model m --tpot 0s",
 		"--model m --output-tokens 1", "--model m --prompt-tokens 0", "--model m --prompt-tokens 99999999999", "--model m --qps 0", "--model m --scenario offline --qps 1"} {
-		if code, _, errs := runApp(t.Context(), append([]string{"loadtest"}, strings.Fields(args)...)...); code != base.ExitUsage {
+		if code, _, errs := runApp(t.Context(), append([]string{"loadtest"}, strings.Fields(args)...)...); code != cmdenv.ExitUsage {
 			t.Errorf("loadtest %s: exit code %d, %s", args, code, errs)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/lab/sim"
 	"github.com/gpupool/gpupool/internal/lab/storm"
 	"github.com/gpupool/gpupool/internal/lab/workload"
@@ -32,17 +32,17 @@ func (s *simFlags) register(c *cobra.Command) {
 	f.DurationVar(&s.until, "until", 0, "stop after this much trace time, such as 48h")
 	f.Uint64Var(&s.seed, "seed", 1, "random seed, for --scale-load and the request shapes of itp+openb")
 	f.StringVar(&s.pods, "openb-pods", "", "openb pod list to use (default openb_pod_list_default.csv)")
-	base.NormalizeFlags(c)
+	cmdenv.NormalizeFlags(c)
 }
 
 // setup reads the trace and makes the cluster.
 func (s *simFlags) setup(path string, warnings io.Writer) (sim.Setup, string, error) {
 	var none sim.Setup
 	if s.load <= 0 || s.load > 1000 {
-		return none, "", base.Usagef("--scale-load %g is out of range: expected more than 0, 1 for the trace as it is", s.load)
+		return none, "", cmdenv.Usagef("--scale-load %g is out of range: expected more than 0, 1 for the trace as it is", s.load)
 	}
 	if s.until < 0 {
-		return none, "", base.Usagef("--until %s is negative", s.until)
+		return none, "", cmdenv.Usagef("--until %s is negative", s.until)
 	}
 	t, err := workload.Read(path, workload.Options{Seed: s.seed, OpenbPods: s.pods})
 	if err != nil {
@@ -61,14 +61,14 @@ func (s *simFlags) setup(path string, warnings io.Writer) (sim.Setup, string, er
 	}
 	cluster := cmp.Or(s.hosts, defaultCluster)
 	setup.Hosts, err = sim.ParseHosts(cluster)
-	return setup, cluster, base.Usage(err)
+	return setup, cluster, cmdenv.Usage(err)
 }
 
 const defaultCluster = "200x8xH100-80GB"
 
 // labCmd holds the experiments, which need no server.
 func (a *app) labCmd() *cobra.Command {
-	return base.GroupCmd("lab", "Simulate traces, plan capacity and run benchmarks, without a server", a.simulateCmd(), a.planCmd(), a.benchCmd(), a.stormCmd())
+	return cmdenv.GroupCmd("lab", "Simulate traces, plan capacity and run benchmarks, without a server", a.simulateCmd(), a.planCmd(), a.benchCmd(), a.stormCmd())
 }
 
 func (a *app) simulateCmd() *cobra.Command {
@@ -88,7 +88,7 @@ Slurm's accounting data works too:
   gpupool lab simulate --trace testdata/traces/itp+openb --report out.html`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if s.trace == "" {
-				return base.Usagef("no trace: give --trace PATH, for example --trace testdata/traces/itp")
+				return cmdenv.Usagef("no trace: give --trace PATH, for example --trace testdata/traces/itp")
 			}
 			setup, cluster, err := s.setup(s.trace, a.Err)
 			if err != nil {
@@ -162,7 +162,7 @@ Not simulated: real drivers, processes, disks and networks, and several servers 
 				return err
 			}
 			if o.Seeds > maxStormSeeds || o.Steps > maxStormSeeds {
-				return base.Usagef("expected at most %d seeds and steps, got %d and %d", maxStormSeeds, o.Seeds, o.Steps)
+				return cmdenv.Usagef("expected at most %d seeds and steps, got %d and %d", maxStormSeeds, o.Seeds, o.Steps)
 			}
 			var r *storm.Result
 			err := a.measure("storm", "", &o.Progress, func() (_ finding, err error) {
@@ -170,7 +170,7 @@ Not simulated: real drivers, processes, disks and networks, and several servers 
 				return r, err
 			})
 			if err == nil && r.Violations > 0 {
-				return base.Exit(base.ExitFailure)
+				return cmdenv.Exit(cmdenv.ExitFailure)
 			}
 			return err
 		},

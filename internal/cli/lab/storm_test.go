@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/lab/storm"
 )
 
@@ -28,7 +28,7 @@ func TestStorm(t *testing.T) {
 
 func TestStormRefuses(t *testing.T) {
 	for _, args := range []string{"--seeds 0", "--steps -1", "--seeds 100000000", "--seed -1", "more"} {
-		if code, _, errs := runApp(t.Context(), append([]string{"lab", "storm"}, strings.Fields(args)...)...); code != base.ExitUsage {
+		if code, _, errs := runApp(t.Context(), append([]string{"lab", "storm"}, strings.Fields(args)...)...); code != cmdenv.ExitUsage {
 			t.Errorf("storm %s: exit code %d, %s", args, code, errs)
 		}
 	}

@@ -15,7 +15,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/site/program"
 )
@@ -29,7 +29,7 @@ func (a *app) execWith(ctx context.Context, api *client.Client, l apitype.Lease,
 		bound, cancel := context.WithTimeout(alive, max(ttl/4, time.Second))
 		defer cancel()
 		if err := api.ReleaseLease(bound, l.ID, l.Epoch); err != nil {
-			fmt.Fprintf(a.Err, "gpupool: lease %d: %s\n", l.ID, base.Message(err))
+			fmt.Fprintf(a.Err, "gpupool: lease %d: %s\n", l.ID, cmdenv.Message(err))
 		}
 	}()
 	renew := func(ctx context.Context) error { return renewOnce(ctx, api, l) }
@@ -48,7 +48,7 @@ func (a *app) execWith(ctx context.Context, api *client.Client, l apitype.Lease,
 	cmd.Env = append(append(os.Environ(), devices...), fmt.Sprintf("GPUPOOL_TASK=%d", l.ID), fmt.Sprintf("GPUPOOL_EPOCH=%d", l.Epoch))
 	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = a.In, a.Out, a.Err, time.Second
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: pgid} // Its children can then be killed with it.
-	if in := base.Terminal(a.In); in != nil {
+	if in := cmdenv.Terminal(a.In); in != nil {
 		defer shareTerminal(cmd, int(in.Fd()))()
 	}
 	group := func(s syscall.Signal) { syscall.Kill(-pgid, s) } //nolint:errcheck // An error means that the group is gone.
@@ -71,7 +71,7 @@ func (a *app) execWith(ctx context.Context, api *client.Client, l apitype.Lease,
 	if by, is := cmd.ProcessState.Sys().(syscall.WaitStatus); is && by.Signaled() {
 		code = 128 + int(by.Signal()) // as in a shell
 	}
-	return base.Exit(code)
+	return cmdenv.Exit(code)
 }
 
 // shareTerminal gives cmd the terminal if this process has it, and returns a function that takes it back.
@@ -149,7 +149,7 @@ func supervise(ctx context.Context, ttl, grace time.Duration, sent time.Time, re
 			return cmp.Or(why, err)
 		case l := <-lost:
 			if why = l.why; !errors.Is(why, errPreempted) {
-				why = fmt.Errorf("%w: %s", errLost, base.Message(l.why))
+				why = fmt.Errorf("%w: %s", errLost, cmdenv.Message(l.why))
 			}
 			tell(syscall.SIGTERM)
 			force = time.After(time.Until(l.end))

@@ -17,23 +17,23 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // app holds the commands of this package.
-type app struct{ *base.Env }
+type app struct{ *cmdenv.Env }
 
 // Commands returns gpupool lease.
-func Commands(env *base.Env) []*cobra.Command {
+func Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env}
-	lease, exec := a.leaseCmd(), base.Renamed(a.leaseCmd(), "run", "exec")
+	lease, exec := a.leaseCmd(), cmdenv.Renamed(a.leaseCmd(), "run", "exec")
 	exec.Flags().SetInterspersed(true)
-	list := base.SameAs(lease, "list", cobra.NoArgs)
+	list := cmdenv.SameAs(lease, "list", cobra.NoArgs)
 	list.Aliases = []string{"ls"}
-	lease.AddCommand(base.Hidden(list, exec)...)
-	a.printWholeLease(base.Child(lease, "renew"))
+	lease.AddCommand(cmdenv.Hidden(list, exec)...)
+	a.printWholeLease(cmdenv.Child(lease, "renew"))
 	return []*cobra.Command{lease}
 }
 
@@ -45,7 +45,7 @@ renewed. Its epoch is a fencing token: it changes whenever the lease is granted 
 		Example: `  gpupool lease                                         list active leases
   gpupool lease run --gpus 1 docker run --gpus all …    hold one while a local command runs
   gpupool lease acquire --gpus 1 --lease-ttl 8h`,
-		RunE: base.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.Lease, error) {
+		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.Lease, error) {
 			return client.All(api.Leases(ctx))
 		}, leaseTable),
 	}
@@ -65,14 +65,14 @@ type leaseFlags struct {
 
 // read checks what was given, before anything is sent.
 func (s *leaseFlags) read() (err error) {
-	if s.Labels, err = base.WithLabels(nil, s.labels); err != nil {
+	if s.Labels, err = cmdenv.WithLabels(nil, s.labels); err != nil {
 		return err
 	}
 	if s.retry < 0 {
-		return base.Usagef("--retry %s is negative: expected a duration such as 10m", s.retry)
+		return cmdenv.Usagef("--retry %s is negative: expected a duration such as 10m", s.retry)
 	}
 	s.checked, err = s.Work()
-	return base.Usage(err)
+	return cmdenv.Usage(err)
 }
 
 func (s *leaseFlags) register(c *cobra.Command) {
@@ -94,12 +94,12 @@ func (s *leaseFlags) register(c *cobra.Command) {
 	f.BoolVar(&s.GivesBack, "gives-back", false, "make it preemptible, so that it may use borrowed GPUs; lease run sends the command SIGTERM")
 	f.StringVar(&s.Grace, "grace", "", "with --gives-back: time allowed to release it (default: --lease-ttl)")
 	f.BoolVar(&s.NoShare, "no-share", false, "never share its GPUs with other tasks")
-	base.RegisterLabels(c, &s.labels)
+	cmdenv.RegisterLabels(c, &s.labels)
 	f.DurationVar(&s.retry, "retry", 0, "if the queue is full, keep retrying the submission for this long")
 	f.StringVar(&s.key, "idempotency-key", "", "requests with the same key create only one lease")
-	base.NormalizeFlags(c)
-	c.Annotations = map[string]string{base.MainFlags: "gpus lease-ttl name pool priority"}
-	base.SchedulingChoices(c)
+	cmdenv.NormalizeFlags(c)
+	c.Annotations = map[string]string{cmdenv.MainFlags: "gpus lease-ttl name pool priority"}
+	cmdenv.SchedulingChoices(c)
 }
 
 func (a *app) leaseAcquire() *cobra.Command {
@@ -128,7 +128,7 @@ func (a *app) leaseAcquire() *cobra.Command {
 
 // acquire requests a lease and waits for it. An interrupt cancels the request.
 func (a *app) acquire(ctx context.Context, api *client.Client, s *leaseFlags, wait bool) (apitype.Lease, error) {
-	l, err := base.RetrySubmission(ctx, a.Env, s.key, s.retry, func(key string) (apitype.Lease, error) { return api.CreateLease(ctx, s.LeaseSpec, key) })
+	l, err := cmdenv.RetrySubmission(ctx, a.Env, s.key, s.retry, func(key string) (apitype.Lease, error) { return api.CreateLease(ctx, s.LeaseSpec, key) })
 	for told := false; err == nil && wait && (l.State == "queued" || l.State == "starting"); {
 		if l.State == "queued" && !told {
 			fmt.Fprintf(a.Err, "lease %d is queued: %s\n", l.ID, format.LocalTimes(l.Reason.Message))
@@ -138,9 +138,9 @@ func (a *app) acquire(ctx context.Context, api *client.Client, s *leaseFlags, wa
 		if s.Most > max(s.Members, 1) {
 			end = api.CancelArray
 		}
-		if l, err = base.RetryUnreachable(a.Err, id, func() (apitype.Lease, error) { return api.WaitLease(ctx, id, 30*time.Second) }); err != nil && ctx.Err() != nil {
+		if l, err = cmdenv.RetryUnreachable(a.Err, id, func() (apitype.Lease, error) { return api.WaitLease(ctx, id, 30*time.Second) }); err != nil && ctx.Err() != nil {
 			if _, e := end(context.WithoutCancel(ctx), id); e != nil {
-				fmt.Fprintf(a.Err, "gpupool: lease %d was not cancelled: %s\n", id, base.Message(e))
+				fmt.Fprintf(a.Err, "gpupool: lease %d was not cancelled: %s\n", id, cmdenv.Message(e))
 			}
 		}
 	}
@@ -173,7 +173,7 @@ func (a *app) leaseRun() *cobra.Command {
 			if err := s.read(); err != nil || s.Most <= 0 {
 				return err
 			}
-			return base.Usagef("lease run holds a single lease: omit --max-members, or use gpupool lease acquire")
+			return cmdenv.Usagef("lease run holds a single lease: omit --max-members, or use gpupool lease acquire")
 		},
 		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
 			l, err := a.acquire(ctx, api, &s, true)
@@ -205,7 +205,7 @@ Inside gpupool run or gpupool lease run, LEASE defaults to the program's own.`,
 			}
 		}
 		if args[0] == "" {
-			return base.Usagef("missing the lease ID: gpupool lease lists them")
+			return cmdenv.Usagef("missing the lease ID: gpupool lease lists them")
 		}
 		if c.Flags().Changed("load") {
 			h.Load = &load

@@ -14,7 +14,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 )
 
 // TestLeaseAttended: whatever renewals do, a program that will not end is killed before its
@@ -127,7 +127,7 @@ func TestLeaseServerLost(t *testing.T) {
 			}
 			return 200, `{"id":7,"state":"running"}`
 		})
-		a, s := &app{Env: &base.Env{Err: io.Discard}}, &leaseFlags{LeaseSpec: apitype.LeaseSpec{Most: 5}}
+		a, s := &app{Env: &cmdenv.Env{Err: io.Discard}}, &leaseFlags{LeaseSpec: apitype.LeaseSpec{Most: 5}}
 		if l, err := a.acquire(t.Context(), api, s, true); err != nil || l.State != "running" || time.Now().Before(back) {
 			t.Errorf("got %+v, %v", l, err)
 		}

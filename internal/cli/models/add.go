@@ -12,7 +12,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -61,7 +61,7 @@ of a command.`,
 func finishModelSpec(s *apitype.ModelSpec) error {
 	aliasPresets(s)
 	if err := s.CheckForm(); err != nil {
-		return base.Usagef("model %s: %s", s.Name, err)
+		return cmdenv.Usagef("model %s: %s", s.Name, err)
 	}
 	return nil
 }
@@ -141,7 +141,7 @@ A model that does not exist yet is added.`,
 		switch {
 		case badFlag != nil:
 			return badFlag
-		case base.IsNotFound(err) && (len(given.Command) > 0 || given.Base != ""):
+		case cmdenv.IsNotFound(err) && (len(given.Command) > 0 || given.Base != ""):
 			if err := finishModelSpec(&given); err != nil {
 				return err
 			}
@@ -175,7 +175,7 @@ func modelUpdate(flags *pflag.FlagSet, before apitype.Model, given apitype.Model
 	}
 	for _, name := range unset {
 		if name = strings.TrimLeft(name, "-"); !isSetting(name) {
-			return u, base.Usagef("--unset: expected the name of a flag of models set, such as for or ttl, got %q", name)
+			return u, cmdenv.Usagef("--unset: expected the name of a flag of models set, such as for or ttl, got %q", name)
 		}
 		u.Fields = append(u.Fields, modelField(name))
 	}
@@ -207,7 +207,7 @@ func modelUpdate(flags *pflag.FlagSet, before apitype.Model, given apitype.Model
 	u.Spec.Secrets = mergeEntries(old.Secrets, given.Secrets, work.SplitSecret)
 	u.Spec.SetParams, u.Spec.Presets = merged(old.SetParams, given.SetParams), mergedPresets(old.Presets, given.Presets)
 	if len(u.Fields) == 0 {
-		return u, base.Usagef("nothing to change: give a flag or a command")
+		return u, cmdenv.Usagef("nothing to change: give a flag or a command")
 	}
 	return u, nil
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
@@ -77,7 +77,7 @@ func (m *modelFlags) parse(args []string) (apitype.ModelSpec, error) {
 		s.StopCommand = []string{"sh", "-c", m.stopCommand}
 	}
 	for _, timeout := range []*string{&s.StartTimeout, &s.WaitTimeout, &s.StallTimeout} {
-		*timeout = base.APIDuration(*timeout)
+		*timeout = cmdenv.APIDuration(*timeout)
 	}
 	if s.TTL == "none" {
 		s.TTL = ""
@@ -85,7 +85,7 @@ func (m *modelFlags) parse(args []string) (apitype.ModelSpec, error) {
 	for _, text := range m.params {
 		key, value, ok := strings.Cut(text, "=")
 		if !ok {
-			return s, base.Usagef("--param: expected KEY=VALUE, such as temperature=0.7, got %q", text)
+			return s, cmdenv.Usagef("--param: expected KEY=VALUE, such as temperature=0.7, got %q", text)
 		}
 		s.SetParams = merged(s.SetParams, map[string]any{key: jsonOrText(value)})
 	}
@@ -93,7 +93,7 @@ func (m *modelFlags) parse(args []string) (apitype.ModelSpec, error) {
 		target, value, ok := strings.Cut(text, "=")
 		colon := strings.LastIndexByte(target, ':') // An alias may have colons, as in qwen:fast.
 		if !ok || colon < 1 {
-			return s, base.Usagef("--preset: expected ALIAS:KEY=VALUE, such as precise:temperature=0, got %q", text)
+			return s, cmdenv.Usagef("--preset: expected ALIAS:KEY=VALUE, such as precise:temperature=0, got %q", text)
 		}
 		s.Presets = mergedPresets(s.Presets, map[string]map[string]any{target[:colon]: {target[colon+1:]: jsonOrText(value)}})
 	}
@@ -135,12 +135,12 @@ func aliasPresets(s *apitype.ModelSpec) {
 // addArguments adds the name and the command, and what only the user's shell knows: its variables and directory.
 func addArguments(s *apitype.ModelSpec, args []string) (err error) {
 	s.Name, s.Command = args[0], slices.Clone(args[1:])
-	if s.Env, err = base.InheritEnv(s.Env); err != nil {
+	if s.Env, err = cmdenv.InheritEnv(s.Env); err != nil {
 		return err
 	}
 	dir, err := os.Getwd()
 	if err != nil {
-		return base.Usagef("cannot resolve relative paths: %w", err)
+		return cmdenv.Usagef("cannot resolve relative paths: %w", err)
 	}
 	ResolvePaths(s, dir)
 	return nil
@@ -149,7 +149,7 @@ func addArguments(s *apitype.ModelSpec, args []string) (err error) {
 // ResolvePaths makes a model's relative paths absolute, because its engine runs in another directory.
 func ResolvePaths(s *apitype.ModelSpec, dir string) {
 	absolute := func(path string) string {
-		if expanded, err := base.ExpandHome(path); err == nil {
+		if expanded, err := cmdenv.ExpandHome(path); err == nil {
 			path = expanded
 		}
 		if path == "" || filepath.IsAbs(path) {

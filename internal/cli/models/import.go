@@ -15,7 +15,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/cli/llamaswap"
 	"github.com/gpupool/gpupool/internal/input"
@@ -65,7 +65,7 @@ If a model cannot be imported, the others still are, and the exit code is 1.`,
 				return err
 			}
 			if slices.ContainsFunc(result.Models, func(m importedModel) bool { return m.Error != "" }) {
-				return base.Exit(base.ExitFailure)
+				return cmdenv.Exit(cmdenv.ExitFailure)
 			}
 			return nil
 		},
@@ -122,7 +122,7 @@ func (a *app) importModels(ctx context.Context, path string, flags importFlags) 
 func importDir(path, flag string) (string, error) {
 	if flag != "" {
 		if info, err := os.Stat(flag); err != nil || !info.IsDir() {
-			return "", base.Usagef("--dir %s is not a directory", flag)
+			return "", cmdenv.Usagef("--dir %s is not a directory", flag)
 		}
 		return filepath.Abs(flag)
 	}

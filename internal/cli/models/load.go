@@ -11,7 +11,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 )
 
 func (a *app) modelLoad() *cobra.Command {
@@ -106,7 +106,7 @@ func (a *app) modelUnload() *cobra.Command {
 model stays defined, and its next request starts it again.`,
 		RunE: a.Call(func(ctx context.Context, api *client.Client, names []string) error {
 			if all == (len(names) > 0) {
-				return base.Usagef("expected either the names of models or --all")
+				return cmdenv.Usagef("expected either the names of models or --all")
 			}
 			return a.unloadModels(ctx, api, names, detach)
 		}),

@@ -16,15 +16,15 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
 // app holds the commands of this package.
-type app struct{ *base.Env }
+type app struct{ *cmdenv.Env }
 
 // Commands returns gpupool models.
-func Commands(env *base.Env) []*cobra.Command { return []*cobra.Command{(&app{env}).modelsCmd()} }
+func Commands(env *cmdenv.Env) []*cobra.Command { return []*cobra.Command{(&app{env}).modelsCmd()} }
 
 func (a *app) modelsCmd() *cobra.Command {
 	c := &cobra.Command{
@@ -49,7 +49,7 @@ unless -o wide is given.`,
 					rows = append(rows, []string{m.ID, stateOf(m), places(m), fmt.Sprint(m.Running), fmt.Sprint(m.Waiting), total(m), memoryOf(m, list.GPUs), switchOf(m, list.GPUs), cmp.Or(reasonOf(m), "–")})
 				}
 				format.Table(w, []string{"MODEL", "STATE", "TASKS", "ANSWERING", "WAITING", "TOKENS", "GPU MEMORY", "NEXT SWITCH", "REASON"}, rows)
-				if !wide && !base.IsTerminal(a.Out) { // Scripts read one model a line from standard output.
+				if !wide && !cmdenv.IsTerminal(a.Out) { // Scripts read one model a line from standard output.
 					w = a.Err
 				}
 				showWarmUp(w, list.Data)
@@ -126,13 +126,13 @@ func (a *app) address(api *client.Client) string {
 	if s, err := a.FindServer(); err == nil && s.URL != "" {
 		return s.URL
 	}
-	return cmp.Or(strings.TrimSuffix(api.Server(), "/"), base.DefaultServer)
+	return cmp.Or(strings.TrimSuffix(api.Server(), "/"), cmdenv.DefaultServer)
 }
 
 func (a *app) modelShow() *cobra.Command {
 	return &cobra.Command{
 		Use: "show NAME", Short: "Show a model's state, definition and usage", Args: cobra.ExactArgs(1),
-		RunE: base.Query(a.Env, func(ctx context.Context, api *client.Client, args []string) (apitype.Model, error) {
+		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, args []string) (apitype.Model, error) {
 			return api.Model(ctx, args[0])
 		}, showModel),
 	}

@@ -13,7 +13,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 	"github.com/gpupool/gpupool/internal/models/engine"
@@ -27,8 +27,8 @@ var hubModel = lazyregexp.New(`^(?:(?:https://)?(?:huggingface|hf)\.co/)?(\w[\w.
 // modelSource returns the hub ID or the absolute path that a word names, and a name for that model. The
 // source is "" if the word is no model, but perhaps a program.
 func modelSource(word string) (source, name string) {
-	path, _ := base.ExpandHome(word) // A word that it cannot expand is no path.
-	info, err := os.Stat(path)       //nolint:gosec // The user names a file of their own.
+	path, _ := cmdenv.ExpandHome(word) // A word that it cannot expand is no path.
+	info, err := os.Stat(path)         //nolint:gosec // The user names a file of their own.
 	switch id := hubModel().FindStringSubmatch(word); {
 	case filepath.Ext(word) == ".gguf", err == nil && info.IsDir() && (isLocalPath(word, path) || filepath.IsAbs(path)):
 		path, _ = filepath.Abs(path)
@@ -96,7 +96,7 @@ func (s sourceAdder) chooseEngine(gguf bool) (engine.Kind, error) {
 	}
 	if wanted := s.spec.Engine; wanted != "" {
 		if !slices.Contains(suited, wanted) {
-			return engine.Kind{}, base.Usagef("--engine: expected %s for this model's format, got %s", strings.Join(suited, " or "), wanted)
+			return engine.Kind{}, cmdenv.Usagef("--engine: expected %s for this model's format, got %s", strings.Join(suited, " or "), wanted)
 		}
 		suited, advice = []string{wanted}, "install it, or leave out --engine"
 	}

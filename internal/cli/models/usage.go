@@ -13,7 +13,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
@@ -27,7 +27,7 @@ The format may be csv too.`,
   gpupool models usage --by key,model -o csv`,
 		PersistentPreRunE: func(*cobra.Command, []string) error { // in place of the root's, which refuses csv
 			if i := slices.IndexFunc(by, func(s string) bool { return s != "key" && s != "tenant" && s != "model" }); i >= 0 {
-				return base.Usagef("--by: expected key, tenant or model, got %q", by[i])
+				return cmdenv.Usagef("--by: expected key, tenant or model, got %q", by[i])
 			}
 			if a.Flags.Output == "csv" {
 				return nil

@@ -12,7 +12,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -33,27 +33,27 @@ it starts. Booked GPUs that stay unused are released. Without GPUS, lists all bo
 	f.StringVar(&spec.Pool, "pool", "", "pool to book in (default: the first)")
 	f.StringVar(&spec.Tenant, "tenant", "", "tenant to book for (admins only)")
 	f.StringVar(&gpus, "gpus", "", "number of GPUs, in place of the argument")
-	base.NormalizeFlags(c)
+	cmdenv.NormalizeFlags(c)
 	c.RunE = a.Call(func(ctx context.Context, api *client.Client, args []string) error {
 		if gpus != "" {
 			args = append(args, gpus)
 		}
 		if len(args) > 1 {
-			return base.Usagef("give the number of GPUs once: as an argument or with --gpus")
+			return cmdenv.Usagef("give the number of GPUs once: as an argument or with --gpus")
 		}
 		if len(args) == 0 {
 			if spec != (apitype.BookingSpec{}) {
-				return base.Usagef("missing the number of GPUs, for example: gpupool book 8 --from 'Thu 9:00' --for 8h")
+				return cmdenv.Usagef("missing the number of GPUs, for example: gpupool book 8 --from 'Thu 9:00' --for 8h")
 			}
 			return a.listBookings(ctx, api)
 		}
 		return a.book(ctx, api, args[0], spec)
 	})
-	c.AddCommand(base.RemoveCmd("BOOKING...", "Cancel bookings", cobra.MinimumNArgs(1), a.Call(func(ctx context.Context, api *client.Client, args []string) error {
+	c.AddCommand(cmdenv.RemoveCmd("BOOKING...", "Cancel bookings", cobra.MinimumNArgs(1), a.Call(func(ctx context.Context, api *client.Client, args []string) error {
 		for _, text := range args {
 			id, err := strconv.ParseUint(text, 10, 63)
 			if err != nil {
-				return base.Usagef("invalid booking %q: expected its ID, as listed by gpupool book", text)
+				return cmdenv.Usagef("invalid booking %q: expected its ID, as listed by gpupool book", text)
 			}
 			if err := api.Unbook(ctx, id); err != nil {
 				return err
@@ -66,15 +66,15 @@ it starts. Booked GPUs that stay unused are released. Without GPUS, lists all bo
 
 func (a *app) book(ctx context.Context, api *client.Client, gpus string, spec apitype.BookingSpec) (err error) {
 	if spec.GPUs, err = strconv.Atoi(gpus); err != nil || spec.GPUs < 1 {
-		return base.Usagef("invalid number of GPUs %q; example: gpupool book 8 --from 'Thu 9:00' --for 8h", gpus)
+		return cmdenv.Usagef("invalid number of GPUs %q; example: gpupool book 8 --from 'Thu 9:00' --for 8h", gpus)
 	}
 	if spec.For == "" {
-		return base.Usagef("missing the duration, for example: gpupool book %s --for 8h", gpus)
+		return cmdenv.Usagef("missing the duration, for example: gpupool book %s --for 8h", gpus)
 	}
 	if spec.From != "" {
-		at, err := base.ParseFutureTime(spec.From, time.Now())
+		at, err := cmdenv.ParseFutureTime(spec.From, time.Now())
 		if err != nil {
-			return base.Usagef("--from %w", err)
+			return cmdenv.Usagef("--from %w", err)
 		}
 		spec.From = at.Format(time.RFC3339)
 	}

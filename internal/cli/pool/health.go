@@ -11,7 +11,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
@@ -69,7 +69,7 @@ func (a *app) applyAction(ctx context.Context, api *client.Client, names []strin
 		}
 		if err != nil {
 			failed = true
-			fmt.Fprintf(a.Err, "gpupool: %s\n", base.Message(err))
+			fmt.Fprintf(a.Err, "gpupool: %s\n", cmdenv.Message(err))
 			continue
 		}
 		done = append(done, g)
@@ -87,7 +87,7 @@ func (a *app) applyAction(ctx context.Context, api *client.Client, names []strin
 		}
 	})
 	if err == nil && failed {
-		return base.Exit(base.ExitFailure)
+		return cmdenv.Exit(cmdenv.ExitFailure)
 	}
 	return err
 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -38,13 +38,13 @@ A pool that moves tasks too often falls back to static until its mode is set aga
 		Example: "  gpupool pools set default --mode dynamic",
 		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
 			if mode == "" {
-				return base.Usagef("nothing to set: give --mode %s", strings.Join(modes(), "|"))
+				return cmdenv.Usagef("nothing to set: give --mode %s", strings.Join(modes(), "|"))
 			}
 			return a.setMode(ctx, api, args[0], mode)
 		}),
 	}
 	c.Flags().StringVar(&mode, "mode", "", strings.Join(modes(), ", "))
-	base.Choices(c, "mode", modes()...)
+	cmdenv.Choices(c, "mode", modes()...)
 	return c
 }
 

@@ -13,18 +13,18 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
 // app holds the commands of this package.
-type app struct{ *base.Env }
+type app struct{ *cmdenv.Env }
 
 // Commands returns the commands about GPUs, hosts and pools.
-func Commands(env *base.Env) []*cobra.Command {
+func Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env}
 	pools := a.poolsCmd()
-	pools.AddCommand(base.Hidden(a.setModeAlias(), a.shadowAlias(), a.lendingAlias())...)
+	pools.AddCommand(cmdenv.Hidden(a.setModeAlias(), a.shadowAlias(), a.lendingAlias())...)
 	return []*cobra.Command{a.gpusCmd(), a.hostsCmd(), pools, a.bookCmd(), a.rolloutCmd()}
 }
 
@@ -37,14 +37,14 @@ names, and a dot is free. A whole GPU is a solid bar, and shares fill the bar in
 
 With -o wide, CAN lists what each GPU supports, and the lines below the table say why it lacks
 the rest. See docs/nvidia.md for capabilities and health states.`,
-		RunE: base.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.GPU, error) {
+		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.GPU, error) {
 			return client.All(api.GPUs(ctx, q))
 		}, gpuTable),
 	}
 	c.Flags().StringVar(&q.Host, "host", "", "only GPUs of this host")
 	c.Flags().StringVar(&q.Pool, "pool", "", "only GPUs of this pool")
 	c.Flags().StringVar(&q.Health, "health", "", "only GPUs with this health: "+strings.Join(healthStates, ", "))
-	base.Choices(c, "health", healthStates...)
+	cmdenv.Choices(c, "health", healthStates...)
 	c.AddCommand(a.cordonCmd(), a.drainCmd(), a.uncordonCmd())
 	return c
 }
@@ -82,7 +82,7 @@ func gpuTable(w io.Writer, gpus []apitype.GPU, wide bool) {
 func (a *app) hostsCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use: "hosts", Short: "List hosts with their free GPUs, CPUs and memory", Args: cobra.NoArgs,
-		RunE: base.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.Host, error) {
+		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.Host, error) {
 			return client.All(api.Hosts(ctx))
 		}, hostTable),
 	}
@@ -106,7 +106,7 @@ func hostTable(w io.Writer, hosts []apitype.Host, _ bool) {
 func (a *app) poolsCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use: "pools", Short: "List pools, or change one", Args: cobra.NoArgs,
-		RunE: base.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.Pool, error) {
+		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.Pool, error) {
 			return api.Pools(ctx)
 		}, a.poolTable),
 	}

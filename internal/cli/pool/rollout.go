@@ -9,7 +9,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -17,19 +17,19 @@ import (
 func (a *app) rolloutCmd() *cobra.Command {
 	status := &cobra.Command{
 		Use: "status", Short: "Show the running rollout, else the last one", Args: cobra.NoArgs,
-		RunE: base.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) (apitype.Rollout, error) {
+		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) (apitype.Rollout, error) {
 			return api.Rollout(ctx)
 		}, rolloutText),
 	}
 	var keep bool
 	stop := &cobra.Command{
 		Use: "stop", Short: "Stop the rollout and roll back its changes", Args: cobra.NoArgs,
-		RunE: base.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) (apitype.Rollout, error) {
+		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) (apitype.Rollout, error) {
 			return api.StopRollout(ctx, keep)
 		}, rolloutText),
 	}
 	stop.Flags().BoolVar(&keep, "keep", false, "keep the modes that it has set")
-	c := base.GroupCmd("rollout", "Change pool modes in stages, with automatic rollback", a.rolloutStartCmd(), status, stop)
+	c := cmdenv.GroupCmd("rollout", "Change pool modes in stages, with automatic rollback", a.rolloutStartCmd(), status, stop)
 	c.Long = `Changes the mode of pools, or of tenants in one pool, one at a time. Each step is measured for a
 baseline period in the old mode and a trial period in the new one. If tasks wait longer or fail
 more often than allowed, or the pool's guard falls back to static, every change is rolled back.
@@ -49,15 +49,15 @@ func (a *app) rolloutStartCmd() *cobra.Command {
 				spec.Pools = append(spec.Pools, pool)
 			}
 			if len(spec.Pools) == 0 {
-				return base.Usagef("a rollout needs pools: give --pools a,b, or --pool a with --tenants x,y")
+				return cmdenv.Usagef("a rollout needs pools: give --pools a,b, or --pool a with --tenants x,y")
 			}
 			_, err := work.ParseDuration(spec.Step)
 			if err != nil {
-				return base.Usagef("invalid --step %q: expected a duration such as 1h", spec.Step)
+				return cmdenv.Usagef("invalid --step %q: expected a duration such as 1h", spec.Step)
 			}
 			return nil
 		},
-		RunE: base.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) (apitype.Rollout, error) {
+		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) (apitype.Rollout, error) {
 			return api.StartRollout(ctx, spec)
 		}, rolloutText),
 	}
@@ -69,7 +69,7 @@ func (a *app) rolloutStartCmd() *cobra.Command {
 	f.StringVar(&spec.Step, "step", "1h", "length of each baseline and each trial")
 	f.Float64Var(&spec.MaxWaitRatio, "max-wait-ratio", 1.2, "allowed mean wait, as a multiple of the baseline's, plus 10 s")
 	f.Float64Var(&spec.MaxMoreFailures, "max-more-failures", 0.05, "allowed increase of the failure rate, from 0 to 1")
-	base.Choices(c, "to", "dynamic", "shadow")
+	cmdenv.Choices(c, "to", "dynamic", "shadow")
 	return c
 }
 

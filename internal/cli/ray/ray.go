@@ -19,20 +19,20 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/cli/task"
 	"github.com/gpupool/gpupool/internal/ray"
 )
 
 // app holds the commands of this package.
-type app struct{ *base.Env }
+type app struct{ *cmdenv.Env }
 
 // Commands returns gpupool ray.
-func Commands(env *base.Env) []*cobra.Command { return []*cobra.Command{(&app{env}).rayCmd()} }
+func Commands(env *cmdenv.Env) []*cobra.Command { return []*cobra.Command{(&app{env}).rayCmd()} }
 
 func (a *app) rayCmd() *cobra.Command {
-	c := base.GroupCmd("ray", "Run Ray clusters that autoscale on the pool's GPUs", a.rayRun(), a.rayUp(), a.rayStatus(), a.rayDown(), a.rayAttach(), a.rayHead(), a.rayWorker())
+	c := cmdenv.GroupCmd("ray", "Run Ray clusters that autoscale on the pool's GPUs", a.rayRun(), a.rayUp(), a.rayStatus(), a.rayDown(), a.rayAttach(), a.rayHead(), a.rayWorker())
 	c.Long = `A Ray cluster on the pool's GPUs. The head uses no GPU. Workers start as tasks when Ray needs GPUs,
 and stop when they are idle or preempted, after which Ray reschedules their work.
 Ray must be installed in your script's environment: pip install ray.`
@@ -66,7 +66,7 @@ func (r *rayFlags) register(c *cobra.Command) {
 	c.PreRunE = func(*cobra.Command, []string) error { return r.check() }
 	c.Flags().AddFlagSet(f)
 	c.Flags().SetInterspersed(false) // Flags after the command are the command's.
-	base.SchedulingChoices(c)
+	cmdenv.SchedulingChoices(c)
 }
 
 // registerStart adds the flags of run and attach, which do not go to the head.
@@ -82,13 +82,13 @@ func (r *rayFlags) check() error {
 	_, err := w.Work()
 	switch {
 	case err != nil:
-		return base.Usage(err)
+		return cmdenv.Usage(err)
 	case r.Name == "":
-		return base.Usagef("a cluster needs a name")
+		return cmdenv.Usagef("a cluster needs a name")
 	case r.Least < 0 || r.Most < 0 || r.Most > 0 && r.Least > r.Most:
-		return base.Usagef("invalid --min %d and --max %d: expected 0 <= min <= max", r.Least, r.Most)
+		return cmdenv.Usagef("invalid --min %d and --max %d: expected 0 <= min <= max", r.Least, r.Most)
 	case r.Idle < time.Second || r.Grace < time.Second:
-		return base.Usagef("--idle %s and --grace %s: expected at least 1s for each", r.Idle, r.Grace)
+		return cmdenv.Usagef("--idle %s and --grace %s: expected at least 1s for each", r.Idle, r.Grace)
 	}
 	return nil
 }
@@ -156,7 +156,7 @@ func (a *app) rayStart(ctx context.Context, r *rayFlags, address string, command
 	}
 	if r.Worker.Image != "" {
 		if r.detach {
-			return base.Usagef("--detach cannot be used with --image, because the head runs in this process")
+			return cmdenv.Usagef("--detach cannot be used with --image, because the head runs in this process")
 		}
 		x := ray.Cluster{API: api, ID: rayID(), Options: r.Options, Address: address, Command: command, Here: format.LocalTimes, In: a.In, Out: a.Out, Err: a.Err}
 		return exitWith(x.Run(ctx))
@@ -371,5 +371,5 @@ func exitWith(code int, err error) error {
 	if code == 0 {
 		return err
 	}
-	return &base.ExitError{Code: code, Err: err}
+	return &cmdenv.ExitError{Code: code, Err: err}
 }

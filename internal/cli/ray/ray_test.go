@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/cli"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/task"
 	"github.com/gpupool/gpupool/internal/ray"
 )
@@ -29,7 +29,7 @@ func TestRayFlags(t *testing.T) {
 		{[]string{"up", "--name", "", "x", "y"}, "expected gpupool ray up [flags] [NAME], got 2 argument"},
 	} {
 		t.Setenv("GPUPOOL_DATA", t.TempDir())
-		if code, _, errs := runApp(t.Context(), append([]string{"ray"}, x.args...)...); code != base.ExitUsage || !strings.Contains(errs, x.want) {
+		if code, _, errs := runApp(t.Context(), append([]string{"ray"}, x.args...)...); code != cmdenv.ExitUsage || !strings.Contains(errs, x.want) {
 			t.Errorf("%q: exit code %d, %s; want %s", x.args, code, errs, x.want)
 		}
 	}
@@ -37,7 +37,7 @@ func TestRayFlags(t *testing.T) {
 
 func runApp(ctx context.Context, args ...string) (code int, out, errs string) {
 	var o, e bytes.Buffer
-	env := &base.Env{Version: "v1", Out: &o, Err: &e, In: strings.NewReader("")}
+	env := &cmdenv.Env{Version: "v1", Out: &o, Err: &e, In: strings.NewReader("")}
 	code = cli.Main(ctx, env, append([]string{}, args...), Commands) // Given nil, cobra would take the test's arguments.
 	return code, o.String(), e.String()
 }
@@ -63,7 +63,7 @@ func TestOwnNames(t *testing.T) {
 	defer s.Close()
 	for command, want := range map[string]string{"cancel train": "you have no task named", "ray down train": "you have no Ray", "ray down ray": "one of 7, 8"} {
 		code, _, errs := runApp(t.Context(), append([]string{"--server", s.URL, "--token", "x"}, strings.Fields(command)...)...)
-		if code != base.ExitFailure || !strings.Contains(errs, want) {
+		if code != cmdenv.ExitFailure || !strings.Contains(errs, want) {
 			t.Errorf("%s: exit code %d, %s; want %s", command, code, errs, want)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
 )
 
@@ -25,7 +25,7 @@ func (r *reportFlags) registerExportFlags(f *pflag.FlagSet) {
 	f.StringVar(&r.To, "to", "", "the same as --until")
 	f.Float64Var(&r.migration, "migration-cost", 0, "one-time cost of migrating to gpupool, to show the payback period")
 	f.StringVar(&r.file, "file", "", "write to this file; .csv and .html choose the format")
-	base.HideFlags(f, "days", "from", "to", "migration-cost", "file")
+	cmdenv.HideFlags(f, "days", "from", "to", "migration-cost", "file")
 }
 
 // readExportFlags checks those flags and the output format, and translates the range into --since.
@@ -35,13 +35,13 @@ func (r *reportFlags) readExportFlags(a *app, f *pflag.FlagSet) error {
 	}
 	switch {
 	case f.Changed("days") && (f.Changed("from") || f.Changed("to")):
-		return base.Usagef("give either --days or --from and --to, not both")
+		return cmdenv.Usagef("give either --days or --from and --to, not both")
 	case f.Changed("since") && (f.Changed("days") || f.Changed("from")):
-		return base.Usagef("give only one of --since, --days and --from")
+		return cmdenv.Usagef("give only one of --since, --days and --from")
 	case !(r.migration >= 0) || math.IsInf(r.migration, 0):
-		return base.Usagef("--migration-cost must be an amount of money of 0 or more")
+		return cmdenv.Usagef("--migration-cost must be an amount of money of 0 or more")
 	case f.Changed("migration-cost") && r.price == 0:
-		return base.Usagef("a migration cost is compared with money saved: give --price, the cost of a GPU hour")
+		return cmdenv.Usagef("a migration cost is compared with money saved: give --price, the cost of a GPU hour")
 	case f.Changed("days"):
 		r.since = fmt.Sprintf("%dd", r.days)
 	case f.Changed("from") || f.Changed("to") && !f.Changed("since"):

@@ -18,15 +18,15 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
 // app holds the commands of this package.
-type app struct{ *base.Env }
+type app struct{ *cmdenv.Env }
 
 // Commands returns gpupool report.
-func Commands(env *base.Env) []*cobra.Command { return []*cobra.Command{(&app{env}).reportCmd()} }
+func Commands(env *cmdenv.Env) []*cobra.Command { return []*cobra.Command{(&app{env}).reportCmd()} }
 
 // reportFlags say what a report is about and what a GPU hour costs.
 type reportFlags struct {
@@ -97,7 +97,7 @@ not counted. The web UI plots them under Savings.`,
 	f.Float64Var(&r.price, "price", 0, "price per GPU hour; 0 omits costs")
 	f.StringVar(&r.currency, "currency", "USD", "currency label for --price")
 	r.registerExportFlags(f)
-	base.Choices(c, "by", reportBy...)
+	cmdenv.Choices(c, "by", reportBy...)
 	return c
 }
 
@@ -105,9 +105,9 @@ not counted. The web UI plots them under Savings.`,
 func (r *reportFlags) check() error {
 	switch {
 	case !slices.Contains(reportBy, r.By):
-		return base.Usagef("unknown grouping --by %q: use %s", r.By, strings.Join(reportBy, ", "))
+		return cmdenv.Usagef("unknown grouping --by %q: use %s", r.By, strings.Join(reportBy, ", "))
 	case !(r.price >= 0) || math.IsInf(r.price, 0):
-		return base.Usagef("--price must be 0 or more")
+		return cmdenv.Usagef("--price must be 0 or more")
 	}
 	text, counted := strings.CutSuffix(r.since, "d")
 	days, bad := strconv.Atoi(text)
@@ -118,7 +118,7 @@ func (r *reportFlags) check() error {
 	case other == nil || r.since == "":
 		r.From = r.since
 	default:
-		return base.Usagef("invalid --since %s: expected 1d to 400d (the retention), or a date such as 2026-11-01", r.since)
+		return cmdenv.Usagef("invalid --since %s: expected 1d to 400d (the retention), or a date such as 2026-11-01", r.since)
 	}
 	return nil
 }

@@ -17,7 +17,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files of testdata")
@@ -53,7 +53,7 @@ func reportServer(t *testing.T, empty bool) (url string, asked *[]string) {
 func report(t *testing.T, url string, args ...string) (string, int) {
 	t.Helper()
 	var out, errs bytes.Buffer
-	a := &base.Env{Version: "v1", Out: &out, Err: &errs, In: strings.NewReader("")}
+	a := &cmdenv.Env{Version: "v1", Out: &out, Err: &errs, In: strings.NewReader("")}
 	code := cli.Main(context.Background(), a, append([]string{"--server", url, "--token", "x", "report"}, args...), Commands)
 	return out.String() + errs.String(), code
 }

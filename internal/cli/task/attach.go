@@ -16,7 +16,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
@@ -40,7 +40,7 @@ detaches and leaves the task running.`,
 			}
 			f := followOptions{}
 			if t.OnTerminal && !t.Terminal() {
-				if !base.IsTerminal(a.In) {
+				if !cmdenv.IsTerminal(a.In) {
 					return fmt.Errorf("task %d has a terminal, but standard input is not one: use gpupool logs -f %d to see its output", id, id)
 				}
 				f = followOptions{input: true, terminal: true, last: scrollback}
@@ -51,7 +51,7 @@ detaches and leaves the task running.`,
 				if left {
 					return nil
 				}
-				return base.Exit(128 + int(syscall.SIGINT)) // A script must not take this for success.
+				return cmdenv.Exit(128 + int(syscall.SIGINT)) // A script must not take this for success.
 			}
 			if err == nil {
 				t, err = a.awaitEnd(ctx, api, t)
@@ -84,7 +84,7 @@ GPUs and environment. The command ends when the task ends or you disconnect.`,
 				command = command[1:]
 			}
 			return a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
-				if base.IsTerminal(a.Err) {
+				if cmdenv.IsTerminal(a.Err) {
 					a.noteParked(ctx, api, id)
 				}
 				return a.exec(ctx, api, id, member, apitype.Exec{Command: command, Size: size}, here.hasInput(a))
@@ -119,7 +119,7 @@ func (a *app) exec(ctx context.Context, api *client.Client, id uint64, member in
 	}
 	exit, err := api.Exec(ctx, id, member, x, s)
 	if exit.Code != 0 {
-		return &base.ExitError{Code: exit.Code, Err: err}
+		return &cmdenv.ExitError{Code: exit.Code, Err: err}
 	}
 	return err
 }
@@ -139,7 +139,7 @@ func (a *app) forwardCmd() *cobra.Command {
 			local, err1 := strconv.ParseUint(here, 10, 16)
 			port, err2 := strconv.ParseUint(there, 10, 16)
 			if err1 != nil || err2 != nil || port == 0 {
-				return base.Usagef("invalid port %q: expected PORT such as 8888, or LOCAL:PORT such as 9000:8888", args[1])
+				return cmdenv.Usagef("invalid port %q: expected PORT such as 8888, or LOCAL:PORT such as 9000:8888", args[1])
 			}
 			return a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
 				l, err := new(net.ListenConfig).Listen(ctx, "tcp", fmt.Sprintf("127.0.0.1:%d", local))
@@ -172,7 +172,7 @@ func forward(ctx context.Context, api *client.Client, said io.Writer, l net.List
 			defer c.Close()
 			err := api.Forward(ctx, id, member, port, c)
 			if refused, is := errors.AsType[*client.Error](err); is && ctx.Err() == nil {
-				fmt.Fprintf(said, "gpupool: %s\n", base.Message(refused))
+				fmt.Fprintf(said, "gpupool: %s\n", cmdenv.Message(refused))
 			}
 		}()
 	}

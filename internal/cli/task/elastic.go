@@ -13,7 +13,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -28,10 +28,10 @@ func (s *specFlags) registerElastic(c *cobra.Command) {
 	f.StringVar(&s.spec.Max, "max", "", "maximum GPUs per member (default: --gpus)")
 	f.BoolVar(&s.spec.NoShare, "no-share", false, "never share its GPUs or shrink it for other tasks")
 	f.BoolVar(&s.spec.NoPreempt, "no-preempt", false, "make it non-preemptible; it then cannot borrow GPUs that are guaranteed to others")
-	base.RegisterLabels(c, &s.labels)
-	base.Choices(c, "on-idle", "keep", "share", "park", "yield", "stop")
-	base.Choices(c, "on-resize", "restart")
-	base.Choices(c, "resize-signal", work.Signals()...)
+	cmdenv.RegisterLabels(c, &s.labels)
+	cmdenv.Choices(c, "on-idle", "keep", "share", "park", "yield", "stop")
+	cmdenv.Choices(c, "on-resize", "restart")
+	cmdenv.Choices(c, "resize-signal", work.Signals()...)
 }
 
 // resizeCmd gives one task another size.
@@ -55,7 +55,7 @@ which requires --on-resize restart. The size is pinned until "gpupool task resiz
 		size := args[1]
 		milli, err := apitype.Resize{GPUs: size}.Milli()
 		if err != nil {
-			return base.Usage(err)
+			return cmdenv.Usage(err)
 		}
 		return a.applyAction(c, args[:1], action{
 			do: func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error) {

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -82,7 +82,7 @@ func TestElasticShown(t *testing.T) {
 		}
 	}
 	out.Reset()
-	WriteTable(&base.Env{Out: &out, Err: &out}, &out, []apitype.Task{x, {ID: 8, State: "running"}}, true, false)
+	WriteTable(&cmdenv.Env{Out: &out, Err: &out}, &out, []apitype.Task{x, {ID: 8, State: "running"}}, true, false)
 	if rows := strings.Split(out.String(), "\n"); !strings.Contains(rows[0], "USE       SIZE") || !strings.Contains(rows[1], "idle 12m  3") || !strings.Contains(rows[2], "-         -") {
 		t.Errorf("the list is\n%s", out.String())
 	}

@@ -6,7 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/client"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 )
 
 func (a *app) eventsCmd() *cobra.Command {
@@ -20,7 +20,7 @@ func (a *app) eventsCmd() *cobra.Command {
   gpupool events -f        also stream new events`,
 		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
 			if len(args) > 0 {
-				r, err := base.ParseRef(args[0])
+				r, err := cmdenv.ParseRef(args[0])
 				if err == nil {
 					q.Task, err = r.Resolve(ctx, api)
 				}
@@ -46,6 +46,6 @@ func (a *app) eventsCmd() *cobra.Command {
 	c.Flags().BoolP("all", "a", true, "no effect: this is the default")
 	c.Flags().Uint64Var(&q.Task, "task", 0, "follow the events of this task")
 	c.Flags().Uint64Var(&q.After, "after", 0, "follow the events after this sequence number")
-	base.HideFlags(c.Flags(), "all", "task", "after")
+	cmdenv.HideFlags(c.Flags(), "all", "task", "after")
 	return c
 }

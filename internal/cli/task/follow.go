@@ -17,7 +17,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -37,7 +37,7 @@ func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.
 		fmt.Fprintf(a.Err, "task %d is queued: %s\n", t.ID, format.LocalTimes(t.Reason.Message))
 		a.warnMissingProgram(api, spec)
 		go a.warnBorrowedAtStart(alive, api, t.ID)
-	} else if base.IsTerminal(a.Err) {
+	} else if cmdenv.IsTerminal(a.Err) {
 		fmt.Fprintf(a.Err, "task %d\n", t.ID)
 	}
 	r := &relay{a: a, api: api, id: t.ID, leave: leave, session: spec.Terminal != ""}
@@ -53,7 +53,7 @@ func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.
 		fmt.Fprintf(a.Err, "cancelling task %d: %s\n", t.ID, err)
 		r.retryUnreachable(alive, r.cancel)
 	case err != nil:
-		fmt.Fprintf(a.Err, "gpupool: %s\n", base.Message(err))
+		fmt.Fprintf(a.Err, "gpupool: %s\n", cmdenv.Message(err))
 	}
 	t, err = a.awaitEnd(alive, api, t)
 	switch {
@@ -95,7 +95,7 @@ func (a *app) showFailedMember(ctx context.Context, api *client.Client, t apityp
 	}
 	switch {
 	case err != nil:
-		fmt.Fprintf(a.Err, "gpupool: cannot read the output of member %d: %s\n", member, base.Message(err))
+		fmt.Fprintf(a.Err, "gpupool: cannot read the output of member %d: %s\n", member, cmdenv.Message(err))
 	case len(text) > 0:
 		fmt.Fprintf(a.Err, "last output of member %d (all of it: gpupool logs %d --member %d):\n%s\n",
 			member, t.ID, member, strings.TrimSuffix(string(text[max(0, len(text)-most):]), "\n"))
@@ -105,7 +105,7 @@ func (a *app) showFailedMember(ctx context.Context, api *client.Client, t apityp
 // awaitEnd waits until a task has ended, also across an outage of the server.
 func (a *app) awaitEnd(ctx context.Context, api *client.Client, t apitype.Task) (apitype.Task, error) {
 	for !t.Terminal() {
-		now, err := base.RetryUnreachable(a.Err, t.ID, func() (apitype.Task, error) { return api.WaitTask(ctx, t.ID, 30*time.Second) })
+		now, err := cmdenv.RetryUnreachable(a.Err, t.ID, func() (apitype.Task, error) { return api.WaitTask(ctx, t.ID, 30*time.Second) })
 		if err != nil {
 			return t, err
 		}
@@ -124,13 +124,13 @@ func (a *app) exitWith(t apitype.Task, passed syscall.Signal) error {
 			fmt.Fprintf(a.Err, "task %d: %s\n", t.ID, format.LocalTimes(t.Reason.Message))
 			passed = syscall.SIGINT
 		}
-		return base.Exit(128 + int(passed))
+		return cmdenv.Exit(128 + int(passed))
 	case t.Exit != nil && t.Exit.Lost == "" && t.Exit.Code != 0:
 		_, inGang := failedMember(t)
 		if (inGang || t.Exit.OOM || t.Exit.Signal != "") && t.Exit.Code != 128+int(passed) {
 			fmt.Fprintf(a.Err, "task %d: %s\n", t.ID, format.LocalTimes(t.Reason.Message))
 		}
-		return base.Exit(t.Exit.Code)
+		return cmdenv.Exit(t.Exit.Code)
 	}
 	return fmt.Errorf("task %d %s: %s", t.ID, t.State, format.LocalTimes(t.Reason.Message))
 }
@@ -230,8 +230,8 @@ func (r *relay) retryUnreachable(ctx context.Context, do func(context.Context) e
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		if !base.IsUnreachable(err) {
-			fmt.Fprintf(r.a.Err, "gpupool: %s\n", base.Message(err))
+		if !cmdenv.IsUnreachable(err) {
+			fmt.Fprintf(r.a.Err, "gpupool: %s\n", cmdenv.Message(err))
 			return
 		}
 		time.Sleep(sameSignal)
@@ -243,7 +243,7 @@ func (r *relay) last() syscall.Signal { return syscall.Signal(r.passed.Load()) }
 // exitEarly is the result of run if the user did not wait for the task to end.
 func (r *relay) exitEarly() error {
 	fmt.Fprintf(r.a.Err, "task %d may still be running: see gpupool show %d\n", r.id, r.id)
-	return base.Exit(128 + int(syscall.SIGINT))
+	return cmdenv.Exit(128 + int(syscall.SIGINT))
 }
 
 // quickSuccession is the longest pause between two interrupts that count as one series. A Jupyter kernel or a debugger is

@@ -13,7 +13,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
@@ -60,8 +60,8 @@ func (a *app) psCmd() *cobra.Command {
 			}
 			if since != "" {
 				var err error
-				if q.Since, err = base.ParsePastTime(since, time.Now()); err != nil {
-					return base.Usage(fmt.Errorf("--since %w", err))
+				if q.Since, err = cmdenv.ParsePastTime(since, time.Now()); err != nil {
+					return cmdenv.Usage(fmt.Errorf("--since %w", err))
 				}
 				all = true
 			}
@@ -120,7 +120,7 @@ func mentionExpired(ctx context.Context, w io.Writer, api *client.Client, q clie
 }
 
 // WriteTable writes tasks as ps does. all says that ended tasks were asked for.
-func WriteTable(env *base.Env, w io.Writer, tasks []apitype.Task, wide, all bool) {
+func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bool) {
 	if len(tasks) == 0 {
 		hint := "no tasks"
 		if !all {

@@ -19,7 +19,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
@@ -111,7 +111,7 @@ func TestRetry(t *testing.T) {
 			return 429, fullQueue
 		})
 		var errs bytes.Buffer
-		a := &app{Env: &base.Env{Err: &errs}}
+		a := &app{Env: &cmdenv.Env{Err: &errs}}
 		x, err := a.submit(t.Context(), t.Context(), api, apitype.TaskSpec{}, &specFlags{retry: 10 * time.Minute})
 		if err != nil || x.ID != 7 || len(keys) != 3 || keys[0] == "" || keys[1] != keys[0] || keys[2] != keys[0] {
 			t.Errorf("got task %d, %v after keys %q", x.ID, err, keys)
@@ -155,7 +155,7 @@ func TestNoRetry(t *testing.T) {
 		tries++
 		return 422, `{"status":422,"code":"queue_full","detail":"would never fit"}`
 	})
-	_, err := (&app{Env: &base.Env{Err: io.Discard}}).submit(t.Context(), t.Context(), api, apitype.TaskSpec{}, &specFlags{retry: time.Hour})
+	_, err := (&app{Env: &cmdenv.Env{Err: io.Discard}}).submit(t.Context(), t.Context(), api, apitype.TaskSpec{}, &specFlags{retry: time.Hour})
 	if err == nil || err.Error() != "would never fit" || tries != 1 {
 		t.Errorf("got %v after %d tries", err, tries)
 	}
@@ -176,7 +176,7 @@ func TestRef(t *testing.T) {
 		"12[": "12[3] for an array task", "12[x]": "12[3] for", "12[-1]": "12[3] for", "[3]": "12[3] for", "x": "gone", "0": "12[3] for",
 	} {
 		var got string
-		r, err := base.ParseRef(text)
+		r, err := cmdenv.ParseRef(text)
 		if err == nil {
 			var id uint64
 			id, err = r.Resolve(t.Context(), api)
@@ -240,7 +240,7 @@ func TestSignalParked(t *testing.T) {
 		})
 		var errs bytes.Buffer
 		signals := make(chan os.Signal)
-		r := &relay{a: &app{Env: &base.Env{Err: &errs}}, api: api, id: 7}
+		r := &relay{a: &app{Env: &cmdenv.Env{Err: &errs}}, api: api, id: 7}
 		go r.forwardSignals(t.Context(), signals)
 		for _, sig := range []syscall.Signal{syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGTERM} {
 			signals <- sig
@@ -271,7 +271,7 @@ func TestRunServerLost(t *testing.T) {
 			return 404, `{"status":404,"code":"not_found","detail":"task 7 is not known"}`
 		})
 		var errs bytes.Buffer
-		a := &app{Env: &base.Env{Err: &errs, Out: io.Discard}}
+		a := &app{Env: &cmdenv.Env{Err: &errs, Out: io.Discard}}
 		ctx, done := context.WithCancel(t.Context())
 		err := a.runAttached(ctx, api, apitype.TaskSpec{}, &specFlags{})
 		done() // as main does at its end

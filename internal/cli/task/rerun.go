@@ -8,7 +8,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 )
 
 func (a *app) rerunCmd() *cobra.Command {
@@ -29,7 +29,7 @@ A rerun of a task with --after waits for the reruns of the tasks that it depends
 }
 
 // rerun submits a task again. The number or name of an array stands for all of it.
-func (a *app) rerun(ctx context.Context, api *client.Client, r base.TaskRef, id uint64) (apitype.Rerun, error) {
+func (a *app) rerun(ctx context.Context, api *client.Client, r cmdenv.TaskRef, id uint64) (apitype.Rerun, error) {
 	t, err := api.Task(ctx, id)
 	if err != nil {
 		return apitype.Rerun{}, err

@@ -14,7 +14,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/input"
 )
@@ -70,26 +70,26 @@ func (s *specFlags) register(c *cobra.Command) {
 	s.registerBatch(c)
 	s.registerElastic(c)
 	s.registerEnvironment(c)
-	base.NormalizeFlags(c)
-	base.SchedulingChoices(c)
-	base.Choices(c, "signal", "all", "leader")
-	base.Choices(c, "gpus", "1", "2", "4", "8", "1/7", "2/7", "0.5", "1g.10gb", "3g.40gb", "20GiB")
+	cmdenv.NormalizeFlags(c)
+	cmdenv.SchedulingChoices(c)
+	cmdenv.Choices(c, "signal", "all", "leader")
+	cmdenv.Choices(c, "gpus", "1", "2", "4", "8", "1/7", "2/7", "0.5", "1g.10gb", "3g.40gb", "20GiB")
 }
 
 // read puts the task file and the flags together.
 func (s *specFlags) read(c *cobra.Command, in io.Reader, command []string) (apitype.TaskSpec, error) {
 	if s.file != "" {
 		if err := s.readFile(c, in); err != nil {
-			return s.spec, base.Usage(err)
+			return s.spec, cmdenv.Usage(err)
 		}
 	}
-	if _, err := base.ParseRefs(slices.Concat(s.after, s.afterAny, s.afterFailure, s.afterEach)); err != nil {
+	if _, err := cmdenv.ParseRefs(slices.Concat(s.after, s.afterAny, s.afterFailure, s.afterEach)); err != nil {
 		return s.spec, err
 	}
 	spec := s.spec
 	spec.Env = append(spec.Env, s.env...)
 	var err error
-	if spec.Labels, err = base.WithLabels(spec.Labels, s.labels); err != nil {
+	if spec.Labels, err = cmdenv.WithLabels(spec.Labels, s.labels); err != nil {
 		return spec, err
 	}
 	if err := s.readVolumes(&spec); err != nil {
@@ -102,19 +102,19 @@ func (s *specFlags) read(c *cobra.Command, in io.Reader, command []string) (apit
 		spec.Command = command
 	}
 	if len(spec.Command) == 0 {
-		return spec, base.Usagef("nothing to run: give a command, for example: gpupool run --gpus 1 python3 train.py")
+		return spec, cmdenv.Usagef("nothing to run: give a command, for example: gpupool run --gpus 1 python3 train.py")
 	}
 	if _, err := work.ParseDuration(spec.Command[0]); c.Flags().Changed("tty") && (err == nil || strings.Trim(spec.Command[0], "0123456789") == "") {
-		return spec, base.Usagef("-t gives the task a terminal, and %s is not a program: for a time limit, use --max-runtime", spec.Command[0])
+		return spec, cmdenv.Usagef("-t gives the task a terminal, and %s is not a program: for a time limit, use --max-runtime", spec.Command[0])
 	}
-	if spec.Env, err = base.InheritEnv(spec.Env); err != nil {
+	if spec.Env, err = cmdenv.InheritEnv(spec.Env); err != nil {
 		return spec, err
 	}
 	if slices.ContainsFunc(spec.Env, func(kv string) bool { return strings.HasPrefix(kv, "CUDA_VISIBLE_DEVICES=") }) {
 		fmt.Fprintln(c.ErrOrStderr(), "gpupool: warning: CUDA_VISIBLE_DEVICES has no effect, because gpupool chooses the GPUs; --gpus says how many")
 	}
 	if spec.Image == "" { // else it is a path in the container
-		if spec.Dir, err = base.AbsolutePath(spec.Dir); err != nil {
+		if spec.Dir, err = cmdenv.AbsolutePath(spec.Dir); err != nil {
 			return spec, err
 		}
 	}
@@ -122,7 +122,7 @@ func (s *specFlags) read(c *cobra.Command, in io.Reader, command []string) (apit
 		return spec, err
 	}
 	if spec.Deadline, err = parseDeadline(spec.Deadline, time.Now()); err != nil {
-		return spec, base.Usage(err)
+		return spec, cmdenv.Usage(err)
 	}
 	if err := s.readBatch(&spec); err != nil {
 		return spec, err
@@ -133,13 +133,13 @@ func (s *specFlags) read(c *cobra.Command, in io.Reader, command []string) (apit
 // check rejects a task before anything is sent.
 func (s *specFlags) check(spec apitype.TaskSpec) error {
 	if _, err := spec.Work(); err != nil {
-		return base.Usage(s.locate(err))
+		return cmdenv.Usage(s.locate(err))
 	}
 	if s.upload != "" && (spec.Dir != "" || spec.Image != "") {
-		return base.Usagef("--upload sets the task's working directory: omit --dir and --image")
+		return cmdenv.Usagef("--upload sets the task's working directory: omit --dir and --image")
 	}
 	if s.retry < 0 {
-		return base.Usagef("--retry %s is negative: expected a duration such as 10m", s.retry)
+		return cmdenv.Usagef("--retry %s is negative: expected a duration such as 10m", s.retry)
 	}
 	return nil
 }
@@ -148,19 +148,19 @@ func (s *specFlags) check(spec apitype.TaskSpec) error {
 func checkUTF8(spec apitype.TaskSpec) error {
 	for _, word := range slices.Concat(spec.Command, spec.OnEnd, []string{spec.OutputFile, spec.ErrorFile}) {
 		if !utf8.ValidString(word) {
-			return base.Usagef("%q is not UTF-8 and cannot be sent unchanged: put the command into a script", word)
+			return cmdenv.Usagef("%q is not UTF-8 and cannot be sent unchanged: put the command into a script", word)
 		}
 	}
 	for _, kv := range spec.Env {
 		if name, _, _ := strings.Cut(kv, "="); !utf8.ValidString(kv) {
-			return base.Usagef("the value of %q is not UTF-8 and cannot be sent unchanged: set it in a script", name)
+			return cmdenv.Usagef("the value of %q is not UTF-8 and cannot be sent unchanged: set it in a script", name)
 		}
 	}
 	if !utf8.ValidString(spec.Dir) {
-		return base.Usagef("the directory name %q is not UTF-8: rename it, for example with convmv", spec.Dir)
+		return cmdenv.Usagef("the directory name %q is not UTF-8: rename it, for example with convmv", spec.Dir)
 	}
 	if dir, err := os.Getwd(); err == nil && spec.Dir == "" && !utf8.ValidString(dir) {
-		return base.Usagef("the name of the current directory is not UTF-8: rename it, for example with convmv, or give another --dir")
+		return cmdenv.Usagef("the name of the current directory is not UTF-8: rename it, for example with convmv, or give another --dir")
 	}
 	return nil
 }
@@ -171,7 +171,7 @@ func (s *specFlags) resolveDependencies(ctx context.Context, api *client.Client,
 		from []string
 		to   *[]uint64
 	}{{s.after, &spec.After}, {s.afterAny, &spec.AfterAny}, {s.afterFailure, &spec.AfterFailure}, {s.afterEach, &spec.AfterEach}} {
-		refs, err := base.ParseRefs(x.from)
+		refs, err := cmdenv.ParseRefs(x.from)
 		if err != nil {
 			return err
 		}
@@ -194,7 +194,7 @@ func parseDeadline(text string, now time.Time) (string, error) {
 	if text == "" {
 		return "", nil
 	}
-	at, err := base.ParseFutureTime(text, now)
+	at, err := cmdenv.ParseFutureTime(text, now)
 	switch {
 	case err != nil:
 		return "", fmt.Errorf("deadline %w", err)
@@ -231,8 +231,8 @@ Flags before the command are gpupool's; those after it are passed to the command
 	streams.Register(c)
 	s.register(c)
 	c.Annotations = map[string]string{
-		base.MainFlags: "gpus detach name env image volume cpus memory max-runtime priority pool file",
-		base.FlagGroups: `Resources: gpu-memory isolation no-share members
+		cmdenv.MainFlags: "gpus detach name env image volume cpus memory max-runtime priority pool file",
+		cmdenv.FlagGroups: `Resources: gpu-memory isolation no-share members
 Scheduling: tenant class estimate begin deadline ttl hold array
 Dependencies: after after-any after-failure after-each
 Preemption and failure: no-preempt grace signal checkpoint-every retries timeout-requeues limit-per-attempt
@@ -252,7 +252,7 @@ func (a *app) runCommand(c *cobra.Command, args []string, s *specFlags, streams 
 	}
 	a.warnOfDirectives(spec)
 	if spec.Array != "" && !detach {
-		return base.Usagef("an array cannot run in the foreground: use gpupool run -d --array %s, then gpupool wait and gpupool logs", spec.Array)
+		return cmdenv.Usagef("an array cannot run in the foreground: use gpupool run -d --array %s, then gpupool wait and gpupool logs", spec.Array)
 	}
 	streams.terminal = streams.terminal || !detach && s.file == "" && spec.OutputFile+spec.ErrorFile == "" && wantsTerminal(a, spec.Command)
 	if err := streams.read(a, &spec, detach, s.file == "-"); err != nil {

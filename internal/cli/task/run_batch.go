@@ -18,7 +18,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
@@ -45,9 +45,9 @@ func (s *specFlags) readBatch(spec *apitype.TaskSpec) (err error) {
 	}
 	for _, pattern := range []*string{&spec.OutputFile, &spec.ErrorFile} {
 		if _, err := (work.OutputNames{}).Expand(*pattern); err != nil {
-			return base.Usage(s.locate(err))
+			return cmdenv.Usage(s.locate(err))
 		}
-		if *pattern, err = base.ExpandHome(*pattern); err != nil {
+		if *pattern, err = cmdenv.ExpandHome(*pattern); err != nil {
 			return err
 		}
 	}
@@ -63,9 +63,9 @@ func beginTime(text string, now time.Time) (string, error) {
 	if strings.EqualFold(text, "now") {
 		return time.Unix(0, 0).UTC().Format(time.RFC3339), nil // the server's clock may be behind this one
 	}
-	at, err := base.ParseFutureTime(strings.TrimPrefix(text, "now+"), now)
+	at, err := cmdenv.ParseFutureTime(strings.TrimPrefix(text, "now+"), now)
 	if err != nil {
-		return "", base.Usage(fmt.Errorf("--begin %w", err))
+		return "", cmdenv.Usage(fmt.Errorf("--begin %w", err))
 	}
 	return at.UTC().Format(time.RFC3339Nano), nil
 }
@@ -138,7 +138,7 @@ var (
 
 // Set implements pflag.Value.
 func (f runTime) Set(text string) error {
-	if text == "" || base.IsUnlimited(text) {
+	if text == "" || cmdenv.IsUnlimited(text) {
 		return f.Value.Set(f.none)
 	}
 	if slurmMinutes().MatchString(text) {

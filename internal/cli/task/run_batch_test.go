@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 )
 
 func TestScriptsOf(t *testing.T) {
@@ -39,12 +39,12 @@ func TestPastTime(t *testing.T) {
 		"2h": "2026-12-03 08:30:00", "3d ago": "2026-11-30 10:30:00", "9:00": "2026-12-03 09:00:00", "22:00": "2026-12-02 22:00:00",
 		"today": "2026-12-03 00:00:00", "Yesterday": "2026-12-02 00:00:00", "2026-11-01": "2026-11-01 00:00:00", "2026-11-01T08:00:00Z": "2026-11-01 08:00:00",
 	} {
-		if got, err := base.ParsePastTime(text, now); err != nil || got.Format(time.DateTime) != want {
+		if got, err := cmdenv.ParsePastTime(text, now); err != nil || got.Format(time.DateTime) != want {
 			t.Errorf("%q gives %v, %v; want %s", text, got, err, want)
 		}
 	}
 	for _, text := range []string{"", "tomorrow 9:00", "-2h", "whenever"} {
-		if got, err := base.ParsePastTime(text, now); err == nil {
+		if got, err := cmdenv.ParsePastTime(text, now); err == nil {
 			t.Errorf("%q gives %v, want an error", text, got)
 		}
 	}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/input"
 	"github.com/gpupool/gpupool/internal/slurm/job"
@@ -26,7 +26,7 @@ func (s *specFlags) registerEnvironment(c *cobra.Command) {
 	f.StringVar(&s.spec.Network, "network", "", "container network: none, bridge or host (default: set by the server)")
 	f.StringArrayVar(&s.envFiles, "env-file", nil, "read KEY=VALUE lines from a file, without variable expansion; they are stored with the task, so use --secret for passwords")
 	f.StringArrayVar(&s.secrets, "secret", nil, "set a variable from a secret (see gpupool secrets): VARIABLE=NAME, or NAME")
-	base.Choices(c, "network", work.Networks()...)
+	cmdenv.Choices(c, "network", work.Networks()...)
 }
 
 // readEnv puts the variables of files before those of --env, which override them.
@@ -45,26 +45,26 @@ func (s *specFlags) readEnv(spec *apitype.TaskSpec, warnings io.Writer) error {
 }
 
 func readEnvFile(path string, warnings io.Writer) ([]string, error) {
-	path, err := base.ExpandHome(path)
+	path, err := cmdenv.ExpandHome(path)
 	if err != nil {
 		return nil, err
 	}
 	b, err := input.ReadFile(path)
 	if err != nil {
-		return nil, base.Usagef("cannot read the environment file: %w", err)
+		return nil, cmdenv.Usagef("cannot read the environment file: %w", err)
 	}
 	env, doubts, err := input.Env(path, b)
 	for _, doubt := range doubts {
 		fmt.Fprintf(warnings, "gpupool: warning: %s\n", doubt)
 	}
-	return env, base.Usage(err)
+	return env, cmdenv.Usage(err)
 }
 
 // readVolumes joins volumes to those of the task file.
 func (s *specFlags) readVolumes(spec *apitype.TaskSpec) error {
 	for _, text := range s.volumes {
 		if source, _, _ := strings.Cut(text, ":"); strings.HasPrefix(source, ".") || strings.HasPrefix(source, "~") {
-			abs, err := base.AbsolutePath(source)
+			abs, err := cmdenv.AbsolutePath(source)
 			if err != nil {
 				return err
 			}
@@ -72,7 +72,7 @@ func (s *specFlags) readVolumes(spec *apitype.TaskSpec) error {
 		}
 		v, err := work.ParseVolume(text)
 		if err != nil {
-			return base.Usagef("%s", err)
+			return cmdenv.Usagef("%s", err)
 		}
 		spec.Volumes = append(spec.Volumes, apitype.Volume(v))
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/input"
 )
 
@@ -62,7 +62,7 @@ func parseJobFile(path string, stdin io.Reader) (*input.Node, error) {
 		b, err = input.ReadFile(path)
 	}
 	if err != nil {
-		return nil, base.Usagef("cannot read the job file: %w", err)
+		return nil, cmdenv.Usagef("cannot read the job file: %w", err)
 	}
 	return input.ParseYAML(path, b)
 }

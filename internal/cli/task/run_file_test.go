@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/input"
 )
 
@@ -129,7 +129,7 @@ func TestTaskFile(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	a := &app{Env: &base.Env{Out: &bytes.Buffer{}, Err: &bytes.Buffer{}, In: strings.NewReader("gpus: 2\ncommand: [from, stdin]\n")}}
+	a := &app{Env: &cmdenv.Env{Out: &bytes.Buffer{}, Err: &bytes.Buffer{}, In: strings.NewReader("gpus: 2\ncommand: [from, stdin]\n")}}
 	write("gpus: 1/7\nname: mine\nenv: [A=1]\ncommand: [python, train.py]\n")
 	for _, x := range []struct {
 		args []string

@@ -14,14 +14,14 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/login"
 	"github.com/gpupool/gpupool/internal/slurm/commands"
 )
 
 // Slurm runs one of Slurm's commands, whose name is args[0], and returns its exit code. main calls it
 // without building the command tree, because scripts call these commands in loops.
-func Slurm(ctx context.Context, env *base.Env, args []string) int {
+func Slurm(ctx context.Context, env *cmdenv.Env, args []string) int {
 	a := &app{env}
 	return commands.CLI{
 		Version: a.Version, In: a.In, Out: a.Out, Err: a.Err,
@@ -58,7 +58,7 @@ func (a *app) srunExec(ctx context.Context, api *client.Client, id uint64, comma
 
 // ownsTerminal reports whether standard input is a terminal that this process can read without being stopped.
 func (a *app) ownsTerminal() bool {
-	in := base.Terminal(a.In)
+	in := cmdenv.Terminal(a.In)
 	if in == nil {
 		return false
 	}
@@ -68,14 +68,14 @@ func (a *app) ownsTerminal() bool {
 
 // exitCodeOf separates a program's exit code from an error that has yet to be reported.
 func exitCodeOf(err error) (int, error) {
-	if coded, ok := errors.AsType[*base.ExitError](err); ok && coded.Err == nil {
+	if coded, ok := errors.AsType[*cmdenv.ExitError](err); ok && coded.Err == nil {
 		return coded.Code, nil
 	}
 	return 0, err
 }
 
 func (a *app) slurmCmd() *cobra.Command {
-	c := base.GroupCmd("slurm", "Slurm's commands: sbatch, srun, salloc, squeue, sacct and others",
+	c := cmdenv.GroupCmd("slurm", "Slurm's commands: sbatch, srun, salloc, squeue, sacct and others",
 		a.slurmLinksCmd("install", "Link the commands' own names to gpupool, unless a real Slurm is installed", "linked", commands.Install),
 		a.slurmLinksCmd("remove", "Remove the links that install made", "removed", commands.Remove))
 	c.Example = `  gpupool slurm sbatch --gres=gpu:2 train.sh
@@ -84,7 +84,7 @@ func (a *app) slurmCmd() *cobra.Command {
 		c.AddCommand(&cobra.Command{
 			Use: command.Name, Short: command.Summary, DisableFlagParsing: true,
 			RunE: func(c *cobra.Command, args []string) error {
-				return base.Exit(Slurm(c.Context(), a.Env, append([]string{command.Name}, args...)))
+				return cmdenv.Exit(Slurm(c.Context(), a.Env, append([]string{command.Name}, args...)))
 			},
 		})
 	}

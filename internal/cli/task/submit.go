@@ -11,13 +11,13 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 // Run submits a task that another command has put together, as run does.
-func Run(ctx context.Context, env *base.Env, api *client.Client, spec apitype.TaskSpec, streams StreamFlags, detach bool) error {
+func Run(ctx context.Context, env *cmdenv.Env, api *client.Client, spec apitype.TaskSpec, streams StreamFlags, detach bool) error {
 	a := &app{env}
 	if err := streams.read(a, &spec, detach, false); err != nil {
 		return err
@@ -29,7 +29,7 @@ func Run(ctx context.Context, env *base.Env, api *client.Client, spec apitype.Ta
 }
 
 // Submit is Run for a task that is neither followed nor printed.
-func Submit(ctx context.Context, env *base.Env, api *client.Client, spec apitype.TaskSpec) (apitype.Task, error) {
+func Submit(ctx context.Context, env *cmdenv.Env, api *client.Client, spec apitype.TaskSpec) (apitype.Task, error) {
 	return (&app{env}).submit(ctx, ctx, api, spec, &specFlags{})
 }
 
@@ -38,7 +38,7 @@ func (a *app) submit(ctx, waiting context.Context, api *client.Client, spec apit
 	if spec.Shell == nil {
 		spec.Shell = LocalShell(api)
 	}
-	t, err := base.RetrySubmission(waiting, a.Env, s.key, s.retry, func(key string) (apitype.Task, error) {
+	t, err := cmdenv.RetrySubmission(waiting, a.Env, s.key, s.retry, func(key string) (apitype.Task, error) {
 		t, err := api.Submit(ctx, spec, key)
 		if refused, is := errors.AsType[*client.Error](err); is && refused.Status == http.StatusUnprocessableEntity && spec.Scripts != nil {
 			spec.Scripts = nil // a server that was not restarted since an upgrade does not know the field
@@ -58,7 +58,7 @@ func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.
 	}
 	a.warnMissingProgram(api, spec)
 	return a.Print(t, func(w io.Writer, _ bool) {
-		if !base.IsTerminal(w) { // a script wants the number alone
+		if !cmdenv.IsTerminal(w) { // a script wants the number alone
 			fmt.Fprintln(w, t.ID)
 			w = a.Err
 		}

@@ -14,21 +14,21 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // app holds the commands of this package.
-type app struct{ *base.Env }
+type app struct{ *cmdenv.Env }
 
 // Commands returns the commands about tasks.
-func Commands(env *base.Env) []*cobra.Command {
+func Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env}
 	return append([]*cobra.Command{
 		a.runCmd(), a.psCmd(), a.queueCmd(), a.showCmd(), a.logsCmd(), a.attachCmd(), a.execCmd(), a.forwardCmd(),
 		a.waitCmd(), a.cancelCmd(), a.eventsCmd(), a.taskCmd(), a.slurmCmd(),
-	}, base.Hidden(append(a.taskActionAliases(), a.submitAlias(), a.getAlias(), a.resizeCmd())...)...)
+	}, cmdenv.Hidden(append(a.taskActionAliases(), a.submitAlias(), a.getAlias(), a.resizeCmd())...)...)
 }
 
 // action changes one task. say describes the result.
@@ -52,15 +52,15 @@ func simpleAction(verb, says string) action {
 // applyAction applies an action to each named task, also after one has failed. With -o json or yaml it prints the tasks'
 // new state.
 func (a *app) applyAction(c *cobra.Command, args []string, x action) error {
-	do := func(ctx context.Context, api *client.Client, _ base.TaskRef, id uint64) (apitype.Task, error) {
+	do := func(ctx context.Context, api *client.Client, _ cmdenv.TaskRef, id uint64) (apitype.Task, error) {
 		return x.do(ctx, api, id)
 	}
 	return forEachTask(a, c, args, do, x.say)
 }
 
 // forEachTask is applyAction for any type of result.
-func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context.Context, *client.Client, base.TaskRef, uint64) (T, error), say func(T) string) error {
-	refs, err := base.ParseRefs(args)
+func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context.Context, *client.Client, cmdenv.TaskRef, uint64) (T, error), say func(T) string) error {
+	refs, err := cmdenv.ParseRefs(args)
 	if err != nil {
 		return err
 	}
@@ -80,7 +80,7 @@ func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context
 			return c.Context().Err()
 		case err != nil:
 			failed++
-			fmt.Fprintf(a.Err, "gpupool: %s\n", base.Message(err))
+			fmt.Fprintf(a.Err, "gpupool: %s\n", cmdenv.Message(err))
 		case a.Structured():
 			done = append(done, t)
 		default:
@@ -93,7 +93,7 @@ func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context
 		}
 	}
 	if failed > 0 {
-		return base.Exit(base.ExitFailure)
+		return cmdenv.Exit(cmdenv.ExitFailure)
 	}
 	return nil
 }
@@ -108,7 +108,7 @@ func (a *app) actionCmd(use, short, long string, x action) *cobra.Command {
 
 // taskCmd groups the commands that change queued and running tasks.
 func (a *app) taskCmd() *cobra.Command {
-	c := base.GroupCmd("task", "Hold, park, wake, resize, preempt or rerun tasks, or fetch their files")
+	c := cmdenv.GroupCmd("task", "Hold, park, wake, resize, preempt or rerun tasks, or fetch their files")
 	for _, x := range []struct{ name, does, short, long, says string }{
 		{"hold", "hold", "Hold queued tasks until they are released",
 			"Holds queued tasks. A held task counts as queued, but its TTL is paused. When released, it goes to\nthe back of the queue.",
@@ -205,7 +205,7 @@ func (a *app) cancelCmd() *cobra.Command {
 	c.Example = "  gpupool cancel 12 train\n  gpupool cancel --all"
 	c.Args = func(_ *cobra.Command, args []string) error {
 		if all == (len(args) > 0) {
-			return base.Usagef("expected tasks, or --all for all of yours")
+			return cmdenv.Usagef("expected tasks, or --all for all of yours")
 		}
 		return nil
 	}
@@ -237,7 +237,7 @@ func (a *app) unfinishedTasks(ctx context.Context, tenant string) (refs []string
 			return nil, err
 		}
 		if tenant = me.Tenant; tenant == "" {
-			return nil, base.Usagef("admins must name a tenant: gpupool cancel --all --tenant NAME")
+			return nil, cmdenv.Usagef("admins must name a tenant: gpupool cancel --all --tenant NAME")
 		}
 	}
 	for t, err := range api.Tasks(ctx, client.TaskQuery{States: []string{"active"}, Tenant: tenant}) {

@@ -18,7 +18,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
@@ -34,7 +34,7 @@ func (s *StreamFlags) Register(c *cobra.Command) {
 // hasInput reports whether there is input to forward. /dev/null counts as none.
 func (s *StreamFlags) hasInput(a *app) bool {
 	in, is := a.In.(*os.File)
-	if !is || base.IsTerminal(in) {
+	if !is || cmdenv.IsTerminal(in) {
 		return s.input && is
 	}
 	here, err1 := in.Stat()
@@ -45,7 +45,7 @@ func (s *StreamFlags) hasInput(a *app) bool {
 // wantsTerminal reports whether a command is an interactive shell without arguments, and the user has a terminal
 // for it.
 func wantsTerminal(a *app, command []string) bool {
-	return len(command) == 1 && base.IsTerminal(a.In) && base.IsTerminal(a.Out) &&
+	return len(command) == 1 && cmdenv.IsTerminal(a.In) && cmdenv.IsTerminal(a.Out) &&
 		slices.Contains([]string{"bash", "sh", "zsh", "fish", "python", "python3", "ipython", "julia", "R"}, filepath.Base(command[0]))
 }
 
@@ -54,9 +54,9 @@ func (s *StreamFlags) size(a *app) (*apitype.Size, error) {
 	if !s.terminal {
 		return nil, nil //nolint:nilnil // No terminal was requested.
 	}
-	in := base.Terminal(a.In)
+	in := cmdenv.Terminal(a.In)
 	if in == nil {
-		return nil, base.Usagef("-t (--tty) gives the task a terminal, and standard input is none: omit it. For a time limit, use --max-runtime")
+		return nil, cmdenv.Usagef("-t (--tty) gives the task a terminal, and standard input is none: omit it. For a time limit, use --max-runtime")
 	}
 	size := sizeOf(in)
 	return &size, nil
@@ -76,7 +76,7 @@ func (s *StreamFlags) read(a *app, spec *apitype.TaskSpec, detach, taken bool) e
 	default:
 		spec.Stdin = !taken && s.hasInput(a)
 		spec.Split = !sameFile(a.Out, a.Err)
-		if base.IsTerminal(a.In) && !spec.Stdin {
+		if cmdenv.IsTerminal(a.In) && !spec.Stdin {
 			spec.Env = append(spec.Env, program.TerminalNotForwarded)
 		}
 	}
@@ -120,7 +120,7 @@ func sizeOf(f *os.File) apitype.Size {
 // forwardTerminal puts the user's terminal into raw mode, and forwards its keys and size to s. Ctrl-p Ctrl-q calls detach.
 // redraw makes a program that is reattached repaint its screen. The returned function restores the terminal.
 func (a *app) forwardTerminal(s *client.Streams, redraw bool, detach func()) (restore func(), err error) {
-	in := base.Terminal(a.In)
+	in := cmdenv.Terminal(a.In)
 	was, err := term.MakeRaw(int(in.Fd()))
 	if err != nil {
 		return nil, err
@@ -236,7 +236,7 @@ func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f follo
 		defer back()
 		said = crlfWriter{a.Err}
 	}
-	x.Away = base.ReportOutage(said, id)
+	x.Away = cmdenv.ReportOutage(said, id)
 	x.Again = func() { fmt.Fprintf(said, "task %d was interrupted and is restarting: see gpupool show %d\n", id, id) }
 	if f.ports {
 		x.Out = &autoForwarder{said: said, ctx: ctx, api: api, id: id, to: x.Out}

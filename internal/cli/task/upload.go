@@ -19,7 +19,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/parcel"
 )
@@ -34,11 +34,11 @@ type uploadSet struct {
 
 // listUpload lists a directory, except for .git and what git ignores.
 func listUpload(dir string) (c uploadSet, err error) {
-	if c.dir, err = base.AbsolutePath(dir); err != nil {
+	if c.dir, err = cmdenv.AbsolutePath(dir); err != nil {
 		return c, err
 	}
 	if info, err := os.Stat(c.dir); err != nil || !info.IsDir() {
-		return c, base.Usagef("--upload %s: expected a directory, such as . for the current one", dir)
+		return c, cmdenv.Usagef("--upload %s: expected a directory, such as . for the current one", dir)
 	}
 	top := c.dir // The repository's ignore files apply too.
 	for d := c.dir; d != filepath.Dir(d); d = filepath.Dir(d) {

@@ -13,7 +13,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -34,18 +34,18 @@ exit code, 130 if it was cancelled, or 1 if it has none. After --timeout it is 1
   gpupool wait $(gpupool run -d --array 0-99 ./eval.sh)
   gpupool wait --timeout 2h train 12[3]`,
 		RunE: func(c *cobra.Command, args []string) error {
-			refs, err := base.ParseRefs(args)
+			refs, err := cmdenv.ParseRefs(args)
 			if err != nil {
 				return err
 			}
 			if timeout < 0 {
-				return base.Usagef("--timeout %s is negative: expected a duration such as 10m", timeout)
+				return cmdenv.Usagef("--timeout %s is negative: expected a duration such as 10m", timeout)
 			}
 			return a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
 				tasks, err := a.waitFor(ctx, api, refs, timeout)
 				if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
 					fmt.Fprintf(a.Err, "gpupool: still unfinished after %s; the tasks are not affected\n", work.FormatDuration(timeout))
-					return base.Exit(exitTimeout)
+					return cmdenv.Exit(exitTimeout)
 				}
 				if err != nil {
 					return err
@@ -62,7 +62,7 @@ exit code, 130 if it was cancelled, or 1 if it has none. After --timeout it is 1
 }
 
 // waitFor returns the tasks that refs name, in that order, once all have ended.
-func (a *app) waitFor(ctx context.Context, api *client.Client, refs []base.TaskRef, timeout time.Duration) ([]apitype.Task, error) {
+func (a *app) waitFor(ctx context.Context, api *client.Client, refs []cmdenv.TaskRef, timeout time.Duration) ([]apitype.Task, error) {
 	named := make([]apitype.Task, len(refs))
 	for i, r := range refs { // all first, so that a mistyped one is reported at once
 		id, err := r.Resolve(ctx, api)
@@ -83,7 +83,7 @@ func (a *app) waitFor(ctx context.Context, api *client.Client, refs []base.TaskR
 		var err error
 		tasks := []apitype.Task{t}
 		if wholeArray := t.Array != 0 && !refs[i].Indexed && (t.ID == t.Array || refs[i].Name != ""); wholeArray {
-			tasks, err = base.RetryUnreachable(a.Err, t.Array, func() ([]apitype.Task, error) { return api.WaitTasks(ctx, t.Array) })
+			tasks, err = cmdenv.RetryUnreachable(a.Err, t.Array, func() ([]apitype.Task, error) { return api.WaitTasks(ctx, t.Array) })
 			if err == nil && len(tasks) < t.Size {
 				err = fmt.Errorf("%d tasks of array %d ended too long ago to know whether they succeeded", t.Size-len(tasks), t.Array)
 			}
@@ -131,9 +131,9 @@ func exitStatusOf(tasks []apitype.Task) error {
 	}
 	switch t := tasks[i]; {
 	case t.State == "cancelled":
-		return base.Exit(128 + int(syscall.SIGINT))
+		return cmdenv.Exit(128 + int(syscall.SIGINT))
 	case t.Exit != nil && t.Exit.Lost == "" && t.Exit.Code != 0:
-		return base.Exit(t.Exit.Code)
+		return cmdenv.Exit(t.Exit.Code)
 	}
-	return base.Exit(base.ExitFailure)
+	return cmdenv.Exit(cmdenv.ExitFailure)
 }

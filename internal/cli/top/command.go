@@ -11,14 +11,14 @@ import (
 	"golang.org/x/term"
 
 	"github.com/gpupool/gpupool/client"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 )
 
 // onceRows are the rows of each table that top --once prints.
 const onceRows = 40
 
 // Commands returns gpupool top.
-func Commands(env *base.Env) []*cobra.Command {
+func Commands(env *cmdenv.Env) []*cobra.Command {
 	var once bool
 	c := &cobra.Command{
 		Use: "top", Short: "Watch pools, GPUs, tasks, tenants and events live", Args: cobra.NoArgs,
@@ -31,14 +31,14 @@ without a terminal, it prints the first rows of each table and exits (-o json pr
 	return []*cobra.Command{c}
 }
 
-func watch(ctx context.Context, env *base.Env, api *client.Client, once bool) error {
+func watch(ctx context.Context, env *cmdenv.Env, api *client.Client, once bool) error {
 	self, err := api.Whoami(ctx)
 	if err != nil {
 		return err
 	}
 	o := Options{Source: server{api}, Server: api.Server(), Self: self,
 		Colour: bool(env.Colours()), Out: env.Out, In: env.In, Now: time.Now}
-	live := base.IsTerminal(env.In) && base.IsTerminal(env.Out) && os.Getenv("TERM") != "dumb"
+	live := cmdenv.IsTerminal(env.In) && cmdenv.IsTerminal(env.Out) && os.Getenv("TERM") != "dumb"
 	if once || !live || env.Structured() {
 		if !once && !live && !env.Structured() {
 			fmt.Fprintln(env.Err, "no interactive terminal: printing one frame, as with --once")

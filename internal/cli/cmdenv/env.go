@@ -1,9 +1,9 @@
-// Package base is what the packages of commands share: the standard streams and global flags, the
+// Package cmdenv is the environment that all commands share: the standard streams and global flags, the
 // connection to the server, output formats, exit codes, and the forms that flags accept.
 //
 // Every command that shows something takes -o table, wide, json or yaml; colours and progress bars
 // appear on a terminal only. Nothing here costs more as the cluster grows.
-package base
+package cmdenv
 
 import (
 	"errors"
