@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 )
 
 var update = flag.Bool("update", false, "rewrite docs/cli.md")
@@ -28,7 +28,7 @@ success, 1 on failure and 2 for a usage error; ` + "`run`, `attach` and `exec`" 
 
 // TestReference fails when docs/cli.md differs from the commands.
 func TestReference(t *testing.T) {
-	want := reference(Root(new(base.Env), others...))
+	want := reference(Root(new(cmdenv.Env), others...))
 	if *update {
 		if err := os.WriteFile(referenceFile, []byte(want), 0o600); err != nil {
 			t.Fatal(err)
@@ -47,7 +47,7 @@ func reference(root *cobra.Command) string {
 	for _, g := range sections {
 		fmt.Fprintf(&b, "\n## %s\n", g.title)
 		for name := range strings.FieldsSeq(g.commands) {
-			c := base.Child(root, name)
+			c := cmdenv.Child(root, name)
 			fmt.Fprintf(&b, "\n### %s\n\n```text\n%s```\n", c.Name(), strings.Join(referenceEntries(c, &listed), "\n"))
 		}
 	}
@@ -127,7 +127,7 @@ func flagDifference(c, other *cobra.Command) (own *pflag.FlagSet, missing []stri
 
 // TestRunHelp: the everyday flags come first, and every other flag is in a named group.
 func TestRunHelp(t *testing.T) {
-	groups := flagGroupsOf(base.Child(Root(new(base.Env)), "run"))
+	groups := flagGroupsOf(cmdenv.Child(Root(new(cmdenv.Env)), "run"))
 	if n := len(strings.Split(flagUsagesUnwrapped(groups[0]), "\n")); n > 12 {
 		t.Errorf("run --help starts with %d flags, want at most 12", n)
 	}
