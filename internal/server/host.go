@@ -128,18 +128,10 @@ const hostsWait = 5 * time.Second
 func firstHosts(ctx context.Context, h *loop.Host) {
 	ctx, cancel := context.WithTimeout(ctx, hostsWait)
 	defer cancel()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for known := false; ; {
-		if h.Read(func(e *engine.Engine) { known = len(e.Hosts()) > 0 }); known {
-			return
-		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return
-		}
-	}
+	_ = h.Await(ctx, func(loop.Event) (known bool, _ error) { // The server also starts without hosts.
+		h.Read(func(e *engine.Engine) { known = len(e.Hosts()) > 0 })
+		return known, nil
+	})
 }
 
 // notOlder refuses a state that is older than what ran on this machine: it would give

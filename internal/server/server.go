@@ -257,12 +257,8 @@ func (s *Server) alone(ctx context.Context) error {
 		defer cancel()
 		ended <- h.Run(ctx)
 	}()
-	var handler http.Handler
 	if err = s.lead(ctx, h); err == nil {
-		handler, err = s.handler(h)
-	}
-	if err == nil {
-		err = s.answer(ctx, handler, s.where().URL, h.Turns, func(ctx context.Context) error {
+		err = s.answer(ctx, s.handler(h), s.where().URL, h.Turns, func(ctx context.Context) error {
 			<-ctx.Done()
 			return nil
 		})
@@ -326,9 +322,9 @@ func (s *Server) where() datadir.Server {
 }
 
 // handler is the API and the page over a host.
-func (s *Server) handler(h *loop.Host) (http.Handler, error) {
+func (s *Server) handler(h *loop.Host) http.Handler {
 	c := s.o.Config
-	handler, err := api.New(s.access.Into(api.Config{
+	handler := web.New(api.New(s.access.Into(api.Config{
 		Host: h, Logs: s.site, Reach: s.site, Refuses: s.site.Refuses, DefaultPool: c.WorkPools()[0].Name,
 		Version: s.o.Version, URL: s.where().URL, Hardware: s.site.Hardware, Log: s.o.Log, CORSOrigins: c.Server.CORSOrigins,
 		SharedHome: c.Kubernetes.Serve && c.Kubernetes.SharedHome, Slurm: c.Slurm.Site(),
@@ -340,12 +336,9 @@ func (s *Server) handler(h *loop.Host) (http.Handler, error) {
 			s.access.Shells.Refused(tenant, shell)
 		},
 		Metrics: s.scraped(), Scrapes: api.Scrapes(c.Metrics.Open), MetricsToken: api.HashToken(s.scrapes),
-	}))
-	if err == nil {
-		handler, err = web.New(handler)
-	}
-	if err == nil && s.traces != nil {
+	})))
+	if s.traces != nil {
 		handler = s.traces.Handler(handler)
 	}
-	return handler, err
+	return handler
 }

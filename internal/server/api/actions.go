@@ -2,8 +2,6 @@ package api
 
 import (
 	"context"
-	"errors"
-	"sync"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
@@ -33,7 +31,7 @@ func (s *server) actionRoutes(tag string) {
 	} {
 		register(s, op{id: a.name + "-task", method: post, path: one + "/" + a.name, says: a.says, tag: tag},
 			func(ctx context.Context, in *IDPath) (*answer[apitype.Task], error) {
-				return s.act(ctx, work.TaskID(in.ID), func(*engine.Task) engine.Event { return a.event(work.TaskID(in.ID), who(ctx).String()) })
+				return s.act(ctx, work.TaskID(in.ID), a.event(work.TaskID(in.ID), who(ctx).String()))
 			})
 	}
 }
@@ -56,21 +54,18 @@ func (s *server) changeTask(ctx context.Context, in *struct {
 		begin = new(work.TimeOf(at))
 	}
 	id, by := work.TaskID(in.ID), who(ctx)
-	return s.act(ctx, id, func(*engine.Task) engine.Event {
-		return engine.Change{Task: id, By: by.String(), Priority: priority, MaxRuntime: runs, TTL: waits, Begin: begin, Operator: by.all()}
-	})
+	return s.act(ctx, id, engine.Change{Task: id, By: by.String(), Priority: priority, MaxRuntime: runs, TTL: waits, Begin: begin, Operator: by.all()})
 }
 
 // act does something to a task that the caller may see, and shows it as it is then.
-func (s *server) act(ctx context.Context, id work.TaskID, event func(*engine.Task) engine.Event) (*answer[apitype.Task], error) {
-	var ev engine.Event
-	if err := s.look(ctx, id, func(_ view, t *engine.Task) { ev = event(t) }); err != nil {
+func (s *server) act(ctx context.Context, id work.TaskID, ev engine.Event) (*answer[apitype.Task], error) {
+	if err := s.look(ctx, id, exists); err != nil {
 		return nil, err
 	}
 	if _, err := s.host.Do(ctx, ev); err != nil {
 		return nil, err
 	}
-	return answerOf(s.showTask(ctx, id))
+	return s.showTask(ctx, id)
 }
 
 func (s *server) cancelTask(ctx context.Context, in *struct {
@@ -79,23 +74,21 @@ func (s *server) cancelTask(ctx context.Context, in *struct {
 }) (*answer[apitype.Task], error) {
 	id, by := work.TaskID(in.ID), who(ctx).String()
 	if !in.Array {
-		return s.act(ctx, id, func(*engine.Task) engine.Event { return engine.Cancel{Task: id, By: by} })
+		return s.act(ctx, id, engine.Cancel{Task: id, By: by})
 	}
 	if err := s.cancelArray(ctx, id, by); err != nil {
 		return nil, err
 	}
-	return answerOf(s.showTask(ctx, id))
+	return s.showTask(ctx, id)
 }
 
 // cancelArray ends the unfinished tasks of an array: first those that wait, so that
 // none of them starts where another was ended.
 func (s *server) cancelArray(ctx context.Context, id work.TaskID, by string) error {
 	var waiting, others []work.TaskID
-	var refused error
-	err := s.look(ctx, id, func(v view, t *engine.Task) {
+	err := s.look(ctx, id, func(v view, t *engine.Task) error {
 		if t.Array == 0 {
-			refused = work.Errorf(work.CodeInvalid, "task %d is not part of an array: cancel it individually", id)
-			return
+			return work.Errorf(work.CodeInvalid, "task %d is not part of an array: cancel it individually", id)
 		}
 		for i := range t.Spec.Array.Size() {
 			switch x := v.Task(t.Array + work.TaskID(i)); {
@@ -107,44 +100,29 @@ func (s *server) cancelArray(ctx context.Context, id work.TaskID, by string) err
 			}
 		}
 		if len(waiting)+len(others) == 0 {
-			refused = work.Errorf(work.CodeConflict, "all tasks of array %d have already ended", t.Array)
+			return work.Errorf(work.CodeConflict, "all tasks of array %d have already ended", t.Array)
 		}
+		return nil
 	})
-	for _, ids := range [][]work.TaskID{waiting, others} {
-		if err == nil && refused == nil {
-			err = s.cancelAll(ctx, ids, by)
-		}
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		err = refused
+	if err := s.cancelAll(ctx, waiting, by); err != nil {
+		return err
 	}
-	return err
+	return s.cancelAll(ctx, others, by)
 }
 
-// cancelers is how many tasks are cancelled at once, so that they share commits.
-const cancelers = 64
-
-// cancelAll cancels tasks; one that has ended meanwhile, as it should, is no fault.
+// cancelAll cancels tasks in as few commits as possible. It ignores those that have ended meanwhile.
 func (s *server) cancelAll(ctx context.Context, ids []work.TaskID, by string) error {
-	next := make(chan work.TaskID, len(ids))
+	var cancels []engine.Event
 	for _, id := range ids {
-		next <- id
+		cancels = append(cancels, engine.Cancel{Task: id, By: by})
 	}
-	close(next)
-	errs := make(chan error, cancelers) // the last of each
-	var all sync.WaitGroup
-	for range min(cancelers, len(ids)) {
-		all.Go(func() {
-			for id := range next {
-				_, err := s.host.Do(ctx, engine.Cancel{Task: id, By: by})
-				if e, ours := errors.AsType[*work.Error](err); err != nil && !(ours && (e.Code == work.CodeConflict || e.Code == work.CodeNotFound)) {
-					errs <- err
-					return
-				}
-			}
-		})
+	for _, reply := range s.host.DoAll(ctx, cancels) {
+		if reply.Err != nil && !hasCode(reply.Err, work.CodeConflict, work.CodeNotFound) {
+			return reply.Err
+		}
 	}
-	all.Wait()
-	close(errs)
-	return <-errs
+	return nil
 }

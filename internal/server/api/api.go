@@ -11,7 +11,6 @@ import (
 	"context"
 	"crypto/x509"
 	"encoding/json"
-	"fmt"
 	"log/slog"
 	"net/http"
 	"reflect"
@@ -31,24 +30,23 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Config wires the API.
+// Config wires the API. A function or an interface must be set, unless its comment says what nil means.
 type Config struct {
 	Host        *loop.Host
-	Logs        runner.LogReader // nil: no output is kept
-	Reach       runner.Reacher   // nil: one cannot get into tasks that run
-	AdminToken  string           // HashToken of the admin token
-	Metrics     http.Handler     // serves /metrics; nil: none
-	Scrapes     Scrapes          // who may read it without a token; "" = nobody
-	DefaultPool string           // of submissions that name none; "" = the first pool
+	Logs        runner.LogReader
+	Reach       runner.Reacher
+	Metrics     http.Handler // serves /metrics
+	Scrapes     Scrapes      // who may read it without a token; "" = nobody
+	DefaultPool string       // of submissions that name none; "" = the first pool
 	Version     string
-	URL         string   // of the page, for links that sign in; "" = there are none
+	URL         string   // of the page, for links that sign in
 	Hardware    string   // a remark for whoami, such as that the GPUs are fake
 	CORSOrigins []string // origins whose pages may call the model API
 	Log         *slog.Logger
 
 	MetricsToken string // HashToken of one that is for /metrics alone; "" = none
 
-	Admin       AdminFile                                      // the admin token, where it can be rotated; nil: AdminToken
+	Admin       AdminFile
 	OIDC        Verifier                                       // who checks tokens of an OIDC issuer; nil: nobody
 	Certificate func(*x509.Certificate) (auth.Identity, error) // whose a verified client certificate is; nil: nobody's
 	Limits      Limits
@@ -56,19 +54,19 @@ type Config struct {
 	Secrets     secrets.Store              // values that tasks name
 	UploadMiB   int64                      // largest folder that may be sent with a task
 	Dirs        []string                   // working directories that tasks may name, and what is below them; empty: any
-	Refuses     func(work.Container) error // why a task that asks for this may not run here; nil: nothing is refused
-	Now         func() time.Time
+	Refuses     func(work.Container) error // why a task that asks for this may not run here
+	Now         func() time.Time           // nil: time.Now
 
 	Slurm      apitype.SlurmSite // only its aliases
 	SharedHome bool              // tasks run on hosts that share their users and home directories
 
 	PrivateQueue bool                   // users of this machine see only their own tenant's tasks
 	DefaultImage bool                   // tasks that name no image run in a container too
-	CheckWebhook func(url string) error // why a task may not have this webhook; nil: any is accepted
+	CheckWebhook func(url string) error // why a task may not have this webhook
 
-	Models     *serving.Serving           // the endpoint for language models; nil: there is none
-	Room       func() error               // why there is no room for new tasks on the disk; nil: there always is
-	NoTask     func(tenant, shell string) // told of a shell that was kept for a submission that led to no task; nil: nobody is
+	Models     *serving.Serving           // the endpoint for language models
+	Room       func() error               // why there is no room for new tasks on the disk
+	NoTask     func(tenant, shell string) // told of a shell that was kept for a submission that led to no task
 	AsUsers    bool                       // tasks can run as users of this machine
 	PerGPU     work.Request               // the CPU and memory for each GPU of a task that names none
 	NewTenants float64                    // GPUs that a tenant may hold which is made for such a user; 0 = no limit
@@ -109,34 +107,13 @@ type server struct {
 
 // New makes the handler of the API. It serves /v1, /openapi.json, /openapi.yaml,
 // /metrics and /healthz. Event streams and waits end when the host does.
-func New(cfg Config) (http.Handler, error) {
-	s, err := newServer(cfg)
-	if err != nil {
-		return nil, err
-	}
-	return s.handler(), nil
-}
-
-func newServer(cfg Config) (*server, error) {
-	switch {
-	case cfg.Host == nil:
-		return nil, fmt.Errorf("the API needs a host")
-	case cfg.Admin == nil && len(cfg.AdminToken) != len(HashToken("")):
-		return nil, fmt.Errorf("the API needs the hash of the admin token: %d hexadecimal digits, got %d bytes", len(HashToken("")), len(cfg.AdminToken))
-	}
-	if cfg.Log == nil {
-		cfg.Log = slog.New(slog.DiscardHandler)
-	}
-	return &server{cfg: cfg, host: cfg.Host, log: cfg.Log, limits: newLimits(cfg.Limits), sessions: sessions{all: map[string]session{}}, crossOrigin: http.NewCrossOriginProtection()}, nil
-}
-
-func (s *server) handler() http.Handler {
+func New(cfg Config) http.Handler {
 	mux := http.NewServeMux()
-	s.api = humago.New(mux, document())
+	s := &server{cfg: cfg, host: cfg.Host, log: cfg.Log, api: humago.New(mux, document()), limits: newLimits(cfg.Limits)}
+	s.sessions, s.crossOrigin = sessions{all: map[string]session{}}, http.NewCrossOriginProtection()
 	s.taskRoutes()
 	s.leaseRoutes()
 	s.poolRoutes()
-	s.modeRoutes()
 	s.rolloutRoutes()
 	s.aliasRoutes()
 	s.bookingRoutes()
@@ -155,9 +132,7 @@ func (s *server) handler() http.Handler {
 	s.written(mux, "/openapi.json", "application/openapi+json", func() ([]byte, error) { return json.Marshal(s.api.OpenAPI()) })
 	s.written(mux, "/openapi.yaml", "application/openapi+yaml", s.api.OpenAPI().YAML)
 	s.written(mux, "/healthz", "text/plain; charset=utf-8", func() ([]byte, error) { return []byte("ok\n"), nil })
-	if s.cfg.Metrics != nil {
-		mux.Handle("GET /metrics", s.scrapes(s.cfg.Metrics))
-	}
+	mux.Handle("GET /metrics", s.scrapes(cfg.Metrics))
 	return s.record(s.authenticate(compress(route(mux))))
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"io"
 	"sync"
 
 	"github.com/coder/websocket"
@@ -58,8 +57,8 @@ func (s *server) attachTask(ctx context.Context, in *attachQuery) (*huma.StreamR
 	}
 	input := in.Input && in.Member == 0 && st.Attended()
 	if err == nil && input {
-		if err = s.mayAct(ctx, "exec-task"); err == nil {
-			err = s.mayTell(ctx, in.ID)
+		if err = mayAct(ctx, "exec-task"); err == nil {
+			err = s.look(ctx, work.TaskID(in.ID), func(_ view, t *engine.Task) error { return s.mayEnter(who(ctx), t) })
 		}
 	}
 	if err != nil {
@@ -121,13 +120,6 @@ func (p *present) sits(host *loop.Host, id work.TaskID) (leaves func()) {
 	return func() { count(-1) }
 }
 
-// mayTell refuses the input of who may not reach into a task.
-func (s *server) mayTell(ctx context.Context, task uint64) error {
-	var why error
-	err := s.look(ctx, work.TaskID(task), func(_ view, t *engine.Task) { why = s.mayEnter(who(ctx), t) })
-	return errors.Join(err, why)
-}
-
 // attached is someone who sees what a task says, and may say something to it.
 type attached struct {
 	*output
@@ -159,31 +151,19 @@ func (a *attached) show(ctx context.Context, l runner.Log) error {
 		defer end()
 		go a.connect(ctx, a.member())
 	}
-	buf := make([]byte, apitype.StreamLimit/2)
-	for next := int64(-1); ; {
-		n, err := l.Read(buf)
-		if at, stderr := l.Last(); n > 0 {
-			if at != next {
-				if err := a.seek(next, at); err != nil {
-					return err
-				}
-			}
-			kind := byte(apitype.StreamOut)
-			if stderr {
-				kind = apitype.StreamErr
-			}
-			if err := a.c.say(kind, buf[:n]); err != nil {
+	next := int64(-1)
+	return eachChunk(l, apitype.StreamLimit/2, func(b []byte, at int64, stderr bool) error {
+		if at != next {
+			if err := a.seek(next, at); err != nil {
 				return err
 			}
-			next = at + int64(n)
 		}
-		switch {
-		case errors.Is(err, io.EOF):
-			return nil
-		case err != nil:
-			return err
+		next = at + int64(len(b))
+		if stderr {
+			return a.c.say(apitype.StreamErr, b)
 		}
-	}
+		return a.c.say(apitype.StreamOut, b)
+	})
 }
 
 // seek tells the client the offset of the output that follows, and the user if some was dropped
@@ -304,25 +284,18 @@ func (s *server) reached(ctx context.Context, task uint64, orParked bool) (id ru
 	id.Task = task
 	bound, done := context.WithTimeout(ctx, reachWithin)
 	defer done()
-	_ = s.await(bound, work.TaskID(task), func() (starts bool, err error) { // what is wrong is said below
-		err = s.look(ctx, work.TaskID(task), func(_ view, t *engine.Task) { starts = t.State == work.Starting })
-		return !starts, err
-	})
-	var why error
-	err = s.look(ctx, work.TaskID(task), func(_ view, t *engine.Task) {
-		switch {
-		case s.cfg.Reach == nil:
-			why = work.Errorf(work.CodeConflict, "this server does not support attach, exec or forward")
-		case t.Spec.External():
-			why = work.Errorf(work.CodeConflict, "task %d is a lease: gpupool does not run its program", task)
-		case t.State != work.StateRunning && (t.State != work.Parked || !orParked):
-			why = work.Errorf(work.CodeConflict, "task %d is %s: it must be running", task, t.State)
-		default:
-			why = s.mayEnter(who(ctx), t)
-		}
+	_ = s.awaitTask(bound, work.TaskID(task), func(t *engine.Task) bool { return t.State != work.Starting }) // what is wrong is said below
+	err = s.look(ctx, work.TaskID(task), func(_ view, t *engine.Task) error {
 		id.Epoch, members = t.Program(), t.Spec.Request.Count()
+		switch {
+		case t.Spec.External():
+			return work.Errorf(work.CodeConflict, "task %d is a lease: gpupool does not run its program", task)
+		case t.State != work.StateRunning && (t.State != work.Parked || !orParked):
+			return work.Errorf(work.CodeConflict, "task %d is %s: it must be running", task, t.State)
+		}
+		return s.mayEnter(who(ctx), t)
 	})
-	return id, members, errors.Join(err, why)
+	return id, members, err
 }
 
 // reachError says in the words of the API why a program was not reached.

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"net/http"
@@ -29,21 +30,10 @@ func requestOf(r *http.Request) string {
 
 type recorderKey struct{}
 
-// noteOperation tells the audit log which operation a call is of.
-func (s *server) noteOperation(id string) func(huma.Context, func(huma.Context)) {
-	return func(ctx huma.Context, next func(huma.Context)) {
-		if rec, ok := ctx.Context().Value(recorderKey{}).(*recorder); ok {
-			rec.operation = id
-		}
-		next(ctx)
-	}
-}
-
-// noteCode tells the audit log why a call was refused.
-func noteCode(ctx context.Context, code string) {
-	if rec, ok := ctx.Value(recorderKey{}).(*recorder); ok {
-		rec.code = code
-	}
+// recorderOf returns what the audit log will say of a request. Every request passes record, which sets it.
+func recorderOf(ctx context.Context) *recorder {
+	rec, _ := ctx.Value(recorderKey{}).(*recorder)
+	return rec
 }
 
 // note writes a call into the audit log: all that could change something, and those that
@@ -66,9 +56,7 @@ func (s *server) note(r *http.Request, rec *recorder, took time.Duration) {
 		Tenant: c.Tenant, From: r.RemoteAddr, Forwarded: short(r.Header.Get("X-Forwarded-For"), 256), Status: rec.status, TookMS: float64(took.Microseconds()) / 1000,
 	}
 	if rec.status >= 400 {
-		if e.Code = rec.code; e.Code == "" {
-			e.Code = string(codeOf(rec.status))
-		}
+		e.Code = cmp.Or(rec.code, string(codeOf(rec.status)))
 	}
 	s.cfg.Audit.Add(e)
 }
@@ -86,16 +74,12 @@ func (s *server) getAudit(ctx context.Context, in *struct {
 	Tenant string `query:"tenant" maxLength:"128" doc:"Only requests from this tenant"`
 	By     string `query:"by" maxLength:"256" doc:"Only requests from this token or user ID"`
 }) (*huma.StreamResponse, error) {
-	q := audit.Query{Tenant: in.Tenant, By: in.By}
-	for _, x := range []struct {
-		name, text string
-		to         *time.Time
-	}{{"since", in.Since, &q.Since}, {"until", in.Until, &q.Until}} {
-		var err error
-		if *x.to, err = s.instant(x.name, x.text); err != nil {
-			return nil, err
-		}
+	since, badSince := s.instant("since", in.Since)
+	until, badUntil := s.instant("until", in.Until)
+	if err := cmp.Or(badSince, badUntil); err != nil {
+		return nil, err
 	}
+	q := audit.Query{Since: since, Until: until, Tenant: in.Tenant, By: in.By}
 	if s.cfg.Audit == nil {
 		return nil, work.Errorf(work.CodeNotFound, "the audit log is disabled: audit.keep is false in the configuration")
 	}

@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"strconv"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
@@ -18,20 +17,13 @@ func (s *server) bookingRoutes() {
 }
 
 func (s *server) listBookings(ctx context.Context, in *PageQuery) (*answer[apitype.Page[apitype.Booking]], error) {
-	skip, err := in.first()
-	if err != nil {
-		return nil, err
-	}
-	items := []apitype.Booking{}
+	var items []apitype.Booking
 	s.host.Read(func(e *engine.Engine) {
-		for i, b := range e.Bookings() {
-			if uint64(i) >= skip {
-				items = append(items, bookingOf(b))
-			}
+		for _, b := range e.Bookings() {
+			items = append(items, bookingOf(b))
 		}
 	})
-	last := skip + uint64(in.Limit) - 1
-	return pageOf(items, in.Limit, func(apitype.Booking) string { return strconv.FormatUint(last, 10) }), nil
+	return pageByIndex(items, *in), nil
 }
 
 func bookingOf(b work.Booking) apitype.Booking {

@@ -1,8 +1,8 @@
 package api
 
 import (
+	"cmp"
 	"context"
-	"fmt"
 	"net/http"
 	"strings"
 	"time"
@@ -71,16 +71,8 @@ func who(ctx context.Context) caller {
 	return c
 }
 
-// refusedCall is why a request is not from anyone known.
-type refusedCall struct {
-	code   work.Code
-	detail string
-}
-
-func (r *refusedCall) Error() string { return r.detail }
-
 func unknown(format string, args ...any) error {
-	return &refusedCall{work.CodeUnauthed, fmt.Sprintf(format, args...)}
+	return work.Errorf(work.CodeUnauthed, format, args...)
 }
 
 // guarded reports whether a path needs authentication.
@@ -95,7 +87,6 @@ func (s *server) authenticate(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
-		rec, recorded := w.(*recorder)
 		if apitype.OfModels(r.URL.Path) {
 			if isPreflight(r) { // Browsers send it without credentials.
 				s.preflight(w, r)
@@ -110,9 +101,7 @@ func (s *server) authenticate(next http.Handler) http.Handler {
 			s.unknownCaller(w, r, err)
 			return
 		}
-		if recorded {
-			rec.caller = c
-		}
+		recorderOf(r.Context()).caller = c
 		if !apitype.AsksModel(r.URL.Path) { // Inference has limits of its own.
 			done, err := s.limits.enter(c, s.now())
 			if err != nil {
@@ -128,28 +117,10 @@ func (s *server) authenticate(next http.Handler) http.Handler {
 // unknownCaller answers whoever is not known. One who tries too often is told to wait;
 // those who are known are never held up by others at their address.
 func (s *server) unknownCaller(w http.ResponseWriter, r *http.Request, err error) {
-	refused, ours := err.(*refusedCall) //nolint:errorlint // made here, never wrapped
-	if !ours {
-		refused = &refusedCall{work.CodeUnavailable, err.Error()}
+	if !hasCode(err, work.CodeUnauthed, work.CodeForbidden) {
+		err = &work.Error{Code: work.CodeUnavailable, Msg: err.Error(), Retry: retryAfter}
 	}
-	if busy := s.limits.failed(r.RemoteAddr, s.now()); busy != nil {
-		writeRefusal(w, busy)
-		return
-	}
-	if refused.code == work.CodeUnauthed {
-		unauthorized(w, refused.detail)
-		return
-	}
-	p := problem(refused.code, refused.detail)
-	if p.Status == http.StatusServiceUnavailable {
-		p.Retry = seconds(retryAfter)
-	}
-	writeRetry(w, p)
-}
-
-func unauthorized(w http.ResponseWriter, detail string) {
-	w.Header().Set("WWW-Authenticate", `Bearer realm="gpupool"`)
-	writeProblem(w, problem(work.CodeUnauthed, detail))
+	writeRefusal(w, cmp.Or(s.limits.failed(r.RemoteAddr, s.now()), err))
 }
 
 // callerOf finds out who a request is from: by its token, else by the socket or the certificate
@@ -161,14 +132,14 @@ func (s *server) callerOf(r *http.Request) (caller, error) {
 	}
 	if id, is, err := auth.ByPeer(r.Context()); is && header == "" {
 		if err != nil {
-			return caller{}, &refusedCall{work.CodeForbidden, err.Error()}
+			return caller{}, work.Errorf(work.CodeForbidden, "%s", err)
 		}
 		return s.neighbour(r.Context(), id)
 	}
 	if header == "" && r.TLS != nil && len(r.TLS.VerifiedChains) > 0 && s.cfg.Certificate != nil {
 		// A browser shows a certificate whoever's page asks it to.
 		if err := s.crossOrigin.Check(r); err != nil {
-			return caller{}, &refusedCall{work.CodeForbidden, "a page of another site asks with your certificate: " + err.Error()}
+			return caller{}, work.Errorf(work.CodeForbidden, "a page of another site asks with your certificate: %s", err)
 		}
 		id, err := s.cfg.Certificate(r.TLS.VerifiedChains[0][0])
 		if err != nil {
@@ -203,7 +174,7 @@ func (s *server) callerOf(r *http.Request) (caller, error) {
 func (s *server) outside(id auth.Identity) (caller, error) {
 	c := caller{Identity: id}
 	if !s.valid(c) {
-		return caller{}, &refusedCall{work.CodeForbidden, fmt.Sprintf("you are %s, and there is no such tenant here: an admin makes it with gpupool tenants create %s", c, id.Tenant)}
+		return caller{}, work.Errorf(work.CodeForbidden, "you are %s, and there is no such tenant here: an admin makes it with gpupool tenants create %s", c, id.Tenant)
 	}
 	return c, nil
 }

@@ -21,7 +21,7 @@ func (s *server) resizeTask(ctx context.Context, in *struct {
 		return nil, err
 	}
 	id := work.TaskID(in.ID)
-	return s.act(ctx, id, func(*engine.Task) engine.Event { return engine.Resize{Task: id, Milli: milli, By: who(ctx).String()} })
+	return s.act(ctx, id, engine.Resize{Task: id, Milli: milli, By: who(ctx).String()})
 }
 
 // elastic adds what may be done with a task while it runs, and what is.

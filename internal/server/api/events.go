@@ -39,10 +39,7 @@ type eventQuery struct {
 
 // after is the number to go on after.
 func (q *eventQuery) after(now uint64) (uint64, error) {
-	text := q.After
-	if q.Last != "" {
-		text = q.Last
-	}
+	text := cmp.Or(q.Last, q.After)
 	if text == "" {
 		return now, nil
 	}
@@ -60,7 +57,7 @@ func (s *server) events(ctx context.Context, in *eventQuery) (*huma.StreamRespon
 		return nil, err
 	}
 	if in.Task > 0 {
-		if err := s.look(ctx, work.TaskID(in.Task), func(view, *engine.Task) {}); err != nil {
+		if err := s.look(ctx, work.TaskID(in.Task), exists); err != nil {
 			return nil, err
 		}
 	}

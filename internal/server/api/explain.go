@@ -10,14 +10,14 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/events"
 )
 
 // order adds what says when a task runs, for how long, and after what.
 func (v view) order(out *apitype.Task, t *engine.Task) {
 	s := t.Spec
 	if t.Array != 0 {
-		index := t.Index
-		out.Array, out.Index, out.Size, out.ArraySpec = uint64(t.Array), &index, s.Array.Size(), s.Array.String()
+		out.Array, out.Index, out.Size, out.ArraySpec = uint64(t.Array), new(t.Index), s.Array.Size(), s.Array.String()
 	}
 	out.Held, out.After, out.AfterAny = t.Held && t.State == work.Queued, numbers(s.After), numbers(s.AfterAny)
 	out.MaxRuntime, out.Estimate, out.Checkpoint = span(v.MaxRun(t)), span(s.Estimate), span(s.Checkpoint)
@@ -123,14 +123,7 @@ func (v view) explanation(x engine.Explanation) apitype.Explanation {
 				out.Detail = append(out.Detail, fmt.Sprintf("member %d counts as %g GPUs against the quota; %s", i, float64(p.QuotaMilli)/1000, where))
 				continue
 			}
-			what := "CPU and memory only"
-			for k, s := range m.Slices {
-				if k == 0 {
-					what = s.Text
-				} else {
-					what += ", " + s.Text
-				}
-			}
+			what := events.Slices(l.Parts[i].Slices)
 			out.Detail = append(out.Detail, fmt.Sprintf("member %d holds %s on host %s since %s and is %s", i, what, m.Host, l.Since.Text(), m.Phase))
 			if why := l.Parts[i].Why; why != "" {
 				out.Detail = append(out.Detail, fmt.Sprintf("member %d: its slices could not be freed yet: %s", i, why))

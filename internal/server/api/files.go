@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -45,10 +44,8 @@ func (s *server) putUpload(ctx context.Context, in *struct {
 	if c.Tenant != "" && s.cfg.Secrets.Waiting(c.Tenant)+int64(len(in.RawBody)) > uploadsWaiting*most {
 		return nil, work.Errorf(work.CodeLimit, "tenant %s has %s of uploads that no task uses: they are deleted after an hour", c.Tenant, work.FormatMiB(uploadsWaiting*s.cfg.UploadMiB))
 	}
-	if s.cfg.Room != nil {
-		if err := s.cfg.Room(); err != nil {
-			return nil, err
-		}
+	if err := s.cfg.Room(); err != nil {
+		return nil, err
 	}
 	return nil, s.cfg.Secrets.KeepUpload(uploadOf(c, in.Upload), in.At, in.RawBody)
 }
@@ -58,15 +55,14 @@ func (s *server) taskFiles(ctx context.Context, in *struct {
 	Member int `query:"member" minimum:"0" doc:"Index of the gang member"`
 }) (*huma.StreamResponse, error) {
 	id := runner.ID{Task: in.ID, Member: in.Member}
-	var refused error
-	err := s.look(ctx, work.TaskID(in.ID), func(_ view, t *engine.Task) { id.Epoch, refused = t.Program(), s.mayEnter(who(ctx), t) })
-	if err := cmp.Or(err, refused); err != nil {
+	err := s.look(ctx, work.TaskID(in.ID), func(_ view, t *engine.Task) error {
+		id.Epoch = t.Program()
+		return s.mayEnter(who(ctx), t)
+	})
+	if err != nil {
 		return nil, err
 	}
-	var r io.ReadCloser
-	if err = fs.ErrNotExist; s.cfg.Logs != nil {
-		r, err = s.cfg.Logs.Wrote(ctx, id)
-	}
+	r, err := s.cfg.Logs.Wrote(ctx, id)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, work.Errorf(work.CodeNotFound, "task %d has no files on the server: only tasks submitted with --upload or without a working directory do; others write to their user's directory", in.ID)
 	}

@@ -52,13 +52,12 @@ func (s *server) judgeGPU(ctx context.Context, name string, ev engine.JudgeGPU) 
 }
 
 func (s *server) getGPU(ctx context.Context, in *GPUPath) (*answer[apitype.GPU], error) {
-	use := s.usage()
 	var out apitype.GPU
 	var err error
-	s.host.Read(func(e *engine.Engine) {
+	s.read(func(v view) {
 		var n int
-		if n, err = gpuNumber(e, in.GPU); err == nil {
-			out = view{e, use}.gpu(n, who(ctx))
+		if n, err = gpuNumber(v.Engine, in.GPU); err == nil {
+			out = v.gpu(n, who(ctx))
 		}
 	})
 	return answerOf(out, err)

@@ -21,22 +21,15 @@ const askModel = "ask-model"
 func (s *server) inference(serve func(*openai.Gateway, http.ResponseWriter, *http.Request, openai.Caller)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		c := who(r.Context())
-		if rec, ok := r.Context().Value(recorderKey{}).(*recorder); ok {
-			rec.operation = askModel
-		}
-		m, err := s.models()
-		if err != nil {
-			writeRefusal(w, err)
-			return
-		}
+		recorderOf(r.Context()).operation = askModel
 		if err := ruleOf(askModel).permits(c, true); err != nil && c.Role != work.RoleInference {
-			writeRefusal(w, work.Errorf(work.CodeForbidden, "%s", err))
+			writeRefusal(w, err)
 			return
 		}
 		if wrapped, ok := w.(*modelErrors); ok { // An engine's own problem documents pass unchanged.
 			w = wrapped.ResponseWriter
 		}
-		serve(m.Gateway, w, r, s.gatewayCaller(c))
+		serve(s.cfg.Models.Gateway, w, r, s.gatewayCaller(c))
 	}
 }
 

@@ -3,7 +3,6 @@ package api
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -16,7 +15,6 @@ import (
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/auth"
-	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
 func TestPanic(t *testing.T) {
@@ -53,21 +51,6 @@ func TestPanic(t *testing.T) {
 	}
 }
 
-// TestAwaitOnFullBuffer wants a waiter that was let go for its full buffer to come
-// back, and one whose host has ended to be told so.
-func TestAwaitOnFullBuffer(t *testing.T) {
-	never := func() (bool, error) { return false, nil }
-	next := make(chan loop.Event, 1)
-	next <- loop.Event{Seq: 1, Task: 1}
-	close(next)
-	if again, err := new(server).awaitOn(t.Context(), next, 1, never); !again || err != nil {
-		t.Errorf("let go after an event: again %v, %v", again, err)
-	}
-	if again, err := new(server).awaitOn(t.Context(), next, 1, never); again || !errors.Is(err, errStopping) {
-		t.Errorf("closed from the start: again %v, %v", again, err)
-	}
-}
-
 // FuzzTokenID: a token has the ID that it was made with, and any text has one.
 func FuzzTokenID(f *testing.F) {
 	for _, s := range []string{"", "gpt_a_b_c", "gpa_x", "gpk_", "gpk_a", "gpk__b", "team_a"} {
@@ -81,14 +64,6 @@ func FuzzTokenID(f *testing.F) {
 			t.Errorf("%q is said to have ID %q", text, id)
 		}
 	})
-}
-
-func TestNewWants(t *testing.T) {
-	for _, cfg := range []Config{{}, {AdminToken: HashToken("x")}} {
-		if _, err := New(cfg); err == nil {
-			t.Errorf("New(%+v) made an API", cfg)
-		}
-	}
 }
 
 // TestShown: a tenant learns that GPUs are kept for its task, not whose tasks yield.

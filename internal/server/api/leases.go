@@ -41,27 +41,27 @@ func (s *server) createLease(ctx context.Context, in *struct {
 	return out, nil
 }
 
-// lookLease reads one lease of an outside client that the caller may see.
-func (s *server) lookLease(ctx context.Context, id work.TaskID, f func(view, *engine.Task)) error {
-	external := false
-	err := s.look(ctx, id, func(v view, t *engine.Task) {
-		if external = t.Spec.External(); external {
-			f(v, t)
+// fromLease is fromTask for the lease of an external client.
+func fromLease[T any](ctx context.Context, s *server, id work.TaskID, f func(view, *engine.Task) T) (out T, err error) {
+	err = s.look(ctx, id, func(v view, t *engine.Task) error {
+		if !t.Spec.External() {
+			return unknownLease(id)
 		}
-	})
-	if err == nil && external {
+		out = f(v, t)
 		return nil
+	})
+	if err != nil {
+		return out, unknownLease(id)
 	}
-	return unknownLease(id)
+	return out, nil
 }
 
 func unknownLease(id work.TaskID) error {
 	return work.Errorf(work.CodeNotFound, "lease %d not found; ended leases are retained for a limited time", id)
 }
 
-func (s *server) showLease(ctx context.Context, id work.TaskID) (out apitype.Lease, err error) {
-	err = s.lookLease(ctx, id, func(v view, t *engine.Task) { out = v.wholeLease(t) })
-	return out, err
+func (s *server) showLease(ctx context.Context, id work.TaskID) (*answer[apitype.Lease], error) {
+	return answerOf(fromLease(ctx, s, id, view.wholeLease))
 }
 
 // wholeLease is a lease with the reason why it waits.
@@ -80,21 +80,12 @@ func (s *server) listLeases(ctx context.Context, in *struct {
 	if len(in.State) == 0 {
 		in.State = []string{activeState}
 	}
-	wanted, err := states(in.State)
-	if err != nil {
-		return nil, err
-	}
-	q := &taskQuery{PageQuery: in.PageQuery}
-	first, err := q.first()
-	if err != nil {
-		return nil, err
-	}
-	use := s.usage()
+	wanted, q := states(in.State), &taskQuery{PageQuery: in.PageQuery}
 	var items []apitype.Lease
-	s.host.Read(func(e *engine.Engine) {
-		for t := range q.behind(e, first) {
+	s.read(func(v view) {
+		for t := range q.behind(v.Engine) {
 			if t.Spec.External() && who(ctx).owns(t.Spec.Tenant) && q.matches(t, wanted) {
-				items = append(items, view{e, use}.lease(t))
+				items = append(items, v.lease(t))
 			}
 			if len(items) > in.Limit {
 				break
@@ -109,13 +100,13 @@ func (s *server) getLease(ctx context.Context, in *struct {
 	WaitQuery
 }) (*answer[apitype.Lease], error) {
 	id := work.TaskID(in.ID)
-	if err := s.lookLease(ctx, id, func(view, *engine.Task) {}); err != nil {
+	if _, err := fromLease(ctx, s, id, exists); err != nil {
 		return nil, err
 	}
 	if err := s.wait(ctx, id, in.WaitQuery, begun); err != nil {
 		return nil, err
 	}
-	return answerOf(s.showLease(ctx, id))
+	return s.showLease(ctx, id)
 }
 
 func (s *server) renewLease(ctx context.Context, in *struct {
@@ -123,13 +114,13 @@ func (s *server) renewLease(ctx context.Context, in *struct {
 	Body apitype.Renewal
 }) (*answer[apitype.Lease], error) {
 	id := work.TaskID(in.ID)
-	if err := s.lookLease(ctx, id, func(view, *engine.Task) {}); err != nil {
+	if _, err := fromLease(ctx, s, id, exists); err != nil {
 		return nil, err
 	}
 	if _, err := s.host.Do(ctx, engine.Renew{Task: id, Epoch: in.Body.Epoch}); err != nil {
 		return nil, err
 	}
-	return answerOf(s.showLease(ctx, id))
+	return s.showLease(ctx, id)
 }
 
 // renewLeases answers for each lease by itself: one that is lost does not keep others from
@@ -196,14 +187,14 @@ func (s *server) releaseLease(ctx context.Context, in *struct {
 	Epoch uint32 `query:"epoch" doc:"Epoch of the lease; required once it is granted"`
 }) (*answer[apitype.Lease], error) {
 	id := work.TaskID(in.ID)
-	var ev engine.Event
-	err := s.lookLease(ctx, id, func(_ view, t *engine.Task) {
+	ev, err := fromLease(ctx, s, id, func(_ view, t *engine.Task) engine.Event {
 		switch {
 		case in.Epoch > 0 && t.Lease() != nil:
-			ev = engine.Release{Task: id, Epoch: in.Epoch}
+			return engine.Release{Task: id, Epoch: in.Epoch}
 		case in.Epoch > 0 || !begun(t) || t.State.Terminal(): // an ended one is refused by the engine
-			ev = engine.Cancel{Task: id, By: who(ctx).String()}
+			return engine.Cancel{Task: id, By: who(ctx).String()}
 		}
+		return nil
 	})
 	switch {
 	case err != nil:
@@ -214,5 +205,5 @@ func (s *server) releaseLease(ctx context.Context, in *struct {
 	if _, err := s.host.Do(ctx, ev); err != nil {
 		return nil, err
 	}
-	return answerOf(s.showLease(ctx, id))
+	return s.showLease(ctx, id)
 }

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"fmt"
 	"net"
 	"net/netip"
 	"sync"
@@ -48,8 +49,6 @@ func newLimits(l Limits) *limits {
 	return &limits{Limits: l, calls: map[string]*bucket{}, unsure: map[string]*bucket{}, noted: map[string]*bucket{}}
 }
 
-func nothing() {}
-
 // Refused calls of one tenant's or viewer's token that are written into the audit log: so
 // many at once, and so many a second after that. A script that has run wild, or someone
 // who means it, must not push out what was there.
@@ -77,20 +76,16 @@ func (l *limits) note(c caller, now time.Time) (omitted int, written bool) {
 // enter counts a call, and returns what is to be called at its end, or why it may not be.
 func (l *limits) enter(c caller, now time.Time) (done func(), err error) {
 	if c.Role.AtLeast(asOperator) || l.Calls <= 0 && l.AtOnce <= 0 {
-		return nothing, nil
+		return func() {}, nil
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	b := of(l.calls, c.key(), l.Calls, l.Burst, now)
 	if l.AtOnce > 0 && b.open >= l.AtOnce {
-		e := work.Errorf(work.CodeRate, "you have %d requests in flight, which is the limit: close some, including streams and long polls", b.open)
-		e.Retry = time.Second
-		return nil, e
+		return nil, rateLimited(time.Second, "you have %d requests in flight, which is the limit: close some, including streams and long polls", b.open)
 	}
 	if wait, ok := b.take(now); !ok {
-		e := work.Errorf(work.CodeRate, "rate limit of %g requests per second exceeded: slow down, and stream events instead of polling", l.Calls)
-		e.Retry = wait
-		return nil, e
+		return nil, rateLimited(wait, "rate limit of %g requests per second exceeded: slow down, and stream events instead of polling", l.Calls)
 	}
 	b.open++
 	return func() {
@@ -111,9 +106,11 @@ func (l *limits) failed(addr string, now time.Time) error {
 	if ok {
 		return nil
 	}
-	e := work.Errorf(work.CodeRate, "too many failed authentications from your address: check the token, and wait")
-	e.Retry = wait
-	return e
+	return rateLimited(wait, "too many failed authentications from your address: check the token, and wait")
+}
+
+func rateLimited(retry time.Duration, format string, args ...any) error {
+	return &work.Error{Code: work.CodeRate, Msg: fmt.Sprintf(format, args...), Retry: retry}
 }
 
 // of finds or makes a bucket.

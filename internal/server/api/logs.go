@@ -104,8 +104,6 @@ func (o *output) stands() (st standing, err error) {
 			return
 		}
 		switch n := t.Spec.Request.Count(); {
-		case o.s.cfg.Logs == nil:
-			err = work.Errorf(work.CodeNotFound, "this server does not store task output")
 		case t.Spec.External():
 			err = work.Errorf(work.CodeNotFound, "task %d is a lease: gpupool does not run its program and has no output for it", id)
 		case o.Member >= n:
@@ -219,23 +217,31 @@ func gapNotice(from, to int64) string {
 
 // copyLog writes output as text. Where it is to be whole, it says what was dropped for its size.
 func copyLog(w io.Writer, l runner.Log, whole bool) error {
-	buf := make([]byte, 32<<10)
-	for next := int64(0); ; {
-		n, err := l.Read(buf)
-		if at, _ := l.Last(); n > 0 {
-			if whole {
-				fmt.Fprint(w, gapNotice(next, at))
-			}
-			next, whole = at+int64(n), true
-			if _, err := w.Write(buf[:n]); err != nil {
+	var next int64
+	return eachChunk(l, 32<<10, func(b []byte, at int64, _ bool) error {
+		if whole {
+			fmt.Fprint(w, gapNotice(next, at))
+		}
+		next, whole = at+int64(len(b)), true
+		_, err := w.Write(b)
+		return err
+	})
+}
+
+// eachChunk calls f with each piece of a log and its offset, until the log ends or f fails.
+func eachChunk(l runner.Log, size int, f func(b []byte, at int64, stderr bool) error) (err error) {
+	buf := make([]byte, size)
+	for err == nil {
+		var n int
+		if n, err = l.Read(buf); n > 0 {
+			at, stderr := l.Last()
+			if err := f(buf[:n], at, stderr); err != nil {
 				return err
 			}
 		}
-		switch {
-		case errors.Is(err, io.EOF):
-			return nil
-		case err != nil:
-			return err
-		}
 	}
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
+	return err
 }

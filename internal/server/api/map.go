@@ -5,7 +5,6 @@ import (
 	"math"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -13,10 +12,9 @@ import (
 // getMap shows every GPU at once, for pages that draw them all.
 func (s *server) getMap(ctx context.Context, _ *struct{}) (*answer[apitype.Map], error) {
 	seq := s.host.LastEvent() // before the look: what happens between is in the map, and told again
-	use := s.usage()
 	var out apitype.Map
-	s.host.Read(func(e *engine.Engine) {
-		c := cartographer{view: view{e, use}, c: who(ctx), tenants: map[string]int{}, models: map[string]int{}, pools: map[string]int{}}
+	s.read(func(v view) {
+		c := cartographer{view: v, c: who(ctx), tenants: map[string]int{}, models: map[string]int{}, pools: map[string]int{}}
 		out = c.draw()
 	})
 	out.Seq = seq

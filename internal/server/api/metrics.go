@@ -1,7 +1,6 @@
 package api
 
 import (
-	"crypto/subtle"
 	"net"
 	"net/http"
 	"net/netip"
@@ -35,22 +34,14 @@ func (s *server) scrapes(next http.Handler) http.Handler {
 		switch {
 		case s.cfg.Scrapes == ScrapesAll || s.cfg.Scrapes == ScrapesLoopback && local(r):
 		case !strings.EqualFold(scheme, "Bearer") || token == "":
-			unauthorized(w, "no token: send Authorization: Bearer TOKEN with the token in metrics-token in the data directory, or an admin token")
+			writeProblem(w, problem(work.CodeUnauthed, "no token: send Authorization: Bearer TOKEN with the token in metrics-token in the data directory, or an admin token"))
 			return
-		case !s.mayScrape(token):
+		case !among(append(s.cfg.Admin.Hashes(s.now()), s.cfg.MetricsToken), HashToken(token)):
 			writeProblem(w, problem(work.CodeForbidden, "metrics cover all tenants: use the token in metrics-token in the data directory, or an admin token"))
 			return
 		}
 		next.ServeHTTP(w, r)
 	})
-}
-
-func (s *server) mayScrape(token string) bool {
-	hash, found := []byte(HashToken(token)), 0
-	for _, known := range append(s.adminHashes(), s.cfg.MetricsToken) {
-		found |= subtle.ConstantTimeCompare([]byte(known), hash)
-	}
-	return found == 1
 }
 
 // local reports whether a program on this machine asks for itself. A proxy on this machine

@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
+	"time"
 )
 
 func TestScrapes(t *testing.T) {
@@ -31,7 +32,7 @@ func TestScrapes(t *testing.T) {
 		{"everyone", "10.0.0.7:5", "10.0.0.1:8470", "", "", ScrapesAll, 200},
 	} {
 		t.Run(x.name, func(t *testing.T) {
-			s := &server{cfg: Config{AdminToken: HashToken(admin), MetricsToken: HashToken(scraper), Scrapes: x.scrapes}}
+			s := &server{cfg: Config{Admin: adminHash{hash: HashToken(admin)}, MetricsToken: HashToken(scraper), Scrapes: x.scrapes}}
 			r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", http.NoBody)
 			r.RemoteAddr, r.Host = x.from, x.host
 			if x.header != "" {
@@ -48,3 +49,10 @@ func TestScrapes(t *testing.T) {
 		})
 	}
 }
+
+type adminHash struct {
+	AdminFile
+	hash string
+}
+
+func (a adminHash) Hashes(time.Time) []string { return []string{a.hash} }

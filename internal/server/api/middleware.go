@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"runtime/debug"
@@ -76,9 +75,7 @@ func (s *server) record(next http.Handler) http.Handler {
 
 // setWriteDeadline where the connection has one; a recorder in a test has none.
 func setWriteDeadline(w http.ResponseWriter, t time.Time) {
-	if err := http.NewResponseController(w).SetWriteDeadline(t); err != nil && !errors.Is(err, http.ErrNotSupported) {
-		return // the connection is gone, which the next write will find
-	}
+	_ = http.NewResponseController(w).SetWriteDeadline(t) // If the connection is gone, the next write finds out.
 }
 
 // route serves the mux, and what it has no pattern for in our own shape.
@@ -89,7 +86,7 @@ func route(mux *http.ServeMux) http.Handler {
 			mux.ServeHTTP(w, r)
 			return
 		}
-		var no refused
+		no := refused{header: http.Header{}}
 		h.ServeHTTP(&no, r) // tells 404 from 405
 		p := problem(work.CodeNotFound, fmt.Sprintf("there is no %s: see /openapi.yaml", r.URL.Path))
 		if no.status == http.StatusMethodNotAllowed {
@@ -109,12 +106,7 @@ type refused struct {
 }
 
 // Header is http.ResponseWriter's.
-func (r *refused) Header() http.Header {
-	if r.header == nil {
-		r.header = http.Header{}
-	}
-	return r.header
-}
+func (r *refused) Header() http.Header { return r.header }
 
 // WriteHeader is http.ResponseWriter's.
 func (r *refused) WriteHeader(status int) { r.status = status }

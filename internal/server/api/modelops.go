@@ -24,16 +24,12 @@ func (s *server) updateModel(ctx context.Context, in *struct {
 	ModelPath
 	Body apitype.ModelUpdate
 }) (*answer[apitype.Model], error) {
-	models, err := s.models()
-	if err != nil {
-		return nil, err
-	}
 	before, err := s.getModel(ctx, &in.ModelPath)
 	if err != nil {
 		return nil, err
 	}
 	name := before.Body.ID // The path may have an alias that the update removes.
-	if err := models.Update(ctx, name, in.Body, who(ctx).User); err != nil {
+	if err := s.cfg.Models.Update(ctx, name, in.Body, who(ctx).User); err != nil {
 		return nil, err
 	}
 	return s.getModel(ctx, &ModelPath{name})
@@ -41,11 +37,7 @@ func (s *server) updateModel(ctx context.Context, in *struct {
 
 func (s *server) actOnModel(act func(*serving.Serving, string) error) func(context.Context, *ModelPath) (*answer[apitype.Model], error) {
 	return func(ctx context.Context, in *ModelPath) (*answer[apitype.Model], error) {
-		models, err := s.models()
-		if err != nil {
-			return nil, err
-		}
-		if err := act(models, in.Model); err != nil {
+		if err := act(s.cfg.Models, in.Model); err != nil {
 			return nil, err
 		}
 		return s.getModel(ctx, in)
@@ -57,11 +49,7 @@ func (s *server) modelLogs(ctx context.Context, in *struct {
 	Follow bool `query:"follow" doc:"Keep sending new output, also of engines that start later"`
 	Tail   int  `query:"tail" minimum:"-1" doc:"Only the last lines; 0 means all, and -1 none"`
 }) (*huma.StreamResponse, error) {
-	models, err := s.models()
-	if err != nil {
-		return nil, err
-	}
-	write, err := models.Logs(in.Model, in.Tail, in.Follow)
+	write, err := s.cfg.Models.Logs(in.Model, in.Tail, in.Follow)
 	if err != nil {
 		return nil, err
 	}
@@ -75,7 +63,7 @@ func (s *server) modelLogs(ctx context.Context, in *struct {
 
 // ensureModelsTenant lets an operator set the endpoint's secrets before the first model creates its tenant.
 func (s *server) ensureModelsTenant(ctx context.Context, tenant string) error {
-	if tenant != serving.Tenant || s.cfg.Models == nil || s.host.Known().Tenant(tenant) {
+	if tenant != serving.Tenant || s.host.Known().Tenant(tenant) {
 		return nil
 	}
 	if mayAddModels := ruleOf("put-model").permits(who(ctx), true) == nil; !mayAddModels {

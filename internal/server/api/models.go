@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -25,9 +26,7 @@ func (s *server) modelRoutes(mux *http.ServeMux) {
 	register(s, op{id: "model-usage", method: get, path: "/v1/model-usage", says: "List the use of each model by each key", tag: tag,
 		more: "A tenant sees its own keys, and an inference key sees itself."}, s.modelUsage)
 	register(s, op{id: "model-host", method: get, path: "/v1/model-host", says: "Show where the engines of a new model would run", tag: tag}, s.modelHost)
-	if m := s.cfg.Models; m != nil {
-		mux.Handle("GET /metrics/engines", s.scrapes(http.HandlerFunc(m.Gateway.EngineMetrics)))
-	}
+	mux.Handle("GET /metrics/engines", s.scrapes(http.HandlerFunc(s.cfg.Models.Gateway.EngineMetrics)))
 	for _, pattern := range openai.Routes() {
 		mux.HandleFunc(pattern, s.inference((*openai.Gateway).Ask))
 	}
@@ -40,19 +39,8 @@ type ModelPath struct {
 	Model string `path:"model" maxLength:"256" doc:"Name or alias of the model; a slash in it is written %2F"`
 }
 
-func (s *server) models() (*serving.Serving, error) {
-	if s.cfg.Models == nil {
-		return nil, work.Errorf(work.CodeUnavailable, "this server serves no models")
-	}
-	return s.cfg.Models, nil
-}
-
-func (s *server) shownModels(ctx context.Context) ([]apitype.Model, error) {
-	m, err := s.models()
-	if err != nil {
-		return nil, err
-	}
-	c := who(ctx)
+func (s *server) shownModels(ctx context.Context) []apitype.Model {
+	m, c := s.cfg.Models, who(ctx)
 	key := s.gatewayCaller(c)
 	all := slices.DeleteFunc(m.Models(c.Tenant, true), func(x apitype.Model) bool { return !key.Allows(x.ID, x.Aliases) })
 	for i := range all {
@@ -65,7 +53,7 @@ func (s *server) shownModels(ctx context.Context) ([]apitype.Model, error) {
 			x.Usage, x.RunsAs, x.Reason, x.Copies = nil, "", "", []apitype.ModelCopy{}
 		}
 	}
-	return all, nil
+	return all
 }
 
 // ModelListView selects the form of the model list.
@@ -75,10 +63,7 @@ type ModelListView struct {
 }
 
 func (s *server) listModels(ctx context.Context, in *ModelListView) (*answer[apitype.ModelList], error) {
-	all, err := s.shownModels(ctx)
-	if err != nil {
-		return nil, err
-	}
+	all := s.shownModels(ctx)
 	if in.View != "manage" {
 		all = withAliases(slices.DeleteFunc(all, func(m apitype.Model) bool { return m.Unlisted }))
 	}
@@ -90,25 +75,17 @@ func (s *server) listModels(ctx context.Context, in *ModelListView) (*answer[api
 }
 
 func (s *server) modelUsage(ctx context.Context, _ *struct{}) (*answer[apitype.UsageList], error) {
-	m, err := s.models()
-	if err != nil {
-		return nil, err
-	}
 	c := who(ctx)
 	hidden := func(u apitype.KeyUsage) bool {
 		return !c.owns(u.Tenant) || c.Role == work.RoleInference && u.Key != c.ID
 	}
-	return answerOf(apitype.UsageList{Items: slices.DeleteFunc(m.UsageByKey(), hidden)}, nil)
+	return answerOf(apitype.UsageList{Items: slices.DeleteFunc(s.cfg.Models.UsageByKey(), hidden)}, nil)
 }
 
 func (s *server) modelHost(ctx context.Context, in *struct {
 	Pool string `query:"pool" maxLength:"128" doc:"Default: the first"`
 }) (*answer[apitype.ModelHost], error) {
-	m, err := s.models()
-	if err != nil {
-		return nil, err
-	}
-	return answerOf(m.Where(in.Pool, who(ctx).User), nil)
+	return answerOf(s.cfg.Models.Where(in.Pool, who(ctx).User), nil)
 }
 
 // withAliases appends an entry for each alias. It has no counters, so that sums over the list stay right.
@@ -126,16 +103,13 @@ func withAliases(models []apitype.Model) []apitype.Model {
 }
 
 func (s *server) getModel(ctx context.Context, in *ModelPath) (*answer[apitype.Model], error) {
-	all, err := s.shownModels(ctx)
-	if err != nil {
-		return nil, err
-	}
+	all := s.shownModels(ctx)
 	i := slices.IndexFunc(all, func(m apitype.Model) bool { return m.ID == in.Model })
 	if i < 0 {
 		i = slices.IndexFunc(all, func(m apitype.Model) bool { return slices.Contains(m.Aliases, in.Model) })
 	}
 	if i < 0 {
-		return nil, unknownModel(in.Model)
+		return nil, work.Errorf(work.CodeNotFound, "model %q not found: gpupool models lists them", in.Model)
 	}
 	m := all[i]
 	if m.Spec != nil {
@@ -144,56 +118,31 @@ func (s *server) getModel(ctx context.Context, in *ModelPath) (*answer[apitype.M
 	return answerOf(m, nil)
 }
 
-func unknownModel(name string) error {
-	return work.Errorf(work.CodeNotFound, "model %q not found: gpupool models lists them", name)
-}
-
 func (s *server) putModel(ctx context.Context, in *struct{ Body apitype.ModelSpec }) (*answer[apitype.Model], error) {
-	m, err := s.models()
-	if err != nil {
-		return nil, err
-	}
-	if s.cfg.Refuses != nil && in.Body.Base == "" { // An adapter runs in the image of its base model.
+	if in.Body.Base == "" { // An adapter runs in the image of its base model.
 		if err := s.cfg.Refuses(work.Container{Image: in.Body.Image}); err != nil {
 			return nil, work.Errorf(work.CodeForbidden, "%s", err)
 		}
 	}
-	if err := m.Put(ctx, in.Body, who(ctx).User); err != nil {
+	if err := s.cfg.Models.Put(ctx, in.Body, who(ctx).User); err != nil {
 		return nil, err
 	}
 	return s.getModel(ctx, &ModelPath{in.Body.Name})
 }
 
 func (s *server) deleteModel(ctx context.Context, in *ModelPath) (*answer[apitype.ModelGone], error) {
-	m, err := s.models()
-	if err != nil {
-		return nil, err
-	}
-	if err := m.Remove(ctx, in.Model); err != nil {
+	if err := s.cfg.Models.Remove(ctx, in.Model); err != nil {
 		return nil, err
 	}
 	return answerOf(apitype.ModelGone{ID: in.Model, Object: "model", Deleted: true}, nil)
 }
 
-// nameWorkers appends to the name of each model worker the models that are awake on it.
-func (s *server) nameWorkers(tasks ...*apitype.Task) {
-	var awake map[uint64][]string
-	for _, t := range tasks {
-		if t.Tenant != serving.Tenant || t.State != string(work.StateRunning) || s.cfg.Models == nil {
-			continue
-		}
-		if awake == nil {
-			awake = s.cfg.Models.Awake()
-		}
-		if names := awake[t.ID]; len(names) > 0 {
-			t.Name += ": " + strings.Join(names, ", ")
+// workerNamer returns a function that appends to the name of a model worker the models that are awake on it.
+func (s *server) workerNamer() func(*apitype.Task) {
+	awake := sync.OnceValue(s.cfg.Models.Awake)
+	return func(t *apitype.Task) {
+		if t.Tenant == serving.Tenant && t.State == string(work.StateRunning) && len(awake()[t.ID]) > 0 {
+			t.Name += ": " + strings.Join(awake()[t.ID], ", ")
 		}
 	}
-}
-
-func pointers[T any](all []T) (out []*T) {
-	for i := range all {
-		out = append(out, &all[i])
-	}
-	return out
 }

@@ -10,11 +10,6 @@ import (
 	"github.com/gpupool/gpupool/internal/server/accounting"
 )
 
-func (s *server) modeRoutes() {
-	const tag = "pool"
-	register(s, op{id: "set-pool-mode", method: put, path: "/v1/pools/{name}/mode", says: "Set a pool's mode, overriding the configuration until the mode there changes", tag: tag}, s.setMode)
-}
-
 func (s *server) setMode(ctx context.Context, in *struct {
 	Name string `path:"name" maxLength:"128"`
 	Body apitype.PoolMode
@@ -43,8 +38,7 @@ func modes(out *apitype.Pool, p engine.PoolView, c caller) {
 		}
 	}
 	if x := p.Change; x != nil {
-		at := x.At.Std()
-		out.ModeSince = &at
+		out.ModeSince = new(x.At.Std())
 		if c.all() {
 			out.ModeBy, out.ModeWhy, out.ModeLog = x.By, x.Reason, x.Log
 		}

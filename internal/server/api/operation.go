@@ -32,7 +32,7 @@ func register[I, O any](s *server, o op, handle func(context.Context, *I) (*O, e
 		MaxBodyBytes: maxBody, BodyReadTimeout: bodyWithin,
 	}
 	h.Description = strings.TrimSpace(ruleOf(o.id).words() + " " + o.more)
-	h.Middlewares = huma.Middlewares{s.noteOperation(o.id), s.permit(o.id, o.acts || o.method != get)}
+	h.Middlewares = huma.Middlewares{permit(o.id, o.acts || o.method != get)}
 	if o.streams != "" {
 		h.Responses = map[string]*huma.Response{"200": {Description: "OK", Content: map[string]*huma.MediaType{o.streams: {Schema: &huma.Schema{Type: huma.TypeString}}}}}
 	}
@@ -78,15 +78,12 @@ type NamesQuery struct {
 
 // first is the number that a page begins with, for lists whose cursor is the number
 // of the last item.
-func (q PageQuery) first() (uint64, error) {
-	if q.After == "" {
-		return 0, nil
-	}
+func (q PageQuery) first() uint64 {
 	n, err := strconv.ParseUint(q.After, 10, 63)
-	if err != nil {
-		return 0, work.Errorf(work.CodeInvalid, "invalid after %q: expected the cursor next from the previous page", q.After)
+	if err != nil { // The format cursor allows only a number or nothing.
+		return 0
 	}
-	return n + 1, nil
+	return n + 1
 }
 
 // pageOf cuts a page from items, of which there may be one more than the limit.
@@ -101,6 +98,12 @@ func pageOf[T any](items []T, limit int, cursor func(T) string) *answer[apitype.
 		out.Body.Next = cursor(items[limit-1])
 	}
 	return out
+}
+
+// pageByIndex cuts a page from a whole list. The cursor is the index of the last item.
+func pageByIndex[T any](all []T, q PageQuery) *answer[apitype.Page[T]] {
+	last := q.first() + uint64(q.Limit) - 1
+	return pageOf(from(all, q.first()), q.Limit, func(T) string { return strconv.FormatUint(last, 10) })
 }
 
 // maxWait bounds a wait: some proxies cut what is silent for longer.

@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strconv"
 
@@ -17,11 +16,7 @@ import (
 // neighbour is a caller who uses this machine, and whose tenant is made at the first call.
 func (s *server) neighbour(ctx context.Context, id auth.Identity) (caller, error) {
 	if id.Tenant != "" {
-		err := s.ownTenantOf(ctx, id)
-		if e, is := errors.AsType[*work.Error](err); is && e.Code == work.CodeForbidden {
-			err = &refusedCall{e.Code, e.Msg}
-		}
-		if err != nil {
+		if err := s.ownTenantOf(ctx, id); err != nil {
 			return caller{}, err
 		}
 	}
@@ -38,10 +33,8 @@ func (s *server) ownTenantOf(ctx context.Context, id auth.Identity) error {
 	defer s.tenants.Unlock()
 	t := work.Tenant{Name: id.Pays, LimitGPUs: s.cfg.NewTenants}
 	s.host.Read(func(e *engine.Engine) {
-		for _, x := range e.Tenants() {
-			if x.Name == t.Name {
-				t = x
-			}
+		if old, known := e.Tenant(t.Name); known {
+			t = old
 		}
 	})
 	switch t.Owner {

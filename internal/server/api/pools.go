@@ -23,6 +23,7 @@ func (s *server) poolRoutes() {
 	s.healthRoutes(tag)
 	register(s, op{id: "get-map", method: get, path: "/v1/map", says: "Show all GPUs and their slices in a compact form", tag: tag}, s.getMap)
 	register(s, op{id: "list-pools", method: get, path: "/v1/pools", says: "List pools in their order", tag: tag}, s.listPools)
+	register(s, op{id: "set-pool-mode", method: put, path: "/v1/pools/{name}/mode", says: "Set a pool's mode, overriding the configuration until the mode there changes", tag: tag}, s.setMode)
 	register(s, op{id: "get-slurm-site", method: get, path: "/v1/slurm", says: "Show the node types, and the aliases that Slurm's commands apply", tag: tag}, s.slurmSite)
 }
 
@@ -42,14 +43,10 @@ func from[T any](items []T, n uint64) []T {
 }
 
 func (s *server) listHosts(_ context.Context, in *PageQuery) (*answer[apitype.Page[apitype.Host]], error) {
-	first, err := in.first()
-	if err != nil {
-		return nil, err
-	}
 	var items []apitype.Host
 	var last uint64 // its number
 	s.host.Read(func(e *engine.Engine) {
-		for _, h := range from(e.Hosts(), first) {
+		for _, h := range from(e.Hosts(), in.first()) {
 			if h.Gone() {
 				continue
 			}
@@ -75,19 +72,14 @@ func (s *server) listGPUs(ctx context.Context, in *struct {
 	Pool   string `query:"pool" maxLength:"128"`
 	Health string `query:"health" enum:"ok,suspect,cordoned,draining,drained,broken"`
 }) (*answer[apitype.Page[apitype.GPU]], error) {
-	first, err := in.first()
-	if err != nil {
-		return nil, err
-	}
-	use := s.usage()
 	var items []apitype.GPU
-	s.host.Read(func(e *engine.Engine) {
-		for _, g := range from(e.GPUs(), first) {
-			h := e.Hosts()[g.Host]
+	s.read(func(v view) {
+		for _, g := range from(v.GPUs(), in.first()) {
+			h := v.Hosts()[g.Host]
 			if g.Gone() || in.Host != "" && in.Host != h.Info.Name || in.Pool != "" && in.Pool != h.Pool || in.Health != "" && in.Health != string(g.Health) {
 				continue
 			}
-			if items = append(items, view{e, use}.gpu(g.Number, who(ctx))); len(items) > in.Limit {
+			if items = append(items, v.gpu(g.Number, who(ctx))); len(items) > in.Limit {
 				break
 			}
 		}
@@ -96,14 +88,9 @@ func (s *server) listGPUs(ctx context.Context, in *struct {
 }
 
 func (s *server) listPools(ctx context.Context, in *PageQuery) (*answer[apitype.Page[apitype.Pool]], error) {
-	first, err := in.first()
-	if err != nil {
-		return nil, err
-	}
 	var items []apitype.Pool
-	s.host.ReadBooks(func(e *engine.Engine, b *accounting.Books) { items = from(pools(e, b, who(ctx)), first) })
-	last := first + uint64(in.Limit) - 1
-	return pageOf(items, in.Limit, func(apitype.Pool) string { return strconv.FormatUint(last, 10) }), nil
+	s.host.ReadBooks(func(e *engine.Engine, b *accounting.Books) { items = pools(e, b, who(ctx)) })
+	return pageByIndex(items, *in), nil
 }
 
 // accepted is up to how many waiting tasks a pool takes normal and low priority; nil = any.

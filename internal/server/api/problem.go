@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -44,22 +45,21 @@ func statusOf(c work.Code) int {
 
 // codeOf is the code of a status that did not come from a refusal of our own.
 func codeOf(status int) work.Code {
-	switch status {
-	case http.StatusNotFound:
-		return work.CodeNotFound
-	case http.StatusServiceUnavailable:
-		return work.CodeUnavailable
-	case http.StatusUnauthorized:
-		return work.CodeUnauthed
-	case http.StatusForbidden:
-		return work.CodeForbidden
-	case http.StatusTooManyRequests:
-		return work.CodeRate
+	for _, c := range []work.Code{work.CodeNotFound, work.CodeUnavailable, work.CodeUnauthed, work.CodeForbidden, work.CodeRate} {
+		if statusOf(c) == status {
+			return c
+		}
 	}
 	if status >= 500 {
 		return codeInternal
 	}
 	return work.CodeInvalid
+}
+
+// hasCode reports whether an error is a refusal with one of the codes.
+func hasCode(err error, codes ...work.Code) bool {
+	refused, is := errors.AsType[*work.Error](err)
+	return is && slices.Contains(codes, refused.Code)
 }
 
 func problem(c work.Code, detail string) *apitype.Problem {
@@ -83,7 +83,7 @@ func (s *server) refusal(ctx context.Context, err error) error {
 	if p.Status == http.StatusUnprocessableEntity { // it is as the document says, or it would not have come so far
 		p.Status, p.Title = http.StatusConflict, http.StatusText(http.StatusConflict)
 	}
-	noteCode(ctx, p.Code)
+	recorderOf(ctx).code = p.Code
 	if p.Status == http.StatusServiceUnavailable {
 		p.Retry = seconds(retryAfter)
 	}
@@ -131,18 +131,10 @@ func humaProblem(_ huma.Context, _ string, v any) (any, error) {
 	return p, nil
 }
 
-// writeRetry answers outside of an operation, and says when to try again.
-func writeRetry(w http.ResponseWriter, p *apitype.Problem) {
-	if p.Retry > 0 {
-		w.Header().Set("Retry-After", strconv.Itoa(p.Retry))
-	}
-	writeProblem(w, p)
-}
-
 // writeRefusal answers outside of an operation with a refusal of our own.
 func writeRefusal(w http.ResponseWriter, err error) {
 	if refused, ours := errors.AsType[*work.Error](err); ours {
-		writeRetry(w, ofError(refused))
+		writeProblem(w, ofError(refused))
 		return
 	}
 	writeProblem(w, problem(codeInternal, "internal server error; see the server's log"))
@@ -150,6 +142,12 @@ func writeRefusal(w http.ResponseWriter, err error) {
 
 // writeProblem answers outside of an operation.
 func writeProblem(w http.ResponseWriter, p *apitype.Problem) {
+	if p.Retry > 0 {
+		w.Header().Set("Retry-After", strconv.Itoa(p.Retry))
+	}
+	if p.Status == http.StatusUnauthorized {
+		w.Header().Set("WWW-Authenticate", `Bearer realm="gpupool"`)
+	}
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.WriteHeader(p.Status)
 	_ = json.NewEncoder(w).Encode(p) // a client that left is no fault

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"slices"
 
 	"github.com/charmbracelet/x/ansi"
 
@@ -44,12 +45,10 @@ func (a *attached) replay(ctx context.Context, epoch uint32) error {
 	if begin > 0 { // it may begin in the middle of a word to the terminal
 		said = said[bytes.IndexByte(said, '\n')+1:]
 	}
-	for said = unasked(said); len(said) > 0; {
-		n := min(len(said), apitype.StreamLimit/2)
-		if err := a.c.say(apitype.StreamOut, said[:n]); err != nil {
+	for chunk := range slices.Chunk(unasked(said), apitype.StreamLimit/2) {
+		if err := a.c.say(apitype.StreamOut, chunk); err != nil {
 			return err
 		}
-		said = said[n:]
 	}
 	return a.c.note(apitype.Note{From: &a.at})
 }

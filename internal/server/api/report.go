@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -24,33 +25,19 @@ type ReportQuery struct {
 	By   string `query:"by" enum:"pool,tenant,day" default:"pool" doc:"How rows are grouped"`
 }
 
-// days reads the first and last day asked for; 0 and a day that never comes where they are left out.
-func (q ReportQuery) days() (from, to int, err error) {
-	const never = 1 << 30
-	from, to = 0, never
-	for _, x := range []struct {
-		name, text string
-		to         *int
-	}{{"from", q.From, &from}, {"to", q.To, &to}} {
-		if x.text == "" {
-			continue
-		}
-		t, err := time.Parse(time.DateOnly, x.text)
-		if err != nil || t.Year() < 1970 || t.Year() > 2200 { // what the core's clock can hold
-			return 0, 0, work.Errorf(work.CodeInvalid, "invalid %s %q: expected a day such as 2026-11-30", x.name, x.text)
-		}
-		*x.to = accounting.DayOf(work.TimeOf(t))
+// dayOr returns the number of a day. Its format allows only valid days or nothing, which means fallback.
+func dayOr(text string, fallback int) int {
+	t, err := time.Parse(time.DateOnly, text)
+	if err != nil {
+		return fallback
 	}
-	if from > to {
-		return 0, 0, work.Errorf(work.CodeInvalid, "the report would end on %s, before it begins on %s: expected from to be the earlier day", q.To, q.From)
-	}
-	return from, to, nil
+	return accounting.DayOf(work.TimeOf(t))
 }
 
 func (s *server) report(ctx context.Context, in *ReportQuery) (*answer[apitype.Report], error) {
-	from, to, err := in.days()
-	if err != nil {
-		return nil, err
+	from, to := dayOr(in.From, 0), dayOr(in.To, math.MaxInt32)
+	if from > to {
+		return nil, work.Errorf(work.CodeInvalid, "the report would end on %s, before it begins on %s: expected from to be the earlier day", in.To, in.From)
 	}
 	var now work.Time
 	var all []accounting.PoolBooks
@@ -112,12 +99,12 @@ func (r reporting) report(by string) apitype.Report {
 	for _, p := range r.pools {
 		all = append(all, p.Whole)
 	}
-	out.Total = row(accounting.Sum(all...), until.Sub(since), true)
+	out.Total = row(accounting.Sum(all...), until.Sub(since), !r.partial)
 	switch by {
 	case "pool":
 		for _, p := range r.pools {
 			from, to := r.span(r.from, r.to, p)
-			x := row(accounting.Sum(p.Whole), to.Sub(from), true)
+			x := row(accounting.Sum(p.Whole), to.Sub(from), !r.partial)
 			x.Pool = p.Pool
 			out.Rows = append(out.Rows, x)
 		}
@@ -128,19 +115,7 @@ func (r reporting) report(by string) apitype.Report {
 			out.Rows = r.byDay(out.Rows, accounting.DayOf(since), accounting.DayOf(until-1))
 		}
 	}
-	if r.partial {
-		out.Total = withoutUse(out.Total)
-		for i := range out.Rows {
-			out.Rows[i] = withoutUse(out.Rows[i])
-		}
-	}
 	return out
-}
-
-// withoutUse leaves out GPUs with anything on them, which are known of whole pools only.
-func withoutUse(x apitype.ReportRow) apitype.ReportRow {
-	x.InUsePeak, x.InUseMean = nil, nil
-	return x
 }
 
 func (r reporting) byTenant(rows []apitype.ReportRow) []apitype.ReportRow {
@@ -170,7 +145,7 @@ func (r reporting) byDay(rows []apitype.ReportRow, first, last int) []apitype.Re
 			}
 		}
 		from, to := r.span(day, day, r.pools...)
-		x := row(accounting.Sum(of...), to.Sub(from), true)
+		x := row(accounting.Sum(of...), to.Sub(from), !r.partial)
 		x.Day = date(day)
 		rows = append(rows, x)
 	}
@@ -179,8 +154,9 @@ func (r reporting) byDay(rows []apitype.ReportRow, first, last int) []apitype.Re
 
 func date(day int) string { return dayStart(day).Std().Format(time.DateOnly) }
 
-// row turns sums into figures for people; took is how long they were added up.
-func row(d accounting.Day, took time.Duration, pools bool) apitype.ReportRow {
+// row turns sums into figures for people; took is how long they were added up. GPUs in use are known
+// only of whole pools.
+func row(d accounting.Day, took time.Duration, wholePools bool) apitype.ReportRow {
 	hours := func(amount int64) float64 { return float64(amount) / float64(time.Hour/time.Microsecond) }
 	mean := func(amount int64) float64 {
 		if took <= 0 {
@@ -196,9 +172,8 @@ func row(d accounting.Day, took time.Duration, pools bool) apitype.ReportRow {
 		Placed: d.Placed, WaitedS: float64(d.WaitedMs) / 1000, Woken: d.Woken, WokenS: float64(d.WokenMs) / 1000,
 		Succeeded: d.Succeeded, Failed: d.Failed, Cancelled: d.Cancelled, Expired: d.Expired, Moves: d.Moves, MoveFailed: d.MoveFailed, Preempted: d.Preempted,
 	}
-	if pools {
-		peak, inUse := int(d.PeakInUse), mean(d.InUse)
-		x.InUsePeak, x.InUseMean = &peak, &inUse
+	if wholePools {
+		x.InUsePeak, x.InUseMean = new(int(d.PeakInUse)), new(mean(d.InUse))
 	}
 	return x
 }

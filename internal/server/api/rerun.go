@@ -19,13 +19,13 @@ func (s *server) rerunTask(ctx context.Context, in *struct {
 	Body  *apitype.RerunSpec
 }) (*answer[apitype.Rerun], error) {
 	var ev engine.Rerun
-	var refused error
-	err := s.look(ctx, work.TaskID(in.ID), func(v view, t *engine.Task) {
-		if refused = s.mayEnter(who(ctx), t); refused == nil {
-			ev, refused = v.PlanRerun(t, in.Array)
+	err := s.look(ctx, work.TaskID(in.ID), func(v view, t *engine.Task) (err error) {
+		if err = s.mayEnter(who(ctx), t); err == nil {
+			ev, err = v.PlanRerun(t, in.Array)
 		}
+		return err
 	})
-	if err := cmp.Or(err, refused); err != nil {
+	if err != nil {
 		return nil, err
 	}
 	ev.Spec.Trace = in.trace()

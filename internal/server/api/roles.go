@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
@@ -77,16 +76,15 @@ func (r rule) words() string {
 	return ""
 }
 
-// permit refuses callers before their input is looked at.
-func (s *server) permit(id string, writes bool) func(huma.Context, func(huma.Context)) {
+// permit names the operation for the audit log, and refuses callers before their input is read.
+func permit(id string, writes bool) func(huma.Context, func(huma.Context)) {
 	r := ruleOf(id)
 	return func(ctx huma.Context, next func(huma.Context)) {
-		if rec, ok := ctx.Context().Value(recorderKey{}).(*recorder); ok {
-			rec.acts = writes
-		}
+		rec := recorderOf(ctx.Context())
+		rec.operation, rec.acts = id, writes
 		if err := r.permits(who(ctx.Context()), writes); err != nil {
 			_, w := humago.Unwrap(ctx)
-			writeProblem(w, problem(work.CodeForbidden, err.Error()))
+			writeRefusal(w, err)
 			return
 		}
 		next(ctx)
@@ -94,26 +92,21 @@ func (s *server) permit(id string, writes bool) func(huma.Context, func(huma.Con
 }
 
 // mayAct is permit for a call that only turns out to change something.
-func (s *server) mayAct(ctx context.Context, like string) error {
-	if rec, ok := ctx.Value(recorderKey{}).(*recorder); ok {
-		rec.acts = true
-	}
-	if err := ruleOf(like).permits(who(ctx), true); err != nil {
-		return work.Errorf(work.CodeForbidden, "%s", err)
-	}
-	return nil
+func mayAct(ctx context.Context, like string) error {
+	recorderOf(ctx).acts = true
+	return ruleOf(like).permits(who(ctx), true)
 }
 
 func (r rule) permits(c caller, writes bool) error {
 	switch {
 	case c.Role == work.RoleInference && r.least != work.RoleInference:
-		return fmt.Errorf("this is an inference key of tenant %s, which can only call models", c.Tenant)
+		return work.Errorf(work.CodeForbidden, "this is an inference key of tenant %s, which can only call models", c.Tenant)
 	case !c.Role.AtLeast(r.least):
-		return fmt.Errorf("only %s may do that; you are %s", atLeast(r.least), c)
+		return work.Errorf(work.CodeForbidden, "only %s may do that; you are %s", atLeast(r.least), c)
 	case r.all && !c.all():
-		return fmt.Errorf("only callers who see all tenants may do that; you are %s", c)
+		return work.Errorf(work.CodeForbidden, "only callers who see all tenants may do that; you are %s", c)
 	case writes && c.readOnly:
-		return fmt.Errorf("this token is read-only; you are %s", c)
+		return work.Errorf(work.CodeForbidden, "this token is read-only; you are %s", c)
 	}
 	return nil
 }

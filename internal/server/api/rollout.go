@@ -15,9 +15,7 @@ func (s *server) rolloutRoutes() {
 	register(s, op{id: "stop-rollout", method: del, path: path, says: "Stop the rollout, and roll back or keep its changes", tag: tag}, s.stopRollout)
 }
 
-func (s *server) startRollout(ctx context.Context, in *struct {
-	Body apitype.RolloutSpec
-}) (*answer[apitype.Rollout], error) {
+func (s *server) startRollout(ctx context.Context, in *struct{ Body apitype.RolloutSpec }) (*answer[apitype.Rollout], error) {
 	spec := in.Body
 	start := rollout.Start{Pools: spec.Pools, Tenants: spec.Tenants, Mode: work.PoolMode(spec.Mode),
 		MaxWaitRatio: spec.MaxWaitRatio, MaxMoreFailures: spec.MaxMoreFailures, By: who(ctx).String()}

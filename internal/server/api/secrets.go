@@ -36,9 +36,7 @@ func (s *server) listSecrets(ctx context.Context, in *NamePath) (*answer[apitype
 		return nil, err
 	}
 	names, err := s.cfg.Secrets.List(in.Name)
-	out := &answer[apitype.Page[string]]{}
-	out.Body.Items = names
-	return out, err
+	return answerOf(apitype.Page[string]{Items: names}, err)
 }
 
 func (s *server) putSecret(ctx context.Context, in *struct {
@@ -71,10 +69,8 @@ func (s *server) allowed(spec *work.Spec) error {
 			return work.Errorf(work.CodeInvalid, "tenant %s has no secret %q: gpupool secrets set %s", spec.Tenant, ref, ref)
 		}
 	}
-	if s.cfg.Refuses != nil {
-		if err := s.cfg.Refuses(spec.Container); err != nil {
-			return work.Errorf(work.CodeForbidden, "%s", err)
-		}
+	if err := s.cfg.Refuses(spec.Container); err != nil {
+		return work.Errorf(work.CodeForbidden, "%s", err)
 	}
 	if spec.Redirected() && s.cfg.DefaultImage {
 		return work.ErrOutputFileInContainer()

@@ -160,9 +160,6 @@ func (s *server) sessionRoutes() {
 }
 
 func (s *server) openSession(ctx context.Context, _ *struct{}) (*answer[apitype.Session], error) {
-	if s.cfg.URL == "" {
-		return nil, work.Errorf(work.CodeConflict, "this server has no web UI address for a link: sign in with a token")
-	}
 	return answerOf(s.nextSession(ctx, who(ctx)))
 }
 

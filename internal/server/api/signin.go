@@ -56,9 +56,8 @@ func (s *server) signInRoutes(mux *http.ServeMux) {
 		if err != nil || !c.linked {
 			return unknown("this sign-in has expired: sign in again")
 		}
-		if rec, ok := r.Context().Value(recorderKey{}).(*recorder); ok {
-			rec.caller, rec.operation, rec.acts = c, "open-session", true
-		}
+		rec := recorderOf(r.Context())
+		rec.caller, rec.operation, rec.acts = c, "open-session", true
 		session, err := s.nextSession(r.Context(), c)
 		return sendJSON(w, session, err)
 	})

@@ -14,7 +14,6 @@ import (
 func (s *server) slurmSite(context.Context, *struct{}) (*answer[apitype.SlurmSite], error) {
 	out := s.cfg.Slurm
 	out.Pools, out.SharedHome = []string{}, s.cfg.SharedHome
-	onKubernetes := s.asCut()
 	s.host.Read(func(e *engine.Engine) {
 		for _, p := range e.Pools() {
 			switch {
@@ -24,7 +23,7 @@ func (s *server) slurmSite(context.Context, *struct{}) (*answer[apitype.SlurmSit
 				out.Pools = append(out.Pools, p.Name)
 			}
 		}
-		out.Nodes = nodeTypes(e, onKubernetes)
+		out.Nodes = nodeTypes(e, isKubernetes(e))
 	})
 	return answerOf(out, nil)
 }

@@ -34,22 +34,14 @@ type taskQuery struct {
 }
 
 func (s *server) listTasks(ctx context.Context, in *taskQuery) (*answer[apitype.Page[apitype.Task]], error) {
-	wanted, err := states(in.State)
-	if err != nil {
-		return nil, err
-	}
-	first, err := in.first()
-	if err != nil {
-		return nil, err
-	}
 	slices.Sort(in.ID)
-	use, c := s.usage(), who(ctx)
+	wanted, c := states(in.State), who(ctx)
 	// A filter by name would reveal the names of other tenants' tasks.
 	others := in.Everyone && in.Name == "" && c.User != nil && !s.cfg.PrivateQueue
 	var items []apitype.Task
-	s.host.Read(func(e *engine.Engine) {
+	s.read(func(v view) {
 		var found []*engine.Task
-		for t := range in.behind(e, first) {
+		for t := range in.behind(v.Engine) {
 			if (c.owns(t.Spec.Tenant) || others && !t.State.Terminal()) && in.matches(t, wanted) {
 				found = append(found, t)
 			}
@@ -57,16 +49,18 @@ func (s *server) listTasks(ctx context.Context, in *taskQuery) (*answer[apitype.
 				break
 			}
 		}
-		items = view{e, use}.listed(found)
+		items = v.listed(found)
 	})
 	page := pageOf(items, in.Limit, func(t apitype.Task) string { return strconv.FormatUint(t.ID, 10) })
-	s.nameWorkers(pointers(page.Body.Items)...)
 	if !in.Brief {
 		s.explainPage(page.Body.Items)
 		s.expectPage(page.Body.Items)
 	}
+	nameWorker := s.workerNamer()
 	for i, t := range page.Body.Items {
-		if !c.owns(t.Tenant) {
+		if c.owns(t.Tenant) {
+			nameWorker(&page.Body.Items[i])
+		} else {
 			page.Body.Items[i] = redacted(t)
 		}
 	}
@@ -116,10 +110,10 @@ func redacted(t apitype.Task) apitype.Task {
 	return out
 }
 
-// behind yields the tasks behind the cursor, in the order of the query. first is what PageQuery.first
-// returned. A page does not cost more for the tasks before it.
-func (q *taskQuery) behind(e *engine.Engine, first uint64) iter.Seq[*engine.Task] {
-	cursor := work.TaskID(max(first, 1) - 1)
+// behind yields the tasks behind the cursor, in the order of the query. A page does not cost more
+// for the tasks before it.
+func (q *taskQuery) behind(e *engine.Engine) iter.Seq[*engine.Task] {
+	cursor := work.TaskID(max(q.first(), 1) - 1)
 	switch {
 	case q.Order != "desc" && len(q.ID) > 0:
 		return e.TasksAfter(max(cursor, work.TaskID(max(q.ID[0], 1)-1)))
@@ -144,33 +138,15 @@ func (q *taskQuery) names(id work.TaskID) bool {
 	return found
 }
 
-// states reads a filter; none is all.
-func states(words []string) (map[work.State]bool, error) {
-	out := map[work.State]bool{}
-	for word := range strings.SplitSeq(strings.Join(words, ","), ",") {
-		switch {
-		case word == "":
-		case word == activeState:
-			for _, st := range work.States() {
-				if !st.Terminal() {
-					out[st] = true
-				}
-			}
-		case slices.Contains(work.States(), work.State(word)):
-			out[work.State(word)] = true
-		default:
-			return nil, work.Errorf(work.CodeInvalid, "state %q is not known: use active, %s", word, join(work.States()))
+// states reads a filter, whose format allows only known words. An empty one matches all states.
+func states(filter []string) map[work.State]bool {
+	words, out := strings.Split(strings.Join(filter, ","), ","), map[work.State]bool{}
+	for _, st := range work.States() {
+		if slices.Contains(words, string(st)) || !st.Terminal() && slices.Contains(words, activeState) {
+			out[st] = true
 		}
 	}
-	return out, nil
-}
-
-func join(states []work.State) string {
-	var words []string
-	for _, s := range states {
-		words = append(words, string(s))
-	}
-	return strings.Join(words, ", ")
+	return out
 }
 
 // explainPage works out why the first eligible tasks of a page do not start. It takes the lock for

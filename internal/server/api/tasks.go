@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
@@ -84,13 +85,13 @@ func (s *server) acceptable(c caller, spec *work.Spec) (err error) {
 	if spec.Priority == work.High && !c.all() {
 		s.host.Read(func(e *engine.Engine) { err = e.CheckPriority(spec) })
 	}
-	if err == nil && spec.Webhook != "" && s.cfg.CheckWebhook != nil {
+	if err == nil && spec.Webhook != "" {
 		err = s.cfg.CheckWebhook(spec.Webhook)
 	}
 	if err != nil {
 		return err
 	}
-	if err := s.allowed(spec); err != nil || s.cfg.Room == nil {
+	if err := s.allowed(spec); err != nil {
 		return err
 	}
 	return s.cfg.Room()
@@ -107,7 +108,7 @@ func (s *server) enqueue(ctx context.Context, spec *work.Spec, ev engine.Event, 
 			show(view{e, use}, t)
 		}
 	})
-	if refused, is := errors.AsType[*work.Error](err); spec.Shell != "" && s.cfg.NoTask != nil && over && (err == nil || is && refused.Code != work.CodeUnavailable) {
+	if refused, is := errors.AsType[*work.Error](err); spec.Shell != "" && over && (err == nil || is && refused.Code != work.CodeUnavailable) {
 		s.cfg.NoTask(spec.Tenant, spec.Shell)
 	}
 	return id, cmp.Or(err, gone)
@@ -115,9 +116,7 @@ func (s *server) enqueue(ctx context.Context, spec *work.Spec, ev engine.Event, 
 
 // inPool fills in the pool where none is named.
 func (s *server) inPool(spec *work.Spec) {
-	if spec.Pool == "" {
-		spec.Pool = s.cfg.DefaultPool
-	}
+	spec.Pool = cmp.Or(spec.Pool, s.cfg.DefaultPool)
 	if spec.Pool == "" {
 		s.host.Read(func(e *engine.Engine) {
 			if pools := e.Pools(); len(pools) > 0 {
@@ -142,9 +141,7 @@ func (s *server) pays(c caller) string {
 func (s *server) payer(ctx context.Context, spec *work.Spec) error {
 	c := who(ctx)
 	if !c.all() {
-		if spec.Tenant == "" {
-			spec.Tenant = c.Tenant
-		}
+		spec.Tenant = cmp.Or(spec.Tenant, c.Tenant)
 		if spec.Tenant != c.Tenant {
 			return work.Errorf(work.CodeForbidden, "you are %s and cannot submit for tenant %s: omit the tenant", c, spec.Tenant)
 		}
@@ -160,9 +157,10 @@ func (s *server) payer(ctx context.Context, spec *work.Spec) error {
 		return nil
 	}
 	var tenants []work.Tenant
-	s.host.Read(func(e *engine.Engine) { tenants = e.Tenants() })
+	var onKubernetes bool
+	s.host.Read(func(e *engine.Engine) { tenants, onKubernetes = e.Tenants(), isKubernetes(e) })
 	// On Kubernetes every namespace becomes a tenant, without the admin having asked for a second one.
-	if s.asCut() && s.host.Known().Tenant(FirstTenant) {
+	if onKubernetes && s.host.Known().Tenant(FirstTenant) {
 		spec.Tenant = FirstTenant
 		return nil
 	}
@@ -173,14 +171,9 @@ func (s *server) payer(ctx context.Context, spec *work.Spec) error {
 	return nil
 }
 
-// asCut reports whether the pools are those of a Kubernetes cluster.
-func (s *server) asCut() (is bool) {
-	s.host.Read(func(e *engine.Engine) {
-		for _, p := range e.Pools() {
-			is = is || p.AsCut
-		}
-	})
-	return is
+// isKubernetes reports whether the pools are those of a Kubernetes cluster.
+func isKubernetes(e *engine.Engine) bool {
+	return slices.ContainsFunc(e.Pools(), func(p engine.PoolView) bool { return p.AsCut })
 }
 
 // find returns a task that the caller may see. Another tenant's is as unknown as
@@ -193,23 +186,33 @@ func find(e *engine.Engine, c caller, id work.TaskID) (*engine.Task, error) {
 }
 
 // look reads one task that the caller may see.
-func (s *server) look(ctx context.Context, id work.TaskID, f func(view, *engine.Task)) error {
-	use := s.usage()
-	var err error
-	s.host.Read(func(e *engine.Engine) {
+func (s *server) look(ctx context.Context, id work.TaskID, f func(view, *engine.Task) error) (err error) {
+	s.read(func(v view) {
 		var t *engine.Task
-		if t, err = find(e, who(ctx), id); err == nil {
-			f(view{e, use}, t)
+		if t, err = find(v.Engine, who(ctx), id); err == nil {
+			err = f(v, t)
 		}
 	})
 	return err
 }
 
-// showTask shows one task, with the reason why it waits.
-func (s *server) showTask(ctx context.Context, id work.TaskID) (out apitype.Task, err error) {
-	err = s.look(ctx, id, func(v view, t *engine.Task) { out = v.whole(t) })
-	s.nameWorkers(&out)
+// exists is for a look that only checks that the caller may see a task.
+func exists(view, *engine.Task) error { return nil }
+
+// fromTask returns what f makes of a task that the caller may see.
+func fromTask[T any](ctx context.Context, s *server, id work.TaskID, f func(view, *engine.Task) T) (out T, err error) {
+	err = s.look(ctx, id, func(v view, t *engine.Task) error {
+		out = f(v, t)
+		return nil
+	})
 	return out, err
+}
+
+// showTask shows one task, with the reason why it waits.
+func (s *server) showTask(ctx context.Context, id work.TaskID) (*answer[apitype.Task], error) {
+	out, err := fromTask(ctx, s, id, view.whole)
+	s.workerNamer()(&out)
+	return answerOf(out, err)
 }
 
 // reasoned is a task with the reason why it waits.
@@ -264,25 +267,21 @@ func (s *server) getTask(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	return answerOf(s.showTask(ctx, work.TaskID(in.ID)))
+	return s.showTask(ctx, work.TaskID(in.ID))
 }
 
 // begun reports whether a task has got past waiting and starting.
 func begun(t *engine.Task) bool { return t.State != work.Queued && t.State != work.Starting }
 
 func (s *server) explainTask(ctx context.Context, in *IDPath) (*answer[apitype.Explanation], error) {
-	use := s.usage()
 	var out apitype.Explanation
-	var err error
-	s.host.Read(func(e *engine.Engine) {
-		if _, err = find(e, who(ctx), work.TaskID(in.ID)); err != nil {
-			return
+	err := s.look(ctx, work.TaskID(in.ID), func(v view, t *engine.Task) error {
+		x, err := v.Explain(t.ID)
+		if err == nil {
+			out = v.explanation(x)
 		}
-		var x engine.Explanation
-		if x, err = e.Explain(work.TaskID(in.ID)); err == nil {
-			out = view{e, use}.explanation(x)
-		}
+		return err
 	})
-	s.nameWorkers(&out.Task)
+	s.workerNamer()(&out.Task)
 	return answerOf(out, err)
 }

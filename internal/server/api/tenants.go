@@ -44,12 +44,9 @@ func (s *server) tenantViews(c caller, wanted func(name string) bool) []apitype.
 			}
 			index[t.Name] = len(out)
 			x := apitype.Tenant{Name: t.Name, LimitGPUs: t.LimitGPUs, Guarantee: t.GuaranteeGPUs, MaxWaiting: t.MaxWaiting, MaxRunning: t.MaxRunning,
-				Weight: t.Weight, Tokens: tokens[t.Name], HeldGPUs: float64(e.HeldMilli(t.Name)) / 1000}
+				Weight: cmp.Or(t.Weight, 1), Tokens: tokens[t.Name], HeldGPUs: float64(e.HeldMilli(t.Name)) / 1000}
 			x.Configured = t.Source == work.FromConfig
 			x.Limits, x.Held = resourcesOf(e, t)
-			if x.Weight == 0 {
-				x.Weight = 1
-			}
 			out = append(out, x)
 		}
 		for _, t := range e.Tasks() {
@@ -155,7 +152,7 @@ func QuotaWarnings(h interface{ Read(func(*engine.Engine)) }, tenants []work.Ten
 		for _, t := range e.Tenants() {
 			known = append(known, t.Name)
 		}
-		onKubernetes = slices.ContainsFunc(e.Pools(), func(p engine.PoolView) bool { return p.AsCut })
+		onKubernetes = isKubernetes(e)
 	})
 	for _, t := range tenants {
 		for _, name := range slices.Sorted(maps.Keys(t.LimitModels)) {

@@ -64,14 +64,6 @@ type AdminFile interface {
 	Rotate(oldEnds time.Time) (string, error)
 }
 
-// adminHashes are those of the admin token that is in a file.
-func (s *server) adminHashes() []string {
-	if s.cfg.Admin != nil {
-		return s.cfg.Admin.Hashes(s.now())
-	}
-	return []string{s.cfg.AdminToken}
-}
-
 // errUnknownToken is what is said of every token that is not one, so that nothing is told
 // of which there are.
 var errUnknownToken = unknown("the token is not known: it may have been revoked; ask an admin for another")
@@ -80,7 +72,7 @@ var errUnknownToken = unknown("the token is not known: it may have been revoked;
 func (s *server) ofHash(id, hash string) (caller, error) {
 	c := caller{Identity: auth.Identity{Kind: auth.KindToken, ID: id}, token: hash}
 	if id == adminID {
-		if among(s.adminHashes(), hash) {
+		if among(s.cfg.Admin.Hashes(s.now()), hash) {
 			c.Role = asAdmin
 			return c, nil
 		}

@@ -38,10 +38,9 @@ func (s *server) tokenOf(t work.Token) apitype.TokenInfo {
 	if len(t.Models)+t.RequestsPerMinute+t.TokensPerMinute > 0 {
 		out.Limits = &apitype.TokenLimits{Models: t.Models, RequestsPerMinute: t.RequestsPerMinute, TokensPerMinute: t.TokensPerMinute}
 	}
-	if at, ok := s.used.Load(t.ID); ok {
-		if at, ok := at.(work.Time); ok {
-			out.LastUsed = optional(at)
-		}
+	used, _ := s.used.Load(t.ID)
+	if at, ok := used.(work.Time); ok {
+		out.LastUsed = optional(at)
 	}
 	return out
 }
@@ -62,9 +61,7 @@ func (s *server) listTokens(_ context.Context, in *NamesQuery) (*answer[apitype.
 	return pageOf(items, in.Limit, func(t apitype.TokenInfo) string { return t.ID }), nil
 }
 
-func (s *server) makeToken(ctx context.Context, in *struct {
-	Body apitype.TokenSpec
-}) (*answer[apitype.NewToken], error) {
+func (s *server) makeToken(ctx context.Context, in *struct{ Body apitype.TokenSpec }) (*answer[apitype.NewToken], error) {
 	made, err := s.issueToken(ctx, in.Body)
 	if err != nil {
 		return nil, err
@@ -90,10 +87,15 @@ func (s *server) issueToken(ctx context.Context, spec apitype.TokenSpec) (made a
 	if err := s.roomForToken(ctx, t.Tenant, work.TimeOf(now)); err != nil {
 		return made, err
 	}
+	return s.storeWithNewSecret(ctx, t)
+}
+
+// storeWithNewSecret gives a token a new value, stores its hash, and returns the value.
+func (s *server) storeWithNewSecret(ctx context.Context, t work.Token) (apitype.NewToken, error) {
 	secret := newSecret(t.ID)
 	t.Hash = HashToken(secret)
 	if _, err := s.host.Do(ctx, engine.SetToken{Token: t}); err != nil {
-		return made, err
+		return apitype.NewToken{}, err
 	}
 	return apitype.NewToken{TokenInfo: s.tokenOf(t), Token: secret}, nil
 }
@@ -142,7 +144,7 @@ func (s *server) rotateToken(ctx context.Context, in *struct {
 	var known bool
 	s.host.Read(func(e *engine.Engine) { t, known = e.Token(in.ID) })
 	if !known {
-		return nil, unknownToken(in.ID)
+		return nil, work.Errorf(work.CodeNotFound, "token %q not found: gpupool tokens lists them", in.ID)
 	}
 	at := work.TimeOf(now)
 	span := defaultExpiry // as long as it was given at first
@@ -154,23 +156,15 @@ func (s *server) rotateToken(ctx context.Context, in *struct {
 			return nil, err
 		}
 	}
-	secret := newSecret(t.ID)
 	t.Old, t.OldEnds, t.Rotated = t.Hash, at.Add(overlap), at
 	if overlap == 0 {
 		t.Old, t.OldEnds = "", 0
 	}
-	t.Hash = HashToken(secret)
-	if _, err := s.host.Do(ctx, engine.SetToken{Token: t}); err != nil {
-		return nil, err
-	}
-	return answerOf(apitype.NewToken{TokenInfo: s.tokenOf(t), Token: secret}, nil)
+	return answerOf(s.storeWithNewSecret(ctx, t))
 }
 
 // rotateAdmin rotates the admin token that is in a file of this server.
 func (s *server) rotateAdmin(now time.Time, overlap time.Duration) (*answer[apitype.NewToken], error) {
-	if s.cfg.Admin == nil {
-		return nil, work.Errorf(work.CodeConflict, "this server's admin token is not in a writable file")
-	}
 	secret, err := s.cfg.Admin.Rotate(now.Add(overlap))
 	if err != nil {
 		return nil, err
@@ -188,10 +182,6 @@ func (s *server) revokeToken(ctx context.Context, in *TokenPath) (*struct{}, err
 	_, err := s.host.Do(ctx, engine.RemoveToken{ID: in.ID})
 	s.used.Delete(in.ID)
 	return nil, err
-}
-
-func unknownToken(id string) error {
-	return work.Errorf(work.CodeNotFound, "token %q not found: gpupool tokens lists them", id)
 }
 
 // lifetime is when what is made now ends; 0 = never.

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -25,12 +26,18 @@ type useKey struct {
 // usage is the newest samples, by slice.
 func (s *server) usage() map[useKey]apitype.Use {
 	out := map[useKey]apitype.Use{}
-	for owner, samples := range s.host.Usage() {
+	for _, samples := range s.host.Samples() {
 		for _, x := range samples {
-			out[useKey{owner, x.GPUID}] = apitype.Use{Compute: x.Compute, MemoryMiB: x.MemMiB, Processes: x.Procs}
+			out[useKey{x.Owner, x.GPUID}] = apitype.Use{Compute: x.Compute, MemoryMiB: x.MemMiB, Processes: x.Procs}
 		}
 	}
 	return out
+}
+
+// read calls f with a view, under the host's lock.
+func (s *server) read(f func(view)) {
+	use := s.usage()
+	s.host.Read(func(e *engine.Engine) { f(view{e, use}) })
 }
 
 func (v view) task(t *engine.Task) apitype.Task {
@@ -115,11 +122,8 @@ func (v view) host(n int) apitype.Host {
 			out.FreeGPUs++
 		}
 	}
-	for k, label := range h.Info.Labels { // order: a map again
-		if out.Labels == nil {
-			out.Labels = map[string]string{}
-		}
-		out.Labels[k] = label
+	if len(h.Info.Labels) > 0 {
+		out.Labels = maps.Clone(h.Info.Labels)
 	}
 	return out
 }
@@ -180,8 +184,7 @@ func optional(t work.Time) *time.Time {
 	if t == 0 {
 		return nil
 	}
-	std := t.Std()
-	return &std
+	return new(t.Std())
 }
 
 func cores(milli int64) float64 { return float64(milli) / 1000 }

@@ -8,48 +8,22 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// errStopping says that the host has ended.
-var errStopping = work.Errorf(work.CodeUnavailable, "the server is stopping: try again when it is back")
-
 // await calls ready now and whenever something has happened to a task, until ready
 // says true or fails. It fails when ctx ends or the host does.
 func (s *server) await(ctx context.Context, id work.TaskID, ready func() (bool, error)) error {
-	for {
-		_, next, stop := s.host.Subscribe(s.host.LastEvent())
-		again, err := s.awaitOn(ctx, next, id, ready)
-		stop()
-		if !again {
-			return err
+	return s.host.Await(ctx, func(ev loop.Event) (bool, error) {
+		if ev.Fact != nil && ev.Task != id {
+			return false, nil
 		}
-	}
+		return ready()
+	})
 }
 
-// awaitOn waits on one subscription; again says that it ended too early, because
-// more happened at once than it holds.
-func (s *server) awaitOn(ctx context.Context, next <-chan loop.Event, id work.TaskID, ready func() (bool, error)) (again bool, err error) {
-	// What happened before this subscription is in the state that ready looks at.
-	if done, err := ready(); done || err != nil {
-		return false, err
-	}
-	for heard := 0; ; heard++ {
-		select {
-		case <-ctx.Done():
-			return false, ctx.Err()
-		case ev, ok := <-next:
-			if !ok {
-				if heard == 0 { // one that was let go had a full buffer
-					return false, errStopping
-				}
-				return true, nil
-			}
-			if ev.Task != id {
-				continue
-			}
-			if done, err := ready(); done || err != nil {
-				return false, err
-			}
-		}
-	}
+// awaitTask waits until done holds for a task that the caller may see.
+func (s *server) awaitTask(ctx context.Context, id work.TaskID, done func(*engine.Task) bool) error {
+	return s.await(ctx, id, func() (bool, error) {
+		return fromTask(ctx, s, id, func(_ view, t *engine.Task) bool { return done(t) })
+	})
 }
 
 // wait returns when done holds for a task that the caller may see, or the time of q
@@ -61,10 +35,6 @@ func (s *server) wait(ctx context.Context, id work.TaskID, q WaitQuery, done fun
 	}
 	limited, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
-	var refused error // the end of the wait is none
-	_ = s.await(limited, id, func() (ok bool, _ error) {
-		refused = s.look(ctx, id, func(_ view, t *engine.Task) { ok = done(t) })
-		return ok, refused
-	})
-	return refused
+	_ = s.awaitTask(limited, id, done) // The caller reads the task next, and finds what is wrong.
+	return nil
 }

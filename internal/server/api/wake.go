@@ -20,8 +20,5 @@ func (s *server) awaitAwake(ctx context.Context, id runner.ID, what string) erro
 	if err := s.wakeFor(ctx, id, what); err != nil {
 		return err
 	}
-	return s.await(ctx, work.TaskID(id.Task), func() (awake bool, err error) {
-		err = s.look(ctx, work.TaskID(id.Task), func(_ view, t *engine.Task) { awake = !t.Suspended() })
-		return awake, err
-	})
+	return s.awaitTask(ctx, work.TaskID(id.Task), func(t *engine.Task) bool { return !t.Suspended() })
 }

@@ -138,14 +138,24 @@ func (w *world) run() {
 		ok(w.t, <-ended)
 	})
 	w.t.Cleanup(w.stop)
-	cfg := api.Config{Host: h, Logs: w.runs, Reach: w.runs, AdminToken: api.HashToken(w.adminToken), Version: "test", URL: "http://here", Hardware: "fake GPUs", Log: log, Audit: w.audit, Secrets: w.secrets, UploadMiB: 1}
+	cfg := api.Config{Host: h, Logs: w.runs, Reach: w.runs, Admin: fixedAdmin(w.adminToken), Version: "test", URL: "http://here", Hardware: "fake GPUs", Log: log, Audit: w.audit, Secrets: w.secrets, UploadMiB: 1}
+	cfg.Metrics, cfg.Room, cfg.NoTask = http.NotFoundHandler(), func() error { return nil }, func(string, string) {}
+	cfg.Refuses, cfg.CheckWebhook = func(work.Container) error { return nil }, func(string) error { return nil }
 	cfg.Models = serving.New(serving.Options{Host: h, Programs: w.runs, Worker: []string{"worker"}, Log: log})
 	go cfg.Models.Run(ctx)
 	if w.change != nil {
 		w.change(&cfg)
 	}
-	w.handler, err = api.New(cfg)
-	ok(w.t, err)
+	w.handler = api.New(cfg)
+}
+
+// fixedAdmin is an admin token that cannot be rotated, like one that systemd hands over.
+type fixedAdmin string
+
+func (a fixedAdmin) Hashes(time.Time) []string { return []string{api.HashToken(string(a))} }
+
+func (fixedAdmin) Rotate(time.Time) (string, error) {
+	return "", work.Errorf(work.CodeConflict, "the admin token is a credential")
 }
 
 func (w *world) client(token string) *client.Client {

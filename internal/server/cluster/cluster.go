@@ -33,7 +33,7 @@ type Config struct {
 	Fetch   func(context.Context) error                          // comes before Take; after an error this server follows again
 	Take    func(*loop.Host) error                               // comes before a host leads; an error ends the server, as only a person can help
 	Begin   func(context.Context, *loop.Host) error              // is told a host that leads, before anybody asks it
-	Handler func(*loop.Host) (http.Handler, error)               // the API and the page
+	Handler func(*loop.Host) http.Handler                        // the API and the page
 	Role    func(leads bool, behind uint64, heard time.Duration) // for metrics: facts that are not here yet, and since when
 }
 
@@ -139,10 +139,7 @@ func (m *Member) follow(ctx context.Context) (lost <-chan struct{}, err error) {
 		here, stop := context.WithCancel(ctx)
 		go func() { followed <- h.Follow(here, m.Journal) }()
 		go m.lag(here, h, know)
-		if err := m.serveAs(ctx, h, know); err != nil {
-			stop()
-			return nil, errors.Join(err, <-followed)
-		}
+		m.serveAs(ctx, h, know)
 		for waiting := true; waiting; {
 			select {
 			case r := <-won:
@@ -224,9 +221,7 @@ func (m *Member) lead(ctx context.Context, lost <-chan struct{}) error {
 	}()
 	if err = m.Begin(ctx, h); err == nil {
 		m.Role(true, 0, 0)
-		err = m.serveAs(ctx, h, nil)
-	}
-	if err == nil {
+		m.serveAs(ctx, h, nil)
 		m.decides.Store(h)
 		m.Log.Info("this server is the leader", "url", m.URL, "after", time.Since(began).Round(time.Millisecond), "facts", h.LastEvent())
 		<-ctx.Done()

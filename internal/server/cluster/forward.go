@@ -38,11 +38,8 @@ func (m *Member) handle(h http.Handler) { m.handles.Store(&h) }
 
 // serveAs answers from a host of now on, as one that follows and has heard so much, or with
 // nil as the one that leads. Streams end with ctx.
-func (m *Member) serveAs(ctx context.Context, h *loop.Host, follows *heard) error {
-	local, err := m.Handler(h)
-	if err != nil {
-		return err
-	}
+func (m *Member) serveAs(ctx context.Context, h *loop.Host, follows *heard) {
+	local := m.Handler(h)
 	bound := func(next http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			here, cancel := context.WithCancel(r.Context())
@@ -59,7 +56,7 @@ func (m *Member) serveAs(ctx context.Context, h *loop.Host, follows *heard) erro
 			}
 			local.ServeHTTP(w, r)
 		})))
-		return nil
+		return
 	}
 	pass := m.proxy(h)
 	m.handle(bound(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -75,7 +72,6 @@ func (m *Member) serveAs(ctx context.Context, h *loop.Host, follows *heard) erro
 		}
 		pass.ServeHTTP(w, r)
 	})))
-	return nil
 }
 
 // reads reports whether any server can answer. How models, programs and the leases of outside clients
@@ -205,20 +201,7 @@ const answerWait = 30 * time.Second
 func awaitFact(ctx context.Context, h *loop.Host, fact uint64) {
 	bound, cancel := context.WithTimeout(ctx, catchUp)
 	defer cancel()
-	for h.LastEvent() < fact {
-		_, next, stop := h.Subscribe(h.LastEvent())
-		open := true
-		for h.LastEvent() < fact && open && bound.Err() == nil {
-			select {
-			case _, open = <-next:
-			case <-bound.Done():
-			}
-		}
-		stop()
-		if bound.Err() != nil || !open {
-			return
-		}
-	}
+	_ = h.Await(bound, func(loop.Event) (bool, error) { return h.LastEvent() >= fact, nil }) // The answer is sent anyway.
 }
 
 // unavailable answers everything but a question about health with 503 and when to come back.

@@ -19,7 +19,7 @@ func TestForward(t *testing.T) {
 	}))
 	defer leader.Close()
 	local := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "local") }) //nolint:errcheck // as above
-	m := New(Config{URL: "http://me", Log: slog.New(slog.DiscardHandler), Handler: func(*loop.Host) (http.Handler, error) { return local, nil }})
+	m := New(Config{URL: "http://me", Log: slog.New(slog.DiscardHandler), Handler: func(*loop.Host) http.Handler { return local }})
 	ask := func(method, path string, header ...string) (int, string) {
 		t.Helper()
 		r := httptest.NewRequest(method, path, http.NoBody)
@@ -41,9 +41,7 @@ func TestForward(t *testing.T) {
 	status, body = ask("GET", "/healthz")
 	expect("its health", status, body, http.StatusOK, "ok")
 
-	if err := m.serveAs(t.Context(), nil, newHeard(time.Now())); err != nil {
-		t.Fatal(err)
-	}
+	m.serveAs(t.Context(), nil, newHeard(time.Now()))
 	status, body = ask("GET", "/v1/tasks")
 	expect("a read", status, body, http.StatusOK, "local")
 	status, body = ask("POST", "/v1/tasks")
@@ -61,9 +59,7 @@ func TestForward(t *testing.T) {
 	status, body = ask("POST", "/v1/tasks")
 	expect("a leader elsewhere that says it is at 127.0.0.1", status, body, http.StatusServiceUnavailable, "journal.advertise")
 
-	if err := m.serveAs(t.Context(), nil, newHeard(time.Now().Add(-time.Minute))); err != nil {
-		t.Fatal(err)
-	}
+	m.serveAs(t.Context(), nil, newHeard(time.Now().Add(-time.Minute)))
 	status, body = ask("GET", "/v1/tasks")
 	expect("a read of one who heard nothing for a minute", status, body, http.StatusServiceUnavailable, "has had no contact")
 }

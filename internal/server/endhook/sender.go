@@ -39,32 +39,18 @@ type sender struct {
 func Run(ctx context.Context, h *loop.Host, p Policy) {
 	s := &sender{host: h, policy: p, slots: map[string]chan struct{}{}}
 	defer s.deliveries.Wait()
-	for s.follow(ctx) {
-	}
-}
-
-// follow starts deliveries as tasks end. It returns true if it fell behind the events, and must be called again.
-func (s *sender) follow(ctx context.Context) bool {
-	_, events, stop := s.host.Subscribe(s.host.LastEvent())
-	defer stop()
-	s.host.Read(func(e *engine.Engine) {
-		for _, id := range e.PendingWebhooks() {
-			s.start(ctx, e.Task(id))
+	_ = h.Await(ctx, func(ev loop.Event) (bool, error) { // It ends only with ctx or the host.
+		if ev.Fact == nil {
+			h.Read(func(e *engine.Engine) {
+				for _, id := range e.PendingWebhooks() {
+					s.start(ctx, e.Task(id))
+				}
+			})
+		} else if f, is := ev.Fact.(engine.Became); is && f.State.Terminal() {
+			h.Read(func(e *engine.Engine) { s.start(ctx, e.Task(f.Task)) })
 		}
+		return false, nil
 	})
-	for heard := false; ; heard = true {
-		select {
-		case <-ctx.Done():
-			return false
-		case ev, open := <-events:
-			if !open {
-				return heard // the channel of a stopped host is closed from the start
-			}
-			if f, is := ev.Fact.(engine.Became); is && f.State.Terminal() {
-				s.host.Read(func(e *engine.Engine) { s.start(ctx, e.Task(f.Task)) })
-			}
-		}
-	}
 }
 
 // start begins to deliver a task's webhook, if it has one pending. The caller holds the engine's lock.

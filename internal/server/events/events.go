@@ -97,7 +97,7 @@ func reserved(f engine.Reserved) string {
 	if len(f.Parts) == 0 {
 		return "its reservation is released"
 	}
-	text := slices(f.Parts) + " reserved for it"
+	text := holding(f.Parts) + " reserved for it"
 	if f.At > 0 && f.At < math.MaxInt64 && !f.Guess {
 		text += ", free about " + minute(f.At)
 	}
@@ -113,12 +113,12 @@ func lease(f engine.Fact) string {
 	switch f := f.(type) {
 	case engine.Placed:
 		if f.Runs != 0 {
-			return "resumes on " + slices(f.Parts)
+			return "resumes on " + holding(f.Parts)
 		}
 		if f.Backfill.For != 0 {
-			return "backfilled on " + slices(f.Parts) + "; it may be preempted if it still runs at " + minute(f.Backfill.Until)
+			return "backfilled on " + holding(f.Parts) + "; it may be preempted if it still runs at " + minute(f.Backfill.Until)
 		}
-		return "placed on " + slices(f.Parts)
+		return "placed on " + holding(f.Parts)
 	case engine.Carved:
 		return member(f.Owner) + "slices are ready"
 	case engine.Started:
@@ -279,18 +279,22 @@ func because(what string, why work.Reason) string {
 	return what + ": " + why.Msg
 }
 
-// slices names what parts hold of GPUs.
-func slices(parts []work.Part) string {
-	var out []string
+// holding names the slices of all parts.
+func holding(parts []work.Part) string {
+	var all []work.Slice
 	for _, p := range parts {
-		for _, s := range p.Slices {
-			out = append(out, s.String())
-		}
+		all = append(all, p.Slices...)
 	}
-	if len(out) == 0 {
-		return "CPU and memory only"
+	return Slices(all)
+}
+
+// Slices names what a task holds of GPUs.
+func Slices(slices []work.Slice) string {
+	var out []string
+	for _, s := range slices {
+		out = append(out, s.String())
 	}
-	return strings.Join(out, ", ")
+	return cmp.Or(strings.Join(out, ", "), "CPU and memory only")
 }
 
 // minute writes a time whose seconds say nothing.

@@ -78,7 +78,7 @@ func move(f engine.Fact) string {
 	case engine.Dropped:
 		return "the announced move is cancelled: " + f.Why
 	case engine.Resizing:
-		return because(member(f.Owner)+"is being resized to "+slices([]work.Part{{Slices: f.Slices}})+" in place", f.Reason)
+		return because(member(f.Owner)+"is being resized to "+Slices(f.Slices)+" in place", f.Reason)
 	case engine.Resized:
 		return member(f.Owner) + "is resized"
 	case engine.Shadowed:

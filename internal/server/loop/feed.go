@@ -1,6 +1,7 @@
 package loop
 
 import (
+	"context"
 	"sync"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
@@ -94,6 +95,41 @@ func (h *Host) Subscribe(after uint64) (backlog []Event, next <-chan Event, stop
 		if f.subs[ch] {
 			delete(f.subs, ch)
 			close(ch)
+		}
+	}
+}
+
+// Await calls check with each new fact, until it returns true or an error. At the start, and whenever
+// facts were missed, check gets the zero Event and must look at the state. Await fails when ctx or the host ends.
+func (h *Host) Await(ctx context.Context, check func(Event) (bool, error)) error {
+	for {
+		_, next, stop := h.Subscribe(h.LastEvent())
+		missed, err := awaitOn(ctx, next, check)
+		stop()
+		if !missed {
+			return err
+		}
+	}
+}
+
+// awaitOn waits on one subscription. missed reports that its buffer overflowed.
+func awaitOn(ctx context.Context, next <-chan Event, check func(Event) (bool, error)) (missed bool, err error) {
+	var ev Event
+	for heard := false; ; heard = true {
+		if done, err := check(ev); done || err != nil {
+			return false, err
+		}
+		var open bool
+		select {
+		case <-ctx.Done():
+			return false, ctx.Err()
+		case ev, open = <-next:
+		}
+		if !open && !heard { // The channel of a stopped host is closed from the start.
+			return false, errStopped
+		}
+		if !open {
+			return true, nil
 		}
 	}
 }

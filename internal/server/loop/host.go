@@ -59,7 +59,7 @@ type Host struct {
 	feed    *feed
 	asking  sync.Map // pools whose call for more GPUs is not back yet
 	edges   sync.WaitGroup
-	usage   usage
+	samples sync.Map // the newest []driver.Sample of each site
 	view    atomic.Pointer[View]
 	known   atomic.Pointer[Known]
 	changes atomic.Uint64 // counts what a new View would show

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
@@ -83,7 +82,7 @@ func (e ears) Saw(inv driver.Inventory) { e.seen(Inventory(e.site, inv)) }
 
 // Used implements site.Reports.
 func (e ears) Used(samples []driver.Sample, since time.Duration) {
-	e.h.usage.set(e.site, samples)
+	e.h.samples.Store(e.site, samples)
 	e.h.changes.Add(1)
 	e.seen(used(samples, since))
 }
@@ -188,30 +187,10 @@ func Inventory(site string, inv driver.Inventory) engine.Inventory {
 	return ev
 }
 
-// usage keeps the newest samples of each site.
-type usage struct {
-	mu      sync.Mutex
-	samples map[string][]driver.Sample
-}
-
-func (u *usage) set(name string, s []driver.Sample) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if u.samples == nil {
-		u.samples = map[string][]driver.Sample{}
+// Samples returns the newest samples of each site. They must not be changed.
+func (h *Host) Samples() (all [][]driver.Sample) {
+	for _, samples := range h.samples.Range { // order: each is of another driver
+		all = append(all, samples.([]driver.Sample)) //nolint:forcetypeassert // Nothing else is stored.
 	}
-	u.samples[name] = s
-}
-
-// Usage returns the newest sample of every slice that a site reported on.
-func (h *Host) Usage() map[work.Owner][]driver.Sample {
-	h.usage.mu.Lock()
-	defer h.usage.mu.Unlock()
-	out := map[work.Owner][]driver.Sample{}
-	for _, samples := range h.usage.samples {
-		for _, s := range samples {
-			out[s.Owner] = append(out[s.Owner], s)
-		}
-	}
-	return out
+	return all
 }

@@ -109,11 +109,7 @@ func (h *Host) takeView() *View {
 	v.Debts = h.writer.Books.Debts()
 	v.copy(h.writer.Engine)
 	h.mu.Unlock()
-	h.usage.mu.Lock()
-	for _, s := range h.usage.samples { // order: each is of another driver, and they are added up
-		v.Samples = append(v.Samples, s)
-	}
-	h.usage.mu.Unlock()
+	v.Samples = h.Samples()
 	return v
 }
 

@@ -15,8 +15,7 @@ func taskQuery(tenant string) client.TaskQuery { return client.TaskQuery{Tenant:
 
 func TestPaths(t *testing.T) {
 	api := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTeapot) })
-	h, err := web.New(api)
-	ok(t, err)
+	h := web.New(api)
 	for path, want := range map[string]string{
 		"/": "text/html", "/queue": "text/html", "/tasks": "text/html", "/tasks/12": "text/html", "/page/main.js": "text/javascript", "/page/style.css": "text/css", "/page/icon.svg": "image/svg+xml",
 		"/v1/tasks": "", "/healthz": "", "/openapi.yaml": "", "/nothing": "", "/tasks/": "", "/tasks/x": "", "/queue/1": "", "/page/": "", "/page/../web.go": "", "/page/index": "",
@@ -36,8 +35,7 @@ func TestPaths(t *testing.T) {
 }
 
 func TestHeaders(t *testing.T) {
-	h, err := web.New(http.NotFoundHandler())
-	ok(t, err)
+	h := web.New(http.NotFoundHandler())
 	srv := httptest.NewServer(h)
 	defer srv.Close()
 	get := func(method, path string, header ...string) (*http.Response, string) {

@@ -18,6 +18,7 @@ import (
 	"net/http"
 	"path"
 	"strings"
+	"sync"
 )
 
 //go:embed page
@@ -52,19 +53,15 @@ func contentType(name string) string {
 }
 
 // New serves the page at the paths that are its own, and hands all others to the API.
-func New(api http.Handler) (http.Handler, error) {
-	assets, err := load()
-	if err != nil {
-		return nil, fmt.Errorf("cannot read the web UI's files: %w", err)
-	}
+func New(api http.Handler) http.Handler {
+	assets := sync.OnceValue(load)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		a, ok := assets[file(r.URL.Path)]
-		if !ok {
+		if name := file(r.URL.Path); name != "" && assets()[name] != nil {
+			assets()[name].serve(w, r)
+		} else {
 			api.ServeHTTP(w, r)
-			return
 		}
-		a.serve(w, r)
-	}), nil
+	})
 }
 
 // file is the file behind a path; "" for paths that are not the page's. Every view has
@@ -87,33 +84,22 @@ func file(p string) string {
 	return ""
 }
 
-func load() (map[string]*asset, error) {
+// load reads and compresses the files, which only a request for the page needs. Nothing in it can fail:
+// the files are embedded, and the output is memory.
+func load() map[string]*asset {
 	out := map[string]*asset{}
-	err := fs.WalkDir(files, "page", func(name string, d fs.DirEntry, err error) error {
-		if err != nil || d.IsDir() {
-			return err
+	_ = fs.WalkDir(files, "page", func(name string, _ fs.DirEntry, _ error) error {
+		if b, err := files.ReadFile(name); err == nil { // Otherwise it is a directory.
+			var zipped bytes.Buffer
+			z, _ := gzip.NewWriterLevel(&zipped, gzip.BestCompression)
+			_, _ = z.Write(b)
+			_ = z.Close()
+			sum := sha256.Sum256(b)
+			out[strings.TrimPrefix(name, "page/")] = &asset{contentType(name), `"` + hex.EncodeToString(sum[:8]) + `"`, b, zipped.Bytes()}
 		}
-		b, err := files.ReadFile(name)
-		if err != nil {
-			return err
-		}
-		var zipped bytes.Buffer
-		z, err := gzip.NewWriterLevel(&zipped, gzip.BestCompression)
-		if err != nil {
-			return err
-		}
-		if _, err = z.Write(b); err != nil {
-			return err
-		}
-		if err := z.Close(); err != nil {
-			return err
-		}
-		sum := sha256.Sum256(b)
-		name = strings.TrimPrefix(name, "page/")
-		out[name] = &asset{contentType: contentType(name), etag: `"` + hex.EncodeToString(sum[:8]) + `"`, plain: b, zip: zipped.Bytes()}
 		return nil
 	})
-	return out, err
+	return out
 }
 
 func (a *asset) serve(w http.ResponseWriter, r *http.Request) {
