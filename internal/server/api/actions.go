@@ -9,11 +9,11 @@ import (
 )
 
 // actionRoutes are what else can be asked of a task, each by its tenant or an admin.
-func (s *server) actionRoutes(tag string) {
+func (s *taskAPI) actionRoutes(tag string) {
 	const one = "/v1/tasks/{id}"
-	register(s, op{id: "resize-task", method: post, path: one + "/resize", tag: tag, says: "Resize a task, in place if possible, otherwise by a restart if the task allows that"}, s.resizeTask)
-	register(s, op{id: "change-task", method: post, path: one + "/change", tag: tag, says: "Change a queued task's priority, TTL, start time or time limit, or a running task's time limit"}, s.changeTask)
-	register(s, op{id: "rerun-task", method: post, path: one + "/rerun", tag: tag, status: 201, says: "Submit an ended task again, or the failed and expired tasks of an array"}, s.rerunTask)
+	register(s.server, op{id: "resize-task", method: post, path: one + "/resize", tag: tag, says: "Resize a task, in place if possible, otherwise by a restart if the task allows that"}, s.resizeTask)
+	register(s.server, op{id: "change-task", method: post, path: one + "/change", tag: tag, says: "Change a queued task's priority, TTL, start time or time limit, or a running task's time limit"}, s.changeTask)
+	register(s.server, op{id: "rerun-task", method: post, path: one + "/rerun", tag: tag, status: 201, says: "Submit an ended task again, or the failed and expired tasks of an array"}, s.rerunTask)
 	for _, a := range []struct {
 		name, says string
 		event      func(id work.TaskID, by string) engine.Event
@@ -29,7 +29,7 @@ func (s *server) actionRoutes(tag string) {
 			func(id work.TaskID, by string) engine.Event { return engine.Wake{Task: id, By: by} }},
 		{"preempt", "Preempt a running task and requeue it", func(id work.TaskID, by string) engine.Event { return engine.Preempt{Task: id, By: by} }},
 	} {
-		register(s, op{id: a.name + "-task", method: post, path: one + "/" + a.name, says: a.says, tag: tag},
+		register(s.server, op{id: a.name + "-task", method: post, path: one + "/" + a.name, says: a.says, tag: tag},
 			func(ctx context.Context, in *IDPath) (*answer[apitype.Task], error) {
 				return s.act(ctx, work.TaskID(in.ID), a.event(work.TaskID(in.ID), who(ctx).String()))
 			})
@@ -37,7 +37,7 @@ func (s *server) actionRoutes(tag string) {
 }
 
 // changeTask changes what a task was submitted with, as far as it is named.
-func (s *server) changeTask(ctx context.Context, in *struct {
+func (s *taskAPI) changeTask(ctx context.Context, in *struct {
 	IDPath
 	Body apitype.TaskChange
 }) (*answer[apitype.Task], error) {
@@ -58,7 +58,7 @@ func (s *server) changeTask(ctx context.Context, in *struct {
 }
 
 // act does something to a task that the caller may see, and shows it as it is then.
-func (s *server) act(ctx context.Context, id work.TaskID, ev engine.Event) (*answer[apitype.Task], error) {
+func (s *taskAPI) act(ctx context.Context, id work.TaskID, ev engine.Event) (*answer[apitype.Task], error) {
 	if err := s.look(ctx, id, exists); err != nil {
 		return nil, err
 	}
@@ -68,7 +68,7 @@ func (s *server) act(ctx context.Context, id work.TaskID, ev engine.Event) (*ans
 	return s.showTask(ctx, id)
 }
 
-func (s *server) cancelTask(ctx context.Context, in *struct {
+func (s *taskAPI) cancelTask(ctx context.Context, in *struct {
 	IDPath
 	Array bool `query:"array" doc:"Cancel all unfinished tasks of its array"`
 }) (*answer[apitype.Task], error) {
@@ -84,7 +84,7 @@ func (s *server) cancelTask(ctx context.Context, in *struct {
 
 // cancelArray ends the unfinished tasks of an array: first those that wait, so that
 // none of them starts where another was ended.
-func (s *server) cancelArray(ctx context.Context, id work.TaskID, by string) error {
+func (s *taskAPI) cancelArray(ctx context.Context, id work.TaskID, by string) error {
 	var waiting, others []work.TaskID
 	err := s.look(ctx, id, func(v view, t *engine.Task) error {
 		if t.Array == 0 {
@@ -114,7 +114,7 @@ func (s *server) cancelArray(ctx context.Context, id work.TaskID, by string) err
 }
 
 // cancelAll cancels tasks in as few commits as possible. It ignores those that have ended meanwhile.
-func (s *server) cancelAll(ctx context.Context, ids []work.TaskID, by string) error {
+func (s *taskAPI) cancelAll(ctx context.Context, ids []work.TaskID, by string) error {
 	var cancels []engine.Event
 	for _, id := range ids {
 		cancels = append(cancels, engine.Cancel{Task: id, By: by})
@@ -125,4 +125,17 @@ func (s *server) cancelAll(ctx context.Context, ids []work.TaskID, by string) er
 		}
 	}
 	return nil
+}
+
+// resizeTask gives a task another size, as its tenant or an admin asks.
+func (s *taskAPI) resizeTask(ctx context.Context, in *struct {
+	IDPath
+	Body apitype.Resize
+}) (*answer[apitype.Task], error) {
+	milli, err := in.Body.Milli()
+	if err != nil {
+		return nil, err
+	}
+	id := work.TaskID(in.ID)
+	return s.act(ctx, id, engine.Resize{Task: id, Milli: milli, By: who(ctx).String()})
 }

@@ -87,21 +87,16 @@ const (
 	maxBody      = 1 << 20          // bytes
 )
 
-// server is what the operations share.
+// server is the core that the handlers of all resources share.
 type server struct {
-	cfg  Config
-	host *loop.Host
-	log  *slog.Logger
-	api  huma.API
+	cfg    Config
+	host   *loop.Host
+	log    *slog.Logger
+	api    huma.API
+	limits *limits
 
-	limits      *limits
-	sessions    sessions
-	crossOrigin *http.CrossOriginProtection
-	present     present
-	used        sync.Map // when a token was last shown: string -> work.Time
-
-	// tenants is held while one is read, changed and written back, so that of two
-	// changes at once none is lost.
+	// tenants is held while a tenant or its tokens are read, changed and written back, so that no
+	// concurrent change is lost.
 	tenants sync.Mutex
 }
 
@@ -110,30 +105,27 @@ type server struct {
 func New(cfg Config) http.Handler {
 	mux := http.NewServeMux()
 	s := &server{cfg: cfg, host: cfg.Host, log: cfg.Log, api: humago.New(mux, document()), limits: newLimits(cfg.Limits)}
-	s.sessions, s.crossOrigin = sessions{all: map[string]session{}}, http.NewCrossOriginProtection()
-	s.taskRoutes()
-	s.leaseRoutes()
-	s.poolRoutes()
-	s.rolloutRoutes()
-	s.aliasRoutes()
-	s.bookingRoutes()
-	s.reportRoutes()
-	s.tenantRoutes()
-	s.tokenRoutes()
-	s.sessionRoutes()
-	s.signInRoutes(mux)
-	s.secretRoutes()
-	s.fileRoutes()
-	s.auditRoutes()
-	s.eventRoutes()
-	s.modelRoutes(mux)
-	s.modelOperationRoutes()
+	authn := &authenticator{server: s, sessions: sessions{all: map[string]session{}}, crossOrigin: http.NewCrossOriginProtection()}
+	submit, pools, tokens := &submitter{s}, &poolAPI{s}, &tokenAPI{s, authn}
+	authn.sessionRoutes()
+	authn.signInRoutes(mux)
+	(&taskAPI{submit}).taskRoutes()
+	(&streamAPI{server: s, authn: authn}).reachRoutes()
+	(&leaseAPI{submit}).leaseRoutes()
+	(&bookingAPI{submit}).bookingRoutes()
+	(&tenantAPI{s}).tenantRoutes()
+	(&auditAPI{s}).auditRoutes()
+	(&eventAPI{s, authn}).eventRoutes()
+	(&modelAPI{s, authn}).modelRoutes(mux)
+	pools.poolRoutes()
+	tokens.tokenRoutes()
+	aliasRoutes(s, pools, tokens)
 	fill(s.api.OpenAPI())
 	s.written(mux, "/openapi.json", "application/openapi+json", func() ([]byte, error) { return json.Marshal(s.api.OpenAPI()) })
 	s.written(mux, "/openapi.yaml", "application/openapi+yaml", s.api.OpenAPI().YAML)
 	s.written(mux, "/healthz", "text/plain; charset=utf-8", func() ([]byte, error) { return []byte("ok\n"), nil })
-	mux.Handle("GET /metrics", s.scrapes(cfg.Metrics))
-	return s.record(s.authenticate(compress(route(mux))))
+	mux.Handle("GET /metrics", authn.scrapes(cfg.Metrics))
+	return s.record(authn.authenticate(compress(route(mux))))
 }
 
 // written serves bytes that never change. They are written when they are first asked for: the OpenAPI document takes a
@@ -177,4 +169,11 @@ func document() huma.Config {
 		RejectUnknownQueryParameters: true,
 		Transformers:                 []huma.Transformer{humaProblem},
 	}
+}
+
+func (s *server) now() time.Time {
+	if s.cfg.Now != nil {
+		return s.cfg.Now()
+	}
+	return time.Now()
 }

@@ -22,20 +22,29 @@ const streamWords = "Upgrades to a WebSocket. Each message is binary and starts 
 
 const signWords = "Empty text messages are keepalives."
 
+// streamAPI connects clients to the programs of tasks: logs, files, attach, exec, forward and signals.
+type streamAPI struct {
+	*server
+	authn   *authenticator
+	present present
+}
+
 // reachRoutes are how one gets into tasks that run.
-func (s *server) reachRoutes(tag string) {
-	const one = "/v1/tasks/{id}"
-	register(s, op{id: "attach-task", method: get, path: one + "/attach", tag: tag, socket: true, says: "Attach to a task's retained and live output, and to its input",
+func (s *streamAPI) reachRoutes() {
+	const tag, one = "tasks", "/v1/tasks/{id}"
+	register(s.server, op{id: "task-logs", method: get, path: one + "/logs", says: "Read a task member's output", tag: tag, streams: "text/plain"}, s.taskLogs)
+	register(s.server, op{id: "attach-task", method: get, path: one + "/attach", tag: tag, socket: true, says: "Attach to a task's retained and live output, and to its input",
 		more: streamWords + " The control message {\"from\":{\"epoch\":1,\"at\":0}} gives the offset of the output that follows: count from there, and " +
 			"pass the offset when reconnecting. {\"in\":{\"at\":0}} gives the amount of input consumed: resume sending from there. " +
 			"Viewers can only read."}, s.attachTask)
-	register(s, op{id: "exec-task", method: get, path: one + "/exec", tag: tag, socket: true, acts: true, says: "Run a command inside a running task, with its GPUs",
+	register(s.server, op{id: "exec-task", method: get, path: one + "/exec", tag: tag, socket: true, acts: true, says: "Run a command inside a running task, with its GPUs",
 		more: streamWords + " The first message is JSON: {\"command\":[\"nvidia-smi\"],\"env\":[\"A=1\"],\"terminal\":{\"cols\":80,\"rows\":24}}; env and terminal " +
 			"are optional. The last control message is {\"exit\":{\"code\":0}}. The command gets SIGHUP when the connection ends."}, s.execTask)
-	register(s, op{id: "forward-task", method: get, path: one + "/forward", tag: tag, socket: true, acts: true, says: "Connect to a TCP port that a task listens on",
+	register(s.server, op{id: "forward-task", method: get, path: one + "/forward", tag: tag, socket: true, acts: true, says: "Connect to a TCP port that a task listens on",
 		more: "Upgrades to a WebSocket of binary messages. An empty message half-closes the connection. " + signWords}, s.forwardTask)
-	register(s, op{id: "signal-task", method: post, path: one + "/signal", tag: tag, status: 204, says: "Send a signal to a task's processes",
+	register(s.server, op{id: "signal-task", method: post, path: one + "/signal", tag: tag, status: 204, says: "Send a signal to a task's processes",
 		more: "The processes may handle or ignore it. To stop a task, use cancel-task."}, s.signalTask)
+	s.fileRoutes()
 }
 
 type attachQuery struct {
@@ -48,8 +57,8 @@ type attachQuery struct {
 	Input  bool   `query:"input" doc:"Send input. Without a terminal, only the latest connection's input is used"`
 }
 
-func (s *server) attachTask(ctx context.Context, in *attachQuery) (*huma.StreamResponse, error) {
-	o := &output{s: s, c: who(ctx), logQuery: logQuery{IDPath: in.IDPath, Member: in.Member, Follow: true}}
+func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.StreamResponse, error) {
+	o := &output{s: s.server, c: who(ctx), logQuery: logQuery{IDPath: in.IDPath, Member: in.Member, Follow: true}}
 	o.at, o.last = apitype.Place{Epoch: in.Epoch, At: in.At}, in.Last
 	st, err := o.stands()
 	if err == nil {
@@ -66,7 +75,7 @@ func (s *server) attachTask(ctx context.Context, in *attachQuery) (*huma.StreamR
 	}
 	return s.upgrade(func(c socket) error {
 		c.Silence = apitype.Silence
-		a := &attached{s: s, c: c, output: o, input: input, terminal: st.Terminal != work.Terminal{}}
+		a := &attached{c: c, output: o, input: input, terminal: st.Terminal != work.Terminal{}}
 		a.came.L = &a.mu
 		if input && a.terminal {
 			defer s.present.sits(s.host, work.TaskID(in.ID))()
@@ -123,7 +132,6 @@ func (p *present) sits(host *loop.Host, id work.TaskID) (leaves func()) {
 // attached is someone who sees what a task says, and may say something to it.
 type attached struct {
 	*output
-	s        *server
 	c        socket
 	input    bool // it comes
 	terminal bool // of the task
@@ -264,7 +272,7 @@ type signalBody struct {
 	Body apitype.Signal
 }
 
-func (s *server) signalTask(ctx context.Context, in *signalBody) (*struct{}, error) {
+func (s *streamAPI) signalTask(ctx context.Context, in *signalBody) (*struct{}, error) {
 	interrupt := in.Body.Signal == "INT" // A kernel survives it, so it wakes a parked task.
 	id, members, err := s.reached(ctx, in.ID, interrupt)
 	if err == nil && interrupt {
@@ -280,7 +288,7 @@ func (s *server) signalTask(ctx context.Context, in *signalBody) (*struct{}, err
 }
 
 // reached says how a task that runs is known to its runner, and how many members it has.
-func (s *server) reached(ctx context.Context, task uint64, orParked bool) (id runner.ID, members int, err error) {
+func (s *streamAPI) reached(ctx context.Context, task uint64, orParked bool) (id runner.ID, members int, err error) {
 	id.Task = task
 	bound, done := context.WithTimeout(ctx, reachWithin)
 	defer done()

@@ -36,39 +36,17 @@ func recorderOf(ctx context.Context) *recorder {
 	return rec
 }
 
-// note writes a call into the audit log: all that could change something, and those that
-// were refused. Of refused ones it writes no more than a bound for each caller and address:
-// a flood must neither fill the disk nor push out what was there.
-func (s *server) note(r *http.Request, rec *recorder, took time.Duration) {
-	writes := rec.acts || r.Method != http.MethodGet && r.Method != http.MethodHead
-	if s.cfg.Audit == nil || !guarded(r.URL.Path) && !rec.acts || rec.operation == askModel && rec.status < 400 || !writes && rec.status < 400 || rec.caller.Kind == "" && rec.status == http.StatusTooManyRequests {
-		return
-	}
-	c, omitted := rec.caller, 0
-	if rec.status >= 400 {
-		var written bool
-		if omitted, written = s.limits.note(c, s.now()); !written {
-			return
-		}
-	}
-	e := audit.Entry{
-		Omitted: omitted, At: s.now().UTC(), Request: rec.request, Operation: rec.operation, Method: r.Method, Path: short(r.URL.Path, 512), Object: rec.Header().Get("Location"), Name: c.Name, By: c.ID, How: string(c.Kind), Role: string(c.Role),
-		Tenant: c.Tenant, From: r.RemoteAddr, Forwarded: short(r.Header.Get("X-Forwarded-For"), 256), Status: rec.status, TookMS: float64(took.Microseconds()) / 1000,
-	}
-	if rec.status >= 400 {
-		e.Code = cmp.Or(rec.code, string(codeOf(rec.status)))
-	}
-	s.cfg.Audit.Add(e)
-}
-
 func short(s string, most int) string { return s[:min(len(s), most)] }
 
-func (s *server) auditRoutes() {
-	register(s, op{id: "get-audit", method: get, path: "/v1/audit", tag: "audit", streams: "application/x-ndjson", says: "Export the audit log",
+// auditAPI exports the audit log.
+type auditAPI struct{ *server }
+
+func (s *auditAPI) auditRoutes() {
+	register(s.server, op{id: "get-audit", method: get, path: "/v1/audit", tag: "audit", streams: "application/x-ndjson", says: "Export the audit log",
 		more: "One JSON object per line, oldest first: every mutating request and every rejected one. Only this server's entries are included."}, s.getAudit)
 }
 
-func (s *server) getAudit(ctx context.Context, in *struct {
+func (s *auditAPI) getAudit(ctx context.Context, in *struct {
 	Since  string `query:"since" format:"time-or-ago" maxLength:"64" example:"24h" doc:"Start of the period: an RFC 3339 time, or a duration ago"`
 	Until  string `query:"until" format:"time-or-ago" maxLength:"64" doc:"End of the period, in the same forms"`
 	Tenant string `query:"tenant" maxLength:"128" doc:"Only requests from this tenant"`
@@ -90,7 +68,7 @@ func (s *server) getAudit(ctx context.Context, in *struct {
 }
 
 // instant reads a time, or how long ago it was.
-func (s *server) instant(name, text string) (time.Time, error) {
+func (s *auditAPI) instant(name, text string) (time.Time, error) {
 	if text == "" {
 		return time.Time{}, nil
 	}

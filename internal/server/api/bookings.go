@@ -8,15 +8,18 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-func (s *server) bookingRoutes() {
+// bookingAPI manages advance reservations.
+type bookingAPI struct{ *submitter }
+
+func (s *bookingAPI) bookingRoutes() {
 	const tag = "bookings"
-	register(s, op{id: "list-bookings", method: get, path: "/v1/bookings", tag: tag, says: "List bookings by start time",
+	register(s.server, op{id: "list-bookings", method: get, path: "/v1/bookings", tag: tag, says: "List bookings by start time",
 		more: "All callers see all bookings, so that they can plan around them."}, s.listBookings)
-	register(s, op{id: "make-booking", method: post, path: "/v1/bookings", tag: tag, status: 201, says: "Reserve GPUs in advance"}, s.makeBooking)
-	register(s, op{id: "delete-booking", method: del, path: "/v1/bookings/{id}", tag: tag, status: 204, says: "Cancel a booking"}, s.deleteBooking)
+	register(s.server, op{id: "make-booking", method: post, path: "/v1/bookings", tag: tag, status: 201, says: "Reserve GPUs in advance"}, s.makeBooking)
+	register(s.server, op{id: "delete-booking", method: del, path: "/v1/bookings/{id}", tag: tag, status: 204, says: "Cancel a booking"}, s.deleteBooking)
 }
 
-func (s *server) listBookings(ctx context.Context, in *PageQuery) (*answer[apitype.Page[apitype.Booking]], error) {
+func (s *bookingAPI) listBookings(ctx context.Context, in *PageQuery) (*answer[apitype.Page[apitype.Booking]], error) {
 	var items []apitype.Booking
 	s.host.Read(func(e *engine.Engine) {
 		for _, b := range e.Bookings() {
@@ -30,7 +33,7 @@ func bookingOf(b work.Booking) apitype.Booking {
 	return apitype.Booking{ID: b.ID, Tenant: b.Tenant, Pool: b.Pool, GPUs: b.GPUs, From: b.From.Std(), To: b.To.Std()}
 }
 
-func (s *server) makeBooking(ctx context.Context, in *struct{ Body apitype.BookingSpec }) (*answer[apitype.Booking], error) {
+func (s *bookingAPI) makeBooking(ctx context.Context, in *struct{ Body apitype.BookingSpec }) (*answer[apitype.Booking], error) {
 	spec := work.Spec{Tenant: in.Body.Tenant, Pool: in.Body.Pool}
 	if err := s.payer(ctx, &spec); err != nil {
 		return nil, err
@@ -51,7 +54,7 @@ func (s *server) makeBooking(ctx context.Context, in *struct{ Body apitype.Booki
 	return out, err
 }
 
-func (s *server) deleteBooking(ctx context.Context, in *struct {
+func (s *bookingAPI) deleteBooking(ctx context.Context, in *struct {
 	ID uint64 `path:"id" minimum:"1" doc:"ID of the booking"`
 }) (*struct{}, error) {
 	c, known := who(ctx), false

@@ -5,6 +5,7 @@ import (
 	"context"
 	"net/http"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
@@ -80,8 +81,16 @@ func guarded(path string) bool {
 	return path == "/v1" || strings.HasPrefix(path, "/v1/") || apitype.AsksModel(path)
 }
 
+// authenticator identifies callers, and keeps their sessions.
+type authenticator struct {
+	*server
+	sessions    sessions
+	crossOrigin *http.CrossOriginProtection
+	used        sync.Map // when each token was last presented: ID -> work.Time
+}
+
 // authenticate identifies the caller of a guarded path, and applies its rate limits.
-func (s *server) authenticate(next http.Handler) http.Handler {
+func (s *authenticator) authenticate(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !guarded(r.URL.Path) {
 			next.ServeHTTP(w, r)
@@ -116,7 +125,7 @@ func (s *server) authenticate(next http.Handler) http.Handler {
 
 // unknownCaller answers whoever is not known. One who tries too often is told to wait;
 // those who are known are never held up by others at their address.
-func (s *server) unknownCaller(w http.ResponseWriter, r *http.Request, err error) {
+func (s *authenticator) unknownCaller(w http.ResponseWriter, r *http.Request, err error) {
 	if !hasCode(err, work.CodeUnauthed, work.CodeForbidden) {
 		err = &work.Error{Code: work.CodeUnavailable, Msg: err.Error(), Retry: retryAfter}
 	}
@@ -125,7 +134,7 @@ func (s *server) unknownCaller(w http.ResponseWriter, r *http.Request, err error
 
 // callerOf finds out who a request is from: by its token, else by the socket or the certificate
 // that it came with.
-func (s *server) callerOf(r *http.Request) (caller, error) {
+func (s *authenticator) callerOf(r *http.Request) (caller, error) {
 	header := r.Header.Get("Authorization")
 	if key := modelAPIKey(r); key != "" {
 		header = "Bearer " + key
@@ -171,7 +180,7 @@ func (s *server) callerOf(r *http.Request) (caller, error) {
 }
 
 // outside is the caller that someone else vouches for.
-func (s *server) outside(id auth.Identity) (caller, error) {
+func (s *authenticator) outside(id auth.Identity) (caller, error) {
 	c := caller{Identity: id}
 	if !s.valid(c) {
 		return caller{}, work.Errorf(work.CodeForbidden, "you are %s, and there is no such tenant here: an admin makes it with gpupool tenants create %s", c, id.Tenant)
@@ -180,7 +189,7 @@ func (s *server) outside(id auth.Identity) (caller, error) {
 }
 
 // valid reports whether a caller of a stream still counts.
-func (s *server) valid(c caller) bool {
+func (s *authenticator) valid(c caller) bool {
 	if c.session != "" {
 		if _, counts := s.sessions.find(c.session, s.now()); !counts {
 			return false
@@ -196,9 +205,30 @@ func (s *server) valid(c caller) bool {
 	return c.Tenant == "" || s.host.Known().Tenant(c.Tenant)
 }
 
-func (s *server) now() time.Time {
-	if s.cfg.Now != nil {
-		return s.cfg.Now()
+// neighbour is a caller who uses this machine, and whose tenant is made at the first call.
+func (s *authenticator) neighbour(ctx context.Context, id auth.Identity) (caller, error) {
+	if id.Tenant != "" {
+		if err := s.ownTenantOf(ctx, id); err != nil {
+			return caller{}, err
+		}
 	}
-	return time.Now()
+	return caller{Identity: id}, nil
+}
+
+// watch calls end when a caller may not go on: a token may be revoked, or end, while its holder
+// follows the output of a task that runs for days.
+func (s *authenticator) watch(ctx context.Context, end func(), c caller) {
+	beat := time.NewTicker(heartbeat)
+	defer beat.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-beat.C:
+			if !s.valid(c) {
+				end()
+				return
+			}
+		}
+	}
 }

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"context"
 	"fmt"
 	"maps"
 
@@ -10,19 +9,6 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/events"
 )
-
-// resizeTask gives a task another size, as its tenant or an admin asks.
-func (s *server) resizeTask(ctx context.Context, in *struct {
-	IDPath
-	Body apitype.Resize
-}) (*answer[apitype.Task], error) {
-	milli, err := in.Body.Milli()
-	if err != nil {
-		return nil, err
-	}
-	id := work.TaskID(in.ID)
-	return s.act(ctx, id, engine.Resize{Task: id, Milli: milli, By: who(ctx).String()})
-}
 
 // elastic adds what may be done with a task while it runs, and what is.
 func (v view) elastic(out *apitype.Task, t *engine.Task) {

@@ -23,8 +23,14 @@ import (
 // kindGap is the kind of an event that stands for those that are no longer kept.
 const kindGap = "gap"
 
-func (s *server) eventRoutes() {
-	register(s, op{id: "events", method: get, path: "/v1/events", tag: "events", streams: "text/event-stream",
+// eventAPI streams events.
+type eventAPI struct {
+	*server
+	authn *authenticator
+}
+
+func (s *eventAPI) eventRoutes() {
+	register(s.server, op{id: "events", method: get, path: "/v1/events", tag: "events", streams: "text/event-stream",
 		says: "Stream events",
 		more: "Server-sent events: id is the sequence number, event is the kind, and data is an Event. The kind gap means that some requested events are no longer retained."}, s.events)
 	s.api.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[apitype.Event](), true, "Event") // documents the data of the stream
@@ -50,7 +56,7 @@ func (q *eventQuery) after(now uint64) (uint64, error) {
 	return n, nil
 }
 
-func (s *server) events(ctx context.Context, in *eventQuery) (*huma.StreamResponse, error) {
+func (s *eventAPI) events(ctx context.Context, in *eventQuery) (*huma.StreamResponse, error) {
 	newest := s.host.LastEvent()
 	after, err := in.after(newest)
 	if err != nil {
@@ -69,7 +75,7 @@ func (s *server) events(ctx context.Context, in *eventQuery) (*huma.StreamRespon
 
 // teller tells one client what happens.
 type teller struct {
-	s    *server
+	s    *eventAPI
 	c    caller
 	task work.TaskID // 0 = any
 	out  stream
@@ -102,7 +108,7 @@ func (t *teller) tell(ctx context.Context, newest uint64, follow bool) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-beat.C:
-			if !t.s.valid(t.c) {
+			if !t.s.authn.valid(t.c) {
 				return nil
 			}
 		case ev, ok := <-next:

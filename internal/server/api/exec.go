@@ -11,6 +11,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
@@ -26,7 +27,7 @@ type execQuery struct {
 	Member int `query:"member" minimum:"0" doc:"Index of the gang member"`
 }
 
-func (s *server) execTask(ctx context.Context, in *execQuery) (*huma.StreamResponse, error) {
+func (s *streamAPI) execTask(ctx context.Context, in *execQuery) (*huma.StreamResponse, error) {
 	id, err := s.reachedMember(ctx, in.ID, in.Member)
 	if err == nil {
 		err = in.wanted()
@@ -61,7 +62,7 @@ func (s *server) execTask(ctx context.Context, in *execQuery) (*huma.StreamRespo
 }
 
 // reachedMember is reached for one member.
-func (s *server) reachedMember(ctx context.Context, task uint64, member int) (runner.ID, error) {
+func (s *streamAPI) reachedMember(ctx context.Context, task uint64, member int) (runner.ID, error) {
 	id, members, err := s.reached(ctx, task, true)
 	if err == nil && member >= members {
 		err = work.Errorf(work.CodeNotFound, "task %d has no member %d: it has %d, numbered from 0", task, member, members)
@@ -191,7 +192,7 @@ type forwardQuery struct {
 	Member int `query:"member" minimum:"0" doc:"Index of the gang member"`
 }
 
-func (s *server) forwardTask(ctx context.Context, in *forwardQuery) (*huma.StreamResponse, error) {
+func (s *streamAPI) forwardTask(ctx context.Context, in *forwardQuery) (*huma.StreamResponse, error) {
 	id, err := s.reachedMember(ctx, in.ID, in.Member)
 	if err == nil {
 		err = in.wanted()
@@ -207,4 +208,19 @@ func (s *server) forwardTask(ctx context.Context, in *forwardQuery) (*huma.Strea
 	}
 	context.AfterFunc(ctx, func() { to.Close() }) //nolint:errcheck // also when it never becomes a WebSocket
 	return s.upgrade(func(c socket) error { return apitype.Splice(c.ctx, c.Line, to) }), nil
+}
+
+// wakeFor wakes a task if it is parked, and otherwise restarts its idle time. A forwarded connection needs no such
+// call: the site sees it like any other, and can tell polling from use.
+func (s *streamAPI) wakeFor(ctx context.Context, id runner.ID, what string) error {
+	_, err := s.host.Do(ctx, engine.Activity{Task: work.TaskID(id.Task), Epoch: id.Epoch, Waiting: what})
+	return err
+}
+
+// awaitAwake is wakeFor, and waits until the task has resumed or ended. Its GPUs may be lent, so the wait has no limit.
+func (s *streamAPI) awaitAwake(ctx context.Context, id runner.ID, what string) error {
+	if err := s.wakeFor(ctx, id, what); err != nil {
+		return err
+	}
+	return s.awaitTask(ctx, work.TaskID(id.Task), func(t *engine.Task) bool { return !t.Suspended() })
 }

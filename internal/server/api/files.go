@@ -16,9 +16,9 @@ import (
 // A folder travels with a task in pieces, before the task is submitted: each can be sent again. What
 // the task writes there can be fetched.
 
-func (s *server) fileRoutes() {
-	register(s, op{id: "put-upload", method: put, path: "/v1/uploads/{upload}", says: "Upload a chunk of a gzipped tar archive, in which a task will run", tag: "tasks", status: 204}, s.putUpload)
-	register(s, op{id: "task-files", method: get, path: "/v1/tasks/{id}/files", says: "Download the files that a task wrote in its own working directory", tag: "tasks", streams: "application/x-tar"}, s.taskFiles)
+func (s *streamAPI) fileRoutes() {
+	register(s.server, op{id: "put-upload", method: put, path: "/v1/uploads/{upload}", says: "Upload a chunk of a gzipped tar archive, in which a task will run", tag: "tasks", status: 204}, s.putUpload)
+	register(s.server, op{id: "task-files", method: get, path: "/v1/tasks/{id}/files", says: "Download the files that a task wrote in its own working directory", tag: "tasks", streams: "application/x-tar"}, s.taskFiles)
 }
 
 // uploadsWaiting is how many of the largest folders a tenant may have sent for tasks to come.
@@ -27,7 +27,7 @@ const uploadsWaiting = 4
 // uploadOf is what is sent under a name by a caller.
 func uploadOf(c caller, name string) string { return name + "." + c.Tenant }
 
-func (s *server) putUpload(ctx context.Context, in *struct {
+func (s *streamAPI) putUpload(ctx context.Context, in *struct {
 	Upload  string `path:"upload" minLength:"20" maxLength:"64" pattern:"^[A-Za-z0-9]+$" patternDescription:"letters and digits" doc:"Random upload ID chosen by the client, later given in the task's shell.upload"`
 	At      int64  `query:"at" minimum:"0" doc:"Byte offset of the chunk"`
 	Size    int64  `query:"size" minimum:"0" doc:"Total size of all files, so that an oversized upload is rejected early"`
@@ -50,7 +50,7 @@ func (s *server) putUpload(ctx context.Context, in *struct {
 	return nil, s.cfg.Secrets.KeepUpload(uploadOf(c, in.Upload), in.At, in.RawBody)
 }
 
-func (s *server) taskFiles(ctx context.Context, in *struct {
+func (s *streamAPI) taskFiles(ctx context.Context, in *struct {
 	IDPath
 	Member int `query:"member" minimum:"0" doc:"Index of the gang member"`
 }) (*huma.StreamResponse, error) {

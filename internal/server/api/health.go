@@ -11,7 +11,7 @@ import (
 )
 
 // healthRoutes are an operator's words on a GPU.
-func (s *server) healthRoutes(tag string) {
+func (s *poolAPI) healthRoutes(tag string) {
 	for _, x := range []struct {
 		name, says string
 		do         gpu.Verdict
@@ -20,7 +20,7 @@ func (s *server) healthRoutes(tag string) {
 		{"drain", "Drain a GPU: its tasks are stopped within their grace period and requeued, and its leases cannot be renewed", gpu.VerdictDrain},
 		{"uncordon", "Make a cordoned or drained GPU schedulable again, unless its driver reports it unhealthy", gpu.VerdictNone},
 	} {
-		register(s, op{id: x.name + "-gpu", method: post, path: "/v1/gpus/{gpu}/" + x.name, says: x.says, tag: tag},
+		register(s.server, op{id: x.name + "-gpu", method: post, path: "/v1/gpus/{gpu}/" + x.name, says: x.says, tag: tag},
 			func(ctx context.Context, in *struct {
 				GPUPath
 				Body *apitype.GPUReason
@@ -39,7 +39,7 @@ type GPUPath struct {
 	GPU string `path:"gpu" maxLength:"128" doc:"Number or UUID of the GPU" example:"3"`
 }
 
-func (s *server) judgeGPU(ctx context.Context, name string, ev engine.JudgeGPU) (*answer[apitype.GPU], error) {
+func (s *poolAPI) judgeGPU(ctx context.Context, name string, ev engine.JudgeGPU) (*answer[apitype.GPU], error) {
 	var err error
 	s.host.Read(func(e *engine.Engine) { ev.GPU, err = gpuNumber(e, name) })
 	if err != nil {
@@ -51,7 +51,7 @@ func (s *server) judgeGPU(ctx context.Context, name string, ev engine.JudgeGPU) 
 	return s.getGPU(ctx, &GPUPath{strconv.Itoa(ev.GPU)})
 }
 
-func (s *server) getGPU(ctx context.Context, in *GPUPath) (*answer[apitype.GPU], error) {
+func (s *poolAPI) getGPU(ctx context.Context, in *GPUPath) (*answer[apitype.GPU], error) {
 	var out apitype.GPU
 	var err error
 	s.read(func(v view) {

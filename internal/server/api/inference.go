@@ -3,9 +3,7 @@ package api
 import (
 	"cmp"
 	"encoding/json"
-	"fmt"
 	"net/http"
-	"slices"
 	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
@@ -18,7 +16,7 @@ import (
 const askModel = "ask-model"
 
 // inference checks the caller's permission, and hands a request to the gateway.
-func (s *server) inference(serve func(*openai.Gateway, http.ResponseWriter, *http.Request, openai.Caller)) http.HandlerFunc {
+func (s *modelAPI) inference(serve func(*openai.Gateway, http.ResponseWriter, *http.Request, openai.Caller)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		c := who(r.Context())
 		recorderOf(r.Context()).operation = askModel
@@ -34,7 +32,7 @@ func (s *server) inference(serve func(*openai.Gateway, http.ResponseWriter, *htt
 }
 
 // gatewayCaller is a caller with its tenant's weight and its key's limits.
-func (s *server) gatewayCaller(c caller) openai.Caller {
+func (s *modelAPI) gatewayCaller(c caller) openai.Caller {
 	known := s.host.Known()
 	from := openai.Caller{Tenant: cmp.Or(c.Tenant, c.Pays, FirstTenant), All: c.all(), Key: c.ID, KeyName: c.Name}
 	from.Weight = known.Weight(from.Tenant)
@@ -108,39 +106,3 @@ func (m *modelErrors) Write(b []byte) (int, error) {
 
 // Unwrap lets http.ResponseController reach the connection.
 func (m *modelErrors) Unwrap() http.ResponseWriter { return m.ResponseWriter }
-
-func isPreflight(r *http.Request) bool {
-	return r.Method == http.MethodOptions && r.Header.Get("Origin") != "" && r.Header.Get("Access-Control-Request-Method") != ""
-}
-
-// allowOrigin sets the CORS headers and reports true, if the request is from a listed origin and method is
-// one with which pages may call its path. Pages may use and list models, but not manage them. Cookies and
-// client certificates are never allowed, so a page needs a token.
-func (s *server) allowOrigin(h http.Header, r *http.Request, method string) bool {
-	if len(s.cfg.CORSOrigins) == 0 {
-		return false
-	}
-	h.Add("Vary", "Origin")
-	origin := r.Header.Get("Origin")
-	listed := slices.ContainsFunc(s.cfg.CORSOrigins, func(o string) bool { return o == "*" || strings.EqualFold(strings.TrimSuffix(o, "/"), origin) })
-	if origin == "" || !listed || method != http.MethodGet && !apitype.AsksModel(r.URL.Path) {
-		return false
-	}
-	h.Set("Access-Control-Allow-Origin", origin)
-	h.Set("Access-Control-Expose-Headers", "*")
-	return true
-}
-
-// preflight answers a browser's CORS preflight request.
-func (s *server) preflight(w http.ResponseWriter, r *http.Request) {
-	h, method := w.Header(), r.Header.Get("Access-Control-Request-Method")
-	if !s.allowOrigin(h, r, method) {
-		writeProblem(w, problem(work.CodeForbidden, fmt.Sprintf("pages of origin %q may not call this: the origins in server.cors_origins may use and list models", short(r.Header.Get("Origin"), 256))))
-		return
-	}
-	h.Set("Access-Control-Allow-Methods", method)
-	h["Access-Control-Allow-Headers"] = r.Header.Values("Access-Control-Request-Headers") // "*" would not cover Authorization.
-	h.Set("Access-Control-Allow-Private-Network", "true")
-	h.Set("Access-Control-Max-Age", "600")
-	w.WriteHeader(http.StatusNoContent)
-}

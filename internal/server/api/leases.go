@@ -12,17 +12,20 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-func (s *server) leaseRoutes() {
+// leaseAPI grants GPUs to programs that gpupool does not run.
+type leaseAPI struct{ *submitter }
+
+func (s *leaseAPI) leaseRoutes() {
 	const tag = "leases"
-	register(s, op{id: "create-lease", method: post, path: "/v1/leases", says: "Request a lease on GPUs for an external program", tag: tag, status: 201}, s.createLease)
-	register(s, op{id: "list-leases", method: get, path: "/v1/leases", says: "List leases by ID", tag: tag}, s.listLeases)
-	register(s, op{id: "get-lease", method: get, path: "/v1/leases/{id}", says: "Show a lease, optionally waiting until it is granted or has ended", tag: tag}, s.getLease)
-	register(s, op{id: "renew-lease", method: post, path: "/v1/leases/{id}/renew", says: "Renew a lease for another TTL", tag: tag}, s.renewLease)
-	register(s, op{id: "renew-leases", method: post, path: "/v1/leases/renew", says: "Renew several leases or tasks, report their load, and learn which are being preempted", tag: tag}, s.renewLeases)
-	register(s, op{id: "release-lease", method: del, path: "/v1/leases/{id}", says: "Release a lease, or cancel a queued one", tag: tag}, s.releaseLease)
+	register(s.server, op{id: "create-lease", method: post, path: "/v1/leases", says: "Request a lease on GPUs for an external program", tag: tag, status: 201}, s.createLease)
+	register(s.server, op{id: "list-leases", method: get, path: "/v1/leases", says: "List leases by ID", tag: tag}, s.listLeases)
+	register(s.server, op{id: "get-lease", method: get, path: "/v1/leases/{id}", says: "Show a lease, optionally waiting until it is granted or has ended", tag: tag}, s.getLease)
+	register(s.server, op{id: "renew-lease", method: post, path: "/v1/leases/{id}/renew", says: "Renew a lease for another TTL", tag: tag}, s.renewLease)
+	register(s.server, op{id: "renew-leases", method: post, path: "/v1/leases/renew", says: "Renew several leases or tasks, report their load, and learn which are being preempted", tag: tag}, s.renewLeases)
+	register(s.server, op{id: "release-lease", method: del, path: "/v1/leases/{id}", says: "Release a lease, or cancel a queued one", tag: tag}, s.releaseLease)
 }
 
-func (s *server) createLease(ctx context.Context, in *struct {
+func (s *leaseAPI) createLease(ctx context.Context, in *struct {
 	KeyHeader
 	TraceHeader
 	Body apitype.LeaseSpec
@@ -33,7 +36,7 @@ func (s *server) createLease(ctx context.Context, in *struct {
 	}
 	spec.Trace = in.trace()
 	out := &answer[apitype.Lease]{}
-	id, err := s.submit(ctx, spec, in.Key, nil, func(v view, t *engine.Task) { out.Body = v.wholeLease(t) })
+	id, err := s.submitSpec(ctx, spec, in.Key, nil, func(v view, t *engine.Task) { out.Body = v.wholeLease(t) })
 	if err != nil {
 		return nil, err
 	}
@@ -60,8 +63,8 @@ func unknownLease(id work.TaskID) error {
 	return work.Errorf(work.CodeNotFound, "lease %d not found; ended leases are retained for a limited time", id)
 }
 
-func (s *server) showLease(ctx context.Context, id work.TaskID) (*answer[apitype.Lease], error) {
-	return answerOf(fromLease(ctx, s, id, view.wholeLease))
+func (s *leaseAPI) showLease(ctx context.Context, id work.TaskID) (*answer[apitype.Lease], error) {
+	return answerOf(fromLease(ctx, s.server, id, view.wholeLease))
 }
 
 // wholeLease is a lease with the reason why it waits.
@@ -73,7 +76,7 @@ func (v view) wholeLease(t *engine.Task) apitype.Lease {
 	return out
 }
 
-func (s *server) listLeases(ctx context.Context, in *struct {
+func (s *leaseAPI) listLeases(ctx context.Context, in *struct {
 	PageQuery
 	State []string `query:"state,explode" format:"states" doc:"As for tasks; default: active"`
 }) (*answer[apitype.Page[apitype.Lease]], error) {
@@ -95,12 +98,12 @@ func (s *server) listLeases(ctx context.Context, in *struct {
 	return pageOf(items, in.Limit, func(l apitype.Lease) string { return strconv.FormatUint(l.ID, 10) }), nil
 }
 
-func (s *server) getLease(ctx context.Context, in *struct {
+func (s *leaseAPI) getLease(ctx context.Context, in *struct {
 	IDPath
 	WaitQuery
 }) (*answer[apitype.Lease], error) {
 	id := work.TaskID(in.ID)
-	if _, err := fromLease(ctx, s, id, exists); err != nil {
+	if _, err := fromLease(ctx, s.server, id, exists); err != nil {
 		return nil, err
 	}
 	if err := s.wait(ctx, id, in.WaitQuery, begun); err != nil {
@@ -109,12 +112,12 @@ func (s *server) getLease(ctx context.Context, in *struct {
 	return s.showLease(ctx, id)
 }
 
-func (s *server) renewLease(ctx context.Context, in *struct {
+func (s *leaseAPI) renewLease(ctx context.Context, in *struct {
 	IDPath
 	Body apitype.Renewal
 }) (*answer[apitype.Lease], error) {
 	id := work.TaskID(in.ID)
-	if _, err := fromLease(ctx, s, id, exists); err != nil {
+	if _, err := fromLease(ctx, s.server, id, exists); err != nil {
 		return nil, err
 	}
 	if _, err := s.host.Do(ctx, engine.Renew{Task: id, Epoch: in.Body.Epoch}); err != nil {
@@ -125,7 +128,7 @@ func (s *server) renewLease(ctx context.Context, in *struct {
 
 // renewLeases answers for each lease by itself: one that is lost does not keep others from
 // being renewed.
-func (s *server) renewLeases(ctx context.Context, in *struct{ Body apitype.Renewals }) (*answer[apitype.Renewed], error) {
+func (s *leaseAPI) renewLeases(ctx context.Context, in *struct{ Body apitype.Renewals }) (*answer[apitype.Renewed], error) {
 	refused := make(map[work.TaskID]error, len(in.Body.Leases))
 	for _, l := range in.Body.Leases {
 		id := work.TaskID(l.ID)
@@ -182,12 +185,12 @@ func term(e *engine.Engine, c caller, h apitype.Held, refused error) apitype.Ter
 	return out
 }
 
-func (s *server) releaseLease(ctx context.Context, in *struct {
+func (s *leaseAPI) releaseLease(ctx context.Context, in *struct {
 	IDPath
 	Epoch uint32 `query:"epoch" doc:"Epoch of the lease; required once it is granted"`
 }) (*answer[apitype.Lease], error) {
 	id := work.TaskID(in.ID)
-	ev, err := fromLease(ctx, s, id, func(_ view, t *engine.Task) engine.Event {
+	ev, err := fromLease(ctx, s.server, id, func(_ view, t *engine.Task) engine.Event {
 		switch {
 		case in.Epoch > 0 && t.Lease() != nil:
 			return engine.Release{Task: id, Epoch: in.Epoch}

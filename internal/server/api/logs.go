@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -49,8 +48,8 @@ type standing struct {
 	adopted bool // its pods belong to a Kubernetes workload
 }
 
-func (s *server) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamResponse, error) {
-	o := &output{s: s, c: who(ctx), logQuery: *in, whole: in.Tail == 0}
+func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamResponse, error) {
+	o := &output{s: s.server, c: who(ctx), logQuery: *in, whole: in.Tail == 0}
 	o.Follow = in.Follow && in.Attempt == 0 // what is over does not go on
 	st, err := o.stands()
 	if err != nil {
@@ -81,7 +80,7 @@ func (s *server) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRespon
 	return streamTo("text/plain; charset=utf-8", func(w stream) error {
 		defer end()
 		if o.Follow {
-			go s.watch(live, end, o.c)
+			go s.authn.watch(live, end, o.c)
 		}
 		err := o.each(live, r, func(l runner.Log) error {
 			whole := o.whole
@@ -151,24 +150,6 @@ func (o *output) open(ctx context.Context, st standing) (runner.Log, error) {
 		}
 	}
 	return nil, nil
-}
-
-// watch calls end when a caller may not go on: a token may be revoked, or end, while its holder
-// follows the output of a task that runs for days.
-func (s *server) watch(ctx context.Context, end func(), c caller) {
-	beat := time.NewTicker(heartbeat)
-	defer beat.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-beat.C:
-			if !s.valid(c) {
-				end()
-				return
-			}
-		}
-	}
 }
 
 // member is whose log was opened last.

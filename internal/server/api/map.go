@@ -10,7 +10,7 @@ import (
 )
 
 // getMap shows every GPU at once, for pages that draw them all.
-func (s *server) getMap(ctx context.Context, _ *struct{}) (*answer[apitype.Map], error) {
+func (s *poolAPI) getMap(ctx context.Context, _ *struct{}) (*answer[apitype.Map], error) {
 	seq := s.host.LastEvent() // before the look: what happens between is in the map, and told again
 	var out apitype.Map
 	s.read(func(v view) {

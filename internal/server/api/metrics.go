@@ -28,7 +28,7 @@ const metricsPrefix = "gpm_"
 func NewMetricsToken() string { return metricsPrefix + chance(32) }
 
 // scrapes lets requests for metrics pass. It asks neither host nor engine.
-func (s *server) scrapes(next http.Handler) http.Handler {
+func (s *authenticator) scrapes(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 		switch {

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/audit"
 )
 
 // recorder remembers what was answered.
@@ -149,4 +151,29 @@ func (s stream) flush() error {
 	err := http.NewResponseController(s.w).Flush()
 	setWriteDeadline(s.w, time.Time{}) // silence is no fault
 	return err
+}
+
+// note writes a call into the audit log: all that could change something, and those that
+// were refused. Of refused ones it writes no more than a bound for each caller and address:
+// a flood must neither fill the disk nor push out what was there.
+func (s *server) note(r *http.Request, rec *recorder, took time.Duration) {
+	writes := rec.acts || r.Method != http.MethodGet && r.Method != http.MethodHead
+	if s.cfg.Audit == nil || !guarded(r.URL.Path) && !rec.acts || rec.operation == askModel && rec.status < 400 || !writes && rec.status < 400 || rec.caller.Kind == "" && rec.status == http.StatusTooManyRequests {
+		return
+	}
+	c, omitted := rec.caller, 0
+	if rec.status >= 400 {
+		var written bool
+		if omitted, written = s.limits.note(c, s.now()); !written {
+			return
+		}
+	}
+	e := audit.Entry{
+		Omitted: omitted, At: s.now().UTC(), Request: rec.request, Operation: rec.operation, Method: r.Method, Path: short(r.URL.Path, 512), Object: rec.Header().Get("Location"), Name: c.Name, By: c.ID, How: string(c.Kind), Role: string(c.Role),
+		Tenant: c.Tenant, From: r.RemoteAddr, Forwarded: short(r.Header.Get("X-Forwarded-For"), 256), Status: rec.status, TookMS: float64(took.Microseconds()) / 1000,
+	}
+	if rec.status >= 400 {
+		e.Code = cmp.Or(rec.code, string(codeOf(rec.status)))
+	}
+	s.cfg.Audit.Add(e)
 }

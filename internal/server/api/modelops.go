@@ -10,17 +10,17 @@ import (
 )
 
 // modelOperationRoutes are what operators do with a model that exists.
-func (s *server) modelOperationRoutes() {
+func (s *modelAPI) modelOperationRoutes() {
 	const tag, one = "models", "/v1/models/{model}"
-	register(s, op{id: "update-model", method: post, path: one + "/update", says: "Change some fields of a model and keep the others", tag: tag}, s.updateModel)
-	register(s, op{id: "load-model", method: post, path: one + "/load", says: "Start or wake a model", tag: tag,
+	register(s.server, op{id: "update-model", method: post, path: one + "/update", says: "Change some fields of a model and keep the others", tag: tag}, s.updateModel)
+	register(s.server, op{id: "load-model", method: post, path: one + "/load", says: "Start or wake a model", tag: tag,
 		more: "It returns at once. The model's field loading is set until it is awake or has failed."}, s.actOnModel((*serving.Serving).Load))
-	register(s, op{id: "unload-model", method: post, path: one + "/unload", says: "Stop a model's engines once their requests have finished", tag: tag,
+	register(s.server, op{id: "unload-model", method: post, path: one + "/unload", says: "Stop a model's engines once their requests have finished", tag: tag,
 		more: "It returns at once. The next request starts the model again."}, s.actOnModel((*serving.Serving).Unload))
-	register(s, op{id: "model-logs", method: get, path: one + "/logs", says: "Read the output of a model's engines", tag: tag, streams: "text/plain"}, s.modelLogs)
+	register(s.server, op{id: "model-logs", method: get, path: one + "/logs", says: "Read the output of a model's engines", tag: tag, streams: "text/plain"}, s.modelLogs)
 }
 
-func (s *server) updateModel(ctx context.Context, in *struct {
+func (s *modelAPI) updateModel(ctx context.Context, in *struct {
 	ModelPath
 	Body apitype.ModelUpdate
 }) (*answer[apitype.Model], error) {
@@ -35,7 +35,7 @@ func (s *server) updateModel(ctx context.Context, in *struct {
 	return s.getModel(ctx, &ModelPath{name})
 }
 
-func (s *server) actOnModel(act func(*serving.Serving, string) error) func(context.Context, *ModelPath) (*answer[apitype.Model], error) {
+func (s *modelAPI) actOnModel(act func(*serving.Serving, string) error) func(context.Context, *ModelPath) (*answer[apitype.Model], error) {
 	return func(ctx context.Context, in *ModelPath) (*answer[apitype.Model], error) {
 		if err := act(s.cfg.Models, in.Model); err != nil {
 			return nil, err
@@ -44,7 +44,7 @@ func (s *server) actOnModel(act func(*serving.Serving, string) error) func(conte
 	}
 }
 
-func (s *server) modelLogs(ctx context.Context, in *struct {
+func (s *modelAPI) modelLogs(ctx context.Context, in *struct {
 	ModelPath
 	Follow bool `query:"follow" doc:"Keep sending new output, also of engines that start later"`
 	Tail   int  `query:"tail" minimum:"-1" doc:"Only the last lines; 0 means all, and -1 none"`
@@ -56,18 +56,7 @@ func (s *server) modelLogs(ctx context.Context, in *struct {
 	return streamTo("text/plain; charset=utf-8", func(w stream) error {
 		live, end := context.WithCancel(ctx)
 		defer end()
-		go s.watch(live, end, who(ctx))
+		go s.authn.watch(live, end, who(ctx))
 		return write(live, w)
 	}), nil
-}
-
-// ensureModelsTenant lets an operator set the endpoint's secrets before the first model creates its tenant.
-func (s *server) ensureModelsTenant(ctx context.Context, tenant string) error {
-	if tenant != serving.Tenant || s.host.Known().Tenant(tenant) {
-		return nil
-	}
-	if mayAddModels := ruleOf("put-model").permits(who(ctx), true) == nil; !mayAddModels {
-		return nil
-	}
-	return s.cfg.Models.EnsureTenant(ctx)
 }

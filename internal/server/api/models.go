@@ -5,28 +5,32 @@ import (
 	"context"
 	"net/http"
 	"slices"
-	"strings"
-	"sync"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/openai"
-	"github.com/gpupool/gpupool/internal/server/serving"
 )
 
+// modelAPI manages models, and passes inference requests to the gateway.
+type modelAPI struct {
+	*server
+	authn *authenticator
+}
+
 // modelRoutes registers the model API, and the operations that manage models.
-func (s *server) modelRoutes(mux *http.ServeMux) {
+func (s *modelAPI) modelRoutes(mux *http.ServeMux) {
 	const tag, all, one = "models", "/v1/models", "/v1/models/{model}"
-	register(s, op{id: "list-models", method: get, path: all, says: "List the models that the caller may use, as OpenAI's API does", tag: tag,
+	register(s.server, op{id: "list-models", method: get, path: all, says: "List the models that the caller may use, as OpenAI's API does", tag: tag,
 		more: "Each alias has an entry of its own, and unlisted models have none."}, s.listModels)
-	register(s, op{id: "put-model", method: put, path: all, says: "Add or replace a model", tag: tag,
+	register(s.server, op{id: "put-model", method: put, path: all, says: "Add or replace a model", tag: tag,
 		more: "Clients call it through OpenAI's and Anthropic's APIs at /v1, and reach its engine's other routes below /models/NAME/."}, s.putModel)
-	register(s, op{id: "get-model", method: get, path: one, says: "Show a model", tag: tag}, s.getModel)
-	register(s, op{id: "delete-model", method: del, path: one, says: "Remove a model", tag: tag}, s.deleteModel)
-	register(s, op{id: "model-usage", method: get, path: "/v1/model-usage", says: "List the use of each model by each key", tag: tag,
+	register(s.server, op{id: "get-model", method: get, path: one, says: "Show a model", tag: tag}, s.getModel)
+	register(s.server, op{id: "delete-model", method: del, path: one, says: "Remove a model", tag: tag}, s.deleteModel)
+	register(s.server, op{id: "model-usage", method: get, path: "/v1/model-usage", says: "List the use of each model by each key", tag: tag,
 		more: "A tenant sees its own keys, and an inference key sees itself."}, s.modelUsage)
-	register(s, op{id: "model-host", method: get, path: "/v1/model-host", says: "Show where the engines of a new model would run", tag: tag}, s.modelHost)
-	mux.Handle("GET /metrics/engines", s.scrapes(http.HandlerFunc(s.cfg.Models.Gateway.EngineMetrics)))
+	register(s.server, op{id: "model-host", method: get, path: "/v1/model-host", says: "Show where the engines of a new model would run", tag: tag}, s.modelHost)
+	s.modelOperationRoutes()
+	mux.Handle("GET /metrics/engines", s.authn.scrapes(http.HandlerFunc(s.cfg.Models.Gateway.EngineMetrics)))
 	for _, pattern := range openai.Routes() {
 		mux.HandleFunc(pattern, s.inference((*openai.Gateway).Ask))
 	}
@@ -39,7 +43,7 @@ type ModelPath struct {
 	Model string `path:"model" maxLength:"256" doc:"Name or alias of the model; a slash in it is written %2F"`
 }
 
-func (s *server) shownModels(ctx context.Context) []apitype.Model {
+func (s *modelAPI) shownModels(ctx context.Context) []apitype.Model {
 	m, c := s.cfg.Models, who(ctx)
 	key := s.gatewayCaller(c)
 	all := slices.DeleteFunc(m.Models(c.Tenant, true), func(x apitype.Model) bool { return !key.Allows(x.ID, x.Aliases) })
@@ -62,7 +66,7 @@ type ModelListView struct {
 	View string `header:"Gpupool-View" maxLength:"32" doc:"manage: one entry for each model, unlisted ones too, and none for aliases"`
 }
 
-func (s *server) listModels(ctx context.Context, in *ModelListView) (*answer[apitype.ModelList], error) {
+func (s *modelAPI) listModels(ctx context.Context, in *ModelListView) (*answer[apitype.ModelList], error) {
 	all := s.shownModels(ctx)
 	if in.View != "manage" {
 		all = withAliases(slices.DeleteFunc(all, func(m apitype.Model) bool { return m.Unlisted }))
@@ -74,7 +78,7 @@ func (s *server) listModels(ctx context.Context, in *ModelListView) (*answer[api
 	return answerOf(list, nil)
 }
 
-func (s *server) modelUsage(ctx context.Context, _ *struct{}) (*answer[apitype.UsageList], error) {
+func (s *modelAPI) modelUsage(ctx context.Context, _ *struct{}) (*answer[apitype.UsageList], error) {
 	c := who(ctx)
 	hidden := func(u apitype.KeyUsage) bool {
 		return !c.owns(u.Tenant) || c.Role == work.RoleInference && u.Key != c.ID
@@ -82,7 +86,7 @@ func (s *server) modelUsage(ctx context.Context, _ *struct{}) (*answer[apitype.U
 	return answerOf(apitype.UsageList{Items: slices.DeleteFunc(s.cfg.Models.UsageByKey(), hidden)}, nil)
 }
 
-func (s *server) modelHost(ctx context.Context, in *struct {
+func (s *modelAPI) modelHost(ctx context.Context, in *struct {
 	Pool string `query:"pool" maxLength:"128" doc:"Default: the first"`
 }) (*answer[apitype.ModelHost], error) {
 	return answerOf(s.cfg.Models.Where(in.Pool, who(ctx).User), nil)
@@ -102,7 +106,7 @@ func withAliases(models []apitype.Model) []apitype.Model {
 	return all
 }
 
-func (s *server) getModel(ctx context.Context, in *ModelPath) (*answer[apitype.Model], error) {
+func (s *modelAPI) getModel(ctx context.Context, in *ModelPath) (*answer[apitype.Model], error) {
 	all := s.shownModels(ctx)
 	i := slices.IndexFunc(all, func(m apitype.Model) bool { return m.ID == in.Model })
 	if i < 0 {
@@ -118,7 +122,7 @@ func (s *server) getModel(ctx context.Context, in *ModelPath) (*answer[apitype.M
 	return answerOf(m, nil)
 }
 
-func (s *server) putModel(ctx context.Context, in *struct{ Body apitype.ModelSpec }) (*answer[apitype.Model], error) {
+func (s *modelAPI) putModel(ctx context.Context, in *struct{ Body apitype.ModelSpec }) (*answer[apitype.Model], error) {
 	if in.Body.Base == "" { // An adapter runs in the image of its base model.
 		if err := s.cfg.Refuses(work.Container{Image: in.Body.Image}); err != nil {
 			return nil, work.Errorf(work.CodeForbidden, "%s", err)
@@ -130,19 +134,9 @@ func (s *server) putModel(ctx context.Context, in *struct{ Body apitype.ModelSpe
 	return s.getModel(ctx, &ModelPath{in.Body.Name})
 }
 
-func (s *server) deleteModel(ctx context.Context, in *ModelPath) (*answer[apitype.ModelGone], error) {
+func (s *modelAPI) deleteModel(ctx context.Context, in *ModelPath) (*answer[apitype.ModelGone], error) {
 	if err := s.cfg.Models.Remove(ctx, in.Model); err != nil {
 		return nil, err
 	}
 	return answerOf(apitype.ModelGone{ID: in.Model, Object: "model", Deleted: true}, nil)
-}
-
-// workerNamer returns a function that appends to the name of a model worker the models that are awake on it.
-func (s *server) workerNamer() func(*apitype.Task) {
-	awake := sync.OnceValue(s.cfg.Models.Awake)
-	return func(t *apitype.Task) {
-		if t.Tenant == serving.Tenant && t.State == string(work.StateRunning) && len(awake()[t.ID]) > 0 {
-			t.Name += ": " + strings.Join(awake()[t.ID], ", ")
-		}
-	}
 }

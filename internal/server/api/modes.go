@@ -10,7 +10,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/accounting"
 )
 
-func (s *server) setMode(ctx context.Context, in *struct {
+func (s *poolAPI) setMode(ctx context.Context, in *struct {
 	Name string `path:"name" maxLength:"128"`
 	Body apitype.PoolMode
 }) (*answer[apitype.Pool], error) {
@@ -59,4 +59,16 @@ func shadowOf(b *accounting.Books, now work.Time, pool string) (*apitype.Shadow,
 	}
 	out.Sentence += fmt.Sprintf(", %.1f of them allocated on average; it would have made %d moves; idle %.0f %% now, %.0f %% if dynamic", x.Mean, x.Parks+x.Wakes, 100*x.Idle, 100*x.IdleIf)
 	return &out, nil
+}
+
+func (s *poolAPI) poolShadow(_ context.Context, in *struct {
+	Name string `path:"name" maxLength:"128"`
+}) (*answer[apitype.Shadow], error) {
+	var out *apitype.Shadow
+	var err error
+	s.host.ReadBooks(func(e *engine.Engine, b *accounting.Books) { out, err = shadowOf(b, e.Now(), in.Name) })
+	if err != nil {
+		return nil, err
+	}
+	return answerOf(*out, nil)
 }

@@ -13,28 +13,22 @@ import (
 	"github.com/gpupool/gpupool/internal/server/accounting"
 )
 
-func (s *server) poolRoutes() {
-	const tag = "pool"
-	register(s, op{id: "whoami", method: get, path: "/v1/whoami", says: "Show the caller's identity and the server's version", tag: tag}, s.whoami)
-	register(s, op{id: "list-hosts", method: get, path: "/v1/hosts", says: "List hosts", tag: tag}, s.listHosts)
-	register(s, op{id: "delete-host", method: del, path: "/v1/hosts/{host}", says: "Remove an unreachable host and requeue its tasks", tag: tag, status: 204}, s.deleteHost)
-	register(s, op{id: "list-gpus", method: get, path: "/v1/gpus", says: "List GPUs with their slices and capabilities", tag: tag}, s.listGPUs)
-	register(s, op{id: "get-gpu", method: get, path: "/v1/gpus/{gpu}", says: "Show a GPU with its slices and capabilities", tag: tag}, s.getGPU)
-	s.healthRoutes(tag)
-	register(s, op{id: "get-map", method: get, path: "/v1/map", says: "Show all GPUs and their slices in a compact form", tag: tag}, s.getMap)
-	register(s, op{id: "list-pools", method: get, path: "/v1/pools", says: "List pools in their order", tag: tag}, s.listPools)
-	register(s, op{id: "set-pool-mode", method: put, path: "/v1/pools/{name}/mode", says: "Set a pool's mode, overriding the configuration until the mode there changes", tag: tag}, s.setMode)
-	register(s, op{id: "get-slurm-site", method: get, path: "/v1/slurm", says: "Show the node types, and the aliases that Slurm's commands apply", tag: tag}, s.slurmSite)
-}
+// poolAPI shows and manages pools, hosts and GPUs.
+type poolAPI struct{ *server }
 
-func (s *server) whoami(ctx context.Context, _ *struct{}) (*answer[apitype.Self], error) {
-	c := who(ctx)
-	out := apitype.Self{Role: string(c.Role), Tenant: c.Tenant, Pays: s.pays(c), ReadOnly: c.readOnly, ID: c.ID, Name: c.Name, How: string(c.Kind), Version: s.cfg.Version, Hardware: s.cfg.Hardware}
-	out.SharedHome = s.cfg.SharedHome
-	if !c.Expires.IsZero() {
-		out.Expires = &c.Expires
-	}
-	return answerOf(out, nil)
+func (s *poolAPI) poolRoutes() {
+	const tag = "pool"
+	register(s.server, op{id: "list-hosts", method: get, path: "/v1/hosts", says: "List hosts", tag: tag}, s.listHosts)
+	register(s.server, op{id: "delete-host", method: del, path: "/v1/hosts/{host}", says: "Remove an unreachable host and requeue its tasks", tag: tag, status: 204}, s.deleteHost)
+	register(s.server, op{id: "list-gpus", method: get, path: "/v1/gpus", says: "List GPUs with their slices and capabilities", tag: tag}, s.listGPUs)
+	register(s.server, op{id: "get-gpu", method: get, path: "/v1/gpus/{gpu}", says: "Show a GPU with its slices and capabilities", tag: tag}, s.getGPU)
+	s.healthRoutes(tag)
+	register(s.server, op{id: "get-map", method: get, path: "/v1/map", says: "Show all GPUs and their slices in a compact form", tag: tag}, s.getMap)
+	register(s.server, op{id: "list-pools", method: get, path: "/v1/pools", says: "List pools in their order", tag: tag}, s.listPools)
+	register(s.server, op{id: "set-pool-mode", method: put, path: "/v1/pools/{name}/mode", says: "Set a pool's mode, overriding the configuration until the mode there changes", tag: tag}, s.setMode)
+	register(s.server, op{id: "get-slurm-site", method: get, path: "/v1/slurm", says: "Show the node types, and the aliases that Slurm's commands apply", tag: tag}, s.slurmSite)
+	s.rolloutRoutes()
+	s.reportRoutes()
 }
 
 // from skips the first n items.
@@ -42,7 +36,7 @@ func from[T any](items []T, n uint64) []T {
 	return items[min(n, uint64(len(items))):]
 }
 
-func (s *server) listHosts(_ context.Context, in *PageQuery) (*answer[apitype.Page[apitype.Host]], error) {
+func (s *poolAPI) listHosts(_ context.Context, in *PageQuery) (*answer[apitype.Page[apitype.Host]], error) {
 	var items []apitype.Host
 	var last uint64 // its number
 	s.host.Read(func(e *engine.Engine) {
@@ -59,14 +53,14 @@ func (s *server) listHosts(_ context.Context, in *PageQuery) (*answer[apitype.Pa
 	return pageOf(items, in.Limit, func(apitype.Host) string { return strconv.FormatUint(last, 10) }), nil
 }
 
-func (s *server) deleteHost(ctx context.Context, in *struct {
+func (s *poolAPI) deleteHost(ctx context.Context, in *struct {
 	Host string `path:"host" maxLength:"256" doc:"Its name"`
 }) (*struct{}, error) {
 	_, err := s.host.Do(ctx, engine.RemoveHost{Host: in.Host, By: who(ctx).String()})
 	return nil, err
 }
 
-func (s *server) listGPUs(ctx context.Context, in *struct {
+func (s *poolAPI) listGPUs(ctx context.Context, in *struct {
 	PageQuery
 	Host   string `query:"host" maxLength:"256"`
 	Pool   string `query:"pool" maxLength:"128"`
@@ -87,7 +81,7 @@ func (s *server) listGPUs(ctx context.Context, in *struct {
 	return pageOf(items, in.Limit, func(g apitype.GPU) string { return strconv.Itoa(g.GPU) }), nil
 }
 
-func (s *server) listPools(ctx context.Context, in *PageQuery) (*answer[apitype.Page[apitype.Pool]], error) {
+func (s *poolAPI) listPools(ctx context.Context, in *PageQuery) (*answer[apitype.Page[apitype.Pool]], error) {
 	var items []apitype.Pool
 	s.host.ReadBooks(func(e *engine.Engine, b *accounting.Books) { items = pools(e, b, who(ctx)) })
 	return pageByIndex(items, *in), nil

@@ -13,8 +13,8 @@ import (
 	"github.com/gpupool/gpupool/internal/server/accounting"
 )
 
-func (s *server) reportRoutes() {
-	register(s, op{id: "report", method: get, path: "/v1/report", tag: "pool", says: "Report allocated GPU time, compared with static allocation for the same tasks",
+func (s *poolAPI) reportRoutes() {
+	register(s.server, op{id: "report", method: get, path: "/v1/report", tag: "pool", says: "Report allocated GPU time, compared with static allocation for the same tasks",
 		more: "Grouped by pool, tenant or day (UTC). A tenant sees only its own tasks. The last 400 days are retained."}, s.report)
 }
 
@@ -34,7 +34,7 @@ func dayOr(text string, fallback int) int {
 	return accounting.DayOf(work.TimeOf(t))
 }
 
-func (s *server) report(ctx context.Context, in *ReportQuery) (*answer[apitype.Report], error) {
+func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*answer[apitype.Report], error) {
 	from, to := dayOr(in.From, 0), dayOr(in.To, math.MaxInt32)
 	if from > to {
 		return nil, work.Errorf(work.CodeInvalid, "the report would end on %s, before it begins on %s: expected from to be the earlier day", in.To, in.From)

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 
@@ -12,7 +11,7 @@ import (
 
 // rerunTask submits an ended task again. The new task runs as the same user as the old one, so
 // the caller must be allowed to exec into it.
-func (s *server) rerunTask(ctx context.Context, in *struct {
+func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 	IDPath
 	TraceHeader
 	Array bool `query:"array" doc:"All failed and expired tasks of its array, if it is in one"`
@@ -48,11 +47,4 @@ func (s *server) rerunTask(ctx context.Context, in *struct {
 	}
 	out.Location = fmt.Sprintf("/v1/tasks/%d", id)
 	return out, nil
-}
-
-// submitsAs reports whether a caller's own tasks have the tenant and the user of a spec. Only then
-// may it get the caller's environment, which can hold keys.
-func (s *server) submitsAs(c caller, spec *work.Spec) bool {
-	sameUser := c.User == nil || spec.User != nil && c.User.UID == spec.User.UID
-	return sameUser && cmp.Or(c.Tenant, s.pays(c)) == spec.Tenant
 }

@@ -8,14 +8,14 @@ import (
 	"github.com/gpupool/gpupool/internal/server/rollout"
 )
 
-func (s *server) rolloutRoutes() {
+func (s *poolAPI) rolloutRoutes() {
 	const tag, path = "pool", "/v1/rollout"
-	register(s, op{id: "start-rollout", method: post, path: path, says: "Change the mode of pools or tenants in stages, with automatic rollback", tag: tag}, s.startRollout)
-	register(s, op{id: "get-rollout", method: get, path: path, says: "Show the running rollout, else the last one", tag: tag}, s.getRollout)
-	register(s, op{id: "stop-rollout", method: del, path: path, says: "Stop the rollout, and roll back or keep its changes", tag: tag}, s.stopRollout)
+	register(s.server, op{id: "start-rollout", method: post, path: path, says: "Change the mode of pools or tenants in stages, with automatic rollback", tag: tag}, s.startRollout)
+	register(s.server, op{id: "get-rollout", method: get, path: path, says: "Show the running rollout, else the last one", tag: tag}, s.getRollout)
+	register(s.server, op{id: "stop-rollout", method: del, path: path, says: "Stop the rollout, and roll back or keep its changes", tag: tag}, s.stopRollout)
 }
 
-func (s *server) startRollout(ctx context.Context, in *struct{ Body apitype.RolloutSpec }) (*answer[apitype.Rollout], error) {
+func (s *poolAPI) startRollout(ctx context.Context, in *struct{ Body apitype.RolloutSpec }) (*answer[apitype.Rollout], error) {
 	spec := in.Body
 	start := rollout.Start{Pools: spec.Pools, Tenants: spec.Tenants, Mode: work.PoolMode(spec.Mode),
 		MaxWaitRatio: spec.MaxWaitRatio, MaxMoreFailures: spec.MaxMoreFailures, By: who(ctx).String()}
@@ -31,7 +31,7 @@ func (s *server) startRollout(ctx context.Context, in *struct{ Body apitype.Roll
 	return s.getRollout(ctx, nil)
 }
 
-func (s *server) stopRollout(ctx context.Context, in *struct {
+func (s *poolAPI) stopRollout(ctx context.Context, in *struct {
 	Keep bool `query:"keep" doc:"Keep the modes that it has set"`
 }) (*answer[apitype.Rollout], error) {
 	if _, err := s.host.Do(ctx, rollout.Stop{Keep: in.Keep, By: who(ctx).String()}); err != nil {
@@ -40,7 +40,7 @@ func (s *server) stopRollout(ctx context.Context, in *struct {
 	return s.getRollout(ctx, nil)
 }
 
-func (s *server) getRollout(context.Context, *struct{}) (*answer[apitype.Rollout], error) {
+func (s *poolAPI) getRollout(context.Context, *struct{}) (*answer[apitype.Rollout], error) {
 	r := s.host.Rollout()
 	if r == nil {
 		return nil, work.Errorf(work.CodeNotFound, "there has been no rollout: gpupool rollout start begins one")

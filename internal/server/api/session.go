@@ -72,7 +72,7 @@ func (x *sessions) add(s session, now time.Time) string {
 }
 
 // newSession keeps a session, also for the other servers, and returns its token.
-func (s *server) newSession(ctx context.Context, x session) (string, error) {
+func (s *authenticator) newSession(ctx context.Context, x session) (string, error) {
 	now := s.now()
 	mirror := s.cfg.Secrets.Mirror
 	token := s.sessions.add(x, now)
@@ -90,7 +90,7 @@ func (s *server) newSession(ctx context.Context, x session) (string, error) {
 }
 
 // findSession looks for a session here, and then among those of the other servers. It uses up a link.
-func (s *server) findSession(ctx context.Context, hash string) (x session, counts bool, err error) {
+func (s *authenticator) findSession(ctx context.Context, hash string) (x session, counts bool, err error) {
 	x, counts = s.sessions.find(hash, s.now())
 	mirror := s.cfg.Secrets.Mirror
 	if mirror == nil || counts && !x.link {
@@ -136,7 +136,7 @@ func (x *sessions) find(hash string, now time.Time) (session, bool) {
 }
 
 // ofSession finds who was signed in by a link. A link is good for a session, and nothing else.
-func (s *server) ofSession(token string, r *http.Request) (caller, error) {
+func (s *authenticator) ofSession(token string, r *http.Request) (caller, error) {
 	hash := HashToken(token)
 	x, counts, err := s.findSession(r.Context(), hash)
 	if err != nil {
@@ -155,16 +155,17 @@ func (s *server) ofSession(token string, r *http.Request) (caller, error) {
 
 const sessionPath = "/v1/session"
 
-func (s *server) sessionRoutes() {
-	register(s, op{id: "open-session", method: post, path: sessionPath, tag: "tokens", says: "Create a single-use sign-in link for the web UI, or exchange one for a session token"}, s.openSession)
+func (s *authenticator) sessionRoutes() {
+	register(s.server, op{id: "whoami", method: get, path: "/v1/whoami", says: "Show the caller's identity and the server's version", tag: "pool"}, s.whoami)
+	register(s.server, op{id: "open-session", method: post, path: sessionPath, tag: "tokens", says: "Create a single-use sign-in link for the web UI, or exchange one for a session token"}, s.openSession)
 }
 
-func (s *server) openSession(ctx context.Context, _ *struct{}) (*answer[apitype.Session], error) {
+func (s *authenticator) openSession(ctx context.Context, _ *struct{}) (*answer[apitype.Session], error) {
 	return answerOf(s.nextSession(ctx, who(ctx)))
 }
 
 // nextSession returns a session for a caller who shows a link, and a link for any other.
-func (s *server) nextSession(ctx context.Context, c caller) (apitype.Session, error) {
+func (s *authenticator) nextSession(ctx context.Context, c caller) (apitype.Session, error) {
 	now := s.now()
 	if c.Kind == auth.KindOIDC { // Its tokens last minutes, and the page cannot refresh them.
 		c.Expires = time.Time{}
@@ -179,4 +180,14 @@ func (s *server) nextSession(ctx context.Context, c caller) (apitype.Session, er
 	x.session, x.linked = "", false
 	token, err := s.newSession(ctx, x)
 	return apitype.Session{Token: token, Expires: x.ends.UTC(), URL: s.cfg.URL}, err
+}
+
+func (s *authenticator) whoami(ctx context.Context, _ *struct{}) (*answer[apitype.Self], error) {
+	c := who(ctx)
+	out := apitype.Self{Role: string(c.Role), Tenant: c.Tenant, Pays: s.pays(c), ReadOnly: c.readOnly, ID: c.ID, Name: c.Name, How: string(c.Kind), Version: s.cfg.Version, Hardware: s.cfg.Hardware}
+	out.SharedHome = s.cfg.SharedHome
+	if !c.Expires.IsZero() {
+		out.Expires = &c.Expires
+	}
+	return answerOf(out, nil)
 }

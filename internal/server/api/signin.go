@@ -31,7 +31,7 @@ const (
 	signInSessionPath  = "/auth/session"
 )
 
-func (s *server) signInRoutes(mux *http.ServeMux) {
+func (s *authenticator) signInRoutes(mux *http.ServeMux) {
 	provider, ok := s.cfg.OIDC.(signInProvider)
 	if !ok {
 		s.written(mux, apitype.LoginPath, "application/json", func() ([]byte, error) { return json.Marshal(apitype.LoginProvider{}) })
@@ -91,7 +91,7 @@ func beginSignIn(w http.ResponseWriter, r *http.Request, p signInProvider) error
 	return nil
 }
 
-func (s *server) finishSignIn(w http.ResponseWriter, r *http.Request, p signInProvider) error {
+func (s *authenticator) finishSignIn(w http.ResponseWriter, r *http.Request, p signInProvider) error {
 	http.SetCookie(w, &http.Cookie{Name: signInCookie, Path: signInCallbackPath, MaxAge: -1}) //nolint:gosec // It has no value.
 	link, err := s.redeemSignIn(r, p)
 	if err != nil { // A person reads this, in a browser.
@@ -106,7 +106,7 @@ func (s *server) finishSignIn(w http.ResponseWriter, r *http.Request, p signInPr
 	return nil
 }
 
-func (s *server) redeemSignIn(r *http.Request, p signInProvider) (link apitype.Session, err error) {
+func (s *authenticator) redeemSignIn(r *http.Request, p signInProvider) (link apitype.Session, err error) {
 	var pending url.Values
 	if cookie, err := r.Cookie(signInCookie); err == nil {
 		pending, _ = url.ParseQuery(cookie.Value) // What cannot be parsed has no state.

@@ -11,7 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-func (s *server) slurmSite(context.Context, *struct{}) (*answer[apitype.SlurmSite], error) {
+func (s *poolAPI) slurmSite(context.Context, *struct{}) (*answer[apitype.SlurmSite], error) {
 	out := s.cfg.Slurm
 	out.Pools, out.SharedHome = []string{}, s.cfg.SharedHome
 	s.host.Read(func(e *engine.Engine) {

@@ -35,7 +35,7 @@ type socket struct {
 
 // upgrade goes on with a call as a WebSocket, for as long as f takes. When f fails the
 // connection is cut, so that it never looks as if all had been said.
-func (s *server) upgrade(f func(socket) error) *huma.StreamResponse {
+func (s *streamAPI) upgrade(f func(socket) error) *huma.StreamResponse {
 	return &huma.StreamResponse{Body: func(hc huma.Context) {
 		r, w := humago.Unwrap(hc)
 		setWriteDeadline(w, time.Time{})
@@ -51,7 +51,7 @@ func (s *server) upgrade(f func(socket) error) *huma.StreamResponse {
 			defer end()
 			c.Live(ctx)
 		}()
-		go s.watch(ctx, end, who(ctx))
+		go s.authn.watch(ctx, end, who(ctx))
 		if err := f(c); err != nil {
 			s.log.Debug("a WebSocket was disconnected", "path", r.URL.Path, "err", err)
 			conn.CloseNow() //nolint:errcheck // gone already, then

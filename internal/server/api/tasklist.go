@@ -33,7 +33,7 @@ type taskQuery struct {
 	Brief    bool      `query:"brief" doc:"Omit start estimates and the reasons why tasks do not fit, which are costly"`
 }
 
-func (s *server) listTasks(ctx context.Context, in *taskQuery) (*answer[apitype.Page[apitype.Task]], error) {
+func (s *taskAPI) listTasks(ctx context.Context, in *taskQuery) (*answer[apitype.Page[apitype.Task]], error) {
 	slices.Sort(in.ID)
 	wanted, c := states(in.State), who(ctx)
 	// A filter by name would reveal the names of other tenants' tasks.
@@ -151,7 +151,7 @@ func states(filter []string) map[work.State]bool {
 
 // explainPage works out why the first eligible tasks of a page do not start. It takes the lock for
 // each, so that the writer gets its turn between them.
-func (s *server) explainPage(tasks []apitype.Task) {
+func (s *taskAPI) explainPage(tasks []apitype.Task) {
 	for i, n := 0, 0; i < len(tasks) && n < explained; i++ {
 		t := &tasks[i]
 		if t.Position == 0 {
@@ -168,7 +168,7 @@ func (s *server) explainPage(tasks []apitype.Task) {
 
 // expectPage says when the eligible tasks of a page are expected to start: worked out
 // once for each pool, whatever the number of tasks.
-func (s *server) expectPage(tasks []apitype.Task) {
+func (s *taskAPI) expectPage(tasks []apitype.Task) {
 	starts := map[string]map[work.TaskID]engine.Start{}
 	for i := range tasks {
 		t := &tasks[i]

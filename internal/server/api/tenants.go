@@ -15,13 +15,17 @@ import (
 	"github.com/gpupool/gpupool/internal/site/people"
 )
 
-func (s *server) tenantRoutes() {
+// tenantAPI manages tenants and their secrets.
+type tenantAPI struct{ *server }
+
+func (s *tenantAPI) tenantRoutes() {
 	const tag = "tenants"
 	const one = "/v1/tenants/{name}"
-	register(s, op{id: "list-tenants", method: get, path: "/v1/tenants", says: "List tenants by name; a tenant sees itself", tag: tag}, s.listTenants)
-	register(s, op{id: "get-tenant", method: get, path: one, says: "Show a tenant", tag: tag}, s.getTenant)
-	register(s, op{id: "put-tenant", method: put, path: one, says: "Create or update a tenant; its tokens are kept", tag: tag}, s.putTenant)
-	register(s, op{id: "delete-tenant", method: del, path: one, says: "Remove a tenant that has no unfinished tasks", tag: tag, status: 204}, s.deleteTenant)
+	register(s.server, op{id: "list-tenants", method: get, path: "/v1/tenants", says: "List tenants by name; a tenant sees itself", tag: tag}, s.listTenants)
+	register(s.server, op{id: "get-tenant", method: get, path: one, says: "Show a tenant", tag: tag}, s.getTenant)
+	register(s.server, op{id: "put-tenant", method: put, path: one, says: "Create or update a tenant; its tokens are kept", tag: tag}, s.putTenant)
+	register(s.server, op{id: "delete-tenant", method: del, path: one, says: "Remove a tenant that has no unfinished tasks", tag: tag, status: 204}, s.deleteTenant)
+	s.secretRoutes()
 }
 
 // NamePath names a tenant.
@@ -30,7 +34,7 @@ type NamePath struct {
 }
 
 // tenantViews shows the tenants that the caller may see and that are wanted, by name.
-func (s *server) tenantViews(c caller, wanted func(name string) bool) []apitype.Tenant {
+func (s *tenantAPI) tenantViews(c caller, wanted func(name string) bool) []apitype.Tenant {
 	out := []apitype.Tenant{}
 	s.host.Read(func(e *engine.Engine) {
 		tokens := map[string]int{}
@@ -76,12 +80,12 @@ func resourcesOf(e *engine.Engine, t work.Tenant) (limits, held *apitype.Resourc
 	return &apitype.Resources{Models: maps.Clone(t.LimitModels), CPUs: cores(t.LimitCPUMilli), MemoryMiB: t.LimitMemMiB}, held
 }
 
-func (s *server) listTenants(ctx context.Context, in *NamesQuery) (*answer[apitype.Page[apitype.Tenant]], error) {
+func (s *tenantAPI) listTenants(ctx context.Context, in *NamesQuery) (*answer[apitype.Page[apitype.Tenant]], error) {
 	items := s.tenantViews(who(ctx), func(name string) bool { return name > in.After })
 	return pageOf(items, in.Limit, func(t apitype.Tenant) string { return t.Name }), nil
 }
 
-func (s *server) showTenant(c caller, name string) (*answer[apitype.Tenant], error) {
+func (s *tenantAPI) showTenant(c caller, name string) (*answer[apitype.Tenant], error) {
 	items := s.tenantViews(c, func(n string) bool { return n == name })
 	if len(items) == 0 {
 		return nil, unknownTenant(name)
@@ -93,11 +97,11 @@ func unknownTenant(name string) error {
 	return work.Errorf(work.CodeNotFound, "tenant %q not found", name)
 }
 
-func (s *server) getTenant(ctx context.Context, in *NamePath) (*answer[apitype.Tenant], error) {
+func (s *tenantAPI) getTenant(ctx context.Context, in *NamePath) (*answer[apitype.Tenant], error) {
 	return s.showTenant(who(ctx), in.Name)
 }
 
-func (s *server) putTenant(ctx context.Context, in *struct {
+func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 	Name string `path:"name" maxLength:"128" pattern:"^[A-Za-z0-9][A-Za-z0-9._-]*$" patternDescription:"letters, digits and . _ -, beginning with a letter or digit"`
 	Body apitype.TenantSpec
 }) (*answer[apitype.Tenant], error) {
@@ -129,7 +133,7 @@ func (s *server) putTenant(ctx context.Context, in *struct {
 	return out, err
 }
 
-func (s *server) deleteTenant(ctx context.Context, in *NamePath) (*struct{}, error) {
+func (s *tenantAPI) deleteTenant(ctx context.Context, in *NamePath) (*struct{}, error) {
 	s.tenants.Lock()
 	defer s.tenants.Unlock()
 	if _, err := s.host.Do(ctx, engine.RemoveTenant{Name: in.Name}); err != nil {

@@ -69,7 +69,7 @@ type AdminFile interface {
 var errUnknownToken = unknown("the token is not known: it may have been revoked; ask an admin for another")
 
 // ofHash finds whose a token is, by its ID and its hash.
-func (s *server) ofHash(id, hash string) (caller, error) {
+func (s *authenticator) ofHash(id, hash string) (caller, error) {
 	c := caller{Identity: auth.Identity{Kind: auth.KindToken, ID: id}, token: hash}
 	if id == adminID {
 		if among(s.cfg.Admin.Hashes(s.now()), hash) {

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"time"
 
@@ -18,13 +19,19 @@ const (
 	keepExpired    = 30 * 24 * time.Hour // so that its owner is told why it is refused
 )
 
-func (s *server) tokenRoutes() {
+// tokenAPI manages tokens.
+type tokenAPI struct {
+	*server
+	authn *authenticator
+}
+
+func (s *tokenAPI) tokenRoutes() {
 	const tag, one = "tokens", "/v1/tokens/{id}"
-	register(s, op{id: "list-tokens", method: get, path: "/v1/tokens", says: "List tokens by age", tag: tag}, s.listTokens)
-	register(s, op{id: "make-token", method: post, path: "/v1/tokens", says: "Create a token, which is returned only once", tag: tag, status: 201}, s.makeToken)
-	register(s, op{id: "rotate-token", method: post, path: one + "/rotate", says: "Rotate a token; the old value stays valid for an overlap period", tag: tag,
+	register(s.server, op{id: "list-tokens", method: get, path: "/v1/tokens", says: "List tokens by age", tag: tag}, s.listTokens)
+	register(s.server, op{id: "make-token", method: post, path: "/v1/tokens", says: "Create a token, which is returned only once", tag: tag, status: 201}, s.makeToken)
+	register(s.server, op{id: "rotate-token", method: post, path: one + "/rotate", says: "Rotate a token; the old value stays valid for an overlap period", tag: tag,
 		more: "The ID admin means the admin token in the server's data directory."}, s.rotateToken)
-	register(s, op{id: "revoke-token", method: del, path: one, says: "Revoke a token", tag: tag, status: 204}, s.revokeToken)
+	register(s.server, op{id: "revoke-token", method: del, path: one, says: "Revoke a token", tag: tag, status: 204}, s.revokeToken)
 }
 
 // TokenPath names a token.
@@ -32,20 +39,20 @@ type TokenPath struct {
 	ID string `path:"id" maxLength:"64" doc:"ID of the token"`
 }
 
-func (s *server) tokenOf(t work.Token) apitype.TokenInfo {
+func (s *tokenAPI) tokenOf(t work.Token) apitype.TokenInfo {
 	out := apitype.TokenInfo{ID: t.ID, Name: t.Name, Role: string(t.Role), Tenant: t.Tenant, ReadOnly: t.ReadOnly, Created: t.Created.Std(),
 		Rotated: optional(t.Rotated), OldUntil: optional(t.OldEnds), Expires: optional(t.Expires), Expired: t.Expired(work.TimeOf(s.now()))}
 	if len(t.Models)+t.RequestsPerMinute+t.TokensPerMinute > 0 {
 		out.Limits = &apitype.TokenLimits{Models: t.Models, RequestsPerMinute: t.RequestsPerMinute, TokensPerMinute: t.TokensPerMinute}
 	}
-	used, _ := s.used.Load(t.ID)
+	used, _ := s.authn.used.Load(t.ID)
 	if at, ok := used.(work.Time); ok {
 		out.LastUsed = optional(at)
 	}
 	return out
 }
 
-func (s *server) listTokens(_ context.Context, in *NamesQuery) (*answer[apitype.Page[apitype.TokenInfo]], error) {
+func (s *tokenAPI) listTokens(_ context.Context, in *NamesQuery) (*answer[apitype.Page[apitype.TokenInfo]], error) {
 	var all []work.Token
 	s.host.Read(func(e *engine.Engine) { all = e.Tokens() })
 	var items []apitype.TokenInfo
@@ -61,7 +68,7 @@ func (s *server) listTokens(_ context.Context, in *NamesQuery) (*answer[apitype.
 	return pageOf(items, in.Limit, func(t apitype.TokenInfo) string { return t.ID }), nil
 }
 
-func (s *server) makeToken(ctx context.Context, in *struct{ Body apitype.TokenSpec }) (*answer[apitype.NewToken], error) {
+func (s *tokenAPI) makeToken(ctx context.Context, in *struct{ Body apitype.TokenSpec }) (*answer[apitype.NewToken], error) {
 	made, err := s.issueToken(ctx, in.Body)
 	if err != nil {
 		return nil, err
@@ -69,7 +76,7 @@ func (s *server) makeToken(ctx context.Context, in *struct{ Body apitype.TokenSp
 	return &answer[apitype.NewToken]{Location: "/v1/tokens/" + made.ID, Body: made}, nil
 }
 
-func (s *server) issueToken(ctx context.Context, spec apitype.TokenSpec) (made apitype.NewToken, err error) {
+func (s *tokenAPI) issueToken(ctx context.Context, spec apitype.TokenSpec) (made apitype.NewToken, err error) {
 	now := s.now()
 	expires, err := lifetime("expires_in", spec.ExpiresIn, defaultExpiry, now)
 	if err != nil {
@@ -91,7 +98,7 @@ func (s *server) issueToken(ctx context.Context, spec apitype.TokenSpec) (made a
 }
 
 // storeWithNewSecret gives a token a new value, stores its hash, and returns the value.
-func (s *server) storeWithNewSecret(ctx context.Context, t work.Token) (apitype.NewToken, error) {
+func (s *tokenAPI) storeWithNewSecret(ctx context.Context, t work.Token) (apitype.NewToken, error) {
 	secret := newSecret(t.ID)
 	t.Hash = HashToken(secret)
 	if _, err := s.host.Do(ctx, engine.SetToken{Token: t}); err != nil {
@@ -101,7 +108,7 @@ func (s *server) storeWithNewSecret(ctx context.Context, t work.Token) (apitype.
 }
 
 // roomForToken drops those of a tenant that expired long ago, and refuses one too many.
-func (s *server) roomForToken(ctx context.Context, tenant string, now work.Time) error {
+func (s *tokenAPI) roomForToken(ctx context.Context, tenant string, now work.Time) error {
 	var old []string
 	left := 0
 	s.host.Read(func(e *engine.Engine) {
@@ -126,7 +133,7 @@ func (s *server) roomForToken(ctx context.Context, tenant string, now work.Time)
 	return nil
 }
 
-func (s *server) rotateToken(ctx context.Context, in *struct {
+func (s *tokenAPI) rotateToken(ctx context.Context, in *struct {
 	TokenPath
 	Body apitype.Rotation
 }) (*answer[apitype.NewToken], error) {
@@ -164,7 +171,7 @@ func (s *server) rotateToken(ctx context.Context, in *struct {
 }
 
 // rotateAdmin rotates the admin token that is in a file of this server.
-func (s *server) rotateAdmin(now time.Time, overlap time.Duration) (*answer[apitype.NewToken], error) {
+func (s *tokenAPI) rotateAdmin(now time.Time, overlap time.Duration) (*answer[apitype.NewToken], error) {
 	secret, err := s.cfg.Admin.Rotate(now.Add(overlap))
 	if err != nil {
 		return nil, err
@@ -173,14 +180,14 @@ func (s *server) rotateAdmin(now time.Time, overlap time.Duration) (*answer[apit
 	return answerOf(apitype.NewToken{TokenInfo: apitype.TokenInfo{ID: adminID, Role: string(asAdmin), Created: now, Rotated: &now, OldUntil: &until}, Token: secret}, nil)
 }
 
-func (s *server) revokeToken(ctx context.Context, in *TokenPath) (*struct{}, error) {
+func (s *tokenAPI) revokeToken(ctx context.Context, in *TokenPath) (*struct{}, error) {
 	if in.ID == adminID {
 		return nil, work.Errorf(work.CodeConflict, "the admin token cannot be revoked, only rotated: gpupool tokens rotate admin --overlap 0s")
 	}
 	s.tenants.Lock()
 	defer s.tenants.Unlock()
 	_, err := s.host.Do(ctx, engine.RemoveToken{ID: in.ID})
-	s.used.Delete(in.ID)
+	s.authn.used.Delete(in.ID)
 	return nil, err
 }
 
@@ -208,4 +215,31 @@ func period(name, text string, usual time.Duration) (time.Duration, error) {
 		return 0, work.Errorf(work.CodeInvalid, "invalid %s %q: expected a duration such as 2160h or 10m", name, text)
 	}
 	return d, nil
+}
+
+func (s *tokenAPI) createTenantToken(ctx context.Context, in *NamePath) (*answer[apitype.Token], error) {
+	made, err := s.issueToken(ctx, apitype.TokenSpec{Role: string(asTenant), Tenant: in.Name, ExpiresIn: never})
+	return answerOf(apitype.Token{Tenant: in.Name, Token: made.Token}, err)
+}
+
+func (s *tokenAPI) revokeTenantTokens(ctx context.Context, in *NamePath) (*struct{}, error) {
+	s.tenants.Lock()
+	defer s.tenants.Unlock()
+	if !s.host.Known().Tenant(in.Name) {
+		return nil, unknownTenant(in.Name)
+	}
+	var removals []engine.Event
+	s.host.Read(func(e *engine.Engine) {
+		for _, t := range e.Tokens() {
+			if t.Tenant == in.Name {
+				removals = append(removals, engine.RemoveToken{ID: t.ID})
+				s.authn.used.Delete(t.ID)
+			}
+		}
+	})
+	var err error
+	for _, reply := range s.host.DoAll(ctx, removals) {
+		err = errors.Join(err, reply.Err)
+	}
+	return nil, err
 }

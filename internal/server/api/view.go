@@ -1,6 +1,7 @@
 package api
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -21,23 +22,6 @@ type view struct {
 type useKey struct {
 	owner work.Owner
 	gpu   string
-}
-
-// usage is the newest samples, by slice.
-func (s *server) usage() map[useKey]apitype.Use {
-	out := map[useKey]apitype.Use{}
-	for _, samples := range s.host.Samples() {
-		for _, x := range samples {
-			out[useKey{x.Owner, x.GPUID}] = apitype.Use{Compute: x.Compute, MemoryMiB: x.MemMiB, Processes: x.Procs}
-		}
-	}
-	return out
-}
-
-// read calls f with a view, under the host's lock.
-func (s *server) read(f func(view)) {
-	use := s.usage()
-	s.host.Read(func(e *engine.Engine) { f(view{e, use}) })
 }
 
 func (v view) task(t *engine.Task) apitype.Task {
@@ -194,4 +178,44 @@ func volumesOf(volumes []work.Volume) (out []apitype.Volume) {
 		out = append(out, apitype.Volume(v))
 	}
 	return out
+}
+
+// reasoned is a task with the reason why it waits.
+func (v view) reasoned(t *engine.Task) apitype.Task {
+	out := v.task(t)
+	if t.State == work.Queued {
+		out.Reason = reason(v.Why(t))
+	}
+	out.Borrowed = v.Borrowed(t)
+	return out
+}
+
+// submitted is the answer to a submission. For an array it says whether any of its tasks that were
+// placed at once is on a borrowed GPU.
+func (v view) submitted(first *engine.Task) apitype.Task {
+	out := v.reasoned(first)
+	for t := range v.TasksAfter(first.ID) {
+		if out.Borrowed != "" || t.Array != first.ID || t.Lease() == nil {
+			break
+		}
+		if why := v.Borrowed(t); why != "" {
+			out.Borrowed = fmt.Sprintf("index %d: %s", t.Index, why)
+		}
+	}
+	return out
+}
+
+// whole is a task with the reason why it waits, and until when. That costs a look at the
+// whole pool, which a submission is not to wait for.
+func (v view) whole(t *engine.Task) apitype.Task {
+	out := v.reasoned(t)
+	if t.Eligible() {
+		expect(&out, v.Starts(t.Spec.Pool)[t.ID])
+	}
+	return out
+}
+
+// expect says when a task is expected to start.
+func expect(t *apitype.Task, at engine.Start) {
+	t.ExpectedStart, t.ExpectedStartLate = known(at.Likely), known(at.Late)
 }
