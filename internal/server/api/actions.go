@@ -11,9 +11,9 @@ import (
 // actionRoutes are what else can be asked of a task, each by its tenant or an admin.
 func (s *taskAPI) actionRoutes(tag string) {
 	const one = "/v1/tasks/{id}"
-	register(s.server, op{id: "resize-task", method: post, path: one + "/resize", tag: tag, says: "Resize a task, in place if possible, otherwise by a restart if the task allows that"}, s.resizeTask)
-	register(s.server, op{id: "change-task", method: post, path: one + "/change", tag: tag, says: "Change a queued task's priority, TTL, start time or time limit, or a running task's time limit"}, s.changeTask)
-	register(s.server, op{id: "rerun-task", method: post, path: one + "/rerun", tag: tag, status: 201, says: "Submit an ended task again, or the failed and expired tasks of an array"}, s.rerunTask)
+	register(s.server, op{id: "resize-task", method: post, path: one + "/resize", tag: tag, summary: "Resize a task, in place if possible, otherwise by a restart if the task allows that"}, s.resizeTask)
+	register(s.server, op{id: "change-task", method: post, path: one + "/change", tag: tag, summary: "Change a queued task's priority, TTL, start time or time limit, or a running task's time limit"}, s.changeTask)
+	register(s.server, op{id: "rerun-task", method: post, path: one + "/rerun", tag: tag, status: 201, summary: "Submit an ended task again, or the failed and expired tasks of an array"}, s.rerunTask)
 	for _, a := range []struct {
 		name, says string
 		event      func(id work.TaskID, by string) engine.Event
@@ -29,9 +29,9 @@ func (s *taskAPI) actionRoutes(tag string) {
 			func(id work.TaskID, by string) engine.Event { return engine.Wake{Task: id, By: by} }},
 		{"preempt", "Preempt a running task and requeue it", func(id work.TaskID, by string) engine.Event { return engine.Preempt{Task: id, By: by} }},
 	} {
-		register(s.server, op{id: a.name + "-task", method: post, path: one + "/" + a.name, says: a.says, tag: tag},
+		register(s.server, op{id: a.name + "-task", method: post, path: one + "/" + a.name, summary: a.says, tag: tag},
 			func(ctx context.Context, in *IDPath) (*answer[apitype.Task], error) {
-				return s.act(ctx, work.TaskID(in.ID), a.event(work.TaskID(in.ID), who(ctx).String()))
+				return s.applyToTask(ctx, work.TaskID(in.ID), a.event(work.TaskID(in.ID), who(ctx).String()))
 			})
 	}
 }
@@ -54,12 +54,12 @@ func (s *taskAPI) changeTask(ctx context.Context, in *struct {
 		begin = new(work.TimeOf(at))
 	}
 	id, by := work.TaskID(in.ID), who(ctx)
-	return s.act(ctx, id, engine.Change{Task: id, By: by.String(), Priority: priority, MaxRuntime: runs, TTL: waits, Begin: begin, Operator: by.all()})
+	return s.applyToTask(ctx, id, engine.Change{Task: id, By: by.String(), Priority: priority, MaxRuntime: runs, TTL: waits, Begin: begin, Operator: by.seesAll()})
 }
 
-// act does something to a task that the caller may see, and shows it as it is then.
-func (s *taskAPI) act(ctx context.Context, id work.TaskID, ev engine.Event) (*answer[apitype.Task], error) {
-	if err := s.look(ctx, id, exists); err != nil {
+// applyToTask applies an event to a task that the caller may see, and shows the result.
+func (s *taskAPI) applyToTask(ctx context.Context, id work.TaskID, ev engine.Event) (*answer[apitype.Task], error) {
+	if err := s.readTask(ctx, id, checkVisible); err != nil {
 		return nil, err
 	}
 	if _, err := s.host.Do(ctx, ev); err != nil {
@@ -74,7 +74,7 @@ func (s *taskAPI) cancelTask(ctx context.Context, in *struct {
 }) (*answer[apitype.Task], error) {
 	id, by := work.TaskID(in.ID), who(ctx).String()
 	if !in.Array {
-		return s.act(ctx, id, engine.Cancel{Task: id, By: by})
+		return s.applyToTask(ctx, id, engine.Cancel{Task: id, By: by})
 	}
 	if err := s.cancelArray(ctx, id, by); err != nil {
 		return nil, err
@@ -86,7 +86,7 @@ func (s *taskAPI) cancelTask(ctx context.Context, in *struct {
 // none of them starts where another was ended.
 func (s *taskAPI) cancelArray(ctx context.Context, id work.TaskID, by string) error {
 	var waiting, others []work.TaskID
-	err := s.look(ctx, id, func(v view, t *engine.Task) error {
+	err := s.readTask(ctx, id, func(v view, t *engine.Task) error {
 		if t.Array == 0 {
 			return work.Errorf(work.CodeInvalid, "task %d is not part of an array: cancel it individually", id)
 		}
@@ -137,5 +137,5 @@ func (s *taskAPI) resizeTask(ctx context.Context, in *struct {
 		return nil, err
 	}
 	id := work.TaskID(in.ID)
-	return s.act(ctx, id, engine.Resize{Task: id, Milli: milli, By: who(ctx).String()})
+	return s.applyToTask(ctx, id, engine.Resize{Task: id, Milli: milli, By: who(ctx).String()})
 }

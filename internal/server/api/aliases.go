@@ -5,9 +5,9 @@ package api
 func aliasRoutes(s *server, pools *poolAPI, tokens *tokenAPI) {
 	const path = "/v1/tenants/{name}/tokens" //nolint:gosec // a route, not a credential
 	register(s, op{id: "pool-shadow", method: get, path: "/v1/pools/{name}/shadow", tag: "pool",
-		says: "Show what a pool would allocate in dynamic mode", more: "The same as the field shadow of list-pools."}, pools.poolShadow)
+		summary: "Show what a pool would allocate in dynamic mode", description: "The same as the field shadow of list-pools."}, pools.poolShadow)
 	register(s, op{id: "create-token", method: post, path: path, tag: "tenants", status: 201,
-		says: "Create a tenant token that never expires", more: "Prefer make-token, whose tokens have a name and an expiry."}, tokens.createTenantToken)
+		summary: "Create a tenant token that never expires", description: "Prefer make-token, whose tokens have a name and an expiry."}, tokens.createTenantToken)
 	register(s, op{id: "revoke-tokens", method: del, path: path, tag: "tenants", status: 204,
-		says: "Revoke all tokens of a tenant"}, tokens.revokeTenantTokens)
+		summary: "Revoke all tokens of a tenant"}, tokens.revokeTenantTokens)
 }

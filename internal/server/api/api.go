@@ -95,9 +95,9 @@ type server struct {
 	api    huma.API
 	limits *limits
 
-	// tenants is held while a tenant or its tokens are read, changed and written back, so that no
+	// tenantMu is held while a tenant or its tokens are read, changed and written back, so that no
 	// concurrent change is lost.
-	tenants sync.Mutex
+	tenantMu sync.Mutex
 }
 
 // New makes the handler of the API. It serves /v1, /openapi.json, /openapi.yaml,
@@ -109,28 +109,28 @@ func New(cfg Config) http.Handler {
 	submit, pools, tokens := &submitter{s}, &poolAPI{s}, &tokenAPI{s, authn}
 	authn.sessionRoutes()
 	authn.signInRoutes(mux)
-	(&taskAPI{submit}).taskRoutes()
-	(&streamAPI{server: s, authn: authn}).reachRoutes()
-	(&leaseAPI{submit}).leaseRoutes()
-	(&bookingAPI{submit}).bookingRoutes()
-	(&tenantAPI{s}).tenantRoutes()
-	(&auditAPI{s}).auditRoutes()
-	(&eventAPI{s, authn}).eventRoutes()
-	(&modelAPI{s, authn}).modelRoutes(mux)
-	pools.poolRoutes()
-	tokens.tokenRoutes()
+	(&taskAPI{submit}).routes()
+	(&streamAPI{server: s, authn: authn}).routes()
+	(&leaseAPI{submit}).routes()
+	(&bookingAPI{submit}).routes()
+	(&tenantAPI{s}).routes()
+	(&auditAPI{s}).routes()
+	(&eventAPI{s, authn}).routes()
+	(&modelAPI{s, authn}).routes(mux)
+	pools.routes()
+	tokens.routes()
 	aliasRoutes(s, pools, tokens)
-	fill(s.api.OpenAPI())
-	s.written(mux, "/openapi.json", "application/openapi+json", func() ([]byte, error) { return json.Marshal(s.api.OpenAPI()) })
-	s.written(mux, "/openapi.yaml", "application/openapi+yaml", s.api.OpenAPI().YAML)
-	s.written(mux, "/healthz", "text/plain; charset=utf-8", func() ([]byte, error) { return []byte("ok\n"), nil })
-	mux.Handle("GET /metrics", authn.scrapes(cfg.Metrics))
-	return s.record(authn.authenticate(compress(route(mux))))
+	completeSchemas(s.api.OpenAPI())
+	s.serveStatic(mux, "/openapi.json", "application/openapi+json", func() ([]byte, error) { return json.Marshal(s.api.OpenAPI()) })
+	s.serveStatic(mux, "/openapi.yaml", "application/openapi+yaml", s.api.OpenAPI().YAML)
+	s.serveStatic(mux, "/healthz", "text/plain; charset=utf-8", func() ([]byte, error) { return []byte("ok\n"), nil })
+	mux.Handle("GET /metrics", authn.guardMetrics(cfg.Metrics))
+	return s.recordRequests(authn.authenticate(compress(route(mux))))
 }
 
-// written serves bytes that never change. They are written when they are first asked for: the OpenAPI document takes a
+// serveStatic serves bytes that never change. They are written when they are first asked for: the OpenAPI document takes a
 // while, and most servers are never asked for it.
-func (s *server) written(mux *http.ServeMux, path, contentType string, write func() ([]byte, error)) {
+func (s *server) serveStatic(mux *http.ServeMux, path, contentType string, write func() ([]byte, error)) {
 	once := sync.OnceValues(write)
 	mux.HandleFunc("GET "+path, func(w http.ResponseWriter, _ *http.Request) {
 		b, err := once()

@@ -25,25 +25,24 @@ const signWords = "Empty text messages are keepalives."
 // streamAPI connects clients to the programs of tasks: logs, files, attach, exec, forward and signals.
 type streamAPI struct {
 	*server
-	authn   *authenticator
-	present present
+	authn     *authenticator
+	terminals terminalUsers
 }
 
-// reachRoutes are how one gets into tasks that run.
-func (s *streamAPI) reachRoutes() {
+func (s *streamAPI) routes() {
 	const tag, one = "tasks", "/v1/tasks/{id}"
-	register(s.server, op{id: "task-logs", method: get, path: one + "/logs", says: "Read a task member's output", tag: tag, streams: "text/plain"}, s.taskLogs)
-	register(s.server, op{id: "attach-task", method: get, path: one + "/attach", tag: tag, socket: true, says: "Attach to a task's retained and live output, and to its input",
-		more: streamWords + " The control message {\"from\":{\"epoch\":1,\"at\":0}} gives the offset of the output that follows: count from there, and " +
+	register(s.server, op{id: "task-logs", method: get, path: one + "/logs", summary: "Read a task member's output", tag: tag, streams: "text/plain"}, s.taskLogs)
+	register(s.server, op{id: "attach-task", method: get, path: one + "/attach", tag: tag, socket: true, summary: "Attach to a task's retained and live output, and to its input",
+		description: streamWords + " The control message {\"from\":{\"epoch\":1,\"at\":0}} gives the offset of the output that follows: count from there, and " +
 			"pass the offset when reconnecting. {\"in\":{\"at\":0}} gives the amount of input consumed: resume sending from there. " +
 			"Viewers can only read."}, s.attachTask)
-	register(s.server, op{id: "exec-task", method: get, path: one + "/exec", tag: tag, socket: true, acts: true, says: "Run a command inside a running task, with its GPUs",
-		more: streamWords + " The first message is JSON: {\"command\":[\"nvidia-smi\"],\"env\":[\"A=1\"],\"terminal\":{\"cols\":80,\"rows\":24}}; env and terminal " +
+	register(s.server, op{id: "exec-task", method: get, path: one + "/exec", tag: tag, socket: true, acts: true, summary: "Run a command inside a running task, with its GPUs",
+		description: streamWords + " The first message is JSON: {\"command\":[\"nvidia-smi\"],\"env\":[\"A=1\"],\"terminal\":{\"cols\":80,\"rows\":24}}; env and terminal " +
 			"are optional. The last control message is {\"exit\":{\"code\":0}}. The command gets SIGHUP when the connection ends."}, s.execTask)
-	register(s.server, op{id: "forward-task", method: get, path: one + "/forward", tag: tag, socket: true, acts: true, says: "Connect to a TCP port that a task listens on",
-		more: "Upgrades to a WebSocket of binary messages. An empty message half-closes the connection. " + signWords}, s.forwardTask)
-	register(s.server, op{id: "signal-task", method: post, path: one + "/signal", tag: tag, status: 204, says: "Send a signal to a task's processes",
-		more: "The processes may handle or ignore it. To stop a task, use cancel-task."}, s.signalTask)
+	register(s.server, op{id: "forward-task", method: get, path: one + "/forward", tag: tag, socket: true, acts: true, summary: "Connect to a TCP port that a task listens on",
+		description: "Upgrades to a WebSocket of binary messages. An empty message half-closes the connection. " + signWords}, s.forwardTask)
+	register(s.server, op{id: "signal-task", method: post, path: one + "/signal", tag: tag, status: 204, summary: "Send a signal to a task's processes",
+		description: "The processes may handle or ignore it. To stop a task, use cancel-task."}, s.signalTask)
 	s.fileRoutes()
 }
 
@@ -60,14 +59,14 @@ type attachQuery struct {
 func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.StreamResponse, error) {
 	o := &output{s: s.server, c: who(ctx), logQuery: logQuery{IDPath: in.IDPath, Member: in.Member, Follow: true}}
 	o.at, o.last = apitype.Place{Epoch: in.Epoch, At: in.At}, in.Last
-	st, err := o.stands()
+	st, err := o.status()
 	if err == nil {
 		err = in.wanted()
 	}
 	input := in.Input && in.Member == 0 && st.Attended()
 	if err == nil && input {
 		if err = mayAct(ctx, "exec-task"); err == nil {
-			err = s.look(ctx, work.TaskID(in.ID), func(_ view, t *engine.Task) error { return s.mayEnter(who(ctx), t) })
+			err = s.readTask(ctx, work.TaskID(in.ID), func(_ view, t *engine.Task) error { return s.checkTaskAccess(who(ctx), t) })
 		}
 	}
 	if err != nil {
@@ -75,10 +74,10 @@ func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.Stre
 	}
 	return s.upgrade(func(c socket) error {
 		c.Silence = apitype.Silence
-		a := &attached{c: c, output: o, input: input, terminal: st.Terminal != work.Terminal{}}
+		a := &attachment{c: c, output: o, input: input, terminal: st.Terminal != work.Terminal{}}
 		a.came.L = &a.mu
 		if input && a.terminal {
-			defer s.present.sits(s.host, work.TaskID(in.ID))()
+			defer s.terminals.attach(s.host, work.TaskID(in.ID))()
 		}
 		ctx, end := context.WithCancel(c.ctx)
 		defer end()
@@ -94,21 +93,21 @@ func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.Stre
 		a.partial = in.Last > 0 || a.terminal
 		err := o.each(ctx, nil, func(l runner.Log) error { return a.show(ctx, l) })
 		if refused, is := errors.AsType[*work.Error](err); is && refused.Code == work.CodeConflict { // to reconnect would not help
-			return c.say(apitype.StreamErr, []byte("gpupool: "+refused.Error()+"\n"))
+			return c.send(apitype.StreamErr, []byte("gpupool: "+refused.Error()+"\n"))
 		}
 		return err
 	}), nil
 }
 
-// present counts who sits before the terminals of tasks.
-type present struct {
+// terminalUsers counts the clients that are attached to each task's terminal.
+type terminalUsers struct {
 	mu sync.Mutex
 	of map[work.TaskID]int
 }
 
-// sits says that someone is at a task's terminal, until the function that it returns is called. The
+// attach says that someone is at a task's terminal, until the function that it returns is called. The
 // lock is held meanwhile, so that the engine hears of it in order.
-func (p *present) sits(host *loop.Host, id work.TaskID) (leaves func()) {
+func (p *terminalUsers) attach(host *loop.Host, id work.TaskID) (leaves func()) {
 	count := func(by int) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -129,8 +128,8 @@ func (p *present) sits(host *loop.Host, id work.TaskID) (leaves func()) {
 	return func() { count(-1) }
 }
 
-// attached is someone who sees what a task says, and may say something to it.
-type attached struct {
+// attachment is a client that reads a task's output, and may write to its input.
+type attachment struct {
 	*output
 	c        socket
 	input    bool // it comes
@@ -145,7 +144,7 @@ type attached struct {
 }
 
 // show sends the output of one attempt, and connects its input.
-func (a *attached) show(ctx context.Context, l runner.Log) error {
+func (a *attachment) show(ctx context.Context, l runner.Log) error {
 	if a.input {
 		a.mu.Lock()
 		again := a.to != nil
@@ -168,15 +167,15 @@ func (a *attached) show(ctx context.Context, l runner.Log) error {
 		}
 		next = at + int64(len(b))
 		if stderr {
-			return a.c.say(apitype.StreamErr, b)
+			return a.c.send(apitype.StreamErr, b)
 		}
-		return a.c.say(apitype.StreamOut, b)
+		return a.c.send(apitype.StreamOut, b)
 	})
 }
 
 // seek tells the client the offset of the output that follows, and the user if some was dropped
 // before it. next is the offset that was due, or negative at the start of a log.
-func (a *attached) seek(next, at int64) error {
+func (a *attachment) seek(next, at int64) error {
 	if next < 0 {
 		next = 0
 		if a.at.Epoch == a.epoch {
@@ -188,7 +187,7 @@ func (a *attached) seek(next, at int64) error {
 		if err := a.c.note(apitype.Note{From: &apitype.Place{Epoch: a.epoch, At: max(0, at-int64(len(notice)))}}); err != nil {
 			return err
 		}
-		if err := a.c.say(apitype.StreamErr, []byte(notice)); err != nil {
+		if err := a.c.send(apitype.StreamErr, []byte(notice)); err != nil {
 			return err
 		}
 	}
@@ -196,7 +195,7 @@ func (a *attached) seek(next, at int64) error {
 }
 
 // connect finds the input of an attempt once that runs, and says from where on it takes some.
-func (a *attached) connect(ctx context.Context, id runner.ID) {
+func (a *attachment) connect(ctx context.Context, id runner.ID) {
 	in, err := a.s.cfg.Reach.Input(ctx, id)
 	if err != nil {
 		return // it has ended, as its output will say
@@ -216,7 +215,7 @@ func (a *attached) connect(ctx context.Context, id runner.ID) {
 }
 
 // listen takes what is sent, until the connection ends.
-func (a *attached) listen(ctx context.Context) {
+func (a *attachment) listen(ctx context.Context) {
 	defer context.AfterFunc(ctx, func() {
 		a.mu.Lock()
 		defer a.mu.Unlock()
@@ -225,7 +224,7 @@ func (a *attached) listen(ctx context.Context) {
 	})()
 	taken := int64(-1)
 	for {
-		kind, b, err := a.c.hear()
+		kind, b, err := a.c.receive()
 		if err != nil {
 			return
 		}
@@ -274,7 +273,7 @@ type signalBody struct {
 
 func (s *streamAPI) signalTask(ctx context.Context, in *signalBody) (*struct{}, error) {
 	interrupt := in.Body.Signal == "INT" // A kernel survives it, so it wakes a parked task.
-	id, members, err := s.reached(ctx, in.ID, interrupt)
+	id, members, err := s.runningProgram(ctx, in.ID, interrupt)
 	if err == nil && interrupt {
 		err = s.wakeFor(ctx, id, "an interrupt")
 	}
@@ -287,13 +286,13 @@ func (s *streamAPI) signalTask(ctx context.Context, in *signalBody) (*struct{}, 
 	return nil, reachError(in.ID, err)
 }
 
-// reached says how a task that runs is known to its runner, and how many members it has.
-func (s *streamAPI) reached(ctx context.Context, task uint64, orParked bool) (id runner.ID, members int, err error) {
+// runningProgram returns the runner's ID of a running task, and its number of members.
+func (s *streamAPI) runningProgram(ctx context.Context, task uint64, orParked bool) (id runner.ID, members int, err error) {
 	id.Task = task
 	bound, done := context.WithTimeout(ctx, reachWithin)
 	defer done()
 	_ = s.awaitTask(bound, work.TaskID(task), func(t *engine.Task) bool { return t.State != work.Starting }) // what is wrong is said below
-	err = s.look(ctx, work.TaskID(task), func(_ view, t *engine.Task) error {
+	err = s.readTask(ctx, work.TaskID(task), func(_ view, t *engine.Task) error {
 		id.Epoch, members = t.Program(), t.Spec.Request.Count()
 		switch {
 		case t.Spec.External():
@@ -301,7 +300,7 @@ func (s *streamAPI) reached(ctx context.Context, task uint64, orParked bool) (id
 		case t.State != work.StateRunning && (t.State != work.Parked || !orParked):
 			return work.Errorf(work.CodeConflict, "task %d is %s: it must be running", task, t.State)
 		}
-		return s.mayEnter(who(ctx), t)
+		return s.checkTaskAccess(who(ctx), t)
 	})
 	return id, members, err
 }

@@ -25,7 +25,7 @@ func requestOf(r *http.Request) string {
 	if id := r.Header.Get(requestHeader); requestID().MatchString(id) {
 		return id
 	}
-	return chance(8)
+	return randomHex(8)
 }
 
 type recorderKey struct{}
@@ -36,14 +36,14 @@ func recorderOf(ctx context.Context) *recorder {
 	return rec
 }
 
-func short(s string, most int) string { return s[:min(len(s), most)] }
+func truncate(s string, most int) string { return s[:min(len(s), most)] }
 
 // auditAPI exports the audit log.
 type auditAPI struct{ *server }
 
-func (s *auditAPI) auditRoutes() {
-	register(s.server, op{id: "get-audit", method: get, path: "/v1/audit", tag: "audit", streams: "application/x-ndjson", says: "Export the audit log",
-		more: "One JSON object per line, oldest first: every mutating request and every rejected one. Only this server's entries are included."}, s.getAudit)
+func (s *auditAPI) routes() {
+	register(s.server, op{id: "get-audit", method: get, path: "/v1/audit", tag: "audit", streams: "application/x-ndjson", summary: "Export the audit log",
+		description: "One JSON object per line, oldest first: every mutating request and every rejected one. Only this server's entries are included."}, s.getAudit)
 }
 
 func (s *auditAPI) getAudit(ctx context.Context, in *struct {
@@ -52,8 +52,8 @@ func (s *auditAPI) getAudit(ctx context.Context, in *struct {
 	Tenant string `query:"tenant" maxLength:"128" doc:"Only requests from this tenant"`
 	By     string `query:"by" maxLength:"256" doc:"Only requests from this token or user ID"`
 }) (*huma.StreamResponse, error) {
-	since, badSince := s.instant("since", in.Since)
-	until, badUntil := s.instant("until", in.Until)
+	since, badSince := s.parseTime("since", in.Since)
+	until, badUntil := s.parseTime("until", in.Until)
 	if err := cmp.Or(badSince, badUntil); err != nil {
 		return nil, err
 	}
@@ -67,8 +67,8 @@ func (s *auditAPI) getAudit(ctx context.Context, in *struct {
 	}), nil
 }
 
-// instant reads a time, or how long ago it was.
-func (s *auditAPI) instant(name, text string) (time.Time, error) {
+// parseTime reads a time, or how long ago it was.
+func (s *auditAPI) parseTime(name, text string) (time.Time, error) {
 	if text == "" {
 		return time.Time{}, nil
 	}

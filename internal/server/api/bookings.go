@@ -11,12 +11,12 @@ import (
 // bookingAPI manages advance reservations.
 type bookingAPI struct{ *submitter }
 
-func (s *bookingAPI) bookingRoutes() {
+func (s *bookingAPI) routes() {
 	const tag = "bookings"
-	register(s.server, op{id: "list-bookings", method: get, path: "/v1/bookings", tag: tag, says: "List bookings by start time",
-		more: "All callers see all bookings, so that they can plan around them."}, s.listBookings)
-	register(s.server, op{id: "make-booking", method: post, path: "/v1/bookings", tag: tag, status: 201, says: "Reserve GPUs in advance"}, s.makeBooking)
-	register(s.server, op{id: "delete-booking", method: del, path: "/v1/bookings/{id}", tag: tag, status: 204, says: "Cancel a booking"}, s.deleteBooking)
+	register(s.server, op{id: "list-bookings", method: get, path: "/v1/bookings", tag: tag, summary: "List bookings by start time",
+		description: "All callers see all bookings, so that they can plan around them."}, s.listBookings)
+	register(s.server, op{id: "make-booking", method: post, path: "/v1/bookings", tag: tag, status: 201, summary: "Reserve GPUs in advance"}, s.makeBooking)
+	register(s.server, op{id: "delete-booking", method: del, path: "/v1/bookings/{id}", tag: tag, status: 204, summary: "Cancel a booking"}, s.deleteBooking)
 }
 
 func (s *bookingAPI) listBookings(ctx context.Context, in *PageQuery) (*answer[apitype.Page[apitype.Booking]], error) {
@@ -35,10 +35,10 @@ func bookingOf(b work.Booking) apitype.Booking {
 
 func (s *bookingAPI) makeBooking(ctx context.Context, in *struct{ Body apitype.BookingSpec }) (*answer[apitype.Booking], error) {
 	spec := work.Spec{Tenant: in.Body.Tenant, Pool: in.Body.Pool}
-	if err := s.payer(ctx, &spec); err != nil {
+	if err := s.resolveTenant(ctx, &spec); err != nil {
 		return nil, err
 	}
-	s.inPool(&spec)
+	s.resolvePool(&spec)
 	from, lasts, err := in.Body.Work()
 	if err != nil {
 		return nil, err

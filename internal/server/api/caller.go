@@ -46,23 +46,25 @@ func (c caller) String() string {
 	return who
 }
 
-// typed reports whether a user calls from this machine, who could use sudo there. A browser could not, nor a
-// task that came by a token.
-func (c caller) typed() bool { return c.User != nil && c.session == "" && !c.Peer.Confined }
+// isLocalShell reports whether the caller is a process on this machine that could use sudo. A browser
+// could not, nor could a task that was submitted with a token.
+func (c caller) isLocalShell() bool { return c.User != nil && c.session == "" && !c.Peer.Confined }
 
 // key tells callers apart.
 func (c caller) key() string { return string(c.Kind) + " " + c.ID + " " + c.Tenant }
 
-// all reports whether the caller sees every tenant.
-func (c caller) all() bool { return c.Tenant == "" && c.Role != "" && c.Role != asTenant }
+// seesAll reports whether the caller sees every tenant.
+func (c caller) seesAll() bool { return c.Tenant == "" && c.Role != "" && c.Role != asTenant }
 
 // owns reports whether the caller may see what belongs to a tenant, and touch it as far as
 // its role goes.
-func (c caller) owns(tenant string) bool { return c.all() || c.Tenant != "" && c.Tenant == tenant }
+func (c caller) owns(tenant string) bool { return c.seesAll() || c.Tenant != "" && c.Tenant == tenant }
 
-// knows reports whether the caller may hear whose a task is, and nothing more: users of this machine see
+// maySeeOwner reports whether the caller may hear whose a task is, and nothing more: users of this machine see
 // by ps whose processes run there.
-func (c caller) knows(t *engine.Task) bool { return c.User != nil && t != nil && t.Spec.User != nil }
+func (c caller) maySeeOwner(t *engine.Task) bool {
+	return c.User != nil && t != nil && t.Spec.User != nil
+}
 
 type callerKey struct{}
 
@@ -72,7 +74,7 @@ func who(ctx context.Context) caller {
 	return c
 }
 
-func unknown(format string, args ...any) error {
+func unauthenticated(format string, args ...any) error {
 	return work.Errorf(work.CodeUnauthed, format, args...)
 }
 
@@ -86,7 +88,7 @@ type authenticator struct {
 	*server
 	sessions    sessions
 	crossOrigin *http.CrossOriginProtection
-	used        sync.Map // when each token was last presented: ID -> work.Time
+	lastUsed    sync.Map // when each token was last presented: ID -> work.Time
 }
 
 // authenticate identifies the caller of a guarded path, and applies its rate limits.
@@ -107,7 +109,7 @@ func (s *authenticator) authenticate(next http.Handler) http.Handler {
 		}
 		c, err := s.callerOf(r)
 		if err != nil {
-			s.unknownCaller(w, r, err)
+			s.rejectCaller(w, r, err)
 			return
 		}
 		recorderOf(r.Context()).caller = c
@@ -123,17 +125,16 @@ func (s *authenticator) authenticate(next http.Handler) http.Handler {
 	})
 }
 
-// unknownCaller answers whoever is not known. One who tries too often is told to wait;
-// those who are known are never held up by others at their address.
-func (s *authenticator) unknownCaller(w http.ResponseWriter, r *http.Request, err error) {
+// rejectCaller answers a request that failed authentication. Failures are rate-limited by address,
+// which never affects authenticated callers.
+func (s *authenticator) rejectCaller(w http.ResponseWriter, r *http.Request, err error) {
 	if !hasCode(err, work.CodeUnauthed, work.CodeForbidden) {
 		err = &work.Error{Code: work.CodeUnavailable, Msg: err.Error(), Retry: retryAfter}
 	}
 	writeRefusal(w, cmp.Or(s.limits.failed(r.RemoteAddr, s.now()), err))
 }
 
-// callerOf finds out who a request is from: by its token, else by the socket or the certificate
-// that it came with.
+// callerOf authenticates a request by its token, else by its Unix socket or client certificate.
 func (s *authenticator) callerOf(r *http.Request) (caller, error) {
 	header := r.Header.Get("Authorization")
 	if key := modelAPIKey(r); key != "" {
@@ -143,7 +144,7 @@ func (s *authenticator) callerOf(r *http.Request) (caller, error) {
 		if err != nil {
 			return caller{}, work.Errorf(work.CodeForbidden, "%s", err)
 		}
-		return s.neighbour(r.Context(), id)
+		return s.localCaller(r.Context(), id)
 	}
 	if header == "" && r.TLS != nil && len(r.TLS.VerifiedChains) > 0 && s.cfg.Certificate != nil {
 		// A browser shows a certificate whoever's page asks it to.
@@ -152,51 +153,51 @@ func (s *authenticator) callerOf(r *http.Request) (caller, error) {
 		}
 		id, err := s.cfg.Certificate(r.TLS.VerifiedChains[0][0])
 		if err != nil {
-			return caller{}, unknown("%s", err)
+			return caller{}, unauthenticated("%s", err)
 		}
-		return s.outside(id)
+		return s.externalCaller(id)
 	}
 	scheme, token, _ := strings.Cut(header, " ")
 	if !strings.EqualFold(scheme, "Bearer") || token == "" {
-		return caller{}, unknown("no token: send Authorization: Bearer TOKEN, with a token that an admin gave you")
+		return caller{}, unauthenticated("no token: send Authorization: Bearer TOKEN, with a token that an admin gave you")
 	}
 	if strings.HasPrefix(token, sessionPrefix) {
-		return s.ofSession(token, r)
+		return s.sessionCaller(token, r)
 	}
 	if s.cfg.OIDC != nil && strings.Count(token, ".") != 2 && !strings.HasPrefix(token, "gp") {
-		return caller{}, unknown("the token is neither a gpupool token nor a JWT: send the OIDC ID token, not an opaque access token, or run gpupool login")
+		return caller{}, unauthenticated("the token is neither a gpupool token nor a JWT: send the OIDC ID token, not an opaque access token, or run gpupool login")
 	}
 	if s.cfg.OIDC == nil || strings.Count(token, ".") != 2 {
-		return s.ofHash(idOf(token), HashToken(token))
+		return s.tokenCaller(tokenID(token), HashToken(token))
 	}
 	id, err := s.cfg.OIDC.Verify(r.Context(), token)
 	switch {
 	case err == nil:
-		return s.outside(id)
+		return s.externalCaller(id)
 	case auth.IsUnavailable(err):
 		return caller{}, err
 	}
-	return caller{}, unknown("%s", err)
+	return caller{}, unauthenticated("%s", err)
 }
 
-// outside is the caller that someone else vouches for.
-func (s *authenticator) outside(id auth.Identity) (caller, error) {
+// externalCaller is the caller for an identity from an OIDC issuer or a client certificate.
+func (s *authenticator) externalCaller(id auth.Identity) (caller, error) {
 	c := caller{Identity: id}
-	if !s.valid(c) {
+	if !s.stillValid(c) {
 		return caller{}, work.Errorf(work.CodeForbidden, "you are %s, and there is no such tenant here: an admin makes it with gpupool tenants create %s", c, id.Tenant)
 	}
 	return c, nil
 }
 
-// valid reports whether a caller of a stream still counts.
-func (s *authenticator) valid(c caller) bool {
+// stillValid reports whether a caller's token, session and tenant still exist and have not expired.
+func (s *authenticator) stillValid(c caller) bool {
 	if c.session != "" {
 		if _, counts := s.sessions.find(c.session, s.now()); !counts {
 			return false
 		}
 	}
 	if c.token != "" {
-		again, err := s.ofHash(c.ID, c.token)
+		again, err := s.tokenCaller(c.ID, c.token)
 		return err == nil && again.Role == c.Role
 	}
 	if !c.Expires.IsZero() && !s.now().Before(c.Expires) {
@@ -205,19 +206,19 @@ func (s *authenticator) valid(c caller) bool {
 	return c.Tenant == "" || s.host.Known().Tenant(c.Tenant)
 }
 
-// neighbour is a caller who uses this machine, and whose tenant is made at the first call.
-func (s *authenticator) neighbour(ctx context.Context, id auth.Identity) (caller, error) {
+// localCaller is the caller for a local user, whose tenant is created at the first request.
+func (s *authenticator) localCaller(ctx context.Context, id auth.Identity) (caller, error) {
 	if id.Tenant != "" {
-		if err := s.ownTenantOf(ctx, id); err != nil {
+		if err := s.ensureUserTenant(ctx, id); err != nil {
 			return caller{}, err
 		}
 	}
 	return caller{Identity: id}, nil
 }
 
-// watch calls end when a caller may not go on: a token may be revoked, or end, while its holder
-// follows the output of a task that runs for days.
-func (s *authenticator) watch(ctx context.Context, end func(), c caller) {
+// cancelOnRevoke calls end once a caller is no longer valid. A token may be revoked or expire while its
+// holder follows a stream for days.
+func (s *authenticator) cancelOnRevoke(ctx context.Context, end func(), c caller) {
 	beat := time.NewTicker(heartbeat)
 	defer beat.Stop()
 	for {
@@ -225,7 +226,7 @@ func (s *authenticator) watch(ctx context.Context, end func(), c caller) {
 		case <-ctx.Done():
 			return
 		case <-beat.C:
-			if !s.valid(c) {
+			if !s.stillValid(c) {
 				end()
 				return
 			}

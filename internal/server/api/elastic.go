@@ -10,8 +10,8 @@ import (
 	"github.com/gpupool/gpupool/internal/server/events"
 )
 
-// elastic adds what may be done with a task while it runs, and what is.
-func (v view) elastic(out *apitype.Task, t *engine.Task) {
+// addElastic adds a task's idle and resize policies, its utilisation and its planned move.
+func (v view) addElastic(out *apitype.Task, t *engine.Task) {
 	x := t.Spec.Elastic
 	out.OnIdle, out.OnResize, out.Signal = string(x.OnIdle), string(x.OnResize), x.Signal
 	out.NoShare, out.NoPreempt, out.Labels = x.NoShare, x.NoPreempt, maps.Clone(x.Labels)

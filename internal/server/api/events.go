@@ -29,10 +29,10 @@ type eventAPI struct {
 	authn *authenticator
 }
 
-func (s *eventAPI) eventRoutes() {
+func (s *eventAPI) routes() {
 	register(s.server, op{id: "events", method: get, path: "/v1/events", tag: "events", streams: "text/event-stream",
-		says: "Stream events",
-		more: "Server-sent events: id is the sequence number, event is the kind, and data is an Event. The kind gap means that some requested events are no longer retained."}, s.events)
+		summary:     "Stream events",
+		description: "Server-sent events: id is the sequence number, event is the kind, and data is an Event. The kind gap means that some requested events are no longer retained."}, s.events)
 	s.api.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[apitype.Event](), true, "Event") // documents the data of the stream
 }
 
@@ -63,18 +63,18 @@ func (s *eventAPI) events(ctx context.Context, in *eventQuery) (*huma.StreamResp
 		return nil, err
 	}
 	if in.Task > 0 {
-		if err := s.look(ctx, work.TaskID(in.Task), exists); err != nil {
+		if err := s.readTask(ctx, work.TaskID(in.Task), checkVisible); err != nil {
 			return nil, err
 		}
 	}
 	return streamTo("text/event-stream", func(w stream) error {
-		t := &teller{s: s, c: who(ctx), task: work.TaskID(in.Task), out: w, seen: after}
-		return t.tell(ctx, newest, in.Go)
+		t := &eventStream{s: s, c: who(ctx), task: work.TaskID(in.Task), out: w, seen: after}
+		return t.run(ctx, newest, in.Go)
 	}), nil
 }
 
-// teller tells one client what happens.
-type teller struct {
+// eventStream sends events to one client.
+type eventStream struct {
 	s    *eventAPI
 	c    caller
 	task work.TaskID // 0 = any
@@ -83,9 +83,9 @@ type teller struct {
 	buf  bytes.Buffer
 }
 
-// tell runs until the client leaves, its token is revoked, it falls behind, or the
+// run runs until the client leaves, its token is revoked, it falls behind, or the
 // host ends; or has told what happened already. In every case the client may connect again and go on.
-func (t *teller) tell(ctx context.Context, newest uint64, follow bool) error {
+func (t *eventStream) run(ctx context.Context, newest uint64, follow bool) error {
 	backlog, next, stop := t.s.host.Subscribe(t.seen)
 	defer stop()
 	oldest := newest + 1 // of what is kept
@@ -108,7 +108,7 @@ func (t *teller) tell(ctx context.Context, newest uint64, follow bool) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-beat.C:
-			if !t.s.authn.valid(t.c) {
+			if !t.s.authn.stillValid(t.c) {
 				return nil
 			}
 		case ev, ok := <-next:
@@ -132,24 +132,24 @@ func (t *teller) tell(ctx context.Context, newest uint64, follow bool) error {
 }
 
 // add writes a fact into the buffer if it is for this client.
-func (t *teller) add(ev loop.Event) {
+func (t *eventStream) add(ev loop.Event) {
 	t.seen = ev.Seq
-	if t.task > 0 && ev.Task != t.task || !t.c.all() && (ev.Task == 0 || !t.c.owns(ev.Tenant)) {
+	if t.task > 0 && ev.Task != t.task || !t.c.seesAll() && (ev.Task == 0 || !t.c.owns(ev.Tenant)) {
 		return
 	}
-	out := events.Of(ev.Seq, ev.At, ownOf(ev.Fact, t.c), ev.Tenant)
+	out := events.Of(ev.Seq, ev.At, redactFact(ev.Fact, t.c), ev.Tenant)
 	out.Text = cmp.Or(out.Text, rollout.Describe(ev.Fact))
 	t.write(out)
 }
 
 // gap tells that facts before oldest are missing.
-func (t *teller) gap(oldest uint64) {
+func (t *eventStream) gap(oldest uint64) {
 	text := fmt.Sprintf("events %d to %d are no longer retained", t.seen+1, oldest-1)
 	t.write(apitype.Event{Seq: oldest - 1, At: time.Now().UTC(), Kind: kindGap, Text: text, Fact: map[string]string{"message": text}})
 	t.seen = oldest - 1
 }
 
-func (t *teller) write(ev apitype.Event) {
+func (t *eventStream) write(ev apitype.Event) {
 	data, err := json.Marshal(ev)
 	if err != nil {
 		t.s.log.Error("cannot write an event", "seq", ev.Seq, "err", err)
@@ -160,16 +160,16 @@ func (t *teller) write(ev apitype.Event) {
 
 // send sends what is buffered, and always where the client stands, so that it goes
 // on from there however much was passed over.
-func (t *teller) send() error {
+func (t *eventStream) send() error {
 	fmt.Fprintf(&t.buf, ": \nid: %d\n\n", t.seen)
 	_, err := t.out.Write(t.buf.Bytes())
 	t.buf.Reset()
 	return err
 }
 
-// ownOf is a fact without what is not the caller's.
-func ownOf(f engine.Fact, c caller) engine.Fact {
-	if c.all() {
+// redactFact removes from a fact what concerns other tenants' tasks.
+func redactFact(f engine.Fact, c caller) engine.Fact {
+	if c.seesAll() {
 		return f
 	}
 	switch f := f.(type) {

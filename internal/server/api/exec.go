@@ -28,7 +28,7 @@ type execQuery struct {
 }
 
 func (s *streamAPI) execTask(ctx context.Context, in *execQuery) (*huma.StreamResponse, error) {
-	id, err := s.reachedMember(ctx, in.ID, in.Member)
+	id, err := s.runningMember(ctx, in.ID, in.Member)
 	if err == nil {
 		err = in.wanted()
 	}
@@ -37,8 +37,8 @@ func (s *streamAPI) execTask(ctx context.Context, in *execQuery) (*huma.StreamRe
 	}
 	by := who(ctx)
 	return s.upgrade(func(c socket) error {
-		x, err := c.program()
-		x.Typed = by.typed()
+		x, err := c.readExec()
+		x.Typed = by.isLocalShell()
 		if err == nil {
 			err = s.awaitAwake(c.ctx, id, "gpupool exec")
 		}
@@ -57,13 +57,13 @@ func (s *streamAPI) execTask(ctx context.Context, in *execQuery) (*huma.StreamRe
 			return c.note(apitype.Note{Why: reachError(in.ID, err).Error()})
 		}
 		defer p.Close()
-		return c.converse(p)
+		return c.relay(p)
 	}), nil
 }
 
-// reachedMember is reached for one member.
-func (s *streamAPI) reachedMember(ctx context.Context, task uint64, member int) (runner.ID, error) {
-	id, members, err := s.reached(ctx, task, true)
+// runningMember is runningProgram for one member.
+func (s *streamAPI) runningMember(ctx context.Context, task uint64, member int) (runner.ID, error) {
+	id, members, err := s.runningProgram(ctx, task, true)
 	if err == nil && member >= members {
 		err = work.Errorf(work.CodeNotFound, "task %d has no member %d: it has %d, numbered from 0", task, member, members)
 	}
@@ -71,8 +71,8 @@ func (s *streamAPI) reachedMember(ctx context.Context, task uint64, member int) 
 	return id, err
 }
 
-// program reads what is to be run.
-func (c socket) program() (x runner.Exec, err error) {
+// readExec reads what is to be run.
+func (c socket) readExec() (x runner.Exec, err error) {
 	bound, done := context.WithTimeout(c.ctx, bodyWithin)
 	defer done()
 	b, err := c.Read(bound)
@@ -93,8 +93,8 @@ func (c socket) program() (x runner.Exec, err error) {
 	return x, nil
 }
 
-// converse passes on what a program and its caller say, until the program has ended.
-func (c socket) converse(p *runner.Session) error {
+// relay passes on what a program and its caller say, until the program has ended.
+func (c socket) relay(p *runner.Session) error {
 	defer context.AfterFunc(c.ctx, p.Close)() // also while it does not read what it is sent
 	left := make(chan struct{})
 	go func() {
@@ -159,13 +159,13 @@ func (s saying) Write(b []byte) (int, error) {
 	s.slow.turn <- struct{}{}
 	defer func() { <-s.slow.turn }()
 	defer func(began time.Time) { s.slow.took += time.Since(began) }(time.Now())
-	return len(b), s.c.say(s.kind, b)
+	return len(b), s.c.send(s.kind, b)
 }
 
 // feed gives a program what its caller sends.
 func (c socket) feed(p *runner.Session) {
 	for {
-		kind, b, err := c.hear()
+		kind, b, err := c.receive()
 		if err != nil {
 			return
 		}
@@ -193,7 +193,7 @@ type forwardQuery struct {
 }
 
 func (s *streamAPI) forwardTask(ctx context.Context, in *forwardQuery) (*huma.StreamResponse, error) {
-	id, err := s.reachedMember(ctx, in.ID, in.Member)
+	id, err := s.runningMember(ctx, in.ID, in.Member)
 	if err == nil {
 		err = in.wanted()
 	}

@@ -13,26 +13,26 @@ import (
 	"github.com/gpupool/gpupool/internal/server/events"
 )
 
-// order adds what says when a task runs, for how long, and after what.
-func (v view) order(out *apitype.Task, t *engine.Task) {
+// addSchedule adds a task's times, limits and dependencies.
+func (v view) addSchedule(out *apitype.Task, t *engine.Task) {
 	s := t.Spec
 	if t.Array != 0 {
 		out.Array, out.Index, out.Size, out.ArraySpec = uint64(t.Array), new(t.Index), s.Array.Size(), s.Array.String()
 	}
 	out.Held, out.After, out.AfterAny = t.Held && t.State == work.Queued, numbers(s.After), numbers(s.AfterAny)
 	out.MaxRuntime, out.Estimate, out.Checkpoint = span(v.MaxRun(t)), span(s.Estimate), span(s.Checkpoint)
-	out.Deadline = known(s.Deadline)
+	out.Deadline = knownTime(s.Deadline)
 	if !s.External() {
-		out.Forecast = said(t)
+		out.Forecast = forecastOf(t)
 	}
-	out.WaitsUntil = known(t.Expires())
+	out.WaitsUntil = knownTime(t.Expires())
 	out.RerunOf, out.RerunAs = uint64(t.RerunOf), uint64(t.RerunAs)
-	out.RunsUntil = known(v.RunsUntil(t))
-	out.Begin, out.AfterFailure, out.AfterEach = known(s.Begin), numbers(s.AfterFailure), numbers(s.AfterEach)
+	out.RunsUntil = knownTime(v.RunsUntil(t))
+	out.Begin, out.AfterFailure, out.AfterEach = knownTime(s.Begin), numbers(s.AfterFailure), numbers(s.AfterEach)
 	out.LimitPerAttempt, out.TimeoutRequeues, out.TimedOut = s.LimitPerAttempt, s.TimeoutRequeues, t.TimedOut
 	out.Restarts = t.Preempted + t.Retried + t.TimedOut + t.Drained + t.Interrupted
 	out.Consumed = consumed(t.Consumed())
-	out.RunSeconds = t.RunTime(v.present()).Round(time.Millisecond).Seconds()
+	out.RunSeconds = t.RunTime(v.wallClock()).Round(time.Millisecond).Seconds()
 	out.OutputFile, out.ErrorFile, out.Dir = s.OutputFile, s.ErrorFile, s.Dir
 	out.OnEnd, out.OnEndAs, out.OnEndOf, out.Webhook = slices.Clone(s.OnEnd), uint64(t.OnEndAs), uint64(t.OnEndOf), webhookOf(t)
 	out.GPUs = float64(s.Request.GPUs) + float64(s.Request.Milli)/1000
@@ -52,8 +52,8 @@ func consumed(u *work.Usage) *apitype.Consumed {
 	return out
 }
 
-// present is the current time. The engine's clock stands still between events.
-func (v view) present() work.Time { return max(v.Now(), work.TimeOf(time.Now())) }
+// wallClock is the current time. The engine's clock stands still between events.
+func (v view) wallClock() work.Time { return max(v.Now(), work.TimeOf(time.Now())) }
 
 func webhookOf(t *engine.Task) *apitype.Webhook {
 	if t.Spec.Webhook == "" {
@@ -92,8 +92,8 @@ func span(d time.Duration) string {
 	return work.FormatDuration(d.Round(time.Second))
 }
 
-// said is the run time that was predicted at a task's submission, or nil if there was no evidence for it.
-func said(t *engine.Task) *apitype.Forecast {
+// forecastOf is the run time that was predicted at a task's submission, or nil if there was no evidence for it.
+func forecastOf(t *engine.Task) *apitype.Forecast {
 	f := t.Said
 	if !f.Evident() {
 		return nil
@@ -101,8 +101,8 @@ func said(t *engine.Task) *apitype.Forecast {
 	return &apitype.Forecast{P50: span(f.P50), P90: span(f.P90), Basis: string(f.Basis), Samples: f.Samples}
 }
 
-// known is a time that the engine knows: neither none nor the end of time.
-func known(t work.Time) *time.Time {
+// knownTime is a time that the engine knows: neither none nor the end of time.
+func knownTime(t work.Time) *time.Time {
 	if t == math.MaxInt64 {
 		return nil
 	}
@@ -130,7 +130,7 @@ func (v view) explanation(x engine.Explanation) apitype.Explanation {
 			}
 		}
 	}
-	v.waiting(&out, x)
+	v.addQueueDetails(&out, x)
 	if x.Task.Array != 0 {
 		out.Array = v.progress(x.Task)
 	}
@@ -153,15 +153,15 @@ func (v view) explanation(x engine.Explanation) apitype.Explanation {
 	return out
 }
 
-// waiting adds what there is to say of a task in line.
-func (v view) waiting(out *apitype.Explanation, x engine.Explanation) {
+// addQueueDetails adds what there is to say of a task in line.
+func (v view) addQueueDetails(out *apitype.Explanation, x engine.Explanation) {
 	if x.Task.State != work.Queued {
 		return
 	}
-	expect(&out.Task, x.Start)
+	setExpectedStart(&out.Task, x.Start)
 	out.Sooner = slices.Clone(x.Sooner)
 	if r := v.Reservation(x.Task); r != nil {
-		out.Reservation = &apitype.Reservation{At: known(r.ExpectedAt(v.Now())), GPUs: []int{}, Yielding: len(r.Victims) + len(r.Givers)}
+		out.Reservation = &apitype.Reservation{At: knownTime(r.ExpectedAt(v.Now())), GPUs: []int{}, Yielding: len(r.Victims) + len(r.Givers)}
 		for _, p := range r.Parts {
 			for _, s := range p.Slices {
 				out.Reservation.GPUs = append(out.Reservation.GPUs, s.GPU)

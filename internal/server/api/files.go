@@ -17,8 +17,8 @@ import (
 // the task writes there can be fetched.
 
 func (s *streamAPI) fileRoutes() {
-	register(s.server, op{id: "put-upload", method: put, path: "/v1/uploads/{upload}", says: "Upload a chunk of a gzipped tar archive, in which a task will run", tag: "tasks", status: 204}, s.putUpload)
-	register(s.server, op{id: "task-files", method: get, path: "/v1/tasks/{id}/files", says: "Download the files that a task wrote in its own working directory", tag: "tasks", streams: "application/x-tar"}, s.taskFiles)
+	register(s.server, op{id: "put-upload", method: put, path: "/v1/uploads/{upload}", summary: "Upload a chunk of a gzipped tar archive, in which a task will run", tag: "tasks", status: 204}, s.putUpload)
+	register(s.server, op{id: "task-files", method: get, path: "/v1/tasks/{id}/files", summary: "Download the files that a task wrote in its own working directory", tag: "tasks", streams: "application/x-tar"}, s.taskFiles)
 }
 
 // uploadsWaiting is how many of the largest folders a tenant may have sent for tasks to come.
@@ -55,9 +55,9 @@ func (s *streamAPI) taskFiles(ctx context.Context, in *struct {
 	Member int `query:"member" minimum:"0" doc:"Index of the gang member"`
 }) (*huma.StreamResponse, error) {
 	id := runner.ID{Task: in.ID, Member: in.Member}
-	err := s.look(ctx, work.TaskID(in.ID), func(_ view, t *engine.Task) error {
+	err := s.readTask(ctx, work.TaskID(in.ID), func(_ view, t *engine.Task) error {
 		id.Epoch = t.Program()
-		return s.mayEnter(who(ctx), t)
+		return s.checkTaskAccess(who(ctx), t)
 	})
 	if err != nil {
 		return nil, err

@@ -62,9 +62,9 @@ func texts() map[string]text {
 // exact is the largest number up to which JSON's readers agree on every whole one.
 const exact = 1 << 53
 
-// fill puts into the document what its formats stand for, how large whole numbers may be, and that
+// completeSchemas puts into the document what its formats stand for, how large whole numbers may be, and that
 // what a body may leave out may be null too, as some clients write it.
-func fill(doc *huma.OpenAPI) {
+func completeSchemas(doc *huma.OpenAPI) {
 	kind := doc.Components.Schemas.Map()["ModelSpec"].Properties["engine"]
 	kind.Enum = nil // The public types cannot import the list of engines.
 	for _, name := range engine.Names() {

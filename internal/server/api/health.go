@@ -20,7 +20,7 @@ func (s *poolAPI) healthRoutes(tag string) {
 		{"drain", "Drain a GPU: its tasks are stopped within their grace period and requeued, and its leases cannot be renewed", gpu.VerdictDrain},
 		{"uncordon", "Make a cordoned or drained GPU schedulable again, unless its driver reports it unhealthy", gpu.VerdictNone},
 	} {
-		register(s.server, op{id: x.name + "-gpu", method: post, path: "/v1/gpus/{gpu}/" + x.name, says: x.says, tag: tag},
+		register(s.server, op{id: x.name + "-gpu", method: post, path: "/v1/gpus/{gpu}/" + x.name, summary: x.says, tag: tag},
 			func(ctx context.Context, in *struct {
 				GPUPath
 				Body *apitype.GPUReason
@@ -74,18 +74,18 @@ func gpuNumber(e *engine.Engine, name string) (int, error) {
 	return 0, work.Errorf(work.CodeNotFound, "unknown GPU %q: give its number or UUID, as listed by gpupool gpus -o wide", name)
 }
 
-// health adds who says what of a GPU, and the faults that were reported of it.
-func (v view) health(out *apitype.GPU, n int, c caller) {
+// addHealth adds who says what of a GPU, and the faults that were reported of it.
+func (v view) addHealth(out *apitype.GPU, n int, c caller) {
 	h := v.HealthOf(n)
 	out.HealthBy, out.Mend = h.By, h.Mend
-	if !c.all() && h.Operator != nil && h.By == h.Operator.By {
+	if !c.seesAll() && h.Operator != nil && h.By == h.Operator.By {
 		out.HealthBy = someOperator
 	}
 	if h.Health != gpu.HealthOK {
 		out.HealthSince = optional(h.Since)
 	}
 	out.Operator, out.Driver = verdict(h.Operator), verdict(h.Driver)
-	if out.Operator != nil && !c.all() {
+	if out.Operator != nil && !c.seesAll() {
 		out.Operator.By = someOperator
 	}
 	if f := v.FaultsOf(n); f.Count > 0 {

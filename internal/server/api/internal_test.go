@@ -20,7 +20,7 @@ import (
 func TestPanic(t *testing.T) {
 	var log bytes.Buffer
 	s := &server{log: slog.New(slog.NewTextHandler(&log, nil))}
-	srv := httptest.NewServer(s.record(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	srv := httptest.NewServer(s.recordRequests(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/late" {
 			_, _ = w.Write([]byte("half an answer"))
 			_ = http.NewResponseController(w).Flush()
@@ -57,10 +57,10 @@ func FuzzTokenID(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		if got := idOf(newSecret(text)); got != text {
+		if got := tokenID(newSecret(text)); got != text {
 			t.Errorf("a token made with ID %q has ID %q", text, got)
 		}
-		if id := idOf(text); strings.HasPrefix(text, "gpk_") && !strings.HasPrefix(text, "gpk_"+id) {
+		if id := tokenID(text); strings.HasPrefix(text, "gpk_") && !strings.HasPrefix(text, "gpk_"+id) {
 			t.Errorf("%q is said to have ID %q", text, id)
 		}
 	})
@@ -69,10 +69,10 @@ func FuzzTokenID(f *testing.F) {
 // TestShown: a tenant learns that GPUs are kept for its task, not whose tasks yield.
 func TestShown(t *testing.T) {
 	f := engine.Reserved{Task: 1, Victims: []work.TaskID{2}}
-	if got, is := ownOf(f, tenantCaller("a")).(engine.Reserved); !is || got.Victims != nil {
+	if got, is := redactFact(f, tenantCaller("a")).(engine.Reserved); !is || got.Victims != nil {
 		t.Errorf("a tenant is shown %+v", got)
 	}
-	if got, is := ownOf(f, adminCaller()).(engine.Reserved); !is || len(got.Victims) != 1 {
+	if got, is := redactFact(f, adminCaller()).(engine.Reserved); !is || len(got.Victims) != 1 {
 		t.Errorf("an admin is shown %+v", got)
 	}
 }
@@ -88,11 +88,11 @@ func TestRetryAfterRoundsUp(t *testing.T) {
 func TestExpect(t *testing.T) {
 	at := work.TimeOf(time.Date(2026, 12, 2, 14, 20, 0, 0, time.UTC))
 	var x apitype.Task
-	expect(&x, engine.Start{Likely: at, Late: 1<<63 - 1}) // late is the end of time: not known
+	setExpectedStart(&x, engine.Start{Likely: at, Late: 1<<63 - 1}) // late is the end of time: not known
 	if x.ExpectedStart == nil || !x.ExpectedStart.Equal(at.Std()) || x.ExpectedStartLate != nil {
 		t.Errorf("got %v and %v", x.ExpectedStart, x.ExpectedStartLate)
 	}
-	if expect(&x, engine.Start{}); x.ExpectedStart != nil {
+	if setExpectedStart(&x, engine.Start{}); x.ExpectedStart != nil {
 		t.Errorf("what is not known is shown as %v", x.ExpectedStart)
 	}
 }

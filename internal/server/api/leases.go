@@ -15,14 +15,14 @@ import (
 // leaseAPI grants GPUs to programs that gpupool does not run.
 type leaseAPI struct{ *submitter }
 
-func (s *leaseAPI) leaseRoutes() {
+func (s *leaseAPI) routes() {
 	const tag = "leases"
-	register(s.server, op{id: "create-lease", method: post, path: "/v1/leases", says: "Request a lease on GPUs for an external program", tag: tag, status: 201}, s.createLease)
-	register(s.server, op{id: "list-leases", method: get, path: "/v1/leases", says: "List leases by ID", tag: tag}, s.listLeases)
-	register(s.server, op{id: "get-lease", method: get, path: "/v1/leases/{id}", says: "Show a lease, optionally waiting until it is granted or has ended", tag: tag}, s.getLease)
-	register(s.server, op{id: "renew-lease", method: post, path: "/v1/leases/{id}/renew", says: "Renew a lease for another TTL", tag: tag}, s.renewLease)
-	register(s.server, op{id: "renew-leases", method: post, path: "/v1/leases/renew", says: "Renew several leases or tasks, report their load, and learn which are being preempted", tag: tag}, s.renewLeases)
-	register(s.server, op{id: "release-lease", method: del, path: "/v1/leases/{id}", says: "Release a lease, or cancel a queued one", tag: tag}, s.releaseLease)
+	register(s.server, op{id: "create-lease", method: post, path: "/v1/leases", summary: "Request a lease on GPUs for an external program", tag: tag, status: 201}, s.createLease)
+	register(s.server, op{id: "list-leases", method: get, path: "/v1/leases", summary: "List leases by ID", tag: tag}, s.listLeases)
+	register(s.server, op{id: "get-lease", method: get, path: "/v1/leases/{id}", summary: "Show a lease, optionally waiting until it is granted or has ended", tag: tag}, s.getLease)
+	register(s.server, op{id: "renew-lease", method: post, path: "/v1/leases/{id}/renew", summary: "Renew a lease for another TTL", tag: tag}, s.renewLease)
+	register(s.server, op{id: "renew-leases", method: post, path: "/v1/leases/renew", summary: "Renew several leases or tasks, report their load, and learn which are being preempted", tag: tag}, s.renewLeases)
+	register(s.server, op{id: "release-lease", method: del, path: "/v1/leases/{id}", summary: "Release a lease, or cancel a queued one", tag: tag}, s.releaseLease)
 }
 
 func (s *leaseAPI) createLease(ctx context.Context, in *struct {
@@ -36,7 +36,7 @@ func (s *leaseAPI) createLease(ctx context.Context, in *struct {
 	}
 	spec.Trace = in.trace()
 	out := &answer[apitype.Lease]{}
-	id, err := s.submitSpec(ctx, spec, in.Key, nil, func(v view, t *engine.Task) { out.Body = v.wholeLease(t) })
+	id, err := s.submitSpec(ctx, spec, in.Key, nil, func(v view, t *engine.Task) { out.Body = v.leaseWithReason(t) })
 	if err != nil {
 		return nil, err
 	}
@@ -46,7 +46,7 @@ func (s *leaseAPI) createLease(ctx context.Context, in *struct {
 
 // fromLease is fromTask for the lease of an external client.
 func fromLease[T any](ctx context.Context, s *server, id work.TaskID, f func(view, *engine.Task) T) (out T, err error) {
-	err = s.look(ctx, id, func(v view, t *engine.Task) error {
+	err = s.readTask(ctx, id, func(v view, t *engine.Task) error {
 		if !t.Spec.External() {
 			return unknownLease(id)
 		}
@@ -64,11 +64,11 @@ func unknownLease(id work.TaskID) error {
 }
 
 func (s *leaseAPI) showLease(ctx context.Context, id work.TaskID) (*answer[apitype.Lease], error) {
-	return answerOf(fromLease(ctx, s.server, id, view.wholeLease))
+	return answerOf(fromLease(ctx, s.server, id, view.leaseWithReason))
 }
 
-// wholeLease is a lease with the reason why it waits.
-func (v view) wholeLease(t *engine.Task) apitype.Lease {
+// leaseWithReason shows a lease with the reason why it is queued.
+func (v view) leaseWithReason(t *engine.Task) apitype.Lease {
 	out := v.lease(t)
 	if t.State == work.Queued {
 		out.Reason = reason(v.Why(t))
@@ -86,7 +86,7 @@ func (s *leaseAPI) listLeases(ctx context.Context, in *struct {
 	wanted, q := states(in.State), &taskQuery{PageQuery: in.PageQuery}
 	var items []apitype.Lease
 	s.read(func(v view) {
-		for t := range q.behind(v.Engine) {
+		for t := range q.afterCursor(v.Engine) {
 			if t.Spec.External() && who(ctx).owns(t.Spec.Tenant) && q.matches(t, wanted) {
 				items = append(items, v.lease(t))
 			}
@@ -103,10 +103,10 @@ func (s *leaseAPI) getLease(ctx context.Context, in *struct {
 	WaitQuery
 }) (*answer[apitype.Lease], error) {
 	id := work.TaskID(in.ID)
-	if _, err := fromLease(ctx, s.server, id, exists); err != nil {
+	if _, err := fromLease(ctx, s.server, id, checkVisible); err != nil {
 		return nil, err
 	}
-	if err := s.wait(ctx, id, in.WaitQuery, begun); err != nil {
+	if err := s.longPoll(ctx, id, in.WaitQuery, hasStarted); err != nil {
 		return nil, err
 	}
 	return s.showLease(ctx, id)
@@ -117,7 +117,7 @@ func (s *leaseAPI) renewLease(ctx context.Context, in *struct {
 	Body apitype.Renewal
 }) (*answer[apitype.Lease], error) {
 	id := work.TaskID(in.ID)
-	if _, err := fromLease(ctx, s.server, id, exists); err != nil {
+	if _, err := fromLease(ctx, s.server, id, checkVisible); err != nil {
 		return nil, err
 	}
 	if _, err := s.host.Do(ctx, engine.Renew{Task: id, Epoch: in.Body.Epoch}); err != nil {
@@ -141,7 +141,7 @@ func (s *leaseAPI) renewLeases(ctx context.Context, in *struct{ Body apitype.Ren
 	s.host.Read(func(e *engine.Engine) {
 		for _, l := range in.Body.Leases {
 			id := work.TaskID(l.ID)
-			if _, err := find(e, who(ctx), id); err != nil {
+			if _, err := findTask(e, who(ctx), id); err != nil {
 				refused[id] = unknownLease(id)
 			} else {
 				renew = append(renew, engine.Renew{Task: id, Epoch: l.Epoch, Load: l.Load})
@@ -167,7 +167,7 @@ func (s *leaseAPI) renewLeases(ctx context.Context, in *struct{ Body apitype.Ren
 // term is for how long a lease holds that was to be renewed.
 func term(e *engine.Engine, c caller, h apitype.Held, refused error) apitype.Term {
 	out := apitype.Term{ID: h.ID}
-	t, err := find(e, c, work.TaskID(h.ID))
+	t, err := findTask(e, c, work.TaskID(h.ID))
 	if err == nil && t.Lease() != nil && t.Lease().At(h.Epoch) && (!t.Lease().Closing || !t.Spec.External()) {
 		l := t.Lease()
 		out.Expires = optional(l.Until())
@@ -194,7 +194,7 @@ func (s *leaseAPI) releaseLease(ctx context.Context, in *struct {
 		switch {
 		case in.Epoch > 0 && t.Lease() != nil:
 			return engine.Release{Task: id, Epoch: in.Epoch}
-		case in.Epoch > 0 || !begun(t) || t.State.Terminal(): // an ended one is refused by the engine
+		case in.Epoch > 0 || !hasStarted(t) || t.State.Terminal(): // an ended one is refused by the engine
 			return engine.Cancel{Task: id, By: who(ctx).String()}
 		}
 		return nil

@@ -64,7 +64,7 @@ func (l *limits) note(c caller, now time.Time) (omitted int, written bool) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	b := of(l.noted, c.key(), notedPerSecond, notedAtOnce, now)
+	b := bucketFor(l.noted, c.key(), notedPerSecond, notedAtOnce, now)
 	if _, ok := b.take(now); !ok {
 		b.omitted++
 		return 0, false
@@ -80,7 +80,7 @@ func (l *limits) enter(c caller, now time.Time) (done func(), err error) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	b := of(l.calls, c.key(), l.Calls, l.Burst, now)
+	b := bucketFor(l.calls, c.key(), l.Calls, l.Burst, now)
 	if l.AtOnce > 0 && b.open >= l.AtOnce {
 		return nil, rateLimited(time.Second, "you have %d requests in flight, which is the limit: close some, including streams and long polls", b.open)
 	}
@@ -102,7 +102,7 @@ func (l *limits) failed(addr string, now time.Time) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	wait, ok := of(l.unsure, network(addr), l.Failed/60, int(l.Failed), now).take(now)
+	wait, ok := bucketFor(l.unsure, network(addr), l.Failed/60, int(l.Failed), now).take(now)
 	if ok {
 		return nil
 	}
@@ -113,8 +113,8 @@ func rateLimited(retry time.Duration, format string, args ...any) error {
 	return &work.Error{Code: work.CodeRate, Msg: fmt.Sprintf(format, args...), Retry: retry}
 }
 
-// of finds or makes a bucket.
-func of(all map[string]*bucket, key string, perSecond float64, burst int, now time.Time) *bucket {
+// bucketFor finds or makes a bucket.
+func bucketFor(all map[string]*bucket, key string, perSecond float64, burst int, now time.Time) *bucket {
 	if b := all[key]; b != nil {
 		return b
 	}

@@ -36,8 +36,8 @@ type output struct {
 	last int64         // only the last bytes; 0 = all
 }
 
-// standing is what matters of a task to who reads its output.
-type standing struct {
+// logStatus is what a reader of logs needs to know of a task.
+type logStatus struct {
 	work.Streams
 	epoch uint32
 	ended bool // the task, for good
@@ -51,7 +51,7 @@ type standing struct {
 func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamResponse, error) {
 	o := &output{s: s.server, c: who(ctx), logQuery: *in, whole: in.Tail == 0}
 	o.Follow = in.Follow && in.Attempt == 0 // what is over does not go on
-	st, err := o.stands()
+	st, err := o.status()
 	if err != nil {
 		return nil, err
 	}
@@ -80,7 +80,7 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 	return streamTo("text/plain; charset=utf-8", func(w stream) error {
 		defer end()
 		if o.Follow {
-			go s.authn.watch(live, end, o.c)
+			go s.authn.cancelOnRevoke(live, end, o.c)
 		}
 		err := o.each(live, r, func(l runner.Log) error {
 			whole := o.whole
@@ -94,12 +94,12 @@ func (s *streamAPI) taskLogs(ctx context.Context, in *logQuery) (*huma.StreamRes
 	}), nil
 }
 
-// stands looks at the task.
-func (o *output) stands() (st standing, err error) {
+// status looks at the task.
+func (o *output) status() (st logStatus, err error) {
 	id := work.TaskID(o.ID)
 	o.s.host.Read(func(e *engine.Engine) {
 		var t *engine.Task
-		if t, err = find(e, o.c, id); err != nil {
+		if t, err = findTask(e, o.c, id); err != nil {
 			return
 		}
 		switch n := t.Spec.Request.Count(); {
@@ -108,7 +108,7 @@ func (o *output) stands() (st standing, err error) {
 		case o.Member >= n:
 			err = work.Errorf(work.CodeNotFound, "task %d has no member %d: it has %d, numbered from 0", id, o.Member, n)
 		}
-		st = standing{Streams: t.Spec.Streams, epoch: t.Program(), ended: t.State.Terminal(), ran: t.Started != 0, adopted: t.Spec.Adopted != ""}
+		st = logStatus{Streams: t.Spec.Streams, epoch: t.Program(), ended: t.State.Terminal(), ran: t.Started != 0, adopted: t.Spec.Adopted != ""}
 		if l := t.Lease(); err == nil && l != nil && !l.Closing {
 			st.has = true
 			st.over = l.Parts[o.Member].Phase == engine.PhaseEnded
@@ -120,7 +120,7 @@ func (o *output) stands() (st standing, err error) {
 // open opens the newest log that was not read yet, or returns nil while there is
 // none. A task that was moved has several: older ones count only when it has ended
 // or is not followed, as the newest may never have come to be.
-func (o *output) open(ctx context.Context, st standing) (runner.Log, error) {
+func (o *output) open(ctx context.Context, st logStatus) (runner.Log, error) {
 	if at := o.at; at.Epoch > 0 && o.epoch == 0 { // the rest of that first
 		o.epoch = at.Epoch
 		r, err := o.s.cfg.Logs.Logs(ctx, o.member(), runner.LogOptions{Follow: o.Follow, From: at.At})
@@ -172,7 +172,7 @@ func (o *output) each(ctx context.Context, r runner.Log, show func(runner.Log) e
 		}
 		r = nil
 		err := o.s.await(ctx, work.TaskID(o.ID), func() (bool, error) {
-			st, err := o.stands()
+			st, err := o.status()
 			if err != nil {
 				return false, err
 			}

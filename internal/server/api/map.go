@@ -14,23 +14,22 @@ func (s *poolAPI) getMap(ctx context.Context, _ *struct{}) (*answer[apitype.Map]
 	seq := s.host.LastEvent() // before the look: what happens between is in the map, and told again
 	var out apitype.Map
 	s.read(func(v view) {
-		c := cartographer{view: v, c: who(ctx), tenants: map[string]int{}, models: map[string]int{}, pools: map[string]int{}}
-		out = c.draw()
+		c := mapBuilder{view: v, c: who(ctx), tenants: map[string]int{}, models: map[string]int{}, pools: map[string]int{}}
+		out = c.build()
 	})
 	out.Seq = seq
 	return answerOf(out, nil)
 }
 
-// cartographer draws one map for one caller. Names go into lists once, and stand as
-// their numbers in those everywhere else.
-type cartographer struct {
+// mapBuilder builds the map for one caller. Each name is listed once, and referred to by its index.
+type mapBuilder struct {
 	view
 	c                      caller
 	out                    apitype.Map
 	tenants, models, pools map[string]int
 }
 
-func (c *cartographer) draw() apitype.Map {
+func (c *mapBuilder) build() apitype.Map {
 	c.out = apitype.Map{Tenants: []string{}, Pools: []string{}, Models: []apitype.MapModel{}, Hosts: []apitype.MapHost{}, GPUs: []apitype.MapGPU{}}
 	for _, h := range c.Hosts() {
 		if h.Gone() {
@@ -57,7 +56,7 @@ func (c *cartographer) draw() apitype.Map {
 }
 
 // model is the number of a GPU's model, which is put into the list at its first GPU.
-func (c *cartographer) model(number int, name string) int {
+func (c *mapBuilder) model(number int, name string) int {
 	if i, known := c.models[name]; known {
 		return i
 	}
@@ -72,7 +71,7 @@ func (c *cartographer) model(number int, name string) int {
 }
 
 // slice is a row of the map. Of another tenant's it says only what is taken.
-func (c *cartographer) slice(id string, o work.Owner, s work.Slice) []int64 {
+func (c *mapBuilder) slice(id string, o work.Owner, s work.Slice) []int64 {
 	row := apitype.MapSlice{Start: s.Start, Units: c.units(s), Milli: s.Milli, Use: -1, Mode: string(s.Mode), Tenant: -1}
 	t := c.Task(o.Task)
 	if t != nil && c.c.owns(t.Spec.Tenant) {
@@ -80,13 +79,13 @@ func (c *cartographer) slice(id string, o work.Owner, s work.Slice) []int64 {
 		if u, known := c.use[useKey{o, id}]; known && u.Compute >= 0 {
 			row.Use = int(math.Round(100 * u.Compute))
 		}
-	} else if c.c.knows(t) {
+	} else if c.c.maySeeOwner(t) {
 		row.Tenant = nth(c.tenants, &c.out.Tenants, t.Spec.Tenant)
 	}
 	return row.Numbers()
 }
 
-func (c *cartographer) units(s work.Slice) int {
+func (c *mapBuilder) units(s work.Slice) int {
 	if s.Mode != gpu.ModeMIG {
 		return 0
 	}

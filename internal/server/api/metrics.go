@@ -25,10 +25,10 @@ const (
 const metricsPrefix = "gpm_"
 
 // NewMetricsToken makes a token for scrapers.
-func NewMetricsToken() string { return metricsPrefix + chance(32) }
+func NewMetricsToken() string { return metricsPrefix + randomHex(32) }
 
-// scrapes lets requests for metrics pass. It asks neither host nor engine.
-func (s *authenticator) scrapes(next http.Handler) http.Handler {
+// guardMetrics authorizes requests for metrics, without the host or the engine.
+func (s *authenticator) guardMetrics(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 		switch {
@@ -36,7 +36,7 @@ func (s *authenticator) scrapes(next http.Handler) http.Handler {
 		case !strings.EqualFold(scheme, "Bearer") || token == "":
 			writeProblem(w, problem(work.CodeUnauthed, "no token: send Authorization: Bearer TOKEN with the token in metrics-token in the data directory, or an admin token"))
 			return
-		case !among(append(s.cfg.Admin.Hashes(s.now()), s.cfg.MetricsToken), HashToken(token)):
+		case !containsHash(append(s.cfg.Admin.Hashes(s.now()), s.cfg.MetricsToken), HashToken(token)):
 			writeProblem(w, problem(work.CodeForbidden, "metrics cover all tenants: use the token in metrics-token in the data directory, or an admin token"))
 			return
 		}

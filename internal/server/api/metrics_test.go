@@ -42,7 +42,7 @@ func TestScrapes(t *testing.T) {
 				r.Header.Set("Authorization", "Bearer "+x.token)
 			}
 			rec := httptest.NewRecorder()
-			s.scrapes(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})).ServeHTTP(rec, r)
+			s.guardMetrics(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})).ServeHTTP(rec, r)
 			if rec.Code != x.want {
 				t.Errorf("status %d, want %d: %s", rec.Code, x.want, rec.Body)
 			}

@@ -46,9 +46,9 @@ func (r *recorder) Write(b []byte) (int, error) {
 // Unwrap lets http.ResponseController reach the connection.
 func (r *recorder) Unwrap() http.ResponseWriter { return r.ResponseWriter }
 
-// record is the outermost layer: it bounds the answer's time, sets the headers of
+// recordRequests is the outermost layer: it bounds the answer's time, sets the headers of
 // every answer, turns a panic into a problem, and logs.
-func (s *server) record(next http.Handler) http.Handler {
+func (s *server) recordRequests(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		start := time.Now()
 		rec := &recorder{ResponseWriter: w, request: requestOf(r)}
@@ -65,7 +65,7 @@ func (s *server) record(next http.Handler) http.Handler {
 					fault = nil
 				}
 			}
-			s.note(r, rec, time.Since(start))
+			s.writeAudit(r, rec, time.Since(start))
 			s.log.Debug("request", "id", rec.request, "method", r.Method, "path", r.URL.Path, "status", rec.status, "took", time.Since(start), "by", rec.caller.String())
 			if fault != nil { // half an answer has left: only a cut connection tells the client so
 				panic(http.ErrAbortHandler)
@@ -153,10 +153,9 @@ func (s stream) flush() error {
 	return err
 }
 
-// note writes a call into the audit log: all that could change something, and those that
-// were refused. Of refused ones it writes no more than a bound for each caller and address:
-// a flood must neither fill the disk nor push out what was there.
-func (s *server) note(r *http.Request, rec *recorder, took time.Duration) {
+// writeAudit records every mutating request and every refused one. Refusals are rate-limited by caller,
+// so that a flood neither fills the disk nor rotates older entries out.
+func (s *server) writeAudit(r *http.Request, rec *recorder, took time.Duration) {
 	writes := rec.acts || r.Method != http.MethodGet && r.Method != http.MethodHead
 	if s.cfg.Audit == nil || !guarded(r.URL.Path) && !rec.acts || rec.operation == askModel && rec.status < 400 || !writes && rec.status < 400 || rec.caller.Kind == "" && rec.status == http.StatusTooManyRequests {
 		return
@@ -169,8 +168,8 @@ func (s *server) note(r *http.Request, rec *recorder, took time.Duration) {
 		}
 	}
 	e := audit.Entry{
-		Omitted: omitted, At: s.now().UTC(), Request: rec.request, Operation: rec.operation, Method: r.Method, Path: short(r.URL.Path, 512), Object: rec.Header().Get("Location"), Name: c.Name, By: c.ID, How: string(c.Kind), Role: string(c.Role),
-		Tenant: c.Tenant, From: r.RemoteAddr, Forwarded: short(r.Header.Get("X-Forwarded-For"), 256), Status: rec.status, TookMS: float64(took.Microseconds()) / 1000,
+		Omitted: omitted, At: s.now().UTC(), Request: rec.request, Operation: rec.operation, Method: r.Method, Path: truncate(r.URL.Path, 512), Object: rec.Header().Get("Location"), Name: c.Name, By: c.ID, How: string(c.Kind), Role: string(c.Role),
+		Tenant: c.Tenant, From: r.RemoteAddr, Forwarded: truncate(r.Header.Get("X-Forwarded-For"), 256), Status: rec.status, TookMS: float64(took.Microseconds()) / 1000,
 	}
 	if rec.status >= 400 {
 		e.Code = cmp.Or(rec.code, string(codeOf(rec.status)))

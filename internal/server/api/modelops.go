@@ -12,12 +12,12 @@ import (
 // modelOperationRoutes are what operators do with a model that exists.
 func (s *modelAPI) modelOperationRoutes() {
 	const tag, one = "models", "/v1/models/{model}"
-	register(s.server, op{id: "update-model", method: post, path: one + "/update", says: "Change some fields of a model and keep the others", tag: tag}, s.updateModel)
-	register(s.server, op{id: "load-model", method: post, path: one + "/load", says: "Start or wake a model", tag: tag,
-		more: "It returns at once. The model's field loading is set until it is awake or has failed."}, s.actOnModel((*serving.Serving).Load))
-	register(s.server, op{id: "unload-model", method: post, path: one + "/unload", says: "Stop a model's engines once their requests have finished", tag: tag,
-		more: "It returns at once. The next request starts the model again."}, s.actOnModel((*serving.Serving).Unload))
-	register(s.server, op{id: "model-logs", method: get, path: one + "/logs", says: "Read the output of a model's engines", tag: tag, streams: "text/plain"}, s.modelLogs)
+	register(s.server, op{id: "update-model", method: post, path: one + "/update", summary: "Change some fields of a model and keep the others", tag: tag}, s.updateModel)
+	register(s.server, op{id: "load-model", method: post, path: one + "/load", summary: "Start or wake a model", tag: tag,
+		description: "It returns at once. The model's field loading is set until it is awake or has failed."}, s.actOnModel((*serving.Serving).Load))
+	register(s.server, op{id: "unload-model", method: post, path: one + "/unload", summary: "Stop a model's engines once their requests have finished", tag: tag,
+		description: "It returns at once. The next request starts the model again."}, s.actOnModel((*serving.Serving).Unload))
+	register(s.server, op{id: "model-logs", method: get, path: one + "/logs", summary: "Read the output of a model's engines", tag: tag, streams: "text/plain"}, s.modelLogs)
 }
 
 func (s *modelAPI) updateModel(ctx context.Context, in *struct {
@@ -56,7 +56,7 @@ func (s *modelAPI) modelLogs(ctx context.Context, in *struct {
 	return streamTo("text/plain; charset=utf-8", func(w stream) error {
 		live, end := context.WithCancel(ctx)
 		defer end()
-		go s.authn.watch(live, end, who(ctx))
+		go s.authn.cancelOnRevoke(live, end, who(ctx))
 		return write(live, w)
 	}), nil
 }

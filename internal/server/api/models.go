@@ -17,20 +17,20 @@ type modelAPI struct {
 	authn *authenticator
 }
 
-// modelRoutes registers the model API, and the operations that manage models.
-func (s *modelAPI) modelRoutes(mux *http.ServeMux) {
+// routes registers the model API, and the operations that manage models.
+func (s *modelAPI) routes(mux *http.ServeMux) {
 	const tag, all, one = "models", "/v1/models", "/v1/models/{model}"
-	register(s.server, op{id: "list-models", method: get, path: all, says: "List the models that the caller may use, as OpenAI's API does", tag: tag,
-		more: "Each alias has an entry of its own, and unlisted models have none."}, s.listModels)
-	register(s.server, op{id: "put-model", method: put, path: all, says: "Add or replace a model", tag: tag,
-		more: "Clients call it through OpenAI's and Anthropic's APIs at /v1, and reach its engine's other routes below /models/NAME/."}, s.putModel)
-	register(s.server, op{id: "get-model", method: get, path: one, says: "Show a model", tag: tag}, s.getModel)
-	register(s.server, op{id: "delete-model", method: del, path: one, says: "Remove a model", tag: tag}, s.deleteModel)
-	register(s.server, op{id: "model-usage", method: get, path: "/v1/model-usage", says: "List the use of each model by each key", tag: tag,
-		more: "A tenant sees its own keys, and an inference key sees itself."}, s.modelUsage)
-	register(s.server, op{id: "model-host", method: get, path: "/v1/model-host", says: "Show where the engines of a new model would run", tag: tag}, s.modelHost)
+	register(s.server, op{id: "list-models", method: get, path: all, summary: "List the models that the caller may use, as OpenAI's API does", tag: tag,
+		description: "Each alias has an entry of its own, and unlisted models have none."}, s.listModels)
+	register(s.server, op{id: "put-model", method: put, path: all, summary: "Add or replace a model", tag: tag,
+		description: "Clients call it through OpenAI's and Anthropic's APIs at /v1, and reach its engine's other routes below /models/NAME/."}, s.putModel)
+	register(s.server, op{id: "get-model", method: get, path: one, summary: "Show a model", tag: tag}, s.getModel)
+	register(s.server, op{id: "delete-model", method: del, path: one, summary: "Remove a model", tag: tag}, s.deleteModel)
+	register(s.server, op{id: "model-usage", method: get, path: "/v1/model-usage", summary: "List the use of each model by each key", tag: tag,
+		description: "A tenant sees its own keys, and an inference key sees itself."}, s.modelUsage)
+	register(s.server, op{id: "model-host", method: get, path: "/v1/model-host", summary: "Show where the engines of a new model would run", tag: tag}, s.modelHost)
 	s.modelOperationRoutes()
-	mux.Handle("GET /metrics/engines", s.authn.scrapes(http.HandlerFunc(s.cfg.Models.Gateway.EngineMetrics)))
+	mux.Handle("GET /metrics/engines", s.authn.guardMetrics(http.HandlerFunc(s.cfg.Models.Gateway.EngineMetrics)))
 	for _, pattern := range openai.Routes() {
 		mux.HandleFunc(pattern, s.inference((*openai.Gateway).Ask))
 	}
@@ -50,7 +50,7 @@ func (s *modelAPI) shownModels(ctx context.Context) []apitype.Model {
 	for i := range all {
 		x := &all[i]
 		x.ContextLength = cmp.Or(x.Spec.ContextLength, m.Gateway.ContextLength(x.ID), x.ContextLength)
-		if !c.all() || !c.Role.AtLeast(asOperator) {
+		if !c.seesAll() || !c.Role.AtLeast(asOperator) {
 			x.Spec = nil
 		}
 		if c.Role == work.RoleInference { // It may be handed to people outside the tenant.

@@ -39,7 +39,7 @@ func modes(out *apitype.Pool, p engine.PoolView, c caller) {
 	}
 	if x := p.Change; x != nil {
 		out.ModeSince = new(x.At.Std())
-		if c.all() {
+		if c.seesAll() {
 			out.ModeBy, out.ModeWhy, out.ModeLog = x.By, x.Reason, x.Log
 		}
 	}

@@ -16,8 +16,8 @@ import (
 // op is an operation before it has a handler.
 type op struct {
 	id, method, path string
-	says             string // summary
-	more             string // description
+	summary          string
+	description      string
 	tag              string
 	status           int    // of success; 0 = 200
 	streams          string // content type of an answer that is a stream
@@ -28,10 +28,10 @@ type op struct {
 // register adds an operation to the API and its document.
 func register[I, O any](s *server, o op, handle func(context.Context, *I) (*O, error)) {
 	h := huma.Operation{
-		OperationID: o.id, Method: o.method, Path: o.path, Summary: o.says, Tags: []string{o.tag}, DefaultStatus: o.status,
+		OperationID: o.id, Method: o.method, Path: o.path, Summary: o.summary, Tags: []string{o.tag}, DefaultStatus: o.status,
 		MaxBodyBytes: maxBody, BodyReadTimeout: bodyWithin,
 	}
-	h.Description = strings.TrimSpace(ruleOf(o.id).words() + " " + o.more)
+	h.Description = strings.TrimSpace(ruleOf(o.id).words() + " " + o.description)
 	h.Middlewares = huma.Middlewares{permit(o.id, o.acts || o.method != get)}
 	if o.streams != "" {
 		h.Responses = map[string]*huma.Response{"200": {Description: "OK", Content: map[string]*huma.MediaType{o.streams: {Schema: &huma.Schema{Type: huma.TypeString}}}}}
@@ -43,7 +43,7 @@ func register[I, O any](s *server, o op, handle func(context.Context, *I) (*O, e
 	huma.Register(s.api, h, func(ctx context.Context, in *I) (*O, error) {
 		out, err := handle(ctx, in)
 		if err != nil {
-			return nil, s.refusal(ctx, err)
+			return nil, s.problemOf(ctx, err)
 		}
 		return out, nil
 	})
@@ -103,7 +103,7 @@ func pageOf[T any](items []T, limit int, cursor func(T) string) *answer[apitype.
 // pageByIndex cuts a page from a whole list. The cursor is the index of the last item.
 func pageByIndex[T any](all []T, q PageQuery) *answer[apitype.Page[T]] {
 	last := q.first() + uint64(q.Limit) - 1
-	return pageOf(from(all, q.first()), q.Limit, func(T) string { return strconv.FormatUint(last, 10) })
+	return pageOf(skip(all, q.first()), q.Limit, func(T) string { return strconv.FormatUint(last, 10) })
 }
 
 // maxWait bounds a wait: some proxies cut what is silent for longer.

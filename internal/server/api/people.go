@@ -8,14 +8,14 @@ import (
 	"github.com/gpupool/gpupool/internal/server/auth"
 )
 
-// ownTenantOf makes sure that the tenant of a user is theirs. One that an admin made before has
-// no owner yet, and becomes theirs: who has which name here is the admin's to say.
-func (s *server) ownTenantOf(ctx context.Context, id auth.Identity) error {
+// ensureUserTenant creates the tenant of a local user, or checks that it is theirs. A tenant that an
+// admin created has no owner yet, and becomes theirs.
+func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
 	if s.host.Known().Owner(id.Pays) == id.Owner {
 		return nil
 	}
-	s.tenants.Lock()
-	defer s.tenants.Unlock()
+	s.tenantMu.Lock()
+	defer s.tenantMu.Unlock()
 	t := work.Tenant{Name: id.Pays, LimitGPUs: s.cfg.NewTenants}
 	s.host.Read(func(e *engine.Engine) {
 		if old, known := e.Tenant(t.Name); known {
@@ -39,9 +39,9 @@ func (s *server) ownTenantOf(ctx context.Context, id auth.Identity) error {
 	return err
 }
 
-// mayEnter refuses who would become another user of this machine by reaching into a task: those of
-// one group may share a tenant.
-func (s *server) mayEnter(c caller, t *engine.Task) error {
+// checkTaskAccess refuses a caller who would act as another Unix user by entering a task. The members
+// of a group may share a tenant.
+func (s *server) checkTaskAccess(c caller, t *engine.Task) error {
 	u := t.Spec.User
 	if u == nil || c.Role.AtLeast(asOperator) || c.User != nil && c.User.UID == u.UID ||
 		c.User == nil && s.host.Known().Owner(c.Tenant) == auth.OwnerOf(u.UID) {
@@ -50,8 +50,8 @@ func (s *server) mayEnter(c caller, t *engine.Task) error {
 	return work.Errorf(work.CodeForbidden, "task %d runs as user %s: only that user and admins can access it", t.ID, u.Name)
 }
 
-// pays is the tenant of what a caller does who names none; "" = it is not known.
-func (s *server) pays(c caller) string {
+// defaultTenant is the tenant of a caller's submissions that name none, or "" if it has none.
+func (s *server) defaultTenant(c caller) string {
 	if c.Pays == "" && c.Kind == auth.KindUser && s.host.Known().Tenant(FirstTenant) {
 		return FirstTenant
 	}

@@ -16,23 +16,23 @@ import (
 // poolAPI shows and manages pools, hosts and GPUs.
 type poolAPI struct{ *server }
 
-func (s *poolAPI) poolRoutes() {
+func (s *poolAPI) routes() {
 	const tag = "pool"
-	register(s.server, op{id: "list-hosts", method: get, path: "/v1/hosts", says: "List hosts", tag: tag}, s.listHosts)
-	register(s.server, op{id: "delete-host", method: del, path: "/v1/hosts/{host}", says: "Remove an unreachable host and requeue its tasks", tag: tag, status: 204}, s.deleteHost)
-	register(s.server, op{id: "list-gpus", method: get, path: "/v1/gpus", says: "List GPUs with their slices and capabilities", tag: tag}, s.listGPUs)
-	register(s.server, op{id: "get-gpu", method: get, path: "/v1/gpus/{gpu}", says: "Show a GPU with its slices and capabilities", tag: tag}, s.getGPU)
+	register(s.server, op{id: "list-hosts", method: get, path: "/v1/hosts", summary: "List hosts", tag: tag}, s.listHosts)
+	register(s.server, op{id: "delete-host", method: del, path: "/v1/hosts/{host}", summary: "Remove an unreachable host and requeue its tasks", tag: tag, status: 204}, s.deleteHost)
+	register(s.server, op{id: "list-gpus", method: get, path: "/v1/gpus", summary: "List GPUs with their slices and capabilities", tag: tag}, s.listGPUs)
+	register(s.server, op{id: "get-gpu", method: get, path: "/v1/gpus/{gpu}", summary: "Show a GPU with its slices and capabilities", tag: tag}, s.getGPU)
 	s.healthRoutes(tag)
-	register(s.server, op{id: "get-map", method: get, path: "/v1/map", says: "Show all GPUs and their slices in a compact form", tag: tag}, s.getMap)
-	register(s.server, op{id: "list-pools", method: get, path: "/v1/pools", says: "List pools in their order", tag: tag}, s.listPools)
-	register(s.server, op{id: "set-pool-mode", method: put, path: "/v1/pools/{name}/mode", says: "Set a pool's mode, overriding the configuration until the mode there changes", tag: tag}, s.setMode)
-	register(s.server, op{id: "get-slurm-site", method: get, path: "/v1/slurm", says: "Show the node types, and the aliases that Slurm's commands apply", tag: tag}, s.slurmSite)
+	register(s.server, op{id: "get-map", method: get, path: "/v1/map", summary: "Show all GPUs and their slices in a compact form", tag: tag}, s.getMap)
+	register(s.server, op{id: "list-pools", method: get, path: "/v1/pools", summary: "List pools in their order", tag: tag}, s.listPools)
+	register(s.server, op{id: "set-pool-mode", method: put, path: "/v1/pools/{name}/mode", summary: "Set a pool's mode, overriding the configuration until the mode there changes", tag: tag}, s.setMode)
+	register(s.server, op{id: "get-slurm-site", method: get, path: "/v1/slurm", summary: "Show the node types, and the aliases that Slurm's commands apply", tag: tag}, s.slurmSite)
 	s.rolloutRoutes()
 	s.reportRoutes()
 }
 
-// from skips the first n items.
-func from[T any](items []T, n uint64) []T {
+// skip skips the first n items.
+func skip[T any](items []T, n uint64) []T {
 	return items[min(n, uint64(len(items))):]
 }
 
@@ -40,7 +40,7 @@ func (s *poolAPI) listHosts(_ context.Context, in *PageQuery) (*answer[apitype.P
 	var items []apitype.Host
 	var last uint64 // its number
 	s.host.Read(func(e *engine.Engine) {
-		for _, h := range from(e.Hosts(), in.first()) {
+		for _, h := range skip(e.Hosts(), in.first()) {
 			if h.Gone() {
 				continue
 			}
@@ -68,7 +68,7 @@ func (s *poolAPI) listGPUs(ctx context.Context, in *struct {
 }) (*answer[apitype.Page[apitype.GPU]], error) {
 	var items []apitype.GPU
 	s.read(func(v view) {
-		for _, g := range from(v.GPUs(), in.first()) {
+		for _, g := range skip(v.GPUs(), in.first()) {
 			h := v.Hosts()[g.Host]
 			if g.Gone() || in.Host != "" && in.Host != h.Info.Name || in.Pool != "" && in.Pool != h.Pool || in.Health != "" && in.Health != string(g.Health) {
 				continue

@@ -67,8 +67,8 @@ func problem(c work.Code, detail string) *apitype.Problem {
 	return &apitype.Problem{Title: http.StatusText(status), Status: status, Code: string(c), Detail: detail}
 }
 
-// refusal puts an error of an operation into the shape that goes out.
-func (s *server) refusal(ctx context.Context, err error) error {
+// problemOf converts an operation's error into its response.
+func (s *server) problemOf(ctx context.Context, err error) error {
 	var p *apitype.Problem
 	refused, ours := errors.AsType[*work.Error](err)
 	switch {

@@ -27,32 +27,31 @@ func (s *server) usage() map[useKey]apitype.Use {
 	return out
 }
 
-// find returns a task that the caller may see. Another tenant's is as unknown as
-// one that never was.
-func find(e *engine.Engine, c caller, id work.TaskID) (*engine.Task, error) {
+// findTask returns a task that the caller may see. Another tenant's is reported as not found.
+func findTask(e *engine.Engine, c caller, id work.TaskID) (*engine.Task, error) {
 	if t := e.Task(id); t != nil && c.owns(t.Spec.Tenant) {
 		return t, nil
 	}
 	return nil, work.Errorf(work.CodeNotFound, "task %d not found; ended tasks are retained for a limited time", id)
 }
 
-// look reads one task that the caller may see.
-func (s *server) look(ctx context.Context, id work.TaskID, f func(view, *engine.Task) error) (err error) {
+// readTask calls f, under the host's lock, with a task that the caller may see.
+func (s *server) readTask(ctx context.Context, id work.TaskID, f func(view, *engine.Task) error) (err error) {
 	s.read(func(v view) {
 		var t *engine.Task
-		if t, err = find(v.Engine, who(ctx), id); err == nil {
+		if t, err = findTask(v.Engine, who(ctx), id); err == nil {
 			err = f(v, t)
 		}
 	})
 	return err
 }
 
-// exists is for a look that only checks that the caller may see a task.
-func exists(view, *engine.Task) error { return nil }
+// checkVisible makes readTask check only that the caller may see the task.
+func checkVisible(view, *engine.Task) error { return nil }
 
 // fromTask returns what f makes of a task that the caller may see.
 func fromTask[T any](ctx context.Context, s *server, id work.TaskID, f func(view, *engine.Task) T) (out T, err error) {
-	err = s.look(ctx, id, func(v view, t *engine.Task) error {
+	err = s.readTask(ctx, id, func(v view, t *engine.Task) error {
 		out = f(v, t)
 		return nil
 	})
@@ -64,8 +63,7 @@ func isKubernetes(e *engine.Engine) bool {
 	return slices.ContainsFunc(e.Pools(), func(p engine.PoolView) bool { return p.AsCut })
 }
 
-// await calls ready now and whenever something has happened to a task, until ready
-// says true or fails. It fails when ctx ends or the host does.
+// await calls ready now and after each fact about a task, until it returns true or an error.
 func (s *server) await(ctx context.Context, id work.TaskID, ready func() (bool, error)) error {
 	return s.host.Await(ctx, func(ev loop.Event) (bool, error) {
 		if ev.Fact != nil && ev.Task != id {
@@ -82,9 +80,8 @@ func (s *server) awaitTask(ctx context.Context, id work.TaskID, done func(*engin
 	})
 }
 
-// wait returns when done holds for a task that the caller may see, or the time of q
-// is over, or the host is stopping: the answer is then what there is.
-func (s *server) wait(ctx context.Context, id work.TaskID, q WaitQuery, done func(*engine.Task) bool) error {
+// longPoll returns when done holds for a task, the query's time is over, or the host stops.
+func (s *server) longPoll(ctx context.Context, id work.TaskID, q WaitQuery, done func(*engine.Task) bool) error {
 	d, err := q.duration()
 	if err != nil || d == 0 {
 		return err

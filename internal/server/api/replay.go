@@ -17,7 +17,7 @@ const maxReplay = 1 << 20 // bytes
 
 // replay shows the end of what a terminal showed before, and says that the rest comes from there.
 // What it asked of the terminal is left out: the answers would be typed into the program once more.
-func (a *attached) replay(ctx context.Context, epoch uint32) error {
+func (a *attachment) replay(ctx context.Context, epoch uint32) error {
 	id := runner.ID{Task: a.ID, Epoch: epoch, Member: a.Member}
 	l, err := a.s.cfg.Logs.Logs(ctx, id, runner.LogOptions{Last: min(a.last, maxReplay)})
 	if err != nil {
@@ -45,23 +45,23 @@ func (a *attached) replay(ctx context.Context, epoch uint32) error {
 	if begin > 0 { // it may begin in the middle of a word to the terminal
 		said = said[bytes.IndexByte(said, '\n')+1:]
 	}
-	for chunk := range slices.Chunk(unasked(said), apitype.StreamLimit/2) {
-		if err := a.c.say(apitype.StreamOut, chunk); err != nil {
+	for chunk := range slices.Chunk(withoutQueries(said), apitype.StreamLimit/2) {
+		if err := a.c.send(apitype.StreamOut, chunk); err != nil {
 			return err
 		}
 	}
 	return a.c.note(apitype.Note{From: &a.at})
 }
 
-// unasked is output without what makes a terminal answer.
-func unasked(b []byte) (out []byte) {
+// withoutQueries is output without what makes a terminal answer.
+func withoutQueries(b []byte) (out []byte) {
 	p := ansi.NewParser()
 	for state := byte(0); len(b) > 0; {
 		seq, _, n, next := ansi.DecodeSequence(b, state, p)
 		if n == 0 {
 			break
 		}
-		if !asks(seq, p) {
+		if !isQuery(seq, p) {
 			out = append(out, seq...)
 		}
 		b, state = b[n:], next
@@ -69,7 +69,7 @@ func unasked(b []byte) (out []byte) {
 	return out
 }
 
-func asks(seq []byte, p *ansi.Parser) bool {
+func isQuery(seq []byte, p *ansi.Parser) bool {
 	cmd := ansi.Cmd(p.Command())
 	switch {
 	case ansi.HasCsiPrefix(seq):

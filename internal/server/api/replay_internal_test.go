@@ -13,7 +13,7 @@ func TestUnasked(t *testing.T) {
 		"a\x1b[?2026$pb\x1b[>qc\x1b[?ud\x05e":     "abcde",
 		"a\x1b[2 qb\x1b[!pc":                      "a\x1b[2 qb\x1b[!pc",
 	} {
-		if got := string(unasked([]byte(said))); got != want {
+		if got := string(withoutQueries([]byte(said))); got != want {
 			t.Errorf("%q is shown as %q, want %q", said, got, want)
 		}
 	}

@@ -14,8 +14,8 @@ import (
 )
 
 func (s *poolAPI) reportRoutes() {
-	register(s.server, op{id: "report", method: get, path: "/v1/report", tag: "pool", says: "Report allocated GPU time, compared with static allocation for the same tasks",
-		more: "Grouped by pool, tenant or day (UTC). A tenant sees only its own tasks. The last 400 days are retained."}, s.report)
+	register(s.server, op{id: "report", method: get, path: "/v1/report", tag: "pool", summary: "Report allocated GPU time, compared with static allocation for the same tasks",
+		description: "Grouped by pool, tenant or day (UTC). A tenant sees only its own tasks. The last 400 days are retained."}, s.report)
 }
 
 // ReportQuery says what a report is about.
@@ -45,7 +45,7 @@ func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*answer[apitype.
 		now, all = e.Now(), b.Days(from, to)
 	})
 	today := accounting.DayOf(now)
-	r := reporting{from: max(from, today-accounting.Keep+1), to: min(to, today), now: now, partial: !who(ctx).all()}
+	r := reporting{from: max(from, today-accounting.Keep+1), to: min(to, today), now: now, partial: !who(ctx).seesAll()}
 	for _, p := range all {
 		if p, seen := visible(p, who(ctx)); seen {
 			r.pools = append(r.pools, p)
@@ -57,7 +57,7 @@ func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*answer[apitype.
 // visible is what a caller may see of a pool's books. What a tenant may not see is left
 // out: it gets its own days in place of the pool's, and those say nothing of GPUs in use.
 func visible(p accounting.PoolBooks, c caller) (accounting.PoolBooks, bool) {
-	if c.all() {
+	if c.seesAll() {
 		return p, true
 	}
 	p.Whole, p.Tenants = nil, slices.DeleteFunc(p.Tenants, func(t accounting.TenantBooks) bool { return !c.owns(t.Tenant) })

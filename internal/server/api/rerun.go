@@ -18,8 +18,8 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 	Body  *apitype.RerunSpec
 }) (*answer[apitype.Rerun], error) {
 	var ev engine.Rerun
-	err := s.look(ctx, work.TaskID(in.ID), func(v view, t *engine.Task) (err error) {
-		if err = s.mayEnter(who(ctx), t); err == nil {
+	err := s.readTask(ctx, work.TaskID(in.ID), func(v view, t *engine.Task) (err error) {
+		if err = s.checkTaskAccess(who(ctx), t); err == nil {
 			ev, err = v.PlanRerun(t, in.Array)
 		}
 		return err
@@ -28,7 +28,7 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 		return nil, err
 	}
 	ev.Spec.Trace = in.trace()
-	if err := s.acceptable(who(ctx), &ev.Spec); err != nil {
+	if err := s.checkAdmission(who(ctx), &ev.Spec); err != nil {
 		return nil, err
 	}
 	out := &answer[apitype.Rerun]{Body: apitype.Rerun{Of: numbers(ev.Of), Left: ev.Left}}
@@ -36,12 +36,12 @@ func (s *taskAPI) rerunTask(ctx context.Context, in *struct {
 		if in.Body == nil || in.Body.Shell == nil || !s.submitsAs(who(ctx), &ev.Spec) {
 			return nil, work.Errorf(work.CodeConflict, "the directory and environment of task %d are no longer stored: its owner can rerun it from a shell on the server, or submit it again with gpupool run", in.ID)
 		}
-		if err := s.keepShell(ctx, &ev.Spec, in.Body.Shell); err != nil {
+		if err := s.storeShell(ctx, &ev.Spec, in.Body.Shell); err != nil {
 			return nil, err
 		}
 		out.Body.NewShell = true
 	}
-	id, err := s.enqueue(ctx, &ev.Spec, ev, func(v view, t *engine.Task) { out.Body.Task = v.submitted(t) })
+	id, err := s.enqueue(ctx, &ev.Spec, ev, func(v view, t *engine.Task) { out.Body.Task = v.submittedTask(t) })
 	if err != nil {
 		return nil, err
 	}

@@ -103,7 +103,7 @@ func (r rule) permits(c caller, writes bool) error {
 		return work.Errorf(work.CodeForbidden, "this is an inference key of tenant %s, which can only call models", c.Tenant)
 	case !c.Role.AtLeast(r.least):
 		return work.Errorf(work.CodeForbidden, "only %s may do that; you are %s", atLeast(r.least), c)
-	case r.all && !c.all():
+	case r.all && !c.seesAll():
 		return work.Errorf(work.CodeForbidden, "only callers who see all tenants may do that; you are %s", c)
 	case writes && c.readOnly:
 		return work.Errorf(work.CodeForbidden, "this token is read-only; you are %s", c)

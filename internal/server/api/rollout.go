@@ -10,9 +10,9 @@ import (
 
 func (s *poolAPI) rolloutRoutes() {
 	const tag, path = "pool", "/v1/rollout"
-	register(s.server, op{id: "start-rollout", method: post, path: path, says: "Change the mode of pools or tenants in stages, with automatic rollback", tag: tag}, s.startRollout)
-	register(s.server, op{id: "get-rollout", method: get, path: path, says: "Show the running rollout, else the last one", tag: tag}, s.getRollout)
-	register(s.server, op{id: "stop-rollout", method: del, path: path, says: "Stop the rollout, and roll back or keep its changes", tag: tag}, s.stopRollout)
+	register(s.server, op{id: "start-rollout", method: post, path: path, summary: "Change the mode of pools or tenants in stages, with automatic rollback", tag: tag}, s.startRollout)
+	register(s.server, op{id: "get-rollout", method: get, path: path, summary: "Show the running rollout, else the last one", tag: tag}, s.getRollout)
+	register(s.server, op{id: "stop-rollout", method: del, path: path, summary: "Stop the rollout, and roll back or keep its changes", tag: tag}, s.stopRollout)
 }
 
 func (s *poolAPI) startRollout(ctx context.Context, in *struct{ Body apitype.RolloutSpec }) (*answer[apitype.Rollout], error) {

@@ -9,9 +9,9 @@ import (
 
 func (s *tenantAPI) secretRoutes() {
 	const tag, all = "secrets", "/v1/tenants/{name}/secrets"
-	register(s.server, op{id: "list-secrets", method: get, path: all, says: "List the names of a tenant's secrets; values are never returned", tag: tag}, s.listSecrets)
-	register(s.server, op{id: "put-secret", method: put, path: all + "/{secret}", says: "Store a secret for the tenant's tasks", tag: tag, status: 204}, s.putSecret)
-	register(s.server, op{id: "delete-secret", method: del, path: all + "/{secret}", says: "Delete a secret; running tasks keep its value", tag: tag, status: 204}, s.deleteSecret)
+	register(s.server, op{id: "list-secrets", method: get, path: all, summary: "List the names of a tenant's secrets; values are never returned", tag: tag}, s.listSecrets)
+	register(s.server, op{id: "put-secret", method: put, path: all + "/{secret}", summary: "Store a secret for the tenant's tasks", tag: tag, status: 204}, s.putSecret)
+	register(s.server, op{id: "delete-secret", method: del, path: all + "/{secret}", summary: "Delete a secret; running tasks keep its value", tag: tag, status: 204}, s.deleteSecret)
 }
 
 // SecretPath names a secret.
@@ -20,9 +20,9 @@ type SecretPath struct {
 	Secret string `path:"secret" maxLength:"128" doc:"Name of the secret: letters, digits and . _ -"`
 }
 
-// ownTenant refuses tenants that are not the caller's: they are as unknown as those that
+// checkOwnTenant refuses tenants that are not the caller's: they are as unknown as those that
 // never were.
-func (s *tenantAPI) ownTenant(ctx context.Context, name string) error {
+func (s *tenantAPI) checkOwnTenant(ctx context.Context, name string) error {
 	if !s.host.Known().Tenant(name) || !who(ctx).owns(name) {
 		return unknownTenant(name)
 	}
@@ -30,7 +30,7 @@ func (s *tenantAPI) ownTenant(ctx context.Context, name string) error {
 }
 
 func (s *tenantAPI) listSecrets(ctx context.Context, in *NamePath) (*answer[apitype.Page[string]], error) {
-	if err := s.ownTenant(ctx, in.Name); err != nil {
+	if err := s.checkOwnTenant(ctx, in.Name); err != nil {
 		return nil, err
 	}
 	names, err := s.cfg.Secrets.List(in.Name)
@@ -41,19 +41,19 @@ func (s *tenantAPI) putSecret(ctx context.Context, in *struct {
 	SecretPath
 	Body apitype.SecretValue
 }) (*struct{}, error) {
-	s.tenants.Lock() // or one that is removed meanwhile would leave it to the next of that name
-	defer s.tenants.Unlock()
+	s.tenantMu.Lock() // or one that is removed meanwhile would leave it to the next of that name
+	defer s.tenantMu.Unlock()
 	if err := s.ensureModelsTenant(ctx, in.Name); err != nil {
 		return nil, err
 	}
-	if err := s.ownTenant(ctx, in.Name); err != nil {
+	if err := s.checkOwnTenant(ctx, in.Name); err != nil {
 		return nil, err
 	}
 	return nil, s.cfg.Secrets.Set(in.Name, in.Secret, in.Body.Value)
 }
 
 func (s *tenantAPI) deleteSecret(ctx context.Context, in *SecretPath) (*struct{}, error) {
-	if err := s.ownTenant(ctx, in.Name); err != nil {
+	if err := s.checkOwnTenant(ctx, in.Name); err != nil {
 		return nil, err
 	}
 	return nil, s.cfg.Secrets.Remove(in.Name, in.Secret)

@@ -66,7 +66,7 @@ func (x *sessions) add(s session, now time.Time) string {
 	if mine >= maxSessions {
 		delete(x.all, first)
 	}
-	token := sessionPrefix + chance(32)
+	token := sessionPrefix + randomHex(32)
 	x.all[HashToken(token)] = s
 	return token
 }
@@ -112,7 +112,7 @@ func (s *authenticator) findSession(ctx context.Context, hash string) (x session
 	}
 	x = session{caller{Identity: shared.Identity}, shared.Link, shared.Ends, shared.Last}
 	if shared.TokenHash != "" {
-		if x.caller, err = s.ofHash(x.ID, shared.TokenHash); err != nil {
+		if x.caller, err = s.tokenCaller(x.ID, shared.TokenHash); err != nil {
 			return x, false, nil //nolint:nilerr // The session has ended with its token.
 		}
 	}
@@ -135,16 +135,16 @@ func (x *sessions) find(hash string, now time.Time) (session, bool) {
 	return s, known && now.Before(s.ends)
 }
 
-// ofSession finds who was signed in by a link. A link is good for a session, and nothing else.
-func (s *authenticator) ofSession(token string, r *http.Request) (caller, error) {
+// sessionCaller finds the caller by a session token. A sign-in link can only be exchanged for a session.
+func (s *authenticator) sessionCaller(token string, r *http.Request) (caller, error) {
 	hash := HashToken(token)
 	x, counts, err := s.findSession(r.Context(), hash)
 	if err != nil {
 		return caller{}, err
 	}
 	c := x.caller
-	if !counts || x.link && r.URL.Path != sessionPath && r.URL.Path != signInSessionPath || !s.valid(c) {
-		return caller{}, unknown("this link or session has expired: run gpupool open for a new one")
+	if !counts || x.link && r.URL.Path != sessionPath && r.URL.Path != signInSessionPath || !s.stillValid(c) {
+		return caller{}, unauthenticated("this link or session has expired: run gpupool open for a new one")
 	}
 	if c.session = hash; x.link {
 		c.session = ""
@@ -156,8 +156,8 @@ func (s *authenticator) ofSession(token string, r *http.Request) (caller, error)
 const sessionPath = "/v1/session"
 
 func (s *authenticator) sessionRoutes() {
-	register(s.server, op{id: "whoami", method: get, path: "/v1/whoami", says: "Show the caller's identity and the server's version", tag: "pool"}, s.whoami)
-	register(s.server, op{id: "open-session", method: post, path: sessionPath, tag: "tokens", says: "Create a single-use sign-in link for the web UI, or exchange one for a session token"}, s.openSession)
+	register(s.server, op{id: "whoami", method: get, path: "/v1/whoami", summary: "Show the caller's identity and the server's version", tag: "pool"}, s.whoami)
+	register(s.server, op{id: "open-session", method: post, path: sessionPath, tag: "tokens", summary: "Create a single-use sign-in link for the web UI, or exchange one for a session token"}, s.openSession)
 }
 
 func (s *authenticator) openSession(ctx context.Context, _ *struct{}) (*answer[apitype.Session], error) {
@@ -184,7 +184,7 @@ func (s *authenticator) nextSession(ctx context.Context, c caller) (apitype.Sess
 
 func (s *authenticator) whoami(ctx context.Context, _ *struct{}) (*answer[apitype.Self], error) {
 	c := who(ctx)
-	out := apitype.Self{Role: string(c.Role), Tenant: c.Tenant, Pays: s.pays(c), ReadOnly: c.readOnly, ID: c.ID, Name: c.Name, How: string(c.Kind), Version: s.cfg.Version, Hardware: s.cfg.Hardware}
+	out := apitype.Self{Role: string(c.Role), Tenant: c.Tenant, Pays: s.defaultTenant(c), ReadOnly: c.readOnly, ID: c.ID, Name: c.Name, How: string(c.Kind), Version: s.cfg.Version, Hardware: s.cfg.Hardware}
 	out.SharedHome = s.cfg.SharedHome
 	if !c.Expires.IsZero() {
 		out.Expires = &c.Expires

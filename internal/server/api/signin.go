@@ -34,13 +34,13 @@ const (
 func (s *authenticator) signInRoutes(mux *http.ServeMux) {
 	provider, ok := s.cfg.OIDC.(signInProvider)
 	if !ok {
-		s.written(mux, apitype.LoginPath, "application/json", func() ([]byte, error) { return json.Marshal(apitype.LoginProvider{}) })
+		s.serveStatic(mux, apitype.LoginPath, "application/json", func() ([]byte, error) { return json.Marshal(apitype.LoginProvider{}) })
 		return
 	}
 	handle := func(pattern string, h func(http.ResponseWriter, *http.Request, signInProvider) error) {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			if err := h(w, r, provider); err != nil {
-				s.unknownCaller(w, r, err)
+				s.rejectCaller(w, r, err)
 			}
 		})
 	}
@@ -52,9 +52,9 @@ func (s *authenticator) signInRoutes(mux *http.ServeMux) {
 	handle("GET "+signInCallbackPath, s.finishSignIn)
 	// Unlike POST /v1/session, this serves viewers too.
 	handle("POST "+signInSessionPath, func(w http.ResponseWriter, r *http.Request, _ signInProvider) error {
-		c, err := s.ofSession(strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer "), r)
+		c, err := s.sessionCaller(strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer "), r)
 		if err != nil || !c.linked {
-			return unknown("this sign-in has expired: sign in again")
+			return unauthenticated("this sign-in has expired: sign in again")
 		}
 		rec := recorderOf(r.Context())
 		rec.caller, rec.operation, rec.acts = c, "open-session", true
@@ -82,7 +82,7 @@ func beginSignIn(w http.ResponseWriter, r *http.Request, p signInProvider) error
 	if err != nil {
 		return err
 	}
-	state, verifier := chance(16), oauth2.GenerateVerifier()
+	state, verifier := randomHex(16), oauth2.GenerateVerifier()
 	pending := url.Values{"state": {state}, "verifier": {verifier}, "redirect": {client.RedirectURL}}
 	http.SetCookie(w, &http.Cookie{ //nolint:gosec // Secure would break sign-in over HTTP on loopback.
 		Name: signInCookie, Value: pending.Encode(), Path: signInCallbackPath, MaxAge: 600, HttpOnly: true, Secure: secure, SameSite: http.SameSiteLaxMode,
@@ -122,7 +122,7 @@ func (s *authenticator) redeemSignIn(r *http.Request, p signInProvider) (link ap
 	if err != nil {
 		return link, err
 	}
-	c, err := s.outside(id)
+	c, err := s.externalCaller(id)
 	if err != nil {
 		return link, err
 	}

@@ -51,7 +51,7 @@ func (s *streamAPI) upgrade(f func(socket) error) *huma.StreamResponse {
 			defer end()
 			c.Live(ctx)
 		}()
-		go s.authn.watch(ctx, end, who(ctx))
+		go s.authn.cancelOnRevoke(ctx, end, who(ctx))
 		if err := f(c); err != nil {
 			s.log.Debug("a WebSocket was disconnected", "path", r.URL.Path, "err", err)
 			conn.CloseNow() //nolint:errcheck // gone already, then
@@ -61,8 +61,8 @@ func (s *streamAPI) upgrade(f func(socket) error) *huma.StreamResponse {
 	}}
 }
 
-// say sends a message, which takes as long as its client does to read what came before.
-func (c socket) say(kind byte, b []byte) error {
+// send sends a message, which takes as long as its client does to read what came before.
+func (c socket) send(kind byte, b []byte) error {
 	return c.Write(c.ctx, websocket.MessageBinary, append([]byte{kind}, b...))
 }
 
@@ -71,11 +71,11 @@ func (c socket) note(n apitype.Note) error {
 	if err != nil {
 		return err
 	}
-	return c.say(apitype.StreamNote, b)
+	return c.send(apitype.StreamNote, b)
 }
 
-// hear returns the next message.
-func (c socket) hear() (kind byte, b []byte, err error) {
+// receive returns the next message.
+func (c socket) receive() (kind byte, b []byte, err error) {
 	b, err = c.Read(c.ctx)
 	if err == nil && len(b) == 0 {
 		err = errors.New("an empty message")

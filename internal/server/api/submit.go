@@ -17,7 +17,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/people"
 )
 
-// FirstTenant is the one that a new pool has, for who only wants to try; root's tasks are its, too.
+// FirstTenant is the tenant that a new installation has. Root's tasks belong to it.
 const FirstTenant = "default"
 
 // submitter completes and checks what callers submit: its tenant, pool, user and shell.
@@ -34,28 +34,28 @@ func (s *submitter) addHostDefaults(r *work.Request) {
 	r.MemMiB = cmp.Or(r.MemMiB, (each.MemMiB*milli+999)/1000)
 }
 
-// submitSpec fills in whose and where, hands a spec to the engine, and shows what became of it.
+// submitSpec completes and checks a spec, submits it, and calls show with the new task.
 func (s *submitter) submitSpec(ctx context.Context, spec work.Spec, key string, shell *apitype.Shell, show func(view, *engine.Task)) (work.TaskID, error) {
 	spec.Key = key
-	if err := s.payer(ctx, &spec); err != nil {
+	if err := s.resolveTenant(ctx, &spec); err != nil {
 		return 0, err
 	}
-	s.inPool(&spec)
-	if err := s.acceptable(who(ctx), &spec); err != nil {
+	s.resolvePool(&spec)
+	if err := s.checkAdmission(who(ctx), &spec); err != nil {
 		return 0, err
 	}
-	if err := s.runsAs(ctx, &spec); err != nil {
+	if err := s.resolveUser(ctx, &spec); err != nil {
 		return 0, err
 	}
-	if err := s.keepShell(ctx, &spec, shell); err != nil {
+	if err := s.storeShell(ctx, &spec, shell); err != nil {
 		return 0, err
 	}
 	return s.enqueue(ctx, &spec, engine.Submit{Spec: spec}, show)
 }
 
-// acceptable refuses a spec that the configuration forbids, or that there is no disk space for.
-func (s *submitter) acceptable(c caller, spec *work.Spec) (err error) {
-	if spec.Priority == work.High && !c.all() {
+// checkAdmission refuses a spec that the configuration forbids, or that there is no disk space for.
+func (s *submitter) checkAdmission(c caller, spec *work.Spec) (err error) {
+	if spec.Priority == work.High && !c.seesAll() {
 		s.host.Read(func(e *engine.Engine) { err = e.CheckPriority(spec) })
 	}
 	if err == nil && spec.Webhook != "" {
@@ -64,7 +64,7 @@ func (s *submitter) acceptable(c caller, spec *work.Spec) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := s.allowed(spec); err != nil {
+	if err := s.checkReferences(spec); err != nil {
 		return err
 	}
 	return s.cfg.Room()
@@ -76,7 +76,7 @@ func (s *submitter) enqueue(ctx context.Context, spec *work.Spec, ev engine.Even
 	var gone error
 	id, err := s.host.DoThen(ctx, ev, func(e *engine.Engine, id work.TaskID) {
 		var t *engine.Task
-		if t, gone = find(e, c, id); gone == nil {
+		if t, gone = findTask(e, c, id); gone == nil {
 			over = t.State.Terminal() // submitted before, and ended since
 			show(view{e, use}, t)
 		}
@@ -87,8 +87,8 @@ func (s *submitter) enqueue(ctx context.Context, spec *work.Spec, ev engine.Even
 	return id, cmp.Or(err, gone)
 }
 
-// inPool fills in the pool where none is named.
-func (s *submitter) inPool(spec *work.Spec) {
+// resolvePool fills in the default pool, or else the first, if the spec names none.
+func (s *submitter) resolvePool(spec *work.Spec) {
 	spec.Pool = cmp.Or(spec.Pool, s.cfg.DefaultPool)
 	if spec.Pool == "" {
 		s.host.Read(func(e *engine.Engine) {
@@ -99,10 +99,10 @@ func (s *submitter) inPool(spec *work.Spec) {
 	}
 }
 
-// payer fills in the tenant: the caller's own, or the only one there is.
-func (s *submitter) payer(ctx context.Context, spec *work.Spec) error {
+// resolveTenant fills in a spec's tenant: the caller's own, its default, or the only one.
+func (s *submitter) resolveTenant(ctx context.Context, spec *work.Spec) error {
 	c := who(ctx)
-	if !c.all() {
+	if !c.seesAll() {
 		spec.Tenant = cmp.Or(spec.Tenant, c.Tenant)
 		if spec.Tenant != c.Tenant {
 			return work.Errorf(work.CodeForbidden, "you are %s and cannot submit for tenant %s: omit the tenant", c, spec.Tenant)
@@ -112,9 +112,9 @@ func (s *submitter) payer(ctx context.Context, spec *work.Spec) error {
 	if spec.Tenant != "" {
 		return nil
 	}
-	switch spec.Tenant = s.pays(c); {
+	switch spec.Tenant = s.defaultTenant(c); {
 	case c.Pays != "":
-		return s.ownTenantOf(ctx, c.Identity)
+		return s.ensureUserTenant(ctx, c.Identity)
 	case spec.Tenant != "":
 		return nil
 	}
@@ -133,9 +133,9 @@ func (s *submitter) payer(ctx context.Context, spec *work.Spec) error {
 	return nil
 }
 
-// runsAs fills in whom a task runs as: its submitter, else the user whom its tenant was made for.
-// No caller can say so. Without either it is as the settings say.
-func (s *submitter) runsAs(ctx context.Context, spec *work.Spec) error {
+// resolveUser fills in the Unix user of a task: its submitter, else the user for whom its tenant was
+// created. A caller cannot choose it. Without either, the configuration decides.
+func (s *submitter) resolveUser(ctx context.Context, spec *work.Spec) error {
 	if spec.User = who(ctx).User; spec.User != nil || !s.cfg.AsUsers {
 		return nil
 	}
@@ -151,9 +151,9 @@ func (s *submitter) runsAs(ctx context.Context, spec *work.Spec) error {
 	return nil
 }
 
-// keepShell puts the shell that a task was typed in where only its program finds it. The limits
-// are those of the process that calls, not what it says.
-func (s *submitter) keepShell(ctx context.Context, spec *work.Spec, said *apitype.Shell) (err error) {
+// storeShell stores the submitter's directory and environment where only the task can read them.
+// Resource limits are read from the calling process, not from the request.
+func (s *submitter) storeShell(ctx context.Context, spec *work.Spec, said *apitype.Shell) (err error) {
 	if said == nil {
 		return nil
 	}
@@ -168,7 +168,7 @@ func (s *submitter) keepShell(ctx context.Context, spec *work.Spec, said *apityp
 		}
 		shell.Umask = new(int(mask))
 	}
-	if c := who(ctx); spec.User != nil && c.typed() {
+	if c := who(ctx); spec.User != nil && c.isLocalShell() {
 		if shell.Limits, err = people.LimitsOf(c.Peer.PID, c.Peer.UID); err != nil {
 			return work.Errorf(work.CodeConflict, "%s", err)
 		}
@@ -177,9 +177,9 @@ func (s *submitter) keepShell(ctx context.Context, spec *work.Spec, said *apityp
 	return err
 }
 
-// allowed refuses a task that names a secret that is not there, or a folder, image, volume
-// or network that it may not. All are looked at again when it starts, which may be later.
-func (s *submitter) allowed(spec *work.Spec) error {
+// checkReferences refuses a task that names a missing secret, or a directory, image, volume or network
+// that is not allowed. They are checked again when it starts.
+func (s *submitter) checkReferences(spec *work.Spec) error {
 	for _, x := range spec.Secrets {
 		if _, ref := work.SplitSecret(x); !s.cfg.Secrets.Has(spec.Tenant, ref) {
 			return work.Errorf(work.CodeInvalid, "tenant %s has no secret %q: gpupool secrets set %s", spec.Tenant, ref, ref)
@@ -206,5 +206,5 @@ func (s *submitter) allowed(spec *work.Spec) error {
 // may it get the caller's environment, which can hold keys.
 func (s *submitter) submitsAs(c caller, spec *work.Spec) bool {
 	sameUser := c.User == nil || spec.User != nil && c.User.UID == spec.User.UID
-	return sameUser && cmp.Or(c.Tenant, s.pays(c)) == spec.Tenant
+	return sameUser && cmp.Or(c.Tenant, s.defaultTenant(c)) == spec.Tenant
 }

@@ -41,7 +41,7 @@ func (s *taskAPI) listTasks(ctx context.Context, in *taskQuery) (*answer[apitype
 	var items []apitype.Task
 	s.read(func(v view) {
 		var found []*engine.Task
-		for t := range in.behind(v.Engine) {
+		for t := range in.afterCursor(v.Engine) {
 			if (c.owns(t.Spec.Tenant) || others && !t.State.Terminal()) && in.matches(t, wanted) {
 				found = append(found, t)
 			}
@@ -49,12 +49,12 @@ func (s *taskAPI) listTasks(ctx context.Context, in *taskQuery) (*answer[apitype
 				break
 			}
 		}
-		items = v.listed(found)
+		items = v.taskList(found)
 	})
 	page := pageOf(items, in.Limit, func(t apitype.Task) string { return strconv.FormatUint(t.ID, 10) })
 	if !in.Brief {
 		s.explainPage(page.Body.Items)
-		s.expectPage(page.Body.Items)
+		s.estimatePage(page.Body.Items)
 	}
 	nameWorker := s.workerNamer()
 	for i, t := range page.Body.Items {
@@ -67,8 +67,8 @@ func (s *taskAPI) listTasks(ctx context.Context, in *taskQuery) (*answer[apitype
 	return page, nil
 }
 
-// listed shows tasks with their queue positions, and with the reasons that cost no placement search.
-func (v view) listed(tasks []*engine.Task) []apitype.Task {
+// taskList shows tasks with their queue positions, and with the reasons that cost no placement search.
+func (v view) taskList(tasks []*engine.Task) []apitype.Task {
 	out := make([]apitype.Task, len(tasks))
 	positions := map[string]map[work.TaskID]int{}
 	for i, t := range tasks {
@@ -110,9 +110,9 @@ func redacted(t apitype.Task) apitype.Task {
 	return out
 }
 
-// behind yields the tasks behind the cursor, in the order of the query. A page does not cost more
+// afterCursor yields the tasks behind the cursor, in the order of the query. A page does not cost more
 // for the tasks before it.
-func (q *taskQuery) behind(e *engine.Engine) iter.Seq[*engine.Task] {
+func (q *taskQuery) afterCursor(e *engine.Engine) iter.Seq[*engine.Task] {
 	cursor := work.TaskID(max(q.first(), 1) - 1)
 	switch {
 	case q.Order != "desc" && len(q.ID) > 0:
@@ -166,9 +166,9 @@ func (s *taskAPI) explainPage(tasks []apitype.Task) {
 	}
 }
 
-// expectPage says when the eligible tasks of a page are expected to start: worked out
+// estimatePage says when the eligible tasks of a page are expected to start: worked out
 // once for each pool, whatever the number of tasks.
-func (s *taskAPI) expectPage(tasks []apitype.Task) {
+func (s *taskAPI) estimatePage(tasks []apitype.Task) {
 	starts := map[string]map[work.TaskID]engine.Start{}
 	for i := range tasks {
 		t := &tasks[i]
@@ -178,6 +178,6 @@ func (s *taskAPI) expectPage(tasks []apitype.Task) {
 		if _, done := starts[t.Pool]; !done {
 			s.host.Read(func(e *engine.Engine) { starts[t.Pool] = e.Starts(t.Pool) })
 		}
-		expect(t, starts[t.Pool][work.TaskID(t.ID)])
+		setExpectedStart(t, starts[t.Pool][work.TaskID(t.ID)])
 	}
 }

@@ -15,14 +15,14 @@ import (
 // taskAPI submits, shows and controls tasks.
 type taskAPI struct{ *submitter }
 
-func (s *taskAPI) taskRoutes() {
+func (s *taskAPI) routes() {
 	const tag = "tasks"
-	register(s.server, op{id: "submit-task", method: post, path: "/v1/tasks", says: "Submit a task", tag: tag, status: 201}, s.submitTask)
-	register(s.server, op{id: "list-tasks", method: get, path: "/v1/tasks", says: "List tasks by ID, including external leases", tag: tag}, s.listTasks)
-	register(s.server, op{id: "get-task", method: get, path: "/v1/tasks/{id}", says: "Show a task, optionally waiting for it to start or end", tag: tag}, s.getTask)
-	register(s.server, op{id: "cancel-task", method: del, path: "/v1/tasks/{id}", says: "Cancel a task: SIGTERM, then SIGKILL after the grace period", tag: tag}, s.cancelTask)
+	register(s.server, op{id: "submit-task", method: post, path: "/v1/tasks", summary: "Submit a task", tag: tag, status: 201}, s.submitTask)
+	register(s.server, op{id: "list-tasks", method: get, path: "/v1/tasks", summary: "List tasks by ID, including external leases", tag: tag}, s.listTasks)
+	register(s.server, op{id: "get-task", method: get, path: "/v1/tasks/{id}", summary: "Show a task, optionally waiting for it to start or end", tag: tag}, s.getTask)
+	register(s.server, op{id: "cancel-task", method: del, path: "/v1/tasks/{id}", summary: "Cancel a task: SIGTERM, then SIGKILL after the grace period", tag: tag}, s.cancelTask)
 	s.actionRoutes(tag)
-	register(s.server, op{id: "explain-task", method: get, path: "/v1/tasks/{id}/explain", says: "Explain why a task is queued, where it runs, or how it ended", tag: tag}, s.explainTask)
+	register(s.server, op{id: "explain-task", method: get, path: "/v1/tasks/{id}/explain", summary: "Explain why a task is queued, where it runs, or how it ended", tag: tag}, s.explainTask)
 }
 
 // KeyHeader makes a submission one that may be repeated.
@@ -42,7 +42,7 @@ func (s *taskAPI) submitTask(ctx context.Context, in *struct {
 	spec.Trace = in.trace()
 	s.addHostDefaults(&spec.Request)
 	out := &answer[apitype.Task]{}
-	id, err := s.submitSpec(ctx, spec, in.Key, in.Body.Shell, func(v view, t *engine.Task) { out.Body = v.submitted(t) })
+	id, err := s.submitSpec(ctx, spec, in.Key, in.Body.Shell, func(v view, t *engine.Task) { out.Body = v.submittedTask(t) })
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +52,7 @@ func (s *taskAPI) submitTask(ctx context.Context, in *struct {
 
 // showTask shows one task, with the reason why it waits.
 func (s *taskAPI) showTask(ctx context.Context, id work.TaskID) (*answer[apitype.Task], error) {
-	out, err := fromTask(ctx, s.server, id, view.whole)
+	out, err := fromTask(ctx, s.server, id, view.taskWithEstimate)
 	s.workerNamer()(&out)
 	return answerOf(out, err)
 }
@@ -63,8 +63,8 @@ func (s *taskAPI) getTask(ctx context.Context, in *struct {
 	Until string `query:"until" enum:"running,ended" default:"ended" doc:"Condition to wait for: that the task has started running, or has ended"`
 }) (*answer[apitype.Task], error) {
 	ended := in.Until != "running"
-	err := s.wait(ctx, work.TaskID(in.ID), in.WaitQuery, func(t *engine.Task) bool {
-		return t.State.Terminal() || !ended && begun(t)
+	err := s.longPoll(ctx, work.TaskID(in.ID), in.WaitQuery, func(t *engine.Task) bool {
+		return t.State.Terminal() || !ended && hasStarted(t)
 	})
 	if err != nil {
 		return nil, err
@@ -72,12 +72,12 @@ func (s *taskAPI) getTask(ctx context.Context, in *struct {
 	return s.showTask(ctx, work.TaskID(in.ID))
 }
 
-// begun reports whether a task has got past waiting and starting.
-func begun(t *engine.Task) bool { return t.State != work.Queued && t.State != work.Starting }
+// hasStarted reports whether a task is past being queued and starting.
+func hasStarted(t *engine.Task) bool { return t.State != work.Queued && t.State != work.Starting }
 
 func (s *taskAPI) explainTask(ctx context.Context, in *IDPath) (*answer[apitype.Explanation], error) {
 	var out apitype.Explanation
-	err := s.look(ctx, work.TaskID(in.ID), func(v view, t *engine.Task) error {
+	err := s.readTask(ctx, work.TaskID(in.ID), func(v view, t *engine.Task) error {
 		x, err := v.Explain(t.ID)
 		if err == nil {
 			out = v.explanation(x)

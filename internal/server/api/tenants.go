@@ -18,13 +18,13 @@ import (
 // tenantAPI manages tenants and their secrets.
 type tenantAPI struct{ *server }
 
-func (s *tenantAPI) tenantRoutes() {
+func (s *tenantAPI) routes() {
 	const tag = "tenants"
 	const one = "/v1/tenants/{name}"
-	register(s.server, op{id: "list-tenants", method: get, path: "/v1/tenants", says: "List tenants by name; a tenant sees itself", tag: tag}, s.listTenants)
-	register(s.server, op{id: "get-tenant", method: get, path: one, says: "Show a tenant", tag: tag}, s.getTenant)
-	register(s.server, op{id: "put-tenant", method: put, path: one, says: "Create or update a tenant; its tokens are kept", tag: tag}, s.putTenant)
-	register(s.server, op{id: "delete-tenant", method: del, path: one, says: "Remove a tenant that has no unfinished tasks", tag: tag, status: 204}, s.deleteTenant)
+	register(s.server, op{id: "list-tenants", method: get, path: "/v1/tenants", summary: "List tenants by name; a tenant sees itself", tag: tag}, s.listTenants)
+	register(s.server, op{id: "get-tenant", method: get, path: one, summary: "Show a tenant", tag: tag}, s.getTenant)
+	register(s.server, op{id: "put-tenant", method: put, path: one, summary: "Create or update a tenant; its tokens are kept", tag: tag}, s.putTenant)
+	register(s.server, op{id: "delete-tenant", method: del, path: one, summary: "Remove a tenant that has no unfinished tasks", tag: tag, status: 204}, s.deleteTenant)
 	s.secretRoutes()
 }
 
@@ -105,8 +105,8 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 	Name string `path:"name" maxLength:"128" pattern:"^[A-Za-z0-9][A-Za-z0-9._-]*$" patternDescription:"letters, digits and . _ -, beginning with a letter or digit"`
 	Body apitype.TenantSpec
 }) (*answer[apitype.Tenant], error) {
-	s.tenants.Lock()
-	defer s.tenants.Unlock()
+	s.tenantMu.Lock()
+	defer s.tenantMu.Unlock()
 	if !s.host.Known().Tenant(in.Name) { // what a removal that was cut short left is not for the next of that name
 		if err := s.cfg.Secrets.RemoveAll(in.Name); err != nil {
 			return nil, err
@@ -134,8 +134,8 @@ func (s *tenantAPI) putTenant(ctx context.Context, in *struct {
 }
 
 func (s *tenantAPI) deleteTenant(ctx context.Context, in *NamePath) (*struct{}, error) {
-	s.tenants.Lock()
-	defer s.tenants.Unlock()
+	s.tenantMu.Lock()
+	defer s.tenantMu.Unlock()
 	if _, err := s.host.Do(ctx, engine.RemoveTenant{Name: in.Name}); err != nil {
 		return nil, err
 	}

@@ -26,13 +26,13 @@ const maxTokens = 100
 const adminID = "admin"
 
 // NewAdminToken makes an admin token.
-func NewAdminToken() string { return AdminPrefix + chance(32) }
+func NewAdminToken() string { return AdminPrefix + randomHex(32) }
 
 // newSecret makes the text of a token.
-func newSecret(id string) string { return namedPrefix + id + "_" + chance(32) }
+func newSecret(id string) string { return namedPrefix + id + "_" + randomHex(32) }
 
-// chance is n bytes of it, in hexadecimal.
-func chance(n int) string {
+// randomHex returns n random bytes in hexadecimal.
+func randomHex(n int) string {
 	b := make([]byte, n)
 	_, _ = rand.Read(b) // it never fails: see its documentation
 	return hex.EncodeToString(b)
@@ -44,8 +44,8 @@ func HashToken(token string) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// idOf is the ID that a token says, or that it has without saying one.
-func idOf(token string) string {
+// tokenID is the ID that a token says, or that it has without saying one.
+func tokenID(token string) string {
 	if strings.HasPrefix(token, AdminPrefix) {
 		return adminID
 	}
@@ -66,13 +66,13 @@ type AdminFile interface {
 
 // errUnknownToken is what is said of every token that is not one, so that nothing is told
 // of which there are.
-var errUnknownToken = unknown("the token is not known: it may have been revoked; ask an admin for another")
+var errUnknownToken = unauthenticated("the token is not known: it may have been revoked; ask an admin for another")
 
-// ofHash finds whose a token is, by its ID and its hash.
-func (s *authenticator) ofHash(id, hash string) (caller, error) {
+// tokenCaller finds the caller by a token's ID and hash.
+func (s *authenticator) tokenCaller(id, hash string) (caller, error) {
 	c := caller{Identity: auth.Identity{Kind: auth.KindToken, ID: id}, token: hash}
 	if id == adminID {
-		if among(s.cfg.Admin.Hashes(s.now()), hash) {
+		if containsHash(s.cfg.Admin.Hashes(s.now()), hash) {
 			c.Role = asAdmin
 			return c, nil
 		}
@@ -81,21 +81,21 @@ func (s *authenticator) ofHash(id, hash string) (caller, error) {
 	t, _ := s.host.Known().Token(id)
 	now := work.TimeOf(s.now())
 	switch {
-	case among(t.Hashes(now), hash):
-	case t.Expired(now) && among([]string{t.Hash}, hash):
-		return caller{}, unknown("the token %s expired at %s: ask an admin for another (gpupool tokens rotate)", t.ID, t.Expires.Text())
-	case t.Old != "" && among([]string{t.Old}, hash):
-		return caller{}, unknown("the token %s was rotated, and this is its old value: use the new one", t.ID)
+	case containsHash(t.Hashes(now), hash):
+	case t.Expired(now) && containsHash([]string{t.Hash}, hash):
+		return caller{}, unauthenticated("the token %s expired at %s: ask an admin for another (gpupool tokens rotate)", t.ID, t.Expires.Text())
+	case t.Old != "" && containsHash([]string{t.Old}, hash):
+		return caller{}, unauthenticated("the token %s was rotated, and this is its old value: use the new one", t.ID)
 	default:
 		return caller{}, errUnknownToken
 	}
-	s.used.Store(id, now)
+	s.lastUsed.Store(id, now)
 	c.Role, c.readOnly, c.Tenant, c.Name, c.Expires = t.Role, t.ReadOnly, t.Tenant, t.Name, t.Expires.Std()
 	return c, nil
 }
 
-// among compares in a time that does not depend on what is equal.
-func among(known []string, hash string) bool {
+// containsHash compares in constant time.
+func containsHash(known []string, hash string) bool {
 	found := 0
 	for _, h := range known {
 		found |= subtle.ConstantTimeCompare([]byte(h), []byte(hash))

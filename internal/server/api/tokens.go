@@ -25,13 +25,13 @@ type tokenAPI struct {
 	authn *authenticator
 }
 
-func (s *tokenAPI) tokenRoutes() {
+func (s *tokenAPI) routes() {
 	const tag, one = "tokens", "/v1/tokens/{id}"
-	register(s.server, op{id: "list-tokens", method: get, path: "/v1/tokens", says: "List tokens by age", tag: tag}, s.listTokens)
-	register(s.server, op{id: "make-token", method: post, path: "/v1/tokens", says: "Create a token, which is returned only once", tag: tag, status: 201}, s.makeToken)
-	register(s.server, op{id: "rotate-token", method: post, path: one + "/rotate", says: "Rotate a token; the old value stays valid for an overlap period", tag: tag,
-		more: "The ID admin means the admin token in the server's data directory."}, s.rotateToken)
-	register(s.server, op{id: "revoke-token", method: del, path: one, says: "Revoke a token", tag: tag, status: 204}, s.revokeToken)
+	register(s.server, op{id: "list-tokens", method: get, path: "/v1/tokens", summary: "List tokens by age", tag: tag}, s.listTokens)
+	register(s.server, op{id: "make-token", method: post, path: "/v1/tokens", summary: "Create a token, which is returned only once", tag: tag, status: 201}, s.makeToken)
+	register(s.server, op{id: "rotate-token", method: post, path: one + "/rotate", summary: "Rotate a token; the old value stays valid for an overlap period", tag: tag,
+		description: "The ID admin means the admin token in the server's data directory."}, s.rotateToken)
+	register(s.server, op{id: "revoke-token", method: del, path: one, summary: "Revoke a token", tag: tag, status: 204}, s.revokeToken)
 }
 
 // TokenPath names a token.
@@ -45,7 +45,7 @@ func (s *tokenAPI) tokenOf(t work.Token) apitype.TokenInfo {
 	if len(t.Models)+t.RequestsPerMinute+t.TokensPerMinute > 0 {
 		out.Limits = &apitype.TokenLimits{Models: t.Models, RequestsPerMinute: t.RequestsPerMinute, TokensPerMinute: t.TokensPerMinute}
 	}
-	used, _ := s.authn.used.Load(t.ID)
+	used, _ := s.authn.lastUsed.Load(t.ID)
 	if at, ok := used.(work.Time); ok {
 		out.LastUsed = optional(at)
 	}
@@ -82,16 +82,16 @@ func (s *tokenAPI) issueToken(ctx context.Context, spec apitype.TokenSpec) (made
 	if err != nil {
 		return made, err
 	}
-	s.tenants.Lock()
-	defer s.tenants.Unlock()
-	t := work.Token{ID: chance(5), Name: spec.Name, Role: work.Role(spec.Role), Tenant: spec.Tenant, ReadOnly: spec.ReadOnly, Created: work.TimeOf(now), Expires: expires}
+	s.tenantMu.Lock()
+	defer s.tenantMu.Unlock()
+	t := work.Token{ID: randomHex(5), Name: spec.Name, Role: work.Role(spec.Role), Tenant: spec.Tenant, ReadOnly: spec.ReadOnly, Created: work.TimeOf(now), Expires: expires}
 	if l := spec.Limits; l != nil {
 		t.Models, t.RequestsPerMinute, t.TokensPerMinute = l.Models, l.RequestsPerMinute, l.TokensPerMinute
 	}
 	if t.Role == work.RoleInference && t.Tenant == "" {
 		t.Tenant = FirstTenant
 	}
-	if err := s.roomForToken(ctx, t.Tenant, work.TimeOf(now)); err != nil {
+	if err := s.checkTokenLimit(ctx, t.Tenant, work.TimeOf(now)); err != nil {
 		return made, err
 	}
 	return s.storeWithNewSecret(ctx, t)
@@ -107,8 +107,8 @@ func (s *tokenAPI) storeWithNewSecret(ctx context.Context, t work.Token) (apityp
 	return apitype.NewToken{TokenInfo: s.tokenOf(t), Token: secret}, nil
 }
 
-// roomForToken drops those of a tenant that expired long ago, and refuses one too many.
-func (s *tokenAPI) roomForToken(ctx context.Context, tenant string, now work.Time) error {
+// checkTokenLimit drops those of a tenant that expired long ago, and refuses one too many.
+func (s *tokenAPI) checkTokenLimit(ctx context.Context, tenant string, now work.Time) error {
 	var old []string
 	left := 0
 	s.host.Read(func(e *engine.Engine) {
@@ -145,8 +145,8 @@ func (s *tokenAPI) rotateToken(ctx context.Context, in *struct {
 	if in.ID == adminID {
 		return s.rotateAdmin(now, overlap)
 	}
-	s.tenants.Lock()
-	defer s.tenants.Unlock()
+	s.tenantMu.Lock()
+	defer s.tenantMu.Unlock()
 	var t work.Token
 	var known bool
 	s.host.Read(func(e *engine.Engine) { t, known = e.Token(in.ID) })
@@ -184,10 +184,10 @@ func (s *tokenAPI) revokeToken(ctx context.Context, in *TokenPath) (*struct{}, e
 	if in.ID == adminID {
 		return nil, work.Errorf(work.CodeConflict, "the admin token cannot be revoked, only rotated: gpupool tokens rotate admin --overlap 0s")
 	}
-	s.tenants.Lock()
-	defer s.tenants.Unlock()
+	s.tenantMu.Lock()
+	defer s.tenantMu.Unlock()
 	_, err := s.host.Do(ctx, engine.RemoveToken{ID: in.ID})
-	s.authn.used.Delete(in.ID)
+	s.authn.lastUsed.Delete(in.ID)
 	return nil, err
 }
 
@@ -223,8 +223,8 @@ func (s *tokenAPI) createTenantToken(ctx context.Context, in *NamePath) (*answer
 }
 
 func (s *tokenAPI) revokeTenantTokens(ctx context.Context, in *NamePath) (*struct{}, error) {
-	s.tenants.Lock()
-	defer s.tenants.Unlock()
+	s.tenantMu.Lock()
+	defer s.tenantMu.Unlock()
 	if !s.host.Known().Tenant(in.Name) {
 		return nil, unknownTenant(in.Name)
 	}
@@ -233,7 +233,7 @@ func (s *tokenAPI) revokeTenantTokens(ctx context.Context, in *NamePath) (*struc
 		for _, t := range e.Tokens() {
 			if t.Tenant == in.Name {
 				removals = append(removals, engine.RemoveToken{ID: t.ID})
-				s.authn.used.Delete(t.ID)
+				s.authn.lastUsed.Delete(t.ID)
 			}
 		}
 	})

@@ -32,8 +32,8 @@ func (v view) task(t *engine.Task) apitype.Task {
 		Started: optional(t.Started), Ended: optional(t.Ended), Epoch: t.Epoch, Failures: t.Failures, Preempted: t.Preempted, Exit: exit(t.Exit),
 		Retried: t.Retried, Drained: t.Drained, Faults: t.Faults, LastFault: v.fault(t.Fault, func(string) bool { return true }),
 	}
-	v.order(&out, t)
-	v.elastic(&out, t)
+	v.addSchedule(&out, t)
+	v.addElastic(&out, t)
 	if l := t.Lease(); l != nil {
 		out.Members, out.Enforcement = v.members(l), string(l.Enforcement())
 	}
@@ -125,7 +125,7 @@ func (v view) gpu(n int, c caller) apitype.GPU {
 		}
 	}
 	out.Capabilities, out.Replica = capabilities(v.Cluster(), n), h.Info.Sharing == gpu.SharingReplicas
-	v.health(&out, n, c)
+	v.addHealth(&out, n, c)
 	for _, held := range g.Held {
 		out.Holders = append(out.Holders, v.holding(held.Owner, held.Slice, c))
 	}
@@ -139,7 +139,7 @@ func (v view) holding(o work.Owner, s work.Slice, c caller) apitype.Holding {
 	t := v.Task(o.Task)
 	if t == nil || !c.owns(t.Spec.Tenant) {
 		out := apitype.Holding{Phase: phaseTaken, Slice: v.slice(o, s, "")}
-		if out.Slice.Use = nil; c.knows(t) {
+		if out.Slice.Use = nil; c.maySeeOwner(t) {
 			out.Tenant = t.Spec.Tenant
 		}
 		return out
@@ -180,8 +180,8 @@ func volumesOf(volumes []work.Volume) (out []apitype.Volume) {
 	return out
 }
 
-// reasoned is a task with the reason why it waits.
-func (v view) reasoned(t *engine.Task) apitype.Task {
+// taskWithReason shows a task with the reason why it is queued.
+func (v view) taskWithReason(t *engine.Task) apitype.Task {
 	out := v.task(t)
 	if t.State == work.Queued {
 		out.Reason = reason(v.Why(t))
@@ -190,10 +190,10 @@ func (v view) reasoned(t *engine.Task) apitype.Task {
 	return out
 }
 
-// submitted is the answer to a submission. For an array it says whether any of its tasks that were
+// submittedTask is the answer to a submission. For an array it says whether any of its tasks that were
 // placed at once is on a borrowed GPU.
-func (v view) submitted(first *engine.Task) apitype.Task {
-	out := v.reasoned(first)
+func (v view) submittedTask(first *engine.Task) apitype.Task {
+	out := v.taskWithReason(first)
 	for t := range v.TasksAfter(first.ID) {
 		if out.Borrowed != "" || t.Array != first.ID || t.Lease() == nil {
 			break
@@ -205,17 +205,17 @@ func (v view) submitted(first *engine.Task) apitype.Task {
 	return out
 }
 
-// whole is a task with the reason why it waits, and until when. That costs a look at the
-// whole pool, which a submission is not to wait for.
-func (v view) whole(t *engine.Task) apitype.Task {
-	out := v.reasoned(t)
+// taskWithEstimate adds the expected start. That costs a pass over the whole pool, so a submission
+// does not wait for it.
+func (v view) taskWithEstimate(t *engine.Task) apitype.Task {
+	out := v.taskWithReason(t)
 	if t.Eligible() {
-		expect(&out, v.Starts(t.Spec.Pool)[t.ID])
+		setExpectedStart(&out, v.Starts(t.Spec.Pool)[t.ID])
 	}
 	return out
 }
 
-// expect says when a task is expected to start.
-func expect(t *apitype.Task, at engine.Start) {
-	t.ExpectedStart, t.ExpectedStartLate = known(at.Likely), known(at.Late)
+// setExpectedStart sets when a task is expected to start.
+func setExpectedStart(t *apitype.Task, at engine.Start) {
+	t.ExpectedStart, t.ExpectedStartLate = knownTime(at.Likely), knownTime(at.Late)
 }
