@@ -1,6 +1,7 @@
 package bolt
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/gpupool/gpupool/internal/fsutil"
 	"github.com/gpupool/gpupool/internal/journal"
 )
 
@@ -26,9 +28,7 @@ type Options struct {
 // Open opens or makes the journal at path. Its folder must exist. An existing file is
 // checked first, and nothing in it is changed until the first Append or Snapshot.
 func Open(path string, o Options) (j *Journal, err error) {
-	if o.LockTimeout == 0 {
-		o.LockTimeout = 2 * time.Second
-	}
+	o.LockTimeout = cmp.Or(o.LockTimeout, 2*time.Second)
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if r := recover(); r != nil {
@@ -154,12 +154,7 @@ func (j *Journal) check(tx *bbolt.Tx) error {
 
 // syncDir makes the names in a folder durable, where the file system knows how.
 func syncDir(path string) error {
-	d, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer d.Close()
-	if err := d.Sync(); err != nil && !errors.Is(err, syscall.EINVAL) && !errors.Is(err, syscall.ENOTSUP) {
+	if err := fsutil.SyncDir(path); !errors.Is(err, syscall.EINVAL) && !errors.Is(err, syscall.ENOTSUP) {
 		return err
 	}
 	return nil

@@ -19,6 +19,7 @@ import (
 	"github.com/gpupool/gpupool/internal/journal"
 	"github.com/gpupool/gpupool/internal/journal/redis"
 	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 // wire stands between a journal and its store, and cuts connections when asked to.
@@ -292,6 +293,7 @@ func restore(t *testing.T, s *redistest.Server, backup string) {
 // A server that still has what the store lost puts it back; one that only knows that it
 // was there does not lead.
 func TestOlderData(t *testing.T) {
+	hosttest.Long(t)
 	t.Parallel()
 	s := redistest.Start(t)
 	seen := filepath.Join(t.TempDir(), "seen")
@@ -328,6 +330,7 @@ func TestOlderData(t *testing.T) {
 // A server that missed that the others went another way, from older data, follows them
 // if nothing that it knew as acknowledged is gone, and says so if it is.
 func TestAnotherWay(t *testing.T) {
+	hosttest.Long(t)
 	t.Parallel()
 	s := redistest.Start(t)
 	o := redis.Options{URL: s.URL(), Lease: 3 * time.Second}
@@ -350,6 +353,7 @@ func TestAnotherWay(t *testing.T) {
 
 // What is asked of replicas is waited for: without them nothing counts, and nobody leads.
 func TestReplicas(t *testing.T) {
+	hosttest.Long(t)
 	t.Parallel()
 	s := redistest.Start(t)
 	o := redis.Options{URL: s.URL(), MinReplicas: 1, Lease: 2 * time.Second}

@@ -56,9 +56,7 @@ func (j *Journal) write(ctx context.Context, s *redis.Script, keys []string, arg
 	if err != nil {
 		return err
 	}
-	_, err = j.run(ctx, t, func(ctx context.Context) ([]string, error) {
-		return j.durably(ctx, s, keys, append([]any{t.holder}, args...))
-	})
+	_, err = j.run(ctx, t, j.durably, s, keys, append([]any{t.holder}, args...)...)
 	return err
 }
 

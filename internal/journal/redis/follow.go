@@ -110,20 +110,13 @@ func (f *follower) step(ctx context.Context) error {
 			f.again = true
 			return nil
 		}
-		if err := f.tell(e); err != nil {
-			return err
+		if f.refused = f.record(e.seq, e.data); f.refused != nil {
+			return f.refused
 		}
+		f.at = e.place
+		f.j.saw(e.place, e.data, false)
 	}
 	return f.check(bound)
-}
-
-func (f *follower) tell(e entry) error {
-	if f.refused = f.record(e.seq, e.data); f.refused != nil {
-		return f.refused
-	}
-	f.at = e.place
-	f.j.saw(e.place, e.data, false)
-	return nil
 }
 
 // check notes what is acknowledged, and begins again when the store has gone another way.

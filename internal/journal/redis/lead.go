@@ -1,6 +1,7 @@
 package redis
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -111,11 +112,7 @@ func (j *Journal) try(ctx context.Context, url string) (time.Duration, error) {
 	asked := time.Now()
 	bound, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	node, err := j.node(bound)
-	if err != nil {
-		return 0, err
-	}
-	said, err := words(acquire.Eval(bound, node, []string{j.keys.meta, j.keys.lease}, j.server, j.o.Lease.Milliseconds(), url, j.o.Site, formatVersion))
+	said, err := j.eval(bound, acquire, []string{j.keys.meta, j.keys.lease}, j.server, j.o.Lease.Milliseconds(), url, j.o.Site, formatVersion)
 	if err != nil {
 		return 0, err
 	}
@@ -140,10 +137,7 @@ func (j *Journal) try(ctx context.Context, url string) (time.Duration, error) {
 		return 0, j.corrupt(fmt.Sprintf("its last record is %q, which is no number", said[2]))
 	}
 	t.at.chain = chain(said[3])
-	if err := j.begin(ctx, t); err != nil {
-		return 0, err
-	}
-	return 0, nil
+	return 0, j.begin(ctx, t)
 }
 
 // lost is closed when the term is over, which it may be already.
@@ -244,14 +238,7 @@ func (j *Journal) compare(ctx context.Context, at place) error {
 	}
 	return &journal.Error{Code: journal.ErrBehind, Msg: fmt.Sprintf("journal %s has lost what was acknowledged: this server knows of record %d, and %s. Continuing would lose tasks or run "+
 		"some twice, so this server does not become leader. Restore newer Redis data, or import the newest export; to continue "+
-		"with the remaining data, remove %s on every server (docs/operations.md says what is lost then)", j.name, mine.seq, what, j.seenFile())}
-}
-
-func (j *Journal) seenFile() string {
-	if j.o.Seen == "" {
-		return "nothing, but start anew"
-	}
-	return j.o.Seen
+		"with the remaining data, remove %s on every server (docs/operations.md says what is lost then)", j.name, mine.seq, what, cmp.Or(j.o.Seen, "nothing, but start anew"))}
 }
 
 // renewing keeps the lease of a term for as long as it can.
@@ -293,14 +280,10 @@ func (j *Journal) renewing(t *term) {
 }
 
 func (j *Journal) renew(ctx context.Context, t *term) ([]string, error) {
-	node, err := j.node(ctx)
-	if err != nil {
-		return nil, err
-	}
 	j.mu.Lock()
 	acked := j.acked.seq
 	j.mu.Unlock()
-	return words(renew.Eval(ctx, node, []string{j.keys.meta, j.keys.lease}, t.holder, t.text, j.o.Lease.Milliseconds(), number(acked)))
+	return j.eval(ctx, renew, []string{j.keys.meta, j.keys.lease}, t.holder, t.text, j.o.Lease.Milliseconds(), number(acked))
 }
 
 // Resign implements journal.Shared.
@@ -319,10 +302,7 @@ func (j *Journal) Resign(ctx context.Context) error {
 
 // letGo gives the lease back to the store.
 func (j *Journal) letGo(ctx context.Context, t *term) error {
-	node, err := j.node(ctx)
-	if err == nil {
-		_, err = words(resign.Eval(ctx, node, []string{j.keys.meta, j.keys.lease}, t.holder))
-	}
+	_, err := j.eval(ctx, resign, []string{j.keys.meta, j.keys.lease}, t.holder)
 	return j.translate("resign from", err)
 }
 
@@ -334,11 +314,7 @@ func (j *Journal) Adopt(ctx context.Context) (was string, err error) {
 	}
 	bound, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	node, err := j.node(bound)
-	if err != nil {
-		return "", j.translate("move", err)
-	}
-	said, err := words(adopt.Eval(bound, node, []string{j.keys.meta, j.keys.lease}, j.o.Site, formatVersion))
+	said, err := j.eval(bound, adopt, []string{j.keys.meta, j.keys.lease}, j.o.Site, formatVersion)
 	switch {
 	case err != nil:
 		return "", j.translate("move", err)

@@ -1,6 +1,7 @@
 package redis
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,17 +41,8 @@ func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error 
 	if err != nil {
 		return err
 	}
-	old := m.snapKey
-	if old == "" {
-		old = key
-	}
-	said, err := j.run(ctx, t, func(ctx context.Context) ([]string, error) {
-		node, err := j.node(ctx)
-		if err != nil {
-			return nil, err
-		}
-		return words(swap.Eval(ctx, node, []string{j.keys.meta, j.keys.facts, key, old}, t.holder, number(seq), parts, sum(state)))
-	})
+	old := cmp.Or(m.snapKey, key)
+	said, err := j.run(ctx, t, j.eval, swap, []string{j.keys.meta, j.keys.facts, key, old}, t.holder, number(seq), parts, sum(state))
 	switch {
 	case err != nil:
 		return err
@@ -67,13 +59,7 @@ func (j *Journal) storeParts(ctx context.Context, t *term, state []byte) (key st
 	t.snaps++
 	key = fmt.Sprintf("%s%s-%d", j.keys.snap, t.holder, t.snaps)
 	for part := range slices.Chunk(state, partBytes) {
-		_, err := j.run(ctx, t, func(ctx context.Context) ([]string, error) {
-			node, err := j.node(ctx)
-			if err != nil {
-				return nil, err
-			}
-			return words(stash.Eval(ctx, node, []string{j.keys.meta, key}, t.holder, parts, part, int(leftovers.Seconds())))
-		})
+		_, err := j.run(ctx, t, j.eval, stash, []string{j.keys.meta, key}, t.holder, parts, part, int(leftovers.Seconds()))
 		if err != nil {
 			j.drop(key)
 			return "", 0, err
@@ -110,13 +96,7 @@ func (j *Journal) Restore(ctx context.Context, seq uint64, state []byte) error {
 		return err
 	}
 	at := place{seq, chain("").next(state)}
-	said, err := j.run(ctx, t, func(ctx context.Context) ([]string, error) {
-		node, err := j.node(ctx)
-		if err != nil {
-			return nil, err
-		}
-		return words(plant.Eval(ctx, node, []string{j.keys.meta, key}, t.holder, number(seq), parts, sum(state), string(at.chain)))
-	})
+	said, err := j.run(ctx, t, j.eval, plant, []string{j.keys.meta, key}, t.holder, number(seq), parts, sum(state), string(at.chain))
 	if err == nil && said[0] == "sequence" {
 		err = &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("a copy can only be put into an empty journal, and %s has records up to %s", j.name, said[1])}
 	}
@@ -133,13 +113,7 @@ func (j *Journal) Whole(ctx context.Context, is bool) error {
 	if err != nil {
 		return err
 	}
-	_, err = j.run(ctx, t, func(ctx context.Context) ([]string, error) {
-		node, err := j.node(ctx)
-		if err != nil {
-			return nil, err
-		}
-		return words(whole.Eval(ctx, node, []string{j.keys.meta}, t.holder, map[bool]string{false: "half"}[is]))
-	})
+	_, err = j.run(ctx, t, j.eval, whole, []string{j.keys.meta}, t.holder, map[bool]string{false: "half"}[is])
 	return err
 }
 
@@ -320,16 +294,9 @@ func (j *Journal) entries(msgs []redis.XMessage) ([]entry, error) {
 func (j *Journal) saw(at place, data []byte, begin bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	switch {
-	case begin:
-		if c, known := j.seen.at(at.seq); !known || c != at.chain {
-			j.seen.reset(at)
-		}
-	case at.seq == j.seen.end().seq+1:
+	if !begin && at.seq == j.seen.end().seq+1 {
 		j.seen.push(at.chain, data)
-	default:
-		if c, known := j.seen.at(at.seq); !known || c != at.chain {
-			j.seen.reset(at)
-		}
+	} else if c, known := j.seen.at(at.seq); !known || c != at.chain {
+		j.seen.reset(at)
 	}
 }

@@ -1,6 +1,7 @@
 package redis
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -46,12 +47,7 @@ func Is(address string) bool {
 
 // Open connects to the store and looks at what is there; nothing is written before Lead.
 func Open(ctx context.Context, o Options) (*Journal, error) {
-	if o.Lease == 0 {
-		o.Lease = DefaultLease
-	}
-	if o.Log == nil {
-		o.Log = slog.New(slog.DiscardHandler)
-	}
+	o.Lease, o.Log = cmp.Or(o.Lease, DefaultLease), cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	quiet()
 	u, err := parse(o)
 	if err != nil {
@@ -60,11 +56,10 @@ func Open(ctx context.Context, o Options) (*Journal, error) {
 	server := make([]byte, 8)
 	rand.Read(server) // never fails
 	j := &Journal{o: o, client: newClient(u.client), name: u.shown, server: hex.EncodeToString(server), keys: keysOf(u.journal)}
-	if err := j.recall(); err != nil {
-		j.client.Close() //nolint:errcheck // the first fault is the one to tell
-		return nil, err
+	if err = j.recall(); err == nil {
+		err = j.hello(ctx)
 	}
-	if err := j.hello(ctx); err != nil {
+	if err != nil {
 		j.client.Close() //nolint:errcheck // the first fault is the one to tell
 		return nil, err
 	}
@@ -105,7 +100,7 @@ func (j *Journal) hello(ctx context.Context) error {
 			j.o.Log.Warn("waiting for the journal", "err", j.translate("open", err))
 			return nil
 		}
-		if !passes(err) || bound.Err() != nil {
+		if !passes(err) {
 			return j.translate("open", err)
 		}
 		select {

@@ -116,9 +116,7 @@ func (j *Journal) add(ctx context.Context, t *term, records [][]byte) error {
 		args = append(args, string(c), r)
 	}
 	args[4] = string(c)
-	said, err := j.run(ctx, t, func(ctx context.Context) ([]string, error) {
-		return j.durably(ctx, add, []string{j.keys.meta, j.keys.facts}, args)
-	})
+	said, err := j.run(ctx, t, j.durably, add, []string{j.keys.meta, j.keys.facts}, args...)
 	if err == nil && said[0] == "sequence" {
 		err = &journal.Error{Code: journal.ErrBehind, Msg: fmt.Sprintf("journal %s ends at record %s, and this server, the leader, has written up to %d: the store was restored to older data. "+
 			"Nothing more is written in this term", j.name, said[1], t.at.seq)}
@@ -140,14 +138,26 @@ func (j *Journal) add(ctx context.Context, t *term, records [][]byte) error {
 	return nil
 }
 
-// durably runs a script, and waits until what it wrote is where it was asked to be.
-func (j *Journal) durably(ctx context.Context, s *redis.Script, keys []string, args []any) ([]string, error) {
+// evaluator is eval or durably.
+type evaluator func(ctx context.Context, s *redis.Script, keys []string, args ...any) ([]string, error)
+
+// eval runs a script once.
+func (j *Journal) eval(ctx context.Context, s *redis.Script, keys []string, args ...any) ([]string, error) {
 	node, err := j.node(ctx)
 	if err != nil {
 		return nil, err
 	}
+	return words(s.Eval(ctx, node, keys, args...))
+}
+
+// durably runs a script, and waits until what it wrote is where it was asked to be.
+func (j *Journal) durably(ctx context.Context, s *redis.Script, keys []string, args ...any) ([]string, error) {
 	if j.o.MinReplicas == 0 && !j.o.Fsync {
-		return words(s.Eval(ctx, node, keys, args...))
+		return j.eval(ctx, s, keys, args...)
+	}
+	node, err := j.node(ctx)
+	if err != nil {
+		return nil, err
 	}
 	var done, waited *redis.Cmd
 	wait := replicaWait
@@ -195,8 +205,8 @@ func answers(c *redis.Cmd) (replicas int64, onDisk bool, err error) {
 	return 0, false, fmt.Errorf("waiting for replicas was answered %v", c.Val())
 }
 
-// run calls f until it is done, refused, or the term is over.
-func (j *Journal) run(ctx context.Context, t *term, f func(context.Context) ([]string, error)) ([]string, error) {
+// run repeats a script until it is done, refused, or the term is over.
+func (j *Journal) run(ctx context.Context, t *term, eval evaluator, s *redis.Script, keys []string, args ...any) ([]string, error) {
 	began := time.Now()
 	for pause := firstPause; ; pause = min(2*pause, maxPause) {
 		left := t.left()
@@ -208,7 +218,7 @@ func (j *Journal) run(ctx context.Context, t *term, f func(context.Context) ([]s
 			return nil, j.deposed("its lease ran out while the store did not answer", t.trouble())
 		}
 		bound, cancel := context.WithTimeout(ctx, min(left, callTimeout))
-		said, err := f(bound)
+		said, err := eval(bound, s, keys, args...)
 		cancel()
 		switch {
 		case err == nil && said[0] == "deposed":
@@ -244,12 +254,9 @@ const (
 
 // Close implements journal.Journal. It gives up the lead.
 func (j *Journal) Close() error {
-	j.mu.Lock()
-	if j.closed {
-		j.mu.Unlock()
-		return nil
+	if j.enter(context.Background()) != nil {
+		return nil //nolint:nilerr // It is closed already.
 	}
-	j.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	_ = j.Resign(ctx) // else the lease runs out by itself

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"strings"
+
+	"github.com/redis/go-redis/v9"
 )
 
 // Risks says in sentences how what was acknowledged could be lost by the way the store is
@@ -33,7 +35,7 @@ func (j *Journal) Risks(ctx context.Context) ([]string, error) {
 			if passes(err) {
 				return nil, j.translate("look at", err)
 			}
-			return j.risksByInfo(bound)
+			return risksByInfo(bound, node), nil
 		}
 		set[name] = got[name]
 	}
@@ -78,18 +80,14 @@ func evictionRisk(policy, maxmemory string) []string {
 }
 
 // risksByInfo is for those who may not see the settings.
-func (j *Journal) risksByInfo(ctx context.Context) ([]string, error) {
+func risksByInfo(ctx context.Context, node *redis.Client) []string {
 	out := []string{"this user may not read Redis's configuration (CONFIG GET), so check it yourself: appendonly yes, appendfsync always, maxmemory-policy noeviction"}
-	node, err := j.node(ctx)
-	if err != nil {
-		return nil, j.translate("look at", err)
-	}
 	info, err := node.Info(ctx, "persistence").Result()
 	if err == nil && infoField(info, "aof_enabled") == "0" {
 		out = append(out, "Redis writes its disk only now and then, if at all (aof_enabled:0): a crash of it loses acknowledged work. Set appendonly yes and appendfsync always")
 	}
 	info, _ = node.Info(ctx, "memory").Result() // INFO may be forbidden too.
-	return append(out, evictionRisk(infoField(info, "maxmemory_policy"), infoField(info, "maxmemory"))...), nil
+	return append(out, evictionRisk(infoField(info, "maxmemory_policy"), infoField(info, "maxmemory"))...)
 }
 
 func infoField(info, name string) string {

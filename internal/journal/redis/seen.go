@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 
+	"github.com/gpupool/gpupool/internal/fsutil"
 	"github.com/gpupool/gpupool/internal/journal"
 )
 
@@ -57,29 +57,8 @@ func (j *Journal) remember() {
 	if j.o.Seen == "" || now.seq <= was.seq {
 		return
 	}
-	if err := writeSeen(j.o.Seen, now); err != nil {
+	b, _ := json.Marshal(seenFile{now.seq, hex.EncodeToString([]byte(now.chain))}) // A number and a string always encode.
+	if err := fsutil.WriteFile(j.o.Seen, append(b, '\n'), 0o600); err != nil {
 		j.o.Log.Warn("cannot note how far the journal is: after a restart older data would not be noticed", "err", err)
 	}
-}
-
-func writeSeen(path string, p place) error {
-	b, err := json.Marshal(seenFile{p.seq, hex.EncodeToString([]byte(p.chain))})
-	if err != nil {
-		return err
-	}
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(f.Name()) //nolint:errcheck // renamed already when all went well
-	if _, err = f.Write(append(b, '\n')); err == nil {
-		err = f.Sync()
-	}
-	if e := f.Close(); err == nil {
-		err = e
-	}
-	if err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	return err
 }
