@@ -17,6 +17,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/api"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -217,6 +218,7 @@ func TestLogsCut(t *testing.T) {
 
 // TestLogsPaged: a person who reads the output of a task slowly gets all of it.
 func TestLogsPaged(t *testing.T) {
+	hosttest.Long(t)
 	inVirtualTime(t, func(t *testing.T, w *world, c *client.Client, task uint64) {
 		w.print(apitype.Task{ID: task, Epoch: 1}, strings.Repeat("0123456789abcde\n", 16<<10))
 		r, err := c.Logs(t.Context(), task, client.LogQuery{})

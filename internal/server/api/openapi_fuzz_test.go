@@ -494,6 +494,7 @@ func escaped(s string) string {
 
 // TestOpenAPIFuzz is the short form of the fuzz.
 func TestOpenAPIFuzz(t *testing.T) {
+	hosttest.Long(t)
 	w := newFuzzWorld(t)
 	calls := 100 // of each of the 100 checks, or 20 with -short
 	// It is worth something only if it gets far. An unlucky round is followed by another.

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 func TestCommand(t *testing.T) {
@@ -42,6 +44,7 @@ func TestCommandFails(t *testing.T) {
 // TestCommandTooLong ends a command and its child: the pipe that both hold comes to
 // its end.
 func TestCommandTooLong(t *testing.T) {
+	hosttest.Long(t)
 	fifo := filepath.Join(t.TempDir(), "alive")
 	h := Hook{Command: []string{"sh", "-c", `mkfifo "$1"; sleep 600 > "$1" & exec sleep 600 > "$1"`, "sh", fifo}, Within: 15 * time.Second}
 	ended := make(chan error, 1)

@@ -17,6 +17,7 @@ import (
 // TestActions submits a task in the page and does everything to it that can be done,
 // on a desk and on a phone.
 func TestActions(t *testing.T) {
+	hosttest.Long(t)
 	chromium(t)
 	p := serve(t, "1x2xH100-80GB", "elastic:\n  scan_every: 1s\n")
 	p.tenant("llm", apitype.TenantSpec{})
@@ -77,6 +78,7 @@ func TestActions(t *testing.T) {
 
 // TestFilters wants filters in the address, and the address to bring them back.
 func TestFilters(t *testing.T) {
+	hosttest.Long(t)
 	chromium(t)
 	p := serve(t, "2x8xH100-80GB,1x4xH100-80GB", settings)
 	p.town()
@@ -109,6 +111,7 @@ func TestFilters(t *testing.T) {
 
 // TestKeyboard gets everywhere without a mouse.
 func TestKeyboard(t *testing.T) {
+	hosttest.Long(t)
 	chromium(t)
 	p := serve(t, "2x8xH100-80GB,1x4xH100-80GB", settings)
 	running, _, _ := p.town()
