@@ -70,7 +70,7 @@ func (s *Server) begin(ctx context.Context, h *loop.Host) error {
 		s.o.Log.Error("the tenants of the configuration file were not applied; send SIGHUP to try again", "err", err)
 	}
 	go s.modelsOf(h).Run(ctx)
-	go endhook.Run(ctx, h, s.access.Webhooks)
+	go endhook.Run(ctx, h, endhook.Policy(s.o.Config.Tasks.Webhooks))
 	if s.site.Adopts != nil {
 		go s.site.Adopts.Intake(ctx, line{h, s.o.Config})
 	}
@@ -134,38 +134,61 @@ func firstHosts(ctx context.Context, h *loop.Host) {
 	})
 }
 
+// attempt is a directory of one member of a task, named TASK.EPOCH.MEMBER.
+type attempt struct {
+	path  string
+	task  work.TaskID
+	epoch uint32
+}
+
+// unknownAttempts lists the attempts in a directory that are newer than the journal. The directory need not exist.
+func unknownAttempts(h *loop.Host, dir string) (unknown []attempt, err error) {
+	entries, err := os.ReadDir(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	h.Read(func(e *engine.Engine) {
+		for _, entry := range entries {
+			a := attempt{path: filepath.Join(dir, entry.Name())}
+			if _, err := fmt.Sscanf(entry.Name(), "%d.%d.", &a.task, &a.epoch); err != nil {
+				continue
+			}
+			if t := e.Task(a.task); a.task > e.LastTask() || t != nil && t.Epoch < a.epoch {
+				unknown = append(unknown, a)
+			}
+		}
+	})
+	return unknown, err
+}
+
+// discardUnknownOutput removes the recorded output of attempts that are newer than the journal, as after
+// a backup was restored. Their IDs will be used again, perhaps for another tenant's tasks.
+func discardUnknownOutput(h *loop.Host, dir string) error {
+	unknown, err := unknownAttempts(h, dir)
+	for _, a := range unknown {
+		err = errors.Join(err, os.RemoveAll(a.path))
+	}
+	if err != nil {
+		return fmt.Errorf("cannot remove the output of tasks that the journal does not know: %w", err)
+	}
+	return nil
+}
+
 // notOlder refuses a state that is older than what ran on this machine: it would give
 // numbers and epochs of tasks again that were used already, and so take what ran then for
 // what is to run now. Facts are durable before anything starts, so only a journal that was
 // put back can be behind.
 func notOlder(h *loop.Host, runFolder string) error {
-	entries, err := os.ReadDir(runFolder)
-	if errors.Is(err, fs.ErrNotExist) { // nothing ran here yet, or it runs in a cluster
-		return nil
-	}
+	unknown, err := unknownAttempts(h, runFolder)
 	if err != nil {
 		return fmt.Errorf("cannot read the task state directory: %w", err)
 	}
-	newest := map[work.TaskID]uint32{}
-	for _, e := range entries {
-		var task uint64
-		var epoch uint32
-		var member int
-		if n, err := fmt.Sscanf(e.Name(), "%d.%d.%d", &task, &epoch, &member); n == 3 && err == nil {
-			newest[work.TaskID(task)] = max(newest[work.TaskID(task)], epoch)
-		}
+	if len(unknown) == 0 {
+		return nil
 	}
-	h.Read(func(e *engine.Engine) {
-		for id, epoch := range newest { // order: any one is enough to refuse
-			t := e.Task(id)
-			if id > e.LastTask() || t != nil && t.Epoch < epoch {
-				err = fmt.Errorf("the journal is older than what ran here: it does not know that task %d was started for the %d. time. If it was put back to older data on purpose, "+
-					"end what still runs and move %s away (docs/operations.md); else find the newer journal", id, epoch, filepath.Clean(runFolder))
-				return
-			}
-		}
-	})
-	return err
+	a := unknown[len(unknown)-1]
+	return fmt.Errorf("the journal is older than what ran here: it does not know that task %d was started for the %d. time. If it was put back to older data on purpose, "+
+		"end what still runs and move %s away (docs/operations.md); else find the newer journal", a.task, a.epoch, filepath.Clean(runFolder))
 }
 
 // leases counts who holds something.

@@ -96,7 +96,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 	if s.access, err = access.Open(c, s.o.Log); err != nil {
 		return err
 	}
-	if err := s.access.MayServe(s.listener.Addr(), c.Server.Insecure); err != nil {
+	if err := s.access.MayServe(s.listener.Addr()); err != nil {
 		return err
 	}
 	if s.scrapes, err = datadir.Token(filepath.Join(c.Server.Data, datadir.MetricsToken), "metrics", api.NewMetricsToken); err != nil {
@@ -224,7 +224,7 @@ func (s *Server) Serve(ctx context.Context, j journal.Journal, at Site) error {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if err := s.access.Share(c, j); err != nil {
+	if err := s.access.Share(j); err != nil {
 		return err
 	}
 	go s.facts.Run(ctx)
@@ -233,10 +233,9 @@ func (s *Server) Serve(ctx context.Context, j journal.Journal, at Site) error {
 	if !is {
 		return s.alone(ctx)
 	}
-	fetch := func(ctx context.Context) error { return s.access.TakeOver(ctx, c) }
 	m := cluster.New(cluster.Config{
 		Journal: shared, URL: cmp.Or(c.Journal.Advertise, s.where().URL), CA: c.Server.TLS.Cert, Lease: time.Duration(c.Journal.Lease), Log: s.o.Log,
-		Open: s.state, Fetch: fetch, Take: s.take, Begin: s.lead, Handler: s.handler, Role: s.metrics.Role, OneLead: at.OneLead,
+		Open: s.state, Fetch: s.access.TakeOver, Take: s.take, Begin: s.lead, Handler: s.handler, Role: s.metrics.Role, OneLead: at.OneLead,
 	})
 	return s.answer(ctx, s.access.ByToken(m), m.URL, m.Alive, m.Run)
 }

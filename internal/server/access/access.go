@@ -26,30 +26,19 @@ import (
 	"github.com/gpupool/gpupool/internal/server/endhook"
 )
 
-// Access is who may come in, and what is kept of it.
+// Access holds what authenticates callers, and the audit log.
 type Access struct {
-	admin *adminFile
-	oidc  *auth.OIDC // nil: none
-	certs auth.Certificates
-	tls   *auth.TLS  // nil: none
-	cert  string     // its file
-	audit *audit.Log // nil: none
+	Shells *Shells
 
+	config  config.Config
+	log     *slog.Logger
+	admin   *adminFile
+	oidc    *auth.OIDC // nil: none
+	tls     *auth.TLS  // nil: none
+	audit   *audit.Log // nil: none
 	crowd   *crowd
 	people  auth.People
-	Shells  *Shells
 	secrets secrets.Store
-	limits  api.Limits
-	dirs    []string
-
-	Webhooks     endhook.Policy // where tasks' webhooks may go
-	privateQueue bool
-	defaultImage bool
-
-	uploadMiB int64 // largest folder that may be sent
-	log       *slog.Logger
-
-	newTenants float64 // GPUs that they may hold
 }
 
 // tlsLook is the least time between two looks whether the certificate's files have changed.
@@ -57,16 +46,8 @@ const tlsLook = time.Second
 
 // Open reads everything that must be there before anyone is let in.
 func Open(c config.Config, log *slog.Logger) (*Access, error) {
-	a := &Access{
-		crowd:   newCrowd(),
-		secrets: Secrets(c), dirs: c.Tasks.Dirs, uploadMiB: int64(c.Tasks.Upload), log: log,
-		limits: api.Limits{Calls: c.Limits.Calls, Burst: c.Limits.Burst, AtOnce: c.Limits.AtOnce, Failed: c.Limits.Failed},
-		cert:   c.Server.TLS.Cert,
-		people: auth.People{Admins: c.Auth.Users.Admins, ByGroup: c.Auth.Users.Tenant == "group", Own: uint32(os.Geteuid())}, newTenants: c.Auth.Users.LimitGPUs,
-		certs: auth.Certificates{TenantFrom: c.Auth.Certificates.Tenant, Groups: auth.Groups{Admins: c.Auth.Certificates.Admins, Operators: c.Auth.Certificates.Operators, Viewers: c.Auth.Certificates.Viewers}},
-	}
-	a.Webhooks, a.privateQueue = endhook.Policy(c.Tasks.Webhooks), c.Queue.Private
-	a.defaultImage = c.Kubernetes.Serve && !c.Kubernetes.SharedHome || !c.Kubernetes.Serve && c.Podman.Image != ""
+	a := &Access{config: c, log: log, crowd: newCrowd(), secrets: Secrets(c)}
+	a.people = auth.People{Admins: c.Auth.Users.Admins, ByGroup: c.Auth.Users.Tenant == "group", Own: uint32(os.Geteuid())}
 	a.Shells = newShells(a.secrets, log)
 	var err error
 	if a.admin, err = openAdminFile(filepath.Join(c.Server.Data, datadir.AdminToken)); err != nil {
@@ -98,14 +79,17 @@ func Secrets(c config.Config) secrets.Store {
 
 // Into wires it into the API.
 func (a *Access) Into(c api.Config) api.Config {
-	c.Admin, c.Limits, c.Audit, c.Secrets, c.Dirs = a.admin, a.limits, a.audit, a.secrets, a.dirs
-	c.UploadMiB, c.PrivateQueue, c.DefaultImage, c.CheckWebhook = a.uploadMiB, a.privateQueue, a.defaultImage, a.Webhooks.Check
-	c.AsUsers, c.NewTenants = a.people.Own == 0, a.newTenants
+	set := a.config
+	c.Admin, c.Audit, c.Secrets = a.admin, a.audit, a.secrets
+	c.Limits = api.Limits{Calls: set.Limits.Calls, Burst: set.Limits.Burst, AtOnce: set.Limits.AtOnce, Failed: set.Limits.Failed}
+	c.Dirs, c.UploadMiB, c.CheckWebhook = set.Tasks.Dirs, int64(set.Tasks.Upload), endhook.Policy(set.Tasks.Webhooks).Check
+	c.PrivateQueue, c.AsUsers, c.NewTenants = set.Queue.Private, a.people.Own == 0, set.Auth.Users.LimitGPUs
+	c.DefaultImage = set.Kubernetes.Serve && !set.Kubernetes.SharedHome || !set.Kubernetes.Serve && set.Podman.Image != ""
 	if a.oidc != nil {
 		c.OIDC = a.oidc
 	}
-	if a.tls != nil {
-		c.Certificate = a.certs.Identify
+	if x := set.Auth.Certificates; a.tls != nil {
+		c.Certificate = auth.Certificates{TenantFrom: x.Tenant, Groups: auth.Groups{Admins: x.Admins, Operators: x.Operators, Viewers: x.Viewers}}.Identify
 	}
 	return c
 }
@@ -126,12 +110,12 @@ func (a *Access) Close() {
 
 // MayServe refuses an address that other machines reach when what crosses the network
 // would be readable, unless that is said to be wanted.
-func (a *Access) MayServe(addr net.Addr, insecure bool) error {
+func (a *Access) MayServe(addr net.Addr) error {
 	tcp, is := addr.(*net.TCPAddr)
 	switch {
 	case !is || tcp.IP.IsLoopback() || a.tls != nil:
 		return nil
-	case !insecure:
+	case !a.config.Server.Insecure:
 		return fmt.Errorf("%s is reachable from other machines, and without TLS tokens would be sent in clear text: set server.tls.cert and "+
 			"server.tls.key, listen on 127.0.0.1 behind a proxy that terminates TLS, or pass --insecure (server.insecure) on a "+
 			"trusted network", addr)
@@ -146,7 +130,7 @@ func (a *Access) Where(addr net.Addr) datadir.Server {
 	if a.tls != nil {
 		info.URL = "https://" + strings.TrimPrefix(info.URL, "http://")
 		info.Name = a.tls.Name()
-		if abs, err := filepath.Abs(a.cert); err == nil {
+		if abs, err := filepath.Abs(a.config.Server.TLS.Cert); err == nil {
 			info.CA = abs // whoever can read the folder trusts what it serves
 		}
 	}

@@ -76,16 +76,16 @@ func (s sealedFiles) File(ctx context.Context, name string) ([]byte, error) {
 }
 
 // Share makes this server keep secrets, environments and sessions beside a shared journal.
-func (a *Access) Share(c config.Config, j journal.Journal) (err error) {
-	if a.secrets, err = SharedSecrets(c, j); a.secrets.Mirror == nil {
+func (a *Access) Share(j journal.Journal) (err error) {
+	if a.secrets, err = SharedSecrets(a.config, j); a.secrets.Mirror == nil {
 		return err
 	}
-	if c.Journal.EncryptionKey == "" {
+	if a.config.Journal.EncryptionKey == "" {
 		a.log.Info("secrets and task environments are stored unencrypted in Redis: set journal.encryption_key_file to encrypt them")
 	}
 	a.Shells.store = a.secrets
 	a.admin.changed = func(hash string) {
-		if err := a.publishAdmin(context.Background(), c, hash); err != nil {
+		if err := a.publishAdmin(context.Background(), hash); err != nil {
 			a.log.Debug("the admin token's hash was not shared", "err", err) // A follower may not.
 		}
 	}
@@ -101,8 +101,8 @@ const sharedAdminFile = "admin-token"
 // sessions that came of it.
 const adoptedAdminLasts = 12 * time.Hour
 
-func (a *Access) publishAdmin(ctx context.Context, c config.Config, hash string) error {
-	id, err := datadir.Installation(c.Server.Data)
+func (a *Access) publishAdmin(ctx context.Context, hash string) error {
+	id, err := datadir.Installation(a.config.Server.Data)
 	if err != nil {
 		return err
 	}
@@ -111,7 +111,7 @@ func (a *Access) publishAdmin(ctx context.Context, c config.Config, hash string)
 }
 
 // TakeOver fetches what earlier leaders have shared, and shares what only this server has.
-func (a *Access) TakeOver(ctx context.Context, c config.Config) error {
+func (a *Access) TakeOver(ctx context.Context) error {
 	if a.secrets.Mirror == nil {
 		return nil
 	}
@@ -126,10 +126,10 @@ func (a *Access) TakeOver(ctx context.Context, c config.Config) error {
 		return err
 	}
 	var last sharedAdmin
-	if id, err := datadir.Installation(c.Server.Data); err == nil && json.Unmarshal(b, &last) == nil && last.Installation != id {
+	if id, err := datadir.Installation(a.config.Server.Data); err == nil && json.Unmarshal(b, &last) == nil && last.Installation != id {
 		if err := a.admin.alsoAccept(oldAdmin{last.Hash, time.Now().Add(adoptedAdminLasts)}); err != nil {
 			return err
 		}
 	}
-	return a.publishAdmin(ctx, c, a.admin.Hashes(time.Now())[0])
+	return a.publishAdmin(ctx, a.admin.Hashes(time.Now())[0])
 }

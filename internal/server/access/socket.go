@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"net"
 	"net/http"
 	"os"
@@ -15,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/auth"
+	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
 // ErrTaken is why a server does not listen where another does.
@@ -26,28 +26,11 @@ func ListenHere(ctx context.Context, path string) (net.Listener, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil { //nolint:gosec // others pass through it; a data folder is there, and closed
 		return nil, fmt.Errorf("cannot create the socket's directory: %w", err)
 	}
-	at, done, err := client.SocketAt(path)
-	if err != nil {
-		return nil, err
-	}
-	defer done()
-	if c, err := new(net.Dialer).DialContext(ctx, "unix", at); err == nil {
+	if c, err := client.BySocket(path)(ctx, "unix", ""); err == nil {
 		c.Close() //nolint:errcheck // nothing was said
 		return nil, fmt.Errorf("%w at %s", ErrTaken, path)
 	}
-	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) { // left by one that was killed
-		return nil, err
-	}
-	l, err := new(net.ListenConfig).Listen(ctx, "unix", at)
-	if err != nil {
-		return nil, err
-	}
-	l.(*net.UnixListener).SetUnlinkOnClose(false) // the next server takes it away; by then it may be that one's
-	if err := os.Chmod(path, 0o666); err != nil { //nolint:gosec // everyone may ask
-		l.Close() //nolint:errcheck // the first fault is the one to tell
-		return nil, err
-	}
-	return l, nil
+	return datadir.Listen(ctx, path, 0o666)
 }
 
 // Know tells the calls of a connection who is there, where the kernel knows it. That is found out

@@ -308,13 +308,7 @@ func (s State) AddTo(snapshot []byte) ([]byte, error) {
 // Restore goes on with the books in the snapshot that an engine was restored from. One without
 // books begins them.
 func Restore(e *engine.Engine, snapshot []byte) (b *Books, err error) {
-	var s struct {
-		Books State `json:"books"`
-		Lines []struct {
-			Debts  []*Debt `json:"debts"`
-			Shadow *Tally  `json:"shadow"`
-		} `json:"lines"` // where the version of 2026-12 kept them
-	}
+	var s format1
 	if err := json.Unmarshal(snapshot, &s); err != nil {
 		return nil, fmt.Errorf("cannot read the accounting data in the snapshot: %w", err)
 	}
@@ -323,22 +317,15 @@ func Restore(e *engine.Engine, snapshot []byte) (b *Books, err error) {
 			b, err = nil, fmt.Errorf("the accounting data in the snapshot is inconsistent with it: %v", r)
 		}
 	}()
+	s.moveIntoBooks(e)
 	b = Follow(e)
 	b.restless = true
-	older := false // it says nothing of single tasks' shadows
 	for i, v := range e.Pools()[:len(s.Books.Pools)] {
-		x := s.Books.Pools[i]
-		if older = x.Shadow == nil; older {
-			x.Debts, x.Shadow = s.Lines[i].Debts, s.Lines[i].Shadow
-		}
-		b.pools[v.Name].restore(x)
+		b.pools[v.Name].restore(s.Books.Pools[i])
 	}
 	for _, o := range s.Books.Open {
 		x := b.tasks[o.Task]
-		x.since, x.called = o.Since, o.Called
-		if !older { // with other hosts it may come to something else by now
-			x.shade = o.Shade
-		}
+		x.since, x.called, x.shade = o.Since, o.Called, o.Shade
 	}
 	for id, x := range b.tasks { // order: sums, and what is pending is sorted
 		if x.shade.Milli > 0 {

@@ -1,9 +1,6 @@
 package accounting
 
 import (
-	"encoding/json"
-	"fmt"
-
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -27,20 +24,11 @@ type format1 struct {
 	} `json:"leases"`
 }
 
-// Migrate returns a snapshot's statistics in the current layout, for Restore. The engine has been
-// restored from the same snapshot.
-func Migrate(e *engine.Engine, snapshot []byte) ([]byte, error) {
-	var old format1
-	if err := json.Unmarshal(snapshot, &old); err != nil {
-		return nil, fmt.Errorf("cannot read the accounting data in the snapshot: %w", err)
-	}
-	if len(old.Lines) > 0 && old.Lines[0].Shadow != nil {
-		old.moveIntoBooks(e)
-	}
-	return json.Marshal(map[string]State{"books": old.Books})
-}
-
+// moveIntoBooks migrates a snapshot of format 1, and leaves a later one as it is.
 func (old *format1) moveIntoBooks(e *engine.Engine) {
+	if len(old.Lines) == 0 || old.Lines[0].Shadow == nil {
+		return
+	}
 	for i := range min(len(old.Books.Pools), len(old.Lines)) {
 		p, line := &old.Books.Pools[i], old.Lines[i]
 		p.Debts, p.Shadow, p.Guard = line.Debts, line.Shadow, line.Guard

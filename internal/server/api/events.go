@@ -17,7 +17,6 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/events"
 	"github.com/gpupool/gpupool/internal/server/loop"
-	"github.com/gpupool/gpupool/internal/server/rollout"
 )
 
 // kindGap is the kind of an event that stands for those that are no longer kept.
@@ -137,9 +136,7 @@ func (t *eventStream) add(ev loop.Event) {
 	if t.task > 0 && ev.Task != t.task || !t.c.seesAll() && (ev.Task == 0 || !t.c.owns(ev.Tenant)) {
 		return
 	}
-	out := events.Of(ev.Seq, ev.At, redactFact(ev.Fact, t.c), ev.Tenant)
-	out.Text = cmp.Or(out.Text, rollout.Describe(ev.Fact))
-	t.write(out)
+	t.write(events.Of(ev.Seq, ev.At, redactFact(ev.Fact, t.c), ev.Tenant))
 }
 
 // gap tells that facts before oldest are missing.

@@ -11,6 +11,7 @@ package audit
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -62,15 +63,7 @@ type Log struct {
 
 // Open opens the log in a folder, which is made if need be.
 func Open(dir string, o Options) (*Log, error) {
-	if o.MaxMiB == 0 {
-		o.MaxMiB = 64
-	}
-	if o.Files == 0 {
-		o.Files = 30
-	}
-	if o.Log == nil {
-		o.Log = slog.New(slog.DiscardHandler)
-	}
+	o.MaxMiB, o.Files, o.Log = cmp.Or(o.MaxMiB, 64), cmp.Or(o.Files, 30), cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("cannot create the audit log's directory: %w", err)
 	}

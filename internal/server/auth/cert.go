@@ -15,14 +15,11 @@ type Certificates struct {
 	Groups     Groups
 }
 
-// CertificateFields are what can name a tenant.
-func CertificateFields() []string { return []string{"cn", "ou", "san"} }
-
 // Identify finds out whose a certificate is that was verified.
 func (c Certificates) Identify(cert *x509.Certificate) (Identity, error) {
 	fields := map[string][]string{"cn": {cert.Subject.CommonName}, "ou": cert.Subject.OrganizationalUnit, "san": slices.Concat(cert.DNSNames, cert.EmailAddresses, uris(cert))}
 	var in []string
-	for _, f := range CertificateFields() {
+	for _, f := range []string{"cn", "ou", "san"} {
 		for _, v := range fields[f] {
 			if v != "" {
 				in = append(in, f+"="+v)

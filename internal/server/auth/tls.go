@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"strings"
+	"slices"
 	"sync"
 	"time"
 )
@@ -27,14 +27,14 @@ type TLS struct {
 
 	mu     sync.Mutex
 	config *tls.Config
-	stamp  string // of the files as they were read last
+	files  []os.FileInfo // as they were read last
 	looked time.Time
 }
 
 // NewTLS loads the files for the first time, when they must be good.
 func NewTLS(o TLSOptions) (*TLS, error) {
 	t := &TLS{o: o}
-	t.stamp = t.look()
+	t.files = t.stat()
 	config, err := t.load()
 	if err != nil {
 		return nil, err
@@ -68,8 +68,8 @@ func (t *TLS) current() *tls.Config {
 	defer t.mu.Unlock()
 	if now := time.Now(); now.Sub(t.looked) >= t.o.Every {
 		t.looked = now
-		if stamp := t.look(); stamp != t.stamp {
-			t.stamp = stamp
+		if files := t.stat(); !slices.EqualFunc(files, t.files, unchanged) {
+			t.files = files
 			config, err := t.load()
 			if err != nil {
 				t.o.Log.Warn("the certificate files changed but are invalid: still serving the previous certificate", "err", err)
@@ -82,22 +82,18 @@ func (t *TLS) current() *tls.Config {
 	return t.config
 }
 
-// look says what the files are like; links are followed, as those of a secret in
-// Kubernetes change by them.
-func (t *TLS) look() string {
-	var stamp strings.Builder
-	for _, f := range []string{t.o.Cert, t.o.Key, t.o.ClientCA} {
-		if f == "" {
-			continue
+// stat returns those of the files that exist. It follows links, by which a Kubernetes Secret changes.
+func (t *TLS) stat() (files []os.FileInfo) {
+	for _, name := range []string{t.o.Cert, t.o.Key, t.o.ClientCA} {
+		if info, err := os.Stat(name); err == nil {
+			files = append(files, info)
 		}
-		info, err := os.Stat(f)
-		if err != nil {
-			stamp.WriteString("|" + err.Error())
-			continue
-		}
-		fmt.Fprintf(&stamp, "|%d %d %v", info.ModTime().UnixNano(), info.Size(), inode(info))
 	}
-	return stamp.String()
+	return files
+}
+
+func unchanged(a, b os.FileInfo) bool {
+	return os.SameFile(a, b) && a.ModTime().Equal(b.ModTime()) && a.Size() == b.Size()
 }
 
 func (t *TLS) load() (*tls.Config, error) {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/fsutil"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
@@ -70,7 +71,7 @@ func (s *Staged) Install(more []string, last func(kept string) error) (kept stri
 		return "", err
 	}
 	marker := filepath.Join(s.data, unfinishedName)
-	if err := errors.Join(s.giveToOwner(), datadir.Write(marker, nil), syncDir(s.data)); err != nil {
+	if err := errors.Join(s.giveToOwner(), datadir.Write(marker, nil)); err != nil {
 		return kept, err
 	}
 	for _, name := range append(archived(), more...) {
@@ -81,7 +82,7 @@ func (s *Staged) Install(more []string, last func(kept string) error) (kept stri
 			return kept, err
 		}
 	}
-	if err := errors.Join(last(kept), syncDir(s.data)); err != nil {
+	if err := errors.Join(last(kept), fsutil.SyncDir(s.data)); err != nil {
 		return kept, err
 	}
 	return kept, os.Remove(marker)
@@ -126,12 +127,4 @@ func (s *Staged) giveToOwner() error {
 	return fs.WalkDir(root.FS(), ".", func(name string, _ fs.DirEntry, err error) error {
 		return errors.Join(err, root.Lchown(name, int(owner.Uid), int(owner.Gid)))
 	})
-}
-
-func syncDir(path string) error {
-	d, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }

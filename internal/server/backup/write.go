@@ -138,26 +138,19 @@ func hasRun(e *engine.Engine, name string) bool {
 type exported struct {
 	journal.Journal
 	bytes []byte
-	last  *uint64
 }
 
 // Load implements journal.Journal.
 func (x exported) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
-	noting := func(f func(uint64, []byte) error) func(uint64, []byte) error {
-		return func(seq uint64, b []byte) error {
-			*x.last = seq
-			return f(seq, b)
-		}
-	}
-	return portable.Read(ctx, "the journal", bytes.NewReader(x.bytes), noting(snapshot), noting(record))
+	return portable.Read(ctx, "the journal", bytes.NewReader(x.bytes), snapshot, record)
 }
 
 // replay builds the state of an export, and notes its size in the manifest.
 func replay(ctx context.Context, c engine.Config, export []byte, m *Manifest) (*engine.Engine, error) {
-	w, err := loop.Recover(ctx, c, exported{bytes: export, last: &m.Last}, 0)
+	w, err := loop.Recover(ctx, c, exported{bytes: export}, 0)
 	if err != nil {
 		return nil, err
 	}
-	m.Tasks = len(w.Engine.Tasks())
+	m.Last, m.Tasks = w.Last(), len(w.Engine.Tasks())
 	return w.Engine, nil
 }

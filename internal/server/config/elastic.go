@@ -72,8 +72,6 @@ func (a *After) SetShorthand(text string) error {
 	return err
 }
 
-func classes() []work.Class { return []work.Class{work.Training, work.Inference, work.Interactive} }
-
 func (x Elastic) check() error {
 	if x.Low > x.High {
 		return fmt.Errorf("elastic.low_mark: expected at most high_mark (%s), got %s", x.High, x.Low)
@@ -86,33 +84,16 @@ func (x Elastic) check() error {
 	return nil
 }
 
-func (o OnIdle) of(c work.Class) work.IdleAction {
-	switch c {
-	case work.Training:
-		return work.IdleAction(o.Training)
-	case work.Inference:
-		return work.IdleAction(o.Inference)
-	}
-	return work.IdleAction(o.Interactive)
-}
-
-func (a After) of(c work.Class) time.Duration {
-	switch c {
-	case work.Training:
-		return time.Duration(a.Training)
-	case work.Inference:
-		return time.Duration(a.Inference)
-	}
-	return time.Duration(a.Interactive)
-}
-
 // pool is the section in core words.
 func (x Elastic) pool() work.PoolElastic {
-	out := work.PoolElastic{Low: float64(x.Low), High: float64(x.High), Spare: float64(x.Idle), IdleBelow: float64(x.None), Cooldown: time.Duration(x.Cooldown), Exempt: x.Exempt,
+	on, after := x.OnIdle, x.IdleAfter
+	return work.PoolElastic{Low: float64(x.Low), High: float64(x.High), Spare: float64(x.Idle), IdleBelow: float64(x.None), Cooldown: time.Duration(x.Cooldown), Exempt: x.Exempt,
 		Warn: time.Duration(x.Warn), PerHour: x.PerHour, PerTask: x.PerTask, Guard: x.Guard.bounds(),
-		OnIdle: map[work.Class]work.IdleAction{}, After: map[work.Class]time.Duration{}}
-	for _, c := range classes() {
-		out.OnIdle[c], out.After[c] = x.OnIdle.of(c), x.IdleAfter.of(c)
+		OnIdle: map[work.Class]work.IdleAction{
+			work.Training: work.IdleAction(on.Training), work.Inference: work.IdleAction(on.Inference), work.Interactive: work.IdleAction(on.Interactive),
+		},
+		After: map[work.Class]time.Duration{
+			work.Training: time.Duration(after.Training), work.Inference: time.Duration(after.Inference), work.Interactive: time.Duration(after.Interactive),
+		},
 	}
-	return out
 }

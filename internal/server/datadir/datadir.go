@@ -5,6 +5,7 @@
 package datadir
 
 import (
+	"cmp"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -12,6 +13,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/fsutil"
 )
 
 // Files of the folder.
@@ -21,6 +24,7 @@ const (
 	ServerFile       = "server.json"      // a Server
 	ModelUsage       = "model-usage.json" // what each tenant asked of each model
 	InstallationFile = "installation"     // the name of this pool
+	Output           = "output"           // the recorded output of pods, with a directory TASK.EPOCH.MEMBER for each
 )
 
 // Make makes the folder, and tries whether it can be written.
@@ -59,7 +63,7 @@ func Token(path, what string, fresh func() string) (string, error) {
 		return "", fmt.Errorf("the %s token cannot be read: %w", what, err)
 	}
 	t := fresh()
-	if err := place(path, []byte(t+"\n"), os.Link); errors.Is(err, fs.ErrExist) { // another server was first
+	if err := create(path, []byte(t+"\n")); errors.Is(err, fs.ErrExist) { // another server was first
 		return Token(path, what, fresh)
 	} else if err != nil {
 		return "", err
@@ -81,22 +85,18 @@ func Credential(name string) string {
 }
 
 // Write puts a file in place whole or not at all, readable by this user only.
-func Write(path string, b []byte) error { return place(path, b, os.Rename) }
+func Write(path string, b []byte) error { return fsutil.WriteFile(path, b, 0o600) }
 
-func place(path string, b []byte, put func(from, to string) error) error {
+// create is Write that fails if the file exists, which a rename would not.
+func create(path string, b []byte) error {
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*") // mode 0600
 	if err != nil {
 		return err
 	}
-	defer os.Remove(f.Name()) //nolint:errcheck // renamed already when all went well
-	if _, err = f.Write(b); err == nil {
-		err = f.Sync()
+	defer os.Remove(f.Name()) //nolint:errcheck // It has its second name by then.
+	_, err = f.Write(b)
+	if err := cmp.Or(err, f.Sync(), f.Close()); err != nil {
+		return err
 	}
-	if e := f.Close(); err == nil {
-		err = e
-	}
-	if err == nil {
-		err = put(f.Name(), path)
-	}
-	return err
+	return os.Link(f.Name(), path)
 }

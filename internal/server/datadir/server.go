@@ -24,7 +24,7 @@ type Server struct {
 }
 
 // Tell writes down where this server is. It counts until the file that is returned is closed,
-// or the process ends.
+// or the process ends. It does not use fsutil, because the file must be locked before it has its name.
 func Tell(data string, s Server) (*os.File, error) {
 	f, err := os.CreateTemp(data, "."+ServerFile+"-*") // mode 0600
 	if err != nil {

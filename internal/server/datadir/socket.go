@@ -2,9 +2,15 @@ package datadir
 
 import (
 	"cmp"
+	"context"
+	"errors"
+	"io/fs"
+	"net"
 	"os"
 	"path/filepath"
 	"runtime"
+
+	"github.com/gpupool/gpupool/client"
 )
 
 // Socket is the name of the server's Unix socket, and Everyone's where all users of a machine
@@ -25,4 +31,26 @@ func SocketOf(data string, chosen bool) string {
 		return Everyone
 	}
 	return filepath.Join(cmp.Or(data, "."), Socket)
+}
+
+// Listen listens on a Unix socket, in place of one that an earlier server left. Closing it does not
+// remove the file, which by then may be the next server's.
+func Listen(ctx context.Context, path string, mode fs.FileMode) (net.Listener, error) {
+	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	at, done, err := client.SocketAt(path)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
+	l, err := new(net.ListenConfig).Listen(ctx, "unix", at)
+	if err != nil {
+		return nil, err
+	}
+	l.(*net.UnixListener).SetUnlinkOnClose(false)
+	if err := os.Chmod(path, mode); err != nil {
+		return nil, errors.Join(err, l.Close())
+	}
+	return l, nil
 }

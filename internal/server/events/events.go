@@ -14,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/rollout"
 )
 
 // Of is a fact as an event, about a task of a tenant if it is about one. The environment and the
@@ -66,7 +67,7 @@ func Text(f engine.Fact) string {
 	case engine.Forgotten:
 		return fmt.Sprintf("%d ended tasks were deleted from the history", len(f.Tasks))
 	}
-	for _, say := range []func(engine.Fact) string{lease, move, site} {
+	for _, say := range []func(engine.Fact) string{lease, move, site, rollout.Describe} {
 		if text := say(f); text != "" {
 			return text
 		}

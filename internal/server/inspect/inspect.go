@@ -8,11 +8,8 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
-	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/journal"
-	"github.com/gpupool/gpupool/internal/server/events"
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
@@ -26,15 +23,31 @@ type Holds struct {
 
 // State makes the state that a journal holds, and checks it. It tells progress of each record.
 func State(ctx context.Context, cfg engine.Config, j journal.Journal, progress func(int)) (holds Holds, err error) {
-	w, err := loop.Recover(ctx, cfg, counting{j, &holds, progress}, 0)
+	_, err = verify(ctx, cfg, counting{j, &holds, progress}, "the journal is readable, but")
+	return holds, err
+}
+
+// Compact checks a journal as State does, then replaces its records with one snapshot. It returns
+// what the journal held before.
+func Compact(ctx context.Context, cfg engine.Config, j journal.Journal, progress func(int)) (holds Holds, err error) {
+	w, err := verify(ctx, cfg, counting{j, &holds, progress}, "the journal was not changed, because")
 	if err != nil {
 		return holds, err
 	}
-	if err := w.Check(); err != nil {
-		return holds, fmt.Errorf("the journal is readable, but its state violates an invariant: %w", err)
+	return holds, w.Snapshot(ctx)
+}
+
+// verify replays a journal and checks the invariants. The message for a violation begins with outcome.
+func verify(ctx context.Context, cfg engine.Config, j counting, outcome string) (*loop.Writer, error) {
+	w, err := loop.Recover(ctx, cfg, j, 0)
+	if err != nil {
+		return nil, err
 	}
-	holds.Tasks = len(w.Engine.Tasks())
-	return holds, nil
+	if err := w.Check(); err != nil {
+		return nil, fmt.Errorf("%s its state violates an invariant: %w", outcome, err)
+	}
+	j.holds.Tasks = len(w.Engine.Tasks())
+	return w, nil
 }
 
 // counting passes a journal on and counts what it tells.
@@ -55,36 +68,4 @@ func (c counting) Load(ctx context.Context, snapshot, record func(uint64, []byte
 		c.progress(1)
 		return record(seq, b)
 	})
-}
-
-// Facts shows those about a task, or all with 0.
-func Facts(ctx context.Context, cfg engine.Config, j journal.Journal, task uint64, show func(apitype.Event) error) error {
-	tenants := map[work.TaskID]string{}
-	return j.Load(ctx, func(_ uint64, state []byte) error {
-		e, err := engine.Restore(cfg, state)
-		if err == nil {
-			for _, t := range e.Tasks() {
-				tenants[t.ID] = t.Spec.Tenant
-			}
-		}
-		return err
-	}, func(seq uint64, rec []byte) error {
-		ev, err := eventOf(seq, rec, tenants)
-		if err != nil || task > 0 && ev.Task != task {
-			return err
-		}
-		return show(ev)
-	})
-}
-
-// eventOf is a record as a person may see it.
-func eventOf(seq uint64, rec []byte, tenants map[work.TaskID]string) (ev apitype.Event, err error) {
-	at, f, err := engine.Decode(rec)
-	if err != nil {
-		return ev, fmt.Errorf("record %d: %w", seq, err)
-	}
-	if x, is := f.(engine.Submitted); is {
-		tenants[x.Task] = x.Spec.Tenant
-	}
-	return events.Of(seq, at, f, tenants[engine.TaskOf(f)]), nil
 }

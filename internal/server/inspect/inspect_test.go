@@ -35,7 +35,7 @@ func TestFacts(t *testing.T) {
 	}
 	var all []apitype.Event
 	show := func(ev apitype.Event) error { all = append(all, ev); return nil }
-	if err := Facts(t.Context(), cfg, j, 0, show); err != nil {
+	if err := Select(t.Context(), cfg, j, Filter{}, show); err != nil {
 		t.Fatal(err)
 	}
 	text, err := json.Marshal(all)
@@ -47,7 +47,7 @@ func TestFacts(t *testing.T) {
 		t.Errorf("it holds %+v, %v, want %+v", holds, err, want)
 	}
 	all = nil
-	if err := Facts(t.Context(), cfg, j, 1, show); err != nil || len(all) != 1 || all[0].Tenant != "ann" {
+	if err := Select(t.Context(), cfg, j, Filter{Task: 1}, show); err != nil || len(all) != 1 || all[0].Tenant != "ann" {
 		t.Errorf("the facts of task 1: %+v, %v", all, err)
 	}
 }

@@ -1,14 +1,15 @@
 package inspect
 
 import (
-	"cmp"
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/journal"
-	"github.com/gpupool/gpupool/internal/server/rollout"
+	"github.com/gpupool/gpupool/internal/server/events"
 )
 
 // Filter selects facts. The zero value selects all that are stored.
@@ -25,52 +26,61 @@ func Select(ctx context.Context, cfg engine.Config, j journal.Journal, f Filter,
 	if f.Follow && !isShared {
 		return errors.New("only a shared journal can be followed: for a single server use gpupool events -f")
 	}
-	var tail []apitype.Event
-	source := followed{Journal: j, loaded: func() error {
-		for _, ev := range tail {
-			if err := show(ev); err != nil {
-				return err
-			}
-		}
-		f.Tail = 0
-		return nil
-	}}
-	if f.Follow {
-		source.shared = shared
-	}
-	return Facts(ctx, cfg, source, f.Task, func(ev apitype.Event) error {
-		if record, is := ev.Fact.(engine.Fact); is {
-			ev.Text = cmp.Or(ev.Text, rollout.Describe(record))
-		}
-		switch {
-		case ev.Seq < f.From || f.To > 0 && ev.Seq > f.To:
-		case f.Tail == 0:
-			return show(ev)
-		default:
-			tail = append(tail[max(0, len(tail)+1-f.Tail):], ev)
-		}
-		return nil
-	})
-}
-
-// followed is a journal whose Load reports the end of the stored records, and then goes on with new
-// ones if shared is set.
-type followed struct {
-	journal.Journal
-	loaded func() error
-	shared journal.Shared
-}
-
-// Load implements journal.Journal.
-func (f followed) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
-	var holds Holds
-	if err := (counting{f.Journal, &holds, func(int) {}}).Load(ctx, snapshot, record); err != nil {
+	s := &selector{Filter: f, cfg: cfg, show: show, tenants: map[work.TaskID]string{}}
+	if err := j.Load(ctx, s.snapshot, s.record); err != nil {
 		return err
 	}
-	if err := f.loaded(); err != nil || f.shared == nil {
-		return err
+	for _, ev := range s.tail {
+		if err := show(ev); err != nil {
+			return err
+		}
 	}
-	return f.shared.Follow(ctx, holds.Last, func(uint64, []byte) error {
+	if !f.Follow {
+		return nil
+	}
+	s.Tail = 0
+	return shared.Follow(ctx, s.last, func(uint64, []byte) error {
 		return errors.New("the journal was compacted faster than it was read: run the command again")
-	}, record)
+	}, s.record)
+}
+
+// selector turns the records of a journal into events.
+type selector struct {
+	Filter
+	cfg     engine.Config
+	show    func(apitype.Event) error
+	tenants map[work.TaskID]string
+	tail    []apitype.Event // held back until all stored records are read
+	last    uint64
+}
+
+func (s *selector) snapshot(seq uint64, state []byte) error {
+	e, err := engine.Restore(s.cfg, state)
+	if err != nil {
+		return err
+	}
+	for _, t := range e.Tasks() {
+		s.tenants[t.ID] = t.Spec.Tenant
+	}
+	s.last = seq
+	return nil
+}
+
+func (s *selector) record(seq uint64, rec []byte) error {
+	at, f, err := engine.Decode(rec)
+	if err != nil {
+		return fmt.Errorf("record %d: %w", seq, err)
+	}
+	if x, is := f.(engine.Submitted); is {
+		s.tenants[x.Task] = x.Spec.Tenant
+	}
+	s.last = seq
+	switch ev := events.Of(seq, at, f, s.tenants[engine.TaskOf(f)]); {
+	case s.Task > 0 && ev.Task != s.Task || seq < s.From || s.To > 0 && seq > s.To:
+	case s.Tail == 0:
+		return s.show(ev)
+	default:
+		s.tail = append(s.tail[max(0, len(s.tail)+1-s.Tail):], ev)
+	}
+	return nil
 }

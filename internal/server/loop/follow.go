@@ -3,7 +3,6 @@ package loop
 import (
 	"context"
 	"errors"
-	"fmt"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -41,22 +40,18 @@ func (h *Host) Follow(ctx context.Context, from journal.Shared) error {
 
 // hear takes over a fact that another server decided.
 func (h *Host) hear(seq uint64, rec []byte) error {
-	at, f, err := engine.Decode(rec)
-	if err != nil {
-		return fmt.Errorf("record %d: %w", seq, err)
-	}
 	h.mu.Lock()
-	if err = h.writer.replay(at, f); err == nil {
-		h.writer.seq = seq
-		h.learn([]engine.Fact{f})
-	}
-	events := h.describe(Batch{Facts: []engine.Fact{f}, First: seq}, at)
-	h.mu.Unlock()
+	at, f, err := h.writer.replay(seq, rec)
 	if err != nil {
-		return fmt.Errorf("record %d: %w", seq, err)
+		h.mu.Unlock()
+		return err
 	}
+	batch := Batch{Facts: []engine.Fact{f}, First: seq}
+	h.learn(batch.Facts)
+	events := h.describe(batch, at)
+	h.mu.Unlock()
 	h.feed.publish(events)
-	h.tell(at, nil, Batch{Facts: []engine.Fact{f}}, events)
+	h.tell(at, nil, batch, events)
 	return nil
 }
 

@@ -1,6 +1,7 @@
 package loop
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -69,10 +70,7 @@ type Host struct {
 
 // Open recovers the state from the journal. Nothing happens until Run.
 func Open(ctx context.Context, cfg Config) (*Host, error) {
-	if cfg.SnapshotEvery == 0 {
-		cfg.SnapshotEvery = 20_000
-	}
-	w, err := Recover(ctx, cfg.Engine, cfg.Journal, cfg.SnapshotEvery)
+	w, err := Recover(ctx, cfg.Engine, cfg.Journal, cmp.Or(cfg.SnapshotEvery, 20_000))
 	if err != nil {
 		return nil, err
 	}

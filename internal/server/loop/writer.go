@@ -76,16 +76,9 @@ func Recover(ctx context.Context, cfg engine.Config, j journal.Journal, snapshot
 		w.seq = seq
 		return nil
 	}, func(seq uint64, rec []byte) error {
-		at, f, err := engine.Decode(rec)
-		if err == nil {
-			err = w.replay(at, f)
-		}
-		if err != nil {
-			return fmt.Errorf("record %d: %w", seq, err)
-		}
-		w.seq = seq
 		w.sinceSnapshot++
-		return nil
+		_, _, err := w.replay(seq, rec)
+		return err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("recover from the journal: %w", err)
@@ -98,25 +91,30 @@ func (w *Writer) restore(cfg engine.Config, snapshot []byte) (err error) {
 	if w.Engine, err = engine.Restore(cfg, snapshot); err != nil {
 		return err
 	}
-	books, err := accounting.Migrate(w.Engine, snapshot)
-	if err != nil {
-		return err
-	}
-	if w.Books, err = accounting.Restore(w.Engine, books); err != nil {
+	if w.Books, err = accounting.Restore(w.Engine, snapshot); err != nil {
 		return err
 	}
 	return w.Rollouts.Restore(snapshot)
 }
 
-// replay applies a record from the journal.
-func (w *Writer) replay(at work.Time, f engine.Fact) error {
-	if _, foreign := f.(engine.Opaque); !foreign {
-		if err := w.Engine.Replay(at, f); err != nil {
-			return err
-		}
+// replay applies a record from the journal, and returns its fact.
+func (w *Writer) replay(seq uint64, rec []byte) (work.Time, engine.Fact, error) {
+	at, f, err := engine.Decode(rec)
+	if _, foreign := f.(engine.Opaque); err == nil && !foreign {
+		err = w.Engine.Replay(at, f)
 	}
-	return w.Rollouts.Observe(w.Engine, at, f)
+	if err == nil {
+		err = w.Rollouts.Observe(w.Engine, at, f)
+	}
+	if err != nil {
+		return 0, nil, fmt.Errorf("record %d: %w", seq, err)
+	}
+	w.seq = seq
+	return at, f, nil
 }
+
+// Last is the sequence number of the newest record in the state.
+func (w *Writer) Last() uint64 { return w.seq }
 
 // NextDeadline returns when the engine or a rollout next needs a tick.
 func (w *Writer) NextDeadline() (work.Time, bool) {

@@ -1,9 +1,6 @@
 package metrics
 
 import (
-	"fmt"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -13,13 +10,6 @@ import (
 type Def struct {
 	Name, Kind, Help string
 	Labels           []string
-}
-
-// Defs lists all metrics of gpupool's own, by name.
-func (m *Metrics) Defs() []Def {
-	out := slices.Clone(m.defs)
-	slices.SortFunc(out, func(a, b Def) int { return strings.Compare(a.Name, b.Name) })
-	return out
 }
 
 func (m *Metrics) define(kind, name, help string, labels []string) {
@@ -60,18 +50,4 @@ func (m *Metrics) histogram(buckets []float64, name, help string, labels ...stri
 func (m *Metrics) desc(kind, name, help string, labels ...string) *prometheus.Desc {
 	m.define(kind, name, help, labels)
 	return prometheus.NewDesc(name, help, labels, nil)
-}
-
-// Doc is the text of docs/metrics.md below its introduction.
-func (m *Metrics) Doc() string {
-	var b strings.Builder
-	b.WriteString("| metric | type | labels | description |\n| --- | --- | --- | --- |\n")
-	for _, d := range m.Defs() {
-		labels := "–"
-		if len(d.Labels) > 0 {
-			labels = "`" + strings.Join(d.Labels, "` `") + "`"
-		}
-		fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", d.Name, d.Kind, labels, d.Help)
-	}
-	return b.String()
 }

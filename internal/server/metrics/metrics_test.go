@@ -478,3 +478,24 @@ func TestSeeded(t *testing.T) {
 		t.Error("lost spans are not counted")
 	}
 }
+
+// Defs lists all metrics of gpupool's own, by name.
+func (m *Metrics) Defs() []Def {
+	out := slices.Clone(m.defs)
+	slices.SortFunc(out, func(a, b Def) int { return strings.Compare(a.Name, b.Name) })
+	return out
+}
+
+// Doc is the text of docs/metrics.md below its introduction.
+func (m *Metrics) Doc() string {
+	var b strings.Builder
+	b.WriteString("| metric | type | labels | description |\n| --- | --- | --- | --- |\n")
+	for _, d := range m.Defs() {
+		labels := "–"
+		if len(d.Labels) > 0 {
+			labels = "`" + strings.Join(d.Labels, "` `") + "`"
+		}
+		fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", d.Name, d.Kind, labels, d.Help)
+	}
+	return b.String()
+}

@@ -1,8 +1,6 @@
 package metrics
 
 import (
-	"sync"
-
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/gpupool/gpupool/internal/models/openai"
@@ -15,8 +13,7 @@ type models struct {
 	states                          *prometheus.GaugeVec
 	waiting, switches               prometheus.Gauge
 
-	mu    sync.Mutex
-	names bounded // of models, as there may be any number
+	names bounded // of models, as there may be any number; under Metrics.mu
 }
 
 func (m *Metrics) newModels() *models {
@@ -40,11 +37,8 @@ func (m *Metrics) newModels() *models {
 func (m *Metrics) Answered(u openai.Usage) {
 	x := m.models
 	m.mu.Lock()
-	tenant := m.tenants.name(u.Tenant)
+	tenant, model := m.tenants.name(u.Tenant), x.names.name(u.Model)
 	m.mu.Unlock()
-	x.mu.Lock()
-	model := x.names.name(u.Model)
-	x.mu.Unlock()
 	result := "ok"
 	switch {
 	case u.Left:

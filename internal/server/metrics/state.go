@@ -72,7 +72,7 @@ func (m *Metrics) newState() stateDescs {
 }
 
 // Describe implements prometheus.Collector. It describes nothing, as what there is
-// depends on the view; names and labels are those of Defs.
+// depends on the view; names and labels are in defs.
 func (m *Metrics) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.

@@ -8,6 +8,7 @@ package scaleout
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -41,10 +42,7 @@ type Hook struct {
 // Ask asks for more GPUs for a pool and returns when that is done, has failed or has
 // taken too long.
 func (h Hook) Ask(ctx context.Context, pool string, waiting int, gpus float64) error {
-	within := h.Within
-	if within == 0 {
-		within = Within
-	}
+	within := cmp.Or(h.Within, Within)
 	ctx, cancel := context.WithTimeoutCause(ctx, within, fmt.Errorf("it took longer than %s", within))
 	defer cancel()
 	var errs []error
