@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // Soak is the server's memory over a long run.
@@ -70,15 +72,12 @@ func RunSoak(ctx context.Context, api API, o Options, tasks int, memory func(con
 // judge compares the last quarter with the second: during the first, the server's history
 // of ended tasks is still filling up.
 func (s *Soak) judge() {
-	n := len(s.Points)
-	mean := func(ps []Point) float64 {
-		sum := 0.0
-		for _, p := range ps {
-			sum += p.RSSMiB
-		}
-		return sum / float64(max(len(ps), 1))
+	var mib []float64
+	for _, p := range s.Points {
+		mib = append(mib, p.RSSMiB)
 	}
-	before, after := mean(s.Points[n/4:n/2]), mean(s.Points[3*n/4:])
+	n := len(mib)
+	before, after := stats.Mean(mib[n/4:n/2]), stats.Mean(mib[3*n/4:])
 	if before > 0 {
 		s.Growth = after/before - 1
 	}

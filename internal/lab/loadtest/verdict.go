@@ -7,6 +7,8 @@ import (
 	"sort"
 	"strings"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // Scenario is an arrival pattern of MLPerf's LoadGen.
@@ -59,12 +61,8 @@ func latencyOf(all []time.Duration) Latency {
 		return Latency{}
 	}
 	slices.Sort(all)
-	sum := time.Duration(0)
-	for _, d := range all {
-		sum += d
-	}
 	q := func(p float64) float64 { return millis(all[min(int(float64(len(all))*p), len(all)-1)]) } // LoadGen's index
-	return Latency{Mean: millis(sum) / float64(len(all)), Min: millis(all[0]), Max: millis(all[len(all)-1]),
+	return Latency{Mean: millis(stats.Sum(all)) / float64(len(all)), Min: millis(all[0]), Max: millis(all[len(all)-1]),
 		P50: q(0.5), P90: q(0.9), P95: q(0.95), P97: q(0.97), P99: q(0.99), P999: q(0.999)}
 }
 

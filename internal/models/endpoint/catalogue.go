@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/input"
 )
 
 // Catalogue is an immutable set of models.
@@ -53,7 +55,7 @@ func (c *Catalogue) Near(name, tenant string) (near []string) {
 		if !m.For(tenant) {
 			continue
 		}
-		far := distance(lower, strings.ToLower(known))
+		far := input.EditDistance(lower, strings.ToLower(known))
 		if is := strings.ToLower(known); strings.Contains(is, lower) || strings.Contains(lower, is) {
 			far = min(far, 2)
 		}
@@ -66,24 +68,4 @@ func (c *Catalogue) Near(name, tenant string) (near []string) {
 		near = append(near, x.name)
 	}
 	return near
-}
-
-// distance is the Levenshtein distance.
-func distance(a, b string) int {
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-	for i := range len(a) {
-		before := row[0]
-		row[0] = i + 1
-		for j := range len(b) {
-			changed := before
-			if a[i] != b[j] {
-				changed++
-			}
-			before, row[j+1] = row[j+1], min(changed, row[j]+1, row[j+1]+1)
-		}
-	}
-	return row[len(b)]
 }

@@ -14,6 +14,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/models/modelfile"
 )
 
 // Kind is a kind of engine. A nil function means that the kind cannot do that.
@@ -41,8 +43,8 @@ type Kind struct {
 
 	Dialect Dialect
 
-	// KVLayout says how it keeps sliding windows, on GPUs of deviceMiB. 0 stands for a large GPU.
-	KVLayout func(o Options, deviceMiB int64) KVLayout
+	// KVSetup says how it keeps sliding windows, on GPUs of deviceMiB. 0 stands for a large GPU.
+	KVSetup func(o Options, deviceMiB int64) modelfile.KVSetup
 
 	// Serve returns a command that serves a model, with tool calls and reasoning parsed where it has them.
 	Serve func(r Recipe) []string
@@ -74,12 +76,6 @@ type Kind struct {
 	options  func(f flags, env []string) Options
 	prepare  func(c *Command, s Setup) error
 	address  func(fields map[string]json.RawMessage, served string, adapter *Loaded)
-}
-
-// KVLayout is what decides the size of a KV cache beside the model's layers; see modelfile.KVSetup.
-type KVLayout struct {
-	Grouped, FullWindows bool
-	InFlight             int
 }
 
 // Dialect is how an engine departs from OpenAI's API, where the gateway makes up for that.

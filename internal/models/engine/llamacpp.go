@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/models/hub"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
 )
 
 // llamaCPP is llama.cpp's llama-server. Its key covers everything but its health and its list of models.
@@ -23,7 +24,7 @@ func llamaCPP() Kind {
 		SplitOption: "--gpus", ContextOption: "-c", SplitRatioOptions: []string{"-ts", "--tensor-split"},
 		Dialect: Dialect{OwnedBy: "llamacpp", UnnumberedEvents: true, RerankV1Only: true, StreamsTimings: true},
 		// It keeps a window for each of its slots, and one batch.
-		KVLayout: func(Options, int64) KVLayout { return KVLayout{InFlight: 4096} },
+		KVSetup: func(Options, int64) modelfile.KVSetup { return modelfile.KVSetup{InFlight: 4096} },
 		Serve: func(r Recipe) []string { // It finds the format of tool calls in the chat template itself.
 			if r.Encoder {
 				return []string{r.Program, "-m", r.Path, "--port", "$PORT", "--embeddings"}

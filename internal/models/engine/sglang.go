@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+
+	"github.com/gpupool/gpupool/internal/models/modelfile"
 )
 
 // Spellings of options that gpupool both reads and sets.
@@ -25,7 +27,7 @@ func sgLang() Kind {
 		Sizable: true, CanSleep: true, Adapters: true, FP8: true,
 		SplitOption: "--tp", ContextOption: "--context-length",
 		// By default its pool for windows holds 80 % as many tokens as the other.
-		KVLayout: func(Options, int64) KVLayout { return KVLayout{FullWindows: true} },
+		KVSetup: func(Options, int64) modelfile.KVSetup { return modelfile.KVSetup{FullWindows: true} },
 		Serve: func(r Recipe) []string {
 			return slices.Concat([]string{r.Program, "serve", "--model-path", r.Path}, r.options("--context-length"), parserOptions(r.ChatTemplate, true))
 		},

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/models/hub"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
 )
 
 //go:embed guard.py
@@ -33,7 +34,7 @@ func vLLM() Kind {
 		Health:  "/health", // also answers 200 while it sleeps
 		Sizable: true, CanSleep: true, Adapters: true, FP8: true, SplitsExperts: true,
 		SplitOption: "--tensor-parallel-size", ContextOption: "--max-model-len",
-		KVLayout: vllmKVLayout, Serve: serveVLLM,
+		KVSetup: vllmKVSetup, Serve: serveVLLM,
 		Inspect: inspectVLLM,
 		Sleep: func(ctx context.Context, c *Client, can Abilities) error {
 			if can.Pauses {
@@ -58,15 +59,15 @@ func vLLM() Kind {
 	}
 }
 
-// vllmKVLayout counts two batches in flight, whose default size depends on the GPU (EngineArgs.get_batch_defaults).
-func vllmKVLayout(o Options, deviceMiB int64) KVLayout {
+// vllmKVSetup counts two batches in flight, whose default size depends on the GPU (EngineArgs.get_batch_defaults).
+func vllmKVSetup(o Options, deviceMiB int64) modelfile.KVSetup {
 	batch := 8192
 	if deviceMiB >= 160<<10 {
 		batch = 16384
 	} else if deviceMiB > 0 && deviceMiB < 70<<10 {
 		batch = 2048
 	}
-	return KVLayout{Grouped: true, InFlight: 2 * cmp.Or(o.BatchTokens, batch)}
+	return modelfile.KVSetup{Grouped: true, InFlight: 2 * cmp.Or(o.BatchTokens, batch)}
 }
 
 func serveVLLM(r Recipe) []string {

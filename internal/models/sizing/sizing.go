@@ -65,13 +65,12 @@ func (in Input) LeastKVMiB() int64 {
 	return least / int64(max(cmp.Or(o.Devices, in.GPUs), 1)) >> 20
 }
 
-func (in Input) kvSetup(deviceMiB int64) modelfile.KVSetup {
+func (in Input) kvSetup(deviceMiB int64) (s modelfile.KVSetup) {
 	o := in.Options
-	s := modelfile.KVSetup{Bits: o.KVBits, TensorParallel: o.Tensor, FullWindows: o.FullWindows}
-	if in.Kind.KVLayout != nil {
-		layout := in.Kind.KVLayout(o, deviceMiB)
-		s.Grouped, s.InFlight, s.FullWindows = layout.Grouped, layout.InFlight, o.FullWindows || layout.FullWindows
+	if in.Kind.KVSetup != nil {
+		s = in.Kind.KVSetup(o, deviceMiB)
 	}
+	s.Bits, s.TensorParallel, s.FullWindows = o.KVBits, o.Tensor, s.FullWindows || o.FullWindows
 	return s
 }
 
@@ -82,14 +81,11 @@ func (in Input) kvBytes(s modelfile.KVSetup, tokens int) int64 {
 
 // onGPU is the share of the layers that llama.cpp keeps on the GPU.
 func (in Input) onGPU() float64 {
-	return 1 - min(float64(in.cpuLayers())/float64(max(in.Files.Layers, 1)), 1)
-}
-
-func (in Input) cpuLayers() int {
 	if in.Options.GPULayers == nil {
-		return 0
+		return 1
 	}
-	return max(in.Files.Layers-*in.Options.GPULayers, 0)
+	onCPU := max(in.Files.Layers-*in.Options.GPULayers, 0)
+	return 1 - min(float64(onCPU)/float64(max(in.Files.Layers, 1)), 1)
 }
 
 // weightsMiB is what the weights take on all GPUs together.
