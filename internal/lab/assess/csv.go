@@ -4,7 +4,9 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/input"
@@ -136,12 +138,7 @@ func (g *gathering) add(pod int, x line) {
 
 // close takes a step that is over into the record.
 func (r *record) close(dev int, g *gathering) {
-	var pods []int
-	for pod := range g.of { // order: choose sorts them
-		if pod >= 0 {
-			pods = append(pods, pod)
-		}
-	}
+	pods := slices.DeleteFunc(slices.Collect(maps.Keys(g.of)), func(pod int) bool { return pod < 0 }) // order: choose sorts them
 	pod := r.devices[dev].choose(pods)
 	r.put(dev, g.step, pod, g.of[pod].reading)
 	clear(g.of)

@@ -114,13 +114,12 @@ func FromPrometheus(ctx context.Context, a Access, o Options, progress func(done
 		return nil, err
 	}
 	from := "Prometheus at " + p.base.Redacted()
-	return analyse(ctx, s.record, o, from, s.metrics(), note)
+	return analyse(ctx, s.record, o, from, metricsOf(s.questions), note)
 }
 
 // look finds out which of the metrics there are, and which labels hold pods.
 func (s *source) look(ctx context.Context, o Options) error {
-	wanted := []string{engineActive, gpuUtil, smActive, memoryUsed, memoryFree, engineRatio, gpuRatio, smRatio, memoryUsedBytes, memoryFreeBytes}
-	q := url.Values{"match[]": {`{__name__=~"` + strings.Join(wanted, "|") + `"}`}, "start": {seconds(o.From)}, "end": {seconds(o.To)}}
+	q := url.Values{"match[]": {`{__name__=~"` + strings.Join(metricsOf(questions), "|") + `"}`}, "start": {seconds(o.From)}, "end": {seconds(o.To)}}
 	names, err := s.strings(ctx, "api/v1/label/__name__/values", q)
 	if err != nil {
 		return err
@@ -149,13 +148,12 @@ func (s *source) look(ctx context.Context, o Options) error {
 	return nil
 }
 
-func (s *source) metrics() (out []string) {
-	for _, q := range s.questions {
-		if !slices.Contains(out, q.metric) {
-			out = append(out, q.metric)
-		}
+// metricsOf lists each metric once. The questions about a metric are adjacent.
+func metricsOf(questions []question) (out []string) {
+	for _, q := range questions {
+		out = append(out, q.metric)
 	}
-	return out
+	return slices.Compact(out)
 }
 
 // fitStep makes the step no shorter than the time between two samples: else steps

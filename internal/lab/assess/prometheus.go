@@ -1,6 +1,7 @@
 package assess
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -173,10 +174,7 @@ func (p *prometheus) refused(resp *http.Response) error {
 }
 
 func firstLine(said string, body []byte) string {
-	if said == "" {
-		said = string(body)
-	}
-	line, _, _ := strings.Cut(strings.TrimSpace(said), "\n")
+	line, _, _ := strings.Cut(strings.TrimSpace(cmp.Or(said, string(body))), "\n")
 	return strconv.Quote(line[:min(len(line), 300)])
 }
 

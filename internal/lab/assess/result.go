@@ -197,10 +197,9 @@ func (x *Result) count() {
 	}
 	hosts := map[string]bool{}
 	for _, b := range r.boards {
-		if b.host != "" {
-			hosts[b.host] = true
-		}
+		hosts[b.host] = true
 	}
+	delete(hosts, "")
 	x.Hosts = len(hosts)
 	known := 0.0
 	for _, d := range r.devices {
@@ -240,15 +239,13 @@ func (x *Result) idle(long time.Duration, hours float64) {
 
 func (x *Result) models(pools []*pool) {
 	for _, p := range pools {
-		m := Model{Name: p.name, GPUs: p.boards, PerHost: p.host, MIG: p.mig()}
-		seen := map[int]bool{}
+		profiled := map[int]bool{}
 		for _, d := range x.record.devices {
-			if d.prof > 0 && x.record.boards[d.board].pool == p && !seen[d.board] {
-				seen[d.board] = true
-				m.Profiled++
+			if d.prof > 0 && x.record.boards[d.board].pool == p {
+				profiled[d.board] = true
 			}
 		}
-		x.Models = append(x.Models, m)
+		x.Models = append(x.Models, Model{Name: p.name, GPUs: p.boards, PerHost: p.host, MIG: p.mig(), Profiled: len(profiled)})
 	}
 	slices.SortFunc(x.Models, func(a, b Model) int { return cmp.Or(cmp.Compare(b.GPUs, a.GPUs), cmp.Compare(a.Name, b.Name)) })
 }

@@ -291,21 +291,17 @@ func (s migStream) run(ctx context.Context, p migPlacer) (migCount, error) {
 			i, _ := slices.BinarySearchFunc(ends, e, func(a, b migEnd) int { return cmp.Compare(b.at, a.at) })
 			ends = slices.Insert(ends, i, e)
 		}
-		c.count(q, ok)
+		if !q.counts {
+			continue
+		}
+		c.asked++
+		c.askedUnits += q.units
+		if !ok {
+			c.refused++
+			c.refusedUnits += q.units
+		}
 	}
 	return c, nil
-}
-
-func (c *migCount) count(q *migRequest, placed bool) {
-	if !q.counts {
-		return
-	}
-	c.asked++
-	c.askedUnits += q.units
-	if !placed {
-		c.refused++
-		c.refusedUnits += q.units
-	}
 }
 
 // migLoad averages each rule's rejection rates over the seeds.

@@ -27,11 +27,10 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 		run := &r.Runs[i]
 		row := []string{run.Trace, fmt.Sprintf("%g", run.Demand), fmt.Sprint(run.GPUs)}
 		for _, g := range goals {
-			cell := "-"
-			if x := g.value(run); x != nil {
-				if cell = g.text(*x); g.missedBy(*x) > 0 {
-					cell += " missed"
-				}
+			x := g.value(run)
+			cell := orDash(x, g.text)
+			if x != nil && g.missedBy(*x) > 0 {
+				cell += " missed"
 			}
 			row = append(row, cell)
 		}

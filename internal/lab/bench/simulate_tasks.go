@@ -21,14 +21,10 @@ const (
 	generatedTenants = 20
 )
 
-// sizeShare is how often a request size occurs. A size of 0 stands for a random fraction.
-type sizeShare struct {
-	milli int // thousandths of a GPU
-	share float64
-}
-
-func sizeMix() [6]sizeShare {
-	return [6]sizeShare{{143, 0.20}, {0, 0.20}, {1000, 0.36}, {2000, 0.10}, {4000, 0.07}, {8000, 0.07}}
+// sizeMix returns the request sizes in thousandths of a GPU, and how often each occurs. A size of 0
+// stands for a random fraction.
+func sizeMix() (sizes []int, shares []float64) {
+	return []int{143, 0, 1000, 2000, 4000, 8000}, []float64{0.20, 0.20, 0.36, 0.10, 0.07, 0.07}
 }
 
 // Fractions other than 1/7 lie evenly between these, in thousandths.
@@ -36,9 +32,10 @@ const leastFraction, mostFraction = 50, 700
 
 func sizeMixText() string {
 	var parts []string
-	for _, s := range sizeMix() {
-		what := fmt.Sprintf("%d GPUs", s.milli/1000)
-		switch s.milli {
+	sizes, shares := sizeMix()
+	for i, milli := range sizes {
+		what := fmt.Sprintf("%d GPUs", milli/1000)
+		switch milli {
 		case 0:
 			what = fmt.Sprintf("%g to %g GPU", float64(leastFraction)/1000, float64(mostFraction)/1000)
 		case 143:
@@ -46,7 +43,7 @@ func sizeMixText() string {
 		case 1000:
 			what = "1 GPU"
 		}
-		parts = append(parts, fmt.Sprintf("%.0f %% %s", 100*s.share, what))
+		parts = append(parts, fmt.Sprintf("%.0f %% %s", 100*shares[i], what))
 	}
 	return strings.Join(parts, ", ")
 }
@@ -98,20 +95,14 @@ func meanTaskSeconds() float64 {
 }
 
 func drawSize(rng *rand.Rand, most int) (gpus, milli int) {
-	x := rng.Float64()
-	for _, s := range sizeMix() {
-		if x -= s.share; x >= 0 {
-			continue
-		}
-		switch {
-		case s.milli == 0:
-			return 0, leastFraction + rng.IntN(mostFraction-leastFraction+1)
-		case s.milli < 1000:
-			return 0, s.milli
-		case s.milli <= 1000*most:
-			return s.milli / 1000, 0
-		}
-		break
+	sizes, shares := sizeMix()
+	switch size := sizes[drawIndex(rng, shares)]; {
+	case size == 0:
+		return 0, leastFraction + rng.IntN(mostFraction-leastFraction+1)
+	case size < 1000:
+		return 0, size
+	case size <= 1000*most:
+		return size / 1000, 0
 	}
 	return 1, 0
 }
@@ -119,15 +110,15 @@ func drawSize(rng *rand.Rand, most int) (gpus, milli int) {
 // meanTaskGPUs is the mean of what drawSize draws.
 func meanTaskGPUs(most int) float64 {
 	sum := 0.0
-	for _, s := range sizeMix() {
-		milli := s.milli
+	sizes, shares := sizeMix()
+	for i, milli := range sizes {
 		switch {
 		case milli == 0:
 			milli = (leastFraction + mostFraction) / 2
 		case milli > 1000*most:
 			milli = 1000
 		}
-		sum += s.share * float64(milli) / 1000
+		sum += shares[i] * float64(milli) / 1000
 	}
 	return sum
 }

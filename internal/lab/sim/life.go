@@ -355,15 +355,6 @@ func (s *simulation) late(now work.Time, l *life) {
 	}
 }
 
-// leave counts what is left when a run ends.
-func (s *simulation) leave() {
-	for _, l := range s.lives {
-		if l != nil && !l.over {
-			s.late(s.rec.last, l)
-		}
-	}
-}
-
 // steady is the use of a task whose life is not known in detail.
 func (s *simulation) steady(id work.TaskID) float64 {
 	if s.lives[id-1] != nil {
@@ -373,10 +364,4 @@ func (s *simulation) steady(id work.TaskID) float64 {
 		return u
 	}
 	return 1
-}
-
-// over reports whether a task was ended because its time was over.
-func (s *simulation) over(id work.TaskID) bool {
-	l := s.lives[id-1]
-	return l != nil && l.over
 }

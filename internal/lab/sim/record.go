@@ -266,7 +266,7 @@ func (r *recorder) became(now work.Time, f engine.Became) {
 		r.out.Decisions++
 	case work.StateCancel:
 		setFlag(&row.waiting, false, &r.inLine)
-		if r.sim.over(f.Task) { // it was parked, or in line again, when its time was over
+		if l := r.sim.lives[f.Task-1]; l != nil && l.over { // it was parked, or in line again, when its time was over
 			r.finished(now, row, f.Task)
 			break
 		}

@@ -78,12 +78,10 @@ func Seconds(s float64) string {
 		return fmt.Sprintf("%.0f min", s/60)
 	}
 	d := time.Duration(math.Round(s)) * time.Second
-	switch {
-	case d < 48*time.Hour:
+	if d < 48*time.Hour {
 		return fmt.Sprintf("%dh%02dm", int(d.Hours()), int(d.Minutes())%60)
-	default:
-		return fmt.Sprintf("%dd%02dh", int(d.Hours())/24, int(d.Hours())%24)
 	}
+	return fmt.Sprintf("%dd%02dh", int(d.Hours())/24, int(d.Hours())%24)
 }
 
 func (c *Comparison) overTime(y string, static, pooled []Point) *htmlreport.Plot {

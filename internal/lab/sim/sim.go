@@ -161,7 +161,11 @@ func (s *simulation) loop(ctx context.Context) error {
 			break
 		}
 	}
-	s.leave()
+	for _, l := range s.lives {
+		if l != nil && !l.over {
+			s.late(s.rec.last, l)
+		}
+	}
 	if end := epoch.Add(s.setup.Until); s.setup.Until > 0 && end > s.rec.last {
 		s.rec.pass(end)
 	}
@@ -183,7 +187,12 @@ func (s *simulation) step(ctx context.Context, now work.Time, evs *events) error
 	}
 	first, firstEvent := s.next, len(evs.list)
 	for ; s.next < s.total() && s.submitAt(s.next) <= now; s.next++ {
-		s.submission(&addEvent(evs, &evs.submit, engine.Submit{}).Spec)
+		spec := &addEvent(evs, &evs.submit, engine.Submit{}).Spec
+		s.tasks.spec(s.next, spec)
+		spec.Checkpoint = s.setup.Saves
+		if s.setup.Told {
+			spec.Estimate = s.setup.Trace.Tasks[s.next].Duration
+		}
 	}
 	if len(evs.list) == 0 {
 		evs.list = append(evs.list, engine.Tick{}) // a deadline of the engine
@@ -229,15 +238,6 @@ func (s *simulation) nextInstant() (work.Time, bool) {
 		at = min(at, t)
 	}
 	return max(at, s.writer.Engine.Now()), true
-}
-
-// submission fills in what is submitted next.
-func (s *simulation) submission(spec *work.Spec) {
-	s.tasks.spec(s.next, spec)
-	spec.Checkpoint = s.setup.Saves
-	if s.setup.Told {
-		spec.Estimate = s.setup.Trace.Tasks[s.next].Duration
-	}
 }
 
 // traceTask returns the row of the trace that a task of the engine came from.

@@ -22,10 +22,9 @@ func (w *world) act(a act) {
 		return
 	}
 	if w.srv == nil {
-		if w.chance(40) {
-			return // it stays down
+		if !w.chance(40) { // otherwise it stays down
+			w.restart()
 		}
-		w.restart()
 		return
 	}
 	switch a {

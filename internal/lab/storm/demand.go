@@ -1,7 +1,6 @@
 package storm
 
 import (
-	"fmt"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -168,5 +167,5 @@ func markOf(s *work.Spec) string {
 	if n := len(s.Command); n > 0 {
 		return s.Command[n-1]
 	}
-	return fmt.Sprint(s.Name)
+	return s.Name
 }

@@ -135,13 +135,9 @@ func (w *world) unfinished() *violation {
 		}
 	}
 	if ls := e.Leases(); len(ls) > 0 {
-		return &violation{"leaked", leftOver(ls[0])}
+		return &violation{"leaked", fmt.Sprintf("lease %d.%d is left over: its first part is %s", ls[0].Task, ls[0].Epoch, ls[0].Parts[0].Phase)}
 	}
 	return nil
-}
-
-func leftOver(l *engine.Lease) string {
-	return fmt.Sprintf("lease %d.%d is left over: its first part is %s", l.Task, l.Epoch, l.Parts[0].Phase)
 }
 
 // idle reports whether no task is left and no lease.
@@ -169,8 +165,8 @@ func (w *world) empty() {
 			fail("stuck", "task %d is %s after everything was cancelled: %s", t.ID, t.State, e.Why(t).Msg)
 		}
 	}
-	if ls := e.Leases(); len(ls) > 0 {
-		fail("leaked", "%s", leftOver(ls[0]))
+	if left := w.unfinished(); left != nil { // no task is left, so it is a lease
+		fail(left.kind, "%s", left.what)
 	}
 	if parts := w.look().Parts; len(parts) > 0 {
 		fail("leaked", "slices stand for %s on %s, and nobody has a lease", parts[0].Owner, parts[0].Host)

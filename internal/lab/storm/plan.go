@@ -2,6 +2,8 @@ package storm
 
 import (
 	"math/rand/v2"
+
+	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
 // act is what one step of a history does.
@@ -79,10 +81,7 @@ func planOf(seed uint64, n int) plan {
 	if p.temper.idle || p.temper.resizable {
 		w[asks], w[measures], w[submits], w[exits] = 3*w[asks], 2*w[measures], w[submits]/2, 2
 	}
-	total := 0
-	for _, x := range w {
-		total += x
-	}
+	total := stats.Sum(w[:])
 	for range min(rng.IntN(10), n/10) { // so that there is something to go wrong
 		p.steps = append(p.steps, step{submits, rng.Uint64()})
 	}

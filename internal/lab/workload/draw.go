@@ -84,13 +84,19 @@ func fitZipf(counts []float64) float64 {
 		}
 		return sum
 	}
-	want, low, high := expect(shares), 0.0, 10.0
-	for range 60 {
-		if s := (low + high) / 2; expect(Zipf(len(counts), s)) > want {
-			low = s
+	want := expect(shares)
+	low, high := bisect(0, 10, 60, func(s float64) bool { return expect(Zipf(len(counts), s)) > want })
+	return (low + high) / 2
+}
+
+// bisect halves an interval a number of times, keeping the point at which tooLow turns false inside it.
+func bisect(low, high float64, times int, tooLow func(float64) bool) (float64, float64) {
+	for range times {
+		if mid := (low + high) / 2; tooLow(mid) {
+			low = mid
 		} else {
-			high = s
+			high = mid
 		}
 	}
-	return (low + high) / 2
+	return low, high
 }

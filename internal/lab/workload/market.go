@@ -127,18 +127,13 @@ func replicas(w, maxDuty float64) int { return max(1, int(math.Ceil(w/maxDuty-1e
 // under duty·(W/maxDuty+models); where GPUs(W) jumps the right side jumps up, so the
 // left side passes it without a jump.
 func busyGPUs(shares []float64, duty, maxDuty float64) float64 {
-	low, high := 0.0, duty*float64(len(shares))/(1-duty/maxDuty)
-	for range 60 {
-		w, gpus := (low+high)/2, 0
+	_, high := bisect(0, duty*float64(len(shares))/(1-duty/maxDuty), 60, func(w float64) bool {
+		gpus := 0
 		for _, p := range shares {
 			gpus += replicas(w*p, maxDuty)
 		}
-		if w < duty*float64(gpus) {
-			low = w
-		} else {
-			high = w
-		}
-	}
+		return w < duty*float64(gpus)
+	})
 	return high
 }
 

@@ -90,20 +90,15 @@ func (o NotebookOptions) sessions() []Task {
 // sessions. Each session draws the same numbers whatever the pause, so the longer it
 // is the fewer cells there are, nearly without exception.
 func (o NotebookOptions) leastPause(sessions []Task) float64 {
-	low, high := pauseLow, pauseHigh
-	for range 16 {
-		least, busy, all := (low+high)/2, 0.0, 0.0
+	_, high := bisect(pauseLow, pauseHigh, 16, func(least float64) bool {
+		busy, all := 0.0, 0.0
 		for i, x := range sessions {
 			x.addCells(o.Seed, i, least)
 			busy += x.Utilisation * x.Duration.Seconds()
 			all += x.Duration.Seconds()
 		}
-		if busy > busyShare*all {
-			low = least
-		} else {
-			high = least
-		}
-	}
+		return busy > busyShare*all
+	})
 	return high
 }
 

@@ -107,7 +107,7 @@ func listFiles(dir string) ([]string, error) {
 
 // readFile adds the tasks of one file.
 func (t *Trace) readFile(path string) error {
-	_, err := parseFile(path, func(path string, r io.Reader) (*Trace, error) { return t, t.add(path, r) })
+	_, err := parseFile(path, func(path string, r io.Reader) (struct{}, error) { return struct{}{}, t.add(path, r) })
 	return err
 }
 

@@ -118,11 +118,9 @@ type Options struct {
 type Error = input.Error
 
 func (t *Trace) skip(why string) {
-	for i := range t.Skipped {
-		if t.Skipped[i].Why == why {
-			t.Skipped[i].Count++
-			return
-		}
+	if i := slices.IndexFunc(t.Skipped, func(s Skipped) bool { return s.Why == why }); i >= 0 {
+		t.Skipped[i].Count++
+		return
 	}
 	t.Skipped = append(t.Skipped, Skipped{why, 1})
 }
