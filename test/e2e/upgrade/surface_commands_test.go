@@ -6,7 +6,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/cli"
 	"github.com/gpupool/gpupool/internal/cli/admin"
-	"github.com/gpupool/gpupool/internal/cli/base"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/lab"
 	"github.com/gpupool/gpupool/internal/cli/ray"
 	"github.com/gpupool/gpupool/internal/cli/report"
@@ -17,7 +17,7 @@ import (
 
 // commandTree returns all commands, put together as main does.
 func commandTree() *cobra.Command {
-	return cli.Root(new(base.Env), top.Commands, ray.Commands, report.Commands, admin.Host{}.Commands, lab.Commands)
+	return cli.Root(new(cmdenv.Env), top.Commands, ray.Commands, report.Commands, admin.Host{}.Commands, lab.Commands)
 }
 
 // commandSurface lists the commands and flags below c, hidden ones too.
