@@ -5,10 +5,12 @@ package nvmlhelper
 import (
 	"fmt"
 	"os"
+
+	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// Main is the helper, which this program cannot be.
+// Main fails, because this binary cannot load NVML.
 func Main(string) int {
-	fmt.Fprintln(os.Stderr, errNotBuilt)
+	fmt.Fprintln(os.Stderr, protocol.ErrNotBuilt)
 	return 2
 }
