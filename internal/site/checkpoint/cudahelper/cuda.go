@@ -1,6 +1,7 @@
 package cudahelper
 
 import (
+	"cmp"
 	"encoding/hex"
 	"fmt"
 	"slices"
@@ -88,28 +89,18 @@ const (
 )
 
 func (r result) String() string {
-	switch r {
-	case outOfMemory:
-		return "memory ran out (CUDA error 2)"
-	case notInitialized:
-		return "CUDA is not initialised (CUDA error 3)"
-	case noDevice:
-		return "the driver finds no GPU (CUDA error 100)"
-	case operatingSystem:
-		return "the system did not let it (CUDA error 304): it takes the process's own user with CAP_SYS_PTRACE, or root, in a pid namespace that shows the process; or what was tried before has left the process unusable"
-	case illegalState:
-		return "the process is not in the state for it (CUDA error 401)"
-	case notReady:
-		return "its GPU work did not end in time (CUDA error 600)"
-	case notPermitted:
-		return "not permitted (CUDA error 800): it takes the process's own user with CAP_SYS_PTRACE, or root"
-	case notSupported:
-		return "the driver does not do it (CUDA error 801): such as with managed memory, CUDA IPC before driver 610, MPS or MIG"
-	case driverMismatch:
-		return "libcuda.so.1 and the kernel's driver are of different versions (CUDA error 803): restart after a driver update"
-	default:
-		return fmt.Sprintf("CUDA error %d", int32(r))
+	known := map[result]string{
+		outOfMemory:     "memory ran out (CUDA error 2)",
+		notInitialized:  "CUDA is not initialised (CUDA error 3)",
+		noDevice:        "the driver finds no GPU (CUDA error 100)",
+		operatingSystem: "the system did not let it (CUDA error 304): it takes the process's own user with CAP_SYS_PTRACE, or root, in a pid namespace that shows the process; or what was tried before has left the process unusable",
+		illegalState:    "the process is not in the state for it (CUDA error 401)",
+		notReady:        "its GPU work did not end in time (CUDA error 600)",
+		notPermitted:    "not permitted (CUDA error 800): it takes the process's own user with CAP_SYS_PTRACE, or root",
+		notSupported:    "the driver does not do it (CUDA error 801): such as with managed memory, CUDA IPC before driver 610, MPS or MIG",
+		driverMismatch:  "libcuda.so.1 and the kernel's driver are of different versions (CUDA error 803): restart after a driver update",
 	}
+	return cmp.Or(known[r], fmt.Sprintf("CUDA error %d", int32(r)))
 }
 
 // actionError converts the result of an action.

@@ -1,6 +1,7 @@
 package nvidia
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,10 +29,7 @@ const wslNode = "/dev/dxg"
 // itself, so only a container would miss it.
 func (d *Driver) Access(ctx context.Context, host string, o work.Owner) (driver.Access, error) {
 	var a driver.Access
-	if err := d.enter(ctx, host); err != nil {
-		return a, err
-	}
-	release, err := d.hold(ctx, o, nil)
+	release, err := d.hold(ctx, host, o, nil)
 	if err != nil {
 		return a, err
 	}
@@ -154,31 +152,18 @@ func (d *Driver) ensure(ctx context.Context, n node) bool {
 	return false
 }
 
-// capability finds the minor number of an instance's right: what the kernel says of it,
-// else its list of all.
+// capability returns the minor number of the device node that grants access to an instance: from the
+// instance's own file in /proc, or else from the table of all.
 func capability(root string, minor int, of string) (int, error) {
-	b, err := os.ReadFile(below(root, fmt.Sprintf("/proc/driver/nvidia/capabilities/gpu%d/mig/%s", minor, of)))
-	if err == nil {
-		for line := range strings.Lines(string(b)) {
-			if v, is := strings.CutPrefix(line, "DeviceFileMinor:"); is {
-				return strconv.Atoi(strings.TrimSpace(v))
-			}
-		}
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return 0, err
-	}
-	b, err = os.ReadFile(below(root, "/proc/driver/nvidia-caps/mig-minors"))
-	if err != nil {
-		return 0, err
-	}
 	want := fmt.Sprintf("gpu%d/%s", minor, of)
-	for line := range strings.Lines(string(b)) {
-		if f := strings.Fields(line); len(f) == 2 && f[0] == want {
-			return strconv.Atoi(f[1])
-		}
+	n, err := procValue(root, fmt.Sprintf("/proc/driver/nvidia/capabilities/gpu%d/mig/%s", minor, of), "DeviceFileMinor:")
+	if n == "" && (err == nil || errors.Is(err, fs.ErrNotExist)) {
+		n, err = procValue(root, "/proc/driver/nvidia-caps/mig-minors", want)
 	}
-	return 0, fmt.Errorf("%s is not listed in /proc/driver/nvidia-caps/mig-minors", want)
+	if n == "" {
+		return 0, cmp.Or(err, fmt.Errorf("%s is not listed in /proc/driver/nvidia-caps/mig-minors", want))
+	}
+	return strconv.Atoi(n)
 }
 
 func exists(root, path string) bool {

@@ -13,8 +13,11 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
 
-// hold takes the locks of an owner and of its GPUs.
-func (d *Driver) hold(ctx context.Context, o work.Owner, more []driver.Slice) (func(), error) {
+// hold begins a call on a part: it takes the locks of its owner and of its GPUs.
+func (d *Driver) hold(ctx context.Context, host string, o work.Owner, more []driver.Slice) (func(), error) {
+	if err := d.enter(ctx, host); err != nil {
+		return nil, err
+	}
 	mine, err := d.locks.take(ctx, "owner "+o.String())
 	if err != nil {
 		return nil, err
@@ -48,10 +51,7 @@ func (d *Driver) Carve(ctx context.Context, p driver.Part) ([]string, error) {
 }
 
 func (d *Driver) carvePart(ctx context.Context, p driver.Part) ([]string, error) {
-	if err := d.enter(ctx, p.Host); err != nil {
-		return nil, err
-	}
-	release, err := d.hold(ctx, p.Owner, p.Slices)
+	release, err := d.hold(ctx, p.Host, p.Owner, p.Slices)
 	if err != nil {
 		return nil, err
 	}

@@ -136,7 +136,8 @@ func (o Options) library() (library, error) {
 			return nil, fmt.Errorf("nvidia.ignore_processes: expected a program name without a directory, such as Xorg or kwin_*, got %q", pattern)
 		}
 	}
-	return &helper{o: helperOptions{Command: o.Helper, Env: o.Env, Timeout: cmp.Or(o.Timeout, 10*time.Second), Log: o.Log}}, nil
+	o.Timeout = cmp.Or(o.Timeout, 10*time.Second)
+	return &helper{o: o}, nil
 }
 
 func newDriver(o Options, lib library) *Driver {
@@ -169,13 +170,14 @@ func open(ctx context.Context, o Options, lib library) (*Driver, error) {
 
 // prepare reads what is kept.
 func (d *Driver) prepare() (err error) {
-	if d.parts.store, err = openStore(d.o.Dir); err != nil {
+	d.parts.dir = d.o.Dir
+	if err := prepareDir(d.o.Dir); err != nil {
 		return err
 	}
 	if d.boot, err = bootID(d.o.Root); err != nil {
 		return err
 	}
-	records, err := d.parts.store.records()
+	records, err := readRecords(d.o.Dir)
 	if err != nil {
 		return err
 	}

@@ -403,7 +403,7 @@ func TestHelperKilled(t *testing.T) {
 			case <-ctx.Done():
 				return
 			}
-			pause(ctx, time.Duration(killed*7%30)*time.Millisecond) // in the midst of another step
+			time.Sleep(time.Duration(killed*7%30) * time.Millisecond) // in the midst of another step
 			h.mu.Lock()
 			s := h.cur
 			h.mu.Unlock()

@@ -24,10 +24,7 @@ func (d *Driver) Free(ctx context.Context, host string, o work.Owner) error {
 }
 
 func (d *Driver) freePart(ctx context.Context, host string, o work.Owner) error {
-	if err := d.enter(ctx, host); err != nil {
-		return err
-	}
-	release, err := d.hold(ctx, o, nil)
+	release, err := d.hold(ctx, host, o, nil)
 	if err != nil {
 		return err
 	}

@@ -28,7 +28,7 @@ type DeviceMemory struct {
 
 // NewHolders takes the command that serves NVML.
 func NewHolders(command []string) *Holders {
-	return &Holders{lib: &helper{o: helperOptions{Command: command, Timeout: 5 * time.Second, Log: slog.New(slog.DiscardHandler)}}}
+	return &Holders{lib: &helper{o: Options{Helper: command, Timeout: 5 * time.Second, Log: slog.New(slog.DiscardHandler)}}}
 }
 
 // Memory measures devices, named by UUID as in CUDA_VISIBLE_DEVICES, or all that NVML shows if ids is empty. It leaves

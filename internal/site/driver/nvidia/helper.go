@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"os"
 	"os/exec"
 	"strings"
@@ -38,18 +37,10 @@ func (e *lostAnswer) Error() string {
 	return fmt.Sprintf("the NVML helper did not answer %s for GPU %s: %s", e.op, e.gpu, e.why)
 }
 
-// helperOptions of a helper.
-type helperOptions struct {
-	Command []string // the program and its arguments that serve NVML
-	Env     []string // beside this process's own
-	Timeout time.Duration
-	Log     *slog.Logger
-}
-
 // helper is a process that speaks to NVML. It is started when it is first needed,
 // killed when a call hangs, and started again, each time a little later.
 type helper struct {
-	o       helperOptions
+	o       Options
 	started atomic.Int64
 
 	mu     sync.Mutex
@@ -201,14 +192,14 @@ type session struct {
 
 // startSession starts the program. It reads requests from its standard input, whose
 // end is its own; answers come over a pipe of their own, because a library may print.
-func startSession(o helperOptions) (*session, error) {
+func startSession(o Options) (*session, error) {
 	answers, out, err := os.Pipe()
 	if err != nil {
 		return nil, fmt.Errorf("cannot start the NVML helper: %w", err)
 	}
 	defer out.Close()
 	s := &session{done: make(chan struct{}), gone: make(chan struct{}), pending: map[uint64]chan protocol.Response{}, said: &tail{}}
-	s.cmd = exec.Command(o.Command[0], o.Command[1:]...) //nolint:noctx // it lives longer than the call that needs it first
+	s.cmd = exec.Command(o.Helper[0], o.Helper[1:]...) //nolint:noctx // it lives longer than the call that needs it first
 	s.cmd.Env = append(os.Environ(), o.Env...)
 	s.cmd.ExtraFiles = []*os.File{out}
 	s.cmd.Stdout, s.cmd.Stderr = s.said, s.said
@@ -221,7 +212,7 @@ func startSession(o helperOptions) (*session, error) {
 	}
 	if err != nil {
 		_ = answers.Close()
-		return nil, fmt.Errorf("cannot start the NVML helper %s: %w", o.Command[0], err)
+		return nil, fmt.Errorf("cannot start the NVML helper %s: %w", o.Helper[0], err)
 	}
 	go s.read(answers)
 	return s, nil

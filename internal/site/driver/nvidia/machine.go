@@ -2,6 +2,7 @@ package nvidia
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -36,30 +37,34 @@ func resources(root string) (cpuMilli, memMiB int64, err error) {
 		}
 		cpus = max(cpus, n)
 	}
-	b, err := os.ReadFile(below(root, "/proc/meminfo"))
+	total, err := procValue(root, "/proc/meminfo", "MemTotal:")
 	if err != nil {
 		return 0, 0, fmt.Errorf("cannot read the size of host memory: %w", err)
 	}
+	if total == "" {
+		return 0, 0, errors.New("/proc/meminfo has no MemTotal")
+	}
+	kib, err := strconv.ParseInt(total, 10, 64)
+	return cpus * 1000, kib >> 10, err
+}
+
+// procValue returns the second word of the line that starts with a key, or "" if there is none.
+func procValue(root, file, key string) (string, error) {
+	b, err := os.ReadFile(below(root, file))
 	for line := range strings.Lines(string(b)) {
-		if f := strings.Fields(line); len(f) >= 2 && f[0] == "MemTotal:" {
-			kib, err := strconv.ParseInt(f[1], 10, 64)
-			return cpus * 1000, kib >> 10, err
+		if f := strings.Fields(line); len(f) >= 2 && f[0] == key {
+			return f[1], nil
 		}
 	}
-	return 0, 0, fmt.Errorf("/proc/meminfo has no MemTotal")
+	return "", err
 }
 
 // lacksSysAdmin reports whether this process is known to lack CAP_SYS_ADMIN, which a change of MIG mode needs.
 func lacksSysAdmin(root string) bool {
 	const capSysAdmin = 21
-	b, _ := os.ReadFile(below(root, "/proc/self/status")) // without it nothing is known
-	for line := range strings.Lines(string(b)) {
-		if hex, found := strings.CutPrefix(line, "CapEff:"); found {
-			caps, err := strconv.ParseUint(strings.TrimSpace(hex), 16, 64)
-			return err == nil && caps>>capSysAdmin&1 == 0
-		}
-	}
-	return false
+	hex, _ := procValue(root, "/proc/self/status", "CapEff:") // without it nothing is known
+	caps, err := strconv.ParseUint(hex, 16, 64)
+	return err == nil && caps>>capSysAdmin&1 == 0
 }
 
 // environ reads one variable that a process was started with; "" = none, or not ours to read.

@@ -215,16 +215,7 @@ func (m *daemons) ready(ctx context.Context, p daemon) error {
 		if !p.alive() || ctx.Err() != nil {
 			return driver.Errorf(driver.ErrHardware, "the MPS daemon of GPU %s does not answer (%v): see %s", p.GPU, err, filepath.Join(m.folder(p.GPU), "log"))
 		}
-		pause(ctx, mpsLook)
-	}
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
+		time.Sleep(mpsLook)
 	}
 }
 
@@ -254,7 +245,7 @@ func (m *daemons) quit(gpuID string) {
 		}
 	}
 	for p.alive() && ctx.Err() == nil {
-		pause(ctx, mpsLook)
+		time.Sleep(mpsLook)
 	}
 	if p.alive() {
 		syscall.Kill(p.PID, syscall.SIGKILL) //nolint:errcheck // nothing is left to be done about it

@@ -1,12 +1,17 @@
 package nvidia
 
 import (
+	"errors"
+	"io/fs"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/fsutil"
 	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
 )
@@ -14,14 +19,14 @@ import (
 // partTable holds the record of each part, and writes a change to disk before it shows it. Callers
 // clone a record before they change its slices or state. Its lock may be taken under Driver.mu.
 type partTable struct {
-	store store
+	dir string // the driver's
 
 	mu      sync.Mutex
 	records map[work.Owner]*record
 	freed   driver.FreedOwners
 }
 
-// reset replaces all records with those that were read from the store.
+// reset replaces all records with those that were read from disk.
 func (t *partTable) reset(records map[work.Owner]*record) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -37,7 +42,7 @@ func (t *partTable) get(o work.Owner) *record {
 
 // put stores a copy of a record.
 func (t *partTable) put(r *record) error {
-	if err := t.store.put(r); err != nil {
+	if err := putFile(recordFile(t.dir, r.Owner), r); err != nil {
 		return err
 	}
 	t.mu.Lock()
@@ -48,7 +53,12 @@ func (t *partTable) put(r *record) error {
 
 // remove deletes a record. A part that has been reported as free must not come back after a crash.
 func (t *partTable) remove(o work.Owner) error {
-	if err := t.store.drop(o); err != nil {
+	name := recordFile(t.dir, o)
+	err := os.Remove(name)
+	if err == nil {
+		err = fsutil.SyncDir(filepath.Dir(name))
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	t.mu.Lock()

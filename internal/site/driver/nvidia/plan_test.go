@@ -368,7 +368,7 @@ func TestSweepBeside(t *testing.T) {
 	for range 20 {
 		go func() { wrote <- putFile(filepath.Join(dir, "machine.json"), 1) }()
 		for len(wrote) == 0 {
-			if _, err := openStore(dir); err != nil {
+			if err := prepareDir(dir); err != nil {
 				t.Error(err)
 			}
 		}

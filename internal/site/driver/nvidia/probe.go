@@ -47,7 +47,7 @@ func Probe(ctx context.Context, o Options) (Probed, error) {
 
 func probe(ctx context.Context, o Options, lib library) (Probed, error) {
 	d := newDriver(o, lib)
-	d.parts.records, _ = store{o.Dir}.records() // a server's instances are no static layout; another user cannot read them
+	d.parts.records, _ = readRecords(o.Dir) // a server's instances are no static layout; another user cannot read them
 	var err error
 	if d.mps, err = openMPS(d.o.MPS, o.Dir, o.Log); err != nil {
 		return Probed{}, err

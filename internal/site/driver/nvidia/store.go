@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -96,15 +95,16 @@ func (r *record) on() (out []string) {
 
 func (r *record) anyMIG() bool { return slices.ContainsFunc(r.Slices, piece.mig) }
 
-// store keeps records and what is known of the machine in a folder.
-type store struct{ dir string }
-
-func openStore(dir string) (store, error) {
-	s := store{dir}
+// prepareDir creates the driver's directory, and cleans up after a crash.
+func prepareDir(dir string) error {
 	if err := os.MkdirAll(filepath.Join(dir, "parts"), 0o700); err != nil {
-		return s, fmt.Errorf("cannot create the NVIDIA driver's directory: %w", err)
+		return fmt.Errorf("cannot create the NVIDIA driver's directory: %w", err)
 	}
-	return s, errors.Join(sweep(dir), sweep(filepath.Join(dir, "parts")))
+	return errors.Join(sweep(dir), sweep(filepath.Join(dir, "parts")))
+}
+
+func recordFile(dir string, o work.Owner) string {
+	return filepath.Join(dir, "parts", o.String()+".json")
 }
 
 // sweep removes what a crash left before its rename, unless another server is writing there.
@@ -124,29 +124,10 @@ func sweep(dir string) error {
 	return err
 }
 
-func (s store) part(o work.Owner) string {
-	return filepath.Join(s.dir, "parts", o.String()+".json")
-}
-
-// put writes a record so that it is there after a crash, whole, or as it was before.
-func (s store) put(r *record) error { return putFile(s.part(r.Owner), r) }
-
-// drop removes a record.
-func (s store) drop(o work.Owner) error {
-	err := os.Remove(s.part(o))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err == nil {
-		err = fsutil.SyncDir(filepath.Join(s.dir, "parts"))
-	}
-	return err
-}
-
-// records reads all of them. A file that cannot be read stops everything: what it
+// readRecords reads all records. A file that cannot be read stops everything: what it
 // stands for would be taken for someone else's.
-func (s store) records() (map[work.Owner]*record, error) {
-	names, err := filepath.Glob(filepath.Join(s.dir, "parts", "*.json"))
+func readRecords(dir string) (map[work.Owner]*record, error) {
+	names, err := filepath.Glob(filepath.Join(dir, "parts", "*.json"))
 	if err != nil {
 		return nil, err
 	}
