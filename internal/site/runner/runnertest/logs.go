@@ -9,9 +9,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-func read(t *testing.T, s *suite, l runner.LogReader, id runner.ID, o runner.LogOptions) string {
+func read(t *testing.T, s *suite, id runner.ID, o runner.LogOptions) string {
 	t.Helper()
-	r, err := l.Logs(s.ctx, id, o)
+	r, err := s.r.Logs(s.ctx, id, o)
 	must(t, err)
 	defer r.Close()
 	b, err := io.ReadAll(r)
@@ -20,10 +20,6 @@ func read(t *testing.T, s *suite, l runner.LogReader, id runner.ID, o runner.Log
 }
 
 func logs(t *testing.T, s *suite) {
-	l, ok := s.r.(runner.LogReader)
-	if !ok {
-		t.Skip("keeps no logs")
-	}
 	id := s.start(t, "for i in 1 2 3 4 5; do echo line $i; done; echo oops >&2")
 	s.wait(t, id)
 	must(t, s.r.Forget(s.ctx, id))
@@ -32,25 +28,21 @@ func logs(t *testing.T, s *suite) {
 		want string
 	}{{runner.LogOptions{}, "line 1\nline 2\nline 3\nline 4\nline 5\noops\n"}, {runner.LogOptions{Tail: 2}, "line 5\noops\n"},
 		{runner.LogOptions{Tail: 100}, "line 1\nline 2\nline 3\nline 4\nline 5\noops\n"}, {runner.LogOptions{Follow: true, Tail: 1}, "oops\n"}} {
-		if got := read(t, s, l, id, x.o); got != x.want {
+		if got := read(t, s, id, x.o); got != x.want {
 			t.Errorf("%+v: got %q, want %q", x.o, got, x.want)
 		}
 	}
 	id = s.start(t, "true")
 	s.wait(t, id)
-	if got := read(t, s, l, id, runner.LogOptions{Follow: true}); got != "" {
+	if got := read(t, s, id, runner.LogOptions{Follow: true}); got != "" {
 		t.Errorf("a silent member said %q", got)
 	}
 }
 
 func follow(t *testing.T, s *suite) {
-	l, ok := s.r.(runner.LogReader)
-	if !ok {
-		t.Skip("keeps no logs")
-	}
 	gate := filepath.Join(s.dir, "gate")
 	id := s.start(t, "echo first; while [ ! -e "+gate+" ]; do sleep 0.02; done; echo last; exit 2")
-	r, err := l.Logs(s.ctx, id, runner.LogOptions{Follow: true})
+	r, err := s.r.Logs(s.ctx, id, runner.LogOptions{Follow: true})
 	must(t, err)
 	defer r.Close()
 	buf := make([]byte, len("first\n"))
@@ -65,7 +57,7 @@ func follow(t *testing.T, s *suite) {
 	s.expect(t, id, 2, "")
 	// closing ends a follow
 	id = s.start(t, "echo here; sleep 1000")
-	r, err = l.Logs(s.ctx, id, runner.LogOptions{Follow: true})
+	r, err = s.r.Logs(s.ctx, id, runner.LogOptions{Follow: true})
 	must(t, err)
 	_, err = io.ReadFull(r, buf[:5])
 	must(t, err)

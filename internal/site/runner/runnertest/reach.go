@@ -13,14 +13,6 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-func (s *suite) reacher(t *testing.T) runner.Reacher {
-	r, can := s.r.(runner.Reacher)
-	if !can {
-		t.Skip("cannot reach members")
-	}
-	return r
-}
-
 // begin starts a member as told.
 func (s *suite) begin(t *testing.T, script string, change func(*runner.Spec)) runner.ID {
 	t.Helper()
@@ -33,7 +25,7 @@ func (s *suite) begin(t *testing.T, script string, change func(*runner.Spec)) ru
 // streams reads what a member says, and what of it is standard error.
 func (s *suite) streams(t *testing.T, id runner.ID, o runner.LogOptions) (out, err string) {
 	t.Helper()
-	l, e := s.r.(runner.LogReader).Logs(s.ctx, id, o)
+	l, e := s.r.Logs(s.ctx, id, o)
 	must(t, e)
 	defer l.Close()
 	buf, next := make([]byte, 7), o.From
@@ -57,7 +49,6 @@ func (s *suite) streams(t *testing.T, id runner.ID, o runner.LogOptions) (out, e
 
 // apart: standard output and standard error are told from each other, from whichever byte on.
 func apart(t *testing.T, s *suite) {
-	s.reacher(t)
 	id := s.begin(t, "for i in 1 2 3; do echo out $i; sleep 0.02; echo err $i >&2; sleep 0.02; done", func(x *runner.Spec) { x.Split = true })
 	out, err := s.streams(t, id, runner.LogOptions{Follow: true})
 	if out != "out 1\nout 2\nout 3\n" || err != "err 1\nerr 2\nerr 3\n" {
@@ -77,11 +68,10 @@ func apart(t *testing.T, s *suite) {
 
 // input: a pipe takes input from one connection after another, and says where the next goes on.
 func input(t *testing.T, s *suite) {
-	r := s.reacher(t)
 	id := s.begin(t, "wc -c; exit 3", func(x *runner.Spec) { x.Stdin = true })
 	sent := int64(0)
 	for i := range 3 {
-		in, err := r.Input(s.ctx, id)
+		in, err := s.r.Input(s.ctx, id)
 		must(t, err)
 		if n, ended := in.Taken(); n != sent || ended {
 			t.Fatalf("connection %d finds %d bytes taken, ended %t; want %d", i, n, ended, sent)
@@ -92,35 +82,34 @@ func input(t *testing.T, s *suite) {
 			must(t, in.End(s.ctx))
 		}
 		must(t, in.Close())
-		r = s.open().(runner.Reacher) //nolint:forcetypeassert // as s.r is one
+		s.r = s.open()
 	}
 	s.expect(t, id, 3, "")
 	if out, _ := s.streams(t, id, runner.LogOptions{}); strings.TrimSpace(out) != "300003" {
 		t.Errorf("it read %q bytes, want 300003", out)
 	}
-	if _, err := r.Input(s.ctx, id); !errors.Is(err, runner.ErrNotRunning) {
+	if _, err := s.r.Input(s.ctx, id); !errors.Is(err, runner.ErrNotRunning) {
 		t.Errorf("input of one that has ended: %v", err)
 	}
 	id = s.start(t, "cat; exec sleep 1000")
-	if _, err := r.Input(s.ctx, id); err == nil {
+	if _, err := s.r.Input(s.ctx, id); err == nil {
 		t.Error("a member without an input takes some")
 	}
 }
 
 // terminal: a member on a terminal has its size, keys that interrupt, and a name of its own.
 func terminal(t *testing.T, s *suite) {
-	r := s.reacher(t)
 	const script = "becomes() { until [ \"$(stty size)\" = \"$1\" ]; do sleep 0.02; done 2>/dev/null; echo it is $1; }; " + // a container hears of it later
 		"trap 'echo interrupted' INT; becomes '31 101'; echo ready > %s/ready; read x; read x; becomes '12 55'; echo \"got $x\"; exit 4"
 	id := s.begin(t, fmt.Sprintf(script, s.dir),
 		func(x *runner.Spec) { x.Terminal = work.Terminal{Cols: 101, Rows: 31} })
 	s.file(t, "ready")
-	in, err := r.Input(s.ctx, id)
+	in, err := s.r.Input(s.ctx, id)
 	must(t, err)
 	defer in.Close()
 	_, err = in.Write([]byte("\x03one\n"))
 	must(t, err)
-	must(t, r.Resize(s.ctx, id, work.Terminal{Cols: 55, Rows: 12}))
+	must(t, s.r.Resize(s.ctx, id, work.Terminal{Cols: 55, Rows: 12}))
 	_, err = in.Write([]byte("two\n"))
 	must(t, err)
 	s.expect(t, id, 4, "")
@@ -134,29 +123,27 @@ func terminal(t *testing.T, s *suite) {
 
 // interrupts: a signal that is passed on ends nothing by itself.
 func interrupts(t *testing.T, s *suite) {
-	r := s.reacher(t)
 	id := s.start(t, "trap 'echo heard; n=$((n+1)); [ $n = 2 ] && exit 9' INT; echo ready > "+s.dir+"/ready; while :; do sleep 0.02; done")
 	s.file(t, "ready")
-	must(t, r.Signal(s.ctx, id, "INT"))
+	must(t, s.r.Signal(s.ctx, id, "INT"))
 	s.until(t, "it has heard the signal", func() bool { out, _ := s.streams(t, id, runner.LogOptions{}); return out != "" })
-	must(t, r.Signal(s.ctx, id, "INT"))
+	must(t, s.r.Signal(s.ctx, id, "INT"))
 	s.expect(t, id, 9, "")
-	if err := r.Signal(s.ctx, id, "INT"); !errors.Is(err, runner.ErrNotRunning) {
+	if err := s.r.Signal(s.ctx, id, "INT"); !errors.Is(err, runner.ErrNotRunning) {
 		t.Errorf("a signal to one that has ended: %v", err)
 	}
-	if err := r.Signal(s.ctx, id, "NONSENSE"); err == nil {
+	if err := s.r.Signal(s.ctx, id, "NONSENSE"); err == nil {
 		t.Error("an unknown signal is passed on")
 	}
 }
 
 // beside: a program that is started beside sees what the member's sees, and ends with it.
 func beside(t *testing.T, s *suite) {
-	r := s.reacher(t)
 	x := s.spec("echo ready > " + s.dir + "/ready; exec sleep 1000")
 	x.Devices = []string{"GPU-1"}
 	must(t, s.r.Start(s.ctx, x))
 	s.file(t, "ready")
-	p, err := r.Exec(s.ctx, x.ID, runner.Exec{Command: []string{"/bin/sh", "-c", "echo $CUDA_VISIBLE_DEVICES $MORE; cat; echo no >&2; exit 5"}, Env: []string{"MORE=more"}})
+	p, err := s.r.Exec(s.ctx, x.ID, runner.Exec{Command: []string{"/bin/sh", "-c", "echo $CUDA_VISIBLE_DEVICES $MORE; cat; echo no >&2; exit 5"}, Env: []string{"MORE=more"}})
 	must(t, err)
 	_, err = io.WriteString(p.In, "input")
 	must(t, err)
@@ -173,7 +160,7 @@ func beside(t *testing.T, s *suite) {
 	p.Close()
 
 	// On a terminal, hung up on by whoever leaves.
-	p, err = r.Exec(s.ctx, x.ID, runner.Exec{Terminal: work.Terminal{Cols: 90, Rows: 20}, Command: []string{"/bin/sh", "-c", "trap 'echo gone > " + s.dir + "/gone; exit' HUP; stty size; while :; do sleep 0.02; done"}})
+	p, err = s.r.Exec(s.ctx, x.ID, runner.Exec{Terminal: work.Terminal{Cols: 90, Rows: 20}, Command: []string{"/bin/sh", "-c", "trap 'echo gone > " + s.dir + "/gone; exit' HUP; stty size; while :; do sleep 0.02; done"}})
 	must(t, err)
 	size := make([]byte, 7)
 	_, err = io.ReadFull(p.Out, size)
@@ -184,18 +171,18 @@ func beside(t *testing.T, s *suite) {
 	p.Close()
 	s.file(t, "gone")
 
-	_, err = r.Exec(s.ctx, x.ID, runner.Exec{Command: []string{"/no/such"}})
+	_, err = s.r.Exec(s.ctx, x.ID, runner.Exec{Command: []string{"/no/such"}})
 	if no, is := errors.AsType[*runner.NotExecuted](err); s.hasNoInit() && (!is || no.Code != 127) {
 		t.Errorf("a program that is not there: %v", err)
 	}
-	p, err = r.Exec(s.ctx, x.ID, runner.Exec{Command: []string{"/bin/sh", "-c", "echo; exec sleep 1000"}})
+	p, err = s.r.Exec(s.ctx, x.ID, runner.Exec{Command: []string{"/bin/sh", "-c", "echo; exec sleep 1000"}})
 	must(t, err)
 	defer p.Close()
 	_, err = p.Out.Read(make([]byte, 1))
 	must(t, err)
 	must(t, s.r.Stop(s.ctx, x.ID, 0, ""))
 	s.wait(t, x.ID)
-	if _, err := r.Exec(s.ctx, x.ID, runner.Exec{Command: []string{"/bin/true"}}); !errors.Is(err, runner.ErrNotRunning) {
+	if _, err := s.r.Exec(s.ctx, x.ID, runner.Exec{Command: []string{"/bin/true"}}); !errors.Is(err, runner.ErrNotRunning) {
 		t.Errorf("beside one that has ended: %v", err)
 	}
 }
@@ -208,7 +195,6 @@ func (s *suite) hasNoInit() bool {
 
 // connects: to a port that the member listens on, and to nobody else's.
 func connects(t *testing.T, s *suite) {
-	r := s.reacher(t)
 	other, err := new(net.ListenConfig).Listen(s.ctx, "tcp", "127.0.0.1:0")
 	must(t, err)
 	defer other.Close()
@@ -216,7 +202,7 @@ func connects(t *testing.T, s *suite) {
 	// It listens itself once the other has gone, and again after each who came.
 	id := s.start(t, fmt.Sprintf("while :; do busybox nc -l -p %d -e echo hello; [ $? = 127 ] && exec sleep 1000; sleep 0.02; done", port))
 	s.until(t, "it says that it does not listen", func() bool {
-		_, err = r.Dial(s.ctx, id, port)
+		_, err = s.r.Dial(s.ctx, id, port)
 		return err != nil && strings.Contains(err.Error(), fmt.Sprint("port ", port))
 	})
 	if _, err := exec.LookPath("busybox"); err != nil {
@@ -224,7 +210,7 @@ func connects(t *testing.T, s *suite) {
 	}
 	must(t, other.Close())
 	s.until(t, "it listens", func() bool {
-		c, err := r.Dial(s.ctx, id, port)
+		c, err := s.r.Dial(s.ctx, id, port)
 		if err != nil {
 			return false
 		}
@@ -238,13 +224,12 @@ func connects(t *testing.T, s *suite) {
 // displaced: a connection that died without a word does not hold up the next one, and what it
 // had sent is not lost.
 func displaced(t *testing.T, s *suite) {
-	r := s.reacher(t)
 	id := s.begin(t, "cat", func(x *runner.Spec) { x.Stdin = true })
-	old, err := r.Input(s.ctx, id)
+	old, err := s.r.Input(s.ctx, id)
 	must(t, err)
 	_, err = io.WriteString(old, "one ")
 	must(t, err)
-	in, err := r.Input(s.ctx, id)
+	in, err := s.r.Input(s.ctx, id)
 	must(t, err)
 	if n, _ := in.Taken(); n != 4 {
 		t.Errorf("%d bytes were taken, want 4", n)

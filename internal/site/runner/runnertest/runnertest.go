@@ -25,11 +25,19 @@ import (
 // deadline ends a test that hangs; no result depends on it.
 const deadline = 3 * time.Minute
 
+// fullRunner is a runner with all optional interfaces. The suite tests them all.
+type fullRunner interface {
+	runner.Runner
+	runner.Suspender
+	runner.LogReader
+	runner.Reacher
+}
+
 // suite is what the tests share.
 type suite struct {
-	r    runner.Runner
-	open func() runner.Runner // another one over the same place
-	dir  string               // scratch
+	r    fullRunner
+	open func() fullRunner // another one over the same place
+	dir  string            // scratch
 	next uint64
 	ctx  context.Context //nolint:containedctx // of the one test that the suite serves
 }
@@ -59,7 +67,8 @@ func Run(t *testing.T, place func(t *testing.T) (open func() runner.Runner)) {
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			t.Parallel()
-			open := place(t)
+			openAny := place(t)
+			open := func() fullRunner { return openAny().(fullRunner) }
 			ctx, cancel := context.WithTimeout(context.Background(), deadline)
 			s := &suite{r: open(), open: open, dir: t.TempDir(), ctx: ctx}
 			defer s.cleanUp(t, cancel)
@@ -95,9 +104,7 @@ func (s *suite) spec(script string) runner.Spec {
 
 func (s *suite) start(t *testing.T, script string) runner.ID {
 	t.Helper()
-	x := s.spec(script)
-	must(t, s.r.Start(s.ctx, x))
-	return x.ID
+	return s.begin(t, script, func(*runner.Spec) {})
 }
 
 func (s *suite) wait(t *testing.T, id runner.ID) runner.Exit {
@@ -120,14 +127,12 @@ func (s *suite) expect(t *testing.T, id runner.ID, code int, signal string) {
 // file waits until a member has written a file, and returns what is in it.
 func (s *suite) file(t *testing.T, name string) string {
 	t.Helper()
-	for s.ctx.Err() == nil {
-		if b, err := os.ReadFile(filepath.Join(s.dir, name)); err == nil && bytes.HasSuffix(b, []byte("\n")) {
-			return strings.TrimSpace(string(b))
-		}
-		time.Sleep(5 * time.Millisecond)
-	}
-	t.Fatalf("no member wrote %s", name)
-	return ""
+	var b []byte
+	s.until(t, "a member has written "+name, func() bool {
+		b, _ = os.ReadFile(filepath.Join(s.dir, name))
+		return bytes.HasSuffix(b, []byte("\n"))
+	})
+	return strings.TrimSpace(string(b))
 }
 
 // HostPIDs is what a runner offers whose members have pids of their own: pid is what a
@@ -156,20 +161,11 @@ func (s *suite) pid(t *testing.T, id runner.ID, name string) string {
 // gone waits until a process is no more.
 func (s *suite) gone(t *testing.T, pid string) {
 	t.Helper()
-	if pid == "" {
-		return
+	if pid != "" {
+		n, err := strconv.Atoi(pid)
+		must(t, err)
+		s.until(t, "process "+pid+" is gone", func() bool { return errors.Is(syscall.Kill(n, 0), syscall.ESRCH) })
 	}
-	var n int
-	if _, err := fmt.Sscan(pid, &n); err != nil {
-		t.Fatal(err)
-	}
-	for s.ctx.Err() == nil {
-		if err := syscall.Kill(n, 0); errors.Is(err, syscall.ESRCH) {
-			return
-		}
-		time.Sleep(5 * time.Millisecond)
-	}
-	t.Fatalf("process %s is still there", pid)
 }
 
 func ends(t *testing.T, s *suite) {
@@ -199,7 +195,7 @@ func cannot(t *testing.T, s *suite) {
 		} else if got.Code != 126 && got.Code != 127 {
 			t.Errorf("%s: got %+v, want code 126 or 127", x.command, got)
 		}
-		if l, ok := s.r.(runner.LogReader); ok && !strings.Contains(read(t, s, l, spec.ID, runner.LogOptions{}), x.say) {
+		if !strings.Contains(read(t, s, spec.ID, runner.LogOptions{}), x.say) {
 			t.Errorf("%s: its log does not say %q", x.command, x.say)
 		}
 	}
@@ -353,11 +349,10 @@ func leaks(t *testing.T, s *suite) {
 	if strings.Contains(s.file(t, "env"), "secret") {
 		t.Error("a variable of the server reached the program")
 	}
-	l, ok := s.r.(runner.LogReader)
-	if !ok || x.Code != 0 {
+	if x.Code != 0 {
 		return // no /proc here
 	}
-	if got := strings.Fields(read(t, s, l, id, runner.LogOptions{})); len(got) != 4 { // the three standard ones, and the folder that ls reads
+	if got := strings.Fields(read(t, s, id, runner.LogOptions{})); len(got) != 4 { // the three standard ones, and the folder that ls reads
 		t.Errorf("files %v are open in the program, want the three standard ones", got)
 	}
 }
@@ -404,10 +399,8 @@ func unknown(t *testing.T, s *suite) {
 		t.Fatalf("got %+v, want it lost", x)
 	}
 	must(t, s.r.Forget(s.ctx, id))
-	if l, ok := s.r.(runner.LogReader); ok {
-		if _, err := l.Logs(s.ctx, id, runner.LogOptions{}); !errors.Is(err, fs.ErrNotExist) {
-			t.Fatalf("its logs: got %v, want fs.ErrNotExist", err)
-		}
+	if _, err := s.r.Logs(s.ctx, id, runner.LogOptions{}); !errors.Is(err, fs.ErrNotExist) {
+		t.Fatalf("its logs: got %v, want fs.ErrNotExist", err)
 	}
 }
 

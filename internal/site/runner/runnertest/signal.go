@@ -64,11 +64,10 @@ func signalLater(t *testing.T, s *suite) {
 	s.file(t, "ready")
 	must(t, s.open().Stop(s.ctx, id, time.Hour, "USR1"))
 	s.expect(t, id, 7, "")
-	r := s.suspender(t)
 	must(t, os.Remove(filepath.Join(s.dir, "ready")))
 	id = s.start(t, s.sleeper("trap 'exit 7' USR1; trap 'exit 8' TERM"))
 	s.file(t, "ready")
-	must(t, r.Suspend(s.ctx, id))
+	must(t, s.r.Suspend(s.ctx, id))
 	must(t, s.r.Stop(s.ctx, id, time.Hour, "USR1"))
 	s.expect(t, id, 7, "")
 }
