@@ -11,14 +11,13 @@ package activity
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"maps"
-	"os"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/site/proc"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -230,15 +229,10 @@ type snapshotKey struct {
 	parked  bool
 }
 
-func networkOf(pid int) string {
-	name, _ := os.Readlink(fmt.Sprintf("/proc/%d/ns/net", pid)) // A process that has ended has none.
-	return name
-}
-
 // sockets returns those in the network of a program. There are none if they cannot be read. It reads them again if the
 // program was looked at since, because its counters must not go backwards.
 func (w *Watcher) sockets(seen snapshot, p *program) *sockets {
-	key := snapshotKey{networkOf(p.root), !p.parkedAt.IsZero()}
+	key := snapshotKey{proc.Network(p.root), !p.parkedAt.IsZero()}
 	if s := seen[key]; s != nil && s.at.After(p.looked) {
 		return s
 	}

@@ -5,13 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"os"
-	"runtime"
 	"syscall"
 	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
 // readSockets lists the sockets in the network namespace of a process, as ss does. It needs no privileges, except to
@@ -56,40 +56,12 @@ const (
 	unixShowQueues = 0x10
 )
 
-// openDiag opens a sock_diag socket, which stays in the network namespace in which it was created.
+// openDiag opens a sock_diag socket in the network namespace of a process.
 func openDiag(pid int) (fd int, err error) {
-	open := func() {
+	err = proc.InNetwork(pid, "only a server that is root can enter the network of a container", func() (err error) {
 		fd, err = unix.Socket(unix.AF_NETLINK, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, unix.NETLINK_SOCK_DIAG)
-	}
-	if networkOf(pid) == networkOf(os.Getpid()) {
-		open()
-		return fd, err
-	}
-	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", pid))
-	if err != nil {
-		return 0, err
-	}
-	defer ns.Close()
-	home, err := os.Open("/proc/self/ns/net")
-	if err != nil {
-		return 0, err
-	}
-	defer home.Close()
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		runtime.LockOSThread()
-		if err = unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
-			runtime.UnlockOSThread()
-			err = fmt.Errorf("only a server that is root can enter the network of a container: %w", err)
-			return
-		}
-		open()
-		if unix.Setns(int(home.Fd()), unix.CLONE_NEWNET) == nil { // Otherwise the thread ends with this goroutine.
-			runtime.UnlockOSThread()
-		}
-	}()
-	<-done
+		return err
+	})
 	return fd, err
 }
 
@@ -186,8 +158,6 @@ func (s *sockets) addUnix(b []byte) {
 	}
 }
 
-func standardInput(pid int) string { return fmt.Sprintf("/proc/%d/fd/0", pid) }
-
 func isPseudoTerminal(st *unix.Stat_t) bool {
 	const ptsMajor = 136 // UNIX98_PTY_SLAVE_MAJOR
 	return st.Mode&unix.S_IFMT == unix.S_IFCHR && unix.Major(st.Rdev) == ptsMajor
@@ -196,7 +166,7 @@ func isPseudoTerminal(st *unix.Stat_t) bool {
 // unreadInput is how many bytes wait at the standard input of a process, if that is a terminal or an unnamed pipe.
 // Nothing else is opened, because opening a device or a named pipe has effects.
 func unreadInput(pid int) int {
-	path, err := unix.Open(standardInput(pid), unix.O_PATH|unix.O_CLOEXEC, 0)
+	path, err := unix.Open(proc.Path(pid, "fd/0"), unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return 0
 	}
@@ -218,7 +188,7 @@ func unreadInput(pid int) int {
 // lastKeystroke is when a process last read from its terminal, as w(1) finds it. The kernel updates it every 8 s at most.
 func lastKeystroke(pid int) time.Time {
 	var st unix.Stat_t
-	if unix.Stat(standardInput(pid), &st) != nil || !isPseudoTerminal(&st) {
+	if unix.Stat(proc.Path(pid, "fd/0"), &st) != nil || !isPseudoTerminal(&st) {
 		return time.Time{}
 	}
 	return time.Unix(st.Atim.Unix())

@@ -161,8 +161,8 @@ func (p *program) answerPolls(ctx context.Context, polled []int) {
 	for p.waiting == "" && !p.moving.Load() && ctx.Err() == nil {
 		for _, pid := range polled {
 			delete(frozen, pid)
-			syscall.Kill(pid, syscall.SIGCONT) //nolint:errcheck // gone already, then
 		}
+		proc.Signal(syscall.SIGCONT, polled...)
 		time.Sleep(thawedEvery)
 		if !p.scan() {
 			return

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/site/checkpoint/protocol"
 )
 
 // ErrEnding is the cause with which to cancel a Freeze or Thaw whose processes are about to be ended.
@@ -26,15 +28,9 @@ const (
 	endingWait   = 3 * time.Second  // for the rollback of a task that is being stopped
 )
 
-// Exit codes of the checkpoint command that say nothing about a process.
-const (
-	exitDied    = 2  // of a Go program, such as gpupool's own command when the driver library crashes in it
-	exitRefused = 69 // it cannot work on this machine, or with this process (EX_UNAVAILABLE of sysexits.h)
-)
-
 func (p Processes) act(ctx context.Context, pid int, action string, more ...string) error {
 	deadline := callDeadline
-	if action == "checkpoint" || action == "restore" {
+	if action == protocol.Checkpoint || action == protocol.Restore {
 		deadline = copyDeadline
 	}
 	_, err := p.run(ctx, deadline, append([]string{"--action", action, "--pid", strconv.Itoa(pid)}, more...)...)
@@ -45,7 +41,7 @@ func (p Processes) act(ctx context.Context, pid int, action string, more ...stri
 // is gpuNone. It is an error if the command cannot run, crashes, refuses or hangs.
 func (p Processes) stateOf(ctx context.Context, pid int) (string, error) {
 	out, err := p.run(ctx, callDeadline, "--get-state", "--pid", strconv.Itoa(pid))
-	if x, exited := errors.AsType[*exec.ExitError](err); exited && !slices.Contains([]int{-1, exitDied, exitRefused}, x.ExitCode()) {
+	if x, exited := errors.AsType[*exec.ExitError](err); exited && !slices.Contains([]int{-1, protocol.ExitUsage, protocol.ExitRefused}, x.ExitCode()) {
 		return gpuNone, nil
 	}
 	return out, err

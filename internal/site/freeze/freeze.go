@@ -90,11 +90,11 @@ func (p Processes) stop() (running int) {
 			waits[strconv.Itoa(pid)] = true
 		}
 		running++
-		syscall.Kill(pid, syscall.SIGSTOP) //nolint:errcheck // gone already, then
+		proc.Signal(syscall.SIGSTOP, pid)
 	}
 	for _, pid := range all {
 		if st := proc.Stat(pid); len(st) > 1 && st[0] == "T" && waits[st[1]] {
-			syscall.Kill(pid, syscall.SIGCONT) //nolint:errcheck // gone already, then
+			proc.Signal(syscall.SIGCONT, pid)
 		}
 	}
 	return running
@@ -105,8 +105,6 @@ func (p Processes) stop() (running int) {
 func (p Processes) Thaw(ctx context.Context, was, devices []string) error {
 	all := p.List()
 	slices.Reverse(all)
-	for _, pid := range all {
-		syscall.Kill(pid, syscall.SIGCONT) //nolint:errcheck // gone already, then
-	}
+	proc.Signal(syscall.SIGCONT, all...)
 	return p.restore(ctx, deviceMap(was, devices))
 }

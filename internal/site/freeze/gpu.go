@@ -6,15 +6,12 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/site/checkpoint/protocol"
 )
 
-// The states that the checkpoint command reports of a process.
-const (
-	gpuNone         = "" // it has no CUDA state
-	gpuRunning      = "running"
-	gpuLocked       = "locked" // its CUDA calls block
-	gpuCheckpointed = "checkpointed"
-)
+// gpuNone is the state of a process that does not use CUDA.
+const gpuNone = ""
 
 // checkpoint moves the GPU memory of the processes to host memory. All are locked before the first is
 // copied, so that most failures come before any copy. On an error it restores what it had moved.
@@ -30,11 +27,11 @@ func (p Processes) checkpoint(ctx context.Context) error {
 			len(running)+len(locked), p.GPUs)
 	}
 	for i := 0; i < len(running) && err == nil; i++ {
-		err = p.act(ctx, running[i], "lock")
+		err = p.act(ctx, running[i], protocol.Lock)
 	}
 	for _, pid := range slices.Concat(locked, running) {
 		if err == nil {
-			err = p.act(ctx, pid, "checkpoint")
+			err = p.act(ctx, pid, protocol.Checkpoint)
 		}
 	}
 	if err == nil || len(running)+len(locked) == 0 {
@@ -53,11 +50,11 @@ func (p Processes) cudaProcesses(ctx context.Context) (running, locked []int, er
 		switch {
 		case err != nil:
 			return running, locked, err
-		case state == gpuRunning:
+		case state == protocol.Running:
 			running = append(running, pid)
-		case state == gpuLocked:
+		case state == protocol.Locked:
 			locked = append(locked, pid)
-		case state != gpuNone && state != gpuCheckpointed:
+		case state != gpuNone && state != protocol.Checkpointed:
 			return running, locked, unusable(pid, state)
 		}
 	}
@@ -83,23 +80,23 @@ func (p Processes) restore(ctx context.Context, moves []string) (err error) {
 		case stateErr != nil:
 			err = errors.Join(err, stateErr)
 			continue
-		case state == gpuNone, state == gpuRunning:
+		case state == gpuNone, state == protocol.Running:
 			continue
-		case state == gpuCheckpointed:
-			if e := p.act(ctx, pid, "restore", moves...); e != nil {
-				if now, _ := p.stateOf(ctx, pid); first && moves != nil && now == gpuCheckpointed {
+		case state == protocol.Checkpointed:
+			if e := p.act(ctx, pid, protocol.Restore, moves...); e != nil {
+				if now, _ := p.stateOf(ctx, pid); first && moves != nil && now == protocol.Checkpointed {
 					p.stop()
 					return fmt.Errorf("%w: %w", ErrElsewhere, e)
 				}
 				err = errors.Join(err, fmt.Errorf("process %d stays locked and may be unusable: %w", pid, e))
 				continue
 			}
-		case state != gpuLocked:
+		case state != protocol.Locked:
 			err = errors.Join(err, unusable(pid, state))
 			continue
 		}
 		first = false
-		err = errors.Join(err, p.act(ctx, pid, "unlock"))
+		err = errors.Join(err, p.act(ctx, pid, protocol.Unlock))
 	}
 	return err
 }
@@ -126,5 +123,5 @@ func (p Processes) Movable(ctx context.Context) bool {
 		return false
 	}
 	state, err := p.stateOf(ctx, all[0])
-	return err == nil && state == gpuRunning
+	return err == nil && state == protocol.Running
 }

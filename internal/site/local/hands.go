@@ -223,13 +223,12 @@ func specOf(w work.Want) runner.Spec {
 	if w.Array != 0 {
 		s.Env = append(slices.Clip(s.Env), fmt.Sprintf("GPUPOOL_ARRAY_ID=%d", w.Array), fmt.Sprintf("GPUPOOL_ARRAY_INDEX=%d", w.Index))
 	}
-	for i, x := range w.Slices {
-		if i > 0 {
-			s.Slices += ","
-		}
-		s.Slices += x.String()
+	var names []string
+	for _, x := range w.Slices {
+		names = append(names, x.String())
 		s.Parts = s.Parts || x.Mode != gpu.ModeWhole
 	}
+	s.Slices = strings.Join(names, ",")
 	return s
 }
 

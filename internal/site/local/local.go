@@ -39,12 +39,8 @@ type Site struct {
 
 // New makes a site.
 func New(d driver.Driver, r Runner, o Options) *Site {
-	if o.Every == 0 {
-		o.Every = 5 * time.Second
-	}
-	if o.Log == nil {
-		o.Log = slog.New(slog.DiscardHandler)
-	}
+	o.Every = cmp.Or(o.Every, 5*time.Second)
+	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	return &Site{Programs: r, hands: Hands{GPUs: d, Programs: r}, o: o}
 }
 

@@ -6,6 +6,7 @@ package parcel
 
 import (
 	"archive/tar"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -133,17 +134,14 @@ func (u Unpacking) put(root *os.Root, in io.Reader, h *tar.Header) error {
 		return err
 	}
 	_, err = io.Copy(f, in)
-	if e := f.Close(); err == nil {
-		err = e
+	if err := cmp.Or(err, f.Close()); err != nil {
+		return err
 	}
 	at := h.ModTime
 	if !u.Latest.IsZero() && at.After(u.Latest) {
 		at = u.Latest
 	}
-	if err == nil {
-		err = root.Chtimes(name, at, at)
-	}
-	return err
+	return root.Chtimes(name, at, at)
 }
 
 // Those lists the files and links of a folder, at any depth, that are wanted.

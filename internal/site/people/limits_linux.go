@@ -3,7 +3,6 @@ package people
 import (
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -11,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/gpupool/gpupool/internal/secrets"
+	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
 // LimitsOf reads the limits of a process of a user, by the system's numbers. That it is theirs is
@@ -19,21 +19,18 @@ func LimitsOf(pid int, uid uint32) (map[int]secrets.Limit, error) {
 	if pid <= 0 { // it is in a namespace that cannot be seen from here
 		return nil, errors.New("the process that calls cannot be seen by the server: call from outside its container")
 	}
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/limits", pid))
-	if err != nil {
+	table := proc.Read(pid, "limits")
+	if table == "" {
 		return nil, fmt.Errorf("process %d, which called, has ended", pid)
 	}
 	out := map[int]secrets.Limit{}
-	for r, line := range slices.Collect(strings.Lines(string(b))) { // a heading, then each in the order of its number
-		if r == 0 {
-			continue
-		}
+	for r, line := range slices.Collect(strings.Lines(table))[1:] { // After a heading, the lines are in the order of their numbers.
 		now, err1 := amount(line, 26)
 		most, err2 := amount(line, 47)
 		if err := errors.Join(err1, err2); err != nil {
 			return nil, fmt.Errorf("the limits of process %d cannot be read: %w", pid, err)
 		}
-		out[r-1] = secrets.Limit{Soft: now, Hard: most}
+		out[r] = secrets.Limit{Soft: now, Hard: most}
 	}
 	if now, known := ownerOf(pid); !known || now != uid {
 		return nil, fmt.Errorf("process %d, which called, is not there any more", pid)
@@ -53,15 +50,11 @@ func amount(line string, at int) (uint64, error) {
 	return strconv.ParseUint(word, 10, 64)
 }
 
-// ownerOf is who a process acts as.
+// ownerOf returns the effective UID of a process.
 func ownerOf(pid int) (uid uint32, known bool) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-	if err != nil {
-		return 0, false
-	}
-	for line := range strings.Lines(string(b)) {
+	for line := range strings.Lines(proc.Read(pid, "status")) {
 		if f := strings.Fields(line); len(f) > 2 && f[0] == "Uid:" { // real, effective, …
-			uid, err = number(f[2])
+			uid, err := number(f[2])
 			return uid, err == nil
 		}
 	}

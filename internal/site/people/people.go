@@ -141,7 +141,7 @@ func number(s string) (uint32, error) {
 	return uint32(n), nil
 }
 
-// Resolve is how this machine knows that user.
+// Resolve looks up the submitter of a task on this machine. It fails if their UID has another name here.
 func Resolve(own work.User) (Person, error) {
 	now, err := ByID(own.UID)
 	if err != nil || now.Name != own.Name {

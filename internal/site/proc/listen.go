@@ -1,78 +1,84 @@
 package proc
 
 import (
-	"bufio"
+	"cmp"
 	"encoding/hex"
-	"fmt"
 	"net"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 )
 
-// Listener is a TCP port that a process listens on, and an address to reach it at.
+// Listener is a listening TCP socket.
 type Listener struct {
-	IP   net.IP
+	IP   net.IP // an address at which it can be reached
 	Port int
+
+	uid   int
+	inode uint32
 }
 
-// Listening lists the ports that processes listen on. The kernel lists those of a whole network:
-// whose one is, is told by the files that a process has open.
-func Listening(pids []int) (out []Listener) {
+// Listening lists the TCP sockets on which the processes listen. They must share a network namespace.
+func Listening(pids []int) []Listener {
 	if len(pids) == 0 {
 		return nil
 	}
-	theirs := map[string]bool{}
-	for _, pid := range pids {
-		files, err := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid))
-		if err != nil {
-			continue
-		}
-		for _, f := range files {
-			if to, err := os.Readlink(f); err == nil && strings.HasPrefix(to, "socket:[") {
-				theirs[strings.Trim(to, "socket:[]")] = true
-			}
+	holders := SocketHolders(pids)
+	return slices.DeleteFunc(listeners(Path(pids[0], "net")), func(l Listener) bool { return holders[l.inode] == nil })
+}
+
+// PortOwners returns the UID of each socket that listens on a TCP port in this process's network. Unlike
+// Listening, it needs no access to the processes that hold them.
+func PortOwners(port int) (uids []int) {
+	for _, l := range listeners("/proc/self/net") {
+		if l.Port == port {
+			uids = append(uids, l.uid)
 		}
 	}
-	for _, table := range []string{"tcp", "tcp6"} {
-		f, err := os.Open(fmt.Sprintf("/proc/%d/net/%s", pids[0], table))
-		if err != nil {
-			continue
+	return uids
+}
+
+// listeners lists all those of a network namespace.
+func listeners(netDir string) (out []Listener) {
+	for line := range strings.Lines(readFile(netDir+"/tcp") + readFile(netDir+"/tcp6")) {
+		if l, ok := parseListener(line); ok {
+			out = append(out, l)
 		}
-		lines := bufio.NewScanner(f)
-		for lines.Scan() {
-			if l, inode, ok := readSocket(lines.Text()); ok && theirs[inode] {
-				out = append(out, l)
-			}
-		}
-		f.Close() //nolint:errcheck // only read
 	}
 	return out
 }
 
-// readSocket reads a line of /proc/net/tcp: "0: 0100007F:1F90 00000000:0000 0A … inode …".
-func readSocket(line string) (l Listener, inode string, ok bool) {
+// parseListener reads a line of /proc/net/tcp: "0: 0100007F:1F90 00000000:0000 0A … uid … inode …".
+func parseListener(line string) (l Listener, ok bool) {
+	const listening = "0A"
 	f := strings.Fields(line)
-	if len(f) < 10 || f[3] != "0A" { // listening
-		return l, "", false
+	if len(f) < 10 || f[3] != listening {
+		return l, false
 	}
-	addr, port, _ := strings.Cut(f[1], ":")
+	addr, hexPort, _ := strings.Cut(f[1], ":")
 	ip, err1 := hex.DecodeString(addr)
-	n, err2 := strconv.ParseUint(port, 16, 16)
-	if err1 != nil || err2 != nil || len(ip)%4 != 0 {
-		return l, "", false
+	port, err2 := strconv.ParseUint(hexPort, 16, 16)
+	uid, err3 := strconv.Atoi(f[7])
+	inode, err4 := strconv.ParseUint(f[9], 10, 32)
+	if cmp.Or(err1, err2, err3, err4) != nil || len(ip)%4 != 0 {
+		return l, false
 	}
-	for word := range slices.Chunk(ip, 4) { // as the machine keeps numbers, which here is the last byte first
+	for word := range slices.Chunk(ip, 4) { // The kernel prints each word in the machine's order, little-endian.
 		slices.Reverse(word)
 	}
-	l = Listener{ip, int(n)}
-	if l.IP.IsUnspecified() { // on all addresses
+	l = Listener{IP: ip, Port: int(port), uid: uid, inode: uint32(inode)}
+	if l.IP.IsUnspecified() {
 		l.IP = net.IPv4(127, 0, 0, 1)
 		if len(ip) == net.IPv6len {
 			l.IP = net.IPv6loopback
 		}
 	}
-	return l, f[9], true
+	return l, true
+}
+
+// Network names the network namespace of a process, or returns "" if it has exited.
+func Network(pid int) string {
+	name, _ := os.Readlink(Path(pid, "ns/net"))
+	return name
 }

@@ -1,50 +1,77 @@
-// Package proc reads from /proc which processes there are. Where there is no /proc, as on a Mac, there are none to it.
-// A list costs what the machine has of processes.
+// Package proc reads processes and their sockets from /proc, and signals them. Where there is no /proc, as
+// on macOS, it finds none. Unless a function says otherwise, a list reads every process of the machine.
 package proc
 
 import (
-	"bytes"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 )
 
-// Stat reads the fields of /proc/PID/stat after the name, which may hold anything: the state, the parent, the group and
-// so on. nil = no such process.
-func Stat(pid int) []string {
-	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-	if err != nil {
+// Stat returns the fields of /proc/PID/stat after the name: the state, the parent, the process group and
+// so on. It returns nil if there is no such process.
+func Stat(pid int) []string { return statFields(Read(pid, "stat")) }
+
+// statFields skips the name, which may hold blanks and parentheses.
+func statFields(stat string) []string {
+	if stat == "" {
 		return nil
 	}
-	return strings.Fields(string(b[bytes.LastIndexByte(b, ')')+1:]))
+	return strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
 }
 
-// StartTime is when a process began, in ticks since the machine did; 0 = no such.
-func StartTime(pid int) uint64 {
-	if f := Stat(pid); len(f) > 19 {
-		t, err := strconv.ParseUint(f[19], 10, 64)
-		if err == nil {
-			return t
-		}
+// Alive reports whether a process exists and is not a zombie.
+func Alive(pid int) bool {
+	f := Stat(pid)
+	return len(f) > 0 && f[0] != "Z"
+}
+
+// Signal sends a signal to processes or, for negative numbers, to process groups. It skips those that have exited.
+func Signal(sig syscall.Signal, pids ...int) {
+	for _, pid := range pids {
+		_ = syscall.Kill(pid, sig)
 	}
-	return 0
+}
+
+// Environ returns the environment with which a process was started.
+func Environ(pid int) []string { return strings.Split(Read(pid, "environ"), "\x00") }
+
+// WithEnv lists the other living processes whose environment has a variable with that value.
+func WithEnv(variable, value string) []int {
+	return slices.DeleteFunc(All(), func(pid int) bool {
+		return pid == os.Getpid() || !slices.Contains(Environ(pid), variable+"="+value) || !Alive(pid)
+	})
+}
+
+// StartTime returns when a process started, in clock ticks since the boot, or 0 if there is no such process.
+func StartTime(pid int) (ticks uint64) {
+	if f := Stat(pid); len(f) > 19 {
+		ticks, _ = strconv.ParseUint(f[19], 10, 64)
+	}
+	return ticks
 }
 
 // All lists all processes.
-func All() (out []int) {
-	d, err := os.Open("/proc")
+func All() []int { return numbers(names("/proc")) }
+
+// names lists a directory without sorting it. That of a process that has exited is empty.
+func names(dir string) []string {
+	d, err := os.Open(dir)
 	if err != nil {
 		return nil
 	}
 	defer d.Close()
-	names, err := d.Readdirnames(-1)
-	if err != nil {
-		return nil
-	}
-	for _, n := range names {
-		if pid, err := strconv.Atoi(n); err == nil {
-			out = append(out, pid)
+	names, _ := d.Readdirnames(-1) // Those read before an error are still valid.
+	return names
+}
+
+// numbers returns those of the words that are numbers.
+func numbers(words []string) (out []int) {
+	for _, word := range words {
+		if n, err := strconv.Atoi(word); err == nil {
+			out = append(out, n)
 		}
 	}
 	return out
@@ -97,25 +124,15 @@ func below(children map[int][]int, next []int) (out []int) {
 	return out
 }
 
-// OwnKiB is the main memory that is a process's own: what it has of files can be read again, and does not count.
-func OwnKiB(pid int) (kib int64) {
-	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status")
-	if err != nil {
-		return 0
-	}
-	for line := range strings.Lines(string(b)) {
-		if f := strings.Fields(line); len(f) > 1 && (f[0] == "RssAnon:" || f[0] == "RssShmem:") {
-			n, _ := strconv.ParseInt(f[1], 10, 64) // no number is 0
-			kib += n
-		}
-	}
-	return kib
+// OwnKiB returns a process's resident memory without the page cache, which the kernel can drop.
+func OwnKiB(pid int) int64 {
+	status := ReadCounters(Path(pid, "status"))
+	return status["RssAnon:"] + status["RssShmem:"]
 }
 
 // Survives reports whether a process catches or ignores a signal.
 func Survives(pid int, sig syscall.Signal) bool {
-	b, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status") // a process that is gone survives nothing
-	for line := range strings.Lines(string(b)) {
+	for line := range strings.Lines(Read(pid, "status")) {
 		if f := strings.Fields(line); len(f) == 2 && (f[0] == "SigCgt:" || f[0] == "SigIgn:") {
 			if mask, err := strconv.ParseUint(f[1], 16, 64); err == nil && mask&(1<<(sig-1)) != 0 {
 				return true

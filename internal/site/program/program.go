@@ -29,12 +29,7 @@ func Find(name, dir string, env []string) (path string, code int, err error) {
 		code, err = executable(name)
 		return name, code, err
 	}
-	var list string
-	for _, kv := range env { // the last one counts
-		if v, ok := strings.CutPrefix(kv, "PATH="); ok {
-			list = v
-		}
-	}
+	list := Getenv(env, "PATH")
 	in := func(name string) string {
 		for _, d := range filepath.SplitList(list) {
 			p := filepath.Join(d, name)
@@ -112,4 +107,22 @@ func executable(path string) (code int, err error) {
 		return NotExecutable, fmt.Errorf("%s: not executable: chmod +x it, or name its interpreter, such as python3 %s", path, filepath.Base(path))
 	}
 	return 0, nil
+}
+
+// OpenOutput opens a file for a program's output with extra flags, such as os.O_TRUNC, and creates its
+// directory. Every write appends, so that the processes that share the file do not overwrite each other.
+func OpenOutput(path string, flags int) (*os.File, error) {
+	if err := os.MkdirAll(filepath.Dir(path), 0o777); err != nil { //nolint:gosec // The user's umask applies.
+		return nil, err
+	}
+	return os.OpenFile(path, flags|os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o666) //nolint:gosec // As above.
+}
+
+// Within reports whether a path without symbolic links is in or below one of the directories.
+func Within(dirs []string, path string) bool {
+	return slices.ContainsFunc(dirs, func(dir string) bool {
+		root, err1 := filepath.EvalSymlinks(dir) // It may not exist on this host.
+		rel, err2 := filepath.Rel(root, path)
+		return err1 == nil && err2 == nil && filepath.IsLocal(rel)
+	})
 }

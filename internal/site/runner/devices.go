@@ -39,22 +39,6 @@ func (s Spec) Numbered(fenced bool) (uuids []string, numbers []int) {
 	return uuids, numbers
 }
 
-// ParseID reads the name of a folder.
-func ParseID(name string) (id ID, ok bool) {
-	parts := strings.Split(name, ".")
-	if len(parts) != 3 && len(parts) != 4 {
-		return id, false
-	}
-	task, err1 := strconv.ParseUint(parts[0], 10, 64)
-	epoch, err2 := strconv.ParseUint(parts[1], 10, 32)
-	member, err3 := strconv.Atoi(parts[2])
-	id = ID{Task: task, Epoch: uint32(epoch), Member: member}
-	if len(parts) == 4 {
-		id.Program, _ = strconv.Atoi(parts[3])
-	}
-	return id, err1 == nil && err2 == nil && err3 == nil && id.String() == name
-}
-
 // HasOwnNodes reports whether a member has the device nodes that tell its GPUs and MIG instances from
 // others. That is not so for fake GPUs, in WSL2, or where a node could not be created.
 func (s Spec) HasOwnNodes() bool {

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"strconv"
 	"time"
 
@@ -33,6 +34,23 @@ func (id ID) String() string {
 		s += fmt.Sprintf(".%d", id.Program)
 	}
 	return s
+}
+
+// ParseID is the inverse of String.
+func ParseID(name string) (id ID, ok bool) {
+	_, _ = fmt.Sscanf(name, "%d.%d.%d.%d", &id.Task, &id.Epoch, &id.Member, &id.Program) // The last number is optional.
+	return id, id.String() == name
+}
+
+// IDsIn returns the IDs after which the entries of a directory are named, in the order of the names.
+func IDsIn(dir string) (ids []ID, err error) {
+	entries, err := os.ReadDir(dir)
+	for _, e := range entries {
+		if id, ok := ParseID(e.Name()); ok {
+			ids = append(ids, id)
+		}
+	}
+	return ids, err
 }
 
 // Spec says what to run and with which devices. A runner sets the variables of program.DeviceEnv
@@ -205,6 +223,10 @@ type LogReader interface {
 	Wrote(ctx context.Context, id ID) (io.ReadCloser, error)
 }
 
+// UnknownOffset is the least offset at which a Log begins whose earlier output is of unknown length.
+// It lies beyond every offset that a client may have from before.
+const UnknownOffset = 1 << 50
+
 // Log is output that is read. Each Read gives bytes of one of the two streams.
 type Log interface {
 	io.ReadCloser
@@ -267,8 +289,8 @@ type Session struct {
 
 // NotExecuted is why a program could not be executed, with the exit code that a shell has for it.
 type NotExecuted struct {
-	Code int
-	Why  string
+	Code int    `json:"code"`
+	Why  string `json:"why"`
 }
 
 func (e *NotExecuted) Error() string { return e.Why }

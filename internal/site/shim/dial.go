@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,8 +13,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
-// dial connects to a port that a process of the member listens on: other ports of the machine
-// are not for whoever may reach this member.
+// dial connects to a port on which a process of the member listens. It refuses the machine's other ports,
+// because access to a task must not give access to them.
 func (s *shim) dial(port int) (*os.File, error) {
 	root := os.Getpid()
 	if s.launch.Container != nil {
@@ -43,41 +42,16 @@ func (s *shim) dial(port int) (*os.File, error) {
 	return dialIn(pids[0], net.JoinHostPort(listeners[i].IP.String(), strconv.Itoa(port)))
 }
 
-// dialIn connects to an address in the network that a process sees.
+// dialIn connects to an address in the network namespace of a process.
 func dialIn(pid int, addr string) (f *os.File, err error) {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		if err = enterNetwork(pid); err != nil { // this thread is not used again, then or else
-			return
+	err = proc.InNetwork(pid, "its container has a network of its own, which only a server that is root can enter", func() error {
+		c, err := (&net.Dialer{Timeout: 5 * time.Second}).DialContext(context.Background(), "tcp", addr)
+		if err != nil {
+			return err
 		}
-		var c net.Conn
-		if c, err = (&net.Dialer{Timeout: 5 * time.Second}).DialContext(context.Background(), "tcp", addr); err == nil {
-			f, err = c.(*net.TCPConn).File()
-			c.Close() //nolint:errcheck // the file stays open
-		}
-	}()
-	<-done
-	return f, err
-}
-
-// enterNetwork lets this goroutine see the network of a process. It must end then.
-func enterNetwork(pid int) error {
-	const own = "/proc/self/ns/net"
-	theirs := fmt.Sprintf("/proc/%d/ns/net", pid)
-	a, err1 := os.Readlink(own)
-	b, err2 := os.Readlink(theirs)
-	if err1 == nil && err2 == nil && a == b {
-		return nil
-	}
-	ns, err := os.Open(theirs)
-	if err != nil {
+		defer c.Close()
+		f, err = c.(*net.TCPConn).File()
 		return err
-	}
-	defer ns.Close()
-	runtime.LockOSThread() // for good: the thread ends with the goroutine
-	if err := setNetwork(int(ns.Fd())); err != nil {
-		return fmt.Errorf("its container has a network of its own, which only a server that is root can enter: %w", err)
-	}
-	return nil
+	})
+	return f, err
 }

@@ -18,9 +18,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
-// The process between the shim and the program (enter.go) is a second start of this binary, and so half of the CPU time
-// that a task costs. A plain program does without it: the shim takes on what the program must inherit, and forks it.
-// Whatever is unusual or fails here is left to that process, which also has the messages.
+// The subcommand "enter" is a second start of this binary, and so half of the CPU time that a task costs. A plain
+// program does without it: the shim adopts what the program must inherit, and forks it. Whatever is unusual or fails
+// here is left to "enter", which also has the error messages.
 
 // lookupTimeout bounds the search for a program, whose directories may be on a mount that hangs.
 const lookupTimeout = time.Second
@@ -59,12 +59,7 @@ func (e entry) certainPath() string {
 	if _, err := os.Stat(e.Dir); err != nil || strings.Contains(e.Command[0], " ") {
 		return ""
 	}
-	name, dirs := e.Command[0], []string(nil)
-	for _, kv := range e.Env { // the last one counts
-		if list, ok := strings.CutPrefix(kv, "PATH="); ok {
-			dirs = filepath.SplitList(list)
-		}
-	}
+	name, dirs := e.Command[0], filepath.SplitList(program.Getenv(e.Env, "PATH"))
 	if filepath.IsAbs(name) {
 		dirs = []string{"/"}
 	} else if strings.Contains(name, "/") {

@@ -1,6 +1,7 @@
 package shim
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -8,7 +9,6 @@ import (
 	"io/fs"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -17,114 +17,108 @@ import (
 
 	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/program"
+	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
 // entry adds the shim's methods to an Entry.
 type entry protocol.Entry
 
-// enterCommand makes the shim's command the process between; no folder of a member is named so.
+// enterCommand is the subcommand that sets up a program and executes it. No member's directory has this name.
 const enterCommand = "enter"
 
-// launchFailure is why a program did not begin.
-type launchFailure struct {
-	Code int    `json:"code"` // that a shell would exit with
-	Why  string `json:"why"`
-}
-
-// launchTimeout is how long a program may take to begin. Where its folder is on a mount that hangs, it would keep its GPUs for
-// ever. The engine has tried elsewhere by then.
+// launchTimeout bounds the setup of a program. One whose directory is on a mount that hangs would otherwise
+// hold its GPUs for ever. The engine has tried elsewhere by then.
 const launchTimeout = time.Minute
 
-// launchViaEnter starts the program. cmd says what it reads and writes, and has its process afterwards.
-func (e entry) launchViaEnter(cmd *exec.Cmd) (code int, err error) {
-	what, give, err := os.Pipe()
-	if err != nil {
-		return exitNotExecutable, err
+// launchViaEnter starts the program through the subcommand "enter". cmd has its streams and attributes.
+func (e entry) launchViaEnter(cmd *exec.Cmd) (pid int, err error) {
+	entryR, entryW, err1 := os.Pipe()
+	failureR, failureW, err2 := os.Pipe() // It is closed without data when the program is executed.
+	defer closeAll(entryR, entryW, failureR, failureW)
+	if err := cmp.Or(err1, err2); err != nil {
+		return 0, err
 	}
-	defer give.Close()
-	said, say, err := os.Pipe() // closed when the program is executed
-	if err != nil {
-		what.Close() //nolint:errcheck // never used
-		return exitNotExecutable, err
-	}
-	defer said.Close()
 	cmd.Path, cmd.Args = selfPath(), append(slices.Clone(os.Args[:len(os.Args)-1]), enterCommand)
 	cmd.Env = slices.DeleteFunc(slices.Clone(e.Env), func(kv string) bool { return !strings.HasPrefix(kv, protocol.DirVariable+"=") })
-	cmd.ExtraFiles = []*os.File{what, say} // descriptors 3 and 4
-	err = cmd.Start()
-	what.Close() //nolint:errcheck // the process has its own
-	say.Close()  //nolint:errcheck // as above
-	if err != nil {
-		return exitNotExecutable, fmt.Errorf("%s cannot be executed: %w", e.Command[0], err)
+	cmd.ExtraFiles = []*os.File{entryR, failureW} // descriptors 3 and 4
+	if err := cmd.Start(); err != nil {
+		return 0, fmt.Errorf("%s cannot be executed: %w", e.Command[0], err)
 	}
-	late := time.AfterFunc(launchTimeout, func() { cmd.Process.Kill() }) //nolint:errcheck // it has ended, then
-	defer late.Stop()
-	err = json.NewEncoder(give).Encode(e)
-	give.Close() //nolint:errcheck // written or not, which the other end finds
-	b, readErr := io.ReadAll(said)
+	closeAll(entryR, failureW)
+	timeout := time.AfterFunc(launchTimeout, func() { _ = cmd.Process.Kill() })
+	defer timeout.Stop()
+	err = json.NewEncoder(entryW).Encode(e)
+	closeAll(entryW)
+	b, readErr := io.ReadAll(failureR)
 	if err = errors.Join(err, readErr); len(b) == 0 && err == nil {
-		return 0, nil
+		return cmd.Process.Pid, nil
 	}
-	f := launchFailure{exitNotExecutable, fmt.Sprintf("%s did not begin: %v", e.Command[0], err)}
-	_ = json.Unmarshal(b, &f) // of one that was killed nothing is known
-	cmd.Wait()                //nolint:errcheck // as it was told
-	return f.Code, errors.New(f.Why)
+	failure := &runner.NotExecuted{Code: program.NotExecutable, Why: fmt.Sprintf("%s did not begin: %v", e.Command[0], err)}
+	_ = json.Unmarshal(b, failure) // A process that was killed has reported nothing.
+	_ = cmd.Wait()
+	return 0, failure
 }
 
-// enterMain is the process between.
+// enterMain is the subcommand "enter". It returns only if it fails, and writes the reason to descriptor 4.
 func enterMain() int {
-	closeOnExec()
-	debug.SetGCPercent(-1) // it is short, and may have no room for more threads
-	var e entry
-	err := json.NewDecoder(os.NewFile(3, "entry")).Decode(&e)
-	f := launchFailure{Code: exitNotExecutable}
+	debug.SetGCPercent(-1) // The process is short-lived, and its limits may allow no more threads.
+	e, err := readEntry()
 	if err == nil {
-		f.Code, err = e.enter(true)
+		err = e.enter(true)
 	}
-	f.Why = err.Error()
-	_ = json.NewEncoder(os.NewFile(4, "fault")).Encode(f) // the shim may have been killed
-	return f.Code
+	failure := runner.NotExecuted{Code: exitCodeOf(err), Why: err.Error()}
+	_ = json.NewEncoder(os.NewFile(4, "failure")).Encode(failure) // The shim may have been killed.
+	return failure.Code
 }
 
-// enter becomes the program, or says why not. It ends with the shim where one is above it.
-func (e entry) enter(below bool) (code int, err error) {
+// readEntry reads descriptor 3, and keeps the program from inheriting it and all later ones.
+func readEntry() (e entry, err error) {
+	closeOnExec()
+	err = json.NewDecoder(os.NewFile(3, "entry")).Decode(&e)
+	return e, err
+}
+
+// enter confines this process, makes it the task's user and executes the program. It returns only on an error.
+func (e entry) enter(underShim bool) error {
 	if err := e.enterFence(); err != nil {
-		return exitNotExecutable, fmt.Errorf("cannot enter the task's device cgroup: %w", err)
+		return fmt.Errorf("cannot enter the task's device cgroup: %w", err)
 	}
 	pinThread(e.Cores)
 	if e.OOMScoreAdj != 0 { // Once root has set it, the task's user cannot lower it.
 		setOOMScoreAdj(os.Getpid(), e.OOMScoreAdj)
 	}
-	err = people.SetLimits(e.Limits) // some can only be raised by root
-	if e.User != nil && err == nil {
-		if err = dropPrivileges(*e.User); !e.Typed {
+	if err := people.SetLimits(e.Limits); err != nil { // Only root can raise some of them.
+		return err
+	}
+	if e.User != nil {
+		if err := dropPrivileges(*e.User); err != nil {
+			return err
+		}
+		if !e.Typed {
 			noNewPrivileges()
 		}
-		if below {
-			dieWithShim() // to become another ended that
+		if underShim {
+			dieWithShim() // The change of user has cleared that setting.
 		}
-	}
-	if err != nil {
-		return exitNotExecutable, err
 	}
 	if e.Umask != nil {
 		syscall.Umask(*e.Umask & 0o777)
 	}
 	if err := e.changeDir(); err != nil {
-		return exitNotExecutable, err
+		return err
 	}
 	if err := batchSetup(e.Batch).apply(); err != nil {
-		return exitNotExecutable, err
+		return err
 	}
 	path, code, err := program.Find(e.Command[0], e.Dir, e.Env)
-	if err == nil {
-		code, err = exitNotExecutable, people.LastLimits(e.Limits)
-	}
 	if err != nil {
-		return code, err
+		return &runner.NotExecuted{Code: code, Why: err.Error()}
 	}
-	return code, fmt.Errorf("%s cannot be executed: %w", e.Command[0], program.Exec(path, e.Command, e.Env))
+	if err := people.LastLimits(e.Limits); err != nil {
+		return err
+	}
+	return fmt.Errorf("%s cannot be executed: %w", e.Command[0], program.Exec(path, e.Command, e.Env))
 }
 
 // enterFence confines this thread, which executes the program.
@@ -140,29 +134,21 @@ func (e entry) enterFence() error {
 	return nil
 }
 
-// dropPrivileges makes this process a user's, with no way back.
-func dropPrivileges(u people.Person) (err error) {
+// dropPrivileges makes this process the user's, for good.
+func dropPrivileges(u people.Person) error {
 	groups := make([]int, len(u.Groups))
 	for i, g := range u.Groups {
 		groups[i] = int(g)
 	}
-	for _, step := range []func() error{
-		func() error { return syscall.Setgroups(groups) },
-		func() error { return syscall.Setgid(int(u.GID)) },
-		func() error { return syscall.Setuid(int(u.UID)) },
-	} {
-		if err == nil {
-			err = step()
-		}
-	}
-	if err != nil {
+	// All three are called, in this order. After a failure the caller exits.
+	if err := cmp.Or(syscall.Setgroups(groups), syscall.Setgid(int(u.GID)), syscall.Setuid(int(u.UID))); err != nil {
 		return fmt.Errorf("the task could not become user %s: %w", u, err)
 	}
 	return nil
 }
 
-// changeDir enters the working directory. Where it must be in one of some, it is looked at from
-// inside: nobody can put another in its place then.
+// changeDir enters the working directory. It checks Dirs only afterwards, from inside, so that the
+// directory cannot be replaced in between.
 func (e entry) changeDir() error {
 	switch err := os.Chdir(e.Dir); {
 	case errors.Is(err, fs.ErrPermission):
@@ -176,14 +162,8 @@ func (e entry) changeDir() error {
 	if err != nil {
 		return fmt.Errorf("the working directory %s cannot be looked at: %w", e.Dir, err)
 	}
-	for _, d := range e.Dirs {
-		root, err := filepath.EvalSymlinks(d)
-		if err != nil {
-			continue // not there on this host
-		}
-		if rel, err := filepath.Rel(root, at); err == nil && filepath.IsLocal(rel) {
-			return nil
-		}
+	if program.Within(e.Dirs, at) {
+		return nil
 	}
 	return fmt.Errorf("the working directory %s is not one that tasks may have here: expected it in or below %s", e.Dir, strings.Join(e.Dirs, ", "))
 }

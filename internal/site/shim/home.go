@@ -1,7 +1,6 @@
 package shim
 
 import (
-	"encoding/json"
 	"fmt"
 	"os"
 	"strings"
@@ -11,44 +10,40 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// Machines may share their users and their homes. Then a program can begin on any of them as it does here: what it needs
-// for that is packed here, and the shim's command begins it there, in whatever holds it to its GPUs.
-
-// HomeCommand makes the shim's command begin such a program; words that follow are one to run in its place, beside it.
+// HomeCommand is the subcommand that starts a program in a pod, on a node that shares the server's users
+// and home directories. It reads a protocol.Entry from descriptor 3. Further arguments replace the entry's
+// command, for an exec.
 const HomeCommand = "home"
 
-// homeMain is that command.
-func homeMain(instead []string) int {
-	closeOnExec()
-	var e entry
-	code := exitNotExecutable
-	err := json.NewDecoder(os.NewFile(3, "entry")).Decode(&e)
-	if err == nil && (e.User == nil || e.User.UID == 0) { // who may write the entry may do more, but not by accident
-		err = protocol.ErrNoRoot
-	}
-	if err == nil && e.User.Name != "" {
-		var here people.Person // a number of the other machine may be that of another user here, or of another group
-		if here, err = people.Resolve(e.User.User); err == nil {
-			e.User.GID, e.User.Groups = here.GID, here.Groups
-		}
-	}
-	if err == nil {
-		if len(instead) > 0 {
-			e.Command, e.Batch = instead, protocol.BatchSetup{}
-		}
-		e.Env = protocol.DedupEnv(append(e.Env, grantedGPUs()...))
-		code, err = e.enter(false)
-	}
+func homeMain(command []string) int {
+	err := enterHome(command)
 	fmt.Fprintln(os.Stderr, "gpupool:", err)
-	return code
+	return exitCodeOf(err)
 }
 
-// grantedGPUs are the GPUs that this was given, by their names, where they are told so: CUDA then looks at no others, which
-// have their nodes in /dev, too.
-func grantedGPUs() []string {
-	names := os.Getenv("NVIDIA_VISIBLE_DEVICES")
-	if !strings.HasPrefix(names, "GPU-") && !strings.HasPrefix(names, "MIG-") {
-		return nil
+// enterHome returns only on an error.
+func enterHome(command []string) error {
+	e, err := readEntry()
+	if err != nil {
+		return err
 	}
-	return program.DeviceEnv(strings.Split(names, ","), nil)
+	if e.User == nil || e.User.UID == 0 { // This only guards against mistakes: whoever writes the entry could do more.
+		return protocol.ErrNoRoot
+	}
+	if e.User.Name != "" { // The server's numbers may belong to another user or group on this node.
+		local, err := people.Resolve(e.User.User)
+		if err != nil {
+			return err
+		}
+		e.User.GID, e.User.Groups = local.GID, local.Groups
+	}
+	if len(command) > 0 {
+		e.Command, e.Batch = command, protocol.BatchSetup{}
+	}
+	// The program sees the node's /dev, so only these variables keep CUDA from the GPUs of other pods.
+	if granted := os.Getenv("NVIDIA_VISIBLE_DEVICES"); strings.HasPrefix(granted, "GPU-") || strings.HasPrefix(granted, "MIG-") {
+		e.Env = append(e.Env, program.DeviceEnv(strings.Split(granted, ","), nil)...)
+	}
+	e.Env = protocol.DedupEnv(e.Env)
+	return e.enter(false)
 }

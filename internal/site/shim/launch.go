@@ -2,50 +2,76 @@ package shim
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
+	"os"
 	"os/exec"
 	"slices"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/proc"
+	"github.com/gpupool/gpupool/internal/site/program"
+	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// launchProcess starts the program; on failure code is what a shell would exit with.
-func (s *shim) launchProcess(std *streams) (code int, err error) {
-	spec := s.launch.Spec
-	// Only here, so that what is secret is nowhere but in the program's environment.
-	shell, err := s.launch.Secrets.Shell(spec.Tenant, spec.Shell)
-	if err != nil {
-		return exitNotExecutable, err
+// launchProgram starts the member's program, and records its pid. The loop in wait reaps it.
+func (s *shim) launchProgram(std *streams) (err error) {
+	if s.launch.Container != nil {
+		s.pid, err = s.launchContainer(std)
+	} else {
+		s.pid, err = s.launchProcess(std)
 	}
-	values, err := s.launch.Secrets.Env(spec.Tenant, spec.Secrets)
+	std.closeProgramEnds()
 	if err != nil {
-		return exitNotExecutable, err
+		return err
 	}
-	dir := cmp.Or(spec.Dir, shell.Dir)
-	e := entry{Command: spec.Command, Dir: dir, Dirs: s.launch.Dirs, User: s.launch.User, Umask: shell.Umask, Limits: shell.Limits, Typed: shell.Limits != nil}
-	if dir == "" {
+	state := protocol.ProgramState{PID: s.pid, Since: proc.StartTime(s.pid), Started: time.Now(), Container: s.launch.Container != nil}
+	if err := s.dir.WriteVolatile(protocol.FileState, state); err != nil {
+		fmt.Fprintln(os.Stderr, "state:", err) // The program runs all the same, but its pid cannot be shown.
+	}
+	return nil
+}
+
+// exitCodeOf returns what a shell would exit with if it failed to launch a program with that error.
+func exitCodeOf(err error) int {
+	if failure, ok := errors.AsType[*runner.NotExecuted](err); ok {
+		return failure.Code
+	}
+	return program.NotExecutable
+}
+
+func (s *shim) launchProcess(std *streams) (pid int, err error) {
+	l, spec := s.launch, s.launch.Spec
+	// Secrets are read only here, so that they are nowhere but in the program's environment.
+	shell, err1 := l.Secrets.Shell(spec.Tenant, spec.Shell)
+	values, err2 := l.Secrets.Env(spec.Tenant, spec.Secrets)
+	if err := cmp.Or(err1, err2); err != nil {
+		return 0, err
+	}
+	e := entry{
+		Command: spec.Command, Dir: cmp.Or(spec.Dir, shell.Dir), Dirs: l.Dirs, User: l.User,
+		Umask: shell.Umask, Limits: shell.Limits, Typed: shell.Limits != nil, Cores: l.Cores, OOMScoreAdj: l.OOMScoreAdj,
+	}
+	if e.Dir == "" {
 		e.Dirs = nil
 		if e.Dir, err = s.prepareWorkDir(shell.Upload); err != nil {
-			return exitNotExecutable, err
+			return 0, err
 		}
 	}
 	e.Fence = s.setUpFence()
 	e.NoSysAdmin = e.Fence != nil && slices.ContainsFunc(spec.GPUs, func(g driver.Device) bool { return g.MIG })
-	e.Cores, e.OOMScoreAdj = s.launch.Cores, s.launch.OOMScoreAdj
-	inherited, err := s.withRuntimeDir(protocol.InheritedEnv(shell, s.launch.User, e.Dir))
+	inherited, err := s.withRuntimeDir(protocol.InheritedEnv(shell, l.User, e.Dir))
 	if err != nil {
-		return exitNotExecutable, err
+		return 0, err
 	}
-	e.Env = protocol.ProgramEnv(spec, inherited, append(values, deviceEnv(s.launch, e.Fence != nil)...), protocol.DirVariable+"="+string(s.dir))
+	e.Env = protocol.ProgramEnv(spec, inherited, append(values, deviceEnv(l, e.Fence != nil)...), protocol.DirVariable+"="+string(s.dir))
 	s.env, s.entry = e.Env, e
 	e.Batch = protocol.BatchSetupOf(spec)
-	cmd := &exec.Cmd{SysProcAttr: sysProcAttr(s.cgroup)}
-	std.attach(cmd)
-	if !e.launchDirectly(cmd) {
-		if code, err := e.launchViaEnter(cmd); err != nil {
-			return code, err
-		}
+	cmd := std.attach(&exec.Cmd{SysProcAttr: sysProcAttr(s.cgroup)})
+	if e.launchDirectly(cmd) {
+		return cmd.Process.Pid, nil
 	}
-	s.pid = cmd.Process.Pid // reaped by watch, not by cmd
-	return 0, nil
+	return e.launchViaEnter(cmd)
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// becomeSubreaper makes orphans below the shim its children, wherever they went.
+// becomeSubreaper makes the shim the parent of its orphaned descendants.
 func becomeSubreaper() {
-	unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) //nolint:errcheck // known since Linux 3.4
+	unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) //nolint:errcheck // It cannot fail since Linux 3.4
 }
 
 // hasChildren reports whether the shim may have a child. Without one it has no descendants either,
@@ -24,8 +24,8 @@ func hasChildren() bool {
 	return !errors.Is(unix.Waitid(unix.P_ALL, 0, &info, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT|unix.WALL, nil), unix.ECHILD)
 }
 
-// closeOnExec keeps every file but the three standard ones from the program. It does so one by one:
-// before Linux 5.11 they cannot be marked all at once.
+// closeOnExec keeps the program from inheriting any descriptor but the standard three. It marks them one
+// by one, because close_range can only do that from Linux 5.11.
 func closeOnExec() {
 	files, _ := os.ReadDir("/proc/self/fd")
 	for _, f := range files {
@@ -35,8 +35,7 @@ func closeOnExec() {
 	}
 }
 
-// sysProcAttr put the program into a group of its own, into its control group, and
-// let it die with the shim.
+// sysProcAttr starts a program in a new process group and in a cgroup, and kills it when the shim exits.
 func sysProcAttr(cg *cgroup.Group) *syscall.SysProcAttr {
 	a := &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if fd := cg.FD(); fd >= 0 {
@@ -45,25 +44,21 @@ func sysProcAttr(cg *cgroup.Group) *syscall.SysProcAttr {
 	return a
 }
 
-// noNewPrivileges keeps this thread, and what it starts, from programs that make whoever
-// runs them someone else.
+// noNewPrivileges disables setuid programs and file capabilities for this thread and what it starts.
 func noNewPrivileges() {
-	unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) //nolint:errcheck // known since Linux 3.5
+	unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) //nolint:errcheck // It cannot fail since Linux 3.5
 }
 
 // dropSysAdmin keeps the programs that this thread executes from having CAP_SYS_ADMIN.
 func dropSysAdmin() error { return unix.Prctl(unix.PR_CAPBSET_DROP, unix.CAP_SYS_ADMIN, 0, 0, 0) }
 
-// dieWithShim lets this thread, and the program that it becomes, end with the shim.
+// dieWithShim has the kernel kill this thread, and the program that it executes, when the shim exits.
 func dieWithShim() {
-	unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0) //nolint:errcheck // it knows the signal
+	unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0) //nolint:errcheck // The signal is valid.
 }
 
-// selfPath is this program, also when another lies at its path by now, or its user may not go there.
+// selfPath names this binary, even if an upgrade has replaced it or the task's user cannot reach its directory.
 func selfPath() string { return "/proc/self/exe" }
-
-// setNetwork moves this thread into another network.
-func setNetwork(ns int) error { return unix.Setns(ns, unix.CLONE_NEWNET) }
 
 // emptyInput opens an empty file twice. Reading it sets its access time, which reading /dev/null or a pipe does not.
 func emptyInput() (theirs, ours *os.File, err error) {
@@ -81,7 +76,7 @@ func emptyInput() (theirs, ours *os.File, err error) {
 		theirs, err = os.Open(path)
 	}
 	if err != nil {
-		ours.Close() //nolint:errcheck // of no use
+		closeAll(ours)
 	}
 	return theirs, ours, err
 }

@@ -14,8 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// What only Linux can do is left out here: descendants that leave the program's
-// process group are not found.
+// Only Linux has these features. Elsewhere, a descendant that leaves the program's process group is not found.
 
 func becomeSubreaper() {}
 
@@ -37,8 +36,6 @@ func dropSysAdmin() error { return nil }
 func dieWithShim() {}
 
 func selfPath() string { return os.Args[0] }
-
-func setNetwork(int) error { return errors.ErrUnsupported }
 
 func emptyInput() (theirs, ours *os.File, err error) { return nil, nil, errors.ErrUnsupported }
 

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/program"
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
@@ -65,22 +66,17 @@ func (b batchSetup) redirect(what, pattern string, descriptors ...int) error {
 	return nil
 }
 
-// open opens an output file, and creates its directory. Writes always append, so that members and
-// streams that share a file do not overwrite each other.
+// open opens the output file that a pattern names.
 func (b batchSetup) open(pattern string) (*os.File, error) {
 	path, err := b.Names.Expand(pattern)
 	if err != nil {
 		return nil, err
 	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o777); err != nil { //nolint:gosec // the task's umask applies
-		return nil, err
-	}
-	flags := os.O_WRONLY | os.O_CREATE | os.O_APPEND | syscall.O_NOCTTY
-	flags |= syscall.O_NONBLOCK // a FIFO without a reader would hang the start, for which the GPU would be blamed
+	flags := syscall.O_NOCTTY | syscall.O_NONBLOCK // A FIFO without a reader would hang the start, for which the GPU would be blamed.
 	if !b.Append && !b.shared(pattern, path) {
 		flags |= os.O_TRUNC
 	}
-	return os.OpenFile(path, flags, 0o666) //nolint:gosec // as above
+	return program.OpenOutput(path, flags)
 }
 
 // shared reports whether another member or another task of the array writes to the same path. The

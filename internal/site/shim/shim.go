@@ -29,90 +29,86 @@ import (
 	"github.com/gpupool/gpupool/internal/site/tasklog"
 )
 
-// Exit codes of a shell for a program that cannot be executed.
-const (
-	exitNotExecutable = 126
-	exitNotFound      = 127
-)
-
-// Main is the shim: it runs the member whose folder is the one argument, stays
-// above it until nothing of it is left, and returns the exit code of the shim itself.
+// Main runs the shim, whose argument is a member's directory, or a subcommand. It returns the exit code.
 func Main(args []string) int {
-	// The program is told to die with the thread that started it, so that thread
-	// must live as long as the shim.
+	// The program is killed when the thread that started it exits, so that thread must live as long as the shim.
 	runtime.LockOSThread()
-	if len(args) == 1 && args[0] == enterCommand {
+	switch {
+	case len(args) == 1 && args[0] == enterCommand:
 		return enterMain()
-	}
-	if len(args) > 0 && args[0] == HomeCommand {
+	case len(args) > 0 && args[0] == HomeCommand:
 		return homeMain(args[1:])
-	}
-	if len(args) == 2 && (args[0] == protocol.PackCommand || args[0] == protocol.UnpackCommand) {
-		return transferMain(args[0], args[1])
-	}
-	if len(args) == 2 && args[0] == shutdownCommand {
-		return shutdownMain(args[1])
-	}
-	if len(args) != 1 {
+	case len(args) == 2 && (args[0] == protocol.PackCommand || args[0] == protocol.UnpackCommand):
+		return report(runTransfer(args[0], args[1]))
+	case len(args) == 2 && args[0] == shutdownCommand:
+		return report(runShutdown(args[1]))
+	case len(args) != 1:
 		fmt.Fprintln(os.Stderr, "this command is gpupool's own: it is run for each task, by gpupool serve")
 		return 2
 	}
-	closeOnExec() // what came from the server open is not for the program
+	closeOnExec() // The program must not inherit the server's descriptors.
 	s := &shim{dir: protocol.Dir(args[0]), ready: os.NewFile(3, "ready"), descendants: proc.Descendants}
 	if err := s.run(); err != nil {
-		fmt.Fprintf(os.Stderr, "%s shim: %s\n", time.Now().UTC().Format(time.RFC3339), err)
+		return report(fmt.Errorf("%s shim: %w", time.Now().UTC().Format(time.RFC3339), err))
+	}
+	s.notifyReady()
+	return 0
+}
+
+// report prints an error, if there is one, and returns the exit code for it.
+func report(err error) int {
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
 	return 0
 }
 
+// shim is the state of the process that supervises one member.
 type shim struct {
-	dir        protocol.Dir
-	ready      *os.File // nil once told
-	launch     protocol.Launch
-	log        *tasklog.Writer      // what the program says
-	stdin      *inputSink           // where it is told something; nil: nowhere
-	calls      chan func()          // for the loop that watches the member
-	pid        int                  // of the program, and its process group
-	stop       protocol.StopRequest // to end; its Kill is zero while nobody asked
-	lastSignal syscall.Signal       // that it got last; 0 = none
+	dir    protocol.Dir
+	ready  *os.File // the pipe for protocol.Ready
+	launch protocol.Launch
+	log    *tasklog.Writer
+	stdin  *inputSink // nil if the program has no input
 
-	env    []string // of the program
-	entry  entry    // how it began, unless that was in a container
+	// These are set when the program is launched.
+	pid    int      // of the program or the container's runtime; also its process group
+	env    []string // the program's environment
+	entry  entry    // how it was set up, unless it runs in a container
 	cgroup *cgroup.Group
-	execs  map[int]chan<- runner.Exit // programs that run beside it, by their pids
+
+	// The rest belongs to the loop in wait. Other goroutines reach it through inLoop.
+	calls           chan func()
+	execs           map[int]chan<- runner.Exit // the commands of OpExec that run, by pid
+	stop            protocol.StopRequest       // zero until the member is to be stopped
+	lastSignal      syscall.Signal             // the stop signal that was sent last
+	killTimer       <-chan time.Time
+	signalTimer     <-chan time.Time // fires when the stop signal is to be tried again
+	reaped          bool             // pid has exited, and may have been reused
+	shuttingDown    bool             // SIGTERM came from outside gpupool, as when the machine shuts down
+	overEntitlement bool             // the member uses more host memory than it is entitled to
+	mpsTerminated   bool             // its MPS clients were terminated for SIGKILL
 
 	descendants func(root int) []int // proc.Descendants; a test counts the calls
-
-	overEntitlement bool // it uses more host memory than it is entitled to
-	mpsTerminated   bool // its MPS clients were terminated for SIGKILL
-
-	reaped       bool // pid is no more
-	shuttingDown bool // it was told to end from outside gpupool, as when the machine goes down
 }
 
-// notifyReady lets Start return.
+// notifyReady lets the server's Start return. It fails harmlessly if it was called before, or the server has gone.
 func (s *shim) notifyReady() {
-	if s.ready != nil {
-		s.ready.WriteString(protocol.Ready) //nolint:errcheck // whoever started us may be gone
-		s.ready.Close()                     //nolint:errcheck // as above
-		s.ready = nil
-	}
+	_, _ = s.ready.WriteString(protocol.Ready)
+	_ = s.ready.Close()
 }
 
+// run claims the member, runs it and records its exit. It does nothing if another shim has or had it.
 func (s *shim) run() error {
-	signals := make(chan os.Signal, 8)
-	// Heard and dropped, not ignored: what is ignored here would be ignored by the
-	// program too, and some of these may be what tells it to save its work.
+	// These are caught and dropped, and not ignored: the program would inherit that, and one of them may
+	// be its signal to checkpoint.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP, syscall.SIGINT, syscall.SIGPIPE, syscall.SIGUSR2)
+	signals := make(chan os.Signal, 8)
 	signal.Notify(signals, syscall.SIGUSR1, syscall.SIGTERM)
 	lock, err := s.dir.Lock()
-	if err != nil {
+	if err != nil || lock == nil {
 		return err
-	}
-	if lock == nil { // another shim has the member
-		s.notifyReady()
-		return nil
 	}
 	defer runtime.KeepAlive(lock)
 	if err := lock.Truncate(0); err != nil {
@@ -121,91 +117,80 @@ func (s *shim) run() error {
 	if _, err := lock.WriteString(strconv.Itoa(os.Getpid())); err != nil {
 		return err
 	}
-	known, err := s.dir.Read(protocol.FileSpec, &s.launch)
-	if err != nil || !known {
+	if err := s.dir.Read(protocol.FileSpec, &s.launch); err != nil {
 		return errors.Join(err, errors.New("there is no spec"))
 	}
-	mine, err := s.dir.Claim()
-	if err != nil {
+	if claimed, err := s.dir.Claim(); !claimed {
 		return err
-	}
-	if !mine { // it ran before
-		s.notifyReady()
-		return nil
 	}
 	s.log = tasklog.NewWriter(string(s.dir), int64(s.launch.LogMaxMiB)<<20, s.launch.LogFiles)
 	s.calls, s.execs = make(chan func()), map[int]chan<- runner.Exit{}
-	exit := s.runMember(signals)
+	exit, err := s.runMember(signals)
+	if err != nil {
+		s.log.Printf("%s", err)
+		exit.Code = exitCodeOf(err)
+	}
+	s.log.Close()
 	exit.Ended = time.Now()
-	err = s.dir.Write(protocol.FileExit, exit)
-	s.notifyReady()
-	return err
+	defer s.notifyReady() // The member has ended, whether or not that can be recorded.
+	return s.dir.Write(protocol.FileExit, exit)
 }
 
-// runMember runs the program and returns how it ended, when nothing of it is left.
-func (s *shim) runMember(signals <-chan os.Signal) runner.Exit {
-	defer s.log.Close()
+// runMember launches the program, and returns its exit once no process of the member is left. An error
+// says why it could not be launched.
+func (s *shim) runMember(signals <-chan os.Signal) (exit runner.Exit, err error) {
 	if s.readStopRequest() {
-		return runner.Exit{Code: 128 + int(syscall.SIGTERM), Signal: "SIGTERM"}
+		return protocol.Terminated(), nil
 	}
 	becomeSubreaper()
-	cg, err := createCgroup(s.launch)
-	if err != nil {
+	if s.cgroup, err = createCgroup(s.launch); err != nil {
 		s.log.Printf("limits are not enforced: %s", err)
 	}
-	s.cgroup = cg
-	defer protocol.RemoveFence(s.launch)
-	defer os.RemoveAll(protocol.RuntimeDir(s.dir, s.launch)) //nolint:errcheck // What is left holds no GPU.
-	start := s.launchProcess
-	if s.launch.Container != nil {
-		start = s.launchContainer
-	}
-	std, err := newStreams(s.launch.Spec.Stdin, s.launch.Spec.Split, s.launch.Spec.Terminal, s.launch.User)
-	code := exitNotExecutable
-	if err == nil {
-		if std.in != nil {
-			s.stdin = &inputSink{to: std.in, terminal: std.terminal}
-		}
-		if err := s.listen(); err != nil {
-			fmt.Fprintln(os.Stderr, "socket:", err) // it runs all the same; nobody can be connected to it
-		}
-		defer s.hintOnRead(std)()
-		code, err = start(std)
-		std.closeProgramEnds()
-	}
+	defer s.launch.CleanUp(s.dir)
+	defer s.cgroup.Destroy()
+	spec := s.launch.Spec
+	std, err := newStreams(spec.Stdin, spec.Split, spec.Terminal, s.launch.User)
 	if err != nil {
-		std.close()
-		cg.Destroy()
-		return s.cannot(code, err)
+		return exit, err
 	}
-	said := s.captureOutput(std)
-	if err := s.dir.WriteVolatile(protocol.FileState, protocol.ProgramState{PID: s.pid, Since: proc.StartTime(s.pid), Started: time.Now(), Container: s.launch.Container != nil}); err != nil {
-		fmt.Fprintln(os.Stderr, "state:", err) // it runs all the same; only its pid cannot be shown
+	defer std.close()
+	if std.in != nil {
+		s.stdin = &inputSink{to: std.in, terminal: std.terminal}
 	}
+	if err := s.listen(); err != nil {
+		fmt.Fprintln(os.Stderr, "socket:", err) // The program runs all the same, but cannot be attached to.
+	}
+	defer s.hintOnRead(std)()
+	if err := s.launchProgram(std); err != nil {
+		return exit, err
+	}
+	stderrTail := s.captureOutput(std)
 	s.notifyReady()
-	exit := s.wait(signals, reapChildren())
-	if s.launch.Container == nil {
-		exit.Used = childrenUsage()
-	}
+	exit = s.wait(signals, reapChildren())
 	if exit.Code != 0 && s.stop.Kill.IsZero() {
 		s.shuttingDown = receivesSIGTERM(signals)
 	}
-	end := said()
-	std.close()
-	exit.OOM = cg.OOMKilled()
+	return s.completeExit(exit, stderrTail), nil
+}
+
+// completeExit waits for the end of the program's output, and adds what its wait status does not say.
+func (s *shim) completeExit(exit runner.Exit, stderrTail func() string) runner.Exit {
+	tail := stderrTail()
+	exit.OOM = s.cgroup.OOMKilled()
 	if s.launch.Container != nil {
-		s.finishContainer(&exit, end)
+		s.finishContainer(&exit, tail)
+	} else {
+		exit.Used = childrenUsage()
 	}
 	if exit.OOM && s.launch.Spec.MemoryMiB == 0 {
 		s.log.Printf("the host ran out of memory, and the kernel killed this task: reserve what it needs with --memory")
 	}
-	cg.Destroy()
 	exit.Down = s.shuttingDown
 	return exit
 }
 
-// receivesSIGTERM reports whether the shim is told to end, too, just after its program was: then
-// everything on the machine is.
+// receivesSIGTERM reports whether the shim gets SIGTERM just after its program has failed. A machine that
+// shuts down signals all processes, in any order.
 func receivesSIGTERM(signals <-chan os.Signal) bool {
 	select {
 	case sig := <-signals:
@@ -215,16 +200,10 @@ func receivesSIGTERM(signals <-chan os.Signal) bool {
 	}
 }
 
-// cannot says in the member's log why its program was not executed.
-func (s *shim) cannot(code int, err error) runner.Exit {
-	s.log.Printf("%s", err)
-	return runner.Exit{Code: code}
-}
-
-// readStopRequest reads whether the member shall end, and remembers how and until when.
+// readStopRequest reads the server's request to stop the member, and reports whether there is one.
 func (s *shim) readStopRequest() bool {
 	var req protocol.StopRequest
-	if known, err := s.dir.Read(protocol.FileStop, &req); err != nil || !known {
+	if s.dir.Read(protocol.FileStop, &req) != nil {
 		return false
 	}
 	s.stop = req

@@ -2,6 +2,7 @@ package shim
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -16,25 +17,18 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// inputTimeout is how long a program waits for who sent its input, and left without a word: then it
-// has come to its end, as in a shell.
+// inputTimeout is how long a sender of input has to reconnect. After that the program reads the end of its input.
 const inputTimeout = 10 * time.Minute
 
-// requestTimeout is the time in which it must be said what is asked.
+// requestTimeout is how long the server has to send its request after it has connected.
 const requestTimeout = 10 * time.Second
 
-// listen lets the runner ask. What the program must answer waits until that runs.
+// listen serves the shim's socket. A request that needs the program waits until that has been launched.
 func (s *shim) listen() error {
-	path, done, err := s.dir.SocketPath()
+	l, err := s.dir.Listen()
 	if err != nil {
 		return err
 	}
-	defer done()
-	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
-	if err != nil {
-		return err
-	}
-	l.SetUnlinkOnClose(false) // it goes with the folder
 	go func() {
 		for {
 			c, err := l.AcceptUnix()
@@ -52,25 +46,18 @@ func (s *shim) listen() error {
 	return nil
 }
 
+// serve answers one request. The caller sends an error as a refusal.
 func (s *shim) serve(c *net.UnixConn) error {
-	if err := c.SetReadDeadline(time.Now().Add(requestTimeout)); err != nil {
-		return err
-	}
+	_ = c.SetReadDeadline(time.Now().Add(requestTimeout)) // It fails only if the read does too.
 	in := bufio.NewReader(c)
-	text, err := in.ReadBytes('\n')
-	if err != nil {
+	line, err := in.ReadBytes('\n')
+	var req protocol.Request
+	if err := cmp.Or(err, json.Unmarshal(line, &req), c.SetReadDeadline(time.Time{})); err != nil {
 		return err
 	}
-	var a protocol.Request
-	if err := json.Unmarshal(text, &a); err != nil {
-		return err
-	}
-	if err := c.SetReadDeadline(time.Time{}); err != nil {
-		return err
-	}
-	switch a.Op {
+	switch req.Op {
 	case protocol.OpEnd:
-		io.Copy(io.Discard, in) //nolint:errcheck // until one of the two is gone
+		<-disconnected(in)
 		return nil
 	case protocol.OpFollow:
 		s.notifyOutput(c)
@@ -83,15 +70,15 @@ func (s *shim) serve(c *net.UnixConn) error {
 		if s.stdin == nil || !s.stdin.terminal {
 			return errors.New("it has no terminal")
 		}
-		err = protocol.Resize(s.stdin.to, a.Terminal)
+		err = protocol.Resize(s.stdin.to, req.Terminal)
 	case protocol.OpSignal:
-		err = s.signal(a.Signal)
+		err = s.signal(req.Signal)
 	case protocol.OpWarn:
-		s.log.Printf("warning: %s", a.Text)
+		s.log.Printf("warning: %s", req.Text)
 	case protocol.OpExec:
-		return s.exec(c, in, a.Exec)
+		return s.exec(c, in, req.Exec)
 	case protocol.OpDial:
-		to, err := s.dial(a.Port)
+		to, err := s.dial(req.Port)
 		if err != nil {
 			return err
 		}
@@ -99,7 +86,7 @@ func (s *shim) serve(c *net.UnixConn) error {
 		protocol.Respond(c, protocol.Response{}, to)
 		return nil
 	default:
-		err = fmt.Errorf("%q is not known to its shim, which is of another version: start the task again", a.Op)
+		err = fmt.Errorf("%q is not known to its shim, which is of another version: start the task again", req.Op)
 	}
 	if err == nil {
 		protocol.Respond(c, protocol.Response{})
@@ -107,22 +94,28 @@ func (s *shim) serve(c *net.UnixConn) error {
 	return err
 }
 
-// inLoop has the loop that watches the member do something, and waits for it.
+// inLoop calls f in the loop that waits for the member, and returns when it has finished.
 func (s *shim) inLoop(f func()) {
 	done := make(chan struct{})
 	s.calls <- func() { defer close(done); f() }
 	<-done
 }
 
-// notifyOutput writes a byte whenever there is more output.
+// disconnected discards what a connection sends, and closes the channel at its end.
+func disconnected(c io.Reader) <-chan struct{} {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		_, _ = io.Copy(io.Discard, c)
+	}()
+	return done
+}
+
+// notifyOutput serves OpFollow.
 func (s *shim) notifyOutput(c *net.UnixConn) {
 	more, stop := s.log.Subscribe()
 	defer stop()
-	gone := make(chan struct{})
-	go func() {
-		defer close(gone)
-		io.Copy(io.Discard, c) //nolint:errcheck // until it has left
-	}()
+	gone := disconnected(c)
 	for {
 		select {
 		case <-gone:
@@ -135,41 +128,42 @@ func (s *shim) notifyOutput(c *net.UnixConn) {
 	}
 }
 
-// signal gives the program a signal, as a terminal does: to all in its group.
+// signal serves OpSignal. Like a terminal, it signals the program's whole process group.
 func (s *shim) signal(name string) error {
 	sig, err := protocol.ParseSignal(name)
 	for err == nil {
-		given := true
+		sent := true
 		s.inLoop(func() {
 			s.terminateMPSClients(sig, s.signalRecipients)
 			if s.launch.Container != nil {
-				given = s.signalContainer(sig)
+				sent = s.signalContainer(sig)
 			} else {
 				err = syscall.Kill(-s.pid, sig)
 			}
 		})
-		if given {
+		if sent {
 			break
 		}
-		time.Sleep(10 * time.Millisecond) // its container is being made
+		time.Sleep(10 * time.Millisecond) // Its container is being created.
 	}
 	return err
 }
 
-// inputSink is where a program's input goes in.
+// inputSink is the shim's end of the program's standard input. Any number of connections may write to a
+// terminal, but only the latest to a pipe.
 type inputSink struct {
 	terminal bool
 	to       *os.File
 
-	from atomic.Pointer[net.UnixConn] // whose input a pipe takes; those of a terminal all may type
+	from atomic.Pointer[net.UnixConn] // the latest connection
 
-	mu    sync.Mutex // held by that one
-	taken int64      // bytes that a pipe has taken
+	mu    sync.Mutex // held while a connection writes to the pipe
+	taken int64      // bytes written to the pipe
 	ended bool
 }
 
-// forwardInput passes input on. That of a pipe is counted, so that whoever sends it can go on after
-// a connection broke, without a byte lost or doubled.
+// forwardInput serves OpInput. It counts what a pipe has taken, so that a sender can resume after a
+// broken connection without losing or repeating a byte.
 func (s *shim) forwardInput(c *net.UnixConn, from io.Reader) error {
 	in := s.stdin
 	switch {
@@ -177,11 +171,11 @@ func (s *shim) forwardInput(c *net.UnixConn, from io.Reader) error {
 		return errors.New("it takes no input: it was started without")
 	case in.terminal:
 		protocol.Respond(c, protocol.Response{})
-		io.Copy(in.to, from) //nolint:errcheck // until one of the two is gone
+		_, _ = io.Copy(in.to, from) // It ends with the connection or the terminal.
 		return nil
 	}
 	if before := in.from.Swap(c); before != nil {
-		before.CloseRead() //nolint:errcheck // it may have left without a word; what it has sent is taken still
+		_ = before.CloseRead() // Its sender may have vanished. What it has sent is still forwarded.
 	}
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -192,21 +186,21 @@ func (s *shim) forwardInput(c *net.UnixConn, from io.Reader) error {
 		if n > 0 {
 			done, broken := in.to.Write(buf[:n])
 			in.taken += int64(done)
-			in.ended = broken != nil // the program has closed it
+			in.ended = broken != nil // The program has closed its input.
 		}
 		if err != nil {
 			time.AfterFunc(inputTimeout, func() {
-				if in.from.Load() == c { // nobody came after it
-					in.closePipe() //nolint:errcheck // a pipe can be closed
+				if in.from.Load() == c { // The sender has not reconnected.
+					_ = in.closePipe()
 				}
 			})
-			return nil // it has left, for now
+			return nil //nolint:nilerr // The sender may reconnect.
 		}
 	}
 	return nil
 }
 
-// closePipe ends a program's input once all of it was taken.
+// closePipe closes the program's input, once the current connection has been forwarded in full.
 func (in *inputSink) closePipe() error {
 	if in == nil || in.terminal {
 		return errors.New("its input is no pipe that could be closed")
@@ -214,6 +208,6 @@ func (in *inputSink) closePipe() error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.ended = true
-	in.to.Close() //nolint:errcheck // the program has read what there was, or is gone
+	closeAll(in.to)
 	return nil
 }

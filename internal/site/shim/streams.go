@@ -2,6 +2,7 @@ package shim
 
 import (
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"sync"
@@ -15,34 +16,22 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// streams are the standard files of a program, and our ends of them.
+// streams holds both ends of a program's standard streams.
 type streams struct {
-	program  [3]*os.File // nil: nothing
-	terminal bool        // all of them are one
-	in       *os.File    // nil: it has no input
-	out, err *os.File    // err is nil where both go into one, in the order in which they are written
+	program  [3]*os.File // its standard input (nil = /dev/null), output and error
+	terminal bool        // all three are one terminal
+	in       *os.File    // nil if it has no input
+	out, err *os.File    // err is nil if both go to out, which keeps the order of writes
 }
 
-// newStreams makes pipes, or a terminal where a size is given.
+// newStreams creates pipes, or a terminal if size is not zero. They belong to u, unless that is nil,
+// because a program may reopen them, as /dev/stderr or by the terminal's name.
 func newStreams(stdin, split bool, size work.Terminal, u *people.Person) (x *streams, err error) {
 	x = &streams{}
 	if size != (work.Terminal{}) {
 		err = x.openTerminal(size, u)
-		return x, err
-	}
-	if stdin {
-		x.program[0], x.in, err = os.Pipe()
-	}
-	if err == nil {
-		x.out, x.program[1], err = os.Pipe()
-	}
-	if x.program[2] = x.program[1]; err == nil && split {
-		x.err, x.program[2], err = os.Pipe()
-	}
-	for _, f := range x.program { // a program may open them again, as /dev/stderr
-		if err == nil && f != nil && u != nil {
-			err = f.Chown(int(u.UID), int(u.GID))
-		}
+	} else {
+		err = x.openPipes(stdin, split, u)
 	}
 	if err != nil {
 		x.closeProgramEnds()
@@ -51,26 +40,42 @@ func newStreams(stdin, split bool, size work.Terminal, u *people.Person) (x *str
 	return x, err
 }
 
+func (x *streams) openPipes(stdin, split bool, u *people.Person) (err error) {
+	if stdin {
+		x.program[0], x.in, err = os.Pipe()
+	}
+	if err == nil {
+		x.out, x.program[1], err = os.Pipe()
+	}
+	x.program[2] = x.program[1]
+	if err == nil && split {
+		x.err, x.program[2], err = os.Pipe()
+	}
+	for _, f := range x.program {
+		if err == nil && f != nil && u != nil {
+			err = f.Chown(int(u.UID), int(u.GID))
+		}
+	}
+	return err
+}
 func (x *streams) openTerminal(size work.Terminal, u *people.Person) error {
-	ours, tty, err := pty.Open()
+	master, tty, err := pty.Open()
 	if err != nil {
 		return fmt.Errorf("cannot allocate a terminal: %w", err)
 	}
-	defer ours.Close()
+	defer master.Close()
 	x.terminal, x.program = true, [3]*os.File{tty, tty, tty}
-	if u != nil { // a program may open it again, by its name
-		if err := tty.Chown(int(u.UID), -1); err != nil { // the group tty may write there, theirs may not
-			tty.Close() //nolint:errcheck // of no use
+	if u != nil {
+		if err := tty.Chown(int(u.UID), -1); err != nil { // The group stays tty, or the user's group could write to it.
 			return err
 		}
 	}
-	// The library leaves it in a mode in which closing does not end a read.
-	fd, err := unix.FcntlInt(ours.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+	// The library leaves the master blocking, so that closing it would not interrupt a read.
+	fd, err := unix.FcntlInt(master.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err == nil {
 		err = unix.SetNonblock(fd, true)
 	}
 	if err != nil {
-		tty.Close() //nolint:errcheck // of no use
 		return err
 	}
 	x.in = os.NewFile(uintptr(fd), "terminal")
@@ -78,25 +83,20 @@ func (x *streams) openTerminal(size work.Terminal, u *people.Person) error {
 	return protocol.Resize(x.in, size)
 }
 
-// closeProgramEnds lets go of what the program has now.
-func (x *streams) closeProgramEnds() {
-	for _, f := range x.program {
-		if f != nil {
-			f.Close() //nolint:errcheck // one may be there more than once
-		}
+// closeProgramEnds closes the shim's copies of what the program has inherited.
+func (x *streams) closeProgramEnds() { closeAll(x.program[:]...) }
+
+func (x *streams) close() { closeAll(x.in, x.out, x.err) }
+
+// closeAll closes files that buffer nothing. They may be nil, or closed already.
+func closeAll(files ...*os.File) {
+	for _, f := range files {
+		_ = f.Close()
 	}
 }
 
-func (x *streams) close() {
-	for _, f := range []*os.File{x.in, x.out, x.err} {
-		if f != nil {
-			f.Close() //nolint:errcheck // as above
-		}
-	}
-}
-
-// attach makes them the standard files of a command.
-func (x *streams) attach(cmd *exec.Cmd) {
+// attach gives a command the streams, and returns it.
+func (x *streams) attach(cmd *exec.Cmd) *exec.Cmd {
 	if x.program[0] != nil {
 		cmd.Stdin = x.program[0]
 	}
@@ -105,48 +105,43 @@ func (x *streams) attach(cmd *exec.Cmd) {
 		a := cmd.SysProcAttr
 		a.Setpgid, a.Setsid, a.Setctty, a.Ctty = false, true, true, 0
 	}
+	return cmd
 }
 
-// stderrTailSize is how much of the end of what a program says is known when it has ended.
+// stderrTailSize is how many of the last bytes of standard error are kept to explain a container's exit.
 const stderrTailSize = 512
 
-// captureOutput moves what the program says into its output, until nothing is left that could write.
-// It goes on where that cannot be kept: the program must not hang for it. The function that
-// it returns waits for the end, and says what the last words on standard error were.
-func (s *shim) captureOutput(std *streams) func() string {
-	var all sync.WaitGroup
-	var last []byte
-	move := func(from *os.File, stderr bool) {
-		all.Go(func() {
-			to, buf := s.log.Stream(stderr), make([]byte, 32<<10)
-			for {
-				n, err := from.Read(buf)
-				to(buf[:n]) //nolint:errcheck // never fails
-				if stderr == (std.err != nil) {
-					last = append(last, buf[max(0, n-stderrTailSize):n]...)
-					last = last[max(0, len(last)-stderrTailSize):]
-				}
-				if err != nil {
-					return
-				}
-			}
-		})
+// captureOutput copies the program's output to its log. The function that it returns waits for the end of
+// the output, and returns the tail of standard error.
+func (s *shim) captureOutput(std *streams) (stderrTail func() string) {
+	var copies sync.WaitGroup
+	var tail tailWriter
+	if std.err == nil {
+		copies.Go(func() { _, _ = io.Copy(io.MultiWriter(s.log.Stream(false), &tail), std.out) })
+	} else {
+		copies.Go(func() { _, _ = io.Copy(s.log.Stream(false), std.out) })
+		copies.Go(func() { _, _ = io.Copy(io.MultiWriter(s.log.Stream(true), &tail), std.err) })
 	}
-	move(std.out, false)
-	if std.err != nil {
-		move(std.err, true)
-	}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		copies.Wait()
+	}()
 	return func() string {
-		done := make(chan struct{})
-		go func() {
-			defer close(done)
-			all.Wait()
-		}()
-		select { // nothing is left that could write; only what was handed to a stranger
+		select {
 		case <-done:
-			return string(last)
-		case <-time.After(2 * time.Second):
+			return string(tail)
+		case <-time.After(2 * time.Second): // The member has passed a descriptor to a process outside it.
 			return ""
 		}
 	}
+}
+
+// tailWriter keeps the last stderrTailSize bytes.
+type tailWriter []byte
+
+func (t *tailWriter) Write(b []byte) (int, error) {
+	*t = append(*t, b[max(0, len(b)-stderrTailSize):]...)
+	*t = (*t)[max(0, len(*t)-stderrTailSize):]
+	return len(b), nil
 }

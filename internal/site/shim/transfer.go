@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"time"
@@ -16,55 +15,37 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// transfer adds the shim's methods to a Transfer.
-type transfer protocol.Transfer
-
-// transferMain is that process.
-func transferMain(word, what string) int {
-	var c transfer
-	err := json.Unmarshal([]byte(what), &c)
-	if err == nil && c.User != nil {
-		err = dropPrivileges(*c.User)
+// runTransfer is the subcommands "pack" and "unpack".
+func runTransfer(subcommand, argument string) error {
+	var t protocol.Transfer
+	if err := json.Unmarshal([]byte(argument), &t); err != nil {
+		return err
+	}
+	if t.User != nil {
+		if err := dropPrivileges(*t.User); err != nil {
+			return err
+		}
 		noNewPrivileges()
 	}
-	switch {
-	case err != nil:
-	case word == protocol.UnpackCommand:
-		err = c.unpack(os.Stdin)
-	default:
-		err = c.pack(os.Stdout)
+	if subcommand == protocol.UnpackCommand {
+		archive, err := gzip.NewReader(os.Stdin)
+		if err == nil {
+			_, _, err = parcel.Unpacking{Latest: t.Time}.Unpack(archive, t.Dir)
+		}
+		return err
 	}
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
-	}
-	return 0
-}
-
-func (c transfer) unpack(from io.Reader) error {
-	z, err := gzip.NewReader(from)
-	if err == nil {
-		_, _, err = parcel.Unpacking{Latest: c.Time}.Unpack(z, c.Dir)
-	}
-	return err
-}
-
-func (c transfer) pack(to io.Writer) error {
-	names, err := parcel.Those(c.Dir, c.writtenByTask)
+	written, err := parcel.Those(t.Dir, func(path string, info fs.FileInfo) bool {
+		// A file that the task copied may have kept an older mtime, so its ctime counts too.
+		var st unix.Stat_t
+		return info.ModTime().After(t.Time) || !t.Made.IsZero() && unix.Lstat(path, &st) == nil && time.Unix(st.Ctim.Unix()).After(t.Made)
+	})
 	if err != nil {
 		return err
 	}
-	return parcel.Pack(to, c.Dir, names)
+	return parcel.Pack(os.Stdout, t.Dir, written)
 }
 
-// writtenByTask reports whether the task wrote a file. One that it copied may have kept an older date, so it
-// also counts when the kernel saw the file change last.
-func (c transfer) writtenByTask(path string, info fs.FileInfo) bool {
-	var st unix.Stat_t
-	return info.ModTime().After(c.Time) || !c.Made.IsZero() && unix.Lstat(path, &st) == nil && time.Unix(st.Ctim.Unix()).After(c.Made)
-}
-
-// unpack puts the folder that came with a task where it will run.
+// unpack extracts a task's upload, if it has one, into its working directory.
 func (s *shim) unpack(upload, dir string) error {
 	if upload == "" {
 		return nil
@@ -82,5 +63,5 @@ func (s *shim) unpack(upload, dir string) error {
 	return nil
 }
 
-// clockLag keeps what was unpacked older than the task, so that it is not taken for what that wrote.
+// clockLag dates unpacked files before the task's start, so that they are not mistaken for its output.
 const clockLag = 10 * time.Second

@@ -1,6 +1,7 @@
 package shim
 
 import (
+	"cmp"
 	"errors"
 	"os"
 	"runtime"
@@ -15,7 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// childExit is the end of a child of the shim.
+// childExit is the wait status of a child of the shim.
 type childExit struct {
 	pid    int
 	status unix.WaitStatus
@@ -23,95 +24,107 @@ type childExit struct {
 
 // reapChildren reaps the shim's children, and closes the channel when none is left.
 func reapChildren() <-chan childExit {
-	deaths := make(chan childExit)
+	exits := make(chan childExit)
 	go func() {
-		defer close(deaths)
+		defer close(exits)
 		for {
 			var ws unix.WaitStatus
 			pid, err := unix.Wait4(-1, &ws, 0, nil)
 			switch {
 			case errors.Is(err, unix.EINTR):
-			case err != nil: // no child is left
+			case err != nil: // No child is left.
 				return
 			case ws.Exited() || ws.Signaled():
-				deaths <- childExit{pid, ws}
+				exits <- childExit{pid, ws}
 			}
 		}
 	}()
-	return deaths
+	return exits
 }
 
-// wait returns when nothing is left of the member, and ends it when asked to.
-func (s *shim) wait(signals <-chan os.Signal, deaths <-chan childExit) (exit runner.Exit) {
-	timer := time.NewTimer(time.Hour)
-	timer.Stop()
-	again := time.NewTimer(time.Hour)
-	again.Stop()
+// wait is the shim's main loop. It stops the member on request, and returns the program's exit once no
+// process of the member is left.
+func (s *shim) wait(signals <-chan os.Signal, exits <-chan childExit) (exit runner.Exit) {
 	var memoryCheck <-chan time.Time
 	if s.launch.OOMScoreAdj != 0 && s.launch.OOMScoreAdj != protocol.MaxOOMScoreAdj {
 		memoryCheck = time.Tick(memoryCheckInterval)
 	}
-	stop := func() {
-		timer.Reset(time.Until(s.stop.Kill))
-		by, err := protocol.ParseSignal(s.stop.Signal)
-		if err != nil { // of a newer gpupool
-			by = syscall.SIGTERM
-		}
-		if by == s.lastSignal { // asked again, as after a restart of the server
-			return
-		}
-		s.terminateMPSClients(by, s.stopRecipients)
-		if !s.signalAll(by) {
-			again.Reset(10 * time.Millisecond)
-			return
-		}
-		s.lastSignal = by
-		s.signalAll(syscall.SIGCONT) // one that is suspended gets to use its grace
-	}
-	if s.readStopRequest() { // before the pid was known to whoever asked
-		stop()
+	if s.readStopRequest() { // The server may have written it before it knew the shim's pid.
+		s.sendStopSignal()
 	}
 	for {
 		select {
-		case d, more := <-deaths:
+		case child, more := <-exits:
 			if !more {
 				return exit
 			}
-			if d.pid == s.pid && !s.reaped {
-				exit, s.reaped = exitOf(d.status), true
-				if s.launch.Container != nil && s.runtimeExitedEarly(exit) {
-					exit = exitOf(unix.WaitStatus(syscall.SIGTERM))
-				}
-				// What the program left is killed now, and what forked meanwhile by the timer. To look
-				// again for each child that ends would cost the square of their number.
-				s.kill()
-				timer.Reset(10 * time.Millisecond)
-			} else if told := s.execs[d.pid]; told != nil {
-				delete(s.execs, d.pid)
-				told <- exitOf(d.status)
+			if child.pid == s.pid && !s.reaped {
+				exit = s.programExited(child.status)
+			} else if exited := s.execs[child.pid]; exited != nil {
+				delete(s.execs, child.pid)
+				exited <- exitOf(child.status)
 			}
 		case f := <-s.calls:
 			f()
 		case sig := <-signals:
-			switch {
-			case s.readStopRequest():
-				stop()
-			case sig == syscall.SIGTERM && !s.shuttingDown: // from outside the server, as when the machine goes down
-				s.stop, s.shuttingDown = shutdownRequest(s.launch.Spec), true
-				stop()
-			}
+			s.handleSignal(sig)
 		case <-memoryCheck:
 			s.rankForOOM()
-		case <-again.C:
-			stop()
-		case <-timer.C:
+		case <-s.signalTimer:
+			s.sendStopSignal()
+		case <-s.killTimer:
 			s.kill()
-			timer.Reset(50 * time.Millisecond)
+			s.killTimer = time.After(50 * time.Millisecond)
 		}
 	}
 }
 
-// kill kills all that is left of the member.
+// programExited returns the program's exit, and kills the processes that it has left behind.
+func (s *shim) programExited(status unix.WaitStatus) runner.Exit {
+	s.reaped = true
+	exit := exitOf(status)
+	if s.launch.Container != nil && s.runtimeExitedEarly(exit) {
+		exit = protocol.Terminated()
+	}
+	// The timer catches what forks meanwhile. A search for each child that exits would take quadratic time.
+	s.kill()
+	s.killTimer = time.After(10 * time.Millisecond)
+	return exit
+}
+
+// handleSignal stops the member if the server asks for that. A SIGTERM without such a request means that the
+// machine shuts down, which is handled as a preemption.
+func (s *shim) handleSignal(sig os.Signal) {
+	switch spec := s.launch.Spec; {
+	case s.readStopRequest():
+		s.sendStopSignal()
+	case sig == syscall.SIGTERM && !s.shuttingDown:
+		s.shuttingDown = true
+		s.stop = protocol.StopRequest{Kill: time.Now().Add(cmp.Or(spec.Grace, defaultGrace)), Signal: spec.Signal}
+		s.sendStopSignal()
+	}
+}
+
+// sendStopSignal carries out s.stop: it sends the signal once, and arranges SIGKILL after the grace period.
+func (s *shim) sendStopSignal() {
+	s.killTimer = time.After(time.Until(s.stop.Kill))
+	sig, err := protocol.ParseSignal(s.stop.Signal)
+	if err != nil { // A newer server knows more signals.
+		sig = syscall.SIGTERM
+	}
+	if sig == s.lastSignal { // The server has repeated its request, as after a restart.
+		return
+	}
+	s.terminateMPSClients(sig, s.stopRecipients)
+	if !s.signalAll(sig) {
+		s.signalTimer = time.After(10 * time.Millisecond)
+		return
+	}
+	s.lastSignal = sig
+	s.signalAll(syscall.SIGCONT) // A suspended member gets to use its grace period.
+}
+
+// kill sends SIGKILL to all processes of the member.
 func (s *shim) kill() {
 	s.terminateMPSClients(syscall.SIGKILL, s.stopRecipients)
 	if s.launch.Container == nil { // A container's cgroup also holds conmon, which must live to report the exit.
@@ -120,18 +133,18 @@ func (s *shim) kill() {
 	s.signalAll(syscall.SIGKILL)
 }
 
-// signalAll signals the program's group and every descendant outside it, or the first process
-// alone where that is to see to the others. It is false when there will be someone to signal soon.
+// signalAll signals the program's process group and every descendant outside it, or only the leader.
+// It reports false if the program is about to start, and the caller should try again.
 func (s *shim) signalAll(sig syscall.Signal) bool {
 	if s.launch.Container != nil {
 		return s.signalContainer(sig)
 	}
 	if s.leaderOnly(sig) {
-		syscall.Kill(s.pid, sig) //nolint:errcheck // gone already, then
+		proc.Signal(sig, s.pid)
 		return true
 	}
-	syscall.Kill(-s.pid, sig) //nolint:errcheck // the group may be empty
-	if !hasChildren() {       // the usual end of a task, which need not read all of /proc
+	proc.Signal(sig, -s.pid)
+	if !hasChildren() { // That is the usual end of a task, which need not read all of /proc.
 		return true
 	}
 	find := proc.Below
@@ -140,13 +153,13 @@ func (s *shim) signalAll(sig syscall.Signal) bool {
 	}
 	for _, pid := range find(os.Getpid()) {
 		if group, err := syscall.Getpgid(pid); err == nil && group != s.pid {
-			syscall.Kill(pid, sig) //nolint:errcheck // gone already, then
+			proc.Signal(sig, pid)
 		}
 	}
 	return true
 }
 
-// leaderOnly reports whether a signal is for the first process alone.
+// leaderOnly reports whether a signal goes only to the program's first process, which then stops the others.
 func (s *shim) leaderOnly(sig syscall.Signal) bool {
 	return s.launch.Spec.Leader && sig != syscall.SIGKILL && sig != syscall.SIGCONT
 }

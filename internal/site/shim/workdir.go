@@ -14,53 +14,55 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// prepareWorkDir makes the member's own working directory, or takes over that of its last attempt here:
-// what it saved there it finds again. A new one has the folder that came with the task.
+// prepareWorkDir returns the member's default working directory. It is that of the last attempt on this
+// machine, so that a checkpoint in it is found again, or else a new one with the task's upload.
 func (s *shim) prepareWorkDir(upload string) (string, error) {
-	u, dir := s.launch.User, s.dir.Path(protocol.DirWork)
-	if u == nil {
-		if s.reuseWorkDir(dir, func(id runner.ID) string {
-			return protocol.DirOf(filepath.Dir(string(s.dir)), id).Path(protocol.DirWork)
-		}) {
-			return dir, nil
+	dirOf := func(id runner.ID) string {
+		return protocol.DirOf(filepath.Dir(string(s.dir)), id).Path(protocol.DirWork)
+	}
+	dir := s.dir.Path(protocol.DirWork)
+	if s.launch.User != nil {
+		dir = s.launch.Work
+		dirOf = func(id runner.ID) string { return filepath.Join(filepath.Dir(dir), id.String()) }
+		if err := os.MkdirAll(filepath.Dir(dir), 0o711); err != nil { //nolint:gosec // Users pass through it, and cannot list it.
+			return "", fmt.Errorf("cannot create process.work_dir: %w", err)
 		}
-		return dir, s.createWorkDir(dir, upload)
+		if err := os.RemoveAll(dir); err != nil { // A task may have had this ID before the server's data was reset.
+			return "", err
+		}
 	}
-	dir = s.launch.Work
-	if err := os.MkdirAll(filepath.Dir(dir), 0o711); err != nil { //nolint:gosec // passed through, and not listed
-		return "", fmt.Errorf("cannot create process.work_dir: %w", err)
-	}
-	if err := os.RemoveAll(dir); err != nil { // of one with this number, before the server's folder was made anew
-		return "", err
-	}
-	if s.reuseWorkDir(dir, func(id runner.ID) string { return filepath.Join(filepath.Dir(dir), id.String()) }) {
+	if s.reuseWorkDir(dir, dirOf) {
 		return dir, nil
 	}
 	return dir, s.createWorkDir(dir, upload)
 }
 
-// createWorkDir makes the directory whole or not at all: the next attempt takes over what is there.
+// createWorkDir creates the directory atomically, because the next attempt reuses whatever is there.
 func (s *shim) createWorkDir(dir, upload string) error {
 	fresh := dir + ".new"
-	err := errors.Join(os.RemoveAll(fresh), os.Mkdir(fresh, 0o700))
+	if err := s.makeUserDir(fresh); err != nil {
+		return err
+	}
+	if err := s.unpack(upload, fresh); err != nil {
+		return err
+	}
+	if err := os.WriteFile(s.dir.Path(protocol.FileMade), nil, 0o600); err != nil {
+		return err
+	}
+	return os.Rename(fresh, dir)
+}
+
+// makeUserDir creates an empty directory that only the task's user can enter, in place of any that is left.
+func (s *shim) makeUserDir(dir string) error {
+	err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700))
 	if u := s.launch.User; err == nil && u != nil {
-		err = os.Chown(fresh, int(u.UID), int(u.GID))
-	}
-	if err == nil {
-		err = s.unpack(upload, fresh)
-	}
-	if err == nil {
-		err = os.WriteFile(s.dir.Path(protocol.FileMade), nil, 0o600)
-	}
-	if err == nil {
-		err = os.Rename(fresh, dir)
+		err = os.Chown(dir, int(u.UID), int(u.GID))
 	}
 	return err
 }
 
-// reuseWorkDir moves the working directory of an earlier attempt to where this one has its own. Another
-// user's is left alone: it is of a task that had the same number before the server's folder was made
-// anew.
+// reuseWorkDir renames the working directory of the latest earlier attempt to dir. It skips one of another
+// user, which belongs to a task that had the same ID before the server's data was reset.
 func (s *shim) reuseWorkDir(dir string, of func(runner.ID) string) bool {
 	for id := s.launch.Spec.ID; id.Epoch > 1; {
 		id.Epoch--
@@ -80,7 +82,7 @@ func (s *shim) reuseWorkDir(dir string, of func(runner.ID) string) bool {
 // environment. A Slurm job keeps its script there, and a model worker the files of its engines. A task from
 // a login session gets it in place of the session's, which logind removes at logout with the session bus in it.
 func (s *shim) withRuntimeDir(env []string) ([]string, error) {
-	dir, command := protocol.RuntimeDir(s.dir, s.launch), s.launch.Spec.Command
+	dir, command := s.launch.RuntimeDir(s.dir), s.launch.Spec.Command
 	var own []string
 	if len(command) > 2 && command[1] == "slurm" && command[2] == "_job" || len(command) > 1 && command[1] == "__worker" {
 		own = append(own, program.ScratchVariable+"="+dir)
@@ -102,11 +104,7 @@ func (s *shim) withRuntimeDir(env []string) ([]string, error) {
 	}
 	err := os.MkdirAll(filepath.Dir(dir), 0o711) //nolint:gosec // Users pass through it, and cannot list it.
 	if err == nil {
-		_ = os.RemoveAll(dir) // If one is left from a task with the same number, Mkdir reports it.
-		err = os.Mkdir(dir, 0o700)
-	}
-	if u := s.launch.User; err == nil && u != nil {
-		err = os.Chown(dir, int(u.UID), int(u.GID))
+		err = s.makeUserDir(dir)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot create the task's runtime directory: %w", err)

@@ -36,15 +36,14 @@ const (
 
 // OpenArchive opens the archive in a directory, which is created with the first recording.
 func OpenArchive(root string, limit int64) (*Archive, error) {
-	entries, err := os.ReadDir(root)
+	ids, err := runner.IDsIn(root)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("cannot read the directory of task output: %w", err)
 	}
 	a := &Archive{root: root, limit: limit, open: map[runner.ID]*Recording{}, sizes: map[runner.ID]int64{}}
 	changed := map[runner.ID]time.Time{}
-	for _, e := range entries {
-		id, ok := runner.ParseID(e.Name())
-		if info, err := e.Info(); ok && err == nil {
+	for _, id := range ids {
+		if info, err := os.Lstat(a.dir(id)); err == nil {
 			a.measure(id)
 			a.finished, changed[id] = append(a.finished, id), info.ModTime()
 		}
@@ -74,7 +73,8 @@ func (a *Archive) Record(id runner.ID) (*Recording, error) {
 		return nil, fmt.Errorf("cannot create a directory for the output of member %s: %w", id, err)
 	}
 	r := &Recording{archive: a, id: id, closed: make(chan struct{})}
-	r.out = &Writer{dir: a.dir(id), size: a.limit / archiveParts, keep: archiveParts/4 - 1, offset: a.measure(id)}
+	r.out = NewWriter(a.dir(id), a.limit/archiveParts, archiveParts/4-1)
+	r.out.offset = a.measure(id)
 	a.open[id] = r
 	a.finished = slices.DeleteFunc(a.finished, func(x runner.ID) bool { return x == id })
 	return r, nil
@@ -82,18 +82,12 @@ func (a *Archive) Record(id runner.ID) (*Recording, error) {
 
 // Stream returns a writer for standard output or standard error.
 func (r *Recording) Stream(stderr bool) io.Writer {
-	write := r.out.Stream(stderr)
-	return writer(func(b []byte) (int, error) {
-		r.out.mu.Lock()
-		rotates := r.out.offset-r.out.begin >= r.out.size
-		r.out.mu.Unlock()
-		n, err := write(b)
-		if rotates {
+	return writerFunc(func(b []byte) {
+		if rotated := r.out.write(b, stderr); rotated {
 			r.archive.mu.Lock()
 			defer r.archive.mu.Unlock()
 			r.archive.trim(r.id)
 		}
-		return n, err
 	})
 }
 
@@ -113,9 +107,7 @@ func (r *Recording) StartAt(offset int64) {
 
 // Close ends a recording. One that is not complete can be continued, also by another server.
 func (r *Recording) Close(complete bool) {
-	r.out.mu.Lock()
 	r.out.Close()
-	r.out.mu.Unlock()
 	if complete {
 		_ = os.WriteFile(filepath.Join(r.out.dir, fileComplete), nil, 0o600) // without it, the recording is checked once more
 	}
@@ -170,7 +162,7 @@ func (a *Archive) trim(grown runner.ID) {
 			continue
 		}
 		parts, _ := segments(a.dir(largest))
-		if len(parts) < 2 || errors.Join(os.Remove(parts[0].path), os.Remove(parts[0].marks)) != nil {
+		if len(parts) < 2 || parts[0].remove() != nil {
 			return
 		}
 		a.measure(largest)

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"slices"
+	"sort"
 
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
@@ -23,7 +24,7 @@ func Open(ctx context.Context, dir string, o runner.LogOptions, wait WaitFunc) (
 	if err != nil {
 		return nil, err
 	}
-	l := &Reader{dir: dir, offset: o.From, wait: wait}
+	l := &reader{dir: dir, offset: o.From, wait: wait}
 	if o.Tail > 0 {
 		if l.offset, err = tail(all, o.Tail); err != nil {
 			return nil, err
@@ -38,8 +39,8 @@ func Open(ctx context.Context, dir string, o runner.LogOptions, wait WaitFunc) (
 	return l, nil
 }
 
-// Reader implements runner.Log. Only Close may be called from another goroutine.
-type Reader struct {
+// reader implements runner.Log. Only Close may be called from another goroutine.
+type reader struct {
 	ctx    context.Context //nolint:containedctx // Read has no parameter for it.
 	cancel context.CancelFunc
 	dir    string
@@ -55,28 +56,25 @@ type Reader struct {
 }
 
 // Last implements runner.Log.
-func (l *Reader) Last() (at int64, stderr bool) { return l.last, l.stderr }
+func (l *reader) Last() (at int64, stderr bool) { return l.last, l.stderr }
 
-// Close ends a follow.
-func (l *Reader) Close() error {
+// Close implements io.Closer. It interrupts a Read that waits.
+func (l *reader) Close() error {
 	l.cancel()
 	return nil
 }
 
 // Read implements io.Reader.
-func (l *Reader) Read(b []byte) (int, error) {
+func (l *reader) Read(b []byte) (int, error) {
 	for len(b) > 0 {
-		n, err := 0, l.ctx.Err()
-		if err == nil {
-			n, err = l.readAvailable(b)
+		if err := l.ctx.Err(); err != nil {
+			l.closeFiles()
+			return 0, err
 		}
-		if n > 0 || err != nil && l.ctx.Err() == nil {
+		if n, err := l.readAvailable(b); n > 0 || err != nil {
 			return n, err
 		}
-		if err == nil {
-			err = l.wait(l.ctx)
-		}
-		if err != nil {
+		if err := l.wait(l.ctx); err != nil {
 			l.closeFiles()
 			return 0, err
 		}
@@ -84,13 +82,13 @@ func (l *Reader) Read(b []byte) (int, error) {
 	return 0, nil
 }
 
-func (l *Reader) closeFiles() {
+func (l *reader) closeFiles() {
 	_, _ = l.file.Close(), l.marks.Close() // They were only read, and may be nil.
 	l.file, l.marks = nil, nil
 }
 
-// readAvailable reads what is there: bytes of one stream, none at the end.
-func (l *Reader) readAvailable(b []byte) (int, error) {
+// readAvailable reads bytes of one stream without waiting. It returns none at the end of the log.
+func (l *reader) readAvailable(b []byte) (int, error) {
 	for {
 		if l.file != nil {
 			n, err := l.file.ReadAt(b, l.offset-l.begin)
@@ -110,8 +108,8 @@ func (l *Reader) readAvailable(b []byte) (int, error) {
 	}
 }
 
-// openNext opens the file in which the next byte is, when that is another one.
-func (l *Reader) openNext() (bool, error) {
+// openNext opens the segment that holds the next byte, and reports false if that is open already.
+func (l *reader) openNext() (bool, error) {
 	all, err := segments(l.dir)
 	if err != nil || len(all) == 0 {
 		return false, err
@@ -127,61 +125,50 @@ func (l *Reader) openNext() (bool, error) {
 	}
 	file, err := os.Open(p.path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return true, nil // dropped just now
+		return true, nil // It has just been deleted.
 	}
 	if err != nil {
 		return false, err
 	}
 	l.closeFiles()
-	l.marks, _ = os.Open(p.marks)                                     // without it all is standard output
-	l.file, l.begin, l.offset = file, p.begin, max(l.offset, p.begin) // what is not kept any more is passed over
+	l.marks, _ = os.Open(p.marks)                                     // Without marks, all is standard output.
+	l.file, l.begin, l.offset = file, p.begin, max(l.offset, p.begin) // This skips what was deleted.
 	return true, nil
 }
 
-// sameStream says how many of the next bytes are of one stream, and whether that is standard error.
-func (l *Reader) sameStream(n int) (int, bool) {
-	if l.marks == nil {
-		return n, false
-	}
-	info, err := l.marks.Stat()
+// sameStream returns how many of the next n bytes belong to one stream, and whether that is standard error.
+func (l *reader) sameStream(n int) (int, bool) {
+	info, err := l.marks.Stat() // It fails if there are no marks.
 	if err != nil {
 		return n, false
 	}
 	count := int(info.Size() / markSize)
-	read := func(i int) (m mark) {
-		var b [markSize]byte
-		if _, err := l.marks.ReadAt(b[:], int64(i)*markSize); err != nil {
-			return mark{}
-		}
-		return mark{int64(binary.LittleEndian.Uint64(b[:8])), int64(binary.LittleEndian.Uint64(b[8:]))}
-	}
-	// The first mark that ends behind the next byte.
-	low, high := 0, count
-	for low < high {
-		if mid := (low + high) / 2; read(mid).To > l.offset {
-			high = mid
-		} else {
-			low = mid + 1
-		}
-	}
-	if low == count {
+	i := sort.Search(count, func(i int) bool { return l.readMark(i).To > l.offset })
+	if i == count {
 		return n, false
 	}
-	m := read(low)
+	m := l.readMark(i)
 	if m.From <= l.offset {
 		return int(min(int64(n), m.To-l.offset)), true
 	}
 	return int(min(int64(n), m.From-l.offset)), false
 }
 
-// tail says where the last lines of the files taken together begin. That is looked for from
-// the end.
+func (l *reader) readMark(i int) mark {
+	var b [markSize]byte
+	if _, err := l.marks.ReadAt(b[:], int64(i)*markSize); err != nil {
+		return mark{}
+	}
+	return mark{int64(binary.LittleEndian.Uint64(b[:8])), int64(binary.LittleEndian.Uint64(b[8:]))}
+}
+
+// tail returns the offset of the last lines of a log. It reads backwards, and only as far as it must.
 func tail(all []segment, lines int) (at int64, err error) {
 	text := false
 	for _, p := range slices.Backward(all) {
 		f, err := os.Open(p.path)
 		if errors.Is(err, fs.ErrNotExist) {
-			break // dropped just now
+			break // It has just been deleted.
 		}
 		if err != nil {
 			return 0, err
@@ -189,13 +176,13 @@ func tail(all []segment, lines int) (at int64, err error) {
 		end, err := f.Seek(0, io.SeekEnd)
 		if !text && end > 0 {
 			text = true
-			end-- // a newline at the very end begins no line
+			end-- // A final newline does not begin a line.
 		}
 		var from int64
 		if err == nil {
 			from, lines, err = scanBack(f, end, lines)
 		}
-		f.Close() //nolint:errcheck // only read
+		_ = f.Close()
 		if at = p.begin + from; err != nil || lines == 0 {
 			return at, err
 		}
@@ -203,7 +190,7 @@ func tail(all []segment, lines int) (at int64, err error) {
 	return at, nil
 }
 
-// scanBack finds where the last lines before an end begin, and how many are in older files.
+// scanBack returns where in a file the last lines before end begin, and how many of them it lacks.
 func scanBack(f io.ReaderAt, end int64, lines int) (from int64, left int, err error) {
 	var block [32 << 10]byte
 	for end > 0 {

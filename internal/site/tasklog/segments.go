@@ -17,14 +17,21 @@ const (
 	fileMarks = "err"
 )
 
-// segment is a file of output.
+// segment is one file of output, with its file of marks.
 type segment struct {
 	path, marks string
-	begin       int64
-	format1     fs.FileInfo // nil unless the file is of data format 1
+	begin       int64       // the offset of its first byte
+	format1     fs.FileInfo // nil unless a shim of 0.1.0 wrote it
 }
 
-// parts lists the files of output, the oldest first.
+func segmentAt(dir string, offset int64) segment {
+	suffix := "-" + strconv.FormatInt(offset, 10)
+	return segment{path: filepath.Join(dir, fileLog+suffix), marks: filepath.Join(dir, fileMarks+suffix), begin: offset}
+}
+
+func (s segment) remove() error { return errors.Join(os.Remove(s.path), os.Remove(s.marks)) }
+
+// segments lists the segments in a directory, the oldest first.
 func segments(dir string) (out []segment, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -33,7 +40,7 @@ func segments(dir string) (out []segment, err error) {
 	for _, e := range entries {
 		if at, is := strings.CutPrefix(e.Name(), fileLog+"-"); is {
 			if n, err := strconv.ParseInt(at, 10, 64); err == nil {
-				out = append(out, segment{path: filepath.Join(dir, e.Name()), marks: filepath.Join(dir, fileMarks+"-"+at), begin: n})
+				out = append(out, segmentAt(dir, n))
 			}
 		}
 	}
@@ -52,8 +59,8 @@ func LastFile(dir string) string {
 	return ""
 }
 
-// format1Segments lists the log files among a directory's entries, oldest first. Their names hold no
-// positions, so these count from the oldest file that is left.
+// format1Segments lists the log files of a shim of 0.1.0, the oldest first. It writes to the file log, and
+// renames that to log-TIMESTAMP when it is full. So offsets count from the oldest file that is left.
 func format1Segments(dir string, entries []fs.DirEntry) (parts []segment) {
 	var names []string
 	for _, e := range entries { // sorted by name, and so by time
@@ -73,7 +80,7 @@ func format1Segments(dir string, entries []fs.DirEntry) (parts []segment) {
 
 // alignFormat1 keeps the reader's position valid after the shim has deleted old files, which moves
 // the positions of the others. The open file is the fixed point.
-func (l *Reader) alignFormat1(parts []segment) {
+func (l *reader) alignFormat1(parts []segment) {
 	if l.file == nil || parts[0].format1 == nil {
 		return
 	}

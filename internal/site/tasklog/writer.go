@@ -9,138 +9,136 @@ package tasklog
 import (
 	"encoding/binary"
 	"fmt"
+	"io"
 	"os"
-	"path/filepath"
-	"strconv"
 	"sync"
 )
 
-// Writer keeps what a program says: standard output and standard error in the order in which
-// they came, in files of a bounded size of which the oldest are dropped. The file log-N begins
-// with byte N of all that was said; err-N beside it says which parts are standard error.
+// Writer appends to a log, and deletes its oldest segments. It is safe for concurrent use.
 type Writer struct {
 	dir  string
-	size int64 // of a file, at which the next begins
-	keep int   // files beside the current one
+	size int64 // at which a segment is full
+	keep int   // how many full segments are kept
 
 	mu          sync.Mutex
-	subscribers map[chan struct{}]bool // by who waits for more
-	log         *os.File               // nil before the first word
-	marks       *os.File
-	begin       int64 // of log
-	offset      int64 // of what comes next
-	lastMark    mark  // the last one
-	markCount   int64 // of marks
-}
-
-// mark is a part that is standard error: two numbers of 8 bytes in a file of marks.
-type mark struct{ From, To int64 }
-
-const markSize = 16
-
-// Stream is a writer for one of the two streams. It never fails: what cannot be kept, as on a
-// full disk, is lost, and the program goes on.
-func (o *Writer) Stream(stderr bool) writer {
-	return func(b []byte) (int, error) {
-		o.mu.Lock()
-		defer o.mu.Unlock()
-		if o.log == nil || o.offset-o.begin >= o.size {
-			o.rotate()
-		}
-		if o.log == nil {
-			return len(b), nil
-		}
-		if stderr {
-			o.markStderr(mark{o.offset, o.offset + int64(len(b))})
-		}
-		n, err := o.log.WriteAt(b, o.offset-o.begin)
-		if o.offset += int64(n); err != nil && stderr {
-			o.lastMark.To = o.offset
-			o.writeMark(o.markCount - 1)
-		}
-		for c := range o.subscribers {
-			select {
-			case c <- struct{}{}:
-			default: // told already
-			}
-		}
-		return len(b), nil
-	}
-}
-
-type writer func([]byte) (int, error)
-
-func (w writer) Write(b []byte) (int, error) { return w(b) }
-
-// Subscribe tells of more output.
-func (o *Writer) Subscribe() (more <-chan struct{}, stop func()) {
-	c := make(chan struct{}, 1)
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.subscribers == nil {
-		o.subscribers = map[chan struct{}]bool{}
-	}
-	o.subscribers[c] = true
-	c <- struct{}{} // what came before is new to who has just come
-	return c, func() {
-		o.mu.Lock()
-		defer o.mu.Unlock()
-		delete(o.subscribers, c)
-	}
-}
-
-// markStderr says, before it is written, that a part is standard error.
-func (o *Writer) markStderr(m mark) {
-	if o.markCount > 0 && o.lastMark.To == m.From {
-		o.lastMark.To = m.To
-	} else {
-		o.lastMark = m
-		o.markCount++
-	}
-	o.writeMark(o.markCount - 1)
-}
-
-func (o *Writer) writeMark(i int64) {
-	var b [markSize]byte
-	binary.LittleEndian.PutUint64(b[:8], uint64(o.lastMark.From))
-	binary.LittleEndian.PutUint64(b[8:], uint64(o.lastMark.To))
-	o.marks.WriteAt(b[:], i*markSize) //nolint:errcheck // it counts as standard output, then
-}
-
-// rotate begins a file, and drops the oldest. Its marks come first: a reader looks for them only once.
-func (o *Writer) rotate() {
-	marks, err := os.OpenFile(filepath.Join(o.dir, fileMarks+"-"+strconv.FormatInt(o.offset, 10)), os.O_CREATE|os.O_WRONLY, 0o600)
-	if err != nil {
-		return // the current one goes on
-	}
-	log, err := os.OpenFile(filepath.Join(o.dir, fileLog+"-"+strconv.FormatInt(o.offset, 10)), os.O_CREATE|os.O_WRONLY, 0o600)
-	if err != nil {
-		marks.Close()           //nolint:errcheck // nothing was written
-		os.Remove(marks.Name()) //nolint:errcheck // empty
-		return
-	}
-	o.Close()
-	o.log, o.marks, o.begin, o.markCount = log, marks, o.offset, 0
-	all, err := segments(o.dir)
-	for i := 0; err == nil && i < len(all)-1-o.keep; i++ {
-		os.Remove(all[i].path)  //nolint:errcheck // the next time, then
-		os.Remove(all[i].marks) //nolint:errcheck // as above
-	}
-}
-
-func (o *Writer) Close() {
-	if o.log != nil {
-		o.log.Close()   //nolint:errcheck // nobody could do anything about it
-		o.marks.Close() //nolint:errcheck // as above
-	}
-}
-
-// Printf adds a line of gpupool's own.
-func (o *Writer) Printf(format string, args ...any) {
-	fmt.Fprintf(o.Stream(true), "gpupool: "+format+"\n", args...)
+	subscribers map[chan struct{}]bool
+	log, marks  *os.File // of the current segment; nil before the first write
+	begin       int64    // the offset of the current segment
+	offset      int64    // the offset of the next byte
+	lastMark    mark
+	markCount   int64 // in the current segment
 }
 
 // NewWriter returns a Writer that begins a segment every size bytes, and keeps that many earlier ones.
 func NewWriter(dir string, size int64, keep int) *Writer {
-	return &Writer{dir: dir, size: size, keep: keep}
+	return &Writer{dir: dir, size: size, keep: keep, subscribers: map[chan struct{}]bool{}}
+}
+
+// mark is a range of offsets that is standard error. It is stored as two little-endian 64-bit numbers.
+type mark struct{ From, To int64 }
+
+const markSize = 16
+
+// Stream returns a writer for standard output or standard error. It never fails: what cannot be stored,
+// as on a full disk, is dropped, so that the program goes on.
+func (w *Writer) Stream(stderr bool) io.Writer {
+	return writerFunc(func(b []byte) { w.write(b, stderr) })
+}
+
+// write reports whether the current segment was full.
+func (w *Writer) write(b []byte, stderr bool) (rotated bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	rotated = w.offset-w.begin >= w.size
+	if w.log == nil || rotated {
+		w.rotate()
+	}
+	if w.log == nil {
+		return rotated
+	}
+	if stderr { // The mark comes first, so that no reader takes the bytes for standard output.
+		if w.markCount == 0 || w.lastMark.To != w.offset {
+			w.lastMark.From = w.offset
+			w.markCount++
+		}
+		w.endMark(w.offset + int64(len(b)))
+	}
+	n, err := w.log.WriteAt(b, w.offset-w.begin)
+	w.offset += int64(n)
+	if err != nil && stderr {
+		w.endMark(w.offset)
+	}
+	for c := range w.subscribers {
+		select {
+		case c <- struct{}{}:
+		default: // A notification is pending.
+		}
+	}
+	return rotated
+}
+
+// writerFunc is an io.Writer that cannot fail.
+type writerFunc func([]byte)
+
+func (w writerFunc) Write(b []byte) (int, error) {
+	w(b)
+	return len(b), nil
+}
+
+// Subscribe returns a channel that receives a value at once, and after every later write.
+func (w *Writer) Subscribe() (more <-chan struct{}, stop func()) {
+	c := make(chan struct{}, 1)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.subscribers[c] = true
+	c <- struct{}{}
+	return c, func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		delete(w.subscribers, c)
+	}
+}
+
+// endMark sets the end of the last mark, and stores it.
+func (w *Writer) endMark(to int64) {
+	w.lastMark.To = to
+	var b [markSize]byte
+	binary.LittleEndian.PutUint64(b[:8], uint64(w.lastMark.From))
+	binary.LittleEndian.PutUint64(b[8:], uint64(to))
+	_, _ = w.marks.WriteAt(b[:], (w.markCount-1)*markSize) // Without the mark, the bytes count as standard output.
+}
+
+// rotate begins a segment and deletes the oldest. If it fails, the current one grows on. The file of
+// marks is created first, because a reader looks for it only once.
+func (w *Writer) rotate() {
+	next := segmentAt(w.dir, w.offset)
+	marks, err := os.OpenFile(next.marks, os.O_CREATE|os.O_WRONLY, 0o600)
+	if err != nil {
+		return
+	}
+	log, err := os.OpenFile(next.path, os.O_CREATE|os.O_WRONLY, 0o600)
+	if err != nil {
+		_, _ = marks.Close(), os.Remove(next.marks)
+		return
+	}
+	w.closeFiles()
+	w.log, w.marks, w.begin, w.markCount = log, marks, w.offset, 0
+	all, _ := segments(w.dir) // What is not deleted now is deleted at the next rotation.
+	for _, old := range all[:max(0, len(all)-1-w.keep)] {
+		_ = old.remove()
+	}
+}
+
+func (w *Writer) closeFiles() { _, _ = w.log.Close(), w.marks.Close() }
+
+// Close closes the current segment.
+func (w *Writer) Close() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.closeFiles()
+}
+
+// Printf adds a message from gpupool to standard error.
+func (w *Writer) Printf(format string, args ...any) {
+	fmt.Fprintf(w.Stream(true), "gpupool: "+format+"\n", args...)
 }

@@ -9,7 +9,7 @@ import (
 // TestMarksComeFirst: a reader that finds a file of output without its marks takes all of it for
 // standard output. So there is never such a file, also when making the marks fails.
 func TestMarksComeFirst(t *testing.T) {
-	o := &Writer{dir: t.TempDir(), size: 1 << 20}
+	o := NewWriter(t.TempDir(), 1<<20, 0)
 	defer o.Close()
 	if err := os.Mkdir(filepath.Join(o.dir, fileMarks+"-0"), 0o700); err != nil {
 		t.Fatal(err)

@@ -3,6 +3,7 @@
 package cdi
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -56,8 +57,8 @@ type Hook struct {
 	Timeout *int     `json:"timeout,omitempty"` // seconds
 }
 
-// Write puts a file in place, whole or not at all, readable by this user only: a variable
-// may be a secret. Whoever reads specs passes over other names than *.json and *.yaml.
+// Write atomically replaces a file. Only this user may read it, because a variable may be a secret.
+// Unlike fsutil.WriteFile it does not sync: a spec means nothing after a reboot, and a start would wait.
 func (s Spec) Write(path string) error {
 	b, err := json.Marshal(s)
 	if err != nil {
@@ -67,17 +68,14 @@ func (s Spec) Write(path string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil { //nolint:gosec // as container engines make it
 		return fmt.Errorf("cannot create the CDI directory: %w", err)
 	}
-	f, err := os.CreateTemp(dir, ".gpupool-*") // mode 0600
+	f, err := os.CreateTemp(dir, ".gpupool-*") // Its mode is 0600, and engines read only *.json and *.yaml.
 	if err != nil {
 		return fmt.Errorf("cannot write the task's CDI spec: %w; for containers with GPUs, run the server as root or let it write to %s", err, dir)
 	}
-	defer os.Remove(f.Name()) //nolint:errcheck // renamed already when all went well
+	defer os.Remove(f.Name()) //nolint:errcheck // After the rename there is nothing to remove.
 	_, err = f.Write(b)
-	if e := f.Close(); err == nil {
-		err = e
+	if err := cmp.Or(err, f.Close()); err != nil {
+		return err
 	}
-	if err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	return err
+	return os.Rename(f.Name(), path)
 }

@@ -28,7 +28,7 @@ const (
 	protectedPercent = 80
 )
 
-// DefaultParent makes the group above those of members, or says why there is none.
+// DefaultParent creates the parent of the members' groups, or returns why there can be none.
 func DefaultParent() (path, why string) {
 	if runtime.GOOS != "linux" {
 		return "", "control groups need Linux"
@@ -40,20 +40,20 @@ func DefaultParent() (path, why string) {
 	return findParent(mountPoint, string(self))
 }
 
-// serverGroup is the one below that of its service in which systemd starts a server (254 and later;
-// DelegateSubgroup= of the unit). Only where no process is in the service's own group may that be
-// divided, and only there could systemd start the server again while tasks run.
+// serverGroup is the subgroup of its service in which systemd starts the server (DelegateSubgroup=, from
+// systemd 254). A group can only have children with limits while it holds no process itself, and only
+// then can systemd restart the server while tasks run.
 const serverGroup = "server"
 
-// findParent looks for a group that may be divided: what systemd gave to the service, else a new one
-// at the top, which takes root.
+// findParent uses the group that systemd has delegated to the service, or else a new one at the top,
+// which only root can create. self is the content of /proc/self/cgroup.
 func findParent(root, self string) (path, why string) {
 	b, err := os.ReadFile(filepath.Join(root, "cgroup.controllers"))
 	if err != nil {
 		return "", "this machine has no control groups of version 2 at " + root
 	}
 	for _, c := range []string{"cpu", "memory"} {
-		if !strings.Contains(" "+strings.TrimSpace(string(b))+" ", " "+c+" ") {
+		if !slices.Contains(strings.Fields(string(b)), c) {
 			return "", "the control group controller " + c + " is not available"
 		}
 	}
@@ -118,7 +118,7 @@ func write(group, file, value string) error {
 	return nil
 }
 
-// Group is the control group of one member; nil when it has none.
+// Group is the open cgroup of one member. The methods of a nil Group do nothing.
 type Group struct {
 	path string
 	dir  *os.File
@@ -144,7 +144,7 @@ func Create(path string, required, optional map[string]string) (*Group, error) {
 	return &Group{path, dir}, nil
 }
 
-// FD is what clone3 needs to start a process inside; -1 without a group.
+// FD returns the descriptor with which clone3 starts a process in the group, or -1.
 func (c *Group) FD() int {
 	if c == nil {
 		return -1
@@ -152,13 +152,14 @@ func (c *Group) FD() int {
 	return int(c.dir.Fd())
 }
 
+// Kill kills the group's processes.
 func (c *Group) Kill() {
 	if c != nil {
 		Kill(c.path)
 	}
 }
 
-// Kill kills everything in a group. Before Linux 5.14 that is left to signals.
+// Kill kills the processes of the group at path. Before Linux 5.14 it has no effect.
 func Kill(path string) { _ = write(path, "cgroup.kill", "1") }
 
 // OOMKilled reports whether the kernel killed a process of the group for lack of memory.
@@ -175,19 +176,19 @@ func (c *Group) ResidentMiB() (mib int64, known bool) {
 	return (stat["anon"] + stat["shmem"]) >> 20, len(stat) > 0
 }
 
-// Destroy returns when the group is empty, however long that takes: a process that hangs in the driver still
-// holds its GPU.
+// Destroy kills the group's processes and removes it. It waits however long that takes, because a
+// process that hangs in the driver still holds its GPU.
 func (c *Group) Destroy() {
 	if c == nil {
 		return
 	}
-	c.dir.Close() //nolint:errcheck // only held open
+	_ = c.dir.Close()
 	for !Destroy(c.path) {
 		time.Sleep(time.Second)
 	}
 }
 
-// Destroy kills what is in a group and removes it. It is false if processes are left after a second.
+// Destroy kills the processes of the group at path and removes it. It reports false if some are left after a second.
 func Destroy(path string) bool {
 	Kill(path)
 	Remove(path)

@@ -1,7 +1,6 @@
 // Package podman runs members of tasks in containers, by podman's command line: no daemon
-// is needed, and none can lose a container. Above each stands the shim of package process,
-// which stands above processes too; so what is kept of a member, how it is ended, and what
-// survives which death is the same for both (docs/adr/012-containers.md).
+// is needed, and none can lose a container. Each runs under a shim (site/shim), as a process does,
+// so both are stored, stopped and recovered in the same way (docs/adr/012-containers.md).
 //
 // A container sees the slices of its member and no other device, by a device spec (CDI)
 // that is made for it and removed with it. It costs what a process costs, and podman's own
@@ -22,6 +21,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/people"
+	"github.com/gpupool/gpupool/internal/site/program"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/cdi"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
@@ -66,33 +66,21 @@ func New(processes *process.Runner, root string, o Options) *Runner {
 	if len(o.Command) == 0 {
 		o.Command = []string{"podman"}
 	}
-	if o.Pull == "" {
-		o.Pull = "missing"
-	}
-	if o.Network == "" {
-		o.Network = "none"
-	}
+	o.Pull = cmp.Or(o.Pull, "missing")
+	o.Network = cmp.Or(o.Network, "none")
 	if len(o.Networks) == 0 {
 		o.Networks = []string{"none", "bridge"}
 	}
-	if o.Pids == 0 {
-		o.Pids = 4096
-	}
-	if o.ShmMiB == 0 {
-		o.ShmMiB = 1024
-	}
-	if o.Devices == "" {
-		o.Devices = "/var/run/cdi"
-	}
+	o.Pids = cmp.Or(o.Pids, 4096)
+	o.ShmMiB = cmp.Or(o.ShmMiB, 1024)
+	o.Devices = cmp.Or(o.Devices, "/var/run/cdi")
 	return &Runner{Runner: processes, o: o, instance: process.Instance(root), podRecords: filepath.Join(root, "pods")}
 }
 
 // Start implements runner.Runner. A task that asks for what it may not have ends at once,
 // with code 126, and its log says why: trying again would not help.
 func (r *Runner) Start(ctx context.Context, s runner.Spec) error {
-	if s.Image == "" {
-		s.Image = r.o.Image
-	}
+	s.Image = cmp.Or(s.Image, r.o.Image)
 	err := r.Refuses(s.Container)
 	if err == nil && s.Image == "" {
 		return r.Runner.Start(ctx, s)
@@ -267,11 +255,11 @@ func (r *Runner) network(c work.Container) (string, error) {
 func (r *Runner) volumes(c work.Container) (args []string, err error) {
 	for _, v := range c.Volumes {
 		source, err := filepath.EvalSymlinks(v.Source)
-		if err != nil && r.allowed(v.Source) { // elsewhere it is nobody's business what is there
+		if err != nil && program.Within(r.o.Volumes, v.Source) { // elsewhere it is nobody's business what is there
 			return nil, fmt.Errorf("volume %s: %s is not there on this host", v, v.Source)
 		}
-		if err != nil || !r.allowed(source) {
-			return nil, fmt.Errorf("volume %s may not be mounted here: expected a directory in one of %s", v, orNone(r.o.Volumes))
+		if err != nil || !program.Within(r.o.Volumes, source) {
+			return nil, fmt.Errorf("volume %s may not be mounted here: expected a directory in one of %s", v, cmp.Or(strings.Join(r.o.Volumes, ", "), "none: podman.volumes is empty"))
 		}
 		if strings.ContainsAny(source, ":,\"") || strings.ContainsAny(v.Target, ",\"") {
 			return nil, fmt.Errorf("volume %s: a path with a colon, a comma or a quote cannot be mounted", v)
@@ -283,18 +271,6 @@ func (r *Runner) volumes(c work.Container) (args []string, err error) {
 		args = append(args, "--mount", mount)
 	}
 	return args, nil
-}
-
-// allowed reports whether a path without links is in a folder that volumes may be in.
-func (r *Runner) allowed(source string) bool {
-	return slices.ContainsFunc(r.o.Volumes, func(dir string) bool {
-		at, err := filepath.EvalSymlinks(dir)
-		if err != nil {
-			return false // not there on this host
-		}
-		rel, err := filepath.Rel(at, source)
-		return err == nil && filepath.IsLocal(rel)
-	})
 }
 
 // devices is the device spec of a member: the nodes and paths that its driver named and,
@@ -343,11 +319,4 @@ func matches(patterns []string, image string) bool {
 		ok, err := path.Match(flat(p), flat(image))
 		return err == nil && ok
 	})
-}
-
-func orNone(list []string) string {
-	if len(list) == 0 {
-		return "none: podman.volumes is empty"
-	}
-	return strings.Join(list, ", ")
 }

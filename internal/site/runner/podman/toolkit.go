@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/goccy/go-yaml"
+
 	"github.com/gpupool/gpupool/internal/site/runner/cdi"
 )
 

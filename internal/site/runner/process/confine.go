@@ -95,8 +95,8 @@ func (r *Runner) claimCores(s runner.Spec) (protocol.Cores, error) {
 	for _, e := range entries {
 		var claim coreClaim
 		id, _ := runner.ParseID(e.Name())
-		f := protocol.DirOf(r.root, id)
-		_, err := claims.Read(e.Name(), &claim)
+		f := r.dir(id)
+		err := claims.Read(e.Name(), &claim)
 		switch {
 		case err != nil || !f.Has(".") || f.Has(protocol.FileExit) || f.Has(protocol.FileStarted) && !f.Has(protocol.FileSpec):
 			_ = os.Remove(claims.Path(e.Name()))
@@ -128,7 +128,7 @@ func (r *Runner) claimCores(s runner.Spec) (protocol.Cores, error) {
 
 // Confine returns a member's confinement. It is the same at every call until the member has ended.
 func (r *Runner) Confine(s runner.Spec) (c protocol.Confinement, err error) {
-	if err := os.MkdirAll(string(protocol.DirOf(r.root, s.ID)), 0o700); err != nil {
+	if err := os.MkdirAll(string(r.dir(s.ID)), 0o700); err != nil {
 		return c, fmt.Errorf("cannot create the state directory of member %s: %w", s.ID, err)
 	}
 	if r.o.Cgroup != "" {

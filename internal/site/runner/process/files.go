@@ -18,7 +18,7 @@ func (r *Runner) Wrote(ctx context.Context, id runner.ID) (io.ReadCloser, error)
 	dir := r.workDirOf(id)
 	info, err := os.Lstat(dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		dir = protocol.DirOf(r.root, id).Path(protocol.DirWork)
+		dir = r.dir(id).Path(protocol.DirWork)
 		info, err = os.Lstat(dir)
 	}
 	if err != nil {
@@ -29,11 +29,11 @@ func (r *Runner) Wrote(ctx context.Context, id runner.ID) (io.ReadCloser, error)
 		c.User = &people.Person{}
 		c.User.UID, c.User.GID = st.Uid, st.Gid
 	}
-	for first := id; first.Epoch > 0 && first.Epoch <= id.Epoch; first.Epoch-- { // the folder goes on with each attempt
-		if info, err := os.Stat(protocol.DirOf(r.root, first).Path(protocol.FileStarted)); err == nil {
+	for first := id; first.Epoch > 0 && first.Epoch <= id.Epoch; first.Epoch-- { // Each attempt inherits the directory.
+		if info, err := os.Stat(r.dir(first).Path(protocol.FileStarted)); err == nil {
 			c.Time = info.ModTime()
 		}
-		if info, err := os.Stat(protocol.DirOf(r.root, first).Path(protocol.FileMade)); err == nil && c.Made.IsZero() {
+		if info, err := os.Stat(r.dir(first).Path(protocol.FileMade)); err == nil && c.Made.IsZero() {
 			c.Made = info.ModTime()
 		}
 	}
@@ -43,7 +43,7 @@ func (r *Runner) Wrote(ctx context.Context, id runner.ID) (io.ReadCloser, error)
 	return cancelOnClose{from, stop}, nil
 }
 
-// cancelOnClose is a pipe whose writer ends when nobody reads any more.
+// cancelOnClose is a pipe whose writer is cancelled when the reader is closed.
 type cancelOnClose struct {
 	*io.PipeReader
 	stop context.CancelFunc

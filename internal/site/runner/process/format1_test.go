@@ -14,7 +14,7 @@ import (
 func format1Member(t *testing.T, files map[string]string) (*Runner, runner.ID, protocol.Dir) {
 	t.Helper()
 	r, id := &Runner{root: t.TempDir()}, runner.ID{Task: 1, Epoch: 1}
-	f := protocol.DirOf(r.root, id)
+	f := r.dir(id)
 	files[protocol.FileSpec], files[protocol.FileState], files[protocol.FileStarted] = "{}", "{}", ""
 	err := os.Mkdir(string(f), 0o700)
 	for name, text := range files {

@@ -69,7 +69,7 @@ func (r *Runner) hasMembers(gang string) bool {
 	id, _ := runner.ParseID(gang)
 	for id.Member > 0 {
 		id.Member--
-		if protocol.DirOf(r.root, id).Has(protocol.FileSpec) {
+		if r.dir(id).Has(protocol.FileSpec) {
 			return true
 		}
 	}

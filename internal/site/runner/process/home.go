@@ -12,20 +12,16 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// Pack is what a program needs to begin on another machine, for descriptor 3 of the shim's command there. It holds the
-// shell that the program was typed in, and its secrets.
+// Pack returns the input of shim.HomeCommand, which starts a program on another machine. It holds the
+// submitter's shell and the task's secrets.
 func (o Options) Pack(s runner.Spec) ([]byte, error) {
-	u := o.UserOf(s.Tenant)
-	if s.User != nil {
-		var err error
-		if u, err = submitter(*s.User); err != nil {
-			return nil, err
-		}
-	}
-	if u == nil {
+	u, err := o.userFor(s)
+	switch {
+	case err != nil:
+		return nil, err
+	case u == nil:
 		return nil, errors.New("the task has no user to run as: type it on the server, set process.default_user, or give an --image")
-	}
-	if u.UID == 0 {
+	case u.UID == 0:
 		return nil, protocol.ErrNoRoot
 	}
 	shell, err := o.Secrets.Shell(s.Tenant, s.Shell)
@@ -41,8 +37,9 @@ func (o Options) Pack(s runner.Spec) ([]byte, error) {
 	}
 	e := protocol.Entry{Command: s.Command, Dir: cmp.Or(s.Dir, shell.Dir, u.Home), Dirs: o.Dirs, User: u, Umask: shell.Umask, Limits: shell.Limits, Batch: protocol.BatchSetupOf(s)}
 	env := protocol.ProgramEnv(s, protocol.InheritedEnv(shell, u, e.Dir), values, program.ScratchVariable+"="+program.PodScratch)
+	// Only the node knows which GPUs the pod gets.
 	e.Env = slices.DeleteFunc(env, func(kv string) bool {
-		return strings.HasPrefix(kv, "CUDA_VISIBLE_DEVICES=") || strings.HasPrefix(kv, "NVIDIA_VISIBLE_DEVICES=") || strings.HasPrefix(kv, program.UUIDsVariable+"=") // see granted
+		return strings.HasPrefix(kv, "CUDA_VISIBLE_DEVICES=") || strings.HasPrefix(kv, "NVIDIA_VISIBLE_DEVICES=") || strings.HasPrefix(kv, program.UUIDsVariable+"=")
 	})
 	if len(s.Devices) == 0 {
 		e.Env = append(e.Env, "CUDA_VISIBLE_DEVICES=")

@@ -13,20 +13,20 @@ import (
 
 // Logs implements runner.LogReader.
 func (r *Runner) Logs(ctx context.Context, id runner.ID, o runner.LogOptions) (runner.Log, error) {
-	f := protocol.DirOf(r.root, id)
-	if tasklog.LastFile(string(f)) == "" {
+	dir := r.dir(id)
+	if tasklog.LastFile(string(dir)) == "" {
 		_, known, err := r.status(id)
 		switch {
 		case err != nil:
 			return nil, err
-		case !known && !f.Has(protocol.FileStarted):
+		case !known && !dir.Has(protocol.FileStarted):
 			return nil, fmt.Errorf("there is no output of member %s: %w", id, fs.ErrNotExist)
 		}
 	}
 	if !o.Follow {
-		return tasklog.Open(ctx, string(f), o, func(context.Context) error { return io.EOF })
+		return tasklog.Open(ctx, string(dir), o, func(context.Context) error { return io.EOF })
 	}
-	return tasklog.Open(ctx, string(f), o, r.follow(id))
+	return tasklog.Open(ctx, string(dir), o, r.follow(id))
 }
 
 // follow returns a function that waits until a member may have more output.
@@ -39,7 +39,7 @@ func (r *Runner) follow(id runner.ID) tasklog.WaitFunc {
 			sub.close()
 			return io.EOF
 		case sub == nil: // The next read finds what was written before the subscription.
-			sub = r.subscribe(ctx, protocol.DirOf(r.root, id), protocol.OpFollow)
+			sub = subscribe(ctx, r.dir(id), protocol.OpFollow)
 		default:
 			if err := sub.wait(); err != nil {
 				return err

@@ -2,8 +2,11 @@ package process
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
+	"path/filepath"
 	"syscall"
 	"time"
 
@@ -14,112 +17,107 @@ import (
 	"github.com/gpupool/gpupool/internal/site/tasklog"
 )
 
-// findLost looks for members that ended without a word while no server was there, as when somebody
-// kills everything: that was no doing of theirs.
+// findLost notes the members whose shims were killed while no server ran. Whatever killed the server
+// killed them too, so they are not to blame.
 func (r *Runner) findLost() error {
-	entries, err := os.ReadDir(r.root)
+	ids, err := runner.IDsIn(r.root)
 	if err != nil {
 		return err
 	}
-	for _, e := range entries {
-		id, is := runner.ParseID(e.Name())
-		f := protocol.DirOf(r.root, id)
-		if !is || !f.Has(protocol.FileSpec) || !f.Has(protocol.FileStarted) || f.Has(protocol.FileExit) {
+	for _, id := range ids {
+		dir := r.dir(id)
+		if !dir.Has(protocol.FileSpec) || !dir.Has(protocol.FileStarted) || dir.Has(protocol.FileExit) {
 			continue
 		}
-		lock, err := f.Lock()
+		lock, err := dir.Lock()
 		if err != nil {
 			return err
 		}
-		if lock == nil && f.ShimPID() > 0 {
-			continue
+		if lock != nil || dir.ShimPID() <= 0 { // A killed shim still holds its lock for a moment.
+			r.lostAtStartup[dir] = !dir.Has(protocol.FileExit) // It may have exited just now.
 		}
-		r.lostAtStartup[f] = !f.Has(protocol.FileExit) // it may have ended just now
-		if lock != nil {                               // else a killed shim still has it, for a moment
-			lock.Close() //nolint:errcheck // only held
-		}
+		_ = lock.Close()
 	}
 	return nil
 }
 
-// recordLostExit writes the end of a member whose shim is gone without having done so. It
-// is false while the shim lives.
-func (r *Runner) recordLostExit(f protocol.Dir) (bool, error) {
-	lock, err := f.Lock()
+// recordLostExit writes the exit of a member whose shim has gone without doing so. It reports false while
+// the shim lives.
+func (r *Runner) recordLostExit(dir protocol.Dir) (bool, error) {
+	lock, err := dir.Lock()
 	if err != nil || lock == nil {
 		return false, err
 	}
 	defer lock.Close()
-	if f.Has(protocol.FileExit) {
+	if dir.Has(protocol.FileExit) {
 		return true, nil
 	}
-	exit := runner.Exit{Code: 128 + int(syscall.SIGTERM), Signal: "SIGTERM", Ended: time.Now()} // ended before it began
-	mine, err := f.Claim()
+	exit := protocol.Terminated()
+	exit.Ended = time.Now()
+	neverRan, err := dir.Claim()
+	if err == nil && !neverRan {
+		exit, err = r.cleanUpAfterShim(dir)
+	}
 	if err != nil {
 		return false, err
 	}
-	if !mine {
-		var l protocol.Launch
-		if _, err := f.Read(protocol.FileSpec, &l); err != nil {
-			return false, err
-		}
-		exit = runner.Exit{Lost: "its shim was killed, and with it the program", Ended: time.Now()}
-		anew := l.Boot != "" && r.o.Boot != "" && l.Boot != r.o.Boot
-		if exit.Down = anew || r.lostAtStartup[f]; anew {
-			exit.Lost, exit.Ended = "its machine was started anew", lastSeenAlive(f)
-		}
-		r.killOrphans(f, l, anew)
-		if !anew && l.Cgroup != "" && !cgroup.Destroy(l.Cgroup) {
-			return false, fmt.Errorf("killed processes have not yet left cgroup %s, and may hold their GPUs", l.Cgroup)
-		}
-	}
-	return true, f.Write(protocol.FileExit, exit)
+	return true, dir.Write(protocol.FileExit, exit)
 }
 
-// lastSeenAlive is when a member is known to have lived: when it last wrote something, or began.
-func lastSeenAlive(f protocol.Dir) time.Time {
-	name := cmp.Or(tasklog.LastFile(string(f)), f.Path(protocol.FileStarted))
-	if info, err := os.Stat(name); err == nil {
+// cleanUpAfterShim removes what a killed shim has left behind, and returns the member's exit.
+func (r *Runner) cleanUpAfterShim(dir protocol.Dir) (runner.Exit, error) {
+	exit := runner.Exit{Lost: "its shim was killed, and with it the program", Ended: time.Now(), Down: r.lostAtStartup[dir]}
+	var l protocol.Launch
+	if err := dir.Read(protocol.FileSpec, &l); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return exit, err
+	}
+	defer l.CleanUp(dir)
+	if l.Container != nil { // The runtime has died with the shim, so it cannot create the container later.
+		if out, err := l.Container.Destroy(); err != nil {
+			r.o.Log.Warn("a container cannot be removed", "member", filepath.Base(string(dir)), "err", err, "said", out)
+		}
+	}
+	if l.Boot != "" && r.o.Boot != "" && l.Boot != r.o.Boot { // After a reboot, its pids belong to other processes.
+		return runner.Exit{Lost: "its machine was started anew", Ended: lastSeenAlive(dir), Down: true}, nil
+	}
+	if l.Cgroup != "" {
+		cgroup.Kill(l.Cgroup)
+	}
+	killOrphans(dir)
+	if l.Cgroup != "" && !cgroup.Destroy(l.Cgroup) {
+		return exit, fmt.Errorf("killed processes have not yet left cgroup %s, and may hold their GPUs", l.Cgroup)
+	}
+	return exit, nil
+}
+
+// lastSeenAlive returns when a member last wrote output, or else when it started.
+func lastSeenAlive(dir protocol.Dir) time.Time {
+	if info, err := os.Stat(cmp.Or(tasklog.LastFile(string(dir)), dir.Path(protocol.FileStarted))); err == nil {
 		return info.ModTime()
 	}
 	return time.Now()
 }
 
-// killOrphans ends what a killed shim left behind. When the machine went down that can only be a
-// container that has ended, and ids of processes are strangers'.
-func (r *Runner) killOrphans(f protocol.Dir, l protocol.Launch, down bool) {
-	if l.Container != nil {
-		r.killContainer(f, l.Container)
-	}
-	defer protocol.RemoveFence(l)
-	defer os.RemoveAll(protocol.RuntimeDir(f, l)) //nolint:errcheck // What is left holds no GPU.
-	if down {
-		return
-	}
-	if l.Cgroup != "" {
-		cgroup.Kill(l.Cgroup)
-	}
-	for range 100 { // what forks while it is looked for is found in the next round
-		left := proc.WithEnv(protocol.DirVariable, string(f))
-		if len(left) == 0 {
+// killOrphans kills a member's processes, which it finds by their environment and their process group.
+func killOrphans(dir protocol.Dir) {
+	for range 100 { // The next round finds what forks during a search.
+		orphans := proc.WithEnv(protocol.DirVariable, string(dir))
+		if len(orphans) == 0 {
 			break
 		}
-		for _, pid := range left {
-			syscall.Kill(pid, syscall.SIGKILL) //nolint:errcheck // gone already, then
-		}
+		proc.Signal(syscall.SIGKILL, orphans...)
 		time.Sleep(time.Millisecond)
 	}
 	var st protocol.ProgramState
-	if known, err := f.Read(protocol.FileState, &st); err == nil && known && st.Since != 0 && proc.StartTime(st.PID) == st.Since {
-		syscall.Kill(-st.PID, syscall.SIGKILL) //nolint:errcheck // gone already, then
+	if dir.Read(protocol.FileState, &st) == nil && st.Since != 0 && proc.StartTime(st.PID) == st.Since {
+		proc.Signal(syscall.SIGKILL, -st.PID)
 	}
 }
 
-// checkNoOrphans is an error while processes of a member run that nothing is kept of.
-func checkNoOrphans(f protocol.Dir) error {
-	left := proc.WithEnv(protocol.DirVariable, string(f))
-	if len(left) == 0 {
-		return nil
+// checkNoOrphans fails while processes run whose member's directory is missing.
+func checkNoOrphans(dir protocol.Dir) error {
+	if orphans := proc.WithEnv(protocol.DirVariable, string(dir)); len(orphans) > 0 {
+		return fmt.Errorf("its processes %v run, but their state in %s is gone: restore it, or kill them", orphans, dir)
 	}
-	return fmt.Errorf("its processes %v run, but their state in %s is gone: restore it, or kill them", left, f)
+	return nil
 }

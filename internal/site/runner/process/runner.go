@@ -35,63 +35,51 @@ import (
 
 // Options of a Runner. Zero values mean the defaults.
 type Options struct {
-	ShimCommand []string // runs Main with the arguments that follow it; required
+	ShimCommand []string // calls shim.Main with the arguments that are appended to it; required
 	Log         *slog.Logger
 	LogMaxMiB   int                      // size at which a log is rotated; default 16
 	LogFiles    int                      // rotated logs kept beside the current one; default 3
-	KeepLogs    int                      // forgotten members whose output is kept, the newest; default 10,000
-	Checkpoint  []string                 // command that moves the GPU memory of a process to main memory and back; see Suspend. Empty: none
-	Secrets     secrets.Store            // where the values lie that programs name
-	Dirs        []string                 // working directories that processes may have, and what is below them; empty: any
-	Users       map[string]people.Person // whom the processes of each tenant run as; takes root
-	DefaultUser *people.Person           // those of all other tenants; nil: the server's own user
-	Work        string                   // where those who run as another user get their working directories; default /var/lib/gpupool-work
-	Boot        string                   // names the time since the machine was started; default what its kernel says. For tests
-	Cgroup      string                   // control group (v2) to make members' groups in; default /sys/fs/cgroup/gpupool where that is possible
-	Fence       *Fence                   // nil: processes can open every GPU
+	KeepLogs    int                      // how many forgotten members keep their output; default 10,000
+	Checkpoint  []string                 // command that moves GPU memory to host memory and back; see Suspend
+	Secrets     secrets.Store            // holds the tasks' secrets, shells and uploads
+	Dirs        []string                 // working directories must be in one of these, unless there are none
+	Users       map[string]people.Person // the user of each tenant's processes; the server must be root
+	DefaultUser *people.Person           // the user for other tenants; nil = the server's own
+	Work        string                   // holds the working directories of other users; default /var/lib/gpupool-work
+	Boot        string                   // replaces proc.BootID, for tests
+	Cgroup      string                   // the parent of the members' cgroups (v2); default cgroup.DefaultParent
+	Fence       *Fence                   // nil = processes can open every GPU
 	UUIDs       bool                     // CUDA_VISIBLE_DEVICES always has UUIDs, never numbers
 	Grace       time.Duration            // at shutdown, of members that name none; default 10 s
 	NoSuspend   string                   // why no member can be suspended; "" = they can
 }
 
-// Runner implements runner.Runner and runner.LogReader over a folder.
+// Runner implements runner.Runner and all of its optional interfaces. Its state is in a directory.
 type Runner struct {
 	root          string
 	o             Options
-	lostAtStartup map[protocol.Dir]bool // members whose shim was gone when this began: whatever ended the server ended them, too
+	lostAtStartup map[protocol.Dir]bool // see findLost
 
 	forgets atomic.Int64
 	gangs   sync.Mutex // held while a gang's port is chosen
 	cores   sync.Mutex // held while a member's cores are chosen
 }
 
-// pruneEvery is how many members are forgotten between two looks for old logs.
+// pruneEvery is how many members are forgotten between two calls of prune.
 const pruneEvery = 256
 
-// New makes a runner over a folder, which is made if need be. Members that were
-// started over the same folder before are known.
+// New returns a runner for a directory, which it creates if necessary. It takes over the members that an
+// earlier runner started there.
 func New(root string, o Options) (*Runner, error) {
 	if len(o.ShimCommand) == 0 {
 		return nil, errors.New("the process runner needs the command of its shim")
 	}
-	if o.Log == nil {
-		o.Log = slog.New(slog.DiscardHandler)
-	}
-	if o.LogMaxMiB == 0 {
-		o.LogMaxMiB = 16
-	}
-	if o.LogFiles == 0 {
-		o.LogFiles = 3
-	}
-	if o.Boot == "" {
-		o.Boot = proc.BootID()
-	}
-	if o.Work == "" {
-		o.Work = defaultWork
-	}
-	if o.KeepLogs == 0 {
-		o.KeepLogs = 10_000
-	}
+	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
+	o.LogMaxMiB = cmp.Or(o.LogMaxMiB, 16)
+	o.LogFiles = cmp.Or(o.LogFiles, 3)
+	o.Boot = cmp.Or(o.Boot, proc.BootID())
+	o.Work = cmp.Or(o.Work, defaultWork)
+	o.KeepLogs = cmp.Or(o.KeepLogs, 10_000)
 	if err := os.MkdirAll(root, 0o700); err != nil {
 		return nil, fmt.Errorf("cannot create the task state directory: %w", err)
 	}
@@ -118,10 +106,20 @@ func (r *Runner) Start(ctx context.Context, s runner.Spec) error {
 	return r.start(ctx, s, nil)
 }
 
-// start starts a member, as a process or in a container.
+// StartIn is Start for a member that runs in a container.
+func (r *Runner) StartIn(ctx context.Context, s runner.Spec, c protocol.Container) error {
+	return r.start(ctx, s, &c)
+}
+
+// PIDFile returns the file to which a container's runtime must write the pid of its init.
+func (r *Runner) PIDFile(id runner.ID) string { return r.dir(id).Path(protocol.FileInit) }
+
+func (r *Runner) dir(id runner.ID) protocol.Dir { return protocol.DirOf(r.root, id) }
+
+// start starts a member as a process, or in a container unless c is nil.
 func (r *Runner) start(ctx context.Context, s runner.Spec, c *protocol.Container) error {
-	f := protocol.DirOf(r.root, s.ID)
-	if f.Has(protocol.FileStarted) {
+	dir := r.dir(s.ID)
+	if dir.Has(protocol.FileStarted) {
 		return nil
 	}
 	confinement, err := r.Confine(s)
@@ -132,58 +130,58 @@ func (r *Runner) start(ctx context.Context, s runner.Spec, c *protocol.Container
 	if err := r.joinGang(&s); err != nil {
 		return err
 	}
-	if s.ID.Member > 0 { // whoever sits before a gang speaks to the first
+	if s.ID.Member > 0 { // Only the first member of a gang gets the user's input.
 		s.Stdin, s.Terminal = false, work.Terminal{}
 	}
-	l := protocol.Launch{Spec: s, Confinement: confinement, LogMaxMiB: r.o.LogMaxMiB, LogFiles: r.o.LogFiles, Container: c, Secrets: r.o.Secrets, Dirs: r.o.Dirs, Boot: r.o.Boot, UUIDs: r.o.UUIDs}
+	l := protocol.Launch{Spec: s, Confinement: confinement, Container: c, LogMaxMiB: r.o.LogMaxMiB, LogFiles: r.o.LogFiles,
+		Secrets: r.o.Secrets, Dirs: r.o.Dirs, Boot: r.o.Boot, UUIDs: r.o.UUIDs}
 	if c == nil {
 		if err := r.setUser(&l); err != nil {
 			return err
 		}
 		r.planFence(&l)
 	}
-	err = f.Reserve(protocol.FileStop, protocol.FileExit)
+	err = dir.Reserve(protocol.FileStop, protocol.FileExit)
 	if err == nil {
-		err = f.Write(protocol.FileSpec, l)
+		err = dir.Write(protocol.FileSpec, l)
 	}
 	if err == nil {
-		err = r.launchShim(ctx, f)
+		err = r.launchShim(ctx, dir)
 	}
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
-	// Only who claims may say that it never runs.
-	if mine, claimErr := f.Claim(); !mine && claimErr == nil {
+	// An error promises that the member never runs, which only the holder of the claim can.
+	if mine, claimErr := dir.Claim(); !mine && claimErr == nil {
 		return nil
 	}
-	os.Remove(f.Path(protocol.FileSpec)) //nolint:errcheck // without it the member is not listed; the claim stands
+	_ = os.Remove(dir.Path(protocol.FileSpec)) // Without it the member is not listed. The claim stays.
 	return fmt.Errorf("member %s could not be started: %w", s.ID, err)
 }
 
-// launchShim starts the shim and returns when it has taken over.
-func (r *Runner) launchShim(ctx context.Context, f protocol.Dir) error {
-	ready, tell, err := os.Pipe()
+// launchShim starts a shim, and returns once that has taken the member over.
+func (r *Runner) launchShim(ctx context.Context, dir protocol.Dir) error {
+	log, err := os.OpenFile(dir.Path(protocol.FileShimLog), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	ready, shimEnd, err := os.Pipe()
 	if err != nil {
 		return err
 	}
 	defer ready.Close()
-	out, err := os.OpenFile(f.Path(protocol.FileShimLog), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
-		tell.Close() //nolint:errcheck // never used
-		return err
-	}
-	cmd := exec.Command(r.o.ShimCommand[0], append(r.o.ShimCommand[1:len(r.o.ShimCommand):len(r.o.ShimCommand)], string(f))...) //nolint:noctx // the shim outlives whoever starts it
-	cmd.Stdout, cmd.Stderr = out, out
-	cmd.ExtraFiles = []*os.File{tell} // descriptor 3
+	cmd := exec.Command(r.o.ShimCommand[0], append(slices.Clip(r.o.ShimCommand[1:]), string(dir))...) //nolint:noctx // The shim outlives the server.
+	cmd.Stdout, cmd.Stderr = log, log
+	cmd.ExtraFiles = []*os.File{shimEnd} // descriptor 3
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	err = cmd.Start()
-	tell.Close() //nolint:errcheck // the shim has its own
-	out.Close()  //nolint:errcheck // the shim has its own
+	_ = shimEnd.Close()
 	if err != nil {
 		return err
 	}
-	go cmd.Wait()                                                                //nolint:errcheck // reaps the shim; what it did stands in the folder
-	stop := context.AfterFunc(ctx, func() { ready.SetReadDeadline(time.Now()) }) //nolint:errcheck // then the read waits for the shim
+	go cmd.Wait() //nolint:errcheck // It only reaps the shim, whose result is in the directory.
+	stop := context.AfterFunc(ctx, func() { _ = ready.SetReadDeadline(time.Now()) })
 	defer stop()
 	b, err := io.ReadAll(ready)
 	switch {
@@ -194,8 +192,8 @@ func (r *Runner) launchShim(ctx context.Context, f protocol.Dir) error {
 	case err != nil:
 		return err
 	}
-	said, _ := os.ReadFile(f.Path(protocol.FileShimLog))
-	return fmt.Errorf("its shim failed: %s", strings.TrimSpace(string(said[max(0, len(said)-2000):])))
+	stderr, _ := os.ReadFile(log.Name())
+	return fmt.Errorf("its shim failed: %s", strings.TrimSpace(string(stderr[max(0, len(stderr)-2000):])))
 }
 
 // Stop implements runner.Runner.
@@ -203,27 +201,26 @@ func (r *Runner) Stop(_ context.Context, id runner.ID, grace time.Duration, sign
 	if _, err := protocol.ParseSignal(signal); err != nil {
 		return fmt.Errorf("member %s could not be stopped: %w", id, err)
 	}
-	f := protocol.DirOf(r.root, id)
+	dir := r.dir(id)
 	switch {
-	case !f.Has(protocol.FileSpec):
-		return checkNoOrphans(f)
-	case f.Has(protocol.FileExit):
+	case !dir.Has(protocol.FileSpec):
+		return checkNoOrphans(dir)
+	case dir.Has(protocol.FileExit):
 		return nil
 	}
 	want := protocol.StopRequest{Kill: time.Now().Add(grace), Signal: signal}
 	var before protocol.StopRequest
-	if known, err := f.Read(protocol.FileStop, &before); err == nil && known && before.Kill.Before(want.Kill) {
+	if dir.Read(protocol.FileStop, &before) == nil && before.Kill.Before(want.Kill) {
 		want.Kill = before.Kill
 	}
-	if err := f.Write(protocol.FileStop, want); err != nil {
+	if err := dir.Write(protocol.FileStop, want); err != nil {
 		return fmt.Errorf("member %s could not be stopped: %w", id, err)
 	}
-	if settled, err := r.recordLostExit(f); err != nil || settled {
+	if exited, err := r.recordLostExit(dir); err != nil || exited {
 		return err
 	}
-	// The shim holds the lock. If it has not said its pid yet it looks at stop.json
-	// after it has.
-	if pid := f.ShimPID(); pid > 0 {
+	// The shim holds the lock. If it has not written its pid yet, it reads the request after that.
+	if pid := dir.ShimPID(); pid > 0 {
 		if err := syscall.Kill(pid, syscall.SIGUSR1); err != nil && !errors.Is(err, syscall.ESRCH) {
 			return fmt.Errorf("the shim of member %s could not be signalled: %w", id, err)
 		}
@@ -231,49 +228,48 @@ func (r *Runner) Stop(_ context.Context, id runner.ID, grace time.Duration, sign
 	return nil
 }
 
-// Status says where a member stands. A container is starting until its program runs: an image
-// may have to be fetched first. One that is not known has ended.
+// Status returns a member's state. A container is starting until its program runs, because its image may
+// have to be pulled first. An unknown member has exited.
 func (r *Runner) Status(id runner.ID) (runner.Status, error) {
 	st, known, err := r.status(id)
 	if !known {
 		st.State = runner.Exited
 	}
-	f := protocol.DirOf(r.root, id)
-	st.Supervisor, st.PollsFile = r, f.Path(protocol.FilePolls)
+	dir := r.dir(id)
+	st.Supervisor, st.PollsFile = r, dir.Path(protocol.FilePolls)
 	if st.State == runner.Running {
-		st.Root = rootPID(f)
+		st.Root = rootPID(dir)
 	}
 	return st, err
 }
 
-// status says where a member stands; ok is false for one that is not known.
+// status returns a member's state, and false if it is unknown. It records the exit if the shim was killed.
 func (r *Runner) status(id runner.ID) (st runner.Status, ok bool, err error) {
-	f := protocol.DirOf(r.root, id)
+	dir := r.dir(id)
 	st = runner.Status{ID: id, State: runner.Starting}
 	var p protocol.ProgramState
-	if known, err := f.Read(protocol.FileState, &p); err == nil && known {
+	if dir.Read(protocol.FileState, &p) == nil {
 		st.State, st.PID, st.Started = runner.Running, p.PID, p.Started
 		if p.Container {
-			if st.PID, st.Started, known = protocol.ContainerPID(f.Path(protocol.FileInit)); !known { // its image may have to be fetched first
+			if st.PID, st.Started, ok = protocol.ContainerPID(dir.Path(protocol.FileInit)); !ok {
 				st.State = runner.Starting
 			}
 		}
 	}
 	for range 2 {
 		var x runner.Exit
-		if known, err := f.Read(protocol.FileExit, &x); err != nil {
-			return st, true, err
-		} else if known {
+		switch err := dir.Read(protocol.FileExit, &x); {
+		case err == nil:
 			st.State, st.Exit, st.PID = runner.Exited, &x, 0
 			return st, true, nil
-		}
-		if !f.Has(protocol.FileSpec) {
+		case !errors.Is(err, fs.ErrNotExist):
+			return st, true, err
+		case !dir.Has(protocol.FileSpec):
 			return st, false, nil
+		case !dir.Has(protocol.FileStarted):
+			return st, true, nil // Its shim is starting, or Start will be called again.
 		}
-		if !f.Has(protocol.FileStarted) {
-			return st, true, nil // its shim is on the way, or Start comes again
-		}
-		if settled, err := r.recordLostExit(f); err != nil || !settled {
+		if exited, err := r.recordLostExit(dir); err != nil || !exited {
 			return st, true, err
 		}
 	}
@@ -282,21 +278,21 @@ func (r *Runner) status(id runner.ID) (st runner.Status, ok bool, err error) {
 
 // Wait implements runner.Runner.
 func (r *Runner) Wait(ctx context.Context, id runner.ID) (runner.Status, error) {
-	f := protocol.DirOf(r.root, id)
+	dir := r.dir(id)
 	for {
 		st, known, err := r.status(id)
 		switch {
 		case err != nil:
 			return st, err
 		case !known:
-			if err := checkNoOrphans(f); err != nil {
+			if err := checkNoOrphans(dir); err != nil {
 				return st, err
 			}
 			return runner.Status{ID: id, State: runner.Exited, Exit: &runner.Exit{Lost: "the runner does not know it", Ended: time.Now()}}, nil
 		case st.State == runner.Exited:
 			return st, nil
 		}
-		end := r.subscribe(ctx, f, protocol.OpEnd)
+		end := subscribe(ctx, dir, protocol.OpEnd)
 		err = end.wait()
 		end.close()
 		if err != nil {
@@ -307,18 +303,14 @@ func (r *Runner) Wait(ctx context.Context, id runner.ID) (runner.Status, error) 
 
 // List implements runner.Runner.
 func (r *Runner) List(ctx context.Context) ([]runner.Status, error) {
-	entries, err := os.ReadDir(r.root)
+	ids, err := runner.IDsIn(r.root)
 	if err != nil {
 		return nil, fmt.Errorf("members cannot be listed: %w", err)
 	}
 	var out []runner.Status
-	for _, e := range entries {
+	for _, id := range ids {
 		if err := ctx.Err(); err != nil {
 			return nil, err
-		}
-		id, ok := runner.ParseID(e.Name())
-		if !ok {
-			continue
 		}
 		st, known, err := r.status(id)
 		if err != nil {
@@ -331,10 +323,9 @@ func (r *Runner) List(ctx context.Context) ([]runner.Status, error) {
 	return out, nil
 }
 
-// Forget implements runner.Runner. The claim and the logs stay, so that the member
-// never runs again and its output can still be read.
+// Forget implements runner.Runner.
 func (r *Runner) Forget(_ context.Context, id runner.ID) error {
-	f := protocol.DirOf(r.root, id)
+	dir := r.dir(id)
 	st, known, err := r.status(id)
 	switch {
 	case err != nil:
@@ -345,54 +336,36 @@ func (r *Runner) Forget(_ context.Context, id runner.ID) error {
 		return fmt.Errorf("member %s is still %s: stop it first", id, st.State)
 	}
 	var l protocol.Launch
-	if had, err := f.Read(protocol.FileSpec, &l); err == nil && had && l.Container != nil {
-		os.Remove(l.Container.CDI) //nolint:errcheck // the shim removed it, if it could
+	if dir.Read(protocol.FileSpec, &l) == nil && l.Container != nil {
+		_ = os.Remove(l.Container.CDI) // Usually the shim has removed it.
 	}
-	for _, name := range []string{protocol.FileSpec, protocol.FileState, protocol.FileStop, "." + protocol.FileStop, protocol.FileLock, protocol.FileExit, "." + protocol.FileExit, protocol.FileInit, protocol.FileOOM, protocol.FileMovable, protocol.FilePolls, protocol.FileSocket} { // the spec first: without it nothing is known
-		if err := os.Remove(f.Path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("member %s cannot be forgotten: %w", id, err)
-		}
+	if err := dir.Clear(); err != nil {
+		return fmt.Errorf("member %s cannot be forgotten: %w", id, err)
 	}
-	if info, err := os.Stat(f.Path(protocol.FileShimLog)); err == nil && info.Size() == 0 {
-		os.Remove(f.Path(protocol.FileShimLog)) //nolint:errcheck // empty
-	}
-	for _, dir := range []string{f.Path(protocol.DirWork), r.workDirOf(id)} {
-		os.Remove(dir) //nolint:errcheck // stays when there is something in it
-	}
+	_, _ = os.Remove(dir.Path(protocol.DirWork)), os.Remove(r.workDirOf(id)) // A working directory stays unless it is empty.
 	if r.forgets.Add(1)%pruneEvery == 0 {
 		r.prune()
 	}
 	return nil
 }
 
-// prune removes what is kept of the members that were forgotten longest ago, with the files that
-// they left in a folder of their own. Their claims go too: an epoch is never used
-// again, so nobody will ask to start them.
+// prune removes the output and the working directories of the members that were forgotten longest ago.
+// Their claims go too: an epoch is never reused, so they will not be started again.
 func (r *Runner) prune() {
-	entries, err := os.ReadDir(r.root)
-	if err != nil {
-		return // whoever starts or lists next will be told
-	}
-	type kept struct {
-		runner.ID
-		since time.Time // Forget changes the folder last
-	}
-	var old []kept
-	for _, e := range entries {
-		id, ok := runner.ParseID(e.Name())
-		if !ok || protocol.DirOf(r.root, id).Has(protocol.FileSpec) || !protocol.DirOf(r.root, id).Has(protocol.FileStarted) {
-			continue
-		}
-		if info, err := e.Info(); err == nil {
-			old = append(old, kept{id, info.ModTime()})
+	ids, _ := runner.IDsIn(r.root) // Start and List report the same error.
+	var old []runner.ID
+	forgotten := map[runner.ID]time.Time{} // Forget is the last to change a directory.
+	for _, id := range ids {
+		dir := r.dir(id)
+		if info, err := os.Lstat(string(dir)); err == nil && !dir.Has(protocol.FileSpec) && dir.Has(protocol.FileStarted) {
+			old, forgotten[id] = append(old, id), info.ModTime()
 		}
 	}
-	slices.SortFunc(old, func(a, b kept) int {
-		return cmp.Or(a.since.Compare(b.since), cmp.Compare(a.Task, b.Task), cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Member, b.Member))
+	slices.SortFunc(old, func(a, b runner.ID) int {
+		return cmp.Or(forgotten[a].Compare(forgotten[b]), cmp.Compare(a.Task, b.Task), cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Member, b.Member))
 	})
-	for _, x := range old[:max(0, len(old)-r.o.KeepLogs)] {
-		id := x.ID
-		if err := errors.Join(os.RemoveAll(string(protocol.DirOf(r.root, id))), os.RemoveAll(r.workDirOf(id))); err != nil {
+	for _, id := range old[:max(0, len(old)-r.o.KeepLogs)] {
+		if err := errors.Join(os.RemoveAll(string(r.dir(id))), os.RemoveAll(r.workDirOf(id))); err != nil {
 			r.o.Log.Warn("old output cannot be removed", "member", id.String(), "err", err)
 		}
 	}

@@ -16,39 +16,38 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// Suspend implements runner.Suspender: every process below the shim is frozen. The shim goes on,
-// reaps, and can end them.
+// Suspend implements runner.Suspender. It freezes every process below the shim, which keeps running.
 //
-// With Options.Checkpoint, what each process holds of GPUs is moved to main memory. A member that
-// has parts of GPUs is refused then, as drivers checkpoint whole GPUs only.
+// With Options.Checkpoint it first moves their GPU memory to host memory. It then refuses a member with
+// fractional GPUs, because the driver checkpoints only whole ones.
 func (r *Runner) Suspend(ctx context.Context, id runner.ID) error {
 	err := r.suspend(ctx, id)
 	for late := time.Now().Add(time.Second); errors.Is(err, freeze.ErrNone) && ctx.Err() == nil && time.Now().Before(late); {
-		time.Sleep(10 * time.Millisecond) // a container runs a moment before its program does
+		time.Sleep(10 * time.Millisecond) // A container exists for a moment before its program does.
 		err = r.suspend(ctx, id)
 	}
 	return err
 }
 
 func (r *Runner) suspend(ctx context.Context, id runner.ID) error {
-	f, all, err := r.processes(id)
+	dir, all, err := r.processes(id)
 	if err != nil {
 		return err
 	}
 	var l protocol.Launch
-	if known, err := f.Read(protocol.FileSpec, &l); err != nil || !known {
+	if err := dir.Read(protocol.FileSpec, &l); err != nil {
 		return errors.Join(fmt.Errorf("member %s was not suspended: its spec cannot be read", id), err)
 	}
 	all.GPUs = len(l.Spec.Devices)
 	err = r.suspendable(l.Spec)
 	if err == nil {
-		noteMovable(ctx, f, l, all)
+		noteMovable(ctx, dir, l, all)
 		err = all.Freeze(ctx)
 	}
 	if err != nil {
 		return fmt.Errorf("member %s was not suspended: %w", id, err)
 	}
-	if f.Has(protocol.FileStop) { // asked to end meanwhile: it shall get to use its grace
+	if dir.Has(protocol.FileStop) { // It was stopped meanwhile, and must be able to use its grace period.
 		return errors.Join(fmt.Errorf("member %s is being stopped", id), all.Undo(ctx))
 	}
 	return nil
@@ -56,20 +55,20 @@ func (r *Runner) suspend(ctx context.Context, id runner.ID) error {
 
 // noteMovable records whether a member could resume on other GPUs. A fence or a container admits only the
 // old ones, and an interactive task is likely to start new processes.
-func noteMovable(ctx context.Context, f protocol.Dir, l protocol.Launch, all freeze.Processes) {
+func noteMovable(ctx context.Context, dir protocol.Dir, l protocol.Launch, all freeze.Processes) {
 	bound := l.Fence != nil || l.Container != nil || l.Spec.Stdin || l.Spec.Terminal != (work.Terminal{})
 	if bound || !all.Movable(ctx) {
-		os.Remove(f.Path(protocol.FileMovable)) //nolint:errcheck // usually there is none
+		os.Remove(dir.Path(protocol.FileMovable)) //nolint:errcheck // usually there is none
 		return
 	}
-	os.WriteFile(f.Path(protocol.FileMovable), nil, 0o600) //nolint:errcheck // it resumes on its own GPUs, then
+	os.WriteFile(dir.Path(protocol.FileMovable), nil, 0o600) //nolint:errcheck // it resumes on its own GPUs, then
 }
 
 // Pinned implements runner.Supervisor.
 func (r *Runner) Pinned(id runner.ID) []string {
-	f := protocol.DirOf(r.root, id)
+	dir := r.dir(id)
 	var l protocol.Launch
-	if _, err := f.Read(protocol.FileSpec, &l); err != nil || f.Has(protocol.FileMovable) {
+	if dir.Read(protocol.FileSpec, &l) != nil || dir.Has(protocol.FileMovable) {
 		return nil
 	}
 	return l.Spec.Devices
@@ -84,34 +83,33 @@ func (r *Runner) Resume(ctx context.Context, id runner.ID, was, devices []string
 	return all.Thaw(ctx, was, devices)
 }
 
-// processes finds the processes of a member that runs: those below its shim, or below the init of its
-// container.
+// processes returns the processes of a running member: the descendants of rootPID.
 func (r *Runner) processes(id runner.ID) (protocol.Dir, freeze.Processes, error) {
-	f := protocol.DirOf(r.root, id)
+	dir := r.dir(id)
 	all := freeze.Processes{Checkpoint: r.o.Checkpoint}
 	st, known, err := r.status(id)
 	switch {
 	case err != nil:
-		return f, all, err
+		return dir, all, err
 	case !known:
-		return f, all, fmt.Errorf("member %s is not known", id)
+		return dir, all, fmt.Errorf("member %s is not known", id)
 	case st.State != runner.Running:
-		return f, all, fmt.Errorf("member %s is %s: only a running one can be suspended", id, st.State)
+		return dir, all, fmt.Errorf("member %s is %s: only a running one can be suspended", id, st.State)
 	}
-	top := rootPID(f)
+	top := rootPID(dir)
 	if top <= 0 {
-		return f, all, fmt.Errorf("the shim of member %s has not said its pid", id)
+		return dir, all, fmt.Errorf("the shim of member %s has not said its pid", id)
 	}
 	all.List = func() []int { return proc.Below(top) }
-	return f, all, nil
+	return dir, all, nil
 }
 
-// rootPID is the init of a member's container, or else its shim. It is not suspended with the member. 0 = not known.
-func rootPID(f protocol.Dir) int {
-	if init := proc.ReadInt(f.Path(protocol.FileInit)); init > 0 {
+// rootPID returns the init of a member's container, or else its shim, or 0. It is not suspended with the member.
+func rootPID(dir protocol.Dir) int {
+	if init := proc.ReadInt(dir.Path(protocol.FileInit)); init > 0 {
 		return init
 	}
-	return max(f.ShimPID(), 0)
+	return max(dir.ShimPID(), 0)
 }
 
 // suspendable returns why a member's GPU memory could not be moved to host memory.

@@ -7,13 +7,12 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// UserOf is whom the processes of a tenant run as; nil: the server's own user.
+// UserOf returns the user who runs a tenant's processes, or nil for the server's own.
 func (o Options) UserOf(tenant string) *people.Person {
 	if u, named := o.Users[tenant]; named {
 		return &u
@@ -21,31 +20,27 @@ func (o Options) UserOf(tenant string) *people.Person {
 	return o.DefaultUser
 }
 
-// submitter finds a user of this machine who was one when they submitted a task, maybe on another.
-func submitter(own work.User) (*people.Person, error) {
-	now, err := people.Resolve(own)
-	return &people.Person{User: own, Home: now.Home}, err
+// userFor returns the user who runs a member: its submitter, if that is known, or else its tenant's.
+func (o Options) userFor(s runner.Spec) (*people.Person, error) {
+	if s.User == nil {
+		return o.UserOf(s.Tenant), nil
+	}
+	local, err := people.Resolve(*s.User)
+	return &people.Person{User: *s.User, Home: local.Home}, err
 }
 
-// defaultWork is where those who run as another user get their working directories: they
-// cannot pass through the server's own folders, so it is beside them.
+// defaultWork holds the working directories of members that run as other users. It is outside the
+// server's directories, because those users cannot pass through them.
 const defaultWork = "/var/lib/gpupool-work"
 
-// setUser says whom a member runs as, and where.
+// setUser fills in a member's user and working directory, unless it runs as the server's user.
 func (r *Runner) setUser(l *protocol.Launch) error {
-	u := r.o.UserOf(l.Spec.Tenant)
-	if own := l.Spec.User; own != nil {
-		if int(own.UID) == os.Geteuid() { // root, who need not become anyone
-			return nil
-		}
-		now, err := submitter(*own)
-		if err != nil {
-			return err
-		}
-		u = now
-	}
-	if u == nil {
+	if submitter := l.Spec.User; submitter != nil && int(submitter.UID) == os.Geteuid() {
 		return nil
+	}
+	u, err := r.o.userFor(l.Spec)
+	if err != nil || u == nil {
+		return err
 	}
 	if os.Geteuid() != 0 {
 		return fmt.Errorf("the task is to run as user %s, and only a server that is root may do that: run it as root (sudo gpupool service install)", u)
@@ -54,13 +49,12 @@ func (r *Runner) setUser(l *protocol.Launch) error {
 	return nil
 }
 
-// workDirOf is the working directory of a member that runs as another user. Servers over
-// different folders do not meet there.
+// workDirOf returns the working directory of a member that runs as another user. No two servers share one.
 func (r *Runner) workDirOf(id runner.ID) string {
 	return filepath.Join(r.o.Work, Instance(r.root), id.String())
 }
 
-// Instance is a short name for a runner's folder, for what must be unique on the machine.
+// Instance returns a short hash of a runner's directory, for names that must be unique on the machine.
 func Instance(root string) string {
 	if abs, err := filepath.Abs(root); err == nil {
 		root = abs

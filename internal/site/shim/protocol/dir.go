@@ -8,7 +8,7 @@
 package protocol
 
 import (
-	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -16,190 +16,162 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
-	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/gpupool/gpupool/internal/fsutil"
+	"github.com/gpupool/gpupool/internal/site/proc"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Dir is what is kept of one member, and the only thing that the runner and the
-// shim share. Every file is written whole or not at all.
-//
-//	spec.json   what to run; written before the shim is launched; gone once forgotten
-//	lock        held (flock) by the shim as long as it lives; holds its pid
-//	started     made by whoever decides that the member runs or never will: only one can
-//	made        written when its working directory was, with what came with the task
-//	state.json  the program's pid, once it runs
-//	stop.json   that it shall end, by which signal, and when by force
-//	exit.json   how it ended; written when nothing of it is left
-//	log-N       its output from byte N on
-//	err-N       which parts of that are standard error
-//	socket      where the shim can be asked for what only it can do
-//	shim.err    what the shim had to say
-//	init.pid    the pid of the init of its container
-//	.NAME       room for a file that must be written also when the disk is full
-//	oom         made when a container was killed for its memory limit
-//	movable     present while it is suspended and could resume on other GPUs
-//	polls.json  present while it is suspended: the requests that do not wake it
+// Dir is the state directory of one member. Apart from the files below it holds the member's output
+// (package tasklog). Every JSON file is replaced atomically.
 type Dir string
 
+// The entries of a Dir. FileStarted and FileLock ensure that a member runs at most once.
 const (
-	FileSpec    = "spec.json"
-	FileLock    = "lock"
-	FileStarted = "started"
-	FileMade    = "made"
-	FileState   = "state.json"
-	FileStop    = "stop.json"
-	FileExit    = "exit.json"
-	FileSocket  = "socket"
-	FileShimLog = "shim.err"
-	FileInit    = "init.pid"
-	FileOOM     = "oom"
-	FileMovable = "movable"
-	FilePolls   = "polls.json"
-	DirWork     = "work"
+	FileSpec    = "spec.json"  // a Launch; the server writes it before it starts the shim
+	FileLock    = "lock"       // the shim's pid; the shim holds a flock on it while it lives
+	FileStarted = "started"    // created exclusively by whoever decides whether the member runs
+	FileMade    = "made"       // created with the working directory, once an upload is unpacked
+	FileState   = "state.json" // a ProgramState, once the program runs
+	FileStop    = "stop.json"  // a StopRequest; SIGUSR1 tells the shim to read it
+	FileExit    = "exit.json"  // a runner.Exit, once no process of the member is left
+	FileSocket  = "socket"     // takes a Request
+	FileShimLog = "shim.err"   // the shim's own standard error
+	FileInit    = "init.pid"   // the pid of the container's init
+	FileOOM     = "oom"        // created by conmon when a container exceeds its memory limit
+	FileMovable = "movable"    // exists while the member is suspended and could resume on other GPUs
+	FilePolls   = "polls.json" // exists while it is suspended: the requests that do not wake it
+	DirWork     = "work"       // its default working directory, if it runs as the server's user
 )
 
-func DirOf(root string, id runner.ID) Dir {
-	return Dir(filepath.Join(root, id.String()))
-}
+// DirOf returns the directory of a member below a runner's root.
+func DirOf(root string, id runner.ID) Dir { return Dir(filepath.Join(root, id.String())) }
 
-func (f Dir) Path(name string) string { return filepath.Join(string(f), name) }
+// Path returns the path of an entry.
+func (d Dir) Path(name string) string { return filepath.Join(string(d), name) }
 
-func (f Dir) Has(name string) bool {
-	_, err := os.Lstat(f.Path(name))
+// Has reports whether an entry exists.
+func (d Dir) Has(name string) bool {
+	_, err := os.Lstat(d.Path(name))
 	return err == nil
 }
 
-// Read decodes a file. It is false when there is none.
-func (f Dir) Read(name string, v any) (bool, error) {
-	b, err := os.ReadFile(f.Path(name))
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		return false, nil
-	case err != nil:
-		return false, err
+// Read decodes a JSON file. The error is fs.ErrNotExist if there is none.
+func (d Dir) Read(name string, v any) error {
+	b, err := os.ReadFile(d.Path(name))
+	if err != nil {
+		return err
 	}
 	if err := json.Unmarshal(b, v); err != nil {
-		return false, fmt.Errorf("%s is damaged: %w", f.Path(name), err)
+		return fmt.Errorf("%s is damaged: %w", d.Path(name), err)
 	}
-	return true, nil
+	return nil
 }
 
-// Reserve keeps room for files that must be written also when the disk is full: else a
-// program that fills it could not be ended.
-func (f Dir) Reserve(names ...string) error {
+// Reserve allocates a block, as ".NAME", for each file that must be writable on a full disk. Otherwise
+// a program that fills the disk could not be stopped.
+func (d Dir) Reserve(names ...string) error {
 	for _, name := range names {
-		if err := os.WriteFile(f.Path("."+name), []byte("room"), 0o600); err != nil {
+		if err := os.WriteFile(d.Path("."+name), []byte("room"), 0o600); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// Write puts a file in place, durably.
-func (f Dir) Write(name string, v any) error { return f.replace(name, v, true) }
+// Write atomically and durably replaces a JSON file.
+func (d Dir) Write(name string, v any) error {
+	if err := d.replace(name, v, true); err != nil {
+		return err
+	}
+	return fsutil.SyncDir(string(d))
+}
 
-// WriteVolatile is write without the two fsyncs, for what means nothing after a reboot, such as a
+// WriteVolatile is Write without the two fsyncs, for what means nothing after a reboot, such as a
 // pid. Readers must accept that the file is then missing or empty.
-func (f Dir) WriteVolatile(name string, v any) error { return f.replace(name, v, false) }
+func (d Dir) WriteVolatile(name string, v any) error { return d.replace(name, v, false) }
 
-func (f Dir) replace(name string, v any, durable bool) error {
+// replace does not use fsutil, because it must write into the block that Reserve allocated.
+func (d Dir) replace(name string, v any, sync bool) error {
 	b, err := json.Marshal(v)
 	if err != nil {
 		return err
 	}
-	tmp, err := os.OpenFile(f.Path("."+name), os.O_WRONLY, 0) // the room that was kept for it
+	tmp, err := os.OpenFile(d.Path("."+name), os.O_WRONLY, 0)
 	if errors.Is(err, fs.ErrNotExist) {
-		tmp, err = os.CreateTemp(string(f), "."+name+"-*")
+		tmp, err = os.CreateTemp(string(d), "."+name+"-*")
 	}
 	if err != nil {
 		return err
 	}
-	defer os.Remove(tmp.Name()) //nolint:errcheck // renamed already when all went well
+	defer os.Remove(tmp.Name()) //nolint:errcheck // After the rename there is nothing to remove.
 	if _, err = tmp.Write(b); err == nil {
 		err = tmp.Truncate(int64(len(b)))
 	}
-	if err == nil && durable {
+	if err == nil && sync {
 		err = tmp.Sync()
 	}
-	if e := tmp.Close(); err == nil {
-		err = e
-	}
-	if err == nil {
-		err = os.Rename(tmp.Name(), f.Path(name))
-	}
-	if err == nil && durable {
-		err = f.sync()
-	}
-	return err
-}
-
-// sync makes the names in the folder durable.
-func (f Dir) sync() error {
-	d, err := os.Open(string(f))
-	if err != nil {
+	if err := cmp.Or(err, tmp.Close()); err != nil {
 		return err
 	}
-	defer d.Close()
-	return d.Sync()
+	return os.Rename(tmp.Name(), d.Path(name))
 }
 
-// Claim decides, once for ever, that the caller and nobody else says whether the
-// member runs. It is false when that was decided before.
-func (f Dir) Claim() (bool, error) {
-	c, err := os.OpenFile(f.Path(FileStarted), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+// Claim durably takes the right to decide whether the member runs. Only its first caller gets true.
+func (d Dir) Claim() (bool, error) {
+	f, err := os.OpenFile(d.Path(FileStarted), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	switch {
 	case errors.Is(err, fs.ErrExist):
 		return false, nil
 	case err != nil:
 		return false, err
 	}
-	err = c.Sync()
-	if e := c.Close(); err == nil {
-		err = e
-	}
-	if err == nil {
-		err = f.sync()
-	}
+	err = cmp.Or(f.Sync(), f.Close(), fsutil.SyncDir(string(d)))
 	return err == nil, err
 }
 
-// Lock takes the member's lock without waiting; nil when another process has it.
-func (f Dir) Lock() (*os.File, error) {
-	l, err := os.OpenFile(f.Path(FileLock), os.O_CREATE|os.O_RDWR, 0o600)
+// Lock takes the member's lock without waiting. It returns nil if another process holds it.
+func (d Dir) Lock() (*os.File, error) {
+	f, err := os.OpenFile(d.Path(FileLock), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	err = unix.Flock(int(l.Fd()), unix.LOCK_EX|unix.LOCK_NB)
-	if err != nil {
-		l.Close() //nolint:errcheck // not locked
+	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+		_ = f.Close()
 		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, nil //nolint:nilnil // nil is the answer: someone else has it
+			return nil, nil //nolint:nilnil // See above.
 		}
-		return nil, fmt.Errorf("lock %s: %w", f.Path(FileLock), err)
+		return nil, fmt.Errorf("lock %s: %w", d.Path(FileLock), err)
 	}
-	return l, nil
+	return f, nil
 }
 
-// ShimPID reads who holds the lock; 0 when it has not said yet. The number of a shim that is
-// gone may be a stranger's by now, as after a reboot.
-func (f Dir) ShimPID() int {
-	b, err := os.ReadFile(f.Path(FileLock))
-	if err != nil {
-		return 0
-	}
-	pid, err := strconv.Atoi(strings.TrimSpace(string(b)))
-	if err != nil || !isShim(pid, string(f)) {
+// ShimPID returns the pid of the member's shim, or 0 if there is none or it has not written it yet.
+// On Linux it checks the command line, because the pid may have been reused, as after a reboot.
+func (d Dir) ShimPID() int {
+	pid := proc.ReadInt(d.Path(FileLock))
+	if runtime.GOOS == "linux" && !strings.HasSuffix(proc.Read(pid, "cmdline"), "\x00"+string(d)+"\x00") {
 		return 0
 	}
 	return pid
 }
 
-// isShim reports whether a process is the shim of a directory. Only Linux can tell.
-func isShim(pid int, dir string) bool {
-	b, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline")
-	return runtime.GOOS != "linux" || bytes.HasSuffix(b, []byte("\x00"+dir+"\x00"))
+// Clear removes the state of a member that has exited. Its claim and its output stay, so that it
+// never runs again and its log can still be read.
+func (d Dir) Clear() error {
+	for _, name := range []string{
+		FileSpec, // It goes first, because without it the member is unknown.
+		FileState, FileStop, "." + FileStop, FileLock, FileExit, "." + FileExit, FileInit, FileOOM, FileMovable, FilePolls, FileSocket,
+	} {
+		if err := os.Remove(d.Path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	if info, err := os.Stat(d.Path(FileShimLog)); err == nil && info.Size() == 0 {
+		_ = os.Remove(d.Path(FileShimLog))
+	}
+	return nil
 }

@@ -22,17 +22,16 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner/fence"
 )
 
-// Entry is how a program begins: as whom, where, with what. Unless beginDirectly can, a process between the shim and the
-// program does all of it, so that each path is looked up with the rights that the program will
-// have: root would find, and tell, what is hidden from its user, and may not enter folders on a
-// file server that its user may.
+// Entry says how a program is set up and executed. It is the input, on descriptor 3, of the subcommands
+// "enter" and "home". They become the task's user before they look up any path: root would find, and
+// reveal, what is hidden from that user, and a file server may deny root what it allows them.
 type Entry struct {
 	Command []string              `json:"command"`
 	Dir     string                `json:"dir"`
-	Dirs    []string              `json:"dirs,omitempty"` // that Dir must be in; empty: any
+	Dirs    []string              `json:"dirs,omitempty"` // Dir must be in one of these, unless there are none
 	Env     Environ               `json:"env"`
-	Typed   bool                  `json:"typed,omitempty"` // by the user on this machine: programs such as sudo work as they do there
-	User    *people.Person        `json:"user,omitempty"`  // nil: the shim's own
+	Typed   bool                  `json:"typed,omitempty"` // the user submitted it on this machine, so sudo and the like may work
+	User    *people.Person        `json:"user,omitempty"`  // nil = the shim's own
 	Umask   *int                  `json:"umask,omitempty"`
 	Limits  map[int]secrets.Limit `json:"limits,omitempty"`
 
@@ -46,7 +45,7 @@ type Entry struct {
 	NoSysAdmin bool `json:"no_sys_admin,omitempty"`
 }
 
-// Environ is text of any encoding, which JSON would change.
+// Environ is a list of KEY=VALUE. It is encoded as bytes, because JSON would change text that is not UTF-8.
 type Environ []string
 
 // MarshalJSON implements json.Marshaler.
@@ -60,6 +59,7 @@ func (e *Environ) UnmarshalJSON(b []byte) error {
 	return err
 }
 
+// ErrNoRoot refuses an Entry for "home" whose user is root.
 var ErrNoRoot = errors.New("root runs nothing on the machines of a cluster: submit it as another user, or give an --image")
 
 // BatchSetup is the files that a program's process opens just before it executes the program. By then
@@ -74,6 +74,7 @@ type BatchSetup struct {
 	Scripts []work.Script    `json:"scripts,omitempty"`
 }
 
+// BatchSetupOf returns the output files and scripts of a member.
 func BatchSetupOf(s runner.Spec) BatchSetup {
 	b := BatchSetup{Scripts: s.Scripts}
 	if !s.Redirected() {
@@ -81,7 +82,8 @@ func BatchSetupOf(s runner.Spec) BatchSetup {
 	}
 	// A later attempt continues the output of the earlier ones.
 	b.Output, b.Error, b.Append = s.OutputFile, s.ErrorFile, s.AppendOutput || s.ID.Epoch > 1
-	b.Names = work.OutputNames{Task: work.TaskID(s.ID.Task), Array: work.TaskID(s.ID.Task), Member: s.ID.Member, Name: cmp.Or(s.Name, filepath.Base(s.Command[0])), User: s.Tenant, Host: s.Host}
+	b.Names = work.OutputNames{Task: work.TaskID(s.ID.Task), Array: work.TaskID(s.ID.Task), Member: s.ID.Member,
+		Name: cmp.Or(s.Name, filepath.Base(s.Command[0])), User: s.Tenant, Host: s.Host}
 	b.Gang = s.Members > 1
 	if s.User != nil {
 		b.Names.User = s.User.Name
@@ -98,33 +100,32 @@ func BatchSetupOf(s runner.Spec) BatchSetup {
 	return b
 }
 
-// A folder can travel with a task, and what the task wrote there can be fetched. A process that has
-// become the task's user unpacks and packs, so that nothing is read or written that the user could not.
-
-// Words that make the shim's command such a process, with a carrier in JSON.
+// The subcommands that take a Transfer as their argument. They become the task's user first, so that
+// they read and write nothing that the user could not.
 const (
 	PackCommand   = "pack"
 	UnpackCommand = "unpack"
 )
 
-// Transfer packs what was written in a folder since a time, or unpacks into it what is older.
+// Transfer is the packing of what a task wrote into its working directory, or the unpacking of an upload there.
 type Transfer struct {
 	Dir  string         `json:"dir"`
-	User *people.Person `json:"user,omitempty"` // nil: who starts it
-	Time time.Time      `json:"time"`
-	Made time.Time      `json:"made,omitzero"` // the folder, with what was unpacked; zero: not known
+	User *people.Person `json:"user,omitempty"` // nil = the caller
+	Time time.Time      `json:"time"`           // unpacked files are no newer than this, and packed ones are newer
+	Made time.Time      `json:"made,omitzero"`  // when the upload was unpacked; zero = not known
 }
 
-func (c Transfer) Run(ctx context.Context, shim []string, word string, in io.Reader, out io.Writer) error {
+// Run runs PackCommand or UnpackCommand of the shim, which writes the archive to out or reads it from in.
+func (c Transfer) Run(ctx context.Context, shim []string, subcommand string, in io.Reader, out io.Writer) error {
 	b, err := json.Marshal(c)
 	if err != nil {
 		return err
 	}
-	cmd := exec.CommandContext(ctx, shim[0], append(slices.Clone(shim[1:]), word, string(b))...) //nolint:gosec // gpupool itself
-	var said bytes.Buffer
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = in, out, &said
+	cmd := exec.CommandContext(ctx, shim[0], append(slices.Clone(shim[1:]), subcommand, string(b))...) //nolint:gosec // gpupool itself
+	var stderr bytes.Buffer
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = in, out, &stderr
 	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("%w: %s", err, strings.TrimSpace(said.String()))
+		return fmt.Errorf("%w: %s", err, strings.TrimSpace(stderr.String()))
 	}
 	return nil
 }

@@ -13,16 +13,15 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// serverVariables are the variables of the server that programs get too. The rest stays
-// with the server: it may hold secrets.
+// serverVariables are the only variables that programs inherit from the server. The others may hold secrets.
 var serverVariables = []string{"PATH", "HOME", "USER", "LOGNAME", "LANG", "LC_ALL", "TZ", "TMPDIR", "LD_LIBRARY_PATH"}
 
-// DirVariable names the member's folder to every process of it, so that what a
-// killed shim leaves behind is found again.
+// DirVariable names the member's Dir in all of its processes, so that the server can find those that a
+// killed shim leaves behind.
 const DirVariable = "GPUPOOL_DIR"
 
-// InheritedEnv are what a program finds beside what its task says: the environment of the shell
-// that it was typed in, or else some of the server's, with whom it runs as.
+// InheritedEnv returns the environment of the shell from which a task was submitted. Without one it returns
+// some of the server's variables, and those that describe the user.
 func InheritedEnv(shell secrets.Shell, u *people.Person, dir string) []string {
 	env := program.WithoutGang(shell.Env())
 	if len(env) > 0 {
@@ -48,7 +47,7 @@ func ProgramEnv(s runner.Spec, inherited, given []string, last ...string) []stri
 	return DedupEnv(s.WithGang(slices.Concat(unbuffered, inherited, s.Env, given, s.About(), last)))
 }
 
-// DedupEnv keeps the last of the entries with one name.
+// DedupEnv keeps only the last entry for each variable.
 func DedupEnv(env []string) (out []string) {
 	seen := map[string]bool{}
 	for _, kv := range slices.Backward(env) {

@@ -1,6 +1,8 @@
 package protocol
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,7 +11,6 @@ import (
 	"net"
 	"os"
 	"runtime"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -17,9 +18,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Request is what a runner asks of a shim: one thing for each connection to the socket in the
-// member's folder. Ends of pipes, terminals and connections come back as open files, so that
-// bytes do not pass through the shim.
+// Request is a line of JSON, and the first thing that the server sends on each connection to a shim.
+// Pipes, terminals and connections come back as descriptors, so that their data bypasses the shim.
 type Request struct {
 	Op       string        `json:"do"`
 	Signal   string        `json:"signal,omitempty"`
@@ -29,81 +29,88 @@ type Request struct {
 	Text     string        `json:"text,omitempty"`
 }
 
+// The operations of a Request. All but the first two are answered with a Response.
 const (
-	OpEnd        = "end"    // the connection ends when the shim does
-	OpFollow     = "news"   // a byte comes whenever there is more output
-	OpInput      = "input"  // what follows is input of the program
-	OpCloseInput = "close"  // its input ends
-	OpResize     = "resize" // its terminal
-	OpSignal     = "signal"
-	OpWarn       = "warn" // a line for its standard error
-	OpExec       = "exec" // start another program beside it; how it ends comes as a second answer
-	OpDial       = "dial" // a connection to a port that it listens on
+	OpEnd        = "end"    // keeps the connection open until the shim exits
+	OpFollow     = "news"   // sends a byte whenever there is more output
+	OpInput      = "input"  // the rest of the connection is the program's standard input
+	OpCloseInput = "close"  // closes the program's standard input
+	OpResize     = "resize" // sets the size of its terminal
+	OpSignal     = "signal" // signals its process group
+	OpWarn       = "warn"   // adds Text to its standard error; since 0.3.0
+	OpExec       = "exec"   // runs another command in the member; a second Response has its exit
+	OpDial       = "dial"   // connects to a TCP port on which the member listens
 )
 
-// Response is what a shim says.
+// Response is a line of JSON with which a shim answers a Request.
 type Response struct {
-	Refused string       `json:"refused,omitempty"`
-	Taken   int64        `json:"taken,omitempty"`  // bytes of input so far
-	Closed  bool         `json:"closed,omitempty"` // its input has ended
-	Exit    *runner.Exit `json:"exit,omitempty"`
+	Refused string       `json:"refused,omitempty"` // an error
+	Taken   int64        `json:"taken,omitempty"`   // OpInput: the bytes that the program has received so far
+	Closed  bool         `json:"closed,omitempty"`  // OpInput: its input is closed
+	Exit    *runner.Exit `json:"exit,omitempty"`    // OpExec
 }
 
-// SocketPath is the path of a socket in a folder. A path of a socket must be short, and a folder
-// may lie deep: so it is named by an open file.
-func (f Dir) SocketPath() (path string, done func(), err error) {
-	path = f.Path(FileSocket)
-	if runtime.GOOS != "linux" || len(path) < 100 {
-		return path, func() {}, nil
+// socketAddress returns the address of the shim's socket, which is valid until done is called. An address
+// must be short, so a deep directory is named through a descriptor.
+func (d Dir) socketAddress() (addr *net.UnixAddr, done func(), err error) {
+	addr = &net.UnixAddr{Name: d.Path(FileSocket), Net: "unix"}
+	if runtime.GOOS != "linux" || len(addr.Name) < 100 {
+		return addr, func() {}, nil
 	}
-	d, err := os.Open(string(f))
+	f, err := os.Open(string(d))
 	if err != nil {
-		return "", nil, err
+		return nil, nil, err
 	}
-	return fmt.Sprintf("/proc/self/fd/%d/%s", d.Fd(), FileSocket), func() { d.Close() }, nil //nolint:errcheck // only held open
+	addr.Name = fmt.Sprintf("/proc/self/fd/%d/%s", f.Fd(), FileSocket)
+	return addr, func() { _ = f.Close() }, nil
 }
 
-func (f Dir) Dial(ctx context.Context) (*net.UnixConn, error) {
-	path, done, err := f.SocketPath()
+// Listen creates the shim's socket. The listener must never be closed, because its address may have expired.
+func (d Dir) Listen() (*net.UnixListener, error) {
+	addr, done, err := d.socketAddress()
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	c, err := new(net.Dialer).DialContext(ctx, "unix", path)
+	return net.ListenUnix("unix", addr)
+}
+
+// Dial connects to the shim's socket.
+func (d Dir) Dial(ctx context.Context) (*net.UnixConn, error) {
+	addr, done, err := d.socketAddress()
 	if err != nil {
 		return nil, err
 	}
-	return c.(*net.UnixConn), nil //nolint:forcetypeassert // of that network
+	defer done()
+	return new(net.Dialer).DialUnix(ctx, "unix", nil, addr)
 }
 
-// Conn is a connection to a shim that has answered.
+// Conn is the server's end of a connection on which a shim has answered.
 type Conn struct {
 	*net.UnixConn
 	Response Response
-	Files    []*os.File
-	Rest     *json.Decoder // of further answers
+	Files    []*os.File    // the descriptors that came with Response
+	Rest     *json.Decoder // for a later Response
 }
 
-func Call(c *net.UnixConn, a Request) (*Conn, error) {
-	if err := json.NewEncoder(c).Encode(a); err != nil {
+// Call sends a request and reads the first response.
+func Call(c *net.UnixConn, req Request) (*Conn, error) {
+	if err := json.NewEncoder(c).Encode(req); err != nil {
 		return nil, err
 	}
-	first, rights := make([]byte, 1), make([]byte, unix.CmsgSpace(3*4)) // files come with the first byte
-	n, got, _, _, err := c.ReadMsgUnix(first, rights)
-	if err == nil && n == 0 {
-		err = io.EOF
+	first, rights := make([]byte, 1), make([]byte, unix.CmsgSpace(3*4)) // Up to three descriptors come with the first byte.
+	n, rightsLen, _, _, err := c.ReadMsgUnix(first, rights)
+	if err != nil || n == 0 {
+		return nil, cmp.Or(err, io.EOF)
 	}
-	if err != nil {
-		return nil, err
+	conn := &Conn{UnixConn: c, Rest: json.NewDecoder(io.MultiReader(bytes.NewReader(first), c))}
+	if conn.Files, err = receivedFiles(rights[:rightsLen]); err == nil {
+		err = conn.Rest.Decode(&conn.Response)
 	}
-	l := &Conn{UnixConn: c, Rest: json.NewDecoder(io.MultiReader(strings.NewReader(string(first)), c))}
-	if l.Files, err = receivedFiles(rights[:got]); err == nil {
-		err = l.Rest.Decode(&l.Response)
-	}
-	return l, err
+	return conn, err
 }
 
-// receivedFiles takes the files out of what came beside a message.
+// receivedFiles opens the descriptors in a socket's control messages.
 func receivedFiles(rights []byte) (out []*os.File, err error) {
 	messages, err := unix.ParseSocketControlMessage(rights)
 	if err != nil {
@@ -125,23 +132,25 @@ func receivedFiles(rights []byte) (out []*os.File, err error) {
 	return out, nil
 }
 
-func Respond(c *net.UnixConn, a Response, files ...*os.File) {
-	b, err := json.Marshal(a)
+// Respond sends a response with descriptors. It ignores errors, which only mean that the server has gone.
+func Respond(c *net.UnixConn, resp Response, files ...*os.File) {
+	b, err := json.Marshal(resp)
 	if err != nil {
 		return
 	}
-	fds := make([]int, len(files))
-	for i, f := range files {
-		fds[i] = int(f.Fd())
+	var fds []int
+	for _, f := range files {
+		fds = append(fds, int(f.Fd()))
 	}
 	var rights []byte
 	if len(fds) > 0 {
 		rights = unix.UnixRights(fds...)
 	}
-	c.WriteMsgUnix(append(b, '\n'), rights, nil) //nolint:errcheck // whoever asked has left
+	_, _, _ = c.WriteMsgUnix(append(b, '\n'), rights, nil)
 }
 
-// Resize tells a terminal its size, and the programs on it.
+// Resize sets the size of a terminal, which signals the programs on it. The server calls it for the
+// terminal of an OpExec, and the shim for the member's own.
 func Resize(tty *os.File, s work.Terminal) error {
 	c, err := tty.SyscallConn()
 	if err != nil {

@@ -28,3 +28,24 @@ func WithoutGang(env []string) []string {
 		return slices.Contains(names, name)
 	})
 }
+
+// ScratchVariable names a directory that belongs to one member of a task. The member's runner removes
+// it when the member has ended, also after SIGKILL or a reboot.
+const ScratchVariable = "GPUPOOL_SCRATCH"
+
+// PodScratch is that directory for a task in a pod that runs in its node's file system.
+const PodScratch = "/run/gpupool-scratch"
+
+// TerminalNotForwarded is in the environment of a task whose user sits at a terminal that the task cannot read. Its
+// runner then tells the user about -it if the task reads its standard input.
+const TerminalNotForwarded = "GPUPOOL_STDIN=not-forwarded"
+
+// Getenv returns the last value of a variable in a list of KEY=VALUE.
+func Getenv(env []string, name string) string {
+	for _, entry := range slices.Backward(env) {
+		if value, ok := strings.CutPrefix(entry, name+"="); ok {
+			return value
+		}
+	}
+	return ""
+}
