@@ -179,3 +179,13 @@ func collapseArrays(jobs []record) []record {
 func selectsArrayTasks(refs []jobRef) bool {
 	return slices.ContainsFunc(refs, func(r jobRef) bool { return r.indices != nil })
 }
+
+// findJobs connects to the server and calls listJobs.
+func (c *invocation) findJobs(ctx context.Context, q client.TaskQuery, refs []jobRef) (*client.Client, []record, error) {
+	api, err := c.Connect()
+	if err != nil {
+		return nil, nil, err
+	}
+	jobs, err := listJobs(ctx, api, q, refs)
+	return api, jobs, err
+}

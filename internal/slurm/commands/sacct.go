@@ -209,15 +209,11 @@ func (c *invocation) sacct(ctx context.Context, opts job.Options, _ []string) er
 	if filter.users == nil && refs == nil && !opts.Has("allusers") && os.Getuid() != 0 {
 		filter.users = []string{job.CurrentUser()}
 	}
-	api, err := c.Connect()
-	if err != nil {
-		return err
-	}
 	q := client.TaskQuery{Since: from, Everyone: opts.Has("allusers") || opts.Has("user")}
 	if len(filter.names) == 1 {
 		q.Name = filter.names[0]
 	}
-	jobs, err := listJobs(ctx, api, q, refs)
+	api, jobs, err := c.findJobs(ctx, q, refs)
 	if err == nil && slices.ContainsFunc(columns, func(f accountingField) bool { return f.name == "NodeList" }) {
 		err = recallHosts(ctx, api, jobs)
 	}

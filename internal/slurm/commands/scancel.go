@@ -38,12 +38,8 @@ func (c *invocation) scancel(ctx context.Context, opts job.Options, operands []s
 	if !ok {
 		return console.Failf("Unknown job signal: %s", opts.Get("signal"))
 	}
-	api, err := c.Connect()
-	if err != nil {
-		return err
-	}
 	// Filters select only the caller's own jobs, but naming another user's is an error.
-	active, err := listJobs(ctx, api, client.TaskQuery{States: []string{activeStates}, Everyone: refs != nil}, refs)
+	api, active, err := c.findJobs(ctx, client.TaskQuery{States: []string{activeStates}, Everyone: refs != nil}, refs)
 	if err != nil {
 		return err
 	}

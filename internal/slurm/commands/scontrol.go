@@ -72,11 +72,7 @@ func (c *invocation) changeJobs(ctx context.Context, lists []string, change func
 	if refs == nil {
 		return errors.New("too few arguments: expected a job ID")
 	}
-	api, err := c.Connect()
-	if err != nil {
-		return err
-	}
-	jobs, err := listJobs(ctx, api, client.TaskQuery{Everyone: true}, refs)
+	api, jobs, err := c.findJobs(ctx, client.TaskQuery{Everyone: true}, refs)
 	if err != nil {
 		return err
 	}

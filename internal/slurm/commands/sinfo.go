@@ -120,8 +120,9 @@ func (g nodeGroup) names() string {
 	return hostlist.Compress(names)
 }
 
-// usage returns allocated, idle, other and total, as counted by amounts.
-func (g nodeGroup) usage(amounts func(node) (used, total int)) (allocated, idle, other, all int) {
+// usage formats the allocated, idle, other and total amounts of the group's nodes.
+func (g nodeGroup) usage(amounts func(node) (used, total int)) string {
+	var allocated, idle, all int
 	for _, n := range g {
 		used, total := amounts(n)
 		allocated, all = allocated+used, all+total
@@ -129,17 +130,15 @@ func (g nodeGroup) usage(amounts func(node) (used, total int)) (allocated, idle,
 			idle += total - used
 		}
 	}
-	return allocated, idle, all - allocated - idle, all
+	return fmt.Sprintf("%d/%d/%d/%d", allocated, idle, all-allocated-idle, all)
 }
 
 func (g nodeGroup) nodeStates() string {
-	allocated, idle, other, all := g.usage(func(n node) (int, int) { return min(n.usedGPUs()+n.usedCPUs(), 1), 1 })
-	return fmt.Sprintf("%d/%d/%d/%d", allocated, idle, other, all)
+	return g.usage(func(n node) (int, int) { return min(n.usedGPUs()+n.usedCPUs(), 1), 1 })
 }
 
 func (g nodeGroup) cpuStates() string {
-	allocated, idle, other, all := g.usage(func(n node) (int, int) { return n.usedCPUs(), n.totalCPUs() })
-	return fmt.Sprintf("%d/%d/%d/%d", allocated, idle, other, all)
+	return g.usage(func(n node) (int, int) { return n.usedCPUs(), n.totalCPUs() })
 }
 
 // summingLetters are the fields that sum up a group. Nodes share a line if they agree in all other fields.

@@ -17,7 +17,7 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
-// The commands themselves are tested against a server, and beside a real Slurm, by TestSlurm in cmd/gpupool.
+// The commands themselves are tested against a server, and beside a real Slurm, by TestSlurm in test/e2e/slurm.
 
 // translate returns what sbatch makes of options: a summary of the task, or the error.
 func translate(line string) string { return translateAt(apitype.SlurmSite{}, line) }

@@ -68,11 +68,7 @@ func (c *invocation) srunInOtherJob(ctx context.Context, opts job.Options, comma
 	if err != nil {
 		return err
 	}
-	api, err := c.Connect()
-	if err != nil {
-		return err
-	}
-	jobs, err := listJobs(ctx, api, client.TaskQuery{States: []string{activeStates}}, refs)
+	api, jobs, err := c.findJobs(ctx, client.TaskQuery{States: []string{activeStates}}, refs)
 	if err != nil {
 		return err
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/program"
 	"github.com/gpupool/gpupool/internal/slurm/console"
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
@@ -152,7 +153,7 @@ func (c *invocation) setDirectory(s *submission, opts job.Options) (err error) {
 func (s *submission) attachEnvironment(script []byte) error {
 	env := job.ExportedEnvironment(job.OutsideJob(os.Environ()), s.job.Options.Get("export"))
 	s.job.Options = slices.DeleteFunc(s.job.Options, func(o job.Option) bool { return o.Name == "export" }) // It may be too long for one variable.
-	s.job.Exported = slices.DeleteFunc(job.GangVariables(env), func(name string) bool { return job.Getenv(env, name) == "" })
+	s.job.Exported = slices.DeleteFunc(job.GangVariables(env), func(name string) bool { return program.Getenv(env, name) == "" })
 	encoded, err := s.job.Encode(script)
 	if err != nil {
 		return err

@@ -19,10 +19,12 @@ type Console struct {
 	Connect func() (*client.Client, error)
 }
 
+// Errorf prints an error.
 func (c *Console) Errorf(format string, args ...any) {
 	fmt.Fprintf(c.Err, "%s: error: %s\n", c.Name, fmt.Sprintf(format, args...))
 }
 
+// Warnf prints a warning.
 func (c *Console) Warnf(format string, args ...any) {
 	fmt.Fprintf(c.Err, "%s: warning: %s\n", c.Name, fmt.Sprintf(format, args...))
 }
@@ -59,6 +61,7 @@ type exitError struct {
 
 func (e *exitError) Error() string { return e.message }
 
+// ExitWith ends a command with an exit code and no message. It returns nil for 0.
 func ExitWith(code int) error {
 	if code == 0 {
 		return nil

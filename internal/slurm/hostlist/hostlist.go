@@ -66,7 +66,7 @@ func expandRanges(ranges, prefix string) ([]string, bool) {
 	return out, true
 }
 
-// Compress is the inverse of expandHosts. It keeps the order and any repetitions.
+// Compress is the inverse of Expand. It keeps the order and any repetitions.
 func Compress(hosts []string) string {
 	prefixOf := func(host string) string { return strings.TrimRight(host, "0123456789") }
 	numbered := func(host string) bool { return host != prefixOf(host) && len(host)-len(prefixOf(host)) < 10 }

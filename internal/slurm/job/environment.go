@@ -19,8 +19,8 @@ func InsideJob() bool {
 // OutsideJob removes the variables of the surrounding Slurm job, if there is one, from an environment
 // that a new task is to inherit.
 func OutsideJob(env []string) []string {
-	state := Getenv(env, StateVariable)
-	if state == "" && Getenv(env, Variable) == "" {
+	state := program.Getenv(env, StateVariable)
+	if state == "" && program.Getenv(env, Variable) == "" {
 		return env
 	}
 	var outside []string
@@ -46,8 +46,8 @@ func ExportedEnvironment(env []string, export string) []string {
 			all = true
 		case strings.Contains(item, "="):
 			named = append(named, item)
-		case Getenv(env, item) != "":
-			named = append(named, item+"="+Getenv(env, item))
+		case program.Getenv(env, item) != "":
+			named = append(named, item+"="+program.Getenv(env, item))
 		}
 	}
 	if !all {
@@ -93,20 +93,12 @@ func GangVariables(env []string) []string {
 	return names
 }
 
-// Getenv returns the last value of a variable.
-func Getenv(env []string, name string) string {
-	for _, entry := range slices.Backward(env) {
-		if value, ok := strings.CutPrefix(entry, name+"="); ok {
-			return value
-		}
-	}
-	return ""
-}
-
+// HasAnyPrefix reports whether s begins with one of the prefixes.
 func HasAnyPrefix(s string, prefixes ...string) bool {
 	return slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(s, prefix) })
 }
 
+// CurrentUser returns the name of this process's user, or else their UID.
 func CurrentUser() string {
 	if me, err := user.Current(); err == nil {
 		return me.Username

@@ -15,6 +15,7 @@ const noArrayIndex = "4294967294"
 // PatternValues are the replacements of a filename pattern, by letter (sbatch(1), "filename pattern").
 type PatternValues map[byte]string
 
+// NewPatternValues returns the values for a job's batch script. arrayID and arrayIndex are empty outside an array.
 func NewPatternValues(id, arrayID, arrayIndex, name, user, host string) PatternValues {
 	return PatternValues{
 		'j': id, 'J': id, 'A': cmp.Or(arrayID, id), 'a': cmp.Or(arrayIndex, noArrayIndex), 'x': name, 'u': user,
@@ -62,6 +63,7 @@ func (v PatternValues) replace(pattern string) string {
 	}
 }
 
+// DefaultOutput returns the pattern of a batch job's output file, if it has no --output.
 func DefaultOutput(isArray bool) string {
 	if isArray {
 		return "slurm-%A_%a.out"

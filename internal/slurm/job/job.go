@@ -3,8 +3,8 @@
 //
 // A job is the command "gpupool slurm _job ARG...", with a Job and the script in its environment.
 // Queued jobs outlive an upgrade, so the supervisor must understand the jobs of 0.3.0, the first
-// release with Slurm's commands, and of all later ones.
-// Names and encodings never change, and fields may only be added. TestStoredForm pins them.
+// release with Slurm's commands, and of all later ones. Names and encodings never change, and fields
+// may only be added. TestStoredForm pins them.
 package job
 
 import (
@@ -17,6 +17,7 @@ import (
 	"strconv"
 )
 
+// ClusterName is the name of the only cluster.
 const ClusterName = "gpupool"
 
 // Commands that gpupool itself runs inside a job. Queued jobs store the first two, so those must keep their names.
@@ -38,14 +39,14 @@ const (
 	NodesVariable   = privatePrefix + "NODES"   // the names of the job's nodes, as a host list
 )
 
-// Job is what a submission tells its supervisor. Queued jobs outlive upgrades, so fields may only be added.
+// Job is what a submission tells its supervisor.
 type Job struct {
 	Options    Options   `json:"options"`
 	Request    Resources `json:"request"`
 	Layout     Layout    `json:"layout"`
 	SubmitDir  string    `json:"submit_dir"`
 	SubmitHost string    `json:"submit_host"`
-	Exported   []string  `json:"exported,omitempty"` // the gangVariables that the user set
+	Exported   []string  `json:"exported,omitempty"` // the GangVariables that the user set
 	Allocation bool      `json:"salloc,omitempty"`
 	StepGPUs   int       `json:"step_gpus,omitempty"` // per node, as requested before --exclusive added the rest
 }
@@ -60,7 +61,7 @@ func (j Job) Encode(script []byte) ([]string, error) {
 	return env, err
 }
 
-// FromEnvironment returns the job that encode put into the environment.
+// FromEnvironment returns the job that Encode put into the environment.
 func FromEnvironment() (j Job, err error) {
 	if json.Unmarshal([]byte(os.Getenv(Variable)), &j) != nil || j.Layout.Nodes < 1 {
 		err = ErrMissing
@@ -68,9 +69,10 @@ func FromEnvironment() (j Job, err error) {
 	return j, err
 }
 
+// ErrMissing means that a process does not run inside a job.
 var ErrMissing = errors.New("the job's description is not in its environment: submit it again with sbatch or srun")
 
-// Script returns the script that encode put into the environment. A job of srun has none.
+// Script returns the script that Encode put into the environment. A job of srun has none.
 func Script() ([]byte, error) {
 	var script []byte
 	for i := 1; ; i++ {

@@ -9,10 +9,11 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/console"
 )
 
-const (
-	Day        = 24 * time.Hour
-	TimeLayout = "2006-01-02T15:04:05"
-)
+// Day is the largest unit of a time limit.
+const Day = 24 * time.Hour
+
+// TimeLayout is how Slurm prints a point in time.
+const TimeLayout = "2006-01-02T15:04:05"
 
 // ParseTimeLimit reads M, M:S, H:M:S, D-H, D-H:M or D-H:M:S and rounds up to minutes. Zero means no limit.
 func ParseTimeLimit(text string) (time.Duration, bool) {
@@ -49,6 +50,7 @@ func ParseCount(count string, unit time.Duration) (time.Duration, bool) {
 	return time.Duration(n * uint64(unit)), err == nil && n <= uint64(50*365*Day/unit)
 }
 
+// TimeLimit returns the value of --time, or zero for no limit.
 func TimeLimit(opts Options) (time.Duration, error) {
 	limit, ok := ParseTimeLimit(opts.Get("time"))
 	if opts.Has("time") && !ok {

@@ -11,10 +11,10 @@ type Option struct {
 	Value string `json:"value,omitempty"`
 }
 
-// Options are settings in ascending order of precedence.
+// Options are in ascending order of precedence.
 type Options []Option
 
-// Last returns the setting that wins among options that override each other, or the zero setting.
+// Last returns the one that wins among options that override each other, or the zero Option.
 func (o Options) Last(names ...string) Option {
 	for _, s := range slices.Backward(o) {
 		if slices.Contains(names, s.Name) {
@@ -24,8 +24,10 @@ func (o Options) Last(names ...string) Option {
 	return Option{}
 }
 
+// Has reports whether an option was given.
 func (o Options) Has(name string) bool { return o.Last(name).Name != "" }
 
+// Get returns the last value of an option, or "".
 func (o Options) Get(name string) string { return o.Last(name).Value }
 
 // List returns the comma-separated values of all occurrences of an option.
@@ -39,9 +41,6 @@ func (o Options) List(name string) []string {
 	return values
 }
 
-// The supervisor mails the start of a job. Its end is mailed by another task, because a job may end
-// without a supervisor: killed, lost in a reboot, or cancelled in the queue.
-
 // MailTypes returns the events of all --mail-type options.
 func MailTypes(opts Options) []string {
 	if strings.EqualFold(opts.Get("mail-type"), "none") {
@@ -54,6 +53,7 @@ func MailTypes(opts Options) []string {
 	return types
 }
 
+// WantsMail reports whether --mail-type names one of the events.
 func WantsMail(opts Options, events ...string) bool {
 	return slices.ContainsFunc(MailTypes(opts), func(t string) bool { return slices.Contains(events, t) })
 }

@@ -27,6 +27,7 @@ type Resources struct {
 // MaxCount bounds every count, so that their products do not overflow.
 const MaxCount = 1 << 16
 
+// ParseResources reads the options that count nodes, tasks, CPUs and GPUs.
 func ParseResources(opts Options) (Resources, error) {
 	var r Resources
 	for _, count := range []struct {
@@ -104,6 +105,7 @@ type Layout struct {
 	CPUs  int `json:"cpus"` // per node
 }
 
+// Layout returns the layout on the fewest nodes that the request allows.
 func (r Resources) Layout() Layout {
 	l := Layout{Nodes: r.Nodes, Tasks: r.Tasks}
 	if l.Nodes == 0 {
@@ -149,6 +151,7 @@ func (l Layout) TasksPerNode() string {
 	return Repeated(l.TasksOn(0), larger) + "," + rest
 }
 
+// Repeated formats a value for several nodes as Slurm does, such as "2(x4)".
 func Repeated(value, times int) string {
 	if times == 1 {
 		return strconv.Itoa(value)
@@ -156,6 +159,7 @@ func Repeated(value, times int) string {
 	return fmt.Sprintf("%d(x%d)", value, times)
 }
 
+// CeilDiv divides, and rounds up.
 func CeilDiv(a, b int) int { return (a + b - 1) / b }
 
 // ParseMemory reads a size whose default unit is MiB, and returns MiB.

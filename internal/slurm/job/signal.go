@@ -14,6 +14,7 @@ import (
 // Audience selects processes of a job.
 type Audience string
 
+// The audiences of scancel and of --signal.
 const (
 	ToSteps Audience = "steps" // what srun started
 	ToShell Audience = "shell" // only the batch shell
@@ -36,6 +37,7 @@ type TimeSignal struct {
 	Lead   time.Duration
 }
 
+// ParseTimeSignal reads [B:]SIGNAL[@SECONDS].
 func ParseTimeSignal(text string) (TimeSignal, error) {
 	s := TimeSignal{To: ToSteps, Lead: time.Minute}
 	flags, rest, flagged := strings.Cut(strings.ToUpper(text), ":")

@@ -25,8 +25,8 @@ type allocation struct {
 	job.Job
 	id    uint64
 	node  int      // the gang member that this process runs in
-	hosts []string // by node; see distinctNames
-	state string   // see stateVariable
+	hosts []string // by node; see hostlist.DistinctNames
+	state string   // see job.StateVariable
 }
 
 func currentAllocation() (*allocation, error) {
@@ -175,7 +175,7 @@ func (c *Program) withCommandsOnPath(env []string, dir string) []string {
 	for _, name := range c.Commands {
 		_ = os.Symlink(self, filepath.Join(dir, name)) // On failure, the script reports the missing command.
 	}
-	if path := job.Getenv(env, "PATH"); path != "" {
+	if path := program.Getenv(env, "PATH"); path != "" {
 		dir += ":" + path
 	}
 	return append(env, "PATH="+dir)

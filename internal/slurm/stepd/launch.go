@@ -11,7 +11,6 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -143,7 +142,7 @@ func (c *Program) execNodeStep(ctx context.Context, id uint64, node int, step no
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 		defer cancel()
 		_ = SignalNode(ctx, api, id, node, toStep(step.Number), syscall.SIGKILL) // The job may be ending too.
-		return status{128 + int(syscall.SIGKILL), syscall.SIGKILL}, nil
+		return killedBy(syscall.SIGKILL), nil
 	case err != nil:
 		return status{}, fmt.Errorf("tasks on %s: %w", step.Host, err)
 	}
@@ -199,7 +198,7 @@ func (c *Program) runNodeStep(ctx context.Context, step nodeStep, in io.Reader) 
 func (c *Program) runTask(ctx context.Context, step nodeStep, task stepTask, in io.Reader) (status, error) {
 	env := step.taskEnvironment(task)
 	// Slurm looks in the working directory after PATH, and exits with execve's errno.
-	path, code, err := program.Find(step.Command[0], step.Dir, []string{"PATH=" + job.Getenv(env, "PATH") + ":" + step.Dir})
+	path, code, err := program.Find(step.Command[0], step.Dir, []string{"PATH=" + program.Getenv(env, "PATH") + ":" + step.Dir})
 	if err != nil {
 		c.Errorf("execve(): %s", err)
 		return status{code: map[int]int{program.NotFound: int(syscall.ENOENT), program.NotExecutable: int(syscall.EACCES)}[code]}, nil
@@ -207,7 +206,7 @@ func (c *Program) runTask(ctx context.Context, step nodeStep, task stepTask, in 
 	cmd := exec.CommandContext(ctx, path, step.Command[1:]...)
 	cmd.Args[0], cmd.Dir, cmd.Env, cmd.Stdin, cmd.WaitDelay = step.Command[0], step.Dir, env, in, time.Second
 	cmd.Cancel = func() error {
-		kill(append(proc.Below(cmd.Process.Pid), cmd.Process.Pid), syscall.SIGKILL)
+		proc.Signal(syscall.SIGKILL, append(proc.Below(cmd.Process.Pid), cmd.Process.Pid)...)
 		return nil
 	}
 	finish, err := c.connectStreams(cmd, task, step.Label)
@@ -220,7 +219,7 @@ func (c *Program) runTask(ctx context.Context, step nodeStep, task stepTask, in 
 		_ = own.Close() // Otherwise a task that has ended would block the input of the others.
 	}
 	if err != nil && ctx.Err() != nil {
-		return status{128 + int(syscall.SIGKILL), syscall.SIGKILL}, nil
+		return killedBy(syscall.SIGKILL), nil
 	}
 	if err != nil {
 		return status{}, err
@@ -238,7 +237,7 @@ func (s nodeStep) taskEnvironment(task stepTask) []string {
 		"SLURM_PROCID=" + strconv.Itoa(task.Rank), "SLURM_LOCALID=" + strconv.Itoa(task.Local), "SLURM_NODEID=" + strconv.Itoa(task.Node),
 		"SLURM_GTIDS=" + strings.Join(ranks, ","), "SLURMD_NODENAME=" + s.Host, "PWD=" + s.Dir,
 	})
-	devices := cmp.Or(job.Getenv(s.Env, job.DevicesVariable), job.Getenv(s.Env, "CUDA_VISIBLE_DEVICES"))
+	devices := cmp.Or(program.Getenv(s.Env, job.DevicesVariable), program.Getenv(s.Env, "CUDA_VISIBLE_DEVICES"))
 	if task.OwnGPUs {
 		all := strings.Split(devices, ",")
 		var own []string
@@ -277,7 +276,7 @@ func (c *Program) connectStreams(cmd *exec.Cmd, task stepTask, label bool) (fini
 	cmd.Stdout, cmd.Stderr = c.Out, c.Err
 	for stream, path := range map[*io.Writer]string{&cmd.Stdout: task.Stdout, &cmd.Stderr: task.Stderr} {
 		if path != "" {
-			f, err := openOutput(path, false)
+			f, err := program.OpenOutput(path, 0)
 			if err != nil {
 				return finish, err
 			}
@@ -347,17 +346,4 @@ func (w *labelWriter) flush() {
 		fmt.Fprintf(w.to, "%s%s\n", w.label, bytes.TrimSuffix(w.partial, []byte("\n")))
 		w.partial = w.partial[:0]
 	}
-}
-
-// openOutput opens an output file, and creates its directory as Slurm does since 23.02. Every write
-// appends, because the script and its steps may share the file.
-func openOutput(path string, truncate bool) (*os.File, error) {
-	if err := os.MkdirAll(filepath.Dir(path), 0o777); err != nil { //nolint:gosec // the user's umask applies
-		return nil, err
-	}
-	flags := os.O_WRONLY | os.O_CREATE | os.O_APPEND
-	if truncate {
-		flags |= os.O_TRUNC
-	}
-	return os.OpenFile(path, flags, 0o666) //nolint:gosec // the user's umask applies
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
+// FindSendmail returns the path of this host's sendmail.
 func FindSendmail() (string, error) {
 	path, _, err := program.Find("sendmail", "", []string{"PATH=" + os.Getenv("PATH") + ":/usr/sbin:/usr/lib"})
 	if err != nil {
@@ -24,7 +25,8 @@ func FindSendmail() (string, error) {
 	return path, nil
 }
 
-// mailStart reports the start of an attempt. A failure does not stop the job.
+// mailStart reports the start of an attempt. A failure does not stop the job. The end is mailed by another
+// task, because a job may end without a supervisor: killed, lost in a reboot, or cancelled in the queue.
 func (s *supervisor) mailStart(ctx context.Context, restarts int) {
 	id := os.Getenv("GPUPOOL_TASK")
 	if job.MailsWholeArray(s.Options) && id != os.Getenv("GPUPOOL_ARRAY_ID") || !job.WantsMail(s.Options, "BEGIN") && (restarts == 0 || !job.WantsMail(s.Options, "REQUEUE")) {
@@ -39,6 +41,7 @@ func (s *supervisor) mailStart(ctx context.Context, restarts int) {
 	}
 }
 
+// SendMail sends a mail to the job's --mail-user, or else to this process's user.
 func SendMail(ctx context.Context, opts job.Options, subject string, lines ...string) error {
 	sendmail, err := FindSendmail()
 	if err != nil {

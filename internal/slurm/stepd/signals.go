@@ -15,6 +15,7 @@ import (
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/site/proc"
+	"github.com/gpupool/gpupool/internal/site/program"
 	"github.com/gpupool/gpupool/internal/slurm/job"
 )
 
@@ -37,15 +38,15 @@ func toStep(number int) job.Audience {
 // inThisMember reports whether a process belongs to the same member of the same task as this one.
 // Pods have no GPUPOOL_DIR, which tells apart the tasks of two servers on one machine.
 func inThisMember(pid int) bool {
-	env := strings.Split(readProc(pid, "environ"), "\x00")
-	return !slices.ContainsFunc([]string{"GPUPOOL_DIR", "GPUPOOL_TASK", "GPUPOOL_EPOCH", "GPUPOOL_MEMBER"}, func(name string) bool { return job.Getenv(env, name) != os.Getenv(name) })
+	env := proc.Environ(pid)
+	return !slices.ContainsFunc([]string{"GPUPOOL_DIR", "GPUPOOL_TASK", "GPUPOOL_EPOCH", "GPUPOOL_MEMBER"}, func(name string) bool { return program.Getenv(env, name) != os.Getenv(name) })
 }
 
 // processes lists the audience's processes on the node that this process belongs to.
 func processes(to job.Audience) []int {
 	var pids, own []int
 	for _, pid := range proc.All() {
-		name := strings.TrimSpace(readProc(pid, "comm"))
+		name := strings.TrimSpace(proc.Read(pid, "comm"))
 		if name != supervisorName && name != launcherName || !inThisMember(pid) {
 			continue
 		}
@@ -64,19 +65,8 @@ func processes(to job.Audience) []int {
 }
 
 func isRemoteStep(pid int, step job.Audience) bool {
-	_, args, _ := strings.Cut(readProc(pid, "cmdline"), "\x00slurm\x00")
+	_, args, _ := strings.Cut(proc.Read(pid, "cmdline"), "\x00slurm\x00")
 	return strings.ReplaceAll(args, "\x00", " ") == string(step)+" "
-}
-
-func readProc(pid int, file string) string {
-	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/%s", pid, file))
-	return string(b)
-}
-
-func kill(pids []int, sig syscall.Signal) {
-	for _, pid := range pids {
-		_ = syscall.Kill(pid, sig) // It may have ended.
-	}
 }
 
 // catchSignals delivers the signals that are meant for a job's programs.
@@ -87,7 +77,7 @@ func catchSignals() chan os.Signal {
 }
 
 // SignalNode signals processes on a node of a job. The API's own signal call cannot select an audience,
-// so this runs signalCommand there.
+// so this runs job.SignalCommand there.
 func SignalNode(ctx context.Context, api *client.Client, id uint64, node int, to job.Audience, sig syscall.Signal) error {
 	self, err := os.Executable()
 	if err != nil {
@@ -102,6 +92,7 @@ func SignalNode(ctx context.Context, api *client.Client, id uint64, node int, to
 	return err
 }
 
+// SignalLocal is the other end of SignalNode.
 func SignalLocal(args []string) error {
 	if len(args) != 2 {
 		return errors.New("expected an audience and a signal")
@@ -110,6 +101,6 @@ func SignalLocal(args []string) error {
 	if !ok {
 		return fmt.Errorf("unknown signal %q", args[1])
 	}
-	kill(processes(job.Audience(args[0])), sig)
+	proc.Signal(sig, processes(job.Audience(args[0]))...)
 	return nil
 }

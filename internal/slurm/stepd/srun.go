@@ -48,7 +48,7 @@ func (c *Program) forwardSignals(ctx context.Context, s *step, signals <-chan os
 		if s.opts.Has("pty") && (sig == syscall.SIGINT || sig == syscall.SIGQUIT) {
 			continue // The terminal has sent it to the program as well.
 		}
-		kill(proc.Below(os.Getpid()), sig)
+		proc.Signal(sig, proc.Below(os.Getpid())...)
 		for _, place := range s.places {
 			if place.node == s.node {
 				continue
@@ -72,7 +72,7 @@ func JoinArguments(opts job.Options, command []string) ([]string, error) {
 	return append([]string{self, "slurm", job.JoinCommand, string(encoded)}, command...), cmp.Or(err1, err2, err3)
 }
 
-// Join is the other end of joinArguments. It starts with the task's environment, not with the job's.
+// Join is the other end of JoinArguments. It starts with the task's environment, not with the job's.
 func (c *Program) Join(ctx context.Context, args []string) error {
 	var opts job.Options
 	if len(args) < 2 || json.Unmarshal([]byte(args[0]), &opts) != nil {

@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/site/program"
 	"github.com/gpupool/gpupool/internal/slurm/console"
 	"github.com/gpupool/gpupool/internal/slurm/hostlist"
 	"github.com/gpupool/gpupool/internal/slurm/job"
@@ -190,7 +191,7 @@ func (s *step) idleFirst() []int {
 // lockSlots takes count of a node's total CPUs or GPUs, and returns their positions.
 func (s *step) lockSlots(p *place, kind string, count, total int) (slots []int, ok bool, err error) {
 	// A step inside a step would otherwise wait for its own parent.
-	overlap := s.opts.Has("overlap") || job.Getenv(s.env, "SLURM_STEP_ID") != "" && job.InsideJob()
+	overlap := s.opts.Has("overlap") || program.Getenv(s.env, "SLURM_STEP_ID") != "" && job.InsideJob()
 	for slot := 0; slot < total && len(slots) < count; slot++ {
 		if !overlap {
 			lock, err := lockFile(filepath.Join(s.state, fmt.Sprintf("%s.%d.%d", kind, p.node, slot)), syscall.LOCK_EX|syscall.LOCK_NB)

@@ -50,13 +50,15 @@ type status struct {
 	signal syscall.Signal
 }
 
+func killedBy(sig syscall.Signal) status { return status{128 + int(sig), sig} }
 func statusOf(state *os.ProcessState) status {
 	if wait, ok := state.Sys().(syscall.WaitStatus); ok && wait.Signaled() {
-		return status{128 + int(wait.Signal()), wait.Signal()}
+		return killedBy(wait.Signal())
 	}
 	return status{code: state.ExitCode()}
 }
 
+// Supervise is the program of a job's task. args are those after job.SupervisorCommand.
 func (c *Program) Supervise(ctx context.Context, args []string) error {
 	signals := catchSignals()
 	a, err := currentAllocation()
@@ -161,16 +163,19 @@ func (s *supervisor) redirect() error {
 	if err != nil {
 		return err
 	}
-	values, truncate := s.patternValues(0), s.Options.Get("open-mode") != "append"
+	values, flags := s.patternValues(0), os.O_TRUNC
+	if s.Options.Get("open-mode") == "append" {
+		flags = 0
+	}
 	output := cmp.Or(s.Options.Get("output"), job.DefaultOutput(s.Options.Has("array")))
-	stdout, err := openOutput(values.Expand(output, dir), truncate)
+	stdout, err := program.OpenOutput(values.Expand(output, dir), flags)
 	if err != nil {
 		return err
 	}
 	fmt.Fprintf(s.Out, "the job's output is in %s\n", stdout.Name()) // for gpupool logs
 	s.Out, s.Err = stdout, stdout
 	if pattern := s.Options.Get("error"); pattern != "" {
-		stderr, err := openOutput(values.Expand(pattern, dir), truncate)
+		stderr, err := program.OpenOutput(values.Expand(pattern, dir), flags)
 		if err != nil {
 			return err
 		}
@@ -199,7 +204,7 @@ func (s *supervisor) watch(ctx context.Context, run func(context.Context) (statu
 		select {
 		case err := <-done:
 			// The shell dies of SIGTERM at once, while its programs may need the grace period to checkpoint.
-			for slices.ContainsFunc(stopping, isAlive) {
+			for slices.ContainsFunc(stopping, proc.Alive) {
 				time.Sleep(20 * time.Millisecond)
 			}
 			return ended, err
@@ -213,17 +218,12 @@ func (s *supervisor) watch(ctx context.Context, run func(context.Context) (statu
 			case s.Options.Has("pty") && (sig == syscall.SIGINT || sig == syscall.SIGQUIT):
 				// The terminal has sent it to the program as well.
 			case s.batch || s.Allocation:
-				kill(processes(job.ToShell), sig)
+				proc.Signal(sig, processes(job.ToShell)...)
 			default:
-				kill(processes(job.ToSteps), sig)
+				proc.Signal(sig, processes(job.ToSteps)...)
 			}
 		}
 	}
-}
-
-func isAlive(pid int) bool {
-	stat := proc.Stat(pid)
-	return len(stat) > 0 && stat[0] != "Z"
 }
 
 // terminate notes in the job's output why it is stopped, and returns the processes that it sent SIGTERM.
@@ -247,9 +247,9 @@ func (s *supervisor) terminate(ctx context.Context) []int {
 		s.Errorf("*** JOB %d ON %s CANCELLED AT %s%s ***", s.id, s.hosts[0], now.Format(job.TimeLayout), cause)
 	}
 	pids := processes(job.ToAll)
-	kill(pids, syscall.SIGTERM)
+	proc.Signal(syscall.SIGTERM, pids...)
 	if s.Allocation {
-		kill(processes(job.ToShell), syscall.SIGHUP) // An interactive shell ignores SIGTERM.
+		proc.Signal(syscall.SIGHUP, processes(job.ToShell)...) // An interactive shell ignores SIGTERM.
 	}
 	return pids
 }
@@ -276,7 +276,7 @@ func (s *supervisor) warnBeforeLimit(ctx context.Context, warning job.TimeSignal
 			continue
 		}
 		if time.Until(due) <= 0 {
-			kill(processes(warning.To), warning.Signal)
+			proc.Signal(warning.Signal, processes(warning.To)...)
 			return
 		}
 		pause = min(pause, time.Until(due))
