@@ -11,6 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/hub"
+	"github.com/gpupool/gpupool/internal/server/loop"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -35,32 +36,24 @@ func newPool(o Options) *pool { return &pool{o: o, changed: make(chan struct{})}
 
 // follow keeps up with the facts until ctx ends, and calls models when they or the kinds of GPUs may have changed.
 func (p *pool) follow(ctx context.Context, models func()) {
-	for ctx.Err() == nil {
-		_, next, stop := p.o.Host.Subscribe(p.o.Host.LastEvent())
-		p.find()
-		models()
-		for open := true; open; {
-			select {
-			case <-ctx.Done():
-				open = false
-			case ev, more := <-next:
-				open = more
-				switch f := ev.Fact.(type) {
-				case engine.ServedSet, engine.HostJoined, engine.HostSet, engine.HostMoved, engine.HostChanged:
-					models()
-				case engine.Submitted:
-					if isWorker(f.Spec) {
-						p.add(f.Task)
-					}
-				default:
-					if ev.Tenant == Tenant {
-						p.note(func() {})
-					}
-				}
+	_ = p.o.Host.Await(ctx, func(ev loop.Event) (bool, error) { // It fails only when ctx or the host ends.
+		switch f := ev.Fact.(type) {
+		case nil:
+			p.find()
+			models()
+		case engine.ServedSet, engine.HostJoined, engine.HostSet, engine.HostMoved, engine.HostChanged:
+			models()
+		case engine.Submitted:
+			if isWorker(f.Spec) {
+				p.add(f.Task)
+			}
+		default:
+			if ev.Tenant == Tenant {
+				p.note(func() {})
 			}
 		}
-		stop()
-	}
+		return false, nil
+	})
 }
 
 // find looks for workers among all tasks.
