@@ -5,6 +5,7 @@ import (
 	"os"
 	"path"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -67,5 +68,29 @@ func TestLinks(t *testing.T) {
 	})
 	if err != nil || pages < 10 {
 		t.Errorf("%d pages were read: %v", pages, err)
+	}
+}
+
+// TestMapNamesRealPaths requires that each file or package that ARCHITECTURE.md names is the end of a path that exists.
+func TestMapNamesRealPaths(t *testing.T) {
+	root := os.DirFS("../..")
+	var paths []string
+	for _, top := range []string{"client", "cmd", "internal", "test", "testdata"} {
+		err := fs.WalkDir(root, top, func(name string, _ fs.DirEntry, err error) error {
+			paths = append(paths, "/"+name)
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	text, err := fs.ReadFile(root, "ARCHITECTURE.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range regexp.MustCompile("`([a-z][a-z_/]*(?:\\.go)?)`").FindAllStringSubmatch(string(text), -1) {
+		if !slices.ContainsFunc(paths, func(p string) bool { return strings.HasSuffix(p, "/"+m[1]) }) {
+			t.Errorf("ARCHITECTURE.md names %s, which does not exist", m[1])
+		}
 	}
 }
