@@ -36,7 +36,7 @@ var table = []row{
 
 	{"journal", "journal", "stores bytes in order; what they mean is the server's business"},
 	{"site", "site core/gpu core/work", "applies the desired state; the engine decides it"},
-	{"site/driver", "site/driver core/gpu core/work", "a driver knows its interface, not how programs run"},
+	{"site/driver", "site/driver site/proc core/gpu core/work", "a driver knows its interface, not how programs run"},
 
 	{"models", "models site core/gpu core/work client/apitype", "a client of the pool; what it needs of the server comes by an interface"},
 	{"models/cost", "", "figures and arithmetic only"},
