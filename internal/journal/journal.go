@@ -51,8 +51,8 @@ type Whole interface {
 
 // Shared is what a Journal has too when several servers have it open at once. One
 // of them leads, and it alone writes: an Append or a Snapshot of another is refused with
-// ErrDeposed by the store itself, however late it comes. Every implementation passes
-// journaltest.RunShared.
+// ErrDeposed by the store itself, however late it comes. The tests of this contract are with its
+// one implementation, in redis/shared_test.go.
 type Shared interface {
 	// Lead waits until this server leads and may write; the others are told url. Lost is
 	// closed as soon as it leads no more, or cannot be sure to. A lead that was lost can

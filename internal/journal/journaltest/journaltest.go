@@ -45,27 +45,27 @@ func RunRestore(t *testing.T, place func(t *testing.T) (open func() journal.Jour
 		open := place(t)
 		j := open()
 		must(t, restore(j, 41, "state"))
-		want := content{hasSnapshot: true, snapSeq: 41, snapshot: "state"}
-		expect(t, j, want)
-		if got := appendAll(t, j, "next"); got != 42 {
+		want := Content{HasSnapshot: true, SnapSeq: 41, Snapshot: "state"}
+		Expect(t, j, want)
+		if got := AppendAll(t, j, "next"); got != 42 {
 			t.Fatalf("the next record is number %d, want 42", got)
 		}
 		must(t, j.Close())
 		j = open()
-		want.seqs, want.records = []uint64{42}, []string{"next"}
-		expect(t, j, want)
+		want.Seqs, want.Records = []uint64{42}, []string{"next"}
+		Expect(t, j, want)
 		must(t, j.Snapshot(ctx, 42, []byte("later")))
-		expect(t, j, content{hasSnapshot: true, snapSeq: 42, snapshot: "later"})
+		Expect(t, j, Content{HasSnapshot: true, SnapSeq: 42, Snapshot: "later"})
 		must(t, j.Close())
 	})
 	t.Run("refuses where something is", func(t *testing.T) {
 		open := place(t)
 		j := open()
-		appendAll(t, j, "a")
+		AppendAll(t, j, "a")
 		if err := restore(j, 9, "state"); code(err) != journal.ErrSequence {
 			t.Fatalf("got %v, want %s", err, journal.ErrSequence)
 		}
-		expect(t, j, content{seqs: []uint64{1}, records: []string{"a"}})
+		Expect(t, j, Content{Seqs: []uint64{1}, Records: []string{"a"}})
 		must(t, j.Close())
 		open = place(t)
 		j = open()
@@ -86,7 +86,8 @@ func must(t rapid.TB, err error) {
 	}
 }
 
-func appendAll(t rapid.TB, j journal.Journal, records ...string) uint64 {
+// AppendAll appends records as one group, and returns the number of the last.
+func AppendAll(t rapid.TB, j journal.Journal, records ...string) uint64 {
 	t.Helper()
 	var group [][]byte
 	for _, r := range records {
@@ -97,31 +98,32 @@ func appendAll(t rapid.TB, j journal.Journal, records ...string) uint64 {
 	return last
 }
 
-// content is what a journal holds.
-type content struct {
-	hasSnapshot bool
-	snapSeq     uint64
-	snapshot    string
-	seqs        []uint64
-	records     []string
+// Content is what a journal holds.
+type Content struct {
+	HasSnapshot bool
+	SnapSeq     uint64
+	Snapshot    string
+	Seqs        []uint64
+	Records     []string
 }
 
-func load(j journal.Journal) (c content, err error) {
+func load(j journal.Journal) (c Content, err error) {
 	err = j.Load(ctx, func(seq uint64, b []byte) error {
-		c.hasSnapshot, c.snapSeq, c.snapshot = true, seq, string(b)
+		c.HasSnapshot, c.SnapSeq, c.Snapshot = true, seq, string(b)
 		return nil
 	}, func(seq uint64, b []byte) error {
-		c.seqs, c.records = append(c.seqs, seq), append(c.records, string(b))
+		c.Seqs, c.Records = append(c.Seqs, seq), append(c.Records, string(b))
 		return nil
 	})
 	return c, err
 }
 
-func expect(t rapid.TB, j journal.Journal, want content) {
+// Expect fails the test unless the journal holds exactly this.
+func Expect(t rapid.TB, j journal.Journal, want Content) {
 	t.Helper()
 	got, err := load(j)
 	must(t, err)
-	if got.hasSnapshot != want.hasSnapshot || got.snapSeq != want.snapSeq || got.snapshot != want.snapshot || !slices.Equal(got.seqs, want.seqs) || !slices.Equal(got.records, want.records) {
+	if got.HasSnapshot != want.HasSnapshot || got.SnapSeq != want.SnapSeq || got.Snapshot != want.Snapshot || !slices.Equal(got.Seqs, want.Seqs) || !slices.Equal(got.Records, want.Records) {
 		t.Fatalf("got %+v, want %+v", got, want)
 	}
 }
@@ -135,10 +137,10 @@ func code(err error) journal.Code {
 
 func numbers(t *testing.T, open func() journal.Journal) {
 	j := open()
-	if got := appendAll(t, j, "a"); got != 1 {
+	if got := AppendAll(t, j, "a"); got != 1 {
 		t.Fatalf("the first record is number %d, want 1", got)
 	}
-	if got := appendAll(t, j, "b", "c"); got != 3 {
+	if got := AppendAll(t, j, "b", "c"); got != 3 {
 		t.Fatalf("the third record is number %d, want 3", got)
 	}
 	must(t, j.Close())
@@ -146,15 +148,15 @@ func numbers(t *testing.T, open func() journal.Journal) {
 
 func order(t *testing.T, open func() journal.Journal) {
 	j := open()
-	expect(t, j, content{})
-	appendAll(t, j, "a", "b")
-	appendAll(t, j, "c")
-	want := content{seqs: []uint64{1, 2, 3}, records: []string{"a", "b", "c"}}
-	expect(t, j, want)
+	Expect(t, j, Content{})
+	AppendAll(t, j, "a", "b")
+	AppendAll(t, j, "c")
+	want := Content{Seqs: []uint64{1, 2, 3}, Records: []string{"a", "b", "c"}}
+	Expect(t, j, want)
 	must(t, j.Close())
 	j = open()
-	expect(t, j, want)
-	if got := appendAll(t, j, "d"); got != 4 {
+	Expect(t, j, want)
+	if got := AppendAll(t, j, "d"); got != 4 {
 		t.Fatalf("after opening again the next record is number %d, want 4", got)
 	}
 	must(t, j.Close())
@@ -162,50 +164,50 @@ func order(t *testing.T, open func() journal.Journal) {
 
 func emptyGroup(t *testing.T, open func() journal.Journal) {
 	j := open()
-	appendAll(t, j, "a")
-	if got := appendAll(t, j); got != 1 {
+	AppendAll(t, j, "a")
+	if got := AppendAll(t, j); got != 1 {
 		t.Fatalf("an empty group returned %d, want 1", got)
 	}
-	appendAll(t, j, "")
-	expect(t, j, content{seqs: []uint64{1, 2}, records: []string{"a", ""}})
+	AppendAll(t, j, "")
+	Expect(t, j, Content{Seqs: []uint64{1, 2}, Records: []string{"a", ""}})
 	must(t, j.Close())
 }
 
 func snapshot(t *testing.T, open func() journal.Journal) {
 	j := open()
-	appendAll(t, j, "a", "b", "c")
+	AppendAll(t, j, "a", "b", "c")
 	must(t, j.Snapshot(ctx, 2, []byte("ab")))
-	want := content{hasSnapshot: true, snapSeq: 2, snapshot: "ab", seqs: []uint64{3}, records: []string{"c"}}
-	expect(t, j, want)
+	want := Content{HasSnapshot: true, SnapSeq: 2, Snapshot: "ab", Seqs: []uint64{3}, Records: []string{"c"}}
+	Expect(t, j, want)
 	must(t, j.Close())
 	j = open()
-	expect(t, j, want)
+	Expect(t, j, want)
 	must(t, j.Snapshot(ctx, 3, []byte("abc")))
-	expect(t, j, content{hasSnapshot: true, snapSeq: 3, snapshot: "abc"})
+	Expect(t, j, Content{HasSnapshot: true, SnapSeq: 3, Snapshot: "abc"})
 	must(t, j.Snapshot(ctx, 3, []byte("again")))
-	if got := appendAll(t, j, "d"); got != 4 {
+	if got := AppendAll(t, j, "d"); got != 4 {
 		t.Fatalf("after a snapshot of everything the next record is number %d, want 4", got)
 	}
-	expect(t, j, content{hasSnapshot: true, snapSeq: 3, snapshot: "again", seqs: []uint64{4}, records: []string{"d"}})
+	Expect(t, j, Content{HasSnapshot: true, SnapSeq: 3, Snapshot: "again", Seqs: []uint64{4}, Records: []string{"d"}})
 	must(t, j.Close())
 }
 
 func badSnapshot(t *testing.T, open func() journal.Journal) {
 	j := open()
-	appendAll(t, j, "a", "b")
+	AppendAll(t, j, "a", "b")
 	must(t, j.Snapshot(ctx, 2, []byte("ab")))
 	for _, seq := range []uint64{1, 3} {
 		if err := j.Snapshot(ctx, seq, []byte("x")); code(err) != journal.ErrSequence {
 			t.Fatalf("a snapshot at %d: got %v, want %s", seq, err, journal.ErrSequence)
 		}
 	}
-	expect(t, j, content{hasSnapshot: true, snapSeq: 2, snapshot: "ab"})
+	Expect(t, j, Content{HasSnapshot: true, SnapSeq: 2, Snapshot: "ab"})
 	must(t, j.Close())
 }
 
 func callbackError(t *testing.T, open func() journal.Journal) {
 	j := open()
-	appendAll(t, j, "a", "b", "c")
+	AppendAll(t, j, "a", "b", "c")
 	stop := errors.New("stop")
 	seen := 0
 	err := j.Load(ctx, nil, func(seq uint64, _ []byte) error {
@@ -240,7 +242,7 @@ func afterClose(t *testing.T, open func() journal.Journal) {
 
 func cancelled(t *testing.T, open func() journal.Journal) {
 	j := open()
-	appendAll(t, j, "a")
+	AppendAll(t, j, "a")
 	dead, cancel := context.WithCancel(ctx)
 	cancel()
 	_, err := j.Append(dead, [][]byte{[]byte("b")})
@@ -250,11 +252,11 @@ func cancelled(t *testing.T, open func() journal.Journal) {
 			t.Fatalf("got %v, want it cancelled", err)
 		}
 	}
-	want := content{seqs: []uint64{1}, records: []string{"a"}}
-	expect(t, j, want)
+	want := Content{Seqs: []uint64{1}, Records: []string{"a"}}
+	Expect(t, j, want)
 	must(t, j.Close())
 	j = open()
-	expect(t, j, want)
+	Expect(t, j, want)
 	must(t, j.Close())
 }
 
@@ -264,10 +266,10 @@ func copies(t *testing.T, open func() journal.Journal) {
 	_, err := j.Append(ctx, [][]byte{rec})
 	must(t, err)
 	rec[0] = 'x'
-	expect(t, j, content{seqs: []uint64{1}, records: []string{"a"}})
+	Expect(t, j, Content{Seqs: []uint64{1}, Records: []string{"a"}})
 	must(t, j.Snapshot(ctx, 1, state))
 	state[0] = 'x'
-	expect(t, j, content{hasSnapshot: true, snapSeq: 1, snapshot: "s"})
+	Expect(t, j, Content{HasSnapshot: true, SnapSeq: 1, Snapshot: "s"})
 	must(t, j.Close())
 }
 
@@ -280,13 +282,13 @@ func large(t *testing.T, open func() journal.Journal) {
 	j = open()
 	got, err := load(j)
 	must(t, err)
-	if len(got.records) != 3 || got.records[0] != string(big) || got.records[1] != "small" || got.records[2] != string(big) {
+	if len(got.Records) != 3 || got.Records[0] != string(big) || got.Records[1] != "small" || got.Records[2] != string(big) {
 		t.Fatal("large records came back changed")
 	}
 	must(t, j.Snapshot(ctx, 2, big))
 	got, err = load(j)
 	must(t, err)
-	if got.snapshot != string(big) || len(got.records) != 1 || got.records[0] != string(big) {
+	if got.Snapshot != string(big) || len(got.Records) != 1 || got.Records[0] != string(big) {
 		t.Fatal("a large state came back changed")
 	}
 	must(t, j.Close())
@@ -296,13 +298,13 @@ func large(t *testing.T, open func() journal.Journal) {
 func emptyState(t *testing.T, open func() journal.Journal) {
 	j := open()
 	must(t, j.Snapshot(ctx, 0, nil))
-	expect(t, j, content{hasSnapshot: true})
-	appendAll(t, j, "a")
+	Expect(t, j, Content{HasSnapshot: true})
+	AppendAll(t, j, "a")
 	must(t, j.Close())
 	j = open()
-	expect(t, j, content{hasSnapshot: true, seqs: []uint64{1}, records: []string{"a"}})
+	Expect(t, j, Content{HasSnapshot: true, Seqs: []uint64{1}, Records: []string{"a"}})
 	must(t, j.Snapshot(ctx, 1, nil))
-	expect(t, j, content{hasSnapshot: true, snapSeq: 1})
+	Expect(t, j, Content{HasSnapshot: true, SnapSeq: 1})
 	must(t, j.Close())
 }
 
@@ -312,13 +314,13 @@ func many(t *testing.T, open func() journal.Journal) {
 	for i := range 5000 {
 		group = append(group, fmt.Sprintf("record %080d", i+1))
 	}
-	appendAll(t, j, group...)
+	AppendAll(t, j, group...)
 	must(t, j.Snapshot(ctx, 4998, []byte("s")))
-	want := content{hasSnapshot: true, snapSeq: 4998, snapshot: "s", seqs: []uint64{4999, 5000}, records: group[4998:]}
-	expect(t, j, want)
+	want := Content{HasSnapshot: true, SnapSeq: 4998, Snapshot: "s", Seqs: []uint64{4999, 5000}, Records: group[4998:]}
+	Expect(t, j, want)
 	must(t, j.Close())
 	j = open()
-	expect(t, j, want)
+	Expect(t, j, want)
 	must(t, j.Close())
 }
 
@@ -329,39 +331,39 @@ func histories(t *testing.T, place func(t *testing.T) func() journal.Journal) {
 		open := place(t)
 		j := open()
 		defer func() { must(r, j.Close()) }()
-		var want content
+		var want Content
 		last := uint64(0)
 		reopen := func(r *rapid.T) {
 			must(r, j.Close())
 			j = open()
 		}
-		look := func(r *rapid.T) { expect(r, j, want) }
+		look := func(r *rapid.T) { Expect(r, j, want) }
 		r.Repeat(map[string]func(*rapid.T){
 			"append": func(r *rapid.T) {
 				group := rapid.SliceOfN(rapid.StringN(0, 40, 300), 0, 12).Draw(r, "group")
 				for _, rec := range group {
 					last++
-					want.seqs, want.records = append(want.seqs, last), append(want.records, rec)
+					want.Seqs, want.Records = append(want.Seqs, last), append(want.Records, rec)
 				}
-				if got := appendAll(r, j, group...); got != last {
+				if got := AppendAll(r, j, group...); got != last {
 					r.Fatalf("last record %d, want %d", got, last)
 				}
 			},
 			"snapshot": func(r *rapid.T) {
-				seq := rapid.Uint64Range(want.snapSeq, last).Draw(r, "seq")
+				seq := rapid.Uint64Range(want.SnapSeq, last).Draw(r, "seq")
 				state := rapid.StringN(0, 40, 300).Draw(r, "state")
 				must(r, j.Snapshot(ctx, seq, []byte(state)))
-				drop := int(seq - want.snapSeq)
-				want.snapSeq, want.snapshot, want.hasSnapshot = seq, state, true
-				want.seqs, want.records = want.seqs[drop:], want.records[drop:]
+				drop := int(seq - want.SnapSeq)
+				want.SnapSeq, want.Snapshot, want.HasSnapshot = seq, state, true
+				want.Seqs, want.Records = want.Seqs[drop:], want.Records[drop:]
 			},
 			"refused": func(r *rapid.T) {
 				seq := last + rapid.Uint64Range(1, 3).Draw(r, "beyond")
-				if want.snapSeq > 0 && rapid.Bool().Draw(r, "before") {
-					seq = want.snapSeq - 1
+				if want.SnapSeq > 0 && rapid.Bool().Draw(r, "before") {
+					seq = want.SnapSeq - 1
 				}
 				if err := j.Snapshot(ctx, seq, nil); code(err) != journal.ErrSequence {
-					r.Fatalf("a snapshot at %d of %d to %d: got %v, want %s", seq, want.snapSeq, last, err, journal.ErrSequence)
+					r.Fatalf("a snapshot at %d of %d to %d: got %v, want %s", seq, want.SnapSeq, last, err, journal.ErrSequence)
 				}
 			},
 			"reopen": reopen,

@@ -76,19 +76,6 @@ func TestJournal(t *testing.T) {
 	conformance(t, s.URL(), nil)
 }
 
-func TestShared(t *testing.T) {
-	s := redistest.Start(t, "appendfsync", "everysec")
-	journaltest.RunShared(t, func(t *testing.T) journaltest.Place {
-		name := fmt.Sprintf("s%d", names.Add(1))
-		return journaltest.Place{
-			Open: func() journaltest.SharedJournal {
-				return open(t, redis.Options{URL: s.URL() + "?name=" + name, Lease: time.Minute})
-			},
-			Expire: func() { s.Do("DEL", "gpupool:{"+name+"}:lease") },
-		}
-	})
-}
-
 // TestCompactedMeanwhile: a journal is not called damaged where its leader drops records that another
 // is about to read.
 func TestCompactedMeanwhile(t *testing.T) {

@@ -1,4 +1,4 @@
-package journaltest
+package redis_test
 
 import (
 	"context"
@@ -10,25 +10,32 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/journal"
+	"github.com/gpupool/gpupool/internal/journal/journaltest"
+	"github.com/gpupool/gpupool/internal/journal/redis"
+	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
 )
 
-// SharedJournal is a journal that several servers have open.
-type SharedJournal interface {
-	journal.Journal
-	journal.Shared
+// store is one store, empty at first.
+type store struct {
+	Open   func() *redis.Journal // each is a server of its own; no lease may run out by itself during a test
+	Expire func()                // ends the lease as time would, without telling the leader
 }
 
-// Place is one store, empty at first.
-type Place struct {
-	Open   func() SharedJournal // each is a server of its own; no lease may run out by itself during a test
-	Expire func()               // ends the lease as time would, without telling the leader
-}
-
-// RunShared checks what journals have beyond Run where several servers share them.
-func RunShared(t *testing.T, place func(t *testing.T) Place) {
+// TestShared checks the contract of journal.Shared: one leader, fencing, and followers.
+func TestShared(t *testing.T) {
+	s := redistest.Start(t, "appendfsync", "everysec")
+	place := func(t *testing.T) store {
+		name := fmt.Sprintf("s%d", names.Add(1))
+		return store{
+			Open: func() *redis.Journal {
+				return open(t, redis.Options{URL: s.URL() + "?name=" + name, Lease: time.Minute})
+			},
+			Expire: func() { s.Do("DEL", "gpupool:{"+name+"}:lease") },
+		}
+	}
 	for _, x := range []struct {
 		name string
-		test func(t *testing.T, p Place)
+		test func(t *testing.T, p store)
 	}{
 		{"one leads, and the next when it resigns", oneLeads}, {"who does not lead writes nothing", bystander},
 		{"a deposed leader never writes again", deposed}, {"a leader leads again after another", again},
@@ -42,7 +49,7 @@ func RunShared(t *testing.T, place func(t *testing.T) Place) {
 
 const soon = 20 * time.Second // longer than anything here takes
 
-func leads(t *testing.T, j SharedJournal, url string) <-chan struct{} {
+func leadsAt(t *testing.T, j *redis.Journal, url string) <-chan struct{} {
 	t.Helper()
 	bound, cancel := context.WithTimeout(ctx, soon)
 	defer cancel()
@@ -51,7 +58,7 @@ func leads(t *testing.T, j SharedJournal, url string) <-chan struct{} {
 	return lost
 }
 
-func refused(t *testing.T, j SharedJournal) {
+func refused(t *testing.T, j *redis.Journal) {
 	t.Helper()
 	if _, err := j.Append(ctx, [][]byte{[]byte("late")}); code(err) != journal.ErrDeposed {
 		t.Fatalf("an append got %v, want %s", err, journal.ErrDeposed)
@@ -70,7 +77,7 @@ func ended(t *testing.T, lost <-chan struct{}) {
 	}
 }
 
-func status(t *testing.T, j SharedJournal, want journal.Status) {
+func status(t *testing.T, j *redis.Journal, want journal.Status) {
 	t.Helper()
 	got, err := j.Status(ctx)
 	must(t, err)
@@ -79,11 +86,11 @@ func status(t *testing.T, j SharedJournal, want journal.Status) {
 	}
 }
 
-func oneLeads(t *testing.T, p Place) {
+func oneLeads(t *testing.T, p store) {
 	a, b := p.Open(), p.Open()
 	status(t, a, journal.Status{})
-	leads(t, a, "http://a")
-	appendAll(t, a, "1")
+	leadsAt(t, a, "http://a")
+	journaltest.AppendAll(t, a, "1")
 	status(t, a, journal.Status{Leader: "http://a", Self: true, Last: 1})
 	status(t, b, journal.Status{Leader: "http://a", Last: 1})
 	short, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
@@ -93,56 +100,56 @@ func oneLeads(t *testing.T, p Place) {
 	}
 	must(t, a.Resign(ctx))
 	refused(t, a)
-	leads(t, b, "http://b")
-	if got := appendAll(t, b, "2"); got != 2 {
+	leadsAt(t, b, "http://b")
+	if got := journaltest.AppendAll(t, b, "2"); got != 2 {
 		t.Fatalf("the next leader's first record is %d, want 2", got)
 	}
 	status(t, a, journal.Status{Leader: "http://b", Last: 2})
 	must(t, errors.Join(a.Close(), b.Close()))
 }
 
-func bystander(t *testing.T, p Place) {
+func bystander(t *testing.T, p store) {
 	a, b := p.Open(), p.Open()
 	refused(t, a)
-	leads(t, a, "http://a")
-	appendAll(t, a, "1")
+	leadsAt(t, a, "http://a")
+	journaltest.AppendAll(t, a, "1")
 	refused(t, b)
-	expect(t, b, content{seqs: []uint64{1}, records: []string{"1"}})
+	journaltest.Expect(t, b, journaltest.Content{Seqs: []uint64{1}, Records: []string{"1"}})
 	must(t, errors.Join(a.Close(), b.Close()))
 }
 
-func deposed(t *testing.T, p Place) {
+func deposed(t *testing.T, p store) {
 	a, b := p.Open(), p.Open()
-	lost := leads(t, a, "http://a")
-	appendAll(t, a, "1")
+	lost := leadsAt(t, a, "http://a")
+	journaltest.AppendAll(t, a, "1")
 	p.Expire()
-	leads(t, b, "http://b")
+	leadsAt(t, b, "http://b")
 	refused(t, a) // it has not heard yet
-	appendAll(t, b, "2")
+	journaltest.AppendAll(t, b, "2")
 	refused(t, a)
 	ended(t, lost)
-	expect(t, b, content{seqs: []uint64{1, 2}, records: []string{"1", "2"}})
+	journaltest.Expect(t, b, journaltest.Content{Seqs: []uint64{1, 2}, Records: []string{"1", "2"}})
 	must(t, b.Snapshot(ctx, 2, []byte("12")))
 	refused(t, a)
-	expect(t, a, content{hasSnapshot: true, snapSeq: 2, snapshot: "12"})
+	journaltest.Expect(t, a, journaltest.Content{HasSnapshot: true, SnapSeq: 2, Snapshot: "12"})
 	must(t, errors.Join(a.Close(), b.Close()))
 }
 
-func again(t *testing.T, p Place) {
+func again(t *testing.T, p store) {
 	a, b := p.Open(), p.Open()
-	leads(t, a, "http://a")
-	appendAll(t, a, "1")
+	leadsAt(t, a, "http://a")
+	journaltest.AppendAll(t, a, "1")
 	p.Expire()
-	lost := leads(t, b, "http://b")
-	appendAll(t, b, "2", "3")
+	lost := leadsAt(t, b, "http://b")
+	journaltest.AppendAll(t, b, "2", "3")
 	p.Expire()
-	leads(t, a, "http://a")
-	if got := appendAll(t, a, "4"); got != 4 {
+	leadsAt(t, a, "http://a")
+	if got := journaltest.AppendAll(t, a, "4"); got != 4 {
 		t.Fatalf("the first record of the second lead is %d, want 4", got)
 	}
 	refused(t, b)
 	ended(t, lost)
-	expect(t, a, content{seqs: []uint64{1, 2, 3, 4}, records: []string{"1", "2", "3", "4"}})
+	journaltest.Expect(t, a, journaltest.Content{Seqs: []uint64{1, 2, 3, 4}, Records: []string{"1", "2", "3", "4"}})
 	must(t, errors.Join(a.Close(), b.Close()))
 }
 
@@ -182,7 +189,7 @@ func (h *told) wait(t *testing.T, want ...string) {
 }
 
 // following lets j follow until the test ends, or stop is called.
-func following(t *testing.T, j SharedJournal, after uint64) (h *told, stop func()) {
+func following(t *testing.T, j *redis.Journal, after uint64) (h *told, stop func()) {
 	h = &told{news: make(chan struct{}, 1)}
 	bound, cancel := context.WithCancel(ctx)
 	done := make(chan error, 1)
@@ -205,48 +212,45 @@ func following(t *testing.T, j SharedJournal, after uint64) (h *told, stop func(
 	return h, stop
 }
 
-func follow(t *testing.T, p Place) {
+func follow(t *testing.T, p store) {
 	a, b := p.Open(), p.Open()
-	leads(t, a, "http://a")
-	appendAll(t, a, "one", "two")
-	_, err := load(b)
-	must(t, err)
+	leadsAt(t, a, "http://a")
+	journaltest.AppendAll(t, a, "one", "two")
+	recordsOf(t, b)
 	h, stop := following(t, b, 2)
-	appendAll(t, a, "three")
+	journaltest.AppendAll(t, a, "three")
 	h.wait(t, "3 three")
-	appendAll(t, a, "four", "five")
+	journaltest.AppendAll(t, a, "four", "five")
 	h.wait(t, "3 three", "4 four", "5 five")
 	must(t, a.Snapshot(ctx, 5, []byte("all"))) // nothing new to one who keeps up
-	appendAll(t, a, "six")
+	journaltest.AppendAll(t, a, "six")
 	h.wait(t, "3 three", "4 four", "5 five", "6 six")
 	stop()
 	must(t, errors.Join(a.Close(), b.Close()))
 }
 
-func farBehind(t *testing.T, p Place) {
+func farBehind(t *testing.T, p store) {
 	a, b := p.Open(), p.Open()
-	leads(t, a, "http://a")
-	appendAll(t, a, "one", "two", "three")
-	_, err := load(b)
-	must(t, err)
-	appendAll(t, a, "four", "five")
+	leadsAt(t, a, "http://a")
+	journaltest.AppendAll(t, a, "one", "two", "three")
+	recordsOf(t, b)
+	journaltest.AppendAll(t, a, "four", "five")
 	must(t, a.Snapshot(ctx, 4, []byte("1-4")))
 	h, stop := following(t, b, 3)
 	h.wait(t, "reset 4 1-4", "5 five")
-	appendAll(t, a, "six")
+	journaltest.AppendAll(t, a, "six")
 	h.wait(t, "reset 4 1-4", "5 five", "6 six")
 	stop()
 	must(t, errors.Join(a.Close(), b.Close()))
 }
 
 // behindAll has nothing after the snapshot, so that no record shows that some are missing.
-func behindAll(t *testing.T, p Place) {
+func behindAll(t *testing.T, p store) {
 	a, b := p.Open(), p.Open()
-	leads(t, a, "http://a")
-	appendAll(t, a, "one", "two")
-	_, err := load(b)
-	must(t, err)
-	appendAll(t, a, "three")
+	leadsAt(t, a, "http://a")
+	journaltest.AppendAll(t, a, "one", "two")
+	recordsOf(t, b)
+	journaltest.AppendAll(t, a, "three")
 	must(t, a.Snapshot(ctx, 3, []byte("1-3")))
 	h, stop := following(t, b, 2)
 	h.wait(t, "reset 3 1-3")
@@ -254,26 +258,32 @@ func behindAll(t *testing.T, p Place) {
 	must(t, errors.Join(a.Close(), b.Close()))
 }
 
-func fromNothing(t *testing.T, p Place) {
+func fromNothing(t *testing.T, p store) {
 	a, b := p.Open(), p.Open()
-	_, err := load(b)
-	must(t, err)
+	recordsOf(t, b)
 	h, stop := following(t, b, 0)
-	leads(t, a, "http://a")
-	appendAll(t, a, "one")
+	leadsAt(t, a, "http://a")
+	journaltest.AppendAll(t, a, "one")
 	h.wait(t, "1 one")
 	stop()
 	must(t, errors.Join(a.Close(), b.Close()))
 }
 
-func closing(t *testing.T, p Place) {
+func closing(t *testing.T, p store) {
 	a, b := p.Open(), p.Open()
-	lost := leads(t, a, "http://a")
+	lost := leadsAt(t, a, "http://a")
 	must(t, a.Close())
 	ended(t, lost)
-	leads(t, b, "http://b")
+	leadsAt(t, b, "http://b")
 	if _, err := a.Lead(ctx, "http://a"); code(err) != journal.ErrClosed {
 		t.Fatalf("got %v, want %s", err, journal.ErrClosed)
 	}
 	must(t, b.Close())
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }
