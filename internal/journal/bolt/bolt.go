@@ -33,7 +33,6 @@ var (
 	keyLast       = []byte("last")         // of the newest record
 	keySnapSeq    = []byte("snapshot_seq") // 0 = no snapshot, or one of nothing
 	keySnapshot   = []byte("snapshot")     // checksum and state
-	castagnoli    = crc32.MakeTable(crc32.Castagnoli)
 )
 
 // Journal is an open file.
@@ -241,15 +240,17 @@ func (j *Journal) corrupt(what string) error { return corrupt(j.path, what, nil)
 
 func number(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
 
+func checksum(b []byte) uint32 { return crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)) }
+
 // seal puts a checksum before b.
 func seal(b []byte) []byte {
 	out := make([]byte, 4, 4+len(b))
-	binary.BigEndian.PutUint32(out, crc32.Checksum(b, castagnoli))
+	binary.BigEndian.PutUint32(out, checksum(b))
 	return append(out, b...)
 }
 
 func open(b []byte) ([]byte, bool) {
-	if len(b) < 4 || binary.BigEndian.Uint32(b) != crc32.Checksum(b[4:], castagnoli) {
+	if len(b) < 4 || binary.BigEndian.Uint32(b) != checksum(b[4:]) {
 		return nil, false
 	}
 	return b[4:], true

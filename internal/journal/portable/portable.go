@@ -32,7 +32,10 @@ const (
 	head      = headStart + "1\n"
 )
 
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+func frameChecksum(head, body []byte) uint32 {
+	table := crc32.MakeTable(crc32.Castagnoli) // It is computed once, and not at start-up.
+	return crc32.Update(crc32.Checksum(head, table), table, body)
+}
 
 const (
 	kindSnapshot = 'S'
@@ -83,7 +86,7 @@ func (w *writer) frame(kind byte, seq uint64, b []byte) error {
 	h := frameHead(kind, seq, len(b))
 	w.put(h)
 	w.put(b)
-	w.put(binary.BigEndian.AppendUint32(nil, crc32.Update(crc32.Checksum(h, castagnoli), castagnoli, b)))
+	w.put(binary.BigEndian.AppendUint32(nil, frameChecksum(h, b)))
 	return w.err
 }
 
@@ -223,7 +226,7 @@ func (r *reader) frame() (kind byte, seq uint64, b []byte, err error) {
 	if _, err := io.ReadFull(r.r, check); err != nil {
 		return cut()
 	}
-	if binary.BigEndian.Uint32(check) != crc32.Update(crc32.Checksum(h, castagnoli), castagnoli, b) {
+	if binary.BigEndian.Uint32(check) != frameChecksum(h, b) {
 		return 0, 0, nil, r.damaged(fmt.Sprintf("what follows record %d does not match its checksum", r.last))
 	}
 	r.sum.Write(h)

@@ -23,8 +23,6 @@ const (
 	leftovers   = 10 * time.Minute // until parts that nobody counts are gone by themselves
 )
 
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
-
 // Snapshot implements journal.Journal.
 func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error {
 	j.writing.Lock()
@@ -117,7 +115,9 @@ func (j *Journal) Whole(ctx context.Context, is bool) error {
 	return err
 }
 
-func sum(b []byte) string { return strconv.FormatUint(uint64(crc32.Checksum(b, castagnoli)), 16) }
+func sum(b []byte) string {
+	return strconv.FormatUint(uint64(crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli))), 16)
+}
 
 // metaOf is what the store says of itself.
 type metaOf struct {
