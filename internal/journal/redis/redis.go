@@ -255,7 +255,7 @@ const (
 // Close implements journal.Journal. It gives up the lead.
 func (j *Journal) Close() error {
 	if j.enter(context.Background()) != nil {
-		return nil //nolint:nilerr // It is closed already.
+		return nil // It is closed already.
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()

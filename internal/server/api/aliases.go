@@ -3,7 +3,7 @@ package api
 // aliasRoutes are the routes of earlier releases that have a successor. They stay for the programs
 // that call them.
 func aliasRoutes(s *server, pools *poolAPI, tokens *tokenAPI) {
-	const path = "/v1/tenants/{name}/tokens" //nolint:gosec // a route, not a credential
+	const path = "/v1/tenants/{name}/tokens"
 	register(s, op{id: "pool-shadow", method: get, path: "/v1/pools/{name}/shadow", tag: "pool",
 		summary: "Show what a pool would allocate in dynamic mode", description: "The same as the field shadow of list-pools."}, pools.poolShadow)
 	register(s, op{id: "create-token", method: post, path: path, tag: "tenants", status: 201,

@@ -11,8 +11,8 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
-	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/server/lifecycle"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 const rulesDir = "../../../deploy/prometheus/"
