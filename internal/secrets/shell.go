@@ -83,10 +83,7 @@ func (s Store) DropShell(tenant, name string) error {
 			return err
 		}
 	}
-	if err := os.Remove(filepath.Join(s.folder(tenant), name)); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
+	return ignoreMissing(os.Remove(filepath.Join(s.folder(tenant), name)))
 }
 
 // DropShells forgets all shells but those that are wanted.

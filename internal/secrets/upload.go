@@ -67,19 +67,19 @@ func (s Store) dropUpload(name string) error {
 		return nil
 	}
 	s.dropCopy(uploads, name)
-	err := os.Remove(filepath.Join(s.Dir, uploads, name))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
+	return ignoreMissing(os.Remove(filepath.Join(s.Dir, uploads, name)))
 }
 
 // hasTask notes that an archive has one.
 func (s Store) hasTask(name string) error {
-	if err := os.Chmod(filepath.Join(s.Dir, uploads, name), 0o400); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
+	return ignoreMissing(os.Chmod(filepath.Join(s.Dir, uploads, name), 0o400))
+}
+
+func ignoreMissing(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
 	}
-	return nil
+	return err
 }
 
 // Waiting is the bytes of a tenant's archives that have no task.

@@ -194,7 +194,7 @@ func (s *shim) forwardInput(c *net.UnixConn, from io.Reader) error {
 					_ = in.closePipe()
 				}
 			})
-			return nil //nolint:nilerr // The sender may reconnect.
+			return nil // The sender may reconnect.
 		}
 	}
 	return nil

@@ -34,10 +34,7 @@ func late(b *bench) error {
 	if err := errors.Join(b.stops(o), b.refuses(carve, start, large, small, on)); err != nil {
 		return err
 	}
-	if left, err := b.stands(o); err != nil || left {
-		return fmt.Errorf("after it was freed the slices of %s stand: %t, %w", o, left, err)
-	}
-	return nil
+	return b.stands(o, false, "after they were freed")
 }
 
 // lateWhole does the same where slices have one size and programs are never suspended. That is refused, and harms nothing.
@@ -49,10 +46,7 @@ func lateWhole(b *bench) error {
 	if err != nil {
 		return err
 	}
-	if left, err := b.stands(o); err != nil || left {
-		return fmt.Errorf("after it was freed the slices of %s stand: %t, %w", o, left, err)
-	}
-	return nil
+	return b.stands(o, false, "after they were freed")
 }
 
 // endedFirst lets the word that ends a program overtake the one that starts it.
@@ -102,8 +96,8 @@ func taken(b *bench) error {
 	if err != nil {
 		return err
 	}
-	if left, err := b.stands(o); err != nil || !left {
-		return fmt.Errorf("slices that are in use stand no more, %w", err)
+	if err := b.stands(o, true, "while they are in use"); err != nil {
+		return err
 	}
 	last := b.owner()
 	return errors.Join(b.stops(o), b.done(b.slices(work.Carve, last, 700), b.slices(work.Free, last, 0)))
@@ -124,8 +118,8 @@ func away(b *bench) error {
 		return fmt.Errorf("host %s does not answer; that it does is said: %t, away are %v, %w", host, answers, inv.Away, err)
 	}
 	b.Mute(host, false)
-	if left, err := b.stands(o); err != nil || !left {
-		return fmt.Errorf("when its host answers again the slices of %s stand: %t, %w", o, left, err)
+	if err := b.stands(o, true, "when their host answers again"); err != nil {
+		return err
 	}
 	for _, x := range b.ears.since(from) {
 		if x.what == "ended" {
@@ -214,40 +208,23 @@ func several(b *bench) error {
 	o := b.owner()
 	one, two := b.program(work.Start, o, b.Fails), b.program(work.Start, o, b.Runs)
 	one.Program, two.Program = 1, 2
-	if err := b.done(b.slices(work.Carve, o, 500)); err != nil {
-		return err
+	first, then := []work.Want{b.slices(work.Carve, o, 500), two, one}, []work.Want(nil)
+	if b.Whole { // Two cannot have one GPU at the same time.
+		first, then = []work.Want{first[0], one}, []work.Want{two}
 	}
-	if b.Whole { // two cannot have one GPU at the same time
-		return inTurn(b, o, one, two)
-	}
-	if err := b.done(two, one); err != nil {
+	if err := b.done(first...); err != nil {
 		return err
 	}
 	if x, err := b.ends(o, 1); err != nil || x.Code != 3 {
 		return fmt.Errorf("the first ended with %+v, %w; wanted code 3", x, err)
 	}
-	if slices.ContainsFunc(b.ears.since(0), func(x said) bool { return x.what == "ended" && x.want.Program != 1 }) {
+	if !b.Whole && slices.ContainsFunc(b.ears.since(0), func(x said) bool { return x.what == "ended" && x.want.Program != 1 }) {
 		return errors.New("the second ended with the first")
 	}
-	if err := b.done(b.slices(work.Free, o, 0)); err != nil {
+	if err := b.done(append(then, b.slices(work.Free, o, 0))...); err != nil {
 		return err
 	}
 	_, err := b.ends(o, 2)
-	return err
-}
-
-// inTurn runs one program after the other. The second ends with the slices.
-func inTurn(b *bench, o work.Owner, one, two work.Want) error {
-	if err := b.done(one); err != nil {
-		return err
-	}
-	if x, err := b.ends(o, one.Program); err != nil || x.Code != 3 {
-		return fmt.Errorf("the first ended with %+v, %w; wanted code 3", x, err)
-	}
-	if err := b.done(two, b.slices(work.Free, o, 0)); err != nil {
-		return err
-	}
-	_, err := b.ends(o, two.Program)
 	return err
 }
 

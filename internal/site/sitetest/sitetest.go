@@ -51,7 +51,7 @@ func Checks() []Check {
 			if err != nil {
 				return err
 			}
-			defer b.close()
+			defer func() { b.stop() }() // A rule may watch anew.
 			return f(b)
 		}}
 	}
@@ -125,8 +125,6 @@ func (b *bench) watch() {
 	}
 }
 
-func (b *bench) close() { b.stop() }
-
 func (b *bench) owner() work.Owner {
 	b.next++
 	return work.Owner{Task: b.next, Epoch: 1}
@@ -135,13 +133,12 @@ func (b *bench) owner() work.Owner {
 // slices is about a share of the first host's first GPU, or all of it where there are no shares.
 func (b *bench) slices(do work.Do, o work.Owner, milli int) work.Want {
 	b.revision++
-	h := b.hosts[0]
+	h, slice := b.hosts[0], work.Slice{Mode: gpu.ModeShared, Milli: milli, Share: &work.Share{Milli: milli, MemMiB: 1000}}
 	if b.Whole {
-		return work.Want{Do: do, Revision: b.revision, Site: h.Driver, Host: h.Name, Owner: o, Tenant: "a", GPUIDs: []string{h.GPUs[0].ID},
-			Slices: []work.Slice{{Mode: gpu.ModeWhole, Milli: 1000}}}
+		slice = work.Slice{Mode: gpu.ModeWhole, Milli: 1000}
 	}
 	return work.Want{Do: do, Revision: b.revision, Site: h.Driver, Host: h.Name, Owner: o, Tenant: "a", GPUIDs: []string{h.GPUs[0].ID},
-		Slices: []work.Slice{{Mode: gpu.ModeShared, Milli: milli, Share: &work.Share{Milli: milli, MemMiB: 1000}}}}
+		Slices: []work.Slice{slice}}
 }
 
 // program is about a program on an owner's slices, which were made on the first host.
@@ -215,7 +212,11 @@ func (b *bench) look() (driver.Inventory, error) {
 	return x.inv, err
 }
 
-func (b *bench) stands(o work.Owner) (bool, error) {
+// stands checks whether the next inventory has an owner's slices.
+func (b *bench) stands(o work.Owner, wanted bool, when string) error {
 	inv, err := b.look()
-	return slices.ContainsFunc(inv.Parts, func(s driver.Seen) bool { return s.Owner == o }), err
+	if found := slices.ContainsFunc(inv.Parts, func(s driver.Seen) bool { return s.Owner == o }); err != nil || found != wanted {
+		return fmt.Errorf("%s, the slices of %s exist: %t, %w", when, o, found, err)
+	}
+	return nil
 }

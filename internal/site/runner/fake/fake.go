@@ -195,38 +195,37 @@ func (r *Runner) Forget(_ context.Context, id runner.ID) error {
 	return nil
 }
 
+// running returns a program that has not ended. The caller holds the lock.
+func (r *Runner) running(id runner.ID) (*Program, error) {
+	p, err := r.find(id)
+	if err == nil && (p == nil || p.exit != nil) {
+		err = fmt.Errorf("%s does not run", id)
+	}
+	return p, err
+}
+
 // Suspend implements runner.Suspender.
 func (r *Runner) Suspend(_ context.Context, id runner.ID) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	p, err := r.find(id)
-	switch {
-	case err != nil:
-		return err
-	case p == nil || p.exit != nil:
-		return fmt.Errorf("%s does not run", id)
-	case !p.Suspended:
+	p, err := r.running(id)
+	if err == nil && !p.Suspended {
 		p.timer.Stop()
 		p.Suspended, p.left = true, p.left-time.Since(p.since)
 	}
-	return nil
+	return err
 }
 
 // Resume implements runner.Suspender.
 func (r *Runner) Resume(_ context.Context, id runner.ID, _, devices []string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	p, err := r.find(id)
-	switch {
-	case err != nil:
-		return err
-	case p == nil || p.exit != nil:
-		return fmt.Errorf("%s does not run", id)
-	case p.Suspended:
+	p, err := r.running(id)
+	if err == nil && p.Suspended {
 		p.Suspended, p.Devices = false, devices
 		r.run(p)
 	}
-	return nil
+	return err
 }
 
 // Logs implements runner.LogReader: such programs say nothing.

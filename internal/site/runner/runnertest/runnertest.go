@@ -187,13 +187,8 @@ func cannot(t *testing.T, s *suite) {
 		spec := s.spec("")
 		spec.Command, spec.Dir = []string{x.command}, x.dir
 		must(t, s.r.Start(s.ctx, spec))
-		got := s.wait(t, spec.ID)
-		if x.code == 127 || x.dir != "" { // 126 and 127 differ between shells for a plain file
-			if got.Code != x.code {
-				t.Errorf("%s: got %+v, want code %d", x.command, got, x.code)
-			}
-		} else if got.Code != 126 && got.Code != 127 {
-			t.Errorf("%s: got %+v, want code 126 or 127", x.command, got)
+		if got := s.wait(t, spec.ID); got.Code != x.code && (x.command != plain || got.Code != 127) { // Shells differ on a plain file.
+			t.Errorf("%s: got %+v, want code %d", x.command, got, x.code)
 		}
 		if !strings.Contains(read(t, s, spec.ID, runner.LogOptions{}), x.say) {
 			t.Errorf("%s: its log does not say %q", x.command, x.say)

@@ -121,7 +121,7 @@ func (c Transfer) Run(ctx context.Context, shim []string, subcommand string, in 
 	if err != nil {
 		return err
 	}
-	cmd := exec.CommandContext(ctx, shim[0], append(slices.Clone(shim[1:]), subcommand, string(b))...) //nolint:gosec // gpupool itself
+	cmd := exec.CommandContext(ctx, shim[0], append(slices.Clone(shim[1:]), subcommand, string(b))...)
 	var stderr bytes.Buffer
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = in, out, &stderr
 	if err := cmd.Run(); err != nil {
