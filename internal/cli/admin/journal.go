@@ -132,7 +132,7 @@ func (a *app) runJournal(ctx context.Context, o JournalOptions, args []string, f
 	default:
 		o.Address = o.Data
 	}
-	if info, err := os.Stat(o.Address); err == nil && info.IsDir() { //nolint:gosec // the user's own
+	if info, err := os.Stat(o.Address); err == nil && info.IsDir() {
 		o.Address = filepath.Join(o.Address, "journal.db")
 	}
 	bar := a.Progress(o.Do)

@@ -94,6 +94,7 @@ func goNumber(s string) string {
 // repeated with its idempotency key has the same body in every release.
 var plainDuration = lazyregexp.New(`^0$|^(\d{1,3}d)?(\d{1,5}(\.\d{1,3})?(ms|s|m|h)){0,4}$`)
 
+// APIDuration rewrites a duration for the API, unless the API takes it as it is.
 func APIDuration(s string) string {
 	if d, err := work.ParseDuration(s); err == nil && !plainDuration().MatchString(s) {
 		return work.FormatDuration(d)

@@ -44,7 +44,7 @@ func (a *app) execWith(ctx context.Context, api *client.Client, l apitype.Lease,
 	if err != nil {
 		return err
 	}
-	cmd := exec.Command(args[0], args[1:]...) //nolint:noctx,gosec // It is the user's own command, and supervise ends it.
+	cmd := exec.Command(args[0], args[1:]...) //nolint:noctx // It is the user's own command, and supervise ends it.
 	cmd.Env = append(append(os.Environ(), devices...), fmt.Sprintf("GPUPOOL_TASK=%d", l.ID), fmt.Sprintf("GPUPOOL_EPOCH=%d", l.Epoch))
 	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = a.In, a.Out, a.Err, time.Second
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: pgid} // Its children can then be killed with it.

@@ -200,14 +200,14 @@ func isLocalPath(word, path string) bool {
 	if strings.HasPrefix(word, "./") || strings.HasPrefix(word, "../") || strings.HasPrefix(word, "~/") {
 		return true
 	}
-	info, err := os.Stat(path) //nolint:gosec // The user names a file of their own.
+	info, err := os.Stat(path)
 	switch {
 	case err != nil || word == "" || filepath.IsAbs(word):
 		return false
 	case strings.Contains(word, "/"):
 		return true
 	case info.IsDir():
-		_, err := os.Stat(filepath.Join(path, "config.json")) //nolint:gosec // The user names a file of their own.
+		_, err := os.Stat(filepath.Join(path, "config.json"))
 		return err == nil
 	}
 	return filepath.Ext(word) != ""

@@ -126,7 +126,7 @@ func importDir(path, flag string) (string, error) {
 		}
 		return filepath.Abs(flag)
 	}
-	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() || strings.HasPrefix(path, "/dev/") { //nolint:gosec // The user named this file.
+	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() || strings.HasPrefix(path, "/dev/") {
 		return os.Getwd()
 	}
 	return filepath.Abs(filepath.Dir(path))

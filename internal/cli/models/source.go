@@ -28,7 +28,7 @@ var hubModel = lazyregexp.New(`^(?:(?:https://)?(?:huggingface|hf)\.co/)?(\w[\w.
 // source is "" if the word is no model, but perhaps a program.
 func modelSource(word string) (source, name string) {
 	path, _ := cmdenv.ExpandHome(word) // A word that it cannot expand is no path.
-	info, err := os.Stat(path)         //nolint:gosec // The user names a file of their own.
+	info, err := os.Stat(path)
 	switch id := hubModel().FindStringSubmatch(word); {
 	case filepath.Ext(word) == ".gguf", err == nil && info.IsDir() && (isLocalPath(word, path) || filepath.IsAbs(path)):
 		path, _ = filepath.Abs(path)

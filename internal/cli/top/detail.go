@@ -94,7 +94,7 @@ func (m *model) detailKey(name string) tea.Cmd {
 func (d *detail) layout(m *model) {
 	lines := d.taskLines(m)
 	if d.gpu != nil {
-		lines = gpuLines(*d.gpu, m)
+		lines = gpuLines(*d.gpu)
 	}
 	for i, l := range lines {
 		lines[i] = ansi.Wrap(l, max(m.width-1, 1), "")
@@ -167,7 +167,7 @@ func busy(u *apitype.Use) string {
 	return fmt.Sprintf(", %.0f%% busy", 100*u.Compute)
 }
 
-func gpuLines(g apitype.GPU, m *model) (out []string) {
+func gpuLines(g apitype.GPU) (out []string) {
 	say := func(text string, args ...any) { out = append(out, format.Printable(fmt.Sprintf(text, args...))) }
 	bar, _ := format.GPUBar(g)
 	say("GPU %d: %s on %s, pool %s", g.GPU, g.Model, g.Host, g.Pool)
