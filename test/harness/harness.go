@@ -63,6 +63,9 @@ var sourcesListed sync.Once
 // Binary returns the path of gpupool. Its directory has no other program, so it can be put on a PATH.
 func Binary(t testing.TB) string {
 	t.Helper()
+	if os.Getuid() == 65534 {
+		hosttest.Skip(t, "the server refuses the user nobody, whom it cannot tell from the users of containers")
+	}
 	// go test keeps a cached result until a file that the test has looked at changes, and knows nothing of
 	// the binary's sources. Listing them makes a change to any of them run the suite again.
 	sourcesListed.Do(func() {
