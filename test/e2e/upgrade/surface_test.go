@@ -24,6 +24,9 @@ func TestSurface(t *testing.T) {
 	t.Parallel()
 	eachRelease(t, func(t *testing.T, commit string) {
 		promised := readSurface(t, commit)
+		if os.Geteuid() != 0 { // Only a server that is root runs a task as a user, and then names that user.
+			promised = slices.DeleteFunc(promised, func(name string) bool { return strings.HasPrefix(name, "json ") && strings.HasSuffix(name, ".user") })
+		}
 		in := newInstallation(t, t.TempDir())
 		in.serve(harness.Binary(t))
 		now := slices.Concat(commandSurface(commandTree(), "gpupool", true), in.servedSurface("../../.."), in.jsonSurface(func(command string) bool {

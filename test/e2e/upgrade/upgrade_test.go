@@ -63,8 +63,8 @@ func (in *installation) fill(each func()) (tokens []string) {
 }
 
 // unstable matches the parts of answers that change with time, or whose wording may change. A lease
-// is extended by the time without a server.
-var unstable = regexp.MustCompile(`\.(reason|use|usage|forecast|words|last_used|expected_start\w*|expires_in|text|shadow|warning)\b|^GET /v1/leases.*\.expires$|^GET /v1/models.*\.state$`)
+// is extended by the time without a server, and runs_as depends on who runs the test.
+var unstable = regexp.MustCompile(`\.(reason|use|usage|forecast|words|last_used|expected_start\w*|expires_in|text|shadow|warning|runs_as)\b|^GET /v1/leases.*\.expires$|^GET /v1/models.*\.state$`)
 
 // contents reads everything that the server holds.
 func (in *installation) contents(tokens []string) contents {
@@ -101,6 +101,9 @@ func (in *installation) expect(before contents) {
 	t.Helper()
 	now := in.contents(nil)
 	for _, key := range slices.Sorted(maps.Keys(before.Answers)) {
+		if unstable.MatchString(key) {
+			continue
+		}
 		if got, has := now.Answers[key]; got != before.Answers[key] && (has || before.Answers[key] != "<nil>") {
 			t.Errorf("%s was %q and is %q", key, before.Answers[key], got)
 		}
