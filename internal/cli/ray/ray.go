@@ -226,7 +226,7 @@ func (a *app) rayUp() *cobra.Command {
 func checkNameFree(ctx context.Context, api *client.Client, r *rayFlags) error {
 	there, err := ownHeads(ctx, api, r.Worker.Tenant, r.Name)
 	if err != nil || len(there) > 0 {
-		return cmp.Or(err, fmt.Errorf("Ray cluster %s already exists: gpupool ray status %s shows how to connect", r.Name, r.Name))
+		return cmp.Or(err, fmt.Errorf("Ray cluster %s already exists: gpupool ray status %s shows how to connect", r.Name, r.Name)) //nolint:staticcheck // Ray is a name.
 	}
 	return nil
 }
