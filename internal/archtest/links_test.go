@@ -11,7 +11,7 @@ const helperProcesses = "site/shim site/driver/nvidia/nvmlhelper site/checkpoint
 
 // serverSide is what only the server's process needs.
 const serverSide = "core/engine journal/... server server/loop server/api site/local site/runner/process site/kubernetes/... " +
-	"site/driver/nvidia site/checkpoint models/endpoint models/worker/client"
+	"site/driver/nvidia models/endpoint models/worker/client"
 
 // linkRules say what packages must not link, directly or through others. A name stands for one package, and with
 // "/..." for those below it too. Third-party packages count where a package of this module imports them.
@@ -19,7 +19,7 @@ var linkRules = []struct{ pkgs, never, because string }{
 	{"cli", serverSide + " lab/... cli/admin cli/lab cli/top ray k8s.io/... charm.land/... google.golang.org/protobuf/...",
 		"client commands only call the API"},
 	{"slurm/...", serverSide + " cli/...", "Slurm's commands only call the API"},
-	{"server/... site/local site/runner/process site/runner/podman site/kubernetes/... site/driver/nvidia site/checkpoint models/endpoint",
+	{"server/... site/local site/runner/process site/runner/podman site/kubernetes/... site/driver/nvidia site/freeze models/endpoint",
 		helperProcesses, "the server shares only a protocol package with a helper process"},
 	{helperProcesses, serverSide, "a helper process shares only a protocol package with the server"},
 	{"site/shim site/runner/process", "github.com/goccy/go-yaml/... input", "what starts programs as root parses no YAML"},
