@@ -3,7 +3,9 @@ package local
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -43,6 +45,10 @@ func TestScriptsOverMock(t *testing.T) {
 	runScripts(t, "testdata/nvidia", func(e *testscript.Env) {
 		e.Vars = append(e.Vars, env...)
 		e.Setenv("MOCK_NVML_STATE", filepath.Join(e.WorkDir, "gpus", "state"))
+		// The mock finds a GPU's processes by its UUID in their environment, so no other test may have the same UUIDs.
+		file := filepath.Join(e.WorkDir, "gpus", "config")
+		config, err := os.ReadFile(file)
+		harness.Must(e.T().(testing.TB), errors.Join(err, os.WriteFile(file, fmt.Appendf(nil, "seed %s\n%s", rand.Text(), config), 0o600)))
 	})
 }
 
