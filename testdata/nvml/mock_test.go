@@ -379,7 +379,7 @@ func (m *machine) gpm(get func(nvml.GpmSample) nvml.Return) float64 {
 }
 
 func TestRealProcessesAreFound(t *testing.T) {
-	m := on(t, "gpu 2 H100-80GB", "mig 0 on", "scan-proc yes")
+	m := on(t, "gpu 2 H100-80GB", "mig 0 on", "seed real-processes", "scan-proc yes")
 	gi, ci := m.carve(m.gpu(0), 9, 0)
 	run := func(id string) *exec.Cmd {
 		cmd := exec.Command("cat")

@@ -133,7 +133,7 @@ func TestProcessesKeepSlices(t *testing.T) {
 // TestSharersAreToldApart: of the processes on a shared GPU each is its own part's, by
 // the variable that its program was started with.
 func TestSharersAreToldApart(t *testing.T) {
-	m := newMock(t, "gpu 1 H100-80GB", "scan-proc yes")
+	m := newMock(t, "gpu 1 H100-80GB", fmt.Sprint("seed ", os.Getpid()), "scan-proc yes")
 	o := m.options("one")
 	o.Root = fakeTree(t)
 	d := m.open(o)

@@ -25,7 +25,7 @@ import (
 // until a minute after it ended. A task's own programs are nobody else's, whatever they drop of
 // their environment.
 func TestAroundThePool(t *testing.T) {
-	m := newMock(t, "gpu 2 H100-80GB", "scan-proc yes")
+	m := newMock(t, "gpu 2 H100-80GB", fmt.Sprint("seed ", os.Getpid()), "scan-proc yes")
 	o := m.options("one")
 	o.Root = fakeTree(t)
 	d := m.open(o)
