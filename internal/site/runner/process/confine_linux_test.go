@@ -82,21 +82,32 @@ func TestShutdownIsAPreemption(t *testing.T) {
 	}
 }
 
+// A Slurm job and a model worker get $GPUPOOL_SCRATCH. It is removed with their files, even after SIGKILL.
 func TestRuntimeDirGoesWithTheTask(t *testing.T) {
-	dir := t.TempDir()
-	job := dir + "/gpupool"
-	if err := os.WriteFile(job, []byte("#!/bin/sh\ncd $GPUPOOL_SCRATCH && touch script && pwd && kill -KILL $$"), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	ctx, r, id := bound(t), open(t, dir), runner.ID{Task: 1, Epoch: 1}
-	if err := r.Start(ctx, runner.Spec{ID: id, Command: []string{job, "slurm", "_job"}}); err != nil {
-		t.Fatal(err)
-	}
-	st, err := r.Wait(ctx, id)
-	if err != nil || st.Exit.Signal != "SIGKILL" || st.Exit.Used == nil || st.Exit.Used.MaxRSSKiB == 0 {
-		t.Fatalf("the job ended as %+v, %v", st.Exit, err)
-	}
-	if _, err := os.Stat(dir + "/1.1.0/task.run"); !os.IsNotExist(err) {
-		t.Errorf("its directory is left: %v", err)
+	for name, args := range map[string][]string{"slurm job": {"slurm", "_job"}, "model worker": {"__worker"}} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			program, record := dir+"/gpupool", dir+"/scratch"
+			script := `#!/bin/sh
+cd "${GPUPOOL_SCRATCH:?}" && touch file && printf %s "$GPUPOOL_SCRATCH" > "$RECORD" && kill -KILL $$`
+			if err := os.WriteFile(program, []byte(script), 0o700); err != nil {
+				t.Fatal(err)
+			}
+			ctx, r, id := bound(t), open(t, dir), runner.ID{Task: 1, Epoch: 1}
+			if err := r.Start(ctx, runner.Spec{ID: id, Command: append([]string{program}, args...), Env: []string{"RECORD=" + record}}); err != nil {
+				t.Fatal(err)
+			}
+			st, err := r.Wait(ctx, id)
+			if err != nil || st.Exit.Signal != "SIGKILL" || st.Exit.Used == nil || st.Exit.Used.MaxRSSKiB == 0 {
+				t.Fatalf("the task ended as %+v, %v", st.Exit, err)
+			}
+			want := dir + "/1.1.0/task.run"
+			if got, err := os.ReadFile(record); string(got) != want {
+				t.Errorf("GPUPOOL_SCRATCH is %q, want %q: %v", got, want, err)
+			}
+			if _, err := os.Stat(want); !os.IsNotExist(err) {
+				t.Errorf("its directory is left: %v", err)
+			}
+		})
 	}
 }
