@@ -1,8 +1,8 @@
 package sitetest
 
 import (
+	"context"
 	"errors"
-	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -38,11 +38,7 @@ func (e *ears) add(x said) {
 	e.news = make(chan struct{})
 }
 
-func (e *ears) count() int {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	return len(e.all)
-}
+func (e *ears) count() int { return len(e.since(0)) }
 
 // since lists what came after so many others.
 func (e *ears) since(n int) []said {
@@ -52,24 +48,22 @@ func (e *ears) since(n int) []said {
 }
 
 // hear waits for a report that is, or comes, after so many others.
-func (b *bench) hear(from int, is func(said) bool) (said, error) {
-	late := time.NewTimer(patience)
-	defer late.Stop()
+func (b *bench) hear(from int, what string, is func(said) bool) said {
+	ctx, cancel := context.WithTimeout(b.ctx, patience)
+	defer cancel()
 	for {
 		b.ears.mu.Lock()
 		all, news := b.ears.all, b.ears.news
 		b.ears.mu.Unlock()
 		for ; from < len(all); from++ {
 			if is(all[from]) {
-				return all[from], nil
+				return all[from]
 			}
 		}
 		select {
 		case <-news:
-		case <-late.C:
-			return said{}, fmt.Errorf("nothing was heard for %s", patience)
-		case <-b.ctx.Done():
-			return said{}, b.ctx.Err()
+		case <-ctx.Done():
+			b.require(false, "no %s was heard within %s: %v", what, patience, ctx.Err())
 		}
 	}
 }

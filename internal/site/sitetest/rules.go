@@ -1,8 +1,6 @@
 package sitetest
 
 import (
-	"errors"
-	"fmt"
 	"slices"
 	"time"
 
@@ -10,247 +8,178 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-func repeats(b *bench) error {
+func repeats(b *bench) {
 	o := b.owner()
 	carve, start := b.slices(work.Carve, o, 500), b.program(work.Start, o, b.Runs)
-	return errors.Join(b.done(carve, carve, start, start, start), b.stops(o))
+	b.done(carve, carve, start, start, start)
+	b.stop(o)
 }
 
 // late tells again, after everything is over, what was told before.
-func late(b *bench) error {
+func late(b *bench) {
 	if b.Whole {
-		return lateWhole(b)
+		lateWhole(b)
+		return
 	}
 	o, other := b.owner(), b.owner()
 	carve, start := b.slices(work.Carve, o, 500), b.program(work.Start, o, b.Runs)
 	large, small := b.slices(work.Resize, o, 600), b.slices(work.Resize, o, 200)
 	pause, on := b.program(work.Suspend, o, nil), b.program(work.Resume, o, nil)
-	if err := errors.Join(b.done(carve, start, large, small, pause, on), b.refuses(large, pause, start)); err != nil {
-		return err
-	}
-	if err := b.done(b.slices(work.Carve, other, 800), b.slices(work.Free, other, 0)); err != nil {
-		return fmt.Errorf("the smaller size does not hold: %w", err)
-	}
-	if err := errors.Join(b.stops(o), b.refuses(carve, start, large, small, on)); err != nil {
-		return err
-	}
-	return b.stands(o, false, "after they were freed")
+	b.done(carve, start, large, small, pause, on)
+	b.refuses(large, pause, start)
+	b.expectRoom(other, 800) // The smaller size holds.
+	b.stop(o)
+	b.refuses(carve, start, large, small, on)
+	b.expectSlices(o, false, "after they were freed")
 }
 
 // lateWhole does the same where slices have one size and programs are never suspended. That is refused, and harms nothing.
-func lateWhole(b *bench) error {
+func lateWhole(b *bench) {
 	o := b.owner()
 	carve, start := b.slices(work.Carve, o, 0), b.program(work.Start, o, b.Runs)
 	pause := b.program(work.Suspend, o, nil)
-	err := errors.Join(b.done(carve, start), b.fails("it cannot be suspended", pause), b.refuses(start), b.stops(o), b.refuses(carve, start, pause))
-	if err != nil {
-		return err
-	}
-	return b.stands(o, false, "after they were freed")
+	b.done(carve, start)
+	b.fails("it cannot be suspended", pause)
+	b.refuses(start)
+	b.stop(o)
+	b.refuses(carve, start, pause)
+	b.expectSlices(o, false, "after they were freed")
 }
 
 // endedFirst lets the word that ends a program overtake the one that starts it.
-func endedFirst(b *bench) error {
+func endedFirst(b *bench) {
 	o := b.owner()
 	start := b.program(work.Start, o, b.Runs)
-	if err := b.done(b.slices(work.Carve, o, 500), b.program(work.Stop, o, nil)); err != nil {
-		return err
-	}
-	if x, err := b.ends(o, 0); err != nil || x.Lost == "" {
-		return fmt.Errorf("a program that never started ended with %+v, %w; wanted it lost", x, err)
-	}
-	return errors.Join(b.refuses(start), b.done(b.slices(work.Free, o, 0)))
+	b.done(b.slices(work.Carve, o, 500), b.program(work.Stop, o, nil))
+	x := b.exit(o, 0)
+	b.require(x.Lost != "", "a program that never started ended with %+v; wanted it lost", x)
+	b.refuses(start)
+	b.free(o)
 }
 
-func errorsKeep(b *bench) error {
-	o := b.owner()
-	if err := b.done(b.slices(work.Carve, o, 700), b.program(work.Start, o, b.Runs)); err != nil {
-		return err
-	}
+func errorsKeep(b *bench) {
+	o := b.launch(700, b.Runs)
 	b.Break(true)
-	from := b.ears.count()
-	err := errors.Join(b.fails("nobody can end it", b.program(work.Stop, o, nil)), b.fails("its program may run", b.slices(work.Free, o, 0)),
-		b.fails("its place is taken", b.slices(work.Carve, b.owner(), 700)))
+	b.fails("nobody can end it", b.program(work.Stop, o, nil))
+	b.fails("its program may run", b.slices(work.Free, o, 0))
+	b.fails("its place is taken", b.slices(work.Carve, b.owner(), 700))
 	b.Break(false)
-	for _, x := range b.ears.since(from) {
-		if x.what == "ended" {
-			err = errors.Join(err, fmt.Errorf("%s is said to have ended, and runs", x.want.Owner))
-		}
-	}
-	return errors.Join(err, b.stops(o))
+	b.expectNoExit("and runs")
+	b.stop(o)
 }
 
 // taken lets a suspended program go on before its slices were freed.
-func taken(b *bench) error {
-	o, next := b.owner(), b.owner()
-	err := b.done(b.slices(work.Carve, o, 700), b.program(work.Start, o, b.Runs), b.program(work.Suspend, o, nil))
-	if err == nil {
-		err = b.fails("nobody freed the place yet", b.slices(work.Carve, next, 700))
-	}
-	if err == nil {
-		err = b.done(b.program(work.Resume, o, nil))
-	}
-	if err == nil {
-		err = b.fails("its program runs again", b.slices(work.Free, o, 0))
-	}
-	if err != nil {
-		return err
-	}
-	if err := b.stands(o, true, "while they are in use"); err != nil {
-		return err
-	}
-	last := b.owner()
-	return errors.Join(b.stops(o), b.done(b.slices(work.Carve, last, 700), b.slices(work.Free, last, 0)))
+func taken(b *bench) {
+	o := b.launch(700, b.Runs)
+	b.done(b.program(work.Suspend, o, nil))
+	b.fails("nobody freed the place yet", b.slices(work.Carve, b.owner(), 700))
+	b.done(b.program(work.Resume, o, nil))
+	b.fails("its program runs again", b.slices(work.Free, o, 0))
+	b.expectSlices(o, true, "while they are in use")
+	b.stop(o)
+	b.expectRoom(b.owner(), 700)
 }
 
-func away(b *bench) error {
-	o, host := b.owner(), b.hosts[0].Name
-	if err := b.done(b.slices(work.Carve, o, 500), b.program(work.Start, o, b.Runs)); err != nil {
-		return err
-	}
-	from := b.ears.count()
+func away(b *bench) {
+	o, host := b.launch(500, b.Runs), b.hosts[0].Name
 	b.Mute(host, true)
-	if _, err := b.look(); err != nil { // This inventory may have been taken before the host fell silent.
-		return err
-	}
-	inv, err := b.look()
-	if answers := slices.ContainsFunc(inv.Hosts, func(h gpu.HostInfo) bool { return h.Name == host }); err != nil || answers || !slices.Contains(inv.Away, host) {
-		return fmt.Errorf("host %s does not answer; that it does is said: %t, away are %v, %w", host, answers, inv.Away, err)
-	}
+	b.look() // This inventory may have been taken before the host fell silent.
+	inv := b.look()
+	answers := slices.ContainsFunc(inv.Hosts, func(h gpu.HostInfo) bool { return h.Name == host })
+	b.require(!answers && slices.Contains(inv.Away, host), "host %s does not answer; that it does is said: %t, away are %v", host, answers, inv.Away)
 	b.Mute(host, false)
-	if err := b.stands(o, true, "when their host answers again"); err != nil {
-		return err
-	}
-	for _, x := range b.ears.since(from) {
-		if x.what == "ended" {
-			return fmt.Errorf("%s is said to have ended, and only its host did not answer", x.want.Owner)
-		}
-	}
-	return b.stops(o)
+	b.expectSlices(o, true, "when their host answers again")
+	b.expectNoExit("and only its host did not answer")
+	b.stop(o)
 }
 
-func partly(b *bench) error {
+func partly(b *bench) {
 	b.Part(true)
 	defer b.Part(false)
-	inv, err := b.look()
-	if err != nil || len(inv.Hosts)+len(inv.Away) < len(b.hosts) && !inv.Part {
-		return fmt.Errorf("of %d hosts %d are told, as if that were all, %w", len(b.hosts), len(inv.Hosts), err)
-	}
-	return nil
+	inv := b.look()
+	b.require(inv.Part || len(inv.Hosts)+len(inv.Away) >= len(b.hosts), "of %d hosts %d are told, as if that were all", len(b.hosts), len(inv.Hosts))
 }
 
 // lost lets a program vanish while nobody watches, as before a server is started again.
-func lost(b *bench) error {
-	o := b.owner()
-	if err := b.done(b.slices(work.Carve, o, 500), b.program(work.Start, o, b.Runs)); err != nil {
-		return err
-	}
-	b.stop()
+func lost(b *bench) {
+	o := b.launch(500, b.Runs)
+	b.unwatch()
 	b.Lose(o)
 	b.watch()
-	if err := b.done(b.program(work.Watch, o, nil)); err != nil {
-		return err
-	}
-	if x, err := b.ends(o, 0); err != nil || x.Lost == "" {
-		return fmt.Errorf("a program that vanished ended with %+v, %w; wanted it lost", x, err)
-	}
-	return b.done(b.slices(work.Free, o, 0))
+	b.done(b.program(work.Watch, o, nil))
+	x := b.exit(o, 0)
+	b.require(x.Lost != "", "a program that vanished ended with %+v; wanted it lost", x)
+	b.free(o)
 }
 
 // unkept lets a program start and end while the journal takes nothing. The server leads again, and
 // knows only that it wanted the start. If that failed now, the task would run a second time.
-func unkept(b *bench) error {
-	o := b.owner()
+func unkept(b *bench) {
 	b.ears.deaf.Store(true)
-	if err := b.done(b.slices(work.Carve, o, 500), b.program(work.Start, o, b.Fails)); err != nil {
-		return err
-	}
-	if _, err := b.ends(o, 0); err != nil {
-		return err
-	}
-	b.stop()
+	o := b.launch(500, b.Fails)
+	b.exit(o, 0)
+	b.unwatch()
 	b.watch()
-	if err := b.done(b.program(work.Start, o, b.Runs)); err != nil {
-		return err
-	}
-	if x, err := b.ends(o, 0); err != nil || x.Code != 3 {
-		return fmt.Errorf("it ended with %+v, %w; wanted code 3, of its one run", x, err)
-	}
-	return b.done(b.slices(work.Free, o, 0))
+	b.done(b.program(work.Start, o, b.Runs))
+	x := b.exit(o, 0)
+	b.require(x.Code == 3, "it ended with %+v; wanted code 3, of its one run", x)
+	b.free(o)
 }
 
 // identity suspends a program, and lets it go on on another host's slices, of a later epoch.
-func identity(b *bench) error {
-	o := b.owner()
+func identity(b *bench) {
+	o := b.launch(500, b.Runs)
 	later := o
 	later.Epoch++
-	on := b.program(work.Resume, o, nil)
-	on.On = later
-	if err := b.done(b.slices(work.Carve, o, 500), b.program(work.Start, o, b.Runs), b.program(work.Suspend, o, nil),
-		b.slices(work.Free, o, 0), b.slices(work.Carve, later, 300)); err != nil {
-		return err
-	}
-	b.revision++
-	on.Revision = b.revision
-	stop := b.program(work.Stop, o, nil)
-	stop.On = later
-	if err := errors.Join(b.done(on), b.fails("the program uses it now", b.slices(work.Free, later, 0)), b.done(stop)); err != nil {
-		return err
-	}
-	if x, err := b.ends(o, 0); err != nil || x.Lost != "" {
-		return fmt.Errorf("it ended with %+v, %w", x, err)
-	}
-	return b.done(b.slices(work.Free, later, 0))
+	b.done(b.program(work.Suspend, o, nil), b.slices(work.Free, o, 0), b.slices(work.Carve, later, 300))
+	resume, stop := b.program(work.Resume, o, nil), b.program(work.Stop, o, nil)
+	resume.On, stop.On = later, later
+	b.done(resume)
+	b.fails("the program uses it now", b.slices(work.Free, later, 0))
+	b.done(stop)
+	x := b.exit(o, 0)
+	b.require(x.Lost == "", "it ended with %+v", x)
+	b.free(later)
 }
 
 // several runs programs beside each other on one lease. They end with its slices at the latest.
-func several(b *bench) error {
+func several(b *bench) {
 	o := b.owner()
 	one, two := b.program(work.Start, o, b.Fails), b.program(work.Start, o, b.Runs)
 	one.Program, two.Program = 1, 2
-	first, then := []work.Want{b.slices(work.Carve, o, 500), two, one}, []work.Want(nil)
-	if b.Whole { // Two cannot have one GPU at the same time.
-		first, then = []work.Want{first[0], one}, []work.Want{two}
+	b.done(b.slices(work.Carve, o, 500))
+	if !b.Whole { // Two cannot have one whole GPU at the same time.
+		b.done(two)
 	}
-	if err := b.done(first...); err != nil {
-		return err
+	b.done(one)
+	x := b.exit(o, 1)
+	b.require(x.Code == 3, "the first ended with %+v; wanted code 3", x)
+	for _, x := range b.ears.since(0) {
+		b.require(x.what != "ended" || x.want.Program == 1, "the second ended with the first")
 	}
-	if x, err := b.ends(o, 1); err != nil || x.Code != 3 {
-		return fmt.Errorf("the first ended with %+v, %w; wanted code 3", x, err)
+	if b.Whole {
+		b.done(two)
 	}
-	if !b.Whole && slices.ContainsFunc(b.ears.since(0), func(x said) bool { return x.what == "ended" && x.want.Program != 1 }) {
-		return errors.New("the second ended with the first")
-	}
-	if err := b.done(append(then, b.slices(work.Free, o, 0))...); err != nil {
-		return err
-	}
-	_, err := b.ends(o, 2)
-	return err
+	b.free(o)
+	b.exit(o, 2)
 }
 
 // slow starts a program that takes its time, if it can. What is silent for 30 s is taken to hang.
-func slow(b *bench) error {
+func slow(b *bench) {
 	if b.Slow != nil {
 		b.Slow(40 * time.Second)
 		defer b.Slow(0)
 	}
 	o := b.owner()
 	start := b.program(work.Start, o, b.Runs)
-	if err := b.done(b.slices(work.Carve, o, 500)); err != nil {
-		return err
-	}
-	from, last := b.ears.count(), time.Now()
-	if err := b.done(start); err != nil {
-		return err
-	}
-	for _, x := range b.ears.since(from) {
-		if x.want.Do != work.Start {
-			continue
+	b.done(b.slices(work.Carve, o, 500))
+	last := time.Now()
+	b.done(start)
+	for _, x := range b.ears.since(0) {
+		if x.want.Do == work.Start {
+			b.require(x.at.Sub(last) <= 10*time.Second, "its start was silent for %s", x.at.Sub(last))
+			last = x.at
 		}
-		if silent := x.at.Sub(last); silent > 10*time.Second {
-			return fmt.Errorf("its start was silent for %s", silent)
-		}
-		last = x.at
 	}
-	return b.stops(o)
+	b.stop(o)
 }

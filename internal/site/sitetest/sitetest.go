@@ -6,7 +6,6 @@ package sitetest
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"testing"
@@ -45,29 +44,19 @@ type Check struct {
 func Checks() []Check {
 	always := func(Place) bool { return true }
 	suspends := func(p Place) bool { return !p.Whole }
-	rule := func(name string, can func(Place) bool, f func(*bench) error) Check {
-		return Check{name, can, func(ctx context.Context, p Place) error {
-			b, err := open(ctx, p)
-			if err != nil {
-				return err
-			}
-			defer func() { b.stop() }() // A rule may watch anew.
-			return f(b)
-		}}
-	}
 	return []Check{
-		rule("what is told twice is done once", always, repeats),
-		rule("a late word brings nothing back", always, late),
-		rule("a program that was told to end never starts", always, endedFirst),
-		rule("an error frees nothing on which something may run", func(p Place) bool { return p.Break != nil }, errorsKeep),
-		rule("slices are taken until they are reported free", suspends, taken),
-		rule("a host that does not answer keeps its work", func(p Place) bool { return p.Mute != nil }, away),
-		rule("what a list lacks that is not whole is not gone", func(p Place) bool { return p.Part != nil }, partly),
-		rule("a program that was seen and is missing is lost", func(p Place) bool { return p.Lose != nil }, lost),
-		rule("an end that was not kept is told again", always, unkept),
-		rule("a program keeps its identity when its slices change", suspends, identity),
-		rule("programs come and go on one lease", always, several),
-		rule("a slow start is not silent", always, slow),
+		{"what is told twice is done once", always, onBench(repeats)},
+		{"a late word brings nothing back", always, onBench(late)},
+		{"a program that was told to end never starts", always, onBench(endedFirst)},
+		{"an error frees nothing on which something may run", func(p Place) bool { return p.Break != nil }, onBench(errorsKeep)},
+		{"slices are taken until they are reported free", suspends, onBench(taken)},
+		{"a host that does not answer keeps its work", func(p Place) bool { return p.Mute != nil }, onBench(away)},
+		{"what a list lacks that is not whole is not gone", func(p Place) bool { return p.Part != nil }, onBench(partly)},
+		{"a program that was seen and is missing is lost", func(p Place) bool { return p.Lose != nil }, onBench(lost)},
+		{"an end that was not kept is told again", always, onBench(unkept)},
+		{"a program keeps its identity when its slices change", suspends, onBench(identity)},
+		{"programs come and go on one lease", always, onBench(several)},
+		{"a slow start is not silent", always, onBench(slow)},
 	}
 }
 
@@ -92,26 +81,46 @@ func Run(t *testing.T, in func(*testing.T, func(*testing.T)), open func(*testing
 // patience bounds a check that hangs; no result depends on it.
 const patience = time.Minute
 
-// bench is a site that is watched.
+// bench is a site that is watched. Its methods end the check at the first broken rule, as t.Fatal would.
 type bench struct {
 	Place
 	ctx      context.Context //nolint:containedctx // of the one check that it serves
-	stop     func()
+	unwatch  func()
 	ears     *ears
 	hosts    []gpu.HostInfo
 	revision uint64
 	next     work.TaskID
 }
 
-func open(ctx context.Context, p Place) (*bench, error) {
-	b := &bench{Place: p, ctx: ctx}
-	b.watch()
-	inv, err := b.look()
-	if err == nil && (len(inv.Hosts) < 2 || len(inv.Hosts[1].GPUs) == 0 || len(inv.Parts) > 0) {
-		err = fmt.Errorf("expected two empty hosts with a GPU each, got %+v", inv)
+// violation is the panic with which a bench ends its check.
+type violation struct{ error }
+
+// onBench turns a check into a function that returns its violation.
+func onBench(check func(*bench)) func(context.Context, Place) error {
+	return func(ctx context.Context, p Place) (err error) {
+		b := &bench{Place: p, ctx: ctx}
+		b.watch()
+		defer func() {
+			r := recover()
+			if v, broken := r.(violation); broken {
+				err = v.error
+			} else if r != nil {
+				panic(r)
+			}
+			b.unwatch()
+		}()
+		inv := b.look()
+		b.require(len(inv.Hosts) >= 2 && len(inv.Hosts[1].GPUs) > 0 && len(inv.Parts) == 0, "expected two empty hosts with a GPU each, got %+v", inv)
+		b.hosts = inv.Hosts
+		check(b)
+		return nil
 	}
-	b.hosts = inv.Hosts
-	return b, err
+}
+
+func (b *bench) require(ok bool, format string, args ...any) {
+	if !ok {
+		panic(violation{fmt.Errorf(format, args...)})
+	}
 }
 
 // watch begins to watch, as a server does that was started.
@@ -119,7 +128,7 @@ func (b *bench) watch() {
 	ctx, stop := context.WithCancel(b.ctx)
 	b.ears = &ears{news: make(chan struct{})}
 	wait := b.Site.Watch(ctx, b.ears)
-	b.stop = func() {
+	b.unwatch = func() {
 		stop()
 		wait()
 	}
@@ -149,74 +158,76 @@ func (b *bench) program(do work.Do, o work.Owner, command []string) work.Want {
 }
 
 // done tells the site something, and wants it done.
-func (b *bench) done(all ...work.Want) error {
+func (b *bench) done(all ...work.Want) {
 	for _, w := range all {
-		x, err := b.answer(w)
-		if err != nil || x.err != nil || x.what != "done" {
-			return fmt.Errorf("%s %s: wanted it done, and it is %q: %w", w.Do, w.Owner, x.what, errors.Join(x.err, err))
-		}
+		x := b.answer(w)
+		b.require(x.what == "done", "%s %s: wanted it done, and it is %q: %v", w.Do, w.Owner, x.what, x.err)
 	}
-	return nil
 }
 
 // fails tells the site something that it must not do.
-func (b *bench) fails(why string, w work.Want) error {
-	x, err := b.answer(w)
-	if err != nil || x.what != "failed" {
-		return fmt.Errorf("%s %s was %s, %w; wanted it to fail, as %s", w.Do, w.Owner, x.what, err, why)
-	}
-	return nil
+func (b *bench) fails(why string, w work.Want) {
+	x := b.answer(w)
+	b.require(x.what == "failed", "%s %s was %s; wanted it to fail, as %s", w.Do, w.Owner, x.what, why)
 }
 
 // refuses tells the site something late.
-func (b *bench) refuses(all ...work.Want) error {
+func (b *bench) refuses(all ...work.Want) {
 	for _, w := range all {
-		if err := b.Site.Want(w); err == nil {
-			return fmt.Errorf("%s %s of revision %d was taken in, after newer words", w.Do, w.Owner, w.Revision)
-		}
+		b.require(b.Site.Want(w) != nil, "%s %s of revision %d was taken in, after newer words", w.Do, w.Owner, w.Revision)
 	}
-	return nil
 }
 
-func (b *bench) answer(w work.Want) (said, error) {
+func (b *bench) answer(w work.Want) said {
 	from := b.ears.count()
-	if err := b.Site.Want(w); err != nil {
-		return said{}, err
-	}
-	return b.hear(from, func(x said) bool {
-		return x.what != "progress" && (x.want.Do == w.Do && x.want.Owner == w.Owner && x.want.Program == w.Program)
+	err := b.Site.Want(w)
+	b.require(err == nil, "%s %s was not taken in: %v", w.Do, w.Owner, err)
+	return b.hear(from, fmt.Sprintf("answer to %s %s", w.Do, w.Owner), func(x said) bool {
+		return x.what != "progress" && x.want.Do == w.Do && x.want.Owner == w.Owner && x.want.Program == w.Program
 	})
 }
 
-// ends wants to hear of a program's end.
-func (b *bench) ends(o work.Owner, program int) (work.Exit, error) {
-	x, err := b.hear(0, func(x said) bool { return x.what == "ended" && x.want.Owner == o && x.want.Program == program })
-	return x.exit, err
+// launch starts a program on the slices of a new owner.
+func (b *bench) launch(milli int, command []string) work.Owner {
+	o := b.owner()
+	b.done(b.slices(work.Carve, o, milli), b.program(work.Start, o, command))
+	return o
 }
 
-// stops ends a program and frees its slices.
-func (b *bench) stops(o work.Owner) error {
-	if err := b.done(b.program(work.Stop, o, nil)); err != nil {
-		return err
-	}
-	if x, err := b.ends(o, 0); err != nil || x.Lost != "" {
-		return fmt.Errorf("%s was told to end, and ended with %+v, %w", o, x, err)
-	}
-	return b.done(b.slices(work.Free, o, 0))
+func (b *bench) free(o work.Owner) { b.done(b.slices(work.Free, o, 0)) }
+
+// exit waits for a program's end.
+func (b *bench) exit(o work.Owner, program int) work.Exit {
+	return b.hear(0, "end of "+o.String(), func(x said) bool { return x.what == "ended" && x.want.Owner == o && x.want.Program == program }).exit
+}
+
+// stop ends a program and frees its slices.
+func (b *bench) stop(o work.Owner) {
+	b.done(b.program(work.Stop, o, nil))
+	x := b.exit(o, 0)
+	b.require(x.Lost == "", "%s was told to end, and ended with %+v", o, x)
+	b.free(o)
 }
 
 // look is the next full look at what is there.
-func (b *bench) look() (driver.Inventory, error) {
-	from := b.ears.count()
-	x, err := b.hear(from, func(x said) bool { return x.what == "saw" })
-	return x.inv, err
+func (b *bench) look() driver.Inventory {
+	return b.hear(b.ears.count(), "inventory", func(x said) bool { return x.what == "saw" }).inv
 }
 
-// stands checks whether the next inventory has an owner's slices.
-func (b *bench) stands(o work.Owner, wanted bool, when string) error {
-	inv, err := b.look()
-	if found := slices.ContainsFunc(inv.Parts, func(s driver.Seen) bool { return s.Owner == o }); err != nil || found != wanted {
-		return fmt.Errorf("%s, the slices of %s exist: %t, %w", when, o, found, err)
+// expectSlices checks whether the next inventory has an owner's slices.
+func (b *bench) expectSlices(o work.Owner, wanted bool, when string) {
+	found := slices.ContainsFunc(b.look().Parts, func(s driver.Seen) bool { return s.Owner == o })
+	b.require(found == wanted, "%s, the slices of %s exist: %t", when, o, found)
+}
+
+// expectRoom requires that a share of that size is free.
+func (b *bench) expectRoom(o work.Owner, milli int) {
+	b.done(b.slices(work.Carve, o, milli), b.slices(work.Free, o, 0))
+}
+
+// expectNoExit requires that no program has been reported as ended.
+func (b *bench) expectNoExit(truth string) {
+	for _, x := range b.ears.since(0) {
+		b.require(x.what != "ended", "%s is said to have ended, %s", x.want.Owner, truth)
 	}
-	return nil
 }

@@ -29,11 +29,8 @@ type Runner struct {
 
 // Program is what became of a program.
 type Program struct {
-	Starts    int
 	Suspended bool
 	Stopped   bool
-	Signal    string // that it was told to end by
-	Devices   []string
 
 	exit      *runner.Exit
 	ended     chan struct{}
@@ -92,7 +89,7 @@ func (r *Runner) Start(_ context.Context, s runner.Spec) error {
 	if err != nil {
 		return err
 	}
-	p := &Program{Starts: 1, Devices: s.Devices, ended: make(chan struct{}), left: lasts, begins: time.Now().Add(r.slow)}
+	p := &Program{ended: make(chan struct{}), left: lasts, begins: time.Now().Add(r.slow)}
 	r.known[s.ID] = p
 	if len(s.Command) > 1 {
 		p.code = 3
@@ -133,12 +130,12 @@ func (r *Runner) Status(id runner.ID) (runner.Status, error) {
 }
 
 // Stop implements runner.Runner.
-func (r *Runner) Stop(_ context.Context, id runner.ID, _ time.Duration, signal string) error {
+func (r *Runner) Stop(_ context.Context, id runner.ID, _ time.Duration, _ string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	p, err := r.find(id)
 	if err == nil && p != nil {
-		p.Stopped, p.Signal = true, signal
+		p.Stopped = true
 		p.end(runner.Exit{Code: 143, Signal: "SIGTERM"})
 	}
 	return err
@@ -217,12 +214,12 @@ func (r *Runner) Suspend(_ context.Context, id runner.ID) error {
 }
 
 // Resume implements runner.Suspender.
-func (r *Runner) Resume(_ context.Context, id runner.ID, _, devices []string) error {
+func (r *Runner) Resume(_ context.Context, id runner.ID, _, _ []string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	p, err := r.running(id)
 	if err == nil && p.Suspended {
-		p.Suspended, p.Devices = false, devices
+		p.Suspended = false
 		r.run(p)
 	}
 	return err

@@ -47,15 +47,11 @@ func New(t testing.TB) *Podman {
 		hosttest.Skip(t, refused)
 	}
 	dir, err := os.MkdirTemp("", "podman-") //nolint:usetesting // removed by close, which knows what is mounted there
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	p := &Podman{Dir: dir}
 	t.Cleanup(p.close)
 	conf := filepath.Join(dir, "containers.conf")
-	if err := os.WriteFile(conf, fmt.Appendf(nil, settings, runtime()), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(conf, fmt.Appendf(nil, settings, runtime()), 0o600))
 	p.Command = []string{"env", "CONTAINERS_CONF=" + conf, "podman", "--root", filepath.Join(dir, "root"), "--runroot", filepath.Join(dir, "run")}
 	err = p.base(t)
 	first.Do(func() {
@@ -70,10 +66,15 @@ func New(t testing.TB) *Podman {
 	if refused != "" {
 		hosttest.Skip(t, refused)
 	}
+	must(t, err)
+	return p
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return p
 }
 
 // What the first container of this test binary said: whether others can be started, too.
@@ -113,9 +114,7 @@ func (p *Podman) run(args ...string) (string, error) {
 // Import makes an image of a folder.
 func (p *Podman) Import(t testing.TB, dir, image string) {
 	t.Helper()
-	if err := p.load(dir, image); err != nil {
-		t.Fatal(err)
-	}
+	must(t, p.load(dir, image))
 }
 
 func (p *Podman) load(dir, image string) error {
@@ -132,28 +131,16 @@ func (p *Podman) base(t testing.TB) error {
 	t.Helper()
 	root := filepath.Join(p.Dir, "base")
 	for _, d := range []string{"bin", "tmp", "etc", "usr"} {
-		if err := os.MkdirAll(filepath.Join(root, d), 0o755); err != nil { //nolint:gosec // of an image
-			t.Fatal(err)
-		}
+		must(t, os.MkdirAll(filepath.Join(root, d), 0o755)) //nolint:gosec // of an image
 	}
 	busybox, err := exec.LookPath("busybox")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	b, err := os.ReadFile(busybox)
-	if err == nil {
-		err = os.WriteFile(filepath.Join(root, "bin", "busybox"), b, 0o755) //nolint:gosec // a program
-	}
-	if err == nil {
-		err = os.Symlink("../bin", filepath.Join(root, "usr", "bin"))
-	}
+	must(t, err)
+	must(t, os.WriteFile(filepath.Join(root, "bin", "busybox"), b, 0o755)) //nolint:gosec // a program
+	must(t, os.Symlink("../bin", filepath.Join(root, "usr", "bin")))
 	for name := range strings.FieldsSeq(tools) {
-		if err == nil {
-			err = os.Symlink("busybox", filepath.Join(root, "bin", name))
-		}
-	}
-	if err != nil {
-		t.Fatal(err)
+		must(t, os.Symlink("busybox", filepath.Join(root, "bin", name)))
 	}
 	return p.load(root, Image)
 }
