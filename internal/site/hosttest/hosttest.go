@@ -107,38 +107,6 @@ func Mock(t testing.TB, name string) string {
 	return out
 }
 
-// Ray returns the folder of Ray's programs, and of their Python.
-func Ray(t testing.TB) string {
-	t.Helper()
-	dir := filepath.Join(Checkout(t), "bin", "ray", "bin")
-	if _, err := os.Stat(filepath.Join(dir, "ray")); err != nil {
-		Skip(t, "Ray is not installed (scripts/setup.sh tests)")
-	}
-	return dir
-}
-
-// LanguageModel gives llama.cpp's real server, with llama-server's arguments, and a small model that it answers with.
-func LanguageModel(t testing.TB) (server, model string) {
-	t.Helper()
-	dir := filepath.Join(Checkout(t), "bin", "llamacpp")
-	if _, err := os.Stat(filepath.Join(dir, "version")); err != nil {
-		Skip(t, "llama.cpp and a small model are not installed (scripts/setup.sh tests)")
-	}
-	return filepath.Join(dir, "llama-server"), filepath.Join(dir, "small.gguf")
-}
-
-// OpenAI gives the commands that do with an endpoint what OpenAI's clients can do, in Python and JavaScript.
-func OpenAI(t testing.TB) (python, node []string) {
-	t.Helper()
-	Programs(t, "python3", "node")
-	dir, here := filepath.Join(Checkout(t), "bin", "openai"), filepath.Join(Checkout(t), "testdata", "openai")
-	if _, err := os.Stat(filepath.Join(dir, "version")); err != nil {
-		Skip(t, "OpenAI's clients are not installed (scripts/setup.sh tests)")
-	}
-	return []string{"env", "PYTHONPATH=" + filepath.Join(dir, "python"), "python3", filepath.Join(here, "client.py")},
-		[]string{"env", "OPENAI_CLIENT=" + filepath.Join(dir, "node_modules", "openai", "index.mjs"), "node", filepath.Join(here, "client.mjs")}
-}
-
 // Checkout returns the root directory of the repository.
 func Checkout(t testing.TB) string {
 	t.Helper()
@@ -156,12 +124,14 @@ func Checkout(t testing.TB) string {
 	return ""
 }
 
+// networks is why no network namespace can be made: what unshare said last, or how it ended.
 var networks = sync.OnceValue(func() string {
 	out, err := exec.Command("unshare", "--net", "--mount", "true").CombinedOutput()
-	if err != nil {
-		return lastLine(out, err)
+	if err == nil {
+		return ""
 	}
-	return ""
+	lines := strings.Split(strings.TrimSpace(string(out)), "\n")
+	return cmp.Or(lines[len(lines)-1], err.Error())
 })
 
 // Networks skips a test where no network namespace can be made.
@@ -170,13 +140,4 @@ func Networks(t testing.TB) {
 	if why := networks(); why != "" {
 		Skip(t, "network namespaces cannot be made: "+why)
 	}
-}
-
-// lastLine is what a program that failed said last, or how it ended.
-func lastLine(out []byte, err error) string {
-	lines := strings.Split(strings.TrimSpace(string(out)), "\n")
-	if last := lines[len(lines)-1]; last != "" {
-		return last
-	}
-	return err.Error()
 }

@@ -1,0 +1,83 @@
+package hosttest
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+// installed returns a directory in bin that a setup script fills, and skips the test unless it has the
+// file that marks a complete installation.
+func installed(t testing.TB, name, marker, lack string) string {
+	t.Helper()
+	dir := filepath.Join(Checkout(t), "bin", name)
+	if _, err := os.Stat(filepath.Join(dir, marker)); err != nil {
+		Skip(t, lack)
+	}
+	return dir
+}
+
+// Ray returns the folder of Ray's programs, and of their Python.
+func Ray(t testing.TB) string {
+	t.Helper()
+	return installed(t, "ray/bin", "ray", "Ray is not installed (scripts/setup.sh tests)")
+}
+
+// LanguageModel gives llama.cpp's real server, with llama-server's arguments, and a small model that it answers with.
+func LanguageModel(t testing.TB) (server, model string) {
+	t.Helper()
+	dir := installed(t, "llamacpp", "version", "llama.cpp and a small model are not installed (scripts/setup.sh tests)")
+	return filepath.Join(dir, "llama-server"), filepath.Join(dir, "small.gguf")
+}
+
+// OpenAI gives the commands that do with an endpoint what OpenAI's clients can do, in Python and JavaScript.
+func OpenAI(t testing.TB) (python, node []string) {
+	t.Helper()
+	Programs(t, "python3", "node")
+	dir := installed(t, "openai", "version", "OpenAI's clients are not installed (scripts/setup.sh tests)")
+	here := filepath.Join(Checkout(t), "testdata", "openai")
+	return []string{"env", "PYTHONPATH=" + filepath.Join(dir, "python"), "python3", filepath.Join(here, "client.py")},
+		[]string{"env", "OPENAI_CLIENT=" + filepath.Join(dir, "node_modules", "openai", "index.mjs"), "node", filepath.Join(here, "client.mjs")}
+}
+
+// SDKPython returns a Python that has Anthropic's SDK and LiteLLM.
+func SDKPython(t testing.TB) string {
+	t.Helper()
+	return installed(t, "sdks", "version", "Anthropic's SDK and LiteLLM are not installed (scripts/setup-sdks.sh)") + "/bin/python"
+}
+
+// Jupyter returns the directory of the programs of JupyterLab and JupyterHub, and of their Python.
+func Jupyter(t testing.TB) string {
+	t.Helper()
+	return installed(t, "jupyter", "version", "JupyterLab and JupyterHub are not installed (scripts/setup-notebook.sh)") + "/bin"
+}
+
+// Lightning returns the command of a real PyTorch Lightning training on a CPU. Its tests run only
+// under make test-lightning, which installs it.
+func Lightning(t testing.TB) []string {
+	t.Helper()
+	Target(t, "test-lightning")
+	return []string{Torch(t), filepath.Join(Checkout(t), "testdata", "lightning", "train.py")}
+}
+
+// Torch returns a Python that has PyTorch, with torchrun beside it.
+func Torch(t testing.TB) string {
+	t.Helper()
+	return installed(t, "lightning", "version", "PyTorch Lightning is not installed (scripts/setup.sh lightning)") + "/bin/python"
+}
+
+// Slurm returns the directory where Debian's Slurm packages are unpacked. Running them takes root and
+// namespaces.
+func Slurm(t testing.TB) string {
+	t.Helper()
+	Root(t, "run Slurm")
+	Programs(t, "unshare", "ip")
+	Networks(t)
+	return installed(t, "slurm", "version", "Slurm is not unpacked (scripts/setup-slurm.sh)")
+}
+
+// SlurmTools returns the bin directory of a Python environment with submitit, Hydra and Snakemake.
+func SlurmTools(t testing.TB) string {
+	t.Helper()
+	return installed(t, "slurm-tools", "version", "submitit, Hydra and Snakemake are not installed (scripts/setup-slurm.sh)") + "/bin"
+}
