@@ -81,10 +81,8 @@ func (d *Driver) take(ctx context.Context, t time.Duration) error {
 	if t <= 0 {
 		return ctx.Err()
 	}
-	timer := time.NewTimer(t)
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(t):
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
@@ -228,9 +226,7 @@ func (d *Driver) Observe(ctx context.Context) (driver.Inventory, error) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	var inv driver.Inventory
-	inv.Models = d.usedModels()
-	inv.Part = d.faults.part
+	inv := driver.Inventory{Models: slices.Clone(d.hw.models), Part: d.faults.part}
 	for i, h := range d.hw.hosts {
 		if d.faults.away[h.Name] {
 			inv.Away = append(inv.Away, h.Name)
@@ -253,19 +249,6 @@ func (d *Driver) Observe(ctx context.Context) (driver.Inventory, error) {
 }
 
 func (d *Driver) sees(host string) bool { return !d.faults.gone[host] && !d.faults.away[host] }
-
-// usedModels are the models that some host has.
-func (d *Driver) usedModels() (out []gpu.Model) {
-	for _, m := range d.hw.models {
-		for _, b := range d.hw.boards {
-			if b.geo.Model.Key == m.Key {
-				out = append(out, m)
-				break
-			}
-		}
-	}
-	return out
-}
 
 func (d *Driver) owners() []work.Owner {
 	return slices.SortedFunc(maps.Keys(d.hw.parts), driver.CompareOwners)
@@ -294,8 +277,8 @@ func (d *Driver) Usage(ctx context.Context) ([]driver.Sample, error) {
 			if b := d.hw.boards[s.GPUID]; b.lost == "" { // a lost GPU says nothing, which is not idleness
 				wobble := 1 + 0.2*math.Sin(float64(now.Unix())/7+float64(o.Task))
 				x.Compute = min(max(load.Compute*wobble, 0), 1)
-				x.MemMiB = int64(load.Memory * float64(memoryOf(b, s)))
 				most := memoryOf(b, s)
+				x.MemMiB = int64(load.Memory * float64(most))
 				if s.Share != nil { // nothing but the GPU itself limits a share
 					most = b.geo.Model.MemoryMiB
 				}

@@ -2,6 +2,7 @@ package fake
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -122,17 +123,13 @@ func (f *faulty) ail(now faultLines, changed time.Time) {
 
 // faultWords says what the faults of programs mean that people try most.
 func faultWords(code int) string {
-	switch code {
-	case 13:
-		return "graphics engine exception"
-	case 31:
-		return "GPU memory page fault"
-	case 43:
-		return "GPU stopped processing"
-	case 94:
-		return "contained ECC error"
+	known := map[int]string{
+		13: "graphics engine exception",
+		31: "GPU memory page fault",
+		43: "GPU stopped processing",
+		94: "contained ECC error",
 	}
-	return "as the file of faults says"
+	return cmp.Or(known[code], "as the file of faults says")
 }
 
 // alone is who has a GPU, if it is one only.
@@ -171,10 +168,7 @@ func (f *faulty) parse(r io.Reader) (now faultLines, err error) {
 			err = fmt.Errorf("line %d: expected carve, free, mps, lose GPU-ID, cordon GPU-ID WHY, drain GPU-ID WHY or xid GPU-ID CODE with the id of a GPU, got %q", n, text)
 		}
 	}
-	if err == nil {
-		err = lines.Err()
-	}
-	return now, err
+	return now, cmp.Or(err, lines.Err())
 }
 
 // verdict reads "drain GPU-ID WHY".

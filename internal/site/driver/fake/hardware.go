@@ -8,6 +8,7 @@ package fake
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
@@ -36,7 +37,7 @@ func DefaultTimes() Times {
 // Hardware is boards in hosts. It is not safe for concurrent use.
 type Hardware struct {
 	hosts  []gpu.HostInfo
-	models []gpu.Model
+	models []gpu.Model // that some host has
 	times  Times
 	boards map[string]*Board // by UUID
 	parts  map[work.Owner]*part
@@ -60,7 +61,7 @@ type carved struct {
 
 // NewHardware makes empty boards. Every GPU's model must be among the models.
 func NewHardware(hosts []gpu.HostInfo, models []gpu.Model, t Times) (*Hardware, error) {
-	h := &Hardware{hosts: hosts, models: models, times: t, boards: map[string]*Board{}, parts: map[work.Owner]*part{}}
+	h := &Hardware{hosts: hosts, times: t, boards: map[string]*Board{}, parts: map[work.Owner]*part{}}
 	byKey, geos := map[string]gpu.Model{}, map[string]*gpu.Geometry{}
 	for _, m := range models {
 		if err := m.Validate(); err != nil {
@@ -82,6 +83,7 @@ func NewHardware(hosts []gpu.HostInfo, models []gpu.Model, t Times) (*Hardware, 
 			h.boards[g.ID] = &Board{geo: geos[g.Model], host: host.Name}
 		}
 	}
+	h.models = slices.DeleteFunc(slices.Clone(models), func(m gpu.Model) bool { return geos[m.Key] == nil })
 	return h, nil
 }
 

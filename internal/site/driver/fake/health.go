@@ -11,10 +11,6 @@ import (
 func (d *Driver) Judge(v driver.Verdict) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if v.Do == gpu.VerdictNone {
-		delete(d.faults.verdicts, v.GPUID)
-		return
-	}
 	d.faults.verdicts[v.GPUID] = v
 }
 
@@ -38,7 +34,7 @@ func (d *Driver) Share(how string) {
 func (d *Driver) ails(inv *driver.Inventory, id string) {
 	if why := d.hw.boards[id].lost; why != "" {
 		inv.Verdicts = append(inv.Verdicts, driver.Verdict{GPUID: id, Do: gpu.VerdictBroken, Why: why})
-	} else if v, ails := d.faults.verdicts[id]; ails {
+	} else if v := d.faults.verdicts[id]; v.Do != gpu.VerdictNone {
 		inv.Verdicts = append(inv.Verdicts, v)
 	}
 	inv.Faults = append(inv.Faults, d.faults.reported[id]...)

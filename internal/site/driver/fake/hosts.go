@@ -55,27 +55,15 @@ func fakeHost(n, gpus int, model string) gpu.HostInfo {
 }
 
 func parseShape(s string) (hosts, gpus int, model string, err error) {
-	bad := fmt.Errorf("hosts %q are not understood: expected GPUSxMODEL such as 8xH100-80GB, or HOSTSxGPUSxMODEL such as 200x8xH100-80GB", s)
-	parts := strings.SplitN(s, "x", 3)
-	if len(parts) == 3 { // a model may hold an x, a count may not
-		if _, e := strconv.Atoi(parts[1]); e != nil {
-			parts = strings.SplitN(s, "x", 2)
-		}
+	first, model, cut := strings.Cut(s, "x")
+	if gpus, err = strconv.Atoi(first); err != nil || !cut {
+		return 0, 0, "", fmt.Errorf("hosts %q are not understood: expected GPUSxMODEL such as 8xH100-80GB, or HOSTSxGPUSxMODEL such as 200x8xH100-80GB", s)
 	}
 	hosts = 1
-	switch len(parts) {
-	case 3:
-		if hosts, err = strconv.Atoi(parts[0]); err != nil {
-			return 0, 0, "", bad
-		}
-	case 2:
-	default:
-		return 0, 0, "", bad
+	second, rest, cut := strings.Cut(model, "x")
+	if n, err := strconv.Atoi(second); err == nil && cut { // a model may hold an x, a count may not
+		hosts, gpus, model = gpus, n, rest
 	}
-	if gpus, err = strconv.Atoi(parts[len(parts)-2]); err != nil {
-		return 0, 0, "", bad
-	}
-	model = parts[len(parts)-1]
 	switch {
 	case hosts < 1 || hosts > maxHosts:
 		return 0, 0, "", fmt.Errorf("hosts %q: %d hosts is out of range: expected 1 to %d", s, hosts, maxHosts)

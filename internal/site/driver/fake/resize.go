@@ -41,18 +41,14 @@ func (h *Hardware) resize(old *part, p *driver.Part) (time.Duration, error) {
 		}
 		if back != nil {
 			undo = append(undo, back)
-			took = max(took, h.sizing(want))
+			each := h.times.Share
+			if want[0].Mode == gpu.ModeWhole {
+				each = h.times.Whole
+			}
+			took = max(took, each)
 		}
 	}
 	return took, nil
-}
-
-// sizing is how long one GPU takes for its new sizes.
-func (h *Hardware) sizing(want []*driver.Slice) time.Duration {
-	if want[0].Mode == gpu.ModeWhole {
-		return h.times.Whole
-	}
-	return h.times.Share
 }
 
 // resize makes what an owner has of the board what is wanted, in the order of its

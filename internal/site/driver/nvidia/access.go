@@ -13,7 +13,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
@@ -54,8 +53,8 @@ func (d *Driver) Access(ctx context.Context, host string, o work.Owner) (driver.
 			a.Nodes = append(a.Nodes, n.path)
 		}
 	}
-	env, mounts := d.mps.access(r)
-	a.Env, a.Mounts, a.MPS = append([]string{partVar + "=" + o.String()}, env...), mounts, d.mps.daemonOf(r)
+	a.Env = []string{partVar + "=" + o.String()}
+	d.mps.grant(&a, r)
 	return a, nil
 }
 
@@ -169,14 +168,4 @@ func capability(root string, minor int, of string) (int, error) {
 func exists(root, path string) bool {
 	_, err := os.Stat(below(root, path))
 	return err == nil
-}
-
-// shares lists the shares of a record.
-func (r *record) shares() (out []piece) {
-	for _, p := range r.Slices {
-		if p.Mode == gpu.ModeShared {
-			out = append(out, p)
-		}
-	}
-	return out
 }

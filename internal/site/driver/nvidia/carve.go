@@ -91,15 +91,8 @@ func (d *Driver) again(ctx context.Context, p driver.Part, r *record) ([]string,
 	if r.State == making && !r.isFor(p) {
 		return nil, driver.Errorf(driver.ErrUnclear, "%s was partly created with other slices: free it first", p.Owner)
 	}
-	if !r.anyMIG() {
-		if r.State == standing {
-			return d.resize(ctx, p, r)
-		}
-		bays, err := d.bays(ctx, p, r)
-		if err != nil {
-			return nil, err
-		}
-		return d.build(ctx, r, bays)
+	if r.State == standing && !r.anyMIG() {
+		return d.resize(ctx, p, r)
 	}
 	bays, err := d.bays(ctx, driver.Part{Owner: r.Owner, Host: r.Host, Slices: r.slices()}, r)
 	if err != nil {
@@ -206,17 +199,10 @@ func (d *Driver) steps(ctx context.Context, r *record, bays map[string]*bay) err
 
 // step makes one slice.
 func (d *Driver) step(ctx context.Context, r *record, p *piece, b *bay) error {
-	switch p.Mode {
-	case gpu.ModeShared:
-		if r.Turns {
-			return nil
-		}
+	if p.Mode == gpu.ModeShared && !r.Turns {
 		return d.mps.start(ctx, p.GPUID)
-	case gpu.ModeMIG:
-	case gpu.ModeWhole, gpu.ModeFree:
-		return nil
 	}
-	if p.Borrowed {
+	if !p.mig() || p.Borrowed {
 		return nil
 	}
 	if g := r.find(p, b.l); g != nil { // a crash cut the plan short

@@ -74,17 +74,13 @@ func (d *Driver) addGPU(ctx context.Context, index int) error {
 		d.host.GPUs = append(d.host.GPUs, c.known)
 	}
 	if g.MemoryMiB == 0 {
-		g.MemoryMiB = d.assumedMemory(c, g)
+		// NVML reports none. Assume what it had before, else that of its model if the name is known,
+		// else the host's, which an integrated GPU such as the GB10 shares.
+		g.MemoryMiB = cmp.Or(c.Model.MemoryMiB, memoryByName(g.Name), d.host.MemMiB)
 		g.Unified = g.Unified && memoryByName(g.Name) == 0
 	}
 	c.at, c.absent = g, false
 	return nil
-}
-
-// assumedMemory returns the memory of a GPU for which NVML reports none: what it had before,
-// else that of its model if the name is known, else the host's, which an integrated GPU such as the GB10 shares.
-func (d *Driver) assumedMemory(c *card, g protocol.GPUInfo) int64 {
-	return cmp.Or(c.Model.MemoryMiB, memoryByName(g.Name), d.host.MemMiB)
 }
 
 // learnGeometry sets the model of a GPU. Where NVML gives no usable MIG profiles, the built-in table

@@ -1,13 +1,12 @@
 package nvidia
 
 import (
-	"os"
 	"path"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
+	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
 // displayPrograms are the programs of a desktop session that NVML may list as compute processes.
@@ -27,8 +26,7 @@ const commLength = 15
 // own processes are never ignored, whatever they are called.
 func ignored(pid int, patterns []string) bool {
 	comm := program(pid)
-	cmdline, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline") // the process may have ended
-	argv0, _, _ := strings.Cut(strings.ReplaceAll(string(cmdline), "\x00", " "), " ")
+	argv0, _, _ := strings.Cut(strings.ReplaceAll(proc.Read(pid, "cmdline"), "\x00", " "), " ")
 	matches := func(pattern string) bool {
 		byComm, _ := path.Match(pattern, comm) // New has checked the patterns
 		byArgv0, _ := path.Match(pattern, path.Base(argv0))

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -82,7 +83,7 @@ func (d *Driver) tear(ctx context.Context, r *record) error {
 			}
 		}
 	}
-	for i := len(r.Slices) - 1; i >= 0; i-- {
+	for i := range slices.Backward(r.Slices) {
 		p := &r.Slices[i]
 		if l := looks[p.GPUID]; l != nil && p.mig() && !p.Borrowed {
 			if g := r.find(p, l); g != nil {

@@ -303,12 +303,10 @@ func (s *session) call(ctx context.Context, r protocol.Request, patience time.Du
 	if err != nil {
 		s.cmd.Process.Kill() //nolint:errcheck // it has ended, or will; read knows its last words
 	}
-	timer := time.NewTimer(patience)
-	defer timer.Stop()
 	select {
 	case resp := <-answer:
 		return resp, nil
-	case <-timer.C:
+	case <-time.After(patience):
 		why := fmt.Sprintf("the call did not return within %s", patience)
 		s.kill(fmt.Sprintf("%s: %s of GPU %s", why, r.Op, r.GPU))
 		return protocol.Response{}, &lostAnswer{op: r.Op, gpu: r.GPU, hung: true, why: why}

@@ -1,7 +1,6 @@
 package nvidia
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -27,16 +26,8 @@ func bootID(root string) (string, error) {
 
 // resources are the machine's processors, in thousandths, and its memory.
 func resources(root string) (cpuMilli, memMiB int64, err error) {
-	cpus := int64(runtime.NumCPU())
-	if b, err := os.ReadFile(below(root, "/proc/cpuinfo")); err == nil { // not only those that this process may use
-		n := int64(0)
-		for line := range bytes.Lines(b) {
-			if bytes.HasPrefix(line, []byte("processor\t")) {
-				n++
-			}
-		}
-		cpus = max(cpus, n)
-	}
+	info, _ := os.ReadFile(below(root, "/proc/cpuinfo")) // It lists all, not only those that this process may use.
+	cpus := int64(max(runtime.NumCPU(), strings.Count("\n"+string(info), "\nprocessor\t")))
 	total, err := procValue(root, "/proc/meminfo", "MemTotal:")
 	if err != nil {
 		return 0, 0, fmt.Errorf("cannot read the size of host memory: %w", err)
@@ -69,13 +60,9 @@ func lacksSysAdmin(root string) bool {
 
 // environ reads one variable that a process was started with; "" = none, or not ours to read.
 func environ(pid int, name string) string {
-	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/environ")
-	if err != nil {
-		return ""
-	}
-	for kv := range bytes.SplitSeq(b, []byte{0}) {
-		if v, is := bytes.CutPrefix(kv, []byte(name+"=")); is {
-			return string(v)
+	for _, kv := range proc.Environ(pid) {
+		if v, is := strings.CutPrefix(kv, name+"="); is {
+			return v
 		}
 	}
 	return ""

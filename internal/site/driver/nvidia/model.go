@@ -180,10 +180,7 @@ func hasWord(name, w string) bool {
 // keyOf names a model that no table knows.
 func keyOf(g protocol.GPUInfo) string {
 	key := strings.ReplaceAll(strings.TrimPrefix(strings.TrimPrefix(g.Name, "NVIDIA "), "Tesla "), " ", "-")
-	if key == "" {
-		key = "GPU"
-	}
-	return fmt.Sprintf("%s-%dGB", key, (g.MemoryMiB+512)/1024)
+	return fmt.Sprintf("%s-%dGB", cmp.Or(key, "GPU"), (g.MemoryMiB+512)/1024)
 }
 
 // differs says in what a model that a driver reported differs from the table; "" =

@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
@@ -58,17 +59,15 @@ const socketMax = 107
 // openMPS finds the program, and the daemons that an earlier run started.
 func openMPS(o MPS, dir string, log *slog.Logger) (*daemons, error) {
 	m := &daemons{dir: cmp.Or(o.Dir, dir), private: o.PrivateShm && os.Geteuid() == 0, log: log, running: map[string]daemon{}}
-	if o.Off {
+	o.Program = cmp.Or(o.Program, "nvidia-cuda-mps-control")
+	switch path, err := exec.LookPath(o.Program); {
+	case o.Off:
 		m.missing = "nvidia.sharing is time-slices"
-	} else {
-		o.Program = cmp.Or(o.Program, "nvidia-cuda-mps-control")
-		path, err := exec.LookPath(o.Program)
-		if err != nil {
-			m.missing = filepath.Base(o.Program) + " is not installed"
-			log.Info("fractional GPUs are time-sliced, without MPS's limits on memory and compute", "why", err)
-		} else {
-			m.program = path
-		}
+	case err != nil:
+		m.missing = filepath.Base(o.Program) + " is not installed"
+		log.Info("fractional GPUs are time-sliced, without MPS's limits on memory and compute", "why", err)
+	default:
+		m.program = path
 	}
 	names, err := filepath.Glob(filepath.Join(m.dir, "*", "daemon.json"))
 	if err != nil {
@@ -186,8 +185,7 @@ const shmVar = "GPUPOOL_MPS_SHM"
 // because version 535 writes no pid file in the foreground.
 func (m *daemons) orphan(gpuID string) (daemon, bool) {
 	for _, pid := range proc.All() {
-		command, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline") // empty if it has exited
-		if !strings.HasSuffix(string(command), filepath.Base(m.program)+"\x00-f\x00") {
+		if !strings.HasSuffix(proc.Read(pid, "cmdline"), filepath.Base(m.program)+"\x00-f\x00") {
 			continue
 		}
 		if uid, known := uidOf(pid); known && int(uid) == os.Geteuid() && environ(pid, "CUDA_MPS_PIPE_DIRECTORY") == m.pipe(gpuID) {
@@ -262,32 +260,26 @@ func (m *daemons) quit(gpuID string) {
 	}
 }
 
-// access is what the programs of a part need to share a GPU by MPS. A program speaks
+// grant adds what the programs of a part need to share a GPU by MPS. A program speaks
 // to one daemon alone, so who has shares of several GPUs takes turns on them.
-func (m *daemons) access(r *record) (env, mounts []string) {
-	shares := r.shares()
-	if !m.on() || r.Turns || len(shares) == 0 || len(r.on()) > 1 || len(shares) < len(r.Slices) {
-		return nil, nil
+func (m *daemons) grant(a *driver.Access, r *record) {
+	if !m.on() || r.Turns || len(r.on()) != 1 {
+		return
 	}
 	milli, mem := 0, int64(0)
-	for _, p := range shares {
+	for _, p := range r.Slices {
+		if p.Mode != gpu.ModeShared {
+			return
+		}
 		milli, mem = milli+p.Share.Milli, mem+p.Share.MemMiB
 	}
-	pipe := m.pipe(shares[0].GPUID)
-	env = []string{"CUDA_MPS_PIPE_DIRECTORY=" + pipe, "CUDA_MPS_ACTIVE_THREAD_PERCENTAGE=" + strconv.Itoa(max(milli/10, 1))}
-	if mem > 0 { // the daemon sees one GPU alone, so to it that is device 0
-		env = append(env, fmt.Sprintf("CUDA_MPS_PINNED_DEVICE_MEM_LIMIT=0=%dM", mem))
-	}
-	return env, []string{pipe}
-}
-
-// daemonOf returns the daemon whose clients a part's processes are, or nil.
-func (m *daemons) daemonOf(r *record) *driver.MPS {
-	if env, _ := m.access(r); env == nil {
-		return nil
-	}
 	id := r.Slices[0].GPUID
-	return &driver.MPS{Control: m.program, Pipe: m.pipe(id), Shm: cmp.Or(m.known(id).Shm, "/dev/shm")}
+	a.MPS = &driver.MPS{Control: m.program, Pipe: m.pipe(id), Shm: cmp.Or(m.known(id).Shm, "/dev/shm")}
+	a.Mounts = []string{a.MPS.Pipe}
+	a.Env = append(a.Env, "CUDA_MPS_PIPE_DIRECTORY="+a.MPS.Pipe, "CUDA_MPS_ACTIVE_THREAD_PERCENTAGE="+strconv.Itoa(max(milli/10, 1)))
+	if mem > 0 { // the daemon sees one GPU alone, so to it that is device 0
+		a.Env = append(a.Env, fmt.Sprintf("CUDA_MPS_PINNED_DEVICE_MEM_LIMIT=0=%dM", mem))
+	}
 }
 
 // quitMPS ends the daemons of GPUs on which a part was the last to share.

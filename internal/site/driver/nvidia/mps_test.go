@@ -73,7 +73,9 @@ func TestMPSPrivateShm(t *testing.T) {
 	if _, err := d.Carve(t.Context(), p); err != nil {
 		t.Fatal(err)
 	}
-	mps := d.mps.daemonOf(d.parts.get(p.Owner))
+	var granted driver.Access
+	d.mps.grant(&granted, d.parts.get(p.Owner))
+	mps := granted.MPS
 	forClients, err1 := os.Stat(mps.Shm)
 	ofDaemon, err2 := os.Stat(fmt.Sprintf("/proc/%d/root/dev/shm", d.mps.known(d.host.GPUs[0].UUID).PID))
 	if err1 != nil || err2 != nil || mps.Shm == "/dev/shm" || !os.SameFile(forClients, ofDaemon) {

@@ -73,8 +73,7 @@ func (d *Driver) watch(ctx context.Context, c *card) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	now := time.Now()
-	switch {
-	case err != nil:
+	if err != nil {
 		c.fault, c.lost = err.Error(), isFault(err, protocol.GPULost)
 		c.failed++
 		if c.lost { // That error comes at once, so there is no need to back off.
@@ -82,14 +81,13 @@ func (d *Driver) watch(ctx context.Context, c *card) {
 		} else if c.failed >= looksFailed {
 			c.retry = now.Add(retryAfter)
 		}
-	default:
-		c.failed, c.fault, c.retry, c.last, c.odd = 0, "", time.Time{}, l, why
-		switch {
-		case l.Clocks&hotBits == 0:
-			c.hotSince = time.Time{}
-		case c.hotSince.IsZero():
-			c.hotSince = now
-		}
+		return
+	}
+	c.failed, c.fault, c.retry, c.last, c.odd = 0, "", time.Time{}, l, why
+	if l.Clocks&hotBits == 0 {
+		c.hotSince = time.Time{}
+	} else if c.hotSince.IsZero() {
+		c.hotSince = now
 	}
 }
 

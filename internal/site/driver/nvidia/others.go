@@ -151,20 +151,14 @@ func userOf(pid int) string {
 
 // uidOf is the number of that user.
 func uidOf(pid int) (uid uint32, known bool) {
-	info, err := os.Stat("/proc/" + strconv.Itoa(pid))
-	if err != nil {
-		return 0, false
-	}
-	s, known := info.Sys().(*syscall.Stat_t)
-	if !known {
-		return 0, false
-	}
-	return s.Uid, true
+	var st syscall.Stat_t
+	err := syscall.Stat(proc.Path(pid, ""), &st)
+	return st.Uid, err == nil
 }
 
 // program is the short name of what a process runs.
 func program(pid int) string {
-	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/comm")
+	b, err := os.ReadFile(proc.Path(pid, "comm"))
 	if err != nil {
 		return "a program"
 	}

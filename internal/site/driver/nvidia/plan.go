@@ -144,8 +144,8 @@ func (b *bay) addMIG(s work.Slice) error {
 		if start < s.Start+p.Units && s.Start < start+units {
 			return driver.Errorf(driver.ErrOverlap, "%s at %d would overlap %s at %d", p.Name, s.Start, name, start)
 		}
-		if j := slices.IndexFunc(m.Profiles, func(q gpu.Profile) bool { return q.ID == id }); j >= 0 {
-			compute += m.Profiles[j].Compute
+		if q, known := profileByID(m, id); known {
+			compute += q.Compute
 		}
 		if id == p.ID {
 			same++

@@ -67,18 +67,14 @@ func (p piece) asked() driver.Slice {
 
 func (p piece) mig() bool { return p.Mode == gpu.ModeMIG }
 
-// device is what a program knows the slice by.
-func (p piece) device() string {
-	if p.mig() {
-		return p.UUID
-	}
-	return p.GPUID
-}
-
+// devices lists what a program knows the slices by.
 func (r *record) devices() []string {
 	out := make([]string, len(r.Slices))
 	for i, p := range r.Slices {
-		out[i] = p.device()
+		out[i] = p.GPUID
+		if p.mig() {
+			out[i] = p.UUID
+		}
 	}
 	return out
 }
