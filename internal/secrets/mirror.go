@@ -95,7 +95,7 @@ func (s Store) Pull(ctx context.Context) error {
 		}
 		file := filepath.Join(s.Dir, rel)
 		if !exists {
-			if err := os.Remove(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			if err := ignoreMissing(os.Remove(file)); err != nil {
 				return err
 			}
 			continue

@@ -68,7 +68,7 @@ func (s Store) Set(tenant, name, value string) error {
 	case s.Dir == "":
 		return work.Errorf(work.CodeConflict, "this server keeps no secrets")
 	case !work.SecretName(tenant) || !work.SecretName(name):
-		return invalidName(name)
+		return work.Errorf(work.CodeInvalid, "invalid secret name %q: expected letters, digits and . _ -, beginning with a letter, a digit or _", name)
 	case value == "" || len(value) > MaxValue || strings.ContainsRune(value, 0):
 		return work.Errorf(work.CodeInvalid, "the value of secret %s is not usable: expected 1 to %d bytes, none of them zero", name, MaxValue)
 	}
@@ -193,12 +193,7 @@ func (s Store) value(tenant, name string) (string, error) {
 }
 
 func readIn(dir, file string, most int) ([]byte, error) {
-	root, err := os.OpenRoot(dir)
-	if err != nil {
-		return nil, err
-	}
-	defer root.Close()
-	f, err := root.Open(file)
+	f, err := os.OpenInRoot(dir, file)
 	if err != nil {
 		return nil, err
 	}
@@ -212,8 +207,4 @@ func readIn(dir, file string, most int) ([]byte, error) {
 
 func unknownSecret(tenant, name string) error {
 	return work.Errorf(work.CodeNotFound, "tenant %s has no secret %q: gpupool secrets set %s", tenant, name, name)
-}
-
-func invalidName(name string) error {
-	return work.Errorf(work.CodeInvalid, "invalid secret name %q: expected letters, digits and . _ -, beginning with a letter, a digit or _", name)
 }

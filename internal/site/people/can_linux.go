@@ -15,12 +15,9 @@ import (
 func CanRead(u work.User, path string) bool {
 	can := make(chan bool)
 	go func() {
-		runtime.LockOSThread() // never unlocked: the thread ends with the goroutine
-		var first unsafe.Pointer
-		if len(u.Groups) > 0 {
-			first = unsafe.Pointer(&u.Groups[0]) //nolint:gosec // as the kernel wants it
-		}
-		if _, _, errno := unix.RawSyscall(unix.SYS_SETGROUPS, uintptr(len(u.Groups)), uintptr(first), 0); errno != 0 {
+		runtime.LockOSThread()                               // never unlocked: the thread ends with the goroutine
+		groups := unsafe.Pointer(unsafe.SliceData(u.Groups)) //nolint:gosec // as the kernel wants it
+		if _, _, errno := unix.RawSyscall(unix.SYS_SETGROUPS, uintptr(len(u.Groups)), uintptr(groups), 0); errno != 0 {
 			can <- false
 			return
 		}

@@ -1,6 +1,7 @@
 package commands
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"slices"
@@ -131,10 +132,7 @@ func environmentOptions(prefix string, table optionTable) job.Options {
 		if !ok {
 			continue
 		}
-		name := renamed[suffix]
-		if name == "" {
-			name = strings.ToLower(strings.ReplaceAll(suffix, "_", "-"))
-		}
+		name := cmp.Or(renamed[suffix], strings.ToLower(strings.ReplaceAll(suffix, "_", "-")))
 		i := slices.IndexFunc(table, func(o option) bool { return o.names[0] == name })
 		if i < 0 || name == "wrap" {
 			continue

@@ -51,6 +51,7 @@ func directives(script []byte, table optionTable) (opts job.Options, skipped int
 	for line := range strings.Lines(string(script)) {
 		number++
 		text := strings.TrimSpace(line)
+		inHeader = inHeader && (text == "" || text[0] == '#')
 		if !inHeader && strings.Contains(line, "<<") {
 			break // What follows may be a here-document with another job's script.
 		}
@@ -64,11 +65,6 @@ func directives(script []byte, table optionTable) (opts job.Options, skipped int
 			opts = append(opts, parsed...)
 		case isDirective && skipped == 0:
 			skipped = number
-		case text != "" && text[0] != '#':
-			if strings.Contains(line, "<<") {
-				return opts, skipped, nil
-			}
-			inHeader = false
 		}
 	}
 	return opts, skipped, nil

@@ -26,14 +26,6 @@ func (r *Runner) podName(id runner.ID) string {
 // inPod reports whether a member needs a pod to reach the others.
 func inPod(s runner.Spec, network string) bool { return len(s.Gang.Hosts) > 1 && network != "host" }
 
-// networkFlag returns the flag of podman run that connects a member, and its value.
-func (r *Runner) networkFlag(s runner.Spec, network string) (flag, value string) {
-	if inPod(s, network) {
-		return "--pod", r.podName(s.ID)
-	}
-	return "--network", network
-}
-
 // startContainer starts a member, after creating the pod of its gang if it needs one.
 func (r *Runner) startContainer(ctx context.Context, s runner.Spec, c protocol.Container) error {
 	network, err := r.network(s.Container)

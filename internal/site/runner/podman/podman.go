@@ -133,13 +133,14 @@ func (r *Runner) container(s runner.Spec) (protocol.Container, error) {
 	if err != nil {
 		return c, err
 	}
-	networkFlag, network := r.networkFlag(s, network)
 	confinement, err := r.Confine(s)
 	if err != nil {
 		return c, err
 	}
-	if networkFlag == "--pod" { // A pod's containers stay under the pod's cgroup manager.
-		confinement.Cgroup = ""
+	networkFlag := "--network"
+	if inPod(s, network) {
+		networkFlag, network = "--pod", r.podName(s.ID)
+		confinement.Cgroup = "" // A pod's containers stay under the pod's cgroup manager.
 	}
 	args := []string{"run", "--name", name, "--replace", "--pidfile", c.PIDFile, "--init", "--log-driver", "none", "--sig-proxy=false", "--http-proxy=false",
 		"--pull", r.o.Pull, networkFlag, network, "--device", kind + "=" + id,
@@ -311,11 +312,8 @@ func fromHost(image string) bool {
 // matches reports whether an image is like one of the patterns; without any all are. A *
 // stands for anything, slashes too.
 func matches(patterns []string, image string) bool {
-	if len(patterns) == 0 {
-		return true
-	}
 	flat := strings.NewReplacer("/", "\x00").Replace // path.Match lets no * pass a slash
-	return slices.ContainsFunc(patterns, func(p string) bool {
+	return len(patterns) == 0 || slices.ContainsFunc(patterns, func(p string) bool {
 		ok, err := path.Match(flat(p), flat(image))
 		return err == nil && ok
 	})
