@@ -3,6 +3,7 @@ package sitetest
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -38,13 +39,13 @@ func (e *ears) add(x said) {
 	e.news = make(chan struct{})
 }
 
-func (e *ears) count() int { return len(e.since(0)) }
+func (e *ears) count() int { return len(e.heard()) }
 
-// since lists what came after so many others.
-func (e *ears) since(n int) []said {
+// heard lists the reports so far.
+func (e *ears) heard() []said {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return e.all[n:len(e.all):len(e.all)]
+	return slices.Clip(e.all)
 }
 
 // hear waits for a report that is, or comes, after so many others.

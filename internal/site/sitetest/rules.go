@@ -154,7 +154,7 @@ func several(b *bench) {
 	b.done(one)
 	x := b.exit(o, 1)
 	b.require(x.Code == 3, "the first ended with %+v; wanted code 3", x)
-	for _, x := range b.ears.since(0) {
+	for _, x := range b.ears.heard() {
 		b.require(x.what != "ended" || x.want.Program == 1, "the second ended with the first")
 	}
 	if b.Whole {
@@ -175,7 +175,7 @@ func slow(b *bench) {
 	b.done(b.slices(work.Carve, o, 500))
 	last := time.Now()
 	b.done(start)
-	for _, x := range b.ears.since(0) {
+	for _, x := range b.ears.heard() {
 		if x.want.Do == work.Start {
 			b.require(x.at.Sub(last) <= 10*time.Second, "its start was silent for %s", x.at.Sub(last))
 			last = x.at

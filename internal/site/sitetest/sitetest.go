@@ -227,7 +227,7 @@ func (b *bench) expectRoom(o work.Owner, milli int) {
 
 // expectNoExit requires that no program has been reported as ended.
 func (b *bench) expectNoExit(truth string) {
-	for _, x := range b.ears.since(0) {
+	for _, x := range b.ears.heard() {
 		b.require(x.what != "ended", "%s is said to have ended, %s", x.want.Owner, truth)
 	}
 }

@@ -349,7 +349,7 @@ func environment(s *suite) {
 }
 
 func leaks(s *suite) {
-	s.must(os.Setenv("GPUPOOL_TEST_SECRET", "secret")) //nolint:usetesting // not t.Setenv: the suite is parallel, and the name is only used here
+	s.must(os.Setenv("GPUPOOL_TEST_SECRET", "secret")) // not Setenv of the test: the suite is parallel, and the name is only used here
 	id := s.start("env > " + s.path("env") + "; exec ls /proc/self/fd")
 	x := s.wait(id)
 	if strings.Contains(s.file("env"), "secret") {
