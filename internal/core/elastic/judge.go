@@ -1,6 +1,7 @@
 package elastic
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -36,13 +37,7 @@ type Marks struct {
 
 // MarksOf fills in the defaults of DESIGN.md.
 func MarksOf(p work.PoolElastic) Marks {
-	or := func(x, def float64) float64 {
-		if x == 0 {
-			return def
-		}
-		return x
-	}
-	return Marks{Low: or(p.Low, 0.6), High: or(p.High, 0.9), Spare: or(p.Spare, 0.7), Idle: or(p.IdleBelow, 0.05)}
+	return Marks{Low: cmp.Or(p.Low, 0.6), High: cmp.Or(p.High, 0.9), Spare: cmp.Or(p.Spare, 0.7), Idle: cmp.Or(p.IdleBelow, 0.05)}
 }
 
 // Times of a judgement: one sample must not decide anything.

@@ -33,12 +33,9 @@ type Window struct {
 	ring   [spans]span
 	n      int       // spans ever begun
 	at     work.Time // end of the last one
-	known  time.Duration
 	memMiB int64     // at the end; negative = not known
 	idle   work.Time // since when its use is none; 0 = it is not
-	busy   float64   // seconds of compute since the last Drain
-	took   time.Duration
-	blind  bool // the last sample did not know
+	blind  bool      // the last sample did not know
 	said   float64
 	saidAt work.Time
 	active work.Time // when the task was last in use other than on its GPUs
@@ -78,9 +75,6 @@ func (w *Window) Add(now work.Time, took time.Duration, compute float64, memMiB 
 	case w.idle == 0:
 		w.idle = now - work.Time(took)
 	}
-	w.known += took
-	w.took += took
-	w.busy += min(compute, 1) * took.Seconds()
 	if last := &w.ring[(w.n+spans-1)%spans]; w.n > 0 && compute-last.compute < alike && last.compute-compute < alike && last.took+took < Horizon/8 {
 		last.compute = (last.compute*last.took.Seconds() + compute*took.Seconds()) / max((last.took+took).Seconds(), 1e-9)
 		last.took += took
@@ -129,15 +123,5 @@ func (w *Window) Quantile(q float64, over time.Duration) (float64, time.Duration
 			return s.compute, sum
 		}
 	}
-	if len(seen) == 0 {
-		return 0, 0
-	}
-	return seen[len(seen)-1].compute, sum
-}
-
-// Drain returns the seconds of compute and the time measured since it was last called.
-func (w *Window) Drain() (busy float64, took time.Duration) {
-	busy, took = w.busy, w.took
-	w.busy, w.took = 0, 0
-	return busy, took
+	return 0, 0 // Nothing was measured.
 }

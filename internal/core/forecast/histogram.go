@@ -91,12 +91,9 @@ func (h *histogram) below(p place) uint32 {
 	for _, b := range h.bars {
 		if b.at < at {
 			sum += b.weight
-			continue
-		}
-		if b.at == at {
+		} else if b.at == at {
 			sum += uint32(uint64(b.weight) * uint64(p&(1<<part-1)) >> part)
 		}
-		break
 	}
 	return sum
 }

@@ -38,15 +38,7 @@ func pattern(name string) string {
 }
 
 // clean makes text that JSON gives back as it was, of bounded length.
-func clean(s string) string {
-	if len(s) > longestText {
-		s = s[:longestText]
-	}
-	if utf8.ValidString(s) {
-		return s
-	}
-	return strings.ToValidUTF8(s, "?")
-}
+func clean(s string) string { return strings.ToValidUTF8(s[:min(len(s), longestText)], "?") }
 
 // foldDigits appends a word with each number as '#', and tells whether it has letters.
 func foldDigits(out []byte, s string) (longer []byte, letters bool) {

@@ -1,6 +1,7 @@
 package forecast
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 )
@@ -39,7 +40,7 @@ func (f *Forecaster) State() State {
 
 func (l *list) kinds() []Kind {
 	all := make([]Kind, 0, l.length)
-	for e := l.oldest; e != nil; e = e.newer {
+	for e := l.head.newer; e != &l.head; e = e.newer {
 		k := Kind{key: e.key, Samples: e.samples, Newest: e.past.newest,
 			Recent: e.recent, Lately: e.lately, Guess: e.guess, History: e.history}
 		k.Bars = make([]uint32, 0, 2*len(e.past.bars))
@@ -62,10 +63,7 @@ func Restore(c Config, s State) (*Forecaster, error) {
 		return nil, fmt.Errorf("forecast state: margin %d: expected %d to %d", s.Margin, leastMargin, mostMargin)
 	}
 	f.within, f.of, f.margin = s.Within, s.Of, place(s.Margin)
-	if err := f.store.restore(&f.store.once, s.Once); err != nil {
-		return nil, err
-	}
-	if err := f.store.restore(&f.store.often, s.Often); err != nil {
+	if err := cmp.Or(f.store.restore(f.store.once, s.Once), f.store.restore(f.store.often, s.Often)); err != nil {
 		return nil, err
 	}
 	for len(f.store.of) > f.store.keep {

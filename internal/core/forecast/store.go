@@ -21,34 +21,26 @@ type entry struct {
 	list         *list
 }
 
-// list is entries by their last use.
+// list is entries by their last use. They form a ring with head, whose newer is the oldest entry.
 type list struct {
-	oldest, newest *entry
-	length         int
+	head   entry
+	length int
+}
+
+func newList() *list {
+	l := &list{}
+	l.head.older, l.head.newer = &l.head, &l.head
+	return l
 }
 
 func (l *list) push(e *entry) {
-	e.list, e.older, e.newer = l, l.newest, nil
-	if l.newest == nil {
-		l.oldest = e
-	} else {
-		l.newest.newer = e
-	}
-	l.newest = e
+	e.list, e.older, e.newer = l, l.head.older, &l.head
+	e.older.newer, e.newer.older = e, e
 	l.length++
 }
 
 func (l *list) remove(e *entry) {
-	if e.older == nil {
-		l.oldest = e.newer
-	} else {
-		e.older.newer = e.newer
-	}
-	if e.newer == nil {
-		l.newest = e.older
-	} else {
-		e.newer.older = e.older
-	}
+	e.older.newer, e.newer.older = e.newer, e.older
 	l.length--
 }
 
@@ -58,7 +50,7 @@ func (l *list) remove(e *entry) {
 type store struct {
 	keep        int
 	of          map[key]*entry
-	once, often list
+	once, often *list
 }
 
 // use returns the entry of a key, made if need be, as the newest.
@@ -79,11 +71,11 @@ func (s *store) use(k key) *entry {
 }
 
 func (s *store) drop() {
-	from := &s.often
+	from := s.often
 	if from.length == 0 || s.once.length > s.keep/4 {
-		from = &s.once
+		from = s.once
 	}
-	e := from.oldest
+	e := from.head.newer
 	from.remove(e)
 	delete(s.of, e.key)
 }

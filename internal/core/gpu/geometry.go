@@ -21,6 +21,7 @@ func NewGeometry(m Model) *Geometry {
 		return g
 	}
 	n := 1 << m.Units
+	g.room = make([]int16, n)
 	for _, p := range m.Profiles {
 		starts, count := make([]Mask, n), make([]int8, n)
 		for state := range Mask(n) {
@@ -30,11 +31,11 @@ func NewGeometry(m Model) *Geometry {
 				}
 			}
 			count[state] = int8(p.most(state))
+			if p.Attr == "" {
+				g.room[state] += int16(p.Units * bits.OnesCount16(uint16(starts[state])))
+			}
 		}
 		g.starts, g.count = append(g.starts, starts), append(g.count, count)
-	}
-	for state := range Mask(n) {
-		g.room = append(g.room, int16(g.sumRoom(state)))
 	}
 	return g
 }
@@ -51,16 +52,6 @@ func (g *Geometry) Room(state Mask) int {
 		return 0
 	}
 	return int(g.room[state])
-}
-
-func (g *Geometry) sumRoom(state Mask) int {
-	n := 0
-	for i, p := range g.Model.Profiles {
-		if p.Attr == "" {
-			n += p.Units * bits.OnesCount16(uint16(g.starts[i][state]))
-		}
-	}
-	return n
 }
 
 // Count is how many placements of profile i fit together in a state at most.
@@ -81,12 +72,7 @@ func (p Profile) most(state Mask) int {
 
 // Index returns the number of a profile by name, or -1.
 func (g *Geometry) Index(profile string) int {
-	for i, p := range g.Model.Profiles {
-		if p.Name == profile {
-			return i
-		}
-	}
-	return -1
+	return slices.IndexFunc(g.Model.Profiles, func(p Profile) bool { return p.Name == profile })
 }
 
 // Placed is a profile at a position, for Legal.
@@ -116,12 +102,8 @@ func (g *Geometry) Legal(ps []Placed) string {
 			return "no profile " + pl.Profile + " on " + g.Model.Key
 		}
 		p := g.Model.Profiles[i]
-		legal := false
-		for _, s := range p.Starts {
-			legal = legal || s == pl.Start
-		}
 		switch {
-		case !legal:
+		case !slices.Contains(p.Starts, pl.Start):
 			return p.Name + " may not start there"
 		case taken&p.Mask(pl.Start) != 0:
 			return p.Name + " overlaps another slice"

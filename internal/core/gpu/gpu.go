@@ -187,6 +187,10 @@ type HostInfo struct {
 // SharingMPS says that shares of a GPU are clients of its MPS daemon, whose memory is capped.
 const SharingMPS = "mps"
 
+// SharingReplicas is the HostInfo.Sharing of a host whose GPUs are time-sliced replicas: its device
+// plugin offers each physical GPU several times, so a task that holds one is not alone on it.
+const SharingReplicas = "replicas"
+
 // GPUInfo is a GPU as its driver describes it.
 type GPUInfo struct {
 	ID    string `json:"id"` // UUID

@@ -23,13 +23,7 @@ type Offer struct {
 	RestartAs    *work.Request // if set, it restarts at once and this request must fit too
 }
 
-func (o Offer) milli() int {
-	n := 0
-	for _, p := range o.Parts {
-		n += p.Milli()
-	}
-	return n
-}
+func (o Offer) milli() int { return work.TotalMilli(o.Parts) }
 
 // Need is the preemptor's request and the rules of the search.
 type Need struct {
@@ -233,12 +227,8 @@ func (x *search) minimize() (Plan, bool) {
 	slices.SortFunc(x.victims, func(a, b work.Owner) int {
 		return cmp.Or(cmp.Compare(x.candidates[b].Price, x.candidates[a].Price), x.cheaper(a, b))
 	})
-	without := func(skip int) []work.Part {
+	placeWithout := func(from []work.Owner) []work.Part {
 		x.t.Undo()
-		from := slices.Clone(x.victims)
-		if skip >= 0 {
-			from = slices.Delete(from, skip, skip+1)
-		}
 		for _, o := range from {
 			x.release(o)
 		}
@@ -251,17 +241,17 @@ func (x *search) minimize() (Plan, bool) {
 		}
 		return parts
 	}
-	parts := without(-1)
+	parts := placeWithout(x.victims)
 	if parts == nil {
 		return Plan{}, false
 	}
 	for i := 0; i < len(x.victims) && len(x.victims) > 1; {
-		if less := without(i); less != nil {
-			parts = less
-			x.victims = slices.Delete(x.victims, i, i+1)
-			continue
+		fewer := slices.Delete(slices.Clone(x.victims), i, i+1)
+		if instead := placeWithout(fewer); instead != nil {
+			parts, x.victims = instead, fewer
+		} else {
+			i++
 		}
-		i++
 	}
 	plan := Plan{Parts: parts}
 	for _, o := range x.victims {

@@ -150,28 +150,28 @@ func parseRange(s string) (a Array, ok bool) {
 
 // arrayOfIndices returns the array of ascending indices, without a List if they are evenly spaced.
 func arrayOfIndices(indices []int) Array {
-	a := Array{First: indices[0], Last: indices[len(indices)-1]}
-	even := true
-	var ranges []string
-	for start, i := 0, 1; i <= len(indices); i++ {
-		if i < len(indices) {
-			gap := indices[i] - indices[i-1]
-			even = even && gap == indices[1]-indices[0]
-			if gap == 1 {
-				continue
-			}
-		}
-		text := strconv.Itoa(indices[start])
-		if i-1 > start {
-			text += "-" + strconv.Itoa(indices[i-1])
-		}
-		ranges, start = append(ranges, text), i
-	}
-	switch {
-	case !even:
-		a.List = strings.Join(ranges, ",")
-	case len(ranges) > 1:
+	a, ranges := Array{First: indices[0], Last: indices[len(indices)-1]}, formatRanges(indices)
+	if len(ranges) > 1 {
 		a.Step = indices[1] - indices[0]
 	}
+	for i, index := range indices {
+		if index != a.Index(i) {
+			a.Step, a.List = 0, strings.Join(ranges, ",")
+			break
+		}
+	}
 	return a
+}
+
+// formatRanges writes ascending numbers as ranges: 1, 2, 3 and 7 become "1-3" and "7".
+func formatRanges(sorted []int) (ranges []string) {
+	for i, n := range sorted {
+		switch {
+		case i == 0 || n != sorted[i-1]+1:
+			ranges = append(ranges, strconv.Itoa(n))
+		case i == len(sorted)-1 || sorted[i+1] != n+1:
+			ranges[len(ranges)-1] += "-" + strconv.Itoa(n)
+		}
+	}
+	return ranges
 }

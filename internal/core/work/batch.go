@@ -91,6 +91,8 @@ func (n OutputNames) Expand(pattern string) (string, error) {
 	if strings.ContainsRune(pattern, 0) {
 		return "", Errorf(CodeInvalid, "the file name %q holds a zero byte", pattern)
 	}
+	numbers := map[string]int64{"j": int64(n.Task), "A": int64(n.Array), "a": int64(n.Index), "t": int64(n.Member)}
+	texts := map[string]string{"x": n.Name, "u": n.User, "N": n.Host, "%": "%"}
 	var out strings.Builder
 	for rest := pattern; ; {
 		literal, after, found := strings.Cut(rest, "%")
@@ -100,38 +102,17 @@ func (n OutputNames) Expand(pattern string) (string, error) {
 		}
 		rest = strings.TrimLeft(after, "0123456789")
 		width, _ := strconv.Atoi(after[:len(after)-len(rest)])
-		value, numeric, known := n.value(rest[:min(1, len(rest))])
-		if !known {
-			return "", Errorf(CodeInvalid, "the file name %q has an unknown placeholder: use %%j (task), %%A (array), %%a (index), %%t (member), %%x (name), %%u (user), %%N (host) or %%%%", pattern)
-		}
-		if numeric {
+		letter := rest[:min(1, len(rest))]
+		value, known := texts[letter]
+		if number, numeric := numbers[letter]; numeric {
+			value = strconv.FormatInt(number, 10)
 			out.WriteString(strings.Repeat("0", max(min(width, maxPatternWidth)-len(value), 0)))
+		} else if !known {
+			return "", Errorf(CodeInvalid, "the file name %q has an unknown placeholder: use %%j (task), %%A (array), %%a (index), %%t (member), %%x (name), %%u (user), %%N (host) or %%%%", pattern)
 		}
 		out.WriteString(strings.ReplaceAll(value, "/", "_"))
 		rest = rest[1:]
 	}
-}
-
-func (n OutputNames) value(letter string) (value string, numeric, known bool) {
-	switch letter {
-	case "j":
-		return strconv.FormatUint(uint64(n.Task), 10), true, true
-	case "A":
-		return strconv.FormatUint(uint64(n.Array), 10), true, true
-	case "a":
-		return strconv.Itoa(n.Index), true, true
-	case "t":
-		return strconv.Itoa(n.Member), true, true
-	case "x":
-		return n.Name, false, true
-	case "u":
-		return n.User, false, true
-	case "N":
-		return n.Host, false, true
-	case "%":
-		return "%", false, true
-	}
-	return "", false, false
 }
 
 // HighPriorityRule says which tenants may use high priority in a pool. The zero value allows all.

@@ -1,7 +1,6 @@
 package work
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -33,22 +32,9 @@ type BookingRules struct {
 
 // GPUList writes numbers of GPUs for people: GPUs 0-3, 6.
 func GPUList(gpus []int) string {
-	sorted := slices.Sorted(slices.Values(gpus))
-	var out []string
-	for i := 0; i < len(sorted); {
-		k := i
-		for k+1 < len(sorted) && sorted[k+1] == sorted[k]+1 {
-			k++
-		}
-		if k == i {
-			out = append(out, fmt.Sprint(sorted[i]))
-		} else {
-			out = append(out, fmt.Sprintf("%d-%d", sorted[i], sorted[k]))
-		}
-		i = k + 1
-	}
+	list := strings.Join(formatRanges(slices.Sorted(slices.Values(gpus))), ", ")
 	if len(gpus) == 1 {
-		return "GPU " + out[0]
+		return "GPU " + list
 	}
-	return "GPUs " + strings.Join(out, ", ")
+	return "GPUs " + list
 }

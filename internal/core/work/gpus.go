@@ -141,11 +141,4 @@ func isProfile(s string) bool {
 	return ok && mem != "" && digits(mem)
 }
 
-func digits(s string) bool {
-	for _, c := range s {
-		if c < '0' || c > '9' {
-			return false
-		}
-	}
-	return true
-}
+func digits(s string) bool { return strings.Trim(s, "0123456789") == "" }

@@ -121,8 +121,10 @@ func (r Request) Validate() error {
 func (r Request) String() string {
 	var what string
 	switch {
-	case r.GPUs > 0:
-		what = plural(r.GPUs, "whole GPU")
+	case r.GPUs == 1:
+		what = "1 whole GPU"
+	case r.GPUs > 1:
+		what = strconv.Itoa(r.GPUs) + " whole GPUs"
 	case r.Profile != "":
 		what = r.Profile
 	case r.Milli > 0:
@@ -168,13 +170,6 @@ func with(r Request, what string) string {
 		what += " on host " + strings.Join(r.Hosts, " or ")
 	}
 	return what
-}
-
-func plural(n int, what string) string {
-	if n == 1 {
-		return "1 " + what
-	}
-	return fmt.Sprintf("%d %ss", n, what)
 }
 
 // FormatMiB writes a size as people read it.

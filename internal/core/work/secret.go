@@ -15,22 +15,18 @@ func SplitSecret(s string) (variable, ref string) {
 // maxSecretName is the longest name of a secret.
 const maxSecretName = 128
 
+// wordChars are the characters of the name of an environment variable.
+const wordChars = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_"
+
 // SecretName reports whether a name can be that of a secret: it is that of a file, too.
 func SecretName(s string) bool {
-	if s == "" || len(s) > maxSecretName || s[0] == '.' || s[0] == '-' {
-		return false
-	}
-	return !strings.ContainsFunc(s, func(r rune) bool {
-		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && !strings.ContainsRune("._-", r)
-	})
+	return s != "" && len(s) <= maxSecretName && s[0] != '.' && s[0] != '-' && strings.Trim(s, wordChars+".-") == ""
 }
 
 // validSecret checks what a task names.
 func validSecret(s string) error {
 	variable, ref := SplitSecret(s)
-	if variable == "" || strings.ContainsFunc(variable, func(r rune) bool {
-		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && r != '_'
-	}) || variable[0] >= '0' && variable[0] <= '9' {
+	if variable == "" || strings.Trim(variable, wordChars) != "" || digits(variable[:1]) {
 		return Errorf(CodeInvalid, "secret %q is not understood: expected VARIABLE=NAME, or NAME where it is the variable's too", s)
 	}
 	if !SecretName(ref) {

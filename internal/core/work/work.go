@@ -254,10 +254,7 @@ func (s Spec) Validate() error {
 			return err
 		}
 	}
-	if err := s.Request.Validate(); err != nil {
-		return err
-	}
-	return s.Elastic.Validate(s.Request)
+	return cmp.Or(s.Request.Validate(), s.Elastic.Validate(s.Request))
 }
 
 // ValidCommand checks a program, its arguments and what its environment is to have.
@@ -271,21 +268,14 @@ func ValidCommand(command, env []string) error {
 		}
 	}
 	for _, kv := range env {
-		if err := validEnv(kv); err != nil {
-			return err
+		switch name, _, ok := strings.Cut(kv, "="); {
+		case strings.ContainsRune(kv, 0):
+			return Errorf(CodeInvalid, "environment entry %q holds a zero byte", kv)
+		case !ok:
+			return Errorf(CodeInvalid, "environment entry %q has no '=': use KEY=VALUE", kv)
+		case name == "":
+			return Errorf(CodeInvalid, "environment entry %q has no name: use KEY=VALUE", kv)
 		}
-	}
-	return nil
-}
-
-func validEnv(kv string) error {
-	switch name, _, ok := strings.Cut(kv, "="); {
-	case strings.ContainsRune(kv, 0):
-		return Errorf(CodeInvalid, "environment entry %q holds a zero byte", kv)
-	case !ok:
-		return Errorf(CodeInvalid, "environment entry %q has no '=': use KEY=VALUE", kv)
-	case name == "":
-		return Errorf(CodeInvalid, "environment entry %q has no name: use KEY=VALUE", kv)
 	}
 	return nil
 }
@@ -351,6 +341,14 @@ func (p Part) Milli() int {
 	n := p.QuotaMilli
 	for _, s := range p.Slices {
 		n += s.Milli
+	}
+	return n
+}
+
+// TotalMilli is the GPUs that the parts hold together, in thousandths.
+func TotalMilli(parts []Part) (n int) {
+	for _, p := range parts {
+		n += p.Milli()
 	}
 	return n
 }
