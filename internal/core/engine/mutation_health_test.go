@@ -12,7 +12,7 @@ import (
 var healthMutations = []mutation{
 	{"the heaviest word counts", "a cordon is not told to placement", after(func(e *Engine, f GPUChanged) {
 		if f.Health == gpu.HealthCordoned {
-			e.cluster.SetHealth(f.GPU, gpu.HealthOK, 0, "")
+			e.cluster.SetHealth(f.GPU, gpu.HealthOK, "")
 		}
 	}), "what was said of it makes it cordoned", true},
 	{"nobody is placed on a GPU out of use", "placement forgets cordons while it looks for a place", func(e *Engine) func(Fact) Fact {
@@ -23,7 +23,7 @@ var healthMutations = []mutation{
 				if _, looks := f.(Submitted); looks && health == gpu.HealthCordoned {
 					health, why = gpu.HealthOK, ""
 				}
-				e.cluster.SetHealth(n, health, x.Until, why)
+				e.cluster.SetHealth(n, health, why)
 			}
 			return f
 		}
@@ -42,7 +42,7 @@ var healthMutations = []mutation{
 	}), "is recalled, and none of its GPUs", true},
 	{"nobody is on a GPU that is drained", "it is drained before it is empty", after(func(e *Engine, f GPUChanged) {
 		if f.Health == gpu.HealthDraining {
-			e.cluster.SetHealth(f.GPU, gpu.HealthDrained, 0, f.Why)
+			e.cluster.SetHealth(f.GPU, gpu.HealthDrained, f.Why)
 		}
 	}), "what was said of it makes it draining", true},
 	{"who is suspended can wake", "it is left where no GPU is", drop(func(f Fact) bool {

@@ -119,17 +119,14 @@ func (c *Cluster) Capacity(pool string) (milli int, cpu, mem int64) {
 
 // LeastMilli returns the fewest thousandths of GPUs that a request can take, over all of its members.
 func (c *Cluster) LeastMilli(pool string, r work.Request) int {
+	if !r.IsPart() {
+		return (1000*r.GPUs + r.QuotaMilli) * r.Count()
+	}
 	least := 0
-	if r.IsPart() {
-		for i, m := range c.Candidates(pool, r) {
-			for k, fit := range r.FitPart(c.models[m].Model) {
-				if i+k == 0 || fit.Milli < least {
-					least = fit.Milli
-				}
-			}
+	for i, m := range c.Candidates(pool, r) {
+		if milli := r.FitPart(c.models[m].Model)[0].Milli; i == 0 || milli < least { // The preferred form is the smallest.
+			least = milli
 		}
-	} else {
-		least = 1000*r.GPUs + r.QuotaMilli
 	}
 	return least * r.Count()
 }

@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"cmp"
 	"fmt"
 	"math/bits"
 
@@ -27,32 +28,23 @@ func (c *Cluster) Check() error {
 			return fmt.Errorf("host %s: %w", h.Info.Name, err)
 		}
 	}
-	if err := c.checkBuckets(); err != nil {
-		return err
-	}
-	if err := c.checkHostIndexes(); err != nil {
-		return err
-	}
-	return c.checkSums()
+	return cmp.Or(c.checkBuckets(), c.checkHostIndexes(), c.checkSums())
 }
 
 // checkSums verifies the counters of the model indexes and the host shapes.
 func (c *Cluster) checkSums() error {
-	type key struct {
-		pool  string
-		model int
-	}
-	free, partitioned, usable, hosts := map[key]int{}, map[key]int{}, map[key]int{}, map[key]int{}
+	free, partitioned := map[*modelIndex]int{}, map[*modelIndex]int{}
+	usable, hosts := map[*modelIndex]int{}, map[*modelIndex]int{}
 	for _, h := range c.Hosts {
 		for i := range h.groups {
-			hosts[key{h.Pool, h.groups[i].model}]++
+			hosts[c.pools[h.Pool].byModel[h.groups[i].model]]++
 		}
 	}
 	for _, g := range c.GPUs {
 		if !c.usable(g) {
 			continue
 		}
-		k := key{c.Hosts[g.Host].Pool, g.model}
+		k := c.pools[c.Hosts[g.Host].Pool].byModel[g.model]
 		usable[k]++
 		switch g.Mode {
 		case gpu.ModeFree:
@@ -73,14 +65,13 @@ func (c *Cluster) checkSums() error {
 		}
 	}
 	for name, p := range c.pools { // order: any violation will do
-		for m, s := range p.byModel {
-			k := key{name, m}
-			if s != nil && s.hostCount != hosts[k] {
-				return fmt.Errorf("pool %s has %d hosts with %s, counted %d", name, hosts[k], s.geo.Model.Key, s.hostCount)
+		for _, s := range p.byModel {
+			if s != nil && s.hostCount != hosts[s] {
+				return fmt.Errorf("pool %s has %d hosts with %s, counted %d", name, hosts[s], s.geo.Model.Key, s.hostCount)
 			}
-			if s != nil && (s.free != free[k] || s.partitioned != partitioned[k] || s.usable != usable[k]) {
+			if s != nil && (s.free != free[s] || s.partitioned != partitioned[s] || s.usable != usable[s]) {
 				return fmt.Errorf("pool %s has %d free, %d partitioned and %d usable GPUs of %s; the index counts %d, %d and %d",
-					name, free[k], partitioned[k], usable[k], s.geo.Model.Key, s.free, s.partitioned, s.usable)
+					name, free[s], partitioned[s], usable[s], s.geo.Model.Key, s.free, s.partitioned, s.usable)
 			}
 		}
 		for _, s := range p.shapes {

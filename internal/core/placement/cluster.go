@@ -102,8 +102,7 @@ type GPU struct {
 	Tenant string // in ModeShared, who may get another share; see sharingKeyOf
 	ID     string
 	Model  string
-	Until  work.Time // when HealthSuspect ends
-	Why    string    // the reason for any health other than ok
+	Why    string // the reason for any health other than ok
 }
 
 // Cluster holds all hosts and GPUs, and an index for each pool. It is not safe for concurrent use.
@@ -120,8 +119,8 @@ type Cluster struct {
 	// NodeSets holds the sorted host names of each set that a request can name.
 	NodeSets map[string][]string
 
-	byName  map[string]int
-	byID    map[string]int
+	byName  map[string]*Host
+	byID    map[string]*GPU
 	pools   map[string]*poolIndex
 	scratch search
 
@@ -180,10 +179,8 @@ func (s *hostShape) gpusPerHost() (n int) {
 // NewCluster returns an empty cluster that knows the given models. Geometries are immutable, so
 // clusters can share them.
 func NewCluster(models []*gpu.Geometry) *Cluster {
-	c := &Cluster{Sharers: DefaultSharers, byName: map[string]int{}, byID: map[string]int{}, pools: map[string]*poolIndex{}, domainNumbers: map[string]int{},
-		NodeSets: map[string][]string{}}
-	c.models = slices.Clone(models)
-	return c
+	return &Cluster{models: slices.Clone(models), Sharers: DefaultSharers, NodeSets: map[string][]string{},
+		byName: map[string]*Host{}, byID: map[string]*GPU{}, pools: map[string]*poolIndex{}, domainNumbers: map[string]int{}}
 }
 
 // SetModel adds a model, or replaces it. It may be replaced only while the cluster has no such GPU.
@@ -236,20 +233,10 @@ func (c *Cluster) ModelAt(n int) gpu.Model { return c.models[n].Model }
 func (c *Cluster) Geometry(n int) *gpu.Geometry { return c.models[c.GPUs[n].model] }
 
 // HostByName returns a host, or nil.
-func (c *Cluster) HostByName(name string) *Host {
-	if i, ok := c.byName[name]; ok {
-		return c.Hosts[i]
-	}
-	return nil
-}
+func (c *Cluster) HostByName(name string) *Host { return c.byName[name] }
 
 // GPUByID returns a GPU by UUID, or nil.
-func (c *Cluster) GPUByID(id string) *GPU {
-	if i, ok := c.byID[id]; ok {
-		return c.GPUs[i]
-	}
-	return nil
-}
+func (c *Cluster) GPUByID(id string) *GPU { return c.byID[id] }
 
 // nvlinkMasks turns the NVLink domain of each GPU into a mask for each domain, or nil if there is only
 // one. GPUs that name no domain count as one domain.
@@ -342,7 +329,7 @@ func (c *Cluster) SetUsable(n int, up, cordoned bool) {
 }
 
 // SetHealth records the health of a GPU. Its slices stay allocated.
-func (c *Cluster) SetHealth(n int, health gpu.Health, until work.Time, why string) {
+func (c *Cluster) SetHealth(n int, health gpu.Health, why string) {
 	g := c.GPUs[n]
-	c.changeHost(c.Hosts[g.Host], func() { g.Health, g.Until, g.Why = health, until, why })
+	c.changeHost(c.Hosts[g.Host], func() { g.Health, g.Why = health, why })
 }

@@ -311,45 +311,28 @@ func (s *search) scanWhole(mi *modelIndex, in *hostIndex, n int, linked bool) {
 			if b == nil || b.size == 0 || domain >= n != linked {
 				continue
 			}
-			o.loss = mi.scores.whole[free-n] - mi.scores.whole[free] + mi.scarcityCost(o.milli)
 			o.spare = int64(free - n)
-			o.capacityLoss = s.capacityLossWhole(mi, free, n)
+			s.price(&o, free, n, gpuState{}, gpuState{})
 			s.scanBucket(b, &o, nil)
 		}
 	}
 }
 
-func (mi *modelIndex) scarcityCost(milli int64) int64 {
-	return int64(float64(milli) * mi.scores.scarcity)
-}
-
-// capacityLossWhole returns how much capacity each class loses when n of a host's free GPUs are taken.
-func (s *search) capacityLossWhole(mi *modelIndex, free, n int) []int64 {
+// price sets the loss and the capacity loss of an option that takes n of a host's free GPUs. A fraction also
+// changes one GPU from one state to another; for whole GPUs both states are zero.
+func (s *search) price(o *option, free, n int, from, to gpuState) {
+	mi, t := o.model, &o.model.scores
+	o.loss = t.whole[free-n] - t.whole[free] + t.loss(to) - t.loss(from) + int64(float64(o.milli)*t.scarcity)
 	if s.gpuBound {
-		return nil
+		return
 	}
 	s.capacityLoss = s.capacityLoss[:0]
 	for k := range s.p.demand.classes {
-		fit := &mi.scores.classFits[k]
-		s.capacityLoss = append(s.capacityLoss, fit.onFreeGPUs(free)-fit.onFreeGPUs(free-n))
-	}
-	return s.capacityLoss
-}
-
-// capacityLossPart returns how much capacity each class loses when one GPU changes its state. If the
-// GPU was free, free is the number of free GPUs that its host had.
-func (s *search) capacityLossPart(mi *modelIndex, free int, from, to gpuState) []int64 {
-	if s.gpuBound {
-		return nil
-	}
-	s.capacityLoss = s.capacityLoss[:0]
-	for k := range s.p.demand.classes {
-		before := mi.classCapacity(k, from)
-		if from.mode == gpu.ModeFree {
-			fit := &mi.scores.classFits[k]
-			before = fit.onFreeGPUs(free) - fit.onFreeGPUs(free-1)
+		lost := mi.classCapacity(k, from) - mi.classCapacity(k, to)
+		if n > 0 {
+			lost += t.classFits[k].onFreeGPUs(free) - t.classFits[k].onFreeGPUs(free-n)
 		}
-		s.capacityLoss = append(s.capacityLoss, before-mi.classCapacity(k, to))
+		s.capacityLoss = append(s.capacityLoss, lost)
 	}
-	return s.capacityLoss
+	o.capacityLoss = s.capacityLoss
 }

@@ -9,11 +9,8 @@ import (
 // request, and on free GPUs only the model's preferred form.
 func (s *search) findFraction() {
 	for _, m := range s.p.bySize {
-		if s.q.Blocked[m] {
-			continue
-		}
 		mi := s.p.byModel[m]
-		if len(s.q.Request.Models) > 0 && !serves(mi.geo.Model, s.q.Request) {
+		if s.q.Blocked[m] || len(s.q.Request.Models) > 0 && !serves(mi.geo.Model, s.q.Request) {
 			continue
 		}
 		for i, fit := range s.q.Request.FitPart(mi.geo.Model) {
@@ -40,7 +37,7 @@ func (s *search) scanPartitioned(mi *modelIndex, fit work.Fit) {
 		below = func(n int) bool { return mi.belowMax(s.c.GPUs[n], p) }
 	}
 	scan := func(from gpu.Mask) {
-		o := s.migOption(mi, fit, gpuState{mode: gpu.ModeMIG, mask: from}, 0)
+		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeMIG, mask: from}, 0)
 		s.scanBucket(mi.byLayout[from], &o, below)
 	}
 	if !s.gpuBound {
@@ -98,7 +95,7 @@ func (s *search) scanShared(mi *modelIndex, fit work.Fit) {
 	}
 	fits := func(n int) bool { return mi.hasRoom(s.c.GPUs[n], fit, s.c.Sharers) }
 	for free := l.freeMilli.next(least); free >= 0; free = l.freeMilli.next(free + 1) {
-		o := s.shareOption(mi, fit, gpuState{mode: gpu.ModeShared, idle: free}, 0)
+		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeShared, idle: free}, 0)
 		s.scanBucket(l.buckets[free], &o, fits)
 	}
 }
@@ -113,27 +110,27 @@ func (s *search) scanFree(mi *modelIndex, fit work.Fit) {
 		if mi.hosts.counts[free] == 0 {
 			continue
 		}
-		var o option
-		if fit.Profile >= 0 {
-			o = s.migOption(mi, fit, gpuState{mode: gpu.ModeFree}, free)
-		} else {
-			o = s.shareOption(mi, fit, gpuState{mode: gpu.ModeFree, idle: 1000}, free)
-		}
+		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeFree, idle: 1000}, free)
 		for _, b := range mi.hosts.buckets[free] {
 			s.scanBucket(b, &o, nil)
 		}
 	}
 }
 
-// migOption returns the option of creating a MIG instance at its best start. If the GPU is free, free
-// is the number of free GPUs in its host, and otherwise 0.
-func (s *search) migOption(mi *modelIndex, fit work.Fit, from gpuState, free int) option {
-	o := option{model: mi, fit: fit, start: mi.scores.bestStart(mi.geo, fit.Profile, from.mask)}
-	to := gpuState{mode: gpu.ModeMIG, mask: from.mask | mi.geo.Model.Profiles[fit.Profile].Mask(o.start)}
-	o.loss = mi.scores.mig[to.mask]
-	o.milli = mi.scores.idle[from.mask] - mi.scores.idle[to.mask]
-	o.spare = mi.scores.idle[to.mask]
-	s.finishOption(mi, &o, from, to, free)
+// fractionOption returns the option of taking a share of a GPU, or of creating a MIG instance at its best
+// start. If the GPU is free, free is the number of free GPUs in its host, and otherwise 0.
+func (s *search) fractionOption(mi *modelIndex, fit work.Fit, from gpuState, free int) option {
+	o := option{model: mi, fit: fit}
+	var to gpuState
+	if fit.Profile >= 0 {
+		o.start = mi.scores.bestStart(mi.geo, fit.Profile, from.mask)
+		to = gpuState{mode: gpu.ModeMIG, mask: from.mask | mi.geo.Model.Profiles[fit.Profile].Mask(o.start)}
+		o.milli, o.spare = mi.scores.idle[from.mask]-mi.scores.idle[to.mask], mi.scores.idle[to.mask]
+	} else {
+		to = gpuState{mode: gpu.ModeShared, idle: from.idle - fit.Milli}
+		o.milli, o.spare = int64(fit.Milli), int64(to.idle)
+	}
+	s.price(&o, free, min(free, 1), from, to)
 	return o
 }
 
@@ -173,24 +170,4 @@ func (t *scoreTable) betterLayout(geo *gpu.Geometry, a, b gpu.Mask, lower bool) 
 		return geo.Room(a) > geo.Room(b)
 	}
 	return lower
-}
-
-// shareOption returns the option of taking a share of a GPU. free is as in migOption.
-func (s *search) shareOption(mi *modelIndex, fit work.Fit, from gpuState, free int) option {
-	to := gpuState{mode: gpu.ModeShared, idle: from.idle - fit.Milli}
-	o := option{model: mi, fit: fit, milli: int64(fit.Milli), spare: int64(to.idle), loss: mi.scores.loss(to)}
-	s.finishOption(mi, &o, from, to, free)
-	return o
-}
-
-// finishOption turns the option's loss from that of the new state into the increase, and adds the
-// scarcity cost and the capacity loss.
-func (s *search) finishOption(mi *modelIndex, o *option, from, to gpuState, free int) {
-	if free > 0 {
-		o.loss += mi.scores.whole[free-1] - mi.scores.whole[free]
-	} else {
-		o.loss -= mi.scores.loss(from)
-	}
-	o.loss += mi.scarcityCost(o.milli)
-	o.capacityLoss = s.capacityLossPart(mi, free, from, to)
 }

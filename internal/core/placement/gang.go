@@ -47,10 +47,8 @@ func (c *Cluster) gangOfWholeGPUs(t *Trial, p *poolIndex, mi *modelIndex, in *ho
 			block := q
 			block.Request.GPUs, block.Request.CPUMilli, block.Request.MemMiB = r.GPUs*together, r.CPUMilli*int64(together), r.MemMiB*int64(together)
 			s := c.newSearch(p, block)
-			for _, linked := range []bool{true, false} {
-				if !s.found {
-					s.scanWhole(mi, in, block.Request.GPUs, linked)
-				}
+			if s.scanWhole(mi, in, block.Request.GPUs, true); !s.found {
+				s.scanWhole(mi, in, block.Request.GPUs, false)
 			}
 			if s.found {
 				host = s.best.host
@@ -139,10 +137,7 @@ func (s *search) optionOnGPU(mi *modelIndex, g *GPU, fit work.Fit, preferred boo
 	default:
 		return option{}, false
 	}
-	if fit.Profile >= 0 {
-		return s.migOption(mi, fit, from, free), true
-	}
-	return s.shareOption(mi, fit, from, free), true
+	return s.fractionOption(mi, fit, from, free), true
 }
 
 // spreadGang moves members that share a host to unused hosts with room, if the request asks for that.

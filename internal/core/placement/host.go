@@ -75,11 +75,9 @@ func (c *Cluster) SetHost(n int, info gpu.HostInfo, pool string, gpus []int) {
 
 // setInventory sets the CPU, memory and GPUs of a host that is not indexed.
 func (c *Cluster) setInventory(h *Host, info gpu.HostInfo, gpus []int) {
-	if h.Info.Name != "" {
-		delete(c.byName, h.Info.Name)
-	}
+	delete(c.byName, h.Info.Name)
 	if info.Name != "" {
-		c.byName[info.Name] = h.Number
+		c.byName[info.Name] = h
 	}
 	h.CPUMilli += info.CPUMilli - h.total.cpu // It becomes negative if the host shrinks below its allocations.
 	h.MemMiB += info.MemMiB - h.total.mem
@@ -108,7 +106,7 @@ func (c *Cluster) setInventory(h *Host, info gpu.HostInfo, gpus []int) {
 		g := c.GPUs[gpus[i]]
 		if g.Gone() {
 			*g = GPU{Number: g.Number, ID: gi.ID, Model: gi.Model, Host: h.Number, Health: gpu.HealthOK, Mode: gpu.ModeFree}
-			c.byID[gi.ID] = g.Number
+			c.byID[gi.ID] = g
 		}
 		g.board, _ = c.Model(gi.Model)
 		g.model, g.group, g.slot = m, b, len(h.groups[b].gpus)
@@ -130,18 +128,11 @@ func (g *GPU) Gone() bool { return g.ID == "" }
 func (h *Host) Gone() bool { return h.Info.Name == "" }
 
 // FreeNumbers returns the n lowest GPU numbers that are unused or listed in givenUp.
-func (c *Cluster) FreeNumbers(n int, givenUp []int) []int {
-	var out []int
-	for _, g := range c.GPUs {
-		if len(out) == n {
-			return out
+func (c *Cluster) FreeNumbers(n int, givenUp []int) (out []int) {
+	for i := 0; len(out) < n; i++ {
+		if i >= len(c.GPUs) || c.GPUs[i].Gone() || slices.Contains(givenUp, i) {
+			out = append(out, i)
 		}
-		if g.Gone() || slices.Contains(givenUp, g.Number) {
-			out = append(out, g.Number)
-		}
-	}
-	for i := len(c.GPUs); len(out) < n; i++ {
-		out = append(out, i)
 	}
 	return out
 }

@@ -313,7 +313,7 @@ func TestAgainstBruteForce(t *testing.T) {
 				if len(c.GPUs) == 0 {
 					t.Skip("no GPU")
 				}
-				c.SetHealth(rapid.IntRange(0, len(c.GPUs)-1).Draw(t, "gpu"), rapid.SampledFrom([]gpu.Health{gpu.HealthOK, gpu.HealthBroken, gpu.HealthSuspect}).Draw(t, "health"), 0, "")
+				c.SetHealth(rapid.IntRange(0, len(c.GPUs)-1).Draw(t, "gpu"), rapid.SampledFrom([]gpu.Health{gpu.HealthOK, gpu.HealthBroken, gpu.HealthSuspect}).Draw(t, "health"), "")
 				c.test(t, "SetHealth")
 			},
 			"keep": func(t *rapid.T) {

@@ -130,7 +130,6 @@ const maxReservationHosts = 256
 // first.
 func (rs *reservationSearch) candidateHosts(model, most int) []*Host {
 	var byFree [work.MaxGPUsPerMember + 1][]*Host
-	n := 0
 	for _, h := range rs.c.Hosts {
 		if h.Pool != rs.q.Pool || !h.schedulable() || !rs.c.MayBeOn(&rs.q.Request, h) {
 			continue
@@ -138,11 +137,10 @@ func (rs *reservationSearch) candidateHosts(model, most int) []*Host {
 		for i := range h.groups {
 			if dg := &h.groups[i]; dg.model == model {
 				byFree[dg.freeCount()] = append(byFree[dg.freeCount()], h)
-				n++
 			}
 		}
 	}
-	out := make([]*Host, 0, min(n, most))
+	out := make([]*Host, 0, min(len(rs.c.Hosts), most))
 	for _, hosts := range slices.Backward(byFree[:]) {
 		out = append(out, hosts[:min(len(hosts), most-len(out))]...)
 	}

@@ -119,7 +119,7 @@ func TestSoonest(t *testing.T) {
 		usesHost := q.Request.CPUMilli > 0 || q.Request.MemMiB > 0
 		for _, g := range b.c.GPUs {
 			if rapid.IntRange(0, 7).Draw(t, "ill") == 0 {
-				b.c.SetHealth(g.Number, gpu.HealthSuspect, 0, "")
+				b.c.SetHealth(g.Number, gpu.HealthSuspect, "")
 			}
 		}
 		if kept, ok := drawReserved(t, b.c); ok && rapid.Bool().Draw(t, "keep") {

@@ -191,37 +191,33 @@ func (mi *modelIndex) lossShare(d *demand, idle int) int64 {
 // class is spread over the usable GPUs of all models that can serve it.
 func (p *poolIndex) priceScarcity() {
 	pressure := make([]float64, len(p.byModel))
-	total, all := 0.0, 0.0
+	total := 0.0
 	for i := range p.demand.classes {
 		need := float64(p.demand.Expect[i].Members) * float64(p.classMilli(i))
 		supply := 0.0
-		for _, mi := range p.byModel {
-			if mi != nil && mi.scores.classFits[i].servable {
-				supply += float64(mi.usable)
+		for _, m := range p.bySize {
+			if p.byModel[m].scores.classFits[i].servable {
+				supply += float64(p.byModel[m].usable)
 			}
 		}
-		for m, mi := range p.byModel {
-			if mi != nil && mi.scores.classFits[i].servable && supply > 0 {
+		for _, m := range p.bySize {
+			if p.byModel[m].scores.classFits[i].servable && supply > 0 {
 				pressure[m] += need / supply
 			}
 		}
 		total += need
 	}
-	least := -1.0
-	for m, mi := range p.byModel {
-		if mi != nil && mi.usable > 0 {
-			all += float64(mi.usable)
-			if least < 0 || pressure[m] < least {
-				least = pressure[m]
-			}
+	all, least := 0.0, math.Inf(1)
+	for _, m := range p.bySize {
+		if usable := p.byModel[m].usable; usable > 0 {
+			all, least = all+float64(usable), min(least, pressure[m])
 		}
 	}
-	for m, mi := range p.byModel {
-		if mi != nil {
-			mi.scores.scarcity = 0
-			if total > 0 && all > 0 {
-				mi.scores.scarcity = max(pressure[m]-least, 0) / (total / all) / 10 * float64(p.demand.weight)
-			}
+	for _, m := range p.bySize {
+		t := &p.byModel[m].scores
+		t.scarcity = 0
+		if total > 0 && all > 0 {
+			t.scarcity = max(pressure[m]-least, 0) / (total / all) / 10 * float64(p.demand.weight)
 		}
 	}
 }

@@ -75,7 +75,7 @@ func (inv *Inventory) applyHealth(f GPUChanged) {
 		f.Doubt = f.Why
 	}
 	inv.storeHealth(f)
-	inv.cluster.SetHealth(f.GPU, f.Health, f.Until, f.Why)
+	inv.cluster.SetHealth(f.GPU, f.Health, f.Why)
 	if f.Until > 0 {
 		inv.timers.Add(f.Until, timer.GPU, work.Owner{Member: f.GPU})
 	}
@@ -134,16 +134,11 @@ type GPUHealth struct {
 func (inv *Inventory) Report(n int) GPUHealth {
 	g, x := inv.cluster.GPUs[n], inv.health[n]
 	h := GPUHealth{Health: g.Health, Why: g.Why, Since: x.Since, Operator: x.Operator, Driver: x.Driver}
-	v := x.Verdict()
-	switch v {
-	case nil:
-	case x.Driver:
-		h.By, h.Mend = "driver "+v.By, v.Mend
-	default:
+	if x.Driver != nil {
+		h.By, h.Mend = "driver "+x.Driver.By, x.Driver.Mend
+	}
+	if v := x.Verdict(); v != x.Driver {
 		h.By = v.By
-		if x.Driver != nil {
-			h.Mend = x.Driver.Mend
-		}
 	}
 	return h
 }
