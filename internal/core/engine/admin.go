@@ -122,7 +122,7 @@ func (am *admin) setMode(ev SetMode) error {
 	case !slices.Contains(work.Modes(), ev.Mode):
 		return work.Errorf(work.CodeInvalid, "unknown mode %q: use static, shadow or dynamic", ev.Mode)
 	}
-	if p.mode() != ev.Mode || len(p.tenantModes) > 0 {
+	if p.mode() != ev.Mode || len(p.TenantModes) > 0 {
 		am.emit(ModeSet{Pool: ev.Pool, Mode: ev.Mode, By: ev.By, Reason: ev.Reason, Log: ev.Log})
 	}
 	return nil

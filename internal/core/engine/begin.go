@@ -20,26 +20,6 @@ func (ts *taskStore) watchBegin(t *Task) {
 	}
 }
 
-// reschedule applies a changed start time to a queued task.
-func (ts *taskStore) reschedule(t *Task) {
-	was := t.gated()
-	ts.deferStart(t)
-	switch {
-	case t.gated() && !was:
-		ts.pools.withdraw(t)
-	case !t.gated() && was:
-		ts.ungate(t)
-	}
-}
-
-func (ts *taskStore) applyBeginReached(f BeginReached) {
-	t := ts.tasks[f.Task]
-	t.Deferred = false
-	if !t.gated() {
-		ts.ungate(t)
-	}
-}
-
 // rearmBeginTimers runs after recovery, because a replay discards the timers that were due, and
 // the journal may end between two tasks that have the same start time.
 func (ts *taskStore) rearmBeginTimers() {

@@ -22,7 +22,7 @@ func TestOneTriesADoubtedGPU(t *testing.T) {
 		}
 		e.emit(GPUChanged{GPU: 0, Health: gpu.HealthOK, Crashes: 1, Since: now}) // its pause is over
 		if p != nil {
-			e.tamper = p(e)
+			e.tamper(p(e))
 		}
 		for range 2 {
 			e.Step(now, Submit{work.Spec{Tenant: "a", Pool: "p", Command: []string{"x"}, Request: work.Request{Milli: 143}}})

@@ -88,9 +88,7 @@ func (ts *taskStore) notifyDependents(t *Task) {
 			ts.orphans.add(id)
 		}
 		o.Awaits--
-		if !o.gated() {
-			ts.ungate(o)
-		}
+		ts.updateGate(o)
 	}
 	delete(ts.dependents, t.ID)
 }
@@ -102,19 +100,14 @@ func (ts *taskStore) mustSucceed(o, t *Task) bool {
 	return slices.ContainsFunc(o.Spec.After, names) || slices.ContainsFunc(o.Spec.AfterEach, corresponds)
 }
 
-// ungate enqueues a task that was gated. Its age counts from now.
-func (ts *taskStore) ungate(t *Task) {
-	t.Since = ts.now
-	ts.pools.arrive(t)
-}
-
-func (ts *taskStore) applyHeld(f Held) {
-	t := ts.tasks[f.Task]
-	t.Held = f.On
-	if f.On {
+// updateGate withdraws a queued task that is gated, and enqueues one that no longer is. Its age then counts from now.
+func (ts *taskStore) updateGate(t *Task) {
+	switch {
+	case t.gated():
 		ts.pools.withdraw(t)
-	} else if !t.gated() {
-		ts.ungate(t)
+	case !t.inQueue:
+		t.Since = ts.now
+		ts.pools.arrive(t)
 	}
 }
 

@@ -105,7 +105,7 @@ func (el *elasticity) growInPlace(t *Task, s work.Slice) {
 		return
 	}
 	why := work.Reasonf(work.Resized, "it uses over %s of its share, and its GPU has spare capacity", percent(elastic.MarksOf(t.pool.Elastic).High))
-	if t.Spec.Request.GPUs == 1 && el.alone(t) && el.placer.mayGrow(t, 1000-s.Milli) {
+	if t.Spec.Request.GPUs == 1 && len(g.Held) == 1 && el.placer.mayGrow(t, 1000-s.Milli) {
 		s.Mode, s.Share, s.Milli = gpu.ModeWhole, nil, 1000
 		el.lifecycle.resizeInPlace(t, []work.Slice{s}, why)
 		return
@@ -155,11 +155,6 @@ func (el *elasticity) requestedMem(t *Task, g int) int64 {
 	return el.cluster.Geometry(g).Model.MemoryMiB * int64(min(el.requestedMilli(t), 1000)) / 1000
 }
 
-func (el *elasticity) alone(t *Task) bool {
-	s, ok := t.onlySlice()
-	return ok && len(el.cluster.GPUs[s.GPU].Held) == 1
-}
-
 // executePlan makes an announced restart, or drops it if it is no longer useful.
 func (el *elasticity) executePlan(t *Task) {
 	plan := t.Plan
@@ -179,11 +174,7 @@ func (el *elasticity) executePlan(t *Task) {
 }
 
 // resizeOnRequest pins a task to a size, in place if possible and otherwise by a restart. Size 0 unpins it.
-func (el *elasticity) resizeOnRequest(ev Resize) error {
-	t, err := el.activeTask(ev.Task)
-	if err != nil {
-		return err
-	}
+func (el *elasticity) resizeOnRequest(t *Task, ev Resize) error {
 	if ev.Milli == 0 {
 		el.emit(Sized{t.ID, t.Size, ""})
 		return nil

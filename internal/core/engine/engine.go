@@ -139,7 +139,7 @@ func New(cfg Config) *Engine {
 	e.scheduler = &scheduler{step: st, bookings: e.bookings, pools: e.pools, placer: e.placer, lifecycle: e.lifecycle,
 		preemption: e.preemption, backfill: e.backfill}
 	e.estimator = &estimator{env, e.bookings, e.predictor, e.pools, e.leases, e.placer}
-	e.explainer = &explainer{env, e.inventory, e.quota, e.bookings, e.predictor, e.pools, e.leases, e.taskStore, e.placer, e.estimator}
+	e.explainer = &explainer{env, e.inventory, e.quota, e.bookings, e.pools, e.leases, e.taskStore, e.placer, e.estimator}
 	e.ttl = &ttlPolicy{step: st, bookings: e.bookings, pools: e.pools, leases: e.leases, placer: e.placer, explainer: e.explainer,
 		lines: map[lineKey]*stopwatch{}}
 
@@ -177,12 +177,7 @@ func (e *Engine) Step(now work.Time, ev Event) Output {
 // emit records a fact: it changes the state at once and is returned for the journal.
 func (st *step) emit(f Fact) {
 	st.out.Facts = append(st.out.Facts, f)
-	if st.tamper != nil {
-		f = st.tamper(f)
-	}
-	if f != nil {
-		st.record(f)
-	}
+	st.record(f)
 }
 
 // record applies a fact. Wakeups come first because they need the state before the change.

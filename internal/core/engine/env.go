@@ -39,7 +39,6 @@ type step struct {
 	env
 	out    Output
 	record func(Fact)
-	tamper func(Fact) Fact // for mutation tests: its result is applied in place of the fact
 }
 
 type taskIndex map[work.TaskID]*Task
@@ -139,12 +138,9 @@ func (en *env) findGPU(l *Lease, is func(*placement.GPU) bool) *placement.GPU {
 	return nil
 }
 
-// drainingGPU returns the number of a GPU of the lease that is being drained, or -1.
-func (en *env) drainingGPU(l *Lease) int {
-	if g := en.findGPU(l, func(g *placement.GPU) bool { return g.Health == gpu.HealthDraining }); g != nil {
-		return g.Number
-	}
-	return -1
+// onDrainingGPU reports whether a GPU of the lease is being drained.
+func (en *env) onDrainingGPU(l *Lease) bool {
+	return en.findGPU(l, func(g *placement.GPU) bool { return g.Health == gpu.HealthDraining }) != nil
 }
 
 // unavailableGPU returns a GPU of the task that is out of service, or nil.
@@ -355,13 +351,6 @@ func gpusOf(parts []work.Part) (gpus []int) {
 }
 
 func milli(s []work.Slice) int { return work.Part{Slices: s}.Milli() }
-
-func milliOf(parts []work.Part) (n int) {
-	for _, p := range parts {
-		n += p.Milli()
-	}
-	return n
-}
 
 // leastMilli is the least that a request takes in any pool, in thousandths of GPUs.
 func leastMilli(r work.Request) int { return r.Count() * (1000*r.GPUs + r.Milli + r.QuotaMilli) }

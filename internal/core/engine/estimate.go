@@ -153,7 +153,7 @@ func (es *estimator) gpuGroups(p *pool) (all []gpuGroup, of map[int]int) {
 		}
 		all = append(all, gpuGroup{free: map[int]int{}, booking: b})
 	}
-	for _, r := range p.reservations {
+	for _, r := range p.Reservations {
 		split := map[int]int{} // the reserved part of each group
 		for _, n := range slices.Compact(slices.Sorted(slices.Values(gpusOf(r.Parts)))) {
 			if split[of[n]] == 0 {

@@ -20,20 +20,11 @@ type (
 		Owner work.Owner
 		Err   string
 	}
-	// ownerDevices is the devices of an owner's slices.
-	ownerDevices struct {
-		Owner   work.Owner
-		Devices []string
-	}
+
 	// taskRequest is a request about a task.
 	taskRequest struct {
 		Task work.TaskID
 		By   string // who asked
-	}
-	// holder identifies the lease of an external client.
-	holder struct {
-		Task  work.TaskID
-		Epoch uint32
 	}
 )
 
@@ -43,11 +34,7 @@ type (
 	// Cancel asks to end a task. By is who asked.
 	Cancel taskRequest
 	// Hold holds or releases a queued task.
-	Hold struct {
-		Task work.TaskID
-		On   bool
-		By   string
-	}
+	Hold Held
 	// Checkpoint reports that a running task has written a checkpoint.
 	Checkpoint struct{ Task work.TaskID }
 	// Finish says that a task has done all of its work, so that it is not requeued if it is told to stop.
@@ -63,7 +50,10 @@ type (
 	// RenewAll keeps many leases of one client. Those that cannot be renewed are in Output.Refused.
 	RenewAll struct{ Leases []Renew }
 	// Release returns the lease of an external client.
-	Release holder
+	Release struct {
+		Task  work.TaskID
+		Epoch uint32
+	}
 	// SetToken creates a token, or replaces it after a rotation.
 	SetToken struct{ Token work.Token }
 	// RemoveToken revokes a token.
@@ -89,7 +79,7 @@ type (
 		Faults   []Fault // the oldest of a GPU first
 	}
 	// CarveDone says that the slices of a part exist.
-	CarveDone ownerDevices
+	CarveDone Carved
 	// CarveFailed says that the driver could not make them.
 	CarveFailed failure
 	// FreeDone says that an owner's slices no longer exist.
@@ -137,7 +127,7 @@ type (
 	// ResumeRefused says that it can resume only on its old GPUs, and is still suspended.
 	ResumeRefused failure
 	// ResizeDone says that the slices of a part have their new sizes.
-	ResizeDone ownerDevices
+	ResizeDone Carved
 	// ResizeFailed says that they have not: they are as they were.
 	ResizeFailed failure
 	// Resize pins each member of a task to a size in thousandths of GPUs; 0 unpins it.
@@ -147,10 +137,7 @@ type (
 		By    string
 	}
 	// Attend says whether a task's terminal is attached.
-	Attend struct {
-		Task work.TaskID
-		On   bool
-	}
+	Attend Attended
 	// Change changes a task's priority or limits; nil keeps a value. Once it has started, only MaxRuntime can change.
 	Change struct {
 		Task       work.TaskID
@@ -233,11 +220,11 @@ type SeenPart struct {
 }
 
 func (ev Submit) happen(e *Engine)         { e.out.Err = e.admission.submit(&ev.Spec, nil) }
-func (ev Cancel) happen(e *Engine)         { e.out.Err = e.taskControl.cancel(ev) }
-func (ev Hold) happen(e *Engine)           { e.out.Err = e.taskControl.hold(ev) }
-func (ev Checkpoint) happen(e *Engine)     { e.out.Err = e.taskControl.checkpoint(ev) }
-func (ev Finish) happen(e *Engine)         { e.out.Err = e.taskControl.declareFinished(ev) }
-func (ev Preempt) happen(e *Engine)        { e.out.Err = e.taskControl.requeue(ev) }
+func (ev Cancel) happen(e *Engine)         { onActiveTask(e, ev.Task, ev, e.taskControl.cancel) }
+func (ev Hold) happen(e *Engine)           { onActiveTask(e, ev.Task, ev, e.taskControl.hold) }
+func (ev Checkpoint) happen(e *Engine)     { onActiveTask(e, ev.Task, ev, e.taskControl.checkpoint) }
+func (ev Finish) happen(e *Engine)         { onActiveTask(e, ev.Task, ev, e.taskControl.declareFinished) }
+func (ev Preempt) happen(e *Engine)        { onActiveTask(e, ev.Task, ev, e.taskControl.requeue) }
 func (ev Renew) happen(e *Engine)          { e.out.Err = e.clients.renew(ev) }
 func (ev RenewAll) happen(e *Engine)       { e.clients.renewAll(ev.Leases) }
 func (ev Release) happen(e *Engine)        { e.out.Err = e.clients.release(ev) }
@@ -259,8 +246,8 @@ func (ev ProcessExited) happen(e *Engine)  { e.sites.processExited(ev) }
 func (ev ProcessUnclear) happen(e *Engine) { e.sites.processUnclear(ev) }
 func (ev ProcessesSeen) happen(e *Engine)  { e.sites.processesSeen(ev) }
 func (ev Usage) happen(e *Engine)          { e.idle.addSamples(ev.Samples) }
-func (ev Wake) happen(e *Engine)           { e.out.Err = e.idle.wakeOnRequest(ev) }
-func (ev Park) happen(e *Engine)           { e.out.Err = e.idle.parkOnRequest(ev) }
+func (ev Wake) happen(e *Engine)           { onActiveTask(e, ev.Task, ev, e.idle.wakeOnRequest) }
+func (ev Park) happen(e *Engine)           { onActiveTask(e, ev.Task, ev, e.idle.parkOnRequest) }
 func (ev SuspendDone) happen(e *Engine)    { e.sites.suspendDone(ev) }
 func (ev SuspendFailed) happen(e *Engine)  { e.sites.suspendFailed(ev) }
 func (ev ResumeDone) happen(e *Engine)     { e.sites.resumeDone(ev.Owner) }
@@ -268,16 +255,25 @@ func (ev ResumeFailed) happen(e *Engine)   { e.sites.resumeFailed(ev) }
 func (ev ResumeRefused) happen(e *Engine)  { e.sites.resumeRefused(ev) }
 func (ev ResizeDone) happen(e *Engine)     { e.sites.resizeDone(ev) }
 func (ev ResizeFailed) happen(e *Engine)   { e.sites.resizeFailed(ev) }
-func (ev Resize) happen(e *Engine)         { e.out.Err = e.elasticity.resizeOnRequest(ev) }
+func (ev Resize) happen(e *Engine)         { onActiveTask(e, ev.Task, ev, e.elasticity.resizeOnRequest) }
 func (ev SetMode) happen(e *Engine)        { e.out.Err = e.admin.setMode(ev) }
 func (ev JudgeGPU) happen(e *Engine)       { e.out.Err = e.hardware.setOperatorVerdict(ev) }
 func (ev RemoveHost) happen(e *Engine)     { e.out.Err = e.hardware.removeHost(ev) }
-func (ev Attend) happen(e *Engine)         { e.out.Err = e.idle.setAttended(ev) }
-func (ev Change) happen(e *Engine)         { e.out.Err = e.taskControl.amend(ev) }
+func (ev Attend) happen(e *Engine)         { onActiveTask(e, ev.Task, ev, e.idle.setAttended) }
+func (ev Change) happen(e *Engine)         { onActiveTask(e, ev.Task, ev, e.taskControl.amend) }
 func (ev Book) happen(e *Engine)           { e.out.Err = e.bookingPolicy.book(ev) }
 func (ev Unbook) happen(e *Engine)         { e.out.Err = e.bookingPolicy.unbook(ev) }
 func (Resume) happen(e *Engine)            { e.sites.distrustEarlyExits(); e.resume() }
 func (Tick) happen(*Engine)                {}
+
+// onActiveTask passes a request to its handler, unless its task is unknown or has ended.
+func onActiveTask[E Event](e *Engine, id work.TaskID, ev E, handle func(*Task, E) error) {
+	t, err := e.activeTask(id)
+	if err == nil {
+		err = handle(t, ev)
+	}
+	e.out.Err = err
+}
 
 // Done is the event for a command that succeeded. It is nil for Watch and Stop, whose result is an exit.
 func Done(w work.Want, devices []string) Event {

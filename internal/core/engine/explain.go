@@ -19,7 +19,6 @@ type explainer struct {
 	inventory *inventory.Inventory
 	quota     *quota.Ledger
 	bookings  *booking.Calendar
-	predictor *predictor
 	pools     *poolStore
 	leases    *leaseStore
 	taskStore *taskStore
@@ -60,7 +59,7 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 		if t.Reason.Code != "" { // it has been placed before
 			x.Reason.Msg += "; previously: " + t.Reason.Msg
 		}
-	case t.State == work.Parked:
+	case t.State == work.Parked && !t.lease.Closing:
 		x.Reason = ex.whyParked(t)
 	case t.State == work.StateRunning && !t.nonPreemptible() && ex.leases.onLentGPU(t):
 		x.Reason.Msg += "; its GPU is borrowed from a parked task, and it is preempted when that task wakes"
@@ -103,7 +102,7 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 	if why := ex.whyWithheld(t, q); why.Code != "" {
 		return why
 	}
-	lifted := ex.suspendAll(p.reservations)
+	lifted := ex.suspendAll(p.Reservations)
 	defer ex.reinstate(p, lifted)
 	if i := slices.IndexFunc(lifted, func(x *Reservation) bool { return x.Task != t.ID }); i >= 0 && ex.cluster.Find(q) != nil {
 		x := lifted[i]
@@ -188,9 +187,6 @@ func (ex *explainer) whyParked(t *Task) work.Reason {
 	p := t.lease.Parts[0]
 	host := ex.cluster.Hosts[p.Host].Info.Name
 	switch {
-	case t.lease.Closing:
-		why = t.lease.Reason
-		why.Msg += "; its processes are being stopped, then it is " + string(t.lease.Then)
 	case p.Phase == PhaseCarving || p.Phase == PhaseResuming:
 		why = work.Reasonf(work.Woken, "it was woken, has GPUs on %s again, and is resuming", host)
 	case t.Awake && ex.placer.whyNotWoken(t).Code != "":

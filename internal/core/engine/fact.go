@@ -20,27 +20,28 @@ type Fact interface{ Kind() string }
 //
 //nolint:revive // each is documented where it is defined
 type (
-	TenantSet     = quota.TenantSet
-	DefaultsSet   = quota.DefaultsSet
-	TenantRemoved = quota.TenantRemoved
-	TokenSet      = registry.TokenSet
-	TokenRemoved  = registry.TokenRemoved
-	ServedSet     = registry.ServedSet
-	Booked        = booking.Booked
-	BookingSeen   = booking.BookingSeen
-	BookingOver   = booking.BookingOver
-	ModelLearned  = inventory.ModelLearned
-	HostJoined    = inventory.HostJoined
-	HostSet       = inventory.HostSet
-	HostChanged   = inventory.HostChanged
-	HostMoved     = inventory.HostMoved
-	HostShares    = inventory.HostShares
-	GPUChanged    = inventory.GPUChanged
-	Faulted       = inventory.Faulted
-	FaultSeen     = inventory.FaultSeen
-	GPUFaults     = inventory.GPUFaults
-	GPUHealth     = inventory.GPUHealth
-	Said          = inventory.Said
+	TenantSet      = quota.TenantSet
+	DefaultsSet    = quota.DefaultsSet
+	TenantRemoved  = quota.TenantRemoved
+	TokenSet       = registry.TokenSet
+	TokenRemoved   = registry.TokenRemoved
+	ServedSet      = registry.ServedSet
+	Booked         = booking.Booked
+	BookingSeen    = booking.BookingSeen
+	BookingOver    = booking.BookingOver
+	ModelLearned   = inventory.ModelLearned
+	HostJoined     = inventory.HostJoined
+	HostSet        = inventory.HostSet
+	HostChanged    = inventory.HostChanged
+	HostMoved      = inventory.HostMoved
+	HostShares     = inventory.HostShares
+	NodeSetChanged = inventory.NodeSetChanged
+	GPUChanged     = inventory.GPUChanged
+	Faulted        = inventory.Faulted
+	FaultSeen      = inventory.FaultSeen
+	GPUFaults      = inventory.GPUFaults
+	GPUHealth      = inventory.GPUHealth
+	Said           = inventory.Said
 )
 
 type (
@@ -142,12 +143,7 @@ type (
 		Interrupted bool `json:"interrupted,omitempty"` // the task had run, and is requeued because it lost a host
 	}
 	// FreeRetry states that freeing a part failed and when it is tried again.
-	FreeRetry struct {
-		Owner work.Owner `json:"owner"`
-		Tries int        `json:"tries"`
-		Until work.Time  `json:"until"`
-		Why   string     `json:"why"`
-	}
+	FreeRetry Unclear
 	// Unclear states that a runner could not report on a member or stop it, and when it is asked again.
 	Unclear struct {
 		Owner work.Owner `json:"owner"`

@@ -216,7 +216,7 @@ func migrateFormat1(s *snapshot, raw []byte) error {
 		return err
 	}
 	for i, l := range old.Lines[:min(len(old.Lines), len(s.Lines))] {
-		for k, r := range s.Lines[i].Kept {
+		for k, r := range s.Lines[i].Reservations {
 			if r != nil && k < len(l.Kept) && l.Kept[k].Moving {
 				r.Victims, r.Givers = nil, r.Victims
 			}

@@ -16,8 +16,8 @@ import (
 // then nobody looked when it gained that right.
 func nobodyDenied(e *Engine) error {
 	for _, p := range e.pools.all {
-		lifted := e.suspendAll(slices.DeleteFunc(slices.Clone(p.reservations), (*Reservation).preempts))
-		for _, l := range p.queue.AllLines() { // order: any fault will do
+		lifted := e.suspendAll(slices.DeleteFunc(slices.Clone(p.Reservations), (*Reservation).preempts))
+		for l := range p.queue.AllLines() { // order: any fault will do
 			t := e.tasks[l.First().ID]
 			x := e.preemption.newPreemptor(t)
 			if x == nil || !x.underQuota || x.woken && e.now < t.nextPreemptAt || e.placer.whyBlocked(p, t).Code != "" {

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"maps"
 	"reflect"
 	"slices"
@@ -33,9 +34,7 @@ func (hw *hardware) sync(ev Inventory) error {
 	}
 	var first error
 	for _, m := range ev.Models {
-		if err := hw.syncModel(m); err != nil && first == nil {
-			first = err
-		}
+		first = cmp.Or(first, hw.syncModel(m))
 	}
 	seen := map[string]bool{}
 	for _, info := range ev.Hosts {

@@ -182,13 +182,9 @@ func (ip *idlePolicy) reclaimUnattended(t *Task) bool {
 	return true
 }
 
-func (ip *idlePolicy) setAttended(ev Attend) error {
-	t, err := ip.activeTask(ev.Task)
-	if err != nil {
-		return err
-	}
+func (ip *idlePolicy) setAttended(t *Task, ev Attend) error {
 	if here := t.Left == 0; t.Spec.Terminal != (work.Terminal{}) && here != ev.On {
-		ip.emit(Attended{t.ID, ev.On})
+		ip.emit(Attended(ev))
 	}
 	return nil
 }
@@ -215,11 +211,8 @@ func (ip *idlePolicy) shadowWake(t *Task) {
 	}
 }
 
-func (ip *idlePolicy) parkOnRequest(ev Park) error {
-	t, err := ip.activeTask(ev.Task)
+func (ip *idlePolicy) parkOnRequest(t *Task, ev Park) error {
 	switch {
-	case err != nil:
-		return err
 	case t.pool.AsCut:
 		return work.Errorf(work.CodeConflict, "pool %s cannot park tasks: an idle task there can be requeued (--on-idle yield) or stopped", t.pool.Name)
 	case ip.whyNoCheckpoint(t) != "":
@@ -232,11 +225,8 @@ func (ip *idlePolicy) parkOnRequest(ev Park) error {
 	return nil
 }
 
-func (ip *idlePolicy) wakeOnRequest(ev Wake) error {
-	t, err := ip.activeTask(ev.Task)
+func (ip *idlePolicy) wakeOnRequest(t *Task, ev Wake) error {
 	switch {
-	case err != nil:
-		return err
 	case t.lease == nil || t.lease.Closing || !t.Awake && t.State != work.Parked && t.State != work.StateRunning && t.lease.Parts[0].Phase != PhaseSuspending:
 		return work.Errorf(work.CodeConflict, "task %d is %s: only a parked task can be woken", t.ID, t.State)
 	case t.Awake:

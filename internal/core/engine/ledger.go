@@ -120,7 +120,7 @@ func (l *Ledger) checkQuotaLimit(f Placed) error {
 		return nil
 	}
 	use := e.quota.Usage(x.Name)
-	if milli := use.Milli + milliOf(f.Parts); x.LimitGPUs > 0 && float64(milli) > x.LimitGPUs*1000 {
+	if milli := use.Milli + work.TotalMilli(f.Parts); x.LimitGPUs > 0 && float64(milli) > x.LimitGPUs*1000 {
 		return fmt.Errorf("tenant %s now holds %d thousandths, its limit is %g GPUs", x.Name, milli, x.LimitGPUs)
 	}
 	for _, p := range f.Parts {
@@ -130,7 +130,7 @@ func (l *Ledger) checkQuotaLimit(f Placed) error {
 		}
 	}
 	for name, limit := range x.LimitModels { // order: any fault will do
-		more := milliOf(slices.DeleteFunc(slices.Clone(f.Parts), func(p work.Part) bool {
+		more := work.TotalMilli(slices.DeleteFunc(slices.Clone(f.Parts), func(p work.Part) bool {
 			return len(p.Slices) == 0 || !work.IsModel(name, e.cluster.GPUs[p.Slices[0].GPU].Model)
 		}))
 		if held := e.quota.HeldOfModel(x.Name, name) + more; more > 0 && float64(held) > limit*1000 {
@@ -172,7 +172,7 @@ func (l *Ledger) checkHealthyGPUs(f Placed) error {
 // checkReservedForPreemptor verifies that capacity freed by preemption goes only to the preemptor.
 func (l *Ledger) checkReservedForPreemptor(f Placed) error {
 	for _, p := range l.shadow.pools.all {
-		for _, r := range p.reservations {
+		for _, r := range p.Reservations {
 			for _, g := range gpusOf(r.Parts) {
 				if r.preempts() && r.Task != f.Task && slices.Contains(gpusOf(f.Parts), g) {
 					return fmt.Errorf("task %d takes GPU %d, which others leave for task %d", f.Task, g, r.Task)
@@ -235,7 +235,7 @@ func (l *Ledger) checkVictims(f Reserved) error {
 	by := e.tasks[f.Task]
 	p := by.pool
 	if !by.mayPreemptMore(e.pools.quotaVictims(f), e.now) {
-		return fmt.Errorf("%d tasks yield after %d within the hour, %d may", len(f.Victims), countLastHour(p.preemptions, e.now), p.PreemptPerHour)
+		return fmt.Errorf("%d tasks yield after %d within the hour, %d may", len(f.Victims), countLastHour(p.Preemptions, e.now), p.PreemptPerHour)
 	}
 	lost, largest := map[string]int{}, map[string]int{}
 	for _, id := range f.Victims {
@@ -270,7 +270,7 @@ func (l *Ledger) checkStillNeeded(f Fact) error {
 			return fmt.Errorf("task %d starts again for task %d, which does not wait for it any more", t.ID, t.Plan.For)
 		}
 	case Suspended:
-		if x := t.lease; x != nil && x.For != 0 && e.pools.preemptorOf(t.ID) == nil && t.pool.queue.Len() == 0 && e.drainingGPU(x) < 0 && x.Parts[0].Phase == PhaseSuspending {
+		if x := t.lease; x != nil && x.For != 0 && e.pools.preemptorOf(t.ID) == nil && t.pool.queue.Len() == 0 && !e.onDrainingGPU(x) && x.Parts[0].Phase == PhaseSuspending {
 			return fmt.Errorf("task %d stays suspended for task %d, which does not wait for it any more", t.ID, x.For)
 		}
 	}

@@ -366,7 +366,7 @@ func (lc *lifecycle) recallNeeded(l *Lease) bool {
 
 // mustVacate reports whether a GPU of the lease is being drained or is booked by another tenant now.
 func (lc *lifecycle) mustVacate(l *Lease) bool {
-	return lc.drainingGPU(l) >= 0 || slices.ContainsFunc(lc.bookings.All(), func(b *booking.Entry) bool { return lc.now >= b.From && slices.Contains(lc.intruders(b), l) })
+	return lc.onDrainingGPU(l) || slices.ContainsFunc(lc.bookings.All(), func(b *booking.Entry) bool { return lc.now >= b.From && slices.Contains(lc.intruders(b), l) })
 }
 
 // intruders lists the preemptible leases of other tenants on a booking's GPUs.

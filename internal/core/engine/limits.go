@@ -99,7 +99,7 @@ func demand(r work.Request, milli int) quota.Usage {
 // pendingDemand is what the other tasks of t's tenant will use once their victims have left.
 func (ps *poolStore) pendingDemand(t *Task) (sum quota.Usage) {
 	for _, p := range ps.all {
-		for _, r := range p.reservations {
+		for _, r := range p.Reservations {
 			if o := ps.tasks[r.Task]; r.preempts() && o != t && o.Spec.Tenant == t.Spec.Tenant {
 				sum = sum.Plus(ps.demandOf(o))
 			}

@@ -44,7 +44,7 @@ var queueMutations = []mutation{
 	{"what is kept is kept once", "what others keep is kept too", after(func(e *Engine, f Reserved) {
 		p := e.tasks[f.Task].pool
 		if r := e.Reservation(e.tasks[f.Task]); r != nil {
-			p.reservations = append(p.reservations, r)
+			p.Reservations = append(p.Reservations, r)
 		}
 	}), "GPU", false},
 	{"what is kept is withheld", "a GPU that is kept may be given out", after(func(e *Engine, f Reserved) {
@@ -159,7 +159,7 @@ var queueMutations = []mutation{
 			if t := e.tasks[s.Task]; t.Awaits > 0 {
 				t.Awaits = 0
 				if !t.gated() {
-					e.taskStore.ungate(t)
+					e.taskStore.updateGate(t)
 				}
 			}
 			return nil

@@ -3,12 +3,7 @@ package engine
 import (
 	"maps"
 	"slices"
-
-	"github.com/gpupool/gpupool/internal/core/engine/inventory"
 )
-
-// NodeSetChanged is defined by the component that applies it.
-type NodeSetChanged = inventory.NodeSetChanged
 
 // SetNodeSets defines the hosts of the node sets that requests may name (work.Request.NodeSet).
 // Whenever a set is added, the others are dropped unless an unfinished task names them.

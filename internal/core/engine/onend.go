@@ -15,10 +15,7 @@ import (
 // the server, which reports the outcome; until then it is pending, also across restarts.
 
 // WebhookDone reports that a task's webhook was delivered, or with Err that it was given up.
-type WebhookDone struct {
-	Task work.TaskID
-	Err  string
-}
+type WebhookDone Notified
 
 func (ev WebhookDone) happen(e *Engine) {
 	if e.taskStore.webhooks[ev.Task] {

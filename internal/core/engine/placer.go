@@ -74,11 +74,11 @@ func (pl *placer) findLargest(p *pool, t *Task, q placement.Query) []work.Part {
 			return parts
 		}
 	}
-	if most := t.Spec.MaxMilli / 1000; most > q.Request.GPUs && q.Request.GPUs > 0 && t.SizedBy == "" && p.queue.Len() <= 1 && len(p.reservations) == 0 && p.partitions(t.Spec.Tenant) {
+	if most := t.Spec.MaxMilli / 1000; most > q.Request.GPUs && q.Request.GPUs > 0 && t.SizedBy == "" && p.queue.Len() <= 1 && len(p.Reservations) == 0 && p.partitions(t.Spec.Tenant) {
 		for n := most; n > q.Request.GPUs; n-- {
 			more := q
 			more.Request.GPUs = n
-			if parts := pl.find(t, more); parts != nil && pl.whyNotParts(t, parts).Code == "" && !pl.overLatencyReserve(p, t, milliOf(parts)) {
+			if parts := pl.find(t, more); parts != nil && pl.whyNotParts(t, parts).Code == "" && !pl.overLatencyReserve(p, t, work.TotalMilli(parts)) {
 				return parts
 			}
 		}
@@ -141,11 +141,11 @@ func (pl *placer) borrow(p *pool, t *Task, q placement.Query) []work.Part {
 		return nil
 	}
 	for _, name := range p.BorrowFrom {
-		if from := pl.pools.byName[name]; from != nil && from != p && from.queue.Len() == 0 && len(from.reservations) == 0 {
+		if from := pl.pools.byName[name]; from != nil && from != p && from.queue.Len() == 0 && len(from.Reservations) == 0 {
 			q.Pool, q.Blocked, q.Request = name, pl.query(t).Blocked, from.requestOf(t)
 			parts := pl.find(t, q)
 			_, most := pl.trainingCapacity(from)
-			switch n := milliOf(parts); {
+			switch n := work.TotalMilli(parts); {
 			case parts == nil, from.training+from.lent+n > most:
 			case from.LendGPUs > 0 && from.lent+n > int(from.LendGPUs*1000):
 			default:

@@ -15,34 +15,45 @@ import (
 // pool is a pool's settings, its line and what the last pass over it found.
 type pool struct {
 	work.Pool
+	poolState `json:"-"` // Snapshots store it apart from Pool, whose keys it repeats.
+
 	queue         queue.Queue
-	waiting       int            // queued tasks, including gated ones
-	hostOnly      int            // tasks in the queue that need no GPU
-	needsPass     bool           // the whole queue must be scheduled in this Step; see wakeups
-	arrivals      []work.TaskID  // tasks enqueued since the last pass
-	scheduled     bool           // it was scheduled in this Step, so other pools may borrow
-	reservations  []*Reservation // oldest first
+	waiting       int           // queued tasks, including gated ones
+	hostOnly      int           // tasks in the queue that need no GPU
+	needsPass     bool          // the whole queue must be scheduled in this Step; see wakeups
+	arrivals      []work.TaskID // tasks enqueued since the last pass
+	scheduled     bool          // it was scheduled in this Step, so other pools may borrow
 	shares        *quota.Shares
-	training      int         // thousandths of GPUs held by its tasks that are neither inference nor interactive
-	lent          int         // thousandths of its GPUs that borrowers hold
-	scaleOutAt    work.Time   // the last call of the scale-out hook
-	preemptions   []work.Time // within the last hour
+	training      int // thousandths of GPUs held by its tasks that are neither inference nor interactive
+	lent          int // thousandths of its GPUs that borrowers hold
 	departures    departures
 	borrowers     int           // parts on its hosts that belong to other pools' tasks
 	backfillLines []*queue.Line // lines whose head did not fit in this pass
 	number        int
 
-	override       work.PoolMode            // replaces the configured mode unless empty
-	tenantModes    map[string]work.PoolMode // overrides for single tenants; replaced, never modified, as views share it
-	idle           []*Task                  // by ID
-	resizable      []*Task                  // running tasks that may be resized or moved, by ID
-	restarts       []work.Time              // for resizes and moves, within the last hour
-	nextReserveAt  work.Time                // limits the rate of searches for a reservation
-	nextResizeAt   work.Time                // see timer.Resize
-	parked         int                      // its parked tasks
-	modeChange     *ModeChange              // nil without an override
-	fallbacks      int                      // how often the guard made it static
-	prepartitioned []gpu.Model              // models that an administrator has partitioned with MIG
+	idle           []*Task     // by ID
+	resizable      []*Task     // running tasks that may be resized or moved, by ID
+	nextReserveAt  work.Time   // limits the rate of searches for a reservation
+	nextResizeAt   work.Time   // see timer.Resize
+	parked         int         // its parked tasks
+	prepartitioned []gpu.Model // models that an administrator has partitioned with MIG
+}
+
+// poolState is what snapshots store of a pool apart from its configuration.
+type poolState struct {
+	Reservations []*Reservation           `json:"kept,omitempty"`     // oldest first
+	ScaleOutAt   work.Time                `json:"asked,omitempty"`    // the last call of the scale-out hook
+	Preemptions  []work.Time              `json:"preempts,omitempty"` // within the last hour
+	Override     work.PoolMode            `json:"mode,omitempty"`     // replaces the configured mode unless empty
+	Restarts     []work.Time              `json:"again,omitempty"`    // for resizes and moves, within the last hour
+	TenantModes  map[string]work.PoolMode `json:"tenants,omitempty"`  // overrides; replaced, never modified, as views share it
+	ModeHistory  modeHistory              `json:"guard,omitzero"`
+}
+
+// modeHistory is the history of a pool's mode override.
+type modeHistory struct {
+	Change    *ModeChange `json:"change,omitempty"` // nil without an override
+	Fallbacks int         `json:"falls,omitempty"`  // how often the guard made the pool static
 }
 
 // priorityWeight is the weight of priority against fair share.
@@ -58,7 +69,7 @@ func (p *pool) backlogged() bool { return p.AskAt > 0 && p.queue.Len() > p.AskAt
 
 // backfillReservation is the pool's one reservation that preempted nothing, or nil. Other tasks may backfill it.
 func (p *pool) backfillReservation() *Reservation {
-	for _, r := range p.reservations {
+	for _, r := range p.Reservations {
 		if !r.preempts() {
 			return r
 		}
@@ -85,9 +96,9 @@ func (p *pool) validateTimeLimit(s *work.Spec) error {
 }
 
 // mode is the pool's mode: its override, or else the configured one.
-func (p *pool) mode() work.PoolMode { return cmp.Or(p.override, p.Mode) }
+func (p *pool) mode() work.PoolMode { return cmp.Or(p.Override, p.Mode) }
 
-func (p *pool) modeFor(tenant string) work.PoolMode { return cmp.Or(p.tenantModes[tenant], p.mode()) }
+func (p *pool) modeFor(tenant string) work.PoolMode { return cmp.Or(p.TenantModes[tenant], p.mode()) }
 
 // partitions reports whether the pool slices GPUs and resizes tasks for a tenant.
 func (p *pool) partitions(tenant string) bool { return p.modeFor(tenant) == work.Dynamic && !p.AsCut }
@@ -155,7 +166,7 @@ type ModeChange struct {
 
 // whyStatic explains a fallback to static mode while it lasts.
 func (p *pool) whyStatic() string {
-	if c := p.modeChange; c != nil && c.By == ByGuard {
+	if c := p.ModeHistory.Change; c != nil && c.By == ByGuard {
 		return fmt.Sprintf("pool %s fell back to static mode at %s: %s; re-enable it with gpupool pools set %s --mode dynamic", p.Name, c.At.Text(), c.Reason, p.Name)
 	}
 	return ""
@@ -259,7 +270,7 @@ func (en *env) suspendAll(all []*Reservation) []*Reservation {
 // reinstate enforces again those of the reservations that the pool still has.
 func (en *env) reinstate(p *pool, all []*Reservation) {
 	for _, r := range all {
-		if !r.inForce && slices.Contains(p.reservations, r) {
+		if !r.inForce && slices.Contains(p.Reservations, r) {
 			en.enforce(r)
 		}
 	}

@@ -41,20 +41,20 @@ func (ps *poolStore) apply(f Fact) {
 	case Judged:
 		ps.setUse(f)
 	case AskedForMore:
-		ps.byName[f.Pool].scaleOutAt = ps.now
+		ps.byName[f.Pool].ScaleOutAt = ps.now
 	}
 }
 
 func (ps *poolStore) applyPool(p work.Pool) {
 	ps.cluster.SetTrust(p.Name, p.Trust)
 	if old := ps.byName[p.Name]; old != nil {
-		mode, asCut, tenants, weight := old.mode(), old.AsCut, len(old.tenantModes), old.priorityWeight()
+		mode, asCut, tenants, weight := old.mode(), old.AsCut, len(old.TenantModes), old.priorityWeight()
 		defer ps.rebuildResizable(old)
 		if old.Mode != p.Mode { // a newly configured mode ends the overrides
-			old.override, old.modeChange, old.tenantModes = "", nil, nil
+			old.Override, old.ModeHistory.Change, old.TenantModes = "", nil, nil
 		}
 		old.Pool = p
-		if mode != old.mode() || asCut != old.AsCut || tenants != len(old.tenantModes) || weight != old.priorityWeight() { // requests or turns change
+		if mode != old.mode() || asCut != old.AsCut || tenants != len(old.TenantModes) || weight != old.priorityWeight() { // requests or turns change
 			ps.requeueAll(old)
 		}
 		ps.deadlines.watchPool(old)
@@ -70,18 +70,18 @@ func (ps *poolStore) applyMode(f ModeSet) {
 	defer ps.requeueAll(p)
 	if f.Tenant != "" {
 		modes := map[string]work.PoolMode{}
-		maps.Copy(modes, p.tenantModes)
+		maps.Copy(modes, p.TenantModes)
 		modes[f.Tenant] = f.Mode
 		if f.Mode == "" {
 			delete(modes, f.Tenant)
 		}
-		p.tenantModes = modes
+		p.TenantModes = modes
 		return
 	}
-	p.override, p.tenantModes = f.Mode, nil
-	p.modeChange = &ModeChange{ps.now, f.By, f.Reason, f.Log}
+	p.Override, p.TenantModes = f.Mode, nil
+	p.ModeHistory.Change = &ModeChange{ps.now, f.By, f.Reason, f.Log}
 	if f.By == ByGuard {
-		p.fallbacks++
+		p.ModeHistory.Fallbacks++
 	}
 }
 
@@ -93,7 +93,7 @@ func (ps *poolStore) refreshPrepartitioned() {
 			continue
 		}
 		p.prepartitioned = now
-		if !p.partitions("") || len(p.tenantModes) > 0 {
+		if !p.partitions("") || len(p.TenantModes) > 0 {
 			ps.requeueAll(p)
 		}
 	}
@@ -144,7 +144,7 @@ func (*poolStore) countParked(t *Task, sign int) { t.pool.parked += sign }
 
 // countRestart counts a restart for a resize or a move against the pool's hourly limit.
 func (ps *poolStore) countRestart(t *Task) {
-	t.pool.restarts = appendLastHour(t.pool.restarts, ps.now, 1)
+	t.pool.Restarts = appendLastHour(t.pool.Restarts, ps.now, 1)
 }
 
 func (ps *poolStore) countInArray(t *Task, sign int) {
@@ -189,21 +189,21 @@ func (ps *poolStore) applyReserved(f Reserved) {
 		return
 	}
 	if own := ps.quotaVictims(f); own > 0 {
-		t.pool.preemptions = appendLastHour(t.pool.preemptions, ps.now, own)
+		t.pool.Preemptions = appendLastHour(t.pool.Preemptions, ps.now, own)
 	}
 	if f.At == 0 {
 		f.At = never
 	}
 	r := &Reservation{Task: f.Task, Made: ps.now, At: f.At, Parts: f.Parts, Victims: f.Victims, Givers: f.Givers, Guess: f.Guess}
 	for _, p := range ps.all { // a pass has suspended these already, but a replay has not
-		for _, o := range p.reservations {
+		for _, o := range p.Reservations {
 			if o.overlaps(r) {
 				ps.suspend(o)
 			}
 		}
 	}
 	t.Due = max(t.Due, f.Due)
-	t.pool.reservations = append(t.pool.reservations, r)
+	t.pool.Reservations = append(t.pool.Reservations, r)
 	ps.enforce(r)
 	ps.deadlines.watchReservation(r)
 }
@@ -220,14 +220,14 @@ func (ps *poolStore) quotaVictims(f Reserved) (n int) {
 
 func (ps *poolStore) unreserve(t *Task) {
 	p := t.pool
-	if i := slices.IndexFunc(p.reservations, func(r *Reservation) bool { return r.Task == t.ID }); i >= 0 {
-		ps.reprieved.add(p.reservations[i].Givers...)
-		ps.reprieved.add(p.reservations[i].Victims...)
-		if p.reservations[i].preempts() { // the tenant may now claim that quota elsewhere
+	if i := slices.IndexFunc(p.Reservations, func(r *Reservation) bool { return r.Task == t.ID }); i >= 0 {
+		ps.reprieved.add(p.Reservations[i].Givers...)
+		ps.reprieved.add(p.Reservations[i].Victims...)
+		if p.Reservations[i].preempts() { // the tenant may now claim that quota elsewhere
 			ps.wakeTenant(t.Spec.Tenant)
 		}
-		ps.suspend(p.reservations[i])
-		p.reservations = slices.Delete(p.reservations, i, i+1)
+		ps.suspend(p.Reservations[i])
+		p.Reservations = slices.Delete(p.Reservations, i, i+1)
 		t.ttl = ttlUse{} // It was waiting on a promise, so its TTL starts again.
 		ps.startTTL(t)
 	}
@@ -236,7 +236,7 @@ func (ps *poolStore) unreserve(t *Task) {
 // unreserveHost drops the reservations on a host that moves to another pool.
 func (ps *poolStore) unreserveHost(f HostMoved) {
 	for _, p := range ps.all {
-		for _, r := range slices.Clone(p.reservations) {
+		for _, r := range slices.Clone(p.Reservations) {
 			if slices.ContainsFunc(r.Parts, func(x work.Part) bool { return x.Host == f.Host }) {
 				ps.unreserve(ps.tasks[r.Task])
 			}
@@ -247,7 +247,7 @@ func (ps *poolStore) unreserveHost(f HostMoved) {
 // preemptorOf returns the task for which v is being preempted, if it is still waiting.
 func (ps *poolStore) preemptorOf(v work.TaskID) *Task {
 	for _, p := range ps.all {
-		for _, r := range p.reservations {
+		for _, r := range p.Reservations {
 			if slices.Contains(r.Givers, v) || slices.Contains(r.Victims, v) {
 				return ps.tasks[r.Task]
 			}
@@ -336,14 +336,14 @@ func (ps *poolStore) snapshot(x *smallState) {
 	for _, p := range ps.all {
 		x.Pools = append(x.Pools, p.Pool)
 		x.Demand = append(x.Demand, ps.cluster.Demand(p.Name))
-		x.Lines = append(x.Lines, poolState{p.reservations, p.scaleOutAt, p.preemptions, p.override, p.restarts, p.tenantModes, modeState{p.modeChange, p.fallbacks}})
+		x.Lines = append(x.Lines, p.poolState)
 	}
 }
 
-// restoreModes restores the overrides of modes. Queued tasks' requests depend on them, so it runs before those.
-func (ps *poolStore) restoreModes(s snapshot) {
+// restoreStates restores each pool's own state. Queued tasks' requests depend on its modes, so it runs before those.
+func (ps *poolStore) restoreStates(s snapshot) {
 	for i, x := range s.Lines {
-		ps.all[i].override, ps.all[i].tenantModes = x.Mode, x.Tenants
+		ps.all[i].poolState = x
 	}
 }
 
@@ -357,10 +357,8 @@ func (ps *poolStore) restore(s snapshot) {
 	for _, a := range s.Accounts {
 		ps.byName[a.Pool].shares.Restore(a)
 	}
-	for i, x := range s.Lines {
-		p := ps.all[i]
-		p.reservations, p.scaleOutAt, p.preemptions, p.restarts, p.modeChange, p.fallbacks = x.Kept, x.Asked, x.Preempts, x.Again, x.Guard.Change, x.Guard.Falls
-		for _, r := range x.Kept {
+	for _, p := range ps.all {
+		for _, r := range p.Reservations {
 			ps.enforce(r)
 			ps.deadlines.watchReservation(r)
 		}
@@ -372,7 +370,7 @@ func (ps *poolStore) restore(s snapshot) {
 func (ps *poolStore) check() error {
 	kept := map[int]work.TaskID{}
 	for _, p := range ps.all {
-		for _, r := range p.reservations {
+		for _, r := range p.Reservations {
 			t := ps.tasks[r.Task]
 			switch {
 			case t == nil || !t.inQueue || t.pool != p:

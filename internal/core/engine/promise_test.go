@@ -32,7 +32,7 @@ func newMill(seed uint64, cfg Config, p mutator) *mill {
 	m := &mill{rng: rand.New(rand.NewPCG(seed, 2)), e: New(cfg), now: work.TimeOf(time.Date(2026, 12, 1, 8, 0, 0, 0, time.UTC)),
 		runs: map[work.TaskID]time.Duration{}, ends: map[work.Owner]work.Time{}, started: map[work.TaskID]work.Time{}}
 	if p != nil {
-		m.e.tamper = p(m.e)
+		m.e.tamper(p(m.e))
 	}
 	return m
 }

@@ -89,7 +89,7 @@ func TestBatchMutations(t *testing.T) {
 	for _, x := range []mutation{
 		{bug: "the start time is ignored", want: "before its start time", mutator: after(func(e *Engine, f Submitted) {
 			if t := e.tasks[f.Task]; t.Deferred {
-				e.taskStore.applyBeginReached(BeginReached{t.ID})
+				e.taskStore.apply(BeginReached{t.ID})
 			}
 		})},
 		{bug: "the start time never comes", want: "still deferred", mutator: after(func(e *Engine, f BeginReached) {

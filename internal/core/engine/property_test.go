@@ -685,6 +685,18 @@ func (w *world) done() bool {
 	return len(w.e.leases.byKey) == 0
 }
 
+// tamper makes the engine apply what mutate returns, if anything, in place of each fact that it emits.
+func (e *Engine) tamper(mutate func(Fact) Fact) {
+	if mutate == nil {
+		return
+	}
+	e.step.record = func(f Fact) {
+		if f = mutate(f); f != nil {
+			e.record(f)
+		}
+	}
+}
+
 // history runs one random history with an optional planted bug.
 func history(seed uint64, tamper func(*Engine) func(Fact) Fact) error {
 	w := newWorld(seed)
@@ -694,7 +706,7 @@ func history(seed uint64, tamper func(*Engine) func(Fact) Fact) error {
 
 func (w *world) play(tamper func(*Engine) func(Fact) Fact) error {
 	if tamper != nil {
-		w.e.tamper = tamper(w.e)
+		w.e.tamper(tamper(w.e))
 	}
 	if err := w.setUp(); err != nil {
 		return err

@@ -79,13 +79,10 @@ func (qu *quarantine) onlyFailsHere(t *Task, n int) bool {
 		if o.Only != n+1 {
 			continue
 		}
-		if !failedEarly(o.lastRunTime(qu.now), o.Exit) {
+		if len(here) == crashesToQuarantine || !failedEarly(o.lastRunTime(qu.now), o.Exit) {
 			break
 		}
 		here = append(here, o)
-		if len(here) == crashesToQuarantine {
-			break
-		}
 	}
 	if len(here) < crashesToQuarantine {
 		return false

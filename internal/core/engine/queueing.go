@@ -92,7 +92,7 @@ func (ps *poolStore) requeueAll(p *pool) {
 
 // queuedTasks lists the tasks in a pool's queue by ID.
 func (ps *poolStore) queuedTasks(p *pool) (all []*Task) {
-	for _, l := range p.queue.AllLines() { // order: sorted below
+	for l := range p.queue.AllLines() { // order: sorted below
 		for _, x := range l.Items() {
 			all = append(all, ps.tasks[x.ID])
 		}
@@ -123,7 +123,7 @@ func (ps *poolStore) turn(t *Task) work.Time {
 // lastTurn is a turn behind every task that is queued now.
 func (ps *poolStore) lastTurn(p *pool, t *Task) work.Time {
 	turn := t.Turn
-	for _, l := range p.queue.AllLines() { // order: the latest
+	for l := range p.queue.AllLines() { // order: the latest
 		for _, x := range l.Items() {
 			turn = max(turn, x.Turn-ps.headStart(p, l.Tenant)+ps.headStart(p, t.Spec.Tenant)+1)
 		}
@@ -181,16 +181,4 @@ func (ps *poolStore) overrides(t, owner *Task) bool {
 		return t.moreUrgentThan(owner) || ps.withinGuarantee(t) && ps.minMilli(t)+ps.minMilli(owner) <= ps.quota.Headroom(t.Spec.Tenant)
 	}
 	return ps.withinGuarantee(t) || t.pool.HighPriority.Restricted && t.Spec.Priority == work.High && owner.Spec.Priority != work.High && !ps.withinGuarantee(owner)
-}
-
-// positions numbers the eligible tasks of a pool in rank order, from 1.
-func (ps *poolStore) positions(p *pool) map[work.TaskID]int {
-	out := make(map[work.TaskID]int, p.queue.Len())
-	for w := p.queue.Walk(ps.rank(p)); ; w.Pass() {
-		_, item, ok := w.Next()
-		if !ok {
-			return out
-		}
-		out[item.ID] = len(out) + 1
-	}
 }

@@ -26,7 +26,7 @@ func (t *Task) hourlyLimitEnds() work.Time {
 // mayPreemptMore reports whether the pool's hourly limit allows a task n more victims.
 func (t *Task) mayPreemptMore(n int, now work.Time) bool {
 	most := t.pool.PreemptPerHour
-	return n == 0 || most == 0 || countLastHour(t.pool.preemptions, now)+n <= most || now >= t.hourlyLimitEnds()
+	return n == 0 || most == 0 || countLastHour(t.pool.Preemptions, now)+n <= most || now >= t.hourlyLimitEnds()
 }
 
 // reclaimAsLastResort searches again for a task within its guaranteed quota, once waiting cannot help. It may now take:
@@ -41,7 +41,7 @@ func (x *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
 	if x.sawProtected {
 		return recall.Plan{}, false
 	}
-	weaker := pe.suspendAll(slices.DeleteFunc(slices.Clone(t.pool.reservations), func(r *Reservation) bool {
+	weaker := pe.suspendAll(slices.DeleteFunc(slices.Clone(t.pool.Reservations), func(r *Reservation) bool {
 		owner := pe.tasks[r.Task]
 		return !r.preempts() || owner.Spec.Tenant == t.Spec.Tenant || pe.pools.withinGuarantee(owner)
 	}))

@@ -321,7 +321,7 @@ func (s *story) view(t *testing.T, d *datadriven.TestData) string {
 		}
 	case "kept":
 		for _, p := range s.e.pools.all {
-			for _, r := range p.reservations {
+			for _, r := range p.Reservations {
 				fmt.Fprintln(&b, s.reserved(Reserved{Task: r.Task, At: r.At, Parts: r.Parts, Victims: r.Victims, Givers: r.Givers, Guess: r.Guess}))
 			}
 		}

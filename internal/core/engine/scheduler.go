@@ -121,9 +121,9 @@ func (sc *scheduler) needsPassFor(p *pool, t *Task) bool {
 // what it releases goes to the first task that can use it.
 func (sc *scheduler) pass(p *pool) {
 	for done := false; !done; {
-		reserved := len(p.reservations)
+		reserved := len(p.Reservations)
 		sc.tryPreemptors(p)
-		done = len(p.reservations) == reserved && sc.walk(p)
+		done = len(p.Reservations) == reserved && sc.walk(p)
 	}
 	sc.backfillShortTasks(p)
 }
@@ -202,7 +202,7 @@ func (sc *scheduler) tryPlaceOverriding(p *pool, t *Task) (outcome, *Reservation
 
 // tryPreemptors places the tasks for which others were preempted, and drops their stale reservations.
 func (sc *scheduler) tryPreemptors(p *pool) {
-	for _, r := range slices.Clone(p.reservations) {
+	for _, r := range slices.Clone(p.Reservations) {
 		if !r.preempts() {
 			continue
 		}
@@ -302,16 +302,8 @@ func (sc *scheduler) tryWake(t *Task) outcome {
 // rehomeQueue moves the queued tasks of a removed pool to the first pool that can hold them, preferring those that
 // took over its hosts.
 func (sc *scheduler) rehomeQueue(gone *pool) {
-	pools := sc.pools.configured()
-	slices.SortStableFunc(pools, func(a, b work.Pool) int {
-		switch in := slices.Contains(gone.Into, a.Name); {
-		case in == slices.Contains(gone.Into, b.Name):
-			return 0
-		case in:
-			return -1
-		}
-		return 1
-	})
+	heirs := slices.DeleteFunc(sc.pools.configured(), func(p work.Pool) bool { return !slices.Contains(gone.Into, p.Name) })
+	pools := slices.Concat(heirs, sc.pools.configured())
 	for _, t := range sc.pools.queuedTasks(gone) {
 		i := slices.IndexFunc(pools, func(p work.Pool) bool {
 			return sc.cluster.Possible(p.Name, sc.pools.byName[p.Name].grants(t.Spec, t.Spec.Request), false)
@@ -324,11 +316,11 @@ func (sc *scheduler) rehomeQueue(gone *pool) {
 
 // requestScaleOut triggers a backlogged pool's scale-out hook, at most once for each cooldown.
 func (sc *scheduler) requestScaleOut(p *pool) {
-	if p.ScaleOutEvery == 0 || !p.backlogged() || p.scaleOutAt != 0 && sc.now < p.scaleOutAt.Add(p.ScaleOutEvery) {
+	if p.ScaleOutEvery == 0 || !p.backlogged() || p.ScaleOutAt != 0 && sc.now < p.ScaleOutAt.Add(p.ScaleOutEvery) {
 		return
 	}
 	n, milli := 0, 0
-	for _, l := range p.queue.AllLines() { // order: sums of whole numbers
+	for l := range p.queue.AllLines() { // order: sums of whole numbers
 		if t := sc.tasks[l.First().ID]; sc.placer.whyBlocked(p, t).Code != work.WaitLimit { // more GPUs do not help a tenant at its limit
 			runnable := l.Len()
 			if a := sc.arrays[l.Array]; a != nil {

@@ -57,23 +57,6 @@ type State struct {
 	many bulkState // copied
 }
 
-// poolState is a pool's state apart from its configuration and tasks.
-type poolState struct {
-	Kept     []*Reservation           `json:"kept,omitempty"`
-	Asked    work.Time                `json:"asked,omitempty"`
-	Preempts []work.Time              `json:"preempts,omitempty"`
-	Mode     work.PoolMode            `json:"mode,omitempty"`    // the override
-	Again    []work.Time              `json:"again,omitempty"`   // restarts for resizes and moves
-	Tenants  map[string]work.PoolMode `json:"tenants,omitempty"` // overrides for single tenants
-	Guard    modeState                `json:"guard,omitzero"`
-}
-
-// modeState is the history of a pool's mode override.
-type modeState struct {
-	Change *ModeChange `json:"change,omitempty"`
-	Falls  int         `json:"falls,omitempty"`
-}
-
 // Snapshot writes the whole state. It costs a walk over everything.
 func (e *Engine) Snapshot() ([]byte, error) {
 	s, err := e.State()
@@ -167,7 +150,7 @@ func restore(cfg Config, s snapshot) (e *Engine, err error) {
 	for _, p := range s.Pools {
 		e.record(PoolSet{p})
 	}
-	e.pools.restoreModes(s)
+	e.pools.restoreStates(s)
 	e.bookings.Restore(s.Entries)
 	for i, d := range s.Demand {
 		e.cluster.SetDemand(s.Pools[i].Name, d)

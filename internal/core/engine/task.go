@@ -202,7 +202,7 @@ func classOf(t *Task) work.Class {
 
 // reservation is the task's reservation, or nil.
 func (t *Task) reservation() *Reservation {
-	for _, r := range t.pool.reservations {
+	for _, r := range t.pool.Reservations {
 		if r.Task == t.ID {
 			return r
 		}
@@ -251,7 +251,7 @@ func (t *Task) resizable() bool {
 func (t *Task) mayRestart(now work.Time) bool {
 	x := t.pool.Elastic
 	return t.Spec.OnResize == work.ResizeRestart && !t.Spec.NoPreempt &&
-		countLastHour(t.Again, now) < cmp.Or(x.PerTask, 2) && countLastHour(t.pool.restarts, now) < cmp.Or(x.PerHour, 60)
+		countLastHour(t.Again, now) < cmp.Or(x.PerTask, 2) && countLastHour(t.pool.Restarts, now) < cmp.Or(x.PerHour, 60)
 }
 
 // cooldown is the least time between two moves of a task. It doubles with each failure, so that one task that cannot

@@ -22,11 +22,7 @@ type taskControl struct {
 	overdue int // ended tasks beyond Config.KeepEnded that the last retention kept for their arrays; not stored
 }
 
-func (tc *taskControl) cancel(c Cancel) error {
-	t, err := tc.activeTask(c.Task)
-	if err != nil {
-		return err
-	}
+func (tc *taskControl) cancel(t *Task, c Cancel) error {
 	why := work.Reasonf(work.Cancelled, "cancelled by %s", c.By)
 	switch {
 	case t.lease == nil:
@@ -38,37 +34,26 @@ func (tc *taskControl) cancel(c Cancel) error {
 	return nil
 }
 
-func (tc *taskControl) hold(h Hold) error {
-	t, err := tc.activeTask(h.Task)
+func (tc *taskControl) hold(t *Task, h Hold) error {
 	switch {
-	case err != nil:
-		return err
 	case t.State != work.Queued:
 		return work.Errorf(work.CodeConflict, "task %d is %s: only a queued task can be held or released", t.ID, t.State)
 	case t.Held != h.On:
-		tc.emit(Held{t.ID, h.On, h.By})
+		tc.emit(Held(h))
 	}
 	return nil
 }
 
-func (tc *taskControl) requeue(ev Preempt) error {
-	t, err := tc.activeTask(ev.Task)
-	switch {
-	case err != nil:
-		return err
-	case t.Spec.External() || t.State != work.StateRunning || t.lease == nil || t.lease.Closing:
+func (tc *taskControl) requeue(t *Task, ev Preempt) error {
+	if t.Spec.External() || t.State != work.StateRunning || t.lease == nil || t.lease.Closing {
 		return work.Errorf(work.CodeConflict, "task %d is %s: only a running task can be requeued", t.ID, t.State)
 	}
 	tc.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.Requeued, "requeued by %s, at the back of the queue", ev.By))
 	return nil
 }
 
-func (tc *taskControl) checkpoint(ev Checkpoint) error {
-	t, err := tc.activeTask(ev.Task)
-	switch {
-	case err != nil:
-		return err
-	case t.State != work.StateRunning:
+func (tc *taskControl) checkpoint(t *Task, _ Checkpoint) error {
+	if t.State != work.StateRunning {
 		return work.Errorf(work.CodeConflict, "task %d is %s: only a running task can report a checkpoint", t.ID, t.State)
 	}
 	tc.emit(Checkpointed{Task: t.ID})
@@ -77,11 +62,8 @@ func (tc *taskControl) checkpoint(ev Checkpoint) error {
 
 // declareFinished records that the current attempt has done all of its work. A task that is told to stop is otherwise
 // requeued whatever its exit code, because many programs exit with 0 on SIGTERM.
-func (tc *taskControl) declareFinished(ev Finish) error {
-	t, err := tc.activeTask(ev.Task)
+func (tc *taskControl) declareFinished(t *Task, _ Finish) error {
 	switch {
-	case err != nil:
-		return err
 	case t.Spec.External():
 		return work.Errorf(work.CodeConflict, "task %d is a lease and runs no command: end it with gpupool lease release %d", t.ID, t.ID)
 	case t.lease == nil:
@@ -94,11 +76,8 @@ func (tc *taskControl) declareFinished(ev Finish) error {
 
 // amend changes a task's priority, limits or request. A user may extend a running task's time limit only if that
 // delays no reservation or booking; an operator always may.
-func (tc *taskControl) amend(ev Change) error {
-	t, err := tc.activeTask(ev.Task)
+func (tc *taskControl) amend(t *Task, ev Change) error {
 	switch {
-	case err != nil:
-		return err
 	case t.State != work.Queued && (ev.Priority != nil || ev.TTL != nil || ev.Begin != nil):
 		return work.Errorf(work.CodeConflict, "task %d is %s: priority, TTL and start time can be changed only while it is queued; its time limit can be changed now", t.ID, t.State)
 	case ev.Request != nil && (t.State != work.Queued || ev.Request.Count() != t.Spec.Request.Count()):
@@ -170,7 +149,7 @@ func (tc *taskControl) checkExtension(t *Task) error {
 		return slices.ContainsFunc(tc.leasesOnGPU(gpu), func(l *Lease) bool { return l.Task == t.ID })
 	}
 	for _, p := range tc.pools.all {
-		for _, r := range p.reservations {
+		for _, r := range p.Reservations {
 			x := tc.tasks[r.Task].Spec
 			if (x.Tenant == t.Spec.Tenant || !anyGPU(r.Parts, holds)) && t.Backfill.For != r.Task || ends <= r.At {
 				continue

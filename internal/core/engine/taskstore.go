@@ -36,9 +36,11 @@ func (ts *taskStore) apply(f Fact) {
 	case Became:
 		ts.applyBecame(f)
 	case Held:
-		ts.applyHeld(f)
+		ts.tasks[f.Task].Held = f.On
+		ts.updateGate(ts.tasks[f.Task])
 	case BeginReached:
-		ts.applyBeginReached(f)
+		ts.tasks[f.Task].Deferred = false
+		ts.updateGate(ts.tasks[f.Task])
 	case Notified:
 		ts.applyNotified(f)
 	case Checkpointed:
@@ -273,7 +275,9 @@ func (ts *taskStore) applyForgotten(ids []work.TaskID) {
 			delete(ts.arrays, first)
 		}
 	}
-	ts.compactIDs()
+	if len(ts.ids) > 2*len(ts.tasks) { // The IDs of forgotten tasks stay until they are the majority.
+		ts.ids = slices.DeleteFunc(ts.ids, func(id work.TaskID) bool { return ts.tasks[id] == nil })
+	}
 	ts.ended = slices.DeleteFunc(ts.ended, func(id work.TaskID) bool {
 		forgotten := len(ids) > 0 && id == ids[0]
 		if forgotten {
@@ -283,13 +287,6 @@ func (ts *taskStore) applyForgotten(ids []work.TaskID) {
 	})
 	if len(ids) > 0 {
 		panic(fmt.Sprintf("task %d is forgotten and had not ended, or not in this order", ids[0]))
-	}
-}
-
-// compactIDs drops the IDs of forgotten tasks once they are the majority.
-func (ts *taskStore) compactIDs() {
-	if len(ts.ids) > 2*len(ts.tasks) {
-		ts.ids = slices.DeleteFunc(ts.ids, func(id work.TaskID) bool { return ts.tasks[id] == nil })
 	}
 }
 
@@ -338,7 +335,7 @@ func (ts *taskStore) restore(s snapshot) {
 func (ts *taskStore) check() error {
 	waiting := map[work.TaskID]bool{}
 	for _, p := range ts.pools.all {
-		for _, l := range p.queue.AllLines() { // order: a set
+		for l := range p.queue.AllLines() { // order: a set
 			for _, x := range l.Items() {
 				waiting[x.ID] = true
 			}

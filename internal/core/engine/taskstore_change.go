@@ -26,7 +26,8 @@ func (ts *taskStore) applyChanged(f Changed) {
 		ts.pools.startTTL(t)
 	}
 	if f.Begin != nil {
-		ts.reschedule(t)
+		ts.deferStart(t)
+		ts.updateGate(t)
 	}
 	ts.deadlines.watchRun(t)
 }

@@ -238,7 +238,7 @@ func (tt *ttlPolicy) contends(t *Task) bool {
 // othersUse reports whether any other tenant holds, has reserved or has booked something in a pool.
 func (tt *ttlPolicy) othersUse(p *pool, tenant string) bool {
 	_, holding := p.shares.Others(tenant)
-	return holding > 0 || p.parked > 0 || slices.ContainsFunc(p.reservations, func(r *Reservation) bool { return tt.tasks[r.Task].Spec.Tenant != tenant }) ||
+	return holding > 0 || p.parked > 0 || slices.ContainsFunc(p.Reservations, func(r *Reservation) bool { return tt.tasks[r.Task].Spec.Tenant != tenant }) ||
 		slices.ContainsFunc(tt.bookings.All(), func(b *booking.Entry) bool { return b.Pool == p.Name && b.Tenant != tenant })
 }
 
@@ -254,7 +254,7 @@ func (tt *ttlPolicy) leasesByTenant() map[string][]*Lease {
 func (tt *ttlPolicy) withoutTenant(tenant string, leases []*Lease) (undo func()) {
 	var lifted []*Reservation
 	for _, p := range tt.pools.all {
-		for _, r := range p.reservations {
+		for _, r := range p.Reservations {
 			if r.inForce && tt.tasks[r.Task].Spec.Tenant == tenant {
 				tt.suspend(r)
 				lifted = append(lifted, r)
@@ -314,15 +314,15 @@ type Expiry struct {
 
 // Expiring lists, in no order, the first task to expire of each line whose TTL is counting. It
 // costs a walk over those lines.
-func (tt *ttlPolicy) expiring() (out []Expiry) {
-	for key, w := range tt.lines { // order: as said
+func (e *Engine) Expiring() (out []Expiry) {
+	for key, w := range e.ttl.lines { // order: as said
 		line := key.pool.queue.Line(key.kind)
 		if line == nil || !w.running {
 			continue
 		}
 		first := Expiry{Pool: key.pool.Name, Priority: line.Priority, At: never}
 		for _, x := range line.Items() {
-			if t := tt.tasks[x.ID]; t.Expires() != 0 && t.Expires() < first.At {
+			if t := e.tasks[x.ID]; t.Expires() != 0 && t.Expires() < first.At {
 				first.TTL, first.At = t.Spec.TTL, t.Expires()
 			}
 		}

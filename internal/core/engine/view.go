@@ -137,7 +137,7 @@ func (e *Engine) Pools() (out []PoolView) {
 
 func (p *pool) view() PoolView {
 	return PoolView{Pool: p.Pool, InForce: p.mode(), Waiting: p.waiting, Idle: len(p.idle), Parked: p.parked,
-		TenantModes: p.tenantModes, Change: p.modeChange, Fallbacks: p.fallbacks, Unsettled: p.whyStatic()}
+		TenantModes: p.TenantModes, Change: p.ModeHistory.Change, Fallbacks: p.ModeHistory.Fallbacks, Unsettled: p.whyStatic()}
 }
 
 // Mode returns the mode that is in force for a tenant of a pool, or for the whole pool if the tenant
@@ -148,9 +148,9 @@ func (e *Engine) Mode(pool, tenant string) (inForce, override work.PoolMode) {
 	case p == nil:
 		return "", ""
 	case tenant != "":
-		return p.modeFor(tenant), p.tenantModes[tenant]
+		return p.modeFor(tenant), p.TenantModes[tenant]
 	}
-	return p.mode(), p.override
+	return p.mode(), p.Override
 }
 
 // Throttled counts the queued tasks of a pool that take no queue capacity, because their arrays' limits hold them back.
@@ -181,14 +181,19 @@ func (e *Engine) Starts(name string) map[work.TaskID]Start { return e.estimator.
 
 // Positions gives the queue position of each eligible task of a pool, from 1. It walks the pool's queue.
 func (e *Engine) Positions(pool string) map[work.TaskID]int {
-	if p := e.pools.byName[pool]; p != nil {
-		return e.pools.positions(p)
+	p := e.pools.byName[pool]
+	if p == nil {
+		return nil
 	}
-	return nil
+	out := make(map[work.TaskID]int, p.queue.Len())
+	for w := p.queue.Walk(e.pools.rank(p)); ; w.Pass() {
+		_, item, ok := w.Next()
+		if !ok {
+			return out
+		}
+		out[item.ID] = len(out) + 1
+	}
 }
-
-// Dependencies lists the tasks that must end before t starts, with arrays expanded.
-func (e *Engine) Dependencies(t *Task) []work.TaskID { return e.taskStore.dependencies(t) }
 
 // CheckPriority returns an error if a spec has a priority that its tenant may not choose.
 func (e *Engine) CheckPriority(s *work.Spec) error {
@@ -200,9 +205,6 @@ func (e *Engine) CheckPriority(s *work.Spec) error {
 
 // Reservation is a task's reservation, or nil.
 func (e *Engine) Reservation(t *Task) *Reservation { return t.reservation() }
-
-// Expiring lists, unordered, the next task to expire of each line whose TTL is counting.
-func (e *Engine) Expiring() []Expiry { return e.ttl.expiring() }
 
 // Possible returns an error if the task's pool has hosts and none could ever hold it.
 func (e *Engine) Possible(s *work.Spec) error { return e.admission.checkFeasible(s) }

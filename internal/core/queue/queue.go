@@ -7,7 +7,10 @@ package queue
 
 import (
 	"cmp"
+	"iter"
+	"maps"
 	"slices"
+	"sort"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -141,13 +144,9 @@ func (q *Queue) Remove(k Kind, x Item) bool {
 // Len is the number of waiting tasks.
 func (q *Queue) Len() int { return q.n }
 
-// AllLines lists the lines in no particular order.
-func (q *Queue) AllLines() []*Line {
-	out := make([]*Line, 0, len(q.lines))
-	for _, l := range q.lines { // order: as said
-		out = append(out, l)
-	}
-	return out
+// AllLines yields the lines in no particular order. The queue must not change meanwhile.
+func (q *Queue) AllLines() iter.Seq[*Line] {
+	return maps.Values(q.lines) // order: as said
 }
 
 // Line returns the line of a kind, or nil.
@@ -260,13 +259,7 @@ func (w *Walk) down(i int) {
 func (q *Queue) Ahead(l *Line, x Item, rank func(*Line, Item) Rank) int {
 	n, mine := 0, rank(l, x)
 	for _, o := range q.lines { // order: only a count comes out
-		i, _ := slices.BinarySearchFunc(o.Items(), mine, func(y Item, mine Rank) int {
-			if rank(o, y).Before(mine) {
-				return -1
-			}
-			return 1
-		})
-		n += i
+		n += sort.Search(o.Len(), func(i int) bool { return !rank(o, o.Items()[i]).Before(mine) })
 	}
 	return n
 }

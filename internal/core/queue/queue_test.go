@@ -144,7 +144,7 @@ func (m *model) testLines(t *rapid.T, q *Queue) {
 	for _, w := range m.all {
 		want[w.kind] = append(want[w.kind], w.item)
 	}
-	if n := len(q.AllLines()); n != len(want) {
+	if n := len(slices.Collect(q.AllLines())); n != len(want) {
 		t.Fatalf("%d lines, wanted %d", n, len(want))
 	}
 	for k, items := range want { // order: each line is looked at alone

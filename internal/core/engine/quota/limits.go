@@ -101,11 +101,7 @@ func (q *Ledger) WhyPartsOverLimit(tenant string, parts []work.Part) work.Reason
 	if !q.Limited(tenant) {
 		return work.Reason{}
 	}
-	total := 0
-	for _, p := range parts {
-		total += p.Milli()
-	}
-	why := q.WhyOverLimit(tenant, Usage{Milli: total})
+	why := q.WhyOverLimit(tenant, Usage{Milli: work.TotalMilli(parts)})
 	for _, p := range parts {
 		if why.Code == "" && len(p.Slices) > 0 { // A member's GPUs are of one model.
 			why = q.WhyOverModelLimit(tenant, q.cluster.GPUs[p.Slices[0].GPU].Model, p.Milli())
