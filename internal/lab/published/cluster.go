@@ -58,7 +58,6 @@ type Cluster struct {
 	tieRNG  *rand.Rand // nil: of equal hosts the first; else one drawn among them
 	hosts   []host     // in the order that decides ties
 	classes map[TaskKey]*class
-	changed []int // hosts, oldest change first
 	placed  []placement
 	milli   int64
 }
@@ -72,6 +71,7 @@ type host struct {
 	free  []int  // of each GPU, thousandths
 	left  int    // sum of free
 	kinds []bool // which Task.kind runs here
+	tasks int    // placed here so far
 }
 
 // TaskKey is equal for tasks that request the same.
@@ -94,7 +94,7 @@ func (t *Task) Key() TaskKey {
 type class struct {
 	task  Task
 	score []int // noFit where it does not fit, and then for ever: nothing ends
-	seen  int   // how much of Cluster.changed the scores reflect
+	seen  []int // host.tasks when each score was computed; -1 before the first
 }
 
 const noFit = math.MinInt
@@ -226,44 +226,27 @@ func (c *Cluster) Place(t Task) bool {
 	return ok
 }
 
-// class returns what is known about a task, beginning with its score on every host.
+// class returns the class of the tasks that request the same as t.
 func (c *Cluster) class(t *Task) *class {
 	key := t.Key()
 	k := c.classes[key]
 	if k == nil {
-		k = &class{task: *t, score: make([]int, len(c.hosts)), seen: len(c.changed)}
+		k = &class{task: *t, score: make([]int, len(c.hosts)), seen: slices.Repeat([]int{-1}, len(c.hosts))}
 		k.task.Milli, k.task.Models = key.milli, slices.Clone(t.Models)
-		for i := range c.hosts {
-			c.rescore(k, i)
-		}
 		c.classes[key] = k
 	}
 	return k
 }
 
-// refresh brings a class's scores up to date.
+// refresh scores the hosts that have changed since the class last saw them.
 func (c *Cluster) refresh(k *class) {
-	news := c.changed[k.seen:]
-	k.seen = len(c.changed)
-	if len(news) >= len(c.hosts) { // most changed more than once: each once is cheaper
-		for i := range c.hosts {
-			c.rescore(k, i)
+	for i := range c.hosts {
+		if h := &c.hosts[i]; k.score[i] != noFit && k.seen[i] != h.tasks {
+			k.seen[i], k.score[i] = h.tasks, noFit
+			if h.fits(&k.task) {
+				k.score[i] = c.policy.score(h, &k.task)
+			}
 		}
-		return
-	}
-	for _, i := range news {
-		c.rescore(k, i)
-	}
-}
-
-func (c *Cluster) rescore(k *class, i int) {
-	h := &c.hosts[i]
-	switch {
-	case k.score[i] == noFit:
-	case h.fits(&k.task):
-		k.score[i] = c.policy.score(h, &k.task)
-	default:
-		k.score[i] = noFit
 	}
 }
 
@@ -308,7 +291,7 @@ func (c *Cluster) take(i int, t *Task) {
 	h.cpu -= t.CPUMilli
 	h.mem -= t.MemMiB
 	c.milli += int64(t.milli())
-	c.changed = append(c.changed, i)
+	h.tasks++
 	c.placed = append(c.placed, placement{i, t, gpus})
 }
 

@@ -29,8 +29,7 @@ const typicalPercent = 95
 type fgd struct {
 	lost   map[string]*lossTable // by the host's GPU model
 	weight float64               // tasks of the workload that the typical ones stand for
-	sorted []int                 // scratch: a host's free GPUs, least first
-	after  []int                 // scratch: the same with the task placed
+	free   []int                 // scratch: a copy of a host's free GPUs
 }
 
 func newFGD(hosts []Host, mix []Task) *fgd {
@@ -60,26 +59,21 @@ func (f *fgd) gpu(h *host, t *Task) int {
 // consider returns the host's score and, for a share, the GPU that gives it.
 func (f *fgd) consider(h *host, t *Task) (score, at int) {
 	lost := f.lost[h.Model]
-	f.sorted = append(f.sorted[:0], h.free...)
-	slices.Sort(f.sorted)
-	before := lost.row(h.cpu).of(f.sorted)
+	f.free = append(f.free[:0], h.free...)
+	before := lost.row(h.cpu).of(f.free)
 	row := lost.row(h.cpu - t.CPUMilli)
 	if !t.share() {
-		// The idle GPUs are the last; once taken they have nothing free and so come first.
-		f.after = f.after[:0]
-		for range t.GPUs {
-			f.after = append(f.after, 0)
-		}
-		f.after = append(f.after, f.sorted[:len(f.sorted)-t.GPUs]...)
-		return f.gradient(before - row.of(f.after)), -1
+		clear(f.free[len(f.free)-t.GPUs:]) // The list is sorted now, so the idle GPUs are the last.
+		return f.gradient(before - row.of(f.free)), -1
 	}
 	score, at = noFit, -1
 	for g, free := range h.free {
 		if free < t.Milli || slices.Contains(h.free[:g], free) { // an equal GPU scores the same
 			continue
 		}
-		f.after = lower(f.after[:0], f.sorted, free, free-t.Milli)
-		if s := f.gradient(before - row.of(f.after)); s > score {
+		copy(f.free, h.free)
+		f.free[g] -= t.Milli
+		if s := f.gradient(before - row.of(f.free)); s > score {
 			score, at = s, g
 		}
 	}
@@ -92,14 +86,6 @@ func (f *fgd) gradient(decrease int64) int {
 		return 50
 	}
 	return int(100 / (1 + math.Exp(-float64(decrease)/f.weight/milliGPU)))
-}
-
-// lower appends to dst an ascending list with one value replaced by a smaller one, in order.
-func lower(dst, list []int, from, to int) []int {
-	i, _ := slices.BinarySearch(list, to)
-	j, _ := slices.BinarySearch(list, from)
-	dst = append(append(dst, list[:i]...), to)
-	return append(append(dst, list[i:j]...), list[j+1:]...)
 }
 
 // typicalTask is a distinct task and how often it occurs. Memory does not tell tasks apart here.
@@ -197,8 +183,9 @@ func (l *lossTable) row(cpu int64) *lossRow {
 	return &l.rows[i]
 }
 
-// of returns what is lost of free GPUs, given least first, in thousandths times the weight of the typical tasks.
+// of returns what is lost of free GPUs, in thousandths times the weight of the typical tasks. It sorts free.
 func (r *lossRow) of(free []int) int64 {
+	slices.Sort(free)
 	total := stats.Sum(free)
 	sum := r.never * int64(total)
 	i, small := 0, 0 // GPUs with too little for this want, and what is free on them

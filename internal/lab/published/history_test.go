@@ -43,19 +43,9 @@ func TestLossTable(t *testing.T) {
 		for i := range free {
 			free[i] = min(milliGPU, rng.IntN(1300))
 		}
-		slices.Sort(free)
 		cpu := int64(rng.IntN(9000))
 		if got, want := l.row(cpu).of(free), lostByDefinition(model, cpu, free, tasks); got != want {
 			t.Fatalf("%v with CPU %d: got %d, want %d", free, cpu, got, want)
-		}
-		if i := rng.IntN(len(free) + 1); i < len(free) {
-			to := rng.IntN(free[i] + 1)
-			want := slices.Clone(free)
-			want[i] = to
-			slices.Sort(want)
-			if got := lower(nil, free, free[i], to); !slices.Equal(got, want) {
-				t.Fatalf("%v with one %d lowered to %d: got %v", free, free[i], to, got)
-			}
 		}
 	}
 }
