@@ -82,10 +82,9 @@ func newBoundProblem(hosts []published.Host, tasks []published.Task) *boundProbl
 	p.addKinds()
 	for i := range p.kinds {
 		p.kinds[i].size = p.kinds[i].Milli / p.grid
-		if z, ok := slices.BinarySearch(p.sizes, p.kinds[i].size); !ok {
-			p.sizes = slices.Insert(p.sizes, z, p.kinds[i].size)
-		}
+		p.sizes = append(p.sizes, p.kinds[i].size)
 	}
+	p.sizes = slices.Compact(slices.Sorted(slices.Values(p.sizes)))
 	for s := range p.shapes {
 		fits := make([][]int, len(p.sizes))
 		for i := range p.kinds {

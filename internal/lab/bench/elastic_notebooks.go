@@ -115,15 +115,17 @@ func (o *ElasticOptions) newShared(times int) (*shared, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := &shared{books: books, apart: atOnce(books)}
-	w.left = times * w.apart
+	w := &shared{books: books}
+	var ends []time.Duration // of the notebooks that are open
 	all := *books
 	all.Tasks = slices.Clone(books.Tasks)
-	for i := range all.Tasks {
+	for i := range all.Tasks { // by Submit
 		x := &all.Tasks[i]
 		x.Pool = poolOfBooks
-		w.end = max(w.end, x.Submit+x.Duration)
+		ends = append(slices.DeleteFunc(ends, func(end time.Duration) bool { return end <= x.Submit }), x.Submit+x.Duration)
+		w.apart, w.end = max(w.apart, len(ends)), max(w.end, x.Submit+x.Duration)
 	}
+	w.left = times * w.apart
 	fill, made, err := o.backlog(float64(w.apart+w.left) * w.end.Hours())
 	if err != nil {
 		return nil, err

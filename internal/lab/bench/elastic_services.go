@@ -1,13 +1,11 @@
 package bench
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"math"
 	"math/rand/v2"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -49,26 +47,6 @@ func (o *ElasticOptions) market(ctx context.Context) (*ElasticScenario, error) {
 	s.notes = append(s.notes, fmt.Sprintf("of the slowdown at p95, %.2f is there with a GPU for each service (a service is at %d requests at once, and they come in bursts), %.2f with a GPU each and parking, %.2f with %d GPUs: the first step is the price of moves, the second is queueing for GPUs",
 		*s.SlowdownStatic, sim.InferenceAtOnce, alone.RequestSlow, *s.SlowdownP95, s.GPUsPooled))
 	return s, nil
-}
-
-// atOnce is the most tasks at once if none waits.
-func atOnce(t *workload.Trace) int {
-	type change struct {
-		at time.Duration
-		by int
-	}
-	var all []change
-	for i := range t.Tasks {
-		x := &t.Tasks[i]
-		all = append(all, change{x.Submit, 1}, change{x.Submit + x.Duration, -1})
-	}
-	slices.SortFunc(all, func(a, b change) int { return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.by, b.by)) })
-	n, most := 0, 0
-	for _, c := range all {
-		n += c.by
-		most = max(most, n)
-	}
-	return most
 }
 
 // services compares a GPU for each task with the fewest GPUs that are good enough, sought

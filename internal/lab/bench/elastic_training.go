@@ -45,10 +45,7 @@ func (o *ElasticOptions) training(ctx context.Context, name, cdf string) (*Elast
 	if err != nil {
 		return nil, err
 	}
-	w := &trained{hosts: size.hosts, least: 1}
-	for i := range t.Tasks {
-		w.least = max(w.least, (t.Tasks[i].GPUs+queueHostGPUs-1)/queueHostGPUs)
-	}
+	w := &trained{hosts: size.hosts, least: leastHosts(t)}
 	static, err := w.fewest(ctx, t, work.Static, work.PoolElastic{})
 	if err != nil {
 		return nil, err

@@ -122,9 +122,7 @@ func engineSize(ctx context.Context, gpus int) (EngineSize, error) {
 	out.DecisionsPerS, out.EndsPerS, out.PlacedShare = w.measure()
 	runtime.KeepAlive(w)
 
-	full := fullCluster(gpus)
-	out.ReclaimMS, out.ReclaimTasks = full.reclaim()
-	out.InfeasibleGangMS = full.infeasible()
+	fullCluster(gpus).measure(&out)
 	err := ctx.Err()
 	if err == nil {
 		out.StepsPerS, out.TasksPerS, err = stepRate(gpus)

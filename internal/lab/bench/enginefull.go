@@ -44,39 +44,36 @@ func fullCluster(gpus int) *full {
 
 const engineRepeats = 21
 
-// reclaim times the search for those who must yield for one task of 8 GPUs.
-func (f *full) reclaim() (ms float64, tasks int) {
-	var times []float64
-	for range engineRepeats {
+// medianMS times engineRepeats calls of f.
+func medianMS(f func()) float64 {
+	times := make([]float64, engineRepeats)
+	for i := range times {
 		began := time.Now()
-		y, ok := recall.Find(f.c, recall.Need{
-			Query: placement.Query{Pool: enginePool, Tenant: "u", Request: work.Request{GPUs: 8, CPUMilli: 64_000, MemMiB: 1 << 19}},
-			Below: work.Normal,
-			Offer: func(o work.Owner) (recall.Offer, bool) { k, ok := f.claims[o]; return k, ok },
-		})
-		times = append(times, 1000*time.Since(began).Seconds())
-		if tasks = len(y.From); !ok {
-			tasks = -1
-		}
-	}
-	return stats.Median(times), tasks
-}
-
-// infeasible times the answer that a gang of 80 GPUs cannot fit.
-func (f *full) infeasible() float64 {
-	r := work.Request{GPUs: 8, Members: 10, CPUMilli: 64_000, MemMiB: 1 << 19}
-	var times []float64
-	for range engineRepeats {
-		began := time.Now()
-		if f.c.Find(placement.Query{Pool: enginePool, Tenant: "u", Request: r}) != nil {
-			return -1
-		}
-		if f.c.Why(enginePool, "u", r).Msg == "" {
-			return -1
-		}
-		times = append(times, 1000*time.Since(began).Seconds())
+		f()
+		times[i] = 1000 * time.Since(began).Seconds()
 	}
 	return stats.Median(times)
+}
+
+// measure times the search for the victims of one task of 8 GPUs, and the answer that a gang of 80 GPUs
+// cannot fit. A figure of -1 marks an answer that is wrong for a full cluster.
+func (f *full) measure(out *EngineSize) {
+	task := placement.Query{Pool: enginePool, Tenant: "u", Request: work.Request{GPUs: 8, CPUMilli: 64_000, MemMiB: 1 << 19}}
+	offer := func(o work.Owner) (recall.Offer, bool) { k, ok := f.claims[o]; return k, ok }
+	out.ReclaimMS = medianMS(func() {
+		out.ReclaimTasks = -1
+		if victims, ok := recall.Find(f.c, recall.Need{Query: task, Below: work.Normal, Offer: offer}); ok {
+			out.ReclaimTasks = len(victims.From)
+		}
+	})
+	gang, refused := task, true
+	gang.Request.Members = 10
+	out.InfeasibleGangMS = medianMS(func() {
+		refused = refused && f.c.Find(gang) == nil && f.c.Why(gang.Pool, gang.Tenant, gang.Request).Msg != ""
+	})
+	if !refused {
+		out.InfeasibleGangMS = -1
+	}
 }
 
 // stepper drives an engine whose drivers and runners answer at once and well.

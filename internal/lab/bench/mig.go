@@ -148,26 +148,28 @@ func (o MIGOptions) ask() (*migAsk, error) {
 			return nil, unusable("load %g is out of range: expected above 0 and up to 10, where 1 asks for all memory of all GPUs", l)
 		}
 	}
-	mixes := migMixes()
-	m := slices.IndexFunc(mixes, func(m migMix) bool { return m.name == o.Mix })
-	if m < 0 {
-		var names []string
-		for _, m := range mixes {
-			names = append(names, m.name)
+	var names []string
+	for _, mix := range migMixes() {
+		if names = append(names, mix.name); mix.name == o.Mix {
+			return mix.on(o.Model)
 		}
-		return nil, unusable("mix %q is not known: expected %s", o.Mix, strings.Join(names, ", "))
 	}
+	return nil, unusable("mix %q is not known: expected %s", o.Mix, strings.Join(names, ", "))
+}
+
+// on asks for the mix on a GPU model.
+func (m migMix) on(key string) (*migAsk, error) {
 	var fit []string
 	for _, model := range gpu.Builtin() {
-		kinds := mixes[m].kinds(model)
+		kinds := m.kinds(model)
 		if kinds == nil {
 			continue
 		}
-		if fit = append(fit, model.Key); model.Key == o.Model {
-			return &migAsk{geo: gpu.NewGeometry(model), mix: mixes[m], kinds: kinds}, nil
+		if fit = append(fit, model.Key); model.Key == key {
+			return &migAsk{geo: gpu.NewGeometry(model), mix: m, kinds: kinds}, nil
 		}
 	}
-	return nil, unusable("model %q has no slices of 1g, 2g, 3g, 4g and 7g, or is not known: expected one of %s", o.Model, strings.Join(fit, ", "))
+	return nil, unusable("model %q has no slices of 1g, 2g, 3g, 4g and 7g, or is not known: expected one of %s", key, strings.Join(fit, ", "))
 }
 
 // migMix is how often each profile is asked for, in per cent.
@@ -238,9 +240,8 @@ type migStream []migRequest
 // stream draws the requests of one seed. Streams of one seed have the same sizes and
 // run times at every load.
 func (a *migAsk) stream(seed uint64, load float64, gpus, requests int) migStream {
-	sum, units := 0, 0
+	sum, units := stats.Sum(a.mix.weights[:]), 0
 	for i, w := range a.mix.weights {
-		sum += w
 		units += w * a.geo.Model.Profiles[a.kinds[i]].Units
 	}
 	rate := load * float64(gpus*a.geo.Model.Units) * float64(sum) / float64(units)
@@ -250,12 +251,7 @@ func (a *migAsk) stream(seed uint64, load float64, gpus, requests int) migStream
 	at := 0.0
 	for i := range warm + requests {
 		at += r.ExpFloat64() / rate
-		x, k := r.IntN(sum), 0
-		for x >= a.mix.weights[k] {
-			x -= a.mix.weights[k]
-			k++
-		}
-		kind := a.kinds[k]
+		kind := a.kinds[stats.Bucket(a.mix.weights[:], r.IntN(sum))]
 		out = append(out, migRequest{at: at, runs: r.ExpFloat64(), kind: kind, units: a.geo.Model.Profiles[kind].Units, counts: i >= warm})
 	}
 	return out

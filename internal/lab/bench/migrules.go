@@ -3,6 +3,7 @@ package bench
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"math/bits"
 	"slices"
 
@@ -31,13 +32,15 @@ type migRule struct {
 
 // rules returns the rules to compare, gpupool's first. The comment on each of the others names its project.
 func (a *migAsk) rules() []migRule {
-	flat := func(n int) migFlat { return migFlat{geo: a.geo, taken: make([]gpu.Mask, n)} }
+	by := func(choose migChoice) func(int) migPlacer {
+		return func(n int) migPlacer { return &migFlat{a.geo, make([]migGPU, n), choose} }
+	}
 	return []migRule{
 		{migGpupool, func(n int) migPlacer { return newMIGPool(a.geo, n) }},
-		{migLowest, func(n int) migPlacer { return &migFirst{flat(n)} }},
-		{migBinpack, func(n int) migPlacer { return newMIGOrdered(flat(n), true) }},
-		{migTemplate, func(n int) migPlacer { return newMIGLocked(flat(n), a.kinds) }},
-		{migSpread, func(n int) migPlacer { return newMIGOrdered(flat(n), false) }},
+		{migLowest, by(migFirst)},
+		{migBinpack, by(a.fixedOrder(+1))},
+		{migTemplate, by(a.templateLocked())},
+		{migSpread, by(a.fixedOrder(-1))},
 	}
 }
 
@@ -82,88 +85,80 @@ func (p *migPool) free(n, _ int, _ migSpot) {
 	delete(p.parts, n)
 }
 
-// migFlat is a pool as the published rules see it: the taken units of each GPU.
+// migFlat is a pool under a published rule.
 type migFlat struct {
-	geo   *gpu.Geometry
-	taken []gpu.Mask
+	geo    *gpu.Geometry
+	gpus   []migGPU
+	choose migChoice
 }
 
-func (f *migFlat) put(profile, g, start int) migSpot {
-	f.taken[g] |= f.geo.Model.Profiles[profile].Mask(start)
-	return migSpot{g, start}
+// migGPU is what the published rules know of a GPU.
+type migGPU struct {
+	taken  gpu.Mask
+	worth  int // the sum of migWorth over its slices
+	opener int // the profile of its first slice since it was last empty
+}
+
+// migChoice picks one of a profile's legal starts on a GPU, or -1, and scores the GPU. The highest score
+// gets the slice, and of equal ones the first.
+type migChoice func(g migGPU, profile int, starts uint16) (start, score int)
+
+func (f *migFlat) take(_, profile int) (migSpot, bool) {
+	best, top := migSpot{gpu: -1}, math.MinInt
+	for i, g := range f.gpus {
+		if starts := uint16(f.geo.Starts(profile, g.taken)); starts != 0 {
+			if start, score := f.choose(g, profile, starts); start >= 0 && score > top {
+				best, top = migSpot{i, start}, score
+			}
+		}
+	}
+	if best.gpu < 0 {
+		return migSpot{}, false
+	}
+	g := &f.gpus[best.gpu]
+	if g.taken == 0 {
+		g.opener = profile
+	}
+	g.taken |= f.geo.Model.Profiles[profile].Mask(best.start)
+	g.worth += migWorth(&f.geo.Model, profile)
+	return best, true
 }
 
 func (f *migFlat) free(_, profile int, at migSpot) {
-	f.taken[at.gpu] &^= f.geo.Model.Profiles[profile].Mask(at.start)
+	f.gpus[at.gpu].taken &^= f.geo.Model.Profiles[profile].Mask(at.start)
+	f.gpus[at.gpu].worth -= migWorth(&f.geo.Model, profile)
 }
 
 // migFirst is the rule of InstaSlice (OpenShift's dynamic accelerator slicer): the
 // first GPU in order that fits, at the lowest legal start. That it prefers nodes with
 // many free slices is left out.
-type migFirst struct{ migFlat }
+func migFirst(_ migGPU, _ int, starts uint16) (start, score int) {
+	return bits.TrailingZeros16(starts), 0
+}
 
-func (f *migFirst) take(_, profile int) (migSpot, bool) {
-	for g, taken := range f.taken {
-		if s := f.geo.Starts(profile, taken); s != 0 {
-			return f.put(profile, g, bits.TrailingZeros16(uint16(s))), true
+// fixedOrder is the rule of HAMi (from v2.10): starts in a fixed order, those of 1g and
+// 3g from the high end and those of others from the low end. With sign +1 it prefers the
+// fullest GPU, which is HAMi's binpack; with -1 the emptiest, which is its default, spread.
+func (a *migAsk) fixedOrder(sign int) migChoice {
+	return func(g migGPU, profile int, starts uint16) (start, score int) {
+		if c := a.geo.Model.Profiles[profile].Compute; c == 1 || c == 3 {
+			return bits.Len16(starts) - 1, sign * g.worth
 		}
+		return bits.TrailingZeros16(starts), sign * g.worth
 	}
-	return migSpot{}, false
-}
-
-// migOrdered is the rule of HAMi (from v2.10): starts in a fixed order, those of 1g and
-// 3g from the high end and those of others from the low end. Of the GPUs that fit it
-// takes the one with the highest score, which is HAMi's binpack, or with the lowest,
-// which is its default, spread; of equal ones the first.
-type migOrdered struct {
-	migFlat
-	score   []int // by GPU
-	fullest bool
-}
-
-func newMIGOrdered(f migFlat, fullest bool) *migOrdered {
-	return &migOrdered{f, make([]int, len(f.taken)), fullest}
 }
 
 // migHAMISlots is how many tasks share one GPU in HAMi unless set otherwise.
 const migHAMISlots = 10
 
-// worth is what a slice adds to the score of its GPU: its shares of slots, of compute
+// migWorth is what a slice adds to HAMi's score of its GPU: its shares of slots, of compute
 // and of memory, all alike, on a common denominator.
-func (f *migOrdered) worth(profile int) int {
-	m := f.geo.Model
+func migWorth(m *gpu.Model, profile int) int {
 	p := m.Profiles[profile]
 	return m.Slices*m.Units + p.Compute*migHAMISlots*m.Units + p.Units*migHAMISlots*m.Slices
 }
 
-func (f *migOrdered) take(_, profile int) (migSpot, bool) {
-	best := -1
-	for g, taken := range f.taken {
-		if f.geo.Starts(profile, taken) == 0 {
-			continue
-		}
-		if best < 0 || f.fullest && f.score[g] > f.score[best] || !f.fullest && f.score[g] < f.score[best] {
-			best = g
-		}
-	}
-	if best < 0 {
-		return migSpot{}, false
-	}
-	starts := uint16(f.geo.Starts(profile, f.taken[best]))
-	start := bits.TrailingZeros16(starts)
-	if c := f.geo.Model.Profiles[profile].Compute; c == 1 || c == 3 {
-		start = bits.Len16(starts) - 1
-	}
-	f.score[best] += f.worth(profile)
-	return f.put(profile, best, start), true
-}
-
-func (f *migOrdered) free(n, profile int, at migSpot) {
-	f.score[at.gpu] -= f.worth(profile)
-	f.migFlat.free(n, profile, at)
-}
-
-// migLocked is the rule of Volcano, and of HAMi up to v2.9: an empty GPU takes the
+// templateLocked is the rule of Volcano, and of HAMi up to v2.9: an empty GPU takes the
 // template of its first instance, and until it is empty again only slices of that
 // template may be made. Our reading: templates are NVIDIA's 19 layouts. A profile
 // opens the one with most of it, of those the one with the fewest slices: seven 1g;
@@ -171,25 +166,28 @@ func (f *migOrdered) free(n, profile int, at migSpot) {
 // which lack the one for 4g; other orders that we tried refuse more. Of the GPUs whose
 // template has the slice free, the fullest by memory units serves, and an empty GPU
 // only when there is none: also the kindest reading.
-type migLocked struct {
-	migFlat
-	opens map[int][]migSlot // by profile: the template that it opens
-	has   [][]migSlot       // by GPU: its template; nil while it is empty
+func (a *migAsk) templateLocked() migChoice {
+	layouts, opens := migLayouts(a.geo, a.kinds), make([][]migSlot, len(a.geo.Model.Profiles))
+	for _, k := range a.kinds {
+		opens[k] = slices.MaxFunc(layouts, func(a, b []migSlot) int {
+			return cmp.Or(cmp.Compare(migSlots(a, k), migSlots(b, k)), cmp.Compare(len(b), len(a)))
+		})
+	}
+	return func(g migGPU, profile int, starts uint16) (start, score int) {
+		if g.taken == 0 {
+			g.opener = profile
+		}
+		for _, s := range opens[g.opener] {
+			if s.profile == profile && starts&(1<<s.start) != 0 {
+				return s.start, bits.OnesCount16(uint16(g.taken))
+			}
+		}
+		return -1, 0
+	}
 }
 
 // migSlot is a place for a slice in a template.
 type migSlot struct{ profile, start int }
-
-func newMIGLocked(f migFlat, kinds []int) *migLocked {
-	l := &migLocked{migFlat: f, opens: map[int][]migSlot{}, has: make([][]migSlot, len(f.taken))}
-	layouts := migLayouts(f.geo, kinds)
-	for _, k := range kinds {
-		l.opens[k] = slices.MaxFunc(layouts, func(a, b []migSlot) int {
-			return cmp.Or(cmp.Compare(migSlots(a, k), migSlots(b, k)), cmp.Compare(len(b), len(a)))
-		})
-	}
-	return l
-}
 
 // migSlots counts the slots for a profile in a template.
 func migSlots(t []migSlot, profile int) int {
@@ -223,31 +221,4 @@ func migLayouts(geo *gpu.Geometry, kinds []int) [][]migSlot {
 	}
 	fill(0, 0, nil)
 	return out
-}
-
-func (l *migLocked) take(_, profile int) (migSpot, bool) {
-	best, most, start := -1, -1, 0
-	for g, taken := range l.taken {
-		t := l.has[g]
-		if taken == 0 {
-			t = l.opens[profile]
-		}
-		full := bits.OnesCount16(uint16(taken))
-		if full <= most {
-			continue
-		}
-		for _, s := range t {
-			if s.profile == profile && taken&l.geo.Model.Profiles[profile].Mask(s.start) == 0 {
-				best, most, start = g, full, s.start
-				break
-			}
-		}
-	}
-	if best < 0 {
-		return migSpot{}, false
-	}
-	if l.taken[best] == 0 {
-		l.has[best] = l.opens[profile]
-	}
-	return l.put(profile, best, start), true
 }

@@ -214,19 +214,34 @@ func (o *ModelsOptions) active(k int) ModelsScenario {
 // policy answers traffic on so many GPUs.
 type policy func(*serving.Traffic, int, serving.Costs, serving.Objectives) serving.Score
 
+// gpuSearch finds the fewest GPUs, and at least least, with which a run comes to its end and is good enough.
+type gpuSearch func(guess, least int, enough func(serving.Score) bool) (int, serving.Score)
+
+// searchOf returns the search for a policy. It runs each number of GPUs once, however often it is called.
+func searchOf(p policy, t *serving.Traffic, c serving.Costs, aim serving.Objectives) gpuSearch {
+	known := map[int]serving.Score{}
+	return func(guess, least int, enough func(serving.Score) bool) (int, serving.Score) {
+		return fewestGPUs(guess, least, len(t.Models), func(n int) (serving.Score, bool) {
+			if _, ok := known[n]; !ok {
+				known[n] = p(t, n, c, aim)
+			}
+			return known[n], !known[n].Stopped && enough(known[n])
+		})
+	}
+}
+
+// aimAt returns the objectives of a run that stops once it can no longer reach an attainment.
+func aimAt(attainment float64) serving.Objectives {
+	return serving.Objectives{First: modelsObjectives.First, Next: modelsObjectives.Next, Goal: attainment}
+}
+
+func attains(s serving.Score) bool { return s.Attainment >= modelsGoal }
+
 // cold is how few GPUs do for many models that are asked now and then.
 func (o *ModelsOptions) cold(move time.Duration) ModelsScenario {
 	t := serving.Poisson(o.Seed, o.Models, modelsRate, modelsHour)
 	name := fmt.Sprintf("%d models asked now and then, switch %.3g s", o.Models, move.Seconds())
-	return pooled(name, t, func(p policy, gpus int) (serving.Score, bool) { return attains(p, t, gpus, modelsCosts(move)) })
-}
-
-// attains runs a policy and reports whether it reaches modelsGoal.
-func attains(p policy, t *serving.Traffic, gpus int, c serving.Costs) (serving.Score, bool) {
-	aim := modelsObjectives
-	aim.Goal = modelsGoal
-	s := p(t, gpus, c, aim)
-	return s, !s.Stopped && s.Attainment >= modelsGoal
+	return comparePolicies(t, modelsCosts(move), aimAt(modelsGoal))(name, attains)
 }
 
 // beside is how few GPUs do for engines that cannot stop in the middle of an answer, and take no more GPU memory than they
@@ -237,7 +252,7 @@ func (o *ModelsOptions) beside() ModelsScenario {
 	seek := func(p policy, wholeGPU bool) ModelsRun {
 		c := modelsCosts(cost.PlannedSwitch)
 		c.NoPause, c.WholeGPU = true, wholeGPU
-		gpus, s := fewestGPUs(o.Models/6, 1, o.Models, func(n int) (serving.Score, bool) { return attains(p, t, n, c) })
+		gpus, s := searchOf(p, t, c, aimAt(modelsGoal))(o.Models/6, 1, attains)
 		return modelsRun(name, t, gpus, s)
 	}
 	return ModelsScenario{ModelsRun: seek(serving.Gpupool, false), Baselines: map[string]ModelsRun{alone: seek(serving.Gpupool, true), between: seek(serving.Between, true)}}
@@ -249,24 +264,12 @@ func (o *ModelsOptions) quantiles() ([]ModelsScenario, []string, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	t := serving.Asked(x, o.Seed)
-	type key struct {
-		policy string
-		gpus   int
-	}
-	known, aim := map[key]serving.Score{}, modelsObjectives
-	aim.Goal = modelsGoal / 2 // else no quantile is good
+	compare := comparePolicies(serving.Asked(x, o.Seed), modelsCosts(cost.PlannedSwitch), aimAt(modelsGoal/2)) // else no quantile is good
 	var out []ModelsScenario
 	for _, q := range []int{50, 95, 99} {
 		name := fmt.Sprintf("%d models of a market, well served in %d %% of the time", x.Models, q)
-		out = append(out, pooled(name, t, func(p policy, gpus int) (serving.Score, bool) {
-			k := key{fmt.Sprintf("%p", p), gpus}
-			s, ok := known[k]
-			if !ok {
-				s = p(t, gpus, modelsCosts(cost.PlannedSwitch), aim)
-				known[k] = s
-			}
-			return s, !s.Stopped && s.Overcommits == 0 && s.Windows[len(s.Windows)*(100-q)/100] >= modelsGoal
+		out = append(out, compare(name, func(s serving.Score) bool {
+			return s.Overcommits == 0 && s.Windows[len(s.Windows)*(100-q)/100] >= modelsGoal
 		}))
 	}
 	return out, []string{"the market: " + x.How}, nil
@@ -287,33 +290,35 @@ func (o *ModelsOptions) overnight() ([]ModelsScenario, []string, error) {
 			n.Least, n.Most, n.GPUs, n.TrainingHours, n.Preempted, n.Failed)}, nil
 }
 
-// pooled seeks the fewest GPUs for gpupool and for each baseline.
-func pooled(name string, t *serving.Traffic, try func(policy, int) (serving.Score, bool)) ModelsScenario {
+// comparePolicies returns a function that seeks the fewest GPUs for gpupool and for each baseline. Its calls share their runs.
+func comparePolicies(t *serving.Traffic, c serving.Costs, aim serving.Objectives) func(name string, enough func(serving.Score) bool) ModelsScenario {
 	least := serving.Least(t, modelsObjectives)
-	out := ModelsScenario{Baselines: map[string]ModelsRun{
-		apart:    modelsRun(name, t, len(t.Models), serving.Apart(t, modelsObjectives)),
-		noPolicy: modelsRun(name, t, least, serving.Score{Attainment: 1}),
-	}}
-	seek := func(p policy, guess int) ModelsRun {
-		gpus, s := fewestGPUs(guess, least, len(t.Models), func(n int) (serving.Score, bool) { return try(p, n) })
-		return modelsRun(name, t, gpus, s)
+	atEnds, published := searchOf(serving.Between, t, c, aim), searchOf(serving.Published, t, c, aim)
+	lru, ours := searchOf(serving.LRU, t, c, aim), searchOf(serving.Gpupool, t, c, aim)
+	return func(name string, enough func(serving.Score) bool) ModelsScenario {
+		seek := func(search gpuSearch, guess int) ModelsRun {
+			gpus, s := search(guess, least, enough)
+			return modelsRun(name, t, gpus, s)
+		}
+		first := seek(atEnds, least+len(t.Models)/10)
+		return ModelsScenario{ModelsRun: seek(ours, first.GPUs), Baselines: map[string]ModelsRun{
+			between:     first,
+			aegaeon:     seek(published, first.GPUs*3/2),
+			lruSwapping: seek(lru, first.GPUs),
+			apart:       modelsRun(name, t, len(t.Models), serving.Apart(t, modelsObjectives)),
+			noPolicy:    modelsRun(name, t, least, serving.Score{Attainment: 1}),
+		}}
 	}
-	out.Baselines[between] = seek(serving.Between, least+len(t.Models)/10)
-	out.Baselines[aegaeon] = seek(serving.Published, out.Baselines[between].GPUs*3/2)
-	out.Baselines[lruSwapping] = seek(serving.LRU, out.Baselines[between].GPUs)
-	out.ModelsRun = seek(serving.Gpupool, out.Baselines[between].GPUs)
-	return out
 }
 
 // fewestGPUs seeks the fewest that are good enough, by steps from a guess that get longer, and then by
-// bisection. The most are the answer where no fewer are.
+// bisection. The most are the answer where no fewer are. It tries the answer again, so try should remember its runs.
 func fewestGPUs(guess, least, most int, try func(int) (serving.Score, bool)) (int, serving.Score) {
 	low, high := least-1, most // too few, and enough
-	var best *serving.Score
 	for step, n := 1, guess; high-low > 1; step *= 2 {
 		n = min(max(n, low+1), high-1)
-		if s, good := try(n); good {
-			high, best = n, &s
+		if _, good := try(n); good {
+			high = n
 		} else {
 			low = n
 		}
@@ -326,9 +331,6 @@ func fewestGPUs(guess, least, most int, try func(int) (serving.Score, bool)) (in
 			n = (low + high) / 2
 		}
 	}
-	if best == nil {
-		s, _ := try(high)
-		best = &s
-	}
-	return high, *best
+	score, _ := try(high)
+	return high, score
 }

@@ -97,19 +97,19 @@ const oneServerNote = "one-server: 40 models (24 of 7B, 8 of 9B, 4 of 13B, 4 of 
 // oneServer finds the fewest GPUs for each policy.
 func (o *ModelsOptions) oneServer(s oneServer) (ModelsScenario, error) {
 	aim := serving.Objectives{First: cmp.Or(s.ttft, modelsObjectives.First), Next: modelsObjectives.Next, WarmUp: oneServerWarmUp}
+	costs := serving.Costs{Switch: s.switchTime, HostMiB: cmp.Or(s.hostMiB, oneServerHostMiB)}
 	runs := map[string]ModelsRun{}
 	for seed := o.Seed; seed < o.Seed+uint64(o.Seeds); seed++ {
 		l, err := s.load(seed)
 		if err != nil {
 			return ModelsScenario{}, err
 		}
-		search := gpuSearch{costs: serving.Costs{Switch: s.switchTime, HostMiB: cmp.Or(s.hostMiB, oneServerHostMiB)}, aim: aim}
 		record := func(name string, r ModelsRun) {
 			r.Name = s.name
 			runs[name] = worseRun(runs[name], r, seed)
 		}
 		seek := func(name string, p policy, t *serving.Traffic, guess int, good bool) {
-			record(name, search.fewest(p, t, cmp.Or(runs[name].GPUs, guess), good))
+			record(name, fewestForGoals(p, t, costs, aim, cmp.Or(runs[name].GPUs, guess), good))
 		}
 		bound := modelsRun(s.name, l.traffic, serving.Least(l.traffic, aim), serving.Score{Attainment: 1})
 		bound.GoodGPUs = serving.Least(l.traffic, serving.Objectives{First: aim.First, Next: aim.Next, GoodGoal: serving.GoodGoal})
@@ -126,32 +126,18 @@ func (o *ModelsOptions) oneServer(s oneServer) (ModelsScenario, error) {
 	return ModelsScenario{ModelsRun: ours, Baselines: runs, TargetGPUs: s.target, TargetGoodGPUs: s.goodTarget, TTFTLimitS: aim.First.Seconds()}, nil
 }
 
-// gpuSearch looks for the fewest GPUs with which a policy reaches the goals.
-type gpuSearch struct {
-	costs serving.Costs
-	aim   serving.Objectives
-}
-
-// fewest finds the GPUs for attainment and, if good is set, those for good requests. The two searches share their runs.
-func (s gpuSearch) fewest(p policy, t *serving.Traffic, guess int, good bool) ModelsRun {
-	if s.aim.Goal = modelsGoal; good {
-		s.aim.GoodGoal = serving.GoodGoal
+// fewestForGoals finds the GPUs for attainment and, if good is set, those for good requests.
+func fewestForGoals(p policy, t *serving.Traffic, c serving.Costs, aim serving.Objectives, guess int, good bool) ModelsRun {
+	if aim.Goal = modelsGoal; good {
+		aim.GoodGoal = serving.GoodGoal
 	}
-	known := map[int]serving.Score{}
-	seek := func(guess int, enough func(serving.Score) bool) (int, serving.Score) {
-		return fewestGPUs(guess, 1, len(t.Models), func(n int) (serving.Score, bool) {
-			score, ok := known[n]
-			if !ok {
-				score = p(t, n, s.costs, s.aim)
-				known[n] = score
-			}
-			return score, !score.Stopped && score.Overcommits == 0 && enough(score)
-		})
-	}
-	gpus, score := seek(guess, func(x serving.Score) bool { return x.Attainment >= modelsGoal })
+	search := searchOf(p, t, c, aim)
+	gpus, score := search(guess, 1, func(x serving.Score) bool { return x.Overcommits == 0 && attains(x) })
 	r := modelsRun("", t, gpus, score)
 	if good {
-		r.GoodGPUs, score = seek(gpus, func(x serving.Score) bool { return x.Failed == 0 && x.Clients.Good >= serving.GoodGoal })
+		r.GoodGPUs, score = search(gpus, 1, func(x serving.Score) bool {
+			return x.Overcommits == 0 && x.Failed == 0 && x.Clients.Good >= serving.GoodGoal
+		})
 		r.Clients, r.Reread = &score.Clients, score.Reread
 	}
 	return r

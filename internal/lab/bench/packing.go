@@ -248,10 +248,8 @@ type packingCluster struct {
 // the experiment knows GPUs by thousandths and by name.
 func newPackingCluster(hosts []published.Host, order []int) (*packingCluster, error) {
 	var models []*gpu.Geometry
-	known := map[string]bool{}
 	for _, h := range hosts {
-		if !known[h.Model] {
-			known[h.Model] = true
+		if !slices.ContainsFunc(models, func(g *gpu.Geometry) bool { return g.Model.Key == h.Model }) {
 			models = append(models, gpu.NewGeometry(gpu.Model{Key: h.Model}))
 		}
 	}

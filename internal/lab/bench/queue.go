@@ -147,7 +147,10 @@ func Queue(ctx context.Context, o QueueOptions) (*QueueResult, error) {
 	if err := o.replay(ctx, plans); err != nil {
 		return nil, err
 	}
-	r := &QueueResult{Experiment: "queue", Trace: o.Trace, Seed: o.Seed, Targets: queueTargets(), Notes: queueNotes(plans)}
+	r := &QueueResult{Experiment: "queue", Trace: o.Trace, Seed: o.Seed, Notes: queueNotes(plans)}
+	for _, g := range queueGoals() {
+		r.Targets = append(r.Targets, g.Target)
+	}
 	for _, p := range plans {
 		if err := p.check(); err != nil {
 			return nil, err
@@ -217,6 +220,15 @@ func newQueuePlan(t *workload.Trace, demand float64) (*queuePlan, error) {
 		GPUs: gpus, Hosts: len(hosts), Tasks: len(t.Tasks), Policies: make([]QueuePolicy, len(queuePolicies()))}}, nil
 }
 
+// leastHosts is how many hosts the largest task of a trace needs.
+func leastHosts(t *workload.Trace) int {
+	gpus := 1
+	for i := range t.Tasks {
+		gpus = max(gpus, t.Tasks[i].GPUs)
+	}
+	return (gpus + queueHostGPUs - 1) / queueHostGPUs
+}
+
 // hostsFor sizes a cluster so that a trace's mean demand over span seconds, which it also returns, is closest to a
 // fraction of its GPUs. The largest task always fits.
 func hostsFor(t *workload.Trace, span, demand float64) (hosts []gpu.HostInfo, asked float64, err error) {
@@ -224,13 +236,8 @@ func hostsFor(t *workload.Trace, span, demand float64) (hosts []gpu.HostInfo, as
 	if err != nil {
 		return nil, 0, err
 	}
-	most := 0
-	for i := range t.Tasks {
-		most = max(most, t.Tasks[i].GPUs)
-	}
 	asked = sim.GPUSeconds(t, one) / span
-	n := math.Round(max(asked/demand, 1) / queueHostGPUs)
-	n = max(n, math.Ceil(float64(most)/queueHostGPUs), 1)
+	n := max(math.Round(asked/demand/queueHostGPUs), float64(leastHosts(t)))
 	if n > maxQueueHosts {
 		return nil, 0, unusable("trace %s at a demand of %g needs %.0f hosts: expected %d at most, so give a higher demand", t.Name, demand, n, maxQueueHosts)
 	}

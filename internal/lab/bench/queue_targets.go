@@ -31,13 +31,6 @@ func queueGoals() []queueGoal {
 	}
 }
 
-func queueTargets() (out []Target) {
-	for _, g := range queueGoals() {
-		out = append(out, g.Target)
-	}
-	return out
-}
-
 // derive fills in what follows from the policies' numbers.
 func (r *QueueRun) derive() {
 	fifo, oracle, ours := r.of(policyFIFO), r.of(policyOracle), r.of(policyOurs)

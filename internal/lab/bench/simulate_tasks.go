@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
@@ -64,24 +65,13 @@ func generateTasks(n int, seed uint64, gpus int) *workload.Trace {
 		x.Submit = time.Duration(at * float64(time.Second))
 		x.Duration = drawDuration(rng)
 		x.GPUs, x.Milli = drawSize(rng, gpus)
-		x.Tenant = tenants[drawIndex(rng, busy)]
-		x.Priority = []string{"high", "normal", "low"}[drawIndex(rng, []float64{0.1, 0.6, 0.3})]
+		x.Tenant = tenants[stats.Bucket(busy, rng.Float64())]
+		x.Priority = []string{"high", "normal", "low"}[stats.Bucket([]float64{0.1, 0.6, 0.3}, rng.Float64())]
 		x.Utilisation = -1
 		rate := perSecond * (1 - daySwing*math.Cos(2*math.Pi*at/(24*time.Hour).Seconds())) // the day begins at midnight
 		at += rng.ExpFloat64() / rate
 	}
 	return &workload.Trace{Name: "generated", Synthetic: "all of it", Tasks: tasks}
-}
-
-// drawIndex draws an index by its share of 1.
-func drawIndex(rng *rand.Rand, shares []float64) int {
-	x := rng.Float64()
-	for i, s := range shares {
-		if x -= s; x < 0 {
-			return i
-		}
-	}
-	return len(shares) - 1
 }
 
 func drawDuration(rng *rand.Rand) time.Duration {
@@ -96,7 +86,7 @@ func meanTaskSeconds() float64 {
 
 func drawSize(rng *rand.Rand, most int) (gpus, milli int) {
 	sizes, shares := sizeMix()
-	switch size := sizes[drawIndex(rng, shares)]; {
+	switch size := sizes[stats.Bucket(shares, rng.Float64())]; {
 	case size == 0:
 		return 0, leastFraction + rng.IntN(mostFraction-leastFraction+1)
 	case size < 1000:

@@ -15,6 +15,17 @@ func Sum[T ~int | ~int64 | ~float64](values []T) (sum T) {
 	return sum
 }
 
+// Bucket returns the index of the weight that covers x when the weights are laid end to end. For a uniform x
+// below their sum that is a weighted draw. The last weight takes whatever rounding leaves over.
+func Bucket[T ~int | ~float64](weights []T, x T) int {
+	for i, w := range weights {
+		if x -= w; x < 0 {
+			return i
+		}
+	}
+	return len(weights) - 1
+}
+
 // Mean returns the arithmetic mean, or 0 for an empty sample.
 func Mean(values []float64) float64 { return Sum(values) / float64(max(len(values), 1)) }
 
