@@ -80,7 +80,7 @@ type sums struct {
 
 // fill reads a whole file. The rows of each GPU come in order of time.
 func (r *record) fill(ctx context.Context, path string, from io.Reader, s *survey) error {
-	open := map[int]*gathering{}
+	var open []*gathering // by device
 	_, err := eachLine(ctx, path, from, func(t *input.Table, x line) error {
 		s.correct(&x)
 		step := r.index(x.time)
@@ -91,11 +91,10 @@ func (r *record) fill(ctx context.Context, path string, from io.Reader, s *surve
 		if b := r.boards[r.devices[dev].board]; x.totalMiB > 0 {
 			b.memMiB = x.totalMiB
 		}
-		g := open[dev]
-		if g == nil {
-			g = &gathering{step, map[int]*sums{}}
-			open[dev] = g
+		if dev == len(open) {
+			open = append(open, &gathering{step, map[int]*sums{}})
 		}
+		g := open[dev]
 		if step < g.step {
 			return t.Bad("time: %s of GPU %s comes after a later one: sort the rows by time", x.time.UTC().Format(time.RFC3339), x.gpu)
 		}
@@ -103,20 +102,14 @@ func (r *record) fill(ctx context.Context, path string, from io.Reader, s *surve
 			r.close(dev, g)
 			g.step = step
 		}
-		pod := -1
-		if x.pod.name != "" {
-			pod = r.pod(x.pod)
-		}
-		g.add(pod, x)
+		g.add(r.pod(x.pod), x)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	for dev := range r.devices {
-		if g := open[dev]; g != nil {
-			r.close(dev, g)
-		}
+	for dev, g := range open {
+		r.close(dev, g)
 	}
 	return nil
 }
@@ -138,8 +131,7 @@ func (g *gathering) add(pod int, x line) {
 
 // close takes a step that is over into the record.
 func (r *record) close(dev int, g *gathering) {
-	pods := slices.DeleteFunc(slices.Collect(maps.Keys(g.of)), func(pod int) bool { return pod < 0 }) // order: choose sorts them
-	pod := r.devices[dev].choose(pods)
+	pod := r.devices[dev].choose(slices.Collect(maps.Keys(g.of))) // order: choose sorts them
 	r.put(dev, g.step, pod, g.of[pod].reading)
 	clear(g.of)
 }

@@ -85,7 +85,7 @@ type rowKey struct {
 // row is what a chunk holds of one device under one pod.
 type row struct {
 	device, pod int
-	values      [slots][]float32 // NaN = not known
+	values      [slots][]float32 // -1 = not known
 }
 
 // FromPrometheus reads the metrics of dcgm-exporter and says what they mean.
@@ -232,7 +232,7 @@ func (s *source) chunk(ctx context.Context, from, to int) error {
 			for _, y := range x.Values {
 				i := int(math.Round((y.at-float64(r.from.UnixMilli())/1000)/r.step.Seconds())) - 1 - from
 				if i >= 0 && i < len(cells) && y.value >= 0 && y.value < 1e12 { // DCGM says "blank" by a number that is none, too
-					cells[i] = float32(max(y.value*q.scale, notBelow(cells[i])))
+					cells[i] = max(float32(y.value*q.scale), cells[i]) // of several replicas the largest counts
 				}
 			}
 		}
@@ -240,19 +240,11 @@ func (s *source) chunk(ctx context.Context, from, to int) error {
 	return nil
 }
 
-// notBelow is what was read before of the same, from another replica: the larger counts.
-func notBelow(x float32) float64 {
-	if math.IsNaN(float64(x)) {
-		return 0
-	}
-	return float64(x)
-}
-
 func promTime(d time.Duration) string { return fmt.Sprintf("%dms", d.Milliseconds()) }
 
 func (r *row) cells(s slot, n int) []float32 {
 	if r.values[s] == nil {
-		r.values[s] = slices.Repeat([]float32{float32(math.NaN())}, n)
+		r.values[s] = slices.Repeat([]float32{-1}, n)
 	}
 	return r.values[s]
 }
@@ -272,16 +264,10 @@ func (s *source) row(m map[string]string) (*row, bool) {
 		k.device.instance = "/" + id
 	}
 	k.pod = s.holder(m)
-	x, ok := s.rows[k]
-	if !ok {
-		x = &row{pod: -1}
-		x.device = s.record.device(about{k.device, host, m["modelName"], m["GPU_I_PROFILE"]})
-		if k.pod != (podKey{}) {
-			x.pod = s.record.pod(k.pod)
-		}
-		s.rows[k] = x
+	if s.rows[k] == nil {
+		s.rows[k] = &row{device: s.record.device(about{k.device, host, m["modelName"], m["GPU_I_PROFILE"]}), pod: s.record.pod(k.pod)}
 	}
-	return x, true
+	return s.rows[k], true
 }
 
 // holder is who has the GPU by the labels; none when nobody has. The exporter's own pod,
@@ -308,41 +294,28 @@ func (s *source) fold(from, to int) {
 		d := s.record.devices[dev]
 		for i := range to - from {
 			pods = pods[:0]
-			seen := false
 			for _, x := range rows {
 				if x.any(i) {
-					seen = true
-					if x.pod >= 0 {
-						pods = append(pods, x.pod)
-					}
+					pods = append(pods, x.pod)
 				}
 			}
-			if !seen {
-				continue
+			if len(pods) > 0 {
+				pod := d.choose(pods)
+				at := slices.IndexFunc(rows, func(x *row) bool { return x.pod == pod })
+				s.record.put(dev, from+i, pod, s.reading(d, rows[at], i))
 			}
-			pod := d.choose(pods)
-			at := slices.IndexFunc(rows, func(x *row) bool { return x.pod == pod && x.any(i) })
-			s.record.put(dev, from+i, pod, s.reading(d, rows[at], i))
 		}
 	}
 }
 
+// any reports whether anything was read in a step.
 func (r *row) any(i int) bool {
-	for s := range slots {
-		if r.known(s, i) {
-			return true
-		}
-	}
-	return false
-}
-
-func (r *row) known(s slot, i int) bool {
-	return i < len(r.values[s]) && !math.IsNaN(float64(r.values[s][i]))
+	return slices.ContainsFunc(r.values[:], func(cells []float32) bool { return i < len(cells) && cells[i] >= 0 })
 }
 
 // get is a value, or -1 when it is not known.
 func (r *row) get(s slot, i int) float64 {
-	if !r.known(s, i) {
+	if r.values[s] == nil {
 		return -1
 	}
 	return float64(r.values[s][i])
@@ -350,7 +323,7 @@ func (r *row) get(s slot, i int) float64 {
 
 // reading prefers the profiling metrics.
 func (s *source) reading(d *device, r *row, i int) reading {
-	x := reading{mean: r.get(engineMean, i), peak: r.get(enginePeak, i), prof: r.known(enginePeak, i), memMiB: r.get(used, i)}
+	x := reading{mean: r.get(engineMean, i), peak: r.get(enginePeak, i), prof: r.get(enginePeak, i) >= 0, memMiB: r.get(used, i)}
 	if !x.prof {
 		x.mean, x.peak = r.get(utilMean, i), r.get(utilPeak, i)
 	}

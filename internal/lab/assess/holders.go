@@ -13,7 +13,7 @@ const listed = 10
 func (x *Result) holders() {
 	r := x.record
 	of := map[string]*Namespace{}
-	longest := map[int32]*Holder{}
+	longest := map[int32]span{} // each pod's longest idle span
 	for _, d := range r.devices {
 		w := r.weight(d)
 		for _, s := range d.spans {
@@ -34,7 +34,9 @@ func (x *Result) holders() {
 			case idle:
 				n.Idle += h
 				n.longest = max(n.longest, int(s.to-s.from))
-				x.holder(longest, s)
+				if was := longest[s.pod]; s.to-s.from > was.to-was.from {
+					longest[s.pod] = s
+				}
 			}
 		}
 	}
@@ -46,24 +48,13 @@ func (x *Result) holders() {
 		x.Namespaces = append(x.Namespaces, *n)
 	}
 	slices.SortFunc(x.Namespaces, func(a, b Namespace) int { return cmp.Or(cmp.Compare(b.Idle, a.Idle), cmp.Compare(a.Name, b.Name)) })
-	for _, h := range longest { // order: sorted below
-		h.For = lengthOf(r.time(h.steps))
-		x.Longest = append(x.Longest, *h)
+	for _, s := range longest { // order: sorted below
+		p, steps := r.pods[s.pod], int(s.to-s.from)
+		x.Longest = append(x.Longest, Holder{Namespace: p.namespace, Pod: p.name, GPUs: len(p.devices), MemoryMiB: int64(math.Round(p.use.memMiB)),
+			Since: r.at(int(s.from)).UTC(), For: lengthOf(r.time(steps)), steps: steps})
 	}
 	slices.SortFunc(x.Longest, func(a, b Holder) int {
 		return cmp.Or(cmp.Compare(b.steps, a.steps), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Pod, b.Pod))
 	})
 	x.Longest = x.Longest[:min(listed, len(x.Longest))]
-}
-
-func (x *Result) holder(longest map[int32]*Holder, s span) {
-	p := x.record.pods[s.pod]
-	h := longest[s.pod]
-	if h == nil {
-		h = &Holder{Namespace: p.namespace, Pod: p.name, GPUs: len(p.devices), MemoryMiB: int64(math.Round(p.use.memMiB))}
-		longest[s.pod] = h
-	}
-	if n := int(s.to - s.from); n > h.steps {
-		h.steps, h.Since = n, x.record.at(int(s.from)).UTC()
-	}
 }

@@ -124,13 +124,13 @@ func commonest(hosts map[string]int) int {
 			kinds[n]++
 		}
 	}
-	best := 0
+	best := 1
 	for n, count := range kinds { // order: the larger of equals wins
-		if best == 0 || count > kinds[best] || count == kinds[best] && n > best {
+		if count > kinds[best] || count == kinds[best] && n > best {
 			best = n
 		}
 	}
-	return max(best, 1)
+	return best
 }
 
 // timeline adds up the spans of a holder, which may have several devices: it is idle

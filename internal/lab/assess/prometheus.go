@@ -105,18 +105,22 @@ func secret(path string) (string, error) {
 // errTooMuch is an answer that would be larger than the server allows.
 var errTooMuch = errors.New("the query exceeds the server's sample limit")
 
-// ask calls the API, again and later when that may help, and hands the body of the answer to read.
-func (p *prometheus) ask(ctx context.Context, path string, q url.Values, read func(io.Reader) error) error {
-	once := func() (struct{}, error) { return struct{}{}, p.once(ctx, path, q, read) }
+// get calls the API, again and later when that may help, and decodes an answer of at most so many bytes.
+func get[T any](ctx context.Context, p *prometheus, path string, q url.Values, most int64) (T, error) {
+	once := func() (T, error) {
+		var x answer[T]
+		err := p.once(ctx, path, q, most, &x)
+		return x.Data, err
+	}
 	wait := &backoff.ExponentialBackOff{InitialInterval: 200 * time.Millisecond, RandomizationFactor: 0.5, Multiplier: 2, MaxInterval: 10 * time.Second}
-	_, err := backoff.Retry(ctx, once, backoff.WithBackOff(wait), backoff.WithMaxTries(p.tries))
+	data, err := backoff.Retry(ctx, once, backoff.WithBackOff(wait), backoff.WithMaxTries(p.tries))
 	if permanent, is := errors.AsType[*backoff.PermanentError](err); is {
 		err = permanent.Unwrap()
 	}
-	return err
+	return data, err
 }
 
-func (p *prometheus) once(ctx context.Context, path string, q url.Values, read func(io.Reader) error) error {
+func (p *prometheus) once(ctx context.Context, path string, q url.Values, most int64, into any) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, p.base.JoinPath(path).String(), strings.NewReader(q.Encode()))
 	if strings.HasSuffix(path, "/values") { // which has no form
 		req, err = http.NewRequestWithContext(ctx, http.MethodGet, p.base.JoinPath(path).String()+"?"+q.Encode(), http.NoBody)
@@ -137,7 +141,7 @@ func (p *prometheus) once(ctx context.Context, path string, q url.Values, read f
 	if resp.StatusCode != http.StatusOK {
 		return p.refused(resp)
 	}
-	if err := read(resp.Body); err != nil {
+	if err := json.NewDecoder(io.LimitReader(resp.Body, most)).Decode(into); err != nil {
 		if ctx.Err() != nil {
 			return backoff.Permanent(ctx.Err())
 		}
@@ -180,16 +184,6 @@ func firstLine(said string, body []byte) string {
 
 // answer is what all questions are answered with, each in its own way.
 type answer[T any] struct{ Data T }
-
-// get asks and decodes the answer, which may be so many bytes long.
-func get[T any](ctx context.Context, p *prometheus, path string, q url.Values, most int64) (T, error) {
-	var x answer[T]
-	err := p.ask(ctx, path, q, func(r io.Reader) error {
-		x = answer[T]{}
-		return json.NewDecoder(io.LimitReader(r, most)).Decode(&x)
-	})
-	return x.Data, err
-}
 
 // strings asks for a list of names.
 func (p *prometheus) strings(ctx context.Context, path string, q url.Values) ([]string, error) {

@@ -164,8 +164,11 @@ func (r *record) device(a about) int {
 	return d
 }
 
-// pod finds a holder, or makes it known.
+// pod finds a holder, or makes it known. A key without a name is nobody, which is -1.
 func (r *record) pod(k podKey) int {
+	if k.name == "" {
+		return -1
+	}
 	p, ok := r.podOf[k]
 	if !ok {
 		p = len(r.pods)
@@ -177,9 +180,9 @@ func (r *record) pod(k podKey) int {
 
 // choose says which of the pods that were listed for a device in one step had it: the
 // one that had it before, as a pod that comes is first seen beside the one that goes.
-// Where the same ones are listed again the device is shared.
+// Where the same ones are listed again the device is shared. Any pod goes before nobody (-1).
 func (d *device) choose(pods []int) int {
-	if len(pods) == 0 {
+	if pods = slices.DeleteFunc(pods, func(pod int) bool { return pod < 0 }); len(pods) == 0 {
 		d.last = d.last[:0]
 		return -1
 	}

@@ -201,23 +201,15 @@ func (x *Result) count() {
 	}
 	delete(hosts, "")
 	x.Hosts = len(hosts)
-	known := 0.0
+	known, all := 0.0, &x.Hours
+	byState := [...]*float64{free: &all.Free, dark: &all.Free, stray: &all.Stray, blind: &all.Unknown, busy: &all.Busy, idle: &all.Idle}
 	for _, d := range r.devices {
 		w := r.weight(d)
 		for _, s := range d.spans {
 			h := w * r.hours(float64(s.to-s.from))
 			known += h
-			switch s.state {
-			case free, dark:
-				x.Hours.Free += h
-			case stray:
-				x.Hours.Stray += h
-			case blind:
-				x.Hours.Unknown += h
-			case busy:
-				x.Hours.Busy += h
-			case idle:
-				x.Hours.Idle += h
+			*byState[s.state] += h
+			if s.state == idle {
 				x.idle(r.time(int(s.to-s.from)), h)
 			}
 		}

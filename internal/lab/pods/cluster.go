@@ -67,21 +67,21 @@ func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err e
 	for _, way := range c.ways(dra) {
 		namespaces["by-"+way] = fmt.Sprint(strings.HasPrefix(way, "gpupool"))
 	}
+	var objects []object
 	for name, managed := range namespaces {
-		if err := c.Make(ctx, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": name, "labels": object{"gpupool.dev/managed": managed}}}); err != nil {
-			return nil, err
-		}
-	}
-	if dra {
-		if err := c.Make(ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "DeviceClass", "metadata": object{"name": "gpu.nvidia.com"}, "spec": object{
-			"extendedResourceName": "nvidia.com/gpu", "selectors": []object{{"cel": object{"expression": "device.driver == 'gpu.nvidia.com'"}}},
-		}}); err != nil {
-			return nil, err
-		}
+		objects = append(objects, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": name, "labels": object{"gpupool.dev/managed": managed}}})
 	}
 	has := object{"nvidia.com/gpu": "8", "cpu": "64", "memory": "512Gi", "pods": "110"}
 	if dra {
 		delete(has, "nvidia.com/gpu")
+		objects = append(objects, object{"apiVersion": "resource.k8s.io/v1", "kind": "DeviceClass", "metadata": object{"name": "gpu.nvidia.com"}, "spec": object{
+			"extendedResourceName": "nvidia.com/gpu", "selectors": []object{{"cel": object{"expression": "device.driver == 'gpu.nvidia.com'"}}},
+		}})
+	}
+	for _, x := range objects {
+		if err := c.Make(ctx, x); err != nil {
+			return nil, err
+		}
 	}
 	if err := each(o.Nodes, func(i int) error {
 		name := fmt.Sprintf("node-%04d", i)

@@ -76,16 +76,9 @@ func (a *agenda) add(now work.Time, after time.Duration, what happening, o work.
 		return x.n
 	}
 	a.heap = append(a.heap, x)
-	i := len(a.heap) - 1
-	for i > 0 {
-		up := (i - 1) / 2
-		if !x.before(&a.heap[up]) {
-			break
-		}
-		a.heap[i] = a.heap[up]
-		i = up
+	for h, i := a.heap, len(a.heap)-1; i > 0 && h[i].before(&h[(i-1)/2]); i = (i - 1) / 2 {
+		h[i], h[(i-1)/2] = h[(i-1)/2], h[i]
 	}
-	a.heap[i] = x
 	return x.n
 }
 

@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lab/stats"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
@@ -39,10 +41,6 @@ func lowerBound(t *workload.Trace, hosts []gpu.HostInfo, mean, p99 float64) int 
 }
 
 func demandRows(t *workload.Trace, hosts []gpu.HostInfo) []demandRow {
-	d, err := newDemands(t, hosts, nil)
-	if err != nil {
-		return nil
-	}
 	var memMiB int64
 	if models, _ := modelsOf(hosts); len(models) > 0 {
 		memMiB = models[0].MemoryMiB
@@ -50,7 +48,8 @@ func demandRows(t *workload.Trace, hosts []gpu.HostInfo) []demandRow {
 	rows := make([]demandRow, 0, len(t.Tasks))
 	for i := range t.Tasks {
 		x := &t.Tasks[i]
-		rows = append(rows, demandRow{x.Submit.Seconds(), (x.Submit + x.Duration).Seconds(), float64(asked(d.request(x), memMiB))})
+		milli := asked(work.Request{GPUs: x.GPUs, Milli: x.Milli, GPUMemMiB: x.GPUMemoryMiB}, memMiB)
+		rows = append(rows, demandRow{x.Submit.Seconds(), (x.Submit + x.Duration).Seconds(), float64(milli)})
 	}
 	return rows
 }
@@ -135,10 +134,7 @@ func sparedByTail(active []demandRow, at, p99 float64, late int) float64 {
 		}
 	}
 	slices.SortFunc(old, func(a, b float64) int { return cmp.Compare(b, a) })
-	for _, m := range old[:min(late, len(old))] {
-		spared += m
-	}
-	return spared
+	return spared + stats.Sum(old[:min(late, len(old))])
 }
 
 // windowBound looks at windows of an hour and more: the work that falls into one if

@@ -54,7 +54,7 @@ func Compare(ctx context.Context, s Setup, cluster string) (*Comparison, error) 
 func notes(s Setup) []string {
 	var out []string
 	have := modelNames(s.Hosts)
-	if slices.ContainsFunc(s.Trace.Tasks, func(t workload.Task) bool { return len(t.Models) > 0 && !have[t.Models[0]] }) {
+	if slices.ContainsFunc(s.Trace.Tasks, func(t workload.Task) bool { return len(t.Models) > 0 && !slices.Contains(have, t.Models[0]) }) {
 		out = append(out, "GPU models that the trace asks for and the cluster lacks are not asked for")
 	}
 	for _, x := range s.Trace.Skipped {

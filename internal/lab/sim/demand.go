@@ -21,10 +21,9 @@ import (
 // none of, as when it is replayed on another kind of GPU, the names are dropped.
 type demands struct {
 	tasks []workload.Task
-	most  int // GPUs of the largest host
-	have  map[string]bool
-	pools map[string]bool
-	first string // pool of tasks that name none, or one that is not there
+	most  int         // GPUs of the largest host
+	have  []string    // GPU models
+	pools []work.Pool // the first takes the tasks that name none, or one that is not there
 }
 
 func newDemands(t *workload.Trace, hosts []gpu.HostInfo, pools []work.Pool) (*demands, error) {
@@ -33,13 +32,7 @@ func newDemands(t *workload.Trace, hosts []gpu.HostInfo, pools []work.Pool) (*de
 			return nil, fmt.Errorf("trace %s, task %d: %w", t.Name, i+1, err)
 		}
 	}
-	d := &demands{tasks: t.Tasks, have: modelNames(hosts), pools: map[string]bool{}, first: poolName}
-	for i := range pools {
-		d.pools[pools[i].Name] = true
-	}
-	if len(pools) > 0 {
-		d.first = pools[0].Name
-	}
+	d := &demands{tasks: t.Tasks, have: modelNames(hosts), pools: pools}
 	for _, h := range hosts {
 		d.most = max(d.most, len(h.GPUs))
 	}
@@ -49,12 +42,14 @@ func newDemands(t *workload.Trace, hosts []gpu.HostInfo, pools []work.Pool) (*de
 func (d *demands) spec(i int, s *work.Spec) {
 	x := &d.tasks[i]
 	pr, _ := work.ParsePriority(x.Priority) // newDemands has seen it
-	*s = work.Spec{Name: x.Name, Tenant: tenantOf(x), Pool: d.first, Priority: pr, Class: work.Class(x.Class), Request: d.request(x), Command: replayed, TTL: -1}
+	*s = work.Spec{Name: x.Name, Tenant: tenantOf(x), Pool: d.pools[0].Name, Priority: pr, Class: work.Class(x.Class), Request: d.request(x), Command: replayed, TTL: -1}
 	if x.Grace > 0 {
 		s.Grace, s.OnResize = x.Grace, work.ResizeRestart
 	}
-	if d.pools[x.Pool] {
-		s.Pool = x.Pool
+	for k := range d.pools {
+		if d.pools[k].Name == x.Pool {
+			s.Pool = x.Pool
+		}
 	}
 }
 
@@ -64,7 +59,7 @@ func (d *demands) request(x *workload.Task) work.Request {
 		r.Isolation = work.IsolationAny
 	}
 	for _, m := range x.Models {
-		if d.have[m] {
+		if slices.Contains(d.have, m) {
 			r.Models = append(r.Models, m)
 		}
 	}
@@ -119,12 +114,13 @@ func tenantsOf(t *workload.Trace) []string {
 	return slices.Sorted(maps.Keys(seen))
 }
 
-// modelNames returns the set of the hosts' GPU models.
-func modelNames(hosts []gpu.HostInfo) map[string]bool {
-	names := map[string]bool{}
+// modelNames lists the hosts' GPU models in the order in which they first appear.
+func modelNames(hosts []gpu.HostInfo) (names []string) {
 	for _, h := range hosts {
 		for _, g := range h.GPUs {
-			names[g.Model] = true
+			if !slices.Contains(names, g.Model) {
+				names = append(names, g.Model)
+			}
 		}
 	}
 	return names
@@ -132,22 +128,14 @@ func modelNames(hosts []gpu.HostInfo) map[string]bool {
 
 // modelsOf finds the models of the hosts' GPUs in the built-in tables. One that is
 // not there is taken to be a GPU without MIG whose memory is not known.
-func modelsOf(hosts []gpu.HostInfo) ([]gpu.Model, []*gpu.Geometry) {
-	var models []gpu.Model
-	var geometries []*gpu.Geometry
+func modelsOf(hosts []gpu.HostInfo) (models []gpu.Model, geometries []*gpu.Geometry) {
 	builtin := gpu.Builtin()
-	for _, h := range hosts {
-		for _, g := range h.GPUs {
-			if slices.ContainsFunc(models, func(m gpu.Model) bool { return m.Key == g.Model }) {
-				continue
-			}
-			m := gpu.Model{Key: g.Model}
-			if i := slices.IndexFunc(builtin, func(m gpu.Model) bool { return m.Key == g.Model }); i >= 0 {
-				m = builtin[i]
-			}
-			models = append(models, m)
-			geometries = append(geometries, gpu.NewGeometry(m))
+	for _, key := range modelNames(hosts) {
+		m := gpu.Model{Key: key}
+		if i := slices.IndexFunc(builtin, func(m gpu.Model) bool { return m.Key == key }); i >= 0 {
+			m = builtin[i]
 		}
+		models, geometries = append(models, m), append(geometries, gpu.NewGeometry(m))
 	}
 	return models, geometries
 }

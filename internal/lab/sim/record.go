@@ -49,19 +49,20 @@ type Point struct {
 // Outcome is a column and what its plots are drawn from.
 type Outcome struct {
 	Column
-	Virtual      time.Duration        // from the first submission possible to the last word
-	InUse        []Point              // GPUs with anything on them
-	InLine       []Point              // tasks waiting
-	Waits        []float64            // seconds, sorted
-	TenantWaits  map[string][]float64 // the same by tenant, if Setup.Guarantees is set
-	Slowdowns    []float64            // sorted
-	Said         int                  // finished tasks whose length was predicted, from others' or as told, when they came
-	Within       int                  // of Said, those that ended within the 90th percentile that was said
-	Shadow       *accounting.Shadow   // what a static run says a dynamic one would need; nil = nothing
+	Virtual      time.Duration      // from the first submission possible to the last word
+	InUse        []Point            // GPUs with anything on them
+	InLine       []Point            // tasks waiting
+	Waits        []float64          // seconds, sorted
+	Slowdowns    []float64          // sorted
+	Said         int                // finished tasks whose length was predicted, from others' or as told, when they came
+	Within       int                // of Said, those that ended within the 90th percentile that was said
+	Shadow       *accounting.Shadow // what a static run says a dynamic one would need; nil = nothing
 	Parks, Wakes int
 	Resuming     time.Duration // summed over the wakes
 	Saved        Saved         // by its books
 	Stopped      bool          // the run was ended early as hopeless, so its figures are incomplete
+
+	tenantWaits map[string][]float64 // seconds
 }
 
 // holding is what the recorder keeps of a lease.
@@ -139,7 +140,8 @@ func (r *recorder) take(now work.Time, facts []engine.Fact) {
 	for _, f := range facts {
 		switch f := f.(type) {
 		case engine.Submitted:
-			r.rows = append(r.rows, taskRow{submitted: r.sim.submitted(f.Task), queued: r.sim.submitted(f.Task), asked: int32(asked(f.Spec.Request, r.memMiB))})
+			at := epoch.Add(r.sim.traceTask(f.Task).Submit)
+			r.rows = append(r.rows, taskRow{submitted: at, queued: at, asked: int32(asked(f.Spec.Request, r.memMiB))})
 			r.out.Tasks++
 			setFlag(&r.rows[len(r.rows)-1].waiting, true, &r.inLine)
 		case engine.Placed:
@@ -316,9 +318,18 @@ func (r *recorder) hopeless() bool {
 
 func (r *recorder) outcome() *Outcome {
 	o := &r.out
+	o.tenantWaits = map[string][]float64{}
 	for i := range r.rows {
-		if r.rows[i].running != 0 {
-			r.ran(&r.rows[i], r.last)
+		row := &r.rows[i]
+		if row.running != 0 {
+			r.ran(row, r.last)
+		}
+		if row.placed != 0 {
+			o.Waits = append(o.Waits, row.waited.Seconds())
+		}
+		if r.sim.setup.Guarantees != nil {
+			tenant := tenantOf(r.sim.traceTask(work.TaskID(i + 1)))
+			o.tenantWaits[tenant] = append(o.tenantWaits[tenant], row.waited.Seconds())
 		}
 	}
 	o.Virtual = r.last.Sub(epoch)
@@ -335,41 +346,18 @@ func (r *recorder) outcome() *Outcome {
 	if o.HoursHeld > 0 {
 		o.IdleFraction = 1 - o.HoursUsed/o.HoursHeld
 	}
-	for i := range r.rows {
-		if row := &r.rows[i]; row.placed != 0 {
-			o.Waits = append(o.Waits, row.waited.Seconds())
-		}
-	}
-	o.TenantWaits = r.waitsByTenant()
 	slices.Sort(o.Waits)
 	slices.Sort(o.Slowdowns)
 	o.WaitMean, o.StartupMean = stats.Mean(o.Waits), r.startupSum/max(r.starts, 1)
 	o.SlowdownMean, o.SlowdownP95, o.SlowdownP99 = stats.Mean(o.Slowdowns), stats.Quantile(o.Slowdowns, 0.95), stats.Quantile(o.Slowdowns, 0.99)
 	o.WaitP50, o.WaitP95, o.WaitP99 = stats.Quantile(o.Waits, 0.50), stats.Quantile(o.Waits, 0.95), stats.Quantile(o.Waits, 0.99)
-	if o.Finished > 0 {
-		o.JCTMean = r.jctSum / float64(o.Finished)
-	}
+	o.JCTMean = r.jctSum / float64(max(o.Finished, 1))
 	return o
 }
 
-func (r *recorder) waitsByTenant() map[string][]float64 {
-	if r.sim.setup.Guarantees == nil {
-		return nil
-	}
-	out := map[string][]float64{}
-	for i, row := range r.rows {
-		tenant := tenantOf(&r.sim.setup.Trace.Tasks[r.sim.row[i]])
-		out[tenant] = append(out[tenant], row.waited.Seconds())
-	}
-	for _, waits := range out {
-		slices.Sort(waits)
-	}
-	return out
-}
-
-// TenantWaitP99 is the 99th percentile of a tenant's waits, in seconds.
+// TenantWaitP99 is the 99th percentile of a tenant's waits, in seconds. It needs Setup.Guarantees.
 func (o *Outcome) TenantWaitP99(tenant string) float64 {
-	return stats.Quantile(o.TenantWaits[tenant], 0.99)
+	return stats.Quantile(slices.Sorted(slices.Values(o.tenantWaits[tenant])), 0.99)
 }
 
 // slowdown is how much longer a task took than it runs: bounded, as is usual, so that

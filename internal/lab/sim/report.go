@@ -29,39 +29,37 @@ func (c *Comparison) Page(bool) htmlreport.Page {
 
 // rows lists the numbers that a reader looks for, in order.
 func (c *Comparison) rows() (out [][]string) {
-	add := func(name string, f func(Column) string) { out = append(out, []string{name, f(c.Static), f(c.Pooled)}) }
-	count := func(name string, get func(Column) int) {
-		add(name, func(x Column) string { return fmt.Sprint(get(x)) })
+	a, b := &c.Static, &c.Pooled
+	add := func(name, format string, x, y any) {
+		out = append(out, []string{name, fmt.Sprintf(format, x), fmt.Sprintf(format, y)})
 	}
-	some := func(name string, get func(Column) int) { // left out where there are none
-		if get(c.Static)+get(c.Pooled) > 0 {
-			count(name, get)
+	some := func(name string, x, y int) { // left out where there are none
+		if x+y > 0 {
+			add(name, "%d", x, y)
 		}
 	}
-	seconds := func(name string, get func(Column) float64) {
-		add(name, func(x Column) string { return Seconds(get(x)) })
-	}
-	count("tasks", func(x Column) int { return x.Tasks })
-	count("finished", func(x Column) int { return x.Finished })
-	some("rejected", func(x Column) int { return x.Rejected })
-	some("expired", func(x Column) int { return x.Expired })
-	some("failed", func(x Column) int { return x.Failed })
-	some("still waiting", func(x Column) int { return x.Waiting })
-	some("still running", func(x Column) int { return x.Running })
-	some("preemptions", func(x Column) int { return x.Preemptions })
-	some("resizes", func(x Column) int { return x.Resizes })
-	count("GPUs in the cluster", func(x Column) int { return x.GPUs })
-	count("GPUs in use, peak", func(x Column) int { return x.GPUsPeak })
-	add("GPUs in use, mean", func(x Column) string { return fmt.Sprintf("%.1f", x.GPUsMean) })
-	add("GPU hours held", func(x Column) string { return fmt.Sprintf("%.0f", x.HoursHeld) })
-	add("GPU hours used by requests", func(x Column) string { return fmt.Sprintf("%.0f", x.HoursUsed) })
-	add("idle share of held", func(x Column) string { return fmt.Sprintf("%.1f %%", 100*x.IdleFraction) })
-	seconds("wait, mean", func(x Column) float64 { return x.WaitMean })
-	seconds("wait, median", func(x Column) float64 { return x.WaitP50 })
-	seconds("wait, 95th percentile", func(x Column) float64 { return x.WaitP95 })
-	seconds("wait, 99th percentile", func(x Column) float64 { return x.WaitP99 })
-	seconds("start-up, mean", func(x Column) float64 { return x.StartupMean })
-	seconds("submission to end, mean", func(x Column) float64 { return x.JCTMean })
+	seconds := func(name string, x, y float64) { add(name, "%s", Seconds(x), Seconds(y)) }
+	add("tasks", "%d", a.Tasks, b.Tasks)
+	add("finished", "%d", a.Finished, b.Finished)
+	some("rejected", a.Rejected, b.Rejected)
+	some("expired", a.Expired, b.Expired)
+	some("failed", a.Failed, b.Failed)
+	some("still waiting", a.Waiting, b.Waiting)
+	some("still running", a.Running, b.Running)
+	some("preemptions", a.Preemptions, b.Preemptions)
+	some("resizes", a.Resizes, b.Resizes)
+	add("GPUs in the cluster", "%d", a.GPUs, b.GPUs)
+	add("GPUs in use, peak", "%d", a.GPUsPeak, b.GPUsPeak)
+	add("GPUs in use, mean", "%.1f", a.GPUsMean, b.GPUsMean)
+	add("GPU hours held", "%.0f", a.HoursHeld, b.HoursHeld)
+	add("GPU hours used by requests", "%.0f", a.HoursUsed, b.HoursUsed)
+	add("idle share of held", "%.1f %%", 100*a.IdleFraction, 100*b.IdleFraction)
+	seconds("wait, mean", a.WaitMean, b.WaitMean)
+	seconds("wait, median", a.WaitP50, b.WaitP50)
+	seconds("wait, 95th percentile", a.WaitP95, b.WaitP95)
+	seconds("wait, 99th percentile", a.WaitP99, b.WaitP99)
+	seconds("start-up, mean", a.StartupMean, b.StartupMean)
+	seconds("submission to end, mean", a.JCTMean, b.JCTMean)
 	return out
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lab/scenario"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 	"github.com/gpupool/gpupool/internal/server/loop"
 	"github.com/gpupool/gpupool/internal/site/driver"
@@ -110,12 +111,13 @@ func newSimulation(ctx context.Context, s Setup, mode work.PoolMode) (*simulatio
 	}
 	sim := &simulation{setup: s, hw: hw, paces: map[work.TaskID]*pace{}, crowd: map[int][]*pace{},
 		writer: loop.NewWriter(engine.Config{Models: geometries, KeepEnded: 1000, Rules: s.Rules})}
-	if sim.tasks, err = newDemands(s.Trace, s.Hosts, s.Pools); err != nil {
+	pools := s.pools(mode)
+	if sim.tasks, err = newDemands(s.Trace, s.Hosts, pools); err != nil {
 		return nil, err
 	}
 	sim.row = make([]int32, 0, len(s.Trace.Tasks))
 	evs := []engine.Event{
-		engine.SetPools{Pools: s.pools(mode)},
+		engine.SetPools{Pools: pools},
 		engine.Inventory{Driver: "fake", Hosts: s.Hosts},
 	}
 	for _, t := range tenantsOf(s.Trace) {
@@ -140,14 +142,13 @@ func newSimulation(ctx context.Context, s Setup, mode work.PoolMode) (*simulatio
 // loop goes from one instant at which something is due to the next.
 func (s *simulation) loop(ctx context.Context) error {
 	var evs events
+	progress := scenario.NewCounter(s.total(), s.setup.Progress).Part()
 	for turn := 0; ; turn++ {
 		if turn%1024 == 0 {
 			if err := ctx.Err(); err != nil {
 				return err
 			}
-			if s.setup.Progress != nil {
-				s.setup.Progress(s.rec.done(), s.total())
-			}
+			progress(s.rec.done(), s.total())
 		}
 		now, ok := s.nextInstant()
 		if !ok || s.setup.Until > 0 && now > epoch.Add(s.setup.Until) {
@@ -169,9 +170,7 @@ func (s *simulation) loop(ctx context.Context) error {
 	if end := epoch.Add(s.setup.Until); s.setup.Until > 0 && end > s.rec.last {
 		s.rec.pass(end)
 	}
-	if s.setup.Progress != nil {
-		s.setup.Progress(s.rec.done(), s.total())
-	}
+	progress(s.rec.done(), s.total())
 	return nil
 }
 
@@ -214,9 +213,6 @@ func (s *simulation) step(ctx context.Context, now work.Time, evs *events) error
 }
 
 func (s *simulation) total() int { return len(s.setup.Trace.Tasks) }
-
-// submitted is when the trace submits a task of the engine.
-func (s *simulation) submitted(id work.TaskID) work.Time { return s.submitAt(int(s.row[id-1])) }
 
 func (s *simulation) submitAt(i int) work.Time { return epoch.Add(s.setup.Trace.Tasks[i].Submit) }
 

@@ -68,10 +68,3 @@ func (d *disk) Load(ctx context.Context, snapshot, record func(uint64, []byte) e
 	}
 	return nil
 }
-
-// take returns what was stored since it was last called.
-func (d *disk) take() [][]byte {
-	out := d.fresh
-	d.fresh = nil
-	return out
-}

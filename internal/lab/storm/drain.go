@@ -126,10 +126,7 @@ func (w *world) quiet() {
 // on this cluster, or depend on one that cannot.
 func (w *world) unfinished() *violation {
 	e := w.srv.writer.Engine
-	for _, t := range e.Tasks() {
-		if t.State.Terminal() {
-			continue
-		}
+	for _, t := range w.open() {
 		if why := e.Why(t); why.Code != work.WaitCapacity && why.Code != work.WaitReserve && why.Code != work.WaitAfter {
 			return &violation{"stuck", fmt.Sprintf("task %d is %s for ever: %s %s", t.ID, t.State, why.Code, why.Msg)}
 		}
@@ -140,17 +137,16 @@ func (w *world) unfinished() *violation {
 	return nil
 }
 
-// idle reports whether no task is left and no lease.
-func (w *world) idle() bool {
-	e := w.srv.writer.Engine
-	return len(e.Leases()) == 0 && !slices.ContainsFunc(e.Tasks(), func(t *engine.Task) bool { return !t.State.Terminal() })
+// open returns the tasks that have not ended.
+func (w *world) open() []*engine.Task {
+	return slices.DeleteFunc(slices.Clone(w.srv.writer.Engine.Tasks()), func(t *engine.Task) bool { return t.State.Terminal() })
 }
 
 // empty checks that nothing is left anywhere, before and after a restart.
 func (w *world) empty() {
 	for round := range lastRounds {
 		w.round(round)
-		if w.idle() {
+		if len(w.open()) == 0 && len(w.srv.writer.Engine.Leases()) == 0 {
 			break
 		}
 	}
@@ -160,10 +156,8 @@ func (w *world) empty() {
 	w.restart()
 	w.quiet()
 	e := w.srv.writer.Engine
-	for _, t := range e.Tasks() {
-		if !t.State.Terminal() {
-			fail("stuck", "task %d is %s after everything was cancelled: %s", t.ID, t.State, e.Why(t).Msg)
-		}
+	if open := w.open(); len(open) > 0 {
+		fail("stuck", "task %d is %s after everything was cancelled: %s", open[0].ID, open[0].State, e.Why(open[0]).Msg)
 	}
 	if left := w.unfinished(); left != nil { // no task is left, so it is a lease
 		fail(left.kind, "%s", left.what)

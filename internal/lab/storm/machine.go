@@ -65,7 +65,7 @@ func (r *machines) Start(_ context.Context, s runner.Spec) error {
 	case m != nil:
 		return nil
 	}
-	if again := r.members[s.ID]; again != nil {
+	if r.members[s.ID] != nil {
 		r.doubled++
 	}
 	m = &member{id: s.ID, host: s.Host}
@@ -133,10 +133,8 @@ func (r *machines) Status(id runner.ID) (runner.Status, error) {
 
 // List implements runner.Runner.
 func (r *machines) List(context.Context) (out []runner.Status, _ error) {
-	for _, m := range r.order {
-		if !m.forgotten && !m.refused {
-			out = append(out, runner.Status{ID: m.id, State: runner.Running, Exit: m.exit})
-		}
+	for _, m := range r.those(func(m *member) bool { return !m.refused }) {
+		out = append(out, runner.Status{ID: m.id, State: runner.Running, Exit: m.exit})
 	}
 	return out, nil
 }

@@ -87,11 +87,7 @@ func planOf(seed uint64, n int) plan {
 	}
 	p.steps = append(p.steps, step{rests, rng.Uint64()})
 	for len(p.steps) < n {
-		r := rng.IntN(total)
-		a := submits
-		for ; r >= w[a]; a++ {
-			r -= w[a]
-		}
+		a := act(stats.Bucket(w[:], rng.IntN(total)))
 		p.steps = append(p.steps, step{a, rng.Uint64()})
 	}
 	return p

@@ -217,7 +217,7 @@ func (w *world) command(c work.Want) {
 // heard lets the ledger see what the disk holds of the last append, and checks everything.
 func (w *world) heard(s *server, evs []engine.Event) {
 	var facts []engine.Fact
-	for _, rec := range w.disk.take() {
+	for _, rec := range w.disk.fresh {
 		_, f, err := engine.Decode(rec)
 		check("replay", err)
 		facts = append(facts, f)
@@ -227,6 +227,7 @@ func (w *world) heard(s *server, evs []engine.Event) {
 		h.Write(rec)
 		w.digest = w.digest*31 + h.Sum64()
 	}
+	w.disk.fresh = nil
 	w.facts += len(facts)
 	w.sameDecisions(s, evs)
 	check("doubled", w.ledger.Add(s.writer.Engine, facts))
@@ -245,21 +246,20 @@ const compareEvery = 8
 
 // sameDecisions gives the same events to the twin: it decides the same.
 func (w *world) sameDecisions(s *server, evs []engine.Event) {
-	n, tried := 0, w.disk.tried
+	tried, facts := w.disk.tried, s.twin.Decide(w.clock(), evs...).Facts
 	w.disk.tried = nil
-	for _, f := range s.twin.Decide(w.clock(), evs...).Facts {
+	for i, f := range facts {
 		b, err := engine.Encode(s.twin.Engine.Now(), f)
 		check("broken", err)
-		if n >= len(tried) || !bytes.Equal(b, tried[n]) {
-			was := "nothing"
-			if n < len(tried) {
-				was = string(tried[n])
-			}
+		was := []byte("nothing")
+		if i < len(tried) {
+			was = tried[i]
+		}
+		if !bytes.Equal(b, was) {
 			fail("undecided", "the same events gave other facts after %T: %s and %s", evs[0], was, b)
 		}
-		n++
 	}
-	if n != len(tried) {
-		fail("undecided", "the same events gave %d facts and %d", len(tried), n)
+	if len(facts) != len(tried) {
+		fail("undecided", "the same events gave %d facts and %d", len(tried), len(facts))
 	}
 }

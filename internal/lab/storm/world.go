@@ -56,12 +56,9 @@ type world struct {
 
 	gentle bool // nothing fails now
 	healed bool // nothing fails any more, and what failed before has had its effects
-	faults map[Fault]int
-	facts  int
-	kinds  map[string]int // facts
-	digest uint64
-	steps  int
-	every  int // facts between snapshots
+	every  int  // facts between snapshots
+
+	outcome // so far
 }
 
 // hooks are where mutation tests plant bugs, beside world.journal and world.newHands. All are zero in a real storm.
@@ -130,10 +127,12 @@ func (w *world) setUp() {
 
 // play simulates a plan until its end or its first violation. log may be nil.
 func play(p plan, log *strings.Builder) (out outcome) {
-	w := &world{plan: p, now: begins, log: log, away: map[string]bool{}, broken: map[string]bool{}, faults: map[Fault]int{}, kinds: map[string]int{},
-		cfg: engine.Config{Models: models(), KeepEnded: 20, AllocRetries: 3}}
+	w := &world{plan: p, now: begins, log: log, away: map[string]bool{}, broken: map[string]bool{},
+		outcome: outcome{faults: map[Fault]int{}, kinds: map[string]int{}},
+		cfg:     engine.Config{Models: models(), KeepEnded: 20, AllocRetries: 3}}
 	defer func() {
-		out = outcome{steps: w.steps, facts: w.facts, acked: len(w.clients.tasks), faults: w.faults, kinds: w.kinds, digest: w.digest}
+		w.acked = len(w.clients.tasks)
+		out = w.outcome
 		switch r := recover().(type) {
 		case nil:
 		case *violation:
