@@ -104,16 +104,9 @@ func (f *feeder) orderAll(ctx context.Context, orders []size) {
 }
 
 // tasks are the cluster's workers that have not ended.
-func (c Cluster) tasks(ctx context.Context) (out []apitype.Task, err error) {
-	for t, err := range c.API.Tasks(ctx, client.TaskQuery{States: []string{"active"}, Name: c.workerName()}) {
-		if err != nil {
-			return nil, err
-		}
-		if t.Labels[Label] == c.ID {
-			out = append(out, t)
-		}
-	}
-	return out, nil
+func (c Cluster) tasks(ctx context.Context) ([]apitype.Task, error) {
+	named, err := client.All(c.API.Tasks(ctx, client.TaskQuery{States: []string{"active"}, Name: c.workerName()}))
+	return slices.DeleteFunc(named, func(t apitype.Task) bool { return t.Labels[Label] != c.ID }), err
 }
 
 func (c Cluster) workerName() string { return c.Name + " worker" }

@@ -2,6 +2,7 @@ package ray
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"encoding/hex"
@@ -36,7 +37,7 @@ func newGCS(address, token string) *gcs {
 
 const autoscaler = "autoscaler.AutoscalerStateService/"
 
-func (g *gcs) call(ctx context.Context, method string, in []byte) ([]byte, error) {
+func (g *gcs) call(ctx context.Context, method string, in []byte) (message, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	frame := binary.BigEndian.AppendUint32([]byte{0}, uint32(len(in))) // requests are small
@@ -138,19 +139,10 @@ func (g *gcs) drain(ctx context.Context, node string, r reason, why string, by t
 	if err != nil {
 		return "", err
 	}
-	accepted := false
-	each(out, func(f field) {
-		switch f.number {
-		case 1:
-			accepted = f.value == 1
-		case 2:
-			refused = string(f.bytes)
-		}
-	})
-	if !accepted && refused == "" {
-		refused = "no reason given"
+	if accepted := out.number(1) == 1; accepted {
+		return out.text(2), nil
 	}
-	return refused, nil
+	return cmp.Or(out.text(2), "no reason given"), nil
 }
 
 // waiting is a worker that the cluster does not have yet, in the pool's words.

@@ -7,7 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
+	"slices"
 	"strings"
 )
 
@@ -88,17 +88,12 @@ func hasClient() bool {
 
 // older compares the first two numbers of versions.
 func older(a, b string) bool {
-	number := func(s string) (n int) {
-		for i, part := range strings.SplitN(s, ".", 3)[:2] {
-			x, err := strconv.Atoi(part)
-			if err != nil {
-				return n
-			}
-			n += x << (16 * (1 - i))
-		}
-		return n
+	numbers := func(version string) []int {
+		var major, minor int
+		_, _ = fmt.Sscanf(version, "%d.%d", &major, &minor) // What is missing counts as 0.
+		return []int{major, minor}
 	}
-	return number(a) < number(b)
+	return slices.Compare(numbers(a), numbers(b)) < 0
 }
 
 // token is that of the user's cluster, wherever Ray itself would find it; "" = none.

@@ -1,6 +1,7 @@
 package ray
 
 import (
+	"cmp"
 	"encoding/hex"
 	"fmt"
 	"maps"
@@ -82,56 +83,78 @@ const (
 // usable reports whether a node takes work.
 func (n node) usable() bool { return n.status == running || n.status == idling }
 
-// node finds the one of a worker: the newest, should there have been others.
-func (s State) node(instance string) (node, bool) {
-	for _, n := range slices.Backward(s.nodes) {
-		if n.instance == instance && n.status != dead {
-			return n, true
+// node finds the one of a worker: the newest that lives, should there have been others.
+func (s State) node(instance string) (found node, ok bool) {
+	for _, n := range s.nodes {
+		if n.instance == instance && (!ok || n.status != dead) {
+			found, ok = n, true
 		}
 	}
-	i := slices.IndexFunc(s.nodes, func(n node) bool { return n.instance == instance })
-	if i < 0 {
-		return node{}, false
-	}
-	return s.nodes[i], true
+	return found, ok
 }
 
 // The field numbers below are those of Ray's autoscaler.proto and common.proto. The messages are decoded by
 // hand because generated code is far larger and no faster to start: protoc-gen-go writes 1,500 lines for
-// only the fields that we use, and 27,000 for Ray's own files, against about 200 lines here and in gcs.go.
+// only the fields that we use, and 27,000 for Ray's own files, against about 150 lines here and in gcs.go.
 
-// field is one of a message: value of a number, bytes of everything else.
+// message is an encoded protobuf message. Its accessors take a field number, and return the zero value
+// for a field that is missing.
+type message []byte
+
+// field is one occurrence of a field: a number in value, or anything else in bytes.
 type field struct {
-	number protowire.Number
-	value  uint64
-	bytes  []byte
+	value uint64
+	bytes message
 }
 
-// each walks the fields of a message, as far as it can be read.
-func each(m []byte, f func(field)) {
+// fields returns the occurrences of a field, as far as the message can be read.
+func (m message) fields(want protowire.Number) (found []field) {
 	for len(m) > 0 {
 		number, kind, n := protowire.ConsumeTag(m)
 		if n < 0 {
-			return
+			break
 		}
 		m = m[n:]
-		x := field{number: number}
+		var f field
 		switch kind {
 		case protowire.VarintType:
-			x.value, n = protowire.ConsumeVarint(m)
+			f.value, n = protowire.ConsumeVarint(m)
 		case protowire.Fixed64Type:
-			x.value, n = protowire.ConsumeFixed64(m)
+			f.value, n = protowire.ConsumeFixed64(m)
 		case protowire.BytesType:
-			x.bytes, n = protowire.ConsumeBytes(m)
+			f.bytes, n = protowire.ConsumeBytes(m)
 		default:
 			n = protowire.ConsumeFieldValue(number, kind, m)
 		}
 		if n < 0 {
-			return
+			break
 		}
 		m = m[n:]
-		f(x)
+		if number == want {
+			found = append(found, f)
+		}
 	}
+	return found
+}
+
+// last returns a field that is not repeated. If it occurs twice, the last one counts.
+func (m message) last(n protowire.Number) field {
+	if all := m.fields(n); len(all) > 0 {
+		return all[len(all)-1]
+	}
+	return field{}
+}
+
+func (m message) number(n protowire.Number) uint64 { return m.last(n).value }
+func (m message) text(n protowire.Number) string   { return string(m.last(n).bytes) }
+func (m message) child(n protowire.Number) message { return m.last(n).bytes }
+
+// repeated parses each occurrence of a field.
+func repeated[T any](m message, n protowire.Number, parse func(message) T) (out []T) {
+	for _, f := range m.fields(n) {
+		out = append(out, parse(f.bytes))
+	}
+	return out
 }
 
 func appendBytes(m []byte, number protowire.Number, b []byte) []byte {
@@ -143,96 +166,47 @@ func appendNumber(m []byte, number protowire.Number, v uint64) []byte {
 }
 
 // parseState reads a GetClusterResourceStateReply.
-func parseState(reply []byte) (s State) {
-	each(reply, func(f field) {
-		if f.number != 1 {
-			return
-		}
-		each(f.bytes, func(f field) {
-			switch f.number {
-			case 3:
-				s.nodes = append(s.nodes, parseNode(f.bytes))
-			case 4:
-				s.pending = append(s.pending, parseCounted(f.bytes))
-			case 5:
-				s.gangs = append(s.gangs, parseGang(f.bytes))
-			case 6:
-				each(f.bytes, func(f field) {
-					if f.number == 1 {
-						s.asked = append(s.asked, parseCounted(f.bytes))
-					}
-				})
-			}
-		})
-	})
+func parseState(reply message) State {
+	m := reply.child(1)
+	s := State{nodes: repeated(m, 3, parseNode), pending: repeated(m, 4, parseCounted), gangs: repeated(m, 5, parseGang)}
+	for _, constraint := range m.fields(6) {
+		s.asked = append(s.asked, repeated(constraint.bytes, 1, parseCounted)...)
+	}
 	return s
 }
 
-func parseNode(m []byte) node {
-	n := node{free: amounts{}, total: amounts{}, labels: map[string]string{}}
-	each(m, func(f field) {
-		switch f.number {
-		case 1:
-			n.id = hex.EncodeToString(f.bytes)
-		case 2:
-			n.instance = string(f.bytes)
-		case 4:
-			n.free.add(f.bytes)
-		case 5:
-			n.total.add(f.bytes)
-		case 8:
-			n.status = status(f.value)
-		case 9:
-			n.idle = time.Duration(min(f.value, math.MaxInt64/uint64(time.Millisecond))) * time.Millisecond // bounded
-		case 13:
-			k, v := pair(f.bytes)
-			n.labels[k] = string(v.bytes)
-		}
-	})
+// parseNode reads a NodeState.
+func parseNode(m message) node {
+	idleMS := min(m.number(9), math.MaxInt64/uint64(time.Millisecond))
+	n := node{
+		id: hex.EncodeToString(m.child(1)), instance: m.text(2), free: parseAmounts(m, 4), total: parseAmounts(m, 5),
+		status: status(m.number(8)), idle: time.Duration(idleMS) * time.Millisecond, labels: map[string]string{},
+	}
+	for _, entry := range m.fields(13) {
+		n.labels[entry.bytes.text(1)] = entry.bytes.text(2)
+	}
 	return n
 }
 
-// pair is an entry of a map.
-func pair(m []byte) (key string, value field) {
-	each(m, func(f field) {
-		if f.number == 1 {
-			key = string(f.bytes)
-		} else {
-			value = f
+// parseAmounts reads a field that is a map<string, double>.
+func parseAmounts(m message, n protowire.Number) amounts {
+	a := amounts{}
+	for _, entry := range m.fields(n) {
+		if x := math.Float64frombits(entry.bytes.number(2)); x > 0 && !math.IsInf(x, 0) { // not for NaN either
+			a[entry.bytes.text(1)] = x
 		}
-	})
-	return key, value
-}
-
-func (a amounts) add(entry []byte) {
-	k, v := pair(entry)
-	if x := math.Float64frombits(v.value); x > 0 && !math.IsInf(x, 0) { // not for NaN either
-		a[k] = x
 	}
+	return a
 }
 
 // parseGang reads a GangResourceRequest. Newer versions of Ray say it twice: the second time with
 // what else would do, which is left aside.
-func parseGang(m []byte) (out []demand) {
-	each(m, func(f field) {
-		if f.number == 1 {
-			out = append(out, parseDemand(f.bytes))
-		}
-	})
-	return out
-}
+func parseGang(m message) []demand { return repeated(m, 1, parseDemand) }
 
-func parseCounted(m []byte) (d demand) {
-	count := uint64(1)
-	each(m, func(f field) {
-		switch f.number {
-		case 1:
-			d = parseDemand(f.bytes)
-		case 2:
-			count = f.value
-		}
-	})
-	d.count = int(min(count, maxCount)) // bounded
+// parseCounted reads a ResourceRequestByCount.
+func parseCounted(m message) demand {
+	d := parseDemand(m.child(1))
+	d.count = int(min(cmp.Or(m.number(2), 1), maxCount))
 	return d
 }
 
@@ -240,42 +214,19 @@ func parseCounted(m []byte) (d demand) {
 const maxCount = 10_000
 
 // parseDemand reads a ResourceRequest.
-func parseDemand(m []byte) demand {
-	d := demand{needs: amounts{}, count: 1, raw: m}
-	seen := false
-	each(m, func(f field) {
-		switch f.number {
-		case 1:
-			d.needs.add(f.bytes)
-		case 2: // PlacementConstraint: 1 = on another node than its like, 2 = on the same
-			each(f.bytes, func(f field) {
-				if key, _ := pair(f.bytes); f.number == 2 {
-					d.with = key
-				} else {
-					d.apart = key
-				}
-			})
-		case 3: // LabelSelector: what follows the first would do as well
-			if !seen {
-				each(f.bytes, func(f field) { d.labels = append(d.labels, parseLabel(f.bytes)) })
-			}
-			seen = true
-		}
-	})
+func parseDemand(m message) demand {
+	d := demand{needs: parseAmounts(m, 1), count: 1, raw: m}
+	for _, constraint := range m.fields(2) { // PlacementConstraint: 1 = on another node than its like, 2 = on the same
+		d.apart = cmp.Or(constraint.bytes.child(1).text(1), d.apart)
+		d.with = cmp.Or(constraint.bytes.child(2).text(1), d.with)
+	}
+	if selectors := m.fields(3); len(selectors) > 0 { // LabelSelector: what follows the first would do as well
+		d.labels = repeated(selectors[0].bytes, 1, parseLabel)
+	}
 	return d
 }
 
 // parseLabel reads a LabelSelectorConstraint.
-func parseLabel(m []byte) (l label) {
-	each(m, func(f field) {
-		switch f.number {
-		case 1:
-			l.key = string(f.bytes)
-		case 2:
-			l.not = f.value == 2
-		case 3:
-			l.values = append(l.values, string(f.bytes))
-		}
-	})
-	return l
+func parseLabel(m message) label {
+	return label{key: m.text(1), not: m.number(2) == 2, values: repeated(m, 3, func(value message) string { return string(value) })}
 }
