@@ -116,40 +116,28 @@ func (s sorting) words() string {
 
 // refilter works out what is shown and in which order; the cursor stays on its task.
 func (m *model) refilter() {
-	was, had := uint64(0), false
-	if c := m.lists[tasksTab]; c.at < len(m.tasks) && m.shownID != nil {
-		was, had = m.shownID[c.at], true
+	c := &m.lists[tasksTab]
+	var selected uint64
+	if c.at < len(m.tasks) {
+		selected = m.tasks[c.at].ID
 	}
-	m.tasks, m.gpus = m.tasks[:0], m.gpus[:0]
-	for i, t := range m.snap.Tasks {
-		if m.filter.passes(t) {
-			m.tasks = append(m.tasks, i)
-		}
-	}
+	m.tasks = matching(m.tasks[:0], m.snap.Tasks, m.filter.passes)
 	compare := orders()[m.sort.by].compare
-	slices.SortFunc(m.tasks, func(i, j int) int {
-		a, b := m.snap.Tasks[i], m.snap.Tasks[j]
-		c := cmp.Or(compare(a, b), cmp.Compare(a.ID, b.ID))
-		if m.sort.backward {
-			return -c
-		}
-		return c
-	})
-	m.shownID = m.shownID[:0]
-	for _, i := range m.tasks {
-		m.shownID = append(m.shownID, m.snap.Tasks[i].ID)
+	slices.SortFunc(m.tasks, func(a, b apitype.Task) int { return cmp.Or(compare(a, b), cmp.Compare(a.ID, b.ID)) })
+	if m.sort.backward {
+		slices.Reverse(m.tasks)
 	}
-	if at := slices.Index(m.shownID, was); had && at >= 0 {
-		c := &m.lists[tasksTab]
+	if at := slices.IndexFunc(m.tasks, func(t apitype.Task) bool { return t.ID == selected }); at >= 0 {
 		c.top += at - c.at // it stays on its line of the screen
 		c.at = at
 	}
-	for i, g := range m.snap.GPUs {
-		if m.filter.passesGPU(g) {
-			m.gpus = append(m.gpus, i)
-		}
-	}
+	m.gpus = matching(m.gpus[:0], m.snap.GPUs, m.filter.passesGPU)
 	m.ledger = ledgerRows(m.snap, m.filter.text)
+}
+
+// matching copies the values that pass into an empty buffer.
+func matching[T any](buffer, values []T, passes func(T) bool) []T {
+	return slices.DeleteFunc(append(buffer, values...), func(v T) bool { return !passes(v) })
 }
 
 // next cycles a filter through the names of a list. The empty name, which means all, follows the last.

@@ -148,13 +148,13 @@ func (m *model) enter() tea.Cmd {
 		m.filter = filter{tenant: m.snap.Tenants[at].Name}
 		m.tab = tasksTab
 	case tasksTab:
-		return m.open(m.snap.Tasks[m.tasks[at]].ID)
+		return m.open(m.tasks[at].ID)
 	case eventsTab:
 		if id := m.events[len(m.events)-1-at].Task; id != 0 {
 			return m.open(id)
 		}
 	case gpusTab:
-		m.openGPU(m.snap.GPUs[m.gpus[at]])
+		m.openGPU(m.gpus[at])
 	case modelsTab:
 		if id := m.ledger[at].worker.Task; id != 0 {
 			return m.open(id)

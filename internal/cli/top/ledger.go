@@ -58,9 +58,20 @@ func workerLabel(w apitype.ModelGPU, numbers map[string]int) string {
 }
 
 func ledgerTable(rows []ledgerRow, s styles) table {
+	byState := func(i int, cell string) string {
+		switch e := rows[i].engine; {
+		case e == nil:
+			return cell
+		case e.Changes != "":
+			return s.warn.Render(cell)
+		case e.State == "awake":
+			return s.good.Render(cell)
+		}
+		return s.dim.Render(cell)
+	}
 	return table{
 		columns: []column{
-			{title: "GPU, MODEL"}, {title: "STATE"}, {title: "GPU GiB", right: true}, {title: "HOST GiB", right: true, late: true}, {title: "NEXT SWITCH"},
+			{title: "GPU, MODEL"}, {title: "STATE", paint: byState}, {title: "GPU GiB", right: true}, {title: "HOST GiB", right: true, late: true}, {title: "NEXT SWITCH"},
 		},
 		rows: len(rows),
 		row: func(i int) []string {
@@ -73,17 +84,6 @@ func ledgerTable(rows []ledgerRow, s styles) table {
 				state += " → " + e.Changes
 			}
 			return []string{"  " + modelLabel(e.Model), state, bookedGiB(e.GPUMiB, 0), bookedGiB(e.HostMiB, 0), switchCost(*e)}
-		},
-		paint: func(i, c int, cell string) string {
-			switch e := rows[i].engine; {
-			case c != 1 || e == nil:
-				return cell
-			case e.Changes != "":
-				return s.warn.Render(cell)
-			case e.State == "awake":
-				return s.good.Render(cell)
-			}
-			return s.dim.Render(cell)
 		},
 	}
 }

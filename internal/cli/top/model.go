@@ -95,14 +95,13 @@ type model struct {
 	events []apitype.Event
 	after  uint64 // the newest event's number
 
-	filter  filter
-	sort    sorting
-	input   textinput.Model
-	typing  bool
-	tasks   []int    // of the snapshot, that pass the filter, in order
-	shownID []uint64 // their numbers: by them the cursor finds its task in the next snapshot
-	gpus    []int
-	ledger  []ledgerRow
+	filter filter
+	sort   sorting
+	input  textinput.Model
+	typing bool
+	tasks  []apitype.Task // those of the snapshot that pass the filter, in order
+	gpus   []apitype.GPU
+	ledger []ledgerRow
 
 	ask      *ask
 	notice   string
@@ -297,5 +296,5 @@ func (m *model) selected() (apitype.Task, bool) {
 	if m.tab != tasksTab || c.at >= len(m.tasks) {
 		return apitype.Task{}, false
 	}
-	return m.snap.Tasks[m.tasks[c.at]], true
+	return m.tasks[c.at], true
 }

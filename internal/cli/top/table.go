@@ -13,7 +13,8 @@ import (
 type column struct {
 	title string
 	right bool
-	late  bool // left out where the width does not do
+	late  bool                              // left out where the width does not do
+	paint func(row int, cell string) string // colours a cell; nil: as it is
 }
 
 // table draws the rows that are on the screen, and makes no others.
@@ -21,7 +22,6 @@ type table struct {
 	columns []column
 	rows    int
 	row     func(i int) []string
-	paint   func(i, col int, cell string) string // nil: as it is
 }
 
 const gap = "  "
@@ -38,19 +38,14 @@ func (t table) draw(width, lines, top, cursor int, s styles) []string {
 		cells = append(cells, row)
 	}
 	widths := t.widths(cells, width)
-	out := []string{s.head.Render(line(t.titles(), widths, t.columns, nil, width))}
+	out := []string{s.head.Render(t.line(t.titles(), widths, width, unpainted))}
 	for i, row := range cells {
-		paint := func(c int, x string) string {
-			if t.paint == nil || top+i == cursor {
-				return x
-			}
-			return t.paint(top+i, c, x)
-		}
-		text := line(row, widths, t.columns, paint, width)
 		if top+i == cursor {
-			text = s.cursor.Render(pad("> "+strings.TrimPrefix(text, "  "), width))
+			text := strings.TrimPrefix(t.line(row, widths, width, unpainted), "  ")
+			out = append(out, s.cursor.Render(pad("> "+text, width)))
+		} else {
+			out = append(out, t.line(row, widths, width, top+i))
 		}
-		out = append(out, text)
 	}
 	return fit(out, lines)
 }
@@ -105,9 +100,12 @@ func (t table) widths(cells [][]string, width int) []int {
 	return out
 }
 
+// unpainted stands for the index of a line that has a style of its own.
+const unpainted = -1
+
 // line writes one row, no wider than width; it begins with two spaces, where the cursor
 // would be.
-func line(row []string, widths []int, columns []column, paint func(int, string) string, width int) string {
+func (t table) line(row []string, widths []int, width, index int) string {
 	var b strings.Builder
 	used := 0
 	for c, cell := range row {
@@ -121,12 +119,12 @@ func line(row []string, widths []int, columns []column, paint func(int, string) 
 		}
 		cell = ansi.Truncate(cell, w, "…")
 		space := strings.Repeat(" ", w-ansi.StringWidth(cell))
-		if paint != nil {
-			cell = paint(c, cell)
+		if paint := t.columns[c].paint; paint != nil && index != unpainted {
+			cell = paint(index, cell)
 		}
 		b.WriteString(gap)
 		switch {
-		case columns[c].right:
+		case t.columns[c].right:
 			b.WriteString(space + cell)
 		case last:
 			b.WriteString(cell)

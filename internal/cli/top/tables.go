@@ -17,37 +17,32 @@ func share(part, whole float64) float64 {
 }
 
 func poolTable(pools []apitype.Pool, s styles) table {
-	return table{columns: []column{{title: "POOL"}, {title: "MODE"}, {title: "USE"}, {title: "HELD", right: true}, {title: "FREE", right: true}, {title: "BROKEN", right: true, late: true},
+	mode := func(i int, cell string) string { return s.state(pools[i].Mode, cell) }
+	return table{columns: []column{{title: "POOL"}, {title: "MODE", paint: mode}, {title: "USE"}, {title: "HELD", right: true}, {title: "FREE", right: true}, {title: "BROKEN", right: true, late: true},
 		{title: "RUNNING", right: true}, {title: "IDLE", right: true, late: true}, {title: "PARKED", right: true, late: true}, {title: "WAITING"}}, rows: len(pools),
 		row: func(i int) []string {
 			p := pools[i]
 			return []string{p.Name, p.Mode, barOf(share(p.HeldGPUs, float64(p.GPUs)), 12), fmt.Sprintf("%s of %d", format.Count(p.HeldGPUs), p.GPUs), fmt.Sprint(p.FreeGPUs), fmt.Sprint(p.Unusable),
 				fmt.Sprint(p.Running), fmt.Sprint(p.Idle), fmt.Sprint(p.Parked), format.OutOf(p.Waiting, p.Capacity)}
-		},
-		paint: func(i, c int, cell string) string {
-			if c == 1 {
-				return s.state(pools[i].Mode, cell)
-			}
-			return cell
 		}}
 }
 
-func gpuTable(gpus []apitype.GPU, shown []int, s styles) table {
-	return table{columns: []column{{title: "GPU", right: true}, {title: "HOST"}, {title: "MODEL", late: true}, {title: "POOL", late: true}, {title: "SLICES"}, {title: "HELD", right: true}, {title: "USE", right: true}, {title: "HOLDERS"}},
-		rows: len(shown),
+func gpuTable(gpus []apitype.GPU, s styles) table {
+	unhealthy := func(i int, cell string) string {
+		if gpus[i].Health == "ok" {
+			return cell
+		}
+		return s.state(gpus[i].Health, cell)
+	}
+	return table{columns: []column{{title: "GPU", right: true}, {title: "HOST"}, {title: "MODEL", late: true}, {title: "POOL", late: true}, {title: "SLICES"}, {title: "HELD", right: true}, {title: "USE", right: true}, {title: "HOLDERS", paint: unhealthy}},
+		rows: len(gpus),
 		row: func(i int) []string {
-			g := gpus[shown[i]]
+			g := gpus[i]
 			bar, holders := format.GPUBar(g)
 			if g.Health != "ok" {
 				holders = strings.TrimSpace(strings.TrimSuffix(g.Health+": "+g.Why, ": ") + " " + holders)
 			}
 			return []string{fmt.Sprint(g.GPU), g.Host, g.Model, g.Pool, bar, fmt.Sprintf("%d%%", g.Milli/10), useOf(g), holders}
-		},
-		paint: func(i, c int, cell string) string {
-			if g := gpus[shown[i]]; c == 7 && g.Health != "ok" {
-				return s.state(g.Health, cell)
-			}
-			return cell
 		}}
 }
 
@@ -67,22 +62,17 @@ func useOf(g apitype.GPU) string {
 	return fmt.Sprintf("%.0f%%", 100*sum)
 }
 
-func taskTable(tasks []apitype.Task, shown []int, o Options, s styles) table {
-	return table{columns: []column{{title: "TASK"}, {title: "TENANT"}, {title: "NAME"}, {title: "REQUEST"}, {title: "STATE"}, {title: "AGE", right: true}, {title: "START", late: true}, {title: "POOL", late: true}, {title: "WHERE"}},
-		rows: len(shown),
+func taskTable(tasks []apitype.Task, o Options, s styles) table {
+	byState := func(i int, cell string) string { return s.state(tasks[i].State, cell) }
+	return table{columns: []column{{title: "TASK"}, {title: "TENANT"}, {title: "NAME"}, {title: "REQUEST"}, {title: "STATE", paint: byState}, {title: "AGE", right: true}, {title: "START", late: true}, {title: "POOL", late: true}, {title: "WHERE"}},
+		rows: len(tasks),
 		row: func(i int) []string {
-			t := tasks[shown[i]]
+			t := tasks[i]
 			state := t.State
 			if t.Held {
 				state = "held"
 			}
 			return []string{format.TaskRef(t), t.Tenant, t.Name, t.Request, state, format.Duration(o.Now().Sub(t.Submitted)), format.StartTime(t, o.Now()), t.Pool, format.Placement(t)}
-		},
-		paint: func(i, c int, cell string) string {
-			if c == 4 {
-				return s.state(tasks[shown[i]].State, cell)
-			}
-			return cell
 		}}
 }
 

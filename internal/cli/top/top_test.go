@@ -269,8 +269,8 @@ func testFilterAndSort(t *testing.T) {
 	w := small()
 	s := show(t, w, 80, 24)
 	shown := func() (out []uint64) {
-		for _, i := range s.m.tasks {
-			out = append(out, s.m.snap.Tasks[i].ID)
+		for _, task := range s.m.tasks {
+			out = append(out, task.ID)
 		}
 		return out
 	}

@@ -150,7 +150,7 @@ func (m *model) remark() string {
 	case m.tab == tasksTab && len(m.tasks) == 0:
 		return "no matching tasks: f changes the state filter, esc clears all filters"
 	case m.tab == tasksTab:
-		t := m.snap.Tasks[m.tasks[c.at]]
+		t := m.tasks[c.at]
 		return format.LocalTimes(t.Reason.Message)
 	case m.tab == gpusTab && m.snap.GPUs == nil:
 		return "loading GPUs …"
@@ -206,9 +206,9 @@ func (m *model) table() table {
 	case poolsTab:
 		return poolTable(m.snap.Pools, m.s)
 	case gpusTab:
-		return gpuTable(m.snap.GPUs, m.gpus, m.s)
+		return gpuTable(m.gpus, m.s)
 	case tasksTab:
-		return taskTable(m.snap.Tasks, m.tasks, m.o, m.s)
+		return taskTable(m.tasks, m.o, m.s)
 	case tenantsTab:
 		return tenantTable(m.snap.Tenants)
 	case modelsTab:
@@ -233,20 +233,14 @@ func (m *model) eventTable() table {
 // rows at most.
 func PrintOnce(w io.Writer, s Snapshot, o Options, width, rows int) error {
 	st := stylesFor(o)
-	all := func(n int) (out []int) {
-		for i := range n {
-			out = append(out, i)
-		}
-		return out
-	}
 	lines := []string{st.title.Render(format.Printable(sums(s)))}
 	type section struct {
 		name string
 		table
 	}
 	sections := []section{
-		{"pools", poolTable(s.Pools, st)}, {"GPUs", gpuTable(s.GPUs, all(len(s.GPUs)), st)},
-		{"unfinished tasks", taskTable(s.Tasks, all(len(s.Tasks)), o, st)}, {"tenants", tenantTable(s.Tenants)},
+		{"pools", poolTable(s.Pools, st)}, {"GPUs", gpuTable(s.GPUs, st)},
+		{"unfinished tasks", taskTable(s.Tasks, o, st)}, {"tenants", tenantTable(s.Tenants)},
 	}
 	if ledger := ledgerRows(s, ""); len(ledger) > 0 {
 		sections = append(sections, section{"models", ledgerTable(ledger, st)})
