@@ -2,24 +2,21 @@ package main
 
 import (
 	"bufio"
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"io"
-	"net/http"
 	"strings"
 	"time"
+
+	"github.com/gpupool/gpupool/client"
 )
 
 const (
 	outputTokens   = 10
 	requestTimeout = 2 * time.Minute
 )
-
-// endpoint is a gpupool server.
-type endpoint struct{ url, token string }
 
 // reply is a complete response.
 type reply struct {
@@ -28,33 +25,19 @@ type reply struct {
 }
 
 // chat streams one completion, as any client of OpenAI's API does.
-func (e endpoint) chat(ctx context.Context, model, prompt string) (reply, error) {
+func chat(ctx context.Context, api *client.Client, model, prompt string) (reply, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	body, err := json.Marshal(map[string]any{
+	start := time.Now()
+	stream, err := api.ChatCompletion(ctx, map[string]any{
 		"model": model, "stream": true, "max_tokens": outputTokens, "temperature": 0,
 		"messages": []map[string]string{{"role": "user", "content": prompt}},
 	})
 	if err != nil {
 		return reply{}, err
 	}
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, e.url+"/v1/chat/completions", bytes.NewReader(body))
-	if err != nil {
-		return reply{}, err
-	}
-	request.Header.Set("Authorization", "Bearer "+e.token)
-	request.Header.Set("Content-Type", "application/json")
-	start := time.Now()
-	response, err := http.DefaultClient.Do(request)
-	if err != nil {
-		return reply{}, err
-	}
-	defer response.Body.Close()
-	if response.StatusCode != http.StatusOK {
-		message, _ := io.ReadAll(io.LimitReader(response.Body, 500)) // the status is the error
-		return reply{}, fmt.Errorf("%s: %s", response.Status, bytes.TrimSpace(message))
-	}
-	return readStream(response.Body, start)
+	defer stream.Close()
+	return readStream(stream, start)
 }
 
 func readStream(stream io.Reader, start time.Time) (r reply, err error) {

@@ -23,8 +23,8 @@ const (
 )
 
 // runLoad measures the speed of this machine, sends as many requests as it can serve, and prints the result.
-func runLoad(ctx context.Context, e endpoint, out io.Writer) error {
-	api, err := client.New(e.url, e.token)
+func runLoad(ctx context.Context, url, token string, out io.Writer) error {
+	api, err := client.New(url, token)
 	if err != nil {
 		return err
 	}
@@ -38,7 +38,7 @@ func runLoad(ctx context.Context, e endpoint, out io.Writer) error {
 	// The first request also starts a worker and reads the weights from disk, so the second is the measure.
 	var probe reply
 	for _, m := range models[:2] {
-		if probe, err = e.chat(ctx, m.ID, prompt); err != nil {
+		if probe, err = chat(ctx, api, m.ID, prompt); err != nil {
 			return fmt.Errorf("model %s did not answer: %w", m.ID, err)
 		}
 	}
@@ -49,7 +49,7 @@ func runLoad(ctx context.Context, e endpoint, out io.Writer) error {
 			probe.total.Seconds(), fullRate, rate)
 	}
 	fmt.Fprintf(out, "Sending %d requests over %.0f s.\n", requests, float64(requests-1)/rate)
-	ttfts, failures := sendLoad(ctx, e, models, rate, requests)
+	ttfts, failures := sendLoad(ctx, api, models, rate, requests)
 	if models, err = api.Models(ctx); err != nil {
 		return err
 	}
@@ -66,7 +66,7 @@ func planLoad(requestTime time.Duration, cores int) (rate float64, requests int)
 
 // sendLoad sends each request on time, whether or not earlier ones have finished. Every fourth goes to
 // the first model, and the others to the remaining models in turn.
-func sendLoad(ctx context.Context, e endpoint, models []apitype.Model, rate float64, requests int) (ttfts []time.Duration, failures error) {
+func sendLoad(ctx context.Context, api *client.Client, models []apitype.Model, rate float64, requests int) (ttfts []time.Duration, failures error) {
 	var clients sync.WaitGroup
 	var mu sync.Mutex
 	for i := range requests {
@@ -80,7 +80,7 @@ func sendLoad(ctx context.Context, e endpoint, models []apitype.Model, rate floa
 				return
 			case <-time.After(time.Duration(float64(i) / rate * float64(time.Second))):
 			}
-			r, err := e.chat(ctx, model, prompt)
+			r, err := chat(ctx, api, model, prompt)
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {

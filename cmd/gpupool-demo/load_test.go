@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
@@ -43,7 +44,11 @@ func TestFailedRequestsAreReported(t *testing.T) {
 		}
 	}))
 	defer server.Close()
-	ttfts, err := sendLoad(t.Context(), endpoint{url: server.URL}, []apitype.Model{{ID: "good"}, {ID: "cut"}, {ID: "refused"}}, 1e6, 4)
+	api, err := client.New(server.URL, "gpk_test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	ttfts, err := sendLoad(t.Context(), api, []apitype.Model{{ID: "good"}, {ID: "cut"}, {ID: "refused"}}, 1e6, 4)
 	if got := fmt.Sprint(err); len(ttfts) != 2 || !strings.Contains(got, "model cut: unexpected EOF") || !strings.Contains(got, "queue is full") {
 		t.Errorf("got %d answers and %v, want 2 and both failures", len(ttfts), err)
 	}

@@ -41,7 +41,7 @@ func run(args []string) error {
 	case len(args) == 2 && args[0] == "download":
 		return smollm.Download(ctx, cmp.Or(os.Getenv("HF_ENDPOINT"), "https://huggingface.co"), args[1], os.Stdout)
 	case len(args) == 2 && args[0] == "load":
-		return runLoad(ctx, endpoint{url: args[1], token: os.Getenv("GPUPOOL_TOKEN")}, os.Stdout)
+		return runLoad(ctx, args[1], os.Getenv("GPUPOOL_TOKEN"), os.Stdout)
 	}
 	return errors.New(usage)
 }
