@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"path"
-	"slices"
 	"strings"
 )
 
@@ -73,14 +72,13 @@ func (e *exam) cdi() Result {
 		}
 	}
 	const generate = "sudo nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml"
-	var of, stale, lines []string
+	var of, stale []string
 	for _, s := range specs {
 		text := e.text(s)
 		if !strings.Contains(text, "nvidia.com/") {
 			continue
 		}
 		of = append(of, "/"+s)
-		lines = append(lines, "/"+s)
 		if i := strings.Index(text, "libcuda.so."); i >= 0 && e.loaded != "" {
 			if v := versionText().FindString(text[i:min(len(text), i+40)]); v != "" && v != e.loaded {
 				stale = append(stale, fmt.Sprintf("/%s (%s)", s, v))
@@ -92,14 +90,14 @@ func (e *exam) cdi() Result {
 	case e.loaded == "" && !e.wsl():
 		return skip("the kernel module is not loaded")
 	case len(stale) > 0:
-		return warn("a CDI spec is not for the loaded driver %s: %s", e.loaded, strings.Join(stale, ", ")).fix(generate).with(lines...)
+		return warn("a CDI spec is not for the loaded driver %s: %s", e.loaded, strings.Join(stale, ", ")).fix(generate).with(of...)
 	case toolkit == "" && len(of) == 0:
 		return warn("nvidia-container-toolkit is not installed: containers get the device nodes but not the driver's libraries").
 			fix(e.install("nvidia-container-toolkit", "nvidia-container-toolkit"), generate)
 	case len(of) == 0:
 		return warn("there is no NVIDIA CDI spec in /etc/cdi or /var/run/cdi: containers do not get the driver's libraries").fix(generate)
 	}
-	return ok("the CDI spec for driver %s is in %s", e.driverName(), strings.Join(slices.Compact(of), ", ")).with(lines...)
+	return ok("the CDI spec for driver %s is in %s", e.driverName(), strings.Join(of, ", ")).with(of...)
 }
 
 // visible: may an image ask for all GPUs by itself?

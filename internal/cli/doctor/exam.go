@@ -241,15 +241,11 @@ func (p proc) String() string { return fmt.Sprintf("%s (PID %d)", cmp.Or(p.name,
 
 // lessVersion compares versions number by number.
 func lessVersion(a, b string) bool {
-	as, bs := strings.Split(a, "."), strings.Split(b, ".")
-	for i := range min(len(as), len(bs)) {
-		x, _ := strconv.Atoi(as[i])
-		y, _ := strconv.Atoi(bs[i])
-		if x != y {
-			return x < y
-		}
-	}
-	return len(as) < len(bs)
+	return slices.CompareFunc(strings.Split(a, "."), strings.Split(b, "."), func(a, b string) int {
+		x, _ := strconv.Atoi(a)
+		y, _ := strconv.Atoi(b)
+		return cmp.Compare(x, y)
+	}) < 0
 }
 
 // boards maps words in the driver's name of a GPU to its model. The first match counts.

@@ -120,28 +120,24 @@ func (x *cluster) probe(o SharedHome, node, subjects, here string) (string, erro
 			"securityContext": object{"runAsUser": 0, "capabilities": object{"drop": []string{"ALL"}, "add": []string{"SYS_CHROOT"}}},
 		}},
 	}
-	var pod struct {
-		Metadata struct{ Name string }
-		Status   struct {
-			Phase             string
-			ContainerStatuses []struct {
-				State struct{ Terminated struct{ Message string } }
-			}
-		}
-	}
+	var pod core.Pod
 	path := "/api/v1/namespaces/" + cmp.Or(o.Namespace, space) + "/pods"
 	if _, err := x.api.Ask(x, http.MethodPost, path, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"generateName": "gpupool-doctor-"}, "spec": spec}, &pod); err != nil {
 		return "", err
 	}
-	path += "/" + pod.Metadata.Name
+	path += "/" + pod.Name
 	defer x.api.Ask(context.WithoutCancel(x), http.MethodDelete, path, nil, nil) //nolint:errcheck // a pod that is left has ended, and holds nothing
-	for deadline := time.Now().Add(2 * time.Minute); pod.Status.Phase != "Succeeded" || len(pod.Status.ContainerStatuses) == 0; time.Sleep(500 * time.Millisecond) {
-		if pod.Status.Phase == "Failed" || time.Now().After(deadline) {
-			return "", errors.New("its probe pod is " + pod.Status.Phase)
+	for deadline := time.Now().Add(2 * time.Minute); !succeeded(&pod); time.Sleep(500 * time.Millisecond) {
+		if pod.Status.Phase == core.PodFailed || time.Now().After(deadline) {
+			return "", errors.New("its probe pod is " + string(pod.Status.Phase))
 		}
 		if _, err := x.get(path, &pod); err != nil {
 			return "", err
 		}
 	}
 	return pod.Status.ContainerStatuses[0].State.Terminated.Message, nil
+}
+
+func succeeded(p *core.Pod) bool {
+	return p.Status.Phase == core.PodSucceeded && len(p.Status.ContainerStatuses) > 0 && p.Status.ContainerStatuses[0].State.Terminated != nil
 }
