@@ -8,6 +8,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 )
 
 func (a *app) revokeTokenAlias() *cobra.Command {
@@ -25,15 +27,11 @@ func (a *app) revokeTokenAlias() *cobra.Command {
 func (a *app) tenantTokenAlias() *cobra.Command {
 	return &cobra.Command{
 		Use: "token TENANT", Short: "The same as gpupool tokens create --role tenant --expires never", Args: cobra.ExactArgs(1),
-		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
-			t, err := api.CreateTenantToken(ctx, args[0])
-			if err != nil {
-				return err
-			}
-			return a.Print(t, func(w io.Writer, _ bool) {
-				fmt.Fprintln(w, t.Token)
-				fmt.Fprintf(a.Err, "token for tenant %s, shown only once. Use it with: export GPUPOOL_TOKEN=…\n", t.Tenant)
-			})
+		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, args []string) (apitype.Token, error) {
+			return api.CreateTenantToken(ctx, args[0])
+		}, func(w io.Writer, t apitype.Token, _ bool) {
+			fmt.Fprintln(w, t.Token)
+			fmt.Fprintf(a.Err, "token for tenant %s, shown only once. Use it with: export GPUPOOL_TOKEN=…\n", t.Tenant)
 		}),
 	}
 }

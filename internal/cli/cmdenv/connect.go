@@ -25,10 +25,7 @@ const DefaultServer = "http://127.0.0.1:8470"
 
 // DataDir returns the data directory: the given one, $GPUPOOL_DATA, or the user's default.
 func DataDir(given string) (string, error) {
-	if given != "" {
-		return given, nil
-	}
-	if d := os.Getenv("GPUPOOL_DATA"); d != "" {
+	if d := cmp.Or(given, os.Getenv("GPUPOOL_DATA")); d != "" {
 		return d, nil
 	}
 	if d := os.Getenv("XDG_DATA_HOME"); d != "" {

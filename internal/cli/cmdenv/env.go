@@ -83,9 +83,12 @@ func IsNotFound(err error) bool {
 }
 
 // Exit ends a command with an exit code, and without a message. It returns nil for 0.
-func Exit(code int) error {
+func Exit(code int) error { return ExitWith(code, nil) }
+
+// ExitWith passes on the exit code of a program, with its error if it has one.
+func ExitWith(code int, err error) error {
 	if code == 0 {
-		return nil
+		return err
 	}
-	return &ExitError{Code: code}
+	return &ExitError{code, err}
 }

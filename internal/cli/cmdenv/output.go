@@ -1,7 +1,6 @@
 package cmdenv
 
 import (
-	"bytes"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -92,19 +91,6 @@ func (c Colours) State(s string) string {
 		return c.Paint("31", s)
 	}
 	return s
-}
-
-// DecodeOutput runs a command with -o json and decodes its output instead of printing it.
-func (env *Env) DecodeOutput(into any, run func() error) error {
-	var printed bytes.Buffer
-	out, format := env.Out, env.Flags.Output
-	env.Out, env.Flags.Output = &printed, "json"
-	err := run()
-	env.Out, env.Flags.Output = out, format
-	if err != nil {
-		return err
-	}
-	return json.Unmarshal(printed.Bytes(), into)
 }
 
 // IsTerminal reports whether a stream is a terminal.

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -19,26 +20,27 @@ import (
 type TaskRef struct {
 	id      uint64
 	index   int
-	Indexed bool
-	Name    string
+	indexed bool
+	name    string
 }
 
 // ParseRef parses a reference to a task.
 func ParseRef(s string) (TaskRef, error) {
 	number, rest, indexed := strings.Cut(s, "[")
-	id, err := parseTaskID(number)
-	if err == nil && !indexed {
+	id, _ := strconv.ParseUint(number, 10, 64)
+	isID := id != 0 && strconv.FormatUint(id, 10) == number
+	if isID && !indexed {
 		return TaskRef{id: id}, nil
 	}
 	if !indexed && strings.ContainsFunc(s, unicode.IsLetter) {
-		return TaskRef{Name: s}, nil
+		return TaskRef{name: s}, nil
 	}
 	index, closed := strings.CutSuffix(rest, "]")
-	n, bad := strconv.ParseUint(index, 10, 31)
-	if err != nil || !closed || bad != nil {
+	n, err := strconv.ParseUint(index, 10, 31)
+	if !isID || !closed || err != nil {
 		return TaskRef{}, Usagef("expected a task ID or name, such as 17, or 12[3] for an array task, got %q: gpupool ps lists them", s)
 	}
-	return TaskRef{id: id, index: int(n), Indexed: true}, nil
+	return TaskRef{id: id, index: int(n), indexed: true}, nil
 }
 
 // ParseRefs parses all references, so that a typo is reported before any request is sent.
@@ -56,10 +58,10 @@ func ParseRefs(args []string) ([]TaskRef, error) {
 
 // Resolve returns the task's ID. That of an array task follows from the array's indices.
 func (r TaskRef) Resolve(ctx context.Context, api *client.Client) (uint64, error) {
-	if r.Name != "" {
-		return findByName(ctx, api, r.Name)
+	if r.name != "" {
+		return findByName(ctx, api, r.name)
 	}
-	if !r.Indexed {
+	if !r.indexed {
 		return r.id, nil
 	}
 	t, err := api.Task(ctx, r.id)
@@ -75,6 +77,11 @@ func (r TaskRef) Resolve(ctx context.Context, api *client.Client) (uint64, error
 		return 0, fmt.Errorf("array %d has no index %d: its indices are %s", t.Array, r.index, t.ArraySpec)
 	}
 	return t.Array + uint64(position), nil
+}
+
+// IsWholeArray reports whether r, which resolves to t, stands for all of t's array: it does as the array's ID or name.
+func (r TaskRef) IsWholeArray(t apitype.Task) bool {
+	return t.Array != 0 && !r.indexed && (t.ID == t.Array || r.name != "")
 }
 
 // findByName returns the unfinished task with a name, or else the latest that had it. Several unfinished tasks are an
@@ -116,15 +123,6 @@ func findByName(ctx context.Context, api *client.Client, name string) (uint64, e
 	return last, nil
 }
 
-// parseTaskID parses a task ID.
-func parseTaskID(s string) (uint64, error) {
-	var id uint64
-	if _, err := fmt.Sscanf(s, "%d", &id); err != nil || fmt.Sprint(id) != s || id == 0 {
-		return 0, Usagef("expected a task ID such as 17, got %q: gpupool ps lists them", s)
-	}
-	return id, nil
-}
-
 // OnTask runs a command about the task that is its first argument.
 func (env *Env) OnTask(f func(ctx context.Context, api *client.Client, id uint64) error) func(*cobra.Command, []string) error {
 	return func(c *cobra.Command, args []string) error {
@@ -132,12 +130,14 @@ func (env *Env) OnTask(f func(ctx context.Context, api *client.Client, id uint64
 		if err != nil {
 			return err
 		}
-		return env.Call(func(ctx context.Context, api *client.Client, _ []string) error {
-			id, err := r.Resolve(ctx, api)
-			if err != nil {
-				return err
-			}
-			return f(ctx, api, id)
-		})(c, args)
+		api, err := env.Connect()
+		if err != nil {
+			return err
+		}
+		id, err := r.Resolve(c.Context(), api)
+		if err != nil {
+			return err
+		}
+		return f(c.Context(), api, id)
 	}
 }

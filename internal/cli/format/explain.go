@@ -1,6 +1,7 @@
 package format
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -9,24 +10,17 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// sizeText says what a task was resized to, and by whom.
-func sizeText(t apitype.Task) string {
-	switch {
-	case t.Resized == "":
-		return ""
-	case t.ResizedBy == "":
-		return t.Resized + ", set automatically"
-	}
-	return fmt.Sprintf("%s, set by %s", t.Resized, t.ResizedBy)
-}
-
 // explainElastic describes a task's utilisation, its size and what is planned for it.
 func explainElastic(t apitype.Task) (out []string) {
 	if t.Usage != nil {
 		out = append(out, LocalTimes(t.Usage.Text))
 	}
 	if t.Resized != "" {
-		out = append(out, fmt.Sprintf("submitted with %s, resized to %s", t.Request, sizeText(t)))
+		how := "automatically"
+		if t.ResizedBy != "" {
+			how = "by " + t.ResizedBy
+		}
+		out = append(out, fmt.Sprintf("submitted with %s, resized to %s, set %s", t.Request, t.Resized, how))
 	}
 	if t.Plan != nil {
 		out = append(out, LocalTimes(t.Plan.Text))
@@ -192,9 +186,7 @@ func explainBasis(f apitype.Forecast) string {
 		"everyone_request": "all tasks with this request", "everyone": "all tasks",
 		"estimate": "its estimate", "as_long_again": "its run time so far, which exceeds all similar tasks",
 	}[f.Basis]
-	if what == "" { // of a newer server
-		what = f.Basis
-	}
+	what = cmp.Or(what, f.Basis) // A newer server may have another.
 	if f.Samples > 0 {
 		what += fmt.Sprintf(" (%d)", f.Samples)
 	}

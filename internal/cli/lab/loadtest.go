@@ -128,11 +128,9 @@ func checkLoad(o loadtest.Options, soak int) error {
 }
 
 // siteOf measures a pool, or all pools if none is named.
-func siteOf(ctx context.Context, api *client.Client, pool string) (s loadtest.Site, err error) {
-	for h, err := range api.Hosts(ctx) {
-		if err != nil {
-			return s, err
-		}
+func siteOf(ctx context.Context, api *client.Client, pool string) (s loadtest.Site, _ error) {
+	hosts, err := client.All(api.Hosts(ctx))
+	for _, h := range hosts {
 		if pool != "" && h.Pool != pool {
 			continue
 		}
@@ -144,7 +142,7 @@ func siteOf(ctx context.Context, api *client.Client, pool string) (s loadtest.Si
 			s.Hosts++
 		}
 	}
-	return s, nil
+	return s, err
 }
 
 // registerModelLoadFlags adds the flags of loadtest --model. The limits and the output length default to

@@ -33,7 +33,6 @@ func Commands(env *cmdenv.Env) []*cobra.Command {
 	list := cmdenv.SameAs(lease, "list", cobra.NoArgs)
 	list.Aliases = []string{"ls"}
 	lease.AddCommand(cmdenv.Hidden(list, exec)...)
-	a.printWholeLease(cmdenv.Child(lease, "renew"))
 	return []*cobra.Command{lease}
 }
 
@@ -222,6 +221,12 @@ Inside gpupool run or gpupool lease run, LEASE defaults to the program's own.`,
 				return fmt.Errorf("lease %d: %s", id, terms[0].Reason.Message)
 			case terms[0].Expires == nil:
 				return a.Say(terms[0], "task %d can keep running", id)
+			case a.Structured(): // The first release printed the whole lease, which has the id and expires of its term too.
+				lease, err := api.Lease(ctx, id)
+				if err != nil {
+					return err
+				}
+				return a.Print(lease, nil)
 			}
 			return a.Say(terms[0], "lease %d is valid for %s", id, format.Duration(time.Until(*terms[0].Expires)))
 		})(c, args)
@@ -244,29 +249,4 @@ func (a *app) leaseRelease() *cobra.Command {
 	}
 	c.Flags().Uint32Var(&epoch, "epoch", 1, "epoch of the lease that you hold")
 	return c
-}
-
-// printWholeLease makes lease renew -o json print all fields of the lease, as the first release did.
-// They include the id and expires of the second.
-func (a *app) printWholeLease(renew *cobra.Command) {
-	run := renew.RunE
-	renew.RunE = func(c *cobra.Command, args []string) error {
-		if !a.Structured() {
-			return run(c, args)
-		}
-		var term apitype.Term
-		if err := a.DecodeOutput(&term, func() error { return run(c, args) }); err != nil {
-			return err
-		}
-		if term.Expires == nil { // a task, which has no lease to show
-			return a.Print(term, nil)
-		}
-		return a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
-			lease, err := api.Lease(ctx, term.ID)
-			if err != nil {
-				return err
-			}
-			return a.Print(lease, nil)
-		})(c, args)
-	}
 }

@@ -159,7 +159,7 @@ func (a *app) rayStart(ctx context.Context, r *rayFlags, address string, command
 			return cmdenv.Usagef("--detach cannot be used with --image, because the head runs in this process")
 		}
 		x := ray.Cluster{API: api, ID: rayID(), Options: r.Options, Address: address, Command: command, Here: format.LocalTimes, In: a.In, Out: a.Out, Err: a.Err}
-		return exitWith(x.Run(ctx))
+		return cmdenv.ExitWith(x.Run(ctx))
 	}
 	var more []string
 	if address != "" {
@@ -196,27 +196,23 @@ func (a *app) rayUp() *cobra.Command {
 	var r rayFlags
 	c := &cobra.Command{
 		Use: "up [flags] [NAME]", Short: "Start a long-lived Ray cluster and print how to connect", Args: cobra.MaximumNArgs(1),
-		RunE: func(c *cobra.Command, args []string) error {
+		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
 			if len(args) > 0 {
-				if err := c.Flags().Set("name", args[0]); err != nil {
-					return err
-				}
+				_ = r.set.Set("name", args[0]) // A string flag takes any value.
 			}
-			return a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
-				if err := checkNameFree(ctx, api, &r); err != nil {
-					return err
-				}
-				spec, err := a.rayTask(api, &r)
-				if err != nil {
-					return err
-				}
-				t, err := task.Submit(ctx, a.Env, api, spec)
-				if err != nil {
-					return err
-				}
-				return a.rayReady(ctx, api, t)
-			})(c, args)
-		},
+			if err := checkNameFree(ctx, api, &r); err != nil {
+				return err
+			}
+			spec, err := a.rayTask(api, &r)
+			if err != nil {
+				return err
+			}
+			t, err := task.Submit(ctx, a.Env, api, spec)
+			if err != nil {
+				return err
+			}
+			return a.rayReady(ctx, api, t)
+		}),
 	}
 	r.register(c)
 	return c
@@ -268,16 +264,9 @@ func writeCluster(w io.Writer, t apitype.Task) {
 }
 
 // rayHeads returns the heads of running clusters. An empty tenant or name matches all.
-func rayHeads(ctx context.Context, api *client.Client, tenant, name string) (out []apitype.Task, err error) {
-	for t, err := range api.Tasks(ctx, client.TaskQuery{States: []string{"active"}, Tenant: tenant, Name: name}) {
-		if err != nil {
-			return nil, err
-		}
-		if task.IsRayHead(t) {
-			out = append(out, t)
-		}
-	}
-	return out, nil
+func rayHeads(ctx context.Context, api *client.Client, tenant, name string) ([]apitype.Task, error) {
+	tasks, err := client.All(api.Tasks(ctx, client.TaskQuery{States: []string{"active"}, Tenant: tenant, Name: name}))
+	return slices.DeleteFunc(tasks, func(t apitype.Task) bool { return !task.IsRayHead(t) }), err
 }
 
 func (a *app) rayStatus() *cobra.Command {
@@ -337,7 +326,7 @@ func (a *app) rayHead() *cobra.Command {
 		Use: "head [COMMAND...]", Short: "Run the head and autoscaler of a Ray cluster", Hidden: true,
 		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
 			x.API, x.Options, x.Command = api, r.Options, args
-			return exitWith(x.Run(ctx))
+			return cmdenv.ExitWith(x.Run(ctx))
 		}),
 	}
 	r.register(c)
@@ -353,7 +342,7 @@ func (a *app) rayWorker() *cobra.Command {
 		Use: "worker", Short: "Run a Ray worker", Hidden: true, Args: cobra.NoArgs,
 		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
 			x.API = api
-			return exitWith(x.Run(ctx))
+			return cmdenv.ExitWith(x.Run(ctx))
 		}),
 	}
 	f := c.Flags()
@@ -364,12 +353,4 @@ func (a *app) rayWorker() *cobra.Command {
 	f.DurationVar(&x.Idle, "idle", time.Minute, "idle time after which the worker releases its GPU")
 	f.DurationVar(&x.Grace, "grace", 30*time.Second, "between SIGTERM and SIGKILL")
 	return c
-}
-
-// exitWith passes on the exit code of a program, with its error.
-func exitWith(code int, err error) error {
-	if code == 0 {
-		return err
-	}
-	return &cmdenv.ExitError{Code: code, Err: err}
 }

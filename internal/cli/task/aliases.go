@@ -22,7 +22,7 @@ func (a *app) taskActionAliases() (aliases []*cobra.Command) {
 		{"wake", "wake", "task ID is woken; it is STATE"},
 		{"preempt", "requeue", "task ID is being sent back to the queue"},
 	} {
-		aliases = append(aliases, a.actionCmd(x.name+" TASK...", "The same as gpupool task "+x.successor, "", simpleAction(x.name, x.says)))
+		aliases = append(aliases, a.actionCmd(x.name, x.name, "The same as gpupool task "+x.successor, "", x.says))
 	}
 	return aliases
 }
@@ -31,27 +31,10 @@ func (a *app) taskActionAliases() (aliases []*cobra.Command) {
 
 // submitAlias is run -d, but prints "task 17 queued" where that prints the number alone.
 func (a *app) submitAlias() *cobra.Command {
-	c := a.runCmd()
+	c := a.runCmd(&specFlags{asSubmit: true})
 	c.Use, c.Short, c.Long, c.Example = "submit [flags] -- COMMAND [ARG...]", "The same as gpupool run -d", "", ""
 	c.Flags().SetInterspersed(true)
-	run := c.RunE
-	c.RunE = func(c *cobra.Command, args []string) error {
-		if err := c.Flags().Set("detach", "true"); err != nil {
-			return err
-		}
-		if a.Structured() {
-			return run(c, args)
-		}
-		var t apitype.Task
-		if err := a.DecodeOutput(&t, func() error { return run(c, args) }); err != nil {
-			return err
-		}
-		fmt.Fprintln(a.Out, submittedText(t))
-		if t.State == "queued" {
-			fmt.Fprintf(a.Err, "%s\nfollow it: gpupool show %d, gpupool logs -f %[2]d\n", format.LocalTimes(t.Reason.Message), t.ID)
-		}
-		return nil
-	}
+	c.PreRunE = func(c *cobra.Command, _ []string) error { return c.Flags().Set("detach", "true") }
 	return c
 }
 

@@ -118,10 +118,7 @@ func (a *app) exec(ctx context.Context, api *client.Client, id uint64, member in
 		defer back()
 	}
 	exit, err := api.Exec(ctx, id, member, x, s)
-	if exit.Code != 0 {
-		return &cmdenv.ExitError{Code: exit.Code, Err: err}
-	}
-	return err
+	return cmdenv.ExitWith(exit.Code, err)
 }
 
 func (a *app) forwardCmd() *cobra.Command {
@@ -204,9 +201,6 @@ func (x *autoForwarder) Write(b []byte) (int, error) {
 	text := slices.Concat(x.end, b)
 	for _, m := range localAddress().FindAllSubmatch(text, -1) {
 		if port := string(m[1]); !x.seen[port] {
-			if x.seen == nil {
-				x.seen = map[string]bool{}
-			}
 			x.seen[port] = true
 			x.open(port)
 		}

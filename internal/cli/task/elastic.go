@@ -36,12 +36,13 @@ func (s *specFlags) registerElastic(c *cobra.Command) {
 
 // resizeCmd gives one task another size.
 func (a *app) resizeCmd() *cobra.Command {
-	c := a.actionCmd("resize TASK GPUS", "Change a task's number of GPUs",
-		`Sets the GPUs of each member of a task, within the range it was submitted with (--gpus 2..8, --min,
+	c := &cobra.Command{
+		Use: "resize TASK GPUS", Short: "Change a task's number of GPUs", Args: cobra.ExactArgs(2),
+		Long: `Sets the GPUs of each member of a task, within the range it was submitted with (--gpus 2..8, --min,
 --max). A GPU fraction is resized in place if there is capacity. Any other change restarts the task,
-which requires --on-resize restart. The size is pinned until "gpupool task resize TASK auto".`, action{})
-	c.Example = "  gpupool task resize 12 4\n  gpupool task resize 12 auto"
-	c.Args = cobra.ExactArgs(2)
+which requires --on-resize restart. The size is pinned until "gpupool task resize TASK auto".`,
+		Example: "  gpupool task resize 12 4\n  gpupool task resize 12 auto",
+	}
 	c.ValidArgsFunction = func(c *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
 		switch len(args) {
 		case 0:
@@ -57,16 +58,14 @@ which requires --on-resize restart. The size is pinned until "gpupool task resiz
 		if err != nil {
 			return cmdenv.Usage(err)
 		}
-		return a.applyAction(c, args[:1], action{
-			do: func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error) {
-				return api.Resize(ctx, id, size)
-			},
-			say: func(t apitype.Task) string {
-				if milli == 0 {
-					return fmt.Sprintf("task %d is sized automatically", t.ID)
-				}
-				return fmt.Sprintf("task %d is resized to %s; to restore automatic sizing: gpupool task resize %d auto", t.ID, cmp.Or(t.Resized, t.Request), t.ID)
-			},
+		resize := func(ctx context.Context, api *client.Client, _ cmdenv.TaskRef, id uint64) (apitype.Task, error) {
+			return api.Resize(ctx, id, size)
+		}
+		return forEachTask(a, c, args[:1], resize, func(t apitype.Task) string {
+			if milli == 0 {
+				return fmt.Sprintf("task %d is sized automatically", t.ID)
+			}
+			return fmt.Sprintf("task %d is resized to %s; to restore automatic sizing: gpupool task resize %d auto", t.ID, cmp.Or(t.Resized, t.Request), t.ID)
 		})
 	}
 	return c

@@ -14,6 +14,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
@@ -27,15 +28,12 @@ only your own tasks, by expected start, unless you give --everyone.`,
 		PreRun: func(c *cobra.Command, _ []string) {
 			q.Everyone = q.Everyone || !a.Structured() && !c.Flags().Changed("everyone")
 		},
-		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
+		RunE: cmdenv.Query(a.Env, func(ctx context.Context, api *client.Client, _ []string) ([]apitype.Task, error) {
 			q.Everyone = q.Everyone && api.Here() // a remote server shows no others, and an older one rejects the request
 			tasks, err := client.All(api.Tasks(ctx, q))
-			if err != nil {
-				return err
-			}
 			slices.SortStableFunc(tasks, byExpectedStart)
-			return a.Print(tasks, func(w io.Writer, wide bool) { a.queueTable(w, tasks, wide) })
-		}),
+			return tasks, err
+		}, a.queueTable),
 	}
 	c.Flags().StringVar(&q.Tenant, "tenant", "", "only this tenant's tasks")
 	c.Flags().StringVar(&q.Pool, "pool", "", "only tasks in this pool")

@@ -34,8 +34,7 @@ func (a *app) rerun(ctx context.Context, api *client.Client, r cmdenv.TaskRef, i
 	if err != nil {
 		return apitype.Rerun{}, err
 	}
-	array := t.Array != 0 && !r.Indexed && (t.Array == id || r.Name != "")
-	x, err := api.Rerun(ctx, id, array, apitype.RerunSpec{Shell: LocalShell(api)})
+	x, err := api.Rerun(ctx, id, r.IsWholeArray(t), apitype.RerunSpec{Shell: LocalShell(api)})
 	if err != nil {
 		return x, err
 	}

@@ -27,6 +27,7 @@ type specFlags struct {
 	upload   string
 	retry    time.Duration
 	spec     apitype.TaskSpec
+	asSubmit bool // print what the command submit of earlier releases did
 
 	after, afterAny         []string
 	afterFailure, afterEach []string
@@ -204,8 +205,7 @@ func parseDeadline(text string, now time.Time) (string, error) {
 	return at.UTC().Format(time.RFC3339), nil
 }
 
-func (a *app) runCmd() *cobra.Command {
-	var s specFlags
+func (a *app) runCmd(s *specFlags) *cobra.Command {
 	var detach bool
 	var streams StreamFlags
 	c := &cobra.Command{
@@ -225,7 +225,7 @@ Flags before the command are gpupool's; those after it are passed to the command
   gpupool run -d --gpus 2..8 --on-resize restart --grace 2m torchrun train.py
   gpupool run -d --begin 22:00 --output-file train-%j.log --on-end ./notify.sh ./train.sh
   gpupool run -f job.yaml`,
-		RunE: func(c *cobra.Command, args []string) error { return a.runCommand(c, args, &s, streams, detach) },
+		RunE: func(c *cobra.Command, args []string) error { return a.runCommand(c, args, s, streams, detach) },
 	}
 	c.Flags().BoolVarP(&detach, "detach", "d", false, "run in the background and print the task ID")
 	streams.Register(c)

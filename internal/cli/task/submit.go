@@ -58,28 +58,24 @@ func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.
 	}
 	a.warnMissingProgram(api, spec)
 	return a.Print(t, func(w io.Writer, _ bool) {
-		if !cmdenv.IsTerminal(w) { // a script wants the number alone
+		if !cmdenv.IsTerminal(w) && !s.asSubmit { // a script wants the number alone
 			fmt.Fprintln(w, t.ID)
 			w = a.Err
 		}
-		fmt.Fprintln(w, submittedText(t))
+		if t.Array == 0 {
+			fmt.Fprintf(w, "task %d %s\n", t.ID, t.State)
+		} else {
+			fmt.Fprintf(w, "tasks %d-%d queued (array %d of %d)\n", t.ID, t.ID+uint64(t.Size)-1, t.Array, t.Size)
+		}
 		if t.State != "queued" {
 			return
 		}
 		fmt.Fprintf(a.Err, "%s\n", format.LocalTimes(t.Reason.Message))
-		if t.WaitsUntil != nil {
+		if t.WaitsUntil != nil && !s.asSubmit {
 			fmt.Fprintf(a.Err, "it expires at %s if it is still queued behind other tenants; --ttl none disables that\n", format.Clock(*t.WaitsUntil, time.Now()))
 		}
 		fmt.Fprintf(a.Err, "follow it: gpupool show %d, gpupool logs -f %d\n", t.ID, t.ID)
 	})
-}
-
-// submittedText describes a task or an array that was just submitted.
-func submittedText(t apitype.Task) string {
-	if t.Array == 0 {
-		return fmt.Sprintf("task %d %s", t.ID, t.State)
-	}
-	return fmt.Sprintf("tasks %d-%d queued (array %d of %d)", t.ID, t.ID+uint64(t.Size)-1, t.Array, t.Size)
 }
 
 // warnMissingProgram warns if a queued task's program does not exist. That is no error, because it may be in the tasks' image

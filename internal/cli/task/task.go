@@ -26,39 +26,13 @@ type app struct{ *cmdenv.Env }
 func Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env}
 	return append([]*cobra.Command{
-		a.runCmd(), a.psCmd(), a.queueCmd(), a.showCmd(), a.logsCmd(), a.attachCmd(), a.execCmd(), a.forwardCmd(),
+		a.runCmd(&specFlags{}), a.psCmd(), a.queueCmd(), a.showCmd(), a.logsCmd(), a.attachCmd(), a.execCmd(), a.forwardCmd(),
 		a.waitCmd(), a.cancelCmd(), a.eventsCmd(), a.taskCmd(), a.slurmCmd(),
 	}, cmdenv.Hidden(append(a.taskActionAliases(), a.submitAlias(), a.getAlias(), a.resizeCmd())...)...)
 }
 
-// action changes one task. say describes the result.
-type action struct {
-	do  func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error)
-	say func(t apitype.Task) string
-}
-
-// simpleAction asks the server to do verb. ID and STATE in says stand for those of the task.
-func simpleAction(verb, says string) action {
-	return action{
-		do: func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error) {
-			return api.Act(ctx, id, verb)
-		},
-		say: func(t apitype.Task) string {
-			return strings.NewReplacer("ID", fmt.Sprint(t.ID), "STATE", t.State).Replace(says)
-		},
-	}
-}
-
-// applyAction applies an action to each named task, also after one has failed. With -o json or yaml it prints the tasks'
-// new state.
-func (a *app) applyAction(c *cobra.Command, args []string, x action) error {
-	do := func(ctx context.Context, api *client.Client, _ cmdenv.TaskRef, id uint64) (apitype.Task, error) {
-		return x.do(ctx, api, id)
-	}
-	return forEachTask(a, c, args, do, x.say)
-}
-
-// forEachTask is applyAction for any type of result.
+// forEachTask applies do to each named task, also after one has failed. say describes a result; with -o json or yaml
+// the results are printed instead.
 func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context.Context, *client.Client, cmdenv.TaskRef, uint64) (T, error), say func(T) string) error {
 	refs, err := cmdenv.ParseRefs(args)
 	if err != nil {
@@ -98,11 +72,17 @@ func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context
 	return nil
 }
 
-// actionCmd is a command that does one thing to the tasks that are named.
-func (a *app) actionCmd(use, short, long string, x action) *cobra.Command {
+// actionCmd asks the server to do verb to the tasks that are named. ID and STATE in says stand for those of each task.
+func (a *app) actionCmd(name, verb, short, long, says string) *cobra.Command {
+	do := func(ctx context.Context, api *client.Client, _ cmdenv.TaskRef, id uint64) (apitype.Task, error) {
+		return api.Act(ctx, id, verb)
+	}
+	say := func(t apitype.Task) string {
+		return strings.NewReplacer("ID", fmt.Sprint(t.ID), "STATE", t.State).Replace(says)
+	}
 	return &cobra.Command{
-		Use: use, Short: short, Long: long, Args: cobra.MinimumNArgs(1),
-		RunE: func(c *cobra.Command, args []string) error { return a.applyAction(c, args, x) },
+		Use: name + " TASK...", Short: short, Long: long, Args: cobra.MinimumNArgs(1),
+		RunE: func(c *cobra.Command, args []string) error { return forEachTask(a, c, args, do, say) },
 	}
 }
 
@@ -130,7 +110,7 @@ func (a *app) taskCmd() *cobra.Command {
 			"Preempts running tasks (SIGTERM, grace period, SIGKILL) and requeues them. They restart when\ncapacity is available.",
 			"task ID is being requeued"},
 	} {
-		c.AddCommand(a.actionCmd(x.name+" TASK...", x.short, x.long, simpleAction(x.does, x.says)))
+		c.AddCommand(a.actionCmd(x.name, x.does, x.short, x.long, x.says))
 	}
 	c.AddCommand(a.resizeCmd(), a.setTaskCmd(), a.rerunCmd(), a.taskFetchCmd())
 	return c
@@ -139,24 +119,15 @@ func (a *app) taskCmd() *cobra.Command {
 // setTaskCmd changes what tasks were submitted with.
 func (a *app) setTaskCmd() *cobra.Command {
 	var to apitype.TaskChange
-	c := a.actionCmd("set TASK...", "Change a task's time limit, priority, queue TTL or start time", "", action{
-		do: func(ctx context.Context, api *client.Client, id uint64) (apitype.Task, error) {
-			return api.Change(ctx, id, to)
-		},
-		say: func(t apitype.Task) string {
-			text := fmt.Sprintf("task %d has %s priority and ", t.ID, t.Priority)
-			if t.Reason.Code == string(work.WaitBegin) {
-				text = fmt.Sprintf("task %d starts no earlier than %s, and has %s priority and ", t.ID, format.Clock(*t.Begin, time.Now()), t.Priority)
-			}
-			if t.MaxRuntime == "" {
-				return text + "no time limit"
-			}
-			return text + "a time limit of " + t.MaxRuntime
-		},
-	})
-	c.PreRunE = func(*cobra.Command, []string) (err error) {
-		to.Begin, err = beginTime(to.Begin, time.Now())
-		return err
+	change := func(ctx context.Context, api *client.Client, _ cmdenv.TaskRef, id uint64) (apitype.Task, error) {
+		return api.Change(ctx, id, to)
+	}
+	c := &cobra.Command{Use: "set TASK...", Short: "Change a task's time limit, priority, queue TTL or start time", Args: cobra.MinimumNArgs(1)}
+	c.RunE = func(c *cobra.Command, args []string) (err error) {
+		if to.Begin, err = beginTime(to.Begin, time.Now()); err != nil {
+			return err
+		}
+		return forEachTask(a, c, args, change, describeChange)
 	}
 	c.Long = "A running task's time limit can always be lowered, and raised unless its GPUs are reserved for that\ntime. Priority, TTL and start time can be changed while a task is queued."
 	c.Example = "  gpupool task set 12 --priority high\n  gpupool task set 12 13 --max-runtime 8h --ttl none"
@@ -169,10 +140,21 @@ func (a *app) setTaskCmd() *cobra.Command {
 	return c
 }
 
+func describeChange(t apitype.Task) string {
+	text := fmt.Sprintf("task %d has %s priority and ", t.ID, t.Priority)
+	if t.Reason.Code == string(work.WaitBegin) {
+		text = fmt.Sprintf("task %d starts no earlier than %s, and has %s priority and ", t.ID, format.Clock(*t.Begin, time.Now()), t.Priority)
+	}
+	if t.MaxRuntime == "" {
+		return text + "no time limit"
+	}
+	return text + "a time limit of " + t.MaxRuntime
+}
+
 func (a *app) cancelCmd() *cobra.Command {
 	var wait, array, all bool
 	var tenant string
-	x := action{do: func(ctx context.Context, api *client.Client, id uint64) (t apitype.Task, err error) {
+	cancel := func(ctx context.Context, api *client.Client, _ cmdenv.TaskRef, id uint64) (t apitype.Task, err error) {
 		if array {
 			t, err = api.CancelArray(ctx, id)
 		} else {
@@ -186,7 +168,8 @@ func (a *app) cancelCmd() *cobra.Command {
 			t, err = api.WaitTask(ctx, id, 30*time.Second)
 		}
 		return t, err
-	}, say: func(t apitype.Task) string {
+	}
+	say := func(t apitype.Task) string {
 		what := "is being cancelled"
 		if t.Terminal() {
 			what = t.State
@@ -200,8 +183,8 @@ func (a *app) cancelCmd() *cobra.Command {
 			return fmt.Sprintf("task %d %s; the other %d tasks of its array continue: --array cancels them all", t.ID, what, t.Size-1)
 		}
 		return fmt.Sprintf("task %d %s", t.ID, what)
-	}}
-	c := a.actionCmd("cancel [TASK...]", "Cancel tasks: SIGTERM, then SIGKILL after the grace period", "", x)
+	}
+	c := &cobra.Command{Use: "cancel [TASK...]", Short: "Cancel tasks: SIGTERM, then SIGKILL after the grace period"}
 	c.Example = "  gpupool cancel 12 train\n  gpupool cancel --all"
 	c.Args = func(_ *cobra.Command, args []string) error {
 		if all == (len(args) > 0) {
@@ -216,7 +199,7 @@ func (a *app) cancelCmd() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return a.applyAction(c, args, x)
+		return forEachTask(a, c, args, cancel, say)
 	}
 	c.Flags().BoolVar(&all, "all", false, "cancel all of your tasks")
 	c.Flags().StringVar(&tenant, "tenant", "", "with --all: cancel this tenant's tasks")

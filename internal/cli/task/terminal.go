@@ -239,7 +239,7 @@ func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f follo
 	x.Away = cmdenv.ReportOutage(said, id)
 	x.Again = func() { fmt.Fprintf(said, "task %d was interrupted and is restarting: see gpupool show %d\n", id, id) }
 	if f.ports {
-		x.Out = &autoForwarder{said: said, ctx: ctx, api: api, id: id, to: x.Out}
+		x.Out = &autoForwarder{said: said, ctx: ctx, api: api, id: id, to: x.Out, seen: map[string]bool{}}
 	}
 	err = api.Attach(ctx, id, x)
 	return letGo.Load(), err

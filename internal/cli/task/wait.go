@@ -82,7 +82,7 @@ func (a *app) waitFor(ctx context.Context, api *client.Client, refs []cmdenv.Tas
 	for i, t := range named {
 		var err error
 		tasks := []apitype.Task{t}
-		if wholeArray := t.Array != 0 && !refs[i].Indexed && (t.ID == t.Array || refs[i].Name != ""); wholeArray {
+		if refs[i].IsWholeArray(t) {
 			tasks, err = cmdenv.RetryUnreachable(a.Err, t.Array, func() ([]apitype.Task, error) { return api.WaitTasks(ctx, t.Array) })
 			if err == nil && len(tasks) < t.Size {
 				err = fmt.Errorf("%d tasks of array %d ended too long ago to know whether they succeeded", t.Size-len(tasks), t.Array)
