@@ -56,7 +56,7 @@ func (es *estimator) smallerRequests(p *pool, tenant string, r work.Request) (ou
 		less.GPUs = n
 		out = append(out, less)
 	}
-	least := es.cluster.LeastMilli(p.Name, r)
+	least := es.cluster.MinMilli(p.Name, r)
 	if several || !p.partitions(tenant) || r.HostOnly() {
 		return out
 	}
@@ -69,7 +69,7 @@ func (es *estimator) smallerRequests(p *pool, tenant string, r work.Request) (ou
 			}
 		}
 		slices.SortStableFunc(smaller, func(a, b work.Request) int {
-			return cmp.Compare(es.cluster.LeastMilli(p.Name, b), es.cluster.LeastMilli(p.Name, a))
+			return cmp.Compare(es.cluster.MinMilli(p.Name, b), es.cluster.MinMilli(p.Name, a))
 		})
 		out = append(out, smaller...)
 	}

@@ -87,7 +87,7 @@ func (bf *backfill) settle(r *Reservation, t *Task, started bool) {
 // canStarve reports whether smaller tasks could keep taking the capacity that a task needs.
 func (bf *backfill) canStarve(p *pool, t *Task) bool {
 	r := p.requestOf(t)
-	return r.GPUs*r.Count() > 1 || r.CPUMilli > 0 || r.MemMiB > 0 || bf.cluster.Cut(p.Name, r)
+	return r.GPUs*r.Count() > 1 || r.CPUMilli > 0 || r.MemMiB > 0 || bf.cluster.CanStarve(p.Name, r)
 }
 
 // anyHolder reports whether t would wait on these GPUs for the natural end of a lease that matches.
@@ -105,7 +105,7 @@ func (bf *backfill) openEnded(l *Lease) bool {
 func (bf *backfill) stillValid(r *Reservation) bool {
 	forbidden := bf.placer.forbiddenLentGPUs(bf.tasks[r.Task])
 	lost := func(g int) bool {
-		return bf.cluster.GPUs[g].Kept || !bf.cluster.Usable(g) || slices.Contains(forbidden, g)
+		return bf.cluster.GPUs[g].Reserved || !bf.cluster.Usable(g) || slices.Contains(forbidden, g)
 	}
 	return bf.now < r.reviewAt() && !anyGPU(r.Parts, lost)
 }

@@ -83,7 +83,7 @@ func (so strictOrder) schedulePool(p *pool) {
 		default:
 			w.Drop()
 			if r := p.requestOf(t); t.State != work.Parked && so.cluster.Possible(p.Name, r, true) {
-				for _, m := range so.cluster.Wanted(p.Name, r) {
+				for _, m := range so.cluster.FeasibleModels(p.Name, r) {
 					blocked[m] = true
 				}
 			}

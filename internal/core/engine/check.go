@@ -227,7 +227,7 @@ func (e *Engine) checkSums() error {
 			leased++
 		case g.Health == gpu.HealthCordoned || g.Health == gpu.HealthDraining || g.Health == gpu.HealthDrained:
 			cordoned++
-		case g.Health != gpu.HealthOK || g.Kept || !h.Up || h.Cordoned:
+		case g.Health != gpu.HealthOK || g.Reserved || !h.Up || h.Cordoned:
 			unusable++
 		default:
 			free++
@@ -288,10 +288,10 @@ func (e *Engine) counters() (out []string) {
 		say("host %s has %d mCPU and %d MiB left", h.Info.Name, h.CPUMilli, h.MemMiB)
 	}
 	for _, g := range e.cluster.GPUs {
-		if by := e.leases.returnRights[g.Number]; g.Kept || len(by) > 0 {
+		if by := e.leases.returnRights[g.Number]; g.Reserved || len(by) > 0 {
 			left := numbers(by)
 			slices.Sort(left)
-			say("GPU %d is kept: %v, and was left by %v", g.Number, g.Kept, left)
+			say("GPU %d is kept: %v, and was left by %v", g.Number, g.Reserved, left)
 		}
 	}
 	return out

@@ -101,7 +101,7 @@ func (el *elasticity) fitsLarger(t *Task) bool {
 // growInPlace gives a busy task more of its shared GPU, or all of it if it requested a whole GPU and is alone.
 func (el *elasticity) growInPlace(t *Task, s work.Slice) {
 	g := el.cluster.GPUs[s.GPU]
-	if t.Use.Kind != elastic.Hot || g.Kept || g.Health.Out() {
+	if t.Use.Kind != elastic.Hot || g.Reserved || g.Health.Out() {
 		return
 	}
 	why := work.Reasonf(work.Resized, "it uses over %s of its share, and its GPU has spare capacity", percent(elastic.MarksOf(t.pool.Elastic).High))
@@ -127,7 +127,7 @@ func (el *elasticity) resizedShare(t *Task, size int) ([]work.Slice, bool) {
 	if size > s.Milli { // memory grows in proportion, as far as it is free
 		mem = max(mem, min(el.requestedMem(t, g.Number)*int64(size)/int64(max(el.requestedMilli(t), 1)), mem+el.cluster.Geometry(s.GPU).Model.MemoryMiB-g.MemMiB))
 	}
-	if g.Milli-s.Milli+size > 1000 || g.Kept {
+	if g.Milli-s.Milli+size > 1000 || g.Reserved {
 		return nil, false
 	}
 	s.Milli, s.Share = size, &work.Share{Milli: size, MemMiB: mem}

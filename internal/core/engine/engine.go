@@ -42,7 +42,7 @@ type Config struct {
 
 func (c Config) withDefaults() Config {
 	c.AllocTimeout, c.AllocRetries = cmp.Or(c.AllocTimeout, 30*time.Second), cmp.Or(c.AllocRetries, 5)
-	c.Sharers, c.KeepEnded = cmp.Or(c.Sharers, placement.DefaultSharers), cmp.Or(c.KeepEnded, 10_000)
+	c.Sharers, c.KeepEnded = cmp.Or(c.Sharers, placement.DefaultMaxSharers), cmp.Or(c.KeepEnded, 10_000)
 	c.Grace = cmp.Or(c.Grace, 10*time.Second)
 	c.MaxGrace = max(cmp.Or(c.MaxGrace, 10*time.Minute), c.Grace)
 	if c.Topology == nil {
@@ -108,7 +108,7 @@ func New(cfg Config) *Engine {
 	cfg = cfg.withDefaults()
 	e := &Engine{}
 	e.env = env{cfg: cfg, cluster: placement.NewCluster(cfg.Models), tasks: taskIndex{}, arrays: arrayIndex{}, copyRates: map[string]elastic.CopyRate{}}
-	e.cluster.Sharers, e.cluster.Topology, e.step.record = cfg.Sharers, cfg.Topology, e.record
+	e.cluster.MaxSharers, e.cluster.Topology, e.step.record = cfg.Sharers, cfg.Topology, e.record
 	env, st := &e.env, &e.step
 
 	e.inventory, e.bookings = inventory.New(e.cluster, &e.timers), booking.New(e.cluster, &e.timers)

@@ -154,7 +154,7 @@ func (en *env) borrows(l *Lease) bool {
 }
 
 // minMilli is the least that a task's request takes in its pool, in thousandths of GPUs.
-func (en *env) minMilli(t *Task) int { return en.cluster.LeastMilli(t.pool.Name, t.pool.requestOf(t)) }
+func (en *env) minMilli(t *Task) int { return en.cluster.MinMilli(t.pool.Name, t.pool.requestOf(t)) }
 
 // grace is the time between a task's stop signal and SIGKILL.
 func (en *env) grace(t *Task) time.Duration {
@@ -286,14 +286,14 @@ func (en *env) hide(gpus []int) (release func()) {
 	}
 	var hidden []work.Part
 	for _, n := range gpus {
-		if g := en.cluster.GPUs[n]; !g.Kept {
+		if g := en.cluster.GPUs[n]; !g.Reserved {
 			hidden = append(hidden, work.Part{Host: g.Host, Slices: []work.Slice{{GPU: n}}})
-			en.cluster.Keep(hidden[len(hidden)-1])
+			en.cluster.Reserve(hidden[len(hidden)-1])
 		}
 	}
 	return func() {
 		for _, p := range hidden {
-			en.cluster.Unkeep(p)
+			en.cluster.Unreserve(p)
 		}
 	}
 }

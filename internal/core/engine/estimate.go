@@ -105,7 +105,7 @@ func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 	lots, of := es.gpuGroups(p)
 	likely, late = &simulation{now: es.now, lots: lots}, &simulation{now: es.now, lots: slices.Clone(lots)}
 	for _, g := range es.cluster.GPUs {
-		if es.cluster.Hosts[g.Host].Pool == p.Name && (es.cluster.Usable(g.Number) || g.Kept) {
+		if es.cluster.Hosts[g.Host].Pool == p.Name && (es.cluster.Usable(g.Number) || g.Reserved) {
 			m := es.cluster.ModelOf(g.Number)
 			lots[of[g.Number]].free[m] += 1000 - g.Milli
 		}
@@ -212,7 +212,7 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 		a := asks[l]
 		if a == nil || es.awaitsOwnGPUs(t) {
 			r := p.requestOf(t)
-			a = &lineRequest{milli: es.cluster.LeastMilli(p.Name, r), models: es.cluster.Candidates(p.Name, r)}
+			a = &lineRequest{milli: es.cluster.MinMilli(p.Name, r), models: es.cluster.Candidates(p.Name, r)}
 			a.unschedulable = a.milli == 0 || es.placer.whyBlocked(p, t).Code != "" || !es.cluster.Possible(p.Name, r, true)
 		}
 		if !es.awaitsOwnGPUs(t) {

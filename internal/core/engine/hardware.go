@@ -149,7 +149,7 @@ func (hw *hardware) joinHost(info gpu.HostInfo, pool string) {
 	for n < len(hw.cluster.Hosts) && !hw.cluster.Hosts[n].Gone() {
 		n++
 	}
-	gpus := hw.cluster.FreeNumbers(len(info.GPUs), nil)
+	gpus := hw.cluster.UnusedGPUNumbers(len(info.GPUs), nil)
 	if n == len(hw.cluster.Hosts) && (len(gpus) == 0 || gpus[0] == len(hw.cluster.GPUs)) {
 		hw.emit(HostJoined{Host: info, Pool: pool})
 		return
@@ -172,7 +172,7 @@ func (hw *hardware) updateHost(n int, info gpu.HostInfo) error {
 		switch at := slices.IndexFunc(info.GPUs, was.Same); {
 		case at >= 0:
 			is.GPUs, gpus = append(is.GPUs, info.GPUs[at]), append(gpus, k)
-		case hw.cluster.GPUs[k].Bare() && len(hw.leases.returnRights[k]) == 0 && hw.inventory.Health(k).Operator == nil:
+		case hw.cluster.GPUs[k].Empty() && len(hw.leases.returnRights[k]) == 0 && hw.inventory.Health(k).Operator == nil:
 			givenUp = append(givenUp, k)
 		default:
 			is.GPUs, gpus = append(is.GPUs, was), append(gpus, k)
@@ -192,7 +192,7 @@ func (hw *hardware) updateHost(n int, info gpu.HostInfo) error {
 	if err := hw.cluster.CheckHost(is); err != nil {
 		return err
 	}
-	gpus = append(gpus, hw.cluster.FreeNumbers(len(is.GPUs)-len(gpus), givenUp)...)
+	gpus = append(gpus, hw.cluster.UnusedGPUNumbers(len(is.GPUs)-len(gpus), givenUp)...)
 	hw.emit(HostSet{Host: n, Info: is, Pool: h.Pool, GPUs: gpus})
 	return nil
 }
@@ -257,7 +257,7 @@ func (hw *hardware) forgetHost(n int, why string) {
 			hw.emit(Freed{l.owner(i)})
 		}
 	}
-	if hw.cluster.Bare(n) {
+	if hw.cluster.HostEmpty(n) {
 		hw.emit(HostSet{Host: n, Why: why})
 	}
 }

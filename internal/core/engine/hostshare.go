@@ -48,7 +48,7 @@ func (en *env) checkHostShare(p *pool, s *work.Spec) error {
 	r, members := s.Request, int64(0)
 	var mostCPU, mostMem int64
 	for _, h := range en.cluster.Hosts {
-		if h.Gone() || h.Pool != p.Name || !en.cluster.MayBeOn(&r, h) {
+		if h.Gone() || h.Pool != p.Name || !en.cluster.AllowsHost(&r, h) {
 			continue
 		}
 		cpu, mem := p.gpuShareOf(h)

@@ -49,12 +49,12 @@ var queueMutations = []mutation{
 	}), "GPU", false},
 	{"what is kept is withheld", "a GPU that is kept may be given out", after(func(e *Engine, f Reserved) {
 		if r := e.Reservation(e.tasks[f.Task]); r != nil && r.Parts[0].CPUMilli == 0 {
-			e.cluster.Unkeep(r.Parts[0])
+			e.cluster.Unreserve(r.Parts[0])
 		}
 	}), "is kept: true", true},
 	{"what is kept is withheld", "the CPU that is kept is given back twice", after(func(e *Engine, f Reserved) {
 		if r := e.Reservation(e.tasks[f.Task]); r != nil && r.Parts[0].CPUMilli > 0 {
-			e.cluster.Unkeep(work.Part{Host: r.Parts[0].Host, CPUMilli: r.Parts[0].CPUMilli})
+			e.cluster.Unreserve(work.Part{Host: r.Parts[0].Host, CPUMilli: r.Parts[0].CPUMilli})
 		}
 	}), "mCPU", false},
 	{"a parked task has a right to its GPUs", "it keeps it when it wakes", after(func(e *Engine, f Placed) {

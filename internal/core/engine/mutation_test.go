@@ -111,9 +111,9 @@ var mutations = []mutation{
 		return func(f Fact) Fact {
 			switch f.(type) {
 			case Submitted, Freed:
-				e.cluster.Sharers = 10 // while it looks for a place
+				e.cluster.MaxSharers = 10 // while it looks for a place
 			default:
-				e.cluster.Sharers = e.cfg.Sharers
+				e.cluster.MaxSharers = e.cfg.Sharers
 			}
 			return f
 		}

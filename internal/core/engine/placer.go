@@ -90,7 +90,7 @@ func (pl *placer) findLargest(p *pool, t *Task, q placement.Query) []work.Part {
 func (pl *placer) findElsewhere(t *Task, q placement.Query) []work.Part {
 	var others []string
 	for _, h := range pl.cluster.Hosts {
-		if h.Up && !slices.Contains(t.AvoidHosts, h.Number) && pl.cluster.MayBeOn(&q.Request, h) {
+		if h.Up && !slices.Contains(t.AvoidHosts, h.Number) && pl.cluster.AllowsHost(&q.Request, h) {
 			others = append(others, h.Info.Name)
 		}
 	}
@@ -116,7 +116,7 @@ func (pl *placer) find(t *Task, q placement.Query) []work.Part {
 	var lent []int
 	stays := !pl.mayUseLent(t)
 	for g := range pl.leases.returnRights { // order: sorted below
-		if x := pl.cluster.GPUs[g]; (len(x.Held) == 0 || stays) && !x.Kept && pl.cluster.Hosts[x.Host].Pool == q.Pool {
+		if x := pl.cluster.GPUs[g]; (len(x.Held) == 0 || stays) && !x.Reserved && pl.cluster.Hosts[x.Host].Pool == q.Pool {
 			lent = append(lent, g)
 		}
 	}
@@ -251,7 +251,7 @@ func (pl *placer) findBooked(t *Task, q placement.Query) (parts []work.Part) {
 		}
 		parts = nil
 		for _, h := range pl.cluster.Hosts {
-			if h.Pool != b.Pool || !pl.cluster.MayBeOn(&r, h) {
+			if h.Pool != b.Pool || !pl.cluster.AllowsHost(&r, h) {
 				continue
 			}
 			var free []work.Slice

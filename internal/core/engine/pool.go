@@ -245,7 +245,7 @@ func (r *Reservation) overlaps(o *Reservation) bool {
 // enforce withholds a reservation's resources from placement. Between Steps all are enforced.
 func (en *env) enforce(r *Reservation) {
 	for _, p := range r.Parts {
-		en.cluster.Keep(p)
+		en.cluster.Reserve(p)
 	}
 	r.inForce = true
 }
@@ -253,7 +253,7 @@ func (en *env) enforce(r *Reservation) {
 func (en *env) suspend(r *Reservation) {
 	if r.inForce {
 		for _, p := range r.Parts {
-			en.cluster.Unkeep(p)
+			en.cluster.Unreserve(p)
 		}
 	}
 	r.inForce = false

@@ -88,7 +88,7 @@ func (ps *poolStore) applyMode(f ModeSet) {
 // refreshPrepartitioned updates the pools' lists of prepartitioned GPU models, which requests depend on.
 func (ps *poolStore) refreshPrepartitioned() {
 	for _, p := range ps.all {
-		now := ps.cluster.CutByOthers(p.Name)
+		now := ps.cluster.ExternallyPartitioned(p.Name)
 		if slices.EqualFunc(now, p.prepartitioned, func(a, b gpu.Model) bool { return a.Key == b.Key }) {
 			continue
 		}

@@ -79,7 +79,7 @@ func (pr *predictor) lastBackfillStart(t *Task, r *Reservation) (last work.Time)
 
 // earliestFit finds where and when a task's query is expected to fit first.
 func (pr *predictor) earliestFit(t *Task, q placement.Query) (parts []work.Part, at work.Time, ok bool) {
-	return pr.cluster.Soonest(q, pr.now, holdersFor{pr, t})
+	return pr.cluster.EarliestFit(q, pr.now, holdersFor{pr, t})
 }
 
 // holdersFor tells placement about the holders that a queued task waits for.

@@ -107,7 +107,7 @@ func (pe *preemption) worthRestarts(t *Task, plan recall.Plan) bool {
 		return true // it might wait for ever
 	}
 	r := t.pool.requestOf(t)
-	return elastic.Worth(at.Sub(pe.now), max(leastMilli(r), pe.cluster.LeastMilli(t.pool.Name, r)), price)
+	return elastic.Worth(at.Sub(pe.now), max(leastMilli(r), pe.cluster.MinMilli(t.pool.Name, r)), price)
 }
 
 // timeToVacate is how long a victim takes to release its capacity.
@@ -206,7 +206,7 @@ func (x *preemptor) generation() (n uint64, known bool) {
 		n = 31*n + pe.wakeups.generations[h]
 		for _, g := range pe.cluster.Hosts[h].GPUs {
 			n *= 31
-			if pe.cluster.GPUs[g].Kept {
+			if pe.cluster.GPUs[g].Reserved {
 				n++
 			}
 		}

@@ -117,7 +117,7 @@ func (ts *taskStore) applySubmitted(f Submitted) {
 	}
 	ts.deferStart(t)
 	ts.pools.countWaiting(t, 1)
-	ts.cluster.Asked(p.Name, p.grants(f.Spec, f.Spec.Request))
+	ts.cluster.RecordDemand(p.Name, p.grants(f.Spec, f.Spec.Request))
 	if !t.gated() {
 		ts.pools.arrive(t)
 	}

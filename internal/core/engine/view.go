@@ -241,7 +241,7 @@ func (e *Engine) MayLend(t *Task) bool { return t.lendable() }
 
 // IfDynamic is what a task would hold in a dynamic pool, in thousandths of GPUs.
 func (e *Engine) IfDynamic(t *Task) int {
-	return e.cluster.LeastMilli(t.pool.Name, dynamicRequest(t.Spec, *cmp.Or(t.Size, &t.Spec.Request)))
+	return e.cluster.MinMilli(t.pool.Name, dynamicRequest(t.Spec, *cmp.Or(t.Size, &t.Spec.Request)))
 }
 
 // Coverage counts the finished tasks that had a run-time prediction, and those that ended within its p90.

@@ -61,7 +61,7 @@ func (c *Cluster) Info(n int) gpu.GPUInfo {
 // GPU lacks a capability that the request needs. It looks at every GPU, so it is meant for messages.
 func (c *Cluster) WhyLimited(pool string, r work.Request) string {
 	for _, g := range c.GPUs {
-		if g.Gone() || g.model == g.board || c.Hosts[g.Host].Pool != pool || !c.MayBeOn(&r, c.Hosts[g.Host]) {
+		if g.Gone() || g.model == g.board || c.Hosts[g.Host].Pool != pool || !c.AllowsHost(&r, c.Hosts[g.Host]) {
 			continue
 		}
 		if !serves(c.models[g.board].Model, r) {

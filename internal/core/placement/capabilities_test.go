@@ -96,7 +96,7 @@ func TestCapabilitiesChangeUnderLoad(t *testing.T) {
 			default:
 				r := drawRequest(t)
 				r.CPUMilli, r.MemMiB, r.Hosts = 0, 0, nil
-				c.Asked("p", r)
+				c.RecordDemand("p", r)
 				for _, p := range c.Find(Query{Pool: "p", Request: r}) {
 					checkRespectsCapabilities(t, c, p)
 					o := work.Owner{Task: work.TaskID(step + 1)}

@@ -50,10 +50,10 @@ func (c *Cluster) fitsEmptyHosts(p *poolIndex, models []int, r work.Request, onl
 	return false
 }
 
-// Wanted returns the models on which a request would fit if the schedulable hosts were empty. A queued
+// FeasibleModels returns the models on which a request would fit if the schedulable hosts were empty. A queued
 // task may block only these for the tasks behind it. They can be fewer than Candidates, if no host has
 // enough of a model, or enough CPU beside it.
-func (c *Cluster) Wanted(pool string, r work.Request) []int {
+func (c *Cluster) FeasibleModels(pool string, r work.Request) []int {
 	return slices.DeleteFunc(c.Candidates(pool, r), func(m int) bool {
 		one := r
 		if r.GPUs == 0 {
@@ -94,7 +94,7 @@ func (c *Cluster) membersPerGroup(model, gpus int, r work.Request) int {
 	if f.Profile >= 0 {
 		return gpus * m.Profiles[f.Profile].Max
 	}
-	n := min(1000/max(f.Milli, 1), c.Sharers)
+	n := min(1000/max(f.Milli, 1), c.MaxSharers)
 	if f.Share.MemMiB > 0 {
 		n = min(n, int(m.MemoryMiB/f.Share.MemMiB))
 	}
@@ -117,8 +117,8 @@ func (c *Cluster) Capacity(pool string) (milli int, cpu, mem int64) {
 	return milli, cpu, mem
 }
 
-// LeastMilli returns the fewest thousandths of GPUs that a request can take, over all of its members.
-func (c *Cluster) LeastMilli(pool string, r work.Request) int {
+// MinMilli returns the fewest thousandths of GPUs that a request can take, over all of its members.
+func (c *Cluster) MinMilli(pool string, r work.Request) int {
 	if !r.IsPart() {
 		return (1000*r.GPUs + r.QuotaMilli) * r.Count()
 	}

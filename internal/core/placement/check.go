@@ -111,7 +111,7 @@ func (c *Cluster) checkGPU(g *GPU) error {
 		return fmt.Errorf("mode %s with %d slices", g.Mode, len(g.Held))
 	case g.Mode == gpu.ModeWhole && len(g.Held) != 1:
 		return fmt.Errorf("%d tasks on a whole GPU", len(g.Held))
-	case g.Mode == gpu.ModeShared && (len(g.Held) > c.Sharers || g.Milli > 1000 || mem > geo.Model.MemoryMiB):
+	case g.Mode == gpu.ModeShared && (len(g.Held) > c.MaxSharers || g.Milli > 1000 || mem > geo.Model.MemoryMiB):
 		return fmt.Errorf("%d tasks share %d thousandths and %d MiB", len(g.Held), g.Milli, mem)
 	}
 	return c.checkGPUIndex(g)
@@ -132,7 +132,7 @@ func (c *Cluster) checkGPUIndex(g *GPU) error {
 	}
 	for tenant, l := range mi.byTenant { // order: any violation will do
 		for free, b := range l.buckets { // order: any violation will do
-			want := use && g.Mode == gpu.ModeShared && tenant == g.Tenant && len(g.Held) < c.Sharers && mi.shareableMilli(g) == free
+			want := use && g.Mode == gpu.ModeShared && tenant == g.Tenant && len(g.Held) < c.MaxSharers && mi.shareableMilli(g) == free
 			if err := c.checkMembership(b, g.Number, want); err != nil {
 				return fmt.Errorf("shared by %s with %d left: %w", tenant, free, err)
 			}

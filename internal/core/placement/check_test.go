@@ -63,7 +63,7 @@ func TestCheckDetectsMutations(t *testing.T) {
 			c.GPUs[0].Held = append(c.GPUs[0].Held, c.GPUs[0].Held[0])
 			c.GPUs[0].Milli = 2000
 		}, "2 tasks on a whole GPU"},
-		{"too many share", func(c *Cluster) { c.Sharers = 0 }, "1 tasks share"},
+		{"too many share", func(c *Cluster) { c.MaxSharers = 0 }, "1 tasks share"},
 		{"share too much", func(c *Cluster) { c.GPUs[3].Held[0].Slice.Milli, c.GPUs[3].Milli = 1001, 1001 }, "share 1001 thousandths"},
 		{"share too much memory", func(c *Cluster) {
 			c.GPUs[3].Held[0].Slice.Share = &work.Share{Milli: 300, MemMiB: 20000}
@@ -87,14 +87,14 @@ func TestCheckDetectsMutations(t *testing.T) {
 		{"idle", func(c *Cluster) { c.Hosts[0].idleMilli++ }, "thousandths idle, counted"},
 		{"hosts by free GPUs", func(c *Cluster) { c.Hosts[0].groups[0].indexes[0].counts[1] = 0 }, "1 hosts with 1 free GPUs, counted 0"},
 		{"free GPUs of a rack", func(c *Cluster) { c.Hosts[0].groups[0].indexes[0].domain.free = 2 }, "a topology domain has 1 free GPUs, counted 2"},
-		{"reserved and given out all the same", func(c *Cluster) { c.GPUs[2].Kept = true }, "free bit is true"},
+		{"reserved and given out all the same", func(c *Cluster) { c.GPUs[2].Reserved = true }, "free bit is true"},
 		{"reserved and not withheld", func(c *Cluster) {
-			c.Keep(work.Part{Host: 0, Slices: []work.Slice{{GPU: 1}}})
-			c.GPUs[1].Kept = false
+			c.Reserve(work.Part{Host: 0, Slices: []work.Slice{{GPU: 1}}})
+			c.GPUs[1].Reserved = false
 		}, "1 is missing from bin"},
 		{"not reserved and withheld", func(c *Cluster) {
-			c.Keep(work.Part{Host: 0, Slices: []work.Slice{{GPU: 2}}})
-			c.GPUs[2].Kept = false
+			c.Reserve(work.Part{Host: 0, Slices: []work.Slice{{GPU: 2}}})
+			c.GPUs[2].Reserved = false
 		}, "free bit is false"},
 		{"reserved CPU", func(c *Cluster) { c.Hosts[0].reserved.cpu++ }, "has 8001 mCPU"},
 		{"reserved CPU less than nothing", func(c *Cluster) { c.Hosts[2].reserved.cpu-- }, "has 7999 mCPU"},

@@ -118,7 +118,7 @@ func TestOnOneHost(t *testing.T) {
 	at := func(gpus int) []work.Part {
 		return c.Find(Query{Pool: "p", Tenant: "a", Host: 1, Request: work.Request{GPUs: gpus}})
 	}
-	c.Keep(work.Part{Host: 0, Slices: []work.Slice{{GPU: 0}}})
+	c.Reserve(work.Part{Host: 0, Slices: []work.Slice{{GPU: 0}}})
 	if parts := at(3); parts != nil {
 		t.Errorf("two GPUs of the host are free, and three were asked for: got %+v", parts)
 	}
@@ -163,7 +163,7 @@ func TestChoiceFollowsDemand(t *testing.T) {
 		c := hosts(t, 1, 1, nil)
 		for range 20 {
 			for _, p := range asked {
-				c.Asked("p", work.Request{Profile: p})
+				c.RecordDemand("p", work.Request{Profile: p})
 			}
 		}
 		return c.Find(Query{Pool: "p", Tenant: "a", Request: work.Request{Profile: "2g.20gb"}})[0].Slices[0].Start
@@ -177,7 +177,7 @@ func TestChoiceFollowsDemand(t *testing.T) {
 	// A task without GPUs avoids a host whose GPUs need all of its cores.
 	c := hosts(t, 2, 2, func(i int, h *gpu.HostInfo) { h.CPUMilli = []int64{20_000, 60_000}[i] })
 	for range 20 {
-		c.Asked("p", work.Request{GPUs: 1, CPUMilli: 10_000})
+		c.RecordDemand("p", work.Request{GPUs: 1, CPUMilli: 10_000})
 	}
 	if on, _ := c.find(t, 1, work.Request{CPUMilli: 8_000}); on[0] != 1 {
 		t.Errorf("the CPU task is on host %d, wanted the one with cores to spare", on[0])
@@ -196,7 +196,7 @@ func TestDemandRestored(t *testing.T) {
 		var all []held
 		for id := range rapid.IntRange(0, 60).Draw(t, "tasks") {
 			q := Query{Pool: "p", Tenant: "a", Request: drawRequest(t)}
-			c.Asked("p", q.Request)
+			c.RecordDemand("p", q.Request)
 			if q.Request.HostOnly() {
 				// Their CPU reaches the scores only at the next rebuild, and a restore is one (see DESIGN.md).
 				c.pool("p").demand.invalidate()
@@ -234,23 +234,23 @@ func TestDemandRestored(t *testing.T) {
 func TestDemandIsBounded(t *testing.T) {
 	c := hosts(t, 1, 1, nil)
 	for i := range 3 * demandWindow {
-		c.Asked("p", work.Request{Milli: 10 * (1 + i%90), CPUMilli: 1 << 40, MemMiB: 1 << 40, Members: 16384})
+		c.RecordDemand("p", work.Request{Milli: 10 * (1 + i%90), CPUMilli: 1 << 40, MemMiB: 1 << 40, Members: 16384})
 	}
 	for range 2 * demandWindow {
-		c.Asked("p", work.Request{GPUs: 1})
+		c.RecordDemand("p", work.Request{GPUs: 1})
 	}
 	d := c.Demand("p")
 	total := int64(0)
-	for _, x := range d.Asked {
+	for _, x := range d.Recent {
 		total += x.Members
 		if x.Members <= 0 || x.CPUMilli < 0 || x.MemMiB < 0 {
 			t.Errorf("class %+v", x)
 		}
 	}
-	if len(d.Asked) > maxClasses || total > demandWindow {
-		t.Errorf("%d classes of %d members", len(d.Asked), total)
+	if len(d.Recent) > maxClasses || total > demandWindow {
+		t.Errorf("%d classes of %d members", len(d.Recent), total)
 	}
-	if i := slices.IndexFunc(d.Expect, func(x Class) bool { return x.Request.GPUs == 1 }); i < 0 || d.Expect[i].Members < demandWindow/4 {
-		t.Errorf("whole GPUs are all that is asked for now: %+v", d.Expect)
+	if i := slices.IndexFunc(d.Expected, func(x Class) bool { return x.Request.GPUs == 1 }); i < 0 || d.Expected[i].Members < demandWindow/4 {
+		t.Errorf("whole GPUs are all that is asked for now: %+v", d.Expected)
 	}
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// DefaultSharers is the default limit on the tasks that share one GPU.
-const DefaultSharers = 4
+// DefaultMaxSharers is the default limit on the tasks that share one GPU.
+const DefaultMaxSharers = 4
 
 // Holder identifies the member of a task to which a part is allocated.
 type Holder struct {
@@ -92,17 +92,17 @@ type GPU struct {
 	group, slot int // it is Host.groups[group].gpus[slot]
 	board       int // number of its model without capability limits
 
-	Health gpu.Health
-	Kept   bool // reserved for a queued task, and hidden from searches
-	Mode   gpu.Mode
-	Mask   gpu.Mask
-	Milli  int   // allocated, in thousandths
-	MemMiB int64 // allocated to shares
-	Held   []Held
-	Tenant string // in ModeShared, who may get another share; see sharingKeyOf
-	ID     string
-	Model  string
-	Why    string // the reason for any health other than ok
+	Health   gpu.Health
+	Reserved bool // reserved for a queued task, and hidden from searches
+	Mode     gpu.Mode
+	Mask     gpu.Mask
+	Milli    int   // allocated, in thousandths
+	MemMiB   int64 // allocated to shares
+	Held     []Held
+	Tenant   string // in ModeShared, who may get another share; see sharingKeyOf
+	ID       string
+	Model    string
+	Why      string // the reason for any health other than ok
 }
 
 // Cluster holds all hosts and GPUs, and an index for each pool. It is not safe for concurrent use.
@@ -111,8 +111,8 @@ type Cluster struct {
 	GPUs   []*GPU
 	models []*gpu.Geometry
 
-	// Sharers limits the tasks that share one GPU.
-	Sharers int
+	// MaxSharers limits the tasks that share one GPU.
+	MaxSharers int
 	// Topology lists the host labels that define topology domains, widest first. A gang stays within one
 	// domain if it can. Set it before adding hosts.
 	Topology []string
@@ -179,7 +179,7 @@ func (s *hostShape) gpusPerHost() (n int) {
 // NewCluster returns an empty cluster that knows the given models. Geometries are immutable, so
 // clusters can share them.
 func NewCluster(models []*gpu.Geometry) *Cluster {
-	return &Cluster{models: slices.Clone(models), Sharers: DefaultSharers, NodeSets: map[string][]string{},
+	return &Cluster{models: slices.Clone(models), MaxSharers: DefaultMaxSharers, NodeSets: map[string][]string{},
 		byName: map[string]*Host{}, byID: map[string]*GPU{}, pools: map[string]*poolIndex{}, domainNumbers: map[string]int{}}
 }
 
@@ -212,8 +212,8 @@ func (c *Cluster) Model(key string) (int, *gpu.Geometry) {
 	return -1, nil
 }
 
-// CutByOthers returns the models of a pool whose MIG instances gpupool does not create itself.
-func (c *Cluster) CutByOthers(pool string) (out []gpu.Model) {
+// ExternallyPartitioned returns the models of a pool whose MIG instances gpupool does not create itself.
+func (c *Cluster) ExternallyPartitioned(pool string) (out []gpu.Model) {
 	p := c.lookupPool(pool)
 	for _, m := range p.bySize {
 		if p.byModel[m].hostCount > 0 && c.models[m].Model.CutByOthers() {

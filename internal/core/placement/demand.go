@@ -26,12 +26,12 @@ type Class struct {
 
 // Demand is a pool's recent requests. It is stored in snapshots.
 type Demand struct {
-	Asked  []Class `json:"asked,omitempty"`  // updated by every request
-	Expect []Class `json:"expect,omitempty"` // the copy from the last refresh, which scores use
-	Since  int64   `json:"since,omitempty"`  // members requested since that refresh
-	// Beside is the CPU requested by members without GPUs, in thousandths of a core. They form
+	Recent   []Class `json:"asked,omitempty"`  // updated by every request
+	Expected []Class `json:"expect,omitempty"` // the copy from the last refresh, which scores use
+	Since    int64   `json:"since,omitempty"`  // members requested since that refresh
+	// HostOnlyCPUMilli is the CPU requested by members without GPUs, in thousandths of a core. They form
 	// no class, because leaving them out packs GPUs better.
-	Beside int64 `json:"beside,omitempty"`
+	HostOnlyCPUMilli int64 `json:"beside,omitempty"`
 }
 
 // demand is a Demand with the values that scoring derives from it.
@@ -45,7 +45,7 @@ type demand struct {
 	hostBound     bool          // some expected requests can exhaust a host's CPU or memory before its GPUs
 	perCPU        float64       // gpus divided by the CPU of the members that use GPUs
 	packingWeight float64       // how much it is worth to keep hosts entirely free
-	classes       []classWeight // parallel to Expect
+	classes       []classWeight // parallel to Expected
 }
 
 // classWeight is an expected class in the form that scoring uses.
@@ -57,26 +57,26 @@ type classWeight struct {
 	perMem   float64 // the same for each MiB
 }
 
-// Asked adds a request to a pool's demand, whether it fits or not, so that later placements leave room
+// RecordDemand adds a request to a pool's demand, whether it fits or not, so that later placements leave room
 // for more like it. It looks at up to maxClasses classes.
-func (c *Cluster) Asked(pool string, r work.Request) {
+func (c *Cluster) RecordDemand(pool string, r work.Request) {
 	d := &c.pool(pool).demand
 	n := min(int64(r.Count()), maxWeight)
 	if r.HostOnly() {
-		d.Beside += n * r.CPUMilli
+		d.HostOnlyCPUMilli += n * r.CPUMilli
 		return
 	}
 	d.add(classOf(r), n, r.CPUMilli, r.MemMiB)
 	d.Since += n
 	total := int64(0)
-	for i := range d.Asked {
-		total += d.Asked[i].Members
+	for i := range d.Recent {
+		total += d.Recent[i].Members
 	}
 	if total >= demandWindow {
 		d.decay()
 	}
 	if d.Since >= min(max(refreshMin, total/4), refreshMax) {
-		d.Expect, d.Since = slices.Clone(d.Asked), 0
+		d.Expected, d.Since = slices.Clone(d.Recent), 0
 		d.invalidate()
 	}
 }
@@ -99,41 +99,41 @@ func sameClass(a, b *work.Request) bool {
 // once it has outnumbered it.
 func (d *demand) add(r work.Request, n, cpu, mem int64) {
 	least := 0
-	for i := range d.Asked {
-		x := &d.Asked[i]
+	for i := range d.Recent {
+		x := &d.Recent[i]
 		if sameClass(&x.Request, &r) {
 			x.Members += n
 			x.CPUMilli += n * cpu
 			x.MemMiB += n * mem
 			return
 		}
-		if x.Members < d.Asked[least].Members {
+		if x.Members < d.Recent[least].Members {
 			least = i
 		}
 	}
 	x := Class{r, n, n * cpu, n * mem}
-	if len(d.Asked) < maxClasses {
-		d.Asked = append(d.Asked, x)
+	if len(d.Recent) < maxClasses {
+		d.Recent = append(d.Recent, x)
 		return
 	}
-	rare := &d.Asked[least]
+	rare := &d.Recent[least]
 	if rare.Members > n {
 		left := rare.Members - n
 		rare.CPUMilli, rare.MemMiB = rare.CPUMilli/rare.Members*left, rare.MemMiB/rare.Members*left
 		rare.Members = left
 		return
 	}
-	d.Asked[least] = x
+	d.Recent[least] = x
 }
 
 // decay halves the history.
 func (d *demand) decay() {
-	for i := range d.Asked {
-		x := &d.Asked[i]
+	for i := range d.Recent {
+		x := &d.Recent[i]
 		x.Members, x.CPUMilli, x.MemMiB = x.Members/2, x.CPUMilli/2, x.MemMiB/2
 	}
-	d.Beside /= 2
-	d.Asked = slices.DeleteFunc(d.Asked, func(x Class) bool { return x.Members == 0 })
+	d.HostOnlyCPUMilli /= 2
+	d.Recent = slices.DeleteFunc(d.Recent, func(x Class) bool { return x.Members == 0 })
 }
 
 // invalidate makes the next decision recompute the score tables and the hosts' scores.
@@ -146,8 +146,8 @@ func (d *demand) invalidate() {
 // a GPU that one member of a class takes. cpu and mem are the least that any host has for each
 // thousandth of its GPUs.
 func (d *demand) computeWeights(need func(class int) int, cpu, mem float64) {
-	d.hostBound, d.weight, d.classes, d.cpu, d.gpus = d.Beside > 0, 0, d.classes[:0], 0, 0
-	for i, x := range d.Expect {
+	d.hostBound, d.weight, d.classes, d.cpu, d.gpus = d.HostOnlyCPUMilli > 0, 0, d.classes[:0], 0, 0
+	for i, x := range d.Expected {
 		n := float64(x.Members) * float64(need(i))
 		e := classWeight{weight: x.Members, gpus: x.Request.GPUs, usesHost: x.CPUMilli > 0 || x.MemMiB > 0,
 			perCPU: ratio(n, x.CPUMilli), perMem: ratio(n, x.MemMiB)}
@@ -158,7 +158,7 @@ func (d *demand) computeWeights(need func(class int) int, cpu, mem float64) {
 		d.gpus += float64(n) // The conversion prevents a fused multiply-add, so that all machines agree.
 	}
 	d.perCPU = ratio(d.gpus, int64(d.cpu))
-	d.cpu += float64(d.Beside)
+	d.cpu += float64(d.HostOnlyCPUMilli)
 }
 
 // unboundedRatio stands for a division by zero. Its product with any amount still fits an int64.

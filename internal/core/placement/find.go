@@ -157,7 +157,7 @@ func (s *search) scanBucket(b *bucket, o *option, fits func(n int) bool) {
 		bin := b.bins[bits.TrailingZeros32(used)]
 		left := samplesPerBin
 		for n := s.c.nextFit(bin, 0, s.need); n >= 0; n = s.c.nextFit(bin, n+1, s.need) {
-			if fits != nil && !fits(n) || namesHosts(&s.q.Request) && !s.c.MayBeOn(&s.q.Request, s.c.hostOf(n, b.ofGPUs)) {
+			if fits != nil && !fits(n) || namesHosts(&s.q.Request) && !s.c.AllowsHost(&s.q.Request, s.c.hostOf(n, b.ofGPUs)) {
 				continue
 			}
 			s.consider(o, n, b.ofGPUs)

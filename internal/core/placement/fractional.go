@@ -93,7 +93,7 @@ func (s *search) scanShared(mi *modelIndex, fit work.Fit) {
 	if m := mi.geo.Model.MemoryMiB; m > 0 {
 		least = max(least, int(fit.Share.MemMiB*1000/m)) // This rounds down like shareableMilli, so fits has the last word.
 	}
-	fits := func(n int) bool { return mi.hasRoom(s.c.GPUs[n], fit, s.c.Sharers) }
+	fits := func(n int) bool { return mi.hasRoom(s.c.GPUs[n], fit, s.c.MaxSharers) }
 	for free := l.freeMilli.next(least); free >= 0; free = l.freeMilli.next(free + 1) {
 		o := s.fractionOption(mi, fit, gpuState{mode: gpu.ModeShared, idle: free}, 0)
 		s.scanBucket(l.buckets[free], &o, fits)

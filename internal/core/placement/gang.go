@@ -92,7 +92,7 @@ func (c *Cluster) gangOfFractions(t *Trial, p *poolIndex, q Query, n int) []work
 // findOnHost places one member on the given host.
 func (c *Cluster) findOnHost(p *poolIndex, q Query, h *Host) (work.Part, bool) {
 	s := c.newSearch(p, q)
-	if !c.MayBeOn(&q.Request, h) || s.need != (resources{}) && !h.available().covers(s.need) { // An overcommitted host still takes a request for no CPU and memory.
+	if !c.AllowsHost(&q.Request, h) || s.need != (resources{}) && !h.available().covers(s.need) { // An overcommitted host still takes a request for no CPU and memory.
 		return work.Part{}, false
 	}
 	if q.Request.HostOnly() {
@@ -133,7 +133,7 @@ func (s *search) optionOnGPU(mi *modelIndex, g *GPU, fit work.Fit, preferred boo
 		free = dg.freeCount()
 	case g.Mode == gpu.ModeMIG && fit.Profile >= 0 && mi.geo.Starts(fit.Profile, g.Mask) != 0 &&
 		mi.belowMax(g, &mi.geo.Model.Profiles[fit.Profile]):
-	case g.Mode == gpu.ModeShared && fit.Profile < 0 && g.Tenant == s.p.sharingKey(s.q.Tenant) && mi.hasRoom(g, fit, s.c.Sharers):
+	case g.Mode == gpu.ModeShared && fit.Profile < 0 && g.Tenant == s.p.sharingKey(s.q.Tenant) && mi.hasRoom(g, fit, s.c.MaxSharers):
 	default:
 		return option{}, false
 	}

@@ -127,8 +127,8 @@ func (g *GPU) Gone() bool { return g.ID == "" }
 // Gone reports whether the host was removed, so that its number is unused.
 func (h *Host) Gone() bool { return h.Info.Name == "" }
 
-// FreeNumbers returns the n lowest GPU numbers that are unused or listed in givenUp.
-func (c *Cluster) FreeNumbers(n int, givenUp []int) (out []int) {
+// UnusedGPUNumbers returns the n lowest GPU numbers that are unused or listed in givenUp.
+func (c *Cluster) UnusedGPUNumbers(n int, givenUp []int) (out []int) {
 	for i := 0; len(out) < n; i++ {
 		if i >= len(c.GPUs) || c.GPUs[i].Gone() || slices.Contains(givenUp, i) {
 			out = append(out, i)
@@ -137,11 +137,11 @@ func (c *Cluster) FreeNumbers(n int, givenUp []int) (out []int) {
 	return out
 }
 
-// Bare reports whether nothing is allocated or reserved on a host.
-func (c *Cluster) Bare(n int) bool {
+// HostEmpty reports whether nothing is allocated or reserved on a host.
+func (c *Cluster) HostEmpty(n int) bool {
 	h := c.Hosts[n]
-	return h.available() == h.total && h.reserved == resources{} && !slices.ContainsFunc(h.GPUs, func(k int) bool { return !c.GPUs[k].Bare() })
+	return h.available() == h.total && h.reserved == resources{} && !slices.ContainsFunc(h.GPUs, func(k int) bool { return !c.GPUs[k].Empty() })
 }
 
-// Bare reports whether the GPU is neither allocated nor reserved.
-func (g *GPU) Bare() bool { return len(g.Held) == 0 && !g.Kept }
+// Empty reports whether the GPU is neither allocated nor reserved.
+func (g *GPU) Empty() bool { return len(g.Held) == 0 && !g.Reserved }

@@ -93,7 +93,7 @@ func (dg *deviceGroup) removeFromIndexes(h *Host, at bucketKey) {
 }
 
 // schedulable reports whether the GPU is healthy and not reserved. It ignores the state of the host.
-func (g *GPU) schedulable() bool { return g.Health == gpu.HealthOK && !g.Kept }
+func (g *GPU) schedulable() bool { return g.Health == gpu.HealthOK && !g.Reserved }
 
 func (c *Cluster) usable(g *GPU) bool {
 	h := c.Hosts[g.Host]
@@ -123,7 +123,7 @@ func (c *Cluster) indexGPU(g *GPU) {
 		mi.layouts.add(int(g.Mask))
 	case gpu.ModeShared:
 		mi.sharedCount++
-		if len(g.Held) < c.Sharers {
+		if len(g.Held) < c.MaxSharers {
 			free := mi.shareableMilli(g)
 			l := mi.shareIndexOf(g.Tenant)
 			l.bucketFor(free).insert(h.cpuLevel, g.Number, h.total)
@@ -156,7 +156,7 @@ func (c *Cluster) unindexGPU(g *GPU) {
 		}
 	case gpu.ModeShared:
 		mi.sharedCount--
-		if len(g.Held) < c.Sharers {
+		if len(g.Held) < c.MaxSharers {
 			free := mi.shareableMilli(g)
 			l := mi.byTenant[g.Tenant]
 			if l.buckets[free].remove(h.cpuLevel, g.Number); l.buckets[free].size == 0 {
@@ -261,7 +261,7 @@ func (c *Cluster) eachBucket(h *Host, do func(b *bucket, i int)) {
 		switch {
 		case g.Mode == gpu.ModeMIG:
 			do(s.byLayout[g.Mask], n)
-		case g.Mode == gpu.ModeShared && len(g.Held) < c.Sharers:
+		case g.Mode == gpu.ModeShared && len(g.Held) < c.MaxSharers:
 			do(s.byTenant[g.Tenant].buckets[s.shareableMilli(g)], n)
 		}
 	}

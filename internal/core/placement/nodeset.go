@@ -17,8 +17,8 @@ func (c *Cluster) namedHosts(r *work.Request) []string {
 	return r.Hosts
 }
 
-// MayBeOn reports whether a request's host list or node set admits a host.
-func (c *Cluster) MayBeOn(r *work.Request, h *Host) bool {
+// AllowsHost reports whether a request's host list or node set admits a host.
+func (c *Cluster) AllowsHost(r *work.Request, h *Host) bool {
 	if r.NodeSet != "" {
 		_, found := slices.BinarySearch(c.NodeSets[r.NodeSet], h.Info.Name)
 		return found

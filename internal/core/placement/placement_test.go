@@ -78,7 +78,7 @@ func (c *Cluster) test(t *rapid.T, what string) {
 func (c *Cluster) fits(n int, tenant string, fit work.Fit) (starts []int, ok bool) {
 	g := c.GPUs[n]
 	geo := c.Geometry(n)
-	if g.Health != gpu.HealthOK || g.Kept {
+	if g.Health != gpu.HealthOK || g.Reserved {
 		return nil, false
 	}
 	if fit.Profile < 0 {
@@ -89,7 +89,7 @@ func (c *Cluster) fits(n int, tenant string, fit work.Fit) (starts []int, ok boo
 			}
 			milli, mem = milli+h.Slice.Milli, mem+h.Slice.Share.MemMiB
 		}
-		return []int{0}, milli <= 1000 && mem <= geo.Model.MemoryMiB && len(g.Held) < c.Sharers
+		return []int{0}, milli <= 1000 && mem <= geo.Model.MemoryMiB && len(g.Held) < c.MaxSharers
 	}
 	var stand []gpu.Placed
 	for _, h := range g.Held {
@@ -117,7 +117,7 @@ func (c *Cluster) room(h *Host, q Query) (whole map[int][]int, parts map[int][]w
 		if q.Blocked[m] || len(r.Models) > 0 && !slices.Contains(r.Models, model.Key) {
 			continue
 		}
-		if r.GPUs > 0 && len(c.GPUs[n].Held) == 0 && c.GPUs[n].Health == gpu.HealthOK && !c.GPUs[n].Kept && r.GPUMemMiB <= model.MemoryMiB {
+		if r.GPUs > 0 && len(c.GPUs[n].Held) == 0 && c.GPUs[n].Health == gpu.HealthOK && !c.GPUs[n].Reserved && r.GPUMemMiB <= model.MemoryMiB {
 			whole[m] = append(whole[m], n)
 		}
 		if r.IsPart() {
@@ -234,7 +234,7 @@ func (c *Cluster) dump() string {
 		fmt.Fprintln(&b, h.Number, h.Pool, h.Up, h.Cordoned, h.CPUMilli, h.MemMiB)
 	}
 	for _, g := range c.GPUs {
-		fmt.Fprintln(&b, g.Number, g.Health, g.Kept, g.Mode, g.Mask, g.Tenant, g.Milli, g.MemMiB, g.Held)
+		fmt.Fprintln(&b, g.Number, g.Health, g.Reserved, g.Mode, g.Mask, g.Tenant, g.Milli, g.MemMiB, g.Held)
 	}
 	return b.String()
 }
@@ -260,7 +260,7 @@ func TestAgainstBruteForce(t *testing.T) {
 				q.Blocked = ModelSet{rapid.IntRange(0, len(testModels)-1).Draw(t, "blocked"): true}
 			}
 			if rapid.Bool().Draw(t, "asked") {
-				c.Asked("p", q.Request)
+				c.RecordDemand("p", q.Request)
 			}
 			before := c.dump()
 			parts := c.Find(q)
@@ -322,14 +322,14 @@ func TestAgainstBruteForce(t *testing.T) {
 					t.Skip("nothing to keep")
 				}
 				before := c.dump()
-				c.Keep(part)
-				c.test(t, "Keep")
+				c.Reserve(part)
+				c.test(t, "Reserve")
 				if rapid.Bool().Draw(t, "at once") {
-					c.Unkeep(part)
+					c.Unreserve(part)
 					if after := c.dump(); after != before {
-						t.Fatalf("Keep and Unkeep changed the cluster:\n%s\n%s", before, after)
+						t.Fatalf("Reserve and Unreserve changed the cluster:\n%s\n%s", before, after)
 					}
-					c.test(t, "Unkeep")
+					c.test(t, "Unreserve")
 					return
 				}
 				kept = append(kept, part)
@@ -339,9 +339,9 @@ func TestAgainstBruteForce(t *testing.T) {
 					t.Skip("nothing kept")
 				}
 				i := rapid.IntRange(0, len(kept)-1).Draw(t, "which")
-				c.Unkeep(kept[i])
+				c.Unreserve(kept[i])
 				kept = slices.Delete(kept, i, i+1)
-				c.test(t, "Unkeep")
+				c.test(t, "Unreserve")
 			},
 			"pool": func(t *rapid.T) {
 				c.SetPool(rapid.IntRange(0, len(c.Hosts)-1).Draw(t, "host"), rapid.SampledFrom([]string{"p", "q"}).Draw(t, "pool"))
@@ -353,7 +353,7 @@ func TestAgainstBruteForce(t *testing.T) {
 		}
 		c.test(t, "freeing all")
 		for _, p := range kept {
-			c.Unkeep(p)
+			c.Unreserve(p)
 		}
 		c.test(t, "keeping nothing")
 		for _, h := range c.Hosts {
@@ -362,7 +362,7 @@ func TestAgainstBruteForce(t *testing.T) {
 			}
 		}
 		for _, g := range c.GPUs {
-			if g.Kept || g.Mode != gpu.ModeFree || g.Mask != 0 || g.Milli != 0 || g.MemMiB != 0 || g.Tenant != "" {
+			if g.Reserved || g.Mode != gpu.ModeFree || g.Mask != 0 || g.Milli != 0 || g.MemMiB != 0 || g.Tenant != "" {
 				t.Fatalf("all is freed, but GPU %+v is not empty", g)
 			}
 		}
@@ -378,7 +378,7 @@ func drawReserved(t *rapid.T, c *Cluster) (work.Part, bool) {
 		return p, p.CPUMilli+p.MemMiB > 0
 	}
 	for _, n := range h.groups[rapid.IntRange(0, len(h.groups)-1).Draw(t, "group")].gpus { // A part stays within one device group.
-		if !c.GPUs[n].Kept && rapid.Bool().Draw(t, "kept") {
+		if !c.GPUs[n].Reserved && rapid.Bool().Draw(t, "kept") {
 			p.Slices = append(p.Slices, work.Slice{GPU: n})
 		}
 	}
@@ -410,7 +410,7 @@ func (c *Cluster) testWhy(t *rapid.T, q Query) {
 		for _, h := range c.Hosts {
 			here := 0
 			for _, n := range h.GPUs {
-				if g := c.GPUs[n]; g.model == m && h.Pool == q.Pool && h.Up && !h.Cordoned && g.Health == gpu.HealthOK && !g.Kept {
+				if g := c.GPUs[n]; g.model == m && h.Pool == q.Pool && h.Up && !h.Cordoned && g.Health == gpu.HealthOK && !g.Reserved {
 					usable++
 					if len(g.Held) == 0 {
 						here++
@@ -457,7 +457,7 @@ func TestPossible(t *testing.T) {
 		if c.Possible("p", q.Request, false) != possible {
 			t.Fatal("losing hosts changed what is ever possible")
 		}
-		wanted := c.Wanted("p", q.Request)
+		wanted := c.FeasibleModels("p", q.Request)
 		for m, geo := range c.models { // each model alone
 			one := q
 			one.Blocked = ModelSet{0: true, 1: true, 2: true, 3: true}
@@ -467,7 +467,7 @@ func TestPossible(t *testing.T) {
 			}
 			can := !q.Request.HostOnly() && c.capacity(one) >= one.Request.Count()
 			if slices.Contains(wanted, m) != can {
-				t.Fatalf("Wanted(%+v) = %v, it could be placed on %s: %v\n%s", q, wanted, geo.Model.Key, can, c.dump())
+				t.Fatalf("FeasibleModels(%+v) = %v, it could be placed on %s: %v\n%s", q, wanted, geo.Model.Key, can, c.dump())
 			}
 		}
 	})

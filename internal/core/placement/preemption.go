@@ -7,29 +7,29 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// Bay is the GPUs of one model in one host, as the search for preemption victims sees them.
-type Bay struct {
+// DeviceGroup is the GPUs of one model in one host, as the search for preemption victims sees them.
+type DeviceGroup struct {
 	Host  *Host
 	Model *gpu.Geometry
 	GPUs  []int
 }
 
-// Bays visits the device groups of a host that could serve a query, until visit returns false.
-func (c *Cluster) Bays(host int, q Query, visit func(Bay) bool) {
+// EachDeviceGroup visits the device groups of a host that could serve a query, until visit returns false.
+func (c *Cluster) EachDeviceGroup(host int, q Query, visit func(DeviceGroup) bool) {
 	h := c.Hosts[host]
-	if !c.MayBeOn(&q.Request, h) {
+	if !c.AllowsHost(&q.Request, h) {
 		return
 	}
 	for i := range h.groups {
-		if dg := &h.groups[i]; q.allows(dg.model, c.models[dg.model]) && !visit(Bay{h, c.models[dg.model], dg.gpus}) {
+		if dg := &h.groups[i]; q.allows(dg.model, c.models[dg.model]) && !visit(DeviceGroup{h, c.models[dg.model], dg.gpus}) {
 			return
 		}
 	}
 }
 
-// Taken visits the device groups where one member might fit after preemption, until visit returns
+// EachPreemptionSite visits the device groups where one member might fit after preemption, until visit returns
 // false. For whole GPUs, those that lack the fewest come first. It looks at every host.
-func (c *Cluster) Taken(q Query, visit func(Bay) bool) {
+func (c *Cluster) EachPreemptionSite(q Query, visit func(DeviceGroup) bool) {
 	p, n := c.lookupPool(q.Pool), q.Request.GPUs
 	type site struct {
 		host    *Host
@@ -42,7 +42,7 @@ func (c *Cluster) Taken(q Query, visit func(Bay) bool) {
 		}
 		var sites []site
 		for _, h := range c.Hosts {
-			if h.pool != p || !h.schedulable() || !c.MayBeOn(&q.Request, h) {
+			if h.pool != p || !h.schedulable() || !c.AllowsHost(&q.Request, h) {
 				continue
 			}
 			for i := range h.groups {
@@ -60,7 +60,7 @@ func (c *Cluster) Taken(q Query, visit func(Bay) bool) {
 			slices.SortStableFunc(sites, func(a, b site) int { return cmp.Or(a.missing-b.missing, a.group.usable-b.group.usable) })
 		}
 		for _, s := range sites {
-			if !visit(Bay{s.host, c.models[m], s.group.gpus}) {
+			if !visit(DeviceGroup{s.host, c.models[m], s.group.gpus}) {
 				return
 			}
 		}

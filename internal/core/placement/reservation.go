@@ -8,12 +8,12 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Keep reserves the GPUs, CPU and memory of a part, which hides them from all searches. Existing
+// Reserve reserves the GPUs, CPU and memory of a part, which hides them from all searches. Existing
 // allocations on those GPUs are not affected. None of the GPUs may be reserved already.
-func (c *Cluster) Keep(p work.Part) { c.setReserved(p, true) }
+func (c *Cluster) Reserve(p work.Part) { c.setReserved(p, true) }
 
-// Unkeep releases the reservation that was made with the same part.
-func (c *Cluster) Unkeep(p work.Part) { c.setReserved(p, false) }
+// Unreserve releases the reservation that was made with the same part.
+func (c *Cluster) Unreserve(p work.Part) { c.setReserved(p, false) }
 
 func (c *Cluster) setReserved(p work.Part, on bool) {
 	h := c.Hosts[p.Host]
@@ -27,7 +27,7 @@ func (c *Cluster) setReserved(p work.Part, on bool) {
 	c.updateSlices(p, func(s *work.Slice) {
 		g := c.GPUs[s.GPU]
 		c.unindexGPU(g)
-		g.Kept = on
+		g.Reserved = on
 		c.indexGPU(g)
 	})
 }
@@ -36,12 +36,12 @@ func (c *Cluster) setReserved(p work.Part, on bool) {
 // allocated.
 func (c *Cluster) Usable(n int) bool { return c.usable(c.GPUs[n]) }
 
-// Cut reports whether smaller fractional requests could starve this one by taking whatever becomes
+// CanStarve reports whether smaller fractional requests could starve this one by taking whatever becomes
 // free. That holds for a fraction above the smallest, and for whole GPUs while some GPUs of a suitable
 // model are partitioned or shared.
-func (c *Cluster) Cut(pool string, r work.Request) bool {
+func (c *Cluster) CanStarve(pool string, r work.Request) bool {
 	if r.IsPart() {
-		return c.LeastMilli(pool, r)/r.Count() > smallestMilli
+		return c.MinMilli(pool, r)/r.Count() > smallestMilli
 	}
 	for _, m := range c.Candidates(pool, r) {
 		if mi := c.pools[pool].byModel[m]; mi.partitioned+mi.sharedCount > 0 {
@@ -60,13 +60,13 @@ type Holders interface {
 	Part(work.Owner) *work.Part
 }
 
-// Soonest finds where a request will fit first, if all holders end when expected and nothing new is
+// EarliestFit finds where a request will fit first, if all holders end when expected and nothing new is
 // placed. It returns the parts to reserve, whose slices name only GPUs, and the time when they will be
 // free. A request without GPUs gets no reservation.
 //
 // It looks at every host of the pool, and at the GPUs of up to maxReservationHosts of them. Use it for
 // the task at the head of the queue, not for every decision.
-func (c *Cluster) Soonest(q Query, now work.Time, h Holders) (parts []work.Part, at work.Time, ok bool) {
+func (c *Cluster) EarliestFit(q Query, now work.Time, h Holders) (parts []work.Part, at work.Time, ok bool) {
 	rs := &reservationSearch{c: c, q: q, now: now, holders: h}
 	for _, m := range c.Candidates(q.Pool, q.Request) {
 		if q.Blocked[m] {
@@ -131,7 +131,7 @@ const maxReservationHosts = 256
 func (rs *reservationSearch) candidateHosts(model, most int) []*Host {
 	var byFree [work.MaxGPUsPerMember + 1][]*Host
 	for _, h := range rs.c.Hosts {
-		if h.Pool != rs.q.Pool || !h.schedulable() || !rs.c.MayBeOn(&rs.q.Request, h) {
+		if h.Pool != rs.q.Pool || !h.schedulable() || !rs.c.AllowsHost(&rs.q.Request, h) {
 			continue
 		}
 		for i := range h.groups {
@@ -230,7 +230,7 @@ func (rs *reservationSearch) shareReadyAt(g *GPU, ends []work.Time, fit work.Fit
 	slices.SortFunc(order, func(a, b int) int { return cmp.Or(cmp.Compare(ends[a], ends[b]), a-b) })
 	milli, mem, n, at := g.Milli, g.MemMiB, len(g.Held), rs.now
 	for _, i := range order {
-		if milli+fit.Milli <= 1000 && mem+fit.Share.MemMiB <= memMiB && n < rs.c.Sharers {
+		if milli+fit.Milli <= 1000 && mem+fit.Share.MemMiB <= memMiB && n < rs.c.MaxSharers {
 			break
 		}
 		milli, mem, n, at = milli-g.Held[i].Slice.Milli, mem-g.Held[i].Slice.Share.MemMiB, n-1, ends[i]

@@ -104,9 +104,9 @@ func (b *allocations) soonest(q Query, now work.Time, ends map[work.Owner]work.T
 	}
 }
 
-// TestSoonest compares the predicted time with that of ending the tasks one by one. The reserved GPUs
+// TestEarliestFit compares the predicted time with that of ending the tasks one by one. The reserved GPUs
 // must be usable, and must suffice for the request at that time.
-func TestSoonest(t *testing.T) {
+func TestEarliestFit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		b := drawAllocations(t)
 		q := Query{Pool: "p", Tenant: rapid.SampledFrom([]string{"a", "b"}).Draw(t, "who"), Request: drawRequest(t)}
@@ -124,24 +124,24 @@ func TestSoonest(t *testing.T) {
 		}
 		if kept, ok := drawReserved(t, b.c); ok && rapid.Bool().Draw(t, "keep") {
 			kept.CPUMilli, kept.MemMiB = 0, 0
-			b.c.Keep(kept)
+			b.c.Reserve(kept)
 		}
 		ends := drawEnds(t, b)
 		now := work.Time(rapid.IntRange(0, 3).Draw(t, "now"))
 		before := b.c.dump()
-		parts, at, ok := b.c.Soonest(q, now, holders{b, ends})
+		parts, at, ok := b.c.EarliestFit(q, now, holders{b, ends})
 		if after := b.c.dump(); after != before {
-			t.Fatalf("Soonest changed the cluster:\n%s\n%s", before, after)
+			t.Fatalf("EarliestFit changed the cluster:\n%s\n%s", before, after)
 		}
 		want, can := b.soonest(q, now, ends)
 		if usesHost { // For CPU and memory, the prediction is only a lower bound.
 			if ok != can && can || ok && can && at > want && !b.bare() {
-				t.Fatalf("Soonest(%+v) = %v at %d, %v, but letting everyone end it is %d, %v\n%s%v", q, parts, at, ok, want, can, before, ends)
+				t.Fatalf("EarliestFit(%+v) = %v at %d, %v, but letting everyone end it is %d, %v\n%s%v", q, parts, at, ok, want, can, before, ends)
 			}
 			return
 		}
 		if ok != can || at != want {
-			t.Fatalf("Soonest(%+v) = %v at %d, %v, but letting everyone end it is %d, %v\n%s%v", q, parts, at, ok, want, can, before, ends)
+			t.Fatalf("EarliestFit(%+v) = %v at %d, %v, but letting everyone end it is %d, %v\n%s%v", q, parts, at, ok, want, can, before, ends)
 		}
 		if ok && at < endless {
 			b.testKept(t, q, parts, at, ends)
@@ -172,8 +172,8 @@ func (b *allocations) testKept(t *rapid.T, q Query, parts []work.Part, at work.T
 		}
 	}
 	for _, g := range b.c.GPUs {
-		if !seen[g.Number] && !g.Kept {
-			b.c.Keep(work.Part{Host: g.Host, Slices: []work.Slice{{GPU: g.Number}}})
+		if !seen[g.Number] && !g.Reserved {
+			b.c.Reserve(work.Part{Host: g.Host, Slices: []work.Slice{{GPU: g.Number}}})
 		}
 	}
 	if b.c.Find(q) == nil {

@@ -58,8 +58,8 @@ func (c *Cluster) refreshScores(p *poolIndex) {
 	for _, m := range p.bySize {
 		mi := p.byModel[m]
 		mi.scores.classFits = mi.scores.classFits[:0]
-		for i := range d.Expect {
-			mi.scores.classFits = append(mi.scores.classFits, mi.fitClass(d.Expect[i].Request, c.Sharers))
+		for i := range d.Expected {
+			mi.scores.classFits = append(mi.scores.classFits, mi.fitClass(d.Expected[i].Request, c.MaxSharers))
 		}
 	}
 	cpu, mem := p.minHostSupply()
@@ -75,7 +75,7 @@ func (c *Cluster) refreshScores(p *poolIndex) {
 // classMilli returns the thousandths that one member of a class takes, on the model where that is
 // most.
 func (p *poolIndex) classMilli(class int) int {
-	n := p.demand.Expect[class].Request.GPUs * 1000
+	n := p.demand.Expected[class].Request.GPUs * 1000
 	for _, m := range p.bySize {
 		f := &p.byModel[m].scores.classFits[class]
 		n = max(n, f.milli, f.share)
@@ -193,7 +193,7 @@ func (p *poolIndex) priceScarcity() {
 	pressure := make([]float64, len(p.byModel))
 	total := 0.0
 	for i := range p.demand.classes {
-		need := float64(p.demand.Expect[i].Members) * float64(p.classMilli(i))
+		need := float64(p.demand.Expected[i].Members) * float64(p.classMilli(i))
 		supply := 0.0
 		for _, m := range p.bySize {
 			if p.byModel[m].scores.classFits[i].servable {

@@ -35,8 +35,8 @@ func (p *poolIndex) sharingKey(tenant string) string {
 	return tenant
 }
 
-// Together reports whether a tenant may share a GPU with its current holders.
-func (c *Cluster) Together(g *GPU, tenant string) bool {
+// CanShare reports whether a tenant may share a GPU with its current holders.
+func (c *Cluster) CanShare(g *GPU, tenant string) bool {
 	return c.Hosts[g.Host].pool.trust || !slices.ContainsFunc(g.Held, func(h Held) bool { return h.Tenant != tenant })
 }
 

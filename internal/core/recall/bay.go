@@ -9,7 +9,7 @@ import (
 )
 
 // cheapestInBay finds the cheapest victims for one member among a host's GPUs of one model.
-func (x *search) cheapestInBay(b placement.Bay, q placement.Query) (best victimSet, ok bool) {
+func (x *search) cheapestInBay(b placement.DeviceGroup, q placement.Query) (best victimSet, ok bool) {
 	if q.Request.GPUs > 0 {
 		if best, ok = x.wholeGPUs(b, q.Request.GPUs); !ok {
 			best, ok = x.gpuByGPU(b, q.Request.GPUs)
@@ -69,7 +69,7 @@ func (x *search) costOfLeaving(from []work.Owner) (victimSet, bool) {
 }
 
 // victimSetsOnGPU lists the sets of leases whose preemption lets a slice fit on a GPU.
-func (x *search) victimSetsOnGPU(b placement.Bay, g *placement.GPU, fit work.Fit, tenant string) (out [][]work.Owner) {
+func (x *search) victimSetsOnGPU(b placement.DeviceGroup, g *placement.GPU, fit work.Fit, tenant string) (out [][]work.Owner) {
 	if !x.c.Usable(g.Number) {
 		return nil
 	}
@@ -98,7 +98,7 @@ func (x *search) victimSetsOnGPU(b placement.Bay, g *placement.GPU, fit work.Fit
 				out = append(out, gone)
 			}
 		}
-	case g.Mode != gpu.ModeMIG && fit.Profile < 0 && len(g.Held) > 0 && x.c.Together(g, tenant):
+	case g.Mode != gpu.ModeMIG && fit.Profile < 0 && len(g.Held) > 0 && x.c.CanShare(g, tenant):
 		if gone, ok := x.victimsAmongSharers(b, g, fit); ok {
 			out = append(out, gone)
 		}
@@ -107,7 +107,7 @@ func (x *search) victimSetsOnGPU(b placement.Bay, g *placement.GPU, fit work.Fit
 }
 
 // victimsAmongSharers removes or shrinks the cheapest leases on a shared GPU until a share fits.
-func (x *search) victimsAmongSharers(b placement.Bay, g *placement.GPU, fit work.Fit) (from []work.Owner, ok bool) {
+func (x *search) victimsAmongSharers(b placement.DeviceGroup, g *placement.GPU, fit work.Fit) (from []work.Owner, ok bool) {
 	milli, mem, n := fit.Milli, fit.Share.MemMiB, 1
 	count := func(s work.Slice, sign int) {
 		milli, n = milli+sign*s.Milli, n+sign
@@ -122,7 +122,7 @@ func (x *search) victimsAmongSharers(b placement.Bay, g *placement.GPU, fit work
 	for _, w := range held {
 		count(w.Slice, 1)
 	}
-	fits := func() bool { return milli <= 1000 && mem <= b.Model.Model.MemoryMiB && n <= x.c.Sharers }
+	fits := func() bool { return milli <= 1000 && mem <= b.Model.Model.MemoryMiB && n <= x.c.MaxSharers }
 	for _, w := range held {
 		if fits() {
 			break
@@ -145,7 +145,7 @@ type bundle struct {
 }
 
 // bundles groups the usable GPUs of a bay that are not free by the leases on them.
-func (x *search) bundles(b placement.Bay) (free int, out []bundle) {
+func (x *search) bundles(b placement.DeviceGroup) (free int, out []bundle) {
 	out = make([]bundle, 0, len(b.GPUs))
 	for _, n := range b.GPUs {
 		g := x.c.GPUs[n]
@@ -179,7 +179,7 @@ func (x *search) bundles(b placement.Bay) (free int, out []bundle) {
 
 // wholeGPUs finds the cheapest leases that free a number of GPUs. It is an exact knapsack over bundles, of which a
 // bay has at most 64.
-func (x *search) wholeGPUs(b placement.Bay, gpus int) (victimSet, bool) {
+func (x *search) wholeGPUs(b placement.DeviceGroup, gpus int) (victimSet, bool) {
 	free, all := x.bundles(b)
 	need := gpus - free
 	if need <= 0 {
@@ -220,7 +220,7 @@ func (x *search) wholeGPUs(b placement.Bay, gpus int) (victimSet, bool) {
 
 // gpuByGPU frees one GPU after another, each time the cheapest. It finds the sets that wholeGPUs misses: where the
 // cheapest victims together exceed a tenant's budget, or a victim also shares a GPU that cannot be freed.
-func (x *search) gpuByGPU(b placement.Bay, gpus int) (chosen victimSet, ok bool) {
+func (x *search) gpuByGPU(b placement.DeviceGroup, gpus int) (chosen victimSet, ok bool) {
 	var rest [][]work.Owner
 	for _, n := range b.GPUs {
 		var owners []work.Owner

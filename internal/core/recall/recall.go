@@ -150,7 +150,7 @@ func (b victimSet) compare(o victimSet) int {
 func (x *search) placeMember(q placement.Query, self placement.Holder) bool {
 	var all []victimSet
 	seen := 0
-	look := func(b placement.Bay) bool {
+	look := func(b placement.DeviceGroup) bool {
 		seen++
 		if found, ok := x.cheapestInBay(b, q); ok {
 			all = append(all, found)
@@ -159,12 +159,12 @@ func (x *search) placeMember(q placement.Query, self placement.Holder) bool {
 	}
 	switch {
 	case q.Host > 0:
-		x.c.Bays(q.Host-1, q, look)
+		x.c.EachDeviceGroup(q.Host-1, q, look)
 	case x.n.Hosts == nil:
-		x.c.Taken(q, look)
+		x.c.EachPreemptionSite(q, look)
 	}
 	for _, h := range x.n.Hosts {
-		x.c.Bays(h, q, look)
+		x.c.EachDeviceGroup(h, q, look)
 	}
 	slices.SortStableFunc(all, victimSet.compare)
 	for _, b := range all[:min(len(all), maxTries)] {

@@ -404,7 +404,7 @@ func dump(c *placement.Cluster) string {
 		fmt.Fprintln(&b, h.Number, h.Pool, h.Up, h.CPUMilli, h.MemMiB)
 	}
 	for _, g := range c.GPUs {
-		fmt.Fprintln(&b, g.Number, g.Health, g.Kept, g.Mode, g.Mask, g.Tenant, g.Milli, g.MemMiB, g.Held)
+		fmt.Fprintln(&b, g.Number, g.Health, g.Reserved, g.Mode, g.Mask, g.Tenant, g.Milli, g.MemMiB, g.Held)
 	}
 	return b.String()
 }

@@ -176,7 +176,7 @@ func newDecider(gpus int) *decider {
 func (d *decider) decide() bool {
 	r := engineAsk(d.next)
 	d.next++
-	d.c.Asked(enginePool, r)
+	d.c.RecordDemand(enginePool, r)
 	parts := d.c.Find(placement.Query{Pool: enginePool, Tenant: "t", Request: r})
 	if parts == nil {
 		return false

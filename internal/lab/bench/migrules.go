@@ -69,7 +69,7 @@ func (p *migPool) owner(n int) work.Owner { return work.Owner{Task: work.TaskID(
 
 func (p *migPool) take(n, profile int) (migSpot, bool) {
 	r := work.Request{Profile: p.geo.Model.Profiles[profile].Name}
-	p.c.Asked(migPoolName, r)
+	p.c.RecordDemand(migPoolName, r)
 	parts := p.c.Find(placement.Query{Pool: migPoolName, Request: r})
 	if len(parts) == 0 {
 		return migSpot{}, false

@@ -254,7 +254,7 @@ func newPackingCluster(hosts []published.Host, order []int) (*packingCluster, er
 		}
 	}
 	c := placement.NewCluster(models)
-	c.Sharers = milliGPU // as many tasks on one GPU as there are thousandths: no limit, as published
+	c.MaxSharers = milliGPU // as many tasks on one GPU as there are thousandths: no limit, as published
 	for _, i := range order {
 		h := hosts[i]
 		info := sim.FakeHost(workload.Host{Name: fmt.Sprintf("host-%d", i), GPUs: h.GPUs, Model: h.Model, CPUMilli: h.CPUMilli, MemoryMiB: h.MemMiB})
@@ -270,7 +270,7 @@ func newPackingCluster(hosts []published.Host, order []int) (*packingCluster, er
 func (c *packingCluster) Place(t published.Task) bool {
 	c.offered++
 	r := requestOf(&t)
-	c.Asked(packingPool, r)
+	c.RecordDemand(packingPool, r)
 	parts := c.Find(placement.Query{Pool: packingPool, Tenant: packingPool, Request: r})
 	if len(parts) > 0 {
 		c.Take(placement.Holder{Owner: work.Owner{Task: c.offered}, Tenant: packingPool, Priority: work.Normal}, parts[0])
