@@ -15,7 +15,7 @@ type limits struct{ file, function, methods int }
 
 var (
 	hard = limits{file: 600, function: 100, methods: 100} // fails
-	soft = limits{file: 400, function: 60, methods: 100}   // is printed: time to look at the shape
+	soft = limits{file: 400, function: 60, methods: 100}  // is printed: time to look at the shape
 )
 
 // vagueNames are package names that say nothing about what is inside. Here "models" means language models.
