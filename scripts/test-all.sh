@@ -46,7 +46,7 @@ passed() { [[ -e $dir/$1.result && $(cut -f 1 "$dir/$1.result") == passed ]]; }
 # repeats TARGET prints a pattern of the target's tests that another target runs.
 repeats() {
   case $1 in
-  test-long) echo "^TestKubernetes$(passed test && echo "|^($(scripts/complete-tests.sh "$dir/test.json"))\$")" ;;
+  test-long) echo '^TestKubernetes' ;;
   test-ray) ! passed test-long || echo '^TestRay$' ;;
   esac
 }
@@ -59,12 +59,13 @@ lacks() {
 
 # run TARGET writes TARGET.result, whose fields are the outcome, the seconds, the revision and a note.
 run() {
-  local log=$dir/$1.log start=$SECONDS outcome=skipped note after
+  local log=$dir/$1.log start=$SECONDS outcome=skipped complete= note after
   note=$(obstacle "$1" | head -n 1)
   if [[ -z $note ]]; then
     echo "== make $1 >$log"
     rm -f "$dir/$1.result"
-    if GPUPOOL_TEST_LOG=$PWD/$dir/$1.json GPUPOOL_TEST_SKIP=$(repeats "$1") make "$1" >"$log" 2>&1; then
+    if [[ $1 == test-long ]] && passed test; then complete=$(scripts/complete-tests.sh "$dir/test.json"); fi
+    if GPUPOOL_TEST_LOG=$PWD/$dir/$1.json GPUPOOL_TEST_SKIP=$(repeats "$1") GPUPOOL_TEST_PASSED=$complete make "$1" >"$log" 2>&1; then
       note=$(lacks "$log")
       # go test succeeds even if it has skipped every test.
       if ! grep -q '^--- SKIP' "$log" || grep -q '^--- PASS' "$log"; then outcome=passed note=${note:+"skipped some: $note"}; fi

@@ -1,15 +1,18 @@
 #!/usr/bin/env bash
 # Runs the tests, then says what was skipped and why: test.sh [-short] [PACKAGE...]
 #
-# With -short it runs every package briefly; without it, the packages that have long tests, in full. The race detector
-# is on only for concurrent packages: elsewhere it finds nothing and takes ten times as long. The suites of test/e2e
-# and the web UI's tests mostly wait for other programs, so four tests of a package run at once.
+# With -short it runs every package briefly. Without it, it runs the packages that have long tests in full, and the
+# concurrent packages with the race detector: elsewhere that finds nothing and takes ten times as long. The suites of
+# test/e2e and the web UI's tests mostly wait for other programs, so four tests of a package run at once.
 #
-#   GPUPOOL_TEST_LOG=FILE    keeps the output of go test -json
-#   GPUPOOL_TEST_SKIP=REGEXP leaves out these tests
+#   GPUPOOL_TEST_LOG=FILE       keeps the output of go test -json
+#   GPUPOOL_TEST_SKIP=REGEXP    leaves out these tests
+#   GPUPOOL_TEST_PASSED=A|B|... leaves out these too, except under the race detector (complete-tests.sh)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 022 # tests make files that others are to read
+
+concurrent() { grep -E '/(client|internal/(server|site|journal|models))(/|$)' | grep -vE '/(server/(web|accounting)|models/schedule)$' || true; }
 
 short=
 if [[ ${1:-} == -short ]]; then short=-short && shift; fi
@@ -18,7 +21,7 @@ if [[ $# -gt 0 ]]; then
 elif [[ -n $short ]]; then
   packages=$(go list ./... ./testdata/nvml)
 else
-  packages=$(go list ./test/e2e/... $(grep -rlE 'hosttest\.Long|testing\.Short' --include='*_test.go' client cmd internal | xargs -n 1 dirname | sort -u | sed 's,^,./,'))
+  packages=$(go list ./test/e2e/... $(go list ./... | concurrent) $(grep -rlE 'hosttest\.Long|testing\.Short' --include='*_test.go' client cmd internal | xargs -n 1 dirname | sort -u | sed 's,^,./,'))
 fi
 
 export GOGC=${GOGC:-400} # Memory for speed, in the compiler and in the tests.
@@ -29,13 +32,16 @@ if [[ $(go env CGO_ENABLED) != 1 ]] || ! command -v "$(go env CC)" >/dev/null; t
 fi
 longest='/(e2e/(local|models|monitoring|notebooks|recovery|slurm|upgrade)|server/(web|api)|runner/podman|driver/nvidia)$' # they begin first
 packages=$(grep -E "$longest" <<<"$packages"; grep -vE "$longest" <<<"$packages") || true
-watched=$(grep -E '/(client|internal/(server|site|journal|models))(/|$)' <<<"$packages" | grep -vE '/(server/(web|accounting)|models/schedule)$' || true)
+watched=
+if [[ -z $short ]]; then watched=$(concurrent <<<"$packages"); fi
 others=$(grep -vxF "${watched:-none}" <<<"$packages" || true)
 # Short tests wait about as long as they compute: two packages at once leave two cores idle.
 atonce=
 if [[ -n $short && $(nproc 2>/dev/null || echo 4) -lt 4 ]]; then atonce=-p=4; fi
 skip=${GPUPOOL_TEST_SKIP:-}
-export short atonce race watched others skip
+skip_others=$skip
+if [[ -n ${GPUPOOL_TEST_PASSED:-} ]]; then skip_others="${skip:+$skip|}^($GPUPOOL_TEST_PASSED)\$"; fi
+export short atonce race watched others skip skip_others
 
 # All suites share one binary. A suite that runs alone builds it itself, in the same way (test/harness).
 if grep -qE '/(test/e2e/|cmd/gpupool$)' <<<"$packages"; then
@@ -52,8 +58,8 @@ fi
 code=0
 go tool -modfile=tools/go.mod gotestsum --format pkgname --format-hide-empty-pkg --hide-summary skipped --jsonfile "$log" --raw-command -- bash -c '
   code=0
-  [[ -z $watched ]] || go test -json -vet=off -timeout 30m -skip "$skip" $short $atonce $race $watched || code=1
-  [[ -z $others ]] || go test -json -vet=off -timeout 60m -parallel 4 -skip "$skip" $short $atonce $others || code=1
+  [[ -z $watched ]] || go test -json -vet=off -timeout 30m -skip "$skip" $race $watched || code=1
+  [[ -z $others ]] || go test -json -vet=off -timeout 60m -parallel 4 -skip "$skip_others" $short $atonce $others || code=1
   exit $code' || code=$?
 
 # Each reason once, with the number of tests (internal/site/hosttest).

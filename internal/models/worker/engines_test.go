@@ -120,6 +120,7 @@ func checkKeyRequired(h *harness, s protocol.Status, path string) {
 }
 
 func TestLlamaCPP(t *testing.T) {
+	hosttest.Long(t)
 	h, e := newHarness(t, Options{Freezes: true}), llama(t, "small")
 	s := h.move(e, awake)
 	if !s.Sleeps || !s.Pauses || s.Reloads || s.Version == "" {

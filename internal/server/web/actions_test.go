@@ -236,6 +236,7 @@ func TestRoles(t *testing.T) {
 }
 
 func TestTenant(t *testing.T) {
+	hosttest.Long(t)
 	chromium(t)
 	p := serve(t, "1x2xH100-80GB", "")
 	alice, bob := p.tenant("alice", apitype.TenantSpec{}), p.tenant("bob", apitype.TenantSpec{LimitGPUs: 1})

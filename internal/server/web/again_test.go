@@ -7,11 +7,13 @@ import (
 	"github.com/chromedp/chromedp"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 // TestAgain: what could not be read is read again, though nothing happens; and what one has entered
 // or opened is there when one comes back.
 func TestAgain(t *testing.T) {
+	hosttest.Long(t)
 	chromium(t)
 	p := serve(t, "1x2xH100-80GB", "")
 	p.tenant("llm", apitype.TenantSpec{})

@@ -6,10 +6,12 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 // TestModelMemory gives the page a fixed answer to GET /v1/models, so that it sees every state at once.
 func TestModelMemory(t *testing.T) {
+	hosttest.Long(t)
 	chromium(t)
 	const markup = "<img/src=x>"
 	list, err := json.Marshal(apitype.ModelList{

@@ -9,6 +9,7 @@ import (
 
 // TestModels asks a real language model in the browser, which starts for it.
 func TestModels(t *testing.T) {
+	hosttest.Long(t)
 	chromium(t)
 	engine, file := hosttest.LanguageModel(t)
 	p := serve(t, "1x2xH100-80GB", "")

@@ -73,6 +73,7 @@ func held(t *testing.T, p *pool) uint64 {
 
 // TestSignIn signs in with a bad token, with a good one, and out.
 func TestSignIn(t *testing.T) {
+	hosttest.Long(t)
 	chromium(t)
 	p := serve(t, "1x2xH100-80GB", "")
 	b := open(t, p, phone, "", "/queue")
@@ -103,6 +104,7 @@ func TestSignIn(t *testing.T) {
 
 // TestLink: the page is signed in by a link, which is not left in the address and works once.
 func TestLink(t *testing.T) {
+	hosttest.Long(t)
 	chromium(t)
 	p := serve(t, "1x2xH100-80GB", "")
 	c, err := client.New(p.url, p.token)

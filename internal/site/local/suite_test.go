@@ -14,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site"
 	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/driver/fake"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	programs "github.com/gpupool/gpupool/internal/site/runner/fake"
 	"github.com/gpupool/gpupool/internal/site/runner/podman"
@@ -113,6 +114,7 @@ func TestProcessesConform(t *testing.T) {
 }
 
 func TestContainersConform(t *testing.T) {
+	hosttest.Long(t)
 	pod := podmantest.New(t)
 	sitetest.Run(t, func(t *testing.T, f func(*testing.T)) { f(t) }, func(t *testing.T) sitetest.Place {
 		dir := t.TempDir()

@@ -19,6 +19,7 @@ import (
 // compares what they answer with what the guide says. An ellipsis there stands for
 // anything; a line of nothing else stands for any lines.
 func TestGuide(t *testing.T) {
+	hosttest.Long(t)
 	t.Parallel()
 	hosttest.Programs(t, "curl")
 	guide, err := os.ReadFile("../../../docs/install.md")

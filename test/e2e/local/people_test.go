@@ -112,6 +112,7 @@ open("model", "w").write("weights")
 // TestPeopleOfAMachine: on a machine where gpupool was installed as a service, users who were made
 // just now type a command as before with gpupool run in front. What is one's is not another's.
 func TestPeopleOfAMachine(t *testing.T) {
+	hosttest.Long(t)
 	t.Parallel()
 	if !ownMachine(t) {
 		return

@@ -15,6 +15,7 @@ import (
 	"github.com/creack/pty"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/test/harness"
 )
 
@@ -79,6 +80,7 @@ func (x *terminal) size(rows, cols uint16) {
 // TestTop watches a real server in a real terminal: what happens is seen, a task is
 // looked into and cancelled, the server goes away and comes back.
 func TestTop(t *testing.T) {
+	hosttest.Long(t)
 	t.Parallel()
 	s := harness.Serve(t, "2xH100-80GB")
 	api := s.Ready(t.Context())

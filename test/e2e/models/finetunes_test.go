@@ -11,6 +11,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/test/harness"
 )
 
@@ -83,6 +84,7 @@ func TestAdapterForAnotherBaseIsRefused(t *testing.T) {
 }
 
 func TestUnusedAdaptersAreEvicted(t *testing.T) {
+	hosttest.Long(t)
 	t.Parallel()
 	const adapters = cost.LoadedAdapters + 3
 	s, spec := newModelServer(t, 1, vllmTakesAll), modelfiletest.Qwen7B()
@@ -115,6 +117,7 @@ func TestUnusedAdaptersAreEvicted(t *testing.T) {
 
 // The models are too large to be awake together, so a new one always has to displace the last.
 func TestFullFineTunesShareAnEngine(t *testing.T) {
+	hosttest.Long(t)
 	t.Parallel()
 	s, spec := newModelServer(t, 1, vllmTakesAll), largeModel(45)
 	family := []string{"tune-a", "tune-b", "tune-c"}

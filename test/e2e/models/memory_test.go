@@ -149,6 +149,7 @@ func TestUsersMemoryUtilizationWins(t *testing.T) {
 }
 
 func TestServerRestartFindsEnginesAndLedgers(t *testing.T) {
+	hosttest.Long(t)
 	t.Parallel()
 	s := newModelServer(t, 1, vllmTakesAll)
 	models := s.addUnrelatedModels(6) // more than can be awake together

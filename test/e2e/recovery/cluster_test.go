@@ -16,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
 	"github.com/gpupool/gpupool/internal/server/datadir"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/test/harness"
 )
 
@@ -101,6 +102,7 @@ func TestCluster(t *testing.T) {
 // What a server cut while another followed is known to that one when it leads: it frees it, and uses
 // the GPU again.
 func TestClusterOfMockGPUs(t *testing.T) {
+	hosttest.Long(t)
 	t.Parallel()
 	r := redistest.Start(t)
 	_, env := harness.MockGPUs(t, "gpu 1 H100-80GB")
@@ -131,6 +133,7 @@ func TestClusterOfMockGPUs(t *testing.T) {
 // A server that follows and hears nothing more of the journal does not go on letting in who may
 // have been shut out meanwhile; metrics still say why. It answers again when it hears.
 func TestFollowerIsCutOff(t *testing.T) {
+	hosttest.Long(t)
 	t.Parallel()
 	r := redistest.Start(t)
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
@@ -172,6 +175,7 @@ func TestFollowerIsCutOff(t *testing.T) {
 // TestForeignLeader: a loopback address that a server elsewhere tells is not where its callers'
 // tokens are sent to. Once the journal is moved to the other server, that one leads.
 func TestForeignLeader(t *testing.T) {
+	hosttest.Long(t)
 	t.Parallel()
 	r := redistest.Start(t)
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/test/harness"
 )
 
@@ -58,6 +59,7 @@ var refuses = []string{"logout", "hosts remove gone", "ray down gone", "journal 
 // TestEveryCommandSpeaksJSON walks the tree: with -o json each command prints JSON and nothing else, or
 // refuses with nothing on its standard output.
 func TestEveryCommandSpeaksJSON(t *testing.T) {
+	hosttest.Long(t)
 	t.Parallel()
 	left := map[string]bool{}
 	var look func(c *cobra.Command)

@@ -7,12 +7,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/runner/podman"
 )
 
 // TestPodOfInterruptedGang: a server stops after it has created the pod of a gang, and before it starts any member.
 // The next one removes the pod.
 func TestPodOfInterruptedGang(t *testing.T) {
+	hosttest.Long(t)
 	p := newPlace(t, func(o *podman.Options, p *place) {
 		const hangOnStart = `case " $* " in *" start "*) touch "$0" && exec sleep 1000 ;; esac; exec "$@"`
 		o.Command = slices.Concat([]string{"sh", "-c", hangOnStart, p.path("hangs")}, o.Command)

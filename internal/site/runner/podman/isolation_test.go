@@ -18,6 +18,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/podman"
 	"github.com/gpupool/gpupool/internal/site/runner/podman/podmantest"
@@ -212,6 +213,7 @@ containerEdits:
 // TestTenants: what is one tenant's another cannot read, and only what an admin allows is
 // mounted, wherever links lead.
 func TestTenants(t *testing.T) {
+	hosttest.Long(t)
 	p := newPlace(t, func(o *podman.Options, _ *place) {
 		o.User = func(tenant string) string { return map[string]string{"a": "2001:2001", "b": "2002:2002"}[tenant] }
 		o.Images = []string{"gpupool.test/*"}
@@ -316,6 +318,7 @@ func TestEnvironment(t *testing.T) {
 
 // TestMemory: what takes more than its limit is killed, and that is said.
 func TestMemory(t *testing.T) {
+	hosttest.Long(t)
 	p := newPlace(t, nil)
 	s := p.spec("x=aaaaaaaaaaaaaaaa; i=0; while [ $i -lt 24 ]; do x=$x$x; i=$((i+1)); done; echo 256 MiB")
 	s.MemoryMiB = 32
@@ -336,6 +339,7 @@ func TestMemory(t *testing.T) {
 // TestStopWhileBeginning: who is told to end in any moment of its beginning ends, and does
 // not begin after all: there is none to tell between the container and its program.
 func TestStopWhileBeginning(t *testing.T) {
+	hosttest.Long(t)
 	p := newPlace(t, nil)
 	ctx := bound(t)
 	for range 6 {
@@ -364,6 +368,7 @@ func TestStopWhileBeginning(t *testing.T) {
 
 // TestServerKilled: a member outlives its server, and the next one finds its true end.
 func TestServerKilled(t *testing.T) {
+	hosttest.Long(t)
 	p := newPlace(t, nil)
 	ctx, id := bound(t), runner.ID{Task: 1, Epoch: 1}
 	cmd := exec.Command(os.Args[0])
@@ -404,6 +409,7 @@ func TestServerKilled(t *testing.T) {
 // TestShimKilled: without its shim a member is over, and nothing of it is left: no
 // process, no container, no device spec.
 func TestShimKilled(t *testing.T) {
+	hosttest.Long(t)
 	p := newPlace(t, nil)
 	ctx := bound(t)
 	s := p.spec("setsid sleep 1000 & echo $! > " + p.path("volumes/child") + "; echo up; wait")
@@ -464,6 +470,7 @@ func (p *place) nothingLeft(t *testing.T) {
 
 // TestMPSClient: a container that is an MPS client has the daemon's /dev/shm in place of its own.
 func TestMPSClient(t *testing.T) {
+	hosttest.Long(t)
 	p := newPlace(t, nil)
 	folder(t, p.path("shm"), 0)
 	write(t, p.path("shm/of-the-server"), "shared\n")

@@ -9,11 +9,14 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 // TestReboot: a container that was on the machine when that lost its power went down with it,
 // and is removed. The process id of its init is a stranger's by now, who is left alone.
 func TestReboot(t *testing.T) {
+	hosttest.Long(t)
 	p := newPlace(t, nil)
 	ctx := bound(t)
 	s := p.spec("sleep 1000")
