@@ -189,11 +189,19 @@ func (b *tab) until(expression string) {
 	}
 }
 
-// click clicks on what a selector names, as a user would.
+// click clicks on what a selector names, once a user could: it is enabled, visible and not covered. The page replaces
+// elements when it refreshes, so one script both finds and clicks it.
 func (b *tab) click(selector string) {
 	b.t.Helper()
-	b.until(fmt.Sprintf("document.querySelector(%q) && !document.querySelector(%q).disabled", selector, selector))
-	b.do(chromedp.Click(chromedp.CSS(selector)))
+	b.until(fmt.Sprintf(`(e => {
+		if (!e || e.disabled) return false
+		e.scrollIntoView({block: 'center', inline: 'center'})
+		const box = e.getClientRects()[0]
+		if (!box || !e.contains(document.elementFromPoint(box.x + box.width / 2, box.y + box.height / 2))) return false
+		e.focus()
+		e.click()
+		return true
+	})(document.querySelector(%q))`, selector))
 }
 
 // press presses one key that has a text, in one event, as a browser does: so the page can
