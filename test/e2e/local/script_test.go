@@ -20,6 +20,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/test/harness"
 )
 
@@ -40,6 +41,7 @@ func TestScripts(t *testing.T) {
 // TestScriptsOverMock runs the stories in testdata/nvidia, each on a machine of its own
 // whose GPUs are what its file gpus/config says.
 func TestScriptsOverMock(t *testing.T) {
+	hosttest.Long(t)
 	t.Parallel()
 	_, env := harness.MockGPUs(t)
 	runScripts(t, "testdata/nvidia", func(e *testscript.Env) {
