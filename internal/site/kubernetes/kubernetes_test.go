@@ -3,6 +3,7 @@ package kubernetes
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -96,6 +97,12 @@ func TestConforms(t *testing.T) {
 	addNodes(t, first, "1", "one", "two")
 	sitetest.Run(t, func(t *testing.T, f func(*testing.T)) { f(t) }, func(t *testing.T) sitetest.Place {
 		kubetest.Must(t, first.api.Delete().Namespace("default").Resource("pods").Param("gracePeriodSeconds", "0").Do(t.Context()).Error())
+		// Kubernetes taints a node that an earlier rule muted, and removes the taint only seconds after it is back.
+		until(t, "no node has a taint", func() bool {
+			var nodes corev1.NodeList
+			kubetest.Must(t, first.api.Get().Resource("nodes").Do(t.Context()).Into(&nodes))
+			return !slices.ContainsFunc(nodes.Items, func(n corev1.Node) bool { return len(n.Spec.Taints) > 0 })
+		})
 		c := open(t, p)
 		until(t, "all pods are gone", func() bool { return len(c.pods.List()) == 0 })
 		f := &fragile{Cluster: c}

@@ -128,7 +128,10 @@ type crowd struct {
 
 // work goes on until it is over and all jobs have ended.
 func (u *crowd) work(over <-chan struct{}) {
+	lastMade := time.Now()
 	for last := false; ; {
+		// The newest jobs may hold GPUs for which all older ones wait, so they end too when no job could be made for a while.
+		stalled := time.Since(lastMade) > 15*time.Second
 		var jobs struct{ Items []seenJob }
 		u.list("/apis/batch/v1/namespaces/research/jobs", &jobs)
 		left := 0
@@ -144,7 +147,7 @@ func (u *crowd) work(over <-chan struct{}) {
 					u.T.Error(err)
 				}
 			default:
-				if left++; last || u.made > n+2 {
+				if left++; last || stalled || u.made > n+2 {
 					u.finish("research", j.Metadata.Name+"-")
 				}
 			}
@@ -158,7 +161,7 @@ func (u *crowd) work(over <-chan struct{}) {
 		case !last && left < 6:
 			command := [][]string{{"exit", "0"}, {"train"}}[u.made%2]
 			u.train(1+u.made%3%2, []int{1, 8, 2, 4}[u.made%4], command...)
-			u.made++
+			u.made, lastMade = u.made+1, time.Now()
 		}
 		select {
 		case <-over:
