@@ -18,6 +18,7 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/fsutil"
 )
 
 // Store is a folder with a folder for each tenant, and beside it what systemd hands to the
@@ -62,7 +63,7 @@ func (s Store) Has(tenant, name string) bool {
 	return err == nil
 }
 
-// Set keeps a value, whole or not at all.
+// Set stores a value atomically and durably.
 func (s Store) Set(tenant, name, value string) error {
 	switch {
 	case s.Dir == "":
@@ -76,7 +77,10 @@ func (s Store) Set(tenant, name, value string) error {
 		return cmp.Or(err, error(work.Errorf(work.CodeConflict, "tenant %s has %d secrets, which is the limit: remove some", tenant, maxSecrets)))
 	}
 	defer s.changeValues()()
-	return s.put(tenant, name, []byte(value))
+	if err := s.put(tenant, name, []byte(value)); err != nil {
+		return err
+	}
+	return cmp.Or(fsutil.SyncDir(s.folder(tenant)), fsutil.SyncDir(s.Dir))
 }
 
 // put stores a file of a tenant, first in the mirror: a value that was refused must not be used here.
@@ -130,7 +134,7 @@ func (s Store) Remove(tenant, name string) error {
 	case err != nil:
 		return fmt.Errorf("the secret cannot be removed: %w", err)
 	}
-	return nil
+	return fsutil.SyncDir(s.folder(tenant))
 }
 
 // RemoveAll forgets all values of a tenant.
