@@ -14,7 +14,7 @@ import (
 )
 
 // writeYAML writes v as YAML. Control characters are escaped: written raw they are not valid YAML,
-// and would let a task's name drive the terminal of whoever lists it.
+// and would let a task's name send escape sequences to the reader's terminal.
 func writeYAML(w io.Writer, v any) error {
 	node, err := yaml.ValueToNode(v, yaml.UseJSONMarshaler(), yaml.IndentSequence(true))
 	if err != nil {

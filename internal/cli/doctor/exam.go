@@ -102,7 +102,7 @@ func fill(gpus, others []GPU) {
 // wsl reports whether this is WSL2, where the driver is that of Windows and all GPUs share one device node.
 func (e *exam) wsl() bool { return e.loaded == "" && e.stat("dev/dxg") != nil }
 
-// driverName is the version of the driver, whoever says it.
+// driverName is the driver's version, from whichever source reports it.
 func (e *exam) driverName() string { return cmp.Or(e.asked.Driver, e.loaded) }
 
 var versionText = lazyregexp.New(`\b\d{3}\.\d+(\.\d+)*\b`)

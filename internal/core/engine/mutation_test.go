@@ -144,7 +144,7 @@ var mutations = []mutation{
 			}
 			return f
 		}
-	}, "in line: false", false},
+	}, "queued: false", false},
 	{"no acknowledged task is lost", "an end is not kept", drop(func(f Fact) bool { b, ok := f.(Became); return ok && b.State.Terminal() }), "may not go from", false},
 	{"no task runs twice at the same epoch", "a start is not kept, and done again", drop(func(f Fact) bool { _, ok := f.(Started); return ok }), "was started twice", false},
 	{"no task runs twice at the same epoch", "the epoch is not counted on after a return", func(e *Engine) func(Fact) Fact {

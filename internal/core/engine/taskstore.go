@@ -345,7 +345,7 @@ func (ts *taskStore) check() error {
 		holds := t.lease != nil
 		switch {
 		case (t.State == work.Queued && !t.gated() || t.isParked() && t.Awake) != waiting[t.ID]:
-			return fmt.Errorf("task %d is %s, in line: %v", t.ID, t.State, waiting[t.ID])
+			return fmt.Errorf("task %d is %s, queued: %v", t.ID, t.State, waiting[t.ID])
 		case holds != (t.State == work.Starting || t.State == work.StateRunning || t.State == work.Yielding || t.State == work.Parked):
 			return fmt.Errorf("task %d is %s, with a lease: %v", t.ID, t.State, holds)
 		case t.WebhookPending() != ts.webhooks[t.ID]:
@@ -353,7 +353,7 @@ func (ts *taskStore) check() error {
 		case t.TimedOut > t.Spec.TimeoutRequeues:
 			return fmt.Errorf("task %d was requeued at its time limit %d times, of %d", t.ID, t.TimedOut, t.Spec.TimeoutRequeues)
 		case t.inQueue != waiting[t.ID]:
-			return fmt.Errorf("task %d says it is in line: %v", t.ID, t.inQueue)
+			return fmt.Errorf("task %d says that it is queued: %v", t.ID, t.inQueue)
 		}
 	}
 	return nil

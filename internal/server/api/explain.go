@@ -153,7 +153,7 @@ func (v view) explanation(x engine.Explanation) apitype.Explanation {
 	return out
 }
 
-// addQueueDetails adds what there is to say of a task in line.
+// addQueueDetails adds the details that only a queued task has.
 func (v view) addQueueDetails(out *apitype.Explanation, x engine.Explanation) {
 	if x.Task.State != work.Queued {
 		return

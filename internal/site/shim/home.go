@@ -27,7 +27,7 @@ func enterHome(command []string) error {
 	if err != nil {
 		return err
 	}
-	if e.User == nil || e.User.UID == 0 { // This only guards against mistakes: whoever writes the entry could do more.
+	if e.User == nil || e.User.UID == 0 { // This only guards against mistakes: a process that can write the entry could do more.
 		return protocol.ErrNoRoot
 	}
 	if e.User.Name != "" { // The server's numbers may belong to another user or group on this node.

@@ -23,7 +23,7 @@ type bay struct {
 	mem    int64 // MiB, of shares
 	shares int
 	placed []gpu.Placed           // of this part
-	taken  []protocol.GPUInstance // by all others, whoever made them
+	taken  []protocol.GPUInstance // all other instances, including those that gpupool did not create
 
 	borrowed []int // ids of the instances of a static layout that parts have
 }

@@ -33,7 +33,7 @@ type Dir string
 const (
 	FileSpec    = "spec.json"  // a Launch; the server writes it before it starts the shim
 	FileLock    = "lock"       // the shim's pid; the shim holds a flock on it while it lives
-	FileStarted = "started"    // created exclusively by whoever decides whether the member runs
+	FileStarted = "started"    // created exclusively by the process that decides whether the member runs
 	FileMade    = "made"       // created with the working directory, once an upload is unpacked
 	FileState   = "state.json" // a ProgramState, once the program runs
 	FileStop    = "stop.json"  // a StopRequest; SIGUSR1 tells the shim to read it
