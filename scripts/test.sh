@@ -30,14 +30,14 @@ export GORACE=atexit_sleep_ms=0 # else each program of a test sleeps a second at
 if [[ $(go env CGO_ENABLED) != 1 ]] || ! command -v "$(go env CC)" >/dev/null; then
   race= && echo "Without a C compiler there is no race detector, and no test of NVIDIA GPUs."
 fi
-longest='/(e2e/(local|models|monitoring|notebooks|recovery|slurm|upgrade)|server/(web|api)|runner/podman|driver/nvidia)$' # they begin first
+longest='/(e2e/(auth|local|models|monitoring|notebooks|recovery|slurm|upgrade)|server/(web|api)|runner/(podman|process)|driver/nvidia|journal/redis|models/(worker|openai))$' # they begin first
 packages=$(grep -E "$longest" <<<"$packages"; grep -vE "$longest" <<<"$packages") || true
 watched=
 if [[ -z $short ]]; then watched=$(concurrent <<<"$packages"); fi
 others=$(grep -vxF "${watched:-none}" <<<"$packages" || true)
 # Short tests wait about as long as they compute: two packages at once leave two cores idle.
 atonce=
-if [[ -n $short && $(nproc 2>/dev/null || echo 4) -lt 4 ]]; then atonce=-p=4; fi
+if [[ -n $short && $(nproc 2>/dev/null || echo 4) -lt 4 ]]; then atonce=-p=6; fi
 skip=${GPUPOOL_TEST_SKIP:-}
 skip_others=$skip
 if [[ -n ${GPUPOOL_TEST_PASSED:-} ]]; then skip_others="${skip:+$skip|}^($GPUPOOL_TEST_PASSED)\$"; fi

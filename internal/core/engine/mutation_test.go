@@ -318,7 +318,7 @@ func facts(seed uint64, p mutator) ([]string, error) {
 func TestSameEventsSameFacts(t *testing.T) {
 	n := uint64(100)
 	if testing.Short() {
-		n = 25
+		n = 8
 	}
 	for seed := range n {
 		if err := twice(seed, nil); err != nil {

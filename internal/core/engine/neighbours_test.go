@@ -246,7 +246,7 @@ func checkPromise(t *testing.T, play func(uint64, mutator) (int, error), mutatio
 	t.Helper()
 	seeds, exercised := hosttest.Scaled(t, *histories/20), 0
 	if testing.Short() {
-		seeds, mutations = 12, nil
+		seeds, mutations = 6, nil
 	}
 	for seed := range uint64(seeds) {
 		n, err := play(seed, nil)

@@ -11,6 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 // mill plays drivers and runners that answer at once, and processes that end after the
@@ -280,6 +281,7 @@ func noBound(*Engine) func(Fact) Fact {
 
 // TestPreemptionsPerHour: no more yield in an hour than may.
 func TestPreemptionsPerHour(t *testing.T) {
+	hosttest.Long(t)
 	found := ""
 	for seed := range uint64(100) {
 		if err := playQuota(seed, 1, nil); err != nil && !strings.Contains(err.Error(), "does not run after one reclaim") {

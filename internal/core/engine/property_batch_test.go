@@ -75,7 +75,7 @@ func TestRandomBatchHistories(t *testing.T) {
 	t.Parallel()
 	n := hosttest.Scaled(t, *histories/20)
 	if testing.Short() {
-		n = min(n, 25)
+		n = min(n, 10)
 	}
 	for seed := range uint64(n) {
 		if err := newBatchWorld(seed).play(nil); err != nil {

@@ -756,7 +756,7 @@ func TestRandomHistories(t *testing.T) {
 	const shards = 8
 	n := hosttest.Scaled(t, *histories)
 	if testing.Short() {
-		n = min(n, 48)
+		n = min(n, 24)
 	}
 	for shard := range shards {
 		t.Run(fmt.Sprint("shard", shard), func(t *testing.T) {
