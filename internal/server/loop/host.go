@@ -175,6 +175,7 @@ func (h *Host) apply(ctx context.Context, batch []request) (time.Duration, error
 		}
 		return 0, err
 	}
+	h.feed.publish(events) // Before the replies, so that a caller finds its own facts in the feed.
 	for i, r := range batch {
 		if e := out.Replies[i].Err; e != nil && r.reply == nil {
 			h.cfg.Log.Warn("an event was refused", "event", fmt.Sprintf("%T", r.ev), "err", e)
@@ -197,7 +198,6 @@ func (h *Host) apply(ctx context.Context, batch []request) (time.Duration, error
 			}
 		}
 	}
-	h.feed.publish(events)
 	h.tell(now, batch, out, events)
 	if !wants {
 		return time.Hour, nil

@@ -13,6 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/journal"
 	"github.com/gpupool/gpupool/internal/journal/memory"
+	"github.com/gpupool/gpupool/internal/site"
 	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
@@ -116,6 +117,39 @@ func TestDurableFirst(t *testing.T) {
 		if len(next) == 0 {
 			t.Error("subscribers heard nothing")
 		}
+		l.end() //nolint:errcheck // of no interest here
+	})
+}
+
+// slowSite holds up commands until its gate is closed.
+type slowSite struct {
+	site.Site
+	gate chan struct{}
+}
+
+func (s slowSite) Want(w work.Want) error {
+	<-s.gate
+	return s.Site.Want(w)
+}
+
+// TestPublishedBeforeReply: a caller that follows events from now on must not be sent those of its own earlier call.
+func TestPublishedBeforeReply(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, "8xH100-80GB")
+		l := w.start()
+		l.setUp()
+		synctest.Wait()
+		gate := make(chan struct{})
+		l.mu.Lock()
+		for name, s := range l.cfg.Sites {
+			l.cfg.Sites[name] = slowSite{s, gate}
+		}
+		l.mu.Unlock()
+		l.submit(spec("1", "1h"))
+		if published, stored := l.LastEvent(), l.Durable(); published != stored {
+			t.Errorf("at the reply, %d of %d facts are published", published, stored)
+		}
+		close(gate)
 		l.end() //nolint:errcheck // of no interest here
 	})
 }
