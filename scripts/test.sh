@@ -37,7 +37,7 @@ if [[ -z $short ]]; then watched=$(concurrent <<<"$packages"); fi
 others=$(grep -vxF "${watched:-none}" <<<"$packages" || true)
 # Short tests wait about as long as they compute: two packages at once leave two cores idle.
 atonce=
-if [[ -n $short && $(nproc 2>/dev/null || echo 4) -lt 4 ]]; then atonce=-p=6; fi
+if [[ -n $short && $(nproc 2>/dev/null || echo 4) -lt 4 ]]; then atonce=-p=4; fi
 skip=${GPUPOOL_TEST_SKIP:-}
 skip_others=$skip
 if [[ -n ${GPUPOOL_TEST_PASSED:-} ]]; then skip_others="${skip:+$skip|}^($GPUPOOL_TEST_PASSED)\$"; fi
@@ -49,7 +49,8 @@ if grep -qE '/(test/e2e/|cmd/gpupool$)' <<<"$packages"; then
   go build -buildvcs=false -ldflags '-s -w' -o "$GPUPOOL_TEST_BINARY" ./cmd/gpupool
 fi
 
-# make lint vets.
+# make lint vets. Results are not cached: go test would record and check every file that a test has looked at, all of
+# /proc included, which takes a tenth of the run.
 log=${GPUPOOL_TEST_LOG:-}
 if [[ -z $log ]]; then
   log=$(mktemp)
@@ -58,10 +59,10 @@ fi
 code=0
 go tool -modfile=tools/go.mod gotestsum --format pkgname --format-hide-empty-pkg --hide-summary skipped --jsonfile "$log" --raw-command -- bash -c '
   code=0
-  [[ -z $watched ]] || go test -json -vet=off -timeout 30m -skip "$skip" $race $watched || code=1
-  [[ -z $others ]] || go test -json -vet=off -timeout 60m -parallel 4 -skip "$skip_others" $short $atonce $others || code=1
+  [[ -z $watched ]] || go test -json -count 1 -vet=off -timeout 30m -skip "$skip" $race $watched || code=1
+  [[ -z $others ]] || go test -json -count 1 -vet=off -timeout 60m -parallel 4 -skip "$skip_others" $short $atonce $others || code=1
   exit $code' || code=$?
 
 # Each reason once, with the number of tests (internal/site/hosttest).
-sed -n 's/.*"Output":".*not on this host: \(.*\)\\n"}$/\1/p' "$log" | sed 's/\\"/"/g' | sort | uniq -c | sort -rn | sed 's/^ *\([0-9]*\) /  skipped \1: /'
+sed -n 's/.*"Output":".*not on this host: \(.*\)\\n"}$/\1/p' "$log" | sed -e 's/\\"/"/g' -e "/'\$/d" | sort | uniq -c | sort -rn | sed 's/^ *\([0-9]*\) /  skipped \1: /'
 exit "$code"

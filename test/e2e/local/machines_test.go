@@ -44,7 +44,7 @@ func machineKinds() []machineKind {
 		// Ampere changes its MIG mode only with a reset, so NVIDIA's DRA driver offers instances only if
 		// MIG is on (kubernetes-sigs/dra-driver-nvidia-gpu, cmd/gpu-kubelet-plugin/nvlib.go). A process
 		// on an instance cannot be checkpointed (NVIDIA/cuda-checkpoint, issue 42).
-		{name: "A100 MIG off", short: true, mock: []string{"gpu 2 A100-80GB"}, doctor: ampere, whole: "GPU-", fraction: "shared"},
+		{name: "A100 MIG off", mock: []string{"gpu 2 A100-80GB"}, doctor: ampere, whole: "GPU-", fraction: "shared"},
 		{name: "A100 MIG on", short: true, mock: []string{"gpu 2 A100-80GB", "mig all on"}, doctor: ampere, whole: "MIG-", fraction: "mig", noPark: onMIG},
 		{name: "A30 MIG off", mock: []string{"gpu 2 A30"}, doctor: ampere, whole: "GPU-", fraction: "shared"},
 		{name: "A30 MIG on", mock: []string{"gpu 2 A30", "mig all on"}, doctor: ampere, whole: "MIG-", fraction: "mig", noPark: onMIG},
