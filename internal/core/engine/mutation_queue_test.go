@@ -139,7 +139,7 @@ var queueMutations = []mutation{
 		if t := e.tasks[f.Task]; f.On {
 			e.pools.enqueue(t)
 		}
-	}), "in line", false},
+	}), "queued: true", false},
 	{"what comes after others waits for them", "they are counted off twice", before(func(e *Engine, f Became) {
 		if f.State.Terminal() {
 			for _, id := range e.taskStore.dependents[f.Task] {
