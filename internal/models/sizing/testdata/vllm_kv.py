@@ -61,6 +61,10 @@ def ask(row: dict[str, Any], directory: Path) -> dict[str, Any]:
 
 
 def main() -> None:
+    # With these instructions vLLM widens Mamba's state to float32 and chooses other kernels (platforms/cpu.py).
+    # The answers stand for a GPU, so they must not depend on the processor that computes them.
+    torch.cpu._is_avx512_bf16_supported = lambda: False
+    torch.cpu._is_amx_tile_supported = lambda: False
     path = Path(sys.argv[1])
     rows = [json.loads(line) for line in path.read_text().splitlines()]
     with tempfile.TemporaryDirectory() as root:
