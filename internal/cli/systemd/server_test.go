@@ -86,6 +86,8 @@ func (m *vm) testShortage() {
 		await 'test -s modest.pid'`)
 	m.expect("ann", `gpupool run sh -c 'while :; do dd if=/dev/zero bs=100M count=1 2>/dev/null | sleep 100000 & sleep 2; done' || echo exit $?`,
 		"the host ran out of memory", "exit 137")
+	// The kernel logs CONSTRAINT_NONE if the whole host ran out, and not just the tasks' cgroup.
+	m.expect("root", `echo host-wide kills: $(dmesg | grep -c CONSTRAINT_NONE); free -m`, "host-wide kills: 0")
 	m.expect("bob", `group=/sys/fs/cgroup$(cut -d: -f3 /proc/$(cat modest.pid)/cgroup)
 		while [ $group != /sys/fs/cgroup ]; do echo $group $(cat $group/memory.low); test $(cat $group/memory.low) -ge $((400 << 20)); group=${group%/*}; done
 		gpupool ps; gpupool cancel `+id, "running")

@@ -26,6 +26,10 @@ const (
 	// The kernel hands protection that is not used to whoever exceeds theirs, so it must be less than all.
 	// The systemd units have the same figure, because protection is limited by that of each ancestor.
 	protectedPercent = 80
+
+	// reservedMiB plus reservedPercent of the host's memory is withheld from tasks, but at most half of it.
+	reservedMiB     = 512
+	reservedPercent = 1
 )
 
 // DefaultParent creates the parent of the members' groups, or returns why there can be none.
@@ -90,7 +94,20 @@ func prepareParent(parent, path string) error {
 	for _, p := range []string{parent, path} {
 		enableOptionalControllers(p)
 	}
-	return write(path, "memory.low", strconv.FormatInt(proc.HostMemoryMiB()<<20/100*protectedPercent, 10))
+	return limitMemory(path, proc.HostMemoryMiB())
+}
+
+// limitMemory protects and limits the memory of all tasks together. Without the limit, the kernel evicts the
+// code of sshd and the server before it kills a runaway task, and the host can thrash for many minutes.
+func limitMemory(path string, hostMiB int64) error {
+	if hostMiB <= 0 {
+		return nil
+	}
+	limitMiB := hostMiB - min(reservedMiB+hostMiB*reservedPercent/100, hostMiB/2)
+	return errors.Join(
+		write(path, "memory.low", strconv.FormatInt(hostMiB<<20/100*protectedPercent, 10)),
+		write(path, "memory.max", strconv.FormatInt(limitMiB<<20, 10)),
+	)
 }
 
 // enableOptionalControllers enables those that the kernel has, and that systemd has delegated.

@@ -18,6 +18,23 @@ func TestParentEnablesControllers(t *testing.T) {
 	}
 }
 
+func TestParentLeavesMemoryToTheHost(t *testing.T) {
+	for hostMiB, want := range map[int64]string{
+		0:       "",              // An unknown size must not become a limit of zero.
+		512:     "268435456",     // half
+		1500:    "1020264448",    // 973 MiB
+		1 << 20: "1087980437504", // 1,013 GiB
+	} {
+		parent := t.TempDir()
+		if err := limitMemory(parent, hostMiB); err != nil {
+			t.Fatal(err)
+		}
+		if got, _ := os.ReadFile(filepath.Join(parent, "memory.max")); string(got) != want {
+			t.Errorf("on a host of %d MiB memory.max is %q, want %q", hostMiB, got, want)
+		}
+	}
+}
+
 // TestDelegatedCgroup: a service's tasks are limited in the groups that systemd gave to it, which is
 // all that a server may use which is not root.
 func TestDelegatedCgroup(t *testing.T) {
