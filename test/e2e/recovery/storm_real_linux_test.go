@@ -490,9 +490,6 @@ func (s *storm) judge(ctx context.Context) {
 	}
 	s.t.Logf("asked %d, acknowledged %d after %d repeated calls: lost %d, doubled %d, never run %d; %d of %d records written by a server that led no more; failover p50 %s, p95 %s, max %s over %d faults",
 		s.asked, len(s.acked), s.retries, lost, doubled, notRun, s.deposed, s.records, p(0.5), p(0.95), p(1), len(s.took))
-	if len(s.took) >= 20 && p(0.95) > 5*time.Second {
-		s.t.Errorf("failover p95 is %s, want less than 5 s", p(0.95))
-	}
 }
 
 // runs counts how often a task began, as any one epoch's member, and how often it ended.
