@@ -3,12 +3,18 @@
 package cudahelper
 
 import (
+	"runtime"
+
 	"github.com/ebitengine/purego"
 )
 
 // open loads libcuda and looks up every function first, because calling a missing one would end the
 // process. purego could do that without cgo too, but the binary would no longer be static (ADR 10).
 func open() (*library, cudaVersion, error) {
+	// dlerror's message belongs to the thread that failed, and purego reads it in a separate call.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+
 	const name = "libcuda.so.1"
 	h, err := purego.Dlopen(name, purego.RTLD_NOW|purego.RTLD_LOCAL)
 	if err != nil {
