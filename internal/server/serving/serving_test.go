@@ -34,6 +34,7 @@ func host(t testing.TB) Options {
 	must(err)
 	log, runs := slog.New(slog.DiscardHandler), programs.New()
 	h, err := loop.Open(t.Context(), loop.Config{Engine: engine.Config{Models: []*gpu.Geometry{gpu.NewGeometry(gpu.Builtin()[0])}}, Journal: memory.New(), Log: log,
+		Pools: []work.Pool{{Name: "main", Mode: work.Dynamic}},
 		Sites: map[string]site.Site{"fake": local.New(drv, runs, local.Options{Log: log})}})
 	must(err)
 	ctx, stop := context.WithCancel(context.Background())
@@ -45,8 +46,11 @@ func host(t testing.TB) Options {
 			t.Error(err)
 		}
 	})
-	_, err = h.Do(ctx, engine.SetPools{Pools: []work.Pool{{Name: "main", Mode: work.Dynamic}}})
-	must(err)
+	// The site reports its GPU in the background, and every model is described again when a kind of GPU joins.
+	must(h.Await(ctx, func(loop.Event) (joined bool, _ error) {
+		h.Read(func(e *engine.Engine) { joined = len(e.Cluster().Candidates("main", work.Request{GPUs: 1})) > 0 })
+		return joined, nil
+	}))
 	return Options{Host: h, Programs: runs, Log: log}
 }
 
