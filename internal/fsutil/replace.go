@@ -1,5 +1,5 @@
-// Package fsutil replaces files atomically: a reader, or the server after a crash, finds the old
-// content or the new one, and never a part. A replacement costs one rename and two fsyncs.
+// Package fsutil locks files and replaces them atomically: a reader, or the server after a crash, finds
+// the old content or the new one, and never a part. A replacement costs one rename and two fsyncs.
 package fsutil
 
 import (

@@ -6,6 +6,8 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+
+	"github.com/gpupool/gpupool/internal/fsutil"
 )
 
 // folder is where a node of Ray has its files while its program runs: its own, as two that start at
@@ -34,7 +36,7 @@ func newFolder(name string) (f *folder, err error) {
 	if info, err := os.Lstat(parent()); err != nil || !info.IsDir() || info.Mode().Perm() != 0o700 || owner(info) != os.Getuid() {
 		return f, fmt.Errorf("the temporary directory of Ray, %s, is not private to you: remove it", parent())
 	}
-	if f.alone, err = lock(parent(), 0); err != nil {
+	if f.alone, err = fsutil.Lock(parent(), os.O_RDONLY, syscall.LOCK_EX); err != nil {
 		return f, err
 	}
 	entries, err := os.ReadDir(parent())
@@ -43,7 +45,7 @@ func newFolder(name string) (f *folder, err error) {
 	}
 	for _, e := range entries {
 		path := filepath.Join(parent(), e.Name())
-		if l, err := lock(path, syscall.LOCK_NB); err == nil { // nobody uses it
+		if l, err := fsutil.Lock(path, os.O_RDONLY, syscall.LOCK_EX|syscall.LOCK_NB); err == nil { // nobody uses it
 			os.RemoveAll(path) //nolint:errcheck // the next one tries again
 			l.Close()          //nolint:errcheck // only the lock matters
 		}
@@ -54,7 +56,7 @@ func newFolder(name string) (f *folder, err error) {
 		f.path, err = os.MkdirTemp(parent(), "")
 	}
 	if err == nil {
-		f.lock, err = lock(f.path, 0)
+		f.lock, err = fsutil.Lock(f.path, os.O_RDONLY, syscall.LOCK_EX)
 	}
 	return f, err
 }
@@ -64,18 +66,6 @@ func owner(info os.FileInfo) int {
 		return int(st.Uid)
 	}
 	return -1
-}
-
-func lock(path string, how int) (*os.File, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|how); err != nil {
-		f.Close() //nolint:errcheck // only the lock matters
-		return nil, err
-	}
-	return f, nil
 }
 
 // started lets others start.

@@ -31,6 +31,7 @@ import (
 	"gopkg.in/natefinch/lumberjack.v2"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/fsutil"
 )
 
 // Entry is one call.
@@ -93,17 +94,13 @@ func nameOf(n int) string {
 // that turn over one file would write over each other.
 func (l *Log) take() (n int, err error) {
 	for n := 1; n <= maxWriters; n++ {
-		f, err := os.OpenFile(filepath.Join(l.dir, "."+nameOf(n)+".lock"), os.O_CREATE|os.O_RDWR, 0o600)
-		if err != nil {
-			return 0, fmt.Errorf("the audit log cannot be written: %w", err)
-		}
-		if err = syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err == nil {
+		f, err := fsutil.Lock(filepath.Join(l.dir, "."+nameOf(n)+".lock"), os.O_CREATE|os.O_RDWR, syscall.LOCK_EX|syscall.LOCK_NB)
+		if err == nil {
 			l.lock = f
 			return n, nil
 		}
-		f.Close() //nolint:errcheck // another's
 		if !errors.Is(err, syscall.EWOULDBLOCK) {
-			return 0, fmt.Errorf("the audit log cannot be locked: %w", err)
+			return 0, fmt.Errorf("the audit log cannot be written: %w", err)
 		}
 	}
 	return 0, fmt.Errorf("the audit log cannot be written: %d servers write into %s already", maxWriters, l.dir)

@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/fsutil"
 	"github.com/gpupool/gpupool/internal/site/program"
 	"github.com/gpupool/gpupool/internal/slurm/console"
 	"github.com/gpupool/gpupool/internal/slurm/hostlist"
@@ -143,7 +144,7 @@ func (s *step) reserve(ctx context.Context) error {
 
 func (s *step) tryReserve() (bool, error) {
 	// Steps take turns, or each might get a part of what it needs and give up.
-	turn, err := lockFile(filepath.Join(s.state, "turn"), syscall.LOCK_EX)
+	turn, err := fsutil.Lock(filepath.Join(s.state, "turn"), os.O_RDWR|os.O_CREATE, syscall.LOCK_EX)
 	if err != nil {
 		return false, err
 	}
@@ -194,7 +195,7 @@ func (s *step) lockSlots(p *place, kind string, count, total int) (slots []int, 
 	overlap := s.opts.Has("overlap") || program.Getenv(s.env, "SLURM_STEP_ID") != "" && job.InsideJob()
 	for slot := 0; slot < total && len(slots) < count; slot++ {
 		if !overlap {
-			lock, err := lockFile(filepath.Join(s.state, fmt.Sprintf("%s.%d.%d", kind, p.node, slot)), syscall.LOCK_EX|syscall.LOCK_NB)
+			lock, err := fsutil.Lock(filepath.Join(s.state, fmt.Sprintf("%s.%d.%d", kind, p.node, slot)), os.O_RDWR|os.O_CREATE, syscall.LOCK_EX|syscall.LOCK_NB)
 			if errors.Is(err, syscall.EWOULDBLOCK) {
 				continue
 			}
@@ -206,17 +207,6 @@ func (s *step) lockSlots(p *place, kind string, count, total int) (slots []int, 
 		slots = append(slots, slot)
 	}
 	return slots, len(slots) == count, nil
-}
-
-func lockFile(path string, how int) (*os.File, error) {
-	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
-	if err != nil {
-		return nil, err
-	}
-	if err := syscall.Flock(int(f.Fd()), how); err != nil {
-		return nil, errors.Join(err, f.Close())
-	}
-	return f, nil
 }
 
 func (s *step) release() {

@@ -135,18 +135,11 @@ func (d Dir) Claim() (bool, error) {
 
 // Lock takes the member's lock without waiting. It returns nil if another process holds it.
 func (d Dir) Lock() (*os.File, error) {
-	f, err := os.OpenFile(d.Path(FileLock), os.O_CREATE|os.O_RDWR, 0o600)
-	if err != nil {
-		return nil, err
+	f, err := fsutil.Lock(d.Path(FileLock), os.O_CREATE|os.O_RDWR, unix.LOCK_EX|unix.LOCK_NB)
+	if errors.Is(err, unix.EWOULDBLOCK) {
+		return nil, nil //nolint:nilnil // See above.
 	}
-	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		_ = f.Close()
-		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, nil //nolint:nilnil // See above.
-		}
-		return nil, fmt.Errorf("lock %s: %w", d.Path(FileLock), err)
-	}
-	return f, nil
+	return f, err
 }
 
 // ShimPID returns the pid of the member's shim, or 0 if there is none or it has not written it yet.
