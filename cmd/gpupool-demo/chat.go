@@ -1,16 +1,12 @@
 package main
 
 import (
-	"bufio"
 	"cmp"
 	"context"
-	"encoding/json"
-	"fmt"
-	"io"
-	"strings"
 	"time"
 
 	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/internal/lab/serving"
 )
 
 const (
@@ -37,32 +33,12 @@ func chat(ctx context.Context, api *client.Client, model, prompt string) (reply,
 		return reply{}, err
 	}
 	defer stream.Close()
-	return readStream(stream, start)
-}
-
-func readStream(stream io.Reader, start time.Time) (r reply, err error) {
-	lines := bufio.NewScanner(stream)
-	for lines.Scan() {
-		data, ok := strings.CutPrefix(lines.Text(), "data: ")
-		if !ok {
-			continue
-		}
-		if data == "[DONE]" {
-			r.total = time.Since(start)
-			r.ttft = cmp.Or(r.ttft, r.total)
-			return r, nil
-		}
-		var chunk struct {
-			Error   any
-			Choices []struct{ Delta struct{ Content string } }
-		}
-		if json.Unmarshal([]byte(data), &chunk) != nil || chunk.Error != nil {
-			return r, fmt.Errorf("expected a token, got %s", data)
-		}
-		if len(chunk.Choices) > 0 && chunk.Choices[0].Delta.Content != "" {
-			r.ttft = cmp.Or(r.ttft, time.Since(start))
-			r.text += chunk.Choices[0].Delta.Content
-		}
-	}
-	return r, cmp.Or(lines.Err(), io.ErrUnexpectedEOF)
+	var r reply
+	_, _, err = serving.ReadChat(stream, func(text string) {
+		r.ttft = cmp.Or(r.ttft, time.Since(start))
+		r.text += text
+	})
+	r.total = time.Since(start)
+	r.ttft = cmp.Or(r.ttft, r.total)
+	return r, err
 }

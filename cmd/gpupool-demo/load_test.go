@@ -49,7 +49,7 @@ func TestFailedRequestsAreReported(t *testing.T) {
 		t.Fatal(err)
 	}
 	ttfts, err := sendLoad(t.Context(), api, []apitype.Model{{ID: "good"}, {ID: "cut"}, {ID: "refused"}}, 1e6, 4)
-	if got := fmt.Sprint(err); len(ttfts) != 2 || !strings.Contains(got, "model cut: unexpected EOF") || !strings.Contains(got, "queue is full") {
+	if got := fmt.Sprint(err); len(ttfts) != 2 || !strings.Contains(got, "model cut: the response is not a complete event stream") || !strings.Contains(got, "queue is full") {
 		t.Errorf("got %d answers and %v, want 2 and both failures", len(ttfts), err)
 	}
 }

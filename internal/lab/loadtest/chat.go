@@ -58,7 +58,7 @@ func streamChat(ctx context.Context, api ModelAPI, o ModelOptions, due time.Time
 // readStream times a response. An engine that reports no usage is taken to send one token in each chunk.
 func readStream(body io.Reader, due time.Time, limits slo.Stream) (s sample, err error) {
 	s.stream = limits
-	s.promptTokens, s.outputTokens, err = serving.ReadChat(body, func() { s.stream.Add(time.Since(due), 0, 1) })
+	s.promptTokens, s.outputTokens, err = serving.ReadChat(body, func(string) { s.stream.Add(time.Since(due), 0, 1) })
 	chunks := s.stream.Tokens
 	s.ttft, s.latency, s.outputTokens = s.stream.First, time.Since(due), cmp.Or(s.outputTokens, chunks)
 	if err == nil && (chunks == 0 || s.outputTokens < 2) {

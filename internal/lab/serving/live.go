@@ -125,6 +125,6 @@ func streamCompletion(ctx context.Context, api *client.Client, q question, token
 		return err
 	}
 	defer body.Close()
-	_, _, err = ReadChat(body, token)
+	_, _, err = ReadChat(body, func(string) { token() })
 	return err
 }
