@@ -156,14 +156,24 @@ func describeTraffic(ctx context.Context, api ModelAPI, t *serving.Traffic, mode
 	return nil
 }
 
-// play sends each request at its time. Latencies count from then, even if this machine is late.
+// play warms the server up with the first fifth of the requests, and then measures all of them. An engine's first
+// sleep takes many times as long as later ones, and neither the benchmark nor the prediction scores that. Failures
+// count in the warm-up too, as in the benchmark.
+//
+// Each request is sent at its time. Latencies count from then, even if this machine is late.
 func (r *ReplayResult) play(ctx context.Context, api ModelAPI, t *serving.Traffic, models []apitype.Model, progress func(done, total int)) error {
 	var all sync.WaitGroup
 	var mu sync.Mutex
 	var tally slo.Tally
 	var firstError error
+	warmUp := len(t.Requests) / 5
+	requests := slices.Concat(t.Requests[:warmUp], t.Requests)
 	began := time.Now()
-	for i, request := range t.Requests {
+	for i, request := range requests {
+		if i == warmUp { // The prediction starts with no request in flight.
+			all.Wait()
+			began = time.Now()
+		}
 		due := began.Add(request.At - t.From)
 		select {
 		case <-time.After(time.Until(due)):
@@ -175,10 +185,12 @@ func (r *ReplayResult) play(ctx context.Context, api ModelAPI, t *serving.Traffi
 			s, err := ask(ctx, api, models[request.Model], request.Prompt, request.Answer, due)
 			mu.Lock()
 			defer mu.Unlock()
-			tally.Add(&s.stream, err == nil)
+			if i >= warmUp || err != nil {
+				tally.Add(&s.stream, err == nil)
+			}
 			firstError = cmp.Or(firstError, err)
 		})
-		progress(i+1, len(t.Requests))
+		progress(i+1, len(requests))
 	}
 	all.Wait()
 	if r.Measured = tally.Summary(); firstError != nil {
