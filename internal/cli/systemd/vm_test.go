@@ -53,9 +53,11 @@ func (m *vm) onHost(command ...string) []byte {
 	return out
 }
 
+// powerOn emulates both CPUs on one thread. With a thread for each, QEMU 7.2 can keep a stale translation of the
+// breakpoint that Linux inserts while it patches its own code, and the guest then traps there forever.
 func (m *vm) powerOn() {
 	m.Helper()
-	m.qemu = exec.CommandContext(context.WithoutCancel(m.Context()), "qemu-system-x86_64", "-machine", "q35", "-accel", "tcg,thread=multi", "-cpu", "max",
+	m.qemu = exec.CommandContext(context.WithoutCancel(m.Context()), "qemu-system-x86_64", "-machine", "q35", "-accel", "tcg,thread=single", "-cpu", "max",
 		"-smp", "2", "-m", "1536", "-display", "none", "-serial", "file:"+m.dir+"/console", "-kernel", m.image+"/kernel", "-initrd", m.image+"/initrd",
 		"-append", "root=/dev/vda rw console=ttyS0 mitigations=off quiet systemd.default_timeout_start_sec=600", "-drive", "file="+m.dir+"/disk,format=qcow2,if=virtio",
 		"-nic", fmt.Sprintf("user,model=virtio-net-pci,restrict=on,hostfwd=tcp:127.0.0.1:%s-:22,guestfwd=tcp:10.0.2.100:9000-cmd:tee -a %s/sink", m.port, m.dir))
