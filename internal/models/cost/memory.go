@@ -45,9 +45,12 @@ type Model struct {
 	NoKV    bool `json:"no_kv,omitempty"`   // it is an encoder, which needs no KV cache
 	Sleeps  bool `json:"sleeps,omitempty"`  // it keeps its weights in host memory while it is off the GPU
 
+	Offloads bool `json:"offloads,omitempty"` // gpupool may give it a prefix cache in host memory
+
 	// The user's own engine flags. They win over gpupool's sizing.
-	UserShare float64 `json:"user_share,omitempty"` // of each device, as in --gpu-memory-utilization
-	UserKVMiB int64   `json:"user_kv_mib,omitempty"`
+	UserShare      float64 `json:"user_share,omitempty"` // of each device, as in --gpu-memory-utilization
+	UserKVMiB      int64   `json:"user_kv_mib,omitempty"`
+	UserOffloadMiB int64   `json:"user_offload_mib,omitempty"` // KV cache in host memory
 
 	// The size declared with --gpus: a share of a GPU (1 for whole GPUs) or an amount of memory.
 	Share    float64 `json:"share,omitempty"`

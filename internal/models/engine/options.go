@@ -12,6 +12,9 @@ import (
 
 // Options is what a user's command says about the model and its memory. Zero values mean that it does not say.
 type Options struct {
+	HostKVMiB    int64 // KV cache in host memory, by the command's own options
+	CanOffloadKV bool  // nothing in the command rules out a KV cache in host memory that gpupool adds
+
 	Source   string // model path or Hugging Face id, as given
 	Revision string
 

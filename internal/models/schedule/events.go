@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"strings"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -13,6 +14,13 @@ type WorkerID = work.TaskID
 // RequestID numbers requests in order of arrival.
 type RequestID uint64
 
+// ModelOf returns the model of an engine's name. An engine is named after its model, and further engines of
+// that model on one worker get a suffix, as in "qwen#2". Run, Engine, Stalled and Usage name engines.
+func ModelOf(engine string) string {
+	model, _, _ := strings.Cut(engine, "#")
+	return model
+}
+
 // State is the state of an engine.
 type State string
 
@@ -23,7 +31,7 @@ const (
 	Awake  State = "awake"  // serving
 )
 
-// Class describes workers that are interchangeable: the same size, image, secrets and user.
+// Class describes workers that are interchangeable: the same GPUs and image.
 type Class struct {
 	Name  string
 	Pool  string
@@ -38,6 +46,10 @@ type Model struct {
 	// Fallback names a class of larger workers that can run the model while its own class cannot get
 	// a GPU.
 	Fallback string
+
+	// GuestOf names the other classes whose workers can run the model, and is equal within a class. A model of
+	// whole GPUs uses wider workers like its own. Otherwise it is a guest only while its class gets no GPU.
+	GuestOf []string
 
 	// Program identifies the command. When it changes, running engines finish their requests and are
 	// replaced, and what was learned from them is forgotten.
@@ -91,7 +103,14 @@ type (
 		Class string
 		Host  string
 
-		HostMiB   int64 // host memory for the engines of all workers on the host
+		// Models restricts a worker of an earlier release to the models that it was started for; nil means any.
+		Models []string
+
+		// MemoryLimit is equal for the workers of a host that share one limit on host memory. A pod has its own.
+		MemoryLimit string
+
+		Devices   int   // its GPUs; 0 means 1
+		HostMiB   int64 // host memory for all engines under its MemoryLimit
 		DeviceMiB int64 // total memory of each GPU or slice, which engines' share flags refer to
 		GPUMiB    int64 // how much of it engines may book; 0 means unknown, so one is awake at a time
 
@@ -135,6 +154,9 @@ type (
 		HostMiB int64
 		KVMiB   int64 // as it was sized
 
+		Device     int   // as in the Run that started it
+		OffloadMiB int64 // the part of Run.OffloadMiB that it got: 0 if its version cannot use that safely
+
 		Why         string // it failed, for this reason
 		Permanent   bool   // trying again will not help
 		OutOfMemory bool
@@ -153,6 +175,7 @@ type (
 
 		Affinity uint64   // equal for requests that share a prefix, which a replica may have cached; 0 means none
 		Worker   WorkerID // whose replica holds its state and must serve it, as long as that exists; 0 means any
+		Engine   string   // the name of that replica; "" means any on the worker
 
 		// Load marks an operator's request to load the model. It ends any backoff, waits for as long as a
 		// start may take, and is refused at the first failure.
@@ -173,6 +196,13 @@ type (
 		Model   string
 		Stalled bool
 	}
+	// Usage is an awake engine's own account of its load, about once a second while that changes.
+	Usage struct {
+		Worker  WorkerID
+		Model   string
+		KV      float64 // share of its KV cache that running requests hold, 0 to 1
+		Waiting int     // requests that it has queued
+	}
 	// Over ends a request: it was answered, it failed, or its client left.
 	Over struct{ Request RequestID }
 
@@ -191,6 +221,7 @@ func (Engine) event()  {}
 func (Ask) event()     {}
 func (Said) event()    {}
 func (Stalled) event() {}
+func (Usage) event()   {}
 func (Over) event()    {}
 func (Tick) event()    {}
 
@@ -207,7 +238,10 @@ type (
 		GPUMiB int64  // its awake footprint on each device; 0 means that it has the GPU to itself
 		KVMiB  int64  // the KV cache to start it with; 0 leaves that to the engine
 		Busy   bool   // it has requests in flight
-		From   string // the model whose engine it takes over by reloading weights
+		From   string // the engine that it takes over by reloading weights
+
+		Device, Devices int   // it runs on Devices of the worker's GPUs, from the index Device on
+		OffloadMiB      int64 // host memory to start it with for a prefix cache that outlives sleeps, for all its GPUs together
 	}
 	// Prefetch says that a cold model starts next on a worker, so its files may be read ahead.
 	Prefetch struct {
@@ -218,6 +252,7 @@ type (
 	Send struct {
 		Request RequestID
 		Worker  WorkerID
+		Engine  string
 	}
 	// Hold says whether the gateway should hold back a stream's tokens, because its engine may be paused.
 	Hold struct {

@@ -7,17 +7,21 @@ import (
 	"github.com/gpupool/gpupool/internal/models/cost"
 )
 
-// Ledger is a view of one worker's memory. GPU figures are for each of its devices.
+// Ledger is a view of one worker's memory. GPU figures are for one device, and BookedMiB is the fullest's.
 type Ledger struct {
 	Worker                         WorkerID
 	CapacityMiB, BookedMiB         int64 // both 0 if the worker's memory is unknown
 	HostCapacityMiB, HostBookedMiB int64
+	DeviceBookedMiB                []int64
 	Engines                        []Entry
 }
 
 // Entry is one engine in a Ledger.
 type Entry struct {
 	Model           string
+	Name            string // see ModelOf
+	Device, Devices int    // see Run
+	OffloadMiB      int64
 	State, Want     State
 	GPUMiB, HostMiB int64
 

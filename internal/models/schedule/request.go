@@ -89,7 +89,7 @@ func (s *Scheduler) dispatch(m *model) {
 			m.class.late.add(s.now)
 		}
 		m.affinity.record(r.Affinity, best.worker.ID)
-		s.emit(Send{r.Request, best.worker.ID})
+		s.emit(Send{r.Request, best.worker.ID, m.Name})
 		s.updateHold(r)
 	}
 }

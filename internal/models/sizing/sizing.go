@@ -30,6 +30,7 @@ const (
 func (in Input) Estimate(deviceMiB int64) cost.Model {
 	o, kv, setup := in.Options, in.Files.KV, in.kvSetup(deviceMiB)
 	m := cost.Model{Sizable: in.Kind.Sizable, Sleeps: in.Kind.CanSleep, Parallel: in.Parallel, Devices: cmp.Or(o.Devices, in.GPUs), UserShare: o.Share, UserKVMiB: o.KVMiB}
+	m.Offloads, m.UserOffloadMiB = o.CanOffloadKV, o.HostKVMiB
 	if in.Files.WeightsMiB > 0 {
 		m.WeightsMiB, m.NoKV = in.weightsMiB(), kv.None()
 		m.KVBytesPerToken, m.ContextTokens = in.kvBytes(setup, typicalRequest)/typicalRequest, cmp.Or(o.ContextTokens, in.Files.ContextTokens)
