@@ -7,9 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"slices"
-	"strconv"
-	"strings"
 	"time"
 )
 
@@ -98,52 +95,6 @@ func (c *Client) models(ctx context.Context) (names []string) {
 		names = append(names, m.ID)
 	}
 	return names
-}
-
-// Work returns a figure that changes as the engine processes tokens, and whether it has one. It asks for the
-// metrics of every known kind, because a command may start any of them. Some counters move only when a request
-// ends, so gauges of the KV cache count too.
-func (c *Client) Work(ctx context.Context) (float64, bool) {
-	var names []string
-	for _, k := range kinds() {
-		names = append(names, k.workMetrics...)
-	}
-	sum, err := c.addMetrics(ctx, names...)
-	return sum, err == nil
-}
-
-func (c *Client) sumMetrics(ctx context.Context, names ...string) (int, error) {
-	sum, err := c.addMetrics(ctx, names...)
-	return int(sum), err
-}
-
-// addMetrics adds up metrics in Prometheus' text format, over all their labels.
-func (c *Client) addMetrics(ctx context.Context, names ...string) (float64, error) {
-	b, err := c.Get(ctx, "/metrics")
-	if err != nil {
-		return 0, err
-	}
-	total, found := 0.0, false
-	for line := range strings.Lines(string(b)) {
-		name, rest, _ := strings.Cut(line, " ")
-		name, _, labelled := strings.Cut(name, "{")
-		if labelled { // labels may contain spaces
-			rest = line[strings.LastIndexByte(line, '}')+1:]
-		}
-		if !slices.Contains(names, name) {
-			continue
-		}
-		text := first(strings.Fields(rest))
-		value, err := strconv.ParseFloat(text, 64)
-		if err != nil {
-			return 0, fmt.Errorf("metric %s: expected a number, got %q", name, text)
-		}
-		total, found = total+value, true
-	}
-	if !found {
-		return 0, fmt.Errorf("the engine's metrics lack %s", strings.Join(names, " and "))
-	}
-	return total, nil
 }
 
 // Poll calls check until it reports true or fails. The interval grows with the time spent, so that a short wait ends

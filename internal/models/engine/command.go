@@ -20,6 +20,9 @@ type Command struct {
 	Protected string            // path that must refuse a request without the key, or the engine is not safe to run
 	Optional  []string          // options and adapter paths that gpupool added, and that the engine can start without
 
+	// OffloadMiB is how much of Setup.OffloadMiB the engine was given. It excludes Options.HostKVMiB.
+	OffloadMiB int64
+
 	user  flags // as the user gave them
 	setup Setup
 }
@@ -29,6 +32,13 @@ type Setup struct {
 	Key    string
 	Memory Memory
 	LoRA   LoRA
+
+	// OffloadMiB is host memory, for all its GPUs together, in which the engine may keep its KV cache across sleeps.
+	OffloadMiB int64
+
+	// Version is Abilities.Version from an earlier start of the same program, or "". It counts only if the
+	// installed package cannot be found.
+	Version string
 
 	// FakeGPU says that the engine runs on a CPU and is paused by a signal, so it needs no options for a GPU.
 	FakeGPU bool

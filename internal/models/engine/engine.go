@@ -61,6 +61,9 @@ type Kind struct {
 	// Requests counts the requests that are running or queued.
 	Requests func(ctx context.Context, c *Client) (int, error)
 
+	// Usage reads the engine's load from one scrape of its metrics. It fails if they lack the KV cache's gauge.
+	Usage func(ctx context.Context, c *Client) (Usage, error)
+
 	// LoadAdapter makes an adapter usable in an awake engine, under the proposed ID if the engine lets gpupool choose.
 	// It returns the ID that selects the adapter.
 	LoadAdapter   func(ctx context.Context, c *Client, a Loaded) (id string, err error)

@@ -59,6 +59,7 @@ func TestOptions(t *testing.T) {
 		command := strings.Fields(c.command)
 		got := kindOf(t, Detect(command)).Options(command, strings.Fields(c.env))
 		got.Template, got.Slots = "", 0
+		got.CanOffloadKV = false
 		if !reflect.DeepEqual(got, c.want) {
 			t.Errorf("%s:\n got %+v\nwant %+v", c.command, got, c.want)
 		}

@@ -31,7 +31,7 @@ func sgLang() Kind {
 		Serve: func(r Recipe) []string {
 			return slices.Concat([]string{r.Program, "serve", "--model-path", r.Path}, r.options("--context-length"), parserOptions(r.ChatTemplate, true))
 		},
-		Inspect: inspectSGLang, Sleep: sleepSGLang, Wake: wakeSGLang, Requests: countSGLangRequests,
+		Inspect: inspectSGLang, Sleep: sleepSGLang, Wake: wakeSGLang, Requests: countSGLangRequests, Usage: sglangUsage,
 		LoadAdapter: func(ctx context.Context, c *Client, a Loaded) (string, error) {
 			return a.ID, c.post(ctx, "/load_lora_adapter", map[string]string{"lora_name": a.ID, "lora_path": a.Path}, nil)
 		},

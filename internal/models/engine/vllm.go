@@ -35,7 +35,7 @@ func vLLM() Kind {
 		Sizable: true, CanSleep: true, Adapters: true, FP8: true, SplitsExperts: true,
 		SplitOption: "--tensor-parallel-size", ContextOption: "--max-model-len",
 		KVSetup: vllmKVSetup, Serve: serveVLLM,
-		Inspect: inspectVLLM,
+		Inspect: inspectVLLM, Usage: vllmUsage,
 		Sleep: func(ctx context.Context, c *Client, can Abilities) error {
 			if can.Pauses {
 				return switchVLLM(ctx, c, "/sleep?level=1&mode=keep", true)
@@ -252,6 +252,8 @@ func vllmOptions(f flags, _ []string) Options {
 	}
 	o.Slots = f.slots(defaultPythonSlots, "--max-num-s|eqs") * max(o.Replicas, 1)
 	o.readPrecision(f)
+	o.HostKVMiB = parseCount(f.value("--kv-offloading-s|ize")+"K") * int64(max(o.Replicas, 1))
+	o.CanOffloadKV = !f.has("--kv-offloading-s|ize", "--kv-transfer|-config", "--config", "--no-enable-prefix|-caching", "--no-enable-sleep|-mode")
 	for _, module := range f.last("--lora-mod|ules") {
 		o.StaticAdapters = append(o.StaticAdapters, parseAdapter(module, "name", "path"))
 	}

@@ -1,0 +1,105 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Usage is the load of an engine, over all its data-parallel replicas.
+type Usage struct {
+	KV               float64 // share of the KV cache that running requests hold, from 0 to 1; cached prefixes count as free
+	Running, Waiting int
+
+	// Prompt tokens since the engine started, and those that it found in its cache, on the GPU or in host memory.
+	PrefixQueries, PrefixHits int64
+}
+
+// metrics is one scrape, in Prometheus' text format.
+type metrics string
+
+// scrape fails unless the engine has one of the required metrics.
+func (c *Client) scrape(ctx context.Context, required ...string) (metrics, error) {
+	b, err := c.Get(ctx, "/metrics")
+	if err == nil && len(metrics(b).series(required...)) == 0 {
+		err = fmt.Errorf("the engine's metrics lack %s", strings.Join(required, " and "))
+	}
+	return metrics(b), err
+}
+
+// series returns the values of metrics under all their labels. It leaves out what cannot be a count, such as NaN.
+func (m metrics) series(names ...string) (values []float64) {
+	for line := range strings.Lines(string(m)) {
+		name, rest, _ := strings.Cut(line, " ")
+		name, _, labelled := strings.Cut(name, "{")
+		if !slices.Contains(names, name) {
+			continue
+		}
+		if labelled { // labels may contain spaces
+			rest = line[strings.LastIndexByte(line, '}')+1:]
+		}
+		if value, err := strconv.ParseFloat(first(strings.Fields(rest)), 64); err == nil && value >= 0 && value < 1e15 {
+			values = append(values, value)
+		}
+	}
+	return values
+}
+
+func (m metrics) sum(names ...string) (total float64) {
+	for _, value := range m.series(names...) {
+		total += value
+	}
+	return total
+}
+
+// share averages a gauge, of which each data-parallel replica has a series.
+func (m metrics) share(names ...string) float64 {
+	return min(m.sum(names...)/float64(max(len(m.series(names...)), 1)), 1)
+}
+
+// Work returns a figure that changes as the engine processes tokens, and whether it has one. It asks for the
+// metrics of every known kind, because a command may start any of them. Some counters move only when a request
+// ends, so gauges of the KV cache count too.
+func (c *Client) Work(ctx context.Context) (float64, bool) {
+	var names []string
+	for _, k := range kinds() {
+		names = append(names, k.workMetrics...)
+	}
+	m, err := c.scrape(ctx, names...)
+	return m.sum(names...), err == nil
+}
+
+func (c *Client) sumMetrics(ctx context.Context, names ...string) (int, error) {
+	m, err := c.scrape(ctx, names...)
+	return int(m.sum(names...)), err
+}
+
+// vllmUsage also reads the older names, which start with gpu_ and which some releases export beside the new ones.
+// The host cache is queried only for what the GPU lacked (v1/core/sched/scheduler.py), so only its hits are added.
+func vllmUsage(ctx context.Context, c *Client) (Usage, error) {
+	gauges := []string{"vllm:kv_cache_usage_perc", "vllm:gpu_cache_usage_perc"}
+	m, err := c.scrape(ctx, gauges...)
+	return Usage{
+		KV:            m.share(gauges...),
+		Running:       int(m.sum("vllm:num_requests_running")),
+		Waiting:       int(m.sum("vllm:num_requests_waiting")),
+		PrefixQueries: int64(cmp.Or(m.sum("vllm:prefix_cache_queries_total"), m.sum("vllm:gpu_prefix_cache_queries_total"))),
+		PrefixHits: int64(cmp.Or(m.sum("vllm:prefix_cache_hits_total", "vllm:external_prefix_cache_hits_total"),
+			m.sum("vllm:gpu_prefix_cache_hits_total"))),
+	}, err
+}
+
+// sglangUsage can lag by half a minute after the engine falls idle, because its gauges do.
+func sglangUsage(ctx context.Context, c *Client) (Usage, error) {
+	m, err := c.scrape(ctx, "sglang:token_usage")
+	return Usage{
+		KV:            m.share("sglang:token_usage"),
+		Running:       int(m.sum("sglang:num_running_reqs")),
+		Waiting:       int(m.sum("sglang:num_queue_reqs")),
+		PrefixQueries: int64(m.sum("sglang:prompt_tokens_total")),
+		PrefixHits:    int64(m.sum("sglang:cached_tokens_total")),
+	}, err
+}
