@@ -161,14 +161,16 @@ type ModelList struct {
 	GPUs []ModelGPU `json:"gpus,omitempty" doc:"The memory ledger of each worker"`
 }
 
-// ModelGPU is the memory ledger of one worker: a GPU, a slice, or several GPUs that hold the same engines.
+// ModelGPU is the memory ledger of one worker: a GPU, a slice, or several GPUs.
 type ModelGPU struct {
 	Task    uint64   `json:"task" doc:"The worker"`
 	Host    string   `json:"host"`
 	Devices []string `json:"devices" nullable:"false" doc:"IDs of its GPUs. Memory figures are for each of them"`
 
 	CapacityMiB int64 `json:"capacity_mib" doc:"GPU memory that engines may book"`
-	BookedMiB   int64 `json:"booked_mib" doc:"GPU memory that engines have booked"`
+	BookedMiB   int64 `json:"booked_mib" doc:"GPU memory that engines have booked, on the fullest GPU"`
+
+	DeviceBookedMiB []int64 `json:"device_booked_mib,omitempty" doc:"The same for each GPU"`
 
 	HostCapacityMiB int64 `json:"host_capacity_mib" doc:"Host memory that engines may book, shared by the workers of a host"`
 	HostBookedMiB   int64 `json:"host_booked_mib" doc:"Host memory that the engines of all these workers have booked"`
@@ -193,6 +195,10 @@ type ModelEngine struct {
 	WakeS     float64 `json:"wake_s,omitempty" doc:"The same for a wake"`
 	Pauses    bool    `json:"pauses,omitempty" doc:"It can sleep with requests in flight"`
 	KVTokens  int     `json:"kv_tokens,omitempty" doc:"Size of its KV cache, if gpupool set it"`
+
+	Device     int   `json:"device,omitempty" doc:"Index of its first GPU among the worker's devices"`
+	Devices    int   `json:"devices,omitempty" doc:"Number of its GPUs; absent means all of the worker's"`
+	OffloadMiB int64 `json:"offload_mib,omitempty" doc:"Host memory that gpupool gave it for a prefix cache that outlives sleeps"`
 }
 
 // ModelGone confirms that a model was deleted, in the format of OpenAI's API.

@@ -3,7 +3,6 @@ package endpoint
 import (
 	"cmp"
 	"slices"
-	"strconv"
 
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
@@ -20,13 +19,13 @@ func (e *Endpoint) AwakeEngines(name string) (all []AwakeEngine) {
 	e.read(func() {
 		for _, l := range e.workers { // order: sorted below
 			for _, status := range l.report.Engines {
-				s := l.slots[status.Model]
-				if s != nil && s.State == schedule.Awake && status.State == schedule.Awake && status.Changes == "" && (name == "" || name == s.Model) {
-					all = append(all, AwakeEngine{Engine{URL: "http://127.0.0.1:" + strconv.Itoa(status.Port), Worker: l.ID.Task, Key: s.Key, Client: l.conn.HTTP}, s.Model})
+				s, model := l.slots[status.Model], schedule.ModelOf(status.Model)
+				if s != nil && s.State == schedule.Awake && status.State == schedule.Awake && status.Changes == "" && (name == "" || name == model) {
+					all = append(all, AwakeEngine{l.address(s, l.conn.HTTP), model})
 				}
 			}
 		}
 	})
-	slices.SortFunc(all, func(a, b AwakeEngine) int { return cmp.Compare(a.Worker, b.Worker) })
+	slices.SortStableFunc(all, func(a, b AwakeEngine) int { return cmp.Compare(a.Worker, b.Worker) })
 	return all
 }

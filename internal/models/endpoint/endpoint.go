@@ -9,6 +9,7 @@ import (
 	"context"
 	"log/slog"
 	"maps"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -182,20 +183,36 @@ func (e *Endpoint) Serve(all []Model) {
 			m, was := c.find[name], before.find[name]
 			return m == nil || was == nil || was.program() != m.program() || was.AsAdapter() != m.AsAdapter()
 		})
-		e.models, e.classes = map[string]*Model{}, map[string]Class{}
-		var models []schedule.Model
-		for _, m := range c.All {
-			if m.Base == "" {
-				e.models[m.Name], e.classes[m.Class.String()] = m, m.Class
-				models = append(models, m.scheduled())
-			}
-		}
-		e.step(schedule.Models{All: models})
+		e.setModels(c.All)
 		for _, l := range e.workers { // order: each is released alone
 			e.releaseIfUnused(l)
 		}
 		e.provisionAll()
 	})
+}
+
+// setModels gives the scheduler the models that have engines.
+func (e *Endpoint) setModels(all []*Model) {
+	all = slices.DeleteFunc(slices.Clone(all), func(m *Model) bool { return m.Base != "" })
+	e.models, e.classes = map[string]*Model{}, map[string]*Model{}
+	for _, m := range all {
+		e.models[m.Name] = m
+		e.classes[m.Class.String()] = m
+	}
+	e.guestOf = map[string][]string{}
+	for _, host := range slices.Sorted(maps.Keys(e.classes)) {
+		for class, m := range e.classes { // order: each has its own list
+			if class != host && m.CanJoin(e.classes[host]) {
+				e.guestOf[class] = append(e.guestOf[class], host)
+			}
+		}
+	}
+	models := make([]schedule.Model, len(all))
+	for i, m := range all {
+		models[i] = m.scheduled()
+		models[i].GuestOf = e.guestOf[m.Class.String()]
+	}
+	e.step(schedule.Models{All: models})
 }
 
 // Catalogue returns the present models.
@@ -219,7 +236,7 @@ func (e *Endpoint) step(ev schedule.Event) {
 			}
 		case schedule.Send:
 			if t := e.tickets[c.Request]; t != nil {
-				t.worker = e.workers[c.Worker]
+				t.worker, t.engine = e.workers[c.Worker], c.Engine
 				t.deliver()
 			}
 		case schedule.Hold:
@@ -231,7 +248,9 @@ func (e *Endpoint) step(ev schedule.Event) {
 				delete(e.tickets, c.Request)
 				if c.Reason.Code == work.CodeBusy {
 					class := t.Model.Class.String()
-					c.After = e.retryAfter(class, c.After)
+					if !e.hasEngine(t.ask.Model) { // An overloaded engine has room again long before the pool has a GPU.
+						c.After = e.retryAfter(class, c.After)
+					}
 					if why := e.shortage[class].Msg; why != "" {
 						c.Reason.Msg += " (the next worker is queued: " + why + ")"
 					}

@@ -12,7 +12,7 @@ type Lesson struct {
 
 // reportLesson passes on what the scheduler has made of an engine's report.
 func (l *link) reportLesson(ev schedule.Engine) {
-	m := l.e.models[ev.Model]
+	m := l.e.modelOf(ev.Model)
 	if m == nil || m.Learn == nil {
 		return
 	}

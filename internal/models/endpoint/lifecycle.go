@@ -2,6 +2,7 @@ package endpoint
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -80,9 +81,10 @@ func (e *Endpoint) refuseUnservable() {
 	}
 }
 
+// hasWorker reports whether any worker can run the models of a class.
 func (e *Endpoint) hasWorker(class string) bool {
 	for _, l := range e.workers { // order: any will do
-		if l.Class == class {
+		if l.Class == class || slices.Contains(e.guestOf[class], l.Class) {
 			return true
 		}
 	}

@@ -17,7 +17,7 @@ type link struct {
 	e    *Endpoint
 	conn *client.Conn
 
-	slots    map[string]*slot // by model
+	slots    map[string]*slot // by the engine's name
 	prefetch string           // the cold model that starts next
 	draining bool             // it takes no new requests, and ends after its last
 	end      bool
@@ -48,12 +48,16 @@ func (e *Endpoint) newLink(t Task) *link {
 
 func (l *link) workerID() schedule.WorkerID { return work.TaskID(l.ID.Task) }
 
+// modelOf returns the model of an engine, or nil if that has been removed.
+func (e *Endpoint) modelOf(engine string) *Model { return e.models[schedule.ModelOf(engine)] }
+
 // newSlot returns a slot with the model's present command. A removed model has none.
 func (l *link) newSlot(name string) *slot {
-	s := &slot{Engine: protocol.Engine{Model: name}, adapters: map[string]*loadedAdapter{}}
-	if m := l.e.models[name]; m != nil {
+	s := &slot{adapters: map[string]*loadedAdapter{}}
+	if m := l.e.modelOf(name); m != nil {
 		s.Engine = m.engine()
 	}
+	s.Model = name
 	l.slots[name] = s
 	return s
 }
@@ -66,8 +70,11 @@ func (l *link) run(c schedule.Run) {
 		return
 	case s == nil || s.State == schedule.Cold && c.State != schedule.Cold:
 		s = l.newSlot(c.Model)
+		if c.Devices < len(l.Devices) {
+			s.Placement = protocol.Placement{Device: c.Device, Devices: c.Devices}
+		}
 	}
-	m := l.e.models[c.Model]
+	m := l.e.modelOf(c.Model)
 	if from := l.slots[c.From]; from != nil && m != nil {
 		s.From, s.Weights, s.Key = c.From, m.Weights, from.Key
 		delete(l.slots, c.From)

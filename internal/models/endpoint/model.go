@@ -44,7 +44,7 @@ type Model struct {
 	Slots  int   // its engine's own limit of concurrent requests; 0 means unknown
 	Demand int64 // requests in earlier runs of the server, which order prewarming
 
-	LargerGPUs []string // kinds of GPUs on whose workers it can be a guest, while its own class gets none
+	GPUKinds []string // that the workers of its class can get
 
 	sealed *schedule.Model
 }
@@ -90,19 +90,19 @@ func (c Class) String() string {
 	return string(b)
 }
 
-// fallback is the class of workers on which a model can be a guest: whole GPUs for a fractional model, and
-// larger GPUs for another. A model that names a MIG profile wants that isolation, and has none.
-func (m *Model) fallback() string {
-	c := m.Class
-	switch c.text = ""; {
-	case c.Request.IsPart() && c.Request.Profile == "":
-		c.Request = work.Request{GPUs: 1, Models: c.Request.Models}
-	case !c.Request.IsPart() && len(m.LargerGPUs) > 0:
-		c.Request.Models = m.LargerGPUs
-	default:
-		return ""
+// CanJoin reports whether the model can run on the workers of another. Those of another class must have enough
+// whole GPUs, of kinds that it accepts. A model that names a MIG profile wants that isolation.
+func (m *Model) CanJoin(host *Model) bool {
+	own, other := m.Class, host.Class
+	if own.String() == other.String() {
+		return true
 	}
-	return c.String()
+	if own.Request.Profile != "" || other.Request.GPUs < max(own.Request.GPUs, 1) ||
+		slices.ContainsFunc(host.GPUKinds, func(kind string) bool { return !slices.Contains(m.GPUKinds, kind) }) {
+		return false
+	}
+	own.Request, own.text = other.Request, ""
+	return own.String() == other.String()
 }
 
 // milli is the size of a worker in thousandths of a GPU. Where only the GPU model can tell, it is the
@@ -114,7 +114,7 @@ func (m *Model) scheduled() schedule.Model {
 		return *m.sealed
 	}
 	t, _ := m.Timeouts() // The server has checked them.
-	x := schedule.Model{Name: m.Name, Class: schedule.Class{Name: m.Class.String(), Pool: m.Class.Pool, Milli: m.Class.milli()}, Fallback: m.fallback(),
+	x := schedule.Model{Name: m.Name, Class: schedule.Class{Name: m.Class.String(), Pool: m.Class.Pool, Milli: m.Class.milli()},
 		Program: m.program(), Family: m.Family, Memory: m.Memory, Times: m.Memory.ExpectedTimes(), Demand: m.Demand,
 		// Requests that wait inside an engine are served in order of arrival, so they wait here for fair turns.
 		Parallel: cmp.Or(m.Parallel, m.Slots), EngineLimit: m.Parallel == 0 && m.Slots > 0, Pinned: m.Pinned, Copies: m.Copies, TTFT: m.First, ITL: m.Next,

@@ -14,7 +14,8 @@ import (
 // provisioning is the state of keeping each class at the number of workers that the scheduler needs.
 // All maps are by class.
 type provisioning struct {
-	classes    map[string]Class
+	classes    map[string]*Model   // any of its models
+	guestOf    map[string][]string // see schedule.Model
 	needs      map[string]int
 	submitting map[string]bool        // a submission or its backoff is under way
 	proven     map[string]work.TaskID // the newest worker that has reported
@@ -88,10 +89,10 @@ func (e *Endpoint) removeWorker(l *link) {
 }
 
 // requeue queues again the requests that were dispatched to an engine that is gone and have not reached
-// it. The model "" stands for all engines of the worker.
-func (e *Endpoint) requeue(l *link, model string) {
+// it. The name "" stands for all engines of the worker.
+func (e *Endpoint) requeue(l *link, engine string) {
 	for _, t := range e.tickets { // order: the scheduler keeps its own
-		if t.worker == l && !t.delivered && (model == "" || t.Model.engineName() == model) {
+		if t.worker == l && !t.delivered && (engine == "" || t.engine == engine) {
 			t.queue()
 		}
 	}
@@ -106,7 +107,7 @@ func (e *Endpoint) provisionAll() {
 // provision submits workers one at a time until a class has as many as it needs, and cancels queued
 // ones beyond that. Running workers are released by the scheduler.
 func (e *Endpoint) provision(class string) {
-	c, used := e.classes[class]
+	m, used := e.classes[class]
 	needs := e.needs[class]
 	if !used {
 		needs = 0
@@ -134,7 +135,7 @@ func (e *Endpoint) provision(class string) {
 			return
 		}
 	}
-	go e.submit(c)
+	go e.submit(m.Class)
 }
 
 // countWorkers counts a class's workers that stay or are still to come, and lists the latter. It also

@@ -32,7 +32,7 @@ func (l *link) applyReport(r protocol.Report) {
 	if c := l.measureCapacity(); first || c != l.capacity {
 		l.capacity = c
 		l.e.step(schedule.Worker{ID: l.workerID(), Class: l.Class, Host: l.Host, HostMiB: c.hostMiB, DeviceMiB: c.deviceMiB, GPUMiB: c.gpuMiB,
-			Fake: r.Freezes, Suspends: r.Protocol > 0, Engines: existing})
+			Devices: len(l.Devices), Fake: r.Freezes, Suspends: r.Protocol > 0, Engines: existing})
 	}
 	if first {
 		l.sendWant() // The models may have changed while no server was connected.
@@ -65,6 +65,7 @@ func (l *link) adoptEngines() (all []schedule.Engine) {
 		}
 		s := l.newSlot(status.Model)
 		s.State, s.KVMiB, s.observed = cmp.Or(status.Changes, status.State), status.KVMiB, l.event(status)
+		s.Placement = status.Placement
 		if origin := l.e.models[status.StartedAs]; origin != nil {
 			s.Key = origin.Key
 		}
@@ -89,12 +90,13 @@ func (l *link) observe(s *slot) {
 		return // Its start has not begun.
 	}
 	s.observed = ev
+	model := schedule.ModelOf(s.Model)
 	switch {
 	case ev.Why != "" && s.State != schedule.Cold:
-		l.e.failures[s.Model] = ev.Why
+		l.e.failures[model] = ev.Why
 	case ev.State == schedule.Awake:
-		delete(l.e.failures, s.Model)
-		if m := l.e.models[s.Model]; m != nil && m.Memory.Sizable && m.Memory.WeightsMiB == 0 && l.e.Downloaded != nil {
+		delete(l.e.failures, model)
+		if m := l.e.models[model]; m != nil && m.Memory.Sizable && m.Memory.WeightsMiB == 0 && l.e.Downloaded != nil {
 			l.e.Downloaded(m.Name)
 		}
 	}
@@ -111,7 +113,7 @@ func (l *link) observe(s *slot) {
 
 // event converts a status. A worker of the first protocol reports no abilities.
 func (l *link) event(s protocol.Status) schedule.Engine {
-	ev := schedule.Engine{Worker: l.workerID(), Model: s.Model, State: s.State, Changes: s.Changes, Took: s.Took, Suspended: s.Suspended,
+	ev := schedule.Engine{Worker: l.workerID(), Model: s.Model, State: s.State, Changes: s.Changes, Took: s.Took, Suspended: s.Suspended, Device: s.Device,
 		Abilities: schedule.Abilities{Sleeps: s.Sleeps, Pauses: s.Pauses, Reloads: s.Reloads, RoundsPinned: s.RoundsPinned},
 		GPUMiB:    s.GPUMiB, HostMiB: s.HostMiB, KVMiB: s.KVMiB, Why: s.Why, Permanent: s.Permanent, OutOfMemory: s.OutOfMemory, NeedKVMiB: s.NeedKVMiB}
 	if m := l.e.models[s.Model]; l.report.Protocol == 0 && m != nil {
@@ -120,7 +122,7 @@ func (l *link) event(s protocol.Status) schedule.Engine {
 	return ev
 }
 
-// statusOf returns the status of a model's engine. One that is not reported is cold.
+// statusOf returns the status of an engine. One that is not reported is cold.
 func statusOf(r protocol.Report, model string) protocol.Status {
 	for _, s := range r.Engines {
 		if s.Model == model {

@@ -62,7 +62,7 @@ func (e *Endpoint) watchSilence() {
 	const steps = 6               // for each stall timeout
 	for _, l := range e.workers { // order: each is watched alone
 		for name, s := range l.slots { // order: as above
-			if m := e.models[name]; m != nil {
+			if m := e.modelOf(name); m != nil {
 				s.Stall = m.engine().Stall
 			}
 			switch {

@@ -61,17 +61,21 @@ func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 // copies lists a model's engines by task. For an adapter, they are the engines that have it loaded.
 func (e *Endpoint) copies(m *Model) (all []apitype.ModelCopy) {
 	for _, l := range e.workers { // order: sorted below
-		x := statusOf(l.report, m.engineName())
-		if x.Suspended { // To users it is still starting.
-			x.State, x.Changes = schedule.Cold, schedule.Awake
-		}
-		if (x.State != schedule.Cold || x.Changes != "" || x.Why != "") && (m.Base == "" || hasAdapter(x, m.AsAdapter())) {
-			spent, expected := e.Scheduler.Starting(now(), l.workerID(), m.engineName())
-			all = append(all, apitype.ModelCopy{Task: l.ID.Task, Host: l.Host, State: string(x.State), Changes: string(x.Changes),
-				Why: x.Why, Version: x.Version, StartingS: spent.Seconds(), StartS: expected.Seconds()})
+		for _, x := range l.report.Engines {
+			if schedule.ModelOf(x.Model) != m.engineName() {
+				continue
+			}
+			if x.Suspended { // To users it is still starting.
+				x.State, x.Changes = schedule.Cold, schedule.Awake
+			}
+			if (x.State != schedule.Cold || x.Changes != "" || x.Why != "") && (m.Base == "" || hasAdapter(x, m.AsAdapter())) {
+				spent, expected := e.Scheduler.Starting(now(), l.workerID(), x.Model)
+				all = append(all, apitype.ModelCopy{Task: l.ID.Task, Host: l.Host, State: string(x.State), Changes: string(x.Changes),
+					Why: x.Why, Version: x.Version, StartingS: spent.Seconds(), StartS: expected.Seconds()})
+			}
 		}
 	}
-	slices.SortFunc(all, func(a, b apitype.ModelCopy) int { return cmp.Compare(a.Task, b.Task) })
+	slices.SortStableFunc(all, func(a, b apitype.ModelCopy) int { return cmp.Compare(a.Task, b.Task) })
 	return all
 }
 
@@ -85,11 +89,12 @@ func (e *Endpoint) Ledgers() (all []apitype.ModelGPU) {
 		for _, l := range e.Scheduler.Ledgers() {
 			w := e.workers[l.Worker]
 			g := apitype.ModelGPU{Task: w.ID.Task, Host: w.Host, Devices: append([]string{}, w.Devices...), CapacityMiB: l.CapacityMiB, BookedMiB: l.BookedMiB,
-				HostCapacityMiB: l.HostCapacityMiB, HostBookedMiB: l.HostBookedMiB, Engines: []apitype.ModelEngine{}}
+				HostCapacityMiB: l.HostCapacityMiB, HostBookedMiB: l.HostBookedMiB, DeviceBookedMiB: l.DeviceBookedMiB, Engines: []apitype.ModelEngine{}}
 			for _, e := range l.Engines {
 				x := apitype.ModelEngine{Model: e.Model, State: string(e.State), GPUMiB: e.GPUMiB, HostMiB: e.HostMiB,
 					SwitchS: e.Switch.Seconds(), Displaces: e.Displaces, AwakeMiB: e.AwakeMiB, AsleepMiB: e.AsleepMiB,
-					KVTokens: e.KVTokens, SleepS: e.Times.Sleep.Seconds(), WakeS: e.Times.Wake.Seconds(), Pauses: e.Pauses}
+					KVTokens: e.KVTokens, SleepS: e.Times.Sleep.Seconds(), WakeS: e.Times.Wake.Seconds(), Pauses: e.Pauses,
+					Device: e.Device, Devices: e.Devices, OffloadMiB: e.OffloadMiB}
 				if e.Want != e.State || e.Want == schedule.Cold {
 					x.Changes = string(e.Want)
 				}

@@ -21,7 +21,8 @@ type Ticket struct {
 	held  atomic.Bool
 
 	// These belong to the loop.
-	worker    *link // that it was dispatched to; nil while it is queued
+	worker    *link  // that it was dispatched to; nil while it is queued
+	engine    string // its name on that worker
 	adapter   *loadedAdapter
 	delivered bool
 }
@@ -39,6 +40,7 @@ type Engine struct {
 	Client http.RoundTripper
 
 	Worker   uint64 // the task that runs it
+	Name     string // on that worker; see schedule.ModelOf
 	Instance string // differs for each engine process, and after each reload of weights
 
 	LoRA    engine.LoRA    // as the engine was started
@@ -85,11 +87,11 @@ func (t *Ticket) queue() {
 // deliver hands a dispatched request its engine, once that is awake and has the request's adapter.
 func (t *Ticket) deliver() {
 	l := t.worker
-	s, status := l.slots[t.Model.engineName()], statusOf(l.report, t.Model.engineName())
-	if t.delivered || s == nil || s.State != schedule.Awake || status.State != schedule.Awake || status.Changes != "" || status.Port == 0 {
+	s, status := l.slots[t.engine], statusOf(l.report, t.engine)
+	if t.delivered || s == nil || s.State != schedule.Awake || status.State != schedule.Awake || status.Changes != "" || s.port == 0 {
 		return
 	}
-	r := reply{engine: Engine{URL: "http://127.0.0.1:" + strconv.Itoa(status.Port), Worker: l.ID.Task, Instance: s.instance, Kind: s.Kind, Key: s.Key, Client: s.meter, LoRA: s.LoRA}}
+	r := reply{engine: l.address(s, s.meter)}
 	if t.Model.Base != "" {
 		if r.engine.Adapter, r.err = t.loadAdapter(s, status); r.engine.Adapter == nil && r.err == nil {
 			return
@@ -97,6 +99,10 @@ func (t *Ticket) deliver() {
 	}
 	t.delivered = true
 	t.respond(r)
+}
+
+func (l *link) address(s *slot, client http.RoundTripper) Engine {
+	return Engine{URL: "http://127.0.0.1:" + strconv.Itoa(s.port), Worker: l.ID.Task, Name: s.Model, Instance: s.instance, Kind: s.Kind, Key: s.Key, Client: client, LoRA: s.LoRA}
 }
 
 func (t *Ticket) respond(r reply) {
@@ -114,8 +120,10 @@ func (t *Ticket) HasEngine() (has bool) {
 
 func (e *Endpoint) hasEngine(model string) bool {
 	for _, l := range e.workers { // order: any will do
-		if s := l.slots[model]; s != nil && s.State != schedule.Cold {
-			return true
+		for name, s := range l.slots { // order: as above
+			if schedule.ModelOf(name) == model && s.State != schedule.Cold {
+				return true
+			}
 		}
 	}
 	return false

@@ -28,6 +28,7 @@ type exchange struct {
 	req      request
 	held     int64  // bytes; see hold
 	worker   uint64 // that the request must go to, and later the one that it went to
+	replica  string // the name of the engine on that worker
 	client   *client
 	ticket   *endpoint.Ticket
 
@@ -97,7 +98,8 @@ func (x *exchange) tryEngines(ctx context.Context) error {
 // forward sends the request to an engine, and relays its response.
 func (x *exchange) forward(ctx context.Context, e endpoint.Engine) error {
 	list := x.g.listings.get(ctx, e, cmp.Or(x.g.baseOf(x.model.Name), x.model))
-	x.worker, x.dialect = e.Worker, list.dialect
+	x.worker, x.replica = e.Worker, e.Name
+	x.dialect = list.dialect
 	body, err := x.rewrite(e, list)
 	if err != nil {
 		return err

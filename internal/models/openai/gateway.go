@@ -161,7 +161,7 @@ func (x *exchange) route() error {
 	if stored.ID != "" && x.g.baseOf(stored.Model) != x.g.baseOf(x.model.Name) {
 		return responseNotFound(stored.ID, "model "+x.model.Name)
 	}
-	x.worker = stored.Worker
+	x.worker, x.replica = stored.Worker, stored.Engine
 	return nil
 }
 

@@ -102,6 +102,9 @@ func scrape(ctx context.Context, e endpoint.AwakeEngine) (all []*dto.MetricFamil
 		for _, m := range family.GetMetric() {
 			m.Label = append(m.Label, &dto.LabelPair{Name: new("gpupool_model"), Value: &e.Model},
 				&dto.LabelPair{Name: new("gpupool_worker"), Value: new(strconv.FormatUint(e.Worker, 10))})
+			if e.Name != e.Model { // A further replica on one worker would repeat the series of the first.
+				m.Label = append(m.Label, &dto.LabelPair{Name: new("gpupool_replica"), Value: new(e.Name[len(e.Model)+1:])})
+			}
 		}
 		all = append(all, family)
 	}

@@ -151,8 +151,8 @@ func (x *exchange) prepare() (ask schedule.Ask, err error) {
 		return ask, Refusal(work.CodeUnavailable, "model "+m.Name+" cannot start: "+m.Unready, time.Second)
 	}
 	q.applyPresets(m, x.pathName)
-	ask = schedule.Ask{Prompt: q.promptTokens(), Worker: schedule.WorkerID(x.worker), Tenant: x.caller.Tenant, Weight: x.caller.Weight}
-	if generatesText(x.path) && (m.Copies > 1 || m.Base != "") {
+	ask = schedule.Ask{Prompt: q.promptTokens(), Worker: schedule.WorkerID(x.worker), Engine: x.replica, Tenant: x.caller.Tenant, Weight: x.caller.Weight}
+	if generatesText(x.path) {
 		ask.Affinity = q.affinityKey(x.caller.Tenant)
 	}
 	return ask, x.spill()

@@ -23,6 +23,7 @@ type storedResponse struct {
 	Tenant string `json:"tenant"`
 	Model  string `json:"model"`
 	Worker uint64 `json:"worker"`
+	Engine string `json:"engine,omitempty"`
 }
 
 const (
@@ -192,7 +193,7 @@ func (x *exchange) indexResponseID(id string) {
 	if slices.Contains(x.model.Aliases, x.req.model) {
 		name = x.req.model
 	}
-	if err := x.g.stored.add(x.g.Dir, &storedResponse{ID: id, Tenant: x.caller.Tenant, Model: name, Worker: x.worker}); err != nil {
+	if err := x.g.stored.add(x.g.Dir, &storedResponse{ID: id, Tenant: x.caller.Tenant, Model: name, Worker: x.worker, Engine: x.replica}); err != nil {
 		x.g.Log.Warn("cannot save the index of stored responses, so this one is unreachable after a restart", "err", err)
 	}
 }

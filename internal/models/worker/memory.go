@@ -169,7 +169,7 @@ const (
 // memoryFor tells an engine its share of the devices.
 func (w *worker) memoryFor(e protocol.Engine, greedy bool) engine.Memory {
 	m := engine.Memory{BudgetMiB: e.GPUMiB, KVMiB: e.KVMiB, KVTokens: e.KVTokens}
-	for i, d := range w.sampled.devices {
+	for i, d := range placed(w.sampled.devices, e.Placement) {
 		if free := max(d.TotalMiB-d.UsedMiB, 1); i == 0 || free < m.FreeMiB {
 			m.FreeMiB = free
 		}

@@ -70,7 +70,7 @@ func launch(e protocol.Engine, setup engine.Setup, log io.Writer) (*process, err
 		client: &engine.Client{Base: "http://127.0.0.1:" + strconv.Itoa(port), Key: e.Key},
 		dir:    e.Dir, stopCommand: e.StopCommand, container: engine.FindContainer(e.Command),
 	}
-	env := slices.Concat(os.Environ(), expand(e.Env, "PORT", strconv.Itoa(port)), []string{"PORT=" + strconv.Itoa(port)})
+	env := slices.Concat(os.Environ(), expand(e.Env, "PORT", strconv.Itoa(port)), deviceEnv(e.Placement), []string{"PORT=" + strconv.Itoa(port)})
 	if p.command, err = kind.Prepare(engine.Command{Args: e.Command, Env: env, Dir: dir}, setup); err == nil {
 		if label := "gpupool.engine=" + rand.Text(); p.container != nil && p.container.Prepare(&p.command, label, e.Key) {
 			p.label = label

@@ -3,7 +3,6 @@ package worker
 import (
 	"cmp"
 	"context"
-	"slices"
 
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
@@ -16,7 +15,7 @@ func canTakeOver(e protocol.Engine, donor *replica) bool {
 		return false
 	}
 	has, kind := donor.spec, donor.process.kind
-	return has.Kind == e.Kind && has.Key == e.Key && has.Dir == e.Dir && slices.Equal(has.Env, e.Env) && e.LoRA.IsZero() &&
+	return sameProcess(has, e) && e.LoRA.IsZero() &&
 		kind.Options(has.Command, has.Env).Template == kind.Options(e.Command, e.Env).Template
 }
 
@@ -37,7 +36,7 @@ func (w *worker) takeOver(r, donor *replica) {
 	if donor.State == schedule.Asleep {
 		wake = w.waker(donor)
 	}
-	r.run, r.Port, r.KVMiB, r.StartedAs = donor.run, donor.Port, donor.KVMiB, cmp.Or(donor.StartedAs, donor.Model)
+	r.run, r.Port, r.KVMiB, r.StartedAs = donor.run, donor.Port, donor.KVMiB, cmp.Or(donor.StartedAs, schedule.ModelOf(donor.Model))
 	donor.Status, donor.run = protocol.Status{Model: donor.Model, State: schedule.Cold, Asked: donor.want.Asked}, run{}
 	p := r.process
 	clear(r.heldMiB) // Other weights may take other memory.

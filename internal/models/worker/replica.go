@@ -13,7 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 )
 
-// replica is one model on this worker. Only the worker's loop touches it.
+// replica is one engine of a model on this worker. Only the worker's loop touches it.
 type replica struct {
 	protocol.Status
 	want protocol.Engine // the zero value once it is no longer wanted awake or asleep
@@ -63,7 +63,12 @@ func (r *run) satisfies(e protocol.Engine) bool {
 	s := r.spec
 	startedAs := r.process.command.Args
 	sameCommand := slices.Equal(s.Command, e.Command) || r.reloaded() && slices.Equal(startedAs[:min(len(e.Command), len(startedAs))], e.Command)
-	return sameCommand && s.Kind == e.Kind && s.Key == e.Key && s.Health == e.Health && s.Dir == e.Dir && slices.Equal(s.Env, e.Env) && r.servesLoRA(e.LoRA)
+	return sameCommand && sameProcess(s, e) && s.Health == e.Health && r.servesLoRA(e.LoRA)
+}
+
+// sameProcess reports whether two engines agree in what is fixed when a process starts, apart from the command.
+func sameProcess(a, b protocol.Engine) bool {
+	return a.Kind == b.Kind && a.Key == b.Key && a.Dir == b.Dir && slices.Equal(a.Env, b.Env) && a.Placement == b.Placement
 }
 
 func (r *run) reloaded() bool { return r.spec.Weights != "" }
@@ -232,6 +237,7 @@ func (r *replica) fail(cause error, c clues, revision uint64) {
 func (w *worker) status(r *replica) protocol.Status {
 	s := r.Status
 	s.Stalled = r.attempt.stalled
+	s.Placement = cmp.Or(r.spec.Placement, r.want.Placement)
 	if r.ready {
 		s.Version, s.Reloads = r.can.Version, r.can.Reloads
 		s.RoundsPinned = r.roundsPinned

@@ -65,6 +65,9 @@ func (w *worker) canCheckpoint(r *replica) bool {
 	if w.o.Checkpoint == nil || w.limitMiB() > 0 || r.process.kind.Sizable || r.process.isExternal() {
 		return false
 	}
+	if len(placed(w.sampled.devices, r.spec.Placement)) > 1 { // The driver does not checkpoint memory that GPUs share.
+		return false
+	}
 	held := r.GPUMiB
 	if held == 0 { // not measured
 		held = r.want.GPUMiB

@@ -48,10 +48,11 @@ func (w *worker) start(r *replica) {
 	if r.roundsPinned = slices.Contains(without, engine.ExactPinning); r.roundsPinned {
 		p.output.note("warning: PyTorch before 2.13 rounds up pinned memory, so twice the weights are booked in host memory: upgrade vLLM to keep more models asleep")
 	}
-	if owner := w.keyOwners[e.Key]; owner != "" && owner != e.Model { // a reload has become a cold start
+	model := schedule.ModelOf(e.Model)
+	if owner := w.keyOwners[e.Key]; owner != "" && owner != model { // a reload has become a cold start
 		r.StartedAs = owner
 	} else {
-		w.keyOwners[e.Key] = e.Model
+		w.keyOwners[e.Key] = model
 	}
 	go func() {
 		<-p.exited

@@ -34,7 +34,7 @@ type Options struct {
 	Freezes bool
 
 	// Checkpoint is the command that moves a process's GPU memory to the host (see package freeze). It is set only
-	// for a single whole GPU.
+	// for whole GPUs.
 	Checkpoint []string
 
 	Devices  func(ctx context.Context) ([]Device, error) // measures GPU memory; nil if nothing can

@@ -295,7 +295,7 @@ func TestFindGPUs(t *testing.T) {
 	for env, want := range map[string]found{
 		"CUDA_VISIBLE_DEVICES=GPU-1":                       {measured: true, checkpoints: true},
 		"NVIDIA_VISIBLE_DEVICES=GPU-1":                     {measured: true, checkpoints: true},
-		"CUDA_VISIBLE_DEVICES=GPU-1,GPU-2":                 {measured: true},
+		"CUDA_VISIBLE_DEVICES=GPU-1,GPU-2":                 {measured: true, checkpoints: true},
 		"CUDA_VISIBLE_DEVICES=0 GPUPOOL_GPU_UUIDS=GPU-1":   {measured: true, checkpoints: true},
 		"CUDA_VISIBLE_DEVICES=MIG-1":                       {measured: true},
 		"CUDA_VISIBLE_DEVICES=GPU-fake":                    {fake: true},

@@ -45,7 +45,7 @@ func largest(all []device) device {
 func (d *described) chooseGPUs(all []device) {
 	most := largest(all)
 	d.Memory = d.estimate(most)
-	var fitting, larger []string
+	var fitting []string
 	for _, v := range all {
 		m := d.estimate(v)
 		m.MeasuredMiB = 0 // An engine that was measured has run, and need not move.
@@ -53,16 +53,11 @@ func (d *described) chooseGPUs(all []device) {
 		if v.sliceMiB == most.sliceMiB || v.sliceMiB > d.lesson.TooSmallMiB && (!m.Sizable || m.WeightsMiB > 0 && m.Fits(v.sliceMiB)) {
 			fitting = append(fitting, v.name)
 		}
-		if v.sliceMiB == most.sliceMiB {
-			larger = append(larger, v.name)
-		}
 	}
 	if len(fitting) < len(all) {
 		d.Class.Request.Models = fitting
 	}
-	if len(larger) < len(fitting) {
-		d.LargerGPUs = larger
-	}
+	d.GPUKinds = fitting
 }
 
 // sliceOf is the memory that a request gets of one GPU of a model.

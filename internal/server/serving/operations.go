@@ -11,6 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/client"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
@@ -65,11 +66,11 @@ func (s *Serving) Logs(name string, lines int, follow bool) (func(context.Contex
 		return nil, err
 	}
 	return func(ctx context.Context, w io.Writer) error {
-		prefix := []byte(cmp.Or(m.Base, m.Name) + ": ")
+		model := cmp.Or(m.Base, m.Name)
 		var past [][]byte
 		positions := map[runner.ID]int64{}
 		for _, id := range s.pool.recentWorkers() {
-			positions[id] = s.scanLog(ctx, id, runner.LogOptions{Last: logBytes}, prefix, func(line []byte) { past = append(past, bytes.Clone(line)) })
+			positions[id] = s.scanLog(ctx, id, runner.LogOptions{Last: logBytes}, model, func(line []byte) { past = append(past, bytes.Clone(line)) })
 		}
 		if lines != 0 {
 			past = past[max(len(past)-max(lines, 0), 0):]
@@ -77,13 +78,13 @@ func (s *Serving) Logs(name string, lines int, follow bool) (func(context.Contex
 		if _, err := w.Write(bytes.Join(past, nil)); err != nil || !follow {
 			return err
 		}
-		s.followLogs(ctx, positions, prefix, w)
+		s.followLogs(ctx, positions, model, w)
 		return nil
 	}, nil
 }
 
 // followLogs copies new output of present and future workers until ctx ends or a write fails.
-func (s *Serving) followLogs(ctx context.Context, positions map[runner.ID]int64, prefix []byte, w io.Writer) {
+func (s *Serving) followLogs(ctx context.Context, positions map[runner.ID]int64, model string, w io.Writer) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var readers sync.WaitGroup
@@ -101,7 +102,7 @@ func (s *Serving) followLogs(ctx context.Context, positions map[runner.ID]int64,
 		for _, t := range tasks {
 			if t.Runs && !followed[t.ID] {
 				followed[t.ID] = true
-				readers.Go(func() { s.scanLog(ctx, t.ID, runner.LogOptions{Follow: true, From: positions[t.ID]}, prefix, write) })
+				readers.Go(func() { s.scanLog(ctx, t.ID, runner.LogOptions{Follow: true, From: positions[t.ID]}, model, write) })
 			}
 		}
 		select {
@@ -112,12 +113,13 @@ func (s *Serving) followLogs(ctx context.Context, positions map[runner.ID]int64,
 	readers.Wait()
 }
 
-// scanLog passes on the lines of a worker's output that have a prefix, without it. It returns the position
-// at which it stopped.
-func (s *Serving) scanLog(ctx context.Context, id runner.ID, o runner.LogOptions, prefix []byte, handle func(line []byte)) int64 {
+// scanLog passes on the lines of a worker's output that a model's engines wrote, without their names. It returns
+// the position at which it stopped.
+func (s *Serving) scanLog(ctx context.Context, id runner.ID, o runner.LogOptions, model string, handle func(line []byte)) int64 {
 	position, _ := client.ScanLines(ctx, s.Programs, id, o, func(line []byte, _ bool) { // A log that cannot be read counts as empty.
-		if rest, ok := bytes.CutPrefix(line, prefix); ok {
-			handle(rest)
+		rest, named := bytes.CutPrefix(line, []byte(model)) // The name itself may contain a colon.
+		if replica, text, ok := bytes.Cut(rest, []byte(": ")); named && ok && schedule.ModelOf(string(replica)) == "" {
+			handle(text)
 		}
 	})
 	return position

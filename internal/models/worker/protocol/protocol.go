@@ -6,7 +6,7 @@
 // report. After ten minutes without a client the shim ends the input, and the worker exits.
 //
 // Workers outlive server upgrades and are copied into images, so each side must understand every release
-// that has a worker: 0.2.0 (version 0) and 0.3.0 (version 1). Both messages only ever gain fields, including
+// that has a worker: 0.2.0 (version 0), 0.3.0 and 0.4.0 (version 1). Both messages only ever gain fields, including
 // the types that they take from packages engine and schedule. The tests pin their encoded form.
 package protocol
 
@@ -21,7 +21,8 @@ import (
 
 // Version is what this worker reports in Report.Protocol. Workers that report 0 keep one engine awake
 // unless they measured room for more, cannot suspend a start, and know neither adapters nor reloading.
-const Version = 1
+// Workers that report 1 run every engine on all their GPUs, with their own secrets and Unix user.
+const Version = 2
 
 // DefaultStall is how long an engine may leave requests without output while it is not computing.
 const DefaultStall = time.Minute
@@ -43,7 +44,7 @@ type Want struct {
 
 // Engine is the desired state of one replica of a model.
 type Engine struct {
-	Model   string   `json:"model"`
+	Model   string   `json:"model"`   // the name of the replica; see schedule.ModelOf
 	Kind    string   `json:"kind"`    // see package engine
 	Command []string `json:"command"` // it must listen on 127.0.0.1:$PORT
 	Env     []string `json:"env,omitempty"`
@@ -93,6 +94,14 @@ type Engine struct {
 	// Asked is the revision that last asked for State. An engine that failed stays cold until it is
 	// asked for again, so that a broken model is not restarted in a loop.
 	Asked uint64 `json:"asked,omitempty"`
+
+	Placement
+}
+
+// Placement is the range of a worker's GPUs on which an engine runs. The zero value means all of them.
+type Placement struct {
+	Device  int `json:"device,omitempty"` // index of the first
+	Devices int `json:"devices,omitempty"`
 }
 
 // External reports whether the engine probably runs outside the worker's processes, under a daemon.
@@ -168,4 +177,6 @@ type Status struct {
 	// Adapters lists those of Engine.Adapters that are loaded or failed to load. One that failed is
 	// tried again after it has been absent from a Want.
 	Adapters []engine.Loaded `json:"adapters,omitempty"`
+
+	Placement
 }

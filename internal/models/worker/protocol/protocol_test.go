@@ -26,12 +26,22 @@ const (
 		`"main_mib":8,"main_free_mib":9,"gpu_mib":10,"freezes":true}`
 )
 
+// Version 2 only appends fields to the messages of version 1.
+var (
+	want2   = strings.Replace(want1, `"asked":9`, `"asked":9,"device":1,"devices":2`, 1)
+	report2 = strings.Replace(report1, `"why":"w"}]`, `"why":"w"}],"device":1,"devices":2`, 1)
+)
+
 func TestEncodedForm(t *testing.T) {
 	for _, c := range []struct {
 		line    string
 		message any
 		newest  bool
-	}{{want0, &Want{}, false}, {report0, &Report{}, false}, {want1, &Want{}, true}, {report1, &Report{}, true}} {
+	}{
+		{want0, &Want{}, false}, {report0, &Report{}, false},
+		{want1, &Want{}, false}, {report1, &Report{}, false},
+		{want2, &Want{}, true}, {report2, &Report{}, true},
+	} {
 		if err := json.Unmarshal([]byte(c.line), c.message); err != nil {
 			t.Fatal(err)
 		}
