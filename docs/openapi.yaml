@@ -1217,6 +1217,14 @@ components:
         changes:
           description: The state that it is changing to
           type: string
+        device:
+          description: Index of its first GPU among the worker's devices
+          format: int64
+          type: integer
+        devices:
+          description: Number of its GPUs; absent means all of the worker's
+          format: int64
+          type: integer
         displaces:
           description: Models that would leave the GPU for it
           items:
@@ -1239,6 +1247,10 @@ components:
         model:
           description: Empty if the caller may not use the model
           type: string
+        offload_mib:
+          description: Host memory that gpupool gave it for a prefix cache that outlives sleeps
+          format: int64
+          type: integer
         pauses:
           description: It can sleep with requests in flight
           type: boolean
@@ -1328,13 +1340,21 @@ components:
       additionalProperties: false
       properties:
         booked_mib:
-          description: GPU memory that engines have booked
+          description: GPU memory that engines have booked, on the fullest GPU
           format: int64
           type: integer
         capacity_mib:
           description: GPU memory that engines may book
           format: int64
           type: integer
+        device_booked_mib:
+          description: The same for each GPU
+          items:
+            format: int64
+            type: integer
+          type:
+            - array
+            - "null"
         devices:
           description: IDs of its GPUs. Memory figures are for each of them
           items:

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"os"
 	"path/filepath"
+	"runtime"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/server/access"
@@ -24,8 +26,9 @@ func (s *Server) newServing(o serving.Options) *serving.Serving {
 
 func (s *Server) machine() serving.Machine {
 	c := s.o.Config
-	secrets := access.Secrets(c)
-	m := serving.Machine{WorkDir: c.Process.Work, HasSecret: func(name string) bool { return secrets.Has(serving.Tenant, name) }}
+	m := serving.Machine{WorkDir: c.Process.Work, Secrets: access.Secrets(c)}
+	// A locked GPU opens only for the user of the task that holds it.
+	m.SwitchesUsers = runtime.GOOS == "linux" && os.Geteuid() == 0 && !c.NVIDIA.Lock
 	m.DataDir, _ = filepath.Abs(c.Server.Data) // The server has opened it already.
 	if c.Server.Runner != "process" {
 		m.DefaultImage = c.Podman.Image

@@ -16,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/client"
+	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -45,6 +46,11 @@ type Task struct {
 	Devices   []string // IDs of its GPUs
 	DeviceMiB int64    // memory of each; 0 means unknown
 	SliceMiB  int64    // how much of that is the worker's
+
+	// Dedicated says that an earlier release submitted it, for the engines with these secrets and this user.
+	Dedicated bool
+	Secrets   []string
+	RunAs     *people.Person
 }
 
 // Options configure an Endpoint.
@@ -81,7 +87,7 @@ type Endpoint struct {
 	workers  map[work.TaskID]*link
 	dirty    map[*link]bool // their desired state has changed
 	tickets  map[schedule.RequestID]*Ticket
-	hostMiB  map[string]int64 // the last reliable capacity of each host
+	hostMiB  map[string]int64 // the last reliable capacity under each limit; see link.memoryLimit
 	switches uint64
 	provisioning
 }
@@ -205,6 +211,11 @@ func (e *Endpoint) setModels(all []*Model) {
 			if class != host && m.CanJoin(e.classes[host]) {
 				e.guestOf[class] = append(e.guestOf[class], host)
 			}
+		}
+	}
+	for _, l := range e.workers { // order: each is updated alone
+		if l.known && l.isDedicated() {
+			l.announce(nil)
 		}
 	}
 	models := make([]schedule.Model, len(all))

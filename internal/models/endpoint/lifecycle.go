@@ -2,7 +2,6 @@ package endpoint
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -69,22 +68,27 @@ func (e *Endpoint) refuseUnservable() {
 		if e.hasWorker(class) {
 			continue
 		}
-		for id, t := range e.tickets { // order: as above
+		for _, t := range e.tickets { // order: as above
 			if t.worker == nil && t.Model.Class.String() == class && !e.hasEngine(t.Model.engineName()) {
-				delete(e.tickets, id)
-				e.step(schedule.Over{Request: id})
-				err := work.Errorf(work.CodeUnavailable, "model %s cannot start: %s", t.Model.Name, f.why)
-				err.Retry = submitBackoff
-				t.respond(reply{err: err})
+				t.refuseStart(f.why)
 			}
 		}
 	}
 }
 
+// refuseStart ends a request whose model cannot start.
+func (t *Ticket) refuseStart(why string) {
+	delete(t.e.tickets, t.ask.Request)
+	t.e.step(schedule.Over{Request: t.ask.Request})
+	err := work.Errorf(work.CodeUnavailable, "model %s cannot start: %s", t.Model.Name, why)
+	err.Retry = submitBackoff
+	t.respond(reply{err: err})
+}
+
 // hasWorker reports whether any worker can run the models of a class.
 func (e *Endpoint) hasWorker(class string) bool {
 	for _, l := range e.workers { // order: any will do
-		if l.Class == class || slices.Contains(e.guestOf[class], l.Class) {
+		if l.serves(class) {
 			return true
 		}
 	}

@@ -1,6 +1,7 @@
 package endpoint
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -51,11 +52,30 @@ func (l *link) workerID() schedule.WorkerID { return work.TaskID(l.ID.Task) }
 // modelOf returns the model of an engine, or nil if that has been removed.
 func (e *Endpoint) modelOf(engine string) *Model { return e.models[schedule.ModelOf(engine)] }
 
-// newSlot returns a slot with the model's present command. A removed model has none.
+// isDedicated reports whether all engines of the worker get its own GPUs, secrets and Unix user.
+func (l *link) isDedicated() bool { return l.Dedicated || l.report.Protocol < 2 }
+
+// canRun reports whether a model exists, and the worker would give it no other GPUs, secrets or user than its own.
+func (l *link) canRun(m *Model) bool {
+	if m == nil || !l.isDedicated() {
+		return m != nil
+	}
+	return m.Identity() == fmt.Sprint(l.Secrets, l.RunAs) && max(m.Class.Request.GPUs, 1) >= len(l.Devices) && l.serves(m.Class.String())
+}
+
+// serves reports whether the models of a class are the worker's own, or its guests.
+func (l *link) serves(class string) bool {
+	return l.Class == class || slices.Contains(l.e.guestOf[class], l.Class)
+}
+
+// newSlot returns a slot with the model's present command. A model that the worker cannot run has none.
 func (l *link) newSlot(name string) *slot {
 	s := &slot{adapters: map[string]*loadedAdapter{}}
-	if m := l.e.modelOf(name); m != nil {
+	if m := l.e.modelOf(name); l.canRun(m) {
 		s.Engine = m.engine()
+		if values, err := m.SecretEnv(); err == nil && len(values) > 0 { // Without them, the worker refuses to start it.
+			s.Sealed = protocol.Seal(l.report.PublicKey, values)
+		}
 	}
 	s.Model = name
 	l.slots[name] = s
@@ -104,7 +124,7 @@ func (l *link) sendWant() {
 			w.Engines = append(w.Engines, s.Engine)
 		}
 	}
-	if m := l.e.models[l.prefetch]; m != nil && l.slots[l.prefetch] == nil {
+	if m := l.e.models[l.prefetch]; l.canRun(m) && l.slots[l.prefetch] == nil {
 		next := m.engine()
 		next.State = schedule.Cold
 		w.Engines = append(w.Engines, next)

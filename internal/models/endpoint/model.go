@@ -13,6 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
+	"github.com/gpupool/gpupool/internal/site/people"
 )
 
 // Model is a model behind the endpoint: one with engines of its own, or a LoRA adapter of such a model.
@@ -33,6 +34,9 @@ type Model struct {
 
 	Key  string // the API key of its engines
 	LoRA engine.LoRA
+
+	RunAs       *people.Person                         // see protocol.Engine
+	ReadSecrets func(names []string) ([]string, error) // as VARIABLE=VALUE; may be nil
 
 	Memory  cost.Model
 	Family  string // see schedule.Model
@@ -75,8 +79,8 @@ type Class struct {
 	Volumes []work.Volume `json:"volumes,omitempty"`
 	Network string        `json:"network,omitempty"`
 	Request work.Request  `json:"request"`
-	Secrets []string      `json:"secrets,omitempty"`
-	User    *work.User    `json:"user,omitempty"` // the engines' Unix user; nil is the server's default
+	User    *work.User    `json:"user,omitempty"`     // the worker's Unix user; nil is the server's default
+	AnyUser bool          `json:"any_user,omitempty"` // the worker is root, and runs each engine as its own user
 
 	text string // see Model.Seal
 }
@@ -100,6 +104,9 @@ func (m *Model) CanJoin(host *Model) bool {
 	if own.Request.Profile != "" || other.Request.GPUs < max(own.Request.GPUs, 1) ||
 		slices.ContainsFunc(host.GPUKinds, func(kind string) bool { return !slices.Contains(m.GPUKinds, kind) }) {
 		return false
+	}
+	if other.AnyUser {
+		own.User, own.AnyUser = nil, true
 	}
 	own.Request, own.text = other.Request, ""
 	return own.String() == other.String()
@@ -130,12 +137,23 @@ func (m *Model) program() string {
 	if m.sealed != nil {
 		return m.sealed.Program
 	}
-	return fmt.Sprintf("%q %q %q %q %q %q %q %v", m.Engine, m.Command, m.Env, m.Health, m.Key, m.Dir, m.StopCommand, m.LoRA)
+	return fmt.Sprintf("%q %q %q %q %q %q %q %v %s", m.Engine, m.Command, m.Env, m.Health, m.Key, m.Dir, m.StopCommand, m.LoRA, m.Identity())
+}
+
+// Identity is equal for the models of a class whose engines have the same secrets and Unix user.
+func (m *Model) Identity() string { return fmt.Sprint(m.Secrets, m.RunAs) }
+
+// SecretEnv returns the present values of the model's secrets.
+func (m *Model) SecretEnv() ([]string, error) {
+	if m.ReadSecrets == nil {
+		return nil, nil
+	}
+	return m.ReadSecrets(m.Secrets)
 }
 
 // engine is what a worker needs to start the model.
 func (m *Model) engine() protocol.Engine {
 	t, _ := m.Timeouts() // The server has checked them.
 	return protocol.Engine{Model: m.Name, Kind: m.Engine, Command: m.Command, Env: m.Env, Health: m.Health, Key: m.Key, LoRA: m.LoRA,
-		Dir: m.Dir, StopCommand: m.StopCommand, Start: t.Start, Stall: t.Stall}
+		Dir: m.Dir, StopCommand: m.StopCommand, Start: t.Start, Stall: t.Stall, Secrets: m.Secrets, RunAs: m.RunAs}
 }

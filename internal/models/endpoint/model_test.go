@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/people"
 )
 
 func TestCanJoin(t *testing.T) {
@@ -26,5 +27,26 @@ func TestCanJoin(t *testing.T) {
 		if got := c.guest.CanJoin(&c.host); got != c.want {
 			t.Errorf("%s: got %t", name, got)
 		}
+	}
+}
+
+func TestOldWorkerRunsOnlyWhatItWasStartedFor(t *testing.T) {
+	own := Model{Class: Class{Request: work.Request{GPUs: 2}}}
+	narrow, secret, user := own, own, own
+	narrow.Class.Request.GPUs = 1
+	secret.Secrets = []string{"S"}
+	user.RunAs = &people.Person{}
+	l := &link{e: &Endpoint{}, Task: Task{Class: own.Class.String(), Devices: []string{"a", "b"}}}
+	l.e.guestOf = map[string][]string{narrow.Class.String(): {l.Class}}
+	for _, version := range []int{1, 2} {
+		l.report.Protocol = version
+		for _, m := range []*Model{&own, &narrow, &secret, &user} {
+			if got := l.canRun(m); got != (version == 2 || m == &own) {
+				t.Errorf("protocol %d, %s %s: got %t", version, m.Class, m.Identity(), got)
+			}
+		}
+	}
+	if own.program() == secret.program() || own.program() == user.program() {
+		t.Error("other secrets or another user would not replace running engines")
 	}
 }

@@ -31,8 +31,7 @@ func (l *link) applyReport(r protocol.Report) {
 	}
 	if c := l.measureCapacity(); first || c != l.capacity {
 		l.capacity = c
-		l.e.step(schedule.Worker{ID: l.workerID(), Class: l.Class, Host: l.Host, HostMiB: c.hostMiB, DeviceMiB: c.deviceMiB, GPUMiB: c.gpuMiB,
-			Devices: len(l.Devices), Fake: r.Freezes, Suspends: r.Protocol > 0, Engines: existing})
+		l.announce(existing)
 	}
 	if first {
 		l.sendWant() // The models may have changed while no server was connected.
@@ -55,6 +54,22 @@ func (l *link) applyReport(r protocol.Report) {
 			t.deliver()
 		}
 	}
+}
+
+// announce tells the scheduler the worker's capacity, and which models it can run.
+func (l *link) announce(existing []schedule.Engine) {
+	c := l.capacity
+	w := schedule.Worker{ID: l.workerID(), Class: l.Class, Host: l.Host, MemoryLimit: l.memoryLimit(), HostMiB: c.hostMiB,
+		Devices: len(l.Devices), DeviceMiB: c.deviceMiB, GPUMiB: c.gpuMiB, Fake: l.report.Freezes, Suspends: l.report.Protocol > 0, Engines: existing}
+	if l.isDedicated() {
+		w.Models = []string{}
+		for _, name := range slices.Sorted(maps.Keys(l.e.models)) {
+			if l.canRun(l.e.models[name]) {
+				w.Models = append(w.Models, name)
+			}
+		}
+	}
+	l.e.step(w)
 }
 
 // adoptEngines takes what a worker already runs as its desired state.
@@ -148,25 +163,33 @@ func (l *link) measureCapacity() capacity {
 	return c
 }
 
-// hostCapacity is the memory that engines may use on a worker's host: what is available plus what they
+// memoryLimit is equal for the workers that share a limit on host memory.
+func (l *link) memoryLimit() string {
+	if l.e.HostMiB > 0 {
+		return l.Host
+	}
+	return l.Host + " " + l.report.MemoryLimit
+}
+
+// hostCapacity is the memory that engines may use under a worker's limit: what is available plus what they
 // hold already. An engine that is changing state holds more than it has reported, so the last figure
 // stands until none is.
 func (e *Endpoint) hostCapacity(l *link) int64 {
 	if e.HostMiB > 0 || l.report.HostFreeMiB == 0 {
 		return cmp.Or(e.HostMiB, l.report.HostMiB)
 	}
-	sum := l.report.HostFreeMiB
+	sum, limit := l.report.HostFreeMiB, l.memoryLimit()
 	for _, other := range e.workers { // order: a sum
 		for _, s := range other.report.Engines {
-			if other.Host != l.Host {
+			if other.memoryLimit() != limit {
 				break
 			}
 			if s.Changes != "" {
-				return cmp.Or(e.hostMiB[l.Host], l.report.HostMiB)
+				return cmp.Or(e.hostMiB[limit], l.report.HostMiB)
 			}
 			sum += s.HostMiB
 		}
 	}
-	e.hostMiB[l.Host] = min(sum, l.report.HostMiB)
-	return e.hostMiB[l.Host]
+	e.hostMiB[limit] = min(sum, l.report.HostMiB)
+	return e.hostMiB[limit]
 }

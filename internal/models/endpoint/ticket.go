@@ -75,6 +75,13 @@ func (t *Ticket) await(ctx context.Context) (Engine, error) {
 var errStopping = work.Errorf(work.CodeUnavailable, "the server is stopping: try again in a moment")
 
 func (t *Ticket) queue() {
+	if m := t.e.models[t.ask.Model]; m != nil && len(m.Secrets) > 0 && !t.e.hasEngine(m.Name) {
+		if _, err := m.SecretEnv(); err != nil { // No other model should leave its GPU for this one.
+			t.e.failures[m.Name] = err.Error()
+			t.refuseStart(err.Error())
+			return
+		}
+	}
 	if len(t.e.faults) > 0 && t.e.faults[t.Model.Class.String()].refused {
 		t.e.retryNow(t.Model.Class.String())
 	}

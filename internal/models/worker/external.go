@@ -5,13 +5,12 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
-	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/site/people"
 )
 
 // This file is about engines that are not the worker's children, such as containers. The worker cannot
@@ -118,18 +117,19 @@ func (p *process) stopContainer() {
 
 // runBeside runs a short command in the engine's environment, and returns its standard output.
 func (p *process) runBeside(args []string) (string, error) {
-	program, err := engine.LookPath(args[0], p.dir, p.command.Env)
-	if err != nil {
-		return "", err
-	}
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
-	var stderr strings.Builder
-	cmd := exec.CommandContext(ctx, program, args[1:]...)
-	cmd.Dir, cmd.Env, cmd.Stderr, cmd.WaitDelay = p.dir, p.command.Env, &stderr, time.Second
-	out, err := cmd.Output()
-	if err != nil {
-		return "", fmt.Errorf("%w: %s", err, quote(strings.TrimSpace(stderr.String())))
-	}
-	return string(out), nil
+	var stdout, stderr strings.Builder
+	err := people.As(p.user, func() error {
+		cmd, err := p.newCmd(ctx, args)
+		if err != nil {
+			return err
+		}
+		cmd.Stdout, cmd.Stderr = &stdout, &stderr
+		if err := cmd.Run(); err != nil {
+			return fmt.Errorf("%w: %s", err, quote(strings.TrimSpace(stderr.String())))
+		}
+		return nil
+	})
+	return stdout.String(), err
 }

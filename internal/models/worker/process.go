@@ -2,6 +2,7 @@ package worker
 
 import (
 	"cmp"
+	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -17,8 +18,10 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
+	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/proc"
 	"github.com/gpupool/gpupool/internal/site/program"
 )
@@ -40,6 +43,7 @@ type process struct {
 	output   *output
 	exited   chan struct{}         // closed once its first process has exited
 	dir      string                // working directory
+	user     *work.User            // nil is the worker's own
 	members  atomic.Pointer[[]int] // its processes when it was last measured
 
 	// See external.go.
@@ -50,7 +54,7 @@ type process struct {
 }
 
 // launch starts an engine on a port of its own.
-func launch(e protocol.Engine, setup engine.Setup, log io.Writer) (*process, error) {
+func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error) {
 	kind, err := engine.Find(e.Kind)
 	switch {
 	case err != nil:
@@ -60,42 +64,65 @@ func launch(e protocol.Engine, setup engine.Setup, log io.Writer) (*process, err
 	case e.Key == "":
 		return nil, errors.New("the model has no API key, so every user of the host could reach its engine")
 	}
+	user, env, err := login(e)
+	if err != nil {
+		return nil, err
+	}
+	if len(e.Secrets) > 0 {
+		secrets, err := protocol.Open(w.key, e.Sealed)
+		if err != nil {
+			return nil, fmt.Errorf("one of its secrets %s is not set: gpupool secrets set NAME --tenant models", e.Secrets)
+		}
+		env = append(env, secrets...)
+	}
 	port, reservation, err := reservePort()
 	if err != nil {
 		return nil, err
 	}
-	dir := filepath.Join(scratchDir(), "gpupool-engine-"+rand.Text())
+	dir := filepath.Join(scratchDir(user), "gpupool-engine-"+rand.Text())
 	p := &process{
 		kind: kind, health: cmp.Or(e.Health, kind.Health), port: port, reserved: reservation, exited: make(chan struct{}),
 		client: &engine.Client{Base: "http://127.0.0.1:" + strconv.Itoa(port), Key: e.Key},
-		dir:    e.Dir, stopCommand: e.StopCommand, container: engine.FindContainer(e.Command),
+		dir:    e.Dir, user: user, stopCommand: e.StopCommand, container: engine.FindContainer(e.Command),
 	}
-	env := slices.Concat(os.Environ(), expand(e.Env, "PORT", strconv.Itoa(port)), deviceEnv(e.Placement), []string{"PORT=" + strconv.Itoa(port)})
-	if p.command, err = kind.Prepare(engine.Command{Args: e.Command, Env: env, Dir: dir}, setup); err == nil {
-		if label := "gpupool.engine=" + rand.Text(); p.container != nil && p.container.Prepare(&p.command, label, e.Key) {
-			p.label = label
-		}
-		p.output = &output{log: log, model: e.Model, optional: p.command.Optional}
-		err = p.exec()
+	if user != nil { // It cannot enter the worker's directory.
+		p.dir = cmp.Or(e.Dir, dir)
 	}
-	if err != nil {
-		return nil, errors.Join(err, os.RemoveAll(dir), reservation.Close())
+	env = slices.Concat(env, expand(e.Env, "PORT", strconv.Itoa(port)), deviceEnv(e.Placement), []string{"PORT=" + strconv.Itoa(port)})
+	p.command = engine.Command{Args: e.Command, Env: env, Dir: dir}
+	p.output = &output{log: w.o.Log, model: e.Model}
+	started := make(chan error, 1)
+	go func() {
+		started <- people.As(user, func() error { return p.run(setup, started) })
+	}()
+	if err := <-started; err != nil {
+		p.cleanUp()
+		return nil, err
 	}
 	return p, nil
 }
 
 // scratchDir is the directory that the shim removes when the task ends, even if the worker is killed. A
-// container cannot see that, but its own temporary directory ends with it.
-func scratchDir() string {
+// container cannot see that, but its own temporary directory ends with it. Nor can another user enter it.
+func scratchDir(user *work.User) string {
 	dir := os.Getenv(program.ScratchVariable)
-	if _, err := os.Stat(dir); err != nil { //nolint:gosec // The shim sets the variable.
+	if _, err := os.Stat(dir); err != nil || user != nil { //nolint:gosec // The shim sets the variable.
 		return os.TempDir()
 	}
 	return dir
 }
 
-func (p *process) exec() error {
-	if len(p.command.Files) > 0 {
+// run starts the engine, and sends nil to started if that succeeds. It then waits for the engine's exit, because the
+// engine is killed when this thread ends.
+func (p *process) run(setup engine.Setup, started chan<- error) (err error) {
+	if p.command, err = p.kind.Prepare(p.command, setup); err != nil {
+		return err
+	}
+	if label := "gpupool.engine=" + rand.Text(); p.container != nil && p.container.Prepare(&p.command, label, setup.Key) {
+		p.label = label
+	}
+	p.output.optional = p.command.Optional
+	if len(p.command.Files) > 0 || p.user != nil {
 		if err := os.Mkdir(p.command.Dir, 0o700); err != nil {
 			return err
 		}
@@ -105,22 +132,17 @@ func (p *process) exec() error {
 			return err
 		}
 	}
-	args := expand(p.command.Args, "PORT", strconv.Itoa(p.port))
-	path, err := engine.LookPath(args[0], p.dir, p.command.Env)
-	if err != nil {
-		return permanentError{err}
+	if p.cmd, err = p.newCmd(context.Background(), expand(p.command.Args, "PORT", strconv.Itoa(p.port))); err != nil {
+		return err
 	}
-	p.cmd = exec.Command(path, args[1:]...) //nolint:noctx // stop ends it, with its children
-	p.cmd.Args[0], p.cmd.Dir = args[0], p.dir
-	p.cmd.Env, p.cmd.Stdout, p.cmd.Stderr, p.cmd.WaitDelay = p.command.Env, p.output, p.output, time.Second
+	p.cmd.Stdout, p.cmd.Stderr = p.output, p.output
 	if err := spawn(p.cmd); err != nil {
 		return err
 	}
-	go func() {
-		p.cmd.Wait() //nolint:errcheck // exitError reads the outcome from ProcessState
-		p.output.flush()
-		close(p.exited)
-	}()
+	started <- nil
+	p.cmd.Wait() //nolint:errcheck // exitError reads the outcome from ProcessState
+	p.output.flush()
+	close(p.exited)
 	return nil
 }
 
@@ -184,7 +206,11 @@ func (p *process) stop(patient bool) {
 	}
 	syscall.Kill(-group, syscall.SIGKILL) //nolint:errcheck // for systems that do not list processes
 	<-p.exited
-	p.stopContainer()           // The client may have been creating it.
-	p.reserved.Close()          //nolint:errcheck // nothing was written
-	os.RemoveAll(p.command.Dir) //nolint:errcheck // a temporary directory
+	p.stopContainer() // The client may have been creating it.
+	p.cleanUp()
+}
+
+func (p *process) cleanUp() {
+	p.reserved.Close()                                                     //nolint:errcheck // nothing was written
+	people.As(p.user, func() error { return os.RemoveAll(p.command.Dir) }) //nolint:errcheck // a temporary directory
 }

@@ -6,30 +6,33 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/worker/protocol"
+	"github.com/gpupool/gpupool/internal/site/people"
 )
 
-// weightFiles lists the weights that an engine's command names, and their size.
-func weightFiles(e protocol.Engine) (files []string, mib int64) {
-	files = engine.Weights(e.Command, append(os.Environ(), e.Env...))
-	var bytes int64
-	for _, name := range files {
-		if info, err := os.Stat(name); err == nil {
-			bytes += info.Size()
+// readAhead returns the size of the weights that an engine's command names. If they fit in cacheMiB, it brings them
+// into the page cache. On a network file system that is most of a start.
+func readAhead(e protocol.Engine, cacheMiB int64) (mib int64) {
+	user, env, err := login(e)
+	if err != nil {
+		return 0
+	}
+	people.As(user, func() error { //nolint:errcheck // The engine's start reports it.
+		files, bytes := engine.Weights(e.Command, append(env, e.Env...)), int64(0)
+		for _, name := range files {
+			if info, err := os.Stat(name); err == nil {
+				bytes += info.Size()
+			}
 		}
-	}
-	return files, bytes >> 20
-}
-
-// readAhead brings a model's weights into the page cache. On a network file system that is most of a start.
-func readAhead(e protocol.Engine, cacheMiB int64) {
-	files, mib := weightFiles(e)
-	if mib > cacheMiB { // the first file would be evicted before the last is read
-		return
-	}
-	for _, name := range files {
-		if f, err := os.Open(name); err == nil {
-			io.Copy(io.Discard, f) //nolint:errcheck // the engine reports unreadable files
-			f.Close()              //nolint:errcheck // only read
+		if mib = bytes >> 20; mib > cacheMiB { // The first file would be evicted before the last is read.
+			return nil
 		}
-	}
+		for _, name := range files {
+			if f, err := os.Open(name); err == nil {
+				io.Copy(io.Discard, f) //nolint:errcheck // the engine reports unreadable files
+				f.Close()              //nolint:errcheck // only read
+			}
+		}
+		return nil
+	})
+	return mib
 }

@@ -45,7 +45,7 @@ func (p *process) checkListener() error {
 		return fmt.Errorf("it does not listen on port %d ($PORT)", p.port)
 	}
 	for _, uid := range owners {
-		if uid != 0 && uid != os.Geteuid() {
+		if uid != 0 && uid != os.Geteuid() && (p.user == nil || uid != int(p.user.UID)) {
 			return fmt.Errorf("a process of another user (UID %d) holds port %d ($PORT): %w", uid, p.port, errPortTaken)
 		}
 	}

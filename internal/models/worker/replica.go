@@ -68,7 +68,8 @@ func (r *run) satisfies(e protocol.Engine) bool {
 
 // sameProcess reports whether two engines agree in what is fixed when a process starts, apart from the command.
 func sameProcess(a, b protocol.Engine) bool {
-	return a.Kind == b.Kind && a.Key == b.Key && a.Dir == b.Dir && slices.Equal(a.Env, b.Env) && a.Placement == b.Placement
+	return a.Kind == b.Kind && a.Key == b.Key && a.Dir == b.Dir && slices.Equal(a.Env, b.Env) && a.Placement == b.Placement &&
+		slices.Equal(a.Secrets, b.Secrets) && reflect.DeepEqual(a.RunAs, b.RunAs)
 }
 
 func (r *run) reloaded() bool { return r.spec.Weights != "" }

@@ -2,13 +2,6 @@
 
 package worker
 
-import (
-	"os/exec"
-	"syscall"
-)
+import "os/exec"
 
-// spawn starts an engine in its own process group.
-func spawn(cmd *exec.Cmd) error {
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	return cmd.Start()
-}
+func spawn(cmd *exec.Cmd) error { return cmd.Start() }

@@ -37,7 +37,7 @@ func (w *worker) start(r *replica) {
 	}
 	e := r.want
 	without := slices.Concat(w.unsupported[commandKey(e)], r.attempt.without)
-	p, err := launch(e, engine.Setup{Key: e.Key, Memory: w.memoryFor(e, r.attempt.greedy), LoRA: e.LoRA, FakeGPU: w.o.Freezes, Without: without}, w.o.Log)
+	p, err := w.launch(e, engine.Setup{Key: e.Key, Memory: w.memoryFor(e, r.attempt.greedy), LoRA: e.LoRA, FakeGPU: w.o.Freezes, Without: without})
 	if err != nil {
 		r.fail(err, clues{}, max(w.want.Revision, 1))
 		w.o.logf("%s: gpupool: %s", e.Model, err)
@@ -81,7 +81,7 @@ func (w *worker) resume(r *replica) {
 		do: func(ctx context.Context) (err error) {
 			can, err = p.awaitReady(ctx, w.o.Examine/2)
 			if w.o.Checkpoint != nil {
-				_, weightsMiB = weightFiles(e)
+				weightsMiB = readAhead(e, -1)
 			}
 			return err
 		},

@@ -2,9 +2,9 @@
 // wakes and stops engines as it is told, and measures their memory. It makes no scheduling decisions, and
 // its cost grows with its own engines only.
 //
-// It is an ordinary task of the tenant "models". It runs as the Unix user of its models, as do its engines:
-// the one that a model names, else process.default_user, else the server's own, which may be root. In a
-// container or a pod it runs as the user that a task of that image would.
+// It is an ordinary task of the tenant "models". On whole GPUs of a server that is root, it is root too, and
+// uses each model's paths and commands with only the rights of that model's Unix user. Elsewhere it runs as the
+// one user of all its engines.
 //
 // Its messages are in package protocol, and engine output goes to standard error. The server reaches it
 // through package client, and never imports this one.
@@ -15,6 +15,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/hpke"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -40,8 +41,9 @@ type Options struct {
 	Devices  func(ctx context.Context) ([]Device, error) // measures GPU memory; nil if nothing can
 	LimitMiB int64                                       // the default of Want.LimitMiB
 
-	HostMiB  int64        // see Report
-	HostFree func() int64 // measures Report.HostFreeMiB; may be nil
+	HostMiB     int64        // see Report
+	MemoryLimit string       // see Report
+	HostFree    func() int64 // measures Report.HostFreeMiB; may be nil
 
 	Examine time.Duration // interval and timeout of health checks; default 20 s
 	Grace   time.Duration // between preemption and SIGKILL
@@ -66,6 +68,7 @@ const (
 // time runs in other goroutines, which hand their results to the loop through post.
 type worker struct {
 	o        Options
+	key      hpke.PrivateKey
 	want     protocol.Want
 	replicas map[string]*replica
 	leave    time.Time
@@ -90,7 +93,7 @@ type worker struct {
 func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 	o.Examine = cmp.Or(o.Examine, defaultExamine)
 	w := &worker{
-		o: o, replicas: map[string]*replica{}, unsupported: map[string][]string{}, keyOwners: map[string]string{},
+		o: o, key: protocol.NewKey(), replicas: map[string]*replica{}, unsupported: map[string][]string{}, keyOwners: map[string]string{},
 		results: make(chan func()), exited: make(chan struct{}),
 	}
 	defer close(w.exited)
@@ -233,6 +236,7 @@ func (w *worker) report(out io.Writer) {
 	report := protocol.Report{
 		Revision: w.want.Revision, Protocol: protocol.Version, Leave: w.leave, Freezes: w.o.Freezes,
 		HostMiB: w.o.HostMiB, HostFreeMiB: w.sampled.hostFreeMiB, GPUMiB: w.usableMiB(),
+		MemoryLimit: w.o.MemoryLimit, PublicKey: w.key.PublicKey().Bytes(),
 	}
 	for _, r := range w.sortedReplicas() {
 		report.Engines = append(report.Engines, w.status(r))

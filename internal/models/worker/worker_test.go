@@ -259,7 +259,7 @@ func TestStolenPort(t *testing.T) {
 	if proc.Stat(os.Getpid()) == nil {
 		t.Skip("the owner of a port is unknown without /proc")
 	}
-	p, err := launch(protocol.Engine{Kind: "llama.cpp", Key: "secret", Command: []string{"sleep", "1000"}}, engine.Setup{}, t.Output())
+	p, err := (&worker{o: Options{Log: t.Output()}}).launch(protocol.Engine{Kind: "llama.cpp", Key: "secret", Command: []string{"sleep", "1000"}}, engine.Setup{})
 	if err != nil {
 		t.Fatal(err)
 	}

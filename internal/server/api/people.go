@@ -6,6 +6,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/auth"
+	"github.com/gpupool/gpupool/internal/server/serving"
 )
 
 // ensureUserTenant creates the tenant of a local user, or checks that it is theirs. A tenant that an
@@ -43,6 +44,9 @@ func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
 // of a group may share a tenant.
 func (s *server) checkTaskAccess(c caller, t *engine.Task) error {
 	u := t.Spec.User
+	if u != nil && u.UID == 0 && t.Spec.Tenant == serving.Tenant && (c.User == nil || c.User.UID != 0) { // An operator need not be root.
+		return work.Errorf(work.CodeForbidden, "task %d is a model worker that runs as root: only root on the server's machine can access it", t.ID)
+	}
 	if u == nil || c.Role.AtLeast(asOperator) || c.User != nil && c.User.UID == u.UID ||
 		c.User == nil && s.host.Known().Owner(c.Tenant) == auth.OwnerOf(u.UID) {
 		return nil

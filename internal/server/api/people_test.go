@@ -103,6 +103,9 @@ func TestPeople(t *testing.T) {
 	if s := submit("root", task+`}`); s.Tenant != "default" || s.User.UID != 0 {
 		t.Errorf("root's task is %+v", s)
 	}
+	call("root", "PUT", "/v1/tenants/models", `{}`, 200, "")
+	submit("root", task+`,"tenant":"models"}`)
+	call("ada", "GET", "/v1/tasks/5/files", "", 403, "a model worker that runs as root")
 	call("ada", "PUT", "/v1/tenants/ann", `{"limit_gpus":5}`, 200, "")
 	call("another ann", "GET", "/v1/whoami", "", 403, "a previous user with your name") // who owns a tenant is no limit of it
 

@@ -24,6 +24,7 @@ import (
 type described struct {
 	endpoint.Model
 	stored  stored
+	user    *work.User // of its engines, or of its base's; nil is the default
 	kind    engine.Kind
 	options engine.Options
 	lesson  endpoint.Lesson
@@ -67,7 +68,8 @@ func (s *Serving) describe(k stored, base *described) (d *described, err error) 
 	if err != nil {
 		return nil, err
 	}
-	d.Class = endpoint.Class{Pool: cmp.Or(k.Pool, s.Pool), Image: k.Image, Request: task.Request, Secrets: k.Secrets, User: k.User, Network: k.Network}
+	d.user, d.ReadSecrets = k.User, s.Machine.secretEnv
+	d.Class, d.RunAs = s.share(endpoint.Class{Pool: cmp.Or(k.Pool, s.Pool), Image: k.Image, Request: task.Request, User: k.User, Network: k.Network})
 	for _, text := range k.Volumes {
 		volume, _ := work.ParseVolume(text) // CheckForm has parsed it.
 		d.Class.Volumes = append(d.Class.Volumes, volume)
@@ -107,7 +109,7 @@ func (s *Serving) complete(d described, base *described, lora engine.LoRA) *desc
 	d.chooseGPUs(s.devices(d.Class))
 	// A reload would leave the old model's adapters on the new weights.
 	if d.files.Family != "" && d.options.Template != "" && d.LoRA.Slots == 0 && len(d.options.StaticAdapters) == 0 {
-		d.Family, d.Weights = digest(d.files.Family, d.options.Template, d.Env, d.Health, d.Dir, d.StopCommand, d.Class.String(), d.Parallel, d.Memory.Share, d.Memory.LimitMiB), d.files.Path
+		d.Family, d.Weights = digest(d.files.Family, d.options.Template, d.Env, d.Health, d.Dir, d.StopCommand, d.Identity(), d.Class.String(), d.Parallel, d.Memory.Share, d.Memory.LimitMiB), d.files.Path
 	}
 	d.Seal()
 	return &d
@@ -188,6 +190,7 @@ func (s *Serving) describeAdapter(d, base *described) error {
 	// The engine's name for it cannot be guessed by other tenants, and changes when it is added again.
 	d.AdapterID = "adapter-" + digest(k.Key, k.Revision)
 	d.Engine, d.Class, d.First, d.Next = base.Engine, base.Class, base.First, base.Next
+	d.user = base.user
 	d.ContextLength = cmp.Or(d.ContextLength, base.ContextLength)
 	if len(d.Tenants) == 0 {
 		d.Tenants = base.Tenants

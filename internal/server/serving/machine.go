@@ -9,18 +9,20 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/site/people"
 )
 
 // Machine is what the configuration says about the place where engines run.
 type Machine struct {
-	DefaultUser  *people.Person // of the tenant's tasks; nil is the server's own user
-	DefaultImage string         // of tasks that name none
-	HasSecret    func(name string) bool
+	DefaultUser   *people.Person // of the tenant's tasks; nil is the server's own user
+	DefaultImage  string         // of tasks that name none
+	Secrets       secrets.Store
+	SwitchesUsers bool // a worker outside a container may be root, and run each engine as its own user
 
 	// These hold the homes that gpupool makes for engines: those of other users, and the server's own.
 	WorkDir, DataDir string
@@ -46,19 +48,32 @@ func (m Machine) home(u *work.User, inContainer bool) (dir string, managed bool)
 		}
 		return filepath.Join(m.DataDir, "models", "home"), true
 	}
-	if p, err := people.ByID(u.UID); err == nil && !inContainer && isOwnedBy(p.Home, u.UID) {
+	if p, err := people.ByID(u.UID); err == nil && !inContainer && p.OwnsHome() {
 		return p.Home, false
 	}
-	return filepath.Join(m.WorkDir, "models", strconv.FormatUint(uint64(u.UID), 10)), true
+	return m.managedHome(u), true
 }
 
-func isOwnedBy(path string, uid uint32) bool {
-	info, err := os.Stat(path)
-	if err != nil {
-		return false
+func (m Machine) managedHome(u *work.User) string {
+	return filepath.Join(m.WorkDir, "models", strconv.FormatUint(uint64(u.UID), 10))
+}
+
+// share takes a class that names the Unix user of an engine. It returns the class of workers that the engine can share
+// with most others, and the user as which those must start it; nil is the worker's own.
+func (o *Options) share(c endpoint.Class) (_ endpoint.Class, runAs *people.Person) {
+	if o.Remote && c.Image != "" { // A pod runs as the user of its image.
+		c.User = nil
 	}
-	stat, ok := info.Sys().(*syscall.Stat_t)
-	return ok && stat.Uid == uid
+	if !o.Machine.SwitchesUsers || !o.canRead(c) {
+		return c, nil
+	}
+	if u := o.Machine.userOf(c.User); u != nil {
+		runAs = &people.Person{User: *u, Home: o.Machine.managedHome(u)}
+	}
+	if !c.Request.IsPart() { // MPS serves one user at a time, so the driver must know whose a fraction is.
+		c.User, c.AnyUser = nil, true
+	}
+	return c, runAs
 }
 
 // resolveUser decides the Unix user of a model's engines; nil is the default of the tenant's tasks. caller
@@ -113,19 +128,19 @@ func ownUser() string {
 	return cmp.Or(own.Name, "UID "+strconv.Itoa(os.Geteuid()))
 }
 
-// checkSecrets refuses secrets that have not been set.
-func (m Machine) checkSecrets(secrets []string) error {
-	for _, secret := range secrets {
-		if _, name := work.SplitSecret(secret); m.HasSecret != nil && !m.HasSecret(name) {
-			return work.Errorf(work.CodeInvalid, "the secret %s is not set: gpupool secrets set %s --tenant %s", name, name, Tenant)
+// secretEnv reads secrets, as VARIABLE=VALUE.
+func (m Machine) secretEnv(names []string) ([]string, error) {
+	for _, secret := range names {
+		if _, name := work.SplitSecret(secret); !m.Secrets.Has(Tenant, name) {
+			return nil, work.Errorf(work.CodeInvalid, "the secret %s is not set: gpupool secrets set %s --tenant %s", name, name, Tenant)
 		}
 	}
-	return nil
+	return m.Secrets.Env(Tenant, names)
 }
 
 // checkStart refuses a model whose engine could not start.
 func (s *Serving) checkStart(d *described) error {
-	err := s.Machine.checkSecrets(d.Class.Secrets)
+	_, err := d.SecretEnv()
 	if d.Base != "" {
 		err = s.checkReadable(d, d.Adapter)
 	} else if err == nil {
@@ -207,7 +222,7 @@ func (s *Serving) checkReadable(d *described, path string) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return errors.New(path + " does not exist on the server's machine")
 	}
-	if u := s.Machine.userOf(d.Class.User); err == nil && u != nil && !people.CanRead(*u, path) {
+	if u := s.Machine.userOf(d.user); err == nil && u != nil && !people.CanRead(*u, path) {
 		name := cmp.Or(u.Name, strconv.FormatUint(uint64(u.UID), 10))
 		return errors.New("its engine runs as user " + name + ", who cannot read " + path + ": change the permissions of that path and its parents, or give --user")
 	}

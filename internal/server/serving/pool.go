@@ -2,6 +2,7 @@ package serving
 
 import (
 	"context"
+	"encoding/json"
 	"os"
 	"slices"
 	"sync"
@@ -98,7 +99,8 @@ func (p *pool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
 			if t == nil || t.State.Terminal() && (t.State != work.Failed || now.Sub(t.Ended) > time.Hour) {
 				return true
 			}
-			x := endpoint.Task{ID: runner.ID{Task: uint64(id), Epoch: t.Program()}, Class: t.Spec.Labels[label], Runs: t.State == work.StateRunning, Starting: t.Lease() != nil}
+			x := endpoint.Task{ID: runner.ID{Task: uint64(id), Epoch: t.Program()}, Runs: t.State == work.StateRunning, Starting: t.Lease() != nil}
+			p.classify(&x, t.Spec)
 			if l := t.Lease(); l != nil && len(l.Parts) > 0 {
 				locate(&x, e, l.Parts[0].Part)
 			}
@@ -113,6 +115,15 @@ func (p *pool) Tasks() (all []endpoint.Task, changed <-chan struct{}) {
 		})
 	})
 	return all, p.changed
+}
+
+// classify fills in a worker's class. Up to release 0.4.0 its label also held the secrets and the user of its engines.
+func (p *pool) classify(t *endpoint.Task, s *work.Spec) {
+	var c endpoint.Class
+	_ = json.Unmarshal([]byte(s.Labels[label]), &c) // No model has the zero class, so such a worker is released.
+	c, t.RunAs = p.o.share(c)
+	t.Class, t.Secrets = c.String(), s.Secrets
+	t.Dedicated = t.Class != s.Labels[label]
 }
 
 // locate fills in where a worker runs, and how much GPU memory it has there.
@@ -131,8 +142,11 @@ func locate(t *endpoint.Task, e *engine.Engine, part work.Part) {
 
 // spec is the task of a worker.
 func (p *pool) spec(c endpoint.Class) work.Spec {
-	s := work.Spec{Name: "models", Tenant: Tenant, Pool: c.Pool, Class: work.Inference, Request: c.Request, Command: p.o.Worker, Secrets: c.Secrets, User: c.User, Grace: grace, TTL: -1}
+	s := work.Spec{Name: "models", Tenant: Tenant, Pool: c.Pool, Class: work.Inference, Request: c.Request, Command: p.o.Worker, User: c.User, Grace: grace, TTL: -1}
 	s.Priority = work.Normal
+	if c.AnyUser && p.o.Machine.DefaultUser != nil { // Without one, the task is root anyway.
+		s.User = &work.User{Name: "root"}
+	}
 	if p.o.canRead(c) {
 		s.Env = hub.Inherited(os.Environ())
 	}
@@ -147,9 +161,6 @@ func containerOf(c endpoint.Class) work.Container {
 
 // Submit implements endpoint.Pool.
 func (p *pool) Submit(ctx context.Context, c endpoint.Class) error {
-	if err := p.o.Machine.checkSecrets(c.Secrets); err != nil {
-		return err
-	}
 	id, err := p.o.Host.Do(ctx, engine.Submit{Spec: p.spec(c)})
 	if err == nil {
 		p.add(id)

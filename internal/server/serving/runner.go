@@ -14,6 +14,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/local"
+	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/podman"
 )
@@ -47,7 +48,7 @@ func (r workerRunner) Start(ctx context.Context, s runner.Spec) error {
 	if !managed {
 		return r.Runner.Start(ctx, s)
 	}
-	if err := makeHome(home, r.machine.userOf(s.User)); err != nil {
+	if err := people.MakeHome(home, r.machine.userOf(s.User)); err != nil {
 		return fmt.Errorf("cannot create the home directory of its engines: %w", err)
 	}
 	if !inContainer {
@@ -60,18 +61,6 @@ func (r workerRunner) Start(ctx context.Context, s runner.Spec) error {
 	}
 	s.Command, s.Env = append(command, s.Command[1:]...), append([]string{"HOME=" + containerDir + "/home"}, s.Env...)
 	return containers.StartWith(ctx, s, append(mounts, work.Volume{Source: home, Target: containerDir + "/home"}))
-}
-
-// makeHome creates a managed home. The server's own may be used by whatever user an image names, so it is
-// open to all, inside a directory that only the server can enter.
-func makeHome(dir string, owner *work.User) error {
-	if owner == nil {
-		return errors.Join(os.MkdirAll(dir, 0o700), os.Chmod(dir, 0o777)) //nolint:gosec // see above
-	}
-	if err := os.MkdirAll(filepath.Dir(dir), 0o711); err != nil { //nolint:gosec // users pass through it
-		return err
-	}
-	return errors.Join(os.MkdirAll(dir, 0o700), os.Lchown(dir, int(owner.UID), int(owner.GID)))
 }
 
 // MountProgram returns the mounts and the command that run a program of the host in any image. One that is

@@ -11,7 +11,6 @@ import (
 
 func TestPutRefusesWhatCannotStart(t *testing.T) {
 	o := host(t)
-	o.Machine.HasSecret = func(string) bool { return false }
 	s := New(o)
 	for want, spec := range map[string]apitype.ModelSpec{
 		"was not found in the server's PATH": {Command: []string{"no-such-engine"}},

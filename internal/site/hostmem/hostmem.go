@@ -9,6 +9,7 @@ import (
 	"path"
 	"strconv"
 	"strings"
+	"syscall"
 )
 
 // Available returns how many more MiB a process may allocate, and a sentence that explains the
@@ -44,23 +45,34 @@ func Available(root fs.FS, pid int) (mib int64, why string, err error) {
 
 // Capacity is the host memory, in MiB, that a process and its siblings may use together, however
 // much of it is in use: the machine's less a reserve, or the lowest limit of the process's cgroups.
-func Capacity(root fs.FS, pid int) (mib int64, err error) {
+// limitID is equal for the processes of a machine that share this limit, and "" for the machine's own.
+func Capacity(root fs.FS, pid int) (mib int64, limitID string, err error) {
 	info, err := readNumbers(root, "proc/meminfo")
 	if err != nil {
-		return 0, err
+		return 0, "", err
 	}
 	mib = max(info["MemTotal:"]/1024-reserveMiB(info), 0)
 	b, _ := fs.ReadFile(root, fmt.Sprintf("proc/%d/cgroup", pid)) // no control group, no limit
 	for line := range strings.Lines(string(b)) {
 		group, more := strings.CutPrefix(strings.TrimSpace(line), "0::")
 		for ; more; group = path.Dir(group) {
-			if _, limit, limited := cgroupAvailable(root, group); limited {
-				mib = min(mib, limit)
+			if _, limit, limited := cgroupAvailable(root, group); limited && limit <= mib {
+				mib, limitID = limit, cgroupID(root, group)
 			}
 			more = group != path.Dir(group) // in a container the root has a limit too
 		}
 	}
-	return mib, nil
+	return mib, limitID, nil
+}
+
+// cgroupID identifies a cgroup by its inode, because every container calls its own "/".
+func cgroupID(root fs.FS, group string) string {
+	if info, err := fs.Stat(root, path.Join("sys/fs/cgroup", group)); err == nil {
+		if stat, ok := info.Sys().(*syscall.Stat_t); ok {
+			return fmt.Sprint(stat.Ino)
+		}
+	}
+	return group
 }
 
 // reserveMiB is the host memory that is left to the system: 5 %, and at least 2 GiB.

@@ -2,6 +2,7 @@ package hostmem
 
 import (
 	"io/fs"
+	"os"
 	"strings"
 	"testing"
 	"testing/fstest"
@@ -61,8 +62,28 @@ func TestCapacity(t *testing.T) {
 		2048:  files("proc/meminfo", full, "proc/7/cgroup", "0::/gpupool/7\n", "sys/fs/cgroup/gpupool/memory.max", "2147483648\n", "sys/fs/cgroup/gpupool/memory.current", "2000000000\n"),
 		1024:  files("proc/meminfo", full, "proc/7/cgroup", "0::/\n", "sys/fs/cgroup/memory.max", "1073741824\n", "sys/fs/cgroup/memory.current", "1\n"),
 	} {
-		if got, err := Capacity(root, 7); err != nil || got != want {
+		if got, _, err := Capacity(root, 7); err != nil || got != want {
 			t.Errorf("got %d MiB, %v; want %d", got, err, want)
 		}
+	}
+}
+
+func TestContainersHaveTheirOwnLimits(t *testing.T) {
+	container := func(limit string) string {
+		dir := t.TempDir()
+		copyErr := os.CopyFS(dir, fstest.MapFS{
+			"proc/meminfo":                 {Data: []byte("MemTotal: 104857600 kB")},
+			"proc/7/cgroup":                {Data: []byte("0::/")},
+			"sys/fs/cgroup/memory.max":     {Data: []byte(limit)},
+			"sys/fs/cgroup/memory.current": {Data: []byte("0")},
+		})
+		_, id, err := Capacity(os.DirFS(dir), 7)
+		if copyErr != nil || err != nil {
+			t.Fatal(copyErr, err)
+		}
+		return id
+	}
+	if a, b, none := container("1073741824"), container("1073741824"), container("max"); a == b || none != "" {
+		t.Errorf("got the limits %q and %q, and %q for none", a, b, none)
 	}
 }

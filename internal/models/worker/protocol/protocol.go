@@ -7,7 +7,7 @@
 //
 // Workers outlive server upgrades and are copied into images, so each side must understand every release
 // that has a worker: 0.2.0 (version 0), 0.3.0 and 0.4.0 (version 1). Both messages only ever gain fields, including
-// the types that they take from packages engine and schedule. The tests pin their encoded form.
+// the types that they take from packages engine, schedule and people. The tests pin their encoded form.
 package protocol
 
 import (
@@ -17,6 +17,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/site/people"
 )
 
 // Version is what this worker reports in Report.Protocol. Workers that report 0 keep one engine awake
@@ -96,6 +97,13 @@ type Engine struct {
 	Asked uint64 `json:"asked,omitempty"`
 
 	Placement
+
+	// Secrets names the engine's secrets, and Sealed holds their values (see Seal). New values do not restart it.
+	Secrets []string `json:"secrets,omitempty"`
+	Sealed  []byte   `json:"sealed,omitempty"`
+
+	// RunAs is its Unix user; nil is the worker's. Its Home is created and used only if the user has none.
+	RunAs *people.Person `json:"run_as,omitempty"`
 }
 
 // Placement is the range of a worker's GPUs on which an engine runs. The zero value means all of them.
@@ -117,7 +125,7 @@ type Report struct {
 	Engines  []Status  `json:"engines"`
 	Leave    time.Time `json:"leave,omitzero"` // the worker was preempted and must be gone by then
 
-	// HostMiB is the host memory that all engines on the host may use together. It does not shrink as
+	// HostMiB is the host memory that all engines under MemoryLimit may use together. It does not shrink as
 	// engines use it. HostFreeMiB is what is available right now; 0 means unknown.
 	HostMiB     int64 `json:"main_mib"`
 	HostFreeMiB int64 `json:"main_free_mib,omitempty"`
@@ -128,6 +136,10 @@ type Report struct {
 
 	// Freezes says that the GPUs are fake, so any engine is paused by stopping its processes.
 	Freezes bool `json:"freezes"`
+
+	// MemoryLimit identifies the cgroup whose limit HostMiB is; "" is the host's own memory.
+	MemoryLimit string `json:"memory_limit,omitempty"`
+	PublicKey   []byte `json:"public_key,omitempty"` // see Seal
 }
 
 // ParseReport decodes a line of a worker's output, unless it is something else, such as the tail of a report.

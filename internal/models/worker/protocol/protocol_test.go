@@ -28,8 +28,10 @@ const (
 
 // Version 2 only appends fields to the messages of version 1.
 var (
-	want2   = strings.Replace(want1, `"asked":9`, `"asked":9,"device":1,"devices":2`, 1)
-	report2 = strings.Replace(report1, `"why":"w"}]`, `"why":"w"}],"device":1,"devices":2`, 1)
+	want2 = strings.Replace(want1, `"asked":9`, `"asked":9,"device":1,"devices":2,"secrets":["S"],"sealed":"AQ==",`+
+		`"run_as":{"name":"n","uid":1,"gid":2,"groups":[3],"home":"/h"}`, 1)
+	report2 = strings.NewReplacer(`"why":"w"}]`, `"why":"w"}],"device":1,"devices":2`,
+		`"freezes":true`, `"freezes":true,"memory_limit":"1","public_key":"AQ=="`).Replace(report1)
 )
 
 func TestEncodedForm(t *testing.T) {

@@ -1,0 +1,54 @@
+package worker
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"syscall"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
+	"github.com/gpupool/gpupool/internal/site/people"
+)
+
+// login returns an engine's Unix user, which is nil for the worker's own, and the environment that it inherits.
+func login(e protocol.Engine) (*work.User, []string, error) {
+	u := e.RunAs
+	if u == nil || int(u.UID) == os.Geteuid() {
+		return nil, os.Environ(), nil
+	}
+	local, err := people.Resolve(u.User)
+	if err != nil && u.Name != "" { // Its UID may be somebody else's by now.
+		return nil, nil, err
+	}
+	if !local.OwnsHome() {
+		local.Home = u.Home
+		if err := people.MakeHome(u.Home, &u.User); err != nil {
+			return nil, nil, fmt.Errorf("cannot create the home directory of its engines: %w", err)
+		}
+	}
+	name := cmp.Or(u.Name, fmt.Sprint(u.UID))
+	return &u.User, append(os.Environ(), "HOME="+local.Home, "USER="+name, "LOGNAME="+name), nil
+}
+
+// newCmd returns a command with the engine's PATH, directory, environment and user. Call it, and start the command,
+// within people.As.
+func (p *process) newCmd(ctx context.Context, args []string) (*exec.Cmd, error) {
+	path, err := engine.LookPath(args[0], p.dir, p.command.Env)
+	if err != nil {
+		return nil, permanentError{err}
+	}
+	cmd := exec.CommandContext(ctx, path)
+	cmd.Args, cmd.Env = args, p.command.Env
+	cmd.Dir = p.dir
+	cmd.WaitDelay = time.Second
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	if u := p.user; u != nil {
+		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: u.UID, Gid: u.GID, Groups: u.Groups}
+	}
+	return cmd, nil
+}
