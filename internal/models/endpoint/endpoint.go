@@ -123,7 +123,7 @@ func (e *Endpoint) Run(ctx context.Context) {
 		case <-timer.C:
 			e.step(schedule.Tick{})
 		case <-sweep.C:
-			e.evictAdapters()
+			e.sweep()
 		case <-watch.C:
 			e.watchSilence()
 			e.yieldToTasks()
@@ -149,9 +149,11 @@ func (e *Endpoint) flush() {
 	clear(e.dirty)
 }
 
-func (e *Endpoint) evictAdapters() {
+// sweep drops unused adapters, and passes on what the scheduler has learned from load alone.
+func (e *Endpoint) sweep() {
 	for _, l := range e.workers { // order: each is changed alone
 		for _, s := range l.slots { // order: as above
+			l.reportLesson(s.observed)
 			if s.evictAdapters() {
 				e.dirty[l] = true
 			}

@@ -8,6 +8,7 @@ type Lesson struct {
 	MinKVMiB    int64 `json:"min_kv_mib,omitempty"`    // as above
 	MaxKVMiB    int64 `json:"max_kv_mib,omitempty"`    // as above
 	TooSmallMiB int64 `json:"too_small_mib,omitempty"` // it ran out of memory on a GPU or slice of this size, whatever was tried
+	BusyTokens  int   `json:"busy_tokens,omitempty"`   // see cost.Model
 }
 
 // reportLesson passes on what the scheduler has made of an engine's report.
@@ -17,11 +18,9 @@ func (l *link) reportLesson(ev schedule.Engine) {
 		return
 	}
 	memory, failing := l.e.Scheduler.Memory(m.Name)
-	lesson := Lesson{MeasuredMiB: memory.MeasuredMiB, MinKVMiB: memory.MinKVMiB, MaxKVMiB: memory.MaxKVMiB}
+	lesson := Lesson{MeasuredMiB: memory.MeasuredMiB, MinKVMiB: memory.MinKVMiB, MaxKVMiB: memory.MaxKVMiB, BusyTokens: memory.BusyTokens}
 	if ev.OutOfMemory && failing {
 		lesson.TooSmallMiB = l.SliceMiB
 	}
-	if lesson != (Lesson{}) {
-		m.Learn(lesson)
-	}
+	m.Learn(lesson)
 }

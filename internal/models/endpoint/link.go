@@ -34,7 +34,8 @@ type slot struct {
 	// Engine keeps the command that the engine was started with, so that a change of the model does
 	// not restart it under running requests. Asked is 0 until the present State has been sent.
 	protocol.Engine
-	observed schedule.Engine           // as the scheduler was last told
+	observed schedule.Engine // as the scheduler was last told
+	usage    protocol.Usage
 	port     int                       // of the present instance
 	meter    *meter                    // its HTTP client
 	instance string                    // see Engine.Instance
@@ -43,7 +44,8 @@ type slot struct {
 
 func (e *Endpoint) newLink(t Task) *link {
 	l := &link{Task: t, e: e, slots: map[string]*slot{}}
-	l.conn = client.Connect(e.ctx, e.Programs, t.ID, e.Log, func(r protocol.Report) { e.do(func() { l.applyReport(r) }) })
+	l.conn = client.Connect(e.ctx, e.Programs, t.ID, e.Log, func(r protocol.Report) { e.do(func() { l.applyReport(r) }) },
+		func(u protocol.Usage) { e.do(func() { l.applyUsage(u) }) })
 	return l
 }
 
@@ -90,6 +92,7 @@ func (l *link) run(c schedule.Run) {
 		return
 	case s == nil || s.State == schedule.Cold && c.State != schedule.Cold:
 		s = l.newSlot(c.Model)
+		s.OffloadMiB = c.OffloadMiB
 		if c.Devices < len(l.Devices) {
 			s.Placement = protocol.Placement{Device: c.Device, Devices: c.Devices}
 		}
@@ -103,6 +106,9 @@ func (l *link) run(c schedule.Run) {
 		s.KVTokens = m.Memory.Tokens(c.KVMiB)
 	}
 	s.State, s.GPUMiB, s.KVMiB, s.Busy, s.Asked = c.State, c.GPUMiB, c.KVMiB, c.Busy, 0
+	if c.State != schedule.Awake {
+		s.usage.KV = 0
+	}
 	s.observed = schedule.Engine{State: s.observed.State} // The answer may equal the last report.
 }
 

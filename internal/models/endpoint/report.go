@@ -56,6 +56,14 @@ func (l *link) applyReport(r protocol.Report) {
 	}
 }
 
+// applyUsage passes on the load of an engine, unless that is leaving its GPU.
+func (l *link) applyUsage(u protocol.Usage) {
+	if s := l.slots[u.Engine]; s != nil && s.State == schedule.Awake && l.e.workers[l.workerID()] == l {
+		s.usage = u
+		l.e.step(schedule.Usage{Worker: l.workerID(), Model: u.Engine, KV: u.KV, Waiting: u.Waiting})
+	}
+}
+
 // announce tells the scheduler the worker's capacity, and which models it can run.
 func (l *link) announce(existing []schedule.Engine) {
 	c := l.capacity
@@ -80,7 +88,7 @@ func (l *link) adoptEngines() (all []schedule.Engine) {
 		}
 		s := l.newSlot(status.Model)
 		s.State, s.KVMiB, s.observed = cmp.Or(status.Changes, status.State), status.KVMiB, l.event(status)
-		s.Placement = status.Placement
+		s.Placement, s.OffloadMiB = status.Placement, status.OffloadMiB
 		if origin := l.e.models[status.StartedAs]; origin != nil {
 			s.Key = origin.Key
 		}
@@ -128,7 +136,7 @@ func (l *link) observe(s *slot) {
 
 // event converts a status. A worker of the first protocol reports no abilities.
 func (l *link) event(s protocol.Status) schedule.Engine {
-	ev := schedule.Engine{Worker: l.workerID(), Model: s.Model, State: s.State, Changes: s.Changes, Took: s.Took, Suspended: s.Suspended, Device: s.Device,
+	ev := schedule.Engine{Worker: l.workerID(), Model: s.Model, State: s.State, Changes: s.Changes, Took: s.Took, Suspended: s.Suspended, Device: s.Device, OffloadMiB: s.OffloadMiB,
 		Abilities: schedule.Abilities{Sleeps: s.Sleeps, Pauses: s.Pauses, Reloads: s.Reloads, RoundsPinned: s.RoundsPinned},
 		GPUMiB:    s.GPUMiB, HostMiB: s.HostMiB, KVMiB: s.KVMiB, Why: s.Why, Permanent: s.Permanent, OutOfMemory: s.OutOfMemory, NeedKVMiB: s.NeedKVMiB}
 	if m := l.e.models[s.Model]; l.report.Protocol == 0 && m != nil {

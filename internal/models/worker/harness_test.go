@@ -52,6 +52,10 @@ func newHarness(t *testing.T, o Options) *harness {
 		Run(o, Signals{Leave: h.leave, Woken: h.woken}, in, writerFunc(func(line []byte) {
 			h.mu.Lock()
 			defer h.mu.Unlock()
+			if _, ok := protocol.ParseUsage(line); ok {
+				h.log.Write(line)
+				return
+			}
 			h.last = protocol.Report{}
 			if err := json.Unmarshal(line, &h.last); err != nil {
 				t.Error(err)

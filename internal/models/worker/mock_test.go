@@ -204,6 +204,7 @@ func (m *mockEngine) serveSleep(w http.ResponseWriter, r *http.Request, mode str
 	case "/metrics": // vllm/v1/engine/async_llm.py has no loggers with --disable-log-stats
 		if !slices.Contains(os.Args, "--disable-log-stats") {
 			fmt.Fprintf(w, "# HELP x\nvllm:num_requests_running{model_name=\"a b\"} %d.0\nvllm:num_requests_waiting 0\n", m.requests)
+			fmt.Fprintln(w, "vllm:kv_cache_usage_perc", float64(m.requests)/4)
 		}
 	case "/v1/loads": // sglang/srt/entrypoints/v1_loads.py
 		fmt.Fprintf(w, `{"loads":[{"num_running_reqs":%d,"num_waiting_reqs":0}]}`, m.requests)

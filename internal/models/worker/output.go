@@ -102,6 +102,9 @@ func (o *output) flush() {
 }
 
 func (o *output) scan(line string) {
+	if strings.Contains(line, `"GET /metrics HTTP/1.1" 200`) { // The worker's own polls would fill the log.
+		return
+	}
 	fmt.Fprintf(o.log, "%s: %s\n", o.model, line)
 	if line = strings.TrimSpace(line); line == "" {
 		return

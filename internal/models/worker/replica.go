@@ -20,6 +20,7 @@ type replica struct {
 	run
 
 	failedAt  uint64 // the revision at which it failed; 0 if it did not
+	load      usageWatch
 	attempt   attempt
 	cancel    context.CancelFunc // of the change under way
 	onFailure func(error)        // of that change; see operation
@@ -51,6 +52,7 @@ type attempt struct {
 	resumed   time.Time
 	suspended bool      // at some time
 	greedy    bool      // it ran out of memory with a modest share
+	noOffload bool      // it failed with a prefix cache in host memory
 	without   []string  // see engine.Setup
 	dueAt     time.Time // when it began to wait for a measurement of free memory
 	watch     startWatch
@@ -144,6 +146,7 @@ func (w *worker) begin(r *replica, op operation) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), op.timeout)
 	r.change++
+	r.load = usageWatch{}
 	w.changes++
 	r.Changes, r.cancel, r.onFailure = op.to, cancel, op.failed
 	change, began, p := r.change, time.Now(), r.process
@@ -239,6 +242,9 @@ func (w *worker) status(r *replica) protocol.Status {
 	s := r.Status
 	s.Stalled = r.attempt.stalled
 	s.Placement = cmp.Or(r.spec.Placement, r.want.Placement)
+	if r.process != nil {
+		s.OffloadMiB = r.process.command.OffloadMiB
+	}
 	if r.ready {
 		s.Version, s.Reloads = r.can.Version, r.can.Reloads
 		s.RoundsPinned = r.roundsPinned

@@ -36,8 +36,12 @@ func (w *worker) start(r *replica) {
 		return
 	}
 	e := r.want
+	if r.attempt.noOffload {
+		e.OffloadMiB = 0
+	}
 	without := slices.Concat(w.unsupported[commandKey(e)], r.attempt.without)
-	p, err := w.launch(e, engine.Setup{Key: e.Key, Memory: w.memoryFor(e, r.attempt.greedy), LoRA: e.LoRA, FakeGPU: w.o.Freezes, Without: without})
+	p, err := w.launch(e, engine.Setup{Key: e.Key, Memory: w.memoryFor(e, r.attempt.greedy), LoRA: e.LoRA, FakeGPU: w.o.Freezes, Without: without,
+		OffloadMiB: e.OffloadMiB, Version: w.versions[commandKey(e)]})
 	if err != nil {
 		r.fail(err, clues{}, max(w.want.Revision, 1))
 		w.o.logf("%s: gpupool: %s", e.Model, err)
@@ -89,6 +93,7 @@ func (w *worker) resume(r *replica) {
 			r.Took, r.Port = r.Took+r.attempt.spent, p.servingPort()
 			r.ready, r.can, r.weightsMiB, r.Suspended, r.attempt = true, can, weightsMiB, false, attempt{}
 			r.adapters = newAdapterSet(can.Models, p.kind.Options(e.Command, e.Env).StaticAdapters)
+			w.versions[commandKey(e)] = can.Version
 			p.output.forget()
 		},
 	})
@@ -103,7 +108,7 @@ func (w *worker) suspend(r *replica) {
 
 // retryStart reports whether a failed start deserves another try, and prepares that.
 func (w *worker) retryStart(r *replica, e protocol.Engine, p *process) bool {
-	next := attempt{greedy: r.attempt.greedy, without: r.attempt.without}
+	next := attempt{greedy: r.attempt.greedy, without: r.attempt.without, noOffload: r.attempt.noOffload}
 	switch rejected, outOfMemory := p.output.rejectedOptions(), p.output.clues().outOfMemory != ""; {
 	case len(rejected) > 0 && !outOfMemory:
 		w.o.logf("%s: the engine rejected %s; starting it without", e.Model, strings.Join(slices.Compact(rejected), " and "))
@@ -114,6 +119,9 @@ func (w *worker) retryStart(r *replica, e protocol.Engine, p *process) bool {
 				next.without = append(next.without, entry)
 			}
 		}
+	case p.command.OffloadMiB > 0:
+		p.output.note("the engine failed with a prefix cache in host memory; starting it without")
+		next.noOffload = true
 	case outOfMemory && e.GPUMiB == 0 && e.KVMiB == 0 && !next.greedy && w.usableMiB() > 0 && isSizedByWorker(p.kind, e):
 		w.o.logf("%s: the engine does not fit in %d %% of the GPU; starting it with %d %%", e.Model, modestPercent, greedyPercent)
 		next.greedy = true

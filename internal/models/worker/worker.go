@@ -76,6 +76,7 @@ type worker struct {
 
 	readAhead   map[string]bool     // models whose files have been read since they were listed as cold
 	unsupported map[string][]string // by commandKey: options that the installed engine rejects
+	versions    map[string]string   // by commandKey: see engine.Setup
 	keyOwners   map[string]string   // by API key: the model that it belongs to
 
 	sampled     sample
@@ -94,7 +95,7 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 	o.Examine = cmp.Or(o.Examine, defaultExamine)
 	w := &worker{
 		o: o, key: protocol.NewKey(), replicas: map[string]*replica{}, unsupported: map[string][]string{}, keyOwners: map[string]string{},
-		results: make(chan func()), exited: make(chan struct{}),
+		versions: map[string]string{}, results: make(chan func()), exited: make(chan struct{}),
 	}
 	defer close(w.exited)
 	w.record(o.measure(context.Background()))
@@ -103,6 +104,7 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 	examine, measure := time.NewTicker(o.Examine), time.NewTicker(min(measureEvery, o.Examine))
 	defer examine.Stop()
 	defer measure.Stop()
+	poll := time.Tick(min(pollEvery, o.Examine))
 	var deadline <-chan time.Time
 	for {
 		w.step()
@@ -122,6 +124,10 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 			w.refreeze()
 		case <-examine.C:
 			w.checkHealth()
+		case <-poll:
+			for _, r := range w.replicas { // order: each is polled alone
+				w.pollUsage(r, out)
+			}
 		case <-measure.C:
 			w.survey()
 		}
@@ -144,6 +150,9 @@ func (w *worker) read(in io.Reader) {
 		w.post(func() {
 			if want.Revision == 0 { // a request for a report
 				w.reported = protocol.Report{}
+				for _, r := range w.replicas { // order: each is reset alone
+					r.load = usageWatch{}
+				}
 			} else if want.Revision >= w.want.Revision && !w.want.End {
 				w.want = want
 			}

@@ -71,16 +71,19 @@ func TestLessonsOutliveTheServerButNotTheCommand(t *testing.T) {
 	o := host(t)
 	s, spec := New(o), vllmModel(t, "m", modelfiletest.Tiny())
 	must(t, s.Put(t.Context(), spec, nil))
-	s.described("m").Learn(endpoint.Lesson{MinKVMiB: 20 << 10, MeasuredMiB: 5000})
+	s.described("m").Learn(endpoint.Lesson{MinKVMiB: 20 << 10, MeasuredMiB: 5000, BusyTokens: 200_000})
 	s.storeLesson(t.Context(), <-s.lessons)
 
 	s = New(o)
 	d := s.described("m")
-	if d.Memory.MinKVMiB != 20<<10 || !strings.Contains(lessonText(d.lesson), "a KV cache of 20.0 GiB") {
+	if d.Memory.MinKVMiB != 20<<10 || d.Memory.BusyTokens != 200_000 || !strings.Contains(lessonText(d.lesson), "a KV cache of 20.0 GiB") {
 		t.Errorf("after a restart: got %+v", d.Memory)
 	}
-	if d.Learn(endpoint.Lesson{MinKVMiB: 20 << 10, MeasuredMiB: 5010}); len(s.lessons) > 0 {
+	if d.Learn(endpoint.Lesson{MinKVMiB: 20 << 10, MeasuredMiB: 5010, BusyTokens: 150_000}); len(s.lessons) > 0 {
 		t.Error("a measurement that hardly differs would be stored")
+	}
+	if d.Learn(endpoint.Lesson{BusyTokens: 50_000}); len(s.lessons) == 0 {
+		t.Error("a load that has fallen to a quarter would not be stored")
 	}
 	spec.Command = append(spec.Command, "--max-model-len", "64")
 	must(t, s.Put(t.Context(), spec, nil))

@@ -155,6 +155,7 @@ func (d *described) estimate(v device) cost.Model {
 	m, r := d.sizing().Estimate(v.sliceMiB), d.Class.Request
 	m.AdaptersMiB = m.AdapterSlotsMiB(d.LoRA.Rank)
 	m.MeasuredMiB, m.MinKVMiB, m.MaxKVMiB = d.lesson.MeasuredMiB, d.lesson.MinKVMiB, d.lesson.MaxKVMiB
+	m.BusyTokens = d.lesson.BusyTokens
 	switch {
 	case d.stored.GPUs == "":
 	case r.Milli > 0:

@@ -29,6 +29,11 @@ func (l learned) with(next learned) learned {
 	if change := next.MeasuredMiB - l.MeasuredMiB; next.MeasuredMiB > 0 && max(change, -change) > l.MeasuredMiB/20 {
 		l.MeasuredMiB = next.MeasuredMiB
 	}
+	// Load moves all the time, so only a rise by a quarter or a fall by half is stored.
+	const fewTokens = 8 << 10
+	if next.BusyTokens > l.BusyTokens*5/4+fewTokens || next.BusyTokens < l.BusyTokens/2-fewTokens {
+		l.BusyTokens = next.BusyTokens
+	}
 	l.MinKVMiB, l.MaxKVMiB, l.TooSmallMiB = max(l.MinKVMiB, next.MinKVMiB), next.MaxKVMiB, max(l.TooSmallMiB, next.TooSmallMiB)
 	if next.TooSmallMiB > 0 { // A smaller KV cache did not help, and a larger GPU needs none.
 		l.MaxKVMiB = 0

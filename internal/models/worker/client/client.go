@@ -33,14 +33,15 @@ type Conn struct {
 	programs Programs
 	id       runner.ID
 	log      *slog.Logger
+	usage    func(protocol.Usage)
 	stop     context.CancelFunc
 	wants    chan protocol.Want // holds the newest Want until it is transmitted
 }
 
 // Connect follows a worker until ctx ends or the connection is closed. It calls handle with each report,
-// beginning with the latest.
-func Connect(ctx context.Context, p Programs, id runner.ID, log *slog.Logger, handle func(protocol.Report)) *Conn {
-	c := &Conn{programs: p, id: id, log: log, wants: make(chan protocol.Want, 1)}
+// beginning with the latest, and usage with each new Usage.
+func Connect(ctx context.Context, p Programs, id runner.ID, log *slog.Logger, handle func(protocol.Report), usage func(protocol.Usage)) *Conn {
+	c := &Conn{programs: p, id: id, log: log, usage: usage, wants: make(chan protocol.Want, 1)}
 	c.HTTP = &http.Transport{MaxIdleConnsPerHost: 256, IdleConnTimeout: time.Minute, DisableCompression: true, DialContext: c.dial}
 	ctx, c.stop = context.WithCancel(ctx)
 	go c.receive(ctx, handle)
@@ -103,6 +104,8 @@ func (c *Conn) read(ctx context.Context, from *int64, handle func(protocol.Repor
 		return ScanLines(ctx, c.programs, c.id, o, func(line []byte, stderr bool) {
 			if r, ok := protocol.ParseReport(line); ok && !stderr {
 				handle(r)
+			} else if u, ok := protocol.ParseUsage(line); ok && !stderr && o.Follow {
+				c.usage(u)
 			}
 		})
 	}

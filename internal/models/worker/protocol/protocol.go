@@ -98,6 +98,9 @@ type Engine struct {
 
 	Placement
 
+	// OffloadMiB is host memory that it may take at its start, for a prefix cache that outlives sleeps.
+	OffloadMiB int64 `json:"offload_mib,omitempty"`
+
 	// Secrets names the engine's secrets, and Sealed holds their values (see Seal). New values do not restart it.
 	Secrets []string `json:"secrets,omitempty"`
 	Sealed  []byte   `json:"sealed,omitempty"`
@@ -140,6 +143,22 @@ type Report struct {
 	// MemoryLimit identifies the cgroup whose limit HostMiB is; "" is the host's own memory.
 	MemoryLimit string `json:"memory_limit,omitempty"`
 	PublicKey   []byte `json:"public_key,omitempty"` // see Seal
+}
+
+// Usage is the load of an awake engine. It changes every second, so it has a short line of its own: a Report each time
+// would push the engines' output out of the worker's log. Engine must stay the first field.
+type Usage struct {
+	Engine  string  `json:"usage"`
+	KV      float64 `json:"kv"` // this and the rest as in engine.Usage
+	Waiting int     `json:"waiting"`
+	Queries int64   `json:"queries"`
+	Hits    int64   `json:"hits"`
+}
+
+// ParseUsage is ParseReport for a Usage.
+func ParseUsage(line []byte) (u Usage, ok bool) {
+	ok = bytes.HasPrefix(line, []byte(`{"usage":`)) && json.Unmarshal(line, &u) == nil
+	return u, ok
 }
 
 // ParseReport decodes a line of a worker's output, unless it is something else, such as the tail of a report.
@@ -191,4 +210,5 @@ type Status struct {
 	Adapters []engine.Loaded `json:"adapters,omitempty"`
 
 	Placement
+	OffloadMiB int64 `json:"offload_mib,omitempty"` // the part of Engine.OffloadMiB that it got
 }

@@ -28,9 +28,9 @@ const (
 
 // Version 2 only appends fields to the messages of version 1.
 var (
-	want2 = strings.Replace(want1, `"asked":9`, `"asked":9,"device":1,"devices":2,"secrets":["S"],"sealed":"AQ==",`+
+	want2 = strings.Replace(want1, `"asked":9`, `"asked":9,"device":1,"devices":2,"offload_mib":3,"secrets":["S"],"sealed":"AQ==",`+
 		`"run_as":{"name":"n","uid":1,"gid":2,"groups":[3],"home":"/h"}`, 1)
-	report2 = strings.NewReplacer(`"why":"w"}]`, `"why":"w"}],"device":1,"devices":2`,
+	report2 = strings.NewReplacer(`"why":"w"}]`, `"why":"w"}],"device":1,"devices":2,"offload_mib":3`,
 		`"freezes":true`, `"freezes":true,"memory_limit":"1","public_key":"AQ=="`).Replace(report1)
 )
 
@@ -43,6 +43,7 @@ func TestEncodedForm(t *testing.T) {
 		{want0, &Want{}, false}, {report0, &Report{}, false},
 		{want1, &Want{}, false}, {report1, &Report{}, false},
 		{want2, &Want{}, true}, {report2, &Report{}, true},
+		{`{"usage":"m","kv":0.5,"waiting":1,"queries":3,"hits":2}`, &Usage{}, true},
 	} {
 		if err := json.Unmarshal([]byte(c.line), c.message); err != nil {
 			t.Fatal(err)
