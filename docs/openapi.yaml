@@ -1089,6 +1089,9 @@ components:
         base:
           description: "For a LoRA adapter: its base model"
           type: string
+        cache:
+          $ref: "#/components/schemas/ModelCache"
+          description: Absent unless its engines report it, as vLLM and SGLang do
         context_length:
           description: In tokens, if known
           format: int64
@@ -1165,6 +1168,21 @@ components:
         - copies
         - waiting
         - running
+      type: object
+    ModelCache:
+      additionalProperties: false
+      properties:
+        kv_use:
+          description: Share of the fullest replica's KV cache that running requests hold, from 0 to 1
+          format: double
+          type: number
+        prefix_hits:
+          description: Share of prompt tokens that its present engines found in their prefix caches, from 0 to 1
+          format: double
+          type: number
+      required:
+        - kv_use
+        - prefix_hits
       type: object
     ModelCopy:
       additionalProperties: false
@@ -1286,7 +1304,7 @@ components:
           format: int64
           type: integer
         awake_mib:
-          description: On each GPU
+          description: On each GPU, when that is crowded
           format: int64
           type: integer
         beside:
@@ -1311,7 +1329,7 @@ components:
           format: int64
           type: integer
         kv_mib:
-          description: KV cache on each GPU
+          description: KV cache on each GPU, when that is crowded
           format: int64
           type: integer
         not_beside:
@@ -1452,6 +1470,13 @@ components:
           enum:
             - list
           type: string
+        warnings:
+          description: Where memory will make switches cold starts; for operators and admins, in the view manage
+          items:
+            type: string
+          type:
+            - array
+            - "null"
       required:
         - object
         - data

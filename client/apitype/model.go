@@ -75,6 +75,14 @@ type Model struct {
 	Loading       bool   `json:"loading,omitempty" doc:"A load is under way; it ends when the model is awake or has failed"`
 	Unloading     bool   `json:"unloading,omitempty" doc:"Engines that were unloaded or replaced have not stopped yet"`
 	RunsAs        string `json:"runs_as,omitempty" doc:"Unix user of its engines; for operators and admins"`
+
+	Cache *ModelCache `json:"cache,omitempty" doc:"Absent unless its engines report it, as vLLM and SGLang do"`
+}
+
+// ModelCache is the use of a model's KV caches.
+type ModelCache struct {
+	KVUse      float64 `json:"kv_use" doc:"Share of the fullest replica's KV cache that running requests hold, from 0 to 1"`
+	PrefixHits float64 `json:"prefix_hits" doc:"Share of prompt tokens that its present engines found in their prefix caches, from 0 to 1"`
 }
 
 // ModelUpdate changes some fields of a model and keeps the others.
@@ -102,8 +110,8 @@ type ModelFit struct {
 	Summary string `json:"summary"`
 
 	WeightsMiB int64 `json:"weights_mib,omitempty"`
-	KVMiB      int64 `json:"kv_mib,omitempty" doc:"KV cache on each GPU"`
-	AwakeMiB   int64 `json:"awake_mib,omitempty" doc:"On each GPU"`
+	KVMiB      int64 `json:"kv_mib,omitempty" doc:"KV cache on each GPU, when that is crowded"`
+	AwakeMiB   int64 `json:"awake_mib,omitempty" doc:"On each GPU, when that is crowded"`
 	AsleepMiB  int64 `json:"asleep_mib,omitempty" doc:"On each GPU"`
 	HostMiB    int64 `json:"host_mib,omitempty" doc:"Host memory while asleep"`
 
@@ -158,7 +166,8 @@ type ModelList struct {
 	Object string  `json:"object" enum:"list"`
 	Data   []Model `json:"data" nullable:"false"`
 
-	GPUs []ModelGPU `json:"gpus,omitempty" doc:"The memory ledger of each worker"`
+	GPUs     []ModelGPU `json:"gpus,omitempty" doc:"The memory ledger of each worker"`
+	Warnings []string   `json:"warnings,omitempty" doc:"Where memory will make switches cold starts; for operators and admins, in the view manage"`
 }
 
 // ModelGPU is the memory ledger of one worker: a GPU, a slice, or several GPUs.

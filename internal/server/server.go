@@ -182,7 +182,7 @@ func (s *Server) scraped() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		s.facts.Drain()
 		if now := s.serving.Load(); now != nil {
-			s.metrics.Models(now.Standing())
+			s.metrics.Models(now.Statuses())
 		}
 		h.ServeHTTP(w, r)
 	})

@@ -21,7 +21,7 @@ func memoryOf(m apitype.Model, gpus []apitype.ModelGPU) string {
 	for _, g := range gpus {
 		for _, e := range g.Engines {
 			if e.Model == m.ID {
-				sum += e.GPUMiB * int64(max(len(g.Devices), 1))
+				sum += e.GPUMiB * int64(cmp.Or(e.Devices, len(g.Devices), 1))
 			}
 		}
 	}
@@ -29,6 +29,14 @@ func memoryOf(m apitype.Model, gpus []apitype.ModelGPU) string {
 		return "–"
 	}
 	return formatGiB(sum)
+}
+
+// cacheOf is the use of a model's KV cache, and its share of prefix hits.
+func cacheOf(m apitype.Model) string {
+	if m.Cache == nil {
+		return "–"
+	}
+	return fmt.Sprintf("%.0f%% used, %.0f%% hits", 100*m.Cache.KVUse, 100*m.Cache.PrefixHits)
 }
 
 // switchOf says what the next request for a sleeping model costs.
@@ -53,7 +61,7 @@ func switchOf(m apitype.Model, gpus []apitype.ModelGPU) string {
 // showLedgers prints each GPU's memory by model and state.
 func showLedgers(w io.Writer, gpus []apitype.ModelGPU) {
 	var rows [][]string
-	for _, g := range gpus {
+	for _, g := range format.ByGPU(gpus) {
 		engines := map[string][]string{}
 		for _, e := range g.Engines {
 			state, name := e.State, cmp.Or(e.Model, "(private)")

@@ -46,14 +46,17 @@ unless -o wide is given.`,
 				}
 				var rows [][]string
 				for _, m := range list.Data {
-					rows = append(rows, []string{m.ID, stateOf(m), places(m), fmt.Sprint(m.Running), fmt.Sprint(m.Waiting), total(m), memoryOf(m, list.GPUs), switchOf(m, list.GPUs), cmp.Or(reasonOf(m), "–")})
+					rows = append(rows, []string{m.ID, stateOf(m), places(m), fmt.Sprint(m.Running), fmt.Sprint(m.Waiting), total(m), memoryOf(m, list.GPUs), switchOf(m, list.GPUs), cacheOf(m), cmp.Or(reasonOf(m), "–")})
 				}
-				format.Table(w, []string{"MODEL", "STATE", "TASKS", "ANSWERING", "WAITING", "TOKENS", "GPU MEMORY", "NEXT SWITCH", "REASON"}, rows)
+				format.Table(w, []string{"MODEL", "STATE", "TASKS", "ANSWERING", "WAITING", "TOKENS", "GPU MEMORY", "NEXT SWITCH", "KV CACHE", "REASON"}, rows)
 				if !wide && !cmdenv.IsTerminal(a.Out) { // Scripts read one model a line from standard output.
 					w = a.Err
 				}
 				showWarmUp(w, list.Data)
 				showLedgers(w, list.GPUs)
+				for _, warning := range list.Warnings {
+					fmt.Fprintln(a.Err, "warning:", warning)
+				}
 			})
 		}),
 	}

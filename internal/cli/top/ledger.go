@@ -17,7 +17,7 @@ type ledgerRow struct {
 	engine *apitype.ModelEngine // nil for the totals
 }
 
-// ledgerRows lists each worker, followed by its engines that match search, the largest first.
+// ledgerRows lists each GPU, followed by its engines that match search, the largest first.
 func ledgerRows(s Snapshot, search string) (rows []ledgerRow) {
 	if len(s.ModelGPUs) == 0 {
 		return nil
@@ -26,7 +26,7 @@ func ledgerRows(s Snapshot, search string) (rows []ledgerRow) {
 	for _, g := range s.GPUs {
 		numbers[g.ID] = g.GPU
 	}
-	for _, w := range s.ModelGPUs {
+	for _, w := range format.ByGPU(s.ModelGPUs) {
 		label := workerLabel(w, numbers)
 		matchesAll := has(search, label)
 		engines := slices.DeleteFunc(slices.Clone(w.Engines), func(e apitype.ModelEngine) bool {

@@ -11,7 +11,7 @@ import (
 )
 
 // Statuses returns the state of each model, and how often engines were started or woken. Of each model only
-// the state, its reason, the copies and the requests are filled in.
+// the state, its reason, the copies, the cache and the requests are filled in.
 func (e *Endpoint) Statuses() (all map[string]apitype.Model, switches uint64) {
 	all = map[string]apitype.Model{}
 	e.read(func() {
@@ -36,6 +36,7 @@ func (e *Endpoint) Statuses() (all map[string]apitype.Model, switches uint64) {
 func (e *Endpoint) withState(m *Model, s apitype.Model) apitype.Model {
 	const cold, asleep, awake = string(schedule.Cold), string(schedule.Asleep), string(schedule.Awake)
 	s.State, s.Copies, s.Loading, s.Unloading = cold, e.copies(m), e.loading[m.Name], e.Scheduler.Retiring(m.Name)
+	s.Cache = e.cacheOf(m.Name)
 	class, starting := m.Class.String(), false
 	for _, c := range s.Copies {
 		if c.State == awake || c.State == asleep && s.State == cold {
@@ -77,6 +78,22 @@ func (e *Endpoint) copies(m *Model) (all []apitype.ModelCopy) {
 	}
 	slices.SortStableFunc(all, func(a, b apitype.ModelCopy) int { return cmp.Compare(a.Task, b.Task) })
 	return all
+}
+
+// cacheOf combines what a model's engines last said of their caches, or returns nil if none has.
+func (e *Endpoint) cacheOf(model string) (c *apitype.ModelCache) {
+	var kv, hits, queries float64
+	for _, l := range e.workers { // order: sums
+		for _, s := range l.slots { // order: as above
+			if schedule.ModelOf(s.usage.Engine) == model {
+				kv = max(kv, s.usage.KV)
+				hits += float64(s.usage.Hits)
+				queries += float64(s.usage.Queries)
+				c = &apitype.ModelCache{KVUse: kv, PrefixHits: min(hits/max(queries, 1), 1)}
+			}
+		}
+	}
+	return c
 }
 
 func hasAdapter(s protocol.Status, a engine.Adapter) bool {

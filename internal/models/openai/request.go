@@ -176,14 +176,20 @@ func (q *request) parse() (err error) {
 
 // promptTokens estimates the length of the prompt.
 func (q *request) promptTokens() (n int) {
-	const mediaBytes = 4096 // An inlined image or sound, which is long and has no spaces, counts as this much text.
+	const mediaBytes = 4096 // An inlined image or sound counts as this much text.
 	for text := range bytes.SplitSeq(q.raw, []byte(`"`)) {
-		if len(text) > mediaBytes && !bytes.Contains(text[:mediaBytes], []byte(" ")) {
+		if len(text) > mediaBytes && isBase64(text[:mediaBytes]) {
 			text = text[:mediaBytes]
 		}
 		n += len(text)
 	}
 	return n / 4
+}
+
+// isBase64 tells encoded media from text, which has spaces or characters beyond ASCII. JSON may escape the latter,
+// but some encoders also escape the plus signs of base64.
+func isBase64(text []byte) bool {
+	return !bytes.ContainsFunc(text, func(r rune) bool { return r == ' ' || r > '~' }) && bytes.Count(text, []byte(`\u`)) < len(text)/16
 }
 
 // affinityKey is equal for all turns of a conversation, or 0. It hashes the text up to the first user

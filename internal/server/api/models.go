@@ -55,6 +55,7 @@ func (s *modelAPI) shownModels(ctx context.Context) []apitype.Model {
 		}
 		if c.Role == work.RoleInference { // It may be handed to people outside the tenant.
 			x.Usage, x.RunsAs, x.Reason, x.Copies = nil, "", "", []apitype.ModelCopy{}
+			x.Cache = nil
 		}
 	}
 	return all
@@ -74,6 +75,9 @@ func (s *modelAPI) listModels(ctx context.Context, in *ModelListView) (*answer[a
 	list := apitype.ModelList{Object: "list", Data: all}
 	if c := who(ctx); c.Role != work.RoleInference {
 		list.GPUs = s.cfg.Models.Ledgers(c.Tenant)
+		if in.View == "manage" && c.Role.AtLeast(asOperator) {
+			list.Warnings = s.cfg.Models.Warnings()
+		}
 	}
 	return answerOf(list, nil)
 }

@@ -3,6 +3,7 @@ package metrics
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/models/openai"
 )
 
@@ -10,7 +11,7 @@ import (
 type models struct {
 	requests, good, tokens, seconds *prometheus.CounterVec
 	first, next                     *prometheus.HistogramVec
-	states                          *prometheus.GaugeVec
+	states, kvUse, prefixHits       *prometheus.GaugeVec
 	waiting, switches               prometheus.Gauge
 
 	names bounded // of models, as there may be any number; under Metrics.mu
@@ -20,16 +21,18 @@ func (m *Metrics) newModels() *models {
 	wait := []float64{0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 20, 30, 60, 120, 300}
 	gap := []float64{0.005, 0.01, 0.02, 0.03, 0.05, 0.1, 0.2, 0.5, 1, 2.5, 5, 10, 30}
 	return &models{
-		names:    bounded{most: m.opts.Tenants},
-		requests: m.counter("gpupool_model_requests_total", "Model requests by result: ok, failed, or left (the client disconnected).", "model", "tenant", "result"),
-		good:     m.counter("gpupool_model_good_requests_total", "Streams and failed requests by verdict: good (answered in full within the SLOs, with no gap over 1 s) or bad.", "model", "verdict"),
-		tokens:   m.counter("gpupool_model_tokens_total", "Prompt and completion tokens.", "model", "tenant", "kind"),
-		seconds:  m.counter("gpupool_model_objective_seconds_total", "Streaming time in which the token latency SLO was met (kept) or not (missed).", "model", "objective"),
-		first:    m.histogram(wait, "gpupool_model_first_token_seconds", "Time to first token (TTFT) of streaming requests, including any model start-up.", "model"),
-		next:     m.histogram(gap, "gpupool_model_next_token_seconds", "Inter-token latency of streaming requests.", "model"),
-		states:   m.gauge("gpupool_models", "Models by state: awake (on a GPU), asleep (in host memory) or cold.", "state"),
-		waiting:  m.gauge("gpupool_model_requests_waiting", "Model requests queued for an engine.").WithLabelValues(),
-		switches: m.gauge("gpupool_model_switches", "Model swaps on GPUs since the server started.").WithLabelValues(),
+		names:      bounded{most: m.opts.Tenants},
+		requests:   m.counter("gpupool_model_requests_total", "Model requests by result: ok, failed, or left (the client disconnected).", "model", "tenant", "result"),
+		good:       m.counter("gpupool_model_good_requests_total", "Streams and failed requests by verdict: good (answered in full within the SLOs, with no gap over 1 s) or bad.", "model", "verdict"),
+		tokens:     m.counter("gpupool_model_tokens_total", "Prompt and completion tokens.", "model", "tenant", "kind"),
+		seconds:    m.counter("gpupool_model_objective_seconds_total", "Streaming time in which the token latency SLO was met (kept) or not (missed).", "model", "objective"),
+		first:      m.histogram(wait, "gpupool_model_first_token_seconds", "Time to first token (TTFT) of streaming requests, including any model start-up.", "model"),
+		next:       m.histogram(gap, "gpupool_model_next_token_seconds", "Inter-token latency of streaming requests.", "model"),
+		states:     m.gauge("gpupool_models", "Models by state: awake (on a GPU), asleep (in host memory) or cold.", "state"),
+		kvUse:      m.gauge("gpupool_model_kv_cache_usage_ratio", "Share of the fullest replica's KV cache that running requests hold.", "model"),
+		prefixHits: m.gauge("gpupool_model_prefix_cache_hit_ratio", "Share of prompt tokens that a model's present engines found in their prefix caches.", "model"),
+		waiting:    m.gauge("gpupool_model_requests_waiting", "Model requests queued for an engine.").WithLabelValues(),
+		switches:   m.gauge("gpupool_model_switches", "Model swaps on GPUs since the server started.").WithLabelValues(),
 	}
 }
 
@@ -65,9 +68,21 @@ func (m *Metrics) Answered(u openai.Usage) {
 	x.seconds.WithLabelValues(model, "missed").Add(u.Late.Seconds())
 }
 
-// Models tells how language models stand: how many are in each state, how many requests wait, and how
-// often a GPU went to another model.
-func (m *Metrics) Models(states map[string]int, waiting int, switches uint64) {
+// Models sets the gauges of served models from their statuses, and from how often a GPU went to another model.
+func (m *Metrics) Models(all map[string]apitype.Model, switches uint64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.models.kvUse.Reset()
+	m.models.prefixHits.Reset()
+	states, waiting := map[string]int{}, 0
+	for name, x := range all { // order: sums, and a series for each
+		states[x.State]++
+		waiting += x.Waiting
+		if x.Cache != nil && m.models.names.name(name) == name {
+			m.models.kvUse.WithLabelValues(name).Set(x.Cache.KVUse)
+			m.models.prefixHits.WithLabelValues(name).Set(x.Cache.PrefixHits)
+		}
+	}
 	for _, state := range []string{"awake", "asleep", "cold"} {
 		m.models.states.WithLabelValues(state).Set(float64(states[state]))
 	}

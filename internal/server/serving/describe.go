@@ -28,6 +28,7 @@ type described struct {
 	kind    engine.Kind
 	options engine.Options
 	lesson  endpoint.Lesson
+	largest device // that its workers can get
 
 	files    files
 	filesKey string

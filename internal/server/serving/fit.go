@@ -44,7 +44,7 @@ func largest(all []device) device {
 // the others the pool prefers the smallest. The largest always stays, because the estimate may be wrong.
 func (d *described) chooseGPUs(all []device) {
 	most := largest(all)
-	d.Memory = d.estimate(most)
+	d.largest, d.Memory = most, d.estimate(most)
 	var fitting []string
 	for _, v := range all {
 		m := d.estimate(v)
@@ -103,7 +103,7 @@ func (s *Serving) checkFit(d *described) error {
 	if o := d.options; o.Tensor > 0 && d.files.Heads%o.Tensor != 0 && !o.Approximate {
 		return work.Errorf(work.CodeInvalid, "model %s has %d attention heads, which cannot be split over %d GPUs: give a tensor-parallel size that divides them", d.Name, d.files.Heads, o.Tensor)
 	}
-	v := largest(s.devices(d.Class))
+	v := d.largest
 	// llama.cpp moves what does not fit to host memory, and flags such as --quantization shrink a model.
 	if why := d.tooLarge(v, v.sliceMiB, "the most it can get is "+v.String()); why != "" && d.kind.CanSleep && !d.options.Approximate {
 		return work.Errorf(work.CodeImpossible, "model %s can never fit: %s", d.Name, why)
@@ -144,9 +144,8 @@ func (s *Serving) fit(d *described, all []*described) *apitype.ModelFit {
 		}
 		return fit
 	}
-	devices := s.devices(d.Class)
-	fit.Warnings = d.warnings(largest(devices), largest(devices).size(d.Memory))
-	v := cmp.Or(devices...) // The pool prefers the smallest.
+	fit.Warnings = append(d.warnings(d.largest, d.largest.size(d.Memory)), s.coldStarts(d.Class.Pool, all)...)
+	v := cmp.Or(s.devices(d.Class)...) // The pool prefers the smallest.
 	size := v.size(d.Memory)
 	if v.sliceMiB == 0 || size.AwakeMiB == 0 || d.Memory.BaseMiB() == 0 && d.Memory.UserShare == 0 {
 		fit.Summary = "Its size is not known yet. It is measured at its first start, for which it has its GPU or slice to itself." + lessonText(d.lesson)
@@ -157,8 +156,11 @@ func (s *Serving) fit(d *described, all []*described) *apitype.ModelFit {
 	if d.Memory.Devices > 1 {
 		fit.Summary = fmt.Sprintf("Awake it takes %s on each of %d GPUs (%s)", gib(size.AwakeMiB), d.Memory.Devices, v.name)
 	}
-	fit.Summary += d.kvText(fit.KVMiB, size.AwakeMiB)
-	if fit.Summary += "."; d.Memory.Sleeps {
+	fit.Summary += d.kvText(fit.KVMiB, size.AwakeMiB) + "."
+	if size.KVMiB > 0 && !d.Memory.NoKV && d.Memory.Share == 0 && d.Memory.LimitMiB == 0 {
+		fit.Summary += " That is on a crowded GPU: its KV cache also takes memory that no other model wants."
+	}
+	if d.Memory.Sleeps {
 		fit.AsleepMiB, fit.HostMiB = size.AsleepMiB, size.HostMiB
 		fit.Summary += fmt.Sprintf(" Asleep it keeps %s there and takes %s of host memory.", gib(size.AsleepMiB), gib(size.HostMiB))
 	}
@@ -189,7 +191,7 @@ func (d *described) addNeighbours(fit *apitype.ModelFit, v device, all []*descri
 	for _, other := range all {
 		switch size := v.size(other.Memory).AwakeMiB; {
 		case other == d || other.Base != "":
-		case other.Class.String() == d.Class.String() && size > 0 && size+fit.AwakeMiB <= cost.Usable(v.sliceMiB):
+		case (d.CanJoin(&other.Model) || other.CanJoin(&d.Model)) && size > 0 && size+fit.AwakeMiB <= cost.Usable(v.sliceMiB):
 			fit.Beside = append(fit.Beside, other.Name)
 		default:
 			fit.NotBeside = append(fit.NotBeside, other.Name)

@@ -40,15 +40,9 @@ func (s *Serving) Models(tenant string, spec bool) []apitype.Model {
 	return out
 }
 
-// Standing counts models by state, requests that wait, and how often a GPU went to another model.
-func (s *Serving) Standing() (states map[string]int, waiting int, switches uint64) {
-	now, switches := s.endpoint.Statuses()
-	states = map[string]int{}
-	for _, m := range now { // order: sums
-		states[m.State]++
-		waiting += m.Waiting
-	}
-	return states, waiting, switches
+// Statuses returns the state of each model, and how often a GPU went to another model.
+func (s *Serving) Statuses() (all map[string]apitype.Model, switches uint64) {
+	return s.endpoint.Statuses()
 }
 
 // Awake names the models that are awake on each worker, by its task.

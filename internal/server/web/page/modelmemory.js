@@ -24,17 +24,19 @@ function ledgerCard(ledger, numbers, listed) {
   const engines = [...ledger.engines].sort((a, b) => b.gpu_mib - a.gpu_mib);
   return el('article', { class: 'card' },
     el('h3', null, title),
-    bar(engines.map((engine) => ({
+    (ledger.device_booked_mib ?? [0]).map((_, device) => bar(engines.filter((engine) => runsOn(engine, device)).map((engine) => ({
       share: ledger.capacity_mib > 0 ? engine.gpu_mib / ledger.capacity_mib : 0,
       class: segmentClass(engine),
       name: `${modelName(engine.model)}: ${stateText(engine)}, ${mib(engine.gpu_mib)}`,
-    }))),
+    })))),
     el('p', { class: 'dim' },
-      `${booked(ledger.booked_mib, ledger.capacity_mib)} booked${ledger.devices.length > 1 ? ' on each GPU' : ''}; `,
+      `${booked(ledger.booked_mib, ledger.capacity_mib)} booked${ledger.devices.length > 1 ? ' on the fullest GPU' : ''}; `,
       `host memory ${booked(ledger.host_booked_mib, ledger.host_capacity_mib)}; `,
       link(`/tasks/${ledger.task}`, { 'data-key': `ledger-${ledger.task}` }, `task ${ledger.task}`)),
     table(`Engines of ${title}`, columns, engines.filter(listed), 'No engines.'));
 }
+
+function runsOn({ device: first = 0, devices = Infinity }, device) { return device >= first && device < first + devices; }
 
 const columns = [
   { name: 'Model', cell: (engine) => modelName(engine.model) },

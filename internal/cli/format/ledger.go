@@ -1,0 +1,24 @@
+package format
+
+import (
+	"slices"
+
+	"github.com/gpupool/gpupool/client/apitype"
+)
+
+// ByGPU splits the ledgers of model workers into one for each GPU. Those of a server that does not book by GPU stay whole.
+func ByGPU(workers []apitype.ModelGPU) (all []apitype.ModelGPU) {
+	for _, w := range workers {
+		if len(w.DeviceBookedMiB) != len(w.Devices) || len(w.Devices) == 0 {
+			all = append(all, w)
+			continue
+		}
+		for i, mib := range w.DeviceBookedMiB {
+			g := w
+			g.Devices, g.BookedMiB = w.Devices[i:i+1], mib
+			g.Engines = slices.DeleteFunc(slices.Clone(w.Engines), func(e apitype.ModelEngine) bool { return i < e.Device || i >= e.Device+e.Devices && e.Devices > 0 })
+			all = append(all, g)
+		}
+	}
+	return all
+}
