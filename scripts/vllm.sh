@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Runs the tests that need the real vLLM, on a CPU. The first run installs it and two small models into bin/vllm: 6 GB.
+# The build for CPUs lacks the newest options, so the one for GPUs is installed beside it for its parser: 9 GB more.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 out=$PWD/bin/vllm
@@ -23,6 +24,13 @@ if [[ ! -e $out/models/ready ]]; then
   rm -rf "$out/hf"
   touch "$out/models/ready"
 fi
+parser=$out/gpu-0.36.0
+if [[ ! -e $parser/ready ]]; then
+  python3 -m venv "$parser"
+  VIRTUAL_ENV=$parser "$out/bin/uv" pip install vllm==0.36.0
+  touch "$parser/ready"
+fi
+GPUPOOL_TEST_VLLM_PARSER=$parser go test -count 1 -v -run '^TestRealVLLM' ./internal/models/engine
 # The answers that `make test` compares our estimates with must still be vLLM's.
 answers=internal/models/sizing/testdata/vllm_kv
 cp "$answers.jsonl" "$out/kv.jsonl"

@@ -36,8 +36,8 @@ type Setup struct {
 	// OffloadMiB is host memory, for all its GPUs together, in which the engine may keep its KV cache across sleeps.
 	OffloadMiB int64
 
-	// Version is Abilities.Version from an earlier start of the same program, or "". It counts only if the
-	// installed package cannot be found.
+	// Version is Abilities.Version from an earlier start of the same program, or "". Without it, the version is
+	// known only if the installed package can be found.
 	Version string
 
 	// FakeGPU says that the engine runs on a CPU and is paused by a signal, so it needs no options for a GPU.

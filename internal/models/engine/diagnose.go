@@ -41,6 +41,9 @@ func Rejected(line string, optional []string) (rejected []string) {
 		case strings.Contains(line, "invalid argument:") && strings.HasPrefix(entry, "--") && slices.Contains(strings.Fields(line), entry),
 			strings.Contains(line, "failed to load lora adapter '"+entry+"'"),
 			entry == ExactPinning && strings.Contains(line, "Unrecognized") && strings.Contains(line, entry), // PyTorch before 2.13
+			// Models, attention backends and a full /dev/shm each refuse a connector in their own words, or only by a traceback.
+			entry == vllmConnector && containsAny(line, "Error", "ERROR", " error") &&
+				containsAny(line, entry, "KV connector", "KV offload", "KV transfer", "kv_connector", "kv_offload", "/dev/shm"),
 			entry == "--enable-sleep-mode" && containsAny(line, "Sleep mode is not supported", "Sleep mode is only supported"),
 			entry == "--enable-memory-saver" && containsAny(line, "No module named 'torch_memory_saver'", "enable_memory_saver is enabled, but torch-memory-saver"):
 			rejected = append(rejected, entry)

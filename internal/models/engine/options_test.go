@@ -102,7 +102,7 @@ func FuzzOptions(f *testing.F) {
 	f.Add("llama-server --lora-scaled : --lora")
 	f.Fuzz(func(t *testing.T, command string) {
 		for _, k := range kinds() {
-			if o := k.Options(strings.Split(command, " "), nil); o.Devices < 0 || o.KVMiB < 0 || o.KVTokens < 0 || o.ContextTokens < 0 || o.Share < 0 || o.Share > 1 {
+			if o := k.Options(strings.Split(command, " "), nil); o.Devices < 0 || o.KVMiB < 0 || o.HostKVMiB < 0 || o.KVTokens < 0 || o.ContextTokens < 0 || o.Share < 0 || o.Share > 1 {
 				t.Errorf("%s: %+v is out of range", k.Name, o)
 			}
 		}

@@ -26,7 +26,8 @@ const (
 )
 
 // vLLM sleeps and reloads through the endpoints of its development mode. Its own key does not cover those, so it gets
-// a middleware that does. Asleep, its weights and adapters are in host memory and its KV cache is gone.
+// a middleware that does. Asleep, its weights and adapters are in host memory and its KV cache is gone,
+// except for what it has offloaded (see offload.go).
 func vLLM() Kind {
 	return Kind{
 		Name:    "vllm",
@@ -36,13 +37,8 @@ func vLLM() Kind {
 		SplitOption: "--tensor-parallel-size", ContextOption: "--max-model-len",
 		KVSetup: vllmKVSetup, Serve: serveVLLM,
 		Inspect: inspectVLLM, Usage: vllmUsage,
-		Sleep: func(ctx context.Context, c *Client, can Abilities) error {
-			if can.Pauses {
-				return switchVLLM(ctx, c, "/sleep?level=1&mode=keep", true)
-			}
-			return switchVLLM(ctx, c, "/sleep?level=1", true)
-		},
-		Wake: func(ctx context.Context, c *Client, _ Abilities) error { return switchVLLM(ctx, c, "/wake_up", false) },
+		Sleep: sleepVLLM,
+		Wake:  func(ctx context.Context, c *Client, _ Abilities) error { return switchVLLM(ctx, c, "/wake_up", false) },
 		Requests: func(ctx context.Context, c *Client) (int, error) {
 			return c.sumMetrics(ctx, "vllm:num_requests_running", "vllm:num_requests_waiting")
 		},
@@ -95,6 +91,7 @@ func prepareVLLM(c *Command, s Setup) error {
 	if !s.FakeGPU && !c.user.has("--no-enable-sleep|-mode") {
 		c.offer(vllmSleepMode)
 		prepareVLLMSleep(c)
+		offloadVLLM(c, freeSharedMemoryMiB())
 	}
 	sizeVLLM(c, s)
 	if !s.LoRA.IsZero() {
@@ -198,7 +195,7 @@ func switchVLLM(ctx context.Context, c *Client, path string, asleep bool) error 
 	})
 }
 
-// reloadVLLM also resets the prefix cache, which holds what the old weights computed.
+// reloadVLLM also resets the prefix cache and its copy in host memory, which hold what the old weights computed.
 func reloadVLLM(ctx context.Context, c *Client, weights string) error {
 	call := map[string]any{"method": "reload_weights", "kwargs": map[string]string{"weights_path": weights}}
 	if err := c.post(ctx, "/collective_rpc", call, nil); err != nil {
@@ -252,8 +249,7 @@ func vllmOptions(f flags, _ []string) Options {
 	}
 	o.Slots = f.slots(defaultPythonSlots, "--max-num-s|eqs") * max(o.Replicas, 1)
 	o.readPrecision(f)
-	o.HostKVMiB = parseCount(f.value("--kv-offloading-s|ize")+"K") * int64(max(o.Replicas, 1))
-	o.CanOffloadKV = !f.has("--kv-offloading-s|ize", "--kv-transfer|-config", "--config", "--no-enable-prefix|-caching", "--no-enable-sleep|-mode")
+	o.readVLLMOffload(f)
 	for _, module := range f.last("--lora-mod|ules") {
 		o.StaticAdapters = append(o.StaticAdapters, parseAdapter(module, "name", "path"))
 	}

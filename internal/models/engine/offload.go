@@ -1,0 +1,113 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// A sleep discards vLLM's KV cache on the GPU. Its OffloadingConnector keeps a copy in host memory, from which
+// conversations and paused requests continue without a new prefill. The copy is keyed by the same block hashes, so it
+// tells adapters and cache salts apart, but not weights: reloadVLLM clears it. Paths are those of vLLM 0.36.
+
+const (
+	vllmConnector = "--kv-transfer-config"
+
+	// vllmOffloadConfig takes the size in bytes for all ranks together (v1/kv_offload/cpu/spec.py). By default vLLM
+	// would not keep generated tokens, which are part of the next turn's prompt, and would load asynchronously, which
+	// can fail a sleep (see sleepVLLM), and would fail a request whose blocks cannot be loaded.
+	vllmOffloadConfig = `{"kv_connector":"OffloadingConnector","kv_role":"kv_both","kv_load_failure_policy":"recompute",` +
+		`"kv_connector_extra_config":{"cpu_bytes_to_use":%[1]d,"offload_prompt_only":false,"sync_load_budget_bytes":%[1]d}}`
+
+	// minOffloadMiB holds about 7,000 tokens of an 8B model. Fewer are recomputed in a fraction of a second.
+	minOffloadMiB = 1024
+)
+
+// readVLLMOffload reads the command's own host cache, of which each data-parallel replica has one. gpupool adds none
+// to such replicas, because a sleep could then fail on some of them and succeed on the others.
+func (o *Options) readVLLMOffload(f flags) {
+	o.HostKVMiB = parseCount(f.value("--kv-offloading-s|ize") + "K") // The option is in GiB.
+
+	// The key can be in JSON, or the last part of a dotted option.
+	if size := regexp.MustCompile(`cpu.bytes.to.use\W+([\d.e+]+)`).FindStringSubmatch(fmt.Sprint(f.options)); size != nil {
+		o.HostKVMiB = cmp.Or(o.HostKVMiB, parseCount(size[1])>>20)
+	}
+	o.HostKVMiB = min(o.HostKVMiB, 1<<40) * int64(max(o.Replicas, 1))
+	o.CanOffloadKV = o.Replicas == 0 && f.value("--runner") != "pooling" && !f.has("--kv-offloading-s|ize", "--kv-tr|ansfer-config",
+		"--config", "--convert", "--no-enable-prefix|-caching", "--no-enable-sleep|-mode")
+}
+
+// offloadVLLM gives the engine a host cache if every version that is known of it is 0.36 or later. Offloading with
+// sleep crashed 0.22 (vLLM issue 45268), and 0.35 also loads the state of Mamba layers synchronously, which 0.36
+// avoids because those loads are not ordered (distributed/kv_transfer/kv_connector/v1/offloading/state.py).
+//
+// The cache is in /dev/shm, of which it leaves half to NCCL and other engines. vLLM unlinks the files before it fills
+// them, so an engine that is killed leaks no memory (v1/kv_offload/cpu/shared_offload_region.py).
+func offloadVLLM(c *Command, shmFreeMiB int64) {
+	mib := min(c.setup.OffloadMiB, shmFreeMiB/2)
+	if mib < minOffloadMiB || !vllmOptions(c.user, nil).CanOffloadKV || slices.Contains(c.setup.Without, "--enable-sleep-mode") {
+		return
+	}
+	installed := installedVLLM(c)
+	if versionAtLeast(cmp.Or(installed, c.setup.Version), 0, 36) && versionAtLeast(cmp.Or(c.setup.Version, installed), 0, 36) &&
+		c.offer(vllmConnector, fmt.Sprintf(vllmOffloadConfig, mib<<20)) {
+		c.OffloadMiB = mib
+	}
+}
+
+func freeSharedMemoryMiB() int64 {
+	var shm syscall.Statfs_t
+	syscall.Statfs("/dev/shm", &shm) //nolint:errcheck // A host without it has none free.
+	return int64(float64(shm.Bavail)*float64(shm.Bsize)) >> 20
+}
+
+// installedVLLM returns the version of the package beside the command's program, or "" if that is uncertain. It only
+// lists directories, because the caller may be root and the files another user's.
+func installedVLLM(c *Command) string {
+	path, err := LookPath(first(c.Args), "", c.Env)
+	switch name := filepath.Base(path); {
+	case err != nil || !filepath.IsAbs(path):
+		return ""
+	case name == "vllm":
+		// pipx and uv link to the script. An interpreter's link is not followed, since it leaves its environment.
+		if path, err = filepath.EvalSymlinks(path); err != nil {
+			return ""
+		}
+	case !strings.HasPrefix(name, "python"): // A launcher chooses its own environment.
+		return ""
+	}
+	// The pattern leaves out python3.1, which conda links to the real directory. A malformed one matches nothing.
+	found, _ := filepath.Glob(filepath.Join(path, "../../lib/python3.??/*-packages/vllm-*.dist-info"))
+	if len(found) != 1 {
+		return ""
+	}
+	return strings.TrimSuffix(strings.TrimPrefix(filepath.Base(found[0]), "vllm-"), ".dist-info")
+}
+
+// sleepVLLM keeps the host cache, whether gpupool or the user configured it. Releases that lack reset_connector ignore it.
+//
+// A request that loads from that cache asynchronously holds blocks that a sleep cannot free. The sleep then fails, and
+// leaves the engine paused on its GPU (reset_prefix_cache in v1/core/sched/scheduler.py). Resuming lets the load finish.
+// Each failure makes the running requests load again, so the wait must grow.
+func sleepVLLM(ctx context.Context, c *Client, can Abilities) error {
+	if !can.Pauses {
+		return switchVLLM(ctx, c, "/sleep?level=1", true)
+	}
+	for wait := 200 * time.Millisecond; ; wait *= 2 {
+		err := switchVLLM(ctx, c, "/sleep?level=1&reset_connector=false&mode=keep", true)
+		if err == nil || !strings.Contains(err.Error(), "Failed to reset KV cache") || c.post(ctx, "/wake_up", nil, nil) != nil {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return err
+		case <-time.After(wait):
+		}
+	}
+}
