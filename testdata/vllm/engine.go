@@ -24,6 +24,10 @@ type engine struct {
 	maxModelLen int64
 	ranks       []*rank
 	size        footprint
+	kvTokens    int
+
+	hostCacheMiB int64 // see startHostCache
+	promptOnly   bool
 
 	// control serialises sleeping, waking and loading, as the core's single loop does. It guards heldMiB.
 	control sync.Mutex
@@ -41,6 +45,11 @@ type engine struct {
 	computing bool              // see noteComputing
 	adapters  map[string]string // path by name
 	prefixes  map[string]string // the prefix cache: weights by prompt
+
+	hostPrefixes map[string]string // its copy in host memory
+	waiting      int               // of the running requests, those that wait for KV blocks
+	heldTokens   int               // of the others
+	stats        cacheStats
 }
 
 func (e *engine) record(kind, detail string) {
@@ -77,6 +86,10 @@ func (e *engine) start() (err error) {
 	for _, r := range e.ranks {
 		e.record("rank", fmt.Sprint(r.pid))
 	}
+	e.hostPrefixes = map[string]string{}
+	if err := e.startHostCache(); err != nil {
+		return err
+	}
 	e.bookHost(processMiB)
 	if err := e.allocateAtStart(); err != nil {
 		return err
@@ -91,7 +104,7 @@ func (e *engine) start() (err error) {
 }
 
 // sleep follows sleep and pause_scheduler in v1/engine/core.py.
-func (e *engine) sleep(level int, mode string) error {
+func (e *engine) sleep(level int, mode string, resetConnector bool) error {
 	e.control.Lock()
 	defer e.control.Unlock()
 	var running int
@@ -108,6 +121,9 @@ func (e *engine) sleep(level int, mode string) error {
 			tags = slices.DeleteFunc([]string{"weights", "kv_cache"}, func(tag string) bool { return slices.Contains(e.unmapped, tag) })
 			e.unmapped = append(e.unmapped, tags...)
 			clear(e.prefixes)
+			if resetConnector {
+				clear(e.hostPrefixes)
+			}
 		}
 	})
 	e.transfer(true)

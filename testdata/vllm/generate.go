@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	promptTokens  = 8 // whatever the prompt
-	defaultTokens = 4
-	throttledPace = 200 * time.Millisecond
+	minPromptTokens = 8 // A longer prompt has a token for each word.
+	defaultTokens   = 4
+	throttledPace   = 200 * time.Millisecond
 
 	// pausedMessage comes with status 503 (v1/engine/core.py, _reject_add_while_paused).
 	pausedMessage = "Generation is paused."
@@ -37,6 +37,9 @@ type sequence struct {
 	adapter string // "+" and the name of its directory, or ""
 	aborts  int    // engine.aborts when it arrived
 
+	promptTokens int
+	held         int // tokens that it has in the KV cache
+
 	// See engine.compute.
 	tokens, sleeps int
 	next           time.Time
@@ -51,6 +54,7 @@ func (e *engine) resolve(w http.ResponseWriter, req request) (s sequence, ok boo
 		return s, false
 	}
 	s.prompt = s.adapter + string(req.Messages) + string(req.Prompt)
+	s.promptTokens = max(strings.Count(s.prompt, " "), minPromptTokens)
 	return s, true
 }
 
@@ -67,7 +71,23 @@ func (e *engine) admit(ctx context.Context, s *sequence) (leave func(), admitted
 		return nil, false
 	}
 	stop := context.AfterFunc(ctx, func() { e.update(func() {}) })
-	return func() { stop(); e.update(func() { e.running-- }) }, true
+	e.update(func() {
+		e.waiting++
+		for !e.fits(s) && ctx.Err() == nil {
+			e.changed.Wait()
+		}
+		e.waiting--
+		e.countLookup(s)
+		s.held = s.promptTokens
+		e.heldTokens += s.held
+	})
+	return func() {
+		stop()
+		e.update(func() {
+			e.running--
+			e.heldTokens -= s.held
+		})
+	}, true
 }
 
 // step computes one token, waiting while the engine is paused. It returns what computed it: the weights
@@ -90,19 +110,24 @@ func (e *engine) step(ctx context.Context, s *sequence) string {
 	if e.aborts != s.aborts || ctx.Err() != nil {
 		return ""
 	}
-	if cached := cmp.Or(e.prefixes[s.prompt], e.weights); cached != e.weights {
+	s.held++
+	e.heldTokens++
+	if cached := cmp.Or(e.prefixes[s.prompt], e.hostPrefixes[s.prompt], e.weights); cached != e.weights {
 		return e.weights + s.adapter + "(prefix-of-" + cached + ")"
 	}
 	if e.opts.text("--enable-prefix-caching", "true") == "true" {
 		e.prefixes[s.prompt] = e.weights
 	}
+	if e.hostCacheMiB > 0 {
+		e.hostPrefixes[s.prompt] = e.weights
+	}
 	return e.weights + s.adapter
 }
 
 // generate emits tokens of the form "WEIGHTS+ADAPTER#N " and returns their number and the finish reason.
-func (e *engine) generate(ctx context.Context, s sequence, limit int64, emit func(string)) (int64, string) {
+func (e *engine) generate(ctx context.Context, s *sequence, limit int64, emit func(string)) (int64, string) {
 	for n := range limit {
-		source := e.step(ctx, &s)
+		source := e.step(ctx, s)
 		if source == "" {
 			return n, "abort"
 		}
@@ -130,7 +155,7 @@ func (e *engine) handleCompletion(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	limit := cmp.Or(req.MaxTokens, defaultTokens)
-	if promptTokens+limit > e.maxModelLen {
+	if int64(s.promptTokens)+limit > e.maxModelLen {
 		refuse(w, http.StatusBadRequest, fmt.Sprintf("This model's maximum context length is %d tokens.", e.maxModelLen))
 		return
 	}
@@ -143,9 +168,9 @@ func (e *engine) handleCompletion(w http.ResponseWriter, r *http.Request) {
 		out.fail(http.StatusServiceUnavailable, pausedMessage)
 		return
 	}
-	tokens, reason := e.generate(r.Context(), s, limit, out.add)
+	tokens, reason := e.generate(r.Context(), &s, limit, out.add)
 	leave()
-	out.finish(reason, tokens, req.Options.Usage)
+	out.finish(reason, s.usage(tokens), req.Options.Usage)
 }
 
 // handleEmbeddings names the weights in system_fingerprint, as a vector cannot.
@@ -172,13 +197,13 @@ func (e *engine) handleEmbeddings(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	reply(w, 200, object{
-		"object": "list", "model": e.opts.servedNames()[0], "system_fingerprint": source, "usage": usage(0),
+		"object": "list", "model": e.opts.servedNames()[0], "system_fingerprint": source, "usage": s.usage(0),
 		"data": []object{{"object": "embedding", "index": 0, "embedding": []float64{0.6, 0.8}}},
 	})
 }
 
-func usage(tokens int64) object {
-	return object{"prompt_tokens": promptTokens, "completion_tokens": tokens, "total_tokens": promptTokens + tokens}
+func (s *sequence) usage(tokens int64) object {
+	return object{"prompt_tokens": s.promptTokens, "completion_tokens": tokens, "total_tokens": int64(s.promptTokens) + tokens}
 }
 
 // response writes an answer in OpenAI's form, whole or as server-sent events.
@@ -230,16 +255,16 @@ func (r *response) fail(status int, message string) {
 	r.send(nil)
 }
 
-func (r *response) finish(reason string, tokens int64, withUsage bool) {
+func (r *response) finish(reason string, usage object, withUsage bool) {
 	last := r.body(r.text.String(), reason)
 	if !r.stream {
-		last["usage"] = usage(tokens)
+		last["usage"] = usage
 		reply(r.w, 200, last)
 		return
 	}
 	r.send(last)
 	if withUsage {
-		last["choices"], last["usage"] = []object{}, usage(tokens)
+		last["choices"], last["usage"] = []object{}, usage
 		r.send(last)
 	}
 	r.send(nil)

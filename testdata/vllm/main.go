@@ -72,6 +72,7 @@ type settings struct {
 	stall, throttle      string
 	shared               string
 	extraMiB, hostMiB    int64
+	shmMiB               int64
 	startTime, tokenTime time.Duration
 	switchTime           time.Duration
 }
@@ -82,10 +83,10 @@ func readSettings() (s settings, err error) {
 		events:  os.Getenv("STANDIN_EVENTS"), hub: os.Getenv("STANDIN_HUB"),
 		stall: os.Getenv("STANDIN_STALL"), throttle: os.Getenv("STANDIN_THROTTLE"), shared: os.Getenv("STANDIN_SHARED"),
 	}
-	if s.version != "0.33.0" && s.version != "0.35.0" {
-		return s, fmt.Errorf("STANDIN_VERSION is %q: use 0.33.0 or 0.35.0", s.version)
+	if s.version != "0.33.0" && s.version != "0.35.0" && s.version != "0.36.0" {
+		return s, fmt.Errorf("STANDIN_VERSION is %q: use 0.33.0, 0.35.0 or 0.36.0", s.version)
 	}
-	for name, n := range map[string]*int64{"STANDIN_EXTRA_MIB": &s.extraMiB, "STANDIN_HOST_MIB": &s.hostMiB} {
+	for name, n := range map[string]*int64{"STANDIN_EXTRA_MIB": &s.extraMiB, "STANDIN_HOST_MIB": &s.hostMiB, "STANDIN_SHM_MIB": &s.shmMiB} {
 		if *n, err = strconv.ParseInt(cmp.Or(os.Getenv(name), "0"), 10, 64); err != nil {
 			return s, fmt.Errorf("%s: %w", name, err)
 		}

@@ -187,6 +187,7 @@ func (e *engine) sizeKVCache(available int64) error {
 			"which is larger than the available KV cache memory (%s GiB). Based on the available memory, the estimated maximum model length is %d",
 			e.maxModelLen, gib(float64(needed)/mebibyte), gib(float64(available)/mebibyte), blocks*blockTokens)
 	}
+	e.kvTokens = int(blocks * blockTokens)
 	e.size.kv = blocks * blockBytes / mebibyte
 	return nil
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"bufio"
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -23,8 +22,15 @@ type rank struct {
 
 var errRankDied = errors.New("EngineDeadError: a worker process died")
 
+// visibleDevices returns the entries of CUDA_VISIBLE_DEVICES. In a device cgroup CUDA numbers only the GPUs that it can
+// open, which the mock cannot imitate, so the entries are translated if gpupool has named a UUID for each.
 func visibleDevices() []string {
-	return strings.FieldsFunc(cmp.Or(os.Getenv("GPUPOOL_GPU_UUIDS"), os.Getenv("CUDA_VISIBLE_DEVICES")), func(r rune) bool { return r == ',' })
+	isComma := func(r rune) bool { return r == ',' }
+	devices := strings.FieldsFunc(os.Getenv("CUDA_VISIBLE_DEVICES"), isComma)
+	if uuids := strings.FieldsFunc(os.Getenv("GPUPOOL_GPU_UUIDS"), isComma); len(uuids) == len(devices) {
+		return uuids
+	}
+	return devices
 }
 
 // startRanks starts one process for each rank on the first visible devices. If one exits, onExit is called.

@@ -108,7 +108,8 @@ func (e *engine) handleSleep(w http.ResponseWriter, r *http.Request) {
 		refuse(w, http.StatusBadRequest, "level must be 0, 1 or 2, and mode abort, wait or keep")
 		return
 	}
-	if err := e.sleep(level, mode); err != nil {
+	keepsHostCache := e.env.version != "0.33.0" && r.URL.Query().Get("reset_connector") == "false"
+	if err := e.sleep(level, mode, !keepsHostCache); err != nil {
 		coreFailed(w, "sleep", err)
 		return
 	}
@@ -158,6 +159,9 @@ func (e *engine) handleResetPrefixCache(w http.ResponseWriter, r *http.Request) 
 		if success = e.running == 0 || r.URL.Query().Get("reset_running_requests") == "true"; success {
 			clear(e.prefixes)
 		}
+		if r.URL.Query().Get("reset_external") == "true" {
+			clear(e.hostPrefixes)
+		}
 	})
 	reply(w, 200, object{"success": success})
 }
@@ -168,14 +172,7 @@ func (e *engine) handleMetrics(w http.ResponseWriter, _ *http.Request) {
 	if e.opts.enabled("--disable-log-stats") {
 		return
 	}
-	e.mu.Lock()
-	running, waiting := e.running, 0
-	if e.pause == "keep" { // kept requests are preempted
-		running, waiting = 0, running
-	}
-	e.mu.Unlock()
-	labels := fmt.Sprintf(`{engine="0",model_name=%q}`, e.opts.servedNames()[0])
-	fmt.Fprintf(w, "vllm:num_requests_running%s %d.0\nvllm:num_requests_waiting%s %d.0\n", labels, running, labels, waiting)
+	e.writeMetrics(w)
 }
 
 // handleModels and the adapter handlers follow OpenAIServingModels in entrypoints/openai/models/serving.py.

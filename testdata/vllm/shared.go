@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
-	"strings"
 	"syscall"
 	"time"
 )
@@ -34,8 +34,14 @@ func (e *engine) book(name string) string {
 	return dir
 }
 
-// gpuBook lists the engines that are computing on this one's GPU.
-func (e *engine) gpuBook() string { return e.book("gpu-" + visibleDevices()[0]) }
+// gpuBooks list the engines that are computing on each of this one's GPUs. They are sorted, as the order of locking.
+func (e *engine) gpuBooks() (books []string) {
+	for _, device := range visibleDevices()[:e.opts.ranks] {
+		books = append(books, e.book("gpu-"+device))
+	}
+	slices.Sort(books)
+	return books
+}
 
 // others returns what the other living engines have entered in a book.
 func others(book string) (entries []int64) {
@@ -61,19 +67,23 @@ func (e *engine) enter(book string, amount int64) {
 	}
 }
 
-// noteComputing enters the engine in its GPU's book while it has work. The caller holds e.mu.
+// noteComputing enters the engine in its GPUs' books while it has work. The caller holds e.mu.
 func (e *engine) noteComputing() {
 	if computing := e.running > 0 && e.pause == ""; e.env.shared != "" && computing != e.computing {
 		e.computing = computing
-		e.enter(e.gpuBook(), map[bool]int64{true: 1}[computing])
+		for _, book := range e.gpuBooks() {
+			e.enter(book, map[bool]int64{true: 1}[computing])
+		}
 	}
 }
 
-// bookHost makes the engine hold so much host memory, and ends it as the OOM killer would if there is not enough.
+// bookHost makes the engine hold so much host memory for each rank, beside its host cache. It ends the engine
+// as the OOM killer would if there is not enough.
 func (e *engine) bookHost(mib int64) {
 	if e.env.shared == "" {
 		return
 	}
+	mib = mib*e.opts.ranks + e.hostCacheMiB
 	book, sum := e.book("host"), mib
 	e.enter(book, mib)
 	for _, held := range others(book) {
@@ -95,27 +105,37 @@ func (e *engine) transfer(sleeps bool) {
 		e.pinned, takes = true, firstSleepPerGiB*time.Duration(e.size.weights)/1024
 		e.bookHost(processMiB + e.size.weights)
 	}
-	link, err := os.Open(e.gpuBook())
-	if err == nil {
-		defer link.Close()
-		err = syscall.Flock(int(link.Fd()), syscall.LOCK_EX)
-	}
-	if err != nil {
-		e.die(err)
+	for _, book := range e.gpuBooks() { // The ranks copy their shards at the same time.
+		link, err := os.Open(book)
+		if err == nil {
+			defer link.Close()
+			err = syscall.Flock(int(link.Fd()), syscall.LOCK_EX)
+		}
+		if err != nil {
+			e.die(err)
+		}
 	}
 	time.Sleep(takes)
 }
 
 // compute takes the time of a sequence's next token. Its prompt and its tokens so far are read first, and again after
-// each sleep. Steps are timed from the end of the last, so that late timers do not add up.
+// each sleep, unless they are in the host cache. Steps are timed from the end of the last,
+// so that late timers do not add up.
 func (e *engine) compute(s *sequence) {
 	e.mu.Lock()
-	sleeps, steps := e.sleeps, 1+batchCost*float64(e.running-1)
+	sleeps, steps := e.sleeps, 1+batchCost*float64(e.running-e.waiting-1)
+	offloaded := e.offloaded(s)
 	e.mu.Unlock()
 	if s.next.IsZero() || s.sleeps != sleeps {
-		s.next, s.sleeps, steps = time.Now(), sleeps, steps+float64(strings.Count(s.prompt, " ")+s.tokens)/prefillSpeedup
+		loadMiB := int64(offloaded) * e.model.kvBytesPerToken(e.opts) / mebibyte
+		s.next, s.sleeps = time.Now().Add(transferPerGiB*time.Duration(loadMiB)/1024), sleeps
+		steps += float64(s.promptTokens+s.tokens-offloaded) / prefillSpeedup
 	}
-	if n := len(others(e.gpuBook())); n > 0 {
+	n := 0
+	for _, book := range e.gpuBooks() { // The ranks wait for the slowest at each layer.
+		n = max(n, len(others(book)))
+	}
+	if n > 0 {
 		steps *= slicingCost * float64(1+n)
 	}
 	s.next, s.tokens = s.next.Add(time.Duration(steps*float64(e.env.tokenTime))), s.tokens+1

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
 	"github.com/gpupool/gpupool/test/harness"
 )
@@ -17,7 +18,7 @@ import (
 // These tests run the vLLM stand-in without a server. The other tests of models mean nothing unless it
 // punishes what the real vLLM punishes.
 
-// standIn is a stand-in that a test has started itself, on the first GPU.
+// standIn is a stand-in that a test has started itself, by default on the first GPU.
 type standIn struct {
 	openAIClient
 	host *gpuHost
@@ -28,9 +29,9 @@ type standIn struct {
 // startStandIn waits until the engine is ready. If it fails to start, failure is the reason.
 func (h *gpuHost) startStandIn(path string, options ...string) (e *standIn, failure string) {
 	cmd := exec.Command(h.vllm, append([]string{"serve", path, "--host", "127.0.0.1", "--port", "0", "--enable-sleep-mode"}, options...)...)
-	cmd.Env = slices.Concat(h.env, h.standInEnv, []string{
+	cmd.Env = slices.Concat(h.env, []string{
 		"CUDA_VISIBLE_DEVICES=" + harness.ProbeGPUs(h.t, h.env)[0].UUID, "VLLM_API_KEY=key", "VLLM_SERVER_DEV_MODE=1", "VLLM_ALLOW_RUNTIME_LORA_UPDATING=1",
-	})
+	}, h.standInEnv)
 	harness.Must(h.t, cmd.Start())
 	e = &standIn{openAIClient: openAIClient{key: "key"}, host: h, path: path, cmd: cmd}
 	h.t.Cleanup(e.kill)
@@ -155,4 +156,48 @@ func TestStandInNamesWeightsAndAdapters(t *testing.T) {
 	e.post("/sleep?level=2", nil)
 	e.post("/wake_up", nil)
 	harness.Must(t, e.chat(h.ctx, e.path, "garbage"))
+}
+
+// TestStandInKeepsItsHostCacheOnlyIfAsked compares vLLM's defaults with the calls that gpupool makes.
+func TestStandInKeepsItsHostCacheOnlyIfAsked(t *testing.T) {
+	t.Parallel()
+	h, spec := newGPUHost(t, 1, vllmTakesAll), modelfiletest.Qwen7B()
+	e := h.mustStartStandIn(h.writeModel("base", spec), "--kv-offloading-size", "4")
+	vllm, err := engine.Find("vllm")
+	harness.Must(t, err)
+	client := &engine.Client{Base: e.url, Key: e.key}
+	wakeAndAsk := func(want engine.Usage) {
+		t.Helper()
+		e.post("/wake_up", nil)
+		harness.Must(t, e.chat(h.ctx, e.path, "base"))
+		if got, err := vllm.Usage(h.ctx, client); got != want || err != nil {
+			t.Errorf("got %+v, %v; want %+v", got, err, want)
+		}
+	}
+	wakeAndAsk(engine.Usage{PrefixQueries: 8})
+	e.post("/sleep", nil)
+	wakeAndAsk(engine.Usage{PrefixQueries: 16})
+	harness.Must(t, vllm.Sleep(h.ctx, client, engine.Abilities{Pauses: true}))
+	wakeAndAsk(engine.Usage{PrefixQueries: 24, PrefixHits: 8})
+
+	tuned := h.writeModel("tuned", spec)
+	e.post("/collective_rpc", map[string]any{"method": "reload_weights", "kwargs": map[string]string{"weights_path": tuned}})
+	e.post("/reset_prefix_cache", nil)
+	harness.Must(t, e.chat(h.ctx, e.path, "tuned(prefix-of-base)"))
+	harness.Must(t, vllm.Reload(h.ctx, client, tuned))
+	harness.Must(t, e.chat(h.ctx, e.path, "tuned"))
+}
+
+func TestStandInUsesItsVisibleDevices(t *testing.T) {
+	t.Parallel()
+	h := newGPUHost(t, 4, vllmTakesAll)
+	h.standInEnv = append(h.standInEnv, "CUDA_VISIBLE_DEVICES=2,3", "STANDIN_SHARED="+h.dir)
+	e := h.mustStartStandIn(h.writeModel("wide", modelfiletest.Qwen7B()), "-tp", "2")
+	harness.Must(t, e.chat(h.ctx, e.path, "wide"))
+	if held := h.allocations(); len(held) != 2 || held[0].gpu+held[1].gpu != 2+3 {
+		t.Errorf("got the allocations %+v, want one each on GPUs 2 and 3", held)
+	}
+	if books, err := filepath.Glob(h.dir + "/gpu-?"); !slices.Equal(books, []string{h.dir + "/gpu-2", h.dir + "/gpu-3"}) {
+		t.Errorf("it computed on %q, %v; want GPUs 2 and 3", books, err)
+	}
 }
