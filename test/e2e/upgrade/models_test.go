@@ -1,0 +1,101 @@
+package upgrade
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/test/harness"
+)
+
+// modelHost is an installation with H100s of the NVML mock and the vLLM stand-in.
+type modelHost struct {
+	*installation
+	dir, vllm string
+}
+
+func newModelHost(t *testing.T, gpus int) modelHost {
+	t.Helper()
+	dir, env := harness.MockGPUs(t, fmt.Sprintf("gpu %d H100-80GB", gpus))
+	lib := hosttest.Mock(t, "nvml")
+	bin := filepath.Join(filepath.Dir(lib), "mock-vllm")
+	runIn(t, ".", "../../../testdata/vllm/build.sh", bin)
+	in := newInstallation(t, t.TempDir())
+	in.GPUs = ""
+	// Workers find the mock's files by LD_LIBRARY_PATH, which tasks inherit.
+	in.Env = slices.Concat(env, []string{"LD_LIBRARY_PATH=" + lib + ":" + dir, "HOME=" + dir, "GPUPOOL_MODELS_HOST_MEMORY=950GiB"})
+	return modelHost{installation: in, dir: dir, vllm: filepath.Join(bin, "vllm")}
+}
+
+// add adds a model with flags for gpupool and options for vLLM, and starts it with a request.
+func (h modelHost) add(name, flags, options string) {
+	h.T.Helper()
+	spec := modelfiletest.Qwen7B()
+	spec.ChatTemplate += name // Otherwise the models would be fine-tunes that share an engine.
+	path := modelfiletest.Write(h.T, filepath.Join(h.dir, name), spec)
+	orFatal(h.command(slices.Concat([]string{"models", "add", name, "--env", "STANDIN_EVENTS=" + path + ".events"}, strings.Fields(flags),
+		[]string{"--", h.vllm, "serve", path, "--port", "$PORT"}, strings.Fields(options))...))(h.T)
+	h.ask(name)
+}
+
+// ask requires an answer from each model's own weights, at the first attempt.
+func (h modelHost) ask(models ...string) {
+	h.T.Helper()
+	for _, name := range models {
+		status, answer := h.request(h.Token(), "POST /v1/chat/completions", `{"model":"`+name+`","messages":[{"role":"user","content":"Hello."}]}`)
+		if !strings.Contains(answer, name+"#0 ") {
+			h.T.Fatalf("model %s: %d %s", name, status, answer)
+		}
+	}
+}
+
+func (h modelHost) wantOneStartEach(models ...string) {
+	h.T.Helper()
+	for _, name := range models {
+		events := string(orFatal(os.ReadFile(filepath.Join(h.dir, name+".events")))(h.T))
+		if strings.Count(events, `"kind":"start"`) != 1 || strings.Contains(events, `"kind":"oom"`) {
+			h.T.Fatalf("model %s was restarted or ran out of memory:\n%s", name, events)
+		}
+		h.T.Logf("%s: 1 start, %d sleeps", name, strings.Count(events, `"kind":"sleep"`))
+	}
+}
+
+// TestLiveUpgradeOfModelWorkers replaces the server of 0.4.0, which had separate workers for each GPU count and each
+// set of secrets. Those workers go on running the old binary.
+func TestLiveUpgradeOfModelWorkers(t *testing.T) {
+	hosttest.Long(t)
+	_, exe := buildRelease(t, "a7e8ce80")
+	for _, c := range []struct {
+		name string
+		gpus int
+		stop syscall.Signal
+	}{{"no GPU free", 4, syscall.SIGTERM}, {"one GPU free", 5, syscall.SIGKILL}} {
+		t.Run(c.name, func(t *testing.T) {
+			h := newModelHost(t, c.gpus)
+			h.serve(exe)
+			h.call("PUT /v1/tenants/models/secrets/HF_TOKEN", `{"value":"not-a-real-token"}`, "")
+			h.add("wide", "--gpus 2", "--tensor-parallel-size 2")
+			h.add("plain", "--gpus 1", "")
+			h.add("gated", "--gpus 1 --secret HF_TOKEN", "")
+			earlier := []string{"wide", "plain", "gated"}
+			h.wantOneStartEach(earlier...)
+
+			h.StopWith(c.stop)
+			h.serve(harness.Binary(t))
+			h.ask(earlier...)
+			h.wantOneStartEach(earlier...)
+
+			// It fits beside no awake engine, so without a free GPU an old worker must swap.
+			h.add("later", "", "--gpu-memory-utilization 0.85")
+			h.ask(earlier...)
+			h.ask("later")
+			h.wantOneStartEach(earlier...)
+		})
+	}
+}
