@@ -61,7 +61,7 @@ chaos-models: setup-tests ## kill engines, workers, clients and the server 100 t
 	@GPUPOOL_TARGET=chaos-models go test -count 1 -timeout 90m -v -run '^TestModelsChaos$$' ./test/e2e/models
 
 .PHONY: test-vllm
-test-vllm: setup ## run the tests of engines against the real vLLM on a CPU (fetches 5 GB, takes minutes)
+test-vllm: setup ## run the tests of engines against the real vLLM on a CPU (installs 15 GB, takes minutes)
 	@./scripts/vllm.sh
 
 .PHONY: test-kubernetes
@@ -79,7 +79,7 @@ test-operators: setup-kubernetes ## real operators contend for GPUs; NVIDIA's de
 	@GPUPOOL_TARGET=test-operators go test -count 1 -timeout 60m -parallel 4 -v -run '^TestUpstream' ./test/e2e/kubernetes
 
 .PHONY: check-headline
-check-headline: setup ## compare the real server with the simulator on the headline's workload (10 minutes, on an idle machine)
+check-headline: setup ## compare the real server with the simulator on the headline's and a mixed catalogue (16 minutes, on an idle machine)
 	@GPUPOOL_TARGET=check-headline go test -count 1 -timeout 1h -v -run '^TestHeadline' ./test/e2e/models
 
 .PHONY: chaos-kubernetes

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/lab/loadtest"
+	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/test/harness"
 )
@@ -52,10 +53,7 @@ func TestModelsReplay(t *testing.T) {
 // TestHeadlineAgreesWithSimulator sends the headline's workload through the real server, from a cold start, to
 // stand-ins that take real engines' times.
 func TestHeadlineAgreesWithSimulator(t *testing.T) {
-	hosttest.Target(t, "check-headline")
-	s := newModelServer(t, 5, vllmTakesAll)
-	s.standInEnv = append(s.standInEnv, "STANDIN_SHARED="+filepath.Join(s.dir, "shared"), "STANDIN_HOST_MIB=972800",
-		"STANDIN_START_TIME="+cmp.Or(os.Getenv("HEADLINE_START"), "10s"))
+	s := newTimedServer(t, 5)
 	kinds := []struct {
 		shape int // see unrelatedModel
 		step  string
@@ -64,10 +62,61 @@ func TestHeadlineAgreesWithSimulator(t *testing.T) {
 		k := kinds[[10]int{0, 0, 0, 0, 0, 0, 1, 1, 2, 3}[i%10]]
 		s.addModel(fmt.Sprintf("model-%d", i), unrelatedModel(4*i+k.shape), "--env", "STANDIN_TOKEN_TIME="+k.step, "--first-token", cmp.Or(os.Getenv("HEADLINE_TTFT"), "10s"))
 	}
-	r := s.replay("--duration", cmp.Or(os.Getenv("HEADLINE_FOR"), "5m"))
-	t.Logf("%d models on %d workers, %d starts %v\nmeasured  %v\nsimulated %v", len(r.Models), r.Workers, len(s.events("start", "")), r.Notes, r.Measured.Cells(), r.Predicted.Cells())
-	if len(r.Models) != 40 || r.Measured.Failed > 0 || math.Abs(r.Measured.Good-r.Predicted.Good) > 0.03 {
-		t.Error("want no request failed, and good requests within 3 points of the simulator")
+	s.wantAgreement(40, "--duration", cmp.Or(os.Getenv("HEADLINE_FOR"), "5m"))
+}
+
+// TestHeadlineMixedAgreesWithSimulator does the same for a catalogue like that of the benchmark team-mixed: models on
+// one, two and four GPUs, whose weights are more than the four GPUs hold.
+func TestHeadlineMixedAgreesWithSimulator(t *testing.T) {
+	s := newTimedServer(t, 4)
+	qwen32B, llama70B := modelfiletest.Qwen14B(), modelfiletest.Qwen14B()
+	qwen32B.Layers, qwen32B.Intermediate = 64, 25600
+	llama70B.Layers, llama70B.Intermediate = 80, 28672
+	qwen32B.Heads, llama70B.Heads = 64, 64
+	llama70B.Hidden, llama70B.Vocabulary = 8192, 128256
+	kinds := []struct {
+		name        string
+		spec        modelfiletest.Spec
+		count, gpus int
+		step        string // Those of the large models are assumed, from their weights on each GPU.
+	}{
+		{"70b-on-4", llama70B, 1, 4, "17ms"}, {"70b-on-2", llama70B, 1, 2, "28ms"}, {"32b", qwen32B, 1, 1, "26ms"},
+		{"14b", modelfiletest.Qwen14B(), 2, 1, "13.4ms"}, {"7b", modelfiletest.Qwen7B(), 7, 1, "8.6ms"},
+	}
+	for _, k := range kinds {
+		for i := range k.count {
+			name := fmt.Sprintf("%s-%d", k.name, i)
+			k.spec.ChatTemplate += name // Otherwise the models would be fine-tunes that share an engine.
+			s.addModel(name, k.spec, "--env", "STANDIN_TOKEN_TIME="+k.step, "--first-token", cmp.Or(os.Getenv("HEADLINE_TTFT"), "10s"),
+				"--", "--tensor-parallel-size", fmt.Sprint(k.gpus), "--max-model-len", "8192")
+		}
+	}
+	s.wantAgreement(12, "--duration", cmp.Or(os.Getenv("HEADLINE_FOR"), "3m30s"))
+	for _, k := range kinds[:2] {
+		if wakes := len(s.events("wake", k.name+"-0")); wakes < 2 {
+			t.Errorf("%s woke %d times, want it swapped with the other models", k.name, wakes)
+		}
+	}
+}
+
+// newTimedServer has stand-ins that take real engines' times.
+func newTimedServer(t *testing.T, gpus int) *modelServer {
+	t.Helper()
+	hosttest.Target(t, "check-headline")
+	s := newModelServer(t, gpus, vllmTakesAll)
+	s.standInEnv = append(s.standInEnv, "STANDIN_SHARED="+filepath.Join(s.dir, "shared"), "STANDIN_HOST_MIB=972800",
+		"STANDIN_START_TIME="+cmp.Or(os.Getenv("HEADLINE_START"), "10s"))
+	return s
+}
+
+// wantAgreement replays the benchmark's requests to so many models, and compares the result with the simulator's.
+func (s *modelServer) wantAgreement(models int, args ...string) {
+	s.t.Helper()
+	r := s.replay(args...)
+	s.t.Logf("%d models on %d workers, %d requests, %d starts, %d wakes %v\nmeasured  %v\nsimulated %v", len(r.Models), r.Workers,
+		r.Measured.Requests, len(s.events("start", "")), len(s.events("wake", "")), r.Notes, r.Measured.Cells(), r.Predicted.Cells())
+	if len(r.Models) != models || r.Measured.Failed > 0 || math.Abs(r.Measured.Good-r.Predicted.Good) > 0.03 {
+		s.t.Error("want no request failed, and good requests within 3 points of the simulator")
 	}
 	s.wantNoEngineFailures()
 }
