@@ -7,7 +7,9 @@ from types import SimpleNamespace
 from vllm import __version__
 from vllm.config import KVTransferConfig
 from vllm.distributed.kv_transfer.kv_connector.factory import KVConnectorFactory
-from vllm.distributed.kv_transfer.kv_connector.v1.offloading.config import validate_extra_config
+from vllm.distributed.kv_transfer.kv_connector.v1.offloading.config import (
+    validate_extra_config,
+)
 from vllm.entrypoints.cli.serve import ServeSubcommand
 from vllm.utils.argparse_utils import FlexibleArgumentParser
 
