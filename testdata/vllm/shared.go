@@ -108,7 +108,7 @@ func (e *engine) transfer(sleeps bool) {
 	for _, book := range e.gpuBooks() { // The ranks copy their shards at the same time.
 		link, err := os.Open(book)
 		if err == nil {
-			defer link.Close()
+			defer link.Close() //nolint:gocritic // Every link stays locked until the copy ends.
 			err = syscall.Flock(int(link.Fd()), syscall.LOCK_EX)
 		}
 		if err != nil {

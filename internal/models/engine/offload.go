@@ -83,7 +83,7 @@ func installedVLLM(c *Command) string {
 		return ""
 	}
 	// The pattern leaves out python3.1, which conda links to the real directory. A malformed one matches nothing.
-	found, _ := filepath.Glob(filepath.Join(path, "../../lib/python3.??/*-packages/vllm-*.dist-info"))
+	found, _ := filepath.Glob(filepath.Clean(path + "/../../lib/python3.??/*-packages/vllm-*.dist-info"))
 	if len(found) != 1 {
 		return ""
 	}
