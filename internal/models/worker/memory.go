@@ -58,10 +58,12 @@ func (o *Options) measure(ctx context.Context, processes ...*process) sample {
 	group := proc.Groups()
 	for _, p := range processes {
 		u, hostKiB := usage{deviceMiB: make([]int64, len(s.devices))}, int64(0)
+		cacheKiB := p.command.OffloadMiB << 10 // Every rank maps the whole host cache, which must count only once.
 		pids := group(p.cmd.Process.Pid)
 		p.members.Store(&pids)
 		for _, pid := range pids {
-			hostKiB += proc.OwnKiB(pid)
+			status := proc.ReadCounters(proc.Path(pid, "status"))
+			hostKiB += status["RssAnon:"] + max(status["RssShmem:"]-cacheKiB, 0)
 			stat := proc.Stat(pid)
 			u.cpu, u.waitsForDisk = u.cpu+proc.CPUTime(pid), u.waitsForDisk || len(stat) > 0 && stat[0] == "D"
 			for i, d := range s.devices {
@@ -69,7 +71,7 @@ func (o *Options) measure(ctx context.Context, processes ...*process) sample {
 				u.gpuMiB = max(u.gpuMiB, u.deviceMiB[i])
 			}
 		}
-		u.hostMiB = hostKiB >> 10
+		u.hostMiB = (hostKiB + cacheKiB) >> 10
 		s.usage[p] = u
 	}
 	return s

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"strconv"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/schedule"
@@ -81,16 +80,12 @@ func (w *worker) checkProgress(r *replica) {
 }
 
 func (p *process) sampleActivity(timeout time.Duration) (a activity) {
-	const userTicks, systemTicks, tick = 11, 12, 10 * time.Millisecond // see proc_pid_stat(5)
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	a.work, a.hasWork = p.client.Work(ctx)
 	for _, pid := range p.pids() {
-		if stat := proc.Stat(pid); len(stat) > systemTicks {
-			user, _ := strconv.Atoi(stat[userTicks])
-			system, _ := strconv.Atoi(stat[systemTicks])
-			a.cpu, a.knowsCPU = a.cpu+time.Duration(user+system)*tick, !p.isExternal()
-		}
+		a.cpu += proc.CPUTime(pid)
+		a.knowsCPU = !p.isExternal()
 	}
 	return a
 }
