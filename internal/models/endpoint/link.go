@@ -106,7 +106,7 @@ func (l *link) run(c schedule.Run) {
 		s.KVTokens = m.Memory.Tokens(c.KVMiB)
 	}
 	s.State, s.GPUMiB, s.KVMiB, s.Busy, s.Asked = c.State, c.GPUMiB, c.KVMiB, c.Busy, 0
-	if c.State != schedule.Awake {
+	if c.State != schedule.Awake { // A sleep empties the cache.
 		s.usage.KV = 0
 	}
 	s.observed = schedule.Engine{State: s.observed.State} // The answer may equal the last report.

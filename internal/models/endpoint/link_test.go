@@ -149,3 +149,14 @@ func TestToldAgain(t *testing.T) {
 		}
 	})
 }
+
+func TestCacheUseIsShown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := one{told: make(chan string, 100)}.start(t)
+		e.says(protocol.Status{State: schedule.Awake, Port: 1})
+		e.read(func() { e.workers[1].applyUsage(protocol.Usage{Engine: "m", KV: 0.5, Queries: 4, Hits: 3}) })
+		if all, _ := e.Statuses(); all["m"].Cache == nil || *all["m"].Cache != (apitype.ModelCache{KVUse: 0.5, PrefixHits: 0.75}) {
+			t.Errorf("got %+v", all["m"].Cache)
+		}
+	})
+}

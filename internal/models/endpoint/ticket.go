@@ -95,7 +95,7 @@ func (t *Ticket) queue() {
 func (t *Ticket) deliver() {
 	l := t.worker
 	s, status := l.slots[t.engine], statusOf(l.report, t.engine)
-	if t.delivered || s == nil || s.State != schedule.Awake || status.State != schedule.Awake || status.Changes != "" || s.port == 0 {
+	if t.delivered || !s.isAwake(status) {
 		return
 	}
 	r := reply{engine: l.address(s, s.meter)}

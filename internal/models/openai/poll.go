@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
 // Limits of a poll. An engine may be put to sleep while it answers one.
@@ -43,7 +44,7 @@ func (x *exchange) poll(w http.ResponseWriter) {
 		target += "?" + x.r.URL.RawQuery
 	}
 	if awake := x.g.Endpoint.AwakeEngines(cmp.Or(x.model.Base, x.model.Name)); len(awake) > 0 {
-		resp, err := roundTrip(ctx, awake[0].Engine, x.r.Method, target, forwardedHeader(x.r.Header), payload{})
+		resp, err := roundTrip(ctx, awake[0], x.r.Method, target, forwardedHeader(x.r.Header), payload{})
 		if err != nil {
 			writeError(w, x.r, asError(fmt.Errorf("the engine of model %s does not answer: %w", x.model.Name, err)))
 			return
@@ -84,10 +85,10 @@ func (g *Gateway) EngineMetrics(w http.ResponseWriter, r *http.Request) {
 	promhttp.HandlerFor(all, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError, DisableCompression: true}).ServeHTTP(w, r)
 }
 
-func scrape(ctx context.Context, e endpoint.AwakeEngine) (all []*dto.MetricFamily) {
+func scrape(ctx context.Context, e endpoint.Engine) (all []*dto.MetricFamily) {
 	ctx, cancel := context.WithTimeout(ctx, pollTimeout/2)
 	defer cancel()
-	resp, err := roundTrip(ctx, e.Engine, http.MethodGet, "/metrics", http.Header{}, payload{})
+	resp, err := roundTrip(ctx, e, http.MethodGet, "/metrics", http.Header{}, payload{})
 	if err != nil {
 		return nil
 	}
@@ -97,13 +98,14 @@ func scrape(ctx context.Context, e endpoint.AwakeEngine) (all []*dto.MetricFamil
 	if err != nil || resp.StatusCode != http.StatusOK {
 		return nil
 	}
+	served := schedule.ModelOf(e.Name)
 	for name, family := range families { // order: the gatherer sorts them
 		family.Help = &name // Versions word it differently, and the gatherer would drop all but one.
 		for _, m := range family.GetMetric() {
-			m.Label = append(m.Label, &dto.LabelPair{Name: new("gpupool_model"), Value: &e.Model},
+			m.Label = append(m.Label, &dto.LabelPair{Name: new("gpupool_model"), Value: &served},
 				&dto.LabelPair{Name: new("gpupool_worker"), Value: new(strconv.FormatUint(e.Worker, 10))})
-			if e.Name != e.Model { // A further replica on one worker would repeat the series of the first.
-				m.Label = append(m.Label, &dto.LabelPair{Name: new("gpupool_replica"), Value: new(e.Name[len(e.Model)+1:])})
+			if e.Name != served { // A further replica on one worker would repeat the series of the first.
+				m.Label = append(m.Label, &dto.LabelPair{Name: new("gpupool_replica"), Value: new(e.Name[len(served)+1:])})
 			}
 		}
 		all = append(all, family)

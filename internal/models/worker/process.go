@@ -103,10 +103,13 @@ func (w *worker) launch(e protocol.Engine, setup engine.Setup) (*process, error)
 }
 
 // scratchDir is the directory that the shim removes when the task ends, even if the worker is killed. A
-// container cannot see that, but its own temporary directory ends with it. Nor can another user enter it.
+// container cannot see that, but its own temporary directory ends with it.
 func scratchDir(user *work.User) string {
+	if user != nil { // Both may be closed to other users.
+		return "/tmp"
+	}
 	dir := os.Getenv(program.ScratchVariable)
-	if _, err := os.Stat(dir); err != nil || user != nil { //nolint:gosec // The shim sets the variable.
+	if _, err := os.Stat(dir); err != nil { //nolint:gosec // The shim sets the variable.
 		return os.TempDir()
 	}
 	return dir

@@ -173,7 +173,11 @@ func (s *Serving) checkProgram(d *described) error {
 	if err != nil {
 		return err
 	}
-	for _, path := range slices.Concat([]string{program, d.Dir}, s.Worker[:min(1, len(s.Worker))]) {
+	paths := []string{program, d.Dir}
+	if len(s.Worker) > 0 && !d.Class.AnyUser {
+		paths = append(paths, s.Worker[0])
+	}
+	for _, path := range paths {
 		if filepath.IsAbs(path) {
 			err = cmp.Or(err, s.checkReadable(d, path))
 		}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/test/harness"
 )
 
@@ -33,7 +34,7 @@ func (s *modelServer) sampleLedgers(ctx context.Context) (ledgerSample, error) {
 		return ledgerSample{}, err
 	}
 	after := s.allocations()
-	sample := ledgerSample{ledgers: list.GPUs, last: map[int]engineEvent{}, changed: !slices.Equal(before, after)}
+	sample := ledgerSample{ledgers: format.ByGPU(list.GPUs), last: map[int]engineEvent{}, changed: !slices.Equal(before, after)}
 	sample.held = slices.DeleteFunc(after, func(a allocation) bool { return !slices.Contains(before, a) })
 
 	ranks := map[int][]int{} // by PID of their engine

@@ -24,16 +24,20 @@ function ledgerCard(ledger, numbers, listed) {
   const engines = [...ledger.engines].sort((a, b) => b.gpu_mib - a.gpu_mib);
   return el('article', { class: 'card' },
     el('h3', null, title),
-    (ledger.device_booked_mib ?? [0]).map((_, device) => bar(engines.filter((engine) => runsOn(engine, device)).map((engine) => ({
-      share: ledger.capacity_mib > 0 ? engine.gpu_mib / ledger.capacity_mib : 0,
-      class: segmentClass(engine),
-      name: `${modelName(engine.model)}: ${stateText(engine)}, ${mib(engine.gpu_mib)}`,
-    })))),
+    (ledger.device_booked_mib ?? [0]).map((_, device) => memoryBar(ledger, engines.filter((engine) => runsOn(engine, device)))),
     el('p', { class: 'dim' },
       `${booked(ledger.booked_mib, ledger.capacity_mib)} booked${ledger.devices.length > 1 ? ' on the fullest GPU' : ''}; `,
       `host memory ${booked(ledger.host_booked_mib, ledger.host_capacity_mib)}; `,
       link(`/tasks/${ledger.task}`, { 'data-key': `ledger-${ledger.task}` }, `task ${ledger.task}`)),
     table(`Engines of ${title}`, columns, engines.filter(listed), 'No engines.'));
+}
+
+function memoryBar(ledger, engines) {
+  return bar(engines.map((engine) => ({
+    share: ledger.capacity_mib > 0 ? engine.gpu_mib / ledger.capacity_mib : 0,
+    class: segmentClass(engine),
+    name: `${modelName(engine.model)}: ${stateText(engine)}, ${mib(engine.gpu_mib)}`,
+  })));
 }
 
 function runsOn({ device: first = 0, devices = Infinity }, device) { return device >= first && device < first + devices; }
