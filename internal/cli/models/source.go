@@ -166,7 +166,7 @@ func (s sourceAdder) checkSize(repo *hub.Repo, files []hub.File) error {
 	return nil
 }
 
-// fit returns the command with the fewest GPUs, and on those the longest context, that is expected to fit.
+// fit returns the command for the model on the GPUs that it can get.
 func (s sourceAdder) fit(kind engine.Kind, files modelfile.Info) []string {
 	r := engine.Recipe{Program: s.host.Programs[kind.Name], Path: files.Path, Name: s.spec.Name, ChatTemplate: modelfile.ChatTemplate(files.Path), Encoder: files.KV.None(), GPUs: 1}
 	deviceMiB, most := s.host.GPUMiB, s.perHost
@@ -174,19 +174,11 @@ func (s sourceAdder) fit(kind engine.Kind, files modelfile.Info) []string {
 		r.GPUs, most = task.Request.GPUs, 0
 		deviceMiB = cmp.Or(task.Request.GPUMemMiB, deviceMiB*int64(cmp.Or(task.Request.Milli, 1000))/1000)
 	}
-	for ; deviceMiB > 0; r.GPUs *= 2 {
-		in := sizing.Input{Kind: kind, Options: kind.Options(kind.Serve(r), nil), Files: files}
-		if in.Options.AutoContext = true; s.spec.FP8 {
-			in.Options.WeightBits = 8
-		}
-		if m := in.Estimate(deviceMiB); m.Fits(deviceMiB) || 2*r.GPUs > most || most == 0 || files.Heads%(2*r.GPUs) != 0 {
-			if m.ContextTokens < files.ContextTokens && files.KV.Unknown == "" {
-				r.ContextTokens = m.ContextTokens
-			}
-			break
-		}
+	in := sizing.Input{Kind: kind, Files: files}
+	if s.spec.FP8 {
+		in.Options.WeightBits = 8
 	}
-	return kind.Serve(r)
+	return kind.Serve(in.Choose(r, deviceMiB, most))
 }
 
 // passHubVariables gives an engine on this machine the shell's HF_HOME and its relatives.

@@ -15,6 +15,7 @@ const (
 	// 14-15 GiB models show peaks of 1.4-2.0 GiB.
 	WorkspaceMiB = 2048
 
+	ncclMiB   = 1024 // further residue on each GPU of an engine that has several (vLLM pull request 51485)
 	pythonMiB = 4096 // host memory of vLLM's or SGLang's processes, without the weights; an assumption
 	nativeMiB = 512  // the same for other engines, until it is measured
 )
@@ -25,10 +26,13 @@ const (
 	wholeShare    = 0.70     // An engine that declared whole GPUs leaves the rest to sleepers' residue.
 	minKVTokens   = 8 << 10  // The KV cache holds at least a few requests, however short the context.
 	maxKVTokens   = 32 << 10 // More is given only for a longer context, or once traffic needs it.
-	requestTokens = 2 << 10  // KV cache reserved for each request of Model.Parallel.
 	smallestKVMiB = 256
 	unknownKVMiB  = 8 << 10 // The KV cache of a model whose files cannot be read yet.
 )
+
+// RequestTokens is the length of a typical request. Model.KVBytesPerToken holds for that length, and so much is
+// reserved for each request of Model.Parallel.
+const RequestTokens = 2 << 10
 
 // Model is what a model's files and its command say about its memory. Zero means unknown or unset.
 type Model struct {
@@ -60,7 +64,7 @@ type Model struct {
 	MeasuredMiB int64 `json:"-"` // awake on each device, without the KV cache that gpupool set
 	MinKVMiB    int64 `json:"-"` // the engine refused to start with less
 	MaxKVMiB    int64 `json:"-"` // it ran out of memory with more
-	BusyTokens  int   `json:"-"` // its requests in flight need a KV cache of this many tokens
+	BusyTokens  int   `json:"-"` // its requests and their histories need a KV cache of this many tokens
 }
 
 // Footprint is an engine's memory. GPU figures are for each device.
@@ -75,9 +79,10 @@ type Footprint struct {
 // after start-up.
 func Usable(deviceMiB int64) int64 { return deviceMiB - min(deviceMiB/40, 2048) }
 
-// Size plans an engine for GPUs with deviceMiB each, of which the worker has capacityMiB.
+// Size plans an engine for GPUs with deviceMiB each, of which the worker has capacityMiB. This is the size
+// of a quiet model on a crowded GPU; the scheduler adapts an Elastic one to its load and its neighbours.
 func (m Model) Size(deviceMiB, capacityMiB int64) Footprint {
-	f := Footprint{AsleepMiB: ResidueMiB, HostMiB: m.ProcessMiB()}
+	f := Footprint{AsleepMiB: m.AsleepMiB(), HostMiB: m.ProcessMiB()}
 	if m.Sleeps {
 		f.HostMiB += m.WeightsMiB
 	}
@@ -116,7 +121,24 @@ func (m Model) BaseMiB() int64 {
 	if m.NoKV { // An encoder samples nothing, and its activations are as small as it is.
 		workspace = min(workspace, WorkspaceMiB/4+m.WeightsMiB)
 	}
-	return (m.WeightsMiB+m.AdaptersMiB)/m.devices() + ResidueMiB + workspace
+	return (m.WeightsMiB+m.AdaptersMiB)/m.devices() + m.AsleepMiB() + workspace
+}
+
+// AsleepMiB is the residue on each device.
+func (m Model) AsleepMiB() int64 { return ResidueMiB + min(m.devices()-1, 1)*ncclMiB }
+
+// Elastic reports whether the size of the KV cache is gpupool's to choose, and more of it serves more requests.
+func (m Model) Elastic() bool {
+	return m.Sizable && m.KVBytesPerToken > 0 && m.UserShare == 0 && m.UserKVMiB == 0 && m.LimitMiB == 0 && (m.Share == 0 || m.Share == 1)
+}
+
+// CacheTokens is how much of the KV cache, in the unit of Tokens, a request of some length takes. That is less
+// than its length where layers keep only a window or a recurrent state.
+func (m Model) CacheTokens(length int) int {
+	if length <= RequestTokens || m.ContextTokens <= RequestTokens || m.ContextBytes == 0 || m.KVBytesPerToken == 0 {
+		return length
+	}
+	return RequestTokens + (length-RequestTokens)*max(int(m.ContextBytes/m.KVBytesPerToken)-RequestTokens, 0)/(m.ContextTokens-RequestTokens)
 }
 
 // Fits reports whether the model is expected to start on a GPU or slice of so much memory.
@@ -132,14 +154,14 @@ func (m Model) ContextMiB() int64 {
 	if m.ContextBytes > 0 {
 		return (m.ContextBytes/m.devices() + 1<<20 - 1) >> 20
 	}
-	return m.tokensMiB(m.ContextTokens)
+	return m.TokensMiB(m.ContextTokens)
 }
 
 // kvMiB sizes the KV cache: what the engine's share of the GPU leaves, and never less than it needs
 // to start.
 func (m Model) kvMiB(deviceMiB, capacityMiB int64) int64 {
 	base := m.BaseMiB()
-	wanted := m.tokensMiB(max(minKVTokens, m.Parallel*requestTokens))
+	wanted := m.TokensMiB(max(minKVTokens, m.Parallel*RequestTokens))
 	switch declared := m.declaredMiB(deviceMiB); {
 	case m.NoKV:
 		wanted = 0
@@ -148,11 +170,10 @@ func (m Model) kvMiB(deviceMiB, capacityMiB int64) int64 {
 	case m.KVBytesPerToken == 0:
 		wanted = min(unknownKVMiB, capacityMiB/4)
 	default:
-		wanted = max(wanted, min(int64(autoShare*float64(deviceMiB))-base, m.tokensMiB(maxKVTokens)))
-		wanted = max(wanted, min(m.tokensMiB(m.BusyTokens), wholeMiB(capacityMiB)-base))
+		wanted = max(wanted, min(int64(autoShare*float64(deviceMiB))-base, m.TokensMiB(maxKVTokens)))
 	}
 	if m.MaxTokens > 0 {
-		wanted = min(wanted, m.tokensMiB(m.MaxTokens))
+		wanted = min(wanted, m.TokensMiB(m.MaxTokens))
 	}
 	return max(min(m.boundKV(wanted), capacityMiB-base), smallestKVMiB)
 }
@@ -179,7 +200,7 @@ func (m Model) Tokens(kvMiB int64) int {
 // ProcessMiB is the host memory of an engine that has not slept yet.
 func (m Model) ProcessMiB() int64 {
 	if m.Sleeps {
-		return pythonMiB
+		return pythonMiB + m.UserOffloadMiB
 	}
 	return nativeMiB
 }
@@ -189,7 +210,8 @@ func (m Model) declaredMiB(deviceMiB int64) int64 {
 	return cmp.Or(m.LimitMiB, int64(m.Share*float64(deviceMiB)))
 }
 
-func (m Model) tokensMiB(tokens int) int64 {
+// TokensMiB is the KV cache on each device that holds so many tokens.
+func (m Model) TokensMiB(tokens int) int64 {
 	return (int64(tokens)*m.KVBytesPerToken/m.devices() + 1<<20 - 1) >> 20
 }
 

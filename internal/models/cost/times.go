@@ -17,6 +17,10 @@ const (
 	// llm-d's actuation report has for a 32B model on H100s.
 	ColdStart = 90 * time.Second
 
+	// Where the size is known, a start follows the line through the middles of those ranges, at 0 and 61 GiB.
+	startBase   = 48 * time.Second
+	startPerGiB = 1180 * time.Millisecond
+
 	// An 8B model sleeps in 0.343 s on an H20 (vLLM pull request 58066) and wakes in 0.328 s on an 80 GB GPU
 	// (llm-d-benchmark pull request 399). Both reports give 0.37-0.41 s for each GiB of the first sleep.
 	transferBase     = 50 * time.Millisecond
@@ -35,12 +39,14 @@ const (
 	MeasuredSwitch = 4400 * time.Millisecond
 )
 
-// ExpectedTimes estimates the model's times from the size of its weights.
+// ExpectedTimes estimates the model's times from the size of its weights. Each GPU has its own link to the host,
+// but a start reads all weights from one disk.
 func (m Model) ExpectedTimes() Times {
-	mib := time.Duration(referenceMiB)
+	scale := func(perGiB time.Duration, mib int64) time.Duration { return time.Duration(int64(perGiB) * mib >> 10) }
+	mib, start := int64(referenceMiB), ColdStart
 	if m.WeightsMiB > 0 {
-		mib = time.Duration(m.WeightsMiB / m.devices())
+		mib, start = m.WeightsMiB/m.devices(), startBase+scale(startPerGiB, m.WeightsMiB)
 	}
-	transfer := transferBase + transferPerGiB*mib/1024                                                                                                       //nolint:durationcheck // mib is a count.
-	return Times{Start: ColdStart, FirstSleep: max(firstSleepPerGiB*mib/1024, transfer), Sleep: transfer, Wake: transfer, Reload: reloadPerGiB * mib / 1024} //nolint:durationcheck // mib is a count.
+	transfer := transferBase + scale(transferPerGiB, mib)
+	return Times{Start: start, FirstSleep: max(scale(firstSleepPerGiB, mib), transfer), Sleep: transfer, Wake: transfer, Reload: scale(reloadPerGiB, mib)}
 }

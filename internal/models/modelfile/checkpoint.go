@@ -11,6 +11,12 @@ import (
 	"strings"
 )
 
+// Describe returns what a decoded config.json says about a model, which is all but its files and their sizes.
+func Describe(config map[string]any) Info {
+	c := newConfig(config)
+	return Info{Architecture: c.architecture(), ContextTokens: c.contextTokens(), Layers: int(c.layers()), Heads: int(c.heads()), Quantized: c.quantized(), KV: c.kvCache()}
+}
+
 // readCheckpoint reads a model in the layout of Hugging Face Transformers, whose weights are in files.
 func readCheckpoint(dir, format string, files []string) (Info, error) {
 	path := filepath.Join(dir, "config.json")
@@ -21,11 +27,8 @@ func readCheckpoint(dir, format string, files []string) (Info, error) {
 	if err != nil {
 		return Info{}, err
 	}
-	c := newConfig(root)
-	info := Info{
-		Path: dir, Format: format, Architecture: c.architecture(), ContextTokens: c.contextTokens(),
-		Layers: int(c.layers()), Heads: int(c.heads()), Quantized: c.quantized(), KV: c.kvCache(),
-	}
+	info := Describe(root)
+	info.Path, info.Format = dir, format
 	sentence, err := readOptionalObject(filepath.Join(dir, "sentence_bert_config.json"))
 	if err != nil {
 		return Info{}, err
@@ -34,7 +37,7 @@ func readCheckpoint(dir, format string, files []string) (Info, error) {
 
 	var bytes int64
 	if format == PyTorch {
-		bytes, err = pyTorchBytes(files, c.dtype() == "float32")
+		bytes, err = pyTorchBytes(files, newConfig(root).dtype() == "float32")
 	} else {
 		info.tensors, err = readTensors(files)
 		bytes = loadedBytes(info.tensors, root["tie_word_embeddings"] == true)

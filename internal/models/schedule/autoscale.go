@@ -15,16 +15,30 @@ type class struct {
 	workers   []*worker
 	startTime time.Duration // moving average over its models, for those that have not started yet
 
-	meanRate, noise float64 // see estimateNoise
-	requests, late  rate    // all, and those that waited beyond their SLO for an engine to wake
+	models   []*model
+	guestOf  []string
+	uneven   float64 // how far its models' request rates differ beyond chance, from 0 to 1
+	coldDuty float64 // the sum of the duty of those without an engine
+	inFlight float64 // the sum of their mean requests
+
+	// What sharing has been seen to need: slots, at what load and when.
+	proven struct {
+		slots    int
+		inFlight float64
+		at       work.Time
+	}
+	reviewed    bool // since its loads were estimated, or a model came into use
+	least, most int  // slots, by the last review
 
 	needs   int       // workers, as last requested
 	blocked work.Time // since when the pool has had no GPU for another; 0 if it is not waiting
 	load    movingMean
-	peak    windowMax // workers that were not too many
+	peak    windowMax // slots that were not too many
+	slots   int       // that it needed in the last cycle
 
 	// Set by each cycle.
-	backlog float64 // demands that will be late or have no place, in workers
+	backlog float64 // demands that will be late or have no place, in slots
+	crowded bool    // a cold start waits for another worker
 	starved bool    // a demand has no worker that could serve it
 
 	retry     work.Time // no claim before then, because the last one gained it nothing
@@ -46,6 +60,14 @@ func (c *class) setBlocked(blocked bool, now work.Time) {
 	}
 }
 
+// width is the number of GPUs of each of the class's workers and engines.
+func (c *class) width() int { return max(c.Milli/1000, 1) }
+
+// uses reports whether a worker's slots count as the class's own.
+func (c *class) uses(w *worker) bool {
+	return w.class == c || c.Milli >= 1000 && len(w.devices) > c.width() && w.Models == nil && slices.Contains(c.guestOf, w.Class)
+}
+
 // size counts the workers that stay.
 func (c *class) size() (n int) {
 	for _, w := range c.workers {
@@ -60,15 +82,17 @@ func (c *class) size() (n int) {
 func (c *class) resetLoad(now work.Time) {
 	c.load.mean = min(c.load.mean, float64(c.size())*minUtilisation)
 	c.peak = windowMax{since: now, current: c.size()}
+	c.proven.slots, c.least = 0, 0
 }
 
-// gpuShare is the part of a worker that the model takes while it is awake.
-func (m *model) gpuShare() float64 {
-	if len(m.class.workers) == 0 {
+// gpuShare is the part of a slot that the model takes while it is awake.
+func (s *Scheduler) gpuShare(m *model) float64 {
+	i := slices.IndexFunc(s.workers, m.class.uses)
+	if i < 0 {
 		return 1 / float64(max(m.class.needs, 1)+2) // One worker comes first, to learn how large they are.
 	}
-	w := m.class.workers[0]
-	return float64(cmp.Or(newEngine(w, m).awakeMiB, w.capacity())) / float64(w.capacity())
+	e := defaultEngine(s.workers[i].whole(), m)
+	return float64(cmp.Or(e.awakeMiB, e.worker.capacity())) / float64(e.worker.capacity())
 }
 
 const (
@@ -80,33 +104,37 @@ const (
 )
 
 // scale requests workers before requests wait too long, and releases those that have not been needed
-// for Config.Keep.
+// for Config.Keep. It counts in slots, so a class needs workers only for the load that wider ones do not hold.
 func (s *Scheduler) scale(c *class) {
-	have, busy := 0, 0
-	for _, w := range c.workers {
-		switch {
-		case w.stays() && w.busy():
-			have, busy = have+1, busy+1
-		case w.stays():
-			have++
-		case w.inFlight == 0 || w.deadline != 0 && s.reached(w.deadline.Add(-releaseEarly)):
+	have, borrowed, busy := 0, 0, 0
+	for _, w := range s.workers {
+		if w.class == c && !w.stays() && (w.inFlight == 0 || w.deadline != 0 && s.reached(w.deadline.Add(-releaseEarly))) {
 			s.release(w)
 		}
+		if !w.stays() || !c.uses(w) {
+			continue
+		}
+		slots := w.slots(c)
+		if w.class == c {
+			have++
+		} else if w.surplus == 0 {
+			have, borrowed = have+len(slots), borrowed+len(slots)
+		}
+		busy += count(slots, func(at slot) bool {
+			return w.class == c && c.width() == 1 && at.contended() || slices.ContainsFunc(at.occupants(), func(e *engine) bool { return e.width >= at.width && e.busy() })
+		})
 	}
 	c.load.add(s.now, float64(busy)+c.backlog)
-	least := s.minWorkers(c)
-	needs := max(least, int(math.Ceil(c.load.mean/maxUtilisation-0.2)))
-	if c.backlog > 0 && have >= c.needs && (busy == have && 4*c.backlog >= float64(have) || c.starved) {
-		needs = max(needs, have+1) // The backlog is too large to wait for the mean.
+	if !c.reviewed {
+		s.review(c, have)
 	}
-	if s.wantsWorkerForCache(c) {
-		needs = max(needs, have+1)
+	slots := max(c.least, s.minSlots(c), int(math.Ceil(c.load.mean/maxUtilisation-0.2)))
+	if c.backlog > 0 && have >= c.slots && (busy >= have && 4*c.backlog >= float64(have) || c.starved || c.crowded) {
+		slots = max(slots, have+1) // The backlog is too large to wait for the mean.
 	}
-	c.peak.add(s.now, s.cfg.Keep, max(needs, int(math.Ceil(c.load.mean/minUtilisation-0.5))))
-	if c.late.recent(s.now) > 1+maxLate*c.requests.recent(s.now) && busy > 0 {
-		c.peak.add(s.now, s.cfg.Keep, have)
-	}
-	needs = max(needs, min(c.needs, c.peak.max()))
+	c.peak.add(s.now, s.cfg.Keep, max(slots, int(math.Ceil(c.load.mean/minUtilisation-0.5))))
+	c.slots = min(max(slots, min(c.slots, c.peak.max())), borrowed+c.most)
+	needs := max(c.slots-borrowed, 0)
 	if s.claim != nil && s.claim.freezes(c) {
 		needs = min(needs, s.claim.ceiling[c])
 	}
@@ -115,34 +143,64 @@ func (s *Scheduler) scale(c *class) {
 		s.emit(Need{c.Name, needs})
 	}
 	if needs > 0 {
-		s.reached(c.peak.since.Add(s.cfg.Keep))
+		s.reached(s.background.Add(backgroundEvery))
 	}
-	s.shrink(c, have-needs)
+	s.shrink(c, have-borrowed-needs)
 }
 
-// minWorkers is what a class needs whatever its load: room for its pinned models, and for the residue
-// of the models that are in use.
-func (s *Scheduler) minWorkers(c *class) int {
-	least, pinned, residue := 0, 0.0, 0.0
+// review bounds a class's slots by the models that are in use. They need room for their residue, and one more slot while
+// engines are cramped. They have no use for more workers than replicas.
+func (s *Scheduler) review(c *class, have int) {
+	c.reviewed, c.most = true, 0
+	residue, cramped, resizes := 0.0, false, 0
+	for _, m := range c.models {
+		if !m.inUse(s.now) {
+			continue
+		}
+		c.most += m.Copies
+		cramped = cramped || s.wantsReplica(m)
+		for _, e := range m.engines {
+			if e.misfits > 0 && e.starved(s.now, maxLate) || e.replaces != nil {
+				resizes = 1
+			}
+			if e.resident() {
+				residue += float64(max(e.asleepMiB*residueShare, 1)) / float64(max(e.worker.GPUMiB, 1<<10))
+				cramped = cramped || s.cramped(e) || e.misfits > 0 && e.starved(s.now, maxLate)
+			}
+		}
+	}
+	c.most += resizes
+	vacant := slices.ContainsFunc(s.workers, func(w *worker) bool {
+		return w.stays() && c.uses(w) && slices.ContainsFunc(w.slots(c), func(at slot) bool {
+			return !slices.ContainsFunc(at.occupants(), func(e *engine) bool { return e.ready && e.resident() })
+		})
+	})
+	if cramped {
+		if c.proven.slots = have; !vacant {
+			c.proven.slots++
+		}
+		c.proven.inFlight, c.proven.at = c.inFlight, s.now
+	} else if c.inFlight < c.proven.inFlight/2 || s.now > c.proven.at.Add(time.Hour) {
+		c.proven.slots = 0
+	}
+	c.least = max(int(math.Ceil(residue)), c.proven.slots)
+}
+
+// minSlots is one for a class that has requests, and at least room for its pinned models.
+func (s *Scheduler) minSlots(c *class) int {
+	least, pinned := 0, 0.0
 	for _, m := range s.active {
 		if m.class == c {
 			if least = 1; m.Pinned {
-				pinned += m.gpuShare()
+				pinned += s.gpuShare(m)
 			}
 		}
 	}
-	for _, w := range c.workers {
-		for _, e := range w.engines {
-			if e.replaces == nil && e.usable() && e.lastUsed.Add(s.cfg.Keep) > s.now && e.model.rate.count > 0 {
-				residue += float64(e.asleepMiB*residueShare) / float64(w.capacity())
-			}
-		}
-	}
-	return max(least, int(math.Ceil(pinned)), int(math.Ceil(residue-0.01)))
+	return max(least, int(math.Ceil(pinned)))
 }
 
 // shrink marks the least contended workers as surplus. Their engines move to other workers in the
-// background, and each is released when it is empty, or after Config.Keep.
+// background, and each is released once no model in use depends on it.
 func (s *Scheduler) shrink(c *class, by int) {
 	for _, w := range c.workers {
 		if by <= 0 || !w.stays() {
@@ -154,7 +212,7 @@ func (s *Scheduler) shrink(c *class, by int) {
 	for ; by > 0; by-- {
 		var least *worker
 		for _, w := range c.workers {
-			if w.stays() && w.surplus == 0 && !w.hasPinned() && s.reached(w.joined.Add(s.cfg.Keep)) && (least == nil || w.pressure(s.now) <= least.pressure(s.now)) {
+			if w.stays() && w.surplus == 0 && !w.hasPinned() && s.reached(w.joined.Add(s.cfg.Keep)) && (least == nil || w.pressure() <= least.pressure()) {
 				least = w
 			}
 		}
@@ -164,10 +222,22 @@ func (s *Scheduler) shrink(c *class, by int) {
 		least.surplus = s.now
 	}
 	for _, w := range c.workers {
-		if w.surplus != 0 && !w.busy() && (c.needs == 0 || !slices.ContainsFunc(w.engines, (*engine).usable) || s.reached(w.surplus.Add(s.cfg.Keep))) {
+		if w.surplus == 0 {
+			continue
+		}
+		// Guests that cannot move because the pool is full start again, rather than keep GPUs that nothing uses.
+		unused := slices.ContainsFunc(w.devices, func(d *device) bool { return !slices.ContainsFunc(d.engines, s.indispensable) })
+		if !w.busy() && !slices.ContainsFunc(w.engines, s.indispensable) {
 			s.release(w)
+		} else if unused && len(w.devices) > 1 && s.reached(w.surplus.Add(s.cfg.Keep)) {
+			w.draining = true
 		}
 	}
+}
+
+// indispensable reports whether a model that is in use has no other engine that stays.
+func (s *Scheduler) indispensable(e *engine) bool {
+	return e.usable() && e.model.inUse(s.now) && !slices.ContainsFunc(e.model.engines, func(x *engine) bool { return x != e && x.ready && x.usable() && x.worker.surplus == 0 })
 }
 
 func (w *worker) hasPinned() bool {

@@ -9,100 +9,32 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Background starts are those that no request waits for: prewarming a cold model, moving an engine
-// to a less contended worker, and replacing one whose KV cache is too small. They use only spare
-// memory, so they never cost another model its engine.
+// Background starts are those that no request waits for: prewarming a cold model, adding a replica, and replacing an
+// engine by one on other GPUs or with another KV cache. They use only spare memory, so they never cost another model
+// its engine.
 const (
 	backgroundEvery = 10 * time.Second
-	residueShare    = 3   // Sleepers should take at most one part in so many of a GPU.
-	maxNoise        = 0.9 // A model's own rate always counts a little.
-	contention      = 0.8 // Below this pressure a worker has no need to shed engines.
-	popular         = 3   // recent requests that earn a model an engine while its family has one
-
-	alwaysBusyRate = 0.5 // requests a second from which an engine is hardly ever idle
-	crowdingWeight = 5   // pressure for each request a second beyond that
+	residueShare    = 3 // Sleepers should take at most one part in so many of a GPU.
+	popular         = 3 // recent requests that earn a model an engine while its family has one
 )
 
-// pressure estimates the share of time in which an engine needs its place on the GPU.
-func (e *engine) pressure(now work.Time) float64 {
-	const base = 0.06 // Even an engine without requests so far is likely to get some.
-	c, rate := e.model.class, e.model.rate.perSecond(now)
-	rate += c.noise * (c.meanRate - rate)
-	return base - math.Expm1(-rate*typicalRequest.Seconds()*1.5)
-}
-
-// estimateNoise finds out how much of the differences between a class's request rates is chance. Estimates
-// shrink towards the mean by that share, so that engines are not placed and moved by luck.
-func (s *Scheduler) estimateNoise(c *class) {
-	var n, sum, squares float64
-	for _, m := range s.byName {
-		if m.class == c {
-			x := m.rate.recent(s.now)
-			n, sum, squares = n+1, sum+x, squares+x*x
-		}
-	}
-	if c.noise = 0; n < 4 || sum == 0 {
-		return
-	}
-	mean := sum / n
-	c.meanRate = mean * math.Ln2 / halfLife.Seconds()
-	c.noise = min(0.7*mean/max(squares/n-mean*mean, 1e-9), maxNoise) // A decayed Poisson count has 0.5 to 1 times its mean as variance.
-}
-
-// pressure sums the pressure of the engines that stay on the worker, each weighted by its size.
-func (w *worker) pressure(now work.Time) (sum float64) {
-	for _, e := range w.engines {
-		if e.usable() && !e.moving() {
-			sum += e.weightedPressure(now)
-		}
-	}
-	return sum
-}
-
-// moving reports whether another engine is starting, or about to, in order to replace this one.
-func (e *engine) moving() bool {
-	return slices.ContainsFunc(e.model.engines, func(x *engine) bool { return x.replaces == e }) ||
-		slices.ContainsFunc(e.worker.class.workers, func(w *worker) bool { return w.next != nil && w.next.replaces == e })
-}
-
-func (e *engine) weightedPressure(now work.Time) float64 {
-	// An engine contends for compute whatever its size. A large one also takes longer for each token and
-	// each switch, and displaces more engines.
-	size := 0.5
-	if e.awakeMiB > 0 {
-		size = min(float64(e.awakeMiB)/float64(e.worker.capacity()), size)
-	}
-	// An engine that is never idle keeps getting more to lose: a pause or a busy neighbour stalls all its streams.
-	crowding := crowdingWeight * max(0, e.model.rate.perSecond(now)-alwaysBusyRate)
-	return e.pressure(now)*(0.5+8*size*size) + crowding
-}
-
-// startInBackground gives each worker at most one background start.
+// startInBackground gives each GPU at most one background start.
 func (s *Scheduler) startInBackground() {
-	if len(s.workers) == 0 {
-		return
-	}
-	if s.reached(s.background.Add(backgroundEvery)) {
-		s.background = s.now
-		s.reached(s.now.Add(backgroundEvery))
-		for _, c := range s.classes {
-			s.estimateNoise(c)
-		}
-		for _, w := range s.workers {
-			w.next = nil
-			w.next = s.chooseBackground(w)
-		}
+	if s.now >= s.background.Add(backgroundEvery) {
+		s.background, s.planned = s.now, nil
+		s.estimateLoads()
+		s.planBackground()
+		s.restartInPlace()
 	}
 	for _, w := range s.workers {
-		if w.next == nil && s.prewarmsEarly(w) {
-			if w.next = s.chooseBackground(w); w.next == nil {
+		s.reached(s.background.Add(backgroundEvery))
+		if len(s.planned) == 0 && s.prewarmsEarly(w) {
+			if s.planBackground(); len(s.planned) == 0 {
 				w.prewarmed = w.quietAt()
 			}
 		}
-		if w.next != nil && !s.advanceBackground(w) {
-			w.next = nil
-		}
 	}
+	s.planned = slices.DeleteFunc(s.planned, func(e *engine) bool { return !s.advanceBackground(e) })
 }
 
 // quietAt is when an idle worker may begin to prewarm models that nobody has requested. It first waits
@@ -119,75 +51,213 @@ func (s *Scheduler) prewarmsEarly(w *worker) bool {
 		!slices.ContainsFunc(w.engines, func(e *engine) bool { return !e.settled() })
 }
 
-// chooseBackground returns the engine that a worker should start or resume in the background, or nil.
-func (s *Scheduler) chooseBackground(w *worker) *engine {
-	if !w.stays() || w.surplus != 0 || w.contended {
-		return nil
-	}
-	quiet := !w.busy() && w.quietAt() <= s.now
-	for _, e := range w.engines {
+func (s *Scheduler) quiet(w *worker) bool { return !w.busy() && w.quietAt() <= s.now }
+
+// candidate is a background start, and how useful it would be.
+type candidate struct {
+	*engine
+	gain float64
+}
+
+// planBackground resumes suspended starts, and then plans the most useful new ones that do not affect each other.
+func (s *Scheduler) planBackground() {
+	var all []candidate
+	for _, m := range s.byName {
+		i := slices.IndexFunc(m.engines, func(e *engine) bool { return !e.ready })
+		if i < 0 {
+			all = append(all, s.candidates(m)...)
+			continue
+		}
+		e := m.engines[i]
 		if e.replaces != nil && !e.replaces.usable() {
 			e.replaces = nil
 		}
-		if !e.ready && e.settled() && (quiet || e.replaces != nil || e.awakeFootprint()-e.gpuMiB <= w.freeNow) {
-			return e
-		}
-		if !e.ready {
-			return nil
+		if e.replaces != nil && s.now > e.readyAt.Add(4*m.timesOn(e.worker).Start) && e.settled() { // It keeps being in the way.
+			e.retired = true
+		} else if e.settled() && (s.quiet(e.worker) || e.replaces != nil || e.awakeFootprint()-e.gpuMiB <= e.freeMiB()) {
+			s.planned = append(s.planned, e)
 		}
 	}
-	var best *engine
-	most := 0.0
-	for _, m := range s.byName {
-		if m.class != w.class || m.brokenUntil > s.now || !s.accepts(w, m) {
+	slices.SortStableFunc(all, func(a, b candidate) int { return cmp.Compare(b.gain, a.gain) })
+	var forced *engine
+	for _, c := range all {
+		if slices.ContainsFunc(s.planned, func(x *engine) bool {
+			return x.model == c.model || x.overlaps(c.slot) || x.replaces != nil && c.replaces != nil && x.replaces.overlaps(c.replaces.slot)
+		}) {
 			continue
 		}
-		if old, gain := s.backgroundGain(w, m, quiet); gain > most {
-			e := newEngine(w, m)
-			if e.replaces = old; s.fitsSpare(e) {
-				best, most = e, gain
-			}
+		if e := s.newEngine(c.slot, c.model, c.replaces); s.fitsSpare(e) {
+			s.planned = append(s.planned, e)
+		} else if old := c.replaces; forced == nil && old != nil && old.slot != c.slot && s.worthColdMove(old, e) {
+			forced = old
 		}
 	}
-	return best
+	if forced != nil && len(s.planned) == 0 {
+		forced.retired = true
+		s.noteReplacement(forced)
+	}
 }
 
-// backgroundGain says how useful a new engine of a model on a worker would be, and which it replaces.
-func (s *Scheduler) backgroundGain(w *worker, m *model, quiet bool) (old *engine, gain float64) {
-	for _, x := range s.workers {
-		if x != w && x.next != nil && x.next.model == m || slices.ContainsFunc(m.engines, func(e *engine) bool { return !e.ready }) {
-			return nil, 0
+// worthColdMove reports whether an engine should stop and start elsewhere, because its replacement has no room to start
+// in the background. That pays if it would soon save more requests than have to wait for the start.
+func (s *Scheduler) worthColdMove(old, e *engine) bool {
+	var late, stakes float64
+	for _, d := range old.devices() {
+		late = max(late, d.late.recent(s.now))
+	}
+	for _, x := range old.occupants() {
+		if stakes += x.model.stake(); !x.ready || x.retired {
+			return false
 		}
 	}
+	m := old.model
+	saved := late * min(2*m.stake()/stakes, 1) * (1 - s.crowding(e)/s.crowding(old))
+	return saved > 1+0.5*m.perSecond*(m.timesOn(e.worker).Start.Seconds()+m.seconds)
+}
+
+// candidates lists the useful background starts of a model.
+func (s *Scheduler) candidates(m *model) (all []candidate) {
+	var olds []candidate // with the crowding of each
 	for _, e := range m.engines {
-		if e.usable() && (old == nil || e.worker.pressure(s.now) > old.worker.pressure(s.now)) {
-			old = e
+		if e.usable() {
+			olds = append(olds, candidate{e, s.crowding(e)})
 		}
 	}
 	recent := m.rate.recent(s.now)
-	if old == nil {
-		if s.cfg.NoPrewarm || recent < popular && (!quiet || s.familyIsWarm(m)) || m.requests > 0 || m.unloaded || m.TTL > 0 {
-			return nil, 0
+	if m.brokenUntil > s.now || olds == nil && (s.cfg.NoPrewarm || m.requests > 0 || m.unloaded || m.TTL > 0 || recent < popular && s.familyIsWarm(m)) {
+		return nil
+	}
+	for _, w := range s.workers {
+		if !m.class.uses(w) || !s.accepts(w, m) {
+			continue
 		}
-		return nil, 10 + recent + math.Log1p(float64(m.Demand))/100 // Remembered demand only breaks ties.
+		for _, at := range w.slots(m.class) {
+			if at.contended() || slices.ContainsFunc(at.occupants(), func(e *engine) bool { return !e.ready }) {
+				continue
+			}
+			e := defaultEngine(at, m)
+			crowding := s.crowding(e)
+			switch {
+			case w.surplus != 0 || m.runsOn(at, nil):
+			case olds == nil && (recent >= popular || s.quiet(w) || e.awakeFootprint() <= at.freeMiB()):
+				all = append(all, candidate{e, 10 + recent + math.Log1p(float64(m.Demand))/100 - crowding/1000}) // Remembered demand only breaks ties.
+			case s.wantsReplica(m) && s.hasRoom(e):
+				all = append(all, candidate{e, 10 - crowding})
+			}
+			for _, old := range olds {
+				if gain := s.replacementGain(old.engine, e, old.gain, crowding); gain > 0 {
+					all = append(all, candidate{&engine{model: m, slot: at, replaces: old.engine}, gain})
+				}
+			}
+		}
 	}
-	moved := old.weightedPressure(s.now)
+	return all
+}
+
+// wantsReplica reports whether a model may have another replica, and each that it has is full or falls behind.
+func (s *Scheduler) wantsReplica(m *model) bool {
+	n := count(m.engines, (*engine).usable)
+	return n > 0 && n < m.Copies && m.requests > 0 && slices.ContainsFunc(m.engines, func(e *engine) bool {
+		return e.usable() && (m.corrected(m.histories) > e.kvTokens()*3/4 || m.inFlight > neverIdle/2 && e.missing(s.now, maxLate))
+	})
+}
+
+// replacementGain says how useful it would be to replace an engine, which meets some crowding, by one that meets another.
+func (s *Scheduler) replacementGain(old, e *engine, from, to float64) float64 {
+	m := e.model
+	if m.runsOn(e.slot, old) || s.now < m.replaced.until || e.worker.surplus != 0 && e.slot != old.slot {
+		return 0
+	}
 	// A move costs a start and a first sleep, so the gain must be clear, and more so where rates differ and drift.
-	uneven := 1 - m.class.noise/maxNoise
-	from, to := old.worker.pressure(s.now), w.pressure(s.now)
+	margin := 2*min(0.1*m.duty+0.02+m.class.uneven*(0.6*m.duty+0.08), from/3)*float64(1+m.replaced.failures) + 0.15*from
+	margin = min(margin, 0.7*from)
 	switch {
-	case old.worker.surplus != 0:
-		return old, 5 + moved
-	case old.kvOverflows >= overflowLimit && newEngine(w, m).kvMiB > old.kvMiB*3/2 && to+moved < from+contention:
-		return old, 2 + moved
-	case from > contention && from-to > 1.1*moved+0.02+uneven*(0.6*moved+0.08):
-		return old, moved * (from - to - moved)
+	case old.worker.surplus != 0 && e.worker != old.worker && m.inUse(s.now) && !s.cramped(e):
+		return 5 + 1/(1+to)
+	case from-to > margin && e.slot != old.slot && (from > tolerable || s.cramped(old)):
+		return (m.duty + m.stake()) * (from - to)
+	case to <= from+margin && s.needsResize(old, e.slot):
+		return 1 / (1 + to)
 	}
-	return nil, 0
+	return 0
+}
+
+// needsResize reports whether an engine's KV cache is too small for its load, or keeps its neighbours asleep, and a
+// replacement on a slot would differ enough to be worth a start.
+func (s *Scheduler) needsResize(e *engine, at slot) bool {
+	_, needed := e.sizes()
+	switch {
+	case !e.model.Memory.Elastic() || e.awakeMiB == 0:
+		return false
+	case e.starved(s.now, maxLate) || needed > e.awakeMiB+e.kvMiB/2:
+		return s.newEngine(at, e.model, e).kvMiB > e.kvMiB*5/4
+	}
+	return at == e.slot && e.awakeMiB-needed > marginStep && s.excessMiB(e) > 0
+}
+
+// excessMiB is what a replacement of the engine would give back to neighbours that need it.
+func (s *Scheduler) excessMiB(e *engine) int64 {
+	left := e.leftMiB(func(x *engine) int64 {
+		if _, needed := x.sizes(); x.resident() && x.model.inUse(s.now) {
+			return max(needed, x.awakeMiB)
+		}
+		return 0
+	})
+	if left >= e.awakeMiB {
+		return 0
+	}
+	size := s.newEngine(e.slot, e.model, e).awakeMiB
+	if size > left && e.awakeMiB-size < e.worker.capacity()/8 {
+		return 0
+	}
+	return e.awakeMiB - size
+}
+
+// restartInPlace resizes the engines whose replacement has no room to start beside them, if so many requests suffer that
+// the wait for a start is the lesser harm. They finish their requests first.
+func (s *Scheduler) restartInPlace() {
+	const unbearable = 0.04
+	for _, w := range s.workers {
+		for _, e := range w.engines {
+			m := e.model
+			if n := float64(count(m.engines, func(x *engine) bool { return x.ready && x.resident() })); e.resident() && e.ready && m.inFlight*n < neverIdle*(n-1) && s.cramped(e) {
+				e.retired = true // The other replicas suffice.
+			}
+			if e.starved(s.now, unbearable) {
+				m.kvTokens = max(m.kvTokens, 2*e.kvTokens())
+			}
+			e.mayGrow = len(m.queue) > 0 && e.cacheFull() && s.newEngine(e.slot, m, e).kvMiB > e.kvMiB*5/4
+			if !e.ready || !e.resident() || s.now < m.replaced.until || !s.needsResize(e, e.slot) {
+				e.misfits = 0
+				continue
+			}
+			e.misfits++
+			excess := s.excessMiB(e)
+			hoards := excess > 0 && (e.missing(s.now, unbearable) || !m.inUse(s.now)) || excess > w.capacity()/4 && e.idle()
+			// Another worker gets a moment to arrive, unless a start takes no longer.
+			if (e.misfits > 3 || m.timesOn(w).Start < m.TTFT/2) && (hoards || e.starved(s.now, unbearable)) {
+				e.retired, m.promised = true, e.slot
+				s.noteReplacement(e)
+			}
+		}
+	}
+}
+
+// noteReplacement doubles the time until a model's next, so that resizing cannot thrash. What was seen on the engine's
+// GPUs no longer holds.
+func (s *Scheduler) noteReplacement(old *engine) {
+	b := &old.model.replaced
+	if s.now > b.until.Add(time.Hour) {
+		b.failures = 0
+	}
+	b.until, b.failures = s.now.Add(time.Minute<<min(b.failures, 5)), b.failures+1
+	for _, d := range old.devices() {
+		d.late.count /= 2
+	}
 }
 
 func (s *Scheduler) familyIsWarm(m *model) bool {
-	for _, w := range m.class.workers {
+	for _, w := range s.workers {
 		if m.Family != "" && slices.ContainsFunc(w.engines, func(e *engine) bool { return e.model.Family == m.Family && e.usable() && (e.Reloads || !e.ready) }) {
 			return true
 		}
@@ -195,42 +265,47 @@ func (s *Scheduler) familyIsWarm(m *model) bool {
 	return false
 }
 
-// fitsSpare reports whether a new engine could stay without any other being stopped for it.
+// fitsSpare reports whether a new engine could stay without any other being stopped for it, and could start beside the
+// engines that are hardly ever idle.
 func (s *Scheduler) fitsSpare(e *engine) bool {
 	w, m := e.worker, e.model
-	e.hostMiB = m.startHostMiB()
-	if !m.Memory.Sleeps && !w.Fake { // It is of use only while it stays awake.
-		return e.awakeFootprint() <= w.freeNow && e.hostMiB <= w.host.spareMiB()
+	e.hostMiB = e.startHostMiB()
+	if fits := e.awakeFootprint() <= e.freeMiB(); !m.Memory.Sleeps && !w.Fake { // It is of use only while it stays awake.
+		return fits && e.hostMiB <= w.host.spareMiB()
 	}
-	var largest int64
-	for _, x := range w.engines {
-		largest = max(largest, x.awakeMiB-x.asleepMiB)
-	}
-	if old := e.replaces; old != nil && old.worker.surplus == 0 && w.pressure(s.now) > contention/2 {
-		largest += e.awakeMiB - e.asleepMiB // Others will wake during its start, which would be stopped if it were in their way.
-	}
-	largest = max(largest, e.awakeMiB)
-	residue := w.residueMiB() + e.asleepMiB
-	return residue <= w.capacity()/residueShare && residue+largest <= w.capacity() && e.sleepHostMiB() <= w.host.spareMiB()
-}
-
-// advanceBackground makes room for w.next from idle engines, and starts it once there is. It reports
-// whether that is still under way.
-func (s *Scheduler) advanceBackground(w *worker) bool {
-	e, m := w.next, w.next.model
-	isNew := e.want == Cold
-	if w.contended || s.models[m.Name] != m || m.unloaded || !w.stays() || isNew && (e.since != 0 || w.engineOf(m.Name) != nil) || !isNew && e.want != Asleep {
-		return false
-	}
-	if isNew {
-		if e.replaces == nil && len(m.engines) > 0 || e.replaces != nil && !e.replaces.usable() {
+	for _, d := range e.devices() {
+		residue, own := e.asleepMiB, max(e.awakeMiB-e.asleepMiB, 0)
+		var largest, inUse, busy int64
+		for _, x := range d.engines {
+			residue += x.asleepMiB
+			size := x.awakeMiB - x.asleepMiB
+			if largest = max(largest, size); x.model.duty > 0.5 || x.model.Pinned {
+				busy += size
+			} else if e.replaces != nil && x.model.perSecond*m.timesOn(w).Start.Seconds() > 0.3 { // It would interrupt the start.
+				inUse = max(inUse, size)
+			}
+		}
+		if residue > w.capacity()/residueShare || residue+max(largest, own+busy+inUse) > w.capacity() {
 			return false
 		}
-		old := e.replaces
-		e = newEngine(w, m) // The model may have changed since it was chosen.
-		e.replaces = old
 	}
-	d := demand{model: m, due: s.now.Add(time.Hour)}
+	if free, _ := w.host.freeMiB(); e.awakeFootprint() <= e.freeMiB() || e.replaces != nil && e.replaces.worker.host == w.host {
+		return e.hostMiB <= free
+	}
+	return e.sleepHostMiB() <= w.host.spareMiB()
+}
+
+// advanceBackground makes room for a planned engine from idle ones, and starts it once there is. It reports
+// whether that is still under way.
+func (s *Scheduler) advanceBackground(e *engine) bool {
+	m, old, isNew := e.model, e.replaces, e.since == 0
+	if e.contended() || m.unloaded || !e.worker.stays() || !isNew && e.want != Asleep {
+		return false
+	}
+	if isNew && (m.runsOn(e.slot, old) || !s.accepts(e.worker, m) || old == nil && count(m.engines, (*engine).usable) >= m.Copies || old != nil && (!old.usable() || old.model != m)) {
+		return false
+	}
+	d := demand{model: m, due: s.now.Add(time.Hour), background: true}
 	p := s.planFor(d, e, isNew)
 	if p == nil || slices.ContainsFunc(p.victims, func(v victim) bool { return v.stops }) {
 		return false
@@ -239,42 +314,9 @@ func (s *Scheduler) advanceBackground(w *worker) bool {
 		return true
 	}
 	started := s.execute(d, p)
-	m.promised, w.contended = nil, false
+	if m.promised = (slot{}); started && isNew && old != nil {
+		old.successor, e.readyAt = e, s.now
+		s.noteReplacement(old)
+	}
 	return !started
-}
-
-// overflowLimit is how many requests must have found an engine's KV cache full before it is replaced.
-const overflowLimit = 20
-
-// noteKVUse records whether the requests in flight exceed the engine's KV cache, which makes the
-// engine queue them. The model's next engine is then sized for that load.
-func (e *engine) noteKVUse() {
-	const answerTokens = 256 // that a request will add, at a guess
-	m, tokens := e.model, 0
-	if e.kvMiB == 0 || m.Memory.KVBytesPerToken == 0 || len(e.requests) < 2 {
-		return
-	}
-	for _, r := range e.requests {
-		tokens += r.Prompt + max(r.tokens, answerTokens)
-	}
-	if tokens > m.Memory.Tokens(e.kvMiB) {
-		if e.kvOverflows++; e.kvOverflows >= overflowLimit {
-			m.kvTokens = max(m.kvTokens, 2*m.Memory.Tokens(e.kvMiB))
-			e.swamped = e.swamped || tokens > 2*m.Memory.Tokens(e.kvMiB)
-		}
-	}
-}
-
-// wantsWorkerForCache reports whether an engine needs a larger KV cache for which no worker has found room. Its
-// requests queue inside it, where they count as no backlog. Each engine asks once.
-func (s *Scheduler) wantsWorkerForCache(c *class) bool {
-	for _, w := range c.workers {
-		for _, e := range w.engines {
-			if e.swamped && !e.askedForWorker && e.usable() && !e.moving() && newEngine(w, e.model).kvMiB > e.kvMiB*3/2 {
-				e.askedForWorker = true
-				return true
-			}
-		}
-	}
-	return false
 }

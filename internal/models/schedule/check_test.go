@@ -22,7 +22,7 @@ func (s *Scheduler) check() error {
 			}
 		}
 		for _, e := range m.engines {
-			if s.worker(e.worker.ID) != e.worker || e.worker.engineOf(m.Name) != e {
+			if s.worker(e.worker.ID) != e.worker || e.worker.engineOf(e.name) != e {
 				return fmt.Errorf("%s has an engine that worker %d does not list", m.Name, e.worker.ID)
 			}
 		}
@@ -63,9 +63,14 @@ func (w *worker) check(place func(*request, string) error) error {
 	return nil
 }
 
-func (w *worker) bookedMiB() (sum int64) {
-	for _, e := range w.engines {
-		sum += e.gpuMiB
+// bookedMiB is that of the fullest GPU.
+func (w *worker) bookedMiB() (most int64) {
+	for _, d := range w.devices {
+		var sum int64
+		for _, e := range d.engines {
+			sum += e.gpuMiB
+		}
+		most = max(most, sum)
 	}
-	return sum
+	return most
 }

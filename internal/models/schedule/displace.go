@@ -8,16 +8,13 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// claim is a class's attempt to get GPUs from the workers of other classes. Models of different sizes,
-// secrets, images or owners cannot share a worker, so whole workers take turns instead.
+// claim is a class's attempt to get the GPUs of other workers, when the pool has none. Narrower workers merge into one
+// of the class, on which their models run too. Only workers of different images take turns.
 type claim struct {
 	class   *class
 	ceiling map[*class]int // Other classes may not grow meanwhile, or they would take the GPUs back.
-
-	victim     *worker   // being drained
-	host       *host     // of the earlier victims: a worker needs all its GPUs on one host
-	freedMilli int       // by the earlier victims
-	freed      work.Time // when the last of them was gone
+	victims []*worker      // on one host, in the order in which they are drained
+	freed   work.Time      // when the last one was gone
 }
 
 func (c *claim) freezes(other *class) bool { return other != c.class && other.Pool == c.class.Pool }
@@ -29,11 +26,12 @@ const (
 	startTenure  = 2 * time.Minute  // It may spend this long on its first start, doubled each time it was cut short.
 )
 
-// displace advances the present claim, or opens one for the class that has been blocked longest.
+// displace advances the present claim, or opens one. Victims are drained one at a time, since the pool may have some of
+// the GPUs already.
 func (s *Scheduler) displace() {
-	if c := s.claim; c != nil && (c.class.blocked == 0 || c.class.backlog == 0) {
-		if c.victim != nil && !c.victim.released {
-			c.victim.draining = false
+	if c := s.claim; c != nil && c.class.blocked == 0 {
+		if len(c.victims) > 0 {
+			c.victims[0].draining = false
 			s.reached(s.now + 1)
 		}
 		c.class.vainTries, s.claim = 0, nil
@@ -47,69 +45,66 @@ func (s *Scheduler) displace() {
 			w.draining = true // It was granted before its request could be withdrawn.
 		}
 	}
-	if c.victim != nil {
-		if s.worker(c.victim.ID) != nil {
-			return
-		}
-		c.host, c.freedMilli, c.freed, c.victim = c.victim.host, c.freedMilli+c.victim.class.Milli, s.now, nil
+	for len(c.victims) > 0 && s.worker(c.victims[0].ID) == nil {
+		c.victims, c.freed = c.victims[1:], s.now
 	}
-	if c.freedMilli < max(c.class.Milli, 1) {
-		if !s.reached(c.freed.Add(blockedGrace)) {
-			return
+	if len(c.victims) > 0 {
+		if c.victims[0].stays() && s.reached(c.freed.Add(blockedGrace)) {
+			s.drain(c.victims[0])
 		}
-		if w := s.chooseWorker(c); w != nil {
-			s.drain(w)
-			return
-		}
-	}
-	if s.reached(c.freed.Add(grantWait)) { // Tasks took the GPUs, or they were of no use.
+	} else if s.reached(c.freed.Add(grantWait)) { // Tasks took the GPUs, or they were of no use.
 		c.class.retry = s.now.Add(grantWait << min(c.class.vainTries, 5))
 		c.class.vainTries, s.claim = c.class.vainTries+1, nil
 		s.reached(c.class.retry)
 	}
 }
 
+// openClaim opens one for the class that has been blocked longest.
 func (s *Scheduler) openClaim() bool {
-	var best *claim
 	for _, c := range s.classes {
-		if c.blocked == 0 || c.backlog == 0 || !s.reached(max(c.blocked.Add(blockedGrace), c.retry)) {
+		if c.blocked == 0 || c.backlog == 0 || !s.reached(max(c.blocked.Add(blockedGrace), c.retry)) || s.claim != nil && s.claim.class.blocked <= c.blocked {
 			continue
 		}
-		if x := (&claim{class: c}); (best == nil || c.blocked < best.class.blocked) && s.chooseWorker(x) != nil {
-			best = x
+		if victims := s.chooseWorkers(c); victims != nil {
+			s.claim = &claim{class: c, victims: victims, ceiling: map[*class]int{}}
+			for _, other := range s.classes {
+				s.claim.ceiling[other] = other.size()
+			}
 		}
 	}
-	if best == nil {
-		return false
-	}
-	best.ceiling = map[*class]int{}
-	for _, c := range s.classes {
-		best.ceiling[c] = c.size()
-	}
-	s.claim = best
-	return true
+	return s.claim != nil
 }
 
-// chooseWorker picks the worker whose loss costs least, or nil. A class that has no worker for some
-// demand may take any that has had its turn. One that is merely slow takes only from less loaded classes.
-func (s *Scheduler) chooseWorker(c *claim) *worker {
-	var all []*worker
-	for _, w := range s.workers {
-		other := w.class
-		if !c.freezes(other) || !w.stays() || w.hasPinned() || c.host != nil && w.host != c.host {
-			continue
+// chooseWorkers picks the workers of one host whose loss costs least, or nil. A class that has no place for some demand
+// may take any that has had its turn. One that is merely slow takes no engine in use, unless the GPUs stay that engine's
+// too and the class misses many of its SLOs.
+func (s *Scheduler) chooseWorkers(c *class) (best []*worker) {
+	lacksMemory := s.lacksHostMemory(c)
+	all := slices.DeleteFunc(slices.Clone(s.workers), func(w *worker) bool {
+		if w.class.Pool != c.Pool || !w.stays() || c.uses(w) && (w.Models == nil || !c.starved) {
+			return true
 		}
-		lessLoaded := other.load.mean*float64(c.class.size()+1) < c.class.load.mean*float64(other.size()-1) || other.load.mean < 0.1 && !w.busy()
-		if (c.class.starved || lessLoaded) && (c.host != nil || s.hadTurn(w)) {
-			all = append(all, w)
+		failing := lacksMemory || slices.ContainsFunc(c.workers, func(x *worker) bool { return x.whole().missing(s.now, 0.1) && x.pressure() > 2*w.pressure() })
+		if slices.Contains(w.class.guestOf, c.Name) && (c.starved || failing && c.width() > w.class.width()) {
+			return false
 		}
-	}
-	if len(all) == 0 {
-		return nil
-	}
-	return slices.MinFunc(all, func(a, b *worker) int {
-		return cmp.Or(trueFirst(a.class.size() > 1, b.class.size() > 1), trueFirst(!a.busy(), !b.busy()), cmp.Compare(a.pressure(s.now), b.pressure(s.now)))
+		return w.hasPinned() || !s.hadTurn(w) || !c.starved && (w.busy() || slices.ContainsFunc(w.engines, s.indispensable))
 	})
+	slices.SortStableFunc(all, func(a, b *worker) int {
+		return cmp.Or(trueFirst(a.class.size() > 1, b.class.size() > 1), trueFirst(!a.busy(), !b.busy()), cmp.Compare(a.pressure(), b.pressure()))
+	})
+	milli, onHost := map[string]int{}, map[string][]*worker{}
+	for _, w := range all {
+		milli[w.Host] += w.class.Milli
+		onHost[w.Host] = append(onHost[w.Host], w)
+		if milli[w.Host] >= c.Milli {
+			return onHost[w.Host]
+		}
+		if c.starved && (best == nil || milli[w.Host] >= milli[best[0].Host]) {
+			best = onHost[w.Host]
+		}
+	}
+	return best
 }
 
 // hadTurn reports whether a worker has served long enough to pay for its start.
@@ -129,7 +124,24 @@ func (s *Scheduler) drain(w *worker) {
 	if c.cutStarts++; w.firstServed != 0 {
 		c.cutStarts = 0
 	}
-	w.draining, s.claim.victim = true, w
+	w.draining = true
 	s.claim.ceiling[c] = c.size()
 	c.resetLoad(s.now)
+}
+
+// lacksHostMemory reports whether a class's models in use cannot all sleep on the hosts of its workers.
+func (s *Scheduler) lacksHostMemory(c *class) bool {
+	var hosts []*host
+	var missing int64
+	for _, m := range c.models {
+		if m.inUse(s.now) {
+			missing += m.Memory.WeightsMiB + m.Memory.ProcessMiB()
+		}
+	}
+	for _, w := range c.workers {
+		if !slices.Contains(hosts, w.host) {
+			hosts, missing = append(hosts, w.host), missing-w.host.capacityMiB
+		}
+	}
+	return missing > 0 && len(c.models) > len(c.workers)
 }

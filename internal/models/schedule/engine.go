@@ -8,15 +8,16 @@ import (
 	"github.com/gpupool/gpupool/internal/models/cost"
 )
 
-// engine is a process that serves one model on one worker.
+// engine is a process that serves one model on some GPUs of a worker.
 type engine struct {
-	model  *model
-	worker *worker
+	model *model
+	name  string // see ModelOf
+	slot
 	Abilities
 	state    State     // as last reported
 	want     State     // as last commanded
 	since    work.Time // when it was last commanded, or completed that change
-	lastUsed work.Time
+	readyAt  work.Time // when its start was complete
 	requests []*request
 
 	ready     bool          // its start is complete
@@ -25,6 +26,7 @@ type engine struct {
 	loadedMiB int64         // GPU memory that it held then
 	stalled   bool          // its start makes no progress
 	reloading bool
+	coldStart bool // requests waited for its start
 	slept     bool
 
 	// Its ledger entries. gpuMiB is what it holds or may hold: during a change, the larger state.
@@ -32,11 +34,21 @@ type engine struct {
 	// Its footprints on each device. awakeMiB 0 means that it needs every other engine asleep.
 	awakeMiB, asleepMiB, kvMiB int64
 
-	kvOverflows    int     // requests that found its KV cache full lately
-	swamped        bool    // they have needed twice that cache
-	askedForWorker bool    // to be replaced on
-	replaces       *engine // it is starting in the background to take over from this engine
-	retired        bool    // it takes no new requests, and stops when it has none
+	leastKVMiB int64 // that a replacement could have
+	offloadMiB int64 // its prefix cache in host memory
+
+	clock        clock
+	histories    int  // KV tokens of the conversations that will return to it
+	overflows    rate // requests that waited long for its KV cache
+	misfits      int  // rounds in a row in which that should have had another size
+	mayGrow      bool // its GPUs have room for a larger one
+	reportsUsage bool
+	limit        int // requests that it can take by its last Usage; 0 means any number
+	finished     int // requests since then
+
+	successor *engine // was started to take over from this one
+	replaces  *engine // it is starting in the background to take over from this engine
+	retired   bool    // it takes no new requests, and stops when it has none
 
 	heldSince work.Time // its streams have been building a reserve since then; 0 if they are not
 
@@ -53,10 +65,9 @@ func (e *engine) idle() bool { return len(e.requests) == 0 }
 // usable reports whether the engine can be counted on for future requests.
 func (e *engine) usable() bool { return e.want != Cold && !e.retired && e.worker.stays() }
 
-// open reports whether the engine takes another request now.
-func (e *engine) open() bool {
-	return e.state == Awake && e.want == Awake && e.usable() && !e.draining &&
-		(e.model.Parallel == 0 || len(e.requests) < e.model.Parallel)
+// busy reports whether the engine serves requests, is getting ready for some, or is pinned.
+func (e *engine) busy() bool {
+	return !e.idle() || e.want == Awake && (e.model.Pinned || e.state != Awake && e.awaited())
 }
 
 // awaited reports whether requests depend on this engine becoming awake.
@@ -73,28 +84,12 @@ func (e *engine) deadline() work.Time {
 	return t
 }
 
-// newEngine sizes an engine of a model for a worker, without entering it in the ledgers.
-func newEngine(w *worker, m *model) *engine {
-	e := &engine{model: m, worker: w, state: Cold, want: Cold}
-	if w.GPUMiB == 0 {
-		return e
+// book enters a new engine in the ledgers.
+func (e *engine) book() {
+	e.name, e.hostMiB = cmp.Or(e.name, e.worker.freeName(e.model)), e.startHostMiB()
+	for _, d := range e.devices() {
+		d.engines = append(d.engines, e)
 	}
-	size := m.memory().Size(w.DeviceMiB, w.GPUMiB)
-	e.kvMiB = size.KVMiB
-	if size.AwakeMiB > 0 && size.AwakeMiB < w.GPUMiB && !m.exclusive {
-		if e.awakeMiB = size.AwakeMiB + m.marginMiB; m.measuredMiB == 0 && m.Memory.Sizable && !w.Fake {
-			e.awakeMiB += marginStep // The estimate may be low.
-		}
-		e.awakeMiB = min(e.awakeMiB, w.GPUMiB)
-	}
-	if !w.Fake {
-		e.asleepMiB = cmp.Or(m.residueMiB, size.AsleepMiB)
-	}
-	return e
-}
-
-func (s *Scheduler) addEngine(e *engine) {
-	e.hostMiB, e.lastUsed = e.model.startHostMiB(), s.now
 	e.worker.engines, e.model.engines = append(e.worker.engines, e), append(e.model.engines, e)
 }
 
@@ -103,6 +98,9 @@ func (s *Scheduler) addEngine(e *engine) {
 func (s *Scheduler) removeEngine(e *engine) {
 	w := e.worker
 	w.engines, e.model.engines = without(w.engines, e), without(e.model.engines, e)
+	for _, d := range e.devices() {
+		d.engines = without(d.engines, e)
+	}
 	for _, r := range e.requests {
 		r.engine = nil
 	}
@@ -111,9 +109,12 @@ func (s *Scheduler) removeEngine(e *engine) {
 }
 
 func (s *Scheduler) command(e *engine, want State, from string) {
-	e.want, e.since, e.draining = want, s.now, false
+	e.worker.advanceClocks(s.now)
+	e.want, e.since = want, s.now
+	e.draining, e.limit = false, 0
 	s.reached(e.changeDeadline())
-	s.emit(Run{Worker: e.worker.ID, Model: e.model.Name, State: want, GPUMiB: e.awakeMiB, KVMiB: e.kvMiB, Busy: !e.idle(), From: from})
+	s.emit(Run{Worker: e.worker.ID, Model: e.name, State: want, Busy: !e.idle(), From: from,
+		Device: e.first, Devices: e.width, GPUMiB: e.awakeMiB, KVMiB: e.kvMiB, OffloadMiB: e.offloadMiB})
 }
 
 // wake starts, resumes or wakes an engine. The memory must be free.
@@ -122,7 +123,7 @@ func (s *Scheduler) wake(e *engine, from string) {
 		e.suspended, e.state = max(s.now.Sub(e.since), time.Second), Cold
 	}
 	e.gpuMiB = max(e.gpuMiB, e.awakeFootprint())
-	e.model.promised, e.model.prefetched = nil, nil
+	e.model.promised, e.model.prefetched = slot{}, nil
 	s.command(e, Awake, from)
 }
 
@@ -130,6 +131,11 @@ func (s *Scheduler) wake(e *engine, from string) {
 func (s *Scheduler) sleep(e *engine) {
 	if e.ready {
 		e.hostMiB = e.sleepHostMiB()
+		for _, r := range e.requests {
+			if r.vainPauses++; r.lastToken > e.since {
+				r.vainPauses = 0
+			}
+		}
 	} else {
 		e.loading += s.now.Sub(e.since)
 	}
@@ -144,17 +150,19 @@ func (s *Scheduler) stop(e *engine) {
 
 // reload hands an idle engine to another model of its family.
 func (s *Scheduler) reload(e *engine, m *model) {
-	from := e.model
+	from, name := e.model, e.name
 	from.engines, m.engines = without(from.engines, e), append(m.engines, e)
 	e.model, e.reloading, e.state, e.replaces = m, true, Asleep, nil
-	s.wake(e, from.Name)
+	e.name, e.successor = e.worker.freeName(m), nil
+	s.wake(e, name)
 }
 
-// stopRetired stops retired engines that have finished their requests.
+// stopRetired stops retired engines that have finished their requests. It also stops the starts on a worker that is
+// leaving, which would never serve, and whose memory its paused requests may need.
 func (s *Scheduler) stopRetired() {
 	for _, w := range s.workers {
 		for _, e := range w.engines {
-			if e.retired && e.idle() {
+			if (e.retired || !e.ready && !w.stays() && !w.released) && e.idle() {
 				s.stop(e)
 			}
 		}
@@ -167,6 +175,7 @@ func (s *Scheduler) observe(ev Engine) {
 	if w == nil {
 		return
 	}
+	w.advanceClocks(s.now)
 	e := w.engineOf(ev.Model)
 	switch {
 	case e == nil:
@@ -190,7 +199,9 @@ func (s *Scheduler) observe(ev Engine) {
 func (s *Scheduler) completeChange(e *engine, ev Engine) {
 	m, started := e.model, !e.ready && !ev.Suspended
 	if started || e.reloading {
+		e.coldStart = e.awaited()
 		m.lastUsed, e.worker.progressed, e.stalled = s.now, s.now, false
+		e.readyAt, e.offloadMiB = s.now, ev.OffloadMiB
 	}
 	switch {
 	case ev.Suspended || e.retired:
@@ -206,7 +217,7 @@ func (s *Scheduler) completeChange(e *engine, ev Engine) {
 	default:
 		average(&m.times.FirstSleep, ev.Took)
 	}
-	e.state, e.since, e.lastUsed, e.reloading = ev.State, s.now, s.now, false
+	e.state, e.since, e.reloading = ev.State, s.now, false
 	if ev.Suspended {
 		return
 	}
@@ -254,27 +265,34 @@ func (e *engine) measure(ev Engine) {
 	switch {
 	case ev.HostMiB == 0:
 	case e.state == Asleep:
-		e.hostMiB, learned.sleeperMiB = ev.HostMiB, ev.HostMiB
+		e.hostMiB, learned.sleeperMiB = ev.HostMiB, max(ev.HostMiB-e.offloadMiB, 0)
 	case e.slept: // Its pinned buffers stay booked for the next sleep.
 		e.hostMiB = max(e.hostMiB, ev.HostMiB)
 	default:
-		e.hostMiB, learned.processMiB = ev.HostMiB, ev.HostMiB
+		e.hostMiB, learned.processMiB = ev.HostMiB, max(ev.HostMiB-e.offloadMiB, 0)
 	}
 }
 
 // adopt enters an engine that an earlier scheduler started.
 func (s *Scheduler) adopt(w *worker, ev Engine) {
-	m, want := s.models[ev.Model], cmp.Or(ev.Changes, ev.State)
+	m, want := s.models[ModelOf(ev.Model)], cmp.Or(ev.Changes, ev.State)
 	if want == Cold && ev.State == Cold {
 		return
 	}
-	unwanted := m == nil || w.Class != m.Class.Name && w.Class != m.Fallback
+	unwanted := m == nil || !w.canRun(m)
 	if m == nil { // It holds memory until it has stopped.
 		m = &model{Model: Model{Name: ev.Model}, class: w.class}
 	}
-	e := newEngine(w, m)
-	e.kvMiB, e.want, e.since, e.retired = ev.KVMiB, ev.State, s.now, unwanted
-	s.addEngine(e)
+	e := &engine{model: m, name: ev.Model, slot: w.whole(), state: Cold, want: ev.State, since: s.now, retired: unwanted, offloadMiB: ev.OffloadMiB}
+	for _, at := range w.slots(m.class) {
+		if at.first == ev.Device && !unwanted {
+			e.slot = at
+		}
+	}
+	e.setSize(ev.KVMiB)
+	e.kvMiB = ev.KVMiB
+	m.usedUntil = max(m.usedUntil, s.now.Add(s.cfg.Keep))
+	e.book()
 	if ev.State != Cold {
 		ev.Took = 0
 		s.completeChange(e, ev)
@@ -289,8 +307,8 @@ func (s *Scheduler) adopt(w *worker, ev Engine) {
 }
 
 // startHostMiB is the host memory of an engine that has not slept yet.
-func (m *model) startHostMiB() int64 {
-	return cmp.Or(m.processMiB, m.Memory.ProcessMiB())
+func (e *engine) startHostMiB() int64 {
+	return cmp.Or(e.model.processMiB, e.model.Memory.ProcessMiB()) + e.offloadMiB
 }
 
 // sleepHostMiB is the host memory that the engine needs in order to sleep.
@@ -300,7 +318,7 @@ func (e *engine) sleepHostMiB() int64 {
 	case e.slept || e.worker.Fake:
 		return e.hostMiB
 	case m.sleeperMiB > 0:
-		return max(e.hostMiB, m.sleeperMiB)
+		return max(e.hostMiB, m.sleeperMiB+e.offloadMiB)
 	case m.Memory.WeightsMiB > 0 && e.RoundsPinned:
 		return e.hostMiB + 2*m.Memory.WeightsMiB
 	case m.Memory.WeightsMiB > 0:

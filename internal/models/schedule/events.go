@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"strconv"
 	"strings"
 	"time"
 
@@ -15,11 +16,14 @@ type WorkerID = work.TaskID
 type RequestID uint64
 
 // ModelOf returns the model of an engine's name. An engine is named after its model, and further engines of
-// that model on one worker get a suffix, as in "qwen#2". Run, Engine, Stalled and Usage name engines.
+// that model on one worker get a suffix from EngineName. Run, Engine, Stalled and Usage name engines.
 func ModelOf(engine string) string {
-	model, _, _ := strings.Cut(engine, "#")
+	model, _, _ := strings.Cut(engine, "\t")
 	return model
 }
+
+// EngineName names a further engine of a model. A model's name may contain any character but a control character.
+func EngineName(model string, n int) string { return model + "\t" + strconv.Itoa(n) }
 
 // State is the state of an engine.
 type State string
@@ -42,10 +46,6 @@ type Class struct {
 type Model struct {
 	Name  string
 	Class Class
-
-	// Fallback names a class of larger workers that can run the model while its own class cannot get
-	// a GPU.
-	Fallback string
 
 	// GuestOf names the other classes whose workers can run the model, and is equal within a class. A model of
 	// whole GPUs uses wider workers like its own. Otherwise it is a guest only while its class gets no GPU.

@@ -72,7 +72,7 @@ func (m *model) resizeAfter(e *engine, ev Engine) bool {
 		m.marginMiB += marginStep
 	case e.awakeMiB > 0:
 		m.exclusive = true
-	case !m.alone && len(e.worker.engines) > 1:
+	case !m.alone && len(e.occupants()) > 1:
 		m.exclusive, m.alone = true, true
 	case e.kvMiB > m.memory().RequiredKVMiB():
 		m.maxKVMiB = e.kvMiB / 2

@@ -30,6 +30,7 @@ func history(seed uint64, mutate func(*world) bool) *world {
 			mutate = nil
 		}
 	}
+	w.drainUnderLoad(rng, steps+1)
 	for round := 0; len(w.clients) > 0 && w.err == nil; round++ {
 		if round == 1000 {
 			w.violate("requests %v never end", slices.Sorted(maps.Keys(w.clients)))
@@ -41,6 +42,20 @@ func history(seed uint64, mutate func(*world) bool) *world {
 		w.wait(time.Duration(rng.IntN(20_000)) * time.Millisecond) // It is random so as not to beat with the turns.
 	}
 	return w
+}
+
+// drainUnderLoad checks that a drain ends while requests keep arriving.
+func (w *world) drainUnderLoad(rng *rand.Rand, request RequestID) {
+	id, _ := oneOf(rng, w.workers)
+	w.step(Drain{id})
+	for began := w.now; w.workers[id] != nil && w.err == nil; request++ {
+		if w.now.Sub(began) > time.Hour { // Even a start that hangs is given up sooner.
+			w.violate("the drain of worker %d never ends", id)
+		}
+		w.ask(request, fmt.Sprint("m", rng.IntN(9)), rng.IntN(4000))
+		w.progress(rng, 1)
+		w.wait(time.Duration(rng.IntN(10_000)) * time.Millisecond)
+	}
 }
 
 func (w *world) randomStep(rng *rand.Rand, request RequestID) {
@@ -65,10 +80,13 @@ func (w *world) randomStep(rng *rand.Rand, request RequestID) {
 	case k < 68:
 		w.setModels(randomModels(rng))
 	case k < 71:
-		w.step(Blocked{[]string{"a", "b"}[rng.IntN(2)], rng.IntN(3) > 0})
+		w.step(Blocked{[]string{"a", "b", "two", "four"}[rng.IntN(4)], rng.IntN(3) > 0})
 	case k < 74 && hasWorker:
 		name, _ := oneOf(rng, w.workers[id].engines)
 		w.step(Stalled{id, name, rng.IntN(2) == 0})
+	case k < 76 && hasWorker:
+		name, _ := oneOf(rng, w.workers[id].engines)
+		w.step(Usage{id, name, rng.Float64(), rng.IntN(2)})
 	default:
 		w.wait(time.Duration(rng.ExpFloat64() * 5 * float64(time.Second)))
 	}
@@ -76,15 +94,22 @@ func (w *world) randomStep(rng *rand.Rand, request RequestID) {
 
 // randomModels draws a set of models. A name always stands for the same size, as it does for one command.
 func randomModels(rng *rand.Rand) (all []truth) {
-	for i := range 3 + rng.IntN(6) {
+	for i := range 3 + rng.IntN(7) {
 		words := []string{fmt.Sprint("m", i), fmt.Sprint("gpu=", 8+4*(i/2)), fmt.Sprint("loaded=", i%3*3), fmt.Sprint("ram=", 5+i/2*4), "class=" + []string{"a", "b"}[i/6],
 			fmt.Sprintf("start=%ds", 1+rng.IntN(60)), fmt.Sprint("parallel=", rng.IntN(3)), fmt.Sprint("copies=", rng.IntN(3)), fmt.Sprint("program=", rng.IntN(5)/4),
 			[]string{"pauses", "pauses", "sleeps", "stops"}[i/2%4], []string{"sized", "declared", "unknown", "declared"}[i/2%4]}
 		if i < 2 {
 			words = append(words, "family=f")
 		}
-		if i == 6 {
-			words = append(words, "fallback=a")
+		switch i {
+		case 3, 4:
+			words = append(words, "class=two", "milli=2000", "guest=four")
+		case 6, 7:
+			words = append(words, "guest=a")
+		case 8:
+			words = append(words, "class=four", "milli=4000")
+		default:
+			words = append(words, "guest=two+four", "offloads")
 		}
 		if rng.IntN(12) == 0 {
 			words = append(words, "pinned")
@@ -96,7 +121,8 @@ func randomModels(rng *rand.Rand) (all []truth) {
 
 func (w *world) randomWorker(rng *rand.Rand) {
 	w.lastID++
-	w.addWorker(Worker{ID: w.lastID, Class: []string{"a", "b"}[rng.IntN(4)/3], Host: fmt.Sprint("h", rng.IntN(2)), HostMiB: 48 << 10, DeviceMiB: 80 << 10,
+	class := []string{"a", "a", "a", "b", "two", "four"}[rng.IntN(6)]
+	w.addWorker(Worker{ID: w.lastID, Class: class, Devices: map[string]int{"two": 2, "four": 4}[class], Host: fmt.Sprint("h", rng.IntN(2)), HostMiB: 48 << 10, DeviceMiB: 80 << 10,
 		GPUMiB: []int64{0, 42 << 10, 42 << 10, 78 << 10}[rng.IntN(4)], Fake: rng.IntN(4) == 0, Suspends: rng.IntN(4) > 0})
 }
 
@@ -107,7 +133,7 @@ func (w *world) progress(rng *rand.Rand, oneIn int) {
 		if r == nil || r.worker == 0 || rng.IntN(oneIn) > 0 {
 			continue
 		}
-		if e := w.workers[r.worker].engines[r.model]; e.state != Awake || e.want != Awake {
+		if e := w.workers[r.worker].engines[r.engine]; e.state != Awake || e.want != Awake {
 			continue
 		}
 		if r.tokens++; rng.IntN(3) > 0 {

@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -44,8 +45,10 @@ func (s *Scheduler) Ledgers() []Ledger {
 	for _, w := range s.workers {
 		free, _ := w.host.freeMiB()
 		l := Ledger{Worker: w.ID, CapacityMiB: w.GPUMiB, HostCapacityMiB: w.host.capacityMiB, HostBookedMiB: w.host.capacityMiB - free}
+		l.DeviceBookedMiB = make([]int64, len(w.devices))
 		for _, e := range w.engines {
-			x := Entry{Model: e.model.Name, State: e.state, Want: e.want, HostMiB: e.hostMiB, Abilities: e.Abilities,
+			x := Entry{Model: e.model.Name, Name: e.name, Device: e.first, Devices: e.width, OffloadMiB: e.offloadMiB,
+				State: e.state, Want: e.want, HostMiB: e.hostMiB, Abilities: e.Abilities,
 				Times: e.model.timesOn(w), AwakeMiB: e.awakeMiB, AsleepMiB: e.asleepMiB, KVTokens: e.model.Memory.Tokens(e.kvMiB)}
 			if w.GPUMiB > 0 {
 				x.GPUMiB = e.gpuMiB
@@ -58,8 +61,12 @@ func (s *Scheduler) Ledgers() []Ledger {
 					}
 				}
 			}
-			l.BookedMiB, l.Engines = l.BookedMiB+x.GPUMiB, append(l.Engines, x)
+			for i := range e.width {
+				l.DeviceBookedMiB[e.first+i] += x.GPUMiB
+			}
+			l.Engines = append(l.Engines, x)
 		}
+		l.BookedMiB = slices.Max(l.DeviceBookedMiB)
 		all = append(all, l)
 	}
 	return all

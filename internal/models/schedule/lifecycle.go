@@ -68,7 +68,7 @@ func (s *Scheduler) releaseVacated() {
 // hasQueue reports whether requests wait that the workers of a class could serve.
 func (s *Scheduler) hasQueue(c *class) bool {
 	return slices.ContainsFunc(s.active, func(m *model) bool {
-		return len(m.queue) > 0 && (m.class == c || m.Fallback != "" && m.Fallback == c.Name)
+		return len(m.queue) > 0 && (m.class == c || slices.Contains(m.GuestOf, c.Name))
 	})
 }
 
@@ -91,7 +91,7 @@ func (s *Scheduler) IdleWorkers(now work.Time, idle time.Duration) []WorkerID {
 			all = append(all, w)
 		}
 	}
-	slices.SortStableFunc(all, func(a, b *worker) int { return cmp.Compare(a.pressure(now), b.pressure(now)) })
+	slices.SortStableFunc(all, func(a, b *worker) int { return cmp.Compare(a.pressure(), b.pressure()) })
 	var ids []WorkerID
 	for _, w := range all {
 		ids = append(ids, w.ID)

@@ -1,35 +1,83 @@
 package schedule
 
 import (
-	"cmp"
 	"slices"
-
-	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// The GPU ledger. Every engine of a worker spans all of its devices, so one figure stands for each.
+// device is one GPU of a worker, with its memory ledger.
+type device struct {
+	engines        []*engine
+	requests, late rate // those that ended here, and those of them that missed an SLO
 
-// capacity is the worker's GPU memory. If that is unknown, it is a single unit, which only an awake
+	// GPU memory left in this cycle's plan: right now, and once the changes under way are complete.
+	// Demands that wait here subtract their needs, which reserves the memory for them.
+	freeNow, freeSoon int64
+	contended         bool // a demand is waiting here
+	pausing           bool // and counts on the memory of a busy engine
+}
+
+// slot is the adjacent GPUs of a worker on which an engine runs. It holds the same memory on each.
+type slot struct {
+	worker       *worker
+	first, width int
+}
+
+// slots divides the worker into slots for a class's engines.
+func (w *worker) slots(c *class) (all []slot) {
+	width := min(c.width(), len(w.devices))
+	for first := 0; first+width <= len(w.devices); first += width {
+		all = append(all, slot{w, first, width})
+	}
+	return all
+}
+
+func (at slot) devices() []*device { return at.worker.devices[at.first:][:at.width] }
+
+func (at slot) overlaps(other slot) bool {
+	return at.worker == other.worker && at.first < other.first+other.width && other.first < at.first+at.width
+}
+
+// occupants returns the engines on any of the slot's GPUs.
+func (at slot) occupants() []*engine {
+	if at.width == 1 {
+		return at.devices()[0].engines
+	}
+	return slices.DeleteFunc(slices.Clone(at.worker.engines), func(e *engine) bool { return !e.overlaps(at) })
+}
+
+// freeMiB is the memory that this cycle's plan leaves on the slot's fullest GPU, now and later.
+func (at slot) freeMiB() int64 {
+	free := at.worker.capacity()
+	for _, d := range at.devices() {
+		free = min(free, d.freeNow, d.freeSoon)
+	}
+	return free
+}
+
+func (at slot) contended() bool {
+	return slices.ContainsFunc(at.devices(), func(d *device) bool { return d.contended })
+}
+
+// transferring reports whether an engine is moving its weights in order to reach a state. Sleeps and
+// wakes on one GPU must not overlap: vLLM asserts that free memory has grown during its sleep.
+func (at slot) transferring(to State) bool {
+	return !at.worker.Fake && slices.ContainsFunc(at.occupants(), func(e *engine) bool { return e.ready && e.want == to && e.state != to })
+}
+
+// capacity is the memory of each of the worker's GPUs. If that is unknown, it is a single unit, which only an awake
 // engine takes.
 func (w *worker) capacity() int64 { return max(w.GPUMiB, 1) }
 
-// residueMiB is what the worker's engines would hold if all of them slept.
-func (w *worker) residueMiB() (sum int64) {
-	for _, e := range w.engines {
-		if e.want != Cold {
-			sum += e.asleepMiB
-		}
-	}
-	return sum
-}
-
-// resetPlan starts a cycle's plan from the ledger.
+// resetPlan starts a cycle's plan from the ledgers.
 func (w *worker) resetPlan() {
-	w.freeNow, w.freeSoon, w.contended = w.capacity(), w.capacity(), false
-	for _, e := range w.engines {
-		e.claimed, e.draining = false, false
-		w.freeNow -= e.gpuMiB
-		w.freeSoon -= e.targetMiB()
+	for _, d := range w.devices {
+		d.freeNow, d.freeSoon = w.capacity(), w.capacity()
+		d.contended, d.pausing = false, false
+		for _, e := range d.engines {
+			e.claimed, e.draining = false, false
+			d.freeNow -= e.gpuMiB
+			d.freeSoon -= e.targetMiB()
+		}
 	}
 }
 
@@ -52,145 +100,42 @@ func (e *engine) restingMiB() int64 {
 	return min(e.asleepMiB, e.gpuMiB)
 }
 
+// leftMiB is what the engine's fullest GPU has left if each other engine there holds so much.
+func (e *engine) leftMiB(holds func(*engine) int64) int64 {
+	var most int64
+	for _, d := range e.devices() {
+		var sum int64
+		for _, x := range d.engines {
+			if x != e && x.want != Cold {
+				sum += holds(x)
+			}
+		}
+		most = max(most, sum)
+	}
+	return e.worker.capacity() - most
+}
+
 // awakeFootprint is what the engine needs to be awake. One of unknown size takes all that the other
 // engines leave when they rest.
 func (e *engine) awakeFootprint() int64 {
-	w := e.worker
 	if e.awakeMiB > 0 {
-		return min(e.awakeMiB, w.capacity())
+		return min(e.awakeMiB, e.worker.capacity())
 	}
-	left := w.capacity()
-	for _, x := range w.engines {
-		if x != e && x.want != Cold && (x.Sleeps || !x.ready) && !e.model.alone {
-			left -= x.restingMiB()
+	left := e.leftMiB(func(x *engine) int64 {
+		if (x.Sleeps || !x.ready) && !e.model.alone {
+			return x.restingMiB()
 		}
-	}
-	return max(left, (w.capacity()+1)/2) // Sleepers are stopped if they leave it less than half.
+		return 0
+	})
+	return max(left, (e.worker.capacity()+1)/2) // Sleepers are stopped if they leave it less than half.
 }
 
 // barred reports whether pinned models leave the engine no room to be awake.
 func (e *engine) barred() bool {
-	left := e.worker.capacity()
-	for _, x := range e.worker.engines {
-		if x != e && x.model.Pinned && x.want == Awake {
-			left -= x.gpuMiB
+	return e.awakeFootprint() > e.leftMiB(func(x *engine) int64 {
+		if x.model.Pinned && x.want == Awake && !x.retired {
+			return x.gpuMiB
 		}
-	}
-	return left < e.worker.capacity() && e.awakeFootprint() > left
-}
-
-// host is the host memory ledger, which the workers of one machine share.
-type host struct {
-	capacityMiB int64
-	workers     []*worker
-}
-
-// engines yields the engines of all workers on the host.
-func (h *host) engines(yield func(*engine) bool) {
-	for _, w := range h.workers {
-		for _, e := range w.engines {
-			if !yield(e) {
-				return
-			}
-		}
-	}
-}
-
-// freeMiB is the host memory that is free now, and once the engines that are stopping are gone.
-func (h *host) freeMiB() (now, soon int64) {
-	now, soon = h.capacityMiB, h.capacityMiB
-	for e := range h.engines {
-		if now -= e.hostMiB; e.want != Cold {
-			soon -= e.hostMiB
-		}
-	}
-	return now, soon
-}
-
-// spareMiB is the host memory that is left if every engine that can sleep does.
-func (h *host) spareMiB() int64 {
-	spare := h.capacityMiB
-	for e := range h.engines {
-		if e.Sleeps || !e.ready && e.model.Memory.Sleeps {
-			spare -= e.sleepHostMiB()
-		} else {
-			spare -= e.hostMiB
-		}
-	}
-	return spare
-}
-
-// worth ranks engines for eviction by how often their model is requested. A second replica is worth
-// far less than any model's only one.
-func (e *engine) worth(now work.Time) float64 {
-	worth := e.model.rate.recent(now) + 0.1
-	if !e.usable() || slices.ContainsFunc(e.model.engines, func(x *engine) bool { return x != e && x.usable() && x.ready }) {
-		worth /= 1e6
-	}
-	return worth
-}
-
-// evictable reports whether an engine can be stopped without failing or delaying a request.
-func (e *engine) evictable() bool {
-	return e.settled() && !e.awaited() && !e.claimed
-}
-
-// evictions chooses the engines to stop so that mib more host memory is free, among the eligible
-// ones. It reports whether they suffice.
-func (h *host) evictions(mib int64, now work.Time, eligible func(*engine) bool) ([]*engine, bool) {
-	_, free := h.freeMiB()
-	if mib <= max(free, 0) && (mib > 0 || free >= 0) {
-		return nil, true
-	}
-	var all []*engine
-	for e := range h.engines {
-		if e.evictable() && eligible(e) {
-			all = append(all, e)
-		}
-	}
-	slices.SortStableFunc(all, func(a, b *engine) int { return cmp.Compare(a.worth(now), b.worth(now)) })
-	for i, e := range all {
-		if free += e.hostMiB; free >= mib {
-			return all[:i+1], true
-		}
-	}
-	return all, false
-}
-
-// hostAnswer is the outcome of asking for host memory.
-type hostAnswer int
-
-const (
-	hostFree    hostAnswer = iota
-	hostFreeing            // it will be free when some engines have stopped
-	hostFull
-)
-
-// obtainHostMemory stops eligible engines until mib of host memory is free.
-func (s *Scheduler) obtainHostMemory(h *host, mib int64, eligible func(*engine) bool) hostAnswer {
-	if free, _ := h.freeMiB(); mib <= max(free, 0) {
-		return hostFree
-	}
-	victims, enough := h.evictions(mib, s.now, eligible)
-	if !enough {
-		return hostFull
-	}
-	for _, e := range victims {
-		s.stop(e)
-	}
-	return hostFreeing
-}
-
-// trimHosts stops sleepers on hosts that are overcommitted, because an engine turned out larger than
-// estimated or other programs took memory.
-func (s *Scheduler) trimHosts() {
-	for _, w := range s.workers {
-		if w.host.workers[0] != w {
-			continue
-		}
-		victims, _ := w.host.evictions(0, s.now, func(e *engine) bool { return e.state == Asleep })
-		for _, e := range victims {
-			s.stop(e)
-		}
-	}
+		return 0
+	})
 }

@@ -2,7 +2,6 @@ package schedule
 
 import (
 	"cmp"
-	"math"
 	"slices"
 	"time"
 
@@ -18,13 +17,14 @@ type model struct {
 	queue    []*request // not dispatched yet, in order of arrival
 	requests int        // queued and in flight
 	engines  []*engine
-	rate     rate
-	affinity affinity
-	fair     fairQueue
-	lastUsed work.Time // when a request last ended, or an engine completed its start
-	unloaded bool      // by an operator or by its TTL, and not requested since
+	load
+	conversations map[uint64]*conversation // by Ask.Affinity
+	shedsUntil    work.Time                // it is overloaded
+	fair          fairQueue
+	lastUsed      work.Time // when a request last ended, or an engine completed its start
+	unloaded      bool      // by an operator or by its TTL, and not requested since
 
-	promised   *worker // engines there were displaced for this model, so it is served first
+	promised   slot // engines there were displaced for this model, so it is served first
 	prefetched *host
 }
 
@@ -32,12 +32,17 @@ type model struct {
 type learned struct {
 	times       cost.Times    // moving averages; 0 means not seen yet
 	tokenTime   time.Duration // between two tokens of a request
+	prefill     time.Duration // of a recent request,
+	prompt      float64       // and its tokens
 	measuredMiB int64         // see cost.Model.MeasuredMiB
 	residueMiB  int64
-	processMiB  int64 // host memory before the first sleep
-	sleeperMiB  int64 // host memory after it
-	kvTokens    int   // the KV cache that its traffic needs, if the default proved too small
-	resize            // the reaction to running out of memory
+	processMiB  int64   // host memory before the first sleep
+	sleeperMiB  int64   // host memory after it
+	kvTokens    int     // the KV cache that its traffic needs, on each replica
+	kvError     float64 // by which the engine holds more of it than estimated, as a share
+	fast        bool    // an engine has written tokens at twice the pace of the SLO
+	replaced    backoff // until an engine may be moved or resized again
+	resize              // the reaction to running out of memory
 
 	abandoned   int // starts in a row that were stopped while requests waited
 	failures    int // in a row
@@ -58,7 +63,7 @@ func (s *Scheduler) setModels(all []Model) {
 	for _, x := range all {
 		x.TTFT, x.ITL, x.Copies = cmp.Or(x.TTFT, defaultTTFT), cmp.Or(x.ITL, defaultITL), max(x.Copies, 1)
 		x.StartWait = cmp.Or(x.StartWait, StartWait)
-		m := cmp.Or(old[x.Name], &model{})
+		m := cmp.Or(old[x.Name], &model{conversations: map[uint64]*conversation{}})
 		if m.Program != x.Program || m.Class.Name != x.Class.Name {
 			m.learned = learned{}
 			for _, e := range m.engines {
@@ -70,7 +75,7 @@ func (s *Scheduler) setModels(all []Model) {
 		}
 		m.Model, m.class = x, s.class(x.Class.Name)
 		m.recall()
-		m.class.Class = x.Class
+		m.class.Class, m.class.guestOf = x.Class, x.GuestOf
 		s.models[x.Name] = m
 	}
 	for _, m := range s.byName {
@@ -84,6 +89,8 @@ func (s *Scheduler) setModels(all []Model) {
 		s.updateActive(s.models[x.Name])
 	}
 	slices.SortFunc(s.byName, func(a, b *model) int { return cmp.Compare(a.Name, b.Name) })
+	s.planned = nil // They were sized for the old definitions.
+	s.estimateLoads()
 }
 
 // removeModel refuses a model's queued requests. Its engines stop once their own have finished.
@@ -104,7 +111,7 @@ func (s *Scheduler) updateActive(m *model) {
 	case should && !is:
 		s.active = append(s.active, m)
 	case is && !should:
-		s.active, m.promised = without(s.active, m), nil
+		s.active, m.promised = without(s.active, m), slot{}
 	}
 }
 
@@ -140,20 +147,3 @@ func average(mean *time.Duration, took time.Duration) {
 		*mean = (3*cmp.Or(*mean, took) + took) / 4
 	}
 }
-
-// rate counts requests with exponential decay.
-type rate struct {
-	count float64
-	last  work.Time
-}
-
-const halfLife = 10 * time.Minute
-
-// recent is the decayed number of requests.
-func (r rate) recent(now work.Time) float64 {
-	return r.count * math.Exp2(-float64(now-r.last)/float64(halfLife))
-}
-
-func (r rate) perSecond(now work.Time) float64 { return r.recent(now) * math.Ln2 / halfLife.Seconds() }
-
-func (r *rate) add(now work.Time) { r.count, r.last = r.recent(now)+1, now }

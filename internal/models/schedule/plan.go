@@ -15,6 +15,9 @@ type demand struct {
 	paused *engine // the engine whose paused requests wait; nil if any engine will do
 	due    work.Time
 	rank   work.Time // its place among the demands
+
+	replica    bool // the model has an awake engine already
+	background bool // no request waits for it
 }
 
 // wantsFirstToken reports whether a queued request waits, and not only paused ones.
@@ -40,7 +43,7 @@ func (s *Scheduler) collectDemands() []demand {
 		switch {
 		case coming || copies >= m.Copies || m.brokenUntil > s.now && len(m.queue) > 0:
 		case len(m.queue) > 0:
-			all = append(all, demand{model: m, due: m.queueDeadline()})
+			all = append(all, demand{model: m, due: m.queueDeadline(), replica: copies > 0})
 		case m.Pinned && copies == 0:
 			all = append(all, demand{model: m, due: s.now})
 		}
@@ -49,7 +52,7 @@ func (s *Scheduler) collectDemands() []demand {
 		all[i].rank = s.rank(d)
 	}
 	slices.SortStableFunc(all, func(a, b demand) int {
-		return cmp.Or(trueFirst(a.model.promised != nil, b.model.promised != nil), cmp.Compare(a.rank, b.rank))
+		return cmp.Or(trueFirst(a.model.promised.worker != nil, b.model.promised.worker != nil), cmp.Compare(a.rank, b.rank))
 	})
 	s.demands = all
 	return all
@@ -78,11 +81,13 @@ func (s *Scheduler) rank(d demand) work.Time {
 	return rank
 }
 
+// queueDeadline is when the first queued request needs an engine, in order to finish its prefill in time.
 func (m *model) queueDeadline() work.Time {
 	if len(m.queue) == 0 {
 		return math.MaxInt64
 	}
-	return m.queue[0].deadline
+	r := m.queue[0]
+	return r.deadline.Add(-min(time.Duration(1.5*float64(m.prefill)*float64(r.Prompt)/max(m.prompt, 1)), m.TTFT/2))
 }
 
 func trueFirst(a, b bool) int {
@@ -116,14 +121,14 @@ func (s *Scheduler) serve(d demand) {
 	m := d.model
 	p := s.bestPlan(d)
 	if p == nil {
-		m.promised, m.class.starved = nil, m.class.starved || !s.hasPlace(m)
+		m.promised, m.class.starved = slot{}, m.class.starved || !s.hasPlace(m)
 		if m.failures == 0 { // More GPUs would not help a model that waits out its backoff.
-			m.class.backlog += m.gpuShare()
+			m.class.backlog += s.gpuShare(m)
 		}
 		return
 	}
 	if !s.execute(d, p) && (p.waits || p.begins > s.now) && (p.readyAt() > d.due || p.worthAnotherWorker(m)) {
-		m.class.backlog += m.gpuShare()
+		m.class.backlog += s.gpuShare(m)
 	}
 }
 
@@ -141,7 +146,7 @@ func (s *Scheduler) bestPlan(d demand) (best *plan) {
 		return s.planFor(d, d.paused, false)
 	}
 	consider := func(p *plan) {
-		if p != nil && p.engine.worker == m.promised {
+		if p != nil && p.engine.slot == m.promised {
 			p.score -= time.Hour
 		}
 		if p != nil && (best == nil || p.score < best.score) {
@@ -156,16 +161,21 @@ func (s *Scheduler) bestPlan(d demand) (best *plan) {
 			consider(s.planFor(d, e, false))
 		}
 	}
+	if warm {
+		return best
+	}
+	for _, e := range s.coldStarts(d) {
+		consider(s.planFor(d, e, true))
+	}
 	for _, w := range s.workers {
-		if warm || !s.accepts(w, m) {
-			continue
-		}
-		consider(s.planFor(d, newEngine(w, m), true))
 		for _, e := range w.engines {
-			if s.canReload(e, d) {
+			if s.accepts(w, m) && s.canReload(e, d) && !m.runsOn(e.slot, nil) {
 				consider(s.planFor(d, e, false))
 			}
 		}
+	}
+	if best != nil && best.isNew { // Sizing looks at all models, which is too slow for every slot.
+		return s.planFor(d, s.newEngine(best.engine.slot, m, nil), true)
 	}
 	return best
 }
@@ -173,18 +183,27 @@ func (s *Scheduler) bestPlan(d demand) (best *plan) {
 // hasPlace reports whether some worker can serve a model once the demands before it are served.
 func (s *Scheduler) hasPlace(m *model) bool {
 	return slices.ContainsFunc(m.engines, func(e *engine) bool { return e.usable() && !e.barred() }) ||
-		slices.ContainsFunc(s.workers, func(w *worker) bool { return s.suits(w, m) && !newEngine(w, m).barred() })
+		slices.ContainsFunc(s.workers, func(w *worker) bool {
+			return s.suits(w, m) && slices.ContainsFunc(w.slots(m.class), func(at slot) bool { return !defaultEngine(at, m).barred() })
+		})
 }
 
 // suits reports whether a worker is one that a model may run on.
 func (s *Scheduler) suits(w *worker, m *model) bool {
-	fallback := m.Fallback != "" && w.Class == m.Fallback && m.class.blocked != 0
-	return w.stays() && (w.class == m.class || fallback && s.reached(m.class.blocked.Add(blockedGrace)))
+	c := m.class
+	return w.stays() && w.canRun(m) && (c.uses(w) || c.blocked != 0 && s.reached(c.blocked.Add(blockedGrace)))
+}
+
+// runsOn reports whether the model has a replica on any GPU of a slot, apart from one engine.
+func (m *model) runsOn(at slot, except *engine) bool {
+	return slices.ContainsFunc(m.engines, func(e *engine) bool { return e != except && e.usable() && e.overlaps(at) })
 }
 
 // accepts reports whether a new engine of a model may be placed on a worker now.
 func (s *Scheduler) accepts(w *worker, m *model) bool {
-	return s.suits(w, m) && w.engineOf(m.Name) == nil && s.reached(w.backoff[m.Name].until)
+	// Two engines under a daemon may have the same container name, and an old worker knows only one for each model.
+	e := w.engineOf(m.Name)
+	return s.suits(w, m) && (e == nil || e.want != Cold && w.Models == nil && !m.External) && s.reached(w.backoff[m.Name].until)
 }
 
 // canReload reports whether another model's engine may take a demand's weights, now or when it has
@@ -214,13 +233,13 @@ func (s *Scheduler) planFor(d demand, e *engine, isNew bool) *plan {
 	switch {
 	case isNew:
 		// A start holds its memory for long without serving, so it counts double.
-		p.takes, p.score = times.Start, times.Start+time.Duration(w.pressure(s.now)*pressureCost*float64(times.Start))
-		if w.surplus != 0 || w.class != m.class {
+		p.takes, p.score = times.Start, times.Start+time.Duration(s.crowding(e)*pressureCost*float64(times.Start))
+		if w.surplus != 0 || !m.class.uses(w) {
 			p.score += times.Start
 		}
 	case e.model != m:
 		// The engine's model pays for a reload of its own if it is requested again soon.
-		p.takes, p.score = times.Reload, time.Duration(e.pressure(s.now)*float64(times.Reload))
+		p.takes, p.score = times.Reload, time.Duration(e.model.duty*float64(times.Reload))
 		if e.want == Asleep {
 			p.takes += times.Wake
 		}
@@ -239,7 +258,7 @@ func (s *Scheduler) planFor(d demand, e *engine, isNew bool) *plan {
 	if !s.chooseVictims(d, p) {
 		return nil
 	}
-	for _, x := range w.engines {
+	for _, x := range e.occupants() {
 		if x != e && !x.idle() {
 			p.score += typicalRequest / 2 // They share the GPU's compute.
 		}
@@ -252,22 +271,28 @@ func (s *Scheduler) planFor(d demand, e *engine, isNew bool) *plan {
 // engine was told to be awake.
 func (s *Scheduler) execute(d demand, p *plan) bool {
 	e, w, m := p.engine, p.engine.worker, d.model
-	fits := (p.needMiB == 0 || p.needMiB <= min(w.freeNow, w.freeSoon)) && !w.transferring(Asleep)
-	w.freeNow, w.freeSoon = w.freeNow-p.needMiB, w.freeSoon-p.needMiB
+	fits := (p.needMiB == 0 || p.needMiB <= e.freeMiB()) && !e.transferring(Asleep)
 	e.claimed = true
 	due := !p.waits && s.reached(p.begins)
 	for _, v := range p.victims {
-		v.claimed, w.freeSoon = true, w.freeSoon+v.freesMiB
-		w.pausing = w.pausing || !v.idle() && !v.drains
+		v.claimed = true
+		for _, on := range v.devices() {
+			on.freeSoon += v.freesMiB
+			on.pausing = on.pausing || !v.idle() && !v.drains
+		}
 		if due {
-			m.promised = w
+			m.promised = e.slot
 			s.displaceEngine(v)
 		} else if v.closes != 0 && s.reached(v.closes) {
 			v.draining = true
 		}
 	}
-	if !due || !fits || p.isNew && !s.admitToHost(w.host, m) {
-		w.contended = true
+	waits := !due || !fits || p.isNew && !s.admitToHost(e)
+	for _, on := range e.devices() {
+		on.freeNow, on.freeSoon = on.freeNow-p.needMiB, on.freeSoon-p.needMiB
+		on.contended = on.contended || waits && !d.background
+	}
+	if waits {
 		if p.isNew && m.prefetched != w.host {
 			m.prefetched = w.host
 			s.emit(Prefetch{w.ID, m.Name})
@@ -275,7 +300,7 @@ func (s *Scheduler) execute(d demand, p *plan) bool {
 		return false
 	}
 	if p.isNew {
-		s.addEngine(e)
+		e.book()
 	}
 	if e.model != m {
 		s.reload(e, m)
@@ -287,8 +312,9 @@ func (s *Scheduler) execute(d demand, p *plan) bool {
 }
 
 // admitToHost reports whether a host has memory for one more engine's processes, and frees some if not.
-func (s *Scheduler) admitToHost(h *host, m *model) bool {
-	answer := s.obtainHostMemory(h, m.startHostMiB(), func(*engine) bool { return true })
+func (s *Scheduler) admitToHost(added *engine) bool {
+	h := added.worker.host
+	answer := s.obtainHostMemory(h, added.startHostMiB(), func(*engine) bool { return true })
 	if answer != hostFull {
 		return answer == hostFree
 	}

@@ -25,12 +25,20 @@ type request struct {
 	held     bool          // the gateway was told to build that reserve
 	sent     work.Time     // to its engine
 	prefill  time.Duration // from then until its first token
-	late     bool          // it has missed an SLO
+	late     bool          // it has missed a deadline
+	stalled  bool          // its client has waited too long between two tokens
 
-	tokens    int
-	lastToken work.Time
-	lost      int // engines that ended while they had it
+	clock     clock // of its engine, when it was sent
+	overflows bool  // the KV cache had no room for it, or for its history
+
+	tokens     int
+	lastToken  work.Time
+	vainPauses int // turns in a row that gave it no token
+	lost       int // engines that ended while they had it
 }
+
+// A model stays in use for one Config.Keep more than it has had requests, up to so many.
+const maxKeeps = 6
 
 // maxLost is how many engines may end under one request before the request is taken for the cause.
 const maxLost = 3
@@ -58,8 +66,7 @@ func (s *Scheduler) enqueue(ev Ask) bool {
 	s.requests[ev.Request], r.share = r, m.fair.join(ev.Tenant, ev.Weight)
 	i, _ := slices.BinarySearchFunc(m.queue, r, func(a, b *request) int { return cmp.Compare(a.Request, b.Request) })
 	m.queue = slices.Insert(m.queue, i, r)
-	m.rate.add(s.now)
-	m.class.requests.add(s.now)
+	s.recordArrival(m)
 	m.unloaded = false
 	if ev.Load && before == nil {
 		s.clearFailures(m)
@@ -67,29 +74,31 @@ func (s *Scheduler) enqueue(ev Ask) bool {
 	if m.requests++; m.requests == 1 {
 		s.updateActive(m)
 	}
+	r.overflows = slices.ContainsFunc(m.engines, (*engine).cacheFull)
 	s.dispatch(m)
 	return r.engine == nil || len(r.engine.requests) == 1 || before != nil
 }
 
 // dispatch sends a model's queued requests to its open engines.
 func (s *Scheduler) dispatch(m *model) {
-	for slices.ContainsFunc(m.engines, (*engine).open) {
-		r, best := m.nextRequest()
+	for len(m.queue) > 0 && slices.ContainsFunc(m.engines, (*engine).open) {
+		r, e := m.nextRequest()
 		if r == nil {
 			return
 		}
+		w := e.worker
+		w.advanceClocks(s.now)
 		m.queue = without(m.queue, r)
 		m.fair.start(&r.share, s.now)
-		r.queued, r.engine, r.sent = false, best, s.now
-		best.requests = append(best.requests, r)
-		best.worker.inFlight++
-		best.worker.firstServed = cmp.Or(best.worker.firstServed, s.now)
-		best.noteKVUse()
-		if r.deadline < s.now && best.slept && best.since == s.now {
-			m.class.late.add(s.now)
-		}
-		m.affinity.record(r.Affinity, best.worker.ID)
-		s.emit(Send{r.Request, best.worker.ID, m.Name})
+		r.queued, r.engine = false, e
+		r.sent, r.clock = s.now, e.clock
+		r.late = r.deadline < s.now
+		e.requests = append(e.requests, r)
+		r.overflows = r.overflows || e.cacheFull() && len(e.requests) > 1 || m.corrected(e.histories) > e.kvTokens()
+		w.inFlight++
+		w.firstServed = cmp.Or(w.firstServed, s.now)
+		m.recordTurn(r, s.now)
+		s.emit(Send{r.Request, w.ID, e.name})
 		s.updateHold(r)
 	}
 }
@@ -97,11 +106,12 @@ func (s *Scheduler) dispatch(m *model) {
 // nextRequest returns the queued request whose turn it is, and its engine. One that waits for a particular
 // replica lets others pass.
 func (m *model) nextRequest() (next *request, on *engine) {
+	open := slices.DeleteFunc(slices.Clone(m.engines), func(e *engine) bool { return !e.open() })
 	for _, r := range m.queue {
 		if next != nil && !m.fair.before(r.share, next.share) {
 			continue
 		}
-		if e := m.chooseReplica(r); e != nil {
+		if e := m.chooseReplica(r, open); e != nil {
 			next, on = r, e
 		}
 	}
@@ -115,13 +125,19 @@ func (s *Scheduler) recordTokens(ev Said) {
 	}
 	if e, m := r.engine, r.model; e != nil && r.tokens > 0 && r.lastToken >= e.since {
 		m.tokenTime = (7*cmp.Or(m.tokenTime, defaultTokenTime) + s.now.Sub(r.lastToken)/time.Duration(ev.Tokens)) / 8
+		m.fast = m.fast || m.served > 0 && m.computeShare() < 0.5
 	}
 	if r.tokens == 0 && r.engine != nil && r.engine.claimed {
 		s.reached(s.now + 1) // Its turn may have been waiting for this token.
 	}
 	if r.tokens == 0 && r.engine != nil {
 		r.prefill = min(s.now.Sub(max(r.sent, r.engine.since)), r.model.TTFT/2)
+		if m := r.model; ev.Reserve > 0 { // Only a stream shows its first token.
+			m.prefill += (r.prefill - m.prefill) / 8
+			m.prompt += (float64(r.Prompt) - m.prompt) / 8
+		}
 	}
+	r.stalled = r.stalled || r.stallsAt != 0 && r.stallsAt.Add(3*ReportEvery) < s.now
 	if r.late = r.late || r.deadline < s.now; ev.Reserve > 0 {
 		r.stallsAt = s.now.Add(ev.Reserve)
 	}
@@ -144,14 +160,20 @@ func (s *Scheduler) finish(id RequestID) bool {
 func (s *Scheduler) forget(r *request) {
 	m := r.model
 	m.lastUsed = s.now
+	m.usedUntil = s.now.Add(s.cfg.Keep * time.Duration(min(1+m.total, maxKeeps)))
 	m.fair.leave(r.share, s.now)
 	if r.queued {
 		m.queue = without(m.queue, r)
 	}
 	if e := r.engine; e != nil {
-		e.requests = without(e.requests, r)
+		e.worker.advanceClocks(s.now)
+		s.recordEnd(r)
+		if e.requests = without(e.requests, r); e.idle() {
+			e.limit = 0
+		}
+		e.finished++
 		e.worker.inFlight--
-		e.lastUsed, e.worker.lastUsed = s.now, s.now
+		e.worker.lastUsed = s.now
 	}
 	delete(s.requests, r.Request)
 	if m.requests--; m.requests == 0 {
@@ -170,7 +192,7 @@ func (s *Scheduler) rejectStale(m *model) {
 		s.refuse(m.queue[0], m.brokenReason(), m.brokenUntil.Sub(s.now))
 	}
 	patience, from := cmp.Or(m.Patience, s.cfg.Patience), work.Time(0)
-	if m.EngineLimit && (slices.ContainsFunc(m.engines, func(e *engine) bool { return len(e.requests) >= m.Parallel }) ||
+	if m.EngineLimit && (slices.ContainsFunc(m.engines, func(e *engine) bool { return e.serves() && !e.open() }) ||
 		m.fair.lastStart != 0 && !s.reached(m.fair.lastStart.Add(patience))) {
 		return // Without the limit these requests would wait inside the engine.
 	}

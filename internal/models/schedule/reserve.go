@@ -14,12 +14,12 @@ import (
 // ReportEvery is how often the gateway reports a stream's reserve.
 const ReportEvery = 100 * time.Millisecond
 
-// updateHolds tells the gateway which streams are at risk: those that are paused, and those on a worker
+// updateHolds tells the gateway which streams are at risk: those that are paused, and those on a GPU
 // where a demand needs the memory of a busy engine. Any of them may turn out to be the best victim.
 func (s *Scheduler) updateHolds() {
 	for _, w := range s.workers {
 		for _, e := range w.engines {
-			if e.state == Awake && e.want == Awake && !(w.pausing && e.Pauses) {
+			if e.state == Awake && e.want == Awake && !(e.Pauses && slices.ContainsFunc(e.devices(), func(d *device) bool { return d.pausing })) {
 				e.heldSince = 0
 			} else {
 				e.heldSince = cmp.Or(e.heldSince, s.now)

@@ -71,14 +71,17 @@ func (w *world) directive(d *datadriven.TestData) error {
 			all = append(all, parseModel(strings.Fields(line)))
 		}
 		w.setModels(all)
-	case "worker": // ID [class=] [host=] [ram=GiB] [gpu=GiB] [fake] [old] [asleep=MODEL] [awake=MODEL]
+	case "worker": // ID [class=] [host=] [ram=GiB] [pod=] [gpus=] [gpu=GiB] [only=MODEL] [fake] [old] [asleep=MODEL] [awake=MODEL]
 		x := Worker{ID: WorkerID(id(0)), Class: o["class"], Host: o["host"], HostMiB: o.number("ram", 1000) << 10, DeviceMiB: 80 << 10,
-			GPUMiB: o.number("gpu", 78) << 10, Fake: o.has("fake"), Suspends: !o.has("old")}
+			GPUMiB: o.number("gpu", 78) << 10, Devices: int(o.number("gpus", 1)), MemoryLimit: o["pod"], Fake: o.has("fake"), Suspends: !o.has("old")}
 		if m, ok := w.models[o["awake"]]; ok {
 			x.Engines = append(x.Engines, Engine{Model: m.Name, State: Awake, GPUMiB: m.gpuMiB, Abilities: m.Abilities})
 		}
 		if m, ok := w.models[o["asleep"]]; ok {
 			x.Engines = append(x.Engines, Engine{Model: m.Name, State: Asleep, GPUMiB: m.residueMiB, Abilities: m.Abilities})
+		}
+		if o.has("only") {
+			x.Models = []string{o["only"]}
 		}
 		w.addWorker(x)
 	case "leave": // ID in=
@@ -103,6 +106,8 @@ func (w *world) directive(d *datadriven.TestData) error {
 		r := w.clients[RequestID(id(0))]
 		r.tokens, r.paced = r.tokens+int(id(1)), o.has("reserve")
 		w.step(Said{RequestID(id(0)), int(id(1)), o.duration("reserve", 0)})
+	case "usage": // WORKER MODEL kv=PERCENT [waiting=]
+		w.step(Usage{WorkerID(id(0)), args[1], float64(o.number("kv", 0)) / 100, int(o.number("waiting", 0))})
 	case "stalled": // WORKER MODEL
 		w.step(Stalled{WorkerID(id(0)), args[1], true})
 	case "no-prewarming":
@@ -130,6 +135,9 @@ func (w *world) logLedgers() {
 		w.logf("worker %d: GPU %d of %d MiB, host %d of %d MiB", l.Worker, l.BookedMiB, l.CapacityMiB, l.HostBookedMiB, l.HostCapacityMiB)
 		for _, e := range l.Engines {
 			line := fmt.Sprintf("  %s is %s with %d MiB", e.Model, e.State, e.GPUMiB)
+			if e.OffloadMiB > 0 {
+				line += fmt.Sprintf("; host cache %d MiB", e.OffloadMiB)
+			}
 			if e.Switch > 0 {
 				line += fmt.Sprintf("; switch %s, displaces %v", e.Switch, slices.Sorted(slices.Values(e.Displaces)))
 			}
@@ -138,8 +146,8 @@ func (w *world) logLedgers() {
 	}
 }
 
-// parseModel reads: NAME [gpu=GiB] [ram=GiB] [loaded=GiB] [start=] [class=] [milli=] [fallback] [family=] [program=]
-// [parallel=] [copies=] [pinned] [sleeps] [pauses] [unknown] [sized] [ttl=] [patience=] [external] [demand=] [transfer=].
+// parseModel reads: NAME [gpu=GiB] [ram=GiB] [loaded=GiB] [start=] [class=] [milli=] [guest=CLASS+...] [family=] [program=]
+// [parallel=] [copies=] [pinned] [sleeps] [pauses] [unknown] [sized] [offloads] [busy=TOKENS] [ttl=] [patience=] [external] [demand=] [transfer=].
 // Its size is declared unless it is unknown.
 // One that is sized has a KV cache on top of gpu.
 func parseModel(words []string) truth {
@@ -147,7 +155,7 @@ func parseModel(words []string) truth {
 	m := truth{gpuMiB: o.number("gpu", 30) << 10, residueMiB: 1536, sleeperMiB: o.number("ram", 16) << 10, loadedMiB: o.number("loaded", 0) << 10,
 		start: o.duration("start", 10*time.Second), transfer: o.duration("transfer", time.Second),
 		Abilities: Abilities{Sleeps: o.has("sleeps") || o.has("pauses"), Pauses: o.has("pauses"), Reloads: o.has("family")}}
-	m.Model = Model{Name: words[0], Class: Class{Name: o["class"], Milli: int(o.number("milli", 1000))}, Fallback: o["fallback"], Family: o["family"], Program: o["program"],
+	m.Model = Model{Name: words[0], Class: Class{Name: o["class"], Milli: int(o.number("milli", 1000))}, GuestOf: strings.Fields(strings.ReplaceAll(o["guest"], "+", " ")), Family: o["family"], Program: o["program"],
 		Parallel: int(o.number("parallel", 0)), Copies: int(o.number("copies", 0)), Pinned: o.has("pinned"),
 		TTL: o.duration("ttl", 0), Patience: o.duration("patience", 0), External: o.has("external"), Demand: o.number("demand", 0),
 		Memory: cost.Model{Sleeps: m.Sleeps, LimitMiB: m.gpuMiB, WeightsMiB: m.sleeperMiB - processMiB},
@@ -156,7 +164,8 @@ func parseModel(words []string) truth {
 	case o.has("unknown"):
 		m.Memory.LimitMiB = 0
 	case o.has("sized"):
-		m.Memory = cost.Model{Sleeps: m.Sleeps, Sizable: true, WeightsMiB: m.gpuMiB - cost.ResidueMiB - cost.WorkspaceMiB, KVBytesPerToken: 256 << 10, ContextTokens: 8192}
+		m.Memory = cost.Model{Sleeps: m.Sleeps, Sizable: true, WeightsMiB: m.gpuMiB - cost.ResidueMiB - cost.WorkspaceMiB, KVBytesPerToken: 256 << 10, ContextTokens: 8192,
+			Offloads: o.has("offloads"), BusyTokens: int(o.number("busy", 0))}
 	}
 	return m
 }

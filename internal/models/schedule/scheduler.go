@@ -33,7 +33,6 @@ type Scheduler struct {
 
 	classes  []*class  // by name
 	workers  []*worker // by ID
-	hosts    map[string]*host
 	models   map[string]*model
 	byName   []*model
 	active   []*model // those that have requests or are pinned
@@ -41,14 +40,16 @@ type Scheduler struct {
 
 	claim      *claim    // the class for which other classes' workers are being drained
 	background work.Time // when background starts were last considered
+	planned    []*engine // background starts for which room is being made
 	demands    []demand  // scratch space
+	scratch    []*engine
 }
 
 // New returns an empty scheduler.
 func New(cfg Config) *Scheduler {
 	cfg.Patience = cmp.Or(cfg.Patience, 5*time.Minute)
 	cfg.Keep = cmp.Or(cfg.Keep, 5*time.Minute)
-	return &Scheduler{cfg: cfg, hosts: map[string]*host{}, models: map[string]*model{}, requests: map[RequestID]*request{}}
+	return &Scheduler{cfg: cfg, models: map[string]*model{}, requests: map[RequestID]*request{}}
 }
 
 // Step applies an event and returns the commands that follow. They are valid until the next Step.
@@ -80,6 +81,8 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 		s.observe(ev)
 	case Stalled:
 		s.setStalled(ev)
+	case Usage:
+		replan = s.recordUsage(ev)
 	case Ask:
 		replan = s.enqueue(ev)
 	case Said:
@@ -111,16 +114,17 @@ func (s *Scheduler) schedule() {
 	s.releaseVacated()
 	for _, w := range s.workers {
 		w.resetPlan()
-		w.pausing = false
 	}
 	for _, c := range s.classes {
-		c.backlog, c.starved = 0, false
+		c.backlog = 0
+		c.starved, c.crowded = false, false
 	}
 	for _, d := range s.collectDemands() {
 		s.serve(d)
 	}
 	for _, m := range slices.Backward(s.active) { // Backward, because a model may leave the list.
 		s.dispatch(m) // An engine that was draining may be open again.
+		s.shed(m)
 		s.rejectStale(m)
 	}
 	s.trimHosts()
@@ -145,4 +149,14 @@ func (s *Scheduler) reached(t work.Time) bool {
 // without removes an element from a list.
 func without[T comparable](list []T, x T) []T {
 	return slices.DeleteFunc(list, func(y T) bool { return y == x })
+}
+
+// count returns how many elements of a list meet a condition.
+func count[T any](list []T, f func(T) bool) (n int) {
+	for _, x := range list {
+		if f(x) {
+			n++
+		}
+	}
+	return n
 }

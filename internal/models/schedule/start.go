@@ -15,10 +15,9 @@ func (m *model) hasReadyEngine() bool {
 func (e *engine) progresses() bool { return !e.ready && e.want == Awake && !e.stalled }
 
 func (s *Scheduler) setStalled(ev Stalled) {
-	if w := s.worker(ev.Worker); w != nil && w.engineOf(ev.Model) != nil {
-		e := w.engineOf(ev.Model)
+	if e := s.engine(ev.Worker, ev.Model); e != nil {
 		if e.progresses() {
-			w.progressed = s.now
+			e.worker.progressed = s.now
 		}
 		e.stalled = ev.Stalled
 	}
@@ -28,8 +27,8 @@ func (s *Scheduler) setStalled(ev Stalled) {
 // that hold the memory which it needs.
 func (s *Scheduler) startsProgressed(m *model) (at work.Time) {
 	stalled := slices.ContainsFunc(m.engines, func(e *engine) bool { return !e.ready && e.want == Awake && e.stalled })
-	for _, w := range m.class.workers {
-		if e := w.engineOf(m.Name); e == nil && len(m.engines) > 0 || e != nil && e.state == Awake {
+	for _, w := range s.workers {
+		if !w.canRun(m) || len(m.engines) > 0 && !slices.ContainsFunc(m.engines, func(e *engine) bool { return e.worker == w && e.state != Awake }) {
 			continue
 		}
 		if !stalled && slices.ContainsFunc(w.engines, (*engine).progresses) {
@@ -53,13 +52,13 @@ func (s *Scheduler) mayAbandon(e *engine) bool {
 
 // startsWillFree reports whether a plan's missing memory is held by starts that requests wait for and that
 // should end soon. Waiting for them is then better than stopping sleepers, which would have to start again.
-func (s *Scheduler) startsWillFree(w *worker, p *plan, missing int64, victims []victim) bool {
+func (s *Scheduler) startsWillFree(on *device, p *plan, missing int64, victims []victim) bool {
 	for _, v := range victims {
 		if v.ready {
 			missing -= v.freesMiB
 		}
 	}
-	for _, e := range w.engines {
+	for _, e := range on.engines {
 		if spent, expected := e.startTimes(s.now); e != p.engine && e.want != Cold && e.awaited() && !e.stalled && spent < 2*expected {
 			missing -= e.targetMiB() - e.asleepMiB
 		}
@@ -70,11 +69,11 @@ func (s *Scheduler) startsWillFree(w *worker, p *plan, missing int64, victims []
 // slowStart is how long a start runs before other starts may interrupt it.
 const slowStart = 90 * time.Second
 
-// Starting returns how long a model's engine on a worker has been starting, and how long a start is expected
+// Starting returns how long an engine on a worker has been starting, and how long a start is expected
 // to take. Both are 0 unless it is starting.
-func (s *Scheduler) Starting(now work.Time, id WorkerID, model string) (spent, expected time.Duration) {
-	if w := s.worker(id); w != nil && w.engineOf(model) != nil {
-		return w.engineOf(model).startTimes(now)
+func (s *Scheduler) Starting(now work.Time, id WorkerID, name string) (spent, expected time.Duration) {
+	if e := s.engine(id, name); e != nil {
+		return e.startTimes(now)
 	}
 	return 0, 0
 }

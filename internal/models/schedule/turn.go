@@ -23,8 +23,8 @@ const (
 
 // turnEnd is the earliest time at which a busy engine may be displaced.
 func (s *Scheduler) turnEnd(e *engine, d demand, switchTime time.Duration) work.Time {
-	turn := shortTurn
-	if awake, _ := e.worker.count(); awake <= 1 || !e.Pauses {
+	turn := max(shortTurn, 3*(switchTime-time.Second)) // Slow switches would otherwise keep the link busy.
+	if awake, _ := e.count(); awake <= 1 || !e.Pauses {
 		turn = soleTurn(e, d, switchTime)
 	}
 	return e.since.Add(max(turn, s.recomputeTurn(e)))
@@ -38,7 +38,7 @@ func soleTurn(e *engine, d demand, switchTime time.Duration) time.Duration {
 		times := m.timesOn(e.worker)
 		sum, most, switches = sum+m.computeShare(), max(most, m.computeShare()), switches+(times.Sleep+times.Wake).Seconds()
 	}
-	for _, x := range e.worker.engines {
+	for _, x := range e.occupants() {
 		if x.want == Asleep && !x.idle() && x.model != d.model {
 			add(x.model)
 		}
@@ -64,14 +64,21 @@ func soleTurn(e *engine, d demand, switchTime time.Duration) time.Duration {
 func (s *Scheduler) recomputeTurn(e *engine) time.Duration {
 	const tokensPerStep = 100 // A GPU reads about 400 in the time of one step, so a quarter of the turn goes to that.
 	tokens, streams, produces := 0, false, false
+	vain := 0
 	for _, r := range e.requests {
+		vain = max(vain, r.vainPauses)
 		tokens, streams, produces = tokens+r.Prompt+r.tokens, streams || r.stallsAt != 0, produces || r.lastToken > e.since
 	}
 	turn := time.Duration(tokens) * cmp.Or(e.model.tokenTime, defaultTokenTime) / tokensPerStep
+	if e.offloadMiB > 0 && produces { // It loads them from host memory instead.
+		turn = turn * 2 / 5
+	}
+	stretch := time.Duration(min(1+vain, 16)) // Attention over a long prompt can take far longer.
+	turn *= stretch                           //nolint:durationcheck // stretch is a count.
 	if streams && !produces {
 		turn = s.now.Sub(e.since) + ReportEvery
 	}
-	return min(turn, longestTurn*time.Second)
+	return min(turn, stretch*longestTurn*time.Second) //nolint:durationcheck // as above
 }
 
 // computeShare is the part of the time that the model must be awake to keep up with its readers.
@@ -93,7 +100,7 @@ const (
 // the demand would miss its SLO, since the engine may well finish by then.
 func (s *Scheduler) timePause(v *victim, d demand, switchTime, delay time.Duration) {
 	e := v.engine
-	awake, paused := e.worker.count()
+	awake, paused := e.count()
 	round := time.Duration(paused) * switchTime // Engines that are paused already need the link too.
 
 	margin := d.model.TTFT / 4
@@ -122,9 +129,9 @@ func (s *Scheduler) timePause(v *victim, d demand, switchTime, delay time.Durati
 	v.from = max(s.now, v.turnEnds, min(early, latest))
 }
 
-// count returns how many of the worker's engines are awake, and how many are paused.
-func (w *worker) count() (awake, paused int) {
-	for _, e := range w.engines {
+// count returns how many of the slot's engines are awake, and how many are paused.
+func (at slot) count() (awake, paused int) {
+	for _, e := range at.occupants() {
 		if e.want == Awake && e.ready {
 			awake++
 		} else if e.want == Asleep && !e.idle() {

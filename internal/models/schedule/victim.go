@@ -24,22 +24,45 @@ type victim struct {
 	harm  time.Duration // expected delay to its own requests
 }
 
-// chooseVictims adds to a plan the engines that must give up memory for it. It reports whether enough
-// can be freed. It first tries to spare starts that requests wait for, and stops sleepers only if
-// putting every awake engine to sleep is not enough.
+// chooseVictims adds to a plan the engines that must give up memory for it, GPU by GPU. It reports whether enough
+// can be freed.
 func (s *Scheduler) chooseVictims(d demand, p *plan) bool {
-	w := p.engine.worker
-	missing := p.needMiB - w.freeSoon
-	if missing <= 0 || p.needMiB == 0 {
-		if p.needMiB > max(w.freeNow, 0) {
-			p.takes += d.model.timesOn(w).Sleep / 2
+	var longest time.Duration
+	for _, on := range p.engine.devices() {
+		missing := p.needMiB - on.freeSoon
+		for _, v := range p.victims {
+			if slices.Contains(v.devices(), on) {
+				missing -= v.freesMiB
+			}
 		}
-		return true
+		if missing <= 0 || p.needMiB == 0 {
+			continue
+		}
+		chosen := s.victimsOn(on, d, p, missing)
+		if chosen == nil {
+			return false
+		}
+		var leaving time.Duration
+		for _, v := range chosen {
+			p.begins, p.waits = max(p.begins, v.from), p.waits || v.waits
+			p.score, leaving = p.score+v.harm, leaving+v.takes
+			p.victims = append(slices.DeleteFunc(p.victims, func(x victim) bool { return x.engine == v.engine }), v)
+		}
+		longest = max(longest, leaving)
 	}
+	if p.takes += longest; p.victims == nil && p.needMiB > max(p.engine.freeMiB(), 0) {
+		p.takes += d.model.timesOn(p.engine.worker).Sleep / 2
+	}
+	return true
+}
+
+// victimsOn chooses further victims on one GPU, or returns nil. It first tries to spare starts that requests wait for,
+// and stops sleepers only if putting every awake engine to sleep is not enough.
+func (s *Scheduler) victimsOn(on *device, d demand, p *plan, missing int64) []victim {
 	var all, starts []victim
-	for _, e := range w.engines {
+	for _, e := range on.engines {
 		switch v, ok := s.asVictim(e, d, p); {
-		case !ok:
+		case !ok || p.displaces(e):
 		case !e.ready && (e.awaited() || e.replaces != nil):
 			starts = append(starts, v)
 		default:
@@ -51,16 +74,14 @@ func (s *Scheduler) chooseVictims(d demand, p *plan) bool {
 		all = append(all, starts...)
 		chosen = cheapest(all, missing)
 	}
-	if chosen == nil && !w.contended && !s.startsWillFree(w, p, missing, all) { // Otherwise the memory is only taken for now.
-		chosen = s.withSleepers(all, p, missing)
+	if chosen == nil && !on.contended && !s.startsWillFree(on, p, missing, all) { // Otherwise the memory is only taken for now.
+		chosen = s.withSleepers(on, all, p, missing)
 	}
-	var leaving time.Duration
-	for _, v := range chosen {
-		p.begins, p.waits = max(p.begins, v.from), p.waits || v.waits
-		p.score, leaving = p.score+v.harm, leaving+v.takes
-	}
-	p.victims, p.takes = chosen, p.takes+leaving
-	return chosen != nil
+	return chosen
+}
+
+func (p *plan) displaces(e *engine) bool {
+	return slices.ContainsFunc(p.victims, func(v victim) bool { return v.engine == e })
 }
 
 // cheapest picks the victims that can leave soonest and at the least harm, or nil if all of them
@@ -86,12 +107,17 @@ func cheapest(all []victim, missing int64) []victim {
 
 // withSleepers adds to all awake victims the least requested engines, whose residue is in the way and
 // which therefore stop. It returns nil if even that is not enough.
-func (s *Scheduler) withSleepers(all []victim, p *plan, missing int64) []victim {
+func (s *Scheduler) withSleepers(on *device, all []victim, p *plan, missing int64) []victim {
 	for _, v := range all {
 		missing -= v.freesMiB
 	}
-	for _, e := range p.engine.worker.engines {
-		if e != p.engine && e.want == Asleep && !e.claimed && e.idle() {
+	for _, v := range p.victims { // One that sleeps for another GPU may have to stop for this one.
+		if !v.stops && slices.Contains(v.devices(), on) {
+			all = append(all, v)
+		}
+	}
+	for _, e := range on.engines {
+		if e != p.engine && e.want == Asleep && !e.claimed && e.idle() && !p.displaces(e) {
 			all = append(all, victim{engine: e, freesMiB: e.gpuMiB - e.targetMiB(), from: s.now})
 		}
 	}
@@ -105,7 +131,7 @@ func (s *Scheduler) withSleepers(all []victim, p *plan, missing int64) []victim 
 		}
 		if rest := v.targetMiB() - v.freesMiB; missing > 0 && rest > 0 && (v.ready || s.mayAbandon(v.engine)) {
 			missing, v.freesMiB, v.stops = missing-rest, v.freesMiB+rest, true
-			v.harm += time.Duration(v.pressure(s.now) * float64(v.model.timesOn(v.worker).Start) * 4)
+			v.harm += time.Duration(v.model.duty * float64(v.model.timesOn(v.worker).Start) * 4)
 			v.drains, v.closes, v.waits = true, max(v.turnEnds, 1), v.waits || !v.idle()
 		}
 	}
@@ -121,7 +147,7 @@ const stopTime = 2 * time.Second
 // asVictim says when and at what harm an awake engine could make room for a demand, if it can at all.
 func (s *Scheduler) asVictim(e *engine, d demand, p *plan) (victim, bool) {
 	// A pinned model yields only to requests that were paused on its worker, which cannot move.
-	if e == p.engine || e.want != Awake || e.claimed || e.model.Pinned && d.paused == nil {
+	if e == p.engine || e.want != Awake || e.claimed || e.model.Pinned && !e.retired && d.paused == nil {
 		return victim{}, false
 	}
 	if !e.ready {
@@ -137,8 +163,8 @@ func (s *Scheduler) asVictim(e *engine, d demand, p *plan) (victim, bool) {
 		v.freesMiB, v.takes, back = e.gpuMiB, min(stopTime, times.Start/10), times.Start
 	}
 	// The chance that the model is requested again soon, times the delay that it then suffers.
-	v.harm = time.Duration(e.pressure(s.now) * float64(v.takes+back))
-	v.drains = v.stops || !e.Pauses || d.model.Pinned
+	v.harm = time.Duration(e.model.duty * float64(v.takes+back))
+	v.drains = v.stops || !e.Pauses || d.model.Pinned || e.model == d.model
 	switchTime := min(v.takes, times.Sleep) + min(p.takes, d.model.TTFT/2)
 	if p.isNew && !v.drains && p.takes < d.model.TTFT/2 {
 		switchTime = times.Sleep + times.Wake // A short start is due anyway; only the pause is extra.
@@ -211,7 +237,7 @@ func (s *Scheduler) worthLessThan(e *engine) func(*engine) bool {
 func (s *Scheduler) displaceEngine(v victim) {
 	answer := hostFree
 	if v.ready && !v.stops {
-		if v.worker.transferring(Awake) {
+		if v.transferring(Awake) {
 			return
 		}
 		answer = s.obtainHostMemory(v.worker.host, v.sleepHostMiB()-v.hostMiB, s.worthLessThan(v.engine))

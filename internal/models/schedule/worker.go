@@ -12,12 +12,14 @@ type worker struct {
 	Worker
 	class    *class
 	host     *host
+	devices  []*device
 	engines  []*engine
 	inFlight int                // requests on all its engines
 	measures bool               // it has reported an engine's GPU memory, so 0 means that none is held
 	backoff  map[string]backoff // by model
 
 	joined, firstServed, lastUsed work.Time
+	clocked                       work.Time // see advanceClocks
 	progressed                    work.Time // when a start here was last known to make progress
 
 	deadline work.Time // it was preempted and must be gone by then; 0 if not
@@ -26,40 +28,35 @@ type worker struct {
 	released bool
 	vacated  bool // an engine here was unloaded, so the worker is released if that was its last
 
-	// GPU memory left in this cycle's plan: right now, and once the changes under way are complete.
-	// Demands that wait here subtract their needs, which reserves the memory for them.
-	freeNow, freeSoon int64
-	contended         bool // a demand is waiting here
-	pausing           bool // and counts on the memory of a busy engine
-
-	next      *engine   // the background start for which room is being made
 	prewarmed work.Time // the beginning of the last quiet period in which nothing was left to prewarm
 }
 
 // stays reports whether a worker may be given new requests and engines.
 func (w *worker) stays() bool { return w.deadline == 0 && !w.draining && !w.released }
 
-// busy reports whether a worker serves requests, starts an engine for some, or has a pinned model.
+func (w *worker) whole() slot { return slot{w, 0, len(w.devices)} }
+
 func (w *worker) busy() bool {
-	return w.inFlight > 0 || w.contended || slices.ContainsFunc(w.engines, func(e *engine) bool {
-		return e.want == Awake && (e.model.Pinned || e.state != Awake && e.awaited())
-	})
+	return w.whole().contended() || slices.ContainsFunc(w.engines, (*engine).busy)
 }
 
-// transferring reports whether an engine is moving its weights in order to reach a state. Sleeps and
-// wakes on one GPU must not overlap: vLLM asserts that free memory has grown during its sleep.
-func (w *worker) transferring(to State) bool {
-	return !w.Fake && slices.ContainsFunc(w.engines, func(e *engine) bool { return e.ready && e.want == to && e.state != to })
-}
-
-// engineOf returns the worker's engine of a model, or nil. A worker has at most one for each name.
+// engineOf returns the worker's engine of that name, or nil.
 func (w *worker) engineOf(name string) *engine {
 	for _, e := range w.engines {
-		if e.model.Name == name {
+		if e.name == name {
 			return e
 		}
 	}
 	return nil
+}
+
+// freeName returns a name for one more engine of a model.
+func (w *worker) freeName(m *model) string {
+	name := m.Name
+	for n := 2; w.engineOf(name) != nil; n++ {
+		name = EngineName(m.Name, n)
+	}
+	return name
 }
 
 func (s *Scheduler) workerIndex(id WorkerID) (int, bool) {
@@ -77,9 +74,17 @@ func (s *Scheduler) worker(id WorkerID) *worker {
 func (s *Scheduler) setWorker(ev Worker) {
 	i, known := s.workerIndex(ev.ID)
 	if !known {
-		h := cmp.Or(s.hosts[ev.Host], &host{})
+		h := &host{}
+		for _, w := range s.workers {
+			if w.Host == ev.Host && w.MemoryLimit == ev.MemoryLimit {
+				h = w.host
+			}
+		}
 		w := &worker{class: s.class(ev.Class), host: h, joined: s.now, lastUsed: s.now, backoff: map[string]backoff{}}
-		s.hosts[ev.Host], s.workers = h, slices.Insert(s.workers, i, w)
+		for range max(ev.Devices, 1) {
+			w.devices = append(w.devices, &device{})
+		}
+		s.workers = slices.Insert(s.workers, i, w)
 		h.workers, w.class.workers = append(h.workers, w), append(w.class.workers, w)
 	}
 	w := s.workers[i]
@@ -106,9 +111,7 @@ func (s *Scheduler) removeWorker(id WorkerID) {
 	c := w.class
 	w.released = true
 	s.workers, c.workers = without(s.workers, w), without(c.workers, w)
-	if w.host.workers = without(w.host.workers, w); len(w.host.workers) == 0 {
-		delete(s.hosts, w.Host)
-	}
+	w.host.workers = without(w.host.workers, w)
 	if !slices.ContainsFunc(s.active, func(m *model) bool { return m.class == c }) {
 		c.resetLoad(s.now) // A worker that is lost while idle is not replaced until a request comes.
 	}
@@ -119,4 +122,16 @@ func (s *Scheduler) release(w *worker) {
 		w.released = true
 		s.emit(Release{w.ID})
 	}
+}
+
+// engine returns a worker's engine of that name, or nil.
+func (s *Scheduler) engine(id WorkerID, name string) *engine {
+	if w := s.worker(id); w != nil {
+		return w.engineOf(name)
+	}
+	return nil
+}
+
+func (w *worker) canRun(m *model) bool {
+	return (w.class == m.class || slices.Contains(m.GuestOf, w.Class)) && (w.Models == nil || slices.Contains(w.Models, m.Name))
 }

@@ -42,17 +42,19 @@ type testWorker struct {
 
 type testEngine struct {
 	truth
-	state, want   State
-	startLeft     time.Duration
-	ends          work.Time
-	held, hostMiB int64
-	kvMiB         int64
+	state, want       State
+	startLeft         time.Duration
+	ends              work.Time
+	held, hostMiB     int64
+	kvMiB, offloadMiB int64
+	at                slot // without its worker
 }
 
 type client struct {
 	model   string
 	queued  work.Time
 	worker  WorkerID // 0 while it is queued
+	engine  string
 	tokens  int
 	patient bool // it is a load
 	paced   bool // it has reported a reserve
@@ -75,7 +77,7 @@ func newWorld(cfg Config) *world {
 }
 
 func (w *world) logf(format string, args ...any) {
-	w.log = append(w.log, fmt.Sprintf("%-7s ", w.now.Sub(epoch).Round(10*time.Millisecond))+fmt.Sprintf(format, args...))
+	w.log = append(w.log, fmt.Sprintf("%-7s ", w.now.Sub(epoch).Round(10*time.Millisecond))+strings.ReplaceAll(fmt.Sprintf(format, args...), "\t", "#"))
 }
 
 func (w *world) violate(format string, args ...any) {
@@ -98,7 +100,7 @@ func (w *world) addWorker(x Worker) {
 	}
 	w.workers[x.ID].Worker = x
 	for _, e := range x.Engines {
-		w.workers[x.ID].engines[e.Model] = &testEngine{truth: w.models[e.Model], state: e.State, want: e.State, held: e.GPUMiB}
+		w.workers[x.ID].engines[e.Model] = &testEngine{truth: w.models[e.Model], state: e.State, want: e.State, held: e.GPUMiB, at: slot{width: min(max(w.models[e.Model].Class.Milli/1000, 1), max(x.Devices, 1))}}
 	}
 	w.step(x)
 }
@@ -116,7 +118,7 @@ func (w *world) step(ev Event) {
 		if p := w.s.cfg.Patience; r.worker == 0 && !r.patient && p > 0 && w.now > max(r.queued, w.started).Add(p+time.Second) {
 			w.violate("request %d has been queued since %s", id, r.queued.Sub(epoch))
 		}
-		if on := w.workers[r.worker]; on != nil && !r.held && on.engines[r.model] != nil && on.engines[r.model].want == Asleep {
+		if on := w.workers[r.worker]; on != nil && !r.held && on.engines[r.engine] != nil && on.engines[r.engine].want == Asleep {
 			w.violate("request %d is paused, and would spend its reserve at once", id)
 		}
 	}
@@ -141,10 +143,10 @@ func (w *world) apply(c Command) {
 		switch r, on := w.clients[c.Request], w.workers[c.Worker]; {
 		case r == nil || r.worker != 0:
 			w.violate("request %d was sent twice, or after its end", c.Request)
-		case on == nil || on.engines[r.model] == nil || on.engines[r.model].state != Awake || on.engines[r.model].want != Awake:
+		case on == nil || on.engines[c.Engine] == nil || on.engines[c.Engine].state != Awake || on.engines[c.Engine].want != Awake:
 			w.violate("request %d was sent to worker %d, where %s is not awake", c.Request, c.Worker, r.model)
 		default:
-			r.worker = c.Worker
+			r.worker, r.engine = c.Worker, c.Engine
 		}
 	case Hold:
 		r := w.clients[c.Request]
@@ -169,16 +171,17 @@ func (w *world) apply(c Command) {
 func (w *world) run(c Run) {
 	on := w.workers[c.Worker]
 	if c.From != "" {
-		if from := on.engines[c.From]; from == nil || w.busy(c.Worker, c.From) || from.Family != w.models[c.Model].Family {
+		if from := on.engines[c.From]; from == nil || w.busy(c.Worker, c.From) || from.Family != w.models[ModelOf(c.Model)].Family {
 			w.violate("%s took the engine of %s, which is not an idle one of its family", c.Model, c.From)
 			return
 		}
-		on.engines[c.Model], on.engines[c.From].truth = on.engines[c.From], w.models[c.Model]
+		on.engines[c.Model], on.engines[c.From].truth = on.engines[c.From], w.models[ModelOf(c.Model)]
 		delete(on.engines, c.From)
 	}
 	e := on.engines[c.Model]
-	if e == nil {
-		e = &testEngine{truth: w.models[c.Model], state: Cold, startLeft: w.models[c.Model].start, hostMiB: processMiB, kvMiB: c.KVMiB}
+	if e == nil || e.want == Cold && e.state == Cold {
+		e = &testEngine{truth: w.models[ModelOf(c.Model)], state: Cold, startLeft: w.models[ModelOf(c.Model)].start, hostMiB: processMiB,
+			kvMiB: c.KVMiB, offloadMiB: c.OffloadMiB, at: slot{first: c.Device, width: c.Devices}}
 		on.engines[c.Model] = e
 	} else if e.startLeft > 0 && e.want == Awake {
 		e.startLeft = max(e.ends.Sub(w.now), 1)
@@ -201,16 +204,22 @@ func (w *world) run(c Run) {
 		}
 	}
 	for name, other := range on.engines { // order: any violation will do
-		if moving := other.state != other.want && other.startLeft == 0; moving && other != e && !on.Fake && e.startLeft == 0 &&
+		if moving := other.state != other.want && other.startLeft == 0; moving && other != e && other.at.overlaps(e.at) && !on.Fake && e.startLeft == 0 &&
 			other.want != Cold && c.State != Cold && other.want != c.State {
 			w.violate("%s is to be %s on worker %d while %s is changing the other way", c.Model, c.State, c.Worker, name)
 		}
 	}
-	w.logf("> %s %s on %d", verb, c.Model, c.Worker)
+	where := ""
+	if on.Devices > 1 {
+		where = fmt.Sprintf(", GPUs %d-%d", c.Device, c.Device+c.Devices-1)
+	}
+	w.logf("> %s %s on %d%s", verb, c.Model, c.Worker, where)
 	e.want, e.ends = c.State, w.now.Add(takes)
 	if c.State == Awake {
 		e.held = e.gpuMiB + e.kvMiB
-		w.checkGPU(on)
+		for i := range c.Devices {
+			w.checkGPU(on, slot{first: c.Device + i, width: 1})
+		}
 	}
 	w.cancel(c.Worker, c.Model)
 	w.pending = append(w.pending, change{e.ends, Engine{Worker: c.Worker, Model: c.Model, State: c.State, Took: takes}})
@@ -222,7 +231,7 @@ func (w *world) cancel(id WorkerID, model string) {
 
 func (w *world) busy(id WorkerID, model string) bool {
 	for _, r := range w.clients { // order: any will do
-		if r.worker == id && r.model == model {
+		if r.worker == id && r.engine == model {
 			return true
 		}
 	}
@@ -230,9 +239,12 @@ func (w *world) busy(id WorkerID, model string) bool {
 }
 
 // checkGPU is the rule that engines never need more memory than their GPU has.
-func (w *world) checkGPU(on *testWorker) {
+func (w *world) checkGPU(on *testWorker, gpu slot) {
 	sum, awake := int64(0), 0
 	for _, e := range on.engines { // order: sums
+		if !e.at.overlaps(gpu) {
+			continue
+		}
 		if sum += e.held; e.want == Awake || e.state == Awake {
 			awake++
 		}
@@ -287,7 +299,8 @@ func (w *world) report(ev Engine) {
 	default:
 		e.held = e.residueMiB
 	}
-	ev.Abilities, ev.GPUMiB, ev.HostMiB = e.Abilities, e.held, e.hostMiB
+	ev.Abilities, ev.GPUMiB, ev.HostMiB = e.Abilities, e.held, e.hostMiB+e.offloadMiB
+	ev.OffloadMiB = e.offloadMiB
 	if ev.Why != "" || ev.State == Awake {
 		w.logf("%s", strings.TrimSuffix(fmt.Sprintf("%s is %s on %d: %s", ev.Model, ev.State, ev.Worker, ev.Why), ": "))
 	}
@@ -309,7 +322,7 @@ func (w *world) removeWorker(id WorkerID) {
 
 func (w *world) requestsOn(worker WorkerID, model string) (ids []RequestID) {
 	for _, id := range slices.Sorted(maps.Keys(w.clients)) {
-		if r := w.clients[id]; r.worker == worker && (model == "" || r.model == model) {
+		if r := w.clients[id]; r.worker == worker && (model == "" || r.engine == model) {
 			ids, r.worker, r.queued, r.held = append(ids, id), 0, w.now, false
 		}
 	}

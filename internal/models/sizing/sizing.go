@@ -22,7 +22,6 @@ type Input struct {
 // Lengths of contexts, in tokens.
 const (
 	shortestContext = 4096     // An engine that shortens its context to fit stops here.
-	typicalRequest  = 2048     // It turns windows and recurrent states into bytes for each token.
 	unknownContext  = 16 << 10 // of a model whose KV cache is unknown; the engine says if it needs more
 )
 
@@ -33,7 +32,7 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 	m.Offloads, m.UserOffloadMiB = o.CanOffloadKV, o.HostKVMiB
 	if in.Files.WeightsMiB > 0 {
 		m.WeightsMiB, m.NoKV = in.weightsMiB(), kv.None()
-		m.KVBytesPerToken, m.ContextTokens = in.kvBytes(setup, typicalRequest)/typicalRequest, cmp.Or(o.ContextTokens, in.Files.ContextTokens)
+		m.KVBytesPerToken, m.ContextTokens = in.kvBytes(setup, cost.RequestTokens)/cost.RequestTokens, cmp.Or(o.ContextTokens, in.Files.ContextTokens)
 	}
 	switch {
 	case o.KVTokens > 0 && m.UserKVMiB == 0:

@@ -1,0 +1,124 @@
+package schedule
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// host is the host memory ledger of the workers that share one limit.
+type host struct {
+	capacityMiB int64
+	workers     []*worker
+}
+
+// engines yields the engines of all workers on the host.
+func (h *host) engines(yield func(*engine) bool) {
+	for _, w := range h.workers {
+		for _, e := range w.engines {
+			if !yield(e) {
+				return
+			}
+		}
+	}
+}
+
+// freeMiB is the host memory that is free now, and once the engines that are stopping are gone.
+func (h *host) freeMiB() (now, soon int64) {
+	now, soon = h.capacityMiB, h.capacityMiB
+	for e := range h.engines {
+		if now -= e.hostMiB; e.want != Cold {
+			soon -= e.hostMiB
+		}
+	}
+	return now, soon
+}
+
+// spareMiB is the host memory that is left if every engine that can sleep does.
+func (h *host) spareMiB() int64 {
+	spare := h.capacityMiB
+	for e := range h.engines {
+		if e.Sleeps || !e.ready && e.model.Memory.Sleeps {
+			spare -= e.sleepHostMiB()
+		} else {
+			spare -= e.hostMiB
+		}
+	}
+	return spare
+}
+
+// worth ranks engines for eviction by how often their model is requested. A second replica is worth
+// far less than any model's only one.
+func (e *engine) worth(now work.Time) float64 {
+	worth := e.model.rate.recent(now) + 0.1
+	if !e.usable() || slices.ContainsFunc(e.model.engines, func(x *engine) bool { return x != e && x.usable() && x.ready }) {
+		worth /= 1e6
+	}
+	return worth
+}
+
+// evictable reports whether an engine can be stopped without failing or delaying a request.
+func (e *engine) evictable() bool {
+	return e.settled() && !e.awaited() && !e.claimed
+}
+
+// evictions chooses the engines to stop so that mib more host memory is free, among the eligible
+// ones. It reports whether they suffice.
+func (h *host) evictions(mib int64, now work.Time, eligible func(*engine) bool) ([]*engine, bool) {
+	_, free := h.freeMiB()
+	if mib <= max(free, 0) && (mib > 0 || free >= 0) {
+		return nil, true
+	}
+	var all []*engine
+	for e := range h.engines {
+		if e.evictable() && eligible(e) {
+			all = append(all, e)
+		}
+	}
+	slices.SortStableFunc(all, func(a, b *engine) int { return cmp.Compare(a.worth(now), b.worth(now)) })
+	for i, e := range all {
+		if free += e.hostMiB; free >= mib {
+			return all[:i+1], true
+		}
+	}
+	return all, false
+}
+
+// hostAnswer is the outcome of asking for host memory.
+type hostAnswer int
+
+const (
+	hostFree    hostAnswer = iota
+	hostFreeing            // it will be free when some engines have stopped
+	hostFull
+)
+
+// obtainHostMemory stops eligible engines until mib of host memory is free.
+func (s *Scheduler) obtainHostMemory(h *host, mib int64, eligible func(*engine) bool) hostAnswer {
+	if free, _ := h.freeMiB(); mib <= max(free, 0) {
+		return hostFree
+	}
+	victims, enough := h.evictions(mib, s.now, eligible)
+	if !enough {
+		return hostFull
+	}
+	for _, e := range victims {
+		s.stop(e)
+	}
+	return hostFreeing
+}
+
+// trimHosts stops sleepers on hosts that are overcommitted, because an engine turned out larger than
+// estimated or other programs took memory.
+func (s *Scheduler) trimHosts() {
+	for _, w := range s.workers {
+		if w.host.workers[0] != w {
+			continue
+		}
+		victims, _ := w.host.evictions(0, s.now, func(e *engine) bool { return e.state == Asleep })
+		for _, e := range victims {
+			s.stop(e)
+		}
+	}
+}

@@ -1,0 +1,141 @@
+package schedule
+
+import (
+	"math"
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// Weights of crowding.
+const (
+	computeWeight = 0.4
+	memoryWeight  = 2   // for two engines that just fill a GPU
+	awakeWeight   = 0.3 // a factor on that, if all engines there can be awake together
+	coldWeight    = 10  // in its place, if they cannot even sleep together
+	widthWeight   = 2   // a factor for different widths: the wide engine waits for the slowest of its GPUs
+
+	tolerable = 0.5 // Below this crowding an engine has no need to move.
+)
+
+// resident reports whether the engine is to stay on its GPUs.
+func (e *engine) resident() bool {
+	return e.usable() && (e.successor == nil || e.successor.want == Cold)
+}
+
+// neighbours returns the other models' engines that stay on one of an engine's GPUs.
+func (s *Scheduler) neighbours(e *engine, d *device) []*engine {
+	s.scratch = s.scratch[:0]
+	for _, x := range d.engines {
+		if x.model != e.model && x.resident() {
+			s.scratch = append(s.scratch, x)
+		}
+	}
+	return s.scratch
+}
+
+// stake is how much a replica has to lose. That keeps growing once it is never idle, since a pause or a busy neighbour
+// stalls all its streams.
+func (m *model) stake() float64 {
+	return m.duty + 3*max(m.inFlight-neverIdle, 0)
+}
+
+func (w *worker) pressure() (sum float64) {
+	for _, e := range w.engines {
+		if e.resident() {
+			sum += e.model.stake()
+		}
+	}
+	return sum
+}
+
+// room returns the memory that a GPU has left with an engine and its neighbours asleep, and what they need of that in order
+// to be awake together. It also reports whether one cannot wake at all unless another is stopped.
+func (e *engine) room(neighbours []*engine) (room, needed int64, cold bool) {
+	var largest int64
+	room = e.worker.capacity()
+	for _, x := range append(neighbours, e) {
+		least, needs := x.sizes()
+		room -= x.asleepMiB
+		needed += needs - x.asleepMiB
+		largest = max(largest, least-x.asleepMiB)
+	}
+	return room, needed, largest > room
+}
+
+// crowding is how much an engine and its neighbours are in each other's way, as the share of time in which a neighbour
+// is active, weighted by what that costs. Any two share compute. They also displace each other, the more often the
+// more of the GPU they take together.
+func (s *Scheduler) crowding(e *engine) (sum float64) {
+	m := e.model
+	_, size := e.sizes()
+	hostFull := e.since == 0 && m.Memory.Sleeps && e.worker.host.spareMiB() < m.Memory.WeightsMiB && !slices.ContainsFunc(m.engines, func(x *engine) bool { return x.worker.host == e.worker.host })
+	for _, d := range e.devices() {
+		others := s.neighbours(e, d)
+		room, needed, cold := e.room(others)
+		for _, x := range others {
+			_, other := x.sizes()
+			pair := min(float64(size-e.asleepMiB+other-x.asleepMiB)/float64(max(room, 1)), 2)
+			conflict := memoryWeight * pair * pair
+			if needed <= room {
+				conflict *= awakeWeight
+			} else if cold || hostFull {
+				conflict = coldWeight
+			}
+			if x.width != e.width {
+				conflict *= widthWeight
+			}
+			sum += (computeWeight + conflict) * (m.stake()*x.model.duty + x.model.stake()*m.duty) / float64(min(e.width, x.width))
+		}
+	}
+	if c := e.worker.class; c != m.class { // Its own models will need it, and have nowhere else to go.
+		sum += 2 * m.duty * c.coldDuty * memoryWeight * widthWeight / float64(len(c.workers))
+	}
+	return sum / (m.duty + m.stake())
+}
+
+// missing reports whether more than a share of the requests on one of the slot's GPUs have missed an SLO lately.
+func (at slot) missing(now work.Time, share float64) bool {
+	return slices.ContainsFunc(at.devices(), func(d *device) bool { return d.late.recent(now) > 1+share*d.requests.recent(now) })
+}
+
+// cramped reports whether an engine or its neighbours would be served better apart.
+func (s *Scheduler) cramped(e *engine) bool {
+	return slices.ContainsFunc(e.devices(), func(d *device) bool {
+		others := s.neighbours(e, d)
+		if !slices.ContainsFunc(others, func(x *engine) bool { return x.model.inUse(s.now) }) {
+			return false
+		}
+		_, _, cold := e.room(others)
+		return e.missing(s.now, maxLate) || cold || slices.ContainsFunc(append(others, e), func(x *engine) bool { return x.model.inFlight > neverIdle })
+	})
+}
+
+// hasRoom reports whether a further replica would take little from other models.
+func (s *Scheduler) hasRoom(e *engine) bool { return s.crowding(e) < tolerable && !s.cramped(e) }
+
+// coldStarts returns the new engines that could serve a demand. An engine stays where it starts, so for a while the demand
+// rather waits for a good place, or for a worker that the pool is about to grant, than takes a crowded one that is free.
+func (s *Scheduler) coldStarts(d demand) (all []*engine) {
+	m, least := d.model, math.Inf(1)
+	for _, w := range s.workers {
+		for _, at := range w.slots(m.class) {
+			if !s.accepts(w, m) || m.runsOn(at, nil) {
+				continue
+			}
+			if e := defaultEngine(at, m); !e.barred() && (!d.replica || s.hasRoom(e)) {
+				all, least = append(all, e), min(least, s.crowding(e))
+			}
+		}
+	}
+	if len(all) == 0 {
+		return nil
+	}
+	start := m.timesOn(all[0].worker).Start
+	if least > tolerable && m.class.blocked == 0 && !s.reached(d.due.Add(min(start/10, 5*time.Second)-m.TTFT)) {
+		m.class.crowded = true
+		return nil
+	}
+	return slices.DeleteFunc(all, func(e *engine) bool { return s.crowding(e) > least+tolerable/12 && !s.reached(d.due.Add(3*start)) })
+}
