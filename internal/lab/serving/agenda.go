@@ -9,11 +9,12 @@ import (
 
 // due is something that will happen on a GPU.
 type due struct {
-	at    work.Time
-	n     uint64 // in which order it was foreseen
-	gpu   int
-	model int // whose engine has changed; negative: one that is awake has read a prompt or ended an answer
-	stale uint64
+	at     work.Time
+	n      uint64 // in which order it was foreseen
+	gpu    int
+	model  int        // whose engine has changed; negative: one that is awake has read a prompt or ended an answer
+	engine *simEngine // on a cluster
+	stale  uint64
 }
 
 // agenda is what is due, the next first. It has a few entries for each GPU, so a sorted list will do.

@@ -14,6 +14,7 @@ import (
 
 // Costs describe the simulated hardware and engines. All else comes from package cost.
 type Costs struct {
+	GPU     GPU           // the zero value is an H100
 	Switch  time.Duration // one sleep plus one wake, for a model of switchMiB; 0 leaves them to package cost
 	HostMiB int64         // host memory for each eight GPUs
 
@@ -27,9 +28,16 @@ type Costs struct {
 
 const (
 	gpusPerHost = 8
-	deviceMiB   = 81559 // an H100 80GB, as NVML reports it
+	h100MiB     = 81559 // an H100 80GB, as NVML reports it
 	switchMiB   = 17285 // the mean weights of the models for which Aegaeon's switch time is given
 )
+
+func (c Costs) deviceMiB() int64 { return cmp.Or(c.GPU.MiB, h100MiB) }
+
+// overLink converts the time of a transfer on an H100 to this GPU.
+func (c Costs) overLink(d time.Duration) time.Duration {
+	return time.Duration(float64(d) * max(c.GPU.Link, 1))
+}
 
 // times is what a model's changes take.
 func (c Costs) times(m *Model) cost.Times {
@@ -37,10 +45,9 @@ func (c Costs) times(m *Model) cost.Times {
 		return *m.times
 	}
 	t := m.Memory.ExpectedTimes()
-	if c.Switch == 0 {
-		return t
+	if t.Sleep = c.overLink(t.Sleep); c.Switch > 0 {
+		t.Sleep = time.Duration(float64(c.Switch) * float64(m.Memory.WeightsMiB) / switchMiB / 2)
 	}
-	t.Sleep = time.Duration(float64(c.Switch) * float64(m.Memory.WeightsMiB) / switchMiB / 2)
 	t.Wake, t.FirstSleep = t.Sleep, max(t.FirstSleep, t.Sleep)
 	return t
 }
@@ -59,130 +66,119 @@ type scheduler interface {
 // cluster runs a scheduler against simulated workers.
 type cluster struct {
 	lab
-	sched  scheduler
-	gpus   []*simGPU
-	byID   map[schedule.WorkerID]*simGPU
-	lender lender // nil if the workers are fixed
-	inbox  []schedule.Event
+	sched   scheduler
+	workers map[schedule.WorkerID]*simWorker
+	engines []*simEngine
+	lender  lender // nil if the workers are fixed
+	inbox   []schedule.Event
+	patient int // the first answer whose client has not reached its timeout
 
 	tally Score
 
-	reusable, reread int // tokens of conversations that their engine had seen, and those that it had forgotten
+	lastTurn         map[uint64]*answer // by session
+	reusable, reread int                // tokens of conversations' histories, and those that were computed again
 }
 
 // lender grants workers and takes them back.
 type lender interface {
 	next() work.Time // when it next has something to do; 0 means never
 	happens(now work.Time)
-	need(workers int)
+	need(schedule.Need)
 	takeBack(schedule.WorkerID)
 }
 
 // Gpupool serves traffic with gpupool's scheduler and at most so many GPUs.
 func Gpupool(t *Traffic, gpus int, c Costs, o Objectives) Score {
-	if c.Warm {
-		return fixed(t, gpus, c, o, schedule.New(schedule.Config{Keep: 1 << 60})).run()
+	if !c.Warm {
+		return limited(t, gpus, c, o, schedule.New(schedule.Config{})).run()
 	}
-	p := newCluster(t, c, o, schedule.New(schedule.Config{}))
-	p.lender = &quota{cluster: p, limit: gpus}
+	p := newCluster(t, c, o, schedule.New(schedule.Config{Keep: 1 << 60}))
+	for i := range gpus {
+		p.join(schedule.WorkerID(i+1), strconv.Itoa(i/gpusPerHost), 1)
+	}
 	return p.run()
 }
 
-// fixed returns a cluster whose workers are there from the start.
-func fixed(t *Traffic, gpus int, c Costs, o Objectives, s scheduler) *cluster {
-	p := newCluster(t, c, o, s)
-	for i := range gpus {
-		p.join(schedule.WorkerID(i+1), strconv.Itoa(i/gpusPerHost))
-	}
-	return p
-}
-
+// newCluster describes the models to the scheduler as the endpoint does. A class is named after its workers' GPUs.
 func newCluster(t *Traffic, c Costs, o Objectives, s scheduler) *cluster {
-	p := &cluster{lab: newLab(t, c, o), sched: s, byID: map[schedule.WorkerID]*simGPU{}}
+	p := &cluster{lab: newLab(t, c, o), sched: s, workers: map[schedule.WorkerID]*simWorker{}, lastTurn: map[uint64]*answer{}}
 	var all []schedule.Model
-	for i := range t.Models {
-		if t.base(i) != i {
-			continue
-		}
+	for i, m := range t.Models {
 		// The scheduler gets the endpoint's default estimates, not the times that it will be charged.
-		m := &t.Models[i]
-		all = append(all, schedule.Model{Name: engineName(i), Memory: p.memory(i), Times: Costs{}.times(m),
-			TTFT: cmp.Or(m.ttft, o.First), ITL: cmp.Or(m.itl, o.Next)})
+		x := schedule.Model{Name: engineName(i), Memory: m.Memory, Times: Costs{}.times(&m), Copies: m.Copies, Parallel: maxSeqs, EngineLimit: true,
+			Class: schedule.Class{Name: strconv.Itoa(m.devices()), Milli: 1000 * m.devices()}, TTFT: cmp.Or(m.ttft, o.First), ITL: cmp.Or(m.itl, o.Next)}
+		for n := m.devices() + 1; n <= gpusPerHost; n++ {
+			x.GuestOf = append(x.GuestOf, strconv.Itoa(n))
+		}
+		if c.WholeGPU {
+			x.Memory.Share = 1
+		}
+		if t.base(i) == i {
+			all = append(all, x)
+		}
 	}
 	p.send(schedule.Models{All: all})
 	return p
 }
 
-// memory is a model as "gpupool models add" would describe it.
-func (p *cluster) memory(model int) cost.Model {
-	m := p.traffic.Models[model].Memory
-	m.Sizable, m.Sleeps = true, true
-	if p.costs.WholeGPU {
-		m.Share = 1
-	}
-	return m
-}
-
 func engineName(model int) string { return fmt.Sprintf("%05d", model) }
 
 func engineIndex(name string) int {
-	i, _ := strconv.Atoi(name) // It comes from engineName.
+	i, _ := strconv.Atoi(schedule.ModelOf(name)) // It comes from engineName.
 	return i
 }
 
 // join adds a worker without engines.
-func (p *cluster) join(id schedule.WorkerID, host string) {
-	p.addGPU(id, host)
-	p.send(schedule.Worker{ID: id, Host: host, HostMiB: p.costs.HostMiB, DeviceMiB: deviceMiB, GPUMiB: cost.Usable(deviceMiB), Suspends: true})
+func (p *cluster) join(id schedule.WorkerID, host string, gpus int) {
+	p.send(p.addWorker(id, host, gpus).Worker)
 }
 
-func (p *cluster) addGPU(id schedule.WorkerID, host string) *simGPU {
-	g := &simGPU{id: id, index: len(p.gpus), host: host, engines: map[int]*simEngine{}}
-	p.gpus, p.byID[id] = append(p.gpus, g), g
-	return g
-}
-
-// addSleeper gives a GPU an engine that has started and slept, and returns the worker's report on it.
-func (p *cluster) addSleeper(g *simGPU, model int, kvMiB int64) schedule.Engine {
-	memory := p.memory(model)
-	e := &simEngine{machine: machine{lab: &p.lab}, index: model, state: schedule.Asleep, want: schedule.Asleep, slept: true,
-		kvMiB: kvMiB, gpuMiB: p.residueMiB(model), hostMiB: memory.ProcessMiB() + memory.WeightsMiB}
-	g.engines[model] = e
-	return p.status(g, e)
-}
-
-func (p *cluster) residueMiB(model int) int64 {
-	return cmp.Or(p.traffic.Models[model].residueMiB, cost.ResidueMiB)
-}
-
-// leave ends a worker. Streams that had begun there fail, and other requests are queued again.
-func (p *cluster) leave(id schedule.WorkerID) {
-	g := p.byID[id]
-	var lost []*answer
-	for _, e := range g.sorted() {
-		p.pause(g, e)
-		lost = append(lost, e.backlog...)
+func (p *cluster) addWorker(id schedule.WorkerID, host string, gpus int) *simWorker {
+	mib := p.costs.deviceMiB()
+	w := &simWorker{engines: map[string]*simEngine{}, Worker: schedule.Worker{ID: id, Class: strconv.Itoa(gpus), Devices: gpus,
+		Host: host, HostMiB: p.costs.HostMiB, DeviceMiB: mib, GPUMiB: cost.Usable(mib), Suspends: true}}
+	for range gpus {
+		w.gpus = append(w.gpus, &simGPU{})
 	}
-	g.engines = nil
-	delete(p.byID, id)
-	p.send(schedule.Gone{Worker: id})
-	p.requeue(lost)
+	p.workers[id] = w
+	return w
+}
+
+// leave ends a worker.
+func (p *cluster) leave(id schedule.WorkerID) {
+	p.inbox = append(p.inbox, schedule.Gone{Worker: id})
+	for _, e := range slices.Clone(p.engines) {
+		if e.worker.ID == id {
+			p.removeEngine(e)
+		}
+	}
+	delete(p.workers, id)
 	p.flush()
 }
 
-func (p *cluster) requeue(lost []*answer) {
-	for _, a := range lost {
-		if a.done == 0 {
-			p.inbox = append(p.inbox, p.ask(a))
+// abort fails a request that no engine is computing.
+func (p *cluster) abort(a *answer) {
+	p.finish(a, false)
+	p.inbox = append(p.inbox, schedule.Over{Request: schedule.RequestID(a.id)})
+}
+
+// timeOut lets the clients leave that have been queued for too long, in the gateway or in an engine.
+func (p *cluster) timeOut() {
+	for ; p.traffic.Timeout > 0 && p.patient < len(p.answers) && p.answers[p.patient].came.Add(p.traffic.Timeout) <= p.now; p.patient++ {
+		a := p.answers[p.patient]
+		if a.over || a.done > 0 || a.engine != nil && slices.Contains(a.engine.under, a) {
 			continue
 		}
-		p.finish(a, false)
-		p.inbox = append(p.inbox, schedule.Over{Request: schedule.RequestID(a.id)})
+		if a.engine != nil {
+			a.engine.backlog = without(a.engine.backlog, a)
+		}
+		p.abort(a)
+		p.flush()
 	}
 }
 
 func (p *cluster) ask(a *answer) schedule.Ask {
-	return schedule.Ask{Request: schedule.RequestID(a.id), Model: engineName(p.traffic.base(a.Model)), Prompt: a.Prompt}
+	return schedule.Ask{Request: schedule.RequestID(a.id), Model: engineName(p.traffic.base(a.Model)), Prompt: a.Prompt, Affinity: a.session()}
 }
 
 // run plays the traffic to its end.
@@ -210,15 +206,14 @@ func (p *cluster) run() Score {
 		default:
 			p.send(schedule.Tick{})
 		}
+		p.timeOut()
 	}
 }
 
 func (p *cluster) end() Score {
 	var machines []*machine
-	for _, g := range p.gpus {
-		for _, e := range g.sorted() {
-			machines = append(machines, &e.machine)
-		}
+	for _, e := range p.engines {
+		machines = append(machines, &e.machine)
 	}
 	s := p.result(machines)
 	s.Starts, s.Pauses, s.Overcommits = p.tally.Starts, p.tally.Pauses, p.tally.Overcommits
@@ -237,19 +232,18 @@ func (p *cluster) flush() {
 		for _, c := range p.sched.Step(p.now, p.inbox[i]) {
 			switch c := c.(type) {
 			case schedule.Run:
-				p.change(p.byID[c.Worker], c)
+				p.change(c)
 			case schedule.Send:
-				g, a := p.byID[c.Worker], p.answers[c.Request]
-				e := g.engines[p.traffic.base(a.Model)]
-				e.backlog, a.gpu = append(e.backlog, a), g
-				p.advance(g, e)
+				e, a := p.workers[c.Worker].engines[c.Engine], p.answers[c.Request]
+				e.backlog, a.engine = append(e.backlog, a), e
+				p.advance(e)
 			case schedule.Hold:
 				p.hold(p.answers[c.Request], c.Hold)
 			case schedule.Refuse:
 				p.finish(p.answers[c.Request], false)
 			case schedule.Need:
 				if p.lender != nil {
-					p.lender.need(c.Workers)
+					p.lender.need(c)
 				}
 			case schedule.Release:
 				if p.lender != nil {
@@ -259,34 +253,4 @@ func (p *cluster) flush() {
 		}
 	}
 	p.inbox = p.inbox[:0]
-}
-
-// quota is a pool that grants workers up to a limit, as "gpupool tenants set models --limit" makes it.
-type quota struct {
-	*cluster
-	limit, needs int
-	at           work.Time // of the next grant or release
-	released     []schedule.WorkerID
-	slots        []schedule.WorkerID // the worker on each GPU; 0 if it is free
-}
-
-const grantTime = time.Second
-
-func (q *quota) next() work.Time { return q.at }
-
-func (q *quota) need(workers int) { q.needs, q.at = workers, sooner(q.at, q.now.Add(grantTime)) }
-
-func (q *quota) takeBack(id schedule.WorkerID) { q.released, q.at = append(q.released, id), q.now }
-
-func (q *quota) happens(now work.Time) {
-	q.at, q.slots = 0, append(q.slots, make([]schedule.WorkerID, q.limit-len(q.slots))...)
-	for len(q.released) > 0 {
-		id := q.released[0]
-		q.released, q.slots[slices.Index(q.slots, id)] = q.released[1:], 0
-		q.leave(id)
-	}
-	if free := slices.Index(q.slots, 0); free >= 0 && len(q.byID) < q.needs {
-		q.slots[free], q.at = schedule.WorkerID(len(q.gpus)+1), now.Add(grantTime)
-		q.join(q.slots[free], strconv.Itoa(free/gpusPerHost))
-	}
 }

@@ -1,7 +1,8 @@
 package serving
 
 import (
-	"maps"
+	"cmp"
+	"math"
 	"slices"
 	"time"
 
@@ -10,35 +11,34 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
-// simGPU is a simulated worker. Sleeps and wakes share its PCIe link and so run one after
-// another; starts and stops run beside them. Awake engines share its compute equally.
-type simGPU struct {
-	id       schedule.WorkerID
-	index    int
-	host     string
-	engines  map[int]*simEngine // by model
-	awake    []*simEngine
-	linkFree work.Time
+// simWorker is a simulated worker.
+type simWorker struct {
+	schedule.Worker
+	gpus    []*simGPU
+	engines map[string]*simEngine
 }
 
-func (g *simGPU) sorted() (all []*simEngine) {
-	for _, model := range slices.Sorted(maps.Keys(g.engines)) {
-		all = append(all, g.engines[model])
-	}
-	return all
+// simGPU is one of its GPUs. Sleeps and wakes share its PCIe link and so run one after another; starts and stops run
+// beside them. Awake engines share its compute equally.
+type simGPU struct {
+	engines  []*simEngine
+	linkFree work.Time
 }
 
 // simEngine is a simulated vLLM.
 type simEngine struct {
 	machine
-	index       int // of its model
+	started     schedule.Run
+	worker      *simWorker
+	gpus        []*simGPU
+	spec        *Model
 	state, want schedule.State
 	change      uint64 // identifies the change under way
 	began, ends work.Time
+	polled      work.Time // when its worker last read its metrics
 
 	startLeft       time.Duration // 0 once it is ready
 	slept           bool
-	kvMiB           int64
 	gpuMiB, hostMiB int64
 
 	backlog  []*answer         // requests that wait for KV cache or an adapter slot, or are paused
@@ -56,26 +56,70 @@ const (
 	adapterLoad = 500 * time.Millisecond
 )
 
+// addEngine creates the process that a command starts.
+func (p *cluster) addEngine(c schedule.Run) *simEngine {
+	w, m := p.workers[c.Worker], &p.traffic.Models[engineIndex(c.Model)]
+	cache := &kvCache{memory: m.Memory, tokens: cmp.Or(m.Memory.Tokens(c.KVMiB), math.MaxInt32), hostTokens: m.Memory.Tokens(c.OffloadMiB) / m.devices()}
+	e := &simEngine{machine: machine{lab: &p.lab, cache: cache}, started: c, worker: w, gpus: w.gpus[c.Device:][:m.devices()], spec: m,
+		state: schedule.Cold, hostMiB: m.Memory.ProcessMiB() + c.OffloadMiB}
+	w.engines[c.Model], p.engines = e, append(p.engines, e)
+	for _, g := range e.gpus {
+		g.engines = append(g.engines, e)
+	}
+	return e
+}
+
+// addSleeper adds an engine that has started and slept, and returns the worker's report on it.
+func (p *cluster) addSleeper(c schedule.Run) schedule.Engine {
+	e := p.addEngine(c)
+	e.state, e.want = schedule.Asleep, schedule.Asleep
+	e.slept = true
+	e.gpuMiB, e.hostMiB = e.residueMiB(), e.hostMiB+e.spec.Memory.WeightsMiB
+	return p.status(e)
+}
+
+func (e *simEngine) residueMiB() int64 { return cmp.Or(e.spec.residueMiB, e.spec.Memory.AsleepMiB()) }
+
+// removeEngine ends a process. Streams that had begun there fail, and other requests are queued again.
+func (p *cluster) removeEngine(e *simEngine) {
+	p.pause(e)
+	delete(e.worker.engines, e.started.Model)
+	e.change, p.engines = 0, without(p.engines, e)
+	for _, g := range e.gpus {
+		g.engines = without(g.engines, e)
+	}
+	for _, a := range e.backlog {
+		if a.engine = nil; a.done == 0 {
+			p.inbox = append(p.inbox, p.ask(a))
+		} else {
+			p.abort(a)
+		}
+	}
+}
+
+func without[T comparable](list []T, x T) []T {
+	return slices.DeleteFunc(list, func(y T) bool { return y == x })
+}
+
 // change begins to bring an engine to a state. The models have no family, so none is reloaded.
-func (p *cluster) change(g *simGPU, c schedule.Run) {
-	model := engineIndex(c.Model)
-	memory, times := p.memory(model), p.costs.times(&p.traffic.Models[model])
-	e, transfer := g.engines[model], time.Duration(0)
+func (p *cluster) change(c schedule.Run) {
+	times := p.costs.times(&p.traffic.Models[engineIndex(c.Model)])
+	e, transfer := p.workers[c.Worker].engines[c.Model], time.Duration(0)
 	switch {
 	case e == nil:
-		e = &simEngine{machine: machine{lab: &p.lab}, index: model, state: schedule.Cold, startLeft: times.Start, kvMiB: c.KVMiB, hostMiB: memory.ProcessMiB()}
-		g.engines[model] = e
+		e = p.addEngine(c)
+		e.startLeft = times.Start
 		p.tally.Starts++
 	case e.startLeft > 0 && e.want == schedule.Awake:
 		e.startLeft = max(e.ends.Sub(p.now), 1)
 	}
-	p.pause(g, e)
+	p.pause(e)
 	e.want, e.began, e.ends = c.State, p.now, p.now
 	switch {
 	case c.State == schedule.Cold:
 		e.ends = p.now.Add(stopTime)
 	case c.State == schedule.Awake:
-		e.gpuMiB, e.ends = memory.BaseMiB()+e.kvMiB, p.now.Add(e.startLeft)
+		e.gpuMiB, e.ends = e.spec.Memory.BaseMiB()+e.started.KVMiB, p.now.Add(e.startLeft)
 		if e.startLeft == 0 {
 			transfer = times.Wake
 		}
@@ -84,146 +128,213 @@ func (p *cluster) change(g *simGPU, c schedule.Run) {
 	case e.slept:
 		transfer = times.Sleep
 	default:
-		transfer, e.slept, e.hostMiB = times.FirstSleep, true, e.hostMiB+memory.WeightsMiB
+		transfer, e.slept = times.FirstSleep, true
+		e.hostMiB += e.spec.Memory.WeightsMiB
 	}
 	if transfer > 0 {
-		e.began = max(g.linkFree, p.now)
+		for _, g := range e.gpus {
+			e.began = max(e.began, g.linkFree)
+		}
 		e.ends = e.began.Add(transfer)
-		g.linkFree = e.ends
+		for _, g := range e.gpus {
+			g.linkFree = e.ends
+		}
 	}
-	p.checkMemory(g)
-	e.change = p.due.add(due{at: e.ends, gpu: g.index, model: model})
+	p.checkMemory(e)
+	e.change = p.due.add(due{at: e.ends, engine: e})
 }
 
 // checkMemory counts the moments at which real engines would have run out of memory.
-func (p *cluster) checkMemory(g *simGPU) {
-	var gpu, host int64
-	for _, other := range p.gpus {
-		if other.host != g.host {
-			continue
-		}
-		for _, e := range other.engines {
-			if host += e.hostMiB; other == g {
-				gpu += e.gpuMiB
-			}
+func (p *cluster) checkMemory(e *simEngine) {
+	free := e.worker.HostMiB
+	for _, x := range p.engines {
+		if x.worker.Host == e.worker.Host {
+			free -= x.hostMiB
 		}
 	}
-	if gpu > cost.Usable(deviceMiB) || host > p.costs.HostMiB {
+	for _, g := range e.gpus {
+		left := e.worker.GPUMiB
+		for _, x := range g.engines {
+			left -= x.gpuMiB
+		}
+		free = min(free, left)
+	}
+	if free < 0 {
 		p.tally.Overcommits++
 	}
 }
 
-// pause takes an engine off the GPU. The KV cache of its requests is lost, so their prompts and all
-// that they have generated are read again when they continue.
-func (p *cluster) pause(g *simGPU, e *simEngine) {
-	i := slices.Index(g.awake, e)
-	if i < 0 {
+// pause takes an engine off the GPU. Its KV cache is lost, except for what it keeps in host memory.
+func (p *cluster) pause(e *simEngine) {
+	if e.model == nil {
 		return
 	}
 	running := e.sleep(p.now)
 	p.report(running)
 	for _, a := range running {
-		a.read, a.cached = false, 0
+		e.cache.release(a)
+	}
+	if e.cache.gpu = (prefixes{}); e.cache.hostTokens == 0 {
+		e.cache.shared = 0
 	}
 	if e.backlog = slices.Concat(running, e.backlog); len(e.backlog) > 0 {
 		p.tally.Pauses++
 	}
-	g.awake = slices.Delete(g.awake, i, i+1)
-	p.shareCompute(g)
+	p.shareCompute(e)
 }
 
 // happen handles the end of a change, or a moment at which an awake engine has news.
 func (p *cluster) happen(x due) {
-	g := p.gpus[x.gpu]
-	if x.model < 0 {
-		if e := g.engines[^x.model]; e != nil && e.model != nil && x.stale == e.stale {
-			p.advance(g, e)
+	e := x.engine
+	if e.change != x.n {
+		if e.model != nil && x.stale == e.stale {
+			p.advance(e)
 		}
-		return
-	}
-	e := g.engines[x.model]
-	if e == nil || e.change != x.n {
 		return
 	}
 	e.state = e.want
 	switch {
 	case e.state == schedule.Cold:
-		delete(g.engines, x.model)
-		defer p.requeue(e.backlog)
+		defer p.removeEngine(e)
 	case e.state == schedule.Awake:
-		e.startLeft, g.awake = 0, append(g.awake, e)
-		e.wake(p.now, &p.traffic.Models[x.model], nil)
-		p.advance(g, e)
-	case e.startLeft > 0: // A start allocates its GPU memory after the first half.
-		if e.startLeft > cost.ColdStart/2 {
-			e.gpuMiB = cost.ResidueMiB
-		}
-	default:
-		e.gpuMiB = p.residueMiB(x.model)
+		e.startLeft = 0
+		e.wake(p.now, e.spec, nil)
+		p.advance(e)
+	case e.startLeft == 0 || e.startLeft > p.costs.times(e.spec).Start/2: // A start allocates its GPU memory after the first half.
+		e.gpuMiB = e.residueMiB()
 	}
-	p.inbox = append(p.inbox, p.status(g, e))
+	p.inbox = append(p.inbox, p.status(e))
 }
 
 // status is the worker's report on an engine.
-func (p *cluster) status(g *simGPU, e *simEngine) schedule.Engine {
-	return schedule.Engine{Worker: g.id, Model: engineName(e.index), State: e.state, Took: e.ends.Sub(e.began),
-		Suspended: e.state == schedule.Asleep && e.startLeft > 0, KVMiB: e.kvMiB, GPUMiB: e.gpuMiB, HostMiB: e.hostMiB,
+func (p *cluster) status(e *simEngine) schedule.Engine {
+	c := e.started
+	return schedule.Engine{Worker: c.Worker, Model: c.Model, Device: c.Device, KVMiB: c.KVMiB, OffloadMiB: c.OffloadMiB,
+		State: e.state, Took: e.ends.Sub(e.began), Suspended: e.state == schedule.Asleep && e.startLeft > 0, GPUMiB: e.gpuMiB, HostMiB: e.hostMiB,
 		Abilities: schedule.Abilities{Sleeps: true, Pauses: !p.costs.NoPause}}
 }
 
-// advance works out what an awake engine has done until now, and admits waiting requests in order.
-func (p *cluster) advance(g *simGPU, e *simEngine) {
+// advance works out what an awake engine has done until now. As vLLM's scheduler does (v1/core/sched/scheduler.py), it
+// then preempts the newest requests if the KV cache has run out, and admits waiting ones in order.
+func (p *cluster) advance(e *simEngine) {
 	e.run(p.now)
 	p.report(e.under)
-	for len(e.backlog) > 0 && p.admits(e, e.backlog[0]) {
-		a := e.backlog[0]
-		if e.backlog = e.backlog[1:]; p.traffic.Base != nil {
-			a.extra = e.useAdapter(a.Model, p.now)
+	size := func(a *answer) int { return e.cache.size(a, p.context(a)) }
+	free := e.cache.tokens - e.cache.memory.CacheTokens(e.cache.shared)
+	for _, a := range e.under {
+		free -= size(a)
+	}
+	for last := len(e.under) - 1; free < 0 && last > 0; last-- {
+		a := e.under[last]
+		e.cache.release(a)
+		e.under, e.backlog = e.under[:last], slices.Insert(e.backlog, 0, a)
+		free += size(a)
+	}
+	for len(e.backlog) > 0 && (len(e.under) == 0 || size(e.backlog[0]) <= free && e.hasSlot(e.backlog[0])) {
+		free -= size(e.backlog[0])
+		p.admit(e)
+	}
+	e.cache.gpu.trim(free)
+	if p.now >= e.polled.Add(time.Second) {
+		e.polled = p.now
+		usage := schedule.Usage{Worker: e.worker.ID, Model: e.started.Model, KV: 1 - float64(free)/float64(e.cache.tokens), Waiting: len(e.backlog)}
+		if i := slices.Index(e.under, e.reading()); i >= 0 { // Requests behind a prefill are still in vLLM's queue.
+			usage.Waiting += len(e.under) - i - 1
 		}
-		p.usePrefixCache(e, a)
-		e.add(p.now, a)
+		p.inbox = append(p.inbox, usage)
 	}
 	e.stale++
-	p.expect(g, e)
-	p.shareCompute(g)
+	p.expect(e)
+	p.shareCompute(e)
 }
 
-// usePrefixCache lets a turn of a conversation skip the prefill of the turns before it, unless its engine has
-// slept since. Eviction from the cache is not modelled, so this is the most that sleeping can cost.
-func (p *cluster) usePrefixCache(e *simEngine, a *answer) {
-	i, continues := p.traffic.Follows[a.id]
-	if !continues || a.done > 0 || !p.answers[i].over {
-		return
+// admit moves an engine's first waiting request into its batch.
+func (p *cluster) admit(e *simEngine) {
+	a := e.backlog[0]
+	e.backlog = e.backlog[1:]
+	a.extra = p.costs.overLink(e.cache.acquire(a, p.context(a)))
+	if p.traffic.Base != nil {
+		a.extra += e.useAdapter(a.Model, p.now)
 	}
-	before := p.answers[i]
-	shared := before.Prompt + before.Answer
-	if p.reusable += shared; before.gpu == a.gpu && before.last >= e.ends {
-		a.cached = shared
-	} else {
-		p.reread += shared
+	if before := p.lastTurn[a.Session]; a.Session != 0 && a.done == 0 {
+		if p.lastTurn[a.Session] = a; before != nil && before.over {
+			history := min(before.Prompt+before.Answer, a.Prompt-1)
+			p.reusable += history
+			p.reread += max(history-a.cached, 0)
+		}
 	}
+	e.add(p.now, a)
 }
 
 // hold changes whether an answer's tokens are held back from now on.
 func (p *cluster) hold(a *answer, hold bool) {
-	e := a.gpu.engines[p.traffic.base(a.Model)]
+	e := a.engine
 	awake := e != nil && e.model != nil
 	if awake {
 		e.run(p.now)
 	}
 	if a.client.hold = hold; awake {
-		p.advance(a.gpu, e)
+		p.advance(e)
 	}
 }
 
-// admits reports whether the KV cache has room for the whole of one more request, and the batch for its
-// adapter.
-func (p *cluster) admits(e *simEngine, a *answer) bool {
-	tokens, adapters := p.longest(a), map[int]bool{a.Model: true}
+// maxSeqs is the limit of concurrent requests that package engine assumes for vLLM.
+const maxSeqs = 256
+
+// hasSlot reports whether the batch has room for one more request, and for its adapter.
+func (e *simEngine) hasSlot(a *answer) bool {
+	adapters := []int{a.Model}
 	for _, x := range e.under {
-		tokens, adapters[x.Model] = tokens+p.longest(x), true
+		if !slices.Contains(adapters, x.Model) {
+			adapters = append(adapters, x.Model)
+		}
 	}
-	return len(e.under) == 0 || tokens <= e.model.Memory.Tokens(e.kvMiB) && len(adapters) <= cost.AdapterSlots
+	return len(e.under) < maxSeqs && len(adapters) <= cost.AdapterSlots
+}
+
+// shareCompute slows an engine and its neighbours, each by the number of working engines on its busiest GPU.
+func (p *cluster) shareCompute(changed *simEngine) {
+	for _, g := range changed.gpus {
+		for _, e := range g.engines {
+			if e.model == nil {
+				continue
+			}
+			if others := e.workingNeighbours(); e.others != others {
+				e.beside(p.now, others)
+				p.report(e.under)
+				p.expect(e)
+			}
+		}
+	}
+}
+
+func (e *simEngine) workingNeighbours() (most int) {
+	for _, g := range e.gpus {
+		n := 0
+		for _, x := range g.engines {
+			if x != e && len(x.under) > 0 {
+				n++
+			}
+		}
+		most = max(most, n)
+	}
+	return most
+}
+
+// expect notes when an engine next has news. Its tokens are reported once a second, and as often as the
+// gateway does while the scheduler watches their reserve.
+func (p *cluster) expect(e *simEngine) {
+	at := e.next()
+	if at == 0 && len(e.backlog) > 0 {
+		at = p.now
+	}
+	interval := time.Second
+	if len(e.under) > 0 && e.under[0].client.hold {
+		interval = schedule.ReportEvery
+	}
+	if at != 0 {
+		p.due.add(due{at: min(at, p.now.Add(interval)), engine: e, stale: e.stale})
+	}
 }
 
 // useAdapter returns the time to load an adapter, if it is not loaded. The endpoint's eviction rules apply.
@@ -243,39 +354,6 @@ func (e *simEngine) useAdapter(adapter int, now work.Time) time.Duration {
 		return 0
 	}
 	return adapterLoad
-}
-
-// shareCompute slows the engines that have work by their number.
-func (p *cluster) shareCompute(g *simGPU) {
-	others := -1
-	for _, e := range g.awake {
-		if len(e.under) > 0 {
-			others++
-		}
-	}
-	for _, e := range g.awake {
-		if e.others != max(others, 0) {
-			e.beside(p.now, max(others, 0))
-			p.report(e.under)
-			p.expect(g, e)
-		}
-	}
-}
-
-// expect notes when an engine next has news. Its tokens are reported once a second, and as often as the
-// gateway does while the scheduler watches their reserve.
-func (p *cluster) expect(g *simGPU, e *simEngine) {
-	at := e.next()
-	if at == 0 && len(e.backlog) > 0 {
-		at = p.now
-	}
-	interval := time.Second
-	if len(e.under) > 0 && e.under[0].client.hold {
-		interval = schedule.ReportEvery
-	}
-	if at != 0 {
-		p.due.add(due{at: min(at, p.now.Add(interval)), gpu: g.index, model: ^e.index, stale: e.stale})
-	}
 }
 
 // report tells the scheduler of new tokens and of finished requests.

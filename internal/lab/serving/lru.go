@@ -2,166 +2,233 @@ package serving
 
 import (
 	"cmp"
+	"math"
 	"slices"
+	"strconv"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
-// lru is what a careful operator can build without gpupool. Each model is assigned to one GPU and sized
-// by hand. Requests for models that are not awake are served first come, first served, by putting the
-// least recently used idle engines to sleep. It runs on the same simulated workers as gpupool.
+// lru is what a careful operator who knows each model's mean load can build from stock engines. Each has fixed GPUs
+// and a fixed size. Requests for those that are not awake are served first come, first served, by putting the least
+// recently used idle engines to sleep. It runs on the same simulated workers as gpupool, one for each host.
 type lru struct {
-	engines  map[string]*lruEngine
-	gpus     [][]*lruEngine
-	requests map[schedule.RequestID]*lruEngine
-	out      []schedule.Command
+	usableMiB int64
+	engines   []*lruEngine
+	replicas  map[string][]*lruEngine // by model
+	gpus      []lruGPU
+	requests  map[schedule.RequestID]*lruEngine
+	sessions  map[uint64]*lruEngine
+	out       []schedule.Command
+}
+
+type lruGPU struct {
+	engines             []*lruEngine
+	load                float64
+	awakeMiB, asleepMiB int64 // with all engines in that state
+	largestMiB          int64 // that one of them takes in order to wake
 }
 
 type lruEngine struct {
 	schedule.Run // State is what it was last told
+	memory       cost.Model
+	gpus         []lruGPU
+	load         float64 // mean requests in flight
 	state        schedule.State
+	rests        schedule.State // cold if host memory does not suffice for its sleep
 	queue        []schedule.RequestID
-	running      int
+	requests     int // queued and running
 	lastUsed     work.Time
 }
 
-// LRU serves traffic by least-recently-used swapping, with engines sized as gpupool sizes them.
-func LRU(t *Traffic, gpus int, c Costs, o Objectives) Score {
-	size := func(m cost.Model) int64 { return m.Size(deviceMiB, cost.Usable(deviceMiB)).KVMiB }
-	l := newLRU(t, gpus, size)
-	p := fixed(t, gpus, c, o, l)
-	for i, engines := range l.gpus {
-		for _, e := range engines {
-			if c.Warm {
-				e.State, e.state = schedule.Asleep, p.addSleeper(p.gpus[i], engineIndex(e.Model), e.KVMiB).State
+// LRU serves traffic by least-recently-used swapping, with engines sized as gpupool sizes quiet ones.
+func LRU(t *Traffic, gpus int, c Costs, o Objectives) Score { return byHand(t, gpus, c, o, true) }
+
+// Static serves traffic with every engine always awake, packed as tightly as their smallest KV caches allow. With a GPU
+// for each model, this is plain vLLM.
+func Static(t *Traffic, gpus int, c Costs, o Objectives) Score { return byHand(t, gpus, c, o, false) }
+
+// byHand runs as many replicas as fit, balanced by load if that fits, and otherwise packed or swapped.
+func byHand(t *Traffic, gpus int, c Costs, o Objectives, swaps bool) Score {
+	for copies := gpusPerHost; copies > 0; copies-- {
+		l := newLRU(t, c, copies, swaps)
+		if l.place(gpus, 1, false) || swaps && l.place(gpus, 1, true) || l.place(gpus, 0, swaps) {
+			return l.start(newCluster(t, c, o, l), swaps).run()
+		}
+	}
+	return Score{Stopped: true}
+}
+
+// newLRU sizes the engines, and sorts them with the largest first.
+func newLRU(t *Traffic, c Costs, copies int, swaps bool) *lru {
+	const (
+		agentLoad = 0.3 // The rest of an agent's time goes to its tools and its user.
+		hotLoad   = 8   // From so many requests in flight, a model among swapped ones gets its GPUs to itself.
+	)
+	l := &lru{usableMiB: cost.Usable(c.deviceMiB()), replicas: map[string][]*lruEngine{}, requests: map[schedule.RequestID]*lruEngine{}, sessions: map[uint64]*lruEngine{}}
+	loads, length := make([]float64, len(t.Models)), max(t.Closes, t.Requests[len(t.Requests)-1].At)-t.From
+	for _, r := range t.Requests {
+		m, load := &t.Models[r.Model], agentLoad
+		if r.Next == nil {
+			load = (m.Read.takes(r.Prompt, 1).Seconds() + float64(r.Answer)*m.Step.a) / length.Seconds()
+		}
+		loads[t.base(r.Model)] += load
+	}
+	for i, m := range t.Models {
+		n, name := min(max(m.Copies, 1), copies), engineName(i)
+		for k := 0; k < n && t.base(i) == i; k++ {
+			e := &lruEngine{memory: m.Memory, load: loads[i]/float64(n) + 1e-3, state: schedule.Cold, rests: schedule.Cold,
+				Run: schedule.Run{Model: schedule.EngineName(name, k), State: schedule.Cold, Devices: m.devices(), KVMiB: m.Memory.RequiredKVMiB()}}
+			if swaps && e.load >= hotLoad {
+				e.KVMiB = l.usableMiB - m.Memory.BaseMiB()
+			} else if swaps {
+				e.KVMiB = m.Memory.Size(c.deviceMiB(), l.usableMiB).KVMiB
+			}
+			e.GPUMiB = m.Memory.BaseMiB() + e.KVMiB
+			l.engines, l.replicas[name] = append(l.engines, e), append(l.replicas[name], e)
+		}
+	}
+	slices.SortStableFunc(l.engines, func(a, b *lruEngine) int {
+		return cmp.Or(b.Devices-a.Devices, cmp.Compare(b.GPUMiB, a.GPUMiB), cmp.Compare(b.load, a.load))
+	})
+	return l
+}
+
+// place assigns the engines to GPUs, and reports whether they fit. A balance of 0 is first fit.
+func (l *lru) place(gpus int, balance float64, swaps bool) bool {
+	l.gpus = make([]lruGPU, gpus)
+	for _, e := range l.engines {
+		least, asleep := math.Inf(1), e.memory.AsleepMiB()
+		for i := 0; i+e.Devices <= gpus; i += e.Devices {
+			score := 0.0
+			for _, g := range l.gpus[i:][:e.Devices] {
+				score = max(score, balance*(g.load+0.3*float64(g.awakeMiB)/float64(l.usableMiB)))
+				if g.awakeMiB+e.GPUMiB > l.usableMiB && (!swaps || g.asleepMiB+max(g.largestMiB+asleep, e.GPUMiB) > l.usableMiB) {
+					score = math.Inf(1)
+				}
+			}
+			if score < least {
+				least, e.gpus = score, l.gpus[i:][:e.Devices]
+				e.Worker, e.Device = schedule.WorkerID(i/gpusPerHost+1), i%gpusPerHost
 			}
 		}
+		if math.IsInf(least, 1) {
+			return false
+		}
+		for i, g := range e.gpus {
+			e.gpus[i] = lruGPU{append(g.engines, e), g.load + e.load, g.awakeMiB + e.GPUMiB, g.asleepMiB + asleep, max(g.largestMiB, e.GPUMiB-asleep)}
+		}
 	}
-	return p.run()
+	return true
 }
 
-// Static serves traffic with every engine always awake, packed as tightly as their smallest KV caches
-// allow. Memory that is left on a GPU is shared out among its engines.
-func Static(t *Traffic, gpus int, c Costs, o Objectives) Score {
-	l := newLRU(t, gpus, cost.Model.RequiredKVMiB)
-	for _, engines := range l.gpus {
-		left := cost.Usable(deviceMiB)
-		for _, e := range engines {
-			left -= e.GPUMiB
+// start shares out each GPU's spare memory by load, and starts the engines before the first request.
+func (l *lru) start(p *cluster, swaps bool) *cluster {
+	hostMiB := map[schedule.WorkerID]int64{}
+	for _, e := range l.engines {
+		hostMiB[e.Worker] += e.memory.ProcessMiB()
+		p.addWorker(e.Worker, strconv.Itoa(int(e.Worker)), gpusPerHost)
+	}
+	for _, e := range l.engines {
+		spare := l.usableMiB
+		for _, g := range e.gpus {
+			spare = min(spare, int64(float64(max(l.usableMiB-g.awakeMiB, 0))*e.load/g.load))
 		}
-		if left < 0 {
-			return Score{Stopped: true}
-		}
-		for _, e := range engines {
-			e.GPUMiB, e.KVMiB = e.GPUMiB+left/int64(len(engines)), e.KVMiB+left/int64(len(engines))
+		e.GPUMiB, e.KVMiB = e.GPUMiB+spare, e.KVMiB+spare
+		if !swaps {
+			e.State = schedule.Awake
+			p.change(e.Run)
+		} else if hostMiB[e.Worker]+e.memory.WeightsMiB <= p.costs.HostMiB {
+			hostMiB[e.Worker] += e.memory.WeightsMiB
+			e.rests = p.addSleeper(e.Run).State
+			e.State, e.state = e.rests, e.rests
 		}
 	}
-	return fixed(t, gpus, c, o, l).run()
-}
-
-// newLRU assigns the models, largest first. If they all fit awake they are packed; otherwise memory
-// is balanced.
-func newLRU(t *Traffic, gpus int, kvMiB func(cost.Model) int64) *lru {
-	l := &lru{engines: map[string]*lruEngine{}, requests: map[schedule.RequestID]*lruEngine{}}
-	var all []*lruEngine
-	for i, m := range t.Models {
-		if m.Memory.Sizable = true; t.base(i) == i {
-			e := &lruEngine{Run: schedule.Run{Model: engineName(i), State: schedule.Cold, KVMiB: kvMiB(m.Memory)}, state: schedule.Cold}
-			e.GPUMiB = m.Memory.BaseMiB() + e.KVMiB
-			all, l.engines[e.Model] = append(all, e), e
-		}
-	}
-	slices.SortStableFunc(all, func(a, b *lruEngine) int { return cmp.Compare(b.GPUMiB, a.GPUMiB) })
-	emptiest := func(used []int64, _ int64) int { return slices.Index(used, slices.Min(used)) }
-	firstFit := func(used []int64, mib int64) int {
-		return max(slices.IndexFunc(used, func(u int64) bool { return u+mib <= cost.Usable(deviceMiB) }), 0)
-	}
-	for _, choose := range []func([]int64, int64) int{emptiest, firstFit, emptiest} {
-		used := make([]int64, gpus)
-		l.gpus = make([][]*lruEngine, gpus)
-		for _, e := range all {
-			i := choose(used, e.GPUMiB)
-			used[i], l.gpus[i], e.Worker = used[i]+e.GPUMiB, append(l.gpus[i], e), schedule.WorkerID(i+1)
-		}
-		if slices.Max(used) <= cost.Usable(deviceMiB) {
-			break
-		}
-	}
-	return l
+	return p
 }
 
 // Next implements scheduler.
 func (*lru) Next() work.Time { return 0 }
 
-// Step implements scheduler.
+// Step implements scheduler. A conversation stays with the replica that was least busy when it began.
 func (l *lru) Step(now work.Time, ev schedule.Event) []schedule.Command {
 	l.out = l.out[:0]
 	var e *lruEngine
 	switch ev := ev.(type) {
 	case schedule.Ask:
-		e = l.engines[ev.Model]
-		e.queue, l.requests[ev.Request] = append(e.queue, ev.Request), e
+		all := l.replicas[ev.Model]
+		e = cmp.Or(l.sessions[ev.Affinity], slices.MinFunc(all, func(a, b *lruEngine) int { return cmp.Or(a.requests-b.requests, cmp.Compare(a.lastUsed, b.lastUsed)) }))
+		l.requests[ev.Request], l.sessions[ev.Affinity] = e, e
+		e.requests, e.queue = e.requests+1, append(e.queue, ev.Request)
 	case schedule.Over:
 		e = l.requests[ev.Request]
-		e.running, e.lastUsed = e.running-1, now
+		e.requests, e.queue = e.requests-1, without(e.queue, ev.Request)
+		e.lastUsed = now
 		delete(l.requests, ev.Request)
 	case schedule.Engine:
-		e = l.engines[ev.Model]
+		e = l.engines[slices.IndexFunc(l.engines, func(e *lruEngine) bool { return e.Model == ev.Model })]
 		e.state = ev.State
 	default:
 		return nil
 	}
 	if e.state == schedule.Awake && e.State == schedule.Awake {
 		for _, id := range e.queue {
-			l.out = append(l.out, schedule.Send{Request: id, Worker: e.Worker})
+			l.out = append(l.out, schedule.Send{Request: id, Worker: e.Worker, Engine: e.Model})
 		}
-		e.running, e.queue = e.running+len(e.queue), nil
+		e.queue = nil
 	}
-	for l.serveFirst(l.gpus[e.Worker-1]) {
+	for slices.ContainsFunc(l.engines, l.serve) {
 	}
 	return l.out
 }
 
-// serveFirst wakes the engine with the oldest waiting request, or puts one to sleep for it. It reports
+func (e *lruEngine) waits() bool { return len(e.queue) > 0 && e.state == e.State }
+
+// serve wakes an engine that has the oldest waiting request on its GPUs, or evicts another for it. It reports
 // whether it did either.
-func (l *lru) serveFirst(engines []*lruEngine) bool {
-	var first, victim *lruEngine
+func (l *lru) serve(first *lruEngine) bool {
+	if !first.waits() {
+		return false
+	}
+	next, state := first, schedule.Awake
 	sleeping, waking := false, false // As for gpupool, the two must not overlap.
-	freeNow, freeSoon := cost.Usable(deviceMiB), cost.Usable(deviceMiB)
-	for _, e := range engines {
-		freeNow, freeSoon = freeNow-max(e.holds(e.state), e.holds(e.State)), freeSoon-e.holds(e.State)
-		switch {
-		case e.state != e.State:
-			sleeping, waking = sleeping || e.state == schedule.Awake, waking || e.state == schedule.Asleep
-		case len(e.queue) > 0 && (first == nil || e.queue[0] < first.queue[0]):
-			first = e
-		case e.state == schedule.Awake && e.running == 0 && (victim == nil || e.lastUsed < victim.lastUsed):
-			victim = e
+	for _, g := range first.gpus {
+		var victim *lruEngine
+		free := l.usableMiB - first.GPUMiB + first.holds()
+		for _, e := range g.engines {
+			switch free -= e.holds(); {
+			case e.state != e.State:
+				sleeping, waking = sleeping || e.state == schedule.Awake, waking || e.state == schedule.Asleep
+			case e.waits() && e.queue[0] < first.queue[0]:
+				return false
+			case e.state == schedule.Awake && e.requests == 0 && (victim == nil || e.lastUsed < victim.lastUsed):
+				victim = e
+			}
+		}
+		if free < 0 && victim == nil {
+			return false
+		}
+		if free < 0 {
+			next, state = victim, victim.rests
 		}
 	}
-	switch {
-	case first == nil:
-		return false
-	case first.GPUMiB-first.holds(first.state) <= freeNow && !sleeping:
-		first.State = schedule.Awake
-		l.out = append(l.out, first.Run)
-	case first.GPUMiB-first.holds(first.state) > freeSoon && victim != nil && !waking:
-		victim.State = schedule.Asleep
-		l.out = append(l.out, victim.Run)
-	default:
+	if next == first && sleeping || next != first && waking {
 		return false
 	}
+	next.State = state
+	l.out = append(l.out, next.Run)
 	return true
 }
 
-func (e *lruEngine) holds(state schedule.State) int64 {
-	switch state {
+// holds is the engine's GPU memory in the state that it was told.
+func (e *lruEngine) holds() int64 {
+	switch e.State {
 	case schedule.Awake:
 		return e.GPUMiB
 	case schedule.Asleep:
-		return cost.ResidueMiB
+		return e.memory.AsleepMiB()
 	}
 	return 0
 }

@@ -2,13 +2,13 @@ package serving
 
 import (
 	"cmp"
-	"math"
 	"slices"
 	"sort"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/lab/workload"
+	"github.com/gpupool/gpupool/internal/models/slo"
 )
 
 // begin is when virtual time begins; 0 means "never" to the scheduler.
@@ -19,28 +19,29 @@ type answer struct {
 	meter
 	*workload.Ask
 	client relay
-	gpu    *simGPU // that it was sent to
+	engine *simEngine // that it was sent to
 	id     int
 	read   bool // its prompt was read
 	done   int  // tokens
 	told   int  // of those, the scheduler knows
 	over   bool
 
-	extra  time.Duration // before its prompt is read: loading its adapter
-	cached int           // tokens of its prompt that are in the prefix cache
+	extra  time.Duration // before its prompt is read: loading its adapter, or its prefix from host memory
+	cached int           // tokens of its prompt that are in the KV cache
 }
 
-// machine is a GPU on which one engine is awake. It reads prompts one after the other, and writes a
-// token for each answer in every step between them.
+// machine is a GPU on which one engine is awake. Each step prefills a chunk of the oldest prompt, if
+// there is one, and writes a token for each answer.
 type machine struct {
 	model *Model
 	under []*answer
 	at    work.Time     // until then it is worked out
-	left  time.Duration // of the prompt that is being read
+	left  time.Duration // of the step that prefills
 	lab   *lab
 	stale uint64 // counts changes: what was expected before them does not come
 
-	others int // engines that work on the same GPU: all take so much longer
+	cache  *kvCache // nil for a policy that pays for none
+	others int      // engines that work on the same GPU: all take so much longer
 }
 
 // lab is what all machines of a run share.
@@ -51,16 +52,18 @@ type lab struct {
 	now        work.Time
 	traffic    *Traffic
 	objectives Objectives
-	answers    []*answer // of all requests that came
-	ended      []*answer // since the last look
-	left       int       // answers that are not over
-	warm       int       // requests after the warm-up
-	hopeless   bool      // the goal cannot be attained any more
+	answers    []*answer       // of all requests that came
+	sent       int             // of Traffic.Requests
+	turns      []*workload.Ask // that clients will send after an answer, in order of time
+	ended      []*answer       // since the last look
+	left       int             // answers that are not over
+	warm       int             // requests after the warm-up
+	hopeless   bool            // the goal cannot be attained any more
 }
 
 func newLab(t *Traffic, c Costs, o Objectives) lab {
 	early := sort.Search(len(t.Requests), func(i int) bool { return t.Requests[i].At >= t.From+o.WarmUp })
-	return lab{now: begin, traffic: t, costs: c, objectives: o, left: len(t.Requests), warm: len(t.Requests) - early}
+	return lab{ledger: ledger{kinds: map[string]*slo.Tally{}}, now: begin, traffic: t, costs: c, objectives: o, left: len(t.Requests), warm: len(t.Requests) - early}
 }
 
 // play runs a policy that reacts only to arrivals and to its agenda, to the end of the traffic.
@@ -81,6 +84,12 @@ func (l *lab) play(machines []*machine, arrive func(*answer), happen func(due)) 
 // finish ends a request.
 func (l *lab) finish(a *answer, complete bool) {
 	a.over, l.left = true, l.left-1
+	if a.Next != nil && l.now.Sub(begin)+a.Next.At < l.traffic.Closes {
+		next := *a.Next
+		next.At += l.now.Sub(begin)
+		l.turns = slices.Insert(l.turns, sort.Search(len(l.turns), func(i int) bool { return l.turns[i].At > next.At }), &next)
+		l.left++
+	}
 	if l.judge(a, complete); complete {
 		l.ledger.ended(&a.meter)
 		return
@@ -90,16 +99,25 @@ func (l *lab) finish(a *answer, complete bool) {
 }
 
 // arrival is when the next request comes; 0 = none does.
-func (l *lab) arrival() work.Time {
-	if len(l.answers) == len(l.traffic.Requests) {
-		return 0
+func (l *lab) arrival() (at work.Time) {
+	if l.sent < len(l.traffic.Requests) {
+		at = begin.Add(l.traffic.Requests[l.sent].At)
 	}
-	return begin.Add(l.traffic.Requests[len(l.answers)].At)
+	if len(l.turns) > 0 {
+		at = sooner(at, begin.Add(l.turns[0].At))
+	}
+	return at
 }
 
 // arrives is the request that comes now.
 func (l *lab) arrives(now work.Time) *answer {
-	a := &answer{Ask: &l.traffic.Requests[len(l.answers)], id: len(l.answers), meter: meter{came: now}}
+	a := &answer{id: len(l.answers), meter: meter{came: now}}
+	if len(l.turns) > 0 && begin.Add(l.turns[0].At) <= now {
+		a.Ask, l.turns = l.turns[0], l.turns[1:]
+	} else {
+		a.Ask = &l.traffic.Requests[l.sent]
+		l.sent++
+	}
 	m := &l.traffic.Models[a.Model]
 	a.client.TTFT, a.client.ITL = cmp.Or(m.ttft, l.objectives.First), cmp.Or(m.itl, l.objectives.Next)
 	l.answers = append(l.answers, a)
@@ -111,7 +129,7 @@ func (l *lab) goesOn(at work.Time) bool {
 	n, o := len(l.traffic.Requests), l.objectives
 	mayAttain := o.Goal > 0 && float64(l.ledger.answers)-l.attained <= (1-o.Goal)*float64(n)
 	mayBeGood := o.GoodGoal > 0 && float64(l.bad) <= (1-o.GoodGoal)*float64(l.warm)
-	l.hopeless = o.Goal+o.GoodGoal > 0 && !mayAttain && !mayBeGood || l.traffic.Until == 0 && at > begin.Add(l.traffic.Requests[n-1].At+time.Hour)
+	l.hopeless = o.Goal+o.GoodGoal > 0 && !mayAttain && !mayBeGood || l.traffic.Until == 0 && at > begin.Add(max(l.traffic.Requests[n-1].At, l.traffic.Closes)+time.Hour)
 	if l.hopeless {
 		return false
 	}
@@ -151,11 +169,6 @@ func (l *lab) context(a *answer) int {
 	return n
 }
 
-// longest is how many tokens of KV cache a request has at its end.
-func (l *lab) longest(a *answer) int {
-	return min(a.Prompt+a.Answer, cmp.Or(l.traffic.Context, math.MaxInt))
-}
-
 // switched counts a model that is woken, once clients ask.
 func (l *lab) switched(now work.Time) {
 	if now >= begin.Add(l.traffic.From) {
@@ -172,17 +185,31 @@ func (m *machine) reading() *answer {
 	return nil
 }
 
-func (m *machine) step() time.Duration {
-	tokens := 0
+// decode is the time of a step without prefill, on a GPU of its own.
+func (m *machine) decode() time.Duration {
+	tokens, answers := 0, 0
 	for _, a := range m.under {
-		tokens += m.lab.context(a)
+		if a.read {
+			tokens, answers = tokens+m.lab.context(a), answers+1
+		}
 	}
-	return time.Duration(float64(m.model.Step.takes(tokens, len(m.under))) * slowdown(m.others))
+	return m.model.Step.takes(tokens, answers)
 }
 
-// reads is how long it takes to read a prompt.
+func (m *machine) step() time.Duration {
+	return time.Duration(float64(m.decode()) * slowdown(m.others))
+}
+
+// chunkEnd is how much of a prompt is computed after the next step.
+func (m *machine) chunkEnd(a *answer) int {
+	return min(a.cached+cmp.Or(m.model.chunk, 8192), m.lab.context(a))
+}
+
+// reads is the time of a step that also prefills a chunk of a prompt. It reads the weights only once.
 func (m *machine) reads(a *answer) time.Duration {
-	return time.Duration(float64(m.model.Read.takes(max(m.lab.context(a)-a.cached, 1), 1)+a.extra) * slowdown(m.others))
+	x, end := m.model, m.chunkEnd(a)
+	prefill := max(x.Read.takes(end-a.cached, 1)-seconds(x.Step.a), 0) + seconds(x.attention*float64(end*end-a.cached*a.cached))
+	return time.Duration(float64(m.decode()+prefill+a.extra) * slowdown(m.others))
 }
 
 // slowdown is how much longer an engine takes beside so many others that work. Without MPS, processes take
@@ -262,8 +289,14 @@ func (m *machine) run(now work.Time) {
 				m.at = now
 				return
 			}
-			m.at, a.read = m.at.Add(m.left), true
-			m.writes(a, m.at, 0, 1)
+			m.at = m.at.Add(m.left)
+			a.cached, a.extra = m.chunkEnd(a), 0
+			a.read = a.cached == m.lab.context(a)
+			for _, x := range m.under {
+				if x.read {
+					m.writes(x, m.at, 0, 1)
+				}
+			}
 			if b := m.reading(); b != nil {
 				m.left = m.reads(b)
 			}
@@ -298,6 +331,7 @@ func (m *machine) clear() {
 		if a.done < a.Answer {
 			return false
 		}
+		m.cache.release(a)
 		m.lab.finish(a, true)
 		m.lab.ended = append(m.lab.ended, a)
 		return true

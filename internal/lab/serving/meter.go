@@ -1,7 +1,6 @@
 package serving
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -27,13 +26,14 @@ type Score struct {
 	Gap            float64 // seconds between two tokens, 99th percentile
 	Switches       int
 	Answers        int
-	Windows        []float64   // attainment of the requests that came within each ten minutes, the worst first
-	Starts, Pauses int         // cold starts, and sleeps with requests in flight
-	Overcommits    int         // moments at which a GPU or a host would have been out of memory
-	Failed         int         // requests that were refused or cut, also during the warm-up
-	Clients        slo.Summary // the requests after the warm-up
-	Reread         float64     // share of conversations' cached tokens that a sleep had cleared
-	Stopped        bool        // it was ended early: only so much is known
+	Windows        []float64          // attainment of the requests that came within each ten minutes, the worst first
+	Starts, Pauses int                // cold starts, and sleeps with requests in flight
+	Overcommits    int                // moments at which a GPU or a host would have been out of memory
+	Failed         int                // requests that were refused or cut, also during the warm-up
+	Clients        slo.Summary        // the requests after the warm-up
+	Reread         float64            // share of conversations' histories that was computed again
+	Kinds          map[string]float64 // share of good requests by Model.Name
+	Stopped        bool               // it was ended early: only so much is known
 }
 
 // meter is how one client was served. It is the published measure (Aegaeon, SOSP '25): a token is in time
@@ -55,11 +55,9 @@ func (m *meter) tokens(o Objectives, at work.Time, every time.Duration, n int, a
 		m.from, m.target = m.came, o.First
 		all.firsts = append(all.firsts, time.Duration(at-m.came))
 	} else {
-		all.gaps = append(all.gaps, gap{time.Duration(at - m.last), 1})
+		all.addGaps(at.Sub(m.last), 1)
 	}
-	if n > 1 {
-		all.gaps = append(all.gaps, gap{every, n - 1})
-	}
+	all.addGaps(every, n-1)
 	m.n, m.last = m.n+n, at.Add(time.Duration(n-1)*every)
 	for n > 0 {
 		if time.Duration(at-m.from) > m.target {
@@ -89,16 +87,12 @@ func (m *meter) attained() float64 {
 	return float64(m.good+min(m.target, time.Duration(m.last-m.from))) / float64(all)
 }
 
-// gap is so many equal times between tokens.
-type gap struct {
-	long time.Duration
-	n    int
-}
-
 // ledger collects what clients saw.
 type ledger struct {
 	firsts   []time.Duration
-	gaps     []gap
+	gaps     []int // how many lasted each number of milliseconds
+	gapCount int
+	kinds    map[string]*slo.Tally // by Model.Name
 	attained float64
 	answers  int
 	switches int
@@ -139,17 +133,20 @@ func (l *ledger) score() Score {
 	if n := len(l.firsts); n > 0 {
 		s.Median, s.First = l.firsts[(n-1)/2].Seconds(), l.firsts[(n-1)*99/100].Seconds()
 	}
-	slices.SortFunc(l.gaps, func(a, b gap) int { return cmp.Compare(a.long, b.long) })
-	all := 0
-	for _, g := range l.gaps {
-		all += g.n
+	for seen, ms := 0, 0; seen*100 < l.gapCount*99; ms++ {
+		seen, s.Gap = seen+l.gaps[ms], float64(ms)/1000
 	}
-	seen := 0
-	for _, g := range l.gaps {
-		if seen += g.n; seen*100 >= all*99 {
-			s.Gap = g.long.Seconds()
-			break
-		}
+	s.Kinds = map[string]float64{}
+	for name, tally := range l.kinds { // order: each is summarised alone
+		s.Kinds[name] = tally.Summary().Good
 	}
 	return s
+}
+
+// addGaps counts n equal times between tokens.
+func (l *ledger) addGaps(gap time.Duration, n int) {
+	ms := int(gap.Round(time.Millisecond).Milliseconds())
+	l.gaps = append(l.gaps, make([]int, max(ms+1-len(l.gaps), 0))...)
+	l.gaps[ms] += n
+	l.gapCount += n
 }

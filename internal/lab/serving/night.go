@@ -151,7 +151,7 @@ func (l *landlord) happens(now work.Time) {
 	l.tell(now, evs...)
 }
 
-func (l *landlord) need(workers int)              { l.needs, l.wishes = workers, true }
+func (l *landlord) need(n schedule.Need)          { l.needs, l.wishes = n.Workers, true }
 func (l *landlord) takeBack(id schedule.WorkerID) { l.back, l.wishes = append(l.back, id), true }
 
 // grant ends workers that were given back, and asks for as many as are needed.
@@ -230,7 +230,7 @@ func (l *landlord) does(now work.Time, c work.Want) {
 		x.owner, x.runs = c.Owner, true
 		l.after(now, 0, engine.Done(c, nil))
 		if x.worker {
-			l.pool.join(id, c.Host)
+			l.pool.join(id, c.Host, 1)
 		}
 		l.night.Most = max(l.night.Most, l.held(true))
 	case work.Stop:

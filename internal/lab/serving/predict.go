@@ -25,18 +25,20 @@ func Predict(t *Traffic, ledgers []apitype.ModelGPU) (Score, error) {
 	for i, m := range t.Models {
 		byName[m.Name] = i
 	}
-	engines := make([][]int, len(ledgers))
+	engines := make([][]schedule.Run, len(ledgers))
 	for g, l := range ledgers {
-		costs.HostMiB = max(costs.HostMiB, l.HostCapacityMiB)
 		for _, e := range l.Engines {
 			i, replayed := byName[e.Model]
 			if !replayed || e.State == string(schedule.Cold) {
 				continue
 			}
 			m := &t.Models[i]
-			m.Memory = cost.Model{MeasuredMiB: max(cmp.Or(e.AwakeMiB, l.CapacityMiB*2/3)-kvMiB, 1), KVBytesPerToken: max(kvMiB<<20/int64(cmp.Or(e.KVTokens, 1<<30)), 1)}
+			m.Memory = cost.Model{Sizable: true, Sleeps: true, Devices: cmp.Or(e.Devices, len(l.Devices), 1), LimitMiB: cmp.Or(e.AwakeMiB, l.CapacityMiB*2/3)}
+			m.Memory.MeasuredMiB = max(m.Memory.LimitMiB-kvMiB, 1)
+			m.Memory.KVBytesPerToken = max(int64(m.devices()*kvMiB<<20/cmp.Or(e.KVTokens, 1<<30)), 1)
 			m.residueMiB, m.times = max(e.AsleepMiB, 1), &cost.Times{Start: cost.ColdStart, Sleep: seconds(e.SleepS), FirstSleep: seconds(e.SleepS), Wake: seconds(e.WakeS)}
-			engines[g], costs.NoPause = append(engines[g], i), costs.NoPause && !e.Pauses
+			run := schedule.Run{Worker: schedule.WorkerID(g + 1), Model: schedule.EngineName(engineName(i), len(engines[g])), Device: e.Device, KVMiB: kvMiB, OffloadMiB: e.OffloadMiB}
+			engines[g], costs.NoPause = append(engines[g], run), costs.NoPause && !e.Pauses
 		}
 	}
 	for i, m := range t.Models {
@@ -46,12 +48,13 @@ func Predict(t *Traffic, ledgers []apitype.ModelGPU) (Score, error) {
 	}
 	p := newCluster(t, costs, Objectives{First: time.Minute, Next: time.Second}, schedule.New(schedule.Config{Keep: 1 << 60, NoPrewarm: true}))
 	for g, l := range ledgers {
-		w := schedule.Worker{ID: schedule.WorkerID(g + 1), Host: l.Host, HostMiB: l.HostCapacityMiB, DeviceMiB: l.CapacityMiB, GPUMiB: l.CapacityMiB, Suspends: true}
-		gpu := p.addGPU(w.ID, l.Host)
-		for _, model := range engines[g] {
-			w.Engines = append(w.Engines, p.addSleeper(gpu, model, kvMiB))
+		w := p.addWorker(schedule.WorkerID(g+1), l.Host, max(len(l.Devices), 1))
+		w.HostMiB = l.HostCapacityMiB
+		w.DeviceMiB, w.GPUMiB = l.CapacityMiB, l.CapacityMiB
+		for _, run := range engines[g] {
+			w.Engines = append(w.Engines, p.addSleeper(run))
 		}
-		p.send(w)
+		p.send(w.Worker)
 	}
 	return p.run(), nil
 }

@@ -58,6 +58,11 @@ func (l *lab) judge(a *answer, complete bool) {
 		return
 	}
 	a.client.flush(a.last.Sub(a.came))
+	kind := l.traffic.Models[a.Model].Name
+	if l.kinds[kind] == nil {
+		l.kinds[kind] = &slo.Tally{}
+	}
+	l.kinds[kind].Add(&a.client.Stream, complete)
 	if l.judged.Add(&a.client.Stream, complete); !complete || !a.client.Good() {
 		l.bad++
 	}

@@ -23,6 +23,10 @@ type Model struct {
 	Read   fit // a prompt
 	Step   fit // one token for each answer under way
 	Most   int // requests at a time when it has a GPU to itself
+	Copies int // as in "gpupool models add"
+
+	attention float64 // seconds of prefill for each token squared
+	chunk     int     // tokens of prefill in one step; 0 means vLLM's default on an H100
 
 	vocabularyMiB int64 // of the weights: embeddings and output layer, which FP8 leaves in 16 bits
 
@@ -31,6 +35,8 @@ type Model struct {
 	residueMiB int64
 	times      *cost.Times
 }
+
+func (m *Model) devices() int { return max(m.Memory.Devices, 1) }
 
 // fit is seconds as a + b·tokens + c·answers.
 type fit struct{ a, b, c float64 }
@@ -44,7 +50,8 @@ type Traffic struct {
 	Models   []Model
 	Requests []workload.Ask
 	Base     []int         // for each model, the one whose engine serves it as a LoRA adapter; nil if there are no adapters
-	Follows  map[int]int   // for each later turn of a conversation, the index of the request before it
+	Closes   time.Duration // clients that wait for their answers send nothing later
+	Timeout  time.Duration // a client leaves after this long without a first token; 0 = never
 	Context  int           // tokens that engines look back at most; 0 = all
 	Until    time.Duration // the run ends there, whoever is still answered; 0 = when all is answered
 	From     time.Duration // until then nobody asks, and engines start for the first time
@@ -71,13 +78,13 @@ func (t *Traffic) base(model int) int {
 // context length.
 func profile(i int) Model {
 	memory := func(weightsMiB, kvKiB int64, context int) cost.Model {
-		return cost.Model{WeightsMiB: weightsMiB, KVBytesPerToken: kvKiB << 10, ContextTokens: context}
+		return cost.Model{WeightsMiB: weightsMiB, KVBytesPerToken: kvKiB << 10, ContextTokens: context, Sizable: true, Sleeps: true, Offloads: true}
 	}
 	return [...]Model{
-		{Name: "qwen2.5-7b", Memory: memory(14848, 56, 32768), Read: fit{0.0056, 2.16e-5, 0}, Step: fit{0.00848, 1.3e-7, 8.7e-5}, Most: 256, vocabularyMiB: 2079},
-		{Name: "yi1.5-9b", Memory: memory(16896, 96, 4096), Read: fit{0.0073, 2.81e-5, 0}, Step: fit{0.01178, 1.2e-7, 9.2e-5}, Most: 256, vocabularyMiB: 1000},
-		{Name: "llama2-13b", Memory: memory(24986, 800, 4096), Read: fit{0.0068, 4.43e-5, 0}, Step: fit{0.01299, 4.3e-7, 1.14e-4}, Most: 48, vocabularyMiB: 625},
-		{Name: "qwen2.5-14b", Memory: memory(28172, 192, 32768), Read: fit{0.0081, 4.43e-5, 0}, Step: fit{0.01314, 1.5e-7, 1.5e-4}, Most: 256, vocabularyMiB: 2970},
+		{Name: "qwen2.5-7b", Memory: memory(14848, 56, 32768), Read: fit{0.0056, 2.16e-5, 0}, Step: fit{0.00848, 1.3e-7, 8.7e-5}, Most: 256, attention: attentionPerWidth * 28 * 3584, vocabularyMiB: 2079},
+		{Name: "yi1.5-9b", Memory: memory(16896, 96, 4096), Read: fit{0.0073, 2.81e-5, 0}, Step: fit{0.01178, 1.2e-7, 9.2e-5}, Most: 256, attention: attentionPerWidth * 48 * 4096, vocabularyMiB: 1000},
+		{Name: "llama2-13b", Memory: memory(24986, 800, 4096), Read: fit{0.0068, 4.43e-5, 0}, Step: fit{0.01299, 4.3e-7, 1.14e-4}, Most: 48, attention: attentionPerWidth * 40 * 5120, vocabularyMiB: 625},
+		{Name: "qwen2.5-14b", Memory: memory(28172, 192, 32768), Read: fit{0.0081, 4.43e-5, 0}, Step: fit{0.01314, 1.5e-7, 1.5e-4}, Most: 256, attention: attentionPerWidth * 48 * 5120, vocabularyMiB: 2970},
 	}[i]
 }
 
@@ -119,14 +126,14 @@ func (t *Traffic) FP8() *Traffic {
 // for eight turns at most. Its prompt then begins with all that was said before.
 func (t *Traffic) Conversations() *Traffic {
 	const maxTurns = 8
-	t.Follows = map[int]int{}
 	last, turns := make([]int, len(t.Models)), make([]int, len(t.Models))
 	for i := range t.Requests {
 		r := &t.Requests[i]
+		r.Session = uint64(i + 1)
 		before := t.Requests[last[r.Model]]
 		prompt := before.Prompt + before.Answer + r.Prompt
 		if turns[r.Model]%maxTurns > 0 && prompt+r.Answer <= t.Models[r.Model].Memory.ContextTokens {
-			r.Prompt, t.Follows[i] = prompt, last[r.Model]
+			r.Prompt, r.Session = prompt, before.Session
 		}
 		last[r.Model], turns[r.Model] = i, turns[r.Model]+1
 	}

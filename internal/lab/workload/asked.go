@@ -21,6 +21,10 @@ type Ask struct {
 	Model  int
 	Prompt int // tokens
 	Answer int // tokens
+
+	Session uint64 // its prompt continues the last request of this conversation; 0 means none
+	Shared  int    // leading tokens that all requests of its model have in common
+	Next    *Ask   // what its client sends after the answer; the At of that counts from then
 }
 
 // Asked is what language models are asked, in order of time.
@@ -89,7 +93,7 @@ func DrawAsked(dir string, o AskedOptions) (*Asked, error) {
 		c := s.clients[min(i*len(s.clients)/o.Models, len(s.clients)-1)].anyDay(rng, o.Length)
 		for _, at := range c.arrivals(rng, int(total*share+rng.Float64()), o.Length) {
 			prompt, answer := Tokens(rng)
-			out.Requests = append(out.Requests, Ask{at, i, prompt, answer})
+			out.Requests = append(out.Requests, Ask{At: at, Model: i, Prompt: prompt, Answer: answer})
 		}
 	}
 	out.sort()
@@ -152,7 +156,7 @@ func (t *table) asked(columns [4]string, rng *rand.Rand) (*Asked, error) {
 		if len(out.Requests) == maxRequests {
 			t.reject("expected at most %d requests", maxRequests)
 		}
-		out.Requests = append(out.Requests, Ask{at, models[name], prompt, answer})
+		out.Requests = append(out.Requests, Ask{At: at, Model: models[name], Prompt: prompt, Answer: answer})
 	})
 	if err == nil && len(out.Requests) == 0 {
 		err = &Error{Path: t.path, Msg: "it holds no request that names a model"}

@@ -20,7 +20,7 @@ func TestReadAsked(t *testing.T) {
 		err        string
 	}{
 		{"aegaeon", "Request Time,Model Name,Input Length,Output Length\n00:00:01.500,b,3,4\n00:00:01.000,a,1,2\n",
-			[]Ask{{0, 1, 1, 2}, {500 * time.Millisecond, 0, 3, 4}}, 2, ""},
+			[]Ask{{Model: 1, Prompt: 1, Answer: 2}, {At: 500 * time.Millisecond, Prompt: 3, Answer: 4}}, 2, ""},
 		{"azure", "TIMESTAMP,ContextTokens,GeneratedTokens\n2023-11-16 23:59:59.5000000,5,6\n2023-11-17 00:00:00.5000000,7,0\n",
 			[]Ask{{0, 0, 5, 6}, {time.Second, 0, 7, 1}}, 1, ""},
 		{"genai", "gmt_create,predict_type,checkpoint_model_version_id\n2024-11-15 16:57:50,X,M1\n2024-11-15 16:57:51,X,\n2024-11-15 16:57:52,X,M2\n",

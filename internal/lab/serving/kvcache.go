@@ -1,0 +1,97 @@
+package serving
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/models/cost"
+)
+
+// hostKVRate is the bytes a second at which a GPU on PCIe 5 loads a prefix from host memory. It is an assumption,
+// about half the measured rate for weights.
+const hostKVRate = 25e9
+
+// kvCache is an engine's KV cache, after vLLM's v1/core/kv_cache_manager.py. Running requests hold what they have
+// computed. What they free stays as a prefix cache until the space is needed, and is also kept in host memory if the
+// engine offloads. Sizes are in the unit of cost.Model.Tokens.
+type kvCache struct {
+	memory             cost.Model
+	tokens, hostTokens int
+	gpu, host          prefixes
+	shared             int // tokens of the prefix that all requests have in common, once it is computed
+}
+
+// prefixes are conversations' histories. The least recently used is evicted first, from its end.
+type prefixes struct {
+	bySession map[uint64]*prefix
+	queue     []*prefix
+	size      int
+}
+
+type prefix struct {
+	session      uint64
+	tokens, size int
+}
+
+// take removes a session's history, and returns its length.
+func (p *prefixes) take(session uint64) int {
+	x := p.bySession[session]
+	if x == nil {
+		return 0
+	}
+	delete(p.bySession, session)
+	p.size -= x.size
+	x.session, x.size = 0, 0
+	return x.tokens
+}
+
+func (p *prefixes) put(x prefix) {
+	if p.bySession == nil {
+		p.bySession = map[uint64]*prefix{}
+	}
+	p.take(x.session)
+	p.bySession[x.session], p.queue = &x, append(p.queue, &x)
+	p.size += x.size
+}
+
+func (p *prefixes) trim(size int) {
+	for ; len(p.queue) > 0 && p.size > size; p.queue = p.queue[1:] {
+		x := p.queue[0]
+		if left := x.size - (p.size - size); left > 0 {
+			x.tokens = x.tokens * left / x.size
+			x.size, p.size = left, size
+			return
+		}
+		p.take(x.session)
+	}
+}
+
+// session also identifies a request outside any conversation, which can find its own tokens after a pause.
+func (a *answer) session() uint64 { return cmp.Or(a.Session, ^uint64(a.id)) }
+
+// size is what the first tokens of a request take beyond the common prefix.
+func (c *kvCache) size(a *answer, tokens int) int {
+	return c.memory.CacheTokens(max(tokens-a.Shared, 0))
+}
+
+// acquire gives a request the longest cached prefix of its context, and returns the time to load that.
+func (c *kvCache) acquire(a *answer, context int) time.Duration {
+	onGPU := min(max(c.gpu.take(a.session()), c.shared), context-1)
+	a.cached, c.shared = min(max(onGPU, c.host.take(a.session())), context-1), a.Shared
+	return seconds(float64(c.memory.TokensMiB(c.memory.CacheTokens(a.cached-onGPU))<<20) / hostKVRate)
+}
+
+// release frees what a request holds.
+func (c *kvCache) release(a *answer) {
+	if c == nil {
+		return
+	}
+	if a.read {
+		a.cached = a.Prompt + a.done
+	}
+	x := prefix{a.session(), a.cached, c.size(a, a.cached)}
+	c.gpu.put(x)
+	c.host.put(x)
+	c.host.trim(c.hostTokens)
+	a.read = false
+}

@@ -1,0 +1,81 @@
+package serving
+
+import (
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+)
+
+// quota is a pool with so many GPUs for the endpoint. Once a second it grants the oldest request for a worker that
+// fits, on the fullest host.
+type quota struct {
+	*cluster
+	free     []int                 // GPUs by host
+	needs    [gpusPerHost + 1]int  // workers by their GPUs
+	blocked  [gpusPerHost + 1]bool // as the scheduler was told
+	queue    []int                 // GPUs of each requested worker
+	at       work.Time             // of the next grant or release
+	released []schedule.WorkerID
+	lastID   schedule.WorkerID
+}
+
+const grantTime = time.Second
+
+// limited returns a cluster that begins without workers.
+func limited(t *Traffic, gpus int, c Costs, o Objectives, s scheduler) *cluster {
+	q := &quota{cluster: newCluster(t, c, o, s)}
+	for ; gpus > 0; gpus -= gpusPerHost {
+		q.free = append(q.free, min(gpus, gpusPerHost))
+	}
+	q.lender = q
+	return q.cluster
+}
+
+func (q *quota) next() work.Time { return q.at }
+
+func (q *quota) need(n schedule.Need) {
+	q.needs[engineIndex(n.Class)], q.at = n.Workers, sooner(q.at, q.now.Add(grantTime))
+}
+
+func (q *quota) takeBack(id schedule.WorkerID) { q.released, q.at = append(q.released, id), q.now }
+
+func (q *quota) happens(now work.Time) {
+	for q.at = 0; len(q.released) > 0; q.released = q.released[1:] {
+		w := q.workers[q.released[0]]
+		q.free[engineIndex(w.Host)] += w.Devices
+		q.leave(w.ID)
+	}
+	missing := q.needs
+	for _, w := range q.workers { // order: sums
+		missing[w.Devices]--
+	}
+	q.queue = slices.DeleteFunc(q.queue, func(gpus int) bool { missing[gpus]--; return missing[gpus] < 0 })
+	for gpus, n := range missing {
+		q.queue = append(q.queue, slices.Repeat([]int{gpus}, max(n, 0))...)
+	}
+	for i, gpus := range q.queue {
+		for left := gpus; left <= gpusPerHost; left++ {
+			if host := slices.Index(q.free, left); host >= 0 {
+				q.free[host] -= gpus
+				q.lastID++
+				q.queue, q.at = slices.Delete(q.queue, i, i+1), now.Add(grantTime)
+				q.setBlocked(gpus, false)
+				q.join(q.lastID, strconv.Itoa(host), gpus)
+				return
+			}
+		}
+	}
+	for gpus := range q.blocked {
+		q.setBlocked(gpus, slices.Contains(q.queue, gpus))
+	}
+}
+
+func (q *quota) setBlocked(gpus int, blocked bool) {
+	if q.blocked[gpus] != blocked {
+		q.blocked[gpus] = blocked
+		q.send(schedule.Blocked{Class: strconv.Itoa(gpus), Blocked: blocked})
+	}
+}

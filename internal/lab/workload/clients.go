@@ -1,0 +1,99 @@
+package workload
+
+import (
+	"math/rand/v2"
+	"slices"
+	"time"
+)
+
+// Clients is a kind of traffic to a language model.
+type Clients string
+
+// The kinds. The lengths of all but Agents are quantiles of a public trace.
+const (
+	Short     Clients = "share" // Aegaeon's artifact (Apache-2.0), as in the headline
+	Chat      Clients = "conv"  // Azure's LLM inference trace of 2023, conversations (CC BY 4.0)
+	Code      Clients = "code"  // the same, code completion
+	Reasoning Clients = "r1"    // ServeGen's clients of DeepSeek-R1 (Apache-2.0)
+	Documents Clients = "moon"  // Mooncake's conversations (Apache-2.0), with their prefixes
+	Agents    Clients = "agent" // coding agents, each of which waits for its answer; an assumption
+)
+
+// Draw returns a model's requests over some time, in no order. The load is the number of agents, and for other
+// kinds the requests a second.
+func (c Clients) Draw(rng *rand.Rand, load float64, length time.Duration) (all []Ask) {
+	if c == Agents {
+		for range int(load) {
+			all = append(all, agent(rng, length))
+		}
+		return all
+	}
+	if c == Documents {
+		load /= 1.63 // turns of a conversation
+	}
+	for at := exponential(rng, 1/load); at < length; at += exponential(rng, 1/load) {
+		r := Ask{At: at}
+		switch c {
+		case Chat:
+			r.Prompt = withTail(rng, 2, 207, 387, 403, 703, 1020, 1071, 1130, 1315, 2735, 4083, 4142, 6212)
+			r.Answer = withTail(rng, 7, 54, 77, 91, 103, 129, 177, 384, 400, 424, 451, 601, 954)
+		case Code:
+			r.Prompt = withTail(rng, 3, 147, 385, 770, 1075, 1469, 1909, 2433, 3193, 5194, 7315, 7436, 7437)
+			r.Answer = withTail(rng, 6, 7, 8, 9, 11, 13, 16, 20, 29, 55, 90, 252, 831)
+		case Reasoning:
+			r.Prompt = atQuantile(rng, []float64{4, 13, 18, 26, 29, 41, 57, 76, 113, 172, 208, 222, 266, 349, 406, 482, 748, 1165, 2092, 6714, 23423})
+			r.Answer = atQuantile(rng, []float64{9, 225, 287, 341, 387, 427, 470, 519, 582, 668, 792, 944, 1104, 1244, 1367, 1499, 1680, 2196, 3432, 5701, 12607})
+		case Documents:
+			all = append(all, conversation(rng, at, length)...)
+			continue
+		default:
+			r.Prompt, r.Answer = Tokens(rng)
+		}
+		all = append(all, r)
+	}
+	return all
+}
+
+func exponential(rng *rand.Rand, meanSeconds float64) time.Duration {
+	return time.Duration(rng.ExpFloat64() * meanSeconds * float64(time.Second))
+}
+
+// withTail draws from a distribution given by its values at each tenth, and then at 95, 99 and 99.9 %.
+func withTail(rng *rand.Rand, values ...float64) int {
+	u := rng.Float64()
+	tail, _ := slices.BinarySearch([]float64{0.95, 0.99}, u)
+	return atQuantile(rng, values[int(10*u)+tail:][:2])
+}
+
+// conversation draws the turns of one of Mooncake's. Of those, 31 % have a second turn, and then half go on.
+func conversation(rng *rand.Rand, at, end time.Duration) (turns []Ask) {
+	r := Ask{At: at, Session: rng.Uint64(), Prompt: withTail(rng, 891, 905, 1092, 1756, 3914, 5264, 7417, 10775, 15871, 25561, 38538, 89869, 121471)}
+	for goesOn := 0.306; r.At < end; goesOn = 0.515 {
+		r.Answer = withTail(rng, 1, 24, 100, 213, 291, 350, 399, 447, 504, 597, 698, 1120, 2000)
+		if turns = append(turns, r); rng.Float64() > goesOn {
+			break
+		}
+		r.At += time.Duration(withTail(rng, 0, 42, 60, 75, 96, 123, 162, 222, 318, 480, 615, 1482, 2667)) * time.Second
+		r.Prompt += r.Answer + withTail(rng, 0, 0, 4, 9, 14, 24, 52, 213, 1009, 4287, 7062, 17091, 41611)
+	}
+	return turns
+}
+
+// agent draws one agent's turns. Its sessions grow from 30,000 to 100,000 tokens, of which the first 10,000 are common
+// to all. On average a turn adds 5,000 and gets 400, tools take 5 s, and at every tenth turn the user takes 2 min.
+func agent(rng *rand.Rand, length time.Duration) Ask {
+	first := &Ask{At: time.Duration(rng.Float64() * float64(10*time.Minute)), Prompt: 30_000 + rng.IntN(60_000), Session: rng.Uint64()}
+	for r := first; ; r = r.Next {
+		r.Shared, r.Answer = 10_000, 20+int(rng.ExpFloat64()*380)
+		if length -= r.At; length < 0 {
+			return *first
+		}
+		r.Next = &Ask{At: exponential(rng, 5), Prompt: r.Prompt + r.Answer + int(rng.ExpFloat64()*5000), Session: r.Session}
+		if rng.IntN(10) == 0 {
+			r.Next.At = exponential(rng, 120)
+		}
+		if r.Next.Prompt > 100_000 {
+			r.Next.Prompt, r.Next.Session = 30_000, rng.Uint64()
+		}
+	}
+}
