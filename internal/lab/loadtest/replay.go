@@ -96,7 +96,7 @@ func (r *ReplayResult) startModels(ctx context.Context, api ReplayAPI, names []s
 	errs := make([]error, len(models))
 	var all sync.WaitGroup
 	for i, m := range models {
-		all.Go(func() { _, errs[i] = ask(ctx, api, m, 8, 4, time.Now()) })
+		all.Go(func() { errs[i] = awaitStart(ctx, api, m) })
 	}
 	all.Wait()
 	for i, m := range models {
@@ -113,6 +113,18 @@ func (r *ReplayResult) startModels(ctx context.Context, api ReplayAPI, names []s
 		return nil, errors.Join(errors.Join(errs...), errors.New("no model answers chat completions: add one with gpupool models add"))
 	}
 	return chat, nil
+}
+
+// awaitStart asks a model until it answers or fails, for up to an hour. The client gives a response two minutes, and
+// models that share a GPU can take far longer to start.
+func awaitStart(ctx context.Context, api ModelAPI, m apitype.Model) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Hour)
+	defer cancel()
+	for {
+		if _, err := ask(ctx, api, m, 8, 4, time.Now()); !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
+			return err
+		}
+	}
 }
 
 // objectivesOf returns a model's SLOs. Only operators see them, and others get the defaults.

@@ -68,3 +68,29 @@ func TestReplayCountsWarmUpFailures(t *testing.T) {
 		}
 	})
 }
+
+// startingServer lets requests time out, as the client does, until its model is ready.
+type startingServer struct {
+	coldServer
+	readyAt time.Time
+}
+
+func (s *startingServer) ChatCompletion(ctx context.Context, request any) (io.ReadCloser, error) {
+	if time.Now().Before(s.readyAt) {
+		time.Sleep(2 * time.Minute)
+		return nil, context.DeadlineExceeded
+	}
+	return s.engine.ChatCompletion(ctx, request)
+}
+
+func TestReplayWaitsForSlowStarts(t *testing.T) {
+	for takes, want := range map[time.Duration]error{15 * time.Minute: nil, 2 * time.Hour: context.DeadlineExceeded} {
+		synctest.Test(t, func(t *testing.T) {
+			s := &startingServer{readyAt: time.Now().Add(takes)}
+			s.slots = make(chan struct{}, 1)
+			if _, err := new(ReplayResult).startModels(t.Context(), s, nil); !errors.Is(err, want) {
+				t.Errorf("a start of %s: got %v, want %v", takes, err, want)
+			}
+		})
+	}
+}
