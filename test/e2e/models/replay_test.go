@@ -62,13 +62,15 @@ func TestHeadlineAgreesWithSimulator(t *testing.T) {
 		k := kinds[[10]int{0, 0, 0, 0, 0, 0, 1, 1, 2, 3}[i%10]]
 		s.addModel(fmt.Sprintf("model-%d", i), unrelatedModel(4*i+k.shape), "--env", "STANDIN_TOKEN_TIME="+k.step, "--first-token", cmp.Or(os.Getenv("HEADLINE_TTFT"), "10s"))
 	}
-	s.wantAgreement(40, "--duration", cmp.Or(os.Getenv("HEADLINE_FOR"), "5m"))
+	s.wantAgreement(40, "5m")
 }
 
 // TestHeadlineMixedAgreesWithSimulator does the same for a catalogue like that of the benchmark team-mixed: models on
 // one, two and four GPUs, whose weights are more than the four GPUs hold.
 func TestHeadlineMixedAgreesWithSimulator(t *testing.T) {
 	s := newTimedServer(t, 4)
+	small := modelfiletest.Qwen7B()
+	small.Hidden, small.Intermediate = 1536, 8960
 	qwen32B, llama70B := modelfiletest.Qwen14B(), modelfiletest.Qwen14B()
 	qwen32B.Layers, qwen32B.Intermediate = 64, 25600
 	llama70B.Layers, llama70B.Intermediate = 80, 28672
@@ -78,10 +80,10 @@ func TestHeadlineMixedAgreesWithSimulator(t *testing.T) {
 		name        string
 		spec        modelfiletest.Spec
 		count, gpus int
-		step        string // Those of the large models are assumed, from their weights on each GPU.
+		step        string // Those that the headline lacks are assumed, from their weights on each GPU.
 	}{
 		{"70b-on-4", llama70B, 1, 4, "17ms"}, {"70b-on-2", llama70B, 1, 2, "28ms"}, {"32b", qwen32B, 1, 1, "26ms"},
-		{"14b", modelfiletest.Qwen14B(), 2, 1, "13.4ms"}, {"7b", modelfiletest.Qwen7B(), 7, 1, "8.6ms"},
+		{"14b", modelfiletest.Qwen14B(), 2, 1, "13.4ms"}, {"7b", modelfiletest.Qwen7B(), 8, 1, "8.6ms"}, {"2b", small, 4, 1, "4ms"},
 	}
 	for _, k := range kinds {
 		for i := range k.count {
@@ -91,7 +93,8 @@ func TestHeadlineMixedAgreesWithSimulator(t *testing.T) {
 				"--", "--tensor-parallel-size", fmt.Sprint(k.gpus), "--max-model-len", "8192")
 		}
 	}
-	s.wantAgreement(12, "--duration", cmp.Or(os.Getenv("HEADLINE_FOR"), "3m30s"))
+	s.ask("70b-on-4-0", "70b-on-2-0") // Engines that started on narrower workers would have to start again.
+	s.wantAgreement(17, "3m30s")
 	for _, k := range kinds[:2] {
 		if wakes := len(s.events("wake", k.name+"-0")); wakes < 2 {
 			t.Errorf("%s woke %d times, want it swapped with the other models", k.name, wakes)
@@ -110,9 +113,9 @@ func newTimedServer(t *testing.T, gpus int) *modelServer {
 }
 
 // wantAgreement replays the benchmark's requests to so many models, and compares the result with the simulator's.
-func (s *modelServer) wantAgreement(models int, args ...string) {
+func (s *modelServer) wantAgreement(models int, duration string) {
 	s.t.Helper()
-	r := s.replay(args...)
+	r := s.replay("--duration", cmp.Or(os.Getenv("HEADLINE_FOR"), duration), "--seed", cmp.Or(os.Getenv("HEADLINE_SEED"), "1"))
 	s.t.Logf("%d models on %d workers, %d requests, %d starts, %d wakes %v\nmeasured  %v\nsimulated %v", len(r.Models), r.Workers,
 		r.Measured.Requests, len(s.events("start", "")), len(s.events("wake", "")), r.Notes, r.Measured.Cells(), r.Predicted.Cells())
 	if len(r.Models) != models || r.Measured.Failed > 0 || math.Abs(r.Measured.Good-r.Predicted.Good) > 0.03 {
