@@ -157,7 +157,7 @@ func (s *Serving) fit(d *described, all []*described) *apitype.ModelFit {
 		fit.Summary = fmt.Sprintf("Awake it takes %s on each of %d GPUs (%s)", gib(size.AwakeMiB), d.Memory.Devices, v.name)
 	}
 	fit.Summary += d.kvText(fit.KVMiB, size.AwakeMiB) + "."
-	if size.KVMiB > 0 && !d.Memory.NoKV && d.Memory.Share == 0 && d.Memory.LimitMiB == 0 {
+	if d.Memory.Elastic() {
 		fit.Summary += " That is on a crowded GPU: its KV cache also takes memory that no other model wants."
 	}
 	if d.Memory.Sleeps {
