@@ -55,7 +55,7 @@ func FuzzObject(f *testing.F) {
 }
 
 func TestPromptTokens(t *testing.T) {
-	for unit, want := range map[string]int{"the ": 10_000, "模型": 15_000, `\u6a21`: 15_000, "iVBORw0K+/": 1024} {
+	for unit, want := range map[string]int{"a to": 10_000, "模型": 15_000, `\u6a21`: 15_000, "iVBORw0K+/": 1024} {
 		q := request{raw: []byte(`"` + strings.Repeat(unit, 10_000) + `"`)}
 		if got := q.promptTokens(); got != want {
 			t.Errorf("%q: got %d tokens, want %d", unit, got, want)

@@ -64,8 +64,10 @@ func TestKubernetesModels(t *testing.T) {
 	if _, err := pool.PutModel(c.ctx, apitype.ModelSpec{Name: "one", Command: []string{"python3", script, "one", "$PORT"}}); err == nil || !strings.Contains(err.Error(), "--image") {
 		t.Errorf("a model without an image is taken: %v", err)
 	}
-	for _, name := range []string{"one", "two"} {
-		_, err := pool.PutModel(c.ctx, apitype.ModelSpec{Name: name, Image: nodetest.Python, Health: "/health", Command: []string{"python3", script, name, "$PORT"}})
+	harness.Must(t, pool.PutSecret(c.ctx, modelserving.Tenant, "NAME", "two"))
+	for name, secrets := range map[string][]string{"one": nil, "two": {"NAME"}} { // Only the secret tells their engines apart.
+		command := []string{"sh", "-c", "exec python3 " + script + " ${NAME:-one} $PORT"}
+		_, err := pool.PutModel(c.ctx, apitype.ModelSpec{Name: name, Image: nodetest.Python, Health: "/health", Secrets: secrets, Command: command})
 		harness.Must(t, err)
 	}
 	for _, answer := range []string{"one 1", "two 1", "one 2"} {

@@ -7,11 +7,38 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
+	"syscall"
 	"testing"
 
+	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/test/harness"
 )
+
+// fixedCache keeps the scheduler from restarting an engine to resize it, however long a test takes.
+const fixedCache = "--kv-cache-memory-bytes=8589934592"
+
+// The exact ledgers show that each engine holds memory on the GPUs on which it is booked, and on no other.
+func TestWideAndSmallModelsShareGPUs(t *testing.T) {
+	t.Parallel()
+	s := newModelServer(t, 2, vllmTakesAll)
+	s.addModel("wide", modelfiletest.Qwen14B(), "--", "--tensor-parallel-size", "2", fixedCache)
+	s.addModel("qwen", modelfiletest.Qwen7B(), "--", fixedCache)
+	s.addModel("yi", modelfiletest.Yi9B(), "--", fixedCache)
+	models := []string{"wide", "qwen", "yi"}
+	s.ask(models...)
+	s.waitForExactLedgers()
+
+	s.server.StopWith(syscall.SIGKILL)
+	s.server.Start()
+	s.server.Ready(s.ctx)
+	s.waitForExactLedgers()
+	s.ask(models...)
+	s.wantStarts("", len(models))
+	s.wantNoEngineFailures()
+	s.waitFor("the use of a KV cache is shown", func() bool { return strings.Contains(s.mustRun("models"), "% used") })
+}
 
 // addProbe adds and loads a model whose engine first logs the output of a script. It returns that, and the worker.
 func addProbe(t *testing.T, s *harness.Server, name, script string, flags ...string) (output string, worker uint64) {
@@ -76,4 +103,27 @@ func TestModelsOfTwoUsersShareAWorker(t *testing.T) {
 	if uid != "54321" || !strings.HasPrefix(got, "daemon ") || !strings.HasSuffix(got, "Permission denied") || first != second {
 		t.Errorf("the engines say %q and %q, in the workers %d and %d", about, got, first, second)
 	}
+}
+
+func TestReplicasShareAWideWorker(t *testing.T) {
+	t.Parallel()
+	const name = "c#-coder"
+	s := newModelServer(t, 2, vllmTakesAll)
+	s.addModel("wide", modelfiletest.Qwen14B(), "--pinned", "--", "--tensor-parallel-size", "2", fixedCache)
+	throttle, open := s.gate("throttle")
+	s.addModel(name, modelfiletest.Qwen7B(), "--copies", "2", "--parallel", "1", "--env", "STANDIN_THROTTLE="+throttle, "--", fixedCache)
+	s.ask("wide")
+	begun := make(chan struct{})
+	onToken := sync.OnceFunc(func() { close(begun) })
+	wait := s.background(func() error { defer onToken(); return s.api.stream(s.ctx, name, name, throttledTokens, onToken) })
+	<-begun
+	s.ask(name) // The first replica is full until the gate opens.
+	s.waitForExactLedgers()
+	list := s.list()
+	if copies := list.Data[0].Copies; len(list.GPUs) != 1 || len(copies) != 2 {
+		t.Errorf("got %d workers and the replicas %+v", len(list.GPUs), copies)
+	}
+	open()
+	wait()
+	s.wantNoEngineFailures()
 }
