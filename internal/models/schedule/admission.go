@@ -49,7 +49,14 @@ func (s *Scheduler) recordUsage(ev Usage) bool {
 		return false
 	}
 	m, running := e.model, max(len(e.requests)-ev.Waiting, 0)
-	if held := e.heldTokens(); ev.Waiting == 0 && ev.KV > 0 && held > e.kvTokens()/4 {
+	held := e.heldTokens()
+	if m.Memory.KVBytesPerToken == 0 && e.kvMiB > 0 && ev.KV > 0.25 && held > 0 && running > 0 { // Its files cannot be read, as in an image.
+		m.kvBytes = int64(ev.KV*float64(e.kvMiB<<20)) * int64(e.width*len(e.requests)) / int64(held*running)
+		m.minKVMiB = max(m.minKVMiB, e.kvMiB) // So much is known to hold its context.
+		m.recall()
+	}
+	e.reportsFull = ev.KV > 0.8 && ev.Waiting > 0
+	if ev.Waiting == 0 && ev.KV > 0 && held > e.kvTokens()/4 {
 		m.kvError += (min(ev.KV*float64(e.kvTokens())/float64(held), 2) - 1 - m.kvError) / 4
 	}
 	switch {
@@ -74,28 +81,32 @@ func (s *Scheduler) shed(m *model) {
 	if len(m.queue) == 0 || m.Patience != 0 || m.Parallel > 0 && !m.EngineLimit || !slices.ContainsFunc(m.engines, (*engine).serves) {
 		return
 	}
-	var awake work.Time
+	var ready work.Time
+	onset := m.TTFT
 	for _, e := range m.engines {
-		if !e.serves() || !e.reportsUsage || e.mayGrow {
+		if !e.ready || e.serves() && !e.reportsUsage {
 			return
 		}
-		awake = max(awake, e.since)
+		start := m.timesOn(e.worker).Start
+		if ready = max(ready, e.readyAt.Add(start/2)); m.Memory.Elastic() && e.awakeFootprint() < e.worker.capacity()*2/3 {
+			onset = m.TTFT + 2*start // A larger cache may yet come.
+		}
 	}
-	for _, r := range slices.Clone(m.queue) {
-		wait := m.TTFT
+	for len(m.queue) > 0 {
+		r, wait := m.queue[0], onset
 		if s.now < m.shedsUntil {
-			wait /= 3 // Its prefill and the engine's queue take time too.
+			wait = m.TTFT / 3 // Its prefill and the engine's queue take time too.
 		} else if len(m.queue) < burst {
 			return
 		}
-		if r.Load || r.arrived < awake { // It has waited for a start, not for other requests.
-			continue
+		if r.Load || r.arrived < ready { // The backlog of a start says nothing about load.
+			return
 		}
 		if !s.reached(r.arrived.Add(wait)) {
 			return
 		}
 		m.shedsUntil = s.now.Add(m.TTFT)
-		s.refuse(r, work.Reasonf(work.CodeBusy, "model %s is overloaded: %d requests are running and %d queued, so this one would miss its TTFT limit of %s: "+
+		s.refuse(r, work.Reasonf(work.CodeBusy, "model %s is overloaded: with %d running and %d queued, this request would miss its TTFT limit of %s: "+
 			"try again later, raise --copies, or set --wait-timeout to queue instead", m.Name, m.requests-len(m.queue), len(m.queue), m.TTFT), m.TTFT)
 	}
 }

@@ -60,7 +60,7 @@ func (m *model) chooseReplica(r *request, open []*engine) *engine {
 		return nil
 	}
 	fill := func(e *engine, more int) float64 {
-		return float64(max(e.histories, e.heldTokens())+more) / float64(e.kvTokens())
+		return float64(max(e.histories-e.kvTokens()/2, 0)+e.heldTokens()+more) / float64(e.kvTokens())
 	}
 	best := slices.MinFunc(open, func(a, b *engine) int {
 		return cmp.Or(cmp.Compare(fill(a, 0), fill(b, 0)), len(a.requests)-len(b.requests))

@@ -16,6 +16,7 @@ type class struct {
 	startTime time.Duration // moving average over its models, for those that have not started yet
 
 	models   []*model
+	prompt   int // tokens, as a moving average
 	guestOf  []string
 	uneven   float64 // how far its models' request rates differ beyond chance, from 0 to 1
 	coldDuty float64 // the sum of the duty of those without an engine
@@ -82,7 +83,7 @@ func (c *class) size() (n int) {
 func (c *class) resetLoad(now work.Time) {
 	c.load.mean = min(c.load.mean, float64(c.size())*minUtilisation)
 	c.peak = windowMax{since: now, current: c.size()}
-	c.proven.slots, c.least = 0, 0
+	c.proven.slots, c.reviewed = 0, false
 }
 
 // gpuShare is the part of a slot that the model takes while it is awake.
@@ -172,7 +173,7 @@ func (s *Scheduler) review(c *class, have int) {
 	c.most += resizes
 	vacant := slices.ContainsFunc(s.workers, func(w *worker) bool {
 		return w.stays() && c.uses(w) && slices.ContainsFunc(w.slots(c), func(at slot) bool {
-			return !slices.ContainsFunc(at.occupants(), func(e *engine) bool { return e.ready && e.resident() })
+			return !slices.ContainsFunc(at.occupants(), (*engine).established)
 		})
 	})
 	if cramped {

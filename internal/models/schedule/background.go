@@ -72,7 +72,7 @@ func (s *Scheduler) planBackground() {
 		if e.replaces != nil && !e.replaces.usable() {
 			e.replaces = nil
 		}
-		if e.replaces != nil && s.now > e.readyAt.Add(4*m.timesOn(e.worker).Start) && e.settled() { // It keeps being in the way.
+		if e.replaces != nil && s.now > e.created.Add(4*m.timesOn(e.worker).Start) && e.settled() { // It keeps being in the way.
 			e.retired = true
 		} else if e.settled() && (s.quiet(e.worker) || e.replaces != nil || e.awakeFootprint()-e.gpuMiB <= e.freeMiB()) {
 			s.planned = append(s.planned, e)
@@ -96,23 +96,6 @@ func (s *Scheduler) planBackground() {
 		forced.retired = true
 		s.noteReplacement(forced)
 	}
-}
-
-// worthColdMove reports whether an engine should stop and start elsewhere, because its replacement has no room to start
-// in the background. That pays if it would soon save more requests than have to wait for the start.
-func (s *Scheduler) worthColdMove(old, e *engine) bool {
-	var late, stakes float64
-	for _, d := range old.devices() {
-		late = max(late, d.late.recent(s.now))
-	}
-	for _, x := range old.occupants() {
-		if stakes += x.model.stake(); !x.ready || x.retired {
-			return false
-		}
-	}
-	m := old.model
-	saved := late * min(2*m.stake()/stakes, 1) * (1 - s.crowding(e)/s.crowding(old))
-	return saved > 1+0.5*m.perSecond*(m.timesOn(e.worker).Start.Seconds()+m.seconds)
 }
 
 // candidates lists the useful background starts of a model.
@@ -160,100 +143,6 @@ func (s *Scheduler) wantsReplica(m *model) bool {
 	return n > 0 && n < m.Copies && m.requests > 0 && slices.ContainsFunc(m.engines, func(e *engine) bool {
 		return e.usable() && (m.corrected(m.histories) > e.kvTokens()*3/4 || m.inFlight > neverIdle/2 && e.missing(s.now, maxLate))
 	})
-}
-
-// replacementGain says how useful it would be to replace an engine, which meets some crowding, by one that meets another.
-func (s *Scheduler) replacementGain(old, e *engine, from, to float64) float64 {
-	m := e.model
-	if m.runsOn(e.slot, old) || s.now < m.replaced.until || e.worker.surplus != 0 && e.slot != old.slot {
-		return 0
-	}
-	// A move costs a start and a first sleep, so the gain must be clear, and more so where rates differ and drift.
-	margin := 2*min(0.1*m.duty+0.02+m.class.uneven*(0.6*m.duty+0.08), from/3)*float64(1+m.replaced.failures) + 0.15*from
-	margin = min(margin, 0.7*from)
-	switch {
-	case old.worker.surplus != 0 && e.worker != old.worker && m.inUse(s.now) && !s.cramped(e):
-		return 5 + 1/(1+to)
-	case from-to > margin && e.slot != old.slot && (from > tolerable || s.cramped(old)):
-		return (m.duty + m.stake()) * (from - to)
-	case to <= from+margin && s.needsResize(old, e.slot):
-		return 1 / (1 + to)
-	}
-	return 0
-}
-
-// needsResize reports whether an engine's KV cache is too small for its load, or keeps its neighbours asleep, and a
-// replacement on a slot would differ enough to be worth a start.
-func (s *Scheduler) needsResize(e *engine, at slot) bool {
-	_, needed := e.sizes()
-	switch {
-	case !e.model.Memory.Elastic() || e.awakeMiB == 0:
-		return false
-	case e.starved(s.now, maxLate) || needed > e.awakeMiB+e.kvMiB/2:
-		return s.newEngine(at, e.model, e).kvMiB > e.kvMiB*5/4
-	}
-	return at == e.slot && e.awakeMiB-needed > marginStep && s.excessMiB(e) > 0
-}
-
-// excessMiB is what a replacement of the engine would give back to neighbours that need it.
-func (s *Scheduler) excessMiB(e *engine) int64 {
-	left := e.leftMiB(func(x *engine) int64 {
-		if _, needed := x.sizes(); x.resident() && x.model.inUse(s.now) {
-			return max(needed, x.awakeMiB)
-		}
-		return 0
-	})
-	if left >= e.awakeMiB {
-		return 0
-	}
-	size := s.newEngine(e.slot, e.model, e).awakeMiB
-	if size > left && e.awakeMiB-size < e.worker.capacity()/8 {
-		return 0
-	}
-	return e.awakeMiB - size
-}
-
-// restartInPlace resizes the engines whose replacement has no room to start beside them, if so many requests suffer that
-// the wait for a start is the lesser harm. They finish their requests first.
-func (s *Scheduler) restartInPlace() {
-	const unbearable = 0.04
-	for _, w := range s.workers {
-		for _, e := range w.engines {
-			m := e.model
-			if n := float64(count(m.engines, func(x *engine) bool { return x.ready && x.resident() })); e.resident() && e.ready && m.inFlight*n < neverIdle*(n-1) && s.cramped(e) {
-				e.retired = true // The other replicas suffice.
-			}
-			if e.starved(s.now, unbearable) {
-				m.kvTokens = max(m.kvTokens, 2*e.kvTokens())
-			}
-			e.mayGrow = len(m.queue) > 0 && e.cacheFull() && s.newEngine(e.slot, m, e).kvMiB > e.kvMiB*5/4
-			if !e.ready || !e.resident() || s.now < m.replaced.until || !s.needsResize(e, e.slot) {
-				e.misfits = 0
-				continue
-			}
-			e.misfits++
-			excess := s.excessMiB(e)
-			hoards := excess > 0 && (e.missing(s.now, unbearable) || !m.inUse(s.now)) || excess > w.capacity()/4 && e.idle()
-			// Another worker gets a moment to arrive, unless a start takes no longer.
-			if (e.misfits > 3 || m.timesOn(w).Start < m.TTFT/2) && (hoards || e.starved(s.now, unbearable)) {
-				e.retired, m.promised = true, e.slot
-				s.noteReplacement(e)
-			}
-		}
-	}
-}
-
-// noteReplacement doubles the time until a model's next, so that resizing cannot thrash. What was seen on the engine's
-// GPUs no longer holds.
-func (s *Scheduler) noteReplacement(old *engine) {
-	b := &old.model.replaced
-	if s.now > b.until.Add(time.Hour) {
-		b.failures = 0
-	}
-	b.until, b.failures = s.now.Add(time.Minute<<min(b.failures, 5)), b.failures+1
-	for _, d := range old.devices() {
-		d.late.count /= 2
-	}
 }
 
 func (s *Scheduler) familyIsWarm(m *model) bool {
@@ -315,7 +204,7 @@ func (s *Scheduler) advanceBackground(e *engine) bool {
 	}
 	started := s.execute(d, p)
 	if m.promised = (slot{}); started && isNew && old != nil {
-		old.successor, e.readyAt = e, s.now
+		old.successor, e.created = e, s.now
 		s.noteReplacement(old)
 	}
 	return !started

@@ -24,7 +24,10 @@ func (s *Scheduler) newEngine(at slot, m *model, replaces *engine) *engine {
 		return e
 	}
 	wantedGPU, spareHost := s.coldModelsWant(e)
-	size, swaps := at.worker.capacity(), wantedGPU > 0
+	if m.Memory.Share == 1 && len(s.byName) > 1 {
+		wantedGPU = at.worker.capacity() // Its declared size leaves the rest to the others.
+	}
+	size, swaps := e.pinnedLimit(s.byName), wantedGPU > 0
 	for _, d := range at.devices() {
 		share, fits := e.shareOf(s.neighbours(e, d), wantedGPU)
 		size, swaps = min(size, share), swaps || !fits
@@ -36,11 +39,26 @@ func (s *Scheduler) newEngine(at slot, m *model, replaces *engine) *engine {
 	_, needed := e.sizes()
 	needed += e.kvMiB - e.awakeMiB
 	e.setSize(min(size-e.awakeMiB+e.kvMiB, cmp.Or(m.maxKVMiB, size), max(cmp.Or(memory.TokensMiB(memory.MaxTokens), size), e.kvMiB)))
-	// A host cache that is smaller than the one on the GPU would not outlast a pause.
+	// A host cache is of use only if it holds much of what a sleep discards.
 	if kv := max(needed, memory.TokensMiB(4*cost.RequestTokens)) * int64(e.width); swaps && m.Memory.Offloads && !at.worker.Fake && spareHost >= kv/2 {
 		e.offloadMiB = min(spareHost, 3*kv)
 	}
 	return e
+}
+
+// pinnedLimit is the most that an engine may take. A pinned one never sleeps, so it leaves room for any one of some models
+// that fits beside it at all.
+func (e *engine) pinnedLimit(models []*model) int64 {
+	least, _ := e.sizes()
+	limit := e.worker.capacity()
+	for _, m := range models {
+		if e.model.Pinned && m != e.model && e.worker.canRun(m) {
+			if left := e.worker.capacity() - defaultEngine(e.slot, m).awakeFootprint(); left >= least {
+				limit = min(limit, left)
+			}
+		}
+	}
+	return limit
 }
 
 // setSize sets the engine's footprints for a KV cache, or for the default one if that is 0.
@@ -102,6 +120,12 @@ func (e *engine) shareOf(neighbours []*engine, coldMiB int64) (int64, bool) {
 
 	// They take turns. The engine leaves room for its busy neighbours, and for one of the quiet ones at a time.
 	wants := max(needed, e.awakeMiB) - least
+	if m := e.model; m.kvTokens == 0 { // Until its load is known, long prompts in its class suggest a larger cache.
+		wants = max(wants, min(m.Memory.TokensMiB(m.Memory.CacheTokens(m.class.prompt)*8)-e.leastKVMiB, e.leastKVMiB*3/5))
+	}
+	if e.model.inFlight > 4*neverIdle { // Its neighbours will move away, and a second resize would be costly.
+		wants = max(wants, left/2)
+	}
 	allWant, quiet := wants, int64(0)
 	for _, x := range neighbours {
 		switch smallest, needs := x.sizes(); {

@@ -29,7 +29,7 @@ const (
 // displace advances the present claim, or opens one. Victims are drained one at a time, since the pool may have some of
 // the GPUs already.
 func (s *Scheduler) displace() {
-	if c := s.claim; c != nil && c.class.blocked == 0 {
+	if c := s.claim; c != nil && (c.class.blocked == 0 || s.minSlots(c.class) == 0) {
 		if len(c.victims) > 0 {
 			c.victims[0].draining = false
 			s.reached(s.now + 1)
@@ -124,9 +124,8 @@ func (s *Scheduler) drain(w *worker) {
 	if c.cutStarts++; w.firstServed != 0 {
 		c.cutStarts = 0
 	}
-	w.draining = true
+	s.retireWorker(w)
 	s.claim.ceiling[c] = c.size()
-	c.resetLoad(s.now)
 }
 
 // lacksHostMemory reports whether a class's models in use cannot all sleep on the hosts of its workers.

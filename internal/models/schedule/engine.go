@@ -17,6 +17,7 @@ type engine struct {
 	state    State     // as last reported
 	want     State     // as last commanded
 	since    work.Time // when it was last commanded, or completed that change
+	created  work.Time // when it was started in the background
 	readyAt  work.Time // when its start was complete
 	requests []*request
 
@@ -37,14 +38,13 @@ type engine struct {
 	leastKVMiB int64 // that a replacement could have
 	offloadMiB int64 // its prefix cache in host memory
 
-	clock        clock
-	histories    int  // KV tokens of the conversations that will return to it
-	overflows    rate // requests that waited long for its KV cache
-	misfits      int  // rounds in a row in which that should have had another size
-	mayGrow      bool // its GPUs have room for a larger one
-	reportsUsage bool
-	limit        int // requests that it can take by its last Usage; 0 means any number
-	finished     int // requests since then
+	clock                     clock
+	histories                 int  // KV tokens of the conversations that will return to it
+	overflows                 rate // requests that waited long for its KV cache
+	misfits                   int  // rounds in a row in which that should have had another size
+	reportsUsage, reportsFull bool
+	limit                     int // requests that it can take by its last Usage; 0 means any number
+	finished                  int // requests since then
 
 	successor *engine // was started to take over from this one
 	replaces  *engine // it is starting in the background to take over from this engine

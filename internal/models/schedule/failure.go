@@ -9,10 +9,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// backoff keeps a model that failed off one worker for a while.
+// backoff is a delay that doubles each time.
 type backoff struct {
-	until    work.Time
-	failures int
+	until work.Time
+	count int // times in a row
 }
 
 const (
@@ -27,7 +27,7 @@ func (s *Scheduler) fail(e *engine, ev Engine) {
 	w, m := e.worker, e.model
 	if e.want != Cold && !e.retired && !(ev.OutOfMemory && m.resizeAfter(e, ev)) {
 		b := w.backoff[m.Name]
-		b.until, b.failures = s.now.Add(min(maxBackoff, firstBackoff<<min(b.failures, 10))), b.failures+1
+		b.until, b.count = s.now.Add(min(maxBackoff, firstBackoff<<min(b.count, 10))), b.count+1
 		w.backoff[m.Name] = b
 		m.failures, m.lastFailure = m.failures+1, ev.Why
 		if m.failures >= maxFailures || ev.Permanent {

@@ -76,7 +76,11 @@ func (s *Scheduler) hasQueue(c *class) bool {
 // calls for that.
 func (s *Scheduler) retireWorker(w *worker) {
 	w.draining = true
-	w.class.resetLoad(s.now)
+	for _, c := range s.classes {
+		if c.uses(w) {
+			c.resetLoad(s.now)
+		}
+	}
 }
 
 // IdleWorkers lists the workers that have had no request for so long, the least requested first. It

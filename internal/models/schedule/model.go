@@ -39,6 +39,7 @@ type learned struct {
 	processMiB  int64   // host memory before the first sleep
 	sleeperMiB  int64   // host memory after it
 	kvTokens    int     // the KV cache that its traffic needs, on each replica
+	kvBytes     int64   // of a token, if only its engines can tell
 	kvError     float64 // by which the engine holds more of it than estimated, as a share
 	fast        bool    // an engine has written tokens at twice the pace of the SLO
 	replaced    backoff // until an engine may be moved or resized again

@@ -10,11 +10,12 @@ import (
 
 // Weights of crowding.
 const (
-	computeWeight = 0.4
-	memoryWeight  = 2   // for two engines that just fill a GPU
-	awakeWeight   = 0.3 // a factor on that, if all engines there can be awake together
-	coldWeight    = 10  // in its place, if they cannot even sleep together
-	widthWeight   = 2   // a factor for different widths: the wide engine waits for the slowest of its GPUs
+	computeWeight   = 0.4
+	memoryWeight    = 2   // for two engines that just fill a GPU
+	exclusiveWeight = 4   // for two that do not fit together
+	awakeWeight     = 0.3 // a factor on that, if all engines there can be awake together
+	coldWeight      = 10  // in its place, if they cannot even sleep together
+	widthWeight     = 2   // a factor for different widths: the wide engine waits for the slowest of its GPUs
 
 	tolerable = 0.5 // Below this crowding an engine has no need to move.
 )
@@ -24,7 +25,9 @@ func (e *engine) resident() bool {
 	return e.usable() && (e.successor == nil || e.successor.want == Cold)
 }
 
-// neighbours returns the other models' engines that stay on one of an engine's GPUs.
+func (e *engine) established() bool { return e.ready && e.resident() }
+
+// neighbours returns the other models' engines that stay on one of an engine's GPUs. The list is valid until the next call.
 func (s *Scheduler) neighbours(e *engine, d *device) []*engine {
 	s.scratch = s.scratch[:0]
 	for _, x := range d.engines {
@@ -76,8 +79,11 @@ func (s *Scheduler) crowding(e *engine) (sum float64) {
 		room, needed, cold := e.room(others)
 		for _, x := range others {
 			_, other := x.sizes()
-			pair := min(float64(size-e.asleepMiB+other-x.asleepMiB)/float64(max(room, 1)), 2)
+			pair := float64(size-e.asleepMiB+other-x.asleepMiB) / float64(max(room, 1))
 			conflict := memoryWeight * pair * pair
+			if pair > 1 {
+				conflict = exclusiveWeight
+			}
 			if needed <= room {
 				conflict *= awakeWeight
 			} else if cold || hostFull {

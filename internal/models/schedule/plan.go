@@ -203,7 +203,7 @@ func (m *model) runsOn(at slot, except *engine) bool {
 func (s *Scheduler) accepts(w *worker, m *model) bool {
 	// Two engines under a daemon may have the same container name, and an old worker knows only one for each model.
 	e := w.engineOf(m.Name)
-	return s.suits(w, m) && (e == nil || e.want != Cold && w.Models == nil && !m.External) && s.reached(w.backoff[m.Name].until)
+	return s.suits(w, m) && (e == nil || (e.want != Cold || e.retired) && w.Models == nil && !m.External) && s.reached(w.backoff[m.Name].until)
 }
 
 // canReload reports whether another model's engine may take a demand's weights, now or when it has

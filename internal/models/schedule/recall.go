@@ -20,6 +20,7 @@ func (s *Scheduler) Memory(name string) (memory cost.Model, failing bool) {
 // estimate if that started before the model's files were there, and nothing has measured it since.
 func (m *model) recall() {
 	m.measuredMiB = cmp.Or(m.measuredMiB, m.Memory.MeasuredMiB)
+	m.Memory.KVBytesPerToken = cmp.Or(m.Memory.KVBytesPerToken, m.kvBytes)
 	m.kvTokens = cmp.Or(m.kvTokens, m.Memory.BusyTokens)
 	m.minKVMiB, m.maxKVMiB = max(m.minKVMiB, m.Memory.MinKVMiB), cmp.Or(m.maxKVMiB, m.Memory.MaxKVMiB)
 	for _, e := range m.engines {

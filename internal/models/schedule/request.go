@@ -67,6 +67,7 @@ func (s *Scheduler) enqueue(ev Ask) bool {
 	i, _ := slices.BinarySearchFunc(m.queue, r, func(a, b *request) int { return cmp.Compare(a.Request, b.Request) })
 	m.queue = slices.Insert(m.queue, i, r)
 	s.recordArrival(m)
+	m.class.prompt = (15*cmp.Or(m.class.prompt, ev.Prompt) + ev.Prompt) / 16
 	m.unloaded = false
 	if ev.Load && before == nil {
 		s.clearFailures(m)
@@ -94,7 +95,7 @@ func (s *Scheduler) dispatch(m *model) {
 		r.sent, r.clock = s.now, e.clock
 		r.late = r.deadline < s.now
 		e.requests = append(e.requests, r)
-		r.overflows = r.overflows || e.cacheFull() && len(e.requests) > 1 || m.corrected(e.histories) > e.kvTokens()
+		r.overflows = r.overflows || (e.reportsFull || e.cacheFull()) && len(e.requests) > 1 || m.corrected(e.histories) > e.kvTokens()
 		w.inFlight++
 		w.firstServed = cmp.Or(w.firstServed, s.now)
 		m.recordTurn(r, s.now)
@@ -138,9 +139,11 @@ func (s *Scheduler) recordTokens(ev Said) {
 		}
 	}
 	r.stalled = r.stalled || r.stallsAt != 0 && r.stallsAt.Add(3*ReportEvery) < s.now
-	if r.late = r.late || r.deadline < s.now; ev.Reserve > 0 {
-		r.stallsAt = s.now.Add(ev.Reserve)
+	due := r.deadline.Add(time.Duration(ev.Tokens-1) * r.model.ITL) // A response that is not streamed reports all its tokens at its end.
+	if ev.Reserve > 0 {
+		due, r.stallsAt = r.deadline, s.now.Add(ev.Reserve)
 	}
+	r.late = r.late || due < s.now
 	r.tokens, r.lastToken = r.tokens+ev.Tokens, s.now
 	r.deadline = max(r.deadline, s.now).Add(time.Duration(ev.Tokens) * r.model.ITL)
 }

@@ -147,7 +147,7 @@ func (w *world) logLedgers() {
 }
 
 // parseModel reads: NAME [gpu=GiB] [ram=GiB] [loaded=GiB] [start=] [class=] [milli=] [guest=CLASS+...] [family=] [program=]
-// [parallel=] [copies=] [pinned] [sleeps] [pauses] [unknown] [sized] [offloads] [busy=TOKENS] [ttl=] [patience=] [external] [demand=] [transfer=].
+// [parallel=] [copies=] [pinned] [sleeps] [pauses] [unknown] [unread] [sized] [offloads] [busy=TOKENS] [ttl=] [patience=] [external] [demand=] [transfer=].
 // Its size is declared unless it is unknown.
 // One that is sized has a KV cache on top of gpu.
 func parseModel(words []string) truth {
@@ -163,6 +163,8 @@ func parseModel(words []string) truth {
 	switch {
 	case o.has("unknown"):
 		m.Memory.LimitMiB = 0
+	case o.has("unread"):
+		m.Memory = cost.Model{Sleeps: m.Sleeps, Sizable: true}
 	case o.has("sized"):
 		m.Memory = cost.Model{Sleeps: m.Sleeps, Sizable: true, WeightsMiB: m.gpuMiB - cost.ResidueMiB - cost.WorkspaceMiB, KVBytesPerToken: 256 << 10, ContextTokens: 8192,
 			Offloads: o.has("offloads"), BusyTokens: int(o.number("busy", 0))}

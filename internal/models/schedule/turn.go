@@ -71,7 +71,7 @@ func (s *Scheduler) recomputeTurn(e *engine) time.Duration {
 	}
 	turn := time.Duration(tokens) * cmp.Or(e.model.tokenTime, defaultTokenTime) / tokensPerStep
 	if e.offloadMiB > 0 && produces { // It loads them from host memory instead.
-		turn = turn * 2 / 5
+		turn /= 2
 	}
 	stretch := time.Duration(min(1+vain, 16)) // Attention over a long prompt can take far longer.
 	turn *= stretch                           //nolint:durationcheck // stretch is a count.

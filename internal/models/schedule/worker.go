@@ -112,8 +112,10 @@ func (s *Scheduler) removeWorker(id WorkerID) {
 	w.released = true
 	s.workers, c.workers = without(s.workers, w), without(c.workers, w)
 	w.host.workers = without(w.host.workers, w)
-	if !slices.ContainsFunc(s.active, func(m *model) bool { return m.class == c }) {
-		c.resetLoad(s.now) // A worker that is lost while idle is not replaced until a request comes.
+	for _, c := range s.classes {
+		if c.uses(w) && s.minSlots(c) == 0 {
+			c.resetLoad(s.now) // A worker that is lost while idle is not replaced until a request comes.
+		}
 	}
 }
 

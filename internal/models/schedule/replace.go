@@ -1,0 +1,129 @@
+package schedule
+
+import (
+	"slices"
+	"time"
+)
+
+// An engine is moved or resized by starting another. Where there is room, the old one serves until then.
+
+// replacementGain says how useful it would be to replace an engine, which meets some crowding, by one that meets another.
+func (s *Scheduler) replacementGain(old, e *engine, from, to float64) float64 {
+	m := e.model
+	if m.runsOn(e.slot, old) || s.now < m.replaced.until || e.worker.surplus != 0 && e.slot != old.slot {
+		return 0
+	}
+	// A move costs a start and a first sleep, so the gain must be clear, and more so where rates differ and drift.
+	margin := 2*min(0.1*m.duty+0.02+m.class.uneven*(0.6*m.duty+0.08), from/3)*float64(1+m.replaced.count) + 0.15*from
+	margin = min(margin, 0.7*from)
+	switch {
+	case old.worker.surplus != 0 && e.worker != old.worker && m.inUse(s.now) && !s.cramped(e):
+		return 5 + 1/(1+to)
+	case from-to > margin && e.slot != old.slot && (from > tolerable || s.cramped(old)):
+		return (m.duty + m.stake()) * (from - to)
+	case to <= from+margin && s.needsResize(old, e.slot):
+		return 1 / (1 + to)
+	}
+	return 0
+}
+
+// needsResize reports whether an engine's KV cache is too small for its load, or keeps its neighbours asleep, and a
+// replacement on a slot would differ enough to be worth a start.
+func (s *Scheduler) needsResize(e *engine, at slot) bool {
+	_, needed := e.sizes()
+	switch {
+	case !e.model.Memory.Elastic() || e.awakeMiB == 0:
+		return false
+	case e.starved(s.now, maxLate) || needed > e.awakeMiB+e.kvMiB/2:
+		return s.newEngine(at, e.model, e).kvMiB > e.kvMiB*5/4
+	}
+	return at == e.slot && e.awakeMiB-needed > marginStep && s.excessMiB(e) > 0
+}
+
+// excessMiB is what a replacement of the engine would give back to neighbours that need it.
+func (s *Scheduler) excessMiB(e *engine) int64 {
+	left := e.leftMiB(func(x *engine) int64 {
+		if _, needed := x.sizes(); x.resident() && x.model.inUse(s.now) {
+			return max(needed, x.awakeMiB)
+		}
+		return 0
+	})
+	if left >= e.awakeMiB {
+		return 0
+	}
+	size := s.newEngine(e.slot, e.model, e).awakeMiB
+	if size > left && e.awakeMiB-size < e.worker.capacity()/8 {
+		return 0
+	}
+	return e.awakeMiB - size
+}
+
+// restartInPlace resizes the engines whose replacement has no room to start beside them, if so many requests suffer that
+// the wait for a start is the lesser harm. They finish their requests first.
+func (s *Scheduler) restartInPlace() {
+	const unbearable = 0.04 // share of the requests
+	unplaced := slices.DeleteFunc(slices.Clone(s.active), func(m *model) bool { return len(m.queue) == 0 || m.queue[0].deadline > s.now || s.hasPlace(m) })
+	for _, w := range s.workers {
+		for _, e := range w.engines {
+			m := e.model
+			if e.established() && s.inTheWay(e, unplaced) {
+				e.retired = true
+			}
+			if e.starved(s.now, unbearable) {
+				m.kvTokens = max(m.kvTokens, 2*e.kvTokens())
+			}
+			if !e.established() || s.now < m.replaced.until || !s.needsResize(e, e.slot) {
+				e.misfits = 0
+				continue
+			}
+			e.misfits++
+			excess := s.excessMiB(e)
+			hoards := excess > 0 && (e.missing(s.now, unbearable) || !m.inUse(s.now)) || excess > w.capacity()/4 && e.idle()
+			// Another worker gets a moment to arrive, unless a start takes no longer.
+			if (e.misfits > 3 || m.timesOn(w).Start < m.TTFT/2) && (hoards || e.starved(s.now, unbearable)) {
+				e.retired, m.promised = true, e.slot
+				s.noteReplacement(e)
+			}
+		}
+	}
+}
+
+// inTheWay reports whether an engine is a replica that its model can spare and its neighbours cannot bear, or is pinned with
+// a cache that leaves one of some models no place.
+func (s *Scheduler) inTheWay(e *engine, unplaced []*model) bool {
+	m := e.model
+	if n := float64(count(m.engines, (*engine).established)); m.inFlight*n < neverIdle*(n-1) && s.cramped(e) {
+		return true
+	}
+	return m.Pinned && e.awakeMiB > e.pinnedLimit(unplaced) && e.awakeMiB > s.newEngine(e.slot, m, e).awakeMiB
+}
+
+// noteReplacement doubles the time until a model's next, so that resizing cannot thrash. What was seen on the engine's
+// GPUs no longer holds.
+func (s *Scheduler) noteReplacement(old *engine) {
+	b := &old.model.replaced
+	if s.now > b.until.Add(time.Hour) {
+		b.count = 0
+	}
+	b.until, b.count = s.now.Add(time.Minute<<min(b.count, 5)), b.count+1
+	for _, d := range old.devices() {
+		d.late.count /= 2
+	}
+}
+
+// worthColdMove reports whether an engine should stop and start elsewhere, because its replacement has no room to start
+// in the background. That pays if it would soon save more requests than have to wait for the start.
+func (s *Scheduler) worthColdMove(old, e *engine) bool {
+	var late, stakes float64
+	for _, d := range old.devices() {
+		late = max(late, d.late.recent(s.now))
+	}
+	for _, x := range old.occupants() {
+		if stakes += x.model.stake(); !x.ready || x.retired {
+			return false
+		}
+	}
+	m := old.model
+	saved := late * min(2*m.stake()/stakes, 1) * (1 - s.crowding(e)/s.crowding(old))
+	return saved > 1+0.5*m.perSecond*(m.timesOn(e.worker).Start.Seconds()+m.seconds)
+}
