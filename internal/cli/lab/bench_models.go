@@ -28,9 +28,10 @@ model, static packing, LRU swapping, swapping between requests, and Aegaeon's po
 lower bound is shown too.
 
 The one-server scenarios have 40 or 100 models of 7-14B under even load, in FP8, in a skewed market,
-in conversations and as LoRA adapters; --models skips them.
-The others have 6 to 8 models that are always busy on one GPU, or
---models models with switches of 0.5 to 30 s. All together take minutes; --only selects some.
+in conversations and as LoRA adapters. The team scenarios have reasoning models, coding agents, long
+prompts and mixed widths on fixed GPUs, and report their share of good requests. --models skips both.
+The others have 6 to 8 models that are always busy on one GPU, or --models models with switches of
+0.5 to 30 s. All together take minutes; --only selects some.
 
 --trace is a directory with genai2026 (lora_request_trace.csv) and servegen (m-small-traces.tar.gz),
 or one CSV file of requests as in Aegaeon's workloads, Azure's traces or genai2026. Without it the
@@ -60,8 +61,8 @@ router mode, with the same binary and requests. It takes minutes and needs an id
 	f := c.Flags()
 	f.StringVar(&o.Trace, "trace", "", "directory of public traces, or a file of requests (default: synthetic)")
 	f.IntVar(&o.Models, "models", 100, "number of models in the synthetic scenarios")
-	f.IntVar(&o.Seeds, "seeds", 5, "seeds of the one-server scenarios, from --seed on")
-	f.StringVar(&o.Only, "only", "", "run only scenarios that begin with this: one-server, one-server-even, active, switch, no-pause, market, night")
+	f.IntVar(&o.Seeds, "seeds", 5, "seeds of the one-server scenarios, from --seed on; team takes up to 3")
+	f.StringVar(&o.Only, "only", "", "run only scenarios that begin with this: one-server, one-server-even, team, active, switch, no-pause, market, night")
 	f.Uint64Var(&o.Seed, "seed", 1, "random seed")
 	f.BoolVar(&live, "live", false, "run real engines on this machine")
 	f.StringVar(&l.Server, "engine", "llama-server", "llama.cpp's server, with router mode, for --live")

@@ -50,13 +50,14 @@ type ModelsScenario struct {
 
 	TTFTLimitS     float64 `json:"ttft_limit_s,omitempty"` // of the one-server scenarios
 	TargetGoodGPUs int     `json:"target_good_gpus,omitempty"`
+	TargetGood     float64 `json:"target_good,omitempty"` // of the team scenarios
 }
 
 // ModelsRun is one policy.
 type ModelsRun struct {
 	Name       string  `json:"name"`
 	Models     int     `json:"models"`
-	GPUsStatic int     `json:"gpus_static"` // with one for each model
+	GPUsStatic int     `json:"gpus_static"` // with each replica on GPUs of its own
 	GPUs       int     `json:"gpus"`
 	Saving     float64 `json:"saving"`
 	Attainment float64 `json:"attainment"` // share of the time in which tokens come as promised
@@ -73,7 +74,9 @@ type ModelsRun struct {
 	// failed at any time, and what clients saw with that many.
 	GoodGPUs int          `json:"good_gpus,omitempty"`
 	Clients  *slo.Summary `json:"clients,omitempty"`
-	Reread   float64      `json:"reread,omitempty"` // share of conversations' history that was computed again after a sleep
+	Reread   float64      `json:"reread,omitempty"` // share of conversations' history that was computed again
+
+	*ModelsGood // in the team scenarios
 }
 
 // The baselines' names.
@@ -139,6 +142,9 @@ func (o *ModelsOptions) runners() []modelsRunner {
 	var all []modelsRunner
 	if !o.NoOneServer {
 		all = o.oneServerRunners()
+		for _, d := range serving.Teams() {
+			all = append(all, modelsRunner{d.Name, func() ([]ModelsScenario, []string, error) { return o.team(d) }})
+		}
 	}
 	add := func(key string, run func() ModelsScenario) {
 		all = append(all, modelsRunner{key, func() ([]ModelsScenario, []string, error) { return []ModelsScenario{run()}, nil, nil }})
@@ -176,8 +182,11 @@ func modelsCosts(move time.Duration) serving.Costs {
 }
 
 func modelsRun(name string, t *serving.Traffic, gpus int, s serving.Score) ModelsRun {
-	n := len(t.Models)
-	return ModelsRun{Name: name, Models: n, GPUsStatic: n, GPUs: gpus, Saving: 1 - float64(gpus)/float64(n),
+	n := 0
+	for _, m := range t.Models {
+		n += max(m.Memory.Devices, 1) * max(m.Copies, 1)
+	}
+	return ModelsRun{Name: name, Models: len(t.Models), GPUsStatic: n, GPUs: gpus, Saving: 1 - float64(gpus)/float64(n),
 		Attainment: s.Attainment, First50: s.Median, First: s.First, Gap: s.Gap, Switches: s.Switches, Failed: s.Failed}
 }
 

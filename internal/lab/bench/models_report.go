@@ -13,9 +13,9 @@ func modelsNotes() []string {
 	return []string{
 		"attainment is Aegaeon's measure: the share of the time from a request to its last token in which tokens arrive before the client has read all earlier ones. SLO: TTFT 10 s unless the name says 3s, inter-token latency 100 ms; goal 90 %",
 		"engines are simulated from published H800 step times, not run. Awake engines share their GPU's compute equally, at a cost of 10 %; sleeps and wakes share its PCIe link",
-		"gpupool, lru and static_packing run on the same simulated workers and pay every cost: 1.75 GiB of residue for each sleeper, 2 GiB of workspace, 4 GiB of host memory for each process, cold starts of 90 s, first sleeps of 0.4 s for each GiB, a KV cache that limits the batch, and a second prefill after a pause",
+		"gpupool, lru and static_packing run on the same simulated workers and pay every cost: 1.75 GiB of residue for each sleeper (2.75 with tensor parallel), 2 GiB of workspace, 4 GiB of host memory for each process, cold starts of 48 s + 1.18 s for each GiB, first sleeps of 0.4 s for each GiB, a KV cache that limits the batch, chunked prefill, and after a sleep a second prefill of what host memory has not kept",
 		"published (Aegaeon's policy) and between_requests pay only for switches: they reuse one engine on each GPU and wake any model anywhere, which stock engines cannot do. Three in eight of Aegaeon's GPUs do prefill; in the active scenarios those are not counted",
-		"outside one-server, hosts have 2 TiB for eight GPUs, and engines are started before the first request",
+		"outside one-server and team, hosts have 2 TiB for eight GPUs, and engines are started before the first request",
 		"the bound is for every token on time, with free switches and one step for all overlapping requests of a model. At 90 % attainment a policy can come below it. For good requests the longest 5 % of the answers are left out",
 		"the saving is over a GPU for each model; a model that is busy all day saves nothing",
 	}
@@ -26,6 +26,9 @@ func (r *ModelsResult) Page(bool) htmlreport.Page {
 	p := htmlreport.Page{Title: "Many language models on few GPUs", Notes: r.Notes}
 	s := htmlreport.Section{Head: []string{"scenario", "policy", "gpus", "saving", "attainment", "TTFT p50", "TTFT p99", "gap p99", "switches"}}
 	for _, x := range r.Scenarios {
+		if x.ModelsGood != nil {
+			continue
+		}
 		add := func(name, policy string, r ModelsRun) {
 			first := fmt.Sprintf("%.1f s", r.First)
 			if r.First95 > 0 {
@@ -45,7 +48,7 @@ func (r *ModelsResult) Page(bool) htmlreport.Page {
 	if good := r.goodSection(); len(good.Rows) > 0 {
 		s.Title, p.Sections = "90 % attainment", append(p.Sections, good)
 	}
-	p.Sections = append(p.Sections, s)
+	p.Sections = slices.DeleteFunc(append(p.Sections, s, r.teamSection()), func(s htmlreport.Section) bool { return len(s.Rows) == 0 })
 	return p
 }
 
@@ -67,7 +70,7 @@ func (r *ModelsResult) goodSection() htmlreport.Section {
 			add("", name, x.Baselines[name])
 		}
 		if x.Reread > 0 {
-			s.After = append(s.After, fmt.Sprintf("In %s, sleeps cleared %.0f %% of the history that a prefix cache could have kept (lru: %.0f %%).", x.Name, 100*x.Reread, 100*x.Baselines[lruSwapping].Reread))
+			s.After = append(s.After, fmt.Sprintf("In %s, %.0f %% of the history was computed again (lru: %.0f %%).", x.Name, 100*x.Reread, 100*x.Baselines[lruSwapping].Reread))
 		}
 	}
 	return s

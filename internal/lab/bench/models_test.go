@@ -3,6 +3,7 @@ package bench
 import (
 	"math"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -96,5 +97,31 @@ func TestFewestGPUs(t *testing.T) {
 				t.Errorf("from %d on it found %d, expected %d", guess, got, enough)
 			}
 		}
+	}
+}
+
+// TestTeams: each deployment meets its target, and starves no kind of model.
+func TestTeams(t *testing.T) {
+	o := ModelsOptions{Only: "team-r", Seeds: 2}
+	if !testing.Short() {
+		o = ModelsOptions{Only: "team", Seeds: 1}
+		hosttest.Long(t)
+	}
+	r, err := Models(t.Context(), o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, x := range r.Scenarios {
+		if x.Good < x.TargetGood || slices.ContainsFunc(x.Seeds, func(s ModelsSeed) bool { return s.Good < x.Good }) {
+			t.Errorf("%s: %.3f of the requests are good, and the target is %.2f; seeds: %v", x.Name, x.Good, x.TargetGood, x.Seeds)
+		}
+		for kind, good := range x.GoodByKind {
+			if good < 0.85 && x.TargetGood > 0 {
+				t.Errorf("%s: only %.3f of the requests to %s are good", x.Name, good, kind)
+			}
+		}
+	}
+	if sections := r.Page(false).Sections; len(sections) != 1 || len(sections[0].Rows) != len(r.Scenarios) {
+		t.Errorf("want one table with a row for each scenario, got %+v", sections)
 	}
 }

@@ -3,9 +3,14 @@ package serving
 import (
 	"math"
 	"math/rand/v2"
+	"os"
+	"slices"
+	"strconv"
+	"testing"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/lab/workload"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
 var teamObjectives = Objectives{First: 10 * time.Second, Next: 100 * time.Millisecond, WarmUp: TeamWarmUp}
@@ -39,6 +44,82 @@ func drawServable(seed uint64) (Deployment, Score) {
 			if s := Static(t, d.GPUs, c, teamObjectives); s.Clients.Good >= GoodGoal && s.Overcommits == 0 {
 				return d, s
 			}
+		}
+	}
+}
+
+// TestNeverWorseThanStatic compares gpupool, from a cold start and with default settings, with stock engines that are
+// placed by hand on the same GPUs. GPUPOOL_SEED selects other deployments.
+func TestNeverWorseThanStatic(t *testing.T) {
+	n := 10
+	if !testing.Short() {
+		n = 200
+		hosttest.Long(t)
+	}
+	first, _ := strconv.ParseUint(os.Getenv("GPUPOOL_SEED"), 10, 64)
+	var losses []float64
+	for seed := first; len(losses) < n; seed++ {
+		d, static := drawServable(seed)
+		s := serve(t, d, seed)
+		loss := static.Clients.Good - s.Clients.Good
+		if losses = append(losses, loss); loss > 0.02 {
+			t.Logf("seed %d: %.1f %% good, and %.1f %% by hand: %v", seed, 100*s.Clients.Good, 100*static.Clients.Good, d)
+		}
+	}
+	slices.Sort(losses)
+	within, _ := slices.BinarySearch(losses, 0.02)
+	t.Logf("%d of %d deployments are within 2 points, and the worst loses %.1f", within, n, 100*losses[n-1])
+	if 20*within < 19*n || losses[n-1] > 0.10 {
+		t.Error("want 19 of 20 within 2 points, and none 10 points worse")
+	}
+}
+
+// serve runs gpupool on a deployment, and checks that every request ends and that no memory runs out.
+func serve(t *testing.T, d Deployment, seed uint64) Score {
+	t.Helper()
+	traffic, costs, err := d.Draw(seed, TeamLength)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := Gpupool(traffic, d.GPUs, costs, teamObjectives)
+	if s.Stopped || s.Overcommits > 0 {
+		t.Errorf("seed %d: stuck: %t; out of memory %d times: %v", seed, s.Stopped, s.Overcommits, d)
+	}
+	return s
+}
+
+// TestOverload covers models that are bound by their KV cache, by their batch and by prefill.
+func TestOverload(t *testing.T) {
+	hosttest.Long(t)
+	const warmUp, length = 10 * time.Minute, 20 * time.Minute
+	for _, g := range []Group{{1, "8b", workload.Reasoning, 1, 1}, {1, "32b", workload.Chat, 3, 1}, {1, "32b", workload.Code, 3, 1}, {1, "8b", workload.Documents, 0.7, 1}} {
+		goodput := func(policy func(*Traffic, int, Costs, Objectives) Score, rate float64) float64 {
+			g.Load = rate
+			traffic, costs, _ := Deployment{"H100-80GB", 1, 256, []Group{g}}.Draw(1, length)
+			s := policy(traffic, 1, costs, Objectives{First: teamObjectives.First, Next: teamObjectives.Next, WarmUp: warmUp}).Clients
+			return s.Good * float64(s.Requests) / (length - warmUp).Seconds()
+		}
+		var peak float64
+		for rate := g.Load; peak == 0 || rate < 1.5*peak; rate *= 1.15 {
+			peak = max(peak, goodput(Gpupool, rate), goodput(Static, rate))
+		}
+		ours := goodput(Gpupool, 3*peak)
+		t.Logf("%s, %s: %.2f good requests/s at the peak, and %.2f at three times that rate (%.0f %%); plain vLLM %.2f", g.Shape, g.Clients, peak, ours, 100*ours/peak, goodput(Static, 3*peak))
+		if ours < 0.7*peak {
+			t.Error("want 70 % of the peak")
+		}
+	}
+}
+
+// TestNeverStuck draws deployments whether or not their GPUs suffice.
+func TestNeverStuck(t *testing.T) {
+	hosttest.Long(t)
+	for seed, n := uint64(0), 20; n > 0; seed++ {
+		rng := rand.New(rand.NewPCG(seed, 53))
+		d := drawDeployment(rng, 1+rng.IntN(12))
+		if _, _, err := d.Draw(seed, time.Minute); err == nil {
+			serve(t, d, seed)
+			n--
 		}
 	}
 }

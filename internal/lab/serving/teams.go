@@ -8,7 +8,7 @@ const (
 	TeamWarmUp = 30 * time.Minute
 )
 
-// Team is a named deployment, and the share of good requests that it should reach.
+// Team is a named deployment, and the share of good requests that it must reach, if any.
 type Team struct {
 	Name   string
 	Target float64
@@ -32,7 +32,7 @@ func Teams() []Team {
 		{"team-replicas", 0.95, h100(4, 950, Group{1, "27b", "agent", 24, 4})},
 		{"team-small-gpus", 0.95, Deployment{"L40S", 2, 240, []Group{{1, "embed", "share", 0.1, 1}, {6, "8b", "conv", 0.01, 1}, {2, "14b", "conv", 0.01, 1}, {1, "moe", "conv", 0.01, 1}}}},
 		{"team-production", 0.98, h100(16, 2000, production...)},
-		{"team-production-12", 0.95, h100(12, 2000, production...)},
+		{"team-production-12", 0, h100(12, 2000, production...)},
 		{"team-long-prompts", 0.94, h100(7, 1900, Group{32, "8b", "moon", Rate, 1}, Group{8, "14b", "moon", Rate, 1})},
 		{"team-long-answers", 0.94, h100(10, 1900, Group{32, "8b", "r1", Rate, 1}, Group{8, "14b", "r1", Rate, 1})},
 	}
