@@ -82,6 +82,9 @@ type Class struct {
 	User    *work.User    `json:"user,omitempty"`     // the worker's Unix user; nil is the server's default
 	AnyUser bool          `json:"any_user,omitempty"` // the worker is root, and runs each engine as its own user
 
+	// Secrets are those of one worker that is being requested. They are no part of the class; see Endpoint.workerSecrets.
+	Secrets []string `json:"-"`
+
 	text string // see Model.Seal
 }
 

@@ -19,6 +19,7 @@ type provisioning struct {
 	needs      map[string]int
 	submitting map[string]bool        // a submission or its backoff is under way
 	proven     map[string]work.TaskID // the newest worker that has reported
+	outdated   map[string]bool        // the last worker to connect was of release 0.4.0 or earlier
 	shortage   map[string]work.Reason // why it has fewer workers than it needs
 	forecasts  map[string]forecast
 	backoff    map[string]*time.Timer // until the next submission
@@ -28,7 +29,7 @@ type provisioning struct {
 }
 
 func newProvisioning() provisioning {
-	return provisioning{needs: map[string]int{}, submitting: map[string]bool{}, proven: map[string]work.TaskID{}, shortage: map[string]work.Reason{},
+	return provisioning{outdated: map[string]bool{}, needs: map[string]int{}, submitting: map[string]bool{}, proven: map[string]work.TaskID{}, shortage: map[string]work.Reason{},
 		forecasts: map[string]forecast{}, backoff: map[string]*time.Timer{}, faults: map[string]fault{}, blocked: map[string]bool{}, reported: map[string]bool{}}
 }
 
@@ -135,7 +136,23 @@ func (e *Endpoint) provision(class string) {
 			return
 		}
 	}
-	go e.submit(m.Class)
+	next := m.Class
+	next.Secrets = e.workerSecrets(next)
+	go e.submit(next)
+}
+
+// workerSecrets returns the secrets that a class's next worker must be started with. There are none, unless its image
+// holds a release that cannot give each engine its own. The worker is then for the model that has waited longest.
+func (e *Endpoint) workerSecrets(c Class) []string {
+	if !e.outdated[c.String()] || c.Image == "" {
+		return nil
+	}
+	for _, id := range slices.Sorted(maps.Keys(e.tickets)) {
+		if m := e.models[e.tickets[id].ask.Model]; m != nil && m.Class.String() == c.String() && !e.hasEngine(m.Name) {
+			return m.Secrets
+		}
+	}
+	return nil
 }
 
 // countWorkers counts a class's workers that stay or are still to come, and lists the latter. It also

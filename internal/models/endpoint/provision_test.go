@@ -142,3 +142,17 @@ func TestOnlyModel(t *testing.T) {
 		}
 	})
 }
+
+func TestWorkersOfOldImagesGetTheirModelsSecrets(t *testing.T) {
+	m := &Model{Class: Class{Image: "old"}}
+	m.Name, m.Secrets = "m", []string{"TOKEN"}
+	e, class := New(Options{}), m.Class.String()
+	e.models = map[string]*Model{"m": m}
+	e.tickets[1] = e.Ask(m, schedule.Ask{})
+	for _, outdated := range []bool{false, true} {
+		e.outdated[class] = outdated
+		if got := e.workerSecrets(m.Class); len(got) > 0 != outdated {
+			t.Errorf("outdated is %t, and the worker gets the secrets %v", outdated, got)
+		}
+	}
+}

@@ -22,6 +22,7 @@ func (l *link) applyReport(r protocol.Report) {
 	var existing []schedule.Engine
 	if first {
 		existing = l.adoptEngines()
+		l.e.outdated[l.Class] = r.Protocol < 2
 		l.e.proven[l.Class] = max(l.e.proven[l.Class], l.workerID())
 	}
 	for _, status := range r.Engines { // This comes before any event, which may dispatch requests.

@@ -123,7 +123,7 @@ func (p *pool) classify(t *endpoint.Task, s *work.Spec) {
 	_ = json.Unmarshal([]byte(s.Labels[label]), &c) // No model has the zero class, so such a worker is released.
 	c, t.RunAs = p.o.share(c)
 	t.Class, t.Secrets = c.String(), s.Secrets
-	t.Dedicated = t.Class != s.Labels[label]
+	t.Dedicated = t.Class != s.Labels[label] || len(s.Secrets) > 0
 }
 
 // locate fills in where a worker runs, and how much GPU memory it has there.
@@ -142,7 +142,7 @@ func locate(t *endpoint.Task, e *engine.Engine, part work.Part) {
 
 // spec is the task of a worker.
 func (p *pool) spec(c endpoint.Class) work.Spec {
-	s := work.Spec{Name: "models", Tenant: Tenant, Pool: c.Pool, Class: work.Inference, Request: c.Request, Command: p.o.Worker, User: c.User, Grace: grace, TTL: -1}
+	s := work.Spec{Name: "models", Tenant: Tenant, Pool: c.Pool, Class: work.Inference, Request: c.Request, Command: p.o.Worker, Secrets: c.Secrets, User: c.User, Grace: grace, TTL: -1}
 	s.Priority = work.Normal
 	if c.AnyUser && p.o.Machine.DefaultUser != nil { // Without one, the task is root anyway.
 		s.User = &work.User{Name: "root"}
