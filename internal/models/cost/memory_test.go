@@ -23,7 +23,7 @@ func TestSize(t *testing.T) {
 		{"the user's share wins", func(m *Model) { m.UserShare = 0.9 }, 73403, 0},
 		{"the user's KV cache wins", func(m *Model) { m.UserKVMiB = 10 << 10 }, 29747, 0},
 		{"a measurement replaces the estimate", func(m *Model) { m.MeasuredMiB = 17000 }, 22875, 5875},
-		{"two GPUs halve weights and cache", func(m *Model) { m.Devices, m.ContextTokens = 2, 256<<10 }, 30473, 18800},
+		{"two GPUs halve weights and cache, and add NCCL", func(m *Model) { m.Devices, m.ContextTokens = 2, 256<<10 }, 31497, 18800},
 		{"unknown files need the GPU alone", func(m *Model) { *m = Model{Sizable: true} }, 0, 8192},
 		{"an opaque command is not sized", func(m *Model) { *m = Model{MeasuredMiB: 900} }, 900, 0},
 	} {
@@ -49,6 +49,15 @@ func TestSizeProperties(t *testing.T) {
 		}
 		if m.BaseMiB()+m.RequiredKVMiB() <= capacity && (got.KVMiB < m.ContextMiB() || got.AwakeMiB < m.BaseMiB()+got.KVMiB) {
 			t.Fatalf("%+v on %d MiB cannot hold its context: %+v", m, device, got)
+		}
+	}
+}
+
+func TestCacheTokens(t *testing.T) {
+	windowed := Model{KVBytesPerToken: 100, ContextTokens: 5 * RequestTokens, ContextBytes: 3 * RequestTokens * 100}
+	for length, want := range map[int]int{100: 100, 3 * RequestTokens: 2 * RequestTokens, 5 * RequestTokens: 3 * RequestTokens} {
+		if got := windowed.CacheTokens(length); got != want {
+			t.Errorf("a request of %d tokens takes %d of the cache, want %d", length, got, want)
 		}
 	}
 }

@@ -83,13 +83,16 @@ func (s *Scheduler) shed(m *model) {
 	}
 	var ready work.Time
 	onset := m.TTFT
+	if 2*len(m.queue) < m.requests { // A queue that is shorter than the batch may be a burst that passes.
+		onset *= 3
+	}
 	for _, e := range m.engines {
 		if !e.ready || e.serves() && !e.reportsUsage {
 			return
 		}
 		start := m.timesOn(e.worker).Start
 		if ready = max(ready, e.readyAt.Add(start/2)); m.Memory.Elastic() && e.awakeFootprint() < e.worker.capacity()*2/3 {
-			onset = m.TTFT + 2*start // A larger cache may yet come.
+			onset = max(onset, m.TTFT+2*start) // A larger cache may yet come.
 		}
 	}
 	for len(m.queue) > 0 {

@@ -159,14 +159,14 @@ func (s *Scheduler) review(c *class, have int) {
 			continue
 		}
 		c.most += m.Copies
-		cramped = cramped || s.wantsReplica(m)
+		cramped = cramped || m.wantsReplica(s.now)
 		for _, e := range m.engines {
 			if e.misfits > 0 && e.starved(s.now, maxLate) || e.replaces != nil {
 				resizes = 1
 			}
 			if e.resident() {
 				residue += float64(max(e.asleepMiB*residueShare, 1)) / float64(max(e.worker.GPUMiB, 1<<10))
-				cramped = cramped || s.cramped(e) || e.misfits > 0 && e.starved(s.now, maxLate)
+				cramped = cramped || e.cramped(s.now) || e.misfits > 0 && e.starved(s.now, maxLate)
 			}
 		}
 	}
@@ -227,8 +227,8 @@ func (s *Scheduler) shrink(c *class, by int) {
 			continue
 		}
 		// Guests that cannot move because the pool is full start again, rather than keep GPUs that nothing uses.
-		unused := slices.ContainsFunc(w.devices, func(d *device) bool { return !slices.ContainsFunc(d.engines, s.indispensable) })
-		if !w.busy() && !slices.ContainsFunc(w.engines, s.indispensable) {
+		unused := slices.ContainsFunc(w.devices, func(d *device) bool { return !slices.ContainsFunc(d.engines, indispensable(s.now)) })
+		if !w.busy() && !slices.ContainsFunc(w.engines, indispensable(s.now)) {
 			s.release(w)
 		} else if unused && len(w.devices) > 1 && s.reached(w.surplus.Add(s.cfg.Keep)) {
 			w.draining = true
@@ -236,9 +236,11 @@ func (s *Scheduler) shrink(c *class, by int) {
 	}
 }
 
-// indispensable reports whether a model that is in use has no other engine that stays.
-func (s *Scheduler) indispensable(e *engine) bool {
-	return e.usable() && e.model.inUse(s.now) && !slices.ContainsFunc(e.model.engines, func(x *engine) bool { return x != e && x.ready && x.usable() && x.worker.surplus == 0 })
+// indispensable selects the engines of models in use that have no other engine that stays.
+func indispensable(now work.Time) func(*engine) bool {
+	return func(e *engine) bool {
+		return e.usable() && e.model.inUse(now) && !slices.ContainsFunc(e.model.engines, func(x *engine) bool { return x != e && x.ready && x.usable() && x.worker.surplus == 0 })
+	}
 }
 
 func (w *worker) hasPinned() bool {

@@ -51,7 +51,7 @@ func (s *Scheduler) prewarmsEarly(w *worker) bool {
 		!slices.ContainsFunc(w.engines, func(e *engine) bool { return !e.settled() })
 }
 
-func (s *Scheduler) quiet(w *worker) bool { return !w.busy() && w.quietAt() <= s.now }
+func (w *worker) quiet(now work.Time) bool { return !w.busy() && w.quietAt() <= now }
 
 // candidate is a background start, and how useful it would be.
 type candidate struct {
@@ -74,7 +74,7 @@ func (s *Scheduler) planBackground() {
 		}
 		if e.replaces != nil && s.now > e.created.Add(4*m.timesOn(e.worker).Start) && e.settled() { // It keeps being in the way.
 			e.retired = true
-		} else if e.settled() && (s.quiet(e.worker) || e.replaces != nil || e.awakeFootprint()-e.gpuMiB <= e.freeMiB()) {
+		} else if e.settled() && (e.worker.quiet(s.now) || e.replaces != nil || e.awakeFootprint()-e.gpuMiB <= e.freeMiB()) {
 			s.planned = append(s.planned, e)
 		}
 	}
@@ -88,13 +88,13 @@ func (s *Scheduler) planBackground() {
 		}
 		if e := s.newEngine(c.slot, c.model, c.replaces); s.fitsSpare(e) {
 			s.planned = append(s.planned, e)
-		} else if old := c.replaces; forced == nil && old != nil && old.slot != c.slot && s.worthColdMove(old, e) {
+		} else if old := c.replaces; forced == nil && old != nil && old.slot != c.slot && old.worthColdMove(s.now, e) {
 			forced = old
 		}
 	}
 	if forced != nil && len(s.planned) == 0 {
 		forced.retired = true
-		s.noteReplacement(forced)
+		forced.noteReplacement(s.now)
 	}
 }
 
@@ -103,7 +103,7 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 	var olds []candidate // with the crowding of each
 	for _, e := range m.engines {
 		if e.usable() {
-			olds = append(olds, candidate{e, s.crowding(e)})
+			olds = append(olds, candidate{e, e.crowding()})
 		}
 	}
 	recent := m.rate.recent(s.now)
@@ -119,12 +119,12 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 				continue
 			}
 			e := defaultEngine(at, m)
-			crowding := s.crowding(e)
+			crowding := e.crowding()
 			switch {
 			case w.surplus != 0 || m.runsOn(at, nil):
-			case olds == nil && (recent >= popular || s.quiet(w) || e.awakeFootprint() <= at.freeMiB()):
+			case olds == nil && (recent >= popular || w.quiet(s.now) || e.awakeFootprint() <= at.freeMiB()):
 				all = append(all, candidate{e, 10 + recent + math.Log1p(float64(m.Demand))/100 - crowding/1000}) // Remembered demand only breaks ties.
-			case s.wantsReplica(m) && s.hasRoom(e):
+			case m.wantsReplica(s.now) && e.hasRoom(s.now):
 				all = append(all, candidate{e, 10 - crowding})
 			}
 			for _, old := range olds {
@@ -138,10 +138,10 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 }
 
 // wantsReplica reports whether a model may have another replica, and each that it has is full or falls behind.
-func (s *Scheduler) wantsReplica(m *model) bool {
+func (m *model) wantsReplica(now work.Time) bool {
 	n := count(m.engines, (*engine).usable)
 	return n > 0 && n < m.Copies && m.requests > 0 && slices.ContainsFunc(m.engines, func(e *engine) bool {
-		return e.usable() && (m.corrected(m.histories) > e.kvTokens()*3/4 || m.inFlight > neverIdle/2 && e.missing(s.now, maxLate))
+		return e.usable() && (m.corrected(m.histories) > e.kvTokens()*3/4 || m.inFlight > neverIdle/2 && e.missing(now, maxLate))
 	})
 }
 
@@ -205,7 +205,7 @@ func (s *Scheduler) advanceBackground(e *engine) bool {
 	started := s.execute(d, p)
 	if m.promised = (slot{}); started && isNew && old != nil {
 		old.successor, e.created = e, s.now
-		s.noteReplacement(old)
+		old.noteReplacement(s.now)
 	}
 	return !started
 }

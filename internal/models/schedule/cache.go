@@ -29,7 +29,7 @@ func (s *Scheduler) newEngine(at slot, m *model, replaces *engine) *engine {
 	}
 	size, swaps := e.pinnedLimit(s.byName), wantedGPU > 0
 	for _, d := range at.devices() {
-		share, fits := e.shareOf(s.neighbours(e, d), wantedGPU)
+		share, fits := e.shareOf(e.neighbours(d), wantedGPU)
 		size, swaps = min(size, share), swaps || !fits
 	}
 	memory := m.memory()
@@ -153,7 +153,7 @@ func (s *Scheduler) coldModelsWant(e *engine) (gpuMiB, spareHostMiB int64) {
 		}
 		for _, d := range x.devices {
 			if !slices.Contains(e.devices(), d) {
-				unmet += s.unmetMiB(e, d)
+				unmet += e.unmetMiB(s.now, d)
 			}
 		}
 	}
@@ -187,11 +187,11 @@ func (e *engine) starved(now work.Time, share float64) bool {
 }
 
 // unmetMiB is the size of an engine that lacks room to be awake on another GPU, and could move beside this one.
-func (s *Scheduler) unmetMiB(e *engine, d *device) int64 {
+func (e *engine) unmetMiB(now work.Time, d *device) int64 {
 	var sum, largest int64
-	for _, x := range s.neighbours(e, d) {
+	for _, x := range e.neighbours(d) {
 		_, needed := x.sizes()
-		if sum += needed; needed+e.awakeMiB <= e.worker.capacity() && x.model.inUse(s.now) && e.worker.canRun(x.model) {
+		if sum += needed; needed+e.awakeMiB <= e.worker.capacity() && x.model.inUse(now) && e.worker.canRun(x.model) {
 			largest = max(largest, needed)
 		}
 	}

@@ -79,7 +79,7 @@ func (s *Scheduler) openClaim() bool {
 // may take any that has had its turn. One that is merely slow takes no engine in use, unless the GPUs stay that engine's
 // too and the class misses many of its SLOs.
 func (s *Scheduler) chooseWorkers(c *class) (best []*worker) {
-	lacksMemory := s.lacksHostMemory(c)
+	lacksMemory := c.lacksHostMemory(s.now)
 	all := slices.DeleteFunc(slices.Clone(s.workers), func(w *worker) bool {
 		if w.class.Pool != c.Pool || !w.stays() || c.uses(w) && (w.Models == nil || !c.starved) {
 			return true
@@ -88,7 +88,7 @@ func (s *Scheduler) chooseWorkers(c *class) (best []*worker) {
 		if slices.Contains(w.class.guestOf, c.Name) && (c.starved || failing && c.width() > w.class.width()) {
 			return false
 		}
-		return w.hasPinned() || !s.hadTurn(w) || !c.starved && (w.busy() || slices.ContainsFunc(w.engines, s.indispensable))
+		return w.hasPinned() || !s.hadTurn(w) || !c.starved && (w.busy() || slices.ContainsFunc(w.engines, indispensable(s.now)))
 	})
 	slices.SortStableFunc(all, func(a, b *worker) int {
 		return cmp.Or(trueFirst(a.class.size() > 1, b.class.size() > 1), trueFirst(!a.busy(), !b.busy()), cmp.Compare(a.pressure(), b.pressure()))
@@ -129,11 +129,11 @@ func (s *Scheduler) drain(w *worker) {
 }
 
 // lacksHostMemory reports whether a class's models in use cannot all sleep on the hosts of its workers.
-func (s *Scheduler) lacksHostMemory(c *class) bool {
+func (c *class) lacksHostMemory(now work.Time) bool {
 	var hosts []*host
 	var missing int64
 	for _, m := range c.models {
-		if m.inUse(s.now) {
+		if m.inUse(now) {
 			missing += m.Memory.WeightsMiB + m.Memory.ProcessMiB()
 		}
 	}

@@ -137,7 +137,9 @@ func (s *Scheduler) sleep(e *engine) {
 			}
 		}
 	} else {
-		e.loading += s.now.Sub(e.since)
+		if e.loading += s.now.Sub(e.since); e.progresses() {
+			e.worker.progressed = s.now
+		}
 	}
 	s.command(e, Asleep, "")
 }

@@ -49,18 +49,18 @@ func (m *model) inUse(now work.Time) bool {
 }
 
 // recordArrival counts a request.
-func (s *Scheduler) recordArrival(m *model) {
-	if !m.inUse(s.now) || m.total == 0 {
-		m.firstUsed, m.sinceFirst = s.now, 0
+func (m *model) recordArrival(now work.Time) {
+	if !m.inUse(now) || m.total == 0 {
+		m.firstUsed, m.sinceFirst = now, 0
 		m.class.reviewed = false
 	}
-	m.rate.add(s.now)
+	m.rate.add(now)
 	m.total++
 	m.sinceFirst++
 }
 
 // recordEnd counts a request that an engine has finished with.
-func (s *Scheduler) recordEnd(r *request) {
+func (r *request) recordEnd(now work.Time) {
 	const window = 200
 	m, e := r.model, r.engine
 	m.served++
@@ -72,11 +72,11 @@ func (s *Scheduler) recordEnd(r *request) {
 		return !x.ready && x.awaited() || x.coldStart && r.arrived < x.readyAt.Add(2*m.TTFT)
 	})
 	if r.overflows && r.arrived > e.readyAt.Add(m.TTFT) && (missed && e.since < r.arrived || r.sent > max(r.arrived, e.since).Add(m.TTFT/2)) {
-		e.overflows.add(s.now)
+		e.overflows.add(now)
 	}
 	for _, d := range e.devices() {
-		if d.requests.add(s.now); missed {
-			d.late.add(s.now)
+		if d.requests.add(now); missed {
+			d.late.add(now)
 		}
 	}
 }

@@ -7,7 +7,8 @@ import (
 // device is one GPU of a worker, with its memory ledger.
 type device struct {
 	engines        []*engine
-	requests, late rate // those that ended here, and those of them that missed an SLO
+	requests, late rate      // those that ended here, and those of them that missed an SLO
+	scratch        []*engine // see neighbours
 
 	// GPU memory left in this cycle's plan: right now, and once the changes under way are complete.
 	// Demands that wait here subtract their needs, which reserves the memory for them.

@@ -28,14 +28,14 @@ func (e *engine) resident() bool {
 func (e *engine) established() bool { return e.ready && e.resident() }
 
 // neighbours returns the other models' engines that stay on one of an engine's GPUs. The list is valid until the next call.
-func (s *Scheduler) neighbours(e *engine, d *device) []*engine {
-	s.scratch = s.scratch[:0]
+func (e *engine) neighbours(d *device) []*engine {
+	d.scratch = d.scratch[:0]
 	for _, x := range d.engines {
 		if x.model != e.model && x.resident() {
-			s.scratch = append(s.scratch, x)
+			d.scratch = append(d.scratch, x)
 		}
 	}
-	return s.scratch
+	return d.scratch
 }
 
 // stake is how much a replica has to lose. That keeps growing once it is never idle, since a pause or a busy neighbour
@@ -70,12 +70,12 @@ func (e *engine) room(neighbours []*engine) (room, needed int64, cold bool) {
 // crowding is how much an engine and its neighbours are in each other's way, as the share of time in which a neighbour
 // is active, weighted by what that costs. Any two share compute. They also displace each other, the more often the
 // more of the GPU they take together.
-func (s *Scheduler) crowding(e *engine) (sum float64) {
+func (e *engine) crowding() (sum float64) {
 	m := e.model
 	_, size := e.sizes()
 	hostFull := e.since == 0 && m.Memory.Sleeps && e.worker.host.spareMiB() < m.Memory.WeightsMiB && !slices.ContainsFunc(m.engines, func(x *engine) bool { return x.worker.host == e.worker.host })
 	for _, d := range e.devices() {
-		others := s.neighbours(e, d)
+		others := e.neighbours(d)
 		room, needed, cold := e.room(others)
 		for _, x := range others {
 			_, other := x.sizes()
@@ -107,19 +107,19 @@ func (at slot) missing(now work.Time, share float64) bool {
 }
 
 // cramped reports whether an engine or its neighbours would be served better apart.
-func (s *Scheduler) cramped(e *engine) bool {
+func (e *engine) cramped(now work.Time) bool {
 	return slices.ContainsFunc(e.devices(), func(d *device) bool {
-		others := s.neighbours(e, d)
-		if !slices.ContainsFunc(others, func(x *engine) bool { return x.model.inUse(s.now) }) {
+		others := e.neighbours(d)
+		if !slices.ContainsFunc(others, func(x *engine) bool { return x.model.inUse(now) }) {
 			return false
 		}
 		_, _, cold := e.room(others)
-		return e.missing(s.now, maxLate) || cold || slices.ContainsFunc(append(others, e), func(x *engine) bool { return x.model.inFlight > neverIdle })
+		return e.missing(now, maxLate) || cold || slices.ContainsFunc(append(others, e), func(x *engine) bool { return x.model.inFlight > neverIdle })
 	})
 }
 
 // hasRoom reports whether a further replica would take little from other models.
-func (s *Scheduler) hasRoom(e *engine) bool { return s.crowding(e) < tolerable && !s.cramped(e) }
+func (e *engine) hasRoom(now work.Time) bool { return e.crowding() < tolerable && !e.cramped(now) }
 
 // coldStarts returns the new engines that could serve a demand. An engine stays where it starts, so for a while the demand
 // rather waits for a good place, or for a worker that the pool is about to grant, than takes a crowded one that is free.
@@ -130,8 +130,8 @@ func (s *Scheduler) coldStarts(d demand) (all []*engine) {
 			if !s.accepts(w, m) || m.runsOn(at, nil) {
 				continue
 			}
-			if e := defaultEngine(at, m); !e.barred() && (!d.replica || s.hasRoom(e)) {
-				all, least = append(all, e), min(least, s.crowding(e))
+			if e := defaultEngine(at, m); !e.barred() && (!d.replica || e.hasRoom(s.now)) {
+				all, least = append(all, e), min(least, e.crowding())
 			}
 		}
 	}
@@ -143,5 +143,5 @@ func (s *Scheduler) coldStarts(d demand) (all []*engine) {
 		m.class.crowded = true
 		return nil
 	}
-	return slices.DeleteFunc(all, func(e *engine) bool { return s.crowding(e) > least+tolerable/12 && !s.reached(d.due.Add(3*start)) })
+	return slices.DeleteFunc(all, func(e *engine) bool { return e.crowding() > least+tolerable/12 && !s.reached(d.due.Add(3*start)) })
 }

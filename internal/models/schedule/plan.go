@@ -62,7 +62,7 @@ func (s *Scheduler) collectDemands() []demand {
 // or each would make the next late too. Cold models that are overdue start in the order of the time that
 // their requests have waited in all.
 func (s *Scheduler) rank(d demand) work.Time {
-	if s.canBeOnTime(d) {
+	if d.canBeOnTime(s.now) {
 		return d.due
 	}
 	rank := d.due.Add(overdue)
@@ -233,7 +233,7 @@ func (s *Scheduler) planFor(d demand, e *engine, isNew bool) *plan {
 	switch {
 	case isNew:
 		// A start holds its memory for long without serving, so it counts double.
-		p.takes, p.score = times.Start, times.Start+time.Duration(s.crowding(e)*pressureCost*float64(times.Start))
+		p.takes, p.score = times.Start, times.Start+time.Duration(e.crowding()*pressureCost*float64(times.Start))
 		if w.surplus != 0 || !m.class.uses(w) {
 			p.score += times.Start
 		}

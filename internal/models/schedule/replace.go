@@ -3,6 +3,8 @@ package schedule
 import (
 	"slices"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // An engine is moved or resized by starting another. Where there is room, the old one serves until then.
@@ -17,9 +19,9 @@ func (s *Scheduler) replacementGain(old, e *engine, from, to float64) float64 {
 	margin := 2*min(0.1*m.duty+0.02+m.class.uneven*(0.6*m.duty+0.08), from/3)*float64(1+m.replaced.count) + 0.15*from
 	margin = min(margin, 0.7*from)
 	switch {
-	case old.worker.surplus != 0 && e.worker != old.worker && m.inUse(s.now) && !s.cramped(e):
+	case old.worker.surplus != 0 && e.worker != old.worker && m.inUse(s.now) && !e.cramped(s.now):
 		return 5 + 1/(1+to)
-	case from-to > margin && e.slot != old.slot && (from > tolerable || s.cramped(old)):
+	case from-to > margin && e.slot != old.slot && (from > tolerable || old.cramped(s.now)):
 		return (m.duty + m.stake()) * (from - to)
 	case to <= from+margin && s.needsResize(old, e.slot):
 		return 1 / (1 + to)
@@ -82,7 +84,7 @@ func (s *Scheduler) restartInPlace() {
 			// Another worker gets a moment to arrive, unless a start takes no longer.
 			if (e.misfits > 3 || m.timesOn(w).Start < m.TTFT/2) && (hoards || e.starved(s.now, unbearable)) {
 				e.retired, m.promised = true, e.slot
-				s.noteReplacement(e)
+				e.noteReplacement(s.now)
 			}
 		}
 	}
@@ -92,7 +94,7 @@ func (s *Scheduler) restartInPlace() {
 // a cache that leaves one of some models no place.
 func (s *Scheduler) inTheWay(e *engine, unplaced []*model) bool {
 	m := e.model
-	if n := float64(count(m.engines, (*engine).established)); m.inFlight*n < neverIdle*(n-1) && s.cramped(e) {
+	if n := float64(count(m.engines, (*engine).established)); m.inFlight*n < neverIdle*(n-1) && e.cramped(s.now) {
 		return true
 	}
 	return m.Pinned && e.awakeMiB > e.pinnedLimit(unplaced) && e.awakeMiB > s.newEngine(e.slot, m, e).awakeMiB
@@ -100,30 +102,30 @@ func (s *Scheduler) inTheWay(e *engine, unplaced []*model) bool {
 
 // noteReplacement doubles the time until a model's next, so that resizing cannot thrash. What was seen on the engine's
 // GPUs no longer holds.
-func (s *Scheduler) noteReplacement(old *engine) {
-	b := &old.model.replaced
-	if s.now > b.until.Add(time.Hour) {
+func (e *engine) noteReplacement(now work.Time) {
+	b := &e.model.replaced
+	if now > b.until.Add(time.Hour) {
 		b.count = 0
 	}
-	b.until, b.count = s.now.Add(time.Minute<<min(b.count, 5)), b.count+1
-	for _, d := range old.devices() {
+	b.until, b.count = now.Add(time.Minute<<min(b.count, 5)), b.count+1
+	for _, d := range e.devices() {
 		d.late.count /= 2
 	}
 }
 
 // worthColdMove reports whether an engine should stop and start elsewhere, because its replacement has no room to start
 // in the background. That pays if it would soon save more requests than have to wait for the start.
-func (s *Scheduler) worthColdMove(old, e *engine) bool {
+func (e *engine) worthColdMove(now work.Time, next *engine) bool {
 	var late, stakes float64
-	for _, d := range old.devices() {
-		late = max(late, d.late.recent(s.now))
+	for _, d := range e.devices() {
+		late = max(late, d.late.recent(now))
 	}
-	for _, x := range old.occupants() {
+	for _, x := range e.occupants() {
 		if stakes += x.model.stake(); !x.ready || x.retired {
 			return false
 		}
 	}
-	m := old.model
-	saved := late * min(2*m.stake()/stakes, 1) * (1 - s.crowding(e)/s.crowding(old))
-	return saved > 1+0.5*m.perSecond*(m.timesOn(e.worker).Start.Seconds()+m.seconds)
+	m := e.model
+	saved := late * min(2*m.stake()/stakes, 1) * (1 - next.crowding()/e.crowding())
+	return saved > 1+0.5*m.perSecond*(m.timesOn(next.worker).Start.Seconds()+m.seconds)
 }

@@ -66,7 +66,7 @@ func (s *Scheduler) enqueue(ev Ask) bool {
 	s.requests[ev.Request], r.share = r, m.fair.join(ev.Tenant, ev.Weight)
 	i, _ := slices.BinarySearchFunc(m.queue, r, func(a, b *request) int { return cmp.Compare(a.Request, b.Request) })
 	m.queue = slices.Insert(m.queue, i, r)
-	s.recordArrival(m)
+	m.recordArrival(s.now)
 	m.class.prompt = (15*cmp.Or(m.class.prompt, ev.Prompt) + ev.Prompt) / 16
 	m.unloaded = false
 	if ev.Load && before == nil {
@@ -170,7 +170,7 @@ func (s *Scheduler) forget(r *request) {
 	}
 	if e := r.engine; e != nil {
 		e.worker.advanceClocks(s.now)
-		s.recordEnd(r)
+		r.recordEnd(s.now)
 		if e.requests = without(e.requests, r); e.idle() {
 			e.limit = 0
 		}

@@ -49,24 +49,24 @@ func (r *request) neededBy() work.Time {
 
 // bridgesAt estimates when all streams of an awake engine can bridge a pause of some length. A request
 // without a token yet gets a moment to produce one. Responses that cannot be paced are not waited for.
-func (s *Scheduler) bridgesAt(e *engine, pause time.Duration) work.Time {
-	at := s.now
+func (e *engine) bridgesAt(now work.Time, pause time.Duration) work.Time {
+	at := now
 	for _, r := range e.requests {
 		lasts := r.neededBy()
 		if r.late || e.model.computeShare() >= 1 { // It cannot keep its SLO anyway, so only a stall counts.
 			lasts = r.stallsAt.Add(-r.prefill)
 		}
 		if r.tokens == 0 {
-			at = max(at, min(r.sent.Add(prefillTurn), s.now.Add(3*ReportEvery)))
-		} else if missing := s.now.Add(pause).Sub(lasts); r.stallsAt != 0 && missing > 0 {
-			at = max(at, s.now.Add(min(ReportEvery+missing/20, 3*ReportEvery)))
+			at = max(at, min(r.sent.Add(prefillTurn), now.Add(3*ReportEvery)))
+		} else if missing := now.Add(pause).Sub(lasts); r.stallsAt != 0 && missing > 0 {
+			at = max(at, now.Add(min(ReportEvery+missing/20, 3*ReportEvery)))
 		}
 	}
 	return at
 }
 
 // canBeOnTime reports whether a request that waits for the demand has met its SLOs so far.
-func (s *Scheduler) canBeOnTime(d demand) bool {
-	onTime := func(r *request) bool { return !r.late && r.neededBy() > s.now }
+func (d demand) canBeOnTime(now work.Time) bool {
+	onTime := func(r *request) bool { return !r.late && r.neededBy() > now }
 	return slices.ContainsFunc(d.model.queue, onTime) || d.paused != nil && slices.ContainsFunc(d.paused.requests, onTime)
 }

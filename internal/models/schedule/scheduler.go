@@ -42,7 +42,6 @@ type Scheduler struct {
 	background work.Time // when background starts were last considered
 	planned    []*engine // background starts for which room is being made
 	demands    []demand  // scratch space
-	scratch    []*engine
 }
 
 // New returns an empty scheduler.

@@ -22,12 +22,12 @@ const (
 )
 
 // turnEnd is the earliest time at which a busy engine may be displaced.
-func (s *Scheduler) turnEnd(e *engine, d demand, switchTime time.Duration) work.Time {
+func (e *engine) turnEnd(now work.Time, d demand, switchTime time.Duration) work.Time {
 	turn := max(shortTurn, 3*(switchTime-time.Second)) // Slow switches would otherwise keep the link busy.
 	if awake, _ := e.count(); awake <= 1 || !e.Pauses {
 		turn = soleTurn(e, d, switchTime)
 	}
-	return e.since.Add(max(turn, s.recomputeTurn(e)))
+	return e.since.Add(max(turn, e.recomputeTurn(now)))
 }
 
 // soleTurn is the turn of an engine without which its GPU would idle during a switch. It is sized so that
@@ -61,7 +61,7 @@ func soleTurn(e *engine, d demand, switchTime time.Duration) time.Duration {
 
 // recomputeTurn is the turn that makes up for reading the engine's prompts again after a pause. Without it, long
 // conversations could take turns and produce nothing.
-func (s *Scheduler) recomputeTurn(e *engine) time.Duration {
+func (e *engine) recomputeTurn(now work.Time) time.Duration {
 	const tokensPerStep = 100 // A GPU reads about 400 in the time of one step, so a quarter of the turn goes to that.
 	tokens, streams, produces := 0, false, false
 	vain := 0
@@ -76,7 +76,7 @@ func (s *Scheduler) recomputeTurn(e *engine) time.Duration {
 	stretch := time.Duration(min(1+vain, 16)) // Attention over a long prompt can take far longer.
 	turn *= stretch                           //nolint:durationcheck // stretch is a count.
 	if streams && !produces {
-		turn = s.now.Sub(e.since) + ReportEvery
+		turn = now.Sub(e.since) + ReportEvery
 	}
 	return min(turn, stretch*longestTurn*time.Second) //nolint:durationcheck // as above
 }
@@ -98,7 +98,7 @@ const (
 // timePause sets when a busy engine is paused for a demand that is awake after delay. Where switches are cheap, a
 // first token waits only until the engine's streams have an ample reserve. Otherwise the pause is put off until
 // the demand would miss its SLO, since the engine may well finish by then.
-func (s *Scheduler) timePause(v *victim, d demand, switchTime, delay time.Duration) {
+func (v *victim) timePause(now work.Time, d demand, switchTime, delay time.Duration) {
 	e := v.engine
 	awake, paused := e.count()
 	round := time.Duration(paused) * switchTime // Engines that are paused already need the link too.
@@ -120,13 +120,13 @@ func (s *Scheduler) timePause(v *victim, d demand, switchTime, delay time.Durati
 	early := e.since.Add(cheapTurn * switchTime)
 	if !d.wantsFirstToken() { // It may as well wait until the engine's readers are as far ahead as its own.
 		behind := max(d.due-e.deadline(), 0)
-		early = max(early, s.now.Add(time.Duration(float64(behind)*e.model.computeShare())))
+		early = max(early, now.Add(time.Duration(float64(behind)*e.model.computeShare())))
 	} else if delay < d.model.TTFT && switchTime <= typicalRequest/2 {
-		early = s.now
+		early = now
 	}
-	early = max(early, s.bridgesAt(e, max(ampleReserve, shortestPause)))
-	latest = max(latest, min(s.bridgesAt(e, shortestPause), forced))
-	v.from = max(s.now, v.turnEnds, min(early, latest))
+	early = max(early, e.bridgesAt(now, max(ampleReserve, shortestPause)))
+	latest = max(latest, min(e.bridgesAt(now, shortestPause), forced))
+	v.from = max(now, v.turnEnds, min(early, latest))
 }
 
 // count returns how many of the slot's engines are awake, and how many are paused.

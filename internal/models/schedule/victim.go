@@ -159,17 +159,17 @@ func (s *Scheduler) asVictim(e *engine, d demand, p *plan) (victim, bool) {
 	if !e.slept {
 		v.takes = times.FirstSleep
 	}
-	if v.stops = !e.Sleeps || !s.hostCanHold(e); v.stops {
+	if v.stops = !e.Sleeps || !e.hostCanHold(s.now); v.stops {
 		v.freesMiB, v.takes, back = e.gpuMiB, min(stopTime, times.Start/10), times.Start
 	}
 	// The chance that the model is requested again soon, times the delay that it then suffers.
 	v.harm = time.Duration(e.model.duty * float64(v.takes+back))
-	v.drains = v.stops || !e.Pauses || d.model.Pinned || e.model == d.model
+	v.drains = v.stops || !e.Pauses || d.model.Pinned || e.model == d.model || e.model.Pinned && d.paused == nil
 	switchTime := min(v.takes, times.Sleep) + min(p.takes, d.model.TTFT/2)
 	if p.isNew && !v.drains && p.takes < d.model.TTFT/2 {
 		switchTime = times.Sleep + times.Wake // A short start is due anyway; only the pause is extra.
 	}
-	if v.turnEnds = s.turnEnd(e, d, switchTime); v.drains {
+	if v.turnEnds = e.turnEnd(s.now, d, switchTime); v.drains {
 		v.closes = v.turnEnds
 	}
 	if e.idle() && e.settled() {
@@ -184,7 +184,7 @@ func (s *Scheduler) asVictim(e *engine, d demand, p *plan) (victim, bool) {
 		v.from, v.waits = max(v.turnEnds, s.now).Add(typicalRequest), true
 		return v, true
 	}
-	s.timePause(&v, d, switchTime, v.takes+p.takes)
+	v.timePause(s.now, d, switchTime, v.takes+p.takes)
 	v.harm -= min(e.deadline().Sub(s.now), longestTurn*time.Second) // Requests that are ahead of their readers suffer less.
 	return v, true
 }
@@ -218,18 +218,18 @@ func (s *Scheduler) startAsVictim(e *engine, d demand, p *plan) (victim, bool) {
 }
 
 // hostCanHold reports whether host memory can be found for an engine to sleep.
-func (s *Scheduler) hostCanHold(e *engine) bool {
+func (e *engine) hostCanHold(now work.Time) bool {
 	extra := e.sleepHostMiB() - e.hostMiB
 	if extra == 0 {
 		return true
 	}
-	_, enough := e.worker.host.evictions(extra, s.now, s.worthLessThan(e))
+	_, enough := e.worker.host.evictions(extra, now, e.cheaperToStop(now))
 	return enough
 }
 
-// worthLessThan selects the engines that may be stopped so that this one can sleep.
-func (s *Scheduler) worthLessThan(e *engine) func(*engine) bool {
-	return func(x *engine) bool { return x != e && (e.awaited() || x.worth(s.now) < e.worth(s.now)) }
+// cheaperToStop selects the engines that may be stopped so that this one can sleep.
+func (e *engine) cheaperToStop(now work.Time) func(*engine) bool {
+	return func(x *engine) bool { return x != e && (e.awaited() || x.worth(now) < e.worth(now)) }
 }
 
 // displaceEngine takes a victim off the GPU. If it must wait for host memory or for a wake, a later
@@ -240,7 +240,7 @@ func (s *Scheduler) displaceEngine(v victim) {
 		if v.transferring(Awake) {
 			return
 		}
-		answer = s.obtainHostMemory(v.worker.host, v.sleepHostMiB()-v.hostMiB, s.worthLessThan(v.engine))
+		answer = s.obtainHostMemory(v.worker.host, v.sleepHostMiB()-v.hostMiB, v.engine.cheaperToStop(s.now))
 	}
 	switch {
 	case v.stops || answer == hostFull && v.idle():

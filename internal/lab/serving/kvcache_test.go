@@ -1,0 +1,32 @@
+package serving
+
+import (
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/lab/workload"
+	"github.com/gpupool/gpupool/internal/models/cost"
+)
+
+func TestPrefixCache(t *testing.T) {
+	for _, x := range []struct {
+		name                  string
+		gpuTokens, hostTokens int
+		cached                int
+		loads                 bool
+	}{
+		{"both histories fit", 2000, 0, 1000, false},
+		{"the older loses its end", 1400, 0, 400, false},
+		{"the older is evicted", 1000, 0, 0, false},
+		{"host memory has it", 0, 2000, 1000, true},
+	} {
+		c := kvCache{memory: cost.Model{KVBytesPerToken: 1 << 20}, hostTokens: x.hostTokens}
+		for session := range uint64(2) {
+			c.release(&answer{Ask: &workload.Ask{Session: session + 1, Prompt: 900}, done: 100, read: true})
+		}
+		c.gpu.trim(x.gpuTokens)
+		a := &answer{Ask: &workload.Ask{Session: 1}}
+		if took := c.acquire(a, 1500); a.cached != x.cached || took > 0 != x.loads {
+			t.Errorf("%s: found %d tokens in %s, want %d", x.name, a.cached, took, x.cached)
+		}
+	}
+}

@@ -1,0 +1,29 @@
+package sizing
+
+import (
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
+)
+
+func TestChoose(t *testing.T) {
+	in := Input{Files: modelfile.Describe(map[string]any{"num_hidden_layers": 32.0, "num_attention_heads": 32.0, "num_key_value_heads": 8.0,
+		"head_dim": 128.0, "max_position_embeddings": 131072.0})} // The full context takes 16 GiB.
+	in.Kind, _ = engine.Find("vllm")
+	for _, x := range []struct {
+		name                  string
+		weightsGiB, deviceGiB int64
+		gpus, context         int
+	}{
+		{"the full context leaves room", 15, 80, 1, 0},
+		{"the full context would fit, but no sleeper", 15, 37, 1, 65536},
+		{"sleepers do not shorten it below 8k", 15, 24, 1, 8192},
+		{"the weights need two GPUs", 100, 80, 2, 0},
+	} {
+		in.Files.WeightsMiB = x.weightsGiB << 10
+		if r := in.Choose(engine.Recipe{Program: "vllm", Path: "model", GPUs: 1}, x.deviceGiB<<10, 8); r.GPUs != x.gpus || r.ContextTokens != x.context {
+			t.Errorf("%s: got %d GPUs and the context %d, want %d and %d", x.name, r.GPUs, r.ContextTokens, x.gpus, x.context)
+		}
+	}
+}
