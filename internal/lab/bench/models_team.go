@@ -10,8 +10,7 @@ import (
 )
 
 const (
-	teamSeeds = 3
-	teamNote  = "team: fixed GPUs and default flags (team-replicas has --copies 4), for 90 minutes from a cold start, of which the last 60 count. " +
+	teamNote = "team: fixed GPUs and default flags (team-replicas has --copies 4), for 90 minutes from a cold start, of which the last 60 count. " +
 		"Lengths are drawn from the quantiles of public traces, and agents are synthetic. Step times are extrapolated from H800 profiles. " +
 		"The baselines know each model's mean load, start warm and have no prefix cache in host memory. Each figure is that of the worst seed"
 )
@@ -28,7 +27,8 @@ func (o *ModelsOptions) team(d serving.Team) ([]ModelsScenario, []string, error)
 	aim := modelsObjectives
 	aim.WarmUp = serving.TeamWarmUp
 	runs := map[string]ModelsRun{}
-	for seed := o.Seed; seed < o.Seed+uint64(min(o.Seeds, teamSeeds)); seed++ {
+	seeds := []uint64{o.Seed, o.Seed + 1, o.Seed + 100} // The scheduler's constants were chosen on low seeds only.
+	for _, seed := range seeds[:min(o.Seeds, len(seeds))] {
 		t, costs, err := d.Draw(seed, serving.TeamLength)
 		if err != nil {
 			return nil, nil, err
@@ -47,7 +47,7 @@ func (o *ModelsOptions) team(d serving.Team) ([]ModelsScenario, []string, error)
 					s.Kinds[kind] = min(good, before.GoodByKind[kind])
 				}
 			}
-			r.ModelsGood, r.Seeds = worst, append(before.Seeds, ModelsSeed{Seed: seed, GPUs: d.GPUs, Attainment: s.Attainment, Good: s.Clients.Good})
+			r.ModelsGood, r.Seeds = worst, append(slices.Clip(before.Seeds), ModelsSeed{Seed: seed, GPUs: d.GPUs, Attainment: s.Attainment, Good: s.Clients.Good})
 			runs[name] = r
 		}
 	}

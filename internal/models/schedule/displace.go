@@ -100,7 +100,7 @@ func (s *Scheduler) chooseWorkers(c *class) (best []*worker) {
 		if milli[w.Host] >= c.Milli {
 			return onHost[w.Host]
 		}
-		if c.starved && (best == nil || milli[w.Host] >= milli[best[0].Host]) {
+		if c.starved && (len(best) == 0 || milli[w.Host] >= milli[best[0].Host]) {
 			best = onHost[w.Host]
 		}
 	}

@@ -95,7 +95,7 @@ func (e *engine) crowding() (sum float64) {
 			sum += (computeWeight + conflict) * (m.stake()*x.model.duty + x.model.stake()*m.duty) / float64(min(e.width, x.width))
 		}
 	}
-	if c := e.worker.class; c != m.class { // Its own models will need it, and have nowhere else to go.
+	if c := e.worker.class; c != m.class && !e.worker.gathers(m.class) { // Its own models will need it, and have nowhere else to go.
 		sum += 2 * m.duty * c.coldDuty * memoryWeight * widthWeight / float64(len(c.workers))
 	}
 	return sum / (m.duty + m.stake())
@@ -144,4 +144,12 @@ func (s *Scheduler) coldStarts(d demand) (all []*engine) {
 		return nil
 	}
 	return slices.DeleteFunc(all, func(e *engine) bool { return e.crowding() > least+tolerable/12 && !s.reached(d.due.Add(3*start)) })
+}
+
+// gathers reports whether the worker is the one of several wide ones that a class without workers of its own should fill.
+// It is on the host with the most, since its guests need less host memory than wide models.
+func (w *worker) gathers(guests *class) bool {
+	all := w.class.workers
+	return len(all) > 2 && len(guests.workers) == 0 && guests.blocked != 0 &&
+		w == slices.MaxFunc(all, func(a, b *worker) int { return len(a.host.workers) - len(b.host.workers) })
 }
