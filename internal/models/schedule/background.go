@@ -141,7 +141,7 @@ func (s *Scheduler) candidates(m *model) (all []candidate) {
 func (m *model) wantsReplica(now work.Time) bool {
 	n := count(m.engines, (*engine).usable)
 	return n > 0 && n < m.Copies && m.requests > 0 && slices.ContainsFunc(m.engines, func(e *engine) bool {
-		return e.usable() && (m.corrected(m.histories) > e.kvTokens()*3/4 || m.inFlight > neverIdle/2 && e.missing(now, maxLate))
+		return e.usable() && (m.corrected(m.histories) > e.kvTokens()*3/4 || m.duty > busyDuty && e.missing(now, maxLate))
 	})
 }
 

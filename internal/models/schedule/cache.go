@@ -127,11 +127,13 @@ func (e *engine) shareOf(neighbours []*engine, coldMiB int64) (int64, bool) {
 		wants = max(wants, left/2)
 	}
 	allWant, quiet := wants, int64(0)
+	beside := left // with the busy ones awake at their present sizes
 	for _, x := range neighbours {
 		switch smallest, needs := x.sizes(); {
 		case smallest-x.asleepMiB > left:
-		case x.model.duty > 0.4:
+		case x.model.duty > busyDuty:
 			left, allWant = left-smallest+x.asleepMiB, allWant+needs-smallest
+			beside -= x.awakeFootprint() - x.asleepMiB
 		default:
 			quiet = max(quiet, smallest-x.asleepMiB)
 		}
@@ -139,7 +141,11 @@ func (e *engine) shareOf(neighbours []*engine, coldMiB int64) (int64, bool) {
 	if quiet+wants <= left {
 		left -= quiet
 	}
-	return least + min(wants, max(left, 0)*wants/max(allWant, 1)), false
+	share := min(wants, max(left, 0)*wants/max(allWant, 1))
+	if beside >= share/4 { // Busy engines lose more by taking turns than by a smaller cache.
+		share = min(share, beside)
+	}
+	return least + share, false
 }
 
 // coldModelsWant returns what the other models that have no engine yet would take of each GPU that they can use. It also

@@ -40,6 +40,7 @@ type engine struct {
 
 	clock                     clock
 	histories                 int  // KV tokens of the conversations that will return to it
+	stalls                    rate // streams that stalled although it stayed awake
 	overflows                 rate // requests that waited long for its KV cache
 	misfits                   int  // rounds in a row in which that should have had another size
 	reportsUsage, reportsFull bool

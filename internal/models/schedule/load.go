@@ -74,6 +74,9 @@ func (r *request) recordEnd(now work.Time) {
 	if r.overflows && r.arrived > e.readyAt.Add(m.TTFT) && (missed && e.since < r.arrived || r.sent > max(r.arrived, e.since).Add(m.TTFT/2)) {
 		e.overflows.add(now)
 	}
+	if r.stalled && e.since < r.sent {
+		e.stalls.add(now)
+	}
 	for _, d := range e.devices() {
 		if d.requests.add(now); missed {
 			d.late.add(now)
@@ -161,3 +164,6 @@ func (m *model) corrected(tokens int) int { return int(float64(tokens) * (1 + m.
 
 // neverIdle is the mean number of requests in flight from which an engine hardly ever has none.
 const neverIdle = 1.5
+
+// busyDuty is the duty from which an engine should stay awake beside its neighbours.
+const busyDuty = 0.4

@@ -9,6 +9,9 @@ import (
 
 // An engine is moved or resized by starting another. Where there is room, the old one serves until then.
 
+// unbearable is the share of missed requests from which a restart is the lesser harm.
+const unbearable = 0.04
+
 // replacementGain says how useful it would be to replace an engine, which meets some crowding, by one that meets another.
 func (s *Scheduler) replacementGain(old, e *engine, from, to float64) float64 {
 	m := e.model
@@ -33,13 +36,13 @@ func (s *Scheduler) replacementGain(old, e *engine, from, to float64) float64 {
 // replacement on a slot would differ enough to be worth a start.
 func (s *Scheduler) needsResize(e *engine, at slot) bool {
 	_, needed := e.sizes()
-	switch {
-	case !e.model.Memory.Elastic() || e.awakeMiB == 0:
+	if !e.model.Memory.Elastic() || e.awakeMiB == 0 {
 		return false
-	case e.starved(s.now, maxLate) || needed > e.awakeMiB+e.kvMiB/2:
-		return s.newEngine(at, e.model, e).kvMiB > e.kvMiB*5/4
 	}
-	return at == e.slot && e.awakeMiB-needed > marginStep && s.excessMiB(e) > 0
+	if (e.starved(s.now, maxLate) || needed > e.awakeMiB+e.kvMiB/2) && s.newEngine(at, e.model, e).kvMiB > e.kvMiB*5/4 {
+		return true
+	}
+	return at == e.slot && (e.awakeMiB-needed > marginStep || e.model.duty > busyDuty && e.missing(s.now, unbearable)) && s.excessMiB(e) > 0
 }
 
 // excessMiB is what a replacement of the engine would give back to neighbours that need it.
@@ -54,7 +57,15 @@ func (s *Scheduler) excessMiB(e *engine) int64 {
 		return 0
 	}
 	size := s.newEngine(e.slot, e.model, e).awakeMiB
-	if size > left && e.awakeMiB-size < e.worker.capacity()/8 {
+	fits := size <= left
+	left = e.leftMiB(func(x *engine) int64 {
+		if x.model.duty > busyDuty {
+			return x.awakeMiB
+		}
+		return x.asleepMiB
+	})
+	fits = fits || size <= left && left < e.awakeMiB // It would no longer take turns with busy neighbours.
+	if !fits && e.awakeMiB-size < e.worker.capacity()/8 {
 		return 0
 	}
 	return e.awakeMiB - size
@@ -63,7 +74,6 @@ func (s *Scheduler) excessMiB(e *engine) int64 {
 // restartInPlace resizes the engines whose replacement has no room to start beside them, if so many requests suffer that
 // the wait for a start is the lesser harm. They finish their requests first.
 func (s *Scheduler) restartInPlace() {
-	const unbearable = 0.04 // share of the requests
 	unplaced := slices.DeleteFunc(slices.Clone(s.active), func(m *model) bool { return len(m.queue) == 0 || m.queue[0].deadline > s.now || s.hasPlace(m) })
 	for _, w := range s.workers {
 		for _, e := range w.engines {

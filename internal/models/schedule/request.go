@@ -138,8 +138,8 @@ func (s *Scheduler) recordTokens(ev Said) {
 			m.prompt += (float64(r.Prompt) - m.prompt) / 8
 		}
 	}
-	r.stalled = r.stalled || r.stallsAt != 0 && r.stallsAt.Add(3*ReportEvery) < s.now
-	due := r.deadline.Add(time.Duration(ev.Tokens-1) * r.model.ITL) // A response that is not streamed reports all its tokens at its end.
+	r.stalled = r.stalled || r.stallsAt != 0 && r.stallsAt.Add(time.Duration(min(ev.Tokens-1, 3))*ReportEvery) < s.now // Of several tokens, the first came earlier.
+	due := r.deadline.Add(time.Duration(ev.Tokens-1) * r.model.ITL)                                                    // A response that is not streamed reports all its tokens at its end.
 	if ev.Reserve > 0 {
 		due, r.stallsAt = r.deadline, s.now.Add(ev.Reserve)
 	}
