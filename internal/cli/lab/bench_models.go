@@ -28,10 +28,10 @@ model, static packing, LRU swapping, swapping between requests, and Aegaeon's po
 lower bound is shown too.
 
 The one-server scenarios have 40 or 100 models of 7-14B under even load, in FP8, in a skewed market,
-in conversations and as LoRA adapters. The team scenarios have reasoning models, coding agents, long
-prompts and mixed widths on fixed GPUs, and report their share of good requests. --models skips both.
-The others have 6 to 8 models that are always busy on one GPU, or --models models with switches of
-0.5 to 30 s. All together take minutes; --only selects some.
+in conversations and as LoRA adapters. The team scenarios have reasoning models, coding agents,
+long prompts and mixed widths on fixed GPUs, and report their good requests. --models skips
+both. The others have 6 to 8 models that are always busy on one GPU, or --models models with
+switches of 0.5 to 30 s. All together take minutes; --only selects some.
 
 --trace is a directory with genai2026 (lora_request_trace.csv) and servegen (m-small-traces.tar.gz),
 or one CSV file of requests as in Aegaeon's workloads, Azure's traces or genai2026. Without it the
