@@ -36,7 +36,7 @@ nvidia:
   # adopt: [0, GPU-5a3c1f2e-0000-4000-8000-000000000001]
   # GPUs, by index or UUID, that gpupool does not use.
   # exclude: [7]
-  # Programs, by name or glob, that do not cordon a GPU when they use it outside gpupool. Xorg, GNOME, KDE, remote desktops and browsers are always ignored.
+  # Programs, by name or glob, that do not cordon a GPU when they use it outside gpupool. Graphics processes of up to 1 GiB, as on a desktop, are always ignored.
   # ignore_processes: [obs, my-monitor*]
   # Restrict the device nodes to root and to the users who hold a GPU through gpupool.
   lock: false

@@ -49,10 +49,10 @@ func machineKinds() []machineKind {
 		{name: "A30 MIG off", mock: []string{"gpu 2 A30"}, doctor: ampere, whole: "GPU-", fraction: "shared"},
 		{name: "A30 MIG on", mock: []string{"gpu 2 A30", "mig all on"}, doctor: ampere, whole: "MIG-", fraction: "mig", noPark: onMIG},
 		// Driver 535 lists no profiles while MIG is off (nvml.h of CUDA 12.2), and checkpointing needs
-		// 570 (README of NVIDIA/cuda-checkpoint).
+		// 580 (NVIDIA/cuda-checkpoint, issue 24).
 		{
 			name: "H100 driver 535", mock: []string{"gpu 2 H100-80GB", "driver 535.216.01", "cuda 12020"}, oldCUDA: true,
-			doctor: "gpupool changes that as tasks need it", whole: "GPU-", fraction: "mig", noPark: "needs driver 570",
+			doctor: "gpupool changes that as tasks need it", whole: "GPU-", fraction: "mig", noPark: "needs driver 580",
 		},
 		// Published nvidia-smi output shows this program with type C+G, that is, as a compute process.
 		{
@@ -120,7 +120,7 @@ func newMockMachine(t *testing.T, kind machineKind) *mockMachine {
 			desktop.Process.Kill() //nolint:errcheck // it may have ended
 			desktop.Wait()         //nolint:errcheck // killed
 		})
-		config = append(config, fmt.Sprintf("process %d 0 - - 300 0", desktop.Process.Pid))
+		config = append(config, fmt.Sprintf("process %d 0 - - 300 0 graphics", desktop.Process.Pid))
 	}
 	dir, env := harness.MockGPUs(t, config...)
 	nvml, cuda := hosttest.Mock(t, "nvml"), hosttest.Mock(t, "cuda")

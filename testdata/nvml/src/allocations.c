@@ -57,7 +57,7 @@ unsigned add_allocations(unsigned gpu, struct proc out[MAX_PROCS], unsigned n) {
 	if (!mine && !open_allocations(&a, 0)) return n;
 	for (unsigned i = 0; i < MAX_ALLOCATIONS && n < MAX_PROCS; i++) {
 		struct allocation *s = &a.slot[i];
-		if (s->gpu == gpu && is_live(&a, i)) out[n++] = (struct proc){s->pid, gpu, s->gi, s->ci, s->mib, 0};
+		if (s->gpu == gpu && is_live(&a, i)) out[n++] = (struct proc){s->pid, gpu, s->gi, s->ci, s->mib, 0, 0};
 	}
 	if (!mine) munmap(a.slot, SIZE), close(a.fd);
 	return n;

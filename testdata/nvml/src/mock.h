@@ -42,7 +42,7 @@ struct state {
 };
 
 struct proc {
-	unsigned pid, gpu, gi, ci, mib, sm;
+	unsigned pid, gpu, gi, ci, mib, sm, graphics;
 };
 
 /* What the control files say now. */

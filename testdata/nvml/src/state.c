@@ -201,9 +201,9 @@ static int obey(char **w, unsigned n, struct line *line) {
 		settings.faults++;
 		return 1;
 	}
-	if (is(w[0], "process") && n == 7) {
+	if (is(w[0], "process") && (n == 7 || (n == 8 && is(w[7], "graphics")))) {
 		if (settings.procs < MAX_PROCS)
-			settings.proc[settings.procs++] = (struct proc){number(w[1]), number(w[2]), number(w[3]), number(w[4]), number(w[5]), number(w[6])};
+			settings.proc[settings.procs++] = (struct proc){number(w[1]), number(w[2]), number(w[3]), number(w[4]), number(w[5]), number(w[6]), n == 8};
 		return 1;
 	}
 	if (is(w[0], "reboot") && n == 1) {
@@ -478,13 +478,13 @@ static unsigned scan(unsigned gpu, struct proc out[], unsigned n) {
 		if (checkpointed(pid)) continue;
 		char uuid[64];
 		uuid_of((struct place){gpu, NONE, NONE}, uuid);
-		if (!state->gpu[gpu].mig && visible(env, size, uuid)) out[n++] = (struct proc){pid, gpu, NONE, NONE, 512, 0};
+		if (!state->gpu[gpu].mig && visible(env, size, uuid)) out[n++] = (struct proc){pid, gpu, NONE, NONE, 512, 0, 0};
 		for (unsigned gi = 0; state->gpu[gpu].mig && gi < MAX_GIS; gi++)
 			for (unsigned ci = 0; ci < MAX_CIS && n < MAX_PROCS; ci++) {
 				struct place p = {gpu, gi, ci};
 				if (!exists(p)) continue;
 				uuid_of(p, uuid);
-				if (visible(env, size, uuid)) out[n++] = (struct proc){pid, gpu, gi, ci, 512, 0};
+				if (visible(env, size, uuid)) out[n++] = (struct proc){pid, gpu, gi, ci, 512, 0, 0};
 			}
 	}
 	closedir(d);

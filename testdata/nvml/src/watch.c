@@ -13,14 +13,19 @@ static unsigned long long micros(void) {
 
 /* --- processes --- */
 
+/* nvml.h: a process with a compute and a graphics context is in both lists. */
+enum listing { COMPUTE, GRAPHICS, MPS_CLIENTS };
+
 /* list answers the three calls that list processes; they differ in whether a row says the instances. */
-static nvmlReturn_t list(const char *call, nvmlDevice_t device, unsigned *count, void *rows, int v1, int compute) {
+static nvmlReturn_t list(const char *call, nvmlDevice_t device, unsigned *count, void *rows, int v1, enum listing kind) {
 	CALL_AS(call, device);
 	WANT(count);
 	if (!exists(at)) return NVML_ERROR_NOT_FOUND;
 	if (gpu->mig && at.gi == NONE && !settings.root) return NVML_ERROR_NO_PERMISSION; /* nvml.h: the aggregate needs privileges */
 	struct proc on[MAX_PROCS];
-	unsigned n = compute ? procs_on(at, on) : 0, room = rows ? *count : 0;
+	unsigned all = kind == MPS_CLIENTS ? 0 : procs_on(at, on), n = 0, room = rows ? *count : 0;
+	for (unsigned i = 0; i < all; i++)
+		if (kind == COMPUTE || on[i].graphics) on[n++] = on[i];
 	*count = n;
 	if (n > room) return NVML_ERROR_INSUFFICIENT_SIZE;
 	for (unsigned i = 0; i < n; i++)
@@ -31,13 +36,13 @@ static nvmlReturn_t list(const char *call, nvmlDevice_t device, unsigned *count,
 	return NVML_SUCCESS;
 }
 
-#define LISTS(name, compute)                                                                                                                                            \
-	nvmlReturn_t name(nvmlDevice_t device, unsigned *count, nvmlProcessInfo_v1_t *rows) { return list(__func__, device, count, rows, 1, compute); }                 \
-	nvmlReturn_t name##_v2(nvmlDevice_t device, unsigned *count, nvmlProcessInfo_v2_t *rows) { return list(__func__, device, count, rows, 0, compute); }            \
-	nvmlReturn_t name##_v3(nvmlDevice_t device, unsigned *count, nvmlProcessInfo_t *rows) { return list(__func__, device, count, rows, 0, compute); }
-LISTS(nvmlDeviceGetComputeRunningProcesses, 1)
-LISTS(nvmlDeviceGetGraphicsRunningProcesses, 0)
-LISTS(nvmlDeviceGetMPSComputeRunningProcesses, 0)
+#define LISTS(name, listing)                                                                                                                                            \
+	nvmlReturn_t name(nvmlDevice_t device, unsigned *count, nvmlProcessInfo_v1_t *rows) { return list(__func__, device, count, rows, 1, listing); }                 \
+	nvmlReturn_t name##_v2(nvmlDevice_t device, unsigned *count, nvmlProcessInfo_v2_t *rows) { return list(__func__, device, count, rows, 0, listing); }            \
+	nvmlReturn_t name##_v3(nvmlDevice_t device, unsigned *count, nvmlProcessInfo_t *rows) { return list(__func__, device, count, rows, 0, listing); }
+LISTS(nvmlDeviceGetComputeRunningProcesses, COMPUTE)
+LISTS(nvmlDeviceGetGraphicsRunningProcesses, GRAPHICS)
+LISTS(nvmlDeviceGetMPSComputeRunningProcesses, MPS_CLIENTS)
 
 /* --- utilisation: not of MIG --- */
 

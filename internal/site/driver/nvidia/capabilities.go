@@ -13,8 +13,9 @@ import (
 
 // The first driver branches with a feature.
 const (
-	// checkpointDriver has the checkpoint calls in libcuda (README of NVIDIA/cuda-checkpoint).
-	checkpointDriver = 570
+	// checkpointDriver can checkpoint a process that may open only some of the GPUs. The calls came with 570,
+	// where that fails (NVIDIA/cuda-checkpoint, issues 12, 18 and 24).
+	checkpointDriver = 580
 	// multiInstanceDriver lets one process use several MIG instances (MIG user guide, "Device
 	// enumeration").
 	multiInstanceDriver = 570

@@ -185,7 +185,10 @@ func TestIgnoredPrograms(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, ignored := range map[string]bool{"gnome-remote-desktop-daemon": true, "my-monitor2": true, "python3": false} {
+	for program, ignored := range map[string]bool{
+		"zed-editor 300 0 graphics": true, "ibus-x11 5 0": true, "my-monitor2 300 0": true, "python3 300 0": false, "blender 3000 0 graphics": false,
+	} {
+		name, use, _ := strings.Cut(program, " ")
 		link := filepath.Join(t.TempDir(), name)
 		if err := os.Symlink(cat, link); err != nil {
 			t.Fatal(err)
@@ -193,7 +196,7 @@ func TestIgnoredPrograms(t *testing.T) {
 		cmd := exec.Command(link)
 		cmd.Args[0] = "cat" // only the kernel's truncated name gives it away
 		process, end := runs(t, cmd)
-		m := newMock(t, "gpu 1 RTX-4090", fmt.Sprintf("process %d 0 - - 300 0", process.Process.Pid))
+		m := newMock(t, "gpu 1 RTX-4090", fmt.Sprintf("process %d 0 - - %s", process.Process.Pid, use))
 		o := m.options("one")
 		o.Ignore = []string{"my-monitor*"}
 		d := m.open(o)

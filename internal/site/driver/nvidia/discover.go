@@ -38,6 +38,9 @@ func (d *Driver) discover(ctx context.Context) error {
 		if failed := d.addGPU(ctx, i); failed != nil {
 			d.o.Log.Error("cannot identify a GPU", "index", i, "err", failed)
 			err = failed
+			if !isFault(failed, protocol.GPULost) {
+				d.health.unidentified = failed
+			}
 		}
 	}
 	if len(d.host.GPUs) == 0 {
@@ -55,8 +58,8 @@ func (d *Driver) discover(ctx context.Context) error {
 	return nil
 }
 
-// addGPU adds the GPU of an NVML index. It tries several times, because tasks lose a GPU that is
-// taken to be gone.
+// addGPU adds the GPU of an NVML index. It tries several times, because a GPU that is not
+// identified stays out of service until the next start.
 func (d *Driver) addGPU(ctx context.Context, index int) error {
 	describe := protocol.Request{Op: protocol.OpDescribe, Index: index}
 	got, err := d.lib.call(ctx, describe)

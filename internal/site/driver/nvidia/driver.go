@@ -41,8 +41,8 @@ type Options struct {
 	// OwnCheckpoint says that the administrator has configured a checkpoint command, which may work
 	// on drivers that are too old for gpupool's own.
 	OwnCheckpoint bool
-	// Ignore lists programs, as patterns of path.Match, that do not count as users of a GPU. It adds to
-	// displayPrograms.
+	// Ignore lists programs, as patterns of path.Match, that do not count as users of a GPU.
+	// A desktop's programs need not be listed.
 	Ignore []string
 }
 

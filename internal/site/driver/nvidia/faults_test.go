@@ -250,7 +250,7 @@ func TestXIDs(t *testing.T) {
 func TestHealthReadings(t *testing.T) {
 	for line, want := range map[string]gpu.Verdict{
 		"fabric 0 2 0": gpu.VerdictCordon, "fabric 0 3 999": gpu.VerdictCordon,
-		"recovery 0 1": gpu.VerdictDrain, "recovery 0 2": gpu.VerdictDrain, "remapped 0 0 1 1 0": gpu.VerdictCordon, "remapped 0 0 1 0 1": gpu.VerdictCordon,
+		"recovery 0 1": gpu.VerdictDrain, "recovery 0 4": gpu.VerdictCordon, "recovery 0 2": gpu.VerdictDrain, "remapped 0 0 1 1 0": gpu.VerdictCordon, "remapped 0 0 1 0 1": gpu.VerdictCordon,
 		"clocks 0 4": gpu.VerdictNone, "lost 0": gpu.VerdictBroken, "clocks 0 0x40": gpu.VerdictNone, // not for long yet
 	} {
 		m := newMock(t, "gpu 1 H100-80GB")
@@ -303,7 +303,7 @@ func TestHangs(t *testing.T) {
 	}
 	m.heal()
 	m.happen("hang nvmlDeviceGetMigMode 60 0 0")
-	until(t, "a GPU that hangs is broken", func() bool { return verdicts(t, d)[d.gpuID(0)].Do == gpu.VerdictBroken })
+	until(t, "a GPU that hangs is cordoned", func() bool { return verdicts(t, d)[d.gpuID(0)].Do == gpu.VerdictCordon })
 	if v := verdicts(t, d); v[d.gpuID(1)].Do != gpu.VerdictNone {
 		t.Errorf("its neighbour is said to ail: %+v", v)
 	}
@@ -495,3 +495,18 @@ func TestOldAilment(t *testing.T) {
 
 // Restarts counts how often the NVML helper had to be started again.
 func (d *Driver) Restarts() int64 { return d.lib.restarts() }
+
+// TestFailedQueriesOnlyCordon: an error other than GPU_IS_LOST evicts no task, also if the server starts during it.
+func TestFailedQueriesOnlyCordon(t *testing.T) {
+	m := newMock(t, "gpu 2 H100-80GB")
+	o := m.options("one")
+	d := m.open(o)
+	id := d.gpuID(0)
+	m.happen("fail * UNKNOWN 0 0")
+	until(t, "the GPU is out of service", func() bool { return verdicts(t, d)[id].Do != gpu.VerdictNone })
+	running := verdicts(t, d)[id]
+	shut(t, d)
+	if restarted := verdicts(t, m.open(o))[id]; running.Do != gpu.VerdictCordon || restarted.Do != gpu.VerdictCordon {
+		t.Errorf("the verdict is %+v, and after a restart %+v", running, restarted)
+	}
+}

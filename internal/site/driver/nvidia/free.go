@@ -3,14 +3,12 @@ package nvidia
 import (
 	"context"
 	"fmt"
-	"os"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
-	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
 // Free implements driver.Driver. It goes on where an earlier one stopped.
@@ -112,38 +110,9 @@ func (d *Driver) unused(r *record, p *piece, l *protocol.GPUState) error {
 	}
 	procs = withoutStrays(r.Owner, procs)
 	if len(procs) > 0 {
-		r.inUse++
-		if r.inUse >= inUseAtMost && p.Mode != gpu.ModeShared {
-			d.end(r, procs)
-		}
 		return driver.Errorf(driver.ErrInUse, "%d processes still use the slice of %s on GPU %s (%s)", len(procs), r.Owner, p.GPUID, pids(procs))
 	}
 	return nil
-}
-
-// inUseAtMost is how often a part is found in use before what its user has there is ended.
-const inUseAtMost = 3
-
-// end kills what the user of a part started there past gpupool, and which would keep it for ever.
-// Nobody else is on a whole GPU or an instance.
-func (d *Driver) end(r *record, procs []protocol.Process) {
-	if r.User == nil || r.User.UID == 0 {
-		return
-	}
-	for _, p := range procs {
-		if f := proc.Stat(p.PID); len(f) > 0 && f[0] == "T" || startedByUs(p.PID) {
-			continue // a suspended task, whose memory the driver cannot move
-		}
-		is, err := os.FindProcess(p.PID) // a number that is used again is another process
-		if err != nil {
-			continue
-		}
-		if uid, known := uidOf(p.PID); known && uid == r.User.UID {
-			d.o.Log.Warn("killing a process that gpupool did not start, because it keeps a released GPU busy", "part", r.Owner.String(), "pid", p.PID, "user", userOf(p.PID), "program", program(p.PID))
-			is.Kill() //nolint:errcheck // it is gone, or the next try tells
-		}
-		is.Release() //nolint:errcheck // as above
-	}
 }
 
 // destroy takes an instance away: what is in it first. What is gone already is success.

@@ -21,6 +21,8 @@ type health struct {
 	Ails   map[string]xa `json:"ails"` // by GPU: the weightiest that is not over
 	faults map[string][]driver.Fault
 	Seen   map[int]int `json:"seen"` // XIDs, how often
+
+	unidentified error // why a GPU that NVML counts could not be identified at the start, unless it is lost
 }
 
 // xa is an XID that a GPU ails from.
@@ -37,7 +39,7 @@ const (
 	settleFor = time.Minute
 	// hotFor is how long the hardware must hold clocks down before it counts.
 	hotFor = 30 * time.Second
-	// looksFailed in a row make a GPU broken, and are tried more seldom from then on.
+	// looksFailed in a row cordon a GPU, which is then queried only every retryAfter.
 	looksFailed = 3
 	retryAfter  = time.Minute
 )
@@ -110,6 +112,10 @@ func (a *ailment) worse(do gpu.Verdict, why, mend string) {
 // judge says what is to be done with a GPU. Driver.mu is held.
 func (h *health) judge(c *card, now time.Time) (a ailment, over bool) {
 	a.GPUID = c.UUID
+	if c.absent && h.unidentified != nil {
+		a.worse(gpu.VerdictCordon, "it could not be identified: "+h.unidentified.Error(), "check nvidia-smi, then restart gpupool")
+		return a, false
+	}
 	if c.absent {
 		a.worse(gpu.VerdictBroken, "NVML no longer lists it", "check the kernel log (dmesg), then reboot")
 		return a, false
@@ -125,12 +131,13 @@ func (h *health) judge(c *card, now time.Time) (a ailment, over bool) {
 			a.host = row.host
 		}
 	}
-	if c.failed >= looksFailed || c.fault != "" && c.last == nil {
-		remedy := reset
-		if c.lost { // nvidia-smi cannot reach it either
-			remedy = reboot
-		}
-		a.worse(gpu.VerdictBroken, "it does not respond: "+c.fault, c.cure(remedy))
+	switch {
+	case c.fault != "" && c.lost: // nvidia-smi cannot reach it either, so a reset is not possible.
+		a.worse(gpu.VerdictBroken, "it does not respond: "+c.fault, c.cure(reboot))
+	case c.failed >= looksFailed || c.fault != "" && c.last == nil:
+		// NVML blocks for minutes while a process pins host memory, and fails after a driver upgrade. CUDA programs
+		// run on through both.
+		a.worse(gpu.VerdictCordon, "it does not respond: "+c.fault, "check nvidia-smi; after a driver upgrade, reboot once the running tasks have ended")
 	}
 	if l := c.last; l != nil {
 		if row := recovery[l.Recovery]; row.do != gpu.VerdictNone {

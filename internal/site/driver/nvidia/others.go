@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"os/user"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,7 +29,8 @@ func (o occupancy) outsiders(c *card, l *protocol.GPUState, now time.Time) strin
 	procs, alone := allProcs(l), len(o.parts) == 0
 	strays := o.strays(procs)
 	procs = slices.DeleteFunc(procs, func(p protocol.Process) bool {
-		return isStray(strays, p) || exiting(p.PID) || !alone && (started(p.PID) == 0 || startedByUs(p.PID))
+		// A process may exit at any moment, so these follow the order of its life.
+		return isStray(strays, p) || !alone && startedByUs(p.PID) || exiting(p.PID) || !alone && started(p.PID) == 0
 	})
 	switch {
 	case len(procs) > 0:
@@ -87,14 +89,10 @@ func withoutStrays(o work.Owner, procs []protocol.Process) []protocol.Process {
 	})
 }
 
-// startedByUs reports whether gpupool started a process, or one of its ancestors, on a GPU.
+// startedByUs reports whether gpupool started a process, or one of its ancestors.
 func startedByUs(pid int) bool {
-	for ; pid > 1; pid = parent(pid) {
-		if environ(pid, partVar) != "" {
-			return true
-		}
-	}
-	return false
+	_, ours := ownerOfProcess(pid)
+	return ours
 }
 
 // ownerOfProcess returns the owner that a process, or its nearest ancestor, was started for. A task that was
@@ -105,6 +103,10 @@ func ownerOfProcess(pid int) (o work.Owner, ours bool) {
 		name := environ(pid, partVar)
 		if task := environ(pid, "GPUPOOL_TASK"); task != "" {
 			name = task + "." + environ(pid, "GPUPOOL_EPOCH") + "." + cmp.Or(environ(pid, "GPUPOOL_MEMBER"), "0")
+		}
+		// A program can overwrite its environment, as setproctitle does, but it always descends from its shim.
+		if _, dir, isShim := strings.Cut(proc.Read(pid, "cmdline"), "\x00__shim\x00"); isShim {
+			name = filepath.Base(dir)
 		}
 		if n, _ := fmt.Sscanf(name, "%d.%d.%d", &o.Task, &o.Epoch, &o.Member); n == 3 {
 			return o, true

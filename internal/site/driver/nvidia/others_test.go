@@ -19,6 +19,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
 // TestAroundThePool: who logs in and runs a program on a GPU is named, and nothing is placed there
@@ -126,9 +127,8 @@ func runs(t *testing.T, c *exec.Cmd, env ...string) (*exec.Cmd, io.Closer) {
 	return c, in
 }
 
-// TestWhoStaysOnAGPU: a program that the user of a part started there past gpupool does not keep the GPU
-// for ever. Another's is left alone.
-func TestWhoStaysOnAGPU(t *testing.T) {
+// TestOwnProgramSurvives: a program that a task's user started by hand keeps the GPU out of the pool, and is never killed.
+func TestOwnProgramSurvives(t *testing.T) {
 	hosttest.Root(t, "become another user")
 	m := newMock(t, "gpu 1 H100-80GB", fmt.Sprint("seed ", os.Getpid()), "scan-proc yes")
 	d := m.open(m.options("one"))
@@ -147,29 +147,25 @@ func TestWhoStaysOnAGPU(t *testing.T) {
 	}
 	his, endHis := run(3002)
 	until(t, "both programs are seen", func() bool { return len(raw(t, d, d.gpuID(0)).Procs) == 2 })
-	must := func(err error) {
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	must(hers.Process.Signal(syscall.SIGSTOP)) // as a task that is suspended
-	for range 2 * inUseAtMost {
+	for range 10 {
 		wantCode(t, d.Free(t.Context(), "one", p.Owner), driver.ErrInUse)
 	}
-	if started(hers.Process.Pid) == 0 {
-		t.Error("a suspended program was ended")
-	}
-	must(hers.Process.Signal(syscall.SIGCONT))
-	until(t, "hers is ended", func() bool {
-		wantCode(t, d.Free(t.Context(), "one", p.Owner), driver.ErrInUse)
-		return started(hers.Process.Pid) == 0
-	})
-	hers.Wait() //nolint:errcheck // it was killed
-	if err := errors.Join(endHis.Close(), his.Wait()); err != nil {
-		t.Errorf("his was ended, too: %v", err)
+	if err := errors.Join(endHers.Close(), hers.Wait(), endHis.Close(), his.Wait()); err != nil {
+		t.Errorf("a program that gpupool did not start was ended: %v", err)
 	}
 	if err := d.Free(t.Context(), "one", p.Owner); err != nil {
 		t.Error(err)
 	}
 	clean(t, d)
+}
+
+// TestOwnerByDescent: a process without gpupool's variables, as after setproctitle, belongs to the task of its shim.
+func TestOwnerByDescent(t *testing.T) {
+	shim, end := runs(t, exec.Command("sh", "-c", "env -i cat; true", "__shim", "/data/run/7.2.1"))
+	defer shim.Wait() //nolint:errcheck // It ends with its input.
+	defer end.Close()
+	until(t, "the program runs", func() bool { return len(proc.Below(shim.Process.Pid)) == 1 })
+	if got, ours := ownerOfProcess(proc.Below(shim.Process.Pid)[0]); !ours || got != (work.Owner{Task: 7, Epoch: 2, Member: 1}) {
+		t.Errorf("the owner is %v, %t", got, ours)
+	}
 }

@@ -39,8 +39,6 @@ type record struct {
 	// Before is which instances stood on each GPU before the first step: one that stands
 	// at a place of this part and is not among them was made for it.
 	Before map[string][]int `json:"before,omitempty"`
-
-	inUse int // times that it could not be freed for a process on it
 }
 
 // piece is one slice, and the instance that it became.

@@ -78,7 +78,8 @@ var recovery = map[int]xid{
 	1: {what: "the driver requests a GPU reset", do: gpu.VerdictDrain, mend: reset},
 	2: {what: "the driver requests a reboot", do: gpu.VerdictDrain, host: true, mend: reboot},
 	3: {what: "the driver requests draining peer-to-peer traffic", do: gpu.VerdictCordon, mend: reset},
-	4: {what: "the driver requests a drain and reset", do: gpu.VerdictDrain, mend: reset},
+	// This follows a contained error, for which the driver stops only the affected work. The rest may finish.
+	4: {what: "the driver requests a drain and reset", do: gpu.VerdictCordon, mend: reset},
 	5: {what: "the driver requests recovery of the IMEX domain", do: gpu.VerdictCordon, mend: none},
 	6: {what: "the driver requests a bus reset", do: gpu.VerdictDrain, mend: reset},
 	7: {what: "the driver requests a system reboot", do: gpu.VerdictDrain, host: true, mend: reboot},

@@ -125,9 +125,10 @@ func (s *server) createCI(d nvml.Device, gi int) (int, string, *protocol.Error) 
 	if f := cmp.Or(f, s.requireAll("nvmlGpuInstanceGetComputeInstanceProfileInfo", "nvmlGpuInstanceCreateComputeInstance")); f != nil {
 		return 0, "", f
 	}
+	// Two profiles can have the same number of slices, as in 1g.20gb on an H100 (NVIDIA/go-nvlib, pull request 85).
 	var whole nvml.ComputeInstanceProfileInfo
 	for p := range nvml.COMPUTE_INSTANCE_PROFILE_COUNT {
-		if info, ret := g.GetComputeInstanceProfileInfo(p, nvml.COMPUTE_INSTANCE_ENGINE_PROFILE_SHARED); ret == nvml.SUCCESS && info.SliceCount > whole.SliceCount {
+		if info, ret := g.GetComputeInstanceProfileInfo(p, nvml.COMPUTE_INSTANCE_ENGINE_PROFILE_SHARED); ret == nvml.SUCCESS && info.MultiprocessorCount > whole.MultiprocessorCount {
 			whole = info
 		}
 	}

@@ -121,8 +121,13 @@ func (s *server) processes(d nvml.Device) (out []protocol.Process, f *protocol.E
 			infos = append(infos, clients...)
 		}
 	}
+	var graphics []nvml.ProcessInfo
+	if len(infos) > 0 && s.hasSymbol("nvmlDeviceGetGraphicsRunningProcesses") {
+		graphics, _ = d.GetGraphicsRunningProcesses() // Without the list, no process is taken for a desktop's.
+	}
 	for _, p := range infos {
 		x := protocol.Process{PID: int(p.Pid), UsedMiB: -1}
+		x.Graphics = slices.ContainsFunc(graphics, func(g nvml.ProcessInfo) bool { return g.Pid == p.Pid })
 		if int64(p.UsedGpuMemory) >= 0 { // NVML sets all bits if the value is not available.
 			x.UsedMiB = int64(p.UsedGpuMemory >> 20)
 		}

@@ -157,8 +157,9 @@ type ComputeInstance struct {
 
 // Process is a compute process on a GPU or an instance.
 type Process struct {
-	PID     int   `json:"pid"`
-	UsedMiB int64 `json:"used_mib"` // -1 = not known
+	PID      int   `json:"pid"`
+	UsedMiB  int64 `json:"used_mib"`           // -1 = not known
+	Graphics bool  `json:"graphics,omitempty"` // NVML also lists it as a graphics process
 }
 
 // Profile is one MIG profile as the driver lists it.
