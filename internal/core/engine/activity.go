@@ -34,23 +34,24 @@ func (ip *idlePolicy) addActivity(ev Activity) {
 }
 
 // useDefersParking reports whether use other than of its GPUs keeps a task from being idle. It does so only where being
-// idle would freeze the task, and not beyond the pool's idle limit, which is about GPUs.
+// idle would freeze the task or end a detached shell, and not beyond the pool's idle limit, which is about GPUs.
 func (ip *idlePolicy) useDefersParking(t *Task) bool {
 	limit, since := t.pool.timeLimit(t.Spec).MaxIdle, t.usageWindow().GPUsIdleSince()
 	if limit > 0 && since != 0 && ip.now.Sub(since) >= limit {
 		return false
 	}
-	return t.onIdle() == work.IdlePark || t.Left != 0 && t.Spec.OnIdle == "" && t.onIdle() == work.IdleKeep
+	return t.onIdle() == work.IdlePark || t.Left != 0 && t.onIdle() != work.IdleStop
 }
 
-// MayParkIdle reports whether a task's GPUs are idle or not measured yet, and a policy could park it for that.
+// MayParkIdle reports whether a task's GPUs are idle or not measured yet, and a policy could park it for that, or
+// end it as a detached shell.
 func (e *Engine) MayParkIdle(id work.TaskID) bool {
 	t := e.tasks[id]
 	if t == nil || t.window != nil && t.window.At() != 0 && t.window.GPUsIdleSince() == 0 {
 		return false
 	}
-	policy := t.onIdle() == work.IdlePark || t.Left != 0 || t.pool.timeLimit(t.Spec).MaxIdle > 0
-	return policy && (t.Suspended() || e.idle.parkable(t))
+	policy := t.onIdle() == work.IdlePark || t.pool.timeLimit(t.Spec).MaxIdle > 0
+	return t.Left != 0 || policy && (t.Suspended() || e.idle.parkable(t))
 }
 
 // Suspended reports whether the task is parked, or on its way there or back.

@@ -23,18 +23,18 @@ func (x *preemptor) ifShrinkable(v *Task, c *recall.Offer) bool {
 		return false
 	}
 	least := cmp.Or(v.Spec.MinMilli, 1000/max(pe.cfg.Sharers, 1))
-	switch {
+	mem := min(v.Use.MemMiB*5/4, pe.cluster.Geometry(s.GPU).Model.MemoryMiB) // 25 % headroom
+	switch shares := v.onIdle() == work.IdleShare; {
 	case s.Mode == gpu.ModeShared:
-	case s.Mode == gpu.ModeWhole && v.onIdle() == work.IdleShare:
+		if !shares && v.Spec.MinMilli == 0 || mem > s.Share.MemMiB { // A CUDA allocation cannot wait, so memory is lent only by choice.
+			mem = s.Share.MemMiB
+		}
+	case s.Mode == gpu.ModeWhole && shares:
 		least = min(least, 1000/max(pe.cfg.Sharers, 1))
 	default:
 		return false
 	}
 	size := min(max(pe.neededMilli(v, s), least), 999)
-	mem := min(v.Use.MemMiB*5/4, pe.cluster.Geometry(s.GPU).Model.MemoryMiB) // 25 % headroom
-	if s.Mode == gpu.ModeShared {
-		mem = min(mem, s.Share.MemMiB)
-	}
 	if size >= s.Milli {
 		return false
 	}

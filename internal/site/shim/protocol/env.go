@@ -43,8 +43,11 @@ func InheritedEnv(shell secrets.Shell, u *people.Person, dir string) []string {
 // gpupool's override both, so that a task cannot claim devices. given holds its secrets, then its devices.
 func ProgramEnv(s runner.Spec, inherited, given []string, last ...string) []string {
 	// Without a terminal Python buffers its output, and a training run looks as if it hung.
-	unbuffered := []string{"PYTHONUNBUFFERED=1"}
-	return DedupEnv(s.WithGang(slices.Concat(unbuffered, inherited, s.Env, given, s.About(), last)))
+	defaults := []string{"PYTHONUNBUFFERED=1"}
+	if s.Parts && len(s.GPUs) > 0 && !s.GPUs[0].MIG { // JAX and TensorFlow would reserve most of the GPU, whatever their share.
+		defaults = append(defaults, "XLA_PYTHON_CLIENT_PREALLOCATE=false", "TF_FORCE_GPU_ALLOW_GROWTH=true")
+	}
+	return DedupEnv(s.WithGang(slices.Concat(defaults, inherited, s.Env, given, s.About(), last)))
 }
 
 // DedupEnv keeps only the last entry for each variable.
