@@ -4,30 +4,27 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"syscall"
 
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
+// A user's path may be on a mount that hangs. These functions look at it in a child process, which can be killed.
+
 // CanRead reports whether a user can open a file or directory. The caller must be root.
 func CanRead(u work.User, path string) bool {
-	return As(&u, func() error {
-		f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // A pipe may have no writer.
-		if err != nil {
-			return err
-		}
-		return f.Close()
-	}) == nil
+	_, err := ask(&u, "/bin/sh", "-c", `test -r "$0"`, path)
+	return err == nil
 }
 
 // OwnsHome reports whether the user's home directory exists and is theirs. That of a system account often is not.
 func (p Person) OwnsHome() bool {
-	info, err := os.Stat(p.Home)
-	if err != nil {
-		return false
-	}
-	stat, ok := info.Sys().(*syscall.Stat_t)
-	return ok && stat.Uid == p.UID
+	_, err := ask(&p.User, "/bin/sh", "-c", `test -O "$0"`, p.Home)
+	return err == nil
+}
+
+// RealPath returns an absolute path with its symbolic links resolved. The path must exist.
+func RealPath(path string) (string, error) {
+	return ask(nil, "/bin/sh", "-c", `test -e "$0" && exec realpath "$0"`, path)
 }
 
 // MakeHome creates a home that gpupool manages. The server's own (nil) may be used by whatever user an image names, so it is

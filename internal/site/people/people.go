@@ -11,6 +11,7 @@ import (
 	"os/user"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -19,7 +20,7 @@ import (
 // Person is a user of this machine, and where they live.
 type Person struct {
 	work.User
-	Home string `json:"home,omitempty"` // "" = there is no such folder
+	Home string `json:"home,omitempty"` // as the user database has it; it may be missing, or on a mount that hangs
 }
 
 // String is the user as UID:GID.
@@ -60,13 +61,10 @@ func ByID(uid uint32) (Person, error) {
 }
 
 func personOf(known *user.User) (Person, error) {
-	p := Person{User: work.User{Name: known.Username}}
-	if info, err := os.Stat(known.HomeDir); err == nil && info.IsDir() {
-		p.Home = known.HomeDir
-	}
+	p := Person{User: work.User{Name: known.Username}, Home: known.HomeDir}
 	groups, err := known.GroupIds()
 	if err != nil {
-		said, e := ask("id", "-G", "--", known.Username)
+		said, e := ask(nil, "id", "-G", "--", known.Username)
 		groups, err = strings.Fields(said), e
 	}
 	if err == nil {
@@ -89,7 +87,7 @@ func personOf(known *user.User) (Person, error) {
 // directory asks for a user who is in no file of this machine but in a directory of the site, as
 // a gpupool without the C library does not see those by itself.
 func directory(nameOrID string) (*user.User, error) {
-	said, err := ask("getent", "passwd", "--", nameOrID)
+	said, err := ask(nil, "getent", "passwd", "--", nameOrID)
 	f := strings.Split(said, ":")
 	if err != nil || len(f) < 6 {
 		return nil, errors.Join(err, errors.New("no such user"))
@@ -115,7 +113,7 @@ func GroupName(gid uint32) (string, error) {
 }
 
 func groupField[T any](nameOrID string, field int, read func(string) (T, error)) (out T, err error) {
-	said, err := ask("getent", "group", "--", nameOrID)
+	said, err := ask(nil, "getent", "group", "--", nameOrID)
 	f := strings.Split(said, ":")
 	if err != nil || len(f) < 3 {
 		return out, fmt.Errorf("this system has no group %s", nameOrID)
@@ -123,14 +121,20 @@ func groupField[T any](nameOrID string, field int, read func(string) (T, error))
 	return read(f[field])
 }
 
-// askWithin bounds a question to a directory that may be away.
-const askWithin = 5 * time.Second
+// askWithin bounds a query to a directory service or a file server that may be down.
+const askWithin = 10 * time.Second
 
-func ask(name string, args ...string) (string, error) {
+// ask returns the output of a command that runs as a user, or as this process if u is nil.
+func ask(u *work.User, name string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), askWithin)
 	defer cancel()
-	out, err := exec.CommandContext(ctx, name, args...).Output()
-	return strings.TrimSpace(string(out)), err
+	cmd := exec.CommandContext(ctx, name, args...)
+	if u != nil && int(u.UID) != os.Geteuid() {
+		cmd.Env = []string{} // The user could read the server's variables.
+		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: u.UID, Gid: u.GID, Groups: u.Groups}}
+	}
+	out, err := cmd.Output()
+	return strings.TrimSuffix(string(out), "\n"), err
 }
 
 func number(s string) (uint32, error) {

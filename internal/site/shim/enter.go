@@ -27,9 +27,9 @@ type entry protocol.Entry
 // enterCommand is the subcommand that sets up a program and executes it. No member's directory has this name.
 const enterCommand = "enter"
 
-// launchTimeout bounds the setup of a program. One whose directory is on a mount that hangs would otherwise
-// hold its GPUs for ever. The engine has tried elsewhere by then.
-const launchTimeout = time.Minute
+// setupWait is how long the shim waits for a program to be executed. A setup that takes longer, as on a mount that
+// hangs, counts as the running program: it waits as it would in a shell, and a cancellation or a time limit ends it.
+const setupWait = 10 * time.Second
 
 // launchViaEnter starts the program through the subcommand "enter". cmd has its streams and attributes.
 func (e entry) launchViaEnter(cmd *exec.Cmd) (pid int, err error) {
@@ -46,12 +46,11 @@ func (e entry) launchViaEnter(cmd *exec.Cmd) (pid int, err error) {
 		return 0, fmt.Errorf("%s cannot be executed: %w", e.Command[0], err)
 	}
 	closeAll(entryR, failureW)
-	timeout := time.AfterFunc(launchTimeout, func() { _ = cmd.Process.Kill() })
-	defer timeout.Stop()
 	err = json.NewEncoder(entryW).Encode(e)
 	closeAll(entryW)
-	b, readErr := io.ReadAll(failureR)
-	if err = errors.Join(err, readErr); len(b) == 0 && err == nil {
+	_ = failureR.SetReadDeadline(time.Now().Add(setupWait)) // Pipes support deadlines.
+	b, _ := io.ReadAll(failureR)
+	if len(b) == 0 && err == nil {
 		return cmd.Process.Pid, nil
 	}
 	failure := &runner.NotExecuted{Code: program.NotExecutable, Why: fmt.Sprintf("%s did not begin: %v", e.Command[0], err)}
@@ -68,7 +67,9 @@ func enterMain() int {
 		err = e.enter(true)
 	}
 	failure := runner.NotExecuted{Code: exitCodeOf(err), Why: err.Error()}
-	_ = json.NewEncoder(os.NewFile(4, "failure")).Encode(failure) // The shim may have been killed.
+	if json.NewEncoder(os.NewFile(4, "failure")).Encode(failure) != nil { // The shim has stopped waiting.
+		fmt.Fprintln(os.Stderr, "gpupool:", err)
+	}
 	return failure.Code
 }
 
@@ -108,6 +109,9 @@ func (e entry) enter(underShim bool) error {
 	if err := e.changeDir(); err != nil {
 		return err
 	}
+	if e.User != nil && !e.Typed && program.Getenv(e.Env, "HOME") == e.User.Home && isMissing(e.User.Home) {
+		e.Env = protocol.DedupEnv(append(e.Env, "HOME="+e.Dir)) // A system account often has no home.
+	}
 	if err := batchSetup(e.Batch).apply(); err != nil {
 		return err
 	}
@@ -119,6 +123,22 @@ func (e entry) enter(underShim bool) error {
 		return err
 	}
 	return fmt.Errorf("%s cannot be executed: %w", e.Command[0], program.Exec(path, e.Command, e.Env))
+}
+
+// isMissing reports whether a directory is known not to exist. It does not wait for a mount that hangs, which the
+// program may never use.
+func isMissing(dir string) bool {
+	missing := make(chan bool, 1)
+	go func() {
+		info, err := os.Stat(dir)
+		missing <- errors.Is(err, fs.ErrNotExist) || err == nil && !info.IsDir()
+	}()
+	select {
+	case is := <-missing:
+		return is
+	case <-time.After(setupWait / 2):
+		return false
+	}
 }
 
 // enterFence confines this thread, which executes the program.

@@ -69,9 +69,5 @@ func (s *shim) launchProcess(std *streams) (pid int, err error) {
 	e.Env = protocol.ProgramEnv(spec, inherited, append(values, deviceEnv(l, e.Fence != nil)...), protocol.DirVariable+"="+string(s.dir))
 	s.env, s.entry = e.Env, e
 	e.Batch = protocol.BatchSetupOf(spec)
-	cmd := std.attach(&exec.Cmd{SysProcAttr: sysProcAttr(s.cgroup)})
-	if e.launchDirectly(cmd) {
-		return cmd.Process.Pid, nil
-	}
-	return e.launchViaEnter(cmd)
+	return e.launchViaEnter(std.attach(&exec.Cmd{SysProcAttr: sysProcAttr(s.cgroup)}))
 }

@@ -5,7 +5,6 @@ package shim
 import (
 	"errors"
 	"os"
-	"os/exec"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -26,8 +25,6 @@ func closeOnExec() {
 }
 
 func sysProcAttr(*cgroup.Group) *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
-
-func (entry) launchDirectly(*exec.Cmd) bool { return false }
 
 func noNewPrivileges() {}
 

@@ -255,9 +255,9 @@ func (r *Runner) network(c work.Container) (string, error) {
 // cannot be opened, and no program there makes its caller someone else.
 func (r *Runner) volumes(c work.Container) (args []string, err error) {
 	for _, v := range c.Volumes {
-		source, err := filepath.EvalSymlinks(v.Source)
+		source, err := people.RealPath(v.Source)
 		if err != nil && program.Within(r.o.Volumes, v.Source) { // elsewhere it is nobody's business what is there
-			return nil, fmt.Errorf("volume %s: %s is not there on this host", v, v.Source)
+			return nil, fmt.Errorf("volume %s: %s is not there on this host, or its mount does not respond", v, v.Source)
 		}
 		if err != nil || !program.Within(r.o.Volumes, source) {
 			return nil, fmt.Errorf("volume %s may not be mounted here: expected a directory in one of %s", v, cmp.Or(strings.Join(r.o.Volumes, ", "), "none: podman.volumes is empty"))
