@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"net/url"
 	"strconv"
 	"sync"
 	"time"
@@ -23,10 +24,17 @@ type Attachment struct {
 	Last   int64 // replay only this many bytes of earlier output; 0 replays all that is retained
 
 	// Away, if set, is called with the error when the connection breaks, and with nil when it is restored.
-	// The task keeps running meanwhile, and no output is lost.
+	// The task keeps running meanwhile.
 	Away func(error)
 	// Again, if set, is called when the task's program is restarted.
 	Again func()
+	// Lost, if set, is called when the output has a gap, as after the server's disk was full.
+	Lost func()
+
+	Tail int // replay only this many lines of earlier output; 0 replays all
+	// Foreground delivers the output of every attempt. A task with GPUPOOL_OUTPUT=foreground in its Env waits for
+	// such a reader, as it would for a pipe. Without the permission that Input needs, it has no effect.
+	Foreground bool
 }
 
 // ErrInputGone is returned by [Client.Attach] if the program was restarted after it had read more
@@ -66,6 +74,9 @@ func (c *Client) Attach(ctx context.Context, id uint64, a Attachment) error {
 			continue
 		case errors.Is(err, ErrInputGone):
 			return err
+		case is && x.Foreground && (refused.Status == http.StatusUnprocessableEntity || refused.Status == http.StatusForbidden):
+			x.Foreground = false // An older server does not know the parameter.
+			continue
 		case is && refused.Status >= 400 && refused.Status < http.StatusInternalServerError && refused.Status != http.StatusTooManyRequests:
 			return err
 		case !away && a.Away != nil:
@@ -88,16 +99,27 @@ type attachment struct {
 	in   sender
 }
 
-// once serves one connection, and calls up when it is open. It returns nil if the task has ended.
-func (x *attachment) once(ctx context.Context, up func()) error {
+// query returns the parameters of the next connection.
+func (x *attachment) query() url.Values {
 	q := values("input", strconv.FormatBool(x.Input), "member", strconv.Itoa(x.Member))
-	if x.next.Epoch > 0 {
+	switch {
+	case x.next.Epoch > 0:
 		q.Set("epoch", strconv.FormatUint(uint64(x.next.Epoch), 10))
 		q.Set("at", strconv.FormatInt(x.next.At, 10))
-	} else if x.Last > 0 {
+	case x.Last > 0:
 		q.Set("last", strconv.FormatInt(x.Last, 10))
+	case x.Tail > 0:
+		q.Set("tail", strconv.Itoa(x.Tail))
 	}
-	conn, err := x.c.socket(ctx, taskPath(x.id)+"/attach", q)
+	if x.Foreground {
+		q.Set("foreground", "true")
+	}
+	return q
+}
+
+// once serves one connection, and calls up when it is open. It returns nil if the task has ended.
+func (x *attachment) once(ctx context.Context, up func()) error {
+	conn, err := x.c.socket(ctx, taskPath(x.id)+"/attach", x.query())
 	if err != nil {
 		return err
 	}
@@ -129,6 +151,9 @@ func (x *attachment) once(ctx context.Context, up func()) error {
 		var n apitype.Note
 		if err := json.Unmarshal(b, &n); err != nil {
 			return err
+		}
+		if n.Lost && x.Lost != nil {
+			x.Lost()
 		}
 		if n.From != nil {
 			again := x.next.Epoch > 0 && n.From.Epoch > x.next.Epoch

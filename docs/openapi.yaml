@@ -5866,7 +5866,7 @@ paths:
         - tasks
   /v1/tasks/{id}/attach:
     get:
-      description: "Upgrades to a WebSocket. Each message is binary and starts with a channel byte, as in Kubernetes: 0 input, 1 standard output, 2 standard error, 3 a JSON control message from the server, 4 the terminal size in JSON ({\"cols\":80,\"rows\":24}), 255 followed by 0 the end of input. Empty text messages are keepalives. The control message {\"from\":{\"epoch\":1,\"at\":0}} gives the offset of the output that follows: count from there, and pass the offset when reconnecting. {\"in\":{\"at\":0}} gives the amount of input consumed: resume sending from there. Viewers can only read."
+      description: "Upgrades to a WebSocket. Each message is binary and starts with a channel byte, as in Kubernetes: 0 input, 1 standard output, 2 standard error, 3 a JSON control message from the server, 4 the terminal size in JSON ({\"cols\":80,\"rows\":24}), 255 followed by 0 the end of input. Empty text messages are keepalives. The control message {\"from\":{\"epoch\":1,\"at\":0}} gives the offset of the output that follows: count from there, and pass the offset when reconnecting. {\"in\":{\"at\":0}} gives the amount of input consumed: resume sending from there. {\"lost\":true} reports a gap in the output. Viewers can only read."
       operationId: attach-task
       parameters:
         - description: ID of the task
@@ -5925,6 +5925,23 @@ paths:
           name: input
           schema:
             description: Send input. Without a terminal, only the latest connection's input is used
+            type: boolean
+        - description: Only this many of the last lines of earlier output; 0 = all
+          explode: false
+          in: query
+          name: tail
+          schema:
+            description: Only this many of the last lines of earlier output; 0 = all
+            format: int64
+            maximum: 9007199254740992
+            minimum: 0
+            type: integer
+        - description: Send the output of every attempt, and make a task that was submitted in the foreground wait for this reader
+          explode: false
+          in: query
+          name: foreground
+          schema:
+            description: Send the output of every attempt, and make a task that was submitted in the foreground wait for this reader
             type: boolean
       responses:
         "101":

@@ -22,6 +22,7 @@ type Note struct {
 	In   *Taken `json:"in,omitempty"`    // how much input the program has read
 	Exit *Exit  `json:"exit,omitempty"`  // the exit status of an exec command
 	Why  string `json:"error,omitempty"` // why that command could not start; Exit then has a shell's code for it
+	Lost bool   `json:"lost,omitempty"`  // output that was due could not be delivered
 }
 
 // Place is a position in a task's output, at which a client can resume after a reconnect.

@@ -20,6 +20,7 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/slurm/commands"
 )
 
 // runAttached submits a task and behaves like its command: it streams output, forwards signals and input, and passes on
@@ -40,20 +41,20 @@ func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.
 	} else if cmdenv.IsTerminal(a.Err) {
 		fmt.Fprintf(a.Err, "task %d\n", t.ID)
 	}
-	r := &relay{a: a, api: api, id: t.ID, leave: leave, session: spec.Terminal != ""}
+	r := &relay{a: a, api: api, id: t.ID, leave: leave, session: spec.Terminal != "", allocation: commands.IsAllocation(spec)}
 	go r.forwardSignals(alive, signals)
-	left, err := a.follow(alive, api, t.ID, followOptions{terminal: spec.Terminal != "", input: spec.Stdin || spec.Terminal != "", ports: spec.Class == string(work.Interactive) && hasOwnPorts(api, spec), brokenPipe: r.onBrokenPipe(alive)})
+	left, undelivered := a.follow(alive, api, t.ID, followOptions{foreground: true, terminal: spec.Terminal != "", input: spec.Stdin || spec.Terminal != "", ports: spec.Class == string(work.Interactive) && hasOwnPorts(api, spec), brokenPipe: r.onBrokenPipe(alive)})
 	switch {
 	case left:
 		fmt.Fprintf(a.Err, "task %d is still running; to reattach: gpupool attach %d\n", t.ID, t.ID)
 		return nil
 	case alive.Err() != nil:
 		return r.exitEarly()
-	case errors.Is(err, client.ErrInputGone): // The task would wait for its input for ever.
-		fmt.Fprintf(a.Err, "cancelling task %d: %s\n", t.ID, err)
+	case errors.Is(undelivered, client.ErrInputGone): // The task would wait for its input for ever.
+		fmt.Fprintf(a.Err, "cancelling task %d: %s\n", t.ID, undelivered)
 		r.retryUnreachable(alive, r.cancel)
-	case err != nil:
-		fmt.Fprintf(a.Err, "gpupool: %s\n", cmdenv.Message(err))
+	case undelivered != nil:
+		fmt.Fprintf(a.Err, "gpupool: %s\n", cmdenv.Message(undelivered))
 	}
 	t, err = a.awaitEnd(alive, api, t)
 	switch {
@@ -67,6 +68,9 @@ func (a *app) runAttached(ctx context.Context, api *client.Client, spec apitype.
 		fmt.Fprintf(a.Err, "to download its files: gpupool task fetch %d\n", t.ID)
 	}
 	a.showFailedMember(alive, api, t)
+	if undelivered != nil && t.State == "succeeded" {
+		return fmt.Errorf("task %d succeeded, but its output is incomplete here: see gpupool logs %[1]d", t.ID)
+	}
 	return a.exitWith(t, r.last())
 }
 
@@ -151,11 +155,12 @@ const sameSignal = 300 * time.Millisecond
 
 // relay passes signals on to a task.
 type relay struct {
-	a       *app
-	api     *client.Client
-	id      uint64
-	leave   func()
-	session bool // The task has a terminal, and survives a hangup.
+	a          *app
+	api        *client.Client
+	id         uint64
+	leave      func()
+	session    bool // The task has a terminal, and survives a hangup.
+	allocation bool // The task is a job of salloc, which a hangup ends, as in Slurm.
 
 	passed atomic.Int32 // the last terminating signal that was forwarded
 }
@@ -178,6 +183,9 @@ func (r *relay) forwardSignals(ctx context.Context, signals <-chan os.Signal) {
 				presses.add(at)
 			}
 			switch n, _ := sig.(syscall.Signal); {
+			case r.allocation && sig == syscall.SIGHUP:
+				r.passed.Store(int32(n))
+				go r.retryUnreachable(ctx, r.cancel)
 			case presses.count > cancelAfter || r.session && sig == syscall.SIGHUP:
 				r.leave()
 			case presses.count == cancelAfter:

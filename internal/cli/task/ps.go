@@ -3,6 +3,7 @@ package task
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -15,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
+	"github.com/gpupool/gpupool/internal/core/work"
 )
 
 // byCluster orders tasks so that the workers of each Ray cluster follow its head, and marks
@@ -187,6 +189,9 @@ func (a *app) logsCmd() *cobra.Command {
   gpupool logs -n 20 17            the last 20 lines
   gpupool logs --attempt 1 17      the first attempt, before it was requeued`,
 		RunE: a.OnTask(func(ctx context.Context, api *client.Client, id uint64) error {
+			if q.Follow && q.Attempt == 0 {
+				return a.followLogs(ctx, api, id, q)
+			}
 			return a.copyLogs(ctx, api, id, q)
 		}),
 	}
@@ -196,6 +201,26 @@ func (a *app) logsCmd() *cobra.Command {
 	f.IntVarP(&q.Member, "member", "m", 0, "index of the gang member")
 	f.Uint32Var(&q.Attempt, "attempt", 0, "attempt number, starting at 1 (default: the latest)")
 	return c
+}
+
+// followLogs streams the output of a task until it ends, across outages of the server.
+func (a *app) followLogs(ctx context.Context, api *client.Client, id uint64, q client.LogQuery) error {
+	t, err := api.Task(ctx, id)
+	if err != nil || t.Terminal() {
+		return a.copyLogs(ctx, api, id, q)
+	}
+	_, err = a.follow(ctx, api, id, followOptions{logs: &q})
+	if refused, is := errors.AsType[*client.Error](err); !is || refused.Code != work.CodeInvalid {
+		return err
+	}
+	// A proxy without WebSockets still passes plain HTTP, but may end a response as if it were complete.
+	if err := a.copyLogs(ctx, api, id, q); err != nil {
+		return err
+	}
+	if t, err = api.WaitTask(ctx, id, time.Second); err == nil && !t.Terminal() {
+		return fmt.Errorf("the output of task %d ended before the task: enable WebSockets in the proxy, so that logs -f can resume", id)
+	}
+	return err
 }
 
 // copyLogs shows the output of a task.

@@ -2,6 +2,7 @@ package task
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -76,6 +77,7 @@ func (s *StreamFlags) read(a *app, spec *apitype.TaskSpec, detach, taken bool) e
 	default:
 		spec.Stdin = !taken && s.hasInput(a)
 		spec.Split = !sameFile(a.Out, a.Err)
+		spec.Env = append(spec.Env, program.Foreground)
 		if cmdenv.IsTerminal(a.In) && !spec.Stdin {
 			spec.Env = append(spec.Env, program.TerminalNotForwarded)
 		}
@@ -195,30 +197,45 @@ type followOptions struct {
 	ports    bool  // forward the local ports that the task prints
 	last     int64 // replay only this many bytes of earlier output; 0 means all
 
+	foreground bool             // this process submitted the task, which waits for it
+	logs       *client.LogQuery // for logs -f, which prints both streams to standard output
+
 	brokenPipe func() // called when the output's reader has gone, as after | head; if nil, SIGPIPE ends this process
 }
 
-// pipeWatcher reports when the reader of the output has gone.
-type pipeWatcher struct {
+// watchedWriter reports writes that fail.
+type watchedWriter struct {
 	io.Writer
-	brokenPipe func()
+	failed func(error)
 }
 
-func (p pipeWatcher) Write(b []byte) (int, error) {
-	n, err := p.Writer.Write(b)
-	if errors.Is(err, syscall.EPIPE) {
-		p.brokenPipe()
+func (w watchedWriter) Write(b []byte) (int, error) {
+	n, err := w.Writer.Write(b)
+	if err != nil {
+		w.failed(err)
 	}
 	return n, err
 }
 
-// follow connects the user to a task until it has ended, or the user detaches.
+// follow connects the user to a task until it has ended, or the user detaches. It fails if any output was not delivered.
 func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f followOptions) (left bool, err error) {
 	ctx, end := context.WithCancel(ctx)
 	defer end()
-	x := client.Attachment{Streams: client.Streams{Out: a.Out, Err: a.Err}, Input: f.input, Last: f.last}
-	if f.brokenPipe != nil {
-		x.Out = pipeWatcher{a.Out, f.brokenPipe}
+	var lost error
+	x := client.Attachment{Input: f.input, Last: f.last, Foreground: f.foreground}
+	x.Lost = func() {
+		lost = fmt.Errorf("output of task %d was lost: the server's disk was full, or the log was rotated before it was read; --output-file writes to a file directly", id)
+	}
+	x.Out, x.Err = watchedWriter{a.Out, func(err error) {
+		if f.brokenPipe != nil && errors.Is(err, syscall.EPIPE) {
+			f.brokenPipe()
+			return
+		}
+		lost = fmt.Errorf("output of task %d was lost: %w; see gpupool logs %[1]d", id, err)
+	}}, a.Err
+	if f.logs != nil {
+		x.Member, x.Tail = f.logs.Member, f.logs.Tail
+		x.Err = x.Out
 	}
 	said := a.Err // for gpupool's own messages
 	if f.input {
@@ -242,5 +259,5 @@ func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f follo
 		x.Out = &autoForwarder{said: said, ctx: ctx, api: api, id: id, to: x.Out, seen: map[string]bool{}}
 	}
 	err = api.Attach(ctx, id, x)
-	return letGo.Load(), err
+	return letGo.Load(), cmp.Or(err, lost)
 }

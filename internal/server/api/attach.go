@@ -35,7 +35,7 @@ func (s *streamAPI) routes() {
 	register(s.server, op{id: "attach-task", method: get, path: one + "/attach", tag: tag, socket: true, summary: "Attach to a task's retained and live output, and to its input",
 		description: streamWords + " The control message {\"from\":{\"epoch\":1,\"at\":0}} gives the offset of the output that follows: count from there, and " +
 			"pass the offset when reconnecting. {\"in\":{\"at\":0}} gives the amount of input consumed: resume sending from there. " +
-			"Viewers can only read."}, s.attachTask)
+			"{\"lost\":true} reports a gap in the output. Viewers can only read."}, s.attachTask)
 	register(s.server, op{id: "exec-task", method: get, path: one + "/exec", tag: tag, socket: true, acts: true, summary: "Run a command inside a running task, with its GPUs",
 		description: streamWords + " The first message is JSON: {\"command\":[\"nvidia-smi\"],\"env\":[\"A=1\"],\"terminal\":{\"cols\":80,\"rows\":24}}; env and terminal " +
 			"are optional. The last control message is {\"exit\":{\"code\":0}}. The command gets SIGHUP when the connection ends."}, s.execTask)
@@ -54,17 +54,20 @@ type attachQuery struct {
 	At     int64  `query:"at" minimum:"0" doc:"When reconnecting: the offset of the next byte"`
 	Last   int64  `query:"last" minimum:"0" doc:"Only this many of the last bytes of earlier output; 0 = all that is retained"`
 	Input  bool   `query:"input" doc:"Send input. Without a terminal, only the latest connection's input is used"`
+	Tail   int    `query:"tail" minimum:"0" doc:"Only this many of the last lines of earlier output; 0 = all"`
+
+	Foreground bool `query:"foreground" doc:"Send the output of every attempt, and make a task that was submitted in the foreground wait for this reader"`
 }
 
 func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.StreamResponse, error) {
-	o := &output{s: s.server, c: who(ctx), logQuery: logQuery{IDPath: in.IDPath, Member: in.Member, Follow: true}}
+	o := &output{s: s.server, c: who(ctx), logQuery: logQuery{IDPath: in.IDPath, Member: in.Member, Follow: true, Tail: in.Tail}, foreground: in.Foreground}
 	o.at, o.last = apitype.Place{Epoch: in.Epoch, At: in.At}, in.Last
 	st, err := o.status()
 	if err == nil {
 		err = in.wanted()
 	}
 	input := in.Input && in.Member == 0 && st.Attended()
-	if err == nil && input {
+	if err == nil && (input || in.Foreground) {
 		if err = mayAct(ctx, "exec-task"); err == nil {
 			err = s.readTask(ctx, work.TaskID(in.ID), func(_ view, t *engine.Task) error { return s.checkTaskAccess(who(ctx), t) })
 		}
@@ -90,10 +93,10 @@ func (s *streamAPI) attachTask(ctx context.Context, in *attachQuery) (*huma.Stre
 				return err
 			}
 		}
-		a.partial = in.Last > 0 || a.terminal
+		a.partial = in.Last > 0 || in.Tail > 0 || a.terminal
 		err := o.each(ctx, nil, func(l runner.Log) error { return a.show(ctx, l) })
 		if refused, is := errors.AsType[*work.Error](err); is && refused.Code == work.CodeConflict { // to reconnect would not help
-			return c.send(apitype.StreamErr, []byte("gpupool: "+refused.Error()+"\n"))
+			return errors.Join(c.send(apitype.StreamErr, []byte("gpupool: "+refused.Error()+"\n")), c.note(apitype.Note{Lost: true}))
 		}
 		return err
 	}), nil
@@ -134,7 +137,7 @@ type attachment struct {
 	c        socket
 	input    bool // it comes
 	terminal bool // of the task
-	partial  bool // the client does not expect all output, so that gaps are not reported
+	partial  bool // the client does not expect all earlier output, so a gap before its first byte is not reported
 
 	mu   sync.Mutex
 	came sync.Cond    // a program that takes input, or the end
@@ -182,16 +185,19 @@ func (a *attachment) seek(next, at int64) error {
 			next = a.at.At
 		}
 	}
-	if notice := gapNotice(next, at); notice != "" && !a.partial {
+	expected := next == 0 && a.partial
+	// A reader that comes later asks only for what is retained.
+	lost := at > next && !expected && (next > 0 || a.foreground)
+	if notice := gapNotice(next, at); notice != "" && !expected {
 		// The client counts the notice as output, so it is placed to end where the output goes on.
-		if err := a.c.note(apitype.Note{From: &apitype.Place{Epoch: a.epoch, At: max(0, at-int64(len(notice)))}}); err != nil {
+		if err := a.c.note(apitype.Note{From: &apitype.Place{Epoch: a.epoch, At: max(0, at-int64(len(notice)))}, Lost: lost}); err != nil {
 			return err
 		}
 		if err := a.c.send(apitype.StreamErr, []byte(notice)); err != nil {
 			return err
 		}
 	}
-	return a.c.note(apitype.Note{From: &apitype.Place{Epoch: a.epoch, At: at}})
+	return a.c.note(apitype.Note{From: &apitype.Place{Epoch: a.epoch, At: at}, Lost: lost})
 }
 
 // connect finds the input of an attempt once that runs, and says from where on it takes some.

@@ -34,6 +34,8 @@ type output struct {
 
 	at   apitype.Place // to go on from, of a log that was read before; no epoch: from the begin
 	last int64         // only the last bytes; 0 = all
+
+	foreground bool // the task waits for this reader, which gets the output of every attempt
 }
 
 // logStatus is what a reader of logs needs to know of a task.
@@ -123,8 +125,14 @@ func (o *output) status() (st logStatus, err error) {
 func (o *output) open(ctx context.Context, st logStatus) (runner.Log, error) {
 	if at := o.at; at.Epoch > 0 && o.epoch == 0 { // the rest of that first
 		o.epoch = at.Epoch
-		r, err := o.s.cfg.Logs.Logs(ctx, o.member(), runner.LogOptions{Follow: o.Follow, From: at.At})
+		r, err := o.s.cfg.Logs.Logs(ctx, o.member(), runner.LogOptions{Follow: o.Follow, From: at.At, Foreground: o.foreground})
 		if !errors.Is(err, fs.ErrNotExist) {
+			return r, err
+		}
+	}
+	for o.foreground && o.epoch+1 < st.epoch { // These attempts ended while the reader was behind.
+		o.epoch++
+		if r, err := o.s.cfg.Logs.Logs(ctx, o.member(), runner.LogOptions{Follow: true, Foreground: true}); !errors.Is(err, fs.ErrNotExist) {
 			return r, err
 		}
 	}
@@ -138,7 +146,7 @@ func (o *output) open(ctx context.Context, st logStatus) (runner.Log, error) {
 	}
 	for epoch := newest; epoch > o.epoch; epoch-- {
 		id := runner.ID{Task: o.ID, Epoch: epoch, Member: o.Member}
-		r, err := o.s.cfg.Logs.Logs(ctx, id, runner.LogOptions{Follow: o.Follow, Tail: o.Tail, Last: o.last})
+		r, err := o.s.cfg.Logs.Logs(ctx, id, runner.LogOptions{Follow: o.Follow, Tail: o.Tail, Last: o.last, Foreground: o.foreground})
 		switch {
 		case err == nil:
 			o.epoch, o.Tail, o.last = epoch, 0, 0
@@ -209,13 +217,15 @@ func copyLog(w io.Writer, l runner.Log, whole bool) error {
 	})
 }
 
-// eachChunk calls f with each piece of a log and its offset, until the log ends or f fails.
+// eachChunk calls f with each piece of a log and its offset, until the log ends or f fails. A gap at the end
+// is followed by an empty piece.
 func eachChunk(l runner.Log, size int, f func(b []byte, at int64, stderr bool) error) (err error) {
 	buf := make([]byte, size)
-	for err == nil {
+	for next := int64(0); err == nil; {
 		var n int
-		if n, err = l.Read(buf); n > 0 {
-			at, stderr := l.Last()
+		n, err = l.Read(buf)
+		if at, stderr := l.Last(); n > 0 || at > next {
+			next = at + int64(n)
 			if err := f(buf[:n], at, stderr); err != nil {
 				return err
 			}

@@ -36,6 +36,10 @@ const ScratchVariable = "GPUPOOL_SCRATCH"
 // PodScratch is that directory for a task in a pod that runs in its node's file system.
 const PodScratch = "/run/gpupool-scratch"
 
+// Foreground is among the variables of a task whose submitter reads its output. The shim then slows the program to
+// that reader's pace, and does not pass the variable on.
+const Foreground = "GPUPOOL_OUTPUT=foreground"
+
 // TerminalNotForwarded is in the environment of a task whose user sits at a terminal that the task cannot read. Its
 // runner then tells the user about -it if the task reads its standard input.
 const TerminalNotForwarded = "GPUPOOL_STDIN=not-forwarded"

@@ -210,6 +210,8 @@ type LogOptions struct {
 	Tail   int   // only the last lines; 0 = all
 	From   int64 // only from that byte on, of all that it said
 	Last   int64 // only the last bytes; 0 = all
+
+	Foreground bool // a member that was started with program.Foreground waits for this reader
 }
 
 // LogReader is what a runner offers beside when it keeps the output of members.
@@ -231,7 +233,8 @@ const UnknownOffset = 1 << 50
 type Log interface {
 	io.ReadCloser
 	// Last says of the bytes that were read last where they stand in all that was said, and
-	// whether they are standard error. What was dropped for its size is a gap.
+	// whether they are standard error. What was dropped is a gap. After io.EOF, an offset beyond
+	// the bytes that were read means that the output ends with a gap.
 	Last() (at int64, stderr bool)
 }
 

@@ -18,11 +18,13 @@ import (
 	"os"
 	"os/signal"
 	"runtime"
+	"slices"
 	"strconv"
 	"syscall"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/site/proc"
+	"github.com/gpupool/gpupool/internal/site/program"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/cgroup"
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
@@ -124,6 +126,10 @@ func (s *shim) run() error {
 		return err
 	}
 	s.log = tasklog.NewWriter(string(s.dir), int64(s.launch.LogMaxMiB)<<20, s.launch.LogFiles)
+	if spec := &s.launch.Spec; slices.Contains(spec.Env, program.Foreground) {
+		spec.Env = slices.DeleteFunc(spec.Env, func(kv string) bool { return kv == program.Foreground })
+		s.log.Pace(spec.ID.Member == 0)
+	}
 	s.calls, s.execs = make(chan func()), map[int]chan<- runner.Exit{}
 	exit, err := s.runMember(signals)
 	if err != nil {

@@ -128,12 +128,17 @@ func (s *shim) captureOutput(std *streams) (stderrTail func() string) {
 		copies.Wait()
 	}()
 	return func() string {
-		select {
-		case <-done:
-			return string(tail)
-		case <-time.After(2 * time.Second): // The member has passed a descriptor to a process outside it.
-			return ""
+		for range 20 {
+			// What is left in the pipes fits into the log. The call waits for a write in progress, so the time that
+			// a slow disk takes does not count.
+			s.log.Pace(false)
+			select {
+			case <-done:
+				return string(tail)
+			case <-time.After(100 * time.Millisecond):
+			}
 		}
+		return "" // The member has passed a descriptor to a process outside it.
 	}
 }
 

@@ -10,6 +10,8 @@ import (
 	"os"
 	"slices"
 	"sort"
+	"sync"
+	"syscall"
 
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
@@ -24,18 +26,18 @@ func Open(ctx context.Context, dir string, o runner.LogOptions, wait WaitFunc) (
 	if err != nil {
 		return nil, err
 	}
-	l := &reader{dir: dir, offset: o.From, wait: wait}
+	l := &reader{dir: dir, offset: o.From, wait: wait, foreground: o.Foreground}
 	if o.Tail > 0 {
 		if l.offset, err = tail(all, o.Tail); err != nil {
 			return nil, err
 		}
 	}
 	if o.Last > 0 && len(all) > 0 {
-		if info, err := os.Stat(all[len(all)-1].path); err == nil {
-			l.offset = max(l.offset, all[len(all)-1].begin+info.Size()-o.Last)
-		}
+		last := all[len(all)-1]
+		l.offset = max(l.offset, last.begin+last.size()-o.Last)
 	}
 	l.ctx, l.cancel = context.WithCancel(ctx)
+	context.AfterFunc(l.ctx, l.release)
 	return l, nil
 }
 
@@ -46,7 +48,10 @@ type reader struct {
 	dir    string
 	wait   WaitFunc
 
-	offset int64 // of the next byte
+	foreground bool // see Pace
+
+	mu     sync.Mutex // guards the files
+	offset int64      // of the next byte
 	file   *os.File
 	marks  *os.File // nil if the segment has none
 	begin  int64    // the offset of file's first byte
@@ -67,19 +72,22 @@ func (l *reader) Close() error {
 // Read implements io.Reader.
 func (l *reader) Read(b []byte) (int, error) {
 	for len(b) > 0 {
-		if err := l.ctx.Err(); err != nil {
-			l.closeFiles()
-			return 0, err
-		}
 		if n, err := l.readAvailable(b); n > 0 || err != nil {
 			return n, err
 		}
 		if err := l.wait(l.ctx); err != nil {
-			l.closeFiles()
+			l.release()
 			return 0, err
 		}
 	}
 	return 0, nil
+}
+
+// release closes the files, and so lets a paced writer go on.
+func (l *reader) release() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.closeFiles()
 }
 
 func (l *reader) closeFiles() {
@@ -89,6 +97,11 @@ func (l *reader) closeFiles() {
 
 // readAvailable reads bytes of one stream without waiting. It returns none at the end of the log.
 func (l *reader) readAvailable(b []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.ctx.Err(); err != nil {
+		return 0, err
+	}
 	for {
 		if l.file != nil {
 			n, err := l.file.ReadAt(b, l.offset-l.begin)
@@ -119,6 +132,9 @@ func (l *reader) openNext() (bool, error) {
 	for i > 0 && all[i].begin > l.offset {
 		i--
 	}
+	if i < len(all)-1 && all[i].begin+all[i].size() <= l.offset { // What followed it could not be stored.
+		i++
+	}
 	p := all[i]
 	if l.file != nil && p.begin <= l.begin {
 		return false, nil
@@ -129,6 +145,12 @@ func (l *reader) openNext() (bool, error) {
 	}
 	if err != nil {
 		return false, err
+	}
+	if l.foreground {
+		_ = syscall.Flock(int(file.Fd()), syscall.LOCK_SH) // Without the lock the writer goes on, and a gap is reported.
+	}
+	if p.begin > l.offset { // The segment may be empty, and then only Last shows the gap.
+		l.last = p.begin
 	}
 	l.closeFiles()
 	l.marks, _ = os.Open(p.marks)                                     // Without marks, all is standard output.

@@ -17,6 +17,9 @@ const (
 	fileMarks = "err"
 )
 
+// fileSpare is an empty file that can become a segment when a full disk allows no new file.
+const fileSpare = ".spare"
+
 // segment is one file of output, with its file of marks.
 type segment struct {
 	path, marks string
@@ -30,6 +33,44 @@ func segmentAt(dir string, offset int64) segment {
 }
 
 func (s segment) remove() error { return errors.Join(os.Remove(s.path), os.Remove(s.marks)) }
+
+// size returns the bytes in a segment, or 0 if it has been deleted.
+func (s segment) size() int64 {
+	info, err := os.Stat(s.path)
+	if err != nil {
+		return 0
+	}
+	return info.Size()
+}
+
+// Size returns the bytes of output that are stored in a directory.
+func Size(dir string) (sum int64) {
+	all, _ := segments(dir) // What cannot be listed cannot be discarded either.
+	for _, s := range all {
+		sum += s.size()
+	}
+	return sum
+}
+
+// Discard deletes the output of a member that has ended, unless a foreground reader still needs it. An empty segment
+// stays at its end, so that readers find a gap and not an empty log.
+func Discard(dir string) error {
+	all, err := segments(dir)
+	if len(all) == 0 || slices.ContainsFunc(all, segment.inUse) {
+		return err
+	}
+	last := all[len(all)-1]
+	end := segmentAt(dir, last.begin+last.size())
+	if err := errors.Join(os.Truncate(last.path, 0), os.Rename(last.path, end.path)); err != nil {
+		return err
+	}
+	for _, s := range all {
+		if s.path != end.path {
+			_ = s.remove() // Of the last one, only the marks are left.
+		}
+	}
+	return nil
+}
 
 // segments lists the segments in a directory, the oldest first.
 func segments(dir string) (out []segment, err error) {

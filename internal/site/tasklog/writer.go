@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"sync"
 )
 
@@ -20,17 +21,23 @@ type Writer struct {
 	size int64 // at which a segment is full
 	keep int   // how many full segments are kept
 
+	pacing     sync.Mutex // held by a Stream while it waits for the reader and writes
+	readerGone bool       // the last wait for a reader was in vain; guarded by pacing
+
 	mu          sync.Mutex
 	subscribers map[chan struct{}]bool
-	log, marks  *os.File // of the current segment; nil before the first write
+	log, marks  *os.File // of the current segment; nil before the first write, and after one that failed
 	begin       int64    // the offset of the current segment
 	offset      int64    // the offset of the next byte
 	lastMark    mark
 	markCount   int64 // in the current segment
+	lost        bool  // the last write was not stored in full
+	paced       bool  // see Pace
 }
 
 // NewWriter returns a Writer that begins a segment every size bytes, and keeps that many earlier ones.
 func NewWriter(dir string, size int64, keep int) *Writer {
+	_ = os.WriteFile(filepath.Join(dir, fileSpare), nil, 0o600) // Only a gap at the very end needs it.
 	return &Writer{dir: dir, size: size, keep: keep, subscribers: map[chan struct{}]bool{}}
 }
 
@@ -40,9 +47,14 @@ type mark struct{ From, To int64 }
 const markSize = 16
 
 // Stream returns a writer for standard output or standard error. It never fails: what cannot be stored,
-// as on a full disk, is dropped, so that the program goes on.
+// as on a full disk, becomes a gap in the offsets, so that the program goes on.
 func (w *Writer) Stream(stderr bool) io.Writer {
-	return writerFunc(func(b []byte) { w.write(b, stderr) })
+	return writerFunc(func(b []byte) {
+		w.pacing.Lock()
+		defer w.pacing.Unlock()
+		w.awaitReader()
+		w.write(b, stderr)
+	})
 }
 
 // write reports whether the current segment was full.
@@ -53,21 +65,15 @@ func (w *Writer) write(b []byte, stderr bool) (rotated bool) {
 	if w.log == nil || rotated {
 		w.rotate()
 	}
-	if w.log == nil {
-		return rotated
-	}
-	if stderr { // The mark comes first, so that no reader takes the bytes for standard output.
-		if w.markCount == 0 || w.lastMark.To != w.offset {
-			w.lastMark.From = w.offset
-			w.markCount++
+	stored := w.store(b, stderr)
+	if w.lost = stored < len(b); w.lost && w.log != nil { // A segment has no holes, so the next write begins another.
+		w.closeFiles()
+		w.log = nil
+		if w.offset == w.begin && stored == 0 { // Empty segments would push out those with output.
+			_ = segmentAt(w.dir, w.begin).remove()
 		}
-		w.endMark(w.offset + int64(len(b)))
 	}
-	n, err := w.log.WriteAt(b, w.offset-w.begin)
-	w.offset += int64(n)
-	if err != nil && stderr {
-		w.endMark(w.offset)
-	}
+	w.offset += int64(len(b))
 	for c := range w.subscribers {
 		select {
 		case c <- struct{}{}:
@@ -75,6 +81,21 @@ func (w *Writer) write(b []byte, stderr bool) (rotated bool) {
 		}
 	}
 	return rotated
+}
+
+// store appends to the current segment, and returns how many bytes fitted.
+func (w *Writer) store(b []byte, stderr bool) int {
+	if stderr { // The mark comes first, so that no reader takes the bytes for standard output.
+		if w.markCount == 0 || w.lastMark.To != w.offset {
+			w.lastMark.From = w.offset
+			w.markCount++
+		}
+		if w.endMark(w.offset+int64(len(b))) != nil {
+			return 0
+		}
+	}
+	n, _ := w.log.Write(b) // A nil file takes nothing.
+	return n
 }
 
 // writerFunc is an io.Writer that cannot fail.
@@ -100,12 +121,13 @@ func (w *Writer) Subscribe() (more <-chan struct{}, stop func()) {
 }
 
 // endMark sets the end of the last mark, and stores it.
-func (w *Writer) endMark(to int64) {
+func (w *Writer) endMark(to int64) error {
 	w.lastMark.To = to
 	var b [markSize]byte
 	binary.LittleEndian.PutUint64(b[:8], uint64(w.lastMark.From))
 	binary.LittleEndian.PutUint64(b[8:], uint64(to))
-	_, _ = w.marks.WriteAt(b[:], (w.markCount-1)*markSize) // Without the mark, the bytes count as standard output.
+	_, err := w.marks.WriteAt(b[:], (w.markCount-1)*markSize)
+	return err
 }
 
 // rotate begins a segment and deletes the oldest. If it fails, the current one grows on. The file of
@@ -131,14 +153,19 @@ func (w *Writer) rotate() {
 
 func (w *Writer) closeFiles() { _, _ = w.log.Close(), w.marks.Close() }
 
-// Close closes the current segment.
+// Close closes the current segment. If the end of the output was lost, an empty segment records where it was.
 func (w *Writer) Close() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.closeFiles()
+	spare := filepath.Join(w.dir, fileSpare)
+	if w.lost {
+		_ = os.Rename(spare, segmentAt(w.dir, w.offset).path)
+	}
+	_ = os.Remove(spare)
 }
 
-// Printf adds a message from gpupool to standard error.
+// Printf adds a message from gpupool to standard error. It never waits for a reader.
 func (w *Writer) Printf(format string, args ...any) {
-	fmt.Fprintf(w.Stream(true), "gpupool: "+format+"\n", args...)
+	w.write(fmt.Appendf(nil, "gpupool: "+format+"\n", args...), true)
 }

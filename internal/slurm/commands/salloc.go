@@ -69,3 +69,6 @@ func (c *invocation) allocateDetached(ctx context.Context, api *client.Client, s
 	}
 	return err
 }
+
+// IsAllocation reports whether a task is a job of salloc.
+func IsAllocation(spec apitype.TaskSpec) bool { return spec.Labels[labelPrefix+"salloc"] != "" }

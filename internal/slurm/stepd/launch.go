@@ -256,10 +256,10 @@ func (s nodeStep) taskEnvironment(task stepTask) []string {
 // connectStreams gives a task its files or srun's streams. Call finish when the task has ended.
 func (c *Program) connectStreams(cmd *exec.Cmd, task stepTask, label bool) (finish func(), err error) {
 	var files []*os.File
-	var labelled []*labelWriter
+	var drains []func()
 	finish = func() {
-		for _, w := range labelled {
-			w.flush()
+		for _, drain := range drains {
+			drain()
 		}
 		closeAll(files)
 	}
@@ -284,7 +284,11 @@ func (c *Program) connectStreams(cmd *exec.Cmd, task stepTask, label bool) (fini
 		}
 		if label {
 			w := &labelWriter{to: *stream, label: fmt.Sprintf("%d: ", task.Rank)}
-			*stream, labelled = w, append(labelled, w)
+			pipe, drain, err := w.pipe()
+			if err != nil {
+				return finish, err
+			}
+			*stream, drains = pipe, append(drains, drain)
 		}
 	}
 	return finish, nil
@@ -329,6 +333,27 @@ type labelWriter struct {
 	to      io.Writer
 	label   string
 	partial []byte
+}
+
+// pipe returns a pipe that leads to w. Once the task has ended, drain delivers what it wrote, however slow the reader is.
+// It does not wait for a background process that keeps the pipe open.
+func (w *labelWriter) pipe() (in *os.File, drain func(), err error) {
+	out, in, err := os.Pipe()
+	if err != nil {
+		return nil, nil, err
+	}
+	var copying sync.WaitGroup
+	copying.Go(func() { _, _ = io.Copy(w, out) })
+	return in, func() {
+		defer out.Close()
+		_, _ = in.Close(), out.SetReadDeadline(time.Now().Add(time.Second))
+		copying.Wait()
+		_ = out.SetReadDeadline(time.Now().Add(time.Second))
+		rest := make([]byte, 1<<20) // One read empties the largest pipe.
+		n, _ := out.Read(rest)
+		_, _ = w.Write(rest[:n])
+		w.flush()
+	}, nil
 }
 
 func (w *labelWriter) Write(b []byte) (int, error) {

@@ -52,8 +52,9 @@ func SendMail(ctx context.Context, opts job.Options, subject string, lines ...st
 	to := cmp.Or(opts.Get("mail-user"), job.CurrentUser())
 	// -odi delivers before sendmail exits. A delivery in the background would be killed with the task.
 	cmd := exec.CommandContext(ctx, sendmail, append([]string{"-i", "-odi", "--"}, strings.Split(to, ",")...)...)
+	folded := strings.ReplaceAll(mime.QEncoding.Encode("utf-8", subject), "?= =?", "?=\n =?") // RFC 5322 allows 998 bytes in a line.
 	cmd.Stdin = strings.NewReader(fmt.Sprintf("To: %s\nSubject: %s\nAuto-Submitted: auto-generated\nMIME-Version: 1.0\nContent-Type: text/plain; charset=utf-8\n\n%s\n",
-		to, mime.QEncoding.Encode("utf-8", subject), strings.Join(lines, "\n")))
+		to, folded, strings.Join(lines, "\n")))
 	cmd.WaitDelay = time.Second
 	if said, err := cmd.CombinedOutput(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
 		return fmt.Errorf("no mail was sent: %s: %w: %s", sendmail, err, strings.TrimSpace(string(said)))

@@ -118,6 +118,9 @@ func (s *supervisor) prepareStep(command []string) (func(context.Context) (statu
 func (s *supervisor) prepareScript(ctx context.Context, script []byte, args []string) (func(context.Context) (status, error), error) {
 	s.env = append(s.env, "ENVIRONMENT=BATCH")
 	restarts := s.countRestarts(ctx)
+	if restarts > 0 && s.Allocation {
+		return nil, errors.New("the allocation was interrupted, and is not granted again: run salloc again")
+	}
 	if restarts > 0 && s.Options.Last("requeue", "no-requeue").Name == "no-requeue" {
 		return nil, errors.New("the job was interrupted, and --no-requeue forbids running it again")
 	}

@@ -1,0 +1,57 @@
+package tasklog
+
+import (
+	"errors"
+	"os"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/fsutil"
+)
+
+// A foreground reader holds a shared flock on the segment that it reads, and a paced writer begins the next segment
+// only when that reader has reached the current one. The older segments cover what is still on its way to the client,
+// which may ask for it again after a broken connection. The kernel releases the lock of a server that is killed.
+
+// readerTimeout is how long a paced writer waits for a foreground reader to connect or reconnect.
+const readerTimeout = 30 * time.Second
+
+// Pace sets whether writes to a Stream wait for a foreground reader, as they would on a pipe.
+func (w *Writer) Pace(on bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.paced = on
+}
+
+// mustWait reports whether the next write would begin a segment of a paced log.
+func (w *Writer) mustWait() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.paced && !w.lost && w.offset-w.begin >= w.size
+}
+
+// awaitReader returns when the next write cannot delete output that a foreground reader needs, or there is no such reader.
+func (w *Writer) awaitReader() {
+	seen := time.Now()
+	for pause := time.Millisecond; w.mustWait(); pause = min(pause*5/4, 100*time.Millisecond) {
+		all, _ := segments(w.dir) // If it fails, the reader counts as absent.
+		slowest := slices.IndexFunc(all, segment.inUse)
+		if slowest >= 0 {
+			seen, w.readerGone = time.Now(), false
+		} else if time.Since(seen) >= readerTimeout {
+			w.readerGone = true
+		}
+		if w.readerGone || slowest == len(all)-1 {
+			return
+		}
+		time.Sleep(pause)
+	}
+}
+
+// inUse reports whether a foreground reader is in the segment.
+func (s segment) inUse() bool {
+	f, err := fsutil.Lock(s.path, os.O_RDWR, syscall.LOCK_EX|syscall.LOCK_NB)
+	_ = f.Close()
+	return errors.Is(err, syscall.EWOULDBLOCK)
+}
