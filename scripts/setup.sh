@@ -27,6 +27,7 @@ systemd-analyze         systemd
 chromium|google-chrome  chromium
 /usr/sbin/sshd          openssh-server
 ssh                     openssh-client
+/usr/sbin/nginx         nginx
 pip3                    python3-pip python3-venv
 '
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,7 +20,6 @@ import (
 	"github.com/gpupool/gpupool/internal/server/access"
 	"github.com/gpupool/gpupool/internal/server/backup"
 	"github.com/gpupool/gpupool/internal/server/datadir"
-	"github.com/gpupool/gpupool/internal/site/runner/process"
 	"github.com/gpupool/gpupool/internal/site/shim"
 )
 
@@ -81,6 +81,7 @@ func exportOf(ctx context.Context, j journal.Journal) ([]byte, error) {
 
 // restoreBackup is gpupool restore. Nothing changes until the archive has been checked.
 func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalReport) (admin.JournalReport, error) {
+	current := currentExport(ctx, o) // The lock that excludes servers would exclude this reader too.
 	release, err := excludeServers(o)
 	if err != nil {
 		return r, err
@@ -98,6 +99,10 @@ func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 	}
 	defer staged.Discard()
 	r.Last, r.Tasks = staged.Last, staged.Tasks
+	r.Warning, err = staged.CarryOver(ctx, server.EngineConfig(o.Config), current)
+	if err := cmp.Or(err, staged.CheckMovable()); err != nil {
+		return r, err
+	}
 	export, err := portable.Open(filepath.Join(staged.Dir, backup.JournalName))
 	if err != nil {
 		return r, err
@@ -126,10 +131,27 @@ func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 		if os.MkdirAll(run, 0o700) == nil { // The runner still has to remove the pods of the gangs that were ended.
 			_ = os.Rename(filepath.Join(kept, "run", "pods"), filepath.Join(run, "pods"))
 		}
-		work := filepath.Join(o.Config.Process.Work, process.Instance(run))
+		work := workDirs(o.Config.Process.Work, o.Data)
 		return errors.Join(staged.SetAside(work, work+"."+filepath.Base(kept)), replaceJournal(kept))
 	})
 	return r, err
+}
+
+// currentExport returns the journal that a restore replaces, or nil if it is missing or damaged.
+func currentExport(ctx context.Context, o admin.JournalOptions) []byte {
+	var j journal.Journal
+	var err error
+	if o.Config.Journal.Shared() {
+		j, err = redis.Open(ctx, redisOptions(o.Config.Journal))
+	} else {
+		j, err = bolt.Open(filepath.Join(o.Data, journalFile), bolt.Options{ReadOnly: true})
+	}
+	if err != nil {
+		return nil
+	}
+	defer j.Close()
+	export, _ := exportOf(ctx, j) // One that was cut short fails its checksum.
+	return export
 }
 
 // excludeServers refuses a data directory that a server uses, and keeps one from opening its journal.

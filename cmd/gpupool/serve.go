@@ -55,7 +55,7 @@ func serve(ctx context.Context, o admin.ServeOptions) error {
 	if err != nil {
 		return fmt.Errorf("cannot find gpupool's own executable, which it runs as shim and worker: %w", err)
 	}
-	var at server.Site
+	at := server.Site{WorkDirs: workDirs(o.Config.Process.Work, data)}
 	var s *server.Server
 	ready := func(url string) {
 		o.Ready(url, data, at.Hardware)
@@ -176,14 +176,10 @@ func reload(ctx context.Context, o admin.ServeOptions, s *server.Server, log *sl
 		return
 	}
 	cfg, err := o.Reload()
+	if err == nil {
+		err = s.Reload(ctx, cfg)
+	}
 	if err != nil {
 		log.Error("the configuration was not reloaded, and the tenants and models are unchanged", "err", err)
-		return
-	}
-	if err := s.ReloadTenants(ctx, cfg.WorkTenants()); err != nil {
-		log.Error("the tenants were not reloaded, and are unchanged", "err", err)
-	}
-	if err := s.ReloadModels(ctx, cfg.Models); err != nil {
-		log.Error("the configuration was not reloaded, and the models are unchanged", "err", err)
 	}
 }

@@ -1,20 +1,22 @@
 package server
 
 import (
+	"context"
+	"errors"
 	"log/slog"
 	"math"
+	"path/filepath"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/secrets"
+	"github.com/gpupool/gpupool/internal/server/loop"
+	"github.com/gpupool/gpupool/internal/server/retention"
 )
-
-// diskLeast is what must be free on the disk of the data folder for new tasks. Those that run go on
-// without it: the journal has room of its own.
-const diskLeast = 64 << 20
 
 // diskRetry is when those who are refused for it may try again.
 const diskRetry = 30 * time.Second
@@ -29,15 +31,16 @@ func freeOn(folder string) int64 {
 }
 
 // roomFor returns who refuses new tasks while the disk is nearly full.
-func roomFor(data string, sent secrets.Store, log *slog.Logger) func() error {
+func roomFor(data string, sent secrets.Store, files *retention.Files, log *slog.Logger) func() error {
 	var full atomic.Bool
 	return func() error {
 		free := freeOn(data)
-		if free < diskLeast { // folders that were sent for tasks that never came may have filled it
+		if free < retention.MinFree { // folders that were sent for tasks that never came may have filled it
 			sent.DropUploads(nil) //nolint:errcheck // the next one tries again
+			_ = files.Relieve()   // sweepFiles logs the same error.
 			free = freeOn(data)
 		}
-		now := free < diskLeast
+		now := free < retention.MinFree
 		if full.Swap(now) != now {
 			log.Warn("disk pressure on the data directory changed: new tasks are rejected while the disk is nearly full", "free", work.FormatMiB(free>>20), "nearly_full", now, "folder", data)
 		}
@@ -47,5 +50,58 @@ func roomFor(data string, sent secrets.Store, log *slog.Logger) func() error {
 		err := work.Errorf(work.CodeBusy, "the disk of the server's data directory is nearly full (%s free): new tasks are rejected until space is freed, and running ones continue; an admin can check with df -h %s", work.FormatMiB(free>>20), data)
 		err.Retry = diskRetry
 		return err
+	}
+}
+
+// taskFiles returns the files of a host's tasks on this machine.
+func (s *Server) taskFiles(h *loop.Host) *retention.Files {
+	run := filepath.Join(s.o.Config.Server.Data, "run")
+	return &retention.Files{
+		Run: run, Work: s.site.WorkDirs,
+		Free: func() int64 { return freeOn(run) },
+		Task: func(id work.TaskID) (task retention.Task) {
+			h.Read(func(e *engine.Engine) {
+				if t := e.Task(id); t != nil {
+					task = retention.Task{Tenant: t.Spec.Tenant, Ended: t.State.Terminal()}
+				} else if id <= e.LastTask() {
+					task = retention.Task{Ended: true, Forgotten: true}
+				}
+			})
+			return task
+		},
+	}
+}
+
+// forgetWatcher notes that the engine has forgotten tasks.
+type forgetWatcher struct{ atomic.Bool }
+
+// Commit implements loop.Watcher.
+func (w *forgetWatcher) Commit(c loop.Commit) {
+	for _, ev := range c.Events {
+		if _, is := ev.Fact.(engine.Forgotten); is {
+			w.Store(true)
+		}
+	}
+}
+
+// Published implements loop.Watcher.
+func (*forgetWatcher) Published(*loop.View) {}
+
+// sweepFiles applies the retention of tasks' files until ctx ends.
+func (s *Server) sweepFiles(ctx context.Context, files *retention.Files) {
+	s.forgot.Store(true) // The previous server may have stopped before its sweep.
+	for {
+		var err error
+		if s.forgot.Swap(false) {
+			err = files.RemoveForgotten()
+		}
+		if err := errors.Join(err, files.Relieve()); err != nil {
+			s.o.Log.Warn("cannot delete the files of ended tasks", "err", err)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(3 * time.Second):
+		}
 	}
 }

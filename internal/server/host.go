@@ -70,6 +70,7 @@ func (s *Server) begin(ctx context.Context, h *loop.Host) error {
 		s.o.Log.Error("the tenants of the configuration file were not applied; send SIGHUP to try again", "err", err)
 	}
 	go s.modelsOf(h).Run(ctx)
+	go s.sweepFiles(ctx, s.taskFiles(h))
 	go endhook.Run(ctx, h, endhook.Policy(s.o.Config.Tasks.Webhooks))
 	if s.site.Adopts != nil {
 		go s.site.Adopts.Intake(ctx, line{h, s.o.Config})

@@ -2,13 +2,10 @@ package server
 
 import (
 	"cmp"
-	"context"
-	"errors"
 	"os"
 	"path/filepath"
 	"runtime"
 
-	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/server/access"
 	"github.com/gpupool/gpupool/internal/server/serving"
 	"github.com/gpupool/gpupool/internal/site/local"
@@ -44,17 +41,4 @@ func (s *Server) machine() serving.Machine {
 // WithWorkers prepares the runner of this machine for the model endpoint's workers.
 func (s *Server) WithWorkers(r local.Runner) local.Runner {
 	return serving.Runner(r, s.machine(), s.o.Worker)
-}
-
-// ReloadModels replaces the models of the configuration file. If it fails, they are unchanged.
-func (s *Server) ReloadModels(ctx context.Context, specs []apitype.ModelSpec) error {
-	models := s.serving.Load()
-	if models == nil {
-		return errors.New("the server is still starting")
-	}
-	changed, removed, err := models.Reload(ctx, specs)
-	if err == nil {
-		s.o.Log.Info("reloaded the models of the configuration file; its other settings need a restart", "changed", changed, "removed", removed)
-	}
-	return err
 }

@@ -53,6 +53,7 @@ type Site struct {
 	Adopts   site.Adopter // nil: all programs there are the pool's own
 	Take     func() error // reads how it stands, before this server decides; nil: that is known
 	OneLead  bool         // it is known only from Take on, and only until the lead is lost
+	WorkDirs string       // holds the working directories of tasks that run as other users
 }
 
 // Server is open for calls, and answers them once it serves.
@@ -68,6 +69,7 @@ type Server struct {
 	traces   *tracing.Tracer    // nil: none
 	tasks    *lifecycle.Tracker // which both observe
 	facts    *loop.Follower     // tells all three what happens
+	forgot   forgetWatcher
 
 	site    Site
 	loop    loop.Config
@@ -104,7 +106,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 	}
 	s.tasks = lifecycle.NewTracker()
 	s.metrics = metrics.New(metricsOptions(c, s.o.Version), s.tasks)
-	s.facts = loop.NewFollower(s.metrics, s.tasks, s.access.Shells)
+	s.facts = loop.NewFollower(s.metrics, s.tasks, s.access.Shells, &s.forgot)
 	id, err := datadir.Installation(c.Server.Data)
 	if err != nil {
 		return err
@@ -329,12 +331,12 @@ func (s *Server) handler(h *loop.Host) http.Handler {
 		SharedHome: c.Kubernetes.Serve && c.Kubernetes.SharedHome, Slurm: c.Slurm.Site(),
 		PerGPU: work.Request{CPUMilli: int64(c.Allocation.CPUs * 1000), MemMiB: int64(c.Allocation.Memory)},
 		Models: s.modelsOf(h),
-		Room:   roomFor(c.Server.Data, access.Secrets(c), s.o.Log),
+		Room:   roomFor(c.Server.Data, access.Secrets(c), s.taskFiles(h), s.o.Log),
 		NoTask: func(tenant, shell string) {
 			s.facts.Drain()
 			s.access.Shells.Refused(tenant, shell)
 		},
-		Metrics: s.scraped(), Scrapes: api.Scrapes(c.Metrics.Open), MetricsToken: api.HashToken(s.scrapes),
+		Metrics: s.scraped(), Scrapes: api.Scrapes(c.Metrics.Open), Proxied: c.Server.Insecure, MetricsToken: api.HashToken(s.scrapes),
 	})))
 	if s.traces != nil {
 		handler = s.traces.Handler(handler)

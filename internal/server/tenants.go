@@ -8,22 +8,32 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/access"
 	"github.com/gpupool/gpupool/internal/server/api"
+	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// ReloadTenants replaces the tenants of the configuration file. If it fails, they are unchanged. A follower keeps them
-// for when it becomes the leader.
-func (s *Server) ReloadTenants(ctx context.Context, tenants []work.Tenant) error {
-	s.tenants.Store(&tenants)
+// Reload replaces the tenants and models of the configuration file. If it fails, both are unchanged. A follower keeps
+// them for when it becomes the leader.
+func (s *Server) Reload(ctx context.Context, c config.Config) error {
 	models := s.serving.Load()
 	if models == nil {
 		return errors.New("the server is still starting")
 	}
-	err := s.configureTenants(ctx, models.Host)
-	if err == nil {
-		s.o.Log.Info("reloaded the tenants of the configuration file", "tenants", len(tenants))
+	// The models go first, because only the server can check them. The tenants were checked with the file.
+	oldModels := models.Configured()
+	changed, removed, err := models.Reload(ctx, c.Models)
+	if err != nil {
+		return err
 	}
-	return err
+	oldTenants := s.tenants.Swap(new(c.WorkTenants()))
+	if err := s.configureTenants(ctx, models.Host); err != nil && !models.Host.Follows() {
+		s.tenants.Store(oldTenants)
+		_, _, undo := models.Reload(ctx, oldModels)
+		return errors.Join(err, undo)
+	}
+	s.o.Log.Info("reloaded the tenants and models of the configuration file; its other settings need a restart",
+		"tenants", len(c.Tenants), "changed", changed, "removed", removed)
+	return nil
 }
 
 func (s *Server) configureTenants(ctx context.Context, h *loop.Host) error {
@@ -41,6 +51,6 @@ func (s *Server) configureTenants(ctx context.Context, h *loop.Host) error {
 			}
 		}
 	}
-	_, err := h.Do(ctx, engine.ConfigureTenants{Tenants: tenants})
+	_, err := h.Do(ctx, engine.ConfigureTenants{Tenants: tenants, UserLimitGPUs: s.o.Config.Auth.Users.LimitGPUs})
 	return err
 }

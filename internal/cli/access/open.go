@@ -26,6 +26,9 @@ browser, prints the link.`,
 			if err != nil {
 				return err
 			}
+			if !api.Here() { // Behind a proxy, the server does not know the address that reaches it.
+				s.URL = api.Server()
+			}
 			link := s.URL + "/#in=" + s.Token
 			if cmdenv.IsTerminal(a.Out) && browse(link) == nil {
 				fmt.Fprintf(a.Out, "opening %s in your browser\n", s.URL)

@@ -55,6 +55,7 @@ type JournalReport struct {
 	Site     string `json:"site,omitempty"`  // from where adopt moved the journal
 	Ended    int    `json:"ended,omitempty"` // tasks that a restore has ended
 	Kept     string `json:"kept,omitempty"`  // the directory with what a restore has replaced
+	Warning  string `json:"-"`               // goes to standard error
 }
 
 func (a *app) journalCmd() *cobra.Command {
@@ -141,6 +142,9 @@ func (a *app) runJournal(ctx context.Context, o JournalOptions, args []string, f
 	bar.Finish() //nolint:errcheck // a bar is decoration
 	if err != nil || says == nil {
 		return err
+	}
+	if r.Warning != "" {
+		fmt.Fprintln(a.Err, "warning:", r.Warning)
 	}
 	return a.Print(r, func(w io.Writer, _ bool) { says(w, r) })
 }

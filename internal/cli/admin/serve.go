@@ -6,12 +6,14 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/models"
+	"github.com/gpupool/gpupool/internal/input"
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
@@ -62,7 +64,13 @@ func (s *serveFlags) options(c *cobra.Command, a *app) (ServeOptions, error) {
 		cfg.Server.Socket = datadir.SocketOf(cfg.Server.Data, chosen)
 	}
 	o := ServeOptions{Config: cfg, Version: a.Version, Verbose: s.verbose, Err: a.Err}
-	o.ConfigFile, o.Reload = s.file, func() (config.Config, error) { return s.load(a) }
+	o.ConfigFile, o.Reload = s.file, func() (config.Config, error) {
+		// An editor on a full disk leaves an empty file, which would remove every quota and model.
+		if text, err := input.ReadFile(s.file); err == nil && !regexp.MustCompile(`(?m)^[^#\n]*:`).Match(text) {
+			return cfg, fmt.Errorf("%s has no settings: to remove all tenants and models, write tenants: []", s.file)
+		}
+		return s.load(a)
+	}
 	return o, nil
 }
 

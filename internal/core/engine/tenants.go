@@ -10,14 +10,17 @@ import (
 
 // ConfigureTenants applies the configuration's tenants, all or none. The entry work.AnyTenant holds the defaults for new
 // tenants. A tenant that is no longer listed falls back to those; one that was set through the API is left alone.
-type ConfigureTenants struct{ Tenants []work.Tenant }
+type ConfigureTenants struct {
+	Tenants       []work.Tenant
+	UserLimitGPUs float64 // the default quota limit of a Unix user's tenant; 0 = that of any tenant
+}
 
-func (ev ConfigureTenants) happen(e *Engine) { e.out.Err = e.admin.configureTenants(ev.Tenants) }
+func (ev ConfigureTenants) happen(e *Engine) { e.out.Err = e.admin.configureTenants(ev) }
 
-func (am *admin) configureTenants(all []work.Tenant) error {
+func (am *admin) configureTenants(ev ConfigureTenants) error {
 	var defaults work.Tenant
 	listed := map[string]bool{}
-	for _, t := range all {
+	for _, t := range ev.Tenants {
 		if err := quota.Validate(t); err != nil {
 			return err
 		}
@@ -34,12 +37,16 @@ func (am *admin) configureTenants(all []work.Tenant) error {
 	}
 	for _, old := range am.quota.Tenants() {
 		if !listed[old.Name] && (old.Source == work.FromConfig || old.Source == work.FromDefaults) {
-			t := am.quota.WithDefaults(work.Tenant{Name: old.Name, Owner: old.Owner})
+			var limit float64
+			if old.Owner != "" {
+				limit = ev.UserLimitGPUs
+			}
+			t := am.quota.WithDefaults(work.Tenant{Name: old.Name, Owner: old.Owner, LimitGPUs: limit})
 			t.Source = work.FromDefaults
 			am.storeTenant(t)
 		}
 	}
-	for _, t := range all {
+	for _, t := range ev.Tenants {
 		if old := am.quota.Tenant(t.Name); old != nil {
 			t.Owner = old.Owner
 		}

@@ -37,6 +37,7 @@ type Config struct {
 	Reach       runner.Reacher
 	Metrics     http.Handler // serves /metrics
 	Scrapes     Scrapes      // who may read it without a token; "" = nobody
+	Proxied     bool         // a reverse proxy on this machine may forward requests
 	DefaultPool string       // of submissions that name none; "" = the first pool
 	Version     string
 	URL         string   // of the page, for links that sign in

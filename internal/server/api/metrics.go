@@ -32,7 +32,7 @@ func (s *authenticator) guardMetrics(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 		switch {
-		case s.cfg.Scrapes == ScrapesAll || s.cfg.Scrapes == ScrapesLoopback && local(r):
+		case s.cfg.Scrapes == ScrapesAll || s.cfg.Scrapes == ScrapesLoopback && local(r, s.cfg.Proxied):
 		case !strings.EqualFold(scheme, "Bearer") || token == "":
 			writeProblem(w, problem(work.CodeUnauthed, "no token: send Authorization: Bearer TOKEN with the token in metrics-token in the data directory, or an admin token"))
 			return
@@ -46,15 +46,16 @@ func (s *authenticator) guardMetrics(next http.Handler) http.Handler {
 
 // local reports whether a program on this machine asks for itself. A proxy on this machine
 // asks for others, and a page in a browser may be led here by a name that it controls: what
-// either sends gives it away.
-func local(r *http.Request) bool {
+// either sends gives it away. A proxy need not add a header, so loopback TCP proves nothing on a server that
+// is configured for one. HTTP/1.0 is what nginx sends by default, and no scraper does.
+func local(r *http.Request, proxied bool) bool {
 	for _, h := range []string{"Forwarded", "X-Forwarded-For", "X-Real-Ip", "Via", "Origin"} {
 		if r.Header.Get(h) != "" {
 			return false
 		}
 	}
 	_, socket := r.Context().Value(http.LocalAddrContextKey).(*net.UnixAddr)
-	return (socket || loopback(r.RemoteAddr)) && loopback(r.Host)
+	return (socket || !proxied && r.ProtoAtLeast(1, 1) && loopback(r.RemoteAddr)) && loopback(r.Host)
 }
 
 func loopback(addr string) bool {

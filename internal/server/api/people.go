@@ -20,7 +20,9 @@ func (s *server) ensureUserTenant(ctx context.Context, id auth.Identity) error {
 	t := work.Tenant{Name: id.Pays, LimitGPUs: s.cfg.NewTenants}
 	s.host.Read(func(e *engine.Engine) {
 		if old, known := e.Tenant(t.Name); known {
-			t = old
+			if t = old; t.Source == work.FromDefaults && s.cfg.NewTenants > 0 { // It was removed from the configuration before its user came.
+				t.LimitGPUs = max(s.cfg.NewTenants, t.GuaranteeGPUs)
+			}
 		}
 	})
 	switch t.Owner {

@@ -66,6 +66,9 @@ func (c claims) grant(id *Identity, o OIDCOptions) (err error) {
 		matched = append(matched, strings.TrimPrefix(g, "/"))
 	}
 	tenant, tenants := c.text(o.TenantClaim), c.words(o.TenantClaim)
+	if o.TenantClaim == "email" && fmt.Sprint(c["email_verified"]) == "false" { // Some providers send a string.
+		return errors.New("its email address names the tenant, but is not verified: verify it at your identity provider")
+	}
 	several := tenant == "" && len(tenants) > 1
 	switch {
 	case several: // Such a user must not become a viewer of all tenants.

@@ -41,13 +41,14 @@ type Manifest struct {
 const (
 	secretsDir = "secrets"
 	runDir     = "run"
+	auditDir   = "audit"
 )
 
 // stateFiles are the files and directories that are copied whole.
 func stateFiles() []string {
 	return []string{
 		datadir.AdminToken, datadir.AdminToken + ".old", datadir.MetricsToken, datadir.InstallationFile, "engine-secret",
-		datadir.ModelUsage, "model-responses.jsonl", "audit",
+		datadir.ModelUsage, "model-responses.jsonl", auditDir,
 	}
 }
 

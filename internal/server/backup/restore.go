@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
@@ -32,8 +33,10 @@ type Staged struct {
 	Manifest
 	Dir string // what is in it goes into the data directory
 
-	data  string
-	state *engine.Engine
+	data     string
+	state    *engine.Engine
+	export   []byte   // of its journal
+	replaced []string // the entries of data that Install replaces
 }
 
 // Stage unpacks an archive and replays its journal. Nothing has changed once Discard is called.
@@ -43,16 +46,19 @@ func Stage(ctx context.Context, file, data string, c engine.Config) (s *Staged, 
 		return nil, err
 	}
 	defer f.Close()
-	s = &Staged{data: data}
+	left, _ := fs.Glob(os.DirFS(data), ".restore-*") // Restores that were killed have left them.
+	for _, name := range left {
+		_ = os.RemoveAll(filepath.Join(data, name))
+	}
+	s = &Staged{data: data, replaced: archived()}
 	if s.Dir, err = os.MkdirTemp(data, ".restore-"); err != nil {
 		return nil, err
 	}
-	var export []byte
 	if s.Manifest, err = unpack(bufio.NewReader(f), s.Dir); err == nil {
-		export, err = os.ReadFile(filepath.Join(s.Dir, JournalName))
+		s.export, err = os.ReadFile(filepath.Join(s.Dir, JournalName))
 	}
 	if err == nil {
-		s.state, err = replay(ctx, c, export, &s.Manifest)
+		s.state, err = replay(ctx, c, s.export, &s.Manifest)
 	}
 	if err != nil {
 		s.Discard()
@@ -64,6 +70,18 @@ func Stage(ctx context.Context, file, data string, c engine.Config) (s *Staged, 
 // Discard removes what has not been installed.
 func (s *Staged) Discard() { _ = os.RemoveAll(s.Dir) }
 
+// CheckMovable fails if Install would stop halfway, because an entry that it replaces is a mount point.
+func (s *Staged) CheckMovable() error {
+	for _, name := range s.replaced {
+		// Linux refuses a rename across mounts before it looks for the file. That also finds bind mounts.
+		path := filepath.Join(s.data, name)
+		if info, err := os.Lstat(path); err == nil && info.IsDir() && errors.Is(move(path, s.Dir, ".probe"), syscall.EXDEV) {
+			return fmt.Errorf("nothing was restored, because %s is a mount point and cannot be moved aside: unmount it for the restore", path)
+		}
+	}
+	return nil
+}
+
 // Install moves the staged files into the data directory, and returns the directory that keeps those which
 // they replace. more names further entries to replace. last runs before a server may start again.
 func (s *Staged) Install(more []string, last func(kept string) error) (kept string, err error) {
@@ -74,7 +92,7 @@ func (s *Staged) Install(more []string, last func(kept string) error) (kept stri
 	if err := errors.Join(s.giveToOwner(), datadir.Write(marker, nil)); err != nil {
 		return kept, err
 	}
-	for _, name := range append(archived(), more...) {
+	for _, name := range slices.Concat(s.replaced, more) {
 		if err := move(s.data, kept, name); err != nil {
 			return kept, err
 		}

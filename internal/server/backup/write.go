@@ -116,14 +116,14 @@ func (s Source) addFiles(ctx context.Context, w writer, state *engine.Engine) er
 		case 1:
 			return ctx.Err() == nil && hasRun(state, d.Name())
 		}
-		// Without started, the runner would never prune the directory.
+		// The file started keeps the attempt from running again.
 		return !d.IsDir() && (!strings.HasPrefix(name, runDir) || d.Name() == "started" || strings.HasPrefix(d.Name(), "log") || strings.HasPrefix(d.Name(), "err"))
 	}
 	return errors.Join(w.addTree(runDir, isLog), w.addTree(datadir.Output, isLog))
 }
 
 // hasRun reports whether the state knows that the attempt with a directory of this name has begun. After a
-// restore, the others begin anew, and their task IDs may go to other tenants.
+// restore, the others begin anew.
 func hasRun(e *engine.Engine, name string) bool {
 	var id work.TaskID
 	var epoch uint32
@@ -138,16 +138,27 @@ func hasRun(e *engine.Engine, name string) bool {
 type exported struct {
 	journal.Journal
 	bytes []byte
+	state []byte // a snapshot that has replaced it
+	seq   uint64
+}
+
+// Snapshot implements journal.Journal.
+func (x *exported) Snapshot(_ context.Context, seq uint64, state []byte) error {
+	x.seq, x.state = seq, state
+	return nil
 }
 
 // Load implements journal.Journal.
-func (x exported) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
+func (x *exported) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
+	if x.state != nil {
+		return snapshot(x.seq, x.state)
+	}
 	return portable.Read(ctx, "the journal", bytes.NewReader(x.bytes), snapshot, record)
 }
 
 // replay builds the state of an export, and notes its size in the manifest.
 func replay(ctx context.Context, c engine.Config, export []byte, m *Manifest) (*engine.Engine, error) {
-	w, err := loop.Recover(ctx, c, exported{bytes: export}, 0)
+	w, err := loop.Recover(ctx, c, &exported{bytes: export}, 0)
 	if err != nil {
 		return nil, err
 	}

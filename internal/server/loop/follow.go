@@ -62,3 +62,6 @@ func (h *Host) Durable() uint64 {
 	defer h.mu.Unlock()
 	return h.writer.seq
 }
+
+// Follows reports whether this host replays the journal of a leader, and so takes no events.
+func (h *Host) Follows() bool { return h.follows.Load() }

@@ -110,6 +110,35 @@ func TestBackupAndRestore(t *testing.T) {
 	})
 }
 
+func TestRestoreWidensNoAccess(t *testing.T) {
+	t.Parallel()
+	eachJournal(t, func(t *testing.T, journal func() string) {
+		in, file := newConfigured(t, journal()), filepath.Join(t.TempDir(), "backup.tar.gz")
+		in.serve()
+		create := func() string { return strings.Fields(in.MustRun("tokens", "create", "--role", "admin"))[0] }
+		kept, revoked, rotatedOut := create(), create(), in.Token()
+		in.MustRun("backup", file, "--config", in.config)
+		in.MustRun("tokens", "remove", strings.Split(revoked, "_")[1])
+		in.MustRun("tokens", "rotate", "admin", "--overlap", "0s")
+		in.MustRun("run", "true")
+		in.StopWith(syscall.SIGTERM)
+		in.MustRun("restore", file, "--config", in.config)
+		in.serve()
+		for token, valid := range map[string]bool{kept: true, revoked: false, rotatedOut: false} {
+			if got := in.RunEnv([]string{"GPUPOOL_SERVER=http://" + in.Addr, "GPUPOOL_TOKEN=" + token}, "ps"); (got.Code == 0) != valid {
+				t.Errorf("token %s: %s; want it valid: %t", token, got, valid)
+			}
+		}
+		if id, log := in.MustRun("run", "-d", "true"), in.MustRun("audit"); id != "2\n" || !strings.Contains(log, "rotate") {
+			t.Errorf("the next task is %s, and the audit log is\n%s", id, log)
+		}
+		fresh := newConfigured(t, journal())
+		if got := fresh.Run("restore", file, "--config", fresh.config); got.Code != 0 || !strings.Contains(got.Stderr, "revoked after the backup are valid again") {
+			t.Errorf("without a journal: %s", got)
+		}
+	})
+}
+
 func (in *configured) refusesRestore(file, why string) {
 	in.T.Helper()
 	before, _ := filepath.Glob(in.Data + "/*")

@@ -20,7 +20,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -39,7 +38,6 @@ type Options struct {
 	Log         *slog.Logger
 	LogMaxMiB   int                      // size at which a log is rotated; default 16
 	LogFiles    int                      // rotated logs kept beside the current one; default 3
-	KeepLogs    int                      // how many forgotten members keep their output; default 10,000
 	Checkpoint  []string                 // command that moves GPU memory to host memory and back; see Suspend
 	Secrets     secrets.Store            // holds the tasks' secrets, shells and uploads
 	Dirs        []string                 // working directories must be in one of these, unless there are none
@@ -60,13 +58,9 @@ type Runner struct {
 	o             Options
 	lostAtStartup map[protocol.Dir]bool // see findLost
 
-	forgets atomic.Int64
-	gangs   sync.Mutex // held while a gang's port is chosen
-	cores   sync.Mutex // held while a member's cores are chosen
+	gangs sync.Mutex // held while a gang's port is chosen
+	cores sync.Mutex // held while a member's cores are chosen
 }
-
-// pruneEvery is how many members are forgotten between two calls of prune.
-const pruneEvery = 256
 
 // New returns a runner for a directory, which it creates if necessary. It takes over the members that an
 // earlier runner started there.
@@ -79,7 +73,6 @@ func New(root string, o Options) (*Runner, error) {
 	o.LogFiles = cmp.Or(o.LogFiles, 3)
 	o.Boot = cmp.Or(o.Boot, proc.BootID())
 	o.Work = cmp.Or(o.Work, defaultWork)
-	o.KeepLogs = cmp.Or(o.KeepLogs, 10_000)
 	if err := os.MkdirAll(root, 0o700); err != nil {
 		return nil, fmt.Errorf("cannot create the task state directory: %w", err)
 	}
@@ -96,7 +89,6 @@ func New(root string, o Options) (*Runner, error) {
 		}
 	}
 	r := &Runner{root: root, o: o, lostAtStartup: map[protocol.Dir]bool{}}
-	r.prune()
 	err := r.findLost()
 	return r, err
 }
@@ -343,30 +335,5 @@ func (r *Runner) Forget(_ context.Context, id runner.ID) error {
 		return fmt.Errorf("member %s cannot be forgotten: %w", id, err)
 	}
 	_, _ = os.Remove(dir.Path(protocol.DirWork)), os.Remove(r.workDirOf(id)) // A working directory stays unless it is empty.
-	if r.forgets.Add(1)%pruneEvery == 0 {
-		r.prune()
-	}
 	return nil
-}
-
-// prune removes the output and the working directories of the members that were forgotten longest ago.
-// Their claims go too: an epoch is never reused, so they will not be started again.
-func (r *Runner) prune() {
-	ids, _ := runner.IDsIn(r.root) // Start and List report the same error.
-	var old []runner.ID
-	forgotten := map[runner.ID]time.Time{} // Forget is the last to change a directory.
-	for _, id := range ids {
-		dir := r.dir(id)
-		if info, err := os.Lstat(string(dir)); err == nil && !dir.Has(protocol.FileSpec) && dir.Has(protocol.FileStarted) {
-			old, forgotten[id] = append(old, id), info.ModTime()
-		}
-	}
-	slices.SortFunc(old, func(a, b runner.ID) int {
-		return cmp.Or(forgotten[a].Compare(forgotten[b]), cmp.Compare(a.Task, b.Task), cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Member, b.Member))
-	})
-	for _, id := range old[:max(0, len(old)-r.o.KeepLogs)] {
-		if err := errors.Join(os.RemoveAll(string(r.dir(id))), os.RemoveAll(r.workDirOf(id))); err != nil {
-			r.o.Log.Warn("old output cannot be removed", "member", id.String(), "err", err)
-		}
-	}
 }
