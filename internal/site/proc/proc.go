@@ -79,35 +79,35 @@ func numbers(words []string) (out []int) {
 
 // Below lists the living processes below one, parents before their children.
 func Below(root int) []int {
-	children, _ := living()
+	children := map[int][]int{}
+	for _, pid := range All() {
+		if f := Stat(pid); len(f) > 1 && f[0] != "Z" {
+			parent, _ := strconv.Atoi(f[1]) // The kernel writes a number.
+			children[parent] = append(children[parent], pid)
+		}
+	}
 	return below(children, children[root])
 }
 
 // Group lists the living processes of a process group, also those whose parent has left them, and what is below them.
 func Group(id int) []int { return Groups()(id) }
 
-// Groups reads the process table once, and returns Group as of that moment.
+// Groups lists the processes once, and returns Group for them. A process outside the group costs one getpgid, which is
+// far cheaper than its file in /proc.
 func Groups() func(id int) []int {
-	children, groups := living()
-	return func(id int) []int { return below(children, groups[id]) }
-}
-
-// living finds the living processes by their parent and by their group.
-func living() (children, groups map[int][]int) {
-	children, groups = map[int][]int{}, map[int][]int{}
+	groups := map[int][]int{}
 	for _, pid := range All() {
-		f := Stat(pid)
-		if len(f) < 3 || f[0] == "Z" {
-			continue
-		}
-		parent, err1 := strconv.Atoi(f[1])
-		group, err2 := strconv.Atoi(f[2])
-		if err1 == nil && err2 == nil {
-			children[parent] = append(children[parent], pid)
-			groups[group] = append(groups[group], pid)
+		if id, err := syscall.Getpgid(pid); err == nil {
+			groups[id] = append(groups[id], pid)
 		}
 	}
-	return children, groups
+	return func(id int) []int {
+		descendants := map[int][]int{}
+		for _, pid := range groups[id] {
+			descendants[pid] = Descendants(pid)
+		}
+		return slices.DeleteFunc(below(descendants, slices.Clone(groups[id])), func(pid int) bool { return !Alive(pid) })
+	}
 }
 
 func below(children map[int][]int, next []int) (out []int) {
