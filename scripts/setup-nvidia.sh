@@ -5,6 +5,7 @@
 #   bin/nvidia/535/lib/{libnvidia-ml.so.1,libcuda.so.1}      Debian 12
 #   bin/nvidia/535/bin/nvidia-cuda-mps-{control,server}
 #   bin/nvidia/550/...                                       Debian 13
+#   bin/cuda/nvidia/{cuda_nvcc,cuda_runtime}                 ptxas and cuda.h, from PyPI
 #
 # The driver branch is pinned by the Debian release; its patch level is whatever the archive has.
 # Quiet when nothing is missing. Where the files cannot be had, the tests that need them are skipped.
@@ -13,6 +14,7 @@ cd "$(dirname "$0")/.."
 
 BRANCHES='535:bookworm 550:trixie'
 PACKAGES=(libnvidia-ml1 libcuda1 nvidia-cuda-mps)
+WHEELS=(nvidia-cuda-nvcc-cu12==12.9.86 nvidia-cuda-runtime-cu12==12.9.79)
 KEYRING=/usr/share/keyrings/debian-archive-keyring.gpg
 
 # archive prints the Debian mirror that this machine is configured with.
@@ -50,6 +52,16 @@ unpack() {
   done
   mv "$dir/out" "bin/nvidia/$branch"
 }
+
+if [[ $(cat bin/cuda/version 2>/dev/null) != "${WHEELS[*]}" ]]; then
+  echo "fetching NVIDIA's ptxas and cuda.h from PyPI: once, 45 MB"
+  rm -rf bin/cuda
+  if python3 -m pip install -q --disable-pip-version-check --no-deps --only-binary :all: --target bin/cuda "${WHEELS[@]}"; then
+    echo "${WHEELS[*]}" >bin/cuda/version
+  else
+    echo "gpupool: they could not be fetched: tests that need them are skipped." >&2
+  fi
+fi
 
 for pair in $BRANCHES; do
   branch=${pair%:*}

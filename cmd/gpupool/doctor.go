@@ -109,6 +109,9 @@ func askServer(url, data string, trust client.TLS) func(context.Context) (string
 		url = os.Getenv("GPUPOOL_SERVER")
 	}
 	socket := ""
+	if path, is := strings.CutPrefix(url, client.SocketPrefix); is {
+		socket = path
+	}
 	if url == "" {
 		info, err := datadir.Find(data)
 		if _, none := os.Stat(datadir.Everyone); err != nil && none == nil { // this machine has one for all its users

@@ -53,6 +53,7 @@ var table = []row{
 	{"lab", "lab server client models site journal core", "measures the real thing; nothing below needs it"},
 	{"cli", "cli ray slurm client server/config server/datadir models/engine models/hub models/modelfile models/sizing site/parcel site/program core/gpu core/work deploy",
 		"a client of the API, never of the engine, the loop or a driver"},
+	{"cli/doctor", "cli client site/checkpoint/protocol core/elastic core/gpu core/work deploy", "a client of the API that reads its GPU probe's results, and compares them with the assumed times"},
 	{"cli/lab", "cli lab client core/gpu core/work deploy", "runs the simulators and benchmarks"},
 	{"cli/report", "cli client lab/htmlreport core/work", "a client of the API that shares the benchmarks' HTML pages"},
 	{"cmd", "cmd cli lab slurm client server models site journal core deploy", "the only place that names concrete drivers, runners and journals"},

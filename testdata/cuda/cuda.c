@@ -9,11 +9,18 @@
 //	state-PID  where a process stands; without the file running
 //	calls      is appended to: a line for each step that changes something
 //
-// A process uses CUDA when its program is named sleep. With -DOLD the checkpoint calls are missing, as in driver 550.
+// For gpupool doctor --run it also has the calls that run a kernel, as cuda.h of CUDA 12.9 documents them. Device 0 is then
+// the one in GPUPOOL_GPU_UUIDS, its memory is the host's, and every kernel is cudahelper/kernel.ptx. The step "launch"
+// can fail. These steps, with any CODE but 0, make it misbehave: "uuid" (it is another device), "fence" (all GPUs are
+// visible without CUDA_VISIBLE_DEVICES), "cap" (a large allocation succeeds), "forget" (a restore loses the memory).
+//
+// A process uses CUDA when its program is named sleep, or it has a context.
+// With -DOLD the checkpoint calls are missing, as in driver 550.
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 typedef int CUresult;
 typedef struct { unsigned char bytes[16]; } CUuuid;
@@ -22,7 +29,7 @@ typedef struct { uint64_t reserved[8]; } NoArgs;
 typedef struct { CUuuid old, new; } Pair;
 typedef struct { Pair *pairs; unsigned count; char reserved[52]; } RestoreArgs;
 
-enum { SUCCESS = 0, INVALID_VALUE = 1, NOT_INITIALIZED = 3, INVALID_DEVICE = 101, NO_DEVICE = 100, ILLEGAL_STATE = 401 };
+enum { SUCCESS = 0, INVALID_VALUE = 1, OUT_OF_MEMORY = 2, INVALID_CONTEXT = 201, NOT_FOUND = 500, NOT_INITIALIZED = 3, INVALID_DEVICE = 101, NO_DEVICE = 100, ILLEGAL_STATE = 401 };
 enum { RUNNING, LOCKED, CHECKPOINTED, FAILED };
 
 static int initialised;
@@ -101,6 +108,38 @@ static int told(const char *step, int *how)
 	return SUCCESS;
 }
 
+static int broken(const char *step)
+{
+	int how;
+	return told(step, &how);
+}
+
+static const char *granted(void) { return getenv("GPUPOOL_GPU_UUIDS"); }
+
+// marked tests whether the file WHAT-PID exists, or with mode "w" creates it.
+static int marked(const char *what, int pid, const char *mode)
+{
+	char name[32];
+	snprintf(name, sizeof name, "%s-%d", what, pid);
+	FILE *f = file(name, mode);
+	return f && !fclose(f);
+}
+
+static void parse_uuid(const char *p, CUuuid *u)
+{
+	for (int i = 0; u && *p && i < 16; p += 2) {
+		p += *p == '-';
+		sscanf(p, "%2hhx", &u->bytes[i++]);
+	}
+}
+
+// probes reports whether the caller is the task of gpupool doctor --run, and not a checkpoint of some task.
+static int probes(void)
+{
+	const char *name = getenv("GPUPOOL_NAME");
+	return granted() && name && !strcmp(name, "doctor");
+}
+
 CUresult cuDriverGetVersion(int *version)
 {
 	*version = 13000;
@@ -122,16 +161,7 @@ static int gpu(int at, CUuuid *u, uint64_t *bytes)
 	while (f && fgets(line, sizeof line, f)) {
 		if (sscanf(line, "GPU-%63s %llu", text, &mib) != 2 || n++ != at)
 			continue;
-		int i = 0;
-		for (char *p = text; *p && i < 16; p += 2) {
-			if (*p == '-')
-				p++;
-			unsigned b;
-			sscanf(p, "%2x", &b);
-			if (u)
-				u->bytes[i] = b;
-			i++;
-		}
+		parse_uuid(text, u);
 		if (bytes)
 			*bytes = mib << 20;
 	}
@@ -145,7 +175,7 @@ CUresult cuInit(unsigned flags)
 	int how, code = told("init", &how);
 	if (flags)
 		return INVALID_VALUE;
-	if (getenv("CUDA_VISIBLE_DEVICES"))
+	if (getenv("CUDA_VISIBLE_DEVICES") && !probes())
 		return INVALID_VALUE; // the caller shall see every GPU
 	say("init");
 	if (code)
@@ -160,7 +190,7 @@ CUresult cuDeviceGetCount(int *n)
 {
 	if (!initialised)
 		return NOT_INITIALIZED;
-	*n = gpu(-1, NULL, NULL);
+	*n = probes() && (getenv("CUDA_VISIBLE_DEVICES") || !broken("fence")) ? 1 : gpu(-1, NULL, NULL);
 	return SUCCESS;
 }
 
@@ -168,6 +198,11 @@ CUresult cuDeviceGetUuid_v2(CUuuid *u, int device)
 {
 	if (!initialised)
 		return NOT_INITIALIZED;
+	if (probes()) {
+		parse_uuid(granted() + strlen("GPU-"), u);
+		u->bytes[0] ^= !!broken("uuid");
+		return SUCCESS;
+	}
 	return device < gpu(device, u, NULL) ? SUCCESS : INVALID_DEVICE;
 }
 
@@ -176,6 +211,81 @@ CUresult cuDeviceTotalMem_v2(uint64_t *bytes, int device)
 	if (!initialised)
 		return NOT_INITIALIZED;
 	return device < gpu(device, NULL, bytes) ? SUCCESS : INVALID_DEVICE;
+}
+
+static __thread void *current; // A context is current on one thread.
+
+CUresult cuDeviceGetAttribute(int *value, unsigned attribute, int device)
+{
+	*value = 32;
+	return attribute == 16 && !device ? SUCCESS : INVALID_VALUE;
+}
+
+CUresult cuDevicePrimaryCtxRetain(void **context, int device)
+{
+	*context = &initialised;
+	marked("context", getpid(), "w");
+	return device ? INVALID_DEVICE : SUCCESS;
+}
+
+CUresult cuCtxSetCurrent(void *context)
+{
+	current = context;
+	return SUCCESS;
+}
+
+CUresult cuModuleLoadData(char **module, const char *image)
+{
+	*module = strdup(image);
+	return current ? SUCCESS : INVALID_CONTEXT;
+}
+
+CUresult cuModuleGetFunction(char **function, char *module, const char *name)
+{
+	return (*function = strstr(module, name)) ? SUCCESS : NOT_FOUND;
+}
+
+CUresult cuMemAlloc_v2(void **address, size_t bytes)
+{
+	if (!bytes)
+		return INVALID_VALUE;
+	if (bytes > 1 << 30 && !broken("cap"))
+		return OUT_OF_MEMORY;
+	*address = malloc(bytes > 1 << 30 ? 1 : bytes);
+	return SUCCESS;
+}
+
+CUresult cuMemFree_v2(void *address)
+{
+	free(address);
+	return SUCCESS;
+}
+
+CUresult cuMemsetD32_v2(uint32_t *words, unsigned value, size_t n)
+{
+	while (n--)
+		words[n] = value;
+	return SUCCESS;
+}
+
+CUresult cuMemcpyDtoH_v2(void *to, void *from, size_t bytes)
+{
+	memcpy(to, from, bytes);
+	return SUCCESS;
+}
+
+CUresult cuLaunchKernel(void *function, unsigned gx, unsigned gy, unsigned gz, unsigned bx, unsigned by, unsigned bz, unsigned shared, void *stream, uint32_t ***params, void **extra)
+{
+	if (!current)
+		return INVALID_CONTEXT;
+	if (!function || gy * gz * by * bz != 1 || bx > 1024 || shared || stream || extra)
+		return INVALID_VALUE;
+	uint32_t *words = *params[0];
+	if (marked("state", getpid(), "r") && broken("forget"))
+		words[1] = 0;
+	for (uint32_t i = 0; i < gx * bx; i++)
+		words[i] += i;
+	return broken("launch");
 }
 
 #ifndef OLD
@@ -189,7 +299,7 @@ static int uses(int pid)
 	if (!fgets(comm, sizeof comm, f))
 		comm[0] = 0;
 	fclose(f);
-	return !strcmp(comm, "sleep\n");
+	return !strcmp(comm, "sleep\n") || marked("context", pid, "r");
 }
 
 static int zero(const void *at, size_t n)

@@ -1,6 +1,8 @@
 package admin
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"os"
@@ -8,8 +10,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/doctor"
+	"github.com/gpupool/gpupool/internal/cli/task"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
@@ -28,12 +32,16 @@ func (a *app) paintLevel(l doctor.Level, text string) string {
 func (a *app) doctorCmd() *cobra.Command {
 	var s serveFlags
 	var reportFile string
+	var run bool
 	c := &cobra.Command{
 		Use: "doctor", Short: "Check this machine's GPUs and setup, and suggest fixes", Args: cobra.NoArgs,
 		Long: `Check the driver, what each GPU can do (MIG, MPS, checkpointing, NVLink), containers, cgroups,
 privileges, the clock, the disk and the server. Each check is ok, warn or fail, followed by the
 commands that fix it. Run it as the user who runs the server. It changes nothing, except that it
 writes and removes a small file in the data directory.
+
+--run also submits short tasks to this machine's server, on free GPUs only. They test a CUDA kernel
+on each GPU, fractions, the device fence, and parking. They need only the NVIDIA driver.
 
 --report writes versions, capabilities and raw NVML answers to a file, for a bug report. The file
 contains no host names, user names, paths, processes or UUIDs.
@@ -44,7 +52,7 @@ a short pod on each node, to compare its users, homes and gpupool binary with th
 
 Exit codes: 0 if no check fails (there may be warnings), 1 if one does, 2 for a usage error.`,
 		Example: `  sudo gpupool doctor
-  sudo gpupool doctor --report gpupool-report.txt
+  sudo gpupool doctor --run --report gpupool-report.txt
   gpupool doctor --config /etc/gpupool/config.yaml --verbose
   gpupool doctor --kubernetes
   gpupool doctor -o json | jq '.results[] | select(.level == "fail")'`,
@@ -55,6 +63,9 @@ Exit codes: 0 if no check fails (there may be warnings), 1 if one does, 2 for a 
 				return err
 			}
 			r, err := a.Doctor(c.Context(), DoctorOptions{ServeOptions: o, Server: a.Flags.Server, TLS: a.FindTLS(datadir.Server{})})
+			if err == nil && run {
+				err = a.addRun(c.Context(), &r)
+			}
 			if err != nil {
 				return err
 			}
@@ -72,5 +83,17 @@ Exit codes: 0 if no check fails (there may be warnings), 1 if one does, 2 for a 
 	}
 	s.add(c, "show skipped checks, and the details of each check")
 	c.Flags().StringVar(&reportFile, "report", "", "write a hardware report without user data to this `file`")
+	c.Flags().BoolVar(&run, "run", false, "also test the free GPUs with real tasks, through the running server")
 	return c
+}
+
+// addRun runs this binary's CUDA probe as tasks of the caller.
+func (a *app) addRun(ctx context.Context, r *doctor.Report) error {
+	self, err1 := os.Executable()
+	api, err2 := a.Connect()
+	if err := cmp.Or(err1, err2); err != nil {
+		return err
+	}
+	fmt.Fprintln(a.Err, "running test tasks on the free GPUs; this can take a few minutes")
+	return r.AddRun(ctx, doctor.Run{API: api, Spec: apitype.TaskSpec{Command: []string{self, "__checkpoint"}, Shell: task.LocalShell(api)}})
 }

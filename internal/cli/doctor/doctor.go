@@ -48,6 +48,7 @@ type Result struct {
 	Fix    []string `json:"fix,omitempty"`    // commands that fix it, in order
 	Detail []string `json:"detail,omitempty"` // what else is to know, such as a line for each GPU
 	Effect Effect   `json:"effect,omitempty"` // of warn and fail
+	Public bool     `json:"-"`                // Text names no user, host or UUID, so Export includes it
 }
 
 // Report is all of it.

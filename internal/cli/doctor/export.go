@@ -9,7 +9,7 @@ import (
 )
 
 // Export returns the report for gpupool's maintainers. The NVML mock can load it as a machine, for which
-// all lines that begin with # are comments. Of the checks it has only the levels, because their texts
+// all lines that begin with # are comments. Of most checks it has only the levels, because their texts
 // name paths, users and processes.
 func (r Report) Export(version string) string {
 	var b strings.Builder
@@ -19,6 +19,9 @@ func (r Report) Export(version string) string {
 	fmt.Fprintf(&b, "# %s\n", r.Summary())
 	for _, x := range r.Results {
 		fmt.Fprintf(&b, "#   %-4s  %s\n", x.Level, x.Check)
+		if x.Public {
+			fmt.Fprintf(&b, "#         %s\n", withoutPaths(format.Printable(x.Text)))
+		}
 	}
 	for _, g := range r.GPUs {
 		fmt.Fprintf(&b, "#\n# GPU %d: %s, %d MiB, MIG %s\n", g.Index, format.Printable(g.Name), g.MemoryMiB, g.MIG)

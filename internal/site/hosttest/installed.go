@@ -81,3 +81,9 @@ func SlurmTools(t testing.TB) string {
 	t.Helper()
 	return installed(t, "slurm-tools", "version", "submitit, Hydra and Snakemake are not installed (scripts/setup-slurm.sh)") + "/bin"
 }
+
+// CUDA returns the directory that has NVIDIA's cuda_nvcc (ptxas) and cuda_runtime (cuda.h).
+func CUDA(t testing.TB) string {
+	t.Helper()
+	return installed(t, "cuda", "version", "NVIDIA's ptxas and cuda.h are not installed (scripts/setup-nvidia.sh)") + "/nvidia"
+}

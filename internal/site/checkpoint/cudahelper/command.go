@@ -5,12 +5,14 @@
 // It runs as the server's user, normally root: the driver needs root, or the target's own user with
 // CAP_SYS_PTRACE. One run is one step for one process (see package protocol), and package freeze
 // orders the steps and rolls them back. A run costs loading the library and copying the GPU memory.
+// With protocol.KernelFlag it is instead an ordinary task, which tests a GPU for gpupool doctor --run.
 //
 // It was tested against a mock that follows the driver's rules (testdata/cuda), never on a GPU.
 package cudahelper
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
@@ -18,6 +20,7 @@ import (
 	"io/fs"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -39,6 +42,11 @@ func refuse(format string, args ...any) error { return refusal(fmt.Sprintf(forma
 // memory of the process, if the caller knows it. --probe checks whether this machine can checkpoint
 // at all.
 func Main(args []string, out, errs io.Writer) int {
+	if len(args) == 2 && args[0] == protocol.KernelFlag {
+		trialMiB, _ := strconv.ParseUint(args[1], 10, 32) // Anything else means no trial.
+		_ = json.NewEncoder(out).Encode(protocol.KernelResult{Error: runKernels(trialMiB, out).Error()})
+		return protocol.ExitFailed
+	}
 	c, err := parse(args)
 	if err != nil {
 		fmt.Fprintf(errs, "%s; this command is gpupool's own, with the arguments of NVIDIA's cuda-checkpoint\n", err)

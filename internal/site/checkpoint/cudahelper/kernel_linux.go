@@ -1,0 +1,149 @@
+//go:build linux && cgo
+
+package cudahelper
+
+import (
+	"cmp"
+	_ "embed"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"reflect"
+	"runtime"
+	"strings"
+	"syscall"
+
+	"github.com/ebitengine/purego"
+
+	"github.com/gpupool/gpupool/internal/site/checkpoint/protocol"
+)
+
+//go:embed kernel.ptx
+var kernelPTX string
+
+const (
+	kernelWords  = protocol.KernelMiB << 18
+	blockThreads = 256
+	attributeSMs = 16 // CU_DEVICE_ATTRIBUTE_MULTIPROCESSOR_COUNT
+)
+
+// computeCalls are the functions that run a kernel. Each tag is a symbol of libcuda.
+type computeCalls struct {
+	Init       func(flags uint32) result                                   `c:"cuInit"`
+	Count      func(n *int32) result                                       `c:"cuDeviceGetCount"`
+	UUID       func(u *uuid, device int32) result                          `c:"cuDeviceGetUuid_v2"`
+	Attribute  func(value *int32, attribute uint32, device int32) result   `c:"cuDeviceGetAttribute"`
+	Retain     func(context *uintptr, device int32) result                 `c:"cuDevicePrimaryCtxRetain"`
+	SetCurrent func(context uintptr) result                                `c:"cuCtxSetCurrent"`
+	Load       func(module *uintptr, image string) result                  `c:"cuModuleLoadData"`
+	Function   func(function *uintptr, module uintptr, name string) result `c:"cuModuleGetFunction"`
+	Alloc      func(address *uint64, bytes uint64) result                  `c:"cuMemAlloc_v2"`
+	Free       func(address uint64) result                                 `c:"cuMemFree_v2"`
+	Fill       func(address uint64, value uint32, words uint64) result     `c:"cuMemsetD32_v2"`
+	Copy       func(to *uint32, from, bytes uint64) result                 `c:"cuMemcpyDtoH_v2"`
+
+	Launch func(function uintptr, gridX, gridY, gridZ, blockX, blockY, blockZ, shared uint32, stream uintptr, params **uint64, extra uintptr) result `c:"cuLaunchKernel"`
+}
+
+// kernel is the state of protocol.KernelFlag.
+type kernel struct {
+	cu       computeCalls
+	result   protocol.KernelResult
+	function uintptr
+	words    uint64 // their address on the GPU
+}
+
+// runKernels implements protocol.KernelFlag. It returns only after an error.
+func runKernels(trialMiB uint64, out io.Writer) error {
+	runtime.LockOSThread() // A CUDA context is current on one thread.
+	again := make(chan os.Signal, 1)
+	signal.Notify(again, syscall.SIGUSR1)
+	k := &kernel{}
+	if err := k.cu.load(); err != nil {
+		return err
+	}
+	if err := k.setUp(trialMiB); err != nil {
+		return err
+	}
+	for ; ; <-again {
+		if err := k.run(); err != nil {
+			return err
+		}
+		_ = json.NewEncoder(out).Encode(k.result) // The reader has a deadline.
+	}
+}
+
+func (cu *computeCalls) load() error {
+	library, err := purego.Dlopen("libcuda.so.1", purego.RTLD_NOW|purego.RTLD_LOCAL)
+	for field, function := range reflect.ValueOf(cu).Elem().Fields() {
+		if err == nil {
+			err = find(library, function.Addr().Interface(), field.Tag.Get("c"))
+		}
+	}
+	return err
+}
+
+// check returns the first failure of some calls. None of them may need the output of an earlier one.
+func check(doing string, results ...result) error {
+	if r := cmp.Or(results...); r != success {
+		return fmt.Errorf("cannot %s: %s", doing, r)
+	}
+	return nil
+}
+
+// setUp creates no context unless CUDA sees only the task's own device.
+func (k *kernel) setUp(trialMiB uint64) error {
+	var count int32
+	var id uuid
+	if err := check("initialize CUDA", k.cu.Init(0), k.cu.Count(&count), k.cu.UUID(&id, 0), k.cu.Attribute(&k.result.SMs, attributeSMs, 0)); err != nil {
+		return err
+	}
+	if count != 1 {
+		return fmt.Errorf("CUDA sees %d GPUs, and the task was granted 1", count)
+	}
+	if !strings.HasSuffix(strings.ReplaceAll(os.Getenv("GPUPOOL_GPU_UUIDS"), "-", ""), hex.EncodeToString(id[:])) {
+		return errors.New("CUDA's device is not the one that the task was granted")
+	}
+	var primary, module uintptr
+	if err := check("create a context", k.cu.Retain(&primary, 0)); err != nil {
+		return err
+	}
+	if err := check("compile the kernel", k.cu.SetCurrent(primary), k.cu.Load(&module, kernelPTX)); err != nil {
+		return err
+	}
+	switch k.cu.Alloc(&k.words, trialMiB<<20) { //nolint:exhaustive // A size of 0 is invalid, and other errors come again below.
+	case success:
+		k.cu.Free(k.words)
+	case outOfMemory:
+		k.result.Capped = true
+	}
+	if err := check("allocate memory", k.cu.Alloc(&k.words, 4*kernelWords)); err != nil {
+		return err
+	}
+	return check("prepare the kernel", k.cu.Fill(k.words, 0, kernelWords), k.cu.Function(&k.function, module, "add_index"))
+}
+
+// run launches the kernel, and checks every word. The values depend on all earlier runs, so lost memory shows.
+func (k *kernel) run() error {
+	k.result.Runs++
+	if err := check("launch the kernel", k.cu.Launch(k.function, kernelWords/blockThreads, 1, 1, blockThreads, 1, 1, 0, 0, new(&k.words), 0)); err != nil {
+		return err
+	}
+	const chunkWords = 1 << 20
+	chunk := make([]uint32, chunkWords)
+	for first := uint32(0); first < kernelWords; first += chunkWords {
+		if err := check("read the result", k.cu.Copy(&chunk[0], k.words+4*uint64(first), 4*chunkWords)); err != nil { // It waits for the kernel.
+			return err
+		}
+		for i, got := range chunk {
+			if want := k.result.Runs * (first + uint32(i)); got != want {
+				return fmt.Errorf("wrong result in GPU memory: expected %d, got %d", want, got)
+			}
+		}
+	}
+	return nil
+}
