@@ -9,6 +9,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
@@ -46,7 +47,10 @@ func (s *Staged) CarryOver(ctx context.Context, c engine.Config, current []byte)
 		now = carried{was.LastTask + skippedIDs, was.LastBooking + skippedIDs, was.Tokens}
 		warning = fmt.Sprintf("no newer journal of this installation can be read, so tokens that were revoked after the backup are valid again: check gpupool tokens. Task IDs continue at %d", now.LastTask+1)
 	}
-	if state, err = was.update(now).patch(state); err != nil {
+	if now = was.update(now); reflect.DeepEqual(was, now) { // The facts since the last snapshot can stay.
+		return warning, nil
+	}
+	if state, err = now.patch(state); err != nil {
 		return "", err
 	}
 	return warning, fsutil.Replace(filepath.Join(s.Dir, JournalName), 0o600, func(w io.Writer) error {
