@@ -20,10 +20,24 @@ type Gang struct {
 	Port  int      `json:"port,omitempty"`  // that member 0 can listen on
 }
 
+// ranksVariable marks a single member's PET_NPROC_PER_NODE as gpupool's default, so that a task which is
+// submitted from there does not take it for the user's choice.
+const ranksVariable = "GPUPOOL_NPROC_PER_NODE"
+
+func defaultRanks(n string) []string {
+	return []string{"PET_NPROC_PER_NODE=" + n, ranksVariable + "=" + n}
+}
+
 // WithGang returns env, a list of KEY=VALUE in which later entries win, with the variables by which
 // torch.distributed, torchrun and Lightning find the other members. Those that env sets are kept.
 func (s Spec) WithGang(env []string) []string {
+	if inherited := program.Getenv(env, ranksVariable); inherited != "" {
+		env = slices.DeleteFunc(slices.Clone(env), func(kv string) bool { return slices.Contains(defaultRanks(inherited), kv) })
+	}
 	if len(s.Gang.Hosts) < 2 {
+		if len(s.Devices) > 1 && program.Getenv(env, "PET_NPROC_PER_NODE") == "" { // Otherwise torchrun starts one rank.
+			return slices.Concat(env, defaultRanks(strconv.Itoa(len(s.Devices))))
+		}
 		return env
 	}
 	values := map[string]string{}

@@ -63,3 +63,17 @@ func TestGangPort(t *testing.T) {
 		t.Errorf("got %d although no port is free", port)
 	}
 }
+
+func TestTorchrunUsesAllGPUsOfOneMember(t *testing.T) {
+	with := func(gpus int, env ...string) []string { return Spec{Devices: make([]string, gpus)}.WithGang(env) }
+	for want, env := range map[string][]string{
+		"4": with(4),
+		"3": with(4, "PET_NPROC_PER_NODE=3"),
+		"2": with(2, with(4)...), // submitted from inside another task
+		"":  with(1, with(4)...),
+	} {
+		if got := program.Getenv(env, "PET_NPROC_PER_NODE"); got != want {
+			t.Errorf("got %q ranks, want %q: %q", got, want, env)
+		}
+	}
+}

@@ -61,7 +61,8 @@ func (a *allocation) environment() []string {
 	forGang := job.GangVariables(env)
 	env = slices.DeleteFunc(env, func(entry string) bool {
 		name, _, _ := strings.Cut(entry, "=")
-		return strings.HasPrefix(name, job.ScriptVariable) || a.Layout.Nodes > 1 && slices.Contains(forGang, name) && !slices.Contains(a.Exported, name)
+		setByRunner := name == "PET_NPROC_PER_NODE" || a.Layout.Nodes > 1 && slices.Contains(forGang, name)
+		return strings.HasPrefix(name, job.ScriptVariable) || setByRunner && !slices.Contains(a.Exported, name)
 	})
 	// set skips empty and zero values, which stand for options that were not given.
 	set := func(value any, names ...string) {
