@@ -31,10 +31,11 @@ func (qu *quarantine) updateHealth(n int, update func(*GPUChanged)) {
 	qu.emit(qu.inventory.Updated(qu.now, n, update))
 }
 
-// quarantinePart quarantines the GPUs of a part whose allocation failed.
+// quarantinePart quarantines the GPUs of a part whose allocation failed. Slices that fail while their GPU is paused
+// were placed before the pause, so they are part of the same strike.
 func (qu *quarantine) quarantinePart(p *Part, why string) {
 	for _, s := range p.Slices {
-		if qu.cluster.GPUs[s.GPU].Health != gpu.HealthBroken {
+		if x := qu.inventory.Health(s.GPU); qu.cluster.GPUs[s.GPU].Health != gpu.HealthBroken && (x.Strikes == 0 || x.Until <= qu.now) {
 			qu.updateHealth(s.GPU, func(x *GPUChanged) {
 				x.Strikes++
 				x.Until, x.Doubt = qu.now.Add(backoff(x.Strikes)), why
