@@ -77,14 +77,19 @@ func (p *pool) backfillReservation() *Reservation {
 	return nil
 }
 
-// timeLimit is the first of the pool's time limits that applies to a task.
-func (p *pool) timeLimit(s *work.Spec) work.TimeLimit {
+// timeLimit takes each limit from the first entry that applies to a task and sets it, so that a user cannot escape one
+// limit by choosing the class of another. An entry that sets neither exempts its tasks from the later ones.
+func (p *pool) timeLimit(s *work.Spec) (limit work.TimeLimit) {
 	for _, b := range p.TimeLimits {
-		if b.For(s) {
-			return b
+		if !b.For(s) {
+			continue
 		}
+		if b.MaxRun == 0 && b.MaxIdle == 0 {
+			break
+		}
+		limit.MaxRun, limit.MaxIdle = cmp.Or(limit.MaxRun, b.MaxRun), cmp.Or(limit.MaxIdle, b.MaxIdle)
 	}
-	return work.TimeLimit{}
+	return limit
 }
 
 func (p *pool) validateTimeLimit(s *work.Spec) error {

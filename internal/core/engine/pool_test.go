@@ -3,6 +3,7 @@ package engine
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -23,6 +24,20 @@ func TestTimeSlicedInstances(t *testing.T) {
 		r := p.onPrepartitioned(work.Request{Profile: "1g.10gb", Isolation: isolation})
 		if served := len(r.Models) == 1 && len(r.FitPart(cut[0])) == 1; served != want {
 			t.Errorf("isolation %q is granted as %+v", isolation, r)
+		}
+	}
+}
+
+func TestClassDoesNotEscapeTimeLimit(t *testing.T) {
+	p := &pool{Pool: work.Pool{TimeLimits: []work.TimeLimit{
+		{Tenants: []string{"staff"}},
+		{Class: work.Interactive, MaxIdle: 2 * time.Hour},
+		{Tenants: []string{"students"}, MaxRun: 8 * time.Hour},
+		{MaxRun: 72 * time.Hour},
+	}}}
+	for tenant, want := range map[string][2]time.Duration{"staff": {}, "students": {8 * time.Hour, 2 * time.Hour}, "others": {72 * time.Hour, 2 * time.Hour}} { // order: each by itself
+		if got := p.timeLimit(&work.Spec{Tenant: tenant, Class: work.Interactive}); got.MaxRun != want[0] || got.MaxIdle != want[1] {
+			t.Errorf("%s: got %+v, want run and idle limits %v", tenant, got, want)
 		}
 	}
 }

@@ -46,7 +46,7 @@ type Pool struct {
 
 	Booking    BookingRules `json:"booking,omitzero"`
 	Elastic    PoolElastic  `json:"elastic,omitzero"`
-	TimeLimits []TimeLimit  `json:"time_limits,omitempty"` // how long its tasks may run and idle: the first that is for a task counts
+	TimeLimits []TimeLimit  `json:"time_limits,omitempty"` // how long its tasks may run and idle: each limit is from the first entry that sets it
 
 	Place int      `json:"place,omitempty"` // in the settings, from 1; PoolGone = they do not name it any more
 	Into  []string `json:"into,omitempty"`  // the pools that have its hosts since it is gone
