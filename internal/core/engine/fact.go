@@ -177,6 +177,7 @@ type (
 		Owner  work.Owner  `json:"owner"`
 		Reason work.Reason `json:"reason"`
 		For    work.TaskID `json:"for,omitempty"` // the preemptor
+		By     string      `json:"by,omitempty"`  // the user who requested it, if any
 	}
 	// Suspended states that a member is suspended and its GPU memory is in host memory.
 	Suspended struct {

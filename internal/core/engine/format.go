@@ -147,7 +147,7 @@ func (f Shadowed) task() work.TaskID     { return f.Task }
 //
 // Formats 1 and 2 both wrote version 1 in snapshots and no version in records, so the migrations
 // below recognise format 1 by its shape.
-const Format = 4
+const Format = 5
 
 // checkFormat refuses data that a newer release wrote.
 func checkFormat(what string, format int) error {

@@ -66,7 +66,7 @@ func sampleFacts() []Fact {
 		Renewed{1, 2, 3},
 		Forgotten{[]work.TaskID{1, 2}},
 		Judged{1, elastic.Use{Kind: elastic.Idle, Since: 7, Compute: 0.5, MemMiB: 8}},
-		Suspending{o, why, 7},
+		Suspending{o, why, 7, "ann"},
 		Suspended{o, 9, true, 2000},
 		Woken{1, "ann"},
 		Resuming{o},

@@ -221,7 +221,8 @@ func (ip *idlePolicy) parkOnRequest(t *Task, ev Park) error {
 		return work.Errorf(work.CodeConflict, "task %d cannot be parked: that needs a running, single-member task on whole GPUs, and enough host memory for its GPU memory", t.ID)
 	}
 	t.window = nil // It is not parked for being idle, so a late report of use must not wake it.
-	ip.lifecycle.park(t, work.Reasonf(work.Idle, "parked by %s; resume it with gpupool task wake %d", ev.By, t.ID), 0)
+	ip.emit(Suspending{Owner: t.lease.owner(0), By: ev.By, Reason: work.Reasonf(work.Idle, "parked by %s; resume it with gpupool task wake %d", ev.By, t.ID)})
+	ip.lifecycle.send(t.lease, 0, work.Suspend)
 	return nil
 }
 

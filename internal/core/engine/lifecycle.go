@@ -273,7 +273,7 @@ func (lc *lifecycle) abandonPreemption(v *Task) {
 
 // park suspends a task. forWhom is the preemptor, or 0.
 func (lc *lifecycle) park(t *Task, why work.Reason, forWhom work.TaskID) {
-	lc.emit(Suspending{t.lease.owner(0), why, forWhom})
+	lc.emit(Suspending{Owner: t.lease.owner(0), Reason: why, For: forWhom})
 	lc.send(t.lease, 0, work.Suspend)
 }
 

@@ -40,7 +40,8 @@ type entry struct {
 	called work.Time      // when the lender asked for it
 	shade  shade
 
-	active, woken int // 1 = the guard counts it
+	active, woken int  // 1 = the guard counts it
+	requested     bool // a user parked it, and it has not run since
 }
 
 // Follow begins the books of an engine: what it holds already is held from now on.
@@ -279,6 +280,8 @@ type entryState struct {
 	Since  work.Time   `json:"since"`
 	Called work.Time   `json:"called,omitempty"`
 	Shade  shade       `json:"shade,omitzero"`
+
+	Requested bool `json:"requested,omitempty"`
 }
 
 // State copies what is to be kept.
@@ -289,7 +292,7 @@ func (b *Books) State() State {
 	}
 	for _, id := range slices.Sorted(maps.Keys(b.tasks)) {
 		x := b.tasks[id]
-		s.Open = append(s.Open, entryState{id, x.since, x.called, x.shade})
+		s.Open = append(s.Open, entryState{id, x.since, x.called, x.shade, x.requested})
 	}
 	return s
 }
@@ -326,6 +329,7 @@ func Restore(e *engine.Engine, snapshot []byte) (b *Books, err error) {
 	for _, o := range s.Books.Open {
 		x := b.tasks[o.Task]
 		x.since, x.called, x.shade = o.Since, o.Called, o.Shade
+		x.requested = o.Requested
 	}
 	for id, x := range b.tasks { // order: sums, and what is pending is sorted
 		if x.shade.Milli > 0 {

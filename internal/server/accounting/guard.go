@@ -62,8 +62,24 @@ func (p *pool) present(t *engine.Task, x *entry, now work.Time) {
 
 func (p *pool) bounds() work.Guard { return GuardOf(p.elastic.Guard) }
 
+// movesOnRequest reports whether a fact belongs to a park that a user requested, or to the wake after it. The guard
+// judges only the scheduler's moves, or any user could make a pool static.
+func (x *entry) movesOnRequest(t *engine.Task, f engine.Fact) bool {
+	if s, ok := f.(engine.Suspending); ok {
+		x.requested = s.By != ""
+	}
+	requested := x.requested
+	if l := t.Lease(); l == nil || t.State == work.StateRunning && l.Parts[0].Phase == engine.PhaseRunning {
+		x.requested = false
+	}
+	return requested
+}
+
 // moves counts what a fact says of the moves of a task.
 func (b *Books) moves(t *engine.Task, f engine.Fact) {
+	if x := b.tasks[t.ID]; x != nil && x.movesOnRequest(t, f) {
+		return
+	}
 	move := Count{Moves: 1}
 	switch f := f.(type) {
 	case engine.Suspending:

@@ -94,7 +94,7 @@ func TestGuard(t *testing.T) {
 	d.fails = work.Suspend
 	park := func(times int) engine.PoolView {
 		for range times {
-			d.do(engine.Park{Task: id, By: "ann"})
+			d.do(engine.Park{Task: id}) // A move that names no user counts as the scheduler's.
 			d.after(10 * time.Second)
 		}
 		return d.e.Pools()[0]
@@ -113,5 +113,19 @@ func TestGuard(t *testing.T) {
 	d.do(engine.SetMode{Pool: "main", Mode: work.Dynamic, By: "ann"})
 	if p := park(9); p.InForce != work.Dynamic || p.Unsettled != "" || p.Fallbacks != 1 {
 		t.Errorf("it was set dynamic again, and is %s: %s", p.InForce, p.Unsettled)
+	}
+}
+
+func TestGuardIgnoresRequestedMoves(t *testing.T) {
+	for by, want := range map[string]work.PoolMode{"ann": work.Dynamic, "": work.Static} {
+		d := newDesk(t, work.Pool{Name: "main", Mode: work.Dynamic, TTL: -1}).hosts(host("h0", "GPU-0"))
+		id := d.submit("a", work.Request{GPUs: 1})
+		for range 30 {
+			d.after(time.Second).do(engine.Park{Task: id, By: by})
+			d.after(time.Second).do(engine.Wake{Task: id, By: by})
+		}
+		if p := d.e.Pools()[0]; p.InForce != want {
+			t.Errorf("after 30 parks by %q the pool is %s, want %s: %s", by, p.InForce, want, p.Unsettled)
+		}
 	}
 }
