@@ -92,7 +92,7 @@ func (ad *admission) checkQuota(p *pool, s *work.Spec) error {
 			models = append(models, only.Models[0])
 		}
 	}
-	return ad.quota.CheckSize(s.Tenant, demand(r, max(leastMilli(r), min(len(models), 1))), models)
+	return ad.quota.CheckSize(s.Tenant, p.Name, demand(r, max(leastMilli(r), min(len(models), 1))), models)
 }
 
 // checkPriority rejects high priority where the pool restricts it. Callers exempt operators.
@@ -116,16 +116,16 @@ func (ad *admission) checkFeasible(s *work.Spec) error {
 	if r := p.grants(s, s.Request); ad.cluster.HasHosts(p.Name) && !ad.cluster.Possible(p.Name, r, false) {
 		return ad.cluster.Impossible(p.Name, r)
 	}
-	return ad.checkHostShare(p, s)
+	return cmp.Or(ad.checkHostShare(p, s), ad.checkLatencyReserve(p, s))
 }
 
 // repeated answers a submission whose idempotency key is known with the original task, if the specs match.
 func (ad *admission) repeated(t *Task, s *work.Spec) error {
 	was := *t.Spec
-	was.TTL = s.TTL                     // the pool's default is filled in
-	was.Trace = s.Trace                 // a retry may belong to another trace
-	was.Scripts = s.Scripts             // they may have been edited since
-	if was.Begin != 0 && s.Begin != 0 { // a client may compute it from the time of each try
+	was.TTL, was.PoolTTL = s.TTL, s.PoolTTL // the pool's default is filled in
+	was.Trace = s.Trace                     // a retry may belong to another trace
+	was.Scripts = s.Scripts                 // they may have been edited since
+	if was.Begin != 0 && s.Begin != 0 {     // a client may compute it from the time of each try
 		was.Begin = s.Begin
 	}
 	if t.Amended { // these may differ from the submission
@@ -143,10 +143,7 @@ func (ad *admission) repeated(t *Task, s *work.Spec) error {
 // accept creates the n tasks of a submission.
 func (ad *admission) accept(p *pool, s *work.Spec, n int, rerunOf []work.TaskID) {
 	kept := new(*s)
-	kept.TTL = cmp.Or(s.TTL, p.TTL)
-	if s.TTL < 0 {
-		kept.TTL = 0
-	}
+	kept.TTL, kept.PoolTTL = max(cmp.Or(s.TTL, p.TTL), 0), s.PoolTTL || s.TTL == 0 && p.TTL > 0
 	first := ad.taskStore.lastID + 1
 	ad.out.Task = first
 	f := Submitted{Task: first, Spec: kept, Said: ad.predictor.forecast.Ask(forecastJob(kept, forecast.HashCommand(kept.Command)))}

@@ -10,10 +10,10 @@ import (
 // alternatives lists smaller requests or other pools with which a queued task would start now.
 func (es *estimator) alternatives(t *Task) []string {
 	p := t.pool
-	if es.placer.whyBlocked(p, t).Code != "" {
+	if es.placer.whyBlocked(t).Code != "" {
 		return nil
 	}
-	defer es.placer.hideBooked(t)()
+	defer es.placer.hideForbidden(t)()
 	r := p.requestOf(t)
 	fits := func(pool string, r work.Request) bool {
 		q := es.placer.query(t)

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/timer"
 	"github.com/gpupool/gpupool/internal/core/forecast"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -41,7 +42,7 @@ func (bf *backfill) reserve(p *pool, t *Task) {
 	if held != nil && held.Task != t.ID && !bf.takesOver(t, held) {
 		return
 	}
-	defer bf.placer.hideBooked(t)()
+	defer bf.placer.hideForbidden(t)()
 	mine := held != nil && held.Task == t.ID
 	if mine && bf.stillValid(held) {
 		bf.enforce(held)
@@ -50,12 +51,12 @@ func (bf *backfill) reserve(p *pool, t *Task) {
 	if !mine && (bf.now < p.nextReserveAt || bf.now < t.nextReserveAt) || !bf.needsReservation(p, t) {
 		return
 	}
-	release := bf.hide(bf.placer.forbiddenLentGPUs(t))
+	release := bf.hide(bf.latencyGPUs(t))
 	parts, at, ok := bf.predictor.earliestFit(t, bf.placer.query(t))
 	release()
 	waited := bf.now.Sub(t.Queued)
 	if !ok || at > bf.now.Add(max(reserveHorizon, waited)) || waited < reserveHorizon && bf.anyHolder(t, parts, bf.openEnded) {
-		p.nextReserveAt, t.nextReserveAt = bf.now.Add(searchInterval), bf.now.Add(reviewInterval)
+		bf.retryLater(t, at.Add(-reserveHorizon))
 		return
 	}
 	if held != nil && !mine {
@@ -63,6 +64,18 @@ func (bf *backfill) reserve(p *pool, t *Task) {
 	}
 	guessed := func(l *Lease) bool { return !bf.predictor.timeLeft(l.task).Evident() }
 	bf.emit(Reserved{Task: t.ID, At: at, Parts: parts, Guess: bf.anyHolder(t, parts, guessed)})
+}
+
+// retryLater sets the timers for the next search, which must not depend on another event: new tasks start without a
+// pass. near is when the task's start comes within the horizon.
+func (bf *backfill) retryLater(t *Task, near work.Time) {
+	t.nextReserveAt = bf.now.Add(reviewInterval)
+	if near > bf.now {
+		t.nextReserveAt = min(t.nextReserveAt, near.Add(time.Second))
+	}
+	t.pool.nextReserveAt = min(t.nextReserveAt, bf.now.Add(searchInterval))
+	bf.timers.Add(t.nextReserveAt, timer.Preempt, work.Owner{Task: t.ID})
+	bf.timers.Add(t.pool.nextReserveAt, timer.Preempt, work.Owner{Task: t.ID})
 }
 
 // takesOver reports whether a task that does not fit gets the reservation of another.

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/placement"
+	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/recall"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -40,6 +41,7 @@ func (r Rules) install(e *Engine) {
 		e.pools.turnOf = func(t *Task) work.Time {
 			return r.Turn(t, e.predictor.queuedRunTime(t).Typical, t.attainedService(e.now))
 		}
+		e.pools.standingOf = func(float64) int { return queue.BelowShare }
 		e.pools.headStartOf = func(used, entitled, _ float64) work.Time {
 			if r.HeadStart == nil {
 				return 0
@@ -132,7 +134,7 @@ func (la leastAttained) preemptFor(t *Task) bool {
 		c.Price = int64(1<<40 - attained/time.Second) // The most attained service is the cheapest.
 		return c, la.yields(attained, t.attainedService(la.now))
 	}
-	plan, ok := recall.Find(la.cluster, recall.Need{Query: la.placer.query(t), Below: work.High, Offer: offer, Budget: func(string) int { return math.MaxInt }})
+	plan, ok := recall.Find(la.cluster, recall.Need{Query: la.placer.query(t), Below: work.High, Offer: offer})
 	if ok && allLeaving(plan) { // It has no right to reserve what is being released anyway.
 		return x.scheduleRetry(true)
 	}

@@ -12,8 +12,8 @@ import (
 )
 
 // bookingPolicy grants and enforces advance reservations. Until a booking starts, other tenants may
-// use its GPUs (placer.latestStart). Tasks that are still there are warned and then preempted. A
-// booking that its tenant does not use is released.
+// use its GPUs (placer.latestStart). Tasks that are still there are warned and then preempted. Each
+// GPU that its tenant does not use is released.
 type bookingPolicy struct {
 	*step
 	quota      *quota.Ledger
@@ -41,10 +41,10 @@ func (bp *bookingPolicy) book(ev Book) error {
 	}
 	b.GPUs = bp.chooseGPUs(b, ev.GPUs)
 	if len(b.GPUs) < ev.GPUs {
-		return work.Errorf(work.CodeConflict, "cannot book %d GPUs: only %d are available in pool %s at that time; gpupool book lists other bookings; a booking never preempts non-preemptible tasks or tasks within a guaranteed quota, nor any task within the next %s",
-			ev.GPUs, len(b.GPUs), p.Name, work.FormatDuration(booking.Notice))
+		return work.Errorf(work.CodeConflict, "cannot book %d GPUs: only %d are available in pool %s at that time; gpupool book lists other bookings; a booking never preempts a task that has already started, so it gets GPUs only if their tasks' time limits end in time",
+			ev.GPUs, len(b.GPUs), p.Name)
 	}
-	if why := bp.guarantees.pins().WhyNot(b.Tenant, bp.guarantees.wholeParts(b.GPUs)); why != "" {
+	if why := bp.guarantees.pins().WhyNot(b.Tenant, bp.guarantees.wholeParts(b.GPUs), int(p.ReserveGPUs*1000)); why != "" {
 		return work.Errorf(work.CodeLimit, "a booking may use only its tenant's guaranteed quota and GPUs that are guaranteed to no one; %s", why)
 	}
 	bp.out.Task = work.TaskID(b.ID)
@@ -129,13 +129,14 @@ func (bp *bookingPolicy) availableAt(b *work.Booking, g *placement.GPU) (at work
 	if g.Health.Out() || slices.ContainsFunc(bp.bookings.All(), func(o *booking.Entry) bool { return o.ID != b.ID && o.Overlaps(b) && slices.Contains(o.GPUs, g.Number) }) {
 		return 0, false
 	}
-	for _, l := range bp.leasesOnGPU(g.Number) {
+	holders := bp.leasesOnGPU(g.Number)
+	for _, t := range bp.guarantees.leases.returnRights[g.Number] {
+		holders = append(holders, t.lease)
+	}
+	for _, l := range holders {
 		at = max(at, bp.predictor.expectedEnd(l))
-		if l.task.Spec.Tenant == b.Tenant || l.Closing || bp.limitEnd(l.task) <= b.From {
-			continue
-		}
-		protected := l.task.nonPreemptible() || bp.quota.Headroom(l.task.Spec.Tenant) >= 0 // A prediction is not enough for those.
-		if (protected || at > b.From && b.From < bp.now.Add(booking.Notice)) && (l.task.nonPreemptible() || !slices.Contains(b.GPUs, g.Number)) {
+		// A prediction is not enough. Only a task that started after the GPU was booked knows that it must leave.
+		if l.task.Spec.Tenant != b.Tenant && !l.Closing && bp.limitEnd(l.task) > b.From && (l.task.nonPreemptible() || !slices.Contains(b.GPUs, g.Number)) {
 			return at, false
 		}
 	}
@@ -151,10 +152,14 @@ func (bp *bookingPolicy) unbook(ev Unbook) error {
 	return nil
 }
 
-// end ends a booking and withdraws the recalls that it caused.
 func (bp *bookingPolicy) end(b *booking.Entry, why string) {
+	bp.release(b, BookingOver{ID: b.ID, Why: why})
+}
+
+// release emits a fact that takes GPUs from a booking, and withdraws the recalls that were for them.
+func (bp *bookingPolicy) release(b *booking.Entry, f Fact) {
 	asked := bp.lifecycle.intruders(b)
-	bp.emit(BookingOver{ID: b.ID, Why: why})
+	bp.emit(f)
 	for _, l := range asked {
 		bp.lifecycle.cancelRecall(l, "the booking has ended")
 	}
@@ -163,8 +168,9 @@ func (bp *bookingPolicy) end(b *booking.Entry, why string) {
 // review warns, evicts or ends a booking, whichever is due, and sets the next review.
 func (bp *bookingPolicy) review(b *booking.Entry) {
 	wait := max(bp.pools.byName[b.Pool].Booking.Wait, time.Minute)
-	came := slices.ContainsFunc(bp.bookings.GPUs(b), func(n int) bool {
-		return slices.ContainsFunc(bp.cluster.GPUs[n].Held, func(h placement.Held) bool { return h.Tenant == b.Tenant })
+	used := b.Booking
+	used.GPUs = slices.DeleteFunc(slices.Clone(bp.bookings.GPUs(b)), func(n int) bool {
+		return !slices.ContainsFunc(bp.cluster.GPUs[n].Held, func(h placement.Held) bool { return h.Tenant == b.Tenant })
 	})
 	f, empty := BookingSeen{ID: b.ID, Empty: b.Empty}, max(b.Empty, bp.settledAt) // server downtime is not held against the tenant
 	switch {
@@ -175,15 +181,18 @@ func (bp *bookingPolicy) review(b *booking.Entry) {
 	case bp.now >= b.To:
 		bp.end(b, "it reached its end time")
 		return
-	case came:
+	case len(used.GPUs) == len(b.GPUs):
 		f.Look, f.Empty = bp.now.Add(wait), 0
 	case b.Empty == 0:
 		f.Look, f.Empty = bp.now.Add(wait), bp.now
-	case bp.now >= empty.Add(wait):
+	case bp.now < empty.Add(wait):
+		f.Look = empty.Add(wait)
+	case len(used.GPUs) == 0:
 		bp.end(b, "unused for "+work.FormatDuration(wait))
 		return
 	default:
-		f.Look = empty.Add(wait)
+		bp.release(b, Booked{Booking: used})
+		f.Look, f.Empty = bp.now.Add(wait), 0
 	}
 	if bp.now >= b.From && slices.ContainsFunc(bp.lifecycle.intruders(b), (*Lease).waking) {
 		f.Look = min(f.Look, bp.now.Add(time.Minute)) // a waking task is evicted once it runs

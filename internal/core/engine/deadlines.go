@@ -40,7 +40,7 @@ func (dl *deadlines) watchRun(t *Task) {
 // watchPool resets the timers of a pool's running tasks after its limits changed.
 func (dl *deadlines) watchPool(p *pool) {
 	for _, t := range dl.tasks { // order: the heap has its own
-		if t.pool != p || t.State != work.StateRunning {
+		if t.pool != p {
 			continue
 		}
 		dl.watchRun(t)
@@ -186,14 +186,14 @@ func (e *Engine) isCurrent(t timer.Timer) bool {
 		_, p := e.part(t.Owner)
 		return p != nil && p.Phase != PhaseFreed && p.Retry == t.At
 	case timer.RunLimit:
-		return x.State == work.StateRunning && x.Epoch == t.Owner.Epoch && (!x.hasPoolLimit() || x.Told.Run == t.At) && x.runsUntil() == t.At && !x.lease.Closing
+		return x.Epoch == t.Owner.Epoch && (!x.hasPoolLimit() || x.Told.Run == t.At) && x.runsUntil() == t.At && !x.lease.Closing
 	case timer.Warn:
-		return x.State == work.StateRunning && x.Epoch == t.Owner.Epoch && x.hasPoolLimit() && x.Told.Run != x.runsUntil() && x.runsUntil().Add(-warningLead(x.maxRun())) == t.At && !x.lease.Closing
+		return x.runsUntil() != 0 && x.Epoch == t.Owner.Epoch && x.hasPoolLimit() && x.Told.Run != x.runsUntil() && x.runsUntil().Add(-warningLead(x.maxRun())) == t.At && !x.lease.Closing
 	case timer.Review:
 		r := x.reservation()
 		return r != nil && (r.reviewAt() == t.At || !r.preempts() && r.At == t.At)
 	case timer.Preempt:
-		return x.inQueue && x.nextPreemptAt == t.At
+		return x.inQueue && (x.nextPreemptAt == t.At || x.nextReserveAt == t.At || x.pool.nextReserveAt == t.At)
 	case timer.Idle:
 		return x.Use.Kind == elastic.Idle && x.State == work.StateRunning && x.Use.Since < t.At
 	case timer.Plan:

@@ -136,13 +136,14 @@ func New(cfg Config) *Engine {
 	e.admin = &admin{st, e.quota, e.bookings, e.registry, e.pools, e.leases, e.taskStore, e.bookingPolicy}
 	e.preemption = &preemption{st, e.quota, e.predictor, e.pools, e.leases, e.wakeups, e.placer, e.lifecycle}
 	e.backfill = &backfill{step: st, predictor: e.predictor, pools: e.pools, placer: e.placer}
-	e.scheduler = &scheduler{step: st, bookings: e.bookings, pools: e.pools, placer: e.placer, lifecycle: e.lifecycle,
+	e.scheduler = &scheduler{step: st, pools: e.pools, placer: e.placer, lifecycle: e.lifecycle,
 		preemption: e.preemption, backfill: e.backfill}
 	e.estimator = &estimator{env, e.bookings, e.predictor, e.pools, e.leases, e.placer}
 	e.explainer = &explainer{env, e.inventory, e.quota, e.bookings, e.pools, e.leases, e.taskStore, e.placer, e.estimator}
 	e.ttl = &ttlPolicy{step: st, bookings: e.bookings, pools: e.pools, leases: e.leases, placer: e.placer, explainer: e.explainer,
 		lines: map[lineKey]*stopwatch{}}
 
+	e.pools.standingOf = queue.Standing
 	e.pools.turnOf, e.pools.headStartOf = e.pools.turn, queue.HeadStart
 	e.backfill.needsReservation, e.scheduler.schedule = e.backfill.canStarve, e.scheduler.schedulePool
 	cfg.Rules.install(e)

@@ -263,22 +263,6 @@ func (en *env) awaitsOwnGPUs(t *Task) bool {
 	return !slices.ContainsFunc(t.newestLease.Parts, func(p *Part) bool { return p.Tries > 0 || !en.cluster.Hosts[p.Host].Up })
 }
 
-// overLatencyReserve reports whether milli more for a training task would use GPUs that the pool reserves for
-// inference and interactive work.
-func (en *env) overLatencyReserve(p *pool, t *Task, milli int) bool {
-	if p.ReserveGPUs == 0 || t.Spec.Class.Latency() {
-		return false
-	}
-	_, most := en.trainingCapacity(p)
-	return p.training+milli > most
-}
-
-// trainingCapacity returns a pool's capacity and how much of it training may use, in thousandths of GPUs.
-func (en *env) trainingCapacity(p *pool) (all, most int) {
-	all, _, _ = en.cluster.Capacity(p.Name)
-	return all, all - int(p.ReserveGPUs*1000)
-}
-
 // hide makes GPUs unavailable to placement searches until release is called.
 func (en *env) hide(gpus []int) (release func()) {
 	if len(gpus) == 0 {

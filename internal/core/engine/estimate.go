@@ -213,7 +213,7 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 		if a == nil || es.awaitsOwnGPUs(t) {
 			r := p.requestOf(t)
 			a = &lineRequest{milli: es.cluster.MinMilli(p.Name, r), models: es.cluster.Candidates(p.Name, r)}
-			a.unschedulable = a.milli == 0 || es.placer.whyBlocked(p, t).Code != "" || !es.cluster.Possible(p.Name, r, true)
+			a.unschedulable = a.milli == 0 || es.lacksReserve(t) || es.placer.whyBlocked(t).Code != "" || !es.cluster.Possible(p.Name, r, true)
 		}
 		if !es.awaitsOwnGPUs(t) {
 			asks[l] = a

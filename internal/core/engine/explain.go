@@ -85,8 +85,12 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 		return ex.whyGated(t)
 	}
 	p := t.pool
-	if why := ex.placer.whyBlocked(p, t); why.Code != "" {
+	if why := ex.placer.whyBlocked(t); why.Code != "" {
 		return why
+	}
+	if ex.lacksReserve(t) {
+		return work.Reasonf(work.WaitReserve, "pool %s reserves %g of its %g GPUs for inference and interactive work; other tasks use or have reserved %g, and this task needs %g more",
+			p.Name, p.ReserveGPUs, gpus(ex.trainingCapacity(p)+t.latencyReserve()), gpus(ex.trainingBefore(t)), gpus(ex.minMilli(t)))
 	}
 	if why := ex.whyBooked(t); why.Code != "" {
 		return why
@@ -162,14 +166,20 @@ func (ex *explainer) whyBooked(t *Task) work.Reason {
 	if len(in) == 0 || ex.cluster.Find(ex.placer.query(t)) == nil {
 		return work.Reason{}
 	}
-	defer ex.placer.hideBooked(t)()
+	defer ex.hide(ex.placer.bookedGPUs(t))()
 	if ex.cluster.Find(ex.placer.query(t)) != nil {
 		return work.Reason{}
 	}
 	b := in[0]
 	why := work.Reasonf(work.WaitBooked, "%s booked by %s from %s to %s", gpusAre(b.GPUs), b.Tenant, b.From.Text(), b.To.Text())
 	if ex.now < b.From {
-		why.Msg += ", and this task might still be running then: with a --max-runtime that ends earlier, or --checkpoint-every, it could start now"
+		remedy := "a --max-runtime that ends earlier, or --checkpoint-every,"
+		if t.Spec.External() {
+			remedy = "--gives-back and an hour to spare,"
+		} else if t.Spec.NoPreempt {
+			remedy = "a --max-runtime that ends earlier,"
+		}
+		why.Msg += ", and this task might still be running then: with " + remedy + " it could start now"
 	}
 	return why
 }
@@ -191,16 +201,31 @@ func (ex *explainer) whyParked(t *Task) work.Reason {
 		why = work.Reasonf(work.Woken, "it was woken, has GPUs on %s again, and is resuming", host)
 	case t.Awake && ex.placer.whyNotWoken(t).Code != "":
 		why = ex.placer.whyNotWoken(t)
-	case t.Awake && t.Homed:
-		why = work.Reasonf(work.WaitWake, "it was woken %s ago and waits for its original GPUs on %s, because the driver cannot resume it on others; the tasks on them are preempted",
-			inSeconds(ex.now.Sub(t.Queued)), host)
 	case t.Awake:
-		why = work.Reasonf(work.WaitWake, "it was woken %s ago and waits for %d GPU(s) on %s, where it is parked; idle tasks and borrowers there are preempted",
-			inSeconds(ex.now.Sub(t.Queued)), len(p.Was)+len(p.Slices), host)
+		where := fmt.Sprintf("%d GPU(s) on %s, where it is parked", len(p.Was)+len(p.Slices), host)
+		if t.Homed {
+			where = "its original GPUs on " + host + ", because the driver cannot resume it on others"
+		}
+		why = work.Reasonf(work.WaitWake, "it was woken %s ago and waits for %s; %s%s", inSeconds(ex.now.Sub(t.Queued)), where, ex.wakeObstacle(t), ex.inventory.UnavailableNote(t.pool.Name))
 	default:
 		why.Msg = "it is parked on " + host + ": " + why.Msg
 	}
 	return why
+}
+
+// wakeObstacle says what keeps a woken task off its own GPUs.
+func (ex *explainer) wakeObstacle(t *Task) string {
+	switch home := t.lease.Parts[0].home(); {
+	case !t.inQueue:
+		return "its last slices are being freed"
+	case t.reservation() != nil:
+		return "the tasks on them are being preempted"
+	case anyGPU(home, func(g int) bool { return slices.Contains(ex.placer.bookedGPUs(t), g) }):
+		return "another tenant has booked them"
+	case anyGPU(home, func(g int) bool { return len(ex.cluster.GPUs[g].Held) > 0 }):
+		return "they are held by tasks that it cannot preempt now"
+	}
+	return "they are reserved or unavailable"
 }
 
 // unclearNote mentions a member whose state is unknown.

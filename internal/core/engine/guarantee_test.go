@@ -20,7 +20,7 @@ func nobodyDenied(e *Engine) error {
 		for l := range p.queue.AllLines() { // order: any fault will do
 			t := e.tasks[l.First().ID]
 			x := e.preemption.newPreemptor(t)
-			if x == nil || !x.underQuota || x.woken && e.now < t.nextPreemptAt || e.placer.whyBlocked(p, t).Code != "" {
+			if x == nil || !x.underQuota || x.woken && e.now < t.nextPreemptAt || e.placer.whyBlocked(t).Code != "" {
 				continue
 			}
 			room, _ := x.chooseVictims()

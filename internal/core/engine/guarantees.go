@@ -22,12 +22,13 @@ type guarantees struct {
 	cachedAt uint64 // env.applied
 }
 
-// whyNot says why a task may not hold these parts. Only a non-preemptible task can be refused.
+// whyNot says why a task may not hold these parts. Only a non-preemptible task can be refused, and a parked
+// one has kept its GPUs pinned.
 func (gu *guarantees) whyNot(t *Task, parts []work.Part) work.Reason {
-	if !gu.quota.AnyGuarantee() || !t.nonPreemptible() {
+	if !gu.quota.AnyGuarantee() || len(gu.cluster.Hosts) == 0 || !t.nonPreemptible() || t.State == work.Parked {
 		return work.Reason{}
 	}
-	why := gu.pins().WhyNot(t.Spec.Tenant, parts)
+	why := gu.pins().WhyNot(t.Spec.Tenant, parts, t.latencyReserve())
 	if why == "" {
 		return work.Reason{}
 	}
@@ -67,52 +68,14 @@ func (gu *guarantees) pins() *quota.Pins {
 		}
 		for _, p := range l.Parts {
 			if p.Phase != PhaseFreed && gu.cluster.Hosts[p.Host].Up {
-				pins.Add(l.task.Spec.Tenant, p.Part)
+				part := p.Part
+				part.Slices = slices.Concat(p.Slices, p.Was)
+				pins.Add(l.task.Spec.Tenant, part)
 			}
 		}
 	}
 	gu.cached, gu.cachedAt = pins, gu.applied
 	return pins
-}
-
-// footprint measures what a tenant keeps from others, apart from closing leases, in the two ways in which that can exceed
-// its usage: the GPUs that it has booked or has any slice on, and its share of the hosts (quota.Ledger.DominantMilli).
-func (gu *guarantees) footprint(tenant string) (touched, dominant int) {
-	on := map[int]bool{}
-	for _, l := range gu.leases.byKey { // order: a set and a sum of whole numbers
-		if l.Closing || l.task.Spec.Tenant != tenant {
-			continue
-		}
-		for _, p := range l.Parts {
-			if p.Phase == PhaseFreed || !gu.cluster.Hosts[p.Host].Up {
-				continue
-			}
-			dominant += gu.quota.DominantMilli(p.Part)
-			for _, s := range p.Slices {
-				on[s.GPU] = true
-			}
-		}
-	}
-	held := len(on)
-	for _, b := range gu.bookings.All() {
-		if b.Tenant == tenant {
-			for _, n := range b.GPUs {
-				on[n] = true
-			}
-		}
-	}
-	return 1000 * len(on), dominant + 1000*(len(on)-held)
-}
-
-// unpinnedGPUs lists the GPUs of which nothing is pinned now.
-func (gu *guarantees) unpinnedGPUs() (out []int) {
-	pins := gu.pins()
-	for _, g := range gu.cluster.GPUs {
-		if !g.Gone() && !pins.Pinned(g.Number) {
-			out = append(out, g.Number)
-		}
-	}
-	return out
 }
 
 // wholeParts makes one part of each GPU.

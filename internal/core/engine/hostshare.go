@@ -60,7 +60,7 @@ func (en *env) checkHostShare(p *pool, s *work.Spec) error {
 		return nil
 	}
 	return work.Errorf(work.CodeImpossible, "tasks without GPUs can have at most %g CPUs and %s of memory on a host of pool %s, because %s of each host is kept for its GPUs: "+
-		"request less, add a GPU, or ask an admin to lower allocation.gpu_host_share", float64(mostCPU)/1000, work.FormatMiB(mostMem), p.Name, percent(p.HostShare))
+		"request less, or ask an admin to lower allocation.gpu_host_share", float64(mostCPU)/1000, work.FormatMiB(mostMem), p.Name, percent(p.HostShare))
 }
 
 func timesFits(need, has int64) int64 {

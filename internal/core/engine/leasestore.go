@@ -214,6 +214,9 @@ func (ls *leaseStore) charge(l *Lease, p *Part, sign int) {
 		return
 	}
 	ls.quota.Charge(l.task.Spec.Tenant, p.Part, sign)
+	if len(p.Was) > 0 {
+		ls.quota.Charge(l.task.Spec.Tenant, gpusOnly(p.home())[0], sign)
+	}
 	ls.pools.charge(l.task, p.Part, sign)
 }
 
@@ -317,21 +320,6 @@ func (ls *leaseStore) sorted() []*Lease {
 // leasesOnHost lists the leases with a part on a host, by task and epoch.
 func (ls *leaseStore) leasesOnHost(host int) []*Lease {
 	return slices.SortedFunc(slices.Values(ls.onHost[host]), (*Lease).compare)
-}
-
-// closingMilli is what a tenant holds through closing leases on hosts that are up.
-func (ls *leaseStore) closingMilli(tenant string) (n int) {
-	for _, l := range ls.byKey { // order: a sum of whole numbers
-		if !l.Closing || l.task.Spec.Tenant != tenant {
-			continue
-		}
-		for _, p := range l.Parts {
-			if p.Phase != PhaseFreed && ls.cluster.Hosts[p.Host].Up {
-				n += p.Milli()
-			}
-		}
-	}
-	return n
 }
 
 func (ls *leaseStore) snapshot() []*Lease {

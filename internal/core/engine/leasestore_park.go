@@ -114,6 +114,7 @@ func (ls *leaseStore) dropReturnRights(l *Lease) {
 			delete(ls.returnRights, s.GPU)
 		}
 	}
+	ls.quota.Suppose(t.Spec.Tenant, gpusOnly(p.home()), -1)
 	p.Was = nil
 	ls.pools.countParked(t, -1)
 	if t.inQueue {
@@ -201,3 +202,6 @@ func (ls *leaseStore) reallocate(l *Lease, member int, s []work.Slice) {
 	l.Parts[member].Slices = s
 	ls.allocate(l, member)
 }
+
+// home is a copy of what a parked part had.
+func (p *Part) home() []work.Part { return []work.Part{{Host: p.Host, Slices: slices.Clone(p.Was)}} }

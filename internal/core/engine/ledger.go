@@ -8,6 +8,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine/timer"
 	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/recall"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
@@ -237,25 +238,21 @@ func (l *Ledger) checkVictims(f Reserved) error {
 	if !by.mayPreemptMore(e.pools.quotaVictims(f), e.now) {
 		return fmt.Errorf("%d tasks yield after %d within the hour, %d may", len(f.Victims), countLastHour(p.Preemptions, e.now), p.PreemptPerHour)
 	}
-	lost, largest := map[string]int{}, map[string]int{}
+	var lost []recall.Victim
 	for _, id := range f.Victims {
 		t := e.tasks[id]
 		switch {
-		case t == nil || t.lease == nil || t.State != work.StateRunning && !t.lease.stillStarting():
+		case t == nil || t.lease == nil || t.State != work.StateRunning && !t.lease.stillStarting() && !t.isParked():
 			return fmt.Errorf("task %d yields, and does not run", id)
 		case t.State == work.StateRunning && e.now < min(t.Started, by.Queued).Add(p.MinRuntime):
 			return fmt.Errorf("task %d yields after %s, and is left alone for %s", id, e.now.Sub(t.Started), p.MinRuntime)
 		case !e.borrows(t.lease):
-			lost[t.Spec.Tenant] += t.lease.milli()
-			largest[t.Spec.Tenant] = max(largest[t.Spec.Tenant], t.lease.milli())
+			lost = append(lost, recall.Victim{Offer: recall.Offer{Tenant: t.Spec.Tenant, Parts: t.lease.heldParts()}})
 		}
 	}
-	for name, milli := range lost { // order: only a yes or no comes out
-		held, guarantee := e.quota.Usage(name).Milli-e.leases.closingMilli(name), e.quota.Guarantee(name)
-		touched, dominant := e.guarantees.footprint(name)
-		if held-milli+largest[name] <= guarantee && max(touched, dominant) <= max(held, guarantee) {
-			return fmt.Errorf("tenant %s holds %d thousandths and loses %d, and is guaranteed %d", name, held, milli, guarantee)
-		}
+	defer e.preemption.supposeSettled()()
+	if x := (preemptor{pe: e.preemption, task: by, lastResort: true}); !x.quotasAllow(lost) {
+		return fmt.Errorf("a tenant loses tasks %v, and is guaranteed what they hold", f.Victims)
 	}
 	return nil
 }

@@ -5,11 +5,11 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// This file asks the limits that can stop a task even though capacity is free: those of its tenant, its array and its
-// pool, and the guarantees of other tenants.
+// This file asks the limits that can stop a task even though capacity is free: those of its tenant and its array,
+// and the guarantees of other tenants.
 
 // whyBlocked says why a task may not start whatever is free. The code is empty if it may.
-func (pl *placer) whyBlocked(p *pool, t *Task) work.Reason {
+func (pl *placer) whyBlocked(t *Task) work.Reason {
 	switch {
 	case pl.now < pl.backoffUntil(t):
 		return work.Reasonf(work.WaitRetry, "its allocation failed %d times in a row, which does not count as a task failure; next attempt at %s",
@@ -19,11 +19,6 @@ func (pl *placer) whyBlocked(p *pool, t *Task) work.Reason {
 	}
 	if why := pl.whyOverLimit(t); why.Code != "" {
 		return why
-	}
-	if p.ReserveGPUs > 0 && pl.overLatencyReserve(p, t, pl.minMilli(t)) {
-		all, _ := pl.trainingCapacity(p)
-		return work.Reasonf(work.WaitReserve, "pool %s reserves %g of its %g GPUs for inference and interactive work; other tasks use %g, and this task needs %g more",
-			p.Name, p.ReserveGPUs, gpus(all), gpus(p.training), gpus(pl.minMilli(t)))
 	}
 	return pl.guarantees.whyNotAnywhere(t)
 }
@@ -56,7 +51,21 @@ func (pl *placer) whyOverQuota(t *Task) work.Reason {
 			break
 		}
 	}
-	return why
+	if why.Code != "" || need.Milli == 0 {
+		return why
+	}
+	if off, why := pl.offLimits(t); len(off) > 0 && pl.find(t, pl.query(t)) == nil {
+		return why
+	}
+	return pl.quota.WhyStrands(t.Spec.Tenant, pl.quota.Charged(t.Spec.Tenant), pl.quota.Demand(t.pool.Name, need))
+}
+
+// offLimits is quota.Ledger.OffLimits for a task. Unless its tenant is charged for more than it holds, the other checks suffice.
+func (pl *placer) offLimits(t *Task) ([]int, work.Reason) {
+	if name := t.Spec.Tenant; pl.quota.Limited(name) && pl.quota.Charged(name).Claimed > pl.quota.Usage(name).Milli {
+		return pl.quota.OffLimits(name, pl.minMilli(t))
+	}
+	return nil, work.Reason{}
 }
 
 // whyNotParts says why quotas forbid a task the parts that placement has found for it.
@@ -67,10 +76,14 @@ func (pl *placer) whyNotParts(t *Task, parts []work.Part) work.Reason {
 	return pl.guarantees.whyNot(t, parts)
 }
 
-// whyNotWoken says why quotas forbid a parked task as many GPUs as it had.
+// whyNotWoken says why limits forbid a parked task its own GPUs, even if its tenant's borrowers leave them. It is
+// charged for them while it is parked, so that happens only after a limit was lowered.
 func (pl *placer) whyNotWoken(t *Task) work.Reason {
-	p := t.lease.Parts[0]
-	return pl.whyNotParts(t, []work.Part{{Host: p.Host, Slices: p.Was}})
+	home := t.lease.Parts[0].home()
+	for i, s := range home[0].Slices {
+		home[0].Slices[i].Milli -= pl.quota.HeldOn(t.Spec.Tenant, s.GPU)
+	}
+	return pl.whyNotParts(t, home)
 }
 
 // mayGrow reports whether limits allow a running task milli more.
@@ -80,7 +93,7 @@ func (pl *placer) mayGrow(t *Task, milli int) bool {
 	if len(p.Slices) > 0 {
 		more = work.Part{Host: p.Host, Slices: []work.Slice{{GPU: p.Slices[0].GPU, Milli: milli}}}
 	}
-	return pl.whyNotParts(t, []work.Part{more}).Code == "" && !pl.overLatencyReserve(t.pool, t, milli)
+	return pl.whyNotParts(t, []work.Part{more}).Code == "" && !pl.overLatencyReserve(t, milli)
 }
 
 // demandOf is the least that a queued task adds to its tenant's usage. A parked one lacks only its GPUs.

@@ -24,6 +24,7 @@ type neighbourhood struct {
 	*mill
 	parking  bool // They park tasks. A parked task keeps its CPUs and memory, so a then asks for none.
 	booking  bool
+	vary     func(*work.Spec) // changes each of their submissions, unless nil
 	accepted []work.TaskID
 }
 
@@ -80,6 +81,9 @@ func (n *neighbourhood) greedySpec() work.Spec {
 		if n.parking {
 			s.OnIdle = work.IdlePark
 		}
+	}
+	if n.vary != nil {
+		n.vary(&s)
 	}
 	return s
 }

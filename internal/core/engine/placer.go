@@ -39,7 +39,10 @@ func (pl *placer) query(t *Task) placement.Query {
 // choose finds the parts for a task, in its own pool or a lender's. If a quota forbids the parts that it found, it
 // returns the reason instead.
 func (pl *placer) choose(t *Task, q placement.Query) ([]work.Part, work.Reason) {
-	parts := pl.findLargest(t.pool, t, q)
+	var parts []work.Part
+	if !pl.lacksReserve(t) {
+		parts = pl.findLargest(t.pool, t, q)
+	}
 	if parts == nil {
 		parts = pl.borrow(t.pool, t, q)
 	}
@@ -48,15 +51,37 @@ func (pl *placer) choose(t *Task, q placement.Query) ([]work.Part, work.Reason) 
 	}
 	why := pl.whyNotParts(t, parts)
 	if why.Code == work.WaitGuarantee { // It may still fit on GPUs that are pinned already: beside other slices, or in a booking.
-		defer pl.hide(pl.guarantees.unpinnedGPUs())()
-		if beside := pl.find(t, q); beside != nil && pl.whyNotParts(t, beside).Code == "" {
+		if beside := pl.findAmong(t, q, pl.guarantees.pins().Pinned); beside != nil {
 			return beside, work.Reason{}
+		}
+	}
+	if why.Code == work.WaitLimit && q.Request.IsPart() { // Placement spreads a gang's shares, and each closes a GPU.
+		spread := gpusOf(gpusOnly(parts))
+		for n := len(spread) - 1; n > 0; n-- {
+			if packed := pl.findAmong(t, q, func(g int) bool { return slices.Contains(spread[:n], g) }); packed != nil {
+				return packed, work.Reason{}
+			}
 		}
 	}
 	if why.Code != "" {
 		return nil, why
 	}
 	return parts, why
+}
+
+// findAmong searches some GPUs for parts that quotas allow.
+func (pl *placer) findAmong(t *Task, q placement.Query, among func(gpu int) bool) []work.Part {
+	var others []int
+	for _, g := range pl.cluster.GPUs {
+		if !g.Gone() && !among(g.Number) {
+			others = append(others, g.Number)
+		}
+	}
+	defer pl.hide(others)()
+	if parts := pl.find(t, q); pl.whyNotParts(t, parts).Code == "" {
+		return parts
+	}
+	return nil
 }
 
 // findLargest places an elastic task at its largest size if nothing else is queued, and otherwise at its requested
@@ -78,7 +103,7 @@ func (pl *placer) findLargest(p *pool, t *Task, q placement.Query) []work.Part {
 		for n := most; n > q.Request.GPUs; n-- {
 			more := q
 			more.Request.GPUs = n
-			if parts := pl.find(t, more); parts != nil && pl.whyNotParts(t, parts).Code == "" && !pl.overLatencyReserve(p, t, work.TotalMilli(parts)) {
+			if parts := pl.find(t, more); parts != nil && pl.whyNotParts(t, parts).Code == "" && !pl.overLatencyReserve(t, work.TotalMilli(parts)) {
 				return parts
 			}
 		}
@@ -102,21 +127,18 @@ func (pl *placer) findElsewhere(t *Task, q placement.Query) []work.Part {
 }
 
 // find searches for capacity. It prefers the tenant's booked GPUs, and uses GPUs lent by parked tasks last: those
-// with the fewest claims first, and only if the task may (mayUseLent).
+// with the fewest claims first.
 func (pl *placer) find(t *Task, q placement.Query) []work.Part {
-	if len(pl.bookings.All()) > 0 {
-		defer pl.hideBooked(t)()
-		if parts := pl.findBooked(t, q); parts != nil {
-			return parts
-		}
+	defer pl.hideForbidden(t)()
+	if parts := pl.findBooked(t, q); parts != nil {
+		return parts
 	}
 	if len(pl.leases.returnRights) == 0 {
 		return pl.cluster.Find(q)
 	}
 	var lent []int
-	stays := !pl.mayUseLent(t)
 	for g := range pl.leases.returnRights { // order: sorted below
-		if x := pl.cluster.GPUs[g]; (len(x.Held) == 0 || stays) && !x.Reserved && pl.cluster.Hosts[x.Host].Pool == q.Pool {
+		if x := pl.cluster.GPUs[g]; len(x.Held) == 0 && !x.Reserved && pl.cluster.Hosts[x.Host].Pool == q.Pool {
 			lent = append(lent, g)
 		}
 	}
@@ -129,7 +151,7 @@ func (pl *placer) find(t *Task, q placement.Query) []work.Part {
 		release := pl.hide(lent[free:])
 		parts := pl.cluster.Find(q)
 		release()
-		if parts != nil || free == len(lent) || stays {
+		if parts != nil || free == len(lent) {
 			return parts
 		}
 	}
@@ -144,9 +166,8 @@ func (pl *placer) borrow(p *pool, t *Task, q placement.Query) []work.Part {
 		if from := pl.pools.byName[name]; from != nil && from != p && from.queue.Len() == 0 && len(from.Reservations) == 0 {
 			q.Pool, q.Blocked, q.Request = name, pl.query(t).Blocked, from.requestOf(t)
 			parts := pl.find(t, q)
-			_, most := pl.trainingCapacity(from)
 			switch n := work.TotalMilli(parts); {
-			case parts == nil, from.training+from.lent+n > most:
+			case parts == nil, from.training+from.lent+n > pl.trainingCapacity(from):
 			case from.LendGPUs > 0 && from.lent+n > int(from.LendGPUs*1000):
 			default:
 				return parts
@@ -156,17 +177,19 @@ func (pl *placer) borrow(p *pool, t *Task, q placement.Query) []work.Part {
 	return nil
 }
 
-// mayUseLent reports whether a task may use GPUs that parked tasks have lent. It must be able to give them back, unless
-// it is within its guaranteed quota: otherwise a neighbour could defeat that by parking a task on every GPU.
-func (pl *placer) mayUseLent(t *Task) bool { return !t.nonPreemptible() || pl.pools.withinGuarantee(t) }
-
-// forbiddenLentGPUs lists the GPUs lent by parked tasks if t may not use them.
+// forbiddenLentGPUs lists the lent GPUs that a non-preemptible task may not use, since it could not give them back. Within
+// its guaranteed quota it may take those whose lenders it could preempt if they ran: otherwise a neighbour could defeat
+// the guarantee by parking a task on every GPU.
 func (pl *placer) forbiddenLentGPUs(t *Task) (gpus []int) {
-	if len(pl.leases.returnRights) == 0 || pl.mayUseLent(t) {
+	if !t.nonPreemptible() {
 		return nil
 	}
-	for g := range pl.leases.returnRights { // order: a set
-		if pl.cluster.Hosts[pl.cluster.GPUs[g].Host].Pool == t.pool.Name {
+	keeps := func(lender *Task) bool {
+		name := lender.Spec.Tenant
+		return lender.nonPreemptible() || pl.quota.Charged(name).Touched <= pl.quota.Guarantee(name) || !pl.pools.withinGuarantee(t)
+	}
+	for g, lenders := range pl.leases.returnRights { // order: a set
+		if !slices.Contains(lenders, t) && slices.ContainsFunc(lenders, keeps) {
 			gpus = append(gpus, g)
 		}
 	}
@@ -180,36 +203,52 @@ func (pl *placer) wakeQuery(t *Task) placement.Query {
 		Request: work.Request{GPUs: len(p.Was), Models: []string{pl.cluster.GPUs[p.Was[0].GPU].Model}}}
 }
 
-// hideAllButHome hides the other GPUs of its host from a woken task that can resume only on its own.
-func (pl *placer) hideAllButHome(t *Task) (release func()) {
-	if !t.Homed {
-		return func() {}
+// hideForbidden hides the GPUs that bookings, lenders and its tenant's limits forbid a task.
+func (pl *placer) hideForbidden(t *Task) (release func()) {
+	var off []int
+	if t.State != work.Parked {
+		off, _ = pl.offLimits(t)
+	} else if p := t.lease.Parts[0]; pl.mustWakeAtHome(t) {
+		off = slices.DeleteFunc(slices.Clone(pl.cluster.Hosts[p.Host].GPUs), p.heldBeforeParking)
 	}
-	p := t.lease.Parts[0]
-	return pl.hide(slices.DeleteFunc(slices.Clone(pl.cluster.Hosts[p.Host].GPUs), p.heldBeforeParking))
+	return pl.hide(slices.Concat(off, pl.bookedGPUs(t), pl.forbiddenLentGPUs(t)))
 }
 
-// hideBooked hides the GPUs that a task may not use because another tenant has booked them.
-func (pl *placer) hideBooked(t *Task) (release func()) {
-	var booked []int
+// mustWakeAtHome reports whether a woken task needs its own GPUs: the driver cannot resume it on others, or its tenant
+// would be charged for both beyond its limit.
+func (pl *placer) mustWakeAtHome(t *Task) bool {
+	if t.Homed || !pl.quota.Limited(t.Spec.Tenant) {
+		return t.Homed
+	}
+	home := t.lease.Parts[0].home()
+	defer pl.quota.Suppose(t.Spec.Tenant, gpusOnly(home), -1)()
+	_, why := pl.quota.OffLimits(t.Spec.Tenant, home[0].Milli())
+	return why.Code != ""
+}
+
+// bookedGPUs lists the GPUs that a task may not use because another tenant has booked them.
+func (pl *placer) bookedGPUs(t *Task) (booked []int) {
 	for _, b := range pl.bookings.All() {
 		if !pl.mayUseBooked(t, b) {
 			booked = append(booked, pl.bookings.GPUs(b)...)
 		}
 	}
-	return pl.hide(booked)
+	return booked
 }
 
 // mayUseBooked reports whether a queued task may start on a booking's GPUs now.
 func (pl *placer) mayUseBooked(t *Task, b *booking.Entry) bool {
-	return t.Spec.Tenant == b.Tenant || pl.now >= b.To || pl.now < b.From && (pl.now <= pl.latestStart(t, b) || pl.preemptedInTime(t, b))
+	return t.Spec.Tenant == b.Tenant || pl.now >= b.To || pl.now < b.From && (pl.now <= pl.latestStart(t, b) || pl.startsLate(t, b))
 }
 
-// preemptedInTime reports whether others were preempted on a booking's GPUs for a task whose latest start has passed
-// while they left. It starts all the same, and is preempted in turn if it still runs when the booking begins.
-func (pl *placer) preemptedInTime(t *Task, b *booking.Entry) bool {
+// startsLate reports whether a task may start on a booking's GPUs after its latest start: it has only lent them, or others
+// were preempted there for it in time. It is preempted in turn if it still runs when the booking begins.
+func (pl *placer) startsLate(t *Task, b *booking.Entry) bool {
+	if t.State == work.Parked {
+		return slices.ContainsFunc(b.GPUs, t.lease.Parts[0].heldBeforeParking)
+	}
 	r := t.reservation()
-	return r != nil && r.preempts() && !t.nonPreemptible() && anyGPU(r.Parts, func(g int) bool { return slices.Contains(pl.bookings.GPUs(b), g) })
+	return r != nil && r.preempts() && !t.nonPreemptible() && anyGPU(r.Parts, func(g int) bool { return slices.Contains(b.GPUs, g) })
 }
 
 // latestStart is the last time at which another tenant's task may start on GPUs before their booking, or 0. It must end
@@ -257,7 +296,7 @@ func (pl *placer) findBooked(t *Task, q placement.Query) (parts []work.Part) {
 			var free []work.Slice
 			for _, n := range h.GPUs {
 				g, m := pl.cluster.GPUs[n], pl.cluster.Geometry(n).Model
-				if slices.Contains(b.GPUs, n) && (pl.mayUseLent(t) || len(pl.leases.returnRights[n]) == 0) && !q.Blocked[pl.cluster.ModelOf(n)] && len(g.Held) == 0 && pl.cluster.Usable(n) && (len(r.Models) == 0 || slices.Contains(r.Models, m.Key)) && m.ServesWhole(r.GPUs, r.GPUMemMiB) {
+				if slices.Contains(b.GPUs, n) && !q.Blocked[pl.cluster.ModelOf(n)] && len(g.Held) == 0 && pl.cluster.Usable(n) && (len(r.Models) == 0 || slices.Contains(r.Models, m.Key)) && m.ServesWhole(r.GPUs, r.GPUMemMiB) {
 					free = append(free, work.Slice{GPU: n, Mode: gpu.ModeWhole, Milli: 1000})
 				}
 			}

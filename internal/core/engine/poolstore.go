@@ -19,7 +19,8 @@ type poolStore struct {
 	predictor *predictor
 	deadlines *deadlines
 
-	// The order of the queue: turn and queue.HeadStart.
+	// The order of the queue: queue.Standing, turn and queue.HeadStart.
+	standingOf  func(ofShare float64) int
 	turnOf      func(*Task) work.Time
 	headStartOf func(used, entitled, weight float64) work.Time
 
@@ -122,7 +123,7 @@ func (ps *poolStore) charge(t *Task, part work.Part, sign int) {
 	if p == nil {
 		return
 	}
-	p.shares.Charge(ps.now, t.Spec.Tenant, part, int64(sign))
+	p.shares.Refresh(ps.now, t.Spec.Tenant)
 	switch {
 	case t.pool != p:
 		p.borrowers += sign

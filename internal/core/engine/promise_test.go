@@ -26,7 +26,8 @@ type mill struct {
 	started map[work.TaskID]work.Time // when it first ran
 	err     error
 
-	slowStops bool // processes use all of their grace period
+	model     string // of the GPUs; default H100-80GB
+	slowStops bool   // processes use all of their grace period
 }
 
 func newMill(seed uint64, cfg Config, p mutator) *mill {
@@ -119,7 +120,7 @@ func (m *mill) pass(until work.Time) {
 }
 
 func (m *mill) setUp(pool work.Pool, hosts, gpus int, tenants ...work.Tenant) {
-	pool.Name, pool.Mode = "p", work.Dynamic
+	pool.Name, pool.Mode = "p", cmp.Or(pool.Mode, work.Dynamic)
 	m.step(SetPools{[]work.Pool{pool}})
 	for _, x := range tenants {
 		m.step(SetTenant{x})
@@ -128,7 +129,7 @@ func (m *mill) setUp(pool work.Pool, hosts, gpus int, tenants ...work.Tenant) {
 	for h := range hosts {
 		info := gpu.HostInfo{Name: fmt.Sprint("h", h), CPUMilli: 64000, MemMiB: 512 << 10}
 		for g := range gpus {
-			info.GPUs = append(info.GPUs, gpu.GPUInfo{ID: fmt.Sprint(h, ".", g), Model: "H100-80GB"})
+			info.GPUs = append(info.GPUs, gpu.GPUInfo{ID: fmt.Sprint(h, ".", g), Model: cmp.Or(m.model, "H100-80GB")})
 		}
 		inv.Hosts = append(inv.Hosts, info)
 	}

@@ -161,7 +161,7 @@ func (w *world) keepFacts(facts []Fact) error {
 func (w *world) nobodyForgotten() error {
 	e := w.e
 	for _, t := range e.Tasks() {
-		if !t.inQueue || e.placer.whyBlocked(t.pool, t).Code != "" {
+		if !t.inQueue || e.placer.whyBlocked(t).Code != "" {
 			continue
 		}
 		q := e.placer.query(t)

@@ -20,12 +20,8 @@ func (ps *poolStore) enqueue(t *Task) {
 // insert adds a task to the queue at the turn that it already has.
 func (ps *poolStore) insert(t *Task) {
 	t.kind = queue.Kind{Tenant: t.Spec.Tenant, Priority: t.Spec.Priority, Rank: t.Spec.Rank, Latency: t.Spec.Class.Latency(), OnEnd: t.OnEndOf != 0}
-	if t.State == work.Parked { // A woken task needs only GPUs, and they must be on its host.
-		part := t.lease.Parts[0]
-		t.kind.Request, t.kind.Host = queue.Shape{GPUs: len(part.Was), Members: 1}, 1+part.Host
-		if t.Homed { // It needs its own GPUs, so it gets a line to itself.
-			t.kind.Host = -int(t.ID)
-		}
+	if t.State == work.Parked { // A woken task has a claim on its own GPUs, so it gets a line to itself.
+		t.kind.Host = -int(t.ID)
 	} else {
 		t.kind.Fixed, t.kind.Request = t.nonPreemptible(), queue.ShapeOf(t.pool.requestOf(t))
 		if a := ps.arrays[t.Array]; a != nil && a.limit > 0 {
@@ -133,19 +129,24 @@ func (ps *poolStore) lastTurn(p *pool, t *Task) work.Time {
 
 // headStart is how far fair share moves a tenant's tasks forward.
 func (ps *poolStore) headStart(p *pool, tenant string) work.Time {
-	used, entitled, ok := p.shares.FairShare(ps.now, tenant)
-	if !ok {
-		return 0
-	}
+	used, entitled := p.shares.FairShare(ps.now, tenant)
 	return ps.headStartOf(used, entitled, p.priorityWeight())
 }
 
-// rank orders a pool's tasks: those within their guaranteed quota first, then by turn and fair share.
+// rank orders a pool's tasks: by their rights, then by their tenant's standing, and only then by what users can choose.
 func (ps *poolStore) rank(p *pool) func(*queue.Line, queue.Item) queue.Rank {
 	return func(l *queue.Line, x queue.Item) queue.Rank {
-		r := queue.Rank{Class: 1, Turn: x.Turn - ps.headStart(p, l.Tenant), ID: x.ID}
-		if ps.withinGuarantee(ps.tasks[x.ID]) {
-			r.Class = 0
+		used, entitled := p.shares.FairShare(ps.now, l.Tenant)
+		r := queue.Rank{Turn: x.Turn - ps.headStartOf(used, entitled, p.priorityWeight()), ID: x.ID}
+		switch {
+		case l.Host < 0:
+			r.Class = queue.Woken
+		case ps.quota.Guarantee(l.Tenant) > 0 && ps.withinGuarantee(ps.tasks[x.ID]):
+			r.Class = queue.Guaranteed
+		case l.Priority == work.High && p.HighPriority.Restricted:
+			r.Class = queue.Granted
+		default:
+			r.Class = ps.standingOf(p.shares.Taken(ps.now, l.Tenant) / entitled)
 		}
 		return r
 	}
@@ -153,15 +154,7 @@ func (ps *poolStore) rank(p *pool) func(*queue.Line, queue.Item) queue.Rank {
 
 // withinGuarantee reports whether a task's tenant stays within its guaranteed quota if the task starts.
 func (ps *poolStore) withinGuarantee(t *Task) bool {
-	if !ps.quota.AnyGuarantee() {
-		return false
-	}
-	headroom := ps.quota.Headroom(t.Spec.Tenant)
-	if headroom <= 0 {
-		return false
-	}
-	milli := ps.minMilli(t)
-	return milli > 0 && milli <= headroom
+	return ps.quota.Guarantee(t.Spec.Tenant) > 0 && ps.quota.WithinGuarantee(t.Spec.Tenant, t.pool.Name, ps.demandOf(t))
 }
 
 // ranksBefore reports whether one task of a pool's queue is ahead of another.
@@ -176,7 +169,7 @@ func (ps *poolStore) overrides(t, owner *Task) bool {
 	switch {
 	case t.State == work.Parked: // If it was on those GPUs first, it has only lent them.
 		first := t.Backfill.For != owner.ID && anyGPU(owner.reservation().Parts, t.lease.Parts[0].heldBeforeParking)
-		return first && ps.ranksBefore(t, owner) || ps.withinGuarantee(t)
+		return first || ps.withinGuarantee(t)
 	case t.Spec.Tenant == owner.Spec.Tenant:
 		return t.moreUrgentThan(owner) || ps.withinGuarantee(t) && ps.minMilli(t)+ps.minMilli(owner) <= ps.quota.Headroom(t.Spec.Tenant)
 	}

@@ -16,7 +16,7 @@ func TestRerunScatteredArray(t *testing.T) {
 		m.setUp(work.Pool{TTL: time.Hour}, 1, 1, work.Tenant{Name: "a"}, work.Tenant{Name: "b"})
 		m.submit(work.Spec{Tenant: "b", Request: work.Request{GPUs: 1}}, 100*time.Hour)
 		array := &work.Array{First: 7, Last: 1500, Step: 1 + int(seed%2)}
-		first := m.submit(work.Spec{Tenant: "a", Request: work.Request{GPUs: 1}, Array: array}, time.Minute)
+		first := m.submit(work.Spec{Tenant: "a", Request: work.Request{GPUs: 1}, Array: array, TTL: time.Hour}, time.Minute)
 		var want, got []int
 		for i := range array.Size() {
 			if m.rng.IntN(3) == 0 {

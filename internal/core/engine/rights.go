@@ -32,8 +32,7 @@ func (t *Task) mayPreemptMore(n int, now work.Time) bool {
 // reclaimAsLastResort searches again for a task within its guaranteed quota, once waiting cannot help. It may now take:
 //
 //   - a task that is larger than what its tenant holds above its guaranteed quota;
-//   - tasks of a tenant whose slices and bookings touch more GPUs than it is guaranteed (budget);
-//   - a task that holds the CPU or memory of more GPUs than its tenant is guaranteed (crowdsHost);
+//   - tasks, even parked ones, of a tenant that is above its guaranteed quota by any measure of its charge (keptFrom);
 //   - GPUs that are being freed for a task without such a right, whose reservation is then cancelled.
 func (x *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
 	pe, t := x.pe, x.task
@@ -45,7 +44,7 @@ func (x *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
 		owner := pe.tasks[r.Task]
 		return !r.preempts() || owner.Spec.Tenant == t.Spec.Tenant || pe.pools.withinGuarantee(owner)
 	}))
-	x.lastResort, x.budgets = true, nil
+	x.lastResort = true
 	plan, ok := x.chooseVictims()
 	ok = ok && len(plan.From) > 0
 	pe.reinstate(t.pool, weaker)
@@ -57,20 +56,58 @@ func (x *preemptor) reclaimAsLastResort() (recall.Plan, bool) {
 	return plan, ok
 }
 
-// crowdsHost reports whether v holds more than its GPUs' share of the CPU or memory that the preemptor needs, and so
-// takes its tenant beyond its guaranteed quota. The preemptor must ask for no more than its own share.
-func (x *preemptor) crowdsHost(v *Task) bool {
-	pe, r, n := x.pe, x.task.pool.requestOf(x.task), x.task.Spec.Request.Count()
-	crowds := slices.ContainsFunc(v.lease.Parts, func(p *Part) bool {
-		contested := work.Part{Host: p.Host, Slices: p.Slices, CPUMilli: p.CPUMilli * min(r.CPUMilli, 1), MemMiB: p.MemMiB * min(r.MemMiB, 1)}
-		own := work.Part{Host: p.Host, Slices: []work.Slice{{Milli: pe.minMilli(x.task) / n}}, CPUMilli: r.CPUMilli, MemMiB: r.MemMiB}
-		return pe.quota.DominantMilli(contested) > contested.Milli() && pe.quota.DominantMilli(own) == own.Milli()
-	})
-	if !crowds {
-		return false
+// quotasAllow reports whether the victims' tenants are above their guaranteed quotas by enough to lose them all.
+func (x *preemptor) quotasAllow(victims []recall.Victim) bool {
+	byTenant := map[string][][]work.Part{}
+	for _, v := range victims {
+		if !v.OutsideQuota {
+			byTenant[v.Tenant] = append(byTenant[v.Tenant], v.Parts)
+		}
 	}
-	_, dominant := pe.placer.guarantees.footprint(v.Spec.Tenant)
-	return dominant > pe.quota.Guarantee(v.Spec.Tenant)
+	for tenant, lost := range byTenant { // order: only a yes or no comes out
+		if !x.pe.quota.MayLose(tenant, lost, x.keptFrom, x.lastResort) {
+			return false
+		}
+	}
+	return true
+}
+
+// keptFrom is how much a tenant with this charge keeps from the preemptor. slack rounds its guarantee up to whole GPUs,
+// so that two tenants with half a GPU each do not take one from each other in turn.
+func (x *preemptor) keptFrom(has quota.Charge, slack int) int {
+	kept, t := has.Closed-slack, x.task
+	if !x.lastResort {
+		return kept
+	}
+	r := t.pool.requestOf(t)
+	if r.GPUs > 0 {
+		kept = has.Touched
+	} else if x.pe.quota.Charged(t.Spec.Tenant).Touched < x.pe.quota.Guarantee(t.Spec.Tenant) {
+		kept = has.Touched - slack
+	}
+	if r.CPUMilli > 0 {
+		kept = max(kept, has.CPU)
+	}
+	if r.MemMiB > 0 {
+		kept = max(kept, has.Memory)
+	}
+	return kept
+}
+
+// supposeSettled takes closing leases out of their tenants' charges and adds bookings as claims, until undo is called.
+func (pe *preemption) supposeSettled() (undo func()) {
+	suppose := func(sign int) {
+		for _, l := range pe.leases.byKey { // order: sums of whole numbers
+			if l.Closing {
+				pe.quota.Suppose(l.task.Spec.Tenant, l.heldParts(), -sign)
+			}
+		}
+		for _, b := range pe.placer.bookings.All() {
+			pe.quota.Suppose(b.Tenant, gpusOnly(pe.placer.guarantees.wholeParts(pe.placer.bookings.GPUs(b))), sign)
+		}
+	}
+	suppose(1)
+	return func() { suppose(-1) }
 }
 
 // takesBack reports whether v must leave for the preemptor whatever its tenant's quota and its run time: it has
@@ -151,28 +188,29 @@ func (pe *preemption) preemptAtLimit(t *Task) bool {
 	}
 	plan, ok := x.search(q)
 	if ok {
-		plan.From, ok = x.addVictimsForLimit(plan, lower)
+		plan.From, ok = x.addVictims(plan, lower, x.allowedWithout)
 	}
 	return x.carryOut(plan, ok)
 }
 
-// addVictimsForLimit adds to a plan's victims the fewest of lower with which the tenant's limits allow the preemptor.
-func (x *preemptor) addVictimsForLimit(plan recall.Plan, lower []*Lease) ([]recall.Victim, bool) {
+// addVictims adds to a plan's victims the fewest of others that are enough.
+func (x *preemptor) addVictims(plan recall.Plan, others []*Lease, enough func([]recall.Victim, []work.Part) bool) ([]recall.Victim, bool) {
 	from := plan.From
-	for _, l := range lower {
-		if x.allowedWithout(from, plan.Parts) {
+	for _, l := range others {
+		if enough(from, plan.Parts) {
 			break
 		}
 		c, ok := x.candidate(l.owner(0))
-		if ok && !slices.ContainsFunc(from, func(r recall.Victim) bool { return r.Owner == l.owner(0) }) {
-			from = append(from, recall.Victim{Owner: l.owner(0), Offer: c})
+		more := append(slices.Clip(from), recall.Victim{Owner: l.owner(0), Offer: c})
+		if ok && !slices.ContainsFunc(from, func(r recall.Victim) bool { return r.Owner == l.owner(0) }) && x.quotasAllow(more) {
+			from = more
 		}
 	}
-	if !x.allowedWithout(from, plan.Parts) {
+	if !enough(from, plan.Parts) {
 		return nil, false
 	}
 	for i := len(from) - 1; i >= len(plan.From); i-- {
-		if fewer := slices.Delete(slices.Clone(from), i, i+1); x.allowedWithout(fewer, plan.Parts) {
+		if fewer := slices.Delete(slices.Clone(from), i, i+1); enough(fewer, plan.Parts) {
 			from = fewer
 		}
 	}
@@ -182,22 +220,14 @@ func (x *preemptor) addVictimsForLimit(plan recall.Plan, lower []*Lease) ([]reca
 // allowedWithout reports whether no limit would keep the preemptor off these parts once the victims have left.
 func (x *preemptor) allowedWithout(victims []recall.Victim, parts []work.Part) bool {
 	pe, t := x.pe, x.task
-	charge := func(sign int) {
-		for _, r := range victims {
-			l := pe.leaseAt(r.Task, r.Epoch)
-			if l.task.lease == l && r.Action != work.MovePark {
-				pe.quota.AddUsage(r.Tenant, quota.Usage{Running: sign})
-			}
-			for _, p := range r.Parts {
-				if pe.cluster.Hosts[p.Host].Up {
-					pe.quota.Charge(r.Tenant, p, sign)
-				}
-			}
+	for _, r := range victims {
+		if l := pe.leaseAt(r.Task, r.Epoch); l.task.lease == l && r.Action != work.MovePark {
+			pe.quota.AddUsage(r.Tenant, quota.Usage{Running: -1})
+			defer pe.quota.AddUsage(r.Tenant, quota.Usage{Running: 1})
 		}
+		defer pe.quota.Suppose(r.Tenant, r.Parts, -1)()
 	}
-	charge(-1)
-	defer charge(1)
-	return pe.placer.whyBlocked(t.pool, t).Code == "" && pe.placer.whyNotParts(t, parts).Code == ""
+	return pe.placer.whyBlocked(t).Code == "" && pe.placer.whyNotParts(t, parts).Code == ""
 }
 
 // awaitsOwnQuota reports whether victims of the preemptor's own tenant still hold what they are to release for it.

@@ -3,7 +3,6 @@ package engine
 import (
 	"slices"
 
-	"github.com/gpupool/gpupool/internal/core/engine/booking"
 	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -12,7 +11,6 @@ import (
 // then to preempt for it (victims.go), then to reserve GPUs for it (backfill.go).
 type scheduler struct {
 	*step
-	bookings   *booking.Calendar
 	pools      *poolStore
 	placer     *placer
 	lifecycle  *lifecycle
@@ -105,7 +103,7 @@ func (sc *scheduler) tryArrivals(p *pool) bool {
 // done here instead.
 func (sc *scheduler) needsPassFor(p *pool, t *Task) bool {
 	r := p.backfillReservation()
-	if r != nil && sc.pools.overrides(t, sc.tasks[r.Task]) || sc.preemption.mayClaimQuota(t) || p.borrowers > 0 {
+	if r != nil && sc.pools.overrides(t, sc.tasks[r.Task]) || t.State == work.Parked && len(p.Reservations) > 0 || sc.preemption.mayClaimQuota(t) || p.borrowers > 0 {
 		return true
 	}
 	switch {
@@ -151,7 +149,7 @@ func (sc *scheduler) walk(p *pool) (done bool) {
 		switch {
 		case v == placed:
 			w.Placed()
-		case v == preempting || v == backingOff || v == noCapacity && sc.placer.tooLongForBooking(p, t):
+		case v == preempting || v == backingOff || sc.placer.tooLongForBooking(p, t):
 			w.Pass() // The next task of its line may still start, or preempt others.
 		default:
 			w.Drop()
@@ -169,6 +167,9 @@ func (sc *scheduler) attempt(p *pool, t *Task) outcome {
 	if own := t.reservation(); own != nil && own.preempts() {
 		return preempting
 	}
+	if t.State == work.Parked && sc.wakeDespitePreemptors(t) {
+		return placed
+	}
 	v, lifted := sc.tryPlaceOverriding(p, t)
 	switch {
 	case v == noCapacity && sc.preemption.preemptFor(t), v == overQuota && sc.preemption.preemptAtLimit(t):
@@ -185,6 +186,19 @@ func (sc *scheduler) attempt(p *pool, t *Task) outcome {
 	}
 	sc.backfill.settle(lifted, t, v == placed)
 	return v
+}
+
+// wakeDespitePreemptors reports whether a woken task was placed. If it lacks GPUs, the tasks that are preempting others in
+// order to borrow its own lose their reservations: they would start only to be preempted.
+func (sc *scheduler) wakeDespitePreemptors(t *Task) bool {
+	v := sc.tryWake(t)
+	for _, r := range slices.Clone(t.pool.Reservations) {
+		owner := sc.tasks[r.Task]
+		if v == noCapacity && r.preempts() && owner.State == work.Queued && !sc.pools.withinGuarantee(owner) && r.conflictsWith(t.lease.Parts[0].home()) {
+			sc.emit(Reserved{Task: r.Task})
+		}
+	}
+	return v == placed
 }
 
 // tryPlaceOverriding is tryPlace with the pool's backfill reservation suspended if it is the task's own, or if the task
@@ -244,16 +258,13 @@ func (sc *scheduler) backfillShortTasks(p *pool) {
 
 // tryPlace starts a task if it fits. backfilling is the suspended reservation whose capacity it may use, or nil.
 func (sc *scheduler) tryPlace(p *pool, t *Task, backfilling *Reservation) outcome {
-	if len(sc.bookings.All()) > 0 {
-		defer sc.placer.hideBooked(t)()
-	}
 	if t.State == work.Parked {
 		return sc.tryWake(t)
 	}
 	if sc.now < sc.backoffUntil(t) {
 		return backingOff
 	}
-	if sc.placer.whyBlocked(p, t).Code != "" {
+	if sc.placer.whyBlocked(t).Code != "" {
 		return overQuota
 	}
 	q := sc.placer.query(t)
@@ -268,7 +279,7 @@ func (sc *scheduler) tryPlace(p *pool, t *Task, backfilling *Reservation) outcom
 		sc.lifecycle.place(t, parts, b)
 		return placed
 	}
-	if !sc.cluster.Possible(p.Name, q.Request, true) {
+	if !sc.cluster.Possible(p.Name, q.Request, true) || t.latencyReserve() > 0 && sc.minMilli(t) > sc.trainingCapacity(p) {
 		return unschedulable
 	}
 	return noCapacity
@@ -283,9 +294,8 @@ func (sc *scheduler) tryWake(t *Task) outcome {
 	case sc.placer.whyNotWoken(t).Code != "":
 		return overQuota
 	}
-	release := sc.placer.hideAllButHome(t)
+	defer sc.placer.hideForbidden(t)()
 	parts := sc.cluster.Find(sc.placer.wakeQuery(t))
-	release()
 	if parts == nil {
 		return noCapacity
 	}
@@ -296,6 +306,7 @@ func (sc *scheduler) tryWake(t *Task) outcome {
 	parts[0].CPUMilli, parts[0].MemMiB = t.Spec.Request.CPUMilli, t.Spec.Request.MemMiB
 	sc.emit(Placed{Task: t.ID, Epoch: t.Epoch + 1, Parts: parts, Runs: t.lease.processEpoch()})
 	sc.lifecycle.send(t.lease, 0, work.Carve)
+	sc.lifecycle.quarantine.startProbation(t.lease)
 	return placed
 }
 
@@ -321,7 +332,7 @@ func (sc *scheduler) requestScaleOut(p *pool) {
 	}
 	n, milli := 0, 0
 	for l := range p.queue.AllLines() { // order: sums of whole numbers
-		if t := sc.tasks[l.First().ID]; sc.placer.whyBlocked(p, t).Code != work.WaitLimit { // more GPUs do not help a tenant at its limit
+		if t := sc.tasks[l.First().ID]; sc.placer.whyBlocked(t).Code != work.WaitLimit { // more GPUs do not help a tenant at its limit
 			runnable := l.Len()
 			if a := sc.arrays[l.Array]; a != nil {
 				runnable = min(runnable, a.slots())

@@ -176,6 +176,7 @@ func (ts *taskStore) applyBecame(f Became) {
 	case f.State == work.Parked:
 		t.Carried += ts.now.Sub(t.Started)
 		t.Ran += ts.now.Sub(t.Started)
+		ts.deadlines.watchRun(t)
 	case f.State.Terminal():
 		t.Ended, t.window = ts.now, nil
 		ts.ended = append(ts.ended, t.ID)

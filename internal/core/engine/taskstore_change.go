@@ -36,6 +36,7 @@ func (ts *taskStore) applyChanged(f Changed) {
 func (f Changed) On(s *work.Spec) *work.Spec {
 	out := *s
 	out.Priority, out.MaxRuntime, out.TTL, out.Granted = f.Priority, f.MaxRuntime, f.TTL, f.Granted
+	out.PoolTTL = s.PoolTTL && f.TTL == s.TTL
 	out.Pool = cmp.Or(f.Pool, s.Pool)
 	out.Request = *cmp.Or(f.Request, &s.Request)
 	out.Begin = *cmp.Or(f.Begin, &s.Begin)

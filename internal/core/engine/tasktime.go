@@ -83,15 +83,22 @@ func (t *Task) losesPosition() bool {
 // hasPoolLimit reports whether the time limit is the pool's. Only then is the task warned first.
 func (t *Task) hasPoolLimit() bool { return t.maxRun() != t.Spec.MaxRuntime }
 
-// runsUntil is when a running task reaches its time limit, or 0.
+// runsUntil is when a task reaches its time limit, or 0. A parked task holds CPUs and memory, so it must be woken within
+// the time that it has left.
 func (t *Task) runsUntil() work.Time {
+	since := t.Started
+	if t.State == work.Parked && !t.Awake {
+		since = t.Moved
+	} else if t.State != work.StateRunning {
+		return 0
+	}
 	switch {
-	case t.maxRun() == 0 || t.State != work.StateRunning:
+	case t.maxRun() == 0:
 		return 0
 	case t.hasPoolLimit():
-		return max(t.Started.Add(t.limitLeft()), t.Told.Run)
+		return max(since.Add(t.limitLeft()), t.Told.Run)
 	}
-	return t.Started.Add(t.limitLeft())
+	return since.Add(t.limitLeft())
 }
 
 func (t *Task) describeLimit() string {

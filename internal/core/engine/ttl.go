@@ -38,9 +38,10 @@ const (
 // stopwatch measures how long the tasks of a line have been blocked by other tenants.
 type stopwatch struct {
 	running bool
-	since   work.Time     // when it was last started or stopped
-	total   time.Duration // its reading at since
-	dormant []*Task       // tasks whose timers fired while it was stopped
+	since   work.Time        // when it was last started or stopped
+	total   time.Duration    // its reading at since
+	dormant []*Task          // tasks whose timers fired while it was stopped
+	spares  func(*Task) bool // ttlPolicy.spares
 }
 
 func (w *stopwatch) read(now work.Time) time.Duration {
@@ -82,7 +83,7 @@ func (t *Task) ttlUsed(now work.Time) time.Duration {
 // Expires is when a task expires if it goes on waiting for other tenants. It is 0 while its TTL is not counting.
 func (t *Task) Expires() work.Time {
 	w := t.ttl.watch
-	if !t.mayExpire() || w == nil || !w.running {
+	if !t.mayExpire() || w == nil || !w.running || w.spares(t) {
 		return 0
 	}
 	return w.since.Add(t.Spec.TTL - t.ttlUsed(w.since))
@@ -137,7 +138,7 @@ func (tt *ttlPolicy) enterWatch(t *Task) {
 	key := lineKey{t.pool, t.kind}
 	w := tt.lines[key]
 	if w == nil {
-		w = &stopwatch{}
+		w = &stopwatch{spares: tt.spares}
 		tt.lines[key] = w
 	}
 	if t.kind.Array == 0 {
@@ -193,10 +194,35 @@ func (tt *ttlPolicy) checkTTL(t *Task) {
 		w.dormant = append(w.dormant, t)
 	case t.ttlUsed(tt.now) < t.Spec.TTL:
 		tt.armTTL(t)
+	case tt.spares(t): // If it becomes part of a backlog later, it does not expire without warning.
+		t.ttl.offset = -w.read(tt.now)
+		tt.armTTL(t)
 	default:
 		tt.emit(Became{t.ID, work.Expired, work.Reasonf(work.TTLExpired, "its queue TTL expired after %s blocked by other tenants; last reason: %s",
 			t.Spec.TTL, tt.explainer.whyWaiting(t).Msg)})
 	}
+}
+
+// spares reports whether a task is exempt from its pool's TTL, which sheds backlogs and not a user's turn: it is its
+// tenant's first in the queue, or it fits the tenant's fair share together with those before it.
+func (tt *ttlPolicy) spares(t *Task) bool {
+	if !t.Spec.PoolTTL {
+		return false
+	}
+	size := func(t *Task) int {
+		need := tt.pools.quota.Demand(t.pool.Name, tt.demandOf(t))
+		return max(need.Closed, need.CPU, need.Memory, 1)
+	}
+	ahead := 0
+	for l := range t.pool.queue.AllLines() { // order: a sum of whole numbers
+		if l.Tenant == t.Spec.Tenant {
+			n, _ := slices.BinarySearchFunc(l.Items(), t.item, queue.Item.Compare)
+			ahead += n * size(tt.tasks[l.First().ID])
+		}
+	}
+	capacity, _, _ := tt.cluster.Capacity(t.pool.Name)
+	_, entitled := t.pool.shares.FairShare(tt.now, t.Spec.Tenant)
+	return ahead == 0 || float64(ahead+size(t)) < entitled*float64(capacity)+1
 }
 
 // judgeBlocked reports for each of the given queued tasks, listed by tenant, whether other tenants
@@ -280,7 +306,7 @@ func (tt *ttlPolicy) withoutTenant(tenant string, leases []*Lease) (undo func())
 // fits reports whether a task has a place on what other tenants have neither taken nor booked. One
 // that cannot be preempted cannot use the GPUs of their parked tasks either.
 func (tt *ttlPolicy) fits(t *Task) bool {
-	defer tt.placer.hideBooked(t)()
+	defer tt.hide(tt.placer.bookedGPUs(t))()
 	ofOther := func(o *Task) bool { return o.Spec.Tenant != t.Spec.Tenant }
 	defer tt.hide(slices.DeleteFunc(tt.placer.forbiddenLentGPUs(t), func(g int) bool { return !slices.ContainsFunc(tt.leases.returnRights[g], ofOther) }))()
 	return tt.cluster.Find(tt.placer.query(t)) != nil
@@ -291,16 +317,16 @@ func (tt *ttlPolicy) fits(t *Task) bool {
 func (tt *ttlPolicy) othersFillReserve(t *Task, own []*Lease) bool {
 	p := t.pool
 	need := tt.minMilli(t)
-	if !tt.overLatencyReserve(p, t, need) {
+	if !tt.lacksReserve(t) {
 		return false
 	}
 	others := p.training
 	for _, l := range own {
-		if l.task.pool == p && !l.task.Spec.Class.Latency() {
+		if tt.trainsIn(p, l) {
 			others -= l.milli()
 		}
 	}
-	_, most := tt.trainingCapacity(p)
+	most := tt.trainingCapacity(p)
 	return need <= most && others+need > most
 }
 
@@ -322,7 +348,7 @@ func (e *Engine) Expiring() (out []Expiry) {
 		}
 		first := Expiry{Pool: key.pool.Name, Priority: line.Priority, At: never}
 		for _, x := range line.Items() {
-			if t := e.tasks[x.ID]; t.Expires() != 0 && t.Expires() < first.At {
+			if t := e.tasks[x.ID]; e.now.Add(t.Spec.TTL-t.ttlUsed(e.now)) < first.At && t.Expires() != 0 {
 				first.TTL, first.At = t.Spec.TTL, t.Expires()
 			}
 		}

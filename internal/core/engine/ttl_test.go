@@ -54,7 +54,7 @@ func playTTL(seed uint64, gpus int, tenants []string) (expired, spared int, err 
 	o := &ttlOracle{e: m.e, waited: map[work.TaskID]time.Duration{}}
 	m.e.Follow(o.see)
 	for range 30 {
-		s := work.Spec{Tenant: pickOf(m.rng, tenants...), Request: work.Request{GPUs: 1}, TTL: pickOf(m.rng, 0, 20*time.Minute)}
+		s := work.Spec{Tenant: pickOf(m.rng, tenants...), Request: work.Request{GPUs: 1}, TTL: pickOf(m.rng, time.Hour, 20*time.Minute)}
 		runs := time.Duration(1+m.rng.IntN(90)) * time.Minute
 		if m.rng.IntN(4) == 0 {
 			s.Array = &work.Array{Last: 4, Limit: 1 + m.rng.IntN(2)}
@@ -105,7 +105,9 @@ func TestTTLInLargePool(t *testing.T) {
 	for range 8 * hosts {
 		m.submit(one("a"), 5*time.Hour)
 	}
-	own, other := m.submit(one("a"), time.Minute), m.submit(one("b"), time.Minute)
+	impatient := one("b")
+	impatient.TTL = time.Hour
+	own, other := m.submit(one("a"), time.Minute), m.submit(impatient, time.Minute)
 	start := m.now
 	m.pass(start.Add(time.Minute))
 	if x := m.e.Expiring(); len(x) != 1 || x[0].At != m.e.Task(other).Expires() || x[0].TTL != time.Hour {

@@ -39,18 +39,17 @@ import (
 type preemptor struct {
 	pe           *preemption
 	task         *Task
-	woken        bool           // it was parked, and has a claim on GPUs of its host
-	underQuota   bool           // it may reclaim its tenant's guaranteed quota
-	reclaimsLoan bool           // tasks of other pools run on its pool's GPUs
-	mayResize    bool           // running tasks may be shrunk or restarted for it
-	backfilled   bool           // tasks have backfilled its reservation
-	mayDisplace  bool           // it may preempt its tenant's work of lower priority, and there is some
-	displaces    bool           // this search does so
-	lastResort   bool           // this search goes further to honour the guarantee; see reclaimAsLastResort
-	sawProtected bool           // a victim was rejected only for its minimum run time
-	hosts        []int          // where to search; nil means the whole pool
-	budgets      map[string]int // caches budget
-	retryAt      work.Time      // the earliest time at which a rejected candidate becomes eligible
+	woken        bool      // it was parked, and has a claim on GPUs of its host
+	underQuota   bool      // it may reclaim its tenant's guaranteed quota
+	reclaimsLoan bool      // tasks of other pools run on its pool's GPUs
+	mayResize    bool      // running tasks may be shrunk or restarted for it
+	backfilled   bool      // tasks have backfilled its reservation
+	mayDisplace  bool      // it may preempt its tenant's work of lower priority, and there is some
+	displaces    bool      // this search does so
+	lastResort   bool      // this search goes further to honour the guarantee; see reclaimAsLastResort
+	sawProtected bool      // a victim was rejected only for its minimum run time
+	hosts        []int     // where to search; nil means the whole pool
+	retryAt      work.Time // the earliest time at which a rejected candidate becomes eligible
 }
 
 const (
@@ -101,7 +100,7 @@ func (pe *preemption) newPreemptor(t *Task) *preemptor {
 // mayClaimQuota reports whether a task fits within its tenant's guaranteed quota, counting what is already being
 // preempted for the tenant.
 func (pe *preemption) mayClaimQuota(t *Task) bool {
-	return pe.pools.withinGuarantee(t) && pe.pools.pendingDemand(t).Milli+pe.minMilli(t) <= pe.quota.Headroom(t.Spec.Tenant)
+	return pe.pools.withinGuarantee(t) && pe.quota.WithinGuarantee(t.Spec.Tenant, t.pool.Name, pe.demandOf(t).Plus(pe.pools.pendingDemand(t)))
 }
 
 // chooseVictims returns the cheapest victims and the capacity that they free. It fails if there are none, if the task
@@ -132,14 +131,30 @@ func (x *preemptor) reclaims(r recall.Victim) bool {
 
 func (x *preemptor) search(q placement.Query) (recall.Plan, bool) {
 	pe, t := x.pe, x.task
-	defer pe.placer.hideBooked(t)()
-	defer pe.hide(pe.placer.forbiddenLentGPUs(t))()
-	n := recall.Need{Query: q, Hosts: x.hosts, Below: work.High, Offer: x.candidate, Budget: x.budget, Overdraw: x.lastResort} // any priority
+	defer pe.placer.hideForbidden(t)()
+	n := recall.Need{Query: q, Hosts: x.hosts, Below: work.High, Offer: x.candidate} // any priority
 	if x.woken {
 		n.Query = pe.placer.wakeQuery(t)
-		defer pe.placer.hideAllButHome(t)()
 	}
-	return recall.Find(pe.cluster, n)
+	if x.underQuota {
+		defer pe.supposeSettled()()
+		n.Allows = x.quotasAllow
+	}
+	if x.lastResort {
+		n.Hosted = func(host int) (all []work.Owner) {
+			for _, l := range pe.leases.onHost[host] {
+				all = append(all, l.owner(0))
+			}
+			return all
+		}
+	}
+	plan, ok := recall.Find(pe.cluster, n)
+	if ok && !x.woken && pe.lacksReserve(t) {
+		others := slices.DeleteFunc(pe.leases.sorted(), func(l *Lease) bool { return !pe.trainsIn(t.pool, l) })
+		slices.Reverse(others) // The newest have the least to lose.
+		plan.From, ok = x.addVictims(plan, others, x.leavesReserve)
+	}
+	return plan, ok
 }
 
 // candidate reports whether a lease may be preempted, and the cheapest action that the rules allow.
@@ -153,7 +168,13 @@ func (x *preemptor) candidate(o work.Owner) (recall.Offer, bool) {
 	switch releasing, suspended := l.releasing(); {
 	case releasing:
 		c.Price = x.crowdingCost(l)
+		if suspended {
+			keepHost(c.Parts)
+		}
 		return c, suspended || x.woken || x.underQuota || x.reclaimsLoan || x.backfilled || x.displaces
+	case x.lastResort && l.task.isParked() && l.task.lease == l: // It holds CPU and memory.
+		eligible := x.ifEntitled(l.task, &c)
+		return c, eligible
 	case l.stillStarting():
 		eligible := x.ifStarting(l.task, &c)
 		return c, eligible
@@ -170,11 +191,17 @@ func (x *preemptor) candidate(o work.Owner) (recall.Offer, bool) {
 		}
 	}
 	c.Price += x.crowdingCost(l)
+	if c.Action == work.MovePark {
+		keepHost(c.Parts)
+	}
 	if l.task.Spec.External() && l.task.Array == l.Task { // an elastic client's extra leases go before its first
 		c.Price += l.task.gpuTime(idleOwnerPenalty)
 	}
 	return c, eligible
 }
+
+// keepHost takes CPU and memory out of what a victim releases, because a parked task keeps them.
+func keepHost(parts []work.Part) { parts[0].CPUMilli, parts[0].MemMiB = 0, 0 }
 
 // ifIdle accepts a task that has been idle long enough to repay parking and waking it. The longer it has been idle,
 // the cheaper it is.
@@ -211,7 +238,7 @@ func (x *preemptor) mayReclaimIdle(v *Task) bool {
 	case v.yieldsWhenIdle():
 		return !v.nonPreemptible() && v.mode() == work.Dynamic && !v.exempt()
 	}
-	return pe.mayPark(v) && !x.task.nonPreemptible() // the parked task must be able to reclaim them
+	return pe.mayPark(v) && !x.lastResort && !x.task.nonPreemptible() // the parked task must be able to reclaim them
 }
 
 // ifEntitled accepts a busy task that holds capacity to which the preemptor has a claim. The cost is its work since
@@ -231,18 +258,19 @@ func (x *preemptor) ifEntitled(v *Task, c *recall.Offer) bool {
 	case !x.hasClaimOn(v):
 		return false
 	}
-	c.OutsideQuota = pe.borrows(l) && x.reclaimsLoan || x.lastResort && x.crowdsHost(v)
+	c.OutsideQuota = pe.borrows(l) && x.reclaimsLoan
 	until := x.task.sparesUntil(v)
 	x.retryNoLaterThan(until)
 	x.sawProtected = x.sawProtected || pe.now < until
 	return pe.now >= until
 }
 
-// hasLentTo reports whether a woken task may take back the GPU that a task is on. A tenant that is within its guaranteed
-// quota keeps it, unless the woken task is within its own.
+// hasLentTo reports whether a woken task may take back the GPU that a task is on. A task within its guaranteed quota is
+// evicted too, but only once: after that it reclaims the GPU from a lender without a guarantee instead of borrowing it.
+// Otherwise a notebook could keep it from ever finishing.
 func (x *preemptor) hasLentTo(v *Task) bool {
 	pe, l := x.pe, v.lease
-	if v.Spec.Tenant != x.task.Spec.Tenant && !x.underQuota && pe.quota.Headroom(v.Spec.Tenant) >= 0 {
+	if v.Preempted > 0 && v.Spec.Tenant != x.task.Spec.Tenant && !x.underQuota && pe.quota.Headroom(v.Spec.Tenant) >= 0 {
 		return false
 	}
 	claimed := func(g *placement.GPU) bool { return slices.Contains(pe.leases.returnRights[g.Number], x.task) }
@@ -261,7 +289,7 @@ func (x *preemptor) ifBorrower(v *Task, c *recall.Offer) bool {
 	}
 	x.retryNoLaterThan(x.task.Queued.Add(borrowerGrace))
 	x.retryNoLaterThan(pe.turnEnds(v.lease))
-	return pe.now >= x.task.Queued.Add(borrowerGrace) && pe.now >= pe.turnEnds(v.lease)
+	return pe.now >= x.task.Queued.Add(borrowerGrace) && (x.task.Reason.Code != work.Preempted || pe.now >= pe.turnEnds(v.lease))
 }
 
 // ifStarting accepts a task that holds GPUs without running yet, for example because its image cannot be pulled. It
@@ -274,24 +302,6 @@ func (x *preemptor) ifStarting(v *Task, c *recall.Offer) bool {
 // hasClaimOn reports whether the preemptor's guaranteed quota or its pool's loan entitles it to a task's GPUs.
 func (x *preemptor) hasClaimOn(v *Task) bool {
 	return x.reclaimsLoan && x.pe.borrows(v.lease) || x.underQuota && v.Spec.Tenant != x.task.Spec.Tenant
-}
-
-// budget is the most milli that a tenant may lose: what it holds above its guaranteed quota, less what is already
-// closing. Two tenants therefore never preempt each other in turn.
-func (x *preemptor) budget(tenant string) int {
-	most, known := x.budgets[tenant]
-	if !known {
-		most = -x.pe.quota.Headroom(tenant) - x.pe.leases.closingMilli(tenant)
-		if x.lastResort && x.task.pool.requestOf(x.task).GPUs > 0 { // Bookings and scattered slices block whole GPUs too.
-			touched, _ := x.pe.placer.guarantees.footprint(tenant)
-			most = max(most, touched-x.pe.quota.Guarantee(tenant))
-		}
-		if x.budgets == nil {
-			x.budgets = map[string]int{}
-		}
-		x.budgets[tenant] = max(most, 0)
-	}
-	return max(most, 0)
 }
 
 // crowdingCost steers a parkable preemptor away from hosts with many others: each must wake on the same host.
@@ -327,7 +337,7 @@ func (x *preemptor) retryNoLaterThan(at work.Time) {
 	}
 }
 
-// turnEnds is when a woken task may be parked for another. Otherwise two that share a GPU would thrash.
+// turnEnds is when a woken task may be parked for the busy task that it displaced. Otherwise the two would thrash.
 func (pe *preemption) turnEnds(l *Lease) work.Time {
 	if l.Runs == 0 { // it was never parked
 		return 0

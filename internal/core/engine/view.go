@@ -168,7 +168,7 @@ func (e *Engine) Why(t *Task) work.Reason {
 }
 
 // WhyBlocked is the limit that keeps an eligible task from starting, if any. It costs no placement search.
-func (e *Engine) WhyBlocked(t *Task) work.Reason { return e.placer.whyBlocked(t.pool, t) }
+func (e *Engine) WhyBlocked(t *Task) work.Reason { return e.placer.whyBlocked(t) }
 
 // Explain says why a task is queued, where it runs, or how it ended.
 func (e *Engine) Explain(id work.TaskID) (Explanation, error) { return e.explainer.explain(id) }

@@ -1,6 +1,8 @@
 package placement
 
 import (
+	"cmp"
+	"math"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -149,4 +151,20 @@ func (c *Cluster) FreeGPUs(pool string) (n int) {
 		}
 	}
 	return n
+}
+
+// InGPUs converts CPU and memory to the thousandths of GPUs that they come with in a pool. Where hosts differ, it takes
+// the one that has the most for each GPU, so that no task is charged more than it keeps from others.
+func (c *Cluster) InGPUs(pool string, cpu, mem int64) (forCPU, forMem int) {
+	if cpu == 0 && mem == 0 || c.PoolModels(pool) == 0 {
+		return 0, 0
+	}
+	forCPU, forMem = math.MaxInt32, math.MaxInt32
+	for _, s := range c.lookupPool(pool).shapes {
+		if milli := int64(1000 * s.gpusPerHost()); s.known > 0 && milli > 0 {
+			forCPU = min(forCPU, int(cpu*milli/cmp.Or(s.cpu, math.MaxInt64)))
+			forMem = min(forMem, int(mem*milli/cmp.Or(s.mem, math.MaxInt64)))
+		}
+	}
+	return forCPU, forMem
 }

@@ -53,3 +53,6 @@ func (p *poolIndex) sharingKeyOf(g *GPU) string {
 	}
 	return p.sharingKey(first)
 }
+
+// Trusted reports whether different tenants of a pool may share a GPU.
+func (c *Cluster) Trusted(pool string) bool { return c.lookupPool(pool).trust }

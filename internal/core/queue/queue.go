@@ -21,7 +21,8 @@ type Item struct {
 	Turn work.Time // see Turn
 }
 
-func (a Item) compare(b Item) int {
+// Compare orders the tasks of one tenant.
+func (a Item) Compare(b Item) int {
 	return cmp.Or(cmp.Compare(a.Turn, b.Turn), cmp.Compare(a.ID, b.ID))
 }
 
@@ -35,7 +36,7 @@ type Kind struct {
 	Request  Shape
 	Array    work.TaskID // set for an array with a limit, whose tasks block only each other
 	Fixed    bool        // non-preemptible, and so never a borrower
-	Host     int         // 1 + the required host; 0 for any; negative for a line of one task
+	Host     int         // negative for the line of one woken task
 }
 
 // Shape is a request that can be compared.
@@ -93,7 +94,7 @@ func (q *Queue) Push(k Kind, x Item) bool {
 	if l == nil {
 		l = q.line(k)
 	}
-	i, found := slices.BinarySearchFunc(l.Items(), x, Item.compare)
+	i, found := slices.BinarySearchFunc(l.Items(), x, Item.Compare)
 	if !found {
 		l.items = slices.Insert(l.items, l.start+i, x)
 		q.n++
@@ -122,7 +123,7 @@ func (q *Queue) Remove(k Kind, x Item) bool {
 	if l == nil {
 		return false
 	}
-	i, found := slices.BinarySearchFunc(l.Items(), x, Item.compare)
+	i, found := slices.BinarySearchFunc(l.Items(), x, Item.Compare)
 	if !found {
 		return false
 	}
@@ -154,7 +155,7 @@ func (q *Queue) Line(k Kind) *Line { return q.lines[k] }
 
 // Rank orders tasks of different lines: by class, then by turn, then by number.
 type Rank struct {
-	Class int // 0 goes before 1: tasks within their guaranteed quota
+	Class int // lower first; see Woken
 	Turn  work.Time
 	ID    work.TaskID
 }

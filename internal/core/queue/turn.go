@@ -7,7 +7,29 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// The score that orders tasks, higher first, is
+// The classes of Rank, first to last. No user can choose one.
+const (
+	Woken      = iota // a parked task that takes back its GPUs
+	Guaranteed        // within its tenant's guaranteed quota
+	Granted           // of high priority, where an admin restricts that
+	Newcomer          // its tenant has used next to nothing
+	BelowShare        // its tenant is below its fair share
+	AboveShare
+)
+
+// Standing is the class of a tenant that has taken this fraction of its fair share.
+func Standing(ofShare float64) int {
+	const margin = 0.001 // Rounding errors must not decide between tenants that have exactly their share.
+	switch {
+	case ofShare < margin:
+		return Newcomer
+	case ofShare < 1-margin:
+		return BelowShare
+	}
+	return AboveShare
+}
+
+// The score that orders the tasks of one class, higher first, is
 //
 //	score = w·priority + (1−w)·(share − length)/2 + waited/Horizon
 //

@@ -31,33 +31,26 @@ func (x *search) cheapestInBay(b placement.DeviceGroup, q placement.Query) (best
 	return x.addForHostResources(b.Host, best, q.Request)
 }
 
-// cost adds up the prices of leases. It fails if one is no candidate or a tenant's budget is exceeded.
+// cost adds up the prices of leases. It fails if one is no candidate, or if quotas do not allow them beside the victims so far.
 func (x *search) cost(from []work.Owner) (victimSet, bool) {
 	b := victimSet{from: make([]work.Owner, 0, len(from))}
-	taken, largest := map[string]int{}, map[string]int{}
 	for _, o := range from {
-		if slices.Contains(b.from, o) {
-			continue
-		}
-		k := x.candidates[o]
-		if !k.ok {
+		if !x.candidates[o].ok {
 			return b, false
 		}
-		if x.n.Budget != nil && !k.OutsideQuota {
-			taken[k.Tenant] += k.milli()
-			lost := x.used[k.Tenant] + taken[k.Tenant]
-			if x.n.Overdraw {
-				largest[k.Tenant] = max(largest[k.Tenant], k.milli())
-				lost -= largest[k.Tenant] - 1
-			}
-			if lost > x.n.Budget(k.Tenant) {
-				return b, false
-			}
+		if !slices.Contains(b.from, o) {
+			b.from = append(b.from, o)
+			b.price += x.candidates[o].Price
 		}
-		b.from = append(b.from, o)
-		b.price += k.Price
 	}
-	return b, true
+	if x.n.Allows == nil {
+		return b, true
+	}
+	var all []Victim
+	for _, o := range slices.Concat(x.victims, b.from) {
+		all = append(all, Victim{o, x.candidates[o].Offer})
+	}
+	return b, x.n.Allows(all)
 }
 
 // costOfLeaving is cost, but fails if a lease would only shrink.
@@ -267,14 +260,19 @@ func (x *search) addForHostResources(h *placement.Host, b victimSet, r work.Requ
 	var others []work.Owner
 	for _, n := range h.GPUs {
 		for _, w := range x.c.GPUs[n].Held {
-			o := x.lookUp(w.Holder)
-			if k := x.candidates[o]; k.ok && k.ShrinkTo == nil && !slices.Contains(b.from, o) && !slices.Contains(others, o) {
-				others = append(others, o)
-			}
+			others = append(others, x.lookUp(w.Holder))
 		}
 	}
+	if x.n.Hosted != nil {
+		for _, o := range x.n.Hosted(h.Number) {
+			others = append(others, x.lookUp(placement.Holder{Owner: o}))
+		}
+	}
+	others = slices.DeleteFunc(others, func(o work.Owner) bool {
+		return x.candidates[o].ShrinkTo != nil || slices.Contains(b.from, o) || slices.Contains(x.victims, o)
+	})
 	slices.SortFunc(others, x.cheaper)
-	for _, o := range others {
+	for _, o := range slices.Compact(others) {
 		if enough() {
 			break
 		}

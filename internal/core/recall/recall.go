@@ -16,7 +16,7 @@ import (
 type Offer struct {
 	Action       work.MoveKind // how it is preempted
 	Tenant       string
-	OutsideQuota bool          // preempting it does not count against its tenant's budget
+	OutsideQuota bool          // preempting it needs no claim on its tenant's quota
 	Price        int64         // the cost of preempting it, in GPU milliseconds
 	Parts        []work.Part   // by member; a gang is preempted whole
 	ShrinkTo     []work.Slice  // the slices that it keeps; nil if it leaves
@@ -31,11 +31,12 @@ type Need struct {
 	Hosts []int         // where to search; nil means the whole pool
 	Below work.Priority // the highest priority that may be preempted
 
-	Offer  func(work.Owner) (Offer, bool) // whether a lease is a candidate
-	Budget func(tenant string) int        // how much a tenant may lose, in thousandths of GPUs; nil means no limit
+	Offer func(work.Owner) (Offer, bool) // whether a lease is a candidate
 
-	// Overdraw lets a tenant's last victim exceed what is left of its budget, as long as some is left.
-	Overdraw bool
+	// Allows reports whether quotas allow all of these victims together. nil means that they always do.
+	Allows func([]Victim) bool
+	// Hosted lists the leases that hold CPU or memory of a host, if those without GPUs may be victims too.
+	Hosted func(host int) []work.Owner
 }
 
 // Victim is a lease that is to be preempted.
@@ -63,7 +64,7 @@ func Find(c *placement.Cluster, n Need) (Plan, bool) {
 	if n.Request.HostOnly() || n.Below < 0 || n.Below >= work.Priorities {
 		return Plan{}, false
 	}
-	x := &search{c: c, n: n, t: c.Try(), used: map[string]int{}, candidates: map[work.Owner]*candidate{}}
+	x := &search{c: c, n: n, t: c.Try(), candidates: map[work.Owner]*candidate{}}
 	defer x.t.Undo()
 	one := n.Query
 	one.Request.Members = 0
@@ -104,7 +105,6 @@ type search struct {
 	n          Need
 	t          *placement.Trial
 	victims    []work.Owner
-	used       map[string]int            // what each tenant loses so far, in thousandths
 	candidates map[work.Owner]*candidate // by lease
 }
 
@@ -175,11 +175,6 @@ func (x *search) placeMember(q placement.Query, self placement.Holder) bool {
 		if parts := x.c.Find(q); parts != nil {
 			x.t.Take(self, parts[0])
 			if x.placeRestarted(b.from) {
-				for _, o := range b.from {
-					if !x.candidates[o].OutsideQuota {
-						x.used[x.candidates[o].Tenant] += x.candidates[o].milli()
-					}
-				}
 				x.victims = append(x.victims, b.from...)
 				return true
 			}

@@ -81,15 +81,15 @@ func (b *book) cheapest(r Need) (lost int64, tasks int, ok bool) {
 	lost, tasks = math.MaxInt64, math.MaxInt
 	for set := range 1 << len(may) {
 		var gone []work.Owner
-		sum, perTenant := int64(0), map[string]int{}
+		sum, victims := int64(0), []Victim{}
 		for i, o := range may {
 			if set>>i&1 == 1 {
 				gone = append(gone, o)
 				sum += b.offers[o].Price
-				perTenant[b.offers[o].Tenant] += b.offers[o].milli()
+				victims = append(victims, Victim{o, b.offers[o]})
 			}
 		}
-		if sum > lost || sum == lost && len(gone) >= tasks || r.Budget != nil && (perTenant["a"] > r.Budget("a") || perTenant["b"] > r.Budget("b")) {
+		if sum > lost || sum == lost && len(gone) >= tasks || r.Allows != nil && !r.Allows(victims) {
 			continue
 		}
 		if b.fitsWithout(r.Query, gone) {
@@ -99,12 +99,26 @@ func (b *book) cheapest(r Need) (lost int64, tasks int, ok bool) {
 	return lost, tasks, ok
 }
 
+// budget lets each tenant lose at most milli.
+func budget(milli int) func([]Victim) bool {
+	return func(victims []Victim) bool {
+		lost := map[string]int{}
+		for _, v := range victims {
+			lost[v.Tenant] += v.milli()
+			if lost[v.Tenant] > milli {
+				return false
+			}
+		}
+		return true
+	}
+}
+
 func drawNeed(t *rapid.T, b *book) Need {
 	r := Need{Query: placement.Query{Pool: "p", Tenant: rapid.SampledFrom([]string{"a", "b"}).Draw(t, "who"), Request: drawRequest(t)},
 		Below: work.Priority(rapid.IntRange(0, 2).Draw(t, "below")), Offer: b.offer}
 	if rapid.Bool().Draw(t, "budget") {
 		n := rapid.SampledFrom([]int{0, 143, 300, 1000, 1500, 2000, 3000}).Draw(t, "budget of each")
-		r.Budget = func(string) int { return n }
+		r.Allows = budget(n)
 	}
 	return r
 }
@@ -128,7 +142,7 @@ func TestFind(t *testing.T) {
 		if ok {
 			b.honestYield(t, r, y)
 		}
-		simple := r.Budget == nil && r.Request.CPUMilli == 0 && r.Request.MemMiB == 0 && !b.gangs()
+		simple := r.Allows == nil && r.Request.CPUMilli == 0 && r.Request.MemMiB == 0 && !b.gangs()
 		if simple && ok != can {
 			t.Fatalf("Find(%+v) = %+v %v, by brute force %v\n%s", r.Query, y, ok, can, before)
 		}
@@ -153,7 +167,7 @@ func (b *book) gangs() bool {
 // honestYield checks what was proposed by itself.
 func (b *book) honestYield(t *rapid.T, r Need, y Plan) {
 	t.Helper()
-	sum, perTenant := int64(0), map[string]int{}
+	sum := int64(0)
 	var from []work.Owner
 	for _, x := range y.From {
 		from = append(from, x.Owner)
@@ -162,15 +176,12 @@ func (b *book) honestYield(t *rapid.T, r Need, y Plan) {
 			t.Fatalf("task %d must not yield", x.Task)
 		}
 		sum += k.Price
-		perTenant[k.Tenant] += k.milli()
 	}
 	if sum != y.Price {
 		t.Fatalf("%d is lost, not %d", sum, y.Price)
 	}
-	for tenant, n := range perTenant { // order: only a yes or no comes out
-		if r.Budget != nil && n > r.Budget(tenant) {
-			t.Fatalf("tenant %s yields %d thousandths", tenant, n)
-		}
+	if r.Allows != nil && !r.Allows(y.From) {
+		t.Fatalf("victims %v exceed a budget", y.From)
 	}
 	if !b.fitsWithout(r.Query, from) {
 		t.Fatalf("after %v have yielded %+v still does not fit", y.From, r.Query)
@@ -271,9 +282,9 @@ func TestMoves(t *testing.T) {
 		}
 	}
 	found("a whole GPU", "2 for 5, GPU 1")
-	want.Budget = func(string) int { return 0 }
+	want.Allows = budget(0)
 	found("nobody may move", "nobody")
-	want.Budget = nil
+	want.Allows = nil
 	want.Request = work.Request{Profile: "7g.80gb"}
 	found("a whole placement", "2 for 5, GPU 1")
 	want.Request = work.Request{GPUs: 2}

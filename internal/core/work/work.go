@@ -130,12 +130,13 @@ type Spec struct {
 	Priority Priority      `json:"priority"`
 	Class    Class         `json:"class,omitempty"`
 	Request  Request       `json:"request"`
-	Command  []string      `json:"command,omitempty"` // empty for a lease of an outside client
-	Dir      string        `json:"dir,omitempty"`     // working directory; "" = the server chooses
-	Env      []string      `json:"env,omitempty"`     // KEY=VALUE
-	Secrets  []string      `json:"secrets,omitempty"` // VARIABLE=NAME of values that are looked up at the start, and are nowhere else
-	Grace    time.Duration `json:"grace,omitempty"`   // between SIGTERM and SIGKILL
-	TTL      time.Duration `json:"ttl,omitempty"`     // longest wait in the queue; 0 = the pool's default, negative = none
+	Command  []string      `json:"command,omitempty"`  // empty for a lease of an outside client
+	Dir      string        `json:"dir,omitempty"`      // working directory; "" = the server chooses
+	Env      []string      `json:"env,omitempty"`      // KEY=VALUE
+	Secrets  []string      `json:"secrets,omitempty"`  // VARIABLE=NAME of values that are looked up at the start, and are nowhere else
+	Grace    time.Duration `json:"grace,omitempty"`    // between SIGTERM and SIGKILL
+	TTL      time.Duration `json:"ttl,omitempty"`      // longest wait in the queue; 0 = the pool's default, negative = none
+	PoolTTL  bool          `json:"pool_ttl,omitempty"` // admission took TTL from the pool, so it applies only to a backlog
 	LeaseTTL time.Duration `json:"lease_ttl,omitempty"`
 	Key      string        `json:"key,omitempty"` // idempotency key, unique per tenant
 

@@ -37,15 +37,14 @@ func (Booked) Kind() string      { return "booking.set" }
 func (BookingSeen) Kind() string { return "booking.seen" } // see Booked.Kind
 func (BookingOver) Kind() string { return "booking.over" } // see Booked.Kind
 
-// Notice is how long before a booking starts the tasks on its GPUs are warned. A booking that is made
-// with less notice preempts nothing.
+// Notice is how long before a booking starts the tasks on its GPUs are warned.
 const Notice = time.Hour
 
 // Entry is a booking that has not ended.
 type Entry struct {
 	work.Booking
 	Look  work.Time `json:"look"`            // when it is next reviewed
-	Empty work.Time `json:"empty,omitempty"` // since when its tenant has not used it; 0 while in use
+	Empty work.Time `json:"empty,omitempty"` // since when its tenant has not used all of it, or 0
 }
 
 // Entries is the calendar's part of a snapshot.

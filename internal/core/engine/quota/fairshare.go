@@ -17,12 +17,14 @@ type Shares struct {
 	ledger   *Ledger
 	pool     string
 	accounts map[string]*account
-	weights  int64 // the sum over active tenants, in thousandths
+	weights  int64   // the sum over active tenants, in thousandths
+	total    account // the sum of all accounts' usage
 }
 
 // account is one tenant's current and past usage of a pool.
 type account struct {
 	held          resources
+	shared        int       // see holding
 	waiting       int       // queued tasks, including held ones
 	dominantShare float64   // the largest fraction of any resource that it holds
 	decayed       float64   // the exponentially weighted mean of dominantShare
@@ -91,14 +93,21 @@ func (s *Shares) AddWaiting(tenant string, n int) {
 	s.update(tenant, func(a *account) { a.waiting += n })
 }
 
-// Charge adds a part to what a tenant holds (sign 1), or removes it (sign -1).
-func (s *Shares) Charge(now work.Time, tenant string, p work.Part, sign int64) {
+// Refresh brings a tenant's account up to date after Ledger.Charge.
+func (s *Shares) Refresh(now work.Time, tenant string) {
 	s.update(tenant, func(a *account) {
-		a.decayed, a.at = a.decayedAt(now), max(a.at, now)
-		a.held = resources{a.held.milli + sign*int64(p.Milli()), a.held.cpu + sign*p.CPUMilli, a.held.mem + sign*p.MemMiB}
+		h := s.ledger.usage[tenant].pools[s.pool]
+		a.held, a.shared = h.resources, h.shared
 		milli, cpu, mem := s.ledger.cluster.Capacity(s.pool)
-		a.dominantShare = max(fraction(a.held.milli, int64(milli)), fraction(a.held.cpu, cpu), fraction(a.held.mem, mem))
+		share := max(fraction(h.milli, int64(milli)), fraction(h.cpu, cpu), fraction(h.mem, mem))
+		s.total.setShare(now, s.total.dominantShare+share-a.dominantShare)
+		a.setShare(now, share)
 	})
+}
+
+func (a *account) setShare(now work.Time, share float64) {
+	a.decayed, a.at = a.decayedAt(now), max(a.at, now)
+	a.dominantShare = share
 }
 
 func fraction(x, of int64) float64 {
@@ -108,14 +117,22 @@ func fraction(x, of int64) float64 {
 	return float64(x) / float64(of)
 }
 
-// FairShare returns a tenant's decayed usage and its entitlement, both as fractions of the pool.
-// ok is false if it has never used the pool, or no tenant is active.
-func (s *Shares) FairShare(now work.Time, tenant string) (used, entitled float64, ok bool) {
+// FairShare returns a tenant's decayed usage and its entitlement, both as fractions of the pool. The tenant must be active.
+func (s *Shares) FairShare(now work.Time, tenant string) (used, entitled float64) {
+	return s.accounts[tenant].decayedAt(now), fraction(s.weight(tenant), s.weights)
+}
+
+// Taken is the fraction of the pool that an active tenant is charged for, or its part of all tenants' decayed usage if
+// that is more. Decayed usage alone would take hours to notice that a tenant has filled a quiet pool.
+func (s *Shares) Taken(now work.Time, tenant string) float64 {
+	const least = 1e-9 // Below this, the total is rounding error.
 	a := s.accounts[tenant]
-	if a == nil || s.weights == 0 {
-		return 0, 0, false
+	taken := max(a.dominantShare, a.decayedAt(now)/max(s.total.decayedAt(now), least))
+	if a.shared > 0 && !s.ledger.cluster.Trusted(s.pool) {
+		all, _, _ := s.ledger.cluster.Capacity(s.pool)
+		taken = max(taken, fraction(a.held.milli+int64(a.shared), int64(all)))
 	}
-	return a.decayedAt(now), float64(s.weight(tenant)) / float64(s.weights), true
+	return taken
 }
 
 // Waiting counts a tenant's queued tasks.
@@ -169,5 +186,10 @@ func (q *Ledger) Snapshot() (out []AccountState) {
 
 // Restore sets an account's past usage. Call it after the restored leases have been charged.
 func (s *Shares) Restore(x AccountState) {
-	s.update(x.Tenant, func(a *account) { a.dominantShare, a.decayed, a.at = x.Share, x.Had, x.At })
+	s.update(x.Tenant, func(a *account) {
+		s.total.setShare(x.At, s.total.dominantShare+x.Share-a.dominantShare)
+		s.total.decayed -= a.decayedAt(s.total.at)
+		a.dominantShare, a.decayed, a.at = x.Share, x.Had, x.At
+		s.total.decayed += a.decayedAt(s.total.at)
+	})
 }

@@ -35,7 +35,7 @@ func (q *Ledger) capacity() (sum int) {
 func (q *Ledger) InvalidateGuarantees() { q.scaled = false }
 
 // Headroom is how much more a tenant can take within its guaranteed quota. It is negative if the tenant is borrowing.
-func (q *Ledger) Headroom(tenant string) int { return q.Guarantee(tenant) - q.Usage(tenant).Milli }
+func (q *Ledger) Headroom(tenant string) int { return q.Guarantee(tenant) - q.Charged(tenant).Closed }
 
 // UnusedGuarantees is how much the tenants together could still claim by their guaranteed quotas.
 func (q *Ledger) UnusedGuarantees() (milli int) {
@@ -45,21 +45,10 @@ func (q *Ledger) UnusedGuarantees() (milli int) {
 	return milli
 }
 
-// DominantMilli is a part's GPUs, or the GPUs whose share of the host's CPU or memory it holds if those are more. The
-// GPUs share what tasks without GPUs leave.
-func (q *Ledger) DominantMilli(p work.Part) int {
-	if len(p.Slices) == 0 {
-		return p.Milli()
-	}
-	h, others := q.cluster.Hosts[p.Host], q.gpuless[p.Host]
-	share := max(fraction(p.CPUMilli, h.Info.CPUMilli-others.CPUMilli), fraction(p.MemMiB, h.Info.MemMiB-others.MemMiB))
-	return max(p.Milli(), int(share*float64(1000*len(h.GPUs))))
-}
-
 // Pins is the capacity that no guarantee can reclaim: bookings, and what non-preemptible tasks hold.
 type Pins struct {
 	ledger *Ledger
-	milli  map[string]int   // by tenant, as DominantMilli counts
+	milli  map[string]int   // by tenant, the largest of each part's GPUs, CPU and memory
 	gpus   map[string]int   // by tenant: the GPUs of which it pins any part
 	on     map[int][]string // by GPU: the tenants that pin a part of it
 	whole  map[int]string   // by GPU: the tenant that pins all of it
@@ -99,7 +88,9 @@ func (p *Pins) Covers(tenant string, gpu int) bool {
 func (p *Pins) uncovered(tenant string, part work.Part) (int, work.Part) {
 	rest := part
 	rest.Slices = slices.DeleteFunc(slices.Clone(part.Slices), func(s work.Slice) bool { return p.Covers(tenant, s.GPU) })
-	return p.ledger.DominantMilli(part) - (part.Milli() - rest.Milli()), rest
+	c := p.ledger.cluster
+	cpu, memory := c.InGPUs(c.Hosts[part.Host].Pool, part.CPUMilli, part.MemMiB)
+	return max(part.Milli(), cpu, memory) - (part.Milli() - rest.Milli()), rest
 }
 
 // Pinned reports whether any part of a GPU is pinned.
@@ -107,8 +98,8 @@ func (p *Pins) Pinned(gpu int) bool { return len(p.on[gpu]) > 0 }
 
 // WhyNot explains why a tenant may not pin these parts too, or returns "". It may pin its own guaranteed quota, and
 // capacity that is guaranteed to no one. A slice pins little, but keeps its GPU from being reclaimed whole, so whole
-// GPUs are counted as well.
-func (p *Pins) WhyNot(tenant string, parts []work.Part) string {
+// GPUs are counted as well. missing is capacity that cannot serve the guarantees.
+func (p *Pins) WhyNot(tenant string, parts []work.Part, missing int) string {
 	need, plain, touched, fresh := 0, 0, map[int]bool{}, 0
 	for _, part := range parts {
 		milli, part := p.uncovered(tenant, part)
@@ -122,7 +113,7 @@ func (p *Pins) WhyNot(tenant string, parts []work.Part) string {
 			}
 		}
 	}
-	own, all := p.ledger.Guarantee(tenant), p.ledger.capacity()
+	own, all := p.ledger.Guarantee(tenant), p.ledger.capacity()-missing
 	within := p.milli[tenant]+need <= own
 	if need == 0 || within && 1000*(p.gpus[tenant]+len(touched)) <= own {
 		return ""
@@ -136,7 +127,7 @@ func (p *Pins) WhyNot(tenant string, parts []work.Part) string {
 		}
 		return fmt.Sprintf("it needs %s, and %g of %g are left for that: %g are booked or held by non-preemptible work, and %g more are guaranteed to other tenants",
 			needs, gpus(left), gpus(all), gpus(pinned), gpus(owed))
-	case owedWhole > 0 && fresh > 0 && 1000*(len(p.on)+fresh)+p.unplaced+owedWhole > all:
+	case owedWhole > 0 && len(touched) > 0 && 1000*(len(p.on)+fresh)+p.unplaced+owedWhole > all:
 		return fmt.Sprintf("it would leave %g of %g GPUs without bookings or non-preemptible work, and %g whole GPUs are guaranteed to other tenants",
 			gpus(max(all-1000*(len(p.on)+fresh)-p.unplaced, 0)), gpus(all), gpus(owedWhole))
 	}
@@ -148,9 +139,14 @@ func (p *Pins) totals(except string) (pinned, owed, owedWhole int) {
 	for _, milli := range p.milli { // order: a sum of whole numbers
 		pinned += milli
 	}
+	whole := map[string]int{}
+	for _, name := range p.whole { // order: sums of whole numbers
+		whole[name] += 1000
+	}
 	for name := range p.ledger.tenants { // order: sums of whole numbers
-		if more := p.ledger.Guarantee(name) - p.milli[name]; name != except && more > 0 {
-			owed, owedWhole = owed+more, owedWhole+more/1000*1000
+		if guarantee := p.ledger.Guarantee(name); name != except {
+			owed += max(guarantee-p.milli[name], 0)
+			owedWhole += max(guarantee-whole[name], 0) / 1000 * 1000 // Its slices may be on GPUs that others pin too.
 		}
 	}
 	return pinned, owed, owedWhole

@@ -1,6 +1,7 @@
 package quota
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -96,27 +97,87 @@ func (q *Ledger) ExhaustedModels(tenant string, milli int) placement.ModelSet {
 }
 
 // WhyPartsOverLimit checks the GPUs of a placement, which can be more than its request implies: a slice is rounded up
-// to a MIG profile, and the slices of a gang may be on several models.
+// to a MIG profile, a share closes its GPU, and the slices of a gang may be on several models.
 func (q *Ledger) WhyPartsOverLimit(tenant string, parts []work.Part) work.Reason {
 	if !q.Limited(tenant) {
 		return work.Reason{}
 	}
-	why := q.WhyOverLimit(tenant, Usage{Milli: work.TotalMilli(parts)})
-	for _, p := range parts {
+	why, before := q.WhyOverLimit(tenant, Usage{Milli: work.TotalMilli(parts)}), q.Charged(tenant).Claimed
+	for i, p := range parts {
 		if why.Code == "" && len(p.Slices) > 0 { // A member's GPUs are of one model.
 			why = q.WhyOverModelLimit(tenant, q.cluster.GPUs[p.Slices[0].GPU].Model, p.Milli())
 		}
-		q.Charge(tenant, p, 1)
+		defer q.Suppose(tenant, parts[i:i+1], 1)()
 	}
-	for _, p := range parts {
-		q.Charge(tenant, p, -1)
+	if after := q.Charged(tenant).Claimed; why.Code == "" && after > max(before, q.Usage(tenant).Milli) {
+		_, why = q.OffLimits(tenant, 0)
 	}
 	return why
 }
 
+// OffLimits lists the GPUs on which milli more would take a tenant's charge beyond a limit, and says why. It can still
+// use those that it is charged for in full. It costs a walk over all GPUs for each limit.
+func (q *Ledger) OffLimits(tenant string, milli int) (off []int, why work.Reason) {
+	check := func(model string, limit float64) {
+		var others []int
+		claimed := 0
+		for _, g := range q.cluster.GPUs {
+			if model != "" && !work.IsModel(model, g.Model) || g.Gone() {
+				continue
+			}
+			use := q.useOf(tenant, g.Number)
+			if use.claims > 0 || use.shares > 0 && !q.cluster.Trusted(q.cluster.Hosts[g.Host].Pool) {
+				claimed += 1000
+			} else {
+				claimed += use.milli
+				others = append(others, g.Number)
+			}
+		}
+		if most := int(limit * 1000); claimed+milli > most && (milli > 0 || claimed > roundUp(most)) {
+			off = append(off, others...)
+			why = work.Reasonf(work.WaitLimit, "with this task, tenant %s would keep %g GPUs or more from others, and its quota limit is %g; a GPU counts whole if it is shared without MIG, or lent by a parked task",
+				tenant, gpus(claimed+milli), limit)
+		}
+	}
+	x := q.tenants[tenant]
+	for _, model := range slices.Sorted(maps.Keys(x.LimitModels)) {
+		check(model, x.LimitModels[model])
+	}
+	if x.LimitGPUs > 0 {
+		check("", x.LimitGPUs)
+	}
+	return off, why
+}
+
+func (q *Ledger) useOf(tenant string, gpu int) gpuUse {
+	if h := q.usage[tenant].pools[q.cluster.Hosts[q.cluster.GPUs[gpu].Host].Pool]; h != nil {
+		return h.gpus[gpu]
+	}
+	return gpuUse{}
+}
+
+// HeldOn is how much of a GPU an active tenant holds.
+func (q *Ledger) HeldOn(tenant string, gpu int) int { return q.useOf(tenant, gpu).milli }
+
+// WhyStrands says why a task with GPUs may not add need to a tenant's charge: it would hold the CPU or memory of more
+// GPUs than the tenant's limit. A limit on CPUs or on memory takes the place of that rule.
+func (q *Ledger) WhyStrands(tenant string, has, need Charge) work.Reason {
+	x := q.tenants[tenant]
+	why := func(what string, has, need int, ownLimit int64) work.Reason {
+		if ownLimit > 0 || !exceeds(has, need, roundUp(int(x.LimitGPUs*1000))) {
+			return work.Reason{}
+		}
+		return work.Reasonf(work.WaitLimit, "tenant %s has a quota limit of %g GPUs, and with this task it would hold the %s of %g GPUs", tenant, x.LimitGPUs, what, gpus(has+need))
+	}
+	if need.Closed == 0 {
+		return work.Reason{}
+	}
+	return cmp.Or(why("CPUs", has.CPU, need.CPU, x.LimitCPUMilli), why("host memory", has.Memory, need.Memory, x.LimitMemMiB))
+}
+
 // CheckSize rejects a task that would exceed a limit even if its tenant held nothing else. models are the keys of the
 // GPU models that could serve it.
-func (q *Ledger) CheckSize(tenant string, need Usage, models []string) error {
+func (q *Ledger) CheckSize(tenant, pool string, need Usage, models []string) error {
 	x := q.tenants[tenant]
 	refuse := func(limit, needs string) error {
 		return work.Errorf(work.CodeLimit, "tenant %s has a quota limit of %s, and this task needs %s: request fewer, or ask an admin to raise the limit", tenant, limit, needs)
@@ -128,6 +189,9 @@ func (q *Ledger) CheckSize(tenant string, need Usage, models []string) error {
 		return refuse(fmt.Sprintf("%g CPUs", cores(x.LimitCPUMilli)), fmt.Sprint(cores(need.CPUMilli)))
 	case exceeds(0, need.MemMiB, x.LimitMemMiB):
 		return refuse(work.FormatMiB(x.LimitMemMiB)+" of memory", work.FormatMiB(need.MemMiB))
+	}
+	if why := q.WhyStrands(tenant, Charge{}, q.Demand(pool, need)); why.Code != "" {
+		return work.Errorf(work.CodeLimit, "%s: request less, or ask an admin to raise the limit or to set one for CPUs and memory", why.Msg)
 	}
 	var limits []string
 	for _, key := range models {

@@ -57,6 +57,7 @@ func (u Usage) Plus(o Usage) Usage {
 type tally struct {
 	Usage
 	byModel []int
+	pools   map[string]*holding
 }
 
 // Ledger holds the tenants and their usage.
@@ -65,7 +66,6 @@ type Ledger struct {
 	tenants map[string]*work.Tenant
 	usage   map[string]*tally
 	pools   []*Shares
-	gpuless map[int]Usage // by host: the CPU and memory of parts without GPUs
 
 	defaults    work.Tenant
 	byNamespace map[string]string
@@ -77,7 +77,7 @@ type Ledger struct {
 
 // New returns a ledger without tenants. It reads the capacity of pools from c.
 func New(c *placement.Cluster) *Ledger {
-	return &Ledger{cluster: c, tenants: map[string]*work.Tenant{}, usage: map[string]*tally{}, gpuless: map[int]Usage{}}
+	return &Ledger{cluster: c, tenants: map[string]*work.Tenant{}, usage: map[string]*tally{}}
 }
 
 // Apply applies one of this package's facts.
@@ -95,6 +95,7 @@ func (q *Ledger) Apply(f any) {
 		}
 		for _, s := range q.pools { // an account stays while its ended tasks are being freed
 			if a := s.accounts[f.Name]; a != nil && !a.active() {
+				s.Restore(AccountState{Tenant: f.Name})
 				delete(s.accounts, f.Name)
 			}
 		}
@@ -173,10 +174,15 @@ func (q *Ledger) Charge(tenant string, p work.Part, sign int) {
 	u := q.tallyOf(tenant)
 	delta := Usage{Milli: sign * p.Milli(), CPUMilli: int64(sign) * p.CPUMilli, MemMiB: int64(sign) * p.MemMiB}
 	u.Usage = u.Plus(delta)
-	if delta.Milli == 0 {
-		q.gpuless[p.Host] = q.gpuless[p.Host].Plus(delta)
+	pool := q.cluster.Hosts[p.Host].Pool
+	h := u.pools[pool]
+	if h == nil {
+		h = &holding{gpus: map[int]gpuUse{}}
+		u.pools[pool] = h
 	}
+	h.resources = resources{h.milli + int64(delta.Milli), h.cpu + delta.CPUMilli, h.mem + delta.MemMiB}
 	for _, s := range p.Slices {
+		h.add(s, sign)
 		model := q.cluster.BoardOf(s.GPU)
 		for len(u.byModel) <= model {
 			u.byModel = append(u.byModel, 0)
@@ -188,7 +194,7 @@ func (q *Ledger) Charge(tenant string, p work.Part, sign int) {
 func (q *Ledger) tallyOf(tenant string) *tally {
 	u := q.usage[tenant]
 	if u == nil {
-		u = &tally{}
+		u = &tally{pools: map[string]*holding{}}
 		q.usage[tenant] = u
 	}
 	return u
@@ -225,7 +231,7 @@ func (q *Ledger) Counters() (out []string) {
 		}
 		slices.Sort(byModel) // A snapshot does not keep the numbers of models.
 		if u := q.Usage(name); u != (Usage{}) || len(byModel) > 0 {
-			out = append(out, fmt.Sprintf("tenant %s has %+v %v", name, u, byModel))
+			out = append(out, fmt.Sprintf("tenant %s has %+v %v %+v", name, u, byModel, q.Charged(name)))
 		}
 	}
 	return out

@@ -1,0 +1,262 @@
+package engine
+
+import (
+	"flag"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/queue"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/hosttest"
+)
+
+// tenancy checks the promises of docs/scheduling.md in a neighbourhood with a random configuration. Tenant a stays within
+// its guarantee, if it has one, and parks and wakes its tasks. Now and then a new tenant asks for a GPU.
+type tenancy struct {
+	*neighbourhood
+	pool     work.Pool
+	tenants  []work.Tenant
+	mine     []*Task
+	newcomer *Task
+	beyondAt work.Time      // when a last asked for more than its guarantee
+	tested   map[string]int // how often each promise was at stake
+
+	told     map[work.TaskID]bool // it was told at its start that it borrows
+	promised map[work.TaskID]bool // it has a reservation
+}
+
+func newTenancy(seed uint64, p mutator) *tenancy {
+	cfg := testConfig()
+	cfg.MaxGrace, cfg.KeepEnded = testGrace, 1000
+	n := &tenancy{neighbourhood: &neighbourhood{mill: newMill(seed, cfg, p), parking: true, booking: seed%3 == 0},
+		tested: map[string]int{}, told: map[work.TaskID]bool{}, promised: map[work.TaskID]bool{}}
+	n.slowStops, n.vary = true, n.rarerOptions
+	n.model = pickOf(n.rng, "H100-80GB", "T4")
+	n.pool = drawPool(n.rng)
+	n.tenants = drawTenants(n.rng, n.pool, n.model)
+	n.setUp(n.pool, 1, 8, n.tenants...)
+	n.e.Follow(n.observe)
+	return n
+}
+
+func (n *tenancy) expect(promise string, kept bool, t *Task) {
+	n.tested[promise]++
+	if !kept && n.err == nil {
+		n.err = n.late(t.ID, "which breaks the promise: "+promise)
+	}
+}
+
+func (n *tenancy) play() error {
+	for range 50 {
+		n.misbehave()
+		n.try(n.behave)
+		n.pass(n.now.Add(time.Duration(n.rng.IntN(180)) * time.Second))
+		n.checkWaits()
+		n.checkReason(n.e.tasks[n.e.LastTask()-work.TaskID(n.rng.IntN(8))])
+		if n.err != nil {
+			break
+		}
+	}
+	return n.err
+}
+
+// behave lets tenant a or a new tenant do one thing.
+func (n *tenancy) behave() {
+	n.mine = slices.DeleteFunc(n.mine, func(t *Task) bool { return t.State.Terminal() && !t.Holds() })
+	left := max(int(n.tenants[0].GuaranteeGPUs), 1)
+	for _, t := range n.mine {
+		left -= max(t.Spec.Request.GPUs, 1)
+	}
+	switch r, what := n.rng, n.rng.IntN(12); {
+	case what < 2 && left > 0:
+		whole := work.Request{GPUs: 1 + r.IntN(left)}
+		s := work.Spec{Tenant: "a", Priority: work.Low, Request: pickOf(r, whole, whole, whole, work.Request{Milli: 143}, work.Request{GPUMemMiB: 20 << 10})}
+		size := int64(max(s.Request.GPUs, 1))
+		s.Request.CPUMilli, s.Request.MemMiB = size*pickOf[int64](r, 0, 4000, 8000), size*pickOf[int64](r, 0, 0, 64<<10)
+		s.NoPreempt = r.IntN(4) == 0
+		if id := n.submit(s, n.minutes(60)); id != 0 {
+			n.mine = append(n.mine, n.e.tasks[id])
+		}
+	case what < 6 && len(n.mine) > 0:
+		id := pickOf(r, n.mine...).ID
+		n.step(pickOf[Event](r, Park{id, "a"}, Wake{id, "a"}))
+	case what == 6 && (n.newcomer == nil || n.newcomer.State.Terminal()):
+		name := fmt.Sprint("new", n.e.LastTask())
+		n.step(SetTenant{work.Tenant{Name: name}})
+		n.newcomer = n.e.tasks[n.submit(work.Spec{Tenant: name, Priority: work.Low, Request: work.Request{GPUs: 1}}, n.minutes(5))]
+	}
+}
+
+func (n *tenancy) checkWaits() {
+	guarantee := n.tenants[0].GuaranteeGPUs
+	memory := n.e.quota.Usage("a").MemMiB // Parking moves GPU memory there, which can use up the guarantee.
+	for _, t := range n.mine {
+		if t.State == work.Queued {
+			memory += t.Spec.Request.MemMiB
+		}
+	}
+	for _, t := range n.mine {
+		switch waited := n.now.Sub(max(t.Queued, n.beyondAt)); {
+		case t.State == work.Queued && t.Spec.Request.MemMiB > 0 && float64(memory) > guarantee*(64<<10):
+			n.beyondAt = n.now
+		case t.State == work.Queued && guarantee > 0:
+			n.expect("guarantee", waited <= testMinRuntime+restartNotice+testGrace, t)
+		case t.State == work.Parked && t.inQueue:
+			n.checkReason(t)
+			n.expect("wake", n.told[t.ID] || waited <= borrowerGrace+urgentSearchInterval+testGrace, t)
+		}
+	}
+}
+
+func (n *tenancy) observe(fact Fact) {
+	t := n.e.tasks[TaskOf(fact)]
+	switch f := fact.(type) {
+	case Reserved:
+		n.promised[t.ID] = len(f.Parts) > 0
+	case Placed:
+		n.checkLimit(t)
+		n.checkTurn(t, f)
+		n.promised[t.ID] = false
+		n.told[t.ID] = f.Runs != 0 && n.told[t.ID] || n.e.explainer.borrowed(t) != ""
+	case Suspending: // Its own user may have moved its end into a booking.
+		n.told[t.ID] = n.told[t.ID] || t.maxRun() > 0 && n.booking
+	case Changed: // The same.
+		n.told[t.ID] = n.told[t.ID] || n.e.explainer.borrowed(t) != ""
+	case Became:
+		if t == n.newcomer && f.State.Terminal() {
+			n.expect("first task", f.State != work.Expired, t)
+		}
+	case Closing:
+		byOwnTenant := strings.Contains(f.Reason.Msg, "preempted by task") // Other tenants' tasks are never named.
+		if f.Reason.Code == work.Preempted && !byOwnTenant && !n.e.quota.AnyGuarantee() {
+			n.expect("no restart", n.told[t.ID], t)
+		}
+	}
+}
+
+// checkLimit counts from the leases what the tenant of a task that was just placed keeps from others.
+func (n *tenancy) checkLimit(t *Task) {
+	i := slices.IndexFunc(n.tenants, func(x work.Tenant) bool { return x.Name == t.Spec.Tenant })
+	if i < 0 || n.tenants[i].LimitGPUs+n.tenants[i].LimitModels[n.model] == 0 {
+		return
+	}
+	var closed [8]int
+	var cpu int64
+	for _, l := range n.e.Leases() {
+		for _, p := range l.Parts {
+			if l.task.Spec.Tenant != t.Spec.Tenant || p.Phase == PhaseFreed || l.task.Spec.Request.HostOnly() {
+				continue
+			}
+			cpu += p.CPUMilli
+			for _, s := range slices.Concat(p.Slices, p.Was) {
+				closed[s.GPU] += s.Milli
+				if s.Mode == gpu.ModeShared && !n.pool.Trust {
+					closed[s.GPU] = 1000
+				}
+			}
+		}
+	}
+	kept, x := 0, n.tenants[i]
+	for _, milli := range closed {
+		kept += min(milli, 1000)
+	}
+	if x.LimitGPUs > 0 {
+		kept = max(kept, int(cpu/8))
+	}
+	n.expect("limit", gpus(kept) <= math.Ceil(x.LimitGPUs+x.LimitModels[n.model]), t)
+}
+
+// checkTurn verifies that a whole GPU goes past a waiting newcomer only by a right, or to a tenant that has used as little.
+func (n *tenancy) checkTurn(t *Task, f Placed) {
+	waits := n.newcomer
+	if waits == nil || waits.State != work.Queued || waits.Epoch > 0 || waits.reservation() != nil || t.Spec.Request.GPUs == 0 {
+		return
+	}
+	used, _ := t.pool.shares.FairShare(n.now, t.Spec.Tenant)
+	setAside := anyGPU(f.Parts, func(g int) bool {
+		return n.e.cluster.GPUs[g].Reserved || slices.Contains(n.e.placer.bookedGPUs(waits), g)
+	}) ||
+		slices.ContainsFunc(t.pool.Reservations, func(r *Reservation) bool { return !r.inForce })
+	byRule := n.e.quota.Guarantee(t.Spec.Tenant) > 0 || n.pool.HighPriority.Restricted && t.Spec.Priority == work.High || n.pool.ReserveGPUs > 0 && t.Spec.Class.Latency()
+	n.expect("turn", used < 0.001 || f.Runs != 0 || n.promised[t.ID] || setAside || byRule, waits)
+}
+
+// checkReason compares the reason that show gives for a waiting task with the state.
+func (n *tenancy) checkReason(t *Task) {
+	if t == nil || !t.inQueue {
+		return
+	}
+	holds, tenant := true, n.e.quota.Tenant(t.Spec.Tenant)
+	why := n.e.explainer.whyWaiting
+	if t.State == work.Parked {
+		why = n.e.explainer.whyParked
+	}
+	switch why := why(t); why.Code {
+	case work.WaitLimit:
+		holds = tenant.LimitGPUs > 0 || len(tenant.LimitModels) > 0 || t.Array != 0 || t.OnEndOf != 0
+	case work.WaitGuarantee:
+		holds = t.nonPreemptible() && n.e.quota.AnyGuarantee()
+	case work.WaitReserve:
+		holds = n.pool.ReserveGPUs > 0 && !t.Spec.Class.Latency()
+	case work.WaitReserved:
+		holds = n.promised[t.ID]
+	case work.WaitBooked:
+		holds = slices.ContainsFunc(n.e.Bookings(), func(b work.Booking) bool { return b.Tenant != tenant.Name })
+	case work.WaitTurn:
+		holds = !strings.Contains(why.Msg, "is next in the queue") && (len(t.pool.Reservations) > 0 || t.Holds())
+	case work.WaitWake:
+		holds = !strings.Contains(why.Msg, "being preempted") || slices.ContainsFunc(n.e.Leases(), (*Lease).vacating)
+	case work.WaitGPUs:
+		holds = n.e.cluster.Find(n.e.placer.query(t)) == nil || strings.Contains(why.Msg, "lent") && t.nonPreemptible() && t.pool.parked > 0
+	}
+	n.expect("true reason", holds, t)
+}
+
+var tenancySeeds = flag.Int("tenancy-seeds", 500, "random configurations in which to check the promises between tenants")
+
+func TestTenancy(t *testing.T) {
+	t.Parallel()
+	seeds, tested := hosttest.Scaled(t, *tenancySeeds), map[string]int{}
+	if testing.Short() {
+		seeds = 20
+	}
+	for seed := range uint64(seeds) {
+		n := newTenancy(seed, nil)
+		if err := n.play(); err != nil {
+			t.Errorf("seed %d: %v", seed, err)
+		}
+		for promise, count := range n.tested { // order: sums
+			tested[promise] += count
+		}
+	}
+	t.Logf("%d histories put the promises to the test: %v", seeds, tested)
+}
+
+// TestTenancyMutations shows that the check of each promise catches a bug.
+func TestTenancyMutations(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	for promise, mutation := range map[string]mutator{ // order: each by itself
+		"guarantee":   after(func(e *Engine, _ PoolSet) { e.pools.all[0].MinRuntime = time.Hour }),
+		"limit":       after(func(e *Engine, f TenantSet) { e.quota.Tenant(f.Tenant.Name).LimitGPUs *= 2 }),
+		"wake":        after(func(e *Engine, _ Woken) { clear(e.leases.returnRights) }),
+		"turn":        after(func(e *Engine, _ PoolSet) { e.pools.standingOf = func(float64) int { return queue.BelowShare } }),
+		"first task":  after(func(_ *Engine, f Submitted) { f.Spec.PoolTTL = false }),
+		"no restart":  after(func(e *Engine, f Booked) { e.bookings.Get(f.Booking.ID).GPUs = []int{0, 1, 2, 3, 4, 5, 6, 7} }),
+		"true reason": after(func(e *Engine, _ Submitted) { e.pools.markScheduled(e.pools.all[0]) }),
+	} {
+		var err error
+		caught := func() bool { return err != nil && strings.Contains(err.Error(), "promise: "+promise) }
+		for seed := uint64(0); seed < 300 && !caught(); seed++ {
+			err = newTenancy(seed, mutation).play()
+		}
+		if !caught() {
+			t.Errorf("no history caught the mutation that breaks %q", promise)
+		}
+	}
+}
