@@ -29,7 +29,7 @@ const (
 	// reviewInterval is how long a reservation lasts at least before it is recomputed.
 	reviewInterval = 5 * time.Minute
 	// reserveHorizon is how far ahead GPUs are reserved, since they may idle until then. For a task
-	// that has waited longer, the horizon is its waiting time, so that it cannot starve.
+	// that has waited longer, the horizon is a quarter of its waiting time, so that it cannot starve.
 	reserveHorizon = time.Hour
 	// never stands for an unknown time.
 	never = work.Time(math.MaxInt64)
@@ -55,7 +55,7 @@ func (bf *backfill) reserve(p *pool, t *Task) {
 	parts, at, ok := bf.predictor.earliestFit(t, bf.placer.query(t))
 	release()
 	waited := bf.now.Sub(t.Queued)
-	if !ok || at > bf.now.Add(max(reserveHorizon, waited)) || waited < reserveHorizon && bf.anyHolder(t, parts, bf.openEnded) {
+	if !ok || at > bf.now.Add(max(reserveHorizon, waited/4)) || waited < reserveHorizon && bf.anyHolder(t, parts, bf.openEnded) {
 		bf.retryLater(t, at.Add(-reserveHorizon))
 		return
 	}
