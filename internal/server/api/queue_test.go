@@ -91,6 +91,9 @@ func TestHold(t *testing.T) {
 	if y.WaitsUntil != nil {
 		t.Errorf("behind its own tenant it expires at %v", y.WaitsUntil)
 	}
+	if y := w.submit(w.bob, apitype.TaskSpec{}); y.WaitsUntil != nil {
+		t.Errorf("a tenant's first task expires at %v", y.WaitsUntil)
+	}
 	if y := w.submit(w.bob, apitype.TaskSpec{}); y.WaitsUntil == nil || y.WaitsUntil.Sub(y.Submitted) != time.Hour {
 		t.Errorf("it waits until %v, want an hour after %v", y.WaitsUntil, y.Submitted)
 	}
