@@ -154,16 +154,18 @@ func (c *Cluster) FreeGPUs(pool string) (n int) {
 }
 
 // InGPUs converts CPU and memory to the thousandths of GPUs that they come with in a pool. Where hosts differ, it takes
-// the one that has the most for each GPU, so that no task is charged more than it keeps from others.
+// the lowest of the pool's rate and those of its GPU hosts, so that no task is charged more than it keeps from others.
 func (c *Cluster) InGPUs(pool string, cpu, mem int64) (forCPU, forMem int) {
-	if cpu == 0 && mem == 0 || c.PoolModels(pool) == 0 {
+	if cpu == 0 && mem == 0 {
 		return 0, 0
 	}
-	forCPU, forMem = math.MaxInt32, math.MaxInt32
+	convert := func(x, of int64, milli int) int { return int(x * int64(milli) / cmp.Or(of, math.MaxInt64)) }
+	all, allCPU, allMem := c.Capacity(pool)
+	forCPU, forMem = convert(cpu, allCPU, all), convert(mem, allMem, all)
 	for _, s := range c.lookupPool(pool).shapes {
-		if milli := int64(1000 * s.gpusPerHost()); s.known > 0 && milli > 0 {
-			forCPU = min(forCPU, int(cpu*milli/cmp.Or(s.cpu, math.MaxInt64)))
-			forMem = min(forMem, int(mem*milli/cmp.Or(s.mem, math.MaxInt64)))
+		if milli := 1000 * s.gpusPerHost(); s.known > 0 && milli > 0 {
+			forCPU = min(forCPU, convert(cpu, s.cpu, milli))
+			forMem = min(forMem, convert(mem, s.mem, milli))
 		}
 	}
 	return forCPU, forMem

@@ -37,7 +37,7 @@ func Standing(ofShare float64) int {
 // from −1 to 1, is how far the tenant's decayed usage is below its fair share. length, from 0 to 1, is
 // the predicted run time as a fraction of Long. All tasks age at the same rate, so a task's score is
 // stored as a constant, its turn: the submission time at which age alone would give that score. Only
-// age is unbounded, so no task starves.
+// age is unbounded, and a tenant that gets nothing falls below its share, so no task starves.
 const (
 	// Horizon is how long a task waits for one point of score.
 	Horizon = 4 * 24 * time.Hour

@@ -89,6 +89,9 @@ func (p *Pins) uncovered(tenant string, part work.Part) (int, work.Part) {
 	rest := part
 	rest.Slices = slices.DeleteFunc(slices.Clone(part.Slices), func(s work.Slice) bool { return p.Covers(tenant, s.GPU) })
 	c := p.ledger.cluster
+	if len(c.Hosts[part.Host].GPUs) == 0 {
+		return part.Milli(), rest
+	}
 	cpu, memory := c.InGPUs(c.Hosts[part.Host].Pool, part.CPUMilli, part.MemMiB)
 	return max(part.Milli(), cpu, memory) - (part.Milli() - rest.Milli()), rest
 }

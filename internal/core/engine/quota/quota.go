@@ -2,7 +2,7 @@
 // of each pool. Policies ask it questions, and never read a tenant's quota fields themselves.
 //
 // GPUs are counted in thousandths ("milli"). Only a change of tenants or of capacity costs a
-// walk over tenants and pools; everything else takes constant time.
+// walk over tenants and pools; a charge costs a walk over its tenant's pools.
 package quota
 
 import (
