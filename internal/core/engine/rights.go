@@ -223,9 +223,9 @@ func (x *preemptor) allowedWithout(victims []recall.Victim, parts []work.Part) b
 	for _, r := range victims {
 		if l := pe.leaseAt(r.Task, r.Epoch); l.task.lease == l && r.Action != work.MovePark {
 			pe.quota.AddUsage(r.Tenant, quota.Usage{Running: -1})
-			defer pe.quota.AddUsage(r.Tenant, quota.Usage{Running: 1})
+			defer pe.quota.AddUsage(r.Tenant, quota.Usage{Running: 1}) //nolint:gocritic // All victims are gone until it returns.
 		}
-		defer pe.quota.Suppose(r.Tenant, r.Parts, -1)()
+		defer pe.quota.Suppose(r.Tenant, r.Parts, -1)() //nolint:gocritic // The same.
 	}
 	return pe.placer.whyBlocked(t).Code == "" && pe.placer.whyNotParts(t, parts).Code == ""
 }

@@ -47,7 +47,8 @@ func newTenancy(seed uint64, p mutator) *tenancy {
 func (n *tenancy) expect(promise string, kept bool, t *Task) {
 	n.tested[promise]++
 	if !kept && n.err == nil {
-		n.err = n.late(t.ID, "which breaks the promise: "+promise)
+		// This can run inside a Step, where Explain would disturb the walk over the queue.
+		n.err = fmt.Errorf("at %s, task %d (%s) is %s, which breaks the promise: %s", n.now.Text(), t.ID, t.Spec.Request, t.State, promise)
 	}
 }
 
@@ -250,13 +251,14 @@ func TestTenancyMutations(t *testing.T) {
 		"no restart":  after(func(e *Engine, f Booked) { e.bookings.Get(f.Booking.ID).GPUs = []int{0, 1, 2, 3, 4, 5, 6, 7} }),
 		"true reason": after(func(e *Engine, _ Submitted) { e.pools.markScheduled(e.pools.all[0]) }),
 	} {
-		var err error
-		caught := func() bool { return err != nil && strings.Contains(err.Error(), "promise: "+promise) }
-		for seed := uint64(0); seed < 300 && !caught(); seed++ {
-			err = newTenancy(seed, mutation).play()
-		}
-		if !caught() {
-			t.Errorf("no history caught the mutation that breaks %q", promise)
-		}
+		t.Run(promise, func(t *testing.T) {
+			for seed := range uint64(300) {
+				if err := newTenancy(seed, mutation).play(); err != nil && strings.Contains(err.Error(), "promise: "+promise) {
+					t.Logf("caught by seed %d: %v", seed, err)
+					return
+				}
+			}
+			t.Error("no history caught the mutation")
+		})
 	}
 }

@@ -107,7 +107,7 @@ func (q *Ledger) WhyPartsOverLimit(tenant string, parts []work.Part) work.Reason
 		if why.Code == "" && len(p.Slices) > 0 { // A member's GPUs are of one model.
 			why = q.WhyOverModelLimit(tenant, q.cluster.GPUs[p.Slices[0].GPU].Model, p.Milli())
 		}
-		defer q.Suppose(tenant, parts[i:i+1], 1)()
+		defer q.Suppose(tenant, parts[i:i+1], 1)() //nolint:gocritic // It counts until all parts are checked.
 	}
 	if after := q.Charged(tenant).Claimed; why.Code == "" && after > max(before, q.Usage(tenant).Milli) {
 		_, why = q.OffLimits(tenant, 0)
