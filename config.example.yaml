@@ -146,7 +146,7 @@ podman:
 #     lend_gpus: 0          # most GPUs lent to other pools; 0 = all idle ones
 #     reserve_gpus: 1       # GPUs that training leaves free for inference and interactive tasks
 #     trust: false          # whether different tenants' light tasks may share a GPU without MIG (docs/nvidia.md)
-#     time_limits:          # the first matching entry applies (docs/scheduling.md)
+#     time_limits:          # each limit comes from its first match (docs/scheduling.md)
 #       - {tenants: [students], class: training, max_run: 8h, max_idle: 30m}
 
 # Models to serve (docs/models.md), in addition to those from gpupool models add.

@@ -67,7 +67,7 @@ type Pool struct {
 	PreemptLower   *bool       `yaml:"preempt_lower_priority,omitempty" doc:"Default: queue.preempt_lower_priority."`
 	BorrowFrom     []string    `yaml:"borrow_from,omitempty" doc:"Pools whose idle GPUs it may borrow while more than ask_for_more_at tasks are queued. The lender reclaims them by preemption."`
 	LendGPUs       float64     `yaml:"lend_gpus,omitempty" range:"0..1000000" doc:"Most GPUs lent to other pools. 0: all that are idle and not in reserve_gpus."`
-	TimeLimits     []TimeLimit `yaml:"time_limits,omitempty" doc:"Limits on run time and idle time, which tasks cannot override. The first matching entry applies."`
+	TimeLimits     []TimeLimit `yaml:"time_limits,omitempty" doc:"Limits on run time and idle time, which tasks cannot override. Each comes from the first match that sets it."`
 
 	Trust       bool    `yaml:"trust,omitempty" doc:"Its tenants trust each other: their light tasks may be time-sliced on a GPU without MIG, with no memory isolation."`
 	ReserveGPUs float64 `yaml:"reserve_gpus,omitempty" range:"0..1000000" doc:"GPUs that training leaves free, so that inference and interactive tasks start at once."`
