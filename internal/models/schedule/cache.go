@@ -104,7 +104,8 @@ func (e *engine) shareOf(neighbours []*engine, coldMiB int64) (int64, bool) {
 	for _, x := range neighbours {
 		smallest, needs := x.sizes()
 		if left -= x.asleepMiB; smallest+least > capacity { // They can only take turns.
-			spare, unused = spare-x.asleepMiB, unused-x.asleepMiB
+			residue := max(x.asleepMiB, x.model.Memory.AsleepMiB()) // So much is booked again if its command changes.
+			spare, unused = spare-residue, unused-residue
 			together = false
 			continue
 		}

@@ -90,7 +90,8 @@ func (s *Scheduler) restartInPlace() {
 			}
 			e.misfits++
 			excess := s.excessMiB(e)
-			hoards := excess > 0 && (e.missing(s.now, unbearable) || !m.inUse(s.now)) || excess > w.capacity()/4 && e.idle()
+			stopsSleepers := e.state == Asleep && e.idle() && e.awakeMiB > e.leftMiB(func(x *engine) int64 { return x.asleepMiB })
+			hoards := excess > 0 && (stopsSleepers || e.missing(s.now, unbearable) || !m.inUse(s.now)) || excess > w.capacity()/4 && e.idle()
 			// Another worker gets a moment to arrive, unless a start takes no longer.
 			if (e.misfits > 3 || m.timesOn(w).Start < m.TTFT/2) && (hoards || e.starved(s.now, unbearable)) {
 				e.retired, m.promised = true, e.slot

@@ -69,7 +69,10 @@ func TestModelOfUnknownSize(t *testing.T) {
 	t.Parallel()
 	forEachVLLM(t, func(t *testing.T, version string) {
 		s := newModelServer(t, 1, version)
-		neighbours := s.addUnrelatedModels(2)
+		neighbours := []string{"first", "second"}
+		for i, name := range neighbours {
+			s.addModel(name, unrelatedModel(i), "--", fixedCache)
+		}
 		s.ask(neighbours...)
 		spec := modelfiletest.Qwen14B()
 		spec.Context = 128 << 10 // 20 GiB
