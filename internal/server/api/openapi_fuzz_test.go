@@ -504,9 +504,16 @@ func TestOpenAPIFuzz(t *testing.T) {
 		most = most * 3 / 2
 	}
 	for round := 0; round == 0 || round < 5 && len(never) > most && !t.Failed(); round++ {
-		rapid.Check(t, func(t *rapid.T) {
+		rapid.Check(t, func(check *rapid.T) {
 			for range calls {
-				w.one(t)
+				w.one(check)
+			}
+			// A call may submit an array of 10,000 tasks, which would slow all later calls.
+			tasks := 0
+			if w.host.Read(func(e *engine.Engine) { tasks = len(e.Tasks()) }); tasks > 1000 {
+				seen := w.seen
+				w = newFuzzWorld(t)
+				w.seen = seen
 			}
 		})
 		never = nil
