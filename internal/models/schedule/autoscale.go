@@ -153,6 +153,15 @@ func (s *Scheduler) scale(c *class) {
 // engines are cramped. They have no use for more workers than replicas.
 func (s *Scheduler) review(c *class, have int) {
 	c.reviewed, c.most = true, 0
+	var late, requests float64
+	for _, w := range s.workers {
+		for _, d := range w.devices {
+			if c.uses(w) {
+				late, requests = late+d.late.recent(s.now), requests+d.requests.recent(s.now)
+			}
+		}
+	}
+	missing := late > 1+maxLate*requests // Among many GPUs, one always has a few late requests.
 	residue, cramped, resizes := 0.0, false, 0
 	for _, m := range c.models {
 		if !m.inUse(s.now) {
@@ -166,7 +175,7 @@ func (s *Scheduler) review(c *class, have int) {
 			}
 			if e.resident() {
 				residue += float64(max(e.asleepMiB*residueShare, 1)) / float64(max(e.worker.GPUMiB, 1<<10))
-				cramped = cramped || e.cramped(s.now) || e.misfits > 0 && e.starved(s.now, maxLate)
+				cramped = cramped || e.cramped(s.now) && (missing || !e.missing(s.now, maxLate)) || e.misfits > 0 && e.starved(s.now, maxLate)
 			}
 		}
 	}
