@@ -83,6 +83,8 @@ func (in *installation) contents(tokens []string) contents {
 	for key, state := range c.Answers {
 		if task, ok := strings.CutSuffix(key, "].state"); ok && state == "running" {
 			delete(c.Answers, task+"].run_seconds") // It grows while the server is replaced.
+			// Samples of GPU use are stored when a task ends, and whether it has any yet depends on the scan.
+			maps.DeleteFunc(c.Answers, func(key, _ string) bool { return strings.HasPrefix(key, task+"].consumed") })
 		}
 	}
 	for key, id := range c.Answers {
