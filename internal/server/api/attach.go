@@ -186,8 +186,8 @@ func (a *attachment) seek(next, at int64) error {
 		}
 	}
 	expected := next == 0 && a.partial
-	// A reader that comes later asks only for what is retained.
-	lost := at > next && !expected && (next > 0 || a.foreground)
+	// A reader that comes later asks only for what is retained. A recording that begins at an unknown offset is no gap.
+	lost := gapNotice(next, at) != "" && !expected && (next > 0 || a.foreground)
 	if notice := gapNotice(next, at); notice != "" && !expected {
 		// The client counts the notice as output, so it is placed to end where the output goes on.
 		if err := a.c.note(apitype.Note{From: &apitype.Place{Epoch: a.epoch, At: max(0, at-int64(len(notice)))}, Lost: lost}); err != nil {
