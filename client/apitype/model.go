@@ -159,6 +159,7 @@ type ModelHost struct {
 	GPUMiB   int64             `json:"gpu_mib,omitempty" doc:"Memory of the pool's largest GPU"`
 	Programs map[string]string `json:"programs,omitempty" doc:"The engines in the server's PATH, by kind"`
 	Env      []string          `json:"env,omitempty" doc:"HF_HOME and its relatives in the server's environment, which they inherit"`
+	URL      string            `json:"url,omitempty" doc:"Where the server listens, for a caller on its Unix socket"`
 }
 
 // ModelList lists models in the format of OpenAI's API.

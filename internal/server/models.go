@@ -15,6 +15,10 @@ import (
 // newServing completes the options of a model endpoint, and creates it.
 func (s *Server) newServing(o serving.Options) *serving.Serving {
 	o.Machine = s.machine()
+	o.Machine.URL = s.where().URL
+	if len(o.Worker) > 0 {
+		o.Machine.Executable = o.Worker[0]
+	}
 	if before := s.serving.Load(); before != nil { // The file may have been reloaded since the start.
 		o.Fixed = before.Configured()
 	}

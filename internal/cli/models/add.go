@@ -1,6 +1,7 @@
 package models
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -79,7 +80,12 @@ func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelS
 	if m.Fit != nil && m.Fit.Engine == "command" && !strings.Contains(strings.Join(slices.Concat(s.Command, s.Env), " "), "PORT") {
 		fmt.Fprintln(a.Err, "note: nothing in the command says $PORT: its engine must take the port from that variable")
 	}
-	return a.reportModel(ctx, api, m, wait, fmt.Sprintf("model %s is served at %s/v1, with a token of gpupool as the API key", m.ID, a.address(api)))
+	address := api.Server()
+	if api.Here() {
+		host, _ := api.ModelHost(ctx, s.Pool) // An older server does not say.
+		address = cmp.Or(host.URL, cmdenv.DefaultServer)
+	}
+	return a.reportModel(ctx, api, m, wait, fmt.Sprintf("model %s is served at %s/v1, with a token of gpupool as the API key", m.ID, strings.TrimSuffix(address, "/")))
 }
 
 // warnDropped names the settings that a replaced model has lost.

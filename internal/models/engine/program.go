@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -36,7 +37,7 @@ func checkExecutable(path string) error {
 	info, err := os.Stat(path) //nolint:gosec // An operator named this program.
 	switch {
 	case err != nil:
-		return fmt.Errorf("the program cannot be run: %w", err)
+		return fmt.Errorf("%s: the program cannot be run: %w", path, errors.Unwrap(err))
 	case info.IsDir() || info.Mode()&0o111 == 0:
 		return fmt.Errorf("the program %s is not an executable file", path)
 	}

@@ -2,6 +2,7 @@ package modelfile
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 )
@@ -15,7 +16,7 @@ type KVCache struct {
 	// at best, and 0 if even that cannot be said.
 	Unknown string
 
-	layers map[cacheLayer]int64 // how many there are of each kind
+	Layers map[cacheLayer]int64 // how many there are of each kind
 }
 
 // cacheLayer is a kind of layer: attention over all tokens or over a window, or a recurrent state.
@@ -26,18 +27,29 @@ type cacheLayer struct {
 	snapshots    int64 // further states that vLLM keeps for its prefix cache (MambaSpec.max_memory_usage_bytes)
 }
 
+// MarshalText lets a layer be a key in JSON.
+func (l cacheLayer) MarshalText() ([]byte, error) {
+	return fmt.Append(nil, l.heads, l.width, l.window, l.stateBytes, l.snapshots), nil
+}
+
+// UnmarshalText reverses MarshalText.
+func (l *cacheLayer) UnmarshalText(text []byte) error {
+	_, err := fmt.Sscan(string(text), &l.heads, &l.width, &l.window, &l.stateBytes, &l.snapshots)
+	return err
+}
+
 func (c *KVCache) add(l cacheLayer) {
 	if _, ok := product(l.heads, l.width, maxLayers<<10); !ok || l.heads*l.width == 0 && l.stateBytes == 0 {
 		return
 	}
-	if c.layers == nil {
-		c.layers = map[cacheLayer]int64{}
+	if c.Layers == nil {
+		c.Layers = map[cacheLayer]int64{}
 	}
-	c.layers[l]++
+	c.Layers[l]++
 }
 
 // None reports whether the model is known to need no KV cache.
-func (c KVCache) None() bool { return c.Unknown == "" && len(c.layers) == 0 }
+func (c KVCache) None() bool { return c.Unknown == "" && len(c.Layers) == 0 }
 
 // KVSetup is how an engine keeps its KV cache. The zero value is 16 bits on one GPU, with no overhead.
 type KVSetup struct {
@@ -52,7 +64,7 @@ type KVSetup struct {
 // A GPU holds at least one KV head, so latent attention and models with few heads are replicated.
 func (c KVCache) Bytes(s KVSetup, tokens int) int64 {
 	ranks, padding, sum := int64(max(s.TensorParallel, 1)), c.padding(s), 0.0
-	for l, count := range c.layers { // order: a sum
+	for l, count := range c.Layers { // order: a sum
 		kept, state := int64(tokens), l.stateBytes
 		if l.window > 0 && !s.FullWindows {
 			kept = min(kept, l.window+int64(s.InFlight))
@@ -71,11 +83,11 @@ func (l cacheLayer) group() cacheLayer { return cacheLayer{window: l.window, sta
 // padding is the factor by which vLLM pads each kind of layers, to make groups of equal size
 // (_get_kv_cache_groups_uniform_page_size in vllm/v1/core/kv_cache_utils.py).
 func (c KVCache) padding(s KVSetup) map[cacheLayer]float64 {
-	if !s.Grouped || s.FullWindows || len(c.layers) < 2 {
+	if !s.Grouped || s.FullWindows || len(c.Layers) < 2 {
 		return nil
 	}
 	counts := map[cacheLayer]int64{}
-	for l, count := range c.layers { // order: a sum
+	for l, count := range c.Layers { // order: a sum
 		counts[l.group()] += count
 	}
 	sizes := slices.Sorted(maps.Values(counts))

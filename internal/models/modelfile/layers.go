@@ -52,7 +52,7 @@ func (c config) kvCache() (cache KVCache) {
 			cache.add(cacheLayer{stateBytes: 2 * state})
 		}
 	}
-	if len(cache.layers) == 0 {
+	if len(cache.Layers) == 0 {
 		cache.Unknown = cmp.Or(cache.Unknown, "no layers or attention heads")
 	}
 	return cache

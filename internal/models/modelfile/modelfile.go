@@ -6,7 +6,6 @@ package modelfile
 import (
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -44,7 +43,7 @@ type Info struct {
 	Family string
 
 	source  string            // as the user wrote it
-	tensors map[string]tensor // nil for PyTorch files; see also Compact
+	tensors map[string]tensor // nil for PyTorch files
 }
 
 // Read describes the model at source: a directory, a GGUF file, or a Hugging Face id. An id is looked
@@ -85,38 +84,6 @@ func Read(source, revision string, env []string) (Info, error) {
 
 func isExpert(tensor string) bool {
 	return strings.Contains(tensor, ".experts.") || strings.Contains(tensor, "_exps.")
-}
-
-// Compact returns an Info that is small enough to keep for each of thousands of models. Adapters of a
-// model with very many tensors are then checked only by their layers.
-func (info Info) Compact() Info {
-	const maxKept = 1 << 12
-	kept := map[string]tensor{}
-	for name, t := range info.tensors { // order: all are kept, or none
-		if len(t.shape) >= 2 && !isExpert(name) && len(kept) <= maxKept {
-			kept[name] = t
-		}
-	}
-	if info.tensors = kept; len(kept) == 0 || len(kept) > maxKept {
-		info.tensors = nil
-	}
-	return info
-}
-
-// Touch opens the files of a model or an adapter, and returns once they respond. Unlike Read it takes no
-// memory, so any number of models may hang in it.
-func Touch(source, revision string, env []string) {
-	if _, err := os.Stat(source); err != nil && isHubID(source) {
-		source, _ = hubSnapshot(source, revision, env) // Read reports the errors.
-	}
-	paths := []string{source}
-	entries, _ := os.ReadDir(source)
-	for _, entry := range entries[:min(len(entries), maxShards)] {
-		paths = append(paths, filepath.Join(source, entry.Name()))
-	}
-	for _, path := range paths {
-		_, _ = parseFile(path, func(*io.SectionReader) (struct{}, error) { return struct{}{}, nil })
-	}
 }
 
 // readDirectory reads the weights that an engine would choose. quantization selects among GGUF files.

@@ -142,7 +142,7 @@ func (s *Serving) refresh(x *cached, k *stored, base *described) *cached {
 
 // withAdapter prepares the engines of a base model for one more adapter.
 func withAdapter(lora engine.LoRA, adapter, base *described) engine.LoRA {
-	rank := adapter.files.adapter.Rank
+	rank := adapter.files.Adapter.Rank
 	if errors.Is(adapter.files.err, errReading) { // It must neither restart the engines nor make their start hang.
 		rank = 1
 	} else if base.kind.AdaptersAtStart {

@@ -137,14 +137,17 @@ func TestFilesThatHangDelayOnlyTheirModel(t *testing.T) {
 		reader, thaw := newFileReader(func() {}), make(chan struct{})
 		var hung *reading
 		for i := range 20 {
-			hung = reader.get(fmt.Sprint(i), func() { <-thaw }, func() files { return files{} })
+			hung = reader.get(fmt.Sprint(i), func() files { <-thaw; return files{} })
 		}
-		reader.get("while parsing", func() {}, func() files { <-thaw; return files{} })
+		reader.get("timed out", func() files { return files{err: errReading} })
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), filesTimeout)
 		defer cancel()
-		if !reader.get("good", func() {}, func() files { return files{} }).wait(ctx) || !errors.Is(hung.result().err, errReading) {
+		if !reader.get("good", func() files { return files{} }).wait(ctx) || !errors.Is(hung.result().err, errReading) {
 			t.Error("a model waited for the files of others")
+		}
+		if synctest.Wait(); reader.current("timed out") != nil {
+			t.Error("files that timed out would never be read again")
 		}
 		close(thaw)
 		if hung.wait(t.Context()); hung.result().err != nil {

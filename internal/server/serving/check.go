@@ -72,7 +72,7 @@ func (s *Serving) check(ctx context.Context, all, affected []stored, names ...st
 // checkFiles refuses a model that would not start on this machine as it is now.
 func (s *Serving) checkFiles(ctx context.Context, d *described) error {
 	result := make(chan error, 1)
-	go func() { result <- cmp.Or(s.checkFit(d), s.checkStart(d)) }()
+	go func() { result <- cmp.Or(s.checkFit(d), s.checkStart(ctx, d)) }()
 	select {
 	case err := <-result:
 		return err

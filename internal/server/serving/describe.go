@@ -2,11 +2,11 @@ package serving
 
 import (
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -16,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/hub"
+	"github.com/gpupool/gpupool/internal/models/inspect"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/models/sizing"
 )
@@ -80,19 +81,25 @@ func (s *Serving) describe(k stored, base *described) (d *described, err error) 
 	}
 	d.files.err = modelfile.ErrNotLocal
 	if d.options.Source != "" && s.canRead(d.Class) {
-		s.read(d, k.Revision, func() { modelfile.Touch(d.source(), d.options.Revision, s.engineEnv(k)) }, func() files {
-			info, err := modelfile.Read(d.source(), d.options.Revision, s.engineEnv(k))
-			return files{Info: info.Compact(), err: err}
-		})
+		s.read(d, d)
 	}
 	d.ContextLength = cmp.Or(k.ContextLength, d.contextTokens())
 	return d, nil
 }
 
-// read gives a model its files if they have been read, and otherwise sees to that.
-func (s *Serving) read(d *described, revision string, touch func(), read func() files) {
-	d.filesKey = d.Name + "\x00" + revision
-	d.reading = s.files.get(d.filesKey, touch, read)
+// read gives a model its files if they have been read, and otherwise sees to that. base is the model whose engines
+// serve it.
+func (s *Serving) read(d, base *described) {
+	d.filesKey = fmt.Sprint(d.Name, "\x00", d.stored.Revision, base.stored.Revision, base.user)
+	d.reading = s.files.get(d.filesKey, func() (f files) {
+		q := inspect.Request{User: s.Machine.userOf(base.user), Dir: base.Dir, Env: s.engineEnv(base.stored),
+			Source: base.options.Source, Revision: base.options.Revision, Adapter: d.Adapter}
+		f.Files, f.err = q.Run(context.Background(), s.Machine.Executable)
+		if f.err == nil && d != base && base.kind.GGUF != (f.Adapter.Format == modelfile.GGUF) {
+			f.err = fmt.Errorf("%s is in format %s, which %s cannot load: llama.cpp takes a GGUF file, other engines a PEFT directory", d.Adapter, f.Adapter.Format, base.Engine)
+		}
+		return f
+	})
 	if d.files = d.reading.result(); errors.Is(d.files.err, errReading) {
 		d.Unready = errReading.Error()
 	}
@@ -114,18 +121,6 @@ func (s *Serving) complete(d described, base *described, lora engine.LoRA) *desc
 	}
 	d.Seal()
 	return &d
-}
-
-// source is the path or Hugging Face ID of the model, as its engine finds it from its working directory.
-func (d *described) source() string {
-	source := d.options.Source
-	if d.Dir == "" || filepath.IsAbs(source) {
-		return source
-	}
-	if _, err := os.Stat(filepath.Join(d.Dir, source)); err == nil {
-		return filepath.Join(d.Dir, source)
-	}
-	return source
 }
 
 // canRead reports whether the engines of a class see the same files as this server.
@@ -182,12 +177,7 @@ func (s *Serving) describeAdapter(d, base *described) error {
 	}
 	d.files.err = modelfile.ErrNotLocal
 	if s.canRead(base.Class) {
-		touch := func() {
-			if modelfile.Touch(k.Adapter, "", nil); base.reading != nil {
-				<-base.reading.done
-			}
-		}
-		s.read(d, k.Revision+base.stored.Revision, touch, func() files { return readAdapter(k.Adapter, base) })
+		s.read(d, base)
 	}
 	// The engine's name for it cannot be guessed by other tenants, and changes when it is added again.
 	d.AdapterID = "adapter-" + digest(k.Key, k.Revision)
@@ -201,18 +191,6 @@ func (s *Serving) describeAdapter(d, base *described) error {
 		return work.Errorf(work.CodeInvalid, "adapter %s: %s", k.Name, err) // It would keep the base from starting.
 	}
 	return nil
-}
-
-func readAdapter(path string, base *described) (f files) {
-	var of files
-	if base.reading != nil {
-		of = base.reading.result()
-	}
-	f.adapter, f.err = modelfile.ReadAdapter(path, of.Info)
-	if f.err == nil && base.kind.GGUF != (f.adapter.Format == modelfile.GGUF) {
-		f.err = fmt.Errorf("%s is in format %s, which %s cannot load: llama.cpp takes a GGUF file, other engines a PEFT directory", path, f.adapter.Format, base.Engine)
-	}
-	return f
 }
 
 // slotRank rounds an adapter's rank up to one that vLLM accepts. The smallest is generous, because a

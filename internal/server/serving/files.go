@@ -8,17 +8,17 @@ import (
 	"sync"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/models/inspect"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 )
 
 // files is what was read from a model's or an adapter's files.
 type files struct {
-	modelfile.Info
-	adapter modelfile.AdapterInfo
-	err     error // modelfile.ErrNotLocal if they are not on this machine, and errReading until they have been read
+	inspect.Files
+	err error // modelfile.ErrNotLocal if they are not on this machine, and errReading until they have been read
 }
 
-var errReading = errors.New("its files have not responded yet: check the file system that they are on")
+var errReading = inspect.ErrTimeout
 
 // fault is the error, unless the files are merely not there to be read.
 func (f files) fault() error {
@@ -28,10 +28,9 @@ func (f files) fault() error {
 	return f.err
 }
 
-// reading is one reading of a model's files. It may never end, as on a network file system that hangs.
+// reading is one reading of a model's files.
 type reading struct {
-	touch func() // waits for the files to respond
-	read  func() files
+	read func() files
 
 	began time.Time
 	done  chan struct{}
@@ -62,47 +61,39 @@ func (r *reading) wait(ctx context.Context) bool {
 type fileReader struct {
 	ended func() // is called after each reading
 
-	touching, parsing slots
+	slots chan struct{}
 
 	mu  sync.Mutex
 	all map[string]*reading // by name and revision
 }
 
-// newFileReader parses one model at a time, because damaged headers can take 200 MiB.
+// newFileReader reads only a few models at a time, because damaged headers can take 200 MiB.
 func newFileReader(ended func()) *fileReader {
-	return &fileReader{ended: ended, all: map[string]*reading{},
-		touching: slots{make(chan struct{}, 8), 100 * time.Millisecond}, parsing: slots{make(chan struct{}, 1), 10 * time.Second}}
-}
-
-// slots limits how many functions run at a time. One that outlasts patience is taken to hang, and no longer counts.
-type slots struct {
-	taken    chan struct{}
-	patience time.Duration
-}
-
-func (s slots) run(f func()) {
-	s.taken <- struct{}{}
-	free := sync.OnceFunc(func() { <-s.taken })
-	defer free()
-	defer time.AfterFunc(s.patience, free).Stop()
-	f()
+	return &fileReader{ended: ended, all: map[string]*reading{}, slots: make(chan struct{}, 4)}
 }
 
 // get returns the reading of a key, and starts it if there is none.
-func (c *fileReader) get(key string, touch func(), read func() files) *reading {
+func (c *fileReader) get(key string, read func() files) *reading {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.all[key] == nil {
-		c.all[key] = c.start(touch, read)
+		c.all[key] = c.start(key, read)
 	}
 	return c.all[key]
 }
 
-func (c *fileReader) start(touch func(), read func() files) *reading {
-	r := &reading{touch: touch, read: read, began: time.Now(), done: make(chan struct{})}
+func (c *fileReader) start(key string, read func() files) *reading {
+	r := &reading{read: read, began: time.Now(), done: make(chan struct{})}
 	go func() {
-		c.touching.run(touch)
-		c.parsing.run(func() { r.files = read() })
+		c.slots <- struct{}{}
+		free := sync.OnceFunc(func() { <-c.slots })
+		defer free()
+		defer time.AfterFunc(time.Second, free).Stop()            // One that hangs must not delay the others.
+		if r.files = read(); errors.Is(r.files.err, errReading) { // It is read anew if its model is still wanted.
+			c.mu.Lock()
+			delete(c.all, key)
+			c.mu.Unlock()
+		}
 		close(r.done)
 		c.ended()
 	}()
@@ -111,11 +102,13 @@ func (c *fileReader) start(touch func(), read func() files) *reading {
 
 // again reads a key's files once more, and waits for that. The old reading stands until then.
 func (c *fileReader) again(key string, old *reading) {
-	r := c.start(old.touch, old.read)
+	r := c.start(key, old.read)
 	<-r.done
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.all[key] = r
+	if !errors.Is(r.files.err, errReading) {
+		c.all[key] = r
+	}
 }
 
 func (c *fileReader) current(key string) *reading {

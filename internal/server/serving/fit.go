@@ -139,7 +139,7 @@ func (s *Serving) fit(d *described, all []*described) *apitype.ModelFit {
 	fit := &apitype.ModelFit{Engine: d.Engine}
 	if d.Base != "" {
 		fit.Summary = fmt.Sprintf("It is loaded on demand into the engines of %s, and needs no GPU memory of its own.", d.Base)
-		if w := d.files.adapter.Warning; w != "" {
+		if w := d.files.Adapter.Warning; w != "" {
 			fit.Warnings = append(fit.Warnings, w)
 		}
 		return fit

@@ -14,7 +14,7 @@ import (
 // Where says where the engines of a model would run, if a caller added it to a pool.
 func (s *Serving) Where(pool string, caller *work.User) apitype.ModelHost {
 	class := endpoint.Class{Pool: cmp.Or(pool, s.Pool), Request: work.Request{GPUs: 1}}
-	h := apitype.ModelHost{UID: os.Geteuid(), GPUMiB: largest(s.devices(class)).sliceMiB}
+	h := apitype.ModelHost{URL: s.Machine.URL, UID: os.Geteuid(), GPUMiB: largest(s.devices(class)).sliceMiB}
 	if !s.canRead(class) {
 		return h
 	}

@@ -2,8 +2,8 @@ package serving
 
 import (
 	"cmp"
+	"context"
 	"errors"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,6 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/inspect"
 	"github.com/gpupool/gpupool/internal/secrets"
 	"github.com/gpupool/gpupool/internal/site/people"
 )
@@ -26,6 +27,9 @@ type Machine struct {
 
 	// These hold the homes that gpupool makes for engines: those of other users, and the server's own.
 	WorkDir, DataDir string
+
+	Executable string // gpupool's own; see inspect.Request.Run
+	URL        string // at which the server listens
 }
 
 // userOf returns the user that an engine runs as, or nil for the server's own.
@@ -139,12 +143,10 @@ func (m Machine) secretEnv(names []string) ([]string, error) {
 }
 
 // checkStart refuses a model whose engine could not start.
-func (s *Serving) checkStart(d *described) error {
+func (s *Serving) checkStart(ctx context.Context, d *described) error {
 	_, err := d.SecretEnv()
-	if d.Base != "" {
-		err = s.checkReadable(d, d.Adapter)
-	} else if err == nil {
-		err = cmp.Or(checkCommand(d), s.Programs.Refuses(containerOf(d.Class)), s.checkProgram(d), s.checkInputs(d))
+	if err == nil && d.Base == "" {
+		err = cmp.Or(checkCommand(d), s.Programs.Refuses(containerOf(d.Class)), s.checkPaths(ctx, d))
 	}
 	if err != nil {
 		return work.Errorf(work.CodeInvalid, "model %s: %s", d.Name, err)
@@ -165,36 +167,28 @@ func checkCommand(d *described) error {
 	return nil
 }
 
-func (s *Serving) checkProgram(d *described) error {
+// checkPaths checks that the engine's user can run its program and read its inputs.
+func (s *Serving) checkPaths(ctx context.Context, d *described) error {
 	if !s.canRead(d.Class) {
 		return nil
 	}
-	program, err := engine.LookPath(d.Command[0], d.Dir, d.Env)
+	paths, err := inputFiles(d)
 	if err != nil {
 		return err
 	}
-	paths := []string{program, d.Dir}
-	if len(s.Worker) > 0 && !d.Class.AnyUser {
-		paths = append(paths, s.Worker[0])
+	if !d.Class.AnyUser { // The worker runs as that user too.
+		paths = append(paths, s.Machine.Executable)
 	}
-	for _, path := range paths {
-		if filepath.IsAbs(path) {
-			err = cmp.Or(err, s.checkReadable(d, path))
-		}
-	}
+	q := inspect.Request{User: s.Machine.userOf(d.user), Dir: d.Dir, Env: d.Env, Program: d.Command[0], Paths: append(paths, d.Dir)}
+	_, err = q.Run(ctx, s.Machine.Executable)
 	return err
 }
 
-// checkInputs checks the files that a command names. Other paths may be outputs, or belong to a container.
-func (s *Serving) checkInputs(d *described) error {
+// inputFiles lists the files that a command names. Other paths may be outputs, or belong to a container.
+func inputFiles(d *described) (paths []string, _ error) {
 	elsewhere := []string{"ssh", "srun", "apptainer", "singularity"}
-	if !s.canRead(d.Class) || engine.IsScript(d.Command) || engine.FindContainer(d.Command) != nil || slices.Contains(elsewhere, filepath.Base(d.Command[0])) {
-		return nil
-	}
-	if d.files.err == nil && d.files.Path != "" {
-		if err := s.checkReadable(d, d.files.Path); err != nil {
-			return err
-		}
+	if engine.IsScript(d.Command) || engine.FindContainer(d.Command) != nil || slices.Contains(elsewhere, filepath.Base(d.Command[0])) {
+		return nil, nil
 	}
 	for _, word := range d.Command[1:] {
 		if option, value, joined := strings.Cut(word, "="); joined && strings.HasPrefix(option, "-") {
@@ -206,29 +200,11 @@ func (s *Serving) checkInputs(d *described) error {
 		case !engine.IsInputFile(word) || !isPath:
 			continue
 		case !filepath.IsAbs(word) && d.Dir == "":
-			return errors.New("the file " + word + " was not found: give its absolute path, or --dir")
+			return nil, errors.New("the file " + word + " was not found: give its absolute path, or --dir")
 		case !filepath.IsAbs(word):
 			word = filepath.Join(d.Dir, word)
 		}
-		if err := s.checkReadable(d, word); err != nil {
-			return err
-		}
+		paths = append(paths, word)
 	}
-	return nil
-}
-
-// checkReadable checks that a path exists, and that the engine's user can open it.
-func (s *Serving) checkReadable(d *described, path string) error {
-	if !s.canRead(d.Class) {
-		return nil
-	}
-	_, err := os.Stat(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return errors.New(path + " does not exist on the server's machine")
-	}
-	if u := s.Machine.userOf(d.user); err == nil && u != nil && !people.CanRead(*u, path) {
-		name := cmp.Or(u.Name, strconv.FormatUint(uint64(u.UID), 10))
-		return errors.New("its engine runs as user " + name + ", who cannot read " + path + ": change the permissions of that path and its parents, or give --user")
-	}
-	return err
+	return paths, nil
 }

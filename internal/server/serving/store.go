@@ -73,6 +73,19 @@ func (s *Serving) Put(ctx context.Context, spec apitype.ModelSpec, caller *work.
 	})
 }
 
+// Check returns the error that Put would, and changes nothing.
+func (s *Serving) Check(ctx context.Context, spec apitype.ModelSpec, caller *work.User) error {
+	all := s.all()
+	if old := named(all, spec.Name); old != nil && old.Fixed {
+		return configuredError(spec.Name)
+	}
+	user, err := s.Machine.resolveUser(spec.User, caller)
+	if err != nil {
+		return err
+	}
+	return s.check(ctx, all, affectedBy(all, newStored(spec, user, nil)), spec.Name)
+}
+
 // Update changes some fields of a model. Its Unix user stays unless that field is among them.
 func (s *Serving) Update(ctx context.Context, name string, u apitype.ModelUpdate, caller *work.User) error {
 	return s.change(ctx, name, func(old *stored) (k stored, checkFiles bool, err error) {

@@ -1,0 +1,57 @@
+package models
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/hub"
+)
+
+func (a *app) modelRemove() *cobra.Command {
+	return a.RemoveNamed("model", "NAME", "Remove a model; its running requests finish", func(api *client.Client, ctx context.Context, name string) error {
+		m, _ := api.Model(ctx, name) // Any error that matters is also one of the next call.
+		err := api.DeleteModel(ctx, name)
+		if err == nil && m.Spec != nil {
+			fmt.Fprint(a.Err, remainingFiles(*m.Spec))
+		}
+		return err
+	})
+}
+
+// remainingFiles says where a model's files are, and their size if this user can see them. In the hub's cache that
+// covers all its revisions and quantisations.
+func remainingFiles(s apitype.ModelSpec) string {
+	kind, _ := engine.Find(cmp.Or(s.Engine, engine.Detect(s.Command))) // An unknown kind names no files.
+	source := cmp.Or(s.Adapter, kind.Options(s.Command, s.Env).Source)
+	if source == "" {
+		return ""
+	}
+	path := strings.Replace(source, "-00001-of-", "-*-of-", 1)
+	if repo, _, _ := strings.Cut(source, "/snapshots/"); strings.Contains(repo, "/models--") {
+		path = repo
+	} else if id, _, _ := strings.Cut(source, ":"); !filepath.IsAbs(id) {
+		path = hub.RepoDir(hub.Cache(append(os.Environ(), s.Env...)), id)
+	}
+	var size int64
+	for _, below := range []string{"", "/*", "/blobs/*"} {
+		files, _ := filepath.Glob(path + below) // A malformed pattern names no file.
+		for _, file := range files {
+			if info, err := os.Stat(file); err == nil && !info.IsDir() {
+				size += info.Size()
+			}
+		}
+	}
+	if size == 0 {
+		return "note: the files of " + source + " remain where its engine ran\n"
+	}
+	return fmt.Sprintf("note: its files remain in %s (%.2f GiB); delete them if no other model uses them\n", path, float64(size)/(1<<30))
+}

@@ -1,0 +1,141 @@
+// Package inspect reads a model's files for the server, in a child process that has the rights of the engine's user.
+// A mount that hangs then costs only that child, and no error can quote a file that the user cannot read.
+// Each call costs one process, which never outlives an upgrade, so its messages need no versions.
+package inspect
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
+)
+
+// Command is the first argument with which gpupool runs Main.
+const Command = "__inspect"
+
+// timeout ends a child whose files do not respond.
+const timeout = time.Minute
+
+// ErrTimeout means that the files have not been read so far.
+var ErrTimeout = errors.New("its files have not responded yet: check the file system that they are on")
+
+// Request says what to inspect. Empty fields are skipped.
+type Request struct {
+	User *work.User // nil is the server's own
+	Dir  string     // the engine's working directory
+	Env  []string   // the engine's environment
+
+	Program string   // must be executable
+	Paths   []string // must be readable
+
+	Source, Revision string // of a model; see modelfile.Read
+	Adapter          string // of that model
+}
+
+// Files describes the model of a Request, and its adapter.
+type Files struct {
+	modelfile.Info
+	Adapter modelfile.AdapterInfo
+}
+
+type reply struct {
+	Files    Files
+	Error    string
+	NotLocal bool
+}
+
+// Run answers a request in a child, which is killed when ctx ends. program is gpupool's executable. Without one, as in
+// a server that is embedded in a test, the files are read by this process.
+func (q Request) Run(ctx context.Context, program string) (Files, error) {
+	if program == "" {
+		return q.read()
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	input, _ := json.Marshal(q) //nolint:errchkjson // It has only strings and numbers.
+	child := exec.CommandContext(ctx, program, Command)
+	child.Stdin = bytes.NewReader(input)
+	child.Env = []string{"PATH=" + os.Getenv("PATH")}
+	output, err := child.Output()
+	var r reply
+	switch err = cmp.Or(err, json.Unmarshal(output, &r)); {
+	case ctx.Err() != nil:
+		err = ErrTimeout
+	case err != nil:
+		err = fmt.Errorf("the process that reads its files failed: %w", err)
+	case r.NotLocal:
+		err = modelfile.ErrNotLocal
+	case r.Error != "":
+		err = errors.New(r.Error)
+	}
+	return r.Files, err
+}
+
+// Main is the child. It drops its privileges itself, because the user may be unable to execute gpupool's file.
+func Main() int {
+	time.AfterFunc(2*timeout, func() { os.Exit(1) }) // The server may have died.
+	var q Request
+	var r reply
+	err := json.NewDecoder(os.Stdin).Decode(&q)
+	if u := q.User; u != nil {
+		var groups []int
+		for _, group := range u.Groups {
+			groups = append(groups, int(group))
+		}
+		err = cmp.Or(err, syscall.Setgroups(groups), syscall.Setgid(int(u.GID)), syscall.Setuid(int(u.UID)))
+	}
+	if err == nil {
+		r.Files, err = q.read()
+	}
+	if errors.Is(err, fs.ErrPermission) && q.User != nil {
+		err = fmt.Errorf("its engine runs as user %s, who cannot read %w: open that path and its parents (chmod o+rX PATH), or give --user with their owner",
+			cmp.Or(q.User.Name, fmt.Sprint(q.User.UID)), err)
+	}
+	if err != nil {
+		r.Error, r.NotLocal = err.Error(), errors.Is(err, modelfile.ErrNotLocal)
+	}
+	_ = json.NewEncoder(os.Stdout).Encode(r) // The server notices a missing reply.
+	return 0
+}
+
+func (q Request) read() (f Files, err error) {
+	if q.Program != "" {
+		program, err := engine.LookPath(q.Program, q.Dir, q.Env)
+		if err != nil {
+			return f, err
+		}
+		q.Paths = append(q.Paths, program)
+	}
+	for _, path := range q.Paths {
+		const readable = 4 // R_OK
+		switch err := syscall.Access(path, readable); {
+		case path == "" || err == nil:
+		case errors.Is(err, fs.ErrNotExist):
+			return f, errors.New(path + " does not exist on the server's machine")
+		default:
+			return f, fmt.Errorf("%s: %w", path, err)
+		}
+	}
+	if source := q.Source; source != "" {
+		if _, err := os.Stat(filepath.Join(q.Dir, source)); err == nil && !filepath.IsAbs(source) {
+			source = filepath.Join(q.Dir, source)
+		}
+		f.Info, err = modelfile.Read(source, q.Revision, q.Env)
+	}
+	if q.Adapter != "" { // Without its base, only the adapter itself is checked.
+		f.Adapter, err = modelfile.ReadAdapter(q.Adapter, f.Info)
+	}
+	return f, err
+}
