@@ -16,6 +16,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/models/worker/client"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
 	"github.com/gpupool/gpupool/internal/site/people"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
@@ -65,6 +66,9 @@ type Options struct {
 	// Downloaded is called when a model of unknown size is awake, so that its files can be read now. It
 	// must not block, and may be nil.
 	Downloaded func(model string)
+	// Reported is called with a worker's engines after each of its reports, and with none once it is gone. It must
+	// not block, and may be nil.
+	Reported func(Task, []protocol.Status)
 	// Wanted returns the first of some idle workers whose GPUs a queued task could use, and that task; 0
 	// means none. It may be nil.
 	Wanted func(idle []work.TaskID) (worker, task work.TaskID)

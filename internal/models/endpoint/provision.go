@@ -83,6 +83,9 @@ func (e *Endpoint) removeWorker(l *link) {
 	l.conn.Close()
 	delete(e.workers, l.workerID())
 	delete(e.dirty, l)
+	if e.Reported != nil {
+		e.Reported(l.Task, nil)
+	}
 	if l.known {
 		e.step(schedule.Gone{Worker: l.workerID()})
 	}

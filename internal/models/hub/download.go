@@ -135,6 +135,16 @@ func (r *Repo) get(ctx context.Context, path string, from int64) (*http.Response
 	return nil, fmt.Errorf("%w: %s answered %s; try again later", ErrUnreachable, site, resp.Status)
 }
 
+// Head returns at most the first n bytes of a file, and stores nothing.
+func (r *Repo) Head(ctx context.Context, name string, n int64) ([]byte, error) {
+	resp, err := r.get(ctx, "/"+r.id+"/resolve/"+r.Commit+"/"+(&url.URL{Path: name}).EscapedPath(), 0)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	return io.ReadAll(io.LimitReader(resp.Body, n))
+}
+
 // Missing is how many bytes of some files are not in a cache yet.
 func (r *Repo) Missing(files []File, cache string) (bytes int64) {
 	for _, f := range files {

@@ -9,12 +9,18 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
+
+var eightBit = lazyregexp.New(`(?i)fp8|bits:8`)
 
 // Describe returns what a decoded config.json says about a model, which is all but its files and their sizes.
 func Describe(config map[string]any) Info {
 	c := newConfig(config)
-	return Info{Architecture: c.architecture(), ContextTokens: c.contextTokens(), Layers: int(c.layers()), Heads: int(c.heads()), Quantized: c.quantized(), KV: c.kvCache()}
+	return Info{Architecture: c.architecture(), ContextTokens: c.contextTokens(), Layers: int(c.layers()), Heads: int(c.heads()), Quantized: c.quantized(), KV: c.kvCache(),
+		Experts: c.text.count("num_experts", "num_local_experts", "n_routed_experts"), ActiveExperts: c.text.count("num_experts_per_tok"),
+		EightBit: eightBit().MatchString(fmt.Sprint(c.root["quantization_config"]))}
 }
 
 // readCheckpoint reads a model in the layout of Hugging Face Transformers, whose weights are in files.

@@ -37,10 +37,15 @@ func readGGUFModel(path string) (Info, error) {
 	if len(h.tensors) == 0 || h.architecture() == "" {
 		return Info{}, fmt.Errorf("%s: expected a model, got a GGUF file without tensors or architecture", path)
 	}
+	return h.info(paths[0]), nil
+}
+
+func (h ggufHeader) info(path string) Info {
 	return Info{
-		Path: paths[0], Format: GGUF, Architecture: h.architecture(), WeightsMiB: toMiB(h.dataBytes),
+		Path: path, Format: GGUF, Architecture: h.architecture(), WeightsMiB: toMiB(h.dataBytes),
 		ContextTokens: int(h.count("context_length")), Layers: int(h.count("block_count")), KV: h.kvCache(), tensors: h.tensors,
-	}, nil
+		Experts: h.count("expert_count"), ActiveExperts: h.count("expert_used_count"),
+	}
 }
 
 func (h ggufHeader) architecture() string { return h.metadata.text("general.architecture") }

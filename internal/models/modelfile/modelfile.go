@@ -36,6 +36,10 @@ type Info struct {
 	Quantized                 bool
 	Layers, Heads             int
 	KV                        KVCache
+	// Experts counts those of one layer, of which each token uses ActiveExperts. A dense model has none.
+	Experts, ActiveExperts int64
+	// EightBit says that quantized weights have 8 bits rather than fewer.
+	EightBit bool
 	// ContextTokens is the engine's default maximum length, or 0 if the files state none.
 	ContextTokens int
 	// Family is equal for two models if one engine can serve both by reloading weights. It is empty

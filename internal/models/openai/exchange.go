@@ -82,6 +82,8 @@ func (x *exchange) tryEngines(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		x.usage.Sent = time.Now()
+		x.usage.Worker, x.usage.Engine = e.Worker, e.Name
 		err = x.forward(ctx, e)
 		if !errors.Is(err, errEngineLost) || ctx.Err() != nil {
 			return err

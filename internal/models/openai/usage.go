@@ -21,6 +21,11 @@ type Usage struct {
 	First          time.Duration   // TTFT of a stream; 0 if no token came
 	Gaps           []time.Duration // inter-token latencies of a stream
 
+	// When the request was last sent to an engine, and to which. They are zero if it never was.
+	Sent   time.Time
+	Worker uint64
+	Engine string
+
 	// A reader at the pace of the model's SLOs spends OnTime reading tokens and Late waiting for them.
 	OnTime, Late time.Duration
 
