@@ -1449,6 +1449,9 @@ components:
           description: Their Unix user
           format: int64
           type: integer
+        url:
+          description: Where the server listens, for a caller on its Unix socket
+          type: string
       required:
         - uid
       type: object
