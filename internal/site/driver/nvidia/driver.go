@@ -110,6 +110,7 @@ type card struct {
 	others      string      // whose programs use it beside gpupool's, and
 	othersUntil time.Time   // until when that is taken to be so
 	logged      gpu.Verdict // the verdict that the log has last been told of
+	migUsed     time.Time   // when it last had a slice, if gpupool enabled MIG; guarded by the GPU's lock
 	hotSince    time.Time   // clocks are held down by the hardware
 }
 

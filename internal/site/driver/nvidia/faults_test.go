@@ -93,6 +93,9 @@ func TestDestroyInUse(t *testing.T) {
 		if inv, err := d.Observe(t.Context()); err != nil || len(inv.Parts) != 1 {
 			t.Fatalf("half freed, the part must still be shown: %+v, %v", inv.Parts, err)
 		}
+		if v := verdicts(t, d)[d.gpuID(0)]; v.Do != gpu.VerdictCordon || !strings.Contains(v.Why, "MIG instance") {
+			t.Errorf("the GPU's health does not show the cause: %+v", v)
+		}
 		_, err := d.Carve(t.Context(), partOf(d, 1, d.mig(0, "1g.10gb", 0), d.mig(0, "2g.20gb", 2)))
 		wantCode(t, err, driver.ErrUnclear)
 		m.heal()
@@ -100,7 +103,31 @@ func TestDestroyInUse(t *testing.T) {
 	if err := d.Free(t.Context(), "one", ownerOf(1)); err != nil {
 		t.Fatal(err)
 	}
+	if v := verdicts(t, d); len(v) > 0 {
+		t.Errorf("the GPU stays cordoned: %+v", v)
+	}
 	clean(t, d)
+}
+
+func TestMIGIsDisabledAfterTheLastSlice(t *testing.T) {
+	m := newMock(t, "gpu 1 H100-80GB")
+	d := m.open(m.options("one"))
+	enabledAfter := func(wait time.Duration) bool {
+		c := d.card(d.gpuID(0))
+		c.migUsed = c.migUsed.Add(-wait)
+		verdicts(t, d)
+		return raw(t, d, c.UUID).MIG
+	}
+	mustCarve(t, d, partOf(d, 1, d.mig(0, "1g.10gb", 0)))
+	if !enabledAfter(time.Hour) {
+		t.Fatal("MIG was disabled under a slice")
+	}
+	if err := d.Free(t.Context(), "one", ownerOf(1)); err != nil {
+		t.Fatal(err)
+	}
+	if !enabledAfter(0) || enabledAfter(migLinger) {
+		t.Errorf("MIG must stay on for %s, and no longer", migLinger)
+	}
 }
 
 func TestProcessesKeepSlices(t *testing.T) {

@@ -1,6 +1,7 @@
 package nvidia
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -86,7 +87,9 @@ func (d *Driver) tear(ctx context.Context, r *record) error {
 		if l := looks[p.GPUID]; l != nil && p.mig() && !p.Borrowed {
 			if g := r.find(p, l); g != nil {
 				if err := d.destroy(ctx, p.GPUID, *g); err != nil {
-					return err
+					stuck := r.clone()
+					stuck.Why = err.Error() // This cordons the GPU, so that users see why it is not free.
+					return cmp.Or(d.parts.put(stuck), err)
 				}
 			}
 		}

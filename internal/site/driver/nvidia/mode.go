@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia/protocol"
@@ -27,6 +28,10 @@ func (d *Driver) setMode(ctx context.Context, b *bay, mig bool) error {
 	err := d.switchMode(ctx, b, mig)
 	if err == nil {
 		d.o.Log.Info("changed the MIG mode", "gpu", b.c.UUID, "enabled", mig)
+		b.c.migUsed = time.Time{}
+		if mig {
+			b.c.migUsed = time.Now()
+		}
 		return d.modeChanged(ctx, b.c, mig)
 	}
 	why := err.Error()
@@ -41,6 +46,24 @@ func (d *Driver) setMode(ctx context.Context, b *bay, mig bool) error {
 		return driver.Errorf(driver.ErrMode, "cannot %s MIG on GPU %s: %s", verb, b.c.UUID, why)
 	}
 	return err
+}
+
+// migLinger is how long MIG stays on after the last slice, so that a series of small tasks changes the mode once.
+const migLinger = time.Minute
+
+// restoreMode disables MIG on an empty GPU where gpupool enabled it, and returns the GPU's state. A monitoring agent
+// that opens the GPU later would prevent that, and so block tasks that need several GPUs.
+func (d *Driver) restoreMode(ctx context.Context, c *card, l *protocol.GPUState) *protocol.GPUState {
+	b := &bay{c: c, l: l}
+	switch {
+	case c.migUsed.IsZero():
+	case len(l.GIs)+len(d.parts.on(c.UUID).parts) > 0:
+		c.migUsed = time.Now()
+	case time.Since(c.migUsed) >= migLinger:
+		c.migUsed = time.Time{}
+		_ = d.setMode(context.WithoutCancel(ctx), b, false) // A failure shows in the GPU's capabilities.
+	}
+	return b.l
 }
 
 var errModeUnchanged = errors.New("the driver accepted the new mode but did not apply it")

@@ -68,6 +68,7 @@ func (d *Driver) watch(ctx context.Context, c *card) {
 				d.o.Log.Error("cannot follow a change of MIG mode", "gpu", c.UUID, "err", err)
 			}
 		}
+		l = d.restoreMode(ctx, c, l)
 		why = d.tend(ctx, c, l)
 	}
 	d.mu.Lock()
