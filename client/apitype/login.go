@@ -10,4 +10,5 @@ type LoginProvider struct {
 	Scopes    []string `json:"scopes,omitempty"`
 	DeviceURL string   `json:"device_url,omitempty"` // device authorization endpoint; empty if the provider has none
 	TokenURL  string   `json:"token_url,omitempty"`
+	RevokeURL string   `json:"revoke_url,omitempty"` // revocation endpoint (RFC 7009), if the provider has one
 }

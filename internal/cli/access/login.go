@@ -125,11 +125,15 @@ func (a *app) obtainToken(ctx context.Context, api *client.Client, l *login.Logi
 func (a *app) logoutCmd() *cobra.Command {
 	return &cobra.Command{
 		Use: "logout [URL]", Short: "Forget the login to a server", Args: cobra.MaximumNArgs(1),
-		RunE: func(_ *cobra.Command, args []string) error {
+		RunE: func(c *cobra.Command, args []string) error {
 			return login.DefaultFile().Update(func(all *login.Logins) error {
 				server, err := a.loginServer(args, *all)
-				if _, known := all.Servers[server]; err != nil || !known {
+				stored, known := all.Servers[server]
+				if err != nil || !known {
 					return errors.New("you are not logged in to " + cmp.Or(server, "any server"))
+				}
+				if err := stored.Revoke(c.Context()); err != nil {
+					fmt.Fprintf(a.Err, "gpupool: %s did not revoke your refresh token (%s): end the session there\n", stored.Provider.Issuer, err)
 				}
 				delete(all.Servers, server)
 				if all.Current == server {

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net/http"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -99,6 +100,10 @@ func (f File) Update(change func(*Logins) error) error {
 	if err := change(&all); err != nil {
 		return err
 	}
+	return f.write(&all)
+}
+
+func (f File) write(all *Logins) error {
 	b, err := json.MarshalIndent(all, "", "  ")
 	if err != nil {
 		return err
@@ -121,7 +126,10 @@ func (f File) Source(server string, l Login) func(context.Context) (string, erro
 				return fmt.Errorf("you have logged out of %s: run gpupool login %[1]s", server)
 			}
 			if stored.due() { // Otherwise another command was first.
-				// Once the provider has rotated the refresh token, an interrupt must not lose the new one.
+				// Once the provider has rotated the refresh token, neither a full disk nor an interrupt may lose the new one.
+				if err := f.write(all); err != nil {
+					return fmt.Errorf("cannot refresh your login: %w", err)
+				}
 				if err := stored.refresh(context.WithoutCancel(ctx), server); err != nil {
 					return err
 				}
@@ -163,6 +171,26 @@ func (l *Login) refresh(ctx context.Context, server string) error {
 	return l.keep(token)
 }
 
+// Revoke makes the refresh token invalid at the provider (RFC 7009).
+func (l *Login) Revoke(ctx context.Context) error {
+	ctx, _, err := l.oauth(ctx)
+	if l.RefreshToken == "" || l.Provider.RevokeURL == "" {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	resp, err := oauth2.NewClient(ctx, nil).PostForm(l.Provider.RevokeURL, url.Values{"token": {l.RefreshToken}, "client_id": {l.Provider.ClientID}}) //nolint:noctx // The client has a timeout.
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return errors.New(resp.Status)
+	}
+	return nil
+}
+
 // ByDevice logs in by the device flow (RFC 8628). show tells the user where to confirm which code.
 func (l *Login) ByDevice(ctx context.Context, show func(address, code string)) error {
 	ctx, config, err := l.oauth(ctx)
@@ -185,6 +213,12 @@ func (l *Login) ByDevice(ctx context.Context, show func(address, code string)) e
 // keep takes the ID token, whose audience is gpupool with every provider. An access token may be opaque.
 func (l *Login) keep(token *oauth2.Token) error {
 	id, _ := token.Extra("id_token").(string)
+	if id == "" && l.RefreshToken != "" { // A refresh need not return one (OIDC Core, section 12.2).
+		id = token.AccessToken
+		if strings.Count(id, ".") != 2 { // The server verifies only JWTs, so the login ends with the last ID token.
+			id = l.Token
+		}
+	}
 	if id == "" {
 		return fmt.Errorf("%s returned no ID token: the server's auth.oidc.scopes must include openid", l.Provider.Issuer)
 	}

@@ -54,3 +54,40 @@ func TestConcurrentRefresh(t *testing.T) {
 		t.Errorf("with a refresh token that was used: %v", err)
 	}
 }
+
+// OIDC Core, section 12.2: the response to a refresh "might not contain an id_token".
+func TestRefreshWithoutIDToken(t *testing.T) {
+	const old, fresh = "e30.eyJpYXQiOjEsImV4cCI6MzYwMX0.old", "e30.eyJpYXQiOjEsImV4cCI6MzYwMX0.new"
+	for access, want := range map[string]string{fresh: fresh, "opaque": old} {
+		provider := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Type", "application/json")
+			fmt.Fprintf(w, `{"access_token":%q,"refresh_token":"second"}`, access)
+		}))
+		t.Cleanup(provider.Close)
+		file := login.File(filepath.Join(t.TempDir(), "login.json"))
+		stale := login.Login{Token: old, RefreshToken: "first", Provider: apitype.LoginProvider{TokenURL: provider.URL}}
+		if err := file.Update(func(all *login.Logins) error { all.Servers["s"] = stale; return nil }); err != nil {
+			t.Fatal(err)
+		}
+		token, err := file.Source("s", stale)(t.Context())
+		if all, _ := file.Read(); err != nil || token != want || all.Servers["s"].RefreshToken != "second" {
+			t.Errorf("with the access token %s: got %s, %v, and stored %+v", access, token, err, all)
+		}
+	}
+}
+
+// RFC 7009, section 2.1: a public client posts the token and its own ID.
+func TestRevoke(t *testing.T) {
+	provider := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.PostFormValue("token") != "refresh" || r.PostFormValue("client_id") != "gpupool" {
+			w.WriteHeader(http.StatusUnauthorized)
+		}
+	}))
+	defer provider.Close()
+	for id, revoked := range map[string]bool{"gpupool": true, "unknown": false} {
+		l := login.Login{RefreshToken: "refresh", Provider: apitype.LoginProvider{ClientID: id, RevokeURL: provider.URL}}
+		if err := l.Revoke(t.Context()); (err == nil) != revoked {
+			t.Errorf("client %s: %v", id, err)
+		}
+	}
+}

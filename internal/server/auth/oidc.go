@@ -29,11 +29,12 @@ type OIDC struct {
 	o      OIDCOptions
 	client *http.Client
 
-	mu       sync.Mutex
-	verifier *oidc.IDTokenVerifier // nil: the issuer has not been asked yet
-	endpoint oauth2.Endpoint       // set once, with verifier
-	failed   time.Time             // when it did not answer
-	why      error
+	mu        sync.Mutex
+	verifier  *oidc.IDTokenVerifier // nil: the issuer has not been asked yet
+	revokeURL string
+	endpoint  oauth2.Endpoint // set once, with verifier
+	failed    time.Time       // when it did not answer
+	why       error
 }
 
 // OIDCOptions say which tokens count, and what they mean.
@@ -103,6 +104,7 @@ func (o *OIDC) ready(ctx context.Context) (*oidc.IDTokenVerifier, error) {
 	var found struct {
 		Issuer string `json:"issuer"`
 		Keys   string `json:"jwks_uri"`
+		Revoke string `json:"revocation_endpoint"`
 	}
 	if err == nil {
 		err = p.Claims(&found)
@@ -116,6 +118,7 @@ func (o *OIDC) ready(ctx context.Context) (*oidc.IDTokenVerifier, error) {
 		return nil, o.why
 	}
 	o.endpoint = p.Endpoint()
+	o.revokeURL = found.Revoke
 	keys := &keySet{url: found.Keys, client: o.client, now: o.o.Now}
 	o.verifier = oidc.NewVerifier(found.Issuer, keys, &oidc.Config{SkipClientIDCheck: true, SupportedSigningAlgs: algorithms, Now: o.o.Now})
 	return o.verifier, nil

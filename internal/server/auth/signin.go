@@ -16,7 +16,7 @@ func (o *OIDC) Provider(ctx context.Context) (apitype.LoginProvider, error) {
 	if _, err := o.ready(ctx); err != nil {
 		return apitype.LoginProvider{}, err
 	}
-	return apitype.LoginProvider{Issuer: o.o.Issuer, ClientID: o.o.Audience, Scopes: o.scopes(), DeviceURL: o.endpoint.DeviceAuthURL, TokenURL: o.endpoint.TokenURL}, nil
+	return apitype.LoginProvider{Issuer: o.o.Issuer, ClientID: o.o.Audience, Scopes: o.scopes(), DeviceURL: o.endpoint.DeviceAuthURL, TokenURL: o.endpoint.TokenURL, RevokeURL: o.revokeURL}, nil
 }
 
 func (o *OIDC) scopes() []string {
