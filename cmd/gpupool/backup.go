@@ -18,6 +18,7 @@ import (
 	"github.com/gpupool/gpupool/internal/journal/redis"
 	"github.com/gpupool/gpupool/internal/server"
 	"github.com/gpupool/gpupool/internal/server/access"
+	"github.com/gpupool/gpupool/internal/server/audit"
 	"github.com/gpupool/gpupool/internal/server/backup"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 	"github.com/gpupool/gpupool/internal/site/shim"
@@ -134,6 +135,9 @@ func restoreBackup(ctx context.Context, o admin.JournalOptions, r admin.JournalR
 		work := workDirs(o.Config.Process.Work, o.Data)
 		return errors.Join(staged.SetAside(work, work+"."+filepath.Base(kept)), replaceJournal(kept))
 	})
+	if err == nil && o.Config.Audit.Keep {
+		err = staged.Audit(o.File, audit.Options{MaxMiB: int(o.Config.Audit.Size), Files: o.Config.Audit.Files})
+	}
 	return r, err
 }
 

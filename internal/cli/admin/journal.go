@@ -182,7 +182,8 @@ func (a *app) restoreCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use: "restore FILE", Short: "Replace the server's data with a backup", Args: cobra.ExactArgs(1),
 		Long: `Checks an archive of gpupool backup, preempts the tasks that still run, and replaces the server's
-data. What it replaces is kept in the data directory. Stop all servers first.`,
+data. What it replaces is kept in the data directory. Stop all servers first. A FILE of - is
+standard input.`,
 		Example: `  sudo systemctl stop gpupool && sudo gpupool restore gpupool.tar.gz && sudo systemctl start gpupool`,
 		RunE: func(c *cobra.Command, args []string) error {
 			return a.runJournal(c.Context(), JournalOptions{Do: JournalRestore}, args, file, func(w io.Writer, r JournalReport) {

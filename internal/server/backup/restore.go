@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/fsutil"
+	"github.com/gpupool/gpupool/internal/server/audit"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
@@ -39,13 +41,15 @@ type Staged struct {
 	replaced []string // the entries of data that Install replaces
 }
 
-// Stage unpacks an archive and replays its journal. Nothing has changed once Discard is called.
+// Stage unpacks an archive, or standard input for "-", and replays its journal. Nothing has changed once Discard is called.
 func Stage(ctx context.Context, file, data string, c engine.Config) (s *Staged, err error) {
-	f, err := os.Open(file)
-	if err != nil {
-		return nil, err
+	f := os.Stdin
+	if file != "-" {
+		if f, err = os.Open(file); err != nil {
+			return nil, err
+		}
+		defer f.Close()
 	}
-	defer f.Close()
 	left, _ := fs.Glob(os.DirFS(data), ".restore-*") // Restores that were killed have left them.
 	for _, name := range left {
 		_ = os.RemoveAll(filepath.Join(data, name))
@@ -89,7 +93,7 @@ func (s *Staged) Install(more []string, last func(kept string) error) (kept stri
 		return "", err
 	}
 	marker := filepath.Join(s.data, unfinishedName)
-	if err := errors.Join(s.giveToOwner(), datadir.Write(marker, nil)); err != nil {
+	if err := errors.Join(s.giveToOwner(s.Dir), datadir.Write(marker, nil)); err != nil {
 		return kept, err
 	}
 	for _, name := range slices.Concat(s.replaced, more) {
@@ -104,6 +108,17 @@ func (s *Staged) Install(more []string, last func(kept string) error) (kept stri
 		return kept, err
 	}
 	return kept, os.Remove(marker)
+}
+
+// Audit records a finished restore in the audit log.
+func (s *Staged) Audit(file string, o audit.Options) error {
+	dir := filepath.Join(s.data, "audit")
+	log, err := audit.Open(dir, o)
+	if err != nil {
+		return fmt.Errorf("the backup was restored, but the audit log does not say so: %w", err)
+	}
+	log.Add(audit.Entry{At: time.Now(), Operation: "restore", Method: "RESTORE", Path: file, From: "local", By: fmt.Sprint("uid ", os.Getuid()), Status: http.StatusOK})
+	return errors.Join(log.Close(), s.giveToOwner(dir))
 }
 
 // SetAside moves the working directories of attempts that the backup does not know out of a directory. A
@@ -128,7 +143,7 @@ func move(from, to, name string) error {
 }
 
 // giveToOwner lets root restore for a server that runs as another user.
-func (s *Staged) giveToOwner() error {
+func (s *Staged) giveToOwner(dir string) error {
 	info, err := os.Stat(s.data)
 	if err != nil {
 		return err
@@ -137,7 +152,7 @@ func (s *Staged) giveToOwner() error {
 	if !ok || os.Geteuid() != 0 || owner.Uid == 0 {
 		return nil
 	}
-	root, err := os.OpenRoot(s.Dir)
+	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return err
 	}

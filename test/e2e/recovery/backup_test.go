@@ -122,14 +122,19 @@ func TestRestoreWidensNoAccess(t *testing.T) {
 		in.MustRun("tokens", "rotate", "admin", "--overlap", "0s")
 		in.MustRun("run", "true")
 		in.StopWith(syscall.SIGTERM)
-		in.MustRun("restore", file, "--config", in.config)
+		archive, err := os.Open(file)
+		harness.Must(t, err)
+		defer archive.Close()
+		restore := in.Command(t.Context(), "restore", "-", "--config", in.config)
+		restore.Stdin = archive
+		harness.Run(restore).OK(t)
 		in.serve()
 		for token, valid := range map[string]bool{kept: true, revoked: false, rotatedOut: false} {
 			if got := in.RunEnv([]string{"GPUPOOL_SERVER=http://" + in.Addr, "GPUPOOL_TOKEN=" + token}, "ps"); (got.Code == 0) != valid {
 				t.Errorf("token %s: %s; want it valid: %t", token, got, valid)
 			}
 		}
-		if id, log := in.MustRun("run", "-d", "true"), in.MustRun("audit"); id != "2\n" || !strings.Contains(log, "rotate") {
+		if id, log := in.MustRun("run", "-d", "true"), in.MustRun("audit"); id != "2\n" || !strings.Contains(log, "rotate") || !strings.Contains(strings.ToLower(log), "restore") {
 			t.Errorf("the next task is %s, and the audit log is\n%s", id, log)
 		}
 		fresh := newConfigured(t, journal())
