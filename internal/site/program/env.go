@@ -53,3 +53,6 @@ func Getenv(env []string, name string) string {
 	}
 	return ""
 }
+
+// MailCommand is the subcommand of gpupool slurm that mails a job's end. It does not need the job's directory.
+const MailCommand = "_mail"

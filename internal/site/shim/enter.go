@@ -171,6 +171,8 @@ func dropPrivileges(u people.Person) error {
 // directory cannot be replaced in between.
 func (e entry) changeDir() error {
 	switch err := os.Chdir(e.Dir); {
+	case err != nil && slices.Index(e.Command, program.MailCommand) == 2: // The job may have removed its directory.
+		return os.Chdir("/")
 	case errors.Is(err, fs.ErrPermission):
 		return fmt.Errorf("the working directory %s may not be entered by user %d: give another --dir", e.Dir, os.Getuid())
 	case err != nil:

@@ -15,6 +15,8 @@ import (
 	"os"
 	"slices"
 	"strconv"
+
+	"github.com/gpupool/gpupool/internal/site/program"
 )
 
 // ClusterName is the name of the only cluster.
@@ -23,7 +25,7 @@ const ClusterName = "gpupool"
 // Commands that gpupool itself runs inside a job. Queued jobs store the first two, so those must keep their names.
 const (
 	SupervisorCommand = "_job"
-	MailCommand       = "_mail"
+	MailCommand       = program.MailCommand
 	JoinCommand       = "_join"
 	StepCommand       = "_step"
 	SignalCommand     = "_signal"
