@@ -162,7 +162,7 @@ func (a *attachment) show(ctx context.Context, l runner.Log) error {
 		go a.connect(ctx, a.member())
 	}
 	next := int64(-1)
-	return eachChunk(l, apitype.StreamLimit/2, func(b []byte, at int64, stderr bool) error {
+	return eachChunk(l, apitype.StreamLimit, func(b []byte, at int64, stderr bool) error {
 		if at != next {
 			if err := a.seek(next, at); err != nil {
 				return err
@@ -186,8 +186,9 @@ func (a *attachment) seek(next, at int64) error {
 		}
 	}
 	expected := next == 0 && a.partial
-	// A reader that comes later asks only for what is retained. A recording that begins at an unknown offset is no gap.
-	lost := gapNotice(next, at) != "" && !expected && (next > 0 || a.foreground)
+	// A reader that comes later asks only for what is retained. A recording that begins at an unknown offset is a gap
+	// only for a reader that resumes.
+	lost := next > 0 && at > next || gapNotice(next, at) != "" && !expected && a.foreground
 	if notice := gapNotice(next, at); notice != "" && !expected {
 		// The client counts the notice as output, so it is placed to end where the output goes on.
 		if err := a.c.note(apitype.Note{From: &apitype.Place{Epoch: a.epoch, At: max(0, at-int64(len(notice)))}, Lost: lost}); err != nil {

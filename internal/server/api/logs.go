@@ -201,6 +201,9 @@ func gapNotice(from, to int64) string {
 	if to <= from || to >= runner.UnknownOffset && from < runner.UnknownOffset {
 		return ""
 	}
+	if to == from+1 { // The size is unknown: see tasklog.Recording.MarkGap.
+		return "gpupool: the log has a gap here\n"
+	}
 	return fmt.Sprintf("gpupool: %s of earlier output are not retained\n", work.FormatMiB((to-from)>>20+1))
 }
 

@@ -3,6 +3,7 @@ package kubernetes
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strconv"
 
 	corev1 "k8s.io/api/core/v1"
@@ -57,7 +58,8 @@ func (c *Cluster) applyHostFS(p *corev1.Pod, s runner.Spec) {
 		{Name: homePacked, VolumeSource: corev1.VolumeSource{Secret: &corev1.SecretVolumeSource{SecretName: p.Name, DefaultMode: &mode}}},
 	}
 	k := &p.Spec.Containers[0]
-	k.Image, k.Command, k.WorkingDir, k.Env = cmp.Or(c.o.Image, homeImage), nil, "", nil
+	k.Image, k.Command, k.WorkingDir = cmp.Or(c.o.Image, homeImage), nil, ""
+	k.Env = slices.DeleteFunc(k.Env, func(v corev1.EnvVar) bool { return !podio.IsForeground(v) })
 	for _, word := range c.o.Home.enter(homeBegin) {
 		k.Command = append(k.Command, podinfo.EscapeVariables(word))
 	}

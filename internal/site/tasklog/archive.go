@@ -83,7 +83,7 @@ func (a *Archive) Record(id runner.ID) (*Recording, error) {
 // Stream returns a writer for standard output or standard error.
 func (r *Recording) Stream(stderr bool) io.Writer {
 	return writerFunc(func(b []byte) {
-		if rotated := r.out.write(b, stderr); rotated {
+		if rotated := r.out.writePaced(b, stderr); rotated {
 			r.archive.mu.Lock()
 			defer r.archive.mu.Unlock()
 			r.archive.trim(r.id)
@@ -103,6 +103,18 @@ func (r *Recording) StartAt(offset int64) {
 	r.out.mu.Lock()
 	defer r.out.mu.Unlock()
 	r.out.offset = offset
+}
+
+// Pace is Writer.Pace.
+func (r *Recording) Pace(on bool) { r.out.Pace(on) }
+
+// MarkGap records that an unknown amount of output is missing, as a gap of one byte.
+func (r *Recording) MarkGap() {
+	w := r.out
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.offset++
+	w.rotate()
 }
 
 // Close ends a recording. One that is not complete can be continued, also by another server.

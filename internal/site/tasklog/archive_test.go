@@ -98,3 +98,20 @@ func TestArchiveIsBounded(t *testing.T) {
 		t.Errorf("a running member's output starts at %d, %v; want a gap before it", at, err)
 	}
 }
+
+func TestGapOfUnknownSizeOutlivesRestart(t *testing.T) {
+	dir := t.TempDir()
+	r := recordIn(t, archiveIn(t, dir), 1)
+	_, _ = io.WriteString(r.Stream(false), "one")
+	r.MarkGap()
+	r.Close(true)
+	l, err := archiveIn(t, dir).Logs(t.Context(), runner.ID{Task: 1}, runner.LogOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	text, err := io.ReadAll(l)
+	if at, _ := l.Last(); string(text) != "one" || err != nil || at != 4 {
+		t.Errorf("read %q, %v, and ended at %d; want a gap before offset 4", text, err, at)
+	}
+}

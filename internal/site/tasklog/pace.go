@@ -11,8 +11,8 @@ import (
 )
 
 // A foreground reader holds a shared flock on the segment that it reads, and a paced writer begins the next segment
-// only when that reader has reached the current one. The older segments cover what is still on its way to the client,
-// which may ask for it again after a broken connection. The kernel releases the lock of a server that is killed.
+// only when that reader is in the newest quarter of the log. The older segments cover what is still on its way to the
+// client, which may ask for it again after a broken connection. The kernel releases the lock of a server that is killed.
 
 // readerTimeout is how long a paced writer waits for a foreground reader to connect or reconnect.
 const readerTimeout = 30 * time.Second
@@ -42,7 +42,7 @@ func (w *Writer) awaitReader() {
 		} else if time.Since(seen) >= readerTimeout {
 			w.readerGone = true
 		}
-		if w.readerGone || slowest == len(all)-1 {
+		if w.readerGone || slowest >= max(0, len(all)-1-w.keep/4) {
 			return
 		}
 		time.Sleep(pause)

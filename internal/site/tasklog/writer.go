@@ -49,12 +49,14 @@ const markSize = 16
 // Stream returns a writer for standard output or standard error. It never fails: what cannot be stored,
 // as on a full disk, becomes a gap in the offsets, so that the program goes on.
 func (w *Writer) Stream(stderr bool) io.Writer {
-	return writerFunc(func(b []byte) {
-		w.pacing.Lock()
-		defer w.pacing.Unlock()
-		w.awaitReader()
-		w.write(b, stderr)
-	})
+	return writerFunc(func(b []byte) { w.writePaced(b, stderr) })
+}
+
+func (w *Writer) writePaced(b []byte, stderr bool) (rotated bool) {
+	w.pacing.Lock()
+	defer w.pacing.Unlock()
+	w.awaitReader()
+	return w.write(b, stderr)
 }
 
 // write reports whether the current segment was full.

@@ -2,7 +2,9 @@ package kubernetes
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"os"
 	"os/exec"
@@ -13,6 +15,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	install "github.com/gpupool/gpupool/deploy/kubernetes"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/nodetest"
@@ -38,6 +41,7 @@ func TestKubernetesRunOnNodes(t *testing.T) {
 		{"failures", (*labCluster).reportsFailures},
 		{"no shell", (*labCluster).runsWithoutShell},
 		{"log rotation", (*labCluster).survivesRotation},
+		{"slow reader", (*labCluster).waitsForSlowReader},
 		{"server restart", (*labCluster).survivesRestart},
 		{"gang", (*labCluster).runsGang},
 		{"shared homes", (*labCluster).runsAtHome},
@@ -258,6 +262,20 @@ func (c *labCluster) survivesRotation() {
 	}
 }
 
+// waitsForSlowReader writes more than a recording retains to a reader that begins late.
+func (c *labCluster) waitsForSlowReader() {
+	const size = 150_000_000
+	cmd := c.typedBy(1, inBusybox(fmt.Sprint("head -c ", size, " /dev/zero"))...)
+	out, err := cmd.StdoutPipe()
+	harness.Must(c.T, errors.Join(err, cmd.Start()))
+	first, _ := io.CopyN(io.Discard, out, 1)
+	time.Sleep(10 * time.Second)
+	rest, _ := io.Copy(io.Discard, out)
+	if err := cmd.Wait(); err != nil || first+rest != size {
+		c.T.Errorf("%d of %d bytes arrived: %v", first+rest, size, err)
+	}
+}
+
 func (c *labCluster) survivesRestart() {
 	whole := c.begin(inBusybox(`echo tick; echo tick; printf 'half a '; `+awaitFile("down")+"echo line; echo tick; "+awaitFile("up")+"echo tick", "--name", "whole")...)
 	gap := c.begin(inBusybox("seq 10; "+awaitFile("down")+"seq 11 40000; "+awaitFile("up")+"echo end", "--name", "gap")...)
@@ -277,7 +295,7 @@ func (c *labCluster) survivesRestart() {
 	if got := whole.wait(); got.Code != 0 || got.Stdout != "tick\ntick\nhalf a line\ntick\ntick\n" || strings.Contains(got.Stderr, "missing") {
 		c.T.Errorf("without a rotation, nothing may be lost or repeated: %s", got)
 	}
-	if got := gap.wait(); got.Code != 0 || !strings.HasSuffix(got.Stdout, "end\n") || !strings.Contains(got.Stderr, "output may be missing") {
+	if got := gap.wait(); got.Code != 1 || !strings.HasSuffix(got.Stdout, "end\n") || !strings.Contains(got.Stderr, "output may be missing") {
 		c.T.Errorf("a gap must be reported: %s", got)
 	}
 }

@@ -179,6 +179,7 @@ func (r *recorder) copyLog(ctx context.Context, clean bool) {
 			return
 		case ended && (gone || failures >= logRetries):
 			r.note(noteNoLog)
+			r.out.MarkGap()
 			return
 		case ended:
 			r.done.await(ctx, retryPause)
@@ -224,6 +225,9 @@ func (c *logCopy) pass(ctx context.Context, follow bool) error {
 	}
 	if !certain {
 		c.note(noteGap)
+		if !empty || c.resumed || c.greeted { // Otherwise only a client that has read another replica's recording lacks output.
+			c.out.MarkGap()
+		}
 		have.unfinished = [2][]byte{}
 	}
 	ctx, cancel := c.untilSilent(ctx)

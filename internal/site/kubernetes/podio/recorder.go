@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -13,6 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/tasklog"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
+	"github.com/gpupool/gpupool/internal/site/program"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/client-go/tools/remotecommand"
@@ -39,6 +41,7 @@ type recorder struct {
 	out     *tasklog.Recording
 	fresh   bool // the container had not started when this recorder did
 	resumed bool // an earlier run of the server began this recording
+	greeted bool // this recorder has told the wrapper to start the command
 
 	pod        atomic.Pointer[corev1.Pod]
 	running    event
@@ -97,6 +100,7 @@ func (r *recorder) update(p *corev1.Pod, ended bool) {
 	r.pod.Store(p)
 	if ended {
 		r.ended.fire()
+		r.out.Pace(false) // What is still on its way fits into the recording.
 	}
 	if ended || p.Status.Phase == corev1.PodRunning {
 		r.running.fire()
@@ -225,6 +229,7 @@ func (r *recorder) startCommand(ctx context.Context) (clean bool) {
 	}
 	for since := time.Now(); !r.ended.fired(); {
 		sent, err := r.attach(ctx, wrapper.StartCommands(peers))
+		r.greeted = r.greeted || sent
 		if sent && (r.started.fired() || !r.stillWaits(ctx)) {
 			return err == nil && r.ended.await(ctx, exitPatience)
 		}
@@ -273,6 +278,9 @@ func (r *recorder) attach(ctx context.Context, start string) (sent bool, err err
 		h = newHandshake(*answers)
 		*answers = h
 	}
+	// The runtime blocks a container's writes while an attach stream is not read.
+	r.out.Pace(r.id.Member == 0 && slices.ContainsFunc(pod.Spec.Containers[0].Env, IsForeground))
+	defer r.out.Pace(false)
 	var wasSent atomic.Bool
 	go func() {
 		if h == nil || r.greet(ctx, h, toStdin, start, &wasSent) {
@@ -286,6 +294,9 @@ func (r *recorder) attach(ctx context.Context, start string) (sent bool, err err
 	}
 	return wasSent.Load(), err
 }
+
+// IsForeground reports whether a variable marks a pod whose submitter reads its output.
+func IsForeground(v corev1.EnvVar) bool { return v.Name+"="+v.Value == program.Foreground }
 
 // greet is the server's side of the handshake. It reports whether the command has started.
 func (r *recorder) greet(ctx context.Context, h *handshake, stdin io.Writer, start string, sent *atomic.Bool) bool {
