@@ -73,6 +73,12 @@ func (c *Client) LoadModel(ctx context.Context, name string) (m apitype.Model, e
 	return m, err
 }
 
+// SleepModel puts a model's idle engines to sleep, where they can. It returns at once, and requires the operator role.
+func (c *Client) SleepModel(ctx context.Context, name string) (m apitype.Model, err error) {
+	err = c.do(ctx, call{method: http.MethodPost, path: modelPath(name, "sleep"), again: true}, &m)
+	return m, err
+}
+
 // UnloadModel stops a model's engines once their requests in flight have finished. It returns at once,
 // and the next request starts the model again. It requires the operator role.
 func (c *Client) UnloadModel(ctx context.Context, name string) (m apitype.Model, err error) {

@@ -5285,6 +5285,35 @@ paths:
       summary: Read the output of a model's engines
       tags:
         - models
+  /v1/models/{model}/sleep:
+    post:
+      description: For operators and admins. It returns at once. Engines that cannot sleep, or lack the host memory, stay awake. doctor --run uses it.
+      operationId: sleep-model
+      parameters:
+        - description: Name or alias of the model; a slash in it is written %2F
+          in: path
+          name: model
+          required: true
+          schema:
+            description: Name or alias of the model; a slash in it is written %2F
+            maxLength: 256
+            type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Model"
+          description: OK
+        default:
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/Problem"
+          description: Error
+      summary: Put a model's idle engines to sleep
+      tags:
+        - models
   /v1/models/{model}/unload:
     post:
       description: For operators and admins. It returns at once. The next request starts the model again.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -155,6 +156,12 @@ func (e *engine) wake(tags []string) error {
 		e.update(func() { e.unmapped = slices.DeleteFunc(e.unmapped, func(t string) bool { return t == tag }) })
 	}
 	e.transfer(false)
+	switch os.Getenv("STANDIN_WAKE_FAULT") {
+	case "garbage":
+		e.update(func() { e.weights = garbage })
+	case "exit":
+		e.die(errors.New("STANDIN_WAKE_FAULT"))
+	}
 	if len(e.unmapped) == 0 {
 		e.record("wake", "")
 		e.update(func() { e.pause, e.sleeps = "", e.sleeps+1 })

@@ -58,6 +58,7 @@ func (r *Report) AddRun(ctx context.Context, x Run) error {
 	r.add("run", "run-kernel", x.step(ctx, x.kernels))
 	r.add("run", "run-fence", x.step(ctx, x.fence))
 	r.add("run", "run-park", x.step(ctx, x.park))
+	r.add("run", "run-model", x.model(ctx))
 	if r.Failed > failed {
 		r.Verdict = "tasks do not work as they should here; attach the file of --report to a bug report"
 	}

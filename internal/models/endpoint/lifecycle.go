@@ -40,6 +40,11 @@ func (e *Endpoint) Unload(name string) {
 	e.read(func() { e.step(schedule.Unload{Model: name}) })
 }
 
+// Sleep puts a model's idle engines to sleep, and returns without waiting.
+func (e *Endpoint) Sleep(name string) {
+	e.read(func() { e.step(schedule.Sleep{Model: name}) })
+}
+
 // yieldAfter is how long a worker must have had no request before a queued task gets its GPUs. It is
 // short, but outlasts the pauses of a client that sends one request after another.
 const yieldAfter = 10 * time.Second

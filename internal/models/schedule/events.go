@@ -133,6 +133,9 @@ type (
 	// Unload asks for a model's engines to be stopped once their requests have finished.
 	Unload struct{ Model string }
 
+	// Sleep asks for a model's idle engines to sleep, where they can and host memory is free.
+	Sleep struct{ Model string }
+
 	// Blocked says whether a class's request for another worker is waiting for lack of GPUs.
 	Blocked struct {
 		Class   string
@@ -216,6 +219,7 @@ func (Leave) event()   {}
 func (Gone) event()    {}
 func (Drain) event()   {}
 func (Unload) event()  {}
+func (Sleep) event()   {}
 func (Blocked) event() {}
 func (Engine) event()  {}
 func (Ask) event()     {}

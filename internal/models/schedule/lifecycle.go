@@ -18,6 +18,16 @@ func (s *Scheduler) unload(m *model) {
 	}
 }
 
+// sleepIdle stops no engine to free host memory.
+func (s *Scheduler) sleepIdle(m *model) {
+	for _, e := range m.engines {
+		free, _ := e.worker.host.freeMiB()
+		if e.Sleeps && e.state == Awake && e.settled() && e.idle() && e.sleepHostMiB()-e.hostMiB <= free {
+			s.sleep(e)
+		}
+	}
+}
+
 // Retiring reports whether a model has engines that were unloaded or replaced, and have not stopped yet.
 func (s *Scheduler) Retiring(name string) bool {
 	m := s.models[name]

@@ -74,6 +74,10 @@ func (s *Scheduler) Step(now work.Time, ev Event) []Command {
 		if m := s.models[ev.Model]; m != nil {
 			s.unload(m)
 		}
+	case Sleep:
+		if m := s.models[ev.Model]; m != nil {
+			s.sleepIdle(m)
+		}
 	case Blocked:
 		s.class(ev.Class).setBlocked(ev.Blocked, s.now)
 	case Engine:

@@ -90,6 +90,7 @@ var matrix = map[string]struct {
 	"delete-model": {at("/v1/models/none"), "", 403, 403, 403, 403, 404, 404},
 	"update-model": {at("/v1/models/none/update"), `{"fields":[],"spec":{"name":"none"}}`, 403, 403, 403, 403, 404, 404},
 	"load-model":   {at("/v1/models/none/load"), "", 403, 403, 403, 403, 404, 404},
+	"sleep-model":  {at("/v1/models/none/sleep"), "", 403, 403, 403, 403, 404, 404},
 	"unload-model": {at("/v1/models/none/unload"), "", 403, 403, 403, 403, 404, 404},
 	"model-logs":   {at("/v1/models/none/logs"), "", 403, 403, 403, 403, 404, 404},
 

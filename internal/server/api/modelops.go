@@ -17,6 +17,8 @@ func (s *modelAPI) modelOperationRoutes() {
 		description: "It returns at once. The model's field loading is set until it is awake or has failed."}, s.actOnModel((*serving.Serving).Load))
 	register(s.server, op{id: "unload-model", method: post, path: one + "/unload", summary: "Stop a model's engines once their requests have finished", tag: tag,
 		description: "It returns at once. The next request starts the model again."}, s.actOnModel((*serving.Serving).Unload))
+	register(s.server, op{id: "sleep-model", method: post, path: one + "/sleep", summary: "Put a model's idle engines to sleep", tag: tag,
+		description: "It returns at once. Engines that cannot sleep, or lack the host memory, stay awake. doctor --run uses it."}, s.actOnModel((*serving.Serving).Sleep))
 	register(s.server, op{id: "model-logs", method: get, path: one + "/logs", summary: "Read the output of a model's engines", tag: tag, streams: "text/plain"}, s.modelLogs)
 }
 

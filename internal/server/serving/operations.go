@@ -36,6 +36,15 @@ func (s *Serving) Load(name string) error {
 	return err
 }
 
+// Sleep puts a model's idle engines to sleep. It does not wait.
+func (s *Serving) Sleep(name string) error {
+	m, err := s.find(name)
+	if err == nil {
+		s.endpoint.Sleep(m.Name)
+	}
+	return err
+}
+
 // Unload stops a model's engines once their requests have finished. It does not wait.
 func (s *Serving) Unload(name string) error {
 	m, err := s.find(name)

@@ -39,7 +39,7 @@ func TestDoctorRun(t *testing.T) {
 			if err := json.Unmarshal([]byte(got.Stdout), &report); err != nil {
 				t.Fatal(err, got)
 			}
-			for _, step := range report.Results[len(report.Results)-4:] {
+			for _, step := range report.Results[len(report.Results)-5:][:4] { // The models' suite tests the last.
 				want := doctor.OK
 				if strings.Contains(c.failing, strings.TrimPrefix(step.Check, "run-")) {
 					want = doctor.Fail

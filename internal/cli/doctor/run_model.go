@@ -1,0 +1,107 @@
+package doctor
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/client/apitype"
+)
+
+// modelTimeout leaves time for a cold start.
+const modelTimeout = 10 * time.Minute
+
+// reportDelay is how long a worker may take to report that an engine has begun to change its state.
+const reportDelay = 15 * time.Second
+
+// model puts an idle model to sleep and wakes it. It displaces no other model, and unloads one that it had to start.
+func (x *Run) model(ctx context.Context) Result {
+	ctx, cancel := context.WithTimeout(ctx, modelTimeout)
+	defer cancel()
+	list, err := x.API.ModelList(ctx)
+	if err := cmp.Or(err, x.listGPUs(ctx)); err != nil {
+		return fail(Limits, "%s", err)
+	}
+	mayStart := len(list.GPUs) == 0 && len(x.free) > 0
+	for _, m := range list.Data {
+		m, _ = x.API.Model(ctx, m.ID) // Only operators see Fit, and not in lists.
+		sleeps := m.Fit != nil && slices.Contains([]string{"vllm", "sglang"}, m.Fit.Engine) && m.Base == "" && !m.Spec.Pinned
+		if !sleeps || m.Running+m.Waiting > 0 || m.State != "awake" && !mayStart {
+			continue
+		}
+		result, err := x.sleepAndWake(ctx, m.ID)
+		if mayStart {
+			_, _ = x.API.UnloadModel(context.WithoutCancel(ctx), m.ID) // Otherwise its worker is released when it idles.
+		}
+		if err != nil {
+			return fail(Limits, "model %s: %s; see gpupool models logs %[1]q", m.ID, err)
+		}
+		result.Public = true
+		return result
+	}
+	return skip("it needs the operator role, and an idle model of vLLM or SGLang that is not pinned")
+}
+
+func (x *Run) sleepAndWake(ctx context.Context, name string) (Result, error) {
+	if _, err := x.moveModel(ctx, name, x.API.LoadModel, "awake"); err != nil {
+		return Result{}, err
+	}
+	before := x.answer(ctx, name)
+	list, _ := x.API.ModelList(ctx) // An error comes again below.
+	var expected apitype.ModelEngine
+	for _, g := range list.GPUs {
+		for _, e := range g.Engines {
+			if e.Model == name {
+				expected = e
+			}
+		}
+	}
+	sleep, err := x.moveModel(ctx, name, x.API.SleepModel, "asleep")
+	if err != nil {
+		return Result{}, fmt.Errorf("%w (a sleep needs the engine's support, free host memory, and no requests)", err)
+	}
+	wake, err := x.moveModel(ctx, name, x.API.LoadModel, "awake")
+	if err == nil && x.answer(ctx, name) != before {
+		err = errors.New("it answers differently after the wake")
+	}
+	return ok("an engine of %d MiB answers the same after sleeping in %.1f s and waking in %.1f s (expected: %.1f s and %.1f s)",
+		expected.AwakeMiB, sleep, wake, expected.SleepS, expected.WakeS), err
+}
+
+// moveModel waits until an action has brought a model into a state, and returns the seconds that it took.
+func (x *Run) moveModel(ctx context.Context, name string, act func(context.Context, string) (apitype.Model, error), state string) (float64, error) {
+	began := time.Now()
+	first, err := x.API.Model(ctx, name)
+	for ; err == nil; act = x.API.Model {
+		var m apitype.Model
+		m, err = act(ctx, name)
+		changing := m.Loading || slices.ContainsFunc(m.Copies, func(c apitype.ModelCopy) bool { return c.Changes != "" })
+		switch {
+		case err != nil:
+		case m.State == "cold" && first.State != "cold" || !changing && m.State != state && time.Since(began) > reportDelay:
+			err = fmt.Errorf("it is %s instead of %s. %s", m.State, state, m.Reason)
+		case !changing && m.State == state:
+			return time.Since(began).Seconds(), nil
+		}
+		time.Sleep(20 * time.Millisecond)
+	}
+	return 0, err
+}
+
+// answer returns a few greedy tokens, or the refusal of a model that does not chat.
+func (x *Run) answer(ctx context.Context, name string) string {
+	body, err := x.API.ChatCompletion(ctx, map[string]any{
+		"model": name, "temperature": 0, "max_tokens": 8, "messages": json.RawMessage(`[{"role": "user", "content": "Count to ten."}]`),
+	})
+	if err != nil {
+		return err.Error()
+	}
+	defer body.Close()
+	var answer struct{ Choices []struct{ Message any } }
+	err = json.NewDecoder(body).Decode(&answer)
+	return fmt.Sprint(answer, err)
+}

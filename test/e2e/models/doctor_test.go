@@ -1,0 +1,33 @@
+package models
+
+import (
+	"regexp"
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/site/hosttest"
+)
+
+// TestDoctorRunSleepsAModel breaks, in the stand-in, what the step checks.
+func TestDoctorRunSleepsAModel(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	for fault, want := range map[string]string{
+		"none":    `ok +run-model +an engine of \d+ MiB answers the same`,
+		"garbage": `(?i)fail +run-model .* answers differently`,
+		"exit":    `(?i)fail +run-model .* instead of awake`,
+	} {
+		t.Run(fault, func(t *testing.T) {
+			s := newModelServer(t, 1, vllmTakesAll)
+			s.addModel("chat", unrelatedModel(0), "--env", "STANDIN_WAKE_FAULT="+fault, "--", fixedCache)
+			if fault != "garbage" { // That case begins with a cold model.
+				s.ask("chat")
+			}
+			if got := s.run("doctor", "--run"); !regexp.MustCompile(want).MatchString(got.Stdout) {
+				t.Errorf("want %s in\n%s", want, got.Output())
+			}
+			if fault == "none" {
+				s.wantStarts("chat", 1)
+			}
+		})
+	}
+}
