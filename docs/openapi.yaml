@@ -5132,6 +5132,14 @@ paths:
     put:
       description: For operators and admins. Clients call it through OpenAI's and Anthropic's APIs at /v1, and reach its engine's other routes below /models/NAME/.
       operationId: put-model
+      parameters:
+        - description: Only check the model
+          explode: false
+          in: query
+          name: dry_run
+          schema:
+            description: Only check the model
+            type: boolean
       requestBody:
         content:
           application/json:

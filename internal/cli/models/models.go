@@ -41,7 +41,7 @@ unless -o wide is given.`,
 			}
 			return a.Print(list.Data, func(w io.Writer, wide bool) {
 				if len(list.Data) == 0 {
-					fmt.Fprintln(a.Err, "no models yet: gpupool models add NAME -- COMMAND")
+					fmt.Fprintln(a.Err, "no models yet: gpupool models add NAME SOURCE")
 					return
 				}
 				var rows [][]string
@@ -62,8 +62,7 @@ unless -o wide is given.`,
 	}
 	ls := *c
 	ls.Use, ls.Aliases, ls.Short, ls.Long = "list", []string{"ls"}, "List models", ""
-	c.AddCommand(&ls, a.modelAdd(), a.modelSet(), a.modelImport(), a.modelShow(), a.modelUsage(), a.modelLoad(), a.modelUnload(), a.modelLogs(),
-		a.RemoveNamed("model", "NAME", "Remove a model; its running requests finish", (*client.Client).DeleteModel))
+	c.AddCommand(&ls, a.modelAdd(), a.modelSet(), a.modelImport(), a.modelShow(), a.modelUsage(), a.modelLoad(), a.modelUnload(), a.modelLogs(), a.modelRemove())
 	return c
 }
 
@@ -122,14 +121,6 @@ func total(m apitype.Model) string {
 		n += u.Prompt + u.Answer
 	}
 	return fmt.Sprint(n)
-}
-
-// address is where programs reach the server, which this command may have reached by its socket.
-func (a *app) address(api *client.Client) string {
-	if s, err := a.FindServer(); err == nil && s.URL != "" {
-		return s.URL
-	}
-	return cmp.Or(strings.TrimSuffix(api.Server(), "/"), cmdenv.DefaultServer)
 }
 
 func (a *app) modelShow() *cobra.Command {

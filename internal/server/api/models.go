@@ -126,11 +126,17 @@ func (s *modelAPI) getModel(ctx context.Context, in *ModelPath) (*answer[apitype
 	return answerOf(m, nil)
 }
 
-func (s *modelAPI) putModel(ctx context.Context, in *struct{ Body apitype.ModelSpec }) (*answer[apitype.Model], error) {
+func (s *modelAPI) putModel(ctx context.Context, in *struct {
+	DryRun bool `query:"dry_run" doc:"Only check the model"`
+	Body   apitype.ModelSpec
+}) (*answer[apitype.Model], error) {
 	if in.Body.Base == "" { // An adapter runs in the image of its base model.
 		if err := s.cfg.Refuses(work.Container{Image: in.Body.Image}); err != nil {
 			return nil, work.Errorf(work.CodeForbidden, "%s", err)
 		}
+	}
+	if in.DryRun {
+		return answerOf(apitype.Model{ID: in.Body.Name, Object: "model", State: "cold", Copies: []apitype.ModelCopy{}}, s.cfg.Models.Check(ctx, in.Body, who(ctx).User))
 	}
 	if err := s.cfg.Models.Put(ctx, in.Body, who(ctx).User); err != nil {
 		return nil, err

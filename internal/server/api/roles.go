@@ -102,6 +102,8 @@ func (r rule) permits(c caller, writes bool) error {
 	switch {
 	case c.Role == work.RoleInference && r.least != work.RoleInference:
 		return work.Errorf(work.CodeForbidden, "this is an inference key of tenant %s, which can only call models", c.Tenant)
+	case !c.Role.AtLeast(r.least) && c.isLocalShell():
+		return work.Errorf(work.CodeForbidden, "only %s may do that; you are %s. To join the admins' group (auth.users.admins): sudo usermod -aG gpupool %s, then log in again", atLeast(r.least), c, c.User.Name)
 	case !c.Role.AtLeast(r.least):
 		return work.Errorf(work.CodeForbidden, "only %s may do that; you are %s", atLeast(r.least), c)
 	case r.all && !c.seesAll():
