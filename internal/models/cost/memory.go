@@ -51,6 +51,10 @@ type Model struct {
 
 	Offloads bool `json:"offloads,omitempty"` // gpupool may give it a prefix cache in host memory
 
+	OverheadMiB int64 `json:"overhead_mib,omitempty"` // on each device beside weights and KV cache; 0 is that of vLLM
+	AutoContext bool  `json:"auto_context,omitempty"` // given only a budget, it chooses a context that fits
+	Overflows   bool  `json:"overflows,omitempty"`    // when its KV cache is full, all its running requests fail
+
 	// The user's own engine flags. They win over gpupool's sizing.
 	UserShare      float64 `json:"user_share,omitempty"` // of each device, as in --gpu-memory-utilization
 	UserKVMiB      int64   `json:"user_kv_mib,omitempty"`
@@ -98,6 +102,8 @@ func (m Model) Size(deviceMiB, capacityMiB int64) Footprint {
 		f.AwakeMiB = base + m.UserKVMiB
 	case m.UserKVMiB > 0:
 		f.AwakeMiB = declared
+	case m.AutoContext && m.Share < 1 && declared > 0 && base+m.ContextMiB() > declared:
+		f.AwakeMiB = declared
 	case base == 0:
 		f.AwakeMiB = declared
 		f.KVMiB = m.boundKV(min(unknownKVMiB, min(cmp.Or(declared, capacityMiB), capacityMiB)/4))
@@ -121,8 +127,12 @@ func (m Model) BaseMiB() int64 {
 	if m.NoKV { // An encoder samples nothing, and its activations are as small as it is.
 		workspace = min(workspace, WorkspaceMiB/4+m.WeightsMiB)
 	}
-	return (m.WeightsMiB+m.AdaptersMiB)/m.devices() + m.AsleepMiB() + workspace
+	return (m.WeightsMiB+m.AdaptersMiB)/m.devices() + cmp.Or(m.OverheadMiB, m.AsleepMiB()+workspace)
 }
+
+// LeftToEngine reports whether a planned KV cache is too small to be set. The engine then gets only its budget, since it
+// knows its own overhead better than an estimate does.
+func (m Model) LeftToEngine(kvMiB int64) bool { return m.AutoContext && kvMiB < m.ContextMiB() }
 
 // AsleepMiB is the residue on each device.
 func (m Model) AsleepMiB() int64 { return ResidueMiB + min(m.devices()-1, 1)*ncclMiB }

@@ -1,6 +1,7 @@
 package endpoint
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -103,6 +104,9 @@ func (l *link) run(c schedule.Run) {
 		delete(l.slots, c.From)
 	}
 	if m != nil {
+		if m.Memory.LeftToEngine(c.KVMiB) {
+			c.KVMiB, c.GPUMiB = 0, cmp.Or(c.GPUMiB, l.report.GPUMiB)
+		}
 		s.KVTokens = m.Memory.Tokens(c.KVMiB)
 	}
 	s.State, s.GPUMiB, s.KVMiB, s.Busy, s.Asked = c.State, c.GPUMiB, c.KVMiB, c.Busy, 0

@@ -14,6 +14,9 @@ import (
 // kvTokens is the size of the engine's KV cache. One of unknown size is never full by estimate.
 func (e *engine) kvTokens() int {
 	m := &e.model.Memory
+	if m.LeftToEngine(e.kvMiB) {
+		return max(m.Tokens(e.kvMiB), 4096) // llama.cpp's --fit-ctx
+	}
 	return cmp.Or(m.Tokens(cmp.Or(e.kvMiB, m.UserKVMiB)), math.MaxInt32)
 }
 
@@ -28,7 +31,23 @@ func (e *engine) heldTokens() (sum int) {
 }
 
 // cacheFull leaves a tenth for the running requests to grow, or the engine would preempt them.
-func (e *engine) cacheFull() bool { return e.model.corrected(e.heldTokens()) > e.kvTokens()/10*9 }
+func (e *engine) cacheFull() bool {
+	return e.awaitsRoom || e.model.corrected(e.heldTokens()) > e.kvTokens()/10*9
+}
+
+// wouldOverflow reports whether another request could fail all those of an engine that cannot preempt any. Prompts get a
+// margin for the error of their estimate. Agents allow far longer answers than they get, so those are bounded.
+func (e *engine) wouldOverflow(next *request) bool {
+	const usualAnswer, longAnswer = 512, 4096
+	if !e.model.Memory.Overflows || e.idle() {
+		return false
+	}
+	sum := 0
+	for _, r := range append(slices.Clip(e.requests), next) {
+		sum += r.Prompt*3/2 + max(r.tokens, min(cmp.Or(r.Answer, usualAnswer), longAnswer))
+	}
+	return sum > e.kvTokens()
+}
 
 func (e *engine) serves() bool {
 	return e.state == Awake && e.want == Awake && e.usable() && !e.draining

@@ -44,8 +44,9 @@ type engine struct {
 	overflows                 rate // requests that waited long for its KV cache
 	misfits                   int  // rounds in a row in which that should have had another size
 	reportsUsage, reportsFull bool
-	limit                     int // requests that it can take by its last Usage; 0 means any number
-	finished                  int // requests since then
+	awaitsRoom                bool // the next request would overflow its KV cache
+	limit                     int  // requests that it can take by its last Usage; 0 means any number
+	finished                  int  // requests since then
 
 	successor *engine // was started to take over from this one
 	replaces  *engine // it is starting in the background to take over from this engine
@@ -258,7 +259,10 @@ func (e *engine) measure(ev Engine) {
 	case e.state == Asleep && w.measures: // It was checkpointed, which leaves nothing.
 		e.asleepMiB = 0
 	case ev.GPUMiB > 0:
-		e.awakeMiB, learned.measuredMiB = ev.GPUMiB+learned.marginMiB, max(ev.GPUMiB-e.kvMiB, 1)
+		e.awakeMiB = ev.GPUMiB + learned.marginMiB
+		if !e.model.Memory.LeftToEngine(e.kvMiB) { // Otherwise it has filled its budget with a KV cache of unknown size.
+			learned.measuredMiB = max(ev.GPUMiB-e.kvMiB, 1)
+		}
 		// A margin that has grown since the wake was planned is booked from the next wake on.
 		e.gpuMiB = max(ev.GPUMiB, min(e.gpuMiB, e.awakeMiB))
 	}

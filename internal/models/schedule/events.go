@@ -172,8 +172,10 @@ type (
 		Request RequestID
 		Model   string
 		Prompt  int // tokens, estimated
+		Answer  int // tokens that the request allows; 0 means that it does not say
 
 		Tenant string  // tenants take fair turns within a model
+		Key    string  // and keys within a tenant
 		Weight float64 // the tenant's; 0 means 1
 
 		Affinity uint64   // equal for requests that share a prefix, which a replica may have cached; 0 means none

@@ -4,6 +4,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -24,9 +25,10 @@ type fairRequest struct {
 	takes time.Duration
 }
 
-func (e *fairEngine) add(tenant string, weight float64, takes time.Duration, count int) {
+func (e *fairEngine) add(name string, weight float64, takes time.Duration, count int) {
 	for range count {
-		e.queued = append(e.queued, &fairRequest{e.join(tenant, weight), tenant, takes})
+		tenant, key, _ := strings.Cut(name, "/")
+		e.queued = append(e.queued, &fairRequest{e.join(tenant, key, weight), name, takes})
 	}
 }
 
@@ -83,6 +85,24 @@ func TestBacklogDelaysAnotherTenantByOneRequest(t *testing.T) {
 			if waited := r.started.Sub(asked); waited > batchTime {
 				t.Fatalf("%d places: the chat waited %s behind requests of %s", places, waited, batchTime)
 			}
+		}
+	}
+}
+
+// More keys give a tenant no more time, and a longer backlog or longer requests give a key none.
+func TestKeysShareTheirTenantsTime(t *testing.T) {
+	e, used := &fairEngine{places: 2}, map[string]float64{}
+	e.add("ann/batch", 1, 3*time.Second, 100)
+	e.add("ann/wiki", 1, time.Second, 3)
+	e.add("bob/only", 1, time.Second, 3)
+	for range 2000 {
+		r := e.finishOne()
+		used[r.name] += r.takes.Seconds()
+		e.add(r.name, 1, r.takes, 1)
+	}
+	for _, key := range []string{"ann/batch", "ann/wiki"} {
+		if math.Abs(used[key]/used["bob/only"]-0.5) > 0.05 {
+			t.Errorf("%s should have half of bob's time: %v", key, used)
 		}
 	}
 }

@@ -63,7 +63,7 @@ func (s *Scheduler) enqueue(ev Ask) bool {
 		return true
 	}
 	r.deadline = r.arrived.Add(m.TTFT)
-	s.requests[ev.Request], r.share = r, m.fair.join(ev.Tenant, ev.Weight)
+	s.requests[ev.Request], r.share = r, m.fair.join(ev.Tenant, ev.Key, ev.Weight)
 	i, _ := slices.BinarySearchFunc(m.queue, r, func(a, b *request) int { return cmp.Compare(a.Request, b.Request) })
 	m.queue = slices.Insert(m.queue, i, r)
 	m.recordArrival(s.now)
@@ -86,6 +86,10 @@ func (s *Scheduler) dispatch(m *model) {
 		r, e := m.nextRequest()
 		if r == nil {
 			return
+		}
+		if e.wouldOverflow(r) { // Smaller requests do not pass it, or it could wait for ever.
+			e.awaitsRoom = true
+			continue
 		}
 		w := e.worker
 		w.advanceClocks(s.now)
@@ -165,6 +169,9 @@ func (s *Scheduler) forget(r *request) {
 	m.lastUsed = s.now
 	m.usedUntil = s.now.Add(s.cfg.Keep * time.Duration(min(1+m.total, maxKeeps)))
 	m.fair.leave(r.share, s.now)
+	for _, e := range m.engines {
+		e.awaitsRoom = false
+	}
 	if r.queued {
 		m.queue = without(m.queue, r)
 	}

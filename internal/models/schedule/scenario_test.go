@@ -147,7 +147,7 @@ func (w *world) logLedgers() {
 }
 
 // parseModel reads: NAME [gpu=GiB] [ram=GiB] [loaded=GiB] [start=] [class=] [milli=] [guest=CLASS+...] [family=] [program=]
-// [parallel=] [copies=] [pinned] [sleeps] [pauses] [unknown] [unread] [sized] [offloads] [busy=TOKENS] [ttl=] [patience=] [external] [demand=] [transfer=].
+// [parallel=] [copies=] [pinned] [sleeps] [pauses] [unknown] [unread] [sized] [offloads] [overflows] [busy=TOKENS] [ttl=] [patience=] [external] [demand=] [transfer=].
 // Its size is declared unless it is unknown.
 // One that is sized has a KV cache on top of gpu.
 func parseModel(words []string) truth {
@@ -167,7 +167,7 @@ func parseModel(words []string) truth {
 		m.Memory = cost.Model{Sleeps: m.Sleeps, Sizable: true}
 	case o.has("sized"):
 		m.Memory = cost.Model{Sleeps: m.Sleeps, Sizable: true, WeightsMiB: m.gpuMiB - cost.ResidueMiB - cost.WorkspaceMiB, KVBytesPerToken: 256 << 10, ContextTokens: 8192,
-			Offloads: o.has("offloads"), BusyTokens: int(o.number("busy", 0))}
+			Offloads: o.has("offloads"), Overflows: o.has("overflows"), BusyTokens: int(o.number("busy", 0))}
 	}
 	return m
 }
