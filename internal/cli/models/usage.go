@@ -97,7 +97,7 @@ func usageTable(all []apitype.KeyUsage, by []string) (head []string, rows [][]st
 		return append(row, counts...)
 	}
 	for _, u := range all {
-		rows = append(rows, columns(u.Tenant, u.Key, u.KeyName, u.Model, fmt.Sprint(u.Requests), fmt.Sprint(u.Failed), fmt.Sprint(u.Prompt), fmt.Sprint(u.Answer)))
+		rows = append(rows, columns(u.Tenant, u.Key, format.Printable(u.KeyName), u.Model, fmt.Sprint(u.Requests), fmt.Sprint(u.Failed), fmt.Sprint(u.Prompt), fmt.Sprint(u.Answer)))
 	}
 	return columns("tenant", "key", "key_name", "model", "requests", "failed", "prompt_tokens", "completion_tokens"), rows
 }

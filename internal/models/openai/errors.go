@@ -144,6 +144,9 @@ func parseEngineError(status int, body []byte) *Error {
 	message := cmp.Or(inner.text("message"), outer.text("error"), outer.text("detail"), string(bytes.TrimSpace(body)), http.StatusText(status))
 	e := &Error{Status: status, Message: message, Param: inner.text("param"), Code: inner.text("code")}
 	said := strings.ToLower(inner.text("type") + " " + message)
+	if strings.Contains(said, "context size has been exceeded") { // The requests in llama.cpp did so together, so this one may be short.
+		return e
+	}
 	if strings.Contains(said, "maximum context length") || strings.Contains(said, "context") && strings.Contains(said, "exceed") && !strings.Contains(said, "deadline") {
 		e.Code, e.Param = codeContextLength, cmp.Or(e.Param, "messages")
 	}

@@ -18,6 +18,7 @@ type eventFilter struct {
 	dropBlank bool // the blank line that follows belongs to a dropped event
 	numbering numbering
 	tokens    int // see takeTokens
+	finished  int // tokens of the choices that have ended, which llama.cpp reports one by one
 
 	expectsEnd bool // the stream is of an API that marks its end
 	ended      bool
@@ -160,6 +161,10 @@ func (f *eventFilter) observe(data []byte) bool {
 	x.usage.count(e.Response.counts)
 	x.indexResponseID(e.Response.ID)
 	f.trackEnd(&e)
+	if f.ended && e.Choices != nil {
+		f.finished += e.Timings.Predicted
+		x.usage.Tokens = max(x.usage.Tokens, f.finished)
+	}
 	return !x.hideUsage || e.Usage == nil || len(e.Choices) > 0 || e.Type != "" || e.Error != nil
 }
 

@@ -38,6 +38,7 @@ type exchange struct {
 	hideUsage bool // the stream's usage event was requested by us, not by the client
 
 	usage      Usage
+	expected   int       // tokens, which count against limits until the usage is known
 	unreported int       // tokens that the scheduler has not been told of
 	reported   time.Time // when it was last told
 	released   bool
@@ -66,8 +67,12 @@ func (x *exchange) proxy(w http.ResponseWriter, ask schedule.Ask) error {
 	if err != nil {
 		err = x.fail(err)
 	}
-	if x.usage.Prompt == 0 && x.usage.Tokens > 0 { // The stream ended before the engine reported it.
-		x.usage.Prompt = ask.Prompt
+	// An engine that was cut short has worked, but has not said how much.
+	if u := &x.usage; u.Prompt == 0 && (u.Tokens > 0 || u.Left && !u.Sent.IsZero() || u.Error == "" && generatesText(x.path)) {
+		u.Prompt = ask.Prompt
+		if u.Left && !x.req.stream && generatesText(x.path) { // It is taken to have kept its SLO.
+			u.Tokens = min(int(time.Since(u.Sent)/max(m.Next, time.Millisecond)), cmp.Or(ask.Answer, x.expected))
+		}
 	}
 	return err
 }

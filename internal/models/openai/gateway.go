@@ -127,13 +127,16 @@ func (g *Gateway) serve(w http.ResponseWriter, x *exchange) {
 		return
 	}
 	ask, err := x.prepare()
+	if err == nil {
+		err = admitted.expect(x.expected, time.Now())
+	}
 	if err != nil {
 		x.req.raw, x.req.json = nil, object{} // The client may be slow to read the error.
 		writeError(w, r, asError(err))
 		return
 	}
 	err = x.proxy(w, ask)
-	admitted.charge(x.usage.Prompt+x.usage.Tokens, time.Now())
+	admitted.settle(x.usage.Prompt+x.usage.Tokens, time.Now())
 	if g.Account != nil {
 		g.Account(c, x.usage)
 	}

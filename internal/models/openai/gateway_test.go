@@ -207,7 +207,7 @@ func TestManyAtOnce(t *testing.T) {
 func TestLimits(t *testing.T) {
 	w := start(t, 1, model("m"))
 	w.limits.AtOnce, w.limits.Tokens = 1, 60
-	resp := w.open(t.Context(), "/v1/chat/completions", `{"model":"m","stream":true,"user":"hang"}`)
+	resp := w.open(t.Context(), "/v1/chat/completions", `{"model":"m","stream":true,"user":"hang","max_tokens":3}`)
 	if _, err := bufio.NewReader(resp.Body).ReadString('\n'); err != nil {
 		t.Fatal(err)
 	}
@@ -220,7 +220,7 @@ func TestLimits(t *testing.T) {
 	}
 	w.limits.AtOnce = 1
 	resp.Body.Close()
-	if u := <-w.used; u.Prompt != 7 {
+	if u := <-w.used; u.Prompt != 11 {
 		t.Errorf("a client that left: %d tokens of its prompt were counted", u.Prompt)
 	}
 	const in = `{"model":"m","max_tokens":113}` // 120 tokens
@@ -234,7 +234,7 @@ func TestLimits(t *testing.T) {
 	<-w.used
 	again := w.open(t.Context(), "/v1/chat/completions", `{"model":"m"}`)
 	defer again.Body.Close()
-	if after := again.Header.Get("Retry-After"); again.StatusCode != http.StatusTooManyRequests || after < "5" || after > "72" || len(after) != 2 {
+	if after := again.Header.Get("Retry-After"); again.StatusCode != http.StatusTooManyRequests || after < "5" || after > "76" || len(after) != 2 {
 		t.Errorf("beyond the limit: got %d, Retry-After %s", again.StatusCode, after)
 	}
 }

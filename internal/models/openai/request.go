@@ -3,6 +3,7 @@ package openai
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"io"
 	"mime"
 	"net/http"
+	"strconv"
 	"strings"
 	"time"
 
@@ -151,9 +153,14 @@ func (x *exchange) prepare() (ask schedule.Ask, err error) {
 		return ask, Refusal(work.CodeUnavailable, "model "+m.Name+" cannot start: "+m.Unready, time.Second)
 	}
 	q.applyPresets(m, x.pathName)
-	ask = schedule.Ask{Prompt: q.promptTokens(), Worker: schedule.WorkerID(x.worker), Engine: x.replica, Tenant: x.caller.Tenant, Weight: x.caller.Weight}
+	ask = schedule.Ask{Prompt: q.promptTokens(), Worker: schedule.WorkerID(x.worker), Engine: x.replica, Tenant: x.caller.Tenant, Key: x.caller.Key, Weight: x.caller.Weight}
+	x.expected = ask.Prompt*3/2 + 32 // The estimate knows neither the tokenizer nor the chat template.
 	if generatesText(x.path) {
+		const unstated = 1024
+		each, choices := q.number("max_completion_tokens", "max_tokens", "max_output_tokens", "n_predict"), max(q.number("n", "n_cmpl"), 1)
 		ask.Affinity = q.affinityKey(x.caller.Tenant)
+		ask.Answer = each * choices
+		x.expected += cmp.Or(each, unstated) * choices
 	}
 	return ask, x.spill()
 }
@@ -172,6 +179,16 @@ func (q *request) parse() (err error) {
 		}
 	}
 	return nil
+}
+
+// number returns the largest of some fields, or 0. Engines also accept numbers in strings.
+func (q *request) number(names ...string) (largest int) {
+	for _, name := range names {
+		if n, _ := strconv.ParseFloat(string(bytes.Trim(q.json.fields[name], `"`)), 64); n > 0 {
+			largest = max(largest, int(min(n, 1<<20)))
+		}
+	}
+	return largest
 }
 
 // promptTokens estimates the length of the prompt.

@@ -71,7 +71,8 @@ type counts struct {
 		Completion int `json:"completion_tokens"`
 		Total      int `json:"total_tokens"`
 		Input      int `json:"input_tokens"`
-		Cached     int `json:"cache_read_input_tokens"` // Anthropic's input_tokens exclude these.
+		Cached     int `json:"cache_read_input_tokens"` // Anthropic's input_tokens exclude these and the next.
+		Caching    int `json:"cache_creation_input_tokens"`
 		Output     int `json:"output_tokens"`
 	} `json:"usage"`
 
@@ -95,7 +96,7 @@ func (u *Usage) count(c counts) {
 	switch {
 	case c.Usage != nil:
 		output := max(c.Usage.Completion, c.Usage.Output)
-		u.Prompt = max(u.Prompt, c.Usage.Prompt, c.Usage.Input+c.Usage.Cached, c.Usage.Total-output)
+		u.Prompt = max(u.Prompt, c.Usage.Prompt, c.Usage.Input+c.Usage.Cached+c.Usage.Caching, c.Usage.Total-output)
 		if output > 0 {
 			u.Tokens = output
 		}
@@ -130,12 +131,16 @@ func (u *Usage) countObject(body []byte, index int) bool {
 	}
 	c := counts{Index: index}
 	// Decoding only these fields keeps megabytes of embeddings out of encoding/json.
-	for name, to := range map[string]any{"usage": &c.Usage, "tokens_evaluated": &c.Evaluated, "tokens_predicted": &c.Predicted, "meta_info": &c.Meta} { // order: each is read alone
+	for name, to := range map[string]any{"usage": &c.Usage, "tokens_evaluated": &c.Evaluated, "tokens_predicted": &c.Predicted, "meta_info": &c.Meta, "timings": &c.Timings} { // order: each is read alone
 		if raw := o.fields[name]; raw != nil {
 			_ = json.Unmarshal(raw, to) // A field of another type is not a count.
 		}
 	}
+	before := u.Tokens
 	u.count(c)
+	if c.Usage != nil && c.Usage.Completion == c.Timings.Predicted { // llama.cpp counts only the first choice. The others are taken to be as long.
+		u.Tokens = max(u.Tokens, before+c.Timings.Predicted*len(slices.Collect(elements(o.fields["choices"]))))
+	}
 	return true
 }
 

@@ -16,6 +16,10 @@ func TestCounts(t *testing.T) {
 		{"several prompts", ` [{"meta_info":{"prompt_tokens":5,"completion_tokens":2}},{"meta_info":{"prompt_tokens":3,"completion_tokens":1}}]`,
 			`{"index":0,"meta_info":{"prompt_tokens":5,"completion_tokens":2}} {"index":1,"meta_info":{"prompt_tokens":3,"completion_tokens":1}}`, 8, 3},
 		{"llama.cpp's chat", `{"usage":{"prompt_tokens":5,"completion_tokens":2}}`, `{"choices":[{"delta":{"content":"a"}}]} {"choices":[],"timings":{"cache_n":4,"prompt_n":1,"predicted_n":2}}`, 5, 2},
+		{"llama.cpp's choices", `{"choices":[{},{}],"usage":{"prompt_tokens":5,"completion_tokens":2},"timings":{"predicted_n":2}}`,
+			strings.TrimSpace(strings.Repeat(`{"choices":[{"finish_reason":"length"}]} {"choices":[],"usage":{"prompt_tokens":5,"completion_tokens":2},"timings":{"predicted_n":2}} `, 2)), 5, 4},
+		{"cached tokens", `{"usage":{"input_tokens":1,"cache_read_input_tokens":2,"cache_creation_input_tokens":4}}`,
+			`{"type":"message_start","message":{"usage":{"input_tokens":1,"cache_read_input_tokens":2,"cache_creation_input_tokens":4}}}`, 7, 0},
 		{"Anthropic's API", `{"type":"message","usage":{"input_tokens":5,"output_tokens":2}}`, `{"type":"message_start","message":{"usage":{"input_tokens":5}}} {"type":"message_delta","usage":{"output_tokens":2}}`, 5, 2},
 	} {
 		var u Usage
@@ -30,5 +34,11 @@ func TestCounts(t *testing.T) {
 		if u.Prompt != c.prompt || u.Tokens != c.tokens || x.usage.Prompt != c.prompt || x.usage.Tokens != c.tokens {
 			t.Errorf("%s: got %d and %d tokens, in a stream %d and %d, want %d and %d", c.name, u.Prompt, u.Tokens, x.usage.Prompt, x.usage.Tokens, c.prompt, c.tokens)
 		}
+	}
+}
+
+func TestFullSharedCacheIsNotTheClientsFault(t *testing.T) {
+	if e := parseEngineError(500, []byte(`{"error":{"message":"Context size has been exceeded."}}`)); e.Code != "" {
+		t.Errorf("got the code %s, on which agents discard their history", e.Code)
 	}
 }

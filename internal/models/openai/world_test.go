@@ -342,6 +342,9 @@ func answer(w http.ResponseWriter, r *http.Request, do string, stream bool, toke
 		w.WriteHeader(http.StatusBadRequest)
 		fmt.Fprint(w, `{"object":"error","message":"This model's maximum context length is 10 tokens.","type":"BadRequestError","code":400}`)
 		return
+	case "never":
+		<-r.Context().Done()
+		return
 	case "die":
 		os.Exit(3)
 	case "die once":

@@ -88,7 +88,8 @@ type authenticator struct {
 	*server
 	sessions    sessions
 	crossOrigin *http.CrossOriginProtection
-	lastUsed    sync.Map // when each token was last presented: ID -> work.Time
+	lastUsed    sync.Map  // when each token was last presented: ID -> work.Time
+	pruned      work.Time // when expired tokens were last dropped
 }
 
 // authenticate identifies the caller of a guarded path, and applies its rate limits.

@@ -182,11 +182,6 @@ func TestTenantChangesAtOnce(t *testing.T) {
 			t.Errorf("token %d was lost: %d %s", i, a.status, a.body)
 		}
 	}
-	for range 100 - 21 {
-		w.token("alice")
-	}
-	_, err := w.admin.MakeToken(t.Context(), apitype.TokenSpec{Role: "tenant", Tenant: "alice"})
-	refused(t, err, work.CodeConflict)
 }
 
 func TestProblems(t *testing.T) {

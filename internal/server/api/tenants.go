@@ -139,6 +139,7 @@ func (s *tenantAPI) deleteTenant(ctx context.Context, in *NamePath) (*struct{}, 
 	if _, err := s.host.Do(ctx, engine.RemoveTenant{Name: in.Name}); err != nil {
 		return nil, err
 	}
+	s.cfg.Models.ForgetTenant(in.Name)
 	return nil, s.cfg.Secrets.RemoveAll(in.Name) // whoever gets the name next must not get them too
 }
 

@@ -19,9 +19,6 @@ const (
 	namedPrefix = "gpk_" // gpk_ID_CHANCE: see work.Token
 )
 
-// maxTokens of one tenant, and of those that are of no tenant.
-const maxTokens = 100
-
 // adminID is the ID of the admin token that is in a file.
 const adminID = "admin"
 

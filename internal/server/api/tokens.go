@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"encoding/hex"
 	"errors"
 	"strings"
 	"time"
@@ -15,6 +16,7 @@ const (
 	defaultExpiry  = 90 * 24 * time.Hour
 	defaultOverlap = 24 * time.Hour
 	maxExpiry      = 10 * 365 * 24 * time.Hour
+	idBytes        = 5
 	never          = "never"
 	keepExpired    = 30 * 24 * time.Hour // so that its owner is told why it is refused
 )
@@ -84,14 +86,14 @@ func (s *tokenAPI) issueToken(ctx context.Context, spec apitype.TokenSpec) (made
 	}
 	s.tenantMu.Lock()
 	defer s.tenantMu.Unlock()
-	t := work.Token{ID: randomHex(5), Name: spec.Name, Role: work.Role(spec.Role), Tenant: spec.Tenant, ReadOnly: spec.ReadOnly, Created: work.TimeOf(now), Expires: expires}
+	t := work.Token{ID: randomHex(idBytes), Name: spec.Name, Role: work.Role(spec.Role), Tenant: spec.Tenant, ReadOnly: spec.ReadOnly, Created: work.TimeOf(now), Expires: expires}
 	if l := spec.Limits; l != nil {
 		t.Models, t.RequestsPerMinute, t.TokensPerMinute = l.Models, l.RequestsPerMinute, l.TokensPerMinute
 	}
 	if t.Role == work.RoleInference && t.Tenant == "" {
 		t.Tenant = FirstTenant
 	}
-	if err := s.checkTokenLimit(ctx, t.Tenant, work.TimeOf(now)); err != nil {
+	if err := s.prune(ctx, work.TimeOf(now)); err != nil {
 		return made, err
 	}
 	return s.storeWithNewSecret(ctx, t)
@@ -107,18 +109,18 @@ func (s *tokenAPI) storeWithNewSecret(ctx context.Context, t work.Token) (apityp
 	return apitype.NewToken{TokenInfo: s.tokenOf(t), Token: secret}, nil
 }
 
-// checkTokenLimit drops those of a tenant that expired long ago, and refuses one too many.
-func (s *tokenAPI) checkTokenLimit(ctx context.Context, tenant string, now work.Time) error {
+// prune drops the tokens that expired long ago, and bounds the usage that is kept of former tokens. It looks at all
+// tokens, so it runs at most once a minute. The caller holds tenantMu.
+func (s *tokenAPI) prune(ctx context.Context, now work.Time) error {
+	if now.Sub(s.authn.pruned) < time.Minute {
+		return nil
+	}
+	s.authn.pruned = now
 	var old []string
-	left := 0
 	s.host.Read(func(e *engine.Engine) {
 		for _, t := range e.Tokens() {
-			switch {
-			case t.Tenant != tenant:
-			case t.Expired(now.Add(-keepExpired)):
+			if t.Expired(now.Add(-keepExpired)) {
 				old = append(old, t.ID)
-			default:
-				left++
 			}
 		}
 	})
@@ -127,9 +129,12 @@ func (s *tokenAPI) checkTokenLimit(ctx context.Context, tenant string, now work.
 			return err
 		}
 	}
-	if left >= maxTokens {
-		return work.Errorf(work.CodeConflict, "there are %d tokens for tenant %q, which is the limit: revoke some (gpupool tokens)", left, tenant)
-	}
+	known := s.host.Known()
+	s.cfg.Models.FoldUsage(func(key string) bool {
+		id, err := hex.DecodeString(key) // The other keys are users.
+		_, exists := known.Token(key)
+		return err == nil && len(id) == idBytes && !exists
+	})
 	return nil
 }
 

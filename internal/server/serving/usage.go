@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"os"
 	"slices"
 	"sync"
@@ -88,6 +89,10 @@ func (u *usage) count(model string, x apitype.KeyUsage) {
 	}
 	t.ModelUsage, x.ModelUsage = x.Plus(t.ModelUsage), x.Plus(t.Keys[x.Key].ModelUsage)
 	t.Keys[x.Key], u.all[model][x.Tenant] = x, t
+	u.keepSoon()
+}
+
+func (u *usage) keepSoon() {
 	if !u.fresh {
 		u.fresh = true
 		time.AfterFunc(keepAfter, u.keep)
@@ -107,7 +112,8 @@ func (u *usage) keep() {
 		err = datadir.Write(u.file, b)
 	}
 	if err != nil {
-		u.log.Warn("what models were asked cannot be written down", "file", u.file, "err", err)
+		u.log.Warn("cannot write the usage of models; trying again", "file", u.file, "err", err)
+		u.keepSoon()
 	}
 }
 
@@ -129,6 +135,37 @@ func (u *usage) forget(model string) {
 		}
 	}
 	delete(u.all, model)
+}
+
+// ForgetTenant moves the usage of a removed tenant aside, so that a new one of its name does not see it.
+func (s *Serving) ForgetTenant(name string) {
+	u := s.usage
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for model, tenants := range u.all { // order: a sum
+		for _, x := range tenants[name].Keys { // order: a sum
+			x.Tenant += " (removed)"
+			u.count(model, x)
+		}
+		delete(tenants, name)
+	}
+}
+
+// FoldUsage adds up the keys that are gone, except the hundred of each model and tenant that were used most.
+func (s *Serving) FoldUsage(gone func(key string) bool) {
+	const kept, others = 100, "(revoked)"
+	s.usage.mu.Lock()
+	defer s.usage.mu.Unlock()
+	for _, tenants := range s.usage.all { // order: each is folded alone
+		for _, t := range tenants { // order: as above
+			rows := slices.SortedFunc(maps.Values(t.Keys), func(a, b apitype.KeyUsage) int { return cmp.Compare(b.Requests, a.Requests) })
+			rows = slices.DeleteFunc(rows, func(x apitype.KeyUsage) bool { return !gone(x.Key) })
+			for _, x := range rows[min(kept, len(rows)):] {
+				t.Keys[others] = apitype.KeyUsage{Key: others, ModelUsage: x.Plus(t.Keys[others].ModelUsage)}
+				delete(t.Keys, x.Key)
+			}
+		}
+	}
 }
 
 // FlushUsage writes the usage totals to their file now, for a backup.

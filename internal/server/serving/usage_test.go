@@ -1,10 +1,14 @@
 package serving
 
 import (
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/gpupool/gpupool/internal/models/openai"
 )
@@ -53,5 +57,32 @@ func TestUsageByKeyOutlivesReleasesAndModels(t *testing.T) {
 	got := s.UsageByKey()
 	if len(got) != 2 || got[0].Key != "" || got[0].Prompt != 50 || got[1].KeyName != "wiki" || got[1].Prompt != 6 || got[1].Model != "m (removed)" || s.usage.of("m", "") != nil {
 		t.Errorf("got %+v", got)
+	}
+}
+
+func TestUsageIsWrittenOnceTheDiskWorks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		file := filepath.Join(t.TempDir(), "usage.json")
+		u := readUsage(file, slog.New(slog.DiscardHandler))
+		must(t, os.Mkdir(file, 0o700))
+		u.add(openai.Caller{}, openai.Usage{Model: "m", Tenant: "ann"})
+		time.Sleep(keepAfter * 3 / 2)
+		must(t, os.Remove(file))
+		time.Sleep(keepAfter)
+		if got := readUsage(file, u.log).requests("m"); got != 1 {
+			t.Errorf("got %d requests", got)
+		}
+	})
+}
+
+func TestUsageOfFormerKeysAndTenants(t *testing.T) {
+	s := &Serving{usage: readUsage("", nil)}
+	for i := range 300 {
+		s.usage.add(openai.Caller{Key: fmt.Sprint([]string{"live", "gone"}[i%2], i)}, openai.Usage{Model: "m", Tenant: "ann"})
+	}
+	s.FoldUsage(func(key string) bool { return strings.HasPrefix(key, "gone") })
+	s.ForgetTenant("ann")
+	if rows := s.UsageByKey(); len(rows) != 251 || rows[0].Requests != 50 || s.usage.requests("m") != 300 || s.usage.of("m", "ann") != nil {
+		t.Errorf("got %d rows, the first %+v", len(rows), rows[0])
 	}
 }
