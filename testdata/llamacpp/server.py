@@ -17,6 +17,9 @@ args.add_argument("--port", type=int, default=8080)
 args.add_argument("-c", "--ctx-size", type=int, default=4096)
 args.add_argument("-np", "--parallel", type=int, default=2)
 args.add_argument("-t", "--threads", type=int, default=1)
+args.add_argument("-b", "--batch-size", type=int, default=2048)
+args.add_argument("-ub", "--ubatch-size", type=int, default=512)
+args.add_argument("--jinja", action="store_true")
 args.add_argument("--embeddings", action="store_true")
 args.add_argument("--reranking", action="store_true")
 args.add_argument("--lora", action="append", default=[])
@@ -30,6 +33,8 @@ if args.alias:
 params.hostnames = [args.host]
 params.port = args.port
 params.n_ctx = args.ctx_size
+params.n_batch = args.batch_size
+params.n_ubatch = args.ubatch_size
 params.n_parallel = args.parallel
 params.n_threads_http = args.parallel + 8  # each stream has one to itself
 params.cpuparams.n_threads = params.cpuparams_batch.n_threads = args.threads

@@ -20,25 +20,26 @@ import (
 func (a *app) modelAdd() *cobra.Command {
 	var flags modelFlags
 	var spec apitype.ModelSpec
-	var source string
+	var from source
 	c := &cobra.Command{
-		Use: "add {SOURCE | NAME SOURCE | NAME -- COMMAND [ARG...]}", Short: "Add a model or a LoRA adapter, or replace it", Args: cobra.MinimumNArgs(1),
-		Long: `Adds a model behind the endpoint. SOURCE is a Hugging Face ID, a GGUF file or a model's directory:
-gpupool downloads it, picks an installed engine and prints the command. Your own COMMAND must listen
-at $PORT (quote it: it is filled in for each engine). --wait starts the engine now.
+		Use: "add {[NAME] SOURCE [-- FLAG...] | NAME -- COMMAND [ARG...]}", Short: "Add a model or a LoRA adapter, or replace it", Args: cobra.MinimumNArgs(1),
+		Long: `Adds a model behind the endpoint. SOURCE is OWNER/NAME[@REVISION][:QUANTIZATION] or a URL of Hugging
+Face, a GGUF file or a model's directory: gpupool downloads it, picks an installed engine and prints
+the command, to which it adds each FLAG. Your own COMMAND must listen at $PORT (quote it: it is
+filled in for each engine). The engine gets this shell's PATH and its CUDA and NCCL settings.
 
 gpupool checks the program, the files, the secrets and the Unix user. It sizes the engine so that
 several share a GPU; memory flags in COMMAND win. A LoRA adapter has --base and --adapter in place
 of a command.`,
 		Example: `  gpupool models add Qwen/Qwen3-8B
+  gpupool models add chat Qwen/Qwen3-8B -- --max-model-len 16384
   gpupool models add small ./small.gguf --ttl 10m
   gpupool models add chat --wait -- vllm serve Qwen/Qwen3-8B --port '$PORT'
   gpupool models add sql --base chat --adapter ./sql-lora`,
 		PreRunE: func(c *cobra.Command, args []string) (err error) {
-			if len(args) <= 2 && c.ArgsLenAtDash() < 0 && flags.spec.Base == "" && flags.spec.Adapter == "" {
-				var name string
-				if source, name = modelSource(args[len(args)-1]); source != "" && len(args) == 1 {
-					args = []string{name, source} // The source stands in for the command until that is chosen.
+			if flags.spec.Base == "" && flags.spec.Adapter == "" {
+				if from, args, err = splitSource(args, c.ArgsLenAtDash()); err != nil {
+					return err
 				}
 			}
 			if spec, err = flags.parse(args); err != nil {
@@ -47,10 +48,8 @@ of a command.`,
 			return finishModelSpec(&spec)
 		},
 		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
-			if source != "" {
-				if err := a.chooseCommand(ctx, api, &spec, source); err != nil {
-					return err
-				}
+			if err := a.resolveSource(ctx, api, &spec, cmp.Or(from, flags.hubAdapter())); err != nil {
+				return err
 			}
 			return a.addModel(ctx, api, spec, flags.wait)
 		}),
@@ -68,8 +67,9 @@ func finishModelSpec(s *apitype.ModelSpec) error {
 }
 
 func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelSpec, wait bool) error {
-	before, _ := api.Model(ctx, s.Name) // Any error that matters is also one of the next call.
-	a.passHubVariables(ctx, api, &s)
+	before, _ := api.Model(ctx, s.Name)   // Any error that matters is also one of the next call.
+	host, _ := api.ModelHost(ctx, s.Pool) // An older server counts as another machine.
+	a.passShellEnv(host, &s)
 	m, err := api.PutModel(ctx, s)
 	if err != nil {
 		return err
@@ -82,7 +82,6 @@ func (a *app) addModel(ctx context.Context, api *client.Client, s apitype.ModelS
 	}
 	address := api.Server()
 	if api.Here() {
-		host, _ := api.ModelHost(ctx, s.Pool) // An older server does not say.
 		address = cmp.Or(host.URL, cmdenv.DefaultServer)
 	}
 	return a.reportModel(ctx, api, m, wait, fmt.Sprintf("model %s is served at %s/v1, with a token of gpupool as the API key", m.ID, strings.TrimSuffix(address, "/")))
@@ -144,6 +143,9 @@ A model that does not exist yet is added.`,
 			flags.spec.Image = before.Spec.Image // It decides whether relative paths are this machine's.
 		}
 		given, badFlag := flags.parse(args)
+		if badFlag == nil {
+			badFlag = a.resolveSource(ctx, api, &given, flags.hubAdapter())
+		}
 		switch {
 		case badFlag != nil:
 			return badFlag

@@ -1,14 +1,18 @@
 package models
 
 import (
+	"cmp"
+	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/spf13/pflag"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
 )
 
 func parseModelLine(t *testing.T, line string) (*pflag.FlagSet, apitype.ModelSpec, error) {
@@ -115,5 +119,27 @@ func TestModelSetChangesOnlyWhatIsNamed(t *testing.T) {
 	}
 	if s := apply("--preset m:fast:temperature=0"); strings.Join(s.Aliases, " ") != "p m:fast" || s.Presets["m:fast"]["temperature"] != 0.0 {
 		t.Errorf("got %+v", s)
+	}
+}
+
+func TestSplitSource(t *testing.T) {
+	t.Chdir(t.TempDir())
+	modelfiletest.WriteGGUF(t, "sha256-0a", modelfiletest.Tiny())
+	for line, want := range map[string]string{
+		"o/m":                  "o/m: o/m o/m",
+		"o/m@v1 -- -x 1":       "o/m: o/m o/m@v1 -x 1",
+		"qwen3:8b o/m -- -x":   "o/m: qwen3:8b o/m -x",
+		"m sha256-0a":          "sha256-0a: m sha256-0a",
+		"o/m -- vllm serve":    ".: o/m vllm serve",
+		"m python3 serve.py":   ".: m python3 serve.py",
+		"qwen3:8b":             "Ollama",
+		"chat qwen3:8b":        "Ollama",
+		"https://x.org/m.gguf": "other sites",
+		"m o/m -- vllm":        "expected flags",
+	} {
+		from, args, err := splitSource(strings.Fields(strings.Replace(line, " -- ", " ", 1)), slices.Index(strings.Fields(line), "--"))
+		if got := cmp.Or(from.ID, filepath.Base(from.path)) + ": " + strings.Join(args, " "); got != want && !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: got %s, %v", line, got, err)
+		}
 	}
 }

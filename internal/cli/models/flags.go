@@ -32,7 +32,7 @@ func (m *modelFlags) add(f *pflag.FlagSet) {
 	f.StringVar(&s.GPUs, "gpus", "", "reserve a fixed size: 1, 2, 1/7, 20GiB, 3g.40gb (default: sized from the model's files)")
 	f.BoolVar(&s.FP8, "fp8", false, "quantise the weights to FP8 as they load (vLLM and SGLang); it changes outputs")
 	f.StringVar(&s.Base, "base", "", "for a LoRA adapter: the model whose engines load it")
-	f.StringVar(&s.Adapter, "adapter", "", "for a LoRA adapter: its PEFT directory or GGUF file")
+	f.StringVar(&s.Adapter, "adapter", "", "for a LoRA adapter: its PEFT directory, GGUF file or Hugging Face ID")
 	f.StringVar(&s.Pool, "pool", "", "pool to run in (default: the first)")
 	f.StringVar(&s.Image, "image", "", "container image of the engine")
 	f.StringArrayVar(&s.Volumes, "volume", nil, "with --image: a host path to mount, SOURCE[:TARGET][:ro]")
@@ -99,6 +99,12 @@ func (m *modelFlags) parse(args []string) (apitype.ModelSpec, error) {
 	}
 	argsErr := addArguments(&s, args)
 	return s, argsErr
+}
+
+// hubAdapter is the adapter if it is on the hub, and otherwise zero.
+func (m *modelFlags) hubAdapter() source {
+	from, _ := modelSource(m.spec.Adapter)
+	return source{Source: from.Source}
 }
 
 func jsonOrText(text string) (value any) {

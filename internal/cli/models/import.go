@@ -19,6 +19,7 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/format"
 	"github.com/gpupool/gpupool/internal/cli/llamaswap"
 	"github.com/gpupool/gpupool/internal/input"
+	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
 // importFlags are the flags of models import.
@@ -105,8 +106,15 @@ func (a *app) importModels(ctx context.Context, path string, flags importFlags) 
 		api = nil
 	}
 	result := &importResult{DryRun: flags.dryRun, Notes: append([]llamaswap.Note{}, config.Notes...)}
+	var shell []string
+	if api != nil {
+		if host, _ := api.ModelHost(ctx, flags.pool); isThisHost(host) { // An older server counts as another machine.
+			shell = engine.ShellEnv(os.Environ())
+		}
+	}
 	for _, m := range config.Models {
 		m.Spec.Pool, m.Spec.User, m.Spec.Tenants = flags.pool, flags.user, flags.tenants
+		m.Spec.Env = slices.Concat(shell, m.Spec.Env)
 		result.Models = append(result.Models, importModel(ctx, api, m, flags.dryRun))
 	}
 	// An alias that moves to an earlier model of the file is free only once the later model has been updated.

@@ -9,34 +9,68 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
+	"syscall"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/cli/cmdenv"
 	"github.com/gpupool/gpupool/internal/cli/format"
-	"github.com/gpupool/gpupool/internal/lazyregexp"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/hub"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 	"github.com/gpupool/gpupool/internal/models/sizing"
 )
 
-var hubModel = lazyregexp.New(`^(?:(?:https://)?(?:huggingface|hf)\.co/)?(\w[\w.-]*/\w[\w.-]*(?::[\w.-]+)?)/?$`)
+// source is a model on the hub or on this machine. The zero value is none.
+type source struct {
+	hub.Source
+	path string
+}
 
-// modelSource returns the hub ID or the absolute path that a word names, and a name for that model. The
-// source is "" if the word is no model, but perhaps a program.
-func modelSource(word string) (source, name string) {
+// modelSource returns what a word names, and a name for that model. The name is "" if the word is no model, but perhaps
+// a program.
+func modelSource(word string) (_ source, name string) {
 	path, _ := cmdenv.ExpandHome(word) // A word that it cannot expand is no path.
 	info, err := os.Stat(path)
-	switch id := hubModel().FindStringSubmatch(word); {
-	case filepath.Ext(word) == ".gguf", err == nil && info.IsDir() && (isLocalPath(word, path) || filepath.IsAbs(path)):
+	owner, _, _ := strings.Cut(word, "/")
+	_, noOwner := os.Stat(owner)
+	onHub, ok := hub.ParseSource(word, os.Environ())
+	_, unreadable := modelfile.Read(path, "", nil) // Ollama's files have no extension.
+	switch {
+	case ok && err != nil && (noOwner != nil || filepath.Ext(word) != ".gguf"):
+		return source{Source: onHub}, strings.TrimSuffix(strings.TrimSuffix(onHub.ID+":"+onHub.Variant, ".gguf"), ":")
+	case strings.Contains(word, "://"):
+	case filepath.Ext(word) == ".gguf", unreadable == nil, err == nil && info.IsDir() && (isLocalPath(word, path) || filepath.IsAbs(path)):
 		path, _ = filepath.Abs(path)
-		return path, strings.TrimSuffix(filepath.Base(path), ".gguf")
-	case id != nil && err != nil:
-		return id[1], id[1]
+		return source{path: path}, strings.TrimSuffix(filepath.Base(path), ".gguf")
 	}
-	return "", ""
+	return source{}, ""
+}
+
+// splitSource recognises [NAME] SOURCE [-- FLAGS], and returns the arguments with the name first. The source stands in
+// for the program until that is chosen.
+func splitSource(args []string, dash int) (source, []string, error) {
+	if dash < 0 {
+		dash = len(args)
+	}
+	isCommand := dash < len(args) && !strings.HasPrefix(args[dash], "-")
+	if dash == 0 || dash > 2 || dash == 1 && isCommand {
+		return source{}, args, nil
+	}
+	word := args[dash-1]
+	from, name := modelSource(word)
+	switch {
+	case name == "" && strings.Contains(word, ":"):
+		return from, nil, cmdenv.Usagef("expected a Hugging Face ID or URL, or a path, got %q. Ollama's names and other sites are not supported: "+
+			"find the model at https://huggingface.co/models?library=gguf, and type its ID, as in gpupool models add qwen3:8b Qwen/Qwen3-8B-GGUF:Q4_K_M", word)
+	case name != "" && isCommand:
+		return from, nil, cmdenv.Usagef("expected flags after the source and --, got %q: leave out the source to give a whole command", args[dash])
+	case name != "" && dash == 1:
+		args = append([]string{name}, args...)
+	}
+	return from, args, nil
 }
 
 // sharedCache is where root downloads models for engines of another user, who cannot enter root's home.
@@ -45,32 +79,40 @@ const sharedCache = "/var/cache/gpupool/huggingface"
 // sourceAdder chooses the command for a model that is given only by its source.
 type sourceAdder struct {
 	app     *app
+	api     *client.Client
 	spec    *apitype.ModelSpec
 	host    apitype.ModelHost
 	perHost int // GPUs
 }
 
-// chooseCommand fills in a model's command, after downloading it if its source is a hub ID.
-func (a *app) chooseCommand(ctx context.Context, api *client.Client, spec *apitype.ModelSpec, source string) error {
+// resolveSource fills in a model's command or an adapter's path, after downloading it if it is on the hub.
+func (a *app) resolveSource(ctx context.Context, api *client.Client, spec *apitype.ModelSpec, from source) error {
+	if from == (source{}) {
+		return nil
+	}
 	host, err := api.ModelHost(ctx, spec.Pool)
 	if err != nil {
 		return err
 	}
 	if !isThisHost(host) || spec.Image != "" {
-		return fmt.Errorf("its engine would not see this machine's files: run this on the server's machine without an image, or give the command, as in gpupool models add NAME -- vllm serve %s --port '$PORT'", source)
+		return fmt.Errorf("its engine would not see this machine's files: run this on the server's machine without an image, or give the command, as in gpupool models add NAME -- vllm serve %s --port '$PORT'", from.ID+from.path)
 	}
 	perHost, err := mostGPUsPerHost(ctx, api, spec.Pool)
 	if err != nil {
 		return err
 	}
 	host.Programs = merged(host.Programs, engine.Installed())
-	s := sourceAdder{a, spec, host, perHost}
-	if !filepath.IsAbs(source) {
-		if source, err = s.download(ctx, source); err != nil {
+	s := sourceAdder{a, api, spec, host, perHost}
+	if from.ID != "" {
+		if from.path, err = s.download(ctx, from.Source); err != nil {
 			return err
 		}
 	}
-	files, err := modelfile.Read(source, "", nil)
+	if spec.Adapter != "" {
+		spec.Adapter = from.path
+		return nil
+	}
+	files, err := modelfile.Read(from.path, "", nil)
 	if err != nil {
 		return err
 	}
@@ -78,7 +120,7 @@ func (a *app) chooseCommand(ctx context.Context, api *client.Client, spec *apity
 	if err != nil {
 		return err
 	}
-	spec.Engine, spec.Command = kind.Name, s.fit(kind, files)
+	s.compose(kind, files)
 	fmt.Fprintln(a.Err, "command:", strings.ReplaceAll(quoteWords(spec.Command), "$PORT", "'$PORT'"))
 	return nil
 }
@@ -89,86 +131,99 @@ func isThisHost(host apitype.ModelHost) bool {
 }
 
 func (s sourceAdder) chooseEngine(gguf bool) (engine.Kind, error) {
-	suited := engine.NamesWhere(func(k engine.Kind) bool { return k.Serve != nil && k.GGUF == gguf })
-	advice := "install vLLM (pip install vllm), or add a GGUF version of the model for llama.cpp"
-	if gguf {
-		advice = "install llama.cpp, so that llama-server is in your PATH"
-	}
+	suited := engine.NamesWhere(func(k engine.Kind) bool { return k.Program != "" && k.GGUF == gguf })
 	if wanted := s.spec.Engine; wanted != "" {
 		if !slices.Contains(suited, wanted) {
 			return engine.Kind{}, cmdenv.Usagef("--engine: expected %s for this model's format, got %s", strings.Join(suited, " or "), wanted)
 		}
-		suited, advice = []string{wanted}, "install it, or leave out --engine"
+		suited = []string{wanted}
 	}
 	for _, name := range suited {
 		if s.host.Programs[name] != "" {
 			return engine.Find(name)
 		}
 	}
-	return engine.Kind{}, fmt.Errorf("no engine for this model is installed: %s is neither in your PATH nor in the server's; %s", strings.Join(suited, " or "), advice)
+	kind, _ := engine.Find(suited[0]) // It is one of the list.
+	advice := "activate its environment, or install it: " + kind.Install
+	if user := os.Getenv("SUDO_USER"); user != "" && os.Geteuid() == 0 {
+		advice += "\nsudo resets PATH. To add models without it: sudo usermod -aG gpupool " + user + ", then log in again"
+	}
+	return kind, fmt.Errorf("no engine for this model is installed: %s is neither in your PATH nor in the server's; %s", strings.Join(suited, " or "), advice)
 }
 
-// download returns the path of a hub model. All that can be refused is refused before the first byte.
-func (s sourceAdder) download(ctx context.Context, source string) (string, error) {
+// download returns the path of a hub model. All that can be refused is refused before the first byte of its weights.
+func (s sourceAdder) download(ctx context.Context, from hub.Source) (string, error) {
+	otherUser := s.host.UID != os.Geteuid() || s.spec.User != ""
+	if otherUser { // The engine must be able to read what is downloaded.
+		defer syscall.Umask(syscall.Umask(0o022))
+	}
 	env := slices.Concat(s.host.Env, os.Environ())
-	if os.Geteuid() == 0 && s.host.UID != 0 && hub.Cache(hub.Inherited(env)) == "" {
+	if os.Geteuid() == 0 && otherUser && hub.Cache(hub.Inherited(env)) == "" {
 		env = append(env, "HF_HUB_CACHE="+filepath.Join(sharedCache, "hub"))
 	}
 	cache, err := filepath.Abs(hub.Cache(env))
-	if err != nil || hub.Cache(env) == "" {
-		return "", errors.New("there is no home directory to download into: set HF_HOME")
+	if err != nil || hub.Cache(env) == "" || os.MkdirAll(cache, 0o755) != nil { //nolint:gosec // as above
+		return "", fmt.Errorf("cannot create the cache %q to download into: export HF_HOME=DIRECTORY", hub.Cache(env))
 	}
-	id, quantization, _ := strings.Cut(source, ":")
-	repo, err := hub.Find(ctx, id, env)
+	kind, _ := s.chooseEngine(false) // Whether one is missing depends on the model's format.
+	if s.spec.Adapter != "" {
+		kind.Layout = modelfile.PEFT
+	}
+	from.Revision = cmp.Or(from.Revision, kind.Options(s.spec.Command, nil).Revision)
+	repo, err := hub.Find(ctx, from, env, s.app.Err)
 	if err != nil {
-		if cached, missing := modelfile.Read(source, "", []string{"HF_HUB_CACHE=" + cache}); missing == nil && errors.Is(err, hub.ErrUnreachable) {
-			return cached.Path, nil
+		if cached := modelfile.Cached(from, cache); cached != "" && errors.Is(err, hub.ErrUnreachable) {
+			return cached, nil
 		}
 		return "", err
 	}
-	byName := map[string]hub.File{}
-	for _, f := range repo.Files {
-		byName[f.Name] = f
+	chosen, err := modelfile.Select(ctx, repo, kind.Layout)
+	if err == nil {
+		err = s.check(ctx, chosen, cache)
 	}
-	names, gguf, err := modelfile.Needed(id, slices.Sorted(maps.Keys(byName)), quantization)
 	if err != nil {
 		return "", err
 	}
-	files := slices.DeleteFunc(repo.Files, func(f hub.File) bool { return !slices.Contains(names, f.Name) })
-	if _, err := s.chooseEngine(gguf != ""); err != nil {
-		return "", err
-	}
-	if err := s.checkSize(repo, files); err != nil && gguf == "" { // llama.cpp keeps in host memory what does not fit.
-		return "", err
-	}
+	files := slices.Collect(maps.Values(chosen.Files)) // order: they are fetched in parallel
 	missing := repo.Missing(files, cache)
 	if missing > 0 {
-		fmt.Fprintf(s.app.Err, "downloading %s (%.2f GiB) to %s\n", source, float64(missing)/(1<<30), cache)
+		fmt.Fprintf(s.app.Err, "downloading %s (%.2f GiB) to %s\n", from.ID, float64(missing)/(1<<30), cache)
 	}
-	bar := s.app.ByteProgress(id, max(missing, 1))
+	bar := s.app.ByteProgress(from.ID, max(missing, 1))
 	defer bar.Close()
 	dir, err := repo.Download(ctx, files, cache, bar)
-	return filepath.Join(dir, gguf), err
+	return filepath.Join(dir, chosen.GGUF), err
 }
 
-// checkSize refuses weights that are larger than all GPUs of a host.
-func (s sourceAdder) checkSize(repo *hub.Repo, files []hub.File) error {
-	bytes := -2 * repo.Stats.Parameters["F32"] // They are loaded in 16 bits.
-	for _, f := range files {
-		bytes += f.Size
+// check refuses a model for anything that does not depend on the content of its files.
+func (s sourceAdder) check(ctx context.Context, chosen modelfile.Selection, cache string) error {
+	if s.spec.Adapter != "" {
+		_, err := s.api.Model(ctx, cmp.Or(s.spec.Base, s.spec.Name))
+		return err
+	}
+	kind, err := s.chooseEngine(chosen.GGUF != "")
+	if err != nil {
+		return err
 	}
 	if s.spec.FP8 {
-		bytes /= 2
+		chosen.LoadedMiB /= 2
 	}
-	if have := s.host.GPUMiB * int64(s.perHost); have > 0 && bytes>>20 > have {
-		return fmt.Errorf("model %s can never fit: its weights take %s, and the GPUs of a host have at most %s together: use a quantised version", s.spec.Name, formatGiB(bytes>>20), formatGiB(have))
+	// llama.cpp keeps in host memory what does not fit, and flags may quantise or offload weights.
+	if have := s.host.GPUMiB * int64(s.perHost); have > 0 && chosen.LoadedMiB > have && !kind.GGUF && !kind.Options(s.spec.Command, nil).Approximate {
+		return fmt.Errorf("model %s can never fit: its weights take %s, and the GPUs of a host have at most %s together: use a quantised version", s.spec.Name, formatGiB(chosen.LoadedMiB), formatGiB(have))
 	}
-	return nil
+	if s.host.URL == "" { // An older server has no dry run.
+		return nil
+	}
+	trial := *s.spec
+	trial.Command = append([]string{s.host.Programs[kind.Name]}, s.spec.Command[1:]...)
+	trial.Dir = cmp.Or(trial.Dir, cache) // The server checks that the engine's user can read it.
+	return s.api.CheckModel(ctx, trial)
 }
 
-// fit returns the command for the model on the GPUs that it can get.
-func (s sourceAdder) fit(kind engine.Kind, files modelfile.Info) []string {
-	r := engine.Recipe{Program: s.host.Programs[kind.Name], Path: files.Path, Name: s.spec.Name, ChatTemplate: modelfile.ChatTemplate(files.Path), Encoder: files.KV.None(), GPUs: 1}
+// compose sets the command for the model on the GPUs that it can get.
+func (s sourceAdder) compose(kind engine.Kind, files modelfile.Info) {
+	r := engine.Recipe{Program: s.host.Programs[kind.Name], Path: files.Path, Name: s.spec.Name, ChatTemplate: modelfile.ChatTemplate(files.Path), Files: files, GPUs: 1, Flags: s.spec.Command[1:]}
 	deviceMiB, most := s.host.GPUMiB, s.perHost
 	if task, err := (apitype.TaskSpec{GPUs: s.spec.GPUs, Command: []string{r.Program}}).Work(); err == nil && s.spec.GPUs != "" {
 		r.GPUs, most = task.Request.GPUs, 0
@@ -178,11 +233,17 @@ func (s sourceAdder) fit(kind engine.Kind, files modelfile.Info) []string {
 	if s.spec.FP8 {
 		in.Options.WeightBits = 8
 	}
-	return kind.Serve(in.Choose(r, deviceMiB, most))
+	r = in.Choose(r, deviceMiB, most)
+	c := kind.Compose(r)
+	s.spec.Engine, s.spec.Command = kind.Name, c.Args
+	s.spec.Env = append(s.spec.Env, c.Env...)
+	if r.GPUs > 1 && kind.Options(c.Args, nil).Devices == 0 { // It uses whatever GPUs it gets.
+		s.spec.GPUs = cmp.Or(s.spec.GPUs, strconv.Itoa(r.GPUs))
+	}
 }
 
-// passHubVariables gives an engine on this machine the shell's HF_HOME and its relatives.
-func (a *app) passHubVariables(ctx context.Context, api *client.Client, s *apitype.ModelSpec) {
+// passShellEnv gives an engine on this machine the shell's toolchain and its settings for the hub.
+func (a *app) passShellEnv(host apitype.ModelHost, s *apitype.ModelSpec) {
 	if s.Base != "" || s.Image != "" {
 		return
 	}
@@ -193,19 +254,14 @@ func (a *app) passHubVariables(ctx context.Context, api *client.Client, s *apity
 	if os.Getenv("HF_TOKEN") != "" && !given("HF_TOKEN") && !slices.ContainsFunc(s.Command, func(word string) bool { return strings.Contains(word, "/snapshots/") }) {
 		fmt.Fprintln(a.Err, "note: your HF_TOKEN is not passed on. If the engine needs it: gpupool secrets set HF_TOKEN --tenant models, and add --secret HF_TOKEN")
 	}
-	variables := slices.DeleteFunc(hub.Inherited(os.Environ()), func(entry string) bool { return given(name(entry)) })
-	if len(variables) == 0 {
-		return
-	}
-	host, _ := api.ModelHost(ctx, s.Pool) // An older server counts as another machine.
-	variables = slices.DeleteFunc(variables, func(entry string) bool { return slices.Contains(host.Env, entry) })
+	variables := slices.DeleteFunc(engine.ShellEnv(os.Environ()), func(entry string) bool { return given(name(entry)) || slices.Contains(host.Env, entry) })
 	names := format.List(variables, ", ", name)
 	switch {
 	case len(variables) == 0:
 	case isThisHost(host):
 		s.Env = append(variables, s.Env...)
 		fmt.Fprintln(a.Err, "note: its engine gets your", names)
-	default:
+	case names != "PATH":
 		fmt.Fprintf(a.Err, "note: its engine runs elsewhere, and does not get your %s: pass on what it needs with -e\n", names)
 	}
 }

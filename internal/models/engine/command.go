@@ -65,6 +65,8 @@ const cudaContextMiB = 640
 func (k Kind) Prepare(c Command, s Setup) (Command, error) {
 	c.user, c.setup = parseFlags(c.Args, k.isProgram), s
 	c.Args, c.Env = slices.Clone(c.Args), slices.Clone(c.Env)
+	c.dropGuesses()
+	c.extendPath()
 	err := k.prepare(&c, s)
 	return c, err
 }

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
 // OutOfMemory reports whether a line of an engine's output, or one of its error responses, says that GPU memory ran
@@ -31,14 +33,26 @@ func OutOfMemory(line string) (is bool, needKVMiB int64) {
 	), 0
 }
 
+var parserError = lazyregexp.New(`[Ee]rror[:,] .*(?i:(tool|reasoning|command).{0,8}parser|tokens? in the tokenizer|mistraltokenizer).*`)
+
 // Rejected returns the entries of optional (see Command.Optional) that a line of an engine's output refuses.
 func Rejected(line string, optional []string) (rejected []string) {
 	if _, list, found := strings.Cut(line, "unrecognized arguments:"); found {
 		line = "invalid argument:" + list
 	}
+	// vLLM names both parsers before it says which one lacks its tokens. An error that names neither costs both.
+	parser := strings.ToLower(parserError().FindString(line))
+	if _, cause, found := strings.Cut(parser, "cannot be used with"); found {
+		parser = cause
+	}
+	ofTools, ofReasoning := containsAny(parser, "tool ", "tool-", "tool_", "toolp"), containsAny(parser, "reasoning ", "reasoning-p", "reasoning_p", "reasoningp")
 	for _, entry := range optional {
 		switch {
-		case strings.Contains(line, "invalid argument:") && strings.HasPrefix(entry, "--") && slices.Contains(strings.Fields(line), entry),
+		case parser != "" && (entry == toolParser && (ofTools || !ofReasoning) || entry == reasoningParser && (ofReasoning || !ofTools)),
+			strings.Contains(line, "error: argument "+entry+":"),
+			(entry == "--max-model-len" || entry == "--context-length") && strings.Contains(line, "greater than the derived"),
+			entry == "--mmproj" && strings.Contains(line, "failed to load multimodal model"),
+			strings.Contains(line, "invalid argument:") && strings.HasPrefix(entry, "--") && slices.Contains(strings.Fields(line), entry),
 			strings.Contains(line, "failed to load lora adapter '"+entry+"'"),
 			entry == ExactPinning && strings.Contains(line, "Unrecognized") && strings.Contains(line, entry), // PyTorch before 2.13
 			// Models, attention backends and a full /dev/shm each refuse a connector in their own words, or only by a traceback.

@@ -22,6 +22,7 @@ import (
 type Kind struct {
 	Name    string
 	Program string // its executable, by which it is detected in a command and found in PATH
+	Install string // a command that installs it
 	Health  string // path that answers 200 once the engine is ready
 
 	// What to expect before an engine of this kind has run.
@@ -46,8 +47,11 @@ type Kind struct {
 	// KVSetup says how it keeps sliding windows, on GPUs of deviceMiB. 0 stands for a large GPU.
 	KVSetup func(o Options, deviceMiB int64) modelfile.KVSetup
 
-	// Serve returns a command that serves a model, with tool calls and reasoning parsed where it has them.
-	Serve func(r Recipe) []string
+	// Layout is the set of weights that it prefers.
+	Layout modelfile.Layout
+
+	// SlotsEnv returns the variables with which it runs so many requests at a time, if its default is too low.
+	SlotsEnv func(n int) []string
 
 	// Configure finishes the setup of a ready engine, before it gets requests.
 	Configure func(ctx context.Context, c *Client, started Command) error
@@ -77,6 +81,7 @@ type Kind struct {
 
 	isModule func(word string) bool // recognises the Python modules that stand for Program
 	options  func(f flags, env []string) Options
+	compose  func(c *Command, r Recipe)
 	prepare  func(c *Command, s Setup) error
 	address  func(fields map[string]json.RawMessage, served string, adapter *Loaded)
 }

@@ -19,17 +19,16 @@ func llamaCPP() Kind {
 	return Kind{
 		Name:    "llama.cpp",
 		Program: "llama-server",
+		Install: "conda install -c conda-forge llama.cpp",
 		Health:  "/health",
 		Sizable: true, Adapters: true, AdaptersAtStart: true, GGUF: true, SharedContext: true, QuickStart: true,
 		SplitOption: "--gpus", ContextOption: "-c", SplitRatioOptions: []string{"-ts", "--tensor-split"},
 		Dialect: Dialect{OwnedBy: "llamacpp", UnnumberedEvents: true, RerankV1Only: true, StreamsTimings: true},
 		// It keeps a window for each of its slots, and one batch.
 		KVSetup: func(Options, int64) modelfile.KVSetup { return modelfile.KVSetup{InFlight: 4096} },
-		Serve: func(r Recipe) []string { // It finds the format of tool calls in the chat template itself.
-			if r.Encoder {
-				return []string{r.Program, "-m", r.Path, "--port", "$PORT", "--embeddings"}
-			}
-			return []string{r.Program, "-m", r.Path, "--port", "$PORT", "--jinja"}
+		compose: composeLlamaCPP,
+		SlotsEnv: func(n int) []string { // 256 is LLAMA_MAX_SEQ.
+			return []string{"LLAMA_ARG_N_PARALLEL=" + strconv.Itoa(min(n, 256)), "LLAMA_ARG_KV_UNIFIED=1"}
 		},
 		Configure: func(ctx context.Context, c *Client, started Command) error {
 			if started.setup.LoRA.IsZero() {
@@ -55,6 +54,29 @@ func llamaCPP() Kind {
 	}
 }
 
+// composeLlamaCPP needs no parsers, because llama.cpp finds the formats in the chat template itself.
+func composeLlamaCPP(c *Command, r Recipe) {
+	task := r.Files.Task
+	c.add("-m", r.Path)
+	c.add("--port", "$PORT")
+	switch task {
+	case modelfile.Generate:
+		c.add("--jinja")
+	case modelfile.Rerank:
+		c.add("--rerank|ing")
+	default:
+		c.add("--embedding|s")
+	}
+	if task == modelfile.Embed || task == modelfile.Rerank { // An input must fit in one batch, whose buffers grow with its size.
+		batch := strconv.Itoa(min(max(r.Files.ContextTokens, 512), 8192))
+		c.add("--batch-size", batch)
+		c.add("--ubatch-size", batch)
+	}
+	if !c.user.has("-mm", "--no-mmproj") {
+		c.guess("--mmproj", r.Files.Projector)
+	}
+}
+
 // prepareLlamaCPP sets variables where it can: they pass through a shell, old versions ignore those that they do not
 // know, and the user's options override them.
 func prepareLlamaCPP(c *Command, s Setup) error {
@@ -64,6 +86,7 @@ func prepareLlamaCPP(c *Command, s Setup) error {
 	}
 	if m := s.Memory; m.KVTokens > 0 {
 		c.setDefault("LLAMA_ARG_CTX_SIZE", strconv.Itoa(m.KVTokens))
+		c.setDefault("LLAMA_ARG_KV_UNIFIED", "1") // With -np, each slot would get only its fraction.
 	} else if margin := m.FreeMiB - m.BudgetMiB; m.BudgetMiB > 0 && margin > 1024 { // --fit takes all but this margin
 		c.setDefault("LLAMA_ARG_FIT_TARGET", strconv.FormatInt(margin, 10))
 	}
@@ -106,7 +129,7 @@ func withLlamaEnv(f flags, env []string) flags {
 		{"MODEL", "-m"}, {"HF_REPO", "-hf"}, {"MODEL_URL", "-mu"}, {"CTX_SIZE", "-c"}, {"N_GPU_LAYERS", "-ngl"},
 		{"CACHE_TYPE_K", "-ctk"}, {"CACHE_TYPE_V", "-ctv"}, {"CPU_MOE", "-cmoe"}, {"N_CPU_MOE", "-ncmoe"},
 		{"OVERRIDE_TENSOR", "-ot"}, {"MMPROJ", "-mm"}, {"SPEC_DRAFT_MODEL", "-md"}, {"MODEL_DRAFT", "-md"},
-		{"SPEC_DRAFT_HF_REPO", "-hfd"}, {"DEVICE", "-dev"}, {"N_PARALLEL", "-np"}, {"SWA_FULL", "--swa-full"},
+		{"SPEC_DRAFT_HF_REPO", "-hfd"}, {"DEVICE", "-dev"}, {"N_PARALLEL", "-np"}, {"SWA_FULL", "--swa-full"}, {"KV_UNIFIED", "-kvu"},
 	} {
 		if value := hub.Getenv(env, "LLAMA_ARG_"+v[0]); value != "" {
 			options = append(options, flag{v[1], []string{value}})
@@ -133,6 +156,8 @@ func llamaOptions(f flags, env []string) Options {
 			f.has("-cmoe", "--cpu-moe", "-ncmoe", "--n-cpu-moe", "-ot", "--override-tensor", "-nkvo", "--no-kv-offload", "-mm", "--mmproj",
 				"-md", "--model-draft", "--spec-draft-model", "-hfd", "-hfrd", "--hf-repo-draft", "--spec-draft-hf"),
 	}
+	o.SplitContext = o.KVTokens > 0 && f.has("-np", "--parallel") && !f.has("-kvu", "--kv-unified")
+	o.BatchTokens = int(min(parseCount(f.value("-ub", "--ubatch-size")), 1<<30))
 	if partial {
 		o.GPULayers = &count
 	}

@@ -70,16 +70,8 @@ func freeSharedMemoryMiB() int64 {
 // installedVLLM returns the version of the package beside the command's program, or "" if that is uncertain. It only
 // lists directories, because the caller may be root and the files another user's.
 func installedVLLM(c *Command) string {
-	path, err := LookPath(first(c.Args), "", c.Env)
-	switch name := filepath.Base(path); {
-	case err != nil || !filepath.IsAbs(path):
-		return ""
-	case name == "vllm":
-		// pipx and uv link to the script. An interpreter's link is not followed, since it leaves its environment.
-		if path, err = filepath.EvalSymlinks(path); err != nil {
-			return ""
-		}
-	case !strings.HasPrefix(name, "python"): // A launcher chooses its own environment.
+	path := c.programPath()
+	if name := filepath.Base(path); name != "vllm" && !strings.HasPrefix(name, "python") { // A launcher chooses its own environment.
 		return ""
 	}
 	// The pattern leaves out python3.1, which conda links to the real directory. A malformed one matches nothing.

@@ -26,7 +26,8 @@ type Options struct {
 
 	Tensor, Replicas int  // the tensor- and data-parallel factors of Devices, if they are above 1
 	AutoContext      bool // it shortens its context to fit
-	BatchTokens      int  // --max-num-batched-tokens
+	BatchTokens      int  // --max-num-batched-tokens, or llama.cpp's -ub
+	SplitContext     bool // each of llama.cpp's slots has its own part of KVTokens
 	Slots            int  // requests that it runs at a time, by its command or by default; the others wait inside it
 
 	WeightBits, KVBits float64 // to which it converts 16-bit weights and its KV cache

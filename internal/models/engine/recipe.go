@@ -4,69 +4,145 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/models/hub"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
 )
 
 // Recipe is what decides the command for a model whose owner gives none.
 type Recipe struct {
 	Program, Path, Name string
+	Files               modelfile.Info
 	ChatTemplate        string // "" for a model that does not chat
-	Encoder             bool
 	GPUs                int
-	ContextTokens       int // 0 keeps the model's own
+	ContextTokens       int      // 0 keeps the model's own
+	Tight               bool     // even that context may not fit, so the engine should choose one if it can
+	Flags               []string // the owner's, which replace those that gpupool would choose
 }
 
-// options returns the options that vLLM and SGLang have in common. They differ in the one for the context.
-func (r Recipe) options(context string) []string {
-	options := []string{"--served-model-name", r.Name, "--port", "$PORT"}
-	if r.GPUs > 1 {
-		options = append(options, "--tensor-parallel-size", strconv.Itoa(r.GPUs))
+// Serve returns a command that serves a model, with tool calls and reasoning parsed where it has them.
+func (k Kind) Serve(r Recipe) []string { return k.Compose(r).Args }
+
+// Compose is Serve with the environment that belongs to the command.
+func (k Kind) Compose(r Recipe) Command {
+	c := Command{Args: []string{r.Program}, user: parseFlags(append([]string{r.Program}, r.Flags...), k.isProgram)}
+	k.compose(&c, r)
+	if c.Args = append(c.Args, r.Flags...); len(c.Optional) > 0 {
+		c.Env = []string{guessesVariable + "=" + strings.Join(c.Optional, " ")}
 	}
-	if r.ContextTokens > 0 {
-		options = append(options, context, strconv.Itoa(r.ContextTokens))
-	}
-	return options
+	return c
 }
 
-// parserOptions selects an engine's parsers for a chat template. The template says in which format a model was
-// taught to answer, also for a fine-tune whose architecture suggests another. Each name is vLLM's, and
-// after a bar SGLang's where that differs.
-func parserOptions(template string, forSGLang bool) []string {
-	if template == "" {
-		return nil
+// guessesVariable lists the options of a stored command that gpupool guessed, each with its value. Only those may be
+// dropped, and not what the owner wrote.
+const guessesVariable = "GPUPOOL_GUESSES"
+
+const (
+	toolParser      = "--tool-call-parser"
+	reasoningParser = "--reasoning-parser"
+	autoToolChoice  = "--enable-auto-tool-choice"
+)
+
+// guess adds an option without which the engine can start. The value "" adds nothing.
+func (c *Command) guess(option, value string) {
+	if value != "" && c.offer(option, value) {
+		c.Optional = append(c.Optional, value)
 	}
-	// Clients often send tools by habit, and vLLM rejects them without a parser.
-	tools, reasoning := "hermes|qwen25", ""
-	for _, format := range []struct{ markers, tools, reasoning string }{
-		{"<|channel|>", "openai|gpt-oss", "openai_gptoss|gpt-oss"},
-		{"<|tool_call>", "gemma4", "gemma4"},
-		{"<minimax:tool_call>", "minimax_m2|minimax-m2", ""},
-		{"<|tool_calls_section_begin|>", "kimi_k2", ""},
-		{"<tool_call>{function-name}<arg_key>", "glm47", "glm45"},
-		{"<arg_key>", "glm45", "glm45"},
-		{"<tool_call> <function=", "qwen3_coder", ""},
-		{"<｜tool▁calls▁begin｜> ```json", "deepseek_v3|deepseekv3", ""},
-		{"<｜tool▁calls▁begin｜>", "deepseek_v31|deepseekv31", ""},
-		{"[TOOL_CALLS]", "mistral", ""},
-		{"<|header_start|>", "llama4_pythonic|pythonic", ""},
-		{"<|start_header_id|> ipython", "llama3_json|llama3", ""},
-	} {
-		if !slices.ContainsFunc(strings.Fields(format.markers), func(marker string) bool { return !strings.Contains(template, marker) }) {
-			tools, reasoning = format.tools, format.reasoning
-			break
+}
+
+// dropGuesses removes the guesses that an earlier start rejected, and marks the others as optional.
+func (c *Command) dropGuesses() {
+	guesses := " " + hub.Getenv(c.Env, guessesVariable) + " "
+	for i := len(c.Args) - 2; i > 0; i-- {
+		switch option := c.Args[i]; {
+		case !isOption(option) || i+1 == len(c.Args) || !strings.Contains(guesses, " "+option+" "+c.Args[i+1]+" "):
+		case slices.Contains(c.setup.Without, option):
+			c.Args = slices.Delete(c.Args, i, i+2)
+		default:
+			c.Optional = append(c.Optional, option)
 		}
 	}
-	if reasoning == "" && strings.Contains(template, "enable_thinking") && strings.Contains(template, "<think>") {
-		reasoning = "qwen3"
+	if slices.Contains(c.setup.Without, toolParser) { // vLLM refuses one without the other.
+		c.Args = slices.DeleteFunc(c.Args, func(arg string) bool { return arg == autoToolChoice })
 	}
-	choose := func(names string) string {
-		vllm, sglang, differs := strings.Cut(names, "|")
-		if differs && forSGLang {
-			return sglang
-		}
-		return vllm
+}
+
+// addCommon adds the options that vLLM and SGLang share. They differ in the one for the context.
+func (c *Command) addCommon(r Recipe, context string) {
+	c.add(vllmName, r.Name)
+	c.add("--port", "$PORT")
+	if r.GPUs > 1 && !c.user.has("-tp", "--tp|-size") {
+		c.add("--tensor-p|arallel-size", strconv.Itoa(r.GPUs))
 	}
-	if reasoning == "" {
-		return []string{"--tool-call-parser", choose(tools)}
+	if r.ContextTokens != 0 {
+		c.guess(context, strconv.Itoa(r.ContextTokens))
 	}
-	return []string{"--tool-call-parser", choose(tools), "--reasoning-parser", choose(reasoning)}
+}
+
+// parserRule selects a parser for the templates that have all its markers. The name is vLLM's, and after a bar
+// SGLang's where that differs. SGLang's "auto" asks its own detection, which older releases lack.
+type parserRule struct{ markers, name string }
+
+var (
+	toolRules = []parserRule{
+		{"<|channel|>", "openai|gpt-oss"},
+		{"<|tool_call>", "gemma4"},
+		{"<minimax:tool_call>", "minimax_m2|minimax-m2"},
+		{"<mm:think>", "minimax_m3|auto"},
+		{"<seed:tool_call>", "seed_oss|auto"},
+		{"<|tool_calls_section_begin|>", "kimi_k2"},
+		{"<tool_call>{function-name}<arg_key>", "glm47"},
+		{"<arg_key>", "glm45|glm"},
+		{"<tool_call> <function=", "qwen3_coder"},
+		{"｜DSML｜ function_calls", "deepseek_v32|deepseekv32"},
+		{"｜DSML｜", "deepseek_v4|auto"},
+		{"<｜tool▁calls▁begin｜> architecture:Deepseek ```json", "deepseek_v3|deepseekv3"}, // Its distillations lack these tokens.
+		{"<｜tool▁calls▁begin｜> architecture:Deepseek", "deepseek_v31|deepseekv31"},
+		{"[TOOL_CALLS]", "mistral"},
+		{"<|header_start|>", "llama4_pythonic|pythonic"},
+		{"<|start_header_id|> ipython", "llama3_json|llama3"},
+		{"<|start_of_role|> <|tool_call|>", "granite|auto"},
+		{"architecture:Lfm2", "lfm2"},
+		{"architecture:Olmo3", "olmo3|auto"},
+		{"<|START_ACTION|> architecture:Cohere2Moe", "cohere_command4|auto"},
+		{"<|START_ACTION|>", "cohere_command3|auto"},
+		{"<tool_call>", "hermes|qwen"},
+		{"", "hermes|auto"}, // Clients often send tools by habit, and vLLM rejects them without a parser.
+	}
+	reasoningRules = []parserRule{
+		{"<|channel|>", "openai_gptoss|gpt-oss"},
+		{"<|tool_call>", "gemma4"},
+		{"<arg_key>", "glm45"},
+		{"<minimax:tool_call>", "minimax_m2|minimax"},
+		{"<mm:think>", "minimax_m3|auto"},
+		{"<seed:think>", "seed_oss|auto"},
+		{"[THINK]", "mistral"},
+		{"<think> <|tool_calls_section_begin|>", "kimi_k2"},
+		{"<think> architecture:Olmo3", "olmo3|auto"},
+		{"<think> architecture:DeepseekV4", "deepseek_v4|auto"},
+		{"<think> architecture:Deepseek thinking", "deepseek_v3|deepseek-v3"},
+		{"<think> enable_thinking", "qwen3"},
+		{"prompt:<think>", "deepseek_r1|deepseek-r1"},
+		{"", "|auto"},
+	}
+)
+
+// parser selects an engine's parser. The chat template says in which format a model was taught to answer, also for
+// a fine-tune whose architecture suggests another.
+func (r Recipe) parser(rules []parserRule, forSGLang bool) string {
+	if r.ChatTemplate == "" || r.Files.Task != modelfile.Generate {
+		return ""
+	}
+	text := r.ChatTemplate + " architecture:" + r.Files.Architecture
+	if strings.LastIndex(text, "<think>") > max(strings.LastIndex(text, "add_generation_prompt"), strings.LastIndex(text, "</think>")) {
+		text += " prompt:<think>" // Each answer begins within a thought.
+	}
+	i := slices.IndexFunc(rules, func(rule parserRule) bool { // The last rule matches anything.
+		return !slices.ContainsFunc(strings.Fields(rule.markers), func(marker string) bool { return !strings.Contains(text, marker) })
+	})
+	vllm, sglang, differs := strings.Cut(rules[i].name, "|")
+	if differs && forSGLang {
+		return sglang
+	}
+	return vllm
 }

@@ -3,6 +3,8 @@ package engine
 import (
 	"strings"
 	"testing"
+
+	"github.com/gpupool/gpupool/internal/models/modelfile"
 )
 
 // The templates are reduced to the markup with which each family's own template writes a tool call.
@@ -15,14 +17,61 @@ func TestServeParsesToolCalls(t *testing.T) {
 		{"Llama 3.1", "<|start_header_id|>ipython<|end_header_id|>", "vllm", "--tool-call-parser llama3_json"},
 		{"Mistral", "[TOOL_CALLS]", "vllm", "--tool-call-parser mistral"},
 		{"GLM-4.5", "<tool_call>{function-name}\n<arg_key>", "vllm", "--tool-call-parser glm45 --reasoning-parser glm45"},
-		{"DeepSeek-V3", "<｜tool▁calls▁begin｜> ```json", "vllm", "--tool-call-parser deepseek_v3"},
+		{"Qwen2, distilled", "<｜tool▁calls▁begin｜> ```json </think> add_generation_prompt <think>", "vllm", "hermes --reasoning-parser deepseek_r1"},
+		{"Qwen3 Instruct", "<tool_call> <think> </think> add_generation_prompt", "vllm", "--tool-call-parser hermes"},
+		{"Lfm2", "plain", "vllm", "--tool-call-parser lfm2"},
+		{"Qwen2.5", "<tool_call>", "sglang", "--tool-call-parser qwen --reasoning-parser auto"},
+		{"DeepseekV3", "<｜tool▁calls▁begin｜> ```json", "vllm", "--tool-call-parser deepseek_v3"},
 		{"gpt-oss", "<|channel|>", "sglang", "$PORT --tool-call-parser gpt-oss --reasoning-parser gpt-oss"},
 		{"any", "<tool_call>", "llama.cpp", "--jinja"},
 	} {
 		k := kindOf(t, c.kind)
-		command := k.Serve(Recipe{Program: map[string]string{"vllm": "vllm", "sglang": "sglang", "llama.cpp": "llama-server"}[c.kind], Path: "/m", Name: "m", ChatTemplate: c.template})
+		command := k.Serve(Recipe{Program: map[string]string{"vllm": "vllm", "sglang": "sglang", "llama.cpp": "llama-server"}[c.kind], Path: "/m", Name: "m", ChatTemplate: c.template, Files: modelfile.Info{Architecture: c.family}})
 		if !strings.HasSuffix(strings.Join(command, " "), c.want) || Detect(command) != c.kind || k.Options(command, nil).Source != "/m" {
 			t.Errorf("%s: got %q, want it to end in %s", c.family, command, c.want)
+		}
+	}
+}
+
+func TestServeByTaskAndFlags(t *testing.T) {
+	for _, c := range []struct {
+		kind        string
+		files       modelfile.Info
+		flags, want string
+	}{
+		{"llama.cpp", modelfile.Info{Task: modelfile.Embed, ContextTokens: 2048}, "", "$PORT --embeddings --batch-size 2048 --ubatch-size 2048"},
+		{"llama.cpp", modelfile.Info{Task: modelfile.EmbedLast}, "", "$PORT --embeddings"},
+		{"llama.cpp", modelfile.Info{Task: modelfile.Rerank, ContextTokens: 40960}, "", "$PORT --reranking --batch-size 8192 --ubatch-size 8192"},
+		{"llama.cpp", modelfile.Info{Projector: "/p"}, "", "--jinja --mmproj /p"},
+		{"llama.cpp", modelfile.Info{Projector: "/p"}, "--no-mmproj", "--jinja --no-mmproj"},
+		{"sglang", modelfile.Info{Task: modelfile.Embed}, "--tp 4", "$PORT --context-length 8192 --is-embedding --tp 4"},
+		{"vllm", modelfile.Info{}, "-tp 4 --max_model_len=99 --tool-call-parser x", "$PORT --enable-auto-tool-choice -tp 4 --max_model_len=99 --tool-call-parser x"},
+	} {
+		command := kindOf(t, c.kind).Serve(Recipe{Program: "p", Path: "/m", ChatTemplate: "t", GPUs: 2, ContextTokens: 8192, Files: c.files, Flags: strings.Fields(c.flags)})
+		if !strings.HasSuffix(strings.Join(command, " "), c.want) {
+			t.Errorf("got %q, want it to end in %s", command, c.want)
+		}
+	}
+}
+
+// The errors are those of vLLM 0.36: parser/parser_manager.py, entrypoints/common/cli_args.py and config/model.py.
+func TestRejectedGuessesAreDropped(t *testing.T) {
+	const context, tools, reasoning = " --max-model-len 8192", " --enable-auto-tool-choice --tool-call-parser hermes", " --reasoning-parser qwen3"
+	const both = "TypeError: --tool-call-parser hermes and --reasoning-parser qwen3 cannot be used with the tokenizer of 'm': "
+	command := vLLM().Compose(Recipe{Program: "vllm", Path: "m", Name: "m", ContextTokens: 8192, ChatTemplate: "enable_thinking <think>"})
+	command.Optional = nil
+	for line, want := range map[string]string{
+		"INFO non-default args: {'tool_call_parser': 'hermes'}":                 context + tools + reasoning,
+		"KeyError: 'invalid tool call parser: hermes'":                          context + reasoning,
+		both + "Qwen3 reasoning parser could not locate think start/end tokens": context + tools,
+		both + "Hermes Tool parser could not locate tool call start/end tokens": context + reasoning,
+		both + "something else": context,
+		"Value error, User-specified max_model_len (8192) is greater than the derived max_model_len": tools + reasoning,
+	} {
+		first, _ := vLLM().Prepare(command, Setup{})
+		second, err := vLLM().Prepare(command, Setup{Without: Rejected(line, first.Optional)})
+		if err != nil || !strings.Contains(strings.Join(second.Args, " "), "$PORT"+want+" --middleware") {
+			t.Errorf("%s: got %q, %v", line, second.Args, err)
 		}
 	}
 }

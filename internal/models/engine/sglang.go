@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 )
@@ -23,14 +24,13 @@ func sgLang() Kind {
 	return Kind{
 		Name:    "sglang",
 		Program: "sglang",
+		Install: "python3 -m venv ~/sglang && . ~/sglang/bin/activate && pip install sglang",
 		Health:  "/health", // generates a token, and takes at least a second
 		Sizable: true, CanSleep: true, Adapters: true, FP8: true,
 		SplitOption: "--tp", ContextOption: "--context-length",
 		// By default its pool for windows holds 80 % as many tokens as the other.
 		KVSetup: func(Options, int64) modelfile.KVSetup { return modelfile.KVSetup{FullWindows: true} },
-		Serve: func(r Recipe) []string {
-			return slices.Concat([]string{r.Program, "serve", "--model-path", r.Path}, r.options("--context-length"), parserOptions(r.ChatTemplate, true))
-		},
+		compose: composeSGLang,
 		Inspect: inspectSGLang, Sleep: sleepSGLang, Wake: wakeSGLang, Requests: countSGLangRequests, Usage: sglangUsage,
 		LoadAdapter: func(ctx context.Context, c *Client, a Loaded) (string, error) {
 			return a.ID, c.post(ctx, "/load_lora_adapter", map[string]string{"lora_name": a.ID, "lora_path": a.Path}, nil)
@@ -45,12 +45,27 @@ func sgLang() Kind {
 	}
 }
 
+func composeSGLang(c *Command, r Recipe) {
+	c.Args = append(c.Args, "serve", "--model-path", r.Path)
+	c.addCommon(r, "--context-l|ength")
+	if r.Files.Task == modelfile.Embed || strings.HasSuffix(r.Files.Architecture, "Classification") {
+		c.add("--is-embedding")
+	}
+	c.guess(toolParser, r.parser(toolRules, true))
+	c.guess(reasoningParser, r.parser(reasoningRules, true))
+}
+
 // prepareSGLang passes the key in a file, because every user of the host can read a command line.
 func prepareSGLang(c *Command, s Setup) error {
 	if IsScript(c.Args) || c.user.has("--config") {
 		return errors.New("SGLang takes only one --config, and gpupool passes its key in that: give its own command with options, without a shell or --config")
 	}
-	c.Files = map[string]string{"key.yaml": `{"api-key":` + string(jsonString(s.Key)) + `}`}
+	keys := `"api-key":` + string(jsonString(s.Key))
+	if !slices.Contains(c.setup.Without, "--admin-api-key") { // From 1.0 on, it neither sleeps nor loads adapters without one.
+		keys += `,"admin-api-key":` + string(jsonString(s.Key))
+		c.Optional = append(c.Optional, "--admin-api-key")
+	}
+	c.Files = map[string]string{"key.yaml": "{" + keys + "}"}
 	c.Args = append(c.Args, "--config", filepath.Join(c.Dir, "key.yaml"))
 	c.Protected = "/model_info"
 	c.add("--port", "$PORT")

@@ -32,10 +32,12 @@ func vLLM() Kind {
 	return Kind{
 		Name:    "vllm",
 		Program: "vllm",
+		Install: "python3 -m venv ~/vllm && . ~/vllm/bin/activate && pip install vllm",
 		Health:  "/health", // also answers 200 while it sleeps
 		Sizable: true, CanSleep: true, Adapters: true, FP8: true, SplitsExperts: true,
 		SplitOption: "--tensor-parallel-size", ContextOption: "--max-model-len",
-		KVSetup: vllmKVSetup, Serve: serveVLLM,
+		KVSetup: vllmKVSetup, compose: composeVLLM,
+		Layout:  modelfile.Mistral, // Only beside these weights does it use Mistral's tokenizer (tokenizers/registry.py).
 		Inspect: inspectVLLM, Usage: vllmUsage,
 		Sleep: sleepVLLM,
 		Wake:  func(ctx context.Context, c *Client, _ Abilities) error { return switchVLLM(ctx, c, "/wake_up", false) },
@@ -66,12 +68,20 @@ func vllmKVSetup(o Options, deviceMiB int64) modelfile.KVSetup {
 	return modelfile.KVSetup{Grouped: true, InFlight: 2 * cmp.Or(o.BatchTokens, batch)}
 }
 
-func serveVLLM(r Recipe) []string {
-	command := append([]string{r.Program, "serve", r.Path}, r.options("--max-model-len")...)
-	if r.ChatTemplate != "" {
-		command = append(command, "--enable-auto-tool-choice")
+func composeVLLM(c *Command, r Recipe) {
+	if r.Tight {
+		r.ContextTokens = -1 // the longest that fits
 	}
-	return append(command, parserOptions(r.ChatTemplate, false)...)
+	c.Args = append(c.Args, "serve", r.Path)
+	c.addCommon(r, "--max-model|-len")
+	if r.Files.Task == modelfile.Rerank && r.Files.Architecture == "Qwen3ForCausalLM" { // Its score is the logit of "yes" against "no".
+		c.add("--hf-overrides", `{"architectures":["Qwen3ForSequenceClassification"],"classifier_from_token":["no","yes"],"is_original_qwen3_reranker":true}`)
+	}
+	if tools := r.parser(toolRules, false); tools != "" {
+		c.add(autoToolChoice)
+		c.guess(toolParser, tools)
+	}
+	c.guess(reasoningParser, r.parser(reasoningRules, false))
 }
 
 func prepareVLLM(c *Command, s Setup) error {

@@ -1,15 +1,16 @@
 package hub
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"crypto/sha1" //nolint:gosec // Git names objects by it.
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -21,15 +22,16 @@ import (
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-// Repo is the main branch of a model on the hub.
+// Repo is one revision of a model on the hub.
 type Repo struct {
+	Source `json:"-"`
 	Commit string `json:"sha"`
 	Files  []File `json:"-"`
 	Stats  struct {
 		Parameters map[string]int64 `json:"parameters"` // by data type
 	} `json:"safetensors"`
 
-	id  string
+	log io.Writer
 	env []string
 }
 
@@ -47,19 +49,17 @@ type LFS struct {
 	SHA256 string `json:"oid"`
 }
 
-// ErrUnreachable means that the hub was not asked or did not answer, so a cached copy is the best there is.
-var ErrUnreachable = errors.New("the hub cannot be reached")
-
 var objectID = lazyregexp.New(`^[0-9a-f]{40,64}$`)
 
-// Find looks up a model by its ID, with the endpoint and the token that env names.
-func Find(ctx context.Context, id string, env []string) (*Repo, error) {
-	r := &Repo{id: id, env: env}
-	if _, err := r.getJSON(ctx, "/revision/main", r); err != nil {
+// Find looks up a model, with the endpoint and the token that env names. Retries are reported to log.
+func Find(ctx context.Context, s Source, env []string, log io.Writer) (*Repo, error) {
+	s.Revision = cmp.Or(s.Revision, "main")
+	r := &Repo{Source: s, env: env, log: log}
+	if _, err := r.getJSON(ctx, "/revision/"+url.PathEscape(s.Revision), r); err != nil {
 		return nil, err
 	}
 	if !objectID().MatchString(r.Commit) {
-		return nil, fmt.Errorf("%s: expected a commit from the hub, got %.80q: check HF_ENDPOINT", id, r.Commit)
+		return nil, fmt.Errorf("%s: expected a commit from the hub, got %.80q: check HF_ENDPOINT", r.ID, r.Commit)
 	}
 	const maxFiles = 100_000
 	for query := "recursive=true"; query != "" && len(r.Files) < maxFiles; {
@@ -71,8 +71,10 @@ func Find(ctx context.Context, id string, env []string) (*Repo, error) {
 		for _, f := range page {
 			switch {
 			case f.Type != "file":
+			case strings.HasPrefix(f.blob(), "*"): // The hub masks the checksums of files that it would refuse.
+				return nil, r.gated()
 			case !filepath.IsLocal(f.Name) || !objectID().MatchString(f.blob()):
-				return nil, fmt.Errorf("%s: expected a relative name and a hash for each file, got %.80q and %.80q", id, f.Name, f.blob())
+				return nil, fmt.Errorf("%s: expected a relative name and a hash for each file, got %.80q and %.80q", r.ID, f.Name, f.blob())
 			default:
 				r.Files = append(r.Files, f)
 			}
@@ -85,15 +87,15 @@ var nextPage = lazyregexp.New(`<[^>?]*\?([^>]*)>; *rel="next"`)
 
 // getJSON reads a path of the API below the model, and returns the query of the next page, or "".
 func (r *Repo) getJSON(ctx context.Context, path string, to any) (next string, err error) {
-	resp, err := r.get(ctx, "/api/models/"+r.id+path, 0)
+	var body bytes.Buffer
+	header, err := r.get(ctx, "/api/models/"+r.ID+path, &body, 0, anyLength)
 	if err != nil {
 		return "", err
 	}
-	defer resp.Body.Close()
-	if err := json.NewDecoder(io.LimitReader(resp.Body, 32<<20)).Decode(to); err != nil {
-		return "", fmt.Errorf("expected JSON from %s, so check HF_ENDPOINT and your proxy: %w", resp.Request.URL.Redacted(), err)
+	if err := json.Unmarshal(body.Bytes(), to); err != nil {
+		return "", fmt.Errorf("expected JSON about %s, so check HF_ENDPOINT and your proxy: %w", r.ID, err)
 	}
-	if link := nextPage().FindStringSubmatch(resp.Header.Get("Link")); link != nil {
+	if link := nextPage().FindStringSubmatch(header.Get("Link")); link != nil {
 		next = link[1]
 	}
 	return next, nil
@@ -101,54 +103,21 @@ func (r *Repo) getJSON(ctx context.Context, path string, to any) (next string, e
 
 func (f File) blob() string { return cmp.Or(f.LFS.SHA256, f.Blob) }
 
-// get requests a path of the hub from an offset on, and explains its refusals.
-func (r *Repo) get(ctx context.Context, path string, from int64) (*http.Response, error) {
-	if offline := strings.ToLower(Getenv(r.env, "HF_HUB_OFFLINE")); offline == "1" || offline == "true" || offline == "yes" || offline == "on" {
-		return nil, fmt.Errorf("%w, because HF_HUB_OFFLINE is set", ErrUnreachable)
-	}
-	site := strings.TrimSuffix(cmp.Or(Getenv(r.env, "HF_ENDPOINT"), "https://huggingface.co"), "/")
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, site+path, nil)
-	if err != nil {
-		return nil, fmt.Errorf("expected a URL in HF_ENDPOINT: %w", err)
-	}
-	saved, _ := os.ReadFile(place(r.env, "HF_TOKEN_PATH", "HF_HOME/token", "XDG_CACHE_HOME/huggingface/token", "HOME/.cache/huggingface/token")) // Most models need none.
-	if token := strings.TrimSpace(cmp.Or(Getenv(r.env, "HF_TOKEN"), Getenv(r.env, "HUGGING_FACE_HUB_TOKEN"), string(saved))); token != "" {
-		req.Header.Set("Authorization", "Bearer "+token)
-	}
-	if from > 0 {
-		req.Header.Set("Range", fmt.Sprintf("bytes=%d-", from))
-	}
-	resp, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w; check the network, HTTPS_PROXY and HF_ENDPOINT", ErrUnreachable, err)
-	}
-	if resp.StatusCode == http.StatusOK || resp.StatusCode == http.StatusPartialContent {
-		return resp, nil
-	}
-	defer resp.Body.Close()
-	switch status := resp.StatusCode; { // The hub answers 401 for a model that does not exist, so as not to reveal private ones.
-	case resp.Header.Get("X-Error-Code") == "GatedRepo":
-		return nil, fmt.Errorf("%s is gated: accept its terms at %s/%s, and set HF_TOKEN to a token of that account", r.id, site, r.id)
-	case status == http.StatusUnauthorized || status == http.StatusForbidden || status == http.StatusNotFound:
-		return nil, fmt.Errorf("%s was not found at %s (%s): check the spelling, and for a private or gated model set HF_TOKEN", r.id, site, resp.Status)
-	}
-	return nil, fmt.Errorf("%w: %s answered %s; try again later", ErrUnreachable, site, resp.Status)
+func (r *Repo) path(f File) string {
+	return "/" + r.ID + "/resolve/" + r.Commit + "/" + (&url.URL{Path: f.Name}).EscapedPath()
 }
 
 // Head returns at most the first n bytes of a file, and stores nothing.
-func (r *Repo) Head(ctx context.Context, name string, n int64) ([]byte, error) {
-	resp, err := r.get(ctx, "/"+r.id+"/resolve/"+r.Commit+"/"+(&url.URL{Path: name}).EscapedPath(), 0)
-	if err != nil {
-		return nil, err
-	}
-	defer resp.Body.Close()
-	return io.ReadAll(io.LimitReader(resp.Body, n))
+func (r *Repo) Head(ctx context.Context, f File, n int64) ([]byte, error) {
+	var head bytes.Buffer
+	_, err := r.get(ctx, r.path(f), &head, 0, min(f.Size, n))
+	return head.Bytes(), err
 }
 
 // Missing is how many bytes of some files are not in a cache yet.
 func (r *Repo) Missing(files []File, cache string) (bytes int64) {
 	for _, f := range files {
-		blob := filepath.Join(RepoDir(cache, r.id), "blobs", f.blob())
+		blob := filepath.Join(RepoDir(cache, r.ID), "blobs", f.blob())
 		bytes += max(f.Size-sizeOf(blob)-sizeOf(blob+partial), 0)
 	}
 	return bytes
@@ -168,13 +137,14 @@ const partial = ".incomplete"
 // what arrives, from several goroutines.
 func (r *Repo) Download(ctx context.Context, files []File, cache string, progress io.Writer) (dir string, err error) {
 	const advice = "free some space, or set HF_HOME to a directory on another disk"
-	repo := RepoDir(cache, r.id)
-	if err := errors.Join(os.MkdirAll(filepath.Join(repo, "blobs"), 0o755), os.MkdirAll(filepath.Join(repo, "refs"), 0o755)); err != nil { //nolint:gosec // Engines of other users read it.
+	repo := RepoDir(cache, r.ID)
+	ref := filepath.Join(repo, "refs", r.Revision)
+	if err := errors.Join(os.MkdirAll(filepath.Join(repo, "blobs"), 0o755), os.MkdirAll(filepath.Dir(ref), 0o755)); err != nil { //nolint:gosec // Engines of other users read it.
 		return "", fmt.Errorf("cannot write to the cache %s, so set HF_HOME to another directory: %w", cache, err)
 	}
 	var disk syscall.Statfs_t
 	if missing := float64(r.Missing(files, cache)); syscall.Statfs(repo, &disk) == nil && missing > float64(disk.Bavail)*float64(disk.Bsize) {
-		return "", fmt.Errorf("%s needs %.2f GiB more, and %s has %.2f GiB free: %s", r.id, missing/(1<<30), cache, float64(disk.Bavail)*float64(disk.Bsize)/(1<<30), advice)
+		return "", fmt.Errorf("%s needs %.2f GiB more, and %s has %.2f GiB free: %s", r.ID, missing/(1<<30), cache, float64(disk.Bavail)*float64(disk.Bsize)/(1<<30), advice)
 	}
 	dir = filepath.Join(repo, "snapshots", r.Commit)
 	all, ctx := errgroup.WithContext(ctx)
@@ -189,7 +159,7 @@ func (r *Repo) Download(ctx context.Context, files []File, cache string, progres
 		})
 	}
 	if err = all.Wait(); err == nil {
-		err = os.WriteFile(filepath.Join(repo, "refs", "main"), []byte(r.Commit), 0o644) //nolint:gosec // as above
+		err = os.WriteFile(ref, []byte(r.Commit), 0o644) //nolint:gosec // as above
 	}
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		err = fmt.Errorf("the disk of %s is full: %s", cache, advice)
@@ -210,7 +180,7 @@ func link(blob, path string) error {
 
 // Fetch downloads one file of a model's main branch to a path outside the cache.
 func Fetch(ctx context.Context, id string, env []string, f File, path string) error {
-	return (&Repo{Commit: "main", id: id, env: env}).fetch(ctx, f, path, io.Discard)
+	return (&Repo{Commit: "main", Source: Source{ID: id}, env: env, log: io.Discard}).fetch(ctx, f, path, io.Discard)
 }
 
 // fetch downloads one file, or the rest of it. The blob appears only once it is complete and checked.
@@ -227,29 +197,25 @@ func (r *Repo) fetch(ctx context.Context, f File, blob string, progress io.Write
 	if _, err := os.Stat(blob); err == nil {
 		return nil
 	}
-	sum := sha256.New()
-	have, err := io.Copy(sum, out)
-	if err != nil {
-		return err
-	}
-	if have < f.Size {
-		resp, err := r.get(ctx, "/"+r.id+"/resolve/"+r.Commit+"/"+(&url.URL{Path: f.Name}).EscapedPath(), have)
+	for range 2 { // What is damaged may be a part from an earlier run.
+		sum := sha256.New()
+		if f.LFS.SHA256 == "" { // A small file has the hash of its Git object.
+			sum = sha1.New() //nolint:gosec // Git's choice
+			fmt.Fprintf(sum, "blob %d\x00", f.Size)
+		}
+		have, err := io.Copy(sum, out)
+		if err == nil && have < f.Size {
+			_, err = r.get(ctx, r.path(f), io.MultiWriter(out, sum, progress), have, f.Size)
+		}
 		if err != nil {
 			return err
 		}
-		defer resp.Body.Close()
-		if resp.StatusCode == http.StatusOK { // It sends the whole file.
-			_, err = io.CopyN(io.Discard, resp.Body, have)
+		if hex.EncodeToString(sum.Sum(nil)) == f.blob() {
+			return cmp.Or(out.Sync(), os.Rename(out.Name(), blob)) // Package fsutil would discard the part that can be resumed.
 		}
-		if err == nil {
-			_, err = io.CopyN(io.MultiWriter(out, sum, progress), resp.Body, f.Size-have)
-		}
-		if err != nil {
-			return fmt.Errorf("the download of %s stopped, and the same command resumes it: %w", f.Name, err)
+		if err := out.Truncate(0); err != nil {
+			return err
 		}
 	}
-	if have > f.Size || f.LFS.SHA256 != "" && hex.EncodeToString(sum.Sum(nil)) != f.LFS.SHA256 {
-		return errors.Join(fmt.Errorf("%s arrived damaged: run the command again", f.Name), os.Remove(out.Name()))
-	}
-	return cmp.Or(out.Sync(), os.Rename(out.Name(), blob)) // Package fsutil would discard the part that can be resumed.
+	return fmt.Errorf("%s arrived damaged twice: check HF_ENDPOINT and your proxy, and run the command again", f.Name)
 }

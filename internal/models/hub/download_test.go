@@ -58,7 +58,7 @@ func sendText(text string) http.HandlerFunc {
 
 func download(t *testing.T, id string, env []string) (string, error) {
 	t.Helper()
-	repo, err := hub.Find(t.Context(), id, env)
+	repo, err := hub.Find(t.Context(), hub.Source{ID: id}, env, io.Discard)
 	if err != nil {
 		return "", err
 	}
@@ -70,16 +70,18 @@ func TestDownloadResumes(t *testing.T) {
 	env := mockHub(t, int64(len(weights)), func(w http.ResponseWriter, r *http.Request) {
 		if requests.Add(1) == 1 {
 			fmt.Fprint(w, weights[:5])
+		} else if requests.Load() == 2 {
+			w.WriteHeader(http.StatusForbidden)
 		} else if r.Header.Get("Range") == "bytes=5-" {
 			sendText(weights)(w, r)
 		}
 	})
-	if _, err := download(t, "org/gated", append(env, "HF_TOKEN=secret")); err == nil || !strings.Contains(err.Error(), "resumes") {
+	if _, err := download(t, "org/gated", append(env, "HF_TOKEN=secret")); err == nil || !strings.Contains(err.Error(), "403") {
 		t.Fatalf("got %v", err)
 	}
 	for range 2 {
 		dir, err := download(t, "org/gated", append(env, "HF_TOKEN=secret"))
-		if got, _ := os.ReadFile(filepath.Join(dir, "sub", "model.safetensors")); err != nil || string(got) != weights || requests.Load() != 2 {
+		if got, _ := os.ReadFile(filepath.Join(dir, "sub", "model.safetensors")); err != nil || string(got) != weights || requests.Load() != 3 {
 			t.Fatalf("got %q and %v after %d requests", got, err, requests.Load())
 		}
 	}
@@ -113,5 +115,25 @@ func TestInheritedHasNoToken(t *testing.T) {
 	got := hub.Inherited([]string{"HF_HOME=/big", "HF_TOKEN=x", "HF_HUB_TOKEN=x", "HF_HUB_OFFLINE=1", "HF_ENDPOINT=", "PATH=/bin"})
 	if want := []string{"HF_HOME=/big", "HF_HUB_OFFLINE=1"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestParseSource(t *testing.T) {
+	for text, want := range map[string]string{
+		"o/m":                "{o/m  }",
+		"hf.co/o/m:latest":   "{o/m  }",
+		"o/m@v1.0:Q8_0":      "{o/m v1.0 Q8_0}",
+		"o/m:Q8_0@v1":        "{o/m v1 Q8_0}",
+		"hf://o/m@refs/pr/3": "{o/m refs/pr/3 }",
+		"o/m@release/2":      "{o/m release/2 }",
+		"http://mirror/o/m/": "{o/m  }",
+		"https://huggingface.co/o/m/tree/refs%2Fpr%2F3":                      "{o/m refs/pr/3 }",
+		"https://huggingface.co/o/m/blob/main/config.json":                   "{o/m main }",
+		"https://huggingface.co/o/m/resolve/main/a/b%20c.gguf?download=true": "{o/m main a/b c.gguf}",
+		"qwen3:8b": "", "https://example.org/o/m": "", "o/m@a%2F..%2F..": "", "./o/m": "", "venv/bin/vllm": "",
+	} {
+		if got, ok := hub.ParseSource(text, []string{"HF_ENDPOINT=http://mirror/"}); ok != (want != "") || ok && fmt.Sprint(got) != want {
+			t.Errorf("%s: got %v, %t", text, got, ok)
+		}
 	}
 }

@@ -15,6 +15,9 @@ import (
 
 var eightBit = lazyregexp.New(`(?i)fp8|bits:8`)
 
+// qwenReranker goes by the name, because the files of these rerankers are those of a chat model.
+var qwenReranker = lazyregexp.New(`(?i)Qwen3-Reranker[^/]*(/snapshots/\w+)?$`)
+
 // Describe returns what a decoded config.json says about a model, which is all but its files and their sizes.
 func Describe(config map[string]any) Info {
 	c := newConfig(config)
@@ -35,6 +38,12 @@ func readCheckpoint(dir, format string, files []string) (Info, error) {
 	}
 	info := Describe(root)
 	info.Path, info.Format = dir, format
+	switch {
+	case strings.HasSuffix(info.Architecture, "ForSequenceClassification"), qwenReranker().MatchString(dir):
+		info.Task = Rerank
+	case info.KV.None() || exists(filepath.Join(dir, "1_Pooling")):
+		info.Task = Embed
+	}
 	sentence, err := readOptionalObject(filepath.Join(dir, "sentence_bert_config.json"))
 	if err != nil {
 		return Info{}, err
@@ -139,5 +148,5 @@ func ChatTemplate(dir string) string {
 			return fmt.Sprint(o["chat_template"])
 		}
 	}
-	return ""
+	return pick(exists(filepath.Join(dir, "tekken.json")), "[TOOL_CALLS]", "") // Mistral's tokenizer has its template built in.
 }

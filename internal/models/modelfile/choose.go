@@ -53,35 +53,20 @@ func matchWeights(names []string) (format string, matches []string) {
 	return "", nil
 }
 
-// besideWeights matches configuration, tokenizer and code, and the modules of Sentence Transformers.
-var besideWeights = lazyregexp.New(`^[^/]+\.(json|txt|model|model\.v\d+|jinja|tiktoken|py)$|^\d+_[^/]+/[^/]+\.(json|safetensors)$`)
-
-// Needed picks from the sorted names of a repository's files those that an engine needs: one set of
-// weights, and what goes with it. If the weights are in GGUF, it also returns their first file.
-func Needed(repo string, names []string, quantization string) (needed []string, gguf string, err error) {
-	_, needed = matchWeights(slices.DeleteFunc(slices.Clone(names), func(name string) bool { return strings.HasSuffix(name, ".json") }))
-	if len(needed) == 0 || quantization != "" {
-		if gguf, err = chooseGGUF(repo, names, quantization); err != nil {
-			return nil, "", err
-		}
-		gguf, needed = strings.TrimPrefix(gguf, repo+"/"), nil
-	}
-	for _, name := range names {
-		if gguf == "" && besideWeights().MatchString(name) || gguf != "" && shardName().ReplaceAllString(name, "$1") == shardName().ReplaceAllString(gguf, "$1") {
-			needed = append(needed, name)
-		}
-	}
-	return needed, gguf, nil
-}
-
 // indexedShards lists the files that an index names.
 func indexedShards(path string) ([]string, error) {
 	index, err := readObject(path)
 	if err != nil {
 		return nil, err
 	}
+	paths, err := index.shards(path)
+	return paths, cmp.Or(err, checkShards(paths))
+}
+
+// shards lists the files in an index that is at path.
+func (o object) shards(path string) ([]string, error) {
 	shards := map[string]bool{}
-	for _, value := range index.child("weight_map") {
+	for _, value := range o.child("weight_map") {
 		name, _ := value.(string)
 		if !filepath.IsLocal(name) {
 			return nil, fmt.Errorf("%s: expected file names in weight_map, got %.60q", path, fmt.Sprint(value))
@@ -91,8 +76,7 @@ func indexedShards(path string) ([]string, error) {
 	if len(shards) == 0 || len(shards) > maxShards {
 		return nil, fmt.Errorf("%s: expected 1 to %d files in weight_map, got %d", path, maxShards, len(shards))
 	}
-	paths := slices.Sorted(maps.Keys(shards))
-	return paths, checkShards(paths)
+	return slices.Sorted(maps.Keys(shards)), nil
 }
 
 var shardName = lazyregexp.New(`^(.*)-(\d{5,6})-of-(\d{5,6})(\.\w+)$`)
@@ -121,28 +105,4 @@ func checkShards(paths []string) error {
 		}
 	}
 	return nil
-}
-
-// chooseGGUF picks the GGUF model in a directory. Among several it takes the given quantization, or
-// Q4_K_M as llama.cpp does.
-func chooseGGUF(dir string, names []string, quantization string) (string, error) {
-	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool {
-		return filepath.Ext(name) != ".gguf" || strings.Contains(name, "mmproj")
-	})
-	names = slices.CompactFunc(names, func(a, b string) bool {
-		return shardName().ReplaceAllString(a, "$1") == shardName().ReplaceAllString(b, "$1")
-	})
-	if len(names) == 0 {
-		return "", missingError{dir, "expected weights (*.safetensors, pytorch_model*.bin or *.gguf), got none; check the path"}
-	}
-	if len(names) == 1 && quantization == "" {
-		return filepath.Join(dir, names[0]), nil
-	}
-	wanted := strings.ToUpper(cmp.Or(quantization, "Q4_K_M"))
-	for _, name := range names {
-		if strings.Contains(strings.ToUpper(name), wanted) {
-			return filepath.Join(dir, name), nil
-		}
-	}
-	return "", missingError{dir, fmt.Sprintf("expected one GGUF model or one in %s, got %s; name the file, or on the hub its quantization as in OWNER/NAME:Q8_0", wanted, strings.Join(names, ", "))}
 }

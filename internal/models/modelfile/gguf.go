@@ -37,15 +37,31 @@ func readGGUFModel(path string) (Info, error) {
 	if len(h.tensors) == 0 || h.architecture() == "" {
 		return Info{}, fmt.Errorf("%s: expected a model, got a GGUF file without tensors or architecture", path)
 	}
-	return h.info(paths[0]), nil
+	info := h.info(paths[0])
+	info.addProjector()
+	return info, nil
 }
 
 func (h ggufHeader) info(path string) Info {
 	return Info{
 		Path: path, Format: GGUF, Architecture: h.architecture(), WeightsMiB: toMiB(h.dataBytes),
 		ContextTokens: int(h.count("context_length")), Layers: int(h.count("block_count")), KV: h.kvCache(), tensors: h.tensors,
-		Experts: h.count("expert_count"), ActiveExperts: h.count("expert_used_count"),
+		Task: h.task(), Experts: h.count("expert_count"), ActiveExperts: h.count("expert_used_count"),
 	}
+}
+
+// task goes by llama_pooling_type in llama.h, and by the classifier that convert_hf_to_gguf.py gives a reranker.
+func (h ggufHeader) task() Task {
+	const last, rank = 3, 4
+	switch pooling := h.count("pooling_type"); {
+	case pooling == rank || h.tensors["cls.output.weight"].shape != nil || h.tensors["cls.weight"].shape != nil:
+		return Rerank
+	case pooling == last:
+		return EmbedLast
+	case pooling > 0 || h.kvCache().None():
+		return Embed
+	}
+	return Generate
 }
 
 func (h ggufHeader) architecture() string { return h.metadata.text("general.architecture") }

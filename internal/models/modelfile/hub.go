@@ -34,6 +34,16 @@ func readFromHub(source, revision string, env []string) (Info, error) {
 	return info, err
 }
 
+// Cached returns the path of a model or an adapter that is complete in a cache, or "".
+func Cached(s hub.Source, cache string) string {
+	dir, _ := hubSnapshot(s.ID, s.Revision, []string{"HF_HUB_CACHE=" + cache}) // "" has no files.
+	if _, err := ReadAdapter(dir, Info{}); err == nil {
+		return dir
+	}
+	info, _ := readDirectory(dir, s.Variant)
+	return info.Path
+}
+
 // hubSnapshot returns a model's directory in snapshots/, which refs/REVISION names.
 func hubSnapshot(source, revision string, env []string) (string, error) {
 	id, _, _ := strings.Cut(source, ":")

@@ -85,6 +85,9 @@ func (l lora) adaptedShapes() (shapes map[string][]int64, rank int, err error) {
 }
 
 func (l lora) checkFit(shapes map[string][]int64, base Info) error {
+	if base.tensors["tok_embeddings.weight"].shape != nil { // Mistral's own format has other names than PEFT.
+		base.tensors = nil
+	}
 	weights := moduleWeights(base)
 	var top module // the adapted module in the highest layer
 	var topShape []int64

@@ -23,11 +23,24 @@ const (
 	PyTorch     = "pytorch"
 )
 
+// Task is what a model is for.
+type Task int
+
+// The tasks.
+const (
+	Generate Task = iota
+	Embed
+	EmbedLast // an embedder that needs only its last token's output, and so can read its input in pieces
+	Rerank
+)
+
 // Info describes a model.
 type Info struct {
 	Path         string // the directory, or the (first) GGUF file
 	Format       string
 	Architecture string // "LlamaForCausalLM"; "llama" in GGUF
+	Task         Task
+	Projector    string // the GGUF file of its vision or audio encoder, which WeightsMiB includes
 
 	// WeightsMiB is the size of the weights once loaded. vLLM loads float32 as 16 bit by default.
 	WeightsMiB int64
@@ -103,14 +116,14 @@ func readDirectory(dir, quantization string) (Info, error) {
 	if len(files) > 0 && quantization == "" {
 		return readCheckpoint(dir, format, files)
 	}
-	file, err := chooseGGUF(dir, names, quantization)
+	file, err := chooseGGUF(dir, listGGUF(dir), quantization)
 	if errors.Is(err, fs.ErrNotExist) && exists(filepath.Join(dir, adapterConfigName)) {
 		return Info{}, fmt.Errorf("%s: expected a model, got a LoRA adapter; add it with --base and --adapter", dir)
 	}
 	if err != nil {
 		return Info{}, err
 	}
-	return readGGUFModel(file)
+	return readGGUFModel(filepath.Join(dir, file))
 }
 
 func toMiB(bytes int64) int64 { return (bytes + 1<<20 - 1) >> 20 }

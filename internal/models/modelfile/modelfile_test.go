@@ -187,17 +187,3 @@ func TestHubCache(t *testing.T) {
 		}
 	}
 }
-
-func TestNeededTakesOneSetOfWeights(t *testing.T) {
-	const quantized = "Q8_0/m-Q8_0-00001-of-00002.gguf Q8_0/m-Q8_0-00002-of-00002.gguf README.md m-Q4_K_M.gguf mmproj-Q4_K_M.gguf"
-	for _, c := range []struct{ names, quantization, want string }{
-		{"1_Pooling/config.json README.md config.json model.safetensors onnx/model.onnx pytorch_model.bin", "", "model.safetensors 1_Pooling/config.json config.json"},
-		{"consolidated.safetensors model-00001-of-00001.safetensors model.safetensors.index.json original/params.json", "", "model-00001-of-00001.safetensors model.safetensors.index.json"},
-		{quantized, "", "m-Q4_K_M.gguf"},
-		{quantized, "q8_0", "Q8_0/m-Q8_0-00001-of-00002.gguf Q8_0/m-Q8_0-00002-of-00002.gguf"},
-	} {
-		if got, _, err := Needed("org/m", strings.Fields(c.names), c.quantization); err != nil || strings.Join(got, " ") != c.want {
-			t.Errorf("%s: got %q, %v", c.names, got, err)
-		}
-	}
-}

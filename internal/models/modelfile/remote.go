@@ -6,11 +6,14 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strings"
 
+	"github.com/gpupool/gpupool/internal/lazyregexp"
 	"github.com/gpupool/gpupool/internal/models/hub"
 )
 
@@ -21,37 +24,115 @@ func ReadOrAsk(ctx context.Context, source, revision string, env []string) (Info
 	if !errors.Is(err, ErrNotLocal) {
 		return info, err
 	}
-	id, quantization, _ := strings.Cut(source, ":")
-	repo, err := hub.Find(ctx, id, env)
+	id, variant, _ := strings.Cut(source, ":")
+	repo, err := hub.Find(ctx, hub.Source{ID: id, Revision: revision, Variant: variant}, env, io.Discard)
 	if err != nil {
 		return info, err
 	}
-	sizes := map[string]int64{}
-	for _, f := range repo.Files {
-		sizes[f.Name] = f.Size
-	}
-	names, gguf, err := Needed(id, slices.Sorted(maps.Keys(sizes)), quantization)
+	chosen, err := Select(ctx, repo, Transformers)
 	if err != nil {
 		return info, err
 	}
-	head, err := repo.Head(ctx, cmp.Or(gguf, "config.json"), 32<<20) // A GGUF header holds the tokenizer.
+	first := chosen.Files[cmp.Or(chosen.GGUF, "config.json")]
+	if first.Name == "" {
+		return info, errors.New(id + " has no config.json")
+	}
+	head, err := repo.Head(ctx, first, 32<<20) // A GGUF header holds the tokenizer.
 	if err != nil {
 		return info, err
 	}
-	var total int64
-	if gguf != "" {
+	if chosen.GGUF != "" {
 		var h ggufHeader
-		h, err = parseGGUF(io.NewSectionReader(bytes.NewReader(head), 0, sizes[gguf]))
-		info = h.info(gguf)
+		h, err = parseGGUF(io.NewSectionReader(bytes.NewReader(head), 0, first.Size))
+		info = h.info(first.Name)
 	} else {
 		var config object
 		err = json.Unmarshal(head, &config)
 		info = Describe(config)
-		total = -2 * repo.Stats.Parameters["F32"] // They are loaded in 16 bits.
 	}
-	for _, name := range names {
-		total += sizes[name]
-	}
-	info.WeightsMiB = toMiB(total)
+	info.WeightsMiB = chosen.LoadedMiB
 	return info, err
+}
+
+// Layout is the prefix of the weights to prefer in a repository that has several sets.
+type Layout string
+
+// The layouts.
+const (
+	Transformers Layout = ""
+	Mistral      Layout = "consolidated"
+	PEFT         Layout = "adapter_model."
+)
+
+// Selection is what an engine needs of a repository: one set of weights, and what goes with it.
+type Selection struct {
+	Files     map[string]hub.File
+	GGUF      string // the file to name to the engine; "" for a directory
+	LoadedMiB int64
+}
+
+// besideWeights matches configuration, tokenizer and code, and the modules of Sentence Transformers.
+var besideWeights = lazyregexp.New(`^[^/]+\.(json|txt|model|model\.v\w+|spm|codes|tiktoken|py)$|\.jinja$|^\d+_[^/]+/[^/]+\.(json|safetensors|bin)$`)
+
+// Select chooses the files to download.
+func Select(ctx context.Context, repo *hub.Repo, layout Layout) (s Selection, err error) {
+	s.Files = map[string]hub.File{}
+	for _, f := range repo.Files {
+		s.Files[f.Name] = f
+	}
+	names := slices.Sorted(maps.Keys(s.Files))
+	var needed []string
+	if repo.Variant == "" {
+		needed, err = s.checkpoint(ctx, repo, names, layout)
+	}
+	var total int64
+	switch {
+	case err != nil:
+	case len(needed) > 0: // An index of other weights would make engines look for those.
+		needed = append(needed, filter(names, func(name string) bool { return besideWeights().MatchString(name) && !isIndex(name) })...)
+		total = -2 * repo.Stats.Parameters["F32"] // They are loaded in 16 bits.
+	case len(ggufModels(names)) == 0 && slices.Contains(names, adapterConfigName) != (layout == PEFT):
+		err = fmt.Errorf(pick(layout == PEFT, "%[1]s is not a LoRA adapter: gpupool models add %[1]s", "%[1]s is a LoRA adapter: gpupool models add NAME --base MODEL --adapter %[1]s"), repo.ID)
+	default:
+		s.GGUF, err = chooseGGUF(repo.ID, names, repo.Variant)
+		needed = filter(names, func(name string) bool { return shardSet(name) == shardSet(s.GGUF) && len(name) == len(s.GGUF) })
+		needed = append(needed, chooseProjector(names, s.GGUF, true))
+	}
+	maps.DeleteFunc(s.Files, func(name string, _ hub.File) bool { return !slices.Contains(needed, name) })
+	for _, f := range s.Files { // order: a sum
+		total += f.Size
+	}
+	s.LoadedMiB = toMiB(total)
+	return s, err
+}
+
+func isIndex(name string) bool { return strings.HasSuffix(name, ".index.json") }
+
+// checkpoint names the weights that are not in GGUF, and their index.
+func (s Selection) checkpoint(ctx context.Context, repo *hub.Repo, names []string, layout Layout) ([]string, error) {
+	preferred := filter(names, func(name string) bool {
+		return strings.HasPrefix(name, string(layout)) && filepath.Ext(name) != ".gguf"
+	})
+	safe := filter(preferred, hasWord("safetensors"))
+	switch {
+	case layout == PEFT:
+		return prefer(preferred, hasWord("safetensors")), nil
+	case layout == Mistral && len(safe) > 0 && slices.Contains(names, "params.json"):
+		return safe, nil
+	}
+	_, weights := matchWeights(names)
+	if len(weights) == 0 || !isIndex(weights[0]) {
+		return weights, nil
+	}
+	var index object
+	data, err := repo.Head(ctx, s.Files[weights[0]], maxJSONBytes)
+	if err := cmp.Or(err, json.Unmarshal(data, &index)); err != nil {
+		return nil, fmt.Errorf("cannot read %s: %w", weights[0], err)
+	}
+	shards, err := index.shards(weights[0])
+	if !slices.ContainsFunc(shards, func(name string) bool { return s.Files[name].Name != "" }) { // Conversions often keep the original's index.
+		_, weights = matchWeights(filter(names, func(name string) bool { return !isIndex(name) }))
+		return weights, nil
+	}
+	return append(weights, shards...), err
 }

@@ -3,6 +3,7 @@ package sizing
 import (
 	"testing"
 
+	"github.com/gpupool/gpupool/internal/models/cost"
 	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/models/modelfile"
 )
@@ -24,6 +25,26 @@ func TestChoose(t *testing.T) {
 		in.Files.WeightsMiB = x.weightsGiB << 10
 		if r := in.Choose(engine.Recipe{Program: "vllm", Path: "model", GPUs: 1}, x.deviceGiB<<10, 8); r.GPUs != x.gpus || r.ContextTokens != x.context {
 			t.Errorf("%s: got %d GPUs and the context %d, want %d and %d", x.name, r.GPUs, r.ContextTokens, x.gpus, x.context)
+		}
+	}
+}
+
+func TestContextIsUsefulOrLeftToTheEngine(t *testing.T) {
+	in := Input{Files: modelfile.Describe(map[string]any{"num_hidden_layers": 64.0, "num_attention_heads": 64.0, "num_key_value_heads": 8.0,
+		"head_dim": 128.0, "max_position_embeddings": 40960.0})}
+	const deviceMiB = 23034
+	for _, name := range []string{"vllm", "llama.cpp"} {
+		in.Kind, _ = engine.Find(name)
+		for in.Files.WeightsMiB = 1000; in.Files.WeightsMiB < 60000; in.Files.WeightsMiB += 250 {
+			for _, most := range []int{1, 4} {
+				r, served := in.Choose(engine.Recipe{Program: in.Kind.Program, Path: "m", GPUs: 1}, deviceMiB, most), in
+				served.Options, served.GPUs = in.Kind.Options(in.Kind.Serve(r), nil), r.GPUs
+				m := served.Estimate(deviceMiB)
+				kv := m.Size(deviceMiB, cost.Usable(deviceMiB)).KVMiB
+				if !m.LeftToEngine(kv) && min(m.Tokens(kv), m.ContextTokens) < 8192 || r.Tight && most == 4 {
+					t.Fatalf("%s, %d MiB on %d of %d GPUs: got %d tokens", name, in.Files.WeightsMiB, r.GPUs, most, m.Tokens(kv))
+				}
+			}
 		}
 	}
 }

@@ -21,8 +21,9 @@ type Input struct {
 
 // Lengths of contexts, in tokens.
 const (
-	shortestContext = 4096     // An engine that shortens its context to fit stops here.
-	unknownContext  = 16 << 10 // of a model whose KV cache is unknown; the engine says if it needs more
+	usefulContext  = 8 << 10  // gpupool shortens no context further
+	sharedContext  = 32 << 10 // the least that llama.cpp gets of a longer context, on a crowded GPU
+	unknownContext = 16 << 10 // of a model whose KV cache is unknown; the engine says if it needs more
 )
 
 // Estimate sizes the model for GPUs or slices of deviceMiB. 0 stands for a large GPU.
@@ -42,15 +43,19 @@ func (in Input) Estimate(deviceMiB int64) cost.Model {
 		perToken := in.kvBytes(setup, 1<<20+1) - in.kvBytes(setup, 1<<20)
 		m.KVBytesPerToken = cmp.Or(perToken, m.KVBytesPerToken)
 		m.WeightsMiB += max(in.kvBytes(setup, m.ContextTokens)-m.KVBytesPerToken*int64(m.ContextTokens), 0) >> 20 // Windows and states do not grow.
-		m.MaxTokens, m.ContextTokens = m.ContextTokens*max(in.Parallel, 1), min(m.ContextTokens, shortestContext)
+		m.MaxTokens, m.ContextTokens = m.ContextTokens*max(in.Parallel, 1), min(m.ContextTokens, sharedContext)
 	case kv.Unknown != "":
 		m.ContextTokens = min(m.ContextTokens, unknownContext)
 	default:
 		m.ContextBytes = in.kvBytes(setup, m.ContextTokens)
-		for o.AutoContext && deviceMiB > 0 && !m.Fits(deviceMiB) && m.ContextTokens >= 2*shortestContext {
-			m.ContextTokens /= 2
+		for o.AutoContext && deviceMiB > 0 && !m.Fits(deviceMiB) && m.ContextTokens > usefulContext {
+			m.ContextTokens = max(m.ContextTokens/2, usefulContext)
 			m.ContextBytes = in.kvBytes(setup, m.ContextTokens)
 		}
+	}
+	m.AutoContext = (o.AutoContext || in.Kind.SharedContext) && m.UserKVMiB == 0
+	if in.Kind.SharedContext { // An assumption: a CUDA context, and buffers that grow with the batch and the context.
+		m.OverheadMiB, m.Overflows = 1024+int64(o.BatchTokens/4+min(cmp.Or(o.KVTokens, in.Files.ContextTokens)/128, 2048)), !o.SplitContext
 	}
 	return m
 }

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -39,6 +40,7 @@ const (
 // which it writes the memory that it holds) and MOCK_MIB (how much that is).
 type mockEngine struct {
 	kind, version, fault, key string
+	adminKey                  string // SGLang's
 
 	mu       sync.Mutex
 	weights  string
@@ -108,6 +110,9 @@ func runMock(kind string, args []string) {
 			die("no configuration")
 		}
 		m.key, m.version = config["api-key"], cmp.Or(m.version, "1.0.1")
+		if m.adminKey = config["admin-api-key"]; m.adminKey != "" && m.version == "0.4.9" { // The file's keys become arguments.
+			die("sglang: error: unrecognized arguments: --admin-api-key " + m.adminKey)
+		}
 	default:
 		m.key = os.Getenv("API_KEY")
 	}
@@ -117,6 +122,8 @@ func runMock(kind string, args []string) {
 		die(cause)
 	case m.version == "0.9.2" && slices.Contains(args, "--kv-cache-memory-bytes"): // argparse
 		die("vllm: error: unrecognized arguments: --kv-cache-memory-bytes " + option(args, "--kv-cache-memory-bytes"))
+	case option(args, "--tool-call-parser") == "qwen25": // as SGLang 1.0.1 prints it
+		die("sglang serve: error: argument --tool-call-parser: qwen25 was removed in SGLang 1.0; use qwen")
 	case m.fault == "cpu" && slices.Contains(args, "--enable-sleep-mode"): // vllm/config/model.py
 		die("  Value error, Sleep mode is not supported on current platform. [type=value_error]")
 	case m.fault == "large" && share < 0.9: // vllm/v1/core/kv_cache_planning.py
@@ -156,6 +163,11 @@ func (m *mockEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer m.mu.Unlock()
 	if r.URL.Path != "/health" && r.Header.Get("Authorization") != "Bearer "+m.key && m.fault != "open" {
 		w.WriteHeader(map[bool]int{false: http.StatusUnauthorized, true: http.StatusNotFound}[m.fault == "no guard"])
+		return
+	}
+	// These are admin_force in sglang/srt/utils/auth_levels.json.
+	if m.version == "1.0.1" && m.adminKey != m.key && regexp.MustCompile(`_(generation|occupation|lora_adapter)$`).MatchString(r.URL.Path) {
+		w.WriteHeader(http.StatusForbidden)
 		return
 	}
 	switch path := strings.TrimPrefix(r.URL.Path, "/v1"); path {

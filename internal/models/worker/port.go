@@ -9,9 +9,10 @@ import (
 	"strconv"
 )
 
-// Engines listen above Linux's default range of ephemeral ports. vLLM binds its port up to minutes after it was
-// chosen, and in that time the kernel could give an ephemeral port to any outgoing connection.
-const firstPort, lastPort = 61000, 65535
+// Engines listen below Linux's ephemeral ports, and above those of gangs. vLLM binds its port up to minutes after it was
+// chosen, and in that time the kernel could give an ephemeral port to any outgoing connection. Some releases of SGLang
+// refuse the ports above the ephemeral ones.
+const firstPort, lastPort = 31000, 32767
 
 // reservePort finds an unused port for an engine. No other worker on the machine chooses the same one until the
 // reservation is closed. Other programs can still take it; see checkListener.

@@ -111,7 +111,7 @@ func (w *worker) retryStart(r *replica, e protocol.Engine, p *process) bool {
 	next := attempt{greedy: r.attempt.greedy, without: r.attempt.without, noOffload: r.attempt.noOffload}
 	switch rejected, outOfMemory := p.output.rejectedOptions(), p.output.clues().outOfMemory != ""; {
 	case len(rejected) > 0 && !outOfMemory:
-		w.o.logf("%s: the engine rejected %s; starting it without", e.Model, strings.Join(slices.Compact(rejected), " and "))
+		p.output.note("the engine rejected %s; starting it without", strings.Join(slices.Compact(rejected), " and "))
 		for _, entry := range rejected {
 			if strings.HasPrefix(entry, "--") || entry == engine.ExactPinning {
 				w.unsupported[commandKey(e)] = append(w.unsupported[commandKey(e)], entry)

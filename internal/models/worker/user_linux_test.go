@@ -59,7 +59,7 @@ func TestWorkerUsesOnlyTheRightsOfAnEnginesUser(t *testing.T) {
 	h := newHarness(t, Options{})
 	h.want(e, hidden)
 	h.wantFailure("m", identity)
-	h.wantFailure("hidden", "stat "+weights+": permission denied")
+	h.wantFailure("hidden", weights+": the program cannot be run: permission denied")
 	if !strings.Contains(h.logged(), "the stop command failed: exit status 1: "+identity) {
 		t.Error("the stop command did not run as the engine's user")
 	}

@@ -128,6 +128,18 @@ func TestRejectedOptions(t *testing.T) {
 	}
 }
 
+func TestOnlyAGuessedParserIsDropped(t *testing.T) {
+	h, own, guessed := newHarness(t, Options{}), mock("sglang", "own"), mock("sglang", "guessed", "GPUPOOL_GUESSES=--tool-call-parser qwen25")
+	own.Command = append(own.Command, "--tool-call-parser", "qwen25")
+	guessed.Command = own.Command
+	h.move(guessed, awake)
+	h.awaitLog("guessed: gpupool: the engine rejected --tool-call-parser", 1)
+	h.want(as(own, awake))
+	if s := h.await("own", failed); !strings.Contains(s.Why, "exited") {
+		t.Errorf("got %+v", s)
+	}
+}
+
 func TestAdapters(t *testing.T) {
 	sql, law, missing := engine.Adapter{Name: "sql", Path: "/sql"}, engine.Adapter{Name: "base", Path: "/law"}, engine.Adapter{Name: "x", Path: "/missing"}
 	for _, kind := range []string{"vllm", "sglang"} {

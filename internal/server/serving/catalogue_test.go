@@ -170,6 +170,23 @@ func TestOptionsThatCannotWorkAreRefused(t *testing.T) {
 	}
 }
 
+func TestCheckStoresNothing(t *testing.T) {
+	s, spec := New(host(t)), vllmModel(t, "m", modelfiletest.Tiny())
+	must(t, s.Check(t.Context(), spec, nil))
+	spec.Dir = "/absent"
+	if err := s.Check(t.Context(), spec, nil); err == nil || len(s.all()) > 0 {
+		t.Errorf("got %v and %d models", err, len(s.all()))
+	}
+}
+
+func TestParallelGivesLlamaCPPItsSlots(t *testing.T) {
+	s := New(host(t))
+	must(t, s.Put(t.Context(), apitype.ModelSpec{Name: "m", Engine: "llama.cpp", Command: []string{"sleep"}, Parallel: 8}, nil))
+	if env := s.described("m").Env; !slices.Contains(env, "LLAMA_ARG_N_PARALLEL=8") {
+		t.Errorf("got %q", env)
+	}
+}
+
 // BenchmarkAdd adds a model beside few and beside many, and shows it as the API does.
 func BenchmarkAdd(b *testing.B) {
 	for _, count := range []int{5, 500} {

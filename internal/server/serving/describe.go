@@ -65,6 +65,9 @@ func (s *Serving) describe(k stored, base *described) (d *described, err error) 
 		}
 	}
 	d.options = d.kind.Options(d.Command, k.Env)
+	if k.Parallel > d.options.Slots && d.kind.SlotsEnv != nil && !d.options.SplitContext {
+		d.Env = append(d.kind.SlotsEnv(k.Parallel), k.Env...)
+	}
 	d.Slots, d.Demand = d.options.Slots, s.usage.requests(k.Name)
 	task, err := apitype.TaskSpec{GPUs: cmp.Or(k.GPUs, fmt.Sprint(max(d.options.Devices, 1))), Command: k.Command, Env: k.Env}.Work()
 	if err != nil {

@@ -176,6 +176,8 @@ func (s *Serving) fit(d *described, all []*described) *apitype.ModelFit {
 func (d *described) kvText(kvMiB, awakeMiB int64) string {
 	tokens := d.Memory.Tokens(kvMiB)
 	switch {
+	case d.Memory.LeftToEngine(kvMiB):
+		return ", within which its engine chooses the context"
 	case tokens == 0 || kvMiB > awakeMiB: // It has none, or keeps a part in host memory.
 		return ""
 	case d.files.KV.Unknown != "" || d.lesson.MinKVMiB > 0:

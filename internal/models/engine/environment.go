@@ -1,0 +1,47 @@
+package engine
+
+import (
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/gpupool/gpupool/internal/lazyregexp"
+	"github.com/gpupool/gpupool/internal/models/hub"
+)
+
+var (
+	// toolchainVariable matches what selects or tunes Python, compilers, CUDA, its libraries and the engines.
+	toolchainVariable = lazyregexp.New(`^((C|PYTHON|(LD_)?LIBRARY_|C(PLUS)?_INCLUDE_)?PATH|VIRTUAL_ENV|CONDA_PREFIX|CC|CXX|MAX_JOBS|` +
+		`(CUDA|CUDNN_|CUBLAS_|NVCC_|NCCL_|NVSHMEM_|GLOO_|UCX_|OMP_|(PY)?TORCH|TRITON_|FLASHINFER_|VLLM_|SGL(ANG)?_|GGML_)\w+)=.`)
+
+	// withheldVariable matches secrets, and the devices and ports, which gpupool assigns.
+	withheldVariable = lazyregexp.New(`^\w*(TOKEN(_\w+)?|_(API)?KEYS?(_ID)?|(SECRET|PASSW|_PASS|CREDENTIAL|_AUTH)\w*|VISIBLE_DEVICES|DEVICE_ORDER|_MPS_\w+|_PORT)=|://[^/]*@`)
+)
+
+// ShellEnv returns the part of a shell's environment with which an engine runs as it would there. It is an allowlist,
+// because a model's environment is stored in clear text.
+func ShellEnv(env []string) []string {
+	toolchain := slices.DeleteFunc(slices.Clone(env), func(entry string) bool { return !toolchainVariable().MatchString(entry) })
+	return slices.Sorted(slices.Values(slices.DeleteFunc(append(toolchain, hub.Inherited(env)...), withheldVariable().MatchString)))
+}
+
+// programPath returns the command's program within its virtualenv, or "". pipx and uv link to a script there. An
+// interpreter's link is not followed, since it leaves its environment.
+func (c *Command) programPath() string {
+	path, err := LookPath(first(c.Args), "", c.Env)
+	if err == nil && !strings.HasPrefix(filepath.Base(path), "python") {
+		path, err = filepath.EvalSymlinks(path)
+	}
+	if err != nil || !filepath.IsAbs(path) {
+		return ""
+	}
+	return path
+}
+
+// extendPath lets an engine find the programs beside its own, such as the ninja with which it compiles kernels.
+func (c *Command) extendPath() {
+	dir, path := filepath.Dir(c.programPath()), hub.Getenv(c.Env, "PATH")
+	if dir != "." && path != "" && !slices.Contains(filepath.SplitList(path), dir) {
+		c.Env = append(c.Env, "PATH="+dir+":"+path)
+	}
+}

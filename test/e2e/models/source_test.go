@@ -1,0 +1,47 @@
+package models
+
+import (
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/models/hub"
+	"github.com/gpupool/gpupool/internal/models/hub/hubtest"
+	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+)
+
+// TestAddFromHub takes a model and an adapter from their IDs to their removal.
+func TestAddFromHub(t *testing.T) {
+	t.Parallel()
+	s, mux := newModelServer(t, 1, vllmTakesAll), http.NewServeMux()
+	for id, dir := range map[string]string{"org/m": s.writeModel("m", modelfiletest.Tiny()), "org/sql": modelfiletest.WriteAdapter(t, t.TempDir(), modelfiletest.Tiny(), 8)} {
+		mux.Handle("/"+id+"/", hubtest.Directory(t, dir))
+		mux.Handle("/api/models/"+id+"/", hubtest.Directory(t, dir))
+	}
+	s.env = slices.Concat(s.env, hubtest.Serve(t, mux), []string{"HF_HUB_OFFLINE=", "PATH=" + filepath.Dir(s.vllm) + ":" + os.Getenv("PATH"), "NCCL_DEBUG=WARN", "VLLM_API_KEY=secret"})
+	expect := func(line, want string, succeeds bool) {
+		t.Helper()
+		if got := s.run(strings.Fields("models " + line)...); (got.Code == 0) != succeeds || !strings.Contains(got.Output(), want) {
+			t.Fatalf("%s: got %s, want %q", line, got, want)
+		}
+	}
+	expect("add chat org/m --secret ABSENT", "gpupool secrets set ABSENT", false)
+	expect("add sql --base chat --adapter org/sql", "not found", false)
+	if cached, _ := os.ReadDir(hub.Cache(s.env)); len(cached)+len(s.list().Data) > 0 {
+		t.Errorf("the refusals left %v and %v", cached, s.list().Data)
+	}
+	expect("add chat org/m@v1 --wait -- --trust-remote-code", "is served at "+s.api.url+"/v1", true)
+	spec := s.model("chat").Spec
+	if !slices.Contains(spec.Command, "--trust-remote-code") || !slices.Contains(spec.Env, "NCCL_DEBUG=WARN") || hub.Getenv(spec.Env, "VLLM_API_KEY") != "" {
+		t.Errorf("got %+v", spec)
+	}
+	expect("add sql --base chat --adapter org/sql", "loaded on demand", true)
+	s.env = append(s.env, "HF_HUB_OFFLINE=1")
+	expect("add chat org/m@v1", "is served", true)
+	expect("set sql --adapter org/sql", "unchanged", true)
+	expect("add other org/m@v2", "HF_HUB_OFFLINE", false)
+	expect("remove sql", "its files remain in "+hub.RepoDir(hub.Cache(s.env), "org/sql")+" (", true)
+}
