@@ -8,15 +8,15 @@ if ! command -v qemu-system-x86_64 >/dev/null || ! command -v mmdebstrap >/dev/n
   apt-get install -qq -y --no-install-recommends qemu-system-x86 qemu-utils mmdebstrap e2fsprogs openssh-client >/dev/null
 fi
 packages=systemd,systemd-sysv,dbus,udev,libpam-systemd,kmod,linux-image-cloud-amd64,tiny-initramfs
-packages+=,openssh-server,procps,python3,podman,crun,catatonit,busybox-static
+packages+=,openssh-server,procps,python3,podman,crun,catatonit,busybox-static,sudo,curl,python3-venv
 # The host's mirror, where it names one.
 mirror=$(awk '/^URIs:/ {print $2; exit}' /etc/apt/sources.list.d/debian.sources 2>/dev/null || true)
 
 for suite in ${GPUPOOL_VM_SUITES:-bookworm trixie}; do
   dir=bin/vm/$suite root=bin/vm/$suite/root
-  [[ ! -e $dir/base.img ]] || continue
+  [[ $(cat "$dir/packages" 2>/dev/null) != "$packages" ]] || continue
   echo "building $dir/base.img: a few minutes, once"
-  rm -rf "$dir" && mkdir -p "$dir"
+  rm -rf "${dir:?}" && mkdir -p "$dir"
   mmdebstrap --quiet --variant=minbase --include="$packages" --dpkgopt=force-unsafe-io \
     --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' "$suite" "$root" ${mirror:+"$mirror"}
   rm "$root/etc/dpkg/dpkg.cfg.d/99mmdebstrap"
@@ -36,5 +36,6 @@ for suite in ${GPUPOOL_VM_SUITES:-bookworm trixie}; do
   cp "$root/boot/initrd-test" "$dir/initrd"
   mke2fs -q -t ext4 -d "$root" "$dir/base.new" 6G >/dev/null
   mv "$dir/base.new" "$dir/base.img"
-  rm -rf "$root"
+  echo "$packages" >"$dir/packages"
+  rm -rf "${root:?}"
 done

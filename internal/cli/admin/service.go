@@ -117,7 +117,7 @@ func (a *app) printNextSteps(u systemd.Unit) {
 	}
 	fmt.Fprintf(a.Out, "\nThe service is running. %s can now run:\n\n  gpupool run --gpus 1/7 python3 train.py    on a seventh of a GPU; without "+
 		"--gpus on a whole one\n  gpupool ps                                 list queued and running tasks\n\nAdmins are root and "+
-		"the members of the group set in %s (auth.users.admins).\nTo uninstall: sudo gpupool service remove\n", who, u.Config)
+		"the members of the group set in %s (auth.users.admins).\nTo become one: sudo usermod -aG gpupool $USER, then log in again\nTo uninstall: sudo gpupool service remove\n", who, u.Config)
 }
 
 func (a *app) serviceInstallCmd() *cobra.Command {
@@ -170,9 +170,12 @@ func (a *app) install(ctx context.Context, s serviceFlags) error {
 			return err
 		}
 	}
-	_, missing := os.Stat(u.Config)
-	if missing != nil && runsAsRoot(u) && (in.Booted() || s.dryRun) {
-		if err := in.AddModelsUser(ctx); err != nil {
+	if in.Booted() || s.dryRun {
+		err = in.AddGroup(ctx, config.Default().Auth.Users.Admins)
+		if _, missing := os.Stat(u.Config); err == nil && missing != nil && runsAsRoot(u) {
+			err = in.AddModelsUser(ctx)
+		}
+		if err != nil {
 			return err
 		}
 	}

@@ -82,16 +82,34 @@ func (i Installer) AddModelsUser(ctx context.Context) error {
 	if i.DryRun {
 		return nil
 	}
-	lines := []string{"--inline", fmt.Sprintf(`u %s - "gpupool inference engines" %s`, ModelsUser, home)}
+	lines := []string{fmt.Sprintf(`u %s - "gpupool inference engines" %s`, ModelsUser, home)}
 	for _, group := range []string{"video", "render"} { // Some distributions give the GPUs' device nodes to these.
 		if _, err := user.LookupGroup(group); err == nil {
 			lines = append(lines, fmt.Sprintf("m %s %s", ModelsUser, group))
 		}
 	}
-	if out, err := exec.CommandContext(ctx, "systemd-sysusers", lines...).CombinedOutput(); err != nil {
-		return fmt.Errorf("cannot create user %s: %w: %s; install as root: sudo gpupool service install", ModelsUser, err, out)
+	if err := sysusers(ctx, lines...); err != nil {
+		return err
 	}
 	return i.dataFolder(Unit{User: ModelsUser, Data: home})
+}
+
+// AddGroup creates a system group, unless it exists.
+func (i Installer) AddGroup(ctx context.Context, name string) error {
+	if _, err := user.LookupGroup(name); err == nil {
+		return nil
+	}
+	if i.say("create the group %s", name); i.DryRun {
+		return nil
+	}
+	return sysusers(ctx, "g "+name)
+}
+
+func sysusers(ctx context.Context, lines ...string) error {
+	if out, err := exec.CommandContext(ctx, "systemd-sysusers", append([]string{"--inline"}, lines...)...).CombinedOutput(); err != nil {
+		return fmt.Errorf("systemd-sysusers %q: %w: %s; install as root: sudo gpupool service install", lines, err, out)
+	}
+	return nil
 }
 
 // PreemptTasks ends the tasks of a stopped service as a shutdown does. They are requeued if it is installed again.

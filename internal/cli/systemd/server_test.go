@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
@@ -25,6 +26,7 @@ func TestServer(t *testing.T) {
 			}{
 				{"logout", (*vm).testLogout}, {"limits", (*vm).testLimits}, {"shortage", (*vm).testShortage}, {"container", (*vm).testContainer},
 				{"reboot", (*vm).testReboot}, {"powercut", (*vm).testPowerCut}, {"removal", (*vm).testRemoval}, {"install", (*vm).testFreshInstall},
+				{"readme", (*vm).testFirstModel},
 			} {
 				t.Run(step.name, func(sub *testing.T) {
 					m.T = sub
@@ -152,4 +154,28 @@ func (m *vm) testFreshInstall() {
 	m.expect("root", `rm -r /etc/gpupool /var/lib/gpupool; dpkg -i /opt/gpupool/current.deb; gpupool service install >/dev/null
 		before=$(systemctl show -p MainPID gpupool); gpupool service install >/dev/null; test $before = $(systemctl show -p MainPID gpupool)
 		grep -e '^  users: {' /etc/gpupool/config.yaml; stat -c '%U %a' ~gpupool-models`, "models: gpupool-models", "gpupool-models 700")
+}
+
+// testFirstModel runs the README's lines as a new admin, on a service that is installed anew. The machine has no
+// network, so pip and the download are pointed at stand-ins.
+func (m *vm) testFirstModel() {
+	_, section, _ := strings.Cut(string(m.onHost("cat", "../../../README.md")), "## Serve models\n")
+	_, lines, _ := strings.Cut(section, "```sh\n")
+	lines, _, _ = strings.Cut(lines, "```")
+	join, rest, _ := strings.Cut(lines, "\n")
+
+	m.run("root", "mkdir /opt/model; tar -C /opt/model -x", m.onHost("tar", "-c", "-C", modelfiletest.Write(m.T, m.TempDir(), modelfiletest.Tiny()), ".")...)
+	m.expect("root", helpers+`dpkg -r gpupool >/dev/null; rm -r /etc/gpupool /var/lib/gpupool; groupdel gpupool
+		mkdir -p /etc/systemd/system/gpupool.service.d; printf '[Service]\nWatchdogSec=10min\n' >/etc/systemd/system/gpupool.service.d/slow.conf
+		dpkg -i /opt/gpupool/current.deb >/dev/null; gpupool service install | grep group
+		sed -i -e '/^  fake:/d' -e '/^server:/a \  fake: 1x1xL40S' -e '/^allocation:/,/^[a-z]/s/^  timeout:.*/  timeout: 5m/' /etc/gpupool/config.yaml; systemctl restart gpupool
+		echo 'ann ALL=NOPASSWD: ALL' >/etc/sudoers.d/ann; echo 127.0.1.1 gpu1 >>/etc/hosts; chmod 750 ~ann
+		systemd-run -q python3 /opt/gpupool/standins.py; await 'curl -so /dev/null 127.0.0.1:8000'`, "create the group gpupool")
+
+	const env = "export HF_ENDPOINT=http://127.0.0.1:8000 PIP_NO_INDEX=1 PIP_FIND_LINKS=/opt/gpupool\n"
+	const add = " gpupool models add chat Qwen/Qwen3-8B || true\n"
+	m.expect("ann", env+add+join, "sudo usermod -aG gpupool ann")
+	m.expect("ann", env+add+rest, "pip install vllm", "Its engine runs as ann", "Hello from /home/ann/vllm/bin/ninja")
+	m.expect("ann", env+"sudo -E"+add+"sudo -E env PATH=~/vllm/bin:$PATH"+add+"echo downloaded: $(find /var/cache/gpupool -type f | wc -l)",
+		"sudo resets PATH", "gpupool-models, who cannot read", "downloaded: 0")
 }
