@@ -64,6 +64,10 @@ chaos-models: setup-tests ## kill engines, workers, clients and the server 100 t
 test-vllm: setup ## run the tests of engines against the real vLLM on a CPU (installs 15 GB, takes minutes)
 	@./scripts/vllm.sh
 
+.PHONY: test-sglang
+test-sglang: setup ## start, swap and adapt the real SGLang on a CPU; compare downloads with huggingface_hub (installs 10 GB)
+	@./scripts/sglang.sh
+
 .PHONY: test-kubernetes
 test-kubernetes: setup-kubernetes ## run the tests on Kubernetes 1.32 and 1.34, with simulated and real nodes (a quarter of an hour)
 	@$(TEST_KUBERNETES) -run 'Kubernetes|Conforms' ./test/e2e/kubernetes ./internal/site/kubernetes/...

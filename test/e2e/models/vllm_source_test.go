@@ -11,7 +11,7 @@ import (
 // TestRealVLLMByHubID adds three kinds of models by one word each, from an empty cache, and calls them
 // through OpenAI's SDK with an inference key.
 func TestRealVLLMByHubID(t *testing.T) {
-	s := newRealVLLM(t)
+	s := newRealEngine(t, "vllm")
 	s.env = append(s.env, "HF_HOME="+t.TempDir(), "PATH="+filepath.Join(s.install, "bin")+":"+os.Getenv("PATH"))
 	key := strings.Fields(s.mustRun("tokens", "create", "--role", "inference", "--name", "sdk"))[0]
 	for _, c := range []struct{ model, call string }{

@@ -16,31 +16,31 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// realVLLM is the real server with the real vLLM. That runs on the CPU, but is booked on an H100 of the NVML mock, so
+// realEngine is the real server with real vLLM or SGLang. That runs on the CPU, but is booked on an H100 of the NVML mock, so
 // the worker takes the path of real GPUs.
-type realVLLM struct {
+type realEngine struct {
 	*modelServer
 	install string // see scripts/vllm.sh
 }
 
-func newRealVLLM(t *testing.T) realVLLM {
-	install := os.Getenv("GPUPOOL_TEST_VLLM")
+func newRealEngine(t *testing.T, kind string) realEngine {
+	install := os.Getenv("GPUPOOL_TEST_" + strings.ToUpper(kind))
 	if install == "" {
-		t.Skip("make test-vllm runs it")
+		t.Skipf("make test-%s runs it", kind)
 	}
 	t.Parallel()
-	s := realVLLM{newModelServer(t, 1, vllmTakesAll), install}
+	s := realEngine{newModelServer(t, 1, vllmTakesAll), install}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	t.Cleanup(cancel)
 	s.ctx = ctx
 	return s
 }
 
-func (s realVLLM) path(model string) string { return filepath.Join(s.install, "models", model) }
+func (s realEngine) path(model string) string { return filepath.Join(s.install, "models", model) }
 
 // add adds a model that claims most of the GPU, so that only one is awake at a time. In float32, recomputing a paused
 // request does not change its tokens by rounding.
-func (s realVLLM) add(name, weights string) {
+func (s realEngine) add(name, weights string) {
 	s.t.Helper()
 	s.mustRun("models", "add", name, "--env", "VLLM_CPU_KVCACHE_SPACE=1", "--env", "OMP_NUM_THREADS=1", "--env", "VLLM_CPU_OMP_THREADS_BIND=nobind", "--",
 		s.install+"/bin/vllm", "serve", s.path(weights), "--served-model-name", name,
@@ -48,7 +48,7 @@ func (s realVLLM) add(name, weights string) {
 }
 
 // complete streams a greedy completion, and calls onToken for each token.
-func (s realVLLM) complete(model string, tokens int, onToken func()) (text string, err error) {
+func (s realEngine) complete(model string, tokens int, onToken func()) (text string, err error) {
 	body, err := s.api.open(s.ctx, http.MethodPost, "/v1/completions", map[string]any{
 		"model": model, "max_tokens": tokens, "temperature": 0, "ignore_eos": true, "stream": true,
 		"prompt": "It was late in the evening when the old lighthouse keeper climbed the stairs for the last time, and what he saw was",
@@ -78,7 +78,7 @@ func (s realVLLM) complete(model string, tokens int, onToken func()) (text strin
 }
 
 // answers asks each model in turn.
-func (s realVLLM) answers(models ...string) (texts []string) {
+func (s realEngine) answers(models ...string) (texts []string) {
 	s.t.Helper()
 	for _, model := range models {
 		began := time.Now()
@@ -93,7 +93,7 @@ func (s realVLLM) answers(models ...string) (texts []string) {
 }
 
 // wantOwnAnswers requires a different answer from each model, and the same one again after the others.
-func (s realVLLM) wantOwnAnswers(models ...string) {
+func (s realEngine) wantOwnAnswers(models ...string) {
 	s.t.Helper()
 	first, second := s.answers(models...), s.answers(models...)
 	if len(slices.Compact(slices.Sorted(slices.Values(first)))) != len(models) || !slices.Equal(first, second) {
@@ -102,7 +102,7 @@ func (s realVLLM) wantOwnAnswers(models ...string) {
 }
 
 // engines counts the vLLM servers that run.
-func (s realVLLM) engines() (count int) {
+func (s realEngine) engines() (count int) {
 	commands, err := filepath.Glob("/proc/[0-9]*/cmdline")
 	harness.Must(s.t, err)
 	for _, file := range commands {
@@ -116,7 +116,7 @@ func (s realVLLM) engines() (count int) {
 }
 
 func TestRealVLLMFineTunes(t *testing.T) {
-	s := newRealVLLM(t)
+	s := newRealEngine(t, "vllm")
 	s.add("chat", "instruct")
 	s.add("plain", "pretrained")
 	s.wantOwnAnswers("chat", "plain")
@@ -126,8 +126,13 @@ func TestRealVLLMFineTunes(t *testing.T) {
 }
 
 func TestRealVLLMAdaptersAndSwap(t *testing.T) {
-	s := newRealVLLM(t)
+	s := newRealEngine(t, "vllm")
 	s.add("llama", "instruct")
+	s.adaptersAndSwap()
+}
+
+// adaptersAndSwap gives the model llama two adapters, and then takes its GPU in the middle of a stream.
+func (s realEngine) adaptersAndSwap() {
 	s.mustRun("models", "add", "sql", "--base", "llama", "--adapter", s.path("adapter1"))
 	s.mustRun("models", "add", "law", "--base", "llama", "--adapter", s.path("adapter2"))
 	s.wantOwnAnswers("sql", "llama", "law")
@@ -141,12 +146,12 @@ func TestRealVLLMAdaptersAndSwap(t *testing.T) {
 			return
 		}
 	}
-	t.Error("no stream was paused for the other model")
+	s.t.Error("no stream was paused for the other model")
 }
 
 // swapDuringStream asks other during a stream of model, and compares the stream with an undisturbed one if other
 // answered before it ended. It reports whether that happened.
-func (s realVLLM) swapDuringStream(model, other string, tokens int) (paused bool) {
+func (s realEngine) swapDuringStream(model, other string, tokens int) (paused bool) {
 	s.t.Helper()
 	var wait func()
 	var answered atomic.Bool
