@@ -29,8 +29,11 @@ const (
 	// reviewInterval is how long a reservation lasts at least before it is recomputed.
 	reviewInterval = 5 * time.Minute
 	// reserveHorizon is how far ahead GPUs are reserved, since they may idle until then. For a task
-	// that has waited longer, the horizon is a quarter of its waiting time, so that it cannot starve.
+	// that has waited longer, the horizon is a quarter of its waiting time, up to starvingAfter.
 	reserveHorizon = time.Hour
+	// starvingAfter is the waiting time after which the horizon is twice the waiting time, and a reservation moves to
+	// whichever GPUs become free. That idles many GPUs, but shortens the longest waits.
+	starvingAfter = 84 * time.Hour
 	// never stands for an unknown time.
 	never = work.Time(math.MaxInt64)
 )
@@ -44,7 +47,9 @@ func (bf *backfill) reserve(p *pool, t *Task) {
 	}
 	defer bf.placer.hideForbidden(t)()
 	mine := held != nil && held.Task == t.ID
-	if mine && bf.stillValid(held) {
+	valid := mine && bf.stillValid(held)
+	waited := bf.now.Sub(t.Queued)
+	if valid && (waited < starvingAfter || bf.now < held.Made.Add(searchInterval)) {
 		bf.enforce(held)
 		return
 	}
@@ -54,8 +59,14 @@ func (bf *backfill) reserve(p *pool, t *Task) {
 	release := bf.hide(bf.latencyGPUs(t))
 	parts, at, ok := bf.predictor.earliestFit(t, bf.placer.query(t))
 	release()
-	waited := bf.now.Sub(t.Queued)
-	if !ok || at > bf.now.Add(max(reserveHorizon, waited/4)) || waited < reserveHorizon && bf.anyHolder(t, parts, bf.openEnded) {
+	if valid {
+		at = min(at, held.At)
+	}
+	horizon := max(reserveHorizon, waited/4)
+	if waited >= starvingAfter {
+		horizon = 2 * waited
+	}
+	if !ok || at > bf.now.Add(horizon) || waited < reserveHorizon && bf.anyHolder(t, parts, bf.openEnded) {
 		bf.retryLater(t, at.Add(-reserveHorizon))
 		return
 	}

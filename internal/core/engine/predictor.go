@@ -39,7 +39,8 @@ func (pr *predictor) timeLeft(t *Task) forecast.Forecast {
 	return pr.forecast.Remaining(t.forecastJob(), ran)
 }
 
-// expectedEnd is when a lease is expected to be free. A prediction is cached for half of its span.
+// expectedEnd is when a lease is expected to be free, by its p90: a reservation waits for the last of several holders, and
+// its GPUs idle until then. A prediction is cached for half of its span.
 func (pr *predictor) expectedEnd(l *Lease) work.Time {
 	t := l.task
 	switch {
@@ -50,8 +51,10 @@ func (pr *predictor) expectedEnd(l *Lease) work.Time {
 	}
 	if half := t.expectedEnd.Sub(t.predictedAt) / 2; t.expectedEnd == 0 || pr.now >= t.predictedAt.Add(half) {
 		t.expectedEnd, t.predictedAt = never, pr.now
-		if left := pr.timeLeft(t); left.P90 > 0 {
+		if left := pr.timeLeft(t); left.Basis == forecast.Estimate { // Its user's word counts as it is.
 			t.expectedEnd = pr.now.Add(left.P50)
+		} else if left.P90 > 0 {
+			t.expectedEnd = pr.now.Add(left.P90)
 		}
 	}
 	return t.expectedEnd

@@ -31,7 +31,7 @@ func Standing(ofShare float64) int {
 
 // The score that orders the tasks of one class, higher first, is
 //
-//	score = w·priority + (1−w)·(share − length)/2 + waited/Horizon
+//	score = w·priority + (1−w)·(share − length/2) + waited/Horizon
 //
 // priority is 1 (high), 0 (normal) or −1 (low), plus 0.5 for inference and interactive work. share,
 // from −1 to 1, is how far the tenant's decayed usage is below its fair share. length, from 0 to 1, is
@@ -84,5 +84,5 @@ func HeadStart(had, entitled, weight float64) work.Time {
 	if entitled <= 0 {
 		return 0
 	}
-	return points((1 - weight) / 2 * max(1-had/entitled, -1))
+	return points((1 - weight) * max(1-had/entitled, -1))
 }

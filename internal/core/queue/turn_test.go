@@ -12,9 +12,9 @@ import (
 // bound is the age beyond which a task goes before everyone who is new, for a weight of
 // priority: the most urgent (high, and inference or interactive) stands 1.5 steps of
 // weight·Horizon ahead and the least urgent 1 behind; a tenant's share moves its tasks by
-// (1-weight)/2·Horizon at most, ahead or back; and a long task is put back by as much.
+// (1-weight)·Horizon at most, ahead or back; and a long task is put back by half that.
 func bound(weight float64) time.Duration {
-	return time.Duration((2.5*weight+1.5*(1-weight))*float64(Horizon)) + time.Second
+	return time.Duration((2.5*weight+2.5*(1-weight))*float64(Horizon)) + time.Second
 }
 
 func drawJob(t *rapid.T, since work.Time) Job {
@@ -108,12 +108,12 @@ func TestHeadStart(t *testing.T) {
 		had, entitled, weight float64
 		want                  time.Duration
 	}{
-		{0, 0.5, 0, Horizon / 2},
+		{0, 0.5, 0, Horizon},
 		{0.5, 0.5, 0, 0},
-		{1, 0.5, 0, -Horizon / 2},
-		{1, 0.1, 0, -Horizon / 2},
-		{0, 0.5, 0.75, Horizon / 8},
-		{0.25, 0.5, 0.5, Horizon / 8},
+		{1, 0.5, 0, -Horizon},
+		{1, 0.1, 0, -Horizon},
+		{0, 0.5, 0.75, Horizon / 4},
+		{0.25, 0.5, 0.5, Horizon / 4},
 		{0, 0.5, 1, 0},
 		{1, 0, 0, 0},
 	} {
