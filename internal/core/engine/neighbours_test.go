@@ -191,7 +191,7 @@ func playReservation(seed uint64, p mutator) (preempted int, err error) {
 		}
 		n.pass(n.now.Add(time.Duration(n.rng.IntN(120)) * time.Second))
 		if t := n.e.tasks[mine]; n.err == nil && (t == nil || t.State.Terminal()) {
-			mine = n.submit(work.Spec{Tenant: "a", TTL: 20 * time.Minute, Request: work.Request{GPUs: 2 + n.rng.IntN(5)}}, n.minutes(5))
+			mine = n.submit(work.Spec{Tenant: "a", TTL: 20 * time.Minute, PoolTTL: true, Request: work.Request{GPUs: 2 + n.rng.IntN(5)}}, n.minutes(5))
 		}
 		switch {
 		case given == nil:

@@ -227,9 +227,11 @@ func (ps *poolStore) unreserve(t *Task) {
 		if p.Reservations[i].preempts() { // the tenant may now claim that quota elsewhere
 			ps.wakeTenant(t.Spec.Tenant)
 		}
+		if !t.mayExpire() { // It was waiting on a promise, so its TTL starts again.
+			t.ttl = ttlUse{}
+		}
 		ps.suspend(p.Reservations[i])
 		p.Reservations = slices.Delete(p.Reservations, i, i+1)
-		t.ttl = ttlUse{} // It was waiting on a promise, so its TTL starts again.
 		ps.startTTL(t)
 	}
 }

@@ -64,9 +64,11 @@ type lineKey struct {
 	kind queue.Kind
 }
 
-// mayExpire reports whether a task is subject to a TTL. Work that has run, or holds a reservation, never expires.
+// mayExpire reports whether a task is subject to a TTL. Work that has run, or for which others are being preempted,
+// never expires. Backfill's reservation suspends only the pool's TTL.
 func (t *Task) mayExpire() bool {
-	return t.State == work.Queued && t.inQueue && t.Spec.TTL > 0 && t.Started == 0 && t.reservation() == nil
+	r := t.reservation()
+	return t.State == work.Queued && t.inQueue && t.Spec.TTL > 0 && t.Started == 0 && (r == nil || !r.preempts() && !t.Spec.PoolTTL)
 }
 
 // ttlUsed is how long a task has waited for other tenants since it was last queued.
