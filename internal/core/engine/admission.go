@@ -92,7 +92,7 @@ func (ad *admission) checkQuota(p *pool, s *work.Spec) error {
 			models = append(models, only.Models[0])
 		}
 	}
-	return ad.quota.CheckSize(s.Tenant, p.Name, demand(r, max(leastMilli(r), min(len(models), 1))), models)
+	return ad.quota.CheckSize(s.Tenant, p.Name, demand(r, max(leastMilli(r), ad.cluster.MinMilli(p.Name, r))), ad.cluster.MinClosed(p.Name, r), models)
 }
 
 // checkPriority rejects high priority where the pool restricts it. Callers exempt operators.
@@ -187,7 +187,7 @@ func (ad *admission) admit(p *pool, s *work.Spec, n int) error {
 	mine, tenants := p.shares.Waiting(s.Tenant), others+1
 	myThrottled, allThrottled := ad.pools.throttledTasks(p, s.Tenant)
 	mine, waiting := mine-myThrottled, p.waiting-allThrottled
-	if s.Priority == work.Low && p.AskAt > 0 && mine >= p.AskAt {
+	if s.Priority == work.Low && s.TTL >= 0 && p.AskAt > 0 && mine >= p.AskAt { // A task without a TTL is meant to wait.
 		return ad.busy(p, mine-p.AskAt+1, "pool %s rejects low-priority tasks once a tenant has %d tasks queued, and %s has %d", p.Name, p.AskAt, s.Tenant, mine)
 	}
 	most := p.Capacity

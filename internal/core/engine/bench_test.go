@@ -10,6 +10,7 @@ import (
 
 // benchWorld is an engine whose drivers and runners answer at once and well.
 type benchWorld struct {
+	tenants int
 	e       *Engine
 	now     work.Time
 	next    int
@@ -23,10 +24,12 @@ var mix = []work.Request{
 }
 
 // newBenchWorld makes hosts of 8 × H100 and fills that share of their GPUs.
-func newBenchWorld(gpus int, share float64) *benchWorld {
-	w := &benchWorld{e: New(testConfig()), now: 1}
+func newBenchWorld(gpus int, share float64) *benchWorld { return newTenantsWorld(gpus, share, 8) }
+
+func newTenantsWorld(gpus int, share float64, tenants int) *benchWorld {
+	w := &benchWorld{e: New(testConfig()), now: 1, tenants: tenants}
 	w.step(SetPools{[]work.Pool{{Name: "p", Mode: work.Dynamic}}})
-	for i := range 8 {
+	for i := range tenants {
 		w.step(SetTenant{work.Tenant{Name: fmt.Sprint("t", i)}})
 	}
 	inv := Inventory{Driver: "bench"}
@@ -74,7 +77,7 @@ func (w *benchWorld) request() work.Request {
 }
 
 func (w *benchWorld) submission(r work.Request) Submit {
-	return Submit{work.Spec{Tenant: fmt.Sprint("t", w.next%8), Pool: "p", Priority: work.Normal, Request: r, Command: []string{"train"}}}
+	return Submit{work.Spec{Tenant: fmt.Sprint("t", w.next%w.tenants), Pool: "p", Priority: work.Normal, Request: r, Command: []string{"train"}}}
 }
 
 func (w *benchWorld) submit(r work.Request) (id work.TaskID, placed bool) {
@@ -119,6 +122,15 @@ func BenchmarkStep(b *testing.B) {
 		b.Run(fmt.Sprint("place/gpus=", gpus), func(b *testing.B) { benchPlace(b, newBenchWorld(gpus, 0.5)) })
 		b.Run(fmt.Sprint("finish/gpus=", gpus), func(b *testing.B) { benchFinish(b, newBenchWorld(gpus, 0.5), 0) })
 		b.Run(fmt.Sprint("next/gpus=", gpus), func(b *testing.B) { benchFinish(b, newBenchWorld(gpus, 1), 1000) })
+	}
+}
+
+// BenchmarkTenants is BenchmarkStep on 1,000 GPUs, with the tasks spread over more and more tenants.
+func BenchmarkTenants(b *testing.B) {
+	for _, n := range []int{10, 1_000} {
+		b.Run(fmt.Sprint("place/tenants=", n), func(b *testing.B) { benchPlace(b, newTenantsWorld(1_000, 0.5, n)) })
+		b.Run(fmt.Sprint("finish/tenants=", n), func(b *testing.B) { benchFinish(b, newTenantsWorld(1_000, 0.5, n), 0) })
+		b.Run(fmt.Sprint("next/tenants=", n), func(b *testing.B) { benchFinish(b, newTenantsWorld(1_000, 1, n), 1000) })
 	}
 }
 

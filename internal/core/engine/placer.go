@@ -50,24 +50,22 @@ func (pl *placer) choose(t *Task, q placement.Query) ([]work.Part, work.Reason) 
 		return nil, work.Reason{}
 	}
 	why := pl.whyNotParts(t, parts)
-	if why.Code == work.WaitGuarantee { // It may still fit on GPUs that are pinned already: beside other slices, or in a booking.
-		if beside := pl.findAmong(t, q, pl.guarantees.pins().Pinned); beside != nil {
-			return beside, work.Reason{}
+	if why.Code == "" {
+		return parts, why
+	}
+	// Placement spreads a gang's slices, and does not know that GPUs which are pinned already cost no guarantee anything.
+	costless := func(g int) bool { return why.Code == work.WaitGuarantee && pl.guarantees.pins().Pinned(g) }
+	spread := slices.DeleteFunc(gpusOf(gpusOnly(parts)), costless)
+	for n := range min(len(spread), maxRepacks) {
+		if packed := pl.findAmong(t, q, func(g int) bool { return costless(g) || slices.Contains(spread[:n], g) }); packed != nil {
+			return packed, work.Reason{}
 		}
 	}
-	if why.Code == work.WaitLimit && q.Request.IsPart() { // Placement spreads a gang's shares, and each closes a GPU.
-		spread := gpusOf(gpusOnly(parts))
-		for n := len(spread) - 1; n > 0; n-- {
-			if packed := pl.findAmong(t, q, func(g int) bool { return slices.Contains(spread[:n], g) }); packed != nil {
-				return packed, work.Reason{}
-			}
-		}
-	}
-	if why.Code != "" {
-		return nil, why
-	}
-	return parts, why
+	return nil, why
 }
+
+// maxRepacks bounds the searches for a tighter placement, each of which walks all GPUs.
+const maxRepacks = 16
 
 // findAmong searches some GPUs for parts that quotas allow.
 func (pl *placer) findAmong(t *Task, q placement.Query, among func(gpu int) bool) []work.Part {

@@ -194,7 +194,7 @@ func (sc *scheduler) wakeDespitePreemptors(t *Task) bool {
 	v := sc.tryWake(t)
 	for _, r := range slices.Clone(t.pool.Reservations) {
 		owner := sc.tasks[r.Task]
-		if v == noCapacity && r.preempts() && owner.State == work.Queued && !sc.pools.withinGuarantee(owner) && r.conflictsWith(t.lease.Parts[0].home()) {
+		if v == noCapacity && r.preempts() && owner.State == work.Queued && (sc.pools.withinGuarantee(t) || !sc.pools.withinGuarantee(owner)) && r.conflictsWith(t.lease.Parts[0].home()) {
 			sc.emit(Reserved{Task: r.Task})
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/queue"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -107,9 +108,16 @@ func (n *tenancy) checkWaits() {
 			n.beyondAt = n.now
 		case t.State == work.Queued && guarantee > 0:
 			n.expect("guarantee", waited <= testMinRuntime+restartNotice+testGrace, t)
-		case t.State == work.Parked && t.inQueue:
-			n.checkReason(t)
-			n.expect("wake", n.told[t.ID] || waited <= borrowerGrace+urgentSearchInterval+testGrace, t)
+		}
+	}
+	for _, t := range n.e.pools.queuedTasks(n.e.pools.all[0]) {
+		if t.State != work.Parked {
+			continue
+		}
+		n.checkReason(t)
+		// A task that borrows has nothing to lend. Where there are guarantees, only tenant a never borrows them.
+		if !n.told[t.ID] && (guarantee == 0 || t.Spec.Tenant == "a") {
+			n.expect("wake", n.now.Sub(t.Queued) <= borrowerGrace+urgentSearchInterval+testGrace, t)
 		}
 	}
 }
@@ -200,6 +208,10 @@ func (n *tenancy) checkReason(t *Task) {
 	switch why := why(t); why.Code {
 	case work.WaitLimit:
 		holds = tenant.LimitGPUs > 0 || len(tenant.LimitModels) > 0 || t.Array != 0 || t.OnEndOf != 0
+		idle := n.e.quota.Charged(tenant.Name) == quota.Charge{} && n.e.pools.pendingDemand(t) == quota.Usage{}
+		if idle && t.Array == 0 && t.OnEndOf == 0 && len(n.e.Leases()) == 0 { // Admission must refuse what can never start.
+			holds = false
+		}
 	case work.WaitGuarantee:
 		holds = t.nonPreemptible() && n.e.quota.AnyGuarantee()
 	case work.WaitReserve:
@@ -226,7 +238,11 @@ func TestTenancy(t *testing.T) {
 	if testing.Short() {
 		seeds = 20
 	}
+	all := []uint64{875, 1333, 2246, 3234, 4300, 4610, 6141, 7491, 7805, 9870, 9945} // These reach rare states.
 	for seed := range uint64(seeds) {
+		all = append(all, seed)
+	}
+	for _, seed := range all {
 		n := newTenancy(seed, nil)
 		if err := n.play(); err != nil {
 			t.Errorf("seed %d: %v", seed, err)

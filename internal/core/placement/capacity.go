@@ -133,6 +133,21 @@ func (c *Cluster) MinMilli(pool string, r work.Request) int {
 	return least * r.Count()
 }
 
+// MinClosed is the fewest GPUs that a request's shares close to other tenants, or 0 if it may close none.
+func (c *Cluster) MinClosed(pool string, r work.Request) int {
+	perGPU := 0
+	for _, m := range c.Candidates(pool, r) {
+		if !r.IsPart() || c.Trusted(pool) || r.FitPart(c.models[m].Model)[0].Profile >= 0 {
+			return 0
+		}
+		perGPU = max(perGPU, c.membersPerGroup(m, 1, r))
+	}
+	if perGPU == 0 {
+		return 0
+	}
+	return (r.Count() + perGPU - 1) / perGPU
+}
+
 // PoolModels returns the number of GPU models in a pool.
 func (c *Cluster) PoolModels(pool string) (n int) {
 	for _, mi := range c.lookupPool(pool).byModel {

@@ -14,11 +14,12 @@ const halfLife = 6 * time.Hour
 
 // Shares is the fair-share accounting of one pool, by dominant resource.
 type Shares struct {
-	ledger   *Ledger
-	pool     string
-	accounts map[string]*account
-	weights  int64   // the sum over active tenants, in thousandths
-	total    account // the sum of all accounts' usage
+	ledger           *Ledger
+	pool             string
+	accounts         map[string]*account
+	weights          int64   // the sum over active tenants, in thousandths
+	waiting, holding int     // the tenants with queued tasks, and those with resources
+	total            account // the sum of all accounts' usage
 }
 
 // account is one tenant's current and past usage of a pool.
@@ -69,21 +70,27 @@ func (s *Shares) sumWeights() {
 	}
 }
 
-// update changes a tenant's account, which it creates on first use, and maintains weights.
+// update changes a tenant's account, which it creates on first use, and maintains the sums.
 func (s *Shares) update(tenant string, change func(*account)) {
 	a := s.accounts[tenant]
 	if a == nil {
 		a = &account{}
 		s.accounts[tenant] = a
 	}
-	wasActive := a.active()
+	s.count(tenant, a, -1)
 	change(a)
-	switch {
-	case wasActive == a.active():
-	case wasActive:
-		s.weights -= s.weight(tenant)
-	default:
-		s.weights += s.weight(tenant)
+	s.count(tenant, a, 1)
+}
+
+// count adds an account to the pool's sums (sign 1) or removes it (sign -1).
+func (s *Shares) count(tenant string, a *account, sign int) {
+	if a == nil || !a.active() {
+		return
+	}
+	s.weights += int64(sign) * s.weight(tenant)
+	s.waiting += sign * min(a.waiting, 1)
+	if a.held != (resources{}) {
+		s.holding += sign
 	}
 }
 
@@ -145,15 +152,9 @@ func (s *Shares) Waiting(tenant string) int {
 
 // Others counts the other tenants that have queued tasks, and those that hold resources.
 func (s *Shares) Others(tenant string) (waiting, holding int) {
-	for name, a := range s.accounts { // order: only counts come out
-		if name != tenant && a.waiting > 0 {
-			waiting++
-		}
-		if name != tenant && a.held != (resources{}) {
-			holding++
-		}
-	}
-	return waiting, holding
+	rest := *s
+	rest.count(tenant, s.accounts[tenant], -1)
+	return rest.waiting, rest.holding
 }
 
 // HeldMilli is how much of the pool's GPUs all tenants hold.

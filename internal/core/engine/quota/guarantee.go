@@ -48,23 +48,25 @@ func (q *Ledger) UnusedGuarantees() (milli int) {
 // Pins is the capacity that no guarantee can reclaim: bookings, and what non-preemptible tasks hold.
 type Pins struct {
 	ledger *Ledger
-	milli  map[string]int   // by tenant, the largest of each part's GPUs, CPU and memory
-	gpus   map[string]int   // by tenant: the GPUs of which it pins any part
-	on     map[int][]string // by GPU: the tenants that pin a part of it
-	whole  map[int]string   // by GPU: the tenant that pins all of it
+	held   [3]map[string]int // for each of GPUs, CPU and memory: by tenant, as in Charge
+	gpus   map[string]int    // by tenant: the GPUs of which it pins any part
+	on     map[int][]string  // by GPU: the tenants that pin a part of it
+	whole  map[int]string    // by GPU: the tenant that pins all of it
 
 	unplaced int // charged to pods whose GPUs are not known
 }
 
 // NewPins returns an empty set of pins.
 func (q *Ledger) NewPins() *Pins {
-	return &Pins{ledger: q, milli: map[string]int{}, gpus: map[string]int{}, on: map[int][]string{}, whole: map[int]string{}}
+	return &Pins{ledger: q, held: [3]map[string]int{{}, {}, {}}, gpus: map[string]int{}, on: map[int][]string{}, whole: map[int]string{}}
 }
 
 // Add pins a part for a tenant. Add bookings first, so that a task inside one is not counted again.
 func (p *Pins) Add(tenant string, part work.Part) {
-	milli, part := p.uncovered(tenant, part)
-	p.milli[tenant] += milli
+	adds, part := p.uncovered(tenant, part)
+	for resource, milli := range adds {
+		p.held[resource][tenant] += milli
+	}
 	p.unplaced += part.QuotaMilli
 	for _, s := range part.Slices {
 		if !slices.Contains(p.on[s.GPU], tenant) {
@@ -84,73 +86,79 @@ func (p *Pins) Covers(tenant string, gpu int) bool {
 	return pinned && (by == tenant || p.ledger.Guarantee(by) == 0)
 }
 
-// uncovered returns what pinning a part adds, and the part without its covered slices.
-func (p *Pins) uncovered(tenant string, part work.Part) (int, work.Part) {
-	rest := part
-	rest.Slices = slices.DeleteFunc(slices.Clone(part.Slices), func(s work.Slice) bool { return p.Covers(tenant, s.GPU) })
-	c := p.ledger.cluster
-	if len(c.Hosts[part.Host].GPUs) == 0 {
-		return part.Milli(), rest
+// uncovered returns what pinning a part adds to each resource, and the part without its covered slices.
+func (p *Pins) uncovered(tenant string, part work.Part) (adds [3]int, _ work.Part) {
+	part.Slices = slices.DeleteFunc(slices.Clone(part.Slices), func(s work.Slice) bool { return p.Covers(tenant, s.GPU) })
+	adds[0] = part.Milli()
+	if h := p.ledger.cluster.Hosts[part.Host]; len(h.GPUs) > 0 {
+		adds[1], adds[2] = p.ledger.cluster.InGPUs(h.Pool, part.CPUMilli, part.MemMiB)
 	}
-	cpu, memory := c.InGPUs(c.Hosts[part.Host].Pool, part.CPUMilli, part.MemMiB)
-	return max(part.Milli(), cpu, memory) - (part.Milli() - rest.Milli()), rest
+	return adds, part
 }
 
 // Pinned reports whether any part of a GPU is pinned.
 func (p *Pins) Pinned(gpu int) bool { return len(p.on[gpu]) > 0 }
 
-// WhyNot explains why a tenant may not pin these parts too, or returns "". It may pin its own guaranteed quota, and
-// capacity that is guaranteed to no one. A slice pins little, but keeps its GPU from being reclaimed whole, so whole
-// GPUs are counted as well. missing is capacity that cannot serve the guarantees.
+// WhyNot explains why a tenant may not pin these parts too, or returns "". Of each resource it may pin its own guaranteed
+// quota, and what is guaranteed to no one. missing is GPU capacity that cannot serve the guarantees.
 func (p *Pins) WhyNot(tenant string, parts []work.Part, missing int) string {
-	need, plain, touched, fresh := 0, 0, map[int]bool{}, 0
+	var needs [3]int
+	touched := map[int]bool{}
 	for _, part := range parts {
-		milli, part := p.uncovered(tenant, part)
-		need, plain = need+milli, plain+part.Milli()
+		adds, part := p.uncovered(tenant, part)
+		for resource, milli := range adds {
+			needs[resource] += milli
+		}
 		for _, s := range part.Slices {
-			if !touched[s.GPU] && !slices.Contains(p.on[s.GPU], tenant) {
+			if !slices.Contains(p.on[s.GPU], tenant) {
 				touched[s.GPU] = true
-				if !p.Pinned(s.GPU) {
-					fresh++
-				}
 			}
 		}
 	}
-	own, all := p.ledger.Guarantee(tenant), p.ledger.capacity()-missing
-	within := p.milli[tenant]+need <= own
-	if need == 0 || within && 1000*(p.gpus[tenant]+len(touched)) <= own {
+	own, capacity := p.ledger.Guarantee(tenant), p.ledger.capacity()
+	for resource, what := range []string{"", "the CPUs of ", "the memory of "} {
+		held, need := p.held[resource], needs[resource]
+		if need == 0 || held[tenant]+need <= own || p.owed(tenant, nil, 1) == 0 {
+			continue
+		}
+		all, pinned := capacity, 0
+		if resource == 0 {
+			all -= missing
+		}
+		for _, milli := range held { // order: a sum of whole numbers
+			pinned += milli
+		}
+		if owed := p.owed(tenant, held, 1); pinned+need+owed > all {
+			return fmt.Sprintf("it needs %s%g GPUs, and %g of %g are left for that: %g are booked or held by non-preemptible work, and %g more are guaranteed to other tenants",
+				what, gpus(need), gpus(max(all-pinned-owed, 0)), gpus(all), gpus(pinned), gpus(owed))
+		}
+	}
+	if len(touched) == 0 || 1000*(p.gpus[tenant]+len(touched)) <= own {
 		return ""
 	}
-	pinned, owed, owedWhole := p.totals(tenant)
-	switch left := max(all-pinned-owed, 0); {
-	case owed > 0 && !within && need > left:
-		needs := fmt.Sprintf("%g GPUs", gpus(need))
-		if need > plain {
-			needs = "the CPU or memory of " + needs
-		}
-		return fmt.Sprintf("it needs %s, and %g of %g are left for that: %g are booked or held by non-preemptible work, and %g more are guaranteed to other tenants",
-			needs, gpus(left), gpus(all), gpus(pinned), gpus(owed))
-	case owedWhole > 0 && len(touched) > 0 && 1000*(len(p.on)+fresh)+p.unplaced+owedWhole > all:
-		return fmt.Sprintf("it would leave %g of %g GPUs without bookings or non-preemptible work, and %g whole GPUs are guaranteed to other tenants",
-			gpus(max(all-1000*(len(p.on)+fresh)-p.unplaced, 0)), gpus(all), gpus(owedWhole))
-	}
-	return ""
+	return p.whyNotWhole(tenant, touched, capacity-missing)
 }
 
-// totals returns what all tenants have pinned, and how much more the others are guaranteed: in all, and as whole GPUs.
-func (p *Pins) totals(except string) (pinned, owed, owedWhole int) {
-	for _, milli := range p.milli { // order: a sum of whole numbers
-		pinned += milli
+// whyNotWhole counts whole GPUs. A slice pins little, but keeps its GPU from being reclaimed whole.
+func (p *Pins) whyNotWhole(tenant string, touched map[int]bool, all int) string {
+	whole := map[string]int{} // A tenant's slices do not count, because they may be on GPUs that others pin too.
+	for gpu := range p.on {   // order: a set, and sums of whole numbers
+		touched[gpu] = true
+		whole[p.whole[gpu]] += 1000
 	}
-	whole := map[string]int{}
-	for _, name := range p.whole { // order: sums of whole numbers
-		whole[name] += 1000
+	left, owed := max(all-1000*len(touched)-p.unplaced, 0), p.owed(tenant, whole, 1000)
+	if left >= owed {
+		return ""
 	}
-	for name := range p.ledger.tenants { // order: sums of whole numbers
-		if guarantee := p.ledger.Guarantee(name); name != except {
-			owed += max(guarantee-p.milli[name], 0)
-			owedWhole += max(guarantee-whole[name], 0) / 1000 * 1000 // Its slices may be on GPUs that others pin too.
+	return fmt.Sprintf("it would leave %g of %g GPUs without bookings or non-preemptible work, and %g whole GPUs are guaranteed to other tenants", gpus(left), gpus(all), gpus(owed))
+}
+
+// owed is how much the other tenants are guaranteed beyond what they hold, each rounded down to a unit.
+func (p *Pins) owed(except string, held map[string]int, unit int) (sum int) {
+	for name := range p.ledger.tenants { // order: a sum of whole numbers
+		if name != except {
+			sum += max(p.ledger.Guarantee(name)-held[name], 0) / unit * unit
 		}
 	}
-	return pinned, owed, owedWhole
+	return sum
 }

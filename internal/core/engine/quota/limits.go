@@ -176,8 +176,8 @@ func (q *Ledger) WhyStrands(tenant string, has, need Charge) work.Reason {
 }
 
 // CheckSize rejects a task that would exceed a limit even if its tenant held nothing else. models are the keys of the
-// GPU models that could serve it.
-func (q *Ledger) CheckSize(tenant, pool string, need Usage, models []string) error {
+// GPU models that could serve it, and closes is placement.Cluster.MinClosed.
+func (q *Ledger) CheckSize(tenant, pool string, need Usage, closes int, models []string) error {
 	x := q.tenants[tenant]
 	refuse := func(limit, needs string) error {
 		return work.Errorf(work.CodeLimit, "tenant %s has a quota limit of %s, and this task needs %s: request fewer, or ask an admin to raise the limit", tenant, limit, needs)
@@ -185,6 +185,8 @@ func (q *Ledger) CheckSize(tenant, pool string, need Usage, models []string) err
 	switch {
 	case x.LimitGPUs > 0 && float64(need.Milli) > x.LimitGPUs*1000:
 		return refuse(fmt.Sprintf("%g GPUs", x.LimitGPUs), fmt.Sprint(gpus(need.Milli)))
+	case exceeds(0, 1000*closes, roundUp(int(x.LimitGPUs*1000))):
+		return refuse(fmt.Sprintf("%g GPUs", x.LimitGPUs), fmt.Sprint(closes, ", because a GPU that is shared without MIG counts whole"))
 	case exceeds(0, need.CPUMilli, x.LimitCPUMilli):
 		return refuse(fmt.Sprintf("%g CPUs", cores(x.LimitCPUMilli)), fmt.Sprint(cores(need.CPUMilli)))
 	case exceeds(0, need.MemMiB, x.LimitMemMiB):
@@ -195,14 +197,14 @@ func (q *Ledger) CheckSize(tenant, pool string, need Usage, models []string) err
 	}
 	var limits []string
 	for _, key := range models {
-		name := q.modelLimitBelow(tenant, key, need.Milli)
+		name := q.modelLimitBelow(tenant, key, max(need.Milli, 1000*closes-999)) // Limits are rounded up for shares.
 		if name == "" {
 			return nil
 		}
 		limits = append(limits, fmt.Sprintf("%g %s GPUs", x.LimitModels[name], name))
 	}
 	if len(limits) > 0 {
-		return refuse(strings.Join(slices.Compact(limits), " and "), fmt.Sprint(gpus(need.Milli)))
+		return refuse(strings.Join(slices.Compact(limits), " and "), fmt.Sprint(gpus(max(need.Milli, 1000*closes))))
 	}
 	return nil
 }
