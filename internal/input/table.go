@@ -23,6 +23,8 @@ type TableOptions struct {
 	// Log says that a logger wrote the file and may have been killed in the middle of a line. Such
 	// a line, at the end or before a repeated header, is skipped with a note.
 	Log bool
+	// JSON also accepts JSON records, of which only the Known keys are read.
+	JSON bool
 }
 
 // Table reads a table row by row: CSV with commas, semicolons, tabs or bars, or columns aligned
@@ -66,6 +68,9 @@ func NewTable(path string, r io.Reader, o TableOptions) (*Table, error) {
 	sample, err := text.Peek(sampleBytes)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return nil, errorAt(path, 0, "it cannot be read: %s", err)
+	}
+	if start := jsonStart().FindSubmatch(sample); o.JSON && start != nil {
+		return newJSONTable(path, text, start[1] != nil, o)
 	}
 	t := &Table{path: path, options: o, source: &rowLimiter{from: text}, columns: map[string]int{}, skipped: map[string]skippedLines{}}
 	if t.layout, err = detectLayout(path, string(sample), o); err != nil {

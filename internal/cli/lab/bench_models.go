@@ -35,7 +35,7 @@ switches of 0.5 to 30 s. All together take minutes; --only selects some.
 
 --trace is a directory with genai2026 (lora_request_trace.csv) and servegen (m-small-traces.tar.gz),
 or one CSV file of requests as in Aegaeon's workloads, Azure's traces or genai2026. Without it the
-workloads are synthetic.
+workloads are synthetic. Models of 7-14B stand in for the trace's: gpupool lab plan takes your own.
 
 Not measured: real engines and real GPUs.
 
@@ -70,6 +70,7 @@ router mode, with the same binary and requests. It takes minutes and needs an id
 	f.DurationVar(&l.Long, "for", 2*time.Minute, "duration at each rate, for --live")
 	f.Float64SliceVar(&rates, "rates", []float64{0.5, 0.9, 1.3}, "requests per second, for --live")
 	_ = c.MarkFlagFilename("trace")
+	c.MarkFlagsMutuallyExclusive("live", "trace")
 	return c
 }
 

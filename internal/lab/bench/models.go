@@ -40,6 +40,7 @@ type ModelsResult struct {
 	Scenarios  []ModelsScenario `json:"scenarios"`
 	WallS      float64          `json:"wall_s"`
 	Notes      []string         `json:"notes"`
+	Warning    string           `json:"warning,omitempty"` // what stands in for the trace's models
 }
 
 // ModelsScenario is what gpupool does, and what others do with the same requests and costs.
@@ -114,7 +115,8 @@ func Models(ctx context.Context, o ModelsOptions) (*ModelsResult, error) {
 	if len(runs) == 0 {
 		return nil, unusable("no scenario begins with %q: expected one of %s", o.Only, strings.Join(keys, ", "))
 	}
-	if _, err := o.market(1, time.Minute, o.Seed); err != nil {
+	market, err := o.market(1, time.Minute, o.Seed)
+	if err != nil {
 		return nil, err
 	}
 	parts, err := scenario.Run(ctx, len(runs), o.Progress, func(_ context.Context, i int) (part ModelsResult, err error) {
@@ -125,6 +127,10 @@ func Models(ctx context.Context, o ModelsOptions) (*ModelsResult, error) {
 		return nil, err
 	}
 	r := &ModelsResult{Experiment: "models", Trace: o.Trace, Seed: o.Seed, Notes: modelsNotes(), WallS: time.Since(began).Seconds()}
+	if o.Trace != "" {
+		r.Warning = "These are not your models: random ones of 7-14B stand in for the trace's, and only the market scenarios use it. " +
+			"For your own, run gpupool lab plan LOG --config CONFIG. The trace: " + market.How + "."
+	}
 	for _, part := range parts {
 		r.Scenarios = append(r.Scenarios, part.Scenarios...)
 		r.Notes = slices.Compact(append(r.Notes, part.Notes...))
@@ -182,10 +188,7 @@ func modelsCosts(move time.Duration) serving.Costs {
 }
 
 func modelsRun(name string, t *serving.Traffic, gpus int, s serving.Score) ModelsRun {
-	n := 0
-	for _, m := range t.Models {
-		n += max(m.Memory.Devices, 1) * max(m.Copies, 1)
-	}
+	n := t.DedicatedGPUs()
 	return ModelsRun{Name: name, Models: len(t.Models), GPUsStatic: n, GPUs: gpus, Saving: 1 - float64(gpus)/float64(n),
 		Attainment: s.Attainment, First50: s.Median, First: s.First, Gap: s.Gap, Switches: s.Switches, Failed: s.Failed}
 }
@@ -209,34 +212,13 @@ func (o *ModelsOptions) active(k int) ModelsScenario {
 				gpus = k
 			}
 			r := modelsRun(name, t, gpus, s)
-			r.Attainment, r.First, r.Gap = r.Attainment/draws, r.First/draws, r.Gap/draws
-			r.Attainment, r.First, r.Gap, r.Switches = r.Attainment+sum[n].Attainment, r.First+sum[n].First, r.Gap+sum[n].Gap, r.Switches+sum[n].Switches
+			r.Attainment = min(r.Attainment/draws+sum[n].Attainment, 1)
+			r.First, r.Gap = r.First/draws+sum[n].First, r.Gap/draws+sum[n].Gap
+			r.Switches += sum[n].Switches
 			sum[n] = r
 		}
 	}
-	for n := range sum {
-		sum[n].Attainment = min(1, sum[n].Attainment) // the sum of forty parts
-	}
 	return ModelsScenario{ModelsRun: sum[0], Baselines: map[string]ModelsRun{aegaeon: sum[1], apart: sum[2], noPolicy: sum[3]}}
-}
-
-// policy answers traffic on so many GPUs.
-type policy func(*serving.Traffic, int, serving.Costs, serving.Objectives) serving.Score
-
-// gpuSearch finds the fewest GPUs, and at least least, with which a run comes to its end and is good enough.
-type gpuSearch func(guess, least int, enough func(serving.Score) bool) (int, serving.Score)
-
-// searchOf returns the search for a policy. It runs each number of GPUs once, however often it is called.
-func searchOf(p policy, t *serving.Traffic, c serving.Costs, aim serving.Objectives) gpuSearch {
-	known := map[int]serving.Score{}
-	return func(guess, least int, enough func(serving.Score) bool) (int, serving.Score) {
-		return fewestGPUs(guess, least, len(t.Models), func(n int) (serving.Score, bool) {
-			if _, ok := known[n]; !ok {
-				known[n] = p(t, n, c, aim)
-			}
-			return known[n], !known[n].Stopped && enough(known[n])
-		})
-	}
 }
 
 // aimAt returns the objectives of a run that stops once it can no longer reach an attainment.
@@ -258,10 +240,10 @@ func (o *ModelsOptions) cold(move time.Duration) ModelsScenario {
 func (o *ModelsOptions) beside() ModelsScenario {
 	t := serving.Poisson(o.Seed, o.Models, modelsRate, modelsHour)
 	name := fmt.Sprintf("%d models that cannot pause, with GPU memory for two or three", o.Models)
-	seek := func(p policy, wholeGPU bool) ModelsRun {
+	seek := func(p serving.Policy, wholeGPU bool) ModelsRun {
 		c := modelsCosts(cost.PlannedSwitch)
 		c.NoPause, c.WholeGPU = true, wholeGPU
-		gpus, s := searchOf(p, t, c, aimAt(modelsGoal))(o.Models/6, 1, attains)
+		gpus, s := serving.SearchOf(p, t, c, aimAt(modelsGoal))(o.Models/6, 1, attains)
 		return modelsRun(name, t, gpus, s)
 	}
 	return ModelsScenario{ModelsRun: seek(serving.Gpupool, false), Baselines: map[string]ModelsRun{alone: seek(serving.Gpupool, true), between: seek(serving.Between, true)}}
@@ -302,10 +284,10 @@ func (o *ModelsOptions) overnight() ([]ModelsScenario, []string, error) {
 // comparePolicies returns a function that seeks the fewest GPUs for gpupool and for each baseline. Its calls share their runs.
 func comparePolicies(t *serving.Traffic, c serving.Costs, aim serving.Objectives) func(name string, enough func(serving.Score) bool) ModelsScenario {
 	least := serving.Least(t, modelsObjectives)
-	atEnds, published := searchOf(serving.Between, t, c, aim), searchOf(serving.Published, t, c, aim)
-	lru, ours := searchOf(serving.LRU, t, c, aim), searchOf(serving.Gpupool, t, c, aim)
+	atEnds, published := serving.SearchOf(serving.Between, t, c, aim), serving.SearchOf(serving.Published, t, c, aim)
+	lru, ours := serving.SearchOf(serving.LRU, t, c, aim), serving.SearchOf(serving.Gpupool, t, c, aim)
 	return func(name string, enough func(serving.Score) bool) ModelsScenario {
-		seek := func(search gpuSearch, guess int) ModelsRun {
+		seek := func(search serving.Search, guess int) ModelsRun {
 			gpus, s := search(guess, least, enough)
 			return modelsRun(name, t, gpus, s)
 		}
@@ -318,28 +300,4 @@ func comparePolicies(t *serving.Traffic, c serving.Costs, aim serving.Objectives
 			noPolicy:    modelsRun(name, t, least, serving.Score{Attainment: 1}),
 		}}
 	}
-}
-
-// fewestGPUs seeks the fewest that are good enough, by steps from a guess that get longer, and then by
-// bisection. The most are the answer where no fewer are. It tries the answer again, so try should remember its runs.
-func fewestGPUs(guess, least, most int, try func(int) (serving.Score, bool)) (int, serving.Score) {
-	low, high := least-1, most // too few, and enough
-	for step, n := 1, guess; high-low > 1; step *= 2 {
-		n = min(max(n, low+1), high-1)
-		if _, good := try(n); good {
-			high = n
-		} else {
-			low = n
-		}
-		switch {
-		case low < least:
-			n = high - step
-		case high == most:
-			n = low + step
-		default:
-			n = (low + high) / 2
-		}
-	}
-	score, _ := try(high)
-	return high, score
 }

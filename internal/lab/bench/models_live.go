@@ -41,7 +41,8 @@ func LiveModels(ctx context.Context, l serving.Live, rates []float64, progress f
 	return r, nil
 }
 
-func liveRun(name string, l serving.Live, s serving.LiveScore) ModelsRun {
-	return ModelsRun{Name: name, Models: l.Models, GPUsStatic: l.Models, GPUs: l.GPUs, Saving: 1 - float64(l.GPUs)/float64(l.Models),
-		Attainment: s.Attainment, First50: s.Median, First: s.First, First95: s.First95, Gap: s.Gap, Switches: s.Switches, Failed: s.Failed}
+func liveRun(name string, l serving.Live, s serving.Score) ModelsRun {
+	r := modelsRun(name, &serving.Traffic{Models: make([]serving.Model, l.Models)}, l.GPUs, s)
+	r.First95 = s.First95
+	return r
 }

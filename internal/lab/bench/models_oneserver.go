@@ -108,7 +108,7 @@ func (o *ModelsOptions) oneServer(s oneServer) (ModelsScenario, error) {
 			r.Name = s.name
 			runs[name] = worseRun(runs[name], r, seed)
 		}
-		seek := func(name string, p policy, t *serving.Traffic, guess int, good bool) {
+		seek := func(name string, p serving.Policy, t *serving.Traffic, guess int, good bool) {
 			record(name, fewestForGoals(p, t, costs, aim, cmp.Or(runs[name].GPUs, guess), good))
 		}
 		bound := modelsRun(s.name, l.traffic, serving.Least(l.traffic, aim), serving.Score{Attainment: 1})
@@ -127,11 +127,11 @@ func (o *ModelsOptions) oneServer(s oneServer) (ModelsScenario, error) {
 }
 
 // fewestForGoals finds the GPUs for attainment and, if good is set, those for good requests.
-func fewestForGoals(p policy, t *serving.Traffic, c serving.Costs, aim serving.Objectives, guess int, good bool) ModelsRun {
+func fewestForGoals(p serving.Policy, t *serving.Traffic, c serving.Costs, aim serving.Objectives, guess int, good bool) ModelsRun {
 	if aim.Goal = modelsGoal; good {
 		aim.GoodGoal = serving.GoodGoal
 	}
-	search := searchOf(p, t, c, aim)
+	search := serving.SearchOf(p, t, c, aim)
 	gpus, score := search(guess, 1, func(x serving.Score) bool { return x.Overcommits == 0 && attains(x) })
 	r := modelsRun("", t, gpus, score)
 	if good {

@@ -24,6 +24,9 @@ func modelsNotes() []string {
 // Page shows the scenarios, each with its baselines.
 func (r *ModelsResult) Page(bool) htmlreport.Page {
 	p := htmlreport.Page{Title: "Many language models on few GPUs", Notes: r.Notes}
+	if r.Warning != "" {
+		p.Intro = []string{r.Warning}
+	}
 	s := htmlreport.Section{Head: []string{"scenario", "policy", "gpus", "saving", "attainment", "TTFT p50", "TTFT p99", "gap p99", "switches"}}
 	for _, x := range r.Scenarios {
 		if x.ModelsGood != nil {

@@ -33,18 +33,21 @@ func (o *ModelsOptions) team(d serving.Team) ([]ModelsScenario, []string, error)
 		if err != nil {
 			return nil, nil, err
 		}
-		for name, serve := range map[string]policy{"": serving.Gpupool, lruSwapping: serving.LRU, staticPacking: serving.Static} { // order: each runs alone
+		for name, serve := range map[string]serving.Policy{"": serving.Gpupool, lruSwapping: serving.LRU, staticPacking: serving.Static} { // order: each runs alone
 			s := serve(t, d.GPUs, costs, aim)
 			r, before := modelsRun(d.Name, t, d.GPUs, s), runs[name]
 			r.Clients = &s.Clients
-			worst := &ModelsGood{s.Clients.Good, s.Kinds, s.Clients.Requests}
+			worst := &ModelsGood{s.Clients.Good, map[string]float64{}, s.Clients.Requests}
+			for kind, x := range s.Kinds { // order: a copy
+				worst.GoodByKind[kind] = x.Good
+			}
 			if before.ModelsGood != nil {
 				if before.Good < worst.Good {
 					r, worst.Good = before, before.Good
 				}
 				worst.PerHour = min(worst.PerHour, before.PerHour)
-				for kind, good := range s.Kinds { // order: each is compared alone
-					s.Kinds[kind] = min(good, before.GoodByKind[kind])
+				for kind, good := range worst.GoodByKind { // order: each is compared alone
+					worst.GoodByKind[kind] = min(good, before.GoodByKind[kind])
 				}
 			}
 			r.ModelsGood, r.Seeds = worst, append(slices.Clip(before.Seeds), ModelsSeed{Seed: seed, GPUs: d.GPUs, Attainment: s.Attainment, Good: s.Clients.Good})
@@ -58,7 +61,7 @@ func (o *ModelsOptions) team(d serving.Team) ([]ModelsScenario, []string, error)
 
 func (r *ModelsResult) teamSection() htmlreport.Section {
 	s := htmlreport.Section{Title: "Good requests of teams' workloads", Head: []string{"scenario", "models", "gpus", "gpupool", "its worst kind of model", lruSwapping, staticPacking, "requests/h"}}
-	percent := func(share float64) string { return fmt.Sprintf("%.1f %%", 100*share) }
+	percent := htmlreport.Percent
 	for _, x := range r.Scenarios {
 		if x.ModelsGood == nil {
 			continue

@@ -88,22 +88,6 @@ func TestModelsOnlyUnknown(t *testing.T) {
 	}
 }
 
-func TestFewestGPUs(t *testing.T) {
-	for enough := 3; enough <= 20; enough++ {
-		for guess := range 25 {
-			got, _ := fewestGPUs(guess, 3, 20, func(n int) (s serving.Score, good bool) {
-				if n < 3 || n > 20 {
-					t.Fatalf("%d was tried", n)
-				}
-				return s, n >= enough
-			})
-			if got != enough {
-				t.Errorf("from %d on it found %d, expected %d", guess, got, enough)
-			}
-		}
-	}
-}
-
 // TestTeams: each deployment meets its target, and starves no kind of model.
 func TestTeams(t *testing.T) {
 	o := ModelsOptions{Only: "team-r", Seeds: 2}

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
-	"strings"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/lab/stats"
@@ -31,23 +30,7 @@ func sizeMix() (sizes []int, shares []float64) {
 // Fractions other than 1/7 lie evenly between these, in thousandths.
 const leastFraction, mostFraction = 50, 700
 
-func sizeMixText() string {
-	var parts []string
-	sizes, shares := sizeMix()
-	for i, milli := range sizes {
-		what := fmt.Sprintf("%d GPUs", milli/1000)
-		switch milli {
-		case 0:
-			what = fmt.Sprintf("%g to %g GPU", float64(leastFraction)/1000, float64(mostFraction)/1000)
-		case 143:
-			what = "1/7 GPU"
-		case 1000:
-			what = "1 GPU"
-		}
-		parts = append(parts, fmt.Sprintf("%.0f %% %s", 100*shares[i], what))
-	}
-	return strings.Join(parts, ", ")
-}
+const sizeMixText = "20 % 1/7 GPU, 20 % 0.05 to 0.7 GPU, 36 % 1 GPU, 10 % 2 GPUs, 7 % 4 GPUs, 7 % 8 GPUs"
 
 // generateTasks draws tasks for a cluster; the same arguments give the same tasks.
 // Tasks that would need more than the whole cluster are drawn again as one GPU.

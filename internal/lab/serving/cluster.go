@@ -14,9 +14,10 @@ import (
 
 // Costs describe the simulated hardware and engines. All else comes from package cost.
 type Costs struct {
-	GPU     GPU           // the zero value is an H100
-	Switch  time.Duration // one sleep plus one wake, for a model of switchMiB; 0 leaves them to package cost
-	HostMiB int64         // host memory for each eight GPUs
+	GPU      GPU           // the zero value is an H100
+	Switch   time.Duration // one sleep plus one wake, for a model of switchMiB; 0 leaves them to package cost
+	HostMiB  int64         // memory of each host
+	HostGPUs int           // 0 means gpusPerHost
 
 	NoPause  bool // engines sleep only between requests
 	WholeGPU bool // every model is declared with --gpus 1
@@ -28,9 +29,12 @@ type Costs struct {
 
 const (
 	gpusPerHost = 8
+	maxHostGPUs = 64
 	h100MiB     = 81559 // an H100 80GB, as NVML reports it
 	switchMiB   = 17285 // the mean weights of the models for which Aegaeon's switch time is given
 )
+
+func (c Costs) hostGPUs() int { return cmp.Or(c.HostGPUs, gpusPerHost) }
 
 func (c Costs) deviceMiB() int64 { return cmp.Or(c.GPU.MiB, h100MiB) }
 
@@ -73,7 +77,8 @@ type cluster struct {
 	inbox   []schedule.Event
 	patient int // the first answer whose client has not reached its timeout
 
-	tally Score
+	overcommits int
+	peakHostMiB int64
 
 	lastTurn         map[uint64]*answer // by session
 	reusable, reread int                // tokens of conversations' histories, and those that were computed again
@@ -94,7 +99,7 @@ func Gpupool(t *Traffic, gpus int, c Costs, o Objectives) Score {
 	}
 	p := newCluster(t, c, o, schedule.New(schedule.Config{Keep: 1 << 60}))
 	for i := range gpus {
-		p.join(schedule.WorkerID(i+1), strconv.Itoa(i/gpusPerHost), 1)
+		p.join(schedule.WorkerID(i+1), strconv.Itoa(i/c.hostGPUs()), 1)
 	}
 	return p.run()
 }
@@ -105,9 +110,10 @@ func newCluster(t *Traffic, c Costs, o Objectives, s scheduler) *cluster {
 	var all []schedule.Model
 	for i, m := range t.Models {
 		// The scheduler gets the endpoint's default estimates, not the times that it will be charged.
-		x := schedule.Model{Name: engineName(i), Memory: m.Memory, Times: Costs{}.times(&m), Copies: m.Copies, Parallel: maxSeqs, EngineLimit: true,
+		x := schedule.Model{Name: engineName(i), Memory: m.Memory, Times: Costs{}.times(&m), Copies: m.Copies, Pinned: m.Pinned,
+			Parallel: cmp.Or(m.slots, maxSeqs), EngineLimit: m.Memory.Parallel == 0, TTL: m.timeouts.TTL, Patience: m.timeouts.Wait,
 			Class: schedule.Class{Name: strconv.Itoa(m.devices()), Milli: 1000 * m.devices()}, TTFT: cmp.Or(m.ttft, o.First), ITL: cmp.Or(m.itl, o.Next)}
-		for n := m.devices() + 1; n <= gpusPerHost; n++ {
+		for n := m.devices() + 1; n <= c.hostGPUs(); n++ {
 			x.GuestOf = append(x.GuestOf, strconv.Itoa(n))
 		}
 		if c.WholeGPU {
@@ -117,7 +123,7 @@ func newCluster(t *Traffic, c Costs, o Objectives, s scheduler) *cluster {
 			all = append(all, x)
 		}
 	}
-	p.send(schedule.Models{All: all})
+	p.inbox = append(p.inbox, schedule.Models{All: all}) // Pinned models ask for workers at once, and there is no lender yet.
 	return p
 }
 
@@ -183,6 +189,7 @@ func (p *cluster) ask(a *answer) schedule.Ask {
 
 // run plays the traffic to its end.
 func (p *cluster) run() Score {
+	p.flush()
 	for {
 		arrives := p.arrival()
 		at := sooner(sooner(p.due.next(), p.sched.Next()), arrives)
@@ -216,7 +223,7 @@ func (p *cluster) end() Score {
 		machines = append(machines, &e.machine)
 	}
 	s := p.result(machines)
-	s.Starts, s.Pauses, s.Overcommits = p.tally.Starts, p.tally.Pauses, p.tally.Overcommits
+	s.Overcommits, s.HostMiB = p.overcommits, p.peakHostMiB
 	s.Reread = float64(p.reread) / float64(max(p.reusable, 1))
 	return s
 }

@@ -1,12 +1,10 @@
 package serving
 
 import (
-	"cmp"
 	_ "embed" // catalogue.json
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/lab/workload"
@@ -54,9 +52,16 @@ func (d Definition) On(g GPU, gpus int) Model {
 	in.Files.WeightsMiB = int64(d.GiB * 1024)
 	recipe := in.Choose(engine.Recipe{Program: "vllm", Path: "model", GPUs: max(d.GPUs, 1)}, g.MiB, gpus)
 	in.Options = in.Kind.Options(in.Kind.Serve(recipe), nil)
-	m := Model{Memory: in.Estimate(g.MiB), Most: in.Options.Slots, chunk: in.Kind.KVSetup(in.Options, g.MiB).InFlight / 2}
+	return d.model(in, g)
+}
 
-	speedup := max(tensorEfficiency*float64(recipe.GPUs), 1)
+// model sizes an engine, and derives its step times.
+func (d Definition) model(in sizing.Input, g GPU) Model {
+	m := Model{Memory: in.Estimate(g.MiB), Most: in.Options.Slots}
+	if in.Kind.KVSetup != nil {
+		m.chunk = in.Kind.KVSetup(in.Options, g.MiB).InFlight / 2
+	}
+	speedup := max(tensorEfficiency*float64(in.Options.Tensor), 1)
 	compute, bandwidth := g.Compute/speedup, g.Bandwidth/speedup
 	kvBytes := float64(in.Files.KV.Bytes(modelfile.KVSetup{}, 1<<20) >> 20)
 	m.attention = attentionPerWidth * d.AttentionWidth * compute
@@ -77,6 +82,14 @@ type catalogue struct {
 	Models map[string]Definition
 }
 
+func readCatalogue() (c catalogue) {
+	_ = json.Unmarshal(catalogueJSON, &c) // It is embedded, and the tests read it.
+	return c
+}
+
+// KnownGPU returns a kind of GPU by its name. All of gpu.Builtin are known.
+func KnownGPU(name string) GPU { return readCatalogue().GPUs[name] }
+
 // Deployment is a team's hosts, models and clients.
 type Deployment struct {
 	GPU     string
@@ -94,17 +107,14 @@ type Group struct {
 	Copies  int
 }
 
-// clientTimeout is the default of OpenAI's SDKs.
-const clientTimeout = 10 * time.Minute
+// ClientTimeout is the default of OpenAI's SDKs.
+const ClientTimeout = 10 * time.Minute
 
 // Draw returns the deployment's traffic over some time, and its hardware. Requests are cut to their model's context.
 func (d Deployment) Draw(seed uint64, length time.Duration) (*Traffic, Costs, error) {
-	var known catalogue
-	if err := json.Unmarshal(catalogueJSON, &known); err != nil {
-		return nil, Costs{}, err
-	}
+	known := readCatalogue()
 	c := Costs{GPU: known.GPUs[d.GPU], HostMiB: d.HostGiB << 10}
-	t := &Traffic{From: leadIn, Closes: leadIn + length, Timeout: clientTimeout}
+	t := &Traffic{From: leadIn, Closes: leadIn + length, Timeout: ClientTimeout}
 	rng := rand.New(rand.NewPCG(seed, 7))
 	for _, g := range d.Groups {
 		m := known.Models[g.Shape].On(c.GPU, min(d.GPUs, gpusPerHost))
@@ -124,7 +134,7 @@ func (d Deployment) Draw(seed uint64, length time.Duration) (*Traffic, Costs, er
 			t.Models = append(t.Models, m)
 		}
 	}
-	slices.SortStableFunc(t.Requests, func(a, b workload.Ask) int { return cmp.Compare(a.At, b.At) })
+	workload.SortByTime(t.Requests)
 	return t, c, nil
 }
 

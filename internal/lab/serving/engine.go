@@ -109,7 +109,6 @@ func (p *cluster) change(c schedule.Run) {
 	case e == nil:
 		e = p.addEngine(c)
 		e.startLeft = times.Start
-		p.tally.Starts++
 	case e.startLeft > 0 && e.want == schedule.Awake:
 		e.startLeft = max(e.ends.Sub(p.now), 1)
 	}
@@ -146,12 +145,14 @@ func (p *cluster) change(c schedule.Run) {
 
 // checkMemory counts the moments at which real engines would have run out of memory.
 func (p *cluster) checkMemory(e *simEngine) {
-	free := e.worker.HostMiB
+	free, needed := e.worker.HostMiB, int64(0)
 	for _, x := range p.engines {
 		if x.worker.Host == e.worker.Host {
 			free -= x.hostMiB
+			needed += x.hostMiB - x.started.OffloadMiB
 		}
 	}
+	p.peakHostMiB = max(p.peakHostMiB, needed)
 	for _, g := range e.gpus {
 		left := e.worker.GPUMiB
 		for _, x := range g.engines {
@@ -160,7 +161,7 @@ func (p *cluster) checkMemory(e *simEngine) {
 		free = min(free, left)
 	}
 	if free < 0 {
-		p.tally.Overcommits++
+		p.overcommits++
 	}
 }
 
@@ -177,9 +178,7 @@ func (p *cluster) pause(e *simEngine) {
 	if e.cache.gpu = (prefixes{}); e.cache.hostTokens == 0 {
 		e.cache.shared = 0
 	}
-	if e.backlog = slices.Concat(running, e.backlog); len(e.backlog) > 0 {
-		p.tally.Pauses++
-	}
+	e.backlog = slices.Concat(running, e.backlog)
 	p.shareCompute(e)
 }
 
@@ -211,7 +210,7 @@ func (p *cluster) status(e *simEngine) schedule.Engine {
 	c := e.started
 	return schedule.Engine{Worker: c.Worker, Model: c.Model, Device: c.Device, KVMiB: c.KVMiB, OffloadMiB: c.OffloadMiB,
 		State: e.state, Took: e.ends.Sub(e.began), Suspended: e.state == schedule.Asleep && e.startLeft > 0, GPUMiB: e.gpuMiB, HostMiB: e.hostMiB,
-		Abilities: schedule.Abilities{Sleeps: true, Pauses: !p.costs.NoPause}}
+		Abilities: schedule.Abilities{Sleeps: e.spec.Memory.Sleeps, Pauses: e.spec.Memory.Sleeps && !p.costs.NoPause}}
 }
 
 // advance works out what an awake engine has done until now. As vLLM's scheduler does (v1/core/sched/scheduler.py), it
@@ -253,7 +252,7 @@ func (p *cluster) admit(e *simEngine) {
 	a := e.backlog[0]
 	e.backlog = e.backlog[1:]
 	a.extra = p.costs.overLink(e.cache.acquire(a, p.context(a)))
-	if p.traffic.Base != nil {
+	if e.spec.Memory.AdaptersMiB > 0 {
 		a.extra += e.useAdapter(a.Model, p.now)
 	}
 	if before := p.lastTurn[a.Session]; a.Session != 0 && a.done == 0 {
@@ -289,7 +288,7 @@ func (e *simEngine) hasSlot(a *answer) bool {
 			adapters = append(adapters, x.Model)
 		}
 	}
-	return len(e.under) < maxSeqs && len(adapters) <= cost.AdapterSlots
+	return len(e.under) < cmp.Or(e.spec.slots, maxSeqs) && len(adapters) <= cost.AdapterSlots
 }
 
 // shareCompute slows an engine and its neighbours, each by the number of working engines on its busiest GPU.

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/internal/lab/stats"
+	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
 // Live is a benchmark with real engines on this machine. Its GPUs are fake: each stands for one awake
@@ -25,12 +27,6 @@ type Live struct {
 	Seed    uint64
 	Objectives
 	Log io.Writer // receives a line for each failed request
-}
-
-// LiveScore is what the clients of a live run saw.
-type LiveScore struct {
-	Score
-	First95 float64 // p95 TTFT in seconds
 }
 
 // question is one request.
@@ -52,17 +48,10 @@ const (
 // questions draws Poisson arrivals, with Zipf popularity among the models.
 func (l *Live) questions() (all []question) {
 	rng := rand.New(rand.NewPCG(l.Seed, 0x11fe))
-	total := 0.0
-	for i := range l.Models {
-		total += 1 / float64(i+1)
-	}
+	shares := workload.Zipf(l.Models, 1)
 	for at := rng.ExpFloat64() / l.Rate; at < l.Long.Seconds(); at += rng.ExpFloat64() / l.Rate {
-		q := question{at: time.Duration(at * float64(time.Second)), tokens: min(1+int(rng.ExpFloat64()*meanTokens), mostTokens)}
-		for left := rng.Float64() * total; q.model < l.Models-1; q.model++ {
-			if left -= 1 / float64(q.model+1); left < 0 {
-				break
-			}
-		}
+		q := question{at: seconds(at), tokens: min(1+int(rng.ExpFloat64()*meanTokens), mostTokens)}
+		q.model = stats.Bucket(shares, rng.Float64())
 		all = append(all, q)
 	}
 	return all
@@ -76,7 +65,7 @@ func engineFlags() []string {
 func modelName(i int) string { return fmt.Sprintf("model-%02d", i+1) }
 
 // measure sends each request at its time, whether or not earlier ones have finished.
-func (l *Live) measure(ctx context.Context, api *client.Client) (out LiveScore, _ error) {
+func (l *Live) measure(ctx context.Context, api *client.Client) (Score, error) {
 	var clients sync.WaitGroup
 	var mu sync.Mutex
 	all, start := &ledger{}, time.Now()
@@ -106,11 +95,7 @@ func (l *Live) measure(ctx context.Context, api *client.Client) (out LiveScore, 
 		})
 	}
 	clients.Wait()
-	out.Score = all.score() // which sorts the first tokens
-	if len(all.firsts) > 0 {
-		out.First95 = all.firsts[(len(all.firsts)-1)*95/100].Seconds()
-	}
-	return out, ctx.Err()
+	return all.score(), ctx.Err()
 }
 
 // streamCompletion sends a request and calls token for each token as it arrives.

@@ -16,6 +16,7 @@ import (
 // recently used idle engines to sleep. It runs on the same simulated workers as gpupool, one for each host.
 type lru struct {
 	usableMiB int64
+	hostGPUs  int
 	engines   []*lruEngine
 	replicas  map[string][]*lruEngine // by model
 	gpus      []lruGPU
@@ -52,7 +53,8 @@ func Static(t *Traffic, gpus int, c Costs, o Objectives) Score { return byHand(t
 
 // byHand runs as many replicas as fit, balanced by load if that fits, and otherwise packed or swapped.
 func byHand(t *Traffic, gpus int, c Costs, o Objectives, swaps bool) Score {
-	for copies := gpusPerHost; copies > 0; copies-- {
+	most := slices.MaxFunc(t.Models, func(a, b Model) int { return a.Copies - b.Copies })
+	for copies := max(most.Copies, 1); copies > 0; copies-- {
 		l := newLRU(t, c, copies, swaps)
 		if l.place(gpus, 1, false) || swaps && l.place(gpus, 1, true) || l.place(gpus, 0, swaps) {
 			return l.start(newCluster(t, c, o, l), swaps).run()
@@ -67,7 +69,7 @@ func newLRU(t *Traffic, c Costs, copies int, swaps bool) *lru {
 		agentLoad = 0.3 // The rest of an agent's time goes to its tools and its user.
 		hotLoad   = 8   // From so many requests in flight, a model among swapped ones gets its GPUs to itself.
 	)
-	l := &lru{usableMiB: cost.Usable(c.deviceMiB()), replicas: map[string][]*lruEngine{}, requests: map[schedule.RequestID]*lruEngine{}, sessions: map[uint64]*lruEngine{}}
+	l := &lru{hostGPUs: c.hostGPUs(), usableMiB: cost.Usable(c.deviceMiB()), replicas: map[string][]*lruEngine{}, requests: map[schedule.RequestID]*lruEngine{}, sessions: map[uint64]*lruEngine{}}
 	loads, length := make([]float64, len(t.Models)), max(t.Closes, t.Requests[len(t.Requests)-1].At)-t.From
 	for _, r := range t.Requests {
 		m, load := &t.Models[r.Model], agentLoad
@@ -101,7 +103,11 @@ func (l *lru) place(gpus int, balance float64, swaps bool) bool {
 	l.gpus = make([]lruGPU, gpus)
 	for _, e := range l.engines {
 		least, asleep := math.Inf(1), e.memory.AsleepMiB()
-		for i := 0; i+e.Devices <= gpus; i += e.Devices {
+		for i := 0; i+e.Devices <= gpus; i++ {
+			device := i % l.hostGPUs
+			if device%e.Devices != 0 || device+e.Devices > l.hostGPUs {
+				continue
+			}
 			score := 0.0
 			for _, g := range l.gpus[i:][:e.Devices] {
 				score = max(score, balance*(g.load+0.3*float64(g.awakeMiB)/float64(l.usableMiB)))
@@ -111,7 +117,7 @@ func (l *lru) place(gpus int, balance float64, swaps bool) bool {
 			}
 			if score < least {
 				least, e.gpus = score, l.gpus[i:][:e.Devices]
-				e.Worker, e.Device = schedule.WorkerID(i/gpusPerHost+1), i%gpusPerHost
+				e.Worker, e.Device = schedule.WorkerID(i/l.hostGPUs+1), device
 			}
 		}
 		if math.IsInf(least, 1) {
@@ -129,7 +135,7 @@ func (l *lru) start(p *cluster, swaps bool) *cluster {
 	hostMiB := map[schedule.WorkerID]int64{}
 	for _, e := range l.engines {
 		hostMiB[e.Worker] += e.memory.ProcessMiB()
-		p.addWorker(e.Worker, strconv.Itoa(int(e.Worker)), gpusPerHost)
+		p.addWorker(e.Worker, strconv.Itoa(int(e.Worker)), l.hostGPUs)
 	}
 	for _, e := range l.engines {
 		spare := l.usableMiB

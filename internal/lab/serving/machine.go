@@ -130,7 +130,7 @@ func (l *lab) goesOn(at work.Time) bool {
 	mayAttain := o.Goal > 0 && float64(l.ledger.answers)-l.attained <= (1-o.Goal)*float64(n)
 	mayBeGood := o.GoodGoal > 0 && float64(l.bad) <= (1-o.GoodGoal)*float64(l.warm)
 	l.hopeless = o.Goal+o.GoodGoal > 0 && !mayAttain && !mayBeGood || l.traffic.Until == 0 && at > begin.Add(max(l.traffic.Requests[n-1].At, l.traffic.Closes)+time.Hour)
-	if l.hopeless {
+	if l.hopeless = l.hopeless || o.Cancelled != nil && o.Cancelled() != nil; l.hopeless {
 		return false
 	}
 	return l.left > 0 && at != 0 && (l.traffic.Until == 0 || at <= begin.Add(l.traffic.Until))

@@ -16,24 +16,27 @@ type Objectives struct {
 	// A run ends early once it can reach neither this attainment nor this share of good requests. A goal of
 	// 0 is not pursued, and without any the run is completed.
 	Goal, GoodGoal float64
+
+	Cancelled func() error // ends a run early; may be nil
 }
 
 // Score is how clients were served.
 type Score struct {
-	Attainment     float64 // share of the time in which tokens came as promised, the mean over answers
-	Median         float64 // seconds until the first token, the median
-	First          float64 // seconds until the first token, 99th percentile
-	Gap            float64 // seconds between two tokens, 99th percentile
-	Switches       int
-	Answers        int
-	Windows        []float64          // attainment of the requests that came within each ten minutes, the worst first
-	Starts, Pauses int                // cold starts, and sleeps with requests in flight
-	Overcommits    int                // moments at which a GPU or a host would have been out of memory
-	Failed         int                // requests that were refused or cut, also during the warm-up
-	Clients        slo.Summary        // the requests after the warm-up
-	Reread         float64            // share of conversations' histories that was computed again
-	Kinds          map[string]float64 // share of good requests by Model.Name
-	Stopped        bool               // it was ended early: only so much is known
+	Attainment  float64 // share of the time in which tokens came as promised, the mean over answers
+	Median      float64 // seconds until the first token, the median
+	First95     float64 // the same, 95th percentile
+	First       float64 // seconds until the first token, 99th percentile
+	Gap         float64 // seconds between two tokens, 99th percentile
+	Switches    int
+	Answers     int
+	Windows     []float64              // attainment of the requests that came within each ten minutes, the worst first
+	Overcommits int                    // moments at which a GPU or a host would have been out of memory
+	Failed      int                    // requests that were refused or cut, also during the warm-up
+	Clients     slo.Summary            // the requests after the warm-up
+	Reread      float64                // share of conversations' histories that was computed again
+	Kinds       map[string]slo.Summary // the same by Model.Name
+	HostMiB     int64                  // peak on the fullest host, without the prefix caches that take what is spare
+	Stopped     bool                   // it was ended early: only so much is known
 }
 
 // meter is how one client was served. It is the published measure (Aegaeon, SOSP '25): a token is in time
@@ -132,13 +135,14 @@ func (l *ledger) score() Score {
 	slices.Sort(l.firsts)
 	if n := len(l.firsts); n > 0 {
 		s.Median, s.First = l.firsts[(n-1)/2].Seconds(), l.firsts[(n-1)*99/100].Seconds()
+		s.First95 = l.firsts[(n-1)*95/100].Seconds()
 	}
 	for seen, ms := 0, 0; seen*100 < l.gapCount*99; ms++ {
 		seen, s.Gap = seen+l.gaps[ms], float64(ms)/1000
 	}
-	s.Kinds = map[string]float64{}
+	s.Kinds = map[string]slo.Summary{}
 	for name, tally := range l.kinds { // order: each is summarised alone
-		s.Kinds[name] = tally.Summary().Good
+		s.Kinds[name] = tally.Summary()
 	}
 	return s
 }

@@ -2,7 +2,6 @@ package serving
 
 import (
 	"context"
-	"fmt"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -14,6 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/workload"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/server/loop"
+	"github.com/gpupool/gpupool/internal/site/driver/fake"
 )
 
 // Night is what became of a night in which an endpoint and training share a pool.
@@ -46,7 +46,7 @@ func Evening(seed uint64, models int, rate float64) *Traffic {
 		day := math.Cos(math.Pi * (hour - 2) / 14) // 1 at eight in the evening and at ten, 0 at three
 		if rng.Float64() < min(0.02+0.98*day*day, 0.1+hour/2) {
 			prompt, answer := workload.Tokens(rng)
-			x.Requests = append(x.Requests, workload.Ask{At: time.Duration(at * float64(time.Second)), Model: rng.IntN(models), Prompt: prompt, Answer: answer})
+			x.Requests = append(x.Requests, workload.Ask{At: seconds(at), Model: rng.IntN(models), Prompt: prompt, Answer: answer})
 		}
 	}
 	return Asked(x, seed)
@@ -87,9 +87,10 @@ func Overnight(t *Traffic, c Costs, o Objectives) (*Night, error) {
 	l := &landlord{writer: loop.NewWriter(engine.Config{Models: []*gpu.Geometry{h100}}), tenants: map[work.TaskID]*tenancy{}, seen: begin, night: Night{GPUs: nightGPUs, Least: nightGPUs}}
 	l.pool = newCluster(t, c, o, schedule.New(schedule.Config{}))
 	l.pool.lender = l
+	hosts, _ := fake.ParseHosts("2x8xH100-80GB") // These are nightGPUs.
 	evs := []engine.Event{
 		engine.SetPools{Pools: []work.Pool{{Name: "all", Mode: work.Static}}},
-		engine.Inventory{Driver: "fake", Hosts: nightHosts()},
+		engine.Inventory{Driver: "fake", Hosts: hosts},
 		engine.SetTenant{Tenant: work.Tenant{Name: "endpoint", GuaranteeGPUs: nightGPUs}},
 		engine.SetTenant{Tenant: work.Tenant{Name: "research"}},
 	}
@@ -103,18 +104,6 @@ func Overnight(t *Traffic, c Costs, o Objectives) (*Night, error) {
 	hours := time.Duration(l.pool.now - begin).Hours()
 	l.night.Mean /= hours
 	return &l.night, l.err
-}
-
-func nightHosts() []gpu.HostInfo {
-	var out []gpu.HostInfo
-	for i := range nightGPUs / gpusPerHost {
-		h := gpu.HostInfo{Name: fmt.Sprint("h", i), Driver: "fake"}
-		for k := range gpusPerHost {
-			h.GPUs = append(h.GPUs, gpu.GPUInfo{ID: fmt.Sprintf("h%d-%d", i, k), Model: "H100-80GB"})
-		}
-		out = append(out, h)
-	}
-	return out
 }
 
 // next is when something happens in the pool.

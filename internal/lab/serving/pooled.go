@@ -1,7 +1,6 @@
 package serving
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -12,13 +11,12 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/models/schedule"
-	"github.com/gpupool/gpupool/internal/models/worker/protocol"
+	"github.com/gpupool/gpupool/internal/models/engine"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
 // Pooled measures a gpupool server on fake GPUs, from a cold start.
-func (l *Live) Pooled(ctx context.Context) (score LiveScore, err error) {
+func (l *Live) Pooled(ctx context.Context) (score Score, err error) {
 	dir, err := os.MkdirTemp("", "gpupool-live-")
 	if err != nil {
 		return score, err
@@ -57,41 +55,18 @@ func (l *Live) Pooled(ctx context.Context) (score LiveScore, err error) {
 		}
 	}
 	if score, err = l.measure(ctx, api); err == nil {
-		score.Switches, err = countSwitches(ctx, api)
+		score.Switches, err = countSwitches(ctx, engine.Client{Base: url})
 	}
 	return score, err
 }
 
-// countSwitches counts the starts and wakes in the workers' reports.
-func countSwitches(ctx context.Context, api *client.Client) (n int, err error) {
-	for t, err := range api.Tasks(ctx, client.TaskQuery{Name: "models", States: []string{"running", "succeeded", "failed", "cancelled"}}) {
-		if err != nil {
-			return n, err
-		}
-		out, err := api.Logs(ctx, t.ID, client.LogQuery{})
-		if err != nil {
-			return n, err
-		}
-		waking := map[string]bool{}
-		lines := bufio.NewScanner(out)
-		for lines.Buffer(nil, 1<<20); lines.Scan(); {
-			r, ok := protocol.ParseReport(lines.Bytes())
-			if !ok {
-				continue
-			}
-			for _, s := range r.Engines {
-				now := s.Changes == schedule.Awake
-				if now && !waking[s.Model] {
-					n++
-				}
-				waking[s.Model] = now
-			}
-		}
-		if err := errors.Join(lines.Err(), out.Close()); err != nil {
-			return n, err
-		}
+// countSwitches reads the starts and wakes from the server's metrics.
+func countSwitches(ctx context.Context, server engine.Client) (n int, err error) {
+	metrics, err := server.Get(ctx, "/metrics")
+	if _, value, _ := strings.Cut(string(metrics), "\ngpupool_model_switches "); err == nil {
+		_, err = fmt.Sscan(value, &n)
 	}
-	return n, nil
+	return n, err
 }
 
 // removeModels removes every model and waits until all workers have exited.

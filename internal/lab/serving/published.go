@@ -199,7 +199,7 @@ func (p *published) round(w *writer) {
 	}
 	alpha := max(switches*most/turnMost+sum, alphaLeast)
 	for i, b := range w.batches {
-		b.quota = time.Duration(switches * shares[i] / (alpha - sum) * float64(time.Second))
+		b.quota = seconds(switches * shares[i] / (alpha - sum))
 	}
 	w.turns = len(w.batches)
 }

@@ -14,8 +14,8 @@ import (
 type quota struct {
 	*cluster
 	free     []int                 // GPUs by host
-	needs    [gpusPerHost + 1]int  // workers by their GPUs
-	blocked  [gpusPerHost + 1]bool // as the scheduler was told
+	needs    [maxHostGPUs + 1]int  // workers by their GPUs
+	blocked  [maxHostGPUs + 1]bool // as the scheduler was told
 	queue    []int                 // GPUs of each requested worker
 	at       work.Time             // of the next grant or release
 	released []schedule.WorkerID
@@ -27,8 +27,8 @@ const grantTime = time.Second
 // limited returns a cluster that begins without workers.
 func limited(t *Traffic, gpus int, c Costs, o Objectives, s scheduler) *cluster {
 	q := &quota{cluster: newCluster(t, c, o, s)}
-	for ; gpus > 0; gpus -= gpusPerHost {
-		q.free = append(q.free, min(gpus, gpusPerHost))
+	for ; gpus > 0; gpus -= c.hostGPUs() {
+		q.free = append(q.free, min(gpus, c.hostGPUs()))
 	}
 	q.lender = q
 	return q.cluster
@@ -57,7 +57,7 @@ func (q *quota) happens(now work.Time) {
 		q.queue = append(q.queue, slices.Repeat([]int{gpus}, max(n, 0))...)
 	}
 	for i, gpus := range q.queue {
-		for left := gpus; left <= gpusPerHost; left++ {
+		for left := gpus; left <= maxHostGPUs; left++ {
 			if host := slices.Index(q.free, left); host >= 0 {
 				q.free[host] -= gpus
 				q.lastID++

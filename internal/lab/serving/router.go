@@ -30,7 +30,7 @@ func checkRouterMode(ctx context.Context, server string) error {
 
 // Router measures llama-server in router mode, from a cold start and with the same requests as Pooled. It starts
 // an engine for each model that is requested, and stops the least recently used one once --models-max are loaded.
-func (l *Live) Router(ctx context.Context) (score LiveScore, _ error) {
+func (l *Live) Router(ctx context.Context) (score Score, _ error) {
 	if err := checkRouterMode(ctx, l.Server); err != nil {
 		return score, err
 	}

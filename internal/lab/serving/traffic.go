@@ -6,12 +6,11 @@
 package serving
 
 import (
-	"cmp"
 	"math"
 	"math/rand/v2"
-	"slices"
 	"time"
 
+	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 	"github.com/gpupool/gpupool/internal/models/cost"
 )
@@ -24,14 +23,19 @@ type Model struct {
 	Step   fit // one token for each answer under way
 	Most   int // requests at a time when it has a GPU to itself
 	Copies int // as in "gpupool models add"
+	Pinned bool
+
+	ContextTokens int // of a configured model; 0 means unknown
 
 	attention float64 // seconds of prefill for each token squared
 	chunk     int     // tokens of prefill in one step; 0 means vLLM's default on an H100
 
 	vocabularyMiB int64 // of the weights: embeddings and output layer, which FP8 leaves in 16 bits
 
-	// A real model has these of its own; see Predict.
+	// A real model has these of its own; see Predict and Configured.
 	ttft, itl  time.Duration
+	slots      int // 0 means maxSeqs
+	timeouts   apitype.ModelTimeouts
 	residueMiB int64
 	times      *cost.Times
 }
@@ -42,7 +46,7 @@ func (m *Model) devices() int { return max(m.Memory.Devices, 1) }
 type fit struct{ a, b, c float64 }
 
 func (f fit) takes(tokens, answers int) time.Duration {
-	return time.Duration((f.a + f.b*float64(tokens) + f.c*float64(answers)) * float64(time.Second))
+	return seconds(f.a + f.b*float64(tokens) + f.c*float64(answers))
 }
 
 // Traffic is models and what they are asked, in order of time.
@@ -140,6 +144,12 @@ func (t *Traffic) Conversations() *Traffic {
 	return t
 }
 
+// EnableLoRA charges the model for adapters of rank 32.
+func (m *Model) EnableLoRA() {
+	m.Memory.AdaptersMiB = m.Memory.AdapterSlotsMiB(32)
+	m.Step.a, m.Read.b = m.Step.a+loraStep, m.Read.b*loraPrefill
+}
+
 // Adapters returns the same requests for LoRA adapters of rank 32 on a 7B, a 9B and a 14B base model, and
 // for the same models with their adapters merged, which is what policies without LoRA serve.
 func (t *Traffic) Adapters() (adapters, merged *Traffic) {
@@ -148,8 +158,7 @@ func (t *Traffic) Adapters() (adapters, merged *Traffic) {
 	for i := range t.Models {
 		m := profile([]int{0, 1, 3}[i%3])
 		merged.Models = append(merged.Models, m)
-		m.Memory.AdaptersMiB = m.Memory.AdapterSlotsMiB(32)
-		m.Step.a, m.Read.b = m.Step.a+loraStep, m.Read.b*loraPrefill
+		m.EnableLoRA()
 		adapters.Models, adapters.Base = append(adapters.Models, m), append(adapters.Base, i%3)
 	}
 	return adapters, merged
@@ -172,10 +181,10 @@ func Poisson(seed uint64, models int, rate float64, long time.Duration) *Traffic
 	for i := range models {
 		for at := rng.ExpFloat64() / rate; at < long.Seconds(); at += rng.ExpFloat64() / rate {
 			prompt, answer := workload.Tokens(rng)
-			x.Requests = append(x.Requests, workload.Ask{At: time.Duration(at * float64(time.Second)), Model: i, Prompt: prompt, Answer: answer})
+			x.Requests = append(x.Requests, workload.Ask{At: seconds(at), Model: i, Prompt: prompt, Answer: answer})
 		}
 	}
-	slices.SortFunc(x.Requests, func(a, b workload.Ask) int { return cmp.Compare(a.At, b.At) })
+	workload.SortByTime(x.Requests)
 	return Asked(x, seed)
 }
 

@@ -4,15 +4,12 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
 	"time"
-
-	"github.com/gpupool/gpupool/internal/input"
 )
 
 // Ask is a request to a language model.
@@ -32,6 +29,10 @@ type Asked struct {
 	Models   int
 	Requests []Ask
 	How      string // where it is from, and what of it is made up
+
+	// A log also has these.
+	Names []string // of the models, in the order of their first rows
+	Notes []string // what was skipped or filled in
 }
 
 // AskedOptions say what to draw.
@@ -69,15 +70,13 @@ func DrawAsked(dir string, o AskedOptions) (*Asked, error) {
 	}
 	s, from := fitted(o.Seed), []string{"popularity by formula", "bursts by formula"}
 	if dir != "" {
-		counts, err := parseFile(filepath.Join(dir, filepath.FromSlash(popularityFile)), func(_ string, r io.Reader) ([]float64, error) {
-			return readPopularity(popularityFile, r)
-		})
+		counts, err := parseFile(filepath.Join(dir, popularityFile), readPopularity)
 		if err == nil {
 			s.counts, s.zipf, from[0] = counts, fitZipf(counts), "measured popularity (genai2026)"
 		} else if !errors.Is(err, fs.ErrNotExist) {
 			return nil, err
 		}
-		name := filepath.Join(dir, filepath.FromSlash(clientsFile))
+		name := filepath.Join(dir, clientsFile)
 		if _, err := os.Stat(name); err == nil {
 			if s.clients, err = readClients(name); err != nil {
 				return nil, err
@@ -96,95 +95,11 @@ func DrawAsked(dir string, o AskedOptions) (*Asked, error) {
 			out.Requests = append(out.Requests, Ask{At: at, Model: i, Prompt: prompt, Answer: answer})
 		}
 	}
-	out.sort()
+	SortByTime(out.Requests)
 	return out, nil
 }
 
-func (a *Asked) sort() {
-	slices.SortStableFunc(a.Requests, func(x, y Ask) int { return cmp.Compare(x.At, y.At) })
-}
-
-// askedColumns are the time, model, prompt and answer of a request, in each format that ReadAsked knows.
-var askedColumns = [][4]string{
-	{"request_time", "model_name", "input_length", "output_length"}, // Aegaeon's workloads
-	{"timestamp", "", "contexttokens", "generatedtokens"},           // Azure: one model
-	{"gmt_create", "checkpoint_model_version_id", "", ""},           // genai2026: lengths are drawn
-}
-
-// ReadAsked reads requests from a CSV file of Aegaeon's workloads, Azure's traces or genai2026.
-func ReadAsked(file string, seed uint64) (*Asked, error) {
-	return parseFile(file, func(path string, r io.Reader) (*Asked, error) {
-		return newTable(path, r, input.TableOptions{}).anyAsked(rand.New(rand.NewPCG(seed, 0x7ead)))
-	})
-}
-
-// anyAsked reads requests in the format that the header tells.
-func (t *table) anyAsked(rng *rand.Rand) (*Asked, error) {
-	if t.err != nil {
-		return nil, t.err
-	}
-	known := slices.IndexFunc(askedColumns, func(c [4]string) bool {
-		return !slices.ContainsFunc(c[:], func(name string) bool { return name != "" && !t.Has(name) })
-	})
-	if known < 0 {
-		return nil, t.HeaderError("expected the columns of one of %q", askedColumns)
-	}
-	return t.asked(askedColumns[known], rng)
-}
-
-func (t *table) asked(columns [4]string, rng *rand.Rand) (*Asked, error) {
-	out, models := &Asked{How: "requests as recorded in " + t.path}, map[string]int{}
-	if columns[2] == "" {
-		out.How += "; tokens as in Aegaeon's workloads"
-	}
-	err := t.eachRow(func() {
-		at, err := clock(t.Text(columns[0]))
-		if err != nil {
-			t.reject("%s: expected a time such as 2026-11-16 18:15:46.68 or 18:15:46.68, got %q", columns[0], t.Text(columns[0]))
-		}
-		name := t.Text(columns[1])
-		if columns[1] != "" && name == "" {
-			return // a request that names no model
-		}
-		if _, ok := models[name]; !ok {
-			models[name] = len(models)
-		}
-		prompt, answer := Tokens(rng)
-		if columns[2] != "" {
-			prompt, answer = max(1, int(t.count(columns[2], maxTokens))), max(1, int(t.count(columns[3], maxTokens)))
-		}
-		if len(out.Requests) == maxRequests {
-			t.reject("expected at most %d requests", maxRequests)
-		}
-		out.Requests = append(out.Requests, Ask{At: at, Model: models[name], Prompt: prompt, Answer: answer})
-	})
-	if err == nil && len(out.Requests) == 0 {
-		err = &Error{Path: t.path, Msg: "it holds no request that names a model"}
-	}
-	if err != nil {
-		return nil, err
-	}
-	out.Models = len(models)
-	out.sort()
-	first := out.Requests[0].At
-	for i := range out.Requests {
-		out.Requests[i].At -= first
-	}
-	return out, nil
-}
-
-// maxTokens is more than any model reads or writes at a time.
-const maxTokens = 10_000_000
-
-// clock reads a time, with or without its day, as the time since some midnight.
-func clock(s string) (time.Duration, error) {
-	if at, err := time.Parse(time.TimeOnly, s); err == nil {
-		return at.Sub(at.Truncate(24 * time.Hour)), nil
-	}
-	at, err := input.ParseTime(s, time.UTC)
-	since := at.Sub(time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC))
-	if err == nil && since.Abs() > maxSeconds*time.Second {
-		err = errors.New("it is too far away")
-	}
-	return since, err
+// SortByTime keeps the order of simultaneous requests.
+func SortByTime(all []Ask) {
+	slices.SortStableFunc(all, func(x, y Ask) int { return cmp.Compare(x.At, y.At) })
 }

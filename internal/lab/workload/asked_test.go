@@ -8,8 +8,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/gpupool/gpupool/internal/input"
 )
 
 func TestReadAsked(t *testing.T) {
@@ -25,8 +23,8 @@ func TestReadAsked(t *testing.T) {
 			[]Ask{{At: 0, Model: 0, Prompt: 5, Answer: 6}, {At: time.Second, Model: 0, Prompt: 7, Answer: 1}}, 1, ""},
 		{"genai", "gmt_create,predict_type,checkpoint_model_version_id\n2024-11-15 16:57:50,X,M1\n2024-11-15 16:57:51,X,\n2024-11-15 16:57:52,X,M2\n",
 			[]Ask{{At: 0, Model: 0, Prompt: 0, Answer: 0}, {At: 2 * time.Second, Model: 1, Prompt: 0, Answer: 0}}, 2, ""},
-		{"columns", "a,b\n1,2\n", nil, 0, "expected the columns"},
-		{"time", "gmt_create,checkpoint_model_version_id\nnoon,M1\n", nil, 0, "expected a time"},
+		{"columns", "a,b\n1,2\n", nil, 0, `column "time" is missing`},
+		{"time", "gmt_create,checkpoint_model_version_id\nnoon,M1\n", nil, 0, `got "noon"`},
 		{"tokens", "timestamp,contexttokens,generatedtokens\n18:00:00,-1,2\n", nil, 0, "expected a number"},
 		{"nothing", "gmt_create,checkpoint_model_version_id\n", nil, 0, "no request"},
 	} {
@@ -102,8 +100,7 @@ func FuzzAsked(f *testing.F) {
 	f.Add("request time,model name,input length,output length\n00:00:00.054,m,1514,380\n")
 	f.Add("timestamp,contexttokens,generatedtokens\n0001-01-01 00:00:00,1e7,\n9999-01-01 00:00:00,1,1\n")
 	f.Fuzz(func(t *testing.T, text string) {
-		tab := newTable("f.csv", strings.NewReader(text), input.TableOptions{})
-		got, err := tab.anyAsked(fixed())
+		got, err := readRequests("f.csv", strings.NewReader(text), fixed())
 		if err != nil {
 			return
 		}

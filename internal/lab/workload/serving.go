@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net/http"
 	"os"
 	"path"
 	"path/filepath"
@@ -36,33 +37,16 @@ const (
 	clientsFile    = "servegen/m-small-traces.tar.gz"
 )
 
-// limited fails, rather than ends, after so many bytes.
-type limited struct {
-	r    io.Reader
-	left int64
-}
-
-var errTooLarge = errors.New("it unpacks to more than 1 GiB")
-
-func (l *limited) Read(p []byte) (int, error) {
-	if l.left <= 0 {
-		return 0, errTooLarge
-	}
-	n, err := l.r.Read(p[:min(int64(len(p)), l.left)])
-	l.left -= int64(n)
-	return n, err
-}
-
 // readTar calls f for each CSV file in a .tar.gz, and passes over what macOS adds.
 func readTar(file string, r io.Reader, f func(name string, r io.Reader) error) error {
 	broken := func(err error) error {
-		return &Error{Path: file, Msg: "expected a tar archive packed by gzip: " + err.Error()}
+		return &Error{Path: file, Msg: "expected a tar archive packed by gzip, of at most 1 GiB: " + err.Error()}
 	}
 	z, err := gzip.NewReader(r)
 	if err != nil {
 		return broken(err)
 	}
-	t := tar.NewReader(&limited{z, maxUnpacked})
+	t := tar.NewReader(http.MaxBytesReader(nil, z, maxUnpacked)) // Unlike io.LimitReader, it fails at the limit.
 	for range maxEntries {
 		h, err := t.Next()
 		if errors.Is(err, io.EOF) {

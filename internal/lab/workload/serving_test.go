@@ -134,9 +134,6 @@ func TestServingRefused(t *testing.T) {
 			t.Errorf("%s: got %v, want %q", x.file, err, x.want)
 		}
 	}
-	if _, err := io.ReadAll(&limited{strings.NewReader("abc"), 2}); !errors.Is(err, errTooLarge) {
-		t.Errorf("three bytes where two may come: %v", err)
-	}
 }
 
 func FuzzTar(f *testing.F) {

@@ -1,0 +1,168 @@
+// Package modelplan predicts how many GPUs a team's models need, by replaying its request log in the simulator of
+// package serving. A plan takes about a dozen runs, and the cost of each is linear in the requests, up to 200,000.
+package modelplan
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lab/serving"
+	"github.com/gpupool/gpupool/internal/lab/workload"
+	"github.com/gpupool/gpupool/internal/models/slo"
+	"github.com/gpupool/gpupool/internal/server/config"
+	"github.com/gpupool/gpupool/internal/site/driver/fake"
+)
+
+// Options are the arguments of gpupool lab plan.
+type Options struct{ Log, Config, Hosts, HostMemory string }
+
+// The placements that a plan compares.
+const (
+	pooled    = "gpupool"
+	static    = "static"
+	dedicated = "dedicated"
+)
+
+// Plan is what a log needs.
+type Plan struct {
+	Summary    []string        `json:"summary"`
+	GPUs       map[string]*int `json:"gpus"`       // by placement; nil where the hosts do not suffice
+	Placements map[string]*Run `json:"placements"` // those that reach the goal, on more such hosts if need be
+	OnHosts    *Run            `json:"on_hosts"`   // gpupool with all GPUs of the hosts; nil if a model does not fit
+
+	// These are for gpupool on its fewest GPUs, or on those of the hosts if none reach the goal.
+	HostMiB int64   `json:"host_memory_mib"`
+	Models  []Model `json:"models"`
+
+	Assumptions []string `json:"assumptions"`
+}
+
+// Run is how a placement serves the log.
+type Run struct {
+	GPUs int `json:"gpus"`
+	slo.Summary
+	score serving.Score
+}
+
+// Model is the assumed size of a model, and how it is served.
+type Model struct {
+	Name       string `json:"name"`
+	GPUs       int    `json:"gpus"` // of one replica; 0 for an adapter
+	WeightsMiB int64  `json:"weights_mib"`
+	slo.Summary
+}
+
+type planner struct {
+	Plan
+	traffic  serving.Traffic
+	costs    serving.Costs
+	progress io.Writer
+
+	gpus          int // of all hosts
+	dedicatedGPUs int
+	asleepMiB     int64 // host memory with every model asleep
+	tooLarge      bool  // a model fits no host
+}
+
+// Make plans a log, and writes a line of progress for each step.
+func Make(ctx context.Context, o Options, progress io.Writer) (*Plan, error) {
+	hosts, badHosts := fake.ParseHosts(o.Hosts)
+	hostMiB, badMemory := work.ParseMiB(o.HostMemory)
+	if badMemory != nil || hostMiB < 1024 {
+		badMemory = fmt.Errorf("--host-memory: expected at least 1GiB, such as 950GiB, got %q", o.HostMemory)
+	}
+	c, badConfig := config.Load(o.Config)
+	log, badLog := workload.ReadAsked(o.Log, 1)
+	if err := cmp.Or(badHosts, badMemory, badConfig, badLog); err != nil {
+		return nil, err
+	}
+	gpus := hosts[0].GPUs
+	for _, h := range hosts {
+		if len(h.GPUs) != len(gpus) || h.GPUs[0].Model != gpus[0].Model {
+			return nil, fmt.Errorf("--hosts: expected hosts of one kind, got %s: plan each kind with its own models", o.Hosts)
+		}
+	}
+	p := planner{progress: progress, gpus: len(hosts) * len(gpus), costs: serving.Costs{GPU: serving.KnownGPU(gpus[0].Model), HostMiB: hostMiB, HostGPUs: len(gpus)}}
+	p.GPUs, p.Placements = map[string]*int{pooled: nil, static: nil, dedicated: nil}, map[string]*Run{}
+	p.sayf("%d requests in %s, on %s with %s of memory each.", len(log.Requests), log.Requests[len(log.Requests)-1].At.Round(time.Second), o.Hosts, gib(hostMiB))
+	if err := p.loadModels(ctx, c.Models, log); err != nil {
+		return nil, err
+	}
+	replayed := sample(log.Requests)
+	log.Notef(len(log.Requests)-len(replayed), "The log is long, so 20 stretches of 10,000 requests from all over it were replayed, and %d requests were not.")
+	p.Assumptions = append(log.Notes, strings.Split(assumptions, "\n")...)
+	p.traffic.Requests, p.traffic.Timeout = withWarmUp(replayed, len(p.Models)), serving.ClientTimeout
+	if !p.tooLarge {
+		p.compare(ctx)
+		p.conclude()
+	}
+	return &p.Plan, ctx.Err()
+}
+
+// addModel counts what a model needs by itself.
+func (p *planner) addModel(m serving.Model, adapter bool) {
+	x, memory := Model{Name: m.Name}, m.Memory
+	if !adapter {
+		x.GPUs, x.WeightsMiB = max(memory.Devices, 1), memory.WeightsMiB
+		p.dedicatedGPUs += x.GPUs * max(m.Copies, 1)
+		p.asleepMiB += memory.ProcessMiB() + memory.WeightsMiB
+	}
+	p.Models = append(p.Models, x)
+	if !adapter && (!memory.Fits(p.costs.GPU.MiB) || x.GPUs > p.costs.HostGPUs) {
+		p.tooLarge = true
+		p.sayf("Model %s does not fit: it needs %d x %s of GPU memory, and a host has %d x %s. Change its tensor-parallel size, context length or memory flags, quantise it, or use larger GPUs.",
+			m.Name, x.GPUs, gib(memory.BaseMiB()+memory.RequiredKVMiB()), p.costs.HostGPUs, gib(p.costs.GPU.MiB))
+	}
+}
+
+func enough(s serving.Score) bool {
+	return !s.Stopped && s.Overcommits == 0 && s.Clients.Good >= serving.GoodGoal
+}
+
+// record keeps the smallest good run of a placement.
+func (p *planner) record(name string, gpus int, s serving.Score) *Run {
+	r, verdict := &Run{gpus, s.Clients, s}, "not enough"
+	if enough(s) {
+		verdict = "enough"
+		if gpus <= cmp.Or(p.Placements[name], r).GPUs {
+			if p.Placements[name] = r; gpus <= p.gpus {
+				p.GPUs[name] = &gpus
+			}
+		}
+	}
+	fmt.Fprintf(p.progress, "%s on %d GPUs: %s\n", name, gpus, verdict)
+	return r
+}
+
+// compare finds the GPUs of each placement.
+func (p *planner) compare(ctx context.Context) {
+	t, whole := &p.traffic, serving.Objectives{WarmUp: warmUp, Cancelled: ctx.Err}
+	onHosts := make(chan serving.Score)
+	go func() { onHosts <- serving.Gpupool(t, p.gpus, p.costs, whole) }()
+
+	aim := whole
+	aim.GoodGoal = serving.GoodGoal // These runs end once they cannot reach it.
+	search := func(name string, policy serving.Policy, guess int) int {
+		return serving.FewestGPUs(guess, 1, p.dedicatedGPUs+1, func(gpus int) bool {
+			return enough(p.record(name, gpus, policy(t, gpus, p.costs, aim)).score)
+		})
+	}
+	p.record(dedicated, p.dedicatedGPUs, serving.Static(t, p.dedicatedGPUs, p.costs, aim))
+	packed := search(static, serving.Static, 1)
+	search(pooled, serving.Gpupool, packed/3)
+	p.OnHosts = p.record(pooled, p.gpus, <-onHosts)
+	if r := p.Placements[pooled]; r != nil && r.GPUs <= packed {
+		return
+	}
+	for i := range t.Models {
+		t.Models[i].Pinned = true
+	}
+	if enough(p.record(pooled, packed, serving.Gpupool(t, packed, p.costs, aim)).score) {
+		p.sayf("This plan needs pinned: true for every model. Otherwise too many requests meet a model that is swapped out, or was stopped because it idled or host memory was short.")
+	}
+}

@@ -1,0 +1,194 @@
+package modelplan
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/lab/serving"
+	"github.com/gpupool/gpupool/internal/lab/workload"
+	"github.com/gpupool/gpupool/internal/models/modelfile/modelfiletest"
+)
+
+const header = "request_time,model_name,input_length,output_length\n"
+
+// setup writes a log and the models of a configuration, in which $7B, $14B and $GGUF stand for sparse weights.
+func setup(t testing.TB, hosts, models, log string) Options {
+	t.Helper()
+	dir := t.TempDir()
+	models = strings.NewReplacer(
+		"$7B", modelfiletest.Write(t, filepath.Join(dir, "7b"), modelfiletest.Qwen7B()),
+		"$14B", modelfiletest.Write(t, filepath.Join(dir, "14b"), modelfiletest.Qwen14B()),
+		"$GGUF", modelfiletest.WriteGGUF(t, filepath.Join(dir, "7b.gguf"), modelfiletest.Qwen7B()),
+	).Replace(models)
+	o := Options{Log: filepath.Join(dir, "log"), Config: filepath.Join(dir, "config"), Hosts: hosts, HostMemory: "950GiB"}
+	if err := errors.Join(os.WriteFile(o.Log, []byte(log), 0o600), os.WriteFile(o.Config, []byte("models:\n"+models), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	return o
+}
+
+// models defines m0, m1 and so on, with each of the settings in turn.
+func models(n int, settings ...string) string {
+	var text strings.Builder
+	for i := range n {
+		fmt.Fprintf(&text, "- {name: m%d, %s}\n", i, settings[i%len(settings)])
+	}
+	return text.String()
+}
+
+// poisson is a log in which each model gets so many requests a second.
+func poisson(models int, rate float64, length time.Duration) string {
+	var text strings.Builder
+	for _, r := range serving.Poisson(1, models, rate, length).Requests {
+		fmt.Fprintf(&text, "%s,m%d,%d,%d\n", time.Unix(1796040000, 0).UTC().Add(r.At).Format("2006-01-02 15:04:05.000"), r.Model, r.Prompt, r.Answer)
+	}
+	return header + text.String()
+}
+
+// outcome is the JSON of a plan, or its error.
+func outcome(t testing.TB, o Options) string {
+	t.Helper()
+	p, err := Make(t.Context(), o, io.Discard)
+	if err != nil {
+		return err.Error()
+	}
+	text, err := json.Marshal(p)
+	if err := errors.Join(err, p.Page(false).Write(io.Discard)); err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+const (
+	small = "command: [vllm, serve, $7B]"
+	large = "command: [vllm, serve, $14B]"
+	wide  = "command: [vllm, serve, $14B, -tp, '2']"
+	h100s = "1x8xH100-80GB"
+)
+
+func TestPlans(t *testing.T) {
+	quiet := func(n int) string { return poisson(n, 0.01, 30*time.Minute) }
+	gpus := func(pooled, static, dedicated any) string {
+		return fmt.Sprintf(`"gpus":{"dedicated":%v,"gpupool":%v,"static":%v}`, dedicated, pooled, static)
+	}
+	for _, c := range []struct {
+		name, hosts, models, log string
+		want                     []string
+	}{
+		{"quiet models share a GPU", h100s, models(6, large), quiet(6), []string{gpus(1, 3, 6), "saves 2 of the 3"}},
+		{"the hosts suffice only for gpupool", "2xH100-80GB", models(6, large), quiet(6), []string{gpus(1, "null", "null"), `"static":{"gpus":3`}},
+		{"one busy model", h100s, models(1, small), poisson(1, 1, time.Minute), []string{gpus(1, 1, 1), "saves nothing"}},
+		{"one request", h100s, models(1, small), header + "12:00:00,m0,5,5\n", []string{gpus(1, 1, 1), `"requests":1,`}},
+		{"unused models save nothing", h100s, models(9, large), quiet(1), []string{gpus(1, 1, 1), "8 configured models"}},
+		{"rare requests meet cold starts", h100s, models(2, small), poisson(2, 1e-4, 24*time.Hour), []string{gpus(1, 1, 2), "pinned: true", "saves nothing"}},
+		{"pinned models are not swapped", h100s, models(4, large+", pinned: true"), quiet(4), []string{gpus(2, 2, 4)}},
+		{"mixed widths", "2x2xH100-80GB", models(3, wide, small, small), quiet(3), []string{gpus(2, 2, 4)}},
+		{"adapters need no GPU", h100s, models(3, small, "base: m0, adapter: /a", "base: m0, adapter: /b"), quiet(3), []string{gpus(1, 1, 1)}},
+		{"other engines", h100s, models(2, "command: [llama-server, -m, $GGUF]", "command: [python3, -m, sglang.launch_server, --model-path, $7B]"), quiet(2), []string{gpus(1, 1, 2)}},
+		{"an SLO out of reach", h100s, models(1, large+", first_token: 1ms"), quiet(1), []string{gpus("null", "null", "null"), "looser SLOs"}},
+		{"a small GPU", "8xL4", models(1, large), quiet(1), []string{gpus("null", "null", "null"), "m0 does not fit"}},
+		{"a narrow host", "4x1xH100-80GB", models(1, wide), quiet(1), []string{"m0 does not fit"}},
+		{"aliases", h100s, models(1, small+", aliases: ['=a']"), header + "1,'=a,5,5\n2,hosted_vllm/m0,999999,5\n", []string{`"requests":2,`, "1 requests exceed"}},
+		{"unknown models", h100s, models(1, small), quiet(3), []string{`"m1"`, `"m2"`, "configuration lacks"}},
+		{"an unknown size", h100s, models(1, "command: [./serve]"), quiet(1), []string{"model m0: its size is unknown"}},
+		{"an unknown base", h100s, models(1, "base: x, adapter: /a"), quiet(1), []string{`base model "x"`}},
+		{"mixed hosts", "8xL4,8xL40S", models(1, small), quiet(1), []string{"one kind"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			got := outcome(t, setup(t, c.hosts, c.models, c.log))
+			for _, want := range c.want {
+				if !strings.Contains(got, want) {
+					t.Errorf("want %s in %.900s", want, got)
+				}
+			}
+		})
+	}
+}
+
+func TestLittleHostMemoryCostsGPUs(t *testing.T) {
+	o := setup(t, h100s, models(6, large), poisson(6, 0.01, 30*time.Minute))
+	o.HostMemory = "32GiB"
+	if got := outcome(t, o); !strings.Contains(got, `"gpupool":3`) {
+		t.Errorf("no model can sleep, so want the 3 GPUs of static placement in %.900s", got)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if _, err := Make(ctx, o, io.Discard); !errors.Is(err, context.Canceled) {
+		t.Errorf("a cancelled plan returned %v", err)
+	}
+}
+
+// The routes are those of model_info, list_repo_tree and hf_hub_url in huggingface_hub.
+func TestHubModelsNeedNoWeights(t *testing.T) {
+	const config = `{"num_hidden_layers":94,"num_attention_heads":64,"num_key_value_heads":4,"head_dim":128,"max_position_embeddings":40960,"num_experts":128,"num_experts_per_tok":8}`
+	hash := strings.Repeat("a", 40)
+	hub := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch path := r.URL.Path; {
+		case strings.Contains(path, "/revision/"):
+			fmt.Fprintf(w, `{"sha":%q}`, hash)
+		case strings.Contains(path, "/tree/"):
+			fmt.Fprintf(w, `[{"type":"file","path":"config.json","size":%d,"oid":%[2]q},{"type":"file","path":"model.safetensors","size":470000000000,"oid":%[2]q}]`, len(config), hash)
+		case strings.HasSuffix(path, "/config.json"):
+			fmt.Fprint(w, config)
+		default:
+			t.Errorf("the planner requested %s", path)
+		}
+	}))
+	defer hub.Close()
+	t.Setenv("HF_ENDPOINT", hub.URL)
+	t.Setenv("HF_HUB_OFFLINE", "")
+	t.Setenv("HF_HUB_CACHE", t.TempDir())
+	got := outcome(t, setup(t, "2x8xH100-80GB", models(2, "command: [vllm, serve, example/235B, -tp, '8']"), poisson(2, 0.002, time.Hour)))
+	if !strings.Contains(got, `"gpus":{"dedicated":16,"gpupool":8,"static":16}`) {
+		t.Errorf("got %.900s", got)
+	}
+}
+
+func TestSampleKeepsRatesAndShares(t *testing.T) {
+	var log []workload.Ask
+	for i := range 500_000 {
+		log = append(log, workload.Ask{At: time.Duration(i) * time.Second, Model: i / 250_000})
+	}
+	got := sample(log)
+	if len(got) != 200_000 || got[0].At != 0 || got[199_999].At != 199_980*time.Second || got[99_999].Model != 0 || got[100_000].Model != 1 {
+		t.Errorf("got %d requests from %v to %v", len(got), got[0], got[len(got)-1])
+	}
+}
+
+func TestEveryBuiltinGPUHasSpeeds(t *testing.T) {
+	for _, m := range gpu.Builtin() {
+		if g := serving.KnownGPU(m.Key); g.MiB != m.MemoryMiB || g.Compute*g.Bandwidth*g.Link == 0 {
+			t.Errorf("%s has %d MiB, and the simulator knows it as %+v", m.Key, m.MemoryMiB, g)
+		}
+	}
+}
+
+// BenchmarkPlan plans logs for 40 models. The peak memory is that of the process so far.
+func BenchmarkPlan(b *testing.B) {
+	for _, c := range []struct{ requests, days int }{{1e5, 1}, {1e6, 10}, {1e6, 1}} {
+		b.Run(fmt.Sprintf("%d-in-%dd", c.requests, c.days), func(b *testing.B) {
+			length := time.Duration(c.days) * 24 * time.Hour
+			o := setup(b, h100s, models(40, small, small, small, small, large), poisson(40, float64(c.requests)/40/length.Seconds(), length))
+			var before, after syscall.Rusage
+			_ = syscall.Getrusage(syscall.RUSAGE_SELF, &before)
+			for b.Loop() {
+				b.Logf("%.330s", outcome(b, o))
+			}
+			_ = syscall.Getrusage(syscall.RUSAGE_SELF, &after)
+			b.ReportMetric(float64(after.Utime.Nano()+after.Stime.Nano()-before.Utime.Nano()-before.Stime.Nano())/1e9/float64(b.N), "cpu-s/op")
+			b.ReportMetric(float64(after.Maxrss>>10), "peak-MiB")
+		})
+	}
+}

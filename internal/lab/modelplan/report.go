@@ -1,0 +1,78 @@
+package modelplan
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/gpupool/gpupool/internal/lab/htmlreport"
+	"github.com/gpupool/gpupool/internal/models/slo"
+)
+
+const assumptions = slo.Definition + ` The limits are each model's first_token and next_token: 10 s and 100 ms by default.
+This is a simulation with the real scheduler, and has not been checked on a real GPU. Step times are extrapolated from published H800 profiles by each model's size and the GPU's data sheet. Starts, sleeps and wakes take vLLM's published times.
+The server is already running: an hour of warm-up, which repeats the start of the log, does not count.
+Every request streams and computes its whole prompt, so agents and long conversations will do better. Fine-tunes do not share engines.
+Static placement keeps every model awake, packed as tightly as memory and load allow, whatever its memory flags. Dedicated placement gives each of a model's copies its own GPUs.`
+
+func gib(mib int64) string { return fmt.Sprintf("%.1f GiB", float64(mib)/1024) }
+
+func (p *Plan) sayf(format string, args ...any) {
+	p.Summary = append(p.Summary, fmt.Sprintf(format, args...))
+}
+
+// conclude puts the comparison into words.
+func (p *planner) conclude() {
+	ours, packed := p.Placements[pooled], p.Placements[static]
+	switch {
+	case ours == nil:
+		p.sayf("gpupool saves nothing here: it reaches 95 %% good requests on no number of GPUs. Give the slow models more copies, a larger tensor-parallel size or looser SLOs.")
+	case packed == nil:
+		p.sayf("GPUs needed with gpupool: %d. Static placement misses the goal on any number.", ours.GPUs)
+	case ours.GPUs >= packed.GPUs:
+		p.sayf("gpupool saves nothing here: static placement needs as few GPUs (%d against %d).", packed.GPUs, ours.GPUs)
+	default:
+		p.sayf("gpupool saves %d of the %d GPUs that static placement needs.", packed.GPUs-ours.GPUs, packed.GPUs)
+	}
+	score := cmp.Or(ours, p.OnHosts).score
+	p.HostMiB = score.HostMiB
+	p.sayf("Host memory needed: %s on the fullest host. Keeping every model ready to wake takes %s in all.", gib(p.HostMiB), gib(p.asleepMiB))
+	var poor []string
+	for i, m := range p.Models {
+		served := score.Kinds[m.Name]
+		if p.Models[i].Summary = served; served.Requests > 0 && served.Good < 0.9 {
+			poor = append(poor, m.Name)
+		}
+	}
+	if poor != nil {
+		p.sayf("These models get under 90 %% good requests: %q.", poor)
+	}
+}
+
+// Page shows the placements and the models.
+func (p *Plan) Page(bool) htmlreport.Page {
+	page := htmlreport.Page{Title: "GPUs for 95 % good requests", Intro: p.Summary, Notes: p.Assumptions}
+	if p.OnHosts == nil {
+		return page
+	}
+	placements := htmlreport.Section{Head: append([]string{"placement", "gpus"}, slo.Columns()...)}
+	for _, name := range []string{pooled, static, dedicated} {
+		row := []string{name, "misses the goal", "", "", "", "", ""}
+		if r := p.Placements[name]; r != nil {
+			if row = r.row(name); p.GPUs[name] == nil {
+				row[1] += " (more than the hosts have)"
+			}
+		}
+		placements.Rows = append(placements.Rows, row)
+	}
+	placements.Rows = append(placements.Rows, p.OnHosts.row("gpupool, all hosts"))
+	models := htmlreport.Section{Title: "With gpupool", Head: append([]string{"model", "weights", "gpus", "requests"}, slo.Columns()...)}
+	for _, m := range p.Models {
+		models.Rows = append(models.Rows, append([]string{m.Name, gib(m.WeightsMiB), fmt.Sprint(m.GPUs), fmt.Sprint(m.Requests)}, m.Cells()...))
+	}
+	page.Sections = []htmlreport.Section{placements, models}
+	return page
+}
+
+func (r *Run) row(name string) []string {
+	return append([]string{name, fmt.Sprint(r.GPUs)}, r.Cells()...)
+}

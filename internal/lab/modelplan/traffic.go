@@ -1,0 +1,119 @@
+package modelplan
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/lab/serving"
+	"github.com/gpupool/gpupool/internal/lab/workload"
+)
+
+// findModel returns the index of the model that a log names, or -1. A name may also have the quote with which a CSV
+// export disarms a formula, or the prefix of a LiteLLM provider. A log without names suits a single model.
+func findModel(specs []apitype.ModelSpec, logged string) int {
+	for _, prefix := range []string{"", "'", "hosted_vllm/", "openai/"} {
+		name := strings.TrimPrefix(logged, prefix)
+		for i, s := range specs {
+			if s.Name == name || slices.Contains(s.Aliases, name) || name == "" && len(specs) == 1 {
+				return i
+			}
+		}
+	}
+	return -1
+}
+
+// loadModels describes the models that have requests or are pinned, and renumbers the log's requests to match.
+func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log *workload.Asked) error {
+	var missing []string
+	used, bases := map[string]bool{}, map[string]bool{}
+	for _, name := range log.Names {
+		if i := findModel(specs, name); i >= 0 {
+			used[specs[i].Name], bases[specs[i].Base] = true, true
+		} else {
+			missing = append(missing, name)
+		}
+	}
+	if missing != nil {
+		return fmt.Errorf("the log's column \"model\" has %.256q, which the configuration lacks: add each under models:, as a model or an alias, or remove its rows", missing[:min(len(missing), 20)])
+	}
+	configured := len(specs)
+	specs = slices.DeleteFunc(specs, func(s apitype.ModelSpec) bool { return !used[s.Name] && !bases[s.Name] && !s.Pinned })
+	log.Notef(configured-len(specs), "%d configured models have no request in the log, and count in no placement.")
+	for i, s := range specs {
+		fmt.Fprintln(p.progress, "sizing", s.Name)
+		base := findModel(specs, cmp.Or(s.Base, s.Name))
+		if base < 0 {
+			return fmt.Errorf("adapter %s needs the base model %q: add that under models", s.Name, s.Base)
+		}
+		m, err := serving.Configured(ctx, specs[base], p.costs.GPU)
+		if err != nil {
+			return fmt.Errorf("model %s: %w", s.Name, err)
+		}
+		if m.Name = s.Name; bases[s.Name] {
+			m.EnableLoRA()
+		}
+		p.traffic.Models, p.traffic.Base = append(p.traffic.Models, m), append(p.traffic.Base, base)
+		p.addModel(m, base != i)
+	}
+	cut := 0
+	for i := range log.Requests {
+		r := &log.Requests[i]
+		r.Model = findModel(specs, log.Names[r.Model])
+		if most := p.traffic.Models[r.Model].ContextTokens; most > 1 && r.Prompt+r.Answer > most+1 {
+			r.Answer = min(r.Answer, most/2)
+			r.Prompt = min(r.Prompt, most-r.Answer)
+			cut++
+		}
+	}
+	log.Notef(cut, "%d requests exceed their model's context and were shortened. A real engine would refuse them.")
+	return nil
+}
+
+// sample bounds the cost of a long log. It joins stretches of consecutive requests, which keep their rates and bursts.
+// Each lies at a random place in its part of the log, so that they do not all meet the same hour of the day.
+func sample(log []workload.Ask) (all []workload.Ask) {
+	const stretches, length = 20, 10_000
+	part := len(log) / stretches
+	if part <= length {
+		return log
+	}
+	rng, end := rand.New(rand.NewPCG(1, 1)), time.Duration(0)
+	for i := range stretches {
+		stretch := log[i*part+rng.IntN(part-length):][:length]
+		shift := stretch[0].At - end
+		for _, r := range stretch {
+			r.At -= shift
+			all, end = append(all, r), r.At
+		}
+	}
+	return all
+}
+
+// warmUp is the simulated time before the log, whose requests do not count.
+const warmUp = time.Hour
+
+// withWarmUp makes the log meet a server that is already running. Every model is asked for a token every five minutes,
+// and the log's first half hour is repeated, so that the scheduler has the GPUs and the caches for its load.
+func withWarmUp(log []workload.Ask, models int) (all []workload.Ask) {
+	const maxRepeated = 20_000
+	for at := time.Duration(0); at < warmUp-time.Minute; at += 5 * time.Minute / time.Duration(models) {
+		all = append(all, workload.Ask{At: at, Model: len(all) % models, Prompt: 1, Answer: 1})
+	}
+	period := min(max(log[len(log)-1].At+time.Second, time.Minute), warmUp/2)
+	for start := warmUp; start >= 0 && len(all) < len(log)+maxRepeated; start -= period {
+		for _, r := range log {
+			if r.At < period || start == warmUp {
+				r.At += start
+				all = append(all, r)
+			}
+		}
+	}
+	workload.SortByTime(all)
+	return all
+}

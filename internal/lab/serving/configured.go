@@ -1,0 +1,71 @@
+package serving
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/engine"
+	"github.com/gpupool/gpupool/internal/models/modelfile"
+	"github.com/gpupool/gpupool/internal/models/sizing"
+)
+
+// Configured sizes a model of a checked configuration as the server would, from its files or else from the hub.
+func Configured(ctx context.Context, spec apitype.ModelSpec, g GPU) (m Model, err error) {
+	size, _ := work.ParseGPUs(spec.GPUs) // It is zero if none is declared.
+	in := sizing.Input{GPUs: size.GPUs, Parallel: spec.Parallel}
+	in.Kind, _ = engine.Find(cmp.Or(spec.Engine, engine.Detect(spec.Command)))
+	if in.Options = in.Kind.Options(spec.Command, spec.Env); spec.FP8 {
+		in.Options.WeightBits = 8
+	}
+	source := in.Options.Source
+	if source == "" {
+		return m, errors.New("its size is unknown: expected a command of vLLM, SGLang or llama.cpp that names its weights, such as [vllm, serve, Qwen/Qwen3-8B]")
+	}
+	if _, err := os.Stat(filepath.Join(spec.Dir, source)); err == nil {
+		source = filepath.Join(spec.Dir, source)
+	}
+	if in.Files, err = modelfile.ReadOrAsk(ctx, source, in.Options.Revision, append(os.Environ(), spec.Env...)); err != nil {
+		return m, err
+	}
+	m = definitionOf(in).model(in, g)
+	m.Copies, m.Pinned = spec.Copies, spec.Pinned
+	m.ContextTokens = cmp.Or(max(in.Options.ContextTokens, 0), in.Files.ContextTokens)
+	m.slots = cmp.Or(spec.Parallel, m.Most)
+	m.ttft, m.itl, _ = spec.Objectives()
+	m.timeouts, _ = spec.Timeouts()
+	if spec.GPUs != "" {
+		m.Memory.Share, m.Memory.LimitMiB = cmp.Or(float64(size.Milli)/1000, 1), size.GPUMemMiB
+	}
+	if in.Kind.QuickStart {
+		m.times = new(m.Memory.ExpectedTimes())
+		m.times.Start = m.times.Reload + time.Second
+	}
+	return m, nil
+}
+
+// definitionOf guesses the work of a step from a model's files, with the ratios of the models in catalogue.json.
+func definitionOf(in sizing.Input) Definition {
+	const (
+		headSize      = 128
+		expertsFactor = 3 // A step also reads the shared layers, and its kernels are less efficient.
+	)
+	f, bits := in.Files, in.Options.WeightBits
+	d := Definition{GiB: float64(in.Estimate(0).WeightsMiB) / 1024, AttentionWidth: float64(f.Layers * f.Heads * headSize)}
+	if d.ReadGiB = d.GiB; f.ActiveExperts > 0 {
+		d.ReadGiB *= min(expertsFactor*float64(f.ActiveExperts)/float64(f.Experts), 1)
+	}
+	billionsPerGiB := 0.535
+	if f.EightBit || bits == 8 {
+		billionsPerGiB = 0.72
+	} else if f.Quantized || in.Kind.GGUF || bits > 0 && bits < 8 {
+		billionsPerGiB = 1.44
+	}
+	d.Billions = d.ReadGiB * billionsPerGiB
+	return d
+}

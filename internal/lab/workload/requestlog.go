@@ -1,0 +1,163 @@
+package workload
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/input"
+	"github.com/gpupool/gpupool/internal/lazyregexp"
+)
+
+// requestColumns has a line for each column of a request log, with its other names in gpupool's own log, LiteLLM's
+// spend log and the public traces.
+const requestColumns = `time at request_time starttime start_time timestamp created_at datetime gmt_create date
+model model_name checkpoint_model_version_id model_id
+prompt_tokens input_tokens input_length request_tokens contexttokens tokens_in
+completion_tokens output_tokens output_length response_tokens generatedtokens tokens_out
+model_group
+cache_hit`
+
+// maxTokens is more than any model reads or writes at a time.
+const maxTokens = 10_000_000
+
+// ReadAsked reads a request log, which is a table or JSON. The seed draws the lengths of genai2026, which has none.
+func ReadAsked(file string, seed uint64) (*Asked, error) {
+	return parseFile(file, func(path string, r io.Reader) (*Asked, error) {
+		return readRequests(path, r, rand.New(rand.NewPCG(seed, 0x7ead)))
+	})
+}
+
+func readRequests(path string, r io.Reader, rng *rand.Rand) (*Asked, error) {
+	t := newTable(path, r, input.TableOptions{Known: strings.Fields(requestColumns), Log: true, JSON: true})
+	if t.err != nil {
+		return nil, t.err
+	}
+	for line := range strings.Lines(requestColumns) {
+		names := strings.Fields(line)
+		t.Alias(names[0], names...)
+	}
+	out := &Asked{How: "requests as recorded in " + path}
+	drawn := t.Has("gmt_create") && !t.Has("prompt_tokens")
+	if drawn {
+		out.How += "; tokens as in Aegaeon's workloads"
+		out.Notes = []string{"The log has no token counts, so they are drawn from Aegaeon's workloads."}
+	} else {
+		t.keep(t.Need("time", "prompt_tokens", "completion_tokens"))
+	}
+	index, skipped := map[string]int{}, 0
+	err := t.eachRow(func() {
+		name := cmp.Or(t.Text("model_group"), t.Text("model")) // LiteLLM's group is the name that clients use.
+		if name == "" && t.Has("model") || strings.EqualFold(t.Text("cache_hit"), "true") {
+			skipped++
+			return
+		}
+		r := Ask{At: t.requestTime(), Prompt: t.tokens("prompt_tokens"), Answer: t.tokens("completion_tokens")}
+		if drawn {
+			r.Prompt, r.Answer = Tokens(rng)
+		}
+		if len(out.Requests) == maxRequests {
+			t.reject("expected at most %d requests: use a shorter period", maxRequests)
+		}
+		if t.err != nil {
+			return
+		}
+		if _, ok := index[name]; !ok {
+			index[name], out.Names = len(index), append(out.Names, name)
+		}
+		r.Model = index[name]
+		out.Requests = append(out.Requests, r)
+	})
+	if err == nil && len(out.Requests) == 0 {
+		err = &Error{Path: path, Msg: "it holds no request that names a model"}
+	}
+	if err != nil {
+		return nil, err
+	}
+	out.Models, out.Notes = len(index), append(out.Notes, t.Notes()...)
+	out.Notef(skipped, "%d rows were skipped, because they name no model or were answered from a cache.")
+	if err := out.normalize(); err != nil {
+		return nil, t.HeaderError("%s", err)
+	}
+	return out, nil
+}
+
+// Notef adds a note about a count, unless that is 0.
+func (a *Asked) Notef(count int, format string) {
+	if count > 0 {
+		a.Notes = append(a.Notes, fmt.Sprintf(format, count))
+	}
+}
+
+// normalize makes the requests independent of the order of the rows and of the log's epoch. A request without tokens
+// has failed, but was demand all the same.
+func (a *Asked) normalize() error {
+	slices.SortFunc(a.Requests, func(x, y Ask) int {
+		return cmp.Or(cmp.Compare(x.At, y.At), cmp.Compare(a.Names[x.Model], a.Names[y.Model]), x.Prompt-y.Prompt, x.Answer-y.Answer)
+	})
+	first, previous := a.Requests[0].At, make([]Ask, a.Models)
+	switch length := a.Requests[len(a.Requests)-1].At - first; {
+	case length > 400*24*time.Hour:
+		return errors.New("its times span more than 400 days: look for a row with a wrong date or none")
+	case first > 44_000*time.Second && first < 55_000*time.Second && length < 400*time.Second:
+		return errors.New("its times may be seconds or a spreadsheet's day numbers: write them as 2026-11-30 12:00:00")
+	}
+	empty, coarse := 0, len(a.Requests)
+	for i, r := range a.Requests {
+		at := r.At - first
+		if at%time.Minute != 0 {
+			coarse = 0
+		}
+		if r.Prompt+r.Answer == 0 {
+			r.Prompt, r.Answer = previous[r.Model].Prompt, previous[r.Model].Answer
+			empty++
+		}
+		previous[r.Model] = r
+		a.Requests[i] = Ask{At: at, Model: r.Model, Prompt: max(r.Prompt, 1), Answer: max(r.Answer, 1)}
+	}
+	a.Notef(empty, "%d requests have no tokens, as failed ones do. Each gets the lengths of its model's previous request.")
+	a.Notef(coarse, "All %d times are whole minutes apart. If the log has lost its seconds, its bursts are too sharp.")
+	return nil
+}
+
+var thousands = lazyregexp.New(`^(\d{1,3})[.,](\d{3})$`)
+
+// tokens reads a count. It is whole, so a mark that the table finds ambiguous separates thousands.
+func (t *table) tokens(column string) int {
+	if t.Missing(column) {
+		return 0
+	}
+	if _, _, err := t.Number(column, maxTokens); err != nil {
+		if m := thousands().FindStringSubmatch(t.Text(column)); m != nil {
+			n, _ := strconv.Atoi(m[1] + m[2])
+			return n
+		}
+	}
+	return int(t.count(column, maxTokens))
+}
+
+// requestTime reads a date and time, a time of day, or the seconds since the log began.
+func (t *table) requestTime() time.Duration {
+	const maxRelative = 2e7 // Larger numbers are dates such as 20261116, or Unix times.
+	if s, present, _ := t.Quantity("time", maxRelative, input.Seconds); present {
+		return time.Duration(s * float64(time.Second)).Round(time.Microsecond)
+	}
+	at, err := t.Time("time")
+	if err != nil && t.Has("date") {
+		at, err = t.Time("date", "time")
+	} else if err != nil {
+		if clock, bad := input.ParseTime("2000-01-01 "+t.Text("time"), time.UTC); bad == nil && !t.Missing("time") {
+			at, err = clock, nil
+		}
+	}
+	if t.keep(err); at.Unix() < 0 || at.Unix() > maxUnixTime {
+		t.reject("time: expected one from 1970 to 2096, got %q", t.Text("time"))
+	}
+	return time.Duration(at.UnixNano())
+}

@@ -1,0 +1,59 @@
+package workload
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+func describeLog(text string) string {
+	log, err := readRequests("log", strings.NewReader(text), fixed())
+	if err != nil {
+		return err.Error()
+	}
+	var parts []string
+	for _, r := range log.Requests {
+		parts = append(parts, fmt.Sprint(r.At, " ", log.Names[r.Model], " ", r.Prompt, r.Answer))
+	}
+	return strings.Join(parts, ", ") + "; " + strings.Join(log.Notes, " ")
+}
+
+func TestLogsAsPeopleSaveThem(t *testing.T) {
+	const (
+		want   = "0s a 1200 30, 1.5s b 7 1;"
+		head   = "time,model,prompt_tokens,completion_tokens\n"
+		first  = `{"startTime":"2026-11-16T23:59:59Z","model":"hosted_vllm/x","model_group":"a","prompt_tokens":1200,"completion_tokens":30,"metadata":{"model":"y"}}`
+		second = `{"startTime":"2026-11-17T00:00:00.5Z","model":"b","model_group":null,"prompt_tokens":7}`
+	)
+	for name, text := range map[string]string{
+		"spreadsheet":   "\uFEFFRequests, November;;;\r\n\r\nRequest Time;Model Name;Input Length;Output Length\r\n17.11.2026 00:00:00,5;b;7;0\r\n16.11.2026 23:59:59;a;1.200;30\r\nTotal;;1207;30\r\n",
+		"date and time": "date," + head + "11/16/2026,11:59:59 PM,a,1200,30\n11/17/2026,12:00:00.5 AM,b,7,\n",
+		"Unix ms":       head + "1796040000000,a,1200,30\n1796040001500,b,7,NULL\n",
+		"zones":         head + "2026-11-16T12:00:00+02:00,a,1200,30\n2026-11-16 10:00:01.5+00,b,7,0\n",
+		"seconds":       "Timestamp,Model,Request tokens,Response tokens\n0,a,1200,30\n1.5,b,7,0\n",
+		"cut off":       head + "0,a,1200,30\n1.5,b,7,0\n2,c",
+		"LiteLLM CSV": "request_id,prompt_tokens,completion_tokens,startTime,endTime,model,model_id,model_group,metadata,cache_hit\n" +
+			`1,1200,30,2026-11-16 10:00:00,,x,9,a,"{""a"": 1, ""b"": 2}",None` + "\n2,7,0,2026-11-16 10:00:01.5,,b,9,,{},False\n3,7,7,2026-11-16 10:00:02,,b,9,b,{},True\n4,0,0,2026-11-16 10:00:03,,,,,{},\n",
+		"LiteLLM array": "[\n " + second[:len(second)-1] + `,"completion_tokens":0},` + first + "]",
+		"LiteLLM page":  `{"data": [` + first + "," + second + `], "total": 2}`,
+		"JSON Lines":    first + "\n" + second + "\n",
+	} {
+		if got := describeLog(text); !strings.HasPrefix(got, want) {
+			t.Errorf("%s: got %s", name, got)
+		}
+	}
+	for text, want := range map[string]string{
+		head + "1,b,1,1\n1,a,2,2\n2,a,0,0\n":              "0s a 2 2, 0s b 1 1, 1s a 2 2; 1 requests have no tokens",
+		head + "10:00,a,1,1\n10:01,a,1,1\n":               "lost its seconds",
+		head + "03/11/2026 10:00,a,1,1\n":                 "ambiguous",
+		head + "46342.7501,a,1,1\n46342.7502,a,1,1\n":     "spreadsheet",
+		head + "2026-11-16 10:00,a,1,1\n10:01:02,a,1,1\n": "more than 400 days",
+		head + ",a,1,1\n":                                 "time: expected",
+		"time,model,total_tokens\n1,a,1\n":                `"prompt_tokens" is missing`,
+		"[" + first + `,{"model"`:                         "record 2",
+	} {
+		if got := describeLog(text); !strings.Contains(got, want) {
+			t.Errorf("%q: got %s, want %s", text, got, want)
+		}
+	}
+}
