@@ -70,10 +70,15 @@ type AuditQuery struct {
 // Audit streams the matching entries of this server's audit log, oldest first. It stops at the first
 // error. It requires the admin role.
 func (c *Client) Audit(ctx context.Context, q AuditQuery) iter.Seq2[apitype.AuditEntry, error] {
-	return func(yield func(apitype.AuditEntry, error) bool) {
-		resp, err := c.open(ctx, get("/v1/audit", values("since", q.Since, "until", q.Until, "tenant", q.Tenant, "by", q.By)))
+	return jsonLines[apitype.AuditEntry](ctx, c, get("/v1/audit", values("since", q.Since, "until", q.Until, "tenant", q.Tenant, "by", q.By)))
+}
+
+// jsonLines reads a response that has a JSON document on each line.
+func jsonLines[T any](ctx context.Context, c *Client, k call) iter.Seq2[T, error] {
+	return func(yield func(T, error) bool) {
+		resp, err := c.open(ctx, k)
 		if err != nil {
-			yield(apitype.AuditEntry{}, err)
+			yield(*new(T), err)
 			return
 		}
 		defer resp.Body.Close()
@@ -83,7 +88,7 @@ func (c *Client) Audit(ctx context.Context, q AuditQuery) iter.Seq2[apitype.Audi
 			if errors.Is(err, io.EOF) && len(line) == 0 {
 				return
 			}
-			var e apitype.AuditEntry
+			var e T
 			if err == nil {
 				err = json.Unmarshal(line, &e)
 			}

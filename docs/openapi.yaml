@@ -1169,6 +1169,28 @@ components:
         - waiting
         - running
       type: object
+    ModelActivity:
+      additionalProperties: false
+      properties:
+        now:
+          format: date-time
+          type: string
+        requests:
+          description: Up to 50 for each model, newest first; a tenant sees only its own
+          items:
+            $ref: "#/components/schemas/ModelRequest"
+          type:
+            - array
+            - "null"
+        spans:
+          items:
+            $ref: "#/components/schemas/ModelSpan"
+          type:
+            - array
+            - "null"
+      required:
+        - now
+      type: object
     ModelCache:
       additionalProperties: false
       properties:
@@ -1483,6 +1505,195 @@ components:
       required:
         - object
         - data
+      type: object
+    ModelReport:
+      additionalProperties: false
+      properties:
+        day:
+          examples:
+            - "2026-11-01"
+          type: string
+        days:
+          items:
+            $ref: "#/components/schemas/ModelSavings"
+          type: array
+        dedicated_gpu_hours:
+          description: With GPUs of its own for each model in use
+          format: double
+          type: number
+        good:
+          description: Those that met the SLOs
+          format: int64
+          type: integer
+        good_share:
+          description: Of the judged requests, if there are any
+          format: double
+          type: number
+        held_gpu_hours:
+          description: GPU hours of the workers
+          format: double
+          type: number
+        hours:
+          description: Wall-clock hours in which models were in use or held GPUs
+          format: double
+          type: number
+        judged:
+          description: Streams and the server's failures
+          format: int64
+          type: integer
+        static_gpu_hours:
+          description: With the models in use always awake, packed by their memory
+          format: double
+          type: number
+      required:
+        - days
+        - hours
+        - held_gpu_hours
+        - dedicated_gpu_hours
+        - static_gpu_hours
+        - judged
+        - good
+      type: object
+    ModelRequest:
+      additionalProperties: false
+      properties:
+        at:
+          description: When it arrived
+          format: date-time
+          type: string
+        completion_tokens:
+          format: int64
+          type: integer
+        key:
+          description: ID of the token, or of the user who needed none
+          type: string
+        key_name:
+          type: string
+        model:
+          type: string
+        paused_s:
+          description: Seconds that its engine was swapped out during the answer
+          format: double
+          type: number
+        prompt_tokens:
+          format: int64
+          type: integer
+        queue_s:
+          description: Seconds that it waited for a GPU, for memory or for its turn
+          format: double
+          type: number
+        start_s:
+          description: Seconds that it waited for its engine's cold start
+          format: double
+          type: number
+        status:
+          description: ok, left (the client disconnected), or the code of its error
+          type: string
+        tenant:
+          type: string
+        total_s:
+          format: double
+          type: number
+        ttft_s:
+          description: Seconds to the first token, including those three; 0 unless it streamed
+          format: double
+          type: number
+        verdict:
+          description: By the model's SLOs; only streams and the server's failures have one
+          enum:
+            - good
+            - bad
+          type: string
+        wake_s:
+          description: Seconds that it waited for its engine to wake
+          format: double
+          type: number
+      required:
+        - at
+        - model
+        - tenant
+        - key
+        - status
+        - prompt_tokens
+        - completion_tokens
+        - queue_s
+        - start_s
+        - wake_s
+        - ttft_s
+        - paused_s
+        - total_s
+      type: object
+    ModelSavings:
+      additionalProperties: false
+      properties:
+        day:
+          examples:
+            - "2026-11-01"
+          type: string
+        dedicated_gpu_hours:
+          description: With GPUs of its own for each model in use
+          format: double
+          type: number
+        good:
+          description: Those that met the SLOs
+          format: int64
+          type: integer
+        held_gpu_hours:
+          description: GPU hours of the workers
+          format: double
+          type: number
+        hours:
+          description: Wall-clock hours in which models were in use or held GPUs
+          format: double
+          type: number
+        judged:
+          description: Streams and the server's failures
+          format: int64
+          type: integer
+        static_gpu_hours:
+          description: With the models in use always awake, packed by their memory
+          format: double
+          type: number
+      required:
+        - hours
+        - held_gpu_hours
+        - dedicated_gpu_hours
+        - static_gpu_hours
+        - judged
+        - good
+      type: object
+    ModelSpan:
+      additionalProperties: false
+      properties:
+        devices:
+          description: IDs of its GPUs
+          items:
+            type: string
+          type:
+            - array
+            - "null"
+        from:
+          format: date-time
+          type: string
+        model:
+          description: Empty if the caller may not use the model
+          type: string
+        state:
+          enum:
+            - starting
+            - waking
+            - awake
+            - asleep
+          type: string
+        to:
+          description: Absent while it lasts
+          format: date-time
+          type: string
+      required:
+        - model
+        - state
+        - devices
+        - from
       type: object
     ModelSpec:
       additionalProperties: false
@@ -2377,6 +2588,9 @@ components:
           examples:
             - "2026-11-01"
           type: string
+        models:
+          $ref: "#/components/schemas/ModelReport"
+          description: For callers who see all tenants, once models have run. In the rows, their workers count as tasks
         rows:
           items:
             $ref: "#/components/schemas/ReportRow"
@@ -5052,6 +5266,37 @@ paths:
       summary: Show all GPUs and their slices in a compact form
       tags:
         - pool
+  /v1/model-activity:
+    get:
+      operationId: model-activity
+      parameters:
+        - description: Length of the timeline
+          explode: false
+          in: query
+          name: minutes
+          schema:
+            default: 5
+            description: Length of the timeline
+            format: int64
+            maximum: 60
+            minimum: 1
+            type: integer
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/ModelActivity"
+          description: OK
+        default:
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/Problem"
+          description: Error
+      summary: Show which models were awake on which GPU, and their latest requests
+      tags:
+        - models
   /v1/model-host:
     get:
       description: For operators and admins.
@@ -5079,6 +5324,39 @@ paths:
                 $ref: "#/components/schemas/Problem"
           description: Error
       summary: Show where the engines of a new model would run
+      tags:
+        - models
+  /v1/model-requests:
+    get:
+      description: One ModelRequest per line, in the order in which they ended. A tenant sees only its own.
+      operationId: model-requests
+      parameters:
+        - description: "Start of the period: an RFC 3339 time, or a duration ago"
+          explode: false
+          in: query
+          name: since
+          schema:
+            description: "Start of the period: an RFC 3339 time, or a duration ago"
+            examples:
+              - 24h
+            maxLength: 64
+            pattern: ^(((19[7-9][0-9]|20[0-9]{2}|21[0-9]{2})-((0[13578]|1[02])-(0[1-9]|[12][0-9]|3[01])|(0[469]|11)-(0[1-9]|[12][0-9]|30)|02-(0[1-9]|1[0-9]|2[0-8]))|(19(7[26]|8[048]|9[26])|2[01]([02468][48]|[2468]0|[13579][26])|2000)-02-29)T([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](\.[0-9]{1,9})?(Z|[+-]([01][0-9]|2[0-3]):[0-5][0-9])|([0-9]{1,3}d(([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4})?|([0-9]{1,5}(\.[0-9]{1,3})?(ms|s|m|h)){1,4}))?$
+            patternDescription: a time in RFC 3339, such as 2026-12-03T08:00:00Z, or how long ago, such as 24h
+            type: string
+      responses:
+        "200":
+          content:
+            application/x-ndjson:
+              schema:
+                type: string
+          description: OK
+        default:
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/Problem"
+          description: Error
+      summary: Export the request log
       tags:
         - models
   /v1/model-usage:

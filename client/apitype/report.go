@@ -12,6 +12,8 @@ type Report struct {
 	By    string      `json:"by" enum:"pool,tenant,day"`
 	Rows  []ReportRow `json:"rows" nullable:"false"`
 	Total ReportRow   `json:"total" doc:"Total of everything that the caller may see"`
+
+	Models *ModelReport `json:"models,omitempty" doc:"For callers who see all tenants, once models have run. In the rows, their workers count as tasks"`
 }
 
 // ReportRow holds the figures of one pool, tenant or day.

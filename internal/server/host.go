@@ -93,7 +93,7 @@ func (s *Server) modelsOf(h *loop.Host) *serving.Serving {
 		Remote: s.site.Adopts != nil, HostMiB: hostMiB, NoPrewarm: !c.PrewarmModels,
 		Host: h, Programs: s.site, Worker: s.o.Worker, Pool: c.WorkPools()[0].Name, Fixed: c.Models,
 		Limits: &openai.Limits{AtOnce: c.Limits.Asks, Tokens: c.Limits.Tokens, Bytes: 512 << 20}, Used: s.metrics, Log: s.o.Log,
-		Usage: filepath.Join(c.Server.Data, datadir.ModelUsage),
+		Usage: filepath.Join(c.Server.Data, datadir.ModelUsage), Savings: filepath.Join(c.Server.Data, "model-savings.json"), Requests: s.requests,
 	})
 	s.serving.Store(now)
 	return now

@@ -22,12 +22,14 @@ import (
 	"github.com/gpupool/gpupool/internal/journal"
 	"github.com/gpupool/gpupool/internal/server/access"
 	"github.com/gpupool/gpupool/internal/server/api"
+	"github.com/gpupool/gpupool/internal/server/audit"
 	"github.com/gpupool/gpupool/internal/server/cluster"
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/server/datadir"
 	"github.com/gpupool/gpupool/internal/server/lifecycle"
 	"github.com/gpupool/gpupool/internal/server/loop"
 	"github.com/gpupool/gpupool/internal/server/metrics"
+	"github.com/gpupool/gpupool/internal/server/modelhistory"
 	"github.com/gpupool/gpupool/internal/server/notify"
 	"github.com/gpupool/gpupool/internal/server/serving"
 	"github.com/gpupool/gpupool/internal/server/tracing"
@@ -64,6 +66,7 @@ type Server struct {
 	socket   string       // where that is
 	taken    bool         // another program has the port of the API
 	access   *access.Access
+	requests *audit.Log // to models
 	metrics  *metrics.Metrics
 	scrapes  string             // the token for who reads them
 	traces   *tracing.Tracer    // nil: none
@@ -102,6 +105,9 @@ func (s *Server) open(ctx context.Context) (err error) {
 		return err
 	}
 	if s.scrapes, err = datadir.Token(filepath.Join(c.Server.Data, datadir.MetricsToken), "metrics", api.NewMetricsToken); err != nil {
+		return err
+	}
+	if s.requests, err = modelhistory.OpenLog(c.Server.Data, s.o.Log); err != nil {
 		return err
 	}
 	s.tasks = lifecycle.NewTracker()
@@ -185,6 +191,7 @@ func (s *Server) scraped() http.Handler {
 		s.facts.Drain()
 		if now := s.serving.Load(); now != nil {
 			s.metrics.Models(now.Statuses())
+			s.metrics.ModelGPUs(now.History.Sample())
 		}
 		h.ServeHTTP(w, r)
 	})
@@ -202,6 +209,9 @@ func (s *Server) Close() {
 		defer cancel()
 		s.facts.Drain()
 		s.traces.Close(ctx)
+	}
+	if s.requests != nil {
+		s.requests.Close() //nolint:errcheck // Failed writes have been logged.
 	}
 	if s.access != nil {
 		s.access.Close()

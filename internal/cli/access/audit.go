@@ -3,13 +3,8 @@ package access
 import (
 	"cmp"
 	"context"
-	"encoding/csv"
 	"encoding/json"
 	"fmt"
-	"io"
-	"iter"
-	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -34,7 +29,7 @@ func (a *app) auditCmd() *cobra.Command {
 				return cmdenv.Usagef("--csv and -o %s contradict each other: choose one", a.Flags.Output)
 			}
 			if asCSV {
-				return writeAuditCSV(a.Out, api.Audit(ctx, q))
+				return format.CSV(a.Out, api.Audit(ctx, q), "at request operation method path object by name how role tenant from forwarded status code took_ms omitted")
 			}
 			for e, err := range api.Audit(ctx, q) {
 				if err != nil {
@@ -67,25 +62,4 @@ func (a *app) printAuditEntry(e apitype.AuditEntry) error {
 	line := fmt.Sprintf("%s  %-12s %-18s %d  %s %s", e.At.Local().Format("2006-01-02 15:04:05"), cmp.Or(e.Name, e.By, "anonymous"), cmp.Or(e.Operation, "refused"), e.Status, e.Method, cmp.Or(e.Object, e.Path))
 	_, err := fmt.Fprintln(a.Out, format.Printable(line))
 	return err
-}
-
-func writeAuditCSV(out io.Writer, entries iter.Seq2[apitype.AuditEntry, error]) error {
-	w := csv.NewWriter(out)
-	defer w.Flush()
-	if err := w.Write(strings.Fields("at request operation method path object by name how role tenant from forwarded status code took_ms omitted")); err != nil {
-		return err
-	}
-	for e, err := range entries {
-		if err != nil {
-			return err
-		}
-		row := []string{e.At.Format(time.RFC3339Nano), e.Request, e.Operation, e.Method, e.Path, e.Object, e.By, e.Name, e.How, e.Role, e.Tenant,
-			e.From, e.Forwarded, fmt.Sprint(e.Status), e.Code, fmt.Sprint(e.TookMS), fmt.Sprint(e.Omitted)}
-		format.EscapeFormulas(row)
-		if err := w.Write(row); err != nil {
-			return err
-		}
-	}
-	w.Flush()
-	return w.Error()
 }

@@ -62,7 +62,7 @@ unless -o wide is given.`,
 	}
 	ls := *c
 	ls.Use, ls.Aliases, ls.Short, ls.Long = "list", []string{"ls"}, "List models", ""
-	c.AddCommand(&ls, a.modelAdd(), a.modelSet(), a.modelImport(), a.modelShow(), a.modelUsage(), a.modelLoad(), a.modelUnload(), a.modelLogs(), a.modelRemove())
+	c.AddCommand(&ls, a.modelAdd(), a.modelSet(), a.modelImport(), a.modelShow(), a.modelUsage(), a.modelRequests(), a.modelLoad(), a.modelUnload(), a.modelLogs(), a.modelRemove())
 	return c
 }
 

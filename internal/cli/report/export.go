@@ -79,17 +79,23 @@ func savingsCSV(w io.Writer, s *savings) error {
 		head = append(head, "saved_"+s.Saved.Currency)
 	}
 	lines := [][]string{head}
-	num := func(f float64) string { return strconv.FormatFloat(math.Round(f*1e6)/1e6, 'f', -1, 64) }
 	for _, x := range s.all() {
-		peak, mean := "", ""
+		var peak, mean any = "", ""
 		if x.InUsePeak != nil && x.InUseMean != nil {
-			peak, mean = strconv.Itoa(*x.InUsePeak), num(*x.InUseMean)
+			peak, mean = *x.InUsePeak, *x.InUseMean
 		}
-		line := []string{nameOf(x), num(x.Hours), num(x.StaticHours), num(x.StaticIdle), num(x.StaticUnknown), num(x.HeldHours), num(x.HeldIdle), num(x.HeldUnknown),
-			strconv.Itoa(x.StaticPeak), num(x.StaticMean), peak, mean, strconv.Itoa(x.Placed), num(x.WaitedS), strconv.Itoa(x.Woken), num(x.WokenS),
-			strconv.Itoa(x.Succeeded), strconv.Itoa(x.Failed), strconv.Itoa(x.Cancelled), strconv.Itoa(x.Expired), strconv.Itoa(x.Moves), strconv.Itoa(x.MoveFailed), strconv.Itoa(x.Preempted)}
+		figures := []any{nameOf(x), x.Hours, x.StaticHours, x.StaticIdle, x.StaticUnknown, x.HeldHours, x.HeldIdle, x.HeldUnknown,
+			x.StaticPeak, x.StaticMean, peak, mean, x.Placed, x.WaitedS, x.Woken, x.WokenS,
+			x.Succeeded, x.Failed, x.Cancelled, x.Expired, x.Moves, x.MoveFailed, x.Preempted}
 		if s.Saved != nil {
-			line = append(line, num((x.StaticHours-x.HeldHours)*s.Saved.Price))
+			figures = append(figures, (x.StaticHours-x.HeldHours)*s.Saved.Price)
+		}
+		var line []string
+		for _, figure := range figures {
+			if f, ok := figure.(float64); ok {
+				figure = strconv.FormatFloat(math.Round(f*1e6)/1e6, 'f', -1, 64)
+			}
+			line = append(line, fmt.Sprint(figure))
 		}
 		lines = append(lines, line)
 	}
@@ -98,7 +104,7 @@ func savingsCSV(w io.Writer, s *savings) error {
 
 // savingsPage is the report's table, with plots of static against pooled by day.
 func savingsPage(s *savings, days []apitype.ReportRow) htmlreport.Page {
-	page := htmlreport.Page{Title: "What pooling saved", Intro: s.sentences()}
+	page := htmlreport.Page{Title: "What pooling saved", Intro: append(s.modelSentences(), s.sentences()...)}
 	if s.empty() {
 		return page
 	}

@@ -66,6 +66,8 @@ func (a *app) reportCmd() *cobra.Command {
 tasks: whole GPUs for a task's entire run, even while idle or parked. Time without utilisation
 samples is shown as unknown and is left out of the idle percentages.
 
+Models are compared with dedicated GPUs and static packing, beside their share of good requests.
+
 Days are in UTC, and the last 400 are kept. docs/savings.md defines every figure and says what is
 not counted. The web UI plots them under Savings.`,
 		Example: `  gpupool report
@@ -149,6 +151,9 @@ func (s *savings) empty() bool { return s.Total.StaticHours == 0 && s.Total.Held
 
 // savingsTable writes a row for each group, the total and a summary.
 func savingsTable(w io.Writer, s *savings, wide bool) {
+	for _, line := range s.modelSentences() {
+		fmt.Fprintln(w, line)
+	}
 	fmt.Fprintln(w, s.sentences()[0])
 	if s.empty() {
 		return
@@ -265,4 +270,26 @@ func (s *savings) sentences() []string {
 		}
 	}
 	return out
+}
+
+// modelSentences summarises the models' part of the report, if it has one.
+func (s *savings) modelSentences() []string {
+	m := s.Models
+	if m == nil {
+		return nil
+	}
+	against := func(name string, hours float64) string {
+		saving := "nothing"
+		if hours > m.HeldHours {
+			if saving = percent(hours-m.HeldHours, hours); s.Saved != nil {
+				saving += fmt.Sprintf(" (%.2f %s)", (hours-m.HeldHours)*s.Saved.Price, s.Saved.Currency)
+			}
+		}
+		return fmt.Sprintf("%s would have held %s: %s saved.", name, gpuHours(hours), saving)
+	}
+	return []string{
+		fmt.Sprintf("Models held %s GPU hours. Good requests: %s of %d streamed or failed.", gpuHours(m.HeldHours), cmp.Or(percent(float64(m.Good), float64(m.Judged)), "none"), m.Judged),
+		against("Dedicated GPUs", m.DedicatedHours), against("Static packing", m.StaticHours),
+		"", "Tasks, among which the models' workers count the same on both sides:",
+	}
 }

@@ -19,6 +19,9 @@ func (l *link) applyReport(r protocol.Report) {
 	}
 	before, first := l.report, !l.known
 	l.report, l.known = r, true
+	if l.e.Reported != nil {
+		l.e.Reported(l.Task, r.Engines)
+	}
 	var existing []schedule.Engine
 	if first {
 		existing = l.adoptEngines()

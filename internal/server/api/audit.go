@@ -3,7 +3,6 @@ package api
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"net/http"
 	"time"
 
@@ -61,14 +60,15 @@ func (s *auditAPI) getAudit(ctx context.Context, in *struct {
 	if s.cfg.Audit == nil {
 		return nil, work.Errorf(work.CodeNotFound, "the audit log is disabled: audit.keep is false in the configuration")
 	}
-	return streamTo("application/x-ndjson", func(w stream) error {
-		enc := json.NewEncoder(w)
-		return s.cfg.Audit.Each(ctx, q, func(e audit.Entry) error { return enc.Encode(e) })
-	}), nil
+	return exportLog(ctx, s.cfg.Audit, q), nil
+}
+
+func exportLog(ctx context.Context, l *audit.Log, q audit.Query) *huma.StreamResponse {
+	return streamTo("application/x-ndjson", func(w stream) error { return l.Export(ctx, q, w) })
 }
 
 // parseTime reads a time, or how long ago it was.
-func (s *auditAPI) parseTime(name, text string) (time.Time, error) {
+func (s *server) parseTime(name, text string) (time.Time, error) {
 	if text == "" {
 		return time.Time{}, nil
 	}

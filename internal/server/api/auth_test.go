@@ -94,6 +94,9 @@ var matrix = map[string]struct {
 	"unload-model": {at("/v1/models/none/unload"), "", 403, 403, 403, 403, 404, 404},
 	"model-logs":   {at("/v1/models/none/logs"), "", 403, 403, 403, 403, 404, 404},
 
+	"model-requests": {at("/v1/model-requests"), "", 200, 200, 200, 200, 200, 200},
+	"model-activity": {at("/v1/model-activity"), "", 200, 200, 200, 200, 200, 200},
+
 	"pool-shadow":   {at("/v1/pools/main/shadow"), "", 409, 409, 409, 409, 409, 409}, // it is dynamic
 	"start-rollout": {at("/v1/rollout"), `{"pools":["none"]}`, 403, 403, 403, 403, 404, 404},
 	"get-rollout":   {at("/v1/rollout"), "", 403, 403, 403, 404, 404, 404},

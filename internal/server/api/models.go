@@ -5,10 +5,14 @@ import (
 	"context"
 	"net/http"
 	"slices"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/gpupool/gpupool/client/apitype"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/models/openai"
+	"github.com/gpupool/gpupool/internal/server/audit"
 )
 
 // modelAPI manages models, and passes inference requests to the gateway.
@@ -29,6 +33,9 @@ func (s *modelAPI) routes(mux *http.ServeMux) {
 	register(s.server, op{id: "model-usage", method: get, path: "/v1/model-usage", summary: "List the use of each model by each key", tag: tag,
 		description: "A tenant sees its own keys, and an inference key sees itself."}, s.modelUsage)
 	register(s.server, op{id: "model-host", method: get, path: "/v1/model-host", summary: "Show where the engines of a new model would run", tag: tag}, s.modelHost)
+	register(s.server, op{id: "model-requests", method: get, path: "/v1/model-requests", summary: "Export the request log", tag: tag, streams: "application/x-ndjson",
+		description: "One ModelRequest per line, in the order in which they ended. A tenant sees only its own."}, s.modelRequests)
+	register(s.server, op{id: "model-activity", method: get, path: "/v1/model-activity", summary: "Show which models were awake on which GPU, and their latest requests", tag: tag}, s.modelActivity)
 	s.modelOperationRoutes()
 	mux.Handle("GET /metrics/engines", s.authn.guardMetrics(http.HandlerFunc(s.cfg.Models.Gateway.EngineMetrics)))
 	for _, pattern := range openai.Routes() {
@@ -88,6 +95,19 @@ func (s *modelAPI) modelUsage(ctx context.Context, _ *struct{}) (*answer[apitype
 		return !c.owns(u.Tenant) || c.Role == work.RoleInference && u.Key != c.ID
 	}
 	return answerOf(apitype.UsageList{Items: slices.DeleteFunc(s.cfg.Models.UsageByKey(), hidden)}, nil)
+}
+
+func (s *modelAPI) modelRequests(ctx context.Context, in *struct {
+	Since string `query:"since" format:"time-or-ago" maxLength:"64" example:"24h" doc:"Start of the period: an RFC 3339 time, or a duration ago"`
+}) (*huma.StreamResponse, error) {
+	since, err := s.parseTime("since", in.Since)
+	return exportLog(ctx, s.cfg.Models.Requests, audit.Query{Since: since, Tenant: who(ctx).Tenant}), err
+}
+
+func (s *modelAPI) modelActivity(ctx context.Context, in *struct {
+	Minutes int `query:"minutes" minimum:"1" maximum:"60" default:"5" doc:"Length of the timeline"`
+}) (*answer[apitype.ModelActivity], error) {
+	return answerOf(s.cfg.Models.Activity(time.Duration(in.Minutes)*time.Minute, who(ctx).Tenant), nil)
 }
 
 func (s *modelAPI) modelHost(ctx context.Context, in *struct {

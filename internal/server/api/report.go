@@ -51,7 +51,11 @@ func (s *poolAPI) report(ctx context.Context, in *ReportQuery) (*answer[apitype.
 			r.pools = append(r.pools, p)
 		}
 	}
-	return answerOf(r.report(in.By), nil)
+	out := r.report(in.By)
+	if !r.partial {
+		out.Models = s.cfg.Models.History.Report(in.From, in.To)
+	}
+	return answerOf(out, nil)
 }
 
 // visible is what a caller may see of a pool's books. What a tenant may not see is left

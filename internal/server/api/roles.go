@@ -43,8 +43,8 @@ var rules = map[string]rule{
 	"list-models": {work.RoleInference, false}, "get-model": {work.RoleInference, false}, "model-usage": {work.RoleInference, false}, "model-host": {asOperator, true},
 	"put-model": {asOperator, true}, "delete-model": {asOperator, true}, "ask-model": {asTenant, false},
 	"update-model": {asOperator, true}, "load-model": {asOperator, true}, "unload-model": {asOperator, true}, "model-logs": {asOperator, true},
-	"sleep-model": {asOperator, true},
-	"put-secret":  {asTenant, false}, "delete-secret": {asTenant, false},
+	"sleep-model": {asOperator, true}, "model-requests": {asViewer, false}, "model-activity": {asViewer, false},
+	"put-secret": {asTenant, false}, "delete-secret": {asTenant, false},
 
 	"delete-host": {asOperator, true}, "cordon-gpu": {asOperator, true}, "drain-gpu": {asOperator, true}, "uncordon-gpu": {asOperator, true},
 	"set-pool-mode": {asOperator, true}, "start-rollout": {asOperator, true}, "stop-rollout": {asOperator, true},

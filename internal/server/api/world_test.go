@@ -25,6 +25,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/api"
 	"github.com/gpupool/gpupool/internal/server/audit"
 	"github.com/gpupool/gpupool/internal/server/loop"
+	"github.com/gpupool/gpupool/internal/server/modelhistory"
 	"github.com/gpupool/gpupool/internal/server/serving"
 	"github.com/gpupool/gpupool/internal/site"
 	"github.com/gpupool/gpupool/internal/site/driver/fake"
@@ -141,7 +142,12 @@ func (w *world) run() {
 	cfg := api.Config{Host: h, Logs: w.runs, Reach: w.runs, Admin: fixedAdmin(w.adminToken), Version: "test", URL: "http://here", Hardware: "fake GPUs", Log: log, Audit: w.audit, Secrets: w.secrets, UploadMiB: 1}
 	cfg.Metrics, cfg.Room, cfg.NoTask = http.NotFoundHandler(), func() error { return nil }, func(string, string) {}
 	cfg.Refuses, cfg.CheckWebhook = func(work.Container) error { return nil }, func(string) error { return nil }
-	cfg.Models = serving.New(serving.Options{Host: h, Programs: w.runs, Worker: []string{"worker"}, Log: log})
+	requests, err := modelhistory.OpenLog(w.t.TempDir(), log)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	w.t.Cleanup(func() { _ = requests.Close() })
+	cfg.Models = serving.New(serving.Options{Requests: requests, Host: h, Programs: w.runs, Worker: []string{"worker"}, Log: log})
 	go cfg.Models.Run(ctx)
 	if w.change != nil {
 		w.change(&cfg)

@@ -7,6 +7,8 @@
 // its power loses a second of them. A call costs one small write. Several servers may
 // have one folder: each writes files of its own. Reading walks the files that may hold
 // what is asked for.
+//
+// The models' request log is another Log, with entries of its own type.
 package audit
 
 import (
@@ -39,13 +41,13 @@ type Entry = apitype.AuditEntry
 
 // Options of a Log. Zero values mean the defaults.
 type Options struct {
-	MaxMiB int // of a file, before the next is begun; default 64
-	Files  int // kept beside the current one; default 30
+	Name   string // of the files; default audit
+	MaxMiB int    // of a file, before the next is begun; default 64
+	Files  int    // kept beside the current one; default 30
 	Log    *slog.Logger
 }
 
 const (
-	fileName   = "audit.jsonl" // of the first server of a folder
 	syncEvery  = time.Second
 	maxWriters = 64 // servers of one folder
 )
@@ -53,6 +55,7 @@ const (
 // Log is the files of a folder. It is safe for concurrent use.
 type Log struct {
 	dir  string
+	name string
 	log  *slog.Logger
 	lock *os.File // says that the files that this server writes are taken
 
@@ -68,12 +71,12 @@ func Open(dir string, o Options) (*Log, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("cannot create the audit log's directory: %w", err)
 	}
-	l := &Log{dir: dir, log: o.Log, out: &lumberjack.Logger{MaxSize: o.MaxMiB, MaxBackups: o.Files}}
+	l := &Log{dir: dir, name: cmp.Or(o.Name, "audit"), log: o.Log, out: &lumberjack.Logger{MaxSize: o.MaxMiB, MaxBackups: o.Files}}
 	n, err := l.take()
 	if err != nil {
 		return nil, err
 	}
-	l.out.Filename = filepath.Join(dir, nameOf(n))
+	l.out.Filename = filepath.Join(dir, l.nameOf(n))
 	f, err := os.OpenFile(l.out.Filename, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600) // told here, not at the first call
 	if err != nil {
 		l.lock.Close() //nolint:errcheck // nothing was written
@@ -83,18 +86,18 @@ func Open(dir string, o Options) (*Log, error) {
 }
 
 // nameOf names the file that the n-th server of a folder writes now.
-func nameOf(n int) string {
+func (l *Log) nameOf(n int) string {
 	if n == 1 {
-		return fileName
+		return l.name + ".jsonl"
 	}
-	return fmt.Sprintf("audit.%d.jsonl", n)
+	return fmt.Sprintf("%s.%d.jsonl", l.name, n)
 }
 
 // take finds files that no other server writes, and keeps them until the process ends: two
 // that turn over one file would write over each other.
 func (l *Log) take() (n int, err error) {
 	for n := 1; n <= maxWriters; n++ {
-		f, err := fsutil.Lock(filepath.Join(l.dir, "."+nameOf(n)+".lock"), os.O_CREATE|os.O_RDWR, syscall.LOCK_EX|syscall.LOCK_NB)
+		f, err := fsutil.Lock(filepath.Join(l.dir, "."+l.nameOf(n)+".lock"), os.O_CREATE|os.O_RDWR, syscall.LOCK_EX|syscall.LOCK_NB)
 		if err == nil {
 			l.lock = f
 			return n, nil
@@ -106,9 +109,9 @@ func (l *Log) take() (n int, err error) {
 	return 0, fmt.Errorf("the audit log cannot be written: %d servers write into %s already", maxWriters, l.dir)
 }
 
-// Add appends an entry. A log that cannot be written is said so once, and does not hold
+// Add appends an entry, which has the keys of a line. A log that cannot be written is said so once, and does not hold
 // up the pool: whoever fills its disk stops the journal too, and with it the server.
-func (l *Log) Add(e Entry) {
+func (l *Log) Add(e any) {
 	b, err := json.Marshal(e)
 	if err == nil {
 		l.mu.Lock()
@@ -117,7 +120,7 @@ func (l *Log) Add(e Entry) {
 		l.unsafe = true
 	}
 	if err != nil && !l.failed {
-		l.log.Error("cannot write the audit log: requests are being served without being logged", "err", err)
+		l.log.Error("cannot write the "+l.name+" log: requests are being served without being logged", "err", err)
 	}
 	l.failed = err != nil
 }
@@ -170,16 +173,24 @@ type Query struct {
 	By           string // ID of who called
 }
 
-func (q Query) wants(e Entry) bool {
+// line is an entry as it was written, with the keys that a Query looks at.
+type line struct {
+	At         time.Time
+	Tenant, By string
+	text       []byte
+}
+
+func (q Query) wants(e line) bool {
 	return (q.Since.IsZero() || !e.At.Before(q.Since)) && (q.Until.IsZero() || e.At.Before(q.Until)) &&
 		(q.Tenant == "" || q.Tenant == e.Tenant) && (q.By == "" || q.By == e.By)
 }
 
-// Each calls f with what was written, the oldest first, until f fails.
-func (l *Log) Each(ctx context.Context, q Query, f func(Entry) error) error {
+// Export copies the entries that a query selects, the oldest first.
+func (l *Log) Export(ctx context.Context, q Query, to io.Writer) error {
+	out := bufio.NewWriter(to)
 	var heads []*head
 	for n := 1; n <= maxWriters; n++ {
-		files, err := l.files(nameOf(n), q)
+		files, err := l.files(l.nameOf(n), q)
 		if err != nil {
 			return err
 		}
@@ -201,12 +212,12 @@ func (l *Log) Each(ctx context.Context, q Query, f func(Entry) error) error {
 			}
 		}
 		if first == nil {
-			return ctx.Err()
+			return cmp.Or(ctx.Err(), out.Flush())
 		}
 		if first.err != nil {
 			return first.err
 		}
-		if err := f(first.e); err != nil {
+		if _, err := out.Write(first.e.text); err != nil {
 			return err
 		}
 		first.step()
@@ -215,8 +226,8 @@ func (l *Log) Each(ctx context.Context, q Query, f func(Entry) error) error {
 
 // head is the next entry of what one server wrote.
 type head struct {
-	next func() (Entry, error, bool)
-	e    Entry
+	next func() (line, error, bool)
+	e    line
 	err  error
 	more bool
 }
@@ -238,11 +249,11 @@ func (l *Log) files(name string, q Query) ([]string, error) {
 }
 
 // entries reads files, one after the other. It ends with the first error.
-func entries(ctx context.Context, files []string, q Query) iter.Seq2[Entry, error] {
-	return func(yield func(Entry, error) bool) {
+func entries(ctx context.Context, files []string, q Query) iter.Seq2[line, error] {
+	return func(yield func(line, error) bool) {
 		for _, name := range files {
 			if more, err := eachOf(ctx, name, q, yield); err != nil {
-				yield(Entry{}, err)
+				yield(line{}, err)
 				return
 			} else if !more {
 				return
@@ -252,7 +263,7 @@ func entries(ctx context.Context, files []string, q Query) iter.Seq2[Entry, erro
 }
 
 // eachOf reads one file. more is false when nobody wants more.
-func eachOf(ctx context.Context, name string, q Query, yield func(Entry, error) bool) (more bool, err error) {
+func eachOf(ctx context.Context, name string, q Query, yield func(line, error) bool) (more bool, err error) {
 	file, err := os.Open(name)
 	if errors.Is(err, fs.ErrNotExist) { // removed meanwhile, as the oldest are
 		return true, nil
@@ -263,15 +274,15 @@ func eachOf(ctx context.Context, name string, q Query, yield func(Entry, error) 
 	defer file.Close()
 	r := bufio.NewReader(file)
 	for ctx.Err() == nil {
-		line, err := r.ReadBytes('\n')
+		text, err := r.ReadBytes('\n')
 		if errors.Is(err, io.EOF) { // a line without an end is being written, or was cut by a crash
 			return true, nil
 		}
 		if err != nil {
 			return false, fmt.Errorf("the audit log cannot be read: %w", err)
 		}
-		var e Entry
-		if json.Unmarshal(line, &e) != nil || !q.wants(e) { // torn by a crash: the next line is whole
+		e := line{text: text}
+		if json.Unmarshal(text, &e) != nil || !q.wants(e) { // torn by a crash: the next line is whole
 			continue
 		}
 		if !yield(e, nil) {

@@ -3,6 +3,7 @@ package audit
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"fmt"
 	"log/slog"
 	"os"
@@ -13,15 +14,22 @@ import (
 	"time"
 )
 
+const fileName = "audit.jsonl"
+
 var start = time.Date(2026, 12, 3, 8, 0, 0, 0, time.UTC)
 
 func read(t *testing.T, l *Log, q Query) (out []Entry) {
 	t.Helper()
-	if err := l.Each(t.Context(), q, func(e Entry) error {
-		out = append(out, e)
-		return nil
-	}); err != nil {
+	var text bytes.Buffer
+	if err := l.Export(t.Context(), q, &text); err != nil {
 		t.Fatal(err)
+	}
+	for line := range bytes.Lines(text.Bytes()) {
+		var e Entry
+		if err := json.Unmarshal(line, &e); err != nil {
+			t.Fatal(err)
+		}
+		out = append(out, e)
 	}
 	return out
 }

@@ -78,7 +78,8 @@ func (m *Member) serveAs(ctx context.Context, h *loop.Host, follows *heard) {
 // stand only the one knows that leads.
 func reads(r *http.Request) bool {
 	p := r.URL.Path
-	if r.Method != http.MethodGet && r.Method != http.MethodHead || apitype.OfModels(p) || strings.HasPrefix(p, "/v1/leases") || p == "/auth/callback" {
+	if r.Method != http.MethodGet && r.Method != http.MethodHead || apitype.OfModels(p) || strings.HasPrefix(p, "/v1/model-") || p == "/v1/report" ||
+		strings.HasPrefix(p, "/v1/leases") || p == "/auth/callback" {
 		return false
 	}
 	return !strings.HasPrefix(p, "/v1/") || !slices.Contains([]string{"attach", "exec", "forward", "files", "secrets"}, path.Base(p))

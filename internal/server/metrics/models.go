@@ -11,7 +11,7 @@ import (
 type models struct {
 	requests, good, tokens, seconds *prometheus.CounterVec
 	first, next                     *prometheus.HistogramVec
-	states, kvUse, prefixHits       *prometheus.GaugeVec
+	states, kvUse, prefixHits, gpus *prometheus.GaugeVec
 	waiting, switches               prometheus.Gauge
 
 	names bounded // of models, as there may be any number; under Metrics.mu
@@ -31,6 +31,7 @@ func (m *Metrics) newModels() *models {
 		states:     m.gauge("gpupool_models", "Models by state: awake (on a GPU), asleep (in host memory) or cold.", "state"),
 		kvUse:      m.gauge("gpupool_model_kv_cache_usage_ratio", "Share of the fullest replica's KV cache that running requests hold.", "model"),
 		prefixHits: m.gauge("gpupool_model_prefix_cache_hit_ratio", "Share of prompt tokens that a model's present engines found in their prefix caches.", "model"),
+		gpus:       m.gauge("gpupool_model_gpus", "GPUs that model workers hold (held), and that the models in use would need packed by memory (static) or each on its own (dedicated).", "placement"),
 		waiting:    m.gauge("gpupool_model_requests_waiting", "Model requests queued for an engine.").WithLabelValues(),
 		switches:   m.gauge("gpupool_model_switches", "Model swaps on GPUs since the server started.").WithLabelValues(),
 	}
@@ -88,4 +89,11 @@ func (m *Metrics) Models(all map[string]apitype.Model, switches uint64) {
 	}
 	m.models.waiting.Set(float64(waiting))
 	m.models.switches.Set(float64(switches))
+}
+
+// ModelGPUs sets the GPUs that the models hold, and those of the alternatives.
+func (m *Metrics) ModelGPUs(held, static, dedicated float64) {
+	m.models.gpus.WithLabelValues("held").Set(held)
+	m.models.gpus.WithLabelValues("static").Set(static)
+	m.models.gpus.WithLabelValues("dedicated").Set(dedicated)
 }

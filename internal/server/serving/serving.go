@@ -17,7 +17,9 @@ import (
 	"github.com/gpupool/gpupool/internal/models/endpoint"
 	"github.com/gpupool/gpupool/internal/models/openai"
 	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/server/audit"
 	"github.com/gpupool/gpupool/internal/server/loop"
+	"github.com/gpupool/gpupool/internal/server/modelhistory"
 	"github.com/gpupool/gpupool/internal/site"
 )
 
@@ -41,6 +43,8 @@ type Options struct {
 	Limits    *openai.Limits
 	Used      openai.Used // may be nil
 	Usage     string      // file for the usage totals; "" means none
+	Savings   string      // the same for GPU hours
+	Requests  *audit.Log  // the request log; may be nil
 	Log       *slog.Logger
 }
 
@@ -48,6 +52,7 @@ type Options struct {
 type Serving struct {
 	Options
 	Gateway   *openai.Gateway
+	History   *modelhistory.History
 	endpoint  *endpoint.Endpoint
 	pool      *pool
 	changing  sync.Mutex // guards Fixed, leads and changes of the stored models
@@ -72,9 +77,10 @@ func New(o Options) *Serving {
 		ownUser: ownUser(), reload: make(chan struct{}, 1), lessons: make(chan lessonOf, 256)}
 	s.catalogue.described = map[string]*cached{}
 	s.files = newFileReader(s.loadSoon)
+	s.History = modelhistory.New(o.Requests, s.sampleGPUs)
 	s.endpoint = endpoint.New(endpoint.Options{Pool: s.pool, Programs: o.Programs, Scheduler: schedule.New(schedule.Config{NoPrewarm: o.NoPrewarm}), Log: o.Log,
-		HostMiB: o.HostMiB, Downloaded: s.downloaded, Wanted: s.pool.wanted})
-	s.Gateway = &openai.Gateway{Endpoint: s.endpoint, Limits: o.Limits, Used: o.Used, Account: s.usage.add, Log: o.Log}
+		HostMiB: o.HostMiB, Downloaded: s.downloaded, Wanted: s.pool.wanted, Reported: s.History.Observe})
+	s.Gateway = &openai.Gateway{Endpoint: s.endpoint, Limits: o.Limits, Used: o.Used, Account: s.account, Log: o.Log}
 	if o.Usage != "" {
 		s.Gateway.Dir = filepath.Dir(o.Usage)
 	}
@@ -88,6 +94,7 @@ func (s *Serving) Run(ctx context.Context) {
 	}
 	var all sync.WaitGroup
 	all.Go(func() { s.endpoint.Run(ctx) })
+	all.Go(func() { s.History.Run(ctx, s.Savings, s.Log) })
 	s.awaitFiles(ctx)
 	s.load()
 	all.Go(func() { s.warnOfConfigured(ctx) })
@@ -130,8 +137,9 @@ func (s *Serving) awaitFiles(ctx context.Context) {
 	}
 }
 
-// Close saves the usage totals. Call it after the last request has ended.
+// Close saves the usage totals and the GPU hours. Call it after the last request has ended.
 func (s *Serving) Close() {
+	s.History.Save(s.Log)
 	s.usage.keep()
 	s.usage.close()
 }

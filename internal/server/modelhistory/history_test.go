@@ -1,0 +1,163 @@
+package modelhistory
+
+import (
+	"fmt"
+	"log/slog"
+	"math"
+	"os"
+	"path/filepath"
+	"runtime"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/openai"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
+	"github.com/gpupool/gpupool/internal/site/runner"
+)
+
+func report(h *History, model string, state, changes schedule.State) {
+	h.Observe(endpoint.Task{ID: runner.ID{Task: 7}, Devices: []string{"x", "y"}},
+		[]protocol.Status{{Model: model, State: state, Changes: changes, Placement: protocol.Placement{Device: 1, Devices: 1}}})
+}
+
+func TestWhereTheTimeWent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := New(nil, nil)
+		pass := func(seconds int, state, changes schedule.State) {
+			report(h, "m", state, changes)
+			time.Sleep(time.Duration(seconds) * time.Second)
+		}
+		want := func(u openai.Usage, times string) {
+			t.Helper()
+			h.Add(openai.Caller{}, u, "m")
+			r := h.Activity(0, u.Tenant, nil).Requests
+			if got := fmt.Sprint(r[0].QueueS, r[0].StartS, r[0].WakeS, r[0].PausedS, r[0].TotalS); got != times || len(r) != 1 {
+				t.Errorf("%s: queue, start, wake, paused and total are %s, want %s; it sees %d requests", u.Tenant, got, times, len(r))
+			}
+		}
+		cold := openai.Usage{Tenant: "cold", Began: time.Now(), Worker: 7, Engine: "m"}
+		pass(1, schedule.Cold, "")
+		pass(60, schedule.Cold, schedule.Awake)
+		want(openai.Usage{Tenant: "impatient", Began: cold.Began, Left: true}, "1 60 0 0 61")
+		cold.Sent = time.Now()
+		pass(5, schedule.Awake, "")
+		pass(1, schedule.Awake, schedule.Asleep)
+		warm := openai.Usage{Tenant: "warm", Began: time.Now(), Worker: 7, Engine: "m"}
+		pass(3, schedule.Asleep, "")
+		pass(2, schedule.Asleep, schedule.Awake)
+		warm.Sent = time.Now()
+		pass(4, schedule.Awake, "")
+		want(cold, "1 60 0 6 76")
+		want(warm, "3 0 2 0 9")
+
+		h.Observe(endpoint.Task{ID: runner.ID{Task: 7}}, nil)
+		spans := h.Activity(time.Second, "stranger", nil).Spans
+		if len(spans) != 1 || spans[0].Model != "" || spans[0].To.IsZero() || fmt.Sprint(spans[0].Devices) != "[y]" {
+			t.Errorf("want one span on GPU y that has ended and has no name, got %+v", spans)
+		}
+	})
+}
+
+func TestSavings(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { // Its clock starts at midnight on 2000-01-01.
+		file, log := filepath.Join(t.TempDir(), "savings"), slog.New(slog.DiscardHandler)
+		start := func() *History {
+			h := New(nil, func() (float64, map[string]Size) {
+				return 1, map[string]Size{"a": {1, 0.4}, "b": {1, 0.7}, "wide": {2, 0.5}, "unused": {8, 1}, "broken": {8, 1}}
+			})
+			go h.Run(t.Context(), file, log)
+			synctest.Wait()
+			return h
+		}
+		h := start()
+		for _, name := range []string{"a", "b", "wide", "removed"} {
+			h.Add(openai.Caller{}, openai.Usage{}, name)
+		}
+		h.Add(openai.Caller{}, openai.Usage{Error: "unavailable"}, "broken")
+		time.Sleep(time.Second)
+		h.Save(log)
+		h.mu.Lock()
+		h.file = ""
+		h.mu.Unlock()
+
+		h = start()
+		h.mu.Lock()
+		h.file = "" // Two days of writes would take long.
+		h.mu.Unlock()
+		time.Sleep(48 * time.Hour)
+		for day, want := range map[string]string{"2000-01-01": "24 72 96 1", "2000-01-02": "24 0 0 0"} {
+			r := h.Report(day, day)
+			if got := fmt.Sprint(math.Round(r.HeldHours), math.Round(r.StaticHours), math.Round(r.DedicatedHours), r.Judged); got != want {
+				t.Errorf("%s: held, static, dedicated and judged are %s, want %s", day, got, want)
+			}
+		}
+
+		if err := os.WriteFile(file, []byte("{damaged"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		start()
+		time.Sleep(2 * saveEvery)
+		if text, _ := os.ReadFile(file); string(text) != "{damaged" {
+			t.Errorf("a damaged file was replaced by %s", text)
+		}
+	})
+}
+
+// swapping returns a history with as many spans as a model keeps, and a function that adds a request.
+func swapping(t testing.TB, dir string) (*History, func()) {
+	t.Helper()
+	log, err := OpenLog(dir, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = log.Close() })
+	const model = "Qwen/Qwen3-8B"
+	h := New(log, nil)
+	for range maxSpans {
+		report(h, model, schedule.Asleep, "")
+		report(h, model, schedule.Awake, "")
+	}
+	return h, func() {
+		h.Add(openai.Caller{Key: "0123456789abcdef", KeyName: "support-bot"}, openai.Usage{Model: model, Tenant: "research", Prompt: 1234, Tokens: 345,
+			Began: time.Now().Add(-4321 * time.Millisecond), First: 1234 * time.Millisecond, Sent: time.Now(), Worker: 7, Engine: model}, model)
+	}
+}
+
+func TestMemoryIsBounded(t *testing.T) {
+	h, add := swapping(t, t.TempDir())
+	for range maxRecent + 5 {
+		add()
+	}
+	if a := h.Activity(time.Hour, "", nil); len(h.recent) != maxRecent || len(a.Requests) != recentPerModel || len(a.Spans) != maxSpans {
+		t.Errorf("%d requests are kept, and %d shown with %d spans", len(h.recent), len(a.Requests), len(a.Spans))
+	}
+}
+
+// BenchmarkAdd shows the bounds of memory and disk with -benchtime 1000000x or more.
+func BenchmarkAdd(b *testing.B) {
+	dir := b.TempDir()
+	h, add := swapping(b, dir)
+	for b.Loop() {
+		add()
+	}
+	var usage syscall.Rusage
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage)
+	b.ReportMetric(float64(usage.Utime.Nano()+usage.Stime.Nano())/float64(b.N), "cpu-ns/op")
+	var memory runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&memory)
+	runtime.KeepAlive(h)
+	b.ReportMetric(float64(memory.HeapAlloc)/(1<<20), "heap-MiB")
+	files, _ := filepath.Glob(filepath.Join(dir, "requests", "*"))
+	var size int64
+	for _, file := range files {
+		if info, err := os.Stat(file); err == nil {
+			size += info.Size()
+		}
+	}
+	b.ReportMetric(float64(size)/(1<<20), "disk-MiB")
+}

@@ -1,0 +1,104 @@
+package modelhistory
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/endpoint"
+	"github.com/gpupool/gpupool/internal/models/openai"
+	"github.com/gpupool/gpupool/internal/models/schedule"
+	"github.com/gpupool/gpupool/internal/models/worker/protocol"
+)
+
+// A model keeps at most maxSpans, until it has had no engine for keepSpans.
+const (
+	maxSpans  = 1000
+	keepSpans = time.Hour
+)
+
+// The states of a span.
+const (
+	starting = "starting"
+	waking   = "waking"
+	awake    = "awake"
+)
+
+type engineID struct {
+	worker uint64
+	name   string
+}
+
+type span struct {
+	apitype.ModelSpan
+	engine engineID
+}
+
+// within reports whether the span lasted into a period up to now.
+func (s *span) within(period time.Duration) bool { return s.To.IsZero() || time.Since(s.To) < period }
+
+// overlap is how much of an interval lies in the span.
+func (s *span) overlap(from, to time.Time) time.Duration {
+	return max(min(cmp.Or(s.To, to).Sub(from), to.Sub(from))-max(s.From.Sub(from), 0), 0)
+}
+
+// stateOf returns "" for an engine that is cold or stopping.
+func stateOf(s protocol.Status) string {
+	switch {
+	case cmp.Or(s.Changes, s.State) == schedule.Cold:
+		return ""
+	case s.Changes != schedule.Awake:
+		return string(cmp.Or(s.Changes, s.State))
+	case s.State == schedule.Asleep && !s.Suspended:
+		return waking
+	}
+	return starting
+}
+
+// Observe is endpoint.Options.Reported.
+func (h *History) Observe(worker endpoint.Task, engines []protocol.Status) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	now := time.Now()
+	for id, s := range h.open { // order: each ends alone
+		lasts := func(e protocol.Status) bool { return e.Model == id.name && stateOf(e) == s.State }
+		if id.worker == worker.ID.Task && !slices.ContainsFunc(engines, lasts) {
+			s.To = now
+			delete(h.open, id)
+		}
+	}
+	for _, e := range engines {
+		s := &span{apitype.ModelSpan{Model: schedule.ModelOf(e.Model), State: stateOf(e), From: now}, engineID{worker.ID.Task, e.Model}}
+		if s.State == "" || h.open[s.engine] != nil {
+			continue
+		}
+		for i, id := range worker.Devices {
+			if e.Devices == 0 || e.Device <= i && i < e.Device+e.Devices {
+				s.Devices = append(s.Devices, id)
+			}
+		}
+		h.open[s.engine], h.spans[s.Model] = s, appendBounded(h.spans[s.Model], s, maxSpans)
+	}
+}
+
+// explain divides a request's time by the states of its engine. One that never got an engine has waited for any of
+// its model's, whose spans may overlap.
+func explain(r *apitype.ModelRequest, u openai.Usage, spans []*span, now time.Time) {
+	sent := cmp.Or(u.Sent, now)
+	var start, wake, paused time.Duration
+	for _, s := range spans {
+		if s.State == awake || u.Engine != "" && s.engine != (engineID{u.Worker, u.Engine}) {
+			continue
+		}
+		switch paused += s.overlap(sent, now); s.State {
+		case starting:
+			start += s.overlap(u.Began, sent)
+		case waking:
+			wake += s.overlap(u.Began, sent)
+		}
+	}
+	waited := sent.Sub(u.Began)
+	r.StartS, r.WakeS = seconds(min(start, waited)), seconds(wake)
+	r.QueueS, r.PausedS = seconds(max(waited-start-wake, 0)), seconds(paused)
+}

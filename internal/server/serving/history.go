@@ -1,0 +1,48 @@
+package serving
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/models/cost"
+	"github.com/gpupool/gpupool/internal/models/openai"
+	"github.com/gpupool/gpupool/internal/server/modelhistory"
+)
+
+// account counts and logs a request that has ended.
+func (s *Serving) account(c openai.Caller, u openai.Usage) {
+	s.usage.add(c, u)
+	base := u.Model
+	if m := s.endpoint.Catalogue().Find(base, ""); m != nil {
+		base = cmp.Or(m.Base, base)
+	}
+	s.History.Add(c, u, base)
+}
+
+// sampleGPUs is a modelhistory.Sampler. A model takes its declared size, or else the least that it starts with.
+func (s *Serving) sampleGPUs() (held float64, sizes map[string]modelhistory.Size) {
+	workers, _ := s.pool.Tasks()
+	for _, w := range workers {
+		held += float64(len(w.Devices)) * float64(w.SliceMiB) / float64(max(w.DeviceMiB, 1))
+	}
+	s.loading.Lock()
+	defer s.loading.Unlock()
+	sizes = map[string]modelhistory.Size{}
+	for _, d := range s.loaded {
+		m, usable := d.Memory, max(cost.Usable(d.largest.totalMiB), 1)
+		mib := cmp.Or(d.largest.size(m).AwakeMiB, usable)
+		if m.Share == 1 {
+			mib = usable
+		} else if m.Elastic() {
+			mib = m.BaseMiB() + m.RequiredKVMiB()
+		}
+		sizes[d.Name] = modelhistory.Size{GPUs: max(m.Devices, 1), Share: float64(mib) / float64(usable)}
+	}
+	return held, sizes
+}
+
+// Activity returns what a tenant may see of a period up to now. The tenant "" sees all.
+func (s *Serving) Activity(period time.Duration, tenant string) apitype.ModelActivity {
+	return s.History.Activity(period, tenant, visibleTo(tenant, s.all()))
+}
