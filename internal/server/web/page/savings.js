@@ -3,6 +3,7 @@
 // this page samples while it is open.
 import { el, fill, table } from './dom.js';
 import { chart } from './chart.js';
+import { daySteps, modelSavings } from './modelsavings.js';
 import { call } from './net.js';
 import { clock, num, percent, span } from './words.js';
 
@@ -23,13 +24,12 @@ export function savings(root, store) {
 
   function report(byDay, byPool) {
     const t = byDay.total;
-    const many = byDay.rows.length > 1;
+    const many = byDay.rows.some((r) => r.hours > 0);
     if (many) {
       days ??= chart('GPUs by day', [{ key: 'would', name: 'static allocation', style: 'would' }, { key: 'held', name: 'allocated', style: 'held' }]);
-      const rows = byDay.rows.filter((r) => r.hours > 0);
-      requestAnimationFrame(() => days.show(rows.map((r) => ({ at: Date.parse(r.day), held: r.held_gpu_hours / r.hours, would: r.static_gpus_mean }))));
+      requestAnimationFrame(() => days.show(daySteps(byDay.rows, (r) => ({ held: r.held_gpu_hours / r.hours, would: r.static_gpus_mean }))));
     }
-    fill(books, el('div', { class: 'tiles' }, [
+    fill(books, byDay.models && modelSavings(byDay.models), el('div', { class: 'tiles' }, [
       ['saved', saved(t.held_gpu_hours, t.static_gpu_hours)], ['GPU hours allocated', num(t.held_gpu_hours)], ['of those idle', num(t.held_idle_gpu_hours)],
       ['static: GPU hours allocated', num(t.static_gpu_hours)], ['static: of those idle', num(t.static_idle_gpu_hours)], ['static: peak GPUs', num(t.static_gpus_peak)],
     ].map(([k, v]) => el('div', { class: 'card' }, el('div', { class: 'dim' }, k), el('div', { class: 'big' }, v)))),

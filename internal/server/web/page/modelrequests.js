@@ -1,0 +1,49 @@
+// The latest requests, and where the time of each went.
+import { bar, el, table } from './dom.js';
+import { clock, num } from './words.js';
+
+// seconds writes a latency with the digits that matter.
+export function seconds(s) {
+  if (!s) return '–';
+  return s < 1 ? `${Math.ceil(1000 * s)} ms` : `${s.toFixed(1)} s`;
+}
+
+// ttft writes the median and the p95 of the requests that streamed.
+export function ttft(requests) {
+  const times = requests.map((r) => r.ttft_s).filter(Boolean).sort((a, b) => a - b);
+  return times.length ? [0.5, 0.95].map((q) => seconds(times[Math.ceil(q * times.length) - 1])).join(' / ') : '–';
+}
+
+// goodShare rounds down, so that one bad request never reads as 100 %.
+export function goodShare(good, judged) {
+  if (!judged) return '–';
+  return el('span', { class: good < 0.95 * judged ? 'poor' : null, title: `${num(good)} of ${num(judged)}` }, `${Math.floor(1000 * good / judged) / 10} %`);
+}
+
+export function requestTable(requests) {
+  const longest = Math.max(...requests.map((r) => r.total_s));
+  return table('Recent requests', [
+    { name: 'Model', cell: (r) => r.model },
+    { name: 'Time', cell: (r) => clock(r.at, true) },
+    { name: 'Key', cell: (r) => `${r.key_name || r.key} (${r.tenant})` },
+    { name: 'Status', cell: status },
+    { name: 'Tokens in / out', class: 'n', cell: (r) => `${num(r.prompt_tokens)} / ${num(r.completion_tokens)}` },
+    { name: 'TTFT', class: 'n', cell: (r) => seconds(r.ttft_s) },
+    { name: 'Total', class: 'n', cell: (r) => seconds(r.total_s) },
+    { name: 'Where the time went', class: 'wide', cell: (r) => breakdown(r, longest) },
+  ], requests, 'No such request since the server started.');
+}
+
+function status(r) {
+  if (r.status !== 'ok') return el('span', { class: 'fault' }, r.status);
+  return r.verdict === 'bad' ? el('span', { class: 'poor' }, 'too slow') : r.verdict ?? 'ok';
+}
+
+function breakdown(r, longest) {
+  const waited = r.queue_s + r.start_s + r.wake_s;
+  const prefill = Math.max(r.ttft_s - waited, 0);
+  const phases = Object.entries({ queue: r.queue_s, start: r.start_s, wake: r.wake_s, prefill, answer: r.total_s - waited - prefill - r.paused_s, paused: r.paused_s })
+    .filter(([, s]) => s > r.total_s / 100);
+  return el('div', { class: 'phases' }, bar(phases.map(([name, s]) => ({ share: s / longest, class: `in-${name}`, name }))),
+    phases.map(([name, s]) => el('small', { class: `in-${name}` }, `${name} ${seconds(s)}`)));
+}
