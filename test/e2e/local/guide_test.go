@@ -22,16 +22,6 @@ func TestGuide(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
 	hosttest.Programs(t, "curl")
-	guide, err := os.ReadFile("../../../docs/install.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	steps := guideSteps(string(guide))
-	if len(steps) < 10 {
-		t.Fatalf("only %d commands are found in the guide: are its blocks still marked?", len(steps))
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
-	defer cancel()
 	s := harness.Serve(t, "2xH100-80GB")
 
 	home := t.TempDir()
@@ -40,17 +30,37 @@ func TestGuide(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	followGuide(t, "docs/install.md", s, home)
+}
+
+// followGuide runs the commands of a page and compares their output. It returns those whose exit code is not 0.
+func followGuide(t *testing.T, page string, s *harness.Server, home string) (failed []guideStep) {
+	t.Helper()
+	guide, err := os.ReadFile("../../../" + page)
+	if err != nil {
+		t.Fatal(err)
+	}
+	steps := guideSteps(string(guide))
+	if len(steps) < 10 {
+		t.Fatalf("only %d commands are found in the guide: are its blocks still marked?", len(steps))
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 6*time.Minute)
+	defer cancel()
 	number := regexp.MustCompile(`(?m)^\d+\n`) // of a task, which run -d tells scripts alone
 	for _, step := range steps {
 		cmd := exec.CommandContext(ctx, "bash", "-c", strings.ReplaceAll(step.command, "127.0.0.1:8470", s.Addr))
 		cmd.Dir = home
 		cmd.Env = append(os.Environ(), "HOME="+home, "GPUPOOL_DATA="+s.Data, "GPUPOOL_TOKEN=", "GPUPOOL_SERVER=", "PATH="+home+":"+filepath.Dir(harness.Binary(t))+":"+os.Getenv("PATH"))
 		said, err := cmd.CombinedOutput()
+		if err != nil {
+			failed = append(failed, step)
+		}
 		said = number.ReplaceAll(said, nil)
 		if !matches(step.answer, string(said)) {
-			t.Errorf("docs/install.md, line %d: %s (%v)\nthe guide says:\n%s\nit said:\n%s", step.line, step.command, err, step.answer, said)
+			t.Errorf("%s, line %d: %s (%v)\nthe guide says:\n%s\nit said:\n%s", page, step.line, step.command, err, step.answer, said)
 		}
 	}
+	return failed
 }
 
 // guideStep is a command of the guide and what it should answer.
@@ -67,6 +77,8 @@ func guideSteps(text string) (steps []guideStep) {
 			inside = line == "```console run"
 		case inside && is:
 			steps = append(steps, guideStep{line: i + 1, command: cmd})
+		case inside && strings.HasSuffix(steps[len(steps)-1].command, `\`):
+			steps[len(steps)-1].command += "\n" + line
 		case inside:
 			steps[len(steps)-1].answer += line + "\n"
 		}

@@ -54,15 +54,20 @@ func TestModelsReplay(t *testing.T) {
 // stand-ins that take real engines' times.
 func TestHeadlineAgreesWithSimulator(t *testing.T) {
 	s := newTimedServer(t, 5)
+	s.addHeadlineModels()
+	s.wantAgreement(40, 5, "5m")
+}
+
+func (s *modelServer) addHeadlineModels() {
 	kinds := []struct {
 		shape int // see unrelatedModel
 		step  string
 	}{{0, "8.6ms"}, {2, "11.9ms"}, {3, "13.4ms"}, {1, "13.4ms"}}
+	uses := strings.Fields("chat code sql docs mail faq legal sales tags ops")
 	for i := range 40 {
 		k := kinds[[10]int{0, 0, 0, 0, 0, 0, 1, 1, 2, 3}[i%10]]
-		s.addModel(fmt.Sprintf("model-%d", i), unrelatedModel(4*i+k.shape), "--env", "STANDIN_TOKEN_TIME="+k.step, "--first-token", cmp.Or(os.Getenv("HEADLINE_TTFT"), "10s"))
+		s.addModel(uses[i%10]+[]string{"-en", "-de", "-fr", "-es"}[i/10], unrelatedModel(4*i+k.shape), "--env", "STANDIN_TOKEN_TIME="+k.step, "--first-token", cmp.Or(os.Getenv("HEADLINE_TTFT"), "10s"))
 	}
-	s.wantAgreement(40, "5m")
 }
 
 // TestHeadlineMixedAgreesWithSimulator does the same for a catalogue like that of the benchmark team-mixed: models on
@@ -94,7 +99,7 @@ func TestHeadlineMixedAgreesWithSimulator(t *testing.T) {
 		}
 	}
 	s.ask("70b-on-4-0", "70b-on-2-0") // Engines that started on narrower workers would have to start again.
-	s.wantAgreement(17, "3m30s")
+	s.wantAgreement(17, 4, "3m30s")
 	for _, k := range kinds[:2] {
 		if wakes := len(s.events("wake", k.name+"-0")); wakes < 2 {
 			t.Errorf("%s woke %d times, want it swapped with the other models", k.name, wakes)
@@ -112,8 +117,9 @@ func newTimedServer(t *testing.T, gpus int) *modelServer {
 	return s
 }
 
-// wantAgreement replays the benchmark's requests to so many models, and compares the result with the simulator's.
-func (s *modelServer) wantAgreement(models int, duration string) {
+// wantAgreement replays the benchmark's requests to so many models, and compares the result with the simulator's
+// and the planner's.
+func (s *modelServer) wantAgreement(models, gpus int, duration string) {
 	s.t.Helper()
 	r := s.replay("--duration", cmp.Or(os.Getenv("HEADLINE_FOR"), duration), "--seed", cmp.Or(os.Getenv("HEADLINE_SEED"), "1"))
 	s.t.Logf("%d models on %d workers, %d requests, %d starts, %d wakes %v\nmeasured  %v\nsimulated %v", len(r.Models), r.Workers,
@@ -121,6 +127,7 @@ func (s *modelServer) wantAgreement(models int, duration string) {
 	if len(r.Models) != models || r.Measured.Failed > 0 || math.Abs(r.Measured.Good-r.Predicted.Good) > 0.03 {
 		s.t.Error("want no request failed, and good requests within 3 points of the simulator")
 	}
+	s.wantRoundTrip(r.Measured, gpus)
 	s.wantNoEngineFailures()
 }
 
