@@ -42,6 +42,11 @@ func (s *modelServer) wantRoundTrip(measured slo.Summary, gpus int) {
 	s.t.Helper()
 	p, csv := s.planLast(measured.Requests, gpus)
 	s.t.Logf("the log has %d good requests\nplanned   %v\n%s\n%s", strings.Count(csv, ",ok,good,"), p.OnHosts.Cells(), strings.Join(p.Summary, "\n"), s.mustRun("report"))
+	for line := range strings.Lines(csv) {
+		if !strings.Contains(line, ",ok,good,") {
+			s.t.Log(strings.TrimSpace(line))
+		}
+	}
 	if math.Abs(measured.Good-p.OnHosts.Good) > 0.03 {
 		s.t.Error("want good requests within 3 points of the plan")
 	}
