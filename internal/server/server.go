@@ -292,7 +292,7 @@ const portAgain = 10 * time.Second
 func (s *Server) answer(ctx context.Context, h http.Handler, url string, alive, run func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	srv := newHTTPServer(ctx, h, s.o.Log)
+	srv := newHTTPServer(ctx, withLiveness(h, alive), s.o.Log)
 	srv.ConnContext, srv.ConnState = s.access.Know, s.access.Left
 	if s.here != nil {
 		go srv.Serve(s.here) //nolint:errcheck // it is closed at the end

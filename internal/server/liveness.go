@@ -1,0 +1,18 @@
+package server
+
+import (
+	"context"
+	"net/http"
+)
+
+// withLiveness makes /healthz?loop wait for a turn of the event loop, so that a probe times out if that is stuck.
+// Earlier releases ignore the query, so their images pass the same probe.
+func withLiveness(next http.Handler, alive func(context.Context) error) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.RequestURI == "/healthz?loop" && alive(r.Context()) != nil {
+			http.Error(w, "the event loop does not respond", http.StatusServiceUnavailable)
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
+}
