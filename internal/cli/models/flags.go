@@ -175,7 +175,7 @@ func ResolvePaths(s *apitype.ModelSpec, dir string) {
 	switch {
 	case s.Dir != "":
 		return
-	case isOpaque(s.Command):
+	case engine.IsOpaque(s.Command):
 		if hasRelativePath(strings.Join(s.Command, " "), dir) {
 			s.Dir = dir
 		}
@@ -190,15 +190,6 @@ func ResolvePaths(s *apitype.ModelSpec, dir string) {
 			s.Command[i] = option + absolute(word)
 		}
 	}
-}
-
-// isOpaque reports whether a command's words cannot be rewritten safely: it is a shell script, or some of
-// its paths are a container's.
-func isOpaque(command []string) bool {
-	isScript := len(command) > 2 && strings.HasSuffix(command[0], "sh") && strings.HasPrefix(command[1], "-") && strings.HasSuffix(command[1], "c")
-	return isScript || slices.ContainsFunc(command, func(word string) bool {
-		return slices.Contains([]string{"docker", "podman", "nerdctl"}, filepath.Base(word))
-	})
 }
 
 // isLocalPath tells a relative path from a Hugging Face ID, a subcommand or another value. path is where it would lead.

@@ -26,8 +26,8 @@ func (k Kind) Address(fields map[string]json.RawMessage, served string, adapter 
 	}
 	if k.address != nil {
 		k.address(fields, served, adapter)
-	} else {
-		addressByModel(fields, served, adapter)
+	} else if adapter != nil { // An adapter is a model of its own, and an unknown model is refused.
+		fields["model"] = jsonString(cmp.Or(adapter.ID, adapter.Name))
 	}
 }
 
@@ -35,13 +35,6 @@ func (k Kind) Address(fields map[string]json.RawMessage, served string, adapter 
 // or SGLang's /v1/responses, the base model would answer, so a request for an adapter must be refused.
 func (k Kind) SelectsAdapter(path string) bool {
 	return k.Adapters && (k.adapterPaths == nil || slices.Contains(k.adapterPaths, strings.TrimSuffix(path, "/")))
-}
-
-// addressByModel is for engines where an adapter is a model of its own, and an unknown model is refused.
-func addressByModel(fields map[string]json.RawMessage, _ string, adapter *Loaded) {
-	if adapter != nil {
-		fields["model"] = jsonString(cmp.Or(adapter.ID, adapter.Name))
-	}
 }
 
 func jsonString(s string) json.RawMessage {

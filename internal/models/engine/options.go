@@ -51,17 +51,22 @@ type Options struct {
 // gpupool cannot add options to it.
 func Detect(command []string) string {
 	name, earliest := "command", len(command)
-	// These start the engine in another file system, where the files that gpupool adds are missing.
-	if slices.Contains([]string{"docker", "podman", "nerdctl", "ssh", "srun", "apptainer", "singularity"}, filepath.Base(first(command))) ||
-		FindContainer(command) != nil {
+	if IsOpaque(command) {
 		return name
 	}
 	for _, k := range kinds() {
-		if i := findProgram(command, k.isProgram); i >= 0 && i < earliest && !IsScript(command) {
+		if i := findProgram(command, k.isProgram); i >= 0 && i < earliest {
 			name, earliest = k.Name, i
 		}
 	}
 	return name
+}
+
+// IsOpaque reports whether a command is a script, or starts its engine in another file system. Its paths can then be
+// neither checked nor rewritten, and no option can be added.
+func IsOpaque(command []string) bool {
+	launchers := []string{"docker", "podman", "nerdctl", "ssh", "srun", "apptainer", "singularity"}
+	return IsScript(command) || FindContainer(command) != nil || slices.Contains(launchers, filepath.Base(first(command)))
 }
 
 // Options reads a command and its environment.

@@ -153,13 +153,18 @@ func sizeVLLM(c *Command, s Setup) {
 	}
 }
 
+// RoundRank rounds an adapter's rank up to one that vLLM accepts.
+func RoundRank(rank int) int {
+	ranks := []int{8, 16, 32, 64, 128, 256, 320, 512}
+	i, _ := slices.BinarySearch(ranks, rank)
+	return ranks[min(i, len(ranks)-1)]
+}
+
 func enableVLLMAdapters(c *Command, lora LoRA) {
-	ranks := []int{8, 16, 32, 64, 128, 256, 320, 512} // vLLM accepts no others
-	i, _ := slices.BinarySearch(ranks, cmp.Or(lora.Rank, 16))
 	c.Env = append(c.Env, "VLLM_ALLOW_RUNTIME_LORA_UPDATING=1")
 	c.add("--enable-lora")
 	c.add("--max-loras", strconv.Itoa(max(lora.Slots, 1)))
-	c.add("--max-lora-r|ank", strconv.Itoa(ranks[min(i, len(ranks)-1)]))
+	c.add("--max-lora-r|ank", strconv.Itoa(RoundRank(cmp.Or(lora.Rank, 16))))
 	if c.user.has("-dp", "--data-parallel-size") && !c.user.has("-asc") { // several API servers cannot load adapters
 		c.offer("--api-server-count", "1")
 	}

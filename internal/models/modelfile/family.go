@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
 // setFamily hashes everything that an engine keeps when it reloads weights.
@@ -23,7 +25,7 @@ func (info *Info) setFamily(config object) error {
 	if err != nil || !hasTokenizer {
 		return err
 	}
-	addKeyTraits(traits, "config.json", config)
+	traits["config.json"] = digest(normalize(config))
 	var layout [sha256.Size]byte // The order of tensors does not matter.
 	for name, t := range info.tensors {
 		sum := sha256.Sum256(fmt.Append(nil, name, " ", t.dtype, t.shape))
@@ -33,6 +35,8 @@ func (info *Info) setFamily(config object) error {
 	info.Family = digest(traits)
 	return nil
 }
+
+var vocabularyOrCode = lazyregexp.New(`^((tokenizer|tekken|vocab)\.json|(vocab|merges)\.txt)$|\.(model|model\.v.*|tiktoken|py)$`)
 
 // addFileTraits adds the tokenizer, the chat template, the sampling defaults and custom code.
 func addFileTraits(traits map[string]string, dir string) (hasTokenizer bool, err error) {
@@ -44,9 +48,6 @@ func addFileTraits(traits map[string]string, dir string) (hasTokenizer bool, err
 		"tokenizer_config.json", "special_tokens_map.json", "added_tokens.json", "generation_config.json", "chat_template.json",
 		"preprocessor_config.json", "processor_config.json", "sentence_bert_config.json", "1_Pooling/config.json",
 	} {
-		if top, _, _ := strings.Cut(name, "/"); !slices.Contains(names, top) {
-			continue
-		}
 		o, err := readOptionalObject(filepath.Join(dir, name))
 		if err != nil {
 			return false, err
@@ -55,7 +56,9 @@ func addFileTraits(traits map[string]string, dir string) (hasTokenizer bool, err
 			traits["chat template"] = digest(template)
 			delete(o, "chat_template")
 		}
-		addKeyTraits(traits, name, o)
+		if o = normalize(o); len(o) > 0 { // An absent file equals one without keys that matter.
+			traits[name] = digest(o)
+		}
 	}
 	if path := filepath.Join(dir, "chat_template.jinja"); exists(path) { // it overrides the other places
 		template, err := readSmallFile(path)
@@ -64,31 +67,13 @@ func addFileTraits(traits map[string]string, dir string) (hasTokenizer bool, err
 		}
 		traits["chat template"] = digest(string(template))
 	}
-	vocabularies := []string{"tokenizer.json", "tekken.json", "vocab.json", "vocab.txt", "merges.txt", "*.model", "*.model.v*", "*.tiktoken"}
-	for _, pattern := range append(vocabularies, "*.py") {
-		for _, name := range names {
-			if matches, _ := filepath.Match(pattern, name); !matches { // the patterns are valid
-				continue
-			}
-			if traits[name], err = parseFile(filepath.Join(dir, name), hashContent); err != nil {
-				return false, err
-			}
-			hasTokenizer = hasTokenizer || pattern != "*.py"
+	for _, name := range filter(names, vocabularyOrCode().MatchString) {
+		if traits[name], err = parseFile(filepath.Join(dir, name), hashContent); err != nil {
+			return false, err
 		}
+		hasTokenizer = hasTokenizer || filepath.Ext(name) != ".py"
 	}
 	return hasTokenizer, nil
-}
-
-// addKeyTraits adds each key of a JSON file that matters. An absent file equals one without such keys.
-func addKeyTraits(traits map[string]string, file string, o object) {
-	const maxKeys = 1 << 10
-	if len(o) > maxKeys {
-		traits[file] = digest(o)
-		return
-	}
-	for key, value := range normalize(o) {
-		traits[fmt.Sprintf("%s's %s", file, key)] = digest(value)
-	}
 }
 
 // normalize drops the keys that only record how a model was trained or saved.

@@ -47,9 +47,12 @@ func hasWord(word string) func(string) bool {
 	return regexp.MustCompile(`(?i)(^|[-._/ ])` + regexp.QuoteMeta(strings.ToValidUTF8(word, "?")) + `($|[-./ ])`).MatchString
 }
 
-// listGGUF names the GGUF files in a directory and in its subdirectories.
-func listGGUF(dir string) []string {
+// listGGUF names the GGUF files in a directory and, if it is deep, in its subdirectories.
+func listGGUF(dir string, deep bool) []string {
 	own, _ := fs.Glob(os.DirFS(dir), "*.gguf") // The patterns are valid.
+	if !deep {
+		return own
+	}
 	below, _ := fs.Glob(os.DirFS(dir), "*/*.gguf")
 	return append(own, below...)
 }
@@ -97,7 +100,7 @@ func chooseProjector(names []string, model string, oneRepo bool) string {
 func (info *Info) addProjector() {
 	snapshot := snapshotDir().FindString(info.Path)
 	dir := cmp.Or(snapshot, quantDir().ReplaceAllString(filepath.Dir(info.Path), ""))
-	path := filepath.Join(dir, chooseProjector(listGGUF(dir), info.Path, snapshot != ""))
+	path := filepath.Join(dir, chooseProjector(listGGUF(dir, snapshot != "" || dir != filepath.Dir(info.Path)), info.Path, snapshot != ""))
 	if stat, err := os.Stat(path); err == nil && !stat.IsDir() {
 		info.Projector = path
 		info.WeightsMiB += toMiB(stat.Size())

@@ -116,7 +116,7 @@ func readDirectory(dir, quantization string) (Info, error) {
 	if len(files) > 0 && quantization == "" {
 		return readCheckpoint(dir, format, files)
 	}
-	file, err := chooseGGUF(dir, listGGUF(dir), quantization)
+	file, err := chooseGGUF(dir, listGGUF(dir, true), quantization)
 	if errors.Is(err, fs.ErrNotExist) && exists(filepath.Join(dir, adapterConfigName)) {
 		return Info{}, fmt.Errorf("%s: expected a model, got a LoRA adapter; add it with --base and --adapter", dir)
 	}

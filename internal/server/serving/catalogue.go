@@ -2,6 +2,7 @@ package serving
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -148,7 +149,8 @@ func withAdapter(lora engine.LoRA, adapter, base *described) engine.LoRA {
 	} else if base.kind.AdaptersAtStart {
 		lora.All = append(lora.All, adapter.AsAdapter())
 	}
-	lora.Slots, lora.Rank = cost.AdapterSlots, max(lora.Rank, slotRank(rank))
+	// The least rank is generous, because a higher one restarts the engines. An unknown rank gets 64.
+	lora.Slots, lora.Rank = cost.AdapterSlots, max(lora.Rank, 32, engine.RoundRank(cmp.Or(rank, 64)))
 	return lora
 }
 

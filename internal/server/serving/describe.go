@@ -195,11 +195,3 @@ func (s *Serving) describeAdapter(d, base *described) error {
 	}
 	return nil
 }
-
-// slotRank rounds an adapter's rank up to one that vLLM accepts. The smallest is generous, because a
-// higher rank restarts the base model's engines. An unknown rank gets 64.
-func slotRank(rank int) int {
-	ranks := []int{32, 64, 128, 256, 320, 512}
-	i, _ := slices.BinarySearch(ranks, cmp.Or(rank, 64))
-	return ranks[min(i, len(ranks)-1)]
-}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -186,8 +185,7 @@ func (s *Serving) checkPaths(ctx context.Context, d *described) error {
 
 // inputFiles lists the files that a command names. Other paths may be outputs, or belong to a container.
 func inputFiles(d *described) (paths []string, _ error) {
-	elsewhere := []string{"ssh", "srun", "apptainer", "singularity"}
-	if engine.IsScript(d.Command) || engine.FindContainer(d.Command) != nil || slices.Contains(elsewhere, filepath.Base(d.Command[0])) {
+	if engine.IsOpaque(d.Command) {
 		return nil, nil
 	}
 	for _, word := range d.Command[1:] {
