@@ -83,7 +83,7 @@ test-operators: setup-kubernetes ## real operators contend for GPUs; NVIDIA's de
 	@GPUPOOL_TARGET=test-operators go test -count 1 -timeout 60m -parallel 4 -v -run '^TestUpstream' ./test/e2e/kubernetes
 
 .PHONY: check-headline
-check-headline: setup ## compare the real server with the simulator on the headline's and a mixed catalogue (18 minutes, on an idle machine)
+check-headline: setup ## compare the real server with the simulator on the headline's and a mixed catalogue (30 minutes, on an idle machine)
 	@GPUPOOL_TARGET=check-headline go test -count 1 -timeout 1h -v -run '^TestHeadline' ./test/e2e/models
 
 .PHONY: chaos-kubernetes

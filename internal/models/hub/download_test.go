@@ -68,11 +68,12 @@ func download(t *testing.T, id string, env []string) (string, error) {
 func TestDownloadResumes(t *testing.T) {
 	var requests atomic.Int64
 	env := mockHub(t, int64(len(weights)), func(w http.ResponseWriter, r *http.Request) {
-		if requests.Add(1) == 1 {
+		switch n := requests.Add(1); {
+		case n == 1:
 			fmt.Fprint(w, weights[:5])
-		} else if requests.Load() == 2 {
+		case n == 2:
 			w.WriteHeader(http.StatusForbidden)
-		} else if r.Header.Get("Range") == "bytes=5-" {
+		case r.Header.Get("Range") == "bytes=5-":
 			sendText(weights)(w, r)
 		}
 	})
