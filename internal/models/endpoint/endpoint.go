@@ -91,7 +91,7 @@ type Endpoint struct {
 	workers  map[work.TaskID]*link
 	dirty    map[*link]bool // their desired state has changed
 	tickets  map[schedule.RequestID]*Ticket
-	hostMiB  map[string]int64 // the last reliable capacity under each limit; see link.memoryLimit
+	hostMiB  map[string]int64 // the last reliable capacity of each machine
 	switches uint64
 	provisioning
 }

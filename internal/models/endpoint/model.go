@@ -84,6 +84,8 @@ type Class struct {
 
 	// Secrets are those of one worker that is being requested. They are no part of the class; see Endpoint.workerSecrets.
 	Secrets []string `json:"-"`
+	// HostMiB is likewise of one worker: the host memory that its models can use for each GPU.
+	HostMiB int64 `json:"-"`
 
 	text string // see Model.Seal
 }

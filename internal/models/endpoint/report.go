@@ -24,7 +24,9 @@ func (l *link) applyReport(r protocol.Report) {
 	}
 	var existing []schedule.Engine
 	if first {
-		existing = l.adoptEngines()
+		if existing = l.adoptEngines(); existing != nil {
+			delete(l.e.hostMiB, l.Host) // That figure lacks what these engines hold.
+		}
 		l.e.outdated[l.Class] = r.Protocol < 2
 		l.e.proven[l.Class] = max(l.e.proven[l.Class], l.workerID())
 	}
@@ -71,7 +73,7 @@ func (l *link) applyUsage(u protocol.Usage) {
 // announce tells the scheduler the worker's capacity, and which models it can run.
 func (l *link) announce(existing []schedule.Engine) {
 	c := l.capacity
-	w := schedule.Worker{ID: l.workerID(), Class: l.Class, Host: l.Host, MemoryLimit: l.memoryLimit(), HostMiB: c.hostMiB,
+	w := schedule.Worker{ID: l.workerID(), Class: l.Class, Host: l.Host, MemoryLimit: l.memoryLimit(), HostMiB: c.hostMiB, MachineMiB: c.machineMiB,
 		Devices: len(l.Devices), DeviceMiB: c.deviceMiB, GPUMiB: c.gpuMiB, Fake: l.report.Freezes, Suspends: l.report.Protocol > 0, Engines: existing}
 	if l.isDedicated() {
 		w.Models = []string{}
@@ -160,11 +162,12 @@ func statusOf(r protocol.Report, model string) protocol.Status {
 }
 
 // capacity is the memory that a worker's engines may book.
-type capacity struct{ deviceMiB, gpuMiB, hostMiB int64 }
+type capacity struct{ deviceMiB, gpuMiB, hostMiB, machineMiB int64 }
 
 func (l *link) measureCapacity() capacity {
 	r := l.report
-	c := capacity{deviceMiB: cmp.Or(l.DeviceMiB, r.GPUMiB), hostMiB: l.e.hostCapacity(l)}
+	c := capacity{deviceMiB: cmp.Or(l.DeviceMiB, r.GPUMiB), machineMiB: l.e.machineCapacity(l)}
+	c.hostMiB = cmp.Or(l.e.HostMiB, min(c.machineMiB, r.HostMiB), r.HostMiB)
 	switch {
 	case r.Protocol == 0: // It cannot size engines, so one is awake at a time.
 	case r.Freezes:
@@ -183,25 +186,25 @@ func (l *link) memoryLimit() string {
 	return l.Host + " " + l.report.MemoryLimit
 }
 
-// hostCapacity is the memory that engines may use under a worker's limit: what is available plus what they
+// machineCapacity is the memory that engines may use on a worker's machine: what is available plus what they
 // hold already. An engine that is changing state holds more than it has reported, so the last figure
-// stands until none is.
-func (e *Endpoint) hostCapacity(l *link) int64 {
-	if e.HostMiB > 0 || l.report.HostFreeMiB == 0 {
-		return cmp.Or(e.HostMiB, l.report.HostMiB)
+// stands until none is. 0 means unknown.
+func (e *Endpoint) machineCapacity(l *link) int64 {
+	sum := l.report.HostFreeMiB
+	if sum == 0 {
+		return 0
 	}
-	sum, limit := l.report.HostFreeMiB, l.memoryLimit()
 	for _, other := range e.workers { // order: a sum
 		for _, s := range other.report.Engines {
-			if other.memoryLimit() != limit {
+			if other.Host != l.Host {
 				break
 			}
 			if s.Changes != "" {
-				return cmp.Or(e.hostMiB[limit], l.report.HostMiB)
+				return e.hostMiB[l.Host]
 			}
 			sum += s.HostMiB
 		}
 	}
-	e.hostMiB[limit] = min(sum, l.report.HostMiB)
-	return e.hostMiB[limit]
+	e.hostMiB[l.Host] = sum
+	return sum
 }

@@ -153,7 +153,7 @@ func (e *engine) shareOf(neighbours []*engine, coldMiB int64) (int64, bool) {
 // returns each engine's part of the host memory that would be left with all of them asleep, less a sixth.
 func (s *Scheduler) coldModelsWant(e *engine) (gpuMiB, spareHostMiB int64) {
 	w := e.worker
-	var gpus, here, hostMiB, cold, engines, unmet int64
+	var gpus, hostMiB, cold, unmet int64
 	for _, x := range s.workers {
 		if x == w || x.stays() && x.canRun(e.model) {
 			gpus += int64(len(x.devices))
@@ -162,12 +162,6 @@ func (s *Scheduler) coldModelsWant(e *engine) (gpuMiB, spareHostMiB int64) {
 			if !slices.Contains(e.devices(), d) {
 				unmet += e.unmetMiB(s.now, d)
 			}
-		}
-	}
-	for _, x := range w.host.workers {
-		here, engines = here+int64(len(x.devices)), engines+int64(len(x.engines))
-		for _, y := range x.engines {
-			spareHostMiB += y.offloadMiB
 		}
 	}
 	for _, m := range s.byName {
@@ -183,9 +177,22 @@ func (s *Scheduler) coldModelsWant(e *engine) (gpuMiB, spareHostMiB int64) {
 			gpuMiB += wants * int64(m.class.width())
 		}
 	}
-	here = min(here, gpus)
-	spare := w.host.spareMiB() - e.startHostMiB() - e.model.Memory.WeightsMiB - hostMiB*here/gpus
-	return gpuMiB/gpus + unmet, min(spare, (spare+spareHostMiB)*5/6/(1+engines+cold*here/gpus))
+	partOf := func(h *host) int64 {
+		var here, engines, offloadMiB int64
+		for _, x := range h.workers {
+			here = min(here+int64(len(x.devices)), gpus)
+		}
+		for x := range h.engines {
+			engines++
+			offloadMiB += x.offloadMiB
+		}
+		spare := h.spareMiB() - e.startHostMiB() - e.model.Memory.WeightsMiB - hostMiB*here/gpus
+		return min(spare, (spare+offloadMiB)*5/6/(1+engines+cold*here/gpus))
+	}
+	if spareHostMiB = partOf(w.host); w.host.sharesMachine() {
+		spareHostMiB = min(spareHostMiB, partOf(w.host.machine))
+	}
+	return gpuMiB/gpus + unmet, spareHostMiB
 }
 
 // starved reports whether the engine's KV cache has made more than a share of its model's requests wait lately.

@@ -108,6 +108,7 @@ type (
 
 		// MemoryLimit is equal for the workers of a host that share one limit on host memory. A pod has its own.
 		MemoryLimit string
+		MachineMiB  int64 // host memory for the engines under all limits of its Host; 0 if unknown
 
 		Devices   int   // its GPUs; 0 means 1
 		HostMiB   int64 // host memory for all engines under its MemoryLimit

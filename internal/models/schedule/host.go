@@ -11,6 +11,12 @@ import (
 type host struct {
 	capacityMiB int64
 	workers     []*worker
+	machine     *host // the ledger of all workers on its machine; nil in that ledger itself
+}
+
+// sharesMachine reports whether workers with other limits use the same machine. Pods' limits may add up to more than it has.
+func (h *host) sharesMachine() bool {
+	return h.machine != nil && h.machine.capacityMiB > 0 && len(h.machine.workers) > len(h.workers)
 }
 
 // engines yields the engines of all workers on the host.
@@ -32,6 +38,10 @@ func (h *host) freeMiB() (now, soon int64) {
 			soon -= e.hostMiB
 		}
 	}
+	if h.sharesMachine() {
+		machineNow, machineSoon := h.machine.freeMiB()
+		return min(now, machineNow), min(soon, machineSoon)
+	}
 	return now, soon
 }
 
@@ -44,6 +54,9 @@ func (h *host) spareMiB() int64 {
 		} else {
 			spare -= e.hostMiB
 		}
+	}
+	if h.sharesMachine() {
+		return min(spare, h.machine.spareMiB())
 	}
 	return spare
 }
@@ -69,6 +82,11 @@ func (h *host) evictions(mib int64, now work.Time, eligible func(*engine) bool) 
 	_, free := h.freeMiB()
 	if mib <= max(free, 0) && (mib > 0 || free >= 0) {
 		return nil, true
+	}
+	if h.sharesMachine() {
+		if _, machineFree := h.machine.freeMiB(); machineFree == free {
+			h = h.machine // It is the machine that is short, so any of its engines will do.
+		}
 	}
 	var all []*engine
 	for e := range h.engines {

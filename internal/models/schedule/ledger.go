@@ -43,8 +43,10 @@ func (s *Scheduler) Ledgers() []Ledger {
 	defer func(next work.Time) { s.next = next }(s.next) // Planning asks for ticks.
 	var all []Ledger
 	for _, w := range s.workers {
-		free, _ := w.host.freeMiB()
-		l := Ledger{Worker: w.ID, CapacityMiB: w.GPUMiB, HostCapacityMiB: w.host.capacityMiB, HostBookedMiB: w.host.capacityMiB - free}
+		l := Ledger{Worker: w.ID, CapacityMiB: w.GPUMiB, HostCapacityMiB: w.host.capacityMiB}
+		for e := range w.host.engines {
+			l.HostBookedMiB += e.hostMiB
+		}
 		l.DeviceBookedMiB = make([]int64, len(w.devices))
 		for _, e := range w.engines {
 			x := Entry{Model: e.model.Name, Name: e.name, Device: e.first, Devices: e.width, OffloadMiB: e.offloadMiB,

@@ -73,7 +73,7 @@ func (w *world) directive(d *datadriven.TestData) error {
 		w.setModels(all)
 	case "worker": // ID [class=] [host=] [ram=GiB] [pod=] [gpus=] [gpu=GiB] [only=MODEL] [fake] [old] [asleep=MODEL] [awake=MODEL]
 		x := Worker{ID: WorkerID(id(0)), Class: o["class"], Host: o["host"], HostMiB: o.number("ram", 1000) << 10, DeviceMiB: 80 << 10,
-			GPUMiB: o.number("gpu", 78) << 10, Devices: int(o.number("gpus", 1)), MemoryLimit: o["pod"], Fake: o.has("fake"), Suspends: !o.has("old")}
+			GPUMiB: o.number("gpu", 78) << 10, Devices: int(o.number("gpus", 1)), MemoryLimit: o["pod"], MachineMiB: o.number("machine", 0) << 10, Fake: o.has("fake"), Suspends: !o.has("old")}
 		if m, ok := w.models[o["awake"]]; ok {
 			x.Engines = append(x.Engines, Engine{Model: m.Name, State: Awake, GPUMiB: m.gpuMiB, Abilities: m.Abilities})
 		}

@@ -74,10 +74,12 @@ func (s *Scheduler) worker(id WorkerID) *worker {
 func (s *Scheduler) setWorker(ev Worker) {
 	i, known := s.workerIndex(ev.ID)
 	if !known {
-		h := &host{}
+		h := &host{machine: &host{}}
 		for _, w := range s.workers {
 			if w.Host == ev.Host && w.MemoryLimit == ev.MemoryLimit {
 				h = w.host
+			} else if w.Host == ev.Host {
+				h.machine = w.host.machine
 			}
 		}
 		w := &worker{class: s.class(ev.Class), host: h, joined: s.now, lastUsed: s.now, backoff: map[string]backoff{}}
@@ -86,12 +88,14 @@ func (s *Scheduler) setWorker(ev Worker) {
 		}
 		s.workers = slices.Insert(s.workers, i, w)
 		h.workers, w.class.workers = append(h.workers, w), append(w.class.workers, w)
+		h.machine.workers = append(h.machine.workers, w)
 	}
 	w := s.workers[i]
 	if known {
 		ev.Class, ev.Host = w.Class, w.Host
 	}
 	w.Worker, w.host.capacityMiB = ev, ev.HostMiB
+	w.host.machine.capacityMiB = ev.MachineMiB
 	w.Engines = nil
 	for _, x := range ev.Engines {
 		if w.engineOf(x.Model) == nil {
@@ -112,6 +116,7 @@ func (s *Scheduler) removeWorker(id WorkerID) {
 	w.released = true
 	s.workers, c.workers = without(s.workers, w), without(c.workers, w)
 	w.host.workers = without(w.host.workers, w)
+	w.host.machine.workers = without(w.host.machine.workers, w)
 	for _, c := range s.classes {
 		if c.uses(w) && s.minSlots(c) == 0 {
 			c.resetLoad(s.now) // A worker that is lost while idle is not replaced until a request comes.

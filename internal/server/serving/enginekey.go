@@ -23,9 +23,13 @@ type keySeal struct {
 	aead   cipher.AEAD
 }
 
-// openSeal reads the secret, or makes it from the admin token. Servers that share a journal share that
+// EngineSecret reads the secret, or makes it from the admin token. Servers that share a journal share that
 // token, so a new leader can reach the running engines. The file keeps the secret across rotations.
-func openSeal(dataDir string, log *slog.Logger) keySeal {
+func EngineSecret(dataDir string, log *slog.Logger) []byte {
+	// Replicas on Kubernetes are handed the token, and have a volume each, whose files could differ.
+	if token := datadir.Credential(datadir.AdminToken); token != "" && datadir.Credential(datadir.InstallationFile) != "" {
+		return []byte(hash([]byte("engine keys "), []byte(token)))
+	}
 	path := filepath.Join(dataDir, secretFile)
 	secret, err := os.ReadFile(path)
 	if err != nil {
@@ -40,6 +44,11 @@ func openSeal(dataDir string, log *slog.Logger) keySeal {
 			}
 		}
 	}
+	return secret
+}
+
+func openSeal(dataDir string, log *slog.Logger) keySeal {
+	secret := EngineSecret(dataDir, log)
 	key := sha256.Sum256(secret)
 	block, _ := aes.NewCipher(key[:]) // The key has a valid size.
 	aead, _ := cipher.NewGCMWithRandomNonce(block)

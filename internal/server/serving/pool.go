@@ -3,6 +3,7 @@ package serving
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"os"
 	"slices"
 	"sync"
@@ -149,6 +150,9 @@ func (p *pool) spec(c endpoint.Class) work.Spec {
 	}
 	if p.o.canRead(c) {
 		s.Env = hub.Inherited(os.Environ())
+	}
+	if p.o.Remote {
+		s.Env = append(s.Env, fmt.Sprint(runner.HostMiBPerGPU, c.HostMiB))
 	}
 	s.Container, s.Stdin, s.Split = containerOf(c), true, true
 	s.OnIdle, s.Labels = work.IdleKeep, map[string]string{label: c.String()} // The endpoint releases idle workers itself.

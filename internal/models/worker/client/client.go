@@ -177,7 +177,7 @@ func (c *Conn) transmit(ctx context.Context) {
 				in = nil
 			}
 		}
-		line = []byte("\n")
+		line = slices.Concat([]byte("\n"), newest) // A pod's input can lose a line without an error.
 		select {
 		case <-ctx.Done():
 		case w := <-c.wants:

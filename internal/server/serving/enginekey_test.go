@@ -1,0 +1,24 @@
+package serving
+
+import (
+	"log/slog"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/gpupool/gpupool/internal/server/datadir"
+)
+
+func TestReplicasShareEngineKeys(t *testing.T) {
+	credentials := t.TempDir()
+	t.Setenv("CREDENTIALS_DIRECTORY", credentials)
+	for _, name := range []string{datadir.AdminToken, datadir.InstallationFile} {
+		if err := os.WriteFile(filepath.Join(credentials, name), []byte("shared"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	leader, follower := openSeal(t.TempDir(), slog.Default()), openSeal(t.TempDir(), slog.Default())
+	if got := follower.open(leader.seal("key")); got != "key" {
+		t.Errorf("after a failover the engine's key is %q, so the engine would be restarted", got)
+	}
+}
