@@ -78,8 +78,8 @@ test-kubernetes-source: setup-kubernetes ## the same on Kubernetes 1.37, which i
 	@GPUPOOL_KUBERNETES=1.37 $(TEST_KUBERNETES) -run 'Kubernetes|Conforms' ./test/e2e/kubernetes ./internal/site/kubernetes/...
 
 .PHONY: test-operators
-test-operators: setup-kubernetes ## real operators contend for GPUs; NVIDIA's device plugin and llama.cpp on real kubelets
-	@./scripts/controlplane.sh upstream
+test-operators: setup-kubernetes ## real operators contend for GPUs; Karpenter scales; NVIDIA's device plugin and llama.cpp on real kubelets
+	@./scripts/controlplane.sh upstream karpenter
 	@GPUPOOL_TARGET=test-operators go test -count 1 -timeout 60m -parallel 4 -v -run '^TestUpstream' ./test/e2e/kubernetes
 
 .PHONY: check-headline
