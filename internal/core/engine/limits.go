@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"slices"
+
 	"github.com/gpupool/gpupool/internal/core/engine/quota"
 	"github.com/gpupool/gpupool/internal/core/work"
 )
@@ -42,7 +44,9 @@ func (pl *placer) whyOverQuota(t *Task) work.Reason {
 		return why
 	}
 	// Otherwise a victim could start again on the quota that it has just released for its preemptor.
-	if pending := pl.pools.pendingDemand(t); pending != (quota.Usage{}) && pl.quota.WhyOverLimit(t.Spec.Tenant, need.Plus(pending)).Code != "" {
+	displaced := func(r *Reservation) bool { return r.preempts() && pl.tasks[r.Task].displaces(t) }
+	if pending := pl.pools.pendingDemand(t); pending != (quota.Usage{}) &&
+		(slices.ContainsFunc(t.pool.Reservations, displaced) || pl.quota.WhyOverLimit(t.Spec.Tenant, need.Plus(pending)).Code != "") {
 		return work.Reasonf(work.WaitLimit, "what is left of the quota limit of tenant %s is kept for tasks that are preempting others", t.Spec.Tenant)
 	}
 	var why work.Reason

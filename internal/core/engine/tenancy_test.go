@@ -238,7 +238,7 @@ func TestTenancy(t *testing.T) {
 	if testing.Short() {
 		seeds = 20
 	}
-	all := []uint64{875, 1333, 2246, 3234, 4300, 4610, 6141, 7491, 7805, 9870, 9945} // These reach rare states.
+	all := []uint64{875, 1333, 2246, 3234, 4276, 4300, 4610, 6141, 7491, 7805, 9870, 9945} // These reach rare states.
 	for seed := range uint64(seeds) {
 		all = append(all, seed)
 	}
