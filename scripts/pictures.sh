@@ -8,5 +8,5 @@ export GPUPOOL_SHOTS=$PWD/bin/pictures
 mkdir -p "$GPUPOOL_SHOTS"
 GPUPOOL_TARGET=check-headline go test -count 1 -timeout 1h -v -run '^TestPictures$' ./test/e2e/models
 go test -count 1 -run '^TestCards$' ./internal/server/web
-cp "$GPUPOOL_SHOTS"/{timeline,requests,savings}.png docs/img/
+cp "$GPUPOOL_SHOTS"/{timeline,requests}.png docs/img/
 cp "$GPUPOOL_SHOTS/cards-light-desk.png" docs/img/page-cards.png

@@ -88,7 +88,7 @@ func explain(r *apitype.ModelRequest, u openai.Usage, spans []*span, now time.Ti
 	sent := cmp.Or(u.Sent, now)
 	var start, wake, paused time.Duration
 	for _, s := range spans {
-		if s.State == awake || u.Engine != "" && s.engine != (engineID{u.Worker, u.Engine}) {
+		if s.To.Before(u.Began) && !s.To.IsZero() || s.State == awake || u.Engine != "" && s.engine != (engineID{u.Worker, u.Engine}) {
 			continue
 		}
 		switch paused += s.overlap(sent, now); s.State {

@@ -68,7 +68,7 @@ func TestPictures(t *testing.T) {
 		{"narrow", "/models", "light", 390, 1800, ".swaplane", "body"},
 		{"dark", "/models", "dark", 1280, 2400, ".swaplane", "body"},
 		{"requests", "/models", "light", 1280, 420, ".swaplane", "table + .heading"},
-		{"savings", "/savings", "light", 1280, 640, ".chart path", "body"},
+		{"savings", "/savings", "light", 1280, 640, ".tiles ~ .card path", "body"},
 	} {
 		_, err := chromedp.Call(ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: p.theme}}})
 		harness.Must(s.t, err)

@@ -44,7 +44,7 @@ export function savings(root, store) {
     if (store.self.tenant || s.length === 0) return;
     const last = s.at(-1);
     plot ??= chart('GPUs allocated while this page is open', [{ key: 'would', name: 'static allocation', style: 'would' }, { key: 'held', name: 'allocated', style: 'held' }, { key: 'busy', name: 'utilised', style: 'busy' }]);
-    fill(now, el('h2', null, 'While this page is open'),
+    fill(now, el('h2', null, 'Tasks, while this page is open'),
       el('p', null, `${num(last.held)} GPUs are allocated where static allocation would need ${num(last.would)}: ${saved(last.held, last.would)} saved, over the last ${span((last.at - s[0].at) / 1000)}.`),
       el('div', { class: 'card' }, plot.element),
       el('details', null, el('summary', { 'data-key': 'savingstable' }, 'As a table'), table('Samples', sampled, s.filter((_, i) => i % Math.ceil(s.length / 60) === 0).reverse(), '')));
