@@ -17,6 +17,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/journal/memory"
+	"github.com/gpupool/gpupool/internal/models/inspect"
 	"github.com/gpupool/gpupool/internal/models/worker"
 	"github.com/gpupool/gpupool/internal/server"
 	"github.com/gpupool/gpupool/internal/server/config"
@@ -34,6 +35,9 @@ func TestMain(m *testing.M) {
 	}
 	if len(os.Args) > 1 && os.Args[1] == models {
 		os.Exit(worker.Main(os.Args[2:], worker.Tools{}))
+	}
+	if len(os.Args) > 1 && os.Args[1] == inspect.Command {
+		os.Exit(inspect.Main())
 	}
 	code := m.Run()
 	if browser.ctx != nil {

@@ -120,7 +120,7 @@ func TestModelsAreSeen(t *testing.T) {
 	defer asker.Wait()
 	defer end()
 	s.fires(modelsLate)
-	s.dashboards(ctx, modelsBoard)
+	s.dashboards(ctx, modelsBoard, "savings.json")
 }
 
 // What only a server with language models has to show.
@@ -498,6 +498,10 @@ func (s *seeing) dashboards(ctx context.Context, names ...string) {
 			s.T.Fatal(err)
 		}
 		for _, q := range queriesOf(s.T, b) {
+			// The savings dashboard has panels for tasks and for models, and each test has only one of the two.
+			if name == "savings.json" && strings.Contains(q, "gpupool_model_") != (names[0] == modelsBoard) {
+				continue
+			}
 			s.poll(name+" has data for "+q, func() bool { return ctx.Err() != nil || s.ask(q) > 0 })
 			asked++
 		}
