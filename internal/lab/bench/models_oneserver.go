@@ -40,6 +40,7 @@ type oneServer struct {
 	load               func(seed uint64) (oneServerLoad, error)
 	ttft, switchTime   time.Duration // 0 selects 10 s, and the cost model's times
 	hostMiB            int64         // 0 selects oneServerHostMiB
+	pods               bool
 	target, goodTarget int
 }
 
@@ -71,6 +72,7 @@ func (o *ModelsOptions) oneServerRunners() (all []modelsRunner) {
 	const prompt = 3 * time.Second
 	for _, s := range []oneServer{
 		{name: "one-server-even", load: even(oneServerModels), target: 7, goodTarget: 5},
+		{name: "one-server-pods", load: even(oneServerModels), pods: true, target: 7, goodTarget: 5},
 		{name: "one-server-even-3s", load: even(oneServerModels), ttft: prompt, goodTarget: 6},
 		{name: "one-server-even-3s-fp8", load: even(oneServerModels, (*serving.Traffic).FP8), ttft: prompt, goodTarget: 4},
 		{name: "one-server-100-3s-fp8", load: even(100, (*serving.Traffic).FP8), ttft: prompt, hostMiB: 2 << 20, goodTarget: 9},
@@ -97,7 +99,7 @@ const oneServerNote = "one-server: 40 models (24 of 7B, 8 of 9B, 4 of 13B, 4 of 
 // oneServer finds the fewest GPUs for each policy.
 func (o *ModelsOptions) oneServer(s oneServer) (ModelsScenario, error) {
 	aim := serving.Objectives{First: cmp.Or(s.ttft, modelsObjectives.First), Next: modelsObjectives.Next, WarmUp: oneServerWarmUp}
-	costs := serving.Costs{Switch: s.switchTime, HostMiB: cmp.Or(s.hostMiB, oneServerHostMiB)}
+	costs := serving.Costs{Switch: s.switchTime, Pods: s.pods, HostMiB: cmp.Or(s.hostMiB, oneServerHostMiB)}
 	runs := map[string]ModelsRun{}
 	for seed := o.Seed; seed < o.Seed+uint64(o.Seeds); seed++ {
 		l, err := s.load(seed)

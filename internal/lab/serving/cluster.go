@@ -19,6 +19,7 @@ type Costs struct {
 	HostMiB  int64         // memory of each host
 	HostGPUs int           // 0 means gpusPerHost
 
+	Pods     bool // each worker has the memory limit that its pod would get on Kubernetes
 	NoPause  bool // engines sleep only between requests
 	WholeGPU bool // every model is declared with --gpus 1
 
@@ -143,6 +144,14 @@ func (p *cluster) addWorker(id schedule.WorkerID, host string, gpus int) *simWor
 	mib := p.costs.deviceMiB()
 	w := &simWorker{engines: map[string]*simEngine{}, Worker: schedule.Worker{ID: id, Class: strconv.Itoa(gpus), Devices: gpus,
 		Host: host, HostMiB: p.costs.HostMiB, DeviceMiB: mib, GPUMiB: cost.Usable(mib), Suspends: true}}
+	if p.costs.Pods {
+		var perGPU int64
+		for _, m := range p.traffic.Models {
+			perGPU = max(perGPU, m.Memory.HostMiBPerGPU())
+		}
+		w.MemoryLimit, w.MachineMiB = fmt.Sprint(id), w.HostMiB
+		w.HostMiB = min(w.HostMiB, perGPU*int64(gpus))
+	}
 	for range gpus {
 		w.gpus = append(w.gpus, &simGPU{})
 	}

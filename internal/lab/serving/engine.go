@@ -153,6 +153,13 @@ func (p *cluster) checkMemory(e *simEngine) {
 		}
 	}
 	p.peakHostMiB = max(p.peakHostMiB, needed)
+	if p.costs.Pods {
+		inPod := e.worker.HostMiB
+		for _, x := range e.worker.engines { // order: a sum
+			inPod -= x.hostMiB
+		}
+		free = min(inPod, free-e.worker.HostMiB+e.worker.MachineMiB)
+	}
 	for _, g := range e.gpus {
 		left := e.worker.GPUMiB
 		for _, x := range g.engines {
