@@ -10,6 +10,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -20,6 +21,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/access"
 	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/server/datadir"
+	modelserving "github.com/gpupool/gpupool/internal/server/serving"
 	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/driver/nvidia"
 	"github.com/gpupool/gpupool/internal/site/kubernetes"
@@ -121,6 +123,7 @@ func openCluster(ctx context.Context, c config.Config, log *slog.Logger) (*kuber
 	if o.Workers, err = podWorkers(k); err != nil {
 		return nil, err
 	}
+	o.Workers.Secret = sync.OnceValue(func() []byte { return modelserving.EngineSecret(c.Server.Data, log) }) // The admin token does not exist yet.
 	if k.SharedHome {
 		if o.Home, err = sharedHome(c); err != nil {
 			return nil, err

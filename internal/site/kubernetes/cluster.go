@@ -260,7 +260,7 @@ func trimObject(x any) (any, error) {
 		x.ManagedFields, x.Spec.Volumes = nil, kept
 		for _, all := range [][]corev1.Container{x.Spec.InitContainers, x.Spec.Containers} {
 			for i, k := range all {
-				all[i] = corev1.Container{Name: k.Name, Image: k.Image, Resources: k.Resources, RestartPolicy: k.RestartPolicy, Stdin: k.Stdin, TTY: k.TTY, Ports: k.Ports}
+				all[i] = corev1.Container{Name: k.Name, Image: k.Image, Resources: k.Resources, RestartPolicy: k.RestartPolicy, Stdin: k.Stdin, StdinOnce: k.StdinOnce, TTY: k.TTY, Ports: k.Ports}
 			}
 		}
 	case *corev1.PersistentVolume:

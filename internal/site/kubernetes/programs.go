@@ -2,7 +2,6 @@ package kubernetes
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"net/http"
@@ -82,14 +81,15 @@ func (c *Cluster) startOwn(ctx context.Context, s runner.Spec, packed map[string
 func (c *Cluster) createPod(ctx context.Context, s runner.Spec, packed map[string][]byte) (pod *corev1.Pod, err error) {
 	want := c.podFor(s)
 	if c.isWorker(s) {
-		token := rand.Text()
-		c.pods.SetRelayToken(s.ID, token)
-		if err := c.applyWorker(ctx, want, s, token); err != nil {
+		if err := c.applyWorker(ctx, want, s); err != nil {
 			return nil, err
 		}
 	}
 	if c.recorders.Wraps(want.Spec.Containers[0].Image) {
 		wrapper.Wrap(want, s)
+	}
+	if c.isWorker(s) && !hasRelay(want) { // Its input must stay open for the next server.
+		want.Spec.Containers[0].StdinOnce = false
 	}
 	if err := c.nodes.CheckFit(want, s.Host); err != nil {
 		return nil, err

@@ -36,7 +36,7 @@ func (c *Cluster) Input(ctx context.Context, id runner.ID) (runner.Input, error)
 	if err != nil || !hasRelay(pod) {
 		return c.recorders.Input(ctx, id)
 	}
-	conn, err := c.dialRelay(ctx, id, pod, relay.Input)
+	conn, err := c.dialRelay(ctx, pod, relay.Input)
 	if err != nil {
 		return nil, err
 	}
@@ -83,7 +83,7 @@ func (c *Cluster) Dial(ctx context.Context, id runner.ID, port int) (net.Conn, e
 		return nil, err
 	}
 	if hasRelay(pod) && port != relay.Input {
-		return c.dialRelay(ctx, id, pod, port)
+		return c.dialRelay(ctx, pod, port)
 	}
 	return podio.PortForward(c.api, pod, port)
 }

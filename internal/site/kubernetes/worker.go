@@ -12,6 +12,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/goccy/go-yaml"
 	corev1 "k8s.io/api/core/v1"
@@ -33,9 +34,16 @@ type Workers struct {
 	Dir       string   // where workers have the binary
 	Install   []string // copies it there, when run in the server's image
 	Installed []string // runs the copy as a worker
+
+	Secret func() []byte // from which the tokens of relays are derived; the same after a restart or a failover
 }
 
-const annotationRelay = "gpupool.dev/relay" // the pod is reached through package relay
+const annotationRelay = "gpupool.dev/relay" // the hash of its token, if the pod is reached through package relay
+
+// relayToken admits a server to the relay of one pod.
+func (c *Cluster) relayToken(p *corev1.Pod) string {
+	return relay.Hash("relay " + p.Name + " " + string(c.o.Workers.Secret()))
+}
 
 func (c *Cluster) isWorker(s runner.Spec) bool {
 	w := c.o.Workers
@@ -63,8 +71,8 @@ func ReadPodTemplate(file string) (*corev1.Pod, error) {
 	return &p, nil
 }
 
-// applyWorker completes the pod of a worker. token admits the server to its relay.
-func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod, s runner.Spec, token string) error {
+// applyWorker completes the pod of a worker.
+func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod, s runner.Spec) error {
 	w := c.o.Workers
 	if w.ServerPod != "" {
 		server, err := c.api.GetPod(ctx, c.o.Namespace, w.ServerPod)
@@ -79,15 +87,22 @@ func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod, s runner.Spec,
 			Name: "gpupool", Image: own.Image, ImagePullPolicy: own.ImagePullPolicy, Command: w.Install,
 			VolumeMounts: []corev1.VolumeMount{mount}, SecurityContext: k.SecurityContext,
 		}}
-		k.VolumeMounts, k.Env = append(k.VolumeMounts, mount), append(k.Env, corev1.EnvVar{Name: relay.Variable, Value: relay.Hash(token)})
+		hash := relay.Hash(c.relayToken(p))
+		k.VolumeMounts, k.Env = append(k.VolumeMounts, mount), append(k.Env, corev1.EnvVar{Name: relay.Variable, Value: hash})
 		k.Command, k.Stdin, k.StdinOnce = w.Installed, false, false
-		p.Annotations[annotationRelay] = "true"
+		p.Annotations[annotationRelay] = hash
 	}
 	if w.Template != nil {
 		mergeTemplate(p, w.Template.DeepCopy())
 	}
 	if r := &p.Spec.Containers[0].Resources; r.Limits.Memory().IsZero() && r.Requests.Memory().IsZero() {
-		c.nodes.ReserveMemory(r, s.Host)
+		var perGPU int64
+		for _, entry := range s.Env {
+			if mib, is := strings.CutPrefix(entry, runner.HostMiBPerGPU); is {
+				perGPU, _ = strconv.ParseInt(mib, 10, 64) // Without it, the pod gets its GPUs' share.
+			}
+		}
+		c.nodes.ReserveMemory(r, s.Host, perGPU)
 	}
 	c.nodes.SetBudget(members.OwnerOfProgram(s.ID), s) // what the pod takes beyond its task's request is not the engine's to give away
 	return nil
@@ -125,10 +140,10 @@ func mergeTemplate(p, t *corev1.Pod) {
 }
 
 // dialRelay connects to a port of a worker's pod by the pod's IP address.
-func (c *Cluster) dialRelay(ctx context.Context, id runner.ID, pod *corev1.Pod, port int) (net.Conn, error) {
-	token := c.pods.RelayToken(id)
-	if token == "" { // its input has ended with the server that created it, or it never had any
-		return nil, errors.Join(errors.New("an earlier server created the worker's pod"), c.api.DeletePod(ctx, pod, corev1.DefaultTerminationGracePeriodSeconds))
+func (c *Cluster) dialRelay(ctx context.Context, pod *corev1.Pod, port int) (net.Conn, error) {
+	token := c.relayToken(pod)
+	if pod.Annotations[annotationRelay] != relay.Hash(token) {
+		return nil, errors.Join(errors.New("the worker's pod was created with another secret, or by release 0.4.0 or earlier"), c.api.DeletePod(ctx, pod, corev1.DefaultTerminationGracePeriodSeconds))
 	}
 	if pod.Status.PodIP == "" {
 		return nil, runner.ErrNotRunning
@@ -140,7 +155,7 @@ func (c *Cluster) dialRelay(ctx context.Context, id runner.ID, pod *corev1.Pod, 
 	return conn, nil
 }
 
-// relayInput is a worker's standard input. The worker exits once it is closed.
+// relayInput is a worker's standard input. It stays open for the next server.
 type relayInput struct{ net.Conn }
 
 // Taken implements runner.Input.

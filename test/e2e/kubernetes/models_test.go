@@ -73,6 +73,9 @@ func TestKubernetesModels(t *testing.T) {
 	for _, answer := range []string{"one 1", "two 1", "one 2"} {
 		c.answers(answer)
 	}
+	c.kubectl("-n", "gpupool", "delete", "pod", "gpupool-0")
+	c.until("the server is back", func() bool { return c.serverAddress(c.ctx) != "" })
+	c.answers("two 2") // The same engine has outlived the server.
 	c.space("product")
 	_, err := pool.PutTenant(c.ctx, "product", apitype.TenantSpec{Guarantee: 1})
 	harness.Must(t, err)

@@ -66,8 +66,7 @@ func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 	if !ours && p.Spec.Priority != nil && *p.Spec.Priority < 0 { // kube-scheduler preempts it for any other pod
 		r.Load = podinfo.Load{}
 	}
-	placeholder := p.Labels[podinfo.LabelPlaceholder] != "" && p.Namespace == inv.namespace
-	if gone || podinfo.IsTerminal(p) || placeholder || r.Load == (podinfo.Load{}) && r.gpus == nil && r.other == nil {
+	if gone || podinfo.IsTerminal(p) || r.Load == (podinfo.Load{}) && r.gpus == nil && r.other == nil {
 		delete(inv.residents[node], p.UID)
 		if len(inv.residents[node]) == 0 {
 			delete(inv.residents, node)
@@ -106,20 +105,22 @@ func (inv *Inventory) freeLoad(n *node) (free, pools podinfo.Load) {
 // workerMemoryPercent of its GPUs' share of the node's memory goes to a worker. The rest is left for DaemonSets.
 const workerMemoryPercent = 75
 
-// ReserveMemory gives a worker host memory for its sleeping models. It sizes those by its limit, and the request keeps
-// the kubelet from evicting it for them. The request is lower only if other pods have left less.
-func (inv *Inventory) ReserveMemory(r *corev1.ResourceRequirements, host string) {
-	milli := int64(inv.QuotaFor(podinfo.GPUsIn(r.Limits)))
+// ReserveMemory gives a worker host memory for its sleeping models. Its limit is what they can use, up to all of the node's.
+// It requests only its GPUs' share, or what other pods have left, so that the node's other GPUs stay usable. The model
+// scheduler stops sleepers when their pods need the rest.
+func (inv *Inventory) ReserveMemory(r *corev1.ResourceRequirements, host string, mibPerGPU int64) {
+	milli := int64(cmp.Or(inv.QuotaFor(podinfo.GPUsIn(r.Limits)), 1000))
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	n := inv.byName[host]
 	if n == nil || len(n.host.GPUs) == 0 {
 		return
 	}
-	share := n.Status.Allocatable.Memory().Value() / podinfo.MiB * cmp.Or(milli, 1000) / 1000 / int64(len(n.host.GPUs)) * workerMemoryPercent / 100
+	all := n.Status.Allocatable.Memory().Value() / podinfo.MiB
+	share := all * milli / 1000 / int64(len(n.host.GPUs)) * workerMemoryPercent / 100
 	free, _ := inv.freeLoad(n)
 	if share > 0 {
-		r.Limits[corev1.ResourceMemory] = *resource.NewQuantity(share*podinfo.MiB, resource.BinarySI)
+		r.Limits[corev1.ResourceMemory] = *resource.NewQuantity(min(max(share, mibPerGPU*milli/1000), all)*podinfo.MiB, resource.BinarySI)
 		requests := corev1.ResourceList{corev1.ResourceMemory: *resource.NewQuantity(min(share, free.Bytes/podinfo.MiB)*podinfo.MiB, resource.BinarySI)}
 		maps.Copy(requests, r.Requests)
 		r.Requests = requests

@@ -55,17 +55,6 @@ func (t *Table) FailStart(id runner.ID, err error) {
 	})
 }
 
-// SetRelayToken keeps the token that admits this server to a worker's relay.
-func (t *Table) SetRelayToken(id runner.ID, token string) {
-	t.change(id, func(m *member) { m.relayToken = token })
-}
-
-// RelayToken returns that token, or "" if an earlier server created the pod.
-func (t *Table) RelayToken(id runner.ID) (token string) {
-	t.change(id, func(m *member) { token = m.relayToken })
-	return token
-}
-
 // NoteStarted records a pod that has just been created or ungated, unless the informer has
 // delivered it already.
 func (t *Table) NoteStarted(id runner.ID, pod *corev1.Pod) {

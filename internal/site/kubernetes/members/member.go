@@ -33,8 +33,6 @@ type member struct {
 	awaited bool      // its pod is created only once others of its gang run
 	since   time.Time // when its start, or that of its latest pod, began
 
-	relayToken string // of a worker that this server has started
-
 	replacement types.UID // the last pod that was started in its place
 	// unschedulableSince is when kube-scheduler first rejected its pod, or zero. The pod's own condition
 	// has been false since it was gated.

@@ -168,8 +168,10 @@ func (r *recorder) run(ctx context.Context) {
 	case k.TTY && (!r.ended.fired() || r.out.Offset() > 0):
 		r.followTerminal(ctx, attached, clean)
 	default:
-		if k.Stdin && !wrapper.IsWrapped(pod) {
-			defer r.attachInput(ctx)()
+		if k.Stdin && (!wrapper.IsWrapped(pod) || !k.StdinOnce) {
+			attached, detach := context.WithCancel(ctx)
+			defer detach()
+			go r.attachInput(attached, k.StdinOnce)
 		} else { // the runtime has closed it with the first stream
 			r.input.broken.fire()
 		}
@@ -336,19 +338,19 @@ func (r *recorder) followTerminal(ctx context.Context, wasAttached, clean bool) 
 	}
 }
 
-// attachInput connects only the input of a pod without the wrapper. It returns what disconnects it.
-func (r *recorder) attachInput(ctx context.Context) (stop func()) {
-	ctx, stop = context.WithCancel(ctx)
-	stdin, toStdin := io.Pipe()
-	go r.input.forward(ctx, toStdin)
-	go func() {
-		defer r.input.broken.fire()
-		defer toStdin.Close()
+// attachInput connects only the input of a pod. It reconnects, unless the runtime closes that input with the first stream.
+func (r *recorder) attachInput(ctx context.Context, once bool) {
+	defer r.input.broken.fire()
+	for again := true; again; again = !once && r.done.await(ctx, retryPause) {
+		attempt, stop := context.WithCancel(ctx)
+		stdin, toStdin := io.Pipe()
+		go r.input.forward(attempt, toStdin)
 		if e, err := stream(r.all.api, r.pod.Load(), "attach", &corev1.PodAttachOptions{Container: podinfo.ContainerName, Stdin: true}); err == nil {
-			_ = e.StreamWithContext(ctx, remotecommand.StreamOptions{Stdin: stdin}) // the client is told that input has ended
+			_ = e.StreamWithContext(attempt, remotecommand.StreamOptions{Stdin: stdin}) // the client is told that input has ended
 		}
-	}()
-	return stop
+		stop()
+		toStdin.Close() //nolint:errcheck // never fails
+	}
 }
 
 // untilSilent returns a context that ends when the pod has ended and no output has come for a while.

@@ -1,13 +1,12 @@
 // Package relay connects the server to a model worker's pod by the pod's IP address, so that tokens do not pass through
-// the API server. Engines listen on the pod's loopback only, and the relay admits only the server that created the pod.
+// the API server. Engines listen on the pod's loopback only, and the relay admits only the servers of its installation.
 //
 // A connection begins with one line, "TOKEN PORT", and is answered with one line that is empty on
 // success. Port 0 is the worker's standard input. The pod knows only the token's hash, so reading
 // its spec gives no access. Each connection costs two goroutines in the worker.
 //
-// Dial runs in the server, and Serve in the worker, as the user of the worker's pod. Both are always of one
-// release: a pod gets its binary from the image of the server that creates it, and the token is never
-// stored, so a later server deletes the pod instead of connecting.
+// Dial runs in the server, and Serve in the worker, as the user of the worker's pod. Pods outlive an upgrade
+// of the server, so the handshake must stay as it is. Those of 0.4.0 end with their server.
 package relay
 
 import (
@@ -21,6 +20,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -39,10 +39,11 @@ const (
 // Hash is what a pod is told of its token.
 func Hash(token string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(token))) }
 
-// Serve relays connections until the listener is closed. It closes input when the connection that feeds it ends, as a
-// container runtime does when the server has gone.
-func Serve(l net.Listener, hash string, input io.WriteCloser) {
+// Serve relays connections until the listener is closed. The input outlasts servers: the newest connection feeds it, since
+// that of a dead leader may never end by itself.
+func Serve(l net.Listener, hash string, input io.Writer) {
 	var feeding sync.Mutex
+	var newest atomic.Pointer[net.Conn]
 	for {
 		conn, err := l.Accept()
 		if errors.Is(err, net.ErrClosed) {
@@ -59,12 +60,14 @@ func Serve(l net.Listener, hash string, input io.WriteCloser) {
 				fmt.Fprintln(conn, err)
 			case port != Input:
 				forward(conn, port)
-			case feeding.TryLock(): // for good
+			default:
+				if old := newest.Swap(&conn); old != nil {
+					(*old).Close() //nolint:errcheck // it may have ended
+				}
+				feeding.Lock()
+				defer feeding.Unlock()
 				fmt.Fprintln(conn)
 				io.Copy(input, conn) //nolint:errcheck // however it ends
-				input.Close()        //nolint:errcheck // a pipe
-			default:
-				fmt.Fprintln(conn, "the worker's input is taken")
 			}
 		}()
 	}
@@ -74,7 +77,7 @@ func admit(conn net.Conn, hash string) (port int, err error) {
 	line, err := readLine(conn)
 	token, text, _ := strings.Cut(line, " ")
 	if err != nil || subtle.ConstantTimeCompare([]byte(Hash(token)), []byte(hash)) != 1 {
-		return 0, errors.New("expected the token of the server that created this pod")
+		return 0, errors.New("expected the token of the installation that created this pod")
 	}
 	return strconv.Atoi(text)
 }

@@ -40,12 +40,20 @@ func TestRelay(t *testing.T) {
 	if said, err := io.ReadAll(conn); string(said) != "tokens" {
 		t.Errorf("the engine said %q: %v", said, err)
 	}
-	if conn, err = Dial(t.Context(), address, "secret", Input); err != nil {
-		t.Fatal(err)
-	}
-	_, _ = io.WriteString(conn, "wanted")
-	_ = conn.Close()
-	if said, err := io.ReadAll(stdin); string(said) != "wanted" {
-		t.Errorf("the worker read %q: %v", said, err)
+	// The first server exits, the second hangs with its connection open, and the third takes over.
+	for _, server := range []string{"first", "second", "third"} {
+		conn, err := Dial(t.Context(), address, "secret", Input)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = conn.Close() })
+		_, _ = io.WriteString(conn, server)
+		said := make([]byte, len(server))
+		if _, err := io.ReadFull(stdin, said); string(said) != server {
+			t.Errorf("from the %s server the worker read %q: %v", server, said, err)
+		}
+		if server == "first" {
+			_ = conn.Close()
+		}
 	}
 }
