@@ -12,6 +12,7 @@ webhooks:
   failurePolicy: Fail # Otherwise pods would bypass their quota while gpupool is down.
   admissionReviewVersions: [v1]
   sideEffects: None
+  reinvocationPolicy: IfNeeded
   clientConfig: {service: {namespace: gpupool, name: gpupool, path: /mutate, port: 443}}
   namespaceSelector: {matchLabels: {gpupool.dev/managed: "true"}}
   rules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods]}]
@@ -30,6 +31,7 @@ webhooks:
   failurePolicy: Ignore # The Job's pods are gated in any case.
   admissionReviewVersions: [v1]
   sideEffects: None
+  reinvocationPolicy: IfNeeded
   clientConfig: {service: {namespace: gpupool, name: gpupool, path: /mutate, port: 443}}
   namespaceSelector: {matchLabels: {gpupool.dev/managed: "true"}}
   rules: [{apiGroups: [batch], apiVersions: [v1], operations: [CREATE], resources: [jobs]}]

@@ -4,6 +4,18 @@ kind: Secret
 metadata: {name: settings, namespace: gpupool}
 data: {config.yaml: e30=}
 ---
+# No GPU pod can be created without the server, so it outranks workloads. Some clusters reserve the system classes for kube-system.
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata: {name: gpupool}
+value: 1000000000
+---
+# Replicas are drained one at a time. A single server never blocks a drain.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: gpupool, namespace: gpupool}
+spec: {maxUnavailable: 1, unhealthyPodEvictionPolicy: AlwaysAllow, selector: {matchLabels: {app: gpupool}}}
+---
 # One server with a volume. Running pods continue while it is down.
 # More replicas need Redis (docs/kubernetes.md).
 apiVersion: apps/v1
@@ -16,6 +28,7 @@ spec:
     metadata: {labels: {app: gpupool}}
     spec:
       serviceAccountName: gpupool
+      priorityClassName: gpupool
       securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
       # A cluster may have only GPU nodes, and all of them tainted.
       tolerations: [{key: gpupool.dev/managed, operator: Exists}, {key: nvidia.com/gpu, operator: Exists}]
@@ -35,6 +48,9 @@ spec:
         - {name: GPUPOOL_WEBHOOK_PORT, value: "8471"}
         ports: [{name: api, containerPort: 8470}, {name: webhook, containerPort: 8471}]
         readinessProbe: {httpGet: {path: /healthz, port: api}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 15} # The webhook is down until this passes.
+        # Recovery may take an hour. After it, a server whose event loop is stuck for two minutes is restarted.
+        startupProbe: {httpGet: {path: /healthz, port: api}, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 3600}
+        livenessProbe: {httpGet: {path: "/healthz?loop", port: api}, periodSeconds: 20, timeoutSeconds: 20, failureThreshold: 6}
         resources: {requests: {cpu: 100m, memory: 128Mi}}
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
         volumeMounts: [{name: data, mountPath: /var/lib/gpupool}, {name: settings, mountPath: /etc/gpupool}]

@@ -9,10 +9,11 @@ storage: {class: "", size: 1Gi}
 # The server always tolerates gpupool.dev/managed and nvidia.com/gpu. These are added.
 tolerations: []
 nodeSelector: {}
+# The default is the chart's own class gpupool, which outranks workloads.
 priorityClassName: ""
 # The default is a request of 100m CPU and 128Mi memory, without limits.
 resources: {}
-# The configuration, as in config.example.yaml. A change of settings.tenants needs no restart.
+# The configuration, as in config.example.yaml. A change of tenants or models needs no restart.
 settings: {}
 # Files that the configuration refers to, by their names in /etc/gpupool.
 files: {}

@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	install "github.com/gpupool/gpupool/deploy/kubernetes"
+	"github.com/gpupool/gpupool/internal/server/config"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/nodetest"
 	"github.com/gpupool/gpupool/test/harness"
@@ -79,6 +81,40 @@ func TestKubernetesChart(t *testing.T) {
 	shown, said = show("gpupool", "", "--api-versions", "admissionregistration.k8s.io/v1/MutatingAdmissionPolicy")
 	if strings.Count(shown, "kind: MutatingAdmissionPolicy\n") != 3 || !strings.Contains(shown, "kind: MutatingWebhookConfiguration\n") {
 		t.Errorf("for a cluster with admission policies it says %q, and makes\n%s", said, shown)
+	}
+}
+
+// TestKubernetesChartValues checks that Helm refuses the typos that the server would, and accepts the spellings that it does.
+func TestKubernetesChartValues(t *testing.T) {
+	hosttest.Long(t)
+	t.Parallel()
+	render := func(values string) (string, error) {
+		cmd := exec.CommandContext(t.Context(), nodetest.Tool(t, "helm"), "template", "gpupool", deployDir, "-n", "gpupool", "-f", "-")
+		cmd.Stdin = strings.NewReader(values)
+		out, err := cmd.CombinedOutput()
+		return string(out), err
+	}
+	for _, settings := range []string{
+		config.Example(),
+		"{Queue: {TTL: never, min-runtime: 0, capacity: '5'}, tenants: [{name: 7, limit_memory: 2 gb, weight: null}], alerts: null}",
+		"models: [{name: a, engine: vLLM, gpus: 1, command: vllm serve x --port '$PORT', env: {A: 1}, set_params: {a: [1]}}]",
+		"tenants: [{name: a, limit_gpu: 2}]", "tenants: {name: a}", "tenants: [{name: a, limit_gpus: two}]", "tenants: [{name: a, limit_gpus: -1}]",
+		"tenants: [{name: a, limit_gpus: 1, guarantee_gpus: 2}]", "tenants: [{name: a}, {name: a}]", "tenants: [{limit_gpus: 1}]",
+		"models: [{name: a, command: vllm serve x --port $PORT}]",
+		"queue: {ttl: 5}", "queu: {ttl: 5m}", "models: [{name: a, engine: vlm, command: [x]}]",
+	} {
+		_, want := config.Parse("settings", []byte(settings))
+		if out, err := render("settings:\n  " + strings.ReplaceAll(settings, "\n", "\n  ")); (err == nil) != (want == nil) {
+			t.Errorf("%.200s\nthe server says: %v\nHelm says: %.500s", settings, want, out)
+		}
+	}
+	if out, err := render("replica: 2"); err == nil || !strings.Contains(out, "replica") {
+		t.Errorf("of an unknown value Helm says: %.500s", out)
+	}
+	before, _ := render("")
+	after, _ := render("settings: {models: [{name: a, command: [x]}]}")
+	if hash := regexp.MustCompile("gpupool.dev/settings: .*").FindString(before); hash == "" || !strings.Contains(after, hash) {
+		t.Error("adding a model restarts the server")
 	}
 }
 
