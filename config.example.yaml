@@ -61,8 +61,8 @@ kubernetes:
   webhook: ""
   # Default image for tasks. Empty: tasks without an image are rejected.
   image: ""
-  # Most additional GPUs that queued pods may request from a cluster autoscaler at once. 0: queued pods trigger no scale-up.
-  autoscale: 0
+  # Most GPUs that queued pods may request from a cluster autoscaler at once, rounded up to a whole gang. 0: queued pods trigger no scale-up.
+  autoscale: 256
   # For clusters whose GPUs all come from NVIDIA's DRA driver: gpupool chooses each whole GPU, not only its node. If the driver creates MIG instances on demand, gpupool then packs them.
   exact_devices: false
   # The nodes share users and home directories: tasks without an image run in the node's file system as the submitting user. Requires a server that runs as root. image then only needs sh and chroot; empty: busybox.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs what the Kubernetes tests run: controlplane.sh [source] [kueue] [upstream]. Quiet when nothing is missing.
+# Installs what the Kubernetes tests run: controlplane.sh [source] [kueue] [upstream] [karpenter]. Quiet when nothing is missing.
 #
 # From conda-forge come the oldest and the newest Kubernetes, kubectl and Helm. From Debian come containerd, runc, the CNI
 # plugins and BusyBox, which are unpacked and not installed. From Go modules it builds etcd (conda-forge's is too old), kwok,
@@ -7,6 +7,7 @@
 #
 # "source" also builds the Kubernetes of tools/kubernetes.mod, and "kueue" builds Kueue for gpupool lab bench kubernetes.
 # "upstream" builds tools/upstream: Kubeflow's training and MPI operators, LeaderWorkerSet, and NVIDIA's device plugin and GFD.
+# "karpenter" builds Karpenter with its kwok provider.
 # Everything is kept outside the checkout, where internal/site/kubernetes/controlplane finds it.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -122,8 +123,19 @@ build_kueue() {
   go build -modfile=tools/kueue.mod -trimpath -ldflags '-s -w' -o "$built/kueue" sigs.k8s.io/kueue/cmd/kueue
 }
 
+build_karpenter() {
+  local source sum
+  sum=$(cksum <tools/karpenter.mod)
+  [[ $(cat "$built/karpenter.built" 2>/dev/null) != "$sum" ]] || return 0
+  echo "building Karpenter: once, five minutes of a core"
+  go build -modfile=tools/karpenter.mod -trimpath -ldflags '-s -w' -o "$built/karpenter" sigs.k8s.io/karpenter/kwok
+  source=$(go list -modfile=tools/karpenter.mod -m -f '{{.Dir}}' sigs.k8s.io/karpenter)
+  cat "$source"/{pkg,kwok}/apis/crds/*.yaml >"$built/karpenter.yaml"
+  echo "$sum" >"$built/karpenter.built"
+}
+
 for word in "$@"; do
-  [[ $word =~ ^(source|kueue|upstream)$ ]] || fail "expected source, kueue or upstream, got \"$word\""
+  [[ $word =~ ^(source|kueue|upstream|karpenter)$ ]] || fail "expected source, kueue, upstream or karpenter, got \"$word\""
 done
 mkdir -p "$fetched"
 if command -v flock >/dev/null; then # other checkouts share the cache

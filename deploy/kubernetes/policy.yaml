@@ -21,6 +21,9 @@ spec:
   - patchType: JSONPatch
     jsonPatch:
       expression: >-
+        (object.metadata.?annotations['gpupool.dev/adopted'].orValue('') == '' ? [] : [JSONPatch{op: "add", path: "/spec/nodeName", value: ""}] +
+          ['program', 'adopted', 'numbers'].filter(k, ('gpupool.dev/' + k) in object.metadata.annotations).map(k,
+            JSONPatch{op: "remove", path: '/metadata/annotations/gpupool.dev~1' + k})) +
         (has(object.metadata.labels) ? [] : [JSONPatch{op: "add", path: "/metadata/labels", value: {}}]) +
         (has(object.spec.schedulingGates) ? [] : [JSONPatch{op: "add", path: "/spec/schedulingGates", value: []}]) +
         (has(object.spec.tolerations) ? [] : [JSONPatch{op: "add", path: "/spec/tolerations", value: []}]) +
@@ -36,7 +39,7 @@ spec:
   policyName: gpupool
   matchResources: {namespaceSelector: {matchLabels: {gpupool.dev/managed: "true"}}}
 ---
-# A fractional request (gpupool.dev/gpus: "1/7" or "20GiB") becomes the smallest MIG instance that
+# A fractional request (gpupool.dev/gpus: "1/7" or "20GiB") becomes the smallest free device that
 # fits. The server lists the cluster's profiles on its ServiceAccount, not in a ConfigMap, which an
 # API server can stop reading (kubernetes#130887). Then limits become DRA claims where gpupool picks
 # the device. Their templates never exist: the server creates the claim when it ungates the pod.
@@ -68,6 +71,14 @@ spec:
       params.metadata.?annotations['gpupool.dev/instances'].orValue('').split(',').map(x, x.split(' ')).filter(x, x.size() == 3).filter(x, x[0] == variables.asked ||
       (variables.milli > 0 || variables.memory.isGreaterThan(quantity('0'))) &&
       int(x[1]) >= variables.milli && !quantity(x[2] + 'Mi').isLessThan(variables.memory)).map(x, 'nvidia.com/mig-' + x[0].replace('+', '.'))
+  - name: anywhere
+    expression: >-
+      object.spec.?nodeSelector.orValue({}).size() == 0 && object.metadata.?annotations['gpupool.dev/pool'].orValue('') == '' &&
+      !object.spec.?affinity.?nodeAffinity.?requiredDuringSchedulingIgnoredDuringExecution.hasValue()
+  - name: device
+    expression: >-
+      string(((variables.fits + (variables.milli > 0 ? ['nvidia.com/gpu'] : [])).filter(r,
+        variables.anywhere && r in params.metadata.?annotations['gpupool.dev/free'].orValue('').split(',')) + variables.fits + ['nvidia.com/gpu'])[0])
   - name: at
     expression: "object.spec.containers.transformList(i, c, string(c.?resources.?limits['nvidia.com/gpu'].orValue('0')) != '0', i)"
   - name: claimed
@@ -85,12 +96,14 @@ spec:
   - patchType: JSONPatch
     jsonPatch:
       expression: >-
-        variables.fits.size() == 0 || variables.at.size() != 1 ||
+        variables.asked == '' || variables.at.size() != 1 ||
         string(object.spec.containers[variables.at[0]].resources.limits['nvidia.com/gpu']) != '1' ? [] :
+        (variables.anywhere ? [JSONPatch{op: "add", path: "/metadata/annotations/gpupool.dev~1any-size", value: "true"}] : []) +
+        (variables.device == 'nvidia.com/gpu' ? [] :
         ['limits', 'requests'].map(k, JSONPatch{op: "add", value: "1",
-          path: '/spec/containers/' + string(variables.at[0]) + '/resources/' + k + '/' + jsonpatch.escapeKey(variables.fits[0])}) +
+          path: '/spec/containers/' + string(variables.at[0]) + '/resources/' + k + '/' + jsonpatch.escapeKey(variables.device)}) +
         ['limits', 'requests'].map(k, JSONPatch{op: "remove",
-          path: '/spec/containers/' + string(variables.at[0]) + '/resources/' + k + '/nvidia.com~1gpu'})
+          path: '/spec/containers/' + string(variables.at[0]) + '/resources/' + k + '/nvidia.com~1gpu'}))
   - patchType: JSONPatch
     jsonPatch:
       expression: >-

@@ -17,7 +17,7 @@ rules:
 - {apiGroups: [""], resources: [persistentvolumes, persistentvolumeclaims], verbs: [list, watch]}
 - {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list, watch]}
 - {apiGroups: [""], resources: [pods/eviction, events], verbs: [create]}
-- {apiGroups: [""], resources: [pods/status], verbs: [patch]} # of those that ran in another cluster, and to name claims
+- {apiGroups: [""], resources: [pods/status], verbs: [patch]} # of placeholders and those that ran in another cluster, and to name claims
 - {apiGroups: [resource.k8s.io], resources: [resourceslices, resourceclaims], verbs: [list, watch]}
 - {apiGroups: [resource.k8s.io], resources: [resourceclaimtemplates, deviceclasses], verbs: [get]}
 # With DRA: give a pod the very devices that the pool chose.
@@ -61,10 +61,3 @@ kind: RoleBinding
 metadata: {name: gpupool, namespace: gpupool}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: gpupool}
 subjects: [{kind: ServiceAccount, name: gpupool, namespace: gpupool}]
----
-# Of pods that ask a cluster autoscaler for nodes: they leave at once where the scheduler has another for their place.
-apiVersion: scheduling.k8s.io/v1
-kind: PriorityClass
-metadata: {name: gpupool-room}
-value: -1
-preemptionPolicy: Never

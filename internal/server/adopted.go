@@ -178,6 +178,17 @@ func (l line) Why(ids []work.TaskID) map[work.TaskID]string {
 	return out
 }
 
+// Headroom implements site.Queue.
+func (l line) Headroom(namespace string) (tenant string, milli int) {
+	l.h.Read(func(e *engine.Engine) {
+		tenant, milli = e.TenantOf(namespace), math.MaxInt
+		if t, _ := e.Tenant(tenant); t.LimitGPUs > 0 {
+			milli = int(t.LimitGPUs*1000) - e.HeldMilli(tenant)
+		}
+	})
+	return tenant, milli
+}
+
 // Lacks implements site.Queue.
 func (l line) Lacks(id work.TaskID) (lacks bool) {
 	l.h.Read(func(e *engine.Engine) {

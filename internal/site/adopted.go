@@ -32,6 +32,8 @@ type Queue interface {
 	Why(ids []work.TaskID) map[work.TaskID]string
 	// Lacks reports whether more GPUs would help a task that waits. It costs less than Why.
 	Lacks(id work.TaskID) bool
+	// Headroom returns the tenant of a namespace, and the thousandths of GPUs that its quota limit still allows.
+	Headroom(namespace string) (tenant string, milli int)
 	// SetNodeSets defines the hosts of the node sets that requests name, before those are submitted.
 	SetNodeSets(ctx context.Context, sets map[string][]string) error
 

@@ -7,7 +7,7 @@ type Kubernetes struct {
 	Namespace    string `yaml:"namespace" default:"" doc:"Namespace for the pods of tasks. Empty: the kubeconfig's, or gpupool's own inside the cluster."`
 	Webhook      string `yaml:"webhook" default:"" doc:"HOST:PORT on which a server outside the cluster serves the admission webhook. The API server must be able to reach it. Empty: a free port of the address that routes to the API server."`
 	Image        string `yaml:"image" default:"" doc:"Default image for tasks. Empty: tasks without an image are rejected."`
-	Autoscale    int    `yaml:"autoscale" default:"0" range:"0..1000000" doc:"Most additional GPUs that queued pods may request from a cluster autoscaler at once. 0: queued pods trigger no scale-up."`
+	Autoscale    int    `yaml:"autoscale" default:"256" range:"0..1000000" doc:"Most GPUs that queued pods may request from a cluster autoscaler at once, rounded up to a whole gang. 0: queued pods trigger no scale-up."`
 	ExactDevices bool   `yaml:"exact_devices" default:"false" doc:"For clusters whose GPUs all come from NVIDIA's DRA driver: gpupool chooses each whole GPU, not only its node. If the driver creates MIG instances on demand, gpupool then packs them."`
 	SharedHome   bool   `yaml:"shared_home" default:"false" doc:"The nodes share users and home directories: tasks without an image run in the node's file system as the submitting user. Requires a server that runs as root. image then only needs sh and chroot; empty: busybox."`
 

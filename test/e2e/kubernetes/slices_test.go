@@ -119,3 +119,27 @@ func TestKubernetesSlices(t *testing.T) {
 		}
 	}
 }
+
+// TestKubernetesFractionsTakeWhatIsFree creates three pods at once, to which admission gives the same one instance.
+// A request for memory then waits for a GPU that has it.
+func TestKubernetesFractionsTakeWhatIsFree(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 0)
+	c.cutNode("mixed", "NVIDIA-H100-80GB-HBM3", 1, object{"nvidia.com/mig-1g.10gb": "1", "nvidia.com/mig-2g.20gb": "1"})
+	c.cutNode("whole", "NVIDIA-H100-80GB-HBM3", 2, object{"nvidia.com/gpu": "2"})
+	c.Ready(c.ctx)
+	c.space("research")
+	c.until("admission knows what is free", func() bool {
+		return strings.Contains(fmt.Sprint(listItems[object](c, "/api/v1/namespaces/gpupool/serviceaccounts")), "nvidia.com/gpu,nvidia.com/mig-1g.10gb")
+	})
+	c.asking("huge", "nvidia.com/gpu", "200GiB", "sleep", "infinity")
+	labels := object{"app": "small"}
+	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "apps/v1", "kind": "Deployment", "metadata": object{"name": "small", "namespace": "research"}, "spec": object{
+		"replicas": 3, "selector": object{"matchLabels": labels},
+		"template": object{"metadata": object{"labels": labels, "annotations": object{"gpupool.dev/gpus": "1/7"}}, "spec": template(1, "sleep", "infinity")},
+	}}))
+	c.until("all three run", func() bool { run, _ := c.runs("research"); return run >= 3 })
+	if on := c.placed("research", "huge"); on != "" {
+		t.Errorf("a pod that needs 200GiB runs on %s", on)
+	}
+}

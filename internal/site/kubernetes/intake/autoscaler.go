@@ -3,88 +3,117 @@ package intake
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
-	"net/http"
+	"math"
 	"slices"
 
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/types"
 
-	"github.com/gpupool/gpupool/internal/site"
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
-	"github.com/gpupool/gpupool/internal/site/kubernetes/members"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 )
 
-// A cluster autoscaler adds nodes for unschedulable pods. It ignores gated ones, or it would add
-// nodes for the whole queue. So gpupool requests only what is really lacking. For each pod at the
-// front of the queue it creates a placeholder, which has the same requests, may run only on new
-// nodes, and does nothing. The placeholder is deleted once the real pod is placed, and
-// kube-scheduler preempts it for any other pod.
+// Cluster autoscalers add nodes for pods that are marked unschedulable, and ignore gated ones. So each queued pod that
+// lacks only GPUs gets a placeholder with that mark. No scheduler binds a placeholder, so it holds nothing and is
+// harmless without an autoscaler. An autoscaler first fits placeholders on the free GPUs, and adds nodes for the rest.
+
+// placeholdersPerResync bounds the time for which their creation holds up the queue.
+const placeholdersPerResync = 32
 
 // syncPlaceholders creates the placeholder pods that are needed, and deletes the others.
-func (in *Intake) syncPlaceholders(ctx context.Context) {
-	if in.NewGPUs == 0 && in.placeholdersSynced { // An earlier configuration may have left some.
+func (in *Intake) syncPlaceholders(ctx context.Context, queued []queuedGang) {
+	want := in.wantedPlaceholders(queued)
+	none := len(want) == 0
+	if none && in.placeholdersSynced {
 		return
 	}
-	want := in.wantedPlaceholders()
 	var have corev1.PodList
 	err := in.API.Get().Namespace(in.Namespace).Resource("pods").Param("labelSelector", podinfo.LabelPlaceholder+"="+in.Installation).Do(ctx).Into(&have)
-	if err != nil {
-		want = nil // It is unknown which exist.
-	}
 	for i := range have.Items {
-		p := &have.Items[i]
-		if want[p.Name] != nil && p.Status.Phase != corev1.PodFailed {
+		if p := &have.Items[i]; want[p.Name] != nil && p.Spec.SchedulerName == podinfo.PlaceholderScheduler && podinfo.IsUnschedulable(p) {
 			delete(want, p.Name)
-		} else if e := in.API.DeletePod(ctx, p, 0); e != nil {
-			err = e
+		} else {
+			err = cmp.Or(err, in.API.DeletePod(ctx, p, 0))
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(want)) { // One that is rejected does not hold up the others.
-		p := want[name]
-		_, e := in.API.CreatePod(ctx, p)
-		if kubeapi.StatusCode(e) == http.StatusForbidden { // the PriorityClass may be missing: the server was upgraded without its manifests
-			p.Spec.PriorityClassName = ""
-			_, e = in.API.CreatePod(ctx, p)
-		}
-		if e != nil {
-			err = e
-		}
+	if err != nil || in.Binder.IsBusy() { // While pods are being ungated, the head of the queue is about to change.
+		want = nil
 	}
-	if in.placeholdersSynced = err == nil; err != nil {
+	created := 0
+	for _, placeholder := range want { // order: random, so that rejected ones do not hold up the others
+		if created++; created > placeholdersPerResync {
+			break
+		}
+		p, e := in.API.CreatePod(ctx, placeholder)
+		if e == nil {
+			e = in.API.PatchPodStatus(ctx, p, kubeapi.MergePatch{"conditions": []corev1.PodCondition{{
+				Type: corev1.PodScheduled, Status: corev1.ConditionFalse, Reason: corev1.PodReasonUnschedulable,
+				Message: "asks a cluster autoscaler for a node on behalf of a queued pod, and never runs",
+			}}})
+		}
+		err = cmp.Or(err, e)
+	}
+	if in.placeholdersSynced = none && err == nil; err != nil {
 		in.Log.Warn("cannot request more nodes from the cluster autoscaler", "err", err)
 	}
 }
 
-// wantedPlaceholders returns the placeholder pods by name: for whole gangs, up to NewGPUs.
-func (in *Intake) wantedPlaceholders() map[string]*corev1.Pod {
-	var queued, large []*podTask // the latter are too large for any node that there is, and have no task
+// queuedGang is gated pods that would start together.
+type queuedGang struct {
+	group *group
+	task  work.TaskID // 0 if the engine has rejected them
+	pods  []*corev1.Pod
+}
+
+// queuedGangs lists the complete gangs that wait, oldest first, and then those that were rejected.
+func (in *Intake) queuedGangs() (all []queuedGang) {
 	for _, name := range slices.Sorted(maps.Keys(in.groups)) {
 		g := in.groups[name]
 		for _, k := range g.tasks {
-			if k.Waits && k.incompleteSince.IsZero() {
-				queued = append(queued, k)
+			if pods, _ := in.Pods.GatedPodsOf(k.TaskPods); k.Waits && k.incompleteSince.IsZero() && len(pods) > 0 {
+				all = append(all, queuedGang{g, k.Task, pods})
 			}
 		}
-		if g.large && len(g.free) > 0 {
-			pods := g.free[:min(len(g.free), max(g.Gang.Size, 1))]
-			large = append(large, &podTask{TaskPods: members.NewTaskPods(site.Adopted{Members: len(pods)}, pods)})
+		if !g.refused.IsZero() {
+			for pods := range slices.Chunk(g.free, max(g.Gang.Size, 1)) {
+				all = append(all, queuedGang{g, 0, pods})
+			}
 		}
 	}
-	slices.SortFunc(queued, func(a, b *podTask) int { return cmp.Compare(a.Task, b.Task) })
-	out, left := map[string]*corev1.Pod{}, in.NewGPUs
-	for _, k := range append(queued, large...) {
-		pods, _ := in.Pods.GatedPodsOf(k.TaskPods)
-		gpus := 0
-		for _, p := range pods {
-			for _, n := range podinfo.GPUsOf(p) { // order: a sum
-				gpus += n
-			}
+	all = slices.DeleteFunc(all, func(x queuedGang) bool { return x.pods[0].Spec.NodeName != "" }) // It ran before its namespace was managed.
+	slices.SortStableFunc(all, func(a, b queuedGang) int {
+		return cmp.Compare(cmp.Or(a.task, math.MaxInt64), cmp.Or(b.task, math.MaxInt64))
+	})
+	return all
+}
+
+// wantedPlaceholders returns the placeholder pods by name: for whole gangs within their tenants' quota limits, until
+// NewGPUs is reached.
+func (in *Intake) wantedPlaceholders(queued []queuedGang) map[string]*corev1.Pod {
+	out, left := map[string]*corev1.Pod{}, in.NewGPUs*1000
+	asked := map[string]int{} // by tenant
+	for _, x := range queued {
+		if left <= 0 {
+			break
 		}
-		if gpus > left || k.Task != 0 && !in.q.Lacks(k.Task) {
+		pods, milli := x.pods, 0
+		for x.group.Gang.Staggered && len(pods) < min(x.group.Gang.Size, in.NewGPUs) { // Its other pods are created only once the first has started.
+			like := *pods[0]
+			like.UID += types.UID(fmt.Sprint("-", len(pods)))
+			pods = append(slices.Clip(pods), &like)
+		}
+		for _, p := range pods {
+			milli += in.Nodes.QuotaFor(podinfo.GPUsOf(p))
+		}
+		tenant, headroom := in.q.Headroom(pods[0].Namespace)
+		if asked[tenant]+milli > headroom || (x.task != 0 || !x.group.large) && !in.q.Lacks(x.task) {
 			continue
 		}
-		left -= gpus
+		asked[tenant] += milli
+		left -= milli
 		for _, p := range pods {
 			placeholder := in.Nodes.PlaceholderFor(p, in.Installation)
 			out[placeholder.Name] = placeholder

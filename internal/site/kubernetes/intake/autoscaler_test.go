@@ -25,9 +25,11 @@ type limited struct{ site.Queue }
 
 func (limited) Lacks(id work.TaskID) bool { return id > 6 }
 
-// TestRoom: whoever lacks GPUs has room asked for, however many came first whom more GPUs would not help. A pod that ended is
-// made anew, and one that is refused keeps no other from being made, nor does a PriorityClass that is not there yet.
-func TestRoom(t *testing.T) {
+func (limited) Headroom(string) (string, int) { return "a", 3000 }
+
+// TestPlaceholders checks that tasks at their limit are skipped, that the others together stay within it, that an
+// earlier release's placeholder is replaced, and that a rejected one does not hold up the rest.
+func TestPlaceholders(t *testing.T) {
 	var did []string
 	in := newTestIntake(kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
@@ -43,14 +45,14 @@ func TestRoom(t *testing.T) {
 			kubetest.Must(t, err)
 			kubetest.Must(t, x.Unmarshal(body[4:])) // after the mark of protobuf
 			kubetest.Must(t, p.Unmarshal(x.Raw))
-			if p.Spec.PriorityClassName != "" || p.Name == "gpupool-room-6" || p.Spec.Containers[0].Resources.Claims != nil {
+			if p.Name == "gpupool-room-6" || p.Spec.Containers[0].Resources.Claims != nil {
 				w.WriteHeader(http.StatusForbidden)
 				return
 			}
 			did = append(did, "create "+p.Name)
 		}
 	}), limited{})
-	in.NewGPUs, in.groups["a"] = 3, &group{}
+	in.NewGPUs, in.groups["a"] = 100, &group{}
 	for i := range 10 {
 		uid := types.UID(fmt.Sprint(i))
 		p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{UID: uid}, Spec: corev1.PodSpec{Containers: []corev1.Container{{Resources: corev1.ResourceRequirements{
@@ -58,7 +60,8 @@ func TestRoom(t *testing.T) {
 		}}}}}
 		in.groups["a"].tasks = append(in.groups["a"].tasks, in.queued(site.Adopted{Task: work.TaskID(i + 1), Waits: true}, p))
 	}
-	in.syncPlaceholders(t.Context())
+	in.syncPlaceholders(t.Context(), in.queuedGangs())
+	slices.Sort(did[1:])
 	if want := []string{"delete gpupool-room-8", "create gpupool-room-7", "create gpupool-room-8"}; !slices.Equal(did, want) {
 		t.Errorf("%q, wanted %q", did, want)
 	}

@@ -76,7 +76,7 @@ type Intake struct {
 	events             chan podEvent        // waiting to be sent
 	explainedNew       int                  // tasks that were explained on arrival since the last tick
 	annotations        map[string]string    // what was last written on the server's ServiceAccount, by annotation
-	placeholdersSynced bool                 // the autoscaler's placeholder pods are up to date
+	placeholdersSynced bool                 // no placeholder pod is left
 	retryPause         time.Duration        // between two submissions of a rejected group
 	round              int                  // counts resyncs
 	readsLeft          int                  // of the owners of incomplete gangs, until the next resync
@@ -147,7 +147,9 @@ func (in *Intake) Run(ctx context.Context, wait *sync.WaitGroup) {
 			if time.Since(resynced) >= resyncEvery {
 				in.publish(ctx)
 				in.resync(ctx)
-				in.syncPlaceholders(ctx)
+				queued := in.queuedGangs()
+				in.syncPlaceholders(ctx, queued)
+				in.resizeFraction(ctx, queued)
 				in.dispatchToNeighbours(ctx)
 				resynced = time.Now()
 			}

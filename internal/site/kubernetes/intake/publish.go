@@ -26,6 +26,7 @@ func (in *Intake) publish(ctx context.Context) {
 	if err := in.annotate(ctx, webhook.AnnotationInstances, text); err != nil && text != "" {
 		in.Log.Warn("cannot publish the cluster's MIG profiles to the admission policy: fractional requests get a whole GPU", "err", err)
 	}
+	in.annotate(ctx, webhook.AnnotationFree, in.Nodes.FreeResources()) //nolint:errcheck // it fails as the above does
 	text = in.Exporters.Unmeasured()
 	if why, _, _ := strings.Cut(text, "\n"); why != "" && text != in.annotations[annotationUnmeasured] {
 		in.Log.Warn("GPU utilisation is unknown for some GPUs", "why", why)

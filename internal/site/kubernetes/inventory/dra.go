@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"path"
 	"slices"
-	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	resourcev1 "k8s.io/api/resource/v1"
@@ -66,12 +65,6 @@ func (inv *Inventory) UsesDRA(node string) bool {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	return inv.published[node] != nil
-}
-
-// isPlaceholder reports whether a claim belongs to an autoscaler placeholder, which yields to any
-// real pod.
-func (inv *Inventory) isPlaceholder(a *allocation) bool {
-	return a.namespace == inv.namespace && len(a.pods) == 1 && strings.HasPrefix(a.pods[0].Name, podinfo.PlaceholderPrefix)
 }
 
 // isAccounted reports whether the engine accounts for a claim's devices on a node, or is about to.

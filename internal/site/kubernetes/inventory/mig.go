@@ -133,6 +133,28 @@ func (inv *Inventory) modelsOffering(r corev1.ResourceName, nodes Eligibility) (
 	return whole, cut
 }
 
+// FreeResources is the value of webhook.AnnotationFree. Without MIG it is empty, since there is nothing to choose.
+func (inv *Inventory) FreeResources() string {
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
+	var all []string
+	for name, n := range inv.byName { // order: sorted below
+		if inv.migNodes == 0 || !isReady(n.Node) || inv.whyUnschedulable(n.Node) != "" {
+			continue
+		}
+		for r, free := range podinfo.GPUsIn(n.Status.Allocatable) { // order: as above
+			for _, x := range inv.residents[name] { // order: a sum
+				free -= x.gpus[r]
+			}
+			if free > 0 {
+				all = append(all, string(r))
+			}
+		}
+	}
+	slices.Sort(all)
+	return strings.Join(slices.Compact(all), ",")
+}
+
 // GPUOf is the GPU that a device is, or is an instance of (deviceOf).
 func GPUOf(device string) string {
 	if at := strings.Split(device, "/"); len(at) == 4 {

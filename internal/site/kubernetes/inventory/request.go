@@ -56,7 +56,7 @@ func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Reque
 		}
 	}
 	if !r.IsPart() || len(r.Models) == 0 {
-		return work.Request{GPUs: n}, true, nil
+		return work.Request{GPUs: n, GPUMemMiB: r.GPUMemMiB}, true, nil
 	}
 	if inv.countMIGModels(r) == len(r.Models) { // No model is excluded.
 		r.Models = nil

@@ -274,7 +274,7 @@ func (inv *Inventory) exactGPUs(n *node) map[string]string {
 	for _, name := range slices.Sorted(maps.Keys(inv.allocated[n.Name])) {
 		a := inv.allocated[n.Name][name]
 		for _, d := range a.devices {
-			if at, known := p.footprints[d]; known && at.exact && !inv.isPlaceholder(a) && (!inv.isAccounted(a, n.Name) || !inv.isAssigned(at.deviceID)) {
+			if at, known := p.footprints[d]; known && at.exact && (!inv.isAccounted(a, n.Name) || !inv.isAssigned(at.deviceID)) {
 				out[at.id] = "the ResourceClaim " + name + " has " + d + ", which gpupool did not assign to it"
 			}
 		}

@@ -16,6 +16,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/inventory"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
@@ -66,6 +67,9 @@ func (b *Binder) MustPin(p *corev1.Pod, s runner.Spec) bool {
 	}
 	asked, _ := podinfo.GPUsOf(p).Only()
 	disguisedMIG := asked == podinfo.ResourceGPU && inventory.GPUOf(s.Devices[0]) != s.Devices[0] // elsewhere that name may mean a whole GPU
+	if r, _ := work.ParseGPUs(p.Annotations[podinfo.AnnotationGPUs]); asked == podinfo.ResourceGPU && r.GPUMemMiB > 0 {
+		return true // Another node's GPUs may be too small.
+	}
 	return disguisedMIG || podinfo.HasClaimTemplate(p) && len(b.inventory.ChosenDevices(s)) > 0
 }
 

@@ -59,8 +59,8 @@ const ContainerName = "task"
 
 // What marks the placeholder pods that ask a cluster autoscaler for nodes.
 const (
-	LabelPlaceholder  = "gpupool.dev/room" // its value is the installation
-	PlaceholderPrefix = "gpupool-room-"    // followed by the UID of the queued pod
-	PlaceholderImage  = "registry.k8s.io/pause:3.10"
-	PlaceholderClass  = "gpupool-room" // a PriorityClass below that of all others
+	LabelPlaceholder     = "gpupool.dev/room" // its value is the installation
+	PlaceholderPrefix    = "gpupool-room-"    // followed by the UID of the queued pod
+	PlaceholderImage     = "registry.k8s.io/pause:3.10"
+	PlaceholderScheduler = "gpupool-room" // No such scheduler exists, so they are never bound.
 )

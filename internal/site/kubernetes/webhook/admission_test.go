@@ -64,6 +64,9 @@ func inputs() []input {
 		{pod("", `containers: [`+oneGPU+`], nodeName: node`), "422"},
 		{pod("1/7", `containers: [`+zeroGPUs+`], nodeName: node`), `"nodeName":"node"`},
 		{pod("1/7", `containers: [`+noGPU+`]`), `"containers"`},
+		{pod("1/7", `containers: [`+oneGPU+`], nodeSelector: {a: b}`), "mig-1g.10gb"},
+		{`{kind: Pod, metadata: {name: restored, annotations: {gpupool.dev/program: x/1.1.0, gpupool.dev/adopted: x, a: b}},
+			spec: {nodeName: node, containers: [` + oneGPU + `]}}`, `"Annotations":{"a":"b"}`},
 		{job("", `restartPolicy: Never, containers: [`+oneGPU+`]`), "DisruptionTarget"},
 		{job("", `restartPolicy: Never, containers: [`+zeroGPUs+`]`), "TerminatingOrFailed"},
 		{job("", `restartPolicy: OnFailure, containers: [`+oneGPU+`]`), "TerminatingOrFailed"},
@@ -102,7 +105,7 @@ func (c *cluster) call(method, path string, body any) string {
 	return string(text)
 }
 
-// admit returns the labels and spec that a manifest would get, or the HTTP status of its rejection.
+// admit returns the metadata and spec that a manifest would get, or the HTTP status of its rejection.
 func (c *cluster) admit(manifest string) string {
 	c.t.Helper()
 	var in object
@@ -112,7 +115,7 @@ func (c *cluster) admit(manifest string) string {
 		path, spec["automountServiceAccountToken"] = "/api/v1/namespaces/research/pods", false // The volume's name is random.
 	}
 	var out struct {
-		Metadata struct{ Labels object }
+		Metadata struct{ Labels, Annotations object }
 		Spec     object
 	}
 	if code, err := c.admin.Ask(c.ctx, http.MethodPost, path+"?dryRun=All", in, &out); err != nil {
@@ -143,20 +146,21 @@ func (c *cluster) await(want string) {
 // admitAll admits every input under each of the states that the leader may publish.
 func (c *cluster) admitAll(all []input) map[string]string {
 	results := map[string]string{}
-	for _, state := range []struct{ instances, claimed, shows string }{
-		{"", "nvidia.com/gpu", "held-by-gpupool.1.gpu"},
-		{profiles, "", "nvidia.com/mig-1g.10gb"},
-		{profiles, "nvidia.com/gpu,nvidia.com/mig-1g.10gb,nvidia.com/mig-2g.20gb", "held-by-gpupool.1.mig-1g.10gb"},
-		{"", "", `"nvidia.com/gpu":"1"`},
+	for _, state := range []struct{ instances, claimed, free, shows string }{
+		{"", "nvidia.com/gpu", "", "held-by-gpupool.1.gpu"},
+		{profiles, "", "", "nvidia.com/mig-1g.10gb"},
+		{profiles, "", "nvidia.com/gpu,nvidia.com/mig-2g.20gb", "nvidia.com/mig-2g.20gb"},
+		{profiles, "nvidia.com/gpu,nvidia.com/mig-1g.10gb,nvidia.com/mig-2g.20gb", "", "held-by-gpupool.1.mig-1g.10gb"},
+		{"", "", "", `"nvidia.com/gpu":"1"`},
 	} {
-		annotations := object{webhook.AnnotationInstances: state.instances, webhook.AnnotationClaimed: state.claimed}
+		annotations := object{webhook.AnnotationInstances: state.instances, webhook.AnnotationClaimed: state.claimed, webhook.AnnotationFree: state.free}
 		c.call(http.MethodPatch, "/api/v1/namespaces/gpupool/serviceaccounts/gpupool", object{"metadata": object{"annotations": annotations}})
 		c.await(gate)
 		c.await(state.shows)
 		for _, x := range all {
 			got := c.admit(x.manifest)
 			results[state.shows+" "+x.manifest] = got
-			if state.instances != "" && state.claimed == "" && !strings.Contains(got, x.want) {
+			if state.instances != "" && state.claimed+state.free == "" && !strings.Contains(got, x.want) {
 				c.t.Errorf("%s\nbecame %s\nwant it to contain %s", x.manifest, got, x.want)
 			}
 		}

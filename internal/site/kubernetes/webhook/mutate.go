@@ -25,7 +25,12 @@ const (
 	AnnotationInstances = "gpupool.dev/instances"
 	// AnnotationClaimed lists the resources that become DRA claims, so that gpupool picks the device.
 	AnnotationClaimed = "gpupool.dev/claimed"
+	// AnnotationFree lists the GPU resources of which some node has one free.
+	AnnotationFree = "gpupool.dev/free"
 )
+
+// AnnotationAnySize marks a pod whose device admission has chosen by what was free.
+const AnnotationAnySize = "gpupool.dev/any-size"
 
 // operation is one step of a JSON patch (RFC 6902).
 type operation struct {
@@ -71,10 +76,24 @@ func mutateJob() patch {
 // ServiceAccount.
 func mutatePod(pod *corev1.Pod, published map[string]string) patch {
 	var p patch
+	p.forgetPlacement(pod)
 	p.addGate(pod)
-	p.requestInstance(pod, smallestProfile(pod.Annotations[podinfo.AnnotationGPUs], published[AnnotationInstances]))
+	p.requestInstance(pod, published)
 	p.requestClaims(pod, strings.Split(published[AnnotationClaimed], ","))
 	return p
+}
+
+// forgetPlacement lets a pod that is restored from its saved manifest queue like a new one.
+func (p *patch) forgetPlacement(pod *corev1.Pod) {
+	if pod.Annotations[podinfo.AnnotationAdopted] == "" {
+		return
+	}
+	for _, key := range []string{podinfo.AnnotationProgram, podinfo.AnnotationAdopted, podinfo.AnnotationNumbers} {
+		if _, has := pod.Annotations[key]; has {
+			p.remove("/metadata/annotations/" + escape(key))
+		}
+	}
+	p.add("/spec/nodeName", "")
 }
 
 func (p *patch) addGate(pod *corev1.Pod) {
@@ -90,14 +109,14 @@ func (p *patch) addGate(pod *corev1.Pod) {
 
 // requestInstance replaces a pod's only GPU with a MIG instance. It also changes the pod's limits,
 // which requestClaims reads next.
-func (p *patch) requestInstance(pod *corev1.Pod, profile string) {
+func (p *patch) requestInstance(pod *corev1.Pod, published map[string]string) {
 	var withGPU []int
 	for i := range pod.Spec.Containers {
 		if requests(&pod.Spec.Containers[i], string(podinfo.ResourceGPU)) {
 			withGPU = append(withGPU, i)
 		}
 	}
-	if profile == "" || len(withGPU) != 1 {
+	if pod.Annotations[podinfo.AnnotationGPUs] == "" || len(withGPU) != 1 {
 		return
 	}
 	limits := pod.Spec.Containers[withGPU[0]].Resources.Limits
@@ -105,7 +124,13 @@ func (p *patch) requestInstance(pod *corev1.Pod, profile string) {
 	if count.String() != "1" {
 		return
 	}
-	instance := podinfo.ResourceOf(profile)
+	if runsAnywhere(pod) {
+		p.add("/metadata/annotations/"+escape(AnnotationAnySize), "true")
+	}
+	instance, _ := DeviceFor(pod, published)
+	if instance == podinfo.ResourceGPU {
+		return
+	}
 	for _, kind := range []string{"limits", "requests"} {
 		path := fmt.Sprintf("/spec/containers/%d/resources/%s/", withGPU[0], kind)
 		p.add(path+escape(instance), "1")
@@ -150,15 +175,18 @@ func requests(c *corev1.Container, name string) bool {
 	return !count.IsZero()
 }
 
-// smallestProfile returns the first of the listed MIG profiles that satisfies a request such as
-// "1/7", "0.5", "20GiB" or "1g.10gb", or "" if there is none.
-func smallestProfile(request, instances string) string {
-	request = strings.ReplaceAll(request, " ", "")
-	if request == "" {
-		return ""
-	}
+// runsAnywhere reports whether a pod can use a free device on whichever node that is.
+func runsAnywhere(pod *corev1.Pod) bool {
+	return len(pod.Spec.NodeSelector) == 0 && podinfo.RequiredNodeAffinity(pod) == nil && pod.Annotations[podinfo.AnnotationPool] == ""
+}
+
+// DeviceFor returns the smallest free device that holds a pod's fraction, such as "1/7", "0.5", "20GiB" or "1g.10gb".
+// If none is free, it returns the smallest that exists.
+func DeviceFor(pod *corev1.Pod, published map[string]string) (device corev1.ResourceName, free bool) {
+	request := strings.ReplaceAll(pod.Annotations[podinfo.AnnotationGPUs], " ", "")
 	milli, memory := parseFraction(request)
-	for instance := range strings.SplitSeq(instances, ",") {
+	var holding []corev1.ResourceName
+	for instance := range strings.SplitSeq(published[AnnotationInstances], ",") {
 		var name string
 		var hasMilli, hasMiB int64
 		if _, err := fmt.Sscan(instance, &name, &hasMilli, &hasMiB); err != nil {
@@ -166,10 +194,18 @@ func smallestProfile(request, instances string) string {
 		}
 		fits := (milli > 0 || memory.Sign() > 0) && hasMilli >= milli && memory.CmpInt64(hasMiB<<20) <= 0
 		if fits || name == request {
-			return name
+			holding = append(holding, podinfo.ResourceOf(name))
 		}
 	}
-	return ""
+	if milli > 0 || holding == nil { // A free whole GPU may have less memory than an instance.
+		holding = append(holding, podinfo.ResourceGPU)
+	}
+	for _, r := range holding {
+		if runsAnywhere(pod) && slices.Contains(strings.Split(published[AnnotationFree], ","), string(r)) {
+			return r, true
+		}
+	}
+	return holding[0], false
 }
 
 var (
