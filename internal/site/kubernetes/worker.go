@@ -12,7 +12,6 @@ import (
 	"os"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/goccy/go-yaml"
 	corev1 "k8s.io/api/core/v1"
@@ -98,9 +97,7 @@ func (c *Cluster) applyWorker(ctx context.Context, p *corev1.Pod, s runner.Spec)
 	if r := &p.Spec.Containers[0].Resources; r.Limits.Memory().IsZero() && r.Requests.Memory().IsZero() {
 		var perGPU int64
 		for _, entry := range s.Env {
-			if mib, is := strings.CutPrefix(entry, runner.HostMiBPerGPU); is {
-				perGPU, _ = strconv.ParseInt(mib, 10, 64) // Without it, the pod gets its GPUs' share.
-			}
+			fmt.Sscanf(entry, runner.HostMiBPerGPU+"%d", &perGPU) //nolint:errcheck // other entries do not match
 		}
 		c.nodes.ReserveMemory(r, s.Host, perGPU)
 	}

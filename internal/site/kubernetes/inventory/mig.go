@@ -103,32 +103,30 @@ func (inv *Inventory) countMIGModels(r work.Request) int {
 	return len(seen)
 }
 
-// modelsOffering returns the GPU models that some nodes offer as a resource: whole ones, and
-// partitioned ones with the smallest first.
-func (inv *Inventory) modelsOffering(r corev1.ResourceName, nodes Eligibility) (whole, cut []gpu.Model) {
+// modelsOffering reports whether some nodes offer whole GPUs as a resource, and returns the partitioned
+// models that they offer as it, the smallest first.
+func (inv *Inventory) modelsOffering(r corev1.ResourceName, nodes Eligibility) (whole bool, cut []gpu.Model) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
 	if r == podinfo.ResourceGPU && inv.migNodes == 0 { // as in most clusters
-		return nil, nil
+		return true, nil
 	}
 	for name, n := range inv.byName { // order: they are sorted
 		if !nodes.allows(name) {
 			continue
 		}
 		for _, m := range n.models {
-			to := &whole
-			if m.Cut != "" || r != podinfo.ResourceGPU {
-				to = &cut
-			}
-			if !slices.ContainsFunc(*to, func(o gpu.Model) bool { return o.Key == m.Key }) && slices.Contains(resourcesOf(n, m), r) {
-				*to = append(*to, m)
+			switch {
+			case !slices.Contains(resourcesOf(n, m), r):
+			case m.Cut == "" && r == podinfo.ResourceGPU:
+				whole = true
+			case !slices.ContainsFunc(cut, func(o gpu.Model) bool { return o.Key == m.Key }):
+				cut = append(cut, m)
 			}
 		}
 	}
-	byName := func(a, b gpu.Model) int { return cmp.Compare(a.Key, b.Key) }
-	slices.SortFunc(whole, byName)
 	slices.SortFunc(cut, func(a, b gpu.Model) int {
-		return cmp.Or(cmp.Compare(a.Profiles[0].MemoryMiB, b.Profiles[0].MemoryMiB), byName(a, b))
+		return cmp.Or(cmp.Compare(a.Profiles[0].MemoryMiB, b.Profiles[0].MemoryMiB), cmp.Compare(a.Key, b.Key))
 	})
 	return whole, cut
 }

@@ -33,7 +33,7 @@ func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Reque
 	fraction := p.Annotations[podinfo.AnnotationGPUs]
 	whole, cut := inv.modelsOffering(resource, nodes)
 	switch profile := podinfo.ProfileOf(resource); {
-	case n == 0, resource == podinfo.ResourceSharedGPU, !nodes.All && len(nodes.Names) == 0, profile != "" && (n > 1 || len(cut) == 0), len(whole) == 0 && len(cut) > 0 && n > 1:
+	case n == 0, resource == podinfo.ResourceSharedGPU, !nodes.All && len(nodes.Names) == 0, profile != "" && (n > 1 || len(cut) == 0), !whole && len(cut) > 0 && n > 1:
 		return r, false, nil
 	case n > 1 && inv.hasOnlyReplicas(nodes): // whether a pod may have several is the device plugin's to say
 		return r, false, nil
@@ -46,7 +46,7 @@ func (inv *Inventory) GPURequest(p *corev1.Pod, nodes Eligibility) (r work.Reque
 		if err != nil {
 			return r, false, fmt.Errorf("the annotation %s must be a fraction of one GPU, such as 1/7 or 20GiB: %w", podinfo.AnnotationGPUs, err)
 		}
-	case len(whole) == 0 && len(cut) > 0: // Those nodes offer MIG instances as nvidia.com/gpu.
+	case !whole && len(cut) > 0: // Those nodes offer MIG instances as nvidia.com/gpu.
 		r.Profile = cut[0].Profiles[0].Name
 	}
 	r.Models = nil
