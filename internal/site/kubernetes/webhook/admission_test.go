@@ -218,7 +218,7 @@ func TestKubernetesAdmission(t *testing.T) {
 	for _, container := range []string{noGPU, zeroGPUs} {
 		manifest := pod("1/7", `containers: [`+container+`]`)
 		c.until("a pod without GPUs is admitted", func() bool { return strings.Contains(c.admit(manifest), `"containers"`) })
-		if got := c.admit(manifest); strings.Contains(got, "gpupool.dev") {
+		if got := c.admit(manifest); strings.Count(got, "gpupool.dev") != 1 { // Its own annotation is the one.
 			t.Errorf("a pod without GPUs was changed: %s", got)
 		}
 	}
