@@ -84,6 +84,9 @@ func (l line) Adopted() (out []site.Adopted) {
 			}
 			a := site.Adopted{Task: t.ID, Name: t.Spec.Adopted, Members: t.Spec.Request.Count(), Waits: t.State == work.Queued, Held: t.Held, Idles: t.Use.Kind == elastic.Idle, Epoch: t.Epoch}
 			a.Request = t.Spec.Request
+			a.Tenant = t.Spec.Tenant
+			a.Loose = t.Spec.Loose
+			a.Stopped = t.Held && t.Spec.Hold
 			if x := t.Lease(); x != nil {
 				a.Idles = a.Idles || x.Reason.Code == work.Idle
 				for _, p := range x.Parts {
@@ -140,6 +143,17 @@ func (l line) NoteStatus(ctx context.Context, all []site.Status) {
 	l.h.DoAll(ctx, evs)
 }
 
+// Protect implements site.Follower.
+func (l line) Protect(ctx context.Context, tasks map[work.TaskID]bool) {
+	l.h.Do(ctx, engine.Protect{Tasks: tasks}) //nolint:errcheck // The site reports it again.
+}
+
+// TenantOf implements site.Follower.
+func (l line) TenantOf(namespace string) (tenant string) {
+	l.h.Read(func(e *engine.Engine) { tenant = e.TenantOf(namespace) })
+	return tenant
+}
+
 // StartOverdue implements site.Follower.
 func (l line) StartOverdue(ctx context.Context, x site.Overdue) {
 	x.Why = strings.ToValidUTF8(x.Why, "?")
@@ -147,13 +161,14 @@ func (l line) StartOverdue(ctx context.Context, x site.Overdue) {
 }
 
 // WhyStopping implements site.Follower.
-func (l line) WhyStopping(id work.TaskID) (why work.Reason) {
+func (l line) WhyStopping(id work.TaskID) (why work.Reason, final bool) {
 	l.h.Read(func(e *engine.Engine) {
 		if t := e.Task(id); t != nil && t.Lease() != nil {
 			why = t.Lease().Reason
+			final = t.Lease().Then.Terminal() && (why.Code == work.RunLimit || why.Code == work.Idle)
 		}
 	})
-	return why
+	return why, final
 }
 
 // Why implements site.Queue.

@@ -45,12 +45,17 @@ type Follower interface {
 	// Rebind reports where programs are that are not where they were placed. It returns what those
 	// members hold afterwards.
 	Rebind(ctx context.Context, all []Binding) map[work.Owner]Part
+	// Protect replaces the set of tasks whose pods cannot be evicted now.
+	Protect(ctx context.Context, tasks map[work.TaskID]bool)
+	// TenantOf is the tenant that a namespace has now.
+	TenantOf(namespace string) string
 	// NoteStatus sets what is shown for running tasks.
 	NoteStatus(ctx context.Context, all []Status)
 	// StartOverdue requeues a task whose programs have not all started in time.
 	StartOverdue(ctx context.Context, x Overdue)
 	// WhyStopping is the reason for which a task is told to stop, if it is.
-	WhyStopping(id work.TaskID) work.Reason
+	// final says that a time limit or an idle policy ends it for good.
+	WhyStopping(id work.TaskID) (why work.Reason, final bool)
 }
 
 // Binding is where a member's program is.
@@ -90,6 +95,9 @@ type Adopted struct {
 	Request work.Request
 	Waits   bool // in line, or held
 	Held    bool
+	Stopped bool // it is on hold because its predecessor was stopped for good
+	Loose   bool // as work.Spec.Loose
+	Tenant  string
 	Idles   bool   // its GPUs are not used, or are taken back for that
 	Epoch   uint32 // at which its members run
 	Parts   []Part // what they have; none while it waits

@@ -88,7 +88,7 @@ var needs = []struct{ verb, group, resource, name, namespace string }{
 	{"watch", "resource.k8s.io", "resourceslices", "", ""}, {"patch", "batch", "jobs", "", ""}, {"get", "apps", "replicasets", "", ""}, {"get", "admissionregistration.k8s.io", "mutatingadmissionpolicybindings", "gpupool", ""},
 	{"create", "resource.k8s.io", "resourceclaims", "", ""}, {"update", "resource.k8s.io", "resourceclaims/binding", "", ""},
 	{"watch", "", "persistentvolumes", "", ""}, {"watch", "", "persistentvolumeclaims", "", ""},
-	{"watch", "storage.k8s.io", "storageclasses", "", ""},
+	{"watch", "storage.k8s.io", "storageclasses", "", ""}, {"list", "", "namespaces", "", ""}, {"list", "policy", "poddisruptionbudgets", "", ""},
 	{"patch", "admissionregistration.k8s.io", "mutatingwebhookconfigurations", "zz-gpupool", ""},
 	{"create", "", "secrets", "", space}, {"update", "", "secrets", "gpupool-webhook", space}, {"watch", "", "serviceaccounts", "gpupool", space},
 	{"create", "", "pods", "", space}, {"delete", "", "pods", "", space}, {"get", "", "pods/log", "", space}, {"create", "", "pods/exec", "", space},

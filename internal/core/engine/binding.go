@@ -32,13 +32,17 @@ type (
 		Keep *int
 	}
 	// StartOverdue reports that a task's pods have not all started in time. The task is requeued with
-	// back-off if other tasks are queued, or if Always is set.
+	// back-off if a queued task lacks only GPUs, or if Always is set.
 	StartOverdue struct {
 		Task   work.TaskID
 		Epoch  uint32
 		Why    string
 		Always bool
 	}
+	// Protect lists the tasks whose pods a PodDisruptionBudget keeps from being evicted now, so that preemption
+	// chooses others. It is not stored, because the site repeats it.
+	Protect struct{ Tasks map[work.TaskID]bool }
+
 	// NoteStatus reports a problem of a running task, such as a crash loop. "" means that it is over.
 	NoteStatus struct {
 		Task   work.TaskID
@@ -65,9 +69,9 @@ func (StatusNoted) Kind() string { return "task.status" } // see Rebound.Kind
 func (f Rebound) task() work.TaskID     { return f.Owner.Task }
 func (f StatusNoted) task() work.TaskID { return f.Task }
 
-func (ev Rebind) happen(e *Engine)       { e.sites.rebind(ev.Bindings) }
-func (ev NoteStatus) happen(e *Engine)   { e.sites.noteStatus(ev) }
-func (ev StartOverdue) happen(e *Engine) { e.sites.startOverdue(ev) }
+func (ev Rebind) happen(e *Engine)     { e.sites.rebind(ev.Bindings) }
+func (ev NoteStatus) happen(e *Engine) { e.sites.noteStatus(ev) }
+func (ev Protect) happen(e *Engine)    { e.protected = ev.Tasks }
 
 // rebind releases the slices of all misplaced members before any takes new ones, so that two pods
 // that were bound to each other's hosts can swap.
@@ -115,12 +119,17 @@ func (sr *siteReports) trim(o work.Owner, p *Part, keep int) {
 	}
 }
 
-func (sr *siteReports) startOverdue(ev StartOverdue) {
-	t := sr.tasks[ev.Task]
-	if t == nil || t.Epoch != ev.Epoch || t.lease == nil || t.lease.Closing || !ev.Always && t.pool.queue.Len() == 0 {
+func (ev StartOverdue) happen(e *Engine) {
+	t := e.tasks[ev.Task]
+	if t == nil || t.Epoch != ev.Epoch || t.lease == nil || t.lease.Closing {
 		return
 	}
-	sr.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.AllocTimeout, "%s; it is requeued with back-off", ev.Why))
+	couldUse := func(o *Task) bool {
+		return e.placer.whyBlocked(o).Code == "" && e.cluster.AllowsHost(&o.Spec.Request, e.cluster.Hosts[t.lease.Parts[0].Host])
+	}
+	if ev.Always || slices.ContainsFunc(e.pools.queuedTasks(t.pool), couldUse) {
+		e.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.AllocTimeout, "%s; it is requeued with back-off", ev.Why))
+	}
 }
 
 func (sr *siteReports) replaceQuotaRequest(t *Task, r *work.Request) {

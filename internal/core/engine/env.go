@@ -27,6 +27,8 @@ type env struct {
 	timers  timer.Heap
 	applied uint64 // counts the facts, so that what is derived from them can be cached
 
+	protected map[work.TaskID]bool // see Protect
+
 	copyRates map[string]elastic.CopyRate // by host, as measured while parking; maintained by leaseStore
 
 	// Until settledAt no deadline is enforced, since a program may have ended while no server ran. It

@@ -138,6 +138,9 @@ func (ex *explainer) whyWithheld(t *Task, q placement.Query) work.Reason {
 
 func (ex *explainer) whyGated(t *Task) work.Reason {
 	if t.Held {
+		if t.Spec.Adopted != "" && t.Spec.Hold {
+			return work.Reasonf(work.WaitHeld, "the pod before it was stopped at a time limit or for idling: to run again, delete this pod, or run gpupool task release %d", t.ID)
+		}
 		if t.Spec.Adopted != "" {
 			return work.Reasonf(work.WaitHeld, "not all of its pods are here: some are gone and not yet replaced, or they run in another cluster")
 		}

@@ -224,7 +224,8 @@ func (hw *hardware) loseHost(n int, why work.Reason) {
 		hw.markDown(n, why)
 	}
 	for _, l := range hw.leases.leasesOnHost(n) {
-		if !l.Closing {
+		runsOn := func(p *Part) bool { return l.task.Spec.Loose && p.Phase.live() && hw.cluster.Hosts[p.Host].Up }
+		if !l.Closing && !slices.ContainsFunc(l.Parts, runsOn) {
 			hw.lifecycle.closeLost(l, why)
 		}
 	}

@@ -154,7 +154,8 @@ func (ps *poolStore) rank(p *pool) func(*queue.Line, queue.Item) queue.Rank {
 
 // withinGuarantee reports whether a task's tenant stays within its guaranteed quota if the task starts.
 func (ps *poolStore) withinGuarantee(t *Task) bool {
-	return ps.quota.Guarantee(t.Spec.Tenant) > 0 && ps.quota.WithinGuarantee(t.Spec.Tenant, t.pool.Name, ps.demandOf(t))
+	idled := t.Spec.Adopted != "" && t.Reason.Code == work.Idle // Its next pod would take the GPUs back only to idle again.
+	return !idled && ps.quota.Guarantee(t.Spec.Tenant) > 0 && ps.quota.WithinGuarantee(t.Spec.Tenant, t.pool.Name, ps.demandOf(t))
 }
 
 // ranksBefore reports whether one task of a pool's queue is ahead of another.

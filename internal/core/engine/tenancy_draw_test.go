@@ -86,7 +86,7 @@ func TestTenancyDrawsEveryOption(t *testing.T) {
 		// These keep a task out of the queue, as Begin and Hold do.
 		"Spec.After Spec.AfterAny Spec.AfterFailure Spec.AfterEach",
 		// A user cannot set these, or they have no effect without an admin's exemption.
-		"Spec.Granted Spec.PoolTTL Spec.Adopted Request.QuotaMilli Elastic.Labels",
+		"Spec.Granted Spec.PoolTTL Spec.Adopted Spec.Loose Request.QuotaMilli Elastic.Labels",
 		// These choose among hosts, models and pools, and a guarantee promises none in particular.
 		"Request.Spread Request.Models Request.Hosts Request.NodeSet Pool.Name Pool.Hosts Pool.BorrowFrom Pool.LendGPUs Pool.ScaleOutEvery Pool.Place Pool.Into",
 	}, " "))

@@ -161,7 +161,7 @@ func (x *preemptor) search(q placement.Query) (recall.Plan, bool) {
 func (x *preemptor) candidate(o work.Owner) (recall.Offer, bool) {
 	pe := x.pe
 	l := pe.leaseAt(o.Task, o.Epoch)
-	if l == nil {
+	if l == nil || pe.protected[o.Task] && !l.Closing {
 		return recall.Offer{}, false
 	}
 	c := recall.Offer{Tenant: l.task.Spec.Tenant, Parts: l.heldParts(), Action: alreadyLeaving, OutsideQuota: true}
@@ -236,7 +236,8 @@ func (x *preemptor) mayReclaimIdle(v *Task) bool {
 	case v.Use.Kind != elastic.Idle:
 		return false
 	case v.yieldsWhenIdle():
-		return !v.nonPreemptible() && v.mode() == work.Dynamic && !v.exempt()
+		chosen := v.Spec.Adopted != "" && v.Spec.OnIdle == work.IdleYield // Even a bare pod may ask for it.
+		return (chosen || !v.nonPreemptible()) && v.mode() == work.Dynamic && !v.exempt()
 	}
 	return pe.mayPark(v) && !x.lastResort && !x.task.nonPreemptible() // the parked task must be able to reclaim them
 }

@@ -153,7 +153,9 @@ type Spec struct {
 	Trace      string        `json:"trace,omitempty"`       // what the client calls the work that it belongs to; nothing here reads it
 	User       *User         `json:"user,omitempty"`        // whom it runs as; nil = as the server's settings say
 	Adopted    string        `json:"adopted,omitempty"`     // its site has the programs already, and knows them by this name: to start one is to let it go
-	Shell      string        `json:"shell,omitempty"`       // the site keeps the shell that it was typed in under this name; "" = it was typed in none
+	// Loose marks an adopted gang that is only a guess. Its members start together, but outlive each other.
+	Loose bool   `json:"loose,omitempty"`
+	Shell string `json:"shell,omitempty"` // the site keeps the shell that it was typed in under this name; "" = it was typed in none
 
 	Begin           Time     `json:"begin,omitempty"`             // earliest start; 0 = at once
 	AfterFailure    []TaskID `json:"after_failure,omitempty"`     // starts once these have ended without success

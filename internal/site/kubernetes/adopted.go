@@ -35,10 +35,10 @@ func (c *Cluster) startAdopted(ctx context.Context, s runner.Spec) error {
 	start := func() error { return c.startLate(s) }
 	if !podinfo.IsStaggered(s.Adopted) {
 		pod, err := c.placedPod(ctx, s)
-		if err != nil {
+		if pod == nil {
 			return err
 		}
-		start = func() error { return c.ungateAndBind(c.life, s, pod, true) }
+		start = func() error { return c.ungateAndBind(c.life, s, pod, err == nil) }
 	}
 	result, detached := make(chan error), make(chan struct{})
 	c.wait.Go(func() {
@@ -92,6 +92,8 @@ func (c *Cluster) ungateAndBind(ctx context.Context, s runner.Spec, gatedPod *co
 	how := podctl.AnyNode
 	if fits && len(s.Devices) > 0 {
 		how = c.steeringFor(ctx, gatedPod, s)
+	} else if node := c.nodes.NodeToClear(gatedPod); node != "" && c.nodes.OutranksOthers(gatedPod) { // Elsewhere it could evict another tenant's pod.
+		how, s.Host = podctl.PinNode, node
 	}
 	pod, err := c.binder.Ungate(ctx, gatedPod, s, how)
 	if err != nil {
@@ -100,14 +102,19 @@ func (c *Cluster) ungateAndBind(ctx context.Context, s runner.Spec, gatedPod *co
 	return c.awaitBinding(ctx, s, pod)
 }
 
-// steeringFor chooses how a pod is directed to its node. A pin saves a write to the API server, but a miss costs the
-// pod, so it is used for first attempts that are likely to fit and cheap to repeat. It also confines kube-scheduler's
-// preemption to the node that was checked.
+// steeringFor chooses how a pod is directed to its node. A pin saves a write to the API server, and confines
+// kube-scheduler's preemption to the node that was checked. But a miss costs the pod, and an autoscaler cannot remove
+// the node of a pinned pod.
 func (c *Cluster) steeringFor(ctx context.Context, p *corev1.Pod, s runner.Spec) podctl.Steering {
-	if c.binder.MustPin(p, s) || c.nodes.OutranksOthers(p) {
+	switch {
+	case c.binder.MustPin(p, s):
 		return podctl.PinNode
-	}
-	if s.ID.Epoch == 1 && s.Members == 1 && podinfo.IsPlain(p) {
+	case podinfo.HasPreferences(p):
+		return podctl.AnyNode
+	case podinfo.RunsIndefinitely(p):
+	case c.nodes.OutranksOthers(p):
+		return podctl.PinNode
+	case s.ID.Epoch == 1 && s.Members == 1 && podinfo.IsPlain(p):
 		if o, err := c.owners.Of(ctx, p, time.Time{}); err == nil && o.Replaceable {
 			return podctl.PinNode
 		}
@@ -115,7 +122,24 @@ func (c *Cluster) steeringFor(ctx context.Context, p *corev1.Pod, s runner.Spec)
 	return podctl.NominateNode
 }
 
-// placedPod returns the gated pod of a member, unless its placement has turned out wrong.
+// disown takes a running pod out of its task. If its namespace is managed, it then gets a new one.
+func (c *Cluster) disown(ctx context.Context, p *corev1.Pod) error {
+	now := p.DeepCopy()
+	removed := kubeapi.MergePatch{}
+	for _, key := range []string{podinfo.AnnotationProgram, podinfo.AnnotationAdopted, podinfo.AnnotationNumbers} {
+		removed[key] = nil
+		delete(now.Annotations, key)
+	}
+	err := c.api.PatchPod(ctx, p, kubeapi.MergePatch{"metadata": kubeapi.MergePatch{"uid": p.UID, "annotations": removed}})
+	if err == nil {
+		c.pods.Observe(p, true)
+		c.updatePod(now, false)
+	}
+	return err
+}
+
+// placedPod returns the gated pod of a member, or an error if its placement has turned out wrong. It returns both if
+// kube-scheduler should find another node, because the rest of its loose gang may be running.
 func (c *Cluster) placedPod(ctx context.Context, s runner.Spec) (*corev1.Pod, error) {
 	pod, err := c.pods.AwaitGated(ctx, s.ID)
 	if err != nil {
@@ -125,6 +149,9 @@ func (c *Cluster) placedPod(ctx context.Context, s runner.Spec) (*corev1.Pod, er
 		return nil, errors.New("its job runs in a neighbour cluster")
 	}
 	if err := c.checkPlacement(pod, s); err != nil {
+		if o, _ := c.owners.Of(ctx, pod, time.Time{}); s.Members > 1 && o.Gang.Loose() && !c.binder.MustPin(pod, s) && !c.nodes.OutranksOthers(pod) {
+			return pod, err
+		}
 		time.AfterFunc(time.Second, func() { c.pods.Reconsider(pod) }) // by then the task is queued again
 		return nil, err
 	}
@@ -187,7 +214,7 @@ func (c *Cluster) Intake(ctx context.Context, q site.Queue) { c.intake(q).Run(ct
 func (c *Cluster) intake(q site.Queue) *intake.Intake {
 	return intake.New(intake.Parts{
 		API: c.api, Nodes: c.nodes, Pods: c.pods, Binder: c.binder, Evictor: c.evictor, Owners: c.owners, Visits: c.visits,
-		Exporters: c.exporters, UpdatePod: c.updatePod, Log: c.o.Log, Namespace: c.o.Namespace, Installation: c.o.Installation,
+		Exporters: c.exporters, UpdatePod: c.updatePod, Disown: c.disown, Log: c.o.Log, Namespace: c.o.Namespace, Installation: c.o.Installation,
 		NewGPUs: c.o.NewGPUs, StartTimeout: c.o.StartTimeout, WithoutDRA: c.withoutDRA,
 	}, q)
 }

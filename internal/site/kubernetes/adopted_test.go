@@ -20,7 +20,9 @@ import (
 // idle is a line whose only task was just found to idle.
 type idle struct{ site.Queue }
 
-func (idle) WhyStopping(work.TaskID) work.Reason { return work.Reasonf(work.Idle, "its GPU was idle") }
+func (idle) WhyStopping(work.TaskID) (work.Reason, bool) {
+	return work.Reasonf(work.Idle, "its GPU was idle"), false
+}
 
 // TestStopsNotebook: a notebook that idles is stopped, and not evicted, also if it did not idle when all was compared last.
 func TestStopsNotebook(t *testing.T) {
@@ -33,7 +35,8 @@ func TestStopsNotebook(t *testing.T) {
 	}), Options{})
 	c.pods.Open(idle{})
 	p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Name: "lab-0", Namespace: "research", OwnerReferences: controlledBy("kubeflow.org/v1", "Notebook", "lab")}}
-	kubetest.Must(t, c.evictor.Preempt(t.Context(), p, podctl.Eviction{Task: 1, Why: c.pods.WhyStopping(1)}))
+	why, _ := c.pods.WhyStopping(1)
+	kubetest.Must(t, c.evictor.Preempt(t.Context(), p, podctl.Eviction{Task: 1, Why: why}))
 	if len(did) == 0 || did[0] != "PATCH "+path || strings.Contains(strings.Join(did, " "), "eviction") {
 		t.Errorf("it was stopped by %q", did)
 	}

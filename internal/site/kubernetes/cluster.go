@@ -24,6 +24,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	resourcev1 "k8s.io/api/resource/v1"
 	storagev1 "k8s.io/api/storage/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/fields"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/client-go/rest"
@@ -233,7 +234,14 @@ func newInformer[T runtime.Object](from *rest.RESTClient, resource string, kind 
 	_, w := cache.NewInformerWithOptions(cache.InformerOptions{
 		ListerWatcher: cache.NewListWatchFromClient(from, resource, "", fields.Everything()), ObjectType: kind, Transform: trimObject,
 		Handler: cache.ResourceEventHandlerFuncs{
-			AddFunc: func(x any) { tell(x, false) }, UpdateFunc: func(_, x any) { tell(x, false) }, DeleteFunc: func(x any) { tell(x, true) },
+			AddFunc: func(x any) { tell(x, false) }, DeleteFunc: func(x any) { tell(x, true) },
+			UpdateFunc: func(old, x any) {
+				// After a relist, an object that was replaced under its name comes as one update.
+				if old.(metav1.Object).GetUID() != x.(metav1.Object).GetUID() { //nolint:forcetypeassert // All have metadata.
+					tell(old, true)
+				}
+				tell(x, false)
+			},
 		},
 	})
 	return informer{w, resource}

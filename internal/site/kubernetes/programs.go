@@ -17,6 +17,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podctl"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
 	"github.com/gpupool/gpupool/internal/site/runner"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
@@ -219,7 +220,12 @@ func (c *Cluster) Stop(ctx context.Context, id runner.ID, grace time.Duration, _
 	seconds := int64((grace + time.Second - 1) / time.Second)
 	if pod.Annotations[podinfo.AnnotationAdopted] != "" {
 		task := work.TaskID(id.Task)
-		return c.evictor.Preempt(ctx, pod, podctl.Eviction{Task: task, Grace: seconds, Why: c.pods.WhyStopping(task), Alone: alone})
+		why, final := c.pods.WhyStopping(task)
+		err := c.evictor.Preempt(ctx, pod, podctl.Eviction{Task: task, Grace: seconds, Why: why, Alone: alone, Final: final})
+		if why.Code == work.Preempted && apierrors.HasStatusCause(err, "DisruptionBudget") && c.pods.IsManaged(pod.Namespace) {
+			return c.disown(ctx, pod) // That withdraws the preemption, which then looks for another victim.
+		}
+		return err
 	}
 	return c.api.DeletePod(ctx, pod, seconds)
 }

@@ -64,6 +64,9 @@ type podEvent struct {
 	text string
 }
 
+// repeatEventsEvery is less than the hour after which the API server deletes an event.
+const repeatEventsEvery = 45 * time.Minute
+
 // maxPendingEvents bounds the events that wait to be sent. A dropped one is recorded again later.
 const maxPendingEvents = 1000
 

@@ -66,7 +66,7 @@ func groupName(w workload.Workload, p *corev1.Pod) string {
 	if part := g.Unit + g.Name; part != "" {
 		terms += "/" + part
 	}
-	if w.Unreadable != "" && !g.Declared { // its next pod may be another step, which must queue like any other
+	if w.Unreadable != "" && !g.Declared || p.Spec.NodeName != "" { // its next pod may be another step, which must queue like any other
 		terms += "/" + string(p.UID)
 	}
 	templates := []corev1.PodTemplateSpec{{ObjectMeta: p.ObjectMeta, Spec: p.Spec}}
@@ -155,6 +155,9 @@ func (in *Intake) assignGroup(ctx context.Context, p *corev1.Pod) string {
 			": allow get in the ClusterRole gpupool. If it needs other pods to run, set the annotation "+workload.AnnotationGang)
 	}
 	name := in.recoveredName(w, p)
+	if p.Spec.NodeName != "" { // It runs already, so it waits for no other pod.
+		w.Gang.Staggered, name = false, ""
+	}
 	if name == "" {
 		name = groupName(w, p)
 	}
@@ -170,7 +173,7 @@ func (in *Intake) nextSize(name string, g *group) int {
 	switch {
 	case free == 0:
 		return 0
-	case g.singly:
+	case g.singly, g.Gang.Guessed && len(g.tasks) > 0, g.free[0].Spec.NodeName != "":
 		return 1
 	case g.Gang.Cohort && time.Since(g.arrived) < cohortWait:
 		return 0
@@ -257,7 +260,8 @@ func (in *Intake) nextTask(name string, g *group) (*podTask, work.Spec) {
 		in.refuse(pods, err)
 		return nil, s
 	}
-	k := &podTask{TaskPods: members.NewTaskPods(site.Adopted{Name: name, Members: size, Request: s.Request, Waits: true}, pods), basis: b, submitted: time.Now()}
+	s.Hold = in.Evictor.TakeStopped(g.UID)
+	k := &podTask{TaskPods: members.NewTaskPods(site.Adopted{Name: name, Members: size, Request: s.Request, Waits: true, Loose: s.Loose}, pods), basis: b, submitted: time.Now()}
 	g.free = g.free[len(pods):]
 	return k, s
 }
@@ -282,7 +286,7 @@ func (in *Intake) recordSubmission(k *podTask, err error) {
 			delete(in.groupOf, p.UID)
 			in.Pods.ArriveAgain(p)
 		}
-	case tooLarge && g.Gang.Cohort: // that they belong together was only a guess
+	case tooLarge && g.Gang.Loose(): // that they belong together was only a guess
 		g.free, g.singly, in.settling[k.Name] = append(g.free, pods...), true, true
 	default:
 		g.free, g.refused = append(g.free, pods...), time.Now()
@@ -308,7 +312,7 @@ func (in *Intake) fillVacancies(ctx context.Context, g *group) {
 	}
 	var whole []*podTask
 	for _, k := range tasks {
-		if len(g.free) > 0 {
+		if len(g.free) > 0 || k.Loose {
 			g.free = in.Pods.Fill(ctx, k.TaskPods, g.free)
 		}
 		if k.incompleteSince.IsZero() {

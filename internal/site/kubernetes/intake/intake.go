@@ -53,7 +53,8 @@ type Parts struct {
 	Owners    *workload.Owners
 	Visits    *multicluster.Visits
 	Exporters *utilisation.Exporters
-	UpdatePod func(p *corev1.Pod, gone bool) // feeds all components, as the watch does
+	UpdatePod func(p *corev1.Pod, gone bool)           // feeds all components, as the watch does
+	Disown    func(context.Context, *corev1.Pod) error // takes a running pod out of its task
 	Log       *slog.Logger
 
 	Namespace, Installation string
@@ -81,16 +82,18 @@ type Intake struct {
 	round              int                  // counts resyncs
 	readsLeft          int                  // of the owners of incomplete gangs, until the next resync
 
-	templates map[string]podinfo.ClaimedGPUs // claims and their templates, as read since the last resync
-	nodeSets  map[string][]string            // those that the latest requests name; see defineNodeSets
-	troubled  map[work.TaskID]site.Status    // as last reported
+	templates   map[string]podinfo.ClaimedGPUs // claims and their templates, as read since the last resync
+	nodeSets    map[string][]string            // those that the latest requests name; see defineNodeSets
+	budgetsRead time.Time
+	left        map[string]bool             // namespaces that were managed, and whether they have lost their label
+	troubled    map[work.TaskID]site.Status // as last reported
 }
 
 // New returns an intake that submits to a queue.
 func New(parts Parts, q site.Queue) *Intake {
 	return &Intake{
 		Parts: parts, q: q, groups: map[string]*group{}, groupOf: map[types.UID]string{}, lastEvent: map[types.UID]string{},
-		scopeOf: map[types.UID]string{}, settling: map[string]bool{}, split: map[string]bool{},
+		scopeOf: map[types.UID]string{}, settling: map[string]bool{}, split: map[string]bool{}, left: map[string]bool{},
 		events: make(chan podEvent, maxPendingEvents), annotations: map[string]string{}, templates: map[string]podinfo.ClaimedGPUs{}, nodeSets: map[string][]string{},
 	}
 }
@@ -116,7 +119,7 @@ func (in *Intake) Run(ctx context.Context, wait *sync.WaitGroup) {
 	known := map[string]bool{}
 	for _, pods := range in.Pods.Open(in.q) {
 		g, k := in.group(pods.Name), &podTask{TaskPods: pods}
-		if k.Waits { // and may have been held
+		if k.Waits && !k.Stopped { // and may have been held
 			k.incompleteSince = time.Now()
 		}
 		g.tasks, known[g.Path] = append(g.tasks, k), true
@@ -171,6 +174,9 @@ func (in *Intake) admitArrivals(ctx context.Context, fresh []*corev1.Pod) {
 		if name := in.assignGroup(ctx, p); !seen[name] {
 			groups, seen[name] = append(groups, name), true
 		}
+	}
+	if len(groups) > 0 {
+		in.followBudgets(ctx)
 	}
 	in.submitGroups(ctx, groups)
 }

@@ -38,7 +38,7 @@ func (in *Intake) taskOf(name string, w workload.Workload, size int, pods ...*co
 	}
 	s = work.Spec{
 		Name: w.Name, Command: []string{w.Name}, Adopted: name, Tenant: p.Namespace, Pool: annotation(podinfo.AnnotationPool),
-		Class: work.Class(annotation(podinfo.AnnotationClass)), TTL: -1,
+		Class: work.Class(annotation(podinfo.AnnotationClass)), TTL: -1, Loose: size > 1 && w.Gang.Loose(),
 	}
 	if s.Request, err = in.gangRequest(w.Gang, size, pods); err != nil {
 		return s, err
@@ -47,7 +47,7 @@ func (in *Intake) taskOf(name string, w workload.Workload, size int, pods ...*co
 		s.Class = work.Interactive
 	}
 	s.OnIdle, s.Image = work.IdleAction(annotation(podinfo.AnnotationOnIdle)), p.Spec.Containers[0].Image
-	if s.Request.QuotaMilli > 0 { // it may hold no GPUs that could be measured
+	if s.Request.QuotaMilli > 0 && p.Spec.NodeName == "" { // it may hold no GPUs that could be measured
 		s.OnIdle = ""
 	}
 	s.Rank, s.Preempts = podinfo.PriorityOf(p), in.Nodes.PreemptionPolicy(p)
@@ -96,6 +96,7 @@ func (in *Intake) requestFor(pods []*corev1.Pod) (work.Request, error) {
 	}
 	asked, _ := podinfo.GPUsOf(pods[0]).Only()
 	mustPin := claimed && (r.IsPart() || in.Nodes.ChoosesDevices()) || r.IsPart() && asked == podinfo.ResourceGPU // see podctl.Binder.MustPin
+	opaque = opaque || pods[0].Spec.NodeName != "" || len(pods) == 1 && in.Nodes.NodeToClear(pods[0]) != ""
 	if !placeable || opaque || mustPin && slices.ContainsFunc(pods, podinfo.DependsOnOtherPods) {
 		return work.Request{QuotaMilli: in.Nodes.QuotaFor(podinfo.GPUsOf(pods[0])), Members: len(pods)}, nil
 	}
@@ -134,7 +135,8 @@ func (in *Intake) refit(ctx context.Context, g workload.Gang, k *podTask) {
 		return
 	}
 	b := in.Nodes.BasisOf(pods)
-	if b == k.basis || b.Pods == k.basis.Pods && !due {
+	followsPods := podinfo.DependsOnOtherPods(pods[0]) || podinfo.PriorityOf(pods[0]) > 0 // The basis covers only nodes.
+	if b == k.basis && !followsPods || b.Pods == k.basis.Pods && !due {
 		return
 	}
 	r, err := in.gangRequest(g, k.Members, pods)

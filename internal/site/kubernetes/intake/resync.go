@@ -22,6 +22,8 @@ func (in *Intake) resync(ctx context.Context) {
 		return
 	}
 	in.Binder.Unpin(ctx, in.Pods.IsGated)
+	in.followNamespaces(ctx)
+	in.followBudgets(ctx)
 	in.findUnseen(ctx)
 	in.endStranded(ctx)
 	in.evictExcess(ctx)
@@ -45,6 +47,9 @@ func (in *Intake) resync(ctx context.Context) {
 	left := func(uid types.UID, _ string) bool { return !in.Pods.IsGated(uid) }
 	maps.DeleteFunc(in.groupOf, left)
 	maps.DeleteFunc(in.lastEvent, left)
+	if in.round%int(repeatEventsEvery/resyncEvery) == 0 {
+		clear(in.lastEvent)
+	}
 	in.pruneScopes()
 }
 
@@ -71,7 +76,7 @@ func (in *Intake) reconcileGroups(ctx context.Context, groups []string) {
 		if g.outlook = nil; in.Visits.IsAway(g.UID) {
 			continue
 		}
-		if len(g.free) > 0 {
+		if len(g.free) > 0 || g.Gang.Loose() {
 			in.fillVacancies(ctx, g)
 		}
 		g.tasks = slices.DeleteFunc(g.tasks, func(k *podTask) bool {

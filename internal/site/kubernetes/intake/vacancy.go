@@ -22,6 +22,10 @@ import (
 // rolloutWait is how long a gang of a rollout may wait for room beside the pods that it replaces.
 const rolloutWait = 10 * time.Second
 
+// looseWait is how long a loose gang waits for pods that a ResourceQuota holds back, or for GPUs that no pod's end
+// will free. Its pods then start as they would without gpupool.
+const looseWait = 20 * time.Second
+
 // outlook says whether a group's owner will create more pods.
 type outlook struct {
 	state   workload.State
@@ -120,7 +124,7 @@ func (in *Intake) submitShrunk(ctx context.Context) {
 		if n := len(g.free); n == 0 || n >= g.Gang.Size || g.Gang.Elastic && in.placesIn(g) >= g.Gang.Size || podinfo.IsStaggered(name) {
 			continue
 		}
-		if in.readsLeft--; in.readsLeft >= 0 && in.outlookOf(ctx, g).hasAllPods() {
+		if in.readsLeft--; g.Gang.Guessed && time.Since(g.arrived) > looseWait || in.readsLeft >= 0 && in.outlookOf(ctx, g).hasAllPods() {
 			g.shrunk, names = true, append(names, name)
 		} else if g.refused.IsZero() {
 			for _, p := range g.free {
@@ -136,7 +140,11 @@ func (in *Intake) submitShrunk(ctx context.Context) {
 func (in *Intake) holdIfIncomplete(ctx context.Context, g *group, k *podTask) {
 	pods, enough := in.Pods.GatedPodsOf(k.TaskPods)
 	if enough {
-		in.unblockRollout(ctx, g, k, len(pods))
+		if k.Loose && !k.Held && time.Since(g.arrived) > looseWait && in.Nodes.FitsOnlyFewer(pods[0], k.Members) {
+			in.breakUp(ctx, g, k, true)
+		} else {
+			in.unblockRollout(ctx, g, k, len(pods))
+		}
 		return
 	}
 	if !k.held && in.q.Hold(ctx, k.Task, true) != nil {
@@ -147,7 +155,7 @@ func (in *Intake) holdIfIncomplete(ctx context.Context, g *group, k *podTask) {
 	if k.incompleteSince.IsZero() {
 		k.incompleteSince = time.Now()
 	}
-	if in.isAbandoned(ctx, g, k.incompleteSince, true) {
+	if k.Loose && len(pods) > 0 && time.Since(g.arrived) > looseWait || in.isAbandoned(ctx, g, k.incompleteSince, true) {
 		in.cancelAbandoned(ctx, k)
 	}
 }
@@ -158,8 +166,15 @@ func (in *Intake) unblockRollout(ctx context.Context, g *group, k *podTask, pods
 	if !podinfo.IsStaggered(k.Name) || k.Members == 1 || time.Since(k.submitted) < rolloutWait || pods == k.Members && !g.Gang.Declared {
 		return
 	}
-	if o := in.outlookOf(ctx, g); o.hasAllPods() && (pods < k.Members || o.surplus > 0) && in.q.Cancel(ctx, k.Task) == nil {
-		g.singly, g.shrunk = o.surplus > 0, true
+	if o := in.outlookOf(ctx, g); o.hasAllPods() && (pods < k.Members || o.surplus > 0) {
+		in.breakUp(ctx, g, k, o.surplus > 0)
+	}
+}
+
+// breakUp cancels a queued gang. Its pods are queued again, together or singly.
+func (in *Intake) breakUp(ctx context.Context, g *group, k *podTask, singly bool) {
+	if in.q.Cancel(ctx, k.Task) == nil {
+		g.singly, g.shrunk = singly, true
 		in.forgetTask(g, k)
 		k.Task = 0
 	}
@@ -176,6 +191,8 @@ func (in *Intake) reconcileMembers(ctx context.Context, g *group, k *podTask) {
 			if in.outlookOf(ctx, g); !g.settled.IsZero() && time.Since(g.settled) >= resyncEvery {
 				in.Pods.Release(id, &runner.Exit{})
 			}
+		case v.Crashed && g.BacksOff() && (k.Loose || !occupied) && (in.Pods.CountGated() > 0 || time.Since(v.Since) > replacementWait):
+			in.Pods.Release(id, nil) // The back-off grows to minutes, and others can use the GPUs.
 		case !in.isAbandoned(ctx, g, v.Since, false):
 		case v.Unstarted, !occupied && !v.Failed && (g.outlook.state == workload.Suspended || g.outlook.hasAllPods()):
 			in.Pods.Abandon(k.TaskPods)

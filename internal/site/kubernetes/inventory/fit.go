@@ -33,7 +33,7 @@ func (inv *Inventory) WhyBlocked(p *corev1.Pod) string {
 	return lacks
 }
 
-// Eligibility is the nodes that a pod's selectors, volumes and other resources allow, of those with its kind of GPU.
+// Eligibility is the nodes that a pod's selectors, tolerations, volumes and other resources allow, of those with its kind of GPU.
 type Eligibility struct {
 	All   bool     // every such node; Names is then nil
 	Names []string // sorted, and shared between pods
@@ -51,10 +51,8 @@ func (inv *Inventory) EligibleNodes(p *corev1.Pod, claimed bool) Eligibility {
 	tied, _ := inv.volumes.constraints(p)
 	asked, _ := podinfo.GPUsOf(p).Only()
 	required, other := podinfo.RequiredNodeAffinity(p), podinfo.OtherRequests(p)
-	if required == nil && len(p.Spec.NodeSelector)+len(tied)+len(other) == 0 && !claimed && podinfo.ProfileOf(asked) == "" {
-		return Eligibility{All: true}
-	}
-	key, _ := json.Marshal([]any{p.Spec.NodeSelector, required, tied, asked, claimed, other}) //nolint:errchkjson // strings and plain structs
+	avoided := inv.avoidedDomains(p)
+	key, _ := json.Marshal([]any{p.Spec.NodeSelector, required, tied, asked, claimed, other, p.Spec.Tolerations, avoided}) //nolint:errchkjson // strings and plain structs
 	if e, known := inv.eligible[string(key)]; known {
 		return e
 	}
@@ -65,6 +63,7 @@ func (inv *Inventory) EligibleNodes(p *corev1.Pod, claimed bool) Eligibility {
 		}
 		// Only what is published can be claimed. Of that, only whole GPUs can be had by a limit too.
 		serves := claimed == (n.original != nil) || !claimed && asked == podinfo.ResourceGPU
+		serves = serves && !inv.isExcluded(n.Node, p.Spec.Tolerations) && !avoided.contain(n)
 		if fits, err := selector.Match(n.Node); err == nil && fits && serves && shortResource(other, n.Node, nil) == "" && inv.volumes.reachableFrom(tied, n.Node) {
 			e.Names = append(e.Names, name)
 		} else {
@@ -115,7 +114,7 @@ func (inv *Inventory) CheckFit(p *corev1.Pod, node string) error {
 	if n == nil {
 		return errors.New("there is no node " + node)
 	}
-	if why := inv.whyUnschedulable(n.Node); why != "" {
+	if why := inv.whyRepelled(n.Node, p.Spec.Tolerations); why != "" {
 		return fmt.Errorf("node %s accepts no pods: %s", node, why)
 	}
 	tied, _ := inv.volumes.constraints(p)
@@ -127,11 +126,7 @@ func (inv *Inventory) CheckFit(p *corev1.Pod, node string) error {
 		return fmt.Errorf("other pods are using the CPU or memory that pod %s needs on node %s", p.Name, node)
 	}
 	for r, wanted := range podinfo.GPUsOf(p) { // order: any one is enough
-		free := podinfo.Amount(n.Status.Allocatable, r)
-		for _, x := range inv.residents[node] { // order: a sum
-			free -= x.gpus[r]
-		}
-		if wanted > free {
+		if free := inv.freeGPUs(n, r); wanted > free {
 			return fmt.Errorf("node %s has %d %s free, and pod %s needs %d", node, max(free, 0), r, p.Name, wanted)
 		}
 	}
@@ -160,7 +155,7 @@ func (inv *Inventory) OutranksOthers(p *corev1.Pod) bool {
 // CheckNoEviction returns an error if kube-scheduler might make room for a pod at another namespace's cost: on its
 // node, or on any if it holds quota only. kube-scheduler does not preempt for DRA devices.
 func (inv *Inventory) CheckNoEviction(p *corev1.Pod, s runner.Spec) (err error) {
-	if !inv.OutranksOthers(p) || len(s.Devices) == 0 && len(p.Spec.ResourceClaims) > 0 {
+	if !inv.OutranksOthers(p) || len(s.Devices) == 0 && (len(p.Spec.ResourceClaims) > 0 || p.Spec.NodeName != "" || inv.NodeToClear(p) != "") {
 		return nil
 	}
 	nodes := []string{s.Host}

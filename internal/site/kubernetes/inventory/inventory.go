@@ -6,9 +6,9 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -40,6 +40,7 @@ type Inventory struct {
 	allocated map[string]map[string]*allocation // what claims have of them, by node and claim
 	residents map[string]map[types.UID]resident // pods that use resources, by node
 	managed   map[types.UID]work.Owner          // gpupool's pods; the zero Owner while one is gated, or has ended
+	tolerant  map[types.UID][]corev1.Toleration // of those that have tolerations of their own
 	parts     map[work.Owner]Assignment         // what the engine has assigned
 	holder    map[string]work.Owner             // by device
 
@@ -53,7 +54,7 @@ func New(namespace string, tolerate []string, exactDevices bool) *Inventory {
 		namespace: namespace, tolerate: tolerate, exactDevices: exactDevices,
 		byName: map[string]*node{}, published: map[string]*published{}, allocated: map[string]map[string]*allocation{},
 		residents: map[string]map[types.UID]resident{}, managed: map[types.UID]work.Owner{},
-		parts: map[work.Owner]Assignment{}, holder: map[string]work.Owner{},
+		parts: map[work.Owner]Assignment{}, holder: map[string]work.Owner{}, tolerant: map[types.UID][]corev1.Toleration{},
 	}
 }
 
@@ -140,7 +141,7 @@ func (inv *Inventory) setNode(n *corev1.Node, gone bool) {
 		inv.migNodes++
 	}
 	had, has := podinfo.GPUsIn(was.Status.Capacity), podinfo.GPUsIn(is.Status.Capacity)
-	if !maps.Equal(had, has) || (was.original == nil) != (is.original == nil) || has != nil && !maps.Equal(was.Labels, is.Labels) {
+	if !maps.Equal(had, has) || (was.original == nil) != (is.original == nil) || has != nil && !(maps.Equal(was.Labels, is.Labels) && reflect.DeepEqual(was.Spec, is.Spec)) {
 		inv.changes++
 		clear(inv.eligible)
 	}
@@ -290,35 +291,6 @@ func (inv *Inventory) unavailable(n *node) (lacks podinfo.GPUCounts, why string)
 		}
 	}
 	return lacks, why
-}
-
-// whyUnschedulable says why gpupool's pods may not go to a node, or "".
-func (inv *Inventory) whyUnschedulable(n *corev1.Node) string {
-	if n.Spec.Unschedulable {
-		return "the node is cordoned (kubectl uncordon " + n.Name + ")"
-	}
-	for _, t := range n.Spec.Taints {
-		if t.Effect != corev1.TaintEffectPreferNoSchedule && !slices.ContainsFunc(inv.WithTolerations(nil), func(x corev1.Toleration) bool { return x.Key == t.Key }) {
-			if strings.HasPrefix(t.Key, "node.kubernetes.io/") { // It reports a node condition.
-				return "the node has the taint " + t.ToString()
-			}
-			return "the node has the taint " + t.ToString() + ", which is not in kubernetes.tolerate"
-		}
-	}
-	return ""
-}
-
-// ToleratesMore reports whether taints are tolerated beyond those for which the gate adds tolerations.
-func (inv *Inventory) ToleratesMore() bool { return len(inv.tolerate) > 0 }
-
-// WithTolerations adds tolerations for the taints that keep other pods off the pool's nodes.
-func (inv *Inventory) WithTolerations(has []corev1.Toleration) []corev1.Toleration {
-	for _, key := range append([]string{string(podinfo.ResourceGPU), podinfo.LabelManaged}, inv.tolerate...) {
-		if t := (corev1.Toleration{Key: key, Operator: corev1.TolerationOpExists}); key != "" && !slices.Contains(has, t) {
-			has = append(slices.Clip(has), t)
-		}
-	}
-	return has
 }
 
 // NodeAddress returns a node's internal IP address, else its external one, else its name.

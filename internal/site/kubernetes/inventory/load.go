@@ -38,8 +38,9 @@ type resident struct {
 	gpus     podinfo.GPUCounts
 	other    podinfo.Amounts // what else it takes of the node
 	priority int32
-	name     string     // with its namespace
-	owner    work.Owner // zero: it is not gpupool's
+	pod      *corev1.Pod // only a summary, unless it has GPUs
+	name     string      // with its namespace
+	owner    work.Owner  // zero: it is not gpupool's
 }
 
 // UpdatePod records what a pod uses of its node. o is its member, if it has one.
@@ -55,11 +56,15 @@ func (inv *Inventory) UpdatePod(p *corev1.Pod, o work.Owner, gone bool) {
 	default:
 		inv.managed[p.UID] = o
 	}
+	delete(inv.tolerant, p.UID)
+	if _, managed := inv.managed[p.UID]; managed && !podinfo.IsTerminal(p) && slices.ContainsFunc(p.Spec.Tolerations, inv.isOwnToleration) {
+		inv.tolerant[p.UID] = p.Spec.Tolerations
+	}
 	node := p.Spec.NodeName
 	if node == "" {
 		return
 	}
-	r := resident{Load: podinfo.LoadOf(p), gpus: podinfo.GPUsOf(p), other: podinfo.OtherRequests(p), priority: podinfo.PriorityOf(p), owner: o}
+	r := resident{Load: podinfo.LoadOf(p), gpus: podinfo.GPUsOf(p), other: podinfo.OtherRequests(p), priority: podinfo.PriorityOf(p), owner: o, pod: p}
 	if ours {
 		inv.lowestPriority = min(inv.lowestPriority, r.priority)
 	}

@@ -15,7 +15,11 @@ import (
 // it carries the annotations of one.
 func (t *Table) updateGate(p *corev1.Pod, gone, member bool) bool {
 	waited := t.gated[p.UID] != nil
-	if !gone && podinfo.IsGated(p) {
+	delete(t.foreign, p.UID)
+	if !gone && podinfo.IsForeign(p) {
+		t.foreign[p.UID] = p
+	}
+	if !gone && podinfo.IsGated(p) || t.foreign[p.UID] != nil && t.managed[p.Namespace] {
 		if t.live[p.UID] && !waited { // this is older than the answer to the patch that ungated it
 			return true
 		}
@@ -36,6 +40,24 @@ func (t *Table) updateGate(p *corev1.Pod, gone, member bool) bool {
 	delete(t.gated, p.UID)
 	delete(t.claimed, p.UID)
 	return false
+}
+
+// SetManaged replaces the set of managed namespaces. Their pods that run without a task, as those older than the
+// namespace's label do, count as gated, and so get one.
+func (t *Table) SetManaged(namespaces map[string]bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.managed = namespaces
+	for _, p := range slices.Collect(maps.Values(t.foreign)) {
+		t.update(p, false)
+	}
+}
+
+// IsManaged reports whether a namespace was in that set.
+func (t *Table) IsManaged(namespace string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.managed[namespace]
 }
 
 // updatePresence keeps the list of pods from which it is judged whether a controller will create more.

@@ -109,7 +109,7 @@ func (t *Table) Stop(id runner.ID) (pod *corev1.Pod, alone bool, err error) {
 
 // WhyStopping asks the engine why a task is being stopped. While the server starts, only what
 // Restore was given is known.
-func (t *Table) WhyStopping(task work.TaskID) work.Reason {
+func (t *Table) WhyStopping(task work.TaskID) (why work.Reason, final bool) {
 	t.mu.Lock()
 	q, k := t.queue, t.tasks[task]
 	t.mu.Unlock()
@@ -117,9 +117,9 @@ func (t *Table) WhyStopping(task work.TaskID) work.Reason {
 	case q != nil:
 		return q.WhyStopping(task)
 	case k != nil && k.Idles:
-		return work.Reason{Code: work.Idle}
+		return work.Reason{Code: work.Idle}, false
 	}
-	return work.Reason{}
+	return work.Reason{}, false
 }
 
 // maxEndedPods is how many pods that have ended are kept for their output.

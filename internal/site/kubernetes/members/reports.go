@@ -167,6 +167,12 @@ func (t *Table) Overdue(k *TaskPods, timeout time.Duration, incomplete bool) sit
 		if m == nil || m.exit != nil || m.stopped {
 			continue
 		}
+		if k.Loose && m.pod != nil && m.pod.Status.Phase == corev1.PodRunning {
+			return site.Overdue{}
+		}
+		if k.Members == 1 && k.Request.QuotaMilli == 0 && m.isRejected() && t.nodes.AvoidsForOthers(m.pod, m.spec.Host) {
+			return site.Overdue{Task: k.Task, Epoch: k.Epoch, Always: true, Why: "a pod has arrived on " + m.spec.Host + " that its anti-affinity excludes"}
+		}
 		holds = holds || len(m.spec.Devices) > 0 || m.pod != nil && m.pod.Spec.NodeName != ""
 		pending, waited := m.vacantSince.IsZero() && m.pod != nil && m.pod.Status.Phase == corev1.PodPending, time.Since(m.since)
 		switch limit := timeout / stuckDivisor; {

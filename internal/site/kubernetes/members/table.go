@@ -35,6 +35,8 @@ type Table struct {
 	claimed map[types.UID]podinfo.ClaimedGPUs    // of those: what they get through ResourceClaims
 	live    map[types.UID]bool                   // pods that are gated or members, and not deleted
 	present map[string]map[types.UID]*corev1.Pod // by namespace: GPU pods that have neither failed nor been deleted
+	foreign map[types.UID]*corev1.Pod            // GPU pods that are bound to a node, and are in no task
+	managed map[string]bool                      // namespaces
 	tasks   map[work.TaskID]*TaskPods
 	members map[runner.ID]*member
 	ended   []string // ended pods that are kept for their output, the oldest first
@@ -55,7 +57,7 @@ type Reactions struct {
 func NewTable(installation, namespace string, nodes *inventory.Inventory, on Reactions) *Table {
 	return &Table{
 		installation: installation, namespace: namespace, nodes: nodes, on: on, changed: make(chan struct{}),
-		gated: map[types.UID]*corev1.Pod{}, claimed: map[types.UID]podinfo.ClaimedGPUs{}, live: map[types.UID]bool{},
+		foreign: map[types.UID]*corev1.Pod{}, gated: map[types.UID]*corev1.Pod{}, claimed: map[types.UID]podinfo.ClaimedGPUs{}, live: map[types.UID]bool{},
 		present: map[string]map[types.UID]*corev1.Pod{}, tasks: map[work.TaskID]*TaskPods{}, members: map[runner.ID]*member{},
 	}
 }
@@ -179,9 +181,27 @@ func (t *Table) endVacant(id runner.ID, m *member) {
 
 // end sets the exit of a member that has no pod. The caller holds the lock.
 func (t *Table) end(id runner.ID, m *member, x *runner.Exit) {
+	if !m.stopped && t.runsOnWithout(id) { // Any other exit would end or requeue the whole task.
+		x = &runner.Exit{Ended: time.Now()}
+	}
 	m.exit = x
 	m.notify()
 	t.memberEnded(id, m)
+}
+
+// runsOnWithout reports whether a member's gang is loose, and has another pod that has been started.
+func (t *Table) runsOnWithout(id runner.ID) bool {
+	k := t.tasks[work.TaskID(id.Task)]
+	if k == nil || !k.Loose {
+		return false
+	}
+	other := id
+	for other.Member = range k.Members {
+		if m := t.members[other]; other != id && m != nil && m.exit == nil && m.vacantSince.IsZero() && m.pod != nil && m.pod.DeletionTimestamp == nil {
+			return true
+		}
+	}
+	return false
 }
 
 // memberEnded follows the exit of a member. The caller holds the lock.

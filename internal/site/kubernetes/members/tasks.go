@@ -146,7 +146,7 @@ func (t *Table) IsVacating(k *TaskPods) bool {
 func (t *Table) Fill(ctx context.Context, k *TaskPods, free []*corev1.Pod) []*corev1.Pod {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for i := 0; i < len(k.pods) && len(free) > 0; i++ {
+	for i := range k.pods {
 		if at := t.podForVacancy(k, i, free); at >= 0 {
 			k.pods[i] = free[at].UID
 			free[at] = free[0]
@@ -154,13 +154,17 @@ func (t *Table) Fill(ctx context.Context, k *TaskPods, free []*corev1.Pod) []*co
 			t.replace(ctx, k, i)
 			t.notify()
 		}
+		if _, retired := k.retired[i]; retired && t.gated[k.pods[i]] != nil { // Its loose gang runs on without it.
+			free = append(free, t.gated[k.pods[i]])
+			k.pods[i] = ""
+		}
 	}
 	return free
 }
 
 // podForVacancy returns the index of the pod that takes a member's place, or -1. The caller holds the lock.
 func (t *Table) podForVacancy(k *TaskPods, i int, free []*corev1.Pod) int {
-	if _, retired := k.retired[i]; retired || t.live[k.pods[i]] { // which "" never is; a controller may have deleted the one before, too
+	if _, retired := k.retired[i]; retired || len(free) == 0 || t.live[k.pods[i]] { // which "" never is; a controller may have deleted the one before, too
 		return -1
 	}
 	m := t.members[k.program(i)]
@@ -222,6 +226,7 @@ type Vacancy struct {
 	Since     time.Time
 	Unstarted bool // it has had none since the task was placed
 	Awaited   bool // its pod is created only once others run
+	Crashed   bool // it failed through no fault of its node
 	Failed    bool // its last pod failed, and was not deleted
 }
 
@@ -248,6 +253,7 @@ func (t *Table) VacanciesOf(ctx context.Context, k *TaskPods) (vacant map[runner
 		if v.Failed = m.lastExit != nil && m.pod != nil && !podinfo.DeletedBefore(m.pod, m.lastExit.Ended); v.Unstarted {
 			v.Since = m.since
 		}
+		v.Crashed = v.Failed && !m.lastExit.Down
 		if vacant == nil {
 			vacant = map[runner.ID]Vacancy{}
 		}

@@ -30,11 +30,12 @@ type Evictor struct {
 
 	mu        sync.Mutex
 	suspended map[work.TaskID]workload.Workload // jobs to resume once all their pods have ended
+	stopped   map[work.TaskID]types.UID         // owners that cannot be suspended, and whose next task must not start
 }
 
 // NewEvictor returns an evictor that has suspended nothing.
 func NewEvictor(a *kubeapi.Client, owners *workload.Owners, log *slog.Logger) *Evictor {
-	return &Evictor{api: a, owners: owners, log: log, suspended: map[work.TaskID]workload.Workload{}}
+	return &Evictor{api: a, owners: owners, log: log, suspended: map[work.TaskID]workload.Workload{}, stopped: map[work.TaskID]types.UID{}}
 }
 
 // Eviction is why and how a task's pod must end.
@@ -43,6 +44,7 @@ type Eviction struct {
 	Grace int64 // in seconds
 	Why   work.Reason
 	Alone bool // the task has no other member
+	Final bool // it must not just start again
 }
 
 // Preempt ends a pod and records why. A job is suspended as a whole if it can be, because its
@@ -51,9 +53,12 @@ type Eviction struct {
 func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, x Eviction) error {
 	o, err := e.owners.Of(ctx, p, time.Now().Add(-time.Second))
 	did, first := "", true
-	switch {
+	dispensable := x.Alone && (o.Gang.Elastic || o.Gang.Guessed && o.IgnoresDisruptions)
+	switch suspends := o.SuspendField != nil && !dispensable; {
 	case err != nil:
-	case o.SuspendField != nil && o.State == workload.Active && !(o.Gang.Elastic && x.Alone): // a user's own suspension must stay
+	case suspends && x.Final: // Without gpupool's annotation, only its user resumes it.
+		did, err = "suspended", e.api.Patch(types.MergePatchType).AbsPath(o.Path).Body(workload.SuspendPatch(o.SuspendField, true, false)).Do(ctx).Error()
+	case suspends && o.State == workload.Active: // a user's own suspension must stay
 		first = e.noteSuspended(x.Task, o)
 		did, err = "suspended", e.Suspend(ctx, o.Path, o.SuspendField, true)
 	case o.IsNotebook() && x.Why.Code == work.Idle:
@@ -68,6 +73,11 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, x Eviction) error 
 	}
 	if err != nil || did == "" {
 		did = "evicted"
+		if x.Final && o.RecreatesPods() {
+			e.mu.Lock()
+			e.stopped[x.Task] = o.UID
+			e.mu.Unlock()
+		}
 		if err := e.Evict(ctx, p, x.Grace); err != nil {
 			return err
 		}
@@ -106,10 +116,23 @@ func (e *Evictor) TakeSuspended(task work.TaskID) (workload.Workload, bool) {
 	return o, is
 }
 
+// TakeStopped reports, once for each, whether a task of an owner was stopped for good.
+func (e *Evictor) TakeStopped(owner types.UID) bool {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for task, of := range e.stopped { // order: any will do
+		if of == owner {
+			delete(e.stopped, task)
+			return true
+		}
+	}
+	return false
+}
+
 // Suspend suspends a whole job, or resumes it. Its controller ends its pods, with their own grace
 // period, and counts no failure.
 func (e *Evictor) Suspend(ctx context.Context, path string, field []string, on bool) error {
-	return e.api.Patch(types.MergePatchType).AbsPath(path).Body(workload.SuspendPatch(field, on)).Do(ctx).Error()
+	return e.api.Patch(types.MergePatchType).AbsPath(path).Body(workload.SuspendPatch(field, on, on)).Do(ctx).Error()
 }
 
 func (e *Evictor) stopNotebook(ctx context.Context, o workload.Workload) error {

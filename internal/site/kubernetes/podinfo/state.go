@@ -6,6 +6,8 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/labels"
 )
 
 // IsPinned reports whether a pod was ungated with a required node affinity.
@@ -81,4 +83,25 @@ func IsStuck(p *corev1.Pod) bool {
 	return CannotBind(p) || slices.ContainsFunc(slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses), func(s corev1.ContainerStatus) bool {
 		return s.State.Waiting != nil && IsStartError(s.State.Waiting.Reason)
 	})
+}
+
+// IsForeign reports whether a pod uses GPUs of a node without belonging to any task.
+func IsForeign(p *corev1.Pod) bool {
+	return p.Spec.NodeName != "" && p.Annotations[AnnotationProgram] == "" && p.Labels[LabelPlaceholder] == "" && p.DeletionTimestamp == nil && !IsTerminal(p) && GPUsOf(p) != nil
+}
+
+// RunsIndefinitely reports whether a pod ends only when it is deleted.
+func RunsIndefinitely(p *corev1.Pod) bool { return p.Spec.RestartPolicy == corev1.RestartPolicyAlways }
+
+// HasPreferences reports whether a pod has wishes about its node that only kube-scheduler weighs.
+func HasPreferences(p *corev1.Pod) bool {
+	a := p.Spec.Affinity
+	return len(p.Spec.TopologySpreadConstraints) > 0 ||
+		a != nil && (a.PodAffinity != nil || a.PodAntiAffinity != nil || a.NodeAffinity != nil && len(a.NodeAffinity.PreferredDuringSchedulingIgnoredDuringExecution) > 0)
+}
+
+// Selects reports whether a selector matches some labels. One that is nil or invalid matches none.
+func Selects(selector *metav1.LabelSelector, set labels.Set) bool {
+	s, err := metav1.LabelSelectorAsSelector(selector)
+	return err == nil && s.Matches(set)
 }

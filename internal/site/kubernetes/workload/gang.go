@@ -31,6 +31,7 @@ type Gang struct {
 	Declared  bool // Size is from AnnotationGang, and further pods form further gangs
 	Staggered bool // some of its pods are created only once others run
 	Cohort    bool // nothing says what its size is, so it is the pods that appear together
+	Guessed   bool // it is a plain Job, whose pods may just as well be independent
 	RunsOnce  bool // a pod that has succeeded still counts as one of Wanted
 	Partial   bool // its unit needs another gang at the same time
 
@@ -126,6 +127,9 @@ func (g Gang) counted() Gang {
 	return g
 }
 
+// Loose reports whether it is only a guess that its pods need each other.
+func (g Gang) Loose() bool { return g.Guessed || g.Cohort }
+
 // Uneven reports whether its pods differ in their number of GPUs.
 func (g Gang) Uneven() bool {
 	return len(g.Roles) > 1 && len(g.Split().Roles) < len(g.Roles)
@@ -149,6 +153,7 @@ func (g Gang) declared(p *corev1.Pod) Gang {
 	if err == nil && n > 0 && n != g.Size {
 		g.Size, g.Declared, g.Whole, g.Elastic, g.Cohort = n, true, false, false, false
 	}
+	g.Guessed = g.Guessed && n <= 0
 	g.Staggered = g.Staggered && (g.Size > 1 || g.Partial)
 	return g
 }

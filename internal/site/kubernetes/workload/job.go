@@ -17,6 +17,7 @@ type job struct {
 	Metadata struct{ Labels map[string]string }
 	Spec     struct {
 		Parallelism, Completions *int
+		CompletionMode           batchv1.CompletionMode
 		Suspend                  bool
 		PodFailurePolicy         *batchv1.PodFailurePolicy
 	}
@@ -28,7 +29,7 @@ type job struct {
 }
 
 // Gang implements Kind.
-func (x *job) Gang(*corev1.Pod, Gang) Gang {
+func (x *job) Gang(p *corev1.Pod, _ Gang) Gang {
 	g := Gang{Size: 1, Wanted: valueOr(x.Spec.Parallelism, 1)}
 	if x.Spec.Completions == nil { // a work queue creates no pod after the first has succeeded
 		if x.Status.Succeeded > 0 {
@@ -39,6 +40,7 @@ func (x *job) Gang(*corev1.Pod, Gang) Gang {
 	completions := *x.Spec.Completions
 	if g.Wanted >= completions {
 		g.Size, g.Whole = max(1, completions), true
+		g.Guessed = g.Size > 1 && (x.Spec.CompletionMode != batchv1.IndexedCompletion || p.Spec.Subdomain == "")
 	}
 	g.Wanted = max(0, min(g.Wanted, completions-x.Status.Succeeded-countIndexes(x.Status.FailedIndexes)))
 	return g

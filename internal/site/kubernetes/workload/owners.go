@@ -18,16 +18,17 @@ import (
 
 // Owners reads the controllers of pods, and caches them. It is safe for concurrent use.
 type Owners struct {
-	get func(ctx context.Context, path string) ([]byte, error)
+	fetch func(ctx context.Context, path string) ([]byte, error)
 
 	mu        sync.Mutex
-	objects   map[string]*Object // by namespace and UID, since a pod can name the owners of other namespaces
-	resources map[string]string  // the names of kinds in paths
+	objects   map[string]*Object   // by namespace and UID, since a pod can name the owners of other namespaces
+	hung      map[string]time.Time // by API group and version: when a read last timed out
+	resources map[string]string    // the names of kinds in paths
 }
 
 // NewOwners returns an empty cache. get reads a path of the API server as JSON.
 func NewOwners(get func(ctx context.Context, path string) ([]byte, error)) *Owners {
-	return &Owners{get: get, objects: map[string]*Object{}, resources: map[string]string{}}
+	return &Owners{fetch: get, hung: map[string]time.Time{}, objects: map[string]*Object{}, resources: map[string]string{}}
 }
 
 const (
@@ -36,6 +37,32 @@ const (
 	// maxCached is the number of owners at which the cache is emptied.
 	maxCached = 10_000
 )
+
+// The intake waits for each read. An API that hangs, as behind a broken conversion webhook, is left alone for a while.
+const (
+	readTimeout = 5 * time.Second
+	hungPause   = 15 * time.Second
+)
+
+func (c *Owners) get(ctx context.Context, at string) ([]byte, error) {
+	api, _, _ := strings.Cut(at, "/namespaces/")
+	c.mu.Lock()
+	hung := c.hung[api]
+	c.mu.Unlock()
+	if time.Since(hung) < hungPause {
+		return nil, context.DeadlineExceeded
+	}
+	began := time.Now()
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	text, err := c.fetch(ctx, at)
+	if time.Since(began) >= readTimeout && strings.Contains(api, ".") { // Groups without a dot are built in.
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.hung[api] = time.Now()
+	}
+	return text, err
+}
 
 // Object is an owner as it was last read.
 type Object struct {
@@ -111,6 +138,7 @@ func (c *Owners) Of(ctx context.Context, p *corev1.Pod, since time.Time) (Worklo
 	}
 	if definer != nil && definer != top { // an unknown owner may have several, and would undo a suspension
 		w.Gang.Unit = definer.Metadata.Name + w.Gang.Unit
+		w.Gang.Guessed = false
 	}
 	if w.Gang = w.Gang.declared(p); w.Gang.Whole && top != nil {
 		w.SuspendField = top.kind.SuspendField()
@@ -149,6 +177,9 @@ func (c *Owners) object(ctx context.Context, namespace string, ref *metav1.Owner
 		return x, nil
 	}
 	resource, err := c.resource(ctx, ref.APIVersion, ref.Kind)
+	if apierrors.IsNotFound(err) { // The cluster does not serve that version.
+		return &Object{kind: &unknown{}, forbidden: true}, nil
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -79,10 +79,10 @@ func (w Workload) resource() string {
 	return ""
 }
 
-// SuspendPatch is the merge patch that suspends or resumes an object, and notes that gpupool did so.
-func SuspendPatch(field []string, on bool) []byte {
+// SuspendPatch is the merge patch that suspends or resumes an object, and notes whether gpupool will resume it.
+func SuspendPatch(field []string, on, resumes bool) []byte {
 	var note any
-	if on {
+	if resumes {
 		note = "true"
 	}
 	var value any = on

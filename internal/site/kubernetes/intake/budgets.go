@@ -1,0 +1,49 @@
+package intake
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
+)
+
+// followBudgets tells the engine which tasks their PodDisruptionBudgets protect: of each budget's pods, all but the
+// newest that it allows to go. A job that can be suspended needs no eviction, and so is not protected.
+func (in *Intake) followBudgets(ctx context.Context) {
+	var list struct {
+		Items []struct {
+			Metadata metav1.ObjectMeta
+			Spec     struct{ Selector *metav1.LabelSelector }
+			Status   struct{ DisruptionsAllowed int }
+		}
+	}
+	if time.Since(in.budgetsRead) < time.Second {
+		return
+	}
+	read := in.list(ctx, "/apis/policy/v1/poddisruptionbudgets?resourceVersion=0", &list)
+	if in.budgetsRead = time.Now(); !read {
+		return
+	}
+	running, protected := in.Pods.Started(), map[work.TaskID]bool{}
+	newestFirst := slices.SortedFunc(maps.Keys(running), func(a, b work.Owner) int { return cmp.Compare(b.Task, a.Task) })
+	for _, budget := range list.Items {
+		allowed := budget.Status.DisruptionsAllowed
+		for _, o := range newestFirst {
+			p := running[o]
+			if p.Namespace != budget.Metadata.Namespace || !podinfo.Selects(budget.Spec.Selector, p.Labels) {
+				continue
+			}
+			allowed--
+			if g := in.groups[p.Annotations[podinfo.AnnotationAdopted]]; allowed < 0 && g != nil && (g.SuspendField == nil || g.Gang.Guessed && len(g.tasks) > 1) {
+				protected[o.Task] = true
+			}
+		}
+	}
+	in.q.Protect(ctx, protected)
+}

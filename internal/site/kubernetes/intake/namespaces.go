@@ -1,0 +1,69 @@
+package intake
+
+import (
+	"context"
+	"encoding/json"
+
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
+)
+
+// followNamespaces keeps tasks true to their namespaces' labels and tenants. It never stops a pod for that: a running
+// pod leaves its task, and gets a new one if its namespace is still managed.
+func (in *Intake) followNamespaces(ctx context.Context) {
+	gated := in.Pods.AllGated() // A later pod may be of a namespace that was labelled after the list.
+	var list corev1.NamespaceList
+	if !in.list(ctx, "/api/v1/namespaces?labelSelector="+podinfo.LabelManaged+"%3Dtrue", &list) {
+		return
+	}
+	managed, tenants := map[string]bool{}, map[string]string{}
+	for name := range in.left { // order: a set
+		in.left[name] = true
+	}
+	for _, n := range list.Items {
+		managed[n.Name], in.left[n.Name] = true, false
+		tenants[n.Name] = in.q.TenantOf(n.Name)
+	}
+	in.Pods.SetManaged(managed)
+	for _, p := range gated {
+		if in.left[p.Namespace] {
+			in.ungateUnqueued(ctx, p, "was left to kube-scheduler, because its namespace has lost the label "+podinfo.LabelManaged)
+		}
+	}
+	running := in.Pods.Started()
+	for _, g := range in.groups { // order: each by itself
+		for _, k := range g.tasks {
+			if g.sample == nil || k.Tenant == "" {
+				continue
+			}
+			if name := g.sample.Namespace; in.left[name] || managed[name] && tenants[name] != k.Tenant {
+				in.dissolve(ctx, k, running)
+			}
+		}
+	}
+}
+
+// dissolve ends a task without stopping its pods.
+func (in *Intake) dissolve(ctx context.Context, k *podTask, running map[work.Owner]*corev1.Pod) {
+	if in.q.Hold(ctx, k.Task, true) != nil { // Only a queued task can be held.
+		for i := range k.Members {
+			if p := running[work.Owner{Task: k.Task, Epoch: k.Epoch, Member: i}]; p != nil && in.Disown(ctx, p) != nil {
+				return
+			}
+		}
+		if _, occupied, _ := in.Pods.VacanciesOf(ctx, k.TaskPods); occupied || k.Waits {
+			return
+		}
+	}
+	in.q.Cancel(ctx, k.Task) //nolint:errcheck // The next resync tries again.
+}
+
+// list reports false if a collection cannot be read, as under the RBAC rules of an older release.
+func (in *Intake) list(ctx context.Context, path string, into any) bool {
+	ctx, cancel := context.WithTimeout(ctx, resyncEvery)
+	defer cancel()
+	text, err := in.API.GetJSON(ctx, path)
+	return err == nil && json.Unmarshal(text, into) == nil
+}

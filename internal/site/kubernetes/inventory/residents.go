@@ -1,0 +1,126 @@
+package inventory
+
+import (
+	"cmp"
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/gpupool/gpupool/internal/site/kubernetes/podinfo"
+)
+
+// This file judges where a queued pod could go by the pods that are on the nodes now.
+
+// domains are topology domains, as the values of each node label.
+type domains map[string]map[string]bool
+
+func (d domains) contain(n *node) bool {
+	for key, values := range d { // order: any one is enough
+		if value := n.Labels[key]; value != "" && values[value] {
+			return true
+		}
+	}
+	return false
+}
+
+// avoidedDomains evaluates a pod's required anti-affinity against the GPU pods. The caller holds the lock.
+func (inv *Inventory) avoidedDomains(p *corev1.Pod) domains {
+	if p.Spec.Affinity == nil || p.Spec.Affinity.PodAntiAffinity == nil {
+		return nil
+	}
+	avoided := domains{}
+	for _, term := range p.Spec.Affinity.PodAntiAffinity.RequiredDuringSchedulingIgnoredDuringExecution {
+		if avoided[term.TopologyKey] == nil {
+			avoided[term.TopologyKey] = map[string]bool{}
+		}
+		for name, n := range inv.byName { // order: a set
+			for _, r := range inv.residents[name] { // order: the same
+				covered := slices.Contains(term.Namespaces, r.pod.Namespace) || term.Namespaces == nil && term.NamespaceSelector == nil && r.pod.Namespace == p.Namespace
+				if covered && r.gpus != nil && podinfo.Selects(term.LabelSelector, r.pod.Labels) {
+					avoided[term.TopologyKey][n.Labels[term.TopologyKey]] = true
+				}
+			}
+		}
+	}
+	return avoided
+}
+
+// AvoidsForOthers reports whether a pod's anti-affinity excludes a node, while other nodes are eligible.
+func (inv *Inventory) AvoidsForOthers(p *corev1.Pod, node string) bool {
+	eligible := inv.EligibleNodes(p, false)
+	return podinfo.DependsOnOtherPods(p) && !eligible.allows(node) && len(eligible.Names) > 0
+}
+
+// openTo visits, with the lock held, the nodes that could take a pod if they had room.
+func (inv *Inventory) openTo(p *corev1.Pod, visit func(*node)) {
+	eligible := inv.EligibleNodes(p, false)
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
+	for name, n := range inv.byName { // order: the callers take a sum or a minimum
+		if eligible.allows(name) && isReady(n.Node) && inv.whyRepelled(n.Node, p.Spec.Tolerations) == "" {
+			visit(n)
+		}
+	}
+}
+
+func (inv *Inventory) freeGPUs(n *node, resource corev1.ResourceName) int {
+	free := podinfo.Amount(n.Status.Allocatable, resource)
+	for _, r := range inv.residents[n.Name] { // order: a sum
+		free -= r.gpus[resource]
+	}
+	return free
+}
+
+// FitsOnlyFewer reports whether some, but not all, of so many pods would fit once every GPU pod that can end has ended.
+func (inv *Inventory) FitsOnlyFewer(p *corev1.Pod, pods int) bool {
+	resource, each := podinfo.GPUsOf(p).Only()
+	needs, places := podinfo.LoadOf(p), 0
+	inv.openTo(p, func(n *node) {
+		gpus := inv.freeGPUs(n, resource)
+		free, _ := inv.freeLoad(n)
+		for _, r := range inv.residents[n.Name] { // order: sums
+			if r.gpus != nil && !podinfo.RunsIndefinitely(r.pod) {
+				gpus += r.gpus[resource]
+				free.CPUMilli += r.CPUMilli
+				free.Bytes += r.Bytes
+			}
+		}
+		places += min(gpus/max(each, 1), int(free.CPUMilli/max(needs.CPUMilli, 1)), int(free.Bytes/max(needs.Bytes, 1)))
+	})
+	return places < pods && (places > 0 || inv.NodeToClear(p) != "")
+}
+
+// NodeToClear names a node with free GPUs where kube-scheduler could place a pod by preempting pods without GPUs, and
+// where it outranks no other namespace's GPU pod. It is "" if there is none, or if the pod fits somewhere as it is.
+func (inv *Inventory) NodeToClear(p *corev1.Pod) (name string) {
+	if podinfo.PriorityOf(p) <= 0 || !podinfo.MayPreempt(p) || p.Spec.NodeName != "" {
+		return ""
+	}
+	resource, gpus := podinfo.GPUsOf(p).Only()
+	needs, fits := podinfo.LoadOf(p), false
+	inv.openTo(p, func(n *node) {
+		if inv.freeGPUs(n, resource) < gpus {
+			return
+		}
+		free, _ := inv.freeLoad(n)
+		enough := func() bool { return needs.CPUMilli <= free.CPUMilli && needs.Bytes <= free.Bytes }
+		fits = fits || enough()
+		for _, r := range inv.residents[n.Name] { // order: sums
+			switch {
+			case r.priority >= podinfo.PriorityOf(p):
+			case r.gpus == nil:
+				free.CPUMilli += r.CPUMilli
+				free.Bytes += r.Bytes
+			case r.pod.Namespace != p.Namespace:
+				return
+			}
+		}
+		if enough() {
+			name = min(cmp.Or(name, n.Name), n.Name)
+		}
+	})
+	if fits {
+		return ""
+	}
+	return name
+}
