@@ -1,0 +1,141 @@
+package kubernetes
+
+import (
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/test/harness"
+)
+
+const dayTwoConfig = `queue: {min_runtime: 0s}
+pools: [{name: default, time_limits: [{tenants: [limited], max_run: 3s}]}]
+tenants:
+- {name: owner, guarantee_gpus: 1}
+`
+
+// TestKubernetesDayTwo runs cases side by side, each on a node of its own with two GPUs.
+func TestKubernetesDayTwo(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 0)
+	c.Ready(c.ctx)
+	c.StopWith(syscall.SIGTERM)
+	harness.Must(t, os.WriteFile(c.Flags[2], []byte(dayTwoConfig), 0o600))
+	c.Start()
+	pool := c.Ready(c.ctx)
+	for name, run := range map[string]func(dayTwo){ // order: they are independent
+		"limited": dayTwo.timeLimitIsFinal, "moved": dayTwo.followsNamespace, "budgeted": dayTwo.sparesBudget, "failing": dayTwo.backOffHoldsNothing,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			x := dayTwo{&realCluster{c.Plane, &harness.Server{T: t}, c.ctx}, c.Server, pool, name}
+			harness.Must(t, x.Make(x.ctx, drawnNode{GPUs: 2}.object(name, 0)))
+			x.until("its node is known", func() bool {
+				gpus, _ := client.All(pool.GPUs(x.ctx, client.GPUQuery{}))
+				return slices.ContainsFunc(gpus, func(g apitype.GPU) bool { return g.Host == name+"-0" && g.Health == "ok" })
+			})
+			run(x)
+		})
+	}
+}
+
+type dayTwo struct {
+	*realCluster
+	server *harness.Server
+	pool   *client.Client
+	name   string // of its namespace and its node
+}
+
+// add creates a workload of one pod with one GPU.
+func (x dayTwo) add(namespace, kind string, budget bool) {
+	for _, o := range (drawnWorkload{Name: kind, Kind: kind, Pods: 1, GPUs: 1, Budget: budget}).objects(x.name) {
+		o["metadata"] = object{"name": kind, "namespace": namespace}
+		harness.Must(x.T, x.Make(x.ctx, o))
+	}
+}
+
+func (x dayTwo) awaitPods(namespace string, running, gated int) {
+	x.T.Helper()
+	x.until("the pods run or wait", func() bool { run, wait := x.runs(namespace); return run == running && wait == gated })
+}
+
+func (x dayTwo) tasks(tenant, state string) int {
+	all, err := client.All(x.pool.Tasks(x.ctx, client.TaskQuery{Tenant: tenant, States: []string{state}}))
+	harness.Must(x.T, err)
+	return len(all)
+}
+
+func (x dayTwo) has(path, text string) bool {
+	got, _ := x.Call(x.ctx, http.MethodGet, path, nil)
+	return strings.Contains(string(got), text)
+}
+
+func (x dayTwo) timeLimitIsFinal() {
+	x.space(x.name)
+	x.add(x.name, "job", false)
+	x.add(x.name, "deployment", false)
+	x.until("both have ended, and the next replica is told why it waits", func() bool {
+		return x.tasks(x.name, "failed") == 2 && x.has("/api/v1/namespaces/limited/events", "was stopped at a time limit")
+	})
+	x.awaitPods(x.name, 0, 1)
+	if job := "/apis/batch/v1/namespaces/limited/jobs/job"; !x.has(job, `"suspend":true`) || x.has(job, `"gpupool.dev/suspended"`) {
+		x.T.Error("the Job is not left suspended")
+	}
+}
+
+func (x dayTwo) followsNamespace() {
+	label := func(value any) {
+		_, err := x.Call(x.ctx, http.MethodPatch, "/api/v1/namespaces/moved", object{"metadata": object{"labels": object{"gpupool.dev/managed": value}}})
+		harness.Must(x.T, err)
+	}
+	harness.Must(x.T, x.Make(x.ctx, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": x.name}}))
+	x.add(x.name, "deployment", false)
+	x.awaitPods(x.name, 1, 0)
+	first := x.pods(x.name)[0].Metadata.UID
+	label("true")
+	x.until("the older pod has a task", func() bool { return x.tasks(x.name, "running") == 1 })
+
+	harness.Must(x.T, os.WriteFile(x.server.Flags[2], []byte(dayTwoConfig+"- {name: renamed, namespaces: [moved], limit_gpus: 1}\n"), 0o600))
+	x.server.Signal(syscall.SIGHUP)
+	x.until("it is charged to the new tenant", func() bool { return x.tasks("renamed", "running") == 1 && x.tasks(x.name, "active") == 0 })
+	x.add(x.name, "statefulset", false)
+	x.until("the next pod is at the limit", func() bool { return x.tasks("renamed", "queued") == 1 })
+
+	label(nil)
+	x.until("no task is left", func() bool { return x.tasks("renamed", "active") == 0 })
+	x.awaitPods(x.name, 2, 0)
+	if x.pods(x.name)[0].Metadata.UID != first {
+		x.T.Error("the first pod was restarted")
+	}
+}
+
+func (x dayTwo) sparesBudget() {
+	x.space(x.name)
+	x.space("owner")
+	x.add(x.name, "job", false)
+	x.awaitPods(x.name, 1, 0)
+	x.add(x.name, "deployment", true) // It is the newer, and so the cheaper victim.
+	x.awaitPods(x.name, 2, 0)
+	protected := x.pods(x.name)[0].Metadata.UID
+	x.add("owner", "job", false)
+	x.awaitPods("owner", 1, 0)
+	if x.pods(x.name)[0].Metadata.UID != protected {
+		x.T.Error("the protected pod was evicted")
+	}
+}
+
+func (x dayTwo) backOffHoldsNothing() {
+	x.space(x.name)
+	pod := template(2, "exit", "1")
+	pod["restartPolicy"], pod["nodeSelector"] = "Never", object{labelSide: x.name}
+	harness.Must(x.T, x.Make(x.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": "crash", "namespace": x.name},
+		"spec": object{"backoffLimit": 100, "template": object{"spec": pod}}}))
+	x.until("it has failed once", func() bool { return x.has("/api/v1/namespaces/failing/pods", `"phase":"Failed"`) })
+	x.add(x.name, "statefulset", false)
+	x.until("the other workload runs", func() bool { return x.has("/api/v1/namespaces/failing/pods/statefulset-0", `"phase":"Running"`) })
+}
