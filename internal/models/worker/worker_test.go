@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
@@ -349,4 +350,22 @@ func TestEngineFilesGoWithTheTask(t *testing.T) {
 
 	t.Setenv(program.ScratchVariable, filepath.Join(scratch, "outside the container"))
 	check("sglang", 0, 1)
+}
+
+func TestSlowNVMLIsAskedAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		healthy := time.Now().Add(3 * time.Minute)
+		nvml := func(ctx context.Context, _ []string) ([]Device, error) {
+			if time.Now().Before(healthy) {
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
+			return []Device{{ID: "GPU-1"}}, nil
+		}
+		o := Options{Log: io.Discard}
+		o.findGPUs(Tools{Devices: nvml}, func(string) (string, bool) { return "GPU-1", true })
+		if o.Devices == nil {
+			t.Error("the worker's memory is not measured")
+		}
+	})
 }
