@@ -75,7 +75,13 @@ func (d Dir) Read(name string, v any) error {
 // a program that fills the disk could not be stopped.
 func (d Dir) Reserve(names ...string) error {
 	for _, name := range names {
-		if err := os.WriteFile(d.Path("."+name), []byte("room"), 0o600); err != nil {
+		// A shim may be writing the file, if the member is started twice. JSON allows a space at its end.
+		f, err := os.OpenFile(d.Path("."+name), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
+		if err != nil {
+			return err
+		}
+		_, err = f.WriteString(" ")
+		if err := cmp.Or(err, f.Close()); err != nil {
 			return err
 		}
 	}
