@@ -3,6 +3,7 @@ package worker
 import (
 	"cmp"
 	"context"
+	"sync"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/models/engine"
@@ -42,6 +43,15 @@ type usage struct {
 // measure samples the devices and these engines. Any goroutine may call it. It asks NVML and reads the whole process
 // table, which is too slow for the path of a switch.
 func (o *Options) measure(ctx context.Context, processes ...*process) sample {
+	return o.measureKnown(ctx, false, processes)
+}
+
+// rescanEvery is how often a settled worker reads the whole process table. That finds only the processes that were
+// started and orphaned between two measurements.
+const rescanEvery = 5 * time.Minute
+
+// measureKnown is measure. With known set, it follows each engine's last members instead of reading the process table.
+func (o *Options) measureKnown(ctx context.Context, known bool, processes []*process) sample {
 	s := sample{began: time.Now(), usage: map[*process]usage{}}
 	if o.Devices != nil {
 		var err error
@@ -52,14 +62,16 @@ func (o *Options) measure(ctx context.Context, processes ...*process) sample {
 	if o.HostFree != nil {
 		s.hostFreeMiB = o.HostFree()
 	}
-	if len(processes) == 0 {
-		return s
-	}
-	group := proc.Groups()
+	groups := sync.OnceValue(proc.Groups)
 	for _, p := range processes {
 		u, hostKiB := usage{deviceMiB: make([]int64, len(s.devices))}, int64(0)
 		cacheKiB := p.command.OffloadMiB << 10 // Every rank maps the whole host cache, which must count only once.
-		pids := group(p.cmd.Process.Pid)
+		var pids []int
+		if last := p.members.Load(); known && last != nil {
+			pids = proc.WithDescendants(*last)
+		} else {
+			pids = groups()(p.cmd.Process.Pid)
+		}
 		p.members.Store(&pids)
 		for _, pid := range pids {
 			status := proc.ReadCounters(proc.Path(pid, "status"))
@@ -84,8 +96,12 @@ func (w *worker) survey() {
 	}
 	w.surveying = true
 	processes, changes := w.processes(), w.changes
+	known := w.isSettled() && time.Since(w.scanned) < rescanEvery
+	if !known {
+		w.scanned = time.Now()
+	}
 	go func() {
-		s := w.o.measure(context.Background(), processes...)
+		s := w.o.measureKnown(context.Background(), known, processes)
 		w.post(func() {
 			w.surveying = false
 			w.record(s)

@@ -72,6 +72,7 @@ type worker struct {
 	want     protocol.Want
 	replicas map[string]*replica
 	leave    time.Time
+	scanned  time.Time // see rescanEvery
 	reported protocol.Report
 
 	readAhead   map[string]bool     // models whose files have been read since they were listed as cold

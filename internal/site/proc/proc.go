@@ -101,13 +101,16 @@ func Groups() func(id int) []int {
 			groups[id] = append(groups[id], pid)
 		}
 	}
-	return func(id int) []int {
-		descendants := map[int][]int{}
-		for _, pid := range groups[id] {
-			descendants[pid] = Descendants(pid)
-		}
-		return slices.DeleteFunc(below(descendants, slices.Clone(groups[id])), func(pid int) bool { return !Alive(pid) })
+	return func(id int) []int { return WithDescendants(groups[id]) }
+}
+
+// WithDescendants lists the living ones of some processes and of all below them.
+func WithDescendants(pids []int) []int {
+	descendants := map[int][]int{}
+	for _, pid := range pids {
+		descendants[pid] = Descendants(pid)
 	}
+	return slices.DeleteFunc(below(descendants, slices.Clone(pids)), func(pid int) bool { return !Alive(pid) })
 }
 
 func below(children map[int][]int, next []int) (out []int) {
