@@ -217,5 +217,6 @@ func (r *Repo) fetch(ctx context.Context, f File, blob string, progress io.Write
 			return err
 		}
 	}
+	_ = os.Remove(out.Name()) // It is empty, so nothing can be resumed.
 	return fmt.Errorf("%s arrived damaged twice: check HF_ENDPOINT and your proxy, and run the command again", f.Name)
 }
