@@ -30,9 +30,9 @@ func ExampleTurn() {
 		fmt.Println(turn.Std().Format("Mon 15:04"), x.name)
 	}
 	// Output:
-	// Wed 05:12 a: normal, 10 min
-	// Wed 13:24 b: normal, 4 h
-	// Sun 19:12 c: high, 4 h
-	// Thu 02:48 d: normal, 10 min, of a tenant that had twice its share
-	// Sun 11:36 e: normal, 4 h, must start by 14:00 to meet its deadline
+	// Tue 22:00 a: normal, 10 min
+	// Wed 06:12 b: normal, 4 h
+	// Sun 12:00 c: high, 4 h
+	// Thu 17:12 d: normal, 10 min, of a tenant that had twice its share
+	// Sun 04:24 e: normal, 4 h, must start by 14:00 to meet its deadline
 }

@@ -1,6 +1,7 @@
 package kubernetes
 
 import (
+	"strconv"
 	"strings"
 	"testing"
 
@@ -37,10 +38,15 @@ func TestKubernetesGangs(t *testing.T) {
 		}
 	}
 
+	// A plain Job would fall back to single pods.
+	declaredGang := func(name string, size int, spec object) {
+		spec["restartPolicy"] = "Never"
+		pod := object{"metadata": object{"annotations": object{"gpupool.dev/gang": strconv.Itoa(size)}}, "spec": spec}
+		c.create("batch/v1", "Job", name, object{"spec": object{"parallelism": size, "completions": size, "template": pod}})
+	}
 	spec := template(2, "train")
-	spec["restartPolicy"] = "Never"
 	spec["containers"].([]object)[0]["ports"] = []object{{"containerPort": 80, "hostPort": 80}} // so only one of its pods fits
-	c.create("batch/v1", "Job", "research/stuck", object{"spec": object{"parallelism": 2, "completions": 2, "template": object{"spec": spec}}})
+	declaredGang("research/stuck", 2, spec)
 	c.until("a part of it runs", running("research", 1))
 	c.job("gpu-jobs", "after", 1, 4, "exit", "0")
 	c.until("the next has run", func() bool { return c.jobHas("gpu-jobs", "after", "Complete") })
@@ -50,7 +56,7 @@ func TestKubernetesGangs(t *testing.T) {
 		t.Errorf("something has failed: %+v, %v", failed, err)
 	}
 
-	c.job("research", "huge", 3, 8, "train")
+	declaredGang("research/huge", 3, template(8, "train"))
 	c.says("events", "can never fit")
 	if said, _ := c.gpupool("ps"); strings.Contains(said, "huge") {
 		t.Errorf("a gang that can never fit has a task:\n%s", said)
