@@ -10,12 +10,14 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/journal/memory"
 )
 
@@ -79,7 +81,11 @@ func recoverHistory(t *testing.T, cfg engine.Config, history []byte) error {
 		if err := recoverAs(t, cfg, line, nil, line, moved); err != nil {
 			return fmt.Errorf("the snapshot in line %d: %w", n, err)
 		}
-		if err := recoverAs(t, cfg, previous, tail, line, recomputed); err != nil {
+		ignore := recomputed
+		if slices.ContainsFunc(tail, toBackOfQueue.Match) {
+			ignore = recomputedWithTurn
+		}
+		if err := recoverAs(t, cfg, previous, tail, line, ignore); err != nil {
 			return fmt.Errorf("the facts before line %d: %w", n, err)
 		}
 		previous, tail = bytes.TrimSpace(line), nil
@@ -96,6 +102,9 @@ var (
 	// recomputed also matches what a replay derives by this release's rules: statistics, the count of
 	// failed starts, and the wording of a reason.
 	recomputed = regexp.MustCompile(movedPaths + `|^\.(now$|books\.|lines\.(shadow|debts|guard\.(jitter|notes))\.|tasks\.(failures|reason))`)
+	// Where the back of the queue is depends on this release's weight of fair share.
+	toBackOfQueue      = regexp.MustCompile(`"state":"queued","reason":\{"code":"(` + string(work.Requeued+"|"+work.RunLimit) + `)"`)
+	recomputedWithTurn = regexp.MustCompile(recomputed.String() + `|^\.tasks\.turn$`)
 )
 
 // recoverAs recovers from a snapshot and facts, and expects every value of want in the state.
