@@ -271,10 +271,15 @@ func (x *cluster) namespaces() Result {
 	return ok("in the pool: %s", strings.Join(x.held, ", "))
 }
 
+// mayNotCreatePods tells RBAC's refusal, which the server's own account gets, from one by admission.
+func mayNotCreatePods(err error) bool {
+	return err != nil && strings.Contains(err.Error(), `cannot create resource "pods"`)
+}
+
 func (x *cluster) gpuPod() Result {
 	held, err := x.try(map[string]any{"limits": map[string]string{wholeGPU: "1"}})
 	switch {
-	case len(x.held) == 0:
+	case len(x.held) == 0, mayNotCreatePods(err):
 		return skip("no namespace to try it in")
 	case err != nil && strings.Contains(err.Error(), "pods.gpupool.dev"):
 		return fail(Start, "GPU pods are rejected, because the API server cannot reach gpupool's webhook: %s", oneLine(err.Error())).
@@ -290,7 +295,7 @@ func (x *cluster) gpuPod() Result {
 func (x *cluster) plainPod() Result {
 	held, err := x.try(nil)
 	switch {
-	case len(x.held) == 0:
+	case len(x.held) == 0, mayNotCreatePods(err):
 		return skip("no namespace to try it in")
 	case err != nil:
 		return fail(Start, "a pod without GPUs is refused in %s: %s", x.held[0], oneLine(err.Error())).fix("kubectl apply -f deploy/kubernetes/gate.yaml")
