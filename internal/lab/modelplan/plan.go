@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -95,7 +96,7 @@ func Make(ctx context.Context, o Options, progress io.Writer) (*Plan, error) {
 	}
 	replayed := sample(log.Requests)
 	log.Notef(len(log.Requests)-len(replayed), "The log is long, so 20 stretches of 10,000 requests from all over it were replayed, and %d requests were not.")
-	p.Assumptions = append(log.Notes, strings.Split(assumptions, "\n")...)
+	p.Assumptions = slices.Concat(log.Notes, strings.Split(assumptions, "\n"))
 	p.traffic.Requests, p.traffic.Timeout = withWarmUp(replayed, len(p.Models)), serving.ClientTimeout
 	if !p.tooLarge {
 		p.compare(ctx)

@@ -276,7 +276,8 @@ func (r *drawnRun) compare() {
 		}
 	}
 	if r.T.Failed() {
-		for task := range r.pool.Tasks(r.ctx, client.TaskQuery{}) {
+		for task, err := range r.pool.Tasks(r.ctx, client.TaskQuery{}) {
+			harness.Must(r.T, err)
 			task, _ = r.pool.Task(r.ctx, task.ID)
 			r.T.Logf("%s %s: task %d.%d is %s: %s", task.Tenant, task.Name, task.ID, task.Epoch, task.State, task.Reason.Message)
 		}

@@ -84,7 +84,7 @@ func TestUpstreamModelsStayWarm(t *testing.T) {
 	expect("asked again")
 	for _, pod := range []string{"gpupool-0", "gpupool-1"} { // One of them leads.
 		c.kubectl("-n", "gpupool", "delete", "pod", pod)
-		expect("after the loss of "+pod)
+		expect("after the loss of " + pod)
 	}
 	c.kubectl("-n", "gpupool", "delete", "pod", "gpupool-0", "gpupool-1")
 	expect("after a restart of both")

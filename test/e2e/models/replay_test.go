@@ -99,7 +99,7 @@ func TestHeadlineMixedAgreesWithSimulator(t *testing.T) {
 		}
 	}
 	s.ask("70b-on-4-0", "70b-on-2-0") // Engines that started on narrower workers would have to start again.
-	s.wantAgreement(17, 4, "10m") // In a short run, each request is worth a point.
+	s.wantAgreement(17, 4, "10m")     // In a short run, each request is worth a point.
 	for _, k := range kinds[:2] {
 		if wakes := len(s.events("wake", k.name+"-0")); wakes < 2 {
 			t.Errorf("%s woke %d times, want it swapped with the other models", k.name, wakes)
