@@ -429,6 +429,8 @@ func (s *seeing) crowd(ctx context.Context) {
 	for range 4 {
 		all = append(all, s.submit(ctx, apitype.TaskSpec{Tenant: "ann", Pool: "b", GPUs: "1", Priority: "high", NoPreempt: true}))
 	}
+	// While earlier tasks are still ending, fair share would give their GPUs to the next tenant.
+	s.poll("a GPU of b is taken for good", func() bool { return s.state(ctx, all[8]) == "running" })
 	for range 7 {
 		all = append(all, s.submit(ctx, apitype.TaskSpec{Tenant: "eve", Pool: "b", GPUs: "4", TTL: "80s", NoPreempt: true}))
 	}
