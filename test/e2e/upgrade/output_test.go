@@ -44,7 +44,7 @@ var spoken = []string{
 	"run --gpus 0 --upload . echo 5", "wait 5", "task fetch 5 back", // it has files once it has run, and its output is JSON, too
 	"run -d --gpus 1/7 sleep 300", "task finished 6", "task rerun 1", "cancel 6 7",
 	"rollout start --pools default", "rollout status", "rollout stop", "loadtest --tenant default --duration 10ms --queries 3 --clients 1",
-	"models add chat sleep 300", "models", "models list", "models show chat", "models usage", "models set chat --ttl 1m", "models load -d chat", "models unload -d chat", "models remove chat", "models import llama-swap.yaml --dry-run", "ray status", "ray down gone", "slurm remove .",
+	"models add chat sleep 300", "models", "models list", "models show chat", "models usage", "models requests", "models set chat --ttl 1m", "models load -d chat", "models unload -d chat", "models remove chat", "models import llama-swap.yaml --dry-run", "ray status", "ray down gone", "slurm remove .",
 	"book 1 --from 20h --for 2h", "book", "book remove 1",
 	"report", "audit", "assess --csv readings.csv", "doctor", "serve --listen 127.0.0.1:0 --data other --fake 1xH100-80GB",
 	"service install --dry-run", "service remove --dry-run", "config", "config good.yaml", "config --schema", "config --rules",
