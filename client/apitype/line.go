@@ -1,6 +1,7 @@
 package apitype
 
 import (
+	"bytes"
 	"context"
 	"sync/atomic"
 	"time"
@@ -15,7 +16,8 @@ type Line struct {
 	*websocket.Conn
 	Silence time.Duration // read timeout for a peer that sends keepalives; 0 leaves it to TCP
 
-	lively atomic.Bool // the peer has sent a keepalive
+	lively   atomic.Bool // the peer has sent a keepalive
+	lastSize int64       // bytes in the last message
 }
 
 const (
@@ -58,5 +60,12 @@ func (l *Line) next(ctx context.Context) (websocket.MessageType, []byte, error) 
 		defer done()
 		ctx = bound
 	}
-	return l.Conn.Read(ctx)
+	kind, message, err := l.Reader(ctx)
+	if err != nil {
+		return 0, nil, err
+	}
+	// Messages of bulk output have one size, so this saves growing a buffer for each.
+	buf := bytes.NewBuffer(make([]byte, 0, l.lastSize+bytes.MinRead))
+	l.lastSize, err = buf.ReadFrom(message)
+	return kind, buf.Bytes(), err
 }
