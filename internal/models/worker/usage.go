@@ -14,27 +14,30 @@ import (
 const (
 	pollEvery = time.Second
 
-	// An engine whose load has stopped changing is polled only at every idlePolls-th tick. Rendering its metrics
-	// takes CPU time, which would also hide a stall.
+	// After idlePolls polls without a change, an engine is polled only when its memory is measured. Rendering its
+	// metrics takes CPU time, which would also hide a stall, and wake-ups are most of what an idle worker costs.
 	idlePolls = 4
 )
 
 // usageWatch follows the load of an engine while it is awake.
 type usageWatch struct {
 	last      protocol.Usage
-	unchanged int // ticks since then
+	unchanged int // polls since then
 	polling   bool
 }
 
+func (r *replica) reportsUsage() bool {
+	return r.State == schedule.Awake && r.Changes == "" && r.process.kind.Usage != nil
+}
+
+func (r *replica) isLoadChanging() bool { return r.reportsUsage() && r.load.unchanged < idlePolls }
+
 // pollUsage writes an awake engine's load to out, if that has changed.
 func (w *worker) pollUsage(r *replica, out io.Writer) {
-	if r.State != schedule.Awake || r.Changes != "" || r.process.kind.Usage == nil || r.load.polling {
+	if !r.reportsUsage() || r.load.polling {
 		return
 	}
 	r.load.unchanged++
-	if r.load.unchanged > idlePolls && r.load.unchanged%idlePolls != 0 {
-		return
-	}
 	r.load.polling = true
 	p, change := r.process, r.change
 	go func() {

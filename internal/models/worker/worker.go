@@ -105,7 +105,7 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 	examine, measure := time.NewTicker(o.Examine), time.NewTicker(min(measureEvery, o.Examine))
 	defer examine.Stop()
 	defer measure.Stop()
-	poll := time.Tick(min(pollEvery, o.Examine))
+	ticks := time.Tick(min(pollEvery, o.Examine))
 	var deadline <-chan time.Time
 	for {
 		w.step()
@@ -113,6 +113,10 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 			return
 		}
 		w.report(out)
+		var poll <-chan time.Time // A ticker without a receiver does not wake the process.
+		if slices.ContainsFunc(w.sortedReplicas(), (*replica).isLoadChanging) {
+			poll = ticks
+		}
 		select {
 		case apply := <-w.results:
 			apply()
@@ -127,9 +131,14 @@ func Run(o Options, s Signals, in io.Reader, out io.Writer) {
 			w.checkHealth()
 		case <-poll:
 			for _, r := range w.replicas { // order: each is polled alone
-				w.pollUsage(r, out)
+				if r.isLoadChanging() {
+					w.pollUsage(r, out)
+				}
 			}
 		case <-measure.C:
+			for _, r := range w.replicas { // order: each is polled alone
+				w.pollUsage(r, out)
+			}
 			w.survey()
 		}
 	}
