@@ -34,6 +34,7 @@ rules:
 - {apiGroups: [ray.io, kubeflow.org, leaderworkerset.x-k8s.io], resources: ["*"], verbs: [get]}
 # And which whole jobs can be suspended for others.
 - {apiGroups: [batch], resources: [jobs], verbs: [get, list, patch]}
+- {apiGroups: [batch], resources: [jobs/status], verbs: [patch]}
 - {apiGroups: [jobset.x-k8s.io], resources: [jobsets], verbs: [get, list, patch]}
 - {apiGroups: [trainer.kubeflow.org], resources: [trainjobs], verbs: [get, list, patch]}
 - {apiGroups: [kubeflow.org], resources: [pytorchjobs, tfjobs, xgboostjobs, paddlejobs, jaxjobs, mpijobs], verbs: [get, list, patch]}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
 	"github.com/gpupool/gpupool/test/harness"
 )
 
@@ -138,4 +139,27 @@ func (x dayTwo) backOffHoldsNothing() {
 	x.until("it has failed once", func() bool { return x.has("/api/v1/namespaces/failing/pods", `"phase":"Failed"`) })
 	x.add(x.name, "statefulset", false)
 	x.until("the other workload runs", func() bool { return x.has("/api/v1/namespaces/failing/pods/statefulset-0", `"phase":"Running"`) })
+}
+
+// TestKubernetesResumedJob preempts a Job on a version that has kubernetes/kubernetes#134521, and lets it complete.
+func TestKubernetesResumedJob(t *testing.T) {
+	t.Parallel()
+	c := newClusterOf(t, controlplane.Oldest, 1)
+	pool := c.Ready(c.ctx)
+	c.space("research")
+	c.space("product")
+	running := func() bool { run, _ := c.runs("research"); return run == 2 }
+	c.job("research", "train", 2, 4, "sleep", "infinity")
+	c.until("the Job runs", running)
+	_, err := pool.PutTenant(c.ctx, "product", apitype.TenantSpec{Guarantee: 8})
+	harness.Must(t, err)
+	c.job("product", "urgent", 1, 8, "exit", "0")
+	c.until("the preemptor has completed", func() bool { return c.jobHas("product", "urgent", "Complete") })
+	c.until("the Job runs again", running)
+	for _, p := range c.pods("research") {
+		if p.Status.Phase == "Running" {
+			c.change("/api/v1/namespaces/research/pods/"+p.Metadata.Name, object{"metadata": object{"annotations": object{"done": "yes"}}})
+		}
+	}
+	c.until("the Job has completed", func() bool { return c.jobHas("research", "train", "Complete") })
 }

@@ -167,9 +167,6 @@ func (p *Plane) Up(ctx context.Context, name string) error {
 		if p.Version == Newest && !p.options.NoKwok { // Later versions enable these by default. Clusters with real nodes stay stock.
 			args = append(args, "--feature-gates=DRAPartitionableDevices=true,DRAExtendedResource=true")
 		}
-		if p.Version == Oldest && name == APIServer { // The manual requires this for kubernetes/kubernetes#134521.
-			args = append(args, "--feature-gates=JobManagedBy=false")
-		}
 	}
 	if name == Kueue { // it wants its certificate in one place of the machine, which becomes its own here
 		args = append([]string{"--mount", "--map-root-user", "sh", "-c", kueueEtc, "sh", program}, args...)

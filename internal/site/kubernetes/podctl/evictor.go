@@ -54,10 +54,16 @@ func (e *Evictor) Preempt(ctx context.Context, p *corev1.Pod, x Eviction) error 
 	o, err := e.owners.Of(ctx, p, time.Now().Add(-time.Second))
 	did, first := "", true
 	dispensable := x.Alone && (o.Gang.Elastic || o.Gang.Guessed && o.IgnoresDisruptions)
+	if o.Gang.Guessed && p.DeletionTimestamp != nil && !x.Final { // A suspension would only hit its Job's healthy pods.
+		return nil
+	}
 	switch suspends := o.SuspendField != nil && !dispensable; {
 	case err != nil:
 	case suspends && x.Final: // Without gpupool's annotation, only its user resumes it.
-		did, err = "suspended", e.api.Patch(types.MergePatchType).AbsPath(o.Path).Body(workload.SuspendPatch(o.SuspendField, true, false)).Do(ctx).Error()
+		did, err = "suspended", e.patch(ctx, o.Path, workload.SuspendPatch(o.SuspendField, true, false))
+		if err == nil {
+			err = e.clearStartTime(ctx, o.Path)
+		}
 	case suspends && o.State == workload.Active: // a user's own suspension must stay
 		first = e.noteSuspended(x.Task, o)
 		did, err = "suspended", e.Suspend(ctx, o.Path, o.SuspendField, true)
@@ -132,12 +138,32 @@ func (e *Evictor) TakeStopped(owner types.UID) bool {
 // Suspend suspends a whole job, or resumes it. Its controller ends its pods, with their own grace
 // period, and counts no failure.
 func (e *Evictor) Suspend(ctx context.Context, path string, field []string, on bool) error {
-	return e.api.Patch(types.MergePatchType).AbsPath(path).Body(workload.SuspendPatch(field, on, on)).Do(ctx).Error()
+	if !on {
+		if err := e.clearStartTime(ctx, path); err != nil {
+			return err
+		}
+	}
+	return e.patch(ctx, path, workload.SuspendPatch(field, on, on))
+}
+
+// clearStartTime prepares a suspended Job for its resumption, as Kueue does. Early releases of Kubernetes 1.32 to 1.34
+// otherwise reject every later update of its status, so it never completes (kubernetes/kubernetes#134521). The patch
+// is refused if the Job is running again, or under the RBAC rules of an older installation.
+func (e *Evictor) clearStartTime(ctx context.Context, path string) error {
+	if !strings.HasPrefix(path, "/apis/batch/") {
+		return nil
+	}
+	err := e.patch(ctx, path+"/status", []byte(`{"status":{"startTime":null}}`))
+	return kubeapi.IgnoreStatus(err, http.StatusUnprocessableEntity, http.StatusForbidden)
+}
+
+func (e *Evictor) patch(ctx context.Context, path string, body []byte) error {
+	return e.api.Patch(types.MergePatchType).AbsPath(path).Body(body).Do(ctx).Error()
 }
 
 func (e *Evictor) stopNotebook(ctx context.Context, o workload.Workload) error {
 	body := fmt.Sprintf(`{"metadata":{"annotations":{%q:%q}}}`, workload.AnnotationStopped, time.Now().UTC().Format(time.RFC3339))
-	return e.api.Patch(types.MergePatchType).AbsPath(o.Path).Body([]byte(body)).Do(ctx).Error()
+	return e.patch(ctx, o.Path, []byte(body))
 }
 
 // Evict asks the cluster to end a pod. A PodDisruptionBudget may refuse that for now.

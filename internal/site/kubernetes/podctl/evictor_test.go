@@ -2,18 +2,21 @@ package podctl
 
 import (
 	"fmt"
+	"log/slog"
 	"net/http"
 	"path"
+	"slices"
 	"strings"
 	"testing"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubeapi"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/kubetest"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/workload"
 )
 
-// TestWakesOthers: jobs go on though one before them is gone, and another cannot be woken.
-func TestWakesOthers(t *testing.T) {
+func TestResumeAllContinuesAfterErrors(t *testing.T) {
 	e := NewEvictor(kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
 		switch name := path.Base(r.URL.Path); name {
 		case "jobs":
@@ -29,6 +32,51 @@ func TestWakesOthers(t *testing.T) {
 		}
 	}), nil, nil)
 	if n, err := e.ResumeAll(t.Context(), "/apis/batch/v1/jobs", nil); n != 1 || kubeapi.StatusCode(err) != http.StatusForbidden {
-		t.Errorf("%d jobs go on: %v", n, err)
+		t.Errorf("%d jobs were resumed: %v", n, err)
+	}
+}
+
+func TestWritesToPlainJob(t *testing.T) {
+	for _, c := range []struct {
+		name               string
+		terminating, final bool
+		want               []string
+	}{
+		{"preempted and resumed", false, false, []string{"train", "status", "train"}},
+		{"stopped for good", false, true, []string{"train", "status"}},
+		{"already evicted by a drain", true, false, nil},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			writes := make(chan string, 10)
+			api := kubetest.Answering(t, func(w http.ResponseWriter, r *http.Request) {
+				switch name := path.Base(r.URL.Path); {
+				case r.Method != http.MethodGet:
+					writes <- name
+				case name == "v1":
+					fmt.Fprint(w, `{"resources": [{"name": "jobs", "kind": "Job", "namespaced": true}]}`)
+				default:
+					fmt.Fprint(w, `{"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "train", "uid": "j"},
+						"spec": {"parallelism": 2, "completions": 2}}`)
+				}
+			})
+			p := kubetest.Pod("p", 1, 1)
+			p.Namespace, p.Name = "a", "p"
+			p.OwnerReferences = []metav1.OwnerReference{{APIVersion: "batch/v1", Kind: "Job", Name: "train", UID: "j", Controller: new(true)}}
+			if c.terminating {
+				p.DeletionTimestamp = new(metav1.Now())
+			}
+			e := NewEvictor(api, workload.NewOwners(api.GetJSON), slog.New(slog.DiscardHandler))
+			kubetest.Must(t, e.Preempt(t.Context(), p, Eviction{Task: 1, Final: c.final}))
+			if job, ok := e.TakeSuspended(1); ok {
+				kubetest.Must(t, e.Suspend(t.Context(), job.Path, job.SuspendField, false))
+			}
+			var got []string
+			for len(writes) > 0 {
+				got = append(got, <-writes)
+			}
+			if !slices.Equal(got, c.want) {
+				t.Errorf("wrote to %q, want %q", got, c.want)
+			}
+		})
 	}
 }
