@@ -6,7 +6,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata: {name: gpupool, namespace: gpupool}
 ---
-# What it may do everywhere: see nodes, pods and volumes, lift its gate, evict, say why a pod waits.
+# Cluster-wide: watch nodes, pods and volumes, ungate and evict pods, and record events.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: gpupool}
@@ -28,11 +28,11 @@ rules:
 - {apiGroups: [admissionregistration.k8s.io], resources: [mutatingadmissionpolicybindings], resourceNames: [gpupool], verbs: [get]}
 # Publish the webhook's CA certificates.
 - {apiGroups: [admissionregistration.k8s.io], resources: [mutatingwebhookconfigurations], resourceNames: [zz-gpupool], verbs: [get, patch]}
-# Which pods belong together, whoever made them. For a kind that is not named here a pod stands alone,
-# and is never asked to leave: name only those that make another in its place.
+# Read owners to find gangs. A pod of a kind that is not listed here is queued alone and never
+# preempted, so list only kinds that replace an evicted pod.
 - {apiGroups: [apps], resources: [deployments, replicasets, statefulsets, daemonsets], verbs: [get]}
 - {apiGroups: [ray.io, kubeflow.org, leaderworkerset.x-k8s.io], resources: ["*"], verbs: [get]}
-# And which whole jobs can be suspended for others.
+# Suspend and resume whole jobs on preemption.
 - {apiGroups: [batch], resources: [jobs], verbs: [get, list, patch]}
 - {apiGroups: [batch], resources: [jobs/status], verbs: [patch]}
 - {apiGroups: [jobset.x-k8s.io], resources: [jobsets], verbs: [get, list, patch]}
@@ -47,7 +47,7 @@ metadata: {name: gpupool}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: gpupool}
 subjects: [{kind: ServiceAccount, name: gpupool, namespace: gpupool}]
 ---
-# What it may do in its own namespace: run the pods of its tasks, reach into them, and list MIG instances for the gate.
+# In gpupool's namespace: run tasks' pods, attach to them, and list MIG instances for the gate.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {name: gpupool, namespace: gpupool}

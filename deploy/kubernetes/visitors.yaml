@@ -1,13 +1,13 @@
-# For a cluster whose idle GPUs another one may use (docs/kubernetes-reference.md). Visitors are a tenant, whose jobs are recalled as others are.
+# For a cluster whose idle GPUs another one may use (docs/kubernetes-reference.md). Its Jobs run as the tenant "visitors", and can be preempted.
 apiVersion: v1
 kind: Namespace
-metadata: {name: visitors, labels: {gpupool.dev/managed: "true", pod-security.kubernetes.io/enforce: baseline}} # no pod of theirs reaches its node
+metadata: {name: visitors, labels: {gpupool.dev/managed: "true", pod-security.kubernetes.io/enforce: baseline}} # Their pods get no access to the node.
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: visitor, namespace: visitors}
 ---
-# By this token the other cluster comes in. To send it away, delete this.
+# The other cluster authenticates with this token. Delete it to revoke access.
 apiVersion: v1
 kind: Secret
 type: kubernetes.io/service-account-token

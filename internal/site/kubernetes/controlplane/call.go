@@ -31,8 +31,8 @@ func (p *Plane) Call(ctx context.Context, method, path string, body any) ([]byte
 		}
 	}
 	for again := false; ; again = true {
-		out, code, err := p.ask(ctx, method, path, in)
-		if again && method == http.MethodPost && code == http.StatusConflict { // it was done the first time
+		out, code, err := p.callOnce(ctx, method, path, in)
+		if again && method == http.MethodPost && code == http.StatusConflict { // The first attempt has created it.
 			return out, nil
 		}
 		if code != 0 && code < http.StatusInternalServerError {
@@ -61,8 +61,8 @@ func (p *Plane) send(ctx context.Context, method, url string, body []byte) (*htt
 	return p.http.Do(r)
 }
 
-// ask is one call of the API server. code is 0 if there was no response.
-func (p *Plane) ask(ctx context.Context, method, path string, body []byte) (out []byte, code int, err error) {
+// callOnce makes one request to the API server. code is 0 if there was no response.
+func (p *Plane) callOnce(ctx context.Context, method, path string, body []byte) (out []byte, code int, err error) {
 	answer, err := p.send(ctx, method, "https://"+p.Address()+path, body)
 	if err != nil {
 		return nil, 0, err
@@ -77,7 +77,7 @@ func (p *Plane) ask(ctx context.Context, method, path string, body []byte) (out 
 	return out, answer.StatusCode, err
 }
 
-func client(dial func(ctx context.Context, addr string) (net.Conn, error)) *http.Client {
+func newHTTPClient(dial func(ctx context.Context, addr string) (net.Conn, error)) *http.Client {
 	t := &http.Transport{MaxIdleConnsPerHost: 64, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}} //nolint:gosec // it was started here just now
 	if dial != nil {
 		t.DialContext = func(ctx context.Context, _, addr string) (net.Conn, error) { return dial(ctx, addr) }
@@ -177,7 +177,7 @@ func (p *Plane) As(ctx context.Context, namespace, account string) (string, erro
 	return file, os.WriteFile(file, []byte(p.kubeconfig(answer.Status.Token, namespace)), 0o600)
 }
 
-// kubeconfig is how a client with a token finds the apiserver.
+// kubeconfig returns the configuration of a client that authenticates with a token.
 func (p *Plane) kubeconfig(token, namespace string) string {
 	return fmt.Sprintf(`apiVersion: v1
 kind: Config

@@ -34,7 +34,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
-// stages are what the simulated nodes do with pods.
+// stages define the life cycle of pods on simulated nodes.
 //
 //go:embed kwok.yaml
 var stages string
@@ -48,23 +48,23 @@ const (
 	Kwok       = "kwok"
 	Operators  = "operators" // of JobSet, Trainer and KubeRay: only Up starts them
 	Upstream   = "upstream"  // Kubeflow's training and MPI operators, and LeaderWorkerSet; as Kueue
-	Kueue      = "kueue"     // likewise, and scripts/controlplane.sh builds it only where it is asked to
+	Kueue      = "kueue"     // built only on request, and started only by Up
 	kueueHook  = "kueue-webhook"
 )
 
-// Plane is a control plane that runs.
+// Plane is a running control plane.
 type Plane struct {
 	Kubeconfig string // of its admin
 	Version    string // Oldest, Newest or Source
 
-	options  Options
-	kubeBin  string // the directory of the programs whose names start with kube-
-	dir, bin string
-	token    string
-	http     *http.Client
-	ports    map[string]int
-	twins    []*net.UDPConn // of those
-	running  map[string]*exec.Cmd
+	options   Options
+	kubeBin   string // the directory of the programs whose names start with kube-
+	dir, bin  string
+	token     string
+	http      *http.Client
+	ports     map[string]int
+	portLocks []*net.UDPConn // see reserve
+	running   map[string]*exec.Cmd
 }
 
 // Options configure a control plane. The zero value is DefaultVersion on loopback, with kwok.
@@ -82,7 +82,7 @@ type Options struct {
 func StartWith(ctx context.Context, dir string, o Options) (*Plane, error) {
 	p := &Plane{
 		Kubeconfig: filepath.Join(dir, "kubeconfig"), Version: cmp.Or(o.Version, DefaultVersion()), options: o,
-		dir: dir, token: rand.Text(), http: client(o.Dial), ports: map[string]int{}, running: map[string]*exec.Cmd{},
+		dir: dir, token: rand.Text(), http: newHTTPClient(o.Dial), ports: map[string]int{}, running: map[string]*exec.Cmd{},
 	}
 	var err error
 	if p.bin, err = Built(); err != nil {
@@ -104,7 +104,7 @@ func StartWith(ctx context.Context, dir string, o Options) (*Plane, error) {
 			return nil, err
 		}
 	}
-	if err := p.awaitPath(ctx, "/api/v1/namespaces/default/serviceaccounts/default"); err != nil { // without it no pod is taken
+	if err := p.awaitPath(ctx, "/api/v1/namespaces/default/serviceaccounts/default"); err != nil { // Pods are rejected until it exists.
 		p.Stop()
 		return nil, err
 	}
@@ -144,7 +144,7 @@ func (p *Plane) prepare() error {
 		"tokens.csv": []byte(p.token + ",admin,admin,system:masters\n"),
 		"kubeconfig": []byte(p.kubeconfig(p.token, "default")),
 		"kwok.yaml":  []byte(strings.ReplaceAll(stages, "$DIR", p.dir)),
-		"kueue.yaml": fmt.Appendf(nil, kueueSettings, p.ports[Kueue], p.ports[kueueHook]),
+		"kueue.yaml": fmt.Appendf(nil, kueueConfig, p.ports[Kueue], p.ports[kueueHook]),
 		"pod.log":    nil,
 	} {
 		if err := os.WriteFile(filepath.Join(p.dir, name), text, 0o600); err != nil {
@@ -160,7 +160,7 @@ func (p *Plane) Up(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	defer log.Close() // the program has it, too
+	defer log.Close() // The child has its own descriptor.
 	program, args := filepath.Join(p.bin, name), append(p.args(name), p.options.Flags[name]...)
 	if strings.HasPrefix(name, "kube-") {
 		program = filepath.Join(p.kubeBin, name)
@@ -168,19 +168,19 @@ func (p *Plane) Up(ctx context.Context, name string) error {
 			args = append(args, "--feature-gates=DRAPartitionableDevices=true,DRAExtendedResource=true")
 		}
 	}
-	if name == Kueue { // it wants its certificate in one place of the machine, which becomes its own here
+	if name == Kueue { // Kueue reads its certificate from a fixed path, so it gets a private mount.
 		args = append([]string{"--mount", "--map-root-user", "sh", "-c", kueueEtc, "sh", program}, args...)
 		program = "unshare"
 	}
 	argv := slices.Concat(p.options.Enter, []string{program}, args)
 	cmd := exec.Command(argv[0], argv[1:]...) //nolint:noctx // Stop ends it
-	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.SysProcAttr = log, log, p.dir, diesWithUs()
+	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.SysProcAttr = log, log, p.dir, killWithParent()
 	cmd.Env = append(os.Environ(), "KUBECONFIG="+p.Kubeconfig, "TMPDIR="+p.dir)
 	if err := cmd.Start(); err != nil {
 		return err
 	}
 	p.running[name] = cmd
-	return p.serves(ctx, name)
+	return p.awaitReady(ctx, name)
 }
 
 // Address is the apiserver's address on loopback.
@@ -209,7 +209,7 @@ func (p *Plane) args(name string) []string {
 			"--token-auth-file=tokens.csv", "--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file=sa.pub",
 			"--service-account-signing-key-file=sa.key", "--kubelet-preferred-address-types=InternalIP",
 		}
-	case Controller: // it need not look after nodes that are simulated
+	case Controller: // Simulated nodes need no node lifecycle controller.
 		return append(client, "--service-account-private-key-file=sa.key", "--root-ca-file=apiserver/apiserver.crt", "--node-monitor-grace-period=1h",
 			"--flex-volume-plugin-dir=flex")
 	case Kwok:
@@ -231,8 +231,8 @@ func (p *Plane) args(name string) []string {
 const kueueEtc = `mkdir -p hook && cp apiserver/apiserver.crt hook/tls.crt && cp apiserver/apiserver.key hook/tls.key &&
 mount -t tmpfs none /etc && mkdir -p /etc/kueue/metrics && cp -r hook /etc/kueue/metrics/certs && exec "$@"`
 
-// kueueSettings are those that it ships with, but for how it is reached, and that it may ask the apiserver as often as it likes.
-const kueueSettings = `apiVersion: config.kueue.x-k8s.io/v1beta2
+// kueueConfig is Kueue's default configuration, with local addresses and no client rate limit.
+const kueueConfig = `apiVersion: config.kueue.x-k8s.io/v1beta2
 kind: Configuration
 health: {healthProbeBindAddress: "127.0.0.1:%d"}
 metrics: {bindAddress: "0"}
@@ -250,7 +250,7 @@ func (p *Plane) HasKueue() bool {
 	return err == nil
 }
 
-// InstallKueue makes the kinds of Kueue, and lets it see the new pods of a namespace once Up has started it.
+// InstallKueue creates Kueue's CRDs, and its webhook for the pods of one namespace. Up starts it.
 func (p *Plane) InstallKueue(ctx context.Context, namespace string) error {
 	if err := p.Apply(ctx, os.DirFS(p.bin), "kueue.yaml"); err != nil {
 		return err
@@ -276,13 +276,13 @@ func (p *Plane) InstallKueue(ctx context.Context, namespace string) error {
 	return errors.Join(hook("MutatingWebhookConfiguration", "/mutate--v1-pod", "CREATE"), hook("ValidatingWebhookConfiguration", "/validate--v1-pod", "CREATE", "UPDATE"))
 }
 
-// startWait bounds the start of one program, also on a machine that has much else to do.
+// startWait bounds the start of one program, and allows for a busy machine.
 const startWait = 5 * time.Minute
 
 const pollInterval = 100 * time.Millisecond
 
-// serves waits until a program says that it is ready.
-func (p *Plane) serves(ctx context.Context, name string) error {
+// awaitReady waits until a program's health check passes.
+func (p *Plane) awaitReady(ctx context.Context, name string) error {
 	url := fmt.Sprintf("https://127.0.0.1:%d/healthz", p.ports[name])
 	switch name {
 	case Etcd:
@@ -341,8 +341,8 @@ func (p *Plane) Down(name string, by syscall.Signal) {
 func (p *Plane) CPU(name string) (used time.Duration) {
 	if cmd := p.running[name]; cmd != nil {
 		if f := proc.Stat(cmd.Process.Pid); len(f) > 12 {
-			for _, ticks := range f[11:13] { // in its own code, and in the kernel: hundredths of a second
-				n, _ := strconv.Atoi(ticks) // as the kernel writes it
+			for _, ticks := range f[11:13] { // utime and stime, in hundredths of a second
+				n, _ := strconv.Atoi(ticks) // The kernel writes a number.
 				used += time.Duration(n) * 10 * time.Millisecond
 			}
 		}
@@ -350,13 +350,13 @@ func (p *Plane) CPU(name string) (used time.Duration) {
 	return used
 }
 
-// Stop ends all, the last first.
+// Stop ends all programs, in reverse order.
 func (p *Plane) Stop() {
 	all := []string{Etcd, APIServer, Scheduler, Controller, Kwok, Operators, Upstream, Kueue}
 	for _, name := range slices.Backward(all) {
 		p.Down(name, syscall.SIGKILL)
 	}
-	for _, twin := range p.twins {
-		twin.Close() //nolint:errcheck // never used
+	for _, lock := range p.portLocks {
+		lock.Close() //nolint:errcheck // never used
 	}
 }

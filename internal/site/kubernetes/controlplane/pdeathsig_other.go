@@ -4,4 +4,4 @@ package controlplane
 
 import "syscall"
 
-func diesWithUs() *syscall.SysProcAttr { return nil }
+func killWithParent() *syscall.SysProcAttr { return nil }
