@@ -19,11 +19,12 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// TestKubernetesChaos kills gpupool, the apiserver, etcd and a node at random moments while jobs come and go. No GPU has
-// two pods or is lost, no pod is let go twice or held for ever, and no job fails. GPUPOOL_STORM_FAULTS says how often.
+// TestKubernetesChaos kills gpupool, the API server, etcd and a node at random while Jobs are created and deleted.
+// No GPU may be double-booked or leaked, no pod may stay gated, and no Job may fail. GPUPOOL_STORM_FAULTS sets the
+// number of faults.
 func TestKubernetesChaos(t *testing.T) {
 	t.Parallel()
-	(&crowd{realCluster: newCluster(t, 2)}).chaos()
+	(&jobGenerator{realCluster: newCluster(t, 2)}).chaos()
 }
 
 // TestKubernetesChaosOfDevices does the same where the pool allocates whole GPUs and MIG instances itself.
@@ -34,10 +35,10 @@ func TestKubernetesChaosOfDevices(t *testing.T) {
 		c.draNode(name, make([]map[int]string, 8)...)
 	}
 	c.exactDevices()
-	(&crowd{realCluster: c, parts: true}).chaos()
+	(&jobGenerator{realCluster: c, parts: true}).chaos()
 }
 
-func (u *crowd) chaos() {
+func (u *jobGenerator) chaos() {
 	t, c, faults := u.T, u.realCluster, 4
 	if text := os.Getenv("GPUPOOL_STORM_FAULTS"); text != "" {
 		var err error
@@ -48,13 +49,13 @@ func (u *crowd) chaos() {
 	defer done()
 	c.ctx = ctx
 	c.Ready(c.ctx)
-	c.space("research")
+	c.manageNamespace("research")
 	if u.parts {
 		c.claimsFor("research")
 	}
 	over := make(chan struct{})
 	var others sync.WaitGroup
-	others.Go(func() { c.counts(over) })
+	others.Go(func() { c.checkNoDoubleBooking(over) })
 	others.Go(func() { u.work(over) })
 	rng := rand.New(rand.NewPCG(1, 19))
 	victims := []string{"gpupool", controlplane.APIServer, "node-0", controlplane.Etcd}
@@ -72,9 +73,9 @@ func (u *crowd) chaos() {
 			time.Sleep(down)
 			c.Start()
 		case "node-0":
-			c.lose(victim)
+			c.failNode(victim)
 			time.Sleep(down)
-			c.node(victim, "True")
+			c.setNodeReady(victim, "True")
 		default:
 			c.Down(victim, syscall.SIGKILL)
 			time.Sleep(down)
@@ -86,7 +87,7 @@ func (u *crowd) chaos() {
 	harness.Must(t, c.Up(c.ctx, controlplane.Controller))
 	pool := c.Ready(c.ctx)
 	close(over)
-	defer time.AfterFunc(3*time.Minute, c.tellAll).Stop()
+	defer time.AfterFunc(3*time.Minute, c.logState).Stop()
 	others.Wait()
 	c.job("research", "all", 2, 8, "exit", "0")
 	c.until("a job has had all GPUs", func() bool { return c.jobHas("research", "all", "Complete") })
@@ -102,8 +103,8 @@ func (u *crowd) chaos() {
 	t.Logf("%d jobs came through %d faults", u.made, faults)
 }
 
-// tellAll says where tasks, jobs and pods stand, for who must find out why one is stuck.
-func (c *realCluster) tellAll() {
+// logState logs the state of all tasks, Jobs and pods, to diagnose a stuck one.
+func (c *realCluster) logState() {
 	tasks, _ := c.gpupool("ps")
 	var jobs, pods struct {
 		Items []struct {
@@ -119,15 +120,15 @@ func (c *realCluster) tellAll() {
 	}
 }
 
-// crowd is people who make jobs, a few at a time, and delete some.
-type crowd struct {
+// jobGenerator creates Jobs, a few at a time, and deletes some.
+type jobGenerator struct {
 	*realCluster
 	made  int
 	parts bool // small jobs ask for MIG instances
 }
 
-// work goes on until it is over and all jobs have ended.
-func (u *crowd) work(over <-chan struct{}) {
+// work creates Jobs until the test stops it, then waits for them to end.
+func (u *jobGenerator) work(over <-chan struct{}) {
 	lastMade := time.Now()
 	for last := false; ; {
 		// The newest jobs may hold GPUs for which all older ones wait, so they end too when no job could be made for a while.
@@ -141,7 +142,7 @@ func (u *crowd) work(over <-chan struct{}) {
 			case j.has("Failed"):
 				u.T.Errorf("%s has failed: %+v", j.Metadata.Name, j.Status.Conditions)
 				return
-			case j.has("Complete") || n%7 == 6 && u.made > n+2: // or nobody wants it any more
+			case j.has("Complete") || n%7 == 6 && u.made > n+2: // or its user deletes it
 				_, err := u.Call(u.ctx, http.MethodDelete, "/apis/batch/v1/namespaces/research/jobs/"+j.Metadata.Name+"?propagationPolicy=Background", nil)
 				if err != nil && !strings.Contains(err.Error(), "404") {
 					u.T.Error(err)
@@ -171,8 +172,8 @@ func (u *crowd) work(over <-chan struct{}) {
 	}
 }
 
-// train makes a job that no pod may fail of, but for those that the cluster takes away.
-func (u *crowd) train(pods, gpus int, command ...string) {
+// train creates a Job that fails on any pod failure other than a disruption.
+func (u *jobGenerator) train(pods, gpus int, command ...string) {
 	about := object{}
 	if u.parts && gpus <= 2 {
 		gpus, about["annotations"] = 1, object{"gpupool.dev/gpus": fmt.Sprintf("%d/7", 1+u.made%3)}
@@ -201,7 +202,7 @@ func (j seenJob) has(condition string) bool {
 	return false
 }
 
-// list reads what there is, however long the apiserver is away.
+// list reads a collection, and retries while the API server is down.
 func (c *realCluster) list(path string, into any) {
 	text, err := c.Call(c.ctx, http.MethodGet, path, nil)
 	if err == nil {
@@ -212,8 +213,8 @@ func (c *realCluster) list(path string, into any) {
 	}
 }
 
-// node lets a node be ready, or not.
-func (c *realCluster) node(name, ready string) {
+// setNodeReady sets a node's Ready condition.
+func (c *realCluster) setNodeReady(name, ready string) {
 	var muted any
 	if ready != "True" {
 		muted = "yes"
@@ -227,9 +228,9 @@ func (c *realCluster) node(name, ready string) {
 	}
 }
 
-// lose takes a node away, and what runs there: the cluster evicts it.
-func (c *realCluster) lose(node string) {
-	c.node(node, "Unknown")
+// failNode fails a node, and evicts its pods as Kubernetes would.
+func (c *realCluster) failNode(node string) {
+	c.setNodeReady(node, "Unknown")
 	for _, p := range c.pods("research") {
 		if p.Spec.NodeName == node && p.Status.Phase != "Succeeded" {
 			path := "/api/v1/namespaces/research/pods/" + p.Metadata.Name + "/eviction"
@@ -243,8 +244,8 @@ func (c *realCluster) lose(node string) {
 	}
 }
 
-// counts looks all the time whether a GPU has two pods, or one place in the pool two.
-func (c *realCluster) counts(over <-chan struct{}) {
+// checkNoDoubleBooking checks continuously that no two pods share a GPU or a gang member's identity.
+func (c *realCluster) checkNoDoubleBooking(over <-chan struct{}) {
 	for {
 		select {
 		case <-over:
@@ -281,13 +282,12 @@ func (c *realCluster) counts(over <-chan struct{}) {
 				has[x] = p.Metadata.Name
 			}
 		}
-		c.apart(bound)
+		c.checkClaimsDisjoint(bound)
 	}
 }
 
-// apart looks whether two claims have devices that overlap. A pod that is still at the gate may have
-// another's, until the pool has looked again.
-func (c *realCluster) apart(bound map[string]bool) {
+// checkClaimsDisjoint checks that no two claims overlap. Gated pods are exempt, because their claims may be stale.
+func (c *realCluster) checkClaimsDisjoint(bound map[string]bool) {
 	has := map[string]string{}
 	for _, k := range c.claims() {
 		if k.Status.Allocation == nil || !bound[k.OwnerReferences[0].Name] {

@@ -66,8 +66,8 @@ func newClusterOf(t *testing.T, version string, nodes int) *realCluster {
 
 type object = map[string]any
 
-// space makes a namespace whose GPU pods the pool places. An apiserver that has much to do holds none at first.
-func (c *realCluster) space(name string) {
+// manageNamespace creates a managed namespace, and waits until the API server gates its pods.
+func (c *realCluster) manageNamespace(name string) {
 	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": name, "labels": object{"gpupool.dev/managed": "true"}}}))
 	c.until("pods are held", func() bool {
 		text, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/"+name+"/pods?dryRun=All", object{"metadata": object{"name": "try"}, "spec": template(1, "train")})
@@ -75,7 +75,7 @@ func (c *realCluster) space(name string) {
 	})
 }
 
-// template is what pods are like that ask for GPUs, or for none.
+// template returns a pod spec that requests some GPUs, or none.
 func template(gpus int, command ...string) object {
 	k := object{"name": "main", "image": nodetest.Busybox, "command": command}
 	if gpus > 0 {
@@ -84,7 +84,7 @@ func template(gpus int, command ...string) object {
 	return object{"containers": []object{k}, "terminationGracePeriodSeconds": 2}
 }
 
-// job makes a Job whose pods begin together.
+// job creates a Job whose pods all run in parallel.
 func (c *realCluster) job(namespace, name string, pods, gpus int, command ...string) {
 	spec := template(gpus, command...)
 	spec["restartPolicy"] = "Never"
@@ -110,14 +110,14 @@ func (c *realCluster) pods(namespace string) []seenPod {
 	return l.Items
 }
 
-// until waits for what the cluster and the pool do by themselves.
+// until polls a condition, and fails the test at its deadline.
 func (c *realCluster) until(what string, is func() bool) {
 	c.T.Helper()
 	harness.Until(c.ctx, c.T, what, is)
 }
 
-// runs tells how many pods of a namespace run, and how many wait for the pool.
-func (c *realCluster) runs(namespace string) (run, wait int) {
+// countPods counts the running and the gated pods of a namespace.
+func (c *realCluster) countPods(namespace string) (run, wait int) {
 	for _, p := range c.pods(namespace) {
 		if p.Status.Phase == "Running" {
 			run++
@@ -163,16 +163,16 @@ func (c *realCluster) gpupool(args ...string) (said string, code int) {
 	return got.Output(), got.Code
 }
 
-// TestKubernetesJobs: a Job of four pods is held until there is room for all of them, gives way to a tenant with a right
-// to its GPUs, waits in its old place, and runs to its end. None of it fails. Pods without GPUs never notice.
+// TestKubernetesJobs preempts a Job of four pods for a tenant with a guaranteed quota. The Job must resume without
+// a failure. Pods without GPUs must run even while gpupool is down.
 func TestKubernetesJobs(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2)
 	pool := c.Ready(c.ctx)
-	c.space("research")
-	c.space("product")
+	c.manageNamespace("research")
+	c.manageNamespace("product")
 	c.job("research", "train", 4, 4, "sleep", "infinity")
-	c.until("the job runs", func() bool { run, _ := c.runs("research"); return run == 4 })
+	c.until("the job runs", func() bool { run, _ := c.countPods("research"); return run == 4 })
 	text, err := c.Call(c.ctx, http.MethodGet, "/apis/batch/v1/namespaces/research/jobs/train", nil)
 	harness.Must(t, err)
 	if !strings.Contains(string(text), "DisruptionTarget") {
@@ -183,7 +183,7 @@ func TestKubernetesJobs(t *testing.T) {
 	harness.Must(t, err)
 	c.job("product", "urgent", 1, 8, "exit", "0")
 	c.until("the urgent job has run", func() bool { return c.jobHas("product", "urgent", "Complete") })
-	c.until("the first goes on", func() bool { run, _ := c.runs("research"); return run == 4 })
+	c.until("the first goes on", func() bool { run, _ := c.countPods("research"); return run == 4 })
 	if x := c.task(pool, "Job/train"); x.Epoch != 2 || c.jobHas("research", "train", "Failed") {
 		t.Errorf("the job that gave way is %+v", x)
 	}
@@ -191,9 +191,9 @@ func TestKubernetesJobs(t *testing.T) {
 	c.StopWith(syscall.SIGKILL) // the pool is down
 	c.job("research", "plain", 1, 0, "exit", "0")
 	c.job("research", "later", 1, 1, "exit", "0")
-	c.rests("lost") // as of a pool whose journal is gone
+	c.createSuspendedJob("lost") // as if the journal had been lost
 	c.until("a job without GPUs has run", func() bool { return c.jobHas("research", "plain", "Complete") })
-	if run, wait := c.runs("research"); run != 4 || wait != 0 {
+	if run, wait := c.countPods("research"); run != 4 || wait != 0 {
 		t.Errorf("while the webhook is down %d pods run and %d wait, wanted 4 and 0", run, wait)
 	}
 	_, err = c.Call(c.ctx, http.MethodDelete, "/apis/batch/v1/namespaces/research/jobs/train?propagationPolicy=Background", nil)
@@ -203,11 +203,11 @@ func TestKubernetesJobs(t *testing.T) {
 	c.until("what waited has run", func() bool {
 		return c.jobHas("research", "later", "Complete") && c.jobHas("research", "lost", "Complete")
 	})
-	c.leaves()
+	c.checkUninstall()
 }
 
-// rests makes a job that is suspended as the pool does it.
-func (c *realCluster) rests(name string) {
+// createSuspendedJob creates a Job that appears to have been suspended by gpupool.
+func (c *realCluster) createSuspendedJob(name string) {
 	spec := template(0, "exit", "0")
 	spec["restartPolicy"] = "Never"
 	harness.Must(c.T, c.Make(c.ctx, object{
@@ -216,16 +216,16 @@ func (c *realCluster) rests(name string) {
 	}))
 }
 
-// leaves removes gpupool while its server is down, and all that it held goes on.
-func (c *realCluster) leaves() {
+// checkUninstall uninstalls gpupool while its server is down. Gated pods and suspended Jobs must then run.
+func (c *realCluster) checkUninstall() {
 	c.job("research", "fills", 2, 8, "sleep", "infinity")
-	c.until("the cluster is full", func() bool { run, _ := c.runs("research"); return run == 2 })
+	c.until("the cluster is full", func() bool { run, _ := c.countPods("research"); return run == 2 })
 	c.job("research", "waits", 1, 8, "exit", "0")
-	c.until("its pod is held", func() bool { _, wait := c.runs("research"); return wait == 1 })
+	c.until("its pod is held", func() bool { _, wait := c.countPods("research"); return wait == 1 })
 	c.StopWith(syscall.SIGKILL)
 	_, err := c.Call(c.ctx, http.MethodDelete, "/apis/batch/v1/namespaces/research/jobs/fills?propagationPolicy=Background", nil)
 	harness.Must(c.T, err)
-	c.rests("rests")
+	c.createSuspendedJob("rests")
 	if said, code := c.gpupool("service", "remove", "--kubernetes", "--kubeconfig", c.Kubeconfig); code != 0 || !strings.Contains(said, "Pods ungated: 1. Jobs resumed: 1.") {
 		c.T.Errorf("it ended with %d, and said %s", code, said)
 	}
@@ -234,9 +234,9 @@ func (c *realCluster) leaves() {
 	})
 }
 
-// TestKubernetesStrict: where a namespace takes only pods without special rights, and only so many GPUs, those that wait and
-// those that are let go are taken like others; a gang that its quota holds back begins once there is room for all of it; and a
-// job that ran before the pool was there gets a pod again that it lost.
+// TestKubernetesStrict runs Jobs under restricted Pod Security and a ResourceQuota that delays part of a gang. It
+// also checks that users cannot bypass the gate, and that a Job older than its namespace's label can replace a
+// pod.
 func TestKubernetesStrict(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
@@ -246,8 +246,8 @@ func TestKubernetesStrict(t *testing.T) {
 	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": "early", "namespace": "default"}, "spec": object{
 		"parallelism": 2, "completions": 2, "template": object{"spec": spec},
 	}}))
-	c.until("a job runs that is none of the pool's", func() bool { run, _ := c.runs("default"); return run == 2 })
-	c.space("research") // from here on pods are held
+	c.until("a job runs that is none of the pool's", func() bool { run, _ := c.countPods("default"); return run == 2 })
+	c.manageNamespace("research") // The webhook is active from here on.
 	_, err := c.Call(c.ctx, http.MethodPatch, "/api/v1/namespaces/default", object{"metadata": object{"labels": object{"gpupool.dev/managed": "true"}}})
 	harness.Must(t, err)
 	_, err = c.Call(c.ctx, http.MethodDelete, "/api/v1/namespaces/default/pods/"+c.pods("default")[0].Metadata.Name, nil)
@@ -272,7 +272,7 @@ func TestKubernetesStrict(t *testing.T) {
 		}}))
 	}
 	job("first", 1, 2, "sleep", "infinity")
-	c.until("it runs", func() bool { run, _ := c.runs("strict"); return run == 1 })
+	c.until("it runs", func() bool { run, _ := c.countPods("strict"); return run == 1 })
 	job("gang", 2, 2, "exit", "0")
 	c.until("one pod of the gang waits for the other", func() bool {
 		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/strict/events", nil)
@@ -317,18 +317,19 @@ func TestKubernetesStrict(t *testing.T) {
 	if code, _ := try(object{}, bound); code != http.StatusUnprocessableEntity {
 		t.Errorf("a pod that names its node goes past the line: %d", code)
 	}
-	c.until("the first job has all its pods again, one of them by the pool", func() bool { run, wait := c.runs("default"); return run == 2 && wait == 0 })
+	c.until("the first job has all its pods again, one of them by the pool", func() bool { run, wait := c.countPods("default"); return run == 2 && wait == 0 })
 }
 
-// TestKubernetesTells: a pod that waits says why, where people look; and whoever removes the gate gets all pods back.
-func TestKubernetesTells(t *testing.T) {
+// TestKubernetesExplainsQueuedPods checks that an event explains why a pod is queued, and that deleting the webhook ungates all
+// pods.
+func TestKubernetesExplainsQueuedPods(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	c.Ready(c.ctx)
-	c.space("research")
+	c.manageNamespace("research")
 	c.job("research", "first", 1, 8, "sleep", "infinity")
-	c.until("it runs", func() bool { run, _ := c.runs("research"); return run == 1 })
-	c.examined()
+	c.until("it runs", func() bool { run, _ := c.countPods("research"); return run == 1 })
+	c.checkDoctor()
 	c.job("research", "second", 1, 1, "exit", "0")
 	c.until("the pod says what it waits for", func() bool {
 		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/research/events", nil)
@@ -337,12 +338,12 @@ func TestKubernetesTells(t *testing.T) {
 	})
 	_, err := c.Call(c.ctx, http.MethodDelete, webhook.ConfigurationPath, nil)
 	harness.Must(t, err)
-	c.until("no pod is held", func() bool { _, wait := c.runs("research"); return wait == 0 })
+	c.until("no pod is held", func() bool { _, wait := c.countPods("research"); return wait == 0 })
 }
 
-// examined lets doctor look at the cluster, as its admin and as the server itself. The server's pod is missing here, and so
-// is dcgm-exporter.
-func (c *realCluster) examined() {
+// checkDoctor runs doctor as the cluster's admin and as the server. It expects warnings about the missing server pod
+// and dcgm-exporter.
+func (c *realCluster) checkDoctor() {
 	c.T.Helper()
 	account, err := c.As(c.ctx, "gpupool", "gpupool")
 	harness.Must(c.T, err)

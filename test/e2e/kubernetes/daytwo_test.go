@@ -62,7 +62,7 @@ func (x dayTwo) add(namespace, kind string, budget bool) {
 
 func (x dayTwo) awaitPods(namespace string, running, gated int) {
 	x.T.Helper()
-	x.until("the pods run or wait", func() bool { run, wait := x.runs(namespace); return run == running && wait == gated })
+	x.until("the pods run or wait", func() bool { run, wait := x.countPods(namespace); return run == running && wait == gated })
 }
 
 func (x dayTwo) tasks(tenant, state string) int {
@@ -77,7 +77,7 @@ func (x dayTwo) has(path, text string) bool {
 }
 
 func (x dayTwo) timeLimitIsFinal() {
-	x.space(x.name)
+	x.manageNamespace(x.name)
 	x.add(x.name, "job", false)
 	x.add(x.name, "deployment", false)
 	x.until("both have ended, and the next replica is told why it waits", func() bool {
@@ -116,8 +116,8 @@ func (x dayTwo) followsNamespace() {
 }
 
 func (x dayTwo) sparesBudget() {
-	x.space(x.name)
-	x.space("owner")
+	x.manageNamespace(x.name)
+	x.manageNamespace("owner")
 	x.add(x.name, "job", false)
 	x.awaitPods(x.name, 1, 0)
 	x.add(x.name, "deployment", true) // It is the newer, and so the cheaper victim.
@@ -131,7 +131,7 @@ func (x dayTwo) sparesBudget() {
 }
 
 func (x dayTwo) backOffHoldsNothing() {
-	x.space(x.name)
+	x.manageNamespace(x.name)
 	pod := template(2, "exit", "1")
 	pod["restartPolicy"], pod["nodeSelector"] = "Never", object{labelSide: x.name}
 	harness.Must(x.T, x.Make(x.ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": "crash", "namespace": x.name},
@@ -146,9 +146,9 @@ func TestKubernetesResumedJob(t *testing.T) {
 	t.Parallel()
 	c := newClusterOf(t, controlplane.Oldest, 1)
 	pool := c.Ready(c.ctx)
-	c.space("research")
-	c.space("product")
-	running := func() bool { run, _ := c.runs("research"); return run == 2 }
+	c.manageNamespace("research")
+	c.manageNamespace("product")
+	running := func() bool { run, _ := c.countPods("research"); return run == 2 }
 	c.job("research", "train", 2, 4, "sleep", "infinity")
 	c.until("the Job runs", running)
 	_, err := pool.PutTenant(c.ctx, "product", apitype.TenantSpec{Guarantee: 8})

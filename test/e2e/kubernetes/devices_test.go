@@ -28,23 +28,23 @@ func TestKubernetesOnDemand(t *testing.T) {
 	c.exactDevices()
 	c.draNode("one", nil, nil)
 	pool := c.Ready(c.ctx)
-	c.space("research")
+	c.manageNamespace("research")
 	c.claimsFor("research")
 
 	c.byTemplate("default", "first-match", "1g.10gb")
-	c.has("default", "first-match", "gpu-0-mig-1g10gb-19-0") // a 4g.40gb has no other place
-	c.until("the pool knows that", func() bool { return c.closed(pool) == 1 })
+	c.awaitDevice("default", "first-match", "gpu-0-mig-1g10gb-19-0") // a 4g.40gb has no other place
+	c.until("the pool knows that", func() bool { return c.countUnavailable(pool) == 1 })
 	c.byLimit("research", "whole", "nvidia.com/gpu", "")
-	c.has("research", "whole", "gpu-1")
+	c.awaitDevice("research", "whole", "gpu-1")
 	c.finish("default", "first-match")
-	c.until("the GPU is the pool's again", func() bool { return c.closed(pool) == 0 })
+	c.until("the GPU is the pool's again", func() bool { return c.countUnavailable(pool) == 0 })
 
 	c.byLimit("research", "small", "nvidia.com/gpu", "1/7")
-	c.has("research", "small", "gpu-0-mig-1g10gb-19-6")
+	c.awaitDevice("research", "small", "gpu-0-mig-1g10gb-19-6")
 	c.finish("research", "whole")
 	c.byTemplate("research", "medium", "2g.20gb")
-	c.has("research", "medium", "gpu-0-mig-2g20gb-14-4")
-	gated, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/research/pods?dryRun=All", podAsking("large", "nvidia.com/mig-4g.40gb", ""))
+	c.awaitDevice("research", "medium", "gpu-0-mig-2g20gb-14-4")
+	gated, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/research/pods?dryRun=All", podRequesting("large", "nvidia.com/mig-4g.40gb", ""))
 	harness.Must(t, err)
 	c.StopWith(syscall.SIGKILL)
 	_, err = c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/research/pods", json.RawMessage(gated)) // a gated pod does not need the webhook
@@ -55,14 +55,14 @@ func TestKubernetesOnDemand(t *testing.T) {
 		"metadata": object{"name": "gpupool-" + uid + "-0", "namespace": "research", "ownerReferences": []object{{"apiVersion": "v1", "kind": "Pod", "name": "large", "uid": uid, "controller": true}}},
 	}))
 	c.Start()
-	c.has("research", "large", "gpu-0-mig-4g40gb-5-0")
+	c.awaitDevice("research", "large", "gpu-0-mig-4g40gb-5-0")
 
 	pool = c.Ready(c.ctx)
 	if said, code := c.gpupool("run", "-d", "--tenant", "research", "--gpus", "1", "--image", "busybox", "--", "sleep", "infinity"); code != 0 {
 		t.Fatal(said)
 	}
-	c.has("gpupool", "gpupool-", "gpu-1")
-	if n := c.closed(pool); n != 0 {
+	c.awaitDevice("gpupool", "gpupool-", "gpu-1")
+	if n := c.countUnavailable(pool); n != 0 {
 		t.Errorf("the pool takes %d of its own GPUs for those of others", n)
 	}
 
@@ -72,22 +72,22 @@ func TestKubernetesOnDemand(t *testing.T) {
 	_, _, err = kubernetes.Leave(c.ctx, c.Kubeconfig)
 	harness.Must(t, err)
 	c.finish("research", "large")
-	c.has("research", "left", "gpu-0-mig-1g20gb-15-0")
+	c.awaitDevice("research", "left", "gpu-0-mig-1g20gb-15-0")
 }
 
-// TestKubernetesStaticDevices: instances that the DRA driver finds are given out without a setting.
-// Devices are taken back from a pod that was never let go.
+// TestKubernetesStaticDevices allocates existing MIG instances with the default configuration, and releases the
+// devices of a pod that was never ungated.
 func TestKubernetesStaticDevices(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 0)
 	c.draNode("one", map[int]string{}, map[int]string{0: "3g.40gb", 5: "1g.10gb"})
 	pool := c.Ready(c.ctx)
-	c.space("research")
+	c.manageNamespace("research")
 	c.claimsFor("research")
 	c.byLimit("research", "whole", "nvidia.com/gpu", "")
 	c.byLimit("research", "small", "nvidia.com/gpu", "1/7")
-	c.has("research", "whole", "gpu-0")
-	c.has("research", "small", "gpu-1-mig-1g10gb-19-5")
+	c.awaitDevice("research", "whole", "gpu-0")
+	c.awaitDevice("research", "small", "gpu-1-mig-1g10gb-19-5")
 
 	doctor := exec.CommandContext(c.ctx, harness.Binary(t), "doctor", "--kubernetes")
 	doctor.Env = append(os.Environ(), "KUBECONFIG="+c.Kubeconfig)
@@ -111,13 +111,13 @@ func TestKubernetesStaticDevices(t *testing.T) {
 	c.Ready(c.ctx)
 	// It has a template too, whose claim the cluster names only once the pool has named its own.
 	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaimTemplate", "metadata": object{"name": "other", "namespace": "research"}, "spec": object{"spec": object{}}}))
-	large := podAsking("large", "nvidia.com/gpu", "30GiB")
+	large := podRequesting("large", "nvidia.com/gpu", "30GiB")
 	large["spec"].(object)["resourceClaims"] = []object{{"name": "other", "resourceClaimTemplateName": "other"}} //nolint:forcetypeassert // as made
 	_, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/research/pods", large)
 	harness.Must(t, err)
-	c.has("research", "large", "gpu-1-mig-3g40gb-9-0")
+	c.awaitDevice("research", "large", "gpu-1-mig-3g40gb-9-0")
 	c.finish("research", "small")
-	c.has("research", "next", "gpu-1-mig-1g10gb-19-5")
+	c.awaitDevice("research", "next", "gpu-1-mig-1g10gb-19-5")
 }
 
 // TestKubernetesDevicesBeside: chosen devices beside a ResourceQuota, a template's config, an init
@@ -127,13 +127,13 @@ func TestKubernetesDevicesBeside(t *testing.T) {
 	c := newCluster(t, 0)
 	whole := map[int]string{}
 	c.draNode("one", whole, whole, whole, whole)
-	c.space("research")
+	c.manageNamespace("research")
 	c.bare("before", 1, nil)
-	c.has("research", "before", "gpu-0")
+	c.awaitDevice("research", "before", "gpu-0")
 	c.restartWith("kubernetes: {exact_devices: true, autoscale: 8}")
 	pool := c.Ready(c.ctx)
 	c.until("the gate makes claims", func() bool {
-		text, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/research/pods?dryRun=All", podAsking("try", "nvidia.com/gpu", ""))
+		text, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/research/pods?dryRun=All", podRequesting("try", "nvidia.com/gpu", ""))
 		return err == nil && strings.Contains(string(text), "held-by-gpupool")
 	})
 
@@ -142,34 +142,34 @@ func TestKubernetesDevicesBeside(t *testing.T) {
 		"config":   []object{{"opaque": object{"driver": "gpu.nvidia.com", "parameters": object{"sharing": "TimeSlicing"}}}},
 	}}}})
 	c.bare("configured", 0, claiming("resourceClaimTemplateName", "shared"))
-	c.has("research", "configured", "gpu-1")
+	c.awaitDevice("research", "configured", "gpu-1")
 	if !slices.ContainsFunc(c.claims(), func(k resourcev1.ResourceClaim) bool { return strings.Contains(k.Status.String(), "FromClaim") }) {
 		t.Error("the driver is not told the config")
 	}
 	c.bare("prepares", 0, object{"initContainers": []object{{"name": "first", "image": "busybox", "resources": object{"limits": object{"nvidia.com/gpu": "1"}}}}})
-	c.goesTo("prepares", "one")
+	c.awaitBoundTo("prepares", "one")
 
 	c.bare("large", 4, nil)
 	c.until("a node is asked for", func() bool { return len(c.pods("gpupool")) == 1 })
 	c.draNode("two", whole, whole, whole, whole)
-	c.goesTo("large", "two")
+	c.awaitBoundTo("large", "two")
 
 	counted := "requests.nvidia.com/gpu"
 	if c.Version != controlplane.Source { // Kubernetes 1.34 does not count claims under that name
 		counted = "gpu.nvidia.com.deviceclass.resource.k8s.io/devices"
 	}
 	c.create("v1", "ResourceQuota", "research/gpus", object{"spec": object{"hard": object{counted: "7"}}})
-	c.says("resourcequotas/gpus", fmt.Sprintf(`"used":{%q:"7"}`, counted))
+	c.awaitText("resourcequotas/gpus", fmt.Sprintf(`"used":{%q:"7"}`, counted))
 	c.bare("over", 1, nil)
-	c.says("events", "exceeded quota")
+	c.awaitText("events", "exceeded quota")
 	c.finish("research", "large")
-	c.says("pods/over", `"phase":"Running"`)
+	c.awaitText("pods/over", `"phase":"Running"`)
 	if x := c.task(pool, "Pod/before"); x.State != "running" || x.Epoch != 1 {
 		t.Errorf("the pod from before the change is %s in its attempt %d", x.State, x.Epoch)
 	}
 }
 
-// exactDevices starts the server anew with that setting.
+// exactDevices restarts the server with kubernetes.exact_devices.
 func (c *realCluster) exactDevices() { c.restartWith("kubernetes: {exact_devices: true}") }
 
 func (c *realCluster) restartWith(settings string) {
@@ -196,8 +196,8 @@ func packSlices(specs, counters []object, onDemand bool) (packed []object) {
 	return packed
 }
 
-// draNode makes a node as NVIDIA's DRA driver publishes it. Each GPU has the instances that stand on
-// it, by their places; nil = they are made on demand.
+// draNode creates a node as NVIDIA's DRA driver publishes it. Each GPU has a list of MIG instances by placement,
+// or nil if they are created on demand.
 func (c *realCluster) draNode(name string, gpus ...map[int]string) {
 	const version, product = "resource.k8s.io/v1", "NVIDIA H100 80GB HBM3"
 	for kind, spec := range map[string]object{"gpu": {"extendedResourceName": "nvidia.com/gpu"}, "mig": {}} {
@@ -251,7 +251,7 @@ func (c *realCluster) draNode(name string, gpus ...map[int]string) {
 	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Node", "metadata": object{"name": name, "labels": object{"kubernetes.io/hostname": name}}, "status": object{"capacity": has, "allocatable": has}}))
 }
 
-func podAsking(name, resource, part string) object {
+func podRequesting(name, resource, part string) object {
 	spec := template(0, "sleep", "infinity")
 	spec["containers"].([]object)[0]["resources"] = object{"limits": object{resource: "1"}} //nolint:forcetypeassert // as made
 	return object{"metadata": object{"name": name, "annotations": object{"gpupool.dev/gpus": part}}, "spec": spec}
@@ -260,14 +260,14 @@ func podAsking(name, resource, part string) object {
 // claimsFor waits until the gate knows the instances, and turns one of them into a claim.
 func (c *realCluster) claimsFor(namespace string) {
 	c.until("the gate makes claims", func() bool {
-		text, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/"+namespace+"/pods?dryRun=All", podAsking("try", "nvidia.com/gpu", "1/7"))
+		text, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/"+namespace+"/pods?dryRun=All", podRequesting("try", "nvidia.com/gpu", "1/7"))
 		return err == nil && strings.Contains(string(text), "held-by-gpupool.1.mig-1g.10gb")
 	})
 }
 
-// byLimit makes a pod with a limit of one, and perhaps the annotation that asks for a part.
+// byLimit creates a pod that requests one unit of a resource, optionally with the annotation for a fraction.
 func (c *realCluster) byLimit(namespace, name, resource, part string) {
-	_, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/"+namespace+"/pods", podAsking(name, resource, part))
+	_, err := c.Call(c.ctx, http.MethodPost, "/api/v1/namespaces/"+namespace+"/pods", podRequesting(name, resource, part))
 	harness.Must(c.T, err)
 }
 
@@ -279,7 +279,7 @@ func (c *realCluster) byTemplate(namespace, name, profile string) {
 	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": about, "spec": claiming("resourceClaimTemplateName", name)}))
 }
 
-// instance is what a claim for one is like.
+// instance returns the claim spec for a MIG instance.
 func instance(request, selector string) object {
 	exactly := object{"deviceClassName": "mig.nvidia.com", "selectors": []object{{"cel": object{"expression": selector}}}}
 	return object{"devices": object{"requests": []object{{"name": request, "exactly": exactly}}}}
@@ -291,8 +291,8 @@ func (c *realCluster) claims() []resourcev1.ResourceClaim {
 	return l.Items
 }
 
-// has waits until a pod runs whose name begins so, and wants it on one device.
-func (c *realCluster) has(namespace, pod, device string) {
+// awaitDevice waits until a pod with a name prefix runs, and checks its device.
+func (c *realCluster) awaitDevice(namespace, pod, device string) {
 	c.T.Helper()
 	c.until(pod+" runs", func() bool {
 		return slices.ContainsFunc(c.pods(namespace), func(p seenPod) bool { return strings.HasPrefix(p.Metadata.Name, pod) && p.Status.Phase == "Running" })
@@ -310,8 +310,8 @@ func (c *realCluster) has(namespace, pod, device string) {
 	}
 }
 
-// closed counts the GPUs that the pool leaves to claims of others.
-func (c *realCluster) closed(pool *client.Client) (n int) {
+// countUnavailable counts the GPUs that unmanaged claims make unavailable.
+func (c *realCluster) countUnavailable(pool *client.Client) (n int) {
 	for g, err := range pool.GPUs(c.ctx, client.GPUQuery{}) {
 		harness.Must(c.T, err)
 		if strings.Contains(g.Why, "ResourceClaim") {

@@ -86,8 +86,8 @@ func TestKubernetesDifferential(t *testing.T) {
 			t.Parallel()
 			c := newNodeCluster(t, nodetest.Options{Version: version, GPUs: differentialGPUs})
 			pool := c.install("{}")
-			c.knows(pool, 2*differentialGPUs)
-			c.space(managedNamespace)
+			c.awaitGPUs(pool, 2*differentialGPUs)
+			c.manageNamespace(managedNamespace)
 			for _, fault := range nodeFaults() {
 				if !t.Run(fault.name, func(t *testing.T) { newFaultRun(c.in(t), fault).compare(pool) }) {
 					return // the cluster is in an unknown state
@@ -160,8 +160,8 @@ func (r *faultRun) startWorkloads(pool *client.Client) {
 		}
 	}
 	r.until("all workloads run", func() bool {
-		unmanaged, _ := r.runs(unmanagedNamespace)
-		managed, _ := r.runs(managedNamespace)
+		unmanaged, _ := r.countPods(unmanagedNamespace)
+		managed, _ := r.countPods(managedNamespace)
 		return unmanaged+managed == differentialPods && len(r.usedGPUs()) >= differentialPods
 	})
 	spare.Uncordon()

@@ -12,13 +12,13 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// TestKubernetesDRA: GPUs that NVIDIA's DRA driver publishes are in the pool, whether pods ask for nvidia.com/gpu or claim
-// devices by a template. What others claim is taken, and who claims no GPUs is let by.
+// TestKubernetesDRA schedules the GPUs of NVIDIA's DRA driver, by extended resource and by claim template.
+// Unmanaged claims reduce the capacity, and pods that claim other devices are ungated at once.
 func TestKubernetesDRA(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 0)
 	pool := c.Ready(c.ctx)
-	c.space("research")
+	c.manageNamespace("research")
 	for class, spec := range map[string]object{"gpu.nvidia.com": {"extendedResourceName": "nvidia.com/gpu"}, "net": {}} {
 		spec["selectors"] = []object{{"cel": object{"expression": fmt.Sprintf("device.driver == %q", class)}}}
 		harness.Must(t, c.Make(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "DeviceClass", "metadata": object{"name": class}, "spec": spec}))
@@ -31,7 +31,7 @@ func TestKubernetesDRA(t *testing.T) {
 
 	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "metadata": object{"name": "theirs", "namespace": "default"}, "spec": devices("gpu.nvidia.com", 2)}))
 	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": "theirs", "namespace": "default"}, "spec": claiming("resourceClaimName", "theirs")}))
-	c.until("a pod that is none of the pool's has two GPUs", func() bool { run, _ := c.runs("default"); return run == 1 })
+	c.until("a pod that is none of the pool's has two GPUs", func() bool { run, _ := c.countPods("default"); return run == 1 })
 
 	c.until("the pool knows that", func() bool {
 		taken := 0
@@ -45,7 +45,7 @@ func TestKubernetesDRA(t *testing.T) {
 	})
 
 	c.job("research", "whole", 1, 8, "sleep", "infinity")
-	c.until("the first job has the other node", func() bool { run, _ := c.runs("research"); return run == 1 })
+	c.until("the first job has the other node", func() bool { run, _ := c.countPods("research"); return run == 1 })
 	for name, x := range map[string]struct {
 		class string
 		n     int
@@ -56,16 +56,16 @@ func TestKubernetesDRA(t *testing.T) {
 		harness.Must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": name, "namespace": "research"}, "spec": claiming("resourceClaimTemplateName", "four")}))
 		c.until("it is in line", func() bool { return strings.HasPrefix(c.task(pool, "Pod/"+name).Request, "4 whole GPUs") })
 	}
-	c.until("six GPUs are enough for one of two", func() bool { run, wait := c.runs("research"); return run == 2 && wait == 1 })
+	c.until("six GPUs are enough for one of two", func() bool { run, wait := c.countPods("research"); return run == 2 && wait == 1 })
 	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"name": "wire", "namespace": "research"}, "spec": claiming("resourceClaimTemplateName", "wire")}))
 	c.until("who claims no GPUs is left to the scheduler", func() bool {
-		_, wait := c.runs("research")
+		_, wait := c.countPods("research")
 		return len(c.pods("research")) == 4 && wait == 1
 	})
 	// Kubernetes 1.34 releases the claim behind an extended resource only when its pod is deleted.
 	_, err := c.Call(c.ctx, http.MethodDelete, "/apis/batch/v1/namespaces/research/jobs/whole?propagationPolicy=Background", nil)
 	harness.Must(t, err)
-	c.until("the other has its place", func() bool { run, wait := c.runs("research"); return run == 2 && wait == 0 })
+	c.until("the other has its place", func() bool { run, wait := c.countPods("research"); return run == 2 && wait == 0 })
 
 	evictsEnlargedClaim(c, pool)
 	countsOtherClass(c, pool)
@@ -78,7 +78,7 @@ func evictsEnlargedClaim(c *realCluster, pool *client.Client) {
 	spec := claiming("resourceClaimName", "grows")
 	spec["nodeSelector"] = object{"later": "yes"}
 	c.create("v1", "Pod", "research/grows", object{"spec": spec})
-	c.says("pods/grows", `"reason":"Unschedulable"`)
+	c.awaitText("pods/grows", `"reason":"Unschedulable"`)
 	_, err := c.Call(c.ctx, http.MethodDelete, claim, nil)
 	harness.Must(c.T, err)
 	c.until("the claim is gone", func() bool { _, err := c.Call(c.ctx, http.MethodGet, claim, nil); return err != nil })
@@ -86,14 +86,14 @@ func evictsEnlargedClaim(c *realCluster, pool *client.Client) {
 	for _, node := range []string{"one", "two"} {
 		c.change("/api/v1/nodes/"+node, object{"metadata": object{"labels": object{"later": "yes"}}})
 	}
-	c.says("events?fieldSelector=involvedObject.name=grows", "its ResourceClaims hold more GPUs than")
+	c.awaitText("events?fieldSelector=involvedObject.name=grows", "its ResourceClaims hold more GPUs than")
 	c.until("its task has ended", func() bool { return slices.Contains([]string{"failed", "cancelled"}, c.task(pool, "Pod/grows").State) })
 }
 
 // countsOtherClass: GPUs count against the quota also through a DeviceClass that an admin has added.
 func countsOtherClass(c *realCluster, pool *client.Client) {
 	c.create("resource.k8s.io/v1", "DeviceClass", "fast", object{"spec": object{"selectors": []object{{"cel": object{"expression": `device.driver == "gpu.nvidia.com"`}}}}})
-	c.space("small")
+	c.manageNamespace("small")
 	_, err := pool.PutTenant(c.ctx, "small", apitype.TenantSpec{LimitGPUs: 1})
 	harness.Must(c.T, err)
 	c.create("resource.k8s.io/v1", "ResourceClaimTemplate", "small/fast", object{"spec": object{"spec": devices("fast", 1)}})
@@ -101,13 +101,13 @@ func countsOtherClass(c *realCluster, pool *client.Client) {
 		c.create("v1", "Pod", "small/"+name, object{"spec": claiming("resourceClaimTemplateName", "fast")})
 		c.until("it has a task", func() bool { return c.task(pool, "Pod/"+name).ID != 0 })
 	}
-	c.until("one runs and one waits", func() bool { run, wait := c.runs("small"); return run == 1 && wait == 1 })
+	c.until("one runs and one waits", func() bool { run, wait := c.countPods("small"); return run == 1 && wait == 1 })
 	if x := c.task(pool, "Pod/second"); x.State != "queued" {
 		c.T.Errorf("the pod beyond the limit is %s", x.State)
 	}
 }
 
-// devices are what a claim is for.
+// devices returns a claim's spec.
 func devices(class string, n int) object {
 	return object{"devices": object{"requests": []object{{"name": "main", "exactly": object{"deviceClassName": class, "count": n}}}}}
 }

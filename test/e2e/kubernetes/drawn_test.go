@@ -121,7 +121,7 @@ func (r *drawnRun) create() {
 	add(object{"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": object{"name": drawnPriority}, "value": 100})
 	for _, pair := range r.pairs {
 		add(object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": pair[0].name}})
-		r.space(pair[1].name)
+		r.manageNamespace(pair[1].name)
 	}
 	r.each(func(s *side) {
 		for i, n := range s.Nodes {

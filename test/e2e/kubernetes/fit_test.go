@@ -18,7 +18,7 @@ func TestKubernetesVolumes(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	pool := c.Ready(c.ctx)
-	c.space("research")
+	c.manageNamespace("research")
 	c.change("/api/v1/nodes/node-2", object{"metadata": object{"labels": object{"disk": "fast"}}})
 	c.create("storage.k8s.io/v1", "StorageClass", "local", object{"provisioner": "example.com/local", "volumeBindingMode": "WaitForFirstConsumer"})
 	size, modes := object{"storage": "1Gi"}, []string{"ReadWriteOnce"}
@@ -39,25 +39,25 @@ func TestKubernetesVolumes(t *testing.T) {
 	}
 	bind("home")
 	claim("home")
-	c.says("persistentvolumeclaims/home", `"phase":"Bound"`)
+	c.awaitText("persistentvolumeclaims/home", `"phase":"Bound"`)
 	c.bare("notebook", 8, with("home"))
-	c.goesTo("notebook", "node-2")
+	c.awaitBoundTo("notebook", "node-2")
 
 	c.bare("late", 8, with("results"))
-	c.says("events", "its PersistentVolumeClaim results does not exist")
+	c.awaitText("events", "its PersistentVolumeClaim results does not exist")
 	c.job("research", "fills", 2, 8, "sleep", "infinity")
-	c.until("the cluster is full", func() bool { run, _ := c.runs("research"); return run == 3 })
+	c.until("the cluster is full", func() bool { run, _ := c.countPods("research"); return run == 3 })
 	claim("results")
 	c.until("it waits for any node", func() bool { return c.task(pool, "Pod/late").State == "queued" })
 	was := c.task(pool, "Pod/late").ID
 	bind("results")
-	c.says("persistentvolumeclaims/results", `"phase":"Bound"`)
+	c.awaitText("persistentvolumeclaims/results", `"phase":"Bound"`)
 	c.finish("research", "fills")
 	c.until("it waits for one node", func() bool { return strings.Contains(c.task(pool, "Pod/late").Reason.Message, "on host node-2") })
 	c.StopWith(syscall.SIGKILL)
 	c.finish("research", "notebook")
 	c.Start()
-	c.goesTo("late", "node-2")
+	c.awaitBoundTo("late", "node-2")
 	if is := c.task(c.Ready(c.ctx), "Pod/late").ID; is != was {
 		t.Errorf("it has lost its place in line: task %d became %d", was, is)
 	}
@@ -68,46 +68,46 @@ func TestKubernetesCrowded(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2)
 	pool := c.Ready(c.ctx)
-	c.space("research")
+	c.manageNamespace("research")
 	needs := func(cpus string) []object {
 		return []object{{"name": "work", "image": "busybox", "command": []string{"sleep", "infinity"}, "resources": object{"requests": object{"cpu": cpus}}}}
 	}
 	c.bare("database", 0, object{"nodeName": "node-0", "containers": needs("40")})
 	c.bare("first", 1, object{"initContainers": needs("40")})
-	c.goesTo("first", "node-1")
+	c.awaitBoundTo("first", "node-1")
 	c.bare("second", 1, object{"initContainers": needs("40")})
 	c.until("it waits", func() bool { return c.task(pool, "Pod/second").State == "queued" })
 	c.finish("research", "database")
-	c.goesTo("second", "node-0")
+	c.awaitBoundTo("second", "node-0")
 
 	app := object{"app": "api"} // its pods grow, and do not fit into their old places
 	c.create("apps/v1", "Deployment", "research/api", object{"spec": object{
 		"replicas": 2, "strategy": object{"type": "Recreate"}, "selector": object{"matchLabels": app},
 		"template": object{"metadata": object{"labels": app}, "spec": template(1, "sleep", "infinity")},
 	}})
-	c.until("they run", func() bool { run, _ := c.runs("research"); return run == 4 })
+	c.until("they run", func() bool { run, _ := c.countPods("research"); return run == 4 })
 	c.change("/apis/apps/v1/namespaces/research/deployments/api", object{"spec": object{"template": object{"spec": object{"initContainers": needs("20")}}}})
 	c.until("the pool counts the larger ones", func() bool {
 		said, _ := c.gpupool("events")
-		run, _ := c.runs("research")
+		run, _ := c.countPods("research")
 		return strings.Count(said, "now, set by the site") == 2 && run == 4
 	})
 }
 
-// TestKubernetesHindered: a pod takes no GPUs while another gate holds it. One that nobody makes
-// again is not evicted when the scheduler keeps it waiting. Taints of the settings are tolerated.
-func TestKubernetesHindered(t *testing.T) {
+// TestKubernetesUnschedulablePods checks that a pod with another scheduling gate holds no GPUs, that an unschedulable bare
+// pod is not evicted, and that configured taints are tolerated.
+func TestKubernetesUnschedulablePods(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	pool := c.Ready(c.ctx)
-	c.space("research")
+	c.manageNamespace("research")
 	port := object{"initContainers": []object{{
 		"name": "web", "image": "busybox", "restartPolicy": "Always", "ports": []object{{"containerPort": 80, "hostPort": 80}},
 	}}}
 	c.bare("first", 1, port)
-	c.goesTo("first", "node-0")
+	c.awaitBoundTo("first", "node-0")
 	c.bare("second", 1, port)
-	c.says("pods/second", "free ports")
+	c.awaitText("pods/second", "free ports")
 	c.until("the pool gives it time", func() bool {
 		x := c.task(pool, "Pod/second")
 		if x.State != "starting" || x.Epoch != 1 {
@@ -117,20 +117,20 @@ func TestKubernetesHindered(t *testing.T) {
 		return strings.Contains(said, "free ports")
 	})
 	c.finish("research", "first")
-	c.goesTo("second", "node-0")
+	c.awaitBoundTo("second", "node-0")
 
 	c.bare("approved", 1, object{"schedulingGates": []object{{"name": "example.com/approval"}}})
-	c.says("events", "the scheduling gate example.com/approval")
+	c.awaitText("events", "the scheduling gate example.com/approval")
 	c.change("/api/v1/nodes/node-0", object{"spec": object{"taints": []object{{"key": "sku", "value": "gpu", "effect": "NoSchedule"}}}})
 	c.restartWith("kubernetes: {tolerate: [sku]}")
 	c.change("/api/v1/namespaces/research/pods/approved", object{"spec": object{"schedulingGates": []object{{"name": "gpupool.dev/placement"}}}})
-	c.goesTo("approved", "node-0")
+	c.awaitBoundTo("approved", "node-0")
 	c.bare("apart", 1, object{"affinity": object{"podAntiAffinity": object{"requiredDuringSchedulingIgnoredDuringExecution": []object{{"topologyKey": "rack"}}}}})
-	c.says("pods/apart", `"phase":"Running"`)
+	c.awaitText("pods/apart", `"phase":"Running"`)
 	if said, code := c.gpupool("run", "--tenant", "research", "--image", "busybox", "-d", "--", "sleep", "infinity"); code != 0 {
 		t.Fatal(said)
 	}
-	c.until("a task of the pool's own runs", func() bool { run, _ := c.runs("gpupool"); return run == 1 })
+	c.until("a task of the pool's own runs", func() bool { run, _ := c.countPods("gpupool"); return run == 1 })
 }
 
 // create makes an object that is called NAME or NAMESPACE/NAME.
@@ -156,8 +156,8 @@ func (c *realCluster) bare(name string, gpus int, more object) {
 	c.create("v1", "Pod", "research/"+name, object{"spec": spec})
 }
 
-// says waits until something in that namespace has a text.
-func (c *realCluster) says(path, what string) {
+// awaitText waits until an object in the namespace research contains a text.
+func (c *realCluster) awaitText(path, what string) {
 	c.T.Helper()
 	c.until(path+" says "+what, func() bool {
 		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/research/"+path, nil)
@@ -165,8 +165,8 @@ func (c *realCluster) says(path, what string) {
 	})
 }
 
-// goesTo waits until a pod there is bound, and fails if that is to another node.
-func (c *realCluster) goesTo(pod, node string) {
+// awaitBoundTo waits until a pod there is bound, and fails if that is to another node.
+func (c *realCluster) awaitBoundTo(pod, node string) {
 	c.T.Helper()
 	c.until(pod+" is on "+node, func() bool {
 		var p corev1.Pod

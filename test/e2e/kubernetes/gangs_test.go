@@ -15,10 +15,10 @@ func TestKubernetesGangs(t *testing.T) {
 	c := newCluster(t, 1)
 	c.restartWith("kubernetes: {start_timeout: 50s}")
 	pool := c.Ready(c.ctx)
-	c.space("research")
-	c.space("gpu-jobs")
+	c.manageNamespace("research")
+	c.manageNamespace("gpu-jobs")
 	running := func(namespace string, n int) func() bool {
-		return func() bool { run, _ := c.runs(namespace); return run == n }
+		return func() bool { run, _ := c.countPods(namespace); return run == n }
 	}
 	app := object{"app": "shards"}
 	c.create("apps/v1", "StatefulSet", "gpu-jobs/shards", object{"spec": object{
@@ -50,14 +50,14 @@ func TestKubernetesGangs(t *testing.T) {
 	c.until("a part of it runs", running("research", 1))
 	c.job("gpu-jobs", "after", 1, 4, "exit", "0")
 	c.until("the next has run", func() bool { return c.jobHas("gpu-jobs", "after", "Complete") })
-	c.says("events", "cannot start after 5s")
+	c.awaitText("events", "cannot start after 5s")
 	failed, err := client.All(pool.Tasks(c.ctx, client.TaskQuery{States: []string{"failed"}}))
 	if err != nil || len(failed) > 0 || c.jobHas("research", "stuck", "Failed") {
 		t.Errorf("something has failed: %+v, %v", failed, err)
 	}
 
 	declaredGang("research/huge", 3, template(8, "train"))
-	c.says("events", "can never fit")
+	c.awaitText("events", "can never fit")
 	if said, _ := c.gpupool("ps"); strings.Contains(said, "huge") {
 		t.Errorf("a gang that can never fit has a task:\n%s", said)
 	}

@@ -13,22 +13,22 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// TestKubernetesIdle: a notebook whose GPU idles, as dcgm-exporter says, is stopped as Kubeflow does it for a job that
-// waits, and stays away until its user starts it again.
+// TestKubernetesIdle stops a Kubeflow notebook with an idle GPU for a queued Job. It must stay stopped until its
+// user restarts it.
 func TestKubernetesIdle(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	harness.Must(t, c.Apply(c.ctx, os.DirFS("../../../testdata/kubernetes"), "notebooks.yaml"))
 	c.exporter("research/lab-0")
 	pool := c.Ready(c.ctx)
-	c.space("research")
+	c.manageNamespace("research")
 	spec := template(1, "jupyter")
 	notebook := object{"apiVersion": "kubeflow.org/v1", "kind": "Notebook", "metadata": object{
 		"name": "lab", "namespace": "research", "annotations": object{"gpupool.dev/on-idle": "yield"},
 	}, "spec": object{"template": object{"spec": spec}}}
 	c.until("there are notebooks", func() bool { return c.Make(c.ctx, notebook) == nil })
 	go c.notebooks("research")
-	c.until("the notebook runs", func() bool { run, _ := c.runs("research"); return run == 1 })
+	c.until("the notebook runs", func() bool { run, _ := c.countPods("research"); return run == 1 })
 
 	c.job("research", "urgent", 1, 8, "exit", "0")
 	c.until("the job has run", func() bool { return c.jobHas("research", "urgent", "Complete") })
@@ -37,13 +37,13 @@ func TestKubernetesIdle(t *testing.T) {
 	const path = "/apis/kubeflow.org/v1/namespaces/research/notebooks/lab"
 	_, err := c.Call(c.ctx, http.MethodPatch, path, object{"metadata": object{"annotations": object{"kubeflow-resource-stopped": nil}}})
 	harness.Must(t, err)
-	c.until("it runs again", func() bool { run, _ := c.runs("research"); return run == 1 })
+	c.until("it runs again", func() bool { run, _ := c.countPods("research"); return run == 1 })
 	if x := c.task(pool, "Notebook/lab"); x.Class != "interactive" {
 		t.Errorf("its task is %+v, wanted an interactive one", x)
 	}
 }
 
-// exporter stands in for dcgm-exporter on the first node: by what it says the one GPU of a pod idles.
+// exporter mocks dcgm-exporter on the first node, and reports a pod's GPU as idle.
 func (c *realCluster) exporter(pod string) {
 	namespace, name, _ := strings.Cut(pod, "/")
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

@@ -130,7 +130,7 @@ files: {admin.token: gpa_0123456789abcdef0123456789abcdef}
 	c.until("the banner names the token's file", func() bool {
 		return strings.Contains(c.kubectl("-n", "gpupool", "logs", "gpupool-0"), "token in /etc/gpupool/admin.token")
 	})
-	c.space("research")
+	c.manageNamespace("research")
 	stillRuns := c.startTask(pool, "1")
 
 	c.helm("upgrade", "gpupool", deployDir, "-f", values, "--set", "image="+nodetest.MissingImage)
@@ -168,7 +168,7 @@ func TestKubernetesKustomize(t *testing.T) {
 	c.real.AddVolume(c.real.Nodes[0])
 	c.kubectl("apply", "-k", deployDir)
 	pool := c.connect()
-	c.space("research")
+	c.manageNamespace("research")
 	stillRuns := c.startTask(pool, "4")
 	c.job("research", "queued", 1, 1, "true")
 	c.until("the Job is queued", func() bool { return c.task(pool, "Job/queued").State == "queued" })
@@ -179,7 +179,7 @@ func TestKubernetesKustomize(t *testing.T) {
 	c.awaitDoctor("kubectl -n gpupool delete pod gpupool-0")
 	c.kubectl("-n", "gpupool", "delete", "pod", "gpupool-0")
 	c.awaitDoctor("ready: gpupool-0", "tolerate the taint on 1 node", "gpupool shares the GPUs of this cluster")
-	if _, gated := c.runs("research"); gated != 1 || !stillRuns() {
+	if _, gated := c.countPods("research"); gated != 1 || !stillRuns() {
 		t.Errorf("after the rollback %d pods are gated, want 1; the task runs: %t", gated, stillRuns())
 	}
 

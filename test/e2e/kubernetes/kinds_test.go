@@ -14,37 +14,37 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// kinds are who makes pods in testdata/kubernetes/kinds.yaml, and how many tasks each of them is.
+// kinds maps the owners in testdata/kubernetes/kinds.yaml to their number of tasks.
 var kinds = map[string]int{"Job/train": 1, "JobSet/sweep": 1, "TrainJob/tune": 1, "StatefulSet/notebook": 2, "Deployment/model": 2, "RayCluster/ray": 1}
 
 // kindsPods is how many pods with GPUs they have.
 const kindsPods = 4 + 4 + 4 + 2 + 2 + 2
 
-// TestKubernetesKinds: pods of every kind of owner, by its real controller, are held and placed; all give way at once to a
-// tenant with a right to the GPUs, wait in their old places, and go on to their end. Nothing of them failed.
+// TestKubernetesKinds runs every kind of owner with its real controller, and preempts them all at once. Each must
+// be requeued and complete without a failure.
 func TestKubernetesKinds(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	files := os.DirFS("../../../testdata/kubernetes")
 	harness.Must(t, c.Up(c.ctx, controlplane.Operators))
 	pool := c.Ready(c.ctx)
-	c.space("research")
-	c.space("product")
+	c.manageNamespace("research")
+	c.manageNamespace("product")
 	harness.Must(t, c.Apply(c.ctx, files, "kinds.yaml"))
-	c.until("all run", func() bool { run, _ := c.runsWithGPUs("research"); return run == kindsPods })
-	c.inLine(pool, 1)
+	c.until("all run", func() bool { run, _ := c.countGPUPods("research"); return run == kindsPods })
+	c.awaitAttempt(pool, 1)
 
 	_, err := pool.PutTenant(c.ctx, "product", apitype.TenantSpec{Guarantee: 24})
 	harness.Must(t, err)
 	c.job("product", "urgent", 3, 8, "train")
 	c.until("the urgent job has all GPUs, and the others wait", func() bool {
-		run, _ := c.runs("product")
-		_, wait := c.runs("research")
+		run, _ := c.countPods("product")
+		_, wait := c.countPods("research")
 		return run == 3 && wait == kindsPods
 	})
 	c.finish("product", "")
-	c.until("all run again", func() bool { run, _ := c.runsWithGPUs("research"); return run == kindsPods })
-	c.inLine(pool, 2)
+	c.until("all run again", func() bool { run, _ := c.countGPUPods("research"); return run == kindsPods })
+	c.awaitAttempt(pool, 2)
 
 	c.finish("research", "train-")
 	c.finish("research", "sweep-")
@@ -89,8 +89,8 @@ func TestKubernetesKinds(t *testing.T) {
 	})
 }
 
-// inLine wants each owner to have the tasks that it had, and waits until all run that were begun so often.
-func (c *realCluster) inLine(pool *client.Client, epoch uint32) {
+// awaitAttempt checks that each owner has kept its tasks, and waits until all are running in the given attempt.
+func (c *realCluster) awaitAttempt(pool *client.Client, epoch uint32) {
 	c.T.Helper()
 	c.until(fmt.Sprintf("all tasks run at epoch %d", epoch), func() bool {
 		have, run := map[string]int{}, true
@@ -108,9 +108,9 @@ func (c *realCluster) inLine(pool *client.Client, epoch uint32) {
 	})
 }
 
-// runsWithGPUs is as runs, without pods that ask for none.
-func (c *realCluster) runsWithGPUs(namespace string) (run, wait int) {
-	run, wait = c.runs(namespace)
+// countGPUPods is as runs, without pods that ask for none.
+func (c *realCluster) countGPUPods(namespace string) (run, wait int) {
+	run, wait = c.countPods(namespace)
 	for _, p := range c.pods(namespace) {
 		if p.Status.Phase == "Running" && strings.Contains(p.Metadata.Name, "-head") {
 			run--
@@ -119,12 +119,12 @@ func (c *realCluster) runsWithGPUs(namespace string) (run, wait int) {
 	return run, wait
 }
 
-// finish lets the programs of pods end well whose names begin so.
+// finish lets the pods with a name prefix succeed.
 func (c *realCluster) finish(namespace, begin string) {
 	for _, p := range c.pods(namespace) {
 		if strings.HasPrefix(p.Metadata.Name, begin) {
 			_, err := c.Call(c.ctx, http.MethodPatch, "/api/v1/namespaces/"+namespace+"/pods/"+p.Metadata.Name, object{"metadata": object{"annotations": object{"done": "yes"}}})
-			if err != nil && !strings.Contains(err.Error(), "404") { // it had to give way just now
+			if err != nil && !strings.Contains(err.Error(), "404") { // It has just been preempted.
 				c.T.Error(err)
 			}
 		}

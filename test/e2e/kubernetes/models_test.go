@@ -58,7 +58,7 @@ func TestKubernetesModels(t *testing.T) {
 	t.Parallel()
 	c := newNodeCluster(t, nodetest.Options{Version: controlplane.Oldest, Nodes: 1, GPUs: 1})
 	pool := c.install("queue: {min_runtime: 0s}")
-	c.knows(pool, 1)
+	c.awaitGPUs(pool, 1)
 	script := filepath.Join(c.real.Scratch, "engine.py")
 	harness.Must(t, os.WriteFile(script, []byte(counts), 0o644))
 	if _, err := pool.PutModel(c.ctx, apitype.ModelSpec{Name: "one", Command: []string{"python3", script, "one", "$PORT"}}); err == nil || !strings.Contains(err.Error(), "--image") {
@@ -76,7 +76,7 @@ func TestKubernetesModels(t *testing.T) {
 	c.kubectl("-n", "gpupool", "delete", "pod", "gpupool-0")
 	c.until("the server is back", func() bool { return c.serverAddress(c.ctx) != "" })
 	c.answers("two 2") // The same engine has outlived the server.
-	c.space("product")
+	c.manageNamespace("product")
 	_, err := pool.PutTenant(c.ctx, "product", apitype.TenantSpec{Guarantee: 1})
 	harness.Must(t, err)
 	c.job("product", "urgent", 1, 1, "true")
@@ -90,7 +90,7 @@ func TestUpstreamAPIServerRestart(t *testing.T) {
 	t.Parallel()
 	c := newNodeCluster(t, nodetest.Options{Nodes: 1, GPUs: 1})
 	pool := c.install("{}")
-	c.knows(pool, 1)
+	c.awaitGPUs(pool, 1)
 	script := filepath.Join(c.real.Scratch, "engine.py")
 	harness.Must(t, os.WriteFile(script, []byte(counts), 0o644))
 	_, err := pool.PutModel(c.ctx, apitype.ModelSpec{Name: "two", Image: nodetest.Python, Health: "/health", Command: []string{"python3", script, "two", "$PORT"}})
@@ -127,7 +127,7 @@ func TestUpstreamLlamaServer(t *testing.T) {
   containers: [{volumeMounts: [{name: models, mountPath: /models}], envFrom: [{secretRef: {name: registry}}]}]
 `), 0o644))
 	pool := c.install("kubernetes: {pod_template: " + template + "}")
-	c.knows(pool, 1)
+	c.awaitGPUs(pool, 1)
 	c.kubectl("-n", "gpupool", "create", "secret", "generic", "registry", "--from-literal=FIRST=one")
 	_, err = pool.PutTenant(c.ctx, modelserving.Tenant, apitype.TenantSpec{})
 	harness.Must(t, err)

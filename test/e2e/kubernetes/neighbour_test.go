@@ -21,16 +21,16 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// wire leads to an address. While it is cut nothing gets through, and what was said meanwhile arrives late.
-type wire struct {
+// partitionProxy is a TCP proxy that can simulate a partition. Bytes sent during one arrive afterwards.
+type partitionProxy struct {
 	net.Listener
 	cut sync.RWMutex
 }
 
-func newWire(t testing.TB, to string) *wire {
+func newPartitionProxy(t testing.TB, to string) *partitionProxy {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	harness.Must(t, err)
-	w := &wire{Listener: l}
+	w := &partitionProxy{Listener: l}
 	t.Cleanup(func() { l.Close() }) //nolint:errcheck // of a test
 	go func() {
 		for {
@@ -52,7 +52,7 @@ func newWire(t testing.TB, to string) *wire {
 	return w
 }
 
-func (w *wire) carry(from, to net.Conn) {
+func (w *partitionProxy) carry(from, to net.Conn) {
 	defer to.Close()
 	for b := make([]byte, 32<<10); ; {
 		n, err := from.Read(b)
@@ -65,8 +65,8 @@ func (w *wire) carry(from, to net.Conn) {
 	}
 }
 
-// borrows lets the jobs of the namespace research visit another cluster, over a wire.
-func (c *realCluster) borrows(from *realCluster) *wire {
+// connectNeighbour lets the Jobs of the namespace research run in another cluster, through a proxy.
+func (c *realCluster) connectNeighbour(from *realCluster) *partitionProxy {
 	harness.Must(c.T, from.Apply(from.ctx, install.Objects, "visitors.yaml"))
 	file, err := from.As(from.ctx, "visitors", "visitor")
 	harness.Must(c.T, err)
@@ -76,7 +76,7 @@ func (c *realCluster) borrows(from *realCluster) *wire {
 	address, _, _ := strings.Cut(rest, `"`)
 	u, err := url.Parse(address)
 	harness.Must(c.T, err)
-	w := newWire(c.T, u.Host)
+	w := newPartitionProxy(c.T, u.Host)
 	dir := c.T.TempDir()
 	harness.Must(c.T, os.WriteFile(filepath.Join(dir, "south"), bytes.ReplaceAll(text, []byte(u.Host), []byte(w.Addr().String())), 0o600))
 	harness.Must(c.T, os.WriteFile(filepath.Join(dir, "settings.yaml"), fmt.Appendf(nil, `queue: {min_runtime: 0s}
@@ -98,8 +98,8 @@ func (c *realCluster) running(namespace, job string) (n int) {
 	return n
 }
 
-// TestKubernetesNeighbour: jobs that wait use the idle GPUs of another cluster, which recalls them as it does its own. When
-// the line between the two is cut for a minute, a job begins again at home, and never runs in both.
+// TestKubernetesNeighbour runs queued Jobs on another cluster's idle GPUs, where they can be preempted. During a
+// partition a Job restarts in its own cluster, and never runs in both.
 func TestKubernetesNeighbour(t *testing.T) {
 	t.Parallel()
 	south, home := newCluster(t, 1), newCluster(t, 1)
@@ -107,10 +107,10 @@ func TestKubernetesNeighbour(t *testing.T) {
 	defer done()
 	south.ctx, home.ctx = ctx, ctx
 	lender := south.Ready(ctx)
-	line := home.borrows(south)
+	line := home.connectNeighbour(south)
 	home.Ready(home.ctx)
-	home.space("research")
-	home.space("product")
+	home.manageNamespace("research")
+	home.manageNamespace("product")
 	home.job("product", "first", 1, 8, "sleep", "infinity")
 	home.until("the cluster is full", func() bool { return home.running("product", "first") == 1 })
 	home.job("research", "quick", 2, 2, "exit", "0")
@@ -127,17 +127,17 @@ func TestKubernetesNeighbour(t *testing.T) {
 	})
 	_, err := lender.PutTenant(south.ctx, "owner", apitype.TenantSpec{Guarantee: 8})
 	harness.Must(t, err)
-	south.space("owner")
+	south.manageNamespace("owner")
 	south.job("owner", "urgent", 1, 8, "exit", "0")
 	south.until("the owner has its GPUs", func() bool { return south.jobHas("owner", "urgent", "Complete") })
 	home.job("research", "rogue", 1, 4, "sleep", "infinity")
-	home.until("both are there, as is known at home", func() bool { // else it waits for the line, however long that is cut
+	home.until("both are there, as is known at home", func() bool { // Otherwise it would wait for the partition to heal.
 		text, err := home.Call(ctx, http.MethodGet, "/apis/batch/v1/namespaces/research/jobs", nil)
 		harness.Must(t, err)
 		return strings.Count(string(text), `"gpupool.dev/begun":"true"`) == 2 && south.running("visitors", "train")+south.running("visitors", "rogue") == 2
 	})
 
-	home.StopWith(syscall.SIGKILL) // one that begins anew knows who is away
+	home.StopWith(syscall.SIGKILL) // A restarted server must remember the remote Jobs.
 	home.Start()
 	line.cut.Lock()
 	cut := time.Now()

@@ -18,13 +18,13 @@ import (
 // printSize waits for the size of the test's terminal, which a container runtime sets after the program has started.
 const printSize = `until [ "$(stty size)" = "31 101" ]; do sleep 0.1; done; stty size | tr ' ' x`
 
-// TestKubernetesNode: in pods that truly run, input, output, exit codes, terminals, programs beside them and ports are as
-// on one machine; and a pod that must give way saves its work within its grace.
+// TestKubernetesNode checks input, output, exit codes, terminals, exec and port forwarding on a real kubelet, and
+// that a preempted pod can checkpoint within its grace period.
 func TestKubernetesNode(t *testing.T) {
 	t.Parallel()
 	c := newNodeCluster(t, nodetest.Options{Nodes: 1, GPUs: 2})
 	pool := c.install("queue: {min_runtime: 0s}")
-	c.knows(pool, 2)
+	c.awaitGPUs(pool, 2)
 
 	cmd, out, errs := harness.Capture(c.Command(c.ctx, "run", "--gpus", "1", "--image", nodetest.Python, "-e", "WHO=$you", "--", "sh", "-c", "cat; echo for \"$WHO\" $((6*7)); exit 3"))
 	cmd.Stdin = strings.NewReader("piped\n")
@@ -61,11 +61,11 @@ func TestKubernetesNode(t *testing.T) {
 	u.ExpectExit(7)
 
 	c.forwards(pool)
-	c.savesWork(pool)
+	c.checkGracePeriod(pool)
 }
 
-// knows waits until the pool has so many GPUs.
-func (c *realCluster) knows(pool *client.Client, gpus int) {
+// awaitGPUs waits until the pool has a given number of GPUs.
+func (c *realCluster) awaitGPUs(pool *client.Client, gpus int) {
 	c.until("the pool knows the nodes", func() bool {
 		all, err := client.All(pool.GPUs(c.ctx, client.GPUQuery{}))
 		harness.Must(c.T, err)
@@ -102,10 +102,10 @@ func (c *nodeCluster) forwards(pool *client.Client) {
 	harness.Must(c.T, err)
 }
 
-// savesWork lets a service give way to a job that has a right to its GPUs, and come back.
-func (c *nodeCluster) savesWork(pool *client.Client) {
-	c.space("research")
-	c.space("product")
+// checkGracePeriod preempts a service for a Job within its guaranteed quota, and waits for the service to return.
+func (c *nodeCluster) checkGracePeriod(pool *client.Client) {
+	c.manageNamespace("research")
+	c.manageNamespace("product")
 	file := filepath.Join(c.real.Home, "did")
 	spec := withHome(template(2, "sh", "-c", "trap 'sleep 1; echo saved >>/home/did; exit' TERM; echo began >>/home/did; sleep 9999 & wait"))
 	spec["terminationGracePeriodSeconds"] = 120

@@ -71,7 +71,7 @@ func TestUpstreamNVIDIA(t *testing.T) {
 	t.Parallel()
 	c := newNodeCluster(t, nodetest.Options{GPUs: 1})
 	pool := c.install("{}")
-	c.space("research")
+	c.manageNamespace("research")
 	for _, l := range layouts() {
 		t.Run(l.name, func(t *testing.T) {
 			c := c.in(t)
@@ -99,7 +99,7 @@ func TestUpstreamNVIDIA(t *testing.T) {
 			c.create("v1", "Pod", "research/"+l.name, object{"spec": spec})
 			var task apitype.Task
 			c.until("its pod runs", func() bool { task = c.task(pool, "Pod/"+l.name); return task.State == "running" })
-			c.says("pods/"+l.name+"/log", map[bool]string{true: "MIG-", false: "GPU-"}[strings.Contains(l.models, "MIG")])
+			c.awaitText("pods/"+l.name+"/log", map[bool]string{true: "MIG-", false: "GPU-"}[strings.Contains(l.models, "MIG")])
 			if task.Enforcement != l.isolation {
 				t.Errorf("its isolation is %q, wanted %q", task.Enforcement, l.isolation)
 			}

@@ -89,7 +89,7 @@ func (x *contest) run() {
 		if x.mode == "unmanaged" {
 			x.create("v1", "Namespace", namespace, object{})
 		} else {
-			x.space(namespace)
+			x.manageNamespace(namespace)
 			_, err := x.pool.PutTenant(x.ctx, namespace, apitype.TenantSpec{Guarantee: float64(guarantees[i])})
 			harness.Must(x.T, err)
 		}

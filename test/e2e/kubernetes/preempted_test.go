@@ -130,11 +130,11 @@ func preemptOnOneMachine(t *testing.T, trainer []string) {
 func preemptOnKubernetes(t *testing.T, trainer []string, mounts ...string) {
 	c := newNodeCluster(t, nodetest.Options{Nodes: 1, GPUs: 1, Mounts: mounts})
 	pool := c.install("queue: {min_runtime: 0s}")
-	c.knows(pool, 1)
+	c.awaitGPUs(pool, 1)
 	newPreemption(c.ctx, t, pool, nodetest.Python, filepath.Join(c.real.Scratch, "task")).asTask(trainer)
 
 	p := newPreemption(c.ctx, t, pool, nodetest.Python, filepath.Join(c.real.Scratch, "job"))
-	c.space("research")
+	c.manageNamespace("research")
 	spec := template(1, slices.Concat(trainer, []string{p.dir})...)
 	spec["containers"].([]object)[0]["image"] = nodetest.Python
 	spec["restartPolicy"], spec["terminationGracePeriodSeconds"] = "Never", 120

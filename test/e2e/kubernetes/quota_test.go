@@ -33,11 +33,11 @@ func TestKubernetesQuota(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 0)
 	pool := c.Ready(c.ctx)
-	c.space("research")
+	c.manageNamespace("research")
 	for i, product := range []string{productSXM, productPCIe, productSXM, productSXM} {
 		c.labelledNode(fmt.Sprint("node-", i), 4, object{"zone": fmt.Sprint("zone-", i%2), "nvidia.com/gpu.product": product})
 	}
-	c.cutNode("mig", "NVIDIA-H100-80GB-HBM3", 1, object{smallMIG: "7"})
+	c.migNode("mig", "NVIDIA-H100-80GB-HBM3", 1, object{smallMIG: "7"})
 	c.until("the nodes are known", func() bool { return c.countGPUs(pool, func(g apitype.GPU) bool { return g.Health == "ok" }) == 17 })
 	for _, step := range []struct {
 		name string
@@ -61,7 +61,7 @@ func TestKubernetesQuota(t *testing.T) {
 // sharesTenant: two namespaces share one quota once the configuration says so. The server finds the change in its file
 // by itself, as it must when Helm has replaced a Secret.
 func sharesTenant(c *realCluster, pool *client.Client) {
-	c.space("research-dev")
+	c.manageNamespace("research-dev")
 	config, err := os.OpenFile(c.Flags[2], os.O_APPEND|os.O_WRONLY, 0)
 	harness.Must(c.T, err)
 	_, err = config.WriteString("\ntenants: [{name: lab, limit_gpus: 1, namespaces: [research, research-dev]}]\n")
@@ -82,9 +82,9 @@ func sharesTenant(c *realCluster, pool *client.Client) {
 // selectsProduct: two products have one model name. A pod goes to the one that it selects, at its first attempt.
 func selectsProduct(c *realCluster, pool *client.Client) {
 	c.bare("ballast", 1, onHost("node-0"))
-	c.goesTo("ballast", "node-0")
+	c.awaitBoundTo("ballast", "node-0")
 	c.bare("pcie", 1, object{"nodeSelector": object{"nvidia.com/gpu.product": productPCIe}})
-	c.goesTo("pcie", "node-1")
+	c.awaitBoundTo("pcie", "node-1")
 	if x := c.task(pool, "Pod/pcie"); x.Epoch != 1 {
 		c.T.Errorf("it took %d attempts: %s", x.Epoch, x.Reason.Message)
 	}
@@ -100,7 +100,7 @@ func followsScheduler(c *realCluster, pool *client.Client) {
 	c.until("one GPU is held on each node", func() bool {
 		held := map[string]int{}
 		c.countGPUs(pool, func(g apitype.GPU) bool { held[g.Host] += g.Milli; return true })
-		run, wait := c.runs("research")
+		run, wait := c.countPods("research")
 		return run == 4 && wait == 0 && maps.Equal(held, map[string]int{"node-0": 1000, "node-1": 1000, "node-2": 1000, "node-3": 1000, "mig": 0})
 	})
 	c.change("/api/v1/nodes/node-3", object{"metadata": object{"labels": object{"pool": "new"}}})
@@ -112,11 +112,11 @@ func followsScheduler(c *realCluster, pool *client.Client) {
 // avoidsCordonedNode: the engine prefers a partly used node, and has not heard of its cordon yet.
 func avoidsCordonedNode(c *realCluster, _ *client.Client) {
 	c.bare("ballast", 1, onHost("node-0"))
-	c.goesTo("ballast", "node-0")
+	c.awaitBoundTo("ballast", "node-0")
 	c.change("/api/v1/nodes/node-0", object{"spec": object{"unschedulable": true}})
 	c.bare("bare", 1, nil)
 	c.jobOf("job", 0, template(1, "sleep", "infinity"))
-	c.until("all run", func() bool { run, _ := c.runs("research"); return run == 3 })
+	c.until("all run", func() bool { run, _ := c.countPods("research"); return run == 3 })
 	c.change("/api/v1/nodes/node-0", object{"spec": object{"unschedulable": false}})
 }
 
@@ -127,7 +127,7 @@ func limitsRandomPods(c *realCluster, pool *client.Client) {
 	limits := map[string]int{"small": 3, "medium": 6, "large": 12}
 	tenants := slices.Sorted(maps.Keys(limits))
 	for _, name := range tenants {
-		c.space(name)
+		c.manageNamespace(name)
 		_, err := pool.PutTenant(c.ctx, name, apitype.TenantSpec{LimitGPUs: float64(limits[name])})
 		harness.Must(c.T, err)
 	}
@@ -245,8 +245,8 @@ func limitsLargeSelection(c *realCluster, pool *client.Client) {
 		c.bare(name, 1, object{"nodeSelector": object{"zone": "large"}})
 		c.until("it has a task", func() bool { return c.task(pool, "Pod/"+name).ID != 0 })
 	}
-	c.says("events", "of its quota limit of 1")
-	c.until("one runs", func() bool { run, wait := c.runs("research"); return run == 1 && wait == 1 })
+	c.awaitText("events", "of its quota limit of 1")
+	c.until("one runs", func() bool { run, wait := c.countPods("research"); return run == 1 && wait == 1 })
 	if node := c.runningOn("research", "first"); !strings.HasPrefix(node, "large-") {
 		c.T.Errorf("it runs on %q", node)
 	}

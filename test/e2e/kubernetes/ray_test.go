@@ -13,14 +13,14 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// TestKubernetesRay: a script runs here, and its workers in pods that know nothing of gpupool. One is taken back in the
-// middle of its work, which Ray does again and does not count. The last one goes when it idles, before the script ends.
+// TestKubernetesRay runs a local driver with workers in pods. Ray must retry a preempted worker's tasks without
+// counting a failure, and an idle worker must be released before the driver ends.
 func TestKubernetesRay(t *testing.T) {
 	t.Parallel()
 	ray := hosttest.Ray(t)
 	c := newNodeCluster(t, nodetest.Options{Nodes: 1, GPUs: 1, Mounts: pythonMounts(t, filepath.Join(ray, "python3"))})
 	pool := c.install("queue: {min_runtime: 0s}")
-	c.knows(pool, 1)
+	c.awaitGPUs(pool, 1)
 	dir := c.real.Scratch
 	stubborn, err := os.ReadFile("../../../testdata/ray/stubborn.py")
 	harness.Must(t, err)

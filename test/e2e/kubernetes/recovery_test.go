@@ -21,8 +21,8 @@ func TestKubernetesRecovery(t *testing.T) {
 	t.Parallel()
 	c := newNodeCluster(t, nodetest.Options{Nodes: 2, GPUs: 4})
 	pool := c.install("queue: {min_runtime: 0s}")
-	c.space("research")
-	c.space("product")
+	c.manageNamespace("research")
+	c.manageNamespace("product")
 	for _, step := range []struct {
 		name string
 		run  func(*nodeCluster, *client.Client)
@@ -53,7 +53,7 @@ func preemptsStartingAndSaving(c *nodeCluster, pool *client.Client) {
 	stuck["containers"].([]object)[0]["image"] = nodetest.MissingImage
 	c.jobOf("stuck", 0, stuck)
 	c.job("research", "saves", 1, 1, "sh", "-c", `trap "exit 0" TERM; while :; do sleep 0.2; done`)
-	c.says("pods", `"reason":"ImagePullBackOff"`)
+	c.awaitText("pods", `"reason":"ImagePullBackOff"`)
 	c.until("the other runs", func() bool { return c.task(pool, "Job/saves").State == "running" })
 	before := c.task(pool, "Job/saves")
 
@@ -66,7 +66,7 @@ func preemptsStartingAndSaving(c *nodeCluster, pool *client.Client) {
 		c.T.Errorf("it lost its queue position: task %d became %d", before.ID, after.ID)
 	}
 	for _, job := range []string{"saves", "stuck"} {
-		c.says("events?fieldSelector=involvedObject.name="+job, "suspended by gpupool: preempted by")
+		c.awaitText("events?fieldSelector=involvedObject.name="+job, "suspended by gpupool: preempted by")
 	}
 
 	// Bare pods cannot be preempted, so they would never get GPUs that are guaranteed to another tenant.
@@ -93,7 +93,7 @@ func avoidsUnhealthyGPU(c *nodeCluster, pool *client.Client) {
 	c.bare("full", 4, onHost("node1"))
 	c.bare("three", 3, onHost("node2"))
 	c.bare("one", 1, onHost("node2"))
-	c.until("both nodes are full", func() bool { run, _ := c.runs("research"); return run == 3 })
+	c.until("both nodes are full", func() bool { run, _ := c.countPods("research"); return run == 3 })
 	c.bare("next", 1, nil)
 	c.until("it is queued", func() bool { return c.task(pool, "Pod/next").State == "queued" })
 	node.SetHealthy(node.Devices()[0], false)
@@ -103,13 +103,13 @@ func avoidsUnhealthyGPU(c *nodeCluster, pool *client.Client) {
 	})
 	c.kubectl("-n", "research", "delete", "pod", "one")
 	c.kubectl("-n", "research", "delete", "pod", "full")
-	c.goesTo("next", "node1")
+	c.awaitBoundTo("next", "node1")
 }
 
 // avoidsRejectingKubelet: bin packing prefers node2, whose kubelet rejects every GPU pod.
 func avoidsRejectingKubelet(c *nodeCluster, pool *client.Client) {
 	c.bare("ballast", 1, onHost("node2"))
-	c.until("node2 is partly used", func() bool { run, _ := c.runs("research"); return run == 1 })
+	c.until("node2 is partly used", func() bool { run, _ := c.countPods("research"); return run == 1 })
 	c.real.Nodes[1].RefuseAllocations(true)
 	defer c.real.Nodes[1].RefuseAllocations(false)
 
@@ -123,13 +123,13 @@ func avoidsRejectingKubelet(c *nodeCluster, pool *client.Client) {
 	if x := c.task(pool, "Job/rejected"); x.Epoch != 2 || !c.jobHas("research", "rejected", "Complete") {
 		c.T.Errorf("the Job's second attempt did not avoid node2: %+v", x)
 	}
-	c.says("pods", `"reason":"NodeFailure"`) // the condition that its podFailurePolicy ignores
+	c.awaitText("pods", `"reason":"NodeFailure"`) // the condition that its podFailurePolicy ignores
 }
 
 // survivesDeadNode: a Job and a task of gpupool's own go on elsewhere, and no failure is counted.
 func survivesDeadNode(c *nodeCluster, pool *client.Client) {
 	c.bare("ballast", 1, onHost("node2"))
-	c.until("node2 is partly used", func() bool { run, _ := c.runs("research"); return run == 1 })
+	c.until("node2 is partly used", func() bool { run, _ := c.countPods("research"); return run == 1 })
 	c.job("research", "survives", 1, 1, "sleep", "1000")
 	own, err := pool.Submit(c.ctx, apitype.TaskSpec{Name: "own", GPUs: "1", Image: nodetest.Busybox, Command: []string{"sleep", "1000"}}, "")
 	harness.Must(c.T, err)

@@ -27,18 +27,18 @@ func TestKubernetesReplicas(t *testing.T) {
 	c.StopWith(syscall.SIGKILL) // the replicas take its place
 	all := c.replicas(2)
 	harness.WaitLeader(c.ctx, t, all)
-	c.space("research")
-	c.space("product")
+	c.manageNamespace("research")
+	c.manageNamespace("product")
 	c.job("product", "long", 1, 8, "sleep", "infinity")
-	c.until("the long job runs", func() bool { run, _ := c.runs("product"); return run == 1 })
+	c.until("the long job runs", func() bool { run, _ := c.countPods("product"); return run == 1 })
 	long := c.pods("product")[0].Metadata.UID
 
 	over := make(chan struct{})
 	var others sync.WaitGroup
 	stop := sync.OnceFunc(func() { close(over); others.Wait() })
 	defer stop()
-	others.Go(func() { c.counts(over) })
-	others.Go(func() { (&crowd{realCluster: c}).work(over) })
+	others.Go(func() { c.checkNoDoubleBooking(over) })
+	others.Go(func() { (&jobGenerator{realCluster: c}).work(over) })
 	for i, sig := range []syscall.Signal{syscall.SIGKILL, syscall.SIGSTOP, syscall.SIGTERM} {
 		old := harness.WaitLeader(c.ctx, t, all)
 		other := all[1-slices.Index(all, old)]

@@ -388,7 +388,7 @@ func (c *labCluster) runsAtHome() {
 }
 
 func (c *labCluster) showsAdoptedLogs() {
-	c.space("research")
+	c.manageNamespace("research")
 	c.job("research", "train", 1, 1, "sh", "-c", "echo epoch 1; "+awaitFile("done")+"echo epoch 2")
 	admin := func(args ...string) harness.Result { return harness.Run(c.typedBy(0, args...)) }
 	var id string

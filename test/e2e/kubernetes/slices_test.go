@@ -14,8 +14,8 @@ import (
 	"github.com/gpupool/gpupool/test/harness"
 )
 
-// cutNode adds a node whose H100s others have cut by MIG. Its device plugin says what there is as NVIDIA's does.
-func (c *realCluster) cutNode(name, product string, gpus int, resources object) {
+// migNode adds a node with static MIG instances, advertised as NVIDIA's device plugin does.
+func (c *realCluster) migNode(name, product string, gpus int, resources object) {
 	has := object{"cpu": "64", "memory": "512Gi", "pods": "110"}
 	maps.Copy(has, resources)
 	harness.Must(c.T, c.Make(c.ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": has, "allocatable": has}, "metadata": object{
@@ -23,8 +23,8 @@ func (c *realCluster) cutNode(name, product string, gpus int, resources object) 
 	}}))
 }
 
-// asking makes a Job of one pod that asks for a resource, and perhaps by an annotation for less.
-func (c *realCluster) asking(name, resource, less string, command ...string) {
+// jobRequesting creates a Job of one pod that requests a resource, optionally with the annotation for a fraction.
+func (c *realCluster) jobRequesting(name, resource, less string, command ...string) {
 	spec := template(0, command...)
 	spec["restartPolicy"] = "Never"
 	spec["containers"].([]object)[0]["resources"] = object{"limits": object{resource: "1"}} //nolint:forcetypeassert // made above
@@ -33,7 +33,7 @@ func (c *realCluster) asking(name, resource, less string, command ...string) {
 	}}))
 }
 
-// placed is where the pod of a Job runs, and what it has; "" = it does not run.
+// placed returns the node and resources of a Job's pod, or "" if it is not running.
 func (c *realCluster) placed(namespace, job string) string {
 	text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/"+namespace+"/pods", nil)
 	harness.Must(c.T, err)
@@ -58,15 +58,15 @@ func (c *realCluster) placed(namespace, job string) string {
 	return ""
 }
 
-// TestKubernetesSlices: GPUs that a cluster's admins have cut by MIG are used as they are cut, whichever way the device
-// plugin offers their instances. Who asks for a part of a GPU gets the smallest that is large enough.
+// TestKubernetesSlices uses static MIG instances under both strategies of the device plugin. A request for a
+// fraction gets the smallest instance that fits.
 func TestKubernetesSlices(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1) // and 8 whole ones
-	c.cutNode("mixed", "NVIDIA-H100-80GB-HBM3", 2, object{"nvidia.com/mig-1g.10gb": "4", "nvidia.com/mig-2g.20gb": "2", "nvidia.com/mig-3g.40gb": "2"})
-	c.cutNode("single", "NVIDIA-H100-80GB-HBM3-MIG-4g.40gb", 1, object{"nvidia.com/gpu": "1"})
+	c.migNode("mixed", "NVIDIA-H100-80GB-HBM3", 2, object{"nvidia.com/mig-1g.10gb": "4", "nvidia.com/mig-2g.20gb": "2", "nvidia.com/mig-3g.40gb": "2"})
+	c.migNode("single", "NVIDIA-H100-80GB-HBM3-MIG-4g.40gb", 1, object{"nvidia.com/gpu": "1"})
 	pool := c.Ready(c.ctx)
-	c.space("research")
+	c.manageNamespace("research")
 	c.until("the gate knows the instances", func() bool {
 		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/gpupool/serviceaccounts/gpupool", nil)
 		harness.Must(t, err)
@@ -80,7 +80,7 @@ func TestKubernetesSlices(t *testing.T) {
 		{"most", "nvidia.com/gpu", "0.9", "node-0 map[nvidia.com/gpu:1]"},
 		{"whole", "nvidia.com/gpu", "", "node-0 map[nvidia.com/gpu:1]"},
 	} {
-		c.asking(x.name, x.resource, x.less, "sleep", "infinity")
+		c.jobRequesting(x.name, x.resource, x.less, "sleep", "infinity")
 		c.until(x.name+" runs on "+x.on, func() bool {
 			on := c.placed("research", x.name)
 			if on != "" && on != x.on {
@@ -89,8 +89,8 @@ func TestKubernetesSlices(t *testing.T) {
 			return on != ""
 		})
 	}
-	c.asking("more", "nvidia.com/mig-3g.40gb", "", "sleep", "infinity")
-	c.asking("waits", "nvidia.com/mig-3g.40gb", "", "sleep", "infinity")
+	c.jobRequesting("more", "nvidia.com/mig-3g.40gb", "", "sleep", "infinity")
+	c.jobRequesting("waits", "nvidia.com/mig-3g.40gb", "", "sleep", "infinity")
 	c.until("the last one waits, as there are two such instances", func() bool {
 		text, err := c.Call(c.ctx, http.MethodGet, "/api/v1/namespaces/research/events", nil)
 		harness.Must(t, err)
@@ -125,20 +125,20 @@ func TestKubernetesSlices(t *testing.T) {
 func TestKubernetesFractionsTakeWhatIsFree(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 0)
-	c.cutNode("mixed", "NVIDIA-H100-80GB-HBM3", 1, object{"nvidia.com/mig-1g.10gb": "1", "nvidia.com/mig-2g.20gb": "1"})
-	c.cutNode("whole", "NVIDIA-H100-80GB-HBM3", 2, object{"nvidia.com/gpu": "2"})
+	c.migNode("mixed", "NVIDIA-H100-80GB-HBM3", 1, object{"nvidia.com/mig-1g.10gb": "1", "nvidia.com/mig-2g.20gb": "1"})
+	c.migNode("whole", "NVIDIA-H100-80GB-HBM3", 2, object{"nvidia.com/gpu": "2"})
 	c.Ready(c.ctx)
-	c.space("research")
+	c.manageNamespace("research")
 	c.until("admission knows what is free", func() bool {
 		return strings.Contains(fmt.Sprint(listItems[object](c, "/api/v1/namespaces/gpupool/serviceaccounts")), "nvidia.com/gpu,nvidia.com/mig-1g.10gb")
 	})
-	c.asking("huge", "nvidia.com/gpu", "200GiB", "sleep", "infinity")
+	c.jobRequesting("huge", "nvidia.com/gpu", "200GiB", "sleep", "infinity")
 	labels := object{"app": "small"}
 	harness.Must(t, c.Make(c.ctx, object{"apiVersion": "apps/v1", "kind": "Deployment", "metadata": object{"name": "small", "namespace": "research"}, "spec": object{
 		"replicas": 3, "selector": object{"matchLabels": labels},
 		"template": object{"metadata": object{"labels": labels, "annotations": object{"gpupool.dev/gpus": "1/7"}}, "spec": template(1, "sleep", "infinity")},
 	}}))
-	c.until("all three run", func() bool { run, _ := c.runs("research"); return run >= 3 })
+	c.until("all three run", func() bool { run, _ := c.countPods("research"); return run >= 3 })
 	if on := c.placed("research", "huge"); on != "" {
 		t.Errorf("a pod that needs 200GiB runs on %s", on)
 	}

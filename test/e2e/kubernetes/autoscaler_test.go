@@ -54,7 +54,7 @@ func TestKubernetesGrows(t *testing.T) {
 	harness.Must(t, err)
 	_, err = c.Call(c.ctx, http.MethodPatch, "/api/v1/namespaces/gpupool", object{"metadata": object{"labels": object{"pod-security.kubernetes.io/enforce": "restricted"}}})
 	harness.Must(t, err)
-	c.space("research")
+	c.manageNamespace("research")
 	c.declaredGang("first", 2)
 	c.declaredGang("second", 2)
 	for _, node := range []string{"one", "two"} {
@@ -65,9 +65,9 @@ func TestKubernetesGrows(t *testing.T) {
 			}
 			return len(all) == 2 && triggersScaleUp(all[0]) && triggersScaleUp(all[1])
 		})
-		c.cutNode(node, "NVIDIA-H100-80GB-HBM3", 8, object{"nvidia.com/gpu": "8"})
+		c.migNode(node, "NVIDIA-H100-80GB-HBM3", 8, object{"nvidia.com/gpu": "8"})
 	}
-	c.until("it runs", func() bool { run, _ := c.runs("research"); return run == 2 })
+	c.until("it runs", func() bool { run, _ := c.countPods("research"); return run == 2 })
 	c.until("nothing more is asked for", func() bool { return len(c.pods("gpupool")) == 0 })
 }
 
@@ -78,11 +78,11 @@ func TestUpstreamKarpenter(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 0)
 	c.Ready(c.ctx)
-	c.space("research")
+	c.manageNamespace("research")
 	c.startKarpenter()
 	expect := func(what string, pods, nodes int) {
 		c.until(what, func() bool {
-			run, _ := c.runs("research")
+			run, _ := c.countPods("research")
 			has := len(listItems[object](c, "/api/v1/nodes"))
 			if nodes > 0 && has > nodes {
 				t.Fatalf("%s: Karpenter has added %d nodes, and %d are needed", what, has, nodes)
