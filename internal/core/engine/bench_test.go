@@ -53,7 +53,7 @@ func newTenantsWorld(gpus int, share float64, tenants int) *benchWorld {
 		if misses++; placed {
 			misses = 0
 		} else {
-			w.step(Cancel{id, "bench"})
+			w.step(Cancel{Task: id, By: "bench"})
 		}
 	}
 	return w
@@ -147,7 +147,7 @@ func benchSubmit(b *testing.B, w *benchWorld) {
 		if len(waiting) == batch {
 			b.StopTimer()
 			for _, id := range waiting {
-				w.step(Cancel{id, "bench"})
+				w.step(Cancel{Task: id, By: "bench"})
 			}
 			waiting = waiting[:0]
 			b.StartTimer()
@@ -168,7 +168,7 @@ func benchPlace(b *testing.B, w *benchWorld) {
 		if len(placed) == batch {
 			b.StopTimer()
 			for _, id := range placed {
-				w.step(Cancel{id, "bench"})
+				w.step(Cancel{Task: id, By: "bench"})
 			}
 			placed = placed[:0]
 			b.StartTimer()

@@ -89,7 +89,7 @@ func (cl *clients) expire(l *Lease) {
 	case l.Until() > cl.now:
 		cl.timers.Add(l.Until(), timer.Lease, l.owner(0))
 	case l.Recalled:
-		why, _, _ := strings.Cut(t.Reason.Msg, releaseHint)
+		why := strings.TrimSuffix(t.Reason.Msg, releaseHint(l.Expires))
 		cl.lifecycle.close(l, work.Failed, work.Reasonf(t.Reason.Code, "not released within its grace period: %s", why))
 	case l.renewedAt != 0: // otherwise the server has just started, and Resume renews it
 		cl.lifecycle.close(l, work.Failed, work.Reasonf(work.LeaseExpired, "the lease was not renewed within %s", t.Spec.LeaseTTL))

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -116,11 +117,11 @@ func (ts *taskStore) validateDependencies(s *work.Spec) error {
 	for _, id := range s.Dependencies() {
 		o := ts.tasks[id]
 		if o == nil || o.Spec.Tenant != s.Tenant {
-			return work.Errorf(work.CodeNotFound, "dependency task %d not found; ended tasks are retained only for a while", id)
+			return dependencyError(work.CodeNotFound, "dependency task %d not found; ended tasks are retained only for a while", id)
 		}
 	}
 	if i := slices.IndexFunc(s.AfterFailure, ts.allSucceeded); i >= 0 {
-		return work.Errorf(work.CodeConflict, "dependency task %d has already succeeded: use after-any to run regardless", s.AfterFailure[i])
+		return dependencyError(work.CodeConflict, "dependency task %d has already succeeded: use after-any to run regardless", s.AfterFailure[i])
 	}
 	for _, id := range slices.Concat(s.After, s.AfterEach) {
 		if a := ts.arrays[id]; a != nil && len(a.tasks) < a.size { // Earlier releases dropped the tasks of an array one by one.
@@ -130,9 +131,13 @@ func (ts *taskStore) validateDependencies(s *work.Spec) error {
 	for _, id := range s.After {
 		for _, id := range ts.arrays.members(id) {
 			if o := ts.tasks[id]; o != nil && o.State.Terminal() && o.State != work.Succeeded {
-				return work.Errorf(work.CodeConflict, "dependency task %d has already ended in state %s: use after-any to run regardless", id, o.State)
+				return dependencyError(work.CodeConflict, "dependency task %d has already ended in state %s: use after-any to run regardless", id, o.State)
 			}
 		}
 	}
 	return nil
+}
+
+func dependencyError(code work.Code, format string, args ...any) error {
+	return &work.Error{Code: code, Msg: fmt.Sprintf(format, args...), Field: work.FieldDependencies}
 }

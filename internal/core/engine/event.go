@@ -31,8 +31,12 @@ type (
 type (
 	// Submit asks to accept a task. The reply is Output.Task.
 	Submit struct{ Spec work.Spec }
-	// Cancel asks to end a task. By is who asked.
-	Cancel taskRequest
+	// Cancel ends a task.
+	Cancel struct {
+		Task   work.TaskID
+		By     string // describes the caller in messages
+		Caller string // the name of the user or token, if any; see work.Reason.By
+	}
 	// Hold holds or releases a queued task.
 	Hold Held
 	// Checkpoint reports that a running task has written a checkpoint.

@@ -331,7 +331,10 @@ func (lc *lifecycle) restart(t *Task, move work.MoveKind, to *work.Request, why 
 	lc.close(t.lease, work.Queued, why)
 }
 
-const releaseHint = ": release it"
+// releaseHint is appended to the reason of a recalled lease until its deadline.
+func releaseHint(deadline work.Time) string {
+	return ": release it before " + deadline.Std().Format(time.TimeOnly) + " UTC, when it is revoked, and request a new lease"
+}
 
 // recallLease asks an external client to return its lease within its grace period.
 func (lc *lifecycle) recallLease(l *Lease, why work.Reason, forWhom work.TaskID) {
@@ -339,7 +342,7 @@ func (lc *lifecycle) recallLease(l *Lease, why work.Reason, forWhom work.TaskID)
 		return
 	}
 	at := lc.now.Add(l.task.returnWithin())
-	why.Msg += releaseHint + " before " + at.Std().UTC().Format("15:04:05") + " UTC, when it is revoked, and request a new lease"
+	why.Msg += releaseHint(at)
 	lc.emit(Renewed{l.Task, l.Epoch, at})
 	lc.emit(Recalled{Task: l.Task, Epoch: l.Epoch, Reason: why, For: forWhom})
 }

@@ -75,7 +75,7 @@ func withdrawn(p mutator) (Phase, error) {
 	out := m.e.Step(m.now, Submit{work.Spec{Tenant: "b", Pool: "p", Command: []string{"x"}, Request: work.Request{GPUs: 1}}})
 	waits := out.Task
 	m.take(out)
-	m.take(m.e.Step(m.now, Cancel{waits, "ann"}))
+	m.take(m.e.Step(m.now, Cancel{Task: waits, By: "ann"}))
 	m.take(m.e.Step(m.now, SuspendDone{Owner: o}))
 	return m.e.tasks[id].lease.Parts[0].Phase, m.err
 }

@@ -109,7 +109,7 @@ func (n *neighbourhood) misbehave() {
 			n.step(Book{pickOf(n.rng, "b", "c", "d"), "p", 1 + n.rng.IntN(8), n.now.Add(n.minutes(150) - time.Minute), n.minutes(120), "them"})
 		})
 	case what == 8:
-		n.try(func() { n.step(pickOf[Event](n.rng, Cancel{some(), "them"}, Preempt{some(), "them"})) })
+		n.try(func() { n.step(pickOf[Event](n.rng, Cancel{Task: some(), By: "them"}, Preempt{some(), "them"})) })
 	case n.parking:
 		n.try(func() { n.step(pickOf[Event](n.rng, Park{some(), "them"}, Wake{some(), "them"})) })
 	}
@@ -238,7 +238,7 @@ func (n *neighbourhood) noteReservation(given *promise, f Reserved) *promise {
 func (n *neighbourhood) endOverdueHolder(given *promise) {
 	for _, l := range n.e.Leases() {
 		if l.task.Backfill.For == 0 && n.now.Sub(l.Since) > 40*time.Minute && (given == nil || slices.Contains(given.holders, l.Task)) {
-			n.try(func() { n.step(Cancel{l.Task, "them"}) })
+			n.try(func() { n.step(Cancel{Task: l.Task, By: "them"}) })
 			return
 		}
 	}

@@ -136,7 +136,7 @@ func TestRecoveryFinishesAPartialStep(t *testing.T) {
 	step(1, SetTenant{work.Tenant{Name: "a"}})
 	step(1, Submit{work.Spec{Tenant: "a", Pool: "p", Command: []string{"x"}, Begin: begin, OnEnd: []string{"notify"}, Array: &work.Array{Last: 2}}})
 	whole := len(journal)
-	step(begin, Cancel{1, "ann"})
+	step(begin, Cancel{Task: 1, By: "ann"})
 	if len(journal)-whole != 5 {
 		t.Fatalf("the last Step has %d facts, want 3 start times, an end and its command", len(journal)-whole)
 	}

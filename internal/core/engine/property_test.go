@@ -467,7 +467,7 @@ func (w *world) randomEvent() Event {
 			return Submit{w.spec()}
 		case 5:
 			if len(w.tasks) > 0 {
-				return Cancel{pick(w, w.tasks...), "someone"}
+				return Cancel{Task: pick(w, w.tasks...), By: "someone"}
 			}
 		case 6:
 			if len(w.tasks) > 0 {

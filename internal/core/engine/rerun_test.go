@@ -20,7 +20,7 @@ func TestRerunScatteredArray(t *testing.T) {
 		var want, got []int
 		for i := range array.Size() {
 			if m.rng.IntN(3) == 0 {
-				m.step(Cancel{first + work.TaskID(i), "ann"})
+				m.step(Cancel{Task: first + work.TaskID(i), By: "ann"})
 			} else {
 				want = append(want, array.Index(i))
 			}

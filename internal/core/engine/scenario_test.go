@@ -186,7 +186,7 @@ func (s *story) event(t *testing.T, d *datadriven.TestData) Event {
 	case "preempt": // TASK
 		return Preempt{work.TaskID(number(t, d, 0)), "ann"}
 	case "cancel": // TASK
-		return Cancel{work.TaskID(number(t, d, 0)), "ann"}
+		return Cancel{Task: work.TaskID(number(t, d, 0)), By: "ann"}
 	case "renew", "renew-all", "release": // TASK [epoch=] [load=]
 		id := work.TaskID(number(t, d, 0))
 		epoch := s.epoch(t, d, id)

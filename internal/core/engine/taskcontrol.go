@@ -23,7 +23,7 @@ type taskControl struct {
 }
 
 func (tc *taskControl) cancel(t *Task, c Cancel) error {
-	why := work.Reasonf(work.Cancelled, "cancelled by %s", c.By)
+	why := work.Reason{Code: work.Cancelled, Msg: "cancelled by " + c.By, By: c.Caller}
 	switch {
 	case t.lease == nil:
 		tc.emit(Became{t.ID, work.StateCancel, why})

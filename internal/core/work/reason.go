@@ -73,6 +73,7 @@ const (
 type Reason struct {
 	Code Code   `json:"code"`
 	Msg  string `json:"message"`
+	By   string `json:"by,omitempty"` // for Cancelled, the name of the user or token, if known
 }
 
 // Reasonf makes a Reason.
@@ -86,7 +87,11 @@ type Error struct {
 	Code  Code
 	Msg   string
 	Retry time.Duration // when trying again may help; 0 = not by waiting
+	Field string        // the part of the request that is at fault, if clients need to know
 }
+
+// FieldDependencies is the Error.Field of a submission whose dependency is unknown or cannot be met.
+const FieldDependencies = "dependencies"
 
 func (e *Error) Error() string { return e.Msg }
 
