@@ -79,7 +79,7 @@ func (sr *siteReports) rebind(all []Binding) {
 	var hosts []int
 	for _, b := range all {
 		l, p := sr.part(b.Owner)
-		if l == nil || l.Closing || !l.task.pool.AsCut {
+		if l == nil || l.Closing || !l.task.pool.RunsPods() {
 			continue
 		}
 		if b.Keep != nil {
@@ -273,7 +273,7 @@ const maxAvoidedHosts = 8
 // attempt prefers others. Only a cluster has failures that its inventory does not show, such as a
 // kubelet that rejects pods.
 func (*taskStore) avoidFailedHosts(t *Task, why work.Code) {
-	if !t.pool.AsCut || t.lease == nil || !isAllocFailure(why) && why != work.HostLost {
+	if !t.pool.RunsPods() || t.lease == nil || !isAllocFailure(why) && why != work.HostLost {
 		return
 	}
 	avoid := slices.Clone(t.AvoidHosts) // snapshots share the old slice

@@ -207,7 +207,7 @@ func (en *env) restartCost(t *Task) (int64, elastic.Price) {
 // parkable reports whether a running task can be suspended. Gangs cannot, because their members wait for each other.
 // Fractional GPUs cannot, because a process on a MIG instance or under MPS cannot be moved off it.
 func (en *env) parkable(t *Task) bool {
-	if t.State != work.StateRunning || t.pool.AsCut || t.Spec.External() || t.lease == nil || t.lease.Closing || len(t.lease.Parts) != 1 {
+	if t.State != work.StateRunning || !t.pool.CanPark() || t.Spec.External() || t.lease == nil || t.lease.Closing || len(t.lease.Parts) != 1 {
 		return false
 	}
 	p := t.lease.Parts[0]

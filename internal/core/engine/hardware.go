@@ -53,7 +53,7 @@ func (hw *hardware) sync(ev Inventory) error {
 			}
 		case !ev.Part:
 			hw.loseHost(h.Number, work.Reasonf(work.HostLost, "driver %s no longer reports host %s", ev.Driver, name))
-			if p := hw.pools.byName[h.Pool]; p != nil && p.AsCut && !hw.hasOperatorVerdict(h) { // autoscalers delete nodes all the time
+			if p := hw.pools.byName[h.Pool]; p != nil && p.HasEphemeralHosts() && !hw.hasOperatorVerdict(h) {
 				hw.forgetHost(h.Number, "its node was deleted")
 			}
 		}

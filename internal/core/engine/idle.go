@@ -213,7 +213,7 @@ func (ip *idlePolicy) shadowWake(t *Task) {
 
 func (ip *idlePolicy) parkOnRequest(t *Task, ev Park) error {
 	switch {
-	case t.pool.AsCut:
+	case !t.pool.CanPark():
 		return work.Errorf(work.CodeConflict, "pool %s cannot park tasks: an idle task there can be requeued (--on-idle yield) or stopped", t.pool.Name)
 	case ip.whyNoCheckpoint(t) != "":
 		return work.Errorf(work.CodeConflict, "task %d cannot be parked: %s; use --on-idle yield to have an idle task requeued instead", t.ID, ip.whyNoCheckpoint(t))

@@ -16,7 +16,7 @@ const maxOverrunRequeues = 3
 func (ip *idlePolicy) preemptOverruns(samples []UsageSample) {
 	var overrun []int // GPUs
 	for _, s := range samples {
-		if l, p := ip.part(s.Owner); l != nil && len(p.Slices) == 1 && !l.task.pool.AsCut {
+		if l, p := ip.part(s.Owner); l != nil && len(p.Slices) == 1 && l.task.pool.CanPartition() {
 			if x := p.Slices[0]; x.Mode == gpu.ModeShared && s.MemMiB > x.Share.MemMiB && !slices.Contains(overrun, x.GPU) {
 				overrun = append(overrun, x.GPU)
 			}

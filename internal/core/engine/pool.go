@@ -106,7 +106,9 @@ func (p *pool) mode() work.PoolMode { return cmp.Or(p.Override, p.Mode) }
 func (p *pool) modeFor(tenant string) work.PoolMode { return cmp.Or(p.TenantModes[tenant], p.mode()) }
 
 // partitions reports whether the pool slices GPUs and resizes tasks for a tenant.
-func (p *pool) partitions(tenant string) bool { return p.modeFor(tenant) == work.Dynamic && !p.AsCut }
+func (p *pool) partitions(tenant string) bool {
+	return p.modeFor(tenant) == work.Dynamic && p.CanPartition()
+}
 
 // requestOf is a task's current size, as the pool's mode grants it.
 func (p *pool) requestOf(t *Task) work.Request {

@@ -49,13 +49,14 @@ func (ps *poolStore) apply(f Fact) {
 func (ps *poolStore) applyPool(p work.Pool) {
 	ps.cluster.SetTrust(p.Name, p.Trust)
 	if old := ps.byName[p.Name]; old != nil {
-		mode, asCut, tenants, weight := old.mode(), old.AsCut, len(old.TenantModes), old.priorityWeight()
+		before := *old
 		defer ps.rebuildResizable(old)
 		if old.Mode != p.Mode { // a newly configured mode ends the overrides
 			old.Override, old.ModeHistory.Change, old.TenantModes = "", nil, nil
 		}
 		old.Pool = p
-		if mode != old.mode() || asCut != old.AsCut || tenants != len(old.TenantModes) || weight != old.priorityWeight() { // requests or turns change
+		if before.mode() != old.mode() || before.CanPartition() != old.CanPartition() ||
+			len(before.TenantModes) != len(old.TenantModes) || before.priorityWeight() != old.priorityWeight() { // requests or turns change
 			ps.requeueAll(old)
 		}
 		ps.deadlines.watchPool(old)

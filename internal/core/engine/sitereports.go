@@ -162,7 +162,7 @@ func (sr *siteReports) processExited(ev ProcessExited) {
 func exitReason(l *Lease, x work.Exit) work.Reason {
 	why := x.Reason()
 	switch {
-	case !l.task.pool.AsCut || x.Lost == "":
+	case !l.task.pool.RunsPods() || x.Lost == "":
 	case x.Down || x.Code == 0:
 		why.Msg = x.Lost
 	default:
@@ -238,7 +238,7 @@ func (sr *siteReports) distrustEarlyExits() {
 func (sr *siteReports) freeDone(o work.Owner) {
 	if l, p := sr.part(o); l != nil && (p.Phase == PhaseFreeing || p.Phase == PhaseVacating) {
 		sr.emit(Freed{o})
-		if l.task.pool.AsCut {
+		if l.task.pool.RunsPods() {
 			sr.allocateBound(p.Host)
 		}
 	}

@@ -375,7 +375,7 @@ func (l *Lease) releasing() (releasing, suspended bool) {
 // start. Any other task runs or times out within Config.AllocTimeout.
 func (l *Lease) stillStarting() bool {
 	t := l.task
-	return t.State == work.Starting && t.lease == l && !l.Closing && !t.Spec.External() && (t.pool.AsCut || l.Progress != 0)
+	return t.State == work.Starting && t.lease == l && !l.Closing && !t.Spec.External() && (t.pool.RunsPods() || l.Progress != 0)
 }
 
 // steady reports whether a task is running, with no start, stop, suspension or resize in progress.

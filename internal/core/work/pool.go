@@ -24,7 +24,7 @@ type Pool struct {
 	Name  string        `json:"name"`
 	Hosts []string      `json:"hosts,omitempty"` // name patterns with *; empty = every host that no earlier pool took
 	Mode  PoolMode      `json:"mode"`
-	AsCut bool          `json:"as_cut,omitempty"` // its GPUs are given out as they are, whole or as others have cut them, and nothing on them is suspended
+	AsCut bool          `json:"as_cut,omitempty"` // its hosts are Kubernetes nodes; use the methods below
 	TTL   time.Duration `json:"ttl,omitempty"`    // of tasks that name none; 0 = none
 
 	Weight         *float64      `json:"weight,omitempty"`           // of priority against fair share, 0 to 1; nil = the default
@@ -51,6 +51,18 @@ type Pool struct {
 	Place int      `json:"place,omitempty"` // in the settings, from 1; PoolGone = they do not name it any more
 	Into  []string `json:"into,omitempty"`  // the pools that have its hosts since it is gone
 }
+
+// CanPartition reports whether gpupool creates the pool's MIG instances and shares, and enforces their sizes.
+func (p *Pool) CanPartition() bool { return !p.AsCut }
+
+// CanPark reports whether the pool's site can suspend tasks.
+func (p *Pool) CanPark() bool { return !p.AsCut }
+
+// RunsPods reports whether members are pods, which kube-scheduler may bind elsewhere and a kubelet may delay or reject.
+func (p *Pool) RunsPods() bool { return p.AsCut }
+
+// HasEphemeralHosts reports whether hosts are routinely deleted, for example by a cluster autoscaler.
+func (p *Pool) HasEphemeralHosts() bool { return p.AsCut }
 
 // PoolGone is the place of a pool that the settings do not name any more. Older journals name no places.
 const PoolGone = -1
