@@ -1,207 +1,171 @@
-// Code generated from mig-profiles.json (schema mig-profiles/1, compiled 2026-12-01); gpu_test.go keeps the two alike. DO NOT EDIT.
-
 package gpu
 
-// Builtin returns the models known without asking a driver. Where a driver reports
-// a model itself, what it reports wins. Sources: NVIDIA MIG user guide and the
-// captures that mig-profiles.json names; each row carries its confidence. Where no
-// source gives the memory of a profile, it is a safe lower figure: the memory of
-// the next smaller profile with half the units, doubled (Confidence.Size says so).
+import "slices"
+
+// The figures below come from NVIDIA's MIG user guide and from published nvidia-smi captures. Where no source gives a
+// profile's memory, it is a safe lower bound: twice that of the profile with half the memory units.
+var (
+	verified          = Confidence{ID: "verified", Placement: "verified", Size: "verified"}
+	verifiedByMock    = Confidence{ID: "verified", Placement: "verified-mock+derived", Size: "verified"}
+	captured          = Confidence{ID: "verified", Placement: "verified (capture)", Size: "verified"}
+	derivedFromGuide  = Confidence{ID: "verified", Placement: "derived (same geometry; NVIDIA nvml-mock table from guide diagram)", Size: "verified"}
+	derived           = Confidence{ID: "verified", Placement: "derived", Size: "verified"}
+	doubled           = Confidence{ID: "verified", Placement: "derived", Size: "partial; memory doubled from the next smaller profile"}
+	fromFixture       = Confidence{ID: "verified", Placement: "derived", Size: "weak (7g memory only from a third-party test fixture)"}
+	doubledUnknownSMs = Confidence{ID: "assumed", Placement: "derived", Size: "unknown; memory doubled from the next smaller profile"}
+	doubledAssumedID  = Confidence{ID: "assumed", Placement: "derived", Size: "partial; memory doubled from the next smaller profile"}
+	singleCapture     = Confidence{ID: "single capture", Placement: "single capture", Size: "single capture"}
+	assumed           = Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}
+)
+
+// All seven-slice boards have these profiles. Only their names and sizes differ.
+var (
+	mig1g       = Profile{ID: 19, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 7}
+	mig1gMedia  = Profile{ID: 20, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 1, Attr: "me"}
+	mig1gDouble = Profile{ID: 15, Compute: 1, Units: 2, Starts: []int{0, 2, 4, 6}, Max: 4}
+	mig2g       = Profile{ID: 14, Compute: 2, Units: 2, Starts: []int{0, 2, 4}, Max: 3}
+	mig3g       = Profile{ID: 9, Compute: 3, Units: 4, Starts: []int{0, 4}, Max: 2}
+	mig4g       = Profile{ID: 5, Compute: 4, Units: 4, Starts: []int{0}, Max: 1}
+	mig7g       = Profile{ID: 0, Compute: 7, Units: 8, Starts: []int{0}, Max: 1}
+)
+
+// The plain profiles of the RTX PRO 6000, which has four compute slices.
+var (
+	rtx1g = Profile{Name: "1g.24gb", ID: 14, Compute: 1, Units: 3, Starts: []int{0, 3, 6, 9}, Max: 4, SMs: 46, MemoryMiB: 24186, Confidence: singleCapture}
+	rtx2g = Profile{Name: "2g.48gb", ID: 5, Compute: 2, Units: 6, Starts: []int{0, 6}, Max: 2, SMs: 94, MemoryMiB: 48517, Confidence: singleCapture}
+	rtx4g = Profile{Name: "4g.96gb", ID: 0, Compute: 4, Units: 12, Starts: []int{0}, Max: 1, SMs: 188, MemoryMiB: 97280, Confidence: singleCapture}
+)
+
+// sized returns the profile as one board names and sizes it.
+func (p Profile) sized(name string, sms int, memoryMiB int64, c Confidence) Profile {
+	p.Name = name
+	p.SMs = sms
+	p.MemoryMiB = memoryMiB
+	p.Confidence = c
+	return p
+}
+
+// variant returns a profile of the same size with other media or graphics engines.
+func (p Profile) variant(name, attr string, id, maxInstances int) Profile {
+	p.Name = name
+	p.Attr = attr
+	p.ID = id
+	p.Max = maxInstances
+	return p
+}
+
+// Builtin returns the models that are known without a driver. A model that a driver reports takes precedence.
+// The caller may modify the result.
 func Builtin() []Model {
-	return []Model{
+	models := []Model{
 		{Key: "A100-40GB", Arch: "Ampere", MemoryMiB: 40960, SMs: 108, Units: 8, Slices: 7, MinDriver: "450.80.02 (R450)", SlowMode: true, Profiles: []Profile{
-			{Name: "1g.5gb", ID: 19, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 7, SMs: 14, MemoryMiB: 4864, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "verified", Size: "verified"}},
-			{Name: "1g.5gb+me", ID: 20, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 1, SMs: 14, MemoryMiB: 4864, Attr: "me",
-				Confidence: Confidence{ID: "verified", Placement: "verified-mock+derived", Size: "verified"}},
-			{Name: "1g.10gb", ID: 15, Compute: 1, Units: 2, Starts: []int{0, 2, 4, 6}, Max: 4, SMs: 14, MemoryMiB: 9850, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "verified", Size: "verified"}},
-			{Name: "2g.10gb", ID: 14, Compute: 2, Units: 2, Starts: []int{0, 2, 4}, Max: 3, SMs: 28, MemoryMiB: 9850, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "verified", Size: "verified"}},
-			{Name: "3g.20gb", ID: 9, Compute: 3, Units: 4, Starts: []int{0, 4}, Max: 2, SMs: 42, MemoryMiB: 19968, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "verified", Size: "verified"}},
-			{Name: "4g.20gb", ID: 5, Compute: 4, Units: 4, Starts: []int{0}, Max: 1, SMs: 56, MemoryMiB: 19968, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "verified", Size: "verified"}},
-			{Name: "7g.40gb", ID: 0, Compute: 7, Units: 8, Starts: []int{0}, Max: 1, SMs: 98, MemoryMiB: 40192, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "verified", Size: "verified"}},
+			mig1g.sized("1g.5gb", 14, 4864, verified),
+			mig1gMedia.sized("1g.5gb+me", 14, 4864, verifiedByMock),
+			mig1gDouble.sized("1g.10gb", 14, 9850, verified),
+			mig2g.sized("2g.10gb", 28, 9850, verified),
+			mig3g.sized("3g.20gb", 42, 19968, verified),
+			mig4g.sized("4g.20gb", 56, 19968, verified),
+			mig7g.sized("7g.40gb", 98, 40192, verified),
 		}},
 		{Key: "A100-80GB", Arch: "Ampere", MemoryMiB: 81920, SMs: 108, Units: 8, Slices: 7, MinDriver: "450.80.02 (R450)", SlowMode: true, Profiles: []Profile{
-			{Name: "1g.10gb", ID: 19, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 7, SMs: 14, MemoryMiB: 9728, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "verified", Size: "verified"}},
-			{Name: "1g.10gb+me", ID: 20, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 1, SMs: 14, MemoryMiB: 9728, Attr: "me",
-				Confidence: Confidence{ID: "verified", Placement: "verified", Size: "verified"}},
-			{Name: "1g.20gb", ID: 15, Compute: 1, Units: 2, Starts: []int{0, 2, 4, 6}, Max: 4, SMs: 14, MemoryMiB: 19968, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "verified", Size: "verified"}},
-			{Name: "2g.20gb", ID: 14, Compute: 2, Units: 2, Starts: []int{0, 2, 4}, Max: 3, SMs: 28, MemoryMiB: 19968, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "verified", Size: "verified"}},
-			{Name: "3g.40gb", ID: 9, Compute: 3, Units: 4, Starts: []int{0, 4}, Max: 2, SMs: 42, MemoryMiB: 40192, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "verified", Size: "verified"}},
-			{Name: "4g.40gb", ID: 5, Compute: 4, Units: 4, Starts: []int{0}, Max: 1, SMs: 56, MemoryMiB: 40192, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "verified", Size: "verified"}},
-			{Name: "7g.80gb", ID: 0, Compute: 7, Units: 8, Starts: []int{0}, Max: 1, SMs: 98, MemoryMiB: 80896, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "verified", Size: "verified"}},
+			mig1g.sized("1g.10gb", 14, 9728, verified),
+			mig1gMedia.sized("1g.10gb+me", 14, 9728, verified),
+			mig1gDouble.sized("1g.20gb", 14, 19968, verified),
+			mig2g.sized("2g.20gb", 28, 19968, verified),
+			mig3g.sized("3g.40gb", 42, 40192, verified),
+			mig4g.sized("4g.40gb", 56, 40192, verified),
+			mig7g.sized("7g.80gb", 98, 80896, verified),
 		}},
-		{Key: "H100-80GB", Arch: "Hopper", MemoryMiB: 81559, SMs: 132, Units: 8, Slices: 7, MinDriver: "525.85.12 (R525)", SlowMode: false, Profiles: []Profile{
-			{Name: "1g.10gb", ID: 19, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 7, SMs: 16, MemoryMiB: 9984, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "verified (capture)", Size: "verified"}},
-			{Name: "1g.10gb+me", ID: 20, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 1, SMs: 16, MemoryMiB: 9984, Attr: "me",
-				Confidence: Confidence{ID: "verified", Placement: "verified (capture)", Size: "verified"}},
-			{Name: "1g.20gb", ID: 15, Compute: 1, Units: 2, Starts: []int{0, 2, 4, 6}, Max: 4, SMs: 26, MemoryMiB: 20090, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "verified (capture)", Size: "verified"}},
-			{Name: "2g.20gb", ID: 14, Compute: 2, Units: 2, Starts: []int{0, 2, 4}, Max: 3, SMs: 32, MemoryMiB: 20090, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived (same geometry; NVIDIA nvml-mock table from guide diagram)", Size: "verified"}},
-			{Name: "3g.40gb", ID: 9, Compute: 3, Units: 4, Starts: []int{0, 4}, Max: 2, SMs: 60, MemoryMiB: 40448, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived (same geometry; NVIDIA nvml-mock table from guide diagram)", Size: "verified"}},
-			{Name: "4g.40gb", ID: 5, Compute: 4, Units: 4, Starts: []int{0}, Max: 1, SMs: 64, MemoryMiB: 40448, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived (same geometry; NVIDIA nvml-mock table from guide diagram)", Size: "verified"}},
-			{Name: "7g.80gb", ID: 0, Compute: 7, Units: 8, Starts: []int{0}, Max: 1, SMs: 132, MemoryMiB: 81152, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived (same geometry; NVIDIA nvml-mock table from guide diagram)", Size: "verified"}},
+		{Key: "H100-80GB", Arch: "Hopper", MemoryMiB: 81559, SMs: 132, Units: 8, Slices: 7, MinDriver: "525.85.12 (R525)", Profiles: []Profile{
+			mig1g.sized("1g.10gb", 16, 9984, captured),
+			mig1gMedia.sized("1g.10gb+me", 16, 9984, captured),
+			mig1gDouble.sized("1g.20gb", 26, 20090, captured),
+			mig2g.sized("2g.20gb", 32, 20090, derivedFromGuide),
+			mig3g.sized("3g.40gb", 60, 40448, derivedFromGuide),
+			mig4g.sized("4g.40gb", 64, 40448, derivedFromGuide),
+			mig7g.sized("7g.80gb", 132, 81152, derivedFromGuide),
 		}},
-		{Key: "H100-94GB", Arch: "Hopper", MemoryMiB: 95830, SMs: 132, Units: 8, Slices: 7, MinDriver: "525.85.12 (R525)", SlowMode: false, Profiles: []Profile{
-			{Name: "1g.12gb", ID: 19, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 7, SMs: 16, MemoryMiB: 11008, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "1g.12gb+me", ID: 20, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 1, SMs: 16, MemoryMiB: 11008, Attr: "me",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "1g.24gb", ID: 15, Compute: 1, Units: 2, Starts: []int{0, 2, 4, 6}, Max: 4, SMs: 26, MemoryMiB: 22138, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "2g.24gb", ID: 14, Compute: 2, Units: 2, Starts: []int{0, 2, 4}, Max: 3, SMs: 32, MemoryMiB: 22138, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "3g.47gb", ID: 9, Compute: 3, Units: 4, Starts: []int{0, 4}, Max: 2, SMs: 60, MemoryMiB: 44277, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "partial; memory doubled from the next smaller profile"}},
-			{Name: "4g.47gb", ID: 5, Compute: 4, Units: 4, Starts: []int{0}, Max: 1, SMs: 64, MemoryMiB: 44277, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "partial; memory doubled from the next smaller profile"}},
-			{Name: "7g.94gb", ID: 0, Compute: 7, Units: 8, Starts: []int{0}, Max: 1, SMs: 132, MemoryMiB: 88555, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "partial; memory doubled from the next smaller profile"}},
+		{Key: "H100-94GB", Arch: "Hopper", MemoryMiB: 95830, SMs: 132, Units: 8, Slices: 7, MinDriver: "525.85.12 (R525)", Profiles: []Profile{
+			mig1g.sized("1g.12gb", 16, 11008, derived),
+			mig1gMedia.sized("1g.12gb+me", 16, 11008, derived),
+			mig1gDouble.sized("1g.24gb", 26, 22138, derived),
+			mig2g.sized("2g.24gb", 32, 22138, derived),
+			mig3g.sized("3g.47gb", 60, 44277, doubled),
+			mig4g.sized("4g.47gb", 64, 44277, doubled),
+			mig7g.sized("7g.94gb", 132, 88555, doubled),
 		}},
-		{Key: "GH200-96GB", Arch: "Hopper", MemoryMiB: 94208, SMs: 132, Units: 8, Slices: 7, MinDriver: "GH200: R535 (recalled); H20: 535.161.07", SlowMode: false, Profiles: []Profile{
-			{Name: "1g.12gb", ID: 19, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 7, SMs: 16, MemoryMiB: 11264, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "1g.12gb+me", ID: 20, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 1, SMs: 16, MemoryMiB: 11264, Attr: "me",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "1g.24gb", ID: 15, Compute: 1, Units: 2, Starts: []int{0, 2, 4, 6}, Max: 4, SMs: 26, MemoryMiB: 23552, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "2g.24gb", ID: 14, Compute: 2, Units: 2, Starts: []int{0, 2, 4}, Max: 3, SMs: 32, MemoryMiB: 23552, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "3g.48gb", ID: 9, Compute: 3, Units: 4, Starts: []int{0, 4}, Max: 2, SMs: 60, MemoryMiB: 47104, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "partial; memory doubled from the next smaller profile"}},
-			{Name: "4g.48gb", ID: 5, Compute: 4, Units: 4, Starts: []int{0}, Max: 1, SMs: 64, MemoryMiB: 47104, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "partial; memory doubled from the next smaller profile"}},
-			{Name: "7g.96gb", ID: 0, Compute: 7, Units: 8, Starts: []int{0}, Max: 1, SMs: 132, MemoryMiB: 94208, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "partial; memory doubled from the next smaller profile"}},
+		{Key: "GH200-96GB", Arch: "Hopper", MemoryMiB: 94208, SMs: 132, Units: 8, Slices: 7, MinDriver: "GH200: R535 (recalled); H20: 535.161.07", Profiles: []Profile{
+			mig1g.sized("1g.12gb", 16, 11264, derived),
+			mig1gMedia.sized("1g.12gb+me", 16, 11264, derived),
+			mig1gDouble.sized("1g.24gb", 26, 23552, derived),
+			mig2g.sized("2g.24gb", 32, 23552, derived),
+			mig3g.sized("3g.48gb", 60, 47104, doubled),
+			mig4g.sized("4g.48gb", 64, 47104, doubled),
+			mig7g.sized("7g.96gb", 132, 94208, doubled),
 		}},
-		{Key: "H200-141GB", Arch: "Hopper", MemoryMiB: 143360, SMs: 132, Units: 8, Slices: 7, MinDriver: "550.90.07 (R550)", SlowMode: false, Profiles: []Profile{
-			{Name: "1g.18gb", ID: 19, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 7, SMs: 16, MemoryMiB: 16384, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "1g.18gb+me", ID: 20, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 1, SMs: 16, MemoryMiB: 16384, Attr: "me",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "1g.35gb", ID: 15, Compute: 1, Units: 2, Starts: []int{0, 2, 4, 6}, Max: 4, SMs: 26, MemoryMiB: 33024, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "2g.35gb", ID: 14, Compute: 2, Units: 2, Starts: []int{0, 2, 4}, Max: 3, SMs: 32, MemoryMiB: 33024, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "3g.71gb", ID: 9, Compute: 3, Units: 4, Starts: []int{0, 4}, Max: 2, SMs: 60, MemoryMiB: 71168, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "4g.71gb", ID: 5, Compute: 4, Units: 4, Starts: []int{0}, Max: 1, SMs: 64, MemoryMiB: 71168, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "7g.141gb", ID: 0, Compute: 7, Units: 8, Starts: []int{0}, Max: 1, SMs: 132, MemoryMiB: 143360, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "weak (7g memory only from a third-party test fixture)"}},
+		{Key: "H200-141GB", Arch: "Hopper", MemoryMiB: 143360, SMs: 132, Units: 8, Slices: 7, MinDriver: "550.90.07 (R550)", Profiles: []Profile{
+			mig1g.sized("1g.18gb", 16, 16384, derived),
+			mig1gMedia.sized("1g.18gb+me", 16, 16384, derived),
+			mig1gDouble.sized("1g.35gb", 26, 33024, derived),
+			mig2g.sized("2g.35gb", 32, 33024, derived),
+			mig3g.sized("3g.71gb", 60, 71168, derived),
+			mig4g.sized("4g.71gb", 64, 71168, derived),
+			mig7g.sized("7g.141gb", 132, 143360, fromFixture),
 		}},
-		{Key: "B200-180GB", Arch: "Blackwell", MemoryMiB: 183359, SMs: 148, Units: 8, Slices: 7, MinDriver: "570.133.20 (R570)", SlowMode: false, Profiles: []Profile{
-			{Name: "1g.23gb", ID: 19, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 7, SMs: 18, MemoryMiB: 22528, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "1g.23gb+me", ID: 20, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 1, SMs: 18, MemoryMiB: 22528, Attr: "me",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "1g.45gb", ID: 15, Compute: 1, Units: 2, Starts: []int{0, 2, 4, 6}, Max: 4, SMs: 30, MemoryMiB: 45312, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "2g.45gb", ID: 14, Compute: 2, Units: 2, Starts: []int{0, 2, 4}, Max: 3, SMs: 36, MemoryMiB: 45312, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "3g.90gb", ID: 9, Compute: 3, Units: 4, Starts: []int{0, 4}, Max: 2, SMs: 0, MemoryMiB: 90624, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "derived", Size: "unknown; memory doubled from the next smaller profile"}},
-			{Name: "4g.90gb", ID: 5, Compute: 4, Units: 4, Starts: []int{0}, Max: 1, SMs: 0, MemoryMiB: 90624, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "derived", Size: "unknown; memory doubled from the next smaller profile"}},
-			{Name: "7g.180gb", ID: 0, Compute: 7, Units: 8, Starts: []int{0}, Max: 1, SMs: 148, MemoryMiB: 181248, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "derived", Size: "partial; memory doubled from the next smaller profile"}},
+		{Key: "B200-180GB", Arch: "Blackwell", MemoryMiB: 183359, SMs: 148, Units: 8, Slices: 7, MinDriver: "570.133.20 (R570)", Profiles: []Profile{
+			mig1g.sized("1g.23gb", 18, 22528, derived),
+			mig1gMedia.sized("1g.23gb+me", 18, 22528, derived),
+			mig1gDouble.sized("1g.45gb", 30, 45312, derived),
+			mig2g.sized("2g.45gb", 36, 45312, derived),
+			mig3g.sized("3g.90gb", 0, 90624, doubledUnknownSMs),
+			mig4g.sized("4g.90gb", 0, 90624, doubledUnknownSMs),
+			mig7g.sized("7g.180gb", 148, 181248, doubledAssumedID),
 		}},
-		{Key: "GB200-186GB", Arch: "Blackwell", MemoryMiB: 189471, SMs: 0, Units: 8, Slices: 7, MinDriver: "570.133.20 (R570)", SlowMode: false, Profiles: []Profile{
-			{Name: "1g.23gb", ID: 19, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 7, SMs: 18, MemoryMiB: 22528, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "1g.23gb+me", ID: 20, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 1, SMs: 18, MemoryMiB: 22528, Attr: "me",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "1g.47gb", ID: 15, Compute: 1, Units: 2, Starts: []int{0, 2, 4, 6}, Max: 4, SMs: 32, MemoryMiB: 46592, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "2g.47gb", ID: 14, Compute: 2, Units: 2, Starts: []int{0, 2, 4}, Max: 3, SMs: 38, MemoryMiB: 46592, Attr: "",
-				Confidence: Confidence{ID: "verified", Placement: "derived", Size: "verified"}},
-			{Name: "3g.93gb", ID: 9, Compute: 3, Units: 4, Starts: []int{0, 4}, Max: 2, SMs: 0, MemoryMiB: 93184, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "derived", Size: "unknown; memory doubled from the next smaller profile"}},
-			{Name: "4g.93gb", ID: 5, Compute: 4, Units: 4, Starts: []int{0}, Max: 1, SMs: 0, MemoryMiB: 93184, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "derived", Size: "unknown; memory doubled from the next smaller profile"}},
-			{Name: "7g.186gb", ID: 0, Compute: 7, Units: 8, Starts: []int{0}, Max: 1, SMs: 0, MemoryMiB: 186368, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "derived", Size: "unknown; memory doubled from the next smaller profile"}},
+		{Key: "GB200-186GB", Arch: "Blackwell", MemoryMiB: 189471, Units: 8, Slices: 7, MinDriver: "570.133.20 (R570)", Profiles: []Profile{
+			mig1g.sized("1g.23gb", 18, 22528, derived),
+			mig1gMedia.sized("1g.23gb+me", 18, 22528, derived),
+			mig1gDouble.sized("1g.47gb", 32, 46592, derived),
+			mig2g.sized("2g.47gb", 38, 46592, derived),
+			mig3g.sized("3g.93gb", 0, 93184, doubledUnknownSMs),
+			mig4g.sized("4g.93gb", 0, 93184, doubledUnknownSMs),
+			mig7g.sized("7g.186gb", 0, 186368, doubledUnknownSMs),
 		}},
-		{Key: "RTX-PRO-6000-Blackwell", Arch: "Blackwell", MemoryMiB: 97280, SMs: 188, Units: 12, Slices: 4, MinDriver: "575.51.03 (R575)", SlowMode: false, Profiles: []Profile{
-			{Name: "1g.24gb", ID: 14, Compute: 1, Units: 3, Starts: []int{0, 3, 6, 9}, Max: 4, SMs: 46, MemoryMiB: 24186, Attr: "",
-				Confidence: Confidence{ID: "single capture", Placement: "single capture", Size: "single capture"}},
-			{Name: "1g.24gb+me", ID: 21, Compute: 1, Units: 3, Starts: []int{0, 3, 6, 9}, Max: 1, SMs: 46, MemoryMiB: 24186, Attr: "me",
-				Confidence: Confidence{ID: "single capture", Placement: "single capture", Size: "single capture"}},
-			{Name: "1g.24gb+gfx", ID: 47, Compute: 1, Units: 3, Starts: []int{0, 3, 6, 9}, Max: 4, SMs: 46, MemoryMiB: 24186, Attr: "gfx",
-				Confidence: Confidence{ID: "single capture", Placement: "single capture", Size: "single capture"}},
-			{Name: "1g.24gb+me.all", ID: 65, Compute: 1, Units: 3, Starts: []int{0, 3, 6, 9}, Max: 1, SMs: 46, MemoryMiB: 24186, Attr: "me.all",
-				Confidence: Confidence{ID: "single capture", Placement: "single capture", Size: "single capture"}},
-			{Name: "1g.24gb-me", ID: 67, Compute: 1, Units: 3, Starts: []int{0, 3, 6, 9}, Max: 4, SMs: 46, MemoryMiB: 24186, Attr: "no_me",
-				Confidence: Confidence{ID: "single capture", Placement: "single capture", Size: "single capture"}},
-			{Name: "2g.48gb", ID: 5, Compute: 2, Units: 6, Starts: []int{0, 6}, Max: 2, SMs: 94, MemoryMiB: 48517, Attr: "",
-				Confidence: Confidence{ID: "single capture", Placement: "single capture", Size: "single capture"}},
-			{Name: "2g.48gb+gfx", ID: 35, Compute: 2, Units: 6, Starts: []int{0, 6}, Max: 2, SMs: 94, MemoryMiB: 48517, Attr: "gfx",
-				Confidence: Confidence{ID: "single capture", Placement: "single capture", Size: "single capture"}},
-			{Name: "2g.48gb+me.all", ID: 64, Compute: 2, Units: 6, Starts: []int{0, 6}, Max: 1, SMs: 94, MemoryMiB: 48517, Attr: "me.all",
-				Confidence: Confidence{ID: "single capture", Placement: "single capture", Size: "single capture"}},
-			{Name: "2g.48gb-me", ID: 66, Compute: 2, Units: 6, Starts: []int{0, 6}, Max: 2, SMs: 94, MemoryMiB: 48517, Attr: "no_me",
-				Confidence: Confidence{ID: "single capture", Placement: "single capture", Size: "single capture"}},
-			{Name: "4g.96gb", ID: 0, Compute: 4, Units: 12, Starts: []int{0}, Max: 1, SMs: 188, MemoryMiB: 97280, Attr: "",
-				Confidence: Confidence{ID: "single capture", Placement: "single capture", Size: "single capture"}},
-			{Name: "4g.96gb+gfx", ID: 32, Compute: 4, Units: 12, Starts: []int{0}, Max: 1, SMs: 188, MemoryMiB: 97280, Attr: "gfx",
-				Confidence: Confidence{ID: "single capture", Placement: "single capture", Size: "single capture"}},
+		{Key: "RTX-PRO-6000-Blackwell", Arch: "Blackwell", MemoryMiB: 97280, SMs: 188, Units: 12, Slices: 4, MinDriver: "575.51.03 (R575)", Profiles: []Profile{
+			rtx1g,
+			rtx1g.variant("1g.24gb+me", "me", 21, 1),
+			rtx1g.variant("1g.24gb+gfx", "gfx", 47, 4),
+			rtx1g.variant("1g.24gb+me.all", "me.all", 65, 1),
+			rtx1g.variant("1g.24gb-me", "no_me", 67, 4),
+			rtx2g,
+			rtx2g.variant("2g.48gb+gfx", "gfx", 35, 2),
+			rtx2g.variant("2g.48gb+me.all", "me.all", 64, 1),
+			rtx2g.variant("2g.48gb-me", "no_me", 66, 2),
+			rtx4g,
+			rtx4g.variant("4g.96gb+gfx", "gfx", 32, 1),
 		}},
-		{Key: "B300", Arch: "Blackwell", MemoryMiB: 256538, SMs: 0, Units: 8, Slices: 7, MinDriver: "580.82.07 (R580)", SlowMode: false, Profiles: []Profile{
-			{Name: "1g.34gb", ID: 19, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 7, SMs: 0, MemoryMiB: 32424, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}},
-			{Name: "1g.67gb", ID: 15, Compute: 1, Units: 2, Starts: []int{0, 2, 4, 6}, Max: 4, SMs: 0, MemoryMiB: 63896, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}},
-			{Name: "2g.67gb", ID: 14, Compute: 2, Units: 2, Starts: []int{0, 2, 4}, Max: 3, SMs: 0, MemoryMiB: 63896, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}},
-			{Name: "3g.135gb", ID: 9, Compute: 3, Units: 4, Starts: []int{0, 4}, Max: 2, SMs: 0, MemoryMiB: 128746, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}},
-			{Name: "4g.135gb", ID: 5, Compute: 4, Units: 4, Starts: []int{0}, Max: 1, SMs: 0, MemoryMiB: 128746, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}},
-			{Name: "7g.269gb", ID: 0, Compute: 7, Units: 8, Starts: []int{0}, Max: 1, SMs: 0, MemoryMiB: 256538, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}},
+		{Key: "B300", Arch: "Blackwell", MemoryMiB: 256538, Units: 8, Slices: 7, MinDriver: "580.82.07 (R580)", Profiles: []Profile{
+			mig1g.sized("1g.34gb", 0, 32424, assumed),
+			mig1gDouble.sized("1g.67gb", 0, 63896, assumed),
+			mig2g.sized("2g.67gb", 0, 63896, assumed),
+			mig3g.sized("3g.135gb", 0, 128746, assumed),
+			mig4g.sized("4g.135gb", 0, 128746, assumed),
+			mig7g.sized("7g.269gb", 0, 256538, assumed),
 		}},
-		{Key: "GB300", Arch: "Blackwell", MemoryMiB: 284208, SMs: 0, Units: 8, Slices: 7, MinDriver: "595.58.03 (R595, DGX Station row)", SlowMode: false, Profiles: []Profile{
-			{Name: "1g.35gb", ID: 19, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 7, SMs: 0, MemoryMiB: 33378, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}},
-			{Name: "1g.70gb", ID: 15, Compute: 1, Units: 2, Starts: []int{0, 2, 4, 6}, Max: 4, SMs: 0, MemoryMiB: 66757, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}},
-			{Name: "2g.70gb", ID: 14, Compute: 2, Units: 2, Starts: []int{0, 2, 4}, Max: 3, SMs: 0, MemoryMiB: 66757, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}},
-			{Name: "3g.139gb", ID: 9, Compute: 3, Units: 4, Starts: []int{0, 4}, Max: 2, SMs: 0, MemoryMiB: 132560, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}},
-			{Name: "4g.139gb", ID: 5, Compute: 4, Units: 4, Starts: []int{0}, Max: 1, SMs: 0, MemoryMiB: 132560, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}},
-			{Name: "7g.278gb", ID: 0, Compute: 7, Units: 8, Starts: []int{0}, Max: 1, SMs: 0, MemoryMiB: 265121, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}},
+		{Key: "GB300", Arch: "Blackwell", MemoryMiB: 284208, Units: 8, Slices: 7, MinDriver: "595.58.03 (R595, DGX Station row)", Profiles: []Profile{
+			mig1g.sized("1g.35gb", 0, 33378, assumed),
+			mig1gDouble.sized("1g.70gb", 0, 66757, assumed),
+			mig2g.sized("2g.70gb", 0, 66757, assumed),
+			mig3g.sized("3g.139gb", 0, 132560, assumed),
+			mig4g.sized("4g.139gb", 0, 132560, assumed),
+			mig7g.sized("7g.278gb", 0, 265121, assumed),
 		}},
-		{Key: "GH200-144GB", Arch: "Hopper", MemoryMiB: 137329, SMs: 0, Units: 8, Slices: 7, MinDriver: "unknown", SlowMode: false, Profiles: []Profile{
-			{Name: "1g.18gb", ID: 19, Compute: 1, Units: 1, Starts: []int{0, 1, 2, 3, 4, 5, 6}, Max: 7, SMs: 0, MemoryMiB: 17166, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}},
-			{Name: "1g.36gb", ID: 15, Compute: 1, Units: 2, Starts: []int{0, 2, 4, 6}, Max: 4, SMs: 0, MemoryMiB: 34332, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}},
-			{Name: "2g.36gb", ID: 14, Compute: 2, Units: 2, Starts: []int{0, 2, 4}, Max: 3, SMs: 0, MemoryMiB: 34332, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}},
-			{Name: "3g.72gb", ID: 9, Compute: 3, Units: 4, Starts: []int{0, 4}, Max: 2, SMs: 0, MemoryMiB: 68664, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}},
-			{Name: "4g.72gb", ID: 5, Compute: 4, Units: 4, Starts: []int{0}, Max: 1, SMs: 0, MemoryMiB: 68664, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}},
-			{Name: "7g.144gb", ID: 0, Compute: 7, Units: 8, Starts: []int{0}, Max: 1, SMs: 0, MemoryMiB: 137329, Attr: "",
-				Confidence: Confidence{ID: "assumed", Placement: "assumed (names only; geometry of the other seven-slice boards)", Size: "assumed (from the name, decimal GB)"}},
+		{Key: "GH200-144GB", Arch: "Hopper", MemoryMiB: 137329, Units: 8, Slices: 7, MinDriver: "unknown", Profiles: []Profile{
+			mig1g.sized("1g.18gb", 0, 17166, assumed),
+			mig1gDouble.sized("1g.36gb", 0, 34332, assumed),
+			mig2g.sized("2g.36gb", 0, 34332, assumed),
+			mig3g.sized("3g.72gb", 0, 68664, assumed),
+			mig4g.sized("4g.72gb", 0, 68664, assumed),
+			mig7g.sized("7g.144gb", 0, 137329, assumed),
 		}},
 		{Key: "P100-16GB", Arch: "Pascal", MemoryMiB: 16384, SMs: 56},
 		{Key: "V100-16GB", Arch: "Volta", MemoryMiB: 16384, SMs: 80},
@@ -211,4 +175,10 @@ func Builtin() []Model {
 		{Key: "L4", Arch: "Ada", MemoryMiB: 23034, SMs: 58},
 		{Key: "L40S", Arch: "Ada", MemoryMiB: 46068, SMs: 142},
 	}
+	for _, m := range models {
+		for i, p := range m.Profiles {
+			m.Profiles[i].Starts = slices.Clone(p.Starts)
+		}
+	}
+	return models
 }
