@@ -17,7 +17,7 @@ func (ev Activity) happen(e *Engine) { e.idle.addActivity(ev) }
 
 func (ip *idlePolicy) addActivity(ev Activity) {
 	t := ip.tasks[ev.Task]
-	if t == nil || t.lease == nil || t.lease.Closing || t.Program() != ev.Epoch {
+	if t == nil || !t.hasOpenLease() || t.Program() != ev.Epoch {
 		return
 	}
 	switch {

@@ -66,9 +66,6 @@ type (
 func (Rebound) Kind() string     { return "member.rebound" }
 func (StatusNoted) Kind() string { return "task.status" } // see Rebound.Kind
 
-func (f Rebound) task() work.TaskID     { return f.Owner.Task }
-func (f StatusNoted) task() work.TaskID { return f.Task }
-
 func (ev Rebind) happen(e *Engine)     { e.sites.rebind(ev.Bindings) }
 func (ev NoteStatus) happen(e *Engine) { e.sites.noteStatus(ev) }
 func (ev Protect) happen(e *Engine)    { e.protected = ev.Tasks }
@@ -121,7 +118,7 @@ func (sr *siteReports) trim(o work.Owner, p *Part, keep int) {
 
 func (ev StartOverdue) happen(e *Engine) {
 	t := e.tasks[ev.Task]
-	if t == nil || t.Epoch != ev.Epoch || t.lease == nil || t.lease.Closing {
+	if t == nil || t.Epoch != ev.Epoch || !t.hasOpenLease() {
 		return
 	}
 	couldUse := func(o *Task) bool {
@@ -241,12 +238,10 @@ func (ls *leaseStore) applyRebound(f Rebound) {
 	ls.deallocate(l, f.Owner.Member)
 	ls.inventory.MarkDirtyIfOut(p.Slices)
 	was := p.Host
-	p.Part, p.Devices = f.Part, nil
-	for _, s := range p.Slices {
-		p.Devices = append(p.Devices, ls.cluster.GPUs[s.GPU].ID)
-	}
+	p.Part = f.Part
+	p.Devices = ls.gpuIDs(p.Slices)
 	if !slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.Host == was }) {
-		ls.onHost[was] = slices.DeleteFunc(ls.onHost[was], func(x *Lease) bool { return x == l })
+		ls.onHost[was] = without(ls.onHost[was], l)
 	}
 	ls.allocate(l, f.Owner.Member)
 	ls.index(l)

@@ -39,7 +39,7 @@ func (ls *leaseStore) checkOwners() error {
 	for _, l := range ls.sorted() {
 		for i, p := range l.Parts {
 			if want := len(p.Slices); p.Phase != PhaseFreed && stands[l.owner(i)] != want {
-				return fmt.Errorf("lease %d.%d: member %d holds %d slices, %d stand", l.Task, l.Epoch, i, want, stands[l.owner(i)])
+				return fmt.Errorf("%s: member %d holds %d slices, %d stand", l, i, want, stands[l.owner(i)])
 			}
 		}
 	}
@@ -51,25 +51,25 @@ func (ls *leaseStore) checkGangs() error {
 	for _, l := range ls.sorted() {
 		t := ls.tasks[l.Task]
 		if t == nil {
-			return fmt.Errorf("lease %d.%d has no task", l.Task, l.Epoch)
+			return fmt.Errorf("%s has no task", l)
 		}
 		if want := t.Spec.Request.Count(); len(l.Parts) != want {
-			return fmt.Errorf("lease %d.%d has %d parts for a gang of %d", l.Task, l.Epoch, len(l.Parts), want)
+			return fmt.Errorf("%s has %d parts for a gang of %d", l, len(l.Parts), want)
 		}
 		if t.lease != l && !l.Settled {
-			return fmt.Errorf("lease %d.%d is neither its task's nor settled", l.Task, l.Epoch)
+			return fmt.Errorf("%s is neither its task's nor settled", l)
 		}
 		starting := 0
 		for i, p := range l.Parts {
 			if !l.Closing && (p.Phase == PhaseFreeing || p.Phase == PhaseFreed) {
-				return fmt.Errorf("lease %d.%d: member %d is %s while the gang is held", l.Task, l.Epoch, i, p.Phase)
+				return fmt.Errorf("%s: member %d is %s while the gang is held", l, i, p.Phase)
 			}
 			if p.Phase != PhaseCarving && p.Phase != PhaseReady {
 				starting++
 			}
 		}
 		if !l.Closing && starting != 0 && starting != len(l.Parts) {
-			return fmt.Errorf("lease %d.%d: %d of %d members were started", l.Task, l.Epoch, starting, len(l.Parts))
+			return fmt.Errorf("%s: %d of %d members were started", l, starting, len(l.Parts))
 		}
 	}
 	return nil
@@ -81,9 +81,9 @@ func (ls *leaseStore) checkParked() error {
 		for i, p := range l.Parts {
 			switch {
 			case p.Phase == PhaseParked && (len(p.Was) == 0 || len(p.Slices) > 0 || l.Closing):
-				return fmt.Errorf("lease %d.%d: member %d is parked, holds %d slices and left %d", l.Task, l.Epoch, i, len(p.Slices), len(p.Was))
+				return fmt.Errorf("%s: member %d is parked, holds %d slices and left %d", l, i, len(p.Slices), len(p.Was))
 			case p.Phase != PhaseParked && len(p.Was) > 0:
-				return fmt.Errorf("lease %d.%d: member %d is %s and has a right to GPUs that it left", l.Task, l.Epoch, i, p.Phase)
+				return fmt.Errorf("%s: member %d is %s and has a right to GPUs that it left", l, i, p.Phase)
 			}
 			if l.task.Homed { // another task may have come while it tried other GPUs
 				continue
@@ -106,13 +106,13 @@ func (ls *leaseStore) checkMoves() error {
 		for i, p := range l.Parts {
 			switch {
 			case (p.To == nil) != (p.Back == nil):
-				return fmt.Errorf("lease %d.%d: member %d is resized to %v from %v", l.Task, l.Epoch, i, p.To, p.Back)
+				return fmt.Errorf("%s: member %d is resized to %v from %v", l, i, p.To, p.Back)
 			case p.To != nil && (l.Closing || p.Phase != PhaseRunning):
-				return fmt.Errorf("lease %d.%d: member %d is resized and %s", l.Task, l.Epoch, i, p.Phase)
+				return fmt.Errorf("%s: member %d is resized and %s", l, i, p.Phase)
 			case p.To != nil && !slices.EqualFunc(p.To, p.Back, func(x, y work.Slice) bool { return x.GPU == y.GPU }):
-				return fmt.Errorf("lease %d.%d: member %d is resized from %v to other GPUs: %v", l.Task, l.Epoch, i, p.Back, p.To)
+				return fmt.Errorf("%s: member %d is resized from %v to other GPUs: %v", l, i, p.Back, p.To)
 			case p.To != nil && milli(p.Slices) < max(milli(p.To), milli(p.Back)):
-				return fmt.Errorf("lease %d.%d: member %d is resized from %v to %v, and the smaller is what it holds", l.Task, l.Epoch, i, p.Back, p.To)
+				return fmt.Errorf("%s: member %d is resized from %v to %v, and the smaller is what it holds", l, i, p.Back, p.To)
 			}
 		}
 		if s, ok := l.task.onlySlice(); ok && l.task.lease == l && l.task.Spec.NoShare && s.Mode == gpu.ModeShared && l.task.mode() == work.Dynamic {
@@ -120,7 +120,7 @@ func (ls *leaseStore) checkMoves() error {
 		}
 	}
 	for _, t := range ls.sortedTasks() {
-		if t.Plan != nil && (t.State != work.StateRunning || t.lease == nil || t.lease.Closing || t.Spec.OnResize != work.ResizeRestart) {
+		if t.Plan != nil && (t.State != work.StateRunning || !t.hasOpenLease() || t.Spec.OnResize != work.ResizeRestart) {
 			return fmt.Errorf("task %d is announced to be moved, is %s and agreed to %q", t.ID, t.State, t.Spec.OnResize)
 		}
 		if len(t.Again) > 0 && t.Spec.OnResize != work.ResizeRestart {
@@ -166,14 +166,14 @@ func (e *Engine) checkHealth() error {
 		if g.Health == gpu.HealthDraining {
 			for _, l := range e.leasesOnGPU(g.Number) {
 				if !l.vacating() {
-					return fmt.Errorf("lease %d.%d stays on GPU %d, which is being drained", l.Task, l.Epoch, g.Number)
+					return fmt.Errorf("%s stays on GPU %d, which is being drained", l, g.Number)
 				}
 			}
 		}
 	}
 	for _, l := range e.leases.sorted() {
 		if l.Recalled && !l.Closing && !e.lifecycle.recallNeeded(l) {
-			return fmt.Errorf("lease %d.%d is recalled, and none of its GPUs is being drained or booked, nor does anybody wait for it", l.Task, l.Epoch)
+			return fmt.Errorf("%s is recalled, and none of its GPUs is being drained or booked, nor does anybody wait for it", l)
 		}
 		if l.Parts[0].Phase == PhaseParked && !l.Closing {
 			if left := e.leases.wakeableGPUs(l); left < len(l.Parts[0].Was) {
@@ -217,19 +217,11 @@ func (e *Engine) checkBookings() error {
 	return nil
 }
 
-// checkSums verifies that free + leased + cordoned + broken = all.
+// checkSums verifies that the placement index counts as free exactly the GPUs that are neither leased nor unusable.
 func (e *Engine) checkSums() error {
-	var free, leased, cordoned, unusable int
+	free := 0
 	for _, g := range e.cluster.GPUs {
-		h := e.cluster.Hosts[g.Host]
-		switch {
-		case len(g.Held) > 0:
-			leased++
-		case g.Health == gpu.HealthCordoned || g.Health == gpu.HealthDraining || g.Health == gpu.HealthDrained:
-			cordoned++
-		case g.Health != gpu.HealthOK || g.Reserved || !h.Up || h.Cordoned:
-			unusable++
-		default:
+		if g.Empty() && g.Health == gpu.HealthOK && e.cluster.Hosts[g.Host].Up {
 			free++
 		}
 	}
@@ -237,8 +229,8 @@ func (e *Engine) checkSums() error {
 	for _, p := range e.pools.all {
 		inIndex += e.cluster.FreeGPUs(p.Name)
 	}
-	if free != inIndex || free+leased+cordoned+unusable != len(e.cluster.GPUs) {
-		return fmt.Errorf("%d GPUs are free by count and %d by the index; with %d leased, %d cordoned and %d unusable there are %d", free, inIndex, leased, cordoned, unusable, len(e.cluster.GPUs))
+	if free != inIndex {
+		return fmt.Errorf("%d GPUs are free by count and %d by the index", free, inIndex)
 	}
 	return nil
 }

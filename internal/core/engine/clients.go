@@ -29,7 +29,7 @@ func (cl *clients) leaseHolder(id work.TaskID, epoch uint32) (*Task, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case t.lease == nil || t.lease.Closing:
+	case !t.hasOpenLease():
 		return nil, work.Errorf(work.CodeConflict, "lease %d holds no resources: it is %s", id, t.State)
 	case !t.lease.At(epoch):
 		return nil, work.Errorf(work.CodeStale, "lease %d is at epoch %d, not %d: your allocation was revoked", id, t.Epoch, epoch)

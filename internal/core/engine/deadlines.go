@@ -20,7 +20,7 @@ const settlingTime = time.Minute
 func (dl *deadlines) watchLease(l *Lease) {
 	t := l.task
 	if t.Plan != nil {
-		dl.timers.Add(t.Plan.At, timer.Plan, work.Owner{Task: t.ID, Epoch: t.Epoch})
+		dl.timers.Add(t.Plan.At, timer.Plan, t.owner())
 	}
 	dl.watchRun(t)
 	dl.watchAllocation(l)
@@ -28,7 +28,7 @@ func (dl *deadlines) watchLease(l *Lease) {
 
 // watchRun sets the timer for a running task's time limit, or for the warning before it.
 func (dl *deadlines) watchRun(t *Task) {
-	switch at, o := t.runsUntil(), (work.Owner{Task: t.ID, Epoch: t.Epoch}); {
+	switch at, o := t.runsUntil(), t.owner(); {
 	case at == 0:
 	case t.hasPoolLimit() && at != t.Told.Run:
 		dl.timers.Add(at.Add(-warningLead(t.maxRun())), timer.Warn, o)
@@ -52,7 +52,7 @@ func (dl *deadlines) watchPool(p *pool) {
 
 // watchIdle sets a timer for each time at which an idle task may become worth acting on.
 func (dl *deadlines) watchIdle(t *Task) {
-	o := work.Owner{Task: t.ID, Epoch: t.Epoch}
+	o := t.owner()
 	at := []work.Time{t.Use.Since.Add(dl.parkCost(t).Total())}
 	if until := t.idlesUntil(); until > 0 {
 		at = append(at, until, until.Add(-warningLead(until.Sub(t.Use.Since))))
@@ -75,7 +75,7 @@ const idleRecheck = time.Minute
 
 func (dl *deadlines) recheckIdle(t *Task) {
 	if a := t.onIdle(); a == work.IdlePark || a == work.IdleStop || a == work.IdleYield || t.idlesUntil() > 0 || t.unattendedUntil() > 0 {
-		dl.timers.Add(dl.now.Add(idleRecheck), timer.Idle, work.Owner{Task: t.ID, Epoch: t.Epoch})
+		dl.timers.Add(dl.now.Add(idleRecheck), timer.Idle, t.owner())
 	}
 }
 

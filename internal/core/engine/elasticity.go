@@ -78,7 +78,7 @@ func (el *elasticity) timeLeft(t *Task) time.Duration {
 	if left := el.predictor.timeLeft(t); left.P50 > 0 {
 		return left.P50
 	}
-	return t.Ran + el.now.Sub(t.Started)
+	return t.RunTime(el.now)
 }
 
 // fitsLarger reports whether the task could be placed at a larger size.
@@ -187,7 +187,7 @@ func (el *elasticity) resizeOnRequest(t *Task, ev Resize) error {
 	switch {
 	case t.State == work.Queued:
 		el.emit(Sized{t.ID, &to, ev.By})
-	case t.State != work.StateRunning || t.lease == nil || t.lease.Closing:
+	case t.State != work.StateRunning || !t.hasOpenLease():
 		return work.Errorf(work.CodeConflict, "task %d is %s: only a queued or running task can be resized", t.ID, t.State)
 	default:
 		more := max(0, ev.Milli-milli(t.lease.Parts[0].Slices))

@@ -113,10 +113,10 @@ func (en *env) member(o work.Owner) (*Lease, *Part) {
 	for l != nil && l.processEpoch() != o.Epoch {
 		l = l.older
 	}
-	if l == nil || o.Member < 0 || o.Member >= len(l.Parts) {
+	if l == nil {
 		return nil, nil
 	}
-	return l, l.Parts[o.Member]
+	return en.part(l.owner(o.Member))
 }
 
 func (en *env) leasesOnGPU(n int) (out []*Lease) {
@@ -126,6 +126,13 @@ func (en *env) leasesOnGPU(n int) (out []*Lease) {
 		}
 	}
 	return out
+}
+
+func (en *env) gpuIDs(all []work.Slice) (ids []string) {
+	for _, s := range all {
+		ids = append(ids, en.cluster.GPUs[s.GPU].ID)
+	}
+	return ids
 }
 
 // findGPU returns the first GPU of a lease that matches, or nil.
@@ -201,13 +208,13 @@ func (en *env) hostName(l *Lease) string { return en.cluster.Hosts[l.Parts[0].Ho
 func (en *env) restartCost(t *Task) (int64, elastic.Price) {
 	x := elastic.RestartPrice(en.gpuMemory(t))
 	lost := en.now.Sub(t.Started) - t.savedWork(en.now)
-	return (x.Total() + lost).Milliseconds() * int64(t.lease.milli()) / 1000, x
+	return t.gpuTime(x.Total() + lost), x
 }
 
 // parkable reports whether a running task can be suspended. Gangs cannot, because their members wait for each other.
 // Fractional GPUs cannot, because a process on a MIG instance or under MPS cannot be moved off it.
 func (en *env) parkable(t *Task) bool {
-	if t.State != work.StateRunning || !t.pool.CanPark() || t.Spec.External() || t.lease == nil || t.lease.Closing || len(t.lease.Parts) != 1 {
+	if t.State != work.StateRunning || !t.pool.CanPark() || t.Spec.External() || !t.hasOpenLease() || len(t.lease.Parts) != 1 {
 		return false
 	}
 	p := t.lease.Parts[0]
@@ -239,7 +246,7 @@ func (en *env) mayPark(t *Task) bool {
 // movable reports whether a running task may be resized or moved now.
 func (en *env) movable(t *Task) bool {
 	if t.State != work.StateRunning || !t.pool.partitions(t.Spec.Tenant) || t.exempt() ||
-		t.lease == nil || t.lease.Closing || t.SizedBy != "" || t.Moved != 0 && en.now < t.Moved.Add(t.cooldown()) {
+		!t.hasOpenLease() || t.SizedBy != "" || t.Moved != 0 && en.now < t.Moved.Add(t.cooldown()) {
 		return false
 	}
 	return !slices.ContainsFunc(t.lease.Parts, func(p *Part) bool { return p.Phase != PhaseRunning || p.To != nil || !en.cluster.Hosts[p.Host].Up })
@@ -357,4 +364,9 @@ func countLastHour(at []work.Time, now work.Time) int {
 func appendLastHour(at []work.Time, now work.Time, n int) []work.Time {
 	at = slices.DeleteFunc(at, func(t work.Time) bool { return t.Add(time.Hour) <= now })
 	return append(at, slices.Repeat([]work.Time{now}, n)...)
+}
+
+// without removes an item from a list, in place.
+func without[T comparable](list []T, item T) []T {
+	return slices.DeleteFunc(list, func(x T) bool { return x == item })
 }

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -101,7 +102,8 @@ func (ex *explainer) whyWaiting(t *Task) work.Reason {
 		if ex.placer.find(t, q) == nil {
 			return work.Reasonf(work.WaitGPUs, "needs %s; the free GPUs are lent by parked tasks, and a non-preemptible task (no-preempt) cannot borrow them", r)
 		}
-		return ex.whyNotStarted(t)
+		_, why := ex.placer.choose(t, q)
+		return cmp.Or(why, work.Reasonf(work.WaitTurn, "it fits now and is next in the queue"))
 	}
 	if why := ex.whyWithheld(t, q); why.Code != "" {
 		return why
@@ -160,20 +162,15 @@ func (ex *explainer) whyGated(t *Task) work.Reason {
 
 // whyBooked explains a task that would fit but for a booking.
 func (ex *explainer) whyBooked(t *Task) work.Reason {
-	var in []*booking.Entry
-	for _, b := range ex.bookings.All() {
-		if b.Pool == t.pool.Name && !ex.placer.mayUseBooked(t, b) {
-			in = append(in, b)
-		}
-	}
-	if len(in) == 0 || ex.cluster.Find(ex.placer.query(t)) == nil {
+	first := slices.IndexFunc(ex.bookings.All(), func(b *booking.Entry) bool { return b.Pool == t.pool.Name && !ex.placer.mayUseBooked(t, b) })
+	if first < 0 || ex.cluster.Find(ex.placer.query(t)) == nil {
 		return work.Reason{}
 	}
 	defer ex.hide(ex.placer.bookedGPUs(t))()
 	if ex.cluster.Find(ex.placer.query(t)) != nil {
 		return work.Reason{}
 	}
-	b := in[0]
+	b := ex.bookings.All()[first]
 	why := work.Reasonf(work.WaitBooked, "%s booked by %s from %s to %s", gpusAre(b.GPUs), b.Tenant, b.From.Text(), b.To.Text())
 	if ex.now < b.From {
 		remedy := "a --max-runtime that ends earlier, or --checkpoint-every,"
@@ -185,14 +182,6 @@ func (ex *explainer) whyBooked(t *Task) work.Reason {
 		why.Msg += ", and this task might still be running then: with " + remedy + " it could start now"
 	}
 	return why
-}
-
-// whyNotStarted explains a task that fits.
-func (ex *explainer) whyNotStarted(t *Task) work.Reason {
-	if _, why := ex.placer.choose(t, ex.placer.query(t)); why.Code != "" {
-		return why
-	}
-	return work.Reasonf(work.WaitTurn, "it fits now and is next in the queue")
 }
 
 func (ex *explainer) whyParked(t *Task) work.Reason {

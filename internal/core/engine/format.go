@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"reflect"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -39,11 +40,13 @@ func Decode(b []byte) (work.Time, Fact, error) {
 	if isOpaque(r.Kind) && len(r.Fact) > 0 {
 		return r.At, Opaque{r.Kind, r.Fact}, nil
 	}
-	read, ok := decoders[r.Kind]
+	typ, ok := factTypes[r.Kind]
 	if !ok {
 		return 0, nil, fmt.Errorf("fact of kind %q is not known to this version of gpupool: use the version that wrote the journal, or a newer one", r.Kind)
 	}
-	f, err := read(r.Fact)
+	into := reflect.New(typ)
+	err := decodeStrictly(r.Fact, into.Interface())
+	f, _ := into.Elem().Interface().(Fact)
 	if err != nil && r.Format == 0 {
 		f, err = decodeFormat1(r, err)
 	}
@@ -58,89 +61,46 @@ func Decode(b []byte) (work.Time, Fact, error) {
 	return r.At, f, nil
 }
 
-func decode[F Fact](raw json.RawMessage) (Fact, error) {
-	var f F
-	err := decodeStrictly(raw, &f)
-	return f, err
-}
-
 func decodeStrictly(raw json.RawMessage, into any) error {
 	d := json.NewDecoder(bytes.NewReader(raw))
 	d.DisallowUnknownFields()
 	return d.Decode(into)
 }
 
-// decoders read a fact by its kind.
-var decoders = func() map[string]func(json.RawMessage) (Fact, error) {
-	out := map[string]func(json.RawMessage) (Fact, error){}
-	for _, kind := range []func() (string, func(json.RawMessage) (Fact, error)){
-		fact[PoolSet], fact[TenantSet], fact[DefaultsSet], fact[TenantRemoved], fact[TokenSet], fact[TokenRemoved],
-		fact[ModelLearned], fact[HostJoined], fact[HostSet], fact[HostChanged], fact[HostMoved],
-		fact[GPUChanged], fact[HostShares], fact[Faulted], fact[Recalled], fact[Submitted], fact[Held],
-		fact[Checkpointed], fact[Reserved], fact[AskedForMore], fact[Placed], fact[Carved],
-		fact[Started], fact[Exited], fact[Became], fact[Closing], fact[FreeRetry], fact[Unclear],
-		fact[Progressed], fact[Freed], fact[Renewed], fact[Judged], fact[Suspending], fact[Suspended], fact[Woken],
-		fact[Resuming], fact[Resumed], fact[MoveFailed], fact[Sized], fact[Planned], fact[Dropped],
-		fact[Resizing], fact[Resized], fact[ModeSet], fact[Shadowed], fact[Changed], fact[Warned], fact[Attended], fact[Forgotten],
-		fact[Booked], fact[BookingSeen], fact[BookingOver], fact[ServedSet], fact[BeginReached], fact[Notified],
-		fact[Rebound], fact[StatusNoted], fact[NodeSetChanged],
-	} {
-		name, read := kind()
-		out[name] = read
-	}
-	return out
-}()
+// factTypes maps each kind of fact to its type. taskFields maps a type to the index of its Task or Owner.Task field.
+var factTypes, taskFields = indexFacts(
+	PoolSet{}, TenantSet{}, DefaultsSet{}, TenantRemoved{}, TokenSet{}, TokenRemoved{}, ModelLearned{},
+	HostJoined{}, HostSet{}, HostChanged{}, HostMoved{}, GPUChanged{}, HostShares{}, Faulted{}, Recalled{},
+	Submitted{}, Held{}, Checkpointed{}, Reserved{}, AskedForMore{}, Placed{}, Carved{}, Started{}, Exited{},
+	Became{}, Closing{}, FreeRetry{}, Unclear{}, Progressed{}, Freed{}, Renewed{}, Judged{}, Suspending{},
+	Suspended{}, Woken{}, Resuming{}, Resumed{}, MoveFailed{}, Sized{}, Planned{}, Dropped{}, Resizing{},
+	Resized{}, ModeSet{}, Shadowed{}, Changed{}, Warned{}, Attended{}, Forgotten{}, Booked{}, BookingSeen{},
+	BookingOver{}, ServedSet{}, BeginReached{}, Notified{}, Rebound{}, StatusNoted{}, NodeSetChanged{},
+)
 
-func fact[F Fact]() (string, func(json.RawMessage) (Fact, error)) {
-	var f F
-	return f.Kind(), decode[F]
+func indexFacts(facts ...Fact) (map[string]reflect.Type, map[reflect.Type][]int) {
+	types, fields := map[string]reflect.Type{}, map[reflect.Type][]int{}
+	for _, f := range facts {
+		t := reflect.TypeOf(f)
+		types[f.Kind()] = t
+		if task, ok := t.FieldByName("Task"); ok {
+			fields[t] = task.Index
+		} else if owner, ok := t.FieldByName("Owner"); ok {
+			task, _ := owner.Type.FieldByName("Task")
+			fields[t] = slices.Concat(owner.Index, task.Index)
+		}
+	}
+	return types, fields
 }
 
-// TaskOf is the task that a fact is about, or 0.
+// TaskOf returns the task that a fact is about, or 0.
 func TaskOf(f Fact) work.TaskID {
-	switch f := f.(type) {
-	case interface{ task() work.TaskID }:
-		return f.task()
-	case Faulted:
-		return f.Owner.Task
+	field := taskFields[reflect.TypeOf(f)]
+	if field == nil {
+		return 0
 	}
-	return 0
+	return work.TaskID(reflect.ValueOf(f).FieldByIndex(field).Uint())
 }
-
-func (f Submitted) task() work.TaskID    { return f.Task }
-func (f Held) task() work.TaskID         { return f.Task }
-func (f BeginReached) task() work.TaskID { return f.Task }
-func (f Notified) task() work.TaskID     { return f.Task }
-func (f Checkpointed) task() work.TaskID { return f.Task }
-func (f Reserved) task() work.TaskID     { return f.Task }
-func (f Placed) task() work.TaskID       { return f.Task }
-func (f Carved) task() work.TaskID       { return f.Owner.Task }
-func (f Started) task() work.TaskID      { return f.Owner.Task }
-func (f Exited) task() work.TaskID       { return f.Owner.Task }
-func (f Became) task() work.TaskID       { return f.Task }
-func (f Closing) task() work.TaskID      { return f.Task }
-func (f FreeRetry) task() work.TaskID    { return f.Owner.Task }
-func (f Unclear) task() work.TaskID      { return f.Owner.Task }
-func (f Progressed) task() work.TaskID   { return f.Task }
-func (f Freed) task() work.TaskID        { return f.Owner.Task }
-func (f Renewed) task() work.TaskID      { return f.Task }
-func (f Recalled) task() work.TaskID     { return f.Task }
-func (f Judged) task() work.TaskID       { return f.Task }
-func (f Suspending) task() work.TaskID   { return f.Owner.Task }
-func (f Suspended) task() work.TaskID    { return f.Owner.Task }
-func (f Woken) task() work.TaskID        { return f.Task }
-func (f Resuming) task() work.TaskID     { return f.Owner.Task }
-func (f Resumed) task() work.TaskID      { return f.Owner.Task }
-func (f MoveFailed) task() work.TaskID   { return f.Task }
-func (f Sized) task() work.TaskID        { return f.Task }
-func (f Changed) task() work.TaskID      { return f.Task }
-func (f Attended) task() work.TaskID     { return f.Task }
-func (f Warned) task() work.TaskID       { return f.Task }
-func (f Planned) task() work.TaskID      { return f.Task }
-func (f Dropped) task() work.TaskID      { return f.Task }
-func (f Resizing) task() work.TaskID     { return f.Owner.Task }
-func (f Resized) task() work.TaskID      { return f.Owner.Task }
-func (f Shadowed) task() work.TaskID     { return f.Task }
 
 // Format is the data format that this release writes, in every snapshot and every journal record.
 // Raise it when a release stores something that the previous one would refuse or misread.

@@ -95,9 +95,18 @@ func TestFactsSurvive(t *testing.T) {
 		if err != nil || at != 42 || !reflect.DeepEqual(got, f) {
 			t.Errorf("%s: got %+v, %v", b, got, err)
 		}
+		var stored struct {
+			F struct {
+				Task  work.TaskID
+				Owner work.Owner
+			}
+		}
+		if err := json.Unmarshal(b, &stored); err != nil || TaskOf(f) != max(stored.F.Task, stored.F.Owner.Task) {
+			t.Errorf("TaskOf(%s) = %d, %v", b, TaskOf(f), err)
+		}
 	}
-	if len(kinds) != len(decoders) {
-		t.Errorf("%d kinds of facts are sampled, there are %d", len(kinds), len(decoders))
+	if len(kinds) != len(factTypes) {
+		t.Errorf("%d kinds of facts are sampled, there are %d", len(kinds), len(factTypes))
 	}
 }
 

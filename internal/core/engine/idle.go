@@ -228,7 +228,7 @@ func (ip *idlePolicy) parkOnRequest(t *Task, ev Park) error {
 
 func (ip *idlePolicy) wakeOnRequest(t *Task, ev Wake) error {
 	switch {
-	case t.lease == nil || t.lease.Closing || !t.Awake && t.State != work.Parked && t.State != work.StateRunning && t.lease.Parts[0].Phase != PhaseSuspending:
+	case !t.hasOpenLease() || !t.Awake && t.State != work.Parked && t.State != work.StateRunning && t.lease.Parts[0].Phase != PhaseSuspending:
 		return work.Errorf(work.CodeConflict, "task %d is %s: only a parked task can be woken", t.ID, t.State)
 	case t.Awake:
 	case t.State == work.Parked || t.lease.Parts[0].Phase == PhaseSuspending:

@@ -88,7 +88,7 @@ func sameAsThen(t *testing.T, e *Engine, then []byte, line int) {
 // every kind.
 func writeJournal(t *testing.T, name string) {
 	missing := map[string]bool{}
-	for kind := range decoders {
+	for kind := range factTypes {
 		missing[kind] = true
 	}
 	var all [][]string

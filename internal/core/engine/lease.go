@@ -2,6 +2,7 @@ package engine
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 
 	"github.com/gpupool/gpupool/internal/core/gpu"
@@ -114,6 +115,8 @@ func newLease(parts int) *Lease {
 	return l
 }
 
+func (l *Lease) String() string { return fmt.Sprintf("lease %d.%d", l.Task, l.Epoch) }
+
 func (l *Lease) compare(m *Lease) int {
 	return cmp.Or(cmp.Compare(l.Task, m.Task), cmp.Compare(l.Epoch, m.Epoch))
 }
@@ -169,13 +172,21 @@ func (l *Lease) mayBeSuspended(p *Part) bool {
 	return p.Phase == PhaseRunning && l.task.Stuck > 0 && len(p.Slices) > 0 && p.Slices[0].Mode == gpu.ModeWhole
 }
 
+// activePhase is the phase of a part that is in use. An external client has no process to start.
+func (l *Lease) activePhase() Phase {
+	if l.task.Spec.External() {
+		return PhaseReady
+	}
+	return PhaseRunning
+}
+
 func (l *Lease) allIn(phase Phase) bool {
 	return !slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.Phase != phase })
 }
 
 // startIfReady moves all parts to starting once all are ready: a gang starts whole or not at all.
-func (l *Lease) startIfReady(external bool) {
-	if external || l.Closing || !l.allIn(PhaseReady) {
+func (l *Lease) startIfReady() {
+	if l.task.Spec.External() || l.Closing || !l.allIn(PhaseReady) {
 		return
 	}
 	for _, p := range l.Parts {

@@ -41,7 +41,7 @@ func (ls *leaseStore) apply(f Fact) {
 			p.Phase = PhaseResuming
 			ls.deadlines.watchAllocation(l)
 		}
-		l.startIfReady(l.task.Spec.External())
+		l.startIfReady()
 	case Started:
 		_, p := ls.mustPart(f.Owner)
 		p.Phase = PhaseRunning
@@ -119,7 +119,7 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 	if t.Queued < ls.now { // a task that did not wait says nothing about the queue
 		t.pool.departures.add(ls.now)
 	}
-	l.startIfReady(t.Spec.External())
+	l.startIfReady()
 	ls.deadlines.watchAllocation(l)
 }
 
@@ -255,14 +255,12 @@ func (ls *leaseStore) recordSharing(p *Part) {
 // time-slice such a GPU.
 func (ls *leaseStore) hasSeveralUsers(gpu int) bool {
 	uids := map[int64]bool{}
-	for _, h := range ls.cluster.GPUs[gpu].Held {
-		if l, _ := ls.part(h.Owner); l != nil {
-			uid := int64(-1) // the tenant's default user
-			if u := l.task.Spec.User; u != nil {
-				uid = int64(u.UID)
-			}
-			uids[uid] = true
+	for _, l := range ls.leasesOnGPU(gpu) {
+		uid := int64(-1) // the tenant's default user
+		if u := l.task.Spec.User; u != nil {
+			uid = int64(u.UID)
 		}
+		uids[uid] = true
 	}
 	return len(uids) > 1
 }
@@ -300,10 +298,7 @@ func (ls *leaseStore) dropIfFreed(l *Lease) {
 	}
 	delete(ls.byKey, l.owner(0))
 	for _, p := range l.Parts {
-		ls.onHost[p.Host] = slices.DeleteFunc(ls.onHost[p.Host], func(x *Lease) bool { return x == l })
-		if len(ls.onHost[p.Host]) == 0 {
-			delete(ls.onHost, p.Host)
-		}
+		ls.onHost[p.Host] = without(ls.onHost[p.Host], l)
 	}
 	for at := &l.task.newestLease; *at != nil; at = &(*at).older {
 		if *at == l {

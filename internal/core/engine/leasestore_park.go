@@ -109,7 +109,7 @@ func (ls *leaseStore) dropReturnRights(l *Lease) {
 		return
 	}
 	for _, s := range p.Was {
-		ls.returnRights[s.GPU] = slices.DeleteFunc(ls.returnRights[s.GPU], func(x *Task) bool { return x == t })
+		ls.returnRights[s.GPU] = without(ls.returnRights[s.GPU], t)
 		if len(ls.returnRights[s.GPU]) == 0 {
 			delete(ls.returnRights, s.GPU)
 		}

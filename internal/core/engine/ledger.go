@@ -312,8 +312,9 @@ func (l *Ledger) Same(e *Engine) error {
 // durableTimers lists the future timers that replay and restore must reproduce. The other kinds are set afresh after
 // a restart.
 func (e *Engine) durableTimers() []timer.Timer {
+	volatile := []timer.Kind{timer.TTL, timer.TTLClocks, timer.Preempt, timer.Lease, timer.Idle, timer.Resize, timer.Settled}
 	out := slices.DeleteFunc(slices.Clone(e.timers.All()), func(t timer.Timer) bool {
-		return t.At <= e.now || t.Kind == timer.TTL || t.Kind == timer.TTLClocks || t.Kind == timer.Preempt || t.Kind == timer.Lease || t.Kind == timer.Idle || t.Kind == timer.Resize || t.Kind == timer.Settled || !e.isCurrent(t)
+		return t.At <= e.now || slices.Contains(volatile, t.Kind) || !e.isCurrent(t)
 	})
 	slices.SortFunc(out, timer.Timer.Compare)
 	return slices.Compact(out)

@@ -60,19 +60,13 @@ func (lc *lifecycle) advance(l *Lease) {
 	if l.Closing || t.State != work.Starting {
 		return
 	}
-	running := true
 	for i, p := range l.Parts {
-		switch {
-		case p.Phase == PhaseStarting:
+		if p.Phase == PhaseStarting {
 			lc.send(l, i, work.Start)
-			running = false
-		case t.Spec.External():
-			running = running && p.Phase == PhaseReady
-		default:
-			running = running && (p.Phase == PhaseRunning || p.Phase == PhaseEnded)
 		}
 	}
-	if !running {
+	pending := func(p *Part) bool { return p.Phase != l.activePhase() && p.Phase != PhaseEnded }
+	if slices.ContainsFunc(l.Parts, pending) {
 		return
 	}
 	lc.emit(Became{t.ID, work.StateRunning, runsAfter(l.Since.Sub(t.Queued), lc.now.Sub(l.Since))})
@@ -184,13 +178,6 @@ func (lc *lifecycle) send(l *Lease, i int, do work.Do) {
 		}
 	}
 	lc.out.Commands = append(lc.out.Commands, w)
-}
-
-func (lc *lifecycle) gpuIDs(all []work.Slice) (ids []string) {
-	for _, s := range all {
-		ids = append(ids, lc.cluster.GPUs[s.GPU].ID)
-	}
-	return ids
 }
 
 // resend repeats the command that a part's phase is waiting on.

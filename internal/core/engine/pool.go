@@ -31,12 +31,26 @@ type pool struct {
 	backfillLines []*queue.Line // lines whose head did not fit in this pass
 	number        int
 
-	idle           []*Task     // by ID
-	resizable      []*Task     // running tasks that may be resized or moved, by ID
+	idle           taskSet
+	resizable      taskSet     // running tasks that may be resized or moved
 	nextReserveAt  work.Time   // limits the rate of searches for a reservation
 	nextResizeAt   work.Time   // see timer.Resize
 	parked         int         // its parked tasks
 	prepartitioned []gpu.Model // models that an administrator has partitioned with MIG
+}
+
+// taskSet is a set of tasks, sorted by ID.
+type taskSet []*Task
+
+// set adds or removes a task, and reports whether it was added.
+func (s *taskSet) set(t *Task, member bool) bool {
+	i, found := slices.BinarySearchFunc(*s, t, (*Task).compare)
+	if found && !member {
+		*s = slices.Delete(*s, i, i+1)
+	} else if member && !found {
+		*s = slices.Insert(*s, i, t)
+	}
+	return member && !found
 }
 
 // poolState is what snapshots store of a pool apart from its configuration.
@@ -238,15 +252,15 @@ func (r *Reservation) reviewAt() work.Time {
 
 // conflictsWith reports whether parts use GPUs of the reservation, or CPU or memory on a host where it needs them.
 func (r *Reservation) conflictsWith(parts []work.Part) bool {
-	return r.overlaps(&Reservation{Parts: parts}) || slices.ContainsFunc(r.Parts, func(a work.Part) bool {
+	return r.overlaps(parts) || slices.ContainsFunc(r.Parts, func(a work.Part) bool {
 		return slices.ContainsFunc(parts, func(b work.Part) bool {
 			return a.Host == b.Host && (a.CPUMilli > 0 && b.CPUMilli > 0 || a.MemMiB > 0 && b.MemMiB > 0)
 		})
 	})
 }
 
-func (r *Reservation) overlaps(o *Reservation) bool {
-	return anyGPU(r.Parts, func(g int) bool { return anyGPU(o.Parts, func(h int) bool { return g == h }) })
+func (r *Reservation) overlaps(parts []work.Part) bool {
+	return anyGPU(r.Parts, func(g int) bool { return anyGPU(parts, func(h int) bool { return g == h }) })
 }
 
 // enforce withholds a reservation's resources from placement. Between Steps all are enforced.

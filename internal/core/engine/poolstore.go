@@ -199,7 +199,7 @@ func (ps *poolStore) applyReserved(f Reserved) {
 	r := &Reservation{Task: f.Task, Made: ps.now, At: f.At, Parts: f.Parts, Victims: f.Victims, Givers: f.Givers, Guess: f.Guess}
 	for _, p := range ps.all { // a pass has suspended these already, but a replay has not
 		for _, o := range p.Reservations {
-			if o.overlaps(r) {
+			if o.overlaps(r.Parts) {
 				ps.suspend(o)
 			}
 		}
@@ -221,20 +221,21 @@ func (ps *poolStore) quotaVictims(f Reserved) (n int) {
 }
 
 func (ps *poolStore) unreserve(t *Task) {
-	p := t.pool
-	if i := slices.IndexFunc(p.Reservations, func(r *Reservation) bool { return r.Task == t.ID }); i >= 0 {
-		ps.reprieved.add(p.Reservations[i].Givers...)
-		ps.reprieved.add(p.Reservations[i].Victims...)
-		if p.Reservations[i].preempts() { // the tenant may now claim that quota elsewhere
-			ps.wakeTenant(t.Spec.Tenant)
-		}
-		if !t.mayExpire() { // It was waiting on a promise, so its TTL starts again.
-			t.ttl = ttlUse{}
-		}
-		ps.suspend(p.Reservations[i])
-		p.Reservations = slices.Delete(p.Reservations, i, i+1)
-		ps.startTTL(t)
+	r := t.reservation()
+	if r == nil {
+		return
 	}
+	ps.reprieved.add(r.Givers...)
+	ps.reprieved.add(r.Victims...)
+	if r.preempts() { // The tenant may now claim that quota elsewhere.
+		ps.wakeTenant(t.Spec.Tenant)
+	}
+	if !t.mayExpire() { // The reservation suspended its TTL, which now starts again.
+		t.ttl = ttlUse{}
+	}
+	ps.suspend(r)
+	t.pool.Reservations = without(t.pool.Reservations, r)
+	ps.startTTL(t)
 }
 
 // unreserveHost drops the reservations on a host that moves to another pool.
@@ -265,18 +266,14 @@ func (ps *poolStore) setUse(f Judged) {
 	ps.clearUse(t)
 	t.Use = f.Use
 	if f.Use.Kind == elastic.Idle {
-		p := t.pool
-		i, _ := slices.BinarySearchFunc(p.idle, t, (*Task).compare)
-		p.idle = slices.Insert(p.idle, i, t)
+		t.pool.idle.set(t, true)
 		ps.deadlines.watchIdle(t)
 	}
 	ps.updateResizable(t, t.State == work.StateRunning)
 }
 
 func (ps *poolStore) clearUse(t *Task) {
-	if i, is := slices.BinarySearchFunc(t.pool.idle, t, (*Task).compare); is {
-		t.pool.idle = slices.Delete(t.pool.idle, i, i+1)
-	}
+	t.pool.idle.set(t, false)
 	t.Use = elastic.Use{}
 	ps.updateResizable(t, t.State == work.StateRunning)
 }
@@ -290,17 +287,8 @@ func (ps *poolStore) suspendUse(t *Task) {
 
 // updateResizable keeps a task's membership in its pool's resizable list up to date.
 func (ps *poolStore) updateResizable(t *Task, runs bool) {
-	p := t.pool
-	should := runs && t.resizable()
-	if !should && len(p.resizable) == 0 {
-		return
-	}
-	switch i, is := slices.BinarySearchFunc(p.resizable, t, (*Task).compare); {
-	case is && !should:
-		p.resizable = slices.Delete(p.resizable, i, i+1)
-	case !is && should:
-		p.resizable = slices.Insert(p.resizable, i, t)
-		ps.deadlines.watchResizable(p)
+	if t.pool.resizable.set(t, runs && t.resizable()) {
+		ps.deadlines.watchResizable(t.pool)
 	}
 }
 

@@ -106,8 +106,7 @@ func (pe *preemption) worthRestarts(t *Task, plan recall.Plan) bool {
 	if !ok || at >= never {
 		return true // it might wait for ever
 	}
-	r := t.pool.requestOf(t)
-	return elastic.Worth(at.Sub(pe.now), max(leastMilli(r), pe.cluster.MinMilli(t.pool.Name, r)), price)
+	return elastic.Worth(at.Sub(pe.now), max(leastMilli(t.pool.requestOf(t)), pe.minMilli(t)), price)
 }
 
 // timeToVacate is how long a victim takes to release its capacity.

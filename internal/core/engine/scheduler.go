@@ -82,21 +82,15 @@ func (sc *scheduler) tryArrivals(p *pool) bool {
 	if len(p.arrivals) > 1 || len(p.BorrowFrom) > 0 && p.backlogged() && p.queue.Len() == p.AskAt+1 {
 		return true
 	}
-	for _, id := range p.arrivals {
-		t := sc.tasks[id]
-		if !t.inQueue {
-			continue
-		}
-		switch sc.tryPlace(p, t, nil) {
-		case overQuota:
-			sc.preemption.preemptAtLimit(t)
-		case noCapacity:
-			if sc.needsPassFor(p, t) {
-				return true
-			}
-		}
+	t := sc.tasks[p.arrivals[0]]
+	if !t.inQueue {
+		return false
 	}
-	return false
+	v := sc.tryPlace(p, t, nil)
+	if v == overQuota {
+		sc.preemption.preemptAtLimit(t)
+	}
+	return v == noCapacity && sc.needsPassFor(p, t)
 }
 
 // needsPassFor reports whether an arrival that does not fit needs a full pass. Preemption that depends on no quota is

@@ -69,10 +69,6 @@ func (sr *siteReports) progress(ev Progress) {
 }
 
 func (sr *siteReports) allocTimedOut(l *Lease) {
-	if l.Runs != 0 {
-		sr.wakeTimedOut(l)
-		return
-	}
 	for _, p := range l.Parts {
 		switch p.Phase {
 		case PhaseCarving:
@@ -80,6 +76,15 @@ func (sr *siteReports) allocTimedOut(l *Lease) {
 		case PhaseStarting: // so that the next attempt goes elsewhere
 			sr.quarantine.quarantinePart(p, "a task did not start on it within "+sr.cfg.AllocTimeout.String())
 		}
+	}
+	if l.Runs != 0 {
+		why := "not running " + sr.now.Sub(l.Since).String() + " after it was given GPUs again"
+		if l.Parts[0].Phase == PhaseCarving {
+			sr.lifecycle.abortWake(l, why)
+		} else { // The process is in an unknown state.
+			sr.resumeFailed(ResumeFailed{l.processOwner(0), why})
+		}
+		return
 	}
 	since := "placement"
 	if l.Progress != 0 {
@@ -372,18 +377,6 @@ func (sr *siteReports) resumeRefused(ev ResumeRefused) {
 		return
 	}
 	sr.lifecycle.abortWake(l, ev.Err)
-}
-
-func (sr *siteReports) wakeTimedOut(l *Lease) {
-	why := "not running " + sr.now.Sub(l.Since).String() + " after it was given GPUs again"
-	switch p := l.Parts[0]; p.Phase {
-	case PhaseCarving:
-		sr.quarantine.quarantinePart(p, "slices were not created within "+sr.cfg.AllocTimeout.String())
-		sr.lifecycle.abortWake(l, why)
-	case PhaseResuming: // the process is in an unknown state
-		sr.emit(MoveFailed{l.Task, work.MoveWake, why})
-		sr.lifecycle.close(l, work.Queued, work.Reasonf(work.MoveFailed, "resuming failed, so it is requeued: %s", why))
-	}
 }
 
 func (sr *siteReports) resizeDone(ev ResizeDone) {

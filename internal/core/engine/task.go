@@ -151,6 +151,12 @@ func (t *Task) Consumed() *work.Usage { return t.Used.Plus(t.sampled) }
 // Lease is the task's current lease, or nil.
 func (t *Task) Lease() *Lease { return t.lease }
 
+// hasOpenLease reports whether the task has a lease that is not closing.
+func (t *Task) hasOpenLease() bool { return t.lease != nil && !t.lease.Closing }
+
+// owner identifies the task's newest lease, for timers.
+func (t *Task) owner() work.Owner { return work.Owner{Task: t.ID, Epoch: t.Epoch} }
+
 // Holds reports whether any lease of the task still holds resources.
 func (t *Task) Holds() bool { return t.newestLease != nil }
 

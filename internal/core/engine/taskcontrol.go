@@ -45,7 +45,7 @@ func (tc *taskControl) hold(t *Task, h Hold) error {
 }
 
 func (tc *taskControl) requeue(t *Task, ev Preempt) error {
-	if t.Spec.External() || t.State != work.StateRunning || t.lease == nil || t.lease.Closing {
+	if t.Spec.External() || t.State != work.StateRunning || !t.hasOpenLease() {
 		return work.Errorf(work.CodeConflict, "task %d is %s: only a running task can be requeued", t.ID, t.State)
 	}
 	tc.lifecycle.close(t.lease, work.Queued, work.Reasonf(work.Requeued, "requeued by %s, at the back of the queue", ev.By))

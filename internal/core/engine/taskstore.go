@@ -67,11 +67,9 @@ func (ts *taskStore) apply(f Fact) {
 	case Planned:
 		t := ts.tasks[f.Task]
 		t.Plan = &f.Plan
-		ts.timers.Add(f.Plan.At, timer.Plan, work.Owner{Task: t.ID, Epoch: t.Epoch})
-	case Dropped:
-		ts.tasks[f.Task].Plan = nil
-	case Closing:
-		ts.tasks[f.Task].Plan = nil
+		ts.timers.Add(f.Plan.At, timer.Plan, t.owner())
+	case Dropped, Closing:
+		ts.tasks[TaskOf(f)].Plan = nil
 	default:
 		ts.applyReason(f)
 	}
@@ -224,14 +222,14 @@ func (ts *taskStore) finishRun(t *Task, f Became) {
 }
 
 func (ts *taskStore) applyWarned(f Warned) {
-	t, o := ts.tasks[f.Task], work.Owner{Task: f.Task, Epoch: ts.tasks[f.Task].Epoch}
+	t := ts.tasks[f.Task]
 	if f.Reason.Code == work.Idle {
 		t.Told.Idle = f.At
-		ts.timers.Add(f.At, timer.Idle, o)
+		ts.timers.Add(f.At, timer.Idle, t.owner())
 		return
 	}
 	t.Told.Run = f.At
-	ts.timers.Add(f.At, timer.RunLimit, o)
+	ts.timers.Add(f.At, timer.RunLimit, t.owner())
 }
 
 func (ts *taskStore) applyAttended(f Attended) {

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -21,10 +22,7 @@ func (am *admin) configureTenants(ev ConfigureTenants) error {
 	var defaults work.Tenant
 	listed := map[string]bool{}
 	for _, t := range ev.Tenants {
-		if err := quota.Validate(t); err != nil {
-			return err
-		}
-		if _, err := am.namesakeTasks(t.Name); err != nil {
+		if err := am.validateTenant(t); err != nil {
 			return err
 		}
 		listed[t.Name] = true
@@ -64,14 +62,16 @@ func (am *admin) setTenant(t work.Tenant) error {
 	case old.Source == work.FromConfig && t.Source != work.FromConfig:
 		return errConfigured(t.Name)
 	}
-	if err := quota.Validate(t); err != nil {
-		return err
-	}
-	if _, err := am.namesakeTasks(t.Name); err != nil {
+	if err := am.validateTenant(t); err != nil {
 		return err
 	}
 	am.storeTenant(t)
 	return nil
+}
+
+func (am *admin) validateTenant(t work.Tenant) error {
+	_, err := am.namesakeTasks(t.Name)
+	return cmp.Or(quota.Validate(t), err)
 }
 
 func errConfigured(tenant string) error {

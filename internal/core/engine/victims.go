@@ -380,10 +380,6 @@ func (l *Lease) stillStarting() bool {
 
 // steady reports whether a task is running, with no start, stop, suspension or resize in progress.
 func (l *Lease) steady() bool {
-	runs := PhaseRunning
-	if l.task.Spec.External() {
-		runs = PhaseReady
-	}
 	return l.task.State == work.StateRunning && l.task.lease == l &&
-		!slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.Phase != runs || p.To != nil })
+		!slices.ContainsFunc(l.Parts, func(p *Part) bool { return p.Phase != l.activePhase() || p.To != nil })
 }

@@ -130,14 +130,12 @@ type PoolView struct {
 // Pools lists all pools in their order.
 func (e *Engine) Pools() (out []PoolView) {
 	for _, p := range e.pools.all {
-		out = append(out, p.view())
+		out = append(out, PoolView{
+			Pool: p.Pool, InForce: p.mode(), Waiting: p.waiting, Idle: len(p.idle), Parked: p.parked,
+			TenantModes: p.TenantModes, Change: p.ModeHistory.Change, Fallbacks: p.ModeHistory.Fallbacks, Unsettled: p.whyStatic(),
+		})
 	}
 	return out
-}
-
-func (p *pool) view() PoolView {
-	return PoolView{Pool: p.Pool, InForce: p.mode(), Waiting: p.waiting, Idle: len(p.idle), Parked: p.parked,
-		TenantModes: p.TenantModes, Change: p.ModeHistory.Change, Fallbacks: p.ModeHistory.Fallbacks, Unsettled: p.whyStatic()}
 }
 
 // Mode returns the mode that is in force for a tenant of a pool, or for the whole pool if the tenant

@@ -107,7 +107,7 @@ func New(c Config) *Forecaster {
 	}
 	c.Memory = min(c.Memory, mostMemory)
 	c.Keep = max(c.Keep, 4*rungs) // a quarter holds the kinds of one task
-	return &Forecaster{config: c, store: store{keep: c.Keep, of: map[key]*entry{}, once: newList(), often: newList()}}
+	return &Forecaster{config: c, store: store{keep: c.Keep, of: map[key]*entry{}}}
 }
 
 // Ask predicts a task's run time. It changes nothing.

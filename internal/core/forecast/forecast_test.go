@@ -178,8 +178,8 @@ func TestStream(t *testing.T) {
 	for i := range 2000 {
 		name := []byte{'a' + byte(i%26), 'a' + byte(i/26%26), 'a' + byte(i/676), 'z'}
 		teach(f, Job{Tenant: "a", Name: string(name)}, 1, time.Minute)
-		if len(f.store.of) > 64 || f.store.once.length+f.store.often.length != len(f.store.of) {
-			t.Fatalf("%d kinds kept: %d once, %d often", len(f.store.of), f.store.once.length, f.store.often.length)
+		if len(f.store.of) > 64 || f.store.once.Len()+f.store.often.Len() != len(f.store.of) {
+			t.Fatalf("%d kinds kept: %d once, %d often", len(f.store.of), f.store.once.Len(), f.store.often.Len())
 		}
 	}
 	if x := f.Ask(known); x.Basis != OwnTask || !near(x.P50, hour) {

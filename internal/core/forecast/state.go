@@ -2,6 +2,7 @@ package forecast
 
 import (
 	"cmp"
+	"container/list"
 	"fmt"
 	"slices"
 )
@@ -34,13 +35,14 @@ type Kind struct {
 func (f *Forecaster) State() State {
 	return State{
 		Within: f.within, Of: f.of, Margin: int(f.margin),
-		Once: f.store.once.kinds(), Often: f.store.often.kinds(),
+		Once: snapshotKinds(&f.store.once), Often: snapshotKinds(&f.store.often),
 	}
 }
 
-func (l *list) kinds() []Kind {
-	all := make([]Kind, 0, l.length)
-	for e := l.head.newer; e != &l.head; e = e.newer {
+func snapshotKinds(l *list.List) []Kind {
+	all := make([]Kind, 0, l.Len())
+	for element := l.Front(); element != nil; element = element.Next() {
+		e, _ := element.Value.(*entry)
 		k := Kind{key: e.key, Samples: e.samples, Newest: e.past.newest,
 			Recent: e.recent, Lately: e.lately, Guess: e.guess, History: e.history}
 		k.Bars = make([]uint32, 0, 2*len(e.past.bars))
@@ -63,7 +65,7 @@ func Restore(c Config, s State) (*Forecaster, error) {
 		return nil, fmt.Errorf("forecast state: margin %d: expected %d to %d", s.Margin, leastMargin, mostMargin)
 	}
 	f.within, f.of, f.margin = s.Within, s.Of, place(s.Margin)
-	if err := cmp.Or(f.store.restore(f.store.once, s.Once), f.store.restore(f.store.often, s.Often)); err != nil {
+	if err := cmp.Or(f.store.restore(&f.store.once, s.Once), f.store.restore(&f.store.often, s.Often)); err != nil {
 		return nil, err
 	}
 	for len(f.store.of) > f.store.keep {
@@ -72,7 +74,7 @@ func Restore(c Config, s State) (*Forecaster, error) {
 	return f, nil
 }
 
-func (s *store) restore(l *list, all []Kind) error {
+func (s *store) restore(l *list.List, all []Kind) error {
 	for i := range all {
 		e, err := all[i].entry()
 		if err != nil {
@@ -82,7 +84,7 @@ func (s *store) restore(l *list, all []Kind) error {
 			return fmt.Errorf("forecast state: kind %+v comes twice: expected each once", e.key)
 		}
 		s.of[e.key] = e
-		l.push(e)
+		e.element = l.PushBack(e)
 	}
 	return nil
 }

@@ -1,5 +1,7 @@
 package forecast
 
+import "container/list"
+
 const (
 	mostSamples   = 1 << 30
 	recentMemory  = 8  // of tasks that make "of late"
@@ -17,31 +19,7 @@ type entry struct {
 	// and how far off history was for the same tasks.
 	guess, history place
 
-	older, newer *entry
-	list         *list
-}
-
-// list is entries by their last use. They form a ring with head, whose newer is the oldest entry.
-type list struct {
-	head   entry
-	length int
-}
-
-func newList() *list {
-	l := &list{}
-	l.head.older, l.head.newer = &l.head, &l.head
-	return l
-}
-
-func (l *list) push(e *entry) {
-	e.list, e.older, e.newer = l, l.head.older, &l.head
-	e.older.newer, e.newer.older = e, e
-	l.length++
-}
-
-func (l *list) remove(e *entry) {
-	e.older.newer, e.newer.older = e.newer, e.older
-	l.length--
+	element *list.Element // in store.once or store.often
 }
 
 // store keeps the entries of lately used keys. Keys used once stand apart, and may fill
@@ -50,20 +28,21 @@ func (l *list) remove(e *entry) {
 type store struct {
 	keep        int
 	of          map[key]*entry
-	once, often *list
+	once, often list.List // of *entry, least recently used first
 }
 
 // use returns the entry of a key, made if need be, as the newest.
 func (s *store) use(k key) *entry {
 	e := s.of[k]
 	if e != nil {
-		e.list.remove(e)
-		s.often.push(e)
+		s.once.Remove(e.element) // Remove ignores an element of another list.
+		s.often.Remove(e.element)
+		e.element = s.often.PushBack(e)
 		return e
 	}
 	e = &entry{key: k}
 	s.of[k] = e
-	s.once.push(e)
+	e.element = s.once.PushBack(e)
 	if len(s.of) > s.keep {
 		s.drop()
 	}
@@ -71,12 +50,11 @@ func (s *store) use(k key) *entry {
 }
 
 func (s *store) drop() {
-	from := s.often
-	if from.length == 0 || s.once.length > s.keep/4 {
-		from = s.once
+	from := &s.often
+	if from.Len() == 0 || s.once.Len() > s.keep/4 {
+		from = &s.once
 	}
-	e := from.head.newer
-	from.remove(e)
+	e, _ := from.Remove(from.Front()).(*entry)
 	delete(s.of, e.key)
 }
 

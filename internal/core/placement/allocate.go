@@ -57,7 +57,7 @@ func (g *GPU) heldIndex(o work.Owner, s *work.Slice) int {
 
 // addSlice inserts a slice into Held at the given position. Call reindexGroup afterwards.
 func (c *Cluster) addSlice(g *GPU, at int, x Held) {
-	c.unindexGPU(g)
+	c.indexGPU(g, -1)
 	g.Mode = x.Slice.Mode
 	g.Milli += x.Slice.Milli
 	switch x.Slice.Mode {
@@ -67,7 +67,7 @@ func (c *Cluster) addSlice(g *GPU, at int, x Held) {
 		g.MemMiB += x.Slice.Share.MemMiB
 	}
 	g.Held = slices.Insert(g.Held, at, x)
-	c.indexGPU(g)
+	c.indexGPU(g, 1)
 }
 
 // removeSlice undoes addSlice.
@@ -75,7 +75,7 @@ func (c *Cluster) removeSlice(g *GPU, at int) {
 	if at < 0 {
 		return
 	}
-	c.unindexGPU(g)
+	c.indexGPU(g, -1)
 	s := g.Held[at].Slice
 	g.Held = slices.Delete(g.Held, at, at+1)
 	g.Milli -= s.Milli
@@ -88,7 +88,7 @@ func (c *Cluster) removeSlice(g *GPU, at int) {
 	if len(g.Held) == 0 {
 		g.Mode = gpu.ModeFree
 	}
-	c.indexGPU(g)
+	c.indexGPU(g, 1)
 }
 
 func (c *Cluster) sliceMask(s work.Slice) gpu.Mask { return c.Board(s.GPU).Mask(s.Profile, s.Start) }

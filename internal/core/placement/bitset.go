@@ -15,6 +15,14 @@ func (s *bitset) has(i int) bool {
 	return len(s.levels) > 0 && i>>6 < len(s.levels[0]) && s.levels[0][i>>6]&(1<<(i&63)) != 0
 }
 
+func (s *bitset) set(i int, member bool) {
+	if member {
+		s.add(i)
+	} else {
+		s.remove(i)
+	}
+}
+
 func (s *bitset) add(i int) {
 	if s.has(i) {
 		return

@@ -23,6 +23,15 @@ func cpuLevelOf(milli int64) int {
 	return min(2*(n-9)+1+int(milli>>(n-2)&1), cpuLevels-1)
 }
 
+// update inserts (sign 1) or removes (-1) a host or one of its GPUs.
+func (b *bucket) update(h *Host, member, sign int) {
+	if sign > 0 {
+		b.insert(h.cpuLevel, member, h.total)
+	} else {
+		b.remove(h.cpuLevel, member)
+	}
+}
+
 func (b *bucket) insert(level, i int, has resources) {
 	if b.bins[level] == nil {
 		b.bins[level] = &cpuBin{ofGPUs: b.ofGPUs}

@@ -74,11 +74,7 @@ func (c *Cluster) Find(q Query) []work.Part {
 	if q.Request.Count() > 1 {
 		return c.spreadGang(p, q, c.findGang(p, q))
 	}
-	find := c.findOne
-	if q.Host > 0 {
-		find = func(p *poolIndex, q Query) (work.Part, bool) { return c.findOnHost(p, q, c.Hosts[q.Host-1]) }
-	}
-	part, ok := find(p, q)
+	part, ok := c.findOne(p, q)
 	if !ok {
 		return nil
 	}
@@ -87,6 +83,9 @@ func (c *Cluster) Find(q Query) []work.Part {
 
 // findOne finds the best placement for one member.
 func (c *Cluster) findOne(p *poolIndex, q Query) (work.Part, bool) {
+	if q.Host > 0 {
+		return c.findOnHost(p, q, c.Hosts[q.Host-1])
+	}
 	s := c.newSearch(p, q)
 	switch {
 	case q.Request.HostOnly():

@@ -8,9 +8,9 @@ import (
 
 // changeHost removes a host from the index, applies a change, and indexes the host again.
 func (c *Cluster) changeHost(h *Host, change func()) {
-	c.updateGPUs(h, c.unindexGPU)
+	c.indexGPUs(h, -1)
 	if h.schedulable() {
-		h.removeFromIndex()
+		h.index(-1)
 	}
 	h.pool.demand.ready = false
 	change()
@@ -22,43 +22,30 @@ func (c *Cluster) changeHost(h *Host, change func()) {
 	if h.schedulable() {
 		h.usableShape = c.pool(h.Pool).shapeOf(c, h, false)
 		h.usableShape.usable++
-		h.addToIndex()
+		h.index(1)
 	}
-	c.updateGPUs(h, c.indexGPU)
+	c.indexGPUs(h, 1)
 }
 
-// updateGPUs calls do for every GPU of a host, and reindexes each device group afterwards.
-func (c *Cluster) updateGPUs(h *Host, do func(*GPU)) {
+// indexGPUs calls indexGPU for every GPU of a host, and reindexes each device group afterwards.
+func (c *Cluster) indexGPUs(h *Host, sign int) {
 	for i := range h.groups {
 		dg := &h.groups[i]
 		was := dg.key()
 		for _, n := range dg.gpus {
-			do(c.GPUs[n])
+			c.indexGPU(c.GPUs[n], sign)
 		}
 		h.reindexGroup(dg, was)
 	}
 }
 
-// addToIndex adds a host to the index, at first without usable GPUs.
-func (h *Host) addToIndex() {
+// index adds a host to the index (sign 1) or removes it (-1). None of its GPUs may be indexed.
+func (h *Host) index(sign int) {
 	if len(h.GPUs) == 0 {
-		h.pool.cpuOnly.insert(h.cpuLevel, h.Number, h.total)
+		h.pool.cpuOnly.update(h, h.Number, sign)
 	}
 	for i := range h.groups {
-		dg := &h.groups[i]
-		dg.freeMask, dg.usable = 0, 0
-		dg.addToIndexes(h, dg.key())
-	}
-}
-
-// removeFromIndex undoes addToIndex. None of the host's GPUs may be indexed.
-func (h *Host) removeFromIndex() {
-	if len(h.GPUs) == 0 {
-		h.pool.cpuOnly.remove(h.cpuLevel, h.Number)
-	}
-	for i := range h.groups {
-		dg := &h.groups[i]
-		dg.removeFromIndexes(h, dg.key())
+		h.groups[i].index(h, bucketKey{}, sign)
 	}
 }
 
@@ -70,25 +57,17 @@ func (dg *deviceGroup) key() bucketKey { return bucketKey{dg.freeCount(), dg.max
 // reindexGroup moves a host to another bucket if the key of its device group has changed.
 func (h *Host) reindexGroup(dg *deviceGroup, was bucketKey) {
 	if now := dg.key(); now != was && h.schedulable() {
-		dg.removeFromIndexes(h, was)
-		dg.addToIndexes(h, now)
+		dg.index(h, was, -1)
+		dg.index(h, now, 1)
 	}
 }
 
-// addToIndexes puts the host into the given bucket of each of the group's indexes.
-func (dg *deviceGroup) addToIndexes(h *Host, at bucketKey) {
+// index adds the host to the given bucket of each of the group's indexes (sign 1), or removes it (-1).
+func (dg *deviceGroup) index(h *Host, at bucketKey, sign int) {
 	for _, s := range dg.indexes {
-		s.bucketFor(at.free, at.linked).insert(h.cpuLevel, h.Number, h.total)
-		s.counts[at.free]++
-		s.addFree(at.free)
-	}
-}
-
-func (dg *deviceGroup) removeFromIndexes(h *Host, at bucketKey) {
-	for _, s := range dg.indexes {
-		s.buckets[at.free][at.linked].remove(h.cpuLevel, h.Number)
-		s.counts[at.free]--
-		s.addFree(-at.free)
+		s.bucketFor(at.free, at.linked).update(h, h.Number, sign)
+		s.counts[at.free] += sign
+		s.addFree(sign * at.free)
 	}
 }
 
@@ -100,70 +79,40 @@ func (c *Cluster) usable(g *GPU) bool {
 	return g.schedulable() && h.schedulable()
 }
 
-// indexGPU adds a usable GPU to the bucket of its state. Call reindexGroup afterwards.
-func (c *Cluster) indexGPU(g *GPU) {
+// indexGPU removes a usable GPU from the bucket of its state before it changes (sign -1), or adds it afterwards (1).
+// The caller must then call reindexGroup.
+func (c *Cluster) indexGPU(g *GPU, sign int) {
 	h := c.Hosts[g.Host]
 	h.generation++
-	g.Tenant = h.pool.sharingKeyOf(g)
+	if sign > 0 {
+		g.Tenant = h.pool.sharingKeyOf(g)
+	}
 	if !c.usable(g) {
 		return
 	}
 	mi := h.pool.byModel[g.model]
-	mi.usable++
-	h.idleMilli += mi.idleMilli(g)
+	mi.usable += sign
+	h.idleMilli += int64(sign) * mi.idleMilli(g)
 	dg := &h.groups[g.group]
-	dg.usable++
+	dg.usable += sign
 	switch g.Mode {
 	case gpu.ModeFree:
-		dg.freeMask |= 1 << g.slot
-		mi.free++
+		dg.freeMask ^= 1 << g.slot
+		mi.free += sign
 	case gpu.ModeMIG:
-		mi.partitioned++
-		mi.layoutBucket(g.Mask).insert(h.cpuLevel, g.Number, h.total)
-		mi.layouts.add(int(g.Mask))
+		mi.partitioned += sign
+		b := mi.layoutBucket(g.Mask)
+		b.update(h, g.Number, sign)
+		mi.layouts.set(int(g.Mask), b.size > 0)
 	case gpu.ModeShared:
-		mi.sharedCount++
+		mi.sharedCount += sign
 		if len(g.Held) < c.MaxSharers {
 			free := mi.shareableMilli(g)
-			l := mi.shareIndexOf(g.Tenant)
-			l.bucketFor(free).insert(h.cpuLevel, g.Number, h.total)
-			l.freeMilli.add(free)
+			shares := mi.shareIndexOf(g.Tenant)
+			b := shares.bucketFor(free)
+			b.update(h, g.Number, sign)
+			shares.freeMilli.set(free, b.size > 0)
 		}
-	case gpu.ModeWhole:
-	}
-}
-
-// unindexGPU undoes indexGPU. Call it before the GPU changes.
-func (c *Cluster) unindexGPU(g *GPU) {
-	h := c.Hosts[g.Host]
-	h.generation++
-	if !c.usable(g) {
-		return
-	}
-	mi := h.pool.byModel[g.model]
-	mi.usable--
-	h.idleMilli -= mi.idleMilli(g)
-	dg := &h.groups[g.group]
-	dg.usable--
-	switch g.Mode {
-	case gpu.ModeFree:
-		dg.freeMask &^= 1 << g.slot
-		mi.free--
-	case gpu.ModeMIG:
-		mi.partitioned--
-		if mi.byLayout[g.Mask].remove(h.cpuLevel, g.Number); mi.byLayout[g.Mask].size == 0 {
-			mi.layouts.remove(int(g.Mask))
-		}
-	case gpu.ModeShared:
-		mi.sharedCount--
-		if len(g.Held) < c.MaxSharers {
-			free := mi.shareableMilli(g)
-			l := mi.byTenant[g.Tenant]
-			if l.buckets[free].remove(h.cpuLevel, g.Number); l.buckets[free].size == 0 {
-				l.freeMilli.remove(free)
-			}
-		}
-	case gpu.ModeWhole:
 	}
 }
 

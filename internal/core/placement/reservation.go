@@ -26,9 +26,9 @@ func (c *Cluster) setReserved(p work.Part, on bool) {
 	c.chargeHost(h, cpu, mem)
 	c.updateSlices(p, func(s *work.Slice) {
 		g := c.GPUs[s.GPU]
-		c.unindexGPU(g)
+		c.indexGPU(g, -1)
 		g.Reserved = on
-		c.indexGPU(g)
+		c.indexGPU(g, 1)
 	})
 }
 
@@ -104,11 +104,7 @@ func (rs *reservationSearch) searchModel(model int) ([]work.Part, work.Time, boo
 	n := rs.q.Request.Count()
 	var all []opening
 	for _, h := range rs.candidateHosts(model, max(maxReservationHosts, n)) {
-		for i := range h.groups {
-			if h.groups[i].model == model {
-				all = rs.appendOpenings(h, &h.groups[i], all)
-			}
-		}
+		all = rs.appendOpenings(h, h.groupOf(h.pool.byModel[model]), all)
 	}
 	if len(all) < n {
 		return nil, 0, false
@@ -179,17 +175,12 @@ func (rs *reservationSearch) appendOpenings(h *Host, b *deviceGroup, all []openi
 
 // gpuReadyAt returns when a GPU will have room for a member: all of it, or the requested fraction.
 func (rs *reservationSearch) gpuReadyAt(model int, g *GPU) work.Time {
-	if len(g.Held) == 0 {
-		return rs.now
-	}
-	if rs.q.Request.GPUs > 0 && len(g.Held) == 1 {
-		return max(rs.holders.Until(g.Held[0].Owner), rs.now)
-	}
+	best := rs.now
 	all := make([]work.Time, len(g.Held))
 	for i := range g.Held {
 		all[i] = max(rs.holders.Until(g.Held[i].Owner), rs.now)
+		best = max(best, all[i])
 	}
-	best := slices.Max(all)
 	if rs.q.Request.GPUs > 0 {
 		return best
 	}
@@ -199,26 +190,20 @@ func (rs *reservationSearch) gpuReadyAt(model int, g *GPU) work.Time {
 		case g.Mode == gpu.ModeMIG && fit.Profile >= 0:
 			p := &m.Profiles[fit.Profile]
 			for _, start := range p.Starts {
-				best = min(best, rs.lastConflictEnd(g, all, func(s work.Slice) bool {
-					return rs.c.sliceMask(s)&p.Mask(start) != 0 || p.Max == 1 && s.Profile == p.Name // Such a profile conflicts at any position.
-				}))
+				at := rs.now
+				for i, h := range g.Held {
+					// A profile with a single instance conflicts with itself at any position.
+					if rs.c.sliceMask(h.Slice)&p.Mask(start) != 0 || p.Max == 1 && h.Slice.Profile == p.Name {
+						at = max(at, all[i])
+					}
+				}
+				best = min(best, at)
 			}
 		case g.Mode == gpu.ModeShared && fit.Profile < 0 && g.Tenant == rs.c.pools[rs.q.Pool].sharingKey(rs.q.Tenant):
 			best = min(best, rs.shareReadyAt(g, all, fit, m.MemoryMiB))
 		}
 	}
 	return best
-}
-
-// lastConflictEnd returns when the last conflicting slice of a GPU will end.
-func (rs *reservationSearch) lastConflictEnd(g *GPU, ends []work.Time, conflicts func(work.Slice) bool) work.Time {
-	at := rs.now
-	for i := range g.Held {
-		if conflicts(g.Held[i].Slice) {
-			at = max(at, ends[i])
-		}
-	}
-	return at
 }
 
 // shareReadyAt returns when enough shares of a GPU will have ended to admit one more.

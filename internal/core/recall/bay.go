@@ -61,15 +61,20 @@ func (x *search) costOfLeaving(from []work.Owner) (victimSet, bool) {
 	return x.cost(from)
 }
 
+// leasesOn returns the lease of each slice on a GPU.
+func (x *search) leasesOn(n int) (leases []work.Owner) {
+	for _, h := range x.c.GPUs[n].Held {
+		leases = append(leases, x.lookUp(h.Holder))
+	}
+	return leases
+}
+
 // victimSetsOnGPU lists the sets of leases whose preemption lets a slice fit on a GPU.
 func (x *search) victimSetsOnGPU(b placement.DeviceGroup, g *placement.GPU, fit work.Fit, tenant string) (out [][]work.Owner) {
 	if !x.c.Usable(g.Number) {
 		return nil
 	}
-	all := make([]work.Owner, 0, len(g.Held))
-	for i := range g.Held {
-		all = append(all, x.lookUp(g.Held[i].Holder))
-	}
+	all := x.leasesOn(g.Number)
 	if _, ok := x.costOfLeaving(all); ok {
 		out = append(out, all)
 	}
@@ -153,10 +158,7 @@ func (x *search) bundles(b placement.DeviceGroup) (free int, out []bundle) {
 			out[last].gpus++ // the usual case: GPUs of one task side by side
 			continue
 		}
-		u := bundle{gpus: 1}
-		for i := range g.Held {
-			u.owners = append(u.owners, x.lookUp(g.Held[i].Holder))
-		}
+		u := bundle{gpus: 1, owners: x.leasesOn(n)}
 		out = slices.DeleteFunc(out, func(o bundle) bool {
 			if !slices.ContainsFunc(o.owners, func(w work.Owner) bool { return slices.Contains(u.owners, w) }) {
 				return false
@@ -216,10 +218,7 @@ func (x *search) wholeGPUs(b placement.DeviceGroup, gpus int) (victimSet, bool) 
 func (x *search) gpuByGPU(b placement.DeviceGroup, gpus int) (chosen victimSet, ok bool) {
 	var rest [][]work.Owner
 	for _, n := range b.GPUs {
-		var owners []work.Owner
-		for _, h := range x.c.GPUs[n].Held {
-			owners = append(owners, x.lookUp(h.Holder))
-		}
+		owners := x.leasesOn(n)
 		if x.c.Usable(n) && !slices.ContainsFunc(owners, func(o work.Owner) bool { return !x.candidates[o].ok }) {
 			rest = append(rest, owners)
 		}
@@ -259,9 +258,7 @@ func (x *search) addForHostResources(h *placement.Host, b victimSet, r work.Requ
 	}
 	var others []work.Owner
 	for _, n := range h.GPUs {
-		for _, w := range x.c.GPUs[n].Held {
-			others = append(others, x.lookUp(w.Holder))
-		}
+		others = append(others, x.leasesOn(n)...)
 	}
 	if x.n.Hosted != nil {
 		for _, o := range x.n.Hosted(h.Number) {

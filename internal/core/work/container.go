@@ -81,10 +81,10 @@ func (v Volume) validate() error {
 			return Errorf(CodeInvalid, "volume %q: expected absolute paths without .., doubled slashes or colons, such as /data/set:/data:ro", v.String())
 		}
 	}
-	switch {
-	case v.Target == "/":
+	switch top, _, _ := strings.Cut(v.Target[1:], "/"); top {
+	case "":
 		return Errorf(CodeInvalid, "volume %q would hide the whole image: give another target", v.String())
-	case v.Target == "/dev" || v.Target == "/proc" || v.Target == "/sys" || strings.HasPrefix(v.Target, "/dev/") || strings.HasPrefix(v.Target, "/proc/") || strings.HasPrefix(v.Target, "/sys/"):
+	case "dev", "proc", "sys":
 		return Errorf(CodeInvalid, "volume %q: %s belongs to the container itself: give another target", v.String(), v.Target)
 	}
 	return nil
