@@ -21,8 +21,7 @@ func feed(w *Window, now work.Time, compute ...float64) work.Time {
 	return now
 }
 
-// TestQuantile compares with all samples kept and sorted. Neighbours that are alike are
-// one span, so a quantile may be off by how much alike they are.
+// TestQuantile compares with the exact quantile, within the tolerance at which samples are merged.
 func TestQuantile(t *testing.T) {
 	for seed := range uint64(200) {
 		rng := rand.New(rand.NewPCG(seed, 1))
@@ -32,7 +31,7 @@ func TestQuantile(t *testing.T) {
 		for range 1 + rng.IntN(60) {
 			c := rng.Float64()
 			if rng.IntN(3) > 0 && len(all) > 0 { // runs of nearly the same
-				c = min(all[len(all)-1]+rng.Float64()*alike/4, 1)
+				c = min(all[len(all)-1]+rng.Float64()*mergeTolerance/4, 1)
 			}
 			all = append(all, c)
 			now = feed(&w, now, c)
@@ -44,7 +43,7 @@ func TestQuantile(t *testing.T) {
 				t.Fatalf("seed %d: %d samples of 5 s, and %s were measured", seed, len(all), took)
 			}
 			i := min(max(int(q*float64(len(all)))-1, 0), len(all)-1)
-			low, high := sorted[max(i-1, 0)]-2*alike, sorted[min(i+1, len(all)-1)]+2*alike
+			low, high := sorted[max(i-1, 0)]-2*mergeTolerance, sorted[min(i+1, len(all)-1)]+2*mergeTolerance
 			if got < low || got > high {
 				t.Errorf("seed %d: quantile %g is %g, want about %g of %v", seed, q, got, sorted[i], sorted)
 			}
@@ -61,7 +60,7 @@ func TestWindowForgets(t *testing.T) {
 	}
 }
 
-func TestJudge(t *testing.T) {
+func TestClassify(t *testing.T) {
 	m := MarksOf(work.PoolElastic{})
 	minutes := func(n int, c float64) []float64 { return slices.Repeat([]float64{c}, 12*n) }
 	for _, x := range []struct {
@@ -85,19 +84,18 @@ func TestJudge(t *testing.T) {
 	} {
 		var w Window
 		now := feed(&w, start, x.use...)
-		if got := m.Judge(&w, now, Use{Kind: x.was, Since: start}); got.Kind != x.want {
+		if got := m.Classify(&w, now, Use{Kind: x.was, Since: start}); got.Kind != x.want {
 			t.Errorf("%s: judged %q, want %q", x.what, got.Kind, x.want)
 		}
 	}
 	var w Window
 	now := feed(&w, start, 0.5, 0, 0)
-	if got := m.Judge(&w, now, Use{}); got.Since != start.Add(5*time.Second) || !got.Loaded() {
+	if got := m.Classify(&w, now, Use{}); got.Since != start.Add(5*time.Second) || !got.Loaded() {
 		t.Errorf("idle since %d and loaded: %v, want since the end of the busy sample, and loaded", got.Since, got.Loaded())
 	}
 }
 
-// TestSkiRental: whoever parks after the idle time that it costs loses at most twice what
-// someone would who knew how long the task will idle.
+// TestSkiRental checks that WorthParking costs at most twice as much as the clairvoyant policy.
 func TestSkiRental(t *testing.T) {
 	p := ParkPrice(20_000)
 	for idle := time.Duration(0); idle < 10*time.Minute; idle += 500 * time.Millisecond {

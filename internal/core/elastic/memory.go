@@ -9,15 +9,15 @@ import (
 
 // MemoryShare is one task's claim on the memory of a shared GPU.
 type MemoryShare struct {
-	Task        work.TaskID
-	PromisedMiB int64 // its current share
-	AskedMiB    int64 // its share before the scheduler shrank it; 0 if it was not shrunk
-	UsedMiB     int64 // the latest measurement; 0 or less if there is none
+	Task         work.TaskID
+	PromisedMiB  int64 // its current share
+	RequestedMiB int64 // its share before the scheduler shrank it; 0 if it was not shrunk
+	UsedMiB      int64 // the latest measurement; 0 or less if there is none
 }
 
 // excessMiB is how far the task is above everything it is entitled to. A task that the scheduler
 // shrank is not at fault for growing back to what it requested.
-func (s MemoryShare) excessMiB() int64 { return s.UsedMiB - max(s.PromisedMiB, s.AskedMiB) }
+func (s MemoryShare) excessMiB() int64 { return s.UsedMiB - max(s.PromisedMiB, s.RequestedMiB) }
 
 // Overrun is a task to preempt for exceeding its memory share.
 type Overrun struct {

@@ -23,7 +23,7 @@ func TestOverruns(t *testing.T) {
 		"the neighbour is not measured yet": {[]MemoryShare{share(1, 20, 51), share(2, 50, -1)}, []work.TaskID{1}},
 		"the largest excess is enough":      {[]MemoryShare{share(1, 10, 40), share(2, 10, 20), share(3, 50, 0)}, []work.TaskID{1}},
 		"two must go":                       {[]MemoryShare{share(1, 5, 30), share(2, 5, 30), share(3, 80, 0)}, []work.TaskID{2, 1}},
-		"shrunk by the scheduler":           {shares: []MemoryShare{{Task: 1, PromisedMiB: 20, AskedMiB: 60, UsedMiB: 60}, share(2, 50, 0)}},
+		"shrunk by the scheduler":           {shares: []MemoryShare{{Task: 1, PromisedMiB: 20, RequestedMiB: 60, UsedMiB: 60}, share(2, 50, 0)}},
 	} {
 		var got []work.TaskID
 		for _, v := range Overruns(100, c.shares) {

@@ -10,7 +10,7 @@ import (
 type Activity struct {
 	Task    work.TaskID
 	Epoch   uint32 // of its program
-	Waiting string // what cannot go on until the task is awake; "" if the task was running when it was used
+	Waiting string // the request or input that is blocked until the task wakes; empty if the task was running
 }
 
 func (ev Activity) happen(e *Engine) { e.idle.addActivity(ev) }

@@ -10,21 +10,21 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// notebookStory has one task with an idle GPU, in a pool that reclaims it after a minute.
-type notebookStory struct {
-	*story
+// notebookScenario has one task with an idle GPU, in a pool that reclaims it after a minute.
+type notebookScenario struct {
+	*scenario
 	t *testing.T
 }
 
-func newNotebookStory(t *testing.T, onIdle work.IdleAction, maxIdle time.Duration) notebookStory {
-	s := notebookStory{newStory(Config{Models: testModels}), t}
+func newNotebookStory(t *testing.T, onIdle work.IdleAction, maxIdle time.Duration) notebookScenario {
+	s := notebookScenario{newStory(Config{Models: testModels}), t}
 	s.step(t, SetPools{[]work.Pool{{Name: "p", Mode: work.Dynamic, TimeLimits: []work.TimeLimit{{MaxIdle: maxIdle}}, Elastic: work.PoolElastic{
 		OnIdle: map[work.Class]work.IdleAction{work.Interactive: onIdle}, After: map[work.Class]time.Duration{work.Interactive: time.Minute}}}}})
 	s.play("tenant a", "hosts\nh0 gpus=1xH100-80GB mem=512GiB", "submit a gpus=1 class=interactive", "obey")
 	return s
 }
 
-func (s notebookStory) play(directives ...string) {
+func (s notebookScenario) play(directives ...string) {
 	s.t.Helper()
 	for _, text := range directives {
 		line, input, _ := strings.Cut(text, "\n")
@@ -37,7 +37,7 @@ func (s notebookStory) play(directives ...string) {
 }
 
 // idle lets time pass with an idle GPU, and returns the task's state.
-func (s notebookStory) idle(d time.Duration, inUse bool) work.State {
+func (s notebookScenario) idle(d time.Duration, inUse bool) work.State {
 	for range d / (2 * time.Second) {
 		s.play("tick 2s", "used 1 0 for=2s", "obey")
 		if inUse && s.e.Task(1).State == work.StateRunning {
@@ -85,7 +85,8 @@ func TestActivityWhileParking(t *testing.T) {
 	for directive, suspended := range map[string]bool{"tick 45s": false, "park 1": true} {
 		s := newNotebookStory(t, work.IdlePark, 0)
 		s.idle(20*time.Second, false)
-		if s.play(directive); !s.e.Task(1).Suspended() {
+		s.play(directive)
+		if !s.e.Task(1).Suspended() {
 			t.Fatalf("%s does not park it", directive)
 		}
 		s.step(t, Activity{Task: 1, Epoch: 1})

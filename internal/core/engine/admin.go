@@ -54,7 +54,8 @@ func (am *admin) setPools(pools []work.Pool) error {
 	}
 	all, seen := slices.Clone(pools), map[string]bool{}
 	for i := range all {
-		all[i].Place, seen[all[i].Name] = i+1, true
+		all[i].Place = i + 1
+		seen[all[i].Name] = true
 	}
 	for _, p := range am.pools.all {
 		if len(pools) > 0 && !seen[p.Name] {

@@ -129,7 +129,11 @@ func (ad *admission) repeated(t *Task, s *work.Spec) error {
 		was.Begin = s.Begin
 	}
 	if t.Amended { // these may differ from the submission
-		was.Priority, was.MaxRuntime, was.Granted, was.Pool, was.Begin = s.Priority, s.MaxRuntime, s.Granted, s.Pool, s.Begin
+		was.Priority = s.Priority
+		was.MaxRuntime = s.MaxRuntime
+		was.Granted = s.Granted
+		was.Pool = s.Pool
+		was.Begin = s.Begin
 	}
 	a, errA := json.Marshal(was) // as the journal keeps it: an empty list is no list
 	b, errB := json.Marshal(*s)
@@ -143,17 +147,21 @@ func (ad *admission) repeated(t *Task, s *work.Spec) error {
 // accept creates the n tasks of a submission.
 func (ad *admission) accept(p *pool, s *work.Spec, n int, rerunOf []work.TaskID) {
 	kept := new(*s)
-	kept.TTL, kept.PoolTTL = max(cmp.Or(s.TTL, p.TTL), 0), s.PoolTTL || s.TTL == 0 && p.TTL > 0
+	kept.TTL = max(cmp.Or(s.TTL, p.TTL), 0)
+	kept.PoolTTL = s.PoolTTL || s.TTL == 0 && p.TTL > 0
 	first := ad.taskStore.lastID + 1
 	ad.out.Task = first
-	f := Submitted{Task: first, Spec: kept, Said: ad.predictor.forecast.Ask(forecastJob(kept, forecast.HashCommand(kept.Command)))}
+	f := Submitted{Task: first, Spec: kept, Said: ad.predictor.forecast.Predict(forecastJob(kept, forecast.HashCommand(kept.Command)))}
 	for i := range n {
 		if s.Array != nil {
-			f.Task, f.Array, f.Index = first+work.TaskID(i), first, s.Array.Index(i)
+			f.Task = first + work.TaskID(i)
+			f.Array = first
+			f.Index = s.Array.Index(i)
 		}
 		if i == 1 && s.External() { // the first lease is the minimum; each further one adds a member
 			more := *kept
-			more.Request.Members, more.TTL = 0, max(s.TTL, 0)
+			more.Request.Members = 0
+			more.TTL = max(s.TTL, 0)
 			f.Spec = &more
 		}
 		if len(rerunOf) > 0 {
@@ -190,26 +198,26 @@ func (ad *admission) admit(p *pool, s *work.Spec, n int) error {
 	if s.Priority == work.Low && s.TTL >= 0 && p.AskAt > 0 && mine >= p.AskAt { // A task without a TTL is meant to wait.
 		return ad.busy(p, mine-p.AskAt+1, "pool %s rejects low-priority tasks once a tenant has %d tasks queued, and %s has %d", p.Name, p.AskAt, s.Tenant, mine)
 	}
-	most := p.Capacity
+	capacity := p.Capacity
 	if p.BackPressure > 0 && s.Priority != work.High {
-		most = int(float64(p.Capacity) * p.BackPressure)
+		capacity = int(float64(p.Capacity) * p.BackPressure)
 	}
-	room := max(most-waiting, most/tenants-mine)
-	if p.Capacity == 0 || n <= room {
+	free := max(capacity-waiting, capacity/tenants-mine)
+	if p.Capacity == 0 || n <= free {
 		return nil
 	}
 	full := fmt.Sprintf("the queue of pool %s is full: %d tasks are queued, and its capacity is %d", p.Name, waiting, p.Capacity)
-	if most < p.Capacity {
+	if capacity < p.Capacity {
 		full = fmt.Sprintf("pool %s accepts only high-priority tasks beyond %d queued tasks (%g %% of %d), and %d are queued",
-			p.Name, most, p.BackPressure*100, p.Capacity, waiting)
+			p.Name, capacity, p.BackPressure*100, p.Capacity, waiting)
 	}
 	if tenants > 1 {
-		full += fmt.Sprintf("; a tenant below its share of the queue is still admitted: with %d tenants that share is %d, and %s has %d", tenants, most/tenants, s.Tenant, mine)
+		full += fmt.Sprintf("; a tenant below its share of the queue is still admitted: with %d tenants that share is %d, and %s has %d", tenants, capacity/tenants, s.Tenant, mine)
 	}
-	if n > most {
+	if n > capacity {
 		return work.Errorf(work.CodeBusy, "%s; %d tasks can never be queued at once: submit fewer, or limit how many of the array run at once, as in 0-999%%10", full, n)
 	}
-	return ad.busy(p, n-room, "%s", full)
+	return ad.busy(p, n-free, "%s", full)
 }
 
 // busy is a rejection with a Retry-After: the time that the queue takes to drain by leave tasks.

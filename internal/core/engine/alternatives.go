@@ -17,7 +17,8 @@ func (es *estimator) alternatives(t *Task) []string {
 	r := p.requestOf(t)
 	fits := func(pool string, r work.Request) bool {
 		q := es.placer.query(t)
-		q.Pool, q.Request = pool, r
+		q.Pool = pool
+		q.Request = r
 		return es.cluster.Find(q) != nil
 	}
 	var out []string

@@ -130,7 +130,8 @@ func (la leastAttained) preemptFor(t *Task) bool {
 			return c, ok
 		}
 		attained := l.task.attainedService(la.now)
-		c.Action, c.OutsideQuota = work.MoveYield, true
+		c.Action = work.MoveYield
+		c.OutsideQuota = true
 		c.Price = int64(1<<40 - attained/time.Second) // The most attained service is the cheapest.
 		return c, la.yields(attained, t.attainedService(la.now))
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// benchWorld is an engine whose drivers and runners answer at once and well.
+// benchWorld is an engine whose commands all succeed at once.
 type benchWorld struct {
 	tenants int
 	e       *Engine
@@ -17,7 +17,7 @@ type benchWorld struct {
 	running []work.Owner
 }
 
-// mix is what tenants ask for, over and over.
+// mix is the cycle of requests.
 var mix = []work.Request{
 	{Profile: "1g.10gb"}, {Milli: 300}, {GPUs: 1}, {Milli: 143}, {GPUMemMiB: 15 << 10}, {Milli: 200, Isolation: work.IsolationShared},
 	{GPUs: 2}, {Milli: 500}, {GPUs: 1, Members: 4}, {Milli: 143, Isolation: work.IsolationAny}, {GPUs: 1}, {Milli: 250, Isolation: work.IsolationShared},
@@ -50,7 +50,8 @@ func newTenantsWorld(gpus int, share float64, tenants int) *benchWorld {
 	w.step(inv)
 	for misses := 0; w.inUse() < share || share == 1 && misses < 100; { // to the last gap of a full cluster
 		id, placed := w.submit(w.request())
-		if misses++; placed {
+		misses++
+		if placed {
 			misses = 0
 		} else {
 			w.step(Cancel{Task: id, By: "bench"})

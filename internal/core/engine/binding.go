@@ -90,7 +90,10 @@ func (sr *siteReports) rebind(all []Binding) {
 		to := work.Part{Host: p.Host, QuotaMilli: p.Milli()}
 		if h := sr.cluster.HostByName(b.Host); h != nil && h.Up {
 			r := l.task.Spec.Request
-			to.Host, to.Bound, to.CPUMilli, to.MemMiB = h.Number, true, r.CPUMilli, r.MemMiB
+			to.Host = h.Number
+			to.Bound = true
+			to.CPUMilli = r.CPUMilli
+			to.MemMiB = r.MemMiB
 			hosts = append(hosts, h.Number)
 		}
 		settled := p.Bound || len(p.Slices) > 0
@@ -134,7 +137,8 @@ func (sr *siteReports) replaceQuotaRequest(t *Task, r *work.Request) {
 		return
 	}
 	f := unchanged(t, "")
-	f.Request, f.By = r, "the site"
+	f.Request = r
+	f.By = "the site"
 	sr.emit(f)
 }
 
@@ -165,7 +169,11 @@ func (sr *siteReports) allocateBound(host int) {
 func (sr *siteReports) slicesOn(host int, t *Task) (out []work.Slice) {
 	h, r := sr.cluster.Hosts[host], t.pool.requestOf(t)
 	if r.IsPart() {
-		r.Members, r.Hosts, r.NodeSet, r.CPUMilli, r.MemMiB = 0, nil, "", 0, 0
+		r.Members = 0
+		r.Hosts = nil
+		r.NodeSet = ""
+		r.CPUMilli = 0
+		r.MemMiB = 0
 		if parts := sr.cluster.Find(placement.Query{Pool: h.Pool, Tenant: t.Spec.Tenant, Request: r, Host: 1 + host}); parts != nil {
 			return parts[0].Slices
 		}
@@ -247,7 +255,7 @@ func (ls *leaseStore) applyRebound(f Rebound) {
 	ls.index(l)
 	ls.recordSharing(p)
 	if l == l.task.lease {
-		l.task.Only = 0 // early failures are not held against a GPU that it only stands for
+		l.task.SoleGPU = 0 // early failures are not held against a GPU that it only stands for
 	}
 }
 

@@ -9,9 +9,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// TestOneTriesADoubtedGPU places tasks where others failed, with and without a planted bug:
-// random histories hardly ever see so many fail in a row.
-func TestOneTriesADoubtedGPU(t *testing.T) {
+// TestProbationAdmitsOneTask checks probation with and without a mutation. Random histories rarely have enough
+// consecutive failures to reach it.
+func TestProbationAdmitsOneTask(t *testing.T) {
 	place := func(p mutator) error {
 		e, now := New(testConfig()), work.Time(time.Hour)
 		host := gpu.HostInfo{Name: "h", CPUMilli: 8000, MemMiB: 8 << 10, GPUs: []gpu.GPUInfo{{ID: "g", Model: "H100-80GB"}}}
@@ -37,9 +37,9 @@ func TestOneTriesADoubtedGPU(t *testing.T) {
 	}
 	err := place(drop(func(f Fact) bool {
 		x, ok := f.(GPUChanged)
-		return ok && strings.Contains(x.Doubt, "one task is testing it")
+		return ok && strings.Contains(x.QuarantineReason, "one task is testing it")
 	}))
-	if err == nil || !strings.Contains(err.Error(), "is open to all while one tries it") {
+	if err == nil || !strings.Contains(err.Error(), "is schedulable during its probation") {
 		t.Errorf("with the bug: %v", err)
 	}
 }

@@ -54,7 +54,9 @@ func (bp *bookingPolicy) book(ev Book) error {
 
 // checkLimits enforces the pool's booking limits and the tenant's quota limit.
 func (bp *bookingPolicy) checkLimits(p *pool, x *work.Tenant, b *work.Booking, n int) error {
-	r, open, booked := p.Booking, 0, 0
+	r := p.Booking
+	open := 0
+	booked := 0
 	for _, o := range bp.bookings.All() {
 		if o.Tenant == x.Name {
 			open++
@@ -158,9 +160,9 @@ func (bp *bookingPolicy) end(b *booking.Entry, why string) {
 
 // release emits a fact that takes GPUs from a booking, and withdraws the recalls that were for them.
 func (bp *bookingPolicy) release(b *booking.Entry, f Fact) {
-	asked := bp.lifecycle.intruders(b)
+	recalled := bp.lifecycle.intruders(b)
 	bp.emit(f)
-	for _, l := range asked {
+	for _, l := range recalled {
 		bp.lifecycle.cancelRecall(l, "the booking has ended")
 	}
 }
@@ -182,9 +184,11 @@ func (bp *bookingPolicy) review(b *booking.Entry) {
 		bp.end(b, "it reached its end time")
 		return
 	case len(used.GPUs) == len(b.GPUs):
-		f.Look, f.Empty = bp.now.Add(wait), 0
+		f.Look = bp.now.Add(wait)
+		f.Empty = 0
 	case b.Empty == 0:
-		f.Look, f.Empty = bp.now.Add(wait), bp.now
+		f.Look = bp.now.Add(wait)
+		f.Empty = bp.now
 	case bp.now < empty.Add(wait):
 		f.Look = empty.Add(wait)
 	case len(used.GPUs) == 0:
@@ -192,7 +196,8 @@ func (bp *bookingPolicy) review(b *booking.Entry) {
 		return
 	default:
 		bp.release(b, Booked{Booking: used})
-		f.Look, f.Empty = bp.now.Add(wait), 0
+		f.Look = bp.now.Add(wait)
+		f.Empty = 0
 	}
 	if bp.now >= b.From && slices.ContainsFunc(bp.lifecycle.intruders(b), (*Lease).waking) {
 		f.Look = min(f.Look, bp.now.Add(time.Minute)) // a waking task is evicted once it runs
@@ -232,11 +237,11 @@ func (bp *bookingPolicy) evictIntruders(b *booking.Entry) {
 		if l.task.State == work.Parked || l.Parts[0].Phase == PhaseSuspending {
 			continue
 		}
-		way := work.MoveYield
-		if l.task.onIdle() == work.IdlePark && l.task.Stuck == 0 && bp.parkable(l.task) { // parking loses no work
-			way = work.MovePark
+		action := work.MoveYield
+		if l.task.onIdle() == work.IdlePark && l.task.FailedMoves == 0 && bp.parkable(l.task) { // parking loses no work
+			action = work.MovePark
 		}
-		bp.lifecycle.evict(l, way, work.Reasonf(work.Preempted, "%s booked by %s until %s", gpusAre(b.GPUs), b.Tenant, b.To.Text()))
+		bp.lifecycle.evict(l, action, work.Reasonf(work.Preempted, "%s booked by %s until %s", gpusAre(b.GPUs), b.Tenant, b.To.Text()))
 	}
 }
 

@@ -26,20 +26,20 @@ func (e *Engine) Check() error {
 
 // checkOwners verifies that a lease's slices exist and that every slice belongs to a lease.
 func (ls *leaseStore) checkOwners() error {
-	stands := map[work.Owner]int{}
+	allocated := map[work.Owner]int{}
 	for _, g := range ls.cluster.GPUs {
 		for _, h := range g.Held {
 			_, p := ls.part(h.Owner)
 			if p == nil || p.Phase == PhaseFreed {
-				return fmt.Errorf("GPU %d: %s stands for owner %v, which has no lease", g.Number, h.Slice, h.Owner)
+				return fmt.Errorf("GPU %d: %s is allocated to owner %v, which has no lease", g.Number, h.Slice, h.Owner)
 			}
-			stands[h.Owner]++
+			allocated[h.Owner]++
 		}
 	}
 	for _, l := range ls.sorted() {
 		for i, p := range l.Parts {
-			if want := len(p.Slices); p.Phase != PhaseFreed && stands[l.owner(i)] != want {
-				return fmt.Errorf("%s: member %d holds %d slices, %d stand", l, i, want, stands[l.owner(i)])
+			if want := len(p.Slices); p.Phase != PhaseFreed && allocated[l.owner(i)] != want {
+				return fmt.Errorf("%s: member %d holds %d slices, %d stand", l, i, want, allocated[l.owner(i)])
 			}
 		}
 	}
@@ -85,13 +85,13 @@ func (ls *leaseStore) checkParked() error {
 			case p.Phase != PhaseParked && len(p.Was) > 0:
 				return fmt.Errorf("%s: member %d is %s and has a right to GPUs that it left", l, i, p.Phase)
 			}
-			if l.task.Homed { // another task may have come while it tried other GPUs
+			if l.task.PinnedToHome { // another task may have come while it tried other GPUs
 				continue
 			}
 			for _, s := range p.Was {
 				for _, h := range ls.cluster.GPUs[s.GPU].Held {
 					if m := ls.leaseAt(h.Owner.Task, h.Owner.Epoch); m.Runs == 0 && m.task.nonPreemptible() && !m.Guaranteed { // a woken task had a claim of its own
-						return fmt.Errorf("task %d is on GPU %d, which a parked task has a right to, and cannot be asked to leave", m.Task, s.GPU)
+						return fmt.Errorf("task %d is on GPU %d, which a parked task has a right to, and cannot be preempted", m.Task, s.GPU)
 					}
 				}
 			}
@@ -105,25 +105,25 @@ func (ls *leaseStore) checkMoves() error {
 	for _, l := range ls.sorted() {
 		for i, p := range l.Parts {
 			switch {
-			case (p.To == nil) != (p.Back == nil):
-				return fmt.Errorf("%s: member %d is resized to %v from %v", l, i, p.To, p.Back)
+			case (p.To == nil) != (p.ResizeFrom == nil):
+				return fmt.Errorf("%s: member %d is resized to %v from %v", l, i, p.To, p.ResizeFrom)
 			case p.To != nil && (l.Closing || p.Phase != PhaseRunning):
 				return fmt.Errorf("%s: member %d is resized and %s", l, i, p.Phase)
-			case p.To != nil && !slices.EqualFunc(p.To, p.Back, func(x, y work.Slice) bool { return x.GPU == y.GPU }):
-				return fmt.Errorf("%s: member %d is resized from %v to other GPUs: %v", l, i, p.Back, p.To)
-			case p.To != nil && milli(p.Slices) < max(milli(p.To), milli(p.Back)):
-				return fmt.Errorf("%s: member %d is resized from %v to %v, and the smaller is what it holds", l, i, p.Back, p.To)
+			case p.To != nil && !slices.EqualFunc(p.To, p.ResizeFrom, func(x, y work.Slice) bool { return x.GPU == y.GPU }):
+				return fmt.Errorf("%s: member %d is resized from %v to other GPUs: %v", l, i, p.ResizeFrom, p.To)
+			case p.To != nil && milli(p.Slices) < max(milli(p.To), milli(p.ResizeFrom)):
+				return fmt.Errorf("%s: member %d is resized from %v to %v, and the smaller is what it holds", l, i, p.ResizeFrom, p.To)
 			}
 		}
 		if s, ok := l.task.onlySlice(); ok && l.task.lease == l && l.task.Spec.NoShare && s.Mode == gpu.ModeShared && l.task.mode() == work.Dynamic {
-			return fmt.Errorf("task %d wants no neighbours and has a share of GPU %d", l.Task, s.GPU)
+			return fmt.Errorf("task %d has no-share and has a share of GPU %d", l.Task, s.GPU)
 		}
 	}
 	for _, t := range ls.sortedTasks() {
 		if t.Plan != nil && (t.State != work.StateRunning || !t.hasOpenLease() || t.Spec.OnResize != work.ResizeRestart) {
 			return fmt.Errorf("task %d is announced to be moved, is %s and agreed to %q", t.ID, t.State, t.Spec.OnResize)
 		}
-		if len(t.Again) > 0 && t.Spec.OnResize != work.ResizeRestart {
+		if len(t.Restarts) > 0 && t.Spec.OnResize != work.ResizeRestart {
 			return fmt.Errorf("task %d was restarted to be moved and did not agree", t.ID)
 		}
 	}
@@ -161,7 +161,7 @@ func (e *Engine) checkHealth() error {
 			continue
 		}
 		if x := e.inventory.Health(g.Number); x.Crashes > 0 && g.Health == gpu.HealthOK && slices.ContainsFunc(e.leasesOnGPU(g.Number), func(l *Lease) bool { return l.Since >= x.Since }) {
-			return fmt.Errorf("GPU %d, where tasks failed, is open to all while one tries it", g.Number)
+			return fmt.Errorf("GPU %d, where tasks failed, is schedulable during its probation", g.Number)
 		}
 		if g.Health == gpu.HealthDraining {
 			for _, l := range e.leasesOnGPU(g.Number) {
@@ -173,7 +173,7 @@ func (e *Engine) checkHealth() error {
 	}
 	for _, l := range e.leases.sorted() {
 		if l.Recalled && !l.Closing && !e.lifecycle.recallNeeded(l) {
-			return fmt.Errorf("%s is recalled, and none of its GPUs is being drained or booked, nor does anybody wait for it", l)
+			return fmt.Errorf("%s is recalled, and none of its GPUs is being drained or booked, and it has no preemptor", l)
 		}
 		if l.Parts[0].Phase == PhaseParked && !l.Closing {
 			if left := e.leases.wakeableGPUs(l); left < len(l.Parts[0].Was) {
@@ -188,8 +188,8 @@ func (e *Engine) checkHealth() error {
 		if t.Retried > t.Spec.Retries {
 			return fmt.Errorf("task %d started again %d times after failures of its own, of %d", t.ID, t.Retried, t.Spec.Retries)
 		}
-		if t.Struck >= e.cfg.AllocRetries && !t.State.Terminal() && (t.lease == nil || !t.lease.Closing) {
-			return fmt.Errorf("task %d goes on after %d GPUs failed under it in a row", t.ID, t.Struck)
+		if t.GPUFailures >= e.cfg.AllocRetries && !t.State.Terminal() && (t.lease == nil || !t.lease.Closing) {
+			return fmt.Errorf("task %d is still active after %d consecutive GPU failures", t.ID, t.GPUFailures)
 		}
 	}
 	return nil
@@ -240,22 +240,23 @@ func (e *Engine) checkCounts() error {
 	s := snapshot{e.smallState(), e.bulkState()}
 	s.sort()
 	cfg := e.cfg
-	cfg.Models, s.Models = e.cluster.Models(), nil
-	anew, err := restore(cfg, s)
+	cfg.Models = e.cluster.Models()
+	s.Models = nil
+	rebuilt, err := restore(cfg, s)
 	if err != nil {
 		return err
 	}
-	is, want := append(e.counters(), "no more"), append(anew.counters(), "no more")
-	for i := range min(len(is), len(want)) {
-		if is[i] != want[i] {
-			return fmt.Errorf("it says %q; counted anew it is %q", is[i], want[i])
+	got, want := append(e.counters(), "no more"), append(rebuilt.counters(), "no more")
+	for i := range min(len(got), len(want)) {
+		if got[i] != want[i] {
+			return fmt.Errorf("a counter is %q, but a recount gives %q", got[i], want[i])
 		}
 	}
 	return nil
 }
 
 func (e *Engine) counters() (out []string) {
-	say := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
+	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	numbers := func(all []*Task) (out []work.TaskID) {
 		for _, t := range all {
 			out = append(out, t.ID)
@@ -263,27 +264,27 @@ func (e *Engine) counters() (out []string) {
 		return out
 	}
 	for _, p := range e.pools.all {
-		say("pool %s: %d wait, %d for a host alone;  %d thousandths of training; %d borrowers of %d; %d parked; idle %v; movable %v",
+		add("pool %s: %d wait, %d for a host alone;  %d thousandths of training; %d borrowers of %d; %d parked; idle %v; movable %v",
 			p.Name, p.waiting, p.hostOnly, p.training, p.borrowers, p.lent, p.parked, numbers(p.idle), numbers(p.resizable))
 	}
 	out = append(out, e.quota.Counters()...)
 	for _, id := range slices.Sorted(maps.Keys(e.arrays)) {
 		a := e.arrays[id]
-		say("array %d: %d hold something and %d wait of %v", id, a.running, a.waiting, a.tasks)
+		add("array %d: %d hold something and %d wait of %v", id, a.running, a.waiting, a.tasks)
 	}
 	for _, t := range e.sortedTasks() {
 		if t.State == work.Queued {
-			say("task %d comes after %d", t.ID, t.Awaits)
+			add("task %d comes after %d", t.ID, t.Awaits)
 		}
 	}
 	for _, h := range e.cluster.Hosts {
-		say("host %s has %d mCPU and %d MiB left", h.Info.Name, h.CPUMilli, h.MemMiB)
+		add("host %s has %d mCPU and %d MiB left", h.Info.Name, h.CPUMilli, h.MemMiB)
 	}
 	for _, g := range e.cluster.GPUs {
 		if by := e.leases.returnRights[g.Number]; g.Reserved || len(by) > 0 {
 			left := numbers(by)
 			slices.Sort(left)
-			say("GPU %d is kept: %v, and was left by %v", g.Number, g.Reserved, left)
+			add("GPU %d is kept: %v, and was left by %v", g.Number, g.Reserved, left)
 		}
 	}
 	return out

@@ -32,7 +32,7 @@ func (el *elasticity) review(p *pool) {
 		return
 	}
 	grows := false
-	for _, l := range el.leases.byKey { // order: only a yes or no comes out
+	for _, l := range el.leases.byKey { // order: the result is a boolean
 		t := l.task
 		grows = grows || t.pool == p && (t.Plan != nil || t.State == work.Yielding && t.Reason.Code == work.Resized)
 	}
@@ -106,7 +106,9 @@ func (el *elasticity) growInPlace(t *Task, s work.Slice) {
 	}
 	why := work.Reasonf(work.Resized, "it uses over %s of its share, and its GPU has spare capacity", percent(elastic.MarksOf(t.pool.Elastic).High))
 	if t.Spec.Request.GPUs == 1 && len(g.Held) == 1 && el.placer.mayGrow(t, 1000-s.Milli) {
-		s.Mode, s.Share, s.Milli = gpu.ModeWhole, nil, 1000
+		s.Mode = gpu.ModeWhole
+		s.Share = nil
+		s.Milli = 1000
 		el.lifecycle.resizeInPlace(t, []work.Slice{s}, why)
 		return
 	}
@@ -130,7 +132,8 @@ func (el *elasticity) resizedShare(t *Task, size int) ([]work.Slice, bool) {
 	if g.Milli-s.Milli+size > 1000 || g.Reserved {
 		return nil, false
 	}
-	s.Milli, s.Share = size, &work.Share{Milli: size, MemMiB: mem}
+	s.Milli = size
+	s.Share = &work.Share{Milli: size, MemMiB: mem}
 	return []work.Slice{s}, true
 }
 

@@ -41,8 +41,10 @@ type Config struct {
 }
 
 func (c Config) withDefaults() Config {
-	c.AllocTimeout, c.AllocRetries = cmp.Or(c.AllocTimeout, 30*time.Second), cmp.Or(c.AllocRetries, 5)
-	c.Sharers, c.KeepEnded = cmp.Or(c.Sharers, placement.DefaultMaxSharers), cmp.Or(c.KeepEnded, 10_000)
+	c.AllocTimeout = cmp.Or(c.AllocTimeout, 30*time.Second)
+	c.AllocRetries = cmp.Or(c.AllocRetries, 5)
+	c.Sharers = cmp.Or(c.Sharers, placement.DefaultMaxSharers)
+	c.KeepEnded = cmp.Or(c.KeepEnded, 10_000)
 	c.Grace = cmp.Or(c.Grace, 10*time.Second)
 	c.MaxGrace = max(cmp.Or(c.MaxGrace, 10*time.Minute), c.Grace)
 	if c.Topology == nil {
@@ -108,11 +110,15 @@ func New(cfg Config) *Engine {
 	cfg = cfg.withDefaults()
 	e := &Engine{}
 	e.env = env{cfg: cfg, cluster: placement.NewCluster(cfg.Models), tasks: taskIndex{}, arrays: arrayIndex{}, copyRates: map[string]elastic.CopyRate{}}
-	e.cluster.MaxSharers, e.cluster.Topology, e.step.record = cfg.Sharers, cfg.Topology, e.record
+	e.cluster.MaxSharers = cfg.Sharers
+	e.cluster.Topology = cfg.Topology
+	e.step.record = e.record
 	env, st := &e.env, &e.step
 
-	e.inventory, e.bookings = inventory.New(e.cluster, &e.timers), booking.New(e.cluster, &e.timers)
-	e.quota, e.registry = quota.New(e.cluster), registry.New()
+	e.inventory = inventory.New(e.cluster, &e.timers)
+	e.bookings = booking.New(e.cluster, &e.timers)
+	e.quota = quota.New(e.cluster)
+	e.registry = registry.New()
 	e.predictor = &predictor{env: env, forecast: forecast.New(cfg.Forecast)}
 	e.deadlines = &deadlines{env}
 	e.pools = &poolStore{env: env, quota: e.quota, predictor: e.predictor, deadlines: e.deadlines, byName: map[string]*pool{}, throttled: map[*array]*Task{}}
@@ -144,8 +150,10 @@ func New(cfg Config) *Engine {
 		lines: map[lineKey]*stopwatch{}}
 
 	e.pools.standingOf = queue.Standing
-	e.pools.turnOf, e.pools.headStartOf = e.pools.turn, queue.HeadStart
-	e.backfill.needsReservation, e.scheduler.schedule = e.backfill.canStarve, e.scheduler.schedulePool
+	e.pools.turnOf = e.pools.turn
+	e.pools.headStartOf = queue.HeadStart
+	e.backfill.needsReservation = e.backfill.canStarve
+	e.scheduler.schedule = e.scheduler.schedulePool
 	cfg.Rules.install(e)
 	return e
 }

@@ -57,7 +57,7 @@ func (es *estimator) starts(name string) map[work.TaskID]Start {
 // simulation is the head of a queue and the GPUs that are or will be free.
 type simulation struct {
 	now     work.Time
-	lots    []gpuGroup   // the first is the GPUs that are neither booked nor reserved
+	groups  []gpuGroup   // the first is the GPUs that are neither booked nor reserved
 	ends    []gpuRelease // of running tasks, in time order
 	started []gpuRelease // of tasks that the simulation started
 	queue   []queuedTask // in rank order
@@ -75,11 +75,11 @@ type gpuRelease struct {
 	at    work.Time
 	model int
 	milli int
-	lot   int
+	group int
 }
 
 func (a gpuRelease) compare(b gpuRelease) int {
-	return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.model, b.model), cmp.Compare(a.milli, b.milli), a.lot-b.lot)
+	return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.model, b.model), cmp.Compare(a.milli, b.milli), a.group-b.group)
 }
 
 type queuedTask struct {
@@ -102,34 +102,34 @@ type lineRequest struct {
 
 // simulations prepares two simulations: with median run times, and with p90 run times.
 func (es *estimator) simulations(p *pool) (likely, late *simulation) {
-	lots, of := es.gpuGroups(p)
-	likely, late = &simulation{now: es.now, lots: lots}, &simulation{now: es.now, lots: slices.Clone(lots)}
+	groups, groupOf := es.gpuGroups(p)
+	likely, late = &simulation{now: es.now, groups: groups}, &simulation{now: es.now, groups: slices.Clone(groups)}
 	for _, g := range es.cluster.GPUs {
 		if es.cluster.Hosts[g.Host].Pool == p.Name && (es.cluster.Usable(g.Number) || g.Reserved) {
 			m := es.cluster.ModelOf(g.Number)
-			lots[of[g.Number]].free[m] += 1000 - g.Milli
+			groups[groupOf[g.Number]].free[m] += 1000 - g.Milli
 		}
 	}
-	for i, x := range lots {
-		late.lots[i].free = maps.Clone(x.free)
+	for i, x := range groups {
+		late.groups[i].free = maps.Clone(x.free)
 		if x.booking != nil { // a booking's start and end are decision points
-			likely.ends = append(likely.ends, gpuRelease{at: max(x.booking.From, es.now), lot: i}, gpuRelease{at: x.booking.To, lot: i})
+			likely.ends = append(likely.ends, gpuRelease{at: max(x.booking.From, es.now), group: i}, gpuRelease{at: x.booking.To, group: i})
 		}
 		if r := x.reservation; r != nil && r.At < never {
-			likely.ends = append(likely.ends, gpuRelease{at: max(r.At, es.now), lot: i})
+			likely.ends = append(likely.ends, gpuRelease{at: max(r.At, es.now), group: i})
 		}
 	}
 	late.ends = slices.Clone(likely.ends)
 	for _, l := range es.leases.byKey { // order: sorted below
-		half, most := es.timeToRelease(l)
+		median, p90 := es.timeToRelease(l)
 		for _, part := range l.Parts {
 			if part.Phase == PhaseFreed || len(part.Slices) == 0 || es.cluster.Hosts[part.Host].Pool != p.Name {
 				continue
 			}
 			for _, s := range part.Slices {
 				m := es.cluster.ModelOf(s.GPU)
-				likely.addRelease(half, m, s.Milli, of[s.GPU])
-				late.addRelease(most, m, s.Milli, of[s.GPU])
+				likely.addRelease(median, m, s.Milli, groupOf[s.GPU])
+				late.addRelease(p90, m, s.Milli, groupOf[s.GPU])
 			}
 		}
 	}
@@ -140,15 +140,15 @@ func (es *estimator) simulations(p *pool) (likely, late *simulation) {
 }
 
 // gpuGroups groups a pool's GPUs by their next booking and their reservation, and maps each GPU to its group.
-func (es *estimator) gpuGroups(p *pool) (all []gpuGroup, of map[int]int) {
-	all, of = []gpuGroup{{free: map[int]int{}}}, map[int]int{}
+func (es *estimator) gpuGroups(p *pool) (all []gpuGroup, groupOf map[int]int) {
+	all, groupOf = []gpuGroup{{free: map[int]int{}}}, map[int]int{}
 	for _, b := range slices.SortedStableFunc(slices.Values(es.bookings.All()), func(a, b *booking.Entry) int { return cmp.Compare(a.From, b.From) }) {
 		if b.Pool != p.Name || es.now >= b.To {
 			continue
 		}
 		for _, n := range es.bookings.GPUs(b) {
-			if of[n] == 0 {
-				of[n] = len(all)
+			if groupOf[n] == 0 {
+				groupOf[n] = len(all)
 			}
 		}
 		all = append(all, gpuGroup{free: map[int]int{}, booking: b})
@@ -156,35 +156,35 @@ func (es *estimator) gpuGroups(p *pool) (all []gpuGroup, of map[int]int) {
 	for _, r := range p.Reservations {
 		split := map[int]int{} // the reserved part of each group
 		for _, n := range slices.Compact(slices.Sorted(slices.Values(gpusOf(r.Parts)))) {
-			if split[of[n]] == 0 {
-				split[of[n]] = len(all)
-				all = append(all, gpuGroup{map[int]int{}, all[of[n]].booking, r})
+			if split[groupOf[n]] == 0 {
+				split[groupOf[n]] = len(all)
+				all = append(all, gpuGroup{map[int]int{}, all[groupOf[n]].booking, r})
 			}
-			of[n] = split[of[n]]
+			groupOf[n] = split[groupOf[n]]
 		}
 	}
-	return all, of
+	return all, groupOf
 }
 
 // timeToRelease is the median and p90 time until a lease is free; 0 means possibly never.
-func (es *estimator) timeToRelease(l *Lease) (half, most time.Duration) {
+func (es *estimator) timeToRelease(l *Lease) (median, p90 time.Duration) {
 	switch {
 	case l.Closing:
 		return es.grace(l.task), es.grace(l.task)
 	case l.task.Spec.External():
 		return 0, 0
 	}
-	half, most = es.evidentRunTime(l.task, es.predictor.timeLeft(l.task))
+	median, p90 = es.evidentRunTime(l.task, es.predictor.timeLeft(l.task))
 	if b := l.task.Backfill; es.tasks[b.For] != nil && es.tasks[b.For].reservation() != nil && !l.task.nonPreemptible() {
 		limit := max(b.Until.Sub(es.now), 0) + es.grace(l.task)
-		half, most = min(cmp.Or(half, limit), limit), min(cmp.Or(most, limit), limit)
+		median, p90 = min(cmp.Or(median, limit), limit), min(cmp.Or(p90, limit), limit)
 	}
-	return half, most
+	return median, p90
 }
 
 // evidentRunTime is the median and p90 of a forecast if there is evidence for it, and otherwise what the pool's time
 // limit leaves the task. Both are 0 if nothing is known.
-func (es *estimator) evidentRunTime(t *Task, f forecast.Forecast) (half, most time.Duration) {
+func (es *estimator) evidentRunTime(t *Task, f forecast.Forecast) (median, p90 time.Duration) {
 	if f.Evident() {
 		return f.P50, f.P90
 	}
@@ -194,33 +194,33 @@ func (es *estimator) evidentRunTime(t *Task, f forecast.Forecast) (half, most ti
 	return 0, 0
 }
 
-func (o *simulation) addRelease(in time.Duration, model, milli, lot int) {
+func (o *simulation) addRelease(in time.Duration, model, milli, group int) {
 	if in > 0 {
-		o.ends = append(o.ends, gpuRelease{o.now.Add(in), model, milli, lot})
+		o.ends = append(o.ends, gpuRelease{o.now.Add(in), model, milli, group})
 	}
 }
 
 // addQueue adds the head of the queue to both simulations, in rank order.
 func (es *estimator) addQueue(p *pool, likely, late *simulation) {
-	asks := map[*queue.Line]*lineRequest{}
+	requests := map[*queue.Line]*lineRequest{}
 	for w := p.queue.Walk(es.pools.rank(p)); len(likely.queue) < maxEstimates; w.Pass() {
 		l, item, ok := w.Next()
 		if !ok {
 			return
 		}
 		t := es.tasks[item.ID]
-		a := asks[l]
+		a := requests[l]
 		if a == nil || es.awaitsOwnGPUs(t) {
 			r := p.requestOf(t)
 			a = &lineRequest{milli: es.cluster.MinMilli(p.Name, r), models: es.cluster.Candidates(p.Name, r)}
 			a.unschedulable = a.milli == 0 || es.lacksReserve(t) || es.placer.whyBlocked(t).Code != "" || !es.cluster.Possible(p.Name, r, true)
 		}
 		if !es.awaitsOwnGPUs(t) {
-			asks[l] = a
+			requests[l] = a
 		}
-		half, most := es.evidentRunTime(t, es.predictor.queuedRunTime(t))
+		median, p90 := es.evidentRunTime(t, es.predictor.queuedRunTime(t))
 		var latest, backfillBy []work.Time
-		for _, x := range likely.lots {
+		for _, x := range likely.groups {
 			backfillBy = append(backfillBy, es.latestBackfill(t, x.reservation))
 			switch {
 			case x.booking == nil || x.booking.Tenant == t.Spec.Tenant:
@@ -229,12 +229,12 @@ func (es *estimator) addQueue(p *pool, likely, late *simulation) {
 				latest = append(latest, min(es.placer.latestStart(t, x.booking), x.booking.From-1))
 			}
 		}
-		x := queuedTask{lineRequest: a, id: t.ID, runTime: work.Time(half), latest: latest, backfillBy: backfillBy}
+		x := queuedTask{lineRequest: a, id: t.ID, runTime: work.Time(median), latest: latest, backfillBy: backfillBy}
 		if r := t.reservation(); r != nil {
 			x.notBefore = r.ExpectedAt(es.now)
 		}
 		likely.queue = append(likely.queue, x)
-		x.runTime = work.Time(most)
+		x.runTime = work.Time(p90)
 		late.queue = append(late.queue, x)
 	}
 }
@@ -253,16 +253,16 @@ func (es *estimator) latestBackfill(t *Task, r *Reservation) work.Time {
 
 // run ends and starts tasks in time order. With passing, tasks that fit start ahead of those that do not.
 func (o *simulation) run(passing bool) {
-	const most = 50_000 // steps; later tasks get no estimate
+	const maxSteps = 50_000 // steps; later tasks get no estimate
 	waiting := make([]*queuedTask, 0, len(o.queue))
 	for i := range o.queue {
 		if !o.queue[i].unschedulable {
 			waiting = append(waiting, &o.queue[i])
 		}
 	}
-	for steps := 0; len(waiting) > 0 && steps < most; {
-		at, comes := o.releaseNext()
-		if !comes {
+	for steps := 0; len(waiting) > 0 && steps < maxSteps; {
+		at, ok := o.releaseNext()
+		if !ok {
 			return
 		}
 		stopped := false
@@ -278,26 +278,26 @@ func (o *simulation) run(passing bool) {
 }
 
 // releaseNext frees the GPUs of the next release time, and returns that time if there is one.
-func (o *simulation) releaseNext() (at work.Time, comes bool) {
+func (o *simulation) releaseNext() (at work.Time, ok bool) {
 	both := []*[]gpuRelease{&o.ends, &o.started}
 	for _, ends := range both {
-		if len(*ends) > 0 && (!comes || (*ends)[0].at < at) {
-			at, comes = (*ends)[0].at, true
+		if len(*ends) > 0 && (!ok || (*ends)[0].at < at) {
+			at, ok = (*ends)[0].at, true
 		}
 	}
 	for _, ends := range both {
 		for len(*ends) > 0 && (*ends)[0].at == at {
 			x := (*ends)[0]
-			o.lots[x.lot].free[x.model] += x.milli
+			o.groups[x.group].free[x.model] += x.milli
 			*ends = (*ends)[1:]
 		}
 	}
-	return at, comes
+	return at, ok
 }
 
 // fitsOwnBooking reports whether a task fits on its tenant's booking, where it waits for no other task.
 func (o *simulation) fitsOwnBooking(x *queuedTask, at work.Time) bool {
-	for i, l := range o.lots {
+	for i, l := range o.groups {
 		if l.booking != nil && x.latest[i] == never && at >= l.booking.From && at < l.booking.To &&
 			slices.ContainsFunc(x.models, func(m int) bool { return l.free[m] >= x.milli }) {
 			return true
@@ -312,22 +312,22 @@ func (o *simulation) tryStart(x *queuedTask, at work.Time) bool {
 		return false
 	}
 	may := func(i int) bool {
-		return (at <= x.latest[i] || at >= o.lots[i].booking.To) && (o.lots[i].reservation == nil || at <= x.backfillBy[i])
+		return (at <= x.latest[i] || at >= o.groups[i].booking.To) && (o.groups[i].reservation == nil || at <= x.backfillBy[i])
 	}
 	for _, m := range x.models {
-		room := 0
-		for i, l := range o.lots {
+		free := 0
+		for i, l := range o.groups {
 			if may(i) {
-				room += l.free[m]
+				free += l.free[m]
 			}
 		}
-		if room < x.milli {
+		if free < x.milli {
 			continue
 		}
 		x.start = at
-		for i, left := len(o.lots)-1, x.milli; left > 0; i-- {
-			if take := min(left, o.lots[i].free[m]); take > 0 && may(i) {
-				o.lots[i].free[m] -= take
+		for i, left := len(o.groups)-1, x.milli; left > 0; i-- {
+			if take := min(left, o.groups[i].free[m]); take > 0 && may(i) {
+				o.groups[i].free[m] -= take
 				left -= take
 				if x.runTime > 0 {
 					end := gpuRelease{at + x.runTime, m, take, i}
@@ -336,9 +336,9 @@ func (o *simulation) tryStart(x *queuedTask, at work.Time) bool {
 				}
 			}
 		}
-		for i, l := range o.lots {
+		for i, l := range o.groups {
 			if l.reservation != nil && l.reservation.Task == x.id {
-				o.lots[i].reservation = nil
+				o.groups[i].reservation = nil
 			}
 		}
 		return true

@@ -24,12 +24,12 @@ type (
 	// taskRequest is a request about a task.
 	taskRequest struct {
 		Task work.TaskID
-		By   string // who asked
+		By   string // the caller
 	}
 )
 
 type (
-	// Submit asks to accept a task. The reply is Output.Task.
+	// Submit submits a task. The reply is Output.Task.
 	Submit struct{ Spec work.Spec }
 	// Cancel ends a task.
 	Cancel struct {
@@ -41,17 +41,17 @@ type (
 	Hold Held
 	// Checkpoint reports that a running task has written a checkpoint.
 	Checkpoint struct{ Task work.TaskID }
-	// Finish says that a task has done all of its work, so that it is not requeued if it is told to stop.
+	// Finish reports that a task has done all of its work, so that it is not requeued if it is told to stop.
 	Finish struct{ Task work.TaskID }
-	// Preempt sends a running task back to the queue, as an operator asks.
+	// Preempt requeues a running task at a user's request.
 	Preempt taskRequest
 	// Renew extends an external client's lease by its TTL. Clients and tasks may also report their load with it.
 	Renew struct {
 		Task  work.TaskID
 		Epoch uint32
-		Load  *float64 // 0 to 1; nil = it does not say
+		Load  *float64 // from 0 to 1; nil if not reported
 	}
-	// RenewAll keeps many leases of one client. Those that cannot be renewed are in Output.Refused.
+	// RenewAll renews several leases. Failures are returned in Output.Refused.
 	RenewAll struct{ Leases []Renew }
 	// Release returns the lease of an external client.
 	Release struct {
@@ -64,9 +64,10 @@ type (
 	RemoveToken struct{ ID string }
 	// SetServed creates or replaces a model definition, or removes it if Model is empty.
 	SetServed ServedSet
-	// SetPools makes or changes the pools named. Others stay: tasks and hosts may be in them.
+	// SetPools creates or updates pools. A pool that is not listed is marked as removed, but stays for its tasks
+	// and hosts.
 	SetPools struct{ Pools []work.Pool }
-	// SetTenant makes or changes a tenant.
+	// SetTenant creates or updates a tenant.
 	SetTenant struct{ Tenant work.Tenant }
 	// RemoveTenant removes a tenant without unfinished tasks.
 	RemoveTenant struct{ Name string }
@@ -82,29 +83,29 @@ type (
 		Verdicts []Verdict
 		Faults   []Fault // the oldest of a GPU first
 	}
-	// CarveDone says that the slices of a part exist.
+	// CarveDone reports that the slices of a part were created.
 	CarveDone Carved
-	// CarveFailed says that the driver could not make them.
+	// CarveFailed reports that the driver could not create the slices of a part.
 	CarveFailed failure
-	// FreeDone says that an owner's slices no longer exist.
+	// FreeDone reports that an owner's slices no longer exist.
 	FreeDone struct{ Owner work.Owner }
-	// FreeFailed says that slices may still exist; freeing is retried.
+	// FreeFailed reports that slices may still exist; freeing is retried.
 	FreeFailed failure
-	// Progress says that a slow command is making progress.
+	// Progress reports that a slow command is making progress.
 	Progress struct {
 		Owner work.Owner
 		What  string
 	}
-	// StartDone says that a process runs.
+	// StartDone reports that a process runs.
 	StartDone struct{ Owner work.Owner }
-	// StartFailed says that a process was not started and never will be.
+	// StartFailed reports that a process was not started and never will be.
 	StartFailed failure
-	// ProcessExited says that a process ended.
+	// ProcessExited reports that a process ended.
 	ProcessExited struct {
 		Owner work.Owner
 		Exit  work.Exit
 	}
-	// ProcessUnclear says that a runner could not report on a process or stop it. It may still run.
+	// ProcessUnclear reports that a runner could not report on a process or stop it. It may still run.
 	ProcessUnclear failure
 	// ProcessesSeen lists the processes at a site, so that those without a lease are stopped.
 	ProcessesSeen struct {
@@ -115,24 +116,24 @@ type (
 	Usage struct{ Samples []UsageSample }
 	// Wake resumes a parked task once it has GPUs. A running task is marked as not idle.
 	Wake taskRequest
-	// Park suspends a running task now and lends its GPUs, as a user or an operator asks.
+	// Park suspends a running task at a user's request, and lends its GPUs.
 	Park taskRequest
-	// SuspendDone says that no process of a member runs, and its GPU memory is free.
+	// SuspendDone reports that no process of a member runs, and its GPU memory is free.
 	SuspendDone struct {
 		Owner  work.Owner
 		Pinned bool // it can resume only on the GPUs that it had
 	}
-	// SuspendFailed says that it could not be done: the member runs as before.
+	// SuspendFailed reports that a member could not be suspended, and keeps running.
 	SuspendFailed failure
-	// ResumeDone says that a suspended member runs again.
+	// ResumeDone reports that a suspended member runs again.
 	ResumeDone struct{ Owner work.Owner }
-	// ResumeFailed says that it will not: it must be ended.
+	// ResumeFailed reports that a member cannot be resumed, and must be stopped.
 	ResumeFailed failure
-	// ResumeRefused says that it can resume only on its old GPUs, and is still suspended.
+	// ResumeRefused reports that a member is still suspended, and can resume only on its previous GPUs.
 	ResumeRefused failure
-	// ResizeDone says that the slices of a part have their new sizes.
+	// ResizeDone reports that the slices of a part have their new sizes.
 	ResizeDone Carved
-	// ResizeFailed says that they have not: they are as they were.
+	// ResizeFailed reports that the slices of a part have kept their old sizes.
 	ResizeFailed failure
 	// Resize pins each member of a task to a size in thousandths of GPUs; 0 unpins it.
 	Resize struct {
@@ -140,20 +141,20 @@ type (
 		Milli int
 		By    string
 	}
-	// Attend says whether a task's terminal is attached.
+	// Attend reports whether a task's terminal is attached.
 	Attend Attended
 	// Change changes a task's priority or limits; nil keeps a value. Once it has started, only MaxRuntime can change.
 	Change struct {
 		Task       work.TaskID
 		By         string
 		Priority   *work.Priority
-		MaxRuntime *time.Duration // 0 = no end
-		TTL        *time.Duration // 0 = no end
+		MaxRuntime *time.Duration // 0 = no limit
+		TTL        *time.Duration // 0 = no limit
 		Begin      *work.Time     // the earliest start; a time in the past means at once
 		Operator   bool           // may exceed the pool's time limit, delay reservations and use restricted priorities
-		Request    *work.Request  // for as many members; only sites change it, for programs that others made
+		Request    *work.Request  // must keep the number of members; only sites change it, for adopted pods
 	}
-	// Book asks for GPUs of a pool from a time on, at the soonest now. The reply is Output.Task.
+	// Book requests an advance reservation, starting no earlier than now. Its ID is returned in Output.Task.
 	Book struct {
 		Tenant, Pool string
 		GPUs         int
@@ -181,7 +182,7 @@ type (
 		Why string
 		By  string
 	}
-	// RemoveHost forgets a host that is away, as an operator asks.
+	// RemoveHost removes an unreachable host at an operator's request.
 	RemoveHost struct {
 		Host string // its name
 		By   string
@@ -195,12 +196,12 @@ type (
 // UsageSample is the mean use of one slice over a time that ends now.
 type UsageSample struct {
 	Owner   work.Owner
-	For     time.Duration // how long it was so
+	For     time.Duration // the length of the period
 	Compute float64       // share of the slice's compute in use, 0 to 1
 	MemMiB  int64         // GPU memory in use at its end
 }
 
-// Verdict is what a driver wants done with an unhealthy GPU, as driver.Verdict.
+// Verdict is the action that a driver requests for an unhealthy GPU; see driver.Verdict.
 type Verdict struct {
 	ID   string
 	Do   gpu.Verdict

@@ -54,7 +54,8 @@ func (ex *explainer) explain(id work.TaskID) (Explanation, error) {
 			x.Reason.Msg += ex.suggestPreemption(t)
 		}
 		if t.inQueue {
-			x.Start, x.Sooner = ex.estimator.starts(t.Spec.Pool)[id], ex.estimator.alternatives(t)
+			x.Start = ex.estimator.starts(t.Spec.Pool)[id]
+			x.Sooner = ex.estimator.alternatives(t)
 			x.Ahead = t.pool.queue.Ahead(t.pool.queue.Line(t.kind), t.item, ex.pools.rank(t.pool))
 		}
 		if t.Reason.Code != "" { // it has been placed before
@@ -195,7 +196,7 @@ func (ex *explainer) whyParked(t *Task) work.Reason {
 		why = ex.placer.whyNotWoken(t)
 	case t.Awake:
 		where := fmt.Sprintf("%d GPU(s) on %s, where it is parked", len(p.Was)+len(p.Slices), host)
-		if t.Homed {
+		if t.PinnedToHome {
 			where = "its original GPUs on " + host + ", because the driver cannot resume it on others"
 		}
 		why = work.Reasonf(work.WaitWake, "it was woken %s ago and waits for %s; %s%s", inSeconds(ex.now.Sub(t.Queued)), where, ex.wakeObstacle(t), ex.inventory.UnavailableNote(t.pool.Name))

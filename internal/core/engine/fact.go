@@ -205,7 +205,7 @@ type (
 		Move work.MoveKind `json:"move"`
 		Why  string        `json:"why"`
 	}
-	// Sized states what a task asks for from now on; nil is as it was submitted.
+	// Sized replaces a task's request; nil restores the submitted one.
 	Sized struct {
 		Task    work.TaskID   `json:"task"`
 		Request *work.Request `json:"request,omitempty"`
@@ -251,7 +251,7 @@ type (
 		Slices []work.Slice `json:"slices"`
 		Reason work.Reason  `json:"reason"`
 	}
-	// Resized states that it has them.
+	// Resized states that an in-place resize has completed.
 	Resized struct {
 		Owner work.Owner `json:"owner"`
 	}

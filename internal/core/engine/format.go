@@ -175,8 +175,8 @@ func migrateFormat1(s *snapshot, raw []byte) error {
 	if err := json.Unmarshal(raw, &old); err != nil {
 		return err
 	}
-	for i, l := range old.Lines[:min(len(old.Lines), len(s.Lines))] {
-		for k, r := range s.Lines[i].Reservations {
+	for i, l := range old.Lines[:min(len(old.Lines), len(s.PoolStates))] {
+		for k, r := range s.PoolStates[i].Reservations {
 			if r != nil && k < len(l.Kept) && l.Kept[k].Moving {
 				r.Victims, r.Givers = nil, r.Victims
 			}

@@ -26,10 +26,10 @@ func TestFormat1Moves(t *testing.T) {
 	if want := (Reserved{Task: 1, Givers: []work.TaskID{2}}); err != nil || !reflect.DeepEqual(f, want) {
 		t.Errorf("got %+v, %v, want %+v", f, err, want)
 	}
-	s := snapshot{smallState: smallState{Lines: []poolState{{Reservations: []*Reservation{{Victims: []work.TaskID{2}}, {Victims: []work.TaskID{3}}}}}}}
+	s := snapshot{smallState: smallState{PoolStates: []poolState{{Reservations: []*Reservation{{Victims: []work.TaskID{2}}, {Victims: []work.TaskID{3}}}}}}}
 	err = migrateFormat1(&s, []byte(`{"lines":[{"kept":[{"moving":true},{}]}]}`))
-	if want := []*Reservation{{Givers: []work.TaskID{2}}, {Victims: []work.TaskID{3}}}; err != nil || !reflect.DeepEqual(s.Lines[0].Reservations, want) {
-		t.Errorf("got %+v, %v", s.Lines[0].Reservations, err)
+	if want := []*Reservation{{Givers: []work.TaskID{2}}, {Victims: []work.TaskID{3}}}; err != nil || !reflect.DeepEqual(s.PoolStates[0].Reservations, want) {
+		t.Errorf("got %+v, %v", s.PoolStates[0].Reservations, err)
 	}
 }
 

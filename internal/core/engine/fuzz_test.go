@@ -41,7 +41,7 @@ func sampleFacts() []Fact {
 		HostChanged{Host: 1, Up: true, Reason: why},
 		HostMoved{Host: 1, Pool: "q"},
 		GPUChanged{GPU: 1, Health: gpu.HealthSuspect, Strikes: 3, Until: 9, Why: "why"},
-		GPUChanged{GPU: 1, Health: gpu.HealthDraining, Why: "why", Doubt: "no", Until: 9, Since: 4, Operator: &Said{Do: gpu.VerdictDrain, Why: "why", By: "ann", At: 4},
+		GPUChanged{GPU: 1, Health: gpu.HealthDraining, Why: "why", QuarantineReason: "no", Until: 9, Since: 4, Operator: &Said{Do: gpu.VerdictDrain, Why: "why", By: "ann", At: 4},
 			Driver: &Said{Do: gpu.VerdictCordon, Why: "XID 63", By: "nvidia", Mend: "nvidia-smi", At: 3}},
 		HostShares{Host: 1, Sharing: gpu.SharingMPS},
 		Faulted{GPU: 1, At: 5, Code: "XID 31", What: "page fault", Owner: work.Owner{Task: 2, Epoch: 1}, Reason: &work.Reason{Code: work.ExitCode, Msg: "why"}},
@@ -82,8 +82,8 @@ func sampleFacts() []Fact {
 	}
 }
 
-// TestFactsSurvive: each kind of fact is read as it was written.
-func TestFactsSurvive(t *testing.T) {
+// TestFactsRoundTrip: each kind of fact is read as it was written.
+func TestFactsRoundTrip(t *testing.T) {
 	kinds := map[string]bool{}
 	for _, f := range sampleFacts() {
 		kinds[f.Kind()] = true
@@ -125,8 +125,8 @@ func TestDecodeRefuses(t *testing.T) {
 	}
 }
 
-// FuzzDecode: bytes of any kind give a fact or an error; a fact is written again
-// as itself; and replaying it where it does not belong is an error, never a panic.
+// FuzzDecode checks that decoded facts survive a round trip, and that neither decoding nor replaying arbitrary
+// input panics.
 func FuzzDecode(f *testing.F) {
 	for _, x := range sampleFacts() {
 		b, err := Encode(1, x)
@@ -162,8 +162,7 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// FuzzRestore: bytes of any kind give an engine or an error, and what an engine
-// then writes of itself it can read again.
+// FuzzRestore checks that arbitrary input gives an error, or an engine whose own snapshot can be restored.
 func FuzzRestore(f *testing.F) {
 	f.Add(midway(f))
 	f.Add([]byte(`{"version":1}`))
@@ -189,7 +188,7 @@ func FuzzRestore(f *testing.F) {
 	})
 }
 
-// midway is the snapshot of a history in full swing.
+// midway returns a snapshot from the middle of a random history.
 func midway(f *testing.F) []byte {
 	w := newWorld(3)
 	if err := w.setUp(); err != nil {

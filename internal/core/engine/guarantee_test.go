@@ -12,12 +12,11 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// nobodyDenied looks whether a task waits for which others would make room, and none was asked:
-// then nobody looked when it gained that right.
-func nobodyDenied(e *Engine) error {
+// checkNoMissedPreemption detects missed wakeups: no queued task may be able to preempt without having done so.
+func checkNoMissedPreemption(e *Engine) error {
 	for _, p := range e.pools.all {
 		lifted := e.suspendAll(slices.DeleteFunc(slices.Clone(p.Reservations), (*Reservation).preempts))
-		for l := range p.queue.AllLines() { // order: any fault will do
+		for l := range p.queue.AllLines() { // order: any violation may be reported
 			t := e.tasks[l.First().ID]
 			x := e.preemption.newPreemptor(t)
 			if x == nil || !x.underQuota || x.woken && e.now < t.nextPreemptAt || e.placer.whyBlocked(t).Code != "" {
@@ -33,9 +32,9 @@ func nobodyDenied(e *Engine) error {
 	return nil
 }
 
-// rights plays tenants that come and go in three pools, two of them with a guarantee.
+// rights runs a random history on three pools, in which two tenants have guaranteed quotas.
 func rights(seed uint64, p mutator) error {
-	m := newMill(seed, testConfig(), p)
+	m := newHarness(seed, testConfig(), p)
 	pools := []string{"p", "q", "r"}
 	inv, set := Inventory{Driver: "test"}, SetPools{}
 	for _, name := range pools {
@@ -57,16 +56,15 @@ func rights(seed uint64, p mutator) error {
 			m.submit(work.Spec{Tenant: pickOf(m.rng, "a", "b", "c", "d"), Pool: pickOf(m.rng, pools...), Request: work.Request{GPUs: 1}}, time.Duration(1+m.rng.IntN(120))*time.Minute)
 		}
 		if m.err == nil {
-			m.err = nobodyDenied(m.e)
+			m.err = checkNoMissedPreemption(m.e)
 		}
 	}
 	return m.err
 }
 
-// TestGuaranteeInAllPools: a guarantee is one for all pools, so who holds less in one may claim
-// more in another, at once.
+// TestGuaranteeInAllPools checks that quota released in one pool can be reclaimed at once in another.
 func TestGuaranteeInAllPools(t *testing.T) {
-	sleepy := func(e *Engine) func(Fact) Fact { // looks only where something came free
+	sleepy := func(e *Engine) func(Fact) Fact { // It wakes only the pool where capacity was freed.
 		return func(f Fact) Fact {
 			s, ok := f.(Freed)
 			if !ok {

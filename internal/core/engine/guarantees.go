@@ -74,7 +74,8 @@ func (gu *guarantees) pins() *quota.Pins {
 			}
 		}
 	}
-	gu.cached, gu.cachedAt = pins, gu.applied
+	gu.cached = pins
+	gu.cachedAt = gu.applied
 	return pins
 }
 

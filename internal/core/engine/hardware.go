@@ -161,39 +161,42 @@ func (hw *hardware) joinHost(info gpu.HostInfo, pool string) {
 // is empty and has no operator's verdict, which would be lost with it.
 func (hw *hardware) updateHost(n int, info gpu.HostInfo) error {
 	h := hw.cluster.Hosts[n]
-	if is := &h.Info; is.CPUMilli == info.CPUMilli && is.MemMiB == info.MemMiB && slices.Equal(is.GPUs, info.GPUs) && maps.Equal(is.Labels, info.Labels) {
+	if updated := &h.Info; updated.CPUMilli == info.CPUMilli && updated.MemMiB == info.MemMiB && slices.Equal(updated.GPUs, info.GPUs) && maps.Equal(updated.Labels, info.Labels) {
 		return nil // the usual case
 	}
-	is := info
-	is.GPUs, is.Sharing = nil, h.Info.Sharing
-	var gpus, givenUp []int
+	updated := info
+	updated.GPUs = nil
+	updated.Sharing = h.Info.Sharing
+	var gpus, removed []int
 	for i, was := range h.Info.GPUs {
 		k := h.GPUs[i]
 		switch at := slices.IndexFunc(info.GPUs, was.Same); {
 		case at >= 0:
-			is.GPUs, gpus = append(is.GPUs, info.GPUs[at]), append(gpus, k)
+			updated.GPUs = append(updated.GPUs, info.GPUs[at])
+			gpus = append(gpus, k)
 		case hw.cluster.GPUs[k].Empty() && len(hw.leases.returnRights[k]) == 0 && hw.inventory.Health(k).Operator == nil:
-			givenUp = append(givenUp, k)
+			removed = append(removed, k)
 		default:
-			is.GPUs, gpus = append(is.GPUs, was), append(gpus, k)
+			updated.GPUs = append(updated.GPUs, was)
+			gpus = append(gpus, k)
 		}
 	}
 	for _, g := range info.GPUs {
-		if !slices.ContainsFunc(is.GPUs, func(o gpu.GPUInfo) bool { return o.ID == g.ID }) { // one whose model changed joins after the old entry is gone
-			is.GPUs = append(is.GPUs, g)
+		if !slices.ContainsFunc(updated.GPUs, func(o gpu.GPUInfo) bool { return o.ID == g.ID }) { // one whose model changed joins after the old entry is gone
+			updated.GPUs = append(updated.GPUs, g)
 		}
 	}
-	if len(is.GPUs)+len(h.Info.GPUs) == 0 {
-		is.GPUs = h.Info.GPUs // nil and empty must compare equal
+	if len(updated.GPUs)+len(h.Info.GPUs) == 0 {
+		updated.GPUs = h.Info.GPUs // nil and empty must compare equal
 	}
-	if reflect.DeepEqual(is, h.Info) {
+	if reflect.DeepEqual(updated, h.Info) {
 		return nil
 	}
-	if err := hw.cluster.CheckHost(is); err != nil {
+	if err := hw.cluster.CheckHost(updated); err != nil {
 		return err
 	}
-	gpus = append(gpus, hw.cluster.UnusedGPUNumbers(len(is.GPUs)-len(gpus), givenUp)...)
-	hw.emit(HostSet{Host: n, Info: is, Pool: h.Pool, GPUs: gpus})
+	gpus = append(gpus, hw.cluster.UnusedGPUNumbers(len(updated.GPUs)-len(gpus), removed)...)
+	hw.emit(HostSet{Host: n, Info: updated, Pool: h.Pool, GPUs: gpus})
 	return nil
 }
 

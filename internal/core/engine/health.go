@@ -36,9 +36,9 @@ func (hw *hardware) setOperatorVerdict(ev JudgeGPU) error {
 }
 
 func (hw *hardware) syncVerdicts(ev Inventory) {
-	said := map[string]Verdict{}
+	verdicts := map[string]Verdict{}
 	for _, v := range ev.Verdicts {
-		said[v.ID] = v
+		verdicts[v.ID] = v
 	}
 	for _, info := range ev.Hosts {
 		h := hw.cluster.HostByName(info.Name)
@@ -46,7 +46,7 @@ func (hw *hardware) syncVerdicts(ev Inventory) {
 			continue
 		}
 		for i, g := range h.Info.GPUs {
-			v := said[g.ID]
+			v := verdicts[g.ID]
 			if !info.Has(g) {
 				v = Verdict{Do: gpu.VerdictBroken, Why: "host " + info.Name + " no longer reports it"}
 			}
@@ -72,7 +72,10 @@ func (hw *hardware) syncVerdict(n int, v Verdict, driver string) {
 			}
 		}
 		if v.Do == gpu.VerdictBroken { // this supersedes a quarantine
-			x.Strikes, x.Crashes, x.Until, x.Doubt = 0, 0, 0, ""
+			x.Strikes = 0
+			x.Crashes = 0
+			x.Until = 0
+			x.QuarantineReason = ""
 		}
 	})
 	if v.Do == gpu.VerdictBroken {
@@ -83,10 +86,10 @@ func (hw *hardware) syncVerdict(n int, v Verdict, driver string) {
 // loseGPU requeues the tasks on a broken GPU.
 func (hw *hardware) loseGPU(n int, why string) {
 	for _, l := range hw.leasesOnGPU(n) {
-		switch struck := l.task.gpuFailureStreak(hw.now); {
+		switch streak := l.task.gpuFailureStreak(hw.now); {
 		case l.Closing:
-		case struck >= hw.cfg.AllocRetries:
-			hw.lifecycle.close(l, work.Failed, work.Reasonf(work.GPUFailed, "GPU %d failed (%s); %d GPUs in a row have failed soon after this task started, so it may be the cause and is not requeued", n, why, struck))
+		case streak >= hw.cfg.AllocRetries:
+			hw.lifecycle.close(l, work.Failed, work.Reasonf(work.GPUFailed, "GPU %d failed (%s); %d GPUs in a row have failed soon after this task started, so it may be the cause and is not requeued", n, why, streak))
 		default:
 			hw.lifecycle.closeLost(l, work.Reasonf(work.GPUFailed, "GPU %d failed: %s", n, why))
 		}
@@ -132,8 +135,8 @@ func (hw *hardware) drainLease(l *Lease, n int) {
 	why := work.Reasonf(work.Drained, "GPU %d is being drained (%s)", n, hw.inventory.WhyOut(n))
 	if hw.inventory.Health(n).Verdict() == hw.inventory.Health(n).Driver && !l.external() {
 		why.Code = work.GPUFailed
-		if struck := l.task.gpuFailureStreak(hw.now); struck >= hw.cfg.AllocRetries {
-			why.Msg += fmt.Sprintf("; %d GPUs in a row have failed soon after this task started, so it may be the cause and is not requeued", struck)
+		if streak := l.task.gpuFailureStreak(hw.now); streak >= hw.cfg.AllocRetries {
+			why.Msg += fmt.Sprintf("; %d GPUs in a row have failed soon after this task started, so it may be the cause and is not requeued", streak)
 			hw.lifecycle.close(l, work.Failed, why)
 			return
 		}

@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// fleet is so many hosts, each with 8 running tasks, and what their driver tells of them.
+// fleet returns an engine whose hosts each run 8 tasks, and their inventory.
 func fleet(hosts int) (*benchWorld, Inventory) {
 	w := &benchWorld{e: New(testConfig()), now: 1}
 	w.step(SetPools{[]work.Pool{{Name: "p", Mode: work.Static}}})
@@ -29,7 +29,7 @@ func fleet(hosts int) (*benchWorld, Inventory) {
 	return w, inv
 }
 
-// TestNoHosts: a driver that sees nothing at all says nothing of its hosts, and their tasks go on.
+// TestNoHosts checks that an empty inventory counts as a driver fault, and stops no task.
 func TestNoHosts(t *testing.T) {
 	w, inv := fleet(2)
 	out := w.e.Step(w.now, Inventory{Driver: "bench"})
@@ -37,7 +37,8 @@ func TestNoHosts(t *testing.T) {
 		t.Errorf("got %v and %d facts, want an error and none", out.Err, len(out.Facts))
 	}
 	inv.Hosts = inv.Hosts[:1]
-	if out = w.e.Step(w.now, inv); out.Err != nil || w.e.Hosts()[1].Up {
+	out = w.e.Step(w.now, inv)
+	if out.Err != nil || w.e.Hosts()[1].Up {
 		t.Errorf("a host that alone is not seen is still up (%v)", out.Err)
 	}
 }

@@ -46,13 +46,18 @@ func (ip *idlePolicy) addTaskSamples(samples []UsageSample) {
 	if t == nil || !t.canCompute() {
 		return
 	}
-	n, compute, most, mem := 0, 0.0, 0.0, int64(0)
+	n := 0
+	compute := 0.0
+	most := 0.0
+	mem := int64(0)
 	var took time.Duration
 	for _, s := range samples {
 		if s.Owner.Epoch != t.lease.Epoch {
 			continue // a sample from an earlier lease
 		}
-		n, took, most = n+1, max(took, s.For), max(most, s.Compute)
+		n++
+		took = max(took, s.For)
+		most = max(most, s.Compute)
 		if s.Compute < 0 || compute < 0 {
 			compute = -1
 		} else {
@@ -89,7 +94,7 @@ func (ip *idlePolicy) addTaskSamples(samples []UsageSample) {
 // addReportedLoad takes the load that a task reports itself.
 func (ip *idlePolicy) addReportedLoad(t *Task, load float64) {
 	if t.canCompute() {
-		ip.reclassify(t, func(m elastic.Marks) { t.usageWindow().Say(ip.now, load, m.Idle) })
+		ip.reclassify(t, func(m elastic.Marks) { t.usageWindow().ReportLoad(ip.now, load, m.Idle) })
 	}
 }
 
@@ -109,7 +114,7 @@ func (t *Task) canCompute() bool {
 func (ip *idlePolicy) reclassify(t *Task, learn func(elastic.Marks)) {
 	m := elastic.MarksOf(t.pool.Elastic)
 	learn(m)
-	if u := m.Judge(t.usageWindow(), ip.now, t.Use); u.Changed(t.Use) {
+	if u := m.Classify(t.usageWindow(), ip.now, t.Use); u.Changed(t.Use) {
 		ip.setUse(t, u)
 	}
 }
@@ -133,15 +138,15 @@ func (ip *idlePolicy) handleIdle(t *Task) {
 	ip.deadlines.recheckIdle(t)
 	idle := ip.now.Sub(t.Use.Since)
 	after := p.Elastic.After[classOf(t)]
-	has := after > 0 && idle >= after
+	timedOut := after > 0 && idle >= after
 	switch t.onIdle() {
 	case work.IdleStop:
-		if has && t.mode() == work.Dynamic && !t.exempt() && !t.lease.Closing {
+		if timedOut && t.mode() == work.Dynamic && !t.exempt() && !t.lease.Closing {
 			ip.lifecycle.close(t.lease, work.StateCancel, work.Reasonf(work.Idle, "stopped because its GPUs were idle for %s (on-idle stop)", inSeconds(idle)))
 		}
 	case work.IdlePark:
 		ip.shadowPark(t)
-		if has && ip.mayPark(t) {
+		if timedOut && ip.mayPark(t) {
 			ip.lifecycle.park(t, t.whyParkedIdle("", ip.now), 0)
 			return
 		}
@@ -200,13 +205,13 @@ func (ip *idlePolicy) detachTerminals() {
 
 // shadowPark reports, in shadow mode, that a dynamic pool would park the task now.
 func (ip *idlePolicy) shadowPark(t *Task) {
-	if idle := ip.now.Sub(t.Use.Since); t.mode() == work.Shadow && !t.Shade.Told && t.lendable() && elastic.WorthParking(idle, ip.parkCost(t)) {
+	if idle := ip.now.Sub(t.Use.Since); t.mode() == work.Shadow && !t.Shade.WouldPark && t.lendable() && elastic.WorthParking(idle, ip.parkCost(t)) {
 		ip.emit(Shadowed{t.ID, work.MovePark, work.Reasonf(work.Idle, "idle for %s%s: in dynamic mode a queued task could take its GPUs now", inSeconds(idle), loadedNote(t.Use))})
 	}
 }
 
 func (ip *idlePolicy) shadowWake(t *Task) {
-	if t.Shade.Told {
+	if t.Shade.WouldPark {
 		ip.emit(Shadowed{t.ID, work.MoveWake, work.Reasonf(work.Woken, "active again: in dynamic mode it would be woken now, and take %s to resume once it has GPUs", inSeconds(ip.parkCost(t).Resume))})
 	}
 }

@@ -18,11 +18,10 @@ import (
 //
 //	go test ./internal/core/engine -run TestJournals -journal 2027-01
 //
-// Never write one anew: it says what is in the journals that people have.
+// Never regenerate one: it represents the journals that users have.
 var journal = flag.String("journal", "", "write a journal of this version under this name")
 
-// TestJournals reads the journals of all versions: their facts give the state that the version
-// wrote of it, as its snapshot says.
+// TestJournals checks that replaying each release's journal gives the state in its snapshot.
 func TestJournals(t *testing.T) {
 	if *journal != "" {
 		writeJournal(t, filepath.Join("testdata", "journals", *journal+".jsonl"))
@@ -40,7 +39,7 @@ func TestJournals(t *testing.T) {
 			e := New(testConfig())
 			for i, line := range bytes.Split(bytes.TrimSpace(file), []byte("\n")) {
 				if bytes.HasPrefix(line, []byte(`{"version"`)) {
-					sameAsThen(t, e, line, i+1)
+					checkAgainstSnapshot(t, e, line, i+1)
 					e = New(testConfig())
 					continue
 				}
@@ -56,8 +55,8 @@ func TestJournals(t *testing.T) {
 	}
 }
 
-// sameAsThen compares what facts gave with what their version had then.
-func sameAsThen(t *testing.T, e *Engine, then []byte, line int) {
+// checkAgainstSnapshot compares a replayed state with the snapshot of the release that wrote the facts.
+func checkAgainstSnapshot(t *testing.T, e *Engine, then []byte, line int) {
 	t.Helper()
 	old, err := Restore(testConfig(), then)
 	if err != nil {
@@ -84,8 +83,7 @@ func sameAsThen(t *testing.T, e *Engine, then []byte, line int) {
 	}
 }
 
-// writeJournal takes the beginnings of random histories, short ones, until there is a fact of
-// every kind.
+// writeJournal writes short prefixes of random histories that together contain every kind of fact.
 func writeJournal(t *testing.T, name string) {
 	missing := map[string]bool{}
 	for kind := range factTypes {
@@ -97,7 +95,7 @@ func writeJournal(t *testing.T, name string) {
 	}
 	var out []byte
 	for len(missing) > 0 {
-		best := bestBeginning(all, missing)
+		best := bestPrefix(all, missing)
 		if best == nil {
 			break
 		}
@@ -127,7 +125,7 @@ func writeJournal(t *testing.T, name string) {
 // someFacts are those of a random history in which a driver brings its own model.
 func someFacts(t *testing.T, seed uint64) []string {
 	w := newWorld(seed)
-	w.keep, w.blind = true, true
+	w.keep, w.skipComparison = true, true
 	model := testModels[0].Model
 	model.Key = "H100-of-its-own"
 	err := w.step(Inventory{Driver: "other", Models: []gpu.Model{model}})
@@ -147,8 +145,8 @@ func someFacts(t *testing.T, seed uint64) []string {
 		if err == nil && w.rules.IntN(100) < 10 {
 			err = w.step(w.ruleEvent())
 		}
-		if err == nil && len(w.tasks) > 0 && w.sitters.IntN(100) < 5 {
-			err = w.step(Attend{w.tasks[w.sitters.IntN(len(w.tasks))], w.sitters.IntN(2) == 0})
+		if err == nil && len(w.tasks) > 0 && w.terminals.IntN(100) < 5 {
+			err = w.step(Attend{w.tasks[w.terminals.IntN(len(w.tasks))], w.terminals.IntN(2) == 0})
 		}
 	}
 	if err != nil {
@@ -157,8 +155,8 @@ func someFacts(t *testing.T, seed uint64) []string {
 	return w.facts
 }
 
-// bestBeginning is the one with the most missing kinds for its length, or nil.
-func bestBeginning(all [][]string, missing map[string]bool) (best []string) {
+// bestPrefix returns the prefix with the most missing kinds for its length, or nil.
+func bestPrefix(all [][]string, missing map[string]bool) (best []string) {
 	most := 0.0
 	for _, facts := range all {
 		seen := map[string]bool{}

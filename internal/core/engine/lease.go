@@ -50,10 +50,10 @@ type Part struct {
 	Retry   work.Time  `json:"retry,omitempty"` // when the command is repeated, if Tries > 0
 	Why     string     `json:"why,omitempty"`   // the last error
 
-	To    []work.Slice `json:"to,omitempty"`        // the slices after a resize in progress
-	Back  []work.Slice `json:"back,omitempty"`      // the slices before it
-	Was   []work.Slice `json:"was,omitempty"`       // the slices before it was parked
-	Extra int64        `json:"extra_mib,omitempty"` // host memory that holds its GPU memory while parked
+	To           []work.Slice `json:"to,omitempty"`        // the slices after a resize in progress
+	ResizeFrom   []work.Slice `json:"back,omitempty"`      // the slices before it
+	Was          []work.Slice `json:"was,omitempty"`       // the slices before it was parked
+	ParkedMemMiB int64        `json:"extra_mib,omitempty"` // host memory that holds its GPU memory while parked
 
 	Sharing string `json:"sharing,omitempty"` // how its shares are isolated; see gpu.HostInfo.Sharing
 	Turns   bool   `json:"turns,omitempty"`   // its shares are time-sliced between tenants that trust each other
@@ -169,7 +169,7 @@ func (l *Lease) mayRun(p *Part) bool {
 // mayBeSuspended reports whether a running program had a failed park: a retry may have succeeded and its reply been
 // lost. No other program is resumed unasked, since its user may have stopped it.
 func (l *Lease) mayBeSuspended(p *Part) bool {
-	return p.Phase == PhaseRunning && l.task.Stuck > 0 && len(p.Slices) > 0 && p.Slices[0].Mode == gpu.ModeWhole
+	return p.Phase == PhaseRunning && l.task.FailedMoves > 0 && len(p.Slices) > 0 && p.Slices[0].Mode == gpu.ModeWhole
 }
 
 // activePhase is the phase of a part that is in use. An external client has no process to start.
@@ -233,7 +233,11 @@ func (p *Part) heldBeforeParking(g int) bool {
 	return slices.ContainsFunc(p.Was, func(s work.Slice) bool { return s.GPU == g })
 }
 
-func (p *Part) clearRetries() { p.Tries, p.Retry, p.Why = 0, 0, "" }
+func (p *Part) clearRetries() {
+	p.Tries = 0
+	p.Retry = 0
+	p.Why = ""
+}
 
 // Enforcement is the weakest isolation among the part's slices.
 func (p *Part) Enforcement() (out work.Enforcement) {

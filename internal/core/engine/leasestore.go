@@ -32,7 +32,8 @@ func (ls *leaseStore) apply(f Fact) {
 		ls.applyPlaced(f)
 	case Carved:
 		l, p := ls.mustPart(f.Owner)
-		p.Phase, p.Devices = PhaseReady, f.Devices
+		p.Phase = PhaseReady
+		p.Devices = f.Devices
 		for _, s := range p.Slices {
 			ls.inventory.ClearStrikes(s.GPU)
 		}
@@ -47,8 +48,10 @@ func (ls *leaseStore) apply(f Fact) {
 		p.Phase = PhaseRunning
 	case Exited:
 		l, p := ls.mustPart(f.Owner)
-		l.task.Used, f.Exit.Used = l.task.Used.Plus(f.Exit.Used), nil
-		p.Exit, p.Phase = ls.internExit(f.Exit), PhaseEnded
+		l.task.Used = l.task.Used.Plus(f.Exit.Used)
+		f.Exit.Used = nil
+		p.Exit = ls.internExit(f.Exit)
+		p.Phase = PhaseEnded
 		p.clearRetries()
 		if l.Exit == nil || l.Exit.OK() { // the first failure decides, or else the last exit
 			l.Exit = p.Exit
@@ -74,7 +77,8 @@ func (ls *leaseStore) apply(f Fact) {
 		ls.timers.Add(f.Expires, timer.Lease, l.owner(0))
 	case Recalled:
 		l := ls.leaseAt(f.Task, f.Epoch)
-		l.Recalled, l.For = !f.Off, f.For
+		l.Recalled = !f.Off
+		l.For = f.For
 	default:
 		panic(fmt.Sprintf("fact %T has no apply", f))
 	}
@@ -83,9 +87,14 @@ func (ls *leaseStore) apply(f Fact) {
 func (ls *leaseStore) applyPlaced(f Placed) {
 	t := ls.tasks[f.Task]
 	l := newLease(len(f.Parts))
-	l.Task, l.Epoch, l.Since, l.Runs, l.task = t.ID, f.Epoch, ls.now, f.Runs, t
+	l.Task = t.ID
+	l.Epoch = f.Epoch
+	l.Since = ls.now
+	l.Runs = f.Runs
+	l.task = t
 	if f.Runs == 0 {
-		t.Home, t.Backfill = nil, f.Backfill
+		t.Home = nil
+		t.Backfill = f.Backfill
 	} else {
 		if t.Home == nil { // set already if an earlier wake failed
 			t.Home = t.lease.Parts[0].Was
@@ -98,7 +107,8 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 	l.Guaranteed = t.nonPreemptible() && ls.pools.withinGuarantee(t) && anyGPU(f.Parts, func(g int) bool { return len(ls.returnRights[g]) > 0 })
 	for i, part := range f.Parts {
 		p := l.Parts[i]
-		p.Part, p.Phase = part, PhaseCarving
+		p.Part = part
+		p.Phase = PhaseCarving
 		p.Turns = ls.pools.trustsTenants(part.Host)
 		if len(part.Slices) == 0 {
 			p.Phase = PhaseReady
@@ -106,11 +116,14 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 		ls.allocate(l, i)
 	}
 	ls.index(l)
-	t.lease, t.Epoch, t.Only = l, f.Epoch, 0
+	t.lease = l
+	t.Epoch = f.Epoch
+	t.SoleGPU = 0
 	if len(l.Parts) == 1 && len(l.Parts[0].Slices) == 1 {
-		t.Only = 1 + l.Parts[0].Slices[0].GPU
+		t.SoleGPU = 1 + l.Parts[0].Slices[0].GPU
 	}
-	l.older, t.newestLease = t.newestLease, l
+	l.older = t.newestLease
+	t.newestLease = l
 	ls.pools.withdraw(t)
 	ls.pools.countWaiting(t, -1)
 	if f.Runs == 0 {
@@ -125,7 +138,9 @@ func (ls *leaseStore) applyPlaced(f Placed) {
 
 func (ls *leaseStore) applyClosing(f Closing) {
 	l := ls.leaseAt(f.Task, f.Epoch)
-	l.Closing, l.Then, l.Reason = true, f.Then, f.Reason
+	l.Closing = true
+	l.Then = f.Then
+	l.Reason = f.Reason
 	if f.Interrupted {
 		l.task.Interrupted++
 	}
@@ -150,20 +165,21 @@ func (ls *leaseStore) applyClosing(f Closing) {
 func (ls *leaseStore) countRestart(l *Lease) {
 	t := l.task
 	for _, p := range l.Parts {
-		p.To, p.Back = nil, nil
+		p.To, p.ResizeFrom = nil, nil
 	}
 	if l.Reason.Code != work.Resized && l.Reason.Code != work.Moved {
 		return
 	}
 	ls.pools.countRestart(t)
-	t.Again = appendLastHour(slices.Clone(t.Again), ls.now, 1) // Snapshots share the old slice.
-	t.Moved, t.Moves = ls.now, t.Moves+1
+	t.Restarts = appendLastHour(slices.Clone(t.Restarts), ls.now, 1) // Snapshots share the old slice.
+	t.Moved = ls.now
+	t.Moves++
 }
 
 func (ls *leaseStore) countGPUFailure(l *Lease) {
 	switch l.Reason.Code {
 	case work.GPUFailed:
-		l.task.Struck = l.task.gpuFailureStreak(ls.now)
+		l.task.GPUFailures = l.task.gpuFailureStreak(ls.now)
 		l.task.Drained++
 	case work.Drained:
 		l.task.Drained++
@@ -184,7 +200,9 @@ func (ls *leaseStore) applyFreed(o work.Owner) {
 
 func (ls *leaseStore) scheduleRetry(f Unclear) {
 	_, p := ls.mustPart(f.Owner)
-	p.Tries, p.Retry, p.Why = f.Tries, f.Until, f.Why
+	p.Tries = f.Tries
+	p.Retry = f.Until
+	p.Why = f.Why
 	ls.timers.Add(f.Until, timer.Retry, f.Owner)
 }
 
@@ -268,7 +286,9 @@ func (ls *leaseStore) hasSeveralUsers(gpu int) bool {
 // detach separates a task from its lease, if it has one. The resources are released later, by Freed.
 func (ls *leaseStore) detach(t *Task) {
 	if t.State == work.Queued {
-		t.Awake, t.Homed, t.Backfill = false, false, Backfill{}
+		t.Awake = false
+		t.PinnedToHome = false
+		t.Backfill = Backfill{}
 	}
 	l := t.lease
 	if l == nil {
@@ -277,7 +297,8 @@ func (ls *leaseStore) detach(t *Task) {
 	if t.State.Terminal() {
 		t.Exit = l.Exit
 	}
-	l.Settled, t.lease = true, nil
+	l.Settled = true
+	t.lease = nil
 	ls.pools.countRunning(t, -1)
 	ls.dropIfFreed(l)
 }
@@ -331,7 +352,9 @@ func (l *Lease) copyTo(to *Lease) {
 
 func (ls *leaseStore) restore(l *Lease) {
 	t := ls.tasks[l.Task]
-	l.task, l.older, t.newestLease = t, t.newestLease, l
+	l.task = t
+	l.older = t.newestLease
+	t.newestLease = l
 	ls.index(l)
 	if !l.Settled {
 		t.lease = l

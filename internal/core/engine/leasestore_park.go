@@ -21,14 +21,17 @@ func (ls *leaseStore) applyMove(f Fact) {
 	switch f := f.(type) {
 	case Suspending:
 		l, p := ls.mustPart(f.Owner)
-		p.Phase, l.For = PhaseSuspending, f.For
+		p.Phase = PhaseSuspending
+		l.For = f.For
 		t := l.task
-		t.Moved, t.Moves = ls.now, t.Moves+1
+		t.Moved = ls.now
+		t.Moves++
 		ls.pools.suspendUse(t)
 	case Suspended:
 		l, p := ls.mustPart(f.Owner)
-		p.Phase, p.Extra = PhaseVacating, f.MemMiB
-		l.task.Homed = l.task.Homed || f.Pinned
+		p.Phase = PhaseVacating
+		p.ParkedMemMiB = f.MemMiB
+		l.task.PinnedToHome = l.task.PinnedToHome || f.Pinned
 		if f.CopyRate != 0 {
 			ls.copyRates[ls.hostName(l)] = f.CopyRate
 		}
@@ -46,7 +49,8 @@ func (ls *leaseStore) applyMove(f Fact) {
 		l, p := ls.mustPart(f.Owner)
 		p.Phase = PhaseRunning
 		ls.inventory.MarkDirtyIfOut(p.Slices)
-		l.task.Awake, l.task.Home = false, nil
+		l.task.Awake = false
+		l.task.Home = nil
 		ls.pools.clearUse(l.task)
 		l.task.window = nil // samples from the suspension say nothing
 	case Resizing:
@@ -62,29 +66,32 @@ func (ls *leaseStore) applyMove(f Fact) {
 
 func (ls *leaseStore) applyMoveFailed(f MoveFailed) {
 	t := ls.tasks[f.Task]
-	t.Stuck++
+	t.FailedMoves++
 	t.Moved = ls.now
-	t.Homed = t.Homed || t.Home != nil && t.lease.Parts[0].Phase == PhaseResuming
+	t.PinnedToHome = t.PinnedToHome || t.Home != nil && t.lease.Parts[0].Phase == PhaseResuming
 	if f.Move == work.MoveResize {
 		ls.undoResize(t)
 	}
 }
 
 // forgetFailedMoves ends the longer cooldown of a task that runs again.
-func (*leaseStore) forgetFailedMoves(t *Task) { t.Stuck = 0 }
+func (*leaseStore) forgetFailedMoves(t *Task) { t.FailedMoves = 0 }
 
 // applyParked completes parking once the slices are free.
 func (ls *leaseStore) applyParked(l *Lease, p *Part) {
 	t := l.task
 	ls.deallocate(l, 0)
-	p.Was, p.Slices, p.Devices, p.Phase = p.Slices, nil, nil, PhaseParked
-	if t.Homed && t.Home != nil {
+	p.Was = p.Slices
+	p.Slices = nil
+	p.Devices = nil
+	p.Phase = PhaseParked
+	if t.PinnedToHome && t.Home != nil {
 		ls.inventory.MarkDirtyIfOut(p.Was)
 		p.Was = t.Home
 	}
 	p.clearRetries()
 	if ls.cluster.Hosts[p.Host].Info.MemMiB > 0 {
-		p.MemMiB += p.Extra
+		p.MemMiB += p.ParkedMemMiB
 	}
 	ls.allocate(l, 0)
 	ls.addReturnRights(t, p)
@@ -133,7 +140,9 @@ func (ls *leaseStore) retireParkedLease(t *Task) {
 		ls.pools.countWaiting(t, 1) // applyPlaced subtracts it again
 	}
 	ls.deallocate(l, 0)
-	l.Parts[0].Phase, l.Settled, t.lease = PhaseFreed, true, nil
+	l.Parts[0].Phase = PhaseFreed
+	l.Settled = true
+	t.lease = nil
 	ls.dropIfFreed(l)
 }
 
@@ -158,7 +167,7 @@ func (ls *leaseStore) wakeableGPUs(l *Lease) (left int) {
 		g := ls.cluster.GPUs[x]
 		switch {
 		case g.Model != ls.cluster.GPUs[p.Was[0].GPU].Model:
-		case l.task.Homed && !p.heldBeforeParking(x):
+		case l.task.PinnedToHome && !p.heldBeforeParking(x):
 		case g.Health == gpu.HealthDraining || g.Health == gpu.HealthDrained || g.Health == gpu.HealthBroken:
 		default:
 			left++
@@ -169,9 +178,10 @@ func (ls *leaseStore) wakeableGPUs(l *Lease) (left int) {
 
 func (ls *leaseStore) applyResizing(f Resizing) {
 	l, p := ls.mustPart(f.Owner)
-	p.To, p.Back = f.Slices, p.Slices
+	p.To, p.ResizeFrom = f.Slices, p.Slices
 	t := l.task
-	t.Moved, t.Moves = ls.now, t.Moves+1
+	t.Moved = ls.now
+	t.Moves++
 	if milli(f.Slices) > p.Milli() {
 		ls.reallocate(l, f.Owner.Member, p.To)
 	}
@@ -180,7 +190,9 @@ func (ls *leaseStore) applyResizing(f Resizing) {
 func (ls *leaseStore) applyResized(o work.Owner) {
 	l, p := ls.mustPart(o)
 	ls.reallocate(l, o.Member, p.To)
-	p.To, p.Back, l.task.Stuck = nil, nil, 0
+	p.To = nil
+	p.ResizeFrom = nil
+	l.task.FailedMoves = 0
 	ls.recordSharing(p)
 }
 
@@ -190,8 +202,8 @@ func (ls *leaseStore) undoResize(t *Task) {
 	}
 	for i, p := range t.lease.Parts {
 		if p.To != nil {
-			ls.reallocate(t.lease, i, p.Back)
-			p.To, p.Back = nil, nil
+			ls.reallocate(t.lease, i, p.ResizeFrom)
+			p.To, p.ResizeFrom = nil, nil
 		}
 	}
 }

@@ -130,7 +130,7 @@ func (l *Ledger) checkQuotaLimit(f Placed) error {
 			return fmt.Errorf("tenant %s now holds %d mCPU and %d MiB, more than its limits", x.Name, use.CPUMilli, use.MemMiB)
 		}
 	}
-	for name, limit := range x.LimitModels { // order: any fault will do
+	for name, limit := range x.LimitModels { // order: any violation may be reported
 		more := work.TotalMilli(slices.DeleteFunc(slices.Clone(f.Parts), func(p work.Part) bool {
 			return len(p.Slices) == 0 || !work.IsModel(name, e.cluster.GPUs[p.Slices[0].GPU].Model)
 		}))
@@ -153,10 +153,10 @@ func (l *Ledger) checkPinned(f Placed) error {
 func (l *Ledger) checkEligible(f Placed) error {
 	t := l.shadow.tasks[f.Task]
 	if t.gated() {
-		return fmt.Errorf("task %d is placed while it is held, or before what it comes after has ended", t.ID)
+		return fmt.Errorf("task %d is placed while it is held, or before its dependencies have ended", t.ID)
 	}
 	if x := l.shadow.quota.Tenant(t.Spec.Tenant); x != nil && f.Runs == 0 && x.MaxRunning > 0 && l.shadow.quota.Usage(x.Name).Running >= x.MaxRunning {
-		return fmt.Errorf("tenant %s has %d tasks that hold something before one more is placed, and may have %d", x.Name, l.shadow.quota.Usage(x.Name).Running, x.MaxRunning)
+		return fmt.Errorf("tenant %s has %d running tasks before one more is placed, and a limit of %d", x.Name, l.shadow.quota.Usage(x.Name).Running, x.MaxRunning)
 	}
 	return nil
 }
@@ -176,7 +176,7 @@ func (l *Ledger) checkReservedForPreemptor(f Placed) error {
 		for _, r := range p.Reservations {
 			for _, g := range gpusOf(r.Parts) {
 				if r.preempts() && r.Task != f.Task && slices.Contains(gpusOf(f.Parts), g) {
-					return fmt.Errorf("task %d takes GPU %d, which others leave for task %d", f.Task, g, r.Task)
+					return fmt.Errorf("task %d takes GPU %d, which was preempted for task %d", f.Task, g, r.Task)
 				}
 			}
 		}
@@ -219,10 +219,10 @@ func (l *Ledger) checkPreemptor(f Reserved) error {
 		return nil
 	}
 	if r := t.reservation(); r != nil && r.preempts() {
-		return fmt.Errorf("task %d asks %v %v while others make room for it", t.ID, f.Victims, f.Givers)
+		return fmt.Errorf("task %d preempts %v %v while its earlier victims are leaving", t.ID, f.Victims, f.Givers)
 	}
 	if e.pools.quotaVictims(f) > 0 && !e.preemption.mayClaimQuota(t) {
-		return fmt.Errorf("task %d takes from others by right, and its tenant has what it is guaranteed", t.ID)
+		return fmt.Errorf("task %d preempts by quota, but its tenant already has its guaranteed quota", t.ID)
 	}
 	return nil
 }
@@ -236,16 +236,16 @@ func (l *Ledger) checkVictims(f Reserved) error {
 	by := e.tasks[f.Task]
 	p := by.pool
 	if !by.mayPreemptMore(e.pools.quotaVictims(f), e.now) {
-		return fmt.Errorf("%d tasks yield after %d within the hour, %d may", len(f.Victims), countLastHour(p.Preemptions, e.now), p.PreemptPerHour)
+		return fmt.Errorf("%d tasks are preempted after %d within the hour, and the limit is %d", len(f.Victims), countLastHour(p.Preemptions, e.now), p.PreemptPerHour)
 	}
 	var lost []recall.Victim
 	for _, id := range f.Victims {
 		t := e.tasks[id]
 		switch {
 		case t == nil || t.lease == nil || t.State != work.StateRunning && !t.lease.stillStarting() && !t.isParked():
-			return fmt.Errorf("task %d yields, and does not run", id)
+			return fmt.Errorf("task %d is preempted, but is not running", id)
 		case t.State == work.StateRunning && e.now < min(t.Started, by.Queued).Add(p.MinRuntime):
-			return fmt.Errorf("task %d yields after %s, and is left alone for %s", id, e.now.Sub(t.Started), p.MinRuntime)
+			return fmt.Errorf("task %d is preempted after %s, within the minimum run time of %s", id, e.now.Sub(t.Started), p.MinRuntime)
 		case !e.borrows(t.lease):
 			lost = append(lost, recall.Victim{Offer: recall.Offer{Tenant: t.Spec.Tenant, Parts: t.lease.heldParts()}})
 		}
@@ -289,12 +289,13 @@ func (l *Ledger) Same(e *Engine) error {
 	if err != nil {
 		return err
 	}
-	l.state, l.live = state, live
+	l.state = state
+	l.live = live
 	if replayed, err := l.shadow.Snapshot(); err != nil || !bytes.Equal(live, replayed) {
 		return cmp.Or(err, fmt.Errorf("replaying the journal gives another state:\nlive     %s\nreplayed %s", live, replayed))
 	}
 	if err := l.shadow.checkCounts(); err != nil {
-		return fmt.Errorf("replaying the journal counts otherwise: %w", err)
+		return fmt.Errorf("replaying the journal gives different counters: %w", err)
 	}
 	restored, err := Restore(l.cfg, live)
 	if err != nil {

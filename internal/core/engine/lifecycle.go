@@ -79,8 +79,8 @@ func (lc *lifecycle) advance(l *Lease) {
 // close stops a lease's members and frees its slices. When none runs any more, the task's state becomes then.
 func (lc *lifecycle) close(l *Lease, then work.State, why work.Reason) {
 	t := l.task
-	var few [8]Phase // avoids an allocation for most leases
-	before := few[:0]
+	var buf [8]Phase // avoids an allocation for most leases
+	before := buf[:0]
 	for _, p := range l.Parts {
 		before = append(before, p.Phase)
 	}
@@ -153,13 +153,20 @@ func (lc *lifecycle) send(l *Lease, i int, do work.Do) {
 	}
 	switch do {
 	case work.Carve, work.Resize:
-		w.Tenant, w.User, w.Turns = l.task.Spec.Tenant, l.task.Spec.User, p.Turns
-		w.Slices, w.GPUIDs = p.Slices, lc.gpuIDs(p.Slices)
+		w.Tenant = l.task.Spec.Tenant
+		w.User = l.task.Spec.User
+		w.Turns = p.Turns
+		w.Slices = p.Slices
+		w.GPUIDs = lc.gpuIDs(p.Slices)
 		if do == work.Resize {
 			w.Slices = p.To
 		}
 	case work.Start:
-		w.Spec, w.Array, w.Index, w.Slices, w.Devices = l.task.Spec, l.task.Array, l.task.Index, p.Slices, p.Devices
+		w.Spec = l.task.Spec
+		w.Array = l.task.Array
+		w.Index = l.task.Index
+		w.Slices = p.Slices
+		w.Devices = p.Devices
 		if l.task.Spec.Request.MemMiB == 0 && len(h.GPUs) > 0 {
 			w.MemoryShare = h.MemMiB * int64(p.Milli()) / int64(1000*len(h.GPUs))
 		}
@@ -169,7 +176,8 @@ func (lc *lifecycle) send(l *Lease, i int, do work.Do) {
 			}
 		}
 	case work.Resume:
-		w.Devices, w.Was = p.Devices, lc.gpuIDs(l.task.Home)
+		w.Devices = p.Devices
+		w.Was = lc.gpuIDs(l.task.Home)
 	case work.Stop:
 		w.Grace = lc.grace(l.task)
 		l.signalledAt = cmp.Or(l.signalledAt, lc.now)
@@ -216,8 +224,8 @@ func (lc *lifecycle) watchProgram(l *Lease, i int) {
 	}
 }
 
-// preempt carries out the action that was chosen for a victim. forWhom is the preemptor, or 0.
-func (lc *lifecycle) preempt(r recall.Victim, why work.Reason, forWhom work.TaskID) {
+// preempt carries out the action that was chosen for a victim. preemptor is 0 if there is none.
+func (lc *lifecycle) preempt(r recall.Victim, why work.Reason, preemptor work.TaskID) {
 	v := lc.tasks[r.Task]
 	switch r.Action {
 	case alreadyLeaving:
@@ -225,17 +233,17 @@ func (lc *lifecycle) preempt(r recall.Victim, why work.Reason, forWhom work.Task
 		lc.resizeInPlace(v, r.ShrinkTo, why)
 	case work.MovePark:
 		idle := v.Use.Kind == elastic.Idle
-		lc.park(v, why, forWhom)
+		lc.park(v, why, preemptor)
 		if !idle {
 			lc.emit(Woken{v.ID, "the scheduler, because it was not idle"})
 		}
 	case work.MoveRestart:
-		lc.announceRestart(v, Plan{Move: r.Action, To: r.RestartAs, For: forWhom, Reason: why})
+		lc.announceRestart(v, Plan{Move: r.Action, To: r.RestartAs, For: preemptor, Reason: why})
 	case work.MoveAway:
-		lc.announceRestart(v, Plan{Move: r.Action, To: v.Size, For: forWhom, Reason: why})
+		lc.announceRestart(v, Plan{Move: r.Action, To: v.Size, For: preemptor, Reason: why})
 	default:
 		if v.lease.external() {
-			lc.recallLease(v.lease, why, forWhom)
+			lc.recallLease(v.lease, why, preemptor)
 			return
 		}
 		lc.close(v.lease, work.Queued, why)
@@ -243,11 +251,11 @@ func (lc *lifecycle) preempt(r recall.Victim, why work.Reason, forWhom work.Task
 }
 
 // evict preempts a lease without a preemptor, for a drain or a booking.
-func (lc *lifecycle) evict(l *Lease, way work.MoveKind, why work.Reason) {
+func (lc *lifecycle) evict(l *Lease, action work.MoveKind, why work.Reason) {
 	if !l.external() {
 		why.Msg += "; it is requeued and keeps its queue position"
 	}
-	lc.preempt(recall.Victim{Owner: l.owner(0), Offer: recall.Offer{Action: way}}, why, 0)
+	lc.preempt(recall.Victim{Owner: l.owner(0), Offer: recall.Offer{Action: action}}, why, 0)
 }
 
 // abandonPreemption drops the reservation that relied on v, so that its preemptor chooses again.
@@ -258,16 +266,16 @@ func (lc *lifecycle) abandonPreemption(v *Task) {
 	}
 }
 
-// park suspends a task. forWhom is the preemptor, or 0.
-func (lc *lifecycle) park(t *Task, why work.Reason, forWhom work.TaskID) {
-	lc.emit(Suspending{Owner: t.lease.owner(0), Reason: why, For: forWhom})
+// park suspends a task. preemptor is 0 if there is none.
+func (lc *lifecycle) park(t *Task, why work.Reason, preemptor work.TaskID) {
+	lc.emit(Suspending{Owner: t.lease.owner(0), Reason: why, For: preemptor})
 	lc.send(t.lease, 0, work.Suspend)
 }
 
 // parkOrEnd takes the GPUs of a task that has reached an idle limit.
-func (lc *lifecycle) parkOrEnd(t *Task, why work.Reason, back string) {
-	if lc.parkable(t) && t.Stuck == 0 {
-		why.Msg = "parked because " + why.Msg + back
+func (lc *lifecycle) parkOrEnd(t *Task, why work.Reason, resumeHint string) {
+	if lc.parkable(t) && t.FailedMoves == 0 {
+		why.Msg = "parked because " + why.Msg + resumeHint
 		lc.park(t, why, 0)
 		return
 	}
@@ -284,7 +292,8 @@ func (lc *lifecycle) resumeInPlace(l *Lease) {
 // vacate frees the slices of a suspended task. f holds what the suspend revealed, if anything.
 func (lc *lifecycle) vacate(l *Lease, f Suspended) {
 	t := l.task
-	f.Owner, f.MemMiB = l.owner(0), lc.gpuMemory(t)
+	f.Owner = l.owner(0)
+	f.MemMiB = lc.gpuMemory(t)
 	lc.emit(f)
 	if t.State != work.Parked {
 		lc.emit(Became{t.ID, work.Parked, t.Reason})
@@ -324,14 +333,14 @@ func releaseHint(deadline work.Time) string {
 }
 
 // recallLease asks an external client to return its lease within its grace period.
-func (lc *lifecycle) recallLease(l *Lease, why work.Reason, forWhom work.TaskID) {
+func (lc *lifecycle) recallLease(l *Lease, why work.Reason, preemptor work.TaskID) {
 	if l.Recalled {
 		return
 	}
 	at := lc.now.Add(l.task.returnWithin())
 	why.Msg += releaseHint(at)
 	lc.emit(Renewed{l.Task, l.Epoch, at})
-	lc.emit(Recalled{Task: l.Task, Epoch: l.Epoch, Reason: why, For: forWhom})
+	lc.emit(Recalled{Task: l.Task, Epoch: l.Epoch, Reason: why, For: preemptor})
 }
 
 // cancelRecall withdraws a recall that is no longer needed.

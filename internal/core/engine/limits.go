@@ -7,8 +7,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// This file asks the limits that can stop a task even though capacity is free: those of its tenant and its array,
-// and the guarantees of other tenants.
+// This file checks the limits that can block a task even though capacity is free: the limits of its tenant and its
+// array, and the guarantees of other tenants.
 
 // whyBlocked says why a task may not start whatever is free. The code is empty if it may.
 func (pl *placer) whyBlocked(t *Task) work.Reason {
@@ -51,7 +51,8 @@ func (pl *placer) whyOverQuota(t *Task) work.Reason {
 	}
 	var why work.Reason
 	for _, m := range pl.cluster.Candidates(t.pool.Name, t.pool.requestOf(t)) {
-		if why = pl.quota.WhyOverModelLimit(t.Spec.Tenant, pl.cluster.ModelAt(m).Key, need.Milli); why.Code == "" {
+		why = pl.quota.WhyOverModelLimit(t.Spec.Tenant, pl.cluster.ModelAt(m).Key, need.Milli)
+		if why.Code == "" {
 			break
 		}
 	}

@@ -14,7 +14,7 @@ var healthMutations = []mutation{
 		if f.Health == gpu.HealthCordoned {
 			e.cluster.SetHealth(f.GPU, gpu.HealthOK, "")
 		}
-	}), "what was said of it makes it cordoned", true},
+	}), "its verdicts make it cordoned", true},
 	{"nobody is placed on a GPU out of use", "placement forgets cordons while it looks for a place", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			for _, x := range e.inventory.SnapshotDevices().GPUs {
@@ -44,7 +44,7 @@ var healthMutations = []mutation{
 		if f.Health == gpu.HealthDraining {
 			e.cluster.SetHealth(f.GPU, gpu.HealthDrained, f.Why)
 		}
-	}), "what was said of it makes it draining", true},
+	}), "its verdicts make it draining", true},
 	{"who is suspended can wake", "it is left where no GPU is", drop(func(f Fact) bool {
 		x, ok := f.(Closing)
 		return ok && strings.Contains(x.Reason.Msg, "too few GPUs remain")
@@ -61,14 +61,16 @@ var healthMutations = []mutation{
 				return f
 			}
 			e.record(f)
-			e.tasks[x.Task].Struck += e.cfg.AllocRetries
+			e.tasks[x.Task].GPUFailures += e.cfg.AllocRetries
 			return nil
 		}
 	}, "GPUs failed under it in a row", true},
 	{"nobody lifts what another said", "the driver's all-clear lifts an operator's cordon", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if x, ok := f.(GPUChanged); ok && x.Driver == nil && x.Operator != nil && x.Operator.At != x.Since {
-				x.Operator, x.Health, x.Why = nil, gpu.HealthOK, ""
+				x.Operator = nil
+				x.Health = gpu.HealthOK
+				x.Why = ""
 				return x
 			}
 			return f
@@ -77,7 +79,9 @@ var healthMutations = []mutation{
 	{"nobody lifts what another said", "an operator's uncordon lifts the driver's word", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if x, ok := f.(GPUChanged); ok && x.Operator == nil && x.Driver != nil && x.Driver.Do != gpu.VerdictBroken && x.Driver.At != x.Since {
-				x.Driver, x.Health, x.Why = nil, gpu.HealthOK, ""
+				x.Driver = nil
+				x.Health = gpu.HealthOK
+				x.Why = ""
 				return x
 			}
 			return f

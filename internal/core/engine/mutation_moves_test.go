@@ -13,8 +13,8 @@ var resizeMutations = []mutation{
 		}
 	}), "the smaller is what it holds", false},
 	{"what is resized holds the larger", "what is to be larger is taken when it is", after(func(e *Engine, f Resizing) {
-		if l, p := e.mustPart(f.Owner); milli(p.To) > milli(p.Back) {
-			e.leases.reallocate(l, f.Owner.Member, p.Back)
+		if l, p := e.mustPart(f.Owner); milli(p.To) > milli(p.ResizeFrom) {
+			e.leases.reallocate(l, f.Owner.Member, p.ResizeFrom)
 		}
 	}), "the smaller is what it holds", false},
 	{"only what runs is resized", "a resize goes on while a lease is taken apart", func(e *Engine) func(Fact) Fact {
@@ -24,15 +24,15 @@ var resizeMutations = []mutation{
 				return f
 			}
 			l := e.leaseAt(x.Task, x.Epoch)
-			to, back := l.Parts[0].To, l.Parts[0].Back
+			to, back := l.Parts[0].To, l.Parts[0].ResizeFrom
 			e.record(f)
-			l.Parts[0].To, l.Parts[0].Back = to, back
+			l.Parts[0].To, l.Parts[0].ResizeFrom = to, back
 			return nil
 		}
 	}, "is resized and", false},
 	{"only what runs is resized", "it is resized to another GPU", after(func(e *Engine, f Resizing) {
 		_, p := e.mustPart(f.Owner)
-		p.Back = []work.Slice{{GPU: p.Slices[0].GPU + 1, Mode: gpu.ModeWhole}}
+		p.ResizeFrom = []work.Slice{{GPU: p.Slices[0].GPU + 1, Mode: gpu.ModeWhole}}
 	}), "to other GPUs", false},
 	{"nobody is put beside one that wants no neighbours", "its wish is forgotten", after(func(e *Engine, f Placed) {
 		if s, ok := e.tasks[f.Task].onlySlice(); ok && s.Mode == gpu.ModeShared {

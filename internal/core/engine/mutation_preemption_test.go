@@ -11,7 +11,6 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// preemptionMutations has the bugs of asking others for room.
 var preemptionMutations = []mutation{
 	{"what others leave is for the one who asked", "it is not kept", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
@@ -21,7 +20,7 @@ var preemptionMutations = []mutation{
 			}
 			return f
 		}
-	}, "which others leave for task", true},
+	}, "which was preempted for task", true},
 	{"nobody is asked twice for one need", "it is forgotten that some were asked", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if r, ok := f.(Reserved); ok {
@@ -30,7 +29,7 @@ var preemptionMutations = []mutation{
 			}
 			return f
 		}
-	}, "while others make room for it", true},
+	}, "while its earlier victims for it", true},
 	{"two with guarantees do not take from each other in turn", "a tenant claims more than it is guaranteed", func(*Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			if t, ok := f.(TenantSet); ok && t.Tenant.GuaranteeGPUs > 0 {
@@ -48,7 +47,7 @@ var preemptionMutations = []mutation{
 	}, "asks nobody, though", true},
 }
 
-// checkSkippedSearches looks whether a search that is spared would find somebody.
+// checkSkippedSearches checks that a search which the cache of failures skips would indeed find no victims.
 func checkSkippedSearches(e *Engine) error {
 	for _, t := range e.Tasks() {
 		if !t.inQueue {
@@ -65,7 +64,7 @@ func checkSkippedSearches(e *Engine) error {
 
 // withdrawn lets a task be suspended for another, which is cancelled before that is done.
 func withdrawn(p mutator) (Phase, error) {
-	m := newMill(1, testConfig(), p)
+	m := newHarness(1, testConfig(), p)
 	m.ledger = NewLedger(testConfig())
 	m.setUp(work.Pool{Elastic: work.PoolElastic{OnIdle: map[work.Class]work.IdleAction{work.Interactive: work.IdlePark}}}, 1, 1, work.Tenant{Name: "a"}, work.Tenant{Name: "b"})
 	id := m.submit(work.Spec{Tenant: "a", Class: work.Interactive, Request: work.Request{GPUs: 1}}, time.Hour)
@@ -80,8 +79,8 @@ func withdrawn(p mutator) (Phase, error) {
 	return m.e.tasks[id].lease.Parts[0].Phase, m.err
 }
 
-// TestWithdrawn: who was to make room for one that does not wait any more goes on.
-func TestWithdrawn(t *testing.T) {
+// TestCancelledPreemptorSparesVictim checks that a victim keeps running if its preemptor is cancelled.
+func TestCancelledPreemptorSparesVictim(t *testing.T) {
 	if phase, err := withdrawn(nil); phase != PhaseResuming || err != nil {
 		t.Errorf("it is %s, %v; wanted it to go on", phase, err)
 	}

@@ -5,8 +5,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// before does something with the engine before a fact of one type is applied; it stands
-// for a bug in what decides, as opposed to what is applied.
+// before calls a function before each fact of one type is applied. It simulates a bug in a policy rather than in a
+// store.
 func before[F Fact](do func(*Engine, F)) mutator {
 	return func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
@@ -40,7 +40,7 @@ var queueMutations = []mutation{
 		if r := e.Reservation(e.tasks[f.Task]); r != nil {
 			r.Task = 1
 		}
-	}), "which is not in its line", false},
+	}), "which is not in its queue", false},
 	{"what is kept is kept once", "what others keep is kept too", after(func(e *Engine, f Reserved) {
 		p := e.tasks[f.Task].pool
 		if r := e.Reservation(e.tasks[f.Task]); r != nil {
@@ -73,7 +73,7 @@ var queueMutations = []mutation{
 				e.record(f)
 				if _, p := e.part(s.Owner); p != nil && p.Phase == PhaseParked {
 					for _, t := range e.Tasks() {
-						if t.inQueue { // as find is told too late
+						if t.inQueue {
 							t.Spec.NoPreempt = false
 						}
 					}
@@ -89,22 +89,22 @@ var queueMutations = []mutation{
 			}
 			return f
 		}
-	}, "cannot be asked to leave", true},
+	}, "cannot be preempted", true},
 	{"idle tasks are known", "one that is suspended still idles", after(func(e *Engine, f Suspending) {
 		t := e.tasks[f.Owner.Task]
 		t.pool.idle = append(t.pool.idle, t)
 	}), "idle [", false},
-	{"counts are sums", "who is placed still waits", after(func(e *Engine, f Placed) { e.tasks[f.Task].pool.waiting++ }), "counted anew", false},
+	{"counts are sums", "who is placed still waits", after(func(e *Engine, f Placed) { e.tasks[f.Task].pool.waiting++ }), "a recount", false},
 	{"counts are sums", "a tenant's running tasks are not counted down", after(func(e *Engine, f Became) {
 		if f.State.Terminal() && e.tasks[f.Task].Epoch > 0 {
 			e.quota.AddUsage(e.tasks[f.Task].Spec.Tenant, quota.Usage{Running: 1})
 		}
-	}), "counted anew", true},
+	}), "a recount", true},
 	{"counts are sums", "an account is charged twice", after(func(e *Engine, f Placed) {
 		if t := e.tasks[f.Task]; len(t.lease.Parts[0].Slices) > 0 {
 			e.pools.charge(t, t.lease.Parts[0].Part, 1)
 		}
-	}), "counted anew", false},
+	}), "a recount", false},
 	{"counts are sums", "a tenant is charged and not its pool", after(func(e *Engine, f Freed) {
 		for _, p := range e.pools.all {
 			p.training = max(p.training, 143)
@@ -198,7 +198,7 @@ var queueMutations = []mutation{
 			}
 			return f
 		}
-	}, "is left alone for", true},
+	}, "is minimum run time of", true},
 	{"a restored engine decides alike", "a turn is not the one that is written", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			s, ok := f.(Submitted)
@@ -219,7 +219,7 @@ var queueMutations = []mutation{
 	{"nobody is forgotten in line", "a lender's idle GPUs are not told of", func(e *Engine) func(Fact) Fact {
 		return func(f Fact) Fact {
 			e.record(f)
-			for _, p := range e.pools.all { // for themselves they need not be looked over
+			for _, p := range e.pools.all {
 				p.needsPass = p.needsPass && p.queue.Len() > 0
 			}
 			return nil

@@ -12,9 +12,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// A mutator is a deliberate bug: it sees each fact before it changes the state, and
-// returns what is applied in its place, or nil for nothing. What the engine says
-// stays the true fact.
+// A mutator injects a bug. It receives each fact and returns the one to apply instead, or nil. The engine still
+// outputs the original.
 type mutator func(*Engine) func(Fact) Fact
 
 type mutation struct {
@@ -24,9 +23,8 @@ type mutation struct {
 	blind          bool // where comparing whole states would report it first
 }
 
-// mutations has at least one bug for each thing that must always hold, in the
-// order of DESIGN.md, and the words by which the check reports it. Guaranteed
-// quota and the rest of the queue are in queueMutations.
+// mutations has at least one bug for each invariant of Engine.Check and Ledger, with the expected error. Those of
+// quotas and the queue are in queueMutations.
 var mutations = []mutation{
 	{"slices never overlap", "every slice starts at the same unit", onPlaced(func(_ *Engine, f Placed) Placed {
 		for _, p := range f.Parts {
@@ -203,7 +201,9 @@ var mutations = []mutation{
 		return func(f Fact) Fact {
 			if r, ok := f.(FreeRetry); ok {
 				_, p := e.part(r.Owner)
-				p.Tries, p.Retry, p.Why = r.Tries, r.Until, r.Why
+				p.Tries = r.Tries
+				p.Retry = r.Until
+				p.Why = r.Why
 				return nil
 			}
 			return f
@@ -251,7 +251,7 @@ func drop(which func(Fact) bool) mutator {
 	}
 }
 
-// crashing runs a history in which a planted bug may also break the engine itself.
+// crashing runs a history in which a mutation may also break the engine itself.
 func crashing(seed uint64, x mutation) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -259,17 +259,18 @@ func crashing(seed uint64, x mutation) (err error) {
 		}
 	}()
 	w := newWorld(seed)
-	w.deep, w.blind = seed%10 == 0, x.blind
+	w.deep, w.skipComparison = seed%10 == 0, x.blind
 	return w.play(bounded(x.mutator))
 }
 
-// bounded ends a history in which a planted bug makes the scheduler loop, before its facts fill the host's memory.
+// bounded ends a history in which a mutation makes the scheduler loop, before its facts fill the host's memory.
 func bounded(m mutator) mutator {
 	const most = 20_000 // A whole history has a few thousand at most.
 	return func(e *Engine) func(Fact) Fact {
 		change, facts := m(e), 0
 		return func(f Fact) Fact {
-			if facts++; facts > most {
+			facts++
+			if facts > most {
 				panic("a step does not end")
 			}
 			return change(f)
@@ -327,9 +328,8 @@ func TestSameEventsSameFacts(t *testing.T) {
 	}
 }
 
-// TestPlantedChance: an engine that decides by something that is not in its
-// events, here a count that outlives it, is found out.
-func TestPlantedChance(t *testing.T) {
+// TestNondeterminismIsDetected checks that the determinism test detects a decision that depends on state outside the engine.
+func TestNondeterminismIsDetected(t *testing.T) {
 	const most = 100
 	calls := 0
 	chance := func(*Engine) func(Fact) Fact {

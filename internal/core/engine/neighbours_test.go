@@ -21,7 +21,7 @@ const (
 // neighbourhood is one server that tenant a shares with greedy neighbours, who use every documented option at random,
 // lie in their estimates, and use all of their grace period.
 type neighbourhood struct {
-	*mill
+	*harness
 	parking  bool // They park tasks. A parked task keeps its CPUs and memory, so a then asks for none.
 	booking  bool
 	vary     func(*work.Spec) // changes each of their submissions, unless nil
@@ -31,8 +31,9 @@ type neighbourhood struct {
 func newNeighbourhood(seed uint64, p mutator, tenants ...work.Tenant) *neighbourhood {
 	cfg := testConfig()
 	cfg.MaxGrace, cfg.KeepEnded = testGrace, 1000
-	n := &neighbourhood{mill: newMill(seed, cfg, p), parking: seed%2 == 1}
-	if n.slowStops = true; p == nil && seed%100 == 37 { // It is slow, and a mutation must be caught by the promise itself.
+	n := &neighbourhood{harness: newHarness(seed, cfg, p), parking: seed%2 == 1}
+	n.slowStops = true
+	if p == nil && seed%100 == 37 { // It is slow, and a mutation must be caught by the promise itself.
 		n.ledger = NewLedger(cfg)
 	}
 	pool := work.Pool{MinRuntime: testMinRuntime, PreemptPerHour: 3, HostShare: 0.75, PreemptLower: seed%3 == 0, TTL: time.Hour,
@@ -70,13 +71,18 @@ func (n *neighbourhood) greedySpec() work.Spec {
 	s.NoPreempt = r.IntN(3) == 0
 	switch r.IntN(8) {
 	case 0:
-		s.Command, s.MaxRuntime, s.LeaseTTL, s.GivesBack = nil, 0, n.minutes(300), r.IntN(2) == 0
+		s.Command = nil
+		s.MaxRuntime = 0
+		s.LeaseTTL = n.minutes(300)
+		s.GivesBack = r.IntN(2) == 0
 	case 1:
 		s.Array = &work.Array{Last: r.IntN(6), Limit: r.IntN(3)}
 	case 2:
 		s.OnResize, s.MaxMilli = work.ResizeRestart, 2000*s.Request.GPUs
 	case 3:
-		s.Retries, s.LimitPerAttempt, s.OnEnd = 2, true, []string{"true"}
+		s.Retries = 2
+		s.LimitPerAttempt = true
+		s.OnEnd = []string{"true"}
 	case 4, 5:
 		if n.parking {
 			s.OnIdle = work.IdlePark
@@ -145,7 +151,8 @@ func playGuarantee(seed uint64, p mutator) (waited int, err error) {
 				s.Request.CPUMilli, s.Request.MemMiB = int64(s.Request.GPUs)*6000, int64(s.Request.GPUs)*48<<10
 			}
 			id := n.submit(s, n.minutes(30))
-			if mine = append(mine, id); n.started[id] == 0 {
+			mine = append(mine, id)
+			if n.started[id] == 0 {
 				waited++
 			}
 		}
@@ -285,7 +292,7 @@ func TestGuaranteeHoldsAgainstGreedyNeighbours(t *testing.T) {
 			}
 		}),
 		"every start of a neighbour delays the next search for victims": after(func(e *Engine, _ Became) {
-			for _, task := range e.tasks { // order: each by itself
+			for _, task := range e.tasks { // order: the iterations are independent
 				if task.Spec.Tenant == "a" && task.State == work.Queued {
 					task.nextPreemptAt = e.now.Add(testMinRuntime)
 				}

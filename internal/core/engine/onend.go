@@ -50,7 +50,8 @@ func (ts *taskStore) trackEndHooks(t *Task) {
 
 func (ts *taskStore) applyNotified(f Notified) {
 	t := ts.tasks[f.Task]
-	t.Notified, t.NotifyErr = true, f.Err
+	t.Notified = true
+	t.NotifyErr = f.Err
 	delete(ts.webhooks, t.ID)
 }
 

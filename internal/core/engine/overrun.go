@@ -40,7 +40,7 @@ func (ip *idlePolicy) memoryShares(n int, samples []UsageSample) (shares []elast
 		if l == nil || l.Closing || held.Slice.Share == nil {
 			continue
 		}
-		share := elastic.MemoryShare{Task: l.Task, PromisedMiB: held.Slice.Share.MemMiB, AskedMiB: ip.requestedMiB(l.task, n)}
+		share := elastic.MemoryShare{Task: l.Task, PromisedMiB: held.Slice.Share.MemMiB, RequestedMiB: ip.requestedMiB(l.task, n)}
 		if i := slices.IndexFunc(samples, func(s UsageSample) bool { return s.Owner == held.Owner }); i >= 0 && l.steady() &&
 			!slices.ContainsFunc(shares, func(s elastic.MemoryShare) bool { return s.Task == l.Task && s.UsedMiB > 0 }) {
 			share.UsedMiB = samples[i].MemMiB

@@ -120,7 +120,8 @@ func (pl *placer) findElsewhere(t *Task, q placement.Query) []work.Part {
 	if len(others) == 0 {
 		return nil
 	}
-	q.Request.Hosts, q.Request.NodeSet = others, ""
+	q.Request.Hosts = others
+	q.Request.NodeSet = ""
 	return pl.find(t, q)
 }
 
@@ -162,7 +163,9 @@ func (pl *placer) borrow(p *pool, t *Task, q placement.Query) []work.Part {
 	}
 	for _, name := range p.BorrowFrom {
 		if from := pl.pools.byName[name]; from != nil && from != p && from.queue.Len() == 0 && len(from.Reservations) == 0 {
-			q.Pool, q.Blocked, q.Request = name, pl.query(t).Blocked, from.requestOf(t)
+			q.Pool = name
+			q.Blocked = pl.query(t).Blocked
+			q.Request = from.requestOf(t)
 			parts := pl.find(t, q)
 			switch n := work.TotalMilli(parts); {
 			case parts == nil, from.training+from.lent+n > pl.trainingCapacity(from):
@@ -215,8 +218,8 @@ func (pl *placer) hideForbidden(t *Task) (release func()) {
 // mustWakeAtHome reports whether a woken task needs its own GPUs: the driver cannot resume it on others, or its tenant
 // would be charged for both beyond its limit.
 func (pl *placer) mustWakeAtHome(t *Task) bool {
-	if t.Homed || !pl.quota.Limited(t.Spec.Tenant) {
-		return t.Homed
+	if t.PinnedToHome || !pl.quota.Limited(t.Spec.Tenant) {
+		return t.PinnedToHome
 	}
 	home := t.lease.Parts[0].home()
 	defer pl.quota.Suppose(t.Spec.Tenant, gpusOnly(home), -1)()
@@ -301,7 +304,9 @@ func (pl *placer) findBooked(t *Task, q placement.Query) (parts []work.Part) {
 			cpu, mem := h.CPUMilli, h.MemMiB
 			for len(free) >= r.GPUs && cpu >= r.CPUMilli && mem >= r.MemMiB && len(parts) < r.Count() {
 				parts = append(parts, work.Part{Host: h.Number, Slices: free[:r.GPUs:r.GPUs], CPUMilli: r.CPUMilli, MemMiB: r.MemMiB})
-				free, cpu, mem = free[r.GPUs:], cpu-r.CPUMilli, mem-r.MemMiB
+				free = free[r.GPUs:]
+				cpu -= r.CPUMilli
+				mem -= r.MemMiB
 			}
 		}
 		if len(parts) == r.Count() {

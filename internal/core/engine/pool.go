@@ -12,7 +12,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// pool is a pool's settings, its line and what the last pass over it found.
+// pool is a pool's configuration, queue and counters.
 type pool struct {
 	work.Pool
 	poolState `json:"-"` // Snapshots store it apart from Pool, whose keys it repeats.
@@ -101,7 +101,8 @@ func (p *pool) timeLimit(s *work.Spec) (limit work.TimeLimit) {
 		if b.MaxRun == 0 && b.MaxIdle == 0 {
 			break
 		}
-		limit.MaxRun, limit.MaxIdle = cmp.Or(limit.MaxRun, b.MaxRun), cmp.Or(limit.MaxIdle, b.MaxIdle)
+		limit.MaxRun = cmp.Or(limit.MaxRun, b.MaxRun)
+		limit.MaxIdle = cmp.Or(limit.MaxIdle, b.MaxIdle)
 	}
 	return limit
 }
@@ -150,14 +151,16 @@ func (p *pool) grants(s *work.Spec, r work.Request) work.Request {
 // names no model if none fits.
 func (p *pool) onPrepartitioned(r work.Request) work.Request {
 	as := r
-	if as.Models = nil; r.Isolation != work.IsolationMIG {
+	as.Models = nil
+	if r.Isolation != work.IsolationMIG {
 		as.Isolation = work.IsolationDefault // On these models that means an instance too, but a time-sliced one will do.
 	}
 	replicas := false
 	for _, m := range p.prepartitioned {
 		named := len(r.Models) == 0 || slices.Contains(r.Models, m.Key) || slices.Contains(r.Models, m.Cut)
 		if named && len(as.FitPart(m)) > 0 {
-			as.Models, replicas = append(as.Models, m.Key), replicas || m.Replica
+			as.Models = append(as.Models, m.Key)
+			replicas = replicas || m.Replica
 		}
 	}
 	if !replicas {

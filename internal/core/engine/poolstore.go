@@ -52,7 +52,9 @@ func (ps *poolStore) applyPool(p work.Pool) {
 		before := *old
 		defer ps.rebuildResizable(old)
 		if old.Mode != p.Mode { // a newly configured mode ends the overrides
-			old.Override, old.ModeHistory.Change, old.TenantModes = "", nil, nil
+			old.Override = ""
+			old.ModeHistory.Change = nil
+			old.TenantModes = nil
 		}
 		old.Pool = p
 		if before.mode() != old.mode() || before.CanPartition() != old.CanPartition() ||
@@ -80,7 +82,8 @@ func (ps *poolStore) applyMode(f ModeSet) {
 		p.TenantModes = modes
 		return
 	}
-	p.Override, p.TenantModes = f.Mode, nil
+	p.Override = f.Mode
+	p.TenantModes = nil
 	p.ModeHistory.Change = &ModeChange{ps.now, f.By, f.Reason, f.Log}
 	if f.By == ByGuard {
 		p.ModeHistory.Fallbacks++
@@ -171,7 +174,7 @@ func (ps *poolStore) countRunning(t *Task, sign int) {
 
 // throttledTasks counts a pool's queued tasks that array limits hold back: a tenant's, and all.
 func (ps *poolStore) throttledTasks(p *pool, tenant string) (mine, all int) {
-	for a, t := range ps.throttled { // order: only sums come out
+	for a, t := range ps.throttled { // order: it only counts
 		if t.pool != p {
 			continue
 		}
@@ -328,13 +331,13 @@ func (ps *poolStore) snapshot(x *smallState) {
 	for _, p := range ps.all {
 		x.Pools = append(x.Pools, p.Pool)
 		x.Demand = append(x.Demand, ps.cluster.Demand(p.Name))
-		x.Lines = append(x.Lines, p.poolState)
+		x.PoolStates = append(x.PoolStates, p.poolState)
 	}
 }
 
 // restoreStates restores each pool's own state. Queued tasks' requests depend on its modes, so it runs before those.
 func (ps *poolStore) restoreStates(s snapshot) {
-	for i, x := range s.Lines {
+	for i, x := range s.PoolStates {
 		ps.all[i].poolState = x
 	}
 }
@@ -360,27 +363,27 @@ func (ps *poolStore) restore(s snapshot) {
 // check verifies that each reservation is enforced and belongs to a queued task, that no GPU is reserved twice, and
 // that no array exceeds its limit.
 func (ps *poolStore) check() error {
-	kept := map[int]work.TaskID{}
+	reservedFor := map[int]work.TaskID{}
 	for _, p := range ps.all {
 		for _, r := range p.Reservations {
 			t := ps.tasks[r.Task]
 			switch {
 			case t == nil || !t.inQueue || t.pool != p:
-				return fmt.Errorf("pool %s keeps GPUs for task %d, which is not in its line", p.Name, r.Task)
+				return fmt.Errorf("pool %s keeps GPUs for task %d, which is not in its queue", p.Name, r.Task)
 			case t.reservation() != r || !r.inForce:
 				return fmt.Errorf("task %d has two reservations, or one that is not in force", t.ID)
 			}
 			for _, g := range gpusOf(r.Parts) {
-				if o := kept[g]; o != 0 {
+				if o := reservedFor[g]; o != 0 {
 					return fmt.Errorf("GPU %d is kept for tasks %d and %d", g, o, t.ID)
 				}
-				kept[g] = t.ID
+				reservedFor[g] = t.ID
 			}
 		}
 	}
-	for id, a := range ps.arrays { // order: any fault will do
+	for id, a := range ps.arrays { // order: any violation may be reported
 		if a.limit > 0 && a.running > a.limit {
-			return fmt.Errorf("%d tasks of array %d hold something, its limit is %d", a.running, id, a.limit)
+			return fmt.Errorf("%d tasks of array %d are running, its limit is %d", a.running, id, a.limit)
 		}
 	}
 	return nil

@@ -50,7 +50,8 @@ func (pr *predictor) expectedEnd(l *Lease) work.Time {
 		return never
 	}
 	if half := t.expectedEnd.Sub(t.predictedAt) / 2; t.expectedEnd == 0 || pr.now >= t.predictedAt.Add(half) {
-		t.expectedEnd, t.predictedAt = never, pr.now
+		t.expectedEnd = never
+		t.predictedAt = pr.now
 		if left := pr.timeLeft(t); left.Basis == forecast.Estimate { // Its user's word counts as it is.
 			t.expectedEnd = pr.now.Add(left.P50)
 		} else if left.P90 > 0 {
@@ -70,12 +71,12 @@ func (pr *predictor) lastBackfillStart(t *Task, r *Reservation) (last work.Time)
 	if end := pr.limitEnd(t); end < never {
 		last = r.At - (end - pr.now)
 	}
-	switch said := pr.queuedRunTime(t); {
+	switch predicted := pr.queuedRunTime(t); {
 	case t.Spec.MaxRuntime > 0 || t.nonPreemptible() || t.Spec.Request.HostOnly():
 	case t.moreUrgentThan(pr.tasks[r.Task]):
 		return r.At - 1
-	case !t.Spec.External() && said.Evident() && (said.Samples >= minSamples || said.Basis == forecast.Estimate):
-		return max(last, r.At.Add(-said.P90))
+	case !t.Spec.External() && predicted.Evident() && (predicted.Samples >= minSamples || predicted.Basis == forecast.Estimate):
+		return max(last, r.At.Add(-predicted.P90))
 	}
 	return last
 }

@@ -77,7 +77,8 @@ func (x *preemptor) carryOut(plan recall.Plan, ok bool) bool {
 		default:
 			f.Givers = append(f.Givers, v.ID)
 		}
-		f.At, reasons[i] = max(f.At, pe.now.Add(pe.timeToVacate(v, r.Action))), x.reasonFor(r)
+		f.At = max(f.At, pe.now.Add(pe.timeToVacate(v, r.Action)))
+		reasons[i] = x.reasonFor(r)
 	}
 	pe.emit(f)
 	for i, r := range plan.From {

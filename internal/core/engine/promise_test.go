@@ -14,9 +14,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// mill plays drivers and runners that answer at once, and processes that end after the
-// time that is told for their task.
-type mill struct {
+// harness is an engine with a fake site that answers at once. Each process exits after the run time given for its
+// task.
+type harness struct {
 	rng     *rand.Rand
 	e       *Engine
 	ledger  *Ledger // nil = not kept
@@ -30,8 +30,8 @@ type mill struct {
 	slowStops bool   // processes use all of their grace period
 }
 
-func newMill(seed uint64, cfg Config, p mutator) *mill {
-	m := &mill{rng: rand.New(rand.NewPCG(seed, 2)), e: New(cfg), now: work.TimeOf(time.Date(2026, 12, 1, 8, 0, 0, 0, time.UTC)),
+func newHarness(seed uint64, cfg Config, p mutator) *harness {
+	m := &harness{rng: rand.New(rand.NewPCG(seed, 2)), e: New(cfg), now: work.TimeOf(time.Date(2026, 12, 1, 8, 0, 0, 0, time.UTC)),
 		runs: map[work.TaskID]time.Duration{}, ends: map[work.Owner]work.Time{}, started: map[work.TaskID]work.Time{}}
 	if p != nil {
 		m.e.tamper(p(m.e))
@@ -40,7 +40,7 @@ func newMill(seed uint64, cfg Config, p mutator) *mill {
 }
 
 // step gives an event and answers all commands that follow.
-func (m *mill) step(ev Event) work.TaskID {
+func (m *harness) step(ev Event) work.TaskID {
 	out := m.e.Step(m.now, ev)
 	id := out.Task
 	if out.Err != nil && m.err == nil {
@@ -70,7 +70,7 @@ func (m *mill) step(ev Event) work.TaskID {
 	return id
 }
 
-func (m *mill) take(out Output) []work.Want {
+func (m *harness) take(out Output) []work.Want {
 	for _, f := range out.Facts {
 		if b, ok := f.(Became); ok && b.State == work.StateRunning {
 			if _, again := m.started[b.Task]; !again {
@@ -89,20 +89,22 @@ func (m *mill) take(out Output) []work.Want {
 	return append([]work.Want(nil), out.Commands...)
 }
 
-func (m *mill) submit(s work.Spec, runs time.Duration) work.TaskID {
+func (m *harness) submit(s work.Spec, runs time.Duration) work.TaskID {
 	s.Pool, s.Command = cmp.Or(s.Pool, "p"), []string{"x"}
-	id := m.e.LastTask() + 1 // it may run before its number is told
+	id := m.e.LastTask() + 1 // It may start before Step returns its ID.
 	m.runs[id] = runs
 	return m.step(Submit{s})
 }
 
 // pass lets time pass: processes end and deadlines fire when they are due.
-func (m *mill) pass(until work.Time) {
+func (m *harness) pass(until work.Time) {
 	for {
 		next, owner, found := until, work.Owner{}, false
 		for o, at := range m.ends { // order: the least of a total order
 			if at < next || at == next && found && (o.Task < owner.Task || o.Task == owner.Task && o.Member < owner.Member) {
-				next, owner, found = at, o, true
+				next = at
+				owner = o
+				found = true
 			}
 		}
 		if at, ok := m.e.NextDeadline(); ok && at < next {
@@ -119,7 +121,7 @@ func (m *mill) pass(until work.Time) {
 	}
 }
 
-func (m *mill) setUp(pool work.Pool, hosts, gpus int, tenants ...work.Tenant) {
+func (m *harness) setUp(pool work.Pool, hosts, gpus int, tenants ...work.Tenant) {
 	pool.Name, pool.Mode = "p", cmp.Or(pool.Mode, work.Dynamic)
 	m.step(SetPools{[]work.Pool{pool}})
 	for _, x := range tenants {
@@ -136,14 +138,13 @@ func (m *mill) setUp(pool work.Pool, hosts, gpus int, tenants ...work.Tenant) {
 	m.step(inv)
 }
 
-// starving plays streams of tasks that never cease and leave no GPU idle, and a few tasks
-// that are easily passed over. It reports whether each of those starts within the bound
-// that follows from the score, and the time to let those end who run then.
+// starving saturates the GPUs with endless streams of tasks, and adds a few low-ranking ones. Each of these must
+// start within the bound that the score implies, plus the time for running tasks to end.
 func starving(seed uint64, rules Rules) error {
-	const longest = 2 * time.Hour // that anything runs
+	const longest = 2 * time.Hour // the longest run time
 	cfg := testConfig()
 	cfg.Rules = rules
-	m := newMill(seed, cfg, nil)
+	m := newHarness(seed, cfg, nil)
 	weight := []float64{0, 0.3, queue.DefaultWeight, 1}[seed%4]
 	m.setUp(work.Pool{Weight: &weight}, 2, 2+int(seed%2), work.Tenant{Name: "poor", Weight: 0.1}, work.Tenant{Name: "s0", Weight: 5},
 		work.Tenant{Name: "s1", GuaranteeGPUs: 1}, work.Tenant{Name: "s2", GuaranteeGPUs: 0.5})
@@ -196,8 +197,8 @@ func starving(seed uint64, rules Rules) error {
 
 func pickOf[T any](r *rand.Rand, xs ...T) T { return xs[r.IntN(len(xs))] }
 
-// TestNobodyStarves: and it is age that sees to it, as an order without it shows.
-func TestNobodyStarves(t *testing.T) {
+// TestNoStarvation also checks that tasks do starve in an order without aging.
+func TestNoStarvation(t *testing.T) {
 	for seed := range uint64(40) {
 		t.Run(fmt.Sprint("seed", seed), func(t *testing.T) {
 			t.Parallel()
@@ -215,9 +216,9 @@ func TestNobodyStarves(t *testing.T) {
 	})
 }
 
-// playQuota lets tenants borrow what tenant a is guaranteed, and then a asks for all of it.
+// playQuota lets other tenants borrow tenant a's guaranteed quota, and then has a reclaim all of it.
 func playQuota(seed uint64, perHour int, p mutator) error {
-	m := newMill(seed, testConfig(), p)
+	m := newHarness(seed, testConfig(), p)
 	m.ledger = NewLedger(testConfig())
 	const gpus = 6
 	mine := 1 + m.rng.IntN(4)
@@ -226,7 +227,7 @@ func playQuota(seed uint64, perHour int, p mutator) error {
 	m.setUp(work.Pool{MinRuntime: 10 * time.Minute, PreemptPerHour: perHour}, 2, gpus/2, work.Tenant{Name: "a", GuaranteeGPUs: float64(mine)},
 		work.Tenant{Name: "b", GuaranteeGPUs: float64(own["b"])}, work.Tenant{Name: "c", GuaranteeGPUs: float64(own["c"])}, work.Tenant{Name: "d"})
 	for m.e.cluster.FreeGPUs("p") > 0 {
-		if m.rng.IntN(3) == 0 { // of d, to whom nothing is guaranteed, parts too
+		if m.rng.IntN(3) == 0 { // Tenant d has no guarantee, and also requests fractions.
 			m.submit(work.Spec{Tenant: "d", Priority: work.Priority(m.rng.IntN(3)), Request: pickOf(m.rng, work.Request{Milli: 143}, work.Request{Profile: "3g.40gb"}, work.Request{GPUs: 1})}, never.Sub(m.now))
 			continue
 		}
@@ -249,7 +250,7 @@ func playQuota(seed uint64, perHour int, p mutator) error {
 			return fmt.Errorf("task %d is within the guarantee of %d GPUs and does not run after one reclaim: %s", id, mine, x.Reason.Msg)
 		}
 	}
-	for name, n := range own { // order: only a yes or no comes out
+	for name, n := range own { // order: the result is a boolean
 		if least := min(1000*n, had[name]); m.e.quota.Usage(name).Milli < least {
 			return fmt.Errorf("tenant %s is guaranteed %d GPUs and is left with %d thousandths", name, n, m.e.quota.Usage(name).Milli)
 		}
@@ -257,8 +258,7 @@ func playQuota(seed uint64, perHour int, p mutator) error {
 	return nil
 }
 
-// noGuarantee is a bug: what others are guaranteed is not looked at when they are made to
-// yield.
+// noGuarantee is a mutation: preemption ignores the victims' guaranteed quotas.
 func noGuarantee(*Engine) func(Fact) Fact {
 	return func(f Fact) Fact {
 		if t, ok := f.(TenantSet); ok && t.Tenant.Name != "a" {
@@ -269,8 +269,8 @@ func noGuarantee(*Engine) func(Fact) Fact {
 	}
 }
 
-// noBound is a bug: it is not looked at how many had to yield lately.
-func noBound(*Engine) func(Fact) Fact {
+// noHourlyLimit is a mutation: preemption ignores the hourly limit.
+func noHourlyLimit(*Engine) func(Fact) Fact {
 	return func(f Fact) Fact {
 		if p, ok := f.(PoolSet); ok {
 			p.Pool.PreemptPerHour = 0
@@ -280,7 +280,6 @@ func noBound(*Engine) func(Fact) Fact {
 	}
 }
 
-// TestPreemptionsPerHour: no more yield in an hour than may.
 func TestPreemptionsPerHour(t *testing.T) {
 	hosttest.Long(t)
 	found := ""
@@ -288,7 +287,7 @@ func TestPreemptionsPerHour(t *testing.T) {
 		if err := playQuota(seed, 1, nil); err != nil && !strings.Contains(err.Error(), "does not run after one reclaim") {
 			t.Errorf("seed %d: %v", seed, err)
 		}
-		if err := playQuota(seed, 1, noBound); err != nil && strings.Contains(err.Error(), "within the hour") {
+		if err := playQuota(seed, 1, noHourlyLimit); err != nil && strings.Contains(err.Error(), "within the hour") {
 			found = err.Error()
 		}
 	}
@@ -298,8 +297,8 @@ func TestPreemptionsPerHour(t *testing.T) {
 	t.Log("with a planted bug:", found)
 }
 
-// TestQuota: what a tenant is guaranteed it has after one reclaim, and no lender falls
-// below what it is guaranteed itself.
+// TestQuota checks that one round of preemption restores a guaranteed quota, without taking another tenant below
+// its own.
 func TestQuota(t *testing.T) {
 	found := ""
 	for seed := range uint64(100) {
@@ -316,12 +315,12 @@ func TestQuota(t *testing.T) {
 	t.Log("with a planted bug:", found)
 }
 
-// gang plays tasks that hold GPUs, a gang that waits for them, and, but for those left
-// out, short tasks that come after it. It tells when the gang starts, and who went past.
+// gang queues a gang behind running tasks, followed by short tasks unless they are excluded. It returns the gang's
+// start time and the tasks that were backfilled.
 func gang(seed uint64, leftOut map[int]bool, p mutator) (start work.Time, past map[int]bool, err error) {
 	cfg := testConfig()
-	cfg.Forecast.Least = 1 << 30 // nothing is learned: tasks end by what is said of them
-	m := newMill(seed, cfg, p)
+	cfg.Forecast.MinSamples = 1 << 30 // Predictions then come from estimates alone.
+	m := newHarness(seed, cfg, p)
 	weight := 1.0
 	var tenants []work.Tenant
 	for i := range 8 {
@@ -329,7 +328,7 @@ func gang(seed uint64, leftOut map[int]bool, p mutator) (start work.Time, past m
 	}
 	m.setUp(work.Pool{Weight: &weight}, 2, 4, append(tenants, work.Tenant{Name: "z"})...)
 	for i := range 8 {
-		if runs := time.Duration(10+m.rng.IntN(45)) * time.Minute; m.rng.IntN(4) > 0 { // within the hour for which GPUs are kept
+		if runs := time.Duration(10+m.rng.IntN(45)) * time.Minute; m.rng.IntN(4) > 0 { // within the reservation horizon
 			m.submit(work.Spec{Tenant: tenants[i].Name, Request: work.Request{GPUs: 1}, Estimate: runs, MaxRuntime: runs + time.Minute}, runs)
 		}
 	}
@@ -369,8 +368,7 @@ func noWindow(*Engine) func(Fact) Fact {
 	}
 }
 
-// TestGangIsNotDelayed: a gang starts no later with those that were let past it than
-// without them.
+// TestGangIsNotDelayed compares a gang's start time with and without the backfilled tasks.
 func TestGangIsNotDelayed(t *testing.T) {
 	late, passed := 0, 0
 	for seed := range uint64(150) {
@@ -393,9 +391,8 @@ func TestGangIsNotDelayed(t *testing.T) {
 	t.Logf("%d went past; %d of 150 gangs are late with a planted bug", passed, late)
 }
 
-// same is an error unless replaying and restoring give the state that is, and a restored
-// line stands as the live one does.
-func (m *mill) same() error {
+// same checks that replay and restore reproduce the live state and the order of the queue.
+func (m *harness) same() error {
 	if m.err != nil {
 		return m.err
 	}
@@ -418,10 +415,9 @@ func (m *mill) same() error {
 	return nil
 }
 
-// TestLaterTimes: what time and experience change after a decision does not change the
-// state behind the facts' back.
-func TestLaterTimes(t *testing.T) {
-	m := newMill(1, testConfig(), nil)
+// TestOnlyFactsChangeState checks that neither the clock nor new predictions change the state without a fact.
+func TestOnlyFactsChangeState(t *testing.T) {
+	m := newHarness(1, testConfig(), nil)
 	m.ledger = NewLedger(testConfig())
 	m.setUp(work.Pool{PreemptPerHour: 3}, 1, 2, work.Tenant{Name: "a", GuaranteeGPUs: 1}, work.Tenant{Name: "b"})
 	first := m.submit(work.Spec{Tenant: "b", Name: "n", Request: work.Request{GPUs: 2}, Checkpoint: time.Minute, Priority: work.Low}, 100*time.Hour)
@@ -430,7 +426,7 @@ func TestLaterTimes(t *testing.T) {
 	m.submit(work.Spec{Tenant: "b", Name: "n", Request: work.Request{GPUs: 1}}, 50*time.Minute)
 	m.step(Hold{Task: first + 1, On: true})
 	m.step(Hold{Task: first + 2, On: true})
-	m.step(Preempt{Task: first}) // it starts anew at once, and yields again: it has saved something
+	m.step(Preempt{Task: first}) // It restarts at once and is preempted again, now with checkpointed work.
 	if err := m.same(); err != nil {
 		t.Error(err)
 	}

@@ -34,7 +34,9 @@ func (w *world) addBatchOptions(s *work.Spec) {
 		s.Webhook = "https://hooks.example.org/x"
 	}
 	if oneIn(2) && !s.Attended() {
-		s.MaxRuntime, s.TimeoutRequeues, s.LimitPerAttempt = 20*time.Second, w.batch.IntN(3), oneIn(2)
+		s.MaxRuntime = 20 * time.Second
+		s.TimeoutRequeues = w.batch.IntN(3)
+		s.LimitPerAttempt = oneIn(2)
 	}
 	for _, after := range []*[]work.TaskID{&s.AfterFailure, &s.AfterEach} {
 		if len(w.tasks) > 0 && oneIn(8) {
@@ -60,7 +62,7 @@ func (w *world) batchStep() error {
 // checkNothingOverdue verifies what must hold at the end of every Step: start times that have come
 // and on-end commands that are due have been acted on.
 func checkNothingOverdue(e *Engine) error {
-	for _, t := range e.tasks { // order: any fault will do
+	for _, t := range e.tasks { // order: any violation may be reported
 		if t.OnEndPending() {
 			return fmt.Errorf("task %d has ended, and its on-end command was not submitted", t.ID)
 		}
@@ -108,7 +110,7 @@ func TestBatchMutations(t *testing.T) {
 		caught := false
 		for seed := uint64(0); seed < 100 && !caught; seed++ {
 			w := newBatchWorld(seed)
-			w.blind = true
+			w.skipComparison = true
 			err := w.play(x.mutator)
 			caught = err != nil && strings.Contains(err.Error(), x.want)
 		}

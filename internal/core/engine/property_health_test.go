@@ -8,8 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// ailEvent is an operator's or the driver's word on a GPU, or a fault of a program.
-func (w *world) ailEvent() Event {
+// healthEvent draws an operator's or a driver's verdict on a GPU, or a program's fault.
+func (w *world) healthEvent() Event {
 	host := w.hosts[w.health.IntN(len(w.hosts))]
 	g := w.e.cluster.GPUByID(host.GPUs[w.health.IntN(len(host.GPUs))].ID)
 	if g == nil {
@@ -21,10 +21,10 @@ func (w *world) ailEvent() Event {
 		return JudgeGPU{g.Number, do, []string{"", "a fan", "a cable"}[w.health.IntN(3)], "ann"}
 	case n < 7:
 		v := Verdict{ID: g.ID, Do: []gpu.Verdict{gpu.VerdictCordon, gpu.VerdictDrain}[w.health.IntN(2)], Why: "XID 48", Mend: "a reset"}
-		if _, ails := w.wants[g.ID]; ails {
-			delete(w.wants, g.ID)
+		if _, ails := w.driverVerdicts[g.ID]; ails {
+			delete(w.driverVerdicts, g.ID)
 		} else {
-			w.wants[g.ID] = v
+			w.driverVerdicts[g.ID] = v
 		}
 	case n < 9:
 		f := Fault{ID: g.ID, At: w.now - work.Time(w.health.IntN(1e9)), Code: "XID 31", What: "page fault"}
@@ -70,18 +70,18 @@ func (w *world) refit(h *gpu.HostInfo) {
 	}
 }
 
-// word is what was said of a GPU, by operators and by its driver.
-type word struct{ operator, driver Said }
+// verdictPair is the operator's and the driver's verdicts on a GPU.
+type verdictPair struct{ operator, driver Said }
 
-func (w *world) said() map[string]word {
-	out := map[string]word{}
+func (w *world) said() map[string]verdictPair {
+	out := map[string]verdictPair{}
 	for _, x := range w.e.inventory.SnapshotDevices().GPUs {
 		out[w.e.cluster.GPUs[x.GPU].ID] = w.wordOn(x.GPU)
 	}
 	return out
 }
 
-func (w *world) wordOn(n int) (x word) {
+func (w *world) wordOn(n int) (x verdictPair) {
 	if s := w.e.inventory.Health(n).Operator; s != nil {
 		x.operator = *s
 	}
@@ -91,8 +91,8 @@ func (w *world) wordOn(n int) (x word) {
 	return x
 }
 
-// nobodyOverruled looks whether an event changed what somebody else had said of a GPU.
-func (w *world) nobodyOverruled(was map[string]word, ev Event) error {
+// checkVerdictsKept checks that operators and drivers never change each other's verdicts.
+func (w *world) checkVerdictsKept(was map[string]verdictPair, ev Event) error {
 	_, operator := ev.(JudgeGPU)
 	_, driver := ev.(Inventory)
 	for _, g := range w.e.GPUs() {

@@ -6,8 +6,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// ruled gives a pool some of what an admin may say of its tasks.
-func (w *world) ruled(p *work.Pool) {
+// drawPolicies draws a pool's admin policies.
+func (w *world) drawPolicies(p *work.Pool) {
 	if w.booking {
 		p.Booking = work.BookingRules{Longest: time.Hour, Ahead: 2 * time.Hour, Open: 2, Wait: 2 * time.Minute}
 	}
@@ -17,7 +17,7 @@ func (w *world) ruled(p *work.Pool) {
 	}
 }
 
-// bookEvent books GPUs, or gives some back.
+// bookEvent draws a booking or a cancellation.
 func (w *world) bookEvent() Event {
 	if w.rules.IntN(4) == 0 {
 		return Unbook{uint64(w.rules.IntN(5)), "ann"}
@@ -26,7 +26,7 @@ func (w *world) bookEvent() Event {
 	return Book{[]string{"a", "b", "c"}[w.rules.IntN(3)], []string{"main", "rest"}[w.rules.IntN(2)], 1 + w.rules.IntN(3), from, time.Duration(1+w.rules.IntN(30)) * time.Minute, "ann"}
 }
 
-// ruleEvent is what someone does with the rules of a task.
+// ruleEvent draws a change to a task.
 func (w *world) ruleEvent() Event {
 	if len(w.tasks) == 0 || w.booking && w.rules.IntN(4) > 0 {
 		return w.bookEvent()

@@ -15,7 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// TestMain lets garbage wait: histories make much of it and keep little, and to collect it took a fifth of their time.
+// TestMain makes garbage collection rarer. At the default rate it takes a fifth of the random histories' time.
 func TestMain(m *testing.M) {
 	debug.SetGCPercent(400)
 	m.Run()
@@ -24,40 +24,40 @@ func TestMain(m *testing.M) {
 // world plays everything outside the engine: users, drivers and runners that
 // answer late, twice, wrongly or never.
 type world struct {
-	rng       *rand.Rand
-	modes     *rand.Rand // of what is about modes, so that the rest of a history stays as it is
-	e         *Engine
-	ledger    *Ledger
-	now       work.Time
-	pending   []work.Want
-	procs     []work.Owner
-	hosts     []gpu.HostInfo
-	away      map[string]bool
-	mute      int  // which of them are only said not to answer
-	partly    bool // what a look lacks may be there
-	broken    map[string]bool
-	health    *rand.Rand         // of what is about the health of GPUs, for the same reason
-	wants     map[string]Verdict // of the driver, beside broken
-	made      int                // GPUs that were added
-	tokens    *rand.Rand         // of what is about tokens
-	rules     *rand.Rand         // of what is about trust, bounds and bookings
-	quotas    *rand.Rand         // of quotas by model and CPU, host shares, and preemption by priority
-	sitters   *rand.Rand         // of who sits before terminals
-	batch     *rand.Rand         // of the batch options; nil = tasks have none
-	faults    []Fault            // reported again and again
-	ailing    bool               // operators and drivers have a word on GPUs
-	tasks     []work.TaskID
-	sharing   string
-	calm      bool // answer everything, and well
-	steps     int
-	deep      bool     // look at everything after every step, not after every tenth
-	limited   bool     // tenant b has a limit
-	booking   bool     // pools take bookings
-	idling    bool     // tasks have whole GPUs and leave them idle, so that they are parked and woken
-	resizable bool     // tasks may be resized and moved, and use little or much
-	facts     []string // encoded, when kept
-	keep      bool
-	blind     bool // compare with nothing: other checks are what is tested
+	rng            *rand.Rand
+	modes          *rand.Rand // Each topic has its own generator, so that adding one leaves the rest of a history unchanged.
+	e              *Engine
+	ledger         *Ledger
+	now            work.Time
+	pending        []work.Want
+	procs          []work.Owner
+	hosts          []gpu.HostInfo
+	away           map[string]bool
+	mute           int  // selects the absent hosts that are reported as unreachable
+	partly         bool // inventories are partial
+	broken         map[string]bool
+	health         *rand.Rand         // GPU health
+	driverVerdicts map[string]Verdict // the driver's verdicts, other than broken
+	made           int                // GPUs that were added
+	tokens         *rand.Rand
+	rules          *rand.Rand // trust, time limits and bookings
+	quotas         *rand.Rand // quotas by model and CPU, host shares, and preemption by priority
+	terminals      *rand.Rand // attaching and detaching terminals
+	batch          *rand.Rand // of the batch options; nil = tasks have none
+	faults         []Fault    // reported again and again
+	withVerdicts   bool       // operators and drivers issue verdicts
+	tasks          []work.TaskID
+	sharing        string
+	faultFree      bool // every command succeeds
+	steps          int
+	deep           bool     // run all checks after every step instead of every tenth
+	limited        bool     // tenant b has a limit
+	booking        bool     // pools take bookings
+	idling         bool     // tasks have whole GPUs and leave them idle, so that they are parked and woken
+	resizable      bool     // tasks may be resized and moved, and use little or much
+	facts          []string // encoded, when kept
+	keep           bool
+	skipComparison bool // skip the comparison of states, to test the other checks
 }
 
 var testModels = func() (out []*gpu.Geometry) {
@@ -76,8 +76,8 @@ func testConfig() Config {
 func newWorld(seed uint64) *world {
 	cfg := testConfig()
 	w := &world{rng: rand.New(rand.NewPCG(seed, 1)), modes: rand.New(rand.NewPCG(seed, 2)), e: New(cfg), ledger: NewLedger(cfg), now: 1_000_000_000,
-		away: map[string]bool{}, broken: map[string]bool{}, health: rand.New(rand.NewPCG(seed, 3)), tokens: rand.New(rand.NewPCG(seed, 4)), rules: rand.New(rand.NewPCG(seed, 5)), sitters: rand.New(rand.NewPCG(seed, 6)), quotas: rand.New(rand.NewPCG(seed, 8)), wants: map[string]Verdict{}}
-	w.ailing = seed%3 != 1
+		away: map[string]bool{}, broken: map[string]bool{}, health: rand.New(rand.NewPCG(seed, 3)), tokens: rand.New(rand.NewPCG(seed, 4)), rules: rand.New(rand.NewPCG(seed, 5)), terminals: rand.New(rand.NewPCG(seed, 6)), quotas: rand.New(rand.NewPCG(seed, 8)), driverVerdicts: map[string]Verdict{}}
+	w.withVerdicts = seed%3 != 1
 	w.booking = seed%5 < 2
 	w.idling, w.resizable = seed%4 == 3, seed%4 == 1
 	for h := range 2 + w.rng.IntN(2) {
@@ -100,7 +100,7 @@ func newWorld(seed uint64) *world {
 func (w *world) step(ev Event) error {
 	words := w.said()
 	out := w.e.Step(w.now, ev)
-	if err := w.nobodyOverruled(words, ev); err != nil {
+	if err := w.checkVerdictsKept(words, ev); err != nil {
 		return err
 	}
 	w.pending = append(w.pending, out.Commands...)
@@ -117,14 +117,14 @@ func (w *world) step(ev Event) error {
 	}
 	w.steps++
 	due := w.deep || w.steps%10 == 0
-	if due && !w.blind {
+	if due && !w.skipComparison {
 		if err := w.ledger.Same(w.e); err != nil {
 			return fmt.Errorf("after %T: %w", ev, err)
 		}
-		if err := w.nobodyForgotten(); err != nil {
+		if err := w.checkNoMissedPlacement(); err != nil {
 			return fmt.Errorf("after %T %+v: %w", ev, ev, err)
 		}
-		if err := nobodyDenied(w.e); err != nil {
+		if err := checkNoMissedPreemption(w.e); err != nil {
 			return fmt.Errorf("after %T %+v: %w", ev, ev, err)
 		}
 	}
@@ -132,7 +132,7 @@ func (w *world) step(ev Event) error {
 		return fmt.Errorf("after %T %+v: %w", ev, ev, err)
 	}
 	if len(out.Facts) == 0 && !due {
-		return nil // half of the steps; that only facts change the state is looked at above
+		return nil // It was checked above that a step without facts changes nothing.
 	}
 	if err := w.e.Check(); err != nil {
 		return fmt.Errorf("after %T %+v: %w", ev, ev, err)
@@ -154,11 +154,9 @@ func (w *world) keepFacts(facts []Fact) error {
 	return nil
 }
 
-// nobodyForgotten looks whether a task waits that could be placed on what is free and
-// not kept: then nobody looked at it when it became possible. In which order they stand
-// does not matter to that. Not parts under a limit: what they take depends on how the
-// GPUs are cut that are there, and that changes as others are placed.
-func (w *world) nobodyForgotten() error {
+// checkNoMissedPlacement detects missed wakeups: no queued task may fit on free, unreserved capacity. It skips fractional
+// requests under a quota limit, whose size depends on MIG layouts that change as other tasks are placed.
+func (w *world) checkNoMissedPlacement() error {
 	e := w.e
 	for _, t := range e.Tasks() {
 		if !t.inQueue || e.placer.whyBlocked(t).Code != "" {
@@ -175,8 +173,8 @@ func (w *world) nobodyForgotten() error {
 	return nil
 }
 
-// sameDecisions restores the engine from its snapshot, then both look at everyone: they
-// decide the same. What only spares searches is forgotten first.
+// sameDecisions checks that a full pass makes the same decisions in the live engine and in one restored from its
+// snapshot. Search caches are cleared first.
 func (w *world) sameDecisions() error {
 	b, err := w.e.Snapshot()
 	if err != nil {
@@ -188,7 +186,11 @@ func (w *world) sameDecisions() error {
 	}
 	fresh.settledAt = 0 // it has heard from all sites
 	for _, t := range w.e.Tasks() {
-		t.expectedEnd, t.predictedAt, t.nextPreemptAt, t.nextReserveAt, t.failedSearch = 0, 0, 0, 0, failedSearch{}
+		t.expectedEnd = 0
+		t.predictedAt = 0
+		t.nextPreemptAt = 0
+		t.nextReserveAt = 0
+		t.failedSearch = failedSearch{}
 		// A restart gives every task its whole TTL again, by design, and reservations depend on what is left.
 		fresh.tasks[t.ID].ttl = ttlUse{offset: t.ttlUsed(w.now), queued: t.Queued}
 	}
@@ -208,7 +210,8 @@ func (w *world) sameDecisions() error {
 	w.keep = true
 	err = w.step(Resume{})
 	got := slices.Clone(w.facts[n:])
-	if w.keep = kept; !kept {
+	w.keep = kept
+	if !kept {
 		w.facts = w.facts[:n]
 	}
 	if err == nil && !slices.Equal(got, want) {
@@ -236,7 +239,7 @@ func (w *world) setUp() error {
 	return nil
 }
 
-// tenant has limits only where the history has; a has none of the kind that keeps tasks back.
+// tenant draws a tenant, with limits only if the history uses them. Tenant a gets none that block tasks.
 func (w *world) tenant(name string) work.Tenant {
 	x := work.Tenant{Name: name, Weight: pick(w, 0, 0, 0.5, 3)}
 	if w.chance(40) {
@@ -279,7 +282,9 @@ func (w *world) somePools() []work.Pool {
 			p.Capacity, p.BackPressure = 3+w.rng.IntN(10), pick(w, 0.5, 0.8, 1)
 		}
 		if w.chance(50) {
-			p.AskAt, p.BorrowFrom, p.ScaleOutEvery = 1+w.rng.IntN(3), []string{"nowhere", pools[1-i].Name}, pick(w, 0, time.Minute)
+			p.AskAt = 1 + w.rng.IntN(3)
+			p.BorrowFrom = []string{"nowhere", pools[1-i].Name}
+			p.ScaleOutEvery = pick(w, 0, time.Minute)
 		}
 		if w.limited && w.chance(30) {
 			p.ReserveGPUs = pick(w, 0.5, 1, 2)
@@ -296,11 +301,15 @@ func (w *world) somePools() []work.Pool {
 		}
 	}
 	for i := range pools {
-		w.ruled(&pools[i])
+		w.drawPolicies(&pools[i])
 		pools[i].PreemptLower, pools[i].HostShare = w.quotas.IntN(4) == 0, 0.5*float64(w.quotas.IntN(2))
 		if w.resizable {
-			pools[i].Elastic.Cooldown, pools[i].Elastic.PerTask, pools[i].Elastic.Warn = 10*time.Second, 5, pick(w, time.Second, 30*time.Second)
-			pools[i].TTL, pools[i].ReserveGPUs, pools[i].Elastic.OnIdle = 0, 0, nil
+			pools[i].Elastic.Cooldown = 10 * time.Second
+			pools[i].Elastic.PerTask = 5
+			pools[i].Elastic.Warn = pick(w, time.Second, 30*time.Second)
+			pools[i].TTL = 0
+			pools[i].ReserveGPUs = 0
+			pools[i].Elastic.OnIdle = nil
 		}
 	}
 	return pools
@@ -323,7 +332,7 @@ func (w *world) inventory() Inventory {
 		h.Sharing = w.sharing
 		inv.Hosts = append(inv.Hosts, h)
 		for _, g := range h.GPUs {
-			if v, ails := w.wants[g.ID]; ails && !w.broken[g.ID] {
+			if v, ails := w.driverVerdicts[g.ID]; ails && !w.broken[g.ID] {
 				inv.Verdicts = append(inv.Verdicts, v)
 			}
 			if w.broken[g.ID] {
@@ -362,23 +371,23 @@ func (w *world) spec() work.Spec {
 		s.Key = fmt.Sprint("k", w.rng.IntN(5))
 	}
 	s.TTL = pick(w, 0, 0, 2*time.Minute, -1)
-	if w.ailing && w.health.IntN(10) == 0 {
+	if w.withVerdicts && w.health.IntN(10) == 0 {
 		s.Command, s.LeaseTTL = nil, time.Minute
 	}
-	w.habits(&s)
-	if !s.External() && s.Array == nil && w.sitters.IntN(5) == 0 {
+	w.drawOptions(&s)
+	if !s.External() && s.Array == nil && w.terminals.IntN(5) == 0 {
 		s.Terminal = work.Terminal{Cols: 80, Rows: 24}
 	}
 	s.GivesBack = s.External() && len(w.tasks)%3 > 0
 	if w.resizable {
-		w.bend(&s)
+		w.drawElastic(&s)
 	}
 	w.addBatchOptions(&s)
 	return s
 }
 
-// bend lets a task be resized and moved.
-func (w *world) bend(s *work.Spec) {
+// drawElastic lets a task be resized and moved.
+func (w *world) drawElastic(s *work.Spec) {
 	if w.chance(90) {
 		s.Request = pick(w, work.Request{GPUs: 1}, work.Request{GPUs: 1, Models: []string{"T4"}}, work.Request{GPUs: 2},
 			work.Request{Milli: 500, Isolation: work.IsolationShared}, work.Request{Milli: 700, Isolation: work.IsolationShared})
@@ -400,12 +409,14 @@ func (w *world) bend(s *work.Spec) {
 	s.OnIdle = pick(w, s.OnIdle, work.IdleShare)
 	s.NoShare = w.chance(10) && r.Isolation != work.IsolationShared
 	if w.chance(70) {
-		s.MaxRuntime, s.TTL, s.Array = 0, -1, nil
+		s.MaxRuntime = 0
+		s.TTL = -1
+		s.Array = nil
 	}
 }
 
-// habits are what a submission says of its run and of what it comes after.
-func (w *world) habits(s *work.Spec) {
+// drawOptions draws a task's run-time options and dependencies.
+func (w *world) drawOptions(s *work.Spec) {
 	s.Name = pick(w, "", "train-1", "train-2", "eval")
 	s.Class = pick(w, "", work.Training, work.Training, work.Inference, work.Interactive)
 	s.Hold = w.chance(5)
@@ -417,11 +428,14 @@ func (w *world) habits(s *work.Spec) {
 	} else if len(w.tasks)%4 == 0 {
 		s.Array = &work.Array{Last: 2}
 	}
-	if s.OnIdle = pick(w, "", "", work.IdleKeep, work.IdlePark, work.IdleStop); s.OnIdle == work.IdleKeep && len(w.tasks)%2 == 0 {
+	s.OnIdle = pick(w, "", "", work.IdleKeep, work.IdlePark, work.IdleStop)
+	if s.OnIdle == work.IdleKeep && len(w.tasks)%2 == 0 {
 		s.OnIdle = work.IdleYield
 	}
 	if w.idling && w.chance(70) {
-		s.OnIdle, s.MaxRuntime, s.TTL = work.IdlePark, 0, -1
+		s.OnIdle = work.IdlePark
+		s.MaxRuntime = 0
+		s.TTL = -1
 	}
 	if !s.External() && len(w.tasks)%4 == 0 {
 		s.Retries = 2
@@ -445,8 +459,8 @@ func (w *world) randomEvent() Event {
 	if w.chance(3) {
 		w.now = w.now.Add(3 * time.Minute)
 	}
-	if w.ailing && w.health.IntN(100) < 12 {
-		if ev := w.ailEvent(); ev != nil {
+	if w.withVerdicts && w.health.IntN(100) < 12 {
+		if ev := w.healthEvent(); ev != nil {
 			return ev
 		}
 	}
@@ -511,7 +525,7 @@ func (w *world) randomEvent() Event {
 	}
 }
 
-// idleEvent is what happens where tasks leave their GPUs idle: answers, mostly.
+// idleEvent draws an event for a history with idle tasks, mostly replies from sites.
 func (w *world) idleEvent() Event {
 	switch n := w.rng.IntN(10); {
 	case n < 2:
@@ -532,7 +546,7 @@ func (w *world) idleEvent() Event {
 	return nil
 }
 
-// used measures some of what runs: busy, idle, or not known.
+// used draws utilisation samples for some running tasks: busy, idle or unknown.
 func (w *world) used() Event {
 	var u Usage
 	took := 20 * time.Second
@@ -550,7 +564,7 @@ func (w *world) used() Event {
 	return u
 }
 
-// sample is one measure: of what may be resized, the same as long as it has its lease.
+// sample draws a utilisation. For a resizable task it is constant throughout a lease.
 func (w *world) sample(o work.Owner, took time.Duration) UsageSample {
 	x := UsageSample{o, took, pick(w, 0, 0, 0, 0.5, 1, -1), pick[int64](w, -1, 0, 20_000)}
 	if w.resizable && w.chance(80) {
@@ -568,19 +582,19 @@ func (w *world) exit(i int, x work.Exit) Event {
 // answer takes one pending command and answers it: well, badly, twice or never.
 func (w *world) answer() Event {
 	i := w.rng.IntN(len(w.pending))
-	if w.calm {
+	if w.faultFree {
 		i = 0
 	}
 	c := w.pending[i]
-	if w.calm || !w.chance(10) { // else it stays: it will be answered twice
+	if w.faultFree || !w.chance(10) { // else it stays: it will be answered twice
 		w.pending = slices.Delete(w.pending, i, i+1)
 	}
-	if !w.calm && w.chance(5) {
+	if !w.faultFree && w.chance(5) {
 		w.pending = append(w.pending, c)
 		return Progress{c.Owner, "it gets on"}
 	}
-	bad := !w.calm && w.chance(12)
-	if !w.calm && w.chance(4) {
+	bad := !w.faultFree && w.chance(12)
+	if !w.faultFree && w.chance(4) {
 		return nil // lost
 	}
 	if bad && c.Do == work.Resume && w.chance(50) {
@@ -603,14 +617,13 @@ func (w *world) answer() Event {
 	return Done(c, c.GPUIDs)
 }
 
-// drain makes everything outside behave and lets all work come to an end: no
-// accepted task may be left over.
+// drain stops injecting faults, and checks that every accepted task ends.
 func (w *world) drain() error {
-	w.calm = true
+	w.faultFree = true
 	clear(w.away)
 	w.partly = false
 	clear(w.broken)
-	clear(w.wants)
+	clear(w.driverVerdicts)
 	for _, g := range w.e.GPUs() {
 		if err := w.step(JudgeGPU{GPU: g.Number, By: "ann"}); err != nil {
 			return err
@@ -666,8 +679,7 @@ func (w *world) drain() error {
 	return fmt.Errorf("not done")
 }
 
-// done reports whether nothing is left but what can never be placed as things are, and
-// what comes after that.
+// done reports whether only unschedulable tasks and their dependents remain.
 func (w *world) done() bool {
 	for _, t := range w.e.Tasks() {
 		if t.State.Terminal() {
@@ -691,13 +703,14 @@ func (e *Engine) tamper(mutate func(Fact) Fact) {
 		return
 	}
 	e.step.record = func(f Fact) {
-		if f = mutate(f); f != nil {
+		f = mutate(f)
+		if f != nil {
 			e.record(f)
 		}
 	}
 }
 
-// history runs one random history with an optional planted bug.
+// history runs one random history with an optional mutation.
 func history(seed uint64, tamper func(*Engine) func(Fact) Fact) error {
 	w := newWorld(seed)
 	w.deep = seed%40 == 0
@@ -726,8 +739,8 @@ func (w *world) play(tamper func(*Engine) func(Fact) Fact) error {
 				return err
 			}
 		}
-		if len(w.tasks) > 0 && w.sitters.IntN(100) < 5 {
-			if err := w.step(Attend{w.tasks[w.sitters.IntN(len(w.tasks))], w.sitters.IntN(2) == 0}); err != nil {
+		if len(w.tasks) > 0 && w.terminals.IntN(100) < 5 {
+			if err := w.step(Attend{w.tasks[w.terminals.IntN(len(w.tasks))], w.terminals.IntN(2) == 0}); err != nil {
 				return err
 			}
 		}
@@ -738,7 +751,7 @@ func (w *world) play(tamper func(*Engine) func(Fact) Fact) error {
 			return err
 		}
 	}
-	if w.blind {
+	if w.skipComparison {
 		return w.drain()
 	}
 	if err := w.sameDecisions(); err != nil {

@@ -38,7 +38,8 @@ func (qu *quarantine) quarantinePart(p *Part, why string) {
 		if x := qu.inventory.Health(s.GPU); qu.cluster.GPUs[s.GPU].Health != gpu.HealthBroken && (x.Strikes == 0 || x.Until <= qu.now) {
 			qu.updateHealth(s.GPU, func(x *GPUChanged) {
 				x.Strikes++
-				x.Until, x.Doubt = qu.now.Add(backoff(x.Strikes)), why
+				x.Until = qu.now.Add(backoff(x.Strikes))
+				x.QuarantineReason = why
 			})
 		}
 	}
@@ -52,12 +53,12 @@ func failedEarly(ran time.Duration, x *work.Exit) bool {
 // blameGPU reports whether a task's failure is its GPU's fault, and quarantines the GPU if so.
 func (qu *quarantine) blameGPU(l *Lease, x *work.Exit) bool {
 	t := l.task
-	n := t.Only - 1
+	n := t.SoleGPU - 1
 	if n < 0 || l.Runs != 0 || !failedEarly(qu.now.Sub(t.Started), x) {
 		return false
 	}
 	if qu.inventory.Health(n).Crashes > 0 { // the task was the GPU's probation
-		if well, ill := qu.outcomesElsewhere(n, t); ill > 0 && ill >= well {
+		if healthy, failing := qu.outcomesElsewhere(n, t); failing > 0 && failing >= healthy {
 			return false
 		}
 	} else if !qu.onlyFailsHere(t, n) {
@@ -66,7 +67,7 @@ func (qu *quarantine) blameGPU(l *Lease, x *work.Exit) bool {
 	qu.updateHealth(n, func(x *GPUChanged) {
 		x.Crashes++
 		x.Until = qu.now.Add(min(time.Minute<<min(x.Crashes-1, 10), time.Hour))
-		x.Doubt = "tasks fail within seconds on this GPU but not on others; quarantined until " + x.Until.Text()
+		x.QuarantineReason = "tasks fail within seconds on this GPU but not on others; quarantined until " + x.Until.Text()
 	})
 	return true
 }
@@ -77,7 +78,7 @@ func (qu *quarantine) blameGPU(l *Lease, x *work.Exit) bool {
 func (qu *quarantine) onlyFailsHere(t *Task, n int) bool {
 	here := []*Task{t}
 	for _, o := range qu.recentlyEnded() {
-		if o.Only != n+1 {
+		if o.SoleGPU != n+1 {
 			continue
 		}
 		if len(here) == crashesToQuarantine || !failedEarly(o.lastRunTime(qu.now), o.Exit) {
@@ -88,12 +89,12 @@ func (qu *quarantine) onlyFailsHere(t *Task, n int) bool {
 	if len(here) < crashesToQuarantine {
 		return false
 	}
-	if well, ill := qu.outcomesElsewhere(n, here...); ill > 0 && ill >= well {
+	if healthy, failing := qu.outcomesElsewhere(n, here...); failing > 0 && failing >= healthy {
 		return false
 	}
 	proven := 0
 	for _, o := range here {
-		if well, ill := qu.outcomesElsewhere(n, o); well > ill {
+		if healthy, failing := qu.outcomesElsewhere(n, o); healthy > failing {
 			proven++
 		}
 	}
@@ -107,16 +108,16 @@ func (qu *quarantine) onlyFailsHere(t *Task, n int) bool {
 }
 
 // outcomesElsewhere counts the other GPUs on which similar tasks run well, and those on which they fail early.
-func (qu *quarantine) outcomesElsewhere(n int, failed ...*Task) (well, ill int) {
+func (qu *quarantine) outcomesElsewhere(n int, failed ...*Task) (healthy, failing int) {
 	var longest time.Duration
 	for _, o := range failed {
 		longest = max(longest, o.lastRunTime(qu.now))
 	}
 	seen := map[int]bool{} // by GPU: whether no such task failed there
 	see := func(o *Task, good bool) {
-		if o.Only > 0 && o.Only != n+1 && slices.ContainsFunc(failed, o.similarTo) {
-			was, known := seen[o.Only]
-			seen[o.Only] = good && (was || !known)
+		if o.SoleGPU > 0 && o.SoleGPU != n+1 && slices.ContainsFunc(failed, o.similarTo) {
+			was, known := seen[o.SoleGPU]
+			seen[o.SoleGPU] = good && (was || !known)
 		}
 	}
 	for _, o := range qu.recentlyEnded() {
@@ -133,12 +134,12 @@ func (qu *quarantine) outcomesElsewhere(n int, failed ...*Task) (well, ill int) 
 	}
 	for _, good := range seen { // order: counts
 		if good {
-			well++
+			healthy++
 		} else {
-			ill++
+			failing++
 		}
 	}
-	return well, ill
+	return healthy, failing
 }
 
 // recentlyEnded lists the tasks that ended within crashWindow, newest first.
@@ -171,7 +172,8 @@ func (qu *quarantine) startProbation(l *Lease) {
 		for _, s := range p.Slices {
 			if x := qu.inventory.Health(s.GPU); x.Crashes > 0 && x.Until == 0 {
 				qu.updateHealth(s.GPU, func(x *GPUChanged) {
-					x.Until, x.Doubt = qu.now.Add(probation), "tasks failed within seconds on this GPU; one task is testing it"
+					x.Until = qu.now.Add(probation)
+					x.QuarantineReason = "tasks failed within seconds on this GPU; one task is testing it"
 				})
 			}
 		}
@@ -180,20 +182,25 @@ func (qu *quarantine) startProbation(l *Lease) {
 
 // clearCrashes clears the record of a GPU on which a task has succeeded.
 func (qu *quarantine) clearCrashes(t *Task) {
-	if n := t.Only - 1; n >= 0 && qu.inventory.Health(n).Crashes > 0 && t.Started >= qu.inventory.Health(n).Since {
-		qu.updateHealth(n, func(x *GPUChanged) { x.Crashes, x.Until, x.Doubt = 0, 0, "" })
+	if n := t.SoleGPU - 1; n >= 0 && qu.inventory.Health(n).Crashes > 0 && t.Started >= qu.inventory.Health(n).Since {
+		qu.updateHealth(n, func(x *GPUChanged) {
+			x.Crashes = 0
+			x.Until = 0
+			x.QuarantineReason = ""
+		})
 	}
 }
 
 // release ends a GPU's quarantine, and clears its record if the task on probation still runs.
 func (qu *quarantine) release(n int) {
 	since := qu.inventory.Health(n).Since
-	well := slices.ContainsFunc(qu.leasesOnGPU(n), func(l *Lease) bool {
+	healthy := slices.ContainsFunc(qu.leasesOnGPU(n), func(l *Lease) bool {
 		return l.task.State == work.StateRunning && l.task.Started >= since && l.task.lastRunTime(qu.now) > earlyFailure
 	})
 	qu.updateHealth(n, func(x *GPUChanged) {
-		x.Until, x.Doubt = 0, ""
-		if well {
+		x.Until = 0
+		x.QuarantineReason = ""
+		if healthy {
 			x.Crashes = 0
 		}
 	})

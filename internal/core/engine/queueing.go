@@ -23,12 +23,14 @@ func (ps *poolStore) insert(t *Task) {
 	if t.State == work.Parked { // A woken task has a claim on its own GPUs, so it gets a line to itself.
 		t.kind.Host = -int(t.ID)
 	} else {
-		t.kind.Fixed, t.kind.Request = t.nonPreemptible(), queue.ShapeOf(t.pool.requestOf(t))
+		t.kind.NonPreemptible = t.nonPreemptible()
+		t.kind.Request = queue.ShapeOf(t.pool.requestOf(t))
 		if a := ps.arrays[t.Array]; a != nil && a.limit > 0 {
 			t.kind.Array = t.Array
 		}
 	}
-	t.item, t.inQueue = queue.Item{ID: t.ID, Turn: t.Turn}, true
+	t.item = queue.Item{ID: t.ID, Turn: t.Turn}
+	t.inQueue = true
 	added := t.pool.queue.Push(t.kind, t.item)
 	if added && t.kind.Host == 0 && t.Spec.Request.HostOnly() {
 		t.pool.hostOnly++
@@ -108,10 +110,10 @@ func (ps *poolStore) startTTL(t *Task) {
 
 // turn is a task's sort key within its tenant; lower goes first.
 func (ps *poolStore) turn(t *Task) work.Time {
-	p, said := t.pool, ps.predictor.queuedRunTime(t)
-	j := queue.Job{Since: t.Since, Priority: t.Spec.Priority, Rank: t.Spec.Rank, Latency: t.Spec.Class.Latency(), Length: said.Typical}
+	p, predicted := t.pool, ps.predictor.queuedRunTime(t)
+	j := queue.Job{Since: t.Since, Priority: t.Spec.Priority, Rank: t.Spec.Rank, Latency: t.Spec.Class.Latency(), Length: predicted.Typical}
 	if t.Spec.Deadline != 0 && p.HighPriority.Allows(t.Spec.Tenant) { // a deadline raises a task to high priority
-		j.Latest = t.Spec.Deadline - work.Time(said.P90)
+		j.Latest = t.Spec.Deadline - work.Time(predicted.P90)
 	}
 	return queue.Turn(j, p.priorityWeight())
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// TestReplayDropsDeadlines: who only replays facts keeps no deadline that has passed.
+// TestReplayDropsDeadlines checks that a follower does not accumulate expired timers.
 func TestReplayDropsDeadlines(t *testing.T) {
 	w, inv := fleet(1)
 	now, leads, follows := work.Time(1), New(testConfig()), New(testConfig())

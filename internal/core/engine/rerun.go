@@ -47,8 +47,8 @@ func (ad *admission) newestRerun(t *Task) *Task {
 	return t
 }
 
-// PlanRerun works out how to submit an ended task again. With wholeArray it does so for all failed
-// and expired tasks of its array, which keep their indices and their limit.
+// planRerun prepares the resubmission of an ended task. With wholeArray it includes all failed and expired tasks
+// of its array, which keep their indices and their limit.
 func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 	switch {
 	case t.Spec.External():
@@ -71,18 +71,25 @@ func (ad *admission) planRerun(t *Task, wholeArray bool) (Rerun, error) {
 			return Rerun{}, err
 		}
 		a.Limit = s.Array.Limit
-		s.Array, tasks, ev.Left = &a, tasks[:n], len(tasks)-n
+		s.Array = &a
+		ev.Left = len(tasks) - n
+		tasks = tasks[:n]
 	}
 	for _, x := range tasks {
 		ev.Of = append(ev.Of, x.ID)
 	}
-	s.Key, s.Trace, s.Hold, s.TTL = "", "", false, cmp.Or(s.TTL, -1)
-	s.Begin, s.Scripts = 0, nil
+	s.Key = ""
+	s.Trace = ""
+	s.Hold = false
+	s.TTL = cmp.Or(s.TTL, -1)
+	s.Begin = 0
+	s.Scripts = nil
 	if s.Deadline <= ad.now {
 		s.Deadline = 0
 	}
 	if s.Granted { // an operator allowed that for one task
-		s.Granted, s.MaxRuntime = false, 0
+		s.Granted = false
+		s.MaxRuntime = 0
 	}
 	s.AfterAny, _ = ad.rerunAfter(s.AfterAny)
 	s.AfterFailure, _ = ad.rerunAfter(s.AfterFailure)

@@ -12,7 +12,7 @@ import (
 // of their indices exactly once.
 func TestRerunScatteredArray(t *testing.T) {
 	for seed := range uint64(6) {
-		m := newMill(seed, Config{Models: testModels}, nil)
+		m := newHarness(seed, Config{Models: testModels}, nil)
 		m.setUp(work.Pool{TTL: time.Hour}, 1, 1, work.Tenant{Name: "a"}, work.Tenant{Name: "b"})
 		m.submit(work.Spec{Tenant: "b", Request: work.Request{GPUs: 1}}, 100*time.Hour)
 		array := &work.Array{First: 7, Last: 1500, Step: 1 + int(seed%2)}

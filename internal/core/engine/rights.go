@@ -64,7 +64,7 @@ func (x *preemptor) quotasAllow(victims []recall.Victim) bool {
 			byTenant[v.Tenant] = append(byTenant[v.Tenant], v.Parts)
 		}
 	}
-	for tenant, lost := range byTenant { // order: only a yes or no comes out
+	for tenant, lost := range byTenant { // order: the result is a boolean
 		if !x.pe.quota.MayLose(tenant, lost, x.keptFrom, x.lastResort) {
 			return false
 		}

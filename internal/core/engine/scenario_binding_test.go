@@ -10,7 +10,7 @@ import (
 )
 
 // bindingEvent reads the directives with which a cluster reports on pods. It returns nil for others.
-func (s *story) bindingEvent(t *testing.T, d *datadriven.TestData) Event {
+func (s *scenario) bindingEvent(t *testing.T, d *datadriven.TestData) Event {
 	switch d.Cmd {
 	case "bound": // [gpus=]; lines: OWNER [HOST]
 		var ev Rebind
@@ -44,7 +44,7 @@ func (s *story) bindingEvent(t *testing.T, d *datadriven.TestData) Event {
 	return nil
 }
 
-func (s *story) bindingFact(f Fact) string {
+func (s *scenario) bindingFact(f Fact) string {
 	switch f := f.(type) {
 	case Rebound:
 		line := fmt.Sprintf("%s is on %s", f.Owner, s.host(f.Part.Host))

@@ -13,7 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// words are the arguments of a directive that are no settings.
+// words returns the positional arguments of a directive.
 func words(d *datadriven.TestData) (out []string) {
 	for _, a := range d.CmdArgs {
 		if len(a.Vals) == 0 {
@@ -24,7 +24,7 @@ func words(d *datadriven.TestData) (out []string) {
 }
 
 // verdict changes what the driver wants done with GPUs: ID VERDICT [WORD…].
-func (s *story) verdict(w []string) {
+func (s *scenario) verdict(w []string) {
 	for _, h := range s.hosts {
 		for _, g := range h.GPUs {
 			if ok, err := path.Match(w[0], g.ID); !ok || err != nil {
@@ -42,7 +42,7 @@ func (s *story) verdict(w []string) {
 }
 
 // fault is a fault on a GPU: ID [task=] [ago=].
-func (s *story) fault(t *testing.T, d *datadriven.TestData) Fault {
+func (s *scenario) fault(t *testing.T, d *datadriven.TestData) Fault {
 	var ago time.Duration
 	duration(t, d, "ago", &ago)
 	f := Fault{ID: d.CmdArgs[0].Key, At: s.now - work.Time(ago), Code: "XID 31", What: "GPU memory page fault"}
@@ -54,7 +54,7 @@ func (s *story) fault(t *testing.T, d *datadriven.TestData) Fault {
 }
 
 // refit gives a host other CPU, memory or GPUs.
-func (s *story) refit(t *testing.T, d *datadriven.TestData) {
+func (s *scenario) refit(t *testing.T, d *datadriven.TestData) {
 	h := &s.hosts[slices.IndexFunc(s.hosts, func(h gpu.HostInfo) bool { return h.Name == d.CmdArgs[0].Key })]
 	model := h.GPUs[0].Model
 	d.MaybeScanArgs(t, "model", &model)
@@ -77,7 +77,7 @@ func (s *story) refit(t *testing.T, d *datadriven.TestData) {
 	}
 }
 
-func (s *story) healthFact(f Fact) string {
+func (s *scenario) healthFact(f Fact) string {
 	switch f := f.(type) {
 	case HostSet:
 		if f.Info.Name == "" {
@@ -105,7 +105,7 @@ func (s *story) healthFact(f Fact) string {
 	return fmt.Sprintf("%+v", f)
 }
 
-func (s *story) health() string {
+func (s *scenario) health() string {
 	var b strings.Builder
 	for _, g := range s.e.GPUs() {
 		h, faults := s.e.HealthOf(g.Number), s.e.FaultsOf(g.Number)

@@ -9,9 +9,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// What the scenarios and histories about modes read and show.
+// This file has the helpers for scenarios and random histories that change pool modes.
 
-// orShadow is shadow now and then in place of static, which behaves alike.
+// orShadow sometimes replaces static mode with shadow mode, which makes the same decisions.
 func (w *world) orShadow(m work.PoolMode) work.PoolMode {
 	if m == work.Static && w.modes.IntN(2) == 0 {
 		return work.Shadow
@@ -29,7 +29,7 @@ func modeLine(f ModeSet) string {
 }
 
 // repeat plays directives again and again.
-func (s *story) repeat(t *testing.T, d *datadriven.TestData) (last string) {
+func (s *scenario) repeat(t *testing.T, d *datadriven.TestData) (last string) {
 	for range number(t, d, 0) {
 		last = ""
 		for line := range strings.Lines(d.Input) {

@@ -16,13 +16,12 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// TestScenarios plays the stories in testdata/scenarios. Run with -rewrite to
-// take what comes out as what is wanted, and then read the difference.
+// TestScenarios runs the scripts in testdata/scenarios. Use -rewrite to update their expected output, and review
+// the diff.
 //
-// Every directive is one event; its output is the reply ("= task 1" or "! code:
-// message"), the facts ("+") and the commands (">"). After each event all
-// invariants are checked, and at the end of a file that replay and a restored
-// snapshot give the same state. The directives are the methods of story.
+// Each directive is one event. Its output is the reply ("= task 1" or "! code: message"), the facts ("+") and the
+// commands (">"). All invariants are checked after each event, and replay and restore at the end of a file. The
+// methods of scenario implement the directives.
 func TestScenarios(t *testing.T) {
 	files, err := filepath.Glob("../../../testdata/scenarios/*.txt")
 	if err != nil || len(files) == 0 {
@@ -39,8 +38,8 @@ func TestScenarios(t *testing.T) {
 	}
 }
 
-// story is an engine with a script, and with the answers that are due to it.
-type story struct {
+// scenario is the engine of one script, and its unanswered commands.
+type scenario struct {
 	e      *Engine
 	ledger *Ledger
 	cfg    Config
@@ -54,12 +53,12 @@ type story struct {
 	due    []work.Want
 }
 
-func newStory(cfg Config) *story {
-	return &story{e: New(cfg), ledger: NewLedger(cfg), cfg: cfg, now: work.TimeOf(time.Date(2026, 12, 1, 8, 0, 0, 0, time.UTC)),
+func newStory(cfg Config) *scenario {
+	return &scenario{e: New(cfg), ledger: NewLedger(cfg), cfg: cfg, now: work.TimeOf(time.Date(2026, 12, 1, 8, 0, 0, 0, time.UTC)),
 		away: map[string]bool{}, mute: map[string]bool{}, broken: map[string]string{}, wants: map[string]Verdict{}}
 }
 
-func (s *story) directive(t *testing.T, d *datadriven.TestData) string {
+func (s *scenario) directive(t *testing.T, d *datadriven.TestData) string {
 	switch d.Cmd {
 	case "config": // alloc-timeout= alloc-retries= keep-ended= grace=; starts over
 		cfg := s.cfg
@@ -108,7 +107,7 @@ func (s *story) directive(t *testing.T, d *datadriven.TestData) string {
 	return s.step(t, ev)
 }
 
-func (s *story) step(t *testing.T, ev Event) string {
+func (s *scenario) step(t *testing.T, ev Event) string {
 	t.Helper()
 	out := s.e.Step(s.now, ev)
 	var b strings.Builder
@@ -143,7 +142,7 @@ func (s *story) step(t *testing.T, ev Event) string {
 }
 
 // event reads the directives that are events.
-func (s *story) event(t *testing.T, d *datadriven.TestData) Event {
+func (s *scenario) event(t *testing.T, d *datadriven.TestData) Event {
 	switch d.Cmd {
 	case "pools": // lines: NAME [hosts=PATTERN,…] [mode=static] [ttl=1h], and what poolRule knows
 		return SetPools{s.pools(t, d)}
@@ -267,7 +266,7 @@ func (s *story) event(t *testing.T, d *datadriven.TestData) Event {
 }
 
 // answer reads the directives TASK [member=] [epoch=] that drivers and runners give.
-func (s *story) answer(t *testing.T, d *datadriven.TestData) Event {
+func (s *scenario) answer(t *testing.T, d *datadriven.TestData) Event {
 	id := work.TaskID(number(t, d, 0))
 	o := work.Owner{Task: id, Epoch: s.epoch(t, d, id)}
 	d.MaybeScanArgs(t, "member", &o.Member)
@@ -331,7 +330,7 @@ func answers(ev Event, c work.Want) bool {
 	return said == fmt.Sprintf("%T", Done(c, nil)) || said == fmt.Sprintf("%T", Failed(c, ""))
 }
 
-func (s *story) used(t *testing.T, d *datadriven.TestData) Event {
+func (s *scenario) used(t *testing.T, d *datadriven.TestData) Event {
 	id := work.TaskID(number(t, d, 0))
 	took, mem := 5*time.Second, int64(0)
 	duration(t, d, "for", &took)
@@ -350,7 +349,7 @@ func (s *story) used(t *testing.T, d *datadriven.TestData) Event {
 	return u
 }
 
-func (s *story) obey(t *testing.T) string {
+func (s *scenario) obey(t *testing.T) string {
 	var b strings.Builder
 	for len(s.due) > 0 {
 		c := s.due[0]
@@ -367,7 +366,7 @@ func (s *story) obey(t *testing.T) string {
 	return b.String()
 }
 
-func (s *story) pools(t *testing.T, d *datadriven.TestData) (pools []work.Pool) {
+func (s *scenario) pools(t *testing.T, d *datadriven.TestData) (pools []work.Pool) {
 	for line := range strings.Lines(d.Input) {
 		name, args, err := datadriven.ParseLine(line)
 		if err != nil {
@@ -499,7 +498,7 @@ func poolRule(p *work.Pool, a datadriven.CmdArg) (err error) {
 //	sharing       mps|slices
 //	observe
 //	part-of-it: the site sees nothing of what there is, and knows that it does not see it all
-func (s *story) inventory(t *testing.T, d *datadriven.TestData) Event {
+func (s *scenario) inventory(t *testing.T, d *datadriven.TestData) Event {
 	switch d.Cmd {
 	case "hosts":
 		for line := range strings.Lines(d.Input) {
@@ -580,7 +579,7 @@ func hostInfo(t *testing.T, line string) gpu.HostInfo {
 	return h
 }
 
-// cutAs is the model of a GPU that is cut for good, by its name.
+// cutAs returns the model with the static MIG layout that its name describes.
 func cutAs(e *Engine, name string) (gpu.Model, bool) {
 	key, layout, cut := strings.Cut(name, "-MIG-")
 	_, of := e.cluster.Model(key)
@@ -590,7 +589,7 @@ func cutAs(e *Engine, name string) (gpu.Model, bool) {
 	instances := map[string]int{}
 	for text := range strings.SplitSeq(layout, "-") {
 		count, profile, _ := strings.Cut(text, "x")
-		instances[profile], _ = strconv.Atoi(count) // else it is not known, as the scenario says then
+		instances[profile], _ = strconv.Atoi(count) // On an error, the scenario reports an unknown model.
 	}
 	ms, ok := of.Model.CutAs(instances, 1)
 	return ms[0], ok
@@ -605,16 +604,16 @@ func cores(t *testing.T, s string) int64 {
 }
 
 // spec reads TENANT [gpus=] [isolation=] [members=] [cpu=] [mem=] [pool=]
-// [priority=] [ttl=] [lease=] [key=] [name=], and what habit knows.
-func (s *story) spec(t *testing.T, d *datadriven.TestData) work.Spec {
+// [priority=] [ttl=] [lease=] [key=] [name=], and the options of taskOption.
+func (s *scenario) spec(t *testing.T, d *datadriven.TestData) work.Spec {
 	return readSpec(t, d, s.now)
 }
 
-// habit reads [class=] [max-runtime=] [retries=] [estimate=] [checkpoint=] [deadline=FROM-NOW]
+// taskOption reads [class=] [max-runtime=] [retries=] [estimate=] [checkpoint=] [deadline=FROM-NOW]
 // [grace=] [after=TASK,…] [after-any=TASK,…] [hold] [array=FIRST-LAST] [on-idle=] [on-resize=]
 // [signal=] [min=] [max=] [no-share] [no-preempt] [label=KEY:VALUE] [terminal=COLSxROWS], and after
 // gpus= [hosts=NAME,…].
-func habit(s *work.Spec, key, v string, now work.Time) (err error) {
+func taskOption(s *work.Spec, key, v string, now work.Time) (err error) {
 	switch key {
 	case "class":
 		s.Class = work.Class(v)
@@ -729,7 +728,10 @@ func readSpec(t *testing.T, d *datadriven.TestData, now work.Time) work.Spec {
 		switch a.Key {
 		case "gpus":
 			r, parseErr := work.ParseGPUs(v)
-			r.Isolation, r.Members, r.CPUMilli, r.MemMiB = s.Request.Isolation, s.Request.Members, s.Request.CPUMilli, s.Request.MemMiB
+			r.Isolation = s.Request.Isolation
+			r.Members = s.Request.Members
+			r.CPUMilli = s.Request.CPUMilli
+			r.MemMiB = s.Request.MemMiB
 			s.Request, err = r, parseErr
 		case "isolation":
 			s.Request.Isolation = work.Isolation(v)
@@ -757,7 +759,7 @@ func readSpec(t *testing.T, d *datadriven.TestData, now work.Time) work.Spec {
 			uid, err = strconv.Atoi(v)
 			s.User = &work.User{UID: uint32(uid)}
 		default:
-			err = habit(&s, a.Key, v, now)
+			err = taskOption(&s, a.Key, v, now)
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -778,7 +780,7 @@ func number(t *testing.T, d *datadriven.TestData, i int) int {
 }
 
 // epoch is the one that is named, else the task's newest.
-func (s *story) epoch(t *testing.T, d *datadriven.TestData, id work.TaskID) uint32 {
+func (s *scenario) epoch(t *testing.T, d *datadriven.TestData, id work.TaskID) uint32 {
 	epoch := uint64(0)
 	if x := s.e.Task(id); x != nil {
 		epoch = uint64(x.Epoch)

@@ -14,7 +14,7 @@ import (
 
 // The lines that a scenario shows.
 
-func (s *story) fact(f Fact) string {
+func (s *scenario) fact(f Fact) string {
 	switch f := f.(type) {
 	case PoolSet:
 		if f.Pool.Place == work.PoolGone {
@@ -181,7 +181,7 @@ func (s *story) fact(f Fact) string {
 	return fmt.Sprintf("%s %+v", f.Kind(), f)
 }
 
-func (s *story) reserved(f Reserved) string {
+func (s *scenario) reserved(f Reserved) string {
 	if len(f.Parts) == 0 {
 		return fmt.Sprintf("the reservation for task %d is dropped", f.Task)
 	}
@@ -207,9 +207,9 @@ func (s *story) reserved(f Reserved) string {
 	return line
 }
 
-func (s *story) host(n int) string { return s.e.Hosts()[n].Info.Name }
+func (s *scenario) host(n int) string { return s.e.Hosts()[n].Info.Name }
 
-func (s *story) part(p work.Part) string {
+func (s *scenario) part(p work.Part) string {
 	var slices []string
 	for _, x := range p.Slices {
 		slices = append(slices, x.String())
@@ -254,8 +254,8 @@ func commandLine(c work.Want) string {
 	return fmt.Sprintf("%s %s", c.Do, c.Owner)
 }
 
-// view answers the directives that only look.
-func (s *story) view(t *testing.T, d *datadriven.TestData) string {
+// view implements the read-only directives.
+func (s *scenario) view(t *testing.T, d *datadriven.TestData) string {
 	var b strings.Builder
 	switch d.Cmd {
 	case "explain": // TASK
@@ -273,13 +273,13 @@ func (s *story) view(t *testing.T, d *datadriven.TestData) string {
 		for _, w := range x.Sooner {
 			fmt.Fprintln(&b, "sooner:", w)
 		}
-	case "starts": // TASK: when it is expected to
+	case "starts": // TASK: its estimated start
 		x, err := s.e.Explain(work.TaskID(number(t, d, 0)))
 		if err != nil || x.Start.Likely == 0 {
 			return fmt.Sprintln("not known", err)
 		}
 		return fmt.Sprintf("in %s, at the latest in %s\n", x.Start.Likely.Sub(s.now), x.Start.Late.Sub(s.now))
-	case "health": // of every GPU that is not well, or of which faults were reported
+	case "health": // lists the GPUs that are unhealthy or have faults
 		return s.health()
 	case "enforced": // TASK
 		return fmt.Sprintln(s.e.Task(work.TaskID(number(t, d, 0))).Lease().Enforcement())
@@ -305,7 +305,7 @@ func (s *story) view(t *testing.T, d *datadriven.TestData) string {
 			}
 			b.WriteString("\n")
 		}
-	case "line": // [POOL]: who is next
+	case "line": // [POOL]: the order of the queue
 		pool := "p"
 		if len(d.CmdArgs) > 0 {
 			pool = d.CmdArgs[0].Key

@@ -233,15 +233,15 @@ func (sc *scheduler) tryPreemptors(p *pool) {
 
 // backfillShortTasks starts tasks on reserved GPUs until the reservation starts.
 func (sc *scheduler) backfillShortTasks(p *pool) {
-	const looks = 16 // tasks tried in each line
+	const maxTries = 16 // tasks tried in each line
 	r := p.backfillReservation()
 	if r == nil || r.At <= sc.now || !sc.backfill.hasIdleGPUs(r) {
 		return
 	}
 	sc.suspend(r)
-	var few [looks]queue.Item
+	var buf [maxTries]queue.Item
 	for _, line := range p.backfillLines {
-		for _, x := range append(few[:0], line.Items()[:min(looks, line.Len())]...) {
+		for _, x := range append(buf[:0], line.Items()[:min(maxTries, line.Len())]...) {
 			if t := sc.tasks[x.ID]; sc.backfill.mayBackfill(t, r) && sc.tryPlace(p, t, r) == noCapacity {
 				break
 			}

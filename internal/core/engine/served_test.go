@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestServed: models are kept over a restart, from the facts as from a snapshot, and change by name.
+// TestServed checks that model definitions are replaced by name, and survive replay and restore.
 func TestServed(t *testing.T) {
 	e := New(Config{})
 	var facts []Fact

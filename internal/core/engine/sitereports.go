@@ -177,7 +177,8 @@ func exitReason(l *Lease, x work.Exit) work.Reason {
 }
 
 func (sr *siteReports) memberEnded(l *Lease, i int, exit work.Exit) {
-	exit.Used, l.task.sampled = exit.Used.Plus(l.task.sampled), nil
+	exit.Used = exit.Used.Plus(l.task.sampled)
+	l.task.sampled = nil
 	sr.emit(Exited{l.owner(i), exit})
 	if l.Parts[i].Phase == PhaseFreeing {
 		sr.lifecycle.free(l, i)
@@ -197,8 +198,8 @@ func (sr *siteReports) memberFailed(l *Lease, ev ProcessExited) {
 		}
 	}
 	r.Msg += l.task.faultBeforeExit(sr.now)
-	if sr.quarantine.blameGPU(l, &ev.Exit) && l.task.Struck == 0 && !l.task.Finished && l.task.Spec.Class != work.Interactive {
-		sr.lifecycle.close(l, work.Queued, work.Reasonf(work.GPUFailed, "%s on GPU %d, where tasks that run elsewhere fail within seconds: it is requeued for another GPU", r.Msg, l.task.Only-1))
+	if sr.quarantine.blameGPU(l, &ev.Exit) && l.task.GPUFailures == 0 && !l.task.Finished && l.task.Spec.Class != work.Interactive {
+		sr.lifecycle.close(l, work.Queued, work.Reasonf(work.GPUFailed, "%s on GPU %d, where tasks that run elsewhere fail within seconds: it is requeued for another GPU", r.Msg, l.task.SoleGPU-1))
 		return
 	}
 	if n := l.task.Retried + 1; n <= l.task.Spec.Retries {
@@ -233,7 +234,7 @@ func (sr *siteReports) requeueAfterPoll(t *Task) {
 // distrustEarlyExits is called when a server takes over: another one may have sent the signals
 // for leases that were closed before now, which this server's sites cannot know.
 func (sr *siteReports) distrustEarlyExits() {
-	for _, l := range sr.leases.byKey { // order: each by itself
+	for _, l := range sr.leases.byKey { // order: the iterations are independent
 		if l.notice.unsignalled < sr.now {
 			l.notice.unsignalled = 0
 		}

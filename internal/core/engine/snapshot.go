@@ -35,9 +35,9 @@ type smallState struct {
 	Tenants  []work.Tenant      `json:"tenants"`
 	Defaults work.Tenant        `json:"tenant_defaults,omitzero"`
 	inventory.Devices
-	CopyRates map[string]elastic.CopyRate `json:"copy_rates,omitempty"`
-	Accounts  []quota.AccountState        `json:"accounts,omitempty"`
-	Lines     []poolState                 `json:"lines,omitempty"` // in the order of Pools
+	CopyRates  map[string]elastic.CopyRate `json:"copy_rates,omitempty"`
+	Accounts   []quota.AccountState        `json:"accounts,omitempty"`
+	PoolStates []poolState                 `json:"lines,omitempty"` // in the order of Pools
 	registry.Contents
 	booking.Entries
 }
@@ -53,8 +53,8 @@ type bulkState struct {
 
 // State is a copy of the whole state. It may be encoded concurrently with further Steps.
 type State struct {
-	few  []byte    // encoded
-	many bulkState // copied
+	small []byte    // encoded
+	bulk  bulkState // copied
 }
 
 // Snapshot writes the whole state. It costs a walk over everything.
@@ -73,12 +73,12 @@ func (x bulkState) sort() {
 
 // Encode writes the state as Restore reads it.
 func (s State) Encode() ([]byte, error) {
-	s.many.sort()
-	b, err := json.Marshal(s.many)
+	s.bulk.sort()
+	b, err := json.Marshal(s.bulk)
 	if err != nil {
 		return nil, err
 	}
-	return slices.Concat(s.few[:len(s.few)-1], []byte{','}, b[1:]), nil
+	return slices.Concat(s.small[:len(s.small)-1], []byte{','}, b[1:]), nil
 }
 
 // State copies the whole state, which is much cheaper than encoding it.
@@ -100,9 +100,9 @@ func (e *Engine) bulkState() bulkState {
 
 // copied makes all copies in one allocation.
 func copied[T any](n int, all iter.Seq[*T], copyTo func(from, to *T)) []*T {
-	room, out := make([]T, n), make([]*T, 0, n)
+	backing, out := make([]T, n), make([]*T, 0, n)
 	for x := range all {
-		to := &room[len(out)]
+		to := &backing[len(out)]
 		copyTo(x, to)
 		out = append(out, to)
 	}
@@ -140,7 +140,8 @@ func restore(cfg Config, s snapshot) (e *Engine, err error) {
 	if e.predictor.forecast, err = forecast.Restore(cfg.Forecast, s.Forecast); err != nil {
 		return nil, fmt.Errorf("the snapshot is not usable: %w", err)
 	}
-	e.now, e.settledAt = s.Now, never
+	e.now = s.Now
+	e.settledAt = never
 	for _, m := range s.Models {
 		if err := m.Validate(); err != nil { // the size of its tables follows from it
 			return nil, fmt.Errorf("the snapshot is not usable: %w", err)

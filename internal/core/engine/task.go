@@ -15,25 +15,25 @@ import (
 // Task is a unit of work and its state. The exported fields are stored in snapshots. taskStore owns the
 // fields that are declared here, and each embedded struct names its own owner.
 type Task struct {
-	ID        work.TaskID       `json:"id"`
-	Spec      *work.Spec        `json:"spec"` // immutable: facts and commands share it
-	State     work.State        `json:"state"`
-	Reason    work.Reason       `json:"reason"`
-	Submitted work.Time         `json:"submitted"`
-	Since     work.Time         `json:"since,omitempty"`   // its age in the queue counts from here: submission, or the end of a hold or dependency
-	Started   work.Time         `json:"started,omitempty"` // when it last began to run
-	Ended     work.Time         `json:"ended,omitempty"`
-	Failures  int               `json:"failures,omitempty"` // allocations that failed
-	Preempted int               `json:"preempted,omitempty"`
-	Said      forecast.Forecast `json:"said"`              // the run time predicted at submission
-	Ran       time.Duration     `json:"ran,omitempty"`     // run time in earlier attempts
-	Saved     time.Duration     `json:"saved,omitempty"`   // the part of Ran that checkpoints preserved
-	Checked   work.Time         `json:"checked,omitempty"` // its last reported checkpoint
-	Array     work.TaskID       `json:"array,omitempty"`   // the first task of its array
-	Index     int               `json:"index,omitempty"`   // in its array
-	Held      bool              `json:"held,omitempty"`    // on hold
-	Amended   bool              `json:"amended,omitempty"` // it was changed since it was submitted
-	Awaits    int               `json:"awaits,omitempty"`  // unfinished dependencies
+	ID             work.TaskID       `json:"id"`
+	Spec           *work.Spec        `json:"spec"` // immutable: facts and commands share it
+	State          work.State        `json:"state"`
+	Reason         work.Reason       `json:"reason"`
+	Submitted      work.Time         `json:"submitted"`
+	Since          work.Time         `json:"since,omitempty"`   // its age in the queue counts from here: submission, or the end of a hold or dependency
+	Started        work.Time         `json:"started,omitempty"` // when it last began to run
+	Ended          work.Time         `json:"ended,omitempty"`
+	Failures       int               `json:"failures,omitempty"` // allocations that failed
+	Preempted      int               `json:"preempted,omitempty"`
+	Said           forecast.Forecast `json:"said"`              // the run time predicted at submission
+	Ran            time.Duration     `json:"ran,omitempty"`     // run time in earlier attempts
+	Saved          time.Duration     `json:"saved,omitempty"`   // the part of Ran that checkpoints preserved
+	CheckpointedAt work.Time         `json:"checked,omitempty"` // its last reported checkpoint
+	Array          work.TaskID       `json:"array,omitempty"`   // the first task of its array
+	Index          int               `json:"index,omitempty"`   // in its array
+	Held           bool              `json:"held,omitempty"`    // on hold
+	Amended        bool              `json:"amended,omitempty"` // it was changed since it was submitted
+	Awaits         int               `json:"awaits,omitempty"`  // unfinished dependencies
 
 	RerunOf  work.TaskID `json:"rerun_of,omitempty"` // the ended task that it replaces
 	RerunAs  work.TaskID `json:"rerun_as,omitempty"` // the task that replaces it
@@ -51,9 +51,9 @@ type Task struct {
 	Size    *work.Request `json:"size,omitempty"`     // what it was resized to; nil = as submitted
 	SizedBy string        `json:"sized_by,omitempty"` // the user who pinned that size, if any
 	Plan    *Plan         `json:"plan,omitempty"`     // an announced restart
-	Told    Told          `json:"told,omitzero"`
+	Told    Warnings      `json:"told,omitzero"`
 	Left    work.Time     `json:"left,omitempty"` // since when its terminal is detached; 0 if attached or it has none
-	Shade   Shade         `json:"shade,omitzero"`
+	Shade   ShadowState   `json:"shade,omitzero"`
 
 	Retried int        `json:"retried,omitempty"` // retries after its own failures
 	Faults  int        `json:"faults,omitempty"`  // reported on its slices
@@ -87,18 +87,18 @@ type leaseState struct {
 	Exit     *work.Exit  `json:"exit,omitempty"`  // of the member that decided the end
 	Used     *work.Usage `json:"used,omitempty"`  // by the members that have ended
 	Backfill Backfill    `json:"backfill,omitzero"`
-	Only     int         `json:"only,omitempty"` // 1 + its last GPU; 0 if it had none or several
+	SoleGPU  int         `json:"only,omitempty"` // 1 + its last GPU; 0 if it had none or several
 
-	Awake bool         `json:"awake,omitempty"` // it is parked and has been woken
-	Home  []work.Slice `json:"home,omitempty"`  // its old slices, while it wakes on other GPUs
-	Homed bool         `json:"homed,omitempty"` // it can resume only on its old GPUs
-	Moved work.Time    `json:"moved,omitempty"` // when it was last parked, resized or moved
-	Moves int          `json:"moves,omitempty"` // how often
-	Stuck int          `json:"stuck,omitempty"` // consecutive failed moves
-	Again []work.Time  `json:"again,omitempty"` // restarts for a resize or a move within the last hour
+	Awake        bool         `json:"awake,omitempty"` // it is parked and has been woken
+	Home         []work.Slice `json:"home,omitempty"`  // its old slices, while it wakes on other GPUs
+	PinnedToHome bool         `json:"homed,omitempty"` // it can resume only on its old GPUs
+	Moved        work.Time    `json:"moved,omitempty"` // when it was last parked, resized or moved
+	Moves        int          `json:"moves,omitempty"` // how often
+	FailedMoves  int          `json:"stuck,omitempty"` // consecutive failed moves
+	Restarts     []work.Time  `json:"again,omitempty"` // restarts for a resize or a move within the last hour
 
 	Drained     int `json:"drained,omitempty"`     // attempts that ended because a GPU was drained or broke
-	Struck      int `json:"struck,omitempty"`      // consecutive GPU failures soon after its start
+	GPUFailures int `json:"struck,omitempty"`      // consecutive GPU failures soon after its start
 	Interrupted int `json:"interrupted,omitempty"` // attempts that ran until their host went down
 
 	lease       *Lease // nil while queued and after the end
@@ -132,15 +132,15 @@ type Plan struct {
 	Reason work.Reason   `json:"reason"`
 }
 
-// Told is the deadlines that a task was warned of. No earlier one is enforced.
-type Told struct {
+// Warnings is the deadlines that a task was warned of. No earlier one is enforced.
+type Warnings struct {
 	Run  work.Time `json:"run,omitempty"`
 	Idle work.Time `json:"idle,omitempty"`
 }
 
-// Shade is what has been reported about a task in a pool in shadow mode.
-type Shade struct {
-	Told bool `json:"told,omitempty"` // it was reported that the task would be parked
+// ShadowState is what has been reported about a task in a pool in shadow mode.
+type ShadowState struct {
+	WouldPark bool `json:"told,omitempty"` // it was reported that the task would be parked
 }
 
 func (t *Task) compare(u *Task) int { return cmp.Compare(t.ID, u.ID) }
@@ -228,7 +228,7 @@ func (t *Task) onIdle() work.IdleAction {
 
 // exempt reports whether the pool exempts the task's tenant or one of its labels from reclaiming.
 func (t *Task) exempt() bool {
-	for k, v := range t.Spec.Labels { // order: only a yes or no comes out
+	for k, v := range t.Spec.Labels { // order: the result is a boolean
 		if len(t.pool.Elastic.Exempt) > 0 && slices.Contains(t.pool.Elastic.Exempt, k+"="+v) {
 			return true
 		}
@@ -257,13 +257,13 @@ func (t *Task) resizable() bool {
 func (t *Task) mayRestart(now work.Time) bool {
 	x := t.pool.Elastic
 	return t.Spec.OnResize == work.ResizeRestart && !t.Spec.NoPreempt &&
-		countLastHour(t.Again, now) < cmp.Or(x.PerTask, 2) && countLastHour(t.pool.Restarts, now) < cmp.Or(x.PerHour, 60)
+		countLastHour(t.Restarts, now) < cmp.Or(x.PerTask, 2) && countLastHour(t.pool.Restarts, now) < cmp.Or(x.PerHour, 60)
 }
 
 // cooldown is the least time between two moves of a task. It doubles with each failure, so that one task that cannot
 // be suspended does not make its pool fall back to static mode.
 func (t *Task) cooldown() time.Duration {
-	return cmp.Or(t.pool.Elastic.Cooldown, 2*time.Minute) << min(t.Stuck, 8)
+	return cmp.Or(t.pool.Elastic.Cooldown, 2*time.Minute) << min(t.FailedMoves, 8)
 }
 
 // restartNotice is how long in advance a restart is announced.
@@ -274,9 +274,9 @@ func (t *Task) returnWithin() time.Duration {
 	return cmp.Or(t.Spec.Grace, t.Spec.LeaseTTL)
 }
 
-func (t *Task) whyParkedIdle(forWhom string, now work.Time) work.Reason {
+func (t *Task) whyParkedIdle(cause string, now work.Time) work.Reason {
 	return work.Reasonf(work.Idle, "parked because its GPUs were idle for %s%s%s; resume it with gpupool task wake %d",
-		inSeconds(now.Sub(t.Use.Since)), loadedNote(t.Use), forWhom, t.ID)
+		inSeconds(now.Sub(t.Use.Since)), loadedNote(t.Use), cause, t.ID)
 }
 
 // lendable reports whether the task would be parked if it were idle in a dynamic pool.
@@ -290,7 +290,7 @@ func (t *Task) gpuFailureStreak(now work.Time) int {
 	if t.State != work.Starting && now >= t.Started.Add(gpuFailureWindow) {
 		return 0
 	}
-	return t.Struck + 1
+	return t.GPUFailures + 1
 }
 
 // gpuFailureWindow is how long after its start a GPU failure counts against a task.

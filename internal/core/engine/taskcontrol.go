@@ -85,7 +85,8 @@ func (tc *taskControl) amend(t *Task, ev Change) error {
 	}
 	f := unchanged(t, "")
 	was := f
-	f.Request, f.Begin = ev.Request, ev.Begin
+	f.Request = ev.Request
+	f.Begin = ev.Begin
 	if ev.Priority != nil {
 		f.Priority = *ev.Priority
 	}

@@ -45,7 +45,8 @@ func (ts *taskStore) apply(f Fact) {
 		ts.applyNotified(f)
 	case Checkpointed:
 		t := ts.tasks[f.Task]
-		t.Checked, t.Finished = ts.now, t.Finished || f.Finished
+		t.CheckpointedAt = ts.now
+		t.Finished = t.Finished || f.Finished
 	case Changed:
 		ts.applyChanged(f)
 	case Warned:
@@ -55,12 +56,13 @@ func (ts *taskStore) apply(f Fact) {
 	case Forgotten:
 		ts.applyForgotten(f.Tasks)
 	case Shadowed:
-		ts.tasks[f.Task].Shade.Told = f.Move == work.MovePark
+		ts.tasks[f.Task].Shade.WouldPark = f.Move == work.MovePark
 	case Sized:
 		t := ts.tasks[f.Task]
 		in := t.inQueue
 		ts.pools.dequeue(t)
-		t.Size, t.SizedBy = f.Request, f.By
+		t.Size = f.Request
+		t.SizedBy = f.By
 		if in {
 			ts.pools.enqueue(t)
 		}
@@ -105,7 +107,8 @@ func (ts *taskStore) applySubmitted(f Submitted) {
 	}
 	if f.OnEndOf != 0 { // it inherits the age, so that it does not wait behind its tenant's later tasks
 		ended := ts.tasks[f.OnEndOf]
-		ended.OnEndAs, t.Since = t.ID, ended.Since
+		ended.OnEndAs = t.ID
+		t.Since = ended.Since
 	}
 	ts.lastID = t.ID
 	ts.index(t)
@@ -152,16 +155,19 @@ func (ts *taskStore) applyBecame(f Became) {
 		ts.pools.clearUse(t)
 	}
 	if f.State != work.StateRunning {
-		t.Plan, t.Shade = nil, Shade{}
+		t.Plan = nil
+		t.Shade = ShadowState{}
 	}
 	ts.pools.updateResizable(t, f.State == work.StateRunning)
-	t.State, t.Reason = f.State, f.Reason
+	t.State = f.State
+	t.Reason = f.Reason
 	switch {
 	case f.State == work.Queued:
 		ts.requeue(t, was, f.Reason.Code)
 	case f.State == work.StateRunning:
 		t.expectedEnd = 0
-		t.Started, t.Failures = ts.now, 0
+		t.Started = ts.now
+		t.Failures = 0
 		ts.leases.forgetFailedMoves(t)
 		ts.deadlines.watchRun(t)
 	case f.State == work.Yielding:
@@ -176,7 +182,8 @@ func (ts *taskStore) applyBecame(f Became) {
 		t.Ran += ts.now.Sub(t.Started)
 		ts.deadlines.watchRun(t)
 	case f.State.Terminal():
-		t.Ended, t.window = ts.now, nil
+		t.Ended = ts.now
+		t.window = nil
 		ts.ended = append(ts.ended, t.ID)
 		if was == work.Queued {
 			ts.pools.withdraw(t)
@@ -194,7 +201,8 @@ func (ts *taskStore) requeue(t *Task, was work.State, why work.Code) {
 	if why != work.Resized && why != work.Moved && t.SizedBy == "" { // back to the submitted size
 		t.Size = nil
 	}
-	t.Carried, t.Finished = 0, false
+	t.Carried = 0
+	t.Finished = false
 	ts.avoidFailedHosts(t, why)
 	if was == work.Starting && isAllocFailure(why) {
 		t.Failures++
@@ -248,7 +256,8 @@ func (ts *taskStore) applyFaulted(f Faulted) {
 	if t == nil {
 		return
 	}
-	t.Faults, t.Fault = t.Faults+1, new(f.Seen())
+	t.Faults++
+	t.Fault = new(f.Seen())
 	if f.Reason != nil {
 		t.Reason = *f.Reason
 	}
@@ -267,7 +276,7 @@ func (ts *taskStore) applyForgotten(ids []work.TaskID) {
 		}
 		delete(ts.tasks, id)
 	}
-	for first := range arrays { // order: each by itself
+	for first := range arrays { // order: the iterations are independent
 		a := ts.arrays[first]
 		a.tasks = slices.DeleteFunc(a.tasks, func(id work.TaskID) bool { return ts.tasks[id] == nil })
 		if len(a.tasks) == 0 {
@@ -307,7 +316,8 @@ func (ts *taskStore) snapshot() []*Task {
 func (t *Task) copyTo(to *Task) { *to = *t }
 
 func (ts *taskStore) restore(s snapshot) {
-	ts.lastID, ts.ended = s.LastID, s.Ended
+	ts.lastID = s.LastID
+	ts.ended = s.Ended
 	for _, t := range s.Tasks {
 		t.pool = ts.pools.byName[t.Spec.Pool]
 		ts.index(t)

@@ -17,7 +17,9 @@ func (ts *taskStore) applyChanged(f Changed) {
 	if f.Request != nil && !onlyMoreHosts(t.Spec.Request, *f.Request) {
 		ts.pools.unreserve(t)
 	}
-	t.Spec, t.expectedEnd, t.Amended = f.On(t.Spec), 0, f.Kept
+	t.Spec = f.On(t.Spec)
+	t.expectedEnd = 0
+	t.Amended = f.Kept
 	if f.Pool != "" {
 		ts.changePool(t, ts.pools.byName[f.Pool], in || t.State == work.Queued)
 	}
@@ -35,7 +37,10 @@ func (ts *taskStore) applyChanged(f Changed) {
 // On returns a copy of the spec with the change applied.
 func (f Changed) On(s *work.Spec) *work.Spec {
 	out := *s
-	out.Priority, out.MaxRuntime, out.TTL, out.Granted = f.Priority, f.MaxRuntime, f.TTL, f.Granted
+	out.Priority = f.Priority
+	out.MaxRuntime = f.MaxRuntime
+	out.TTL = f.TTL
+	out.Granted = f.Granted
 	out.PoolTTL = s.PoolTTL && f.TTL == s.TTL
 	out.Pool = cmp.Or(f.Pool, s.Pool)
 	out.Request = *cmp.Or(f.Request, &s.Request)

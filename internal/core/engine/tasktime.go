@@ -34,8 +34,8 @@ func (t *Task) savedWork(now work.Time) time.Duration {
 	switch {
 	case t.Spec.OnResize == work.ResizeRestart || t.Spec.External(): // it checkpoints within its grace period
 		return ran
-	case t.Checked > t.Started:
-		return t.Carried + t.Checked.Sub(t.Started)
+	case t.CheckpointedAt > t.Started:
+		return t.Carried + t.CheckpointedAt.Sub(t.Started)
 	case t.Spec.Checkpoint > 0:
 		return ran - ran%t.Spec.Checkpoint
 	}
@@ -54,11 +54,11 @@ func (t *Task) gpuTime(d time.Duration) int64 {
 
 // maxRun is the task's time limit over all attempts, or 0. Only an operator can lift the pool's limit.
 func (t *Task) maxRun() time.Duration {
-	asked, most := t.Spec.MaxRuntime, t.pool.timeLimit(t.Spec).MaxRun
-	if !t.Spec.Granted && (asked == 0 || most > 0 && most < asked) {
-		return most
+	requested, poolLimit := t.Spec.MaxRuntime, t.pool.timeLimit(t.Spec).MaxRun
+	if !t.Spec.Granted && (requested == 0 || poolLimit > 0 && poolLimit < requested) {
+		return poolLimit
 	}
-	return asked
+	return requested
 }
 
 // LimitUsed is how much of its time limit the task has used.

@@ -34,7 +34,7 @@ type tenancy struct {
 func newTenancy(seed uint64, p mutator) *tenancy {
 	cfg := testConfig()
 	cfg.MaxGrace, cfg.KeepEnded = testGrace, 1000
-	n := &tenancy{neighbourhood: &neighbourhood{mill: newMill(seed, cfg, p), parking: true, booking: seed%3 == 0},
+	n := &tenancy{neighbourhood: &neighbourhood{harness: newHarness(seed, cfg, p), parking: true, booking: seed%3 == 0},
 		tested: map[string]int{}, told: map[work.TaskID]bool{}, promised: map[work.TaskID]bool{}}
 	n.slowStops, n.vary = true, n.rarerOptions
 	n.model = pickOf(n.rng, "H100-80GB", "T4")
@@ -258,7 +258,7 @@ func TestTenancy(t *testing.T) {
 func TestTenancyMutations(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
-	for promise, mutation := range map[string]mutator{ // order: each by itself
+	for promise, mutation := range map[string]mutator{ // order: the iterations are independent
 		"guarantee":   after(func(e *Engine, _ PoolSet) { e.pools.all[0].MinRuntime = time.Hour }),
 		"limit":       after(func(e *Engine, f TenantSet) { e.quota.Tenant(f.Tenant.Name).LimitGPUs *= 2 }),
 		"wake":        after(func(e *Engine, _ Woken) { clear(e.leases.returnRights) }),

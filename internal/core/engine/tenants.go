@@ -48,7 +48,8 @@ func (am *admin) configureTenants(ev ConfigureTenants) error {
 		if old := am.quota.Tenant(t.Name); old != nil {
 			t.Owner = old.Owner
 		}
-		if t.Source = work.FromConfig; t.Name != work.AnyTenant {
+		t.Source = work.FromConfig
+		if t.Name != work.AnyTenant {
 			am.storeTenant(t)
 		}
 	}
@@ -117,7 +118,7 @@ func (am *admin) removeTenant(name string) error {
 		return errConfigured(name)
 	}
 	n := 0
-	for _, t := range am.tasks { // order: only a count comes out
+	for _, t := range am.tasks { // order: it only counts
 		if t.Spec.Tenant == name && !t.State.Terminal() {
 			n++
 		}

@@ -17,8 +17,7 @@ func (w *world) tokenEvent() Event {
 	return SetToken{work.Token{ID: id, Role: work.RoleTenant, Tenant: []string{"b", "c"}[w.tokens.IntN(2)], Hash: fmt.Sprint(w.tokens.IntN(9)), Created: 1}}
 }
 
-// TestTokens: what is refused, what stays over a snapshot, and that a tenant takes its
-// tokens with it.
+// TestTokens covers validation, snapshots, and the removal of a tenant's tokens with the tenant.
 func TestTokens(t *testing.T) {
 	e := New(Config{})
 	do := func(ev Event) error {
@@ -93,13 +92,14 @@ func TestTokens(t *testing.T) {
 	}
 }
 
-// TestAdoptedTokens: an older version named all tokens of a tenant in each fact about it, so
-// that one without any revoked them.
+// TestAdoptedTokens covers legacy journals, in which each TenantSet lists all of the tenant's tokens and revokes
+// the others.
 func TestAdoptedTokens(t *testing.T) {
 	e := New(Config{})
 	count := func(f Fact, want int) {
 		t.Helper()
-		if e.record(f); len(e.Tokens()) != want {
+		e.record(f)
+		if len(e.Tokens()) != want {
 			t.Errorf("after %+v there are %+v, want %d", f, e.Tokens(), want)
 		}
 	}

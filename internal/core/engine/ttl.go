@@ -93,9 +93,11 @@ func (t *Task) Expires() work.Time {
 
 // restartTTLs gives every queued task its whole TTL after recovery.
 func (tt *ttlPolicy) restartTTLs() {
-	tt.lines, tt.stale, tt.next = map[lineKey]*stopwatch{}, true, 0
+	tt.lines = map[lineKey]*stopwatch{}
+	tt.stale = true
+	tt.next = 0
 	tt.pools.ttlPending.reset()
-	for _, t := range tt.tasks { // order: each by itself
+	for _, t := range tt.tasks { // order: the iterations are independent
 		t.ttl = ttlUse{}
 		tt.pools.startTTL(t)
 	}
@@ -122,7 +124,8 @@ func (tt *ttlPolicy) updateTTLs() {
 		tt.stale = true
 		return
 	}
-	tt.stale, tt.next = false, tt.now.Add(ttlResolution)
+	tt.stale = false
+	tt.next = tt.now.Add(ttlResolution)
 	byTenant := map[string][]*Task{}
 	for key := range tt.lines { // order: each line is judged by itself
 		if l := key.pool.queue.Line(key.kind); l != nil {
@@ -131,7 +134,7 @@ func (tt *ttlPolicy) updateTTLs() {
 			delete(tt.lines, key)
 		}
 	}
-	tt.judgeBlocked(byTenant, tt.setWatch)
+	tt.findBlocked(byTenant, tt.setWatch)
 }
 
 // enterWatch makes sure that the line of a task has a stopwatch, and puts the task on it unless
@@ -159,7 +162,9 @@ func (tt *ttlPolicy) countOn(w *stopwatch, t *Task) {
 // setWatch starts or stops the stopwatch of the line whose first task is given.
 func (tt *ttlPolicy) setWatch(first *Task, blocked bool) {
 	w := tt.lines[lineKey{first.pool, first.kind}]
-	w.running, w.since, w.total = blocked, tt.now, w.read(tt.now)
+	w.total = w.read(tt.now)
+	w.since = tt.now
+	w.running = blocked
 	line := first.pool.queue.Line(first.kind)
 	left := func(t *Task) bool { return t.ttl.watch != w || !t.mayExpire() }
 	if !blocked {
@@ -227,9 +232,9 @@ func (tt *ttlPolicy) spares(t *Task) bool {
 	return ahead == 0 || float64(ahead+size(t)) < entitled*float64(capacity)+1
 }
 
-// judgeBlocked reports for each of the given queued tasks, listed by tenant, whether other tenants
+// findBlocked reports for each of the given queued tasks, listed by tenant, whether other tenants
 // block it. It costs a walk over all leases and a placement search for each task.
-func (tt *ttlPolicy) judgeBlocked(byTenant map[string][]*Task, report func(t *Task, blocked bool)) {
+func (tt *ttlPolicy) findBlocked(byTenant map[string][]*Task, report func(t *Task, blocked bool)) {
 	var leases map[string][]*Lease
 	for tenant, tasks := range byTenant { // order: the cluster is as before after each
 		tasks = slices.DeleteFunc(tasks, func(t *Task) bool {
@@ -343,7 +348,7 @@ type Expiry struct {
 // Expiring lists, in no order, the first task to expire of each line whose TTL is counting. It
 // costs a walk over those lines.
 func (e *Engine) Expiring() (out []Expiry) {
-	for key, w := range e.ttl.lines { // order: as said
+	for key, w := range e.ttl.lines { // order: unspecified
 		line := key.pool.queue.Line(key.kind)
 		if line == nil || !w.running {
 			continue
@@ -351,7 +356,8 @@ func (e *Engine) Expiring() (out []Expiry) {
 		first := Expiry{Pool: key.pool.Name, Priority: line.Priority, At: never}
 		for _, x := range line.Items() {
 			if t := e.tasks[x.ID]; e.now.Add(t.Spec.TTL-t.ttlUsed(e.now)) < first.At && t.Expires() != 0 {
-				first.TTL, first.At = t.Spec.TTL, t.Expires()
+				first.TTL = t.Spec.TTL
+				first.At = t.Expires()
 			}
 		}
 		if first.At != never {

@@ -36,7 +36,8 @@ func (o *ttlOracle) see(Fact) {
 		if t.State != work.Queued || t.Awaits > 0 || free || holders[t.Spec.Tenant] {
 			continue
 		}
-		if ahead[t.Array]++; t.Array == 0 || ahead[t.Array] <= t.Spec.Array.Limit {
+		ahead[t.Array]++
+		if t.Array == 0 || ahead[t.Array] <= t.Spec.Array.Limit {
 			o.blocked = append(o.blocked, t.ID)
 		}
 	}
@@ -45,7 +46,7 @@ func (o *ttlOracle) see(Fact) {
 // playTTL submits random tasks and arrays of some tenants, and checks every expiry against the
 // oracle. It returns how many tasks expired, and how many waited longer than their TTL and did not.
 func playTTL(seed uint64, gpus int, tenants []string) (expired, spared int, err error) {
-	m := newMill(seed, Config{Models: testModels}, nil)
+	m := newHarness(seed, Config{Models: testModels}, nil)
 	var all []work.Tenant
 	for _, name := range tenants {
 		all = append(all, work.Tenant{Name: name})
@@ -99,7 +100,7 @@ func TestTTLCountsOtherTenants(t *testing.T) {
 // TestTTLInLargePool: where stopwatches are updated once a second, a TTL is off by no more than that.
 func TestTTLInLargePool(t *testing.T) {
 	const hosts = exactTTLUpTo/8 + 1
-	m := newMill(1, Config{Models: testModels}, nil)
+	m := newHarness(1, Config{Models: testModels}, nil)
 	m.setUp(work.Pool{TTL: time.Hour}, hosts, 8, work.Tenant{Name: "a"}, work.Tenant{Name: "b"})
 	one := func(tenant string) work.Spec { return work.Spec{Tenant: tenant, Request: work.Request{GPUs: 1}} }
 	for range 8 * hosts {
@@ -126,7 +127,7 @@ func TestTTLInLargePool(t *testing.T) {
 func TestTasksInOrder(t *testing.T) {
 	cfg := testConfig()
 	cfg.KeepEnded = 10
-	m := newMill(1, cfg, nil)
+	m := newHarness(1, cfg, nil)
 	m.setUp(work.Pool{}, 1, 8, work.Tenant{Name: "a"})
 	for i := range 200 {
 		m.submit(work.Spec{Tenant: "a", Request: work.Request{GPUs: 1}}, time.Duration(1+1000*(i%50/49))*time.Minute)
@@ -134,7 +135,8 @@ func TestTasksInOrder(t *testing.T) {
 		all, from := m.e.Tasks(), work.TaskID(m.rng.IntN(i+2))
 		got := slices.Collect(m.e.TasksBefore(from + 1))
 		slices.Reverse(got)
-		if got = slices.AppendSeq(got, m.e.TasksAfter(from)); !slices.Equal(got, all) || len(m.e.taskStore.ids) > 2*len(all) {
+		got = slices.AppendSeq(got, m.e.TasksAfter(from))
+		if !slices.Equal(got, all) || len(m.e.taskStore.ids) > 2*len(all) {
 			t.Fatalf("around task %d: got %d tasks from %d numbers, want %d", from, len(got), len(m.e.taskStore.ids), len(all))
 		}
 	}

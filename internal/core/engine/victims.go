@@ -222,7 +222,8 @@ func (x *preemptor) ifIdle(v *Task, c *recall.Offer) bool {
 	if x.woken || x.reclaimsLoan {
 		cost += idleOwnerPenalty
 	}
-	c.Action, c.Price = work.MovePark, v.gpuTime(cost)
+	c.Action = work.MovePark
+	c.Price = v.gpuTime(cost)
 	if v.yieldsWhenIdle() {
 		c.Action = work.MoveBack
 	}
@@ -285,7 +286,7 @@ func (x *preemptor) ifBorrower(v *Task, c *recall.Offer) bool {
 		return true
 	}
 	c.Price += v.gpuTime(idleOwnerPenalty)
-	if v.Stuck == 0 && pe.parkable(v) { // Stuck counts its failed moves
+	if v.FailedMoves == 0 && pe.parkable(v) {
 		c.Action = work.MovePark // parking loses no work
 	}
 	x.retryNoLaterThan(x.task.Queued.Add(borrowerGrace))
@@ -296,7 +297,8 @@ func (x *preemptor) ifBorrower(v *Task, c *recall.Offer) bool {
 // ifStarting accepts a task that holds GPUs without running yet, for example because its image cannot be pulled. It
 // loses no work, so it costs nothing and the minimum run time does not protect it.
 func (x *preemptor) ifStarting(v *Task, c *recall.Offer) bool {
-	c.Action, c.OutsideQuota = work.MoveYield, x.pe.borrows(v.lease) && x.reclaimsLoan || x.takesBack(v)
+	c.Action = work.MoveYield
+	c.OutsideQuota = x.pe.borrows(v.lease) && x.reclaimsLoan || x.takesBack(v)
 	return x.takesBack(v) || !v.nonPreemptible() && x.hasClaimOn(v)
 }
 

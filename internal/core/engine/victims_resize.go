@@ -38,8 +38,11 @@ func (x *preemptor) ifShrinkable(v *Task, c *recall.Offer) bool {
 	if size >= s.Milli {
 		return false
 	}
-	s.Mode, s.Milli, s.Share = gpu.ModeShared, size, &work.Share{Milli: size, MemMiB: mem}
-	c.Action, c.ShrinkTo = work.MoveResize, []work.Slice{s}
+	s.Mode = gpu.ModeShared
+	s.Milli = size
+	s.Share = &work.Share{Milli: size, MemMiB: mem}
+	c.Action = work.MoveResize
+	c.ShrinkTo = []work.Slice{s}
 	return true
 }
 
@@ -49,9 +52,11 @@ func (x *preemptor) ifRestartable(v *Task, c *recall.Offer) bool {
 	if !x.mayResize || v.pool != x.task.pool || v.Plan != nil || !pe.movable(v) || !v.mayRestart(pe.now) {
 		return false
 	}
-	c.Action, c.RestartAs = work.MoveAway, new(v.pool.requestOf(v))
+	c.Action = work.MoveAway
+	c.RestartAs = new(v.pool.requestOf(v))
 	if to := pe.smallerRequest(v, x.task.pool.requestOf(x.task)); to != nil {
-		c.Action, c.RestartAs = work.MoveRestart, to
+		c.Action = work.MoveRestart
+		c.RestartAs = to
 	}
 	c.Price, _ = pe.restartCost(v)
 	return true

@@ -5,64 +5,68 @@ import (
 	"time"
 )
 
-// ratioOne stands for a task that ran just as long as was estimated: histograms of
-// ratios are histograms of run times on this scale.
+// ratioOne represents a ratio of 1. Ratios of run time to estimate are scaled to durations, so that they can use
+// the same histograms as run times.
 const ratioOne = time.Duration(1) << 40
 
-// ratio is run time by estimate.
-func ratio(ran, estimate time.Duration) time.Duration { return product(ran, ratioOne, estimate) }
+// ratio returns ran/estimate, scaled by ratioOne.
+func ratio(ran, estimate time.Duration) time.Duration { return mulDiv(ran, ratioOne, estimate) }
 
-// scaled is the run time that a ratio makes of an estimate.
-func scaled(ratio, estimate time.Duration) time.Duration { return product(ratio, estimate, ratioOne) }
-
-// product is a*b/c, at most longest. All are positive, or a is 0.
-func product(a, b, c time.Duration) time.Duration {
-	high, low := bits.Mul64(uint64(a), uint64(b))
-	if high >= uint64(c) {
-		return longest
-	}
-	q, _ := bits.Div64(high, low, uint64(c))
-	return time.Duration(min(q, uint64(longest)))
+// applyRatio multiplies an estimate by a ratio.
+func applyRatio(ratio, estimate time.Duration) time.Duration {
+	return mulDiv(ratio, estimate, ratioOne)
 }
 
-// ratios is how the tenant's estimates turned out; nil if there are none, or if the job
-// has no estimate to correct.
-func (f *Forecaster) ratios(j *Job, k *kinds) *entry {
+// mulDiv returns a*b/c without overflow, capped at maxRunTime. a may be 0; b and c must be positive.
+func mulDiv(a, b, c time.Duration) time.Duration {
+	high, low := bits.Mul64(uint64(a), uint64(b))
+	if high >= uint64(c) {
+		return maxRunTime
+	}
+	q, _ := bits.Div64(high, low, uint64(c))
+	return time.Duration(min(q, uint64(maxRunTime)))
+}
+
+// ratios returns the statistics on the accuracy of the tenant's estimates. It is nil if there are none, or if the
+// job has no estimate.
+func (f *Forecaster) ratios(j *Job, k *features) *entry {
 	if j.Estimate <= 0 {
 		return nil
 	}
-	return f.store.of[k.ratios()]
+	return f.store.entries[k.ratiosKey()]
 }
 
-// estimated reports whether to use the user's estimate rather than history e. History wins only if it is of the same
+// prefersEstimate reports whether to use the user's estimate rather than history e. History wins only if it is of the same
 // command, and has either been more accurate than the tenant's estimates or has enough samples.
-func (f *Forecaster) estimated(j *Job, e, ratios *entry) bool {
+func (f *Forecaster) prefersEstimate(j *Job, e, ratios *entry) bool {
 	if j.Estimate <= 0 {
 		return false
 	}
-	const few = 8
+	const enoughSamples = 8
 	switch {
-	case !f.trusts(e) || !e.key.Basis.related():
+	case !f.hasEnoughSamples(e) || !e.key.Basis.related():
 		return true
-	case !f.trusts(ratios) || ratios.guess == ratios.history:
-		return e.samples < few
+	case !f.hasEnoughSamples(ratios) || ratios.estimateError == ratios.historyError:
+		return e.samples < enoughSamples
 	}
-	return ratios.guess < ratios.history
+	return ratios.estimateError < ratios.historyError
 }
 
-// guess is the estimate as the tenant's estimates turn out, of a task that has run for
-// a while. Before that is known it is taken at its word, and twice that for P90.
-func (f *Forecaster) guess(j *Job, ratios *entry, ran time.Duration) Forecast {
-	estimate := min(j.Estimate, longest)
-	if !f.trusts(ratios) {
-		return Forecast{P50: estimate, P90: min(2*estimate, longest), Typical: estimate, Basis: Estimate}
+// fromEstimate predicts the total run time from the user's estimate, corrected by the tenant's past ratios. Without
+// enough of them, the median is the estimate and the p90 is twice that.
+func (f *Forecaster) fromEstimate(j *Job, ratios *entry, ran time.Duration) Forecast {
+	estimate := min(j.Estimate, maxRunTime)
+	if !f.hasEnoughSamples(ratios) {
+		return Forecast{P50: estimate, P90: min(2*estimate, maxRunTime), Typical: estimate, Basis: Estimate}
 	}
-	p, skip := place(0), uint32(0)
+	p, skip := logTime(0), uint32(0)
 	if ran > 0 {
-		p = placeOf(ratio(ran, estimate))
-		skip = ratios.past.below(p)
+		p = toLogTime(ratio(ran, estimate))
+		skip = ratios.runTimes.weightBelow(p)
 	}
-	x := f.tell(ratios, skip, p)
-	x.P50, x.P90, x.Typical = scaled(x.P50, estimate), scaled(x.P90, estimate), scaled(x.Typical, estimate)
+	x := f.fromHistory(ratios, skip, p)
+	x.P50 = applyRatio(x.P50, estimate)
+	x.P90 = applyRatio(x.P90, estimate)
+	x.Typical = applyRatio(x.Typical, estimate)
 	return x
 }

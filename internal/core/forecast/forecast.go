@@ -3,7 +3,7 @@
 // corrects the user's estimate by how the tenant's earlier ones turned out.
 //
 // A prediction or an update reads a few histograms of a few dozen buckets, whatever the size of the
-// cluster. Config.Keep bounds the memory.
+// cluster. Config.MaxKinds bounds the memory.
 package forecast
 
 import (
@@ -12,7 +12,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Basis says what a forecast rests on.
+// Basis is the data from which a forecast was made.
 type Basis string
 
 // The kinds of tasks, from the most specific to the most general, then the fallbacks.
@@ -31,51 +31,49 @@ const (
 // related reports whether a prediction rests on the task itself: on its estimate, or on runs of the same command.
 func (b Basis) related() bool { return b == OwnModel || b == OwnTask || b == Estimate }
 
-// Settings that measurement chose (see TestTraces). On Philly and ITP tasks rank best
-// by what the last 8 and the last 128 or so say together. P90 by quantiles alone holds
-// for 87 % of tasks (for 78 % of a short trace), as what runs long is learned late;
-// with the margin it holds for 89 to 90 %.
+// These values were tuned on the Philly and ITP traces (see TestTraces). Tasks are ranked best by combining the
+// last 8 and the last 128 samples. The raw p90 covers only 87 % of tasks (78 % on a short trace), because long
+// tasks are observed late; with the adaptive margin it covers 89 to 90 %.
 const (
-	defaultKeep   = 4096
-	defaultLeast  = 2
-	defaultMemory = 128
-	mostMemory    = 256
+	defaultMaxKinds   = 4096
+	defaultMinSamples = 2
+	defaultMemory     = 128
+	maxMemory         = 256
 
-	half = 5_000 // ten-thousandths
-	aim  = 9_000 // of tasks shall end before their P90
-	most = 9_990
+	medianQuantile = 5_000 // in ten-thousandths
+	targetQuantile = 9_000
+	maxQuantile    = 9_990
 
-	marginStep  = 1 << (part + octave - 10) // a thousandth of an octave
-	leastMargin = -1 << (part + octave - 2)
-	mostMargin  = 2 << (part + octave)
+	marginStep = 1 << (fractionBits + octaveBits - 10) // a thousandth of an octave
+	minMargin  = -1 << (fractionBits + octaveBits - 2)
+	maxMargin  = 2 << (fractionBits + octaveBits)
 )
 
-// Config is the settings. The zero value is the defaults.
+// Config configures a Forecaster. Zero values select the defaults.
 type Config struct {
-	Keep   int // kinds of tasks kept at most; 0 = 4096
-	Least  int // samples that make a kind trusted; 0 = 2
-	Memory int // samples that count, about, newer ones more; 0 = 128, at most 256
+	MaxKinds   int // maximum number of kinds of tasks that are tracked; default 4096
+	MinSamples int // samples that a kind needs before it is used; default 2
+	Memory     int // effective number of samples in the exponential decay; default 128, at most 256
 }
 
-// Job is what is known of a task before it runs.
+// Job holds the features of a task from which its run time is predicted.
 type Job struct {
 	Tenant, Name string
 	Command      uint32 // see HashCommand
 	Request      work.Request
-	Model        string        // of the GPUs; "" = not known
-	Estimate     time.Duration // the user's own guess; 0 = none
+	Model        string        // the GPU model, if known
+	Estimate     time.Duration // the user's estimate, or 0
 	Max          time.Duration // its time limit, or 0
 }
 
-// Forecast is how long something runs, or still runs. Where nothing is known the times
-// are the job's Max, or 0.
+// Forecast is a predicted run time, total or remaining. Without any data the times are the job's time limit, or 0.
 type Forecast struct {
 	P50, P90 time.Duration
-	// Typical is what to order tasks by, shortest first: midway, in logarithms,
-	// between the last few tasks and the many before. It ranks tasks better than P50.
+	// Typical is the geometric mean of the short-term and the long-term average. It ranks tasks better than P50,
+	// so the queue uses it.
 	Typical time.Duration
 	Basis   Basis
-	Samples int // ended tasks of the kind that it rests on
+	Samples int // the number of finished tasks behind it
 
 	// Command is the job's. It is stored with the task's prediction, so that the task is learned under the same
 	// kind whichever release replays its end.
@@ -86,155 +84,153 @@ type Forecast struct {
 // Any other forecast is a guess, which may order the queue but is neither shown nor relied on.
 func (x Forecast) Evident() bool { return x.P90 > 0 && (x.Basis.related() || x.Basis == None) }
 
-// Forecaster learns from tasks that ended. It is for one caller at a time.
+// Forecaster learns run times from finished tasks. It is not safe for concurrent use.
 type Forecaster struct {
-	config     Config
-	store      store
-	margin     place // what P90 has been found to need beyond the quantile
-	within, of int
+	config             Config
+	store              store
+	margin             logTime // added to the p90; see calibrate
+	covered, predicted int
 }
 
-// New makes a Forecaster that knows nothing.
+// New returns a Forecaster without history.
 func New(c Config) *Forecaster {
-	if c.Keep <= 0 {
-		c.Keep = defaultKeep
+	if c.MaxKinds <= 0 {
+		c.MaxKinds = defaultMaxKinds
 	}
-	if c.Least <= 0 {
-		c.Least = defaultLeast
+	if c.MinSamples <= 0 {
+		c.MinSamples = defaultMinSamples
 	}
 	if c.Memory <= 0 {
 		c.Memory = defaultMemory
 	}
-	c.Memory = min(c.Memory, mostMemory)
-	c.Keep = max(c.Keep, 4*rungs) // a quarter holds the kinds of one task
-	return &Forecaster{config: c, store: store{keep: c.Keep, of: map[key]*entry{}}}
+	c.Memory = min(c.Memory, maxMemory)
+	c.MaxKinds = max(c.MaxKinds, 4*levels) // All kinds of one task must fit into the store's probationary quarter.
+	return &Forecaster{config: c, store: store{capacity: c.MaxKinds, entries: map[key]*entry{}}}
 }
 
-// Ask predicts a task's run time. It changes nothing.
-func (f *Forecaster) Ask(j Job) Forecast {
-	x := f.ask(&j)
+// Predict predicts a task's run time. It changes nothing.
+func (f *Forecaster) Predict(j Job) Forecast {
+	x := f.predict(&j)
 	if j.Max > 0 {
-		x = x.within(j.Max)
+		x = x.cappedAt(j.Max)
 	}
 	x.Command = j.Command
 	return x
 }
 
-func (f *Forecaster) ask(j *Job) Forecast {
-	k := kindsOf(j)
+func (f *Forecaster) predict(j *Job) Forecast {
+	k := featuresOf(j)
 	e := f.history(&k)
 	ratios := f.ratios(j, &k)
 	switch {
-	case f.estimated(j, e, ratios):
-		return f.guess(j, ratios, 0)
+	case f.prefersEstimate(j, e, ratios):
+		return f.fromEstimate(j, ratios, 0)
 	case e != nil:
-		return f.tell(e, 0, 0)
+		return f.fromHistory(e, 0, 0)
 	}
 	return Forecast{Basis: None}
 }
 
-// Remaining says how long a task that has run for a while will still run, from those
-// that ran at least as long. Where hardly any did, it is as long again, and one in ten
-// runs for nine times as long again: that is the tail P(T > t) ~ 1/t of the life times
-// of processes, which Harchol-Balter and Downey found (Exploiting Process Lifetime
-// Distributions for Dynamic Load Balancing, 1997). Typical is P50.
+// Remaining predicts the remaining run time from the tasks that ran at least as long. If there are too few, the
+// median is the time already run and the p90 is nine times that. This follows from the tail P(T > t) ~ 1/t of
+// process lifetimes (Harchol-Balter and Downey, Exploiting Process Lifetime Distributions for Dynamic Load
+// Balancing, 1997).
 func (f *Forecaster) Remaining(j Job, ran time.Duration) Forecast {
 	if ran <= 0 {
-		return f.Ask(j)
+		return f.Predict(j)
 	}
-	ran = min(ran, longest)
-	x := f.remaining(&j, ran)
-	x.P50, x.P90 = max(x.P50-ran, 0), max(x.P90-ran, 0)
+	ran = min(ran, maxRunTime)
+	x := f.predictGiven(&j, ran)
+	x.P50 = max(x.P50-ran, 0)
+	x.P90 = max(x.P90-ran, 0)
 	x.Typical = x.P50
 	if left, typical := max(j.Max-ran, 0), x.P50; j.Max > 0 {
-		x = x.within(left)
+		x = x.cappedAt(left)
 		x.Typical = min(typical, left) // A replay recomputes queue positions from it, so it stays as it was released.
 	}
 	return x
 }
 
-// remaining is how long a task runs in all, given that it has run for a while.
-func (f *Forecaster) remaining(j *Job, ran time.Duration) Forecast {
-	k := kindsOf(j)
+// predictGiven predicts the total run time of a task, given the time that it has already run.
+func (f *Forecaster) predictGiven(j *Job, ran time.Duration) Forecast {
+	k := featuresOf(j)
 	ratios := f.ratios(j, &k)
-	if f.estimated(j, f.history(&k), ratios) {
+	if f.prefersEstimate(j, f.history(&k), ratios) {
 		switch {
-		case f.outlives(ratios, placeOf(ratio(ran, j.Estimate))):
-			return f.guess(j, ratios, ran)
-		case !f.trusts(ratios) && j.Estimate > ran:
-			return f.guess(j, nil, ran)
+		case f.hasLongerSamples(ratios, toLogTime(ratio(ran, j.Estimate))):
+			return f.fromEstimate(j, ratios, ran)
+		case !f.hasEnoughSamples(ratios) && j.Estimate > ran:
+			return f.fromEstimate(j, nil, ran)
 		}
 	}
-	p := placeOf(ran)
-	for i := range rungs {
-		if e := f.store.of[k.rung(i)]; e != nil && f.outlives(e, p) {
-			return f.tell(e, e.past.below(p), p)
+	p := toLogTime(ran)
+	for i := range levels {
+		if e := f.store.entries[k.keyAt(i)]; e != nil && f.hasLongerSamples(e, p) {
+			return f.fromHistory(e, e.runTimes.weightBelow(p), p)
 		}
 	}
 	if j.Estimate > ran {
-		return f.guess(j, nil, ran)
+		return f.fromEstimate(j, nil, ran)
 	}
 	return Forecast{P50: 2 * ran, P90: 10 * ran, Basis: AsLongAgain}
 }
 
 // Learn records the run time of a task that ended by itself, and the prediction made at its
 // submission. Do not call it for a task that was cancelled or preempted.
-func (f *Forecaster) Learn(j Job, said Forecast, ran time.Duration) {
-	f.calibrate(said, ran)
-	k := kindsOf(&j)
-	p := placeOf(ran)
+func (f *Forecaster) Learn(j Job, predicted Forecast, ran time.Duration) {
+	f.calibrate(predicted, ran)
+	k := featuresOf(&j)
+	p := toLogTime(ran)
 	if j.Estimate > 0 {
 		f.learnRatio(&j, &k, p)
 	}
 	last := key{}
-	for i := range rungs {
-		if at := k.rung(i); at != last {
-			f.store.use(at).learn(p, f.config.Memory)
+	for i := range levels {
+		if at := k.keyAt(i); at != last {
+			f.store.touch(at).addSample(p, f.config.Memory)
 			last = at
 		}
 	}
 }
 
-// learnRatio counts how an estimate turned out.
-func (f *Forecaster) learnRatio(j *Job, k *kinds, p place) {
-	r, e := f.store.use(k.ratios()), f.history(k)
-	guess := p - placeOf(j.Estimate)
+// learnRatio records the accuracy of the user's estimate, and that of history for comparison.
+func (f *Forecaster) learnRatio(j *Job, k *features, p logTime) {
+	r, e := f.store.touch(k.ratiosKey()), f.history(k)
+	estimateError := p - toLogTime(j.Estimate)
 	if r.samples > 0 {
-		guess = p - placeOf(scaled(r.typical().duration(), j.Estimate))
+		estimateError = p - toLogTime(applyRatio(r.typical().duration(), j.Estimate))
 	}
-	r.learn(placeOf(ratio(p.duration(), j.Estimate)), f.config.Memory)
+	r.addSample(toLogTime(ratio(p.duration(), j.Estimate)), f.config.Memory)
 	if e != nil {
-		r.compare(guess, p-e.typical())
+		r.recordErrors(estimateError, p-e.typical())
 	}
 }
 
-// calibrate moves the margin so that in the long run one task in ten ends after its
-// P90, whatever the run times do: adaptive conformal inference (Gibbs and Candès,
-// 2021). The margin is a factor on the run time and not the level of the quantile,
-// since a level cannot go beyond the longest that has been seen.
-func (f *Forecaster) calibrate(said Forecast, ran time.Duration) {
-	if said.Basis == None || said.Basis == "" {
+// calibrate adjusts the margin so that 90 % of tasks end within their p90 in the long run, for any distribution
+// (adaptive conformal inference; Gibbs and Candès, 2021). It scales the run time instead of raising the quantile,
+// which could never exceed the longest sample.
+func (f *Forecaster) calibrate(predicted Forecast, ran time.Duration) {
+	if predicted.Basis == None || predicted.Basis == "" {
 		return
 	}
-	f.of++
-	if ran <= said.P90 {
-		f.within++
-		f.margin = max(f.margin-marginStep, leastMargin)
+	f.predicted++
+	if ran <= predicted.P90 {
+		f.covered++
+		f.margin = max(f.margin-marginStep, minMargin)
 	} else {
-		f.margin = min(f.margin+9*marginStep, mostMargin)
+		f.margin = min(f.margin+9*marginStep, maxMargin)
 	}
 }
 
 // Coverage counts the finished tasks that had a prediction, and those that ended within its p90.
-func (f *Forecaster) Coverage() (within, of int) { return f.within, f.of }
+func (f *Forecaster) Coverage() (within, of int) { return f.covered, f.predicted }
 
-// history is the most special kind with enough samples; if none has enough, the most
-// general. It is nil if there is none.
-func (f *Forecaster) history(k *kinds) *entry {
+// history returns the most specific kind with enough samples, or else the most general one that exists, or nil.
+func (f *Forecaster) history(k *features) *entry {
 	var last *entry
-	for i := range rungs {
-		if e := f.store.of[k.rung(i)]; e != nil {
-			if f.trusts(e) {
+	for i := range levels {
+		if e := f.store.entries[k.keyAt(i)]; e != nil {
+			if f.hasEnoughSamples(e) {
 				return e
 			}
 			last = e
@@ -243,21 +239,22 @@ func (f *Forecaster) history(k *kinds) *entry {
 	return last
 }
 
-// trusts tells whether an entry has enough samples to go by.
-func (f *Forecaster) trusts(e *entry) bool { return e != nil && e.samples >= f.config.Least }
-
-// outlives tells whether enough of what is known ran longer.
-func (f *Forecaster) outlives(e *entry, p place) bool {
-	return e != nil && uint64(e.past.total-e.past.below(p)) >= uint64(f.config.Least)*unit
+func (f *Forecaster) hasEnoughSamples(e *entry) bool {
+	return e != nil && e.samples >= f.config.MinSamples
 }
 
-// tell is what an entry says of how long tasks run in all, those that weigh skip left
-// out: those shorter than least.
-func (f *Forecaster) tell(e *entry, skip uint32, least place) Forecast {
+// hasLongerSamples reports whether an entry has enough samples that are longer than p.
+func (f *Forecaster) hasLongerSamples(e *entry, p logTime) bool {
+	return e != nil && uint64(e.runTimes.total-e.runTimes.weightBelow(p)) >= uint64(f.config.MinSamples)*unitWeight
+}
+
+// fromHistory predicts the total run time from an entry's samples that are longer than floor. skip is the weight of the
+// shorter ones.
+func (f *Forecaster) fromHistory(e *entry, skip uint32, floor logTime) Forecast {
 	samples := min(e.samples, f.config.Memory)
-	p50 := max(e.past.quantile(skip, half), least)
-	// Of n samples the share below the next one is known to one in n+1.
-	p90 := e.past.quantile(skip, min(aim+aim/samples, most)) + f.margin
+	p50 := max(e.runTimes.quantile(skip, medianQuantile), floor)
+	// The quantile is raised by 1/n, the finite-sample correction for n samples.
+	p90 := e.runTimes.quantile(skip, min(targetQuantile+targetQuantile/samples, maxQuantile)) + f.margin
 	return Forecast{
 		P50:     p50.duration(),
 		P90:     max(p50, p90).duration(),
@@ -267,11 +264,13 @@ func (f *Forecaster) tell(e *entry, skip uint32, least place) Forecast {
 	}
 }
 
-// within caps a forecast at a time limit. A declared limit says more about a task than unrelated tasks do.
-func (x Forecast) within(limit time.Duration) Forecast {
+// cappedAt caps a forecast at a time limit. A declared limit says more about a task than unrelated tasks do.
+func (x Forecast) cappedAt(limit time.Duration) Forecast {
 	if !x.Basis.related() {
 		return Forecast{P50: limit, P90: limit, Typical: limit, Basis: None}
 	}
-	x.P50, x.P90, x.Typical = min(x.P50, limit), min(x.P90, limit), min(x.Typical, limit)
+	x.P50 = min(x.P50, limit)
+	x.P90 = min(x.P90, limit)
+	x.Typical = min(x.Typical, limit)
 	return x
 }

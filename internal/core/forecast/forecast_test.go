@@ -16,8 +16,10 @@ import (
 
 const hour = time.Hour
 
-// near tells whether a time is within a bucket of another.
-func near(got, want time.Duration) bool { return got > want*7/8-fine && got < want*9/8+fine }
+// near reports whether two durations are within one bucket of each other.
+func near(got, want time.Duration) bool {
+	return got > want*7/8-firstBucketWidth && got < want*9/8+firstBucketWidth
+}
 
 func teach(f *Forecaster, j Job, times int, ran time.Duration) {
 	for range times {
@@ -25,11 +27,11 @@ func teach(f *Forecaster, j Job, times int, ran time.Duration) {
 	}
 }
 
-// TestLadder: each basis answers where all that are more special know nothing.
-func TestLadder(t *testing.T) {
+// TestFallbackOrder checks that each basis is used when the more specific ones have no data.
+func TestFallbackOrder(t *testing.T) {
 	one, two := work.Request{GPUs: 1}, work.Request{GPUs: 2}
 	f := New(Config{})
-	if x := f.Ask(Job{Tenant: "a"}); x != (Forecast{Basis: None}) {
+	if x := f.Predict(Job{Tenant: "a"}); x != (Forecast{Basis: None}) {
 		t.Errorf("knowing nothing it said %+v", x)
 	}
 	teach(f, Job{Tenant: "a", Name: "train-1", Request: one, Model: "H100-80GB"}, 50, hour)
@@ -50,7 +52,7 @@ func TestLadder(t *testing.T) {
 		{Job{Tenant: "c", Request: one}, AnyoneRequest, 5 * hour},
 		{Job{Tenant: "c"}, Anyone, 6 * hour},
 	} {
-		got := f.Ask(x.job)
+		got := f.Predict(x.job)
 		if got.Basis != x.basis || !near(got.P50, x.want) || got.P90 < got.P50 || got.Samples < 50 {
 			t.Errorf("%+v: got %+v, want %s on %s", x.job, got, x.want, x.basis)
 		}
@@ -58,14 +60,14 @@ func TestLadder(t *testing.T) {
 }
 
 func TestThinHistory(t *testing.T) {
-	f := New(Config{Least: 3})
+	f := New(Config{MinSamples: 3})
 	j := Job{Tenant: "a", Request: work.Request{GPUs: 1}}
 	teach(f, j, 1, hour)
-	if x := f.Ask(j); x.Basis != Anyone || x.Samples != 1 || !near(x.P50, hour) {
+	if x := f.Predict(j); x.Basis != Anyone || x.Samples != 1 || !near(x.P50, hour) {
 		t.Errorf("after one task it said %+v, want the most general", x)
 	}
 	teach(f, j, 2, hour)
-	if x := f.Ask(j); x.Basis != OwnRequest {
+	if x := f.Predict(j); x.Basis != OwnRequest {
 		t.Errorf("after three tasks it said %+v", x)
 	}
 }
@@ -73,11 +75,11 @@ func TestThinHistory(t *testing.T) {
 func TestMax(t *testing.T) {
 	f := New(Config{})
 	j := Job{Tenant: "a", Max: hour}
-	if x := f.Ask(j); x.P50 != hour || x.P90 != hour || x.Basis != None {
+	if x := f.Predict(j); x.P50 != hour || x.P90 != hour || x.Basis != None {
 		t.Errorf("knowing only the limit it said %+v", x)
 	}
 	teach(f, j, 20, 5*hour)
-	if x := f.Ask(j); x.P50 != hour || x.P90 != hour || x.Typical != hour {
+	if x := f.Predict(j); x.P50 != hour || x.P90 != hour || x.Typical != hour {
 		t.Errorf("over the limit: %+v", x)
 	}
 	if x := f.Remaining(j, 45*time.Minute); x.P50 != 15*time.Minute || x.P90 != 15*time.Minute {
@@ -91,7 +93,7 @@ func TestMax(t *testing.T) {
 func TestEstimate(t *testing.T) {
 	f := New(Config{})
 	j := Job{Tenant: "a", Request: work.Request{GPUs: 1}, Estimate: 4 * hour}
-	if x := f.Ask(j); x.Basis != Estimate || x.P50 != 4*hour || x.P90 != 8*hour {
+	if x := f.Predict(j); x.Basis != Estimate || x.P50 != 4*hour || x.P90 != 8*hour {
 		t.Errorf("an estimate alone: %+v", x)
 	}
 	if x := f.Remaining(j, hour); x.Basis != Estimate || x.P50 != 3*hour || x.P90 != 7*hour {
@@ -103,14 +105,14 @@ func TestEstimate(t *testing.T) {
 		f.Learn(Job{Tenant: "a", Request: work.Request{GPUs: 1}, Estimate: e}, Forecast{Basis: None}, e/4)
 	}
 	j.Estimate = 10 * hour
-	if x := f.Ask(j); x.Basis != Estimate || !near(x.P50, 150*time.Minute) || !near(x.Typical, 150*time.Minute) {
+	if x := f.Predict(j); x.Basis != Estimate || !near(x.P50, 150*time.Minute) || !near(x.Typical, 150*time.Minute) {
 		t.Errorf("after good estimates: %+v", x)
 	}
 	if x := f.Remaining(j, 2*hour); x.Basis != Estimate || x.P50 > 50*time.Minute {
 		t.Errorf("after good estimates and two hours: %+v", x)
 	}
-	// A third take as long as estimated, the others fail at once: what has run a while is
-	// of that third.
+	// A third run as long as estimated and the rest fail at once, so a task that is still running belongs to that
+	// third.
 	for i := range 60 {
 		e := time.Duration(1+i%7) * 4 * hour
 		f.Learn(Job{Tenant: "c", Estimate: e}, Forecast{Basis: None}, e/time.Duration(1+min(i/7%3, 1)*99))
@@ -123,7 +125,7 @@ func TestEstimate(t *testing.T) {
 		g := 1 + i%4
 		f.Learn(Job{Tenant: "b", Command: 1, Request: work.Request{GPUs: g}, Estimate: 24 * hour}, Forecast{Basis: None}, time.Duration(g)*hour)
 	}
-	if x := f.Ask(Job{Tenant: "b", Command: 1, Request: work.Request{GPUs: 3}, Estimate: 24 * hour}); x.Basis != OwnTask || !near(x.P50, 3*hour) {
+	if x := f.Predict(Job{Tenant: "b", Command: 1, Request: work.Request{GPUs: 3}, Estimate: 24 * hour}); x.Basis != OwnTask || !near(x.P50, 3*hour) {
 		t.Errorf("after empty estimates: %+v", x)
 	}
 }
@@ -138,7 +140,7 @@ func TestRemaining(t *testing.T) {
 		teach(f, j, 3, time.Minute)
 		teach(f, j, 1, 10*hour)
 	}
-	if x := f.Ask(j); x.P50 > 2*time.Minute {
+	if x := f.Predict(j); x.P50 > 2*time.Minute {
 		t.Errorf("before it starts: %+v", x)
 	}
 	if x := f.Remaining(j, hour); x.Basis != OwnRequest || !near(x.P50+hour, 10*hour) {
@@ -153,8 +155,7 @@ func TestRemaining(t *testing.T) {
 	}
 }
 
-// TestNames: where names tell tasks apart, what they tell is used, though no name comes
-// twice.
+// TestNames checks that name patterns distinguish tasks, even if no name repeats.
 func TestNames(t *testing.T) {
 	f := New(Config{})
 	for i := range 200 {
@@ -163,26 +164,25 @@ func TestNames(t *testing.T) {
 		}
 	}
 	for k, name := range []string{"eval", "train", "tune"} {
-		if x := f.Ask(Job{Tenant: "a", Name: name + "-9999"}); x.Basis != OwnTask || !near(x.P50, time.Duration(1+5*k)*hour) {
+		if x := f.Predict(Job{Tenant: "a", Name: name + "-9999"}); x.Basis != OwnTask || !near(x.P50, time.Duration(1+5*k)*hour) {
 			t.Errorf("%s: %+v", name, x)
 		}
 	}
 }
 
-// TestStream: names that never come again do not push out one that does, and memory
-// is bounded.
-func TestStream(t *testing.T) {
-	f := New(Config{Keep: 64})
+// TestUniqueNamesDoNotEvict checks that unique names neither evict a recurring one nor grow the store.
+func TestUniqueNamesDoNotEvict(t *testing.T) {
+	f := New(Config{MaxKinds: 64})
 	known := Job{Tenant: "a", Name: "nightly-1"}
 	teach(f, known, 2, hour)
 	for i := range 2000 {
 		name := []byte{'a' + byte(i%26), 'a' + byte(i/26%26), 'a' + byte(i/676), 'z'}
 		teach(f, Job{Tenant: "a", Name: string(name)}, 1, time.Minute)
-		if len(f.store.of) > 64 || f.store.once.Len()+f.store.often.Len() != len(f.store.of) {
-			t.Fatalf("%d kinds kept: %d once, %d often", len(f.store.of), f.store.once.Len(), f.store.often.Len())
+		if len(f.store.entries) > 64 || f.store.once.Len()+f.store.often.Len() != len(f.store.entries) {
+			t.Fatalf("%d kinds kept: %d once, %d often", len(f.store.entries), f.store.once.Len(), f.store.often.Len())
 		}
 	}
-	if x := f.Ask(known); x.Basis != OwnTask || !near(x.P50, hour) {
+	if x := f.Predict(known); x.Basis != OwnTask || !near(x.P50, hour) {
 		t.Errorf("the known name: %+v", x)
 	}
 }
@@ -199,13 +199,13 @@ func TestCoverage(t *testing.T) {
 	for range 100_000 {
 		f.Learn(Job{}, Forecast{Basis: Anyone}, hour)
 	}
-	if f.margin != mostMargin {
+	if f.margin != maxMargin {
 		t.Errorf("margin %d after misses alone", f.margin)
 	}
 	for range 100_000 {
 		f.Learn(Job{}, Forecast{Basis: Anyone, P90: hour}, 1)
 	}
-	if f.margin != leastMargin {
+	if f.margin != minMargin {
 		t.Errorf("margin %d after hits alone", f.margin)
 	}
 }
@@ -219,7 +219,7 @@ func TestCalibrated(t *testing.T) {
 		seed = seed*6364136223846793005 + 1442695040888963407
 		ran := time.Duration(float64(time.Minute) * math.Exp2(float64(i)/2000+float64(seed>>40)/float64(1<<22)))
 		j := Job{Tenant: "a"}
-		f.Learn(j, f.Ask(j), ran)
+		f.Learn(j, f.Predict(j), ran)
 	}
 	if within, of := f.Coverage(); float64(within) < 0.88*float64(of) || float64(within) > 0.92*float64(of) {
 		t.Errorf("%d of %d ended within their P90", within, of)
@@ -243,26 +243,25 @@ func anyTime() *rapid.Generator[time.Duration] {
 	return rapid.Custom(func(t *rapid.T) time.Duration { return time.Duration(rapid.Int64().Draw(t, "time")) })
 }
 
-// TestHistories: the same history gives the same answers and bytes, also after a
-// restart at any moment; all answers make sense, whatever was asked.
+// TestHistories checks that forecasts are plausible and deterministic, including across a restore at any point.
 func TestHistories(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		c := Config{Keep: 24, Memory: rapid.IntRange(0, 300).Draw(t, "memory")}
+		c := Config{MaxKinds: 24, Memory: rapid.IntRange(0, 300).Draw(t, "memory")}
 		a, b := New(c), New(c)
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
 			j := jobs().Draw(t, "job")
 			ran := rapid.OneOf(runTime(), anyTime()).Draw(t, "ran")
-			said := a.Ask(j)
+			said := a.Predict(j)
 			sane(t, j, said)
 			left := a.Remaining(j, ran)
 			sane(t, j, left)
-			if said != b.Ask(j) || left != b.Remaining(j, ran) {
+			if said != b.Predict(j) || left != b.Remaining(j, ran) {
 				t.Fatalf("two of one history differ on %+v", j)
 			}
 			a.Learn(j, said, ran)
 			b.Learn(j, said, ran)
-			if len(a.store.of) > 24 {
-				t.Fatalf("%d kinds kept", len(a.store.of))
+			if len(a.store.entries) > 24 {
+				t.Fatalf("%d kinds kept", len(a.store.entries))
 			}
 			if rapid.IntRange(0, 9).Draw(t, "restart") == 0 {
 				b = restarted(t, c, b)
@@ -309,11 +308,11 @@ func TestRestoreFewer(t *testing.T) {
 	for i := range 100 {
 		teach(f, Job{Tenant: fmt.Sprint("t", i)}, 2, hour)
 	}
-	again, err := Restore(Config{Keep: 30}, f.State())
-	if err != nil || len(again.store.of) != 30 {
-		t.Fatalf("%d kinds kept, %v", len(again.store.of), err)
+	again, err := Restore(Config{MaxKinds: 30}, f.State())
+	if err != nil || len(again.store.entries) != 30 {
+		t.Fatalf("%d kinds kept, %v", len(again.store.entries), err)
 	}
-	if x := again.Ask(Job{Tenant: "t99"}); x.Basis != OwnRequest {
+	if x := again.Predict(Job{Tenant: "t99"}); x.Basis != OwnRequest {
 		t.Errorf("the latest tenant: %+v", x)
 	}
 }
@@ -329,22 +328,22 @@ func TestRestoreRefuses(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, spoil := range map[string]func(*State){
-		"more within than all": func(s *State) { s.Within = 7 },
-		"negative count":       func(s *State) { s.Within, s.Of = -2, -1 },
-		"margin":               func(s *State) { s.Margin = mostMargin + 1 },
+		"more within than all": func(s *State) { s.Covered = 7 },
+		"negative count":       func(s *State) { s.Covered, s.Predicted = -2, -1 },
+		"margin":               func(s *State) { s.Margin = maxMargin + 1 },
 		"basis":                func(s *State) { s.Often[0].Basis = "luck" },
 		"basis of no kind":     func(s *State) { s.Often[0].Basis = None },
 		"no samples":           func(s *State) { s.Often[0].Samples = 0 },
-		"place":                func(s *State) { s.Often[0].Recent = highest + 1 },
-		"negative place":       func(s *State) { s.Once[0].Guess = -1 },
+		"place":                func(s *State) { s.Often[0].ShortMean = maxLogTime + 1 },
+		"negative place":       func(s *State) { s.Once[0].EstimateError = -1 },
 		"text":                 func(s *State) { s.Often[0].Tenant = "\xff" },
-		"newest":               func(s *State) { s.Often[0].Newest = 2 * unit },
-		"no bars":              func(s *State) { s.Often[0].Bars = nil },
-		"half a bar":           func(s *State) { s.Often[0].Bars = s.Often[0].Bars[:1] },
-		"bucket":               func(s *State) { s.Often[0].Bars[0] = 192 },
-		"order":                func(s *State) { s.Often[0].Bars = append(s.Often[0].Bars, s.Often[0].Bars...) },
-		"weight":               func(s *State) { s.Often[0].Bars[1] = 0 },
-		"huge weight":          func(s *State) { s.Often[0].Bars[1] = math.MaxUint32 },
+		"newest":               func(s *State) { s.Often[0].Newest = 2 * unitWeight },
+		"no bars":              func(s *State) { s.Often[0].Buckets = nil },
+		"half a bar":           func(s *State) { s.Often[0].Buckets = s.Often[0].Buckets[:1] },
+		"bucket":               func(s *State) { s.Often[0].Buckets[0] = 192 },
+		"order":                func(s *State) { s.Often[0].Buckets = append(s.Often[0].Buckets, s.Often[0].Buckets...) },
+		"weight":               func(s *State) { s.Often[0].Buckets[1] = 0 },
+		"huge weight":          func(s *State) { s.Often[0].Buckets[1] = math.MaxUint32 },
 		"twice":                func(s *State) { s.Once = append(s.Once, s.Often[0]) },
 	} {
 		s := good()
@@ -375,7 +374,7 @@ func FuzzRestore(f *testing.F) {
 			return
 		}
 		for _, j := range []Job{{}, {Tenant: "a", Name: "train-9", Model: "H100-80GB", Estimate: hour, Request: work.Request{GPUs: 1}}} {
-			said := x.Ask(j)
+			said := x.Predict(j)
 			for _, ran := range []time.Duration{0, hour, math.MaxInt64} {
 				x.Remaining(j, ran)
 				x.Learn(j, said, ran)
@@ -407,7 +406,7 @@ func busy(b *testing.B) (*Forecaster, []Job) {
 func BenchmarkAsk(b *testing.B) {
 	f, all := busy(b)
 	for i := 0; b.Loop(); i++ {
-		f.Ask(all[i%len(all)])
+		f.Predict(all[i%len(all)])
 	}
 }
 
@@ -433,7 +432,7 @@ func BenchmarkState(b *testing.B) {
 			b.Fatal(err)
 		}
 		b.ReportMetric(float64(len(buf)), "bytes")
-		b.ReportMetric(float64(len(f.store.of)), "kinds")
+		b.ReportMetric(float64(len(f.store.entries)), "kinds")
 	}
 }
 
@@ -446,14 +445,14 @@ func TestEvidence(t *testing.T) {
 	}
 	again, train := smoke, smoke
 	again.Command, train.Command = HashCommand([]string{"python", "smoke.py", "--seed", "22"}), HashCommand([]string{"python", "train.py"})
-	if x := f.Ask(again); !x.Evident() || x.P90 > 2*time.Second {
+	if x := f.Predict(again); !x.Evident() || x.P90 > 2*time.Second {
 		t.Errorf("the same command with another seed: %+v", x)
 	}
-	if x := f.Ask(train); x.Evident() {
+	if x := f.Predict(train); x.Evident() {
 		t.Errorf("another command: %+v", x)
 	}
 	train.Max = 48 * time.Hour
-	if x := f.Ask(train); !x.Evident() || x.P50 != train.Max || x.Typical != train.Max {
+	if x := f.Predict(train); !x.Evident() || x.P50 != train.Max || x.Typical != train.Max {
 		t.Errorf("another command with a limit: %+v", x)
 	}
 }

@@ -6,105 +6,103 @@ import (
 	"time"
 )
 
-// The scale of run times: buckets of one width up to about two seconds, and from there
-// eight an octave. It is all shifts of integers, so that all machines agree.
+// Histogram buckets are linear up to about two seconds, and then there are eight for each doubling. Only integer
+// arithmetic is used, so that all machines compute the same forecasts.
 const (
-	fine    = 1 << 27                // nanoseconds of the first bucket, about an eighth of a second
-	octave  = 3                      // buckets an octave, as a power of two
-	part    = 16                     // a place has this many bits below the bucket
-	longest = time.Duration(1) << 53 // 104 days: longer counts as this
-	highest = placeLimit - 1
+	firstBucketWidth = 1 << 27                // in nanoseconds, about an eighth of a second
+	octaveBits       = 3                      // log2 of the number of buckets for each doubling
+	fractionBits     = 16                     // bits of a logTime that give the position within its bucket
+	maxRunTime       = time.Duration(1) << 53 // 104 days; longer run times are capped
+	maxLogTime       = logTimeLimit - 1
 
-	placeLimit place = (53 - 27 - octave + 1) << (part + octave)
+	logTimeLimit logTime = (53 - 27 - octaveBits + 1) << (fractionBits + octaveBits)
 
-	// unit is the weight of the first sample, and crumb the weight below which a bucket
-	// is forgotten: a 64th of a sample.
-	unit  = 1 << 10
-	crumb = unit / 64
-	// mostWeight is more than a bucket ever has: all of the memory, of the newest weight.
-	mostWeight = 4 * unit * mostMemory
+	// unitWeight is the weight of the first sample. A bucket is dropped when it decays below minWeight.
+	unitWeight = 1 << 10
+	minWeight  = unitWeight / 64
+	// maxWeight is an upper bound on a bucket's weight, for validating snapshots.
+	maxWeight = 4 * unitWeight * maxMemory
 )
 
-// place is a position on the scale. Within an octave it is linear, so that it is
-// nearly a logarithm: a mean of places is nearly a geometric mean.
-type place int64
+// logTime is a run time on the histogram's scale, a piecewise-linear approximation of its logarithm. The mean of
+// such values is close to the geometric mean.
+type logTime int64
 
-// placeOf finds a run time on the scale.
-func placeOf(d time.Duration) place {
-	d = min(max(d, 0), longest-1)
-	up := max(bits.Len64(uint64(d)/fine)-octave-1, 0)
-	return place(up)<<(part+octave) + place(d)>>(27-part+up)
+func toLogTime(d time.Duration) logTime {
+	d = min(max(d, 0), maxRunTime-1)
+	shift := max(bits.Len64(uint64(d)/firstBucketWidth)-octaveBits-1, 0)
+	return logTime(shift)<<(fractionBits+octaveBits) + logTime(d)>>(27-fractionBits+shift)
 }
 
-// duration is the run time at a place.
-func (p place) duration() time.Duration {
-	p = min(max(p, 0), highest)
-	up := max(p>>(part+octave)-1, 0)
-	return time.Duration((p - up<<(part+octave)) << (27 - part + up))
+// duration is the inverse of toLogTime.
+func (p logTime) duration() time.Duration {
+	p = min(max(p, 0), maxLogTime)
+	shift := max(p>>(fractionBits+octaveBits)-1, 0)
+	return time.Duration((p - shift<<(fractionBits+octaveBits)) << (27 - fractionBits + shift))
 }
 
-// bar is the weight of the samples in one bucket.
-type bar struct {
-	at     uint8
+type bucket struct {
+	index  uint8
 	weight uint32
 }
 
-// histogram is run times that ended, of which newer ones weigh more: each sample
-// weighs 1/memory more than the one before, and when that has doubled all is halved.
+// histogram is an exponentially decaying histogram of run times. Each sample weighs 1/memory more than the
+// previous one, and all weights are halved whenever that weight has doubled.
 type histogram struct {
-	bars   []bar // by bucket; those without weight are left out
-	total  uint32
-	newest uint32 // weight of the newest sample
+	buckets []bucket // sorted by index, without empty ones
+	total   uint32
+	newest  uint32 // weight of the newest sample
 }
 
-// add counts a sample.
-func (h *histogram) add(p place, memory int) {
-	h.newest = max(h.newest+h.newest/uint32(memory), unit)
-	if h.newest >= 2*unit {
+func (h *histogram) add(p logTime, memory int) {
+	h.newest = max(h.newest+h.newest/uint32(memory), unitWeight)
+	if h.newest >= 2*unitWeight {
 		h.halve()
 	}
-	at := uint8(p >> part)
-	i, found := slices.BinarySearchFunc(h.bars, at, func(b bar, at uint8) int { return int(b.at) - int(at) })
+	at := uint8(p >> fractionBits)
+	i, found := slices.BinarySearchFunc(h.buckets, at, func(b bucket, at uint8) int { return int(b.index) - int(at) })
 	if !found {
-		h.bars = slices.Insert(h.bars, i, bar{at: at})
+		h.buckets = slices.Insert(h.buckets, i, bucket{index: at})
 	}
-	h.bars[i].weight += h.newest
+	h.buckets[i].weight += h.newest
 	h.total += h.newest
 }
 
 func (h *histogram) halve() {
-	h.newest, h.total = h.newest/2, 0
-	kept := h.bars[:0]
-	for _, b := range h.bars {
-		if b.weight /= 2; b.weight >= crumb {
+	h.newest /= 2
+	h.total = 0
+	kept := h.buckets[:0]
+	for _, b := range h.buckets {
+		b.weight /= 2
+		if b.weight >= minWeight {
 			kept = append(kept, b)
 			h.total += b.weight
 		}
 	}
-	h.bars = kept
+	h.buckets = kept
 }
 
-// below is the weight of the samples that were shorter.
-func (h *histogram) below(p place) uint32 {
+// weightBelow returns the weight of the samples that are shorter than p.
+func (h *histogram) weightBelow(p logTime) uint32 {
 	sum := uint32(0)
-	at := uint8(p >> part)
-	for _, b := range h.bars {
-		if b.at < at {
+	at := uint8(p >> fractionBits)
+	for _, b := range h.buckets {
+		if b.index < at {
 			sum += b.weight
-		} else if b.at == at {
-			sum += uint32(uint64(b.weight) * uint64(p&(1<<part-1)) >> part)
+		} else if b.index == at {
+			sum += uint32(uint64(b.weight) * uint64(p&(1<<fractionBits-1)) >> fractionBits)
 		}
 	}
 	return sum
 }
 
-// quantile is the place that a share, in ten-thousandths, of the weight above skip lies
-// below, with samples spread evenly over their bucket.
-func (h *histogram) quantile(skip uint32, share int) place {
+// quantile returns a quantile, given in ten-thousandths, after dropping the shortest samples up to a weight of
+// skip. It interpolates linearly within a bucket.
+func (h *histogram) quantile(skip uint32, share int) logTime {
 	want := skip + uint32(uint64(h.total-skip)*uint64(share)/10_000)
-	for _, b := range h.bars {
+	for _, b := range h.buckets {
 		if want <= b.weight {
-			return place(b.at)<<part + place(want)<<part/place(b.weight)
+			return logTime(b.index)<<fractionBits + logTime(want)<<fractionBits/logTime(b.weight)
 		}
 		want -= b.weight
 	}

@@ -16,29 +16,29 @@ func runTime() *rapid.Generator[time.Duration] {
 	})
 }
 
-func TestPlace(t *testing.T) {
+func TestLogTime(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a, b := runTime().Draw(t, "a"), runTime().Draw(t, "b")
-		p := placeOf(a)
-		if p < 0 || p > highest {
+		p := toLogTime(a)
+		if p < 0 || p > maxLogTime {
 			t.Fatalf("%s is at place %d", a, p)
 		}
-		if a <= b && p > placeOf(b) {
-			t.Errorf("%s is at %d, after %s at %d", a, p, b, placeOf(b))
+		if a <= b && p > toLogTime(b) {
+			t.Errorf("%s is at %d, after %s at %d", a, p, b, toLogTime(b))
 		}
-		if back := p.duration(); back > a || a-back > max(a/time.Duration(1<<part)*2, 1<<12) {
+		if back := p.duration(); back > a || a-back > max(a/time.Duration(1<<fractionBits)*2, 1<<12) {
 			t.Errorf("%s came back as %s", a, back)
 		}
-		bottom := p >> part << part
-		if width := (bottom + 1<<part).duration() - bottom.duration(); width > max(a/8, fine) && bottom+1<<part < placeLimit {
+		bottom := p >> fractionBits << fractionBits
+		if width := (bottom + 1<<fractionBits).duration() - bottom.duration(); width > max(a/8, firstBucketWidth) && bottom+1<<fractionBits < logTimeLimit {
 			t.Errorf("the bucket of %s is %s wide", a, width)
 		}
 	})
 }
 
-func TestPlaceOfAnything(t *testing.T) {
-	for _, d := range []time.Duration{math.MinInt64, -1, 0, 1, longest - 1, longest, math.MaxInt64} {
-		if p := placeOf(d); p < 0 || p > highest || p.duration() < 0 || p.duration() > longest {
+func TestLogTimeExtremes(t *testing.T) {
+	for _, d := range []time.Duration{math.MinInt64, -1, 0, 1, maxRunTime - 1, maxRunTime, math.MaxInt64} {
+		if p := toLogTime(d); p < 0 || p > maxLogTime || p.duration() < 0 || p.duration() > maxRunTime {
 			t.Errorf("%d is at place %d", d, p)
 		}
 	}
@@ -78,16 +78,17 @@ func (n *naive) share(d, least time.Duration) float64 {
 // TestQuantile: a quantile is within a bucket of that of the samples themselves.
 func TestQuantile(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		n := naive{memory: rapid.IntRange(4, mostMemory).Draw(t, "memory")}
+		n := naive{memory: rapid.IntRange(4, maxMemory).Draw(t, "memory")}
 		n.samples = rapid.SliceOfN(runTime(), 1, 400).Draw(t, "samples")
 		var h histogram
 		for _, s := range n.samples {
-			h.add(placeOf(s), n.memory)
+			h.add(toLogTime(s), n.memory)
 		}
 		sum := uint32(0)
-		for i, b := range h.bars {
-			if sum += b.weight; b.weight < crumb || i > 0 && h.bars[i-1].at >= b.at {
-				t.Fatalf("bars %v", h.bars)
+		for i, b := range h.buckets {
+			sum += b.weight
+			if b.weight < minWeight || i > 0 && h.buckets[i-1].index >= b.index {
+				t.Fatalf("bars %v", h.buckets)
 			}
 		}
 		if sum != h.total {
@@ -95,14 +96,14 @@ func TestQuantile(t *testing.T) {
 		}
 		q := rapid.IntRange(100, 9900).Draw(t, "share")
 		p := h.quantile(0, q)
-		bottom, top := (p >> part << part).duration(), (p>>part<<part + 1<<part).duration()
-		if p&(1<<part-1) == 0 { // on an edge, it may be of the bucket below
-			bottom = (p - 1<<part).duration()
+		bottom, top := (p >> fractionBits << fractionBits).duration(), (p>>fractionBits<<fractionBits + 1<<fractionBits).duration()
+		if p&(1<<fractionBits-1) == 0 { // on an edge, it may be of the bucket below
+			bottom = (p - 1<<fractionBits).duration()
 		}
-		if p>>part<<part+1<<part > highest { // the last bucket holds all that is longer
-			top = longest
+		if p>>fractionBits<<fractionBits+1<<fractionBits > maxLogTime { // the last bucket holds all that is longer
+			top = maxRunTime
 		}
-		// Whole numbers and what was forgotten leave a little room.
+		// This allows for rounding and for dropped buckets.
 		const slack = 0.06
 		if low, high := n.share(bottom-1, 0), n.share(top, 0); float64(q)/10_000 < low-slack || float64(q)/10_000 > high+slack {
 			t.Errorf("quantile %d of %d samples is in %s..%s, which samples say is %.3f..%.3f", q, len(n.samples), bottom, top, low, high)
@@ -110,29 +111,29 @@ func TestQuantile(t *testing.T) {
 	})
 }
 
-// TestSurvivors: what is above a place is told apart within a bucket.
+// TestSurvivors checks that conditioning on a minimum run time is accurate to one bucket.
 func TestSurvivors(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := naive{memory: 128, samples: rapid.SliceOfN(runTime(), 1, 60).Draw(t, "samples")}
 		var h histogram
 		for _, s := range n.samples {
-			h.add(placeOf(s), n.memory)
+			h.add(toLogTime(s), n.memory)
 		}
 		ran := rapid.SampledFrom(n.samples).Draw(t, "ran")
-		p := placeOf(ran)
-		skip := h.below(p)
+		p := toLogTime(ran)
+		skip := h.weightBelow(p)
 		if skip > h.total {
 			t.Fatalf("%d of %d below", skip, h.total)
 		}
-		edge, next := (p >> part << part).duration(), (p>>part<<part + 1<<part).duration()
-		if p>>part<<part+1<<part > highest { // the last bucket holds all that is longer
-			next = longest
+		edge, next := (p >> fractionBits << fractionBits).duration(), (p>>fractionBits<<fractionBits + 1<<fractionBits).duration()
+		if p>>fractionBits<<fractionBits+1<<fractionBits > maxLogTime { // the last bucket holds all that is longer
+			next = maxRunTime
 		}
 		low, high := n.share(edge-1, 0), n.share(next, 0)
 		if got := float64(skip) / float64(h.total); got < low-0.06 || got > high+0.06 {
 			t.Errorf("below %s: %.3f, samples say %.3f..%.3f", ran, got, low, high)
 		}
-		if q := h.quantile(skip, half); p-q > 1<<part/unit {
+		if q := h.quantile(skip, medianQuantile); p-q > 1<<fractionBits/unitWeight {
 			t.Errorf("half of what outlives place %d ends at %d", p, q)
 		}
 	})
@@ -141,18 +142,18 @@ func TestSurvivors(t *testing.T) {
 func TestNewerWeighMore(t *testing.T) {
 	var h histogram
 	for range 1000 {
-		h.add(placeOf(time.Hour), 32)
+		h.add(toLogTime(time.Hour), 32)
 	}
 	for range 32 {
-		h.add(placeOf(time.Minute), 32)
+		h.add(toLogTime(time.Minute), 32)
 	}
-	if got := h.quantile(0, half).duration(); got > 2*time.Minute {
+	if got := h.quantile(0, medianQuantile).duration(); got > 2*time.Minute {
 		t.Errorf("after a memory of minutes the median is %s", got)
 	}
 	for range 300 {
-		h.add(placeOf(time.Minute), 32)
+		h.add(toLogTime(time.Minute), 32)
 	}
-	if !slices.ContainsFunc(h.bars, func(b bar) bool { return b.at == uint8(placeOf(time.Minute)>>part) }) || len(h.bars) != 1 {
-		t.Errorf("what is long ago was not forgotten: %v", h.bars)
+	if !slices.ContainsFunc(h.buckets, func(b bucket) bool { return b.index == uint8(toLogTime(time.Minute)>>fractionBits) }) || len(h.buckets) != 1 {
+		t.Errorf("what is long ago was not forgotten: %v", h.buckets)
 	}
 }

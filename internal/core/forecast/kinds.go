@@ -2,8 +2,7 @@ package forecast
 
 import "github.com/gpupool/gpupool/internal/core/work"
 
-// key names a kind of task: a group that is likely to run alike. What its basis does
-// not look at is zero.
+// key identifies a kind of task: a group with similar run times. The fields that its Basis ignores are zero.
 type key struct {
 	Basis   Basis  `json:"basis"`
 	Tenant  string `json:"tenant,omitempty"`
@@ -13,7 +12,7 @@ type key struct {
 	Shape   shape  `json:"shape,omitzero"`
 }
 
-// shape is what of a request tells tasks apart. It can be compared.
+// shape is the part of a request that distinguishes kinds of tasks.
 type shape struct {
 	GPUs    int    `json:"gpus,omitempty"`
 	Profile string `json:"profile,omitempty"`
@@ -24,7 +23,7 @@ type shape struct {
 }
 
 func shapeOf(r *work.Request) shape {
-	s := shape{GPUs: r.GPUs, Profile: clean(r.Profile), Milli: r.Milli, MiB: r.GPUMemMiB}
+	s := shape{GPUs: r.GPUs, Profile: sanitize(r.Profile), Milli: r.Milli, MiB: r.GPUMemMiB}
 	if r.Milli > 0 {
 		s.Milli = (min(r.Milli, 999) + 9) / 10 * 10
 	}
@@ -37,23 +36,23 @@ func shapeOf(r *work.Request) shape {
 	return s
 }
 
-// rungs is the length of the ladder.
-const rungs = 6
+// levels is the number of kinds that a task belongs to.
+const levels = 6
 
-// kinds is the kinds that a task belongs to: all a key needs.
-type kinds struct {
+// features holds the normalised features of a task, from which its keys are built.
+type features struct {
 	tenant, name, model string
 	command             uint32
 	shape               shape
 }
 
-func kindsOf(j *Job) kinds {
-	return kinds{clean(j.Tenant), pattern(j.Name), clean(j.Model), j.Command, shapeOf(&j.Request)}
+func featuresOf(j *Job) features {
+	return features{sanitize(j.Tenant), namePattern(j.Name), sanitize(j.Model), j.Command, shapeOf(&j.Request)}
 }
 
-// rung is the i-th kind, from the most special. Where a task does not have what tells
-// one from the next, they are the same.
-func (k *kinds) rung(i int) key {
+// keyAt returns the key at level i, where 0 is the most specific. If the task lacks a feature of that level, it
+// returns the key of the next one.
+func (k *features) keyAt(i int) key {
 	switch {
 	case i == 0 && k.model != "":
 		return key{OwnModel, k.tenant, k.name, k.command, k.model, k.shape}
@@ -69,5 +68,5 @@ func (k *kinds) rung(i int) key {
 	return key{Basis: Anyone}
 }
 
-// ratios is the kind under which the tenant's estimates are kept.
-func (k *kinds) ratios() key { return key{Basis: Estimate, Tenant: k.tenant} }
+// ratiosKey returns the key of the statistics on the tenant's estimates.
+func (k *features) ratiosKey() key { return key{Basis: Estimate, Tenant: k.tenant} }

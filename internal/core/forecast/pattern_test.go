@@ -28,7 +28,7 @@ func TestPattern(t *testing.T) {
 		{"日本", "日本"},
 		{"2024-01-02_run", "#-#-#_run"},
 	} {
-		if got := pattern(x.name); got != x.want {
+		if got := namePattern(x.name); got != x.want {
 			t.Errorf("%q: got %q, want %q", x.name, got, x.want)
 		}
 	}
@@ -39,13 +39,13 @@ func FuzzPattern(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, name string) {
-		p := pattern(name)
+		p := namePattern(name)
 		switch {
-		case len(p) > longestText || !utf8.ValidString(p):
+		case len(p) > maxTextLen || !utf8.ValidString(p):
 			t.Errorf("%q: pattern %q is too long or not UTF-8", name, p)
 		case strings.ContainsAny(p, "0123456789"):
 			t.Errorf("%q: pattern %q has digits", name, p)
-		case p != clean(p):
+		case p != sanitize(p):
 			t.Errorf("%q: pattern %q is changed by a round trip", name, p)
 		}
 	})

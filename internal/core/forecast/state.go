@@ -7,34 +7,32 @@ import (
 	"slices"
 )
 
-// State is all that a Forecaster has learned. Equal histories give equal states, and
-// these the same JSON.
+// State is a snapshot of a Forecaster. Equal histories give byte-identical JSON.
 type State struct {
-	Within int `json:"within,omitempty"`
-	Of     int `json:"of,omitempty"`
-	Margin int `json:"margin,omitempty"`
-	// Kinds that were learned of once, and those learned of more often, each from the
-	// one that was longest not used: the order in which they are dropped.
+	Covered   int `json:"within,omitempty"`
+	Predicted int `json:"of,omitempty"`
+	Margin    int `json:"margin,omitempty"`
+	// The two segments of the store, each in the order of eviction.
 	Once  []Kind `json:"once,omitempty"`
 	Often []Kind `json:"often,omitempty"`
 }
 
-// Kind is what is known of one kind of task.
+// Kind is the stored form of an entry.
 type Kind struct {
 	key
-	Samples int      `json:"samples"`
-	Newest  uint32   `json:"newest"` // weight of the newest sample
-	Recent  place    `json:"recent"`
-	Lately  place    `json:"lately"`
-	Guess   place    `json:"guess,omitempty"`
-	History place    `json:"history,omitempty"`
-	Bars    []uint32 `json:"bars"` // bucket, weight, bucket, weight, …
+	Samples       int      `json:"samples"`
+	Newest        uint32   `json:"newest"` // weight of the newest sample
+	ShortMean     logTime  `json:"recent"`
+	LongMean      logTime  `json:"lately"`
+	EstimateError logTime  `json:"guess,omitempty"`
+	HistoryError  logTime  `json:"history,omitempty"`
+	Buckets       []uint32 `json:"bars"` // bucket, weight, bucket, weight, …
 }
 
-// State returns what was learned, to be kept with a snapshot.
+// State returns a snapshot.
 func (f *Forecaster) State() State {
 	return State{
-		Within: f.within, Of: f.of, Margin: int(f.margin),
+		Covered: f.covered, Predicted: f.predicted, Margin: int(f.margin),
 		Once: snapshotKinds(&f.store.once), Often: snapshotKinds(&f.store.often),
 	}
 }
@@ -43,33 +41,34 @@ func snapshotKinds(l *list.List) []Kind {
 	all := make([]Kind, 0, l.Len())
 	for element := l.Front(); element != nil; element = element.Next() {
 		e, _ := element.Value.(*entry)
-		k := Kind{key: e.key, Samples: e.samples, Newest: e.past.newest,
-			Recent: e.recent, Lately: e.lately, Guess: e.guess, History: e.history}
-		k.Bars = make([]uint32, 0, 2*len(e.past.bars))
-		for _, b := range e.past.bars {
-			k.Bars = append(k.Bars, uint32(b.at), b.weight)
+		k := Kind{key: e.key, Samples: e.samples, Newest: e.runTimes.newest,
+			ShortMean: e.shortMean, LongMean: e.longMean, EstimateError: e.estimateError, HistoryError: e.historyError}
+		k.Buckets = make([]uint32, 0, 2*len(e.runTimes.buckets))
+		for _, b := range e.runTimes.buckets {
+			k.Buckets = append(k.Buckets, uint32(b.index), b.weight)
 		}
 		all = append(all, k)
 	}
 	return all
 }
 
-// Restore makes a Forecaster that knows what State returned. If that is more than the
-// settings keep, the longest not used is dropped.
+// Restore returns a Forecaster with the state of a snapshot. Entries beyond Config.MaxKinds are evicted.
 func Restore(c Config, s State) (*Forecaster, error) {
 	f := New(c)
-	if s.Within < 0 || s.Of < s.Within {
-		return nil, fmt.Errorf("forecast state: %d of %d tasks ended within their P90: expected 0 or more, and not more than all", s.Within, s.Of)
+	if s.Covered < 0 || s.Predicted < s.Covered {
+		return nil, fmt.Errorf("forecast state: %d of %d tasks ended within their P90: expected 0 or more, and not more than all", s.Covered, s.Predicted)
 	}
-	if s.Margin < leastMargin || s.Margin > mostMargin {
-		return nil, fmt.Errorf("forecast state: margin %d: expected %d to %d", s.Margin, leastMargin, mostMargin)
+	if s.Margin < minMargin || s.Margin > maxMargin {
+		return nil, fmt.Errorf("forecast state: margin %d: expected %d to %d", s.Margin, minMargin, maxMargin)
 	}
-	f.within, f.of, f.margin = s.Within, s.Of, place(s.Margin)
+	f.covered = s.Covered
+	f.predicted = s.Predicted
+	f.margin = logTime(s.Margin)
 	if err := cmp.Or(f.store.restore(&f.store.once, s.Once), f.store.restore(&f.store.often, s.Often)); err != nil {
 		return nil, err
 	}
-	for len(f.store.of) > f.store.keep {
-		f.store.drop()
+	for len(f.store.entries) > f.store.capacity {
+		f.store.evict()
 	}
 	return f, nil
 }
@@ -80,59 +79,59 @@ func (s *store) restore(l *list.List, all []Kind) error {
 		if err != nil {
 			return fmt.Errorf("forecast state: kind %+v: %w", all[i].key, err)
 		}
-		if s.of[e.key] != nil {
-			return fmt.Errorf("forecast state: kind %+v comes twice: expected each once", e.key)
+		if s.entries[e.key] != nil {
+			return fmt.Errorf("forecast state: kind %+v appears twice", e.key)
 		}
-		s.of[e.key] = e
+		s.entries[e.key] = e
 		e.element = l.PushBack(e)
 	}
 	return nil
 }
 
-// entry checks a kind and makes it an entry.
+// entry validates and converts a stored kind.
 func (k *Kind) entry() (*entry, error) {
 	bases := []Basis{OwnModel, OwnTask, OwnRequest, OwnTenant, AnyoneRequest, Anyone, Estimate}
 	if !slices.Contains(bases, k.Basis) {
 		return nil, fmt.Errorf("basis %q is not known: expected one of %q", k.Basis, bases)
 	}
-	if k.Samples < 1 || k.Samples > mostSamples {
-		return nil, fmt.Errorf("%d samples: expected 1 to %d", k.Samples, mostSamples)
+	if k.Samples < 1 || k.Samples > maxSamples {
+		return nil, fmt.Errorf("%d samples: expected 1 to %d", k.Samples, maxSamples)
 	}
-	for _, p := range []place{k.Recent, k.Lately, k.Guess, k.History} {
-		if p < 0 || p > highest {
-			return nil, fmt.Errorf("place %d: expected 0 to %d", p, highest)
+	for _, p := range []logTime{k.ShortMean, k.LongMean, k.EstimateError, k.HistoryError} {
+		if p < 0 || p > maxLogTime {
+			return nil, fmt.Errorf("place %d: expected 0 to %d", p, maxLogTime)
 		}
 	}
 	for _, s := range []string{k.Tenant, k.Name, k.Model, k.Shape.Profile} {
-		if s != clean(s) {
-			return nil, fmt.Errorf("text %q: expected UTF-8 of at most %d bytes", s, longestText)
+		if s != sanitize(s) {
+			return nil, fmt.Errorf("text %q: expected UTF-8 of at most %d bytes", s, maxTextLen)
 		}
 	}
-	past, err := histogramOf(k.Newest, k.Bars)
+	past, err := histogramOf(k.Newest, k.Buckets)
 	if err != nil {
 		return nil, err
 	}
-	return &entry{key: k.key, samples: k.Samples, past: past,
-		recent: k.Recent, lately: k.Lately, guess: k.Guess, history: k.History}, nil
+	return &entry{key: k.key, samples: k.Samples, runTimes: past,
+		shortMean: k.ShortMean, longMean: k.LongMean, estimateError: k.EstimateError, historyError: k.HistoryError}, nil
 }
 
-func histogramOf(newest uint32, bars []uint32) (histogram, error) {
+func histogramOf(newest uint32, pairs []uint32) (histogram, error) {
 	h := histogram{newest: newest}
-	if newest < unit || newest >= 2*unit {
-		return h, fmt.Errorf("newest weight %d: expected %d to %d", newest, unit, 2*unit-1)
+	if newest < unitWeight || newest >= 2*unitWeight {
+		return h, fmt.Errorf("newest weight %d: expected %d to %d", newest, unitWeight, 2*unitWeight-1)
 	}
-	if len(bars) == 0 || len(bars)%2 != 0 {
-		return h, fmt.Errorf("%d numbers of buckets: expected pairs of a bucket and its weight", len(bars))
+	if len(pairs) == 0 || len(pairs)%2 != 0 {
+		return h, fmt.Errorf("%d numbers of buckets: expected pairs of a bucket and its weight", len(pairs))
 	}
-	h.bars = make([]bar, 0, len(bars)/2)
+	h.buckets = make([]bucket, 0, len(pairs)/2)
 	after := -1
-	for i := 0; i < len(bars); i += 2 {
-		at, weight := bars[i], bars[i+1]
-		if int64(at) <= int64(after) || at > uint32(highest>>part) || weight < crumb || weight > mostWeight {
+	for i := 0; i < len(pairs); i += 2 {
+		at, weight := pairs[i], pairs[i+1]
+		if int64(at) <= int64(after) || at > uint32(maxLogTime>>fractionBits) || weight < minWeight || weight > maxWeight {
 			return h, fmt.Errorf("bucket %d of weight %d after bucket %d: expected buckets in order up to %d, of weight %d to %d",
-				at, weight, after, highest>>part, crumb, mostWeight)
+				at, weight, after, maxLogTime>>fractionBits, minWeight, maxWeight)
 		}
-		h.bars = append(h.bars, bar{uint8(at), weight})
+		h.buckets = append(h.buckets, bucket{uint8(at), weight})
 		h.total += weight
 		after = int(at)
 	}

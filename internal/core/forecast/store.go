@@ -3,37 +3,36 @@ package forecast
 import "container/list"
 
 const (
-	mostSamples   = 1 << 30
-	recentMemory  = 8  // of tasks that make "of late"
-	compareMemory = 32 // of tasks that tell whether estimates are better than history
+	maxSamples    = 1 << 30
+	recentMemory  = 8  // samples in the short-term mean
+	compareMemory = 32 // samples over which estimates are compared with history
 )
 
-// entry is what ended tasks of one key taught.
+// entry holds the run-time statistics of one kind of task.
 type entry struct {
-	key     key
-	samples int
-	past    histogram
-	recent  place // geometric mean of the last few
-	lately  place // the same over the memory
-	// Of ratios only: how far off the tenant's estimates were lately once corrected,
-	// and how far off history was for the same tasks.
-	guess, history place
+	key       key
+	samples   int
+	runTimes  histogram
+	shortMean logTime // moving average over recentMemory samples
+	longMean  logTime // moving average over Config.Memory samples
+	// For Basis Estimate only: the mean absolute errors of the corrected estimates and of history, on the same
+	// tasks.
+	estimateError, historyError logTime
 
 	element *list.Element // in store.once or store.often
 }
 
-// store keeps the entries of lately used keys. Keys used once stand apart, and may fill
-// a quarter of it only: a stream of names that never come again costs the known ones
-// nothing more.
+// store is a segmented LRU cache of entries. Keys that were seen only once are evicted first while they fill more
+// than a quarter of it, so a stream of unique names cannot flush the recurring ones.
 type store struct {
-	keep        int
-	of          map[key]*entry
+	capacity    int
+	entries     map[key]*entry
 	once, often list.List // of *entry, least recently used first
 }
 
-// use returns the entry of a key, made if need be, as the newest.
-func (s *store) use(k key) *entry {
-	e := s.of[k]
+// touch returns the entry of a key, creating it if necessary, and marks it as the most recently used.
+func (s *store) touch(k key) *entry {
+	e := s.entries[k]
 	if e != nil {
 		s.once.Remove(e.element) // Remove ignores an element of another list.
 		s.often.Remove(e.element)
@@ -41,38 +40,36 @@ func (s *store) use(k key) *entry {
 		return e
 	}
 	e = &entry{key: k}
-	s.of[k] = e
+	s.entries[k] = e
 	e.element = s.once.PushBack(e)
-	if len(s.of) > s.keep {
-		s.drop()
+	if len(s.entries) > s.capacity {
+		s.evict()
 	}
 	return e
 }
 
-func (s *store) drop() {
+func (s *store) evict() {
 	from := &s.often
-	if from.Len() == 0 || s.once.Len() > s.keep/4 {
+	if from.Len() == 0 || s.once.Len() > s.capacity/4 {
 		from = &s.once
 	}
 	e, _ := from.Remove(from.Front()).(*entry)
-	delete(s.of, e.key)
+	delete(s.entries, e.key)
 }
 
-// learn counts a run time.
-func (e *entry) learn(p place, memory int) {
-	e.samples = min(e.samples+1, mostSamples)
-	e.past.add(p, memory)
-	e.recent += (p - e.recent) / place(min(e.samples, recentMemory))
-	e.lately += (p - e.lately) / place(min(e.samples, memory))
+func (e *entry) addSample(p logTime, memory int) {
+	e.samples = min(e.samples+1, maxSamples)
+	e.runTimes.add(p, memory)
+	e.shortMean += (p - e.shortMean) / logTime(min(e.samples, recentMemory))
+	e.longMean += (p - e.longMean) / logTime(min(e.samples, memory))
 }
 
-// typical is midway between what is usual and what was so of late: either alone ranks
-// tasks worse.
-func (e *entry) typical() place { return (e.recent + e.lately) / 2 }
+// typical averages the short-term and the long-term mean, which ranks tasks better than either alone.
+func (e *entry) typical() logTime { return (e.shortMean + e.longMean) / 2 }
 
-// compare notes how far the corrected estimate and history were off for one task.
-func (e *entry) compare(guess, history place) {
-	n := place(min(e.samples, compareMemory))
-	e.guess += (max(guess, -guess) - e.guess) / n
-	e.history += (max(history, -history) - e.history) / n
+// recordErrors records the errors of the corrected estimate and of history for one task.
+func (e *entry) recordErrors(estimate, history logTime) {
+	n := logTime(min(e.samples, compareMemory))
+	e.estimateError += (max(estimate, -estimate) - e.estimateError) / n
+	e.historyError += (max(history, -history) - e.historyError) / n
 }

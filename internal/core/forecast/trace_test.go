@@ -29,7 +29,7 @@ type running struct {
 	ran  time.Duration
 }
 
-// ends is what runs, the next to end in front.
+// ends is a min-heap of running tasks by end time.
 type ends []running
 
 func (e ends) Len() int { return len(e) }
@@ -46,10 +46,10 @@ func (e *ends) Pop() any {
 	return last
 }
 
-// quality is how good forecasts were that were made when the tasks were submitted.
+// quality measures the accuracy of forecasts made at submission.
 type quality struct {
 	coverage        float64 // share of tasks that ended within P90
-	worst           float64 // and of the tenant with 500 tasks or more for which that is furthest from 0.9
+	worst           float64 // the coverage furthest from 0.9 among tenants with at least 500 tasks
 	pin50, pin90    float64 // pinball loss, hours
 	log50, log90    float64 // the same of log2 of the seconds
 	rank50, typical float64 // Spearman's rank correlation with the run time
@@ -74,9 +74,11 @@ func replay(x *workload.Trace, f *forecast.Forecaster, jobOf func(*workload.Task
 			f.Learn(r.job, r.said, r.ran)
 		}
 		j := jobOf(t)
-		said := f.Ask(j)
+		said := f.Predict(j)
 		heap.Push(&run, running{t.Submit + t.Duration, i, j, said, t.Duration})
-		p50, typical, was = append(p50, said.P50.Hours()), append(typical, said.Typical.Hours()), append(was, t.Duration.Hours())
+		p50 = append(p50, said.P50.Hours())
+		typical = append(typical, said.Typical.Hours())
+		was = append(was, t.Duration.Hours())
 		if said.Basis == forecast.None {
 			continue
 		}
@@ -153,9 +155,8 @@ func byAll(t *workload.Task) forecast.Job {
 	return forecast.Job{Tenant: t.Tenant, Name: t.Name, Request: work.Request{GPUs: t.GPUs}}
 }
 
-// TestTraces measures forecasts on what really ran, in the variants that the defaults
-// were chosen from. These traces have no names: what the rungs above tenant and
-// request bring does not show here.
+// TestTraces evaluates the configurations from which the defaults were chosen on real traces. The traces have no
+// task names, so the more specific levels are not evaluated.
 func TestTraces(t *testing.T) {
 	for _, x := range []struct {
 		path string
@@ -187,15 +188,14 @@ func TestTraces(t *testing.T) {
 				t.Logf("memory of %-3d   %s", m, replay(read, forecast.New(forecast.Config{Memory: m}), byAll))
 			}
 			for _, m := range []int{1, 4, 8, 16} {
-				t.Logf("trusted at %-3d  %s", m, replay(read, forecast.New(forecast.Config{Least: m}), byAll))
+				t.Logf("trusted at %-3d  %s", m, replay(read, forecast.New(forecast.Config{MinSamples: m}), byAll))
 			}
 		})
 	}
 }
 
-// TestLeft measures what Remaining says of tasks that still run an hour after they
-// began.
-func TestLeft(t *testing.T) {
+// TestRemainingOnTraces evaluates Remaining on tasks that have run for an hour.
+func TestRemainingOnTraces(t *testing.T) {
 	x, err := workload.Read(shipped+"/itp", workload.Options{})
 	if err != nil {
 		t.Fatal(err)

@@ -131,8 +131,8 @@ func TestLayoutCountsOfTable(t *testing.T) {
 	}
 }
 
-// mayStand is Legal again, with a list of units in place of masks.
-func mayStand(m Model, ps []Placed) bool {
+// referenceLegal reimplements Legal with a list of units instead of masks.
+func referenceLegal(m Model, ps []Placed) bool {
 	units, compute, count := map[int]bool{}, 0, map[string]int{}
 	for _, pl := range ps {
 		p, ok := m.Profile(pl.Profile)
@@ -146,7 +146,8 @@ func mayStand(m Model, ps []Placed) bool {
 			units[u] = true
 		}
 		compute += p.Compute
-		if count[p.Name]++; count[p.Name] > p.Max {
+		count[p.Name]++
+		if count[p.Name] > p.Max {
 			return false
 		}
 	}
@@ -161,7 +162,7 @@ func scarce() Model {
 	}}
 }
 
-// TestLegalBrute holds Legal against mayStand: on random layouts of every board.
+// TestLegalBrute compares Legal with that on random layouts of every board.
 func TestLegalBrute(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for _, m := range append(Builtin(), scarce()) {
@@ -179,7 +180,7 @@ func TestLegalBrute(t *testing.T) {
 				}
 				ps = append(ps, Placed{p.Name, start})
 			}
-			got, want := g.Legal(ps), mayStand(m, ps)
+			got, want := g.Legal(ps), referenceLegal(m, ps)
 			if (got == "") != want {
 				t.Fatalf("%s %v: got %q, want legal = %t", m.Key, ps, got, want)
 			}
@@ -212,10 +213,11 @@ func TestMaskDecides(t *testing.T) {
 						room += p.Units
 					}
 					next := append(slices.Clone(ps), Placed{p.Name, s})
-					if may := mayStand(m, next); may != free {
+					if may := referenceLegal(m, next); may != free {
 						t.Fatalf("%s: %v beside %v is legal = %t, the mask says %t", m.Key, next[len(ps)], ps, may, free)
 					}
-					if at++; free && at > from {
+					at++
+					if free && at > from {
 						walk(next, taken|p.Mask(s), at)
 					}
 				}
@@ -262,7 +264,7 @@ func FuzzLegalBrute(f *testing.F) {
 				}
 				ps = append(ps, Placed{name, int(int8(b[i+1]))})
 			}
-			if got, want := g.Legal(ps), mayStand(g.Model, ps); (got == "") != want {
+			if got, want := g.Legal(ps), referenceLegal(g.Model, ps); (got == "") != want {
 				t.Errorf("%s %v: got %q, want legal = %t", g.Model.Key, ps, got, want)
 			}
 		}

@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// Geometry answers, by table, what can still be placed on a GPU of one model
-// whose taken units are given as a Mask.
+// Geometry holds precomputed tables of the MIG instances that still fit on a GPU model in each state. A state is
+// the Mask of the memory units in use.
 type Geometry struct {
 	Model  Model
 	starts [][]Mask // [profile][state] -> bit s set when start s is legal and free
@@ -30,12 +30,13 @@ func NewGeometry(m Model) *Geometry {
 					starts[state] |= 1 << s
 				}
 			}
-			count[state] = int8(p.most(state))
+			count[state] = int8(p.maxInstances(state))
 			if p.Attr == "" {
 				g.room[state] += int16(p.Units * bits.OnesCount16(uint16(starts[state])))
 			}
 		}
-		g.starts, g.count = append(g.starts, starts), append(g.count, count)
+		g.starts = append(g.starts, starts)
+		g.count = append(g.count, count)
 	}
 	return g
 }
@@ -57,9 +58,9 @@ func (g *Geometry) Room(state Mask) int {
 // Count is how many placements of profile i fit together in a state at most.
 func (g *Geometry) Count(i int, state Mask) int { return int(g.count[i][state]) }
 
-// most counts how many placements of the profile fit in a state, lowest first:
-// of intervals of one length that is the most.
-func (p Profile) most(state Mask) int {
+// maxInstances counts the instances of the profile that fit in a state. Greedy placement from the lowest start is optimal
+// for intervals of equal length.
+func (p Profile) maxInstances(state Mask) int {
 	n := 0
 	for _, s := range slices.Sorted(slices.Values(p.Starts)) {
 		if state&p.Mask(s) == 0 && n < p.Max {
@@ -75,7 +76,7 @@ func (g *Geometry) Index(profile string) int {
 	return slices.IndexFunc(g.Model.Profiles, func(p Profile) bool { return p.Name == profile })
 }
 
-// Placed is a profile at a position, for Legal.
+// Placed is a MIG instance: a profile at a position.
 type Placed struct {
 	Profile string
 	Start   int
@@ -89,9 +90,7 @@ func (g *Geometry) Mask(profile string, start int) Mask {
 	return 0
 }
 
-// Legal says whether the placements may stand on one GPU together: each start
-// legal, no overlap, no more compute slices than the board has, no profile more
-// often than its maximum. It returns "" or what is wrong.
+// Legal returns "" if the instances can coexist on one GPU, and otherwise the rule that they violate.
 func (g *Geometry) Legal(ps []Placed) string {
 	var taken Mask
 	compute := 0
@@ -110,7 +109,8 @@ func (g *Geometry) Legal(ps []Placed) string {
 		}
 		taken |= p.Mask(pl.Start)
 		compute += p.Compute
-		if count[i]++; count[i] > p.Max {
+		count[i]++
+		if count[i] > p.Max {
 			return "too many of " + p.Name
 		}
 	}

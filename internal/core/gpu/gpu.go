@@ -1,9 +1,8 @@
-// Package gpu holds the hardware words of gpupool: models, profiles, placements
-// and the geometry that says which placements may stand on one GPU together.
+// Package gpu defines the hardware types: hosts, GPU models, MIG profiles, and the geometry that determines which
+// MIG instances can coexist.
 //
-// It is pure data and table look-ups: nothing here grows with the cluster. A
-// Geometry costs a few kilobytes per model (2^units states times the number of
-// profiles) and is computed once when a model becomes known.
+// A Geometry is computed once for each model and costs a few kilobytes (2^units states for each profile). Nothing
+// here grows with the cluster.
 package gpu
 
 import (
@@ -11,56 +10,54 @@ import (
 	"slices"
 )
 
-// Mask says which memory units of a GPU are taken: bit i is unit i. Seven-slice
-// boards have eight units, the RTX PRO 6000 has twelve.
+// Mask is a set of a GPU's MIG memory units: bit i is unit i. Seven-slice boards have eight units, and the RTX PRO
+// 6000 has twelve.
 type Mask uint16
 
-// Mode says how a GPU is divided at the moment. An empty GPU has ModeFree and
-// may take any mode its model allows.
+// Mode is how a GPU is currently divided. A free GPU can enter any mode that its model supports.
 type Mode string
 
 // The sharing modes of a GPU.
 const (
-	ModeFree   Mode = "free"   // nothing stands on it
-	ModeWhole  Mode = "whole"  // one task has it all
+	ModeFree   Mode = "free"   // nothing is allocated
+	ModeWhole  Mode = "whole"  // allocated to one task
 	ModeMIG    Mode = "mig"    // hardware partitions; tenants may differ
-	ModeShared Mode = "shared" // MPS or time slices; one tenant only
+	ModeShared Mode = "shared" // MPS or time-slicing; one tenant unless the pool is trusted
 )
 
-// Health says whether a GPU may be given out. Only one that is ok is.
+// Health is a GPU's health state. Only HealthOK is schedulable.
 type Health string
 
 // The health of a GPU.
 const (
 	HealthOK       Health = "ok"
-	HealthSuspect  Health = "suspect"  // a carve failed lately: not used until a given time
-	HealthCordoned Health = "cordoned" // gets no new work; what runs on it goes on
-	HealthDraining Health = "draining" // and what runs on it is moved away
-	HealthDrained  Health = "drained"  // nothing is left on it
-	HealthBroken   Health = "broken"   // nothing on it can be believed
+	HealthSuspect  Health = "suspect"  // temporarily quarantined after a failure
+	HealthCordoned Health = "cordoned" // gets no new tasks, but running ones continue
+	HealthDraining Health = "draining" // its tasks are being evicted
+	HealthDrained  Health = "drained"  // all of its tasks have been evicted
+	HealthBroken   Health = "broken"   // it has failed, and its tasks are lost
 )
 
-// Out reports whether a GPU is out of use until someone says otherwise.
+// Out reports whether a GPU is out of service until an operator or its driver returns it.
 func (h Health) Out() bool { return h != HealthOK && h != HealthSuspect }
 
-// Verdict is what someone, an operator or a driver, wants done with a GPU that ails.
+// Verdict is the action that an operator or a driver requests for an unhealthy GPU.
 type Verdict string
 
-// The verdicts, in the order of their weight.
+// The verdicts, least severe first.
 const (
-	VerdictNone   Verdict = ""       // nothing is wrong with it
-	VerdictCordon Verdict = "cordon" // no new work; what runs goes on
-	VerdictDrain  Verdict = "drain"  // and what runs is moved away: asked to end, ended after its grace, back in line
-	VerdictBroken Verdict = "broken" // it is lost, and what ran on it too; only a driver can know
+	VerdictNone   Verdict = ""       // healthy
+	VerdictCordon Verdict = "cordon" // place no new tasks on it
+	VerdictDrain  Verdict = "drain"  // also evict and requeue its tasks, with their grace periods
+	VerdictBroken Verdict = "broken" // the GPU and its tasks are lost; only drivers report this
 )
 
-// Verdicts lists the verdicts in the order of their weight.
+// Verdicts lists the verdicts, least severe first.
 func Verdicts() []Verdict {
 	return []Verdict{VerdictNone, VerdictCordon, VerdictDrain, VerdictBroken}
 }
 
-// Confidence says how well a row of the tables is known, in the words of
-// mig-profiles.json: "verified", "derived", "single capture", "assumed", …
+// Confidence records the evidence for a profile's figures, such as "verified", "derived" or "assumed".
 type Confidence struct {
 	ID        string `json:"id"`        // of the NVML profile id
 	Placement string `json:"placement"` // of size and starts
@@ -73,8 +70,8 @@ type Profile struct {
 	ID         int        `json:"id"`             // NVML profile id (info.id), not the enum
 	Compute    int        `json:"compute"`        // compute slices it takes
 	Units      int        `json:"units"`          // memory units it takes, from its start
-	Starts     []int      `json:"starts"`         // every legal start, whatever else stands there
-	Max        int        `json:"max"`            // instances of this profile on one GPU at most
+	Starts     []int      `json:"starts"`         // the legal starts on an empty GPU
+	Max        int        `json:"max"`            // maximum number of instances on one GPU
 	SMs        int        `json:"sms"`            // 0 = not known
 	MemoryMiB  int64      `json:"memory_mib"`     // as the driver reports it, where known
 	Attr       string     `json:"attr,omitempty"` // "" for plain profiles, else "me", "gfx", "me.all", "no_me"
@@ -89,25 +86,25 @@ func (p Profile) Mask(start int) Mask { return Mask((1<<p.Units - 1) << start) }
 type Model struct {
 	Key       string    `json:"key"` // "H100-80GB"
 	Arch      string    `json:"arch"`
-	MemoryMiB int64     `json:"memory_mib"` // frame buffer in all; 0 = not known
+	MemoryMiB int64     `json:"memory_mib"` // total frame buffer; 0 = not known
 	SMs       int       `json:"sms"`        // 0 = not known
 	Units     int       `json:"units"`      // memory units; 0 = no MIG
 	Slices    int       `json:"slices"`     // compute slices; 0 = no MIG
 	MinDriver string    `json:"min_driver,omitempty"`
 	SlowMode  bool      `json:"slow_mode,omitempty"` // a change of MIG mode needs a GPU reset (Ampere)
 	Profiles  []Profile `json:"profiles,omitempty"`
-	// Cut is the model that this one is when it is whole. Others have cut it for good: it has the instances that its
-	// profiles have places for, and is never given out whole or shared (CutAs).
+	// Cut is the key of the base model if this one is a GPU with a fixed MIG layout (see CutAs). Such a GPU is
+	// never allocated whole or shared.
 	Cut string `json:"cut,omitempty"`
-	// OnDemand says that others make an instance where it is asked for (CutOnDemand).
+	// OnDemand is set if an external driver creates MIG instances on demand (see CutOnDemand).
 	OnDemand bool `json:"on_demand,omitempty"`
-	// Replica says that each of its MIG instances is offered several times, so that none is isolated.
+	// Replica is set if each MIG instance is time-sliced, and so not isolated.
 	Replica bool `json:"replica,omitempty"`
 	// Limits is set on the variants that Limited derives. Those are never reported or stored.
 	Limits Limits `json:"-"`
 }
 
-// CutByOthers reports whether instances can be had of it although the pool cuts nothing.
+// CutByOthers reports whether the model has MIG instances that gpupool does not create.
 func (m Model) CutByOthers() bool { return m.Cut != "" && m.Limits.MIG == "" || m.OnDemand }
 
 // HasMIG reports whether the model can be partitioned in hardware.
@@ -174,17 +171,17 @@ func (m Model) Validate() error {
 // HostInfo is a host as its driver describes it.
 type HostInfo struct {
 	Name     string            `json:"name"`
-	Driver   string            `json:"driver"`     // which driver speaks for it
+	Driver   string            `json:"driver"`     // the driver that reports it
 	CPUMilli int64             `json:"cpu_milli"`  // thousandths of a core
-	MemMiB   int64             `json:"memory_mib"` // main memory
+	MemMiB   int64             `json:"memory_mib"` // host memory
 	Labels   map[string]string `json:"labels,omitempty"`
 	GPUs     []GPUInfo         `json:"gpus"`
-	// Sharing is how tasks share its GPUs: SharingMPS, or "" for time slices. It may change
-	// from one report to the next: what is shared from then on is shared so.
+	// Sharing is how tasks share its GPUs: SharingMPS, SharingReplicas, or "" for time-slicing. It can change
+	// between reports, which affects only new shares.
 	Sharing string `json:"sharing,omitempty"`
 }
 
-// SharingMPS says that shares of a GPU are clients of its MPS daemon, whose memory is capped.
+// SharingMPS is the HostInfo.Sharing of a host whose shares are MPS clients with a memory cap.
 const SharingMPS = "mps"
 
 // SharingReplicas is the HostInfo.Sharing of a host whose GPUs are time-sliced replicas: its device
@@ -195,14 +192,14 @@ const SharingReplicas = "replicas"
 type GPUInfo struct {
 	ID    string `json:"id"` // UUID
 	Model string `json:"model"`
-	// NVLink names the NVLink domain of the GPU within its host; GPUs with the same
-	// name (or none) are joined. Empty = not known, taken to be joined.
+	// NVLink names the GPU's NVLink domain within its host. GPUs without a name are assumed to be connected to
+	// each other.
 	NVLink string `json:"nvlink_domain,omitempty"`
 	// Capabilities may change from one report to the next.
 	Capabilities Capabilities `json:"capabilities,omitzero"`
 }
 
-// Same reports whether both are one GPU.
+// Same reports whether both describe the same device.
 func (g GPUInfo) Same(o GPUInfo) bool { return g.ID == o.ID && g.Model == o.Model }
 
 // Has reports whether a GPU is in the host.

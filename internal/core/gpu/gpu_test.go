@@ -57,7 +57,7 @@ func builtin(t testing.TB, key string) Model {
 	return Model{}
 }
 
-// TestBoardsAgree holds every row of boards.go against the table it comes from.
+// TestBoardsAgree compares boards.go with its source table.
 func TestBoardsAgree(t *testing.T) {
 	checked := 0
 	for _, g := range readTable(t).GPUs {
@@ -96,7 +96,7 @@ func TestBoardsAgree(t *testing.T) {
 	}
 }
 
-// layouts counts by trying everything how profiles may stand on a board together.
+// layouts counts a board's MIG layouts by brute force.
 func layouts(m Model, allowed func(Profile) bool) (maximal, nonempty int) {
 	var profiles []Profile
 	for _, p := range m.Profiles {
@@ -125,7 +125,8 @@ func layouts(m Model, allowed func(Profile) bool) (maximal, nonempty int) {
 		at := 0 // placements in a fixed order, so that each layout is met once
 		for i, p := range profiles {
 			for _, s := range p.Starts {
-				if at++; at > from && fits(p, s, taken, compute, count, i) {
+				at++
+				if at > from && fits(p, s, taken, compute, count, i) {
 					count[i]++
 					walk(at, taken|p.Mask(s), compute+p.Compute)
 					count[i]--
@@ -158,7 +159,7 @@ func TestLayoutCounts(t *testing.T) {
 	}
 }
 
-// TestGeometry holds the tables against what they say, for every board.
+// TestGeometry checks the precomputed tables of every board by brute force.
 func TestGeometry(t *testing.T) {
 	for _, m := range Builtin() {
 		if err := m.Validate(); err != nil {

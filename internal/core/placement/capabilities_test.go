@@ -95,7 +95,9 @@ func TestCapabilitiesChangeUnderLoad(t *testing.T) {
 				}
 			default:
 				r := drawRequest(t)
-				r.CPUMilli, r.MemMiB, r.Hosts = 0, 0, nil
+				r.CPUMilli = 0
+				r.MemMiB = 0
+				r.Hosts = nil
 				c.RecordDemand("p", r)
 				for _, p := range c.Find(Query{Pool: "p", Request: r}) {
 					checkRespectsCapabilities(t, c, p)

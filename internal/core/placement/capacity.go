@@ -44,7 +44,8 @@ func (c *Cluster) fitsEmptyHosts(p *poolIndex, models []int, r work.Request, onl
 	}
 	for _, s := range p.shapes {
 		if hosts := s.hosts(onlyUsable); hosts > 0 {
-			if members += hosts * c.membersPerHost(s, models, r); members >= r.Count() {
+			members += hosts * c.membersPerHost(s, models, r)
+			if members >= r.Count() {
 				return true
 			}
 		}

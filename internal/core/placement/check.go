@@ -195,7 +195,8 @@ func (c *Cluster) checkMembership(b *bucket, n int, want bool) error {
 		if s == nil || !s.has(n) { // bucket.check reports a wrong bit.
 			continue
 		}
-		if found = l == level; !found || !want {
+		found = l == level
+		if !found || !want {
 			return fmt.Errorf("%d is in bin %d", n, l)
 		}
 		most := h.total
@@ -248,7 +249,8 @@ func (b *bucket) check() error {
 		if s == nil {
 			s = &cpuBin{}
 		}
-		if n += s.len(); (s.len() > 0) != (b.nonEmpty&(1<<l) != 0) {
+		n += s.len()
+		if (s.len() > 0) != (b.nonEmpty&(1<<l) != 0) {
 			return fmt.Errorf("bin %d has %d members, its bit says otherwise", l, s.len())
 		}
 	}

@@ -198,7 +198,7 @@ func TestDemandRestored(t *testing.T) {
 			q := Query{Pool: "p", Tenant: "a", Request: drawRequest(t)}
 			c.RecordDemand("p", q.Request)
 			if q.Request.HostOnly() {
-				// Their CPU reaches the scores only at the next rebuild, and a restore is one (see DESIGN.md).
+				// Their CPU reaches the scores only at the next rebuild, and a restore is one (see ./DESIGN.md).
 				c.pool("p").demand.invalidate()
 			}
 			for i, p := range c.Find(q) {

@@ -2,7 +2,7 @@
 // indexes them by state, and picks the placement that leaves the most room for the expected demand.
 //
 // The cost of a decision grows with the number of distinct states, not with the number of GPUs.
-// Reservations, preemption searches and explanations visit every host of a pool. DESIGN.md describes
+// Reservations, preemption searches and explanations visit every host of a pool. ./DESIGN.md describes
 // the score, the index and the invariants.
 package placement
 
@@ -196,7 +196,8 @@ func (c *Cluster) SetModel(m gpu.Model) {
 		c.models[i] = gpu.NewGeometry(m.Limited(old.Model.Limits))
 		for _, p := range c.pools { // order: the pools are independent
 			if i < len(p.byModel) && p.byModel[i] != nil {
-				p.byModel[i].geo, p.demand.ready = c.models[i], false
+				p.byModel[i].geo = c.models[i]
+				p.demand.ready = false
 			}
 		}
 	}

@@ -76,14 +76,17 @@ func (c *Cluster) RecordDemand(pool string, r work.Request) {
 		d.decay()
 	}
 	if d.Since >= min(max(refreshMin, total/4), refreshMax) {
-		d.Expected, d.Since = slices.Clone(d.Recent), 0
+		d.Expected = slices.Clone(d.Recent)
+		d.Since = 0
 		d.invalidate()
 	}
 }
 
 // classOf reduces a request to one member's GPU requirements, with fractions rounded up to hundredths.
 func classOf(r work.Request) work.Request {
-	r.CPUMilli, r.MemMiB, r.Members = 0, 0, 0
+	r.CPUMilli = 0
+	r.MemMiB = 0
+	r.Members = 0
 	if r.Milli > 0 {
 		r.Milli = min((r.Milli+9)/10*10, 999)
 	}
@@ -130,7 +133,9 @@ func (d *demand) add(r work.Request, n, cpu, mem int64) {
 func (d *demand) decay() {
 	for i := range d.Recent {
 		x := &d.Recent[i]
-		x.Members, x.CPUMilli, x.MemMiB = x.Members/2, x.CPUMilli/2, x.MemMiB/2
+		x.Members /= 2
+		x.CPUMilli /= 2
+		x.MemMiB /= 2
 	}
 	d.HostOnlyCPUMilli /= 2
 	d.Recent = slices.DeleteFunc(d.Recent, func(x Class) bool { return x.Members == 0 })
@@ -146,7 +151,11 @@ func (d *demand) invalidate() {
 // a GPU that one member of a class takes. cpu and mem are the least that any host has for each
 // thousandth of its GPUs.
 func (d *demand) computeWeights(need func(class int) int, cpu, mem float64) {
-	d.hostBound, d.weight, d.classes, d.cpu, d.gpus = d.HostOnlyCPUMilli > 0, 0, d.classes[:0], 0, 0
+	d.hostBound = d.HostOnlyCPUMilli > 0
+	d.weight = 0
+	d.classes = d.classes[:0]
+	d.cpu = 0
+	d.gpus = 0
 	for i, x := range d.Expected {
 		n := float64(x.Members) * float64(need(i))
 		e := classWeight{weight: x.Members, gpus: x.Request.GPUs, usesHost: x.CPUMilli > 0 || x.MemMiB > 0,

@@ -93,7 +93,8 @@ func (c *Cluster) findOne(p *poolIndex, q Query) (work.Part, bool) {
 	case q.Request.IsPart():
 		s.findFraction()
 	default:
-		if s.findWhole(true); !s.found {
+		s.findWhole(true)
+		if !s.found {
 			s.findWhole(false)
 		}
 	}
@@ -160,7 +161,8 @@ func (s *search) scanBucket(b *bucket, o *option, fits func(n int) bool) {
 				continue
 			}
 			s.consider(o, n, b.ofGPUs)
-			if left--; left == 0 {
+			left--
+			if left == 0 {
 				break
 			}
 		}
@@ -180,7 +182,8 @@ func (s *search) consider(o *option, member int, isGPU bool) {
 		loss += s.p.demand.strandedLoss(after, h.idleMilli-o.milli, before.capacity, o.capacityLoss) - before.stranded
 	}
 	if !s.found || s.better(loss, h.idleMilli, o) {
-		s.best, s.found = candidate{*o, loss, h.idleMilli, h.Number, g}, true
+		s.best = candidate{*o, loss, h.idleMilli, h.Number, g}
+		s.found = true
 	}
 }
 

@@ -125,10 +125,12 @@ func (s *search) fractionOption(mi *modelIndex, fit work.Fit, from gpuState, fre
 	if fit.Profile >= 0 {
 		o.start = mi.scores.bestStart(mi.geo, fit.Profile, from.mask)
 		to = gpuState{mode: gpu.ModeMIG, mask: from.mask | mi.geo.Model.Profiles[fit.Profile].Mask(o.start)}
-		o.milli, o.spare = mi.scores.idle[from.mask]-mi.scores.idle[to.mask], mi.scores.idle[to.mask]
+		o.milli = mi.scores.idle[from.mask] - mi.scores.idle[to.mask]
+		o.spare = mi.scores.idle[to.mask]
 	} else {
 		to = gpuState{mode: gpu.ModeShared, idle: from.idle - fit.Milli}
-		o.milli, o.spare = int64(fit.Milli), int64(to.idle)
+		o.milli = int64(fit.Milli)
+		o.spare = int64(to.idle)
 	}
 	s.price(&o, free, min(free, 1), from, to)
 	return o

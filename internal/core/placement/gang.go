@@ -45,9 +45,12 @@ func (c *Cluster) gangOfWholeGPUs(t *Trial, p *poolIndex, mi *modelIndex, in *ho
 		host := -1
 		for ; together > 0; together-- {
 			block := q
-			block.Request.GPUs, block.Request.CPUMilli, block.Request.MemMiB = r.GPUs*together, r.CPUMilli*int64(together), r.MemMiB*int64(together)
+			block.Request.GPUs = r.GPUs * together
+			block.Request.CPUMilli = r.CPUMilli * int64(together)
+			block.Request.MemMiB = r.MemMiB * int64(together)
 			s := c.newSearch(p, block)
-			if s.scanWhole(mi, in, block.Request.GPUs, true); !s.found {
+			s.scanWhole(mi, in, block.Request.GPUs, true)
+			if !s.found {
 				s.scanWhole(mi, in, block.Request.GPUs, false)
 			}
 			if s.found {

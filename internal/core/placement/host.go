@@ -23,7 +23,8 @@ func (c *Cluster) CheckHost(h gpu.HostInfo) error {
 			return fmt.Errorf("host %s: GPU id %q is empty or known already", h.Name, g.ID)
 		}
 		seen[g.ID] = true
-		if perModel[g.Model]++; perModel[g.Model] > work.MaxGPUsPerMember {
+		perModel[g.Model]++
+		if perModel[g.Model] > work.MaxGPUsPerMember {
 			return fmt.Errorf("host %s: more than %d GPUs of one model", h.Name, work.MaxGPUsPerMember)
 		}
 	}
@@ -81,7 +82,8 @@ func (c *Cluster) setInventory(h *Host, info gpu.HostInfo, gpus []int) {
 	}
 	h.CPUMilli += info.CPUMilli - h.total.cpu // It becomes negative if the host shrinks below its allocations.
 	h.MemMiB += info.MemMiB - h.total.mem
-	h.total, h.cpuLevel = resources{info.CPUMilli, info.MemMiB}, cpuLevelOf(h.CPUMilli)
+	h.total = resources{info.CPUMilli, info.MemMiB}
+	h.cpuLevel = cpuLevelOf(h.CPUMilli)
 	h.generation++
 	for _, k := range h.GPUs {
 		g := c.GPUs[k]
@@ -90,7 +92,9 @@ func (c *Cluster) setInventory(h *Host, info gpu.HostInfo, gpus []int) {
 			c.GPUs[k] = goneGPU(k)
 		}
 	}
-	h.Info, h.GPUs, h.groups = info, slices.Clone(gpus), nil
+	h.Info = info
+	h.GPUs = slices.Clone(gpus)
+	h.groups = nil
 	var domains [][]string // by device group
 	for i, gi := range info.GPUs {
 		m := c.variant(gi)
@@ -109,7 +113,9 @@ func (c *Cluster) setInventory(h *Host, info gpu.HostInfo, gpus []int) {
 			c.byID[gi.ID] = g
 		}
 		g.board, _ = c.Model(gi.Model)
-		g.model, g.group, g.slot = m, b, len(h.groups[b].gpus)
+		g.model = m
+		g.group = b
+		g.slot = len(h.groups[b].gpus)
 		h.groups[b].gpus = append(h.groups[b].gpus, g.Number)
 		domains[b] = append(domains[b], gi.NVLink)
 	}

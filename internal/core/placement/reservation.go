@@ -73,7 +73,9 @@ func (c *Cluster) EarliestFit(q Query, now work.Time, h Holders) (parts []work.P
 			continue
 		}
 		if p, t, can := rs.searchModel(m); can && (!ok || t < at) {
-			parts, at, ok = p, t, true
+			parts = p
+			at = t
+			ok = true
 		}
 	}
 	return parts, at, ok
@@ -213,12 +215,18 @@ func (rs *reservationSearch) shareReadyAt(g *GPU, ends []work.Time, fit work.Fit
 		order[i] = i
 	}
 	slices.SortFunc(order, func(a, b int) int { return cmp.Or(cmp.Compare(ends[a], ends[b]), a-b) })
-	milli, mem, n, at := g.Milli, g.MemMiB, len(g.Held), rs.now
+	milli := g.Milli
+	mem := g.MemMiB
+	n := len(g.Held)
+	at := rs.now
 	for _, i := range order {
 		if milli+fit.Milli <= 1000 && mem+fit.Share.MemMiB <= memMiB && n < rs.c.MaxSharers {
 			break
 		}
-		milli, mem, n, at = milli-g.Held[i].Slice.Milli, mem-g.Held[i].Slice.Share.MemMiB, n-1, ends[i]
+		milli -= g.Held[i].Slice.Milli
+		mem -= g.Held[i].Slice.Share.MemMiB
+		n--
+		at = ends[i]
 	}
 	return at
 }
@@ -256,7 +264,8 @@ func (rs *reservationSearch) hostReadyAt(h *Host, need resources) (work.Time, bo
 	for _, e := range ends {
 		has.cpu += e.back.cpu
 		has.mem += e.back.mem
-		if at = e.at; has.covers(need) {
+		at = e.at
+		if has.covers(need) {
 			break
 		}
 	}

@@ -45,7 +45,8 @@ func drawAllocations(t *rapid.T) *allocations {
 func drawEnds(t *rapid.T, b *allocations) map[work.Owner]work.Time {
 	ends := map[work.Owner]work.Time{}
 	for _, o := range b.owners() {
-		if ends[o] = work.Time(rapid.IntRange(0, 9).Draw(t, "end")); rapid.IntRange(0, 9).Draw(t, "endless") == 0 {
+		ends[o] = work.Time(rapid.IntRange(0, 9).Draw(t, "end"))
+		if rapid.IntRange(0, 9).Draw(t, "endless") == 0 {
 			ends[o] = endless
 		}
 	}
@@ -62,7 +63,7 @@ func (b *allocations) owners() (out []work.Owner) {
 
 // bare reports whether someone holds CPU or memory without a GPU.
 func (b *allocations) bare() bool {
-	for _, parts := range b.held { // order: only a yes or no comes out
+	for _, parts := range b.held { // order: the result is a boolean
 		if len(parts[0].Slices) == 0 {
 			return true
 		}

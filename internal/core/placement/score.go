@@ -9,7 +9,7 @@ import (
 )
 
 // The score of a placement is the increase in its host's loss, in thousandths of a GPU times expected
-// members, and the lowest score wins. DESIGN.md derives the four terms: fragmentation, stranded GPUs,
+// members, and the lowest score wins. ./DESIGN.md derives the four terms: fragmentation, stranded GPUs,
 // packing and scarcity.
 
 // scoreTable holds the precomputed fragmentation losses of one model under a pool's expected demand.
@@ -108,7 +108,10 @@ func (mi *modelIndex) buildScores(d *demand) {
 		}
 		t.whole = append(t.whole, loss)
 	}
-	t.mig, t.idle, t.share, t.starts = t.mig[:0], t.idle[:0], t.share[:0], t.starts[:0]
+	t.mig = t.mig[:0]
+	t.idle = t.idle[:0]
+	t.share = t.share[:0]
+	t.starts = t.starts[:0]
 	if mi.geo.Model.HasMIG() {
 		for state := range gpu.Mask(1) << mi.geo.Model.Units {
 			t.mig = append(t.mig, mi.lossMIG(d, state))
@@ -126,7 +129,8 @@ func (mi *modelIndex) fitClass(r work.Request, sharers int) classFit {
 	if !f.servable {
 		return f
 	}
-	if f.gpus = r.GPUs; f.gpus > 0 {
+	f.gpus = r.GPUs
+	if f.gpus > 0 {
 		return f
 	}
 	fits := r.FitPart(m)
@@ -138,7 +142,8 @@ func (mi *modelIndex) fitClass(r work.Request, sharers int) classFit {
 			}
 			continue
 		}
-		f.profile, f.milli = x.Profile, x.Milli
+		f.profile = x.Profile
+		f.milli = x.Milli
 		if i == 0 {
 			f.freeCapacity = mi.geo.Count(x.Profile, 0) * x.Milli
 		}
@@ -316,7 +321,8 @@ func (c *Cluster) scoreHost(p *poolIndex, h *Host) *hostScore {
 	if score.epoch == p.demand.epoch && score.generation == h.generation && score.capacity != nil {
 		return score
 	}
-	score.epoch, score.generation = p.demand.epoch, h.generation
+	score.epoch = p.demand.epoch
+	score.generation = h.generation
 	score.capacity = append(score.capacity[:0], make([]int64, len(p.demand.classes))...)
 	for i := range h.groups {
 		dg := &h.groups[i]

@@ -16,7 +16,8 @@ func TestSpreadPrefersOwnHosts(t *testing.T) {
 		c.SetUsable(1, true, true) // cordoned
 		on, _ := c.find(t, 1, work.Request{GPUs: x.gpus, Members: x.members, Spread: true})
 		slices.Sort(on)
-		if on = slices.Compact(on); len(on) != x.wantHosts || slices.Contains(on, 1) {
+		on = slices.Compact(on)
+		if len(on) != x.wantHosts || slices.Contains(on, 1) {
 			t.Errorf("%d members of %d GPUs are on hosts %v", x.members, x.gpus, on)
 		}
 		if err := c.Check(); err != nil {

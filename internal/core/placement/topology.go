@@ -76,7 +76,8 @@ func (hi *hostIndex) addFree(by int) {
 		return
 	}
 	at := g.order.byFree[g.free]
-	if at.remove(g.number); at.len() == 0 {
+	at.remove(g.number)
+	if at.len() == 0 {
 		g.order.freeCounts.remove(g.free)
 	}
 	g.free += by

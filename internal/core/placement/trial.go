@@ -67,7 +67,8 @@ func (t *Trial) UndoTo(mark int) {
 		t.c.chargeHost(t.c.Hosts[x.part.Host], x.part.CPUMilli, x.part.MemMiB)
 		last := len(x.freed)
 		t.c.updateSlices(x.part, func(*work.Slice) {
-			if last--; last >= 0 {
+			last--
+			if last >= 0 {
 				f := &x.freed[last]
 				t.c.addSlice(t.c.GPUs[f.held.Slice.GPU], f.at, f.held)
 			}

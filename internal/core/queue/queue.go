@@ -15,7 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Item is what the queue knows of a waiting task.
+// Item is a queued task.
 type Item struct {
 	ID   work.TaskID
 	Turn work.Time // see Turn
@@ -26,20 +26,20 @@ func (a Item) Compare(b Item) int {
 	return cmp.Or(cmp.Compare(a.Turn, b.Turn), cmp.Compare(a.ID, b.ID))
 }
 
-// Kind is what tasks of one line have in common.
+// Kind is the key of a line: the attributes that its tasks have in common.
 type Kind struct {
-	Tenant   string
-	Priority work.Priority
-	Rank     int32
-	Latency  bool // inference and interactive work
-	OnEnd    bool // on-end commands, which have a limit of their own
-	Request  Shape
-	Array    work.TaskID // set for an array with a limit, whose tasks block only each other
-	Fixed    bool        // non-preemptible, and so never a borrower
-	Host     int         // negative for the line of one woken task
+	Tenant         string
+	Priority       work.Priority
+	Rank           int32
+	Latency        bool // inference and interactive work
+	OnEnd          bool // on-end commands, which have a limit of their own
+	Request        Shape
+	Array          work.TaskID // set for an array with a limit, whose tasks block only each other
+	NonPreemptible bool        // non-preemptible, and so never a borrower
+	Host           int         // negative for the line of one woken task
 }
 
-// Shape is a request that can be compared.
+// Shape is a comparable form of work.Request.
 type Shape struct {
 	GPUs, Milli, Members int
 	GPUMemMiB            int64
@@ -64,7 +64,7 @@ func ShapeOf(r work.Request) Shape {
 	return s
 }
 
-// Line is tasks that are alike, in order of their turns.
+// Line is a sub-queue of tasks of one Kind, sorted by turn.
 type Line struct {
 	Kind
 	items []Item
@@ -85,14 +85,14 @@ type Queue struct {
 	lines map[Kind]*Line
 	spare []*Line // empty lines, to be used again
 	n     int
-	walk  Walk // scratch: walks are too frequent to make one for each
+	walk  Walk // reused, to avoid allocations
 }
 
 // Push adds a task and reports whether it was absent.
 func (q *Queue) Push(k Kind, x Item) bool {
 	l := q.lines[k]
 	if l == nil {
-		l = q.line(k)
+		l = q.addLine(k)
 	}
 	i, found := slices.BinarySearchFunc(l.Items(), x, Item.Compare)
 	if !found {
@@ -102,10 +102,11 @@ func (q *Queue) Push(k Kind, x Item) bool {
 	return !found
 }
 
-func (q *Queue) line(k Kind) *Line {
+func (q *Queue) addLine(k Kind) *Line {
 	var l *Line
 	if last := len(q.spare) - 1; last >= 0 {
-		l, q.spare = q.spare[last], q.spare[:last]
+		l = q.spare[last]
+		q.spare = q.spare[:last]
 	} else {
 		l = &Line{}
 	}
@@ -132,12 +133,15 @@ func (q *Queue) Remove(k Kind, x Item) bool {
 		l.items = slices.Delete(l.items, l.start+i, l.start+i+1)
 		return true
 	}
-	if l.start++; l.start == len(l.items) {
+	l.start++
+	if l.start == len(l.items) {
 		delete(q.lines, k)
-		l.items, l.start = l.items[:0], 0
+		l.items = l.items[:0]
+		l.start = 0
 		q.spare = append(q.spare, l)
 	} else if l.start > 1024 && l.start > len(l.items)/2 {
-		l.items, l.start = slices.Delete(l.items, 0, l.start), 0
+		l.items = slices.Delete(l.items, 0, l.start)
+		l.start = 0
 	}
 	return true
 }
@@ -147,7 +151,7 @@ func (q *Queue) Len() int { return q.n }
 
 // AllLines yields the lines in no particular order. The queue must not change meanwhile.
 func (q *Queue) AllLines() iter.Seq[*Line] {
-	return maps.Values(q.lines) // order: as said
+	return maps.Values(q.lines) // order: unspecified
 }
 
 // Line returns the line of a kind, or nil.
@@ -171,7 +175,7 @@ func (a Rank) Before(b Rank) bool {
 	return a.ID < b.ID
 }
 
-// Walk goes through a queue in order, line by line.
+// Walk iterates over a queue in rank order by merging its lines.
 type Walk struct {
 	rank func(*Line, Item) Rank
 	heap []cursor
@@ -180,16 +184,16 @@ type Walk struct {
 // cursor is a walk's position in one line.
 type cursor struct {
 	line *Line
-	at   int // items before it, from the line's start, are passed
+	at   int // the number of items that were skipped
 	rank Rank
 }
 
-// Walk begins a walk. rank orders the heads of lines; it may change while tasks are
-// placed, but only to later. Between steps the task of the last step may be removed
-// from the queue, and no other; one walk at a time.
+// Walk starts an iteration; only one may be active. A task's rank may move back during the iteration, but not
+// forward. Only the task that Next last returned may be removed from the queue meanwhile.
 func (q *Queue) Walk(rank func(*Line, Item) Rank) *Walk {
 	w := &q.walk
-	w.rank, w.heap = rank, w.heap[:0]
+	w.rank = rank
+	w.heap = w.heap[:0]
 	for _, l := range q.lines { // order: ranks are all different, the heap puts them in order
 		w.heap = append(w.heap, cursor{l, 0, rank(l, l.First())})
 	}
@@ -199,7 +203,7 @@ func (q *Queue) Walk(rank func(*Line, Item) Rank) *Walk {
 	return w
 }
 
-// Next returns the first task of all that are left; false when there is none.
+// Next returns the first remaining task, or false at the end.
 func (w *Walk) Next() (*Line, Item, bool) {
 	for len(w.heap) > 0 {
 		s := &w.heap[0]
@@ -259,7 +263,7 @@ func (w *Walk) down(i int) {
 // Ahead counts the tasks that rank before a task of a line. It costs a search in each line.
 func (q *Queue) Ahead(l *Line, x Item, rank func(*Line, Item) Rank) int {
 	n, mine := 0, rank(l, x)
-	for _, o := range q.lines { // order: only a count comes out
+	for _, o := range q.lines { // order: it only counts
 		n += sort.Search(o.Len(), func(i int) bool { return !rank(o, o.Items()[i]).Before(mine) })
 	}
 	return n

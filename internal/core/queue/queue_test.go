@@ -11,15 +11,14 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// waiting is a task of the naive model: a plain list, sorted on every look.
+// waiting is a task in the reference model.
 type waiting struct {
 	kind Kind
 	item Item
 }
 
-// model is the naive queue. late is how much later than their turns the tasks of a
-// tenant rank, and lost says which kinds have lost the right to go first: both only
-// grow while a queue is walked, as ranks do when tasks are placed.
+// model is the reference queue: a list that is sorted on each use. late delays a tenant's turns, and lost marks
+// demoted kinds. Both only grow during a walk, as real ranks do.
 type model struct {
 	all  []waiting
 	late map[string]work.Time
@@ -36,7 +35,6 @@ func (m *model) rankOf(k Kind, x Item) Rank {
 
 func (m *model) rank(l *Line, x Item) Rank { return m.rankOf(l.Kind, x) }
 
-// sorted is everyone by rank.
 func (m *model) sorted() []waiting {
 	s := slices.Clone(m.all)
 	slices.SortFunc(s, func(a, b waiting) int {
@@ -147,7 +145,7 @@ func (m *model) testLines(t *rapid.T, q *Queue) {
 	if n := len(slices.Collect(q.AllLines())); n != len(want) {
 		t.Fatalf("%d lines, wanted %d", n, len(want))
 	}
-	for k, items := range want { // order: each line is looked at alone
+	for k, items := range want { // testLines checks that exactly the queued kinds have lines, each sorted.
 		slices.SortFunc(items, func(a, b Item) int { return cmp.Or(cmp.Compare(a.Turn, b.Turn), cmp.Compare(a.ID, b.ID)) })
 		l := q.Line(k)
 		if l == nil || l.Kind != k || !slices.Equal(l.Items(), items) || l.Len() != len(items) || l.First() != items[0] {
@@ -202,8 +200,7 @@ func (m *model) serve(t *rapid.T, q *Queue, gone map[work.TaskID]waiting) {
 	}
 }
 
-// TestLongLine serves heads until the start of the line is moved, and walks and
-// inserts across that.
+// TestLongLine removes heads until the line is compacted, and then walks and inserts.
 func TestLongLine(t *testing.T) {
 	var q Queue
 	const n = 5000

@@ -47,7 +47,7 @@ const (
 	Long = 6 * time.Hour
 )
 
-// Job is what a task's turn depends on.
+// Job holds the inputs of Turn.
 type Job struct {
 	Since    work.Time // when it began to wait for the first time
 	Priority work.Priority
@@ -57,8 +57,8 @@ type Job struct {
 	Latest   work.Time     // when it must start to meet its deadline; 0 = none
 }
 
-// Turn is a task's turn, lower first, apart from its tenant's share. A deadline raises
-// it, as it nears, to where a new task of high priority stands.
+// Turn returns a task's sort key before fair share is applied; lower goes first. An approaching deadline moves the
+// task forward, at most to the position of a new high-priority task.
 func Turn(j Job, weight float64) work.Time {
 	urgency := float64(work.Normal - j.Priority)
 	if j.Latency {
@@ -75,14 +75,14 @@ func Turn(j Job, weight float64) work.Time {
 	return turn
 }
 
-// points is so much of the score, in time.
+// points converts a score to the equivalent waiting time.
 func points(score float64) work.Time { return work.Time(score * float64(Horizon)) }
 
-// HeadStart is how far fair share moves a tenant's tasks forward. had is its decayed usage and entitled its fair
+// HeadStart is how far fair share moves a tenant's tasks forward. used is its decayed usage and entitled its fair
 // share, both as fractions of the pool. The penalty stops growing at twice the fair share.
-func HeadStart(had, entitled, weight float64) work.Time {
+func HeadStart(used, entitled, weight float64) work.Time {
 	if entitled <= 0 {
 		return 0
 	}
-	return points((1 - weight) * max(1-had/entitled, -1))
+	return points((1 - weight) * max(1-used/entitled, -1))
 }

@@ -9,10 +9,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// bound is the age beyond which a task goes before everyone who is new, for a weight of
-// priority: the most urgent (high, and inference or interactive) stands 1.5 steps of
-// weight·Horizon ahead and the least urgent 1 behind; a tenant's share moves its tasks by
-// (1-weight)·Horizon at most, ahead or back; and a long task is put back by half that.
+// bound is the age at which a task outranks every new one. Priority and class span 1.5 times weight·Horizon
+// forward and 1 backward. Fair share moves a task by at most (1-weight)·Horizon either way, and length by half of
+// that.
 func bound(weight float64) time.Duration {
 	return time.Duration((2.5*weight+2.5*(1-weight))*float64(Horizon)) + time.Second
 }
@@ -32,8 +31,7 @@ func drawStart(t *rapid.T, weight float64) work.Time {
 	return HeadStart(rapid.Float64Range(0, 1).Draw(t, "had"), rapid.Float64Range(0.001, 1).Draw(t, "entitled"), weight)
 }
 
-// TestAgeWins: whatever the priorities, classes, shares, lengths and deadlines of two
-// tasks, the one that came a bound earlier goes first.
+// TestAgeWins checks that a task which is older by bound goes first, whatever its other attributes.
 func TestAgeWins(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		weight := rapid.Float64Range(0, 1).Draw(t, "weight")
@@ -53,7 +51,9 @@ func TestPriorityFirst(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		at := work.Time(rapid.Int64Range(1<<59, 1<<60).Draw(t, "at"))
 		a, b := drawJob(t, at), drawJob(t, at)
-		a.Latest, b.Latest, b.Latency = 0, 0, a.Latency
+		a.Latest = 0
+		b.Latest = 0
+		b.Latency = a.Latency
 		if a.Priority == b.Priority {
 			t.Skip("alike")
 		}

@@ -64,21 +64,21 @@ func Find(c *placement.Cluster, n Need) (Plan, bool) {
 	if n.Request.HostOnly() || n.Below < 0 || n.Below >= work.Priorities {
 		return Plan{}, false
 	}
-	x := &search{c: c, n: n, t: c.Try(), candidates: map[work.Owner]*candidate{}}
-	defer x.t.Undo()
+	x := &search{cluster: c, need: n, trial: c.Try(), candidates: map[work.Owner]*candidate{}}
+	defer x.trial.Undo()
 	one := n.Query
 	one.Request.Members = 0
 	for m := range n.Request.Count() {
 		self := placement.Holder{Owner: work.Owner{Member: m}, Tenant: n.Tenant}
 		if parts := c.Find(one); parts != nil {
-			x.t.Take(self, parts[0])
+			x.trial.Take(self, parts[0])
 		} else if !x.placeMember(one, self) {
 			return Plan{}, false
 		}
 	}
 	plan, ok := x.minimize()
 	if !ok && n.Request.GPUs > 0 && n.Request.Count() > 1 {
-		x.t.Undo()
+		x.trial.Undo()
 		return findOnOneModel(c, n)
 	}
 	return plan, ok
@@ -101,9 +101,9 @@ func findOnOneModel(c *placement.Cluster, n Need) (best Plan, found bool) {
 
 // search is the state of one Find.
 type search struct {
-	c          *placement.Cluster
-	n          Need
-	t          *placement.Trial
+	cluster    *placement.Cluster
+	need       Need
+	trial      *placement.Trial
 	victims    []work.Owner
 	candidates map[work.Owner]*candidate // by lease
 }
@@ -121,8 +121,8 @@ func (x *search) lookUp(w placement.Holder) work.Owner {
 	o := leaseOf(w.Owner)
 	if _, known := x.candidates[o]; !known {
 		k := &candidate{}
-		if o.Epoch > 0 && w.Priority >= x.n.Below { // epoch 0: the need's own members, in the trial
-			k.Offer, k.ok = x.n.Offer(o)
+		if o.Epoch > 0 && w.Priority >= x.need.Below { // epoch 0: the need's own members, in the trial
+			k.Offer, k.ok = x.need.Offer(o)
 		}
 		x.candidates[o] = k
 	}
@@ -132,54 +132,54 @@ func (x *search) lookUp(w placement.Holder) work.Owner {
 // cheaper orders leases by price, then those already leaving, then by age. Their order on a GPU must not matter,
 // because it differs after a restart.
 func (x *search) cheaper(a, b work.Owner) int {
-	asked := func(o work.Owner) int { return min(len(x.candidates[o].Action), 1) }
-	return cmp.Or(cmp.Compare(x.candidates[a].Price, x.candidates[b].Price), asked(a)-asked(b), cmp.Compare(a.Task, b.Task), cmp.Compare(a.Epoch, b.Epoch))
+	staying := func(o work.Owner) int { return min(len(x.candidates[o].Action), 1) }
+	return cmp.Or(cmp.Compare(x.candidates[a].Price, x.candidates[b].Price), staying(a)-staying(b), cmp.Compare(a.Task, b.Task), cmp.Compare(a.Epoch, b.Epoch))
 }
 
 // victimSet is leases whose preemption lets one member fit, and their total price.
 type victimSet struct {
-	from  []work.Owner
-	price int64
+	leases []work.Owner
+	price  int64
 }
 
 func (b victimSet) compare(o victimSet) int {
-	return cmp.Or(cmp.Compare(b.price, o.price), cmp.Compare(len(b.from), len(o.from)))
+	return cmp.Or(cmp.Compare(b.price, o.price), cmp.Compare(len(b.leases), len(o.leases)))
 }
 
 // placeMember places one member by preempting the cheapest set whose restarted victims fit elsewhere.
 func (x *search) placeMember(q placement.Query, self placement.Holder) bool {
 	var all []victimSet
 	seen := 0
-	look := func(b placement.DeviceGroup) bool {
+	visit := func(b placement.DeviceGroup) bool {
 		seen++
-		if found, ok := x.cheapestInBay(b, q); ok {
+		if found, ok := x.cheapestInGroup(b, q); ok {
 			all = append(all, found)
 		}
 		return len(all) == 0 || seen < maxHosts
 	}
 	switch {
 	case q.Host > 0:
-		x.c.EachDeviceGroup(q.Host-1, q, look)
-	case x.n.Hosts == nil:
-		x.c.EachPreemptionSite(q, look)
+		x.cluster.EachDeviceGroup(q.Host-1, q, visit)
+	case x.need.Hosts == nil:
+		x.cluster.EachPreemptionSite(q, visit)
 	}
-	for _, h := range x.n.Hosts {
-		x.c.EachDeviceGroup(h, q, look)
+	for _, h := range x.need.Hosts {
+		x.cluster.EachDeviceGroup(h, q, visit)
 	}
 	slices.SortStableFunc(all, victimSet.compare)
 	for _, b := range all[:min(len(all), maxTries)] {
-		mark := x.t.Mark()
-		for _, o := range b.from {
+		mark := x.trial.Mark()
+		for _, o := range b.leases {
 			x.release(o)
 		}
-		if parts := x.c.Find(q); parts != nil {
-			x.t.Take(self, parts[0])
-			if x.placeRestarted(b.from) {
-				x.victims = append(x.victims, b.from...)
+		if parts := x.cluster.Find(q); parts != nil {
+			x.trial.Take(self, parts[0])
+			if x.placeRestarted(b.leases) {
+				x.victims = append(x.victims, b.leases...)
 				return true
 			}
 		}
-		x.t.UndoTo(mark)
+		x.trial.UndoTo(mark)
 	}
 	return false
 }
@@ -188,12 +188,12 @@ func (x *search) placeMember(q placement.Query, self placement.Holder) bool {
 func (x *search) release(o work.Owner) {
 	k := x.candidates[o]
 	for i, part := range k.Parts {
-		x.t.Free(work.Owner{Task: o.Task, Epoch: o.Epoch, Member: i}, part)
+		x.trial.Free(work.Owner{Task: o.Task, Epoch: o.Epoch, Member: i}, part)
 	}
 	if k.ShrinkTo != nil {
 		part := k.Parts[0]
 		part.Slices = k.ShrinkTo
-		x.t.Take(placement.Holder{Owner: o, Tenant: k.Tenant}, part)
+		x.trial.Take(placement.Holder{Owner: o, Tenant: k.Tenant}, part)
 	}
 }
 
@@ -206,12 +206,12 @@ func (x *search) placeRestarted(from []work.Owner) bool {
 		if k.RestartAs == nil {
 			continue
 		}
-		parts := x.c.Find(placement.Query{Pool: x.n.Pool, Tenant: k.Tenant, Request: *k.RestartAs})
+		parts := x.cluster.Find(placement.Query{Pool: x.need.Pool, Tenant: k.Tenant, Request: *k.RestartAs})
 		if parts == nil {
 			return false
 		}
 		for i, part := range parts { // epoch 0 is never a candidate
-			x.t.Take(placement.Holder{Owner: work.Owner{Task: o.Task, Member: i}, Tenant: k.Tenant}, part)
+			x.trial.Take(placement.Holder{Owner: work.Owner{Task: o.Task, Member: i}, Tenant: k.Tenant}, part)
 		}
 	}
 	return true
@@ -223,13 +223,13 @@ func (x *search) minimize() (Plan, bool) {
 		return cmp.Or(cmp.Compare(x.candidates[b].Price, x.candidates[a].Price), x.cheaper(a, b))
 	})
 	placeWithout := func(from []work.Owner) []work.Part {
-		x.t.Undo()
+		x.trial.Undo()
 		for _, o := range from {
 			x.release(o)
 		}
-		parts := x.c.Find(x.n.Query)
+		parts := x.cluster.Find(x.need.Query)
 		for m, part := range parts {
-			x.t.Take(placement.Holder{Owner: work.Owner{Member: m}, Tenant: x.n.Tenant}, part)
+			x.trial.Take(placement.Holder{Owner: work.Owner{Member: m}, Tenant: x.need.Tenant}, part)
 		}
 		if parts == nil || !x.placeRestarted(from) {
 			return nil
@@ -243,7 +243,8 @@ func (x *search) minimize() (Plan, bool) {
 	for i := 0; i < len(x.victims) && len(x.victims) > 1; {
 		fewer := slices.Delete(slices.Clone(x.victims), i, i+1)
 		if instead := placeWithout(fewer); instead != nil {
-			parts, x.victims = instead, fewer
+			parts = instead
+			x.victims = fewer
 		} else {
 			i++
 		}

@@ -15,26 +15,26 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// book is who holds what in a test, and what each task would lose.
-type book struct {
+// fixture is a cluster with its allocations and the cost of preempting each.
+type fixture struct {
 	c      *placement.Cluster
 	asked  map[work.Owner]work.Request
 	offers map[work.Owner]Offer
 	prio   map[work.Owner]work.Priority
-	fixed  map[work.Owner]bool // must not be asked
+	fixed  map[work.Owner]bool // not preemptible
 }
 
-func (b *book) offer(o work.Owner) (Offer, bool) {
+func (b *fixture) offer(o work.Owner) (Offer, bool) {
 	k, ok := b.offers[o]
 	return k, ok && !b.fixed[o]
 }
 
-func newBook(c *placement.Cluster) *book {
-	return &book{c, map[work.Owner]work.Request{}, map[work.Owner]Offer{}, map[work.Owner]work.Priority{}, map[work.Owner]bool{}}
+func newBook(c *placement.Cluster) *fixture {
+	return &fixture{c, map[work.Owner]work.Request{}, map[work.Owner]Offer{}, map[work.Owner]work.Priority{}, map[work.Owner]bool{}}
 }
 
-// drawBook fills a cluster at random.
-func drawBook(t *rapid.T) *book {
+// drawFixture fills a cluster at random.
+func drawFixture(t *rapid.T) *fixture {
 	b := newBook(drawCluster(t))
 	for n := range rapid.IntRange(0, 12).Draw(t, "tasks") {
 		q := placement.Query{Pool: "p", Tenant: rapid.SampledFrom([]string{"a", "b"}).Draw(t, "tenant"), Request: drawRequest(t)}
@@ -58,7 +58,7 @@ func drawBook(t *rapid.T) *book {
 }
 
 // fitsWithout says whether a query fits once some tasks are gone.
-func (b *book) fitsWithout(q placement.Query, gone []work.Owner) bool {
+func (b *fixture) fitsWithout(q placement.Query, gone []work.Owner) bool {
 	t := b.c.Try()
 	defer t.Undo()
 	for _, o := range gone {
@@ -69,8 +69,8 @@ func (b *book) fitsWithout(q placement.Query, gone []work.Owner) bool {
 	return b.c.Find(q) != nil
 }
 
-// cheapest tries every set of tasks that may yield.
-func (b *book) cheapest(r Need) (lost int64, tasks int, ok bool) {
+// cheapest finds the cheapest set of victims by brute force.
+func (b *fixture) cheapest(r Need) (lost int64, tasks int, ok bool) {
 	var may []work.Owner
 	for o := range b.offers {
 		if _, can := b.offer(o); can && b.prio[o] >= r.Below {
@@ -93,7 +93,9 @@ func (b *book) cheapest(r Need) (lost int64, tasks int, ok bool) {
 			continue
 		}
 		if b.fitsWithout(r.Query, gone) {
-			lost, tasks, ok = sum, len(gone), true
+			lost = sum
+			tasks = len(gone)
+			ok = true
 		}
 	}
 	return lost, tasks, ok
@@ -113,7 +115,7 @@ func budget(milli int) func([]Victim) bool {
 	}
 }
 
-func drawNeed(t *rapid.T, b *book) Need {
+func drawNeed(t *rapid.T, b *fixture) Need {
 	r := Need{Query: placement.Query{Pool: "p", Tenant: rapid.SampledFrom([]string{"a", "b"}).Draw(t, "who"), Request: drawRequest(t)},
 		Below: work.Priority(rapid.IntRange(0, 2).Draw(t, "below")), Offer: b.offer}
 	if rapid.Bool().Draw(t, "budget") {
@@ -123,12 +125,11 @@ func drawNeed(t *rapid.T, b *book) Need {
 	return r
 }
 
-// TestFind: one member is never refused where yielding would help, no task that
-// must not yield does, no budget is passed, what is proposed makes room, and without
-// CPU, budgets or gangs nothing cheaper exists.
+// TestFind checks that a single member gets a plan whenever one exists, that plans respect candidates and quotas
+// and free enough, and that they are optimal in the absence of CPU requests, quotas and gangs.
 func TestFind(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		b := drawBook(t)
+		b := drawFixture(t)
 		r := drawNeed(t, b)
 		before := dump(b.c)
 		y, ok := Find(b.c, r)
@@ -137,7 +138,7 @@ func TestFind(t *testing.T) {
 		}
 		lost, tasks, can := b.cheapest(r)
 		if r.Request.HostOnly() {
-			can = false // not its business
+			can = false // out of scope
 		}
 		if ok {
 			b.honestYield(t, r, y)
@@ -155,8 +156,8 @@ func TestFind(t *testing.T) {
 	})
 }
 
-func (b *book) gangs() bool {
-	for _, k := range b.offers { // order: only a yes or no comes out
+func (b *fixture) gangs() bool {
+	for _, k := range b.offers { // order: the result is a boolean
 		if len(k.Parts) > 1 {
 			return true
 		}
@@ -164,8 +165,8 @@ func (b *book) gangs() bool {
 	return false
 }
 
-// honestYield checks what was proposed by itself.
-func (b *book) honestYield(t *rapid.T, r Need, y Plan) {
+// honestYield validates a plan independently of the search.
+func (b *fixture) honestYield(t *rapid.T, r Need, y Plan) {
 	t.Helper()
 	sum := int64(0)
 	var from []work.Owner
@@ -188,11 +189,11 @@ func (b *book) honestYield(t *rapid.T, r Need, y Plan) {
 	}
 }
 
-// TestEveryoneHasAPlace: those who start again at once have a place, beside whom they make room
-// for, and those who stay keep what they offered to keep.
-func TestEveryoneHasAPlace(t *testing.T) {
+// TestRestartedVictimsFit checks that restarted victims fit beside the preemptor, and that shrunk ones keep their
+// smaller slices.
+func TestRestartedVictimsFit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		b := drawBook(t)
+		b := drawFixture(t)
 		for o, k := range b.offers { // order: each is changed by itself
 			switch r := b.asked[o]; {
 			case b.prio[o] == work.Low:
@@ -244,9 +245,10 @@ func TestEveryoneHasAPlace(t *testing.T) {
 }
 
 // take lets an owner hold parts, or frees them.
-func (b *book) take(o work.Owner, parts []work.Part, on bool) {
+func (b *fixture) take(o work.Owner, parts []work.Part, on bool) {
 	for i, part := range parts {
-		if o.Member = i; on {
+		o.Member = i
+		if on {
 			b.c.Take(placement.Holder{Owner: o, Tenant: "a"}, part)
 		} else {
 			b.c.Free(o, part)
@@ -254,8 +256,7 @@ func (b *book) take(o work.Owner, parts []work.Part, on bool) {
 	}
 }
 
-// TestMoves pins who is moved: two GPUs are cut, and the slices of the cheaper one fit beside
-// those of the other.
+// TestMoves checks that of two partitioned GPUs the cheaper one is vacated, by migrating its slices to the other.
 func TestMoves(t *testing.T) {
 	b := newBook(placement.NewCluster(testModels))
 	for h := range 2 {
@@ -294,8 +295,8 @@ func TestMoves(t *testing.T) {
 	found("not all fit on one GPU", "nobody")
 }
 
-// TestPicks pins what is chosen on a small cluster.
-func TestPicks(t *testing.T) {
+// TestVictimChoice checks the choice of victims on a small cluster.
+func TestVictimChoice(t *testing.T) {
 	c := placement.NewCluster(testModels)
 	b := newBook(c)
 	for h := range 3 {
@@ -328,7 +329,7 @@ func TestPicks(t *testing.T) {
 		{1, work.Low, "[4] 1"},      // the least work lost
 		{2, work.Low, "[2] 30"},     // one task of the right size
 		{4, work.Low, "[3 2] 90"},   // two tasks lose less than the one of 100
-		{4, work.Normal, "[4 5] 2"}, // normal ones may yield too
+		{4, work.Normal, "[4 5] 2"}, // normal priority may be preempted too
 		{4, work.High, "[4 5] 2"},
 	} {
 		y, ok := Find(c, Need{Query: placement.Query{Pool: "p", Tenant: "b", Request: work.Request{GPUs: x.gpus}}, Below: x.below, Offer: b.offer})
@@ -342,7 +343,7 @@ func TestPicks(t *testing.T) {
 	}
 }
 
-// TestGangOfOneModel: the two that lose the least have different models, and a gang has one.
+// TestGangOfOneModel has the two cheapest victims on different GPU models, which a gang cannot mix.
 func TestGangOfOneModel(t *testing.T) {
 	c := placement.NewCluster(testModels)
 	b := newBook(c)
@@ -408,7 +409,7 @@ func drawRequest(t *rapid.T) work.Request {
 	return r
 }
 
-// dump is all that a search must leave as it was.
+// dump formats the state that a search must not change.
 func dump(c *placement.Cluster) string {
 	var b strings.Builder
 	for _, h := range c.Hosts {

@@ -9,16 +9,16 @@ import (
 	"strings"
 )
 
-// Limits of what one submission may ask for.
+// Limits on one submission.
 const (
 	MaxArray = 10_000 // tasks of one array
-	MaxAfter = 1_000  // tasks that a task waits for
+	MaxAfter = 1_000  // dependencies of one task
 
 	maxArrayText = 1024 // bytes of an array as written
 )
 
-// Array asks for one task for each index First, First+Step, … up to Last. At most
-// Limit of them hold something at once; 0 = any number.
+// Array is a job array: one task for each index First, First+Step, … up to Last. At most Limit of them run at
+// once; 0 means no limit.
 type Array struct {
 	First int `json:"first"`
 	Last  int `json:"last"`
@@ -156,7 +156,8 @@ func arrayOfIndices(indices []int) Array {
 	}
 	for i, index := range indices {
 		if index != a.Index(i) {
-			a.Step, a.List = 0, strings.Join(ranges, ",")
+			a.Step = 0
+			a.List = strings.Join(ranges, ",")
 			break
 		}
 	}

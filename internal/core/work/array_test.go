@@ -41,8 +41,7 @@ func TestParseArray(t *testing.T) {
 	}
 }
 
-// FuzzArray: bytes of any kind give an array or an error; an array is within its bounds,
-// is written as itself, and its indices go up to its last by its step.
+// FuzzArray checks that a parsed array is within bounds, survives a round trip and has consistent indices.
 func FuzzArray(f *testing.F) {
 	for _, s := range []string{"0-99", "5", "1,3,5", "7,1-3%2", "0-98:2", "0-99%10", "1-10:4%3", "0-", "9-3", "0-99999999999", "1-2147483647:2147483646"} {
 		f.Add(s)
@@ -57,7 +56,7 @@ func FuzzArray(f *testing.F) {
 		}
 		again, err := ParseArray(a.String())
 		if a.Step == 1 {
-			a.Step = 0 // what is not said
+			a.Step = 0 // the default
 		}
 		if err != nil || again != a {
 			t.Fatalf("%q gives %+v, which is written %s and read %+v, %v", s, a, a, again, err)

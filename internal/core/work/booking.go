@@ -6,31 +6,31 @@ import (
 	"time"
 )
 
-// Booking is GPUs that a tenant has to itself from one time to another.
+// Booking is an advance reservation: GPUs that belong to one tenant for a period.
 type Booking struct {
 	ID     uint64 `json:"id"`
 	Tenant string `json:"tenant"`
 	Pool   string `json:"pool"`
-	GPUs   []int  `json:"gpus"` // their numbers
+	GPUs   []int  `json:"gpus"` // GPU numbers
 	From   Time   `json:"from"`
 	To     Time   `json:"to"`
 	By     string `json:"by"`
 }
 
-// Overlaps reports whether two bookings want some time of the same pool.
+// Overlaps reports whether two bookings are in the same pool and overlap in time.
 func (b *Booking) Overlaps(o *Booking) bool {
 	return b.Pool == o.Pool && b.From < o.To && o.From < b.To
 }
 
-// BookingRules are what a pool lets its tenants book. Zero values: nothing.
+// BookingRules limit the bookings of a pool. The zero value allows none.
 type BookingRules struct {
-	Longest time.Duration `json:"longest,omitempty"` // booking
-	Ahead   time.Duration `json:"ahead,omitempty"`   // of its start
-	Open    int           `json:"open,omitempty"`    // bookings of a tenant that are not over
-	Wait    time.Duration `json:"wait,omitempty"`    // for someone to come, and to come back
+	Longest time.Duration `json:"longest,omitempty"` // maximum duration
+	Ahead   time.Duration `json:"ahead,omitempty"`   // how far in advance a booking can be made
+	Open    int           `json:"open,omitempty"`    // maximum number of unfinished bookings per tenant
+	Wait    time.Duration `json:"wait,omitempty"`    // how long a booked GPU may stay unused before it is released
 }
 
-// GPUList writes numbers of GPUs for people: GPUs 0-3, 6.
+// GPUList formats GPU numbers for messages, as in "GPUs 0-3, 6".
 func GPUList(gpus []int) string {
 	list := strings.Join(formatRanges(slices.Sorted(slices.Values(gpus))), ", ")
 	if len(gpus) == 1 {

@@ -6,21 +6,21 @@ import (
 	"strings"
 )
 
-// Container says in what a task runs, where that is not just a process.
+// Container holds a task's container options.
 type Container struct {
-	Image   string   `json:"image,omitempty"` // "" = as the server decides: its default image, or a process
+	Image   string   `json:"image,omitempty"` // empty means the server's default image, or no container if it has none
 	Volumes []Volume `json:"volumes,omitempty"`
-	Network string   `json:"network,omitempty"` // none, host or bridge; "" = as the server decides
+	Network string   `json:"network,omitempty"` // none, host or bridge; empty means the server's default
 }
 
-// Volume is a folder or file of the host that a container sees.
+// Volume is a host directory or file that is mounted into a container.
 type Volume struct {
 	Source   string `json:"source"` // absolute path on the host
 	Target   string `json:"target"` // absolute path in the container
 	ReadOnly bool   `json:"read_only,omitempty"`
 }
 
-// String is the volume as in --volume.
+// String formats the volume in the syntax of --volume.
 func (v Volume) String() string {
 	s := v.Source
 	if v.Target != v.Source {
@@ -37,22 +37,24 @@ func ParseVolume(text string) (Volume, error) {
 	parts := strings.Split(text, ":")
 	var v Volume
 	if last := len(parts) - 1; last > 0 && (parts[last] == "ro" || parts[last] == "rw") {
-		v.ReadOnly, parts = parts[last] == "ro", parts[:last]
+		v.ReadOnly = parts[last] == "ro"
+		parts = parts[:last]
 	}
 	if len(parts) > 2 {
 		return v, Errorf(CodeInvalid, "volume %q is not understood: expected SOURCE, SOURCE:TARGET or SOURCE:TARGET:ro", text)
 	}
-	v.Source, v.Target = parts[0], parts[len(parts)-1]
+	v.Source = parts[0]
+	v.Target = parts[len(parts)-1]
 	return v, v.validate()
 }
 
-// MaxVolumes of one task.
+// MaxVolumes is the maximum number of volumes per task.
 const MaxVolumes = 64
 
-// Networks that a task may ask for.
+// Networks lists the valid network modes.
 func Networks() []string { return []string{"none", "host", "bridge"} }
 
-// Validate checks what can be checked without the server's settings.
+// Validate checks the options that do not depend on the server's configuration.
 func (c Container) Validate() error {
 	switch {
 	case strings.ContainsFunc(c.Image, func(r rune) bool { return r <= ' ' || r == 0x7f }) || strings.HasPrefix(c.Image, "-") || len(c.Image) > 512:

@@ -39,7 +39,8 @@ func ParseDuration(s string) (time.Duration, error) {
 		}
 		whole, fraction := math.Modf(n)
 		sum += time.Duration(int64(whole)*unit + int64(math.Round(fraction*float64(unit))))
-		if rest = rest[len(m[0]):]; rest == "" {
+		rest = rest[len(m[0]):]
+		if rest == "" {
 			return sum, nil
 		}
 	}
@@ -75,7 +76,7 @@ func parseDecimal(s string) (float64, error) { return strconv.ParseFloat(withDec
 // withDecimalPoint replaces a decimal comma. It leaves 1,500 alone, which may also mean 1500.
 func withDecimalPoint(s string) string {
 	whole, fraction, found := strings.Cut(s, ",")
-	if !found || whole == "" || !digits(whole+fraction) || len(fraction) == 3 && whole != "0" {
+	if !found || whole == "" || !allDigits(whole+fraction) || len(fraction) == 3 && whole != "0" {
 		return s
 	}
 	return whole + "." + fraction

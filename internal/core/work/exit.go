@@ -4,15 +4,15 @@ import (
 	"time"
 )
 
-// Exit is how a member ended.
+// Exit is the exit status of a member.
 type Exit struct {
 	Code   int    `json:"code"`
 	Signal string `json:"signal,omitempty"` // "SIGKILL"; Code is then 128 + its number
-	OOM    bool   `json:"oom,omitempty"`    // killed for its memory limit
-	Lost   string `json:"lost,omitempty"`   // why the true end is not known
-	Down   bool   `json:"down,omitempty"`   // it was ended from outside, as its machine went down
+	OOM    bool   `json:"oom,omitempty"`    // killed for lack of memory
+	Lost   string `json:"lost,omitempty"`   // why the real exit status is unknown
+	Down   bool   `json:"down,omitempty"`   // killed from outside gpupool, for example by a host shutdown
 
-	Ago time.Duration `json:"ago,omitempty"` // how long before this was heard, if more than a minute
+	Ago time.Duration `json:"ago,omitempty"` // the delay between the exit and its report, if over a minute
 
 	Used *Usage `json:"used,omitempty"` // nil if nothing was measured
 
@@ -20,10 +20,10 @@ type Exit struct {
 	Unsignalled bool `json:"-"`
 }
 
-// OK reports whether the member ended well.
+// OK reports whether the member succeeded.
 func (e Exit) OK() bool { return e.Code == 0 && e.Signal == "" && e.Lost == "" }
 
-// Reason puts an exit into words.
+// Reason describes the exit for users.
 func (e Exit) Reason() Reason {
 	switch {
 	case e.Down && e.Lost != "":

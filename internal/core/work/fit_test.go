@@ -24,9 +24,7 @@ func smallest(m gpu.Model, milli int, mem int64) int {
 	return best
 }
 
-// TestFitPart: whatever a part is served by satisfies the request, is of an
-// allowed kind, and is the smallest of its kind; nothing is refused that some
-// profile or share could serve.
+// TestFitPart checks that each fit satisfies the request, is allowed and is minimal, and that none is missed.
 func TestFitPart(t *testing.T) {
 	models := gpu.Builtin()
 	rapid.Check(t, func(t *rapid.T) {
@@ -166,7 +164,7 @@ func TestRequestString(t *testing.T) {
 	}
 }
 
-// TestTimeSaturates: a deadline further away than time reaches is never, not now.
+// TestTimeSaturates checks that a very distant deadline does not overflow into the past.
 func TestTimeSaturates(t *testing.T) {
 	now := TimeOf(time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC))
 	if got := now.Add(math.MaxInt64); got < now {

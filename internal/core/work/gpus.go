@@ -28,22 +28,22 @@ func ParseGPUs(s string) (Request, error) {
 			r.Models = append(r.Models, modelKeys(name)...)
 		}
 	}
-	if err := refuseGPUList(s); err != nil {
+	if err := rejectGPUList(s); err != nil {
 		return r, err
 	}
 	if num, den, ok := strings.Cut(s, "/"); ok {
 		n, err1 := strconv.Atoi(num)
 		d, err2 := strconv.Atoi(den)
 		if err1 != nil || err2 != nil || n < 1 || d < 1 || n > 1_000_000 || d > 1_000_000 {
-			return r, badGPUs(s)
+			return r, invalidGPURequest(s)
 		}
-		return r.fraction(s, float64(n)/float64(d))
+		return r.withAmount(s, float64(n)/float64(d))
 	}
-	if n, ok := strings.CutSuffix(s, "x"); ok && digits(n) {
+	if n, ok := strings.CutSuffix(s, "x"); ok && allDigits(n) {
 		s = n
 	}
 	if f, err := strconv.ParseFloat(s, 64); err == nil {
-		return r.fraction(s, f)
+		return r.withAmount(s, f)
 	}
 	if isProfile(s) {
 		r.Profile = s
@@ -51,7 +51,7 @@ func ParseGPUs(s string) (Request, error) {
 	}
 	m, err := ParseMiB(s)
 	if err != nil || m == 0 {
-		return r, badGPUs(s)
+		return r, invalidGPURequest(s)
 	}
 	r.GPUMemMiB = m
 	return r, r.Validate()
@@ -62,30 +62,33 @@ func ParseGPUs(s string) (Request, error) {
 func NormalizeGPUs(s string) string {
 	s = strings.TrimPrefix(strings.TrimSpace(s), "gpu:")
 	amount, models, hasModels := strings.Cut(s, ":")
-	if count, name, ok := strings.Cut(s, "x"); ok && !hasModels && count != "" && digits(count) && count != "0" && startsWithLetter(name) {
-		amount, models, hasModels = count, name, true
+	if count, name, ok := strings.Cut(s, "x"); ok && !hasModels && count != "" && allDigits(count) && count != "0" && startsWithLetter(name) {
+		amount = count
+		models = name
+		hasModels = true
 	}
 	if startsWithLetter(amount) && models != "" && !startsWithLetter(models) {
 		amount, models = models, amount
 	}
 	amount = strings.TrimSpace(amount)
-	if whole, zeros, ok := strings.Cut(amount, "."); ok && whole != "" && digits(whole) && (zeros == "0" || zeros == "00") {
+	if whole, zeros, ok := strings.Cut(amount, "."); ok && whole != "" && allDigits(whole) && (zeros == "0" || zeros == "00") {
 		amount = whole
 	}
 	if lower := strings.ToLower(amount); isProfile(lower) || strings.HasSuffix(lower, "x") {
 		amount = lower
 	}
-	if amount = NormalizeSize(amount); hasModels {
+	amount = NormalizeSize(amount)
+	if hasModels {
 		return amount + ":" + strings.TrimSpace(models)
 	}
 	return amount
 }
 
-// refuseGPUList refuses "0,1", which is how CUDA_VISIBLE_DEVICES and Docker select GPUs. It is never
+// rejectGPUList refuses "0,1", which is how CUDA_VISIBLE_DEVICES and Docker select GPUs. It is never
 // read as a decimal comma: a user who wants two GPUs would get a tenth of one.
-func refuseGPUList(s string) error {
+func rejectGPUList(s string) error {
 	numbers := strings.FieldsFunc(strings.TrimPrefix(strings.Trim(s, `"[]`), "device="), func(r rune) bool { return r == ',' || r == ' ' })
-	if len(numbers) == 0 || !strings.Contains(s, ",") || !digits(strings.Join(numbers, "")) {
+	if len(numbers) == 0 || !strings.Contains(s, ",") || !allDigits(strings.Join(numbers, "")) {
 		return nil
 	}
 	fraction := ""
@@ -113,7 +116,7 @@ func modelKeys(name string) (keys []string) {
 	return keys
 }
 
-func (r Request) fraction(s string, f float64) (Request, error) {
+func (r Request) withAmount(s string, f float64) (Request, error) {
 	switch {
 	case math.IsNaN(f) || f < 0 || f > MaxGPUsPerMember:
 		return r, Errorf(CodeInvalid, "GPU request %q is out of range: expected 0 to %d in one host; use --members for more", s, MaxGPUsPerMember)
@@ -127,18 +130,18 @@ func (r Request) fraction(s string, f float64) (Request, error) {
 	return r, r.Validate()
 }
 
-func badGPUs(s string) error {
+func invalidGPURequest(s string) error {
 	return Errorf(CodeInvalid, "GPU request %q is not understood: expected a count (2), a fraction (0.3, 1/7), a profile (3g.40gb) or a memory size (20GiB)", s)
 }
 
 // isProfile reports whether s looks like "<n>g.<m>gb" with an optional suffix.
 func isProfile(s string) bool {
 	c, rest, ok := strings.Cut(s, "g.")
-	if !ok || c == "" || !digits(c) {
+	if !ok || c == "" || !allDigits(c) {
 		return false
 	}
 	mem, _, ok := strings.Cut(rest, "gb")
-	return ok && mem != "" && digits(mem)
+	return ok && mem != "" && allDigits(mem)
 }
 
-func digits(s string) bool { return strings.Trim(s, "0123456789") == "" }
+func allDigits(s string) bool { return strings.Trim(s, "0123456789") == "" }

@@ -111,8 +111,7 @@ func TestParsePriority(t *testing.T) {
 	}
 }
 
-// TestFormatMiB: what is written can be read, and says the same up to the
-// rounding that people want.
+// TestFormatMiB checks that a formatted size parses back, up to rounding.
 func TestFormatMiB(t *testing.T) {
 	for m, want := range map[int64]string{0: "0MiB", 1: "1MiB", 1023: "1023MiB", 1 << 10: "1GiB", 1536: "1.5GiB", 20 << 10: "20GiB",
 		81559: "79.65GiB", 1 << 20: "1TiB", 5 << 18: "1.25TiB", 1<<20 + 1: "1024GiB"} {

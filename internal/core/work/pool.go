@@ -6,38 +6,38 @@ import (
 	"time"
 )
 
-// PoolMode says how far the pool may go with a GPU.
+// PoolMode determines whether a pool partitions GPUs and reclaims idle ones.
 type PoolMode string
 
 // The modes of a pool.
 const (
-	Static  PoolMode = "static"  // whole GPUs, exclusive, rounded up, for the task's whole life
-	Shadow  PoolMode = "shadow"  // static, and it says what dynamic would have done
-	Dynamic PoolMode = "dynamic" // slices and shares, and what idles is taken back
+	Static  PoolMode = "static"  // requests are rounded up to whole GPUs, which a task keeps until it ends
+	Shadow  PoolMode = "shadow"  // like static, but reports the actions that dynamic mode would take
+	Dynamic PoolMode = "dynamic" // GPUs are partitioned and shared, and idle ones are reclaimed
 )
 
-// Modes lists them, the most careful first.
+// Modes lists the pool modes, most conservative first.
 func Modes() []PoolMode { return []PoolMode{Static, Shadow, Dynamic} }
 
 // Pool is a named group of hosts with one policy.
 type Pool struct {
 	Name  string        `json:"name"`
-	Hosts []string      `json:"hosts,omitempty"` // name patterns with *; empty = every host that no earlier pool took
+	Hosts []string      `json:"hosts,omitempty"` // glob patterns; empty matches the hosts that no other pool does
 	Mode  PoolMode      `json:"mode"`
 	AsCut bool          `json:"as_cut,omitempty"` // its hosts are Kubernetes nodes; use the methods below
-	TTL   time.Duration `json:"ttl,omitempty"`    // of tasks that name none; 0 = none
+	TTL   time.Duration `json:"ttl,omitempty"`    // default queue TTL; 0 means none
 
-	Weight         *float64      `json:"weight,omitempty"`           // of priority against fair share, 0 to 1; nil = the default
-	Capacity       int           `json:"capacity,omitempty"`         // tasks that may wait; 0 = no bound
-	BackPressure   float64       `json:"back_pressure,omitempty"`    // share of the capacity beyond which only high priority is accepted
-	AskAt          int           `json:"ask_at,omitempty"`           // waiting tasks beyond which it asks for more GPUs, and refuses low priority of a tenant that has them; 0 = never
-	BorrowFrom     []string      `json:"borrow_from,omitempty"`      // pools whose idle GPUs it may use when it asks for more
-	LendGPUs       float64       `json:"lend_gpus,omitempty"`        // GPUs that tasks of other pools hold at most; 0 = all but what it keeps
-	ScaleOutEvery  time.Duration `json:"scale_out_every,omitempty"`  // least time between two calls of the scale-out hook; 0 = there is none
-	ReserveGPUs    float64       `json:"reserve_gpus,omitempty"`     // GPUs that training leaves to inference and interactive work
-	MinRuntime     time.Duration `json:"min_runtime,omitempty"`      // run time that no one is preempted before
-	Trust          bool          `json:"trust,omitempty"`            // its tenants trust each other: their tasks may share a GPU, by turns
-	PreemptPerHour int           `json:"preempt_per_hour,omitempty"` // preemptions in any hour at most; 0 = no limit
+	Weight         *float64      `json:"weight,omitempty"`           // weight of priority against fair share, from 0 to 1; nil selects the default
+	Capacity       int           `json:"capacity,omitempty"`         // maximum queue length; 0 means unlimited
+	BackPressure   float64       `json:"back_pressure,omitempty"`    // fraction of Capacity above which only high priority is admitted
+	AskAt          int           `json:"ask_at,omitempty"`           // queue length above which it borrows and scales out, and a tenant's at which low priority is rejected; 0 disables both
+	BorrowFrom     []string      `json:"borrow_from,omitempty"`      // pools whose free GPUs it may use while its queue exceeds AskAt
+	LendGPUs       float64       `json:"lend_gpus,omitempty"`        // limit on the GPUs lent to other pools; 0 means all but ReserveGPUs
+	ScaleOutEvery  time.Duration `json:"scale_out_every,omitempty"`  // cooldown of the scale-out hook; 0 means no hook
+	ReserveGPUs    float64       `json:"reserve_gpus,omitempty"`     // GPUs reserved for inference and interactive work
+	MinRuntime     time.Duration `json:"min_runtime,omitempty"`      // how long a new task is protected from preemption by quota
+	Trust          bool          `json:"trust,omitempty"`            // different tenants may time-slice one GPU
+	PreemptPerHour int           `json:"preempt_per_hour,omitempty"` // limit on preemptions in any hour; 0 means unlimited
 
 	PreemptLower bool    `json:"preempt_lower,omitempty"` // a task may preempt its own tenant's work of lower priority
 	HostShare    float64 `json:"host_share,omitempty"`    // the fraction of a host's CPU and memory that is kept for its GPUs
@@ -46,10 +46,10 @@ type Pool struct {
 
 	Booking    BookingRules `json:"booking,omitzero"`
 	Elastic    PoolElastic  `json:"elastic,omitzero"`
-	TimeLimits []TimeLimit  `json:"time_limits,omitempty"` // how long its tasks may run and idle: each limit is from the first entry that sets it
+	TimeLimits []TimeLimit  `json:"time_limits,omitempty"` // each limit comes from the first matching entry that sets it
 
-	Place int      `json:"place,omitempty"` // in the settings, from 1; PoolGone = they do not name it any more
-	Into  []string `json:"into,omitempty"`  // the pools that have its hosts since it is gone
+	Place int      `json:"place,omitempty"` // position in the configuration, from 1, or PoolGone
+	Into  []string `json:"into,omitempty"`  // for a removed pool, the pools that took over its hosts
 }
 
 // CanPartition reports whether gpupool creates the pool's MIG instances and shares, and enforces their sizes.
@@ -64,19 +64,18 @@ func (p *Pool) RunsPods() bool { return p.AsCut }
 // HasEphemeralHosts reports whether hosts are routinely deleted, for example by a cluster autoscaler.
 func (p *Pool) HasEphemeralHosts() bool { return p.AsCut }
 
-// PoolGone is the place of a pool that the settings do not name any more. Older journals name no places.
+// PoolGone is the Place of a pool that was removed from the configuration. In older journals Place is 0.
 const PoolGone = -1
 
-// TimeLimit is how long some tasks of a pool may run, and leave their GPUs idle, whatever their users
-// ask for.
+// TimeLimit caps the run time and the idle time of the matching tasks of a pool.
 type TimeLimit struct {
-	Tenants []string      `json:"tenants,omitempty"`  // whose tasks; none = everyone's
-	Class   Class         `json:"class,omitempty"`    // of which class; "" = of any
-	MaxRun  time.Duration `json:"max_run,omitempty"`  // 0 = for ever
-	MaxIdle time.Duration `json:"max_idle,omitempty"` // 0 = for ever
+	Tenants []string      `json:"tenants,omitempty"`  // empty matches all tenants
+	Class   Class         `json:"class,omitempty"`    // empty matches all classes
+	MaxRun  time.Duration `json:"max_run,omitempty"`  // 0 means unlimited
+	MaxIdle time.Duration `json:"max_idle,omitempty"` // 0 means unlimited
 }
 
-// For reports whether the bound is for a task.
+// For reports whether the limit applies to a task.
 func (b TimeLimit) For(s *Spec) bool {
 	return (len(b.Tenants) == 0 || slices.Contains(b.Tenants, s.Tenant)) && (b.Class == "" || b.Class == cmp.Or(s.Class, Training))
 }

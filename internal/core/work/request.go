@@ -9,25 +9,25 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// Isolation says how a part of a GPU may be cut.
+// Isolation selects the mechanism that provides a fractional GPU.
 type Isolation string
 
-// The kinds of isolation a task can ask for.
+// The isolation modes.
 const (
 	IsolationDefault Isolation = ""       // MIG where the model has it, else a share
 	IsolationMIG     Isolation = "mig"    // hardware partitions only
-	IsolationShared  Isolation = "shared" // MPS or time slices beside the tenant's own tasks
+	IsolationShared  Isolation = "shared" // MPS or time-slicing
 	IsolationAny     Isolation = "any"    // whichever takes less of a GPU
 )
 
-// Request is what each member of a task needs, and how many members there are.
-// Exactly one form is used: whole GPUs (GPUs ≥ 1), a MIG profile by name, or a
-// part by compute and memory (Milli, GPUMemMiB). All zero asks for a host only.
+// Request is the number of members of a task and the resources of each. GPUs are requested in one of three forms:
+// whole (GPUs), as a MIG profile (Profile), or as a fraction (Milli, GPUMemMiB). Without any of these it is a
+// request for CPU and memory only.
 type Request struct {
 	GPUs      int       `json:"gpus,omitempty"`           // whole GPUs in one host
 	Profile   string    `json:"profile,omitempty"`        // "3g.40gb"
 	Milli     int       `json:"milli,omitempty"`          // compute, thousandths of a GPU, < 1000
-	GPUMemMiB int64     `json:"gpu_memory_mib,omitempty"` // memory of each GPU or of the part
+	GPUMemMiB int64     `json:"gpu_memory_mib,omitempty"` // memory of each GPU or of the fraction
 	Isolation Isolation `json:"isolation,omitempty"`
 	Models    []string  `json:"models,omitempty"`  // acceptable GPU models; empty = any
 	Hosts     []string  `json:"hosts,omitempty"`   // acceptable hosts, by name; empty = any
@@ -56,7 +56,7 @@ const (
 // Count is the number of members, at least 1.
 func (r Request) Count() int { return max(r.Members, 1) }
 
-// IsPart reports whether each member asks for less than one whole GPU.
+// IsPart reports whether the request is for a fractional GPU.
 func (r Request) IsPart() bool {
 	return r.Profile != "" || r.Milli > 0 || r.GPUs == 0 && r.GPUMemMiB > 0
 }
@@ -68,16 +68,18 @@ func (r Request) CapsCompute() bool { return r.Milli > 0 }
 // HostOnly reports whether the request is for CPU and memory alone.
 func (r Request) HostOnly() bool { return r.GPUs == 0 && !r.IsPart() }
 
-// WholeGPUs is the request as a static site would grant it: rounded up, on a GPU
-// with at least the memory asked for.
+// WholeGPUs rounds a fractional request up to a whole GPU, as a static pool does. The memory requirement stays.
 func (r Request) WholeGPUs() Request {
 	if r.IsPart() {
-		r.GPUs, r.Profile, r.Milli, r.Isolation = 1, "", 0, ""
+		r.GPUs = 1
+		r.Profile = ""
+		r.Milli = 0
+		r.Isolation = ""
 	}
 	return r
 }
 
-// Validate checks a request by itself.
+// Validate checks that a request is consistent and within range.
 func (r Request) Validate() error {
 	forms := 0
 	for _, used := range []bool{r.GPUs != 0, r.Profile != "", r.Milli != 0, r.QuotaMilli != 0} {
@@ -119,32 +121,31 @@ func (r Request) Validate() error {
 }
 
 func (r Request) String() string {
-	var what string
+	var text string
 	switch {
 	case r.GPUs == 1:
-		what = "1 whole GPU"
+		text = "1 whole GPU"
 	case r.GPUs > 1:
-		what = strconv.Itoa(r.GPUs) + " whole GPUs"
+		text = strconv.Itoa(r.GPUs) + " whole GPUs"
 	case r.Profile != "":
-		what = r.Profile
+		text = r.Profile
 	case r.Milli > 0:
-		what = fraction(r.Milli) + " GPU"
+		text = formatFraction(r.Milli) + " GPU"
 	case r.QuotaMilli > 0:
-		what = "quota for " + strconv.FormatFloat(float64(r.QuotaMilli)/1000, 'f', -1, 64) + " GPU(s)"
+		text = "quota for " + strconv.FormatFloat(float64(r.QuotaMilli)/1000, 'f', -1, 64) + " GPU(s)"
 	case r.GPUMemMiB > 0:
-		return with(r, FormatMiB(r.GPUMemMiB)+" of a GPU")
+		return describeConstraints(r, FormatMiB(r.GPUMemMiB)+" of a GPU")
 	default:
-		what = "no GPU"
+		text = "no GPU"
 	}
 	if r.GPUMemMiB > 0 {
-		what += " with " + FormatMiB(r.GPUMemMiB)
+		text += " with " + FormatMiB(r.GPUMemMiB)
 	}
-	return with(r, what)
+	return describeConstraints(r, text)
 }
 
-// fraction writes thousandths of a GPU: as sevenths where they were asked for as
-// such.
-func fraction(milli int) string {
+// formatFraction formats thousandths of a GPU, as n/7 where that is exact.
+func formatFraction(milli int) string {
 	for n := 1; n < 7; n++ {
 		if milli == (n*1000+3)/7 {
 			return fmt.Sprintf("%d/7", n)
@@ -153,26 +154,26 @@ func fraction(milli int) string {
 	return strconv.FormatFloat(float64(milli)/1000, 'f', -1, 64)
 }
 
-// with adds to what each member needs the models, the number of members and the hosts.
-func with(r Request, what string) string {
+// describeConstraints appends the request's models, gang size and hosts to the description of one member.
+func describeConstraints(r Request, text string) string {
 	if len(r.Models) > 0 {
-		what += " of model " + strings.Join(r.Models, " or ")
+		text += " of model " + strings.Join(r.Models, " or ")
 	}
 	if r.Count() > 1 {
-		what = fmt.Sprintf("%d members of %s", r.Count(), what)
+		text = fmt.Sprintf("%d members of %s", r.Count(), text)
 	}
 	switch n := len(r.Hosts); {
 	case r.NodeSet != "":
-		what += " on the nodes that its pod selects"
+		text += " on the nodes that its pod selects"
 	case n > 3:
-		what += fmt.Sprintf(" on one of %d hosts", n)
+		text += fmt.Sprintf(" on one of %d hosts", n)
 	case n > 0:
-		what += " on host " + strings.Join(r.Hosts, " or ")
+		text += " on host " + strings.Join(r.Hosts, " or ")
 	}
-	return what
+	return text
 }
 
-// FormatMiB writes a size as people read it.
+// FormatMiB formats a size in MiB, GiB or TiB.
 func FormatMiB(m int64) string {
 	switch {
 	case m >= 1<<20 && m%(1<<18) == 0:
@@ -183,15 +184,14 @@ func FormatMiB(m int64) string {
 	return strconv.FormatInt(m, 10) + "MiB"
 }
 
-// Fit is how one GPU of a model would serve a part: by a MIG profile, or by a share.
+// Fit is one way to serve a fractional request on a GPU model: a MIG profile or a share.
 type Fit struct {
 	Profile int   // index in the model's profiles, or -1
 	Share   Share // when Profile is -1
-	Milli   int   // what it takes of the GPU
+	Milli   int   // thousandths of the GPU that it takes
 }
 
-// FitPart says how a part request is served on a model, best form first. An
-// empty result means that the model cannot serve it.
+// FitPart lists the ways in which a model can serve a fractional request, best first.
 func (r Request) FitPart(m gpu.Model) []Fit {
 	fits := make([]Fit, 0, 2)
 	if m.HasMIG() && r.Isolation != IsolationShared && (!m.Replica || r.Isolation != IsolationMIG) {
@@ -219,8 +219,7 @@ func (r Request) FitPart(m gpu.Model) []Fit {
 	return fits
 }
 
-// share fills in what was not said in proportion: 0.3 of the compute comes with
-// 0.3 of the memory, and the other way round.
+// share sizes a share. If the request gives only compute or only memory, the other is proportional.
 func (r Request) share(m gpu.Model) Fit {
 	milli, mem := int64(r.Milli), r.GPUMemMiB
 	if mem == 0 {

@@ -2,8 +2,7 @@ package work
 
 import "strings"
 
-// SplitSecret reads what a task names: the variable that gets the value, and the secret
-// that it is the value of. NAME alone is both.
+// SplitSecret splits VARIABLE=NAME into an environment variable and a secret's name. A bare NAME stands for both.
 func SplitSecret(s string) (variable, ref string) {
 	variable, ref, named := strings.Cut(s, "=")
 	if !named {
@@ -12,25 +11,24 @@ func SplitSecret(s string) (variable, ref string) {
 	return variable, ref
 }
 
-// maxSecretName is the longest name of a secret.
 const maxSecretName = 128
 
 // wordChars are the characters of the name of an environment variable.
 const wordChars = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_"
 
-// SecretName reports whether a name can be that of a secret: it is that of a file, too.
+// SecretName reports whether s is a valid name for a secret. Names are also used as file names.
 func SecretName(s string) bool {
 	return s != "" && len(s) <= maxSecretName && s[0] != '.' && s[0] != '-' && strings.Trim(s, wordChars+".-") == ""
 }
 
-// validSecret checks what a task names.
-func validSecret(s string) error {
+// validateSecret checks an entry of Spec.Secrets.
+func validateSecret(s string) error {
 	variable, ref := SplitSecret(s)
-	if variable == "" || strings.Trim(variable, wordChars) != "" || digits(variable[:1]) {
-		return Errorf(CodeInvalid, "secret %q is not understood: expected VARIABLE=NAME, or NAME where it is the variable's too", s)
+	if variable == "" || strings.Trim(variable, wordChars) != "" || allDigits(variable[:1]) {
+		return Errorf(CodeInvalid, "secret %q is not understood: expected VARIABLE=NAME, or just NAME if the variable has the same name", s)
 	}
 	if !SecretName(ref) {
-		return Errorf(CodeInvalid, "secret %q names none: expected letters, digits and . _ -, beginning with a letter, a digit or _", s)
+		return Errorf(CodeInvalid, "secret %q has an invalid name: expected letters, digits and . _ -, beginning with a letter, a digit or _", s)
 	}
 	return nil
 }

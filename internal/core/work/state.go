@@ -2,7 +2,7 @@ package work
 
 import "slices"
 
-// State is where a task stands.
+// State is a stage of a task's life cycle.
 type State string
 
 // The states of a task.
@@ -23,11 +23,9 @@ func States() []State {
 	return []State{Queued, Starting, StateRunning, Yielding, Parked, Succeeded, Failed, StateCancel, Expired}
 }
 
-// arrows is the one table of legal changes. Starting may end at once: a program
-// that cannot be started fails, and a user may cancel before it runs. Yielding
-// may fail or be cancelled like a running task. Parked goes back to the queue when
-// its host is lost, and its end may be heard of late.
-var arrows = map[State][]State{
+// transitions lists the legal state changes. A task can end in any state: it may be cancelled, its start may fail, and
+// the report of its exit may arrive late. A parked task is requeued if its host is lost.
+var transitions = map[State][]State{
 	Queued:       {Starting, StateCancel, Expired, Failed},
 	Starting:     {StateRunning, Queued, Succeeded, Failed, StateCancel},
 	StateRunning: {Succeeded, Failed, StateCancel, Yielding, Parked},
@@ -37,14 +35,14 @@ var arrows = map[State][]State{
 
 // CanBecome reports whether a task may go from s to t.
 func (s State) CanBecome(t State) bool {
-	return slices.Contains(arrows[s], t)
+	return slices.Contains(transitions[s], t)
 }
 
-// Terminal reports whether nothing follows s.
-func (s State) Terminal() bool { return len(arrows[s]) == 0 }
+// Terminal reports whether s is a final state.
+func (s State) Terminal() bool { return len(transitions[s]) == 0 }
 
-// Rerunnable reports whether a task that ended in state s, for that reason, did not do its work
-// although nobody cancelled it. Such tasks of an array are submitted again by a rerun.
+// Rerunnable reports whether a task that ended in state s neither succeeded nor was cancelled by a user. A rerun
+// of an array submits such tasks again.
 func (s State) Rerunnable(why Code) bool {
 	return s == Failed || s == Expired || s == StateCancel && why == AfterFailed
 }

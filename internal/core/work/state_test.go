@@ -6,9 +6,8 @@ import (
 	"testing"
 )
 
-// TestStateArrows walks every pair of states against this written-out table:
-// a row is where a task stands, a column where it may go next.
-func TestStateArrows(t *testing.T) {
+// TestStateTransitions checks every pair of states. Rows are the current state, and columns the next.
+func TestStateTransitions(t *testing.T) {
 	const table = `
 from      queued starting running yielding parked succeeded failed cancelled expired
 queued    -      yes      -       -        -      -         yes    yes       yes

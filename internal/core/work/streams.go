@@ -5,23 +5,23 @@ import (
 	"strings"
 )
 
-// Streams says what the standard files of a task's first member are. The zero value is no input,
-// and all output in one, in the order in which it is written.
+// Streams configures the standard streams of a task's first member. The zero value means no input, with stdout and
+// stderr merged.
 type Streams struct {
-	Stdin    bool     `json:"stdin,omitempty"`   // its input comes from whoever runs it
-	Split    bool     `json:"split,omitempty"`   // standard error is kept apart from standard output
-	Terminal Terminal `json:"terminal,omitzero"` // it runs on one, to begin with of this size
+	Stdin    bool     `json:"stdin,omitempty"`   // forward the client's stdin
+	Split    bool     `json:"split,omitempty"`   // keep stderr separate from stdout
+	Terminal Terminal `json:"terminal,omitzero"` // allocate a terminal of this initial size
 
 	// These redirect the output of every member. They are patterns; see OutputNames.
 	OutputFile   string `json:"output_file,omitempty"`
 	ErrorFile    string `json:"error_file,omitempty"`    // "" = standard error goes where standard output goes
-	AppendOutput bool   `json:"append_output,omitempty"` // even the first attempt keeps what the files hold
+	AppendOutput bool   `json:"append_output,omitempty"` // do not truncate the files, even on the first attempt
 }
 
 // Redirected reports whether any output goes to a file.
 func (s Streams) Redirected() bool { return s.OutputFile != "" || s.ErrorFile != "" }
 
-// Attended reports whether someone sits before it: begun again, it would not find them.
+// Attended reports whether the task reads input from a client, which a restart would lose.
 func (s Streams) Attended() bool { return s.Stdin || s.Terminal != Terminal{} }
 
 // Terminal is the size of a terminal in characters. The zero value is none.

@@ -2,39 +2,38 @@ package work
 
 import "slices"
 
-// Role says what a caller may do. Each may do what those below it may, except that a viewer calls no models.
+// Role is a level of API permissions. Each role includes the lower ones, except that a viewer cannot call models.
 type Role string
 
 // The roles.
 const (
 	RoleInference Role = "inference" // calls models for its tenant, and nothing else
-	RoleViewer    Role = "viewer"    // reads: everything, or what is of its tenant
-	RoleTenant    Role = "tenant"    // also submits for its tenant, and acts on what is of it
+	RoleViewer    Role = "viewer"    // read-only access, to one tenant or to all
+	RoleTenant    Role = "tenant"    // also submits and manages its tenant's tasks
 	RoleOperator  Role = "operator"  // acts for every tenant, and on pools
-	RoleAdmin     Role = "admin"     // also makes tenants and tokens
+	RoleAdmin     Role = "admin"     // also manages tenants and tokens
 )
 
-// Roles lists them, who may do least first.
+// Roles lists the roles, least privileged first.
 func Roles() []Role { return []Role{RoleInference, RoleViewer, RoleTenant, RoleOperator, RoleAdmin} }
 
-// AtLeast reports whether a caller of role r may do what needs the role least.
+// AtLeast reports whether r is a valid role and at least as privileged as the given one.
 func (r Role) AtLeast(least Role) bool {
 	i := slices.Index(Roles(), r)
 	return i >= 0 && i >= slices.Index(Roles(), least)
 }
 
-// Token is a named right to call the API. Of the secret only its hash is kept, and for a
-// while after a rotation that of the secret before.
+// Token is an API credential. Only the hash of its secret is stored.
 type Token struct {
-	ID       string `json:"id"`             // part of the secret, so that finding it takes one look-up
-	Name     string `json:"name,omitempty"` // for people; need not be unique
+	ID       string `json:"id"`             // embedded in the secret, so that authentication takes one map access
+	Name     string `json:"name,omitempty"` // display name; need not be unique
 	Role     Role   `json:"role"`
-	Tenant   string `json:"tenant,omitempty"` // whose; "" = of no tenant: every tenant's
+	Tenant   string `json:"tenant,omitempty"` // empty means all tenants
 	ReadOnly bool   `json:"read_only,omitempty"`
 	Hash     string `json:"hash"`               // SHA-256, hexadecimal
 	Old      string `json:"old,omitempty"`      // hash of the secret before the last rotation
-	OldEnds  Time   `json:"old_ends,omitempty"` // when that one is worthless
-	Created  Time   `json:"created"`            // 0 = by an older version
+	OldEnds  Time   `json:"old_ends,omitempty"` // when the old secret expires
+	Created  Time   `json:"created"`            // 0 for a legacy token
 	Rotated  Time   `json:"rotated,omitempty"`
 	Expires  Time   `json:"expires,omitempty"` // 0 = never
 
@@ -44,10 +43,10 @@ type Token struct {
 	TokensPerMinute   int      `json:"tokens_per_minute,omitempty"`
 }
 
-// AdoptedID is the ID of a token that an older version made: its secret says none.
+// AdoptedID derives an ID for a legacy token, whose secret contains none.
 func AdoptedID(hash string) string { return hash[:min(len(hash), 10)] }
 
-// Validate checks what can be known without the tenants.
+// Validate checks everything except that the tenant exists.
 func (t Token) Validate() error {
 	switch {
 	case t.ID == "" || t.Hash == "":
@@ -70,10 +69,10 @@ func (t Token) Validate() error {
 	return nil
 }
 
-// Expired reports whether the token is worthless at a time.
+// Expired reports whether the token has expired.
 func (t Token) Expired(now Time) bool { return t.Expires != 0 && now >= t.Expires }
 
-// Hashes are those of the secrets that count at a time.
+// Hashes returns the hashes of the secrets that are valid now.
 func (t Token) Hashes(now Time) []string {
 	switch {
 	case t.Expired(now):

@@ -2,68 +2,67 @@ package work
 
 import "time"
 
-// Want is what a site is told of one member of a lease: what to do with its slices, or with a
-// program that runs on them. It may be told again, after a lost answer or a restart on either
-// side; done before, it is no error.
+// Want is a command to a site: the desired state of one member's slices, or of a program that runs on them.
+// Commands are idempotent, because they are repeated after a lost reply or a restart.
 type Want struct {
 	Do   Do
-	Site string // that the host belongs to
+	Site string // the site of Host
 	Host string
 
-	// Owner is whose slices they are; of a program, the owner that it was started for, whatever
-	// slices it has had since.
+	// Owner identifies the slices. For a program it is the owner at its start, even if it has been resumed on
+	// other slices since.
 	Owner Owner
-	// Program numbers those that run for one owner. The task's own is 0; others come and go.
+	// Program distinguishes the programs of one owner. The task's main program is 0.
 	Program int
-	// Revision grows with what is wanted: a site refuses what is older than the newest that it was
-	// told of the same slices, or of the same program.
+	// Revision increases with each command. A site rejects one that is older than the newest it has seen for the
+	// same slices or program.
 	Revision uint64
 
 	Tenant string   // carve, resize
-	Slices []Slice  // carve, resize; start: for people to read
-	GPUIDs []string // of the slices, in order
-	Turns  bool     // carve, resize: shares are time slices, whatever the host has for shares
-	User   *User    // carve, resize: who may open them; nil = whom the site runs the tenant's programs as
+	Slices []Slice  // carve, resize; informational for start
+	GPUIDs []string // the UUID of each slice's GPU
+	Turns  bool     // carve, resize: use time-slicing even if the host has MPS
+	User   *User    // carve, resize: the user that may open the devices; nil means the tenant's default user
 
-	// On is whose slices a program uses, which are not freed as long as it runs. The zero Owner
-	// means none, as of one that is suspended.
+	// On identifies the slices that the program uses, which must not be freed while it runs. It is zero for a
+	// suspended program.
 	On Owner
 
-	Spec    *Spec    // start: what to run; read only
-	Env     []string // start: more than Spec has
+	Spec    *Spec    // start; read-only
+	Env     []string // start: added to Spec.Env
 	Array   TaskID   // start: the first task of its array; 0 = none
 	Index   int      // start: in its array
 	Hosts   []string // start: the hosts of all members of a gang, by rank; nil for a single member
-	Devices []string // start, resume: of its slices, in order
-	Was     []string // resume: the GPUs that it had in their places; nil = the same
+	Devices []string // start, resume: the device of each slice
+	Was     []string // resume: the GPUs on which it was suspended, in the same order; nil if unchanged
 
 	// MemoryShare is, for start, the member's share of its host's memory in MiB, by its share of the host's
 	// GPUs. It is no limit, but a member above it is the first to suffer when the host runs short. It is 0
 	// if the task names its memory.
 	MemoryShare int64
 
-	Grace  time.Duration // stop: what is left then is killed
-	Signal string        // stop: in place of TERM, as Elastic says; "" = TERM
+	Grace  time.Duration // stop: the time until SIGKILL
+	Signal string        // stop: the first signal; default TERM
 }
 
-// Do is what to do.
+// Do is the action of a command.
 type Do string
 
-// What a site does with slices.
+// The actions on slices.
 const (
-	Carve  Do = "carve"  // make them, all or none; what was freed is never made again
-	Resize Do = "resize" // give those that stand other sizes in place
-	Free   Do = "free"   // destroy them, for good
+	Carve  Do = "carve"  // create all of them or none; freed slices are never recreated
+	Resize Do = "resize" // resize them in place
+	Free   Do = "free"   // destroy them
 )
 
-// What a site does with a program.
+// The actions on programs.
 const (
-	Start   Do = "start"   // once, ever
-	Watch   Do = "watch"   // leave it as it is, and say how it ends
-	Suspend Do = "suspend" // stop it where it is, and take what it holds of GPUs into main memory
-	Resume  Do = "resume"  // let it go on, on these devices
-	Stop    Do = "stop"    // end it, and say how it ends
+	Start   Do = "start"   // start it, at most once
+	Watch   Do = "watch"   // only report its exit
+	Suspend Do = "suspend" // freeze it, and move its GPU memory to host memory
+	Resume  Do = "resume"  // resume it on Want.Devices
+	Stop    Do = "stop"    // terminate it, and report its exit
 )
 
-// OfSlices reports whether it is about slices, not about a program.
+// OfSlices reports whether the action applies to slices rather than to a program.
 func (d Do) OfSlices() bool { return d == Carve || d == Resize || d == Free }

@@ -1,7 +1,7 @@
-// Package work holds the demand words of gpupool: tenants, tasks, requests,
-// their states and the reasons that explain them.
+// Package work defines the workload types that all layers share: tenants, pools, task specs, requests, states and
+// reasons.
 //
-// It is data and small pure functions. Nothing here grows with the cluster.
+// It has only data and small pure functions, whose cost does not depend on the size of the cluster.
 package work
 
 import (
@@ -14,14 +14,14 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// Time is an instant in nanoseconds since the Unix epoch. The core gets it with
-// every event and never asks a clock.
+// Time is an instant in nanoseconds since the Unix epoch. The core receives it with each event and never reads a
+// clock.
 type Time int64
 
 // TimeOf converts from the standard library's time.
 func TimeOf(t time.Time) Time { return Time(t.UnixNano()) }
 
-// Add returns t later by d, or the end of time where that is nearer.
+// Add returns t+d, saturating instead of overflowing.
 func (t Time) Add(d time.Duration) Time {
 	if d > 0 && t > math.MaxInt64-Time(d) {
 		return math.MaxInt64
@@ -40,8 +40,7 @@ func (t Time) Std() time.Time {
 	return time.Unix(0, int64(t)).UTC()
 }
 
-// Text writes the time for a sentence, in UTC: 2026-12-22 09:30Z. Whoever shows the sentence puts it into
-// the reader's zone.
+// Text formats the time for a message, in UTC: 2026-12-22 09:30Z. Clients convert it to the user's time zone.
 func (t Time) Text() string {
 	if t%Time(time.Minute) == 0 {
 		return t.Std().Format("2006-01-02 15:04Z")
@@ -64,7 +63,7 @@ func FormatDuration(d time.Duration) string {
 // TaskID numbers tasks in the order in which they were accepted, from 1.
 type TaskID uint64
 
-// Priority orders tasks. Within one priority the first come is the first served.
+// Priority is a task's priority. A lower value is more urgent.
 type Priority int8
 
 // The three priorities, most urgent first.
@@ -109,7 +108,7 @@ func ParsePriority(s string) (Priority, error) {
 	return Normal, Errorf(CodeInvalid, "priority %q is not known: use high, normal or low", s)
 }
 
-// Class says what kind of work a task is.
+// Class is the type of a workload.
 type Class string
 
 // The classes of work.
@@ -119,10 +118,10 @@ const (
 	Interactive Class = "interactive"
 )
 
-// Latency reports whether someone waits for the work to begin: it goes first.
+// Latency reports whether the class is latency-sensitive, and so is scheduled before training.
 func (c Class) Latency() bool { return c == Inference || c == Interactive }
 
-// Spec is what a tenant submits.
+// Spec is a task as it is submitted.
 type Spec struct {
 	Name     string        `json:"name,omitempty"`
 	Tenant   string        `json:"tenant"`
@@ -130,32 +129,33 @@ type Spec struct {
 	Priority Priority      `json:"priority"`
 	Class    Class         `json:"class,omitempty"`
 	Request  Request       `json:"request"`
-	Command  []string      `json:"command,omitempty"`  // empty for a lease of an outside client
+	Command  []string      `json:"command,omitempty"`  // empty for an external lease
 	Dir      string        `json:"dir,omitempty"`      // working directory; "" = the server chooses
 	Env      []string      `json:"env,omitempty"`      // KEY=VALUE
-	Secrets  []string      `json:"secrets,omitempty"`  // VARIABLE=NAME of values that are looked up at the start, and are nowhere else
+	Secrets  []string      `json:"secrets,omitempty"`  // VARIABLE=NAME; values are resolved at the start and never journaled
 	Grace    time.Duration `json:"grace,omitempty"`    // between SIGTERM and SIGKILL
 	TTL      time.Duration `json:"ttl,omitempty"`      // longest wait in the queue; 0 = the pool's default, negative = none
 	PoolTTL  bool          `json:"pool_ttl,omitempty"` // admission took TTL from the pool, so it applies only to a backlog
 	LeaseTTL time.Duration `json:"lease_ttl,omitempty"`
 	Key      string        `json:"key,omitempty"` // idempotency key, unique per tenant
 
-	MaxRuntime time.Duration `json:"max_runtime,omitempty"` // longest run, over all its attempts; 0 = no end
-	Granted    bool          `json:"granted,omitempty"`     // an operator gave it that time: its pool's limit does not count
-	Retries    int           `json:"retries,omitempty"`     // it starts again so often after failures of its own
-	Estimate   time.Duration `json:"estimate,omitempty"`    // the user's own guess at how long it runs; 0 = none
-	Checkpoint time.Duration `json:"checkpoint,omitempty"`  // it saves its work this often; 0 = never
-	Deadline   Time          `json:"deadline,omitempty"`    // it should have ended by then; 0 = none
+	MaxRuntime time.Duration `json:"max_runtime,omitempty"` // time limit over all attempts; 0 = none
+	Granted    bool          `json:"granted,omitempty"`     // an operator has exempted MaxRuntime from the pool's limit
+	Retries    int           `json:"retries,omitempty"`     // how often it is requeued after its program fails
+	Estimate   time.Duration `json:"estimate,omitempty"`    // the user's estimate of the run time; 0 = none
+	Checkpoint time.Duration `json:"checkpoint,omitempty"`  // checkpoint interval; 0 = none
+	Deadline   Time          `json:"deadline,omitempty"`    // when it should have finished; 0 = none
 	After      []TaskID      `json:"after,omitempty"`       // starts once these have succeeded
-	AfterAny   []TaskID      `json:"after_any,omitempty"`   // starts once these have ended, however
+	AfterAny   []TaskID      `json:"after_any,omitempty"`   // starts once these have ended in any state
 	Hold       bool          `json:"hold,omitempty"`        // waits until it is released
 	Array      *Array        `json:"array,omitempty"`       // one task for each index
-	Trace      string        `json:"trace,omitempty"`       // what the client calls the work that it belongs to; nothing here reads it
-	User       *User         `json:"user,omitempty"`        // whom it runs as; nil = as the server's settings say
-	Adopted    string        `json:"adopted,omitempty"`     // its site has the programs already, and knows them by this name: to start one is to let it go
-	// Loose marks an adopted gang that is only a guess. Its members start together, but outlive each other.
+	Trace      string        `json:"trace,omitempty"`       // the client's trace context; opaque to the core
+	User       *User         `json:"user,omitempty"`        // nil = the configured user
+	Adopted    string        `json:"adopted,omitempty"`     // the site's name for pods that already exist; starting the task ungates them
+	// Loose marks adopted pods that were grouped into a gang heuristically. They start together, but each may
+	// outlive the others.
 	Loose bool   `json:"loose,omitempty"`
-	Shell string `json:"shell,omitempty"` // the site keeps the shell that it was typed in under this name; "" = it was typed in none
+	Shell string `json:"shell,omitempty"` // the site's name for the saved context of the submitting shell, if any
 
 	Begin           Time     `json:"begin,omitempty"`             // earliest start; 0 = at once
 	AfterFailure    []TaskID `json:"after_failure,omitempty"`     // starts once these have ended without success
@@ -170,8 +170,8 @@ type Spec struct {
 	Rank     int32      `json:"rank,omitempty"`
 	Preempts Preemption `json:"preempts,omitempty"`
 
-	// Leader: only its first process is told to end, and sees to the others; at the end of its
-	// grace all are killed.
+	// Leader sends the stop signal only to the first process, which must stop the others. All are killed at the
+	// end of the grace period.
 	Leader bool `json:"leader,omitempty"`
 
 	Container
@@ -193,15 +193,14 @@ func (s *Spec) Outranks(o *Spec) bool {
 	return s.Priority < o.Priority || s.Priority == o.Priority && s.Rank > o.Rank
 }
 
-// External reports whether the task is only a lease: an outside client uses the
-// slices and renews its right to them.
+// External reports whether the task is a lease without a command. A client uses its slices and renews it.
 func (s Spec) External() bool { return s.LeaseTTL > 0 }
 
-// MaxRetries is how often a task may start again after failures of its own.
+// MaxRetries is the upper limit of Spec.Retries.
 const MaxRetries = 100
 
-// longest bounds what is added to other times.
-const longest = 10 * 365 * 24 * time.Hour
+// maxDuration bounds durations, so that adding them to times cannot overflow.
+const maxDuration = 10 * 365 * 24 * time.Hour
 
 // Validate checks a spec as far as that is possible without knowing the pool.
 func (s Spec) Validate() error {
@@ -220,7 +219,7 @@ func (s Spec) Validate() error {
 		return Errorf(CodeInvalid, "grace %s is negative: give 0 or more", s.Grace)
 	case s.MaxRuntime < 0 || s.Estimate < 0 || s.Checkpoint < 0:
 		return Errorf(CodeInvalid, "the time limit, the estimate and the checkpoint interval must not be negative")
-	case max(s.MaxRuntime, s.Estimate, s.Checkpoint) > longest:
+	case max(s.MaxRuntime, s.Estimate, s.Checkpoint) > maxDuration:
 		return Errorf(CodeInvalid, "the time limit, the estimate and the checkpoint interval must not be over ten years: omit one for no limit")
 	case s.Deadline < 0:
 		return Errorf(CodeInvalid, "the deadline is before 1970: give a time in the future")
@@ -253,14 +252,14 @@ func (s Spec) Validate() error {
 		return err
 	}
 	for _, x := range s.Secrets {
-		if err := validSecret(x); err != nil {
+		if err := validateSecret(x); err != nil {
 			return err
 		}
 	}
 	return cmp.Or(s.Request.Validate(), s.Elastic.Validate(s.Request))
 }
 
-// ValidCommand checks a program, its arguments and what its environment is to have.
+// ValidCommand checks that a command and its environment can be passed to exec.
 func ValidCommand(command, env []string) error {
 	if len(command) == 0 || command[0] == "" {
 		return Errorf(CodeInvalid, "the command's first word is empty: give the program to run")
@@ -289,9 +288,8 @@ const (
 	PoolSizeHigh = 16
 )
 
-// Owner is who holds a slice or runs a process: one member of a task at one
-// epoch of its lease. An epoch is never used again, so a late word about an old
-// one is known as such.
+// Owner identifies the holder of a slice or a process: one member of a task at one lease epoch. Epochs are never
+// reused, so late reports about an old lease can be recognised.
 type Owner struct {
 	Task   TaskID `json:"task"`
 	Epoch  uint32 `json:"epoch"`
@@ -300,20 +298,20 @@ type Owner struct {
 
 func (o Owner) String() string { return fmt.Sprintf("%d.%d.%d", o.Task, o.Epoch, o.Member) }
 
-// Share of one GPU that a task was given under ModeShared.
+// Share is a task's allocation on a GPU in gpu.ModeShared.
 type Share struct {
 	Milli  int   `json:"milli"`      // thousandths of the GPU's compute
 	MemMiB int64 `json:"memory_mib"` // cap on GPU memory
 }
 
-// Slice is what a task holds of one GPU: all of it, a MIG placement, or a share.
+// Slice is an allocation on one GPU: the whole GPU, a MIG instance or a share.
 type Slice struct {
 	GPU     int      `json:"gpu"`               // number of the GPU in this installation
 	Mode    gpu.Mode `json:"mode"`              // whole, mig or shared
 	Profile string   `json:"profile,omitempty"` // mig
 	Start   int      `json:"start,omitempty"`   // mig: first memory unit
 	Share   *Share   `json:"share,omitempty"`   // shared
-	Milli   int      `json:"milli"`             // thousandths of the GPU that are taken by it
+	Milli   int      `json:"milli"`             // its size in thousandths of the GPU
 }
 
 func (s Slice) String() string {
@@ -326,7 +324,7 @@ func (s Slice) String() string {
 	return fmt.Sprintf("GPU %d", s.GPU)
 }
 
-// Part is what one member of a task holds: slices of one host, CPU and memory.
+// Part is the allocation of one member of a task: slices, CPU and memory of one host.
 type Part struct {
 	Host     int     `json:"host"` // number of the host in this installation
 	Slices   []Slice `json:"slices,omitempty"`
@@ -339,7 +337,7 @@ type Part struct {
 	Bound      bool `json:"bound,omitempty"`
 }
 
-// Milli is the part of GPUs held, in thousandths.
+// Milli returns the part's size in thousandths of GPUs.
 func (p Part) Milli() int {
 	n := p.QuotaMilli
 	for _, s := range p.Slices {

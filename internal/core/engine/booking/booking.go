@@ -78,7 +78,8 @@ func (c *Calendar) Apply(now work.Time, f any) {
 		c.setTimer(b)
 	case BookingSeen:
 		b := c.Get(f.ID)
-		b.Look, b.Empty = f.Look, f.Empty
+		b.Look = f.Look
+		b.Empty = f.Empty
 		c.setTimer(b)
 	case BookingOver:
 		c.state.Bookings = slices.DeleteFunc(c.state.Bookings, func(b *Entry) bool { return b.ID == f.ID })

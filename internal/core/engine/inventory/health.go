@@ -50,7 +50,7 @@ func (x GPUChanged) health(empty bool) (gpu.Health, string) {
 		return gpu.HealthDraining, v.Why
 	}
 	if x.Until > 0 {
-		return gpu.HealthSuspect, x.Doubt
+		return gpu.HealthSuspect, x.QuarantineReason
 	}
 	return gpu.HealthOK, ""
 }
@@ -72,7 +72,7 @@ func (inv *Inventory) Updated(now work.Time, n int, update func(*GPUChanged)) GP
 
 func (inv *Inventory) applyHealth(f GPUChanged) {
 	if f.Health == gpu.HealthSuspect {
-		f.Doubt = f.Why
+		f.QuarantineReason = f.Why
 	}
 	inv.storeHealth(f)
 	inv.cluster.SetHealth(f.GPU, f.Health, f.Why)
@@ -135,7 +135,8 @@ func (inv *Inventory) Report(n int) GPUHealth {
 	g, x := inv.cluster.GPUs[n], inv.health[n]
 	h := GPUHealth{Health: g.Health, Why: g.Why, Since: x.Since, Operator: x.Operator, Driver: x.Driver}
 	if x.Driver != nil {
-		h.By, h.Mend = "driver "+x.Driver.By, x.Driver.Mend
+		h.By = "driver " + x.Driver.By
+		h.Mend = x.Driver.Mend
 	}
 	if v := x.Verdict(); v != x.Driver {
 		h.By = v.By
@@ -162,7 +163,7 @@ func (inv *Inventory) WhyOut(n int) string {
 // UnavailableNote is a suffix for explanations that counts a pool's quarantined and cordoned GPUs.
 func (inv *Inventory) UnavailableNote(pool string) string {
 	n, out := 0, 0
-	for g := range inv.health { // order: only counts come out
+	for g := range inv.health { // order: it only counts
 		switch x := inv.cluster.GPUs[g]; {
 		case inv.cluster.Hosts[x.Host].Pool != pool:
 		case x.Health == gpu.HealthSuspect:
@@ -185,7 +186,7 @@ func (inv *Inventory) UnavailableNote(pool string) string {
 func (inv *Inventory) Check() error {
 	for _, g := range inv.cluster.GPUs {
 		if health, why := inv.health[g.Number].health(len(g.Held) == 0); !g.Gone() && (g.Health != health || g.Why != why) {
-			return fmt.Errorf("GPU %d is %s (%s), and what was said of it makes it %s (%s)", g.Number, g.Health, g.Why, health, why)
+			return fmt.Errorf("GPU %d is %s (%s), and its verdicts make it %s (%s)", g.Number, g.Health, g.Why, health, why)
 		}
 	}
 	return nil

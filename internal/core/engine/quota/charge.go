@@ -7,24 +7,25 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Charge is what a tenant keeps from others, or what a task would add to that, in thousandths of GPUs. Limits,
-// guarantees and fair share all use it. How many GPUs are kept depends on who asks for them.
+// Charge is the capacity that a tenant makes unavailable to others, or a task's addition to it, in thousandths of
+// GPUs. Limits, guarantees and fair share all use it. The GPUs are counted in three ways, because availability
+// depends on the competing request.
 type Charge struct {
-	Closed  int // kept from everyone: its slices, and all of a GPU that it shares without MIG in an untrusted pool
-	Claimed int // kept from work that cannot be preempted: also the GPUs that its parked tasks have lent
-	Touched int // kept from work that needs a whole GPU: every GPU of which it holds or claims any part
+	Closed  int // unavailable to any request: its slices, and all of a GPU that it shares without MIG in an untrusted pool
+	Claimed int // unavailable to non-preemptible work: Closed, plus the GPUs that its parked tasks have lent
+	Touched int // unavailable as whole GPUs: every GPU of which it holds or claims any part
 
-	CPU, Memory int // the GPUs whose share of the hosts it holds
+	CPU, Memory int // its CPU and memory, converted to GPUs at the hosts' ratio
 }
 
-// holding is what a tenant holds in one pool.
+// holding is a tenant's allocations in one pool.
 type holding struct {
 	resources
 	gpus         map[int]gpuUse
-	shared, lent int // the parts that it does not hold of the GPUs on which it has a share, or else a claim
+	shared, lent int // the remainders of the GPUs on which it has a share, and of the others on which it has a claim
 }
 
-// gpuUse is what one tenant has on one GPU.
+// gpuUse is a tenant's allocations on one GPU. A claim is a parked task's right to return, or a booking.
 type gpuUse struct{ milli, shares, claims int }
 
 // add counts a slice (sign 1) or removes it (sign -1). A slice without a size is a claim on the whole GPU.
@@ -74,21 +75,24 @@ func (q *Ledger) Charged(tenant string) (sum Charge) {
 	return sum
 }
 
-// Demand is the least charge of what a task needs in a pool.
+// Demand returns the minimum charge for a task's resources in a pool.
 func (q *Ledger) Demand(pool string, need Usage) Charge {
 	cpu, memory := q.cluster.InGPUs(pool, need.CPUMilli, need.MemMiB)
 	return Charge{Closed: need.Milli, CPU: cpu, Memory: memory}
 }
 
-// WithinGuarantee reports whether a tenant's guaranteed quota covers need more, in each resource that is needed.
+// WithinGuarantee reports whether a tenant stays within its guaranteed quota after adding need. Only the resources
+// in need are checked.
 func (q *Ledger) WithinGuarantee(tenant, pool string, need Usage) bool {
-	has, more, most := q.Charged(tenant), q.Demand(pool, need), q.Guarantee(tenant)
+	has := q.Charged(tenant)
+	more := q.Demand(pool, need)
+	most := q.Guarantee(tenant)
 	return more.Closed > 0 && has.Closed+more.Closed <= most && !exceeds(has.CPU, more.CPU, most) && !exceeds(has.Memory, more.Memory, most)
 }
 
-// MayLose reports whether a tenant is above its guaranteed quota until the last of these victims leaves, so that two
-// tenants never preempt each other in turn. kept picks from its charge what the preemptor competes for. Only with
-// overdraw may the last victim take it below its guarantee.
+// MayLose reports whether a tenant stays above its guaranteed quota until the last of these victims leaves, so
+// that two tenants never preempt each other in turn. kept selects the measure of the charge that the preemptor
+// competes for. The last victim may take the tenant below its guarantee only if overdraw is set.
 func (q *Ledger) MayLose(tenant string, victims [][]work.Part, kept func(has Charge, slack int) int, overdraw bool) bool {
 	guarantee := q.Guarantee(tenant)
 	excess := func() int {
@@ -101,7 +105,7 @@ func (q *Ledger) MayLose(tenant string, victims [][]work.Part, kept func(has Cha
 	})
 }
 
-// Suppose adds parts to a tenant's usage (sign 1) or removes them (sign -1), until undo is called.
+// Suppose temporarily adds parts to a tenant's usage (sign 1) or removes them (sign -1), until undo is called.
 func (q *Ledger) Suppose(tenant string, parts []work.Part, sign int) (undo func()) {
 	for _, p := range parts {
 		if q.cluster.Hosts[p.Host].Up {

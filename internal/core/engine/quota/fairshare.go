@@ -104,7 +104,8 @@ func (s *Shares) AddWaiting(tenant string, n int) {
 func (s *Shares) Refresh(now work.Time, tenant string) {
 	s.update(tenant, func(a *account) {
 		h := s.ledger.usage[tenant].pools[s.pool]
-		a.held, a.shared = h.resources, h.shared
+		a.held = h.resources
+		a.shared = h.shared
 		milli, cpu, mem := s.ledger.cluster.Capacity(s.pool)
 		share := max(fraction(h.milli, int64(milli)), fraction(h.cpu, cpu), fraction(h.mem, mem))
 		s.total.setShare(now, s.total.dominantShare+share-a.dominantShare)
@@ -113,7 +114,8 @@ func (s *Shares) Refresh(now work.Time, tenant string) {
 }
 
 func (a *account) setShare(now work.Time, share float64) {
-	a.decayed, a.at = a.decayedAt(now), max(a.at, now)
+	a.decayed = a.decayedAt(now)
+	a.at = max(a.at, now)
 	a.dominantShare = share
 }
 
@@ -165,13 +167,13 @@ func (s *Shares) HeldMilli() (milli int) {
 	return milli
 }
 
-// AccountState is an account in a snapshot. What it holds is recomputed from the leases.
+// AccountState is an account in a snapshot. Current allocations are recomputed from the leases.
 type AccountState struct {
-	Pool   string    `json:"pool"`
-	Tenant string    `json:"tenant"`
-	Share  float64   `json:"share"`
-	Had    float64   `json:"had"`
-	At     work.Time `json:"at"`
+	Pool    string    `json:"pool"`
+	Tenant  string    `json:"tenant"`
+	Share   float64   `json:"share"`
+	Decayed float64   `json:"had"`
+	At      work.Time `json:"at"`
 }
 
 // Snapshot copies the accounts of all pools.
@@ -190,7 +192,9 @@ func (s *Shares) Restore(x AccountState) {
 	s.update(x.Tenant, func(a *account) {
 		s.total.setShare(x.At, s.total.dominantShare+x.Share-a.dominantShare)
 		s.total.decayed -= a.decayedAt(s.total.at)
-		a.dominantShare, a.decayed, a.at = x.Share, x.Had, x.At
+		a.dominantShare = x.Share
+		a.decayed = x.Decayed
+		a.at = x.At
 		s.total.decayed += a.decayedAt(s.total.at)
 	})
 }

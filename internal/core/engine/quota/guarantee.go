@@ -14,7 +14,8 @@ func (q *Ledger) Guarantee(tenant string) int {
 		return 0
 	}
 	if !q.scaled {
-		q.scale, q.scaled = min(float64(q.capacity())/float64(q.guaranteed), 1), true
+		q.scale = min(float64(q.capacity())/float64(q.guaranteed), 1)
+		q.scaled = true
 	}
 	return int(q.tenants[tenant].GuaranteeGPUs * 1000 * q.scale)
 }
@@ -45,20 +46,20 @@ func (q *Ledger) UnusedGuarantees() (milli int) {
 	return milli
 }
 
-// Pins is the capacity that no guarantee can reclaim: bookings, and what non-preemptible tasks hold.
+// Pins is the capacity that preemption cannot reclaim: bookings and the allocations of non-preemptible tasks.
 type Pins struct {
-	ledger *Ledger
-	held   [3]map[string]int // for each of GPUs, CPU and memory: by tenant, as in Charge
-	gpus   map[string]int    // by tenant: the GPUs of which it pins any part
-	on     map[int][]string  // by GPU: the tenants that pin a part of it
-	whole  map[int]string    // by GPU: the tenant that pins all of it
+	ledger    *Ledger
+	held      [3]map[string]int // for each of GPUs, CPU and memory: by tenant, as in Charge
+	gpus      map[string]int    // by tenant: the GPUs of which it pins any part
+	tenantsOn map[int][]string  // by GPU: the tenants that pin a part of it
+	whole     map[int]string    // by GPU: the tenant that pins all of it
 
 	unplaced int // charged to pods whose GPUs are not known
 }
 
 // NewPins returns an empty set of pins.
 func (q *Ledger) NewPins() *Pins {
-	return &Pins{ledger: q, held: [3]map[string]int{{}, {}, {}}, gpus: map[string]int{}, on: map[int][]string{}, whole: map[int]string{}}
+	return &Pins{ledger: q, held: [3]map[string]int{{}, {}, {}}, gpus: map[string]int{}, tenantsOn: map[int][]string{}, whole: map[int]string{}}
 }
 
 // Add pins a part for a tenant. Add bookings first, so that a task inside one is not counted again.
@@ -69,8 +70,8 @@ func (p *Pins) Add(tenant string, part work.Part) {
 	}
 	p.unplaced += part.QuotaMilli
 	for _, s := range part.Slices {
-		if !slices.Contains(p.on[s.GPU], tenant) {
-			p.on[s.GPU] = append(p.on[s.GPU], tenant)
+		if !slices.Contains(p.tenantsOn[s.GPU], tenant) {
+			p.tenantsOn[s.GPU] = append(p.tenantsOn[s.GPU], tenant)
 			p.gpus[tenant]++
 		}
 		if s.Milli == 1000 {
@@ -97,10 +98,10 @@ func (p *Pins) uncovered(tenant string, part work.Part) (adds [3]int, _ work.Par
 }
 
 // Pinned reports whether any part of a GPU is pinned.
-func (p *Pins) Pinned(gpu int) bool { return len(p.on[gpu]) > 0 }
+func (p *Pins) Pinned(gpu int) bool { return len(p.tenantsOn[gpu]) > 0 }
 
-// WhyNot explains why a tenant may not pin these parts too, or returns "". Of each resource it may pin its own guaranteed
-// quota, and what is guaranteed to no one. missing is GPU capacity that cannot serve the guarantees.
+// WhyNot explains why a tenant may not pin these parts too, or returns "". For each resource, a tenant may pin its
+// own guaranteed quota plus the unguaranteed capacity. missing is GPU capacity that cannot serve guarantees.
 func (p *Pins) WhyNot(tenant string, parts []work.Part, missing int) string {
 	var needs [3]int
 	touched := map[int]bool{}
@@ -110,7 +111,7 @@ func (p *Pins) WhyNot(tenant string, parts []work.Part, missing int) string {
 			needs[resource] += milli
 		}
 		for _, s := range part.Slices {
-			if !slices.Contains(p.on[s.GPU], tenant) {
+			if !slices.Contains(p.tenantsOn[s.GPU], tenant) {
 				touched[s.GPU] = true
 			}
 		}
@@ -141,8 +142,8 @@ func (p *Pins) WhyNot(tenant string, parts []work.Part, missing int) string {
 
 // whyNotWhole counts whole GPUs. A slice pins little, but keeps its GPU from being reclaimed whole.
 func (p *Pins) whyNotWhole(tenant string, touched map[int]bool, all int) string {
-	whole := map[string]int{} // A tenant's slices do not count, because they may be on GPUs that others pin too.
-	for gpu := range p.on {   // order: a set, and sums of whole numbers
+	whole := map[string]int{}      // A tenant's slices do not count, because they may be on GPUs that others pin too.
+	for gpu := range p.tenantsOn { // order: a set, and sums of whole numbers
 		touched[gpu] = true
 		whole[p.whole[gpu]] += 1000
 	}
@@ -153,7 +154,8 @@ func (p *Pins) whyNotWhole(tenant string, touched map[int]bool, all int) string 
 	return fmt.Sprintf("it would leave %g of %g GPUs without bookings or non-preemptible work, and %g whole GPUs are guaranteed to other tenants", gpus(left), gpus(all), gpus(owed))
 }
 
-// owed is how much the other tenants are guaranteed beyond what they hold, each rounded down to a unit.
+// owed sums the other tenants' guaranteed quotas less their pinned capacity, each rounded down to a multiple of
+// unit.
 func (p *Pins) owed(except string, held map[string]int, unit int) (sum int) {
 	for name := range p.ledger.tenants { // order: a sum of whole numbers
 		if name != except {

@@ -36,13 +36,13 @@ func Validate(t work.Tenant) error {
 	return nil
 }
 
-// Limited reports whether a tenant has any limit on what its running tasks hold.
+// Limited reports whether a tenant has any limit on its running tasks.
 func (q *Ledger) Limited(tenant string) bool {
 	x := q.tenants[tenant]
 	return x != nil && (x.LimitGPUs > 0 || x.MaxRunning > 0 || x.LimitCPUMilli > 0 || x.LimitMemMiB > 0 || len(x.LimitModels) > 0)
 }
 
-// WhyOverLimit says which limit keeps a tenant from using need more. The code is empty if none does.
+// WhyOverLimit returns the limit that a tenant would exceed by adding need. The code is empty if there is none.
 func (q *Ledger) WhyOverLimit(tenant string, need Usage) work.Reason {
 	x := q.tenants[tenant]
 	if x == nil {
@@ -68,7 +68,8 @@ func exceeds[N int | int64](used, need, limit N) bool {
 	return need > 0 && limit > 0 && used+need > limit
 }
 
-// WhyOverModelLimit says which limit keeps a tenant from using milli more of the GPU model with this key, if any.
+// WhyOverModelLimit returns the limit that a tenant would exceed by adding milli of the GPU model with this key,
+// if any.
 func (q *Ledger) WhyOverModelLimit(tenant, key string, milli int) work.Reason {
 	x := q.tenants[tenant]
 	if x == nil || len(x.LimitModels) == 0 {
@@ -115,8 +116,8 @@ func (q *Ledger) WhyPartsOverLimit(tenant string, parts []work.Part) work.Reason
 	return why
 }
 
-// OffLimits lists the GPUs on which milli more would take a tenant's charge beyond a limit, and says why. It can still
-// use those that it is charged for in full. It costs a walk over all GPUs for each limit.
+// OffLimits lists the GPUs on which adding milli would take a tenant's charge over a limit, and the reason. GPUs
+// that are already charged in full remain available. It scans all GPUs for each limit.
 func (q *Ledger) OffLimits(tenant string, milli int) (off []int, why work.Reason) {
 	check := func(model string, limit float64) {
 		var others []int
@@ -159,8 +160,8 @@ func (q *Ledger) useOf(tenant string, gpu int) gpuUse {
 // HeldOn is how much of a GPU an active tenant holds.
 func (q *Ledger) HeldOn(tenant string, gpu int) int { return q.useOf(tenant, gpu).milli }
 
-// WhyStrands says why a task with GPUs may not add need to a tenant's charge: it would hold the CPU or memory of more
-// GPUs than the tenant's limit. A limit on CPUs or on memory takes the place of that rule.
+// WhyStrands rejects a GPU task with which a tenant would hold the CPU or memory of more GPUs than its limit, and
+// so strand those GPUs. An explicit limit on CPUs or memory replaces this rule.
 func (q *Ledger) WhyStrands(tenant string, has, need Charge) work.Reason {
 	x := q.tenants[tenant]
 	why := func(what string, has, need int, ownLimit int64) work.Reason {

@@ -1,8 +1,8 @@
-// Package quota owns the tenants, what each uses, its limits, its guaranteed quota and its fair share
-// of each pool. Policies ask it questions, and never read a tenant's quota fields themselves.
+// Package quota tracks each tenant's usage, limits, guaranteed quota and fair share. Policies query it and never
+// read a tenant's quota fields directly.
 //
-// GPUs are counted in thousandths ("milli"). Only a change of tenants or of capacity costs a
-// walk over tenants and pools; a charge costs a walk over its tenant's pools.
+// GPUs are counted in thousandths ("milli"). A charge costs time in proportion to its tenant's pools. Only a
+// change of tenants or capacity scans all tenants.
 package quota
 
 import (
@@ -39,7 +39,8 @@ func (TenantSet) Kind() string     { return "tenant.set" }
 func (DefaultsSet) Kind() string   { return "tenant.defaults" } // see TenantSet.Kind
 func (TenantRemoved) Kind() string { return "tenant.removed" }  // see TenantSet.Kind
 
-// Usage is what a tenant uses across all pools, or what a task would add to that. Hosts that are down do not count.
+// Usage is a tenant's resource usage across all pools, or a task's addition to it. Hosts that are down do not
+// count.
 type Usage struct {
 	Milli            int
 	CPUMilli, MemMiB int64
@@ -53,8 +54,8 @@ func (u Usage) Plus(o Usage) Usage {
 	return Usage{u.Milli + o.Milli, u.CPUMilli + o.CPUMilli, u.MemMiB + o.MemMiB, u.Waiting + o.Waiting, u.Running + o.Running, u.OnEnd + o.OnEnd}
 }
 
-// tally is a tenant's usage, and its GPUs by placement.Cluster.BoardOf.
-type tally struct {
+// tenantUsage is a tenant's usage, and its GPUs by placement.Cluster.BoardOf.
+type tenantUsage struct {
 	Usage
 	byModel []int
 	pools   map[string]*holding
@@ -64,7 +65,7 @@ type tally struct {
 type Ledger struct {
 	cluster *placement.Cluster
 	tenants map[string]*work.Tenant
-	usage   map[string]*tally
+	usage   map[string]*tenantUsage
 	pools   []*Shares
 
 	defaults    work.Tenant
@@ -77,7 +78,7 @@ type Ledger struct {
 
 // New returns a ledger without tenants. It reads the capacity of pools from c.
 func New(c *placement.Cluster) *Ledger {
-	return &Ledger{cluster: c, tenants: map[string]*work.Tenant{}, usage: map[string]*tally{}}
+	return &Ledger{cluster: c, tenants: map[string]*work.Tenant{}, usage: map[string]*tenantUsage{}}
 }
 
 // Apply applies one of this package's facts.
@@ -103,7 +104,8 @@ func (q *Ledger) Apply(f any) {
 	for _, s := range q.pools {
 		s.sumWeights()
 	}
-	q.guaranteed, q.byNamespace = 0, map[string]string{}
+	q.guaranteed = 0
+	q.byNamespace = map[string]string{}
 	for name, x := range q.tenants { // order: a sum of whole numbers, and a namespace has one tenant
 		q.guaranteed += int(x.GuaranteeGPUs * 1000)
 		for _, namespace := range x.Namespaces {
@@ -139,7 +141,9 @@ func (q *Ledger) WithDefaults(t work.Tenant) work.Tenant {
 		t.LimitModels = d.LimitModels
 	}
 	t.LimitCPUMilli, t.LimitMemMiB = cmp.Or(t.LimitCPUMilli, d.LimitCPUMilli), cmp.Or(t.LimitMemMiB, d.LimitMemMiB)
-	t.MaxWaiting, t.MaxRunning, t.Weight = cmp.Or(t.MaxWaiting, d.MaxWaiting), cmp.Or(t.MaxRunning, d.MaxRunning), cmp.Or(t.Weight, d.Weight)
+	t.MaxWaiting = cmp.Or(t.MaxWaiting, d.MaxWaiting)
+	t.MaxRunning = cmp.Or(t.MaxRunning, d.MaxRunning)
+	t.Weight = cmp.Or(t.Weight, d.Weight)
 	return t
 }
 
@@ -155,7 +159,7 @@ func (q *Ledger) Tenants() []work.Tenant {
 	return out
 }
 
-// Usage returns what a tenant uses.
+// Usage returns a tenant's current usage.
 func (q *Ledger) Usage(tenant string) Usage {
 	if u := q.usage[tenant]; u != nil {
 		return u.Usage
@@ -165,13 +169,13 @@ func (q *Ledger) Usage(tenant string) Usage {
 
 // AddUsage adds delta, which may be negative, to a tenant's usage.
 func (q *Ledger) AddUsage(tenant string, delta Usage) {
-	u := q.tallyOf(tenant)
+	u := q.usageOf(tenant)
 	u.Usage = u.Plus(delta)
 }
 
 // Charge adds a part to a tenant's usage (sign 1), or removes it (sign -1).
 func (q *Ledger) Charge(tenant string, p work.Part, sign int) {
-	u := q.tallyOf(tenant)
+	u := q.usageOf(tenant)
 	delta := Usage{Milli: sign * p.Milli(), CPUMilli: int64(sign) * p.CPUMilli, MemMiB: int64(sign) * p.MemMiB}
 	u.Usage = u.Plus(delta)
 	pool := q.cluster.Hosts[p.Host].Pool
@@ -191,10 +195,10 @@ func (q *Ledger) Charge(tenant string, p work.Part, sign int) {
 	}
 }
 
-func (q *Ledger) tallyOf(tenant string) *tally {
+func (q *Ledger) usageOf(tenant string) *tenantUsage {
 	u := q.usage[tenant]
 	if u == nil {
-		u = &tally{pools: map[string]*holding{}}
+		u = &tenantUsage{pools: map[string]*holding{}}
 		q.usage[tenant] = u
 	}
 	return u

@@ -10,8 +10,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// waitingWorld is an engine with GPUs that are not there yet and so many tasks that wait
-// for them: the step that brings the GPUs places them all.
+// waitingWorld returns an engine with queued tasks and no hosts, and an inventory that is large enough for all of
+// them.
 func waitingWorld(tb testing.TB, tasks int) (*Engine, Inventory) {
 	tb.Helper()
 	e := New(testConfig())
@@ -50,8 +50,8 @@ func placedBy(e *Engine, ev Event) int {
 	return n
 }
 
-// TestTenThousand: where there is room for all who wait, one Step places them all.
-func TestTenThousand(t *testing.T) {
+// TestOneStepPlacesAll checks that one Step places all queued tasks that fit.
+func TestOneStepPlacesAll(t *testing.T) {
 	const tasks = 10_000
 	e, inv := waitingWorld(t, tasks)
 	began := time.Now()
@@ -77,7 +77,7 @@ func TestLargeArray(t *testing.T) {
 	}
 }
 
-// BenchmarkPass measures the Step that brings GPUs for all who wait.
+// BenchmarkPass measures a Step that places the whole queue.
 func BenchmarkPass(b *testing.B) {
 	for _, tasks := range []int{100, 1_000, 10_000} {
 		b.Run(fmt.Sprint("tasks=", tasks), func(b *testing.B) {

@@ -8,10 +8,10 @@ import (
 	"strings"
 )
 
-// CutAs is the models of GPUs that others have cut for good, as in a cluster with a static MIG layout. Of those is only
-// known how many instances there are of each profile on about so many GPUs, so they are dealt out evenly. Each is a model
-// of its own, whose profiles have no other places than those instances: to place one there is to take it. It is false
-// where the model has no such profile.
+// CutAs returns a model for each GPU of a node with a static MIG layout. The node reports only its number of
+// instances of each profile and roughly its number of GPUs, so the instances are distributed round-robin. The
+// profiles of each resulting model can start only where such an instance is. It reports false for an unknown
+// profile.
 func (m Model) CutAs(instances map[string]int, gpus int) ([]Model, bool) {
 	var all []Profile
 	for _, name := range slices.Sorted(maps.Keys(instances)) {
@@ -22,16 +22,16 @@ func (m Model) CutAs(instances map[string]int, gpus int) ([]Model, bool) {
 		all = append(all, slices.Repeat([]Profile{p}, instances[name])...)
 	}
 	slices.SortStableFunc(all, largerFirst)
-	boards := slices.Repeat([]board{{}}, max(gpus, 0))
+	boards := slices.Repeat([]layoutBuilder{{}}, max(gpus, 0))
 	next := 0
 	for _, p := range all {
 		for tries := 0; ; tries++ {
-			if tries >= len(boards) { // it is on none of them
-				boards, next = append(boards, board{}), len(boards)
+			if tries >= len(boards) { // It fits on none of them.
+				boards, next = append(boards, layoutBuilder{}), len(boards)
 			}
 			at := next % len(boards)
 			next = at + 1
-			if boards[at].take(m, p) {
+			if boards[at].add(m, p) {
 				break
 			}
 		}
@@ -45,8 +45,8 @@ func (m Model) CutAs(instances map[string]int, gpus int) ([]Model, bool) {
 	return out, true
 }
 
-// CutOnDemand is the model of a GPU whose instances others make when they are asked to. It is false
-// unless they offer each plain profile at each place. They may offer the whole GPU too.
+// CutOnDemand returns the model of a GPU on which an external driver creates MIG instances on demand. It reports
+// false unless every plain profile is offered at every position. whole is set if the whole GPU is offered too.
 func (m Model) CutOnDemand(whole bool, offers func(profile string, start int) bool) (Model, bool) {
 	m.Profiles = slices.DeleteFunc(slices.Clone(m.Profiles), func(p Profile) bool { return p.Attr != "" })
 	for _, p := range m.Profiles {
@@ -54,10 +54,12 @@ func (m Model) CutOnDemand(whole bool, offers func(profile string, start int) bo
 			return Model{}, false
 		}
 	}
-	if m.OnDemand = true; whole {
+	m.OnDemand = true
+	if whole {
 		m.Key += "-MIG"
 	} else {
-		m.Key, m.Cut = m.Key+"-MIG-only", m.Key
+		m.Cut = m.Key
+		m.Key += "-MIG-only"
 	}
 	return m, m.HasMIG()
 }
@@ -70,10 +72,10 @@ func (m Model) Arrange(instances []Profile) []int {
 		order[i] = i
 	}
 	slices.SortStableFunc(order, func(i, k int) int { return largerFirst(instances[i], instances[k]) })
-	var b board
+	var b layoutBuilder
 	starts := slices.Repeat([]int{-1}, len(instances))
 	for _, i := range order {
-		if before := b.mask; b.take(m, instances[i]) {
+		if before := b.mask; b.add(m, instances[i]) {
 			starts[i] = bits.TrailingZeros16(uint16(b.mask &^ before))
 		}
 	}
@@ -82,21 +84,21 @@ func (m Model) Arrange(instances []Profile) []int {
 
 func largerFirst(a, b Profile) int { return b.Units*100 + b.Compute - a.Units*100 - a.Compute }
 
-// board is a GPU with the instances that stand on it.
-type board struct {
-	mask    Mask
-	compute int
-	has     []Profile // with their places
+// layoutBuilder collects the MIG instances of one GPU.
+type layoutBuilder struct {
+	mask     Mask
+	compute  int
+	profiles []Profile // Starts lists the positions in use.
 }
 
-// take puts an instance where it leaves the most room for others.
-func (b *board) take(m Model, p Profile) bool {
+// add adds an instance at the position that leaves the most capacity, and reports whether it fits.
+func (b *layoutBuilder) add(m Model, p Profile) bool {
 	best, room := -1, -1
 	for _, start := range p.Starts {
 		if b.mask&p.Mask(start) != 0 || b.compute+p.Compute > m.Slices {
 			continue
 		}
-		if left := m.places(b.mask | p.Mask(start)); left > room {
+		if left := m.freePlacements(b.mask | p.Mask(start)); left > room {
 			best, room = start, left
 		}
 	}
@@ -105,18 +107,19 @@ func (b *board) take(m Model, p Profile) bool {
 	}
 	b.mask |= p.Mask(best)
 	b.compute += p.Compute
-	i := slices.IndexFunc(b.has, func(q Profile) bool { return q.Name == p.Name })
+	i := slices.IndexFunc(b.profiles, func(q Profile) bool { return q.Name == p.Name })
 	if i < 0 {
-		i, p.Starts = len(b.has), nil
-		b.has = append(b.has, p)
+		i = len(b.profiles)
+		p.Starts = nil
+		b.profiles = append(b.profiles, p)
 	}
-	b.has[i].Starts = append(b.has[i].Starts, best)
-	b.has[i].Max = len(b.has[i].Starts)
+	b.profiles[i].Starts = append(b.profiles[i].Starts, best)
+	b.profiles[i].Max = len(b.profiles[i].Starts)
 	return true
 }
 
-// places counts what could still stand beside what stands, by its size.
-func (m Model) places(taken Mask) (n int) {
+// freePlacements counts the placements that are still possible, each weighted by its size.
+func (m Model) freePlacements(taken Mask) (n int) {
 	for _, p := range m.Profiles {
 		for _, start := range p.Starts {
 			if taken&p.Mask(start) == 0 {
@@ -127,13 +130,15 @@ func (m Model) places(taken Mask) (n int) {
 	return n
 }
 
-func (b *board) model(of Model) Model {
-	names := make([]string, len(b.has))
-	for i, p := range b.has {
+func (b *layoutBuilder) model(base Model) Model {
+	names := make([]string, len(b.profiles))
+	for i, p := range b.profiles {
 		slices.Sort(p.Starts)
 		names[i] = fmt.Sprintf("%dx%s", p.Max, p.Name)
 	}
-	m := of
-	m.Key, m.Cut, m.Profiles = of.Key+"-MIG-"+strings.Join(names, "-"), of.Key, b.has
+	m := base
+	m.Key = base.Key + "-MIG-" + strings.Join(names, "-")
+	m.Cut = base.Key
+	m.Profiles = b.profiles
 	return m
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// longLine is a full cluster for which so many wait, and the last of them.
-func longLine(gpus, waiting int) (e *Engine, last work.TaskID) {
+// longQueue returns a full cluster with a queue of the given length, and its last task.
+func longQueue(gpus, waiting int) (e *Engine, last work.TaskID) {
 	w := newBenchWorld(gpus, 1)
 	for range waiting {
 		last = w.e.Step(w.now, w.submission(w.request())).Task
@@ -16,11 +16,10 @@ func longLine(gpus, waiting int) (e *Engine, last work.TaskID) {
 	return w.e, last
 }
 
-// TestExplainLongLine: a question holds the single writer up, so what it costs must not
-// grow with the line.
-func TestExplainLongLine(t *testing.T) {
+// TestExplainLongQueue checks that the cost of Explain, which blocks the writer, does not grow with the queue.
+func TestExplainLongQueue(t *testing.T) {
 	cost := func(waiting int) float64 {
-		e, last := longLine(16, waiting)
+		e, last := longQueue(16, waiting)
 		return testing.AllocsPerRun(1, func() {
 			if x, err := e.Explain(last); err != nil || x.Ahead == 0 {
 				t.Errorf("got %+v, %v", x, err)
@@ -34,12 +33,12 @@ func TestExplainLongLine(t *testing.T) {
 	}
 }
 
-// BenchmarkExplain asks about the last in line.
+// BenchmarkExplain explains the last task of the queue.
 func BenchmarkExplain(b *testing.B) {
 	for _, gpus := range []int{64, 4_000} {
 		for _, waiting := range []int{1_000, 50_000} {
 			b.Run(fmt.Sprintf("gpus=%d/waiting=%d", gpus, waiting), func(b *testing.B) {
-				e, last := longLine(gpus, waiting)
+				e, last := longQueue(gpus, waiting)
 				b.ReportAllocs()
 				for b.Loop() {
 					if _, err := e.Explain(last); err != nil {
@@ -53,7 +52,7 @@ func BenchmarkExplain(b *testing.B) {
 
 // BenchmarkSnapshot copies the state, which holds the writer up, and encodes the copy.
 func BenchmarkSnapshot(b *testing.B) {
-	e, _ := longLine(64, 50_000)
+	e, _ := longQueue(64, 50_000)
 	b.Run("copy", func(b *testing.B) {
 		for b.Loop() {
 			if _, err := e.State(); err != nil {

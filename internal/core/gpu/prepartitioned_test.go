@@ -5,18 +5,18 @@ import (
 	"testing"
 )
 
-// TestCutAs: what is known of a node's instances is dealt out as NVIDIA's tools cut GPUs, and each layout is a legal one.
+// TestCutAs checks that a node's instances are distributed as NVIDIA's tools do, and that each layout is legal.
 func TestCutAs(t *testing.T) {
 	for _, x := range []struct {
 		has  map[string]int
 		gpus int
-		want []string // how the GPUs are cut
+		want []string // the layout of each GPU
 	}{
 		{map[string]int{"1g.10gb": 14}, 2, []string{"7x1g.10gb", "7x1g.10gb"}},
 		{map[string]int{"3g.40gb": 2, "2g.20gb": 2, "1g.10gb": 4}, 2, []string{"1x3g.40gb-1x2g.20gb-2x1g.10gb", "1x3g.40gb-1x2g.20gb-2x1g.10gb"}},
 		{map[string]int{"4g.40gb": 1, "2g.20gb": 1, "1g.10gb": 1}, 1, []string{"1x4g.40gb-1x2g.20gb-1x1g.10gb"}},
 		{map[string]int{"1g.20gb": 4}, 1, []string{"4x1g.20gb"}},
-		{map[string]int{"1g.10gb": 9}, 0, []string{"7x1g.10gb", "2x1g.10gb"}}, // nobody said how many GPUs
+		{map[string]int{"1g.10gb": 9}, 0, []string{"7x1g.10gb", "2x1g.10gb"}}, // the number of GPUs is unknown
 		{map[string]int{"7g.80gb": 1}, 8, []string{"1x7g.80gb"}},
 		{map[string]int{}, 3, nil},
 	} {

@@ -10,10 +10,10 @@ import (
 
 const longRun = 12 * time.Hour
 
-// putOff plays a stream of tasks of which most are short and some run for half a day, which nobody can tell
-// before, and one that needs all GPUs. It says how long that one waits.
-func putOff(seed uint64) (time.Duration, error) {
-	m := newMill(seed, testConfig(), nil)
+// largeTaskWait returns how long a task for all GPUs waits amid a stream of short tasks, some of which unpredictably run
+// for half a day.
+func largeTaskWait(seed uint64) (time.Duration, error) {
+	m := newHarness(seed, testConfig(), nil)
 	weight := 0.5
 	m.setUp(work.Pool{Weight: &weight}, 1, 8, work.Tenant{Name: "big"}, work.Tenant{Name: "s0"}, work.Tenant{Name: "s1"}, work.Tenant{Name: "s2"})
 	busy := func() {
@@ -40,13 +40,13 @@ func putOff(seed uint64) (time.Duration, error) {
 	return m.now.Sub(began), m.err
 }
 
-// TestPutOff: a task that needs all GPUs starts, however wrong forecasts are: those that run must end, and what was
-// told first may pass twice. As long as forecasts were always believed it waited for more than a month.
-func TestPutOff(t *testing.T) {
+// TestWrongPredictionsDoNotStarve checks that wrong predictions cannot starve a large task. Its wait is bounded by the running tasks'
+// ends plus twice its first predicted wait.
+func TestWrongPredictionsDoNotStarve(t *testing.T) {
 	for seed := range uint64(8) {
 		t.Run(fmt.Sprint("seed", seed), func(t *testing.T) {
 			t.Parallel()
-			if wait, err := putOff(seed); err != nil || wait > 4*longRun {
+			if wait, err := largeTaskWait(seed); err != nil || wait > 4*longRun {
 				t.Errorf("it waits for %s, and nobody runs for longer than %s: %v", wait, longRun, err)
 			}
 		})

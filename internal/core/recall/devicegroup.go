@@ -8,8 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// cheapestInBay finds the cheapest victims for one member among a host's GPUs of one model.
-func (x *search) cheapestInBay(b placement.DeviceGroup, q placement.Query) (best victimSet, ok bool) {
+// cheapestInGroup finds the cheapest victims for one member among a host's GPUs of one model.
+func (x *search) cheapestInGroup(b placement.DeviceGroup, q placement.Query) (best victimSet, ok bool) {
 	if q.Request.GPUs > 0 {
 		if best, ok = x.wholeGPUs(b, q.Request.GPUs); !ok {
 			best, ok = x.gpuByGPU(b, q.Request.GPUs)
@@ -17,7 +17,7 @@ func (x *search) cheapestInBay(b placement.DeviceGroup, q placement.Query) (best
 	} else {
 		for _, fit := range q.Request.FitPart(b.Model.Model) {
 			for _, n := range b.GPUs {
-				for _, from := range x.victimSetsOnGPU(b, x.c.GPUs[n], fit, q.Tenant) {
+				for _, from := range x.victimSetsOnGPU(b, x.cluster.GPUs[n], fit, q.Tenant) {
 					if c, can := x.cost(from); can && (!ok || c.compare(best) < 0) {
 						best, ok = c, true
 					}
@@ -33,24 +33,24 @@ func (x *search) cheapestInBay(b placement.DeviceGroup, q placement.Query) (best
 
 // cost adds up the prices of leases. It fails if one is no candidate, or if quotas do not allow them beside the victims so far.
 func (x *search) cost(from []work.Owner) (victimSet, bool) {
-	b := victimSet{from: make([]work.Owner, 0, len(from))}
+	b := victimSet{leases: make([]work.Owner, 0, len(from))}
 	for _, o := range from {
 		if !x.candidates[o].ok {
 			return b, false
 		}
-		if !slices.Contains(b.from, o) {
-			b.from = append(b.from, o)
+		if !slices.Contains(b.leases, o) {
+			b.leases = append(b.leases, o)
 			b.price += x.candidates[o].Price
 		}
 	}
-	if x.n.Allows == nil {
+	if x.need.Allows == nil {
 		return b, true
 	}
 	var all []Victim
-	for _, o := range slices.Concat(x.victims, b.from) {
+	for _, o := range slices.Concat(x.victims, b.leases) {
 		all = append(all, Victim{o, x.candidates[o].Offer})
 	}
-	return b, x.n.Allows(all)
+	return b, x.need.Allows(all)
 }
 
 // costOfLeaving is cost, but fails if a lease would only shrink.
@@ -63,7 +63,7 @@ func (x *search) costOfLeaving(from []work.Owner) (victimSet, bool) {
 
 // leasesOn returns the lease of each slice on a GPU.
 func (x *search) leasesOn(n int) (leases []work.Owner) {
-	for _, h := range x.c.GPUs[n].Held {
+	for _, h := range x.cluster.GPUs[n].Held {
 		leases = append(leases, x.lookUp(h.Holder))
 	}
 	return leases
@@ -71,7 +71,7 @@ func (x *search) leasesOn(n int) (leases []work.Owner) {
 
 // victimSetsOnGPU lists the sets of leases whose preemption lets a slice fit on a GPU.
 func (x *search) victimSetsOnGPU(b placement.DeviceGroup, g *placement.GPU, fit work.Fit, tenant string) (out [][]work.Owner) {
-	if !x.c.Usable(g.Number) {
+	if !x.cluster.Usable(g.Number) {
 		return nil
 	}
 	all := x.leasesOn(g.Number)
@@ -96,7 +96,7 @@ func (x *search) victimSetsOnGPU(b placement.DeviceGroup, g *placement.GPU, fit 
 				out = append(out, gone)
 			}
 		}
-	case g.Mode != gpu.ModeMIG && fit.Profile < 0 && len(g.Held) > 0 && x.c.CanShare(g, tenant):
+	case g.Mode != gpu.ModeMIG && fit.Profile < 0 && len(g.Held) > 0 && x.cluster.CanShare(g, tenant):
 		if gone, ok := x.victimsAmongSharers(b, g, fit); ok {
 			out = append(out, gone)
 		}
@@ -106,7 +106,9 @@ func (x *search) victimSetsOnGPU(b placement.DeviceGroup, g *placement.GPU, fit 
 
 // victimsAmongSharers removes or shrinks the cheapest leases on a shared GPU until a share fits.
 func (x *search) victimsAmongSharers(b placement.DeviceGroup, g *placement.GPU, fit work.Fit) (from []work.Owner, ok bool) {
-	milli, mem, n := fit.Milli, fit.Share.MemMiB, 1
+	milli := fit.Milli
+	mem := fit.Share.MemMiB
+	n := 1
 	count := func(s work.Slice, sign int) {
 		milli, n = milli+sign*s.Milli, n+sign
 		if s.Share != nil {
@@ -120,7 +122,7 @@ func (x *search) victimsAmongSharers(b placement.DeviceGroup, g *placement.GPU, 
 	for _, w := range held {
 		count(w.Slice, 1)
 	}
-	fits := func() bool { return milli <= 1000 && mem <= b.Model.Model.MemoryMiB && n <= x.c.MaxSharers }
+	fits := func() bool { return milli <= 1000 && mem <= b.Model.Model.MemoryMiB && n <= x.cluster.MaxSharers }
 	for _, w := range held {
 		if fits() {
 			break
@@ -136,18 +138,18 @@ func (x *search) victimsAmongSharers(b placement.DeviceGroup, g *placement.GPU, 
 	return from, fits()
 }
 
-// bundle is GPUs of a bay that leases hold together: freeing one means freeing all.
+// bundle is a set of GPUs that are linked by common leases, so that freeing one frees all.
 type bundle struct {
 	gpus   int
 	owners []work.Owner
 }
 
-// bundles groups the usable GPUs of a bay that are not free by the leases on them.
+// bundles counts a device group's free GPUs, and groups the allocated ones by their leases.
 func (x *search) bundles(b placement.DeviceGroup) (free int, out []bundle) {
 	out = make([]bundle, 0, len(b.GPUs))
 	for _, n := range b.GPUs {
-		g := x.c.GPUs[n]
-		if !x.c.Usable(n) {
+		g := x.cluster.GPUs[n]
+		if !x.cluster.Usable(n) {
 			continue
 		}
 		if g.Mode == gpu.ModeFree {
@@ -172,8 +174,8 @@ func (x *search) bundles(b placement.DeviceGroup) (free int, out []bundle) {
 	return free, out
 }
 
-// wholeGPUs finds the cheapest leases that free a number of GPUs. It is an exact knapsack over bundles, of which a
-// bay has at most 64.
+// wholeGPUs finds the cheapest leases that free a number of GPUs. It solves a knapsack problem over bundles, of
+// which a device group has at most 64.
 func (x *search) wholeGPUs(b placement.DeviceGroup, gpus int) (victimSet, bool) {
 	free, all := x.bundles(b)
 	need := gpus - free
@@ -195,7 +197,7 @@ func (x *search) wholeGPUs(b placement.DeviceGroup, gpus int) (victimSet, bool) 
 		}
 		for n := need; n > 0; n-- {
 			from := best[max(n-u.gpus, 0)]
-			price, owners := from.price+one.price, from.owners+len(one.from)
+			price, owners := from.price+one.price, from.owners+len(one.leases)
 			if from.ok && (!best[n].ok || price < best[n].price || price == best[n].price && owners < best[n].owners) {
 				best[n] = choice{from.bundles | 1<<i, owners, price, true}
 			}
@@ -219,14 +221,14 @@ func (x *search) gpuByGPU(b placement.DeviceGroup, gpus int) (chosen victimSet, 
 	var rest [][]work.Owner
 	for _, n := range b.GPUs {
 		owners := x.leasesOn(n)
-		if x.c.Usable(n) && !slices.ContainsFunc(owners, func(o work.Owner) bool { return !x.candidates[o].ok }) {
+		if x.cluster.Usable(n) && !slices.ContainsFunc(owners, func(o work.Owner) bool { return !x.candidates[o].ok }) {
 			rest = append(rest, owners)
 		}
 	}
 	for ; gpus > 0 && gpus <= len(rest); gpus-- {
 		best, at := victimSet{}, -1
 		for i, owners := range rest {
-			if with, can := x.costOfLeaving(slices.Concat(chosen.from, owners)); can && (at < 0 || with.compare(best) < 0) {
+			if with, can := x.costOfLeaving(slices.Concat(chosen.leases, owners)); can && (at < 0 || with.compare(best) < 0) {
 				best, at = with, i
 			}
 		}
@@ -250,7 +252,7 @@ func (x *search) addForHostResources(h *placement.Host, b victimSet, r work.Requ
 			}
 		}
 	}
-	for _, o := range b.from {
+	for _, o := range b.leases {
 		gain(o)
 	}
 	if enough() {
@@ -260,13 +262,13 @@ func (x *search) addForHostResources(h *placement.Host, b victimSet, r work.Requ
 	for _, n := range h.GPUs {
 		others = append(others, x.leasesOn(n)...)
 	}
-	if x.n.Hosted != nil {
-		for _, o := range x.n.Hosted(h.Number) {
+	if x.need.Hosted != nil {
+		for _, o := range x.need.Hosted(h.Number) {
 			others = append(others, x.lookUp(placement.Holder{Owner: o}))
 		}
 	}
 	others = slices.DeleteFunc(others, func(o work.Owner) bool {
-		return x.candidates[o].ShrinkTo != nil || slices.Contains(b.from, o) || slices.Contains(x.victims, o)
+		return x.candidates[o].ShrinkTo != nil || slices.Contains(b.leases, o) || slices.Contains(x.victims, o)
 	})
 	slices.SortFunc(others, x.cheaper)
 	for _, o := range slices.Compact(others) {
@@ -276,7 +278,7 @@ func (x *search) addForHostResources(h *placement.Host, b victimSet, r work.Requ
 		helps := slices.ContainsFunc(x.candidates[o].Parts, func(p work.Part) bool {
 			return p.Host == h.Number && (cpu < 0 && r.CPUMilli > 0 && p.CPUMilli > 0 || mem < 0 && r.MemMiB > 0 && p.MemMiB > 0)
 		})
-		if with, can := x.cost(append(slices.Clone(b.from), o)); helps && can {
+		if with, can := x.cost(append(slices.Clone(b.leases), o)); helps && can {
 			b = with
 			gain(o)
 		}
@@ -284,5 +286,5 @@ func (x *search) addForHostResources(h *placement.Host, b victimSet, r work.Requ
 	if !enough() {
 		return b, false
 	}
-	return x.cost(b.from)
+	return x.cost(b.leases)
 }
