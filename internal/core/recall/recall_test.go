@@ -141,7 +141,7 @@ func TestFind(t *testing.T) {
 			can = false // out of scope
 		}
 		if ok {
-			b.honestYield(t, r, y)
+			b.checkPlan(t, r, y)
 		}
 		simple := r.Allows == nil && r.Request.CPUMilli == 0 && r.Request.MemMiB == 0 && !b.gangs()
 		if simple && ok != can {
@@ -165,8 +165,8 @@ func (b *fixture) gangs() bool {
 	return false
 }
 
-// honestYield validates a plan independently of the search.
-func (b *fixture) honestYield(t *rapid.T, r Need, y Plan) {
+// checkPlan validates a plan independently of the search.
+func (b *fixture) checkPlan(t *rapid.T, r Need, y Plan) {
 	t.Helper()
 	sum := int64(0)
 	var from []work.Owner
