@@ -131,14 +131,14 @@ func (ps *poolStore) lastTurn(p *pool, t *Task) work.Time {
 
 // headStart is how far fair share moves a tenant's tasks forward.
 func (ps *poolStore) headStart(p *pool, tenant string) work.Time {
-	used, entitled := p.shares.FairShare(ps.now, tenant)
+	used, entitled, _ := p.shares.FairShare(ps.now, tenant)
 	return ps.headStartOf(used, entitled, p.priorityWeight())
 }
 
 // rank orders a pool's tasks: by their rights, then by their tenant's standing, and only then by what users can choose.
 func (ps *poolStore) rank(p *pool) func(*queue.Line, queue.Item) queue.Rank {
 	return func(l *queue.Line, x queue.Item) queue.Rank {
-		used, entitled := p.shares.FairShare(ps.now, l.Tenant)
+		used, entitled, taken := p.shares.FairShare(ps.now, l.Tenant)
 		r := queue.Rank{Turn: x.Turn - ps.headStartOf(used, entitled, p.priorityWeight()), ID: x.ID}
 		switch {
 		case l.Host < 0:
@@ -148,7 +148,7 @@ func (ps *poolStore) rank(p *pool) func(*queue.Line, queue.Item) queue.Rank {
 		case l.Priority == work.High && p.HighPriority.Restricted:
 			r.Class = queue.Granted
 		default:
-			r.Class = ps.standingOf(p.shares.Taken(ps.now, l.Tenant) / entitled)
+			r.Class = ps.standingOf(taken / entitled)
 		}
 		return r
 	}

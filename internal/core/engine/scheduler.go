@@ -137,7 +137,7 @@ func (sc *scheduler) walk(p *pool) (done bool) {
 		if before != nil && p.backfillReservation() != before {
 			return false
 		}
-		if v == noCapacity && t.State != work.Parked && !slices.Contains(p.backfillLines, line) {
+		if v == noCapacity && t.State != work.Parked && (item == line.First() || !slices.Contains(p.backfillLines, line)) {
 			p.backfillLines = append(p.backfillLines, line)
 		}
 		switch {

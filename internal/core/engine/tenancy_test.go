@@ -186,7 +186,7 @@ func (n *tenancy) checkTurn(t *Task, f Placed) {
 	if waits == nil || waits.State != work.Queued || waits.Epoch > 0 || waits.reservation() != nil || t.Spec.Request.GPUs == 0 {
 		return
 	}
-	used, _ := t.pool.shares.FairShare(n.now, t.Spec.Tenant)
+	used, _, _ := t.pool.shares.FairShare(n.now, t.Spec.Tenant)
 	setAside := anyGPU(f.Parts, func(g int) bool {
 		return n.e.cluster.GPUs[g].Reserved || slices.Contains(n.e.placer.bookedGPUs(waits), g)
 	}) ||

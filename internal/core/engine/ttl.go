@@ -228,7 +228,7 @@ func (tt *ttlPolicy) spares(t *Task) bool {
 		}
 	}
 	capacity, _, _ := tt.cluster.Capacity(t.pool.Name)
-	_, entitled := t.pool.shares.FairShare(tt.now, t.Spec.Tenant)
+	_, entitled, _ := t.pool.shares.FairShare(tt.now, t.Spec.Tenant)
 	return ahead == 0 || float64(ahead+size(t)) < entitled*float64(capacity)+1
 }
 

@@ -74,11 +74,11 @@ func (pe *preemption) newPreemptor(t *Task) *preemptor {
 	if r := t.reservation(); r != nil && r.preempts() || p.requestOf(t).HostOnly() {
 		return nil
 	}
-	x := &preemptor{pe: pe, task: t, woken: t.State == work.Parked, retryAt: never}
+	x := preemptor{pe: pe, task: t, woken: t.State == work.Parked, retryAt: never}
 	switch {
 	case x.woken:
 		x.underQuota = pe.mayClaimQuota(t)
-		return x
+		return new(x)
 	case pe.now >= t.nextPreemptAt:
 		x.underQuota = pe.mayClaimQuota(t)
 		x.reclaimsLoan = p.borrowers > 0
@@ -88,13 +88,13 @@ func (pe *preemption) newPreemptor(t *Task) *preemptor {
 	overstaying := x.overstayingHosts()
 	x.backfilled = len(overstaying) > 0
 	if x.underQuota || x.reclaimsLoan || x.mayDisplace {
-		return x
+		return new(x)
 	}
 	x.hosts = x.candidateHosts(overstaying)
 	if len(x.hosts) == 0 {
 		return nil
 	}
-	return x
+	return new(x) // &x would allocate for every queued task, although most cannot preempt.
 }
 
 // mayClaimQuota reports whether a task fits within its tenant's guaranteed quota, counting what is already being

@@ -6,6 +6,7 @@
 package gpu
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 )
@@ -134,12 +135,10 @@ func (m Model) Profile(name string) (Profile, bool) {
 // fewest memory units, then fewest compute slices.
 func (m Model) Smallest(milli int, memMiB int64) int {
 	best := -1
-	for i, p := range m.Profiles {
-		if p.Attr != "" || m.Milli(p) < milli || p.MemoryMiB < memMiB {
-			continue
-		}
-		if best < 0 || p.Units < m.Profiles[best].Units ||
-			p.Units == m.Profiles[best].Units && p.Compute < m.Profiles[best].Compute {
+	for i := range m.Profiles {
+		p := &m.Profiles[i]
+		smaller := best < 0 || cmp.Or(p.Units-m.Profiles[best].Units, p.Compute-m.Profiles[best].Compute) < 0
+		if smaller && p.Attr == "" && p.MemoryMiB >= memMiB && m.Milli(*p) >= milli {
 			best = i
 		}
 	}

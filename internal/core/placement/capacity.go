@@ -11,7 +11,8 @@ import (
 // Possible reports whether a request would fit if the pool's hosts were empty. With onlyUsable, it
 // leaves out hosts that are not schedulable and GPUs that are out of service.
 func (c *Cluster) Possible(pool string, r work.Request, onlyUsable bool) bool {
-	p, models := c.lookupPool(pool), c.Candidates(pool, r)
+	p := c.lookupPool(pool)
+	models := p.appendCandidates(make([]int, 0, 8), &r) // This stays on the stack.
 	if r.GPUs == 0 {
 		return c.fitsEmptyHosts(p, models, r, onlyUsable)
 	}

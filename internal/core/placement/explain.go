@@ -14,13 +14,14 @@ func (c *Cluster) Why(pool, tenant string, r work.Request) work.Reason {
 	if !c.HasHosts(pool) {
 		return work.Reasonf(work.WaitCapacity, "pool %s has no hosts yet", pool)
 	}
-	models, limited := c.Candidates(pool, r), strings.TrimSuffix("; "+c.WhyLimited(pool, r), "; ")
+	models := c.Candidates(pool, r)
+	limited := func() string { return strings.TrimSuffix("; "+c.WhyLimited(pool, r), "; ") }
 	if len(models) == 0 && !r.HostOnly() {
-		return work.Reasonf(work.WaitCapacity, "needs %s; pool %s has %s%s", r, pool, c.describeModels(pool), limited)
+		return work.Reasonf(work.WaitCapacity, "needs %s; pool %s has %s%s", r, pool, c.describeModels(pool), limited())
 	}
 	if !c.Possible(pool, r, true) {
 		return work.Reasonf(work.WaitCapacity, "needs %s%s; that would not fit on the usable hosts of pool %s even if they were empty: they are %s%s",
-			r, describeHostNeed(r), pool, c.describeShapes(pool, true), limited)
+			r, describeHostNeed(r), pool, c.describeShapes(pool, true), limited())
 	}
 	noHost := r
 	noHost.CPUMilli, noHost.MemMiB = 0, 0

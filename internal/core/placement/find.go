@@ -39,13 +39,16 @@ func (q *Query) leavesEnough(h *Host) bool {
 
 // Candidates returns the models of a pool that can serve a request, smallest first. A request
 // without GPUs has none.
-func (c *Cluster) Candidates(pool string, r work.Request) (models []int) {
+func (c *Cluster) Candidates(pool string, r work.Request) []int {
+	return c.lookupPool(pool).appendCandidates(nil, &r)
+}
+
+func (p *poolIndex) appendCandidates(models []int, r *work.Request) []int {
 	if r.HostOnly() {
-		return nil
+		return models
 	}
-	p := c.lookupPool(pool)
 	for _, m := range p.bySize {
-		if p.byModel[m].hostCount > 0 && serves(p.byModel[m].geo.Model, r) {
+		if p.byModel[m].hostCount > 0 && serves(p.byModel[m].geo.Model, *r) {
 			models = append(models, m)
 		}
 	}

@@ -35,12 +35,13 @@ func (x *search) cheapestInGroup(b placement.DeviceGroup, q placement.Query) (be
 func (x *search) cost(from []work.Owner) (victimSet, bool) {
 	b := victimSet{leases: make([]work.Owner, 0, len(from))}
 	for _, o := range from {
-		if !x.candidates[o].ok {
+		c := x.candidates[o]
+		if !c.ok {
 			return b, false
 		}
 		if !slices.Contains(b.leases, o) {
 			b.leases = append(b.leases, o)
-			b.price += x.candidates[o].Price
+			b.price += c.Price
 		}
 	}
 	if x.need.Allows == nil {

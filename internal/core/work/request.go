@@ -192,8 +192,10 @@ type Fit struct {
 }
 
 // FitPart lists the ways in which a model can serve a fractional request, best first.
-func (r Request) FitPart(m gpu.Model) []Fit {
-	fits := make([]Fit, 0, 2)
+func (r Request) FitPart(m gpu.Model) []Fit { return r.appendFits(make([]Fit, 0, 2), &m) }
+
+// appendFits is separate so that FitPart is inlined, and its result can stay on the caller's stack.
+func (r *Request) appendFits(fits []Fit, m *gpu.Model) []Fit {
 	if m.HasMIG() && r.Isolation != IsolationShared && (!m.Replica || r.Isolation != IsolationMIG) {
 		i := -1
 		if r.Profile == "" {
@@ -220,7 +222,7 @@ func (r Request) FitPart(m gpu.Model) []Fit {
 }
 
 // share sizes a share. If the request gives only compute or only memory, the other is proportional.
-func (r Request) share(m gpu.Model) Fit {
+func (r *Request) share(m *gpu.Model) Fit {
 	milli, mem := int64(r.Milli), r.GPUMemMiB
 	if mem == 0 {
 		mem = m.MemoryMiB * milli / 1000

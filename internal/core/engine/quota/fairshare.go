@@ -24,6 +24,7 @@ type Shares struct {
 
 // account is one tenant's current and past usage of a pool.
 type account struct {
+	weight        int64 // caches Shares.weight
 	held          resources
 	shared        int       // see holding
 	waiting       int       // queued tasks, including held ones
@@ -64,8 +65,9 @@ func (s *Shares) weight(tenant string) int64 {
 func (s *Shares) sumWeights() {
 	s.weights = 0
 	for name, a := range s.accounts { // order: a sum of whole numbers
+		a.weight = s.weight(name)
 		if a.active() {
-			s.weights += s.weight(name)
+			s.weights += a.weight
 		}
 	}
 }
@@ -74,20 +76,20 @@ func (s *Shares) sumWeights() {
 func (s *Shares) update(tenant string, change func(*account)) {
 	a := s.accounts[tenant]
 	if a == nil {
-		a = &account{}
+		a = &account{weight: s.weight(tenant)}
 		s.accounts[tenant] = a
 	}
-	s.count(tenant, a, -1)
+	s.count(a, -1)
 	change(a)
-	s.count(tenant, a, 1)
+	s.count(a, 1)
 }
 
 // count adds an account to the pool's sums (sign 1) or removes it (sign -1).
-func (s *Shares) count(tenant string, a *account, sign int) {
+func (s *Shares) count(a *account, sign int) {
 	if a == nil || !a.active() {
 		return
 	}
-	s.weights += int64(sign) * s.weight(tenant)
+	s.weights += int64(sign) * a.weight
 	s.waiting += sign * min(a.waiting, 1)
 	if a.held != (resources{}) {
 		s.holding += sign
@@ -126,22 +128,19 @@ func fraction(x, of int64) float64 {
 	return float64(x) / float64(of)
 }
 
-// FairShare returns a tenant's decayed usage and its entitlement, both as fractions of the pool. The tenant must be active.
-func (s *Shares) FairShare(now work.Time, tenant string) (used, entitled float64) {
-	return s.accounts[tenant].decayedAt(now), fraction(s.weight(tenant), s.weights)
-}
-
-// Taken is the fraction of the pool that an active tenant is charged for, or its part of all tenants' decayed usage if
-// that is more. Decayed usage alone would take hours to notice that a tenant has filled a quiet pool.
-func (s *Shares) Taken(now work.Time, tenant string) float64 {
+// FairShare returns an active tenant's decayed usage, entitlement and current standing, as fractions of the pool.
+// taken is its charge, or its part of all tenants' decayed usage if that is more. Decayed usage alone would take hours
+// to show that a tenant has filled a quiet pool.
+func (s *Shares) FairShare(now work.Time, tenant string) (used, entitled, taken float64) {
 	const least = 1e-9 // Below this, the total is rounding error.
 	a := s.accounts[tenant]
-	taken := max(a.dominantShare, a.decayedAt(now)/max(s.total.decayedAt(now), least))
+	used = a.decayedAt(now)
+	taken = max(a.dominantShare, used/max(s.total.decayedAt(now), least))
 	if a.shared > 0 && !s.ledger.cluster.Trusted(s.pool) {
 		all, _, _ := s.ledger.cluster.Capacity(s.pool)
 		taken = max(taken, fraction(a.held.milli+int64(a.shared), int64(all)))
 	}
-	return taken
+	return used, fraction(a.weight, s.weights), taken
 }
 
 // Waiting counts a tenant's queued tasks.
@@ -155,7 +154,7 @@ func (s *Shares) Waiting(tenant string) int {
 // Others counts the other tenants that have queued tasks, and those that hold resources.
 func (s *Shares) Others(tenant string) (waiting, holding int) {
 	rest := *s
-	rest.count(tenant, s.accounts[tenant], -1)
+	rest.count(s.accounts[tenant], -1)
 	return rest.waiting, rest.holding
 }
 
