@@ -2,7 +2,7 @@ package gpu
 
 import "slices"
 
-// The figures below come from NVIDIA's MIG user guide and from published nvidia-smi captures. Where no source gives a
+// The figures below come from NVIDIA's MIG user guide and from published driver captures. Where no source gives a
 // profile's memory, it is a safe lower bound: twice that of the profile with half the memory units.
 var (
 	verified          = Confidence{ID: "verified", Placement: "verified", Size: "verified"}
@@ -57,7 +57,17 @@ func (p Profile) variant(name, attr string, id, maxInstances int) Profile {
 // Builtin returns the models that are known without a driver. A model that a driver reports takes precedence.
 // The caller may modify the result.
 func Builtin() []Model {
-	models := []Model{
+	models := slices.Concat(ampereBoards(), hopperBoards(), blackwellBoards(), assumedBoards(), boardsWithoutMIG())
+	for _, m := range models {
+		for i, p := range m.Profiles {
+			m.Profiles[i].Starts = slices.Clone(p.Starts)
+		}
+	}
+	return models
+}
+
+func ampereBoards() []Model {
+	return []Model{
 		{Key: "A100-40GB", Arch: "Ampere", MemoryMiB: 40960, SMs: 108, Units: 8, Slices: 7, MinDriver: "450.80.02 (R450)", SlowMode: true, Profiles: []Profile{
 			mig1g.sized("1g.5gb", 14, 4864, verified),
 			mig1gMedia.sized("1g.5gb+me", 14, 4864, verifiedByMock),
@@ -76,6 +86,11 @@ func Builtin() []Model {
 			mig4g.sized("4g.40gb", 56, 40192, verified),
 			mig7g.sized("7g.80gb", 98, 80896, verified),
 		}},
+	}
+}
+
+func hopperBoards() []Model {
+	return []Model{
 		{Key: "H100-80GB", Arch: "Hopper", MemoryMiB: 81559, SMs: 132, Units: 8, Slices: 7, MinDriver: "525.85.12 (R525)", Profiles: []Profile{
 			mig1g.sized("1g.10gb", 16, 9984, captured),
 			mig1gMedia.sized("1g.10gb+me", 16, 9984, captured),
@@ -112,6 +127,11 @@ func Builtin() []Model {
 			mig4g.sized("4g.71gb", 64, 71168, derived),
 			mig7g.sized("7g.141gb", 132, 143360, fromFixture),
 		}},
+	}
+}
+
+func blackwellBoards() []Model {
+	return []Model{
 		{Key: "B200-180GB", Arch: "Blackwell", MemoryMiB: 183359, SMs: 148, Units: 8, Slices: 7, MinDriver: "570.133.20 (R570)", Profiles: []Profile{
 			mig1g.sized("1g.23gb", 18, 22528, derived),
 			mig1gMedia.sized("1g.23gb+me", 18, 22528, derived),
@@ -143,6 +163,12 @@ func Builtin() []Model {
 			rtx4g,
 			rtx4g.variant("4g.96gb+gfx", "gfx", 32, 1),
 		}},
+	}
+}
+
+// assumedBoards are the boards for which only the names of the profiles are published.
+func assumedBoards() []Model {
+	return []Model{
 		{Key: "B300", Arch: "Blackwell", MemoryMiB: 256538, Units: 8, Slices: 7, MinDriver: "580.82.07 (R580)", Profiles: []Profile{
 			mig1g.sized("1g.34gb", 0, 32424, assumed),
 			mig1gDouble.sized("1g.67gb", 0, 63896, assumed),
@@ -167,6 +193,11 @@ func Builtin() []Model {
 			mig4g.sized("4g.72gb", 0, 68664, assumed),
 			mig7g.sized("7g.144gb", 0, 137329, assumed),
 		}},
+	}
+}
+
+func boardsWithoutMIG() []Model {
+	return []Model{
 		{Key: "P100-16GB", Arch: "Pascal", MemoryMiB: 16384, SMs: 56},
 		{Key: "V100-16GB", Arch: "Volta", MemoryMiB: 16384, SMs: 80},
 		{Key: "V100-32GB", Arch: "Volta", MemoryMiB: 32768, SMs: 80},
@@ -175,10 +206,4 @@ func Builtin() []Model {
 		{Key: "L4", Arch: "Ada", MemoryMiB: 23034, SMs: 58},
 		{Key: "L40S", Arch: "Ada", MemoryMiB: 46068, SMs: 142},
 	}
-	for _, m := range models {
-		for i, p := range m.Profiles {
-			m.Profiles[i].Starts = slices.Clone(p.Starts)
-		}
-	}
-	return models
 }
