@@ -7,30 +7,32 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// Adopter is a site where others make programs, which wait there until the pool has a place for them.
+// Adopter is a site whose workloads are created externally, such as pods behind a scheduling gate. It submits them
+// as tasks, and lets them run once they are placed.
 type Adopter interface {
-	// Recover says which tasks there were before this server began, before anything is wanted of their programs.
+	// Recover passes in the tasks that were restored from the journal. It is called before the first Want.
 	Recover(all []Adopted)
-	// Intake makes tasks of what waits, until ctx ends.
+	// Intake submits pending workloads as tasks until ctx is cancelled.
 	Intake(ctx context.Context, q Queue)
 }
 
-// Queue is the pool's line, as an Adopter sees it.
+// Queue is the part of the scheduler that an Adopter uses.
 type Queue interface {
-	// Submit puts work in line, in this order, and answers for each. Each names its namespace as its tenant, which
-	// the configuration may assign to another. A tenant that is not known is made, and a pool that is not named is the first.
+	// Submit queues tasks in the given order, and returns one result for each. A spec's tenant is its namespace,
+	// which the configuration may map to another tenant. Unknown tenants are created, and the pool defaults to the
+	// first one.
 	Submit(ctx context.Context, all []work.Spec) []Submitted
-	// Hold keeps a task back that waits, as it lacks programs, or lets it go on.
+	// Hold holds a queued task while some of its pods are missing, or releases it.
 	Hold(ctx context.Context, id work.TaskID, on bool) error
-	// Amend gives a task that waits another request. It keeps its place.
+	// Amend replaces the resource request of a queued task, which keeps its queue position.
 	Amend(ctx context.Context, id work.TaskID, r work.Request) error
-	// Cancel ends a task whose programs nobody makes any more.
+	// Cancel cancels a task whose pods will not be created again.
 	Cancel(ctx context.Context, id work.TaskID) error
-	// Adopted lists the tasks of others' programs that have not ended.
+	// Adopted lists the unfinished tasks of external workloads.
 	Adopted() []Adopted
-	// Why says of tasks that wait for what: each in a sentence.
+	// Why explains, in one sentence for each task, why it is still queued.
 	Why(ids []work.TaskID) map[work.TaskID]string
-	// Lacks reports whether more GPUs would help a task that waits. It costs less than Why.
+	// Lacks reports whether more GPUs would help a queued task. It is cheaper than a full explanation.
 	Lacks(id work.TaskID) bool
 	// Headroom returns the tenant of a namespace, and the thousandths of GPUs that its quota limit still allows.
 	Headroom(namespace string) (tenant string, milli int)
@@ -40,33 +42,32 @@ type Queue interface {
 	Follower
 }
 
-// Follower keeps the engine true to what happens to programs after their start.
+// Follower keeps the engine in sync with external workloads after they are placed.
 type Follower interface {
-	// Rebind reports where programs are that are not where they were placed. It returns what those
-	// members hold afterwards.
+	// Rebind reports members that are not on the host where they were placed, and returns their new allocations.
 	Rebind(ctx context.Context, all []Binding) map[work.Owner]Part
 	// Protect replaces the set of tasks whose pods cannot be evicted now.
 	Protect(ctx context.Context, tasks map[work.TaskID]bool)
-	// TenantOf is the tenant that a namespace has now.
+	// TenantOf returns the current tenant of a namespace.
 	TenantOf(namespace string) string
-	// NoteStatus sets what is shown for running tasks.
+	// NoteStatus sets the status messages of running tasks.
 	NoteStatus(ctx context.Context, all []Status)
 	// StartOverdue requeues a task whose programs have not all started in time.
 	StartOverdue(ctx context.Context, x Overdue)
-	// WhyStopping is the reason for which a task is told to stop, if it is.
-	// final says that a time limit or an idle policy ends it for good.
+	// WhyStopping returns the reason for which a task is being stopped, if it is. final is true if a time limit or
+	// an idle policy ends the task permanently.
 	WhyStopping(id work.TaskID) (why work.Reason, final bool)
 }
 
-// Binding is where a member's program is.
+// Binding is the actual location of a member.
 type Binding struct {
 	Owner   work.Owner
-	Host    string        // "" = nowhere yet
-	Request *work.Request // in place of one for quota only; nil = as it is
-	Keep    *int          // if set, the member stays where it is and keeps only so many GPUs
+	Host    string        // empty while the member is unbound
+	Request *work.Request // replaces a quota-only request; nil means no change
+	Keep    *int          // if set, the member stays on its host and shrinks to this number of GPUs
 }
 
-// Overdue is a task that has not started in full.
+// Overdue identifies a task whose members did not all start in time.
 type Overdue struct {
 	Task   work.TaskID
 	Epoch  uint32
@@ -74,40 +75,40 @@ type Overdue struct {
 	Always bool // requeue it even if no other task is queued
 }
 
-// Status is a problem of a running task.
+// Status describes a problem with a running task.
 type Status struct {
 	Task  work.TaskID
 	Epoch uint32
-	Text  string // "" = it is over
+	Text  string // empty once the problem is resolved
 }
 
-// Submitted is a new task, or why there is none.
+// Submitted is the result of one submission.
 type Submitted struct {
 	Task work.TaskID
 	Err  error
 }
 
-// Adopted is a task whose programs others made.
+// Adopted is the task of an external workload.
 type Adopted struct {
 	Task    work.TaskID
-	Name    string // as work.Spec.Adopted
+	Name    string // see work.Spec.Adopted
 	Members int
 	Request work.Request
-	Waits   bool // in line, or held
+	Waits   bool // queued or held
 	Held    bool
-	Stopped bool // it is on hold because its predecessor was stopped for good
-	Loose   bool // as work.Spec.Loose
+	Stopped bool // held because its predecessor was stopped permanently
+	Loose   bool // see work.Spec.Loose
 	Tenant  string
-	Idles   bool   // its GPUs are not used, or are taken back for that
-	Epoch   uint32 // at which its members run
-	Parts   []Part // what they have; none while it waits
+	Idles   bool   // its GPUs are idle, or are being reclaimed as idle
+	Epoch   uint32 // the current attempt
+	Parts   []Part // one for each member; empty while it is queued
 }
 
-// Part is what the pool gave to a member.
+// Part is the allocation of one member.
 type Part struct {
 	Host    string
 	Slices  []driver.Slice // none while it holds quota only
 	Request work.Request
-	Runs    bool // it was let go
-	Done    bool // its program has succeeded, and the rest of its gang runs on
+	Runs    bool // its scheduling gate was removed
+	Done    bool // it has succeeded while the rest of its gang is still running
 }

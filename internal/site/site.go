@@ -1,9 +1,9 @@
-// Package site is the port to every place where GPUs are and programs run: this machine, a
-// cluster, or one that does not exist. Each host belongs to one site.
+// Package site defines the interface between the scheduler and a backend that has GPUs and runs programs: the
+// local machine, a Kubernetes cluster or a simulation. Each host belongs to one site.
 //
-// A site is told what is wanted, again and again, and reports what it sees. It decides nothing and
-// tries nothing again by itself: that is the engine's business, which waits longer each time. Its
-// cost may grow with its hosts, but never holds up whoever tells it something.
+// Sites are level-triggered. They receive the desired state, possibly more than once, and report the observed
+// state. A site makes no decisions and does not retry, because the engine retries with backoff. Its cost may grow
+// with the number of hosts, but it never blocks the caller.
 package site
 
 import (
@@ -15,58 +15,58 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Site is a place where GPUs are and programs run. Every implementation passes sitetest.Run.
+// Site manages the GPUs and programs of a set of hosts. Every implementation must pass sitetest.Run.
 type Site interface {
-	// Watch begins to report what is there and what becomes of it, until ctx ends; then wait
-	// returns once nothing of it goes on. Slices and programs stay.
+	// Watch starts reporting inventory and results, until ctx is cancelled. The returned function waits for the
+	// site's goroutines to exit. Slices and programs outlive the watch.
 	Watch(ctx context.Context, to Reports) (wait func())
 
-	// Want says what is wanted. It only takes it in; what became of it is reported. It refuses, for
-	// good, what is older than the newest that it was told of the same slices or program, and
-	// whatever would bring back slices that were freed or a program that was told to end.
+	// Want enqueues a change of the desired state. The result arrives through Reports. An error means that the
+	// request is stale and must not be retried: a newer revision was accepted for the same slices or program, or
+	// it would recreate freed slices or restart a stopped program.
 	Want(w work.Want) error
 
 	Programs
 }
 
-// Programs is what can be done with programs beside running them.
+// Programs gives access to the logs, input and ports of a site's programs.
 type Programs interface {
-	runner.LogReader // while they run, and later
+	runner.LogReader
 	runner.Reacher
 
-	// Refuses says why a task that asks for this may not run here; nil: it may.
+	// Refuses returns an error if the site does not allow the image, volumes or network.
 	Refuses(c work.Container) error
 }
 
-// Reports is told what a site sees. Its methods may be called at the same time.
+// Reports receives a site's observations. Its methods must be safe for concurrent use.
 type Reports interface {
-	// Saw is everything that is there. What it lacks is gone, unless it says that it is not whole.
+	// Saw reports the site's inventory. Anything missing from it is gone, unless it is marked as partial.
 	Saw(inv driver.Inventory)
-	// Used is how busy each slice was since the last time, which is so long ago.
+	// Used reports the utilization of each slice. since is the time since the previous report.
 	Used(samples []driver.Sample, since time.Duration)
-	// Runs lists every program that is there, so that what nobody owns is ended.
+	// Runs reports the owners of all known programs, so that the engine can stop orphans.
 	Runs(owners []work.Owner)
 
-	// Done says that it is as was wanted. Slices that were made have their devices, in order. A
-	// program that was suspended has the devices that it must resume on, or none if any will do.
+	// Done reports that a request succeeded. For new slices, devices has their device IDs, in order. For a
+	// suspended program it has the devices that it must resume on, and is empty if any will do.
 	Done(w work.Want, devices []string)
-	// Progress says that it takes long, and gets on. What is silent for 30 s is taken to hang, so
-	// a site says so every 10 s at the latest.
+	// Progress is the heartbeat of a slow request. The engine times a request out after 30 s of silence, so a site
+	// must call this at least every 10 s.
 	Progress(w work.Want, what string)
-	// Failed says that it is not, and why. Of a program that is watched or told to end that
-	// means: nobody knows, and it may run.
+	// Failed reports that a request failed. After a failed watch or stop, the program's state is unknown and it
+	// may still be running.
 	Failed(w work.Want, err error)
-	// Ended says that a program has ended, and nothing of it runs any more. One that is not
-	// known is lost, as its exit says. Once the answer is nil the end is kept elsewhere, and the
-	// site may forget it; else it tells it again when the program is asked after.
+	// Ended reports that all processes of a program have exited. An unknown program is reported as lost. A nil
+	// result means that the exit is stored and the site may forget it. After an error, the site must report the
+	// exit again on the next request for that program.
 	Ended(o work.Owner, program int, x work.Exit) error
 }
 
-// ActivityReports is what Reports may offer beside, for a site that can see whether a program is in use.
+// ActivityReports is an optional extension of Reports, for sites that can detect whether a program is in use.
 type ActivityReports interface {
-	// MayPark reports whether a program's GPUs are idle and it could be parked for that. Only then does its use matter.
+	// MayPark reports whether a program is a candidate for idle parking. Activity matters only then.
 	MayPark(o work.Owner) bool
-	// Active says that a program is in use, whatever its GPUs do. If it is suspended, waiting names what waits for it, and
-	// is reported again until it is resumed.
+	// Active reports that a program is in use, even if its GPUs are idle. For a suspended program, waiting
+	// describes the pending request, and the report is repeated until the program is resumed.
 	Active(o work.Owner, waiting string)
 }

@@ -1,12 +1,13 @@
-// Package activity finds out whether a program with idle GPUs is in use, and whether anything waits for a parked one.
+// Package activity detects whether a program with idle GPUs is in use, and whether a request is waiting for a
+// parked one.
 //
-// It is not in the path of any request. The kernel accepts connections and queues data for a frozen process, and this
-// package reads the kernel's counters. A request wakes the program, unless it is a poll: then only the process that it
-// is for is thawed, answers without the GPUs, and is frozen again. So a mistake in telling the two apart costs a wake or
-// a short delay, never an answer. DESIGN.md has the rules and their reasons.
+// It is not a proxy. The kernel accepts connections and queues data for a frozen process, and this package samples
+// the kernel's counters. A request wakes the program, unless it is a periodic poll: then only the receiving
+// process is thawed, answers without its GPUs, and is frozen again. A misclassification therefore costs a needless
+// wake or a short delay, but never loses a response. DESIGN.md explains the rules.
 //
-// A look costs one list of the sockets of each network namespace, and a few reads for each process. There is one a
-// second while a task that could be parked has idle GPUs, five while one is parked, and otherwise none.
+// A sample costs one socket dump for each network namespace and a few reads for each process. Candidates for
+// parking are sampled once a second, parked programs five times a second, and others not at all.
 package activity
 
 import (
@@ -22,31 +23,31 @@ import (
 )
 
 const (
-	runningEvery = time.Second
-	parkedEvery  = 200 * time.Millisecond
-	repeatEvery  = 5 * time.Second // between reports that something still waits
+	runningInterval = time.Second
+	parkedInterval  = 200 * time.Millisecond
+	repeatInterval  = 5 * time.Second // between reports of the same pending request
 )
 
 // Target is a program to watch.
 type Target struct {
-	// Locate returns the parent of all its processes, and a file for the watcher's use. The parent is 0 if the program
-	// does not run yet, and negative if it does not run on this machine.
+	// Locate returns the pid of the program's root process, and a path for the watcher's state file. The pid is 0
+	// if the program has not started yet, and negative if it runs on another machine.
 	Locate func() (root int, file string)
-	// MayPark reports whether its GPUs are idle and it could be parked for that.
+	// MayPark reports whether the program is a candidate for idle parking.
 	MayPark func() bool
-	// Active reports use. If the program is parked, waiting names what waits for it.
+	// Active is called when the program is in use. If it is parked, waiting describes the pending request.
 	Active func(waiting string)
 }
 
 // Watcher watches the programs of one machine.
 type Watcher struct {
-	ctx context.Context //nolint:containedctx // of its goroutines
+	ctx context.Context
 	log *slog.Logger
 	wg  sync.WaitGroup
 
 	mu       sync.Mutex
 	programs map[runner.ID]*program
-	looking  bool
+	sampling bool
 }
 
 // NewWatcher returns a watcher that works until ctx ends.
@@ -57,27 +58,27 @@ func NewWatcher(ctx context.Context, log *slog.Logger) *Watcher {
 // Wait returns once the watcher's context has ended and every thawed process is frozen again.
 func (w *Watcher) Wait() { w.wg.Wait() }
 
-// Add watches a program, unless it is watched already. halted says that an earlier server may have parked it.
-func (w *Watcher) Add(id runner.ID, t Target, halted bool) {
+// Add watches a program, unless it is watched already. Set maybeParked if an earlier server may have parked it.
+func (w *Watcher) Add(id runner.ID, t Target, maybeParked bool) {
 	if w.find(id) != nil {
 		return
 	}
 	p := &program{Target: t}
-	if halted && p.locate() {
+	if maybeParked && p.locate() {
 		p.restore(w.ctx, time.Now())
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.programs[id] = p
-	if !w.looking {
-		w.looking = true
+	if !w.sampling {
+		w.sampling = true
 		w.wg.Go(w.run)
 	}
 }
 
 // Release stops watching a program. When it returns, the watcher signals none of its processes any more.
 func (w *Watcher) Release(id runner.ID) {
-	w.hold(id, func(*program) {})
+	w.withPaused(id, func(*program) {})
 	w.Forget(id)
 }
 
@@ -94,14 +95,15 @@ func (w *Watcher) find(id runner.ID) *program {
 	return w.programs[id]
 }
 
-// hold interrupts the answering of polls, and calls f while no look is taken. f gets nil for an unknown program.
-func (w *Watcher) hold(id runner.ID, f func(*program)) {
+// withPaused calls f with the program locked, after interrupting any thaw. Sampling stays paused until f clears
+// p.paused. f gets nil for an unknown program.
+func (w *Watcher) withPaused(id runner.ID, f func(*program)) {
 	p := w.find(id)
 	if p == nil {
 		f(nil)
 		return
 	}
-	p.moving.Store(true)
+	p.paused.Store(true)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	f(p)
@@ -109,32 +111,32 @@ func (w *Watcher) hold(id runner.ID, f func(*program)) {
 
 // Suspend calls suspend, and watches the program as a parked one if that succeeds.
 func (w *Watcher) Suspend(id runner.ID, suspend func() error) (err error) {
-	w.hold(id, func(p *program) {
+	w.withPaused(id, func(p *program) {
 		if p == nil {
 			err = suspend()
 			return
 		}
-		defer p.moving.Store(false)
+		defer p.paused.Store(false)
 		if p.parkedAt.IsZero() && p.locate() && p.scan() && p.inUse(time.Now(), w.sockets(snapshot{}, p)) {
-			p.Active("") // The engine did not know of this when it decided.
+			p.Active("") // The engine decided to park it before this activity.
 		}
 		err = suspend()
 		switch {
 		case err != nil:
-			p.resumed()
+			p.markRunning()
 		case p.parkedAt.IsZero() && p.locate() && p.scan():
-			w.parked(p)
+			w.markParked(p)
 		}
 	})
 	return err
 }
 
-func (w *Watcher) parked(p *program) {
+func (w *Watcher) markParked(p *program) {
 	p.parkedAt = time.Now()
-	if !p.looked.IsZero() {
-		p.polls.postpone(p.parkedAt.Sub(p.looked))
+	if !p.sampledAt.IsZero() {
+		p.polls.postpone(p.parkedAt.Sub(p.sampledAt))
 	}
-	p.newInput(w.sockets(snapshot{}, p)) // A program need not read its input, so only more of it counts.
+	p.newInput(w.sockets(snapshot{}, p)) // Record a baseline: a program may ignore its input, so only new input wakes it.
 	if err := p.save(); err != nil {
 		w.log.Warn("cannot store the polls of a parked task; after a restart they wake it once", "err", err)
 	}
@@ -142,22 +144,22 @@ func (w *Watcher) parked(p *program) {
 
 // Resume calls resume, and watches the program as a running one if that succeeds.
 func (w *Watcher) Resume(id runner.ID, resume func() error) (err error) {
-	w.hold(id, func(p *program) {
+	w.withPaused(id, func(p *program) {
 		err = resume()
 		if p == nil {
 			return
 		}
-		defer p.moving.Store(false)
+		defer p.paused.Store(false)
 		if err == nil {
-			p.resumed()
+			p.markRunning()
 		}
 	})
 	return err
 }
 
-// run looks at the programs until none is left.
+// run samples the programs until none is left.
 func (w *Watcher) run() {
-	tick := time.NewTicker(parkedEvery)
+	tick := time.NewTicker(parkedInterval)
 	defer tick.Stop()
 	for n := 1; ; n++ {
 		select {
@@ -168,7 +170,7 @@ func (w *Watcher) run() {
 		w.mu.Lock()
 		maps.DeleteFunc(w.programs, func(_ runner.ID, p *program) bool { return p.remote.Load() })
 		all := slices.Collect(maps.Values(w.programs))
-		w.looking = len(all) > 0
+		w.sampling = len(all) > 0
 		w.mu.Unlock()
 		if len(all) == 0 {
 			return
@@ -176,32 +178,32 @@ func (w *Watcher) run() {
 		seen := snapshot{}
 		for _, p := range all {
 			if p.mu.TryLock() {
-				w.look(p, seen, n%int(runningEvery/parkedEvery) == 0)
+				w.sample(p, seen, n%int(runningInterval/parkedInterval) == 0)
 			}
 		}
 	}
 }
 
-// look takes one look at a program, whose lock it releases. Running ones are looked at only if they are due.
-func (w *Watcher) look(p *program, seen snapshot, due bool) {
+// sample checks one locked program for activity, and unlocks it. A running program is skipped unless it is due.
+func (w *Watcher) sample(p *program, seen snapshot, due bool) {
 	var polled []int
 	switch {
-	case p.moving.Load():
+	case p.paused.Load():
 	case p.parkedAt.IsZero():
 		if due {
-			w.lookAtRunning(p, seen)
+			w.sampleRunning(p, seen)
 		}
-	case p.waiting == "" && len(p.pids) > 0:
-		polled = p.arrivals(time.Now(), w.sockets(seen, p))
+	case p.wakeReason == "" && len(p.pids) > 0:
+		polled = p.sampleParked(time.Now(), w.sockets(seen, p))
 	}
 	finish := func() {
 		defer p.mu.Unlock()
-		if p.waiting != "" && time.Since(p.reported) >= repeatEvery {
-			p.reported = time.Now()
-			p.Active(p.waiting)
+		if p.wakeReason != "" && time.Since(p.reportedAt) >= repeatInterval {
+			p.reportedAt = time.Now()
+			p.Active(p.wakeReason)
 		}
 	}
-	if len(polled) == 0 || p.waiting != "" {
+	if len(polled) == 0 || p.wakeReason != "" {
 		finish()
 		return
 	}
@@ -211,17 +213,17 @@ func (w *Watcher) look(p *program, seen snapshot, due bool) {
 	})
 }
 
-func (w *Watcher) lookAtRunning(p *program, seen snapshot) {
+func (w *Watcher) sampleRunning(p *program, seen snapshot) {
 	switch {
 	case !p.locate():
 	case !p.MayPark():
-		p.forget()
+		p.reset()
 	case p.scan() && p.inUse(time.Now(), w.sockets(seen, p)):
 		p.Active("")
 	}
 }
 
-// snapshot shares the sockets of each network namespace between the programs of one look.
+// snapshot caches the sockets of each network namespace for one round of samples.
 type snapshot map[snapshotKey]*sockets
 
 type snapshotKey struct {
@@ -229,19 +231,19 @@ type snapshotKey struct {
 	parked  bool
 }
 
-// sockets returns those in the network of a program. There are none if they cannot be read. It reads them again if the
-// program was looked at since, because its counters must not go backwards.
+// sockets returns the sockets in a program's network namespace, or none on an error. It bypasses a cache entry
+// that is older than the program's last sample, because counters must not go backwards.
 func (w *Watcher) sockets(seen snapshot, p *program) *sockets {
 	key := snapshotKey{proc.Network(p.root), !p.parkedAt.IsZero()}
-	if s := seen[key]; s != nil && s.at.After(p.looked) {
+	if s := seen[key]; s != nil && s.at.After(p.sampledAt) {
 		return s
 	}
 	s, err := readSockets(p.root, key.parked)
 	if err != nil {
-		if !p.failed && key.network != "" {
+		if !p.warned && key.network != "" {
 			w.log.Warn("cannot watch the ports of a task; requests will not wake it when it is parked", "pid", p.root, "err", err)
 		}
-		p.failed = true
+		p.warned = true
 		return &sockets{}
 	}
 	seen[key] = s

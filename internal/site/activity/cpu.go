@@ -6,8 +6,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
-// A program computes if it used busyCPU of CPU time within busyWindow: 15 % of a core. Answering an idle JupyterLab tab
-// takes about 1 %. On an overloaded host it computes too if a process wants a CPU for most of the time.
+// A program is busy if it used busyCPU of CPU time within busyWindow, which is 15 % of a core. Answering an idle
+// JupyterLab tab takes about 1 %. To allow for an overloaded host, it is also busy if one of its processes was
+// runnable for busyRunnable.
 const (
 	busyWindow   = 4 * time.Second
 	busyCPU      = 600 * time.Millisecond
@@ -23,8 +24,8 @@ type cpuReading struct {
 // cpuMeter holds the readings of the last busyWindow, and one before.
 type cpuMeter []cpuReading
 
-// computes takes a reading, and reports whether the processes compute.
-func (m *cpuMeter) computes(now time.Time, pids []int) bool {
+// busy takes a reading, and reports whether the processes are CPU-busy.
+func (m *cpuMeter) busy(now time.Time, pids []int) bool {
 	r := cpuReading{at: now, runnable: map[int]time.Duration{}}
 	for _, pid := range pids {
 		r.used += proc.CPUTime(pid)
@@ -40,7 +41,7 @@ func (m *cpuMeter) add(r cpuReading) bool {
 	}
 	first := (*m)[0]
 	scale := float64(max(r.at.Sub(first.at), busyWindow)) / float64(busyWindow)
-	for pid, runnable := range r.runnable { // order: only a yes or no comes out
+	for pid, runnable := range r.runnable {
 		if float64(runnable-first.runnable[pid]) >= scale*float64(busyRunnable) {
 			return true
 		}

@@ -29,7 +29,9 @@ func readSockets(pid int, parked bool) (*sockets, error) {
 	}
 	for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
 		request := make([]byte, 56) // struct inet_diag_req_v2 of linux/inet_diag.h
-		request[0], request[1], request[2] = family, unix.IPPROTO_TCP, 1<<(inetDiagInfo-1)
+		request[0] = family
+		request[1] = unix.IPPROTO_TCP
+		request[2] = 1 << (inetDiagInfo - 1)
 		binary.NativeEndian.PutUint32(request[4:], states)
 		if err := dump(fd, request, out.addTCP); err != nil {
 			return nil, fmt.Errorf("cannot list TCP sockets (is the kernel module tcp_diag available?): %w", err)
@@ -142,7 +144,9 @@ func (s *sockets) addTCP(b []byte) {
 	case unix.BPF_TCP_ESTABLISHED:
 		t.state = tcpOpen
 	case unix.BPF_TCP_CLOSE_WAIT: // The FIN counts as a byte.
-		t.state, t.received, t.unread = tcpPeerClosed, t.received-1, max(t.unread-1, 0)
+		t.state = tcpPeerClosed
+		t.received = t.received - 1
+		t.unread = max(t.unread-1, 0)
 	}
 	s.tcp = append(s.tcp, t)
 }

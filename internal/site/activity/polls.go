@@ -11,14 +11,14 @@ const (
 	browserSize = 400 // bytes; the headers of a browser have more
 
 	sameMoment    = 300 * time.Millisecond // within which requests are one burst
-	jitter        = runningEvery + 200*time.Millisecond
+	jitter        = runningInterval + 200*time.Millisecond
 	longestPeriod = 6 * time.Minute  // JupyterLab backs off to five
 	quickRepeat   = 10 * time.Second // the shortest elastic.idle_after
 	maxSeries     = 256
 )
 
-// series is the requests of one size to one port. Size 0 stands for all new connections to the port: a running program
-// closes most of them before they are measured.
+// series is the history of requests of one size to one port. Size 0 stands for all new connections to the port,
+// because a running program closes most of them before their size can be sampled.
 type series struct {
 	Port    uint16          `json:"port"`
 	Size    int             `json:"size"`
@@ -49,16 +49,17 @@ func (s *series) add(now time.Time) {
 		keep = 4
 	}
 	s.Gaps = append(s.Gaps, gap)
-	s.Gaps, s.Last = s.Gaps[max(0, len(s.Gaps)-keep):], now
+	s.Gaps = s.Gaps[max(0, len(s.Gaps)-keep):]
+	s.Last = now
 }
 
-// polls tells polling from use: a poll is a request of the same size to the same port at regular intervals. That holds
-// for any protocol, also under TLS.
+// polls distinguishes polling from real use. A poll is a request of the same size to the same port at regular
+// intervals, which works for any protocol, including TLS.
 type polls []*series
 
 func (p polls) find(port uint16, size int) *series {
 	tolerance := sameSize
-	if size >= browserSize { // A tab's polls differ by as little. Taken for one, they would have a period that is too short.
+	if size >= browserSize { // A tab's different polls have nearly the same size. Merging them would underestimate the period.
 		tolerance = 0
 	}
 	for _, s := range p {
@@ -71,7 +72,8 @@ func (p polls) find(port uint16, size int) *series {
 
 func distance(a, b int) int { return max(a-b, b-a) }
 
-// record learns from a request. One that wakes the program again at once is from a user who has parked it again.
+// record adds a request to its series. Wakes in quick succession do not establish a period, because they mean that
+// a user parks the program by hand in between.
 func (p *polls) record(now time.Time, r request, wakes bool) {
 	add := func(size int) {
 		switch s := p.find(r.port, size); {
@@ -107,7 +109,7 @@ func (p polls) polled(now time.Time, port uint16, match func(size int) bool) boo
 	})
 }
 
-// isPoll reports whether a request looks like a known poll.
+// isPoll reports whether a request matches a known poll.
 func (p polls) isPoll(now time.Time, r request) bool {
 	if r.size == 0 {
 		return p.find(r.port, 0).periodic(now)
@@ -123,18 +125,20 @@ func (p polls) fromTab(now time.Time, r request) bool {
 	return p.polled(now, r.port, func(size int) bool { return size >= browserSize && (r.size == 0 || r.bytes >= size*3/4) })
 }
 
-// isUse reports whether a request to a running program shows that a user is there. In doubt it does not: one mistake in
-// each idle period would keep the GPU for good.
+// isUse reports whether a request to a running program shows that a user is present. It errs towards false,
+// because one false positive in each idle period would prevent parking forever.
 func (p polls) isUse(now time.Time, r request) bool {
 	tabOpen := p.polled(now, r.port, func(size int) bool { return size >= browserSize })
 	tiny := !r.first && r.size <= pingSize
 	return !tabOpen && !tiny && !p.isPoll(now, r) && !(r.first && p.find(r.port, 0).periodic(now))
 }
 
-// adopt takes a request to a parked program for one of the port's periodic connections, whose sizes were unknown while
-// it ran, and reports whether it did. Those are the connections of the first period, and any whose size comes again.
+// adopt classifies a request to a parked program as one of the port's periodic connections, whose sizes could not
+// be sampled while it ran, and reports whether it did. It accepts every connection during the first period after
+// parking, and later only sizes that it has seen before.
 func (p *polls) adopt(now, parkedAt time.Time, r request) bool {
-	connections, s := p.find(r.port, 0), p.find(r.port, r.size)
+	connections := p.find(r.port, 0)
+	s := p.find(r.port, r.size)
 	if !r.first || !connections.periodic(now) || s == nil && now.Sub(parkedAt) > connections.Period+jitter {
 		return false
 	}
@@ -146,7 +150,8 @@ func (p *polls) adopt(now, parkedAt time.Time, r request) bool {
 	return true
 }
 
-// postpone lets time pass without any poll being missed: a client sends no more while its last is unanswered.
+// postpone shifts all series by d, so that no poll counts as missed. A client stops polling while its last poll is
+// unanswered.
 func (p polls) postpone(d time.Duration) {
 	for _, s := range p {
 		s.Last = s.Last.Add(d)

@@ -6,17 +6,17 @@ import (
 	"time"
 )
 
-// bench is a program that listens on port 8888 and answers at once, with its kernel counters.
-type bench struct {
+// simulation is a program that listens on port 8888 and answers at once, with its kernel counters.
+type simulation struct {
 	program
 	now  time.Time
 	open map[uint16]*tcpSocket
 }
 
-func newBench() *bench {
-	b := &bench{now: time.Unix(1e9, 0), open: map[uint16]*tcpSocket{}}
+func newSimulation() *simulation {
+	b := &simulation{now: time.Unix(1e9, 0), open: map[uint16]*tcpSocket{}}
 	b.holders = map[uint32][]int{1: {-1}}
-	b.look()
+	b.tick()
 	return b
 }
 
@@ -25,7 +25,7 @@ func address(port uint16) netip.AddrPort {
 }
 
 // receive lets a request arrive from a port, one segment for each size.
-func (b *bench) receive(from uint16, sizes ...int64) *tcpSocket {
+func (b *simulation) receive(from uint16, sizes ...int64) *tcpSocket {
 	s := b.open[from]
 	if s == nil {
 		s = &tcpSocket{local: address(8888), remote: address(from), state: tcpOpen}
@@ -40,8 +40,8 @@ func (b *bench) receive(from uint16, sizes ...int64) *tcpSocket {
 	return s
 }
 
-// look lets a second pass. It reports whether a running program is in use, or a parked one must be woken.
-func (b *bench) look() bool {
+// tick advances by a second. It reports whether a running program is in use, or a parked one must be woken.
+func (b *simulation) tick() bool {
 	b.now = b.now.Add(time.Second)
 	s := &sockets{tcp: []tcpSocket{{local: address(8888), state: tcpListening, inode: 1}}}
 	for _, c := range b.open {
@@ -50,18 +50,18 @@ func (b *bench) look() bool {
 	if b.parkedAt.IsZero() {
 		return b.inUse(b.now, s)
 	}
-	b.waiting = ""
-	b.arrivals(b.now, s)
-	return b.waiting != ""
+	b.wakeReason = ""
+	b.sampleParked(b.now, s)
+	return b.wakeReason != ""
 }
 
-func (b *bench) lookTwice() bool {
-	first := b.look()
-	return b.look() || first
+func (b *simulation) tickTwice() bool {
+	first := b.tick()
+	return b.tick() || first
 }
 
 // jupyterLab plays one second of the idle tab in DESIGN.md.
-func (b *bench) jupyterLab(second int) {
+func (b *simulation) jupyterLab(second int) {
 	if sizes := map[int][]int64{0: {1138}, 1: {1143}, 5: {1154}, 6: {1209, 1794}, 8: {1136}, 9: {1137}}[second%10]; sizes != nil {
 		b.receive(40000, sizes...)
 	}
@@ -79,34 +79,34 @@ func (b *bench) jupyterLab(second int) {
 
 func TestIdleTab(t *testing.T) {
 	for _, parkAt := range []int{36, 50, 1800} {
-		b := newBench()
+		b := newSimulation()
 		b.receive(40002, 1099) // the WebSocket
 		for second := range 3600 {
 			if second == parkAt {
 				b.parkedAt = b.now
 			}
 			b.jupyterLab(second)
-			if b.look() && second >= 35 {
+			if b.tick() && second >= 35 {
 				t.Fatalf("parked after %d s: the tab counts as use after %d s", parkAt, second)
 			}
 		}
-		if b.receive(40000, 1138).segments++; b.look() {
+		if b.receive(40000, 1138).segments++; b.tick() {
 			t.Errorf("parked after %d s: a poll that was retransmitted wakes it", parkAt)
 		}
-		if b.receive(40002, 520); !b.look() {
+		if b.receive(40002, 520); !b.tick() {
 			t.Errorf("parked after %d s: a cell does not wake it", parkAt)
 		}
 	}
 }
 
-// TestTabIsLearnedBeforeParking: however soon an idle task is parked, its tab does not wake it.
+// However soon an idle task is parked, its tab does not wake it.
 func TestTabIsLearnedBeforeParking(t *testing.T) {
 	for start := range 61 {
-		b, unused := newBench(), 0
+		b, unused := newSimulation(), 0
 		b.receive(40002, 1099)
 		for second := start; second < start+300; second++ {
 			b.jupyterLab(second)
-			used := b.look()
+			used := b.tick()
 			if used && !b.parkedAt.IsZero() {
 				t.Fatalf("watched from second %d: woken in second %d", start, second)
 			}
@@ -124,85 +124,85 @@ func TestTabIsLearnedBeforeParking(t *testing.T) {
 }
 
 func TestPollsOnClosedConnections(t *testing.T) {
-	b := newBench()
+	b := newSimulation()
 	for i := range uint16(20) {
 		b.receive(40000 + i).state = tcpClosed
-		if used := b.look(); used != (i < 3) {
+		if used := b.tick(); used != (i < 3) {
 			t.Errorf("poll %d: use is %t", i, used)
 		}
-		b.look()
+		b.tick()
 	}
 	b.parkedAt = b.now
 	for i := range uint16(20) {
-		if b.receive(41000+i, 95+int64(i%3)*4); b.lookTwice() {
+		if b.receive(41000+i, 95+int64(i%3)*4); b.tickTwice() {
 			t.Errorf("poll %d wakes it", i)
 		}
 	}
-	if b.receive(42000, 160); !b.look() {
+	if b.receive(42000, 160); !b.tick() {
 		t.Error("another request does not wake it")
 	}
 }
 
-func TestUserIsNoPoll(t *testing.T) {
-	b := newBench()
+func TestIrregularRequestsAreNotPolls(t *testing.T) {
+	b := newSimulation()
 	for _, pause := range []int{3, 20, 8, 45, 12, 30} {
-		if b.receive(40000, 600); !b.look() {
+		if b.receive(40000, 600); !b.tick() {
 			t.Errorf("the same request at irregular times is no use, before a pause of %d s", pause)
 		}
 		for range pause {
-			b.look()
+			b.tick()
 		}
 	}
-	b = newBench()
+	b = newSimulation()
 	b.parkedAt = b.now
 	for i := range uint16(10) {
-		if b.receive(41000+i, 70); !b.look() {
+		if b.receive(41000+i, 70); !b.tick() {
 			t.Errorf("request %d of a user who parks the task after each does not wake it", i)
 		}
 	}
 }
 
 func TestPollsExpire(t *testing.T) {
-	b := newBench()
+	b := newSimulation()
 	for range 5 {
 		b.receive(40000, 90)
-		b.look()
+		b.tick()
 	}
 	b.parkedAt, b.now = b.now, b.now.Add(time.Minute)
-	if b.receive(40000, 90); !b.look() {
+	if b.receive(40000, 90); !b.tick() {
 		t.Error("a request of the size of a poll that has stopped does not wake it")
 	}
 }
 
 func TestUnansweredRequestIsUse(t *testing.T) {
-	b := newBench()
+	b := newSimulation()
 	cell := b.receive(40000, 300)
 	cell.sent = 0
-	b.look()
-	if b.now = b.now.Add(10 * time.Minute); !b.look() {
+	b.tick()
+	if b.now = b.now.Add(10 * time.Minute); !b.tick() {
 		t.Error("a cell that still runs is no use")
 	}
-	if cell.sent = 200; b.look() {
+	if cell.sent = 200; b.tick() {
 		t.Error("a cell that was answered is still use")
 	}
 }
 
-func TestWhatWakes(t *testing.T) {
+func TestWakeConditions(t *testing.T) {
 	for name, c := range map[string]struct {
-		happen func(*bench)
+		happen func(*simulation)
 		wakes  bool
 	}{
-		"a client that waits for a greeting":    {func(b *bench) { b.receive(40001) }, true},
-		"a short line":                          {func(b *bench) { b.receive(40000, 3) }, true},
-		"a client that leaves":                  {func(b *bench) { b.receive(40000, 8).state = tcpPeerClosed }, false},
-		"a ping and its pong between two looks": {func(b *bench) { b.receive(40000, 6).sent += 2 }, false},
-		"another program's port":                {func(b *bench) { b.receive(40001, 80).local = address(9999) }, false},
+		"a client that waits for a greeting":    {func(b *simulation) { b.receive(40001) }, true},
+		"a short line":                          {func(b *simulation) { b.receive(40000, 3) }, true},
+		"a client that leaves":                  {func(b *simulation) { b.receive(40000, 8).state = tcpPeerClosed }, false},
+		"a ping and its pong between two looks": {func(b *simulation) { b.receive(40000, 6).sent += 2 }, false},
+		"another program's port":                {func(b *simulation) { b.receive(40001, 80).local = address(9999) }, false},
 	} {
-		b := newBench()
+		b := newSimulation()
 		b.receive(40000, 80)
-		b.look()
+		b.tick()
 		b.parkedAt = b.now
-		if c.happen(b); b.lookTwice() != c.wakes {
+		if c.happen(b); b.tickTwice() != c.wakes {
 			t.Errorf("%s: wakes is %t", name, !c.wakes)
 		}
 	}

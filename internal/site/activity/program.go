@@ -18,35 +18,35 @@ import (
 )
 
 const (
-	longestRequest = 30 * time.Minute // for which an unanswered request counts as use; some messages get no answer
-	tabPeriod      = 12 * time.Second // for which a browser's request counts as use, so that its polls are learned before it is parked
-	thawedEvery    = 50 * time.Millisecond
-	thawedLinger   = 150 * time.Millisecond // of quiet, after which a thawed process has finished
-	blockedAfter   = 2 * time.Second        // of quiet, after which a thawed process that owes an answer needs its GPU
+	longestRequest = 30 * time.Minute // how long an unanswered request counts as use; some never get an answer
+	tabPeriod      = 12 * time.Second // how long a browser request counts as use, to learn its polls before parking
+	thawedInterval = 50 * time.Millisecond
+	thawedLinger   = 150 * time.Millisecond // a thawed process that is quiet for this long has finished
+	blockedAfter   = 2 * time.Second        // one that is quiet for this long with a request pending is blocked on its GPU
 )
 
 // program is the state of one watched program.
 type program struct {
 	Target
-	moving atomic.Bool // it is being suspended, resumed or stopped, and must be left alone
+	paused atomic.Bool // it is being suspended, resumed or stopped, and must be left alone
 	remote atomic.Bool // it does not run on this machine
 
-	mu       sync.Mutex // held during a look, and while processes are thawed
-	root     int
-	file     string
-	pids     []int
-	holders  map[uint32][]int
-	traffic  traffic
-	polls    polls
-	cpu      cpuMeter
-	typed    time.Time
-	browsed  time.Time     // when a browser last sent what is not known to be a poll
-	inputs   map[input]int // what waited at each at the last look
-	looked   time.Time     // zero before the first look
-	parkedAt time.Time     // zero while it runs
-	waiting  string        // what waits for it to be woken
-	reported time.Time     // when that was last reported
-	failed   bool          // its sockets could not be read, which has been logged
+	mu             sync.Mutex // held during a sample, and while processes are thawed
+	root           int
+	file           string
+	pids           []int
+	holders        map[uint32][]int
+	traffic        traffic
+	polls          polls
+	cpu            cpuMeter
+	lastKeystroke  time.Time
+	lastBrowserUse time.Time     // time of the last browser request that was not a known poll
+	inputs         map[input]int // queue lengths at the last sample
+	sampledAt      time.Time     // zero before the first sample
+	parkedAt       time.Time     // zero while it runs
+	wakeReason     string        // describes the request for which it must be woken
+	reportedAt     time.Time     // when wakeReason was last reported
+	warned         bool          // its sockets could not be read, which has been logged
 }
 
 // input is a Unix socket, or the standard input of a process.
@@ -71,69 +71,76 @@ func (p *program) scan() bool {
 	return len(p.pids) > 0
 }
 
-// forget drops all that was learned. A request that keeps the GPU busy is no poll, however regular it is.
-func (p *program) forget() {
-	p.traffic, p.polls, p.cpu, p.looked = traffic{}, nil, nil, time.Time{}
+// reset discards the learned polls. A request that keeps the GPU busy is not a poll, however regular it is.
+func (p *program) reset() {
+	p.traffic = traffic{}
+	p.polls = nil
+	p.cpu = nil
+	p.sampledAt = time.Time{}
 }
 
-// inUse looks at a running program, and reports whether it was used since the last look.
+// inUse samples a running program, and reports whether it was used since the last sample.
 func (p *program) inUse(now time.Time, s *sockets) bool {
-	used, first := p.cpu.computes(now, p.pids), p.looked.IsZero()
-	p.looked = now
+	used := p.cpu.busy(now, p.pids)
+	first := p.sampledAt.IsZero()
+	p.sampledAt = now
 	for _, pid := range p.pids {
-		if at := lastKeystroke(pid); at.After(p.typed) {
-			p.typed, used = at, true
+		if at := lastKeystroke(pid); at.After(p.lastKeystroke) {
+			p.lastKeystroke = at
+			used = true
 		}
 	}
 	for _, r := range p.traffic.update(now, s.tcp, p.holders, false) {
 		use := !first && p.polls.isUse(now, r)
 		if !use {
-			r.on.unanswered = time.Time{}
+			r.conn.unanswered = time.Time{}
 		}
 		if use && r.size >= browserSize {
-			p.browsed = now
+			p.lastBrowserUse = now
 		}
 		used = used || use
 		p.polls.record(now, r, false)
 	}
-	return !first && used || now.Sub(p.browsed) < tabPeriod || p.traffic.unansweredSince(now.Add(-longestRequest))
+	return !first && used || now.Sub(p.lastBrowserUse) < tabPeriod || p.traffic.unansweredSince(now.Add(-longestRequest))
 }
 
-// arrivals looks at a parked program. It returns the processes that have polls to answer, or sets p.waiting.
-func (p *program) arrivals(now time.Time, s *sockets) (polled []int) {
-	p.looked = now
+// sampleParked returns the processes of a parked program that have polls to answer. Any other request sets
+// p.wakeReason.
+func (p *program) sampleParked(now time.Time, s *sockets) (polled []int) {
+	p.sampledAt = now
 	for _, r := range p.traffic.update(now, s.tcp, p.holders, true) {
 		background := p.polls.isPoll(now, r) || p.polls.adopt(now, p.parkedAt, r) ||
 			p.polls.fromTab(now, r) && !slices.ContainsFunc(r.holders, usesCUDA)
 		p.polls.record(now, r, !background)
 		if !background {
-			p.waiting = fmt.Sprintf("a request to port %d", r.port)
+			p.wakeReason = fmt.Sprintf("a request to port %d", r.port)
 			continue
 		}
 		polled = append(polled, r.holders...)
 		if r.pending && !r.pong && r.size < requestSize && slices.ContainsFunc(r.holders, usesCUDA) { // However short, it may block.
-			r.on.unanswered = now
+			r.conn.unanswered = now
 		}
 	}
-	if what := p.newInput(s); what != "" {
-		p.waiting = what
+	if reason := p.newInput(s); reason != "" {
+		p.wakeReason = reason
 	}
 	return polled
 }
 
 func usesCUDA(pid int) bool { return proc.Maps(pid, "/libcuda.so") }
 
-// newInput says what has arrived since the last look, other than by TCP; "" if nothing has.
-func (p *program) newInput(s *sockets) (what string) {
+// newInput describes input on a Unix socket or standard input since the last sample. It returns "" if there is
+// none.
+func (p *program) newInput(s *sockets) (reason string) {
 	before := p.inputs
 	p.inputs = map[input]int{}
 	note := func(in input, n int, name string) {
 		p.inputs[in] = n
 		if n > before[in] {
-			what = name
+			reason = name
 		}
 	}
-	for inode, pids := range p.holders { // order: any reason will do
+	for inode, pids := range p.holders {
 		if n := s.unix[inode]; n > 0 && proc.Stopped(pids[0]) {
 			note(input{inode: inode}, n, "a request to a Unix socket")
 		}
@@ -143,27 +150,27 @@ func (p *program) newInput(s *sockets) (what string) {
 			note(input{pid: pid}, n, "input")
 		}
 	}
-	return what
+	return reason
 }
 
-// answerPolls thaws the processes that were polled until they have answered, and freezes them again. The GPUs stay
-// lent, and CUDA calls block meanwhile. If a poll turns out to be work, it sets p.waiting.
+// answerPolls thaws the polled processes until they have answered, and freezes them again. The GPUs stay lent, so
+// CUDA calls block. If a poll turns out to be real work, it sets p.wakeReason.
 func (p *program) answerPolls(ctx context.Context, polled []int) {
 	defer p.freeze(ctx)
-	began := p.looked
+	began := p.sampledAt
 	quietSince := began
 	frozen := map[int]bool{}
 	for _, pid := range p.pids {
 		frozen[pid] = true
 	}
 	var cpu cpuMeter
-	cpu.computes(began, p.pids)
-	for p.waiting == "" && !p.moving.Load() && ctx.Err() == nil {
+	cpu.busy(began, p.pids)
+	for p.wakeReason == "" && !p.paused.Load() && ctx.Err() == nil {
 		for _, pid := range polled {
 			delete(frozen, pid)
 		}
 		proc.Signal(syscall.SIGCONT, polled...)
-		time.Sleep(thawedEvery)
+		time.Sleep(thawedInterval)
 		if !p.scan() {
 			return
 		}
@@ -172,49 +179,52 @@ func (p *program) answerPolls(ctx context.Context, polled []int) {
 			return
 		}
 		now := time.Now()
-		polled = p.arrivals(now, s)
+		polled = p.sampleParked(now, s)
 		if len(polled) > 0 || slices.ContainsFunc(p.pids, func(pid int) bool { return !frozen[pid] && proc.Working(pid) }) {
 			quietSince = now
 		}
 		switch quiet := now.Sub(quietSince); {
-		case cpu.computes(now, p.pids):
-			p.waiting = "a request that keeps its CPU busy"
+		case cpu.busy(now, p.pids):
+			p.wakeReason = "a request that keeps its CPU busy"
 		case quiet >= thawedLinger && !p.traffic.unansweredSince(began):
 			return
 		case quiet >= blockedAfter:
-			p.waiting = "a request that it cannot answer without its GPUs"
+			p.wakeReason = "a request that it cannot answer without its GPUs"
 		}
 	}
 }
 
-// freeze stops whatever runs of a parked program. If that fails, the program must get its GPUs back.
+// freeze stops the thawed processes of a parked program. If that fails, the program must be woken.
 func (p *program) freeze(ctx context.Context) {
 	all := freeze.Processes{List: func() []int { return proc.Descendants(p.root) }}
 	if err := all.Stop(context.WithoutCancel(ctx)); err != nil && !errors.Is(err, freeze.ErrNone) {
-		p.waiting = "a process that cannot be suspended"
+		p.wakeReason = "a process that cannot be suspended"
 	}
 	p.scan()
 }
 
-// resumed notes that the program runs.
-func (p *program) resumed() {
+// markRunning clears the state of a parked program.
+func (p *program) markRunning() {
 	if p.locate() {
 		os.Remove(p.file) //nolint:errcheck // there is none if it was not parked
 	}
-	if p.waiting != "" {
-		p.polls.postpone(time.Since(p.looked))
+	if p.wakeReason != "" {
+		p.polls.postpone(time.Since(p.sampledAt))
 	}
-	p.parkedAt, p.waiting, p.reported, p.cpu = time.Time{}, "", time.Time{}, nil
+	p.parkedAt = time.Time{}
+	p.wakeReason = ""
+	p.reportedAt = time.Time{}
+	p.cpu = nil
 }
 
-// saved is the content of a program's file, which exists while the program is parked.
-type saved struct {
+// parkedState is the content of a program's state file, which exists while the program is parked.
+type parkedState struct {
 	At    time.Time `json:"at"`
 	Polls polls     `json:"polls"`
 }
 
 func (p *program) save() error {
-	b, err := json.Marshal(saved{p.parkedAt, p.polls})
+	b, err := json.Marshal(parkedState{p.parkedAt, p.polls})
 	if err != nil {
 		return err
 	}
@@ -229,7 +239,7 @@ func (p *program) restore(ctx context.Context, now time.Time) {
 	if !p.scan() || errors.Is(err, fs.ErrNotExist) && slices.ContainsFunc(p.pids, running) {
 		return
 	}
-	var s saved
+	var s parkedState
 	if json.Unmarshal(b, &s) == nil && !slices.Contains(s.Polls, nil) { // Otherwise the polls are learned again.
 		p.polls = s.Polls
 		p.polls.postpone(now.Sub(s.At))
@@ -237,6 +247,6 @@ func (p *program) restore(ctx context.Context, now time.Time) {
 	p.parkedAt = now
 	p.freeze(ctx)
 	if s, err := readSockets(p.root, true); err == nil {
-		p.traffic.skipRead(now, s.tcp, p.holders)
+		p.traffic.resetToUnread(now, s.tcp, p.holders)
 	}
 }

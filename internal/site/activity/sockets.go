@@ -14,20 +14,20 @@ const (
 	tcpClosed              // closed at this end, and still remembered by the kernel
 )
 
-// tcpSocket is what the kernel reports of a TCP socket. Closed ones have no counters.
+// tcpSocket is the kernel's view of a TCP socket. Closed sockets have no counters.
 type tcpSocket struct {
 	local, remote netip.AddrPort
 	state         tcpState
 	inode         uint32 // 0 until it is accepted
 	received      int64  // bytes, including the unread ones
 	unread        int64
-	segments      int64 // that carried the received bytes
+	segments      int64 // data segments received
 	sent          int64 // bytes
 }
 
-// sockets are those of one network namespace at one moment.
+// sockets is a snapshot of the sockets in one network namespace.
 type sockets struct {
 	at   time.Time
 	tcp  []tcpSocket
-	unix map[uint32]int // by inode: the bytes, or for a listener the connections, that wait at a socket with a name
+	unix map[uint32]int // receive queues of named Unix sockets, by inode: bytes, or a listener's connections
 }

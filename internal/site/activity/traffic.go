@@ -10,26 +10,26 @@ import (
 const (
 	pingSize    = 16               // bytes; a WebSocket ping or a ZeroMQ heartbeat has no more
 	requestSize = 60               // bytes; a shorter message on an open connection may be a keepalive that gets no answer
-	silentFor   = time.Second      // after which a client that sends nothing is taken to wait for a greeting
-	timeWait    = 70 * time.Second // for which a connection is remembered: longer than the kernel does
+	silentFor   = time.Second      // a client that is silent for this long is assumed to wait for a greeting
+	timeWait    = 70 * time.Second // how long a closed connection is tracked; longer than the kernel's TIME_WAIT
 )
 
-// request is what arrived on one connection between two looks.
+// request is the data that arrived on one connection between two samples.
 type request struct {
 	port    uint16
 	size    int   // bytes per segment, so that two polls on one connection have the size of one; 0 = none or unknown
-	bytes   int   // in all
-	first   bool  // of its connection
+	bytes   int   // total size
+	first   bool  // the first request on its connection
 	pong    bool  // the answer to a ping that the program sent
 	pending bool  // nothing was sent in return yet
 	holders []int // the processes that can read it
-	on      *connection
+	conn    *connection
 }
 
-// connection is one that a client made to the program.
+// connection tracks an inbound TCP connection.
 type connection struct {
 	began, seen              time.Time
-	received, segments, sent int64 // as far as they were counted
+	received, segments, sent int64 // counter values that were already turned into requests
 	counted, closed, pinged  bool
 	unanswered               time.Time // when the request arrived that the program has not answered; zero if there is none
 }
@@ -41,36 +41,43 @@ type traffic struct {
 	connections map[endpoints]*connection
 }
 
-// update returns the requests since the last call. holders are the program's sockets. Unread data counts only for a
-// parked program, so that what a running one has not read yet still wakes it if it is parked next.
+// update returns the requests since the last call. holders maps the program's socket inodes to pids. Unread data
+// is counted only for a parked program, so that data which arrives just before parking still wakes it.
 func (t *traffic) update(now time.Time, all []tcpSocket, holders map[uint32][]int, parked bool) (out []request) {
 	if t.connections == nil {
 		t.connections = map[endpoints]*connection{}
 	}
-	for key, s := range inbound(all, holders) { // order: requests of one look are simultaneous
+	for key, s := range inbound(all, holders) {
 		c := t.connections[key]
 		if c == nil || s.state != tcpClosed && s.received < c.received || s.state == tcpOpen && c.closed {
 			c = &connection{began: now}
 			t.connections[key] = c
 		}
 		if r, arrived := c.update(now, s.tcpSocket, parked); arrived {
-			r.port, r.holders, r.on = key.local.Port(), s.holders, c
+			r.port = key.local.Port()
+			r.holders = s.holders
+			r.conn = c
 			out = append(out, r)
 		}
 	}
-	for _, c := range t.connections { // order: of no matter
+	for _, c := range t.connections {
 		if !c.seen.Equal(now) {
-			c.closed, c.unanswered = true, time.Time{}
+			c.closed = true
+			c.unanswered = time.Time{}
 		}
 	}
 	maps.DeleteFunc(t.connections, func(_ endpoints, c *connection) bool { return now.Sub(c.seen) > timeWait })
 	return out
 }
 
+// update advances the connection's counters, and returns the request that has arrived since the last sample, if any.
 func (c *connection) update(now time.Time, s tcpSocket, parked bool) (r request, arrived bool) {
-	c.seen, r.first = now, !c.counted
+	c.seen = now
+	r.first = !c.counted
 	if s.state == tcpClosed {
-		c.counted, c.closed, c.unanswered = true, true, time.Time{}
+		c.counted = true
+		c.closed = true
+		c.unanswered = time.Time{}
 		return r, r.first
 	}
 	in, out := s.received-c.received, s.sent-c.sent
@@ -88,20 +95,24 @@ func (c *connection) update(now time.Time, s tcpSocket, parked bool) (r request,
 		c.counted = c.counted || arrived
 		return r, arrived
 	}
-	r.bytes, r.size = int(in), int(in/max(s.segments-c.segments, 1))
+	r.bytes = int(in)
+	r.size = int(in / max(s.segments-c.segments, 1))
 	r.pong = in <= pingSize && (c.pinged || out > 0)
-	c.received, c.segments, c.counted, c.pinged = s.received, s.segments, true, false
+	c.received = s.received
+	c.segments = s.segments
+	c.counted = true
+	c.pinged = false
 	r.pending = out == 0 || s.unread > 0
 	if r.pending && (r.first || in >= requestSize) {
 		c.unanswered = now
 	}
-	farewell := s.state == tcpPeerClosed && !r.first && in <= pingSize // such as the close frame of a WebSocket
-	return r, !farewell
+	closing := s.state == tcpPeerClosed && !r.first && in <= pingSize // such as the close frame of a WebSocket
+	return r, !closing
 }
 
 // unansweredSince reports whether a request that arrived at that time or later still waits for its answer.
 func (t *traffic) unansweredSince(since time.Time) bool {
-	for _, c := range t.connections { // order: only a yes or no comes out
+	for _, c := range t.connections {
 		if !c.unanswered.Before(since) {
 			return true
 		}
@@ -132,7 +143,8 @@ func inbound(all []tcpSocket, holders map[uint32][]int) map[endpoints]heldSocket
 	}
 	found := map[endpoints]heldSocket{}
 	for _, s := range all {
-		key, pids := endpoints{s.local, s.remote}, acceptors(s.local)
+		key := endpoints{s.local, s.remote}
+		pids := acceptors(s.local)
 		switch {
 		case s.state == tcpListening:
 		case pids != nil && holders[s.inode] != nil:
@@ -150,10 +162,10 @@ func inbound(all []tcpSocket, holders map[uint32][]int) map[endpoints]heldSocket
 	return found
 }
 
-// skipRead starts counting for a program that is parked already: only what it has not read is new.
-func (t *traffic) skipRead(now time.Time, all []tcpSocket, holders map[uint32][]int) {
+// resetToUnread sets the baseline for a program that is already parked, so that only unread data counts as new.
+func (t *traffic) resetToUnread(now time.Time, all []tcpSocket, holders map[uint32][]int) {
 	t.connections = map[endpoints]*connection{}
-	for key, s := range inbound(all, holders) { // order: of no matter
+	for key, s := range inbound(all, holders) {
 		if s.inode != 0 {
 			t.connections[key] = &connection{seen: now, counted: true, received: s.received - s.unread, segments: s.segments, sent: s.sent}
 		}

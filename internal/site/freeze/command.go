@@ -28,7 +28,7 @@ const (
 	endingWait   = 3 * time.Second  // for the rollback of a task that is being stopped
 )
 
-func (p Processes) act(ctx context.Context, pid int, action string, more ...string) error {
+func (p Processes) runAction(ctx context.Context, pid int, action string, more ...string) error {
 	deadline := callDeadline
 	if action == protocol.Checkpoint || action == protocol.Restore {
 		deadline = copyDeadline
@@ -54,7 +54,9 @@ func (p Processes) run(ctx context.Context, deadline time.Duration, args ...stri
 	}
 	cmd := exec.Command(p.Checkpoint[0], slices.Concat(p.Checkpoint[1:], args)...) //nolint:noctx // await ends it
 	var out bytes.Buffer
-	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = &out, &out, time.Second
+	cmd.Stdout = &out
+	cmd.Stderr = &out
+	cmd.WaitDelay = time.Second
 	name := p.Checkpoint[0] + " " + strings.Join(args, " ")
 	err := context.Cause(ctx)
 	if err == nil {
@@ -67,12 +69,12 @@ func (p Processes) run(ctx context.Context, deadline time.Duration, args ...stri
 	if !exited {
 		return "", fmt.Errorf("%s: %w", name, err)
 	}
-	said := strings.TrimSpace(strings.ToValidUTF8(out.String(), "?"))
+	output := strings.TrimSpace(strings.ToValidUTF8(out.String(), "?"))
 	if err != nil {
-		said, _, _ = strings.Cut(said, "\n\n") // a crash goes on with its stacks
-		return "", fmt.Errorf("%s: %w: %s", name, err, said)
+		output, _, _ = strings.Cut(output, "\n\n") // Omit the stack traces of a crash.
+		return "", fmt.Errorf("%s: %w: %s", name, err, output)
 	}
-	return said, nil
+	return output, nil
 }
 
 // await waits for a command, or kills it. It does not wait for a killed command, which may be stuck in
@@ -80,19 +82,20 @@ func (p Processes) run(ctx context.Context, deadline time.Duration, args ...stri
 func await(ctx context.Context, cmd *exec.Cmd, deadline time.Duration) (exited bool, err error) {
 	done := make(chan error, 1)
 	go func() { done <- cmd.Wait() }()
-	late := time.After(deadline)
+	timeout := time.After(deadline)
 	cancelled := ctx.Done()
 	var shutdown <-chan time.Time
 	for err == nil {
 		select {
 		case err := <-done:
 			return true, err
-		case <-late:
+		case <-timeout:
 			err = fmt.Errorf("the GPU driver did not answer within %s", deadline)
 		case <-shutdown:
 			err = context.Cause(ctx)
 		case <-cancelled:
-			cancelled, shutdown = nil, time.After(shutdownWait)
+			cancelled = nil
+			shutdown = time.After(shutdownWait)
 			if errors.Is(context.Cause(ctx), ErrEnding) {
 				err = ErrEnding
 			}

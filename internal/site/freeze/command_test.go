@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// TestHungDriver: a checkpoint command that never returns is given up at its deadline, and at once if the
+// A checkpoint command that never returns is given up at its deadline, and at once if the
 // task is being stopped.
 func TestHungDriver(t *testing.T) {
 	started := filepath.Join(t.TempDir(), "started")

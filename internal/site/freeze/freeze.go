@@ -1,5 +1,5 @@
-// Package freeze stops processes where they are, and lets them go on later: those of a task that is parked, or of an
-// engine that sleeps. It costs what they are, and the copying of the GPU memory that they hold.
+// Package freeze suspends and resumes the processes of a parked task or a sleeping inference engine. Its cost is
+// dominated by copying their GPU memory to host memory and back.
 package freeze
 
 import (
@@ -13,26 +13,25 @@ import (
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
-// Processes are frozen together.
+// Processes is a set of processes that are frozen and thawed together.
 type Processes struct {
-	List func() []int // those that live now, parents before their children
+	List func() []int // returns the live pids, parents before their children
 
-	// Checkpoint is the command that moves what a process holds of GPUs to main memory, with the arguments of NVIDIA's
-	// cuda-checkpoint. Without one it stays where it is.
+	// Checkpoint is the command that moves a process's GPU memory to host memory. It takes the arguments of
+	// NVIDIA's cuda-checkpoint. If it is empty, the memory stays on the GPU.
 	Checkpoint []string
-	GPUs       int           // that the processes have
+	GPUs       int           // number of GPUs that the processes hold
 	Deadline   time.Duration // replaces the deadlines of the checkpoint command; for tests
 }
 
-// ErrNone says that there was nothing to freeze.
+// ErrNone means that there was no process to freeze.
 var ErrNone = errors.New("found no process to suspend: all have exited, or this system has no /proc")
 
-// ErrElsewhere says that processes cannot go on on other GPUs than they had. They are frozen still.
+// ErrElsewhere means that the processes cannot resume on different GPUs. They remain frozen.
 var ErrElsewhere = errors.New("the task can only resume on the GPUs that it was parked on")
 
-// Freeze gives every process SIGSTOP, until none runs any more. That they are stopped is the kernel's knowledge, and
-// outlives whoever did it. What each holds of GPUs is moved to main memory first: all are locked, then each is
-// checkpointed. On an error all run as before.
+// Freeze moves the GPU memory of the processes to host memory, and stops them with SIGSTOP. The kernel and the
+// driver keep that state, so it survives a restart of the caller. On an error it rolls back.
 func (p Processes) Freeze(ctx context.Context) error {
 	if err := p.checkpoint(ctx); err != nil {
 		return err
@@ -44,16 +43,17 @@ func (p Processes) Freeze(ctx context.Context) error {
 	return errors.Join(err, p.Undo(ctx))
 }
 
-// Stop is Freeze for processes that hold no GPU memory. On an error those that have stopped stay so.
+// Stop sends SIGSTOP until all processes have stopped. It does not touch GPU memory, and does not roll back.
 func (p Processes) Stop(ctx context.Context) error {
 	var err error
-	clean := 0 // looks in a row that found nobody running: a process may have forked, and ended, between two
+	quietScans := 0 // Two in a row are required, because a process may fork and exit during a scan.
 	for range 1000 {
-		running := p.stop()
-		if clean++; running > 0 {
-			clean = 0
+		running := p.sendStop()
+		quietScans++
+		if running > 0 {
+			quietScans = 0
 		}
-		if clean == 2 {
+		if quietScans == 2 {
 			if len(p.List()) == 0 {
 				return ErrNone
 			}
@@ -63,7 +63,7 @@ func (p Processes) Stop(ctx context.Context) error {
 			break
 		}
 		if running > 0 {
-			time.Sleep(time.Millisecond) // a signal takes a moment
+			time.Sleep(time.Millisecond) // Signal delivery is asynchronous.
 		}
 	}
 	return errors.Join(errors.New("some of its processes do not stop"), err)
@@ -76,35 +76,35 @@ func (p Processes) Undo(ctx context.Context) error {
 	return p.Thaw(rollback, nil, nil)
 }
 
-// stop tells every process to stop and returns how many ran still. A process that waits for its child to execute a
-// program (vfork: shells and Python start programs so) cannot stop before that has; so the child, if it was stopped
-// first, goes on for a moment.
-func (p Processes) stop() (running int) {
+// sendStop sends SIGSTOP to the running processes, and returns their number. A parent in vfork, which shells and
+// Python use, cannot stop until its child has called exec. A stopped child of such a parent is therefore continued
+// until the next call.
+func (p Processes) sendStop() (running int) {
 	all := p.List()
-	waits := map[string]bool{}
+	blocked := map[string]bool{}
 	for _, pid := range all {
 		switch st := proc.Stat(pid); {
 		case len(st) < 2 || slices.Contains([]string{"T", "t", "Z", "X"}, st[0]):
 			continue
 		case st[0] == "D":
-			waits[strconv.Itoa(pid)] = true
+			blocked[strconv.Itoa(pid)] = true
 		}
 		running++
 		proc.Signal(syscall.SIGSTOP, pid)
 	}
 	for _, pid := range all {
-		if st := proc.Stat(pid); len(st) > 1 && st[0] == "T" && waits[st[1]] {
+		if st := proc.Stat(pid); len(st) > 1 && st[0] == "T" && blocked[st[1]] {
 			proc.Signal(syscall.SIGCONT, pid)
 		}
 	}
 	return running
 }
 
-// Thaw lets all go on, the youngest first, so that no parent sees a child that is stopped. What they have of GPU memory
-// in main memory is moved back; onto the devices given, where was names others that they had.
-func (p Processes) Thaw(ctx context.Context, was, devices []string) error {
+// Thaw continues the processes, children first so that no parent sees a stopped child, and restores their GPU
+// memory. If oldDevices differs from devices, the memory moves to the corresponding new GPUs.
+func (p Processes) Thaw(ctx context.Context, oldDevices, devices []string) error {
 	all := p.List()
 	slices.Reverse(all)
 	proc.Signal(syscall.SIGCONT, all...)
-	return p.restore(ctx, deviceMap(was, devices))
+	return p.restore(ctx, deviceMap(oldDevices, devices))
 }

@@ -13,8 +13,8 @@ import (
 // gpuNone is the state of a process that does not use CUDA.
 const gpuNone = ""
 
-// checkpoint moves the GPU memory of the processes to host memory. All are locked before the first is
-// copied, so that most failures come before any copy. On an error it restores what it had moved.
+// checkpoint moves the GPU memory of the processes to host memory. All are locked before the first is copied, so
+// that most failures come before any copy. On an error it rolls back.
 func (p Processes) checkpoint(ctx context.Context) error {
 	if len(p.Checkpoint) == 0 {
 		return nil
@@ -27,11 +27,11 @@ func (p Processes) checkpoint(ctx context.Context) error {
 			len(running)+len(locked), p.GPUs)
 	}
 	for i := 0; i < len(running) && err == nil; i++ {
-		err = p.act(ctx, running[i], protocol.Lock)
+		err = p.runAction(ctx, running[i], protocol.Lock)
 	}
 	for _, pid := range slices.Concat(locked, running) {
 		if err == nil {
-			err = p.act(ctx, pid, protocol.Checkpoint)
+			err = p.runAction(ctx, pid, protocol.Checkpoint)
 		}
 	}
 	if err == nil || len(running)+len(locked) == 0 {
@@ -83,9 +83,9 @@ func (p Processes) restore(ctx context.Context, moves []string) (err error) {
 		case state == gpuNone, state == protocol.Running:
 			continue
 		case state == protocol.Checkpointed:
-			if e := p.act(ctx, pid, protocol.Restore, moves...); e != nil {
+			if e := p.runAction(ctx, pid, protocol.Restore, moves...); e != nil {
 				if now, _ := p.stateOf(ctx, pid); first && moves != nil && now == protocol.Checkpointed {
-					p.stop()
+					p.sendStop()
 					return fmt.Errorf("%w: %w", ErrElsewhere, e)
 				}
 				err = errors.Join(err, fmt.Errorf("process %d stays locked and may be unusable: %w", pid, e))
@@ -96,27 +96,27 @@ func (p Processes) restore(ctx context.Context, moves []string) (err error) {
 			continue
 		}
 		first = false
-		err = errors.Join(err, p.act(ctx, pid, protocol.Unlock))
+		err = errors.Join(err, p.runAction(ctx, pid, protocol.Unlock))
 	}
 	return err
 }
 
 // deviceMap returns the arguments that map old GPUs to new ones, or nil if they are the same.
-func deviceMap(was, devices []string) []string {
-	if len(was) != len(devices) || slices.Equal(was, devices) {
+func deviceMap(oldDevices, devices []string) []string {
+	if len(oldDevices) != len(devices) || slices.Equal(oldDevices, devices) {
 		return nil
 	}
-	pairs := make([]string, len(was))
-	for i := range was {
-		pairs[i] = was[i] + "=" + devices[i]
+	pairs := make([]string, len(oldDevices))
+	for i := range oldDevices {
+		pairs[i] = oldDevices[i] + "=" + devices[i]
 	}
 	return []string{"--device-map", strings.Join(pairs, ",")}
 }
 
-// Movable reports whether the processes could resume on other GPUs. The driver remaps only existing CUDA
-// state, so a CUDA process that starts later would use the old GPU. That leaves one case: a single process
-// that has its CUDA state already, and so is no shell, launcher or notebook server. Ask before Freeze,
-// because a stopped process does not answer the driver.
+// Movable reports whether the processes could resume on other GPUs. The driver remaps only existing CUDA state, so
+// a CUDA process that starts later would use the old GPU. The only safe case is a single process that has already
+// initialized CUDA, which rules out shells, launchers and notebook servers. Call it before Freeze, because a
+// stopped process does not answer the driver.
 func (p Processes) Movable(ctx context.Context) bool {
 	all := p.List()
 	if len(p.Checkpoint) == 0 || len(all) != 1 {

@@ -21,7 +21,7 @@ func Available(root fs.FS, pid int) (mib int64, why string, err error) {
 	}
 	available, ok := info["MemAvailable:"]
 	if !ok {
-		return 0, "", errors.New("/proc/meminfo does not say MemAvailable, so whether GPU memory would fit into host memory is not known")
+		return 0, "", errors.New("/proc/meminfo has no MemAvailable, so whether GPU memory would fit into host memory is not known")
 	}
 	available /= 1024
 	reserve := reserveMiB(info)
@@ -35,7 +35,8 @@ func Available(root fs.FS, pid int) (mib int64, why string, err error) {
 		group, v2 := strings.CutPrefix(strings.TrimSpace(line), "0::")
 		for v2 && group != "/" && group != "." && group != "" {
 			if left, limit, limited := cgroupAvailable(root, group); limited && left < mib {
-				mib, why = left, fmt.Sprintf("Its cgroup %s has %d MiB left of its limit of %d MiB", group, left, limit)
+				mib = left
+				why = fmt.Sprintf("Its cgroup %s has %d MiB left of its limit of %d MiB", group, left, limit)
 			}
 			group = path.Dir(group)
 		}
@@ -52,12 +53,13 @@ func Capacity(root fs.FS, pid int) (mib int64, limitID string, err error) {
 		return 0, "", err
 	}
 	mib = max(info["MemTotal:"]/1024-reserveMiB(info), 0)
-	b, _ := fs.ReadFile(root, fmt.Sprintf("proc/%d/cgroup", pid)) // no control group, no limit
+	b, _ := fs.ReadFile(root, fmt.Sprintf("proc/%d/cgroup", pid)) // Without a cgroup there is no limit.
 	for line := range strings.Lines(string(b)) {
 		group, more := strings.CutPrefix(strings.TrimSpace(line), "0::")
 		for ; more; group = path.Dir(group) {
 			if _, limit, limited := cgroupAvailable(root, group); limited && limit <= mib {
-				mib, limitID = limit, cgroupID(root, group)
+				mib = limit
+				limitID = cgroupID(root, group)
 			}
 			more = group != path.Dir(group) // in a container the root has a limit too
 		}
@@ -87,7 +89,7 @@ func cgroupAvailable(root fs.FS, group string) (left, limit int64, limited bool)
 		n, bad := strconv.ParseInt(strings.TrimSpace(string(b)), 10, 64)
 		return n, err == nil && bad == nil
 	}
-	limit, limited = number("memory.max") // "max" is no number
+	limit, limited = number("memory.max") // "max" fails to parse, and means unlimited.
 	used, known := number("memory.current")
 	if !limited || !known {
 		return 0, 0, false
@@ -107,7 +109,7 @@ func readNumbers(root fs.FS, name string) (map[string]int64, error) {
 	out := map[string]int64{}
 	for line := range strings.Lines(string(b)) {
 		if f := strings.Fields(line); len(f) > 1 {
-			out[f[0]], _ = strconv.ParseInt(f[1], 10, 64) // no number is 0
+			out[f[0]], _ = strconv.ParseInt(f[1], 10, 64)
 		}
 	}
 	return out, nil

@@ -17,7 +17,6 @@ func files(nameContent ...string) fs.FS {
 	return m
 }
 
-// TestAvailable: how much main memory a process may take, by the machine and by its control groups.
 func TestAvailable(t *testing.T) {
 	const machine = "MemTotal: 102400000 kB\nMemFree: 1 kB\nMemAvailable: 51200000 kB\n" // 100000 and 50000 MiB
 	const group = "sys/fs/cgroup/gpupool/7/"
@@ -54,7 +53,7 @@ func TestAvailable(t *testing.T) {
 	}
 }
 
-// TestCapacity: the capacity does not shrink as memory is used.
+// The capacity does not shrink as memory is used.
 func TestCapacity(t *testing.T) {
 	const full = "MemTotal: 102400000 kB\nMemAvailable: 1024 kB\n"
 	for want, root := range map[int64]fs.FS{

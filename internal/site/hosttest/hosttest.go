@@ -1,7 +1,6 @@
-// Package hosttest says what the host that runs the tests lets them do, and skips what it does not let them do.
+// Package hosttest skips tests whose prerequisites the host lacks, at the cost of a quick probe.
 //
-// Each question is answered by trying, once for a test binary. `make test` lists the reasons at its end, one a line.
-// With GPUPOOL_TESTS=all, as in .ci/run, a test that cannot run fails instead.
+// `make test` lists the reasons at the end. With GPUPOOL_TESTS=all, as in .ci/run, such tests fail instead.
 package hosttest
 
 import (
@@ -17,18 +16,18 @@ import (
 	"testing"
 )
 
-// mark is what scripts/test.sh finds the reasons by.
-const mark = "not on this host: "
+// skipPrefix marks the messages that scripts/test.sh collects.
+const skipPrefix = "not on this host: "
 
 // Long skips a test that is left to `make test-long`.
 func Long(t testing.TB) {
 	t.Helper()
 	if testing.Short() {
-		t.Skip(mark + "what takes long, which is for make test-long")
+		t.Skip(skipPrefix + "what takes long, which is for make test-long")
 	}
 }
 
-// Scaled returns the share of a long test's n repetitions that GPUPOOL_TEST_PERCENT asks for; all without it.
+// Scaled scales a long test's n repetitions by GPUPOOL_TEST_PERCENT (default 100).
 func Scaled(t testing.TB, n int) int {
 	t.Helper()
 	text := cmp.Or(os.Getenv("GPUPOOL_TEST_PERCENT"), "100")
@@ -39,24 +38,25 @@ func Scaled(t testing.TB, n int) int {
 	return max(1, n*percent/100)
 }
 
-// Target leaves a test that takes very long to a target of make that runs nothing else, and says so in GPUPOOL_TARGET.
+// Target skips a very long test unless it runs under its own make target, which sets GPUPOOL_TARGET.
 func Target(t testing.TB, name string) {
 	t.Helper()
 	if os.Getenv("GPUPOOL_TARGET") != name {
-		t.Skip(mark + "what takes very long, which is for make " + name)
+		t.Skip(skipPrefix + "what takes very long, which is for make " + name)
 	}
 }
 
-// Skip skips a test for what the host lacks. The same lack has the same words wherever it is met.
-func Skip(t testing.TB, lack string) {
+// Skip skips a test because a prerequisite is missing. Use identical text for the same prerequisite, so that the
+// summary lists it once.
+func Skip(t testing.TB, reason string) {
 	t.Helper()
 	if os.Getenv("GPUPOOL_TESTS") == "all" {
-		t.Fatal("GPUPOOL_TESTS=all, and this cannot run: " + lack)
+		t.Fatal("GPUPOOL_TESTS=all, and this cannot run: " + reason)
 	}
-	t.Skip(mark + lack)
+	t.Skip(skipPrefix + reason)
 }
 
-// Programs skips a test where one of the programs is not installed. scripts/setup.sh installs them where it may.
+// Programs skips a test unless all programs are in PATH. scripts/setup.sh installs them.
 func Programs(t testing.TB, names ...string) {
 	t.Helper()
 	for _, name := range names {
@@ -66,21 +66,21 @@ func Programs(t testing.TB, names ...string) {
 	}
 }
 
-// Root skips a test that needs root's rights to do something.
-func Root(t testing.TB, what string) {
+// Root skips a test unless it runs as root. action completes the phrase "only root may".
+func Root(t testing.TB, action string) {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		Skip(t, "only root may "+what)
+		Skip(t, "only root may "+action)
 	}
 }
 
-// Optional skips a test for what a host need not have, not even with GPUPOOL_TESTS=all.
-func Optional(t testing.TB, lack string) {
+// Optional skips a test even with GPUPOOL_TESTS=all.
+func Optional(t testing.TB, reason string) {
 	t.Helper()
-	t.Skip(mark + lack)
+	t.Skip(skipPrefix + reason)
 }
 
-// Data skips a test of files that do not come with gpupool: nobody needs to have them.
+// Data skips a test if an optional data set, which is not shipped with gpupool, is missing.
 func Data(t testing.TB, path string) {
 	t.Helper()
 	if _, err := os.Stat(path); err != nil {
@@ -88,11 +88,10 @@ func Data(t testing.TB, path string) {
 	}
 }
 
-// mocks are the folders in bin of what testdata has the source of.
-var mocks = map[string]string{"nvml": "mock", "cuda": "mock-cuda"}
+// mockDirs maps each mock's source directory in testdata to its output directory in bin.
+var mockDirs = map[string]string{"nvml": "mock", "cuda": "mock-cuda"}
 
-// Mock builds a library of NVIDIA's for hosts without a GPU, "nvml" or "cuda", and returns its folder. It is quick where
-// nothing changed.
+// Mock builds the mock of an NVIDIA library, "nvml" or "cuda", if it is out of date, and returns its directory.
 func Mock(t testing.TB, name string) string {
 	t.Helper()
 	if runtime.GOOS != "linux" {
@@ -100,9 +99,9 @@ func Mock(t testing.TB, name string) string {
 	}
 	Programs(t, "cc")
 	root := Checkout(t)
-	out := filepath.Join(root, "bin", mocks[name])
-	if said, err := exec.CommandContext(t.Context(), filepath.Join(root, "testdata", name, "build.sh"), out).CombinedOutput(); err != nil {
-		t.Fatalf("the mock of %s cannot be built: %v\n%s", name, err, said)
+	out := filepath.Join(root, "bin", mockDirs[name])
+	if output, err := exec.CommandContext(t.Context(), filepath.Join(root, "testdata", name, "build.sh"), out).CombinedOutput(); err != nil {
+		t.Fatalf("the mock of %s cannot be built: %v\n%s", name, err, output)
 	}
 	return out
 }
@@ -124,8 +123,8 @@ func Checkout(t testing.TB) string {
 	return ""
 }
 
-// networks is why no network namespace can be made: what unshare said last, or how it ended.
-var networks = sync.OnceValue(func() string {
+// probeNetns returns why network namespaces cannot be created, or "" if they can.
+var probeNetns = sync.OnceValue(func() string {
 	out, err := exec.Command("unshare", "--net", "--mount", "true").CombinedOutput()
 	if err == nil {
 		return ""
@@ -137,7 +136,7 @@ var networks = sync.OnceValue(func() string {
 // Networks skips a test where no network namespace can be made.
 func Networks(t testing.TB) {
 	t.Helper()
-	if why := networks(); why != "" {
+	if why := probeNetns(); why != "" {
 		Skip(t, "network namespaces cannot be made: "+why)
 	}
 }

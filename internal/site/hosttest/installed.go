@@ -8,29 +8,29 @@ import (
 
 // installed returns a directory in bin that a setup script fills, and skips the test unless it has the
 // file that marks a complete installation.
-func installed(t testing.TB, name, marker, lack string) string {
+func installed(t testing.TB, name, marker, reason string) string {
 	t.Helper()
 	dir := filepath.Join(Checkout(t), "bin", name)
 	if _, err := os.Stat(filepath.Join(dir, marker)); err != nil {
-		Skip(t, lack)
+		Skip(t, reason)
 	}
 	return dir
 }
 
-// Ray returns the folder of Ray's programs, and of their Python.
+// Ray returns the bin directory of a Python environment with Ray.
 func Ray(t testing.TB) string {
 	t.Helper()
 	return installed(t, "ray/bin", "ray", "Ray is not installed (scripts/setup.sh tests)")
 }
 
-// LanguageModel gives llama.cpp's real server, with llama-server's arguments, and a small model that it answers with.
+// LanguageModel returns the paths of a real llama-server and a small GGUF model.
 func LanguageModel(t testing.TB) (server, model string) {
 	t.Helper()
 	dir := installed(t, "llamacpp", "version", "llama.cpp and a small model are not installed (scripts/setup.sh tests)")
 	return filepath.Join(dir, "llama-server"), filepath.Join(dir, "small.gguf")
 }
 
-// OpenAI gives the commands that do with an endpoint what OpenAI's clients can do, in Python and JavaScript.
+// OpenAI returns commands that exercise an endpoint with OpenAI's Python and JavaScript clients.
 func OpenAI(t testing.TB) (python, node []string) {
 	t.Helper()
 	Programs(t, "python3", "node")

@@ -8,10 +8,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/activity"
 )
 
-// doWatched does what is wanted, and keeps the activity watcher in step with it.
-func (w *watch) doWatched(ctx context.Context, x work.Want) (devices []string, err error) {
+// executeTracked executes a request, and keeps the activity watcher in sync with it.
+func (w *watch) executeTracked(ctx context.Context, x work.Want) (devices []string, err error) {
 	do := func() error {
-		devices, err = w.hands.Do(ctx, x)
+		devices, err = w.executor.Do(ctx, x)
 		return err
 	}
 	id := IDOf(x)
@@ -29,16 +29,18 @@ func (w *watch) doWatched(ctx context.Context, x work.Want) (devices []string, e
 	return devices, err
 }
 
-// watchActivity starts to watch a task's own program. One that is on no slices may have been parked by an earlier server.
+// watchActivity registers a task's main program with the activity watcher. A program without slices may have been
+// parked by an earlier server.
 func (w *watch) watchActivity(x work.Want) {
-	to, listens := w.to.(site.ActivityReports)
+	to, listens := w.reports.(site.ActivityReports)
 	if !listens || x.Program != 0 || x.Do == work.Stop {
 		return
 	}
-	id, owner := IDOf(x), x.Owner
+	id := IDOf(x)
+	owner := x.Owner
 	w.activity.Add(id, activity.Target{
 		Locate: func() (int, string) {
-			st, err := w.hands.Programs.Status(id)
+			st, err := w.executor.Programs.Status(id)
 			if err == nil && st.Supervisor == nil {
 				return -1, ""
 			}

@@ -1,9 +1,7 @@
-// Package local is the site of one driver and one runner: the GPUs that the driver speaks for, and
-// programs that run as processes or containers beside this one.
+// Package local implements a site on top of one GPU driver and one runner.
 //
-// What is wanted for one owner is done in the order in which it was wanted; owners do not wait for
-// each other. Each costs a goroutine while something is done for it, and one while its program
-// runs.
+// The requests of one owner are executed in order, and different owners proceed concurrently. An owner costs one
+// goroutine while it has requests pending, and one while its program runs.
 package local
 
 import (
@@ -23,58 +21,58 @@ import (
 
 // Options of a Site. Zero values mean the defaults.
 type Options struct {
-	Every time.Duration // between looks at the GPUs; default 5 s
+	Every time.Duration // interval at which the GPUs are polled; default 5 s
 	Log   *slog.Logger
 }
 
 // Site implements site.Site.
 type Site struct {
 	site.Programs
-	hands Hands
-	o     Options
+	executor Hands
+	opts     Options
 
-	mu  sync.Mutex
-	now *watch // nil: nobody watches yet
+	mu      sync.Mutex
+	current *watch // nil before the first Watch
 }
 
-// New makes a site.
+// New returns a site. Call Watch before Want.
 func New(d driver.Driver, r Runner, o Options) *Site {
 	o.Every = cmp.Or(o.Every, 5*time.Second)
 	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
-	return &Site{Programs: r, hands: Hands{GPUs: d, Programs: r}, o: o}
+	return &Site{Programs: r, executor: Hands{GPUs: d, Programs: r}, opts: o}
 }
 
-// watch is one time of reporting. What is under way when it ends gets no answer: it is wanted
-// again by whoever watches next.
+// watch is the state of one call of Watch. Requests that are in flight when it ends get no result, and the next
+// leader sends them again.
 type watch struct {
 	*Site
-	ctx context.Context //nolint:containedctx // of the one watch
-	to  site.Reports
-	wg  sync.WaitGroup
+	ctx     context.Context
+	reports site.Reports
+	wg      sync.WaitGroup
 
 	activity *activity.Watcher
 
-	mu     sync.Mutex
-	lanes  map[work.Owner][]work.Want // what waits behind what is being done
-	moves  map[work.Owner]move        // the suspend or resume that a lane is busy with
-	awaits map[runner.ID]bool
-	over   bool // nothing begins any more
+	mu          sync.Mutex
+	queues      map[work.Owner][]work.Want // pending requests; an owner has an entry while its goroutine runs
+	transitions map[work.Owner]transition  // the suspend or resume in progress for each owner
+	awaited     map[runner.ID]bool
+	closed      bool // no new goroutine may start
 }
 
 // Watch implements site.Site.
 func (s *Site) Watch(ctx context.Context, to site.Reports) (wait func()) {
-	w := &watch{Site: s, ctx: ctx, to: to, lanes: map[work.Owner][]work.Want{}, moves: map[work.Owner]move{}, awaits: map[runner.ID]bool{}}
-	w.activity = activity.NewWatcher(ctx, s.o.Log)
-	s.hands.Anew()
+	w := &watch{Site: s, ctx: ctx, reports: to, queues: map[work.Owner][]work.Want{}, transitions: map[work.Owner]transition{}, awaited: map[runner.ID]bool{}}
+	w.activity = activity.NewWatcher(ctx, s.opts.Log)
+	s.executor.Anew()
 	s.mu.Lock()
-	s.now = w
+	s.current = w
 	s.mu.Unlock()
-	w.wg.Go(w.observe)
-	w.wg.Go(w.list)
+	w.wg.Go(w.pollGPUs)
+	w.wg.Go(w.pollPrograms)
 	return func() {
 		<-ctx.Done()
 		w.mu.Lock()
-		w.over = true
+		w.closed = true
 		w.mu.Unlock()
 		w.wg.Wait()
 		w.activity.Wait()
@@ -84,75 +82,78 @@ func (s *Site) Watch(ctx context.Context, to site.Reports) (wait func()) {
 // Want implements site.Site.
 func (s *Site) Want(x work.Want) error {
 	s.mu.Lock()
-	w := s.now
+	w := s.current
 	s.mu.Unlock()
 	if w == nil {
-		return errors.New("nobody watches this site yet")
+		return errors.New("the site has not been started")
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if err := s.hands.Accept(x); err != nil || w.over {
+	if err := s.executor.Accept(x); err != nil || w.closed {
 		return err
 	}
-	if waiting, busy := w.lanes[x.Owner]; busy {
-		w.lanes[x.Owner] = append(waiting, x)
-		w.interruptMove(x.Owner)
+	if waiting, busy := w.queues[x.Owner]; busy {
+		w.queues[x.Owner] = append(waiting, x)
+		w.interruptTransition(x.Owner)
 		return nil
 	}
-	w.lanes[x.Owner] = nil
-	w.wg.Go(func() { w.lane(x) })
+	w.queues[x.Owner] = nil
+	w.wg.Go(func() { w.drainQueue(x) })
 	return nil
 }
 
-func (w *watch) lane(x work.Want) {
+// drainQueue executes x, and then the requests that are queued for the same owner.
+func (w *watch) drainQueue(x work.Want) {
 	for {
-		w.do(x)
+		w.execute(x)
 		w.mu.Lock()
-		waiting := w.lanes[x.Owner]
+		waiting := w.queues[x.Owner]
 		if len(waiting) == 0 {
-			delete(w.lanes, x.Owner)
+			delete(w.queues, x.Owner)
 			w.mu.Unlock()
 			return
 		}
-		x, w.lanes[x.Owner] = waiting[0], waiting[1:]
+		w.queues[x.Owner] = waiting[1:]
+		x = waiting[0]
 		w.mu.Unlock()
 	}
 }
 
-func (w *watch) do(x work.Want) {
+func (w *watch) execute(x work.Want) {
 	if w.ctx.Err() != nil {
 		return
 	}
 	if x.Do == work.Watch || x.Do == work.Resume || x.Do == work.Stop {
-		w.await(x)
+		w.awaitExit(x)
 	}
-	ctx, done := w.beginMove(x)
-	devices, err := w.doWatched(ctx, x)
+	ctx, done := w.beginTransition(x)
+	devices, err := w.executeTracked(ctx, x)
 	done()
 	switch {
 	case w.ctx.Err() != nil:
 	case err != nil:
-		w.to.Failed(x, err)
+		w.reports.Failed(x, err)
 	case x.Do == work.Start:
-		w.wg.Go(func() { w.begins(x) }) // beside what is wanted next: it may be to end it
-		w.await(x)
+		w.wg.Go(func() { w.awaitStart(x) }) // Do not block the queue: the next request may be a stop.
+		w.awaitExit(x)
 	default:
-		w.to.Done(x, devices)
+		w.reports.Done(x, devices)
 	}
 }
 
-// begins reports when a program that was started runs, and until then that it gets on.
-func (w *watch) begins(x work.Want) {
-	const often = 5 * time.Second
-	pause, told := 5*time.Millisecond, time.Now()
+// awaitStart reports progress until a program has left the starting state, and then reports the start as done.
+func (w *watch) awaitStart(x work.Want) {
+	const progressInterval = 5 * time.Second
+	pause := 5 * time.Millisecond
+	reportedAt := time.Now()
 	for {
-		st, err := w.hands.Programs.Status(IDOf(x))
+		st, err := w.executor.Programs.Status(IDOf(x))
 		if err != nil || st.State != runner.Starting {
 			break
 		}
-		if time.Since(told) >= often {
-			w.to.Progress(x, cmp.Or(st.Waits, "creating its container; the image may have to be pulled first"))
-			told = time.Now()
+		if time.Since(reportedAt) >= progressInterval {
+			w.reports.Progress(x, cmp.Or(st.Waits, "creating its container; the image may have to be pulled first"))
+			reportedAt = time.Now()
 		}
 		select {
 		case <-w.ctx.Done():
@@ -161,69 +162,69 @@ func (w *watch) begins(x work.Want) {
 		}
 		pause = min(2*pause, time.Second)
 	}
-	w.to.Done(x, nil)
+	w.reports.Done(x, nil)
 }
 
-// await reports the end of a program, once however often it is asked to.
-func (w *watch) await(x work.Want) {
+// awaitExit reports a program's exit in the background. Repeated calls share one goroutine.
+func (w *watch) awaitExit(x work.Want) {
 	id := IDOf(x)
 	w.watchActivity(x)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.awaits[id] {
+	if w.awaited[id] {
 		return
 	}
-	w.awaits[id] = true
+	w.awaited[id] = true
 	w.wg.Go(func() {
-		st, err := w.hands.Programs.Wait(w.ctx, id)
+		st, err := w.executor.Programs.Wait(w.ctx, id)
 		w.mu.Lock()
-		delete(w.awaits, id)
+		delete(w.awaited, id)
 		w.mu.Unlock()
 		switch {
 		case w.ctx.Err() != nil:
 			return
 		case err != nil:
 			x.Do = work.Watch
-			w.to.Failed(x, err)
+			w.reports.Failed(x, err)
 			return
 		}
 		w.activity.Forget(id)
-		w.hands.Ended(id)
-		exit := w.hands.ExitOf(id, st)
-		if e := st.Exit; e != nil && !e.Ended.IsZero() && time.Since(e.Ended) > time.Minute { // while no server ran
+		w.executor.Ended(id)
+		exit := w.executor.ExitOf(id, st)
+		if e := st.Exit; e != nil && !e.Ended.IsZero() && time.Since(e.Ended) > time.Minute { // It exited while no server was running.
 			exit.Ago = time.Since(e.Ended)
 		}
-		if w.to.Ended(x.Owner, x.Program, exit) != nil {
+		if w.reports.Ended(x.Owner, x.Program, exit) != nil {
 			return
 		}
-		if err := w.hands.Forget(w.ctx, id); err != nil {
-			w.o.Log.Warn("cannot remove the state of an exited program", "program", id.String(), "err", err)
+		if err := w.executor.Forget(w.ctx, id); err != nil {
+			w.opts.Log.Warn("cannot remove the state of an exited program", "program", id.String(), "err", err)
 		}
 	})
 }
 
-// observe looks at the GPUs again and again.
-func (w *watch) observe() {
-	tick := time.NewTicker(w.o.Every)
+// pollGPUs periodically reports the inventory and the utilization.
+func (w *watch) pollGPUs() {
+	tick := time.NewTicker(w.opts.Every)
 	defer tick.Stop()
-	sampled := time.Now().Add(-w.o.Every)
-	warned := map[warning]*raised{}
+	sampled := time.Now().Add(-w.opts.Every)
+	warned := map[warning]*warningState{}
 	for {
-		inv, err := w.hands.GPUs.Observe(w.ctx)
+		inv, err := w.executor.GPUs.Observe(w.ctx)
 		if w.ctx.Err() != nil {
 			return
 		}
 		if err != nil {
-			w.o.Log.Warn("cannot query the GPUs", "err", err)
+			w.opts.Log.Warn("cannot query the GPUs", "err", err)
 		} else {
-			w.to.Saw(inv)
+			w.reports.Saw(inv)
 		}
-		samples, err := w.hands.GPUs.Usage(w.ctx)
+		samples, err := w.executor.GPUs.Usage(w.ctx)
 		if err != nil && w.ctx.Err() == nil {
-			w.o.Log.Warn("cannot measure GPU utilization", "err", err)
+			w.opts.Log.Warn("cannot measure GPU utilization", "err", err)
 		}
-		now := time.Now() // without samples, what was judged is not known any more after a while
-		w.to.Used(w.warn(samples, warned), min(now.Sub(sampled), 2*w.o.Every))
+		now := time.Now() // Report even without samples, so that stale idle verdicts expire.
+		w.reports.Used(w.warn(samples, warned), min(now.Sub(sampled), 2*w.opts.Every))
 		sampled = now
 		select {
 		case <-w.ctx.Done():
@@ -233,32 +234,31 @@ func (w *watch) observe() {
 	}
 }
 
-// listEvery is how often it is looked whether something runs that nobody owns.
-const listEvery = time.Minute
+// listInterval is how often the site checks for orphaned programs.
+const listInterval = time.Minute
 
-// list tells what runs, again and again: it may be that a program of nobody could not be ended
-// the last time.
-func (w *watch) list() {
+// pollPrograms reports the known programs. It repeats, because an attempt to stop an orphan may have failed.
+func (w *watch) pollPrograms() {
 	for {
-		seen, err := w.hands.Programs.List(w.ctx)
+		seen, err := w.executor.Programs.List(w.ctx)
 		if err != nil && w.ctx.Err() == nil {
-			w.o.Log.Error("cannot list running programs; those of earlier leases may be left over", "err", err)
+			w.opts.Log.Error("cannot list running programs; those of earlier leases may be left over", "err", err)
 		}
 		var owners []work.Owner
 		for _, x := range seen {
 			if x.ID.Program == 0 {
 				owners = append(owners, OwnerOf(x.ID))
 			} else if x.State != runner.Exited {
-				w.hands.found(x.ID)
+				w.executor.adoptAuxiliary(x.ID)
 			}
 		}
 		if w.ctx.Err() == nil {
-			w.to.Runs(owners)
+			w.reports.Runs(owners)
 		}
 		select {
 		case <-w.ctx.Done():
 			return
-		case <-time.After(listEvery):
+		case <-time.After(listInterval):
 		}
 	}
 }

@@ -17,50 +17,52 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// heard keeps what a site reports, in order.
-type heard struct{ said chan string }
+// recorder sends a site's results to a channel.
+type recorder struct{ results chan string }
 
-func (h heard) Saw(driver.Inventory)                {}
-func (h heard) Used([]driver.Sample, time.Duration) {}
-func (h heard) Runs([]work.Owner)                   {}
-func (h heard) Done(w work.Want, _ []string)        { h.said <- string(w.Do) }
-func (h heard) Progress(work.Want, string)          {}
-func (h heard) Failed(w work.Want, err error)       { h.said <- string(w.Do) + " failed: " + err.Error() }
-func (h heard) Ended(work.Owner, int, work.Exit) error {
-	h.said <- "ended"
+func (h recorder) Saw(driver.Inventory)                {}
+func (h recorder) Used([]driver.Sample, time.Duration) {}
+func (h recorder) Runs([]work.Owner)                   {}
+func (h recorder) Done(w work.Want, _ []string)        { h.results <- string(w.Do) }
+func (h recorder) Progress(work.Want, string)          {}
+func (h recorder) Failed(w work.Want, err error) {
+	h.results <- string(w.Do) + " failed: " + err.Error()
+}
+func (h recorder) Ended(work.Owner, int, work.Exit) error {
+	h.results <- "ended"
 	return nil
 }
 
-// needy is a driver whose programs need more than device ids.
-type needy struct {
+// accessDriver requires variables, device nodes and mounts for its slices.
+type accessDriver struct {
 	driver.Driver
 	err error
 }
 
-func (d needy) Access(_ context.Context, host string, o work.Owner) (driver.Access, error) {
+func (d accessDriver) Access(_ context.Context, host string, o work.Owner) (driver.Access, error) {
 	return driver.Access{Env: []string{"PIPE=/run/" + host}, Nodes: []string{"/dev/nvidia0"}, Mounts: []string{"/run/" + o.String()}}, d.err
 }
 
-// specs remembers what was started.
-type specs struct {
+// specRecorder records the specs that are started.
+type specRecorder struct {
 	Runner
 	seen []runner.Spec
 }
 
-func (r *specs) Start(_ context.Context, s runner.Spec) error {
+func (r *specRecorder) Start(_ context.Context, s runner.Spec) error {
 	r.seen = append(r.seen, s)
 	return nil
 }
 
-func (r *specs) List(context.Context) (out []runner.Status, _ error) {
+func (r *specRecorder) List(context.Context) (out []runner.Status, _ error) {
 	for _, s := range r.seen {
 		out = append(out, runner.Status{ID: s.ID, State: runner.Running})
 	}
 	return out, nil
 }
 
-// gpus are those of one fake host.
-func gpus(t *testing.T) (*fake.Driver, gpu.HostInfo) {
+// fakeHost returns a driver with one GPU.
+func fakeHost(t *testing.T) (*fake.Driver, gpu.HostInfo) {
 	t.Helper()
 	hosts, err := fake.ParseHosts("1xH100-80GB")
 	if err != nil {
@@ -73,11 +75,10 @@ func gpus(t *testing.T) (*fake.Driver, gpu.HostInfo) {
 	return d, hosts[0]
 }
 
-// TestAccess: a program is started with what its driver says that it must see, and not at
-// all when the driver cannot say it.
+// A program gets the access that its driver requires, and does not start if that is unknown.
 func TestAccess(t *testing.T) {
-	seen := &specs{}
-	h := Hands{GPUs: needy{}, Programs: seen}
+	seen := &specRecorder{}
+	h := Hands{GPUs: accessDriver{}, Programs: seen}
 	o := work.Owner{Task: 1, Epoch: 2}
 	w := work.Want{Do: work.Start, Host: "one", Owner: o, On: o, Spec: &work.Spec{}, Slices: []work.Slice{{Mode: gpu.ModeWhole}}}
 	if _, err := h.Do(t.Context(), w); err != nil || len(seen.seen) != 1 {
@@ -87,23 +88,22 @@ func TestAccess(t *testing.T) {
 	if !slices.Contains(s.Env, "PIPE=/run/one") || !slices.Equal(s.Nodes, []string{"/dev/nvidia0"}) || !slices.Equal(s.Shared, []string{"/run/1.2.0"}) {
 		t.Errorf("it was started with env %q, nodes %q, paths %q", s.Env, s.Nodes, s.Shared)
 	}
-	h.GPUs = needy{err: errors.New("planted")}
+	h.GPUs = accessDriver{err: errors.New("injected failure")}
 	if _, err := h.Do(t.Context(), w); err != nil {
-		t.Errorf("a program that runs is said not to have started: %v", err)
+		t.Errorf("a repeated start of a running program failed: %v", err)
 	}
 	w.Owner.Task++
 	if _, err := h.Do(t.Context(), w); err == nil || len(seen.seen) != 1 {
-		t.Errorf("a program was started although what it must see was not known: %v", err)
+		t.Errorf("a program was started although its device access was unknown: %v", err)
 	}
 }
 
-// TestInOrder: what is wanted for one owner is done in the order in which it was wanted, however
-// long that takes; and nothing is answered once the watch is over.
+// One owner's requests are executed in order, and no result is reported after the watch has ended.
 func TestInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d, host := gpus(t)
-		s := New(d, &specs{Runner: none{}}, Options{})
-		to := heard{make(chan string, 10)}
+		d, host := fakeHost(t)
+		s := New(d, &specRecorder{Runner: emptyRunner{}}, Options{})
+		to := recorder{make(chan string, 10)}
 		ctx, stop := context.WithCancel(t.Context())
 		wait := s.Watch(ctx, to)
 		d.Slow(time.Second)
@@ -117,7 +117,7 @@ func TestInOrder(t *testing.T) {
 			}
 		}
 		time.Sleep(time.Minute)
-		if got := []string{<-to.said, <-to.said, <-to.said}; strings.Join(got, " ") != "carve resize free" {
+		if got := []string{<-to.results, <-to.results, <-to.results}; strings.Join(got, " ") != "carve resize free" {
 			t.Errorf("answers came in the order %q", got)
 		}
 		d.Slow(-1) // it hangs from now on
@@ -129,77 +129,79 @@ func TestInOrder(t *testing.T) {
 		time.Sleep(time.Minute)
 		stop()
 		wait()
-		if len(to.said) != 0 {
-			t.Errorf("after its end it said %q", <-to.said)
+		if len(to.results) != 0 {
+			t.Errorf("after its end it printed %q", <-to.results)
 		}
 	})
 }
 
-// blind is a driver that sees nothing, and counts what was heard of that.
-type blind struct {
+// failingDriver fails every query. It also counts the site's utilization reports.
+type failingDriver struct {
 	driver.Driver
-	heard
+	recorder
 	used int
 }
 
-func (*blind) Observe(context.Context) (driver.Inventory, error) {
-	return driver.Inventory{}, errors.New("planted")
+func (*failingDriver) Observe(context.Context) (driver.Inventory, error) {
+	return driver.Inventory{}, errors.New("injected failure")
 }
-func (*blind) Usage(context.Context) ([]driver.Sample, error) { return nil, errors.New("planted") }
-func (b *blind) Used([]driver.Sample, time.Duration)          { b.used++ }
+func (*failingDriver) Usage(context.Context) ([]driver.Sample, error) {
+	return nil, errors.New("injected failure")
+}
+func (b *failingDriver) Used([]driver.Sample, time.Duration) { b.used++ }
 
-// TestBlind: while the GPUs cannot be looked at, it is said again and again that nothing is
-// known of their use. Else whoever was judged to idle before would lose them.
-func TestBlind(t *testing.T) {
+// Empty utilization reports continue while the driver fails. Otherwise a stale idle verdict would cost a task its
+// GPUs.
+func TestUsageIsReportedWhileDriverFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := &blind{}
+		b := &failingDriver{}
 		ctx, stop := context.WithCancel(t.Context())
-		wait := New(b, none{}, Options{Every: time.Second}).Watch(ctx, b)
+		wait := New(b, emptyRunner{}, Options{Every: time.Second}).Watch(ctx, b)
 		time.Sleep(time.Minute)
 		stop()
 		wait()
 		if b.used < 50 {
-			t.Errorf("it was said %d times in a minute, want each second", b.used)
+			t.Errorf("it was printed %d times in a minute, want each second", b.used)
 		}
 	})
 }
 
-// TestEndedElsewhere: a program that ended while another server led keeps no slices from being freed.
-func TestEndedElsewhere(t *testing.T) {
-	d, host := gpus(t)
-	s := New(d, none{}, Options{})
+// A program that exited under another leader does not prevent its slices from being freed.
+func TestExitUnderAnotherLeader(t *testing.T) {
+	d, host := fakeHost(t)
+	s := New(d, emptyRunner{}, Options{})
 	o := work.Owner{Task: 1, Epoch: 1}
-	if err := s.hands.Accept(work.Want{Do: work.Start, Owner: o, On: o}); err != nil {
+	if err := s.executor.Accept(work.Want{Do: work.Start, Owner: o, On: o}); err != nil {
 		t.Fatal(err)
 	}
-	to := heard{make(chan string, 10)}
+	to := recorder{make(chan string, 10)}
 	ctx, stop := context.WithCancel(t.Context())
 	defer s.Watch(ctx, to)()
 	defer stop()
 	if err := s.Want(work.Want{Do: work.Free, Owner: o, Host: host.Name}); err != nil {
 		t.Fatal(err)
 	}
-	if got := <-to.said; got != "free" {
+	if got := <-to.results; got != "free" {
 		t.Error(got)
 	}
 }
 
-// rooted has a program that can go on nowhere but where it was.
-type rooted struct{ none }
+// immovableRunner refuses to resume on other GPUs.
+type immovableRunner struct{ emptyRunner }
 
-func (rooted) Resume(context.Context, runner.ID, []string, []string) error {
+func (immovableRunner) Resume(context.Context, runner.ID, []string, []string) error {
 	return freeze.ErrElsewhere
 }
-func (rooted) Wait(ctx context.Context, _ runner.ID) (runner.Status, error) {
+func (immovableRunner) Wait(ctx context.Context, _ runner.ID) (runner.Status, error) {
 	<-ctx.Done()
 	return runner.Status{}, ctx.Err()
 }
 
-// TestWakeRefused: the slices that a program could not go on on are free again.
+// After a refused resume, the new slices can be freed.
 func TestWakeRefused(t *testing.T) {
-	d, host := gpus(t)
-	s := New(d, rooted{}, Options{})
-	to := heard{make(chan string, 10)}
+	d, host := fakeHost(t)
+	s := New(d, immovableRunner{}, Options{})
+	to := recorder{make(chan string, 10)}
 	ctx, stop := context.WithCancel(t.Context())
 	defer s.Watch(ctx, to)()
 	defer stop()
@@ -208,20 +210,19 @@ func TestWakeRefused(t *testing.T) {
 		if err := s.Want(w); err != nil {
 			t.Fatal(err)
 		}
-		if got := <-to.said; got != "free" && got != "resume failed: "+freeze.ErrElsewhere.Error() {
+		if got := <-to.results; got != "free" && got != "resume failed: "+freeze.ErrElsewhere.Error() {
 			t.Error(got)
 		}
 	}
 }
 
-// TestWantedAtTheEnd: what is wanted while the watch ends begins nothing that outlives it. The race
-// detector sees whether it did.
-func TestWantedAtTheEnd(t *testing.T) {
+// A request during shutdown starts no goroutine that outlives the watch. The race detector checks this.
+func TestRequestDuringShutdown(t *testing.T) {
 	for range 100 {
-		d, host := gpus(t)
-		s := New(d, none{}, Options{})
+		d, host := fakeHost(t)
+		s := New(d, emptyRunner{}, Options{})
 		ctx, stop := context.WithCancel(t.Context())
-		wait, over := s.Watch(ctx, heard{make(chan string, 1000)}), make(chan struct{})
+		wait, over := s.Watch(ctx, recorder{make(chan string, 1000)}), make(chan struct{})
 		go func() {
 			defer close(over)
 			wait()
@@ -237,10 +238,10 @@ func TestWantedAtTheEnd(t *testing.T) {
 	}
 }
 
-// none has no programs.
-type none struct{ Runner }
+// emptyRunner has no programs.
+type emptyRunner struct{ Runner }
 
-func (none) List(context.Context) ([]runner.Status, error) { return nil, nil }
+func (emptyRunner) List(context.Context) ([]runner.Status, error) { return nil, nil }
 
 func TestArrayEnvironment(t *testing.T) {
 	env := []string{"A=1", "GPUPOOL_ARRAY_INDEX=forged"}
@@ -253,11 +254,10 @@ func TestArrayEnvironment(t *testing.T) {
 	}
 }
 
-// TestLateStart: a start that is wanted twice may wait its turn until the program has ended and is
-// forgotten. It must not run again.
+// A duplicate start can stay queued until the program has exited and is forgotten. It must not run again.
 func TestLateStart(t *testing.T) {
-	seen := &specs{}
-	h := Hands{GPUs: needy{}, Programs: seen}
+	seen := &specRecorder{}
+	h := Hands{GPUs: accessDriver{}, Programs: seen}
 	w := work.Want{Do: work.Start, Owner: work.Owner{Task: 1, Epoch: 2}, Revision: 3, Spec: &work.Spec{}}
 	for range 2 {
 		if err := h.Accept(w); err != nil {

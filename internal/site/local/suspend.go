@@ -22,21 +22,21 @@ func (h *Hands) suspend(ctx context.Context, w work.Want) (pinned []string, err 
 	if err := h.checkReleased(ctx, w); err != nil {
 		return nil, errors.Join(err, h.Programs.Resume(ctx, id, nil, nil))
 	}
-	h.leaves(id)
+	h.unbindSlices(id)
 	return h.pinned(id), nil
 }
 
 // The driver may list a process for a moment after its checkpoint.
 const (
-	releaseLooks = 5
-	releasePause = 400 * time.Millisecond
+	releaseChecks = 5
+	releasePause  = 400 * time.Millisecond
 )
 
-// checkReleased fails if processes are still on the GPUs of a suspended program: the checkpoint command
-// missed them, or they initialized CUDA after it had looked. Such GPUs could be neither lent nor woken on.
+// checkReleased fails if processes are still on the GPUs of a suspended program, because the checkpoint command
+// missed them or they initialized CUDA afterwards. Such GPUs can neither be lent nor be used to wake the program.
 func (h *Hands) checkReleased(ctx context.Context, w work.Want) error {
 	h.mu.Lock()
-	owner, holds := h.on[IDOf(w)]
+	owner, holds := h.slicesOf[IDOf(w)]
 	h.mu.Unlock()
 	if !holds || h.supervisor(IDOf(w)) == nil {
 		return nil
@@ -44,13 +44,13 @@ func (h *Hands) checkReleased(ctx context.Context, w work.Want) error {
 	if a, _ := h.GPUs.Access(ctx, w.Host, owner); len(a.Nodes) == 0 { // fake GPUs, or not known
 		return nil
 	}
-	for look := 1; ; look++ {
-		samples, _ := h.GPUs.Usage(ctx) // no evidence, no refusal
+	for attempt := 1; ; attempt++ {
+		samples, _ := h.GPUs.Usage(ctx) // If the driver cannot be queried, assume that the GPUs were released.
 		i := slices.IndexFunc(samples, func(s driver.Sample) bool { return s.Owner == owner && s.Procs > 0 })
 		switch {
 		case i < 0:
 			return nil
-		case look == releaseLooks:
+		case attempt == releaseChecks:
 			return fmt.Errorf("the checkpoint did not release %s: the driver still lists %d processes on it", samples[i].GPUID, samples[i].Procs)
 		}
 		time.Sleep(releasePause)
@@ -76,40 +76,39 @@ func (h *Hands) pinned(id runner.ID) []string {
 
 // supervisor returns nil unless a program is a process of this machine.
 func (h *Hands) supervisor(id runner.ID) runner.Supervisor {
-	st, _ := h.Programs.Status(id) // an error is about the program's state
+	st, _ := h.Programs.Status(id) // Supervisor is set even if the program's state is unknown.
 	return st.Supervisor
 }
 
-// move is a suspend or resume in progress. It can take minutes, so a stop interrupts it instead of
-// waiting behind it.
-type move struct {
+// transition is a suspend or resume in progress. It can take minutes, so a stop interrupts it.
+type transition struct {
 	program int
 	cancel  context.CancelCauseFunc
 }
 
-// beginMove returns the context in which to do x, and the function to call afterwards.
-func (w *watch) beginMove(x work.Want) (context.Context, func()) {
+// beginTransition returns the context in which to execute x, and a function to call afterwards.
+func (w *watch) beginTransition(x work.Want) (context.Context, func()) {
 	if x.Do != work.Suspend && x.Do != work.Resume {
 		return w.ctx, func() {}
 	}
 	ctx, cancel := context.WithCancelCause(w.ctx)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.moves[x.Owner] = move{x.Program, cancel}
-	w.interruptMove(x.Owner)
+	w.transitions[x.Owner] = transition{x.Program, cancel}
+	w.interruptTransition(x.Owner)
 	return ctx, func() {
 		cancel(nil)
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		delete(w.moves, x.Owner)
+		delete(w.transitions, x.Owner)
 	}
 }
 
-// interruptMove cancels an owner's move if a stop of the same program is queued behind it. The caller holds
-// the lock.
-func (w *watch) interruptMove(o work.Owner) {
-	m, moving := w.moves[o]
-	if moving && slices.ContainsFunc(w.lanes[o], func(x work.Want) bool { return x.Do == work.Stop && x.Program == m.program }) {
+// interruptTransition cancels an owner's transition if a stop of the same program is queued. The caller must hold
+// w.mu.
+func (w *watch) interruptTransition(o work.Owner) {
+	m, moving := w.transitions[o]
+	if moving && slices.ContainsFunc(w.queues[o], func(x work.Want) bool { return x.Do == work.Stop && x.Program == m.program }) {
 		m.cancel(freeze.ErrEnding)
 	}
 }

@@ -17,7 +17,7 @@ import (
 )
 
 // hanging is a runner whose suspends and resumes never finish.
-type hanging struct{ rooted }
+type hanging struct{ immovableRunner }
 
 func (hanging) Suspend(ctx context.Context, _ runner.ID) error {
 	<-ctx.Done()
@@ -30,12 +30,12 @@ func (r hanging) Resume(ctx context.Context, id runner.ID, _, _ []string) error 
 func (hanging) Stop(context.Context, runner.ID, time.Duration, string) error { return nil }
 func (hanging) Status(runner.ID) (runner.Status, error)                      { return runner.Status{}, nil }
 
-// TestStopInterruptsMoves: a cancel waits neither for a suspend that hangs nor for the resume behind it.
+// A cancel waits neither for a suspend that hangs nor for the resume behind it.
 func TestStopInterruptsMoves(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d, _ := gpus(t)
+		d, _ := fakeHost(t)
 		s := New(d, hanging{}, Options{})
-		to := heard{make(chan string, 10)}
+		to := recorder{make(chan string, 10)}
 		ctx, stop := context.WithCancel(t.Context())
 		defer s.Watch(ctx, to)()
 		defer stop()
@@ -45,11 +45,11 @@ func TestStopInterruptsMoves(t *testing.T) {
 			}
 			synctest.Wait()
 		}
-		if len(to.said) != 3 {
-			t.Fatalf("%d of 3 are done", len(to.said))
+		if len(to.results) != 3 {
+			t.Fatalf("%d of 3 are done", len(to.results))
 		}
 		for _, want := range []string{"suspend failed: " + freeze.ErrEnding.Error(), "resume failed: " + freeze.ErrEnding.Error(), "stop"} {
-			if got := <-to.said; got != want {
+			if got := <-to.results; got != want {
 				t.Errorf("got %q, want %q", got, want)
 			}
 		}
@@ -58,7 +58,7 @@ func TestStopInterruptsMoves(t *testing.T) {
 
 // pinning is a runner whose programs must resume on GPU-0.
 type pinning struct {
-	none
+	emptyRunner
 	runner.Supervisor
 }
 
@@ -82,12 +82,12 @@ func TestPinned(t *testing.T) {
 	}
 }
 
-// TestSuspendThatKeepsTheGPU: a program that the driver still lists on its GPU is not reported as suspended.
+// A program that the driver still lists on its GPU is not reported as suspended.
 func TestSuspendThatKeepsTheGPU(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := work.Owner{Task: 1, Epoch: 1}
 		for procs, refused := range map[int]bool{1: true, 0: false, -1: false} {
-			h := Hands{GPUs: sampled{needy{}, []driver.Sample{{Owner: o, Procs: procs}}}, Programs: pinning{}}
+			h := Hands{GPUs: sampled{accessDriver{}, []driver.Sample{{Owner: o, Procs: procs}}}, Programs: pinning{}}
 			if err := h.Accept(work.Want{Do: work.Watch, Owner: o, On: o}); err != nil {
 				t.Fatal(err)
 			}
@@ -111,7 +111,7 @@ func TestOnlyFractionsCapCompute(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		started := &specs{}
+		started := &specRecorder{}
 		h := Hands{GPUs: capping{}, Programs: started}
 		share := work.Slice{Mode: gpu.ModeShared, Share: &work.Share{Milli: 80, MemMiB: 4096}}
 		if _, err := h.Do(t.Context(), work.Want{Do: work.Start, Spec: &work.Spec{Request: request}, Slices: []work.Slice{share}}); err != nil {

@@ -20,30 +20,30 @@ type warning struct {
 	text string
 }
 
-// raised is the state of a warning.
-type raised struct {
-	lastSeen time.Time   // its cause
-	sent     atomic.Bool // or being sent
+// warningState deduplicates a warning.
+type warningState struct {
+	lastSeen time.Time   // when its cause was last observed
+	sent     atomic.Bool // delivered, or being delivered
 }
 
 const (
-	warnAgainAfter = 10 * time.Minute // without the cause
+	warnAgainAfter = 10 * time.Minute // a warning is rearmed once its cause has been absent for this long
 	warnDeadline   = 10 * time.Second
 )
 
-// warn tells tasks that exceed their memory share, use a GPU that they do not hold, or have such a task on
-// their own GPU. It returns the samples of held slices, with their Warning set. earlier holds the
-// warnings of earlier samples.
-func (w *watch) warn(samples []driver.Sample, earlier map[warning]*raised) []driver.Sample {
+// warn notifies tasks that exceed their memory share, use a GPU that they do not hold, or have such a task on
+// their own GPU. It returns the samples of held slices, with their Warning set. earlier holds the warnings of
+// earlier samples.
+func (w *watch) warn(samples []driver.Sample, earlier map[warning]*warningState) []driver.Sample {
 	found := map[work.TaskID]string{}
 	raise := func(to runner.ID, text string) {
 		found[work.TaskID(to.Task)] = text
 		x := warning{to, text}
 		r := earlier[x]
 		if r == nil {
-			r = &raised{}
+			r = &warningState{}
 			earlier[x] = r
-			w.o.Log.Warn("warning a task", "task", to.Task, "warning", text)
+			w.opts.Log.Warn("warning a task", "task", to.Task, "warning", text)
 		}
 		r.lastSeen = time.Now()
 		if r.sent.CompareAndSwap(false, true) {
@@ -52,18 +52,18 @@ func (w *watch) warn(samples []driver.Sample, earlier map[warning]*raised) []dri
 	}
 	for _, s := range samples {
 		if s.ShareMiB > 0 && s.MemMiB > s.ShareMiB {
-			raise(w.hands.programOn(s.Owner), fmt.Sprintf(
+			raise(w.executor.programOn(s.Owner), fmt.Sprintf(
 				"this task uses more GPU memory than its share of %s, and may be preempted if another task on the GPU needs it; request more with --gpu-memory", work.FormatMiB(s.ShareMiB)))
 		}
 		for _, stray := range s.Strays {
 			raise(IDOf(work.Want{Owner: stray.Owner}), fmt.Sprintf(
 				"this task runs a process on %s, which it does not hold; use only the GPUs in CUDA_VISIBLE_DEVICES (deepspeed --num_gpus ignores it)", s.GPUID))
 			if s.Owner != (work.Owner{}) {
-				raise(w.hands.programOn(s.Owner), fmt.Sprintf("task %d runs a process on this task's %s, and takes memory and compute from it", stray.Owner.Task, s.GPUID))
+				raise(w.executor.programOn(s.Owner), fmt.Sprintf("task %d runs a process on this task's %s, and takes memory and compute from it", stray.Owner.Task, s.GPUID))
 			}
 		}
 	}
-	maps.DeleteFunc(earlier, func(_ warning, r *raised) bool { return time.Since(r.lastSeen) > warnAgainAfter })
+	maps.DeleteFunc(earlier, func(_ warning, r *warningState) bool { return time.Since(r.lastSeen) > warnAgainAfter })
 	samples = slices.DeleteFunc(samples, func(s driver.Sample) bool { return s.Owner == work.Owner{} && len(s.Strays) > 0 })
 	for i := range samples {
 		samples[i].Warning = found[samples[i].Owner.Task]
@@ -72,7 +72,7 @@ func (w *watch) warn(samples []driver.Sample, earlier map[warning]*raised) []dri
 }
 
 func (w *watch) deliver(x warning) error {
-	supervisor := w.hands.supervisor(x.to)
+	supervisor := w.executor.supervisor(x.to)
 	if supervisor == nil {
 		return nil
 	}
@@ -85,7 +85,7 @@ func (w *watch) deliver(x warning) error {
 func (h *Hands) programOn(o work.Owner) runner.ID {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for id, on := range h.on {
+	for id, on := range h.slicesOf {
 		if on == o && id.Program == 0 {
 			return id
 		}

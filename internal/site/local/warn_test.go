@@ -21,7 +21,7 @@ type sampled struct {
 func (d sampled) Usage(context.Context) ([]driver.Sample, error) { return slices.Clone(d.samples), nil }
 
 type warned struct {
-	none
+	emptyRunner
 	runner.Supervisor
 	lines   chan string
 	running time.Time // from when programs can be reached
@@ -37,10 +37,10 @@ func (r warned) Warn(_ context.Context, id runner.ID, text string) error {
 	return nil
 }
 
-// TestWarnings: each task is warned once, as soon as it runs, however many samples show the cause.
+// Each task is warned once, as soon as it runs, however many samples show the cause.
 func TestWarnings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d, _ := gpus(t)
+		d, _ := fakeHost(t)
 		task := func(n work.TaskID) work.Owner { return work.Owner{Task: n, Epoch: 1} }
 		r := warned{lines: make(chan string, 1000), running: time.Now().Add(time.Minute)}
 		s := New(sampled{d, []driver.Sample{
@@ -51,7 +51,7 @@ func TestWarnings(t *testing.T) {
 		}}, r, Options{})
 		ctx, stop := context.WithTimeout(t.Context(), time.Hour)
 		defer stop()
-		s.Watch(ctx, heard{})()
+		s.Watch(ctx, recorder{})()
 		close(r.lines)
 		var got []string
 		for line := range r.lines {

@@ -1,7 +1,5 @@
-// Package parcel carries files from one folder to another, as a tar archive between them. Whoever packs
-// and unpacks does so with their own rights, and writes nothing outside the folder, whatever an archive says.
-//
-// It costs what the files have, read once.
+// Package parcel copies files between directories as a tar archive. It runs with the caller's permissions, and
+// never writes outside the target directory, even for a malicious archive. It costs one read of each file.
 package parcel
 
 import (
@@ -16,7 +14,7 @@ import (
 	"time"
 )
 
-// Pack writes the named files, folders and links of a folder. What is neither, such as a socket, is left out.
+// Pack archives the named files, directories and symbolic links below dir. It skips other types, such as sockets.
 func Pack(w io.Writer, dir string, names []string) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
@@ -25,17 +23,17 @@ func Pack(w io.Writer, dir string, names []string) error {
 	defer root.Close()
 	out := tar.NewWriter(w)
 	for _, name := range names {
-		if err := add(out, root, name); err != nil {
+		if err := packFile(out, root, name); err != nil {
 			return err
 		}
 	}
 	return out.Close()
 }
 
-func add(out *tar.Writer, root *os.Root, name string) error {
+func packFile(out *tar.Writer, root *os.Root, name string) error {
 	info, err := root.Lstat(name)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil // removed meanwhile
+		return nil // It was removed after it was listed.
 	}
 	if err != nil {
 		return err
@@ -53,8 +51,12 @@ func add(out *tar.Writer, root *os.Root, name string) error {
 	if err != nil {
 		return err
 	}
-	h.Name, h.Uid, h.Gid, h.Uname, h.Gname = filepath.ToSlash(name), 0, 0, "", ""
-	h.Format = tar.FormatPAX // names of any language and length, and parts of a second
+	h.Name = filepath.ToSlash(name)
+	h.Uid = 0
+	h.Gid = 0
+	h.Uname = ""
+	h.Gname = ""
+	h.Format = tar.FormatPAX // PAX supports long and non-ASCII names, and sub-second times.
 	if !info.Mode().IsRegular() {
 		return out.WriteHeader(h)
 	}
@@ -66,19 +68,20 @@ func add(out *tar.Writer, root *os.Root, name string) error {
 	if err := out.WriteHeader(h); err != nil {
 		return err
 	}
-	if _, err = io.CopyN(out, f, h.Size); errors.Is(err, io.EOF) { // one that grows is taken as it was
+	_, err = io.CopyN(out, f, h.Size)
+	if errors.Is(err, io.EOF) { // A growing file is cut at its earlier size.
 		err = fmt.Errorf("%s got shorter while it was read: try again", name)
 	}
 	return err
 }
 
-// Unpacking is how an archive is unpacked. The zero value writes over what is there.
+// Unpacking holds the options for extracting an archive. The zero value overwrites existing files.
 type Unpacking struct {
-	Latest time.Time                   // no file is said to be newer; zero: as the archive says
-	Keep   func(name string) (by bool) // told of a file that is newer here than in the archive: it stays if true; nil: none does
+	Latest time.Time              // if set, modification times are capped at this
+	Keep   func(name string) bool // if set, decides whether to keep a file that is newer than the archive's
 }
 
-// Unpack writes an archive into a folder, and returns how many files it had, and their size.
+// Unpack extracts an archive into dir, and returns the number of its files and their total size.
 func (u Unpacking) Unpack(r io.Reader, dir string) (files int, size int64, err error) {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
@@ -94,7 +97,7 @@ func (u Unpacking) Unpack(r io.Reader, dir string) (files int, size int64, err e
 			err = fmt.Errorf("the archive has a file %q, which is outside its directory", h.Name)
 		}
 		if err == nil {
-			err = u.put(root, in, h)
+			err = u.extract(root, in, h)
 		}
 		if err != nil {
 			return files, size, err
@@ -106,7 +109,7 @@ func (u Unpacking) Unpack(r io.Reader, dir string) (files int, size int64, err e
 	}
 }
 
-func (u Unpacking) put(root *os.Root, in io.Reader, h *tar.Header) error {
+func (u Unpacking) extract(root *os.Root, in io.Reader, h *tar.Header) error {
 	name := filepath.FromSlash(h.Name)
 	if h.Typeflag == tar.TypeDir {
 		return root.MkdirAll(name, h.FileInfo().Mode().Perm()|0o700)
@@ -118,7 +121,7 @@ func (u Unpacking) put(root *os.Root, in io.Reader, h *tar.Header) error {
 		if u.Keep != nil && old.ModTime().After(h.ModTime) && u.Keep(name) {
 			return nil
 		}
-		if err := root.Remove(name); err != nil { // else a link would lead to another file
+		if err := root.Remove(name); err != nil { // Never write through an existing link.
 			return err
 		}
 	}
@@ -144,7 +147,7 @@ func (u Unpacking) put(root *os.Root, in io.Reader, h *tar.Header) error {
 	return root.Chtimes(name, at, at)
 }
 
-// Those lists the files and links of a folder, at any depth, that are wanted.
+// Those walks dir, and returns the relative paths of the files and symbolic links for which wanted is true.
 func Those(dir string, wanted func(path string, info fs.FileInfo) bool) (names []string, err error) {
 	err = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if errors.Is(err, fs.ErrNotExist) {

@@ -31,8 +31,8 @@ func read(t *testing.T, dir, name string) string {
 	return string(b)
 }
 
-// TestThereAndBack: files arrive with their names, rights and times, and only what is new comes back.
-func TestThereAndBack(t *testing.T) {
+// Files keep their names, modes and times, and only new files are listed afterwards.
+func TestRoundTrip(t *testing.T) {
 	here, there, then := t.TempDir(), t.TempDir(), time.Now().Add(-time.Hour)
 	names := []string{"train.py", "in a folder/näme\xff.txt", "link"}
 	write(t, here, names[0], "print()", then)
@@ -58,8 +58,7 @@ func TestThereAndBack(t *testing.T) {
 	}
 }
 
-// TestKeep: a file that was changed here since stays.
-func TestKeep(t *testing.T) {
+func TestKeepsNewerFiles(t *testing.T) {
 	from, to, now := t.TempDir(), t.TempDir(), time.Now()
 	write(t, from, "a", "theirs", now)
 	write(t, from, "b", "theirs", now)
@@ -77,8 +76,8 @@ func TestKeep(t *testing.T) {
 	}
 }
 
-// TestOutside: no archive writes outside of its folder, by its names or through links.
-func TestOutside(t *testing.T) {
+// An archive cannot write outside its directory, by path or through a link.
+func TestPathTraversal(t *testing.T) {
 	parent := t.TempDir()
 	for _, files := range [][]tar.Header{
 		{{Name: "../x", Typeflag: tar.TypeReg}},
@@ -92,7 +91,7 @@ func TestOutside(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		dir, err := os.MkdirTemp(parent, "") //nolint:usetesting // below the folder that is looked at
+		dir, err := os.MkdirTemp(parent, "") //nolint:usetesting // below the directory that is looked at
 		if err != nil {
 			t.Fatal(err)
 		}

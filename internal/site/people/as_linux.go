@@ -11,8 +11,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// As calls f on a thread of its own that has only a user's rights to files; nil keeps those of this process. Only root
-// can name a user. Programs that f starts cannot gain privileges, but are root unless f gives them the user's credentials.
+// As calls f on a dedicated thread with the file permissions of u, or of this process if u is nil. Only root can
+// pass a user. Programs that f starts cannot gain privileges, but run as root unless f sets their credentials.
 func As(u *work.User, f func() error) error {
 	result := make(chan error)
 	go func() {

@@ -8,27 +8,27 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// A user's path may be on a mount that hangs. These functions look at it in a child process, which can be killed.
+// A user's path may be on a hung mount, so these functions access it in a child process, which can be killed.
 
 // CanRead reports whether a user can open a file or directory. The caller must be root.
 func CanRead(u work.User, path string) bool {
-	_, err := ask(&u, "/bin/sh", "-c", `test -r "$0"`, path)
+	_, err := runAs(&u, "/bin/sh", "-c", `test -r "$0"`, path)
 	return err == nil
 }
 
 // OwnsHome reports whether the user's home directory exists and is theirs. That of a system account often is not.
 func (p Person) OwnsHome() bool {
-	_, err := ask(&p.User, "/bin/sh", "-c", `test -O "$0"`, p.Home)
+	_, err := runAs(&p.User, "/bin/sh", "-c", `test -O "$0"`, p.Home)
 	return err == nil
 }
 
 // RealPath returns an absolute path with its symbolic links resolved. The path must exist.
 func RealPath(path string) (string, error) {
-	return ask(nil, "/bin/sh", "-c", `test -e "$0" && exec realpath "$0"`, path)
+	return runAs(nil, "/bin/sh", "-c", `test -e "$0" && exec realpath "$0"`, path)
 }
 
-// MakeHome creates a home that gpupool manages. The server's own (nil) may be used by whatever user an image names, so it is
-// open to all, inside a directory that only the server can enter.
+// MakeHome creates a home directory that gpupool manages. Without an owner it is world-writable, because a
+// container image may run as any user. Its parent is then accessible only to the server.
 func MakeHome(dir string, owner *work.User) error {
 	if owner == nil {
 		return errors.Join(os.MkdirAll(dir, 0o700), os.Chmod(dir, 0o777)) //nolint:gosec // see above

@@ -13,37 +13,37 @@ import (
 	"github.com/gpupool/gpupool/internal/site/proc"
 )
 
-// LimitsOf reads the limits of a process of a user, by the system's numbers. That it is theirs is
-// looked at last: a number may be given to another process at any moment.
+// LimitsOf returns the resource limits of a process, by RLIMIT number. It fails unless the process belongs to uid.
+// That is checked after the read, because the pid may be reused at any moment.
 func LimitsOf(pid int, uid uint32) (map[int]secrets.Limit, error) {
-	if pid <= 0 { // it is in a namespace that cannot be seen from here
-		return nil, errors.New("the process that calls cannot be seen by the server: call from outside its container")
+	if pid <= 0 { // The caller is in a pid namespace that the server cannot see.
+		return nil, errors.New("the calling process is not visible to the server: call from outside its container")
 	}
 	table := proc.Read(pid, "limits")
 	if table == "" {
-		return nil, fmt.Errorf("process %d, which called, has ended", pid)
+		return nil, fmt.Errorf("the calling process %d has exited", pid)
 	}
 	out := map[int]secrets.Limit{}
 	for r, line := range slices.Collect(strings.Lines(table))[1:] { // After a heading, the lines are in the order of their numbers.
-		now, err1 := amount(line, 26)
-		most, err2 := amount(line, 47)
+		soft, err1 := parseLimit(line, 26)
+		hard, err2 := parseLimit(line, 47)
 		if err := errors.Join(err1, err2); err != nil {
 			return nil, fmt.Errorf("the limits of process %d cannot be read: %w", pid, err)
 		}
-		out[r] = secrets.Limit{Soft: now, Hard: most}
+		out[r] = secrets.Limit{Soft: soft, Hard: hard}
 	}
-	if now, known := ownerOf(pid); !known || now != uid {
-		return nil, fmt.Errorf("process %d, which called, is not there any more", pid)
+	if owner, known := ownerOf(pid); !known || owner != uid {
+		return nil, fmt.Errorf("the calling process %d has exited or changed its user", pid)
 	}
 	return out, nil
 }
 
-// amount reads a limit in a column that is 20 wide.
-func amount(line string, at int) (uint64, error) {
-	if len(line) < at+20 {
+// parseLimit parses the 20-character column of /proc/PID/limits that starts at offset.
+func parseLimit(line string, offset int) (uint64, error) {
+	if len(line) < offset+20 {
 		return 0, fmt.Errorf("%q is too short", line)
 	}
-	word := strings.TrimSpace(line[at : at+20])
+	word := strings.TrimSpace(line[offset : offset+20])
 	if word == "unlimited" {
 		return unix.RLIM_INFINITY, nil
 	}
@@ -54,35 +54,36 @@ func amount(line string, at int) (uint64, error) {
 func ownerOf(pid int) (uid uint32, known bool) {
 	for line := range strings.Lines(proc.Read(pid, "status")) {
 		if f := strings.Fields(line); len(f) > 2 && f[0] == "Uid:" { // real, effective, …
-			uid, err := number(f[2])
+			uid, err := parseID(f[2])
 			return uid, err == nil
 		}
 	}
 	return 0, false
 }
 
-// narrow are the limits that a Go program may not live with: they are set last, when it is about
-// to become another.
-func narrow(resource int) bool {
+// breaksGoRuntime reports whether a low limit on a resource could crash a Go program.
+func breaksGoRuntime(resource int) bool {
 	return resource == unix.RLIMIT_AS || resource == unix.RLIMIT_DATA || resource == unix.RLIMIT_NPROC
 }
 
-// SetLimits gives this process the limits, as root; LastLimits does the rest, as anyone.
-func SetLimits(limits map[int]secrets.Limit) error { return set(limits, false) }
+// SetLimits applies the limits that are safe for the Go runtime. Call it before dropping privileges, because only
+// root can raise a hard limit.
+func SetLimits(limits map[int]secrets.Limit) error { return applyLimits(limits, false) }
 
-// LastLimits sets what SetLimits left out. Nothing can go wrong after it but the next program.
-func LastLimits(limits map[int]secrets.Limit) error { return set(limits, true) }
+// LastLimits applies the limits that SetLimits skips. Call it immediately before exec.
+func LastLimits(limits map[int]secrets.Limit) error { return applyLimits(limits, true) }
 
-// set sets those that are narrow, or the others. None becomes wider than this process may make it.
-func set(limits map[int]secrets.Limit, which bool) error {
-	for r, l := range limits { // order: each is of its own
-		if narrow(r) != which {
+// applyLimits sets the limits for which breaksGoRuntime equals late. A limit that this process may not raise is
+// capped at the current hard limit.
+func applyLimits(limits map[int]secrets.Limit, late bool) error {
+	for r, l := range limits {
+		if breaksGoRuntime(r) != late {
 			continue
 		}
 		err := unix.Setrlimit(r, &unix.Rlimit{Cur: l.Soft, Max: l.Hard})
-		var is unix.Rlimit
-		if errors.Is(err, unix.EPERM) && unix.Getrlimit(r, &is) == nil {
-			err = unix.Setrlimit(r, &unix.Rlimit{Cur: min(l.Soft, is.Max), Max: min(l.Hard, is.Max)})
+		var current unix.Rlimit
+		if errors.Is(err, unix.EPERM) && unix.Getrlimit(r, &current) == nil {
+			err = unix.Setrlimit(r, &unix.Rlimit{Cur: min(l.Soft, current.Max), Max: min(l.Hard, current.Max)})
 		}
 		if err != nil {
 			return fmt.Errorf("limit %d cannot be set: %w", r, err)

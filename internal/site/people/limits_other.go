@@ -6,11 +6,11 @@ import (
 	"github.com/gpupool/gpupool/internal/secrets"
 )
 
-// LimitsOf reads the limits of a process, where the system lets others do so.
+// LimitsOf returns no limits, because only Linux exposes the limits of another process.
 func LimitsOf(int, uint32) (map[int]secrets.Limit, error) { return nil, nil }
 
-// SetLimits gives this process the limits.
+// SetLimits does nothing on this system.
 func SetLimits(map[int]secrets.Limit) error { return nil }
 
-// LastLimits sets what SetLimits left out.
+// LastLimits does nothing on this system.
 func LastLimits(map[int]secrets.Limit) error { return nil }

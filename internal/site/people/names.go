@@ -14,13 +14,13 @@ func Exists(name string) bool {
 	return err == nil
 }
 
-// Logins lists the ordinary users of /etc/passwd. A site's directory is not enumerated, because it can be huge.
+// Logins lists the regular users in /etc/passwd. It does not enumerate a directory service, which can be huge.
 func Logins() (names []string) {
 	const firstUID, nobody = 1000, 65534 // as in login.defs(5)
 	passwd, _ := os.ReadFile("/etc/passwd")
 	for line := range strings.Lines(string(passwd)) {
 		if f := strings.Split(line, ":"); len(f) > 2 {
-			if uid, err := number(f[2]); err == nil && uid >= firstUID && uid < nobody {
+			if uid, err := parseID(f[2]); err == nil && uid >= firstUID && uid < nobody {
 				names = append(names, f[0])
 			}
 		}

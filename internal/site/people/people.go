@@ -1,5 +1,5 @@
-// Package people looks up this machine's users and groups, and reads and sets their resource limits.
-// A lookup reads a file, or runs getent if users come from a directory service.
+// Package people resolves this machine's Unix users and groups, and reads and sets resource limits. A lookup costs
+// a file read, or a run of getent if users come from a directory service such as LDAP.
 package people
 
 import (
@@ -17,21 +17,21 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Person is a user of this machine, and where they live.
+// Person is a Unix user with a home directory.
 type Person struct {
 	work.User
 	Home string `json:"home,omitempty"` // as the user database has it; it may be missing, or on a mount that hangs
 }
 
-// String is the user as UID:GID.
+// String formats the user as UID:GID.
 func (p Person) String() string { return fmt.Sprintf("%d:%d", p.UID, p.GID) }
 
-// Parse reads a user of this system, or UID:GID, which need not be in it.
+// Parse resolves a user name. It also accepts a numeric UID:GID, which need not be in the user database.
 func Parse(text string) (Person, error) {
 	uid, gid, both := strings.Cut(text, ":")
 	if both {
-		u, err1 := number(uid)
-		g, err2 := number(gid)
+		u, err1 := parseID(uid)
+		g, err2 := parseID(gid)
 		if err1 != nil || err2 != nil {
 			return Person{}, fmt.Errorf("user %q: expected the name of a user of this system, or UID:GID in numbers, such as 2001:2001", text)
 		}
@@ -39,42 +39,43 @@ func Parse(text string) (Person, error) {
 	}
 	known, err := user.Lookup(text)
 	if err != nil {
-		known, err = directory(text)
+		known, err = getentUser(text)
 	}
 	if err != nil || known.Username != text {
 		return Person{}, fmt.Errorf("user %q is not known to this system; add it, or give UID:GID in numbers", text)
 	}
-	return personOf(known)
+	return fromOSUser(known)
 }
 
-// ByID finds the user who has a number.
+// ByID returns the user with a UID.
 func ByID(uid uint32) (Person, error) {
 	id := strconv.FormatUint(uint64(uid), 10)
 	known, err := user.LookupId(id)
 	if err != nil {
-		known, err = directory(id)
+		known, err = getentUser(id)
 	}
 	if err != nil || known.Uid != id {
-		return Person{}, fmt.Errorf("this system has no user with the number %d", uid)
+		return Person{}, fmt.Errorf("this system has no user with UID %d", uid)
 	}
-	return personOf(known)
+	return fromOSUser(known)
 }
 
-func personOf(known *user.User) (Person, error) {
+func fromOSUser(known *user.User) (Person, error) {
 	p := Person{User: work.User{Name: known.Username}, Home: known.HomeDir}
 	groups, err := known.GroupIds()
 	if err != nil {
-		said, e := ask(nil, "id", "-G", "--", known.Username)
-		groups, err = strings.Fields(said), e
+		output, e := runAs(nil, "id", "-G", "--", known.Username)
+		groups = strings.Fields(output)
+		err = e
 	}
 	if err == nil {
-		p.UID, err = number(known.Uid)
+		p.UID, err = parseID(known.Uid)
 	}
 	if err == nil {
-		p.GID, err = number(known.Gid)
+		p.GID, err = parseID(known.Gid)
 	}
 	for _, id := range groups {
-		n, e := number(id)
+		n, e := parseID(id)
 		err = errors.Join(err, e)
 		p.Groups = append(p.Groups, n)
 	}
@@ -84,26 +85,25 @@ func personOf(known *user.User) (Person, error) {
 	return p, nil
 }
 
-// directory asks for a user who is in no file of this machine but in a directory of the site, as
-// a gpupool without the C library does not see those by itself.
-func directory(nameOrID string) (*user.User, error) {
-	said, err := ask(nil, "getent", "passwd", "--", nameOrID)
-	f := strings.Split(said, ":")
+// getentUser queries NSS through getent. A binary that is built without cgo sees only /etc/passwd by itself.
+func getentUser(nameOrID string) (*user.User, error) {
+	output, err := runAs(nil, "getent", "passwd", "--", nameOrID)
+	f := strings.Split(output, ":")
 	if err != nil || len(f) < 6 {
 		return nil, errors.Join(err, errors.New("no such user"))
 	}
 	return &user.User{Username: f[0], Uid: f[2], Gid: f[3], HomeDir: f[5]}, nil
 }
 
-// GroupID is the number of a group.
+// GroupID returns the GID of a group.
 func GroupID(name string) (uint32, error) {
 	if g, err := user.LookupGroup(name); err == nil {
-		return number(g.Gid)
+		return parseID(g.Gid)
 	}
-	return groupField(name, 2, number)
+	return groupField(name, 2, parseID)
 }
 
-// GroupName is the name of a group.
+// GroupName returns the name of the group with a GID.
 func GroupName(gid uint32) (string, error) {
 	id := strconv.FormatUint(uint64(gid), 10)
 	if g, err := user.LookupGroupId(id); err == nil {
@@ -113,7 +113,7 @@ func GroupName(gid uint32) (string, error) {
 }
 
 func groupField[T any](nameOrID string, field int, read func(string) (T, error)) (out T, err error) {
-	said, err := ask(nil, "getent", "group", "--", nameOrID)
+	said, err := runAs(nil, "getent", "group", "--", nameOrID)
 	f := strings.Split(said, ":")
 	if err != nil || len(f) < 3 {
 		return out, fmt.Errorf("this system has no group %s", nameOrID)
@@ -121,12 +121,12 @@ func groupField[T any](nameOrID string, field int, read func(string) (T, error))
 	return read(f[field])
 }
 
-// askWithin bounds a query to a directory service or a file server that may be down.
-const askWithin = 10 * time.Second
+// commandTimeout bounds a query to a directory service or a file server that may be down.
+const commandTimeout = 10 * time.Second
 
-// ask returns the output of a command that runs as a user, or as this process if u is nil.
-func ask(u *work.User, name string, args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), askWithin)
+// runAs runs a command as u, or as this process if u is nil, and returns its output.
+func runAs(u *work.User, name string, args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), commandTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, name, args...)
 	if u != nil && int(u.UID) != os.Geteuid() {
@@ -137,19 +137,19 @@ func ask(u *work.User, name string, args ...string) (string, error) {
 	return strings.TrimSuffix(string(out), "\n"), err
 }
 
-func number(s string) (uint32, error) {
+func parseID(s string) (uint32, error) {
 	n, err := strconv.ParseUint(s, 10, 32)
 	if err != nil {
-		return 0, fmt.Errorf("%q is not the number of a user or group", s)
+		return 0, fmt.Errorf("%q is not a valid UID or GID", s)
 	}
 	return uint32(n), nil
 }
 
-// Resolve looks up the submitter of a task on this machine. It fails if their UID has another name here.
-func Resolve(own work.User) (Person, error) {
-	now, err := ByID(own.UID)
-	if err != nil || now.Name != own.Name {
-		return now, fmt.Errorf("user %s, who submitted the task as number %d, is not on this machine", own.Name, own.UID)
+// Resolve finds a task's submitter on this machine. It fails if the UID has a different name here.
+func Resolve(submitter work.User) (Person, error) {
+	local, err := ByID(submitter.UID)
+	if err != nil || local.Name != submitter.Name {
+		return local, fmt.Errorf("user %s, who submitted the task with UID %d, is not on this machine", submitter.Name, submitter.UID)
 	}
-	return now, nil
+	return local, nil
 }

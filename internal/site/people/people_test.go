@@ -24,7 +24,7 @@ func TestParse(t *testing.T) {
 	}
 }
 
-// TestCanRead: a file below a folder that is closed to a user is closed, whatever its own mode.
+// A file below an inaccessible directory is unreadable, whatever its own mode.
 func TestCanRead(t *testing.T) {
 	hosttest.Root(t, "become another user")
 	dir := t.TempDir()

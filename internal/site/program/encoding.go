@@ -2,8 +2,8 @@ package program
 
 import "bytes"
 
-// ForeignEncoding says what keeps Linux from reading the first line of a script, and how to fix it.
-// The text follows the script's name. It is empty if the line is fine.
+// ForeignEncoding diagnoses a byte-order mark or line ending that breaks a script's shebang line. It returns a
+// message to append to the script's name, or "" if the line is fine.
 func ForeignEncoding(script []byte) string {
 	first, _, ended := bytes.Cut(script, []byte("\n"))
 	switch {

@@ -40,8 +40,8 @@ const PodScratch = "/run/gpupool-scratch"
 // that reader's pace, and does not pass the variable on.
 const Foreground = "GPUPOOL_OUTPUT=foreground"
 
-// TerminalNotForwarded is in the environment of a task whose user sits at a terminal that the task cannot read. Its
-// runner then tells the user about -it if the task reads its standard input.
+// TerminalNotForwarded marks a task that was submitted from a terminal without -it. The shim prints a hint if such
+// a task reads its standard input.
 const TerminalNotForwarded = "GPUPOOL_STDIN=not-forwarded"
 
 // Getenv returns the last value of a variable in a list of KEY=VALUE.

@@ -1,5 +1,5 @@
-// Package program finds and executes programs as a shell does, and says what a shell user did wrong. Its
-// cost does not grow with anything.
+// Package program resolves and executes commands as a shell does, with hints for common mistakes, and defines the
+// environment variables that tasks receive. It has no state, and its cost is constant.
 package program
 
 import (
@@ -13,36 +13,36 @@ import (
 	"syscall"
 )
 
-// What a shell exits with where a program cannot be executed, and where there is none.
+// The shell's exit codes for a command that cannot be run.
 const (
 	NotExecutable = 126
 	NotFound      = 127
 )
 
-// Find finds a program as a shell does, in the PATH that the program will have. With an error comes
-// what a shell exits with.
+// Find resolves a command against dir and the PATH in env. On an error, code is the exit code that a shell would
+// use.
 func Find(name, dir string, env []string) (path string, code int, err error) {
 	if strings.Contains(name, "/") && !strings.Contains(name, " ") {
 		if !filepath.IsAbs(name) {
 			name = filepath.Join(dir, name)
 		}
-		code, err = executable(name)
+		code, err = checkExecutable(name)
 		return name, code, err
 	}
 	list := Getenv(env, "PATH")
-	in := func(name string) string {
+	searchPath := func(name string) string {
 		for _, d := range filepath.SplitList(list) {
 			p := filepath.Join(d, name)
-			if _, err := executable(p); filepath.IsAbs(p) && err == nil {
+			if _, err := checkExecutable(p); filepath.IsAbs(p) && err == nil {
 				return p
 			}
 		}
 		return ""
 	}
-	if p := in(name); p != "" {
+	if p := searchPath(name); p != "" {
 		return p, 0, nil
 	}
-	here, _ := executable(filepath.Join(dir, name))
+	codeInDir, _ := checkExecutable(filepath.Join(dir, name))
 	switch {
 	case strings.ContainsAny(name, " \t;|&"):
 		err = fmt.Errorf("%q is a single argument, not a program: leave the quotes out, or run it with a shell: sh -c '%s'", name, name)
@@ -50,11 +50,11 @@ func Find(name, dir string, env []string) (path string, code int, err error) {
 		err = fmt.Errorf("%s is not a program: leave it out, because gpupool chooses the GPUs; --gpus says how many", name)
 	case strings.Contains(name, "="):
 		err = fmt.Errorf("%s is not a program: set variables before gpupool, or with --env %s", name, name)
-	case slices.Contains(ofShell, name):
+	case slices.Contains(shellBuiltins, name):
 		err = fmt.Errorf("%s is a shell built-in, not a program: run the whole line with a shell: bash -lc '%s …'", name, name)
-	case here != NotFound:
+	case codeInDir != NotFound:
 		err = fmt.Errorf("%s: not found in PATH, but in this directory: type ./%s, or name its interpreter, such as python3 %s", name, name, name)
-	case name == "python" && in("python3") != "":
+	case name == "python" && searchPath("python3") != "":
 		err = fmt.Errorf("python: not found in PATH, but python3 is: type that, or activate your environment before")
 	default:
 		err = fmt.Errorf("%s: not found in PATH %s", name, list)
@@ -62,14 +62,13 @@ func Find(name, dir string, env []string) (path string, code int, err error) {
 	return "", NotFound, err
 }
 
-// ofShell are words that people type as if they were programs.
-var ofShell = []string{"cd", "source", ".", "export", "ulimit", "alias", "module", "exec", "set", "conda"}
+// shellBuiltins are built-ins and shell functions that users commonly mistake for programs.
+var shellBuiltins = []string{"cd", "source", ".", "export", "ulimit", "alias", "module", "exec", "set", "conda"}
 
-// Exec turns this process into a program. A script that does not say on its first line what reads it
-// is read by a shell, as if it had been typed into one.
+// Exec replaces this process with a program. A script without a shebang line is run by a shell.
 func Exec(path string, command, env []string) error {
 	head := ReadHead(path)
-	// With env, the kernel would succeed, and env would then look for a program whose name ends in CR.
+	// With "#!/usr/bin/env", the exec would succeed, and env would then fail on a name that ends in CR.
 	if why := ForeignEncoding(head); why != "" {
 		return errors.New("it " + why)
 	}
@@ -83,7 +82,8 @@ func Exec(path string, command, env []string) error {
 	return err
 }
 
-// ReadHead returns as much of a file as the kernel looks at, or nil if it cannot be read.
+// ReadHead returns the first 256 bytes of a file, from which the kernel detects its format, or nil if it cannot be
+// opened.
 func ReadHead(path string) []byte {
 	f, err := os.Open(path)
 	if err != nil {
@@ -95,8 +95,8 @@ func ReadHead(path string) []byte {
 	return b[:n]
 }
 
-// executable says why a file cannot be a program, and what a shell exits with then.
-func executable(path string) (code int, err error) {
+// checkExecutable returns an error and the shell's exit code if a file cannot be executed.
+func checkExecutable(path string) (code int, err error) {
 	info, err := os.Stat(path)
 	switch {
 	case err != nil:

@@ -34,13 +34,14 @@ func (s Spec) Numbered(fenced bool) (uuids []string, numbers []int) {
 		if fenced {
 			number = rank
 		}
-		uuids, numbers = append(uuids, s.Devices[i]), append(numbers, number)
+		uuids = append(uuids, s.Devices[i])
+		numbers = append(numbers, number)
 	}
 	return uuids, numbers
 }
 
-// HasOwnNodes reports whether a member has the device nodes that tell its GPUs and MIG instances from
-// others. That is not so for fake GPUs, in WSL2, or where a node could not be created.
+// HasOwnNodes reports whether each of a member's GPUs and MIG instances has its own device nodes. That is not the
+// case for fake GPUs, in WSL2, or if a node could not be created.
 func (s Spec) HasOwnNodes() bool {
 	capabilities := 0
 	for _, node := range s.Nodes {

@@ -11,13 +11,13 @@ import (
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
-// Gang says how the members of a distributed task reach each other. It is zero for a task with one member.
+// Gang holds the rendezvous addresses of a distributed task. It is zero for a task with one member.
 type Gang struct {
 	Hosts []string `json:"hosts,omitempty"` // names of the members' hosts, by rank
 
 	// The runner fills these in. They are the same for all members of one attempt.
 	Peers []string `json:"peers,omitempty"` // IP addresses, by rank; empty while they are not known
-	Port  int      `json:"port,omitempty"`  // that member 0 can listen on
+	Port  int      `json:"port,omitempty"`  // the rendezvous port on member 0
 }
 
 // ranksVariable marks a single member's PET_NPROC_PER_NODE as gpupool's default, so that a task which is
@@ -28,8 +28,8 @@ func defaultRanks(n string) []string {
 	return []string{"PET_NPROC_PER_NODE=" + n, ranksVariable + "=" + n}
 }
 
-// WithGang returns env, a list of KEY=VALUE in which later entries win, with the variables by which
-// torch.distributed, torchrun and Lightning find the other members. Those that env sets are kept.
+// WithGang adds the rendezvous variables of torch.distributed, torchrun and Lightning to env, a list of KEY=VALUE
+// in which later entries win. It does not override the user's values.
 func (s Spec) WithGang(env []string) []string {
 	if inherited := program.Getenv(env, ranksVariable); inherited != "" {
 		env = slices.DeleteFunc(slices.Clone(env), func(kv string) bool { return slices.Contains(defaultRanks(inherited), kv) })
@@ -52,7 +52,8 @@ func (s Spec) WithGang(env []string) []string {
 			env = append(env, name+"="+value)
 		}
 	}
-	rank, size := strconv.Itoa(s.ID.Member), strconv.Itoa(len(s.Gang.Hosts))
+	rank := strconv.Itoa(s.ID.Member)
+	size := strconv.Itoa(len(s.Gang.Hosts))
 	if len(s.Gang.Peers) > 0 {
 		setDefault("MASTER_ADDR", s.Gang.Peers[0])
 	}

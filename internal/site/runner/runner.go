@@ -1,9 +1,7 @@
-// Package runner is the port through which members of tasks run: as processes of
-// the operating system, in containers, or wherever an implementation puts them.
+// Package runner defines the interface for running the members of tasks, as processes, containers or pods.
 //
-// A member is known by its ID for ever: it is started at most once, however often
-// Start is called and whoever crashes in between, and its end is kept until it is
-// forgotten. Each call costs what one member costs, except List, which walks all.
+// A member with a given ID starts at most once, across repeated calls and crashes, and its exit is kept until
+// Forget. The cost of a call does not depend on the number of members, except for List.
 package runner
 
 import (
@@ -20,12 +18,12 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver"
 )
 
-// ID is one member of a task at one epoch of its lease, or another program on its slices.
+// ID identifies one attempt (epoch) of a task's member, or an auxiliary program on that member's slices.
 type ID struct {
 	Task    uint64 `json:"task"`
 	Epoch   uint32 `json:"epoch"`
 	Member  int    `json:"member"`
-	Program int    `json:"program,omitempty"` // 0: the member's own
+	Program int    `json:"program,omitempty"` // 0 for the main program
 }
 
 func (id ID) String() string {
@@ -42,7 +40,7 @@ func ParseID(name string) (id ID, ok bool) {
 	return id, id.String() == name
 }
 
-// IDsIn returns the IDs after which the entries of a directory are named, in the order of the names.
+// IDsIn parses the names in a directory as IDs, and skips other entries. The result is sorted by name.
 func IDsIn(dir string) (ids []ID, err error) {
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {
@@ -53,8 +51,8 @@ func IDsIn(dir string) (ids []ID, err error) {
 	return ids, err
 }
 
-// Spec says what to run and with which devices. A runner sets the variables of program.DeviceEnv
-// (an empty list hides every GPU) and of About.
+// Spec describes a program and its devices. The runner adds the task's GPUPOOL_ variables and the ones from
+// program.DeviceEnv, which hide every GPU if Devices is empty.
 type Spec struct {
 	ID      ID         `json:"id"`
 	Tenant  string     `json:"tenant"`
@@ -62,29 +60,29 @@ type Spec struct {
 	Pool    string     `json:"pool"`
 	Host    string     `json:"host"`
 	Command []string   `json:"command"`
-	Dir     string     `json:"dir,omitempty"`     // "" = the runner chooses one for the member
-	Env     []string   `json:"env,omitempty"`     // KEY=VALUE; what the runner sets itself wins
-	Secrets []string   `json:"secrets,omitempty"` // VARIABLE=NAME of values that the runner looks up when it starts the program; it fails where one is missing
-	User    *work.User `json:"user,omitempty"`    // whom it runs as; nil = as the runner was told
-	Adopted string     `json:"adopted,omitempty"` // name of what others made, which waits to be let go: work.Spec has more
-	Shell   string     `json:"shell,omitempty"`   // name of the shell that it was typed in, which is looked up as secrets are
+	Dir     string     `json:"dir,omitempty"`     // working directory; if empty, the runner creates one
+	Env     []string   `json:"env,omitempty"`     // KEY=VALUE; the runner's own variables take precedence
+	Secrets []string   `json:"secrets,omitempty"` // VARIABLE=NAME, resolved at the start; a missing secret fails the task
+	User    *work.User `json:"user,omitempty"`    // nil selects the runner's configured user
+	Adopted string     `json:"adopted,omitempty"` // name of the external workload; see work.Spec
+	Shell   string     `json:"shell,omitempty"`   // name of the submitter's shell environment in the secret store
 	Devices []string   `json:"devices,omitempty"`
 	Nodes   []string   `json:"nodes,omitempty"`  // device nodes that it may open; a container sees no others
-	Shared  []string   `json:"shared,omitempty"` // paths of the host that it must see under the same name
-	Slices  string     `json:"slices,omitempty"` // in people's words
-	Parts   bool       `json:"parts,omitempty"`  // they are parts of GPUs: MIG instances or shares
+	Shared  []string   `json:"shared,omitempty"` // host paths to mount at the same location
+	Slices  string     `json:"slices,omitempty"` // human-readable description of its slices
+	Parts   bool       `json:"parts,omitempty"`  // the slices are fractional: MIG instances or shares
 
-	GPUs []driver.Device `json:"gpus,omitempty"` // that Devices are on, in the same order; empty = not known
-	MPS  *driver.MPS     `json:"mps,omitempty"`  // the daemon whose clients its processes are
+	GPUs []driver.Device `json:"gpus,omitempty"` // the physical GPU of each device; empty if unknown
+	MPS  *driver.MPS     `json:"mps,omitempty"`  // the MPS daemon that its processes connect to
 
-	Leader bool `json:"leader,omitempty"` // only its first process is told to end
+	Leader bool `json:"leader,omitempty"` // send the stop signal only to the first process
 
 	Gang Gang `json:"gang,omitzero"` // see WithGang
 
-	Scripts []work.Script `json:"scripts,omitempty"` // a process is warned of those that have changed
+	Scripts []work.Script `json:"scripts,omitempty"` // digests at submission, to warn about later changes
 
 	work.Streams   // see Reacher
-	work.Container // in what to run; without an image as the runner was told
+	work.Container // without an image, the runner's default applies
 
 	Members   int   `json:"members"`
 	CPUMilli  int64 `json:"cpu_milli,omitempty"`  // limit, thousandths of a core; 0 = none
@@ -92,12 +90,12 @@ type Spec struct {
 
 	MemoryShare int64 `json:"memory_share_mib,omitempty"` // see work.Want
 
-	// Grace and Signal are how the member is preempted when its machine shuts down, with no server to ask.
+	// Grace and Signal are used to preempt the member at machine shutdown, when no server is running.
 	Grace  time.Duration `json:"grace,omitempty"`  // 0 = the runner's default
 	Signal string        `json:"signal,omitempty"` // "" = TERM
 }
 
-// About is what a program is told of itself and of what it was given, as KEY=VALUE.
+// About returns the GPUPOOL_ variables that describe the member and its allocation, as KEY=VALUE.
 func (s Spec) About() []string {
 	return []string{
 		"GPUPOOL_TASK=" + strconv.FormatUint(s.ID.Task, 10),
@@ -112,14 +110,14 @@ func (s Spec) About() []string {
 	}
 }
 
-// State is where a member stands.
+// State is the lifecycle state of a member.
 type State string
 
 // The states of a member.
 const (
-	Starting State = "starting" // it may or may not run already
+	Starting State = "starting" // the program may already be running
 	Running  State = "running"
-	Exited   State = "exited" // Exit says how
+	Exited   State = "exited"
 )
 
 // Exit is how a member ended.
@@ -127,76 +125,71 @@ type Exit struct {
 	Code   int       `json:"code"`             // of the program; 128 + the signal's number when Signal is set
 	Signal string    `json:"signal,omitempty"` // "SIGKILL"
 	OOM    bool      `json:"oom,omitempty"`    // killed for its memory limit
-	Lost   string    `json:"lost,omitempty"`   // why the true end is not known
-	Down   bool      `json:"down,omitempty"`   // it was ended from outside, as its machine went down
+	Lost   string    `json:"lost,omitempty"`   // if set, why the real exit status is unknown
+	Down   bool      `json:"down,omitempty"`   // ended by a shutdown or crash of its machine
 	Ended  time.Time `json:"ended"`
 
 	Used *work.Usage `json:"used,omitempty"` // nil if it was not measured
 }
 
-// Status is a member as it is now.
+// Status is the current state of a member.
 type Status struct {
 	ID      ID
 	State   State
 	PID     int // of the program, while it runs; 0 = not known
 	Started time.Time
 	Exit    *Exit  // when State is Exited
-	Waits   string // for what, when State is Starting; "" = not known
+	Waits   string // why it is still Starting, if known
 
 	Supervisor Supervisor // nil unless it runs on this machine; Wait and List leave it out
 	Root       int        // with a Supervisor, once it runs: the process that all of its processes descend from
 	PollsFile  string     // with a Supervisor: a file for package activity, removed when the member is forgotten
 }
 
-// Runner starts members and tells how they end. Every implementation passes
-// runnertest.Run. Members outlive the process that started them: a new Runner over
-// the same place finds them again.
+// Runner starts and stops members. They outlive the process that started them, and a new Runner with the same
+// state directory recovers them. Every implementation must pass runnertest.Run.
 type Runner interface {
-	// Start starts a member, once: for an ID that was started before it does
-	// nothing and returns nil, also when that member has ended. It returns an error
-	// only when the member does not run and never will under this ID. A program that
-	// cannot be executed is no such error: the member exits with code 127 (not found)
-	// or 126 (not executable) and its log says why.
+	// Start starts a member. It does nothing for an ID that was started before, even if that member has exited. An
+	// error guarantees that the member is not running and never will under this ID. A command that cannot be
+	// executed is not an error: the member exits with code 127 (not found) or 126 (not executable), with the
+	// reason in its log.
 	Start(ctx context.Context, s Spec) error
 
-	// Stop asks a member to end: a signal to all its processes, and SIGKILL to what is
-	// left after grace. The signal is SIGTERM, or the one of Signals that is named: a
-	// program that is told apart so saves its work and ends. No other follows it within
-	// the grace, nor the same one again, unless a later Stop names another. Stop returns when the request is certain to be
-	// carried out, which is before the end. A shorter grace given later holds. A
-	// member that has ended or is not known is no error; a signal that is not known is. After
-	// an error it may go on running: ask again.
+	// Stop signals a member's processes, and kills the remaining ones after the grace period. The signal is one of
+	// work.Signals, or empty for SIGTERM. Stop returns once the request is durable, without waiting for the exit.
+	//
+	// A repeated Stop can shorten the grace period but not extend it, and sends a signal only if that differs from
+	// the last one. Stopping an exited or unknown member succeeds, but an unknown signal is an error. After an
+	// error the member may still be running, and the caller should retry.
 	Stop(ctx context.Context, id ID, grace time.Duration, signal string) error
 
-	// Wait returns when the member has ended and nothing of it runs any more. For an
-	// ID that is not known it returns at once, with Exit.Lost set. An error says nothing of the
-	// member, which may run: ask again.
+	// Wait blocks until all processes of a member have exited. For an unknown ID it returns immediately, with
+	// Exit.Lost set. After an error the member may still be running, and the caller should retry.
 	Wait(ctx context.Context, id ID) (Status, error)
 
 	// List lists every member that is not forgotten.
 	List(ctx context.Context) ([]Status, error)
 
-	// Forget drops what is kept of an ended member except its logs. It refuses while
-	// the member runs. A member that is not known is no error.
+	// Forget removes the state of an exited member, but keeps its logs. It fails for a running member, and
+	// succeeds for an unknown one.
 	Forget(ctx context.Context, id ID) error
 }
 
-// Suspender is what a runner offers beside when it can stop a member without ending it.
+// Suspender is implemented by runners that can freeze a member.
 type Suspender interface {
-	// Suspend stops all processes of a running member where they are, and takes what
-	// they hold of GPUs into main memory where it is told how. It returns once nothing of
-	// the member runs; on an error all of it runs as before. A member that is suspended
-	// is no error; one that has ended, or is not known, is.
+	// Suspend freezes all processes of a member and, if checkpointing is configured, moves their GPU memory to
+	// host memory. On an error the member keeps running. Suspend is idempotent, and fails for an exited or unknown
+	// member.
 	Suspend(ctx context.Context, id ID) error
 
-	// Resume lets a suspended member go on. Where it had other devices than those given, was names
-	// them, in the same order; it is freeze.ErrElsewhere that it cannot go on on others, and is
-	// suspended still. A member that runs is no error.
-	Resume(ctx context.Context, id ID, was, devices []string) error
+	// Resume continues a suspended member, and is idempotent. If its devices have changed, oldDevices lists the
+	// previous ones in the same order. A member that cannot move stays suspended, and the error is
+	// freeze.ErrElsewhere.
+	Resume(ctx context.Context, id ID, oldDevices, devices []string) error
 }
 
-// Supervisor is what a runner of local processes offers beside. It is found through Status, so that it
-// stays reachable when the runner is wrapped.
+// Supervisor is implemented by runners of local processes. It is returned in Status, so that it stays reachable
+// when the runner is wrapped.
 type Supervisor interface {
 	// Pinned returns the devices that a suspended member must resume on, or nil if any will do.
 	Pinned(id ID) []string
@@ -204,81 +197,78 @@ type Supervisor interface {
 	Warn(ctx context.Context, id ID, text string) error
 }
 
-// LogOptions says which part of a member's output to read.
+// LogOptions selects a part of a member's output.
 type LogOptions struct {
-	Follow bool  // go on until the member has ended
+	Follow bool  // stream until the member exits
 	Tail   int   // only the last lines; 0 = all
-	From   int64 // only from that byte on, of all that it said
+	From   int64 // start at this byte offset in the whole output
 	Last   int64 // only the last bytes; 0 = all
 
 	Foreground bool // a member that was started with program.Foreground waits for this reader
 }
 
-// LogReader is what a runner offers beside when it keeps the output of members.
+// LogReader is implemented by runners that store the output of members.
 type LogReader interface {
-	// Logs reads the output of a member, standard output and standard error in the
-	// order they came. It is fs.ErrNotExist when there is none. Closing the reader,
-	// or the end of ctx, ends a Follow.
+	// Logs returns a member's interleaved standard output and standard error, or fs.ErrNotExist. Closing the
+	// reader or cancelling ctx ends a Follow.
 	Logs(ctx context.Context, id ID, o LogOptions) (Log, error)
-	// Wrote packs the files that a member wrote into the folder that it got for itself, as a tar
-	// archive. It is fs.ErrNotExist when it had none, or nothing is in it.
+	// Wrote returns a tar archive of the files that a member wrote to its default working directory. The error is
+	// fs.ErrNotExist if there is no such directory, or it was left empty.
 	Wrote(ctx context.Context, id ID) (io.ReadCloser, error)
 }
 
-// UnknownOffset is the least offset at which a Log begins whose earlier output is of unknown length.
-// It lies beyond every offset that a client may have from before.
+// UnknownOffset is the lowest starting offset of a Log whose earlier output has an unknown length. It is beyond
+// any offset that a client may have seen before.
 const UnknownOffset = 1 << 50
 
-// Log is output that is read. Each Read gives bytes of one of the two streams.
+// Log reads a member's output. One Read never mixes standard output and standard error.
 type Log interface {
 	io.ReadCloser
-	// Last says of the bytes that were read last where they stand in all that was said, and
-	// whether they are standard error. What was dropped is a gap. After io.EOF, an offset beyond
-	// the bytes that were read means that the output ends with a gap.
+	// Last returns the offset of the last Read in the whole output, and whether it was standard error. Dropped
+	// output shows as a gap in the offsets. After io.EOF, an offset beyond the bytes read means that the output
+	// ends with a gap.
 	Last() (at int64, stderr bool)
 }
 
-// Reacher is what a runner offers beside when members that run can be reached: their output is
-// read by LogReader, now or as kept. What is asked of a member that does not run any more, or not
-// yet, is ErrNotRunning.
+// Reacher is implemented by runners that support attach, exec and port forwarding. Its methods return
+// ErrNotRunning for a member that has not started or has exited.
 type Reacher interface {
-	// Input connects to the input of a member that has one.
+	// Input attaches to a member's standard input. The member must have been started with one.
 	Input(ctx context.Context, id ID) (Input, error)
 
-	// Resize tells the terminal of a member its size.
+	// Resize sets the size of a member's terminal.
 	Resize(ctx context.Context, id ID, size work.Terminal) error
 
-	// Signal gives a member a signal, as a terminal does: it ends by it only if it wants to.
+	// Signal sends a signal to a member's process group. Unlike Stop, it is not followed by SIGKILL.
 	Signal(ctx context.Context, id ID, name string) error
 
-	// Exec starts another program where a member runs: as the same user, with the same
-	// environment and devices. It ends with the member, and is hung up on by Close. One that
-	// cannot be executed is a NotExecuted.
+	// Exec runs a command with the user, environment and devices of a member. The command ends with the member,
+	// and gets SIGHUP when the session is closed. If it cannot be executed, the error is a *NotExecuted.
 	Exec(ctx context.Context, id ID, x Exec) (*Session, error)
 
-	// Dial connects to a TCP port that a member listens on, and to no one else's.
+	// Dial connects to a TCP port on which the member listens. It rejects the ports of other processes.
 	Dial(ctx context.Context, id ID, port int) (net.Conn, error)
 }
 
-// ErrNotRunning says that a member cannot be reached, as it does not run.
+// ErrNotRunning means that a member has not started or has exited.
 var ErrNotRunning = errors.New("it does not run")
 
-// Input takes what a member reads. Several may write to a terminal; a pipe takes from one after
-// another.
+// Input writes to a member's standard input. A terminal accepts concurrent writers, and a pipe one at a time.
 type Input interface {
-	io.WriteCloser // Close lets go of it; the program waits for more
-	// Taken is how many bytes a pipe had taken before, and whether it takes no more.
+	io.WriteCloser // Close detaches without sending EOF.
+	// Taken returns the number of bytes that earlier connections wrote to the pipe, and whether the pipe is
+	// closed.
 	Taken() (n int64, ended bool)
-	// End tells the program that there will be no more.
+	// End sends EOF to the program.
 	End(ctx context.Context) error
 }
 
-// Exec is a program that runs beside a member's own.
+// Exec is a command to run inside a member.
 type Exec struct {
 	Command  []string      `json:"command"`
-	Env      []string      `json:"env,omitempty"` // beside the member's
+	Env      []string      `json:"env,omitempty"` // added to the member's environment
 	Terminal work.Terminal `json:"terminal,omitzero"`
-	Typed    bool          `json:"typed,omitempty"` // by the task's user, on its machine: not by who has their token only
+	Typed    bool          `json:"typed,omitempty"` // the caller is the task's local Unix user, not only a token holder
 }
 
 // Session is a program that Exec started.
@@ -290,7 +280,7 @@ type Session struct {
 	Close    func()
 }
 
-// NotExecuted is why a program could not be executed, with the exit code that a shell has for it.
+// NotExecuted is the error for a command that could not be executed. Code is the exit code that a shell would use.
 type NotExecuted struct {
 	Code int    `json:"code"`
 	Why  string `json:"why"`

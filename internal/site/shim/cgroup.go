@@ -19,7 +19,7 @@ const cgroupPeriod = 100_000
 // createCgroup makes the member's cgroup. It returns nil if the member is to have none.
 func createCgroup(l protocol.Launch) (*cgroup.Group, error) {
 	if l.Cgroup == "" {
-		return nil, nil //nolint:nilnil // A nil Group is valid, and has no effect.
+		return nil, nil // A nil Group is valid, and has no effect.
 	}
 	required, optional := cgroupLimits(l)
 	return cgroup.Create(l.Cgroup, required, optional)
@@ -99,7 +99,8 @@ func setOOMScoreAdj(pid, adj int) {
 func (s *shim) rankForOOM() {
 	root := os.Getpid()
 	if s.launch.Container != nil {
-		if root = proc.ReadInt(s.launch.Container.PIDFile); root == 0 {
+		root = proc.ReadInt(s.launch.Container.PIDFile)
+		if root == 0 {
 			return
 		}
 	}

@@ -20,7 +20,8 @@ import (
 
 // launchContainer starts the container's runtime, such as podman run.
 func (s *shim) launchContainer(std *streams) (pid int, err error) {
-	c, spec := s.launch.Container, s.launch.Spec
+	c := s.launch.Container
+	spec := s.launch.Spec
 	if c.Refused != "" {
 		return 0, errors.New(c.Refused)
 	}
@@ -48,7 +49,8 @@ func (s *shim) launchContainer(std *streams) (pid int, err error) {
 // conmon creates protocol.FileOOM in its working directory, where podman 4 does not look for it.
 func (s *shim) runtimeCommand(args []string, std *streams) *exec.Cmd {
 	cmd := exec.Command(args[0], args[1:]...) //nolint:noctx // The shim ends it with signals.
-	cmd.Dir, cmd.SysProcAttr = string(s.dir), sysProcAttr(nil)
+	cmd.Dir = string(s.dir)
+	cmd.SysProcAttr = sysProcAttr(nil)
 	return std.attach(cmd)
 }
 
@@ -113,9 +115,9 @@ func (s *shim) finishContainer(exit *runner.Exit, stderr string) {
 	case !created && !s.stop.Kill.IsZero() && exit.Signal == "": // A runtime that is stopped exits with a code of its own.
 		*exit = protocol.Terminated()
 	case !created && exit.Code == program.NotExecutable && strings.Contains(stderr, "workdir "):
-		s.log.Printf("the working directory %s is not there in the image: give another --dir", s.launch.Spec.Dir)
+		s.log.Printf("the working directory %s does not exist in the image: give another --dir", s.launch.Spec.Dir)
 	case created && exit.Signal != "":
-		exit.Lost = "what ran its container was killed by " + exit.Signal
+		exit.Lost = "its container runtime was killed by " + exit.Signal
 	case created:
 		s.decodeExitCode(exit, stderr)
 	}

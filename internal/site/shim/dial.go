@@ -18,13 +18,14 @@ import (
 func (s *shim) dial(port int) (*os.File, error) {
 	root := os.Getpid()
 	if s.launch.Container != nil {
-		if root = s.containerInit(); root == 0 {
-			return nil, fmt.Errorf("its container is not there yet, or no longer")
+		root = s.containerInit()
+		if root == 0 {
+			return nil, fmt.Errorf("its container is not running")
 		}
 	}
 	pids := proc.Below(root)
 	if len(pids) == 0 {
-		return nil, fmt.Errorf("none of its processes is found that could listen on port %d", port)
+		return nil, fmt.Errorf("it has no running process that could listen on port %d", port)
 	}
 	listeners := proc.Listening(pids)
 	i := slices.IndexFunc(listeners, func(l proc.Listener) bool { return l.Port == port })

@@ -39,7 +39,8 @@ func (e entry) launchViaEnter(cmd *exec.Cmd) (pid int, err error) {
 	if err := cmp.Or(err1, err2); err != nil {
 		return 0, err
 	}
-	cmd.Path, cmd.Args = selfPath(), append(slices.Clone(os.Args[:len(os.Args)-1]), enterCommand)
+	cmd.Path = selfPath()
+	cmd.Args = append(slices.Clone(os.Args[:len(os.Args)-1]), enterCommand)
 	cmd.Env = slices.DeleteFunc(slices.Clone(e.Env), func(kv string) bool { return !strings.HasPrefix(kv, protocol.DirVariable+"=") })
 	cmd.ExtraFiles = []*os.File{entryR, failureW} // descriptors 3 and 4
 	if err := cmd.Start(); err != nil {
@@ -53,7 +54,7 @@ func (e entry) launchViaEnter(cmd *exec.Cmd) (pid int, err error) {
 	if len(b) == 0 && err == nil {
 		return cmd.Process.Pid, nil
 	}
-	failure := &runner.NotExecuted{Code: program.NotExecutable, Why: fmt.Sprintf("%s did not begin: %v", e.Command[0], err)}
+	failure := &runner.NotExecuted{Code: program.NotExecutable, Why: fmt.Sprintf("%s did not start: %v", e.Command[0], err)}
 	_ = json.Unmarshal(b, failure) // A process that was killed has reported nothing.
 	_ = cmd.Wait()
 	return 0, failure
@@ -174,15 +175,15 @@ func (e entry) changeDir() error {
 	case err != nil && slices.Index(e.Command, program.MailCommand) == 2: // The job may have removed its directory.
 		return os.Chdir("/")
 	case errors.Is(err, fs.ErrPermission):
-		return fmt.Errorf("the working directory %s may not be entered by user %d: give another --dir", e.Dir, os.Getuid())
+		return fmt.Errorf("the working directory %s is not accessible to user %d: give another --dir", e.Dir, os.Getuid())
 	case err != nil:
-		return fmt.Errorf("the working directory %s is not there on this host: give another --dir", e.Dir)
+		return fmt.Errorf("the working directory %s does not exist on this host: give another --dir", e.Dir)
 	case len(e.Dirs) == 0:
 		return nil
 	}
 	at, err := syscall.Getwd()
 	if err != nil {
-		return fmt.Errorf("the working directory %s cannot be looked at: %w", e.Dir, err)
+		return fmt.Errorf("the working directory %s cannot be resolved: %w", e.Dir, err)
 	}
 	if program.Within(e.Dirs, at) {
 		return nil

@@ -40,9 +40,11 @@ func (s *shim) exec(c *net.UnixConn, rest io.Reader, x runner.Exec) error {
 	if err != nil {
 		return err
 	}
-	p, exited := &execProcess{Exec: x, streams: std, mark: rand.Text()}, make(chan runner.Exit, 1)
+	p := &execProcess{Exec: x, streams: std, mark: rand.Text()}
+	exited := make(chan runner.Exit, 1)
 	s.inLoop(func() {
-		if p.pid, err = s.startExec(p); err == nil {
+		p.pid, err = s.startExec(p)
+		if err == nil {
 			s.execs[p.pid] = exited
 		}
 	})
@@ -96,7 +98,9 @@ func (s *shim) startExec(p *execProcess) (pid int, err error) {
 	c := s.launch.Container
 	if c == nil {
 		e := s.entry
-		e.Command, e.Env, e.Typed = p.Command, protocol.DedupEnv(env), e.Typed && p.Typed
+		e.Command = p.Command
+		e.Env = protocol.DedupEnv(env)
+		e.Typed = e.Typed && p.Typed
 		return e.launchViaEnter(p.attach(&exec.Cmd{SysProcAttr: sysProcAttr(s.cgroup)}))
 	}
 	if err := p.writeEnvFile(string(s.dir), env); err != nil {

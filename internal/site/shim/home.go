@@ -35,10 +35,12 @@ func enterHome(command []string) error {
 		if err != nil {
 			return err
 		}
-		e.User.GID, e.User.Groups = local.GID, local.Groups
+		e.User.GID = local.GID
+		e.User.Groups = local.Groups
 	}
 	if len(command) > 0 {
-		e.Command, e.Batch = command, protocol.BatchSetup{}
+		e.Command = command
+		e.Batch = protocol.BatchSetup{}
 	}
 	// The program sees the node's /dev, so only these variables keep CUDA from the GPUs of other pods.
 	if granted := os.Getenv("NVIDIA_VISIBLE_DEVICES"); strings.HasPrefix(granted, "GPU-") || strings.HasPrefix(granted, "MIG-") {

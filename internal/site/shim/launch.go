@@ -43,7 +43,8 @@ func exitCodeOf(err error) int {
 }
 
 func (s *shim) launchProcess(std *streams) (pid int, err error) {
-	l, spec := s.launch, s.launch.Spec
+	l := s.launch
+	spec := s.launch.Spec
 	// Secrets are read only here, so that they are nowhere but in the program's environment.
 	shell, err1 := l.Secrets.Shell(spec.Tenant, spec.Shell)
 	values, err2 := l.Secrets.Env(spec.Tenant, spec.Secrets)
@@ -67,7 +68,8 @@ func (s *shim) launchProcess(std *streams) (pid int, err error) {
 		return 0, err
 	}
 	e.Env = protocol.ProgramEnv(spec, inherited, append(values, deviceEnv(l, e.Fence != nil)...), protocol.DirVariable+"="+string(s.dir))
-	s.env, s.entry = e.Env, e
+	s.env = e.Env
+	s.entry = e
 	e.Batch = protocol.BatchSetupOf(spec)
 	return e.launchViaEnter(std.attach(&exec.Cmd{SysProcAttr: sysProcAttr(s.cgroup)}))
 }

@@ -35,10 +35,10 @@ func (s *shim) terminateMPSClients(sig syscall.Signal, recipients func(syscall.S
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), mpsDeadline)
 	defer cancel()
-	for _, server := range askMPS(ctx, mps, "get_server_list") {
-		for _, client := range askMPS(ctx, mps, fmt.Sprint("get_client_list ", server)) {
+	for _, server := range queryMPS(ctx, mps, "get_server_list") {
+		for _, client := range queryMPS(ctx, mps, fmt.Sprint("get_client_list ", server)) {
 			if slices.Contains(doomed, client) {
-				askMPS(ctx, mps, fmt.Sprint("terminate_client ", server, " ", client))
+				queryMPS(ctx, mps, fmt.Sprint("terminate_client ", server, " ", client))
 			}
 		}
 	}
@@ -67,12 +67,14 @@ func (s *shim) signalRecipients(sig syscall.Signal) []int {
 	})
 }
 
-// askMPS sends a command to the daemon and returns the numbers in its answer. The exit status is not
+// queryMPS sends a command to the daemon and returns the numbers in its answer. The exit status is not
 // available, because the shim reaps all its children in one place.
-func askMPS(ctx context.Context, mps *driver.MPS, command string) (numbers []int) {
+func queryMPS(ctx context.Context, mps *driver.MPS, command string) (numbers []int) {
 	cmd := exec.CommandContext(ctx, mps.Control)
 	cmd.Env = append(os.Environ(), "CUDA_MPS_PIPE_DIRECTORY="+mps.Pipe)
-	cmd.Stdin, cmd.Stderr, cmd.WaitDelay = strings.NewReader(command+"\n"), os.Stderr, time.Second
+	cmd.Stdin = strings.NewReader(command + "\n")
+	cmd.Stderr = os.Stderr
+	cmd.WaitDelay = time.Second
 	out, _ := cmd.Output()
 	if ctx.Err() != nil {
 		fmt.Fprintf(os.Stderr, "the MPS daemon did not answer %q within %s\n", command, mpsDeadline)

@@ -8,8 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
-// hintOnRead gives a program without input an empty file in place of /dev/null, if its user sits at a terminal, and
-// tells them about -it once the program reads from it. Call the returned function when the program has ended.
+// hintOnRead prints a hint about -it if a task that was submitted from a terminal reads its unconnected standard
+// input. To detect the read, it replaces /dev/null with an empty file. Call done after the program has exited.
 func (s *shim) hintOnRead(std *streams) (done func()) {
 	if std.program[0] != nil || s.launch.Container != nil || !slices.Contains(s.launch.Spec.Env, program.TerminalNotForwarded) {
 		return func() {}

@@ -39,7 +39,8 @@ func closeOnExec() {
 func sysProcAttr(cg *cgroup.Group) *syscall.SysProcAttr {
 	a := &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if fd := cg.FD(); fd >= 0 {
-		a.UseCgroupFD, a.CgroupFD = true, fd
+		a.UseCgroupFD = true
+		a.CgroupFD = fd
 	}
 	return a
 }

@@ -86,9 +86,11 @@ func (b batchSetup) shared(pattern, path string) bool {
 		otherPath, _ := other.Expand(pattern)
 		return otherPath == path
 	}
-	member, sibling := b.Names, b.Names
+	member := b.Names
+	sibling := b.Names
 	member.Member++
-	sibling.Task, sibling.Index = sibling.Task+1, sibling.Index+1
+	sibling.Task = sibling.Task + 1
+	sibling.Index = sibling.Index + 1
 	return b.Gang && sameAs(member) || b.InArray && sameAs(sibling)
 }
 

@@ -45,7 +45,7 @@ func Main(args []string) int {
 	case len(args) == 2 && args[0] == shutdownCommand:
 		return report(runShutdown(args[1]))
 	case len(args) != 1:
-		fmt.Fprintln(os.Stderr, "this command is gpupool's own: it is run for each task, by gpupool serve")
+		fmt.Fprintln(os.Stderr, "this is an internal command, which gpupool serve runs for each task")
 		return 2
 	}
 	closeOnExec() // The program must not inherit the server's descriptors.
@@ -130,7 +130,8 @@ func (s *shim) run() error {
 		spec.Env = slices.DeleteFunc(spec.Env, func(kv string) bool { return kv == program.Foreground })
 		s.log.Pace(spec.ID.Member == 0)
 	}
-	s.calls, s.execs = make(chan func()), map[int]chan<- runner.Exit{}
+	s.calls = make(chan func())
+	s.execs = map[int]chan<- runner.Exit{}
 	exit, err := s.runMember(signals)
 	if err != nil {
 		s.log.Printf("%s", err)
@@ -179,7 +180,7 @@ func (s *shim) runMember(signals <-chan os.Signal) (exit runner.Exit, err error)
 	return s.completeExit(exit, stderrTail), nil
 }
 
-// completeExit waits for the end of the program's output, and adds what its wait status does not say.
+// completeExit drains the program's output, and adds OOM, usage and shutdown details to its exit.
 func (s *shim) completeExit(exit runner.Exit, stderrTail func() string) runner.Exit {
 	tail := stderrTail()
 	exit.OOM = s.cgroup.OOMKilled()

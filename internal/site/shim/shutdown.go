@@ -39,7 +39,8 @@ func Shutdown(ctx context.Context, root string) (int, error) {
 		}
 		var l protocol.Launch
 		_ = dir.Read(protocol.FileSpec, &l) // The shim has its own copy.
-		running, longest = append(running, id), max(longest, l.Spec.Grace)
+		running = append(running, id)
+		longest = max(longest, l.Spec.Grace)
 		if err := syscall.Kill(pid, syscall.SIGTERM); err != nil && !errors.Is(err, syscall.ESRCH) {
 			return 0, fmt.Errorf("cannot signal the shim of task %d: %w", id.Task, err)
 		}

@@ -86,7 +86,7 @@ func (s *shim) serve(c *net.UnixConn) error {
 		protocol.Respond(c, protocol.Response{}, to)
 		return nil
 	default:
-		err = fmt.Errorf("%q is not known to its shim, which is of another version: start the task again", req.Op)
+		err = fmt.Errorf("the task's shim is from another release and does not support %q: restart the task", req.Op)
 	}
 	if err == nil {
 		protocol.Respond(c, protocol.Response{})
@@ -162,13 +162,13 @@ type inputSink struct {
 	ended bool
 }
 
-// forwardInput serves OpInput. It counts what a pipe has taken, so that a sender can resume after a
-// broken connection without losing or repeating a byte.
+// forwardInput serves OpInput. It counts the bytes written to a pipe, so that a sender can resume after a broken
+// connection without losing or repeating any.
 func (s *shim) forwardInput(c *net.UnixConn, from io.Reader) error {
 	in := s.stdin
 	switch {
 	case in == nil:
-		return errors.New("it takes no input: it was started without")
+		return errors.New("it was started without standard input")
 	case in.terminal:
 		protocol.Respond(c, protocol.Response{})
 		_, _ = io.Copy(in.to, from) // It ends with the connection or the terminal.
@@ -203,7 +203,7 @@ func (s *shim) forwardInput(c *net.UnixConn, from io.Reader) error {
 // closePipe closes the program's input, once the current connection has been forwarded in full.
 func (in *inputSink) closePipe() error {
 	if in == nil || in.terminal {
-		return errors.New("its input is no pipe that could be closed")
+		return errors.New("its standard input is not a pipe, and cannot be closed")
 	}
 	in.mu.Lock()
 	defer in.mu.Unlock()

@@ -64,7 +64,8 @@ func (x *streams) openTerminal(size work.Terminal, u *people.Person) error {
 		return fmt.Errorf("cannot allocate a terminal: %w", err)
 	}
 	defer master.Close()
-	x.terminal, x.program = true, [3]*os.File{tty, tty, tty}
+	x.terminal = true
+	x.program = [3]*os.File{tty, tty, tty}
 	if u != nil {
 		if err := tty.Chown(int(u.UID), -1); err != nil { // The group stays tty, or the user's group could write to it.
 			return err
@@ -103,7 +104,10 @@ func (x *streams) attach(cmd *exec.Cmd) *exec.Cmd {
 	cmd.Stdout, cmd.Stderr = x.program[1], x.program[2]
 	if x.terminal {
 		a := cmd.SysProcAttr
-		a.Setpgid, a.Setsid, a.Setctty, a.Ctty = false, true, true, 0
+		a.Setpgid = false
+		a.Setsid = true
+		a.Setctty = true
+		a.Ctty = 0
 	}
 	return cmd
 }

@@ -82,7 +82,8 @@ func (s *shim) reuseWorkDir(dir string, of func(runner.ID) string) bool {
 // environment. A Slurm job keeps its script there, and a model worker the files of its engines. A task from
 // a login session gets it in place of the session's, which logind removes at logout with the session bus in it.
 func (s *shim) withRuntimeDir(env []string) ([]string, error) {
-	dir, command := s.launch.RuntimeDir(s.dir), s.launch.Spec.Command
+	dir := s.launch.RuntimeDir(s.dir)
+	command := s.launch.Spec.Command
 	var own []string
 	if len(command) > 2 && command[1] == "slurm" && command[2] == "_job" || len(command) > 1 && command[1] == "__worker" {
 		own = append(own, program.ScratchVariable+"="+dir)

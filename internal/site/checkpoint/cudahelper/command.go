@@ -49,7 +49,7 @@ func Main(args []string, out, errs io.Writer) int {
 	}
 	c, err := parse(args)
 	if err != nil {
-		fmt.Fprintf(errs, "%s; this command is gpupool's own, with the arguments of NVIDIA's cuda-checkpoint\n", err)
+		fmt.Fprintf(errs, "%s; this is an internal command, with the arguments of NVIDIA's cuda-checkpoint\n", err)
 		return protocol.ExitUsage
 	}
 	os.Unsetenv("CUDA_VISIBLE_DEVICES") //nolint:errcheck // It cannot fail. A device map must name every GPU.
@@ -94,7 +94,7 @@ func parse(args []string) (c command, err error) {
 	steps := []string{protocol.Lock, protocol.Checkpoint, protocol.Restore, protocol.Unlock}
 	switch {
 	case f.NArg() > 0:
-		return c, fmt.Errorf("%q is too much", f.Arg(0))
+		return c, fmt.Errorf("unexpected argument %q", f.Arg(0))
 	case *probe && !*state && c.action == "":
 		c.action = "probe"
 		return c, nil
@@ -104,7 +104,7 @@ func parse(args []string) (c command, err error) {
 		return c, errors.New("expected one of --probe, --get-state and --action lock, checkpoint, restore or unlock")
 	}
 	if c.pid <= 0 {
-		return c, errors.New("expected --pid with the number of a process")
+		return c, errors.New("expected --pid with a process ID")
 	}
 	c.lockTimeout = time.Duration(*ms) * time.Millisecond
 	if *devices != "" {
@@ -184,19 +184,20 @@ func (c command) checkFits(lib *library) error {
 	if err != nil {
 		return err
 	}
-	held, word := c.heldMiB, ""
+	held := c.heldMiB
+	qualifier := ""
 	if held < 0 { // libcuda does not report it for another process, so assume that its GPUs are full.
 		if held, err = lib.memoryOf(devices); err != nil {
 			return err
 		}
-		word = "up to "
+		qualifier = "up to "
 	}
-	room, why, err := hostmem.Available(c.root, c.pid)
+	available, why, err := hostmem.Available(c.root, c.pid)
 	if err != nil {
 		return refusal(err.Error())
 	}
-	if held > room {
-		return refuse("process %d holds %s%d MiB of GPU memory, which would go to host memory. %s: %d MiB too few", c.pid, word, held, why, held-room)
+	if held > available {
+		return refuse("process %d holds %s%d MiB of GPU memory, which would go to host memory. %s: %d MiB too few", c.pid, qualifier, held, why, held-available)
 	}
 	return nil
 }
@@ -209,7 +210,8 @@ func parsePairs(text string) (out []gpuPair, err error) {
 			return nil, fmt.Errorf("expected OLD=NEW in --device-map, got %q", p)
 		}
 		var x gpuPair
-		if x.from, err = parseUUID(from); err == nil {
+		x.from, err = parseUUID(from)
+		if err == nil {
 			x.to, err = parseUUID(to)
 		}
 		if err != nil {

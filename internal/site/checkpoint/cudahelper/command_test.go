@@ -6,7 +6,7 @@ import (
 	"testing/fstest"
 )
 
-// TestWholeGPUs: who has parts of GPUs is refused.
+// Processes on fractional GPUs are rejected.
 func TestWholeGPUs(t *testing.T) {
 	for environ, want := range map[string]string{
 		"A=b\x00CUDA_VISIBLE_DEVICES=GPU-1,GPU-2\x00": "GPU-1 GPU-2",
@@ -27,7 +27,6 @@ func TestWholeGPUs(t *testing.T) {
 	}
 }
 
-// TestParse: what is asked, and what is not understood.
 func TestParse(t *testing.T) {
 	const a, b = "GPU-00112233-4455-6677-8899-aabbccddeeff", "GPU-ffeeddcc-bbaa-9988-7766-554433221100"
 	for args, want := range map[string]string{
@@ -42,7 +41,7 @@ func TestParse(t *testing.T) {
 		"--action lock":                  "expected --pid",
 		"--action lock --pid -1":         "expected --pid",
 		"--action lock --pid x":          "invalid value",
-		"--action lock --pid 7 and more": "too much",
+		"--action lock --pid 7 and more": "unexpected argument",
 		"--action restore --pid 7 --device-map " + a:                      "expected OLD=NEW",
 		"--action restore --pid 7 --device-map GPU-0=GPU-1":               "expected a GPU's UUID",
 		"--action restore --pid 7 --device-map " + a + "=" + b[:len(b)-2]: "expected a GPU's UUID",

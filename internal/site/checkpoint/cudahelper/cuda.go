@@ -93,11 +93,11 @@ func (r result) String() string {
 		outOfMemory:     "memory ran out (CUDA error 2)",
 		notInitialized:  "CUDA is not initialised (CUDA error 3)",
 		noDevice:        "the driver finds no GPU (CUDA error 100)",
-		operatingSystem: "the system did not let it (CUDA error 304): it takes the process's own user with CAP_SYS_PTRACE, or root, in a pid namespace that shows the process; or what was tried before has left the process unusable",
+		operatingSystem: "a system call failed (CUDA error 304): this needs the process's own user with CAP_SYS_PTRACE, or root, in a pid namespace that shows the process; or an earlier failure has left the process unusable",
 		illegalState:    "the process is not in the state for it (CUDA error 401)",
 		notReady:        "its GPU work did not end in time (CUDA error 600)",
-		notPermitted:    "not permitted (CUDA error 800): it takes the process's own user with CAP_SYS_PTRACE, or root",
-		notSupported:    "the driver does not do it (CUDA error 801): such as with managed memory, CUDA IPC before driver 610, MPS or MIG",
+		notPermitted:    "not permitted (CUDA error 800): this needs the process's own user with CAP_SYS_PTRACE, or root",
+		notSupported:    "not supported by the driver (CUDA error 801): such as with managed memory, CUDA IPC before driver 610, MPS or MIG",
 		driverMismatch:  "libcuda.so.1 and the kernel's driver are of different versions (CUDA error 803): restart after a driver update",
 	}
 	return cmp.Or(known[r], fmt.Sprintf("CUDA error %d", int32(r)))
@@ -124,7 +124,7 @@ func (l *library) copyError(c command, r result) error {
 	var s state
 	switch now := l.state(int32(c.pid), &s); {
 	case now == success && s == stateFailed:
-		return fmt.Errorf("%w. The driver gave the process up: it cannot be used any more and must be ended", err)
+		return fmt.Errorf("%w. The driver marked the process as failed: it cannot be used any more and must be ended", err)
 	case len(c.pairs) > 0 && s == stateCheckpointed: // It can still be restored on its old GPUs.
 	case c.action == protocol.Restore:
 		return fmt.Errorf("%w. It stays locked and may be unusable, whatever is tried next: it should be ended", err)
@@ -196,7 +196,8 @@ func (u uuid) String() string {
 // parseUUID parses a name such as GPU-01234567-89ab-cdef-0123-456789abcdef.
 func parseUUID(text string) (u uuid, err error) {
 	b, err := hex.DecodeString(strings.ReplaceAll(strings.TrimPrefix(text, "GPU-"), "-", ""))
-	if copy(u[:], b); err != nil || u.String() != "GPU-"+strings.ToLower(strings.TrimPrefix(text, "GPU-")) {
+	copy(u[:], b)
+	if err != nil || u.String() != "GPU-"+strings.ToLower(strings.TrimPrefix(text, "GPU-")) {
 		return u, fmt.Errorf("expected a GPU's UUID such as GPU-01234567-89ab-cdef-0123-456789abcdef, got %q", text)
 	}
 	return u, nil

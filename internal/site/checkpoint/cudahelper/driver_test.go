@@ -42,7 +42,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// machine is one with the fake driver library (see testdata/cuda).
+// machine is a host with the mock driver library (see testdata/cuda).
 type machine struct {
 	*testing.T
 	dir string
@@ -59,7 +59,7 @@ func newMachine(t *testing.T) *machine {
 	t.Setenv("FAKE_CUDA", m.dir)
 	t.Setenv("LD_LIBRARY_PATH", lib)
 	t.Setenv("GORACE", "atexit_sleep_ms=0") // or each step takes a second under the race detector
-	t.Setenv("CUDA_VISIBLE_DEVICES", "")    // of the server: the command shall see every GPU all the same
+	t.Setenv("CUDA_VISIBLE_DEVICES", "")    // The command must see every GPU, whatever the server's value is.
 	m.write("gpus", gpuA+" 16\n"+gpuB+" 16\n")
 	return m
 }
@@ -71,8 +71,8 @@ func (m *machine) write(name, content string) {
 	}
 }
 
-// fails tells the library which calls fail from now on.
-func (m *machine) fails(lines string) {
+// injectFailures sets which library calls fail from now on.
+func (m *machine) injectFailures(lines string) {
 	m.Helper()
 	counts, err := filepath.Glob(filepath.Join(m.dir, "count-*"))
 	if err != nil {
@@ -84,9 +84,8 @@ func (m *machine) fails(lines string) {
 	m.write("fail", lines)
 }
 
-// called wants the calls since the last look that change something; processes are named a, b in the order of the
-// pids given.
-func (m *machine) called(pids []int, want ...string) {
+// expectCalls checks the mutating library calls since the last check. The pids appear as a, b and so on.
+func (m *machine) expectCalls(pids []int, want ...string) {
 	m.Helper()
 	b, _ := os.ReadFile(filepath.Join(m.dir, "calls"))
 	os.Remove(filepath.Join(m.dir, "calls")) //nolint:errcheck // read
@@ -100,7 +99,7 @@ func (m *machine) called(pids []int, want ...string) {
 }
 
 // run does one step in a process of its own.
-func (m *machine) run(args ...string) (code int, said string) {
+func (m *machine) run(args ...string) (code int, printed string) {
 	m.Helper()
 	cmd := exec.Command(m.exe, append([]string{"__checkpoint"}, args...)...)
 	out, err := cmd.CombinedOutput()
@@ -125,7 +124,7 @@ func (m *machine) program(env ...string) (pid string) {
 	return strconv.Itoa(cmd.Process.Pid)
 }
 
-// TestLayout: the sizes that cuda.h has.
+// The argument structs have the same sizes as in cuda.h.
 func TestLayout(t *testing.T) {
 	for name, n := range map[string]uintptr{"lock": unsafe.Sizeof(lockArgs{}), "checkpoint": unsafe.Sizeof(noArgs{}), "restore": unsafe.Sizeof(restoreArgs{})} {
 		if n != 64 {
@@ -134,7 +133,7 @@ func TestLayout(t *testing.T) {
 	}
 }
 
-// TestRefusals: where it cannot be done, it is not tried, and why is said.
+// An unsupported action is not attempted, and the error gives the reason.
 func TestRefusals(t *testing.T) {
 	m := newMachine(t)
 	whole, mig, mps := m.program("CUDA_VISIBLE_DEVICES="+gpuA), m.program("CUDA_VISIBLE_DEVICES=MIG-1"), m.program("CUDA_MPS_PIPE_DIRECTORY=/x")
@@ -142,28 +141,28 @@ func TestRefusals(t *testing.T) {
 	lib := hosttest.Mock(t, "cuda")
 	const huge = gpuA + " 16\n" + gpuB + " 1000000000\n"
 	for name, c := range map[string]struct {
-		lib  string
-		file []string // name and content
-		args []string
-		code int
-		said string
+		lib     string
+		file    []string // name and content
+		args    []string
+		code    int
+		printed string
 	}{
-		"it can":                         {args: []string{"--probe"}, said: "serves CUDA 13.0"},
-		"no driver":                      {lib: t.TempDir(), args: []string{"--probe"}, code: protocol.ExitRefused, said: "cannot be loaded: libcuda.so.1"},
-		"no driver, asked for a process": {lib: t.TempDir(), args: []string{"--get-state", "--pid", whole}, code: protocol.ExitRefused, said: "cannot be loaded"},
-		"a driver without the calls":     {lib: filepath.Join(lib, "old"), args: []string{"--get-state", "--pid", whole}, code: protocol.ExitRefused, said: "no cuCheckpointProcessGetState: checkpointing GPU memory needs driver 570"},
-		"an older version":               {file: []string{"version", "12040"}, args: []string{"--action", "lock", "--pid", whole}, code: protocol.ExitRefused, said: "serves CUDA 12.4: checkpointing GPU memory needs CUDA 12.8, which is driver 570"},
-		"other GPUs on driver 570":       {file: []string{"version", "12080"}, args: []string{"--action", "restore", "--pid", whole, "--device-map", gpuA + "=" + gpuB}, code: protocol.ExitRefused, said: "needs driver 580"},
-		"MIG":                            {args: []string{"--action", "checkpoint", "--pid", mig}, code: protocol.ExitRefused, said: "MIG instance MIG-1"},
-		"MPS":                            {args: []string{"--action", "checkpoint", "--pid", mps}, code: protocol.ExitRefused, said: "shares its GPU through MPS"},
-		"no GPU":                         {file: []string{"gpus", ""}, args: []string{"--action", "checkpoint", "--pid", whole}, code: protocol.ExitRefused, said: "cuInit: the driver finds no GPU"},
-		"not a program with CUDA":        {args: []string{"--get-state", "--pid", strconv.Itoa(os.Getpid())}, code: protocol.ExitFailed, said: "uses no GPU"},
-		"no state to be had":             {file: []string{"fail", "state 304"}, args: []string{"--get-state", "--pid", whole}, code: protocol.ExitRefused, said: "CAP_SYS_PTRACE"},
-		"too much, as is known":          {args: []string{"--action", "checkpoint", "--pid", whole, "--held-mib", "1000000000"}, code: protocol.ExitRefused, said: "holds 1000000000 MiB of GPU memory, which would go to host memory. "},
-		"too much on an unknown GPU":     {file: []string{"gpus", huge}, args: []string{"--action", "checkpoint", "--pid", other}, code: protocol.ExitRefused, said: "holds up to 1000000016 MiB"},
-		"too much on all GPUs":           {file: []string{"gpus", huge}, args: []string{"--action", "checkpoint", "--pid", unnamed}, code: protocol.ExitRefused, said: "holds up to 1000000016 MiB"},
-		"too much only on another GPU":   {file: []string{"gpus", huge}, args: []string{"--action", "checkpoint", "--pid", whole}, code: protocol.ExitFailed, said: "not in the state"}, // as it was not locked
-		"a step of no kind":              {args: []string{"--action", "toggle", "--pid", whole}, code: protocol.ExitUsage, said: "expected one of"},
+		"it can":                         {args: []string{"--probe"}, printed: "serves CUDA 13.0"},
+		"no driver":                      {lib: t.TempDir(), args: []string{"--probe"}, code: protocol.ExitRefused, printed: "cannot be loaded: libcuda.so.1"},
+		"no driver, asked for a process": {lib: t.TempDir(), args: []string{"--get-state", "--pid", whole}, code: protocol.ExitRefused, printed: "cannot be loaded"},
+		"a driver without the calls":     {lib: filepath.Join(lib, "old"), args: []string{"--get-state", "--pid", whole}, code: protocol.ExitRefused, printed: "no cuCheckpointProcessGetState: checkpointing GPU memory needs driver 570"},
+		"an older version":               {file: []string{"version", "12040"}, args: []string{"--action", "lock", "--pid", whole}, code: protocol.ExitRefused, printed: "serves CUDA 12.4: checkpointing GPU memory needs CUDA 12.8, which is driver 570"},
+		"other GPUs on driver 570":       {file: []string{"version", "12080"}, args: []string{"--action", "restore", "--pid", whole, "--device-map", gpuA + "=" + gpuB}, code: protocol.ExitRefused, printed: "needs driver 580"},
+		"MIG":                            {args: []string{"--action", "checkpoint", "--pid", mig}, code: protocol.ExitRefused, printed: "MIG instance MIG-1"},
+		"MPS":                            {args: []string{"--action", "checkpoint", "--pid", mps}, code: protocol.ExitRefused, printed: "shares its GPU through MPS"},
+		"no GPU":                         {file: []string{"gpus", ""}, args: []string{"--action", "checkpoint", "--pid", whole}, code: protocol.ExitRefused, printed: "cuInit: the driver finds no GPU"},
+		"not a program with CUDA":        {args: []string{"--get-state", "--pid", strconv.Itoa(os.Getpid())}, code: protocol.ExitFailed, printed: "uses no GPU"},
+		"no state to be had":             {file: []string{"fail", "state 304"}, args: []string{"--get-state", "--pid", whole}, code: protocol.ExitRefused, printed: "CAP_SYS_PTRACE"},
+		"too much, as is known":          {args: []string{"--action", "checkpoint", "--pid", whole, "--held-mib", "1000000000"}, code: protocol.ExitRefused, printed: "holds 1000000000 MiB of GPU memory, which would go to host memory. "},
+		"too much on an unknown GPU":     {file: []string{"gpus", huge}, args: []string{"--action", "checkpoint", "--pid", other}, code: protocol.ExitRefused, printed: "holds up to 1000000016 MiB"},
+		"too much on all GPUs":           {file: []string{"gpus", huge}, args: []string{"--action", "checkpoint", "--pid", unnamed}, code: protocol.ExitRefused, printed: "holds up to 1000000016 MiB"},
+		"too much only on another GPU":   {file: []string{"gpus", huge}, args: []string{"--action", "checkpoint", "--pid", whole}, code: protocol.ExitFailed, printed: "not in the state"}, // as it was not locked
+		"a step of no kind":              {args: []string{"--action", "toggle", "--pid", whole}, code: protocol.ExitUsage, printed: "expected one of"},
 	} {
 		m.T = t
 		t.Run(name, func(t *testing.T) {
@@ -180,9 +179,9 @@ func TestRefusals(t *testing.T) {
 					}
 				}()
 			}
-			code, said := m.run(c.args...)
-			if code != c.code || !strings.Contains(said, c.said) {
-				t.Errorf("got exit %d and %q, want %d and %q", code, said, c.code, c.said)
+			code, printed := m.run(c.args...)
+			if code != c.code || !strings.Contains(printed, c.printed) {
+				t.Errorf("got exit %d and %q, want %d and %q", code, printed, c.code, c.printed)
 			}
 		})
 	}
@@ -243,13 +242,13 @@ func (m *member) comm(pid int) string {
 	return strings.TrimSpace(string(b))
 }
 
-// are wants the states of the programs to the driver, and whether the system has stopped them.
-func (m *member) are(stopped bool, states ...string) {
+// expectStates checks the programs' checkpoint states, and whether they are stopped.
+func (m *member) expectStates(stopped bool, states ...string) {
 	m.Helper()
-	m.fails("")
+	m.injectFailures("")
 	for i, pid := range m.pids {
-		if _, said := m.run("--get-state", "--pid", strconv.Itoa(pid)); said != states[i] {
-			m.Errorf("program %c is %q to the driver, want %q", 'a'+i, said, states[i])
+		if _, printed := m.run("--get-state", "--pid", strconv.Itoa(pid)); printed != states[i] {
+			m.Errorf("program %c is %q to the driver, want %q", 'a'+i, printed, states[i])
 		}
 		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 		if err != nil {
@@ -261,48 +260,48 @@ func (m *member) are(stopped bool, states ...string) {
 	}
 }
 
-// TestParkAndWake: the steps of a member of two programs, in order, and back onto another GPU.
+// A member with two CUDA processes is checkpointed in order, and restored on another GPU.
 func TestParkAndWake(t *testing.T) {
 	m := newMember(t, runner.Spec{Devices: []string{gpuA}})
 	if err := m.r.Suspend(t.Context(), m.id); err != nil {
 		t.Fatal(err)
 	}
-	m.called(m.pids, "lock a 30000", "lock b 30000", "init", "checkpoint a", "init", "checkpoint b")
-	m.are(true, "checkpointed", "checkpointed")
+	m.expectCalls(m.pids, "lock a 30000", "lock b 30000", "init", "checkpoint a", "init", "checkpoint b")
+	m.expectStates(true, "checkpointed", "checkpointed")
 	if err := m.r.Suspend(t.Context(), m.id); err != nil {
 		t.Errorf("suspended again: %v", err)
 	}
-	m.called(m.pids)
+	m.expectCalls(m.pids)
 	if err := m.r.Resume(t.Context(), m.id, []string{gpuA}, []string{gpuB}); err != nil {
 		t.Fatal(err)
 	}
 	moves := " " + gpuA + "=" + gpuB + " " + gpuB + "=" + gpuA
-	m.called(m.pids, "init", "restore a"+moves, "unlock a", "init", "restore b"+moves, "unlock b")
-	m.are(false, "running", "running")
+	m.expectCalls(m.pids, "init", "restore a"+moves, "unlock a", "init", "restore b"+moves, "unlock b")
+	m.expectStates(false, "running", "running")
 }
 
-// TestElsewhere: a member that may not go on on another GPU is parked as before, and goes on on its own.
-func TestElsewhere(t *testing.T) {
+// A member that cannot move stays parked, and can still resume on its own GPU.
+func TestRefusedMove(t *testing.T) {
 	m := newMember(t, runner.Spec{Devices: []string{gpuA}})
 	if err := m.r.Suspend(t.Context(), m.id); err != nil {
 		t.Fatal(err)
 	}
-	for _, version := range []string{"12080", "13000"} { // driver 570 never lets it
+	for _, version := range []string{"12080", "13000"} { // Driver 570 does not support moves at all.
 		m.write("version", version)
-		m.fails("restore 1")
+		m.injectFailures("restore 1")
 		if err := m.r.Resume(t.Context(), m.id, []string{gpuA}, []string{gpuB}); !errors.Is(err, freeze.ErrElsewhere) || strings.Contains(err.Error(), "ended") {
 			t.Errorf("on another GPU, CUDA %s: got %v", version, err)
 		}
-		m.are(true, "checkpointed", "checkpointed")
+		m.expectStates(true, "checkpointed", "checkpointed")
 	}
 	if err := m.r.Resume(t.Context(), m.id, nil, []string{gpuA}); err != nil {
 		t.Error(err)
 	}
-	m.are(false, "running", "running")
+	m.expectStates(false, "running", "running")
 }
 
-// TestComplete: whoever is moved onto a GPU takes its place in the map, and so on.
-func TestComplete(t *testing.T) {
+// A chain of moves is closed into a cycle.
+func TestCompleteDeviceMap(t *testing.T) {
 	a, b, c, d := uuid{1}, uuid{2}, uuid{3}, uuid{4}
 	got := completeDeviceMap([]gpuPair{{a, b}, {b, c}}, []uuid{a, b, c, d})
 	if want := []gpuPair{{a, b}, {b, c}, {c, a}, {d, d}}; !slices.Equal(got, want) {
@@ -310,32 +309,32 @@ func TestComplete(t *testing.T) {
 	}
 }
 
-// TestUndo: whichever step fails, what was done before it is undone, and the member runs on as before.
+// A failure at any step rolls back the earlier steps.
 func TestUndo(t *testing.T) {
 	hosttest.Long(t)
 	m := newMember(t, runner.Spec{Devices: []string{gpuA}})
 	for name, c := range map[string]struct {
-		fail   string
-		said   string
-		calls  []string
-		states []string // all running when empty
+		fail    string
+		printed string
+		calls   []string
+		states  []string // all running when empty
 	}{
-		"the first lock":  {fail: "lock 600", said: "could not be locked within 30s", calls: []string{"lock a 30000"}},
-		"the second lock": {fail: "lock:2 801", said: "the driver does not do it", calls: []string{"lock a 30000", "lock b 30000", "unlock a"}},
-		"the first checkpoint": {fail: "checkpoint 801", said: "managed memory",
+		"the first lock":  {fail: "lock 600", printed: "could not be locked within 30s", calls: []string{"lock a 30000"}},
+		"the second lock": {fail: "lock:2 801", printed: "not supported by the driver", calls: []string{"lock a 30000", "lock b 30000", "unlock a"}},
+		"the first checkpoint": {fail: "checkpoint 801", printed: "managed memory",
 			calls: []string{"lock a 30000", "lock b 30000", "init", "checkpoint a", "unlock a", "unlock b"}},
-		"the second checkpoint": {fail: "checkpoint:2 2", said: "memory ran out",
+		"the second checkpoint": {fail: "checkpoint:2 2", printed: "memory ran out",
 			calls: []string{"lock a 30000", "lock b 30000", "init", "checkpoint a", "init", "checkpoint b", "init", "restore a", "unlock a", "unlock b"}},
-		"the library, before a checkpoint":     {fail: "init 999", said: "cuInit: CUDA error 999", calls: []string{"lock a 30000", "lock b 30000", "init", "unlock a", "unlock b"}},
-		"the state of the second":              {fail: "state:3 304", said: "does not report the state"},
-		"the program that asks for the state":  {fail: "state:3 0 crash", said: "SIGABRT"},
-		"the program that locks, after it has": {fail: "lock 0 crash", said: "SIGABRT", calls: []string{"lock a 30000", "unlock a"}},
-		"the program that checkpoints, after it has": {fail: "checkpoint:2 0 crash", said: "SIGABRT",
+		"the library, before a checkpoint":     {fail: "init 999", printed: "cuInit: CUDA error 999", calls: []string{"lock a 30000", "lock b 30000", "init", "unlock a", "unlock b"}},
+		"the state of the second":              {fail: "state:3 304", printed: "does not report the state"},
+		"the program that asks for the state":  {fail: "state:3 0 crash", printed: "SIGABRT"},
+		"the program that locks, after it has": {fail: "lock 0 crash", printed: "SIGABRT", calls: []string{"lock a 30000", "unlock a"}},
+		"the program that checkpoints, after it has": {fail: "checkpoint:2 0 crash", printed: "SIGABRT",
 			calls: []string{"lock a 30000", "lock b 30000", "init", "checkpoint a", "init", "checkpoint b", "init", "restore a", "unlock a", "init", "restore b", "unlock b"}},
-		"the undoing too": {fail: "checkpoint:2 2\nrestore 2", said: "stays locked and may be unusable",
+		"the undoing too": {fail: "checkpoint:2 2\nrestore 2", printed: "stays locked and may be unusable",
 			calls:  []string{"lock a 30000", "lock b 30000", "init", "checkpoint a", "init", "checkpoint b", "init", "restore a", "unlock b"},
 			states: []string{"checkpointed", "running"}},
-		"a checkpoint that breaks a process": {fail: "checkpoint 801 failed", said: "it cannot be used any more and must be ended",
+		"a checkpoint that breaks a process": {fail: "checkpoint 801 failed", printed: "it cannot be used any more and must be ended",
 			calls: []string{"lock a 30000", "lock b 30000", "init", "checkpoint a", "unlock b"}, states: []string{"failed", "running"}},
 	} {
 		m.T = t
@@ -344,34 +343,33 @@ func TestUndo(t *testing.T) {
 			for _, pid := range m.pids {
 				os.Remove(filepath.Join(m.dir, fmt.Sprintf("state-%d", pid))) //nolint:errcheck // as new
 			}
-			m.fails(c.fail)
-			if err := m.r.Suspend(t.Context(), m.id); err == nil || !strings.Contains(err.Error(), c.said) || !strings.Contains(err.Error(), "was not suspended") {
-				t.Errorf("got %v, want an error with %q", err, c.said)
+			m.injectFailures(c.fail)
+			if err := m.r.Suspend(t.Context(), m.id); err == nil || !strings.Contains(err.Error(), c.printed) || !strings.Contains(err.Error(), "was not suspended") {
+				t.Errorf("got %v, want an error with %q", err, c.printed)
 			}
-			m.called(m.pids, c.calls...)
+			m.expectCalls(m.pids, c.calls...)
 			if c.states == nil {
 				c.states = []string{"running", "running"}
 			}
-			m.are(false, c.states...)
+			m.expectStates(false, c.states...)
 		})
 	}
 }
 
-// TestBroken: a member that cannot be woken says that it may be unusable, and stays locked; one that is broken is not
-// parked.
+// A process stays locked after a failed restore, and a failed process can be neither suspended nor resumed.
 func TestBroken(t *testing.T) {
 	m := newMember(t, runner.Spec{Devices: []string{gpuA}})
 	if err := m.r.Suspend(t.Context(), m.id); err != nil {
 		t.Fatal(err)
 	}
-	m.called(m.pids, "lock a 30000", "lock b 30000", "init", "checkpoint a", "init", "checkpoint b")
-	m.fails("restore:1 2")
+	m.expectCalls(m.pids, "lock a 30000", "lock b 30000", "init", "checkpoint a", "init", "checkpoint b")
+	m.injectFailures("restore:1 2")
 	err := m.r.Resume(t.Context(), m.id, nil, []string{gpuA})
 	if err == nil || !strings.Contains(err.Error(), fmt.Sprintf("process %d stays locked and may be unusable", m.pids[0])) || !strings.Contains(err.Error(), "memory ran out") {
 		t.Errorf("a restore that fails: got %v", err)
 	}
-	m.called(m.pids, "init", "restore a", "init", "restore b", "unlock b")
-	m.are(false, "checkpointed", "running")
+	m.expectCalls(m.pids, "init", "restore a", "init", "restore b", "unlock b")
+	m.expectStates(false, "checkpointed", "running")
 	m.write(fmt.Sprintf("state-%d", m.pids[0]), "3")
 	for name, err := range map[string]error{"suspend": m.r.Suspend(t.Context(), m.id), "resume": m.r.Resume(t.Context(), m.id, nil, []string{gpuA})} {
 		if err == nil || !strings.Contains(err.Error(), "as failed") {
@@ -380,8 +378,7 @@ func TestBroken(t *testing.T) {
 	}
 }
 
-// TestLeftLocked: a server that was killed between a lock and a checkpoint left the member locked. Told again to
-// suspend it, the next one goes on; told to resume it, it unlocks.
+// If a server is killed between lock and checkpoint, the next one can finish the suspend or unlock the member.
 func TestLeftLocked(t *testing.T) {
 	m := newMember(t, runner.Spec{Devices: []string{gpuA}})
 	left := func() { m.run("--action", "lock", "--pid", strconv.Itoa(m.pids[0]), "--timeout", "7") }
@@ -389,26 +386,26 @@ func TestLeftLocked(t *testing.T) {
 	if err := m.r.Resume(t.Context(), m.id, nil, []string{gpuA}); err != nil {
 		t.Error(err)
 	}
-	m.called(m.pids, "lock a 7", "unlock a")
+	m.expectCalls(m.pids, "lock a 7", "unlock a")
 	left()
 	if err := m.r.Suspend(t.Context(), m.id); err != nil {
 		t.Error(err)
 	}
-	m.called(m.pids, "lock a 7", "lock b 30000", "init", "checkpoint a", "init", "checkpoint b")
-	m.are(true, "checkpointed", "checkpointed")
+	m.expectCalls(m.pids, "lock a 7", "lock b 30000", "init", "checkpoint a", "init", "checkpoint b")
+	m.expectStates(true, "checkpointed", "checkpointed")
 }
 
-// TestParts: what the driver cannot checkpoint is refused before any process is locked.
-func TestParts(t *testing.T) {
+// Unsupported members are rejected before any process is locked.
+func TestUnsupportedMembers(t *testing.T) {
 	for name, c := range map[string]struct {
-		spec runner.Spec
-		lib  string
-		said string
+		spec    runner.Spec
+		lib     string
+		printed string
 	}{
-		"MIG":       {spec: runner.Spec{Devices: []string{"MIG-1"}, Slices: "1g.10gb at 0 of GPU 0", Parts: true}, said: "it has the MIG instance MIG-1, and"},
-		"a share":   {spec: runner.Spec{Devices: []string{gpuA}, Slices: "50% and 20 GiB of GPU 0", Parts: true}, said: "it has 50% and 20 GiB of GPU 0, and"},
-		"NCCL":      {spec: runner.Spec{Devices: []string{gpuA, gpuB}}, said: "2 CUDA processes on 2 GPUs"},
-		"no driver": {spec: runner.Spec{Devices: []string{gpuA}}, lib: t.TempDir(), said: "cannot be loaded"},
+		"MIG":       {spec: runner.Spec{Devices: []string{"MIG-1"}, Slices: "1g.10gb at 0 of GPU 0", Parts: true}, printed: "it has the MIG instance MIG-1, and"},
+		"a share":   {spec: runner.Spec{Devices: []string{gpuA}, Slices: "50% and 20 GiB of GPU 0", Parts: true}, printed: "it has 50% and 20 GiB of GPU 0, and"},
+		"NCCL":      {spec: runner.Spec{Devices: []string{gpuA, gpuB}}, printed: "2 CUDA processes on 2 GPUs"},
+		"no driver": {spec: runner.Spec{Devices: []string{gpuA}}, lib: t.TempDir(), printed: "cannot be loaded"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := newMember(t, c.spec)
@@ -416,12 +413,12 @@ func TestParts(t *testing.T) {
 			if c.lib != "" {
 				t.Setenv("LD_LIBRARY_PATH", c.lib)
 			}
-			if err := m.r.Suspend(t.Context(), m.id); err == nil || !strings.Contains(err.Error(), c.said) || !strings.Contains(err.Error(), "was not suspended") {
-				t.Errorf("got %v, want an error with %q", err, c.said)
+			if err := m.r.Suspend(t.Context(), m.id); err == nil || !strings.Contains(err.Error(), c.printed) || !strings.Contains(err.Error(), "was not suspended") {
+				t.Errorf("got %v, want an error with %q", err, c.printed)
 			}
 			t.Setenv("LD_LIBRARY_PATH", lib)
-			m.called(m.pids)
-			m.are(false, "running", "running")
+			m.expectCalls(m.pids)
+			m.expectStates(false, "running", "running")
 		})
 	}
 }

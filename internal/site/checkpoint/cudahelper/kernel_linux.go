@@ -81,7 +81,7 @@ func (cu *computeCalls) load() error {
 	library, err := purego.Dlopen("libcuda.so.1", purego.RTLD_NOW|purego.RTLD_LOCAL)
 	for field, function := range reflect.ValueOf(cu).Elem().Fields() {
 		if err == nil {
-			err = find(library, function.Addr().Interface(), field.Tag.Get("c"))
+			err = bindSymbol(library, function.Addr().Interface(), field.Tag.Get("c"))
 		}
 	}
 	return err
@@ -115,7 +115,7 @@ func (k *kernel) setUp(trialMiB uint64) error {
 	if err := check("compile the kernel", k.cu.SetCurrent(primary), k.cu.Load(&module, kernelPTX)); err != nil {
 		return err
 	}
-	switch k.cu.Alloc(&k.words, trialMiB<<20) { //nolint:exhaustive // A size of 0 is invalid, and other errors come again below.
+	switch k.cu.Alloc(&k.words, trialMiB<<20) { // A size of 0 is invalid, and other errors come again below.
 	case success:
 		k.cu.Free(k.words)
 	case outOfMemory:

@@ -22,9 +22,10 @@ func open() (*library, cudaVersion, error) {
 	}
 	lib := &library{}
 	var v int32
-	if err = find(h, &lib.version, "cuDriverGetVersion"); err == nil {
+	err = bindSymbol(h, &lib.version, "cuDriverGetVersion")
+	if err == nil {
 		if r := lib.version(&v); r != success {
-			return nil, 0, refuse("%s does not tell its version: %s", name, r)
+			return nil, 0, refuse("%s does not report its version: %s", name, r)
 		}
 		if cudaVersion(v) < versionCheckpoint {
 			return nil, 0, refuse("this driver serves CUDA %s: checkpointing GPU memory needs CUDA %s, which is driver 570", cudaVersion(v), versionCheckpoint)
@@ -39,14 +40,14 @@ func open() (*library, cudaVersion, error) {
 		{&lib.restore, "cuCheckpointProcessRestore"}, {&lib.unlock, "cuCheckpointProcessUnlock"},
 	} {
 		if err == nil {
-			err = find(h, f.to, f.name)
+			err = bindSymbol(h, f.to, f.name)
 		}
 	}
 	return lib, cudaVersion(v), err
 }
 
-// find points a function variable at a function of the library.
-func find(library uintptr, to any, name string) error {
+// bindSymbol points a function variable at a function of the library.
+func bindSymbol(library uintptr, to any, name string) error {
 	at, err := purego.Dlsym(library, name)
 	if err != nil {
 		return refuse("libcuda.so.1 has no %s: checkpointing GPU memory needs driver 570 or later", name)

@@ -21,7 +21,7 @@ type Spec struct {
 	Edits   Edits    `json:"containerEdits,omitzero"` // for every device of the file
 }
 
-// Device is one device: a name, and what a container gets that has it.
+// Device names a set of edits that a container can request.
 type Device struct {
 	Name  string `json:"name"`
 	Edits Edits  `json:"containerEdits"`

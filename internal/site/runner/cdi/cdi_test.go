@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// TestWrite: what is written reads back, for its owner alone, and leaves nothing beside it.
+// A spec round-trips, has mode 0600, and leaves no temporary file.
 func TestWrite(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "cdi", "gpupool-1.json")
 	s := Spec{Version: Version, Kind: "gpupool.dev/slice", Devices: []Device{{Name: "1", Edits: Edits{
@@ -28,6 +28,6 @@ func TestWrite(t *testing.T) {
 		t.Errorf("mode %v, %v", info.Mode(), err)
 	}
 	if left, err := os.ReadDir(filepath.Dir(path)); err != nil || len(left) != 1 {
-		t.Errorf("the folder holds %v, %v", left, err)
+		t.Errorf("the directory holds %v, %v", left, err)
 	}
 }

@@ -22,9 +22,9 @@ import (
 const (
 	mountPoint = "/sys/fs/cgroup"
 
-	// protectedPercent of the host's memory is the most that memory.low protects for all tasks together.
-	// The kernel hands protection that is not used to whoever exceeds theirs, so it must be less than all.
-	// The systemd units have the same figure, because protection is limited by that of each ancestor.
+	// protectedPercent is the share of host memory that memory.low protects for all tasks together. It must be
+	// below 100, because the kernel redistributes unused protection to groups that exceed their own. The systemd
+	// units use the same value, because each ancestor caps the protection.
 	protectedPercent = 80
 
 	// reservedMiB plus reservedPercent of the host's memory is withheld from tasks, but at most half of it.
@@ -54,7 +54,7 @@ const serverGroup = "server"
 func findParent(root, self string) (path, why string) {
 	b, err := os.ReadFile(filepath.Join(root, "cgroup.controllers"))
 	if err != nil {
-		return "", "this machine has no control groups of version 2 at " + root
+		return "", "cgroup v2 is not mounted at " + root
 	}
 	for _, c := range []string{"cpu", "memory"} {
 		if !slices.Contains(strings.Fields(string(b)), c) {
@@ -76,9 +76,9 @@ func findParent(root, self string) (path, why string) {
 	case err == nil:
 		return path, ""
 	case strings.HasSuffix(own, ".service"):
-		return "", "systemd gave it no group of its own to divide, which takes systemd 254 or later where the server is not root"
+		return "", "systemd has not delegated a cgroup to the server; without root, that needs systemd 254 or later"
 	}
-	return "", "control groups are root's here, and systemd gives a part of them to a service (gpupool service install): " + err.Error()
+	return "", "creating cgroups needs root, or delegation to a systemd service (gpupool service install): " + err.Error()
 }
 
 // prepareParent makes a group whose children can be limited.
@@ -110,7 +110,7 @@ func limitMemory(path string, hostMiB int64) error {
 	)
 }
 
-// enableOptionalControllers enables those that the kernel has, and that systemd has delegated.
+// enableOptionalControllers enables cpuset and pids, if the kernel has them and systemd has delegated them.
 func enableOptionalControllers(group string) {
 	available, _ := os.ReadFile(filepath.Join(group, "cgroup.controllers")) //nolint:gosec // The path is the server's own cgroup.
 	for _, c := range []string{"cpuset", "pids"} {
@@ -146,12 +146,12 @@ func Create(path string, required, optional map[string]string) (*Group, error) {
 	if err := os.MkdirAll(path, 0o755); err != nil { //nolint:gosec // This is the kernel's own mode.
 		return nil, err
 	}
-	for file, value := range required { // order: they are independent
+	for file, value := range required {
 		if err := write(path, file, value); err != nil {
 			return nil, errors.Join(err, os.Remove(path))
 		}
 	}
-	for file, value := range optional { // order: as above
+	for file, value := range optional {
 		_ = write(path, file, value)
 	}
 	dir, err := os.Open(path)

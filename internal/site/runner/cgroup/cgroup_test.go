@@ -35,14 +35,13 @@ func TestParentLeavesMemoryToTheHost(t *testing.T) {
 	}
 }
 
-// TestDelegatedCgroup: a service's tasks are limited in the groups that systemd gave to it, which is
-// all that a server may use which is not root.
+// A service uses the cgroup that systemd has delegated to it, which is the only option without root.
 func TestDelegatedCgroup(t *testing.T) {
 	for _, x := range []struct{ what, self, closed, want, why string }{
 		{what: "a service", self: "0::/system.slice/gpupool.service/server\n", closed: "", want: "system.slice/gpupool.service/tasks"},
 		{what: "a service of a user", self: "12:pids:/x\n0::/user.slice/user@7.service/app.slice/gpupool.service/server\n", closed: ".", want: "user.slice/user@7.service/app.slice/gpupool.service/tasks"},
 		{what: "root in a shell", self: "0::/user.slice/session-1.scope\n", want: "gpupool"},
-		{what: "a user in a shell", self: "0::/user.slice/session-1.scope\n", closed: ".", why: "control groups are root's here"},
+		{what: "a user in a shell", self: "0::/user.slice/session-1.scope\n", closed: ".", why: "creating cgroups needs root"},
 		{what: "a service of an older systemd", self: "0::/system.slice/gpupool.service\n", closed: ".", why: "systemd 254"},
 	} {
 		root := t.TempDir()
@@ -50,7 +49,7 @@ func TestDelegatedCgroup(t *testing.T) {
 		if err := errors.Join(os.MkdirAll(own, 0o755), os.WriteFile(filepath.Join(root, "cgroup.controllers"), []byte("cpuset cpu io memory pids\n"), 0o600)); err != nil {
 			t.Fatal(err)
 		}
-		if x.closed != "" { // as a folder that is a file, which root cannot write to either
+		if x.closed != "" { // A directory in place of the file makes the write fail, even for root.
 			if err := os.MkdirAll(filepath.Join(root, x.closed, "cgroup.subtree_control"), 0o755); err != nil {
 				t.Fatal(err)
 			}

@@ -1,8 +1,7 @@
-// Package fake is a runner of programs that are nothing but a state and an end: for servers and
-// tests that want the clock to be all that takes time.
+// Package fake is an in-memory runner for tests, in which a program costs only a timer.
 //
-// A command is how long the program runs, such as 10s; a second word lets it fail with code 3.
-// It ends at once when it is told to, and costs a timer.
+// The first word of a command is its run time, such as 10s. With a second word it exits with code 3. A stopped
+// program exits immediately.
 package fake
 
 import (
@@ -17,49 +16,49 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// Runner implements all that package local needs of a runner.
+// Runner implements local.Runner.
 type Runner struct {
-	runner.Reacher // there is nobody inside to reach
+	runner.Reacher // nil: attach, exec and dial are not supported
 
-	mu     sync.Mutex
-	known  map[runner.ID]*Program
-	broken error
-	slow   time.Duration
+	mu         sync.Mutex
+	known      map[runner.ID]*Program
+	fault      error
+	startDelay time.Duration
 }
 
-// Program is what became of a program.
+// Program is the state of a simulated program.
 type Program struct {
 	Suspended bool
 	Stopped   bool
 
 	exit      *runner.Exit
 	ended     chan struct{}
-	left      time.Duration // until it ends by itself, while it is suspended
-	since     time.Time
-	begins    time.Time
+	remaining time.Duration // run time left at the last start or suspend
+	resumedAt time.Time
+	readyAt   time.Time
 	timer     *time.Timer
-	code      int // that it ends with by itself
+	code      int // exit code if it runs to completion
 	forgotten bool
 }
 
-// New makes a runner that has run nothing.
+// New returns a runner without programs.
 func New() *Runner { return &Runner{known: map[runner.ID]*Program{}} }
 
-// Break lets every call fail that asks how a program is, or tells it something; nil mends it.
+// Break makes Status, Stop, Wait, Suspend and Resume fail with err. Pass nil to clear the fault.
 func (r *Runner) Break(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.broken = err
+	r.fault = err
 }
 
-// Slow lets programs be starting for so long.
+// Slow sets how long new programs stay in the starting state.
 func (r *Runner) Slow(t time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.slow = t
+	r.startDelay = t
 }
 
-// Program is what became of a program; the zero value: it was never started.
+// Program returns a copy of a program's state, or the zero value if it was never started.
 func (r *Runner) Program(id runner.ID) Program {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -75,7 +74,7 @@ func (r *Runner) find(id runner.ID) (*Program, error) {
 	if p != nil && p.forgotten {
 		p = nil
 	}
-	return p, r.broken
+	return p, r.fault
 }
 
 // Start implements runner.Runner.
@@ -85,11 +84,11 @@ func (r *Runner) Start(_ context.Context, s runner.Spec) error {
 	if r.known[s.ID] != nil {
 		return nil
 	}
-	lasts, err := time.ParseDuration(s.Command[0])
+	runTime, err := time.ParseDuration(s.Command[0])
 	if err != nil {
 		return err
 	}
-	p := &Program{ended: make(chan struct{}), left: lasts, begins: time.Now().Add(r.slow)}
+	p := &Program{ended: make(chan struct{}), remaining: runTime, readyAt: time.Now().Add(r.startDelay)}
 	r.known[s.ID] = p
 	if len(s.Command) > 1 {
 		p.code = 3
@@ -98,10 +97,10 @@ func (r *Runner) Start(_ context.Context, s runner.Spec) error {
 	return nil
 }
 
-// run lets a program go on until it ends by itself.
+// run starts the timer for a program's remaining run time.
 func (r *Runner) run(p *Program) {
-	p.since = time.Now()
-	p.timer = time.AfterFunc(p.left, func() {
+	p.resumedAt = time.Now()
+	p.timer = time.AfterFunc(p.remaining, func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		p.end(runner.Exit{Code: p.code})
@@ -117,13 +116,13 @@ func (p *Program) end(x runner.Exit) {
 	}
 }
 
-// Status is where a program stands.
+// Status implements local.Runner.
 func (r *Runner) Status(id runner.ID) (runner.Status, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	p, err := r.find(id)
 	st := runner.Status{ID: id, State: runner.Running}
-	if p != nil && time.Now().Before(p.begins) {
+	if p != nil && time.Now().Before(p.readyAt) {
 		st.State = runner.Starting
 	}
 	return st, err
@@ -167,7 +166,7 @@ func (r *Runner) Wait(ctx context.Context, id runner.ID) (runner.Status, error) 
 func (r *Runner) List(context.Context) (out []runner.Status, _ error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for id, p := range r.known { // order: a list has none
+	for id, p := range r.known {
 		st := runner.Status{ID: id, State: runner.Running, Exit: p.exit}
 		if p.exit != nil {
 			st.State = runner.Exited
@@ -179,7 +178,7 @@ func (r *Runner) List(context.Context) (out []runner.Status, _ error) {
 	return out, nil
 }
 
-// Forget implements runner.Runner. That it ran is never forgotten.
+// Forget implements runner.Runner. It keeps a tombstone, so that the ID cannot start again.
 func (r *Runner) Forget(_ context.Context, id runner.ID) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -208,7 +207,8 @@ func (r *Runner) Suspend(_ context.Context, id runner.ID) error {
 	p, err := r.running(id)
 	if err == nil && !p.Suspended {
 		p.timer.Stop()
-		p.Suspended, p.left = true, p.left-time.Since(p.since)
+		p.Suspended = true
+		p.remaining = p.remaining - time.Since(p.resumedAt)
 	}
 	return err
 }
@@ -225,13 +225,13 @@ func (r *Runner) Resume(_ context.Context, id runner.ID, _, _ []string) error {
 	return err
 }
 
-// Logs implements runner.LogReader: such programs say nothing.
+// Logs implements runner.LogReader. Simulated programs have no output.
 func (r *Runner) Logs(context.Context, runner.ID, runner.LogOptions) (runner.Log, error) {
 	return nil, fs.ErrNotExist
 }
 
-// Wrote implements runner.LogReader: they have no folder either.
+// Wrote implements runner.LogReader. Simulated programs have no working directory.
 func (r *Runner) Wrote(context.Context, runner.ID) (io.ReadCloser, error) { return nil, fs.ErrNotExist }
 
-// Refuses takes every task.
+// Refuses implements site.Programs, and allows everything.
 func (r *Runner) Refuses(work.Container) error { return nil }

@@ -39,7 +39,8 @@ func filter(deny []Device) []instruction {
 		skipUnless(kind, unix.BPF_DEVCG_DEV_CHAR, int16(6*len(deny))),
 	}
 	for _, d := range deny {
-		// Loading anew for each rule keeps the verifier from tracking what earlier rules excluded.
+		// Reloading the registers for each rule keeps the verifier from tracking the values that earlier rules
+		// excluded.
 		program = append(program, load(major, 4), skipUnless(major, d.Major, 4), load(minor, 8), skipUnless(minor, d.Minor, 2), set(0), exit)
 	}
 	return append(program, set(1), exit)

@@ -11,17 +11,17 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner/podman"
 )
 
-// TestPodOfInterruptedGang: a server stops after it has created the pod of a gang, and before it starts any member.
+// A server stops after it has created the pod of a gang, and before it starts any member.
 // The next one removes the pod.
 func TestPodOfInterruptedGang(t *testing.T) {
 	hosttest.Long(t)
-	p := newPlace(t, func(o *podman.Options, p *place) {
+	p := newFixture(t, func(o *podman.Options, p *fixture) {
 		const hangOnStart = `case " $* " in *" start "*) touch "$0" && exec sleep 1000 ;; esac; exec "$@"`
 		o.Command = slices.Concat([]string{"sh", "-c", hangOnStart, p.path("hangs")}, o.Command)
 	})
 	s := p.spec("true")
 	s.Members, s.Gang.Hosts = 2, []string{"h1", "h1"}
-	ctx, stop := context.WithCancel(bound(t))
+	ctx, stop := context.WithCancel(testContext(t))
 	go func() {
 		defer stop()
 		for ctx.Err() == nil {
@@ -36,10 +36,10 @@ func TestPodOfInterruptedGang(t *testing.T) {
 	}
 	next, err := open(p.dir, podman.Options{Command: p.pod.Command})
 	if err == nil {
-		_, err = next.List(bound(t))
+		_, err = next.List(testContext(t))
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.nothingLeft(t)
+	p.expectCleanedUp(t)
 }

@@ -25,22 +25,22 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner/process"
 )
 
-// place is a runner with a podman of its own.
-type place struct {
+// fixture is a runner with a private podman.
+type fixture struct {
 	*podman.Runner
 	pod     *podmantest.Podman
 	dir     string // of the runner
-	scratch string // where temporary folders are; volumes may be in volumes below it
+	scratch string // parent of the temporary directories; volumes are allowed in its subdirectory "volumes"
 	next    uint64
 }
 
-func newPlace(t *testing.T, set func(*podman.Options, *place)) *place {
+func newFixture(t *testing.T, set func(*podman.Options, *fixture)) *fixture {
 	t.Helper()
-	p := &place{scratch: outside(t)}
+	p := &fixture{scratch: moveTempDir(t)}
 	p.pod = podmantest.New(t)
 	p.dir = t.TempDir()
 	o := podman.Options{Command: p.pod.Command, Pull: "never", Volumes: []string{p.path("volumes")}}
-	folder(t, p.path("volumes"), 0)
+	mkdirOwned(t, p.path("volumes"), 0)
 	if set != nil {
 		set(&o, p)
 	}
@@ -59,10 +59,10 @@ func newPlace(t *testing.T, set func(*podman.Options, *place)) *place {
 	return p
 }
 
-func (p *place) path(name string) string { return filepath.Join(p.scratch, name) }
+func (p *fixture) path(name string) string { return filepath.Join(p.scratch, name) }
 
-// folder makes one that is a user's alone.
-func folder(t *testing.T, path string, uid int) {
+// mkdirOwned creates a directory that belongs to uid.
+func mkdirOwned(t *testing.T, path string, uid int) {
 	t.Helper()
 	mode := os.FileMode(0o755)
 	if uid != 0 {
@@ -84,16 +84,16 @@ func write(t *testing.T, path, text string) {
 }
 
 // spec is a member in the test's image.
-func (p *place) spec(script string) runner.Spec {
+func (p *fixture) spec(script string) runner.Spec {
 	p.next++
 	return runner.Spec{ID: runner.ID{Task: p.next, Epoch: 1}, Tenant: "a", Pool: "main", Host: "h1", Members: 1,
 		Container: work.Container{Image: podmantest.Image}, Command: []string{"sh", "-c", script}}
 }
 
 // run lets a member run to its end and returns its output.
-func (p *place) run(t *testing.T, s runner.Spec) (runner.Exit, string) {
+func (p *fixture) run(t *testing.T, s runner.Spec) (runner.Exit, string) {
 	t.Helper()
-	ctx := bound(t)
+	ctx := testContext(t)
 	if err := p.Start(ctx, s); err != nil {
 		t.Fatal(err)
 	}
@@ -113,34 +113,33 @@ func (p *place) run(t *testing.T, s runner.Spec) (runner.Exit, string) {
 	return *st.Exit, string(b)
 }
 
-// says runs a member that must succeed and say something.
-func (p *place) says(t *testing.T, s runner.Spec, want string) {
+// expectOutput runs a member that must succeed with the given output.
+func (p *fixture) expectOutput(t *testing.T, s runner.Spec, want string) {
 	t.Helper()
 	if x, got := p.run(t, s); x.Code != 0 || strings.TrimSpace(got) != want {
-		t.Errorf("it ended with %+v and said %q, want %q", x, got, want)
+		t.Errorf("it ended with %+v and printed %q, want %q", x, got, want)
 	}
 }
 
-// refused runs a member that must not run, and its log must say why.
-func (p *place) refused(t *testing.T, s runner.Spec, why string) {
+// expectRefused starts a member that must be rejected, with the reason in its log.
+func (p *fixture) expectRefused(t *testing.T, s runner.Spec, why string) {
 	t.Helper()
 	if x, got := p.run(t, s); x.Code != 126 || !strings.Contains(got, why) {
-		t.Errorf("it ended with %+v and said %q, want code 126 and %q", x, got, why)
+		t.Errorf("it ended with %+v and printed %q, want code 126 and %q", x, got, why)
 	}
 }
 
-func bound(t *testing.T) context.Context {
+func testContext(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// TestDevices: a container sees the nodes of its own slice, can open them, and no others:
-// neither one that it makes, nor one that lies in a volume.
+// A container can open only its own device nodes. It can neither create one nor open one in a volume.
 func TestDevices(t *testing.T) {
-	p := newPlace(t, nil)
+	p := newFixture(t, nil)
 	dev := p.path("dev")
-	folder(t, dev, 0)
+	mkdirOwned(t, dev, 0)
 	for i, name := range []string{"gpu0", "gpu1", "volumes/gpu1"} {
 		at := filepath.Join(dev, name)
 		if i == 2 {
@@ -159,16 +158,16 @@ func TestDevices(t *testing.T) {
 	x, got := p.run(t, s)
 	lines := strings.Split(got, "\n")
 	if x.Code != 0 || len(lines) < 2 || lines[0] != "gpu0" || lines[1] != "3" || strings.Contains(got, "made") || strings.Contains(got, "opened") {
-		t.Errorf("it ended with %+v and said %q; want it to see and read gpu0 only", x, got)
+		t.Errorf("it ended with %+v and printed %q; want it to see and read gpu0 only", x, got)
 	}
-	p.says(t, p.spec("ls "+dev+" 2>/dev/null || echo none"), "none")
-	p.nothingLeft(t)
+	p.expectOutput(t, p.spec("ls "+dev+" 2>/dev/null || echo none"), "none")
+	p.expectCleanedUp(t)
 }
 
-// TestToolkit: libraries and hooks of NVIDIA's toolkit come with a slice, its devices do
+// Libraries and hooks of NVIDIA's toolkit come with a slice, its devices do
 // not, and a task without a slice gets neither.
 func TestToolkit(t *testing.T) {
-	p := newPlace(t, func(o *podman.Options, p *place) {
+	p := newFixture(t, func(o *podman.Options, p *fixture) {
 		o.Toolkit = p.path("nvidia.yaml")
 		write(t, p.path("libcuda.so.1"), "library\n")
 		write(t, o.Toolkit, fmt.Sprintf(`cdiVersion: 0.5.0
@@ -198,28 +197,27 @@ containerEdits:
 	script := "echo $TOOLKIT $NVIDIA_VISIBLE_DEVICES; cat /usr/lib64/libcuda.so.1; ls /dev/nvidiactl; true"
 	s := p.spec(script)
 	if _, got := p.run(t, s); !strings.HasPrefix(got, "void\n") || strings.Contains(got, "library\n") {
-		t.Errorf("without a slice it said %q", got)
+		t.Errorf("without a slice it printed %q", got)
 	}
 	s = p.spec(script)
 	s.Nodes, s.Devices = []string{"/dev/zero"}, []string{"MIG-1"}
 	if x, got := p.run(t, s); x.Code != 0 || !strings.HasPrefix(got, "yes MIG-1\nlibrary\n") || !strings.Contains(got, "No such file") {
-		t.Errorf("with a slice it ended with %+v and said %q", x, got)
+		t.Errorf("with a slice it ended with %+v and printed %q", x, got)
 	}
 	if b, err := os.ReadFile(p.path("hook")); err != nil || string(b) != "ran\n" {
 		t.Errorf("the hook wrote %q, %v", b, err)
 	}
 }
 
-// TestTenants: what is one tenant's another cannot read, and only what an admin allows is
-// mounted, wherever links lead.
+// Tenants cannot read each other's files, and symbolic links do not bypass the allowed volume directories.
 func TestTenants(t *testing.T) {
 	hosttest.Long(t)
-	p := newPlace(t, func(o *podman.Options, _ *place) {
+	p := newFixture(t, func(o *podman.Options, _ *fixture) {
 		o.User = func(tenant string) string { return map[string]string{"a": "2001:2001", "b": "2002:2002"}[tenant] }
 		o.Images = []string{"gpupool.test/*"}
 	})
-	folder(t, p.path("volumes/a"), 2001)
-	folder(t, p.path("secret"), 0)
+	mkdirOwned(t, p.path("volumes/a"), 2001)
+	mkdirOwned(t, p.path("secret"), 0)
 	write(t, p.path("volumes/a/file"), "of a\n")
 	write(t, p.path("secret/file"), "of the host\n")
 	if err := os.Symlink(p.path("secret"), p.path("volumes/link")); err != nil {
@@ -229,22 +227,22 @@ func TestTenants(t *testing.T) {
 		s.Volumes = []work.Volume{{Source: p.path(source), Target: "/v"}}
 		return s
 	}
-	p.says(t, volume(p.spec("cat /v/file; id -u"), "volumes/a"), "of a\n2001")
+	p.expectOutput(t, volume(p.spec("cat /v/file; id -u"), "volumes/a"), "of a\n2001")
 	s := volume(p.spec("cat /v/file || echo denied"), "volumes/a")
 	s.Tenant = "b"
 	if _, got := p.run(t, s); !strings.Contains(got, "denied") || strings.Contains(got, "of a") {
 		t.Errorf("b read what is a's: %q", got)
 	}
 	s = volume(p.spec("cat /v/file; id -u; id -G"), "volumes/a")
-	s.User = &work.User{Name: "ann", UID: 2001, GID: 3001, Groups: []uint32{4001}} // who typed it, whatever the tenant
-	p.says(t, s, "of a\n2001\n3001 4001")
+	s.User = &work.User{Name: "ann", UID: 2001, GID: 3001, Groups: []uint32{4001}} // The submitter takes precedence over the tenant's user.
+	p.expectOutput(t, s, "of a\n2001\n3001 4001")
 	s = volume(p.spec("cat /v/file"), "volumes/a")
 	s.User = &work.User{Name: "eve", UID: 2003, GID: 3003}
-	p.refused(t, s, "user eve may not read")
-	p.says(t, p.spec("ls "+p.scratch+" 2>/dev/null || echo none"), "none")
-	p.refused(t, volume(p.spec(""), "secret"), "may not be mounted here")
-	p.refused(t, volume(p.spec(""), "volumes/link"), "may not be mounted here")
-	p.refused(t, volume(p.spec(""), "volumes/none"), "is not there")
+	p.expectRefused(t, s, "user eve may not read")
+	p.expectOutput(t, p.spec("ls "+p.scratch+" 2>/dev/null || echo none"), "none")
+	p.expectRefused(t, volume(p.spec(""), "secret"), "may not be mounted here")
+	p.expectRefused(t, volume(p.spec(""), "volumes/link"), "may not be mounted here")
+	p.expectRefused(t, volume(p.spec(""), "volumes/none"), "does not exist")
 	s = volume(p.spec("echo no > /v/new"), "volumes/a")
 	s.Volumes[0].ReadOnly = true
 	if x, got := p.run(t, s); x.Code == 0 || !strings.Contains(got, "Read-only") {
@@ -252,20 +250,19 @@ func TestTenants(t *testing.T) {
 	}
 	s = p.spec("true")
 	s.Image = "docker.io/library/miner"
-	p.refused(t, s, "may not be run here")
+	p.expectRefused(t, s, "may not be run here")
 	s = p.spec("true")
 	s.Network = "host"
-	p.refused(t, s, "network host may not be used here")
+	p.expectRefused(t, s, "network host may not be used here")
 	s = p.spec("true")
 	s.Image = ""
 	s.Volumes = []work.Volume{{Source: "/", Target: "/v"}}
-	p.refused(t, s, "runs as a process")
+	p.expectRefused(t, s, "runs as a process")
 }
 
-// TestPrivileges: no capability, no way to get one, system calls filtered, a root that is
-// only read, and no network.
+// A container has no capabilities, no_new_privs, seccomp, a read-only root and no network.
 func TestPrivileges(t *testing.T) {
-	p := newPlace(t, nil)
+	p := newFixture(t, nil)
 	x, got := p.run(t, p.spec(`grep -E '^(CapEff|CapBnd|NoNewPrivs|Seccomp):' /proc/self/status
 echo x > /x || echo root is read only
 echo x > /tmp/x && echo tmp is not
@@ -273,15 +270,14 @@ grep -c : /proc/net/dev
 cat /proc/1/cmdline | head -c 17; echo; echo $HOME`))
 	for _, want := range []string{"CapEff:\t0000000000000000", "CapBnd:\t0000000000000000", "NoNewPrivs:\t1", "Seccomp:\t2", "root is read only", "tmp is not", "\n1\n", "/run/podman-init", "\n/tmp\n"} {
 		if !strings.Contains(got, want) {
-			t.Errorf("it ended with %+v and said %q, want %q", x, got, want)
+			t.Errorf("it ended with %+v and printed %q, want %q", x, got, want)
 		}
 	}
 }
 
-// TestEnvironment: any value reaches the program, and nobody else: command lines can be
-// read by every user of a machine.
+// Arbitrary values reach the program without appearing in a command line, which every user could read.
 func TestEnvironment(t *testing.T) {
-	p := newPlace(t, nil)
+	p := newFixture(t, nil)
 	if err := (secrets.Store{Dir: p.dir + "-secrets"}).Set("a", "token", "battery-staple"); err != nil {
 		t.Fatal(err)
 	}
@@ -304,7 +300,7 @@ func TestEnvironment(t *testing.T) {
 		gate.Close() //nolint:errcheck // nothing was written
 		seen <- found
 	}()
-	p.says(t, s, "first\nsecond = 'x' \"y\" $HOME #z\nbattery-staple\n/bin:/other")
+	p.expectOutput(t, s, "first\nsecond = 'x' \"y\" $HOME #z\nbattery-staple\n/bin:/other")
 	if t.Failed() {
 		return // the program may not have come as far as the gate
 	}
@@ -313,18 +309,18 @@ func TestEnvironment(t *testing.T) {
 	}
 	s = p.spec("true")
 	s.Secrets = []string{"nothing"}
-	p.refused(t, s, "has no secret")
+	p.expectRefused(t, s, "has no secret")
 }
 
-// TestMemory: what takes more than its limit is killed, and that is said.
+// A container that exceeds its memory limit is killed and reported as OOM.
 func TestMemory(t *testing.T) {
 	hosttest.Long(t)
-	p := newPlace(t, nil)
+	p := newFixture(t, nil)
 	s := p.spec("x=aaaaaaaaaaaaaaaa; i=0; while [ $i -lt 24 ]; do x=$x$x; i=$((i+1)); done; echo 256 MiB")
 	s.MemoryMiB = 32
 	x, got := p.run(t, s)
 	if x.Code != 137 || x.Signal != "SIGKILL" || !x.OOM {
-		t.Errorf("it ended with %+v and said %q, want it killed for its memory", x, got)
+		t.Errorf("it ended with %+v and printed %q, want it killed for its memory", x, got)
 	}
 	if x, _ := p.run(t, p.spec("kill -9 $$")); x.Code != 137 || x.OOM {
 		t.Errorf("it ended with %+v, want it killed, and not for its memory", x)
@@ -336,12 +332,11 @@ func TestMemory(t *testing.T) {
 	}
 }
 
-// TestStopWhileBeginning: who is told to end in any moment of its beginning ends, and does
-// not begin after all: there is none to tell between the container and its program.
-func TestStopWhileBeginning(t *testing.T) {
+// A stop is not lost if it arrives after the container is created but before its program runs.
+func TestStopWhileStarting(t *testing.T) {
 	hosttest.Long(t)
-	p := newPlace(t, nil)
-	ctx := bound(t)
+	p := newFixture(t, nil)
+	ctx := testContext(t)
 	for range 6 {
 		s := p.spec("sleep 1000")
 		if err := p.Start(ctx, s); err != nil {
@@ -363,14 +358,14 @@ func TestStopWhileBeginning(t *testing.T) {
 			t.Fatalf("got %+v, %v; want it ended by SIGTERM", st, err)
 		}
 	}
-	p.nothingLeft(t)
+	p.expectCleanedUp(t)
 }
 
-// TestServerKilled: a member outlives its server, and the next one finds its true end.
+// A member outlives its server, and the next server gets its real exit code.
 func TestServerKilled(t *testing.T) {
 	hosttest.Long(t)
-	p := newPlace(t, nil)
-	ctx, id := bound(t), runner.ID{Task: 1, Epoch: 1}
+	p := newFixture(t, nil)
+	ctx, id := testContext(t), runner.ID{Task: 1, Epoch: 1}
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), serverEnv+"="+p.dir, "GPUPOOL_TEST_PODMAN="+strings.Join(p.pod.Command, " "))
 	out, err := cmd.StdoutPipe()
@@ -384,7 +379,7 @@ func TestServerKilled(t *testing.T) {
 	cmd.Process.Kill() //nolint:errcheck // it runs
 	cmd.Wait()         //nolint:errcheck // killed
 	if err != nil || line != "started <nil>\n" {
-		t.Fatalf("the server said %q, %v", line, err)
+		t.Fatalf("the server printed %q, %v", line, err)
 	}
 	l, err := p.Logs(ctx, id, runner.LogOptions{Follow: true})
 	if err != nil {
@@ -403,15 +398,14 @@ func TestServerKilled(t *testing.T) {
 	if st, err := p.Wait(ctx, id); err != nil || st.Exit == nil || st.Exit.Code != 8 {
 		t.Fatalf("got %+v, %v; want the true exit code 8", st, err)
 	}
-	p.nothingLeft(t)
+	p.expectCleanedUp(t)
 }
 
-// TestShimKilled: without its shim a member is over, and nothing of it is left: no
-// process, no container, no device spec.
+// If a shim is killed, its processes, container and CDI spec are removed.
 func TestShimKilled(t *testing.T) {
 	hosttest.Long(t)
-	p := newPlace(t, nil)
-	ctx := bound(t)
+	p := newFixture(t, nil)
+	ctx := testContext(t)
 	s := p.spec("setsid sleep 1000 & echo $! > " + p.path("volumes/child") + "; echo up; wait")
 	s.Volumes = []work.Volume{{Source: p.path("volumes"), Target: p.path("volumes")}}
 	if err := p.Start(ctx, s); err != nil {
@@ -431,7 +425,7 @@ func TestShimKilled(t *testing.T) {
 	}
 	var inner, shim int
 	fmt.Sscan(string(b), &inner) //nolint:errcheck // checked below
-	child := inside{p.Runner, ""}.HostPID(s.ID, inner)
+	child := scratchMounter{p.Runner, ""}.HostPID(s.ID, inner)
 	if b, err = os.ReadFile(filepath.Join(p.dir, s.ID.String(), "lock")); err == nil {
 		_, err = fmt.Sscan(string(b), &shim)
 	}
@@ -454,11 +448,11 @@ func TestShimKilled(t *testing.T) {
 	if st, err = p.Wait(ctx, s.ID); err != nil || st.Exit.Lost == "" {
 		t.Fatalf("a lost member was started again: %+v, %v", st, err)
 	}
-	p.nothingLeft(t)
+	p.expectCleanedUp(t)
 }
 
-// nothingLeft checks that no container and no device spec of the runner is there.
-func (p *place) nothingLeft(t *testing.T) {
+// expectCleanedUp checks that no container and no device spec of the runner is there.
+func (p *fixture) expectCleanedUp(t *testing.T) {
 	t.Helper()
 	if left := p.pod.Run(t, "ps", "--all", "--quiet"); left != "" {
 		t.Errorf("containers are left: %s", left)
@@ -468,15 +462,15 @@ func (p *place) nothingLeft(t *testing.T) {
 	}
 }
 
-// TestMPSClient: a container that is an MPS client has the daemon's /dev/shm in place of its own.
+// A container that is an MPS client has the daemon's /dev/shm in place of its own.
 func TestMPSClient(t *testing.T) {
 	hosttest.Long(t)
-	p := newPlace(t, nil)
-	folder(t, p.path("shm"), 0)
+	p := newFixture(t, nil)
+	mkdirOwned(t, p.path("shm"), 0)
 	write(t, p.path("shm/of-the-server"), "shared\n")
 	s := p.spec("cat /dev/shm/of-the-server")
 	s.MPS = &driver.MPS{Control: "true", Shm: p.path("shm")}
 	if x, got := p.run(t, s); x.Code != 0 || got != "shared\n" {
-		t.Errorf("it ended with %+v and said %q", x, got)
+		t.Errorf("it ended with %+v and printed %q", x, got)
 	}
 }

@@ -10,9 +10,9 @@ import (
 
 // StartWith is Start with more volumes. They are the server's own, so Options.Volumes need not allow them.
 func (r *Runner) StartWith(ctx context.Context, s runner.Spec, volumes []work.Volume) error {
-	trusting := &Runner{Runner: r.Runner, o: r.o, instance: r.instance}
+	trusting := &Runner{Runner: r.Runner, opts: r.opts, instance: r.instance}
 	for _, v := range volumes {
-		trusting.o.Volumes = append(slices.Clip(trusting.o.Volumes), v.Source)
+		trusting.opts.Volumes = append(slices.Clip(trusting.opts.Volumes), v.Source)
 	}
 	s.Volumes = slices.Concat(s.Volumes, volumes)
 	return trusting.Start(ctx, s)

@@ -33,7 +33,7 @@ func TestMain(m *testing.M) {
 // serverEnv makes the test binary a server that starts one member and waits to be killed.
 const serverEnv = "GPUPOOL_TEST_SERVER"
 
-// open makes a runner over a folder.
+// open returns a runner for a state directory.
 func open(dir string, o podman.Options) (*podman.Runner, error) {
 	exe, err := os.Executable()
 	if err != nil {
@@ -46,19 +46,19 @@ func open(dir string, o podman.Options) (*podman.Runner, error) {
 	return podman.New(p, dir, o), nil
 }
 
-// inside runs every member in a container that sees the tests' temporary folder.
-type inside struct {
+// scratchMounter mounts the tests' temporary directory into every container.
+type scratchMounter struct {
 	*podman.Runner
 	scratch string
 }
 
-func (r inside) Start(ctx context.Context, s runner.Spec) error {
+func (r scratchMounter) Start(ctx context.Context, s runner.Spec) error {
 	s.Volumes = append(s.Volumes, work.Volume{Source: r.scratch, Target: r.scratch})
 	return r.Runner.Start(ctx, s)
 }
 
 // HostPID implements runnertest.HostPIDs.
-func (r inside) HostPID(id runner.ID, pid int) int {
+func (r scratchMounter) HostPID(id runner.ID, pid int) int {
 	b, err := os.ReadFile(r.PIDFile(id))
 	if err != nil {
 		return 0
@@ -85,7 +85,7 @@ func (r inside) HostPID(id runner.ID, pid int) int {
 
 func TestRunner(t *testing.T) {
 	hosttest.Long(t)
-	scratch := outside(t)
+	scratch := moveTempDir(t)
 	pod := podmantest.New(t)
 	t.Run("suite", func(t *testing.T) { // ends when its parallel tests have
 		runnertest.Run(t, func(t *testing.T) func() runner.Runner {
@@ -95,7 +95,7 @@ func TestRunner(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				return inside{r, scratch}
+				return scratchMounter{r, scratch}
 			}
 		})
 	})
@@ -104,7 +104,7 @@ func TestRunner(t *testing.T) {
 	}
 }
 
-// TestArchives: podman would read files of the host as root, and let them replace the images of others.
+// Podman would read files of the host as root, and let them replace the images of others.
 func TestArchives(t *testing.T) {
 	r, err := open(t.TempDir(), podman.Options{Image: "oci-archive:/srv/default.tar"})
 	if err != nil {
@@ -122,15 +122,14 @@ func TestArchives(t *testing.T) {
 	}
 }
 
-// outside makes the folder that temporary ones are made in one that a container's own /tmp
-// does not hide.
-func outside(t *testing.T) string {
+// moveTempDir points TMPDIR at a directory that a container's own /tmp does not hide.
+func moveTempDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("/var/tmp", "gpupool-") //nolint:usetesting // not below /tmp
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { os.RemoveAll(dir) }) //nolint:errcheck // in a temporary folder
+	t.Cleanup(func() { os.RemoveAll(dir) }) //nolint:errcheck // in a temporary directory
 	if err := os.Chmod(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}

@@ -13,12 +13,12 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// TestReboot: a container that was on the machine when that lost its power went down with it,
-// and is removed. The process id of its init is a stranger's by now, who is left alone.
+// After a reboot, a container is reported as down and removed. A process that has reused its init's pid is not
+// signalled.
 func TestReboot(t *testing.T) {
 	hosttest.Long(t)
-	p := newPlace(t, nil)
-	ctx := bound(t)
+	p := newFixture(t, nil)
+	ctx := testContext(t)
 	s := p.spec("sleep 1000")
 	if err := p.Start(ctx, s); err != nil {
 		t.Fatal(err)
@@ -57,8 +57,8 @@ func TestReboot(t *testing.T) {
 	if err != nil || st.Exit == nil || !st.Exit.Down {
 		t.Errorf("got %+v, %v; want it gone down with its machine", st.Exit, err)
 	}
-	p.nothingLeft(t)
+	p.expectCleanedUp(t)
 	if b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", stranger.Process.Pid)); err != nil || strings.Contains(string(b), ") Z ") {
-		t.Error("a stranger was killed that has the process id of a container's init")
+		t.Error("a process was killed that reuses the pid of a container's init")
 	}
 }

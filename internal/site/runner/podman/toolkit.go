@@ -13,7 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner/cdi"
 )
 
-// readSpec reads a file, JSON or YAML. It is fs.ErrNotExist when there is none.
+// readSpec reads a CDI spec in JSON or YAML. The error is fs.ErrNotExist if the file is missing.
 func readSpec(path string) (cdi.Spec, error) {
 	var s cdi.Spec
 	b, err := os.ReadFile(path)
@@ -51,7 +51,7 @@ func toolkitEdits(path string) (cdi.Edits, error) {
 		return cdi.Edits{}, nil
 	}
 	s.Edits.Nodes = nil
-	// It would hide from programs what gpupool tells them.
+	// The toolkit's value would shadow gpupool's.
 	s.Edits.Env = slices.DeleteFunc(s.Edits.Env, func(kv string) bool { return strings.HasPrefix(kv, "NVIDIA_VISIBLE_DEVICES=") })
 	return s.Edits, err
 }

@@ -47,7 +47,7 @@ func file(t testing.TB, text string) string {
 	return path
 }
 
-// TestToolkit: libraries and hooks are taken over, and no node nor what would hide the slice.
+// The toolkit's libraries and hooks are used, but not its device nodes or NVIDIA_VISIBLE_DEVICES.
 func TestToolkit(t *testing.T) {
 	e, err := toolkitEdits(file(t, generated))
 	if err != nil {
@@ -82,7 +82,7 @@ func FuzzRead(f *testing.F) {
 	})
 }
 
-// TestFindToolkit: toolkit 1.18 writes its spec to /var/run/cdi, which wins over one that an older
+// Toolkit 1.18 writes its spec to /var/run/cdi, which wins over one that an older
 // toolkit left in /etc/cdi.
 func TestFindToolkit(t *testing.T) {
 	root := t.TempDir()

@@ -32,7 +32,8 @@ func (r *Runner) call(ctx context.Context, id runner.ID, req protocol.Request) (
 	if err == nil {
 		stop := context.AfterFunc(ctx, func() { _ = c.Close() })
 		defer stop()
-		if conn, err = protocol.Call(c, req); err != nil || conn.Response.Refused != "" {
+		conn, err = protocol.Call(c, req)
+		if err != nil || conn.Response.Refused != "" {
 			_ = c.Close()
 		}
 	}
@@ -40,7 +41,7 @@ func (r *Runner) call(ctx context.Context, id runner.ID, req protocol.Request) (
 	case ctx.Err() != nil:
 		return nil, ctx.Err()
 	case err != nil:
-		r.o.Log.Debug("a shim does not answer", "member", id.String(), "asked", req.Op, "err", err)
+		r.opts.Log.Debug("a shim does not answer", "member", id.String(), "op", req.Op, "err", err)
 		return nil, fmt.Errorf("member %s cannot be reached: %w", id, runner.ErrNotRunning)
 	case conn.Response.Refused != "" && conn.Response.Exit != nil:
 		return nil, &runner.NotExecuted{Code: conn.Response.Exit.Code, Why: conn.Response.Refused}
@@ -52,7 +53,7 @@ func (r *Runner) call(ctx context.Context, id runner.ID, req protocol.Request) (
 
 // subscription waits for a shim's notifications. Without a connection to the shim it polls.
 type subscription struct {
-	ctx  context.Context //nolint:containedctx // It bounds the subscription.
+	ctx  context.Context
 	conn *net.UnixConn
 	stop func() bool
 	buf  [64]byte
@@ -62,7 +63,8 @@ type subscription struct {
 func subscribe(ctx context.Context, dir protocol.Dir, op string) *subscription {
 	n := &subscription{ctx: ctx}
 	if c, err := dir.Dial(ctx); err == nil {
-		n.conn, n.stop = c, context.AfterFunc(ctx, func() { _ = c.Close() })
+		n.conn = c
+		n.stop = context.AfterFunc(ctx, func() { _ = c.Close() })
 		if json.NewEncoder(c).Encode(protocol.Request{Op: op}) != nil {
 			n.close()
 		}
@@ -175,7 +177,7 @@ func (r *Runner) Exec(ctx context.Context, id runner.ID, x runner.Exec) (*runner
 	s.Wait = func() (runner.Exit, error) {
 		var a protocol.Response
 		if err := conn.Rest.Decode(&a); err != nil || a.Exit == nil {
-			return runner.Exit{}, fmt.Errorf("how it ended is not known: the task has ended with it, or its connection: %w", errors.Join(err, io.ErrUnexpectedEOF))
+			return runner.Exit{}, fmt.Errorf("the command's exit status is unknown, because the task ended or the connection broke: %w", errors.Join(err, io.ErrUnexpectedEOF))
 		}
 		return *a.Exit, nil
 	}

@@ -55,8 +55,8 @@ func nearCores(sysfs string, s runner.Spec) (near protocol.Cores) {
 	return near
 }
 
-// pickCores chooses the cores for a request, or none if it needs all. load is in thousandths of a core.
-// A core with room comes first, then one near the GPUs. Fractions are packed, to keep whole cores free.
+// pickCores chooses the cores for a request, or none if it needs all. load is in thousandths of a core. It prefers
+// cores with spare capacity, then cores near the GPUs. Fractions are packed, to keep whole cores free.
 func pickCores(all, near protocol.Cores, load map[int]int64, milli int64) protocol.Cores {
 	n := (milli + 999) / 1000
 	if n == 0 || n >= int64(len(all)) {
@@ -90,7 +90,8 @@ func (r *Runner) claimCores(s runner.Spec) (protocol.Cores, error) {
 	}
 	r.cores.Lock()
 	defer r.cores.Unlock()
-	claims, load := protocol.Dir(filepath.Join(r.root, dirCores)), map[int]int64{}
+	claims := protocol.Dir(filepath.Join(r.root, dirCores))
+	load := map[int]int64{}
 	entries, _ := os.ReadDir(string(claims)) // It is missing until the first claim.
 	for _, e := range entries {
 		var claim coreClaim
@@ -131,8 +132,8 @@ func (r *Runner) Confine(s runner.Spec) (c protocol.Confinement, err error) {
 	if err := os.MkdirAll(string(r.dir(s.ID)), 0o700); err != nil {
 		return c, fmt.Errorf("cannot create the state directory of member %s: %w", s.ID, err)
 	}
-	if r.o.Cgroup != "" {
-		c.Cgroup = filepath.Join(r.o.Cgroup, r.groupName(s.ID))
+	if r.opts.Cgroup != "" {
+		c.Cgroup = filepath.Join(r.opts.Cgroup, r.groupName(s.ID))
 	}
 	c.OOMScoreAdj = oomScoreAdj(s, proc.HostMemoryMiB())
 	c.Cores, err = r.claimCores(s)

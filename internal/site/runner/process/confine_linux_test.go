@@ -19,7 +19,7 @@ import (
 // startScript starts a shell script, and returns a function that reads its output once that has a line.
 func startScript(t *testing.T, r *process.Runner, s runner.Spec, script string) func() string {
 	t.Helper()
-	ctx := bound(t)
+	ctx := testContext(t)
 	s.Command = []string{"/bin/sh", "-c", script}
 	if err := r.Start(ctx, s); err != nil {
 		t.Fatal(err)
@@ -29,7 +29,7 @@ func startScript(t *testing.T, r *process.Runner, s runner.Spec, script string) 
 		_, _ = r.Wait(ctx, s.ID)
 	})
 	return func() (text string) {
-		until(ctx, t, "it has printed a line", func() bool {
+		eventually(ctx, t, "it has printed a line", func() bool {
 			if log, err := r.Logs(ctx, s.ID, runner.LogOptions{}); err == nil {
 				defer log.Close()
 				b, _ := io.ReadAll(log)
@@ -57,13 +57,13 @@ func TestTasksGetCoresOfTheirOwn(t *testing.T) {
 func TestManyProcessesOverTheShareGoFirst(t *testing.T) {
 	hosttest.Long(t)
 	r, s := open(t, t.TempDir()), runner.Spec{ID: runner.ID{Task: 1, Epoch: 1}, MemoryShare: 256}
-	said := startScript(t, r, s, `adj=$(cat /proc/self/oom_score_adj)
+	printed := startScript(t, r, s, `adj=$(cat /proc/self/oom_score_adj)
 		for i in 1 2 3 4; do dd if=/dev/zero bs=80M count=1 2>/dev/null | sleep 600 & done; echo $$ $adj; wait`)()
 	var pid, adj int
-	if _, err := fmt.Sscan(said, &pid, &adj); err != nil || adj < 500 {
-		t.Fatalf("the task started with pid and oom_score_adj %q", said)
+	if _, err := fmt.Sscan(printed, &pid, &adj); err != nil || adj < 500 {
+		t.Fatalf("the task started with pid and oom_score_adj %q", printed)
 	}
-	until(bound(t), t, "it is the first victim", func() bool {
+	eventually(testContext(t), t, "it is the first victim", func() bool {
 		b, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/oom_score_adj")
 		return string(b) == "1000\n"
 	})
@@ -74,7 +74,7 @@ func TestShutdownIsAPreemption(t *testing.T) {
 	r, s := open(t, dir), runner.Spec{ID: runner.ID{Task: 1, Epoch: 1}, Signal: "USR1", Grace: time.Hour, Leader: true}
 	output := startScript(t, r, s, `trap 'echo TERM' TERM; trap 'echo saved; exit 0' USR1; echo up; while :; do sleep 0.05; done`)
 	output()
-	if n, err := shim.Shutdown(bound(t), dir); n != 1 || err != nil {
+	if n, err := shim.Shutdown(testContext(t), dir); n != 1 || err != nil {
 		t.Fatalf("Shutdown returned %d, %v", n, err)
 	}
 	if st, err := r.Status(s.ID); err != nil || st.Exit == nil || !st.Exit.Down || output() != "up\nsaved" {
@@ -93,7 +93,7 @@ cd "${GPUPOOL_SCRATCH:?}" && touch file && printf %s "$GPUPOOL_SCRATCH" > "$RECO
 			if err := os.WriteFile(program, []byte(script), 0o700); err != nil {
 				t.Fatal(err)
 			}
-			ctx, r, id := bound(t), open(t, dir), runner.ID{Task: 1, Epoch: 1}
+			ctx, r, id := testContext(t), open(t, dir), runner.ID{Task: 1, Epoch: 1}
 			if err := r.Start(ctx, runner.Spec{ID: id, Command: append([]string{program}, args...), Env: []string{"RECORD=" + record}}); err != nil {
 				t.Fatal(err)
 			}

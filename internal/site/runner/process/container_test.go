@@ -10,15 +10,15 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
-// TestContainerLeft: podman run exits with 0 when it is told to end, and leaves its container running.
-// That says nothing of the program, which may not have begun.
-func TestContainerLeft(t *testing.T) {
+// On SIGTERM, podman run exits with 0 and leaves its container running. That must not count as the program's
+// success.
+func TestRuntimeExitsBeforeContainer(t *testing.T) {
 	if _, err := os.Stat("/proc/self/stat"); err != nil {
 		t.Skip("needs Linux, as containers do")
 	}
 	for name, run := range map[string]string{"while it runs": "sleep 1000 & echo $! > ", "before it is made": ": "} {
 		t.Run(name, func(t *testing.T) {
-			ctx, id, r := bound(t), runner.ID{Task: 1, Epoch: 1}, open(t, t.TempDir())
+			ctx, id, r := testContext(t), runner.ID{Task: 1, Epoch: 1}, open(t, t.TempDir())
 			c := protocol.Container{
 				PIDFile: r.PIDFile(id), CDI: filepath.Join(t.TempDir(), "device.json"),
 				Run:     []string{"/bin/sh", "-c", run + r.PIDFile(id)},

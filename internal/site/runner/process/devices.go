@@ -24,7 +24,8 @@ func probeFence(f Fence, limitsCgroup string) (*Fence, error) {
 	}
 	if f.Parent.Dir == "" {
 		var v1 bool
-		if f.Parent, v1 = fence.OwnV1(); !v1 {
+		f.Parent, v1 = fence.OwnV1()
+		if !v1 {
 			f.Parent.Dir = limitsCgroup
 		}
 	}
@@ -39,7 +40,7 @@ func probeFence(f Fence, limitsCgroup string) (*Fence, error) {
 
 // planFence gives a process its fence. In cgroup v2 that is also the group of its limits.
 func (r *Runner) planFence(l *protocol.Launch) {
-	f := r.o.Fence
+	f := r.opts.Fence
 	if f == nil || len(l.Spec.Devices) > 0 && !l.Spec.HasOwnNodes() {
 		return
 	}

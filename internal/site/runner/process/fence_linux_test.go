@@ -100,7 +100,7 @@ func outputOf(ctx context.Context, t *testing.T, r *Runner, id runner.ID) string
 	return strings.TrimSpace(string(b))
 }
 
-// TestFence: a task can open its own GPUs and MIG instance and no others, whatever its environment says, and
+// A task can open its own GPUs and MIG instance and no others, whatever its environment says, and
 // its GPUs are numbered from 0.
 func TestFence(t *testing.T) {
 	const script = `printf '[%s] %s:' "$CUDA_VISIBLE_DEVICES" "$GPUPOOL_GPU_UUIDS"; cd "$0/dev"
@@ -133,7 +133,7 @@ for node in nvidiactl nvidia[0-9] nvidia-caps/*; do env -i /bin/cat $node 2>&1 |
 	}
 }
 
-// TestUnfenced: where there is no fence, a task runs all the same, with the machine's numbers or with UUIDs.
+// Where there is no fence, a task runs all the same, with the machine's numbers or with UUIDs.
 func TestUnfenced(t *testing.T) {
 	for want, o := range map[string]Options{
 		"3 PCI_BUS_ID GPU-3": {Fence: &Fence{Root: t.TempDir()}},

@@ -39,7 +39,7 @@ func (r *Runner) Wrote(ctx context.Context, id runner.ID) (io.ReadCloser, error)
 	}
 	ctx, stop := context.WithCancel(ctx)
 	from, to := io.Pipe()
-	go func() { to.CloseWithError(c.Run(ctx, r.o.ShimCommand, protocol.PackCommand, nil, to)) }()
+	go func() { to.CloseWithError(c.Run(ctx, r.opts.ShimCommand, protocol.PackCommand, nil, to)) }()
 	return cancelOnClose{from, stop}, nil
 }
 

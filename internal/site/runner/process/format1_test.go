@@ -41,7 +41,7 @@ func TestFormat1Logs(t *testing.T) {
 	}
 }
 
-// TestFormat1Rotation: a follower loses and repeats nothing while the shim rotates and deletes files.
+// A follower loses and repeats nothing while the shim rotates and deletes files.
 func TestFormat1Rotation(t *testing.T) {
 	const first, second, third = "log-2026-12-01T08-00-00.000", "log-2026-12-01T09-00-00.000", "log-2026-12-01T10-00-00.000"
 	r, id, f := format1Member(t, map[string]string{first: "a long first file\n", "log": "two\n"})

@@ -17,9 +17,9 @@ import (
 // TASK.EPOCH.MEMBERS. A link is created atomically, and survives a restart of the server.
 const dirPorts = "ports"
 
-// portKept is the least time for which a port stays reserved. It covers the start of a gang, when
+// minPortReservation is the least time for which a port stays reserved. It covers the start of a gang, when
 // some members may have ended before others exist.
-const portKept = time.Minute
+const minPortReservation = time.Minute
 
 // joinGang fills in the addresses and the port of a gang whose members all run on this machine.
 func (r *Runner) joinGang(s *runner.Spec) (err error) {
@@ -54,7 +54,7 @@ func (r *Runner) reservePort(gang string) (int, error) {
 			return strconv.Atoi(link.Name())
 		}
 		info, err := link.Info()
-		ended := err == nil && time.Since(info.ModTime()) > portKept && !r.hasMembers(owner)
+		ended := err == nil && time.Since(info.ModTime()) > minPortReservation && !r.hasMembers(owner)
 		reserved[link.Name()] = !ended || os.Remove(path) != nil
 	}
 	port, err := runner.GangPort(r.root+gang, func(port int) bool { return !reserved[strconv.Itoa(port)] && canListen(port) })

@@ -20,7 +20,7 @@ func (o Options) Pack(s runner.Spec) ([]byte, error) {
 	case err != nil:
 		return nil, err
 	case u == nil:
-		return nil, errors.New("the task has no user to run as: type it on the server, set process.default_user, or give an --image")
+		return nil, errors.New("the task has no user to run as: submit it on the server's machine, set process.default_user, or give an --image")
 	case u.UID == 0:
 		return nil, protocol.ErrNoRoot
 	}

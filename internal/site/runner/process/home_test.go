@@ -19,8 +19,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/shim"
 )
 
-// TestHome: what was typed here begins as its user on another machine of the same homes, in the same folder and
-// environment, with the GPUs that it was given there and no right more. It never begins as root, nor as someone else.
+// On a node with shared home directories, a task runs with its submitter's user, directory and environment, the
+// node's GPUs and no extra privileges. It never runs as root or as a different user.
 func TestHome(t *testing.T) {
 	hosttest.Root(t, "become another user")
 	hosttest.Programs(t, "chroot")
@@ -28,7 +28,7 @@ func TestHome(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	nobody.Groups = []uint32{nobody.GID, 4001} // of the machine where it was typed
+	nobody.Groups = []uint32{nobody.GID, 4001} // the groups on the submitting machine
 	o := process.Options{Secrets: secrets.Store{Dir: t.TempDir()}}
 	mask := 0o027
 	shell, err := o.Secrets.KeepShell("a", "", secrets.Shell{Dir: "/usr", Environ: []byte("PATH=/usr/bin:/bin\x00MINE=ä\xff\x00CUDA_VISIBLE_DEVICES=7"), Umask: &mask})
@@ -48,10 +48,10 @@ func TestHome(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer r.Close()
-		cmd := exec.CommandContext(bound(t), "chroot", append([]string{"/", exe, "__shim", shim.HomeCommand}, instead...)...)
+		cmd := exec.CommandContext(testContext(t), "chroot", append([]string{"/", exe, "__shim", shim.HomeCommand}, instead...)...)
 		cmd.Env, cmd.ExtraFiles = []string{"NVIDIA_VISIBLE_DEVICES=GPU-of-the-node", "PATH=/"}, []*os.File{r}
-		var said bytes.Buffer
-		cmd.Stdout, cmd.Stderr = &said, &said
+		var printed bytes.Buffer
+		cmd.Stdout, cmd.Stderr = &printed, &printed
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
@@ -59,8 +59,8 @@ func TestHome(t *testing.T) {
 			t.Error(err)
 		}
 		w.Close()  //nolint:errcheck // written
-		cmd.Wait() //nolint:errcheck // what it said is looked at
-		return said.String()
+		cmd.Wait() //nolint:errcheck // the output is checked
+		return printed.String()
 	}
 	packed, err := o.Pack(spec)
 	if err != nil {
@@ -68,14 +68,14 @@ func TestHome(t *testing.T) {
 	}
 	const none = "0000000000000000 "
 	want := "65534\n65534\n/usr\n0027\nä\xff GPU-of-the-node 3\nCapInh: " + none + "CapPrm: " + none + "CapEff: " + none + "CapAmb: " + none + "NoNewPrivs: 1 "
-	if said := begin(packed); said != want {
-		t.Errorf("it says\n%s\nwanted\n%s", said, want)
+	if printed := begin(packed); printed != want {
+		t.Errorf("it printed\n%s\nwanted\n%s", printed, want)
 	}
-	if said := begin(packed, "id", "-u"); said != "65534\n" {
-		t.Errorf("a program beside it says %q", said)
+	if printed := begin(packed, "id", "-u"); printed != "65534\n" {
+		t.Errorf("a program beside it printed %q", printed)
 	}
-	if said := begin(packed, "no-such-program"); !strings.Contains(said, "no-such-program: not found in PATH /usr/bin:/bin") {
-		t.Errorf("a program that is missing says %q", said)
+	if printed := begin(packed, "no-such-program"); !strings.Contains(printed, "no-such-program: not found in PATH /usr/bin:/bin") {
+		t.Errorf("a program that is missing printed %q", printed)
 	}
 
 	spec.Devices = nil
@@ -86,15 +86,15 @@ func TestHome(t *testing.T) {
 	if err := json.Unmarshal(packed, &e); err != nil {
 		t.Fatal(err)
 	}
-	user := e["user"].(map[string]any) //nolint:forcetypeassert // as packed
+	user := e["user"].(map[string]any)
 	for name, uid := range map[string]int{"root": 0, "someone": 65534} {
 		user["name"], user["uid"] = name, uid
 		b, err := json.Marshal(e)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if said := begin(b, "id"); strings.Contains(said, "uid=") || !strings.HasPrefix(said, "gpupool: ") {
-			t.Errorf("as %s it says %q", name, said)
+		if printed := begin(b, "id"); strings.Contains(printed, "uid=") || !strings.HasPrefix(printed, "gpupool: ") {
+			t.Errorf("as %s it printed %q", name, printed)
 		}
 	}
 	for what, s := range map[string]runner.Spec{"root": {User: &work.User{Name: "root"}}, "nobody known": {}} {

@@ -74,10 +74,10 @@ func (r *Runner) cleanUpAfterShim(dir protocol.Dir) (runner.Exit, error) {
 	defer l.CleanUp(dir)
 	if l.Container != nil { // The runtime has died with the shim, so it cannot create the container later.
 		if out, err := l.Container.Destroy(); err != nil {
-			r.o.Log.Warn("a container cannot be removed", "member", filepath.Base(string(dir)), "err", err, "said", out)
+			r.opts.Log.Warn("a container cannot be removed", "member", filepath.Base(string(dir)), "err", err, "output", out)
 		}
 	}
-	if l.Boot != "" && r.o.Boot != "" && l.Boot != r.o.Boot { // After a reboot, its pids belong to other processes.
+	if l.Boot != "" && r.opts.Boot != "" && l.Boot != r.opts.Boot { // After a reboot, its pids belong to other processes.
 		return runner.Exit{Lost: "its machine was started anew", Ended: lastSeenAlive(dir), Down: true}, nil
 	}
 	if l.Cgroup != "" {

@@ -68,25 +68,25 @@ func server(dir string) {
 	select {}
 }
 
-func bound(t *testing.T) context.Context {
+func testContext(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// until waits for something another process does.
-func until(ctx context.Context, t *testing.T, what string, done func() bool) {
+// eventually polls a condition that depends on another process.
+func eventually(ctx context.Context, t *testing.T, what string, done func() bool) {
 	t.Helper()
 	for !done() {
 		if ctx.Err() != nil {
-			t.Fatalf("waited in vain until %s", what)
+			t.Fatalf("timed out waiting until %s", what)
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
 }
 
 func TestServerKilled(t *testing.T) {
-	ctx, dir, id := bound(t), t.TempDir(), runner.ID{Task: 1, Epoch: 1}
+	ctx, dir, id := testContext(t), t.TempDir(), runner.ID{Task: 1, Epoch: 1}
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), serverEnv+"="+dir)
 	out, err := cmd.StdoutPipe()
@@ -98,7 +98,7 @@ func TestServerKilled(t *testing.T) {
 	}
 	line, err := bufio.NewReader(out).ReadString('\n')
 	if err != nil || line != "started <nil>\n" {
-		t.Fatalf("the server said %q, %v", line, err)
+		t.Fatalf("the server printed %q, %v", line, err)
 	}
 	cmd.Process.Kill() //nolint:errcheck // it runs
 	cmd.Wait()         //nolint:errcheck // killed
@@ -108,7 +108,7 @@ func TestServerKilled(t *testing.T) {
 	if err != nil || len(all) != 1 || all[0].State != runner.Running {
 		t.Fatalf("after the server's death: %+v, %v; want the member running", all, err)
 	}
-	until(ctx, t, "it is up", func() bool {
+	eventually(ctx, t, "it is up", func() bool {
 		l, err := r.Logs(ctx, id, runner.LogOptions{})
 		if err != nil {
 			return false
@@ -126,9 +126,9 @@ func TestServerKilled(t *testing.T) {
 	}
 }
 
-// TestWrote: what a program copied is its own, however old the date that it kept.
-func TestWrote(t *testing.T) {
-	ctx, dir, id := bound(t), t.TempDir(), runner.ID{Task: 1, Epoch: 1}
+// A file that the task created counts as output, even with an old modification time.
+func TestOutputFiles(t *testing.T) {
+	ctx, dir, id := testContext(t), t.TempDir(), runner.ID{Task: 1, Epoch: 1}
 	r := open(t, dir)
 	script := "until touch new && [ new -nt " + filepath.Join(dir, id.String(), "made") + " ]; do :; done; touch -t 200001010000 old"
 	if err := r.Start(ctx, runner.Spec{ID: id, Command: []string{"/bin/sh", "-c", script}}); err != nil {
@@ -150,13 +150,12 @@ func TestWrote(t *testing.T) {
 	}
 }
 
-// TestShimKilled: without its shim a member is over, nothing of it is left, and the
-// runner says that the end is not known.
+// If its shim is killed, a member's processes are killed too, and its exit is reported as lost.
 func TestShimKilled(t *testing.T) {
 	if _, err := os.Stat("/proc/self/stat"); err != nil {
 		t.Skip("needs Linux: elsewhere a program outlives a killed shim")
 	}
-	ctx, dir, id := bound(t), t.TempDir(), runner.ID{Task: 7, Epoch: 2, Member: 1}
+	ctx, dir, id := testContext(t), t.TempDir(), runner.ID{Task: 7, Epoch: 2, Member: 1}
 	r := open(t, dir)
 	child := filepath.Join(t.TempDir(), "child")
 	err := r.Start(ctx, runner.Spec{ID: id, Command: []string{"/bin/sh", "-c", "setsid sleep 1000 & echo $! > " + child + "; wait"}})
@@ -164,7 +163,7 @@ func TestShimKilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	var pid int
-	until(ctx, t, "its child runs", func() bool {
+	eventually(ctx, t, "its child runs", func() bool {
 		b, err := os.ReadFile(child)
 		if err == nil {
 			_, err = fmt.Sscan(string(b), &pid)
@@ -186,7 +185,7 @@ func TestShimKilled(t *testing.T) {
 	if err != nil || st.Exit == nil || !strings.Contains(st.Exit.Lost, "shim") {
 		t.Fatalf("got %+v, %v; want it lost", st, err)
 	}
-	until(ctx, t, "its child is gone", func() bool { return syscall.Kill(pid, 0) == syscall.ESRCH || zombie(pid) })
+	eventually(ctx, t, "its child is gone", func() bool { return syscall.Kill(pid, 0) == syscall.ESRCH || zombie(pid) })
 	if err := r.Start(ctx, runner.Spec{ID: id, Command: []string{"/bin/sh", "-c", "echo again >> " + child}}); err != nil {
 		t.Fatal(err)
 	}
@@ -202,12 +201,12 @@ func zombie(pid int) bool {
 	return err != nil || strings.Contains(string(b), ") Z ")
 }
 
-// TestFolderAway: that nothing is kept of a member does not mean that it has ended.
-func TestFolderAway(t *testing.T) {
+// A missing state directory does not mean that the member has exited.
+func TestMissingStateDirectory(t *testing.T) {
 	if _, err := os.Stat("/proc/self/stat"); err != nil {
 		t.Skip("needs Linux: elsewhere processes are not found by their environment")
 	}
-	ctx, dir, id := bound(t), t.TempDir(), runner.ID{Task: 5, Epoch: 1}
+	ctx, dir, id := testContext(t), t.TempDir(), runner.ID{Task: 5, Epoch: 1}
 	r := open(t, dir)
 	if err := r.Start(ctx, runner.Spec{ID: id, Command: []string{"/bin/sleep", "1000"}}); err != nil {
 		t.Fatal(err)
@@ -217,10 +216,10 @@ func TestFolderAway(t *testing.T) {
 		t.Fatal(err)
 	}
 	if st, err := r.Wait(ctx, id); err == nil {
-		t.Errorf("a program that runs is said to have ended: %+v", *st.Exit)
+		t.Errorf("a program that runs is reported as exited: %+v", *st.Exit)
 	}
 	if err := r.Stop(ctx, id, 0, ""); err == nil {
-		t.Error("a program that cannot be told to end is said to have been")
+		t.Error("Stop succeeded although the shim cannot be reached")
 	}
 	if err := os.Rename(away, is); err != nil {
 		t.Fatal(err)
@@ -234,7 +233,7 @@ func TestFolderAway(t *testing.T) {
 }
 
 func TestRotation(t *testing.T) {
-	ctx, dir, id := bound(t), t.TempDir(), runner.ID{Task: 1, Epoch: 1}
+	ctx, dir, id := testContext(t), t.TempDir(), runner.ID{Task: 1, Epoch: 1}
 	r := open(t, dir)
 	// 3 MiB in lines of 64 bytes: the log is rotated at each MiB, and two old parts are kept.
 	script := "i=0; while [ $i -lt 49152 ]; do echo \"$i\"; i=$((i+1)); done | awk '{printf \"%063d\\n\", $1}'"
@@ -272,22 +271,22 @@ func TestRotation(t *testing.T) {
 	}
 }
 
-// TestUnwritable: what cannot be started is refused, once for ever.
+// After Start has failed, the same ID never runs.
 func TestShimFails(t *testing.T) {
-	ctx, dir := bound(t), t.TempDir()
+	ctx, dir := testContext(t), t.TempDir()
 	r, err := process.New(dir, process.Options{ShimCommand: []string{"/bin/false"}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	spec := runner.Spec{ID: runner.ID{Task: 1, Epoch: 1}, Command: []string{"/bin/true"}}
 	if err := r.Start(ctx, spec); err == nil {
-		t.Fatal("a member without a shim was said to run")
+		t.Fatal("Start succeeded without a shim")
 	}
 	good := open(t, dir)
 	if err := good.Start(ctx, spec); err != nil {
 		t.Fatal(err)
 	}
 	if all, err := good.List(ctx); err != nil || len(all) != 0 {
-		t.Fatalf("what was said never to run is listed: %+v, %v", all, err)
+		t.Fatalf("a member whose start failed is listed: %+v, %v", all, err)
 	}
 }

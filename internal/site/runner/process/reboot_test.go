@@ -16,8 +16,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner/process"
 )
 
-// booted opens a runner on a machine that was started at some time.
-func booted(t *testing.T, dir, boot string) *process.Runner {
+// openAtBoot opens a runner with a given boot ID.
+func openAtBoot(t *testing.T, dir, boot string) *process.Runner {
 	t.Helper()
 	exe, err := os.Executable()
 	if err != nil {
@@ -43,21 +43,20 @@ func pidOf(t *testing.T, dir string, id runner.ID) (pid int) {
 	return pid
 }
 
-// TestReboot: a member that was on the machine when that lost its power went down with it.
-// Its process ids are a stranger's by now, who is left alone.
+// After a reboot, a member is reported as down. A process that has reused its pids is not signalled.
 func TestReboot(t *testing.T) {
 	if _, err := os.Stat("/proc/self/stat"); err != nil {
 		t.Skip("needs Linux: elsewhere it is not known when the machine was started")
 	}
-	ctx, dir, id := bound(t), t.TempDir(), runner.ID{Task: 1, Epoch: 1}
-	if err := booted(t, dir, "monday").Start(ctx, runner.Spec{ID: id, Command: []string{"/bin/sleep", "1000"}}); err != nil {
+	ctx, dir, id := testContext(t), t.TempDir(), runner.ID{Task: 1, Epoch: 1}
+	if err := openAtBoot(t, dir, "monday").Start(ctx, runner.Spec{ID: id, Command: []string{"/bin/sleep", "1000"}}); err != nil {
 		t.Fatal(err)
 	}
 	shim := pidOf(t, dir, id)
 	if err := syscall.Kill(shim, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	until(ctx, t, "the shim is gone", func() bool { return syscall.Kill(shim, 0) == syscall.ESRCH || zombie(shim) })
+	eventually(ctx, t, "the shim is gone", func() bool { return syscall.Kill(shim, 0) == syscall.ESRCH || zombie(shim) })
 
 	stranger := exec.Command("/bin/sleep", "1000")
 	stranger.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -66,13 +65,13 @@ func TestReboot(t *testing.T) {
 	}
 	defer stranger.Wait()         //nolint:errcheck // killed
 	defer stranger.Process.Kill() //nolint:errcheck // it runs
-	is(t, dir, id, stranger.Process.Pid)
+	reusePID(t, dir, id, stranger.Process.Pid)
 
 	wrote, log := time.Now().Add(-time.Hour).Truncate(time.Second), filepath.Join(dir, id.String(), "log-1000")
 	if err := errors.Join(os.WriteFile(log, nil, 0o600), os.Chtimes(log, wrote, wrote)); err != nil {
 		t.Fatal(err)
 	}
-	r := booted(t, dir, "tuesday")
+	r := openAtBoot(t, dir, "tuesday")
 	if err := r.Stop(ctx, id, 0, ""); err != nil {
 		t.Fatal(err)
 	}
@@ -83,19 +82,19 @@ func TestReboot(t *testing.T) {
 		t.Errorf("it ended at %s, and last wrote something at %s", st.Exit.Ended, wrote)
 	}
 	if zombie(stranger.Process.Pid) {
-		t.Error("a stranger was killed that has the process id of a member from before")
+		t.Error("a process was killed that reuses the pid of a member from before")
 	}
 }
 
-// TestAllKilled: a member that was killed with the server went down with it: it may run again. One that
-// is killed while a server is there may have been the cause.
+// A member that was killed together with the server is reported as down, and may run again. One that is killed
+// while a server runs may be at fault itself.
 func TestAllKilled(t *testing.T) {
 	if _, err := os.Stat("/proc/self/stat"); err != nil {
 		t.Skip("needs Linux: elsewhere a program outlives a killed shim")
 	}
 	for _, x := range []struct{ serverToo, down bool }{{true, true}, {false, false}} {
-		ctx, dir, id := bound(t), t.TempDir(), runner.ID{Task: 1, Epoch: 1}
-		r := booted(t, dir, "monday")
+		ctx, dir, id := testContext(t), t.TempDir(), runner.ID{Task: 1, Epoch: 1}
+		r := openAtBoot(t, dir, "monday")
 		if err := r.Start(ctx, runner.Spec{ID: id, Command: []string{"/bin/sleep", "1000"}}); err != nil {
 			t.Fatal(err)
 		}
@@ -103,9 +102,9 @@ func TestAllKilled(t *testing.T) {
 		if err := syscall.Kill(shim, syscall.SIGKILL); err != nil {
 			t.Fatal(err)
 		}
-		until(ctx, t, "the shim is gone", func() bool { return syscall.Kill(shim, 0) == syscall.ESRCH || zombie(shim) })
+		eventually(ctx, t, "the shim is gone", func() bool { return syscall.Kill(shim, 0) == syscall.ESRCH || zombie(shim) })
 		if x.serverToo {
-			r = booted(t, dir, "monday")
+			r = openAtBoot(t, dir, "monday")
 		}
 		if st, err := r.Wait(ctx, id); err != nil || st.Exit.Lost == "" || st.Exit.Down != x.down {
 			t.Errorf("with the server %v: got %+v, %v", x.serverToo, st.Exit, err)
@@ -113,8 +112,8 @@ func TestAllKilled(t *testing.T) {
 	}
 }
 
-// is lets a process have the ids of a member and its shim, and have begun as it did.
-func is(t *testing.T, dir string, id runner.ID, pid int) {
+// reusePID rewrites a member's state as if another process had its pids and its start time.
+func reusePID(t *testing.T, dir string, id runner.ID, pid int) {
 	t.Helper()
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
@@ -135,13 +134,12 @@ func is(t *testing.T, dir string, id runner.ID, pid int) {
 	}
 }
 
-// TestStrangerIsToldNothing: whoever has the lock while the end of a member is written down is
-// not its shim.
-func TestStrangerIsToldNothing(t *testing.T) {
+// A pid in the lock file is not signalled unless it is really the member's shim.
+func TestReusedPIDIsNotSignalled(t *testing.T) {
 	if _, err := os.Stat("/proc/self/stat"); err != nil {
 		t.Skip("needs Linux: elsewhere it is not known whose a process id is")
 	}
-	ctx, dir, id := bound(t), t.TempDir(), runner.ID{Task: 1, Epoch: 1}
+	ctx, dir, id := testContext(t), t.TempDir(), runner.ID{Task: 1, Epoch: 1}
 	r := open(t, dir)
 	if err := r.Start(ctx, runner.Spec{ID: id, Command: []string{"/bin/sleep", "1000"}}); err != nil {
 		t.Fatal(err)
@@ -164,7 +162,7 @@ func TestStrangerIsToldNothing(t *testing.T) {
 		t.Error("a member was suspended whose shim is not known")
 	}
 	if zombie(stranger.Process.Pid) {
-		t.Error("a stranger was told to end")
+		t.Error("an unrelated process was signalled")
 	}
 	if err := os.WriteFile(lock, []byte(fmt.Sprint(shim)), 0o600); err != nil {
 		t.Fatal(err)
@@ -177,10 +175,9 @@ func TestStrangerIsToldNothing(t *testing.T) {
 	}
 }
 
-// TestShutdown: a machine that goes down in good order tells every process to end, the shim
-// and its program, in any order.
+// An orderly shutdown sends SIGTERM to the shim and to the program, in either order.
 func TestShutdown(t *testing.T) {
-	ctx, dir := bound(t), t.TempDir()
+	ctx, dir := testContext(t), t.TempDir()
 	r := open(t, dir)
 	for i, first := range []string{"shim", "program"} {
 		id := runner.ID{Task: uint64(i + 1), Epoch: 1}

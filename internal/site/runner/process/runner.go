@@ -55,7 +55,7 @@ type Options struct {
 // Runner implements runner.Runner and all of its optional interfaces. Its state is in a directory.
 type Runner struct {
 	root          string
-	o             Options
+	opts          Options
 	lostAtStartup map[protocol.Dir]bool // see findLost
 
 	gangs sync.Mutex // held while a gang's port is chosen
@@ -78,7 +78,8 @@ func New(root string, o Options) (*Runner, error) {
 	}
 	if o.Cgroup == "" {
 		var why string
-		if o.Cgroup, why = cgroup.DefaultParent(); why != "" {
+		o.Cgroup, why = cgroup.DefaultParent()
+		if why != "" {
 			o.Log.Warn("CPU and memory limits are counted but not enforced", "why", why)
 		}
 	}
@@ -88,7 +89,7 @@ func New(root string, o Options) (*Runner, error) {
 			o.Log.Warn("tasks are not fenced: one that ignores CUDA_VISIBLE_DEVICES can use other tasks' GPUs, and is only warned", "why", err)
 		}
 	}
-	r := &Runner{root: root, o: o, lostAtStartup: map[protocol.Dir]bool{}}
+	r := &Runner{root: root, opts: o, lostAtStartup: map[protocol.Dir]bool{}}
 	err := r.findLost()
 	return r, err
 }
@@ -118,15 +119,16 @@ func (r *Runner) start(ctx context.Context, s runner.Spec, c *protocol.Container
 	if err != nil {
 		return err
 	}
-	s.Grace = cmp.Or(s.Grace, r.o.Grace)
+	s.Grace = cmp.Or(s.Grace, r.opts.Grace)
 	if err := r.joinGang(&s); err != nil {
 		return err
 	}
 	if s.ID.Member > 0 { // Only the first member of a gang gets the user's input.
-		s.Stdin, s.Terminal = false, work.Terminal{}
+		s.Stdin = false
+		s.Terminal = work.Terminal{}
 	}
-	l := protocol.Launch{Spec: s, Confinement: confinement, Container: c, LogMaxMiB: r.o.LogMaxMiB, LogFiles: r.o.LogFiles,
-		Secrets: r.o.Secrets, Dirs: r.o.Dirs, Boot: r.o.Boot, UUIDs: r.o.UUIDs}
+	l := protocol.Launch{Spec: s, Confinement: confinement, Container: c, LogMaxMiB: r.opts.LogMaxMiB, LogFiles: r.opts.LogFiles,
+		Secrets: r.opts.Secrets, Dirs: r.opts.Dirs, Boot: r.opts.Boot, UUIDs: r.opts.UUIDs}
 	if c == nil {
 		if err := r.setUser(&l); err != nil {
 			return err
@@ -143,7 +145,8 @@ func (r *Runner) start(ctx context.Context, s runner.Spec, c *protocol.Container
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
-	// An error promises that the member never runs, which only the holder of the claim can.
+	// Returning an error guarantees that the member never runs, so take the claim first. A shim may already have
+	// it.
 	if mine, claimErr := dir.Claim(); !mine && claimErr == nil {
 		return nil
 	}
@@ -163,7 +166,7 @@ func (r *Runner) launchShim(ctx context.Context, dir protocol.Dir) error {
 		return err
 	}
 	defer ready.Close()
-	cmd := exec.Command(r.o.ShimCommand[0], append(slices.Clip(r.o.ShimCommand[1:]), string(dir))...) //nolint:noctx // The shim outlives the server.
+	cmd := exec.Command(r.opts.ShimCommand[0], append(slices.Clip(r.opts.ShimCommand[1:]), string(dir))...) //nolint:noctx // The shim outlives the server.
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.ExtraFiles = []*os.File{shimEnd} // descriptor 3
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
@@ -228,7 +231,8 @@ func (r *Runner) Status(id runner.ID) (runner.Status, error) {
 		st.State = runner.Exited
 	}
 	dir := r.dir(id)
-	st.Supervisor, st.PollsFile = r, dir.Path(protocol.FilePolls)
+	st.Supervisor = r
+	st.PollsFile = dir.Path(protocol.FilePolls)
 	if st.State == runner.Running {
 		st.Root = rootPID(dir)
 	}
@@ -241,9 +245,12 @@ func (r *Runner) status(id runner.ID) (st runner.Status, ok bool, err error) {
 	st = runner.Status{ID: id, State: runner.Starting}
 	var p protocol.ProgramState
 	if dir.Read(protocol.FileState, &p) == nil {
-		st.State, st.PID, st.Started = runner.Running, p.PID, p.Started
+		st.State = runner.Running
+		st.PID = p.PID
+		st.Started = p.Started
 		if p.Container {
-			if st.PID, st.Started, ok = protocol.ContainerPID(dir.Path(protocol.FileInit)); !ok {
+			st.PID, st.Started, ok = protocol.ContainerPID(dir.Path(protocol.FileInit))
+			if !ok {
 				st.State = runner.Starting
 			}
 		}
@@ -252,7 +259,9 @@ func (r *Runner) status(id runner.ID) (st runner.Status, ok bool, err error) {
 		var x runner.Exit
 		switch err := dir.Read(protocol.FileExit, &x); {
 		case err == nil:
-			st.State, st.Exit, st.PID = runner.Exited, &x, 0
+			st.State = runner.Exited
+			st.Exit = &x
+			st.PID = 0
 			return st, true, nil
 		case !errors.Is(err, fs.ErrNotExist):
 			return st, true, err
@@ -306,7 +315,7 @@ func (r *Runner) List(ctx context.Context) ([]runner.Status, error) {
 		}
 		st, known, err := r.status(id)
 		if err != nil {
-			r.o.Log.Warn("cannot look at a member", "member", id.String(), "err", err)
+			r.opts.Log.Warn("cannot read a member's status", "member", id.String(), "err", err)
 		}
 		if known {
 			out = append(out, st)
@@ -334,6 +343,8 @@ func (r *Runner) Forget(_ context.Context, id runner.ID) error {
 	if err := dir.Clear(); err != nil {
 		return fmt.Errorf("member %s cannot be forgotten: %w", id, err)
 	}
-	_, _ = os.Remove(dir.Path(protocol.DirWork)), os.Remove(r.workDirOf(id)) // A working directory stays unless it is empty.
+	// A working directory stays unless it is empty.
+	_ = os.Remove(dir.Path(protocol.DirWork))
+	_ = os.Remove(r.workDirOf(id))
 	return nil
 }

@@ -22,7 +22,7 @@ import (
 // fractional GPUs, because the driver checkpoints only whole ones.
 func (r *Runner) Suspend(ctx context.Context, id runner.ID) error {
 	err := r.suspend(ctx, id)
-	for late := time.Now().Add(time.Second); errors.Is(err, freeze.ErrNone) && ctx.Err() == nil && time.Now().Before(late); {
+	for deadline := time.Now().Add(time.Second); errors.Is(err, freeze.ErrNone) && ctx.Err() == nil && time.Now().Before(deadline); {
 		time.Sleep(10 * time.Millisecond) // A container exists for a moment before its program does.
 		err = r.suspend(ctx, id)
 	}
@@ -75,18 +75,18 @@ func (r *Runner) Pinned(id runner.ID) []string {
 }
 
 // Resume implements runner.Suspender.
-func (r *Runner) Resume(ctx context.Context, id runner.ID, was, devices []string) error {
+func (r *Runner) Resume(ctx context.Context, id runner.ID, oldDevices, devices []string) error {
 	_, all, err := r.processes(id)
 	if err != nil {
 		return err
 	}
-	return all.Thaw(ctx, was, devices)
+	return all.Thaw(ctx, oldDevices, devices)
 }
 
 // processes returns the processes of a running member: the descendants of rootPID.
 func (r *Runner) processes(id runner.ID) (protocol.Dir, freeze.Processes, error) {
 	dir := r.dir(id)
-	all := freeze.Processes{Checkpoint: r.o.Checkpoint}
+	all := freeze.Processes{Checkpoint: r.opts.Checkpoint}
 	st, known, err := r.status(id)
 	switch {
 	case err != nil:
@@ -98,7 +98,7 @@ func (r *Runner) processes(id runner.ID) (protocol.Dir, freeze.Processes, error)
 	}
 	top := rootPID(dir)
 	if top <= 0 {
-		return dir, all, fmt.Errorf("the shim of member %s has not said its pid", id)
+		return dir, all, fmt.Errorf("the shim of member %s has not recorded its pid", id)
 	}
 	all.List = func() []int { return proc.Below(top) }
 	return dir, all, nil
@@ -116,9 +116,9 @@ func rootPID(dir protocol.Dir) int {
 func (r *Runner) suspendable(s runner.Spec) error {
 	mig := slices.IndexFunc(s.Devices, func(d string) bool { return strings.HasPrefix(d, "MIG-") })
 	switch {
-	case r.o.NoSuspend != "":
-		return errors.New(r.o.NoSuspend)
-	case len(r.o.Checkpoint) == 0:
+	case r.opts.NoSuspend != "":
+		return errors.New(r.opts.NoSuspend)
+	case len(r.opts.Checkpoint) == 0:
 		return nil
 	case mig >= 0:
 		return fmt.Errorf("it has the MIG instance %s, and the driver checkpoints only whole GPUs", s.Devices[mig])

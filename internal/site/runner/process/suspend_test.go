@@ -14,8 +14,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// checkpointer stands in for cuda-checkpoint: it keeps the state of each process in a
-// file, knows only those that are named sleep, and fails at what is named in a file.
+// checkpointer mocks cuda-checkpoint. It treats processes named sleep as CUDA processes. The files "fails" and
+// "holds" name an action that fails or blocks.
 const checkpointer = `#!/bin/sh
 dir=$(dirname "$0")
 echo "$@" >> "$dir/calls"
@@ -24,15 +24,14 @@ case "$1" in
 	case "$(cat /proc/$3/comm)" in sleep) ;; *) echo "no CUDA in $3"; exit 1 ;; esac
 	cat "$dir/state" 2>/dev/null || echo running ;;
 --action)
-	if [ "$2" = "$(cat "$dir/fails" 2>/dev/null)" ]; then echo "told to fail"; exit 1; fi
+	if [ "$2" = "$(cat "$dir/fails" 2>/dev/null)" ]; then echo "injected failure"; exit 1; fi
 	while [ "$2" = "$(cat "$dir/holds" 2>/dev/null)" ]; do echo > "$dir/held"; sleep 0.01; done
 	case "$2" in lock) echo locked ;; checkpoint) echo checkpointed ;; restore) echo locked ;; unlock) echo running ;; esac > "$dir/state" ;;
 esac
 `
 
-// TestCheckpoint: what a suspend and a resume ask of the command that moves GPU memory,
-// that a failure leaves the member running as before, and that a server which stops cuts
-// nothing in the middle.
+// Suspend and Resume call the checkpoint command in order and roll back after a failure. A server shutdown does
+// not interrupt a copy.
 func TestCheckpoint(t *testing.T) {
 	dir := t.TempDir()
 	tool := filepath.Join(dir, "checkpoint")
@@ -74,7 +73,7 @@ func TestCheckpoint(t *testing.T) {
 			t.Errorf("the command was called for %q, want %q", got, want)
 		}
 	}
-	for { // until the program is there: the shim's child is first another
+	for { // Wait until the shim's child has executed the program.
 		if _, all, err := r.processes(id); err == nil && len(all.List()) == 1 {
 			if name, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", all.List()[0])); err == nil && string(name) == "sleep\n" {
 				break
@@ -86,7 +85,7 @@ func TestCheckpoint(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "fails"), []byte("checkpoint"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.Suspend(ctx, id); err == nil || !strings.Contains(err.Error(), "told to fail") {
+	if err := r.Suspend(ctx, id); err == nil || !strings.Contains(err.Error(), "injected failure") {
 		t.Fatalf("a checkpoint that fails: got %v", err)
 	}
 	is("lock", "checkpoint", "unlock")
@@ -136,11 +135,11 @@ func TestCheckpoint(t *testing.T) {
 	select {
 	case <-resumed:
 		t.Error("a restore was cut in the middle")
-	case <-time.After(50 * time.Millisecond): // it goes on: a slow machine can only hide a fault
+	case <-time.After(50 * time.Millisecond): // On a slow machine this can miss a bug, but cannot fail falsely.
 	}
 	os.Remove(filepath.Join(dir, "holds")) //nolint:errcheck // it is there
 	<-resumed
-	if err := r.Resume(ctx, id, nil, nil); err != nil { // as the next server asks again
+	if err := r.Resume(ctx, id, nil, nil); err != nil { // The next server repeats the request.
 		t.Error(err)
 	}
 	is("restore", "unlock")

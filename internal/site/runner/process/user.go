@@ -38,20 +38,21 @@ func (r *Runner) setUser(l *protocol.Launch) error {
 	if submitter := l.Spec.User; submitter != nil && int(submitter.UID) == os.Geteuid() {
 		return nil
 	}
-	u, err := r.o.userFor(l.Spec)
+	u, err := r.opts.userFor(l.Spec)
 	if err != nil || u == nil {
 		return err
 	}
 	if os.Geteuid() != 0 {
 		return fmt.Errorf("the task is to run as user %s, and only a server that is root may do that: run it as root (sudo gpupool service install)", u)
 	}
-	l.User, l.Work = u, r.workDirOf(l.Spec.ID)
+	l.User = u
+	l.Work = r.workDirOf(l.Spec.ID)
 	return nil
 }
 
 // workDirOf returns the working directory of a member that runs as another user. No two servers share one.
 func (r *Runner) workDirOf(id runner.ID) string {
-	return filepath.Join(r.o.Work, Instance(r.root), id.String())
+	return filepath.Join(r.opts.Work, Instance(r.root), id.String())
 }
 
 // Instance returns a short hash of a runner's directory, for names that must be unique on the machine.

@@ -15,11 +15,11 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner/process"
 )
 
-// TestUsers: each tenant's programs run as its own user, in a folder of their own, and
-// read nothing that is another tenant's or the server's.
+// Each tenant's programs run as its own user in a private directory, and cannot read other tenants' or the
+// server's files.
 func TestUsers(t *testing.T) {
 	hosttest.Root(t, "become another user")
-	ctx, open := bound(t), t.TempDir() // others may pass through it
+	ctx, open := testContext(t), t.TempDir() // others may pass through it
 	dir := filepath.Join(open, "run")
 	for _, d := range []string{open, filepath.Dir(open)} {
 		if err := os.Chmod(d, 0o755); err != nil && d == open {
@@ -64,7 +64,7 @@ func TestUsers(t *testing.T) {
 	first := run("a", "umask 022; id -u; id -g; id -G; echo mine > file; cat file; ls -ld . | cut -c1-10; [ $HOME = $PWD ] && echo home; grep NoNewPrivs /proc/self/status; pwd")
 	want := "2001\n3001\n3001\nmine\ndrwx------\nhome\nNoNewPrivs:\t1\n"
 	if !strings.HasPrefix(first, want) {
-		t.Fatalf("a's task said %q, want %q", first, want)
+		t.Fatalf("a's task printed %q, want %q", first, want)
 	}
 	lines := strings.Split(first, "\n")
 	theirs := lines[len(lines)-1]
@@ -77,7 +77,7 @@ func TestUsers(t *testing.T) {
 	if got := run("c", "id -un"); got != "nobody" {
 		t.Errorf("a tenant without a user of its own runs as %q", got)
 	}
-	for id := range next { // what is forgotten leaves no empty folder
+	for id := range next { // Forget removes empty working directories.
 		if err := r.Forget(ctx, runner.ID{Task: id + 1, Epoch: 1}); err != nil {
 			t.Fatal(err)
 		}
@@ -88,11 +88,11 @@ func TestUsers(t *testing.T) {
 	}
 }
 
-// TestAsTyped: a task runs as who typed it, with the groups, the folder, the environment, the umask
-// and the limits of their shell; and is told nothing of what they may not see.
-func TestAsTyped(t *testing.T) {
+// A task has its submitter's user, groups, directory, environment, umask and limits. Errors do not reveal paths
+// that are hidden from that user.
+func TestSubmitterShellIsInherited(t *testing.T) {
 	hosttest.Root(t, "become another user")
-	ctx, open := bound(t), t.TempDir()
+	ctx, open := testContext(t), t.TempDir()
 	for _, d := range []string{open, filepath.Dir(open)} { // others may pass through both
 		if err := os.Chmod(d, 0o755); err != nil {
 			t.Fatal(err)
@@ -132,7 +132,7 @@ func TestAsTyped(t *testing.T) {
 		}
 		return id
 	}
-	run := func(dir string, command ...string) (said string, code int) {
+	run := func(dir string, command ...string) (printed string, code int) {
 		t.Helper()
 		id := start(dir, command...)
 		st, err := r.Wait(ctx, id)
@@ -152,45 +152,45 @@ func TestAsTyped(t *testing.T) {
 	}
 	want := "65534 65534 4001 4002\n" + mine + " /mine a b\n99 111 0027\n-rw-r----- 65534\n0000000000000000\n"
 	if got, code := run(mine, "sh", "-c", "id -u | tr '\n' ' '; id -G; echo $PWD $HOME $KEY; echo $(ulimit -Sn) $(ulimit -Hn) $(umask); >file; stat -c '%A %u' file; sed -n 's/CapEff:.//p' /proc/self/status"); got != want || code != 0 {
-		t.Errorf("it said %q, code %d, want %q", got, code, want)
+		t.Errorf("it printed %q, code %d, want %q", got, code, want)
 	}
 	if got, code := run(mine, "sh", "-c", "echo out >/dev/stdout && echo err >/dev/stderr"); got != "out\nerr\n" || code != 0 {
-		t.Errorf("a script that opens its output by its name said %q, code %d", got, code)
+		t.Errorf("a script that opens its output by its name printed %q, code %d", got, code)
 	}
 	if err := os.WriteFile(filepath.Join(mine, "plain"), []byte("echo read by a shell\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
 	if got, code := run(mine, "./plain"); got != "read by a shell\n" || code != 0 {
-		t.Errorf("a script without a first line that says what reads it said %q, code %d", got, code)
+		t.Errorf("a script without a first line that says what reads it printed %q, code %d", got, code)
 	}
 	for _, x := range []struct {
 		dir, program, says string
 		code               int
 	}{
-		{filepath.Join(hidden, "inner"), "true", "may not be entered by user 65534", 126},
-		{filepath.Join(hidden, "none"), "true", "may not be entered by user 65534", 126}, // whether it is there is hidden, too
+		{filepath.Join(hidden, "inner"), "true", "is not accessible to user 65534", 126},
+		{filepath.Join(hidden, "none"), "true", "is not accessible to user 65534", 126}, // The error must not reveal whether it exists.
 		{mine, hidden + "/inner", "not found", 127},
 		{mine, "no-such-program", "not found", 127},
 	} {
 		if got, code := run(x.dir, x.program); code != x.code || !strings.Contains(got, x.says) {
-			t.Errorf("%s in %s said %q, code %d, want %q, code %d", x.program, x.dir, got, code, x.says, x.code)
+			t.Errorf("%s in %s printed %q, code %d, want %q, code %d", x.program, x.dir, got, code, x.says, x.code)
 		}
 	}
 	long := start(mine, "sleep", "1000")
-	for typed, want := range map[bool]string{true: "NoNewPrivs:\t0\n", false: "NoNewPrivs:\t1\n"} { // who has only a token of theirs cannot use sudo
+	for typed, want := range map[bool]string{true: "NoNewPrivs:\t0\n", false: "NoNewPrivs:\t1\n"} { // A token alone must not allow sudo.
 		p, err := r.Exec(ctx, long, runner.Exec{Command: []string{"grep", "NoNewPrivs", "/proc/self/status"}, Typed: typed})
 		if err != nil {
 			t.Fatal(err)
 		}
 		if got, err := io.ReadAll(p.Out); string(got) != want || err != nil {
-			t.Errorf("beside it, typed: %t, it says %q, %v", typed, got, err)
+			t.Errorf("beside it, typed: %t, it printed %q, %v", typed, got, err)
 		}
 		p.Close()
 	}
 	if err := r.Stop(ctx, long, 0, ""); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.Wait(ctx, long); err != nil { // its shim writes into the folder until then
+	if _, err := r.Wait(ctx, long); err != nil { // The shim writes to its directory until then.
 		t.Fatal(err)
 	}
 	gone := work.User{Name: "who-was-here", UID: nobody.UID, GID: nobody.GID}

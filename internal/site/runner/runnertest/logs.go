@@ -36,7 +36,7 @@ func (s *suite) expectText(r io.Reader, want string) {
 	}
 }
 
-func logs(s *suite) {
+func testLogs(s *suite) {
 	id := s.start("for i in 1 2 3 4 5; do echo line $i; done; echo oops >&2")
 	s.wait(id)
 	s.must(s.r.Forget(s.ctx, id))
@@ -52,11 +52,11 @@ func logs(s *suite) {
 	id = s.start("true")
 	s.wait(id)
 	if got := s.readLog(id, runner.LogOptions{Follow: true}); got != "" {
-		s.Errorf("a silent member said %q", got)
+		s.Errorf("a silent member printed %q", got)
 	}
 }
 
-func follow(s *suite) {
+func testFollowLogs(s *suite) {
 	gate := s.path("gate")
 	id := s.start("echo first; while [ ! -e " + gate + " ]; do sleep 0.02; done; echo last; exit 2")
 	r := s.log(id, runner.LogOptions{Follow: true})
@@ -66,8 +66,8 @@ func follow(s *suite) {
 	if rest := s.readAll(r); rest != "last\n" {
 		s.Fatalf("followed %q after the first line", rest)
 	}
-	s.expect(id, 2, "")
-	// closing ends a follow
+	s.expectExit(id, 2, "")
+	// Close ends a follow.
 	id = s.start("echo here; sleep 1000")
 	r = s.log(id, runner.LogOptions{Follow: true})
 	s.expectText(r, "here\n")
@@ -77,7 +77,7 @@ func follow(s *suite) {
 	}
 }
 
-func talkative(s *suite) {
+func testLargeOutput(s *suite) {
 	id := s.start("i=0; while [ $i -lt 40 ]; do head -c 100000 /dev/zero; i=$((i+1)); done; exit 6")
-	s.expect(id, 6, "")
+	s.expectExit(id, 6, "")
 }

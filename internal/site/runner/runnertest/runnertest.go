@@ -33,42 +33,62 @@ type fullRunner interface {
 	runner.Reacher
 }
 
-// suite is what the tests share.
+// suite is the fixture of one test.
 type suite struct {
 	*testing.T
 	r    fullRunner
-	open func() fullRunner // another one over the same place
+	open func() fullRunner // opens another runner on the same state, as after a restart
 	dir  string            // scratch
 	next uint64
-	ctx  context.Context //nolint:containedctx // of the one test that the suite serves
+	ctx  context.Context
 }
 
-// Run checks a runner. place returns a function that opens one and the same place
-// again and again, empty at first.
-func Run(t *testing.T, place func(t *testing.T) (open func() runner.Runner)) {
+// Run runs the conformance suite. For each test, setUp creates empty state and returns a function that opens a
+// runner on it.
+func Run(t *testing.T, setUp func(t *testing.T) (open func() runner.Runner)) {
 	for _, x := range []struct {
 		name string
 		test func(*suite)
 	}{
-		{"passes on how a member ends", ends}, {"says why a program cannot be executed", cannot},
-		{"starts once however often it is asked", once}, {"starts once for two at the same time", race},
-		{"stops with SIGTERM", stopTerm}, {"kills after grace", stopKill}, {"a shorter grace holds", shorter},
-		{"tells the first process alone", leader},
-		{"ends everything that a member started", tree}, {"finds daemons", daemon},
-		{"stops what ended or is not known", stopNothing}, {"sets the environment", environment},
-		{"limits what leaks from the server", leaks}, {"finds running members again", adopt},
-		{"lists and forgets", forget}, {"knows what it does not know", unknown}, {"a wait can be given up", giveUp},
-		{"runs many", many}, {"keeps logs", logs}, {"follows logs", follow}, {"a talkative member does not hang", talkative},
-		{"suspends and resumes", suspends}, {"stops a suspended member", stopSuspended}, {"cannot suspend what ended", suspendEnded},
-		{"suspends one that starts programs", suspendForking},
-		{"stops with the signal that is named", signals}, {"sends no other signal before the kill", signalOnly}, {"a signal outlives a restart", signalLater},
-		{"keeps standard error apart", apart}, {"takes input", input}, {"runs on a terminal", terminal}, {"passes signals on", interrupts},
-		{"runs programs beside", beside}, {"connects to nobody else's ports", connects},
-		{"takes input from who comes last", displaced},
+		{"ExitStatus", testExitStatus},
+		{"NotExecutable", testNotExecutable},
+		{"RepeatedStart", testRepeatedStart},
+		{"ConcurrentStart", testConcurrentStart},
+		{"StopSendsSIGTERM", testStopSendsSIGTERM},
+		{"KillAfterGrace", testKillAfterGrace},
+		{"ShorterGraceWins", testShorterGraceWins},
+		{"LeaderOnlySignal", testLeaderOnlySignal},
+		{"KillsDescendants", testKillsDescendants},
+		{"KillsDaemons", testKillsDaemons},
+		{"StopExitedOrUnknown", testStopExitedOrUnknown},
+		{"Environment", testEnvironment},
+		{"NoLeaksFromServer", testNoLeaksFromServer},
+		{"Recovery", testRecovery},
+		{"Forget", testForget},
+		{"UnknownMember", testUnknownMember},
+		{"CancelWait", testCancelWait},
+		{"ManyMembers", testManyMembers},
+		{"Logs", testLogs},
+		{"FollowLogs", testFollowLogs},
+		{"LargeOutput", testLargeOutput},
+		{"SuspendAndResume", testSuspendAndResume},
+		{"StopSuspended", testStopSuspended},
+		{"SuspendExited", testSuspendExited},
+		{"SuspendForking", testSuspendForking},
+		{"StopSignals", testStopSignals},
+		{"StopSignalSentOnce", testStopSignalSentOnce},
+		{"StopSignalAfterRestart", testStopSignalAfterRestart},
+		{"SeparateStderr", testSeparateStderr},
+		{"Input", testInput},
+		{"Terminal", testTerminal},
+		{"ForwardSignal", testForwardSignal},
+		{"Exec", testExec},
+		{"Dial", testDial},
+		{"InputTakeover", testInputTakeover},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			t.Parallel()
-			openAny := place(t)
+			openAny := setUp(t)
 			open := func() fullRunner { return openAny().(fullRunner) }
 			ctx, cancel := context.WithTimeout(context.Background(), deadline)
 			defer cancel()
@@ -136,35 +156,34 @@ func (s *suite) wait(id runner.ID) runner.Exit {
 	return *st.Exit
 }
 
-func (s *suite) expect(id runner.ID, code int, signal string) {
+func (s *suite) expectExit(id runner.ID, code int, signal string) {
 	s.Helper()
 	if x := s.wait(id); x.Code != code || x.Signal != signal || x.Lost != "" || x.Ended.IsZero() {
 		s.Fatalf("member %s ended with %+v, want code %d and signal %q", id, x, code, signal)
 	}
 }
 
-// file waits until a member has written a file, and returns what is in it.
-func (s *suite) file(name string) string {
+// awaitFile waits until a member has written a line to a file, and returns the content.
+func (s *suite) awaitFile(name string) string {
 	s.Helper()
 	var b []byte
-	s.until("a member has written "+name, func() bool {
+	s.eventually("a member has written "+name, func() bool {
 		b, _ = os.ReadFile(s.path(name))
 		return bytes.HasSuffix(b, []byte("\n"))
 	})
 	return strings.TrimSpace(string(b))
 }
 
-// HostPIDs is what a runner offers whose members have pids of their own: pid is what a
-// process inside says that it has. 0: there is no such process, or no longer.
+// HostPIDs is implemented by runners whose members have their own pid namespace. HostPID translates a pid to the
+// host's namespace, and returns 0 if there is no such process.
 type HostPIDs interface {
 	HostPID(id runner.ID, pid int) int
 }
 
-// pid waits until a member has written a pid, and returns the host's for it; 0 when that
-// process has ended.
-func (s *suite) pid(id runner.ID, name string) int {
+// awaitPID waits until a member has written a pid to a file, and translates it to the host's namespace.
+func (s *suite) awaitPID(id runner.ID, name string) int {
 	s.Helper()
-	pid, err := strconv.Atoi(s.file(name))
+	pid, err := strconv.Atoi(s.awaitFile(name))
 	s.must(err)
 	if hosts, apart := s.r.(HostPIDs); apart {
 		return hosts.HostPID(id, pid)
@@ -172,20 +191,20 @@ func (s *suite) pid(id runner.ID, name string) int {
 	return pid
 }
 
-// gone waits until a process is no more.
-func (s *suite) gone(pid int) {
+// awaitGone waits until a process has been reaped.
+func (s *suite) awaitGone(pid int) {
 	s.Helper()
-	s.until(fmt.Sprintf("process %d is gone", pid), func() bool { return pid == 0 || errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) })
+	s.eventually(fmt.Sprintf("process %d is gone", pid), func() bool { return pid == 0 || errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) })
 }
 
-func ends(s *suite) {
-	s.expect(s.start("exit 0"), 0, "")
-	s.expect(s.start("exit 3"), 3, "")
-	s.expect(s.start("kill -9 $$"), 137, "SIGKILL")
-	s.expect(s.start("kill -15 $$"), 143, "SIGTERM")
+func testExitStatus(s *suite) {
+	s.expectExit(s.start("exit 0"), 0, "")
+	s.expectExit(s.start("exit 3"), 3, "")
+	s.expectExit(s.start("kill -9 $$"), 137, "SIGKILL")
+	s.expectExit(s.start("kill -15 $$"), 143, "SIGTERM")
 }
 
-func cannot(s *suite) {
+func testNotExecutable(s *suite) {
 	plain := s.path("plain")
 	s.must(os.WriteFile(plain, []byte("hello"), 0o600))
 	for _, x := range []struct {
@@ -204,14 +223,14 @@ func cannot(s *suite) {
 	}
 }
 
-func once(s *suite) {
+func testRepeatedStart(s *suite) {
 	spec := s.spec("echo x >> " + s.path("runs"))
 	for range 3 {
 		s.must(s.r.Start(s.ctx, spec))
 	}
-	s.expect(spec.ID, 0, "")
+	s.expectExit(spec.ID, 0, "")
 	s.must(s.r.Start(s.ctx, spec))
-	s.expect(spec.ID, 0, "")
+	s.expectExit(spec.ID, 0, "")
 	s.must(s.r.Forget(s.ctx, spec.ID))
 	s.must(s.open().Start(s.ctx, spec))
 	s.expectOneRun()
@@ -231,15 +250,15 @@ func (s *suite) startAtOnce(via func() fullRunner, specs []runner.Spec) {
 
 func (s *suite) expectOneRun() {
 	s.Helper()
-	if got := s.file("runs"); got != "x" {
+	if got := s.awaitFile("runs"); got != "x" {
 		s.Fatalf("it ran %d times", strings.Count(got, "x"))
 	}
 }
 
-func race(s *suite) {
+func testConcurrentStart(s *suite) {
 	spec := s.spec("echo x >> " + s.path("runs"))
 	s.startAtOnce(s.open, []runner.Spec{spec, spec, spec, spec})
-	s.expect(spec.ID, 0, "")
+	s.expectExit(spec.ID, 0, "")
 	s.expectOneRun()
 }
 
@@ -249,14 +268,14 @@ func (s *suite) sleeper(traps string, changes ...func(*runner.Spec)) runner.ID {
 	s.Helper()
 	s.must(os.RemoveAll(s.path("ready")))
 	id := s.start(traps+"; echo $$ > "+s.path("ready")+"; while :; do sleep 0.05; done", changes...)
-	s.file("ready")
+	s.awaitFile("ready")
 	return id
 }
 
-func stopTerm(s *suite) {
+func testStopSendsSIGTERM(s *suite) {
 	id := s.sleeper("trap 'exit 7' TERM")
 	s.stop(id, time.Hour, "")
-	s.expect(id, 7, "")
+	s.expectExit(id, 7, "")
 	id = s.start("sleep 1000")
 	s.stop(id, time.Hour, "") // perhaps before it began
 	if x := s.wait(id); x.Code != 143 {
@@ -264,72 +283,76 @@ func stopTerm(s *suite) {
 	}
 }
 
-// leader: who asked for it is told alone, and may use what it started until it ends.
-func leader(s *suite) {
+// With Spec.Leader, only the first process gets the stop signal, so it can use its children while it shuts down.
+func testLeaderOnlySignal(s *suite) {
 	child := "(trap 'echo told > " + s.path("child") + "' TERM; while [ ! -e " + s.path("over") + " ]; do sleep 0.05; done) & "
 	id := s.sleeper(child+"trap 'touch "+s.path("over")+"; wait $!; exit 7' TERM", func(x *runner.Spec) { x.Leader = true })
 	s.stop(id, time.Hour, "")
-	s.expect(id, 7, "")
+	s.expectExit(id, 7, "")
 	if _, err := os.Stat(s.path("child")); err == nil {
-		s.Error("a process that its first one started was told too")
+		s.Error("a child of the first process got the signal too")
 	}
 }
 
-func stopKill(s *suite) {
+func testKillAfterGrace(s *suite) {
 	id := s.sleeper("trap '' TERM")
 	s.stop(id, 50*time.Millisecond, "")
-	s.expect(id, 137, "SIGKILL")
+	s.expectExit(id, 137, "SIGKILL")
 }
 
-func shorter(s *suite) {
+func testShorterGraceWins(s *suite) {
 	id := s.sleeper("trap '' TERM")
 	s.stop(id, time.Hour, "")
 	s.stop(id, 10*time.Millisecond, "")
-	s.stop(id, time.Hour, "") // longer again: does not count
-	s.expect(id, 137, "SIGKILL")
+	s.stop(id, time.Hour, "") // This must not extend the grace period again.
+	s.expectExit(id, 137, "SIGKILL")
 }
 
-func tree(s *suite) {
+func testKillsDescendants(s *suite) {
 	child := s.path("child")
 	id := s.start("(trap '' TERM; echo $(exec sh -c 'echo $PPID') > " + child + "; sleep 1000) & wait")
-	pid := s.pid(id, "child")
+	pid := s.awaitPID(id, "child")
 	s.stop(id, 20*time.Millisecond, "")
 	s.wait(id)
-	s.gone(pid)
-	// and when the program ends by itself
+	s.awaitGone(pid)
+	// Children are also killed when the program exits by itself.
 	id = s.start("sleep 1000 & echo $! > " + s.path("child2") + "; exit 4")
-	s.expect(id, 4, "")
-	s.gone(s.pid(id, "child2"))
+	s.expectExit(id, 4, "")
+	s.awaitGone(s.awaitPID(id, "child2"))
 }
 
-func daemon(s *suite) {
+func testKillsDaemons(s *suite) {
 	if _, err := os.Stat("/proc/self/stat"); err != nil {
 		s.Skip("needs Linux: elsewhere a daemon leaves the group for good")
 	}
 	id := s.start("setsid sh -c 'echo $$ > " + s.path("daemon") + "; exec sleep 1000' & exec sleep 1000")
-	pid := s.pid(id, "daemon")
+	pid := s.awaitPID(id, "daemon")
 	s.stop(id, 20*time.Millisecond, "")
 	s.wait(id)
-	s.gone(pid)
+	s.awaitGone(pid)
 }
 
-func stopNothing(s *suite) {
+func testStopExitedOrUnknown(s *suite) {
 	s.stop(runner.ID{Task: 999, Epoch: 1}, 0, "")
 	id := s.start("exit 5")
 	s.wait(id)
 	s.stop(id, 0, "")
-	s.expect(id, 5, "")
+	s.expectExit(id, 5, "")
 }
 
-func environment(s *suite) {
+func testEnvironment(s *suite) {
 	spec := s.spec("env > " + s.path("env") + "; pwd > " + s.path("pwd"))
-	spec.ID.Member, spec.ID.Epoch, spec.Members = 2, 3, 4
-	spec.Slices, spec.Name, spec.Dir = "1g.10gb at 3 of GPU 2", "job", s.dir
+	spec.ID.Member = 2
+	spec.ID.Epoch = 3
+	spec.Members = 4
+	spec.Slices = "1g.10gb at 3 of GPU 2"
+	spec.Name = "job"
+	spec.Dir = s.dir
 	spec.Devices = []string{"MIG-1", "MIG-2"}
 	spec.Env = []string{"MINE=yes", "CUDA_VISIBLE_DEVICES=all", "PATH=/usr/bin:/bin"}
 	s.must(s.r.Start(s.ctx, spec))
-	s.expect(spec.ID, 0, "")
-	env := "\n" + s.file("env") + "\n"
+	s.expectExit(spec.ID, 0, "")
+	env := "\n" + s.awaitFile("env") + "\n"
 	for _, want := range []string{"CUDA_VISIBLE_DEVICES=MIG-1,MIG-2", "NVIDIA_VISIBLE_DEVICES=MIG-1,MIG-2", "GPUPOOL_TASK=1", "GPUPOOL_EPOCH=3",
 		"GPUPOOL_MEMBER=2", "GPUPOOL_MEMBERS=4", "GPUPOOL_TENANT=a", "GPUPOOL_POOL=main", "GPUPOOL_HOST=h1",
 		"GPUPOOL_SLICES=1g.10gb at 3 of GPU 2", "MINE=yes", "PATH=/usr/bin:/bin"} {
@@ -339,33 +362,33 @@ func environment(s *suite) {
 	}
 	resolved, err := filepath.EvalSymlinks(s.dir)
 	s.must(err)
-	if got := s.file("pwd"); got != s.dir && got != resolved {
+	if got := s.awaitFile("pwd"); got != s.dir && got != resolved {
 		s.Errorf("it runs in %s, want %s", got, s.dir)
 	}
 	s.start("echo \"[$CUDA_VISIBLE_DEVICES]\" > " + s.path("none"))
-	if got := s.file("none"); got != "[]" {
+	if got := s.awaitFile("none"); got != "[]" {
 		s.Errorf("without devices CUDA_VISIBLE_DEVICES is %s, want it empty, which hides all", got)
 	}
 }
 
-func leaks(s *suite) {
-	s.must(os.Setenv("GPUPOOL_TEST_SECRET", "secret")) // not Setenv of the test: the suite is parallel, and the name is only used here
+func testNoLeaksFromServer(s *suite) {
+	s.must(os.Setenv("GPUPOOL_TEST_SECRET", "secret")) // Parallel tests cannot use t.Setenv, and no other test reads this variable.
 	id := s.start("env > " + s.path("env") + "; exec ls /proc/self/fd")
 	x := s.wait(id)
-	if strings.Contains(s.file("env"), "secret") {
+	if strings.Contains(s.awaitFile("env"), "secret") {
 		s.Error("a variable of the server reached the program")
 	}
 	if x.Code != 0 {
 		return // no /proc here
 	}
-	if got := strings.Fields(s.readLog(id, runner.LogOptions{})); len(got) != 4 { // the three standard ones, and the folder that ls reads
+	if got := strings.Fields(s.readLog(id, runner.LogOptions{})); len(got) != 4 { // The fourth is the directory that ls reads.
 		s.Errorf("files %v are open in the program, want the three standard ones", got)
 	}
 }
 
-func adopt(s *suite) {
+func testRecovery(s *suite) {
 	id := s.sleeper("trap 'exit 9' TERM")
-	pid := s.pid(id, "ready")
+	pid := s.awaitPID(id, "ready")
 	again := s.open()
 	all, err := again.List(s.ctx)
 	s.must(err)
@@ -373,16 +396,16 @@ func adopt(s *suite) {
 		s.Fatalf("another runner sees %+v, want member %s running as %d", all, id, pid)
 	}
 	s.must(again.Stop(s.ctx, id, time.Hour, ""))
-	s.expect(id, 9, "")
+	s.expectExit(id, 9, "")
 }
 
-func forget(s *suite) {
+func testForget(s *suite) {
 	id := s.sleeper("trap 'exit 0' TERM")
 	if err := s.r.Forget(s.ctx, id); err == nil {
 		s.Fatal("a running member was forgotten")
 	}
 	s.stop(id, time.Hour, "")
-	s.expect(id, 0, "")
+	s.expectExit(id, 0, "")
 	if all := s.list(); len(all) != 1 || all[0].State != runner.Exited {
 		s.Fatalf("after its end the list is %+v", all)
 	}
@@ -396,7 +419,7 @@ func forget(s *suite) {
 	}
 }
 
-func unknown(s *suite) {
+func testUnknownMember(s *suite) {
 	id := runner.ID{Task: 12345, Epoch: 6}
 	if x := s.wait(id); x.Lost == "" {
 		s.Fatalf("got %+v, want it lost", x)
@@ -407,7 +430,7 @@ func unknown(s *suite) {
 	}
 }
 
-func giveUp(s *suite) {
+func testCancelWait(s *suite) {
 	id := s.start("sleep 1000")
 	ctx, cancel := context.WithCancel(s.ctx)
 	cancel()
@@ -416,10 +439,10 @@ func giveUp(s *suite) {
 	}
 }
 
-func many(s *suite) {
+func testManyMembers(s *suite) {
 	n := 40
 	if testing.Short() {
-		n = 8 // a container is half a second of a core
+		n = 8 // Each container takes half a second of CPU.
 	}
 	var specs []runner.Spec
 	for i := range n {
@@ -427,6 +450,6 @@ func many(s *suite) {
 	}
 	s.startAtOnce(func() fullRunner { return s.r }, specs)
 	for i, spec := range specs {
-		s.expect(spec.ID, i, "")
+		s.expectExit(spec.ID, i, "")
 	}
 }

@@ -17,28 +17,28 @@ func (s *suite) counter() (id runner.ID, count func() string) {
 		b, _ := os.ReadFile(file)
 		return strings.TrimSpace(string(b))
 	}
-	s.until("the member counts", func() bool { return count() != "" })
+	s.eventually("the member counts", func() bool { return count() != "" })
 	return id, count
 }
 
-// until polls for something that must come true.
-func (s *suite) until(what string, is func() bool) {
+// eventually polls a condition until the suite's deadline.
+func (s *suite) eventually(what string, done func() bool) {
 	s.Helper()
-	for !is() {
+	for !done() {
 		if s.ctx.Err() != nil {
-			s.Fatalf("never came true: %s", what)
+			s.Fatalf("timed out waiting until %s", what)
 		}
 		time.Sleep(time.Millisecond)
 	}
 }
 
-func suspends(s *suite) {
+func testSuspendAndResume(s *suite) {
 	id, count := s.counter()
-	for range 2 { // twice is as good as once
+	for range 2 { // Suspend is idempotent.
 		s.must(s.r.Suspend(s.ctx, id))
 	}
 	was := count()
-	time.Sleep(50 * time.Millisecond) // thousands of its turns; too short a pause could only hide a fault
+	time.Sleep(50 * time.Millisecond) // On a slow machine this can miss a bug, but cannot fail falsely.
 	if now := count(); now != was {
 		s.Fatalf("it counted from %s to %s while it was suspended", was, now)
 	}
@@ -46,14 +46,14 @@ func suspends(s *suite) {
 	for range 2 {
 		s.must(other.Resume(s.ctx, id, nil, nil))
 	}
-	s.until("it counts again", func() bool { return count() != was && count() != "" })
+	s.eventually("it counts again", func() bool { return count() != was && count() != "" })
 }
 
-func stopSuspended(s *suite) {
+func testStopSuspended(s *suite) {
 	id, _ := s.counter()
 	s.must(s.r.Suspend(s.ctx, id))
 	s.stop(id, time.Minute, "")
-	s.expect(id, 0, "")
+	s.expectExit(id, 0, "")
 	if _, err := os.Stat(s.path("saved")); err != nil {
 		s.Errorf("it did not get to use its grace: %v", err)
 	}
@@ -63,7 +63,7 @@ func stopSuspended(s *suite) {
 	s.wait(id)
 }
 
-func suspendEnded(s *suite) {
+func testSuspendExited(s *suite) {
 	id := s.start("true")
 	s.wait(id)
 	if err := s.r.Suspend(s.ctx, id); err == nil {
@@ -74,14 +74,13 @@ func suspendEnded(s *suite) {
 	}
 }
 
-// suspendForking: one that starts programs all the time is caught at any moment of that,
-// also while it waits for a child to have begun, when it cannot stop.
-func suspendForking(s *suite) {
+// A member that forks constantly can be suspended at any point, including in vfork.
+func testSuspendForking(s *suite) {
 	id, count := s.counter()
 	for range 40 {
 		s.must(s.r.Suspend(s.ctx, id))
 		was := count()
 		s.must(s.r.Resume(s.ctx, id, nil, nil))
-		s.until("it counts again", func() bool { return count() != was && count() != "" })
+		s.eventually("it counts again", func() bool { return count() != was && count() != "" })
 	}
 }

@@ -114,7 +114,8 @@ func (d Dir) replace(name string, v any, sync bool) error {
 		return err
 	}
 	defer os.Remove(tmp.Name()) //nolint:errcheck // After the rename there is nothing to remove.
-	if _, err = tmp.Write(b); err == nil {
+	_, err = tmp.Write(b)
+	if err == nil {
 		err = tmp.Truncate(int64(len(b)))
 	}
 	if err == nil && sync {
@@ -143,7 +144,7 @@ func (d Dir) Claim() (bool, error) {
 func (d Dir) Lock() (*os.File, error) {
 	f, err := fsutil.Lock(d.Path(FileLock), os.O_CREATE|os.O_RDWR, unix.LOCK_EX|unix.LOCK_NB)
 	if errors.Is(err, unix.EWOULDBLOCK) {
-		return nil, nil //nolint:nilnil // See above.
+		return nil, nil
 	}
 	return f, err
 }

@@ -22,9 +22,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner/fence"
 )
 
-// Entry says how a program is set up and executed. It is the input, on descriptor 3, of the subcommands
-// "enter" and "home". They become the task's user before they look up any path: root would find, and
-// reveal, what is hidden from that user, and a file server may deny root what it allows them.
+// Entry describes how to set up and execute a program. The subcommands "enter" and "home" read it from descriptor
+// 3. They drop privileges before resolving any path: root could reveal files that are hidden from the user, and
+// NFS with root squashing may deny root the user's own files.
 type Entry struct {
 	Command []string              `json:"command"`
 	Dir     string                `json:"dir"`
@@ -81,7 +81,9 @@ func BatchSetupOf(s runner.Spec) BatchSetup {
 		return b
 	}
 	// A later attempt continues the output of the earlier ones.
-	b.Output, b.Error, b.Append = s.OutputFile, s.ErrorFile, s.AppendOutput || s.ID.Epoch > 1
+	b.Output = s.OutputFile
+	b.Error = s.ErrorFile
+	b.Append = s.AppendOutput || s.ID.Epoch > 1
 	b.Names = work.OutputNames{Task: work.TaskID(s.ID.Task), Array: work.TaskID(s.ID.Task), Member: s.ID.Member,
 		Name: cmp.Or(s.Name, filepath.Base(s.Command[0])), User: s.Tenant, Host: s.Host}
 	b.Gang = s.Members > 1
@@ -92,7 +94,8 @@ func BatchSetupOf(s runner.Spec) BatchSetup {
 		name, value, _ := strings.Cut(kv, "=")
 		switch n, _ := strconv.ParseUint(value, 10, 63); name {
 		case "GPUPOOL_ARRAY_ID":
-			b.Names.Array, b.InArray = work.TaskID(n), true
+			b.Names.Array = work.TaskID(n)
+			b.InArray = true
 		case "GPUPOOL_ARRAY_INDEX":
 			b.Names.Index = int(n)
 		}
@@ -107,7 +110,8 @@ const (
 	UnpackCommand = "unpack"
 )
 
-// Transfer is the packing of what a task wrote into its working directory, or the unpacking of an upload there.
+// Transfer describes the unpacking of an upload into a task's working directory, or the packing of the task's
+// output files.
 type Transfer struct {
 	Dir  string         `json:"dir"`
 	User *people.Person `json:"user,omitempty"` // nil = the caller
@@ -123,7 +127,9 @@ func (c Transfer) Run(ctx context.Context, shim []string, subcommand string, in 
 	}
 	cmd := exec.CommandContext(ctx, shim[0], append(slices.Clone(shim[1:]), subcommand, string(b))...)
 	var stderr bytes.Buffer
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = in, out, &stderr
+	cmd.Stdin = in
+	cmd.Stdout = out
+	cmd.Stderr = &stderr
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("%w: %s", err, strings.TrimSpace(stderr.String()))
 	}

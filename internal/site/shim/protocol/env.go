@@ -55,7 +55,8 @@ func DedupEnv(env []string) (out []string) {
 	seen := map[string]bool{}
 	for _, kv := range slices.Backward(env) {
 		if name, _, _ := strings.Cut(kv, "="); !seen[name] {
-			seen[name], out = true, append(out, kv)
+			seen[name] = true
+			out = append(out, kv)
 		}
 	}
 	slices.Reverse(out)

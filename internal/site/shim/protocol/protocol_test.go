@@ -104,7 +104,7 @@ func TestNames(t *testing.T) {
 	}
 }
 
-// TestFraming: a request is one line, and descriptors come with the response. The directory is too
+// A request is one line, and descriptors come with the response. The directory is too
 // deep for a socket's address.
 func TestFraming(t *testing.T) {
 	if runtime.GOOS != "linux" {

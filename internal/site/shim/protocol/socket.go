@@ -104,7 +104,8 @@ func Call(c *net.UnixConn, req Request) (*Conn, error) {
 		return nil, cmp.Or(err, io.EOF)
 	}
 	conn := &Conn{UnixConn: c, Rest: json.NewDecoder(io.MultiReader(bytes.NewReader(first), c))}
-	if conn.Files, err = receivedFiles(rights[:rightsLen]); err == nil {
+	conn.Files, err = receivedFiles(rights[:rightsLen])
+	if err == nil {
 		err = conn.Rest.Decode(&conn.Response)
 	}
 	return conn, err

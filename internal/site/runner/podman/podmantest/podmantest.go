@@ -1,6 +1,5 @@
-// Package podmantest gives tests a real podman of their own: its containers, images and
-// settings lie in a temporary folder, and images are made there without a registry. One
-// takes a second or two to make, and what its containers cost.
+// Package podmantest runs a real podman with private storage and configuration in a temporary directory. It builds
+// its images without a registry. Setup costs a second or two.
 package podmantest
 
 import (
@@ -19,18 +18,17 @@ import (
 // Image has busybox: a shell and the usual tools.
 const Image = "gpupool.test/base:1"
 
-// Podman is one with storage of its own.
+// Podman is a podman installation with private storage.
 type Podman struct {
-	Command []string // what to give as podman.Options.Command
-	Dir     string   // where everything of it lies
+	Command []string // the value for podman.Options.Command
+	Dir     string   // holds its storage and configuration
 }
 
-// tools of Image.
-const tools = "sh sleep head env ls setsid mv rm pwd cat echo kill id grep mkdir mknod dd awk true chroot"
+// applets are the busybox commands that Image has links for.
+const applets = "sh sleep head env ls setsid mv rm pwd cat echo kill id grep mkdir mknod dd awk true chroot"
 
-// settings are what makes podman run in a container such as those that tests run in: one
-// that may not raise limits, and has no systemd.
-const settings = `[containers]
+// containersConf lets podman run inside a CI container, which cannot raise limits and has no systemd.
+const containersConf = `[containers]
 default_ulimits = ["nofile=1024:1024", "nproc=4096:4096"]
 [engine]
 cgroup_manager = "cgroupfs"
@@ -38,33 +36,34 @@ events_logger = "none"
 runtime = "%s"
 `
 
-// New makes one, or skips the test where no container can be started. The test must not leave containers.
+// New sets up podman, or skips the test if containers cannot run on this host. The test must remove its
+// containers.
 func New(t testing.TB) *Podman {
 	t.Helper()
 	hosttest.Root(t, "start containers in tests")
 	hosttest.Programs(t, "podman", "catatonit", "busybox")
-	if refused != "" {
-		hosttest.Skip(t, refused)
+	if skipReason != "" {
+		hosttest.Skip(t, skipReason)
 	}
 	dir, err := os.MkdirTemp("", "podman-") //nolint:usetesting // removed by close, which knows what is mounted there
 	must(t, err)
 	p := &Podman{Dir: dir}
 	t.Cleanup(p.close)
 	conf := filepath.Join(dir, "containers.conf")
-	must(t, os.WriteFile(conf, fmt.Appendf(nil, settings, runtime()), 0o600))
+	must(t, os.WriteFile(conf, fmt.Appendf(nil, containersConf, runtime()), 0o600))
 	p.Command = []string{"env", "CONTAINERS_CONF=" + conf, "podman", "--root", filepath.Join(dir, "root"), "--runroot", filepath.Join(dir, "run")}
-	err = p.base(t)
-	first.Do(func() {
+	err = p.buildBaseImage(t)
+	probeOnce.Do(func() {
 		if err == nil {
 			_, err = p.run("run", "--rm", "--network", "none", "--memory", "64m", "--pids-limit", "20", Image, "true")
 		}
 		if err != nil {
-			said := strings.Split(err.Error(), "\n")
-			refused = "containers cannot be started: " + said[len(said)-1]
+			lines := strings.Split(err.Error(), "\n")
+			skipReason = "containers cannot be started: " + lines[len(lines)-1]
 		}
 	})
-	if refused != "" {
-		hosttest.Skip(t, refused)
+	if skipReason != "" {
+		hosttest.Skip(t, skipReason)
 	}
 	must(t, err)
 	return p
@@ -77,14 +76,13 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// What the first container of this test binary said: whether others can be started, too.
+// The first call of New probes whether containers can run, and later calls reuse the result.
 var (
-	first   sync.Once
-	refused string
+	probeOnce  sync.Once
+	skipReason string
 )
 
-// runtime is crun, except where control groups of version 2 are mounted beside those of
-// version 1 with a controller of their own: crun 1.8 runs nothing there.
+// runtime returns crun, or runc on a hybrid cgroup hierarchy with v2 controllers, which crun 1.8 does not support.
 func runtime() string {
 	if b, err := os.ReadFile("/sys/fs/cgroup/unified/cgroup.controllers"); err == nil && len(bytes.TrimSpace(b)) > 0 {
 		return "runc"
@@ -92,7 +90,7 @@ func runtime() string {
 	return "crun"
 }
 
-// Run runs podman and returns what it said.
+// Run runs podman and returns its output.
 func (p *Podman) Run(t testing.TB, args ...string) string {
 	t.Helper()
 	out, err := p.run(args...)
@@ -104,14 +102,14 @@ func (p *Podman) Run(t testing.TB, args ...string) string {
 
 func (p *Podman) run(args ...string) (string, error) {
 	out, err := exec.Command(p.Command[0], append(p.Command[1:len(p.Command):len(p.Command)], args...)...).CombinedOutput() //nolint:noctx // a test's own
-	said := strings.TrimSpace(string(out))
+	output := strings.TrimSpace(string(out))
 	if err != nil {
-		return "", fmt.Errorf("%w: %s", err, said)
+		return "", fmt.Errorf("%w: %s", err, output)
 	}
-	return said, nil
+	return output, nil
 }
 
-// Import makes an image of a folder.
+// Import creates an image from a directory.
 func (p *Podman) Import(t testing.TB, dir, image string) {
 	t.Helper()
 	must(t, p.load(dir, image))
@@ -126,8 +124,8 @@ func (p *Podman) load(dir, image string) error {
 	return err
 }
 
-// base makes Image. What podman refuses it returns.
-func (p *Podman) base(t testing.TB) error {
+// buildBaseImage builds Image. It returns podman's errors, and fails the test on others.
+func (p *Podman) buildBaseImage(t testing.TB) error {
 	t.Helper()
 	root := filepath.Join(p.Dir, "base")
 	for _, d := range []string{"bin", "tmp", "etc", "usr"} {
@@ -139,16 +137,16 @@ func (p *Podman) base(t testing.TB) error {
 	must(t, err)
 	must(t, os.WriteFile(filepath.Join(root, "bin", "busybox"), b, 0o755)) //nolint:gosec // a program
 	must(t, os.Symlink("../bin", filepath.Join(root, "usr", "bin")))
-	for name := range strings.FieldsSeq(tools) {
+	for name := range strings.FieldsSeq(applets) {
 		must(t, os.Symlink("busybox", filepath.Join(root, "bin", name)))
 	}
 	return p.load(root, Image)
 }
 
-// close removes all of it.
+// close removes all containers, images and storage.
 func (p *Podman) close() {
 	p.run("rm", "--all", "--force", "--time", "0")                                   //nolint:errcheck // there should be none
-	p.run("rmi", "--all", "--force")                                                 //nolint:errcheck // the folder goes too
+	p.run("rmi", "--all", "--force")                                                 //nolint:errcheck // the directory goes too
 	exec.Command("umount", "--quiet", filepath.Join(p.Dir, "root", "overlay")).Run() //nolint:errcheck,noctx // podman keeps it mounted upon itself
-	os.RemoveAll(p.Dir)                                                              //nolint:errcheck // in a temporary folder
+	os.RemoveAll(p.Dir)                                                              //nolint:errcheck // in a temporary directory
 }

@@ -8,9 +8,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// TestSameFolder: a task without a folder of its user's goes on in the one that its last attempt had.
-func TestSameFolder(t *testing.T) {
-	ctx, r := bound(t), open(t, t.TempDir())
+// A task without its own working directory continues in that of its last attempt.
+func TestWorkDirIsReused(t *testing.T) {
+	ctx, r := testContext(t), open(t, t.TempDir())
 	for i, x := range []struct {
 		id     runner.ID
 		script string
@@ -18,7 +18,7 @@ func TestSameFolder(t *testing.T) {
 	}{
 		{runner.ID{Task: 1, Epoch: 1}, "echo 1 > saved", 0},
 		{runner.ID{Task: 1, Epoch: 2}, "test $(cat saved) = 1", 0},
-		{runner.ID{Task: 1, Epoch: 5}, "test $(cat saved) = 1", 0},    // it was elsewhere between
+		{runner.ID{Task: 1, Epoch: 5}, "test $(cat saved) = 1", 0},    // Attempts 3 and 4 ran on other hosts.
 		{runner.ID{Task: 1, Epoch: 6, Member: 1}, "test -e saved", 1}, // another member's
 		{runner.ID{Task: 2, Epoch: 6}, "test -e saved", 1},            // another task's
 	} {

@@ -13,9 +13,9 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// TestFullDisk: a program that filled the disk can be ended, and its true end is known.
+// A program can be stopped, and its exit recorded, on a full disk.
 func TestFullDisk(t *testing.T) {
-	ctx, dir, id := bound(t), t.TempDir(), runner.ID{Task: 1, Epoch: 1}
+	ctx, dir, id := testContext(t), t.TempDir(), runner.ID{Task: 1, Epoch: 1}
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size=256k"); err != nil {
 		t.Skipf("a small disk cannot be mounted here: %v", err)
 	}
@@ -24,7 +24,7 @@ func TestFullDisk(t *testing.T) {
 	if err := r.Start(ctx, runner.Spec{ID: id, Command: []string{"/bin/sh", "-c", "trap 'exit 7' TERM; echo up; while :; do sleep 0.05; done"}}); err != nil {
 		t.Fatal(err)
 	}
-	until(ctx, t, "it is up", func() bool {
+	eventually(ctx, t, "it is up", func() bool {
 		info, err := os.Stat(filepath.Join(dir, id.String(), "log-0"))
 		return err == nil && info.Size() > 0
 	})

@@ -32,12 +32,13 @@ func (s *suite) output(id runner.ID) string {
 	return out
 }
 
-// streams reads what a member says, and what of it is standard error.
+// streams returns a member's standard output and standard error, and checks that the offsets have no gaps.
 func (s *suite) streams(id runner.ID, o runner.LogOptions) (out, err string) {
 	s.Helper()
 	l := s.log(id, o)
 	defer l.Close()
-	buf, next := make([]byte, 7), o.From
+	buf := make([]byte, 7)
+	next := o.From
 	for {
 		n, e := l.Read(buf)
 		if errors.Is(e, io.EOF) {
@@ -48,7 +49,8 @@ func (s *suite) streams(id runner.ID, o runner.LogOptions) (out, err string) {
 		if at != next && o.Tail == 0 && o.Last == 0 {
 			s.Fatalf("byte %d follows byte %d", at, next)
 		}
-		if next = at + int64(n); stderr {
+		next = at + int64(n)
+		if stderr {
 			err += string(buf[:n])
 		} else {
 			out += string(buf[:n])
@@ -56,27 +58,30 @@ func (s *suite) streams(id runner.ID, o runner.LogOptions) (out, err string) {
 	}
 }
 
-// apart: standard output and standard error are told from each other, from whichever byte on.
-func apart(s *suite) {
+// Standard output and standard error stay separate, from any starting offset.
+func testSeparateStderr(s *suite) {
 	id := s.start("for i in 1 2 3; do echo out $i; sleep 0.02; echo err $i >&2; sleep 0.02; done", func(x *runner.Spec) { x.Split = true })
 	out, err := s.streams(id, runner.LogOptions{Follow: true})
 	if out != "out 1\nout 2\nout 3\n" || err != "err 1\nerr 2\nerr 3\n" {
 		s.Errorf("got %q and %q", out, err)
 	}
-	allOut, allErr := out, err
+	allOut := out
+	allErr := err
 	ends := func(n int) bool { // whichever of the two pipes was read first
 		return len(out)+len(err) == n && strings.HasSuffix(allOut, out) && strings.HasSuffix(allErr, err)
 	}
-	if out, err = s.streams(id, runner.LogOptions{From: 15}); !ends(len(allOut) + len(allErr) - 15) {
+	out, err = s.streams(id, runner.LogOptions{From: 15})
+	if !ends(len(allOut) + len(allErr) - 15) {
 		s.Errorf("from byte 15 on it is %q and %q", out, err)
 	}
-	if out, err = s.streams(id, runner.LogOptions{Last: 8}); !ends(8) {
+	out, err = s.streams(id, runner.LogOptions{Last: 8})
+	if !ends(8) {
 		s.Errorf("the last 8 bytes are %q and %q", out, err)
 	}
 }
 
-// input: a pipe takes input from one connection after another, and says where the next goes on.
-func input(s *suite) {
+// A pipe accepts successive connections, and gives each the offset at which to resume.
+func testInput(s *suite) {
 	id := s.start("wc -c; exit 3", func(x *runner.Spec) { x.Stdin = true })
 	sent := int64(0)
 	for i := range 3 {
@@ -86,13 +91,14 @@ func input(s *suite) {
 		}
 		n, err := in.Write(make([]byte, 100_000+i))
 		s.must(err)
-		if sent += int64(n); i == 2 {
+		sent += int64(n)
+		if i == 2 {
 			s.must(in.End(s.ctx))
 		}
 		s.must(in.Close())
 		s.r = s.open()
 	}
-	s.expect(id, 3, "")
+	s.expectExit(id, 3, "")
 	if out := s.output(id); strings.TrimSpace(out) != "300003" {
 		s.Errorf("it read %q bytes, want 300003", out)
 	}
@@ -101,23 +107,23 @@ func input(s *suite) {
 	}
 	id = s.start("cat; exec sleep 1000")
 	if _, err := s.r.Input(s.ctx, id); err == nil {
-		s.Error("a member without an input takes some")
+		s.Error("Input succeeded for a member without standard input")
 	}
 }
 
-// terminal: a member on a terminal has its size, keys that interrupt, and a name of its own.
-func terminal(s *suite) {
-	const script = "becomes() { until [ \"$(stty size)\" = \"$1\" ]; do sleep 0.02; done 2>/dev/null; echo it is $1; }; " + // a container hears of it later
+// A testTerminal has the requested size, can be resized, and turns Ctrl-C into SIGINT.
+func testTerminal(s *suite) {
+	const script = "becomes() { until [ \"$(stty size)\" = \"$1\" ]; do sleep 0.02; done 2>/dev/null; echo it is $1; }; " + // A container gets the size asynchronously.
 		"trap 'echo interrupted' INT; becomes '31 101'; echo ready > %s/ready; read x; read x; becomes '12 55'; echo \"got $x\"; exit 4"
 	id := s.start(fmt.Sprintf(script, s.dir),
 		func(x *runner.Spec) { x.Terminal = work.Terminal{Cols: 101, Rows: 31} })
-	s.file("ready")
+	s.awaitFile("ready")
 	in := s.attach(id)
 	defer in.Close()
 	s.write(in, "\x03one\n")
 	s.must(s.r.Resize(s.ctx, id, work.Terminal{Cols: 55, Rows: 12}))
 	s.write(in, "two\n")
-	s.expect(id, 4, "")
+	s.expectExit(id, 4, "")
 	out := s.output(id)
 	for _, want := range []string{"it is 31 101\r\n", "interrupted\r\n", "it is 12 55\r\n", "got two\r\n"} {
 		if !strings.Contains(out, want) {
@@ -126,13 +132,13 @@ func terminal(s *suite) {
 	}
 }
 
-// interrupts: a signal that is passed on ends nothing by itself.
-func interrupts(s *suite) {
+// A forwarded signal is not followed by SIGKILL.
+func testForwardSignal(s *suite) {
 	id := s.sleeper("trap 'echo heard; n=$((n+1)); [ $n = 2 ] && exit 9' INT")
 	s.must(s.r.Signal(s.ctx, id, "INT"))
-	s.until("it has heard the signal", func() bool { return s.output(id) != "" })
+	s.eventually("it has heard the signal", func() bool { return s.output(id) != "" })
 	s.must(s.r.Signal(s.ctx, id, "INT"))
-	s.expect(id, 9, "")
+	s.expectExit(id, 9, "")
 	if err := s.r.Signal(s.ctx, id, "INT"); !errors.Is(err, runner.ErrNotRunning) {
 		s.Errorf("a signal to one that has ended: %v", err)
 	}
@@ -141,28 +147,29 @@ func interrupts(s *suite) {
 	}
 }
 
-// beside: a program that is started beside sees what the member's sees, and ends with it.
-func beside(s *suite) {
+// An exec has the member's environment, and ends with the member.
+func testExec(s *suite) {
 	id := s.start("echo ready > "+s.dir+"/ready; exec sleep 1000", func(x *runner.Spec) { x.Devices = []string{"GPU-1"} })
-	s.file("ready")
+	s.awaitFile("ready")
 	p, err := s.r.Exec(s.ctx, id, runner.Exec{Command: []string{"/bin/sh", "-c", "echo $CUDA_VISIBLE_DEVICES $MORE; cat; echo no >&2; exit 5"}, Env: []string{"MORE=more"}})
 	s.must(err)
 	s.write(p.In, "input")
 	s.must(p.In.Close())
-	out, bad := s.readAll(p.Out), s.readAll(p.Err)
+	out := s.readAll(p.Out)
+	bad := s.readAll(p.Err)
 	exit, err := p.Wait()
 	s.must(err)
 	if out != "GPU-1 more\ninput" || bad != "no\n" || exit.Code != 5 {
-		s.Errorf("it said %q and %q and ended with %+v", out, bad, exit)
+		s.Errorf("it printed %q and %q and ended with %+v", out, bad, exit)
 	}
 	p.Close()
 
-	// On a terminal, hung up on by whoever leaves.
+	// Closing a terminal session sends SIGHUP.
 	p, err = s.r.Exec(s.ctx, id, runner.Exec{Terminal: work.Terminal{Cols: 90, Rows: 20}, Command: []string{"/bin/sh", "-c", "trap 'echo gone > " + s.dir + "/gone; exit' HUP; stty size; while :; do sleep 0.02; done"}})
 	s.must(err)
 	s.expectText(p.Out, "20 90\r\n")
 	p.Close()
-	s.file("gone")
+	s.awaitFile("gone")
 
 	_, err = s.r.Exec(s.ctx, id, runner.Exec{Command: []string{"/no/such"}})
 	_, hasInit := s.r.(HostPIDs) // Behind an init, a missing program is only found by running it.
@@ -176,19 +183,19 @@ func beside(s *suite) {
 	s.stop(id, 0, "")
 	s.wait(id)
 	if _, err := s.r.Exec(s.ctx, id, runner.Exec{Command: []string{"/bin/true"}}); !errors.Is(err, runner.ErrNotRunning) {
-		s.Errorf("beside one that has ended: %v", err)
+		s.Errorf("exec in an exited member: %v", err)
 	}
 }
 
-// connects: to a port that the member listens on, and to nobody else's.
-func connects(s *suite) {
+// Dial connects only to ports on which the member itself listens.
+func testDial(s *suite) {
 	other, err := new(net.ListenConfig).Listen(s.ctx, "tcp", "127.0.0.1:0")
 	s.must(err)
 	defer other.Close()
-	port := other.Addr().(*net.TCPAddr).Port //nolint:forcetypeassert // of that network
-	// It listens itself once the other has gone, and again after each who came.
+	port := other.Addr().(*net.TCPAddr).Port
+	// The member binds the port once the test releases it, and again after each connection.
 	id := s.start(fmt.Sprintf("while :; do busybox nc -l -p %d -e echo hello; [ $? = 127 ] && exec sleep 1000; sleep 0.02; done", port))
-	s.until("it says that it does not listen", func() bool {
+	s.eventually("Dial reports that it does not listen", func() bool {
 		_, err = s.r.Dial(s.ctx, id, port)
 		return err != nil && strings.Contains(err.Error(), fmt.Sprint("port ", port))
 	})
@@ -196,7 +203,7 @@ func connects(s *suite) {
 		s.Skip("the rest needs busybox, for a program that listens")
 	}
 	s.must(other.Close())
-	s.until("it listens", func() bool {
+	s.eventually("it listens", func() bool {
 		c, err := s.r.Dial(s.ctx, id, port)
 		if err != nil {
 			return false
@@ -206,9 +213,8 @@ func connects(s *suite) {
 	})
 }
 
-// displaced: a connection that died without a word does not hold up the next one, and what it
-// had sent is not lost.
-func displaced(s *suite) {
+// A stale input connection does not block a new one, and its data is not lost.
+func testInputTakeover(s *suite) {
 	id := s.start("cat", func(x *runner.Spec) { x.Stdin = true })
 	old := s.attach(id)
 	s.write(old, "one ")
@@ -218,7 +224,7 @@ func displaced(s *suite) {
 	}
 	s.write(in, "two")
 	s.must(in.End(s.ctx))
-	s.expect(id, 0, "")
+	s.expectExit(id, 0, "")
 	if out := s.output(id); out != "one two" {
 		s.Errorf("it read %q", out)
 	}

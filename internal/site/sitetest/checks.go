@@ -1,0 +1,196 @@
+package sitetest
+
+import (
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+func checkIdempotence(h *harness) {
+	o := h.newOwner()
+	carve := h.sliceRequest(work.Carve, o, 500)
+	start := h.programRequest(work.Start, o, h.Runs)
+	h.expectDone(carve, carve, start, start, start)
+	h.stop(o)
+}
+
+// checkStaleRequests replays requests after they have been superseded.
+func checkStaleRequests(h *harness) {
+	if h.Whole {
+		checkStaleRequestsWholeGPUs(h)
+		return
+	}
+	o, other := h.newOwner(), h.newOwner()
+	carve := h.sliceRequest(work.Carve, o, 500)
+	start := h.programRequest(work.Start, o, h.Runs)
+	large, small := h.sliceRequest(work.Resize, o, 600), h.sliceRequest(work.Resize, o, 200)
+	pause := h.programRequest(work.Suspend, o, nil)
+	resume := h.programRequest(work.Resume, o, nil)
+	h.expectDone(carve, start, large, small, pause, resume)
+	h.expectStale(large, pause, start)
+	h.expectCapacity(other, 800) // The smaller size holds.
+	h.stop(o)
+	h.expectStale(carve, start, large, small, resume)
+	h.expectSlices(o, false, "after they were freed")
+}
+
+// checkStaleRequestsWholeGPUs is the variant for sites that cannot resize or suspend. A suspend must fail
+// harmlessly.
+func checkStaleRequestsWholeGPUs(h *harness) {
+	o := h.newOwner()
+	carve := h.sliceRequest(work.Carve, o, 0)
+	start := h.programRequest(work.Start, o, h.Runs)
+	pause := h.programRequest(work.Suspend, o, nil)
+	h.expectDone(carve, start)
+	h.expectFailed("it cannot be suspended", pause)
+	h.expectStale(start)
+	h.stop(o)
+	h.expectStale(carve, start, pause)
+	h.expectSlices(o, false, "after they were freed")
+}
+
+// checkStopBeforeStart delivers a stop before the start that it supersedes.
+func checkStopBeforeStart(h *harness) {
+	o := h.newOwner()
+	start := h.programRequest(work.Start, o, h.Runs)
+	h.expectDone(h.sliceRequest(work.Carve, o, 500), h.programRequest(work.Stop, o, nil))
+	x := h.awaitExit(o, 0)
+	h.require(x.Lost != "", "a program that never started ended with %+v; want it lost", x)
+	h.expectStale(start)
+	h.free(o)
+}
+
+func checkErrorsFreeNothing(h *harness) {
+	o := h.launch(700, h.Runs)
+	h.Break(true)
+	h.expectFailed("the runner is broken", h.programRequest(work.Stop, o, nil))
+	h.expectFailed("its program may run", h.sliceRequest(work.Free, o, 0))
+	h.expectFailed("the GPU is in use", h.sliceRequest(work.Carve, h.newOwner(), 700))
+	h.Break(false)
+	h.expectNoExit("and runs")
+	h.stop(o)
+}
+
+// checkSlicesHeldUntilFreed resumes a suspended program before its slices are freed.
+func checkSlicesHeldUntilFreed(h *harness) {
+	o := h.launch(700, h.Runs)
+	h.expectDone(h.programRequest(work.Suspend, o, nil))
+	h.expectFailed("the slices are not freed yet", h.sliceRequest(work.Carve, h.newOwner(), 700))
+	h.expectDone(h.programRequest(work.Resume, o, nil))
+	h.expectFailed("its program runs again", h.sliceRequest(work.Free, o, 0))
+	h.expectSlices(o, true, "while they are in use")
+	h.stop(o)
+	h.expectCapacity(h.newOwner(), 700)
+}
+
+func checkUnreachableHost(h *harness) {
+	o := h.launch(500, h.Runs)
+	host := h.hosts[0].Name
+	h.Mute(host, true)
+	h.nextInventory() // This inventory may have been taken before the host fell silent.
+	inv := h.nextInventory()
+	answers := slices.ContainsFunc(inv.Hosts, func(info gpu.HostInfo) bool { return info.Name == host })
+	h.require(!answers && slices.Contains(inv.Away, host), "host %s is unreachable, but is listed as present (%t) or missing from the unreachable hosts %v", host, answers, inv.Away)
+	h.Mute(host, false)
+	h.expectSlices(o, true, "when their host answers again")
+	h.expectNoExit("and only its host did not answer")
+	h.stop(o)
+}
+
+func checkPartialInventory(h *harness) {
+	h.Part(true)
+	defer h.Part(false)
+	inv := h.nextInventory()
+	h.require(inv.Part || len(inv.Hosts)+len(inv.Away) >= len(h.hosts), "of %d hosts only %d are reported, and the inventory is not marked as partial", len(h.hosts), len(inv.Hosts))
+}
+
+// checkLostProgram removes a program between two watches, as during a server restart.
+func checkLostProgram(h *harness) {
+	o := h.launch(500, h.Runs)
+	h.unwatch()
+	h.Lose(o)
+	h.watch()
+	h.expectDone(h.programRequest(work.Watch, o, nil))
+	x := h.awaitExit(o, 0)
+	h.require(x.Lost != "", "a program that vanished ended with %+v; want it lost", x)
+	h.free(o)
+}
+
+// checkUnstoredExit runs a program while the journal is unavailable, so the next leader repeats the start. If that
+// start failed, the task would run twice.
+func checkUnstoredExit(h *harness) {
+	h.recorder.rejectExits.Store(true)
+	o := h.launch(500, h.Fails)
+	h.awaitExit(o, 0)
+	h.unwatch()
+	h.watch()
+	h.expectDone(h.programRequest(work.Start, o, h.Runs))
+	x := h.awaitExit(o, 0)
+	h.require(x.Code == 3, "it ended with %+v; want code 3, of its one run", x)
+	h.free(o)
+}
+
+// checkResumeOnNewSlices suspends a program, and resumes it on the slices of a later epoch.
+func checkResumeOnNewSlices(h *harness) {
+	o := h.launch(500, h.Runs)
+	later := o
+	later.Epoch++
+	h.expectDone(h.programRequest(work.Suspend, o, nil), h.sliceRequest(work.Free, o, 0), h.sliceRequest(work.Carve, later, 300))
+	resume := h.programRequest(work.Resume, o, nil)
+	stop := h.programRequest(work.Stop, o, nil)
+	resume.On = later
+	stop.On = later
+	h.expectDone(resume)
+	h.expectFailed("the program uses it now", h.sliceRequest(work.Free, later, 0))
+	h.expectDone(stop)
+	x := h.awaitExit(o, 0)
+	h.require(x.Lost == "", "it ended with %+v", x)
+	h.free(later)
+}
+
+// checkAuxiliaryPrograms runs two programs on one lease. Freeing its slices must stop them.
+func checkAuxiliaryPrograms(h *harness) {
+	o := h.newOwner()
+	one := h.programRequest(work.Start, o, h.Fails)
+	two := h.programRequest(work.Start, o, h.Runs)
+	one.Program = 1
+	two.Program = 2
+	h.expectDone(h.sliceRequest(work.Carve, o, 500))
+	if !h.Whole { // Two cannot have one whole GPU at the same time.
+		h.expectDone(two)
+	}
+	h.expectDone(one)
+	x := h.awaitExit(o, 1)
+	h.require(x.Code == 3, "the first ended with %+v; want code 3", x)
+	for _, x := range h.recorder.snapshot() {
+		h.require(x.kind != "ended" || x.want.Program == 1, "the second ended with the first")
+	}
+	if h.Whole {
+		h.expectDone(two)
+	}
+	h.free(o)
+	h.awaitExit(o, 2)
+}
+
+// checkSlowStart requires progress reports during a slow start, because the engine times out after 30 s of
+// silence.
+func checkSlowStart(h *harness) {
+	if h.Slow != nil {
+		h.Slow(40 * time.Second)
+		defer h.Slow(0)
+	}
+	o := h.newOwner()
+	start := h.programRequest(work.Start, o, h.Runs)
+	h.expectDone(h.sliceRequest(work.Carve, o, 500))
+	last := time.Now()
+	h.expectDone(start)
+	for _, x := range h.recorder.snapshot() {
+		if x.want.Do == work.Start {
+			h.require(x.at.Sub(last) <= 10*time.Second, "its start was silent for %s", x.at.Sub(last))
+			last = x.at
+		}
+	}
+	h.stop(o)
+}
