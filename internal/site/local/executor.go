@@ -13,6 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site"
 	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/freeze"
+	"github.com/gpupool/gpupool/internal/site/program"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
@@ -197,7 +198,7 @@ func (h *Hands) start(ctx context.Context, w work.Want) error {
 			return h.errUnlessStarted(ctx, s.ID, fmt.Errorf("cannot determine the task's devices: %w", err))
 		}
 		if !w.Spec.Request.CapsCompute() {
-			a.Env = slices.DeleteFunc(a.Env, func(kv string) bool { return strings.HasPrefix(kv, "CUDA_MPS_ACTIVE_THREAD_PERCENTAGE=") })
+			a.Env = program.Unsetenv(a.Env, "CUDA_MPS_ACTIVE_THREAD_PERCENTAGE")
 		}
 		s.Env = append(slices.Clip(s.Env), a.Env...)
 		s.Nodes = a.Nodes

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -31,8 +32,7 @@ type Site struct {
 	executor Hands
 	opts     Options
 
-	mu      sync.Mutex
-	current *watch // nil before the first Watch
+	current atomic.Pointer[watch] // nil before the first Watch
 }
 
 // New returns a site. Call Watch before Want.
@@ -64,9 +64,7 @@ func (s *Site) Watch(ctx context.Context, to site.Reports) (wait func()) {
 	w := &watch{Site: s, ctx: ctx, reports: to, queues: map[work.Owner][]work.Want{}, transitions: map[work.Owner]transition{}, awaited: map[runner.ID]bool{}}
 	w.activity = activity.NewWatcher(ctx, s.opts.Log)
 	s.executor.Anew()
-	s.mu.Lock()
-	s.current = w
-	s.mu.Unlock()
+	s.current.Store(w)
 	w.wg.Go(w.pollGPUs)
 	w.wg.Go(w.pollPrograms)
 	return func() {
@@ -81,9 +79,7 @@ func (s *Site) Watch(ctx context.Context, to site.Reports) (wait func()) {
 
 // Want implements site.Site.
 func (s *Site) Want(x work.Want) error {
-	s.mu.Lock()
-	w := s.current
-	s.mu.Unlock()
+	w := s.current.Load()
 	if w == nil {
 		return errors.New("the site has not been started")
 	}

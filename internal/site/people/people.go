@@ -100,7 +100,8 @@ func GroupID(name string) (uint32, error) {
 	if g, err := user.LookupGroup(name); err == nil {
 		return parseID(g.Gid)
 	}
-	return groupField(name, 2, parseID)
+	_, gid, err := getentGroup(name)
+	return gid, err
 }
 
 // GroupName returns the name of the group with a GID.
@@ -109,16 +110,19 @@ func GroupName(gid uint32) (string, error) {
 	if g, err := user.LookupGroupId(id); err == nil {
 		return g.Name, nil
 	}
-	return groupField(id, 0, func(name string) (string, error) { return name, nil })
+	name, _, err := getentGroup(id)
+	return name, err
 }
 
-func groupField[T any](nameOrID string, field int, read func(string) (T, error)) (out T, err error) {
-	said, err := runAs(nil, "getent", "group", "--", nameOrID)
-	f := strings.Split(said, ":")
+// getentGroup is like getentUser, for a group.
+func getentGroup(nameOrID string) (name string, gid uint32, err error) {
+	output, err := runAs(nil, "getent", "group", "--", nameOrID)
+	f := strings.Split(output, ":")
 	if err != nil || len(f) < 3 {
-		return out, fmt.Errorf("this system has no group %s", nameOrID)
+		return "", 0, fmt.Errorf("this system has no group %s", nameOrID)
 	}
-	return read(f[field])
+	gid, err = parseID(f[2])
+	return f[0], gid, err
 }
 
 // commandTimeout bounds a query to a directory service or a file server that may be down.

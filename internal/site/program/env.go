@@ -19,10 +19,14 @@ func GangVariables() []string {
 // WithoutGang removes a gang's variables from the environment of one of its members, so that a task
 // submitted from there does not join that gang. Any other environment is returned as it is.
 func WithoutGang(env []string) []string {
-	if !slices.ContainsFunc(env, func(kv string) bool { return strings.HasPrefix(kv, PeersVariable+"=") }) {
+	if slices.Equal(Unsetenv(env, PeersVariable), env) {
 		return env
 	}
-	names := GangVariables()
+	return Unsetenv(env, GangVariables()...)
+}
+
+// Unsetenv returns a copy of a list of KEY=VALUE without the named variables.
+func Unsetenv(env []string, names ...string) []string {
 	return slices.DeleteFunc(slices.Clone(env), func(kv string) bool {
 		name, _, _ := strings.Cut(kv, "=")
 		return slices.Contains(names, name)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/site/people"
+	"github.com/gpupool/gpupool/internal/site/proc"
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
@@ -112,20 +113,18 @@ func (x *streams) attach(cmd *exec.Cmd) *exec.Cmd {
 	return cmd
 }
 
-// stderrTailSize is how many of the last bytes of standard error are kept to explain a container's exit.
-const stderrTailSize = 512
-
 // captureOutput copies the program's output to its log. The function that it returns waits for the end of
 // the output, and returns the tail of standard error.
 func (s *shim) captureOutput(std *streams) (stderrTail func() string) {
 	var copies sync.WaitGroup
-	var tail tailWriter
-	if std.err == nil {
-		copies.Go(func() { _, _ = io.Copy(io.MultiWriter(s.log.Stream(false), &tail), std.out) })
-	} else {
+	var tail proc.Tail
+	stderr := std.out
+	split := std.err != nil
+	if split {
+		stderr = std.err
 		copies.Go(func() { _, _ = io.Copy(s.log.Stream(false), std.out) })
-		copies.Go(func() { _, _ = io.Copy(io.MultiWriter(s.log.Stream(true), &tail), std.err) })
 	}
+	copies.Go(func() { _, _ = io.Copy(io.MultiWriter(s.log.Stream(split), &tail), stderr) })
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -138,19 +137,10 @@ func (s *shim) captureOutput(std *streams) (stderrTail func() string) {
 			s.log.Pace(false)
 			select {
 			case <-done:
-				return string(tail)
+				return tail.String()
 			case <-time.After(100 * time.Millisecond):
 			}
 		}
 		return "" // The member has passed a descriptor to a process outside it.
 	}
-}
-
-// tailWriter keeps the last stderrTailSize bytes.
-type tailWriter []byte
-
-func (t *tailWriter) Write(b []byte) (int, error) {
-	*t = append(*t, b[max(0, len(b)-stderrTailSize):]...)
-	*t = (*t)[max(0, len(*t)-stderrTailSize):]
-	return len(b), nil
 }

@@ -125,16 +125,16 @@ func (c command) run() (output string, err error) {
 	case "get-state":
 		return lib.stateOf(c.pid)
 	case protocol.Lock:
-		return "", actionError(c, lib.lock(int32(c.pid), &lockArgs{timeoutMS: uint32(c.lockTimeout.Milliseconds())}))
+		return "", actionError(c, lib.Lock(int32(c.pid), &lockArgs{timeoutMS: uint32(c.lockTimeout.Milliseconds())}))
 	case protocol.Checkpoint:
 		if err := c.checkFits(lib); err != nil {
 			return "", err
 		}
-		return "", lib.copyError(c, lib.checkpoint(int32(c.pid), nil))
+		return "", lib.copyError(c, lib.Checkpoint(int32(c.pid), nil))
 	case protocol.Restore:
 		return "", c.restore(lib, version)
 	default:
-		return "", actionError(c, lib.unlock(int32(c.pid), nil))
+		return "", actionError(c, lib.Unlock(int32(c.pid), nil))
 	}
 }
 
@@ -143,7 +143,7 @@ func (c command) restore(lib *library, v cudaVersion) error {
 	if len(c.pairs) > 0 && v < versionDeviceMap {
 		return refuse("process %d cannot resume on other GPUs: that needs driver 580 (CUDA %s), and this driver serves CUDA %s", c.pid, versionDeviceMap, v)
 	}
-	if r := lib.init(0); r != success {
+	if r := lib.Init(0); r != success {
 		return refuse("the GPUs cannot be reached: cuInit: %s", r)
 	}
 	var args *restoreArgs
@@ -155,7 +155,7 @@ func (c command) restore(lib *library, v cudaVersion) error {
 		c.pairs = completeDeviceMap(c.pairs, all)
 		args = &restoreArgs{pairs: &c.pairs[0], count: uint32(len(c.pairs))}
 	}
-	return lib.copyError(c, lib.restore(int32(c.pid), args))
+	return lib.copyError(c, lib.Restore(int32(c.pid), args))
 }
 
 // completeDeviceMap extends a map to a permutation of all GPUs, which the driver requires. A GPU

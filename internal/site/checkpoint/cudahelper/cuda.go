@@ -31,18 +31,18 @@ type (
 	}
 )
 
-// library is the driver library's functions, by the names that cuda.h gives them.
+// library holds the functions that checkpoint a process. Each tag is a symbol of libcuda.
 type library struct {
-	init        func(flags uint32) result                 // cuInit
-	version     func(v *int32) result                     // cuDriverGetVersion
-	deviceCount func(n *int32) result                     // cuDeviceGetCount
-	deviceUUID  func(u *uuid, device int32) result        // cuDeviceGetUuid_v2
-	deviceTotal func(bytes *uint64, device int32) result  // cuDeviceTotalMem_v2
-	state       func(pid int32, s *state) result          // cuCheckpointProcessGetState
-	lock        func(pid int32, args *lockArgs) result    // cuCheckpointProcessLock
-	checkpoint  func(pid int32, args *noArgs) result      // cuCheckpointProcessCheckpoint
-	restore     func(pid int32, args *restoreArgs) result // cuCheckpointProcessRestore
-	unlock      func(pid int32, args *noArgs) result      // cuCheckpointProcessUnlock
+	Version     func(v *cudaVersion) result               `c:"cuDriverGetVersion"`
+	Init        func(flags uint32) result                 `c:"cuInit"`
+	DeviceCount func(n *int32) result                     `c:"cuDeviceGetCount"`
+	DeviceUUID  func(u *uuid, device int32) result        `c:"cuDeviceGetUuid_v2"`
+	DeviceTotal func(bytes *uint64, device int32) result  `c:"cuDeviceTotalMem_v2"`
+	State       func(pid int32, s *state) result          `c:"cuCheckpointProcessGetState"`
+	Lock        func(pid int32, args *lockArgs) result    `c:"cuCheckpointProcessLock"`
+	Checkpoint  func(pid int32, args *noArgs) result      `c:"cuCheckpointProcessCheckpoint"`
+	Restore     func(pid int32, args *restoreArgs) result `c:"cuCheckpointProcessRestore"`
+	Unlock      func(pid int32, args *noArgs) result      `c:"cuCheckpointProcessUnlock"`
 }
 
 // cudaVersion is 1000 times the major version plus 10 times the minor version.
@@ -122,7 +122,7 @@ func (l *library) copyError(c command, r result) error {
 		return nil
 	}
 	var s state
-	switch now := l.state(int32(c.pid), &s); {
+	switch now := l.State(int32(c.pid), &s); {
 	case now == success && s == stateFailed:
 		return fmt.Errorf("%w. The driver marked the process as failed: it cannot be used any more and must be ended", err)
 	case len(c.pairs) > 0 && s == stateCheckpointed: // It can still be restored on its old GPUs.
@@ -135,7 +135,7 @@ func (l *library) copyError(c command, r result) error {
 // stateOf returns the state of a process. An error that is not a refusal means that it uses no GPU.
 func (l *library) stateOf(pid int) (string, error) {
 	var s state
-	switch r := l.state(int32(pid), &s); r {
+	switch r := l.State(int32(pid), &s); r {
 	case success:
 		return s.String(), nil
 	case invalidValue, notInitialized:
@@ -147,22 +147,16 @@ func (l *library) stateOf(pid int) (string, error) {
 
 // memoryOf adds up the memory of some GPUs in MiB. If one of them is not found, it counts all GPUs.
 func (l *library) memoryOf(devices []string) (mib int64, err error) {
-	try := func(name string, r result) {
-		if err == nil && r != success {
-			err = refuse("the memory of the GPUs is not known: %s: %s", name, r)
-		}
+	if r := l.Init(0); r != success {
+		return 0, refuse("the memory of the GPUs is not known: cuInit: %s", r)
 	}
-	var n int32
-	try("cuInit", l.init(0))
-	if err == nil {
-		try("cuDeviceGetCount", l.deviceCount(&n))
-	}
+	gpus, err := l.devices()
 	var all, named, found int64
-	for d := int32(0); d < n && err == nil; d++ {
-		var u uuid
+	for i, u := range gpus {
 		var bytes uint64
-		try("cuDeviceGetUuid", l.deviceUUID(&u, d))
-		try("cuDeviceTotalMem", l.deviceTotal(&bytes, d))
+		if r := l.DeviceTotal(&bytes, int32(i)); r != success {
+			return 0, refuse("the memory of the GPUs is not known: cuDeviceTotalMem: %s", r)
+		}
 		all += int64(bytes >> 20)
 		if slices.Contains(devices, u.String()) {
 			named += int64(bytes >> 20)
@@ -178,10 +172,10 @@ func (l *library) memoryOf(devices []string) (mib int64, err error) {
 // devices lists all GPUs. CUDA must be initialized.
 func (l *library) devices() (all []uuid, err error) {
 	var n int32
-	r := l.deviceCount(&n)
+	r := l.DeviceCount(&n)
 	for d := int32(0); d < n && r == success; d++ {
 		all = append(all, uuid{})
-		r = l.deviceUUID(&all[d], d)
+		r = l.DeviceUUID(&all[d], d)
 	}
 	if r != success {
 		err = refuse("the GPUs of this machine cannot be listed: %s", r)

@@ -12,12 +12,9 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"reflect"
 	"runtime"
 	"strings"
 	"syscall"
-
-	"github.com/ebitengine/purego"
 
 	"github.com/gpupool/gpupool/internal/site/checkpoint/protocol"
 )
@@ -63,7 +60,7 @@ func runKernels(trialMiB uint64, out io.Writer) error {
 	again := make(chan os.Signal, 1)
 	signal.Notify(again, syscall.SIGUSR1)
 	k := &kernel{}
-	if err := k.cu.load(); err != nil {
+	if err := bindLibrary(&k.cu); err != nil {
 		return err
 	}
 	if err := k.setUp(trialMiB); err != nil {
@@ -75,16 +72,6 @@ func runKernels(trialMiB uint64, out io.Writer) error {
 		}
 		_ = json.NewEncoder(out).Encode(k.result) // The reader has a deadline.
 	}
-}
-
-func (cu *computeCalls) load() error {
-	library, err := purego.Dlopen("libcuda.so.1", purego.RTLD_NOW|purego.RTLD_LOCAL)
-	for field, function := range reflect.ValueOf(cu).Elem().Fields() {
-		if err == nil {
-			err = bindSymbol(library, function.Addr().Interface(), field.Tag.Get("c"))
-		}
-	}
-	return err
 }
 
 // check returns the first failure of some calls. None of them may need the output of an earlier one.

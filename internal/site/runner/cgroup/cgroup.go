@@ -90,8 +90,6 @@ func prepareParent(parent, path string) error {
 		if err := write(p, "cgroup.subtree_control", "+cpu +memory"); err != nil {
 			return err
 		}
-	}
-	for _, p := range []string{parent, path} {
 		enableOptionalControllers(p)
 	}
 	return limitMemory(path, proc.HostMemoryMiB())

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/fsutil"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
@@ -24,17 +25,16 @@ func (r *Runner) podName(id runner.ID) string {
 }
 
 // inPod reports whether a member needs a pod to reach the others.
-func inPod(s runner.Spec, network string) bool { return len(s.Gang.Hosts) > 1 && network != "host" }
+func inPod(s runner.Spec) bool { return len(s.Gang.Hosts) > 1 && s.Network != "host" }
 
 // startContainer starts a member, after creating the pod of its gang if it needs one.
 func (r *Runner) startContainer(ctx context.Context, s runner.Spec, c protocol.Container) error {
-	network, err := r.network(s.Container)
-	if err != nil || c.Refused != "" || !inPod(s, network) {
+	if c.Refused != "" || !inPod(s) {
 		return r.StartIn(ctx, s, c)
 	}
 	r.pods.Lock()
 	defer r.pods.Unlock()
-	err = r.createPod(ctx, s, network)
+	err := r.createPod(ctx, s)
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -44,7 +44,7 @@ func (r *Runner) startContainer(ctx context.Context, s runner.Spec, c protocol.C
 	return r.StartIn(ctx, s, c)
 }
 
-func (r *Runner) createPod(ctx context.Context, s runner.Spec, network string) error {
+func (r *Runner) createPod(ctx context.Context, s runner.Spec) error {
 	if err := os.MkdirAll(r.podRecords, 0o700); err != nil {
 		return err
 	}
@@ -55,7 +55,7 @@ func (r *Runner) createPod(ctx context.Context, s runner.Spec, network string) e
 	defer record.Close()
 	name := r.podName(s.ID)
 	if r.run(ctx, nil, "pod", "exists", name) != nil {
-		err := r.run(ctx, record, "pod", "create", "--name", name, "--infra-name", name+"-infra", "--network", network, "--share", "net", "--share-parent=false")
+		err := r.run(ctx, record, "pod", "create", "--name", name, "--infra-name", name+"-infra", "--network", s.Network, "--share", "net", "--share-parent=false")
 		if err != nil {
 			return err
 		}
@@ -71,17 +71,10 @@ const recordName = "%d.%d.%d"
 // lockRecord creates and locks the record of a pod. podman inherits the lock while it creates or removes
 // the pod, because it outlives a server that crashes.
 func (r *Runner) lockRecord(ctx context.Context, name string) (*os.File, error) {
-	f, err := os.OpenFile(filepath.Join(r.podRecords, name), os.O_CREATE|os.O_RDWR, 0o600)
-	if err != nil {
-		return nil, err
-	}
 	for {
-		err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
-		if err == nil {
-			return f, nil
-		}
+		f, err := fsutil.Lock(filepath.Join(r.podRecords, name), os.O_CREATE|os.O_RDWR, syscall.LOCK_EX|syscall.LOCK_NB)
 		if !errors.Is(err, syscall.EWOULDBLOCK) || ctx.Err() != nil {
-			return nil, errors.Join(err, f.Close())
+			return f, err
 		}
 		time.Sleep(20 * time.Millisecond)
 	}

@@ -83,6 +83,7 @@ func (r *Runner) Start(ctx context.Context, s runner.Spec) error {
 	if err == nil && s.Image == "" {
 		return r.Runner.Start(ctx, s)
 	}
+	s.Network = cmp.Or(s.Network, r.opts.Network)
 	var c protocol.Container
 	if err == nil {
 		c, err = r.container(s)
@@ -106,9 +107,8 @@ func (r *Runner) Refuses(c work.Container) error {
 		return fmt.Errorf("image %s may not be run here: expected an image from a registry, such as docker.io/library/python:3.12", image)
 	case image != "" && !imageAllowed(r.opts.Images, image):
 		return fmt.Errorf("image %s may not be run here: expected one like %s", image, strings.Join(r.opts.Images, ", "))
-	}
-	if _, err := r.network(c); err != nil {
-		return err
+	case c.Network != "" && c.Network != r.opts.Network && !slices.Contains(r.opts.Networks, c.Network):
+		return fmt.Errorf("network %s may not be used here: expected one of %s", c.Network, strings.Join(r.opts.Networks, ", "))
 	}
 	_, err := r.volumeArgs(c)
 	return err
@@ -123,10 +123,7 @@ func (r *Runner) container(s runner.Spec) (protocol.Container, error) {
 		Remove: r.podman("rm", "--force", "--ignore", "--volumes", "--time", "0", name),
 		Killed: r.podman("inspect", "--format", "{{.State.OOMKilled}}", name),
 		CDI:    filepath.Join(r.opts.Devices, name+".json")}
-	network, err := r.network(s.Container)
-	if err != nil {
-		return c, err
-	}
+	var err error
 	c.Devices, err = r.cdiSpec(id, s)
 	if err != nil {
 		return c, err
@@ -135,8 +132,8 @@ func (r *Runner) container(s runner.Spec) (protocol.Container, error) {
 	if err != nil {
 		return c, err
 	}
-	networkFlag := "--network"
-	if inPod(s, network) {
+	networkFlag, network := "--network", s.Network
+	if inPod(s) {
 		networkFlag = "--pod"
 		network = r.podName(s.ID)
 		confinement.Cgroup = "" // A pod's containers stay under the pod's cgroup manager.
@@ -238,16 +235,6 @@ func limitArgs(s runner.Spec) (args []string) {
 		args = append(args, "--memory", m, "--memory-swap", m)
 	}
 	return args
-}
-
-func (r *Runner) network(c work.Container) (string, error) {
-	switch {
-	case c.Network == "" || c.Network == r.opts.Network:
-		return r.opts.Network, nil
-	case !slices.Contains(r.opts.Networks, c.Network):
-		return "", fmt.Errorf("network %s may not be used here: expected one of %s", c.Network, strings.Join(r.opts.Networks, ", "))
-	}
-	return c.Network, nil
 }
 
 // volumeArgs validates the volumes and returns their mount flags. It passes resolved paths to podman, so that

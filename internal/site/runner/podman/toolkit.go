@@ -5,11 +5,10 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"slices"
-	"strings"
 
 	"github.com/goccy/go-yaml"
 
+	"github.com/gpupool/gpupool/internal/site/program"
 	"github.com/gpupool/gpupool/internal/site/runner/cdi"
 )
 
@@ -52,6 +51,6 @@ func toolkitEdits(path string) (cdi.Edits, error) {
 	}
 	s.Edits.Nodes = nil
 	// The toolkit's value would shadow gpupool's.
-	s.Edits.Env = slices.DeleteFunc(s.Edits.Env, func(kv string) bool { return strings.HasPrefix(kv, "NVIDIA_VISIBLE_DEVICES=") })
+	s.Edits.Env = program.Unsetenv(s.Edits.Env, "NVIDIA_VISIBLE_DEVICES")
 	return s.Edits, err
 }

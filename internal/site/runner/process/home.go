@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
-	"slices"
-	"strings"
 
 	"github.com/gpupool/gpupool/internal/site/program"
 	"github.com/gpupool/gpupool/internal/site/runner"
@@ -38,9 +36,7 @@ func (o Options) Pack(s runner.Spec) ([]byte, error) {
 	e := protocol.Entry{Command: s.Command, Dir: cmp.Or(s.Dir, shell.Dir, u.Home), Dirs: o.Dirs, User: u, Umask: shell.Umask, Limits: shell.Limits, Batch: protocol.BatchSetupOf(s)}
 	env := protocol.ProgramEnv(s, protocol.InheritedEnv(shell, u, e.Dir), values, program.ScratchVariable+"="+program.PodScratch)
 	// Only the node knows which GPUs the pod gets.
-	e.Env = slices.DeleteFunc(env, func(kv string) bool {
-		return strings.HasPrefix(kv, "CUDA_VISIBLE_DEVICES=") || strings.HasPrefix(kv, "NVIDIA_VISIBLE_DEVICES=") || strings.HasPrefix(kv, program.UUIDsVariable+"=")
-	})
+	e.Env = program.Unsetenv(env, "CUDA_VISIBLE_DEVICES", "NVIDIA_VISIBLE_DEVICES", program.UUIDsVariable)
 	if len(s.Devices) == 0 {
 		e.Env = append(e.Env, "CUDA_VISIBLE_DEVICES=")
 	}
