@@ -177,10 +177,8 @@ func checkAuxiliaryPrograms(h *harness) {
 // checkSlowStart requires progress reports during a slow start, because the engine times out after 30 s of
 // silence.
 func checkSlowStart(h *harness) {
-	if h.Slow != nil {
-		h.Slow(40 * time.Second)
-		defer h.Slow(0)
-	}
+	h.Slow(40 * time.Second)
+	defer h.Slow(0)
 	o := h.newOwner()
 	start := h.programRequest(work.Start, o, h.Runs)
 	h.expectDone(h.sliceRequest(work.Carve, o, 500))

@@ -56,7 +56,7 @@ func Checks() []Check {
 		{"an unstored exit is reported again", always, withHarness(checkUnstoredExit)},
 		{"a program keeps its identity when its slices change", suspends, withHarness(checkResumeOnNewSlices)},
 		{"auxiliary programs share a lease", always, withHarness(checkAuxiliaryPrograms)},
-		{"a slow start reports progress", always, withHarness(checkSlowStart)},
+		{"a slow start reports progress", func(p Place) bool { return p.Slow != nil }, withHarness(checkSlowStart)},
 	}
 }
 
@@ -219,6 +219,7 @@ func (h *harness) nextInventory() driver.Inventory {
 
 // expectSlices checks whether the next inventory has an owner's slices.
 func (h *harness) expectSlices(o work.Owner, want bool, when string) {
+	h.nextInventory() // This one may have been taken before the last change.
 	found := slices.ContainsFunc(h.nextInventory().Parts, func(s driver.Seen) bool { return s.Owner == o })
 	h.require(found == want, "%s, the slices of %s exist: %t", when, o, found)
 }

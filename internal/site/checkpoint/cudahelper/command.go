@@ -42,6 +42,11 @@ func refuse(format string, args ...any) error { return refusal(fmt.Sprintf(forma
 // memory of the process, if the caller knows it. --probe checks whether this machine can checkpoint
 // at all.
 func Main(args []string, out, errs io.Writer) int {
+	return runIn(os.DirFS("/"), args, out, errs)
+}
+
+// runIn is Main with the file system from which /proc and /sys are read.
+func runIn(root fs.FS, args []string, out, errs io.Writer) int {
 	if len(args) == 2 && args[0] == protocol.KernelFlag {
 		trialMiB, _ := strconv.ParseUint(args[1], 10, 32) // Anything else means no trial.
 		_ = json.NewEncoder(out).Encode(protocol.KernelResult{Error: runKernels(trialMiB, out).Error()})
@@ -53,7 +58,7 @@ func Main(args []string, out, errs io.Writer) int {
 		return protocol.ExitUsage
 	}
 	os.Unsetenv("CUDA_VISIBLE_DEVICES") //nolint:errcheck // It cannot fail. A device map must name every GPU.
-	c.root = os.DirFS("/")
+	c.root = root
 	output, err := c.run()
 	if output != "" {
 		fmt.Fprintln(out, output)

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,12 +15,14 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/fstest"
 	"time"
 	"unsafe"
 
 	"github.com/gpupool/gpupool/internal/site/checkpoint/protocol"
 	"github.com/gpupool/gpupool/internal/site/freeze"
 	"github.com/gpupool/gpupool/internal/site/hosttest"
+	"github.com/gpupool/gpupool/internal/site/proc"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
 	"github.com/gpupool/gpupool/internal/site/shim"
@@ -36,10 +39,20 @@ func TestMain(m *testing.M) {
 		case "__shim":
 			os.Exit(shim.Main(os.Args[2:]))
 		case "__checkpoint":
-			os.Exit(Main(os.Args[2:], os.Stdout, os.Stderr))
+			os.Exit(runIn(fixedMemory{}, os.Args[2:], os.Stdout, os.Stderr))
 		}
 	}
 	os.Exit(m.Run())
+}
+
+// fixedMemory is the real /proc with 32 GiB available and no cgroup limits, so that other load cannot fail a test.
+type fixedMemory struct{}
+
+func (fixedMemory) Open(name string) (fs.File, error) {
+	if name == "proc/meminfo" || strings.HasPrefix(name, "sys/") {
+		return fstest.MapFS{"proc/meminfo": {Data: []byte("MemTotal: 67108864 kB\nMemAvailable: 33554432 kB\n")}}.Open(name)
+	}
+	return os.DirFS("/").Open(name)
 }
 
 // machine is a host with the mock driver library (see testdata/cuda).
@@ -91,7 +104,7 @@ func (m *machine) expectCalls(pids []int, want ...string) {
 	os.Remove(filepath.Join(m.dir, "calls")) //nolint:errcheck // read
 	text := string(b)
 	for i, pid := range pids {
-		text = regexp.MustCompile(`\b`+strconv.Itoa(pid)+`\b`).ReplaceAllString(text, string(rune('a'+i)))
+		text = regexp.MustCompile(`(?m)^(\w+) `+strconv.Itoa(pid)+`\b`).ReplaceAllString(text, "$1 "+string(rune('a'+i)))
 	}
 	if got := strings.Split(strings.TrimSpace(text), "\n"); !slices.Equal(got, want) && (len(want) > 0 || len(b) > 0) {
 		m.Errorf("the library was called for %q, want %q", got, want)
@@ -234,6 +247,7 @@ func newMember(t *testing.T, spec runner.Spec) *member {
 		}
 		m.pids = append(m.pids, pid)
 	}
+	slices.Sort(m.pids) // The runner lists siblings by pid, and pids wrap around.
 	return m
 }
 
@@ -249,6 +263,9 @@ func (m *member) expectStates(stopped bool, states ...string) {
 	for i, pid := range m.pids {
 		if _, printed := m.run("--get-state", "--pid", strconv.Itoa(pid)); printed != states[i] {
 			m.Errorf("program %c is %q to the driver, want %q", 'a'+i, printed, states[i])
+		}
+		for stopped && proc.Working(pid) { // SIGSTOP takes effect only once the process is scheduled.
+			time.Sleep(time.Millisecond)
 		}
 		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 		if err != nil {

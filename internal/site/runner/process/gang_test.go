@@ -33,9 +33,11 @@ func TestGangPorts(t *testing.T) {
 	}
 
 	first := portOf(1, 0)
-	if l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: first}); err == nil { // else another program has it
-		defer l.Close()
+	l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: first})
+	if err != nil {
+		t.Skipf("another program has just taken the port: %v", err)
 	}
+	defer l.Close()
 	if port := portOf(1, 1); port != first {
 		t.Errorf("member 1 got port %d after member 0 began to listen on %d", port, first)
 	}

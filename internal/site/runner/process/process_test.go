@@ -14,10 +14,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/site/proc"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
 	"github.com/gpupool/gpupool/internal/site/runner/runnertest"
 	"github.com/gpupool/gpupool/internal/site/shim"
+	"github.com/gpupool/gpupool/internal/site/shim/protocol"
 )
 
 // serverEnv makes the test binary a server that starts one member and waits to be
@@ -211,8 +213,10 @@ func TestMissingStateDirectory(t *testing.T) {
 	if err := r.Start(ctx, runner.Spec{ID: id, Command: []string{"/bin/sleep", "1000"}}); err != nil {
 		t.Fatal(err)
 	}
-	is, away := filepath.Join(dir, id.String()), filepath.Join(dir, "away")
-	if err := os.Rename(is, away); err != nil {
+	// Start can return during the exec, before /proc shows the program's environment.
+	eventually(ctx, t, "the program is found", func() bool { return len(proc.WithEnv(protocol.DirVariable, filepath.Join(dir, id.String()))) > 0 })
+	state, away := filepath.Join(dir, id.String()), filepath.Join(dir, "away")
+	if err := os.Rename(state, away); err != nil {
 		t.Fatal(err)
 	}
 	if st, err := r.Wait(ctx, id); err == nil {
@@ -221,7 +225,7 @@ func TestMissingStateDirectory(t *testing.T) {
 	if err := r.Stop(ctx, id, 0, ""); err == nil {
 		t.Error("Stop succeeded although the shim cannot be reached")
 	}
-	if err := os.Rename(away, is); err != nil {
+	if err := os.Rename(away, state); err != nil {
 		t.Fatal(err)
 	}
 	if err := r.Stop(ctx, id, time.Hour, ""); err != nil {

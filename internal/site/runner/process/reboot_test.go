@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gpupool/gpupool/internal/site/hosttest"
 	"github.com/gpupool/gpupool/internal/site/runner"
 	"github.com/gpupool/gpupool/internal/site/runner/process"
 )
@@ -177,6 +178,7 @@ func TestReusedPIDIsNotSignalled(t *testing.T) {
 
 // An orderly shutdown sends SIGTERM to the shim and to the program, in either order.
 func TestShutdown(t *testing.T) {
+	hosttest.Long(t) // The shim allows 100 ms between the two signals. Its own tests cover that in virtual time.
 	ctx, dir := testContext(t), t.TempDir()
 	r := open(t, dir)
 	for i, first := range []string{"shim", "program"} {
@@ -188,17 +190,17 @@ func TestShutdown(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		tell := []int{pidOf(t, dir, id), all[i].PID}
+		pids := []int{pidOf(t, dir, id), all[i].PID}
 		if first == "program" {
-			tell[0], tell[1] = tell[1], tell[0]
+			pids[0], pids[1] = pids[1], pids[0]
 		}
-		for _, pid := range tell {
+		for _, pid := range pids {
 			if err := syscall.Kill(pid, syscall.SIGTERM); err != nil && !errors.Is(err, syscall.ESRCH) { // the first may have ended the other
 				t.Fatal(err)
 			}
 		}
 		if st, err := r.Wait(ctx, id); err != nil || !st.Exit.Down || st.Exit.Signal != "SIGTERM" {
-			t.Errorf("the %s told first: got %+v, %v; want it gone down with its machine", first, st.Exit, err)
+			t.Errorf("the %s was signalled first: got %+v, %v; want it gone down with its machine", first, st.Exit, err)
 		}
 	}
 	id := runner.ID{Task: 9, Epoch: 1}

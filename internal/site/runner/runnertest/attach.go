@@ -19,6 +19,14 @@ func (s *suite) attach(id runner.ID) runner.Input {
 	return in
 }
 
+// mustUnlessExited is must for a request that ends the member, whose shim may exit before it responds.
+func (s *suite) mustUnlessExited(err error) {
+	s.Helper()
+	if !errors.Is(err, runner.ErrNotRunning) {
+		s.must(err)
+	}
+}
+
 func (s *suite) write(w io.Writer, text string) {
 	s.Helper()
 	_, err := io.WriteString(w, text)
@@ -93,7 +101,7 @@ func testInput(s *suite) {
 		s.must(err)
 		sent += int64(n)
 		if i == 2 {
-			s.must(in.End(s.ctx))
+			s.mustUnlessExited(in.End(s.ctx))
 		}
 		s.must(in.Close())
 		s.r = s.open()
@@ -114,7 +122,9 @@ func testInput(s *suite) {
 // A testTerminal has the requested size, can be resized, and turns Ctrl-C into SIGINT.
 func testTerminal(s *suite) {
 	const script = "becomes() { until [ \"$(stty size)\" = \"$1\" ]; do sleep 0.02; done 2>/dev/null; echo it is $1; }; " + // A container gets the size asynchronously.
-		"trap 'echo interrupted' INT; becomes '31 101'; echo ready > %s/ready; read x; read x; becomes '12 55'; echo \"got $x\"; exit 4"
+		// Ctrl-C may interrupt a read. By default it would also discard pending output, and its echo could split a line.
+		"trap 'echo interrupted' INT; becomes '31 101'; stty noflsh -echo; echo ready > %s/ready; " +
+		"until [ \"$x\" = two ]; do read x; done; becomes '12 55'; echo \"got $x\"; exit 4"
 	id := s.start(fmt.Sprintf(script, s.dir),
 		func(x *runner.Spec) { x.Terminal = work.Terminal{Cols: 101, Rows: 31} })
 	s.awaitFile("ready")
@@ -137,7 +147,7 @@ func testForwardSignal(s *suite) {
 	id := s.sleeper("trap 'echo heard; n=$((n+1)); [ $n = 2 ] && exit 9' INT")
 	s.must(s.r.Signal(s.ctx, id, "INT"))
 	s.eventually("it has heard the signal", func() bool { return s.output(id) != "" })
-	s.must(s.r.Signal(s.ctx, id, "INT"))
+	s.mustUnlessExited(s.r.Signal(s.ctx, id, "INT"))
 	s.expectExit(id, 9, "")
 	if err := s.r.Signal(s.ctx, id, "INT"); !errors.Is(err, runner.ErrNotRunning) {
 		s.Errorf("a signal to one that has ended: %v", err)
@@ -223,7 +233,7 @@ func testInputTakeover(s *suite) {
 		s.Errorf("%d bytes were taken, want 4", n)
 	}
 	s.write(in, "two")
-	s.must(in.End(s.ctx))
+	s.mustUnlessExited(in.End(s.ctx))
 	s.expectExit(id, 0, "")
 	if out := s.output(id); out != "one two" {
 		s.Errorf("it read %q", out)

@@ -2,22 +2,22 @@ package runnertest
 
 import (
 	"os"
-	"strings"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// counter starts a member that counts in a file, in a child of a child.
-func (s *suite) counter() (id runner.ID, count func() string) {
+// counter starts a member that forks and appends to a file in a loop, in a grandchild. It does not rename the
+// file, because a rename can wait for a busy disk for longer than Suspend does.
+func (s *suite) counter() (id runner.ID, count func() int) {
 	file := s.path("count")
-	os.Remove(file) //nolint:errcheck // of one before
-	id = s.start("trap 'echo saved > " + s.dir + "/saved; kill $!; exit 0' TERM; (sh -c 'n=0; while :; do n=$((n+1)); echo $n > " + file + ".new; mv " + file + ".new " + file + "; done' & wait) & wait")
-	count = func() string {
+	os.Remove(file) //nolint:errcheck // It exists only after an earlier counter.
+	id = s.start("trap 'echo saved > " + s.dir + "/saved; kill $!; exit 0' TERM; (sh -c 'while :; do env echo; done > " + file + "' & wait) & wait")
+	count = func() int {
 		b, _ := os.ReadFile(file)
-		return strings.TrimSpace(string(b))
+		return len(b)
 	}
-	s.eventually("the member counts", func() bool { return count() != "" })
+	s.eventually("the member counts", func() bool { return count() > 0 })
 	return id, count
 }
 
@@ -40,13 +40,13 @@ func testSuspendAndResume(s *suite) {
 	was := count()
 	time.Sleep(50 * time.Millisecond) // On a slow machine this can miss a bug, but cannot fail falsely.
 	if now := count(); now != was {
-		s.Fatalf("it counted from %s to %s while it was suspended", was, now)
+		s.Fatalf("it counted from %d to %d while it was suspended", was, now)
 	}
 	other := s.open() // as after a restart of the server
 	for range 2 {
 		s.must(other.Resume(s.ctx, id, nil, nil))
 	}
-	s.eventually("it counts again", func() bool { return count() != was && count() != "" })
+	s.eventually("it counts again", func() bool { return count() != was })
 }
 
 func testStopSuspended(s *suite) {
@@ -81,6 +81,6 @@ func testSuspendForking(s *suite) {
 		s.must(s.r.Suspend(s.ctx, id))
 		was := count()
 		s.must(s.r.Resume(s.ctx, id, nil, nil))
-		s.eventually("it counts again", func() bool { return count() != was && count() != "" })
+		s.eventually("it counts again", func() bool { return count() != was })
 	}
 }
