@@ -1,6 +1,7 @@
 package shim
 
 import (
+	"maps"
 	"os"
 	"path/filepath"
 	"testing"
@@ -45,5 +46,12 @@ func TestNoCgroup(t *testing.T) {
 	cg.Destroy()
 	if cg.OOMKilled() || cg.FD() != -1 {
 		t.Error("no group killed something")
+	}
+}
+
+func TestContainerLimitsAreLeftToPodman(t *testing.T) {
+	required, optional := cgroupLimits(protocol.Launch{Container: &protocol.Container{}, Spec: runner.Spec{CPUMilli: 1000, MemoryMiB: 1}})
+	if len(required) > 0 || !maps.Equal(optional, map[string]string{"memory.low": "1048576"}) {
+		t.Errorf("got %v and %v, want only memory.low", required, optional)
 	}
 }
