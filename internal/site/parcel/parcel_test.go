@@ -103,3 +103,22 @@ func TestPathTraversal(t *testing.T) {
 		}
 	}
 }
+
+func TestEmptyDirectory(t *testing.T) {
+	from, to := t.TempDir(), t.TempDir()
+	var archive bytes.Buffer
+	if err := errors.Join(os.Mkdir(from+"/empty", 0o700), parcel.Pack(&archive, from, []string{"empty"})); err != nil {
+		t.Fatal(err)
+	}
+	if files, _, err := (parcel.Unpacking{}).Unpack(&archive, to); files != 0 || err != nil {
+		t.Fatalf("got %d files, %v", files, err)
+	}
+	if _, err := os.ReadDir(to + "/empty"); err != nil {
+		t.Error(err)
+	}
+	for _, dir := range []string{to, to + "/missing"} {
+		if names, err := parcel.Those(dir, func(string, fs.FileInfo) bool { return true }); names != nil || err != nil {
+			t.Errorf("%s: got %q, %v; want no files", dir, names, err)
+		}
+	}
+}

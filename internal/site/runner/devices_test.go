@@ -2,6 +2,7 @@ package runner
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/site/driver"
@@ -27,6 +28,24 @@ func TestNumbered(t *testing.T) {
 		}
 		if got := fmt.Sprint(c.spec.Numbered(true)); got != c.fenced {
 			t.Errorf("%s, fenced: got %s, want %s", name, got, c.fenced)
+		}
+	}
+}
+
+func TestHasOwnNodes(t *testing.T) {
+	const gpuInstance, computeInstance = " /dev/nvidia-caps/nvidia-cap21", " /dev/nvidia-caps/nvidia-cap22"
+	for _, c := range []struct {
+		nodes     string
+		mig, want bool
+	}{
+		{"/dev/nvidia2", false, true},
+		{"/dev/nvidiactl", false, false},
+		{"/dev/nvidia2" + gpuInstance, true, false},
+		{"/dev/nvidia2" + gpuInstance + computeInstance, true, true},
+	} {
+		s := Spec{Nodes: strings.Fields(c.nodes), GPUs: []driver.Device{{Minor: 2, MIG: c.mig}}}
+		if got := s.HasOwnNodes(); got != c.want {
+			t.Errorf("%+v: got %t", c, got)
 		}
 	}
 }

@@ -1,6 +1,11 @@
 package runner
 
-import "testing"
+import (
+	"errors"
+	"os"
+	"slices"
+	"testing"
+)
 
 func TestParseID(t *testing.T) {
 	for _, want := range []ID{{}, {Task: 7, Epoch: 2, Member: 1}, {Task: 1 << 63, Epoch: 1, Program: 3}} {
@@ -12,5 +17,15 @@ func TestParseID(t *testing.T) {
 		if id, ok := ParseID(name); ok {
 			t.Errorf("%q is read as %s", name, id)
 		}
+	}
+}
+
+func TestIDsIn(t *testing.T) {
+	dir := t.TempDir()
+	if err := errors.Join(os.Mkdir(dir+"/7.2.1", 0o700), os.Mkdir(dir+"/cores", 0o700)); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := IDsIn(dir); err != nil || !slices.Equal(got, []ID{{Task: 7, Epoch: 2, Member: 1}}) {
+		t.Errorf("got %v, %v; want only 7.2.1", got, err)
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 )
 
 func TestParentEnablesControllers(t *testing.T) {
@@ -62,4 +64,59 @@ func TestDelegatedCgroup(t *testing.T) {
 			t.Errorf("%s: got %q, %q; want %q, %q", x.what, path, why, x.want, x.why)
 		}
 	}
+}
+
+func TestControllers(t *testing.T) {
+	for available, want := range map[string]struct{ lastWrite, why string }{
+		"cpu memory":      {"+cpu +memory", ""},
+		"cpu memory pids": {"+pids", ""},
+		"cpu pids":        {"", "the control group controller memory is not available"},
+	} {
+		root := t.TempDir()
+		if err := write(root, "cgroup.controllers", available); err != nil {
+			t.Fatal(err)
+		}
+		_, why := findParent(root, "0::/\n")
+		if got, _ := os.ReadFile(filepath.Join(root, "cgroup.subtree_control")); string(got) != want.lastWrite || why != want.why {
+			t.Errorf("%s: got %q, %q; want %+v", available, got, why, want)
+		}
+	}
+}
+
+func TestGroup(t *testing.T) {
+	dir := t.TempDir()
+	g, err := Create(dir, map[string]string{"memory.stat": "anon 2097152\nfile 9437184\nshmem 1048576\n"}, map[string]string{"no/such": "1"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if mib, known := g.ResidentMiB(); mib != 3 || !known {
+		t.Errorf("got %d MiB, %t; want 3 MiB without the page cache", mib, known)
+	}
+	g.Kill()
+	if got, err := os.ReadFile(filepath.Join(dir, "cgroup.kill")); string(got) != "1" {
+		t.Errorf("cgroup.kill holds %q: %v", got, err)
+	}
+}
+
+func TestNilGroup(t *testing.T) {
+	var g *Group
+	g.Kill()
+	g.Destroy()
+	if _, known := g.ResidentMiB(); known || g.FD() != -1 || g.OOMKilled() {
+		t.Error("a nil group reports state")
+	}
+}
+
+func TestRemoveNestedGroups(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := filepath.Join(t.TempDir(), "member")
+		if err := os.MkdirAll(filepath.Join(dir, "libpod", "container"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		start := time.Now()
+		Remove(dir)
+		if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) || time.Since(start) > 0 {
+			t.Errorf("got %v after %s, want it removed without retries", err, time.Since(start))
+		}
+	})
 }

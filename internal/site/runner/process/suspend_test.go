@@ -122,7 +122,7 @@ func TestCheckpoint(t *testing.T) {
 	serving, stop := context.WithCancel(ctx)
 	resumed := make(chan struct{})
 	go func() {
-		r.Resume(serving, id, nil, nil) //nolint:errcheck // it is told to stop
+		r.Resume(serving, id, nil, nil) //nolint:errcheck // The test cancels it.
 		close(resumed)
 	}()
 	for {

@@ -1,0 +1,127 @@
+package local
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/runner"
+)
+
+func TestStaleRequests(t *testing.T) {
+	for name, c := range map[string]struct {
+		first, second work.Want
+		stale         bool
+	}{
+		"older revision":   {work.Want{Do: work.Resize, Revision: 2}, work.Want{Do: work.Carve, Revision: 1}, true},
+		"carve after free": {work.Want{Do: work.Free}, work.Want{Do: work.Carve, Revision: 1}, true},
+		"start after stop": {work.Want{Do: work.Stop}, work.Want{Do: work.Start, Revision: 1}, true},
+		"watch after stop": {work.Want{Do: work.Stop}, work.Want{Do: work.Watch}, false},
+		"free after stop":  {work.Want{Do: work.Stop, Revision: 2}, work.Want{Do: work.Free, Revision: 1}, false},
+	} {
+		var h Hands
+		if err := errors.Join(h.Accept(c.first), h.Accept(c.second)); (err != nil) != c.stale {
+			t.Errorf("%s: got %v", name, err)
+		}
+	}
+}
+
+func TestTombstonesAreBounded(t *testing.T) {
+	var revisions revisionTracker
+	for program := range maxTombstones + 10 {
+		revisions.finalize(target{program: program})
+	}
+	if got := len(revisions.latest); got != maxTombstones {
+		t.Errorf("got %d entries, want %d", got, maxTombstones)
+	}
+}
+
+func TestWantBeforeWatch(t *testing.T) {
+	if err := New(nil, emptyRunner{}, Options{}).Want(work.Want{}); err == nil {
+		t.Error("the request was accepted")
+	}
+}
+
+func TestFailedStartReleasesSlices(t *testing.T) {
+	d, host := fakeHost(t)
+	h := Hands{GPUs: accessDriver{d, errInjected}, Programs: emptyRunner{}}
+	o := work.Owner{Task: 1, Epoch: 1}
+	start := work.Want{Do: work.Start, Owner: o, On: o, Spec: &work.Spec{}, Slices: []work.Slice{{Mode: gpu.ModeWhole}}}
+	if err := h.Accept(start); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := h.Do(t.Context(), start); !errors.Is(err, errInjected) {
+		t.Errorf("start: got %v", err)
+	}
+	if _, err := h.Do(t.Context(), work.Want{Do: work.Free, Owner: o, Host: host.Name}); err != nil {
+		t.Errorf("free: got %v", err)
+	}
+}
+
+// fixedRunner knows one program, whose status never changes.
+type fixedRunner struct {
+	hanging
+	status runner.Status
+}
+
+func (r fixedRunner) Status(runner.ID) (runner.Status, error)                { return r.status, nil }
+func (r fixedRunner) Wait(context.Context, runner.ID) (runner.Status, error) { return r.status, nil }
+func (r fixedRunner) List(context.Context) ([]runner.Status, error) {
+	return []runner.Status{r.status}, nil
+}
+func (fixedRunner) Forget(context.Context, runner.ID) error { return nil }
+
+func TestStopAfterExitIsNotASignal(t *testing.T) {
+	exited := runner.Status{Exit: &runner.Exit{}}
+	for unsignalled, atStop := range map[bool]runner.Status{true: exited, false: {State: runner.Running}} {
+		h := Hands{Programs: fixedRunner{status: atStop}}
+		_, err := h.Do(t.Context(), work.Want{Do: work.Stop})
+		if got := h.ExitOf(runner.ID{}, exited); err != nil || got.Unsignalled != unsignalled {
+			t.Errorf("stopped in state %+v: got %+v, %v", atStop, got, err)
+		}
+	}
+}
+
+// recoveryRecorder keeps the reports that a new server needs about an old program.
+type recoveryRecorder struct {
+	recorder
+	owners []work.Owner
+	exit   work.Exit
+}
+
+func (r *recoveryRecorder) Runs(owners []work.Owner) { r.owners = owners }
+
+func (r *recoveryRecorder) Ended(_ work.Owner, _ int, exit work.Exit) error {
+	r.exit = exit
+	return nil
+}
+
+func TestExitWhileNoServerRan(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, _ := fakeHost(t)
+		w := work.Want{Do: work.Watch, Owner: work.Owner{Task: 1, Epoch: 1}}
+		s := New(d, fixedRunner{status: runner.Status{ID: IDOf(w), Exit: &runner.Exit{Ended: time.Now().Add(-time.Hour)}}}, Options{})
+		got := &recoveryRecorder{recorder: recorder{make(chan string, 1)}}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		wait := s.Watch(ctx, got)
+		err := s.Want(w)
+		wait()
+		if err != nil || got.exit.Ago != time.Hour || !slices.Equal(got.owners, []work.Owner{w.Owner}) {
+			t.Errorf("got %+v, %v; want its owner, and an exit an hour ago", got, err)
+		}
+	})
+}
+
+func TestWarningsFollowAWokenProgram(t *testing.T) {
+	var h Hands
+	resume := work.Want{Do: work.Resume, Owner: work.Owner{Task: 1, Epoch: 1}, On: work.Owner{Task: 1, Epoch: 2}}
+	if err := h.Accept(resume); err != nil || h.programOn(resume.On) != IDOf(resume) {
+		t.Errorf("got %s, %v; want %s", h.programOn(resume.On), err, IDOf(resume))
+	}
+}
