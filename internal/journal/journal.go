@@ -1,9 +1,7 @@
-// Package journal is the port through which facts are kept: an ordered list of
-// records and the newest snapshot that stands for the oldest of them. What the
-// bytes mean is the host's business.
+// Package journal defines the server's durable storage: an append-only log of opaque records, and the latest
+// snapshot, which replaces a prefix of that log.
 //
-// An Append costs one durable write however many records it carries, and does not
-// grow with what is stored; Load costs what was appended since the last snapshot.
+// An Append is one durable write, however many records it has. Load reads the snapshot and the records after it.
 package journal
 
 import (
@@ -11,69 +9,66 @@ import (
 	"time"
 )
 
-// Journal keeps records in order. One caller appends; a Snapshot may come beside it. Every
-// implementation passes journaltest.Run.
+// Journal is an ordered log of records. There is a single appender, but Snapshot may run concurrently with it.
+// Every implementation must pass journaltest.Run.
 type Journal interface {
-	// Append stores the records together: all of them durably, or none. It returns
-	// the sequence number of the last one; the first record ever is number 1.
+	// Append stores the records atomically and durably, and returns the sequence number of the last. Sequence
+	// numbers start at 1.
 	Append(ctx context.Context, records [][]byte) (last uint64, err error)
 
-	// Snapshot stores a state that stands for all records up to and including seq,
-	// in place of an older snapshot, and drops those records. After a failure the
-	// older snapshot and its records are still there. A seq that was never
-	// appended, or lies before the stored snapshot, is refused.
+	// Snapshot stores the state as of record seq, and deletes the previous snapshot and the records up to seq. If
+	// it fails, nothing is deleted. It returns ErrSequence if seq is after the last record or before the stored
+	// snapshot.
 	Snapshot(ctx context.Context, seq uint64, state []byte) error
 
-	// Load calls snapshot with the newest snapshot, if there is one, then record
-	// for each record after it, in order. The bytes are valid during the call
-	// only, and not to be changed; a callback must not call the journal. An error of
-	// a callback ends the walk and is returned.
+	// Load calls snapshot with the latest snapshot, if any, and then record for each later record, in order. It
+	// stops at the first error from a callback and returns it. Callbacks must not modify or retain the bytes, or
+	// call the journal.
 	Load(ctx context.Context, snapshot, record func(seq uint64, b []byte) error) error
 
-	// Close lets go of the store. Everything appended stays.
+	// Close releases the store. It deletes nothing.
 	Close() error
 }
 
-// Restorer is what a Journal has too when a copy of another can be put into it. Every
-// implementation passes journaltest.RunRestore.
+// Restorer is a Journal that can be initialized from another journal's snapshot. Every implementation must pass
+// journaltest.RunRestore.
 type Restorer interface {
-	// Restore stores a state that stands for all records up to and including seq, of
-	// which this journal has none; the next record is seq+1. A journal that holds anything
-	// refuses with ErrSequence.
+	// Restore stores the state as of record seq, so that the next record is seq+1. It returns ErrSequence unless
+	// the journal is empty.
 	Restore(ctx context.Context, seq uint64, state []byte) error
 }
 
-// Whole is what a Restorer has too when a server could begin with half a copy.
-type Whole interface {
-	// Whole says whether all of a copy is there. While it is not, nobody else can lead.
-	Whole(ctx context.Context, is bool) error
+// ImportMarker is a Restorer that other servers may open during an import.
+type ImportMarker interface {
+	// SetImportComplete marks the start (false) or the end (true) of an import. In between, no other server can
+	// become leader.
+	SetImportComplete(ctx context.Context, complete bool) error
 }
 
-// Shared is what a Journal has too when several servers have it open at once. One
-// of them leads, and it alone writes: an Append or a Snapshot of another is refused with
-// ErrDeposed by the store itself, however late it comes. The tests of this contract are with its
-// one implementation, in redis/shared_test.go.
+// Shared is a Journal that several servers have open at once. Only the leader may write: the store itself rejects
+// writes from any other server with ErrDeposed, including delayed writes from a former leader.
+// redis/shared_test.go tests this contract.
 type Shared interface {
-	// Lead waits until this server leads and may write; the others are told url. Lost is
-	// closed as soon as it leads no more, or cannot be sure to. A lead that was lost can
-	// be had again by another call. ErrBehind and ErrSite end the wait.
+	// Lead blocks until this server is the leader, and advertises url to the others. The channel is closed as soon
+	// as leadership is lost or in doubt; call Lead again to regain it. Lead does not retry after ErrBehind or
+	// ErrSite.
 	Lead(ctx context.Context, url string) (lost <-chan struct{}, err error)
 
-	// Resign gives the lead up, so that another has it at once.
+	// Resign releases leadership, so that another server need not wait for the lease to expire.
 	Resign(ctx context.Context) error
 
-	// Status asks the store who leads and how far the records go.
+	// Status reads the current leader and the last sequence number from the store.
 	Status(ctx context.Context) (Status, error)
 
-	// Follow calls record for each record after the given one, as they come, until ctx
-	// ends or a callback fails. Where the records after it are no longer kept, or are not
-	// the ones that were told before, it begins again: it calls reset with the newest
-	// snapshot, or with 0 and nil where there is none. It waits through failures of the store.
+	// Follow calls record for each record after the given one, until ctx is done or a callback fails. If the next
+	// record was compacted, or the log has diverged from the records already delivered, it calls reset with the
+	// latest snapshot (0 and nil if there is none) and continues from there. It retries while the store is
+	// unavailable.
 	Follow(ctx context.Context, after uint64, reset, record func(seq uint64, b []byte) error) error
 }
 
-// Files is what a Shared journal has too, for small files that the next leader needs and that do not belong
-// in records, because they are secret or get deleted. Only the leader writes.
+// Files is the part of a Shared journal that stores small files for the next leader. They are kept out of the log
+// because they are secret or must be deletable. Only the leader may write.
 type Files interface {
 	// PutFile stores a file as durably as a record. With a ttl it expires, and is not listed.
 	PutFile(ctx context.Context, name string, b []byte, ttl time.Duration) error
@@ -88,39 +83,39 @@ type Files interface {
 	ListFiles(ctx context.Context) (map[string]bool, error)
 }
 
-// Status is what a shared journal says of itself.
+// Status describes a shared journal.
 type Status struct {
-	Leader string // its URL; "" while nobody leads
-	Self   bool   // this server leads
-	Last   uint64 // the newest record
+	Leader string // the leader's URL; empty if there is no leader
+	Self   bool   // this server is the leader
+	Last   uint64 // sequence number of the last record
 
-	Elsewhere bool // its tasks run at another site: this server cannot see them, and must not lead
+	Elsewhere bool // the journal's tasks run at another site, so this server must not become leader
 }
 
-// Code names what went wrong in a journal.
+// Code classifies a journal error.
 type Code string
 
 // The codes of journal errors.
 const (
 	ErrLocked   Code = "journal_locked"   // another process has it open
-	ErrReadOnly Code = "journal_readonly" // it cannot be written here
-	ErrCorrupt  Code = "journal_corrupt"  // what is stored does not match its checksum or shape
+	ErrReadOnly Code = "journal_readonly" // the store is not writable
+	ErrCorrupt  Code = "journal_corrupt"  // the stored data is malformed or fails its checksum
 	ErrVersion  Code = "journal_version"  // written by a newer gpupool
 	ErrFull     Code = "journal_full"     // no space left
 	ErrClosed   Code = "journal_closed"   // used after Close
-	ErrSequence Code = "journal_sequence" // a snapshot for records that it has not, or has dropped
-	ErrFailed   Code = "journal_failed"   // the store refused for a reason of its own
-	ErrDeposed  Code = "journal_deposed"  // this server does not lead, or leads no more
+	ErrSequence Code = "journal_sequence" // the sequence number does not match the stored records
+	ErrFailed   Code = "journal_failed"   // any other failure of the store
+	ErrDeposed  Code = "journal_deposed"  // this server is not the leader
 	ErrBehind   Code = "journal_behind"   // the store has lost records that were acknowledged
-	ErrSite     Code = "journal_site"     // the tasks of this journal run at another place
+	ErrSite     Code = "journal_site"     // the journal's tasks run at another site
 )
 
-// Error is what a journal answers when it cannot. Nothing was stored then; after
-// ErrDeposed whoever leads next may find it stored all the same.
+// Error is the error type of all journals. A write that failed while committing, or with ErrDeposed, may still
+// have been stored; the next Load shows whether it was.
 type Error struct {
 	Code Code
-	Msg  string // what was expected, what came, what to do
-	Err  error  // the cause, if there is one
+	Msg  string // the complete message, including the remedy
+	Err  error  // the cause; may be nil
 }
 
 func (e *Error) Error() string { return e.Msg }

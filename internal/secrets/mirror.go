@@ -15,8 +15,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Mirror keeps copies of files where the next leader finds them, should this one's disk be lost. It has the
-// methods of journal.Files.
+// Mirror replicates files to shared storage, so that the next leader does not depend on this server's disk.
+// journal.Files implements it.
 type Mirror interface {
 	PutFile(ctx context.Context, name string, b []byte, ttl time.Duration) error
 	RemoveFile(ctx context.Context, name string, tombstone bool) error
@@ -27,13 +27,13 @@ type Mirror interface {
 // mirrorPrefix precedes the path of a file below Store.Dir in its mirrored name.
 const mirrorPrefix = "secrets/"
 
-// The mirror is in the memory of Redis, which the journal needs too. So larger uploads stay local.
+// The mirror shares Redis's memory with the journal, so uploads beyond these limits stay local.
 const (
 	maxMirroredUpload  = 16 << 20
-	maxMirroredUploads = 256 << 20 // all together
+	maxMirroredUploads = 256 << 20 // in total
 )
 
-// mirror copies a file. A Mirror bounds its own calls.
+// mirror replicates a file. The Mirror applies its own timeouts.
 func (s Store) mirror(dir, name string, b []byte) error {
 	if s.Mirror == nil {
 		return nil
@@ -55,42 +55,43 @@ func (s Store) unmirror(tenant, name string) error {
 	return nil
 }
 
-// dropCopy removes the copy of a shell or an upload. A follower may not. A copy that is left is dropped by the next leader.
-func (s Store) dropCopy(dir, name string) {
+// removeReplica removes the replica of a shell or an upload. Errors are ignored: a follower cannot write, and the next
+// leader removes any leftovers.
+func (s Store) removeReplica(dir, name string) {
 	if s.Mirror != nil {
 		_ = s.Mirror.RemoveFile(context.Background(), mirrorPrefix+dir+"/"+name, false)
 	}
 }
 
-// mirrorUpload copies an upload that has a task, unless it is too large.
+// mirrorUpload replicates an upload, unless it exceeds the size limits.
 func (s Store) mirrorUpload(name string) error {
 	if s.Mirror == nil {
 		return nil
 	}
 	var total int64
-	all, _ := os.ReadDir(filepath.Join(s.Dir, uploads)) // there may be none
-	for _, x := range all {
-		info, err := x.Info()
+	entries, _ := os.ReadDir(filepath.Join(s.Dir, uploadsDir)) // The directory may not exist.
+	for _, entry := range entries {
+		info, err := entry.Info()
 		if err == nil && info.Size() <= maxMirroredUpload {
 			total += info.Size()
 		}
 	}
-	b, err := readIn(s.Dir, filepath.Join(uploads, name), maxMirroredUpload)
+	b, err := readLimited(s.Dir, filepath.Join(uploadsDir, name), maxMirroredUpload)
 	if err != nil || total > maxMirroredUploads {
 		return nil //nolint:nilerr // It is too large or absent, and the task runs as it would on a single server.
 	}
-	return s.mirror(uploads, name, b)
+	return s.mirror(uploadsDir, name, b)
 }
 
-// Pull makes the directory agree with the mirror about all files that the mirror knows.
+// Pull applies the mirror's files and tombstones to the local directory. Other local files are left alone.
 func (s Store) Pull(ctx context.Context) error {
 	listed, err := s.Mirror.ListFiles(ctx)
 	if err != nil {
 		return err
 	}
-	for full, exists := range listed { // order: the files are independent
-		rel, ours := strings.CutPrefix(full, mirrorPrefix)
-		if !ours || !filepath.IsLocal(rel) {
+	for key, exists := range listed { // order: the files are independent
+		rel, ok := strings.CutPrefix(key, mirrorPrefix)
+		if !ok || !filepath.IsLocal(rel) {
 			continue
 		}
 		file := filepath.Join(s.Dir, rel)
@@ -103,7 +104,7 @@ func (s Store) Pull(ctx context.Context) error {
 		if _, err := os.Stat(file); err == nil && !IsValue(rel) { // Shells and uploads never change.
 			continue
 		}
-		b, err := s.Mirror.File(ctx, full)
+		b, err := s.Mirror.File(ctx, key)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
@@ -111,13 +112,14 @@ func (s Store) Pull(ctx context.Context) error {
 			err = s.writeFile(path.Dir(rel), path.Base(rel), b)
 		}
 		if err != nil {
-			return fmt.Errorf("cannot fetch %s: %w", full, err)
+			return fmt.Errorf("cannot fetch %s: %w", key, err)
 		}
 	}
 	return nil
 }
 
-// Push copies the files that the mirror does not know, such as those from before the journal was shared.
+// Push replicates the local files for which the mirror has no entry, such as files from before high availability
+// was enabled.
 func (s Store) Push(ctx context.Context) error {
 	listed, err := s.Mirror.ListFiles(ctx)
 	if err != nil {
@@ -129,9 +131,9 @@ func (s Store) Push(ctx context.Context) error {
 		if _, known := listed[mirrorPrefix+rel]; known {
 			continue
 		}
-		if dir == uploads {
+		if dir == uploadsDir {
 			err = s.mirrorUpload(name)
-		} else if b, unread := readIn(s.Dir, rel, maxShell); unread == nil && (IsValue(rel) || isShell(dir, name)) {
+		} else if b, readErr := readLimited(s.Dir, rel, maxShellBytes); readErr == nil && (IsValue(rel) || isShell(dir, name)) {
 			err = s.mirror(dir, name, b)
 		}
 		if err != nil {

@@ -7,23 +7,24 @@ import (
 	"syscall"
 )
 
-// A backup is another process than the server. It holds these locks so that the files which it copies
-// are those of the journal that it has read.
+// A backup runs in its own process. It holds these file locks so that the files that it copies are consistent with
+// the journal that it has read.
 const (
 	valuesLock = ".values.lock"
 	shellsLock = ".shells.lock"
 )
 
-// ErrPinned says that a shell cannot be dropped until a backup has copied it.
+// ErrPinned means that a shell cannot be deleted until a backup has copied it.
 var ErrPinned = errors.New("a backup is copying the stored environments")
 
-// PinValues makes changes of named secrets wait until unpin is called.
+// PinValues blocks changes to named secrets until unpin is called.
 func (s Store) PinValues() (unpin func(), err error) { return s.lock(valuesLock, syscall.LOCK_EX) }
 
 // PinShells makes DropShell return ErrPinned until unpin is called.
 func (s Store) PinShells() (unpin func(), err error) { return s.lock(shellsLock, syscall.LOCK_EX) }
 
-// lock locks a file beside the directory. A backup by root gives it to the server's user.
+// lock locks a file next to Store.Dir. When run as root, it makes the data directory's owner the file's owner, so
+// that the server can still open it.
 func (s Store) lock(name string, how int) (unlock func(), err error) {
 	f, err := os.OpenFile(filepath.Clean(s.Dir)+name, os.O_CREATE|os.O_RDONLY, 0o600)
 	if err != nil {
@@ -41,8 +42,9 @@ func (s Store) lock(name string, how int) (unlock func(), err error) {
 	return func() { _ = f.Close() }, nil
 }
 
-// unlessPinned takes a lock for the server. It works without one where that cannot be created, as on a full disk.
-func (s Store) unlessPinned(name string, how int) (unlock func(), err error) {
+// lockBestEffort takes a lock, or returns ErrPinned if that would block under LOCK_NB. If the lock file cannot be
+// created, as on a full disk, it succeeds without a lock.
+func (s Store) lockBestEffort(name string, how int) (unlock func(), err error) {
 	unlock, err = s.lock(name, how)
 	switch {
 	case errors.Is(err, syscall.EWOULDBLOCK):
@@ -53,8 +55,8 @@ func (s Store) unlessPinned(name string, how int) (unlock func(), err error) {
 	return unlock, nil
 }
 
-// changeValues waits until no backup is reading the named secrets.
-func (s Store) changeValues() (done func()) {
-	done, _ = s.unlessPinned(valuesLock, syscall.LOCK_SH)
+// lockValues waits until no backup is reading the named secrets.
+func (s Store) lockValues() (done func()) {
+	done, _ = s.lockBestEffort(valuesLock, syscall.LOCK_SH)
 	return done
 }

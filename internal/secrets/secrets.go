@@ -1,9 +1,6 @@
-// Package secrets keeps values that tasks need and nobody else should see: passwords and
-// keys, by tenant and name, each in a file of its own. A task names them; what goes into
-// its environment is looked up when it starts, by who starts it, so that no value is in
-// the journal, the API, a log or a command line.
-//
-// It costs a file a value.
+// Package secrets stores tenants' named secrets, and the environments and uploads that tasks are submitted with,
+// one file each. Tasks refer to them by name and the runner resolves them at start, so no value appears in the
+// journal, an API response, a log or a command line.
 package secrets
 
 import (
@@ -21,25 +18,24 @@ import (
 	"github.com/gpupool/gpupool/internal/fsutil"
 )
 
-// Store is a folder with a folder for each tenant, and beside it what systemd hands to the
-// server (LoadCredential=, $CREDENTIALS_DIRECTORY) under names NAME@TENANT: a tenant gets
-// at no other, as no name holds an @. A value of the folder wins. The zero value has none.
+// Store reads secrets from Dir/TENANT/NAME, and falls back to the systemd credential NAME@TENANT. Names cannot
+// contain "@", so a tenant cannot read other credentials. The zero value is an empty, read-only store.
 type Store struct {
 	Dir         string
-	Credentials string // folder; "" = none
-	Mirror      Mirror `json:"-"` // nil = none
+	Credentials string // systemd's $CREDENTIALS_DIRECTORY; optional
+	Mirror      Mirror `json:"-"` // optional
 }
 
-// MaxValue is the largest value, in bytes: it has to fit into an environment.
+// MaxValue is the maximum size of a secret in bytes. It must fit in an environment variable.
 const MaxValue = 64 << 10
 
-// maxSecrets of one tenant.
+// maxSecrets is the limit for each tenant.
 const maxSecrets = 1000
 
-// List names the secrets of a tenant.
+// List returns the sorted names of a tenant's secrets.
 func (s Store) List(tenant string) ([]string, error) {
 	out := []string{}
-	for dir, suffix := range map[string]string{s.folder(tenant): "", s.Credentials: "@" + tenant} { // order: sorted below
+	for dir, suffix := range map[string]string{s.tenantDir(tenant): "", s.Credentials: "@" + tenant} { // order: sorted below
 		if dir == "" || !work.SecretName(tenant) {
 			continue
 		}
@@ -48,7 +44,7 @@ func (s Store) List(tenant string) ([]string, error) {
 			return nil, fmt.Errorf("secrets cannot be listed: %w", err)
 		}
 		for _, e := range entries {
-			if name, is := strings.CutSuffix(e.Name(), suffix); is && e.Type().IsRegular() && work.SecretName(name) {
+			if name, ok := strings.CutSuffix(e.Name(), suffix); ok && e.Type().IsRegular() && work.SecretName(name) {
 				out = append(out, name)
 			}
 		}
@@ -76,14 +72,15 @@ func (s Store) Set(tenant, name, value string) error {
 	if all, err := s.List(tenant); err != nil || len(all) >= maxSecrets && !slices.Contains(all, name) {
 		return cmp.Or(err, error(work.Errorf(work.CodeConflict, "tenant %s has %d secrets, which is the limit: remove some", tenant, maxSecrets)))
 	}
-	defer s.changeValues()()
+	defer s.lockValues()()
 	if err := s.put(tenant, name, []byte(value)); err != nil {
 		return err
 	}
-	return cmp.Or(fsutil.SyncDir(s.folder(tenant)), fsutil.SyncDir(s.Dir))
+	return cmp.Or(fsutil.SyncDir(s.tenantDir(tenant)), fsutil.SyncDir(s.Dir))
 }
 
-// put stores a file of a tenant, first in the mirror: a value that was refused must not be used here.
+// put stores a tenant's file. It writes to the mirror first, so that a value that failed to replicate is never
+// used.
 func (s Store) put(tenant, name string, value []byte) error {
 	if err := s.mirror(tenant, name, value); err != nil {
 		return err
@@ -94,7 +91,7 @@ func (s Store) put(tenant, name string, value []byte) error {
 // writeFile atomically replaces a file of a tenant. Unlike fsutil.WriteFile it does not sync the
 // directory, because every submission stores a shell and would wait for a second fsync.
 func (s Store) writeFile(tenant, name string, value []byte) error {
-	dir := s.folder(tenant)
+	dir := s.tenantDir(tenant)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("cannot store the secret: %w", err)
 	}
@@ -113,13 +110,13 @@ func (s Store) writeFile(tenant, name string, value []byte) error {
 	return nil
 }
 
-// Remove forgets a value.
+// Remove deletes a secret.
 func (s Store) Remove(tenant, name string) error {
 	if s.Dir == "" || !work.SecretName(tenant) || !work.SecretName(name) {
 		return unknownSecret(tenant, name)
 	}
-	defer s.changeValues()()
-	file := filepath.Join(s.folder(tenant), name)
+	defer s.lockValues()()
+	file := filepath.Join(s.tenantDir(tenant), name)
 	if _, err := os.Lstat(file); err == nil {
 		if err := s.unmirror(tenant, name); err != nil {
 			return err
@@ -134,31 +131,31 @@ func (s Store) Remove(tenant, name string) error {
 	case err != nil:
 		return fmt.Errorf("the secret cannot be removed: %w", err)
 	}
-	return fsutil.SyncDir(s.folder(tenant))
+	return fsutil.SyncDir(s.tenantDir(tenant))
 }
 
-// RemoveAll forgets all values of a tenant.
+// RemoveAll deletes all of a tenant's files.
 func (s Store) RemoveAll(tenant string) error {
 	if s.Dir == "" || !work.SecretName(tenant) {
 		return nil
 	}
-	defer s.changeValues()()
-	entries, _ := os.ReadDir(s.folder(tenant)) // A new tenant has none.
+	defer s.lockValues()()
+	entries, _ := os.ReadDir(s.tenantDir(tenant)) // A new tenant has none.
 	for _, e := range entries {
 		if err := s.unmirror(tenant, e.Name()); err != nil {
 			return err
 		}
 	}
-	if err := os.RemoveAll(s.folder(tenant)); err != nil {
+	if err := os.RemoveAll(s.tenantDir(tenant)); err != nil {
 		return fmt.Errorf("the secrets of tenant %s cannot be removed: %w", tenant, err)
 	}
 	return nil
 }
 
-// Env looks up what a task names (NAME=REF, or NAME alone), and returns NAME=VALUE.
-func (s Store) Env(tenant string, wanted []string) ([]string, error) {
+// Env resolves secret references (NAME=SECRET, or just NAME) to NAME=VALUE entries.
+func (s Store) Env(tenant string, refs []string) ([]string, error) {
 	var out []string
-	for _, x := range wanted {
+	for _, x := range refs {
 		name, ref := work.SplitSecret(x)
 		value, err := s.value(tenant, ref)
 		if err != nil {
@@ -169,24 +166,24 @@ func (s Store) Env(tenant string, wanted []string) ([]string, error) {
 	return out, nil
 }
 
-func (s Store) folder(tenant string) string {
+func (s Store) tenantDir(tenant string) string {
 	if s.Dir == "" {
 		return ""
 	}
 	return filepath.Join(s.Dir, tenant)
 }
 
-// value reads one. Names hold no slash and do not begin with a dot, and a link that leads
-// out of the folder is not followed.
+// value reads a secret. It cannot escape the store: valid names have no slash or leading dot, and symlinks that
+// point outside are rejected.
 func (s Store) value(tenant, name string) (string, error) {
 	if !work.SecretName(tenant) || !work.SecretName(name) {
 		return "", unknownSecret(tenant, name)
 	}
-	for _, at := range []struct{ dir, file string }{{s.Dir, filepath.Join(tenant, name)}, {s.Credentials, name + "@" + tenant}} {
-		if at.dir == "" {
+	for _, source := range []struct{ dir, file string }{{s.Dir, filepath.Join(tenant, name)}, {s.Credentials, name + "@" + tenant}} {
+		if source.dir == "" {
 			continue
 		}
-		switch b, err := readIn(at.dir, at.file, MaxValue); {
+		switch b, err := readLimited(source.dir, source.file, MaxValue); {
 		case err == nil:
 			return string(b), nil
 		case !errors.Is(err, fs.ErrNotExist):
@@ -196,15 +193,15 @@ func (s Store) value(tenant, name string) (string, error) {
 	return "", unknownSecret(tenant, name)
 }
 
-func readIn(dir, file string, most int) ([]byte, error) {
+func readLimited(dir, file string, limit int) ([]byte, error) {
 	f, err := os.OpenInRoot(dir, file)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(f, int64(most)+1))
-	if err == nil && len(b) > most {
-		return nil, fmt.Errorf("%s: it is larger than the limit of %d bytes: is it the right file?", file, most)
+	b, err := io.ReadAll(io.LimitReader(f, int64(limit)+1))
+	if err == nil && len(b) > limit {
+		return nil, fmt.Errorf("%s: it is larger than the limit of %d bytes: is it the right file?", file, limit)
 	}
 	return b, err
 }

@@ -23,7 +23,7 @@ func TestStore(t *testing.T) {
 	must(s.Set("alice", "KEY", "two"))
 	must(s.Set("alice", "a.b", "dotted"))
 	must(os.WriteFile(filepath.Join(s.Credentials, "DB@alice"), []byte("of systemd"), 0o400))
-	must(os.WriteFile(filepath.Join(s.Credentials, "KEY@alice"), []byte("hidden by the folder's"), 0o400))
+	must(os.WriteFile(filepath.Join(s.Credentials, "KEY@alice"), []byte("shadowed"), 0o400))
 	must(os.WriteFile(filepath.Join(s.Credentials, "server-only"), []byte("not for tenants"), 0o400))
 	names, err := s.List("alice")
 	must(err)
@@ -41,7 +41,7 @@ func TestStore(t *testing.T) {
 		t.Errorf("a value has mode %v", info.Mode())
 	}
 	must(s.Remove("alice", "KEY"))
-	if got, err := s.value("alice", "KEY"); err != nil || got != "hidden by the folder's" {
+	if got, err := s.value("alice", "KEY"); err != nil || got != "shadowed" {
 		t.Errorf("got %q, %v", got, err)
 	}
 	for what, err := range map[string]error{
@@ -63,7 +63,7 @@ func TestStore(t *testing.T) {
 	}
 }
 
-// TestStoreIsolation: no name leads a tenant to what is not its own.
+// No name gives a tenant access to files outside its own directory.
 func TestStoreIsolation(t *testing.T) {
 	top := t.TempDir()
 	s := Store{Dir: filepath.Join(top, "secrets"), Credentials: filepath.Join(top, "credentials")}
@@ -96,8 +96,7 @@ func TestStoreIsolation(t *testing.T) {
 	}
 }
 
-// TestShell: a shell is for its tenant's task alone, is no secret that anyone can name, and goes
-// when nobody wants it.
+// A shell is private to its tenant, cannot be read as a secret, and is deleted once unused.
 func TestShell(t *testing.T) {
 	s := Store{Dir: filepath.Join(t.TempDir(), "secrets")}
 	one := Shell{Dir: "/here", Environ: []byte("KEY=\xff")}
@@ -109,7 +108,9 @@ func TestShell(t *testing.T) {
 		}
 		return name
 	}
-	a, again, b := keep("alice", "1"), keep("alice", "1"), keep("alice", "2")
+	a := keep("alice", "1")
+	again := keep("alice", "1")
+	b := keep("alice", "2")
 	if a != again || a == b {
 		t.Errorf("the same submission has %s and %s, another %s", a, again, b)
 	}
@@ -134,22 +135,22 @@ func TestShell(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := s.Shell("alice", a); err == nil {
-		t.Error("it was not forgotten")
+		t.Error("it was not deleted")
 	}
 	if _, err := s.Shell("alice", b); err != nil {
-		t.Errorf("one that is wanted was forgotten: %v", err)
+		t.Errorf("one that is wanted was deleted: %v", err)
 	}
 }
 
-// TestUploads: an upload that nobody finished is forgotten after an hour; one that has a task stays.
+// An unclaimed upload expires, and a claimed one does not.
 func TestUploads(t *testing.T) {
 	s := Store{Dir: t.TempDir()}
 	for _, name := range []string{"left", "wanted"} {
 		if err := s.KeepUpload(name, 0, []byte("x")); err != nil {
 			t.Fatal(err)
 		}
-		old := time.Now().Add(-2 * uploadsWait)
-		if err := os.Chtimes(filepath.Join(s.Dir, uploads, name), old, old); err != nil {
+		old := time.Now().Add(-2 * unclaimedUploadTTL)
+		if err := os.Chtimes(filepath.Join(s.Dir, uploadsDir, name), old, old); err != nil {
 			t.Fatal(err)
 		}
 		if name == "left" {
@@ -168,13 +169,13 @@ func TestUploads(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 		if err == nil {
-			f.Close() //nolint:errcheck // only opened
+			_ = f.Close()
 		}
 	}
 }
 
-// TestShellInATask: a task that is started from inside another has nothing of that one's share.
-func TestShellInATask(t *testing.T) {
+// A task submitted from inside another does not inherit that task's GPU and array variables.
+func TestNestedSubmission(t *testing.T) {
 	s := Shell{Environ: []byte("A=1\x00CUDA_MPS_PIPE_DIRECTORY=/x\x00GPUPOOL_PART=1\x00GPUPOOL_ARRAY_ID=2\x00")}
 	if got := s.Env(); !slices.Equal(got, []string{"A=1"}) {
 		t.Errorf("got %q", got)

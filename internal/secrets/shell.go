@@ -16,26 +16,26 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// The shell that a task was typed in is a secret, too: an environment holds keys. It lies beside
-// those of its tenant, under a name that no secret has, until the task has ended.
+// A task's Shell is stored like a secret, because environments often contain credentials. It stays in the tenant's
+// directory until the task ends.
 
-// shellPrefix begins the names of shells.
+// shellPrefix starts with a dot, so a shell's name is never a valid secret name.
 const shellPrefix = ".shell-"
 
-// maxShell is the largest that is kept, in bytes: more than a program may be given.
-const maxShell = 4 << 20
+// maxShellBytes exceeds the largest environment that a program can be started with.
+const maxShellBytes = 4 << 20
 
-// KeepShell keeps a shell and returns its name. The same one of the same submission gets the same
-// name, so that a submission that is repeated is known as such.
+// KeepShell stores a shell and returns its name. The name is a hash of the submission ID and the content, so a
+// retried submission is identical to the original.
 func (s Store) KeepShell(tenant, submission string, shell Shell) (name string, err error) {
 	if s.Dir == "" || !work.SecretName(tenant) {
-		return "", work.Errorf(work.CodeConflict, "this server keeps no shells of tenant %s: leave the shell out", tenant)
+		return "", work.Errorf(work.CodeConflict, "this server cannot store an environment for tenant %s: omit the shell", tenant)
 	}
 	b, err := json.Marshal(shell)
 	if err != nil {
 		return "", err
 	}
-	if len(b) > maxShell {
+	if len(b) > maxShellBytes {
 		return "", work.Errorf(work.CodeInvalid, "the environment has %d bytes, which no program can be given", len(b))
 	}
 	sum := sha256.Sum256(append([]byte(submission+"\x00"), b...))
@@ -43,18 +43,18 @@ func (s Store) KeepShell(tenant, submission string, shell Shell) (name string, e
 	if err := s.put(tenant, name, b); err != nil || shell.Upload == "" {
 		return name, err
 	}
-	return name, errors.Join(s.hasTask(shell.Upload), s.mirrorUpload(shell.Upload))
+	return name, errors.Join(s.claimUpload(shell.Upload), s.mirrorUpload(shell.Upload))
 }
 
-// Shell reads one that is kept; that of no name is empty.
+// Shell reads a stored shell. An empty name gives the zero Shell.
 func (s Store) Shell(tenant, name string) (shell Shell, err error) {
 	if name == "" {
 		return shell, nil
 	}
 	if !isShell(tenant, name) || s.Dir == "" {
-		return shell, fmt.Errorf("%q is no shell that is kept", name)
+		return shell, fmt.Errorf("%q is not a stored environment", name)
 	}
-	b, err := readIn(s.Dir, filepath.Join(tenant, name), maxShell)
+	b, err := readLimited(s.Dir, filepath.Join(tenant, name), maxShellBytes)
 	if errors.Is(err, fs.ErrNotExist) {
 		return shell, errors.New("the environment that the task was submitted with is not on this machine: submit it again")
 	}
@@ -62,46 +62,47 @@ func (s Store) Shell(tenant, name string) (shell Shell, err error) {
 		return shell, err
 	}
 	if err := json.Unmarshal(b, &shell); err != nil {
-		return shell, fmt.Errorf("the shell that the task was typed in cannot be read: %w", err)
+		return shell, fmt.Errorf("cannot read the task's stored environment: %w", err)
 	}
 	return shell, nil
 }
 
-// DropShell forgets a shell, and the folder that came with it; one that is not there is no error.
+// DropShell deletes a shell and its upload. A missing shell is not an error.
 func (s Store) DropShell(tenant, name string) error {
 	if !isShell(tenant, name) || s.Dir == "" {
 		return nil
 	}
-	unlock, err := s.unlessPinned(shellsLock, syscall.LOCK_SH|syscall.LOCK_NB)
+	unlock, err := s.lockBestEffort(shellsLock, syscall.LOCK_SH|syscall.LOCK_NB)
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	s.dropCopy(tenant, name)
+	s.removeReplica(tenant, name)
 	if shell, err := s.Shell(tenant, name); err == nil {
 		if err := s.dropUpload(shell.Upload); err != nil {
 			return err
 		}
 	}
-	return ignoreMissing(os.Remove(filepath.Join(s.folder(tenant), name)))
+	return ignoreMissing(os.Remove(filepath.Join(s.tenantDir(tenant), name)))
 }
 
-// DropShells forgets all shells but those that are wanted.
-func (s Store) DropShells(wanted func(tenant, name string) bool) error {
+// DropShells deletes the shells that are not in use, and expired uploads that no shell refers to.
+func (s Store) DropShells(inUse func(tenant, name string) bool) error {
 	if s.Dir == "" {
 		return nil
 	}
-	sent := map[string]bool{}
+	usedUploads := map[string]bool{}
 	all, err := filepath.Glob(filepath.Join(s.Dir, "*", shellPrefix+"*"))
 	for _, file := range all {
-		tenant, name := filepath.Base(filepath.Dir(file)), filepath.Base(file)
-		if !wanted(tenant, name) {
+		tenant := filepath.Base(filepath.Dir(file))
+		name := filepath.Base(file)
+		if !inUse(tenant, name) {
 			err = errors.Join(err, s.DropShell(tenant, name))
 		} else if shell, e := s.Shell(tenant, name); e == nil {
-			sent[shell.Upload] = true
+			usedUploads[shell.Upload] = true
 		}
 	}
-	return errors.Join(err, s.DropUploads(sent))
+	return errors.Join(err, s.DropUploads(usedUploads))
 }
 
 func isShell(tenant, name string) bool {

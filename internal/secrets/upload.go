@@ -12,22 +12,22 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// A folder that travels with a task lies here, as an archive, from before the task is submitted until it
-// has ended. Its name is made up by who sends it and known to nobody else; the task's shell has it.
-// Behind a dot stands the tenant who sent it.
+// An upload is an archive of a task's working directory. It arrives before the task is submitted, and is deleted
+// when the task ends. Its name is ID.TENANT, where the client chooses an unguessable ID. A task claims it through
+// Shell.Upload, which makes the file read-only.
 
-// uploads is the folder of the archives; no tenant is called so.
-const uploads = ".uploads"
+// uploadsDir is not a valid tenant name, so it cannot collide with a tenant's directory.
+const uploadsDir = ".uploads"
 
-// uploadsWait is how long an archive lies there without a task. One that has a task is read-only.
-const uploadsWait = time.Hour
+// unclaimedUploadTTL is how long an upload is kept if no task claims it.
+const unclaimedUploadTTL = time.Hour
 
-// KeepUpload writes a piece of an archive at a place in it. A piece may come again, and none may be missing.
-func (s Store) KeepUpload(name string, at int64, piece []byte) error {
+// KeepUpload writes a chunk of an upload at offset. Chunks may be repeated, but must not leave a gap.
+func (s Store) KeepUpload(name string, offset int64, chunk []byte) error {
 	if s.Dir == "" || !work.SecretName(name) {
 		return work.Errorf(work.CodeInvalid, "invalid upload ID %q: expected random letters and digits", name)
 	}
-	dir := filepath.Join(s.Dir, uploads)
+	dir := filepath.Join(s.Dir, uploadsDir)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("cannot store the upload: %w", err)
 	}
@@ -37,11 +37,11 @@ func (s Store) KeepUpload(name string, at int64, piece []byte) error {
 	}
 	defer f.Close()
 	info, err := f.Stat()
-	if err == nil && info.Size() < at {
-		return work.Errorf(work.CodeConflict, "the upload has %d bytes, and this chunk begins at %d: send it again from the start", info.Size(), at)
+	if err == nil && info.Size() < offset {
+		return work.Errorf(work.CodeConflict, "the upload has %d bytes, and this chunk begins at %d: send it again from the start", info.Size(), offset)
 	}
 	if err == nil {
-		_, err = f.WriteAt(piece, at)
+		_, err = f.WriteAt(chunk, offset)
 	}
 	if err != nil {
 		return fmt.Errorf("cannot store the upload: %w", err)
@@ -49,30 +49,30 @@ func (s Store) KeepUpload(name string, at int64, piece []byte) error {
 	return nil
 }
 
-// Upload opens an archive.
+// Upload opens an upload for reading.
 func (s Store) Upload(name string) (*os.File, error) {
 	if !work.SecretName(name) {
-		return nil, fmt.Errorf("%q is no name of an upload", name)
+		return nil, fmt.Errorf("invalid upload ID %q", name)
 	}
-	f, err := os.Open(filepath.Join(s.Dir, uploads, name))
+	f, err := os.Open(filepath.Join(s.Dir, uploadsDir, name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, errors.New("the task's uploaded directory is no longer on this machine: submit it again")
 	}
 	return f, err
 }
 
-// dropUpload forgets the archive of a shell.
+// dropUpload deletes an upload and its replica.
 func (s Store) dropUpload(name string) error {
 	if !work.SecretName(name) {
 		return nil
 	}
-	s.dropCopy(uploads, name)
-	return ignoreMissing(os.Remove(filepath.Join(s.Dir, uploads, name)))
+	s.removeReplica(uploadsDir, name)
+	return ignoreMissing(os.Remove(filepath.Join(s.Dir, uploadsDir, name)))
 }
 
-// hasTask notes that an archive has one.
-func (s Store) hasTask(name string) error {
-	return ignoreMissing(os.Chmod(filepath.Join(s.Dir, uploads, name), 0o400))
+// claimUpload marks an upload as belonging to a task.
+func (s Store) claimUpload(name string) error {
+	return ignoreMissing(os.Chmod(filepath.Join(s.Dir, uploadsDir, name), 0o400))
 }
 
 func ignoreMissing(err error) error {
@@ -82,31 +82,32 @@ func ignoreMissing(err error) error {
 	return err
 }
 
-// Waiting is the bytes of a tenant's archives that have no task.
+// Waiting returns the total size of a tenant's unclaimed uploads.
 func (s Store) Waiting(tenant string) (bytes int64) {
-	all, _ := os.ReadDir(filepath.Join(s.Dir, uploads)) // there may be none
-	for _, x := range all {
-		if _, of, _ := strings.Cut(x.Name(), "."); of != tenant {
+	entries, _ := os.ReadDir(filepath.Join(s.Dir, uploadsDir)) // The directory may not exist.
+	for _, entry := range entries {
+		if _, owner, _ := strings.Cut(entry.Name(), "."); owner != tenant {
 			continue
 		}
-		if info, err := x.Info(); err == nil && info.Mode()&0o200 != 0 {
+		if info, err := entry.Info(); err == nil && info.Mode()&0o200 != 0 {
 			bytes += info.Size()
 		}
 	}
 	return bytes
 }
 
-// DropUploads forgets archives for which no task came in time. Without knowing who is wanted, it leaves those that had one.
-func (s Store) DropUploads(wanted map[string]bool) (err error) {
-	all, _ := os.ReadDir(filepath.Join(s.Dir, uploads)) // there may be none
-	for _, x := range all {
-		info, e := x.Info()
+// DropUploads deletes the uploads that are older than unclaimedUploadTTL and not in inUse. If inUse is nil, every
+// claimed upload is kept.
+func (s Store) DropUploads(inUse map[string]bool) (err error) {
+	entries, _ := os.ReadDir(filepath.Join(s.Dir, uploadsDir)) // The directory may not exist.
+	for _, entry := range entries {
+		info, statErr := entry.Info()
 		switch {
-		case e != nil || wanted == nil && info.Mode()&0o200 == 0:
-		case wanted[x.Name()]:
-			err = errors.Join(err, s.hasTask(x.Name()))
-		case time.Since(info.ModTime()) > uploadsWait:
-			err = errors.Join(err, s.dropUpload(x.Name()))
+		case statErr != nil || inUse == nil && info.Mode()&0o200 == 0:
+		case inUse[entry.Name()]:
+			err = errors.Join(err, s.claimUpload(entry.Name()))
+		case time.Since(info.ModTime()) > unclaimedUploadTTL:
+			err = errors.Join(err, s.dropUpload(entry.Name()))
 		}
 	}
 	return err

@@ -1,11 +1,8 @@
-// Package bolt is the journal in one file on this machine (bbolt), the default: no
-// other service is needed. One process has the file open at a time.
+// Package bolt is the default journal: a single local bbolt file, which one process has open at a time.
 //
-// An Append is one transaction and one fsync however many records it carries; its
-// cost grows with the logarithm of what is stored since the last snapshot. Open reads
-// all that is stored once, to judge it before bbolt follows it; Load reads it again.
-// Every record and the snapshot carry a checksum, and what does not match it is
-// refused with its place, never guessed around.
+// An Append is one transaction, and its cost is logarithmic in the number of records since the last snapshot. Open
+// validates every page before bbolt uses it. Records and snapshots have checksums; corruption is reported with its
+// location and is never repaired automatically.
 package bolt
 
 import (
@@ -28,34 +25,34 @@ const formatVersion = 1
 var (
 	bucketMeta    = []byte("meta")
 	bucketRecords = []byte("records")
-	keyName       = []byte("journal") // says nothing; see apart
+	keyPadding    = []byte("journal") // padding; see putPaddingKey
 	keyVersion    = []byte("version")
-	keyLast       = []byte("last")         // of the newest record
-	keySnapSeq    = []byte("snapshot_seq") // 0 = no snapshot, or one of nothing
+	keyLast       = []byte("last")         // sequence number of the last record
+	keySnapSeq    = []byte("snapshot_seq") // 0 if there is no snapshot, or if it precedes the first record
 	keySnapshot   = []byte("snapshot")     // checksum and state
 )
 
-// Journal is an open file.
+// Journal is an open journal file.
 type Journal struct {
-	path string
-	db   *bbolt.DB
-	room room
+	path     string
+	db       *bbolt.DB
+	prealloc preallocator
 
-	mu       sync.Mutex
-	closed   bool
-	broken   error // a call whose outcome is not known: nothing more is read or written
-	panicked bool  // bbolt may have left its own locks taken
-	telling  bool  // a callback runs
+	mu         sync.Mutex
+	closed     bool
+	broken     error // set once a call's outcome is unknown; all later calls return it
+	panicked   bool  // bbolt panicked and may still hold its locks
+	inCallback bool  // a callback of Load is running
 }
 
-// bounds returns the record that the snapshot stands for, and the newest.
+// bounds returns the sequence numbers of the snapshot and of the last record.
 func bounds(meta *bbolt.Bucket) (snap, last uint64) {
 	return binary.BigEndian.Uint64(meta.Get(keySnapSeq)), binary.BigEndian.Uint64(meta.Get(keyLast))
 }
 
 // Append implements journal.Journal.
 func (j *Journal) Append(ctx context.Context, records [][]byte) (last uint64, err error) {
-	err = j.call(ctx, "append to", func() error {
+	err = j.guard(ctx, "append to", func() error {
 		if len(records) == 0 {
 			return j.db.View(func(tx *bbolt.Tx) error {
 				_, last = bounds(tx.Bucket(bucketMeta))
@@ -63,16 +60,17 @@ func (j *Journal) Append(ctx context.Context, records [][]byte) (last uint64, er
 			})
 		}
 		return j.update(func(tx *bbolt.Tx) error {
-			meta, recs := tx.Bucket(bucketMeta), tx.Bucket(bucketRecords)
+			meta := tx.Bucket(bucketMeta)
+			recs := tx.Bucket(bucketRecords)
 			_, last = bounds(meta)
-			recs.FillPercent = 1 // keys only grow
+			recs.FillPercent = 1 // Keys only increase, so pages can be filled completely.
 			for _, r := range records {
 				last++
-				if err := recs.Put(number(last), seal(r)); err != nil {
+				if err := recs.Put(encodeUint64(last), addChecksum(r)); err != nil {
 					return err
 				}
 			}
-			return meta.Put(keyLast, number(last))
+			return meta.Put(keyLast, encodeUint64(last))
 		})
 	})
 	if err != nil {
@@ -83,71 +81,72 @@ func (j *Journal) Append(ctx context.Context, records [][]byte) (last uint64, er
 
 // Snapshot implements journal.Journal.
 func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error {
-	return j.call(ctx, "store a snapshot in", func() error {
+	return j.guard(ctx, "store a snapshot in", func() error {
 		return j.update(func(tx *bbolt.Tx) error {
-			meta, recs := tx.Bucket(bucketMeta), tx.Bucket(bucketRecords)
-			was, last := bounds(meta)
-			if seq > last || seq < was {
-				return &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("a snapshot at record %d does not fit journal %s with records %d to %d", seq, j.path, was, last)}
+			meta := tx.Bucket(bucketMeta)
+			recs := tx.Bucket(bucketRecords)
+			snapSeq, last := bounds(meta)
+			if seq > last || seq < snapSeq {
+				return &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("a snapshot at record %d does not fit journal %s with records %d to %d", seq, j.path, snapSeq, last)}
 			}
-			// By number: a cursor would walk over all that is deleted already, each time.
-			for n := was + 1; n <= seq; n++ {
-				if err := recs.Delete(number(n)); err != nil {
+			// Delete by key, because a cursor would rescan the deleted entries each time.
+			for n := snapSeq + 1; n <= seq; n++ {
+				if err := recs.Delete(encodeUint64(n)); err != nil {
 					return err
 				}
 			}
-			if err := meta.Put(keySnapshot, seal(state)); err != nil {
+			if err := meta.Put(keySnapshot, addChecksum(state)); err != nil {
 				return err
 			}
-			return errors.Join(apart(meta), meta.Put(keySnapSeq, number(seq)))
+			return errors.Join(putPaddingKey(meta), meta.Put(keySnapSeq, encodeUint64(seq)))
 		})
 	})
 }
 
-// apart keeps the snapshot on other pages than the number of the newest record, which each
-// Append writes: bbolt writes whole leaves, and never splits one of four keys or fewer. With
-// a fifth before them the leaf of many MiB ends before it begins: journal, last | snapshot, ….
-func apart(meta *bbolt.Bucket) error { return meta.Put(keyName, []byte("gpupool")) }
+// putPaddingKey keeps the snapshot off the page that every Append rewrites. bbolt writes whole leaves, and never splits a
+// leaf with four keys or fewer. A fifth key lets it split between "last" and "snapshot", so that an Append does
+// not rewrite a snapshot of many MiB.
+func putPaddingKey(meta *bbolt.Bucket) error { return meta.Put(keyPadding, []byte("gpupool")) }
 
 // Restore implements journal.Restorer.
 func (j *Journal) Restore(ctx context.Context, seq uint64, state []byte) error {
-	return j.call(ctx, "put a copy into", func() error {
+	return j.guard(ctx, "import into", func() error {
 		return j.update(func(tx *bbolt.Tx) error {
 			meta := tx.Bucket(bucketMeta)
 			if _, last := bounds(meta); last > 0 || meta.Get(keySnapshot) != nil {
-				return &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("a copy can only be put into an empty journal, and %s has records up to %d", j.path, last)}
+				return &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("an import needs an empty journal, but %s has records up to %d", j.path, last)}
 			}
-			return errors.Join(apart(meta), meta.Put(keySnapshot, seal(state)), meta.Put(keySnapSeq, number(seq)), meta.Put(keyLast, number(seq)))
+			return errors.Join(putPaddingKey(meta), meta.Put(keySnapshot, addChecksum(state)), meta.Put(keySnapSeq, encodeUint64(seq)), meta.Put(keyLast, encodeUint64(seq)))
 		})
 	})
 }
 
 // Load implements journal.Journal.
 func (j *Journal) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
-	var callback error // goes back as it is
-	tell := func(f func(uint64, []byte) error) func(uint64, []byte) error {
+	var callbackErr error // returned without translation
+	wrap := func(f func(uint64, []byte) error) func(uint64, []byte) error {
 		return func(seq uint64, b []byte) error {
-			j.telling = true
-			callback = f(seq, b)
-			j.telling = false
-			return callback
+			j.inCallback = true
+			callbackErr = f(seq, b)
+			j.inCallback = false
+			return callbackErr
 		}
 	}
-	err := j.call(ctx, "read", func() error {
-		return j.db.View(func(tx *bbolt.Tx) error { return j.walk(tx, tell(snapshot), tell(record)) })
+	err := j.guard(ctx, "read", func() error {
+		return j.db.View(func(tx *bbolt.Tx) error { return j.walk(tx, wrap(snapshot), wrap(record)) })
 	})
-	if callback != nil {
-		return callback
+	if callbackErr != nil {
+		return callbackErr
 	}
 	return err
 }
 
-// walk tells what is stored, checked.
+// walk verifies the snapshot and the records, and passes them to the callbacks.
 func (j *Journal) walk(tx *bbolt.Tx, snapshot, record func(uint64, []byte) error) error {
 	meta := tx.Bucket(bucketMeta)
 	seq, last := bounds(meta)
 	if b := meta.Get(keySnapshot); b != nil {
-		state, ok := open(b)
+		state, ok := verifyChecksum(b)
 		if !ok {
 			return j.corrupt(fmt.Sprintf("the snapshot at record %d does not match its checksum", seq))
 		}
@@ -157,10 +156,11 @@ func (j *Journal) walk(tx *bbolt.Tx, snapshot, record func(uint64, []byte) error
 	}
 	c := tx.Bucket(bucketRecords).Cursor()
 	for k, v := c.First(); k != nil; k, v = c.Next() {
-		if seq++; len(k) != 8 || binary.BigEndian.Uint64(k) != seq {
+		seq++
+		if len(k) != 8 || binary.BigEndian.Uint64(k) != seq {
 			return j.corrupt(fmt.Sprintf("record %d is missing", seq))
 		}
-		rec, ok := open(v)
+		rec, ok := verifyChecksum(v)
 		if !ok {
 			return j.corrupt(fmt.Sprintf("record %d does not match its checksum", seq))
 		}
@@ -174,8 +174,8 @@ func (j *Journal) walk(tx *bbolt.Tx, snapshot, record func(uint64, []byte) error
 	return nil
 }
 
-// Close implements journal.Journal. After a panic of bbolt it lets go of nothing: bbolt
-// may wait for its own locks for ever, and the end of the process frees the file.
+// Close implements journal.Journal. After a bbolt panic it leaves the file open until the process exits, because
+// closing could deadlock on bbolt's locks.
 func (j *Journal) Close() error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -189,9 +189,9 @@ func (j *Journal) Close() error {
 	return translate(j.path, "close", j.db.Close())
 }
 
-// call runs f, alone, if the journal can be used. A panic of bbolt, or a fault in its
-// map of the file, becomes an error, and the last one.
-func (j *Journal) call(ctx context.Context, what string, f func() error) (err error) {
+// guard runs f under the lock, unless the journal is closed or broken. A bbolt panic, or a fault in the
+// memory-mapped file, is returned as an error and marks the journal as broken.
+func (j *Journal) guard(ctx context.Context, op string, f func() error) (err error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.closed {
@@ -208,23 +208,24 @@ func (j *Journal) call(ctx context.Context, what string, f func() error) (err er
 		r := recover()
 		switch {
 		case r == nil:
-		case j.telling: // it is the caller's own
-			j.telling = false
+		case j.inCallback: // The caller's code panicked, not bbolt.
+			j.inCallback = false
 			panic(r)
 		default:
-			err = panicked(j.path, what, r)
-			j.broken, j.panicked = err, true
+			err = panicError(j.path, op, r)
+			j.broken = err
+			j.panicked = true
 		}
 	}()
-	return translate(j.path, what, f())
+	return translate(j.path, op, f())
 }
 
-// update runs a transaction. When a commit fails, whether it is on the disk is not
-// known until the file is opened again: so nothing more may be written after it.
+// update runs a write transaction. A failed commit marks the journal as broken, because its outcome is unknown
+// until the file is reopened.
 func (j *Journal) update(f func(*bbolt.Tx) error) error {
 	committing := false
 	err := j.db.Update(func(tx *bbolt.Tx) error {
-		j.room.keep(j.path, tx.Size())
+		j.prealloc.ensure(j.path, tx.Size())
 		err := f(tx)
 		committing = err == nil
 		return err
@@ -236,20 +237,20 @@ func (j *Journal) update(f func(*bbolt.Tx) error) error {
 	return err
 }
 
-func (j *Journal) corrupt(what string) error { return corrupt(j.path, what, nil) }
+func (j *Journal) corrupt(detail string) error { return corrupt(j.path, detail, nil) }
 
-func number(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
+func encodeUint64(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
 
 func checksum(b []byte) uint32 { return crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)) }
 
-// seal puts a checksum before b.
-func seal(b []byte) []byte {
+// addChecksum returns b prefixed with its checksum.
+func addChecksum(b []byte) []byte {
 	out := make([]byte, 4, 4+len(b))
 	binary.BigEndian.PutUint32(out, checksum(b))
 	return append(out, b...)
 }
 
-func open(b []byte) ([]byte, bool) {
+func verifyChecksum(b []byte) ([]byte, bool) {
 	if len(b) < 4 || binary.BigEndian.Uint32(b) != checksum(b[4:]) {
 		return nil, false
 	}

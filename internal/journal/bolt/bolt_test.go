@@ -72,11 +72,11 @@ func TestCannotOpen(t *testing.T) {
 	for _, x := range []struct {
 		name, path string
 		want       journal.Code
-		say        string
+		message    string
 		make       func(path string) error
 	}{
-		{"no folder", filepath.Join(dir, "none", "journal.db"), journal.ErrFailed, "directory does not exist", nil},
-		{"a folder", dir, journal.ErrFailed, "not a file", nil},
+		{"no directory", filepath.Join(dir, "none", "journal.db"), journal.ErrFailed, "directory does not exist", nil},
+		{"a directory", dir, journal.ErrFailed, "not a file", nil},
 		{"text", filepath.Join(dir, "text"), journal.ErrCorrupt, "damaged", func(p string) error { return os.WriteFile(p, []byte("hello, I am not a journal"), 0o600) }},
 		{"half a page", filepath.Join(dir, "half"), journal.ErrCorrupt, "damaged", func(p string) error { return os.WriteFile(p, make([]byte, 2000), 0o600) }},
 		{"zeroes", filepath.Join(dir, "zeroes"), journal.ErrCorrupt, "damaged", func(p string) error { return os.WriteFile(p, make([]byte, 1<<16), 0o600) }},
@@ -88,8 +88,8 @@ func TestCannotOpen(t *testing.T) {
 				}
 			}
 			_, err := bolt.Open(x.path, bolt.Options{})
-			if code(err) != x.want || !strings.Contains(err.Error(), x.say) || !strings.Contains(err.Error(), x.path) {
-				t.Fatalf("got %v, want %s with %q and the path", err, x.want, x.say)
+			if code(err) != x.want || !strings.Contains(err.Error(), x.message) || !strings.Contains(err.Error(), x.path) {
+				t.Fatalf("got %v, want %s with %q and the path", err, x.want, x.message)
 			}
 		})
 	}
@@ -101,7 +101,7 @@ func TestReadOnly(t *testing.T) {
 	if _, err := j.Append(context.Background(), [][]byte{[]byte("a")}); err != nil {
 		t.Fatal(err)
 	}
-	j.Close() //nolint:errcheck // a test
+	_ = j.Close()
 	r, err := bolt.Open(path, bolt.Options{ReadOnly: true})
 	if err != nil {
 		t.Fatal(err)
@@ -115,28 +115,27 @@ func TestReadOnly(t *testing.T) {
 	}
 }
 
-// A journal is not made only to be read, and the folder is not to blame.
-func TestReadOnlyNothing(t *testing.T) {
+// A read-only Open neither creates nor initializes the file.
+func TestReadOnlyNeedsExistingJournal(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "journal.db")
-	for _, say := range []string{"does not exist", "is empty"} {
-		if _, err := bolt.Open(path, bolt.Options{ReadOnly: true}); code(err) != journal.ErrFailed || !strings.Contains(err.Error(), say) {
-			t.Fatalf("got %v, want %s with %q", err, journal.ErrFailed, say)
+	for _, message := range []string{"does not exist", "is empty"} {
+		if _, err := bolt.Open(path, bolt.Options{ReadOnly: true}); code(err) != journal.ErrFailed || !strings.Contains(err.Error(), message) {
+			t.Fatalf("got %v, want %s with %q", err, journal.ErrFailed, message)
 		}
 		if err := os.WriteFile(path, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	mustOpen(t, path).Close() //nolint:errcheck // a writer fills an empty file
+	_ = mustOpen(t, path).Close()
 }
 
-// Opening a journal and looking at it writes nothing.
 func TestOpenWritesNothing(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "journal.db")
 	j := mustOpen(t, path)
 	if _, err := j.Append(context.Background(), [][]byte{{1}}); err != nil {
 		t.Fatal(err)
 	}
-	j.Close() //nolint:errcheck // a test
+	_ = j.Close()
 	before, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -146,7 +145,7 @@ func TestOpenWritesNothing(t *testing.T) {
 	if _, err := j.Append(context.Background(), nil); err != nil {
 		t.Fatal(err)
 	}
-	j.Close() //nolint:errcheck // a test
+	_ = j.Close()
 	if after, err := os.ReadFile(path); err != nil || !bytes.Equal(before, after) {
 		t.Fatalf("the file changed (%v)", err)
 	}
@@ -160,7 +159,7 @@ func count(t testing.TB, j journal.Journal) (n int) {
 	return n
 }
 
-// A panic of a callback is its caller's, and says nothing about the file.
+// A callback's panic reaches the caller and does not mark the journal as broken.
 func TestCallbackPanics(t *testing.T) {
 	j := mustOpen(t, filepath.Join(t.TempDir(), "journal.db"))
 	defer j.Close()
@@ -183,8 +182,8 @@ func TestCallbackPanics(t *testing.T) {
 	}
 }
 
-// writeForEver appends groups of three records, all with the group's number, and
-// says so after each.
+// writeForEver appends batches of three records that hold the batch's number, and prints each acknowledged
+// sequence number.
 func writeForEver(path string) {
 	j, err := bolt.Open(path, bolt.Options{})
 	if err != nil {
@@ -206,8 +205,8 @@ func writeForEver(path string) {
 	}
 }
 
-// TestKilled kills a writer at random moments: every acknowledged record is there
-// afterwards, groups are whole, and the next writer goes on from there.
+// After the writer is killed at a random moment, no acknowledged record is lost, no batch is partial, and appends
+// continue.
 func TestKilled(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for round := range 10 {
@@ -221,8 +220,7 @@ func TestKilled(t *testing.T) {
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
-		// The kill follows a random acknowledgement, and lands at a random point of
-		// what comes after it.
+		// The signal is sent after a random acknowledgement, and arrives during a later write.
 		acked, killAt := uint64(0), uint64(3+rng.IntN(600))
 		lines := bufio.NewScanner(out)
 		for lines.Scan() {
@@ -232,15 +230,15 @@ func TestKilled(t *testing.T) {
 			}
 			acked = n
 			if acked >= killAt {
-				cmd.Process.Signal(syscall.SIGKILL) //nolint:errcheck // it may be dead already
+				_ = cmd.Process.Signal(syscall.SIGKILL)
 			}
 		}
-		cmd.Wait() //nolint:errcheck // killed
-		check(t, path, acked)
+		_ = cmd.Wait()
+		checkRecovered(t, path, acked)
 	}
 }
 
-func check(t *testing.T, path string, acked uint64) {
+func checkRecovered(t *testing.T, path string, acked uint64) {
 	t.Helper()
 	j := mustOpen(t, path)
 	defer j.Close()
@@ -285,7 +283,7 @@ func BenchmarkAppend(b *testing.B) {
 	}
 }
 
-// BenchmarkSnapshot drops all records, as the host does after SnapshotEvery facts.
+// BenchmarkSnapshot compacts all records, as the server's periodic snapshot does.
 func BenchmarkSnapshot(b *testing.B) {
 	for _, n := range []int{1000, 20_000, 100_000} {
 		b.Run(strconv.Itoa(n), func(b *testing.B) {
@@ -310,7 +308,7 @@ func BenchmarkSnapshot(b *testing.B) {
 	}
 }
 
-// BenchmarkOpen opens a journal, all of which is judged first.
+// BenchmarkOpen includes the validation of every page.
 func BenchmarkOpen(b *testing.B) {
 	path := filepath.Join(b.TempDir(), "journal.db")
 	j := mustOpen(b, path)
@@ -322,8 +320,8 @@ func BenchmarkOpen(b *testing.B) {
 		b.Fatal(err)
 	}
 	for b.Loop() {
-		j.Close() //nolint:errcheck // a benchmark
+		_ = j.Close()
 		j = mustOpen(b, path)
 	}
-	j.Close() //nolint:errcheck // a benchmark
+	_ = j.Close()
 }

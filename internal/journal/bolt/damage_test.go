@@ -21,7 +21,7 @@ import (
 
 var page = os.Getpagesize() // of the sample
 
-// state and record are what the sample holds under a number.
+// state and record return the sample's content for a sequence number.
 func state(seq uint64) []byte { return bytes.Repeat(fmt.Appendf(nil, "state %d ", seq), 1000) }
 
 func record(seq uint64) []byte {
@@ -69,7 +69,7 @@ func appendRecords(t testing.TB, j journal.Journal, last uint64, n int) {
 	}
 }
 
-// loadSample loads, and fails the test if what it gets was never stored.
+// loadSample loads the journal, and fails the test if it returns data that was never stored.
 func loadSample(t testing.TB, j journal.Journal) (snap, last uint64, err error) {
 	t.Helper()
 	err = j.Load(context.Background(), func(seq uint64, b []byte) error {
@@ -79,7 +79,8 @@ func loadSample(t testing.TB, j journal.Journal) (snap, last uint64, err error) 
 		snap, last = seq, seq
 		return nil
 	}, func(seq uint64, b []byte) error {
-		if last++; seq != last || !bytes.Equal(b, record(seq)) {
+		last++
+		if seq != last || !bytes.Equal(b, record(seq)) {
 			t.Errorf("record %d (want %d) was never stored", seq, last)
 		}
 		return nil
@@ -87,8 +88,8 @@ func loadSample(t testing.TB, j journal.Journal) (snap, last uint64, err error) 
 	return snap, last, err
 }
 
-// tryDamaged opens damaged bytes: it is refused, or what it holds is all that was
-// written, perhaps without the last group, and can be worked with.
+// tryDamaged opens a corrupted copy of the sample. The file must either be rejected, or be fully usable and lack
+// at most the last batch.
 func tryDamaged(t testing.TB, b []byte) (refused error) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "journal.db")
@@ -124,8 +125,7 @@ func tryDamaged(t testing.TB, b []byte) (refused error) {
 	return nil
 }
 
-// mustBeDamage: the error says what is wrong, found by looking and not by a panic, and
-// the file is as it was.
+// mustBeDamage checks that validation, and not a panic, found the corruption, and that the file is unchanged.
 func mustBeDamage(t testing.TB, path string, was []byte, err error) {
 	t.Helper()
 	if c := code(err); c != journal.ErrCorrupt && c != journal.ErrVersion || !strings.Contains(err.Error(), path) {
@@ -139,7 +139,7 @@ func mustBeDamage(t testing.TB, path string, was []byte, err error) {
 	}
 }
 
-// A file that was cut is refused, unless only unused space at its end is missing.
+// A truncated file is rejected, unless only unused space is missing.
 func TestTruncated(t *testing.T) {
 	b := sample(t)
 	refused := 0
@@ -153,7 +153,7 @@ func TestTruncated(t *testing.T) {
 	}
 }
 
-// TestDamaged plays what goes wrong on disks, at random.
+// TestDamaged injects random disk corruption.
 func TestDamaged(t *testing.T) {
 	b := sample(t)
 	rng := rand.New(rand.NewPCG(3, 4))
@@ -165,15 +165,15 @@ func TestDamaged(t *testing.T) {
 		d := bytes.Clone(b)
 		at := rng.IntN(len(b)/page) * page
 		switch rng.IntN(5) {
-		case 0: // a bit of a header, or of what follows it
+		case 0: // a flipped bit near the header
 			d[at+rng.IntN(400)] ^= 1 << rng.IntN(8)
 		case 1:
 			d[at+rng.IntN(page)] ^= byte(1 + rng.IntN(255))
-		case 2: // a sector
+		case 2: // a zeroed sector
 			clear(d[at+rng.IntN(8)*512:][:512])
-		case 3: // a page in the wrong place
+		case 3: // a misdirected write
 			copy(d[at:at+page], b[rng.IntN(len(b)/page)*page:])
-		case 4: // a small number where there was another
+		case 4: // a plausible but wrong number
 			binary.NativeEndian.PutUint32(d[at+4*rng.IntN(100):], rng.Uint32N(300))
 		}
 		if tryDamaged(t, d) != nil {
@@ -185,9 +185,8 @@ func TestDamaged(t *testing.T) {
 	}
 }
 
-// A file that another process has open is in use, and not to be judged: half of what
-// that process writes looks like damage.
-func TestLockedFirst(t *testing.T) {
+// The lock is checked before the pages, because another process's unfinished writes resemble corruption.
+func TestLockPrecedesValidation(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "journal.db")
 	if err := os.WriteFile(path, sample(t), 0o600); err != nil {
 		t.Fatal(err)
@@ -209,8 +208,8 @@ func TestLockedFirst(t *testing.T) {
 	}
 }
 
-// A branch that leads back to itself would keep bbolt busy until the stack is full.
-func TestCircle(t *testing.T) {
+// A branch page that references itself would overflow the stack in bbolt.
+func TestPageCycle(t *testing.T) {
 	b := sample(t)
 	branches := 0
 	for at := 2 * page; at < len(b); at += page {
@@ -225,7 +224,7 @@ func TestCircle(t *testing.T) {
 		t.Fatal("the sample has no branch page")
 	}
 	if tryDamaged(t, b) == nil {
-		t.Fatal("a circle was not refused")
+		t.Fatal("a cycle was not refused")
 	}
 }
 
@@ -242,7 +241,7 @@ func TestFreeInUse(t *testing.T) {
 	}
 }
 
-// edit changes the sample through bbolt itself: whole pages, wrong content.
+// edit modifies the sample through bbolt, so that the pages are valid and the content is not.
 func edit(t *testing.T, f func(meta, records *bbolt.Bucket) error) error {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "journal.db")
@@ -284,7 +283,7 @@ func TestWrongContent(t *testing.T) {
 		{"a record of no number", "number of a record", func(_, r *bbolt.Bucket) error { return r.Put([]byte("a"), []byte("?")) }},
 		{"the snapshot is missing", "snapshot at record 100 is missing", func(m, _ *bbolt.Bucket) error { return m.Delete([]byte("snapshot")) }},
 		{"the snapshot changed", "snapshot at record 100 does not match", func(m, _ *bbolt.Bucket) error { return m.Put([]byte("snapshot"), []byte("12345")) }},
-		{"no numbers", "description is damaged", func(m, _ *bbolt.Bucket) error { return m.Delete([]byte("last")) }},
+		{"no numbers", "metadata is damaged", func(m, _ *bbolt.Bucket) error { return m.Delete([]byte("last")) }},
 		{"no version", "version", func(m, _ *bbolt.Bucket) error { return m.Delete([]byte("version")) }},
 		{"another journal's buckets", "it holds no journal", func(m, _ *bbolt.Bucket) error {
 			return errors.Join(m.Tx().DeleteBucket([]byte("records")), m.Tx().DeleteBucket([]byte("meta")), func() error {
@@ -305,8 +304,8 @@ func TestWrongContent(t *testing.T) {
 	}
 }
 
-// A newer gpupool may keep other things under other names: only the version counts.
-func TestNewer(t *testing.T) {
+// The version is checked first, because a newer format may have other keys.
+func TestNewerFormat(t *testing.T) {
 	err := edit(t, func(meta, _ *bbolt.Bucket) error {
 		return errors.Join(meta.Put([]byte("version"), binary.BigEndian.AppendUint64(nil, 2)), meta.Delete([]byte("last")))
 	})
@@ -315,8 +314,8 @@ func TestNewer(t *testing.T) {
 	}
 }
 
-// A file that is cut while it is open ends neither the process nor Close.
-func TestCutWhileOpen(t *testing.T) {
+// Truncating an open file must not crash the process or block Close.
+func TestTruncatedWhileOpen(t *testing.T) {
 	for name, use := range map[string]func(j journal.Journal) error{
 		"append": func(j journal.Journal) error {
 			_, err := j.Append(context.Background(), [][]byte{record(1)})
@@ -357,9 +356,9 @@ func FuzzDamaged(f *testing.F) {
 	f.Add([]byte{0, 1, 3, 0x10}, uint32(len(b)-page))
 	f.Fuzz(func(t *testing.T, changes []byte, size uint32) {
 		d := bytes.Clone(b)
-		for ; len(changes) >= 5; changes = changes[5:] { // where, how
+		for ; len(changes) >= 5; changes = changes[5:] { // four bytes of offset, one of XOR mask
 			d[int(binary.BigEndian.Uint32(changes))%len(d)] ^= changes[4]
 		}
-		_ = tryDamaged(t, d[:min(int(size), len(d))]) // refused or not, both may be
+		_ = tryDamaged(t, d[:min(int(size), len(d))]) // Either outcome is valid.
 	})
 }

@@ -9,41 +9,42 @@ import (
 	"os"
 )
 
-// bbolt maps the file into memory and follows what its pages say, unchecked. A damaged
-// page may lead it out of the map, round in circles until the stack overflows (which no
-// recover catches), or to hand out a page in use as a free one. So every page in use is
-// read and judged here before bbolt sees any. The layouts are those of bbolt's file
-// format 2, in the byte order of the machine.
+// bbolt memory-maps the file and follows page references without checking them. A corrupt page can make it read
+// outside the mapping, recurse until the stack overflows (which cannot be recovered from), or reuse a live page.
+// This file therefore validates every reachable page first. The layouts are those of bbolt's file format 2, in
+// native byte order.
 const (
-	metaMagic   = 0xED0CDAED
-	metaVersion = 2
-	metaAt      = 16 // after the header that every page has
-	metaSum     = metaAt + 56
-	metaEnd     = metaAt + 64
+	metaMagic     = 0xED0CDAED
+	metaVersion   = 2
+	metaOffset    = 16 // follows the page header
+	metaSumOffset = metaOffset + 56
+	metaEnd       = metaOffset + 64
 
-	pageHeader = 16 // page number, kind, count of elements, count of further pages
-	element    = 16 // of a branch: where, key size, page; of a leaf: flags, where, key size, value size
+	pageHeaderSize = 16 // page ID, kind, element count, overflow page count
+	elementSize    = 16 // branch: offset, key size, page ID; leaf: flags, offset, key size, value size
 
-	kindBranch, kindLeaf, kindFree = 0x01, 0x02, 0x10
+	kindBranch = 0x01
+	kindLeaf   = 0x02
+	kindFree   = 0x10
 
 	minPageSize, maxPageSize = 1 << 10, 1 << 16
-	maxDepth                 = 64 // of a tree; a branch has dozens of children, so a real one has less than 10
+	maxDepth                 = 64 // Real trees are fewer than 10 levels deep.
 )
 
-// meta is what one of the two meta pages says.
+// meta is the content of a meta page. A file has two.
 type meta struct {
 	pageSize              int
 	root, free, pages, tx uint64
 }
 
-// pageFile judges the pages of a file.
-type pageFile struct {
+// pageChecker validates the pages of a file.
+type pageChecker struct {
 	meta
 	f    io.ReaderAt
-	used []bool // pages that something refers to
+	used []bool // by page ID: whether a reference to the page was seen
 }
 
-// checkPages refuses a file in which bbolt could go astray. Nobody may write meanwhile.
+// checkPages returns an error if the file's page structure is corrupt. The caller must exclude writers.
 func checkPages(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
@@ -55,28 +56,27 @@ func checkPages(path string) error {
 		return translate(path, "read", err)
 	}
 	if m.pageSize == 0 {
-		return corrupt(path, "neither of its two meta pages is whole", nil)
+		return corrupt(path, "both meta pages are invalid", nil)
 	}
 	info, err := f.Stat()
 	if err != nil {
 		return translate(path, "read", err)
 	}
 	if have := uint64(info.Size()); have/uint64(m.pageSize) < m.pages {
-		return corrupt(path, fmt.Sprintf("it has %d bytes, and %d pages of %d bytes were written: its end was cut off", have, m.pages, m.pageSize), nil)
+		return corrupt(path, fmt.Sprintf("it has %d bytes, and %d pages of %d bytes were written: the file was truncated", have, m.pages, m.pageSize), nil)
 	}
-	p := pageFile{meta: m, f: f, used: make([]bool, m.pages)}
-	if err := p.tree(m.root, p.bucket, nil, nil, 0); err != nil {
+	p := pageChecker{meta: m, f: f, used: make([]bool, m.pages)}
+	if err := p.checkTree(m.root, p.checkBucket, nil, nil, 0); err != nil {
 		return corrupt(path, err.Error(), err)
 	}
-	if err := p.freelist(); err != nil {
+	if err := p.checkFreelist(); err != nil {
 		return corrupt(path, err.Error(), err)
 	}
 	return nil
 }
 
-// readMeta returns the newest whole meta page, as bbolt picks it; its page size is 0 if
-// there is none. The second stands one page in; if the first is damaged, how far that is
-// has to be tried.
+// readMeta returns the newest valid meta page, which is the one that bbolt uses, or the zero value if there is
+// none. The second meta page is at an offset of one page, so if the first is corrupt, every page size is tried.
 func readMeta(f io.ReaderAt) (m meta, err error) {
 	head := make([]byte, maxPageSize+metaEnd)
 	n, err := f.ReadAt(head, 0)
@@ -91,118 +91,122 @@ func readMeta(f io.ReaderAt) (m meta, err error) {
 		}
 		return first, nil
 	}
-	for at := minPageSize; at <= maxPageSize; at *= 2 {
-		if second, ok := parseMeta(head, at); ok && second.pageSize == at {
+	for offset := minPageSize; offset <= maxPageSize; offset *= 2 {
+		if second, ok := parseMeta(head, offset); ok && second.pageSize == offset {
 			return second, nil
 		}
 	}
 	return meta{}, nil
 }
 
-func parseMeta(head []byte, at int) (m meta, ok bool) {
-	if at+metaEnd > len(head) {
+func parseMeta(head []byte, offset int) (m meta, ok bool) {
+	if offset+metaEnd > len(head) {
 		return m, false
 	}
-	b := head[at+metaAt : at+metaEnd]
+	b := head[offset+metaOffset : offset+metaEnd]
 	h := fnv.New64a()
-	h.Write(b[:metaSum-metaAt])
-	u32, u64 := binary.NativeEndian.Uint32, binary.NativeEndian.Uint64
-	if u32(b) != metaMagic || u32(b[4:]) != metaVersion || u64(b[metaSum-metaAt:]) != h.Sum64() {
+	h.Write(b[:metaSumOffset-metaOffset])
+	u32 := binary.NativeEndian.Uint32
+	u64 := binary.NativeEndian.Uint64
+	if u32(b) != metaMagic || u32(b[4:]) != metaVersion || u64(b[metaSumOffset-metaOffset:]) != h.Sum64() {
 		return m, false
 	}
 	m = meta{pageSize: int(u32(b[8:])), root: u64(b[16:]), free: u64(b[32:]), pages: u64(b[40:]), tx: u64(b[48:])}
 	return m, m.pageSize >= minPageSize && m.pageSize <= maxPageSize && m.pageSize&(m.pageSize-1) == 0
 }
 
-// read returns page id with the pages that continue it, and takes them as used.
-func (p *pageFile) read(id uint64) ([]byte, error) {
+// read returns a page together with its overflow pages, and marks them as used.
+func (p *pageChecker) read(id uint64) ([]byte, error) {
 	if id < 2 || id >= p.pages {
 		return nil, fmt.Errorf("it refers to page %d of %d", id, p.pages)
 	}
-	var head [pageHeader]byte
-	at := int64(id) * int64(p.pageSize)
-	if _, err := p.f.ReadAt(head[:], at); err != nil {
+	var head [pageHeaderSize]byte
+	offset := int64(id) * int64(p.pageSize)
+	if _, err := p.f.ReadAt(head[:], offset); err != nil {
 		return nil, fmt.Errorf("page %d cannot be read: %w", id, err)
 	}
-	more := uint64(binary.NativeEndian.Uint32(head[12:]))
-	if says := binary.NativeEndian.Uint64(head[:]); says != id || more >= p.pages-id {
-		return nil, fmt.Errorf("page %d says it is page %d and %d more, of %d", id, says, more, p.pages)
+	overflow := uint64(binary.NativeEndian.Uint32(head[12:]))
+	if storedID := binary.NativeEndian.Uint64(head[:]); storedID != id || overflow >= p.pages-id {
+		return nil, fmt.Errorf("page %d has an invalid header (ID %d, %d overflow pages, %d pages in the file)", id, storedID, overflow, p.pages)
 	}
-	for i := id; i <= id+more; i++ {
-		if err := p.use(i); err != nil {
+	for i := id; i <= id+overflow; i++ {
+		if err := p.markUsed(i); err != nil {
 			return nil, err
 		}
 	}
-	b := make([]byte, (1+more)*uint64(p.pageSize))
-	if _, err := p.f.ReadAt(b, at); err != nil {
+	b := make([]byte, (1+overflow)*uint64(p.pageSize))
+	if _, err := p.f.ReadAt(b, offset); err != nil {
 		return nil, fmt.Errorf("page %d cannot be read: %w", id, err)
 	}
 	return b, nil
 }
 
-func (p *pageFile) use(id uint64) error {
+func (p *pageChecker) markUsed(id uint64) error {
 	if id < 2 || id >= p.pages || p.used[id] {
-		return fmt.Errorf("page %d is used twice, or is none of its %d pages", id, p.pages)
+		return fmt.Errorf("page %d is used twice, or is outside the file's %d pages", id, p.pages)
 	}
 	p.used[id] = true
 	return nil
 }
 
-// tree judges the tree under page id, whose keys lie from low to before high (nil: no
-// bound), and hands each leaf element to judge.
-func (p *pageFile) tree(id uint64, judge judge, low, high []byte, depth int) error {
+// checkTree validates the subtree at page id, and calls check for each leaf element. Keys must be in [low, high), where
+// nil means unbounded.
+func (p *pageChecker) checkTree(id uint64, check elementCheck, low, high []byte, depth int) error {
 	b, err := p.read(id)
 	if err != nil {
 		return err
 	}
-	kind, count := binary.NativeEndian.Uint16(b[8:]), int(binary.NativeEndian.Uint16(b[10:]))
+	kind := binary.NativeEndian.Uint16(b[8:])
+	count := int(binary.NativeEndian.Uint16(b[10:]))
 	if kind == kindLeaf {
-		return leaf(b, fmt.Sprintf("page %d", id), judge, low, high)
+		return checkLeaf(b, fmt.Sprintf("page %d", id), check, low, high)
 	}
-	if kind != kindBranch || count == 0 || depth > maxDepth || pageHeader+count*element > len(b) {
-		return fmt.Errorf("page %d (kind %#x, %d elements, %d deep) is no page of a tree", id, kind, count, depth)
+	if kind != kindBranch || count == 0 || depth > maxDepth || pageHeaderSize+count*elementSize > len(b) {
+		return fmt.Errorf("page %d (kind %#x, %d elements, %d deep) is not a valid branch or leaf", id, kind, count, depth)
 	}
 	keys := make([][]byte, count+1)
 	keys[count] = high
 	for i := range count {
-		e := b[pageHeader+i*element:]
-		key, ok := cut(e, count-i, binary.NativeEndian.Uint32(e), binary.NativeEndian.Uint32(e[4:]))
-		if !ok || !inPlace(key, keys[max(i-1, 0)], low, high) {
+		e := b[pageHeaderSize+i*elementSize:]
+		key, ok := elementData(e, count-i, binary.NativeEndian.Uint32(e), binary.NativeEndian.Uint32(e[4:]))
+		if !ok || !keyInOrder(key, keys[max(i-1, 0)], low, high) {
 			return fmt.Errorf("page %d has a damaged key (element %d)", id, i)
 		}
 		keys[i] = key
 	}
 	for i := range count {
-		child := binary.NativeEndian.Uint64(b[pageHeader+i*element+8:])
-		if err := p.tree(child, judge, keys[i], keys[i+1], depth+1); err != nil {
+		child := binary.NativeEndian.Uint64(b[pageHeaderSize+i*elementSize+8:])
+		if err := p.checkTree(child, check, keys[i], keys[i+1], depth+1); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// judge says what is wrong with a leaf element.
-type judge func(flags uint32, value []byte) error
+// elementCheck validates a leaf element.
+type elementCheck func(flags uint32, value []byte) error
 
-// leaf judges a leaf page, which may also stand inside a value.
-func leaf(b []byte, name string, judge judge, low, high []byte) error {
+// checkLeaf validates a leaf page, which may be inlined in a bucket's value.
+func checkLeaf(b []byte, name string, check elementCheck, low, high []byte) error {
 	count := int(binary.NativeEndian.Uint16(b[10:]))
-	if pageHeader+count*element > len(b) {
+	if pageHeaderSize+count*elementSize > len(b) {
 		return fmt.Errorf("%s cannot have %d elements", name, count)
 	}
 	var last []byte
 	for i := range count {
-		e := b[pageHeader+i*element:]
-		at, keySize, size := binary.NativeEndian.Uint32(e[4:]), binary.NativeEndian.Uint32(e[8:]), binary.NativeEndian.Uint32(e[12:])
-		key, ok := cut(e, count-i, at, keySize)
-		if !ok || !inPlace(key, last, low, high) {
+		e := b[pageHeaderSize+i*elementSize:]
+		offset := binary.NativeEndian.Uint32(e[4:])
+		keySize := binary.NativeEndian.Uint32(e[8:])
+		size := binary.NativeEndian.Uint32(e[12:])
+		key, ok := elementData(e, count-i, offset, keySize)
+		if !ok || !keyInOrder(key, last, low, high) {
 			return fmt.Errorf("%s has a damaged key (element %d)", name, i)
 		}
-		value, ok := cut(e, count-i, at+keySize, size)
-		if !ok || uint64(at)+uint64(keySize) > uint64(len(e)) {
+		value, ok := elementData(e, count-i, offset+keySize, size)
+		if !ok || uint64(offset)+uint64(keySize) > uint64(len(e)) {
 			return fmt.Errorf("%s has a damaged value (element %d)", name, i)
 		}
-		if err := judge(binary.NativeEndian.Uint32(e), value); err != nil {
+		if err := check(binary.NativeEndian.Uint32(e), value); err != nil {
 			return fmt.Errorf("%s, element %d: %w", name, i, err)
 		}
 		last = key
@@ -210,20 +214,20 @@ func leaf(b []byte, name string, judge judge, low, high []byte) error {
 	return nil
 }
 
-// cut returns n bytes at the given distance from the element that e begins with; they
-// must lie after the elements, of which left are left.
-func cut(e []byte, left int, at, n uint32) ([]byte, bool) {
-	from, to := uint64(at), uint64(at)+uint64(n)
-	if from < uint64(left*element) || to > uint64(len(e)) {
+// elementData returns the n bytes at an offset from the element at the start of e. They must be within the page, and after
+// the remaining elements' headers.
+func elementData(e []byte, remaining int, offset, n uint32) ([]byte, bool) {
+	from := uint64(offset)
+	to := uint64(offset) + uint64(n)
+	if from < uint64(remaining*elementSize) || to > uint64(len(e)) {
 		return nil, false
 	}
 	return e[from:to], true
 }
 
-// inPlace tells whether a key may follow last (nil: it is the first of its page). The first is the
-// one by which the parent names the page: bbolt finds a page in its parent by it, and would write a
-// second entry for the page where they differ.
-func inPlace(key, last, low, high []byte) bool {
+// keyInOrder reports whether key may follow last, which is nil for the first key of a page. The first key must equal
+// the page's key in its parent: otherwise bbolt would not find the parent's entry, and would add a second one.
+func keyInOrder(key, last, low, high []byte) bool {
 	switch {
 	case len(key) == 0 || high != nil && bytes.Compare(key, high) >= 0:
 		return false
@@ -233,48 +237,49 @@ func inPlace(key, last, low, high []byte) bool {
 	return bytes.Compare(last, key) < 0
 }
 
-// bucket judges an element of the root tree: a bucket, whose pages are elsewhere or, if
-// it is small, in the value itself.
-func (p *pageFile) bucket(flags uint32, value []byte) error {
-	const head = 16 // root page, a counter that is not used here
+// checkBucket validates an element of the root tree, which must be a bucket. A small bucket is inlined in the value.
+func (p *pageChecker) checkBucket(flags uint32, value []byte) error {
+	const head = 16 // root page ID and sequence counter
 	if flags != 1 || len(value) < head {
-		return fmt.Errorf("it is no bucket (flags %d, %d bytes)", flags, len(value))
+		return fmt.Errorf("not a bucket (flags %d, %d bytes)", flags, len(value))
 	}
 	if root := binary.NativeEndian.Uint64(value); root != 0 {
-		return p.tree(root, plain, nil, nil, 0)
+		return p.checkTree(root, checkValue, nil, nil, 0)
 	}
 	inline := value[head:]
-	if len(inline) < pageHeader || binary.NativeEndian.Uint16(inline[8:]) != kindLeaf {
+	if len(inline) < pageHeaderSize || binary.NativeEndian.Uint16(inline[8:]) != kindLeaf {
 		return fmt.Errorf("its bucket is damaged (%d bytes)", len(inline))
 	}
-	return leaf(inline, "the page in it", plain, nil, nil)
+	return checkLeaf(inline, "the inline page", checkValue, nil, nil)
 }
 
-// plain judges an element of a bucket: there are no buckets in buckets.
-func plain(flags uint32, _ []byte) error {
+// checkValue validates an element of a bucket. The journal has no nested buckets.
+func checkValue(flags uint32, _ []byte) error {
 	if flags != 0 {
 		return fmt.Errorf("its flags are %#x, want 0", flags)
 	}
 	return nil
 }
 
-// freelist judges the list of free pages: none of them may be in use.
-func (p *pageFile) freelist() error {
+// checkFreelist verifies that no free page is in use.
+func (p *pageChecker) checkFreelist() error {
 	b, err := p.read(p.free)
 	if err != nil {
-		return fmt.Errorf("the list of free pages: %w", err)
+		return fmt.Errorf("freelist: %w", err)
 	}
-	kind, count := binary.NativeEndian.Uint16(b[8:]), uint64(binary.NativeEndian.Uint16(b[10:]))
-	ids := b[pageHeader:]
-	if count == 0xFFFF { // too many for the header: the first element has the count
-		count, ids = binary.NativeEndian.Uint64(ids), ids[8:]
+	kind := binary.NativeEndian.Uint16(b[8:])
+	count := uint64(binary.NativeEndian.Uint16(b[10:]))
+	ids := b[pageHeaderSize:]
+	if count == 0xFFFF { // The count overflows the header and is stored in the first element.
+		count = binary.NativeEndian.Uint64(ids)
+		ids = ids[8:]
 	}
 	if kind != kindFree || count > uint64(len(ids)/8) {
-		return fmt.Errorf("page %d (kind %#x, %d elements) is no list of free pages", p.free, kind, count)
+		return fmt.Errorf("page %d (kind %#x, %d elements) is not a valid freelist", p.free, kind, count)
 	}
 	for i := range count {
-		if err := p.use(binary.NativeEndian.Uint64(ids[i*8:])); err != nil {
-			return fmt.Errorf("the list of free pages: %w", err)
+		if err := p.markUsed(binary.NativeEndian.Uint64(ids[i*8:])); err != nil {
+			return fmt.Errorf("freelist: %w", err)
 		}
 	}
 	return nil

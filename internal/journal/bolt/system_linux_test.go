@@ -21,7 +21,7 @@ import (
 func TestUnwritable(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "journal.db")
-	mustOpen(t, path).Close() //nolint:errcheck // a test
+	_ = mustOpen(t, path).Close()
 	if err := errors.Join(os.Chmod(path, 0o444), os.Chmod(dir, 0o555), os.Chmod(filepath.Dir(dir), 0o755)); err != nil {
 		t.Fatal(err)
 	}
@@ -45,7 +45,7 @@ func TestUnwritable(t *testing.T) {
 	}
 }
 
-// asNobody runs f without root's rights, if the test has them.
+// asNobody runs f without root's file permissions.
 func asNobody(t *testing.T, f func() error) error {
 	t.Helper()
 	if os.Getuid() != 0 {
@@ -66,11 +66,11 @@ func asNobody(t *testing.T, f func() error) error {
 // fullEnv makes the test binary the process that fills a disk.
 const fullEnv = "GPUPOOL_TEST_FULL"
 
-// TestFull fills a small disk: the error says so, and what was acknowledged is safe.
-func TestFull(t *testing.T) { onSmallDisk(t, fill) }
+// A full disk gives ErrFull and loses no acknowledged record.
+func TestFull(t *testing.T) { onSmallDisk(t, createBuckets) }
 
-// TestRoom: what others put on the disk does not stop a journal that has kept room.
-func TestRoom(t *testing.T) { onSmallDisk(t, crowd) }
+// With preallocation, the journal keeps working after another process fills the disk.
+func TestRoom(t *testing.T) { onSmallDisk(t, fillWithOtherFile) }
 
 func onSmallDisk(t *testing.T, f func(*testing.T, string)) {
 	if dir := os.Getenv(fullEnv); dir != "" {
@@ -93,7 +93,7 @@ func onSmallDisk(t *testing.T, f func(*testing.T, string)) {
 	}
 }
 
-func fill(t *testing.T, dir string) {
+func createBuckets(t *testing.T, dir string) {
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=512k"); err != nil {
 		t.Skip("no mounts here:", err)
 	}
@@ -126,7 +126,7 @@ func fill(t *testing.T, dir string) {
 	fmt.Println("filled")
 }
 
-func crowd(t *testing.T, dir string) {
+func fillWithOtherFile(t *testing.T, dir string) {
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=4m"); err != nil {
 		t.Skip("no mounts here:", err)
 	}
@@ -144,7 +144,7 @@ func crowd(t *testing.T, dir string) {
 		if err != nil {
 			t.Fatalf("after %d records: %v", last, err)
 		}
-		if last%100 == 0 { // as the server does; it gives room back to the records that follow
+		if last%100 == 0 { // Compaction frees pages for the following records.
 			if err := j.Snapshot(context.Background(), last, make([]byte, 50_000)); err != nil {
 				t.Fatalf("the snapshot at record %d: %v", last, err)
 			}

@@ -1,7 +1,5 @@
-// Package journaltest is the conformance suite that every journal passes.
-//
-// It opens each journal many times over small histories; its own cost does not
-// matter.
+// Package journaltest is the conformance suite for implementations of journal.Journal. It combines fixed cases
+// with a property-based test.
 package journaltest
 
 import (
@@ -17,32 +15,37 @@ import (
 	"github.com/gpupool/gpupool/internal/journal"
 )
 
-// Run checks a journal. place returns a function that opens one and the same store
-// again and again, empty at first.
-func Run(t *testing.T, place func(t *testing.T) (open func() journal.Journal)) {
+// Run tests a journal. newStore creates an empty store, and returns a function that opens it any number of times.
+func Run(t *testing.T, newStore func(t *testing.T) (open func() journal.Journal)) {
 	for _, x := range []struct {
 		name string
 		test func(t *testing.T, open func() journal.Journal)
 	}{
-		{"numbers records from 1", numbers}, {"keeps groups whole and in order", order},
-		{"an empty group stores nothing", emptyGroup}, {"a snapshot replaces what it stands for", snapshot},
-		{"refuses a snapshot that does not fit", badSnapshot}, {"an error of a callback ends the walk", callbackError},
-		{"refuses use after close", afterClose}, {"a cancelled call stores nothing", cancelled},
-		{"copies what it is given", copies}, {"holds large records", large}, {"holds an empty state", emptyState},
-		{"drops many records at once", many},
+		{"numbers records from 1", testNumbering},
+		{"keeps batches in order", testOrder},
+		{"an empty batch stores nothing", testEmptyBatch},
+		{"a snapshot compacts its records", testSnapshot},
+		{"refuses a snapshot that does not fit", testSnapshotOutOfRange},
+		{"a callback's error stops Load", testCallbackError},
+		{"refuses use after close", testUseAfterClose},
+		{"a cancelled call stores nothing", testCancelled},
+		{"copies its input", testCopiesInput},
+		{"holds large records", testLargeRecords},
+		{"holds an empty state", testEmptySnapshot},
+		{"drops many records at once", testLargeCompaction},
 	} {
-		t.Run(x.name, func(t *testing.T) { x.test(t, place(t)) })
+		t.Run(x.name, func(t *testing.T) { x.test(t, newStore(t)) })
 	}
-	t.Run("random histories", func(t *testing.T) { histories(t, place) })
+	t.Run("random operations", func(t *testing.T) { testRandomOperations(t, newStore) })
 }
 
-// RunRestore checks a journal.Restorer as Run checks a journal.
-func RunRestore(t *testing.T, place func(t *testing.T) (open func() journal.Journal)) {
+// RunRestore is like Run, for the contract of journal.Restorer.
+func RunRestore(t *testing.T, newStore func(t *testing.T) (open func() journal.Journal)) {
 	restore := func(j journal.Journal, seq uint64, state string) error {
-		return j.(journal.Restorer).Restore(ctx, seq, []byte(state)) //nolint:forcetypeassert // what this is about
+		return j.(journal.Restorer).Restore(ctx, seq, []byte(state))
 	}
-	t.Run("goes on after what was put in", func(t *testing.T) {
-		open := place(t)
+	t.Run("appends after the restored snapshot", func(t *testing.T) {
+		open := newStore(t)
 		j := open()
 		must(t, restore(j, 41, "state"))
 		want := Content{HasSnapshot: true, SnapSeq: 41, Snapshot: "state"}
@@ -52,14 +55,15 @@ func RunRestore(t *testing.T, place func(t *testing.T) (open func() journal.Jour
 		}
 		must(t, j.Close())
 		j = open()
-		want.Seqs, want.Records = []uint64{42}, []string{"next"}
+		want.Seqs = []uint64{42}
+		want.Records = []string{"next"}
 		Expect(t, j, want)
 		must(t, j.Snapshot(ctx, 42, []byte("later")))
 		Expect(t, j, Content{HasSnapshot: true, SnapSeq: 42, Snapshot: "later"})
 		must(t, j.Close())
 	})
-	t.Run("refuses where something is", func(t *testing.T) {
-		open := place(t)
+	t.Run("rejects a non-empty journal", func(t *testing.T) {
+		open := newStore(t)
 		j := open()
 		AppendAll(t, j, "a")
 		if err := restore(j, 9, "state"); code(err) != journal.ErrSequence {
@@ -67,7 +71,7 @@ func RunRestore(t *testing.T, place func(t *testing.T) (open func() journal.Jour
 		}
 		Expect(t, j, Content{Seqs: []uint64{1}, Records: []string{"a"}})
 		must(t, j.Close())
-		open = place(t)
+		open = newStore(t)
 		j = open()
 		must(t, j.Snapshot(ctx, 0, []byte("of nothing")))
 		if err := restore(j, 9, "state"); code(err) != journal.ErrSequence {
@@ -86,19 +90,19 @@ func must(t rapid.TB, err error) {
 	}
 }
 
-// AppendAll appends records as one group, and returns the number of the last.
+// AppendAll appends records as one batch, and returns the last sequence number.
 func AppendAll(t rapid.TB, j journal.Journal, records ...string) uint64 {
 	t.Helper()
-	var group [][]byte
+	var batch [][]byte
 	for _, r := range records {
-		group = append(group, []byte(r))
+		batch = append(batch, []byte(r))
 	}
-	last, err := j.Append(ctx, group)
+	last, err := j.Append(ctx, batch)
 	must(t, err)
 	return last
 }
 
-// Content is what a journal holds.
+// Content is the result of loading a journal.
 type Content struct {
 	HasSnapshot bool
 	SnapSeq     uint64
@@ -109,16 +113,19 @@ type Content struct {
 
 func load(j journal.Journal) (c Content, err error) {
 	err = j.Load(ctx, func(seq uint64, b []byte) error {
-		c.HasSnapshot, c.SnapSeq, c.Snapshot = true, seq, string(b)
+		c.HasSnapshot = true
+		c.SnapSeq = seq
+		c.Snapshot = string(b)
 		return nil
 	}, func(seq uint64, b []byte) error {
-		c.Seqs, c.Records = append(c.Seqs, seq), append(c.Records, string(b))
+		c.Seqs = append(c.Seqs, seq)
+		c.Records = append(c.Records, string(b))
 		return nil
 	})
 	return c, err
 }
 
-// Expect fails the test unless the journal holds exactly this.
+// Expect fails the test unless the journal's content equals want.
 func Expect(t rapid.TB, j journal.Journal, want Content) {
 	t.Helper()
 	got, err := load(j)
@@ -135,7 +142,7 @@ func code(err error) journal.Code {
 	return ""
 }
 
-func numbers(t *testing.T, open func() journal.Journal) {
+func testNumbering(t *testing.T, open func() journal.Journal) {
 	j := open()
 	if got := AppendAll(t, j, "a"); got != 1 {
 		t.Fatalf("the first record is number %d, want 1", got)
@@ -146,7 +153,7 @@ func numbers(t *testing.T, open func() journal.Journal) {
 	must(t, j.Close())
 }
 
-func order(t *testing.T, open func() journal.Journal) {
+func testOrder(t *testing.T, open func() journal.Journal) {
 	j := open()
 	Expect(t, j, Content{})
 	AppendAll(t, j, "a", "b")
@@ -162,18 +169,18 @@ func order(t *testing.T, open func() journal.Journal) {
 	must(t, j.Close())
 }
 
-func emptyGroup(t *testing.T, open func() journal.Journal) {
+func testEmptyBatch(t *testing.T, open func() journal.Journal) {
 	j := open()
 	AppendAll(t, j, "a")
 	if got := AppendAll(t, j); got != 1 {
-		t.Fatalf("an empty group returned %d, want 1", got)
+		t.Fatalf("an empty batch returned %d, want 1", got)
 	}
 	AppendAll(t, j, "")
 	Expect(t, j, Content{Seqs: []uint64{1, 2}, Records: []string{"a", ""}})
 	must(t, j.Close())
 }
 
-func snapshot(t *testing.T, open func() journal.Journal) {
+func testSnapshot(t *testing.T, open func() journal.Journal) {
 	j := open()
 	AppendAll(t, j, "a", "b", "c")
 	must(t, j.Snapshot(ctx, 2, []byte("ab")))
@@ -192,7 +199,7 @@ func snapshot(t *testing.T, open func() journal.Journal) {
 	must(t, j.Close())
 }
 
-func badSnapshot(t *testing.T, open func() journal.Journal) {
+func testSnapshotOutOfRange(t *testing.T, open func() journal.Journal) {
 	j := open()
 	AppendAll(t, j, "a", "b")
 	must(t, j.Snapshot(ctx, 2, []byte("ab")))
@@ -205,13 +212,14 @@ func badSnapshot(t *testing.T, open func() journal.Journal) {
 	must(t, j.Close())
 }
 
-func callbackError(t *testing.T, open func() journal.Journal) {
+func testCallbackError(t *testing.T, open func() journal.Journal) {
 	j := open()
 	AppendAll(t, j, "a", "b", "c")
 	stop := errors.New("stop")
 	seen := 0
 	err := j.Load(ctx, nil, func(seq uint64, _ []byte) error {
-		if seen++; seq == 2 {
+		seen++
+		if seq == 2 {
 			return stop
 		}
 		return nil
@@ -227,12 +235,12 @@ func callbackError(t *testing.T, open func() journal.Journal) {
 	must(t, j.Close())
 }
 
-func afterClose(t *testing.T, open func() journal.Journal) {
+func testUseAfterClose(t *testing.T, open func() journal.Journal) {
 	j := open()
 	must(t, j.Close())
 	_, err := j.Append(ctx, [][]byte{[]byte("a")})
 	_, errLoad := load(j)
-	must(t, j.Close()) // again
+	must(t, j.Close()) // Close is idempotent.
 	for _, err := range []error{err, j.Snapshot(ctx, 0, nil), errLoad} {
 		if code(err) != journal.ErrClosed {
 			t.Fatalf("got %v, want %s", err, journal.ErrClosed)
@@ -240,13 +248,13 @@ func afterClose(t *testing.T, open func() journal.Journal) {
 	}
 }
 
-func cancelled(t *testing.T, open func() journal.Journal) {
+func testCancelled(t *testing.T, open func() journal.Journal) {
 	j := open()
 	AppendAll(t, j, "a")
 	dead, cancel := context.WithCancel(ctx)
 	cancel()
 	_, err := j.Append(dead, [][]byte{[]byte("b")})
-	none := func(uint64, []byte) error { return errors.New("a cancelled load told something") }
+	none := func(uint64, []byte) error { return errors.New("a cancelled load invoked a callback") }
 	for _, err := range []error{err, j.Snapshot(dead, 1, []byte("a")), j.Load(dead, none, none)} {
 		if !errors.Is(err, context.Canceled) {
 			t.Fatalf("got %v, want it cancelled", err)
@@ -260,7 +268,7 @@ func cancelled(t *testing.T, open func() journal.Journal) {
 	must(t, j.Close())
 }
 
-func copies(t *testing.T, open func() journal.Journal) {
+func testCopiesInput(t *testing.T, open func() journal.Journal) {
 	j := open()
 	rec, state := []byte("a"), []byte("s")
 	_, err := j.Append(ctx, [][]byte{rec})
@@ -273,7 +281,7 @@ func copies(t *testing.T, open func() journal.Journal) {
 	must(t, j.Close())
 }
 
-func large(t *testing.T, open func() journal.Journal) {
+func testLargeRecords(t *testing.T, open func() journal.Journal) {
 	j := open()
 	big := bytes.Repeat([]byte("0123456789abcdef"), 1<<16) // 1 MiB
 	_, err := j.Append(ctx, [][]byte{big, []byte("small"), big})
@@ -294,8 +302,8 @@ func large(t *testing.T, open func() journal.Journal) {
 	must(t, j.Close())
 }
 
-// A state may be empty, and stand for nothing yet.
-func emptyState(t *testing.T, open func() journal.Journal) {
+// A snapshot may be empty, and may precede the first record.
+func testEmptySnapshot(t *testing.T, open func() journal.Journal) {
 	j := open()
 	must(t, j.Snapshot(ctx, 0, nil))
 	Expect(t, j, Content{HasSnapshot: true})
@@ -308,15 +316,15 @@ func emptyState(t *testing.T, open func() journal.Journal) {
 	must(t, j.Close())
 }
 
-func many(t *testing.T, open func() journal.Journal) {
+func testLargeCompaction(t *testing.T, open func() journal.Journal) {
 	j := open()
-	var group []string
+	var batch []string
 	for i := range 5000 {
-		group = append(group, fmt.Sprintf("record %080d", i+1))
+		batch = append(batch, fmt.Sprintf("record %080d", i+1))
 	}
-	AppendAll(t, j, group...)
+	AppendAll(t, j, batch...)
 	must(t, j.Snapshot(ctx, 4998, []byte("s")))
-	want := Content{HasSnapshot: true, SnapSeq: 4998, Snapshot: "s", Seqs: []uint64{4999, 5000}, Records: group[4998:]}
+	want := Content{HasSnapshot: true, SnapSeq: 4998, Snapshot: "s", Seqs: []uint64{4999, 5000}, Records: batch[4998:]}
 	Expect(t, j, want)
 	must(t, j.Close())
 	j = open()
@@ -324,11 +332,10 @@ func many(t *testing.T, open func() journal.Journal) {
 	must(t, j.Close())
 }
 
-// histories plays random calls, with closing and opening between them, against
-// what a list would do.
-func histories(t *testing.T, place func(t *testing.T) func() journal.Journal) {
+// testRandomOperations compares random sequences of operations, including reopening, with an in-memory model.
+func testRandomOperations(t *testing.T, newStore func(t *testing.T) func() journal.Journal) {
 	rapid.Check(t, func(r *rapid.T) {
-		open := place(t)
+		open := newStore(t)
 		j := open()
 		defer func() { must(r, j.Close()) }()
 		var want Content
@@ -337,15 +344,16 @@ func histories(t *testing.T, place func(t *testing.T) func() journal.Journal) {
 			must(r, j.Close())
 			j = open()
 		}
-		look := func(r *rapid.T) { Expect(r, j, want) }
+		verify := func(r *rapid.T) { Expect(r, j, want) }
 		r.Repeat(map[string]func(*rapid.T){
 			"append": func(r *rapid.T) {
-				group := rapid.SliceOfN(rapid.StringN(0, 40, 300), 0, 12).Draw(r, "group")
-				for _, rec := range group {
+				batch := rapid.SliceOfN(rapid.StringN(0, 40, 300), 0, 12).Draw(r, "group")
+				for _, rec := range batch {
 					last++
-					want.Seqs, want.Records = append(want.Seqs, last), append(want.Records, rec)
+					want.Seqs = append(want.Seqs, last)
+					want.Records = append(want.Records, rec)
 				}
-				if got := AppendAll(r, j, group...); got != last {
+				if got := AppendAll(r, j, batch...); got != last {
 					r.Fatalf("last record %d, want %d", got, last)
 				}
 			},
@@ -354,8 +362,11 @@ func histories(t *testing.T, place func(t *testing.T) func() journal.Journal) {
 				state := rapid.StringN(0, 40, 300).Draw(r, "state")
 				must(r, j.Snapshot(ctx, seq, []byte(state)))
 				drop := int(seq - want.SnapSeq)
-				want.SnapSeq, want.Snapshot, want.HasSnapshot = seq, state, true
-				want.Seqs, want.Records = want.Seqs[drop:], want.Records[drop:]
+				want.SnapSeq = seq
+				want.Snapshot = state
+				want.HasSnapshot = true
+				want.Seqs = want.Seqs[drop:]
+				want.Records = want.Records[drop:]
 			},
 			"refused": func(r *rapid.T) {
 				seq := last + rapid.Uint64Range(1, 3).Draw(r, "beyond")
@@ -367,10 +378,10 @@ func histories(t *testing.T, place func(t *testing.T) func() journal.Journal) {
 				}
 			},
 			"reopen": reopen,
-			"load":   look,
+			"load":   verify,
 		})
-		look(r)
+		verify(r)
 		reopen(r)
-		look(r)
+		verify(r)
 	})
 }

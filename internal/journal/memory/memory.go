@@ -1,8 +1,5 @@
-// Package memory is a journal that lasts as long as the process: for tests and for
-// servers whose state need not outlive them.
-//
-// Every call costs a copy of what it carries; Load walks what was appended since
-// the last snapshot.
+// Package memory is a journal that is lost when the process exits. It is for tests, simulations and servers that
+// need no persistence.
 package memory
 
 import (
@@ -14,38 +11,37 @@ import (
 	"github.com/gpupool/gpupool/internal/journal"
 )
 
-// Journal keeps records in memory. Open gives it back to a new user after Close,
-// as a file would be.
+// Journal keeps records in memory. Like a file, it can be reopened after Close.
 type Journal struct {
 	mu       sync.Mutex
 	records  [][]byte
-	last     uint64 // of the newest record
+	last     uint64 // sequence number of the last record
 	snapSeq  uint64
 	snapshot []byte
 	closed   bool
 	fail     func(op string) error
 }
 
-// New makes an empty journal.
+// New returns an empty journal.
 func New() *Journal { return &Journal{} }
 
-// Open makes a closed journal usable again, with all that it holds.
+// Open reopens a closed journal with its content intact.
 func (j *Journal) Open() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.closed = false
 }
 
-// FailWith lets f decide, before each call ("append", "snapshot", "load"), whether
-// it fails; nil ends that. f must not call the journal.
+// FailWith injects faults: f is called before each operation ("append", "snapshot" or "load"), which fails if f
+// returns an error. f must not call the journal. A nil f disables injection.
 func (j *Journal) FailWith(f func(op string) error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.fail = f
 }
 
-// enter checks what every call checks; the caller holds the lock.
-func (j *Journal) enter(ctx context.Context, op string) error {
+// checkUsable returns an error if op must not proceed. The caller holds the lock.
+func (j *Journal) checkUsable(ctx context.Context, op string) error {
 	if j.closed {
 		return &journal.Error{Code: journal.ErrClosed, Msg: "the journal was closed: open it again"}
 	}
@@ -62,7 +58,7 @@ func (j *Journal) enter(ctx context.Context, op string) error {
 func (j *Journal) Append(ctx context.Context, records [][]byte) (uint64, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if err := j.enter(ctx, "append"); err != nil {
+	if err := j.checkUsable(ctx, "append"); err != nil {
 		return 0, err
 	}
 	for _, r := range records {
@@ -76,14 +72,15 @@ func (j *Journal) Append(ctx context.Context, records [][]byte) (uint64, error) 
 func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if err := j.enter(ctx, "snapshot"); err != nil {
+	if err := j.checkUsable(ctx, "snapshot"); err != nil {
 		return err
 	}
 	if seq > j.last || seq < j.snapSeq {
 		return &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("a snapshot at record %d does not fit a journal with records %d to %d", seq, j.snapSeq, j.last)}
 	}
 	j.records = append([][]byte(nil), j.records[seq-j.snapSeq:]...)
-	j.snapSeq, j.snapshot = seq, append([]byte{}, state...)
+	j.snapSeq = seq
+	j.snapshot = append([]byte{}, state...)
 	return nil
 }
 
@@ -91,13 +88,15 @@ func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error 
 func (j *Journal) Restore(ctx context.Context, seq uint64, state []byte) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if err := j.enter(ctx, "snapshot"); err != nil {
+	if err := j.checkUsable(ctx, "snapshot"); err != nil {
 		return err
 	}
 	if j.last > 0 || j.snapshot != nil {
-		return &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("a copy can only be put into an empty journal, and this one has records up to %d", j.last)}
+		return &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("an import needs an empty journal, but this one has records up to %d", j.last)}
 	}
-	j.snapSeq, j.last, j.snapshot = seq, seq, append([]byte{}, state...)
+	j.snapSeq = seq
+	j.last = seq
+	j.snapshot = append([]byte{}, state...)
 	return nil
 }
 
@@ -105,7 +104,7 @@ func (j *Journal) Restore(ctx context.Context, seq uint64, state []byte) error {
 func (j *Journal) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if err := j.enter(ctx, "load"); err != nil {
+	if err := j.checkUsable(ctx, "load"); err != nil {
 		return err
 	}
 	if j.snapshot != nil {

@@ -1,11 +1,9 @@
-// Package portable is a journal as one file that can be carried about: a copy to keep, or
-// to move from one store to another. It is written once, from the beginning to its
-// end, and read; what is not whole, or was changed, is refused.
+// Package portable exports a journal to a file and imports it again, for backups and for migration between stores.
+// A truncated or modified file is rejected.
 //
-// The file is a line that says what it is, then frames: a kind (S snapshot, R record, E
-// end), the sequence number (8 bytes), the length (4), the bytes, and a CRC-32C over all of
-// these (4); numbers are big-endian. The end's bytes are the SHA-256 of the file before it.
-// Writing and reading cost one pass over it.
+// The file is a header line followed by frames. Each frame has a kind (S snapshot, R record, E end), a sequence
+// number (8 bytes), a length (4), the payload, and a CRC-32C of all these (4). Numbers are big-endian. The payload
+// of the end frame is the SHA-256 of everything before it.
 package portable
 
 import (
@@ -25,15 +23,14 @@ import (
 	"github.com/gpupool/gpupool/internal/journal"
 )
 
-// head is the first line of the file; its number changes when an older gpupool could not
-// read the file any more.
+// header is the first line of the file. Its version changes when older releases could no longer read the file.
 const (
-	headStart = "gpupool-journal "
-	head      = headStart + "1\n"
+	headerPrefix = "gpupool-journal "
+	header       = headerPrefix + "1\n"
 )
 
 func frameChecksum(head, body []byte) uint32 {
-	table := crc32.MakeTable(crc32.Castagnoli) // It is computed once, and not at start-up.
+	table := crc32.MakeTable(crc32.Castagnoli) // MakeTable caches the table on first use.
 	return crc32.Update(crc32.Checksum(head, table), table, body)
 }
 
@@ -43,24 +40,24 @@ const (
 	kindEnd      = 'E'
 )
 
-// Export writes what a journal holds. The callback, if there is one, is told of every
-// record. It returns the newest sequence number.
-func Export(ctx context.Context, from journal.Journal, w io.Writer, each func(seq uint64)) (last uint64, err error) {
+// Export writes the journal to w and returns its last sequence number. If progress is not nil, it is called for
+// the snapshot and for each record.
+func Export(ctx context.Context, from journal.Journal, w io.Writer, progress func(seq uint64)) (last uint64, err error) {
 	out := &writer{w: bufio.NewWriterSize(w, 1<<20), sum: sha256.New()}
-	out.put([]byte(head))
+	out.write([]byte(header))
 	frame := func(kind byte) func(uint64, []byte) error {
 		return func(seq uint64, b []byte) error {
 			last = seq
-			if each != nil {
-				each(seq)
+			if progress != nil {
+				progress(seq)
 			}
-			return out.frame(kind, seq, b)
+			return out.writeFrame(kind, seq, b)
 		}
 	}
 	if err := from.Load(ctx, frame(kindSnapshot), frame(kindRecord)); err != nil {
 		return 0, err
 	}
-	if err := out.frame(kindEnd, last, out.sum.Sum(nil)); err != nil {
+	if err := out.writeFrame(kindEnd, last, out.sum.Sum(nil)); err != nil {
 		return 0, err
 	}
 	return last, out.w.Flush()
@@ -72,73 +69,73 @@ type writer struct {
 	err error
 }
 
-func (w *writer) put(b []byte) {
+func (w *writer) write(b []byte) {
 	if w.err == nil {
 		_, w.err = w.w.Write(b)
 	}
 	w.sum.Write(b)
 }
 
-func (w *writer) frame(kind byte, seq uint64, b []byte) error {
+func (w *writer) writeFrame(kind byte, seq uint64, b []byte) error {
 	if uint64(len(b)) > math.MaxUint32 {
 		return fmt.Errorf("record %d has %d bytes, and a frame holds at most %d", seq, len(b), uint32(math.MaxUint32))
 	}
-	h := frameHead(kind, seq, len(b))
-	w.put(h)
-	w.put(b)
-	w.put(binary.BigEndian.AppendUint32(nil, frameChecksum(h, b)))
+	h := frameHeader(kind, seq, len(b))
+	w.write(h)
+	w.write(b)
+	w.write(binary.BigEndian.AppendUint32(nil, frameChecksum(h, b)))
 	return w.err
 }
 
-const frameHeadBytes = 13
+const frameHeaderSize = 13
 
-func frameHead(kind byte, seq uint64, length int) []byte {
+func frameHeader(kind byte, seq uint64, length int) []byte {
 	h := binary.BigEndian.AppendUint64([]byte{kind}, seq)
 	return binary.BigEndian.AppendUint32(h, uint32(length))
 }
 
-// File is such a file as a journal that can only be read.
+// File is an export, opened as a read-only journal.
 type File struct {
 	path string
 	f    *os.File
 }
 
-// Is reports whether a file begins as one of these.
+// Is reports whether the file at path starts with an export's header.
 func Is(path string) bool {
 	f, err := os.Open(path)
 	if err != nil {
 		return false
 	}
 	defer f.Close()
-	b := make([]byte, len(headStart))
+	b := make([]byte, len(headerPrefix))
 	_, err = io.ReadFull(f, b)
-	return err == nil && string(b) == headStart
+	return err == nil && string(b) == headerPrefix
 }
 
-// Open opens a file to read it.
+// Open opens an export for reading.
 func Open(path string) (*File, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, &journal.Error{Code: journal.ErrFailed, Err: err, Msg: fmt.Sprintf("the copy of a journal cannot be read: %s", err)}
+		return nil, &journal.Error{Code: journal.ErrFailed, Err: err, Msg: fmt.Sprintf("cannot read the journal export: %s", err)}
 	}
 	return &File{path: path, f: f}, nil
 }
 
-// Append implements journal.Journal: it is refused.
+// Append implements journal.Journal. It always returns ErrReadOnly.
 func (f *File) Append(context.Context, [][]byte) (uint64, error) { return 0, f.readOnly() }
 
-// Snapshot implements journal.Journal: it is refused.
+// Snapshot implements journal.Journal. It always returns ErrReadOnly.
 func (f *File) Snapshot(context.Context, uint64, []byte) error { return f.readOnly() }
 
 func (f *File) readOnly() error {
-	return &journal.Error{Code: journal.ErrReadOnly, Msg: fmt.Sprintf("%s is a copy of a journal, which is only read: import it", f.path)}
+	return &journal.Error{Code: journal.ErrReadOnly, Msg: fmt.Sprintf("%s is a read-only journal export: import it", f.path)}
 }
 
 // Close implements journal.Journal.
 func (f *File) Close() error { return f.f.Close() }
 
-// Load implements journal.Journal. What the callbacks were told may be part of a damaged
-// file, as long as Load has not returned nil.
+// Load implements journal.Journal. The file's checksum is at its end, so the data passed to the callbacks is
+// verified only once Load returns nil.
 func (f *File) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -149,23 +146,23 @@ func (f *File) Load(ctx context.Context, snapshot, record func(uint64, []byte) e
 	return Read(ctx, f.path, f.f, snapshot, record)
 }
 
-// Read tells what a file holds; name is for errors.
+// Read parses an export and passes its content to the callbacks. name appears in errors.
 func Read(ctx context.Context, name string, from io.Reader, snapshot, record func(uint64, []byte) error) error {
 	r := &reader{name: name, r: bufio.NewReaderSize(from, 1<<20), sum: sha256.New()}
 	line, err := r.r.ReadString('\n')
 	switch {
-	case err != nil || len(line) < len(headStart) || line[:len(headStart)] != headStart:
-		return r.damaged("it is not the copy of a journal")
-	case line != head:
-		return &journal.Error{Code: journal.ErrVersion, Msg: fmt.Sprintf("%s has format %q and this gpupool reads %q: use the version that wrote it, or a newer one", name, line, head)}
+	case err != nil || len(line) < len(headerPrefix) || line[:len(headerPrefix)] != headerPrefix:
+		return r.damaged("it is not a journal export")
+	case line != header:
+		return &journal.Error{Code: journal.ErrVersion, Msg: fmt.Sprintf("%s has format %q and this gpupool reads %q: use the version that wrote it, or a newer one", name, line, header)}
 	}
 	r.sum.Write([]byte(line))
 	for first := true; ; first = false {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		before := r.sum.Sum(nil)
-		kind, seq, b, err := r.frame()
+		digest := r.sum.Sum(nil)
+		kind, seq, b, err := r.readFrame()
 		if err != nil {
 			return err
 		}
@@ -178,15 +175,15 @@ func Read(ctx context.Context, name string, from io.Reader, snapshot, record fun
 			err = record(seq, b)
 		case kind == kindRecord:
 			err = r.damaged(fmt.Sprintf("record %d follows record %d", seq, r.last))
-		case kind == kindEnd && seq == r.last && bytes.Equal(b, before):
+		case kind == kindEnd && seq == r.last && bytes.Equal(b, digest):
 			if _, err := r.r.ReadByte(); !errors.Is(err, io.EOF) {
-				return r.damaged("something follows its end")
+				return r.damaged("there is data after the end frame")
 			}
 			return nil
 		case kind == kindEnd:
-			err = r.damaged("its end does not match what is before it")
+			err = r.damaged("the end frame does not match the content")
 		default:
-			err = r.damaged(fmt.Sprintf("a frame of kind %q stands after record %d", kind, r.last))
+			err = r.damaged(fmt.Sprintf("unexpected frame of kind %q after record %d", kind, r.last))
 		}
 		if err != nil {
 			return err
@@ -205,29 +202,30 @@ func (r *reader) damaged(what string) error {
 	return &journal.Error{Code: journal.ErrCorrupt, Msg: fmt.Sprintf("%s is damaged: %s. Use another copy", r.name, what)}
 }
 
-func (r *reader) frame() (kind byte, seq uint64, b []byte, err error) {
-	cut := func() (byte, uint64, []byte, error) {
-		return 0, 0, nil, r.damaged(fmt.Sprintf("it ends after record %d, in the middle", r.last))
+func (r *reader) readFrame() (kind byte, seq uint64, b []byte, err error) {
+	truncated := func() (byte, uint64, []byte, error) {
+		return 0, 0, nil, r.damaged(fmt.Sprintf("it is truncated after record %d", r.last))
 	}
-	h := make([]byte, frameHeadBytes)
+	h := make([]byte, frameHeaderSize)
 	if _, err := io.ReadFull(r.r, h); err != nil {
-		return cut()
+		return truncated()
 	}
-	kind, seq = h[0], binary.BigEndian.Uint64(h[1:])
-	// A length that is damaged must not take memory that the file does not have.
+	kind = h[0]
+	seq = binary.BigEndian.Uint64(h[1:])
+	// The buffer grows as data arrives, so that a corrupt length cannot cause a huge allocation.
 	var body bytes.Buffer
 	if n := int64(binary.BigEndian.Uint32(h[9:])); n > 0 {
 		if _, err := io.CopyN(&body, r.r, n); err != nil {
-			return cut()
+			return truncated()
 		}
 	}
 	b = body.Bytes()
 	check := make([]byte, 4)
 	if _, err := io.ReadFull(r.r, check); err != nil {
-		return cut()
+		return truncated()
 	}
 	if binary.BigEndian.Uint32(check) != frameChecksum(h, b) {
-		return 0, 0, nil, r.damaged(fmt.Sprintf("what follows record %d does not match its checksum", r.last))
+		return 0, 0, nil, r.damaged(fmt.Sprintf("the frame after record %d does not match its checksum", r.last))
 	}
 	r.sum.Write(h)
 	r.sum.Write(b)
@@ -235,54 +233,54 @@ func (r *reader) frame() (kind byte, seq uint64, b []byte, err error) {
 	return kind, seq, b, nil
 }
 
-// importGroup is how many records are stored at once.
-const importGroup = 500
+// importBatchSize is the number of records in each Append.
+const importBatchSize = 500
 
-// Import puts a copy into an empty journal, after it has read it once to the end. The
-// callback, if there is one, is told of every record. It returns the newest sequence number.
-func Import(ctx context.Context, from *File, to journal.Journal, each func(seq uint64)) (last uint64, err error) {
-	nothing := func(uint64, []byte) error { return nil }
-	if err := from.Load(ctx, nothing, nothing); err != nil {
+// Import verifies an export, copies it into an empty journal, and returns its last sequence number. If progress is
+// not nil, it is called for each record.
+func Import(ctx context.Context, from *File, to journal.Journal, progress func(seq uint64)) (last uint64, err error) {
+	discard := func(uint64, []byte) error { return nil }
+	if err := from.Load(ctx, discard, discard); err != nil {
 		return 0, err
 	}
-	used := func(seq uint64, _ []byte) error {
-		return &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("the journal to import into holds something already (record %d): import only into an empty one", seq)}
+	notEmpty := func(seq uint64, _ []byte) error {
+		return &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("the destination journal is not empty (record %d): import only into an empty one", seq)}
 	}
-	if err := to.Load(ctx, used, used); err != nil {
+	if err := to.Load(ctx, notEmpty, notEmpty); err != nil {
 		return 0, err
 	}
-	half, others := to.(journal.Whole)
-	if others {
-		if err := half.Whole(ctx, false); err != nil {
+	marker, shared := to.(journal.ImportMarker)
+	if shared {
+		if err := marker.SetImportComplete(ctx, false); err != nil {
 			return 0, err
 		}
 	}
-	var group [][]byte
+	var batch [][]byte
 	flush := func() error {
-		if len(group) == 0 {
+		if len(batch) == 0 {
 			return nil
 		}
-		got, err := to.Append(ctx, group)
+		got, err := to.Append(ctx, batch)
 		if err == nil && got != last {
-			err = &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("the journal to import into gave record %d the number %d", last, got)}
+			err = &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("the destination journal gave record %d the number %d", last, got)}
 		}
-		group = group[:0]
+		batch = batch[:0]
 		return err
 	}
 	err = from.Load(ctx, func(seq uint64, state []byte) error {
 		last = seq
 		r, ok := to.(journal.Restorer)
 		if !ok {
-			return fmt.Errorf("the journal to import into cannot take a snapshot as its beginning")
+			return fmt.Errorf("the destination journal cannot restore a snapshot")
 		}
 		return r.Restore(ctx, seq, state)
 	}, func(seq uint64, rec []byte) error {
 		last = seq
-		group = append(group, rec)
-		if each != nil {
-			each(seq)
+		batch = append(batch, rec)
+		if progress != nil {
+			progress(seq)
 		}
-		if len(group) >= importGroup {
+		if len(batch) >= importBatchSize {
 			return flush()
 		}
 		return nil
@@ -290,8 +288,8 @@ func Import(ctx context.Context, from *File, to journal.Journal, each func(seq u
 	if err == nil {
 		err = flush()
 	}
-	if err == nil && others {
-		err = half.Whole(ctx, true)
+	if err == nil && shared {
+		err = marker.SetImportComplete(ctx, true)
 	}
 	return last, err
 }

@@ -34,7 +34,7 @@ func code(err error) journal.Code {
 	return ""
 }
 
-// fill writes records, and a snapshot in their midst if asked for.
+// fill appends records, and optionally takes a snapshot halfway.
 func fill(t testing.TB, j journal.Journal, records int, snapshot bool) {
 	t.Helper()
 	for n := range records {
@@ -67,8 +67,8 @@ func importFrom(t testing.TB, path string, to journal.Journal) error {
 	return err
 }
 
-// From bolt to Redis and back nothing is lost: every copy is the same, byte for byte.
-func TestThereAndBack(t *testing.T) {
+// Migrating from bolt to Redis and back gives byte-identical exports.
+func TestRoundTrip(t *testing.T) {
 	s := redistest.Start(t)
 	for _, x := range []struct {
 		name     string
@@ -90,7 +90,7 @@ func TestThereAndBack(t *testing.T) {
 			must(t, importFrom(t, path, middle))
 			path, got := export(t, middle)
 			if !bytes.Equal(got, want) {
-				t.Fatalf("through Redis the copy is another: %d bytes, want %d", len(got), len(want))
+				t.Fatalf("through Redis the export differs: %d bytes, want %d", len(got), len(want))
 			}
 			if x.records > 0 {
 				if err := importFrom(t, path, middle); code(err) != journal.ErrSequence {
@@ -103,7 +103,7 @@ func TestThereAndBack(t *testing.T) {
 			defer last.Close()
 			must(t, importFrom(t, path, last))
 			if _, got := export(t, last); !bytes.Equal(got, want) {
-				t.Fatal("back in bolt the copy is another")
+				t.Fatal("back in bolt the export differs")
 			}
 			seq, err := last.Append(ctx, [][]byte{[]byte("next")})
 			must(t, err)
@@ -114,7 +114,7 @@ func TestThereAndBack(t *testing.T) {
 	}
 }
 
-// Whatever byte changes, and wherever the file ends, it is noticed, and nothing is stored.
+// Any changed byte or truncation is detected before anything is stored.
 func TestDamage(t *testing.T) {
 	j := memory.New()
 	fill(t, j, 5, false)
@@ -158,11 +158,11 @@ func TestReadOnly(t *testing.T) {
 		}
 	}
 	if !portable.Is(path) || portable.Is(path+".no") {
-		t.Fatal("a copy is not known as one, or what is none is")
+		t.Fatal("want only the export to be recognized")
 	}
 }
 
-// FuzzRead: whatever a file holds, reading ends without a panic.
+// FuzzRead checks that no input causes a panic.
 func FuzzRead(f *testing.F) {
 	j := memory.New()
 	fill(f, j, 5, false)
@@ -172,6 +172,6 @@ func FuzzRead(f *testing.F) {
 	f.Add([]byte("gpupool-journal 1\n"))
 	nothing := func(uint64, []byte) error { return nil }
 	f.Fuzz(func(_ *testing.T, b []byte) {
-		_ = portable.Read(ctx, "fuzzed", bytes.NewReader(b), nothing, nothing) // an error is an answer
+		_ = portable.Read(ctx, "fuzzed", bytes.NewReader(b), nothing, nothing)
 	})
 }

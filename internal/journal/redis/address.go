@@ -17,17 +17,17 @@ import (
 	"github.com/gpupool/gpupool/internal/journal"
 )
 
-// address is a URL that was understood.
+// address is a parsed journal URL.
 type address struct {
-	client  *redis.UniversalOptions
-	journal string
-	shown   string
+	client   *redis.UniversalOptions
+	journal  string
+	redacted string
 }
 
 func parse(o Options) (address, error) {
 	a, err := parseAddress(o)
 	if err != nil {
-		return address{}, &journal.Error{Code: journal.ErrFailed, Msg: "the address of the journal is not usable: " + err.Error() +
+		return address{}, &journal.Error{Code: journal.ErrFailed, Msg: "invalid journal URL: " + err.Error() +
 			"; expected something like redis://127.0.0.1:6379/0, rediss://gpupool@redis.example.org:6379, redis+sentinel://10.0.0.1:26379,10.0.0.2:26379/primary or redis+cluster://10.0.0.1:6379"}
 	}
 	return a, nil
@@ -36,7 +36,7 @@ func parse(o Options) (address, error) {
 func parseAddress(o Options) (a address, err error) {
 	u, err := url.Parse(o.URL)
 	if err != nil {
-		return a, errors.New("it is no URL") // the cause would show a password
+		return a, errors.New("it cannot be parsed") // The parser's error would include the password.
 	}
 	kind, _ := strings.CutPrefix(u.Scheme, "rediss")
 	secure := kind != u.Scheme
@@ -49,39 +49,39 @@ func parseAddress(o Options) (a address, err error) {
 	}
 	c.Password, _ = u.User.Password()
 	q := u.Query()
-	for name := range q { // order: any unknown one is refused
+	for name := range q { // order: any unknown parameter is an error
 		switch name {
 		case "name", "db", "ca", "cert", "key", "sentinel_user":
 		default:
-			return a, fmt.Errorf("%q after its ? is not known", name)
+			return a, fmt.Errorf("unknown parameter %q", name)
 		}
 	}
-	if err := locate(c, u, kind); err != nil {
+	if err := setTopology(c, u, kind); err != nil {
 		return a, err
 	}
-	a = address{client: c, journal: cmp.Or(q.Get("name"), "gpupool"), shown: Shown(o.URL)}
+	a = address{client: c, journal: cmp.Or(q.Get("name"), "gpupool"), redacted: Shown(o.URL)}
 	if strings.ContainsAny(a.journal, "{}\n ") {
 		return a, fmt.Errorf("the name %q of the journal has a space or a brace", a.journal)
 	}
 	if !secure && (q.Has("ca") || q.Has("cert") || q.Has("key")) {
-		return a, errors.New("it names certificates, but would connect without TLS: begin it with rediss")
+		return a, errors.New("certificates require TLS: use the scheme rediss")
 	}
 	if secure {
-		if c.TLSConfig, err = tlsOf(q); err != nil {
+		if c.TLSConfig, err = tlsConfig(q); err != nil {
 			return a, err
 		}
 	}
 	return a, readPasswords(c, o)
 }
 
-// locate sets the hosts, the topology and the database. kind is what follows redis or rediss in the scheme.
-func locate(c *redis.UniversalOptions, u *url.URL, kind string) (err error) {
+// setTopology sets the hosts, the topology and the database. kind is the scheme's suffix, such as "+cluster".
+func setTopology(c *redis.UniversalOptions, u *url.URL, kind string) (err error) {
 	q := u.Query()
 	path := strings.Trim(u.Path, "/")
 	c.Addrs = strings.Split(u.Host, ",")
 	for i, h := range c.Addrs {
 		if h == "" && u.Scheme != "unix" {
-			return errors.New("it names no host")
+			return errors.New("the host is missing")
 		}
 		if !strings.Contains(h[strings.LastIndexByte(h, ']')+1:], ":") && u.Scheme != "unix" {
 			c.Addrs[i] += map[bool]string{true: ":26379", false: ":6379"}[kind == "+sentinel"]
@@ -96,24 +96,25 @@ func locate(c *redis.UniversalOptions, u *url.URL, kind string) (err error) {
 			db = path
 		}
 		if len(c.Addrs) > 1 {
-			return errors.New("it names several hosts, which only redis+sentinel:// and redis+cluster:// do")
+			return errors.New("several hosts require redis+sentinel:// or redis+cluster://")
 		}
 	case kind == "+sentinel":
-		if c.MasterName = path; path == "" {
-			return errors.New("it does not name the primary after the hosts")
+		c.MasterName = path
+		if path == "" {
+			return errors.New("the primary's name is missing after the hosts")
 		}
 		c.SentinelUsername = q.Get("sentinel_user")
 	case kind == "+cluster":
 		c.IsClusterMode = true
 		if path != "" || db != "" {
-			return errors.New("a Cluster has no databases to choose from")
+			return errors.New("a Redis Cluster does not support selecting a database")
 		}
 	default:
-		return fmt.Errorf("scheme %s is not known", u.Scheme)
+		return fmt.Errorf("unknown scheme %q", u.Scheme)
 	}
 	if db != "" {
 		if c.DB, err = strconv.Atoi(db); err != nil || c.DB < 0 {
-			return fmt.Errorf("database %q is no number", db)
+			return fmt.Errorf("database %q is not a number", db)
 		}
 	}
 	return nil
@@ -133,14 +134,14 @@ func readPasswords(c *redis.UniversalOptions, o Options) error {
 		}
 		*f.into = strings.TrimSpace(string(b))
 	}
-	if c.Username != "" && c.Password == "" { // it would be someone else there
-		return errors.New("it names a user, and there is no password: give its file")
+	if c.Username != "" && c.Password == "" { // The client would silently connect as the default user.
+		return errors.New("it has a user but no password: set journal.password_file")
 	}
 	return nil
 }
 
-// tlsOf is how to speak TLS: the system's roots, or those of ca alone.
-func tlsOf(q url.Values) (*tls.Config, error) {
+// tlsConfig builds the TLS configuration. The ca parameter replaces the system's root certificates.
+func tlsConfig(q url.Values) (*tls.Config, error) {
 	t := &tls.Config{MinVersion: tls.VersionTLS12}
 	if ca := q.Get("ca"); ca != "" {
 		pem, err := os.ReadFile(ca)
@@ -154,7 +155,7 @@ func tlsOf(q url.Values) (*tls.Config, error) {
 	}
 	cert, key := q.Get("cert"), q.Get("key")
 	if (cert == "") != (key == "") {
-		return nil, errors.New("cert and key go together")
+		return nil, errors.New("cert and key must be set together")
 	}
 	if cert != "" {
 		pair, err := tls.LoadX509KeyPair(cert, key)
@@ -166,15 +167,15 @@ func tlsOf(q url.Values) (*tls.Config, error) {
 	return t, nil
 }
 
-// Shown is an address without what is secret in it.
+// Shown returns the URL without credentials, for messages.
 func Shown(address string) string {
 	u, err := url.Parse(address)
 	if err != nil {
 		return "(not a URL)"
 	}
-	shown := u.Scheme + "://" + u.Host + u.Path
+	redacted := u.Scheme + "://" + u.Host + u.Path
 	if name := u.Query().Get("name"); name != "" {
-		shown += "?name=" + name
+		redacted += "?name=" + name
 	}
-	return shown
+	return redacted
 }

@@ -22,20 +22,20 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// wire stands between a journal and its store, and cuts connections when asked to.
-type wire struct {
+// proxy is a TCP proxy in front of Redis that can drop connections.
+type proxy struct {
 	addr string
 	mu   sync.Mutex
-	cut  func(request bool, b []byte) bool // true: this data is not passed on, and the connection is cut
+	cut  func(request bool, b []byte) bool // returns true to discard the data and close the connection
 }
 
-func newWire(t *testing.T, to string) *wire {
+func newProxy(t *testing.T, to string) *proxy {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { l.Close() }) //nolint:errcheck // the end
-	w := &wire{addr: l.Addr().String()}
+	t.Cleanup(func() { _ = l.Close() })
+	w := &proxy{addr: l.Addr().String()}
 	go func() {
 		for {
 			c, err := l.Accept()
@@ -44,7 +44,7 @@ func newWire(t *testing.T, to string) *wire {
 			}
 			s, err := net.Dial("unix", to)
 			if err != nil {
-				c.Close() //nolint:errcheck // no store, no connection
+				_ = c.Close()
 				continue
 			}
 			go w.pass(s, c, true)
@@ -54,7 +54,7 @@ func newWire(t *testing.T, to string) *wire {
 	return w
 }
 
-func (w *wire) pass(to, from net.Conn, request bool) {
+func (w *proxy) pass(to, from net.Conn, request bool) {
 	defer to.Close()
 	defer from.Close()
 	b := make([]byte, 1<<20)
@@ -75,7 +75,7 @@ func (w *wire) pass(to, from net.Conn, request bool) {
 	}
 }
 
-func (w *wire) set(cut func(request bool, b []byte) bool) {
+func (w *proxy) set(cut func(request bool, b []byte) bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.cut = cut
@@ -94,15 +94,15 @@ func recordsOf(t testing.TB, j journal.Journal) (out []string) {
 	return out
 }
 
-// An append whose reply is lost is neither lost nor doubled.
+// An append whose reply is lost is stored exactly once.
 func TestLostReply(t *testing.T) {
 	s := redistest.Start(t)
-	w := newWire(t, s.Sock)
+	w := newProxy(t, s.Sock)
 	j := lead(t, redis.Options{URL: "redis://" + w.addr})
 	for n := range 20 {
 		cuts := 0
 		w.set(func(request bool, b []byte) bool {
-			if !request && strings.Contains(string(b), "ok") && cuts < 2 { // the script ran, and nobody hears of it
+			if !request && strings.Contains(string(b), "ok") && cuts < 2 { // The script ran; drop its reply.
 				cuts++
 				return true
 			}
@@ -112,7 +112,7 @@ func TestLostReply(t *testing.T) {
 			t.Fatalf("append %d: %d, %v", n, last, err)
 		}
 		if cuts == 0 {
-			t.Fatal("no reply was cut: the test does not test")
+			t.Fatal("no reply was cut: the fault was not injected")
 		}
 	}
 	w.set(nil)
@@ -122,10 +122,10 @@ func TestLostReply(t *testing.T) {
 	}
 }
 
-// However connections break, what was answered is there once, in order.
+// Acknowledged records are stored once and in order, however connections break.
 func TestBrokenConnections(t *testing.T) {
 	s := redistest.Start(t, "appendfsync", "everysec")
-	w := newWire(t, s.Sock)
+	w := newProxy(t, s.Sock)
 	rng := rand.New(rand.NewPCG(7, 7))
 	w.set(func(bool, []byte) bool { return rng.IntN(12) == 0 })
 	o := redis.Options{URL: "redis://" + w.addr, Lease: time.Second}
@@ -133,15 +133,15 @@ func TestBrokenConnections(t *testing.T) {
 	for j == nil {
 		j, _ = redis.Open(ctx, o)
 	}
-	t.Cleanup(func() { j.Close() }) //nolint:errcheck // the end
+	t.Cleanup(func() { _ = j.Close() })
 	var want []string
-	leads(t, j)
+	becomeLeader(t, j)
 	for n := range 150 {
 		rec := strconv.Itoa(n)
 		_, err := j.Append(ctx, [][]byte{[]byte(rec)})
-		if code(err) == journal.ErrDeposed { // not known: whoever leads next finds out
-			leads(t, j)
-			if got := recordsVia(t, s, o); len(got) > len(want) {
+		if code(err) == journal.ErrDeposed { // The outcome is unknown, so read the log.
+			becomeLeader(t, j)
+			if got := recordsDirect(t, s, o); len(got) > len(want) {
 				want = append(want, rec)
 			}
 			continue
@@ -151,27 +151,27 @@ func TestBrokenConnections(t *testing.T) {
 		}
 		want = append(want, rec)
 	}
-	if got := recordsVia(t, s, o); !slices.Equal(got, want) {
+	if got := recordsDirect(t, s, o); !slices.Equal(got, want) {
 		t.Fatalf("the journal holds %q, want %q", got, want)
 	}
 }
 
-// recordsVia reads past the wire.
-func recordsVia(t *testing.T, s *redistest.Server, o redis.Options) []string {
+// recordsDirect reads all records, bypassing the proxy.
+func recordsDirect(t *testing.T, s *redistest.Server, o redis.Options) []string {
 	o.URL = s.URL()
 	j := open(t, o)
 	defer j.Close()
 	return recordsOf(t, j)
 }
 
-// A leader that is cut off stops within its lease, and another leads.
-func TestCutOff(t *testing.T) {
+// A partitioned leader steps down when its lease expires, and another takes over.
+func TestPartitionedLeader(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
-	w := newWire(t, s.Sock)
+	w := newProxy(t, s.Sock)
 	o := redis.Options{URL: "redis://" + w.addr, Lease: 3 * time.Second}
 	a := open(t, o)
-	lost := leads(t, a)
+	lost := becomeLeader(t, a)
 	if _, err := a.Append(ctx, [][]byte{[]byte("one")}); err != nil {
 		t.Fatal(err)
 	}
@@ -194,11 +194,11 @@ func TestCutOff(t *testing.T) {
 	}
 }
 
-// A store that stands still holds up appends, and the lease with them.
+// An append waits for a paused Redis.
 func TestPausedStore(t *testing.T) {
 	s := redistest.Start(t)
 	j := open(t, redis.Options{URL: s.URL(), Lease: 10 * time.Second})
-	leads(t, j)
+	becomeLeader(t, j)
 	s.Signal(syscall.SIGSTOP)
 	done := make(chan error, 1)
 	go func() {
@@ -207,7 +207,7 @@ func TestPausedStore(t *testing.T) {
 	}()
 	select {
 	case err := <-done:
-		t.Fatalf("an append was answered (%v) by a store that stands still", err)
+		t.Fatalf("an append was answered (%v) by a store that is paused", err)
 	case <-time.After(300 * time.Millisecond):
 	}
 	s.Signal(syscall.SIGCONT)
@@ -219,7 +219,7 @@ func TestPausedStore(t *testing.T) {
 	}
 }
 
-// A store without memory refuses, stores nothing, and works again when there is room.
+// At maxmemory an append fails cleanly, and succeeds once the limit is raised.
 func TestFull(t *testing.T) {
 	s := redistest.Start(t)
 	o := redis.Options{URL: s.URL()}
@@ -229,14 +229,14 @@ func TestFull(t *testing.T) {
 		t.Fatalf("got %v, want %s", err, journal.ErrFull)
 	}
 	s.Do("CONFIG", "SET", "maxmemory", "0")
-	leads(t, j)
+	becomeLeader(t, j)
 	if last, err := j.Append(ctx, [][]byte{[]byte("one")}); err != nil || last != 1 {
 		t.Fatalf("%d, %v", last, err)
 	}
 }
 
-// A snapshot for which there is no room leaves none of itself, and appends go on.
-func TestNoRoomForSnapshot(t *testing.T) {
+// A snapshot that exceeds maxmemory leaves no chunks behind, and appends continue.
+func TestSnapshotOutOfMemory(t *testing.T) {
 	s := redistest.Start(t)
 	j := lead(t, redis.Options{URL: s.URL()})
 	must := func(_ uint64, err error) {
@@ -263,8 +263,8 @@ func TestNoRoomForSnapshot(t *testing.T) {
 	}
 }
 
-// put writes records and returns a copy of the store's data as it was then.
-func put(t *testing.T, s *redistest.Server, j journal.Journal, records ...string) (backup string) {
+// appendAndBackUp appends records, and returns a backup of the Redis data.
+func appendAndBackUp(t *testing.T, s *redistest.Server, j journal.Journal, records ...string) (backup string) {
 	t.Helper()
 	for _, r := range records {
 		if _, err := j.Append(ctx, [][]byte{[]byte(r)}); err != nil {
@@ -290,21 +290,21 @@ func restore(t *testing.T, s *redistest.Server, backup string) {
 	s.Up()
 }
 
-// A server that still has what the store lost puts it back; one that only knows that it
-// was there does not lead.
-func TestOlderData(t *testing.T) {
+// After a rollback, a server restores the lost records from its cache. With only the watermark, it refuses to
+// become leader.
+func TestRollback(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
 	s := redistest.Start(t)
 	seen := filepath.Join(t.TempDir(), "seen")
 	o := redis.Options{URL: s.URL(), Lease: 3 * time.Second, Seen: seen}
 	j := lead(t, o)
-	older := put(t, s, j, "one", "two")
-	leads(t, j)
-	put(t, s, j, "three", "four")
+	older := appendAndBackUp(t, s, j, "one", "two")
+	becomeLeader(t, j)
+	appendAndBackUp(t, s, j, "three", "four")
 
 	restore(t, s, older)
-	leads(t, j)
+	becomeLeader(t, j)
 	if got := recordsOf(t, j); !slices.Equal(got, []string{"one", "two", "three", "four"}) {
 		t.Fatalf("after an older backup the journal holds %q", got)
 	}
@@ -317,7 +317,7 @@ func TestOlderData(t *testing.T) {
 	if code(err) != journal.ErrBehind || !strings.Contains(err.Error(), seen) {
 		t.Fatalf("got %v, want %s and the file to remove", err, journal.ErrBehind)
 	}
-	fresh.Close() //nolint:errcheck // refused
+	_ = fresh.Close()
 	if err := os.Remove(seen); err != nil {
 		t.Fatal(err)
 	}
@@ -327,19 +327,18 @@ func TestOlderData(t *testing.T) {
 	}
 }
 
-// A server that missed that the others went another way, from older data, follows them
-// if nothing that it knew as acknowledged is gone, and says so if it is.
-func TestAnotherWay(t *testing.T) {
+// A server refuses to become leader of a log that diverged before its watermark.
+func TestDivergedLog(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
 	s := redistest.Start(t)
 	o := redis.Options{URL: s.URL(), Lease: 3 * time.Second}
 	a := lead(t, o)
-	older := put(t, s, a, "one")
-	leads(t, a)
-	put(t, s, a, "two")
+	older := appendAndBackUp(t, s, a, "one")
+	becomeLeader(t, a)
+	appendAndBackUp(t, s, a, "two")
 	restore(t, s, older)
-	b := lead(t, o) // knows nothing of two
+	b := lead(t, o) // b has never seen "two".
 	if _, err := b.Append(ctx, [][]byte{[]byte("another")}); err != nil {
 		t.Fatal(err)
 	}
@@ -351,21 +350,21 @@ func TestAnotherWay(t *testing.T) {
 	}
 }
 
-// What is asked of replicas is waited for: without them nothing counts, and nobody leads.
+// Without MinReplicas replicas, no write is acknowledged and no server becomes leader.
 func TestReplicas(t *testing.T) {
 	hosttest.Long(t)
 	t.Parallel()
 	s := redistest.Start(t)
 	o := redis.Options{URL: s.URL(), MinReplicas: 1, Lease: 2 * time.Second}
 	j := open(t, o)
-	bound, cancel := context.WithTimeout(ctx, time.Second)
+	callCtx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	if _, err := j.Lead(bound, "http://alone"); !errors.Is(err, context.DeadlineExceeded) {
+	if _, err := j.Lead(callCtx, "http://alone"); !errors.Is(err, context.DeadlineExceeded) {
 		t.Fatalf("without a replica Lead got %v, want it to wait", err)
 	}
 	r := redistest.Start(t, "replicaof", fmt.Sprintf("127.0.0.1 %d", s.Port))
-	linked(r)
-	leads(t, j)
+	waitForReplica(r)
+	becomeLeader(t, j)
 	if _, err := j.Append(ctx, [][]byte{[]byte("copied")}); err != nil {
 		t.Fatal(err)
 	}
@@ -374,8 +373,8 @@ func TestReplicas(t *testing.T) {
 		t.Fatalf("without its replica an append got %v, want %s", err, journal.ErrFailed)
 	}
 	r.Signal(syscall.SIGCONT)
-	linked(r)
-	leads(t, j)
+	waitForReplica(r)
+	becomeLeader(t, j)
 	if got := recordsOf(t, open(t, redis.Options{URL: r.URL()})); !slices.Equal(got, []string{"copied", "here alone"}) {
 		t.Fatalf("the replica holds %q", got)
 	}
@@ -385,42 +384,41 @@ func TestReplicas(t *testing.T) {
 	}
 }
 
-// A lost reply does not make a record count before the replicas have it.
+// A retry after a lost reply must still wait for the replicas.
 func TestReplicasAfterLostReply(t *testing.T) {
 	s := redistest.Start(t)
 	r := redistest.Start(t, "replicaof", fmt.Sprintf("127.0.0.1 %d", s.Port))
-	linked(r)
-	w := newWire(t, s.Sock)
+	waitForReplica(r)
+	w := newProxy(t, s.Sock)
 	j := lead(t, redis.Options{URL: "redis://" + w.addr, MinReplicas: 1, Lease: time.Second})
 	r.Signal(syscall.SIGSTOP)
 	cuts := 0
 	w.set(func(request bool, b []byte) bool {
-		if !request && strings.Contains(string(b), "ok\r\n$1\r\n1") && cuts < 1 { // ok 1: it is stored, and the next try comes by another connection
+		if !request && strings.Contains(string(b), "ok\r\n$1\r\n1") && cuts < 1 { // The record is stored; the retry uses a new connection.
 			cuts++
 			return true
 		}
 		return false
 	})
 	if last, err := j.Append(ctx, [][]byte{[]byte("here alone")}); err == nil {
-		t.Fatalf("record %d counts, and the replica stands still", last)
+		t.Fatalf("record %d counts, and the replica is paused", last)
 	}
 	if cuts == 0 {
-		t.Fatal("no reply was cut: the test does not test")
+		t.Fatal("no reply was cut: the fault was not injected")
 	}
 	r.Signal(syscall.SIGCONT)
-	linked(r)
+	waitForReplica(r)
 	w.set(nil)
-	leads(t, j) // whoever leads next lets it count, once the replica has it
+	becomeLeader(t, j) // The new term waits for the record to be replicated.
 	if got := recordsOf(t, open(t, redis.Options{URL: r.URL()})); !slices.Equal(got, []string{"here alone"}) {
 		t.Fatalf("the replica holds %q", got)
 	}
 }
 
-// Parts of a snapshot that come late, when it counts already, change nothing: a network
-// that was cut delivers what was sent long ago.
-func TestLateParts(t *testing.T) {
+// A chunk that is delivered after its snapshot was committed must not give that snapshot a TTL.
+func TestDelayedChunk(t *testing.T) {
 	s := redistest.Start(t)
-	w := newWire(t, s.Sock)
+	w := newProxy(t, s.Sock)
 	j := lead(t, redis.Options{URL: "redis://" + w.addr})
 	var late []byte
 	w.set(func(request bool, b []byte) bool {
@@ -437,7 +435,7 @@ func TestLateParts(t *testing.T) {
 		t.Fatal(err)
 	}
 	if late == nil {
-		t.Fatal("nothing was late: the test does not test")
+		t.Fatal("nothing was late: the fault was not injected")
 	}
 	c, err := net.Dial("unix", s.Sock)
 	if err != nil {
@@ -503,7 +501,7 @@ func TestRisks(t *testing.T) {
 	}{
 		{nil, 0, ""},
 		{[]string{"appendonly", "no"}, 0, "keeps nothing on disk"},
-		{[]string{"appendonly", "no", "save", "60 1"}, 0, "now and then"},
+		{[]string{"appendonly", "no", "save", "60 1"}, 0, "periodically"},
 		{[]string{"appendfsync", "everysec"}, 0, "everysec"},
 		{[]string{"appendfsync", "no"}, 0, "appendfsync no"},
 		{[]string{"maxmemory-policy", "allkeys-lru", "maxmemory", "100mb"}, 0, "evict the journal"},
@@ -532,86 +530,86 @@ func TestRisks(t *testing.T) {
 	}
 }
 
-// A follower of a store that lost something waits for whoever still has it.
-func TestFollowPutBack(t *testing.T) {
+// After a rollback, a follower waits for the leader to restore the lost records.
+func TestFollowRestoredLog(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
 	o := redis.Options{URL: s.URL(), Lease: 3 * time.Second}
 	a := lead(t, o)
-	older := put(t, s, a, "one")
-	leads(t, a)
-	put(t, s, a, "two", "three")
-	leads(t, a)
+	older := appendAndBackUp(t, s, a, "one")
+	becomeLeader(t, a)
+	appendAndBackUp(t, s, a, "two", "three")
+	becomeLeader(t, a)
 
 	f := open(t, o)
 	_ = recordsOf(t, f)
-	bound, cancel := context.WithCancel(ctx)
+	callCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	heard, ended := make(chan string, 100), make(chan error, 1)
+	received, ended := make(chan string, 100), make(chan error, 1)
 	go func() {
-		ended <- f.Follow(bound, 3, func(uint64, []byte) error { return errors.New("it began again") }, func(_ uint64, b []byte) error {
-			heard <- string(b)
+		ended <- f.Follow(callCtx, 3, func(uint64, []byte) error { return errors.New("it began again") }, func(_ uint64, b []byte) error {
+			received <- string(b)
 			return nil
 		})
 	}()
 	if _, err := a.Append(ctx, [][]byte{[]byte("four")}); err != nil {
 		t.Fatal(err)
 	}
-	if got := <-heard; got != "four" {
-		t.Fatalf("heard %q", got)
+	if got := <-received; got != "four" {
+		t.Fatalf("received %q", got)
 	}
-	if _, err := a.Append(ctx, [][]byte{[]byte("five")}); err != nil { // so that it knows that four is acknowledged
+	if _, err := a.Append(ctx, [][]byte{[]byte("five")}); err != nil { // This publishes that "four" is acknowledged.
 		t.Fatal(err)
 	}
-	if got := <-heard; got != "five" {
-		t.Fatalf("heard %q", got)
+	if got := <-received; got != "five" {
+		t.Fatalf("received %q", got)
 	}
 	restore(t, s, older)
-	s.Do("SET", "gpupool:{gpupool}:lease", "another 9 http://another", "PX", "1500") // who seems to lead, and has not noticed
+	s.Do("SET", "gpupool:{gpupool}:lease", "another 9 http://another", "PX", "1500") // a leader that has not noticed the rollback
 	select {
 	case err := <-ended:
 		t.Fatalf("the follower ended: %v", err)
 	case <-time.After(1500 * time.Millisecond):
 	}
-	leads(t, a)
+	becomeLeader(t, a)
 	if _, err := a.Append(ctx, [][]byte{[]byte("six")}); err != nil {
 		t.Fatal(err)
 	}
 	select {
-	case got := <-heard:
+	case got := <-received:
 		if got != "six" {
-			t.Fatalf("heard %q", got)
+			t.Fatalf("received %q", got)
 		}
 	case err := <-ended:
 		t.Fatalf("the follower ended: %v", err)
 	case <-time.After(2 * time.Minute):
-		t.Fatal("heard nothing")
+		t.Fatal("received nothing")
 	}
 }
 
-// A follower whose store went another way begins again.
-func TestFollowAnotherWay(t *testing.T) {
+// A follower reloads when the log diverges.
+func TestFollowDivergedLog(t *testing.T) {
 	t.Parallel()
 	s := redistest.Start(t)
 	o := redis.Options{URL: s.URL(), Lease: 3 * time.Second}
 	a := lead(t, o)
-	older := put(t, s, a, "one")
-	leads(t, a)
-	put(t, s, a, "two")
+	older := appendAndBackUp(t, s, a, "one")
+	becomeLeader(t, a)
+	appendAndBackUp(t, s, a, "two")
 
 	f := open(t, o)
 	_ = recordsOf(t, f)
-	bound, cancel := context.WithCancel(ctx)
+	callCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	heard := make(chan string, 100)
-	go f.Follow(bound, 2, func(seq uint64, _ []byte) error { //nolint:errcheck // cancelled
-		heard <- fmt.Sprint("reset ", seq)
+	received := make(chan string, 100)
+	go f.Follow(callCtx, 2, func(seq uint64, _ []byte) error { //nolint:errcheck // cancelled
+		received <- fmt.Sprint("reset ", seq)
 		return nil
 	}, func(_ uint64, b []byte) error {
-		heard <- string(b)
+		received <- string(b)
 		return nil
 	})
-	a.Close() //nolint:errcheck // its store ended under it
+	_ = a.Close()
 	restore(t, s, older)
 	b := lead(t, o)
 	if _, err := b.Append(ctx, [][]byte{[]byte("another"), []byte("more")}); err != nil {
@@ -620,13 +618,13 @@ func TestFollowAnotherWay(t *testing.T) {
 	var all []string
 	for want := []string{"reset 0", "one", "another", "more"}; !slices.Equal(all, want); {
 		select {
-		case got := <-heard:
-			if got == "reset 0" { // it may begin anew for the older data, and again for who leads now
+		case got := <-received:
+			if got == "reset 0" { // It may reload twice: for the rollback, and for the new leader.
 				all = nil
 			}
 			all = append(all, got)
 		case <-time.After(2 * time.Minute):
-			t.Fatalf("heard %q, want %q", all, want)
+			t.Fatalf("received %q, want %q", all, want)
 		}
 	}
 }

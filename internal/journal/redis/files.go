@@ -10,13 +10,12 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// Files are what the leader keeps beside the journal, for the next leader. Each is a string under
-// file:NAME, and the hash files has 1 for it, or nothing as a tombstone. The scripts need no command beyond those of the first
-// release's ACL.
+// Each file of journal.Files is a string at the key file:NAME. The hash "files" indexes them, with "1" for a file
+// and "" for a tombstone. The scripts must work with the ACL that the first release documented.
 
-// putFile stores a file. One that expires is not listed. KEYS meta, files, file. ARGV holder, name,
-// bytes, ttl in ms or 0. Answers: ok; deposed HOLDER.
-var putFile = redis.NewScript(`
+// putFileScript stores a file. One that expires is not listed. KEYS meta, files, file. ARGV holder, name,
+// bytes, ttl in ms or 0. Returns: ok; deposed HOLDER.
+var putFileScript = redis.NewScript(`
 local holder = redis.call('HGET', KEYS[1], 'holder')
 if holder ~= ARGV[1] then return {'deposed', holder or 'nobody'} end
 if ARGV[4] ~= '0' then
@@ -28,9 +27,9 @@ end
 return {'ok'}
 `)
 
-// removeFile removes a file, and leaves a tombstone if asked to or if HDEL is not allowed. KEYS meta,
-// files, file. ARGV holder, name, tombstone (1 or 0). Answers: ok; deposed HOLDER.
-var removeFile = redis.NewScript(`
+// removeFileScript removes a file, and leaves a tombstone if asked to or if HDEL is not allowed. KEYS meta,
+// files, file. ARGV holder, name, tombstone (1 or 0). Returns: ok; deposed HOLDER.
+var removeFileScript = redis.NewScript(`
 local holder = redis.call('HGET', KEYS[1], 'holder')
 if holder ~= ARGV[1] then return {'deposed', holder or 'nobody'} end
 redis.call('DEL', KEYS[3])
@@ -40,9 +39,9 @@ end
 return {'ok'}
 `)
 
-// empty removes all records and the list of files, and marks the journal as half a copy. KEYS meta, facts,
-// files, snapshot. ARGV holder, token, version. Answers: ok; deposed HOLDER.
-var empty = redis.NewScript(`
+// clearScript removes all records and the file index, and marks an import as incomplete. KEYS meta, facts, files,
+// snapshot. ARGV holder, token, version. Returns: ok; deposed HOLDER.
+var clearScript = redis.NewScript(`
 local holder = redis.call('HGET', KEYS[1], 'holder')
 if holder ~= ARGV[1] then return {'deposed', holder or 'nobody'} end
 redis.call('DEL', KEYS[1], KEYS[2], KEYS[3], KEYS[4])
@@ -50,26 +49,26 @@ redis.call('HSET', KEYS[1], 'version', ARGV[3], 'last', '0', 'chain', '', 'acked
 return {'ok'}
 `)
 
-// write runs a script as the leader, whose first argument is the holder.
+// write runs a script durably as the leader. It passes the lease holder as the first argument.
 func (j *Journal) write(ctx context.Context, s *redis.Script, keys []string, args ...any) error {
-	t, err := j.leading(ctx)
+	t, err := j.currentTerm(ctx)
 	if err != nil {
 		return err
 	}
-	_, err = j.run(ctx, t, j.durably, s, keys, append([]any{t.holder}, args...)...)
+	_, err = j.evalWithRetry(ctx, t, j.evalDurably, s, keys, append([]any{t.holder}, args...)...)
 	return err
 }
 
-func (k keys) ofFile(name string) []string { return []string{k.meta, k.files, k.file + name} }
+func (k keys) forFile(name string) []string { return []string{k.meta, k.files, k.file + name} }
 
 // PutFile implements journal.Files.
 func (j *Journal) PutFile(ctx context.Context, name string, b []byte, ttl time.Duration) error {
-	return j.write(ctx, putFile, j.keys.ofFile(name), name, b, ttl.Milliseconds())
+	return j.write(ctx, putFileScript, j.keys.forFile(name), name, b, ttl.Milliseconds())
 }
 
 // RemoveFile implements journal.Files.
 func (j *Journal) RemoveFile(ctx context.Context, name string, tombstone bool) error {
-	return j.write(ctx, removeFile, j.keys.ofFile(name), name, tombstone)
+	return j.write(ctx, removeFileScript, j.keys.forFile(name), name, tombstone)
 }
 
 // File implements journal.Files.
@@ -99,12 +98,12 @@ func (j *Journal) ListFiles(ctx context.Context) (map[string]bool, error) {
 	return exists, j.translate("read", err)
 }
 
-// Clear removes all records and files, so that a backup can be imported. This server must lead. No other
-// can until the import is complete.
+// Clear removes all records and files, so that a backup can be imported. This server must be the leader, and no
+// other can become leader until the import is complete.
 func (j *Journal) Clear(ctx context.Context) error {
-	j.writing.Lock()
-	defer j.writing.Unlock()
-	t, err := j.leading(ctx)
+	j.writeMu.Lock()
+	defer j.writeMu.Unlock()
+	t, err := j.currentTerm(ctx)
 	if err != nil {
 		return err
 	}
@@ -117,16 +116,17 @@ func (j *Journal) Clear(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	m, err := j.meta(ctx)
+	m, err := j.readMetadata(ctx)
 	if err != nil {
 		return j.translate("read", err)
 	}
-	if err := j.write(ctx, empty, []string{j.keys.meta, j.keys.facts, j.keys.files, cmp.Or(m.snapKey, j.keys.snap)}, t.token, formatVersion); err != nil {
+	if err := j.write(ctx, clearScript, []string{j.keys.meta, j.keys.facts, j.keys.files, cmp.Or(m.snapKey, j.keys.snap)}, t.token, formatVersion); err != nil {
 		return err
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	t.at, j.acked = place{}, place{}
-	j.seen.reset(t.at)
+	t.tail = position{}
+	j.acked = position{}
+	j.cache.reset(t.tail)
 	return nil
 }

@@ -11,12 +11,12 @@ import (
 	"github.com/gpupool/gpupool/internal/journal"
 )
 
-// followBlock is how long a read waits for the next record.
+// followBlock is how long XREAD blocks for the next record.
 const followBlock = 500 * time.Millisecond
 
-// look asks the store who leads and where it stands.
-func (j *Journal) look(ctx context.Context) (s journal.Status, m metaOf, err error) {
-	m, err = j.meta(ctx)
+// readStatus reads the metadata and the leader's lease.
+func (j *Journal) readStatus(ctx context.Context) (s journal.Status, m metadata, err error) {
+	m, err = j.readMetadata(ctx)
 	if err != nil {
 		return s, m, err
 	}
@@ -29,9 +29,10 @@ func (j *Journal) look(ctx context.Context) (s journal.Status, m metaOf, err err
 		return s, m, err
 	}
 	s.Last = m.last
-	s.Elsewhere = m.site != "" && j.o.Site != "" && m.site != j.o.Site
+	s.Elsewhere = m.site != "" && j.opts.Site != "" && m.site != j.opts.Site
 	if f := strings.SplitN(text, " ", 3); len(f) == 3 {
-		s.Leader, s.Self = f[2], f[0] == j.server
+		s.Leader = f[2]
+		s.Self = f[0] == j.serverID
 	}
 	return s, m, nil
 }
@@ -40,152 +41,155 @@ func (j *Journal) look(ctx context.Context) (s journal.Status, m metaOf, err err
 func (j *Journal) Follow(ctx context.Context, after uint64, reset, record func(uint64, []byte) error) error {
 	f := follower{j: j, reset: reset, record: record}
 	j.mu.Lock()
-	c, known := j.seen.at(after)
+	c, known := j.cache.hashAt(after)
 	j.mu.Unlock()
-	f.at, f.again = place{after, c}, !known
+	f.pos = position{after, c}
+	f.needsReload = !known
 	for {
-		if err := j.enter(ctx); err != nil {
+		if err := j.checkOpen(ctx); err != nil {
 			return err
 		}
 		err := f.step(ctx)
 		switch {
-		case f.refused != nil:
-			return f.refused
+		case f.fatal != nil:
+			return f.fatal
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case err == nil:
 			continue
 		}
-		if e, ours := errors.AsType[*journal.Error](err); ours && e.Code != journal.ErrFailed && e.Code != journal.ErrCorrupt || !ours && !passes(err) {
+		if e, ours := errors.AsType[*journal.Error](err); ours && e.Code != journal.ErrFailed && e.Code != journal.ErrCorrupt || !ours && !isTransient(err) {
 			return j.translate("follow", err)
 		}
-		// Also a journal that looked damaged gets another look: it may have been trimmed
-		// while it was read. Whoever leads says for sure.
-		if time.Since(f.said) > time.Minute {
-			f.said = time.Now()
-			j.o.Log.Warn("cannot follow the journal for now", "err", err)
+		// Corruption is retried too, because a concurrent compaction has the same symptoms. The leader detects
+		// real corruption.
+		if time.Since(f.lastWarning) > time.Minute {
+			f.lastWarning = time.Now()
+			j.opts.Log.Warn("cannot follow the journal for now", "err", err)
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(maxPause):
+		case <-time.After(maxBackoff):
 		}
 	}
 }
 
-// follower is one call of Follow.
+// follower is the state of one call of Follow.
 type follower struct {
 	j             *Journal
-	at            place
-	again         bool // begin again from the snapshot
+	pos           position
+	needsReload   bool // the next step restarts from the snapshot
 	reset, record func(uint64, []byte) error
-	refused       error // by a callback
-	said          time.Time
-	behind        time.Time // since when the store lacks what was acknowledged; zero: it does not
+	fatal         error // ends Follow: a callback failed, or the store has lost data for good
+	lastWarning   time.Time
+	behindSince   time.Time // when the store was first seen to lack acknowledged records, or zero
 }
 
-// step begins again, or reads what came next.
+// step delivers the next page of records, or reloads if necessary.
 func (f *follower) step(ctx context.Context) error {
-	if f.again {
+	if f.needsReload {
 		return f.reload(ctx)
 	}
 	node, err := f.j.node(ctx)
 	if err != nil {
 		return err
 	}
-	bound, cancel := context.WithTimeout(ctx, followBlock+callTimeout)
+	callCtx, cancel := context.WithTimeout(ctx, followBlock+callTimeout)
 	defer cancel()
-	got, err := node.XRead(bound, &redis.XReadArgs{Streams: []string{f.j.keys.facts, idOf(f.at.seq)}, Count: pageRecords, Block: followBlock}).Result()
+	got, err := node.XRead(callCtx, &redis.XReadArgs{Streams: []string{f.j.keys.facts, streamID(f.pos.seq)}, Count: pageRecords, Block: followBlock}).Result()
 	if errors.Is(err, redis.Nil) {
-		return f.check(bound)
+		return f.checkLog(callCtx)
 	}
 	if err != nil {
 		return err
 	}
-	page, err := f.j.entries(got[0].Messages)
+	page, err := f.j.parseEntries(got[0].Messages)
 	if err != nil {
 		return err
 	}
 	for _, e := range page {
-		if e.seq != f.at.seq+1 || e.chain != f.at.chain.next(e.data) {
-			f.again = true
+		if e.seq != f.pos.seq+1 || e.chain != f.pos.chain.next(e.data) {
+			f.needsReload = true
 			return nil
 		}
-		if f.refused = f.record(e.seq, e.data); f.refused != nil {
-			return f.refused
+		f.fatal = f.record(e.seq, e.data)
+		if f.fatal != nil {
+			return f.fatal
 		}
-		f.at = e.place
-		f.j.saw(e.place, e.data, false)
+		f.pos = e.position
+		f.j.cacheRecord(e.position, e.data, false)
 	}
-	return f.check(bound)
+	return f.checkLog(callCtx)
 }
 
-// check notes what is acknowledged, and begins again when the store has gone another way.
-func (f *follower) check(ctx context.Context) error {
-	s, m, err := f.j.look(ctx)
+// checkLog advances the watermark, and requests a reload if the log was compacted or has diverged.
+func (f *follower) checkLog(ctx context.Context) error {
+	s, m, err := f.j.readStatus(ctx)
 	if err != nil {
 		return err
 	}
 	f.j.mu.Lock()
-	if c, known := f.j.seen.at(m.acked); known && m.acked <= m.last && m.acked > f.j.acked.seq {
-		f.j.acked = place{m.acked, c}
+	if c, known := f.j.cache.hashAt(m.acked); known && m.acked <= m.last && m.acked > f.j.acked.seq {
+		f.j.acked = position{m.acked, c}
 	}
 	f.j.mu.Unlock()
-	f.j.remember()
+	f.j.saveWatermark()
 	switch {
-	case m.snap > f.at.seq: // what comes next here is no longer kept
-		f.again = true
-	case m.last == f.at.seq && m.chain != f.at.chain:
-		f.again = true
-	case m.last < f.at.seq && s.Leader != "":
-		return f.shrunk(ctx, m)
+	case m.snap > f.pos.seq: // The next record was compacted.
+		f.needsReload = true
+	case m.last == f.pos.seq && m.chain != f.pos.chain:
+		f.needsReload = true
+	case m.last < f.pos.seq && s.Leader != "":
+		return f.handleRollback(ctx, m)
 	}
-	f.behind = time.Time{}
+	f.behindSince = time.Time{}
 	return nil
 }
 
-// shrunk judges a store that ends before what was read from it. Whoever leads may not have
-// noticed yet, or be about to put back what it has: that takes a few leases at most.
-func (f *follower) shrunk(ctx context.Context, m metaOf) error {
-	err := f.j.compare(ctx, place{m.last, m.chain})
+// handleRollback handles a log that now ends before the follower's position. If acknowledged records are missing, the
+// leader gets a few lease periods to notice and to restore them.
+func (f *follower) handleRollback(ctx context.Context, m metadata) error {
+	err := f.j.checkWatermark(ctx, position{m.last, m.chain})
 	switch e, ours := errors.AsType[*journal.Error](err); {
 	case err == nil:
-		f.again = true
+		f.needsReload = true
 	case !ours || e.Code != journal.ErrBehind:
 		return err
-	case f.behind.IsZero():
-		f.behind = time.Now()
-	case time.Since(f.behind) > behindLeases*f.j.o.Lease:
-		f.refused = err
+	case f.behindSince.IsZero():
+		f.behindSince = time.Now()
+	case time.Since(f.behindSince) > recoveryLeases*f.j.opts.Lease:
+		f.fatal = err
 		return err
 	}
 	return nil
 }
 
-// reload begins again from the newest snapshot.
+// reload restarts from the latest snapshot.
 func (f *follower) reload(ctx context.Context) error {
-	begun := false
-	begin := func(seq uint64, state []byte) error {
-		begun = true
-		f.refused = f.reset(seq, state)
-		return f.refused
+	didReset := false
+	doReset := func(seq uint64, state []byte) error {
+		didReset = true
+		f.fatal = f.reset(seq, state)
+		return f.fatal
 	}
-	err := f.j.Load(ctx, begin, func(seq uint64, rec []byte) error {
-		if !begun {
-			if err := begin(0, nil); err != nil {
+	err := f.j.Load(ctx, doReset, func(seq uint64, rec []byte) error {
+		if !didReset {
+			if err := doReset(0, nil); err != nil {
 				return err
 			}
 		}
-		f.refused = f.record(seq, rec)
-		return f.refused
+		f.fatal = f.record(seq, rec)
+		return f.fatal
 	})
-	if err == nil && !begun {
-		err = begin(0, nil)
+	if err == nil && !didReset {
+		err = doReset(0, nil)
 	}
 	if err != nil {
 		return err
 	}
 	f.j.mu.Lock()
-	f.at, f.again = f.j.seen.end(), false
+	f.pos = f.j.cache.end()
+	f.needsReload = false
 	f.j.mu.Unlock()
 	return nil
 }

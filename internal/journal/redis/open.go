@@ -17,50 +17,50 @@ import (
 	"github.com/gpupool/gpupool/internal/journal"
 )
 
-// Options say where the store is. Zero values mean the defaults.
+// Options configures the connection. Zero values select the defaults.
 type Options struct {
-	// URL is redis://[USER@]HOST:PORT[/DB], rediss:// with TLS, unix:///PATH of a socket,
-	// redis+sentinel://HOST:PORT,HOST:PORT/PRIMARY, or redis+cluster://HOST:PORT,HOST:PORT;
-	// rediss+ for TLS. After ? it may have name (of the journal; default "gpupool"), db, ca,
-	// cert and key (files in PEM), sentinel_user.
+	// URL is redis://[USER@]HOST:PORT[/DB], unix:///PATH, redis+sentinel://HOST:PORT,HOST:PORT/PRIMARY or
+	// redis+cluster://HOST:PORT,HOST:PORT. Use rediss in place of redis for TLS. The query parameters are name (of
+	// the journal; default "gpupool"), db, sentinel_user, and the PEM files ca, cert and key.
 	URL string
 
-	PasswordFile         string        // holds the password of the user
-	SentinelPasswordFile string        // holds the one for the sentinels; empty: none
-	MinReplicas          int           // replicas that must have a record before it counts as stored
-	Fsync                bool          // and on disk, here and there: needs Redis 7.2 or Valkey
-	Lease                time.Duration // how long a leader that says nothing leads; default 3 s
-	Site                 string        // where this server's tasks run; only servers of one site may lead. Empty: anywhere
-	Seen                 string        // file that keeps what is known to be acknowledged, so that older data is noticed after a restart; empty: none
-	Patient              bool          // Open succeeds while the store is unreachable; Lead, Follow and Load wait or fail then
+	PasswordFile         string        // contains the user's password
+	SentinelPasswordFile string        // contains the sentinels' password; optional
+	MinReplicas          int           // replicas that must confirm each write
+	Fsync                bool          // also wait for fsync on the primary and replicas; needs Redis 7.2 or Valkey
+	Lease                time.Duration // duration of the leader's lease; default DefaultLease
+	Site                 string        // where this server runs tasks; if set, it must match the journal's to become leader
+	Seen                 string        // persists the watermark, to detect a rollback of Redis across restarts; optional
+	Patient              bool          // lets Open succeed while Redis is unreachable
 	Log                  *slog.Logger
 }
 
-// DefaultLease is how long a leader that says nothing leads.
+// DefaultLease is how long leadership lasts without a renewal.
 const DefaultLease = 3 * time.Second
 
-// Is reports whether a text is an address that Open takes, and not a path.
+// Is reports whether address is a Redis URL rather than a file path.
 func Is(address string) bool {
 	scheme, _, ok := strings.Cut(address, "://")
 	return ok && (scheme == "unix" || strings.HasPrefix(scheme, "redis"))
 }
 
-// Open connects to the store and looks at what is there; nothing is written before Lead.
+// Open connects to Redis and reads the journal's metadata. Nothing is written before Lead.
 func Open(ctx context.Context, o Options) (*Journal, error) {
-	o.Lease, o.Log = cmp.Or(o.Lease, DefaultLease), cmp.Or(o.Log, slog.New(slog.DiscardHandler))
-	quiet()
+	o.Lease = cmp.Or(o.Lease, DefaultLease)
+	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
+	disableClientLog()
 	u, err := parse(o)
 	if err != nil {
 		return nil, err
 	}
 	server := make([]byte, 8)
 	rand.Read(server) // never fails
-	j := &Journal{o: o, client: newClient(u.client), name: u.shown, server: hex.EncodeToString(server), keys: keysOf(u.journal)}
-	if err = j.recall(); err == nil {
-		err = j.hello(ctx)
+	j := &Journal{opts: o, client: newClient(u.client), name: u.redacted, serverID: hex.EncodeToString(server), keys: newKeys(u.journal)}
+	if err = j.loadWatermark(); err == nil {
+		err = j.connect(ctx)
 	}
 	if err != nil {
-		j.client.Close() //nolint:errcheck // the first fault is the one to tell
+		_ = j.client.Close()
 		return nil, err
 	}
 	return j, nil
@@ -80,51 +80,50 @@ func newClient(o *redis.UniversalOptions) redis.UniversalClient {
 	return redis.NewClusterClient(cluster)
 }
 
-// quiet keeps the client library from writing to the standard error by itself: what it
-// says there comes back as errors too.
-var quiet = sync.OnceFunc(logging.Disable)
+// disableClientLog stops go-redis from logging to stderr. It returns the same problems as errors.
+var disableClientLog = sync.OnceFunc(logging.Disable)
 
-// hello asks for what is there, for a while: a store that starts or fails over is no fault.
-func (j *Journal) hello(ctx context.Context) error {
-	bound, cancel := context.WithTimeout(ctx, helloWait)
+// connect reads the metadata. It retries for up to connectTimeout, because Redis may be starting or failing over.
+func (j *Journal) connect(ctx context.Context) error {
+	callCtx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	for {
-		m, err := j.meta(bound)
+		m, err := j.readMetadata(callCtx)
 		if err == nil {
 			j.mu.Lock()
-			j.seen.reset(place{m.last, m.chain})
+			j.cache.reset(position{m.last, m.chain})
 			j.mu.Unlock()
-			return j.able(bound)
+			return j.checkFsyncSupport(callCtx)
 		}
-		if passes(err) && j.o.Patient {
-			j.o.Log.Warn("waiting for the journal", "err", j.translate("open", err))
+		if isTransient(err) && j.opts.Patient {
+			j.opts.Log.Warn("waiting for the journal", "err", j.translate("open", err))
 			return nil
 		}
-		if !passes(err) {
+		if !isTransient(err) {
 			return j.translate("open", err)
 		}
 		select {
-		case <-bound.Done():
+		case <-callCtx.Done():
 			return j.translate("open", err)
-		case <-time.After(maxPause):
+		case <-time.After(maxBackoff):
 		}
 	}
 }
 
-const helloWait = 10 * time.Second
+const connectTimeout = 10 * time.Second
 
-// able refuses settings that the store cannot fulfil.
-func (j *Journal) able(ctx context.Context) error {
-	if !j.o.Fsync {
+// checkFsyncSupport returns an error if Options.Fsync is set and Redis does not support WAITAOF.
+func (j *Journal) checkFsyncSupport(ctx context.Context) error {
+	if !j.opts.Fsync {
 		return nil
 	}
 	node, err := j.node(ctx)
 	if err == nil {
 		err = node.WaitAOF(ctx, 0, 0, time.Millisecond).Err()
 	}
-	if err != nil && !passes(err) {
-		return &journal.Error{Code: journal.ErrFailed, Err: err, Msg: fmt.Sprintf("journal %s cannot wait for the disk, which journal.fsync asks for (%s): "+
-			"it takes Redis 7.2 or Valkey with appendonly yes. Or leave it out, and set appendfsync always in Redis", j.name, err)}
+	if err != nil && !isTransient(err) {
+		return &journal.Error{Code: journal.ErrFailed, Err: err, Msg: fmt.Sprintf("journal %s does not support journal.fsync (%s): "+
+			"it needs Redis 7.2 or Valkey with appendonly yes. Or leave it out, and set appendfsync always in Redis", j.name, err)}
 	}
 	return nil
 }

@@ -1,16 +1,11 @@
-// Package redis keeps a journal in Redis 7 or Valkey, for several servers at once:
-// records in a stream, the newest snapshot beside it, and a lease that says who
-// leads. All keys carry one hash tag, so that a Cluster keeps them together.
+// Package redis stores a journal in Redis 7 or Valkey, for high availability. It consists of a stream of records,
+// the latest snapshot, and the leader's lease. All keys share a hash tag, so a Cluster keeps them in one slot.
 //
-// Who takes the lease gets a token, and the script that appends checks it: a leader that
-// another has replaced can write nothing more. An append names the record that it
-// follows, so one that is repeated after a lost reply is recognised. Each record
-// carries a chain over all before it, so a store that was put back to older data, or went
-// another way, is recognised too.
+// Each leader gets a fencing token that every write checks, so a deposed leader cannot write. An append states the
+// record that it follows, which makes a retry after a lost reply idempotent. Records form a hash chain, which
+// reveals a store that was rolled back or has diverged.
 //
-// An Append costs one round trip however many records it carries (two waits in one when
-// replicas are asked for); a snapshot costs its size; what a server that looks on costs
-// is the records it reads. Each server keeps the newest 32 MiB of records in memory.
+// An Append is one round trip, including the wait for replicas. Each server caches the latest 32 MiB of records.
 package redis
 
 import (
@@ -31,30 +26,30 @@ const formatVersion = "1"
 
 // Journal is an open connection to the store.
 type Journal struct {
-	o      Options
-	client redis.UniversalClient
-	name   string // for messages, without secrets
-	server string // tells this opening from all others
-	keys   keys
+	opts     Options
+	client   redis.UniversalClient
+	name     string // the redacted URL, for messages
+	serverID string // random ID, unique to each Open
+	keys     keys
 
-	writing sync.Mutex // held by whoever appends or stores a snapshot
+	writeMu sync.Mutex // serializes appends and snapshots
 
 	mu     sync.Mutex
 	closed bool
-	term   *term // nil: this server does not lead
-	seen   window
-	acked  place // the newest record that is known to be acknowledged
-	saved  place // what the file of o.Seen says
+	term   *term // nil unless this server is the leader
+	cache  recordCache
+	acked  position // the watermark: the last record known to be acknowledged
+	saved  position // the watermark as stored on disk
 }
 
 type keys struct{ meta, facts, lease, snap, files, file string }
 
-func keysOf(name string) keys {
+func newKeys(name string) keys {
 	tag := "gpupool:{" + name + "}:"
 	return keys{meta: tag + "meta", facts: tag + "facts", lease: tag + "lease", snap: tag + "snap:", files: tag + "files", file: tag + "file:"}
 }
 
-// node is the server that holds the keys: what goes in one pipeline must go to one.
+// node returns the client of the node that owns the keys. A write and its WAIT must go to the same node.
 func (j *Journal) node(ctx context.Context) (*redis.Client, error) {
 	switch c := j.client.(type) {
 	case *redis.Client:
@@ -62,11 +57,11 @@ func (j *Journal) node(ctx context.Context) (*redis.Client, error) {
 	case *redis.ClusterClient:
 		return c.MasterForKey(ctx, j.keys.meta)
 	}
-	return nil, fmt.Errorf("client %T is not known here", j.client)
+	return nil, fmt.Errorf("unexpected client type %T", j.client)
 }
 
-// enter checks what every call checks.
-func (j *Journal) enter(ctx context.Context) error {
+// checkOpen returns an error if the journal is closed or ctx is done.
+func (j *Journal) checkOpen(ctx context.Context) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.closed {
@@ -75,70 +70,71 @@ func (j *Journal) enter(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// leading returns the term in which this server leads.
-func (j *Journal) leading(ctx context.Context) (*term, error) {
-	if err := j.enter(ctx); err != nil {
+// currentTerm returns the current term, or ErrDeposed if this server is not the leader.
+func (j *Journal) currentTerm(ctx context.Context) (*term, error) {
+	if err := j.checkOpen(ctx); err != nil {
 		return nil, err
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if j.term == nil || !j.term.holds() {
+	if j.term == nil || !j.term.valid() {
 		return nil, j.deposed("this server is not the leader", nil)
 	}
 	return j.term, nil
 }
 
-// Append implements journal.Journal. It waits through failures of the store for as long
-// as the lease lasts, and where the lease is renewed and nothing is stored, for some leases.
+// Append implements journal.Journal. It retries transient errors while the lease is valid, for at most
+// writeTimeoutLeases lease periods.
 func (j *Journal) Append(ctx context.Context, records [][]byte) (uint64, error) {
-	j.writing.Lock()
-	defer j.writing.Unlock()
-	t, err := j.leading(ctx)
+	j.writeMu.Lock()
+	defer j.writeMu.Unlock()
+	t, err := j.currentTerm(ctx)
 	if err != nil {
 		return 0, err
 	}
 	if len(records) == 0 {
-		return t.at.seq, nil
+		return t.tail.seq, nil
 	}
-	if err := j.add(ctx, t, records); err != nil {
+	if err := j.appendRecords(ctx, t, records); err != nil {
 		return 0, err
 	}
-	return t.at.seq, nil
+	return t.tail.seq, nil
 }
 
-// add appends in a term, and moves the term on; the caller holds writing.
-func (j *Journal) add(ctx context.Context, t *term, records [][]byte) error {
-	args := []any{t.holder, t.token, number(t.at.seq), string(t.at.chain), ""}
-	chains, c := make([]chain, len(records)), t.at.chain
+// appendRecords appends records and advances the term's tail. The caller holds writeMu.
+func (j *Journal) appendRecords(ctx context.Context, t *term, records [][]byte) error {
+	args := []any{t.holder, t.token, formatSeq(t.tail.seq), string(t.tail.chain), ""}
+	chains := make([]chainHash, len(records))
+	c := t.tail.chain
 	for i, r := range records {
 		c = c.next(r)
 		chains[i] = c
 		args = append(args, string(c), r)
 	}
 	args[4] = string(c)
-	said, err := j.run(ctx, t, j.durably, add, []string{j.keys.meta, j.keys.facts}, args...)
-	if err == nil && said[0] == "sequence" {
+	reply, err := j.evalWithRetry(ctx, t, j.evalDurably, appendScript, []string{j.keys.meta, j.keys.facts}, args...)
+	if err == nil && reply[0] == "sequence" {
 		err = &journal.Error{Code: journal.ErrBehind, Msg: fmt.Sprintf("journal %s ends at record %s, and this server, the leader, has written up to %d: the store was restored to older data. "+
-			"Nothing more is written in this term", j.name, said[1], t.at.seq)}
+			"Nothing more is written in this term", j.name, reply[1], t.tail.seq)}
 	}
 	if err != nil {
-		j.end(t) // whether it was kept is only known to whoever leads next
+		j.endTerm(t) // The outcome is unknown until the next leader loads the log.
 		return err
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if j.seen.end() != t.at {
-		j.seen.reset(t.at)
+	if j.cache.end() != t.tail {
+		j.cache.reset(t.tail)
 	}
 	for i, r := range records {
-		j.seen.push(chains[i], r)
+		j.cache.push(chains[i], r)
 	}
-	t.at = place{t.at.seq + uint64(len(records)), c}
-	j.acked = t.at
+	t.tail = position{t.tail.seq + uint64(len(records)), c}
+	j.acked = t.tail
 	return nil
 }
 
-// evaluator is eval or durably.
+// evaluator is eval or evalDurably.
 type evaluator func(ctx context.Context, s *redis.Script, keys []string, args ...any) ([]string, error)
 
 // eval runs a script once.
@@ -147,133 +143,133 @@ func (j *Journal) eval(ctx context.Context, s *redis.Script, keys []string, args
 	if err != nil {
 		return nil, err
 	}
-	return words(s.Eval(ctx, node, keys, args...))
+	return scriptReply(s.Eval(ctx, node, keys, args...))
 }
 
-// durably runs a script, and waits until what it wrote is where it was asked to be.
-func (j *Journal) durably(ctx context.Context, s *redis.Script, keys []string, args ...any) ([]string, error) {
-	if j.o.MinReplicas == 0 && !j.o.Fsync {
+// evalDurably runs a script once, and waits for the replication and fsync that the options require.
+func (j *Journal) evalDurably(ctx context.Context, s *redis.Script, keys []string, args ...any) ([]string, error) {
+	if j.opts.MinReplicas == 0 && !j.opts.Fsync {
 		return j.eval(ctx, s, keys, args...)
 	}
 	node, err := j.node(ctx)
 	if err != nil {
 		return nil, err
 	}
-	var done, waited *redis.Cmd
+	var scriptCmd, waited *redis.Cmd
 	wait := replicaWait
-	if j.o.Fsync {
+	if j.opts.Fsync {
 		wait = replicaFsyncWait
 	}
 	_, err = node.Pipelined(ctx, func(p redis.Pipeliner) error {
-		done = s.Eval(ctx, p, keys, args...)
-		if j.o.Fsync {
-			waited = p.Do(ctx, "waitaof", 1, j.o.MinReplicas, wait.Milliseconds())
+		scriptCmd = s.Eval(ctx, p, keys, args...)
+		if j.opts.Fsync {
+			waited = p.Do(ctx, "waitaof", 1, j.opts.MinReplicas, wait.Milliseconds())
 		} else {
-			waited = p.Do(ctx, "wait", j.o.MinReplicas, wait.Milliseconds())
+			waited = p.Do(ctx, "wait", j.opts.MinReplicas, wait.Milliseconds())
 		}
 		return nil
 	})
-	said, failed := words(done)
-	if failed != nil || said[0] != "ok" {
-		return said, failed
+	reply, scriptErr := scriptReply(scriptCmd)
+	if scriptErr != nil || reply[0] != "ok" {
+		return reply, scriptErr
 	}
 	if err != nil {
 		return nil, err
 	}
-	replicas, onDisk, err := answers(waited)
+	replicas, onDisk, err := parseWaitReply(waited)
 	if err != nil {
 		return nil, err
 	}
-	if !onDisk || replicas < int64(j.o.MinReplicas) {
-		return nil, &transient{fmt.Errorf("%d of %d replicas had it within %s, on disk here: %t", replicas, j.o.MinReplicas, wait, onDisk)}
+	if !onDisk || replicas < int64(j.opts.MinReplicas) {
+		return nil, &transientError{fmt.Errorf("%d of %d replicas confirmed the write within %s (primary synced: %t)", replicas, j.opts.MinReplicas, wait, onDisk)}
 	}
-	return said, nil
+	return reply, nil
 }
 
-// answers reads what WAIT or WAITAOF said.
-func answers(c *redis.Cmd) (replicas int64, onDisk bool, err error) {
+// parseWaitReply parses the reply to WAIT or WAITAOF.
+func parseWaitReply(c *redis.Cmd) (replicas int64, onDisk bool, err error) {
 	switch x := c.Val().(type) {
-	case int64: // WAIT does not speak of disks
+	case int64: // WAIT is used only when no fsync is required.
 		return x, true, nil
 	case []any:
-		both, err := c.Int64Slice()
-		if err != nil || len(both) != 2 {
-			return 0, false, fmt.Errorf("WAITAOF answered %v", x)
+		counts, err := c.Int64Slice()
+		if err != nil || len(counts) != 2 {
+			return 0, false, fmt.Errorf("unexpected reply to WAITAOF: %v", x)
 		}
-		return both[1], both[0] >= 1, nil
+		return counts[1], counts[0] >= 1, nil
 	}
-	return 0, false, fmt.Errorf("waiting for replicas was answered %v", c.Val())
+	return 0, false, fmt.Errorf("unexpected reply to WAIT: %v", c.Val())
 }
 
-// run repeats a script until it is done, refused, or the term is over.
-func (j *Journal) run(ctx context.Context, t *term, eval evaluator, s *redis.Script, keys []string, args ...any) ([]string, error) {
+// evalWithRetry retries a script until Redis replies, a permanent error occurs, or the term ends.
+func (j *Journal) evalWithRetry(ctx context.Context, t *term, eval evaluator, s *redis.Script, keys []string, args ...any) ([]string, error) {
 	began := time.Now()
-	for pause := firstPause; ; pause = min(2*pause, maxPause) {
-		left := t.left()
-		if waited := time.Since(began); waited > patience*j.o.Lease {
-			return nil, &journal.Error{Code: journal.ErrFailed, Err: &transient{t.trouble()}, Msg: fmt.Sprintf("journal %s could not store for %s: %v. Whether it did in the end, whoever leads next finds out",
-				j.name, waited.Round(time.Second), t.trouble())}
+	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
+		left := t.remaining()
+		if waited := time.Since(began); waited > writeTimeoutLeases*j.opts.Lease {
+			return nil, &journal.Error{Code: journal.ErrFailed, Err: &transientError{t.lastError()}, Msg: fmt.Sprintf("journal %s did not confirm a write within %s: %v. The write may or may not have been stored",
+				j.name, waited.Round(time.Second), t.lastError())}
 		}
 		if left <= 0 {
-			return nil, j.deposed("its lease ran out while the store did not answer", t.trouble())
+			return nil, j.deposed("its lease expired while Redis was unreachable", t.lastError())
 		}
-		bound, cancel := context.WithTimeout(ctx, min(left, callTimeout))
-		said, err := eval(bound, s, keys, args...)
+		callCtx, cancel := context.WithTimeout(ctx, min(left, callTimeout))
+		reply, err := eval(callCtx, s, keys, args...)
 		cancel()
 		switch {
-		case err == nil && said[0] == "deposed":
-			return nil, j.deposed("another server is the leader now ("+said[1]+")", nil)
+		case err == nil && reply[0] == "deposed":
+			return nil, j.deposed("another server is the leader now ("+reply[1]+")", nil)
 		case err == nil:
-			return said, nil
+			return reply, nil
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
-		case !passes(err):
+		case !isTransient(err):
 			return nil, j.translate("write to", err)
 		}
-		t.troubled(err)
+		t.setLastError(err)
 		select {
-		case <-time.After(pause):
+		case <-time.After(backoff):
 		case <-t.lost:
 		case <-ctx.Done():
 		}
 	}
 }
 
-// How long things are waited for.
+// Timeouts and retry delays.
 const (
-	callTimeout = 2 * time.Second // one call; the lease may end it earlier
+	callTimeout = 2 * time.Second // for one call; shortened to the rest of the lease
 	replicaWait = 500 * time.Millisecond
 	// replicaFsyncWait is longer, because a replica may report its fsync only once a second.
-	replicaFsyncWait = 1500 * time.Millisecond
-	patience         = 4 // leases
+	replicaFsyncWait   = 1500 * time.Millisecond
+	writeTimeoutLeases = 4 // lease periods for which a write is retried
 
-	behindLeases = 3 // until nobody else will bring back what a store has lost
-	firstPause   = 10 * time.Millisecond
-	maxPause     = 250 * time.Millisecond
+	recoveryLeases = 3 // lease periods to wait for another server to restore lost records
+	minBackoff     = 10 * time.Millisecond
+	maxBackoff     = 250 * time.Millisecond
 )
 
-// Close implements journal.Journal. It gives up the lead.
+// Close implements journal.Journal. A leader resigns first.
 func (j *Journal) Close() error {
-	if j.enter(context.Background()) != nil {
+	if j.checkOpen(context.Background()) != nil {
 		return nil // It is closed already.
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	_ = j.Resign(ctx) // else the lease runs out by itself
+	_ = j.Resign(ctx) // If this fails, the lease expires.
 	j.mu.Lock()
 	j.closed = true
 	j.mu.Unlock()
-	j.remember()
+	j.saveWatermark()
 	return j.client.Close()
 }
 
-func number(n uint64) string { return strconv.FormatUint(n, 10) }
+func formatSeq(n uint64) string { return strconv.FormatUint(n, 10) }
 
-// words reads what a script answered.
-func words(c *redis.Cmd) ([]string, error) {
-	said, err := c.StringSlice()
-	if err == nil && len(said) == 0 {
-		err = errors.New("a script answered nothing")
+// scriptReply returns a script's reply, which has at least one element.
+func scriptReply(c *redis.Cmd) ([]string, error) {
+	reply, err := c.StringSlice()
+	if err == nil && len(reply) == 0 {
+		err = errors.New("empty reply from a script")
 	}
-	return said, err
+	return reply, err
 }

@@ -17,7 +17,7 @@ import (
 
 var ctx = context.Background()
 
-// names tells the journals on one server apart.
+// names gives each journal on a server a unique name.
 var names atomic.Int64
 
 func code(err error) journal.Code {
@@ -33,23 +33,23 @@ func open(t testing.TB, o redis.Options) *redis.Journal {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { j.Close() }) //nolint:errcheck // again, mostly
+	t.Cleanup(func() { _ = j.Close() })
 	return j
 }
 
-// lead opens a journal and leads.
+// lead opens a journal and becomes its leader.
 func lead(t testing.TB, o redis.Options) *redis.Journal {
 	t.Helper()
 	j := open(t, o)
-	leads(t, j)
+	becomeLeader(t, j)
 	return j
 }
 
-func leads(t testing.TB, j *redis.Journal) <-chan struct{} {
+func becomeLeader(t testing.TB, j *redis.Journal) <-chan struct{} {
 	t.Helper()
-	bound, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	callCtx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
-	lost, err := j.Lead(bound, "http://leader")
+	lost, err := j.Lead(callCtx, "http://leader")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -57,7 +57,7 @@ func leads(t testing.TB, j *redis.Journal) <-chan struct{} {
 }
 
 func conformance(t *testing.T, url string, more func(*redis.Options)) {
-	place := func(t *testing.T) func() journal.Journal {
+	newStore := func(t *testing.T) func() journal.Journal {
 		name := fmt.Sprintf("%s?name=j%d", url, names.Add(1))
 		return func() journal.Journal {
 			o := redis.Options{URL: name, Lease: time.Minute}
@@ -67,18 +67,17 @@ func conformance(t *testing.T, url string, more func(*redis.Options)) {
 			return lead(t, o)
 		}
 	}
-	journaltest.Run(t, place)
-	journaltest.RunRestore(t, place)
+	journaltest.Run(t, newStore)
+	journaltest.RunRestore(t, newStore)
 }
 
 func TestJournal(t *testing.T) {
-	s := redistest.Start(t, "appendfsync", "everysec") // the disk is not what this is about
+	s := redistest.Start(t, "appendfsync", "everysec") // Durability is not under test.
 	conformance(t, s.URL(), nil)
 }
 
-// TestCompactedMeanwhile: a journal is not called damaged where its leader drops records that another
-// is about to read.
-func TestCompactedMeanwhile(t *testing.T) {
+// A compaction during Load gives a retryable error, not ErrCorrupt.
+func TestCompactionDuringLoad(t *testing.T) {
 	s := redistest.Start(t, "appendfsync", "everysec")
 	o := redis.Options{URL: s.URL(), Lease: time.Minute}
 	j, reader := lead(t, o), open(t, o)

@@ -2,22 +2,22 @@ package redis
 
 import "github.com/redis/go-redis/v9"
 
-// Each script is one step that Redis takes alone, so what it checks still holds when
+// Redis runs each script atomically, so its checks still hold when
 // it writes. They share these keys, all in one slot:
 //
-//	meta   hash: version, last and chain (of the newest record), acked (up to which replies
-//	       have left), snap, snap_chain, snap_key, snap_parts, snap_sum, token (the newest
-//	       that was given), holder (TOKEN:SERVER), site, copy ("half" while one is put in)
+//	meta   hash: version, last and chain (of the newest record), acked (the last acknowledged
+//	       record), snap, snap_chain, snap_key, snap_parts, snap_sum, token (the newest
+//	       fencing token), holder (TOKEN:SERVER), site, copy ("half" during an import)
 //	facts  stream: a record has the id SEQ-0 and the fields d (bytes), c (chain), t (token)
 //	lease  string with an expiry: SERVER TOKEN URL
-//	snap:* hashes with the parts of a snapshot, by number; meta says which counts
+//	snap:* hashes with the numbered chunks of a snapshot; snap_key is the committed one
 //
-// They answer a list whose first word says what happened.
+// Each script returns a list whose first element is the outcome.
 
-// acquire takes the lease if nobody has it. KEYS meta, lease. ARGV server, ttl in ms,
-// url, site, version. Answers: ok TOKEN LAST CHAIN; held PTTL LEASE; site SITE;
-// version VERSION; half.
-var acquire = redis.NewScript(`
+// acquireScript takes the lease unless another server holds it.
+// KEYS: meta, lease. ARGV: server, TTL in ms, URL, site, version.
+// Returns: ok TOKEN LAST CHAIN; held PTTL LEASE; site SITE; version VERSION; half.
+var acquireScript = redis.NewScript(`
 local m = redis.call('HMGET', KEYS[1], 'version', 'site', 'copy')
 if m[1] and m[1] ~= ARGV[5] then return {'version', m[1]} end
 local lease = redis.call('GET', KEYS[2])
@@ -33,9 +33,10 @@ local at = redis.call('HMGET', KEYS[1], 'last', 'chain')
 return {'ok', token, at[1], at[2]}
 `)
 
-// renew lengthens the lease of whoever was the last to take it. KEYS meta, lease.
-// ARGV holder, lease text, ttl in ms, acked. Answers: ok; deposed HOLDER.
-var renew = redis.NewScript(`
+// renewScript extends the lease if the caller was the last to acquire it.
+// KEYS: meta, lease. ARGV: holder, lease value, TTL in ms, acked.
+// Returns: ok; deposed HOLDER.
+var renewScript = redis.NewScript(`
 local m = redis.call('HMGET', KEYS[1], 'holder', 'acked')
 if m[1] ~= ARGV[1] then return {'deposed', m[1] or 'nobody'} end
 if tonumber(ARGV[4]) > tonumber(m[2] or '0') then redis.call('HSET', KEYS[1], 'acked', ARGV[4]) end
@@ -43,19 +44,20 @@ redis.call('SET', KEYS[2], ARGV[2], 'PX', ARGV[3])
 return {'ok'}
 `)
 
-// resign lets go of the lease, if it is still the caller's. KEYS meta, lease. ARGV holder.
-var resign = redis.NewScript(`
+// resignScript deletes the lease if the caller still holds it.
+// KEYS: meta, lease. ARGV: holder.
+var resignScript = redis.NewScript(`
 if redis.call('HGET', KEYS[1], 'holder') ~= ARGV[1] then return {'deposed'} end
 redis.call('DEL', KEYS[2])
 return {'ok'}
 `)
 
-// add appends records, and knows its own repetition: after a lost reply the same call is
-// answered as the first one was. KEYS meta, facts. ARGV holder, token, the last record
-// expected, its chain, the chain after, then chain and bytes of each record. Answers: ok LAST;
-// deposed HOLDER; sequence LAST. With no records it stores nothing, and those before it
-// can be waited for.
-var add = redis.NewScript(`
+// appendScript appends records. It is idempotent, so it can be retried after a lost reply. With no records it only makes a
+// write for WAIT to wait on.
+// KEYS: meta, facts. ARGV: holder, token, the expected last record, its chain hash, the new chain hash, then the
+// hash and data of each record.
+// Returns: ok LAST; deposed HOLDER; sequence LAST.
+var appendScript = redis.NewScript(`
 local m = redis.call('HMGET', KEYS[1], 'holder', 'last', 'chain')
 if m[1] ~= ARGV[1] then return {'deposed', m[1] or 'nobody'} end
 local last, expected, n = tonumber(m[2]), tonumber(ARGV[3]), (#ARGV - 5) / 2
@@ -72,11 +74,11 @@ redis.call('HSET', KEYS[1], 'last', now, 'chain', ARGV[5], 'acked', ARGV[3])
 return {'ok', now}
 `)
 
-// stash stores a part of a snapshot that does not count yet. One that comes late, again,
-// changes nothing: a part has its number, and a snapshot that counts is left alone. KEYS
-// meta, parts. ARGV holder, number, bytes, seconds until it is gone by itself. Answers: ok;
-// deposed HOLDER.
-var stash = redis.NewScript(`
+// putChunkScript stores one chunk of an uncommitted snapshot. A delayed duplicate is harmless: chunks are numbered, and a
+// committed snapshot is not modified.
+// KEYS: meta, chunks. ARGV: holder, chunk number, data, TTL in seconds.
+// Returns: ok; deposed HOLDER.
+var putChunkScript = redis.NewScript(`
 local m = redis.call('HMGET', KEYS[1], 'holder', 'snap_key')
 if m[1] ~= ARGV[1] then return {'deposed', m[1] or 'nobody'} end
 if m[2] == KEYS[2] then return {'ok'} end
@@ -85,11 +87,11 @@ redis.call('EXPIRE', KEYS[2], ARGV[4])
 return {'ok'}
 `)
 
-// swap puts a snapshot, whose parts are stored already, in place of the older one, and
-// drops the records that it stands for. A reader of the older one has a minute to end.
-// KEYS meta, facts, new parts, old parts. ARGV holder, seq, number of parts, checksum. Answers:
-// ok; deposed HOLDER; sequence SNAP LAST; parts FOUND; missing.
-var swap = redis.NewScript(`
+// commitSnapshotScript commits an uploaded snapshot and trims the records that it covers. The previous snapshot expires after a
+// minute, so that its readers can finish.
+// KEYS: meta, facts, new chunks, old chunks. ARGV: holder, seq, chunk count, checksum.
+// Returns: ok; deposed HOLDER; sequence SNAP LAST; parts FOUND; missing.
+var commitSnapshotScript = redis.NewScript(`
 local m = redis.call('HMGET', KEYS[1], 'holder', 'last', 'chain', 'snap', 'snap_chain', 'snap_key')
 if m[1] ~= ARGV[1] then return {'deposed', m[1] or 'nobody'} end
 local seq, last, was = tonumber(ARGV[2]), tonumber(m[2]), tonumber(m[4] or '0')
@@ -112,10 +114,10 @@ if KEYS[4] ~= KEYS[3] and KEYS[4] == m[6] then redis.call('EXPIRE', KEYS[4], 60)
 return {'ok'}
 `)
 
-// plant makes a snapshot, whose parts are stored already, the beginning of an empty
-// journal. KEYS meta, parts. ARGV holder, seq, number of parts, checksum, chain. Answers: ok;
-// deposed HOLDER; sequence LAST; parts FOUND.
-var plant = redis.NewScript(`
+// restoreScript initializes an empty journal from an uploaded snapshot.
+// KEYS: meta, chunks. ARGV: holder, seq, chunk count, checksum, chain hash.
+// Returns: ok; deposed HOLDER; sequence LAST; parts FOUND.
+var restoreScript = redis.NewScript(`
 local m = redis.call('HMGET', KEYS[1], 'holder', 'last', 'snap_key', 'chain')
 if m[1] ~= ARGV[1] then return {'deposed', m[1] or 'nobody'} end
 if m[4] == ARGV[5] and m[2] == ARGV[2] then return {'ok'} end
@@ -127,17 +129,20 @@ redis.call('HSET', KEYS[1], 'last', ARGV[2], 'chain', ARGV[5], 'acked', ARGV[2],
 return {'ok'}
 `)
 
-// whole notes whether all of a copy is there. KEYS meta. ARGV holder, copy. Answers: ok; deposed HOLDER.
-var whole = redis.NewScript(`
+// markImportScript sets or clears the mark of an incomplete import.
+// KEYS: meta. ARGV: holder, "half" or "".
+// Returns: ok; deposed HOLDER.
+var markImportScript = redis.NewScript(`
 local holder = redis.call('HGET', KEYS[1], 'holder')
 if holder ~= ARGV[1] then return {'deposed', holder or 'nobody'} end
 redis.call('HSET', KEYS[1], 'copy', ARGV[2])
 return {'ok'}
 `)
 
-// adopt moves a journal to another site, while nobody leads. KEYS meta, lease. ARGV site,
-// version. Answers: ok WAS; held LEASE; version VERSION.
-var adopt = redis.NewScript(`
+// adoptScript assigns the journal to another site, unless there is a leader.
+// KEYS: meta, lease. ARGV: site, version.
+// Returns: ok PREVIOUS; held LEASE; version VERSION.
+var adoptScript = redis.NewScript(`
 local m = redis.call('HMGET', KEYS[1], 'version', 'site')
 if not m[1] or m[1] ~= ARGV[2] then return {'version', m[1] or 'none'} end
 local lease = redis.call('GET', KEYS[2])

@@ -26,7 +26,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// The suite on a Cluster, of one node with all slots: keys must share one.
+// Even a single-node Cluster rejects scripts whose keys are in different slots.
 func TestOnCluster(t *testing.T) {
 	s := redistest.Start(t, "cluster-enabled", "yes", "appendfsync", "everysec")
 	s.Do("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
@@ -36,26 +36,26 @@ func TestOnCluster(t *testing.T) {
 	conformance(t, strings.Replace(s.URL(), "redis:", "redis+cluster:", 1), nil)
 }
 
-// The suite over a socket, with replicas that are waited for.
+// The conformance suite runs over a Unix socket, with synchronous replication.
 func TestOnSocketWithReplica(t *testing.T) {
 	s := redistest.Start(t, "appendfsync", "everysec")
 	r := redistest.Start(t, "appendfsync", "everysec", "replicaof", fmt.Sprintf("127.0.0.1 %d", s.Port))
-	linked(r)
+	waitForReplica(r)
 	conformance(t, "unix://"+s.Sock, func(o *redis.Options) { o.MinReplicas = 1 })
 }
 
-func linked(replica *redistest.Server) {
+func waitForReplica(replica *redistest.Server) {
 	for !strings.Contains(replica.Do("INFO", "replication"), "master_link_status:up") {
 		time.Sleep(10 * time.Millisecond)
 	}
 }
 
-// TLS, and a user who may do no more than docs/operations.md says.
+// The journal works with mutual TLS and the minimal ACL from docs/operations.md.
 func TestOnTLSWithUser(t *testing.T) {
 	dir := t.TempDir()
 	ca, cert, key := certificate(t, dir)
 	s := redistest.Start(t, "tls-port", fmt.Sprint(redistest.FreePort(t)), "tls-cert-file", cert, "tls-key-file", key, "tls-ca-cert-file", ca,
-		"tls-auth-clients", "yes", "appendfsync", "everysec", "user", "pool on >secret ~gpupool:{*}:* "+leastRights(t))
+		"tls-auth-clients", "yes", "appendfsync", "everysec", "user", "pool on >secret ~gpupool:{*}:* "+documentedACL(t))
 	port := strings.Fields(s.Do("CONFIG", "GET", "tls-port"))[1]
 	password := filepath.Join(dir, "password")
 	if err := os.WriteFile(password, []byte("secret\n"), 0o600); err != nil {
@@ -80,11 +80,11 @@ func TestOnTLSWithUser(t *testing.T) {
 		"no TLS":                     {URL: fmt.Sprintf("redis://pool@127.0.0.1:%s", port), PasswordFile: password},
 		"a certificate, and no file": {URL: strings.Replace(url, ca, ca+".no", 1), PasswordFile: password},
 	} {
-		bound, cancel := context.WithTimeout(ctx, time.Second)
-		j, err := redis.Open(bound, bad)
+		callCtx, cancel := context.WithTimeout(ctx, time.Second)
+		j, err := redis.Open(callCtx, bad)
 		cancel()
 		if err == nil {
-			j.Close() //nolint:errcheck // it should not have opened
+			_ = j.Close()
 			t.Errorf("%s: the journal opened", what)
 		} else if strings.Contains(err.Error(), "secret") {
 			t.Errorf("%s: the password is in %q", what, err)
@@ -92,8 +92,8 @@ func TestOnTLSWithUser(t *testing.T) {
 	}
 }
 
-// leastRights are the commands that the page about high availability gives to the user.
-func leastRights(t *testing.T) string {
+// documentedACL returns the commands that docs/operations.md grants.
+func documentedACL(t *testing.T) string {
 	b, err := os.ReadFile("../../../docs/operations.md")
 	if err != nil {
 		t.Fatal(err)
@@ -134,21 +134,20 @@ func certificate(t *testing.T, dir string) (ca, cert, key string) {
 	return cert, cert, key
 }
 
-// A primary that dies is replaced by Sentinel; nothing acknowledged is lost, and the
-// journal goes on by itself.
+// The journal survives a Sentinel failover without losing an acknowledged record.
 func TestSentinelFailover(t *testing.T) {
 	hosttest.Programs(t, "redis-sentinel")
 	servers := []*redistest.Server{redistest.Start(t)}
 	for range 2 {
 		s := redistest.Start(t, "replicaof", fmt.Sprintf("127.0.0.1 %d", servers[0].Port))
-		linked(s)
+		waitForReplica(s)
 		servers = append(servers, s)
 	}
 	var hosts []string
 	for range 3 {
 		hosts = append(hosts, sentinel(t, servers[0].Port))
 	}
-	for _, h := range hosts { // else they cannot agree
+	for _, h := range hosts { // The sentinels must discover each other to reach a quorum.
 		_, port, _ := strings.Cut(h, ":")
 		for !strings.Contains(cli(port, "sentinel", "master", "primary"), "num-other-sentinels\n2\n") {
 			time.Sleep(50 * time.Millisecond)
@@ -170,7 +169,7 @@ func TestSentinelFailover(t *testing.T) {
 			if c := code(err); c != journal.ErrDeposed && c != journal.ErrFailed {
 				t.Fatal(err)
 			}
-			leads(t, j)
+			becomeLeader(t, j)
 			if got := recordsOf(t, j); len(got) > len(want) { // it was kept after all
 				want = append(want, rec)
 				return
@@ -193,7 +192,7 @@ func TestSentinelFailover(t *testing.T) {
 	}
 }
 
-// sentinel starts one that watches a primary, and returns where it is.
+// sentinel starts a Sentinel that monitors the primary, and returns its address.
 func sentinel(t *testing.T, primary int) string {
 	t.Helper()
 	dir, port := t.TempDir(), redistest.FreePort(t)
@@ -208,8 +207,8 @@ func sentinel(t *testing.T, primary int) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		cmd.Process.Kill() //nolint:errcheck // gone already, then
-		cmd.Wait()         //nolint:errcheck // killed
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
 	})
 	for strings.Count(cli(fmt.Sprint(port), "sentinel", "replicas", "primary"), "slave-priority") < 2 {
 		time.Sleep(50 * time.Millisecond)

@@ -15,16 +15,16 @@ import (
 	"github.com/gpupool/gpupool/internal/journal/redis/redistest"
 )
 
-// store is one store, empty at first.
+// store is a new, empty journal in Redis.
 type store struct {
-	Open   func() *redis.Journal // each is a server of its own; no lease may run out by itself during a test
-	Expire func()                // ends the lease as time would, without telling the leader
+	Open   func() *redis.Journal // opens it as another server, with a lease that outlasts the test
+	Expire func()                // expires the lease without notifying the leader
 }
 
 // TestShared checks the contract of journal.Shared: one leader, fencing, and followers.
 func TestShared(t *testing.T) {
 	s := redistest.Start(t, "appendfsync", "everysec")
-	place := func(t *testing.T) store {
+	newStore := func(t *testing.T) store {
 		name := fmt.Sprintf("s%d", names.Add(1))
 		return store{
 			Open: func() *redis.Journal {
@@ -37,28 +37,32 @@ func TestShared(t *testing.T) {
 		name string
 		test func(t *testing.T, p store)
 	}{
-		{"one leads, and the next when it resigns", oneLeads}, {"who does not lead writes nothing", bystander},
-		{"a deposed leader never writes again", deposed}, {"a leader leads again after another", again},
-		{"a follower is told what comes", follow}, {"a follower that is far behind begins again", farBehind},
-		{"a follower that is behind a snapshot hears of it", behindAll},
-		{"a follower of nothing begins with nothing", fromNothing}, {"the end of a journal ends its lead", closing},
+		{"one leader at a time", testSingleLeader},
+		{"a follower cannot write", testFollowerCannotWrite},
+		{"a deposed leader never writes again", testFencing},
+		{"re-election", testReelection},
+		{"a follower receives new records", testFollow},
+		{"a follower reloads after a compaction", testFollowAfterCompaction},
+		{"a follower reloads after a full compaction", testFollowAfterFullCompaction},
+		{"a follower of an empty journal", testFollowEmpty},
+		{"Close resigns", testCloseResigns},
 	} {
-		t.Run(x.name, func(t *testing.T) { x.test(t, place(t)) })
+		t.Run(x.name, func(t *testing.T) { x.test(t, newStore(t)) })
 	}
 }
 
-const soon = 20 * time.Second // longer than anything here takes
+const timeout = 20 * time.Second
 
-func leadsAt(t *testing.T, j *redis.Journal, url string) <-chan struct{} {
+func becomeLeaderAt(t *testing.T, j *redis.Journal, url string) <-chan struct{} {
 	t.Helper()
-	bound, cancel := context.WithTimeout(ctx, soon)
+	callCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	lost, err := j.Lead(bound, url)
+	lost, err := j.Lead(callCtx, url)
 	must(t, err)
 	return lost
 }
 
-func refused(t *testing.T, j *redis.Journal) {
+func expectDeposed(t *testing.T, j *redis.Journal) {
 	t.Helper()
 	if _, err := j.Append(ctx, [][]byte{[]byte("late")}); code(err) != journal.ErrDeposed {
 		t.Fatalf("an append got %v, want %s", err, journal.ErrDeposed)
@@ -68,16 +72,16 @@ func refused(t *testing.T, j *redis.Journal) {
 	}
 }
 
-func ended(t *testing.T, lost <-chan struct{}) {
+func expectClosed(t *testing.T, lost <-chan struct{}) {
 	t.Helper()
 	select {
 	case <-lost:
-	case <-time.After(soon):
+	case <-time.After(timeout):
 		t.Fatal("the lead is lost, and its channel is not closed")
 	}
 }
 
-func status(t *testing.T, j *redis.Journal, want journal.Status) {
+func expectStatus(t *testing.T, j *redis.Journal, want journal.Status) {
 	t.Helper()
 	got, err := j.Status(ctx)
 	must(t, err)
@@ -86,81 +90,81 @@ func status(t *testing.T, j *redis.Journal, want journal.Status) {
 	}
 }
 
-func oneLeads(t *testing.T, p store) {
+func testSingleLeader(t *testing.T, p store) {
 	a, b := p.Open(), p.Open()
-	status(t, a, journal.Status{})
-	leadsAt(t, a, "http://a")
+	expectStatus(t, a, journal.Status{})
+	becomeLeaderAt(t, a, "http://a")
 	journaltest.AppendAll(t, a, "1")
-	status(t, a, journal.Status{Leader: "http://a", Self: true, Last: 1})
-	status(t, b, journal.Status{Leader: "http://a", Last: 1})
+	expectStatus(t, a, journal.Status{Leader: "http://a", Self: true, Last: 1})
+	expectStatus(t, b, journal.Status{Leader: "http://a", Last: 1})
 	short, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
 	defer cancel()
 	if _, err := b.Lead(short, "http://b"); !errors.Is(err, context.DeadlineExceeded) {
 		t.Fatalf("a second server leads beside the first (%v)", err)
 	}
 	must(t, a.Resign(ctx))
-	refused(t, a)
-	leadsAt(t, b, "http://b")
+	expectDeposed(t, a)
+	becomeLeaderAt(t, b, "http://b")
 	if got := journaltest.AppendAll(t, b, "2"); got != 2 {
 		t.Fatalf("the next leader's first record is %d, want 2", got)
 	}
-	status(t, a, journal.Status{Leader: "http://b", Last: 2})
+	expectStatus(t, a, journal.Status{Leader: "http://b", Last: 2})
 	must(t, errors.Join(a.Close(), b.Close()))
 }
 
-func bystander(t *testing.T, p store) {
+func testFollowerCannotWrite(t *testing.T, p store) {
 	a, b := p.Open(), p.Open()
-	refused(t, a)
-	leadsAt(t, a, "http://a")
+	expectDeposed(t, a)
+	becomeLeaderAt(t, a, "http://a")
 	journaltest.AppendAll(t, a, "1")
-	refused(t, b)
+	expectDeposed(t, b)
 	journaltest.Expect(t, b, journaltest.Content{Seqs: []uint64{1}, Records: []string{"1"}})
 	must(t, errors.Join(a.Close(), b.Close()))
 }
 
-func deposed(t *testing.T, p store) {
+func testFencing(t *testing.T, p store) {
 	a, b := p.Open(), p.Open()
-	lost := leadsAt(t, a, "http://a")
+	lost := becomeLeaderAt(t, a, "http://a")
 	journaltest.AppendAll(t, a, "1")
 	p.Expire()
-	leadsAt(t, b, "http://b")
-	refused(t, a) // it has not heard yet
+	becomeLeaderAt(t, b, "http://b")
+	expectDeposed(t, a) // a still believes that it is the leader.
 	journaltest.AppendAll(t, b, "2")
-	refused(t, a)
-	ended(t, lost)
+	expectDeposed(t, a)
+	expectClosed(t, lost)
 	journaltest.Expect(t, b, journaltest.Content{Seqs: []uint64{1, 2}, Records: []string{"1", "2"}})
 	must(t, b.Snapshot(ctx, 2, []byte("12")))
-	refused(t, a)
+	expectDeposed(t, a)
 	journaltest.Expect(t, a, journaltest.Content{HasSnapshot: true, SnapSeq: 2, Snapshot: "12"})
 	must(t, errors.Join(a.Close(), b.Close()))
 }
 
-func again(t *testing.T, p store) {
+func testReelection(t *testing.T, p store) {
 	a, b := p.Open(), p.Open()
-	leadsAt(t, a, "http://a")
+	becomeLeaderAt(t, a, "http://a")
 	journaltest.AppendAll(t, a, "1")
 	p.Expire()
-	lost := leadsAt(t, b, "http://b")
+	lost := becomeLeaderAt(t, b, "http://b")
 	journaltest.AppendAll(t, b, "2", "3")
 	p.Expire()
-	leadsAt(t, a, "http://a")
+	becomeLeaderAt(t, a, "http://a")
 	if got := journaltest.AppendAll(t, a, "4"); got != 4 {
 		t.Fatalf("the first record of the second lead is %d, want 4", got)
 	}
-	refused(t, b)
-	ended(t, lost)
+	expectDeposed(t, b)
+	expectClosed(t, lost)
 	journaltest.Expect(t, a, journaltest.Content{Seqs: []uint64{1, 2, 3, 4}, Records: []string{"1", "2", "3", "4"}})
 	must(t, errors.Join(a.Close(), b.Close()))
 }
 
-// told is what a follower heard.
-type told struct {
+// recorder collects the callbacks of Follow.
+type recorder struct {
 	mu   sync.Mutex
 	news chan struct{}
 	all  []string
 }
 
-func (h *told) add(what string) {
+func (h *recorder) add(what string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.all = append(h.all, what)
@@ -170,9 +174,9 @@ func (h *told) add(what string) {
 	}
 }
 
-func (h *told) wait(t *testing.T, want ...string) {
+func (h *recorder) wait(t *testing.T, want ...string) {
 	t.Helper()
-	deadline := time.After(soon)
+	deadline := time.After(timeout)
 	for {
 		h.mu.Lock()
 		got := slices.Clone(h.all)
@@ -188,13 +192,13 @@ func (h *told) wait(t *testing.T, want ...string) {
 	}
 }
 
-// following lets j follow until the test ends, or stop is called.
-func following(t *testing.T, j *redis.Journal, after uint64) (h *told, stop func()) {
-	h = &told{news: make(chan struct{}, 1)}
-	bound, cancel := context.WithCancel(ctx)
+// startFollower runs Follow until the test ends or stop is called.
+func startFollower(t *testing.T, j *redis.Journal, after uint64) (h *recorder, stop func()) {
+	h = &recorder{news: make(chan struct{}, 1)}
+	callCtx, cancel := context.WithCancel(ctx)
 	done := make(chan error, 1)
 	go func() {
-		done <- j.Follow(bound, after, func(seq uint64, b []byte) error {
+		done <- j.Follow(callCtx, after, func(seq uint64, b []byte) error {
 			h.add(fmt.Sprintf("reset %d %s", seq, b))
 			return nil
 		}, func(seq uint64, b []byte) error {
@@ -212,31 +216,31 @@ func following(t *testing.T, j *redis.Journal, after uint64) (h *told, stop func
 	return h, stop
 }
 
-func follow(t *testing.T, p store) {
+func testFollow(t *testing.T, p store) {
 	a, b := p.Open(), p.Open()
-	leadsAt(t, a, "http://a")
+	becomeLeaderAt(t, a, "http://a")
 	journaltest.AppendAll(t, a, "one", "two")
 	recordsOf(t, b)
-	h, stop := following(t, b, 2)
+	h, stop := startFollower(t, b, 2)
 	journaltest.AppendAll(t, a, "three")
 	h.wait(t, "3 three")
 	journaltest.AppendAll(t, a, "four", "five")
 	h.wait(t, "3 three", "4 four", "5 five")
-	must(t, a.Snapshot(ctx, 5, []byte("all"))) // nothing new to one who keeps up
+	must(t, a.Snapshot(ctx, 5, []byte("all"))) // An up-to-date follower does not reload.
 	journaltest.AppendAll(t, a, "six")
 	h.wait(t, "3 three", "4 four", "5 five", "6 six")
 	stop()
 	must(t, errors.Join(a.Close(), b.Close()))
 }
 
-func farBehind(t *testing.T, p store) {
+func testFollowAfterCompaction(t *testing.T, p store) {
 	a, b := p.Open(), p.Open()
-	leadsAt(t, a, "http://a")
+	becomeLeaderAt(t, a, "http://a")
 	journaltest.AppendAll(t, a, "one", "two", "three")
 	recordsOf(t, b)
 	journaltest.AppendAll(t, a, "four", "five")
 	must(t, a.Snapshot(ctx, 4, []byte("1-4")))
-	h, stop := following(t, b, 3)
+	h, stop := startFollower(t, b, 3)
 	h.wait(t, "reset 4 1-4", "5 five")
 	journaltest.AppendAll(t, a, "six")
 	h.wait(t, "reset 4 1-4", "5 five", "6 six")
@@ -244,37 +248,37 @@ func farBehind(t *testing.T, p store) {
 	must(t, errors.Join(a.Close(), b.Close()))
 }
 
-// behindAll has nothing after the snapshot, so that no record shows that some are missing.
-func behindAll(t *testing.T, p store) {
+// No record follows the snapshot, so the follower must detect the compaction from the metadata.
+func testFollowAfterFullCompaction(t *testing.T, p store) {
 	a, b := p.Open(), p.Open()
-	leadsAt(t, a, "http://a")
+	becomeLeaderAt(t, a, "http://a")
 	journaltest.AppendAll(t, a, "one", "two")
 	recordsOf(t, b)
 	journaltest.AppendAll(t, a, "three")
 	must(t, a.Snapshot(ctx, 3, []byte("1-3")))
-	h, stop := following(t, b, 2)
+	h, stop := startFollower(t, b, 2)
 	h.wait(t, "reset 3 1-3")
 	stop()
 	must(t, errors.Join(a.Close(), b.Close()))
 }
 
-func fromNothing(t *testing.T, p store) {
+func testFollowEmpty(t *testing.T, p store) {
 	a, b := p.Open(), p.Open()
 	recordsOf(t, b)
-	h, stop := following(t, b, 0)
-	leadsAt(t, a, "http://a")
+	h, stop := startFollower(t, b, 0)
+	becomeLeaderAt(t, a, "http://a")
 	journaltest.AppendAll(t, a, "one")
 	h.wait(t, "1 one")
 	stop()
 	must(t, errors.Join(a.Close(), b.Close()))
 }
 
-func closing(t *testing.T, p store) {
+func testCloseResigns(t *testing.T, p store) {
 	a, b := p.Open(), p.Open()
-	lost := leadsAt(t, a, "http://a")
+	lost := becomeLeaderAt(t, a, "http://a")
 	must(t, a.Close())
-	ended(t, lost)
-	leadsAt(t, b, "http://b")
+	expectClosed(t, lost)
+	becomeLeaderAt(t, b, "http://b")
 	if _, err := a.Lead(ctx, "http://a"); code(err) != journal.ErrClosed {
 		t.Fatalf("got %v, want %s", err, journal.ErrClosed)
 	}

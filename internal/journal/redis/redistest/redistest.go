@@ -1,8 +1,5 @@
-// Package redistest starts real Redis servers for tests: each on a free port and a socket
-// of its own, in a folder that goes away. Where there is no redis-server a test is
-// skipped.
-//
-// A server takes some milliseconds to start and a few MiB.
+// Package redistest starts real Redis servers for tests, each with its own port, socket and temporary directory.
+// The test is skipped if redis-server is not installed.
 package redistest
 
 import (
@@ -20,7 +17,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// Server is a Redis that a test stops, pauses, and starts again.
+// Server is a Redis process that a test can stop, pause and restart.
 type Server struct {
 	Dir  string
 	Port int
@@ -31,8 +28,8 @@ type Server struct {
 	cmd  *exec.Cmd
 }
 
-// Start starts a server that writes every command to its disk, with more settings after
-// it, as pairs without dashes: Start(t, "requirepass", "secret").
+// Start starts a server that fsyncs every write. settings are additional name-value pairs, as in Start(t,
+// "requirepass", "secret").
 func Start(t testing.TB, settings ...string) *Server {
 	t.Helper()
 	hosttest.Programs(t, "redis-server", "redis-cli")
@@ -47,7 +44,7 @@ func Start(t testing.TB, settings ...string) *Server {
 	}, settings...)
 	t.Cleanup(func() {
 		s.End(syscall.SIGKILL)
-		os.RemoveAll(dir) //nolint:errcheck // a temporary folder
+		_ = os.RemoveAll(dir)
 	})
 	s.Up()
 	return s
@@ -61,13 +58,13 @@ func FreePort(t testing.TB) int {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	return l.Addr().(*net.TCPAddr).Port //nolint:forcetypeassert // as asked for
+	return l.Addr().(*net.TCPAddr).Port
 }
 
-// URL is where the server is.
+// URL returns the server's address.
 func (s *Server) URL() string { return fmt.Sprintf("redis://127.0.0.1:%d", s.Port) }
 
-// Up starts the server and waits until it answers.
+// Up starts the process and waits until it accepts connections.
 func (s *Server) Up() {
 	s.t.Helper()
 	var args []string
@@ -87,7 +84,7 @@ func (s *Server) Up() {
 	for time.Now().Before(deadline) && alive(s.cmd.Process.Pid) {
 		c, err := net.Dial("unix", s.Sock) //nolint:noctx // on this machine
 		if err == nil {
-			c.Close() //nolint:errcheck // it answered
+			_ = c.Close()
 			return
 		}
 		time.Sleep(5 * time.Millisecond)
@@ -96,25 +93,25 @@ func (s *Server) Up() {
 	s.t.Fatalf("redis-server did not come up:\n%s", log)
 }
 
-// End ends the server by a signal and waits until it is gone.
+// End sends sig to the server and waits for it to exit.
 func (s *Server) End(sig syscall.Signal) {
 	if s.cmd == nil {
 		return
 	}
 	s.Signal(syscall.SIGCONT)
 	s.Signal(sig)
-	s.cmd.Wait() //nolint:errcheck // killed
+	_ = s.cmd.Wait()
 	s.cmd = nil
 }
 
 // Signal sends a signal, such as SIGSTOP to pause it.
 func (s *Server) Signal(sig syscall.Signal) {
 	if s.cmd != nil {
-		s.cmd.Process.Signal(sig) //nolint:errcheck // it may be gone
+		_ = s.cmd.Process.Signal(sig)
 	}
 }
 
-// Do runs a command on the server by redis-cli and returns what it said.
+// Do runs a command with redis-cli and returns its output.
 func (s *Server) Do(args ...string) string {
 	s.t.Helper()
 	out, err := exec.Command("redis-cli", append([]string{"-s", s.Sock, "--raw"}, args...)...).CombinedOutput() //nolint:noctx // on this machine
@@ -124,11 +121,11 @@ func (s *Server) Do(args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// alive reports whether a child has not ended; one that has is a zombie until it is waited for.
+// alive reports whether a child process is running, as opposed to a zombie.
 func alive(pid int) bool {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
-		return os.IsNotExist(err) && !exists("/proc/self/stat") // no /proc here: let the time decide
+		return os.IsNotExist(err) && !exists("/proc/self/stat") // Without /proc, rely on the timeout.
 	}
 	_, after, _ := strings.Cut(string(b), ") ")
 	return !strings.HasPrefix(after, "Z")

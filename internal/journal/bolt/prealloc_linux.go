@@ -6,5 +6,5 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// allocate gives a file its blocks up to an end.
+// allocate allocates disk blocks for the first end bytes of f.
 func allocate(f *os.File, end int64) error { return unix.Fallocate(int(f.Fd()), 0, 0, end) }

@@ -7,9 +7,8 @@ import (
 	"testing"
 )
 
-// TestSound plays long random work and opens the file again and again: what bbolt writes is never
-// taken for damage.
-func TestSound(t *testing.T) {
+// Validation must accept every file that bbolt writes during a random workload.
+func TestValidFilesAreAccepted(t *testing.T) {
 	rounds := 400
 	if testing.Short() {
 		rounds = 40

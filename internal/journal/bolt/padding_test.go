@@ -7,17 +7,16 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// TestAppendBesideASnapshot: what an Append writes does not grow with the snapshot, in a new
-// file and in one that an older gpupool wrote.
-func TestAppendBesideASnapshot(t *testing.T) {
+// An Append must not rewrite the snapshot, even in a file that an older release created without the padding key.
+func TestAppendDoesNotRewriteSnapshot(t *testing.T) {
 	for _, old := range []bool{false, true} {
 		j, err := Open(filepath.Join(t.TempDir(), "journal.db"), Options{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { j.Close() }) //nolint:errcheck // of no interest here
+		t.Cleanup(func() { _ = j.Close() })
 		if old {
-			if err := j.db.Update(func(tx *bbolt.Tx) error { return tx.Bucket(bucketMeta).Delete(keyName) }); err != nil {
+			if err := j.db.Update(func(tx *bbolt.Tx) error { return tx.Bucket(bucketMeta).Delete(keyPadding) }); err != nil {
 				t.Fatal(err)
 			}
 		}
