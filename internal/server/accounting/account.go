@@ -1,17 +1,12 @@
-// Package accounting adds up, day by day, what GPUs were held, what a static site would have
-// held for the same tasks, and how much of both was idle: the arithmetic of the savings
-// report (docs/savings.md).
+// Package accounting computes the savings report (docs/savings.md). For each day it records the GPU time that
+// tasks held, the time that static whole-GPU allocation would have held for them, and how much of each was idle.
+// It also tracks loans between pools, estimates savings in shadow mode, and detects thrashing.
 //
-// An account knows what is held now and up to when its days hold everything. Each change
-// first lets time pass, so it costs the same however much is held, and nothing has to be
-// done at midnight: an interval is cut there when it is next touched. An account keeps Keep
-// days at most, and only those on which anything was held or happened, of about 200 bytes
-// each: 80 KiB for a pool, or a tenant of one, that works every day. It does not grow with
-// the number of GPUs or tasks.
+// Usage is accrued lazily, before each change, and split at midnight then. An account stores at most 400 active
+// days of about 200 bytes each, whatever the number of GPUs or tasks.
 //
-// Time is counted in whole milliseconds of the clock, and GPUs in thousandths, so that sums
-// are whole numbers and exact: no order of adding gives another result. Their product is
-// GPU microseconds; an int64 holds 400 days of a quarter of a million GPUs.
+// Time is in whole milliseconds and GPUs in thousandths, so sums are exact and independent of order. Their product
+// is GPU microseconds; an int64 holds 400 days of 250,000 GPUs.
 package accounting
 
 import (
@@ -21,57 +16,58 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Kind is what is known of GPU time.
+// Kind classifies GPU time by utilization.
 type Kind uint8
 
 // The kinds of GPU time.
 const (
-	Unknown Kind = iota // nobody measured it
-	Idle                // judged idle, or its task was suspended
+	Unknown Kind = iota // not measured
+	Idle                // measured as idle, or suspended
 	Busy                // measured, and not idle
 )
 
-// Amounts are of each Kind: thousandths of GPUs now, or GPU microseconds over a time.
+// Amounts has a value for each Kind: milli-GPUs for an allocation, or GPU microseconds for a period.
 type Amounts [3]int64
 
-// Sum is of all kinds.
+// Sum returns the total over all kinds.
 func (a Amounts) Sum() int64 { return a[Unknown] + a[Idle] + a[Busy] }
 
-// Holding is what a task holds, in thousandths of GPUs.
-type Holding struct {
-	Static int64 // whole GPUs, as a static site would grant them
-	Held   int64 // of slices
+// allocation is a task's allocation in milli-GPUs.
+type allocation struct {
+	Static int64 // under static allocation, which rounds up to whole GPUs
+	Held   int64 // actually allocated
 }
 
-// None reports whether nothing is held either way.
-func (h Holding) None() bool { return h == Holding{} }
+// isZero reports whether both amounts are zero.
+func (h allocation) isZero() bool { return h == allocation{} }
 
-// Day is what happened on one day, in UTC; or on several, once they are added up.
+// Day is the usage of one UTC day, or the sum of several.
 type Day struct {
-	Day    int     `json:"day"`    // since 1970
-	Static Amounts `json:"static"` // GPU microseconds that a static site would have held
-	Held   Amounts `json:"held"`   // that were held
+	Day    int     `json:"day"`    // days since 1970-01-01
+	Static Amounts `json:"static"` // GPU microseconds under static allocation
+	Held   Amounts `json:"held"`   // GPU microseconds actually allocated
 
-	PeakStatic int64 `json:"peak_static,omitempty"` // GPUs that a static site would have held at once
+	PeakStatic int64 `json:"peak_static,omitempty"` // peak GPUs under static allocation
 
-	// GPUs with anything on them; of a pool as a whole only, as tenants may share one.
+	// InUse and PeakInUse count GPUs that have at least one slice. They are set only for a whole pool, because
+	// tenants may share a GPU.
 	InUse     int64 `json:"in_use,omitempty"`      // GPU microseconds
-	PeakInUse int64 `json:"peak_in_use,omitempty"` // at once
+	PeakInUse int64 `json:"peak_in_use,omitempty"` // GPUs
 
 	Counts
 }
 
-// Counts are of what happened to tasks.
+// Counts are task event counters.
 type Counts struct {
-	Placed     int   `json:"placed,omitempty"`    // from the queue, again after each return to it
-	WaitedMs   int64 `json:"waited_ms,omitempty"` // in line, of those
-	Woken      int   `json:"woken,omitempty"`     // parked tasks that got GPUs again
-	WokenMs    int64 `json:"woken_ms,omitempty"`  // that those waited for them
+	Placed     int   `json:"placed,omitempty"`    // placements from the queue, including after a requeue
+	WaitedMs   int64 `json:"waited_ms,omitempty"` // total queue wait of these placements
+	Woken      int   `json:"woken,omitempty"`     // placements of parked tasks
+	WokenMs    int64 `json:"woken_ms,omitempty"`  // total wait of these placements
 	Succeeded  int   `json:"succeeded,omitempty"`
 	Failed     int   `json:"failed,omitempty"`
 	Cancelled  int   `json:"cancelled,omitempty"`
 	Expired    int   `json:"expired,omitempty"`
-	Moves      int   `json:"moves,omitempty"` // of running tasks: parked, resized, restarted
+	Moves      int   `json:"moves,omitempty"` // parks, resizes and restarts of running tasks
 	MoveFailed int   `json:"moves_failed,omitempty"`
 	Preempted  int   `json:"preempted,omitempty"`
 }
@@ -90,62 +86,64 @@ func (c *Counts) add(o Counts) {
 	c.Preempted += o.Preempted
 }
 
-// Add adds another day of the same account: amounts and counts are summed, and of peaks
-// the higher one stays.
+// Add adds another day of the same account. It sums amounts and counts, and keeps the higher peaks.
 func (d *Day) Add(o Day) {
 	for k := range d.Static {
 		d.Static[k] += o.Static[k]
 		d.Held[k] += o.Held[k]
 	}
 	d.InUse += o.InUse
-	d.PeakStatic, d.PeakInUse = max(d.PeakStatic, o.PeakStatic), max(d.PeakInUse, o.PeakInUse)
+	d.PeakStatic = max(d.PeakStatic, o.PeakStatic)
+	d.PeakInUse = max(d.PeakInUse, o.PeakInUse)
 	d.add(o.Counts)
 }
 
-// Sum adds up the days of several accounts: the most at once of each is of another moment,
-// and each would have needed its own.
-func Sum(each ...[]Day) (out Day) {
-	for _, days := range each {
-		var one Day
+// Sum totals the days of several accounts. The accounts' peaks are added even if they fell at different times,
+// because each account would have needed its own GPUs.
+func Sum(accounts ...[]Day) (out Day) {
+	for _, days := range accounts {
+		var total Day
 		for _, d := range days {
-			one.Add(d)
+			total.Add(d)
 		}
-		static, inUse := out.PeakStatic+one.PeakStatic, out.PeakInUse+one.PeakInUse
-		out.Add(one)
-		out.PeakStatic, out.PeakInUse = static, inUse
+		static := out.PeakStatic + total.PeakStatic
+		inUse := out.PeakInUse + total.PeakInUse
+		out.Add(total)
+		out.PeakStatic = static
+		out.PeakInUse = inUse
 	}
 	return out
 }
 
-// Keep is how many days an account keeps.
+// Keep is the number of days that an account retains.
 const Keep = 400
 
-// DayLength is of every day in UTC as the core's clock counts.
+// DayLength is the length of a day. The engine's clock has no leap seconds.
 const DayLength = 24 * time.Hour
 
 const dayMs = int64(DayLength / time.Millisecond)
 
 func ms(t work.Time) int64 { return int64(t) / int64(time.Millisecond) }
 
-// DayOf is the day that a time is on.
+// DayOf returns the number of the UTC day that contains t.
 func DayOf(t work.Time) int { return int(ms(t) / dayMs) }
 
-// Account is what one tenant of a pool, or a pool as a whole, holds and held. What is held
-// now follows from the leases and is not stored.
+// Account is the current allocation and the usage history of a pool, or of one tenant in it. The current
+// allocation is not persisted, because it is rebuilt from the leases.
 type Account struct {
-	Static, Held Amounts // now, thousandths of GPUs
-	InUse        int64   // now, GPUs with anything on them; of a pool as a whole only
+	Static, Held Amounts // current allocation in milli-GPUs
+	InUse        int64   // GPUs that have a slice now; only for a whole pool
 	At           work.Time
-	Days         []Day // up to At, the oldest first
+	Days         []Day // usage up to At, oldest first
 }
 
-// Nothing reports whether an account says nothing.
-func (a *Account) Nothing() bool {
+// isEmpty reports whether the account has no history and no allocation.
+func (a *Account) isEmpty() bool {
 	return len(a.Days) == 0 && a.Static == Amounts{} && a.Held == Amounts{} && a.InUse == 0
 }
 
-// Settle lets time pass with everything as it is.
-func (a *Account) Settle(now work.Time) {
+// advance accrues usage at the current allocation up to now.
+func (a *Account) advance(now work.Time) {
 	from, to := ms(a.At), ms(now)
 	if to <= from {
 		return
@@ -156,28 +154,29 @@ func (a *Account) Settle(now work.Time) {
 	}
 	for from = max(from, to-Keep*dayMs); from < to; {
 		end := min((from/dayMs+1)*dayMs, to)
-		d := a.on(int(from / dayMs))
+		d := a.ensureDay(int(from / dayMs))
 		for k := range d.Static {
 			d.Static[k] += a.Static[k] * (end - from)
 			d.Held[k] += a.Held[k] * (end - from)
 		}
 		d.InUse += 1000 * a.InUse * (end - from)
-		d.PeakStatic, d.PeakInUse = max(d.PeakStatic, a.Static.Sum()/1000), max(d.PeakInUse, a.InUse)
+		d.PeakStatic = max(d.PeakStatic, a.Static.Sum()/1000)
+		d.PeakInUse = max(d.PeakInUse, a.InUse)
 		from = end
 	}
 }
 
-// on returns the day of that number, which is the last or comes after it.
-func (a *Account) on(day int) *Day {
+// ensureDay returns the record of a day, and appends it if necessary. day must not precede the last record.
+func (a *Account) ensureDay(day int) *Day {
 	if n := len(a.Days); n == 0 || a.Days[n-1].Day < day {
 		a.Days = append(a.Days, Day{Day: day})
-		a.Drop(day - Keep)
+		a.prune(day - Keep)
 	}
 	return &a.Days[len(a.Days)-1]
 }
 
-// Drop forgets the days up to and including one.
-func (a *Account) Drop(upTo int) {
+// prune deletes the days up to and including upTo.
+func (a *Account) prune(upTo int) {
 	if len(a.Days) == 0 || a.Days[0].Day > upTo {
 		return
 	}
@@ -188,42 +187,42 @@ func (a *Account) Drop(upTo int) {
 	a.Days = slices.Clone(a.Days[i:])
 }
 
-// Today returns the counts of the day of now.
-func (a *Account) Today(now work.Time) *Counts {
-	a.Settle(now)
-	return &a.on(DayOf(now)).Counts
+// today returns the counters of the current day.
+func (a *Account) today(now work.Time) *Counts {
+	a.advance(now)
+	return &a.ensureDay(DayOf(now)).Counts
 }
 
-// Change takes note that h more is held, or less where it is negative.
-func (a *Account) Change(k Kind, h Holding, now work.Time) {
-	a.Settle(now)
+// adjust adds h, which may be negative, to the current allocation.
+func (a *Account) adjust(k Kind, h allocation, now work.Time) {
+	a.advance(now)
 	a.Static[k] += h.Static
 	a.Held[k] += h.Held
 }
 
-// Turn takes note that what is known of a holding is another kind, and was since then: a
-// judgement comes later than what it is about. It costs what the days in between are.
-func (a *Account) Turn(h Holding, was, is Kind, since, now work.Time) {
-	a.Change(was, Holding{-h.Static, -h.Held}, now)
-	a.Change(is, h, now)
+// reclassify moves h from one kind to another, retroactively from since, because idleness is detected only after a
+// delay.
+func (a *Account) reclassify(h allocation, oldKind, newKind Kind, since, now work.Time) {
+	a.adjust(oldKind, allocation{-h.Static, -h.Held}, now)
+	a.adjust(newKind, h, now)
 	to := ms(now)
 	for from := max(ms(since), to-Keep*dayMs); from < to; {
 		end := min((from/dayMs+1)*dayMs, to)
-		if i, kept := slices.BinarySearchFunc(a.Days, int(from/dayMs), func(d Day, day int) int { return d.Day - day }); kept {
+		if i, found := slices.BinarySearchFunc(a.Days, int(from/dayMs), func(d Day, day int) int { return d.Day - day }); found {
 			d := &a.Days[i]
-			d.Static[was] -= h.Static * (end - from)
-			d.Static[is] += h.Static * (end - from)
-			d.Held[was] -= h.Held * (end - from)
-			d.Held[is] += h.Held * (end - from)
+			d.Static[oldKind] -= h.Static * (end - from)
+			d.Static[newKind] += h.Static * (end - from)
+			d.Held[oldKind] -= h.Held * (end - from)
+			d.Held[newKind] += h.Held * (end - from)
 		}
 		from = end
 	}
 }
 
-// UpTo returns the days as they are once time has passed to now. The account stays as it is.
-func (a *Account) UpTo(now work.Time) []Day {
+// daysAsOf returns a copy of the days with usage accrued up to now.
+func (a *Account) daysAsOf(now work.Time) []Day {
 	x := *a
 	x.Days = slices.Clone(a.Days)
-	x.Settle(now)
+	x.advance(now)
 	return x.Days
 }

@@ -16,7 +16,7 @@ type format1 struct {
 	} `json:"lines"`
 	Tasks []struct {
 		ID    work.TaskID `json:"id"`
-		Shade shade       `json:"shade"`
+		Shade shadowUsage `json:"shade"`
 	} `json:"tasks"`
 	Leases []struct {
 		Task   work.TaskID `json:"task"`
@@ -24,14 +24,17 @@ type format1 struct {
 	} `json:"leases"`
 }
 
-// moveIntoBooks migrates a snapshot of format 1, and leaves a later one as it is.
-func (old *format1) moveIntoBooks(e *engine.Engine) {
+// migrate migrates a snapshot of format 1, and leaves a later one as it is.
+func (old *format1) migrate(e *engine.Engine) {
 	if len(old.Lines) == 0 || old.Lines[0].Shadow == nil {
 		return
 	}
 	for i := range min(len(old.Books.Pools), len(old.Lines)) {
-		p, line := &old.Books.Pools[i], old.Lines[i]
-		p.Debts, p.Shadow, p.Guard = line.Debts, line.Shadow, line.Guard
+		p := &old.Books.Pools[i]
+		line := old.Lines[i]
+		p.Debts = line.Debts
+		p.Shadow = line.Shadow
+		p.Guard = line.Guard
 	}
 	open := map[work.TaskID]*entryState{}
 	for i, x := range old.Books.Open {
@@ -42,12 +45,12 @@ func (old *format1) moveIntoBooks(e *engine.Engine) {
 			continue
 		}
 		if mode, _ := e.Mode(e.Task(t.ID).Spec.Pool, ""); mode != work.Dynamic { // a dynamic pool keeps no estimate
-			open[t.ID].Shade = t.Shade
+			open[t.ID].Shadow = t.Shade
 		}
 	}
 	for _, l := range old.Leases {
 		if x := open[l.Task]; x != nil {
-			x.Called = max(x.Called, l.Called)
+			x.ReclaimedAt = max(x.ReclaimedAt, l.Called)
 		}
 	}
 }

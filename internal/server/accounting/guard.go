@@ -9,25 +9,25 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// The guard: a dynamic pool that moves too much, whose moves fail, or whose woken tasks wait for too
-// long, becomes static by itself. It stays so until someone sets another mode: what went wrong is for
-// a person to look at, and a pool that returned by itself would go back and forth.
+// The guard switches a dynamic pool to static mode if it thrashes: it makes too many moves (parks, wakes, resizes
+// and restarts), too many of them fail, or woken tasks wait too long. Only an operator switches the pool back,
+// because an automatic return would flap.
 
-// guard is what is known of the moves of a pool.
+// guard is a pool's record of recent moves.
 type guard struct {
-	Jitter Jitter `json:"jitter"`
-	Notes  []note `json:"notes,omitempty"` // the last moves, oldest first
+	Detector thrashDetector `json:"jitter"`
+	Log      []moveRecord   `json:"notes,omitempty"` // the last moves, oldest first
 }
 
-// note is a move of a task, or what went wrong with one.
-type note struct {
+// moveRecord describes a move or its failure, to explain a fallback.
+type moveRecord struct {
 	At   work.Time   `json:"at"`
 	Task work.TaskID `json:"task"`
 	What string      `json:"what"`
 	Why  string      `json:"why,omitempty"`
 }
 
-func (n note) String() string {
+func (n moveRecord) String() string {
 	line := fmt.Sprintf("%s task %d %s", n.At.Std().Format("2006-01-02 15:04:05"), n.Task, n.What)
 	if n.Why != "" {
 		line += ": " + n.Why
@@ -35,118 +35,120 @@ func (n note) String() string {
 	return line
 }
 
-// mostNotes is how many of the last moves a pool remembers.
-const mostNotes = 20
+// maxMoveRecords is the number of moves that a pool retains.
+const maxMoveRecords = 20
 
-// runsAgain reports whether a task runs that had been parked.
-func runsAgain(t *engine.Task) bool {
+// isResumed reports whether a task is running after having been parked.
+func isResumed(t *engine.Task) bool {
 	return t.State == work.StateRunning && t.Lease() != nil && t.Lease().Runs != 0
 }
 
-// present counts a task that holds something, and one that runs and had been parked.
-func (p *pool) present(t *engine.Task, x *entry, now work.Time) {
+// updateTaskCounts updates the detector's counts of active and woken tasks.
+func (p *pool) updateTaskCounts(t *engine.Task, ent *entry, now work.Time) {
 	active, woken := 0, 0
 	if t.Lease() != nil {
 		active = 1
 	}
-	if runsAgain(t) {
+	if isResumed(t) {
 		woken = 1
 	}
-	if j := &p.guard.Jitter; active != x.active || woken != x.woken {
-		j.Pass(now, p.bounds().Window)
-		j.Active += active - x.active
-		j.Woken += woken - x.woken
-		x.active, x.woken = active, woken
+	if j := &p.guard.Detector; active != ent.active || woken != ent.woken {
+		j.advance(now, p.guardLimits().Window)
+		j.Active += active - ent.active
+		j.Woken += woken - ent.woken
+		ent.active = active
+		ent.woken = woken
 	}
 }
 
-func (p *pool) bounds() work.Guard { return GuardOf(p.elastic.Guard) }
+func (p *pool) guardLimits() work.Guard { return guardWithDefaults(p.elastic.Guard) }
 
-// movesOnRequest reports whether a fact belongs to a park that a user requested, or to the wake after it. The guard
+// isUserMove reports whether a fact belongs to a park that a user requested, or to the wake after it. The guard
 // judges only the scheduler's moves, or any user could make a pool static.
-func (x *entry) movesOnRequest(t *engine.Task, f engine.Fact) bool {
+func (ent *entry) isUserMove(t *engine.Task, f engine.Fact) bool {
 	if s, ok := f.(engine.Suspending); ok {
-		x.requested = s.By != ""
+		ent.requested = s.By != ""
 	}
-	requested := x.requested
+	requested := ent.requested
 	if l := t.Lease(); l == nil || t.State == work.StateRunning && l.Parts[0].Phase == engine.PhaseRunning {
-		x.requested = false
+		ent.requested = false
 	}
 	return requested
 }
 
-// moves counts what a fact says of the moves of a task.
-func (b *Books) moves(t *engine.Task, f engine.Fact) {
-	if x := b.tasks[t.ID]; x != nil && x.movesOnRequest(t, f) {
+// observeMove records f if it starts, completes or fails a move.
+func (b *Books) observeMove(t *engine.Task, f engine.Fact) {
+	if ent := b.tasks[t.ID]; ent != nil && ent.isUserMove(t, f) {
 		return
 	}
-	move := Count{Moves: 1}
+	move := bucket{Moves: 1}
 	switch f := f.(type) {
 	case engine.Suspending:
-		b.moved(t, move, "is suspended", f.Reason.Msg)
+		b.recordMove(t, move, "is suspended", f.Reason.Msg)
 	case engine.Resuming:
-		b.moved(t, move, "resumed in place", "")
+		b.recordMove(t, move, "resumed in place", "")
 	case engine.Placed:
 		if f.Runs != 0 {
-			b.moved(t, move, "was woken and has GPUs again", "")
+			b.recordMove(t, move, "was woken and has GPUs again", "")
 		}
 	case engine.Resizing:
-		b.moved(t, move, "is resized", f.Reason.Msg)
+		b.recordMove(t, move, "is resized", f.Reason.Msg)
 	case engine.MoveFailed:
-		c := Count{Failed: 1}
+		c := bucket{Failed: 1}
 		if f.Move == work.MoveWake && t.Home != nil && t.Lease().Parts[0].Phase == engine.PhaseResuming {
-			c.Failed = 0 // it waits for its own GPUs now: each program tries others once
+			c.Failed = 0 // Not a failure: a task tries other GPUs once, and then waits for its own.
 		}
 		if t.Lease() != nil && t.Lease().Parts[0].Phase == engine.PhaseCarving {
 			c.Carves = 1
 		}
-		b.moved(t, c, string(f.Move)+" failed", f.Why)
+		b.recordMove(t, c, string(f.Move)+" failed", f.Why)
 	case engine.Closing:
-		unmade := func(p *engine.Part) bool { return p.Phase == engine.PhaseFreeing && p.Exit == nil } // else they were, and it did not start
-		if f.Reason.Code == work.CarveFailed || f.Reason.Code == work.AllocTimeout && slices.ContainsFunc(t.Lease().Parts, unmade) {
-			b.moved(t, Count{Carves: 1}, "could not be given its slices", f.Reason.Msg)
+		notCreated := func(p *engine.Part) bool { return p.Phase == engine.PhaseFreeing && p.Exit == nil } // A part with an exit had its slices.
+		if f.Reason.Code == work.CarveFailed || f.Reason.Code == work.AllocTimeout && slices.ContainsFunc(t.Lease().Parts, notCreated) {
+			b.recordMove(t, bucket{Carves: 1}, "could not be given its slices", f.Reason.Msg)
 		}
 	case engine.Became:
-		switch x := b.tasks[t.ID]; {
+		switch ent := b.tasks[t.ID]; {
 		case f.State == work.Yielding && (f.Reason.Code == work.Resized || f.Reason.Code == work.Moved):
-			b.moved(t, move, "is restarted", f.Reason.Msg)
-		case runsAgain(t) && x != nil && x.woken == 0:
-			b.moved(t, Count{Wakes: 1, Waited: b.e.Now().Sub(t.Queued)}, "", "")
+			b.recordMove(t, move, "is restarted", f.Reason.Msg)
+		case isResumed(t) && ent != nil && ent.woken == 0:
+			b.recordMove(t, bucket{Wakes: 1, Waited: b.e.Now().Sub(t.Queued)}, "", "")
 		}
 	}
 }
 
-func (b *Books) moved(t *engine.Task, c Count, what, why string) {
+func (b *Books) recordMove(t *engine.Task, c bucket, what, why string) {
 	p := b.pools[t.Spec.Pool]
 	g := &p.guard
-	b.restless = true
-	g.Jitter.Add(b.e.Now(), p.bounds().Window, c)
+	b.movedSinceCheck = true
+	g.Detector.add(b.e.Now(), p.guardLimits().Window, c)
 	if what == "" {
 		return
 	}
-	if n := len(g.Notes); n >= mostNotes {
-		g.Notes = slices.Delete(g.Notes, 0, n-mostNotes+1)
+	if n := len(g.Log); n >= maxMoveRecords {
+		g.Log = slices.Delete(g.Log, 0, n-maxMoveRecords+1)
 	}
-	g.Notes = append(g.Notes, note{b.e.Now(), t.ID, what, why})
+	g.Log = append(g.Log, moveRecord{b.e.Now(), t.ID, what, why})
 }
 
-// Falls are the pools that have passed a bound since it was last asked, as events for their engine.
+// Falls returns an event that sets static mode for each dynamic pool that exceeds a limit. It checks only if a
+// task has moved since the last call.
 func (b *Books) Falls() (out []engine.Event) {
-	if !b.restless {
+	if !b.movedSinceCheck {
 		return nil
 	}
-	b.restless = false
+	b.movedSinceCheck = false
 	for _, v := range b.e.Pools() {
 		p := b.pools[v.Name]
 		if p.mode != work.Dynamic && !slices.Contains(slices.Collect(maps.Values(p.tenantModes)), work.Dynamic) { // order: any
 			continue
 		}
-		if why := p.guard.Jitter.Over(p.elastic.Guard, b.e.Now()); why != "" {
-			fall := engine.SetMode{Pool: v.Name, Mode: work.Static, By: engine.ByGuard, Reason: why}
-			for _, n := range p.guard.Notes {
-				fall.Log = append(fall.Log, n.String())
+		if why := p.guard.Detector.exceededLimit(p.elastic.Guard, b.e.Now()); why != "" {
+			fallback := engine.SetMode{Pool: v.Name, Mode: work.Static, By: engine.ByGuard, Reason: why}
+			for _, n := range p.guard.Log {
+				fallback.Log = append(fallback.Log, n.String())
 			}
-			out = append(out, fall)
+			out = append(out, fallback)
 		}
 	}
 	return out

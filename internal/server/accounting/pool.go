@@ -7,28 +7,27 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// pool is the books of a pool: an account of all its tasks, and one for each tenant; what it has
-// lent; and what it would have held as a dynamic one.
+// pool is the accounting state of one pool.
 type pool struct {
-	Began   work.Time // what was before is not known
-	Whole   Account
-	Tenants map[string]*Account
-	Grown   bool             // some task held more than static would have granted it
-	onGPU   map[int]int      // GPU -> slices on it that tasks of this pool hold
-	debts   map[string]*Debt // by borrower
-	shadow  shadow
-	guard   guard
+	Began       work.Time // when accounting started
+	Total       Account
+	Tenants     map[string]*Account
+	Grown       bool             // a task has held more than its static allocation
+	slicesOnGPU map[int]int      // number of this pool's slices on each GPU
+	debts       map[string]*Debt // by borrower
+	shadow      shadow
+	guard       guard
 
-	mode        work.PoolMode // in force
+	mode        work.PoolMode // the effective mode
 	tenantModes map[string]work.PoolMode
 	elastic     work.PoolElastic
 }
 
 func newPool(began work.Time) *pool {
-	return &pool{Began: began, Tenants: map[string]*Account{}, onGPU: map[int]int{}, debts: map[string]*Debt{}}
+	return &pool{Began: began, Tenants: map[string]*Account{}, slicesOnGPU: map[int]int{}, debts: map[string]*Debt{}}
 }
 
-// tenant is the account of a tenant.
+// tenant returns a tenant's account, and creates it if necessary.
 func (p *pool) tenant(name string) *Account {
 	a := p.Tenants[name]
 	if a == nil {
@@ -38,41 +37,42 @@ func (p *pool) tenant(name string) *Account {
 	return a
 }
 
-// both lets time pass for a pool and a tenant of it, and does something with their accounts.
-// Whoever is idle for long is looked at when a new day begins, so that no tenant's days outlive
-// the pool's.
-func (p *pool) both(tenant string, now work.Time, do func(*Account)) {
-	last := len(p.Whole.Days) - 1
-	was := last >= 0 && p.Whole.Days[last].Day == DayOf(now)
-	p.Whole.Settle(now)
-	if !was {
-		p.Whole.Drop(DayOf(now) - Keep)
-		for name, a := range p.Tenants { // order: each by itself
-			if a.Drop(DayOf(now) - Keep); a.Nothing() {
+// updateAccounts advances the pool's and the tenant's accounts to now, and calls update on each. On a new day it also prunes
+// all accounts, so that inactive tenants' days do not outlive the pool's.
+func (p *pool) updateAccounts(tenant string, now work.Time, update func(*Account)) {
+	last := len(p.Total.Days) - 1
+	sameDay := last >= 0 && p.Total.Days[last].Day == DayOf(now)
+	p.Total.advance(now)
+	if !sameDay {
+		p.Total.prune(DayOf(now) - Keep)
+		for name, a := range p.Tenants { // order: the accounts are independent
+			a.prune(DayOf(now) - Keep)
+			if a.isEmpty() {
 				delete(p.Tenants, name)
 			}
 		}
 	}
 	a := p.tenant(tenant)
-	a.Settle(now)
-	do(&p.Whole)
-	do(a)
+	a.advance(now)
+	update(&p.Total)
+	update(a)
 }
 
-// occupy counts GPUs with anything on them: a task has slices on other ones than before.
-func (p *pool) occupy(was, is []int) {
-	for _, n := range is {
-		p.onGPU[n]++
+// updateOccupancy updates the count of GPUs in use when a task's slices change. Each list has one GPU per slice.
+func (p *pool) updateOccupancy(before, after []int) {
+	for _, n := range after {
+		p.slicesOnGPU[n]++
 	}
-	for _, n := range was {
-		if p.onGPU[n]--; p.onGPU[n] == 0 {
-			delete(p.onGPU, n)
+	for _, n := range before {
+		p.slicesOnGPU[n]--
+		if p.slicesOnGPU[n] == 0 {
+			delete(p.slicesOnGPU, n)
 		}
 	}
-	p.Whole.InUse = int64(len(p.onGPU))
+	p.Total.InUse = int64(len(p.slicesOnGPU))
 }
 
-// poolState is what is kept of the books of a pool: what is held now follows from the engine.
+// poolState is a pool's part of a snapshot.
 type poolState struct {
 	Began   work.Time     `json:"began"`
 	At      work.Time     `json:"at,omitempty"`
@@ -84,22 +84,23 @@ type poolState struct {
 	Guard   *guard        `json:"guard,omitempty"`
 }
 
-// tenantState is what is kept of a tenant's account.
+// tenantState is a tenant account's part of a snapshot.
 type tenantState struct {
 	Tenant string    `json:"tenant"`
 	At     work.Time `json:"at"`
 	Days   []Day     `json:"days,omitempty"`
 }
 
-// state copies what is to be kept.
+// state returns a deep copy of the persistent state.
 func (p *pool) state() poolState {
 	tally := p.shadow.Tally
 	tally.Wakes = slices.Clone(tally.Wakes)
-	moves := guard{p.guard.Jitter, slices.Clone(p.guard.Notes)}
-	moves.Jitter.Parts, moves.Jitter.Carves = slices.Clone(moves.Jitter.Parts), slices.Clone(moves.Jitter.Carves)
-	s := poolState{Began: p.Began, At: p.Whole.At, Grown: p.Grown, Days: slices.Clone(p.Whole.Days), Shadow: &tally, Guard: &moves}
+	moves := guard{p.guard.Detector, slices.Clone(p.guard.Log)}
+	moves.Detector.Buckets = slices.Clone(moves.Detector.Buckets)
+	moves.Detector.CarveFailures = slices.Clone(moves.Detector.CarveFailures)
+	s := poolState{Began: p.Began, At: p.Total.At, Grown: p.Grown, Days: slices.Clone(p.Total.Days), Shadow: &tally, Guard: &moves}
 	for _, name := range slices.Sorted(maps.Keys(p.Tenants)) {
-		if a := p.Tenants[name]; !a.Nothing() {
+		if a := p.Tenants[name]; !a.isEmpty() {
 			s.Tenants = append(s.Tenants, tenantState{name, a.At, slices.Clone(a.Days)})
 		}
 	}
@@ -110,15 +111,19 @@ func (p *pool) state() poolState {
 	return s
 }
 
-// restore takes back what was kept, once all that is held was booked as if it began now.
+// restore loads the history from a snapshot. Current allocations must already have been rebuilt.
 func (p *pool) restore(s poolState) {
-	p.Began, p.Grown, p.Whole.At, p.Whole.Days = s.Began, s.Grown, s.At, s.Days
-	for _, a := range p.Tenants { // order: each by itself
+	p.Began = s.Began
+	p.Grown = s.Grown
+	p.Total.At = s.At
+	p.Total.Days = s.Days
+	for _, a := range p.Tenants { // order: the accounts are independent
 		a.Days = nil
 	}
 	for _, x := range s.Tenants {
 		a := p.tenant(x.Tenant)
-		a.At, a.Days = x.At, x.Days
+		a.At = x.At
+		a.Days = x.Days
 	}
 	for _, d := range s.Debts {
 		p.debts[d.Borrower] = d
@@ -127,7 +132,8 @@ func (p *pool) restore(s poolState) {
 		p.shadow = shadow{Tally: *s.Shadow}
 	}
 	if s.Guard != nil {
-		s.Guard.Jitter.Active, s.Guard.Jitter.Woken = p.guard.Jitter.Active, p.guard.Jitter.Woken
+		s.Guard.Detector.Active = p.guard.Detector.Active
+		s.Guard.Detector.Woken = p.guard.Detector.Woken
 		p.guard = *s.Guard
 	}
 }

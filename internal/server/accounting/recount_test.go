@@ -9,58 +9,58 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// recount adds up a history anew, in the plainest way: it walks every lease after each fact, and
-// keeps all stretches of time between two facts until the end.
+// recount is a naive reference implementation of the ledger. It walks every lease after each fact, and keeps every
+// interval between facts.
 type recount struct {
 	e         *engine.Engine
 	last      work.Time
-	now       map[work.TaskID]stretch // what each task holds since last
-	gpus      map[string]map[int]bool // of each pool, with anything on them
-	stretches []stretch
+	current   map[work.TaskID]interval // each task's current allocation
+	gpus      map[string]map[int]bool  // GPUs in use, by pool
+	intervals []interval
 	peaks     map[string][2]int64 // by pool and day: static, in use
 	inUse     map[string]int64
 }
 
-type stretch struct {
+type interval struct {
 	task         work.TaskID
 	pool, tenant string
-	from, to     work.Time // from: since it is so, while it is in now
+	from, to     work.Time // for a current allocation, from is its last change
 	static, held int64
 	kind         Kind
 }
 
 func newRecount(e *engine.Engine) *recount {
-	return &recount{e: e, last: e.Now(), now: map[work.TaskID]stretch{}, peaks: map[string][2]int64{}, inUse: map[string]int64{}}
+	return &recount{e: e, last: e.Now(), current: map[work.TaskID]interval{}, peaks: map[string][2]int64{}, inUse: map[string]int64{}}
 }
 
 func (r *recount) add(f engine.Fact) {
 	at := r.e.Now()
-	r.pass(at)
+	r.advance(at)
 	held := r.held()
 	for id, x := range held {
-		was, known := r.now[id]
+		was, known := r.current[id]
 		x.from = at
 		if known && was.static == x.static && was.held == x.held && was.kind == x.kind && was.pool == x.pool {
 			x.from = was.from
 		}
 		if j, is := f.(engine.Judged); is && j.Task == id && x.kind == Idle && was.kind != Idle {
 			x.from = max(j.Use.Since, was.from)
-			r.turnIdle(id, x.from)
+			r.backdateIdle(id, x.from)
 		}
 		held[id] = x
 	}
-	r.now = held
+	r.current = held
 }
 
-// pass closes the stretches that last until then.
-func (r *recount) pass(at work.Time) {
+// advance records the intervals up to at.
+func (r *recount) advance(at work.Time) {
 	for r.last < at {
 		end := min((r.last/day+1)*day, at)
 		static := map[string]int64{}
-		for _, x := range r.now {
+		for _, x := range r.current {
 			static[x.pool] += x.static / 1000
 			x.from, x.to = r.last, end
-			r.stretches = append(r.stretches, x)
+			r.intervals = append(r.intervals, x)
 		}
 		took := int64(end)/1e6 - int64(r.last)/1e6
 		for pool, n := range static {
@@ -74,10 +74,10 @@ func (r *recount) pass(at work.Time) {
 	}
 }
 
-func (r *recount) turnIdle(id work.TaskID, since work.Time) {
-	var cut []stretch
-	for i := range r.stretches {
-		x := &r.stretches[i]
+func (r *recount) backdateIdle(id work.TaskID, since work.Time) {
+	var cut []interval
+	for i := range r.intervals {
+		x := &r.intervals[i]
 		if x.task != id || x.to <= since {
 			continue
 		}
@@ -89,12 +89,12 @@ func (r *recount) turnIdle(id work.TaskID, since work.Time) {
 		}
 		x.kind = Idle
 	}
-	r.stretches = append(r.stretches, cut...)
+	r.intervals = append(r.intervals, cut...)
 }
 
-// held walks all leases.
-func (r *recount) held() map[work.TaskID]stretch {
-	out := map[work.TaskID]stretch{}
+// held returns each task's current allocation.
+func (r *recount) held() map[work.TaskID]interval {
+	out := map[work.TaskID]interval{}
 	r.gpus = map[string]map[int]bool{}
 	for _, l := range r.e.Leases() {
 		t := r.e.Task(l.Task)
@@ -104,7 +104,9 @@ func (r *recount) held() map[work.TaskID]stretch {
 				continue
 			}
 			x := out[t.ID]
-			x.task, x.pool, x.tenant = t.ID, t.Spec.Pool, t.Spec.Tenant
+			x.task = t.ID
+			x.pool = t.Spec.Pool
+			x.tenant = t.Spec.Tenant
 			x.static += int64(1000 * whole)
 			x.held += int64(p.Milli())
 			x.kind = plainKind(t)
@@ -139,12 +141,12 @@ func plainKind(t *engine.Task) Kind {
 	return Unknown
 }
 
-// same compares books with what was counted.
-func (r *recount) same(b *Books) error {
+// compare returns an error if the ledger differs from the recount.
+func (r *recount) compare(b *Books) error {
 	now := b.e.Now()
-	r.pass(now)
+	r.advance(now)
 	want := map[string]Day{} // by pool, tenant and day
-	for _, x := range r.stretches {
+	for _, x := range r.intervals {
 		ms, n := int64(x.to)/1e6-int64(x.from)/1e6, int64(x.from)/int64(24*time.Hour)
 		for _, tenant := range []string{"", x.tenant} {
 			key := fmt.Sprint(x.pool, "/", tenant, " ", n)
@@ -155,9 +157,9 @@ func (r *recount) same(b *Books) error {
 		}
 	}
 	for name, p := range b.pools {
-		of := map[string][]Day{"": p.Whole.UpTo(now)}
+		of := map[string][]Day{"": p.Total.daysAsOf(now)}
 		for tenant, a := range p.Tenants {
-			of[tenant] = a.UpTo(now)
+			of[tenant] = a.daysAsOf(now)
 		}
 		for tenant, days := range of {
 			for _, d := range days {
@@ -166,14 +168,14 @@ func (r *recount) same(b *Books) error {
 				delete(want, key)
 				pool := fmt.Sprint(name, " ", d.Day)
 				if d.Static != w.Static || d.Held != w.Held || tenant == "" && (d.InUse != r.inUse[pool] || [2]int64{d.PeakStatic, d.PeakInUse} != r.peaks[pool]) {
-					return fmt.Errorf("%s: the books say %+v; from the facts it is %+v, in use %d, peaks %v", key, d, w, r.inUse[pool], r.peaks[pool])
+					return fmt.Errorf("%s: the ledger has %+v; from the facts it is %+v, in use %d, peaks %v", key, d, w, r.inUse[pool], r.peaks[pool])
 				}
 			}
 		}
 	}
 	for key, d := range want {
 		if (d.Static != Amounts{}) {
-			return fmt.Errorf("%s: the books say nothing; from the facts it is %+v", key, d)
+			return fmt.Errorf("%s: the ledger has nothing; from the facts it is %+v", key, d)
 		}
 	}
 	return nil

@@ -9,163 +9,163 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// shadow is what a pool that is not dynamic would hold if it were. A task counts with what it asks
-// for while it is not judged idle, until it has idled for as long as parking and waking it takes, and
-// while it would be suspended; then with nothing, if it is one that may be parked; and again from when
-// it is judged to be used, and for as long as it would have taken to resume it. These are all times in
-// which a dynamic pool could not give its GPUs to another.
+// shadow estimates the GPUs that a static or shadow pool would need in dynamic mode. A task counts at its
+// requested size, except while a dynamic pool would have parked it. Parking takes effect once the task has been
+// idle for the cost of a park and a wake, plus the time to suspend it. The time to resume it is charged at its
+// next park.
 //
-// It is kept in static pools too, as it costs little: then a pool can be asked what it would save
-// before anyone sets a mode.
+// Static pools keep the estimate too. It is cheap, and shows the savings before any mode is changed.
 type shadow struct {
 	Tally
-	pending []lending // in order
+	pending []pendingPark // sorted by time
 }
 
-// shade is a task in the shadow of its pool.
-type shade struct {
-	Milli int       `json:"milli,omitempty"` // what it would hold; 0 = it is not counted
-	Held  int       `json:"held,omitempty"`  // what it holds
-	Until work.Time `json:"until,omitempty"` // when it idles: up to then, and it is lent from then on
-	Woken bool      `json:"woken,omitempty"` // it had been lent before
+// shadowUsage is a task's contribution to the shadow estimate.
+type shadowUsage struct {
+	Milli  int       `json:"milli,omitempty"` // milli-GPUs in dynamic mode; 0 if the task is not counted
+	Held   int       `json:"held,omitempty"`  // milli-GPUs actually held
+	ParkAt work.Time `json:"until,omitempty"` // when it would be parked; 0 unless it is idle
+	Woken  bool      `json:"woken,omitempty"` // it would have been parked during its last idle period
 }
 
-// lending is a task that will be lent.
-type lending struct {
-	at   work.Time
-	task work.TaskID
-	s    *shade
+// pendingPark is an idle task that would be parked at a future time.
+type pendingPark struct {
+	at    work.Time
+	task  work.TaskID
+	usage *shadowUsage
 }
 
-func (a lending) compare(b lending) int {
+func (a pendingPark) compare(b pendingPark) int {
 	return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.task, b.task))
 }
 
-// shade brings a task's place in the shadow of its pool up to date.
-func (b *Books) shade(t *engine.Task, p *pool, x *entry) {
+// updateShadow updates a task's contribution to its pool's shadow estimate.
+func (b *Books) updateShadow(t *engine.Task, p *pool, ent *entry) {
 	counted := t.Lease() != nil && t.State != work.Parked && p.mode != work.Dynamic
-	if !counted && x.shade.Milli == 0 {
+	if !counted && ent.shadow.Milli == 0 {
 		return
 	}
 	s, now := &p.shadow, b.e.Now()
-	s.pass(now)
-	switch in := x.shade.Milli > 0; {
+	s.advance(now)
+	switch tracked := ent.shadow.Milli > 0; {
 	case !counted:
-		s.leave(t.ID, &x.shade)
+		s.remove(t.ID, &ent.shadow)
 		return
-	case !in:
+	case !tracked:
 		n := b.e.IfDynamic(t)
-		if n == 0 { // it asks for no GPU
+		if n == 0 { // The task requests no GPU.
 			return
 		}
-		x.shade = shade{Milli: n}
+		ent.shadow = shadowUsage{Milli: n}
 		for _, part := range t.Lease().Parts {
-			x.shade.Held += part.Milli()
+			ent.shadow.Held += part.Milli()
 		}
-		s.enter(t.ID, &x.shade)
+		s.add(t.ID, &ent.shadow)
 	}
 	switch idle := t.Use.Kind == elastic.Idle && b.e.MayLend(t); {
-	case !idle && x.shade.Until == 0 || idle && s.lent(&x.shade):
+	case !idle && ent.shadow.ParkAt == 0 || idle && s.isParked(&ent.shadow):
 	case !idle:
-		s.used(t.ID, &x.shade, t.Use.Kind != elastic.Unknown)
+		s.markActive(t.ID, &ent.shadow, t.Use.Kind != elastic.Unknown)
 	default:
-		price := b.e.ParkPrice(t)
-		until := t.Use.Since.Add(price.Total() + price.Suspend)
-		if x.shade.Woken {
-			until = until.Add(price.Resume)
+		cost := b.e.ParkPrice(t)
+		parkAt := t.Use.Since.Add(cost.Total() + cost.Suspend)
+		if ent.shadow.Woken {
+			parkAt = parkAt.Add(cost.Resume)
 		}
-		s.idles(t.ID, &x.shade, max(until, now+1))
+		s.markIdle(t.ID, &ent.shadow, max(parkAt, now+1))
 	}
 }
 
-// pass lets time go by.
-func (s *shadow) pass(now work.Time) {
+// advance accrues the estimate up to now, and applies the parks that fall due.
+func (s *shadow) advance(now work.Time) {
 	n := 0
 	for ; n < len(s.pending) && s.pending[n].at <= now; n++ {
-		x := s.pending[n]
-		s.Tally.Pass(x.at)
-		s.NeedNow -= x.s.Milli
+		park := s.pending[n]
+		s.Tally.accrue(park.at)
+		s.NeedNow -= park.usage.Milli
 		s.Parks++
 	}
 	s.pending = slices.Delete(s.pending, 0, n)
-	s.Tally.Pass(now)
+	s.Tally.accrue(now)
 }
 
-// lent reports whether a task would be parked, as far as the shadow has come.
-func (s *shadow) lent(x *shade) bool { return x.Until != 0 && x.Until <= s.At }
+// isParked reports whether the task would be parked at s.At.
+func (s *shadow) isParked(u *shadowUsage) bool { return u.ParkAt != 0 && u.ParkAt <= s.At }
 
-// enter counts a task that holds something, or that did when a snapshot was taken.
-func (s *shadow) enter(id work.TaskID, x *shade) {
-	s.HeldNow += x.Held
-	if x.Until == 0 {
-		s.BusyNow += x.Milli
+// add adds a task that was just placed, or restored from a snapshot.
+func (s *shadow) add(id work.TaskID, u *shadowUsage) {
+	s.HeldNow += u.Held
+	if u.ParkAt == 0 {
+		s.BusyNow += u.Milli
 	}
-	if !s.lent(x) {
-		s.NeedNow += x.Milli
-		if x.Until != 0 {
-			s.await(id, x)
+	if !s.isParked(u) {
+		s.NeedNow += u.Milli
+		if u.ParkAt != 0 {
+			s.schedulePark(id, u)
 		}
 	}
 }
 
-// leave counts it no longer.
-func (s *shadow) leave(id work.TaskID, x *shade) {
-	s.HeldNow -= x.Held
-	if !s.lent(x) {
-		s.NeedNow -= x.Milli
+// remove removes a task from the estimate.
+func (s *shadow) remove(id work.TaskID, u *shadowUsage) {
+	s.HeldNow -= u.Held
+	if !s.isParked(u) {
+		s.NeedNow -= u.Milli
 	}
-	if x.Until == 0 {
-		s.BusyNow -= x.Milli
+	if u.ParkAt == 0 {
+		s.BusyNow -= u.Milli
 	}
-	s.drop(id, x)
-	*x = shade{}
+	s.cancelPark(id, u)
+	*u = shadowUsage{}
 }
 
-// idles lends a task from a time on.
-func (s *shadow) idles(id work.TaskID, x *shade, until work.Time) {
-	if x.Until == 0 {
-		s.BusyNow -= x.Milli
+// markIdle schedules an idle task's park.
+func (s *shadow) markIdle(id work.TaskID, u *shadowUsage, parkAt work.Time) {
+	if u.ParkAt == 0 {
+		s.BusyNow -= u.Milli
 	}
-	s.drop(id, x)
-	x.Until = until
-	s.await(id, x)
+	s.cancelPark(id, u)
+	u.ParkAt = parkAt
+	s.schedulePark(id, u)
 }
 
-// used takes a task back, for which somebody waits if that is known.
-func (s *shadow) used(id work.TaskID, x *shade, known bool) {
-	lent := s.lent(x)
-	s.drop(id, x)
-	s.BusyNow += x.Milli
-	x.Until, x.Woken = 0, lent
-	if lent {
-		s.NeedNow += x.Milli
-		if known {
-			s.Woken()
+// markActive marks a task as active. If it would have been parked, that counts as a wake only if its activity was
+// measured.
+func (s *shadow) markActive(id work.TaskID, u *shadowUsage, measured bool) {
+	parked := s.isParked(u)
+	s.cancelPark(id, u)
+	s.BusyNow += u.Milli
+	u.ParkAt = 0
+	u.Woken = parked
+	if parked {
+		s.NeedNow += u.Milli
+		if measured {
+			s.recordWake()
 		}
 	}
 }
 
-func (s *shadow) await(id work.TaskID, x *shade) {
-	l := lending{x.Until, id, x}
-	i, _ := slices.BinarySearchFunc(s.pending, l, lending.compare)
+func (s *shadow) schedulePark(id work.TaskID, u *shadowUsage) {
+	l := pendingPark{u.ParkAt, id, u}
+	i, _ := slices.BinarySearchFunc(s.pending, l, pendingPark.compare)
 	s.pending = slices.Insert(s.pending, i, l)
 }
 
-func (s *shadow) drop(id work.TaskID, x *shade) {
-	if i, is := slices.BinarySearchFunc(s.pending, lending{x.Until, id, x}, lending.compare); is {
+func (s *shadow) cancelPark(id work.TaskID, u *shadowUsage) {
+	if i, found := slices.BinarySearchFunc(s.pending, pendingPark{u.ParkAt, id, u}, pendingPark.compare); found {
 		s.pending = slices.Delete(s.pending, i, i+1)
 	}
 }
 
-// Shadow is what a pool would have held as a dynamic one, since it was last that, or began.
+// Shadow estimates a pool's needs in dynamic mode, since its mode or policy last changed.
 type Shadow struct {
 	Estimate
 	Pool  string
-	Mode  work.PoolMode // in force
-	Found float64       // share of the wakes that find a GPU at once with Estimate.GPUs
+	Mode  work.PoolMode // the effective mode
+	Found float64       // fraction of wakes that would find a free GPU in a pool of Estimate.GPUs
 }
 
-// Shadow says what a pool would hold that is not dynamic.
+// Shadow returns the estimate for a pool. It fails if the pool is dynamic.
 func (b *Books) Shadow(name string) (Shadow, error) {
 	p := b.pools[name]
 	switch {
@@ -176,18 +176,18 @@ func (b *Books) Shadow(name string) (Shadow, error) {
 	}
 	now := b.e.Now()
 	s := shadow{Tally: p.shadow.Tally, pending: slices.Clone(p.shadow.pending)}
-	s.pass(now)
-	return Shadow{s.Estimate(now, b.hostSize(name)), name, p.mode, Found}, nil
+	s.advance(now)
+	return Shadow{s.Estimate(now, b.typicalHostSize(name)), name, p.mode, targetWakeHitRate}, nil
 }
 
-// hostSize is how many GPUs most GPUs of a pool are together with in a host.
-func (b *Books) hostSize(pool string) int {
-	by := map[int]int{}
+// typicalHostSize returns the host size, in GPUs, that accounts for the most GPUs of a pool.
+func (b *Books) typicalHostSize(pool string) int {
+	gpusBySize := map[int]int{}
 	best := 0
 	for _, h := range b.e.Hosts() {
 		if n := len(h.GPUs); h.Pool == pool && n > 0 {
-			by[n] += n
-			if by[n] > by[best] || by[n] == by[best] && n > best {
+			gpusBySize[n] += n
+			if gpusBySize[n] > gpusBySize[best] || gpusBySize[n] == gpusBySize[best] && n > best {
 				best = n
 			}
 		}

@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-// TestBins: every number is in the bin that ends with it or close above it.
+// Bins are contiguous, and each bin's maximum is close to its values.
 func TestBins(t *testing.T) {
 	last := 0
 	for n := range 200_000 {
 		b := bin(n)
-		if up := upTo(b); up < n || float64(up) > float64(n)*(1+1.0/fine)+1 {
+		if up := binMax(b); up < n || float64(up) > float64(n)*(1+1.0/binsPerDoubling)+1 {
 			t.Fatalf("%d is in bin %d, which goes up to %d", n, b, up)
 		}
 		if b != last && b != last+1 {
@@ -25,14 +25,14 @@ func TestBins(t *testing.T) {
 	}
 }
 
-// TestInVain compares the chance of finding no GPU with throwing tasks onto hosts.
-func TestInVain(t *testing.T) {
+// The miss probability agrees with a Monte Carlo simulation.
+func TestExpectedMisses(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	for _, x := range []struct{ gpus, host, need int }{{8, 8, 8}, {8, 8, 9}, {16, 8, 12}, {44, 8, 25}, {44, 8, 35}, {20, 8, 12}, {5, 1, 3}, {100, 16, 80}} {
 		tally := Tally{NeedNow: 1000 * x.need}
-		tally.Woken()
-		got := tally.inVain(x.gpus, x.host)
-		vain := 0
+		tally.recordWake()
+		got := tally.expectedMisses(x.gpus, x.host)
+		misses := 0
 		const tries = 40_000
 		for range tries {
 			mine := rng.IntN(x.gpus) / x.host
@@ -43,28 +43,30 @@ func TestInVain(t *testing.T) {
 				}
 			}
 			if there >= size {
-				vain++
+				misses++
 			}
 		}
-		if want := float64(vain) / tries; math.Abs(got-want) > 0.01 {
-			t.Errorf("%+v: got %.4f, thrown %.4f", x, got, want)
+		if want := float64(misses) / tries; math.Abs(got-want) > 0.01 {
+			t.Errorf("%+v: got %.4f, simulated %.4f", x, got, want)
 		}
 	}
 }
 
 func TestEstimate(t *testing.T) {
 	tally := Tally{}
-	tally.Reset(begin)
+	tally.reset(begin)
 	now := begin
 	if e := tally.Estimate(now, 8); e != (Estimate{}) {
 		t.Errorf("of nothing: %+v", e)
 	}
-	tally.HeldNow, tally.NeedNow, tally.BusyNow = 10_000, 3000, 2000
-	for range 3 * 7 { // three weeks: the first is forgotten
+	tally.HeldNow = 10_000
+	tally.NeedNow = 3000
+	tally.BusyNow = 2000
+	for range 3 * 7 { // three weeks, of which the first expires
 		for range 24 {
 			now = now.Add(time.Hour)
-			tally.Pass(now)
-			tally.Woken()
+			tally.accrue(now)
+			tally.recordWake()
 		}
 	}
 	e := tally.Estimate(now, 8)

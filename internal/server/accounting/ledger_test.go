@@ -15,13 +15,12 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// minutes of so many thousandths of a GPU.
+// minutes returns the GPU microseconds of milli milli-GPUs held for n minutes.
 func minutes(milli, n int64) int64 { return milli * n * 60_000 }
 
-// TestBooksOfParking: ten minutes of a parked task are static's, and idle, and nobody holds
-// them. A restart in between changes nothing.
-func TestBooksOfParking(t *testing.T) {
-	d := newDesk(t).hosts(host("h0", "GPU-0", "GPU-1", "GPU-2"))
+// Parked time counts only in the static baseline, as idle. A restart changes nothing.
+func TestParkedTask(t *testing.T) {
+	d := newFixture(t).hosts(host("h0", "GPU-0", "GPU-1", "GPU-2"))
 	id := d.submit("a", work.Request{GPUs: 1})
 	d.after(time.Minute).do(engine.Park{Task: id, By: "ann"})
 	d.after(4 * time.Minute).restart()
@@ -36,10 +35,9 @@ func TestBooksOfParking(t *testing.T) {
 	})
 }
 
-// TestBooksOfSlices: what asks for a part would have a whole GPU at a static site. Two
-// parts are on one GPU, beside a task that has two.
-func TestBooksOfSlices(t *testing.T) {
-	d := newDesk(t).hosts(host("h0", "GPU-0", "GPU-1", "GPU-2"))
+// A fractional request counts as a whole GPU in the static baseline.
+func TestFractionalTasks(t *testing.T) {
+	d := newFixture(t).hosts(host("h0", "GPU-0", "GPU-1", "GPU-2"))
 	d.submit("a", work.Request{Milli: 143})
 	d.submit("b", work.Request{Milli: 286})
 	d.submit("b", work.Request{GPUs: 2})
@@ -55,10 +53,9 @@ func TestBooksOfSlices(t *testing.T) {
 	}
 }
 
-// TestBooksOverMidnight: nothing happens at midnight, and each day gets its part, also when
-// the server slept for days.
-func TestBooksOverMidnight(t *testing.T) {
-	d := newDesk(t).hosts(host("h0", "GPU-0", "GPU-1", "GPU-2"))
+// Usage is split by day, even if no event occurs for several days.
+func TestUsageAcrossMidnight(t *testing.T) {
+	d := newFixture(t).hosts(host("h0", "GPU-0", "GPU-1", "GPU-2"))
 	id := d.submit("a", work.Request{GPUs: 1})
 	queued := d.submit("a", work.Request{GPUs: 3})
 	d.after(12*time.Hour + 5*time.Minute)
@@ -71,31 +68,33 @@ func TestBooksOverMidnight(t *testing.T) {
 	d.want(first, unknown(20_001, 5))
 	d.after(48 * time.Hour).do(engine.Cancel{Task: id, By: "ann"})
 	last := unknown(20_003, 5)
-	last.Cancelled, last.Placed, last.WaitedMs = 1, 1, (60*time.Hour + 5*time.Minute).Milliseconds()
+	last.Cancelled = 1
+	last.Placed = 1
+	last.WaitedMs = (60*time.Hour + 5*time.Minute).Milliseconds()
 	d.want(first, unknown(20_001, 24*60), unknown(20_002, 24*60), last)
 	d.do(engine.Cancel{Task: queued, By: "ann"})
 	if got := d.b.Days(20_001, 20_002)[0].Whole; len(got) != 2 {
 		t.Errorf("two days were asked for, got %+v", got)
 	}
 	d.after(Keep * 24 * time.Hour)
-	if d.want(); len(d.b.Days(0, 1<<30)[0].Tenants) != 0 {
-		t.Error("days are kept for longer than said")
+	d.want()
+	if len(d.b.Days(0, 1<<30)[0].Tenants) != 0 {
+		t.Error("expired days were kept")
 	}
 }
 
-// TestBooksOfIdleness: what is judged idle was idle before, even yesterday; what nobody
-// measured is unknown; what computes is neither.
-func TestBooksOfIdleness(t *testing.T) {
-	d := newDesk(t).hosts(host("h0", "GPU-0", "GPU-1", "GPU-2"))
+// Idleness is backdated, even into the previous day. Unmeasured time is unknown.
+func TestIdleTime(t *testing.T) {
+	d := newFixture(t).hosts(host("h0", "GPU-0", "GPU-1", "GPU-2"))
 	d.after(12*time.Hour - time.Minute)
 	id := d.submit("a", work.Request{Milli: 500})
 	use := func(took time.Duration, compute float64) {
 		d.after(took).use(id, took, compute)
 	}
-	use(30*time.Second, 0.9)  // before it nobody knew: 30 s unknown, then busy
+	use(30*time.Second, 0.9)  // 30 s unknown, then busy
 	use(20*time.Second, 0.9)  // 20 s busy
-	use(100*time.Second, 0.0) // judged idle 90 s into the next day, and was since 10 s before it
-	use(10*time.Second, 0.9)  // idle until it is seen to compute
+	use(100*time.Second, 0.0) // idle, backdated to 10 s before midnight
+	use(10*time.Second, 0.9)  // idle until this sample arrives
 	d.after(30 * time.Second).restart()
 	d.after(30 * time.Second)
 	static := func(unknown, idle, busy int64) Amounts {
@@ -113,21 +112,20 @@ func TestBooksOfIdleness(t *testing.T) {
 		Day{Day: 20_001, Static: two, Held: held(two), InUse: two.Sum(), PeakStatic: 1, PeakInUse: 1})
 }
 
-// testdata holds a snapshot of each version, and each later one must read its books. Before a release,
-// and before they change, add the next one and commit it; never write one anew:
+// testdata holds a snapshot of each version, and each later one must read its ledger. Before a release,
+// and before the format changes, add a snapshot; never regenerate an old one:
 //
-//	go test ./internal/server/accounting -run TestBooksOfOlder -snapshot 2027-01
+//	go test ./internal/server/accounting -run TestOlderSnapshots -snapshot 2027-01
 var snapshot = flag.String("snapshot", "", "write a snapshot of this version under this name")
 
-// TestBooksOfOlder: the books in the snapshot of each version go on, and a snapshot without books
-// begins them with what is held.
-func TestBooksOfOlder(t *testing.T) {
+// The accounting data of every release is restored. A snapshot without any starts an empty ledger.
+func TestOlderSnapshots(t *testing.T) {
 	if *snapshot != "" {
-		d, err := played(7, nil)
+		d, err := runHistory(7, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		b, err := d.again()
+		b, err := d.snapshot()
 		if err == nil {
 			err = os.WriteFile(filepath.Join("testdata", *snapshot+".json"), b, 0o644)
 		}
@@ -144,18 +142,18 @@ func TestBooksOfOlder(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := readAgain(file); err != nil {
+		if err := checkRoundTrip(file); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 	held := int64(0)
-	file, err := os.ReadFile("../../core/engine/testdata/journals/2026-12.jsonl") // when the engine kept them
+	file, err := os.ReadFile("../../core/engine/testdata/journals/2026-12.jsonl") // from when the engine held this data
 	if err != nil {
 		t.Fatal(err)
 	}
 	for line := range bytes.Lines(file) {
 		if bytes.HasPrefix(line, []byte(`{"version"`)) {
-			d := &desk{t: t}
+			d := &fixture{t: t}
 			d.restore(line)
 			for _, p := range d.b.Days(0, 1<<30) {
 				held += Sum(p.Whole).Held.Sum()
@@ -165,7 +163,7 @@ func TestBooksOfOlder(t *testing.T) {
 	if held == 0 {
 		t.Error("nothing was held in any snapshot of 2026-12")
 	}
-	d := newDesk(t).hosts(host("h0", "GPU-0"))
+	d := newFixture(t).hosts(host("h0", "GPU-0"))
 	d.submit("a", work.Request{GPUs: 1})
 	d.after(time.Hour).do(engine.Tick{})
 	b, err := d.e.Snapshot()
@@ -177,14 +175,13 @@ func TestBooksOfOlder(t *testing.T) {
 	x := Amounts{minutes(1000, 1)}
 	d.want(Day{Day: 20_000, Static: x, Held: x, InUse: minutes(1000, 1), PeakStatic: 1, PeakInUse: 1})
 	if got := d.b.Days(0, 1<<30)[0].Began; got != noon.Add(time.Hour) {
-		t.Errorf("the books began at %v", got.Std())
+		t.Errorf("accounting began at %v", got.Std())
 	}
 }
 
-// TestShadow: a part of a GPU and a notebook that idles have two GPUs in a pool in shadow mode. It
-// knows what a dynamic one would need, also after a restart, and counts anew after it was dynamic.
+// The shadow estimate survives a restart, and is reset by a change of mode.
 func TestShadow(t *testing.T) {
-	d := newDesk(t, work.Pool{Name: "main", Mode: work.Shadow, TTL: -1, Elastic: work.PoolElastic{
+	d := newFixture(t, work.Pool{Name: "main", Mode: work.Shadow, TTL: -1, Elastic: work.PoolElastic{
 		OnIdle: map[work.Class]work.IdleAction{work.Interactive: work.IdlePark}}}).hosts(host("h0", "GPU-0", "GPU-1"))
 	want := func(want string) {
 		t.Helper()
@@ -211,21 +208,21 @@ func TestShadow(t *testing.T) {
 	want("for 2m25s: holds 2.00 GPUs, would hold 0.98, at most 1.143, needs 2; 1 parks, 1 wakes; idle 51 %, would be 1 %")
 	d.do(engine.SetMode{Pool: "main", Mode: work.Dynamic, By: "ann"})
 	if _, err := d.b.Shadow("main"); err == nil {
-		t.Error("a dynamic pool says what it would do")
+		t.Error("a dynamic pool has a shadow estimate")
 	}
 	d.do(engine.SetMode{Pool: "main", Mode: work.Shadow, By: "ann"})
 	d.after(time.Minute).do(engine.Tick{})
 	want("for 1m0s: holds 2.00 GPUs, would hold 1.14, at most 1.143, needs 2; 0 parks, 0 wakes; idle 43 %, would be 0 %")
 }
 
-// TestRenamed: a task goes on in the books of the pool that has its host now, and nobody has lent anything.
-func TestRenamed(t *testing.T) {
-	d := newDesk(t).hosts(host("h0", "GPU-0"))
+// When a pool is renamed, its tasks are charged to the new pool, and that is not a loan.
+func TestRenamedPool(t *testing.T) {
+	d := newFixture(t).hosts(host("h0", "GPU-0"))
 	d.submit("a", work.Request{GPUs: 1})
 	d.after(time.Minute).do(engine.SetPools{Pools: []work.Pool{{Name: "lab", Mode: work.Dynamic}}})
 	d.after(time.Minute).do(engine.Tick{})
 	if debts := d.b.Debts(); len(debts) > 0 {
-		t.Errorf("lent are %+v", debts)
+		t.Errorf("unexpected debts: %+v", debts)
 	}
 	for _, p := range d.b.Days(0, 1<<30) {
 		if got := p.Whole[0].Held.Sum(); got != minutes(1000, 1) {
@@ -234,16 +231,18 @@ func TestRenamed(t *testing.T) {
 	}
 }
 
-// TestDebts: a pool lends a GPU, and asks for it back when it has work for it.
+// A pool lends a GPU, and reclaims it for its own task.
 func TestDebts(t *testing.T) {
-	d := newDesk(t, work.Pool{Name: "main", Hosts: []string{"h0"}, Mode: work.Dynamic, AskAt: 1, BorrowFrom: []string{"rest"}},
+	d := newFixture(t, work.Pool{Name: "main", Hosts: []string{"h0"}, Mode: work.Dynamic, AskAt: 1, BorrowFrom: []string{"rest"}},
 		work.Pool{Name: "rest", Hosts: []string{"h1"}, Mode: work.Dynamic, MinRuntime: time.Minute}).hosts(host("h0", "GPU-0"), host("h1", "GPU-1"))
 	for range 3 {
 		d.submit("a", work.Request{GPUs: 1})
 	}
 	want := func(want Debt) {
 		t.Helper()
-		want.Lender, want.Borrower, want.At = "rest", "main", d.now
+		want.Lender = "rest"
+		want.Borrower = "main"
+		want.At = d.now
 		d.do(engine.Tick{})
 		if diff := cmp.Diff([]Debt{want}, d.b.Debts()); diff != "" {
 			t.Errorf("-want +got:\n%s", diff)

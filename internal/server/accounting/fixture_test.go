@@ -26,22 +26,22 @@ func testConfig() engine.Config {
 	return cfg
 }
 
-// desk is an engine with its books, to which the outside answers at once.
-type desk struct {
+// fixture is an engine and its ledger, with a site that completes every command at once.
+type fixture struct {
 	t   testing.TB
 	e   *engine.Engine
 	b   *Books
 	now work.Time
-	err error // the first that Check found, where t is nil
+	err error // the first error from Check, if t is nil
 
-	fails work.Do // what the outside cannot do
+	fails work.Do // the site fails commands of this kind
 }
 
-// noon of a day: 12 hours before the next.
+// noon is 12:00 on day 20,000.
 const noon = work.Time(20_000*24*time.Hour + 12*time.Hour)
 
-func newDesk(t testing.TB, pools ...work.Pool) *desk {
-	d := &desk{t: t, e: engine.New(testConfig()), now: noon}
+func newFixture(t testing.TB, pools ...work.Pool) *fixture {
+	d := &fixture{t: t, e: engine.New(testConfig()), now: noon}
 	d.b = Follow(d.e)
 	if pools == nil {
 		pools = []work.Pool{{Name: "main", Mode: work.Dynamic, TTL: -1}}
@@ -52,8 +52,8 @@ func newDesk(t testing.TB, pools ...work.Pool) *desk {
 	return d
 }
 
-// hosts are all that there are from now on.
-func (d *desk) hosts(hosts ...gpu.HostInfo) *desk {
+// hosts replaces the inventory.
+func (d *fixture) hosts(hosts ...gpu.HostInfo) *fixture {
 	d.do(engine.Inventory{Driver: "test", Hosts: hosts})
 	return d
 }
@@ -66,7 +66,7 @@ func host(name string, gpus ...string) gpu.HostInfo {
 	return h
 }
 
-func (d *desk) do(ev engine.Event) work.TaskID {
+func (d *fixture) do(ev engine.Event) work.TaskID {
 	out := d.e.Step(d.now, ev)
 	id := out.Task
 	if out.Err != nil && d.t != nil {
@@ -98,26 +98,26 @@ func (d *desk) do(ev engine.Event) work.TaskID {
 	return id
 }
 
-func (d *desk) after(p time.Duration) *desk {
+func (d *fixture) after(p time.Duration) *fixture {
 	d.now = d.now.Add(p)
 	return d
 }
 
-func (d *desk) submit(tenant string, r work.Request) work.TaskID {
+func (d *fixture) submit(tenant string, r work.Request) work.TaskID {
 	return d.do(engine.Submit{Spec: work.Spec{Tenant: tenant, Pool: "main", Request: r, Command: []string{"x"}, TTL: -1}})
 }
 
-// restart goes on with what a snapshot kept.
-func (d *desk) restart() {
+// restart takes a snapshot and restores from it.
+func (d *fixture) restart() {
 	d.t.Helper()
-	snapshot, err := d.again()
+	snapshot, err := d.snapshot()
 	if err != nil {
 		d.t.Fatal(err)
 	}
 	d.restore(snapshot)
 }
 
-func (d *desk) restore(snapshot []byte) {
+func (d *fixture) restore(snapshot []byte) {
 	d.t.Helper()
 	var err error
 	if d.e, err = engine.Restore(testConfig(), snapshot); err == nil {
@@ -130,23 +130,23 @@ func (d *desk) restore(snapshot []byte) {
 }
 
 // want compares the whole pool's days with those that are expected.
-func (d *desk) want(days ...Day) {
+func (d *fixture) want(days ...Day) {
 	d.t.Helper()
 	d.do(engine.Tick{})
 	if diff := cmp.Diff(days, d.b.Days(0, 1<<30)[0].Whole, cmpopts.EquateEmpty()); diff != "" {
-		d.t.Errorf("the books (-want +got):\n%s", diff)
+		d.t.Errorf("usage (-want +got):\n%s", diff)
 	}
 }
 
-// use measures what a task has used for a while that ends now.
-func (d *desk) use(id work.TaskID, took time.Duration, compute float64) {
+// use reports a utilization sample that ends now.
+func (d *fixture) use(id work.TaskID, took time.Duration, compute float64) {
 	if t := d.e.Task(id); t != nil {
 		d.do(engine.Usage{Samples: []engine.UsageSample{{Owner: work.Owner{Task: id, Epoch: t.Epoch}, For: took, Compute: compute, MemMiB: 2480}}})
 	}
 }
 
-// anything does something that users, operators and hardware do.
-func (d *desk) anything(r *rand.Rand) {
+// randomEvent applies a random user, operator or hardware event.
+func (d *fixture) randomEvent(r *rand.Rand) {
 	d.after(time.Duration(r.IntN(90)) * time.Second)
 	id := work.TaskID(1 + r.IntN(max(1, int(d.e.LastTask()))))
 	switch r.IntN(18) {
@@ -181,39 +181,39 @@ func (d *desk) anything(r *rand.Rand) {
 	}
 }
 
-// play plays such a history over a midnight. spoil comes after each fact and may plant a bug.
-func play(seed uint64, spoil func(*Books, engine.Fact)) error {
-	_, err := played(seed, spoil)
+// checkHistory runs a random history across midnight. mutate, if not nil, is called after each fact.
+func checkHistory(seed uint64, mutate func(*Books, engine.Fact)) error {
+	_, err := runHistory(seed, mutate)
 	return err
 }
 
-func played(seed uint64, spoil func(*Books, engine.Fact)) (*desk, error) {
+func runHistory(seed uint64, mutate func(*Books, engine.Fact)) (*fixture, error) {
 	r := rand.New(rand.NewPCG(seed, 1))
-	d := newDesk(nil, work.Pool{Name: "main", Hosts: []string{"h0", "h1"}, Mode: work.Dynamic}, work.Pool{Name: "rest", Mode: work.Shadow, AskAt: 1, BorrowFrom: []string{"main"}})
+	d := newFixture(nil, work.Pool{Name: "main", Hosts: []string{"h0", "h1"}, Mode: work.Dynamic}, work.Pool{Name: "rest", Mode: work.Shadow, AskAt: 1, BorrowFrom: []string{"main"}})
 	d.now = noon.Add(12*time.Hour - 20*time.Minute)
-	anew := newRecount(d.e)
+	reference := newRecount(d.e)
 	d.e.Follow(func(f engine.Fact) {
-		d.b.note(f)
-		anew.add(f)
-		if spoil != nil {
-			spoil(d.b, f)
+		d.b.observe(f)
+		reference.add(f)
+		if mutate != nil {
+			mutate(d.b, f)
 		}
 	})
 	d.hosts(host("h0", "0", "1", "2"), host("h1", "3", "4"))
 	for range 80 {
-		d.anything(r)
+		d.randomEvent(r)
 	}
 	if d.err == nil {
-		d.err = anew.same(d.b)
+		d.err = reference.compare(d.b)
 	}
-	if d.err == nil && spoil == nil {
-		_, d.err = d.again()
+	if d.err == nil && mutate == nil {
+		_, d.err = d.snapshot()
 	}
 	return d, d.err
 }
 
-// again makes a snapshot, and looks whether who goes on with it has the same books.
-func (d *desk) again() ([]byte, error) {
+// snapshot takes a snapshot and checks that it round-trips.
+func (d *fixture) snapshot() ([]byte, error) {
 	snapshot, err := d.e.Snapshot()
 	if err == nil {
 		snapshot, err = d.b.State().AddTo(snapshot)
@@ -221,11 +221,11 @@ func (d *desk) again() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return snapshot, readAgain(snapshot)
+	return snapshot, checkRoundTrip(snapshot)
 }
 
-// readAgain looks whether the books in a snapshot are the same once they were read.
-func readAgain(snapshot []byte) error {
+// checkRoundTrip checks that restoring a snapshot and saving it gives the same accounting data.
+func checkRoundTrip(snapshot []byte) error {
 	e, err := engine.Restore(testConfig(), snapshot)
 	if err != nil {
 		return err
@@ -240,7 +240,7 @@ func readAgain(snapshot []byte) error {
 	}
 	is, err := json.Marshal(b.State())
 	if err == nil && !bytes.Equal(is, was.Books) {
-		err = fmt.Errorf("the books are others once they were read:\nwas %s\nis  %s", was.Books, is)
+		err = fmt.Errorf("the ledger changed in a round trip:\nwas %s\nis  %s", was.Books, is)
 	}
 	return err
 }

@@ -1,0 +1,387 @@
+package accounting
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/core/elastic"
+	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// Books records GPU usage by pool, tenant and day, next to a static baseline. In the baseline, each member of a
+// task holds whole GPUs until its part is freed, even while it is parked.
+//
+// A task is charged to the pool that it was submitted to, wherever it runs, and moves to another pool only if its
+// own is removed from the configuration. Time on a host that is down counts for neither side.
+//
+// The ledger observes the engine's facts; the engine does not depend on it. Each fact costs a walk over its task's
+// leases.
+type Books struct {
+	e           *engine.Engine
+	pools       map[string]*pool
+	tasks       map[work.TaskID]*entry // tasks that hold resources
+	scratchGPUs []int                  // reused by updateAllocation
+
+	movedSinceCheck bool // a task has moved since the guard's limits were last checked
+}
+
+// entry is the accounting state of one task.
+type entry struct {
+	allocation
+	pool        string // the pool that is charged
+	kind        Kind
+	since       work.Time      // when the allocation or the kind last changed
+	gpus        []int          // the GPU of each of its slices
+	borrowed    map[string]int // milli-GPUs borrowed, by lending pool
+	reclaimedAt work.Time      // when the lender began to reclaim them
+	shadow      shadowUsage
+
+	active, woken int  // 1 if counted in the thrash detector's field of the same name
+	requested     bool // a user parked it, and it has not run since
+}
+
+// Follow starts a ledger that observes e. Existing allocations are counted from now.
+func Follow(e *engine.Engine) *Books {
+	b := scanEngine(e)
+	e.Follow(b.observe)
+	return b
+}
+
+func scanEngine(e *engine.Engine) *Books {
+	b := &Books{e: e, pools: map[string]*pool{}, tasks: map[work.TaskID]*entry{}}
+	b.syncPools()
+	for _, t := range e.Tasks() {
+		b.syncTask(t, nil)
+	}
+	return b
+}
+
+// observe updates the ledger after the engine has applied f.
+func (b *Books) observe(f engine.Fact) {
+	switch f := f.(type) {
+	case engine.Submitted, engine.Carved, engine.Started, engine.Exited, engine.Reserved, engine.Renewed, engine.Checkpointed:
+		return // These facts are frequent and change no allocation.
+	case engine.PoolSet, engine.ModeSet:
+		b.syncPools()
+	case engine.HostChanged:
+		b.syncHost(f.Host, f)
+	case engine.HostMoved:
+		b.syncHost(f.Host, f)
+	}
+	if t := b.e.Task(engine.TaskOf(f)); t != nil {
+		b.observeMove(t, f)
+		b.syncTask(t, f)
+		b.countEvent(t, f)
+	}
+}
+
+// syncPools picks up new pools and changed policies. A change resets the pool's shadow estimate and its guard.
+func (b *Books) syncPools() {
+	for _, v := range b.e.Pools() {
+		p := b.pools[v.Name]
+		if p == nil {
+			p = newPool(b.e.Now())
+			b.pools[v.Name] = p
+		} else if v.InForce == p.mode && maps.Equal(v.TenantModes, p.tenantModes) && reflect.DeepEqual(v.Elastic, p.elastic) {
+			continue
+		}
+		p.mode = v.InForce
+		p.tenantModes = v.TenantModes
+		p.elastic = v.Elastic
+		p.shadow = shadow{}
+		p.shadow.reset(b.e.Now())
+		p.guard.Log = nil
+		p.guard.Detector.reset(b.e.Now())
+		for id, ent := range b.tasks { // order: the sums commute, and the pending list is sorted
+			if t := b.e.Task(id); t.Spec.Pool == v.Name {
+				ent.shadow = shadowUsage{}
+				b.updateShadow(t, p, ent)
+			}
+		}
+	}
+}
+
+// syncHost updates every task that has a part on the host.
+func (b *Books) syncHost(host int, f engine.Fact) {
+	for _, l := range b.e.Leases() {
+		if slices.ContainsFunc(l.Parts, func(p *engine.Part) bool { return p.Host == host }) {
+			b.syncTask(b.e.Task(l.Task), f)
+		}
+	}
+}
+
+// syncTask updates a task's entry from the engine's state.
+func (b *Books) syncTask(t *engine.Task, f engine.Fact) {
+	p := b.pools[t.Spec.Pool]
+	ent := b.tasks[t.ID]
+	if ent != nil && ent.pool != t.Spec.Pool {
+		b.removeFromPool(t, ent)
+		ent = nil
+	}
+	if ent == nil {
+		if !t.Holds() {
+			return
+		}
+		ent = &entry{pool: t.Spec.Pool}
+		b.tasks[t.ID] = ent
+	}
+	b.updateAllocation(t, p, ent, f)
+	b.updateKind(t, p, ent, f)
+	b.updateShadow(t, p, ent)
+	p.updateTaskCounts(t, ent, b.e.Now())
+	if t.Lease() == nil && ent.isZero() {
+		delete(b.tasks, t.ID)
+	}
+}
+
+// removeFromPool removes a task's allocation from the pool that it was charged to.
+func (b *Books) removeFromPool(t *engine.Task, ent *entry) {
+	p, now := b.pools[ent.pool], b.e.Now()
+	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.adjust(ent.kind, allocation{-ent.Static, -ent.Held}, now) })
+	p.updateOccupancy(ent.gpus, nil)
+	for lender, milli := range ent.borrowed { // order: the lenders are independent
+		b.debt(lender, ent.pool).Milli -= milli
+	}
+	if ent.shadow.Milli > 0 {
+		p.shadow.advance(now)
+		p.shadow.remove(t.ID, &ent.shadow)
+	}
+	p.guard.Detector.advance(now, p.guardLimits().Window)
+	p.guard.Detector.Active -= ent.active
+	p.guard.Detector.Woken -= ent.woken
+}
+
+// updateAllocation recomputes a task's allocation and applies the difference to the accounts.
+func (b *Books) updateAllocation(t *engine.Task, p *pool, ent *entry, f engine.Fact) {
+	var h allocation
+	var borrowed map[string]int
+	b.scratchGPUs = b.scratchGPUs[:0]
+	for l := range t.Leases() {
+		for _, part := range l.Parts {
+			host := b.e.Hosts()[part.Host]
+			if part.Phase == engine.PhaseFreed || !host.Up {
+				continue
+			}
+			h.Static += staticMilli(t)
+			h.Held += int64(part.Milli())
+			for _, s := range part.Slices {
+				b.scratchGPUs = append(b.scratchGPUs, s.GPU)
+			}
+			if host.Pool != t.Spec.Pool && part.Milli() > 0 {
+				if borrowed == nil {
+					borrowed = map[string]int{}
+				}
+				borrowed[host.Pool] += part.Milli()
+			}
+		}
+	}
+	if len(borrowed)+len(ent.borrowed) > 0 {
+		b.updateDebts(t, ent, borrowed, f)
+	}
+	if h == ent.allocation && slices.Equal(b.scratchGPUs, ent.gpus) {
+		return
+	}
+	if ent.isZero() {
+		ent.kind = kindOf(t)
+	}
+	now := b.e.Now()
+	delta := allocation{h.Static - ent.Static, h.Held - ent.Held}
+	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.adjust(ent.kind, delta, now) })
+	p.updateOccupancy(ent.gpus, b.scratchGPUs)
+	p.Grown = p.Grown || h.Held > h.Static
+	ent.allocation = h
+	ent.gpus = append(ent.gpus[:0], b.scratchGPUs...)
+	ent.since = now
+}
+
+// staticMilli returns the milli-GPUs of each member of a task under static allocation.
+func staticMilli(t *engine.Task) int64 { return 1000 * int64(t.Spec.Request.WholeGPUs().GPUs) }
+
+// kindOf classifies a task's current GPU time. A suspended task would be idle under static allocation. From a wake
+// request until it runs, its utilization is unknown.
+func kindOf(t *engine.Task) Kind {
+	switch l := t.Lease(); {
+	case l == nil || t.Awake && l.Parts[0].Phase.Halted():
+		return Unknown
+	case l.Parts[0].Phase.Halted() || t.Use.Kind == elastic.Idle:
+		return Idle
+	case t.Use.Kind == elastic.Unknown:
+		return Unknown
+	}
+	return Busy
+}
+
+// updateKind applies a change of kind. Idleness is backdated to its start, but not past the last change of allocation.
+// Other changes apply from now, so the time before a first busy verdict stays unknown.
+func (b *Books) updateKind(t *engine.Task, p *pool, ent *entry, f engine.Fact) {
+	kind, now := kindOf(t), b.e.Now()
+	if ent.isZero() || kind == ent.kind {
+		return
+	}
+	since := now
+	if j, judged := f.(engine.Judged); judged && kind == Idle {
+		since = min(max(j.Use.Since, ent.since), now)
+	}
+	p.updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.reclassify(ent.allocation, ent.kind, kind, since, now) })
+	ent.kind = kind
+	ent.since = since
+}
+
+// countEvent updates the day's event counters.
+func (b *Books) countEvent(t *engine.Task, f engine.Fact) {
+	var c Counts
+	now := b.e.Now()
+	switch f := f.(type) {
+	case engine.Placed:
+		waited := max(now.Sub(t.Queued).Milliseconds(), 0)
+		c.Placed = 1
+		c.WaitedMs = waited
+		if f.Runs != 0 {
+			c = Counts{Woken: 1, WokenMs: waited}
+		}
+	case engine.Suspending, engine.Resizing:
+		c.Moves = 1
+	case engine.MoveFailed:
+		c.MoveFailed = 1
+	case engine.Closing:
+		if f.Reason.Code == work.Resized || f.Reason.Code == work.Moved {
+			c.Moves = 1
+		}
+	case engine.Became:
+		c = countState(f)
+	}
+	if c != (Counts{}) {
+		b.pools[t.Spec.Pool].updateAccounts(t.Spec.Tenant, now, func(a *Account) { a.today(now).add(c) })
+	}
+}
+
+func countState(f engine.Became) (c Counts) {
+	switch f.State {
+	case work.Yielding:
+		if f.Reason.Code == work.Preempted || f.Reason.Code == work.Requeued {
+			c.Preempted = 1
+		}
+	case work.Succeeded:
+		c.Succeeded = 1
+	case work.Failed:
+		c.Failed = 1
+	case work.StateCancel:
+		c.Cancelled = 1
+	case work.Expired:
+		c.Expired = 1
+	}
+	return c
+}
+
+// State is the ledger's part of a snapshot. Current allocations are rebuilt from the engine.
+type State struct {
+	Pools []poolState  `json:"pools"`          // in the engine's order
+	Open  []entryState `json:"open,omitempty"` // tasks that hold resources, by ID
+}
+
+type entryState struct {
+	Task        work.TaskID `json:"task"`
+	Since       work.Time   `json:"since"`
+	ReclaimedAt work.Time   `json:"called,omitempty"`
+	Shadow      shadowUsage `json:"shade,omitzero"`
+
+	Requested bool `json:"requested,omitempty"`
+}
+
+// State returns a deep copy of the persistent state.
+func (b *Books) State() State {
+	var s State
+	for _, v := range b.e.Pools() {
+		s.Pools = append(s.Pools, b.pools[v.Name].state())
+	}
+	for _, id := range slices.Sorted(maps.Keys(b.tasks)) {
+		ent := b.tasks[id]
+		s.Open = append(s.Open, entryState{id, ent.since, ent.reclaimedAt, ent.shadow, ent.requested})
+	}
+	return s
+}
+
+// AddTo adds the state to the JSON object of an engine snapshot.
+func (s State) AddTo(snapshot []byte) ([]byte, error) {
+	b, err := json.Marshal(struct {
+		Books State `json:"books"`
+	}{s})
+	if err != nil {
+		return nil, err
+	}
+	return slices.Concat(snapshot[:len(snapshot)-1], []byte{','}, b[1:]), nil
+}
+
+// Restore rebuilds the ledger from the snapshot that e was restored from. If the snapshot has no accounting data,
+// the ledger starts empty.
+func Restore(e *engine.Engine, snapshot []byte) (b *Books, err error) {
+	var s format1
+	if err := json.Unmarshal(snapshot, &s); err != nil {
+		return nil, fmt.Errorf("cannot read the accounting data in the snapshot: %w", err)
+	}
+	defer func() { // Corrupt data may refer to tasks or pools that the engine lacks.
+		if r := recover(); r != nil {
+			b = nil
+			err = fmt.Errorf("the accounting data in the snapshot is inconsistent with it: %v", r)
+		}
+	}()
+	s.migrate(e)
+	b = Follow(e)
+	b.movedSinceCheck = true
+	for i, v := range e.Pools()[:len(s.Books.Pools)] {
+		b.pools[v.Name].restore(s.Books.Pools[i])
+	}
+	for _, o := range s.Books.Open {
+		ent := b.tasks[o.Task]
+		ent.since = o.Since
+		ent.reclaimedAt = o.ReclaimedAt
+		ent.shadow = o.Shadow
+		ent.requested = o.Requested
+	}
+	for id, ent := range b.tasks { // order: the sums commute, and the pending list is sorted
+		if ent.shadow.Milli > 0 {
+			b.pools[e.Task(id).Spec.Pool].shadow.add(id, &ent.shadow)
+		}
+	}
+	return b, nil
+}
+
+// PoolBooks is the usage history of a pool.
+type PoolBooks struct {
+	Pool    string
+	Began   work.Time // when accounting started
+	Whole   []Day     // all tenants together, oldest first
+	Tenants []TenantBooks
+}
+
+// TenantBooks is the usage history of one tenant in a pool.
+type TenantBooks struct {
+	Tenant string
+	Days   []Day
+}
+
+// Days returns a copy of the usage from day from to day to, inclusive, as of the engine's last Step. Pools are in
+// the engine's order, and tenants are sorted by name.
+func (b *Books) Days(from, to int) []PoolBooks {
+	now := b.e.Now()
+	first := max(from, DayOf(now)-Keep+1) // Inactive accounts may still hold expired days.
+	within := func(a *Account) []Day {
+		return slices.DeleteFunc(a.daysAsOf(now), func(d Day) bool { return d.Day < first || d.Day > to })
+	}
+	var out []PoolBooks
+	for _, v := range b.e.Pools() {
+		p := b.pools[v.Name]
+		usage := PoolBooks{Pool: v.Name, Began: p.Began, Whole: within(&p.Total)}
+		for _, name := range slices.Sorted(maps.Keys(p.Tenants)) {
+			if days := within(p.Tenants[name]); len(days) > 0 {
+				usage.Tenants = append(usage.Tenants, TenantBooks{name, days})
+			}
+		}
+		out = append(out, usage)
+	}
+	return out
+}

@@ -1,0 +1,144 @@
+package accounting
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// bucket holds the counters for one slice of the guard's sliding window.
+type bucket struct {
+	Index  int64         `json:"part"` // start time divided by the bucket width
+	Moves  int           `json:"moves,omitempty"`
+	Failed int           `json:"failed,omitempty"` // failed moves
+	Carves int           `json:"-"`                // failed slice creations; an input to add, which stores them separately
+	Wakes  int           `json:"wakes,omitempty"`  // woken tasks that resumed
+	Waited time.Duration `json:"waited,omitempty"` // their total wait
+	Ran    time.Duration `json:"ran,omitempty"`    // total run time of woken tasks
+	Tasks  time.Duration `json:"tasks,omitempty"`  // total time of active tasks
+}
+
+// thrashDetector measures a pool's moves over a sliding window, in bounded memory.
+type thrashDetector struct {
+	Since         work.Time   `json:"since"` // when counting began
+	At            work.Time   `json:"at"`    // task time is accrued up to here
+	Buckets       []bucket    `json:"parts,omitempty"`
+	CarveFailures []work.Time `json:"carves,omitempty"` // times of failed slice creations
+
+	Active int `json:"-"` // tasks that have a lease, including parked ones
+	Woken  int `json:"-"` // running tasks that had been parked
+}
+
+const (
+	bucketsPerWindow    = 12 // the window slides by one bucket at a time
+	carveWindow         = 10 * time.Minute
+	maxCarveFailures    = 100 // above the highest configurable limit
+	minMoves            = 20  // minimum sample for the move rate
+	minMovesForFailures = 10  // minimum sample, in moves, for the failure ratio
+	minWakes            = 20  // minimum sample for the slowdown
+)
+
+// guardWithDefaults returns g with defaults for its zero fields.
+func guardWithDefaults(g work.Guard) work.Guard {
+	return work.Guard{Window: cmp.Or(g.Window, 30*time.Minute), Moves: cmp.Or(g.Moves, 30), FailedMoves: cmp.Or(g.FailedMoves, 0.2),
+		Carves: cmp.Or(g.Carves, 10), Slowdown: cmp.Or(g.Slowdown, 0.5)}
+}
+
+// reset clears the history and keeps the task counts.
+func (d *thrashDetector) reset(now work.Time) {
+	*d = thrashDetector{Since: now, At: now, Active: d.Active, Woken: d.Woken}
+}
+
+// advance accrues task time up to now. Call it before changing Active or Woken.
+func (d *thrashDetector) advance(now work.Time, window time.Duration) {
+	width := window / bucketsPerWindow
+	from := max(d.At, now.Add(-window))
+	for from < now {
+		c := d.bucketAt(int64(from) / int64(width))
+		to := min(now, work.Time((c.Index+1)*int64(width)))
+		c.Tasks += time.Duration(d.Active) * to.Sub(from)
+		c.Ran += time.Duration(d.Woken) * to.Sub(from)
+		from = to
+	}
+	d.At = max(d.At, now)
+}
+
+// bucketAt returns the bucket with the given index, which must not precede the newest. It evicts expired buckets.
+func (d *thrashDetector) bucketAt(index int64) *bucket {
+	if n := len(d.Buckets); n > 0 && d.Buckets[n-1].Index == index {
+		return &d.Buckets[n-1]
+	}
+	for len(d.Buckets) > 0 && d.Buckets[0].Index <= index-bucketsPerWindow {
+		d.Buckets = d.Buckets[1:]
+	}
+	d.Buckets = append(d.Buckets, bucket{Index: index})
+	return &d.Buckets[len(d.Buckets)-1]
+}
+
+// add records events that occur at now.
+func (d *thrashDetector) add(now work.Time, window time.Duration, x bucket) {
+	d.advance(now, window)
+	if x.Carves > 0 {
+		d.carveFailed(now)
+	}
+	c := d.bucketAt(int64(now) / int64(window/bucketsPerWindow))
+	c.Moves += x.Moves
+	c.Failed += x.Failed
+	c.Wakes += x.Wakes
+	c.Waited += x.Waited
+}
+
+func (d *thrashDetector) carveFailed(now work.Time) {
+	for len(d.CarveFailures) > 0 && (d.CarveFailures[0] < now.Add(-carveWindow) || len(d.CarveFailures) >= maxCarveFailures) {
+		d.CarveFailures = d.CarveFailures[1:]
+	}
+	d.CarveFailures = append(d.CarveFailures, now)
+}
+
+// sum returns the totals of the window that ends at now.
+func (d *thrashDetector) sum(now work.Time, window time.Duration) (out bucket) {
+	for _, c := range d.Buckets {
+		if c.Index > int64(now)/int64(window/bucketsPerWindow)-bucketsPerWindow {
+			out.Moves += c.Moves
+			out.Failed += c.Failed
+			out.Wakes += c.Wakes
+			out.Waited += c.Waited
+			out.Ran += c.Ran
+			out.Tasks += c.Tasks
+		}
+	}
+	since := now.Sub(max(d.At, now.Add(-window)))
+	out.Tasks += time.Duration(d.Active) * since
+	out.Ran += time.Duration(d.Woken) * since
+	return out
+}
+
+// exceededLimit describes the first limit that is exceeded, or returns "". The move rate is always averaged over a full
+// window, so a pool that has just become dynamic may park all its idle tasks at once.
+func (d *thrashDetector) exceededLimit(g work.Guard, now work.Time) string {
+	g = guardWithDefaults(g)
+	s := d.sum(now, g.Window)
+	carves := 0
+	for _, at := range d.CarveFailures {
+		if at >= now.Add(-carveWindow) {
+			carves++
+		}
+	}
+	tasks := float64(s.Tasks) / float64(max(min(now.Sub(d.Since), g.Window), time.Second))
+	rate := float64(s.Moves) / max(tasks, 1) / g.Window.Hours()
+	within := " in " + work.FormatDuration(g.Window)
+	switch {
+	case g.Carves > 0 && carves > g.Carves:
+		return fmt.Sprintf("%d slice creations failed in %s, the limit is %d", carves, work.FormatDuration(carveWindow), g.Carves)
+	case g.FailedMoves > 0 && s.Moves >= minMovesForFailures && float64(s.Failed) > g.FailedMoves*float64(s.Moves):
+		return fmt.Sprintf("%d of %d moves failed%s, the limit is %.3g %%", s.Failed, s.Moves, within, 100*g.FailedMoves)
+	case g.Moves > 0 && s.Moves >= minMoves && rate > g.Moves:
+		return fmt.Sprintf("%.3g moves per task per hour, the limit is %.3g: %d moves of %.3g tasks%s", rate, g.Moves, s.Moves, tasks, within)
+	case g.Slowdown > 0 && s.Wakes >= minWakes && float64(s.Waited) > g.Slowdown*float64(s.Ran):
+		return fmt.Sprintf("woken tasks waited %s to resume and then ran for %s%s: a ratio of %.3g, the limit is %.3g",
+			work.FormatDuration(s.Waited.Round(time.Second)), work.FormatDuration(s.Ran.Round(time.Second)), within, float64(s.Waited)/max(float64(s.Ran), 1), g.Slowdown)
+	}
+	return ""
+}
