@@ -1,8 +1,5 @@
-// Package access is who may come in to a server, and what is kept of it, as the settings say: the admin token, tokens of
-// an OIDC issuer, client certificates, limits and the audit log. Package auth checks who someone is; package api says
-// what each may do.
-//
-// It opens a few files once; a call costs it a look at one of them.
+// Package access sets up a server's authentication, TLS, connection limits, secret store and audit log from its
+// configuration. Package auth verifies identities, and package api enforces permissions.
 package access
 
 import (
@@ -26,28 +23,28 @@ import (
 	"github.com/gpupool/gpupool/internal/server/endhook"
 )
 
-// Access holds what authenticates callers, and the audit log.
+// Access holds the server's authenticators, secret store and audit log.
 type Access struct {
 	Shells *Shells
 
-	config  config.Config
-	log     *slog.Logger
-	admin   *adminFile
-	oidc    *auth.OIDC // nil: none
-	tls     *auth.TLS  // nil: none
-	audit   *audit.Log // nil: none
-	crowd   *crowd
-	people  auth.People
-	secrets secrets.Store
+	config     config.Config
+	log        *slog.Logger
+	admin      *adminFile
+	oidc       *auth.OIDC // nil if disabled
+	tls        *auth.TLS  // nil if disabled
+	audit      *audit.Log // nil if disabled
+	conns      *connLimiter
+	localUsers auth.People
+	secrets    secrets.Store
 }
 
-// tlsLook is the least time between two looks whether the certificate's files have changed.
-const tlsLook = time.Second
+// tlsCheckInterval is the minimum interval between checks for a changed certificate.
+const tlsCheckInterval = time.Second
 
-// Open reads everything that must be there before anyone is let in.
+// Open loads the admin token and the certificates, and opens the audit log.
 func Open(c config.Config, log *slog.Logger) (*Access, error) {
-	a := &Access{config: c, log: log, crowd: newCrowd(), secrets: Secrets(c)}
-	a.people = auth.People{Admins: c.Auth.Users.Admins, ByGroup: c.Auth.Users.Tenant == "group", Own: uint32(os.Geteuid())}
+	a := &Access{config: c, log: log, conns: newConnLimiter(), secrets: Secrets(c)}
+	a.localUsers = auth.People{Admins: c.Auth.Users.Admins, ByGroup: c.Auth.Users.Tenant == "group", Own: uint32(os.Geteuid())}
 	a.Shells = newShells(a.secrets, log)
 	var err error
 	if a.admin, err = openAdminFile(filepath.Join(c.Server.Data, datadir.AdminToken)); err != nil {
@@ -61,8 +58,8 @@ func Open(c config.Config, log *slog.Logger) (*Access, error) {
 		}
 	}
 	if t := c.Server.TLS; t.On() {
-		least := map[string]uint16{"1.2": tls.VersionTLS12, "1.3": tls.VersionTLS13}[t.Min]
-		if a.tls, err = auth.NewTLS(auth.TLSOptions{Cert: t.Cert, Key: t.Key, ClientCA: t.ClientCA, Min: least, Log: log, Every: tlsLook}); err != nil {
+		minVersion := map[string]uint16{"1.2": tls.VersionTLS12, "1.3": tls.VersionTLS13}[t.Min]
+		if a.tls, err = auth.NewTLS(auth.TLSOptions{Cert: t.Cert, Key: t.Key, ClientCA: t.ClientCA, MinVersion: minVersion, Log: log, CheckInterval: tlsCheckInterval}); err != nil {
 			return nil, err
 		}
 	}
@@ -72,48 +69,53 @@ func Open(c config.Config, log *slog.Logger) (*Access, error) {
 	return a, err
 }
 
-// Secrets is where values that tasks name are.
+// Secrets returns the secret store in the data directory.
 func Secrets(c config.Config) secrets.Store {
 	return secrets.Store{Dir: filepath.Join(c.Server.Data, "secrets"), Credentials: os.Getenv("CREDENTIALS_DIRECTORY")}
 }
 
-// Into wires it into the API.
+// Into returns c with its authentication, limits and task restrictions filled in.
 func (a *Access) Into(c api.Config) api.Config {
-	set := a.config
-	c.Admin, c.Audit, c.Secrets = a.admin, a.audit, a.secrets
-	c.Limits = api.Limits{Calls: set.Limits.Calls, Burst: set.Limits.Burst, AtOnce: set.Limits.AtOnce, Failed: set.Limits.Failed}
-	c.Dirs, c.UploadMiB, c.CheckWebhook = set.Tasks.Dirs, int64(set.Tasks.Upload), endhook.Policy(set.Tasks.Webhooks).Check
-	c.PrivateQueue, c.AsUsers, c.NewTenants = set.Queue.Private, a.people.Own == 0, set.Auth.Users.LimitGPUs
-	c.DefaultImage = set.Kubernetes.Serve && !set.Kubernetes.SharedHome || !set.Kubernetes.Serve && set.Podman.Image != ""
+	cfg := a.config
+	c.Admin = a.admin
+	c.Audit = a.audit
+	c.Secrets = a.secrets
+	c.Limits = api.Limits{Calls: cfg.Limits.Calls, Burst: cfg.Limits.Burst, AtOnce: cfg.Limits.AtOnce, Failed: cfg.Limits.Failed}
+	c.Dirs = cfg.Tasks.Dirs
+	c.UploadMiB = int64(cfg.Tasks.Upload)
+	c.CheckWebhook = endhook.Policy(cfg.Tasks.Webhooks).Check
+	c.PrivateQueue = cfg.Queue.Private
+	c.AsUsers = a.localUsers.Own == 0
+	c.NewTenants = cfg.Auth.Users.LimitGPUs
+	c.DefaultImage = cfg.Kubernetes.Serve && !cfg.Kubernetes.SharedHome || !cfg.Kubernetes.Serve && cfg.Podman.Image != ""
 	if a.oidc != nil {
 		c.OIDC = a.oidc
 	}
-	if x := set.Auth.Certificates; a.tls != nil {
+	if x := cfg.Auth.Certificates; a.tls != nil {
 		c.Certificate = auth.Certificates{TenantFrom: x.Tenant, Groups: auth.Groups{Admins: x.Admins, Operators: x.Operators, Viewers: x.Viewers}}.Identify
 	}
 	return c
 }
 
-// Run keeps the audit log on the disk until ctx ends.
+// Run periodically syncs the audit log until ctx is done.
 func (a *Access) Run(ctx context.Context) {
 	if a.audit != nil {
 		a.audit.Run(ctx)
 	}
 }
 
-// Close lets go of the audit log.
+// Close syncs and closes the audit log.
 func (a *Access) Close() {
 	if a.audit != nil {
-		a.audit.Close() //nolint:errcheck // what was written is synced; nothing is left to do
+		_ = a.audit.Close()
 	}
 }
 
-// MayServe refuses an address that other machines reach when what crosses the network
-// would be readable, unless that is said to be wanted.
+// MayServe rejects a non-loopback address without TLS, unless server.insecure is set.
 func (a *Access) MayServe(addr net.Addr) error {
-	tcp, is := addr.(*net.TCPAddr)
+	tcp, ok := addr.(*net.TCPAddr)
 	switch {
-	case !is || tcp.IP.IsLoopback() || a.tls != nil:
+	case !ok || tcp.IP.IsLoopback() || a.tls != nil:
 		return nil
 	case !a.config.Server.Insecure:
 		return fmt.Errorf("%s is reachable from other machines, and without TLS tokens would be sent in clear text: set server.tls.cert and "+
@@ -124,28 +126,28 @@ func (a *Access) MayServe(addr net.Addr) error {
 	return nil
 }
 
-// Where is what clients on this machine need to find the server.
+// Where returns the connection details that local clients read from the data directory.
 func (a *Access) Where(addr net.Addr) datadir.Server {
-	info := datadir.Server{URL: urlOf(addr), PID: os.Getpid()}
+	info := datadir.Server{URL: localURL(addr), PID: os.Getpid()}
 	if a.tls != nil {
 		info.URL = "https://" + strings.TrimPrefix(info.URL, "http://")
 		info.Name = a.tls.Name()
 		if abs, err := filepath.Abs(a.config.Server.TLS.Cert); err == nil {
-			info.CA = abs // whoever can read the folder trusts what it serves
+			info.CA = abs // Local clients trust the server's own certificate.
 		}
 	}
 	return info
 }
 
-// urlOf is where clients on this machine reach the server.
-func urlOf(addr net.Addr) string {
+// localURL returns the URL for clients on this machine.
+func localURL(addr net.Addr) string {
 	if a, ok := addr.(*net.TCPAddr); ok && a.IP.IsUnspecified() {
 		return fmt.Sprintf("http://127.0.0.1:%d", a.Port)
 	}
 	return "http://" + addr.String()
 }
 
-// Serve answers at a listener, with TLS where there is a certificate, until srv is closed.
+// Serve serves srv on l, with TLS if it is configured.
 func (a *Access) Serve(srv *http.Server, l net.Listener) error {
 	if a.tls == nil {
 		return srv.Serve(l)

@@ -16,22 +16,22 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// adminFile is the admin token in the data folder, and for a while the one before, of
-// which only the hash is kept. A file that someone writes anew counts at once.
+// adminFile holds the hash of the admin token in the data directory and, for a grace period after a rotation, that
+// of the previous token. An edit of the file takes effect at the next request.
 type adminFile struct {
-	path  string
-	given bool // by systemd: the file does not count
+	path           string
+	fromCredential bool // the token comes from systemd or Kubernetes, and the file is ignored
 
-	changed func(hash string) // is told of a new token; nil: nobody is
+	onChange func(hash string) // called with each new hash; may be nil
 
-	mu    sync.Mutex
-	stamp time.Time // of the file as it was read last
-	hash  string
-	old   oldAdmin
+	mu      sync.Mutex
+	modTime time.Time // of the file when it was last read
+	hash    string
+	old     previousToken
 }
 
-// oldAdmin is the content of the file beside it.
-type oldAdmin struct {
+// previousToken is the content of admin.token.old.
+type previousToken struct {
 	Hash string    `json:"hash"`
 	Ends time.Time `json:"ends"`
 }
@@ -42,11 +42,12 @@ func openAdminFile(path string) (*adminFile, error) {
 		return nil, err
 	}
 	a := &adminFile{path: path, hash: api.HashToken(token)}
-	if a.given = datadir.Credential(filepath.Base(path)) != ""; a.given {
+	a.fromCredential = datadir.Credential(filepath.Base(path)) != ""
+	if a.fromCredential {
 		return a, nil
 	}
 	if info, err := os.Stat(path); err == nil {
-		a.stamp = info.ModTime()
+		a.modTime = info.ModTime()
 	}
 	if err := a.readOld(); err != nil {
 		return nil, err
@@ -54,7 +55,7 @@ func openAdminFile(path string) (*adminFile, error) {
 	return a, nil
 }
 
-// readOld reads which token was rotated out.
+// readOld loads the previous token's hash, if there is one.
 func (a *adminFile) readOld() error {
 	b, err := os.ReadFile(a.oldPath())
 	switch {
@@ -63,7 +64,7 @@ func (a *adminFile) readOld() error {
 	case err != nil:
 		return fmt.Errorf("cannot read the previous admin token: %w", err)
 	}
-	var old oldAdmin
+	var old previousToken
 	if err := json.Unmarshal(b, &old); err != nil {
 		return fmt.Errorf("%s is damaged: remove it; only a token that was rotated out is lost: %w", a.oldPath(), err)
 	}
@@ -73,21 +74,22 @@ func (a *adminFile) readOld() error {
 
 func (a *adminFile) oldPath() string { return a.path + ".old" }
 
-// token is the one that counts now.
+// token returns the current token.
 func (a *adminFile) token() (string, error) { return datadir.Token(a.path, "admin", api.NewAdminToken) }
 
 // Hashes implements api.AdminFile.
 func (a *adminFile) Hashes(now time.Time) []string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.given {
+	if a.fromCredential {
 		return []string{a.hash}
 	}
-	if info, err := os.Stat(a.path); err == nil && !info.ModTime().Equal(a.stamp) {
+	if info, err := os.Stat(a.path); err == nil && !info.ModTime().Equal(a.modTime) {
 		if b, err := os.ReadFile(a.path); err == nil && strings.TrimSpace(string(b)) != "" {
-			a.hash, a.stamp = api.HashToken(strings.TrimSpace(string(b))), info.ModTime()
+			a.hash = api.HashToken(strings.TrimSpace(string(b)))
+			a.modTime = info.ModTime()
 			a.notify()
-			_ = a.readOld() // another server of this folder may have rotated it; else nothing but the new one counts
+			_ = a.readOld() // Another server may have rotated the token. On error, only the grace period is lost.
 		}
 	}
 	if a.old.Hash != "" && now.Before(a.old.Ends) {
@@ -96,15 +98,15 @@ func (a *adminFile) Hashes(now time.Time) []string {
 	return []string{a.hash}
 }
 
-// Rotate implements api.AdminFile. The old one is put down first: a crash between leaves
-// the file as it was.
+// Rotate implements api.AdminFile. It stores the old hash first, so that the old token stays valid after a crash
+// at any point.
 func (a *adminFile) Rotate(oldEnds time.Time) (string, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.given {
+	if a.fromCredential {
 		return "", work.Errorf(work.CodeConflict, "the admin token is a systemd credential (LoadCredential=%s) or in a Kubernetes Secret: replace it there and restart the server", filepath.Base(a.path))
 	}
-	old := oldAdmin{Hash: a.hash, Ends: oldEnds}
+	old := previousToken{Hash: a.hash, Ends: oldEnds}
 	err := a.writeOld(old)
 	token := api.NewAdminToken()
 	if err == nil {
@@ -113,15 +115,16 @@ func (a *adminFile) Rotate(oldEnds time.Time) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("the admin token was not rotated: %w", err)
 	}
-	a.hash, a.old = api.HashToken(token), old
+	a.hash = api.HashToken(token)
+	a.old = old
 	a.notify()
 	if info, err := os.Stat(a.path); err == nil {
-		a.stamp = info.ModTime()
+		a.modTime = info.ModTime()
 	}
 	return token, nil
 }
 
-func (a *adminFile) writeOld(old oldAdmin) error {
+func (a *adminFile) writeOld(old previousToken) error {
 	b, err := json.Marshal(old)
 	if err != nil {
 		return err
@@ -130,16 +133,16 @@ func (a *adminFile) writeOld(old oldAdmin) error {
 }
 
 // alsoAccept accepts another token for a while, as if it had been rotated out.
-func (a *adminFile) alsoAccept(old oldAdmin) error {
+func (a *adminFile) alsoAccept(old previousToken) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.old = old
 	return a.writeOld(old)
 }
 
-// notify reports the current hash without holding up the caller, who holds a.mu.
+// notify calls onChange asynchronously, because the caller holds a.mu.
 func (a *adminFile) notify() {
-	if a.changed != nil {
-		go a.changed(a.hash)
+	if a.onChange != nil {
+		go a.onChange(a.hash)
 	}
 }

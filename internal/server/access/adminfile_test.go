@@ -12,8 +12,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// TestAdminFile: the token before a rotation counts until its time, also after a restart; one that someone writes into
-// the file counts at once.
+// A rotated token stays valid for its grace period, even across a restart. A manual edit takes effect at once.
 func TestAdminFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), datadir.AdminToken)
 	a, err := openAdminFile(path)
@@ -47,7 +46,7 @@ func TestAdminFile(t *testing.T) {
 	if err := datadir.Write(path, []byte("by hand\n")); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Chtimes(path, now, now.Add(time.Minute)); err != nil { // however coarse the clock of the file system is
+	if err := os.Chtimes(path, now, now.Add(time.Minute)); err != nil { // File timestamps may be coarse.
 		t.Fatal(err)
 	}
 	if got := a.Hashes(now.Add(time.Hour)); !slices.Equal(got, []string{api.HashToken("by hand")}) {

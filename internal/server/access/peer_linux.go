@@ -13,12 +13,12 @@ import (
 	"github.com/gpupool/gpupool/internal/server/auth"
 )
 
-// maxGroups of a process, by the kernel (NGROUPS_MAX).
+// maxGroups is the kernel's NGROUPS_MAX.
 const maxGroups = 65536
 
-// peerOf is who was at the other end when the connection was made.
+// peerOf returns the credentials that the peer had when it connected.
 func peerOf(c *net.UnixConn) (p auth.Peer, err error) {
-	err = control(c, func(fd int) error {
+	err = withFD(c, func(fd int) error {
 		cred, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
 		if err != nil {
 			return err
@@ -30,7 +30,7 @@ func peerOf(c *net.UnixConn) (p auth.Peer, err error) {
 	return p, err
 }
 
-// confined reports whether a process may not become another user. One that has ended is taken for such.
+// confined reports whether a process has no_new_privs set. It fails closed if the process has exited.
 func confined(pid int32) bool {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	return err != nil || !bytes.Contains(b, []byte("\nNoNewPrivs:\t0\n"))
@@ -41,7 +41,7 @@ func peerGroups(fd int) ([]uint32, error) {
 	b := make([]byte, 64*4)
 	for {
 		size := uint32(len(b))
-		_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, uintptr(fd), unix.SOL_SOCKET, unix.SO_PEERGROUPS, uintptr(unsafe.Pointer(&b[0])), uintptr(unsafe.Pointer(&size)), 0) //nolint:gosec // as the kernel wants it
+		_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, uintptr(fd), unix.SOL_SOCKET, unix.SO_PEERGROUPS, uintptr(unsafe.Pointer(&b[0])), uintptr(unsafe.Pointer(&size)), 0) //nolint:gosec // getsockopt takes raw pointers.
 		if errno == unix.ERANGE && len(b) < maxGroups*4 {
 			b = make([]byte, maxGroups*4)
 			continue

@@ -9,8 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/server/auth"
 )
 
-// peerOf takes whoever reaches the socket for the server's own user: outside of Linux it is in the
-// data folder, which is open to nobody else.
+// peerOf assumes that the peer is the server's own user. Outside Linux the socket is in the data directory, which
+// no other user can access.
 func peerOf(*net.UnixConn) (auth.Peer, error) {
 	return auth.Peer{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())}, nil
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// SharedSecrets is Secrets, mirrored beside the journal if that is shared.
+// SharedSecrets is like Secrets, but replicates the store to the journal if that is shared.
 func SharedSecrets(c config.Config, j journal.Journal) (secrets.Store, error) {
 	store := Secrets(c)
 	files, shared := j.(journal.Files)
@@ -41,7 +41,7 @@ func SharedSecrets(c config.Config, j journal.Journal) (secrets.Store, error) {
 	return store, nil
 }
 
-// sealedFiles encrypts files if there is a key. The first byte of each says whether it is encrypted, so
+// sealedFiles encrypts files if there is a key. The first byte of each file records whether it is encrypted, so
 // that a key can be introduced later.
 type sealedFiles struct {
 	journal.Files
@@ -75,7 +75,7 @@ func (s sealedFiles) File(ctx context.Context, name string) ([]byte, error) {
 	return nil, errors.New("it is encrypted with a key that this server lacks: give all servers the same journal.encryption_key_file")
 }
 
-// Share makes this server keep secrets, environments and sessions beside a shared journal.
+// Share replicates secrets, environments and sessions to the journal, if it is shared.
 func (a *Access) Share(j journal.Journal) (err error) {
 	if a.secrets, err = SharedSecrets(a.config, j); a.secrets.Mirror == nil {
 		return err
@@ -84,9 +84,9 @@ func (a *Access) Share(j journal.Journal) (err error) {
 		a.log.Info("secrets and task environments are stored unencrypted in Redis: set journal.encryption_key_file to encrypt them")
 	}
 	a.Shells.store = a.secrets
-	a.admin.changed = func(hash string) {
+	a.admin.onChange = func(hash string) {
 		if err := a.publishAdmin(context.Background(), hash); err != nil {
-			a.log.Debug("the admin token's hash was not shared", "err", err) // A follower may not.
+			a.log.Debug("the admin token's hash was not shared", "err", err) // This is expected on a follower.
 		}
 	}
 	return nil
@@ -97,9 +97,9 @@ type sharedAdmin struct{ Installation, Hash string }
 
 const sharedAdminFile = "admin-token"
 
-// adoptedAdminLasts is how long the admin token of a lost data directory still counts: as long as the
-// sessions that came of it.
-const adoptedAdminLasts = 12 * time.Hour
+// adoptedTokenTTL is how long the admin token of a previous leader with another data directory stays valid. It
+// matches the lifetime of the sessions that were opened with that token.
+const adoptedTokenTTL = 12 * time.Hour
 
 func (a *Access) publishAdmin(ctx context.Context, hash string) error {
 	id, err := datadir.Installation(a.config.Server.Data)
@@ -110,7 +110,8 @@ func (a *Access) publishAdmin(ctx context.Context, hash string) error {
 	return a.secrets.Mirror.PutFile(ctx, sharedAdminFile, b, 0)
 }
 
-// TakeOver fetches what earlier leaders have shared, and shares what only this server has.
+// TakeOver runs when this server becomes leader. It synchronizes the secret store with the mirror in both
+// directions, and publishes the hash of this server's admin token.
 func (a *Access) TakeOver(ctx context.Context) error {
 	if a.secrets.Mirror == nil {
 		return nil
@@ -127,7 +128,7 @@ func (a *Access) TakeOver(ctx context.Context) error {
 	}
 	var last sharedAdmin
 	if id, err := datadir.Installation(a.config.Server.Data); err == nil && json.Unmarshal(b, &last) == nil && last.Installation != id {
-		if err := a.admin.alsoAccept(oldAdmin{last.Hash, time.Now().Add(adoptedAdminLasts)}); err != nil {
+		if err := a.admin.alsoAccept(previousToken{last.Hash, time.Now().Add(adoptedTokenTTL)}); err != nil {
 			return err
 		}
 	}

@@ -17,46 +17,46 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// ErrTaken is why a server does not listen where another does.
+// ErrTaken means that another server is listening on the socket.
 var ErrTaken = errors.New("another server is listening")
 
-// ListenHere listens on a Unix socket, for the people of this machine. Who may reach it is said by
-// the folder that it is in; who someone is, by the kernel.
+// ListenHere listens on a Unix socket for local users. The socket is world-writable: its directory controls
+// access, and peer credentials identify the caller.
 func ListenHere(ctx context.Context, path string) (net.Listener, error) {
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil { //nolint:gosec // others pass through it; a data folder is there, and closed
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil { //nolint:gosec // Other users must reach the socket. An existing data directory keeps its mode.
 		return nil, fmt.Errorf("cannot create the socket's directory: %w", err)
 	}
 	if c, err := client.BySocket(path)(ctx, "unix", ""); err == nil {
-		c.Close() //nolint:errcheck // nothing was said
+		_ = c.Close()
 		return nil, fmt.Errorf("%w at %s", ErrTaken, path)
 	}
 	return datadir.Listen(ctx, path, 0o666)
 }
 
-// Know tells the calls of a connection who is there, where the kernel knows it. That is found out
-// once, at the first call without a token.
+// Know is the http.Server.ConnContext hook. It counts the connection and, for a Unix socket, attaches the peer's
+// identity, which is resolved at the first request without a token.
 func (a *Access) Know(ctx context.Context, c net.Conn) context.Context {
-	unix, is := c.(*net.UnixConn)
-	if !is {
-		a.crowd.enter(c, others)
+	unix, ok := c.(*net.UnixConn)
+	if !ok {
+		a.conns.add(c, remoteUID)
 		return ctx
 	}
 	peer, err := peerOf(unix)
-	a.crowd.enter(c, int64(peer.UID))
+	a.conns.add(c, int64(peer.UID))
 	return auth.WithPeer(ctx, sync.OnceValues(func() (auth.Identity, error) {
 		if err != nil {
 			return auth.Identity{}, fmt.Errorf("cannot get the peer's credentials: %w", err)
 		}
-		return a.people.Identify(peer)
+		return a.localUsers.Identify(peer)
 	}))
 }
 
-// ByToken lets admins of this machine call as with the admin token, and nobody else without one:
-// for servers that pass calls on to another machine, which has users of its own.
+// ByToken adds the admin token to requests from local admins, and removes the peer identity from all requests. It
+// is for servers that forward requests to another machine, where local UIDs have no meaning.
 func (a *Access) ByToken(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		id, is, err := auth.ByPeer(r.Context())
-		if is && err == nil && id.Role == work.RoleAdmin && r.Header.Get("Authorization") == "" {
+		id, ok, err := auth.ByPeer(r.Context())
+		if ok && err == nil && id.Role == work.RoleAdmin && r.Header.Get("Authorization") == "" {
 			if token, err := a.admin.token(); err == nil {
 				r.Header.Set("Authorization", "Bearer "+token)
 			}
@@ -65,13 +65,13 @@ func (a *Access) ByToken(next http.Handler) http.Handler {
 	})
 }
 
-// control does something with the descriptor of a connection.
-func control(c syscall.Conn, f func(fd int) error) error {
+// withFD calls f with the connection's file descriptor.
+func withFD(c syscall.Conn, f func(fd int) error) error {
 	raw, err := c.SyscallConn()
 	if err != nil {
 		return err
 	}
-	var inside error
-	err = raw.Control(func(fd uintptr) { inside = f(int(fd)) })
-	return errors.Join(err, inside)
+	var callErr error
+	err = raw.Control(func(fd uintptr) { callErr = f(int(fd)) })
+	return errors.Join(err, callErr)
 }

@@ -1,12 +1,9 @@
-// Package audit keeps who did what, from where and with what result: JSON lines in a
-// file that is only ever appended to, with rotation. Nothing secret is in an entry: no
-// body, no query, no token.
+// Package audit is an append-only, rotated log of API requests in JSON lines. Entries contain no request body,
+// query or token.
 //
-// An entry is with the operating system before its call is answered, so that killing
-// gpupool loses none; it is on the disk within a second, so that a machine that loses
-// its power loses a second of them. A call costs one small write. Several servers may
-// have one folder: each writes files of its own. Reading walks the files that may hold
-// what is asked for.
+// An entry is written before its request is answered, so killing the server loses none. It is synced within a
+// second, which bounds the loss on power failure. Servers that share a directory each write their own files, and
+// Export merges them.
 //
 // The models' request log is another Log, with entries of its own type.
 package audit
@@ -36,68 +33,70 @@ import (
 	"github.com/gpupool/gpupool/internal/fsutil"
 )
 
-// Entry is one call.
+// Entry records one API request.
 type Entry = apitype.AuditEntry
 
-// Options of a Log. Zero values mean the defaults.
+// Options configures a Log. Zero values select the defaults.
 type Options struct {
-	Name   string // of the files; default audit
-	MaxMiB int    // of a file, before the next is begun; default 64
-	Files  int    // kept beside the current one; default 30
+	Name   string // prefix of the file names; default "audit"
+	MaxMiB int    // size at which a file is rotated; default 64
+	Files  int    // rotated files to keep; default 30
 	Log    *slog.Logger
 }
 
 const (
 	syncEvery  = time.Second
-	maxWriters = 64 // servers of one folder
+	maxWriters = 64 // servers that can share a directory
 )
 
-// Log is the files of a folder. It is safe for concurrent use.
+// Log is an open log. It is safe for concurrent use.
 type Log struct {
 	dir  string
 	name string
 	log  *slog.Logger
-	lock *os.File // says that the files that this server writes are taken
+	lock *os.File // reserves this server's writer slot
 
 	mu     sync.Mutex
 	out    *lumberjack.Logger
-	unsafe bool // something was written since the last sync
-	failed bool // the last write was
+	dirty  bool // there are unsynced writes
+	failed bool // the last write failed
 }
 
-// Open opens the log in a folder, which is made if need be.
+// Open opens the log in dir, which it creates if necessary.
 func Open(dir string, o Options) (*Log, error) {
-	o.MaxMiB, o.Files, o.Log = cmp.Or(o.MaxMiB, 64), cmp.Or(o.Files, 30), cmp.Or(o.Log, slog.New(slog.DiscardHandler))
+	o.MaxMiB = cmp.Or(o.MaxMiB, 64)
+	o.Files = cmp.Or(o.Files, 30)
+	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("cannot create the audit log's directory: %w", err)
 	}
 	l := &Log{dir: dir, name: cmp.Or(o.Name, "audit"), log: o.Log, out: &lumberjack.Logger{MaxSize: o.MaxMiB, MaxBackups: o.Files}}
-	n, err := l.take()
+	n, err := l.lockSlot()
 	if err != nil {
 		return nil, err
 	}
-	l.out.Filename = filepath.Join(dir, l.nameOf(n))
-	f, err := os.OpenFile(l.out.Filename, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600) // told here, not at the first call
+	l.out.Filename = filepath.Join(dir, l.slotFile(n))
+	f, err := os.OpenFile(l.out.Filename, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600) // Fail now, not at the first request.
 	if err != nil {
-		l.lock.Close() //nolint:errcheck // nothing was written
+		_ = l.lock.Close()
 		return nil, fmt.Errorf("the audit log cannot be written: %w", err)
 	}
 	return l, f.Close()
 }
 
-// nameOf names the file that the n-th server of a folder writes now.
-func (l *Log) nameOf(n int) string {
+// slotFile returns the name of the current file of writer slot n.
+func (l *Log) slotFile(n int) string {
 	if n == 1 {
 		return l.name + ".jsonl"
 	}
 	return fmt.Sprintf("%s.%d.jsonl", l.name, n)
 }
 
-// take finds files that no other server writes, and keeps them until the process ends: two
-// that turn over one file would write over each other.
-func (l *Log) take() (n int, err error) {
+// lockSlot locks the first free writer slot. Two servers that rotated the same file would overwrite each other's
+// entries.
+func (l *Log) lockSlot() (n int, err error) {
 	for n := 1; n <= maxWriters; n++ {
-		f, err := fsutil.Lock(filepath.Join(l.dir, "."+l.nameOf(n)+".lock"), os.O_CREATE|os.O_RDWR, syscall.LOCK_EX|syscall.LOCK_NB)
+		f, err := fsutil.Lock(filepath.Join(l.dir, "."+l.slotFile(n)+".lock"), os.O_CREATE|os.O_RDWR, syscall.LOCK_EX|syscall.LOCK_NB)
 		if err == nil {
 			l.lock = f
 			return n, nil
@@ -109,15 +108,15 @@ func (l *Log) take() (n int, err error) {
 	return 0, fmt.Errorf("the audit log cannot be written: %d servers write into %s already", maxWriters, l.dir)
 }
 
-// Add appends an entry, which has the keys of a line. A log that cannot be written is said so once, and does not hold
-// up the pool: whoever fills its disk stops the journal too, and with it the server.
+// Add appends an entry, whose JSON should have the keys at, tenant and by for queries. A write failure is logged
+// once and does not fail the request. A full disk will stop the journal, and so the server, anyway.
 func (l *Log) Add(e any) {
 	b, err := json.Marshal(e)
 	if err == nil {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		_, err = l.out.Write(append(b, '\n'))
-		l.unsafe = true
+		l.dirty = true
 	}
 	if err != nil && !l.failed {
 		l.log.Error("cannot write the "+l.name+" log: requests are being served without being logged", "err", err)
@@ -125,7 +124,7 @@ func (l *Log) Add(e any) {
 	l.failed = err != nil
 }
 
-// Run brings what was written to the disk until ctx ends.
+// Run syncs the log every second until ctx is done.
 func (l *Log) Run(ctx context.Context) {
 	tick := time.NewTicker(syncEvery)
 	defer tick.Stop()
@@ -140,7 +139,7 @@ func (l *Log) Run(ctx context.Context) {
 	}
 }
 
-// Close closes the file.
+// Close syncs the log and releases the writer slot.
 func (l *Log) Close() error {
 	l.sync()
 	l.mu.Lock()
@@ -148,11 +147,11 @@ func (l *Log) Close() error {
 	return errors.Join(l.out.Close(), l.lock.Close())
 }
 
-// sync syncs the current file: any descriptor of it will do.
+// sync flushes the current file to disk. lumberjack hides its descriptor, but fsync works on any.
 func (l *Log) sync() {
 	l.mu.Lock()
-	needed := l.unsafe
-	l.unsafe = false
+	needed := l.dirty
+	l.dirty = false
 	l.mu.Unlock()
 	if !needed {
 		return
@@ -166,93 +165,92 @@ func (l *Log) sync() {
 	}
 }
 
-// Query narrows what is read. Zero values are no bound.
+// Query filters entries. Zero fields match everything.
 type Query struct {
 	Since, Until time.Time
-	Tenant       string // of who called
-	By           string // ID of who called
+	Tenant       string // the caller's tenant
+	By           string // the caller's ID
 }
 
-// line is an entry as it was written, with the keys that a Query looks at.
+// line is a raw entry with the fields that a Query filters on.
 type line struct {
 	At         time.Time
 	Tenant, By string
 	text       []byte
 }
 
-func (q Query) wants(e line) bool {
+func (q Query) matches(e line) bool {
 	return (q.Since.IsZero() || !e.At.Before(q.Since)) && (q.Until.IsZero() || e.At.Before(q.Until)) &&
 		(q.Tenant == "" || q.Tenant == e.Tenant) && (q.By == "" || q.By == e.By)
 }
 
-// Export copies the entries that a query selects, the oldest first.
+// Export writes the matching entries of all servers, oldest first.
 func (l *Log) Export(ctx context.Context, q Query, to io.Writer) error {
 	out := bufio.NewWriter(to)
-	var heads []*head
+	var cursors []*cursor
 	for n := 1; n <= maxWriters; n++ {
-		files, err := l.files(l.nameOf(n), q)
+		files, err := l.files(l.slotFile(n), q)
 		if err != nil {
 			return err
 		}
 		if len(files) == 0 {
 			continue
 		}
-		h := &head{}
+		c := &cursor{}
 		var stop func()
-		h.next, stop = iter.Pull2(entries(ctx, files, q))
-		defer stop() //nolint:gocritic // all are read side by side, to the end
-		heads = append(heads, h)
-		h.step()
+		c.next, stop = iter.Pull2(entries(ctx, files, q))
+		defer stop() //nolint:gocritic // All iterators stay open for the merge.
+		cursors = append(cursors, c)
+		c.advance()
 	}
 	for {
-		var first *head // whose entry is the oldest
-		for _, h := range heads {
-			if h.more && (first == nil || h.err != nil || h.e.At.Before(first.e.At)) {
-				first = h
+		var oldest *cursor
+		for _, c := range cursors {
+			if c.more && (oldest == nil || c.err != nil || c.entry.At.Before(oldest.entry.At)) {
+				oldest = c
 			}
 		}
-		if first == nil {
+		if oldest == nil {
 			return cmp.Or(ctx.Err(), out.Flush())
 		}
-		if first.err != nil {
-			return first.err
+		if oldest.err != nil {
+			return oldest.err
 		}
-		if _, err := out.Write(first.e.text); err != nil {
+		if _, err := out.Write(oldest.entry.text); err != nil {
 			return err
 		}
-		first.step()
+		oldest.advance()
 	}
 }
 
-// head is the next entry of what one server wrote.
-type head struct {
-	next func() (line, error, bool)
-	e    line
-	err  error
-	more bool
+// cursor is the read position in one server's files.
+type cursor struct {
+	next  func() (line, error, bool)
+	entry line
+	err   error
+	more  bool
 }
 
-func (h *head) step() { h.e, h.err, h.more = h.next() }
+func (c *cursor) advance() { c.entry, c.err, c.more = c.next() }
 
-// files are those of one server that may hold what is asked for, the oldest first: one that
-// was written last before that does not.
+// files returns one writer's files, oldest first, except any that were last modified before q.Since.
 func (l *Log) files(name string, q Query) ([]string, error) {
-	aside, err := filepath.Glob(filepath.Join(l.dir, strings.TrimSuffix(name, ".jsonl")+"-*.jsonl"))
+	rotated, err := filepath.Glob(filepath.Join(l.dir, strings.TrimSuffix(name, ".jsonl")+"-*.jsonl"))
 	if err != nil {
 		return nil, err
 	}
-	slices.Sort(aside) // by the time at which they were put aside
-	return slices.DeleteFunc(append(aside, filepath.Join(l.dir, name)), func(name string) bool {
+	slices.Sort(rotated) // The names contain the time of rotation.
+	return slices.DeleteFunc(append(rotated, filepath.Join(l.dir, name)), func(name string) bool {
 		info, err := os.Stat(name)
 		return err != nil || info.ModTime().Add(time.Second).Before(q.Since)
 	}), nil
 }
 
-// entries reads files, one after the other. It ends with the first error.
+// entries yields the matching entries of the files in order. It stops at the first error.
 func entries(ctx context.Context, files []string, q Query) iter.Seq2[line, error] {
 	return func(yield func(line, error) bool) {
 		for _, name := range files {
-			if more, err := eachOf(ctx, name, q, yield); err != nil {
+			if more, err := scanFile(ctx, name, q, yield); err != nil {
 				yield(line{}, err)
 				return
 			} else if !more {
@@ -262,10 +260,10 @@ func entries(ctx context.Context, files []string, q Query) iter.Seq2[line, error
 	}
 }
 
-// eachOf reads one file. more is false when nobody wants more.
-func eachOf(ctx context.Context, name string, q Query, yield func(line, error) bool) (more bool, err error) {
+// scanFile yields the matching entries of one file, and reports whether to continue.
+func scanFile(ctx context.Context, name string, q Query, yield func(line, error) bool) (more bool, err error) {
 	file, err := os.Open(name)
-	if errors.Is(err, fs.ErrNotExist) { // removed meanwhile, as the oldest are
+	if errors.Is(err, fs.ErrNotExist) { // Rotation has deleted it.
 		return true, nil
 	}
 	if err != nil {
@@ -275,14 +273,14 @@ func eachOf(ctx context.Context, name string, q Query, yield func(line, error) b
 	r := bufio.NewReader(file)
 	for ctx.Err() == nil {
 		text, err := r.ReadBytes('\n')
-		if errors.Is(err, io.EOF) { // a line without an end is being written, or was cut by a crash
+		if errors.Is(err, io.EOF) { // An unterminated line is still being written, or was cut by a crash.
 			return true, nil
 		}
 		if err != nil {
 			return false, fmt.Errorf("the audit log cannot be read: %w", err)
 		}
 		e := line{text: text}
-		if json.Unmarshal(text, &e) != nil || !q.wants(e) { // torn by a crash: the next line is whole
+		if json.Unmarshal(text, &e) != nil || !q.matches(e) { // Skip a line that a crash has torn.
 			continue
 		}
 		if !yield(e, nil) {

@@ -43,7 +43,7 @@ func open(t *testing.T, dir string, o Options) *Log {
 	return l
 }
 
-// TestAppendOnly: what was written stays over a restart and over a line that a crash tore.
+// Entries survive a restart and a torn line.
 func TestAppendOnly(t *testing.T) {
 	dir := t.TempDir()
 	l := open(t, dir, Options{})
@@ -54,10 +54,10 @@ func TestAppendOnly(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := f.WriteString("{\"at\":\"2026-\nnot json\n"); err != nil { // torn, then written on
+	if _, err := f.WriteString("{\"at\":\"2026-\nnot json\n"); err != nil {
 		t.Fatal(err)
 	}
-	f.Close() //nolint:errcheck // of a test
+	_ = f.Close()
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -83,8 +83,7 @@ func TestAppendOnly(t *testing.T) {
 	}
 }
 
-// TestRotation: files that are put aside are read too, those that are too old are not
-// opened, and no more are kept than was asked.
+// Export reads rotated files, and skips files that are older than the query.
 func TestRotation(t *testing.T) {
 	dir := t.TempDir()
 	l := open(t, dir, Options{MaxMiB: 1, Files: 100})
@@ -108,16 +107,15 @@ func TestRotation(t *testing.T) {
 	}
 	files, err := l.files(fileName, Query{Since: time.Now().Add(time.Hour)})
 	if err != nil || len(files) != 0 {
-		t.Errorf("for what is to come it would read %v, %v", files, err)
+		t.Errorf("a query for the future reads %v, %v", files, err)
 	}
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// TestServersOfOneFolder: servers that share a folder lose nothing of each other's when they
-// begin new files, and each reads all, in order.
-func TestServersOfOneFolder(t *testing.T) {
+// Servers that share a directory do not overwrite each other's entries, and each exports all in order.
+func TestSharedDirectory(t *testing.T) {
 	dir := t.TempDir()
 	a := open(t, dir, Options{MaxMiB: 1, Files: 100})
 	wide := strings.Repeat("x", 1000)
@@ -125,7 +123,7 @@ func TestServersOfOneFolder(t *testing.T) {
 	const n = 6000
 	for i := range n {
 		l := a
-		if i == n/2 { // begins when the first has turned its files over
+		if i == n/2 { // b starts after a has rotated.
 			b = open(t, dir, Options{MaxMiB: 1, Files: 100})
 		}
 		if b != nil && i%2 == 1 {
@@ -158,14 +156,14 @@ func TestServersOfOneFolder(t *testing.T) {
 	}
 }
 
-// TestCannotWrite: a log that cannot be written says so once, and goes on when it can.
+// A write failure is logged once, and writing resumes when possible.
 func TestCannotWrite(t *testing.T) {
 	if _, err := Open(filepath.Join(os.DevNull, "x"), Options{}); err == nil {
-		t.Error("a folder that cannot be was opened")
+		t.Error("an invalid directory was accepted")
 	}
 	dir := filepath.Join(t.TempDir(), "audit")
-	var said bytes.Buffer
-	l := open(t, dir, Options{Log: slog.New(slog.NewTextHandler(&said, nil))})
+	var logged bytes.Buffer
+	l := open(t, dir, Options{Log: slog.New(slog.NewTextHandler(&logged, nil))})
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}
@@ -174,8 +172,8 @@ func TestCannotWrite(t *testing.T) {
 	}
 	l.Add(Entry{Request: "lost"})
 	l.Add(Entry{Request: "lost"})
-	if n := strings.Count(said.String(), "cannot write the audit log"); n != 1 {
-		t.Errorf("it was said %d times: %s", n, said.String())
+	if n := strings.Count(logged.String(), "cannot write the audit log"); n != 1 {
+		t.Errorf("logged %d times: %s", n, logged.String())
 	}
 	if err := os.Remove(dir); err != nil {
 		t.Fatal(err)

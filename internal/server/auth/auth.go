@@ -1,9 +1,6 @@
-// Package auth says who someone is that others vouch for: the kernel, an OIDC issuer, or whoever
-// signs client certificates. It also holds the server's own certificate, and loads it
-// again when its files change. gpupool's own tokens are the API's business.
-//
-// A check of an OIDC token costs one signature, and a call to the issuer when its keys
-// have changed; nothing here grows with the cluster.
+// Package auth authenticates callers by Unix peer credentials, OIDC tokens or client certificates, and maps them
+// to roles. It also loads and reloads the server's TLS certificate. gpupool's own tokens are handled by package
+// api.
 package auth
 
 import (
@@ -14,65 +11,64 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Kind says how someone has shown who it is.
+// Kind is an authentication method.
 type Kind string
 
-// The kinds.
+// The authentication methods.
 const (
 	KindToken       Kind = "token"
 	KindOIDC        Kind = "oidc"
 	KindCertificate Kind = "certificate"
-	KindUser        Kind = "user" // of this machine
+	KindUser        Kind = "user" // a local Unix user
 )
 
-// Identity is who someone is.
+// Identity is an authenticated caller.
 type Identity struct {
 	Kind    Kind
-	ID      string // of the token, the subject at the issuer, or the subject of the certificate
-	Name    string // for people; may be empty
+	ID      string // token ID, OIDC subject, certificate subject or "uid N"
+	Name    string // display name; may be empty
 	Role    work.Role
-	Tenant  string    // "" = every tenant
-	Expires time.Time // zero = never
+	Tenant  string    // empty for access to all tenants
+	Expires time.Time // zero if it does not expire
 
-	// Of a user of this machine, who need not be known before.
+	// The remaining fields are set only for local users, whose tenants are created on first use.
 	Peer  Peer
-	User  *work.User // whom their tasks run as; nil = as the server's settings say
-	Pays  string     // tenant of their own, also where they are an admin; "" = none
-	Owner string     // of that tenant, against a name that someone else had before
+	User  *work.User // the user that their tasks run as; nil for the server's default
+	Pays  string     // the tenant that their tasks are charged to, even for an admin; may be empty
+	Owner string     // the UID or GID that owns that tenant, which guards against a reused name
 }
 
-// Groups says which groups of another system have which role. Who is of a tenant and in
-// neither of the first two has that tenant, even as one of the viewers: the lesser right.
+// Groups maps external groups to roles. The precedence is admin, operator, tenant, viewer: a caller with a tenant
+// is confined to it, even if they are also in a viewer group.
 type Groups struct {
 	Admins, Operators, Viewers []string
 }
 
-// role finds the role of who is in groups, and may be of a tenant.
-func (g Groups) role(in []string, tenant string) (work.Role, string, error) {
-	one := func(of []string) bool {
-		return slices.ContainsFunc(of, func(x string) bool { return slices.Contains(in, x) })
+// role returns the role of a caller in the given groups, and the tenant that it is limited to.
+func (g Groups) role(groups []string, tenant string) (work.Role, string, error) {
+	inAny := func(names []string) bool {
+		return slices.ContainsFunc(names, func(x string) bool { return slices.Contains(groups, x) })
 	}
 	switch {
-	case one(g.Admins):
+	case inAny(g.Admins):
 		return work.RoleAdmin, "", nil
-	case one(g.Operators):
+	case inAny(g.Operators):
 		return work.RoleOperator, "", nil
 	case tenant != "":
 		return work.RoleTenant, tenant, nil
-	case one(g.Viewers):
+	case inAny(g.Viewers):
 		return work.RoleViewer, "", nil
 	}
 	return "", "", errors.New("it names no tenant and no group that has a role")
 }
 
-// unavailable says that nothing could be found out now.
-type unavailable struct{ error }
+// unavailableError means that credentials could not be checked, as opposed to being invalid.
+type unavailableError struct{ error }
 
-func (u *unavailable) Unwrap() error { return u.error }
+func (u *unavailableError) Unwrap() error { return u.error }
 
-// IsUnavailable reports whether an error says nothing of who asks, but that it cannot be
-// found out now.
+// IsUnavailable reports whether err means that the identity provider is unavailable. The credentials may be valid.
 func IsUnavailable(err error) bool {
-	_, is := errors.AsType[*unavailable](err)
-	return is
+	_, ok := errors.AsType[*unavailableError](err)
+	return ok
 }

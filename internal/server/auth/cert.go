@@ -8,33 +8,33 @@ import (
 	"strings"
 )
 
-// Certificates say what client certificates mean. The words that Groups are made of are
-// cn=NAME, ou=UNIT and san=NAME (a DNS name, an e-mail address or a URI).
+// Certificates maps client certificates to identities. The entries of Groups have the form cn=NAME, ou=UNIT or
+// san=NAME (a DNS name, an e-mail address or a URI).
 type Certificates struct {
-	TenantFrom string // what names the tenant: cn, ou or san; "" = none does
+	TenantFrom string // the field that holds the tenant: cn, ou, san, or empty for none
 	Groups     Groups
 }
 
-// Identify finds out whose a certificate is that was verified.
+// Identify returns the identity for a certificate whose chain has already been verified.
 func (c Certificates) Identify(cert *x509.Certificate) (Identity, error) {
 	fields := map[string][]string{"cn": {cert.Subject.CommonName}, "ou": cert.Subject.OrganizationalUnit, "san": slices.Concat(cert.DNSNames, cert.EmailAddresses, uris(cert))}
-	var in []string
+	var attributes []string
 	for _, f := range []string{"cn", "ou", "san"} {
 		for _, v := range fields[f] {
 			if v != "" {
-				in = append(in, f+"="+v)
+				attributes = append(attributes, f+"="+v)
 			}
 		}
 	}
 	tenant := ""
-	if of := fields[c.TenantFrom]; len(of) > 0 {
-		tenant = of[0]
+	if values := fields[c.TenantFrom]; len(values) > 0 {
+		tenant = values[0]
 	}
 	if slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageClientAuth) || slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageAny) {
 		id := Identity{Kind: KindCertificate, ID: cert.Subject.String(), Expires: cert.NotAfter}
 		var err error
-		if id.Role, id.Tenant, err = c.Groups.role(in, tenant); err != nil {
-			return Identity{}, fmt.Errorf("your certificate (%s) is valid but grants no permissions: %w; send a token as well", strings.Join(in, ", "), err)
+		if id.Role, id.Tenant, err = c.Groups.role(attributes, tenant); err != nil {
+			return Identity{}, fmt.Errorf("your certificate (%s) is valid but grants no permissions: %w; send a token as well", strings.Join(attributes, ", "), err)
 		}
 		return id, nil
 	}

@@ -7,12 +7,12 @@ import (
 	"strings"
 )
 
-// claims are those of a verified token.
+// claims is the payload of a verified token.
 type claims map[string]any
 
-// at returns the claim of that name, or else the nested one at a path such as Keycloak's realm_access.roles.
+// lookup returns the claim of that name, or else the nested one at a path such as Keycloak's realm_access.roles.
 // Names themselves may have dots: Auth0's are URLs.
-func (c claims) at(path string) any {
+func (c claims) lookup(path string) any {
 	if value, ok := c[path]; ok {
 		return value
 	}
@@ -21,20 +21,20 @@ func (c claims) at(path string) any {
 			continue
 		}
 		if nested, ok := c[path[:i]].(map[string]any); ok {
-			return claims(nested).at(path[i+1:])
+			return claims(nested).lookup(path[i+1:])
 		}
 	}
 	return nil
 }
 
 func (c claims) text(path string) string {
-	s, _ := c.at(path).(string)
+	s, _ := c.lookup(path).(string)
 	return s
 }
 
-// words returns the strings of a claim that is a list, or a text with spaces.
-func (c claims) words(path string) (out []string) {
-	switch value := c.at(path).(type) {
+// list returns a claim that is a list of strings, or a space-separated string.
+func (c claims) list(path string) (out []string) {
+	switch value := c.lookup(path).(type) {
 	case string:
 		return strings.Fields(value)
 	case []any:
@@ -60,12 +60,13 @@ func (c claims) checkAudience(audience []string, want string) error {
 // grant fills in the role and tenant that the claims give. Keycloak sends a group as /NAME if its mapper is
 // set to full paths.
 func (c claims) grant(id *Identity, o OIDCOptions) (err error) {
-	groups := c.words(o.GroupsClaim)
+	groups := c.list(o.GroupsClaim)
 	matched := slices.Clone(groups)
 	for _, g := range groups {
 		matched = append(matched, strings.TrimPrefix(g, "/"))
 	}
-	tenant, tenants := c.text(o.TenantClaim), c.words(o.TenantClaim)
+	tenant := c.text(o.TenantClaim)
+	tenants := c.list(o.TenantClaim)
 	if o.TenantClaim == "email" && fmt.Sprint(c["email_verified"]) == "false" { // Some providers send a string.
 		return errors.New("its email address names the tenant, but is not verified: verify it at your identity provider")
 	}
@@ -82,7 +83,7 @@ func (c claims) grant(id *Identity, o OIDCOptions) (err error) {
 	switch {
 	case several:
 		return fmt.Errorf("its claim %s names several tenants, %q, and a user can have only one", o.TenantClaim, tenants)
-	case c.at("_claim_names.groups") != nil || c["hasgroups"] != nil:
+	case c.lookup("_claim_names.groups") != nil || c["hasgroups"] != nil:
 		return errors.New("you are in more groups than Entra ID puts into a token: an admin can emit only the groups assigned to the application, or use app roles (groups_claim: roles)")
 	}
 	return fmt.Errorf("%w: it has no claim %s, and its claim %s is %q", err, o.TenantClaim, o.GroupsClaim, groups)

@@ -17,9 +17,8 @@ type tripper func(*http.Request) (*http.Response, error)
 
 func (f tripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
-// TestKeysHang: while an issuer takes a call and says nothing, the keys that it named last count,
-// and one caller at most waits for it.
-func TestKeysHang(t *testing.T) {
+// While the issuer hangs, cached keys stay valid and at most one caller waits.
+func TestIssuerHangs(t *testing.T) {
 	public, private, err := ed25519.GenerateKey(nil)
 	must(t, err)
 	signer, err := jose.NewSigner(jose.SigningKey{Algorithm: jose.EdDSA, Key: private}, nil)
@@ -31,9 +30,10 @@ func TestKeysHang(t *testing.T) {
 	published, err := json.Marshal(jose.JSONWebKeySet{Keys: []jose.JSONWebKey{{Key: public}}})
 	must(t, err)
 	synctest.Test(t, func(t *testing.T) {
-		asked := 0
-		k := &keySet{url: "http://issuer", now: time.Now, client: &http.Client{Timeout: issuerWithin, Transport: tripper(func(r *http.Request) (*http.Response, error) {
-			if asked++; asked > 1 {
+		fetches := 0
+		k := &keySet{url: "http://issuer", now: time.Now, client: &http.Client{Timeout: issuerTimeout, Transport: tripper(func(r *http.Request) (*http.Response, error) {
+			fetches++
+			if fetches > 1 {
 				<-r.Context().Done()
 				return nil, r.Context().Err()
 			}
@@ -47,18 +47,18 @@ func TestKeysHang(t *testing.T) {
 			return time.Since(began)
 		}
 		verify()
-		time.Sleep(2 * keysFor)
+		time.Sleep(2 * keyTTL)
 		first := make(chan time.Duration)
 		go func() { first <- verify() }()
 		synctest.Wait()
 		if took := verify(); took > 0 {
 			t.Errorf("the second waits for %s", took)
 		}
-		if took := <-first; took != issuerWithin {
+		if took := <-first; took != issuerTimeout {
 			t.Errorf("the first waits for %s", took)
 		}
-		if took := verify(); took > 0 || asked != 2 {
-			t.Errorf("the next waits for %s, and the issuer was asked %d times", took, asked)
+		if took := verify(); took > 0 || fetches != 2 {
+			t.Errorf("the next waits for %s, and the issuer was asked %d times", took, fetches)
 		}
 	})
 }

@@ -23,48 +23,48 @@ import (
 	"golang.org/x/oauth2"
 )
 
-// OIDC checks tokens (JWTs) of one issuer. Nothing is asked of the issuer until the first
-// token comes, so that a server starts without it.
+// OIDC verifies the JWTs of one issuer. Discovery is deferred until the first token, so the server can start while
+// the issuer is down.
 type OIDC struct {
-	o      OIDCOptions
+	opts   OIDCOptions
 	client *http.Client
 
-	mu        sync.Mutex
-	verifier  *oidc.IDTokenVerifier // nil: the issuer has not been asked yet
-	revokeURL string
-	endpoint  oauth2.Endpoint // set once, with verifier
-	failed    time.Time       // when it did not answer
-	why       error
+	mu           sync.Mutex
+	verifier     *oidc.IDTokenVerifier // nil until discovery succeeds
+	revokeURL    string
+	endpoint     oauth2.Endpoint // set once, with verifier
+	failedAt     time.Time       // when discovery last failed
+	discoveryErr error
 }
 
-// OIDCOptions say which tokens count, and what they mean.
+// OIDCOptions defines the accepted tokens and how their claims map to roles.
 type OIDCOptions struct {
 	Issuer      string
 	Audience    string
-	CA          string   // file with certificates that sign the issuer's; "" = the system's
-	TenantClaim string   // names the tenant; "" = none does
-	GroupsClaim string   // a list, or words with spaces between
-	NameClaim   string   // for people; "" = none
-	Scopes      []string // that a sign-in asks for; empty = the usual ones
+	CA          string   // PEM file with the issuer's CAs; empty for the system's
+	TenantClaim string   // holds the tenant; optional
+	GroupsClaim string   // holds a list, or a space-separated string
+	NameClaim   string   // holds a display name; optional
+	Scopes      []string // requested at sign-in; empty for the defaults
 	Groups      Groups
 	Now         func() time.Time // default time.Now
 }
 
 const (
-	issuerWithin = 10 * time.Second // of an answer of the issuer
-	issuerAgain  = 5 * time.Second  // before it is asked again after it has failed, or for keys that nobody may have
-	keysFor      = time.Hour        // that keys are used without asking whether they still count
+	issuerTimeout       = 10 * time.Second // for each request to the issuer
+	issuerRetryInterval = 5 * time.Second  // minimum interval between discovery attempts, and between key fetches
+	keyTTL              = time.Hour        // age at which cached keys are refreshed
 )
 
-// algorithms that a signature may have: never none, nor one whose key would be shared.
+// algorithms are the accepted signature algorithms. "none" and symmetric ones are excluded on purpose.
 var algorithms = []string{oidc.RS256, oidc.RS384, oidc.RS512, oidc.PS256, oidc.PS384, oidc.PS512, oidc.ES256, oidc.ES384, oidc.ES512, oidc.EdDSA}
 
-// NewOIDC makes a checker.
+// NewOIDC returns a verifier. It does not contact the issuer.
 func NewOIDC(o OIDCOptions) (*OIDC, error) {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	client := &http.Client{Timeout: issuerWithin}
+	client := &http.Client{Timeout: issuerTimeout}
 	if o.CA != "" {
 		pool, err := certPool(o.CA)
 		if err != nil {
@@ -72,7 +72,7 @@ func NewOIDC(o OIDCOptions) (*OIDC, error) {
 		}
 		client.Transport = &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12}}
 	}
-	return &OIDC{o: o, client: client}, nil
+	return &OIDC{opts: o, client: client}, nil
 }
 
 // certPool reads a file of certificates.
@@ -88,57 +88,59 @@ func certPool(file string) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// ready returns what checks tokens, and asks the issuer where it stands the first time.
-func (o *OIDC) ready(ctx context.Context) (*oidc.IDTokenVerifier, error) {
+// discover returns the token verifier, after running discovery if necessary.
+func (o *OIDC) discover(ctx context.Context) (*oidc.IDTokenVerifier, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.verifier != nil {
 		return o.verifier, nil
 	}
-	if !o.failed.IsZero() && o.o.Now().Sub(o.failed) < issuerAgain {
-		return nil, o.why
+	if !o.failedAt.IsZero() && o.opts.Now().Sub(o.failedAt) < issuerRetryInterval {
+		return nil, o.discoveryErr
 	}
-	// Whoever asks first may leave: the answer is for all.
-	// The issuer is compared below, where a trailing slash does not matter.
-	p, err := oidc.NewProvider(oidc.InsecureIssuerURLContext(oidc.ClientContext(context.WithoutCancel(ctx), o.client), o.o.Issuer), o.o.Issuer)
-	var found struct {
+	// The result is shared, so one caller's cancellation must not abort the request. The issuer is compared below,
+	// ignoring a trailing slash.
+	p, err := oidc.NewProvider(oidc.InsecureIssuerURLContext(oidc.ClientContext(context.WithoutCancel(ctx), o.client), o.opts.Issuer), o.opts.Issuer)
+	var discovery struct {
 		Issuer string `json:"issuer"`
 		Keys   string `json:"jwks_uri"`
 		Revoke string `json:"revocation_endpoint"`
 	}
 	if err == nil {
-		err = p.Claims(&found)
+		err = p.Claims(&discovery)
 	}
 	if err != nil {
-		o.failed, o.why = o.o.Now(), o.down(err) // it may have taken its time
-		return nil, o.why
+		o.failedAt = o.opts.Now()
+		o.discoveryErr = o.unreachableError(err)
+		return nil, o.discoveryErr
 	}
-	if strings.TrimRight(found.Issuer, "/") != strings.TrimRight(o.o.Issuer, "/") {
-		o.failed, o.why = o.o.Now(), &unavailable{fmt.Errorf("the OIDC issuer at %s calls itself %q: an admin must set auth.oidc.issuer to that", o.o.Issuer, found.Issuer)}
-		return nil, o.why
+	if strings.TrimRight(discovery.Issuer, "/") != strings.TrimRight(o.opts.Issuer, "/") {
+		o.failedAt = o.opts.Now()
+		o.discoveryErr = &unavailableError{fmt.Errorf("the OIDC issuer at %s calls itself %q: an admin must set auth.oidc.issuer to that", o.opts.Issuer, discovery.Issuer)}
+		return nil, o.discoveryErr
 	}
 	o.endpoint = p.Endpoint()
-	o.revokeURL = found.Revoke
-	keys := &keySet{url: found.Keys, client: o.client, now: o.o.Now}
-	o.verifier = oidc.NewVerifier(found.Issuer, keys, &oidc.Config{SkipClientIDCheck: true, SupportedSigningAlgs: algorithms, Now: o.o.Now})
+	o.revokeURL = discovery.Revoke
+	keys := &keySet{url: discovery.Keys, client: o.client, now: o.opts.Now}
+	o.verifier = oidc.NewVerifier(discovery.Issuer, keys, &oidc.Config{SkipClientIDCheck: true, SupportedSigningAlgs: algorithms, Now: o.opts.Now})
 	return o.verifier, nil
 }
 
-func (o *OIDC) down(err error) error {
-	return &unavailable{fmt.Errorf("cannot reach the OIDC issuer %s to verify your token: try again, or use a gpupool token (%w)", o.o.Issuer, err)}
+func (o *OIDC) unreachableError(err error) error {
+	return &unavailableError{fmt.Errorf("cannot reach the OIDC issuer %s to verify your token: try again, or use a gpupool token (%w)", o.opts.Issuer, err)}
 }
 
-// Verify finds out whose a token is.
+// Verify validates a token and returns its identity.
 func (o *OIDC) Verify(ctx context.Context, token string) (Identity, error) {
-	v, err := o.ready(ctx)
+	v, err := o.discover(ctx)
 	if err != nil {
 		return Identity{}, err
 	}
-	var fetch error
-	t, err := v.Verify(context.WithValue(ctx, fetchKey{}, &fetch), token)
+	var fetchErr error
+	t, err := v.Verify(context.WithValue(ctx, fetchErrKey{}, &fetchErr), token)
 	switch {
-	case fetch != nil:
-		return Identity{}, o.down(fetch)
+	case fetchErr != nil:
+		return Identity{}, o.unreachableError(fetchErr)
 	case err != nil:
 		return Identity{}, fmt.Errorf("the OIDC token is not accepted: %s", strings.TrimPrefix(err.Error(), "oidc: "))
 	}
@@ -146,111 +148,111 @@ func (o *OIDC) Verify(ctx context.Context, token string) (Identity, error) {
 	if err := t.Claims(&c); err != nil {
 		return Identity{}, fmt.Errorf("the claims of the OIDC token cannot be read: %w", err)
 	}
-	if err := c.checkAudience(t.Audience, o.o.Audience); err != nil {
+	if err := c.checkAudience(t.Audience, o.opts.Audience); err != nil {
 		return Identity{}, fmt.Errorf("the OIDC token is not accepted: %w", err)
 	}
 	if t.Subject == "" {
 		return Identity{}, errors.New("the OIDC token has no subject: expected the claim sub")
 	}
-	id := Identity{Kind: KindOIDC, ID: t.Subject, Name: cmp.Or(c.text(o.o.NameClaim), c.text("preferred_username")), Expires: t.Expiry}
-	if err := c.grant(&id, o.o); err != nil {
+	id := Identity{Kind: KindOIDC, ID: t.Subject, Name: cmp.Or(c.text(o.opts.NameClaim), c.text("preferred_username")), Expires: t.Expiry}
+	if err := c.grant(&id, o.opts); err != nil {
 		return Identity{}, fmt.Errorf("the OIDC token of %s is valid but grants no permissions: %w", t.Subject, err)
 	}
 	return id, nil
 }
 
-// fetchKey is where keySet leaves, for one check, that the issuer did not answer: the
-// library hands only words on.
-type fetchKey struct{}
+// fetchErrKey is the context key through which keySet reports a failed fetch to Verify. go-oidc flattens errors to
+// text.
+type fetchErrKey struct{}
 
-// keySet are the keys of an issuer. It is asked for them when they are an hour old, or lack the key of a token: every few
-// seconds at most, as strangers must not make gpupool flood it. While it does not answer, those it named last count on.
+// keySet caches the issuer's signing keys. It refreshes them when they are stale or fail to verify a token, with a
+// rate limit so that forged tokens cannot flood the issuer. Stale keys stay in use while the issuer is down.
 type keySet struct {
 	url    string
 	client *http.Client
 	now    func() time.Time
 
-	asking sync.Mutex // held by whoever asks: those whose key is known do not wait
-	asked  time.Time  // when it last answered, or did not
+	fetchMu     sync.Mutex // held during a fetch; callers whose key is cached do not wait for it
+	lastAttempt time.Time  // end of the last attempt; guarded by fetchMu
 
-	mu    sync.Mutex
-	keys  *oidc.StaticKeySet // nil: none yet
-	since time.Time
+	mu        sync.Mutex
+	keys      *oidc.StaticKeySet // nil before the first fetch
+	fetchedAt time.Time
 }
 
-// known returns the keys, and since when they are.
-func (k *keySet) known() (*oidc.StaticKeySet, time.Time) {
+// cached returns the cached keys and when they were fetched.
+func (k *keySet) cached() (*oidc.StaticKeySet, time.Time) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.keys == nil {
 		return &oidc.StaticKeySet{}, time.Time{}
 	}
-	return k.keys, k.since
+	return k.keys, k.fetchedAt
 }
 
 // VerifySignature implements oidc.KeySet.
 func (k *keySet) VerifySignature(ctx context.Context, jwt string) ([]byte, error) {
-	keys, since := k.known()
+	keys, fetchedAt := k.cached()
 	payload, err := keys.VerifySignature(ctx, jwt)
 	switch {
 	case err != nil:
-		k.asking.Lock()
-	case k.now().Sub(since) < keysFor || !k.asking.TryLock():
+		k.fetchMu.Lock()
+	case k.now().Sub(fetchedAt) < keyTTL || !k.fetchMu.TryLock():
 		return payload, nil
 	}
-	fetch := k.renew(ctx, keys)
-	k.asking.Unlock()
-	if fetch == nil {
-		keys, _ = k.known()
+	fetchErr := k.refresh(ctx, keys)
+	k.fetchMu.Unlock()
+	if fetchErr == nil {
+		keys, _ = k.cached()
 		return keys.VerifySignature(ctx, jwt)
 	}
-	if to, ok := ctx.Value(fetchKey{}).(*error); ok && err != nil {
-		*to = fetch
+	if to, ok := ctx.Value(fetchErrKey{}).(*error); ok && err != nil {
+		*to = fetchErr
 	}
 	return payload, err
 }
 
-// renew asks for the keys, unless others are there than those that were seen. Its caller holds
-// k.asking.
-func (k *keySet) renew(ctx context.Context, seen *oidc.StaticKeySet) error {
+// refresh fetches the keys, unless the cache has changed since the caller saw it. The caller holds fetchMu.
+func (k *keySet) refresh(ctx context.Context, seen *oidc.StaticKeySet) error {
 	now := k.now()
-	if keys, since := k.known(); !since.IsZero() && keys != seen {
-		return nil // by someone who asked while this one waited
+	if keys, fetchedAt := k.cached(); !fetchedAt.IsZero() && keys != seen {
+		return nil // Another caller has just refreshed them.
 	}
-	if !k.asked.IsZero() && now.Sub(k.asked) < issuerAgain {
+	if !k.lastAttempt.IsZero() && now.Sub(k.lastAttempt) < issuerRetryInterval {
 		return errors.New("its keys were fetched a moment ago")
 	}
-	keys, err := k.fetch(context.WithoutCancel(ctx)) // whoever asks may leave: the answer is for all
-	k.asked = k.now()
+	keys, err := k.fetch(context.WithoutCancel(ctx)) // The result is shared with other callers.
+	k.lastAttempt = k.now()
 	if err != nil {
 		return err
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.keys, k.since = keys, now
+	k.keys = keys
+	k.fetchedAt = now
 	return nil
 }
 
-// fetch asks for the keys. Those of a kind that gpupool does not know are left out.
+// fetch downloads the key set, and skips keys of unsupported types.
 func (k *keySet) fetch(ctx context.Context) (*oidc.StaticKeySet, error) {
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, k.url, nil)
 	if err != nil {
 		return nil, err
 	}
-	answer, err := k.client.Do(r)
+	resp, err := k.client.Do(r)
 	if err != nil {
 		return nil, err
 	}
-	defer answer.Body.Close()
-	if answer.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("%s responded with %s", k.url, answer.Status)
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("%s responded with %s", k.url, resp.Status)
 	}
-	var said struct{ Keys []json.RawMessage }
-	if err := json.NewDecoder(io.LimitReader(answer.Body, 1<<20)).Decode(&said); err != nil {
+	var jwks struct{ Keys []json.RawMessage }
+	if err := json.NewDecoder(io.LimitReader(resp.Body, 1<<20)).Decode(&jwks); err != nil {
 		return nil, fmt.Errorf("the keys of %s cannot be read: %w", k.url, err)
 	}
 	keys := &oidc.StaticKeySet{}
-	for _, raw := range said.Keys {
+	for _, raw := range jwks.Keys {
 		var key jose.JSONWebKey
 		if key.UnmarshalJSON(raw) != nil {
 			continue

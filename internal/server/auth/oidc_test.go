@@ -22,16 +22,15 @@ import (
 	"github.com/gpupool/gpupool/internal/server/auth"
 )
 
-// issuer is an OIDC issuer on this machine: discovery, keys, and tokens that are really
-// signed.
+// issuer is a local OIDC issuer that serves discovery and keys, and signs real tokens.
 type issuer struct {
 	t   *testing.T
 	srv *httptest.Server
 
 	mu    sync.Mutex
-	keys  []signKey // that are published
+	keys  []signKey // the published keys
 	down  bool
-	asked int // for keys
+	asked int // requests for the keys
 }
 
 type signKey struct {
@@ -101,21 +100,22 @@ func (i *issuer) sign(k signKey, claims map[string]any) string {
 	return text
 }
 
-// now is when these tests play; the checker is told, so nothing waits.
+// now is the fake time of these tests.
 var now = time.Date(2026, 12, 3, 12, 0, 0, 0, time.UTC)
 
-// claims are good ones, with changes; nil takes a claim out.
+// claims returns valid claims with the given changes. A nil value deletes a claim.
 func (i *issuer) claims(changes map[string]any) map[string]any {
 	c := map[string]any{"iss": i.srv.URL, "aud": "gpupool", "sub": "ann-17", "email": "ann@example.org", "exp": now.Add(time.Hour).Unix(), "iat": now.Unix(), "gpupool_tenant": "alice"}
 	for k, v := range changes {
-		if c[k] = v; v == nil {
+		c[k] = v
+		if v == nil {
 			delete(c, k)
 		}
 	}
 	return c
 }
 
-func checker(t *testing.T, i *issuer, clock func() time.Time) *auth.OIDC {
+func newVerifier(t *testing.T, i *issuer, clock func() time.Time) *auth.OIDC {
 	t.Helper()
 	o, err := auth.NewOIDC(auth.OIDCOptions{Issuer: i.srv.URL, Audience: "gpupool", TenantClaim: "gpupool_tenant", GroupsClaim: "groups", NameClaim: "email",
 		Groups: auth.Groups{Admins: []string{"root"}, Operators: []string{"ops"}, Viewers: []string{"all"}}, Now: clock})
@@ -127,11 +127,11 @@ func checker(t *testing.T, i *issuer, clock func() time.Time) *auth.OIDC {
 
 func at(t time.Time) func() time.Time { return func() time.Time { return t } }
 
-// TestOIDCRefuses: every token that is wrong in one thing is refused, and in words.
+// A token with any single defect is rejected with a reason.
 func TestOIDCRefuses(t *testing.T) {
 	i := newIssuer(t)
 	clock := now
-	o := checker(t, i, func() time.Time { return clock })
+	o := newVerifier(t, i, func() time.Time { return clock })
 	key, stranger := i.keys[0], newKey(t, "one")
 	good := i.sign(key, i.claims(nil))
 	if _, err := o.Verify(t.Context(), good); err != nil {
@@ -163,9 +163,9 @@ func TestOIDCRefuses(t *testing.T) {
 		"no tenant and no group":      {i.sign(key, i.claims(map[string]any{"gpupool_tenant": nil})), "grants no permissions"},
 		"a tenant that is no text":    {i.sign(key, i.claims(map[string]any{"gpupool_tenant": 7})), "grants no permissions"},
 		"not a token":                 {"a.b.c", "malformed"},
-		"nobody":                      {i.sign(key, i.claims(map[string]any{"sub": nil})), "has no subject"},
+		"no subject":                  {i.sign(key, i.claims(map[string]any{"sub": nil})), "has no subject"},
 	} {
-		clock = clock.Add(10 * time.Second) // so that the issuer may be asked for its keys again
+		clock = clock.Add(10 * time.Second) // Let the rate limit on key fetches expire.
 		id, err := o.Verify(t.Context(), x.token)
 		if err == nil || !strings.Contains(err.Error(), x.says) || auth.IsUnavailable(err) || !reflect.ValueOf(id).IsZero() {
 			t.Errorf("%s: got %+v, %v, want a refusal that says %q", what, id, err, x.says)
@@ -182,10 +182,9 @@ func decoded(t *testing.T, part string) string {
 	return string(b)
 }
 
-// TestOIDCRoles: what claims mean.
 func TestOIDCRoles(t *testing.T) {
 	i := newIssuer(t)
-	o := checker(t, i, at(now))
+	o := newVerifier(t, i, at(now))
 	for _, x := range []struct {
 		groups any
 		tenant string
@@ -193,25 +192,25 @@ func TestOIDCRoles(t *testing.T) {
 		of     string
 	}{
 		{nil, "alice", work.RoleTenant, "alice"},
-		{[]string{"all"}, "alice", work.RoleTenant, "alice"}, // the lesser right
+		{[]string{"all"}, "alice", work.RoleTenant, "alice"}, // The tenant takes precedence.
 		{[]string{"all"}, "", work.RoleViewer, ""},
 		{"all ops", "alice", work.RoleOperator, ""},
 		{[]any{"root", 7, "ops"}, "alice", work.RoleAdmin, ""},
 	} {
 		id, err := o.Verify(t.Context(), i.sign(i.keys[0], i.claims(map[string]any{"groups": x.groups, "gpupool_tenant": x.tenant})))
 		want := auth.Identity{Kind: auth.KindOIDC, ID: "ann-17", Name: "ann@example.org", Role: x.want, Tenant: x.of, Expires: now.Add(time.Hour)}
-		if id.Expires = id.Expires.UTC(); err != nil || !reflect.DeepEqual(id, want) {
+		id.Expires = id.Expires.UTC()
+		if err != nil || !reflect.DeepEqual(id, want) {
 			t.Errorf("%v of %q: got %+v, %v, want %+v", x.groups, x.tenant, id, err, want)
 		}
 	}
 }
 
-// TestOIDCKeys: keys that are new are found, keys that are withdrawn stop counting within
-// the hour, and while the issuer is away those it named last go on to count.
+// New keys are fetched, withdrawn keys expire, and cached keys outlast an outage.
 func TestOIDCKeys(t *testing.T) {
 	i := newIssuer(t)
 	clock := now
-	o := checker(t, i, func() time.Time { return clock })
+	o := newVerifier(t, i, func() time.Time { return clock })
 	old, next := i.keys[0], newKey(t, "two")
 	far := map[string]any{"exp": now.Add(24 * time.Hour).Unix()}
 	check := func(what string, k signKey, good bool) {
@@ -222,7 +221,7 @@ func TestOIDCKeys(t *testing.T) {
 	}
 	i.set(func(i *issuer) { i.down = true })
 	if _, err := o.Verify(t.Context(), i.sign(old, i.claims(far))); !auth.IsUnavailable(err) || !strings.Contains(err.Error(), "cannot reach the OIDC issuer") {
-		t.Errorf("an issuer that was never there: got %v, want that it cannot be asked", err)
+		t.Errorf("an issuer that was never there: got %v, want an unavailable error", err)
 	}
 	i.set(func(i *issuer) { i.down = false })
 	if _, err := o.Verify(t.Context(), i.sign(old, i.claims(far))); !auth.IsUnavailable(err) {
@@ -231,9 +230,9 @@ func TestOIDCKeys(t *testing.T) {
 	clock = clock.Add(10 * time.Second)
 	check("a key", old, true)
 	i.set(func(i *issuer) { i.down = true })
-	check("a key while the issuer is away", old, true)
+	check("a key while the issuer is down", old, true)
 	if _, err := o.Verify(t.Context(), i.sign(next, i.claims(far))); !auth.IsUnavailable(err) {
-		t.Errorf("a key that is not known while the issuer is away: got %v, want that it cannot be asked", err)
+		t.Errorf("a key that is not known while the issuer is down: got %v, want an unavailable error", err)
 	}
 	clock = clock.Add(2 * time.Hour)
 	check("a key while the issuer has been away for long", old, true)
@@ -254,12 +253,11 @@ func TestOIDCKeys(t *testing.T) {
 	}
 }
 
-// TestOIDCFlood: tokens with keys that nobody has do not make gpupool flood the issuer, and
-// hold up nobody whose token is good.
+// Forged tokens neither flood the issuer nor delay valid ones.
 func TestOIDCFlood(t *testing.T) {
 	i := newIssuer(t)
 	clock := now
-	o := checker(t, i, func() time.Time { return clock })
+	o := newVerifier(t, i, func() time.Time { return clock })
 	good, forged := i.sign(i.keys[0], i.claims(nil)), i.sign(newKey(t, "forged"), i.claims(nil))
 	for range 100 {
 		if _, err := o.Verify(t.Context(), forged); err == nil {
@@ -273,21 +271,21 @@ func TestOIDCFlood(t *testing.T) {
 	if i.asked > 2 {
 		t.Errorf("in 5 s the issuer was asked for its keys %d times", i.asked)
 	}
-	left, leave := context.WithCancel(t.Context())
-	leave()
-	o = checker(t, i, at(now))
-	_, _ = o.Verify(left, good) // whoever asks first, and leaves
+	cancelled, cancel := context.WithCancel(t.Context())
+	cancel()
+	o = newVerifier(t, i, at(now))
+	_, _ = o.Verify(cancelled, good) // The first caller has already cancelled.
 	if _, err := o.Verify(t.Context(), good); err != nil {
 		t.Errorf("the next is held up: %s", err)
 	}
 }
 
-// TestOIDCSecond: whoever comes right after the first finds the keys that it asked for.
-func TestOIDCSecond(t *testing.T) {
+// Keys are cached by the time that the first verification returns.
+func TestOIDCCachesKeys(t *testing.T) {
 	i := newIssuer(t)
 	good := i.sign(i.keys[0], i.claims(nil))
 	for range 20 {
-		o := checker(t, i, at(now))
+		o := newVerifier(t, i, at(now))
 		for n := range 3 {
 			if _, err := o.Verify(t.Context(), good); err != nil {
 				t.Fatalf("the same token again, number %d: %s", n, err)

@@ -11,33 +11,33 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// Provider says how a command line logs in at the issuer.
+// Provider returns the endpoints that the CLI needs for the device authorization flow.
 func (o *OIDC) Provider(ctx context.Context) (apitype.LoginProvider, error) {
-	if _, err := o.ready(ctx); err != nil {
+	if _, err := o.discover(ctx); err != nil {
 		return apitype.LoginProvider{}, err
 	}
-	return apitype.LoginProvider{Issuer: o.o.Issuer, ClientID: o.o.Audience, Scopes: o.scopes(), DeviceURL: o.endpoint.DeviceAuthURL, TokenURL: o.endpoint.TokenURL, RevokeURL: o.revokeURL}, nil
+	return apitype.LoginProvider{Issuer: o.opts.Issuer, ClientID: o.opts.Audience, Scopes: o.scopes(), DeviceURL: o.endpoint.DeviceAuthURL, TokenURL: o.endpoint.TokenURL, RevokeURL: o.revokeURL}, nil
 }
 
 func (o *OIDC) scopes() []string {
-	if len(o.o.Scopes) > 0 {
-		return slices.Clone(o.o.Scopes)
+	if len(o.opts.Scopes) > 0 {
+		return slices.Clone(o.opts.Scopes)
 	}
 	return []string{"openid", "profile", "email", "offline_access"}
 }
 
 // Browser returns the client for the authorization code flow. It is public, and relies on PKCE.
 func (o *OIDC) Browser(ctx context.Context, redirect string) (*oauth2.Config, error) {
-	if _, err := o.ready(ctx); err != nil {
+	if _, err := o.discover(ctx); err != nil {
 		return nil, err
 	}
 	endpoint := o.endpoint
 	endpoint.AuthStyle = oauth2.AuthStyleInParams
 	scopes := slices.DeleteFunc(o.scopes(), func(s string) bool { return s == "offline_access" }) // A session is not refreshed.
-	return &oauth2.Config{ClientID: o.o.Audience, Endpoint: endpoint, RedirectURL: redirect, Scopes: scopes}, nil
+	return &oauth2.Config{ClientID: o.opts.Audience, Endpoint: endpoint, RedirectURL: redirect, Scopes: scopes}, nil
 }
 
-// Redeem exchanges an authorization code, and says whose it was.
+// Redeem exchanges an authorization code for an ID token, and returns its identity.
 func (o *OIDC) Redeem(ctx context.Context, redirect, code, verifier string) (Identity, error) {
 	client, err := o.Browser(ctx, redirect)
 	if err != nil {

@@ -11,47 +11,48 @@ import (
 	"time"
 )
 
-// TLSOptions are the files of a server's certificate.
+// TLSOptions configures the server's TLS.
 type TLSOptions struct {
-	Cert, Key string // PEM; Cert may hold the chain too
-	ClientCA  string // PEM: who signs client certificates; "" = none is asked for
-	Min       uint16 // lowest version of TLS
-	Log       *slog.Logger
-	Every     time.Duration // between two looks whether files have changed, at the least; 0 = at every handshake
+	Cert, Key     string // PEM files; Cert may include the chain
+	ClientCA      string // PEM file with the CAs of client certificates; empty disables them
+	MinVersion    uint16 // minimum TLS version
+	Log           *slog.Logger
+	CheckInterval time.Duration // minimum interval between checks for changed files; 0 checks at every handshake
 }
 
-// TLS serves a certificate and loads it again when its files change. Files that cannot be
-// used are warned of, and the last good ones stay.
+// TLS serves a certificate and reloads it when its files change. If the new files are invalid, it logs a warning
+// and keeps the previous certificate.
 type TLS struct {
-	o TLSOptions
+	opts TLSOptions
 
-	mu     sync.Mutex
-	config *tls.Config
-	files  []os.FileInfo // as they were read last
-	looked time.Time
+	mu        sync.Mutex
+	config    *tls.Config
+	files     []os.FileInfo // as of the last load
+	checkedAt time.Time
 }
 
-// NewTLS loads the files for the first time, when they must be good.
+// NewTLS loads the files, and fails if they are invalid.
 func NewTLS(o TLSOptions) (*TLS, error) {
-	t := &TLS{o: o}
+	t := &TLS{opts: o}
 	t.files = t.stat()
 	config, err := t.load()
 	if err != nil {
 		return nil, err
 	}
-	t.config, t.looked = config, time.Now()
+	t.config = config
+	t.checkedAt = time.Now()
 	return t, nil
 }
 
-// Config is for a server; each handshake gets what counts then.
+// Config returns a server configuration that uses the current certificate for each handshake.
 func (t *TLS) Config() *tls.Config {
-	return &tls.Config{MinVersion: t.o.Min, GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return t.current(), nil },
-		// Not used, but net/http wants to see where a certificate comes from.
+	return &tls.Config{MinVersion: t.opts.MinVersion, GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return t.current(), nil },
+		// This is never called, but net/http requires a certificate source.
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &t.current().Certificates[0], nil }}
 }
 
-// Name is what the certificate that is served now is made for, so that a client on this
-// machine knows what to expect: the first name, else the first address.
+// Name returns the server name that local clients should verify: the certificate's first DNS name, or else its
+// first IP address or its common name.
 func (t *TLS) Name() string {
 	leaf := t.current().Certificates[0].Leaf
 	switch {
@@ -66,25 +67,26 @@ func (t *TLS) Name() string {
 func (t *TLS) current() *tls.Config {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if now := time.Now(); now.Sub(t.looked) >= t.o.Every {
-		t.looked = now
+	if now := time.Now(); now.Sub(t.checkedAt) >= t.opts.CheckInterval {
+		t.checkedAt = now
 		if files := t.stat(); !slices.EqualFunc(files, t.files, unchanged) {
 			t.files = files
 			config, err := t.load()
 			if err != nil {
-				t.o.Log.Warn("the certificate files changed but are invalid: still serving the previous certificate", "err", err)
+				t.opts.Log.Warn("the certificate files changed but are invalid: still serving the previous certificate", "err", err)
 			} else {
 				t.config = config
-				t.o.Log.Info("reloaded the certificate", "expires", config.Certificates[0].Leaf.NotAfter)
+				t.opts.Log.Info("reloaded the certificate", "expires", config.Certificates[0].Leaf.NotAfter)
 			}
 		}
 	}
 	return t.config
 }
 
-// stat returns those of the files that exist. It follows links, by which a Kubernetes Secret changes.
+// stat returns the metadata of the files that exist. It follows symlinks, which Kubernetes swaps to update a
+// Secret.
 func (t *TLS) stat() (files []os.FileInfo) {
-	for _, name := range []string{t.o.Cert, t.o.Key, t.o.ClientCA} {
+	for _, name := range []string{t.opts.Cert, t.opts.Key, t.opts.ClientCA} {
 		if info, err := os.Stat(name); err == nil {
 			files = append(files, info)
 		}
@@ -97,24 +99,24 @@ func unchanged(a, b os.FileInfo) bool {
 }
 
 func (t *TLS) load() (*tls.Config, error) {
-	pair, err := tls.LoadX509KeyPair(t.o.Cert, t.o.Key)
+	pair, err := tls.LoadX509KeyPair(t.opts.Cert, t.opts.Key)
 	if err != nil {
-		return nil, fmt.Errorf("the certificate %s with the key %s cannot be used: %w", t.o.Cert, t.o.Key, err)
+		return nil, fmt.Errorf("the certificate %s with the key %s cannot be used: %w", t.opts.Cert, t.opts.Key, err)
 	}
 	if pair.Leaf == nil {
 		return nil, errors.New("the certificate cannot be read")
 	}
 	if time.Now().After(pair.Leaf.NotAfter) {
-		return nil, fmt.Errorf("the certificate %s expired at %s: renew it", t.o.Cert, pair.Leaf.NotAfter.Format(time.RFC3339))
+		return nil, fmt.Errorf("the certificate %s expired at %s: renew it", t.opts.Cert, pair.Leaf.NotAfter.Format(time.RFC3339))
 	}
-	config := &tls.Config{MinVersion: t.o.Min, Certificates: []tls.Certificate{pair}, NextProtos: []string{"h2", "http/1.1"}}
-	if t.o.ClientCA != "" {
-		if config.ClientCAs, err = certPool(t.o.ClientCA); err != nil {
+	config := &tls.Config{MinVersion: t.opts.MinVersion, Certificates: []tls.Certificate{pair}, NextProtos: []string{"h2", "http/1.1"}}
+	if t.opts.ClientCA != "" {
+		if config.ClientCAs, err = certPool(t.opts.ClientCA); err != nil {
 			return nil, fmt.Errorf("server.tls.client_ca: %w", err)
 		}
-		// One who shows none still has a token; one that is shown must be good.
+		// A client without a certificate can still use a token.
 		config.ClientAuth = tls.VerifyClientCertIfGiven
-		// A ticket would let a client whose certificate has been withdrawn from the file go on.
+		// Session resumption would bypass the removal of a CA from the file.
 		config.SessionTicketsDisabled = true
 	}
 	return config, nil

@@ -79,7 +79,7 @@ func (a *authority) write(certFile, keyFile string, c *x509.Certificate) {
 	writePEM(a.t, certFile, "CERTIFICATE", cert.Raw)
 }
 
-// written counts the files, so that each gets a time of its own.
+// written gives each file a distinct modification time.
 var written atomic.Int64
 
 func writePEM(t *testing.T, file, kind string, der []byte) {
@@ -87,7 +87,7 @@ func writePEM(t *testing.T, file, kind string, der []byte) {
 	if err := os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	// A file system may give one time to what changes within some milliseconds.
+	// File timestamps may be coarse.
 	at := time.Now().Add(time.Duration(written.Add(1)) * time.Second)
 	if err := os.Chtimes(file, at, at); err != nil {
 		t.Fatal(err)
@@ -100,8 +100,8 @@ func (a *authority) pool() *x509.CertPool {
 	return p
 }
 
-// shake makes a handshake with what serves, and returns the name of the certificate.
-func shake(t *testing.T, server *auth.TLS, client *tls.Config) (string, error) {
+// handshake connects to the server and returns its certificate's common name.
+func handshake(t *testing.T, server *auth.TLS, client *tls.Config) (string, error) {
 	t.Helper()
 	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	if err != nil {
@@ -115,7 +115,7 @@ func shake(t *testing.T, server *auth.TLS, client *tls.Config) (string, error) {
 			defer conn.Close()
 			s := tls.Server(conn, server.Config())
 			if err = s.Handshake(); err == nil {
-				_, err = s.Write([]byte("x")) // with TLS 1.3 a client hears of its certificate only when it reads
+				_, err = s.Write([]byte("x")) // With TLS 1.3, a client learns of a rejection only when it reads.
 			}
 		}
 		served <- err
@@ -151,14 +151,14 @@ func TestTLSReload(t *testing.T) {
 	}
 	ca.write(cert, key, of("one"))
 	var log bytes.Buffer
-	s, err := auth.NewTLS(auth.TLSOptions{Cert: cert, Key: key, Min: tls.VersionTLS12, Log: slog.New(slog.NewTextHandler(&log, nil))})
+	s, err := auth.NewTLS(auth.TLSOptions{Cert: cert, Key: key, MinVersion: tls.VersionTLS12, Log: slog.New(slog.NewTextHandler(&log, nil))})
 	if err != nil {
 		t.Fatal(err)
 	}
 	client := &tls.Config{RootCAs: ca.pool(), ServerName: "gpupool.example.org", MinVersion: tls.VersionTLS12}
 	want := func(name string) {
 		t.Helper()
-		if got, err := shake(t, s, client); err != nil || got != name {
+		if got, err := handshake(t, s, client); err != nil || got != name {
 			t.Errorf("got certificate %q, %v, want %q", got, err, name)
 		}
 	}
@@ -176,7 +176,7 @@ func TestTLSReload(t *testing.T) {
 	if n := strings.Count(log.String(), "level=WARN"); n != 1 {
 		t.Errorf("it was warned %d times, want once: %s", n, log.String())
 	}
-	ca.write(cert, filepath.Join(dir, "elsewhere.pem"), of("three")) // a key that does not fit
+	ca.write(cert, filepath.Join(dir, "elsewhere.pem"), of("three")) // a mismatched key
 	want("two")
 	old := of("four")
 	old.NotBefore, old.NotAfter = time.Now().Add(-2*time.Hour), time.Now().Add(-time.Hour)
@@ -184,15 +184,16 @@ func TestTLSReload(t *testing.T) {
 	want("two")
 	ca.write(cert, key, of("five"))
 	want("five")
-	if _, err := shake(t, s, &tls.Config{RootCAs: ca.pool(), ServerName: "gpupool.example.org", MaxVersion: tls.VersionTLS11, MinVersion: tls.VersionTLS10}); err == nil {
+	if _, err := handshake(t, s, &tls.Config{RootCAs: ca.pool(), ServerName: "gpupool.example.org", MaxVersion: tls.VersionTLS11, MinVersion: tls.VersionTLS10}); err == nil {
 		t.Error("TLS 1.1 was taken")
 	}
 }
 
-// TestTLSClients: a certificate of a stranger is refused, none is fine, and who is no
-// longer signed for is out with the next file.
+// A client certificate is optional, but must be signed by a CA in the current file.
 func TestTLSClients(t *testing.T) {
-	ca, other, dir := newAuthority(t), newAuthority(t), t.TempDir()
+	ca := newAuthority(t)
+	other := newAuthority(t)
+	dir := t.TempDir()
 	file := func(name string) string { return filepath.Join(dir, name) }
 	ca.write(file("cert"), file("key"), &x509.Certificate{DNSNames: []string{"x"}})
 	ca.write(file("ann"), file("ann.key"), &x509.Certificate{Subject: pkix.Name{CommonName: "ann"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
@@ -200,36 +201,35 @@ func TestTLSClients(t *testing.T) {
 	late := &x509.Certificate{Subject: pkix.Name{CommonName: "ann"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}, NotBefore: time.Now().Add(-2 * time.Hour), NotAfter: time.Now().Add(-time.Hour)}
 	ca.write(file("late"), file("late.key"), late)
 	writePEM(t, file("ca"), "CERTIFICATE", ca.cert.Raw)
-	s, err := auth.NewTLS(auth.TLSOptions{Cert: file("cert"), Key: file("key"), ClientCA: file("ca"), Min: tls.VersionTLS12, Log: slog.New(slog.DiscardHandler)})
+	s, err := auth.NewTLS(auth.TLSOptions{Cert: file("cert"), Key: file("key"), ClientCA: file("ca"), MinVersion: tls.VersionTLS12, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	try := func(who string) error {
+	try := func(name string) error {
 		client := &tls.Config{RootCAs: ca.pool(), ServerName: "x", MinVersion: tls.VersionTLS12}
-		if who != "" {
-			pair, err := tls.LoadX509KeyPair(file(who), file(who+".key"))
+		if name != "" {
+			pair, err := tls.LoadX509KeyPair(file(name), file(name+".key"))
 			if err != nil {
 				t.Fatal(err)
 			}
 			client.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 		}
-		_, err := shake(t, s, client)
+		_, err := handshake(t, s, client)
 		return err
 	}
-	for who, good := range map[string]bool{"": true, "ann": true, "eve": false, "late": false} {
-		if err := try(who); (err == nil) != good {
-			t.Errorf("%q: got %v, want it let in: %v", who, err, good)
+	for name, good := range map[string]bool{"": true, "ann": true, "eve": false, "late": false} {
+		if err := try(name); (err == nil) != good {
+			t.Errorf("%q: got %v, want accepted: %v", name, err, good)
 		}
 	}
 	writePEM(t, file("ca"), "CERTIFICATE", other.cert.Raw)
-	for who, good := range map[string]bool{"ann": false, "eve": true} {
-		if err := try(who); (err == nil) != good {
-			t.Errorf("%q after the file has changed: got %v, want it let in: %v", who, err, good)
+	for name, good := range map[string]bool{"ann": false, "eve": true} {
+		if err := try(name); (err == nil) != good {
+			t.Errorf("%q after the file has changed: got %v, want accepted: %v", name, err, good)
 		}
 	}
 }
 
-// TestCertificates: what the fields of a client certificate mean.
 func TestCertificates(t *testing.T) {
 	ca := newAuthority(t)
 	c := auth.Certificates{TenantFrom: "ou", Groups: auth.Groups{Admins: []string{"cn=root"}, Operators: []string{"san=ops.example.org"}, Viewers: []string{"ou=guests"}}}
@@ -244,7 +244,7 @@ func TestCertificates(t *testing.T) {
 		{x509.Certificate{Subject: pkix.Name{CommonName: "x", OrganizationalUnit: []string{"alice"}}, ExtKeyUsage: client}, work.RoleTenant, "alice"},
 		{x509.Certificate{Subject: pkix.Name{CommonName: "x", OrganizationalUnit: []string{"guests"}}, ExtKeyUsage: client}, work.RoleTenant, "guests"},
 		{x509.Certificate{Subject: pkix.Name{CommonName: "x"}, ExtKeyUsage: client}, "", ""},
-		{x509.Certificate{Subject: pkix.Name{CommonName: "root"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}}, "", ""}, // one of a server is none of a client
+		{x509.Certificate{Subject: pkix.Name{CommonName: "root"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}}, "", ""}, // lacks clientAuth
 		{x509.Certificate{Subject: pkix.Name{CommonName: "root"}}, "", ""},
 	} {
 		cert, _ := ca.make(&x.cert)

@@ -18,24 +18,24 @@ type TLS struct {
 	Min      string `yaml:"min" default:"1.2" enum:"1.2,1.3" doc:"Minimum TLS version."`
 }
 
-// On reports whether there is a certificate.
+// On reports whether TLS is configured.
 func (t TLS) On() bool { return t.Cert != "" || t.Key != "" }
 
-// Auth is who may come in beside those with a token of gpupool.
+// Auth configures the authentication methods other than gpupool's own tokens.
 type Auth struct {
 	Users        Users        `yaml:"users" doc:"Local users. They need no token, because the Unix socket identifies them."`
 	OIDC         OIDC         `yaml:"oidc" doc:"Authentication with JWTs from an OIDC issuer."`
 	Certificates Certificates `yaml:"certificates" doc:"Roles for client certificates (server.tls.client_ca). A matcher is cn=NAME, ou=UNIT or san=NAME, where a SAN is a DNS name, an e-mail address or a URI."`
 }
 
-// Users is what the users of this machine are.
+// Users maps local Unix users to roles and tenants.
 type Users struct {
 	Admins    string  `yaml:"admins" default:"gpupool" doc:"Unix group whose members are admins, in addition to root and the server's user. Empty: none."`
 	Tenant    string  `yaml:"tenant" default:"user" enum:"user,group" doc:"Tenant of a local user: one per user, or one per primary group, whose members then see each other's tasks."`
 	LimitGPUs float64 `yaml:"limit_gpus" default:"0" range:"0..1000000" doc:"Initial quota limit of such a tenant, in GPUs; change it with gpupool quota set. 0: no limit."`
 }
 
-// OIDC is whose tokens count, and what they mean.
+// OIDC configures the issuer, and maps its claims to roles and tenants.
 type OIDC struct {
 	Issuer   string `yaml:"issuer" default:"" doc:"Issuer URL, as in the iss claim. Empty: OIDC is off."`
 	Audience string `yaml:"audience" default:"gpupool" doc:"Required value of the aud claim. It is also the ID of the public client with which gpupool login and the web UI sign in."`
@@ -50,7 +50,7 @@ type OIDC struct {
 	Viewers   []string `yaml:"viewers,omitempty" example:"[everyone]" doc:"Groups with the viewer role for all tenants. A tenant claim takes precedence."`
 }
 
-// Certificates is what client certificates mean.
+// Certificates maps client certificates to roles and tenants.
 type Certificates struct {
 	Tenant    string   `yaml:"tenant_from" default:"" enum:",cn,ou,san" doc:"Field that holds the tenant of clients that are neither admins nor operators: cn, ou or san. Empty: none."`
 	Admins    []string `yaml:"admins,omitempty" example:"[\"cn=root.example.org\"]" doc:"Matchers for the admin role."`
@@ -58,7 +58,7 @@ type Certificates struct {
 	Viewers   []string `yaml:"viewers,omitempty" example:"[\"san=grafana.example.org\"]" doc:"Matchers for the viewer role."`
 }
 
-// Limits bound what callers may ask of the API. 0 is no bound.
+// Limits are the API's rate and concurrency limits. 0 disables a limit.
 type Limits struct {
 	Calls  float64 `yaml:"calls_per_second" default:"500" range:"0..1000000" doc:"Rate limit per tenant or viewer token, so that a runaway script cannot starve others. Operators and admins are exempt. 0: no limit."`
 	Burst  int     `yaml:"burst" default:"1000" range:"1..1000000" doc:"Burst size of that rate limit."`
@@ -68,14 +68,14 @@ type Limits struct {
 	Failed float64 `yaml:"unknown_per_minute" default:"120" range:"0..1000000" doc:"Rate limit for failed authentications per client address. Authenticated requests are never affected. 0: no limit."`
 }
 
-// Audit is the log of who did what.
+// Audit configures the audit log.
 type Audit struct {
 	Keep  bool `yaml:"keep" default:"true" doc:"Write an audit log, under audit/ in the data directory."`
 	Size  Size `yaml:"file_size" default:"64MiB" range:"1MiB..1000GiB" doc:"File size at which the log is rotated."`
 	Files int  `yaml:"files" default:"30" range:"1..1000000" doc:"Rotated files to keep."`
 }
 
-// Tasks bounds what tasks may ask of a host.
+// Tasks restricts tasks' directories, uploads and webhooks.
 type Tasks struct {
 	Dirs   []string `yaml:"dirs,omitempty" example:"[/home, /data]" doc:"Allowed working directories, including their subdirectories. Empty: any. This is not a sandbox: a process can access whatever its user can."`
 	Upload Size     `yaml:"upload" default:"1GiB" doc:"Maximum size of a directory uploaded with gpupool run --upload. 0 disables uploads."`
@@ -83,7 +83,7 @@ type Tasks struct {
 	Webhooks Webhooks `yaml:"webhooks" doc:"Where the server may send the webhooks of gpupool run --webhook (docs/security.md)."`
 }
 
-// Webhooks is the destinations that tasks' webhooks may have.
+// Webhooks restricts the destinations of tasks' webhooks.
 type Webhooks struct {
 	Public bool     `yaml:"public" default:"true" doc:"Allow addresses on the public internet, except those on this machine's own subnets."`
 	Allow  []string `yaml:"allow,omitempty" example:"[chat.lab.example.org, \"10.0.0.5:8065\", 10.1.0.0/16]" doc:"Also allow these host names, HOST:PORT pairs, addresses and CIDR ranges."`

@@ -21,7 +21,9 @@ func TestSchemaAgreesWithChart(t *testing.T) {
 	closed := func(properties schema) schema {
 		return schema{"type": "object", "properties": properties, "additionalProperties": false}
 	}
-	text, mapping, list := schema{"type": "string"}, schema{"type": "object"}, schema{"type": "array"}
+	text := schema{"type": "string"}
+	mapping := schema{"type": "object"}
+	list := schema{"type": "array"}
 	values := closed(schema{
 		"image": text, "imagePullSecrets": list, "tolerations": list, "nodeSelector": mapping, "priorityClassName": text,
 		"replicas":  schema{"type": []string{"integer", "string"}, "minimum": 0, "pattern": "^[0-9]+$"},
@@ -91,11 +93,11 @@ func sectionSchema(t reflect.Type) schema {
 				s[bound] = n
 			}
 		}
-		if key(f) == "command" || key(f) == "env" { // These lists have short forms.
+		if yamlKey(f) == "command" || yamlKey(f) == "env" { // These lists have short forms.
 			delete(s, "type")
 			s["pattern"] = `^(?s:[^$|&;<>'"\\]|\\.|'[^']*'|"([^$"\\]|\\.)*")*$` // A command line must not need a shell.
 		}
-		keys["(?i)^"+strings.ReplaceAll(key(f), "_", "[_-]")+"$"] = s
+		keys["(?i)^"+strings.ReplaceAll(yamlKey(f), "_", "[_-]")+"$"] = s
 	}
 	s := schema{"type": []string{"object", "null"}, "patternProperties": keys, "additionalProperties": false}
 	if t == reflect.TypeFor[After]() { // It may be one duration.

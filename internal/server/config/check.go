@@ -15,16 +15,16 @@ import (
 	"github.com/gpupool/gpupool/internal/input"
 )
 
-// check checks each setting by its tags, and then what they cannot say.
+// check validates each key against its tags, and then applies the rules that tags cannot express.
 func (c Config) check() error {
-	if err := walk(reflect.ValueOf(&c).Elem(), "", allowed); err != nil {
+	if err := walk(reflect.ValueOf(&c).Elem(), "", checkTags); err != nil {
 		return err
 	}
 	return cmp.Or(c.Server.checkListen(), c.Server.checkCORS(), c.checkPools(), c.Kubernetes.check(), c.Queue.ScaleOut.check(), c.Journal.check(), c.checkContainers(), c.Tracing.check(), c.Server.TLS.check(), c.Auth.check(), c.Tasks.check(), c.Tasks.Webhooks.check(), c.Elastic.check(), c.Allocation.check(), c.checkModels(), c.checkTenants(), c.Slurm.Check(c.WorkPools()))
 }
 
-// allowed refuses a value that is not in the enum or the range of its tag.
-func allowed(path string, f reflect.StructField, v reflect.Value) error {
+// checkTags validates a value against its enum and range tags.
+func checkTags(path string, f reflect.StructField, v reflect.Value) error {
 	if v.Kind() == reflect.Pointer {
 		if v.IsNil() {
 			return nil
@@ -32,20 +32,21 @@ func allowed(path string, f reflect.StructField, v reflect.Value) error {
 		v = v.Elem()
 	}
 	if enum := f.Tag.Get("enum"); enum != "" && !slices.Contains(strings.Split(enum, ","), v.String()) {
-		words := strings.Split(strings.TrimPrefix(enum, ","), ",") // one that may be empty says so in its text
-		last := len(words) - 1
-		return fmt.Errorf("%s: expected %s or %s, got %q", path, strings.Join(words[:last], ", "), words[last], v)
+		choices := strings.Split(strings.TrimPrefix(enum, ","), ",") // A leading comma allows the empty value.
+		last := len(choices) - 1
+		return fmt.Errorf("%s: expected %s or %s, got %q", path, strings.Join(choices[:last], ", "), choices[last], v)
 	}
-	from, to, is := strings.Cut(f.Tag.Get("range"), "..")
-	if !is {
+	from, to, ok := strings.Cut(f.Tag.Get("range"), "..")
+	if !ok {
 		return nil
 	}
-	low, high := reflect.New(v.Type()).Elem(), reflect.New(v.Type()).Elem()
+	low := reflect.New(v.Type()).Elem()
+	high := reflect.New(v.Type()).Elem()
 	if err := cmp.Or(input.SetText(low, from), input.SetText(high, to)); err != nil {
 		return err
 	}
 	number := func(x reflect.Value) float64 { return x.Convert(reflect.TypeFor[float64]()).Float() }
-	if !(number(v) >= number(low) && number(v) <= number(high)) { // a NaN is outside too
+	if !(number(v) >= number(low) && number(v) <= number(high)) { // This form also rejects NaN.
 		return fmt.Errorf("%s: expected %s to %s, got %v", path, from, to, v)
 	}
 	return nil
@@ -72,7 +73,7 @@ func (s Server) checkCORS() error {
 	return nil
 }
 
-// checkPools checks each pool, and that they know each other.
+// checkPools validates each pool and the references between pools.
 func (c Config) checkPools() error {
 	seen := map[string]bool{}
 	for i, p := range c.Pools {
@@ -85,14 +86,14 @@ func (c Config) checkPools() error {
 		seen[p.Name] = true
 	}
 	for i, p := range c.Pools {
-		if err := cmp.Or(walk(reflect.ValueOf(&p).Elem(), fmt.Sprintf("pools[%d].", i), allowed), p.checkLending(i, seen)); err != nil {
+		if err := cmp.Or(walk(reflect.ValueOf(&p).Elem(), fmt.Sprintf("pools[%d].", i), checkTags), p.checkLending(i, seen)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// checkLending checks the i-th pool against the names of all.
+// checkLending validates borrow_from of pool i against the known pool names.
 func (p Pool) checkLending(i int, known map[string]bool) error {
 	for k, from := range p.BorrowFrom {
 		switch {
@@ -124,7 +125,7 @@ func (k Kubernetes) check() error {
 			return fmt.Errorf("%snamespaces: expected the namespaces whose jobs may run in %s", at, n.Name)
 		}
 		seen[n.Name] = true
-		if err := walk(reflect.ValueOf(&n).Elem(), at, allowed); err != nil {
+		if err := walk(reflect.ValueOf(&n).Elem(), at, checkTags); err != nil {
 			return err
 		}
 	}
@@ -136,7 +137,7 @@ func (s ScaleOut) check() error {
 		return errors.New("queue.scale_out.command: its first word is empty: give the program to run")
 	}
 	if u, err := url.Parse(s.Webhook); s.Webhook != "" && (err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "") {
-		return errors.New("queue.scale_out.webhook: expected an address such as https://example.org/scale-out") // it may hold a secret: not shown
+		return errors.New("queue.scale_out.webhook: expected an address such as https://example.org/scale-out") // The URL is omitted because it may contain a secret.
 	}
 	return nil
 }

@@ -1,16 +1,15 @@
-// Package config reads the configuration file: every setting has a default, so an
-// empty file is a valid one, and what is not understood is refused with its line.
+// Package config reads and validates the configuration file. Every key has a default, so an empty file is valid.
+// Errors give the line and the key.
 //
-// The tags of Config are the one source of the defaults, of the schema and of
-// config.example.yaml. Nothing here grows with the cluster; the file is read at
-// start, and again for its models and tenants on SIGHUP.
+// The struct tags of Config are the only source of the defaults, the JSON Schema and config.example.yaml. The file
+// is read at start-up, and its models and tenants are reloaded on SIGHUP.
 package config
 
 import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// Config is everything that can be set.
+// Config is the root of the configuration file.
 type Config struct {
 	Server        Server              `yaml:"server" doc:"The API server."`
 	NVIDIA        NVIDIA              `yaml:"nvidia" doc:"The NVIDIA GPUs of this machine (docs/nvidia.md)."`
@@ -38,7 +37,7 @@ type Config struct {
 	Agent         Agent               `yaml:"agent" doc:"gpupool's own resource budget per host. Exceeding it fires an alert."`
 }
 
-// Server is where the server listens and keeps its state.
+// Server configures the listeners and the data directory.
 type Server struct {
 	Listen string `yaml:"listen" default:"127.0.0.1:8470" doc:"Address of the API. The default is local only; other addresses need TLS, or insecure."`
 	Socket string `yaml:"socket" default:"" doc:"Unix socket for local users. Empty: /run/gpupool/gpupool.sock for the service and for root without --data; otherwise gpupool.sock in the data directory, which only the server's user can access."`
@@ -73,8 +72,8 @@ type Pool struct {
 	ReserveGPUs float64 `yaml:"reserve_gpus,omitempty" range:"0..1000000" doc:"GPUs that training leaves free, so that inference and interactive tasks start at once."`
 }
 
-// TimeLimit is how long some tasks may run, and idle. They are told ten minutes before, or a quarter of the time where that
-// is less.
+// TimeLimit limits the run time and idle time of matching tasks. They are warned ten minutes ahead, or a quarter
+// of the limit if that is shorter.
 type TimeLimit struct {
 	Tenants []string `yaml:"tenants,omitempty" doc:"Tenants to match. Empty: all."`
 	Class   string   `yaml:"class,omitempty" enum:",training,inference,interactive" doc:"Workload class to match. Empty: any."`
@@ -82,7 +81,7 @@ type TimeLimit struct {
 	MaxIdle Duration `yaml:"max_idle,omitempty" none:"0s" doc:"Idle time after which the task is parked, or stopped if it cannot be parked. Empty: no limit."`
 }
 
-// Queue is how work waits.
+// Queue configures queueing, priority and preemption.
 type Queue struct {
 	TTL            Duration `yaml:"ttl" default:"1h" none:"0s" doc:"Queue TTL: a task that has never run expires after waiting this long behind other tenants. Time behind its own tenant's tasks does not count. 0s or none: no limit."`
 	PriorityWeight float64  `yaml:"priority_weight" default:"0.7" range:"0..1" doc:"Weight of priority against age and fair share, 0 to 1. 0.7 suits pools that mostly train."`
@@ -104,7 +103,7 @@ type HighPriority struct {
 	Tenants    []string `yaml:"tenants,omitempty" example:"[production]" doc:"Tenants that may use high priority. Listing any implies restricted."`
 }
 
-// Booking is what tenants may book ahead.
+// Booking limits advance reservations.
 type Booking struct {
 	Longest Duration `yaml:"longest" default:"24h" doc:"Maximum duration of a booking. 0s disables bookings."`
 	Ahead   Duration `yaml:"ahead" default:"336h" doc:"How far in advance a booking may start."`
@@ -112,17 +111,17 @@ type Booking struct {
 	Wait    Duration `yaml:"wait" default:"15m" range:"1m..24h" doc:"Booked GPUs that stay unused for this long are released."`
 }
 
-// ScaleOut is whom to ask for more GPUs.
+// ScaleOut configures the hooks that request GPUs from an autoscaler.
 type ScaleOut struct {
 	Command  []string `yaml:"command,omitempty" example:"[/usr/local/bin/more-gpus]" doc:"Command to run, with GPUPOOL_POOL, GPUPOOL_WAITING and GPUPOOL_GPUS set and a timeout of 30 s. Empty: none."`
 	Webhook  string   `yaml:"webhook" default:"" doc:"URL that gets a POST of {\"pool\", \"waiting\", \"gpus\"}, with a timeout of 30 s. Empty: none."`
 	Cooldown Duration `yaml:"cooldown" default:"10m" range:"10s..24h" doc:"Minimum interval between calls for one pool, to give machines time to start."`
 }
 
-// Any reports whether there is someone to ask.
+// Any reports whether a hook is configured.
 func (s ScaleOut) Any() bool { return len(s.Command) > 0 || s.Webhook != "" }
 
-// Allocation is the way from placed to running.
+// Allocation configures how tasks are given resources, started and stopped.
 type Allocation struct {
 	Timeout   Duration `yaml:"timeout" default:"30s" range:"100ms..24h" doc:"Timeout from placement to running. The task is then requeued at its old position and tried elsewhere."`
 	Retries   int      `yaml:"retries" default:"5" range:"1..1000" doc:"Consecutive failed allocations before a task backs off (5s, doubling to 10m). A task also fails if this many GPUs break under it in a row."`
@@ -136,12 +135,12 @@ type Allocation struct {
 	Largest   string   `yaml:"largest_slice" default:"1/2" doc:"Largest such slice. A task that needs more keeps its whole GPU."`
 }
 
-// Sharing is about several tasks on one GPU.
+// Sharing configures GPUs that several tasks share.
 type Sharing struct {
 	Tasks int `yaml:"tasks_per_gpu" default:"4" range:"1..64" doc:"Most tasks that share one GPU. More would slow each other down."`
 }
 
-// Alerts are the bounds that wake someone.
+// Alerts are the thresholds of the Prometheus alerts.
 type Alerts struct {
 	Utilisation Percent  `yaml:"utilisation_below" default:"50%" doc:"Alert when a pool's utilisation is below this."`
 	Waiting     int      `yaml:"waiting_above" default:"5" range:"0..1000000" doc:"Alert when a pool has more queued tasks than this."`
@@ -153,25 +152,25 @@ type Alerts struct {
 	For string `yaml:"for,omitempty" removed:"true" doc:"Set the duration in the Prometheus rules that gpupool config --rules prints."`
 }
 
-// Agent is what gpupool itself may cost.
+// Agent is gpupool's own resource budget.
 type Agent struct {
 	CPU    Percent `yaml:"cpu_below" default:"5%" doc:"CPU budget, as a percentage of one core."`
 	Memory Size    `yaml:"memory_below" default:"100MiB" doc:"Host memory budget."`
 }
 
-// DefaultPool is the name of the pool that there is when none is named.
+// DefaultPool is the name of the only pool if none is configured.
 const DefaultPool = "default"
 
 // Default is the configuration of an empty file.
 func Default() Config {
 	var c Config
-	if err := fill(&c); err != nil {
-		panic(err) // a default in the tags above is malformed; TestDefaults would have told
+	if err := setDefaults(&c); err != nil {
+		panic(err) // A default tag is malformed, which TestDefaults catches.
 	}
 	return c
 }
 
-// Check says what is wrong with settings that did not come from a file.
+// Check validates a configuration that was changed after loading, such as by flags.
 func (c Config) Check() error {
 	if err := c.check(); err != nil {
 		return &Error{err.Error()}
@@ -179,7 +178,7 @@ func (c Config) Check() error {
 	return nil
 }
 
-// Error is a fault in a configuration file.
+// Error reports an invalid or unreadable configuration.
 type Error struct{ Msg string }
 
 func (e *Error) Error() string { return e.Msg }

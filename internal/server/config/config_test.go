@@ -46,8 +46,8 @@ func TestExampleAgrees(t *testing.T) {
 	}
 	for _, x := range []reflect.Type{reflect.TypeFor[Pool](), reflect.TypeFor[TimeLimit](), reflect.TypeFor[apitype.ModelSpec]()} {
 		for f := range x.Fields() {
-			if !strings.Contains(lists, key(f)+": ") && !strings.Contains(lists, key(f)+":\n") {
-				t.Errorf("%s.%s is not in the example", x.Name(), key(f))
+			if !strings.Contains(lists, yamlKey(f)+": ") && !strings.Contains(lists, yamlKey(f)+":\n") {
+				t.Errorf("%s.%s is not in the example", x.Name(), yamlKey(f))
 			}
 		}
 	}
@@ -64,7 +64,7 @@ func TestSchemaAgrees(t *testing.T) {
 	golden(t, "../../../docs/config.schema.json", string(b)+"\n")
 }
 
-// The numbers of DESIGN.md's table, by hand: a default that drifts is seen here.
+// The defaults are pinned here, so that they cannot change by accident.
 func TestDefaults(t *testing.T) {
 	c := Default()
 	for _, x := range []struct {
@@ -83,7 +83,7 @@ func TestDefaults(t *testing.T) {
 		{"pool size", [2]int{work.PoolSizeLow, work.PoolSizeHigh}, [2]int{8, 16}},
 	} {
 		if !reflect.DeepEqual(x.got, x.want) {
-			t.Errorf("%s: got %v, DESIGN.md says %v", x.name, x.got, x.want)
+			t.Errorf("%s: got %v, want %v", x.name, x.got, x.want)
 		}
 	}
 }
@@ -99,7 +99,7 @@ func TestRefused(t *testing.T) {
 		{"marks crossed", "elastic:\n  low_mark: 95%\n", "at most high_mark"},
 		{"idle after", "elastic:\n  idle_after: soon\n", "expected a duration such as 30s"},
 		{"idle after of a class", "elastic:\n  idle_after: {training: 1s}\n", "elastic.idle_after.training: expected 10s to"},
-		{"idle after of what is no class", "elastic:\n  idle_after: {notebooks: 1h}\n", "notebooks"},
+		{"idle after of an unknown class", "elastic:\n  idle_after: {notebooks: 1h}\n", "notebooks"},
 		{"on idle", "elastic:\n  on_idle: {inference: sleep}\n", "elastic.on_idle.inference: expected keep, share, park, yield or stop"},
 		{"warn", "elastic:\n  warn: 0s\n", "elastic.warn: expected 1s to"},
 		{"per task", "elastic:\n  per_task: 0\n", "elastic.per_task: expected 1 to"},
@@ -109,14 +109,14 @@ func TestRefused(t *testing.T) {
 		{"old TLS", "server: {tls: {cert: c, key: k, min: \"1.0\"}}\n", "expected 1.2 or 1.3"},
 		{"issuer in the clear", "auth: {oidc: {issuer: \"http://login.example.org\"}}\n", "expected an address such as https://"},
 		{"any audience", "auth: {oidc: {issuer: \"https://login.example.org\", audience: \"\"}}\n", "tokens issued for other services"},
-		{"no right", "auth: {oidc: {issuer: \"https://login.example.org\", tenant_claim: \"\"}}\n", "no token grants any permission"},
+		{"no role mapping", "auth: {oidc: {issuer: \"https://login.example.org\", tenant_claim: \"\"}}\n", "no token grants any permission"},
 		{"tenant of a certificate", "auth: {certificates: {tenant_from: o}}\n", "expected cn, ou or san"},
 		{"word of a certificate", "auth: {certificates: {admins: [root]}}\n", "expected matchers such as cn=NAME"},
 		{"calls", "limits: {calls_per_second: -1}\n", "limits.calls_per_second: expected 0 to"},
 		{"audit files", "audit: {files: 0}\n", "audit.files: expected 1 to"},
 		{"origin with a path", "server: {cors_origins: [\"https://chat.example.org/\"]}", "expected an origin"},
-		{"a folder in part", "tasks: {dirs: [home]}\n", "expected an absolute directory path"},
-		{"a folder above", "tasks: {dirs: [/home/../etc]}\n", "expected an absolute directory path"},
+		{"relative directory", "tasks: {dirs: [home]}\n", "expected an absolute directory path"},
+		{"directory with dot-dot", "tasks: {dirs: [/home/../etc]}\n", "expected an absolute directory path"},
 		{"bad size", "agent:\n  memory_below: lots\n", "is not understood"},
 		{"not yaml", "queue: [\n", "config.yaml"},
 		{"pool twice", "pools:\n  - name: a\n  - name: a\n", "named twice"},
@@ -127,7 +127,7 @@ func TestRefused(t *testing.T) {
 		{"weight", "queue:\n  priority_weight: 2\n", "expected 0 to 1"},
 		{"weight NaN", "queue:\n  priority_weight: .nan\n", "queue.priority_weight: expected a number"},
 		{"borrow from itself", "pools:\n  - name: a\n    borrow_from: [a]\n", "cannot borrow from itself"},
-		{"borrow from nobody", "pools:\n  - name: a\n    borrow_from: [b]\n", "pool \"b\" is not among"},
+		{"borrow from an unknown pool", "pools:\n  - name: a\n    borrow_from: [b]\n", "pool \"b\" is not among"},
 		{"borrow twice", "pools:\n  - name: a\n    borrow_from: [b, b]\n  - name: b\n", "named twice"},
 		{"pool capacity", "pools:\n  - name: a\n    capacity: -1\n", "pools[0].capacity: expected 0 to"},
 		{"pool weight", "pools:\n  - name: a\n    priority_weight: 7\n", "pools[0].priority_weight: expected 0 to 1"},
@@ -171,7 +171,7 @@ func TestWorkPools(t *testing.T) {
 	}
 }
 
-// TestWorkPoolsQueue: what a pool leaves out is the queue's, and zero is a value.
+// A pool inherits unset keys from the queue section, but an explicit zero overrides them.
 func TestWorkPoolsQueue(t *testing.T) {
 	c, err := Parse("x", []byte(`
 queue: {capacity: 50, back_pressure_at: 60%, ask_for_more_at: 5, priority_weight: 0.5, min_runtime: 1m, preemptions_per_hour: 6, scale_out: {command: [more], cooldown: 2m}}
@@ -200,7 +200,7 @@ pools:
 	}
 }
 
-// TestGuardOff: 0 is no bound, which the engine knows as a negative number.
+// A guard limit of 0 reaches the engine as a negative value, which disables it.
 func TestGuardOff(t *testing.T) {
 	c, err := Parse("x", []byte("elastic: {guard: {moves_per_hour: 0, failed_moves: 0%, failed_carves: 0, slowdown: 0%}}"))
 	if err != nil {

@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Process is about tasks that run as processes.
+// Process configures tasks that run as processes.
 type Process struct {
 	Users       map[string]string `yaml:"users,omitempty" example:"{vision: \"2001:2001\", speech: speech}" doc:"User that each tenant's tasks run as, in containers too: a name, or UID:GID. Needs default_user, and a server that runs as root."`
 	DefaultUser string            `yaml:"default_user" default:"" doc:"User that all other tenants' tasks run as. Default: the server's own user (root can read everything on the machine), or the image's user in a container."`
@@ -18,7 +18,7 @@ type Process struct {
 	Fence          bool   `yaml:"fence" default:"true" doc:"Keep each task from opening other GPUs, with a device cgroup. Needs a server that runs as root."`
 }
 
-// Podman is about tasks that run in containers.
+// Podman configures tasks that run in containers.
 type Podman struct {
 	Command  []string `yaml:"command,omitempty" example:"[podman]" doc:"The podman command, with its global flags. Default: podman."`
 	Image    string   `yaml:"image" default:"" doc:"Image for tasks without --image. Default: they run as processes, if server.runner allows that."`

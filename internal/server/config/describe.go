@@ -12,8 +12,8 @@ import (
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
-// fill sets every field to the default in its tag.
-func fill(c *Config) error {
+// setDefaults sets every field to the default in its tag.
+func setDefaults(c *Config) error {
 	return walk(reflect.ValueOf(c).Elem(), "", func(path string, f reflect.StructField, v reflect.Value) error {
 		text, ok := f.Tag.Lookup("default")
 		if !ok {
@@ -26,12 +26,11 @@ func fill(c *Config) error {
 	})
 }
 
-// walk visits the settings of a struct in order; sections are visited before what
-// is in them. Lists are visited as one.
+// walk visits the fields of a struct in pre-order. It does not descend into lists.
 func walk(v reflect.Value, prefix string, visit func(path string, f reflect.StructField, v reflect.Value) error) error {
 	for i := range v.NumField() {
 		f := v.Type().Field(i)
-		path := prefix + key(f)
+		path := prefix + yamlKey(f)
 		if err := visit(path, f, v.Field(i)); err != nil {
 			return err
 		}
@@ -44,12 +43,12 @@ func walk(v reflect.Value, prefix string, visit func(path string, f reflect.Stru
 	return nil
 }
 
-func key(f reflect.StructField) string {
+func yamlKey(f reflect.StructField) string {
 	name, _, _ := strings.Cut(f.Tag.Get("yaml"), ",")
 	return name
 }
 
-// Example is the text of config.example.yaml: every setting, its default and why.
+// Example returns config.example.yaml, which documents every key and its default.
 func Example() string {
 	var b strings.Builder
 	b.WriteString(`# gpupool's configuration: every key with its default. An empty file is equivalent to this one.
@@ -68,17 +67,17 @@ func Example() string {
 			if indent == "" { // between sections
 				gap = "\n"
 			}
-			fmt.Fprintf(&b, "%s%s# %s\n%s%s:\n", gap, indent, doc, indent, key(f))
+			fmt.Fprintf(&b, "%s%s# %s\n%s%s:\n", gap, indent, doc, indent, yamlKey(f))
 		case reflect.Map:
-			fmt.Fprintf(&b, "%s# %s\n%s# %s: %s\n", indent, doc, indent, key(f), f.Tag.Get("example"))
+			fmt.Fprintf(&b, "%s# %s\n%s# %s: %s\n", indent, doc, indent, yamlKey(f), f.Tag.Get("example"))
 		case reflect.Slice:
 			if f.Type.Elem().Kind() == reflect.String || f.Tag.Get("example") != "" {
-				fmt.Fprintf(&b, "%s# %s\n%s# %s: %s\n", indent, doc, indent, key(f), f.Tag.Get("example"))
+				fmt.Fprintf(&b, "%s# %s\n%s# %s: %s\n", indent, doc, indent, yamlKey(f), f.Tag.Get("example"))
 				break
 			}
 			fmt.Fprintf(&b, "\n# %s\n%s", doc, map[string]string{"pools": examplePool, "models": exampleModel, "tenants": exampleTenant}[path])
 		default:
-			fmt.Fprintf(&b, "%s# %s\n%s%s: %s\n", indent, doc, indent, key(f), scalar(v))
+			fmt.Fprintf(&b, "%s# %s\n%s%s: %s\n", indent, doc, indent, yamlKey(f), formatScalar(v))
 		}
 		return nil
 	})
@@ -144,7 +143,7 @@ const exampleModel = `# models:
 #     adapter: /models/sql-lora
 `
 
-func scalar(v reflect.Value) string {
+func formatScalar(v reflect.Value) string {
 	if s, ok := reflect.TypeAssert[fmt.Stringer](v); ok {
 		return s.String()
 	}
@@ -156,16 +155,16 @@ func scalar(v reflect.Value) string {
 
 // Schema is the JSON Schema (2020-12) of the file, for editors.
 func Schema() ([]byte, error) {
-	s := object(reflect.TypeFor[Config]())
+	s := structSchema(reflect.TypeFor[Config]())
 	s["$schema"] = "https://json-schema.org/draft/2020-12/schema"
 	s["title"] = "gpupool configuration"
 	return json.MarshalIndent(s, "", "  ")
 }
 
-func object(t reflect.Type) map[string]any {
+func structSchema(t reflect.Type) map[string]any {
 	props := map[string]any{}
 	for f := range t.Fields() {
-		p := property(f.Type)
+		p := typeSchema(f.Type)
 		p["description"] = f.Tag.Get("doc")
 		if d, ok := f.Tag.Lookup("default"); ok {
 			p["default"] = d
@@ -188,19 +187,19 @@ func object(t reflect.Type) map[string]any {
 		if t == reflect.TypeFor[apitype.ModelSpec]() && f.Name == "Engine" {
 			p["enum"] = engine.Names()
 		}
-		props[key(f)] = p
+		props[yamlKey(f)] = p
 	}
 	return map[string]any{"type": "object", "properties": props, "additionalProperties": false}
 }
 
 const durationPattern = `^([0-9.]+ ?[A-Za-zµ]+ ?)+$|^([0-9]+-)?[0-9]+:[0-9]{2}:[0-9]{2}$`
 
-func property(t reflect.Type) map[string]any {
+func typeSchema(t reflect.Type) map[string]any {
 	switch t {
 	case reflect.TypeFor[Duration]():
 		return map[string]any{"type": "string", "pattern": durationPattern}
 	case reflect.TypeFor[After]():
-		return map[string]any{"oneOf": []any{property(reflect.TypeFor[Duration]()), object(t)}}
+		return map[string]any{"oneOf": []any{typeSchema(reflect.TypeFor[Duration]()), structSchema(t)}}
 	case reflect.TypeFor[Percent]():
 		return map[string]any{"type": "string", "pattern": `^[0-9.]+%$`}
 	case reflect.TypeFor[Size]():
@@ -208,13 +207,13 @@ func property(t reflect.Type) map[string]any {
 	}
 	switch t.Kind() {
 	case reflect.Pointer:
-		return property(t.Elem())
+		return typeSchema(t.Elem())
 	case reflect.Struct:
-		return object(t)
+		return structSchema(t)
 	case reflect.Map:
-		return map[string]any{"type": "object", "additionalProperties": property(t.Elem())}
+		return map[string]any{"type": "object", "additionalProperties": typeSchema(t.Elem())}
 	case reflect.Slice:
-		return map[string]any{"type": "array", "items": property(t.Elem())}
+		return map[string]any{"type": "array", "items": typeSchema(t.Elem())}
 	case reflect.Interface:
 		return map[string]any{}
 	case reflect.Int:

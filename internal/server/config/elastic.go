@@ -8,12 +8,12 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Elastic is about taking back what idles.
+// Elastic configures idle reclaim and automatic resizing.
 type Elastic struct {
-	Low  Percent `yaml:"low_mark" default:"60%" doc:"Utilisation below which a task is light: its GPU share may be shrunk while other tasks are queued."`
-	High Percent `yaml:"high_mark" default:"90%" doc:"Utilisation above which a task is hot: its share grows into unused capacity."`
-	Idle Percent `yaml:"idle_mark" default:"70%" doc:"Hysteresis: a task stays light until it exceeds this utilisation, and hot until it falls below it."`
-	None Percent `yaml:"idle_below" default:"5%" doc:"Utilisation below which a task is idle."`
+	Low       Percent `yaml:"low_mark" default:"60%" doc:"Utilisation below which a task is light: its GPU share may be shrunk while other tasks are queued."`
+	High      Percent `yaml:"high_mark" default:"90%" doc:"Utilisation above which a task is hot: its share grows into unused capacity."`
+	Idle      Percent `yaml:"idle_mark" default:"70%" doc:"Hysteresis: a task stays light until it exceeds this utilisation, and hot until it falls below it."`
+	IdleBelow Percent `yaml:"idle_below" default:"5%" doc:"Utilisation below which a task is idle."`
 
 	OnIdle     OnIdle   `yaml:"on_idle" doc:"What a dynamic pool does with idle tasks that have no --on-idle: keep, share (place the tenant's other tasks on their GPUs), park (suspend them and lend their GPUs), yield (preempt them when a task is queued) or stop."`
 	IdleAfter  After    `yaml:"idle_after" doc:"Idle time after which on_idle applies even if no task is queued. With a queued task it applies once the idle time exceeds the time to park and wake."`
@@ -29,7 +29,7 @@ type Elastic struct {
 	Scan Duration `yaml:"scan_every" default:"5s" range:"100ms..1h" doc:"Interval at which GPUs and their utilisation are sampled."`
 }
 
-// Guard is how much a pool may move.
+// Guard sets the thrashing limits at which a pool falls back to static mode.
 type Guard struct {
 	Window   Duration `yaml:"window" default:"30m" range:"1m..24h" doc:"Window over which the limits are evaluated."`
 	Moves    float64  `yaml:"moves_per_hour" default:"30" range:"0..1000000" doc:"Moves per task and hour, evaluated from 20 moves on."`
@@ -38,8 +38,8 @@ type Guard struct {
 	Slowdown Percent  `yaml:"slowdown" default:"50%" doc:"Time that woken tasks waited for a GPU, relative to the time they then ran, evaluated from 20 wakes on."`
 }
 
-// bounds are the guard's in core words, where 0 means the default.
-func (g Guard) bounds() work.Guard {
+// workGuard converts the limits for the engine, where 0 means the default and a negative value disables a limit.
+func (g Guard) workGuard() work.Guard {
 	off := func(x float64) float64 {
 		if x == 0 {
 			return -1
@@ -49,15 +49,14 @@ func (g Guard) bounds() work.Guard {
 	return work.Guard{Window: time.Duration(g.Window), Moves: off(g.Moves), FailedMoves: off(float64(g.Failed)), Carves: int(off(float64(g.Carves))), Slowdown: off(float64(g.Slowdown))}
 }
 
-// OnIdle says what to do with idle tasks, by their class.
+// OnIdle is the default idle action for each workload class.
 type OnIdle struct {
 	Training    string `yaml:"training" default:"keep" enum:"keep,share,park,yield,stop" doc:"Training tasks. One that waits for data looks idle."`
 	Inference   string `yaml:"inference" default:"keep" enum:"keep,share,park,yield,stop" doc:"Inference tasks. A request to a parked task wakes it, and waits for that."`
 	Interactive string `yaml:"interactive" default:"keep" enum:"keep,share,park,yield,stop" doc:"Interactive tasks. A notebook cell, a request or a keystroke wakes a parked one."`
 }
 
-// After says how long a task idles before something is done although nobody waits, by its
-// class.
+// After is the idle time, for each workload class, after which the action applies even if no task is queued.
 type After struct {
 	Training    Duration `yaml:"training" default:"30m" range:"10s..720h" doc:"Training tasks. Keep it above the time to load data or write a checkpoint."`
 	Inference   Duration `yaml:"inference" default:"30m" range:"10s..720h" doc:"Inference tasks. Keep it above the usual gap between requests."`
@@ -84,11 +83,11 @@ func (x Elastic) check() error {
 	return nil
 }
 
-// pool is the section in core words.
-func (x Elastic) pool() work.PoolElastic {
+// workElastic converts the section for the engine.
+func (x Elastic) workElastic() work.PoolElastic {
 	on, after := x.OnIdle, x.IdleAfter
-	return work.PoolElastic{Low: float64(x.Low), High: float64(x.High), Spare: float64(x.Idle), IdleBelow: float64(x.None), Cooldown: time.Duration(x.Cooldown), Exempt: x.Exempt,
-		Warn: time.Duration(x.Warn), PerHour: x.PerHour, PerTask: x.PerTask, Guard: x.Guard.bounds(),
+	return work.PoolElastic{Low: float64(x.Low), High: float64(x.High), Spare: float64(x.Idle), IdleBelow: float64(x.IdleBelow), Cooldown: time.Duration(x.Cooldown), Exempt: x.Exempt,
+		Warn: time.Duration(x.Warn), PerHour: x.PerHour, PerTask: x.PerTask, Guard: x.Guard.workGuard(),
 		OnIdle: map[work.Class]work.IdleAction{
 			work.Training: work.IdleAction(on.Training), work.Inference: work.IdleAction(on.Inference), work.Interactive: work.IdleAction(on.Interactive),
 		},

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Journal is where the state is kept.
+// Journal configures durable storage.
 type Journal struct {
 	URL              string   `yaml:"url" default:"" doc:"Redis or Valkey that several servers share for high availability: redis://HOST:PORT, rediss:// for TLS, redis+sentinel://HOST:PORT,HOST:PORT/PRIMARY or redis+cluster://HOST:PORT. Empty: journal.db in the data directory, for a single server."`
 	PasswordFile     string   `yaml:"password_file" default:"" doc:"File with the password of the user in the URL."`
@@ -25,7 +25,7 @@ func (j Journal) Shared() bool { return j.URL != "" }
 func (j Journal) check() error {
 	known := []string{"redis://", "rediss://", "redis+sentinel://", "rediss+sentinel://", "redis+cluster://", "rediss+cluster://", "unix://"}
 	if j.URL != "" && !slices.ContainsFunc(known, func(p string) bool { return strings.HasPrefix(j.URL, p) }) {
-		return errors.New("journal.url: expected an address such as redis://127.0.0.1:6379, or nothing for the file in the data directory") // it may hold a secret: not shown
+		return errors.New("journal.url: expected an address such as redis://127.0.0.1:6379, or nothing for the file in the data directory") // The URL is omitted because it may contain a secret.
 	}
 	if j.Advertise != "" && !strings.HasPrefix(j.Advertise, "http://") && !strings.HasPrefix(j.Advertise, "https://") {
 		return fmt.Errorf("journal.advertise: expected an address such as http://10.0.0.5:8470, got %q", j.Advertise)

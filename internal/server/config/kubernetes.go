@@ -1,6 +1,6 @@
 package config
 
-// Kubernetes is about the GPUs of a cluster.
+// Kubernetes configures scheduling on a cluster.
 type Kubernetes struct {
 	Serve        bool   `yaml:"serve" default:"false" doc:"Schedule the GPUs of a cluster instead of this machine's. Its pools allocate GPUs and MIG instances as the cluster advertises them, and apply no back-pressure, because the pods already exist."`
 	Kubeconfig   string `yaml:"kubeconfig" default:"" doc:"Path of the kubeconfig. Empty: $KUBECONFIG or ~/.kube/config, or the in-cluster configuration."`
@@ -18,7 +18,7 @@ type Kubernetes struct {
 	Neighbours []Neighbour `yaml:"neighbours,omitempty" example:"[{name: south, kubeconfig: /etc/gpupool/south.kubeconfig, namespaces: [research]}]" doc:"Other clusters on whose idle GPUs queued jobs may run."`
 }
 
-// Neighbour is a cluster that runs jobs which wait here.
+// Neighbour is another cluster to which queued jobs may overflow.
 type Neighbour struct {
 	Name       string   `yaml:"name" doc:"Name, without spaces."`
 	Kubeconfig string   `yaml:"kubeconfig" doc:"Kubeconfig with the cluster's address, credentials and namespace."`

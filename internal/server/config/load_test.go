@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestAsPeopleWriteIt(t *testing.T) {
+func TestLenientSyntax(t *testing.T) {
 	c, err := Parse("c.yaml", []byte("\uFEFF# comment\r\nqueue: {ttl: 90min, back_pressure_at: 60 %}\r\npools: [{name: a, mode: Static, ttl: none}, {name: b}]\r\n"+
 		"models: [{name: m, command: [serve, 3.10, 007], aliases: [3.10], env: {A: 1.0}}]\r\n"))
 	if err != nil {

@@ -1,6 +1,6 @@
 package config
 
-// Metrics is what Prometheus reads.
+// Metrics configures the Prometheus endpoint.
 type Metrics struct {
 	Open    string `yaml:"open" default:"loopback" enum:"loopback,always,never" doc:"Who may read the metrics without a token: local programs, everyone or nobody. Other clients need the token in metrics-token in the data directory."`
 	Tenants int    `yaml:"tenants_at_most" default:"500" range:"1..100000" doc:"Most tenants with their own label value. The rest are aggregated as other."`

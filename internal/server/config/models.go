@@ -10,15 +10,16 @@ import (
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
-// checkModels checks what can be checked without GPUs.
+// checkModels validates the model definitions, except for whether they fit the GPUs.
 func (c Config) checkModels() error {
-	seen := map[string]string{} // model by each of its names
+	seen := map[string]string{} // maps each name and alias to its model
 	for i, m := range c.Models {
 		if name := strings.ToLower(m.Engine); slices.Contains(engine.Names(), name) { // Like other enums, it may be in any case.
-			m.Engine, c.Models[i].Engine = name, name
+			m.Engine = name
+			c.Models[i].Engine = name
 		}
 		_, _, err := m.Objectives()
-		_, sized := work.ParseGPUs(cmp.Or(m.GPUs, "1"))
+		_, sizeErr := work.ParseGPUs(cmp.Or(m.GPUs, "1"))
 		switch {
 		case m.Name == "":
 			return fmt.Errorf("models[%d].name: expected the name that requests use", i)
@@ -30,8 +31,8 @@ func (c Config) checkModels() error {
 			return fmt.Errorf("models[%d]: %w", i, m.CheckForm())
 		case len(m.Command) == 0 && m.Base == "":
 			return fmt.Errorf("models[%d].command: expected the program that runs model %s, such as [vllm, serve, …, --port, $PORT]", i, m.Name)
-		case err != nil || sized != nil:
-			return fmt.Errorf("models[%d]: %w", i, cmp.Or(err, sized))
+		case err != nil || sizeErr != nil:
+			return fmt.Errorf("models[%d]: %w", i, cmp.Or(err, sizeErr))
 		}
 		for _, name := range append([]string{m.Name}, m.Aliases...) {
 			if other := cmp.Or(seen[name], m.Name); other != m.Name {

@@ -6,7 +6,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// WorkPools are the pools in core words, with what they leave out filled in.
+// WorkPools converts the pools for the engine, and applies the defaults from the other sections.
 func (c Config) WorkPools() []work.Pool {
 	pools := c.Pools
 	if len(pools) == 0 {
@@ -21,34 +21,38 @@ func (c Config) WorkPools() []work.Pool {
 
 func (c Config) workPool(p Pool) work.Pool {
 	q := c.Queue
-	weight := or(p.PriorityWeight, q.PriorityWeight)
+	weight := valueOr(p.PriorityWeight, q.PriorityWeight)
 	out := work.Pool{
 		Name: p.Name, Hosts: p.Hosts, Mode: work.PoolMode(p.Mode), TTL: time.Duration(q.TTL),
-		Weight: &weight, Capacity: or(p.Capacity, q.Capacity), BackPressure: float64(or(p.BackPressure, q.BackPressure)), AskAt: or(p.AskForMore, q.AskForMore),
+		Weight: &weight, Capacity: valueOr(p.Capacity, q.Capacity), BackPressure: float64(valueOr(p.BackPressure, q.BackPressure)), AskAt: valueOr(p.AskForMore, q.AskForMore),
 		BorrowFrom: p.BorrowFrom, Trust: p.Trust, ReserveGPUs: p.ReserveGPUs, LendGPUs: p.LendGPUs, MinRuntime: time.Duration(q.MinRuntime), PreemptPerHour: q.Preemptions,
 	}
-	out.PreemptLower, out.HostShare = or(p.PreemptLower, q.PreemptLower), float64(c.Allocation.HostShare)
+	out.PreemptLower = valueOr(p.PreemptLower, q.PreemptLower)
+	out.HostShare = float64(c.Allocation.HostShare)
 	out.HighPriority = work.HighPriorityRule{Restricted: q.HighPriority.Restricted || len(q.HighPriority.Tenants) > 0, Tenants: q.HighPriority.Tenants}
 	out.Booking = work.BookingRules{Longest: time.Duration(c.Booking.Longest), Ahead: time.Duration(c.Booking.Ahead), Open: c.Booking.Open, Wait: time.Duration(c.Booking.Wait)}
 	for _, x := range p.TimeLimits {
 		out.TimeLimits = append(out.TimeLimits, work.TimeLimit{Tenants: x.Tenants, Class: work.Class(x.Class), MaxRun: time.Duration(x.MaxRun), MaxIdle: time.Duration(x.MaxIdle)})
 	}
-	if c.Kubernetes.Serve { // its GPUs are cut by others, and its pods wait whether they are taken in or not
-		out.AsCut, out.Capacity, out.AskAt = true, 0, 0
+	if c.Kubernetes.Serve { // The cluster partitions its GPUs, and rejecting a pod would not remove it.
+		out.AsCut = true
+		out.Capacity = 0
+		out.AskAt = 0
 	}
 	if p.TTL != 0 {
 		out.TTL = time.Duration(max(p.TTL, 0))
 	}
-	out.Elastic = c.Elastic.pool()
-	out.Elastic.Smallest, out.Elastic.Largest = thousandths(c.Allocation.Smallest), thousandths(c.Allocation.Largest)
+	out.Elastic = c.Elastic.workElastic()
+	out.Elastic.Smallest = milliGPUs(c.Allocation.Smallest)
+	out.Elastic.Largest = milliGPUs(c.Allocation.Largest)
 	if q.ScaleOut.Any() {
 		out.ScaleOutEvery = time.Duration(q.ScaleOut.Cooldown)
 	}
 	return out
 }
 
-// thousandths of a GPU that a fraction is, which was checked before.
-func thousandths(fraction string) int {
+// milliGPUs converts a validated fraction to milli-GPUs.
+func milliGPUs(fraction string) int {
 	r, err := work.ParseGPUs(fraction)
 	if err != nil {
 		return 0
@@ -56,10 +60,10 @@ func thousandths(fraction string) int {
 	return r.Milli + 1000*r.GPUs
 }
 
-// or is what was given, or else x.
-func or[T any](given *T, x T) T {
+// valueOr returns *given, or fallback if given is nil.
+func valueOr[T any](given *T, fallback T) T {
 	if given != nil {
 		return *given
 	}
-	return x
+	return fallback
 }

@@ -5,9 +5,8 @@ import (
 	"reflect"
 )
 
-// isRemoved reports whether a key belongs to an earlier release and has no effect now. Such a
-// key keeps its field, tagged removed, so that old files still load. Its doc tag says what to
-// do instead.
+// isRemoved reports whether a key belongs to an earlier release and has no effect now. It keeps its field, tagged
+// removed, so that old files still load. Its doc tag names the replacement.
 func isRemoved(f reflect.StructField) bool { return f.Tag.Get("removed") != "" }
 
 // Warnings returns one message for each removed key that the configuration sets.

@@ -54,10 +54,11 @@ func (c Config) checkTenants() error {
 		return nil
 	}
 	validName := regexp.MustCompile(`^(\*|[A-Za-z0-9_][A-Za-z0-9._@-]{0,127})$`)
-	names, owners := map[string]bool{}, map[string]string{}
+	names := map[string]bool{}
+	owners := map[string]string{}
 	for i, t := range c.Tenants {
 		at := fmt.Sprintf("tenants[%d].", i)
-		if err := walk(reflect.ValueOf(&t).Elem(), at, allowed); err != nil {
+		if err := walk(reflect.ValueOf(&t).Elem(), at, checkTags); err != nil {
 			return err
 		}
 		switch {

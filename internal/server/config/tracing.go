@@ -5,7 +5,7 @@ import (
 	"net/url"
 )
 
-// Tracing says where the traces of tasks go.
+// Tracing configures the OpenTelemetry exporter.
 type Tracing struct {
 	Endpoint string  `yaml:"endpoint" default:"" doc:"OTLP/HTTP collector, such as http://127.0.0.1:4318; /v1/traces is appended if there is no path. Empty: $OTEL_EXPORTER_OTLP_TRACES_ENDPOINT, else $OTEL_EXPORTER_OTLP_ENDPOINT, else none."`
 	Sample   Percent `yaml:"sample" default:"100%" doc:"Sampling rate for tasks submitted without a traceparent."`
@@ -14,7 +14,7 @@ type Tracing struct {
 
 func (t Tracing) check() error {
 	if u, err := url.Parse(t.Endpoint); t.Endpoint != "" && (err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "") {
-		return errors.New("tracing.endpoint: expected an address such as http://127.0.0.1:4318") // it may hold a secret: not shown
+		return errors.New("tracing.endpoint: expected an address such as http://127.0.0.1:4318") // The URL is omitted because it may contain a secret.
 	}
 	return nil
 }

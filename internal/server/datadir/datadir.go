@@ -1,7 +1,5 @@
-// Package datadir is what a server keeps in its data folder beside the journal: its tokens, its name, and where
-// clients on the same machine find it.
-//
-// Every file is small, and is there whole or not at all. Nothing here grows with the cluster.
+// Package datadir manages the small files in a server's data directory: tokens, the installation ID, and the
+// address at which local clients find the server. All of them are written atomically.
 package datadir
 
 import (
@@ -17,17 +15,17 @@ import (
 	"github.com/gpupool/gpupool/internal/fsutil"
 )
 
-// Files of the folder.
+// Names in the data directory.
 const (
 	AdminToken       = "admin.token"      // readable by its owner only
-	MetricsToken     = "metrics-token"    // what a scraper on another machine shows
+	MetricsToken     = "metrics-token"    // the token for remote scrapers
 	ServerFile       = "server.json"      // a Server
-	ModelUsage       = "model-usage.json" // what each tenant asked of each model
-	InstallationFile = "installation"     // the name of this pool
+	ModelUsage       = "model-usage.json" // model usage by tenant
+	InstallationFile = "installation"     // the installation ID
 	Output           = "output"           // the recorded output of pods, with a directory TASK.EPOCH.MEMBER for each
 )
 
-// Make makes the folder, and tries whether it can be written.
+// Make creates the data directory and checks that it is writable.
 func Make(data string) error {
 	if err := os.MkdirAll(data, 0o700); err != nil {
 		return fmt.Errorf("cannot create the data directory %s: %w; give another with --data", data, err)
@@ -36,19 +34,19 @@ func Make(data string) error {
 	if err != nil {
 		return fmt.Errorf("cannot write to the data directory %s: %w; make it writable for this user, or give another with --data", data, err)
 	}
-	probe.Close()           //nolint:errcheck // empty
-	os.Remove(probe.Name()) //nolint:errcheck // made just now
+	_ = probe.Close()
+	_ = os.Remove(probe.Name())
 	return nil
 }
 
-// Installation is a name that no other data folder has, made once.
+// Installation returns the data directory's unique ID, which is generated on first use.
 func Installation(data string) (string, error) {
 	return Token(filepath.Join(data, InstallationFile), "installation", rand.Text)
 }
 
-// Token reads a token, or makes one at the first start.
-// One that systemd hands over (LoadCredential=) comes first, and is not written down.
-func Token(path, what string, fresh func() string) (string, error) {
+// Token reads the token at path, or generates and stores one. A credential of the same name takes precedence, and
+// is not stored. kind names the token in errors.
+func Token(path, kind string, generate func() string) (string, error) {
 	if t := Credential(filepath.Base(path)); t != "" {
 		return t, nil
 	}
@@ -57,37 +55,37 @@ func Token(path, what string, fresh func() string) (string, error) {
 		if t := strings.TrimSpace(string(b)); t != "" {
 			return t, nil
 		}
-		return "", fmt.Errorf("%s is empty: remove it, and the next start makes a new %s token", path, what)
+		return "", fmt.Errorf("%s is empty: remove it, and the next start makes a new %s token", path, kind)
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
-		return "", fmt.Errorf("the %s token cannot be read: %w", what, err)
+		return "", fmt.Errorf("the %s token cannot be read: %w", kind, err)
 	}
-	t := fresh()
-	if err := create(path, []byte(t+"\n")); errors.Is(err, fs.ErrExist) { // another server was first
-		return Token(path, what, fresh)
+	t := generate()
+	if err := create(path, []byte(t+"\n")); errors.Is(err, fs.ErrExist) { // Another server won the race.
+		return Token(path, kind, generate)
 	} else if err != nil {
 		return "", err
 	}
 	return t, nil
 }
 
-// Credential is a secret that systemd or Kubernetes hands over under this name, or "".
+// Credential returns the named secret from $CREDENTIALS_DIRECTORY, as provided by systemd or Kubernetes, or "".
 func Credential(name string) string {
 	dir := os.Getenv("CREDENTIALS_DIRECTORY")
 	if dir == "" {
 		return ""
 	}
-	b, err := os.ReadFile(filepath.Join(dir, name)) //nolint:gosec // the folder is systemd's, the names are constants
+	b, err := os.ReadFile(filepath.Join(dir, name)) //nolint:gosec // The directory comes from systemd, and the names are constants.
 	if err != nil {
-		return "" // not among those of the unit
+		return ""
 	}
 	return strings.TrimSpace(string(b))
 }
 
-// Write puts a file in place whole or not at all, readable by this user only.
+// Write atomically replaces a file, and makes it readable only by its owner.
 func Write(path string, b []byte) error { return fsutil.WriteFile(path, b, 0o600) }
 
-// create is Write that fails if the file exists, which a rename would not.
+// create is like Write, but fails if the file exists.
 func create(path string, b []byte) error {
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*") // mode 0600
 	if err != nil {

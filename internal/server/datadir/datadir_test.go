@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// TestToken: one token for all who start at once, kept from then on; what systemd hands over wins.
+// Concurrent servers agree on one token, and a systemd credential takes precedence.
 func TestToken(t *testing.T) {
 	data := t.TempDir()
 	var wg sync.WaitGroup
@@ -27,7 +27,7 @@ func TestToken(t *testing.T) {
 	wg.Wait()
 	for _, id := range got {
 		if id != got[0] || len(id) < 16 {
-			t.Fatalf("names of one folder: %q", got)
+			t.Fatalf("installation IDs differ: %q", got)
 		}
 	}
 	if left, _ := filepath.Glob(filepath.Join(data, ".*")); len(left) > 0 {
@@ -58,14 +58,14 @@ func TestToken(t *testing.T) {
 	}
 }
 
-// TestFind: clients find what the server told.
+// Clients find the advertised server, and detect when it has stopped.
 func TestFind(t *testing.T) {
 	data := t.TempDir()
 	if _, err := Find(data); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("a folder that was never used: %v", err)
+		t.Errorf("a directory that was never used: %v", err)
 	}
 	want := Server{URL: "https://127.0.0.1:1", PID: 7, Socket: "/data/gpupool.sock"}
-	told, err := Tell(data, want)
+	lock, err := Tell(data, want)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -76,7 +76,7 @@ func TestFind(t *testing.T) {
 	if got, err := Find(data); got != want {
 		t.Errorf("found %+v, %v", got, err)
 	}
-	told.Close() //nolint:errcheck // nothing is in it
+	_ = lock.Close()
 	want.Runs = false
 	if got, err := Find(data); got != want {
 		t.Errorf("found %+v, %v, after its end", got, err)

@@ -9,22 +9,21 @@ import (
 	"syscall"
 )
 
-// Server says where the server that uses the folder listens. It has the file locked for as
-// long as it does.
+// Server is the content of server.json. The server holds a lock on the file while it runs.
 type Server struct {
 	URL  string `json:"url"`
 	PID  int    `json:"pid"`
-	Host string `json:"host"` // machines may share a home folder, and not what listens at 127.0.0.1
+	Host string `json:"host"` // distinguishes machines that share a home directory
 
-	Socket string `json:"socket,omitempty"` // where the users of this machine reach it
-	CA     string `json:"ca,omitempty"`     // file with the certificate that is served at URL
-	Name   string `json:"name,omitempty"`   // that it is made for
+	Socket string `json:"socket,omitempty"` // path of the Unix socket
+	CA     string `json:"ca,omitempty"`     // path of the certificate that is served at URL
+	Name   string `json:"name,omitempty"`   // server name in that certificate
 
-	Runs bool `json:"-"` // it still listens, on this machine
+	Runs bool `json:"-"` // the server is running on this machine
 }
 
-// Tell writes down where this server is. It counts until the file that is returned is closed,
-// or the process ends. It does not use fsutil, because the file must be locked before it has its name.
+// Tell writes server.json, and holds its lock until the returned file is closed. It does not use fsutil, because
+// the file must be locked before it is renamed into place.
 func Tell(data string, s Server) (*os.File, error) {
 	f, err := os.CreateTemp(data, "."+ServerFile+"-*") // mode 0600
 	if err != nil {
@@ -40,14 +39,14 @@ func Tell(data string, s Server) (*os.File, error) {
 		err = os.Rename(f.Name(), filepath.Join(data, ServerFile))
 	}
 	if err != nil {
-		f.Close()           //nolint:errcheck // the first fault is the one to tell
-		os.Remove(f.Name()) //nolint:errcheck // as above
+		_ = f.Close()
+		_ = os.Remove(f.Name())
 		return nil, err
 	}
 	return f, nil
 }
 
-// Find reads which server used the folder last; fs.ErrNotExist where none did.
+// Find reads server.json. It returns fs.ErrNotExist if no server has used the directory.
 func Find(data string) (s Server, err error) {
 	f, err := os.Open(filepath.Join(data, ServerFile))
 	if err != nil {
@@ -57,7 +56,7 @@ func Find(data string) (s Server, err error) {
 	if err := json.NewDecoder(f).Decode(&s); err != nil || s.URL == "" {
 		return s, fmt.Errorf("%s does not contain the server's address: restart the server, or give --server", f.Name())
 	}
-	host, _ := os.Hostname() // else it is not the same
+	host, _ := os.Hostname() // On error, the server counts as not running.
 	s.Runs = s.Host == host && errors.Is(syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB), syscall.EWOULDBLOCK)
 	return s, nil
 }

@@ -21,7 +21,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Policy says which destinations webhooks may have. The zero value allows none.
+// Policy restricts the destinations of webhooks. The zero value allows none.
 type Policy struct {
 	Public bool     // addresses on the public internet, except on this machine's own networks
 	Allow  []string // also these: host names, HOST:PORT, addresses and CIDR ranges
@@ -106,8 +106,8 @@ func isPublic(addr netip.Addr) bool {
 func onOwnNetwork(addr netip.Addr) bool {
 	own, err := net.InterfaceAddrs()
 	return err != nil || slices.ContainsFunc(own, func(a net.Addr) bool {
-		subnet, is := a.(*net.IPNet)
-		return is && subnet.Contains(addr.AsSlice())
+		subnet, ok := a.(*net.IPNet)
+		return ok && subnet.Contains(addr.AsSlice())
 	})
 }
 
@@ -115,7 +115,8 @@ func onOwnNetwork(addr netip.Addr) bool {
 // cannot resolve differently after the check. It follows no redirect, and uses a proxy only for
 // listed hosts, because a proxy resolves names by itself.
 func (p Policy) client(u *url.URL) *http.Client {
-	dialer, transport := &net.Dialer{}, &http.Transport{DisableKeepAlives: true, MaxResponseHeaderBytes: 64 << 10}
+	dialer := &net.Dialer{}
+	transport := &http.Transport{DisableKeepAlives: true, MaxResponseHeaderBytes: 64 << 10}
 	if _, err := netip.ParseAddr(u.Hostname()); err != nil {
 		p.Public = p.allowsPublic(u.Hostname())
 	}
@@ -133,18 +134,18 @@ func (p Policy) client(u *url.URL) *http.Client {
 	return &http.Client{Transport: transport, Timeout: requestTimeout, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 }
 
-// describe says why a request failed, without the URL, which may hold a key, and without addresses.
+// describe returns the cause of a failed request, without addresses or the URL, which may contain a secret.
 func describe(err error) error {
 	if errors.Is(err, errRefused) {
 		return errRefused
 	}
-	if dns, is := errors.AsType[*net.DNSError](err); is {
+	if dns, ok := errors.AsType[*net.DNSError](err); ok {
 		return fmt.Errorf("cannot resolve %s", dns.Name)
 	}
-	if op, is := errors.AsType[*net.OpError](err); is {
+	if op, ok := errors.AsType[*net.OpError](err); ok {
 		return op.Err
 	}
-	if request, is := errors.AsType[*url.Error](err); is {
+	if request, ok := errors.AsType[*url.Error](err); ok {
 		return request.Err
 	}
 	return err

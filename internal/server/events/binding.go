@@ -6,8 +6,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// rebound describes where a member is after kube-scheduler has, or has not, bound its pod.
-func rebound(p work.Part) string {
+// describeBinding describes where a member is after kube-scheduler has, or has not, bound its pod.
+func describeBinding(p work.Part) string {
 	switch {
 	case len(p.Slices) > 0:
 		return fmt.Sprintf("holds its GPUs on host %d, where its pod is bound", p.Host)

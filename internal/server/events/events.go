@@ -1,6 +1,5 @@
-// Package events tells people what happened: each fact in one sentence, made here for the
-// command line, the page and whoever asks the API, and without what nobody should see. An
-// event costs what its fact is long.
+// Package events renders the engine's facts as one-line events for the API, the CLI and the web UI. It removes
+// secrets from them.
 package events
 
 import (
@@ -17,32 +16,35 @@ import (
 	"github.com/gpupool/gpupool/internal/server/rollout"
 )
 
-// Of is a fact as an event, about a task of a tenant if it is about one. The environment and the
-// webhook of a task, which may hold secrets, and the hashes of tokens are left out.
+// Of converts a fact to an event. tenant owns the fact's task, if there is one. Environments, webhook URLs and
+// token hashes are redacted.
 func Of(seq uint64, at work.Time, f engine.Fact, tenant string) apitype.Event {
 	switch x := f.(type) {
 	case engine.Submitted:
 		spec := *x.Spec
-		spec.Env, spec.Webhook, x.Spec = nil, "", &spec
+		spec.Env = nil
+		spec.Webhook = ""
+		x.Spec = &spec
 		f = x
 	case engine.TenantSet:
 		x.Tenant.Tokens = nil
 		f = x
 	case engine.TokenSet:
-		x.Token.Hash, x.Token.Old = "", ""
+		x.Token.Hash = ""
+		x.Token.Old = ""
 		f = x
-	case engine.ServedSet: // its environment may hold secrets
+	case engine.ServedSet: // A model's environment may contain secrets.
 		x.Model = x.Model[:0]
 		return apitype.Event{Seq: seq, At: at.Std(), Kind: f.Kind(), Text: Text(f), Fact: x}
 	}
 	return apitype.Event{Seq: seq, At: at.Std(), Kind: f.Kind(), Task: uint64(engine.TaskOf(f)), Tenant: tenant, Text: Text(f), Fact: f}
 }
 
-// Text puts a fact into words. What is about a task leaves the task out: "is running".
+// Text describes a fact. A description of a task has no subject, as in "is running".
 func Text(f engine.Fact) string {
 	switch f := f.(type) {
 	case engine.Submitted:
-		return submitted(f)
+		return describeSubmission(f)
 	case engine.Held:
 		if f.On {
 			return "held by " + f.By
@@ -61,21 +63,21 @@ func Text(f engine.Fact) string {
 		}
 		return "checkpointed"
 	case engine.Reserved:
-		return reserved(f)
+		return describeReservation(f)
 	case engine.Became:
-		return because("is "+string(f.State), f.Reason)
+		return withReason("is "+string(f.State), f.Reason)
 	case engine.Forgotten:
 		return fmt.Sprintf("%d ended tasks were deleted from the history", len(f.Tasks))
 	}
-	for _, say := range []func(engine.Fact) string{lease, move, site, rollout.Describe} {
-		if text := say(f); text != "" {
+	for _, describe := range []func(engine.Fact) string{describeLease, describeMove, describeCluster, rollout.Describe} {
+		if text := describe(f); text != "" {
 			return text
 		}
 	}
 	return ""
 }
 
-func submitted(f engine.Submitted) string {
+func describeSubmission(f engine.Submitted) string {
 	s := f.Spec
 	text := "submitted"
 	if s.Name != "" {
@@ -94,13 +96,13 @@ func submitted(f engine.Submitted) string {
 	return text + ": " + strings.Join(s.Command, " ")
 }
 
-func reserved(f engine.Reserved) string {
+func describeReservation(f engine.Reserved) string {
 	if len(f.Parts) == 0 {
 		return "its reservation is released"
 	}
-	text := holding(f.Parts) + " reserved for it"
+	text := formatParts(f.Parts) + " reserved for it"
 	if f.At > 0 && f.At < math.MaxInt64 && !f.Guess {
-		text += ", free about " + minute(f.At)
+		text += ", free about " + formatMinute(f.At)
 	}
 	if from := append(append([]work.TaskID{}, f.Victims...), f.Givers...); len(from) > 0 {
 		ids := strings.Trim(fmt.Sprint(from), "[]")
@@ -109,37 +111,37 @@ func reserved(f engine.Reserved) string {
 	return text
 }
 
-// lease is about what a task holds, and about its members.
-func lease(f engine.Fact) string {
+// describeLease describes a fact about a lease or its members, or returns "".
+func describeLease(f engine.Fact) string {
 	switch f := f.(type) {
 	case engine.Placed:
 		if f.Runs != 0 {
-			return "resumes on " + holding(f.Parts)
+			return "resumes on " + formatParts(f.Parts)
 		}
 		if f.Backfill.For != 0 {
-			return "backfilled on " + holding(f.Parts) + "; it may be preempted if it still runs at " + minute(f.Backfill.Until)
+			return "backfilled on " + formatParts(f.Parts) + "; it may be preempted if it still runs at " + formatMinute(f.Backfill.Until)
 		}
-		return "placed on " + holding(f.Parts)
+		return "placed on " + formatParts(f.Parts)
 	case engine.Carved:
-		return member(f.Owner) + "slices are ready"
+		return memberPrefix(f.Owner) + "slices are ready"
 	case engine.Started:
-		return member(f.Owner) + "runs"
+		return memberPrefix(f.Owner) + "runs"
 	case engine.Exited:
-		return member(f.Owner) + f.Exit.Reason().Msg
+		return memberPrefix(f.Owner) + f.Exit.Reason().Msg
 	case engine.Closing:
-		return because("is stopping and will be "+string(f.Then), f.Reason)
+		return withReason("is stopping and will be "+string(f.Then), f.Reason)
 	case engine.FreeRetry:
-		return member(f.Owner) + "its slices could not be freed: " + f.Why + "; retrying at " + f.Until.Text()
+		return memberPrefix(f.Owner) + "its slices could not be freed: " + f.Why + "; retrying at " + f.Until.Text()
 	case engine.Unclear:
-		return member(f.Owner) + "its state is unknown: " + f.Why + "; checking again at " + f.Until.Text()
+		return memberPrefix(f.Owner) + "its state is unknown: " + f.Why + "; checking again at " + f.Until.Text()
 	case engine.Rebound:
-		return member(f.Owner) + rebound(f.Part)
+		return memberPrefix(f.Owner) + describeBinding(f.Part)
 	case engine.StatusNoted:
 		return f.Status
 	case engine.Progressed:
 		return "is not running yet: " + f.What
 	case engine.Freed:
-		return member(f.Owner) + "its slices are free"
+		return memberPrefix(f.Owner) + "its slices are free"
 	case engine.Recalled:
 		return f.Reason.Msg
 	case engine.Renewed:
@@ -148,8 +150,8 @@ func lease(f engine.Fact) string {
 	return ""
 }
 
-// site is about hardware, pools, tenants and tokens.
-func site(f engine.Fact) string {
+// describeCluster describes a fact about hardware, pools, bookings, tenants, tokens or models, or returns "".
+func describeCluster(f engine.Fact) string {
 	switch f := f.(type) {
 	case engine.PoolSet:
 		if f.Pool.Place == work.PoolGone {
@@ -169,7 +171,7 @@ func site(f engine.Fact) string {
 	case engine.AskedForMore:
 		return fmt.Sprintf("pool %s requested more GPUs: %d queued tasks need %g GPUs", f.Pool, f.Waiting, f.GPUs)
 	case engine.ModeSet:
-		return mode(f)
+		return describeMode(f)
 	case engine.DefaultsSet:
 		return "the default quotas for new tenants are configured"
 	case engine.TenantSet:
@@ -177,7 +179,7 @@ func site(f engine.Fact) string {
 	case engine.TenantRemoved:
 		return "tenant " + f.Name + " is removed"
 	case engine.TokenSet:
-		return token(f.Token)
+		return describeToken(f.Token)
 	case engine.TokenRemoved:
 		return "token " + f.ID + " is revoked"
 	case engine.ServedSet:
@@ -191,11 +193,11 @@ func site(f engine.Fact) string {
 		return fmt.Sprintf("host %s with %d GPUs joined pool %s", f.Host.Name, len(f.Host.GPUs), f.Pool)
 	case engine.HostSet:
 		if f.Info.Name == "" {
-			return because(fmt.Sprintf("host %d is removed", f.Host), work.Reason{Msg: f.Why})
+			return withReason(fmt.Sprintf("host %d is removed", f.Host), work.Reason{Msg: f.Why})
 		}
 		return fmt.Sprintf("host %s has %d GPUs, %g CPUs and %s for tasks", f.Info.Name, len(f.Info.GPUs), float64(f.Info.CPUMilli)/1000, work.FormatMiB(f.Info.MemMiB))
 	case engine.HostChanged:
-		return because(fmt.Sprintf("host %d %s be used", f.Host, map[bool]string{true: "can", false: "cannot"}[f.Up]), f.Reason)
+		return withReason(fmt.Sprintf("host %d %s be used", f.Host, map[bool]string{true: "can", false: "cannot"}[f.Up]), f.Reason)
 	case engine.HostMoved:
 		return fmt.Sprintf("host %d belongs to pool %s", f.Host, f.Pool)
 	case engine.NodeSetChanged:
@@ -203,7 +205,7 @@ func site(f engine.Fact) string {
 	case engine.HostShares:
 		return fmt.Sprintf("GPUs of host %d are shared by %s from now on", f.Host, map[bool]string{true: "MPS", false: "time-slicing"}[f.Sharing == gpu.SharingMPS])
 	case engine.GPUChanged:
-		return health(f)
+		return describeHealth(f)
 	case engine.Faulted:
 		text := fmt.Sprintf("GPU %d reported %s at %s", f.GPU, f.Code, f.At.Text())
 		if f.What != "" {
@@ -217,7 +219,7 @@ func site(f engine.Fact) string {
 	return ""
 }
 
-func token(t work.Token) string {
+func describeToken(t work.Token) string {
 	text := "token " + t.ID
 	if t.Name != "" {
 		text += " (" + t.Name + ")"
@@ -229,7 +231,7 @@ func token(t work.Token) string {
 	return text
 }
 
-func mode(f engine.ModeSet) string {
+func describeMode(f engine.ModeSet) string {
 	text := "pool " + f.Pool
 	if f.Tenant != "" {
 		text += " for tenant " + f.Tenant
@@ -240,19 +242,19 @@ func mode(f engine.ModeSet) string {
 	} else {
 		text += ", set by " + f.By
 	}
-	text = because(text, work.Reason{Msg: f.Reason})
+	text = withReason(text, work.Reason{Msg: f.Reason})
 	if len(f.Log) > 0 {
 		text += "; gpupool pools shows the last moves"
 	}
 	return text
 }
 
-func health(f engine.GPUChanged) string {
+func describeHealth(f engine.GPUChanged) string {
 	text := fmt.Sprintf("GPU %d is %s", f.GPU, f.Health)
 	if f.Until > 0 && f.Health == gpu.HealthSuspect {
 		text += " until " + f.Until.Text()
 	}
-	text = because(text, work.Reason{Msg: f.Why})
+	text = withReason(text, work.Reason{Msg: f.Why})
 	if s := f.Operator; s != nil {
 		text += fmt.Sprintf(" (%s, by %s)", s.Do, s.By)
 	}
@@ -265,23 +267,23 @@ func health(f engine.GPUChanged) string {
 	return text
 }
 
-// member begins a sentence about one; a task of one member is not told from it.
-func member(o work.Owner) string {
+// memberPrefix returns the prefix that identifies a gang member. Member 0 has none, because most tasks have only one.
+func memberPrefix(o work.Owner) string {
 	if o.Member == 0 {
 		return ""
 	}
 	return fmt.Sprintf("member %d: ", o.Member)
 }
 
-func because(what string, why work.Reason) string {
+func withReason(what string, why work.Reason) string {
 	if why.Msg == "" {
 		return what
 	}
 	return what + ": " + why.Msg
 }
 
-// holding names the slices of all parts.
-func holding(parts []work.Part) string {
+// formatParts lists the slices of all parts.
+func formatParts(parts []work.Part) string {
 	var all []work.Slice
 	for _, p := range parts {
 		all = append(all, p.Slices...)
@@ -289,7 +291,7 @@ func holding(parts []work.Part) string {
 	return Slices(all)
 }
 
-// Slices names what a task holds of GPUs.
+// Slices formats a list of GPU slices.
 func Slices(slices []work.Slice) string {
 	var out []string
 	for _, s := range slices {
@@ -298,5 +300,5 @@ func Slices(slices []work.Slice) string {
 	return cmp.Or(strings.Join(out, ", "), "CPU and memory only")
 }
 
-// minute writes a time whose seconds say nothing.
-func minute(t work.Time) string { return (t - t%work.Time(time.Minute)).Text() }
+// formatMinute formats an approximate time, truncated to the minute.
+func formatMinute(t work.Time) string { return (t - t%work.Time(time.Minute)).Text() }

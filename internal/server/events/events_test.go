@@ -24,8 +24,8 @@ var (
 	why   = work.Reason{Msg: "why"}
 )
 
-// told is facts and how they are told, at least one of each kind.
-var told = []struct {
+// descriptions has at least one case for each kind of fact.
+var descriptions = []struct {
 	fact engine.Fact
 	want string
 }{
@@ -117,7 +117,7 @@ var told = []struct {
 
 func TestText(t *testing.T) {
 	known := map[string]bool{}
-	for _, x := range told {
+	for _, x := range descriptions {
 		known[x.fact.Kind()] = true
 		if got := Text(x.fact); got != x.want {
 			t.Errorf("%s: got %q, want %q", x.fact.Kind(), got, x.want)
@@ -134,8 +134,9 @@ func TestText(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, m := range regexp.MustCompile(`\) Kind\(\) string +\{ return "([^"]+)" \}`).FindAllStringSubmatch(string(text), -1) {
-			if kinds++; !known[m[1]] {
-				t.Errorf("there are no words for %s (%s)", m[1], file)
+			kinds++
+			if !known[m[1]] {
+				t.Errorf("no test case for %s (%s)", m[1], file)
 			}
 		}
 	}

@@ -10,13 +10,13 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// move is about what is done with running tasks.
-func move(f engine.Fact) string {
+// describeMove describes a fact about parking, resizing or changing a task, or returns "".
+func describeMove(f engine.Fact) string {
 	switch f := f.(type) {
 	case engine.Judged:
 		return Use(f.Use)
 	case engine.Suspending:
-		return because("is being suspended", f.Reason)
+		return withReason("is being suspended", f.Reason)
 	case engine.Suspended:
 		text := "is suspended; its GPUs are being freed"
 		if f.MemMiB > 0 {
@@ -78,18 +78,18 @@ func move(f engine.Fact) string {
 	case engine.Dropped:
 		return "the announced move is cancelled: " + f.Why
 	case engine.Resizing:
-		return because(member(f.Owner)+"is being resized to "+Slices(f.Slices)+" in place", f.Reason)
+		return withReason(memberPrefix(f.Owner)+"is being resized to "+Slices(f.Slices)+" in place", f.Reason)
 	case engine.Resized:
-		return member(f.Owner) + "is resized"
+		return memberPrefix(f.Owner) + "is resized"
 	case engine.Shadowed:
-		return because("a dynamic pool would "+string(f.Move)+" it", f.Reason)
+		return withReason("a dynamic pool would "+string(f.Move)+" it", f.Reason)
 	}
 	return ""
 }
 
-// Use says how a task uses its GPUs.
+// Use describes a task's GPU utilisation.
 func Use(u elastic.Use) string {
-	since := " since " + minute(u.Since)
+	since := " since " + formatMinute(u.Since)
 	switch u.Kind {
 	case elastic.Idle:
 		if u.MemMiB > 0 {
@@ -106,7 +106,7 @@ func Use(u elastic.Use) string {
 	return "GPU utilisation is unknown"
 }
 
-// Plan says what was announced for a task.
+// Plan describes an announced restart.
 func Plan(p apitype.Plan) string {
 	text := "will be restarted"
 	if p.Move == string(work.MoveAway) {
@@ -118,5 +118,5 @@ func Plan(p apitype.Plan) string {
 	if who := fmt.Sprintf("task %d", p.For); p.For != 0 && !strings.Contains(p.Reason.Message+" ", who+" ") {
 		text += ", to make room for " + who
 	}
-	return because(text, work.Reason{Msg: p.Reason.Message})
+	return withReason(text, work.Reason{Msg: p.Reason.Message})
 }

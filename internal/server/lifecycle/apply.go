@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// defaultGrace is assumed for a task that names no grace period.
+// defaultGrace is assumed for a task that sets no grace period.
 const defaultGrace = 10 * time.Second
 
 // applyToTask applies a fact about a task or a whole lease.
@@ -17,7 +17,8 @@ func (c *Change) applyToTask() {
 	t := c.Task
 	switch f := c.Fact.(type) {
 	case engine.Held:
-		if t.Held = f.On; !f.On && t.Awaits == 0 {
+		t.Held = f.On
+		if !f.On && t.Awaits == 0 {
 			t.Queued = c.At
 		}
 	case engine.Changed:
@@ -53,15 +54,19 @@ func (c *Change) placed(f engine.Placed) {
 		}
 	}
 	t.dropLease(t.Lease) // A woken task leaves the lease with which it was parked.
-	t.Epoch, t.Lease, t.Leases = f.Epoch, c.Lease, append(t.Leases, c.Lease)
+	t.Epoch = f.Epoch
+	t.Lease = c.Lease
+	t.Leases = append(t.Leases, c.Lease)
 }
 
 func (c *Change) closing(f engine.Closing) {
 	t := c.Task
-	if c.Lease = t.leaseAt(f.Epoch); c.Lease == nil {
+	c.Lease = t.leaseAt(f.Epoch)
+	if c.Lease == nil {
 		return
 	}
-	c.Lease.Closing, t.Awake = true, false
+	c.Lease.Closing = true
+	t.Awake = false
 	for i := range c.Lease.Parts {
 		c.Lease.Parts[i].Due = c.At.Add(cmp.Or(t.Spec.Grace, defaultGrace))
 	}
@@ -89,17 +94,20 @@ func (c *Change) became(state work.State) {
 			c.endMove(work.MoveAway)
 		}
 	case state == work.Queued:
-		t.Queued, t.Awake = c.At, false
+		t.Queued = c.At
+		t.Awake = false
 		c.leaveLease()
 	case state.Terminal():
-		t.Ended, t.Awake = c.At, false
+		t.Ended = c.At
+		t.Awake = false
 		c.leaveLease()
 	}
 }
 
 // leaveLease detaches a task from its lease, which it keeps in Leases until that is freed.
 func (c *Change) leaveLease() {
-	c.Lease, c.Task.Lease = c.Task.Lease, nil
+	c.Lease = c.Task.Lease
+	c.Task.Lease = nil
 	if c.Lease != nil && c.Lease.Freed() {
 		c.Task.dropLease(c.Lease)
 	}
@@ -110,42 +118,43 @@ func (c *Change) applyToPart() {
 	t := c.Task
 	switch f := c.Fact.(type) {
 	case engine.Carved:
-		if c.enter(f.Owner, engine.PhaseReady) && c.Lease.Resumes {
+		if c.setPhase(f.Owner, engine.PhaseReady) && c.Lease.Resumes {
 			c.Part.Phase = engine.PhaseResuming
 		}
 	case engine.Exited:
-		if c.find(f.Owner) {
+		if c.findPart(f.Owner) {
 			c.Part.Due = min(c.Part.Due, c.At) // It needs no more grace.
 		}
 	case engine.FreeRetry:
-		c.find(f.Owner)
+		c.findPart(f.Owner)
 	case engine.Freed:
-		if c.find(f.Owner) {
+		if c.findPart(f.Owner) {
 			c.freed()
 		}
 	case engine.Suspending:
-		c.enter(f.Owner, engine.PhaseSuspending)
+		c.setPhase(f.Owner, engine.PhaseSuspending)
 		t.Moved = c.At
 		c.beginMove(work.MovePark)
 	case engine.Suspended:
-		if c.enter(f.Owner, engine.PhaseVacating) {
+		if c.setPhase(f.Owner, engine.PhaseVacating) {
 			c.Part.Due = c.At
 		}
 	case engine.Resuming:
-		c.enter(f.Owner, engine.PhaseResuming)
+		c.setPhase(f.Owner, engine.PhaseResuming)
 		t.Awake = false
 	case engine.Resumed:
-		c.enter(f.Owner, engine.PhaseRunning)
+		c.setPhase(f.Owner, engine.PhaseRunning)
 		t.Awake = false
 		delete(t.moves, work.MovePark)
 		c.endMove(work.MoveWake)
 	case engine.Resizing:
-		if c.find(f.Owner) {
-			c.Lease.Resizing, t.Moved = true, c.At
+		if c.findPart(f.Owner) {
+			c.Lease.Resizing = true
+			t.Moved = c.At
 			c.beginMove(work.MoveResize)
 		}
 	case engine.Resized:
-		if c.find(f.Owner) {
+		if c.findPart(f.Owner) {
 			c.Lease.Resizing = false
 			c.endMove(work.MoveResize)
 		}
@@ -164,22 +173,24 @@ func (c *Change) freed() {
 		}
 		return
 	}
-	if c.Part.Phase = engine.PhaseFreed; c.Lease != t.Lease && c.Lease.Freed() {
+	c.Part.Phase = engine.PhaseFreed
+	if c.Lease != t.Lease && c.Lease.Freed() {
 		t.dropLease(c.Lease)
 	}
 }
 
-// find sets Lease and Part to those of an owner, and reports whether they exist.
-func (c *Change) find(o work.Owner) bool {
+// findPart sets Lease and Part for an owner, and reports whether they exist.
+func (c *Change) findPart(o work.Owner) bool {
 	if l := c.Task.leaseAt(o.Epoch); l != nil && o.Member < len(l.Parts) {
-		c.Lease, c.Part = l, &l.Parts[o.Member]
+		c.Lease = l
+		c.Part = &l.Parts[o.Member]
 	}
 	return c.Part != nil
 }
 
-// enter is find, and puts the part into a phase.
-func (c *Change) enter(o work.Owner, phase engine.Phase) bool {
-	if c.find(o) {
+// setPhase is like find, and also sets the part's phase.
+func (c *Change) setPhase(o work.Owner, phase engine.Phase) bool {
+	if c.findPart(o) {
 		c.Part.Phase = phase
 	}
 	return c.Part != nil
@@ -193,8 +204,9 @@ func (c *Change) beginMove(kind work.MoveKind) {
 }
 
 func (c *Change) endMove(kind work.MoveKind) {
-	if began, is := c.Task.moves[kind]; is {
-		c.Move, c.Took = kind, c.At.Sub(began)
+	if began, ok := c.Task.moves[kind]; ok {
+		c.Move = kind
+		c.Took = c.At.Sub(began)
 		delete(c.Task.moves, kind)
 	}
 }

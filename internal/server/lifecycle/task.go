@@ -13,7 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Task is what the facts have said about a task so far.
+// Task is the projected state of a task.
 type Task struct {
 	ID     work.TaskID
 	Spec   *work.Spec
@@ -48,10 +48,10 @@ type Lease struct {
 	Closing  bool
 }
 
-// Part is what one member of a gang holds.
+// Part is the allocation of one gang member.
 type Part struct {
 	Slices []work.Slice // as they were placed; nil once they are freed
-	Phase  engine.Phase // exact for carving, parking and freeing; other phases are not told apart
+	Phase  engine.Phase // exact only for carving, parking and freeing
 	Due    work.Time    // when its slices should be free; 0 while they are in use
 }
 

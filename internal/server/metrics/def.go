@@ -6,7 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Def is a metric as docs/metrics.md shows it.
+// Def describes a metric for docs/metrics.md.
 type Def struct {
 	Name, Kind, Help string
 	Labels           []string
@@ -23,7 +23,7 @@ func (m *Metrics) counter(name, help string, labels ...string) *prometheus.Count
 	return v
 }
 
-// counterFunc is a counter that another keeps, without labels.
+// counterFunc registers an unlabelled counter whose value is read at each scrape.
 func (m *Metrics) counterFunc(name, help string, value func() float64) {
 	m.define("counter", name, help, nil)
 	m.registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{Name: name, Help: help}, value))
@@ -36,8 +36,8 @@ func (m *Metrics) gauge(name, help string, labels ...string) *prometheus.GaugeVe
 	return v
 }
 
-// histogram is a native one, and one with these buckets for those who cannot read that:
-// Prometheus 2.42 of Debian reads native ones only behind a flag.
+// histogram registers a native histogram that also has classic buckets, because older versions of Prometheus, such
+// as Debian's 2.42, read native ones only behind a flag.
 func (m *Metrics) histogram(buckets []float64, name, help string, labels ...string) *prometheus.HistogramVec {
 	m.define("histogram", name, help, labels)
 	v := prometheus.NewHistogramVec(prometheus.HistogramOpts{Name: name, Help: help, Buckets: buckets,
@@ -46,7 +46,7 @@ func (m *Metrics) histogram(buckets []float64, name, help string, labels ...stri
 	return v
 }
 
-// desc is of a metric that is made anew from the view for each scrape.
+// desc declares a metric that is computed from the published view at each scrape.
 func (m *Metrics) desc(kind, name, help string, labels ...string) *prometheus.Desc {
 	m.define(kind, name, help, labels)
 	return prometheus.NewDesc(name, help, labels, nil)

@@ -7,8 +7,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// bounded gives names to the first so many that ask, and one name to all the rest. A
-// name once given stays, so that no counter changes its series.
+// bounded caps a label's cardinality: the first values are kept, and all later ones become "other". Values are
+// never evicted, so a counter never moves to another series.
 type bounded struct {
 	most  int
 	known map[string]bool
@@ -27,7 +27,7 @@ func (b *bounded) name(s string) string {
 	return s
 }
 
-// profileOf names what kind of slice it is: a MIG profile, whole or share.
+// profileOf returns the profile label of a slice: a MIG profile, "whole" or "share".
 func profileOf(mode gpu.Mode, profile string) string {
 	switch mode {
 	case gpu.ModeMIG:

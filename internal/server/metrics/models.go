@@ -7,14 +7,14 @@ import (
 	"github.com/gpupool/gpupool/internal/models/openai"
 )
 
-// models is what is counted of language models behind the endpoint.
+// models holds the metrics of the model gateway.
 type models struct {
 	requests, good, tokens, seconds *prometheus.CounterVec
-	first, next                     *prometheus.HistogramVec
+	ttft, interToken                *prometheus.HistogramVec
 	states, kvUse, prefixHits, gpus *prometheus.GaugeVec
 	waiting, switches               prometheus.Gauge
 
-	names bounded // of models, as there may be any number; under Metrics.mu
+	names bounded // limits the model label; guarded by Metrics.mu
 }
 
 func (m *Metrics) newModels() *models {
@@ -26,8 +26,8 @@ func (m *Metrics) newModels() *models {
 		good:       m.counter("gpupool_model_good_requests_total", "Streams and failed requests by verdict: good (answered in full within the SLOs, with no gap over 1 s) or bad.", "model", "verdict"),
 		tokens:     m.counter("gpupool_model_tokens_total", "Prompt and completion tokens.", "model", "tenant", "kind"),
 		seconds:    m.counter("gpupool_model_objective_seconds_total", "Streaming time in which the token latency SLO was met (kept) or not (missed).", "model", "objective"),
-		first:      m.histogram(wait, "gpupool_model_first_token_seconds", "Time to first token (TTFT) of streaming requests, including any model start-up.", "model"),
-		next:       m.histogram(gap, "gpupool_model_next_token_seconds", "Inter-token latency of streaming requests.", "model"),
+		ttft:       m.histogram(wait, "gpupool_model_first_token_seconds", "Time to first token (TTFT) of streaming requests, including any model start-up.", "model"),
+		interToken: m.histogram(gap, "gpupool_model_next_token_seconds", "Inter-token latency of streaming requests.", "model"),
 		states:     m.gauge("gpupool_models", "Models by state: awake (on a GPU), asleep (in host memory) or cold.", "state"),
 		kvUse:      m.gauge("gpupool_model_kv_cache_usage_ratio", "Share of the fullest replica's KV cache that running requests hold.", "model"),
 		prefixHits: m.gauge("gpupool_model_prefix_cache_hit_ratio", "Share of prompt tokens that a model's present engines found in their prefix caches.", "model"),
@@ -41,7 +41,8 @@ func (m *Metrics) newModels() *models {
 func (m *Metrics) Answered(u openai.Usage) {
 	x := m.models
 	m.mu.Lock()
-	tenant, model := m.tenants.name(u.Tenant), x.names.name(u.Model)
+	tenant := m.tenants.name(u.Tenant)
+	model := x.names.name(u.Model)
 	m.mu.Unlock()
 	result := "ok"
 	switch {
@@ -61,15 +62,15 @@ func (m *Metrics) Answered(u openai.Usage) {
 	if u.First == 0 {
 		return
 	}
-	x.first.WithLabelValues(model).Observe(u.First.Seconds())
+	x.ttft.WithLabelValues(model).Observe(u.First.Seconds())
 	for _, gap := range u.Gaps {
-		x.next.WithLabelValues(model).Observe(gap.Seconds())
+		x.interToken.WithLabelValues(model).Observe(gap.Seconds())
 	}
 	x.seconds.WithLabelValues(model, "kept").Add(u.OnTime.Seconds())
 	x.seconds.WithLabelValues(model, "missed").Add(u.Late.Seconds())
 }
 
-// Models sets the gauges of served models from their statuses, and from how often a GPU went to another model.
+// Models sets the model gauges from the models' statuses and the number of swaps.
 func (m *Metrics) Models(all map[string]apitype.Model, switches uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -91,7 +92,7 @@ func (m *Metrics) Models(all map[string]apitype.Model, switches uint64) {
 	m.models.switches.Set(float64(switches))
 }
 
-// ModelGPUs sets the GPUs that the models hold, and those of the alternatives.
+// ModelGPUs sets the GPUs that models hold, and the GPUs that static or dedicated placement would need.
 func (m *Metrics) ModelGPUs(held, static, dedicated float64) {
 	m.models.gpus.WithLabelValues("held").Set(held)
 	m.models.gpus.WithLabelValues("static").Set(static)

@@ -6,7 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// role is what is shown of a server among several.
+// role holds the high-availability gauges.
 type role struct {
 	leader, records, seconds prometheus.Gauge
 }
@@ -21,10 +21,10 @@ func (m *Metrics) newRole() role {
 	return r
 }
 
-// Role tells whether this server leads, and if not, how many facts are not here yet, and since when.
-func (m *Metrics) Role(leads bool, behind uint64, heard time.Duration) {
-	m.follows.Store(!leads)
-	m.role.leader.Set(map[bool]float64{true: 1}[leads])
-	m.role.records.Set(float64(behind))
-	m.role.seconds.Set(heard.Seconds())
+// Role records whether this server is the leader and, for a follower, its replication lag.
+func (m *Metrics) Role(isLeader bool, lagRecords uint64, lag time.Duration) {
+	m.follows.Store(!isLeader)
+	m.role.leader.Set(map[bool]float64{true: 1}[isLeader])
+	m.role.records.Set(float64(lagRecords))
+	m.role.seconds.Set(lag.Seconds())
 }

@@ -17,7 +17,7 @@ import (
 
 const rulesDir = "../../../deploy/prometheus/"
 
-// promtool runs Debian's promtool, where there is one.
+// promtool runs promtool, or skips the test if it is not installed.
 func promtool(t *testing.T, stdin string, args ...string) {
 	t.Helper()
 	hosttest.Programs(t, "promtool")
@@ -44,16 +44,18 @@ func TestPromtool(t *testing.T) {
 	})
 }
 
-// Every alert has a runbook and a test that sees it fire, and neither rules nor dashboards name a metric that is not there.
-func TestRulesAreWhole(t *testing.T) {
-	rules, tests, books := read(t, rulesDir+"gpupool.rules.yml"), read(t, rulesDir+"gpupool.rules.test.yml"), read(t, "../../../docs/monitoring.md")
+// Every alert has a runbook and tests, and rules and dashboards refer only to existing metrics.
+func TestRulesAreComplete(t *testing.T) {
+	rules := read(t, rulesDir+"gpupool.rules.yml")
+	tests := read(t, rulesDir+"gpupool.rules.test.yml")
+	runbooks := read(t, "../../../docs/monitoring.md")
 	alerts := regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(rules, -1)
 	if len(alerts) < 10 {
 		t.Errorf("only %d alerts were found", len(alerts))
 	}
 	for _, a := range alerts {
-		if !strings.Contains(books, "\n## "+a[1]+"\n") {
-			t.Errorf("docs/monitoring.md says nothing about %s", a[1])
+		if !strings.Contains(runbooks, "\n## "+a[1]+"\n") {
+			t.Errorf("docs/monitoring.md has no runbook for %s", a[1])
 		}
 		if !strings.Contains(rules, "docs/monitoring.md#"+strings.ToLower(a[1])+"\n") {
 			t.Errorf("%s does not lead to its runbook", a[1])
@@ -66,7 +68,7 @@ func TestRulesAreWhole(t *testing.T) {
 	for _, d := range New(Options{}, lifecycle.NewTracker()).Defs() {
 		known[d.Name] = true
 	}
-	texts := []string{rules, books}
+	texts := []string{rules, runbooks}
 	boards, err := filepath.Glob("../../../deploy/grafana/*.json")
 	if err != nil || len(boards) == 0 {
 		t.Fatalf("there are no dashboards: %v", err)

@@ -2,7 +2,7 @@ package metrics
 
 import "github.com/prometheus/client_golang/prometheus"
 
-// vecs are the metrics that facts are counted in.
+// vecs holds the counters and histograms that are updated as events occur.
 type vecs struct {
 	submitted, rejected, ended, requeued         *prometheus.CounterVec
 	tenantSubmitted, tenantEnded, tenantPlaced   *prometheus.CounterVec

@@ -24,7 +24,7 @@ func report(h *History, model string, state, changes schedule.State) {
 		[]protocol.Status{{Model: model, State: state, Changes: changes, Placement: protocol.Placement{Device: 1, Devices: 1}}})
 }
 
-func TestWhereTheTimeWent(t *testing.T) {
+func TestLatencyBreakdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := New(nil, nil)
 		pass := func(seconds int, state, changes schedule.State) {

@@ -1,5 +1,5 @@
-// Package modelhistory records what the model endpoint did: its requests, the states of its engines, and the GPU
-// hours of each day. A request costs one small write and a scan of its model's spans. All memory is bounded.
+// Package modelhistory records the model gateway's requests, the states of its engines, and its daily GPU hours. A
+// request costs one small write and a scan of its model's spans. All memory is bounded.
 package modelhistory
 
 import (
@@ -34,14 +34,14 @@ type History struct {
 	recent  []apitype.ModelRequest
 	spans   map[string][]*span // by model, oldest first
 	open    map[engineID]*span
-	books   books
-	file    string // of the books
+	ledger  ledger
+	file    string // where the ledger is saved
 	sampled time.Time
 }
 
 // New returns an empty history. The request log may be nil.
 func New(requests *audit.Log, sample Sampler) *History {
-	return &History{requests: requests, sample: sample, spans: map[string][]*span{}, open: map[engineID]*span{}, books: books{LastUsed: map[string]time.Time{}}}
+	return &History{requests: requests, sample: sample, spans: map[string][]*span{}, open: map[engineID]*span{}, ledger: ledger{LastUsed: map[string]time.Time{}}}
 }
 
 // Add records a request that has just ended. base is the model whose engines serve it.
@@ -53,7 +53,7 @@ func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 		r.Status = "left"
 	}
 	h.mu.Lock()
-	day := h.books.day(now)
+	day := h.ledger.day(now)
 	if u.Judged() {
 		r.Verdict = "bad"
 		day.Judged++
@@ -63,9 +63,9 @@ func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 		day.Good++
 	}
 	if u.Error == "" {
-		h.books.LastUsed[base] = now
+		h.ledger.LastUsed[base] = now
 	}
-	explain(&r, u, h.spans[base], now)
+	breakDownLatency(&r, u, h.spans[base], now)
 	h.recent = appendBounded(h.recent, r, maxRecent)
 	h.mu.Unlock()
 	if h.requests != nil {
@@ -77,8 +77,8 @@ func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 func seconds(d time.Duration) float64 { return float64(d.Microseconds()/100) / 1e4 }
 
 // appendBounded drops the oldest element of a full list.
-func appendBounded[T any](list []T, x T, most int) []T {
-	return append(list[max(len(list)+1-most, 0):], x)
+func appendBounded[T any](list []T, x T, limit int) []T {
+	return append(list[max(len(list)+1-limit, 0):], x)
 }
 
 // Activity returns the spans of a period up to now, and a tenant's latest requests. The tenant "" sees everything,
@@ -86,7 +86,8 @@ func appendBounded[T any](list []T, x T, most int) []T {
 func (h *History) Activity(period time.Duration, tenant string, visible map[string]bool) apitype.ModelActivity {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	a, counts := apitype.ModelActivity{Now: time.Now()}, map[string]int{}
+	a := apitype.ModelActivity{Now: time.Now()}
+	counts := map[string]int{}
 	for _, spans := range h.spans { // order: clients sort them
 		for _, s := range spans {
 			x := s.ModelSpan

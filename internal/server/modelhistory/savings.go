@@ -21,28 +21,30 @@ const (
 	sampleEvery = 10 * time.Second
 	saveEvery   = time.Minute
 
-	// inUseFor is how long a model counts after its last answer. Nobody dismantles a deployment overnight.
+	// inUseFor is how long a model counts in the baselines after its last response. A static deployment would not
+	// be torn down overnight.
 	inUseFor = 24 * time.Hour
 )
 
-// Size is what one replica of a model needs to stay awake.
+// Size is the footprint of one awake replica.
 type Size struct {
 	GPUs  int
-	Share float64 // of each
+	Share float64 // fraction of each GPU's memory
 }
 
 // Sampler returns the GPUs that the workers hold now, and the size of each model that has engines of its own.
 type Sampler func() (held float64, sizes map[string]Size)
 
-// books are the part of a history that is stored.
-type books struct {
+// ledger is the persistent part of a History.
+type ledger struct {
 	Days     []apitype.ModelSavings `json:"days"`
 	LastUsed map[string]time.Time   `json:"last_used"`
 	changed  bool
 }
 
-// day returns today's figures for a change. If the clock was set back, those are the latest.
-func (b *books) day(now time.Time) *apitype.ModelSavings {
+// day returns today's record and marks the ledger as changed. If the clock was set back, it returns the latest
+// record.
+func (b *ledger) day(now time.Time) *apitype.ModelSavings {
 	if today := now.UTC().Format(time.DateOnly); len(b.Days) == 0 || b.Days[len(b.Days)-1].Day < today {
 		b.Days = appendBounded(b.Days, apitype.ModelSavings{Day: today}, accounting.Keep)
 	}
@@ -55,13 +57,15 @@ func (h *History) Run(ctx context.Context, file string, log *slog.Logger) {
 	h.mu.Lock()
 	data, err := os.ReadFile(file)
 	if err == nil {
-		err = json.Unmarshal(data, &h.books)
+		err = json.Unmarshal(data, &h.ledger)
 	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) || h.books.LastUsed == nil {
+	if err != nil && !errors.Is(err, fs.ErrNotExist) || h.ledger.LastUsed == nil {
 		log.Error("the models' savings cannot be read, and are not stored: repair or remove the file, and restart", "file", file, "err", err)
-		file, h.books = "", books{LastUsed: map[string]time.Time{}}
+		file = ""
+		h.ledger = ledger{LastUsed: map[string]time.Time{}}
 	}
-	h.sampled, h.file = time.Now(), file
+	h.sampled = time.Now()
+	h.file = file
 	h.mu.Unlock()
 	for sample, save := time.Tick(sampleEvery), time.Tick(saveEvery); ctx.Err() == nil; {
 		select {
@@ -77,9 +81,9 @@ func (h *History) Run(ctx context.Context, file string, log *slog.Logger) {
 // Save writes the file, if anything has changed. Requests do not wait for the disk.
 func (h *History) Save(log *slog.Logger) {
 	h.mu.Lock()
-	data, err := json.Marshal(h.books)
-	file, changed := h.file, h.books.changed
-	h.books.changed = false
+	data, err := json.Marshal(h.ledger)
+	file, changed := h.file, h.ledger.changed
+	h.ledger.changed = false
 	h.mu.Unlock()
 	if err == nil && changed && file != "" {
 		err = datadir.Write(file, data)
@@ -89,13 +93,14 @@ func (h *History) Save(log *slog.Logger) {
 	}
 }
 
-// Sample returns the GPUs that are held now, and those of the alternatives. It books them for the time since the last
-// sample, and forgets what has expired.
+// Sample returns the GPUs that are held now, and the GPUs that static and dedicated placement would need. It
+// accrues them for the time since the last sample, and deletes expired history.
 func (h *History) Sample() (held, static, dedicated float64) {
 	held, sizes := h.sample()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	now, replicas := time.Now(), map[string]int{}
+	now := time.Now()
+	replicas := map[string]int{}
 	maps.DeleteFunc(h.spans, func(_ string, all []*span) bool {
 		return !slices.ContainsFunc(all, func(s *span) bool { return s.within(keepSpans) })
 	})
@@ -105,18 +110,19 @@ func (h *History) Sample() (held, static, dedicated float64) {
 		}
 	}
 	var inUse []Size
-	for name, last := range h.books.LastUsed { // order: pack sorts them
+	for name, last := range h.ledger.LastUsed { // order: pack sorts them
 		if now.Sub(last) > inUseFor {
-			delete(h.books.LastUsed, name)
+			delete(h.ledger.LastUsed, name)
 			continue
 		}
 		size := sizes[name] // It is zero for a removed model.
 		size.GPUs *= max(replicas[name], 1)
-		inUse, dedicated = append(inUse, size), dedicated+float64(size.GPUs)
+		inUse = append(inUse, size)
+		dedicated = dedicated + float64(size.GPUs)
 	}
 	static = float64(pack(inUse))
 	if hours := now.Sub(cmp.Or(h.sampled, now)).Hours(); held+dedicated > 0 {
-		add(h.books.day(now), apitype.ModelSavings{Hours: hours, HeldHours: held * hours, StaticHours: static * hours, DedicatedHours: dedicated * hours})
+		add(h.ledger.day(now), apitype.ModelSavings{Hours: hours, HeldHours: held * hours, StaticHours: static * hours, DedicatedHours: dedicated * hours})
 	}
 	h.sampled = now
 	return held, static, dedicated
@@ -154,7 +160,7 @@ func (h *History) Report(from, to string) (r *apitype.ModelReport) {
 	h.Sample()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, d := range h.books.Days {
+	for _, d := range h.ledger.Days {
 		if from <= d.Day && d.Day <= cmp.Or(to, d.Day) {
 			r = cmp.Or(r, &apitype.ModelReport{})
 			r.Days = append(r.Days, d)

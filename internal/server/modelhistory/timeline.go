@@ -56,12 +56,12 @@ func stateOf(s protocol.Status) string {
 	return starting
 }
 
-// Observe is endpoint.Options.Reported.
+// Observe records the states of a worker's engines. It is the endpoint.Options.Reported callback.
 func (h *History) Observe(worker endpoint.Task, engines []protocol.Status) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := time.Now()
-	for id, s := range h.open { // order: each ends alone
+	for id, s := range h.open { // order: the spans are independent
 		lasts := func(e protocol.Status) bool { return e.Model == id.name && stateOf(e) == s.State }
 		if id.worker == worker.ID.Task && !slices.ContainsFunc(engines, lasts) {
 			s.To = now
@@ -78,20 +78,22 @@ func (h *History) Observe(worker endpoint.Task, engines []protocol.Status) {
 				s.Devices = append(s.Devices, id)
 			}
 		}
-		h.open[s.engine], h.spans[s.Model] = s, appendBounded(h.spans[s.Model], s, maxSpans)
+		h.open[s.engine] = s
+		h.spans[s.Model] = appendBounded(h.spans[s.Model], s, maxSpans)
 	}
 }
 
-// explain divides a request's time by the states of its engine. One that never got an engine has waited for any of
-// its model's, whose spans may overlap.
-func explain(r *apitype.ModelRequest, u openai.Usage, spans []*span, now time.Time) {
+// breakDownLatency splits a request's latency by the states of its engine. If it was never assigned one, all engines of its
+// model count, and their spans may overlap.
+func breakDownLatency(r *apitype.ModelRequest, u openai.Usage, spans []*span, now time.Time) {
 	sent := cmp.Or(u.Sent, now)
 	var start, wake, paused time.Duration
 	for _, s := range spans {
 		if s.To.Before(u.Began) && !s.To.IsZero() || s.State == awake || u.Engine != "" && s.engine != (engineID{u.Worker, u.Engine}) {
 			continue
 		}
-		switch paused += s.overlap(sent, now); s.State {
+		paused += s.overlap(sent, now)
+		switch s.State {
 		case starting:
 			start += s.overlap(u.Began, sent)
 		case waking:
@@ -99,6 +101,8 @@ func explain(r *apitype.ModelRequest, u openai.Usage, spans []*span, now time.Ti
 		}
 	}
 	waited := sent.Sub(u.Began)
-	r.StartS, r.WakeS = seconds(min(start, waited)), seconds(wake)
-	r.QueueS, r.PausedS = seconds(max(waited-start-wake, 0)), seconds(paused)
+	r.StartS = seconds(min(start, waited))
+	r.WakeS = seconds(wake)
+	r.QueueS = seconds(max(waited-start-wake, 0))
+	r.PausedS = seconds(paused)
 }

@@ -1,6 +1,5 @@
-// Package notify tells systemd how a server is that runs as a service.
-//
-// A notification is one datagram. Nothing here grows with the cluster.
+// Package notify implements systemd's sd_notify protocol. It reports readiness and shutdown, and pings the
+// watchdog.
 package notify
 
 import (
@@ -13,14 +12,14 @@ import (
 	"time"
 )
 
-// Notifier tells the service manager how the server is. The zero value tells nobody.
+// Notifier sends notifications to systemd. The zero value discards them.
 type Notifier struct {
 	send     func(state string) error
-	watchdog time.Duration // silence after which the manager restarts the server; 0: it does not watch
+	watchdog time.Duration // systemd restarts the server after this long without a ping; 0 if disabled
 }
 
-// NewNotifier reads what systemd put into the environment of the process with this pid.
-// Without it the notifier tells nobody.
+// NewNotifier configures a Notifier from the environment of the process pid. Outside systemd it returns the zero
+// value.
 func NewNotifier(getenv func(string) string, pid int) (Notifier, error) {
 	socket := getenv("NOTIFY_SOCKET")
 	if socket == "" {
@@ -29,7 +28,7 @@ func NewNotifier(getenv func(string) string, pid int) (Notifier, error) {
 	if socket[0] != '/' && socket[0] != '@' {
 		return Notifier{}, fmt.Errorf("$NOTIFY_SOCKET is %q: expected a path or an abstract name (@...)", socket)
 	}
-	n := Notifier{send: func(state string) error { return datagram(socket, state) }}
+	n := Notifier{send: func(state string) error { return sendDatagram(socket, state) }}
 	usec := getenv("WATCHDOG_USEC")
 	if usec == "" {
 		return n, nil
@@ -38,14 +37,14 @@ func NewNotifier(getenv func(string) string, pid int) (Notifier, error) {
 	if err != nil || us <= 0 {
 		return n, fmt.Errorf("$WATCHDOG_USEC is %q: expected microseconds", usec)
 	}
-	if of := getenv("WATCHDOG_PID"); of == "" || of == strconv.Itoa(pid) {
+	if watchedPID := getenv("WATCHDOG_PID"); watchedPID == "" || watchedPID == strconv.Itoa(pid) {
 		n.watchdog = time.Duration(us) * time.Microsecond
 	}
 	return n, nil
 }
 
-// datagram sends one message; a leading @ is an abstract name in package net, too.
-func datagram(socket, state string) error {
+// sendDatagram sends one message. Like systemd, package net treats a leading @ as an abstract socket.
+func sendDatagram(socket, state string) error {
 	c, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: socket, Net: "unixgram"})
 	if err != nil {
 		return fmt.Errorf("cannot notify systemd: %w", err)
@@ -57,23 +56,24 @@ func datagram(socket, state string) error {
 	return nil
 }
 
-func (n Notifier) tell(state string) error {
+func (n Notifier) notify(state string) error {
 	if n.send == nil {
 		return nil
 	}
 	return n.send(state)
 }
 
-// Ready says that the server serves, and what systemctl status shows of it.
-func (n Notifier) Ready(status string) error { return n.tell("READY=1\nSTATUS=" + status) }
+// Ready reports that start-up is complete. status appears in systemctl status.
+func (n Notifier) Ready(status string) error { return n.notify("READY=1\nSTATUS=" + status) }
 
-// Stopping says that the server ends because it was asked to.
-func (n Notifier) Stopping() error { return n.tell("STOPPING=1\nSTATUS=stopping; tasks keep running") }
+// Stopping reports the start of a graceful shutdown.
+func (n Notifier) Stopping() error {
+	return n.notify("STOPPING=1\nSTATUS=stopping; tasks keep running")
+}
 
-// Watch keeps the watchdog quiet until ctx ends, at half its time, for as long as alive
-// comes back with nil. A server that hangs in alive is restarted, and so is one that
-// only answers with errors; failed is told of those, and of a manager that does not listen.
-func (n Notifier) Watch(ctx context.Context, alive func(context.Context) error, failed func(error)) {
+// Watch calls alive at half the watchdog's timeout, and pings systemd after each success, until ctx is done. So
+// systemd restarts a server whose check hangs or keeps failing. Errors from either step go to onError.
+func (n Notifier) Watch(ctx context.Context, alive func(context.Context) error, onError func(error)) {
 	if n.send == nil || n.watchdog == 0 {
 		return
 	}
@@ -85,10 +85,10 @@ func (n Notifier) Watch(ctx context.Context, alive func(context.Context) error, 
 			return
 		}
 		if err == nil {
-			err = n.tell("WATCHDOG=1")
+			err = n.notify("WATCHDOG=1")
 		}
 		if err != nil {
-			failed(err)
+			onError(err)
 		}
 		select {
 		case <-tick.C:
@@ -98,8 +98,8 @@ func (n Notifier) Watch(ctx context.Context, alive func(context.Context) error, 
 	}
 }
 
-// Serving says that the server at url is ready, where systemd started it, and keeps its watchdog quiet for as long as
-// alive says so. What it returns says that the server stops.
+// Serving reports that the server at url is ready, and runs Watch in the background. Call the returned function
+// when shutdown begins.
 func Serving(ctx context.Context, alive func(context.Context) error, url string, log *slog.Logger) (stopping func()) {
 	warn := func(err error) {
 		if err != nil {

@@ -16,11 +16,11 @@ func env(kv map[string]string) func(string) string { return func(k string) strin
 
 // TestDatagrams listens as systemd does, on a path and on an abstract name.
 func TestDatagrams(t *testing.T) {
-	dir, err := os.MkdirTemp("", "n") //nolint:usetesting // a short one: paths of sockets end after 107 bytes
+	dir, err := os.MkdirTemp("", "n") //nolint:usetesting // A socket's path is limited to 107 bytes.
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { os.RemoveAll(dir) }) //nolint:errcheck // a temporary folder
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	for _, name := range []string{filepath.Join(dir, "notify"), "@gpupool-test-" + filepath.Base(dir)} {
 		l, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: name, Net: "unixgram"})
 		if err != nil {
@@ -35,25 +35,25 @@ func TestDatagrams(t *testing.T) {
 		}
 		b := make([]byte, 512)
 		for _, want := range []string{"READY=1\nSTATUS=serves", "STOPPING=1\nSTATUS=stopping; tasks keep running"} {
-			l.SetReadDeadline(time.Now().Add(2 * time.Minute)) //nolint:errcheck // then the read says so
+			_ = l.SetReadDeadline(time.Now().Add(2 * time.Minute))
 			k, err := l.Read(b)
 			if got := string(b[:k]); err != nil || got != want {
 				t.Errorf("%s: got %q (%v), want %q", name, got, err, want)
 			}
 		}
-		l.Close() //nolint:errcheck // done
+		_ = l.Close()
 		if err := n.Ready("nobody listens"); err == nil {
 			t.Error("no error though nobody listens")
 		}
 	}
 }
 
-func TestNobodyListens(t *testing.T) {
+func TestEnvironment(t *testing.T) {
 	n, err := NewNotifier(env(nil), 1)
 	if err := errors.Join(err, n.Ready("x"), n.Stopping()); err != nil {
 		t.Error(err)
 	}
-	n.Watch(t.Context(), nil, nil) // comes back at once
+	n.Watch(t.Context(), nil, nil) // This returns at once.
 	for _, kv := range []map[string]string{{"NOTIFY_SOCKET": "vsock:2:1"}, {"NOTIFY_SOCKET": "@x", "WATCHDOG_USEC": "soon"}, {"NOTIFY_SOCKET": "@x", "WATCHDOG_USEC": "-1"}} {
 		if _, err := NewNotifier(env(kv), 1); err == nil {
 			t.Errorf("%v: no error", kv)
@@ -61,21 +61,21 @@ func TestNobodyListens(t *testing.T) {
 	}
 	other, err := NewNotifier(env(map[string]string{"NOTIFY_SOCKET": "@x", "WATCHDOG_USEC": "1000000", "WATCHDOG_PID": "7"}), 1)
 	if err != nil || other.watchdog != 0 {
-		t.Errorf("another's watchdog is kept quiet: %v, %v", other.watchdog, err)
+		t.Errorf("another's watchdog is pinged: %v, %v", other.watchdog, err)
 	}
 }
 
-// TestWatchdog lets the server be well, then answer with errors, then hang.
+// The server is healthy, then fails its check, then hangs.
 func TestWatchdog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var told, failed atomic.Int32
-		var state atomic.Value // of error; nothing while well
+		var pings, failed atomic.Int32
+		var state atomic.Value // the check's error; unset while healthy
 		hang := make(chan struct{})
 		n := Notifier{watchdog: time.Minute, send: func(s string) error {
 			if s != "WATCHDOG=1" {
-				t.Errorf("told %q", s)
+				t.Errorf("pinged %q", s)
 			}
-			told.Add(1)
+			pings.Add(1)
 			return nil
 		}}
 		ctx, cancel := context.WithCancel(t.Context())
@@ -83,9 +83,9 @@ func TestWatchdog(t *testing.T) {
 		go func() {
 			defer close(ended)
 			n.Watch(ctx, func(ctx context.Context) error {
-				sick, _ := state.Load().(error)
-				if sick == nil || !errors.Is(sick, errHangs) {
-					return sick
+				checkErr, _ := state.Load().(error)
+				if checkErr == nil || !errors.Is(checkErr, errHangs) {
+					return checkErr
 				}
 				close(hang)
 				<-ctx.Done()
@@ -94,20 +94,20 @@ func TestWatchdog(t *testing.T) {
 		}()
 		time.Sleep(5*time.Minute + time.Second)
 		synctest.Wait()
-		if told.Load() != 11 || failed.Load() != 0 {
-			t.Errorf("in five minutes told %d times, failed %d: want 11, at once and each half of a minute", told.Load(), failed.Load())
+		if pings.Load() != 11 || failed.Load() != 0 {
+			t.Errorf("in five minutes pinged %d times, failed %d: want 11, at once and each half of a minute", pings.Load(), failed.Load())
 		}
 		state.Store(errNoDisk)
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		if told.Load() != 11 || failed.Load() != 2 {
-			t.Errorf("sick: told %d times, failed %d: want no more than 11, and 2", told.Load(), failed.Load())
+		if pings.Load() != 11 || failed.Load() != 2 {
+			t.Errorf("unhealthy: pinged %d times, failed %d: want no more than 11, and 2", pings.Load(), failed.Load())
 		}
 		state.Store(errHangs)
 		<-hang
 		time.Sleep(time.Hour)
-		if told.Load() != 11 {
-			t.Error("the watchdog is kept quiet while the server hangs")
+		if pings.Load() != 11 {
+			t.Error("the watchdog is pinged while the server hangs")
 		}
 		cancel()
 		<-ended

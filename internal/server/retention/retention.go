@@ -24,11 +24,11 @@ import (
 const MinFree = 64 << 20
 
 const (
-	headroom = 8 << 20 // is freed beyond MinFree, so that the next task does not need another sweep
-	minWorth = 1 << 20 // a tenant's logs stay if they take less in all: deleting them would not help
+	headroom       = 8 << 20 // is freed beyond MinFree, so that the next task does not need another sweep
+	minTenantBytes = 1 << 20 // a tenant's logs stay if they take less in all: deleting them would not help
 )
 
-// Task is what decides the fate of a task's files.
+// Task is the state that determines whether a task's files may be deleted.
 type Task struct {
 	Tenant    string
 	Ended     bool
@@ -38,12 +38,12 @@ type Task struct {
 // Files are the directories of tasks' attempts.
 type Files struct {
 	Run  string // holds their state and logs
-	Work string // holds the working directories of those that ran as other users
+	Work string // holds the working directories of tasks that ran as other users
 	Task func(work.TaskID) Task
-	Free func() int64 // bytes on the disk of Run
+	Free func() int64 // returns the free bytes on the disk of Run
 
 	mu        sync.Mutex
-	nextSweep time.Time // after one that could not free enough
+	nextSweep time.Time // back-off after a sweep that could not free enough
 }
 
 // RemoveForgotten deletes all files of the tasks that the engine has forgotten.
@@ -64,7 +64,8 @@ type tenantLogs struct {
 	bytes int64
 }
 
-// Relieve deletes logs of ended tasks while the disk is nearly full. Each is the oldest of the tenant that has the most.
+// Relieve deletes the logs of ended tasks while the disk is nearly full. It always picks the oldest log of the
+// tenant with the most log data.
 func (f *Files) Relieve() (err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -81,7 +82,7 @@ func (f *Files) Relieve() (err error) {
 				largest = t
 			}
 		}
-		if largest.bytes < minWorth { // Something else fills the disk. Looking again takes at most 2 % of a core.
+		if largest.bytes < minTenantBytes { // Other data fills the disk. Back off, so that sweeps use at most 2 % of a core.
 			f.nextSweep = began.Add(50 * listing)
 			break
 		}
@@ -98,7 +99,8 @@ func (f *Files) endedLogs() map[string]*tenantLogs {
 	tenants := map[string]*tenantLogs{}
 	for _, id := range ids {
 		if t := f.Task(work.TaskID(id.Task)); t.Ended {
-			dir, logs := filepath.Join(f.Run, id.String()), cmp.Or(tenants[t.Tenant], &tenantLogs{})
+			dir := filepath.Join(f.Run, id.String())
+			logs := cmp.Or(tenants[t.Tenant], &tenantLogs{})
 			logs.dirs = append(logs.dirs, dir)
 			logs.bytes += tasklog.Size(dir)
 			tenants[t.Tenant] = logs

@@ -60,7 +60,7 @@ const (
 
 const (
 	waitSlack = 10 * time.Second // added to the allowed mean wait, so that a baseline of 0 can be passed
-	minEnded  = 5                // fewer ended tasks say nothing about the failure rate
+	minEnded  = 5                // minimum sample for the failure rate
 	minPeriod = time.Minute
 	maxPeriod = 365 * 24 * time.Hour
 )
@@ -80,7 +80,7 @@ func (s *Sample) add(x Sample) {
 	s.Failed += x.Failed
 }
 
-// regression says which limit the trial of a step exceeded, or returns "".
+// regression describes the limit that a step's trial exceeded, or returns "".
 func (r *Rollout) regression(s Step, trial Sample) string {
 	maxWait := r.MaxWaitRatio*float64(s.Baseline.MeanWait()) + float64(waitSlack)
 	maxRate := s.Baseline.failureRate() + r.MaxMoreFailures

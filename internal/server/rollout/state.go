@@ -65,7 +65,7 @@ func (c *Controller) Deadline() (at work.Time, running bool) {
 
 // Observe takes a journal record: one of a rollout, or a fact that the engine has already applied.
 func (c *Controller) Observe(e *engine.Engine, at work.Time, f engine.Fact) error {
-	if record, is := f.(engine.Opaque); is {
+	if record, ok := f.(engine.Opaque); ok {
 		if err := c.apply(at, record); err != nil {
 			return fmt.Errorf("%s is not usable: %w", record.Name, err)
 		}
@@ -100,7 +100,9 @@ func (c *Controller) apply(at work.Time, record engine.Opaque) error {
 			return errOutOfOrder
 		}
 		r.closeTrial(f.Passed)
-		r.Current, r.Until, r.Steps[f.Step].Baseline = f.Step, f.Until, f.Baseline
+		r.Current = f.Step
+		r.Until = f.Until
+		r.Steps[f.Step].Baseline = f.Baseline
 	case kindEnded:
 		var f ended
 		if err := json.Unmarshal(record.Body, &f); err != nil {
@@ -110,7 +112,10 @@ func (c *Controller) apply(at work.Time, record engine.Opaque) error {
 			return errOutOfOrder
 		}
 		r.closeTrial(f.Trial)
-		r.Until, r.Ended, r.Outcome, r.Why = 0, at, f.Outcome, f.Why
+		r.Until = 0
+		r.Ended = at
+		r.Outcome = f.Outcome
+		r.Why = f.Why
 	}
 	return nil
 }
@@ -159,13 +164,13 @@ func (r *Rollout) count(e *engine.Engine, at work.Time, f engine.Fact) {
 
 // Describe returns one sentence for a rollout's journal record, and "" for any other.
 func Describe(f engine.Fact) string {
-	record, is := f.(engine.Opaque)
+	record, ok := f.(engine.Opaque)
 	var body struct {
 		began
 		stepped
 		ended
 	}
-	if !is || json.Unmarshal(record.Body, &body) != nil {
+	if !ok || json.Unmarshal(record.Body, &body) != nil {
 		return ""
 	}
 	switch r := body.Rollout; record.Name {

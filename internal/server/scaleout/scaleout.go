@@ -1,9 +1,5 @@
-// Package scaleout asks for more GPUs from outside, by running a command or calling
-// a webhook: whoever answers to that may start machines. gpupool does not wait for
-// them; they join the pool when a driver sees them.
-//
-// A call costs one process and one request, each ended after a bounded time, however
-// many GPUs there are.
+// Package scaleout requests more GPUs from an external autoscaler, through a command or a webhook. gpupool does
+// not wait for the new machines: they join the pool when a driver discovers them.
 package scaleout
 
 import (
@@ -25,25 +21,24 @@ import (
 )
 
 const (
-	// Within is how long a call may take unless told otherwise.
-	Within = 30 * time.Second
-	// drain is how long the output of an ended command is read: a child may hold it open.
-	drain   = time.Second
-	mostOut = 4 << 10 // bytes of output that an error shows
+	// defaultTimeout is the default timeout of a request.
+	defaultTimeout = 30 * time.Second
+	// drainTimeout limits the wait for output after the command exits, because a child may hold the pipe open.
+	drainTimeout = time.Second
+	maxOutput    = 4 << 10 // bytes of output included in an error
 )
 
-// Hook is whom to ask: a command, a webhook, or both.
+// Hook is a command, a webhook, or both.
 type Hook struct {
 	Command []string      // run with GPUPOOL_POOL, GPUPOOL_WAITING and GPUPOOL_GPUS set
 	Webhook string        // gets a POST of {"pool", "waiting", "gpus"}
-	Within  time.Duration // 0 = 30 s
+	Timeout time.Duration // for both together; default 30 s
 }
 
-// Ask asks for more GPUs for a pool and returns when that is done, has failed or has
-// taken too long.
+// Ask runs the command and then calls the webhook. It returns the errors of both.
 func (h Hook) Ask(ctx context.Context, pool string, waiting int, gpus float64) error {
-	within := cmp.Or(h.Within, Within)
-	ctx, cancel := context.WithTimeoutCause(ctx, within, fmt.Errorf("it took longer than %s", within))
+	timeout := cmp.Or(h.Timeout, defaultTimeout)
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("it took longer than %s", timeout))
 	defer cancel()
 	var errs []error
 	if len(h.Command) > 0 {
@@ -55,42 +50,41 @@ func (h Hook) Ask(ctx context.Context, pool string, waiting int, gpus float64) e
 	return errors.Join(errs...)
 }
 
-// run runs the command in a process group of its own, so that nothing of it is left
-// when it took too long.
+// run runs the command in its own process group, so that a timeout also kills its children.
 func (h Hook) run(ctx context.Context, pool string, waiting int, gpus float64) error {
 	c := exec.CommandContext(ctx, h.Command[0], h.Command[1:]...)
 	c.Env = append(os.Environ(), "GPUPOOL_POOL="+pool, "GPUPOOL_WAITING="+strconv.Itoa(waiting), "GPUPOOL_GPUS="+strconv.FormatFloat(gpus, 'f', -1, 64))
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	c.Cancel = func() error { return syscall.Kill(-c.Process.Pid, syscall.SIGKILL) }
-	c.WaitDelay = drain
+	c.WaitDelay = drainTimeout
 	var out tail
-	c.Stdout, c.Stderr = &out, &out
+	c.Stdout = &out
+	c.Stderr = &out
 	err := c.Run()
 	switch {
-	case err == nil, errors.Is(err, exec.ErrWaitDelay): // it went well, and left something running
+	case err == nil, errors.Is(err, exec.ErrWaitDelay): // A successful command may leave a background process.
 		return nil
 	case ctx.Err() != nil:
 		err = context.Cause(ctx)
 	}
-	if said := strings.TrimSpace(strings.ToValidUTF8(string(out), "?")); said != "" {
-		return fmt.Errorf("command %s: %w; output: %s", h.Command[0], err, said)
+	if output := strings.TrimSpace(strings.ToValidUTF8(string(out), "?")); output != "" {
+		return fmt.Errorf("command %s: %w; output: %s", h.Command[0], err, output)
 	}
 	return fmt.Errorf("command %s: %w", h.Command[0], err)
 }
 
-// tail keeps the end of what is written.
+// tail keeps the last maxOutput bytes written to it.
 type tail []byte
 
 func (t *tail) Write(b []byte) (int, error) {
 	*t = append(*t, b...)
-	if over := len(*t) - mostOut; over > 0 {
+	if over := len(*t) - maxOutput; over > 0 {
 		*t = append((*t)[:0], (*t)[over:]...)
 	}
 	return len(b), nil
 }
 
-// post calls the webhook. Its address may hold a secret, so that errors name only the
-// host.
+// post calls the webhook. Errors name only its host, because the URL may contain a secret.
 func (h Hook) post(ctx context.Context, pool string, waiting int, gpus float64) error {
 	u, err := url.Parse(h.Webhook)
 	if err != nil {
@@ -107,8 +101,8 @@ func (h Hook) post(ctx context.Context, pool string, waiting int, gpus float64) 
 	req.Header.Set("Content-Type", "application/json")
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
-		if x, is := errors.AsType[*url.Error](err); is {
-			err = x.Err // without the address
+		if urlErr, ok := errors.AsType[*url.Error](err); ok {
+			err = urlErr.Err // Drop the URL.
 		}
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
@@ -116,9 +110,9 @@ func (h Hook) post(ctx context.Context, pool string, waiting int, gpus float64) 
 		return fmt.Errorf("webhook %s: %w", u.Host, err)
 	}
 	defer resp.Body.Close()
-	said, _ := io.ReadAll(io.LimitReader(resp.Body, mostOut)) // of a good answer nothing is needed
+	output, _ := io.ReadAll(io.LimitReader(resp.Body, maxOutput)) // The body is used only in the error.
 	if resp.StatusCode >= 300 {
-		return fmt.Errorf("webhook %s: responded with %s, expected success; body: %s", u.Host, resp.Status, strings.TrimSpace(strings.ToValidUTF8(string(said), "?")))
+		return fmt.Errorf("webhook %s: responded with %s, expected success; body: %s", u.Host, resp.Status, strings.TrimSpace(strings.ToValidUTF8(string(output), "?")))
 	}
 	return nil
 }

@@ -41,12 +41,11 @@ func TestCommandFails(t *testing.T) {
 	}
 }
 
-// TestCommandTooLong ends a command and its child: the pipe that both hold comes to
-// its end.
-func TestCommandTooLong(t *testing.T) {
+// A timeout kills the command and its child, which closes the FIFO that both hold.
+func TestCommandTimeout(t *testing.T) {
 	hosttest.Long(t)
 	fifo := filepath.Join(t.TempDir(), "alive")
-	h := Hook{Command: []string{"sh", "-c", `mkfifo "$1"; sleep 600 > "$1" & exec sleep 600 > "$1"`, "sh", fifo}, Within: 15 * time.Second}
+	h := Hook{Command: []string{"sh", "-c", `mkfifo "$1"; sleep 600 > "$1" & exec sleep 600 > "$1"`, "sh", fifo}, Timeout: 15 * time.Second}
 	ended := make(chan error, 1)
 	go func() { ended <- h.Ask(t.Context(), "main", 1, 1) }()
 	var alive *os.File
@@ -55,14 +54,14 @@ func TestCommandTooLong(t *testing.T) {
 		case err := <-ended:
 			t.Fatal("it ended early: ", err)
 		default:
-			alive, _ = os.Open(fifo) // waits for a writer once it is there
+			alive, _ = os.Open(fifo) // Once the FIFO exists, this blocks until it has a writer.
 		}
 	}
 	defer alive.Close()
 	if err := <-ended; err == nil || !strings.Contains(err.Error(), "longer than 15s") {
 		t.Errorf("got %v, want that it took too long", err)
 	}
-	if _, err := io.ReadAll(alive); err != nil { // until nobody writes any more
+	if _, err := io.ReadAll(alive); err != nil { // This returns when all writers have exited.
 		t.Error(err)
 	}
 }
@@ -71,7 +70,9 @@ func TestWebhook(t *testing.T) {
 	var method, kind, body string
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		b, _ := io.ReadAll(r.Body)
-		method, kind, body = r.Method, r.Header.Get("Content-Type"), string(b)
+		method = r.Method
+		kind = r.Header.Get("Content-Type")
+		body = string(b)
 		if r.URL.Path == "/full" {
 			w.WriteHeader(http.StatusConflict)
 			_, _ = io.WriteString(w, "no quota")
@@ -86,17 +87,17 @@ func TestWebhook(t *testing.T) {
 	}
 	err := Hook{Webhook: srv.URL + "/full?key=secret"}.Ask(t.Context(), "main", 1, 1)
 	if err == nil || !strings.Contains(err.Error(), "409") || !strings.Contains(err.Error(), "no quota") || strings.Contains(err.Error(), "secret") {
-		t.Errorf("got %v, want the status and what was said, without the address", err)
+		t.Errorf("got %v, want the status and the body, without the address", err)
 	}
 }
 
 func TestWebhookAway(t *testing.T) {
 	hang := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		_, _ = io.ReadAll(r.Body) // only then is a client that leaves noticed
+		_, _ = io.ReadAll(r.Body) // The server notices a disconnect only after the body is read.
 		<-r.Context().Done()
 	}))
 	defer hang.Close()
-	err := Hook{Webhook: hang.URL + "?key=secret", Within: 50 * time.Millisecond}.Ask(t.Context(), "main", 1, 1)
+	err := Hook{Webhook: hang.URL + "?key=secret", Timeout: 50 * time.Millisecond}.Ask(t.Context(), "main", 1, 1)
 	if err == nil || !strings.Contains(err.Error(), "longer than 50ms") || strings.Contains(err.Error(), "secret") {
 		t.Errorf("got %v, want that it took too long, without the address", err)
 	}

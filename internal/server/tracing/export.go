@@ -24,21 +24,21 @@ import (
 // This file does the job of the OpenTelemetry SDK's batch processor and OTLP/HTTP exporter. The SDK would save
 // about 150 lines, but it links gRPC even for HTTP, which adds 4.3 MB to the binary.
 
-// batchMost is the maximum number of spans in one request.
-const batchMost = 512
+// maxBatchSize is the maximum number of spans in one request.
+const maxBatchSize = 512
 
-// export sends spans until it is told that no more come.
+// export sends batches until the tracer is closed and the queue is empty.
 func (t *Tracer) export() {
-	defer close(t.sent)
+	defer close(t.done)
 	client := &http.Client{Timeout: t.o.timeout}
 	defer client.CloseIdleConnections()
 	for {
-		batch, more := t.gather()
+		batch, more := t.nextBatch()
 		if len(batch) > 0 {
 			if err := t.send(client, batch); err != nil {
 				lost := len(batch)
-				if partly, ok := errors.AsType[*rejected](err); ok {
-					lost = int(min(partly.spans, uint64(lost)))
+				if partial, ok := errors.AsType[*rejectedError](err); ok {
+					lost = int(min(partial.spans, uint64(lost)))
 				}
 				t.drop(lost, err.Error())
 			} else {
@@ -51,16 +51,16 @@ func (t *Tracer) export() {
 	}
 }
 
-// gather waits for a span and then a little for others; without more none is waited for.
-func (t *Tracer) gather() (batch []*tracepb.Span, more bool) {
+// nextBatch waits for a span, and then briefly for more. Once the tracer is closing, it does not wait.
+func (t *Tracer) nextBatch() (batch []*tracepb.Span, more bool) {
 	select {
 	case s := <-t.spans:
 		batch = append(batch, s)
-	case <-t.last:
+	case <-t.closing:
 	}
 	wait := time.NewTimer(t.o.batch)
 	defer wait.Stop()
-	for len(batch) < batchMost {
+	for len(batch) < maxBatchSize {
 		select {
 		case s := <-t.spans:
 			batch = append(batch, s)
@@ -72,33 +72,32 @@ func (t *Tracer) gather() (batch []*tracepb.Span, more bool) {
 			batch = append(batch, s)
 		case <-wait.C:
 			return batch, true
-		case <-t.last:
+		case <-t.closing:
 			return batch, false
 		}
 	}
 	return batch, true
 }
 
-// send hands a batch to the collector, and tries again for a while where that may help.
+// send posts a batch, and retries transient failures with back-off.
 func (t *Tracer) send(client *http.Client, batch []*tracepb.Span) error {
 	body, err := t.encode(batch)
 	if err != nil {
 		return err
 	}
 	try := func() (struct{}, error) { return struct{}{}, t.post(client, body) }
-	_, err = backoff.Retry(t.sending, try, backoff.WithMaxElapsedTime(t.o.retry))
+	_, err = backoff.Retry(t.exportCtx, try, backoff.WithMaxElapsedTime(t.o.retry))
 	return err
 }
 
-// encode writes what OTLP calls an ExportTraceServiceRequest, whose only field is that
-// of TracesData.
+// encode returns a gzipped ExportTraceServiceRequest. TracesData has the same wire format.
 func (t *Tracer) encode(batch []*tracepb.Span) ([]byte, error) {
-	var who []*commonpb.KeyValue
+	var resource []*commonpb.KeyValue
 	for _, k := range slices.Sorted(maps.Keys(t.o.Resource)) {
-		who = append(who, text(k, t.o.Resource[k]))
+		resource = append(resource, stringAttr(k, t.o.Resource[k]))
 	}
 	raw, err := proto.Marshal(&tracepb.TracesData{ResourceSpans: []*tracepb.ResourceSpans{{
-		Resource:   &resourcepb.Resource{Attributes: who},
+		Resource:   &resourcepb.Resource{Attributes: resource},
 		ScopeSpans: []*tracepb.ScopeSpans{{Scope: &commonpb.InstrumentationScope{Name: "github.com/gpupool/gpupool"}, Spans: batch}},
 	}}})
 	if err != nil {
@@ -113,7 +112,7 @@ func (t *Tracer) encode(batch []*tracepb.Span) ([]byte, error) {
 }
 
 func (t *Tracer) post(client *http.Client, body []byte) error {
-	req, err := http.NewRequestWithContext(t.sending, http.MethodPost, t.o.Endpoint, bytes.NewReader(body))
+	req, err := http.NewRequestWithContext(t.exportCtx, http.MethodPost, t.o.Endpoint, bytes.NewReader(body))
 	if err != nil {
 		return backoff.Permanent(err)
 	}
@@ -125,23 +124,23 @@ func (t *Tracer) post(client *http.Client, body []byte) error {
 	}
 	resp, err := client.Do(req)
 	if err != nil {
-		if errors.Is(t.sending.Err(), context.Canceled) {
+		if errors.Is(t.exportCtx.Err(), context.Canceled) {
 			return backoff.Permanent(errors.New("the server shut down before the collector answered"))
 		}
 		return err
 	}
 	defer resp.Body.Close()
-	says, _ := io.ReadAll(io.LimitReader(resp.Body, 4096)) // and the connection can be used again
+	reply, _ := io.ReadAll(io.LimitReader(resp.Body, 4096)) // Reading the body also lets the connection be reused.
 	if resp.StatusCode >= 200 && resp.StatusCode < 300 {
-		if partly := partialSuccess(says); partly.spans > 0 {
-			return backoff.Permanent(&partly)
+		if partial := partialSuccess(reply); partial.spans > 0 {
+			return backoff.Permanent(&partial)
 		}
 		return nil
 	}
-	err = fmt.Errorf("the collector answered %s: %q", resp.Status, says)
-	switch resp.StatusCode { // as OTLP has it
+	err = fmt.Errorf("the collector answered %s: %q", resp.Status, reply)
+	switch resp.StatusCode { // OTLP defines these statuses as retryable.
 	case http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
-		if n, bad := strconv.Atoi(resp.Header.Get("Retry-After")); bad == nil && n > 0 {
+		if n, parseErr := strconv.Atoi(resp.Header.Get("Retry-After")); parseErr == nil && n > 0 {
 			return backoff.RetryAfter(n)
 		}
 		return err
@@ -149,21 +148,21 @@ func (t *Tracer) post(client *http.Client, body []byte) error {
 	return backoff.Permanent(err)
 }
 
-// rejected is OTLP's ExportTracePartialSuccess.
-type rejected struct {
-	spans uint64
-	why   []byte
+// rejectedError is OTLP's ExportTracePartialSuccess.
+type rejectedError struct {
+	spans   uint64
+	message []byte
 }
 
-func (r *rejected) Error() string {
-	return fmt.Sprintf("the collector rejected %d spans: %q", r.spans, r.why)
+func (r *rejectedError) Error() string {
+	return fmt.Sprintf("the collector rejected %d spans: %q", r.spans, r.message)
 }
 
 // partialSuccess reads an ExportTraceServiceResponse, whose generated type would link gRPC. Its field 1 has
 // the number of rejected spans in field 1, and the reason in field 2.
-func partialSuccess(response []byte) (r rejected) {
+func partialSuccess(response []byte) (r rejectedError) {
 	r.spans, _ = protowire.ConsumeVarint(protoField(lengthPrefixed(protoField(response, 1)), 1))
-	r.why = lengthPrefixed(protoField(lengthPrefixed(protoField(response, 1)), 2))
+	r.message = lengthPrefixed(protoField(lengthPrefixed(protoField(response, 1)), 2))
 	return r
 }
 

@@ -10,225 +10,225 @@ import (
 	"github.com/gpupool/gpupool/internal/server/lifecycle"
 )
 
-// maxSlices is the length of the list of slices in a span.
-const maxSlices = 512
+// maxSlicesAttr limits the slices attribute, in bytes.
+const maxSlicesAttr = 512
 
 // observe turns a fact into spans and events of its task's trace.
 func (t *Tracer) observe(c *lifecycle.Change) {
-	if _, is := c.Fact.(engine.Submitted); is && t.lives != nil {
-		if l := t.follow(c.Task); l != nil {
-			l.begin(c.At, "queue")
+	if _, ok := c.Fact.(engine.Submitted); ok && t.traces != nil {
+		if tt := t.track(c.Task); tt != nil {
+			tt.begin(c.At, "queue")
 			if c.Task.Held {
-				l.note(c.At, "held")
+				tt.addEvent(c.At, "held")
 			}
 		}
 		return
 	}
-	l := t.lives[c.Event.Task]
-	if l == nil || c.Task == nil {
+	tt := t.traces[c.Event.Task]
+	if tt == nil || c.Task == nil {
 		return
 	}
-	l.leaseFact(c)
-	l.moveFact(c.At, c.Fact)
-	l.remark(c.At, c.Fact)
+	tt.leaseFact(c)
+	tt.moveFact(c.At, c.Fact)
+	tt.annotate(c.At, c.Fact)
 	if c.Task.Done() {
-		delete(t.lives, c.Task.ID)
+		delete(t.traces, c.Task.ID)
 	}
 }
 
 // leaseFact handles the facts about a task's state and its leases.
-func (l *life) leaseFact(c *lifecycle.Change) {
+func (tt *taskTrace) leaseFact(c *lifecycle.Change) {
 	at := c.At
 	switch f := c.Fact.(type) {
 	case engine.Placed:
-		l.placed(at, f)
+		tt.placed(at, f)
 	case engine.Carved:
-		l.note(at, "slices made", number("gpupool.member", int64(f.Owner.Member)))
-		l.endCarving(at)
+		tt.addEvent(at, "slices made", intAttr("gpupool.member", int64(f.Owner.Member)))
+		tt.endCarving(at)
 	case engine.Started:
-		l.note(at, "started", number("gpupool.member", int64(f.Owner.Member)))
+		tt.addEvent(at, "started", intAttr("gpupool.member", int64(f.Owner.Member)))
 	case engine.Exited:
-		attrs := append(reason(f.Exit.Reason()), number("gpupool.member", int64(f.Owner.Member)), number("process.exit.code", int64(f.Exit.Code)))
-		l.note(at, "exited", attrs...)
-		if !f.Exit.OK() && l.is("run") {
-			l.now.err = f.Exit.Reason().Msg
+		attrs := append(reasonAttrs(f.Exit.Reason()), intAttr("gpupool.member", int64(f.Owner.Member)), intAttr("process.exit.code", int64(f.Exit.Code)))
+		tt.addEvent(at, "exited", attrs...)
+		if !f.Exit.OK() && tt.inPhase("run") {
+			tt.current.err = f.Exit.Reason().Msg
 		}
 	case engine.Became:
-		l.became(at, f, c.Lease)
+		tt.became(at, f, c.Lease)
 	case engine.Closing:
-		l.closing(at, f)
+		tt.closing(at, f)
 	case engine.FreeRetry:
-		l.note(at, "slices could not be freed", text("gpupool.reason", f.Why))
+		tt.addEvent(at, "slices could not be freed", stringAttr("gpupool.reason", f.Why))
 	case engine.Unclear:
-		l.note(at, "whether it runs is not known", text("gpupool.reason", f.Why))
+		tt.addEvent(at, "whether it runs is not known", stringAttr("gpupool.reason", f.Why))
 	case engine.Freed:
 		if c.Lease != nil && c.Lease.Closing {
-			l.endFreeing(at, c.Lease)
+			tt.endFreeing(at, c.Lease)
 		} else { // The task is parked.
-			l.note(at, "slices freed", number("gpupool.member", int64(f.Owner.Member)))
+			tt.addEvent(at, "slices freed", intAttr("gpupool.member", int64(f.Owner.Member)))
 		}
 	}
 }
 
-func (l *life) placed(at work.Time, f engine.Placed) {
+func (tt *taskTrace) placed(at work.Time, f engine.Placed) {
 	var slices []string
 	length := 0
 	for _, p := range f.Parts {
 		for _, s := range p.Slices {
-			if length < maxSlices {
+			if length < maxSlicesAttr {
 				slices = append(slices, s.String())
 				length += len(slices[len(slices)-1]) + 2
 			}
 		}
 	}
-	// The decision takes no time in the books of the engine: a span all the same, as
-	// it is what is looked for by place and epoch.
-	l.begin(at, "placement", text("gpupool.slices", strings.Join(slices, ", ")), number("gpupool.parts", int64(len(f.Parts))))
-	l.begin(at, "carve")
-	l.endCarving(at)
+	// Placement takes no engine time. It still gets a span, so that users can search by slice and epoch.
+	tt.begin(at, "placement", stringAttr("gpupool.slices", strings.Join(slices, ", ")), intAttr("gpupool.parts", int64(len(f.Parts))))
+	tt.begin(at, "carve")
+	tt.endCarving(at)
 }
 
 // endCarving begins the next span once all slices are created.
-func (l *life) endCarving(at work.Time) {
-	switch lease := l.task.Lease; {
-	case !l.is("carve") || lease.Any(engine.PhaseCarving):
+func (tt *taskTrace) endCarving(at work.Time) {
+	switch lease := tt.task.Lease; {
+	case !tt.inPhase("carve") || lease.Any(engine.PhaseCarving):
 	case lease.Resumes:
-		l.begin(at, "resume")
-	case !l.spec.External():
-		l.begin(at, "start")
+		tt.begin(at, "resume")
+	case !tt.spec.External():
+		tt.begin(at, "start")
 	}
 }
 
 // became handles a change of state, by which the task may have left a lease.
-func (l *life) became(at work.Time, f engine.Became, left *lifecycle.Lease) {
-	if left != nil {
-		l.beginFreeing(at, left)
-		l.endFreeing(at, left)
+func (tt *taskTrace) became(at work.Time, f engine.Became, released *lifecycle.Lease) {
+	if released != nil {
+		tt.beginFreeing(at, released)
+		tt.endFreeing(at, released)
 	}
 	switch f.State {
 	case work.Queued:
-		l.begin(at, "queue", reason(f.Reason)...)
-	case work.Starting: // told by the placement
+		tt.begin(at, "queue", reasonAttrs(f.Reason)...)
+	case work.Starting: // The Placed fact has opened the span.
 	case work.StateRunning:
-		if !l.is("run") {
-			l.begin(at, "run")
+		if !tt.inPhase("run") {
+			tt.begin(at, "run")
 		}
 	case work.Yielding:
-		l.begin(at, "yield", reason(f.Reason)...)
+		tt.begin(at, "yield", reasonAttrs(f.Reason)...)
 	case work.Parked:
-		l.asleep(at)
+		tt.beginParked(at)
 	default:
-		l.finish(at, f.State, f.Reason)
+		tt.finish(at, f.State, f.Reason)
 	}
 }
 
-// closing begins the end of a lease.
-func (l *life) closing(at work.Time, f engine.Closing) {
-	if l.is("carve", "start", "resume") && f.Then != work.StateCancel {
-		l.now.err = f.Reason.Msg
+// closing opens the stop span, and marks the current span as failed if it was cut short.
+func (tt *taskTrace) closing(at work.Time, f engine.Closing) {
+	if tt.inPhase("carve", "start", "resume") && f.Then != work.StateCancel {
+		tt.current.err = f.Reason.Msg
 	}
-	if l.is("run") && f.Then == work.Failed {
-		l.now.err = f.Reason.Msg
+	if tt.inPhase("run") && f.Then == work.Failed {
+		tt.current.err = f.Reason.Msg
 	}
-	if !l.is("yield") {
-		l.begin(at, "stop", append(reason(f.Reason), text("gpupool.then", string(f.Then)))...)
+	if !tt.inPhase("yield") {
+		tt.begin(at, "stop", append(reasonAttrs(f.Reason), stringAttr("gpupool.then", string(f.Then)))...)
 	}
 }
 
-func (l *life) beginFreeing(at work.Time, lease *lifecycle.Lease) {
-	l.freeing[lease.Epoch] = &phase{name: "free", id: l.t.ids.span(l.task.ID, lease.Epoch, "free", 0), begun: at, epoch: lease.Epoch}
+func (tt *taskTrace) beginFreeing(at work.Time, lease *lifecycle.Lease) {
+	tt.freeing[lease.Epoch] = &phase{name: "free", id: tt.tracer.ids.span(tt.task.ID, lease.Epoch, "free", 0), start: at, epoch: lease.Epoch}
 }
 
 // endFreeing ends the span of a lease once all its parts are freed.
-func (l *life) endFreeing(at work.Time, lease *lifecycle.Lease) {
-	if p := l.freeing[lease.Epoch]; p != nil && lease.Freed() {
-		l.send(p, at)
-		delete(l.freeing, lease.Epoch)
+func (tt *taskTrace) endFreeing(at work.Time, lease *lifecycle.Lease) {
+	if p := tt.freeing[lease.Epoch]; p != nil && lease.Freed() {
+		tt.send(p, at)
+		delete(tt.freeing, lease.Epoch)
 	}
 }
 
 // moveFact handles the facts about tasks that are suspended, woken and resized.
-func (l *life) moveFact(at work.Time, fact engine.Fact) {
+func (tt *taskTrace) moveFact(at work.Time, fact engine.Fact) {
 	switch f := fact.(type) {
 	case engine.Suspending:
-		l.begin(at, "suspend", reason(f.Reason)...)
+		tt.begin(at, "suspend", reasonAttrs(f.Reason)...)
 	case engine.Suspended:
-		l.asleep(at, number("gpupool.gpu_memory_mib", f.MemMiB))
+		tt.beginParked(at, intAttr("gpupool.gpu_memory_mib", f.MemMiB))
 	case engine.Woken:
-		if l.is("parked") {
-			l.begin(at, "wake")
+		if tt.inPhase("parked") {
+			tt.begin(at, "wake")
 		}
-		l.note(at, "woken", text("gpupool.by", f.By))
+		tt.addEvent(at, "woken", stringAttr("gpupool.by", f.By))
 	case engine.Resuming:
-		l.begin(at, "resume")
+		tt.begin(at, "resume")
 	case engine.Resumed:
-		if l.is("suspend", "resume") {
-			l.begin(at, "run")
+		if tt.inPhase("suspend", "resume") {
+			tt.begin(at, "run")
 		}
 	case engine.MoveFailed:
-		l.failed(at, f)
+		tt.moveFailed(at, f)
 	case engine.Resizing:
 		var to []string
 		for _, s := range f.Slices {
 			to = append(to, s.String())
 		}
-		l.size = l.newPhase(at, "resize", at, append(reason(f.Reason), text("gpupool.to", strings.Join(to, ", "))))
+		tt.resize = tt.newPhase(at, "resize", at, append(reasonAttrs(f.Reason), stringAttr("gpupool.to", strings.Join(to, ", "))))
 	case engine.Resized:
-		l.resized(at, "")
+		tt.endResize(at, "")
 	}
 }
 
-// asleep begins the time without GPUs, once: of a task that could not go on, again.
-func (l *life) asleep(at work.Time, attrs ...*commonpb.KeyValue) {
+// beginParked opens the span for the time without GPUs, unless it is open already. A task whose resume fails gets a new
+// one.
+func (tt *taskTrace) beginParked(at work.Time, attrs ...*commonpb.KeyValue) {
 	switch {
-	case l.is("parked", "wake"):
-	case l.task.Awake:
-		l.begin(at, "wake", attrs...)
+	case tt.inPhase("parked", "wake"):
+	case tt.task.Awake:
+		tt.begin(at, "wake", attrs...)
 	default:
-		l.begin(at, "parked", attrs...)
+		tt.begin(at, "parked", attrs...)
 	}
 }
 
-func (l *life) failed(at work.Time, f engine.MoveFailed) {
-	l.note(at, "move failed", text("gpupool.move", string(f.Move)), text("gpupool.reason", f.Why))
+func (tt *taskTrace) moveFailed(at work.Time, f engine.MoveFailed) {
+	tt.addEvent(at, "move failed", stringAttr("gpupool.move", string(f.Move)), stringAttr("gpupool.reason", f.Why))
 	if f.Move == work.MoveResize {
-		l.resized(at, f.Why)
-	} else if l.is("suspend", "resume", "carve") {
-		l.now.err = f.Why
+		tt.endResize(at, f.Why)
+	} else if tt.inPhase("suspend", "resume", "carve") {
+		tt.current.err = f.Why
 	}
 }
 
-func (l *life) resized(at work.Time, why string) {
-	if l.size == nil {
+func (tt *taskTrace) endResize(at work.Time, why string) {
+	if tt.resize == nil {
 		return
 	}
-	l.size.err = why
-	l.send(l.size, at)
-	l.size = nil
+	tt.resize.err = why
+	tt.send(tt.resize, at)
+	tt.resize = nil
 }
 
-// remark notes what is said about a task while it goes through something.
-func (l *life) remark(at work.Time, fact engine.Fact) {
+// annotate records facts that are span events, and change no phase.
+func (tt *taskTrace) annotate(at work.Time, fact engine.Fact) {
 	switch f := fact.(type) {
 	case engine.Held:
-		l.note(at, map[bool]string{true: "held", false: "released"}[f.On], text("gpupool.by", f.By))
+		tt.addEvent(at, map[bool]string{true: "held", false: "released"}[f.On], stringAttr("gpupool.by", f.By))
 	case engine.Checkpointed:
-		l.note(at, "checkpoint")
+		tt.addEvent(at, "checkpoint")
 	case engine.Reserved:
-		l.note(at, "reserved", number("gpupool.parts", int64(len(f.Parts))), number("gpupool.victims", int64(len(f.Victims))))
+		tt.addEvent(at, "reserved", intAttr("gpupool.parts", int64(len(f.Parts))), intAttr("gpupool.victims", int64(len(f.Victims))))
 	case engine.Judged:
-		l.note(at, "use", text("gpupool.use", string(f.Use.Kind)))
+		tt.addEvent(at, "use", stringAttr("gpupool.use", string(f.Use.Kind)))
 	case engine.Sized:
-		size := l.spec.Request.String()
+		size := tt.spec.Request.String()
 		if f.Request != nil {
 			size = f.Request.String()
 		}
-		l.note(at, "sized", text("gpupool.request", size), text("gpupool.by", f.By))
+		tt.addEvent(at, "sized", stringAttr("gpupool.request", size), stringAttr("gpupool.by", f.By))
 	case engine.Planned:
-		l.note(at, "planned", append(reason(f.Plan.Reason), text("gpupool.move", string(f.Plan.Move)))...)
+		tt.addEvent(at, "planned", append(reasonAttrs(f.Plan.Reason), stringAttr("gpupool.move", string(f.Plan.Move)))...)
 	case engine.Dropped:
-		l.note(at, "plan dropped", text("gpupool.reason", f.Why))
+		tt.addEvent(at, "plan dropped", stringAttr("gpupool.reason", f.Why))
 	case engine.Shadowed:
-		l.note(at, "would be moved", append(reason(f.Reason), text("gpupool.move", string(f.Move)))...)
+		tt.addEvent(at, "would be moved", append(reasonAttrs(f.Reason), stringAttr("gpupool.move", string(f.Move)))...)
 	}
 }

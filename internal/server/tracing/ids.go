@@ -10,24 +10,24 @@ import (
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-// ids derives the ids of traces and spans from what they are about, so that they are the
-// same after a restart, and whoever starts a task's process needs to ask nobody.
+// ids derives trace and span IDs by hashing. They survive a restart, and a task's traceparent can be computed
+// without any state.
 type ids struct {
 	installation string
 	sample       float64
 }
 
-// trace is which trace a task belongs to.
+// trace identifies a task's trace and its sampling decision.
 type trace struct {
 	trace   [16]byte
 	parent  []byte // the client's span; nil without one
 	sampled bool
 }
 
-// traceparent is that of W3C Trace Context. Later versions may say more behind it.
+// traceparent matches the W3C Trace Context header. Future versions may append fields.
 var traceparent = lazyregexp.New(`^([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})(-.*)?$`)
 
-// parse reads a traceparent; what is not one counts as none.
+// parse parses a traceparent header, and reports whether it is valid.
 func parse(s string) (trace, bool) {
 	m := traceparent().FindStringSubmatch(s)
 	if len(m) == 0 || m[1] == "ff" || m[1] == "00" && m[5] != "" {
@@ -38,11 +38,12 @@ func parse(s string) (trace, bool) {
 	parent, _ := hex.DecodeString(m[3])
 	flags, _ := hex.DecodeString(m[4])
 	copy(t.trace[:], b)
-	t.parent, t.sampled = parent, flags[0]&1 == 1
+	t.parent = parent
+	t.sampled = flags[0]&1 == 1
 	return t, t.trace != [16]byte{} && string(parent) != string(make([]byte, 8))
 }
 
-func format(trace [16]byte, span []byte, sampled bool) string {
+func formatTraceparent(trace [16]byte, span []byte, sampled bool) string {
 	flags := 0
 	if sampled {
 		flags = 1
@@ -50,24 +51,24 @@ func format(trace [16]byte, span []byte, sampled bool) string {
 	return fmt.Sprintf("00-%x-%x-%02x", trace, span, flags)
 }
 
-// of says which trace a task belongs to: the client's, or one of its own.
+// of returns the client's trace if parent is valid, and otherwise a trace derived from the task ID.
 func (x ids) of(task work.TaskID, parent string) trace {
 	if t, ok := parse(parent); ok {
 		return t
 	}
 	var t trace
 	copy(t.trace[:], x.hash("trace", task, 0, "", 0))
-	// The same task is sampled or not by every server that knows the rule.
+	// Sampling depends only on the trace ID, so all servers agree.
 	t.sampled = float64(binary.BigEndian.Uint64(t.trace[8:])>>11) < x.sample*(1<<53)
 	return t
 }
 
-// span is the id of a span; at tells spans of one name at one epoch apart.
+// span returns a span ID. at distinguishes spans with the same name and epoch.
 func (x ids) span(task work.TaskID, epoch uint32, name string, at work.Time) []byte {
 	return x.hash("span", task, epoch, name, at)[:8]
 }
 
-func (x ids) hash(what string, task work.TaskID, epoch uint32, name string, at work.Time) []byte {
-	sum := sha256.Sum256(fmt.Appendf(nil, "gpupool\x00%s\x00%s\x00%d\x00%d\x00%s\x00%d", what, x.installation, task, epoch, name, at))
+func (x ids) hash(kind string, task work.TaskID, epoch uint32, name string, at work.Time) []byte {
+	sum := sha256.Sum256(fmt.Appendf(nil, "gpupool\x00%s\x00%s\x00%d\x00%d\x00%s\x00%d", kind, x.installation, task, epoch, name, at))
 	return sum[:]
 }

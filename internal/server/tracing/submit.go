@@ -10,7 +10,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/lifecycle"
 )
 
-// Handler adds the span of the call that made a task: what of a wait was the API's.
+// Handler wraps the API to add a span for each request that creates a task or a lease.
 func (t *Tracer) Handler(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodPost || r.URL.Path != "/v1/tasks" && r.URL.Path != "/v1/leases" {
@@ -22,11 +22,11 @@ func (t *Tracer) Handler(next http.Handler) http.Handler {
 		_, number, _ := strings.Cut(strings.TrimPrefix(w.Header().Get("Location"), "/v1/"), "/")
 		id, err := strconv.ParseUint(number, 10, 64)
 		if err != nil {
-			return // only what was made says where it is
+			return // The request created nothing.
 		}
 		task := &lifecycle.Task{ID: work.TaskID(id), Spec: &work.Spec{Trace: r.Header.Get("Traceparent")}}
-		if l := t.newLife(task); l != nil {
-			l.send(l.newPhase(begun, "submit", begun, nil), work.TimeOf(time.Now()))
+		if tt := t.newTaskTrace(task); tt != nil {
+			tt.send(tt.newPhase(begun, "submit", begun, nil), work.TimeOf(time.Now()))
 		}
 	})
 }

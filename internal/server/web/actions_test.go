@@ -14,22 +14,21 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// TestActions submits a task in the page and does everything to it that can be done,
-// on a desk and on a phone.
+// TestActions submits a task in the UI and applies every action to it, on a desktop and on a phone.
 func TestActions(t *testing.T) {
 	hosttest.Long(t)
 	chromium(t)
 	p := serve(t, "1x2xH100-80GB", "elastic:\n  scan_every: 1s\n")
 	p.tenant("llm", apitype.TenantSpec{})
-	for _, s := range []screen{desk, phone} {
+	for _, s := range []screen{desktop, phone} {
 		b := open(t, p, s, p.token, "/submit")
 		b.sees("Command")
 		b.until("document.querySelector('select[name=tenant] option[value=llm]')")
 		b.exec("const s = document.querySelector('select[name=tenant]'); s.value = 'llm'; s.dispatchEvent(new Event('input', {bubbles: true}))")
 		b.do(chromedp.SendKeys(chromedp.CSS("input[name=gpus]"), "5"), chromedp.SendKeys(chromedp.CSS("textarea"), "echo hello from the page; sleep 3600"))
 		b.click(".submit button.main")
-		b.sees("can never fit") // in the server's words, and nothing typed is lost
-		b.forgive("409")
+		b.sees("can never fit") // The server's error is shown, and the form keeps its input.
+		b.ignoreErrors("409")
 		b.exec("const g = document.querySelector('input[name=gpus]'); g.value = '1'; g.dispatchEvent(new Event('input', {bubbles: true}))")
 		b.do(chromedp.SendKeys(chromedp.CSS("input[name=name]"), "from-the-page"))
 		b.exec("document.querySelector('input[name=hold]').click()")
@@ -52,10 +51,10 @@ func TestActions(t *testing.T) {
 		b.click("[data-do=resize]")
 		b.do(chromedp.SendKeys(chromedp.CSS("dialog input"), "2"))
 		b.click("dialog button[value=yes]")
-		b.until("/fault/.test(document.querySelector('.says').className) && document.querySelector('.says').innerText.length > 20") // it did not agree to that
-		b.forgive("/resize")
+		b.until("/fault/.test(document.querySelector('.says').className) && document.querySelector('.says').innerText.length > 20") // The task does not allow resizing.
+		b.ignoreErrors("/resize")
 		b.click("[data-do=preempt]")
-		b.click("dialog button[value=no]") // asked back, and left
+		b.click("dialog button[value=no]") // Decline the confirmation.
 		b.until("!document.querySelector('dialog')")
 		b.click("[data-do=preempt]")
 		b.click("dialog button[value=yes]")
@@ -72,17 +71,17 @@ func TestActions(t *testing.T) {
 		b.exec("const s = document.querySelector('[data-do=mode]'); s.value = s.value === 'dynamic' ? 'shadow' : 'dynamic'; s.dispatchEvent(new Event('change'))")
 		b.click("dialog button[value=yes]")
 		b.until(fmt.Sprintf("document.querySelector('.badge.mode').innerText !== %q", before))
-		b.clean()
+		b.checkConsole()
 	}
 }
 
-// TestFilters wants filters in the address, and the address to bring them back.
+// Filters are stored in the URL and restored from it.
 func TestFilters(t *testing.T) {
 	hosttest.Long(t)
 	chromium(t)
 	p := serve(t, "2x8xH100-80GB,1x4xH100-80GB", settings)
-	p.town()
-	b := open(t, p, desk, p.token, "/?pool=serving&tenant=speech")
+	p.populate()
+	b := open(t, p, desktop, p.token, "/?pool=serving&tenant=speech")
 	b.sees("2 of 20 GPUs match the filters")
 	b.until("document.querySelector('[data-key=filter-pool]').value === 'serving'")
 	b.click(".clear")
@@ -106,16 +105,16 @@ func TestFilters(t *testing.T) {
 	b.sees("No queued task matches the search")
 	b.exec("history.back()")
 	b.at("/tasks?tenant=speech&q=asr")
-	b.clean()
+	b.checkConsole()
 }
 
-// TestKeyboard gets everywhere without a mouse.
+// Every view is reachable by keyboard.
 func TestKeyboard(t *testing.T) {
 	hosttest.Long(t)
 	chromium(t)
 	p := serve(t, "2x8xH100-80GB,1x4xH100-80GB", settings)
-	running, _, _ := p.town()
-	b := open(t, p, desk, p.token, "/")
+	running, _, _ := p.populate()
+	b := open(t, p, desktop, p.token, "/")
 	b.sees("20 GPUs on 3 hosts")
 	for key, path := range map[string]string{"q": "/queue", "p": "/pools", "t": "/tenants", "e": "/events", "s": "/savings", "a": "/tasks", "n": "/submit", "m": "/"} {
 		b.exec("document.activeElement?.blur?.()")
@@ -128,7 +127,7 @@ func TestKeyboard(t *testing.T) {
 	b.press("?")
 	b.sees("go to Queue")
 	b.accessible("the help")
-	b.picture("help-1280-light")
+	b.screenshot("help-1280-light")
 	b.keys(kb.Escape)
 	b.until("!document.querySelector('dialog')")
 
@@ -145,7 +144,7 @@ func TestKeyboard(t *testing.T) {
 	b.until("document.activeElement.classList.contains('panel')")
 	b.until(fmt.Sprintf("document.querySelector('.panel a[href=\"/tasks/%d\"]')", running))
 	b.accessible("the panel")
-	b.picture("panel-1280-light")
+	b.screenshot("panel-1280-light")
 	b.keys(kb.Escape)
 	b.until("document.querySelector('.panel').hidden && document.activeElement.classList.contains('sheet')")
 
@@ -154,41 +153,38 @@ func TestKeyboard(t *testing.T) {
 	at := js[[]float64](b, "(() => { const r = document.querySelector('.sheet').getBoundingClientRect(); return [r.left + 20, r.top + 34 + 40] })()")
 	b.do(chromedp.MouseClickXY(at[0], at[1]))
 	b.until("document.querySelector('.panel h2')?.innerText === 'GPU 0'")
-	tell(b, input.DispatchMouseEvent, input.DispatchMouseEventParams{Type: input.DispatchMouseEventTypeMouseMoved, X: at[0] + 5, Y: at[1]})
+	send(b, input.DispatchMouseEvent, input.DispatchMouseEventParams{Type: input.DispatchMouseEventTypeMouseMoved, X: at[0] + 5, Y: at[1]})
 	b.until("document.querySelector('.tip strong')?.innerText.startsWith('GPU 0')")
 	b.until("(() => { const c = document.querySelector('.sheet canvas'), d = c.getContext('2d').getImageData(0, 0, c.width, 200).data; return new Set(new Uint32Array(d.buffer)).size > 8 })()")
 
-	// A theme that was chosen stays.
+	// The chosen theme survives a reload.
 	b.click(".theme")
 	b.until("document.documentElement.dataset.theme === 'dark'")
 	b.do(chromedp.Reload())
 	b.until("document.documentElement.dataset.theme === 'dark'")
-	b.clean()
+	b.checkConsole()
 }
 
-// TestLive wants the page to follow without a reload: what is placed, freed, and what
-// happened while the connection was away.
+// The UI follows events without a reload, and catches up after a disconnect.
 func TestLive(t *testing.T) {
 	chromium(t)
 	p := serve(t, "1x2xH100-80GB", "")
-	b := open(t, p, desk, p.token, "/?as=map")
+	b := open(t, p, desktop, p.token, "/?as=map")
 	b.sees("2 GPUs on 1 host")
 	b.until("gpupool.store.link === 'live' && gpupool.store.loaded")
 	b.exec("gpupool.store.loadMap = () => {}") // only events from now on
 	l, err := p.admin.CreateLease(t.Context(), apitype.LeaseSpec{Tenant: "default", GPUs: "3g.40gb"}, "")
 	ok(t, err)
 	b.until("gpupool.store.fleet.gpus[0].slices.length === 1 && gpupool.store.fleet.gpus[0].slices[0].units === 4")
-	b.exec("gpupool.store.stream.abort.abort()") // as when the network goes away
-	l, err = p.admin.WaitLease(t.Context(), l.ID, patience)
+	b.exec("gpupool.store.stream.abort.abort()") // Simulate a network failure.
+	l, err = p.admin.WaitLease(t.Context(), l.ID, testTimeout)
 	ok(t, err)
 	ok(t, p.admin.ReleaseLease(t.Context(), l.ID, l.Epoch))
 	b.until("gpupool.store.link === 'live' && gpupool.store.fleet.gpus[0].slices.length === 0")
-	b.clean()
+	b.checkConsole()
 }
 
-// TestTenant signs in as a tenant, who sees that others hold something, and not who.
-// TestRoles: one signs in with a token of each role, reads what it may read, and is offered
-// what it may do, and no more.
+// Each role is offered exactly the actions that it is permitted.
 func TestRoles(t *testing.T) {
 	hosttest.Long(t)
 	chromium(t)
@@ -210,7 +206,7 @@ func TestRoles(t *testing.T) {
 		{named("viewer", "", false), "viewer", false, false}, {named("viewer", "alice", false), "viewer of tenant alice", false, false},
 	} {
 		t.Run(c.says, func(t *testing.T) {
-			b := open(t, p, desk, c.token, fmt.Sprintf("/tasks/%d", x.ID))
+			b := open(t, p, desktop, c.token, fmt.Sprintf("/tasks/%d", x.ID))
 			b.sees("of-alice")
 			b.sees("Where it is")
 			if got := js[string](b, "document.querySelector('.who').textContent"); got != c.says {
@@ -230,7 +226,7 @@ func TestRoles(t *testing.T) {
 			if got := js[bool](b, "Boolean(document.querySelector('[data-do=mode]'))"); got != c.runs {
 				t.Errorf("it is offered to set the mode of a pool: %v, want %v", got, c.runs)
 			}
-			b.clean()
+			b.checkConsole()
 		})
 	}
 }
@@ -242,7 +238,7 @@ func TestTenant(t *testing.T) {
 	alice, bob := p.tenant("alice", apitype.TenantSpec{}), p.tenant("bob", apitype.TenantSpec{LimitGPUs: 1})
 	_, err := p.client(alice).CreateLease(t.Context(), apitype.LeaseSpec{Name: "secret", GPUs: "1"}, "")
 	ok(t, err)
-	b := open(t, p, desk, bob, "/?as=table")
+	b := open(t, p, desktop, bob, "/?as=table")
 	b.sees("another tenant")
 	for _, path := range []string{"/?as=table", "/queue", "/tasks", "/pools", "/tenants", "/events", "/savings", "/submit", "/tasks/1"} {
 		b.visit(path)
@@ -254,5 +250,5 @@ func TestTenant(t *testing.T) {
 			t.Error("bob is offered to set the mode of a pool")
 		}
 	}
-	b.sees("not found") // task 1, which is hers
+	b.sees("not found") // Task 1 belongs to alice.
 }

@@ -36,13 +36,13 @@ func chromium(t testing.TB) string {
 	return ""
 }
 
-// patience bounds a test in the browser, on a machine that has much else to do.
-const patience = 8 * time.Minute
+// testTimeout bounds a whole browser test. It is generous, for loaded machines.
+const testTimeout = 8 * time.Minute
 
-// soon is how long anything may take that is done in a moment where there is time.
-const soon = 3 * time.Minute
+// waitTimeout bounds the wait for one condition.
+const waitTimeout = 3 * time.Minute
 
-// tab is a page in a browser of its own.
+// tab is a page in its own browser context.
 type tab struct {
 	t   testing.TB
 	ctx context.Context
@@ -57,8 +57,8 @@ type screen struct {
 }
 
 var (
-	desk  = screen{1280, 800, "light"}
-	phone = screen{390, 844, "light"}
+	desktop = screen{1280, 800, "light"}
+	phone   = screen{390, 844, "light"}
 )
 
 // browser serves all tests, as it takes longer to start than most of them. TestMain ends it.
@@ -68,7 +68,7 @@ var browser struct {
 	err   error
 }
 
-// startBrowser starts it for the first who needs it.
+// startBrowser starts the shared browser on first use.
 func startBrowser(t testing.TB) context.Context {
 	t.Helper()
 	path := chromium(t)
@@ -83,30 +83,30 @@ func startBrowser(t testing.TB) context.Context {
 	return browser.ctx
 }
 
-// open opens a path of the page in a browser that knows nothing of others, signed in with a token.
+// open loads a path in a fresh browser context, signed in with token.
 func open(t testing.TB, p *pool, s screen, token, path string) *tab {
 	t.Helper()
 	ctx, cancel := chromedp.NewContext(startBrowser(t), chromedp.WithNewBrowserContext())
 	t.Cleanup(cancel)
-	ctx, cancel = context.WithTimeout(ctx, patience)
+	ctx, cancel = context.WithTimeout(ctx, testTimeout)
 	t.Cleanup(cancel)
 	b := &tab{t: t, ctx: ctx}
-	tell(b, page.BringToFront, cdp.Empty{}) // a browser draws no page that lies behind another
+	send(b, page.BringToFront, cdp.Empty{}) // Background tabs are not rendered.
 	b.do(chromedp.EmulateViewport(int64(s.width), int64(s.height)))
 	ok(t, chromedp.Listen(ctx, b.listen))
-	tell(b, log.Enable, cdp.Empty{})
-	tell(b, runtime.Enable, cdp.Empty{})
+	send(b, log.Enable, cdp.Empty{})
+	send(b, runtime.Enable, cdp.Empty{})
 	b.theme(s.theme)
 	if token != "" {
-		tell(b, page.AddScriptToEvaluateOnNewDocument, page.AddScriptToEvaluateOnNewDocumentParams{
+		send(b, page.AddScriptToEvaluateOnNewDocument, page.AddScriptToEvaluateOnNewDocumentParams{
 			Source: fmt.Sprintf("try { sessionStorage.setItem('gpupool.token', %q) } catch {}", token)})
 	}
 	b.do(chromedp.Navigate(p.url + path))
 	return b
 }
 
-// tell sends a command of the protocol.
-func tell[P, R any](b *tab, cmd cdp.Command[P, R], params P) {
+// send sends a DevTools protocol command.
+func send[P, R any](b *tab, cmd cdp.Command[P, R], params P) {
 	b.t.Helper()
 	_, err := chromedp.Call(b.ctx, cmd, params)
 	ok(b.t, err)
@@ -125,20 +125,20 @@ func (b *tab) listen(ev any) {
 	}
 }
 
-// forgive drops errors that the test has provoked: the browser notes refusals too.
-func (b *tab) forgive(word string) {
+// ignoreErrors drops the console errors that contain word, such as expected HTTP errors.
+func (b *tab) ignoreErrors(word string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.faults = slices.DeleteFunc(b.faults, func(f string) bool { return strings.Contains(f, word) })
 }
 
-// clean wants no error in the console, such as what the page's policy refuses.
-func (b *tab) clean() {
+// checkConsole fails the test for each console error, including CSP violations.
+func (b *tab) checkConsole() {
 	b.t.Helper()
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, f := range b.faults {
-		b.t.Errorf("the browser complains: %s", f)
+		b.t.Errorf("console error: %s", f)
 	}
 	b.faults = nil
 }
@@ -150,7 +150,7 @@ func (b *tab) do(actions ...chromedp.Action[chromedp.Void]) {
 
 func (b *tab) theme(name string) {
 	b.t.Helper()
-	tell(b, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{
+	send(b, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{
 		{Name: "prefers-color-scheme", Value: name}, {Name: "prefers-reduced-motion", Value: "reduce"}}})
 }
 
@@ -164,7 +164,7 @@ func js[T any](b *tab, expression string) T {
 	return out
 }
 
-// exec runs statements for what they do.
+// exec runs JavaScript statements.
 func (b *tab) exec(statements string) {
 	b.t.Helper()
 	js[bool](b, "(async () => {"+statements+"; return true})()")
@@ -179,18 +179,18 @@ func (b *tab) sees(text string) {
 // until waits until an expression is true.
 func (b *tab) until(expression string) {
 	b.t.Helper()
-	for end := time.Now().Add(soon); ; time.Sleep(30 * time.Millisecond) {
+	for end := time.Now().Add(waitTimeout); ; time.Sleep(30 * time.Millisecond) {
 		if js[bool](b, "Boolean("+expression+")") {
 			return
 		}
 		if time.Now().After(end) {
-			b.t.Fatalf("after %s it is still not so that %s; at %s the page says:\n%s", soon, expression, js[string](b, "location.href"), js[string](b, "document.body.innerText"))
+			b.t.Fatalf("timed out after %s waiting for %s; %s shows:\n%s", waitTimeout, expression, js[string](b, "location.href"), js[string](b, "document.body.innerText"))
 		}
 	}
 }
 
-// click clicks on what a selector names, once a user could: it is enabled, visible and not covered. The page replaces
-// elements when it refreshes, so one script both finds and clicks it.
+// click clicks an element once it is enabled, visible and not covered. The UI replaces elements when it refreshes,
+// so one script both finds and clicks it.
 func (b *tab) click(selector string) {
 	b.t.Helper()
 	b.until(fmt.Sprintf(`(e => {
@@ -204,15 +204,14 @@ func (b *tab) click(selector string) {
 	})(document.querySelector(%q))`, selector))
 }
 
-// press presses one key that has a text, in one event, as a browser does: so the page can
-// keep that text from being typed.
+// press sends a key and its text in one event, as a browser does, so that the UI can suppress the text.
 func (b *tab) press(key string) {
 	b.t.Helper()
-	tell(b, input.DispatchKeyEvent, input.DispatchKeyEventParams{Type: input.DispatchKeyEventTypeKeyDown, Key: key, Text: key})
-	tell(b, input.DispatchKeyEvent, input.DispatchKeyEventParams{Type: input.DispatchKeyEventTypeKeyUp, Key: key})
+	send(b, input.DispatchKeyEvent, input.DispatchKeyEventParams{Type: input.DispatchKeyEventTypeKeyDown, Key: key, Text: key})
+	send(b, input.DispatchKeyEvent, input.DispatchKeyEventParams{Type: input.DispatchKeyEventTypeKeyUp, Key: key})
 }
 
-// keys types.
+// keys types text.
 func (b *tab) keys(text string) {
 	b.t.Helper()
 	b.do(chromedp.KeyEvent(text))
@@ -224,14 +223,14 @@ func (b *tab) visit(path string) {
 	b.exec(fmt.Sprintf("history.pushState(null, '', %q); dispatchEvent(new CustomEvent('gpupool:moved'))", path))
 }
 
-// at wants the address to be a path with a query.
+// at waits until the URL has the given path and query.
 func (b *tab) at(path string) {
 	b.t.Helper()
 	b.until(fmt.Sprintf("location.pathname + location.search === %q", path))
 }
 
-// picture stores what is seen in the folder that GPUPOOL_SHOTS names, if it names one.
-func (b *tab) picture(name string) {
+// screenshot saves a screenshot in the directory $GPUPOOL_SHOTS, if that is set.
+func (b *tab) screenshot(name string) {
 	b.t.Helper()
 	dir := os.Getenv("GPUPOOL_SHOTS")
 	if dir == "" {
@@ -243,16 +242,16 @@ func (b *tab) picture(name string) {
 	ok(b.t, os.WriteFile(filepath.Join(dir, name+".png"), png, 0o644))
 }
 
-// fits wants no need to scroll sideways.
+// fits fails the test if the page overflows horizontally.
 func (b *tab) fits(where string) {
 	b.t.Helper()
 	over := js[[]string](b, `document.documentElement.scrollWidth <= innerWidth ? [] : [...document.querySelectorAll('body *')].filter(e => e.getBoundingClientRect().right > innerWidth + 1 && !e.closest('.unseen')).map(e => e.tagName + '.' + e.className).slice(0, 8)`)
 	if len(over) > 0 {
-		b.t.Errorf("%s: one has to scroll sideways, for %v", where, over)
+		b.t.Errorf("%s: horizontal overflow in %v", where, over)
 	}
 }
 
-// accessible runs axe and wants no serious or critical fault.
+// accessible fails the test if axe finds a serious or critical violation.
 func (b *tab) accessible(where string) {
 	b.t.Helper()
 	source, err := os.ReadFile("testdata/axe/axe.min.js")

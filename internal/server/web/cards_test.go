@@ -10,7 +10,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// TestCards looks at the first view of one server with eight GPUs, and runs a command from it.
+// TestCards checks the overview of a server with eight GPUs, and runs a command from it.
 func TestCards(t *testing.T) {
 	hosttest.Long(t)
 	chromium(t)
@@ -28,7 +28,7 @@ func TestCards(t *testing.T) {
 	run(apitype.TaskSpec{Name: "pretrain", Tenant: "bob", GPUs: "8", Estimate: "6h"})
 	_, err := p.admin.JudgeGPU(t.Context(), "7", "cordon", "new cable")
 	ok(t, err)
-	for _, s := range []screen{desk, phone} {
+	for _, s := range []screen{desktop, phone} {
 		b := open(t, p, s, p.token, "/")
 		b.sees("% busy")
 		b.sees("idle")
@@ -36,21 +36,21 @@ func TestCards(t *testing.T) {
 		b.sees("cordoned")
 		for _, theme := range []string{"light", "dark"} {
 			b.theme(theme)
-			where := "cards-" + theme + "-" + map[int]string{desk.width: "desk", phone.width: "phone"}[s.width]
-			b.picture(where)
+			where := "cards-" + theme + "-" + map[int]string{desktop.width: "desk", phone.width: "phone"}[s.width]
+			b.screenshot(where)
 			b.fits(where)
 			b.accessible(where)
 		}
-		b.clean()
+		b.checkConsole()
 	}
 
 	_, err = p.admin.Book(t.Context(), apitype.BookingSpec{Tenant: "bob", GPUs: 4, From: time.Now().Add(20 * time.Hour).Format(time.RFC3339), For: "8h"})
 	ok(t, err)
-	b := open(t, p, desk, ann, "/calendar")
+	b := open(t, p, desktop, ann, "/calendar")
 	b.sees("bob")
 	b.click(".runbox .main")
 	b.sees("Release")
-	b.picture("calendar-light-desk")
+	b.screenshot("calendar-light-desk")
 	b.fits("calendar")
 	b.accessible("calendar")
 	b.visit("/")
@@ -61,5 +61,5 @@ func TestCards(t *testing.T) {
 	b.visit("/")
 	b.click("[data-key=asmap]")
 	b.sees("8 GPUs on 1 host")
-	b.clean()
+	b.checkConsole()
 }

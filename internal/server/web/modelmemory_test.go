@@ -38,8 +38,8 @@ func TestModelMemory(t *testing.T) {
 	if got := js[string](b, "[...document.querySelectorAll('.ledgers .seg')].map((s) => s.className + ' ' + s.style.width).join(', ')"); got != want {
 		t.Errorf("the bar is %q, want %q", got, want)
 	}
-	b.picture("model-memory")
+	b.screenshot("model-memory")
 	b.fits("model memory")
 	b.accessible("model memory")
-	b.clean()
+	b.checkConsole()
 }

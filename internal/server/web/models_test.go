@@ -7,7 +7,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// TestModels asks a real language model in the browser, which starts for it.
+// TestModels sends a prompt from the UI to a real, cold model.
 func TestModels(t *testing.T) {
 	hosttest.Long(t)
 	chromium(t)
@@ -17,12 +17,12 @@ func TestModels(t *testing.T) {
 		_, err := p.admin.PutModel(t.Context(), apitype.ModelSpec{Name: name, Engine: "llama.cpp", Command: []string{engine, "-m", file, "--port", "$PORT"}})
 		ok(t, err)
 	}
-	b := open(t, p, desk, p.token, "/models")
+	b := open(t, p, desktop, p.token, "/models")
 	b.sees("2 models: 2 cold")
 	b.click("main form button")
 	b.sees("tokens/s")
 	b.sees("1 awake")
-	b.picture("models-asked")
+	b.screenshot("models-asked")
 	b.fits("models")
 	b.accessible("models")
 	b.click("[data-key=load-tickets]")
@@ -30,8 +30,8 @@ func TestModels(t *testing.T) {
 	b.click("[data-key=unload-tickets]")
 	b.click("dialog [value=yes]")
 	b.sees("1 cold")
-	b.clean()
-	for _, name := range []string{"small", "tickets"} { // else workers would be asked for as long as the answer goes on
+	b.checkConsole()
+	for _, name := range []string{"small", "tickets"} { // Otherwise the gateway would keep requesting workers during cleanup.
 		ok(t, p.admin.DeleteModel(t.Context(), name))
 	}
 }

@@ -47,7 +47,7 @@ func TestModelTimeline(t *testing.T) {
 	hosttest.Long(t)
 	chromium(t)
 	p := serve(t, "1x5xH100-80GB", "")
-	for _, s := range []screen{desk, {phone.width, 1800, "dark"}} {
+	for _, s := range []screen{desktop, {phone.width, 1800, "dark"}} {
 		b := open(t, p, s, p.token, "/queue")
 		b.sees("Queue")
 		b.exec(fmt.Sprintf(`const real = fetch, answers = %s; window.fetch = async (url, options) => {
@@ -58,7 +58,7 @@ func TestModelTimeline(t *testing.T) {
 			for _, text := range texts {
 				b.sees(text)
 			}
-			b.picture(name + "-" + s.theme)
+			b.screenshot(name + "-" + s.theme)
 			b.fits(name)
 			b.accessible(name)
 		}
@@ -70,6 +70,6 @@ func TestModelTimeline(t *testing.T) {
 		b.visit("/savings")
 		b.until("document.querySelector('.chart path')?.getAttribute('d').split('L').length === 80")
 		check("model-savings", "88 %", "64 %", "97 %")
-		b.clean()
+		b.checkConsole()
 	}
 }

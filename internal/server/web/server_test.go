@@ -53,7 +53,7 @@ type pool struct {
 	t     testing.TB
 	data  string
 	url   string
-	token string // an admin's
+	token string // the admin token
 	admin *client.Client
 }
 
@@ -75,7 +75,7 @@ elastic:
   scan_every: 1s
 `
 
-// serve starts a server over fake GPUs, which ends with the test and all its tasks.
+// serve starts a server on fake GPUs. Cleanup cancels its tasks and stops it.
 func serve(t testing.TB, shape, settings string) *pool {
 	t.Helper()
 	p := &pool{t: t, data: t.TempDir()}
@@ -131,7 +131,7 @@ func (p *pool) client(token string) *client.Client {
 	return c
 }
 
-// cancelAll ends what still runs: tasks outlive the server.
+// cancelAll cancels all tasks, which would otherwise outlive the server.
 func (p *pool) cancelAll() {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
@@ -147,7 +147,7 @@ func (p *pool) cancelAll() {
 	}
 }
 
-// load says how busy tasks keep their fake GPUs.
+// load sets the simulated utilization of tasks.
 func (p *pool) load(lines string) {
 	ok(p.t, os.WriteFile(filepath.Join(p.data, "fake-load"), []byte(lines), 0o600))
 }
@@ -188,9 +188,8 @@ func (p *pool) reach(id uint64, state string) {
 	})
 }
 
-// town fills a pool with something of everything that the page shows: it returns the
-// tasks that tests look at.
-func (p *pool) town() (running, waiting, failed uint64) {
+// populate creates tenants, tasks and leases in every state that the UI shows.
+func (p *pool) populate() (running, waiting, failed uint64) {
 	p.tenant("vision", apitype.TenantSpec{LimitGPUs: 12, Guarantee: 4, MaxWaiting: 50})
 	p.tenant("speech", apitype.TenantSpec{Guarantee: 2})
 	p.tenant("llm", apitype.TenantSpec{LimitGPUs: 40})
@@ -238,9 +237,9 @@ func ok(t testing.TB, err error) {
 
 func poll(t testing.TB, what string, done func() bool) {
 	t.Helper()
-	for end := time.Now().Add(soon); !done(); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(waitTimeout); !done(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("after %s it is still not so that %s", soon, what)
+			t.Fatalf("timed out after %s waiting until %s", waitTimeout, what)
 		}
 	}
 }

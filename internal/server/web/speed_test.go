@@ -30,7 +30,7 @@ func openTenThousand(t testing.TB) *tab {
 		ok(t, err)
 		return pools[0].Waiting == 0 && pools[0].HeldGPUs > 3000
 	})
-	b := open(t, p, desk, p.token, "/")
+	b := open(t, p, desktop, p.token, "/")
 	b.until("performance.getEntriesByName('gpupool:ready').length > 0")
 	t.Cleanup(p.churn(25))
 	b.until("gpupool.store.told > 50")
@@ -47,10 +47,10 @@ func TestTenThousand(t *testing.T) {
 	if n := js[int](b, "gpupool.frame.view.shown.drawn"); n == 0 || n > 5000 {
 		t.Errorf("%d GPUs are drawn, want only those in sight", n)
 	}
-	b.picture("ten-thousand-1280-light")
+	b.screenshot("ten-thousand-1280-light")
 	b.visit("/events")
 	b.until("document.querySelectorAll('ol.told li').length > 0")
-	b.clean()
+	b.checkConsole()
 }
 
 // BenchmarkTenThousand measures how soon that page is interactive, and its frame rates. Run it with -benchtime 1x.
@@ -86,15 +86,15 @@ func BenchmarkTenThousand(t *testing.B) {
 	frames("events", "")
 }
 
-// churn lets leases come and go, so many each second: each is about seven events.
+// churn creates and releases perSecond leases each second. Each causes about seven events.
 func (p *pool) churn(perSecond int) (stop func()) {
-	const hands = 5 // so that one slow answer does not hold up the rest
+	const workers = 5 // One slow request must not stall the rest.
 	ctx, cancel := context.WithCancel(context.Background())
 	var n atomic.Int64
 	var all sync.WaitGroup
-	for range hands {
+	for range workers {
 		all.Go(func() {
-			tick := time.NewTicker(hands * time.Second / time.Duration(perSecond))
+			tick := time.NewTicker(workers * time.Second / time.Duration(perSecond))
 			defer tick.Stop()
 			var old []uint64
 			for {
@@ -108,7 +108,8 @@ func (p *pool) churn(perSecond int) (stop func()) {
 				if err != nil {
 					continue
 				}
-				if old = append(old, l.ID); len(old) <= 2*perSecond/hands {
+				old = append(old, l.ID)
+				if len(old) <= 2*perSecond/workers {
 					continue
 				}
 				if l, err := p.admin.Lease(ctx, old[0]); err == nil {

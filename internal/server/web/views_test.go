@@ -11,12 +11,12 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// TestViews looks at every view on a desk and on a phone, in both themes.
+// TestViews checks every view on a desktop and on a phone, in both themes.
 func TestViews(t *testing.T) {
 	hosttest.Long(t)
 	chromium(t)
 	p := serve(t, "2x8xH100-80GB,1x4xH100-80GB", settings)
-	running, waiting, failed := p.town()
+	running, waiting, failed := p.populate()
 	views := []struct{ name, path, sees string }{
 		{"gpus", "/", "20 GPUs on 3 hosts"},
 		{"gpus-table", "/?as=table", "vision"},
@@ -32,7 +32,7 @@ func TestViews(t *testing.T) {
 		{"events", "/events", "since this page was opened"},
 		{"submit", "/submit", "Command"},
 	}
-	for _, s := range []screen{desk, phone} {
+	for _, s := range []screen{desktop, phone} {
 		b := open(t, p, s, p.token, "/")
 		b.sees("20 GPUs on 3 hosts")
 		for _, v := range views {
@@ -48,18 +48,18 @@ func TestViews(t *testing.T) {
 			for _, theme := range []string{"light", "dark"} {
 				b.theme(theme)
 				where := fmt.Sprintf("%s-%d-%s", v.name, s.width, theme)
-				b.exec("await new Promise(r => setTimeout(r, 150))") // so that pictures show what is drawn late
-				b.picture(where)
+				b.exec("await new Promise(r => setTimeout(r, 150))") // Let deferred drawing finish.
+				b.screenshot(where)
 				b.fits(where)
 				b.accessible(where)
 			}
 			b.theme("light")
 		}
-		b.clean()
+		b.checkConsole()
 	}
 }
 
-// held is the task that waits for someone to release it.
+// held returns the task that is on hold.
 func held(t *testing.T, p *pool) uint64 {
 	for x, err := range p.admin.Tasks(t.Context(), taskQuery("speech")) {
 		ok(t, err)
@@ -78,11 +78,11 @@ func TestSignIn(t *testing.T) {
 	p := serve(t, "1x2xH100-80GB", "")
 	b := open(t, p, phone, "", "/queue")
 	b.sees("Token")
-	b.accessible("the door")
-	b.picture("door-390-light")
+	b.accessible("the sign-in form")
+	b.screenshot("door-390-light")
 	b.do(chromedp.SendKeys(chromedp.CSS("#token"), "gpa_"+strings.Repeat("0", 64)+"\r"))
 	b.sees("the token is not known")
-	b.forgive("401")
+	b.ignoreErrors("401")
 	b.exec("document.querySelector('#token').value = ''")
 	b.do(chromedp.SendKeys(chromedp.CSS("#token"), p.token+"\r"))
 	b.sees("The queue is empty")
@@ -99,10 +99,10 @@ func TestSignIn(t *testing.T) {
 	if kept != "" {
 		t.Error("the token is still there after signing out")
 	}
-	b.clean()
+	b.checkConsole()
 }
 
-// TestLink: the page is signed in by a link, which is not left in the address and works once.
+// A sign-in link works once, and is removed from the address bar.
 func TestLink(t *testing.T) {
 	hosttest.Long(t)
 	chromium(t)
@@ -118,10 +118,10 @@ func TestLink(t *testing.T) {
 	}
 	second := open(t, p, phone, "", "/queue#in="+link.Token)
 	second.sees("run gpupool open for a new one")
-	second.forgive("401")
+	second.ignoreErrors("401")
 	link, err = c.OpenSession(t.Context())
 	ok(t, err)
-	second.exec("location.hash = 'in=" + link.Token + "'") // as when it is pasted into the tab that asks for it
+	second.exec("location.hash = 'in=" + link.Token + "'") // as if pasted into the open tab
 	second.sees("The queue is empty")
-	b.clean()
+	b.checkConsole()
 }

@@ -1,10 +1,5 @@
-// Package web serves the page: a console for the browser that shows the pool as it
-// is and lets those with a token act on it. It is files and headers only; the page
-// calls the same API as every other client, with a token that its user gives it.
-//
-// The files are kept in memory, as they are and in gzip, whatever the cluster's size.
-// What grows with the cluster is the page's own work, in the browser: one answer of
-// the API with every GPU, then its event stream (docs/use.md).
+// Package web serves the static files of the web UI. The UI is an ordinary API client that uses its user's token:
+// it loads all GPUs once, and then follows the event stream (docs/use.md).
 package web
 
 import (
@@ -25,20 +20,19 @@ import (
 //go:embed page
 var files embed.FS
 
-// policy lets the page load its own files and call its own server, and nothing else:
-// no inline script or style, no other origin, no frame around it, and no text that
-// becomes markup (trusted types), which is what the token in the page relies on.
-const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
+// contentSecurityPolicy protects the token in the browser. It allows only same-origin resources, and forbids inline scripts and
+// styles, framing, and the conversion of strings to markup (Trusted Types).
+const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 
-// asset is a file of the page.
+// asset is an embedded file, both plain and gzipped.
 type asset struct {
-	contentType string
-	etag        string
-	plain, zip  []byte
+	contentType    string
+	etag           string
+	plain, gzipped []byte
 }
 
-// contentType goes by a table of its own, because that of package mime depends on the machine.
+// contentType uses a fixed table, because the results of package mime depend on the machine.
 func contentType(name string) string {
 	types := map[string]string{
 		".html": "text/html; charset=utf-8",
@@ -49,11 +43,11 @@ func contentType(name string) string {
 	return cmp.Or(types[path.Ext(name)], "application/octet-stream")
 }
 
-// New serves the page at the paths that are its own, and hands all others to the API.
+// New returns a handler that serves the web UI, and passes all other paths to api.
 func New(api http.Handler) http.Handler {
-	assets := sync.OnceValue(load)
+	assets := sync.OnceValue(loadAssets)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if name := file(r.URL.Path); name != "" && assets()[name] != nil {
+		if name := assetName(r.URL.Path); name != "" && assets()[name] != nil {
 			assets()[name].serve(w, r)
 		} else {
 			api.ServeHTTP(w, r)
@@ -61,29 +55,28 @@ func New(api http.Handler) http.Handler {
 	})
 }
 
-// file is the file behind a path; "" for paths that are not the page's. Every view has
-// a path of its own, so that a link leads to it, and all of them are one document.
-func file(p string) string {
+// assetName returns the asset for a URL path, or "" if the path is not the UI's. The UI is a single-page application,
+// so the path of every view maps to index.html.
+func assetName(p string) string {
 	if name, ok := strings.CutPrefix(p, "/page/"); ok {
 		return name
 	}
-	view, rest, deep := strings.Cut(strings.TrimPrefix(p, "/"), "/")
+	view, rest, hasRest := strings.Cut(strings.TrimPrefix(p, "/"), "/")
 	switch view {
 	case "", "queue", "calendar", "models", "pools", "tenants", "savings", "events", "submit":
-		if !deep {
+		if !hasRest {
 			return "index.html"
 		}
 	case "tasks":
-		if !deep || rest != "" && strings.Trim(rest, "0123456789") == "" {
+		if !hasRest || rest != "" && strings.Trim(rest, "0123456789") == "" {
 			return "index.html"
 		}
 	}
 	return ""
 }
 
-// load reads and compresses the files, which only a request for the page needs. Nothing in it can fail:
-// the files are embedded, and the output is memory.
-func load() map[string]*asset {
+// loadAssets compresses the embedded files. It runs at the first request, and cannot fail because it works in memory.
+func loadAssets() map[string]*asset {
 	out := map[string]*asset{}
 	_ = fs.WalkDir(files, "page", func(name string, _ fs.DirEntry, _ error) error {
 		if b, err := files.ReadFile(name); err == nil { // Otherwise it is a directory.
@@ -101,14 +94,14 @@ func load() map[string]*asset {
 
 func (a *asset) serve(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
-	h.Set("Content-Security-Policy", policy)
+	h.Set("Content-Security-Policy", contentSecurityPolicy)
 	h.Set("X-Content-Type-Options", "nosniff")
-	h.Set("X-Frame-Options", "DENY") // for browsers that do not know frame-ancestors
+	h.Set("X-Frame-Options", "DENY") // for browsers without frame-ancestors
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cross-Origin-Opener-Policy", "same-origin")
 	h.Set("Cross-Origin-Resource-Policy", "same-origin")
 	h.Set("Permissions-Policy", "camera=(), geolocation=(), microphone=()")
-	h.Set("Cache-Control", "no-cache") // kept, and asked about each time: a new version shows at once
+	h.Set("Cache-Control", "no-cache") // Always revalidate, so that an upgrade shows at once.
 	h.Set("Vary", "Accept-Encoding")
 	if r.Method != http.MethodGet && r.Method != http.MethodHead {
 		h.Set("Allow", "GET, HEAD")
@@ -124,10 +117,10 @@ func (a *asset) serve(w http.ResponseWriter, r *http.Request) {
 	body := a.plain
 	if strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
 		h.Set("Content-Encoding", "gzip")
-		body = a.zip
+		body = a.gzipped
 	}
 	h.Set("Content-Length", fmt.Sprint(len(body)))
 	if r.Method == http.MethodGet {
-		_, _ = w.Write(body) // a client that left is no fault
+		_, _ = w.Write(body) // The client may have disconnected.
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/server/config"
 )
 
-// TestSettings says where traces go: settings win over the environment.
-func TestSettings(t *testing.T) {
+// The configuration takes precedence over the environment.
+func TestEndpointAndHeaders(t *testing.T) {
 	for _, x := range []struct{ set, traces, all, off, want string }{
 		{},
 		{set: "http://c:4318", want: "http://c:4318/v1/traces"},

@@ -10,9 +10,9 @@ import (
 	"github.com/gpupool/gpupool/internal/server/auth"
 )
 
-// TestIdentify: what the kernel says of who calls becomes a role and a tenant.
+// Peer credentials map to a role and a tenant.
 func TestIdentify(t *testing.T) {
-	daemon, err := user.Lookup("daemon") // every system has that one
+	daemon, err := user.Lookup("daemon") // This user exists on most systems.
 	if err != nil {
 		t.Skip(err)
 	}
@@ -39,12 +39,12 @@ func TestIdentify(t *testing.T) {
 		refused      string
 	}{
 		{what: "a user", peer: auth.Peer{UID: uid, GID: 7, Groups: []uint32{8}}, role: work.RoleTenant, tenant: "daemon", pays: "daemon"},
-		{what: "a user of a group that pays", people: auth.People{ByGroup: true}, peer: auth.Peer{UID: uid, GID: 7}, role: work.RoleTenant, tenant: "daemon", pays: "daemon"},
+		{what: "tenants by group", people: auth.People{ByGroup: true}, peer: auth.Peer{UID: uid, GID: 7}, role: work.RoleTenant, tenant: "daemon", pays: "daemon"},
 		{what: "root", peer: auth.Peer{}, role: work.RoleAdmin},
-		{what: "root, where another serves", people: auth.People{Own: uid}, role: work.RoleAdmin},
-		{what: "who serves", people: auth.People{Own: uid}, peer: auth.Peer{UID: uid}, role: work.RoleAdmin},
+		{what: "root on an unprivileged server", people: auth.People{Own: uid}, role: work.RoleAdmin},
+		{what: "the server's user", people: auth.People{Own: uid}, peer: auth.Peer{UID: uid}, role: work.RoleAdmin},
 		{what: "an admin by their groups", people: staff, peer: auth.Peer{UID: uid, Groups: []uint32{sys}}, role: work.RoleAdmin, pays: "daemon"},
-		{what: "an admin by their first group", people: staff, peer: auth.Peer{UID: uid, GID: sys}, role: work.RoleAdmin, pays: "daemon"},
+		{what: "an admin by their primary group", people: staff, peer: auth.Peer{UID: uid, GID: sys}, role: work.RoleAdmin, pays: "daemon"},
 		{what: "an admin's task that came by a token", people: staff, peer: auth.Peer{UID: uid, GID: sys, Confined: true}, role: work.RoleTenant, tenant: "daemon", pays: "daemon"},
 		{what: "someone else, where the server is not root", people: auth.People{Own: 4242}, peer: auth.Peer{UID: uid}, refused: "cannot run tasks as other users"},
 		{what: "a number without a user", peer: auth.Peer{UID: 3123456}, refused: "no user with the number 3123456"},

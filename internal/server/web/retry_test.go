@@ -10,15 +10,14 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// TestAgain: what could not be read is read again, though nothing happens; and what one has entered
-// or opened is there when one comes back.
-func TestAgain(t *testing.T) {
+// Failed requests are retried, and drafts and expanded lists survive navigation.
+func TestRetriesAndDrafts(t *testing.T) {
 	hosttest.Long(t)
 	chromium(t)
 	p := serve(t, "1x2xH100-80GB", "")
 	p.tenant("llm", apitype.TenantSpec{})
 	gang := p.submit(apitype.TaskSpec{Name: "gang", Tenant: "llm", GPUs: "1", Members: 2, Hold: true})
-	b := open(t, p, desk, "", "/")
+	b := open(t, p, desktop, "", "/")
 	b.sees("Token")
 	b.exec(`const real = fetch, failed = new Set();
 		window.fetch = (path, how) => {
@@ -28,22 +27,22 @@ func TestAgain(t *testing.T) {
 		}`)
 	b.do(chromedp.SendKeys(chromedp.CSS("#token"), p.token+"\r"))
 	b.sees("GPU 0")
-	b.exec("gpupool.store.tasksAt = Infinity") // it is not read again before the test says so
+	b.exec("gpupool.store.tasksAt = Infinity") // Suspend the periodic refresh.
 	b.visit(fmt.Sprintf("/tasks/%d", gang.ID))
 	b.sees("The server cannot be reached")
-	b.exec("gpupool.store.tasksAt = -1e9") // as when time has passed
+	b.exec("gpupool.store.tasksAt = -1e9") // Make a refresh due.
 	b.sees("Events")
 	b.until("document.querySelectorAll('[aria-label=Member] option').length === 2")
 
 	b.visit("/submit")
-	b.until("document.querySelector('select[name=tenant]')?.value === ''") // nobody pays unasked
-	b.exec("document.querySelector('textarea').focus()")                   // a form that has the focus is not made anew
+	b.until("document.querySelector('select[name=tenant]')?.value === ''") // No tenant is preselected.
+	b.exec("document.querySelector('textarea').focus()")                   // A focused form is not re-rendered.
 	b.do(chromedp.SendKeys(chromedp.CSS("textarea"), "echo my draft"))
 	b.visit("/queue")
 	b.sees("Why it is queued")
 	b.visit("/submit")
 	b.until("document.querySelector('textarea')?.value === 'echo my draft'")
-	b.clean()
+	b.checkConsole()
 
 	for what, x := range map[string]struct{ is, want string }{
 		"a list that was opened": {`import("/page/dom.js").then(({el, fill}) => {

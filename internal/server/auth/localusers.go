@@ -1,0 +1,112 @@
+package auth
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/people"
+)
+
+// Peer holds the credentials of the process at the other end of a Unix socket.
+type Peer struct {
+	UID, GID uint32
+	Groups   []uint32 // supplementary groups
+	PID      int      // 0 if the process is in another PID namespace
+	Confined bool     // it has no_new_privs, like a task submitted with a token, or cannot be inspected
+}
+
+type peerKey struct{}
+
+// WithPeer attaches a function that identifies the connection's peer. A nil function removes it.
+func WithPeer(ctx context.Context, identify func() (Identity, error)) context.Context {
+	return context.WithValue(ctx, peerKey{}, identify)
+}
+
+// ByPeer returns the identity of a caller on the Unix socket. ok is false for other connections.
+func ByPeer(ctx context.Context) (id Identity, ok bool, err error) {
+	identify, ok := ctx.Value(peerKey{}).(func() (Identity, error))
+	if !ok || identify == nil {
+		return id, false, nil
+	}
+	id, err = identify()
+	return id, true, err
+}
+
+// People maps local Unix users to roles and tenants.
+type People struct {
+	Admins  string // the group whose members are admins; optional
+	ByGroup bool   // one tenant per primary group, instead of one per user
+	Own     uint32 // the server's UID
+}
+
+// overflowUID is the UID that the kernel reports for users with no mapping in the server's user namespace.
+const overflowUID = 65534
+
+// OwnerFormat is the format of Identity.Owner for a user's own tenant.
+const OwnerFormat = "uid %d"
+
+// OwnerOf returns Identity.Owner for a user's own tenant.
+func OwnerOf(uid uint32) string { return fmt.Sprintf(OwnerFormat, uid) }
+
+// Identify returns a local user's identity. IDs come from the kernel, and names from the system's user database.
+func (p People) Identify(peer Peer) (Identity, error) {
+	if peer.UID == overflowUID {
+		return Identity{}, errors.New("the server cannot identify your user, which happens inside a user namespace: connect from outside the container, or use a token")
+	}
+	user, err := people.ByID(peer.UID)
+	if err != nil && peer.UID != p.Own {
+		return Identity{}, fmt.Errorf("%w: connect as a user that exists there, or use a token", err)
+	}
+	id := Identity{Kind: KindUser, ID: OwnerOf(peer.UID), Name: user.Name, Role: work.RoleTenant, Peer: peer}
+	switch {
+	case peer.UID == 0 || peer.UID == p.Own || p.isAdmin(peer):
+		id.Role = work.RoleAdmin
+	case p.Own != 0:
+		return Identity{}, fmt.Errorf("this server runs as user %d and cannot run tasks as other users: ask its admin for a token, or to install it for all users (sudo gpupool service install)", p.Own)
+	}
+	if p.Own != 0 { // All tasks run as the server's user.
+		return id, nil
+	}
+	id.User = &work.User{Name: user.Name, UID: peer.UID, GID: peer.GID, Groups: peer.Groups}
+	if peer.UID == 0 { // root has no tenant of its own.
+		return id, nil
+	}
+	id.Pays = tenantName(user.Name, peer.UID)
+	id.Owner = id.ID
+	if p.ByGroup {
+		group, err := people.GroupName(user.GID)
+		if err != nil {
+			return Identity{}, fmt.Errorf("the tenant of %s is their primary group, and %w", user.Name, err)
+		}
+		id.Pays = tenantName(group, user.GID)
+		id.Owner = "gid " + strconv.FormatUint(uint64(user.GID), 10)
+	}
+	if id.Role == work.RoleTenant {
+		id.Tenant = id.Pays
+	}
+	return id, nil
+}
+
+func (p People) isAdmin(peer Peer) bool {
+	if p.Admins == "" || peer.Confined { // Otherwise a stolen tenant token could gain admin rights through a task.
+		return false
+	}
+	gid, err := people.GroupID(p.Admins)
+	return err == nil && (peer.GID == gid || slices.Contains(peer.Groups, gid))
+}
+
+// numericPrefix starts the tenant name of a user or group whose own name is not a valid tenant name.
+const numericPrefix = "id-"
+
+// tenantName returns a unique tenant name for a user or group.
+func tenantName(name string, id uint32) string {
+	if !work.SecretName(name) || strings.HasPrefix(name, "_") || strings.HasPrefix(name, numericPrefix) {
+		return numericPrefix + strconv.FormatUint(uint64(id), 10)
+	}
+	return name
+}

@@ -1,0 +1,111 @@
+package tracing
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/url"
+	"os"
+	"strconv"
+	"strings"
+
+	"github.com/gpupool/gpupool/internal/server/config"
+	"github.com/gpupool/gpupool/internal/server/lifecycle"
+)
+
+// Open returns a Tracer for the configuration and the standard OTEL_* variables, or nil if tracing is off.
+func Open(cfg config.Tracing, tasks *lifecycle.Tracker, installation, version string, log *slog.Logger) (*Tracer, error) {
+	collector, err := endpoint(cfg.Endpoint)
+	if err != nil || collector == "" {
+		return nil, err
+	}
+	requestHeaders, err := headers(cfg.Headers)
+	if err != nil {
+		return nil, err
+	}
+	sample := sampleRatio(float64(cfg.Sample))
+	if sample == 0 && os.Getenv("OTEL_TRACES_SAMPLER") != "" {
+		return nil, nil
+	}
+	resource := parsePairs(os.Getenv("OTEL_RESOURCE_ATTRIBUTES"), ",")
+	resource["service.name"] = cmp.Or(os.Getenv("OTEL_SERVICE_NAME"), resource["service.name"], "gpupool")
+	resource["service.version"], resource["service.instance.id"] = version, installation
+	return New(Options{Endpoint: collector, Headers: requestHeaders, Sample: sample, Installation: installation, Resource: resource, Log: log}, tasks), nil
+}
+
+// sampleRatio is the share of traces to send: that of OTEL_TRACES_SAMPLER, or else the configured one.
+func sampleRatio(configured float64) float64 {
+	switch strings.TrimPrefix(strings.ToLower(os.Getenv("OTEL_TRACES_SAMPLER")), "parentbased_") {
+	case "always_off":
+		return 0
+	case "always_on":
+		return 1
+	case "traceidratio":
+		if ratio, err := strconv.ParseFloat(os.Getenv("OTEL_TRACES_SAMPLER_ARG"), 64); err == nil && ratio >= 0 && ratio <= 1 {
+			return ratio
+		}
+		return 1
+	}
+	return configured
+}
+
+// endpoint returns the collector's full URL, or "" if there is none. It appends /v1/traces to
+// OTEL_EXPORTER_OTLP_ENDPOINT, as OpenTelemetry specifies, and to a configured URL without a path.
+func endpoint(configured string) (string, error) {
+	exporters := strings.ToLower(cmp.Or(os.Getenv("OTEL_TRACES_EXPORTER"), "otlp"))
+	if (strings.EqualFold(os.Getenv("OTEL_SDK_DISABLED"), "true") || !strings.Contains(exporters, "otlp")) && configured == "" {
+		return "", nil
+	}
+	rawURL, isBase := configured, true
+	if rawURL == "" {
+		rawURL = os.Getenv("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")
+		isBase = false
+	}
+	if rawURL == "" {
+		rawURL = os.Getenv("OTEL_EXPORTER_OTLP_ENDPOINT")
+		isBase = true
+	}
+	if rawURL == "" {
+		return "", nil
+	}
+	u, err := url.Parse(rawURL)
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
+		return "", errors.New("invalid trace collector URL: expected something like http://127.0.0.1:4318 in tracing.endpoint or $OTEL_EXPORTER_OTLP_ENDPOINT")
+	}
+	if isBase && (configured == "" || strings.Trim(u.Path, "/") == "") {
+		u = u.JoinPath("v1", "traces")
+	}
+	return u.String(), nil
+}
+
+// headers reads the request headers from file or, if that is empty, from the environment.
+func headers(file string) (map[string]string, error) {
+	if file == "" {
+		return parsePairs(cmp.Or(os.Getenv("OTEL_EXPORTER_OTLP_TRACES_HEADERS"), os.Getenv("OTEL_EXPORTER_OTLP_HEADERS")), ","), nil
+	}
+	b, err := os.ReadFile(file)
+	if err != nil {
+		return nil, fmt.Errorf("cannot read the trace collector's headers: %w; give a file with lines of name=value in tracing.headers_file", err)
+	}
+	return parsePairs(string(b), "\n"), nil
+}
+
+// parsePairs parses name=value entries, and skips comments and malformed ones. Comma-separated lists come from the
+// environment, and their values are URL-escaped.
+func parsePairs(s, separator string) map[string]string {
+	out := map[string]string{}
+	for kv := range strings.SplitSeq(s, separator) {
+		name, value, ok := strings.Cut(kv, "=")
+		name = strings.TrimSpace(name)
+		value = strings.TrimSpace(value)
+		if !ok || name == "" || strings.HasPrefix(name, "#") {
+			continue
+		}
+		if plain, err := url.PathUnescape(value); err == nil && separator == "," {
+			value = plain
+		}
+		out[name] = value
+	}
+	return out
+}
