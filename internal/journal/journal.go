@@ -6,6 +6,8 @@ package journal
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"time"
 )
 
@@ -121,3 +123,21 @@ type Error struct {
 func (e *Error) Error() string { return e.Msg }
 
 func (e *Error) Unwrap() error { return e.Err }
+
+// Errorf returns an Error with a formatted message.
+func Errorf(code Code, format string, args ...any) error {
+	return Wrapf(nil, code, format, args...)
+}
+
+// Wrapf is like Errorf, and also records a cause, which it does not add to the message.
+func Wrapf(cause error, code Code, format string, args ...any) error {
+	return &Error{Code: code, Msg: fmt.Sprintf(format, args...), Err: cause}
+}
+
+// CodeOf returns the code of the first Error in err's chain, or "" if there is none.
+func CodeOf(err error) Code {
+	if e, ok := errors.AsType[*Error](err); ok {
+		return e.Code
+	}
+	return ""
+}

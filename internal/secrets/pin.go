@@ -5,6 +5,8 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+
+	"github.com/gpupool/gpupool/internal/fsutil"
 )
 
 // A backup runs in its own process. It holds these file locks so that the files that it copies are consistent with
@@ -26,7 +28,7 @@ func (s Store) PinShells() (unpin func(), err error) { return s.lock(shellsLock,
 // lock locks a file next to Store.Dir. When run as root, it makes the data directory's owner the file's owner, so
 // that the server can still open it.
 func (s Store) lock(name string, how int) (unlock func(), err error) {
-	f, err := os.OpenFile(filepath.Clean(s.Dir)+name, os.O_CREATE|os.O_RDONLY, 0o600)
+	f, err := fsutil.Lock(filepath.Clean(s.Dir)+name, os.O_CREATE|os.O_RDONLY, how)
 	if err != nil {
 		return nil, err
 	}
@@ -34,10 +36,6 @@ func (s Store) lock(name string, how int) (unlock func(), err error) {
 		if owner, ok := info.Sys().(*syscall.Stat_t); ok {
 			_ = f.Chown(int(owner.Uid), int(owner.Gid))
 		}
-	}
-	if err := syscall.Flock(int(f.Fd()), how); err != nil {
-		_ = f.Close()
-		return nil, err
 	}
 	return func() { _ = f.Close() }, nil
 }

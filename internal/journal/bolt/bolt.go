@@ -87,7 +87,7 @@ func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error 
 			recs := tx.Bucket(bucketRecords)
 			snapSeq, last := bounds(meta)
 			if seq > last || seq < snapSeq {
-				return &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("a snapshot at record %d does not fit journal %s with records %d to %d", seq, j.path, snapSeq, last)}
+				return journal.Errorf(journal.ErrSequence, "a snapshot at record %d does not fit journal %s with records %d to %d", seq, j.path, snapSeq, last)
 			}
 			// Delete by key, because a cursor would rescan the deleted entries each time.
 			for n := snapSeq + 1; n <= seq; n++ {
@@ -114,7 +114,7 @@ func (j *Journal) Restore(ctx context.Context, seq uint64, state []byte) error {
 		return j.update(func(tx *bbolt.Tx) error {
 			meta := tx.Bucket(bucketMeta)
 			if _, last := bounds(meta); last > 0 || meta.Get(keySnapshot) != nil {
-				return &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("an import needs an empty journal, but %s has records up to %d", j.path, last)}
+				return journal.Errorf(journal.ErrSequence, "an import needs an empty journal, but %s has records up to %d", j.path, last)
 			}
 			return errors.Join(putPaddingKey(meta), meta.Put(keySnapshot, addChecksum(state)), meta.Put(keySnapSeq, encodeUint64(seq)), meta.Put(keyLast, encodeUint64(seq)))
 		})
@@ -148,7 +148,7 @@ func (j *Journal) walk(tx *bbolt.Tx, snapshot, record func(uint64, []byte) error
 	if b := meta.Get(keySnapshot); b != nil {
 		state, ok := verifyChecksum(b)
 		if !ok {
-			return j.corrupt(fmt.Sprintf("the snapshot at record %d does not match its checksum", seq))
+			return j.corrupt("the snapshot at record %d does not match its checksum", seq)
 		}
 		if err := snapshot(seq, state); err != nil {
 			return err
@@ -158,18 +158,18 @@ func (j *Journal) walk(tx *bbolt.Tx, snapshot, record func(uint64, []byte) error
 	for k, v := c.First(); k != nil; k, v = c.Next() {
 		seq++
 		if len(k) != 8 || binary.BigEndian.Uint64(k) != seq {
-			return j.corrupt(fmt.Sprintf("record %d is missing", seq))
+			return j.corrupt("record %d is missing", seq)
 		}
 		rec, ok := verifyChecksum(v)
 		if !ok {
-			return j.corrupt(fmt.Sprintf("record %d does not match its checksum", seq))
+			return j.corrupt("record %d does not match its checksum", seq)
 		}
 		if err := record(seq, rec); err != nil {
 			return err
 		}
 	}
 	if seq != last {
-		return j.corrupt(fmt.Sprintf("it ends at record %d, and %d was written", seq, last))
+		return j.corrupt("it ends at record %d, and %d was written", seq, last)
 	}
 	return nil
 }
@@ -195,7 +195,7 @@ func (j *Journal) guard(ctx context.Context, op string, f func() error) (err err
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.closed {
-		return &journal.Error{Code: journal.ErrClosed, Msg: fmt.Sprintf("journal %s was closed: open it again", j.path)}
+		return journal.Errorf(journal.ErrClosed, "journal %s was closed: open it again", j.path)
 	}
 	if j.broken != nil {
 		return j.broken
@@ -237,7 +237,9 @@ func (j *Journal) update(f func(*bbolt.Tx) error) error {
 	return err
 }
 
-func (j *Journal) corrupt(detail string) error { return corrupt(j.path, detail, nil) }
+func (j *Journal) corrupt(format string, args ...any) error {
+	return corrupt(j.path, fmt.Sprintf(format, args...), nil)
+}
 
 func encodeUint64(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
 

@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -50,19 +49,12 @@ func mustOpen(t testing.TB, path string) *bolt.Journal {
 	return j
 }
 
-func code(err error) journal.Code {
-	if e, ok := errors.AsType[*journal.Error](err); ok {
-		return e.Code
-	}
-	return ""
-}
-
 func TestLocked(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "journal.db")
 	j := mustOpen(t, path)
 	defer j.Close()
 	_, err := bolt.Open(path, bolt.Options{LockTimeout: 20 * time.Millisecond})
-	if code(err) != journal.ErrLocked || !strings.Contains(err.Error(), path) {
+	if journal.CodeOf(err) != journal.ErrLocked || !strings.Contains(err.Error(), path) {
 		t.Fatalf("got %v, want %s with the path", err, journal.ErrLocked)
 	}
 }
@@ -88,7 +80,7 @@ func TestCannotOpen(t *testing.T) {
 				}
 			}
 			_, err := bolt.Open(x.path, bolt.Options{})
-			if code(err) != x.want || !strings.Contains(err.Error(), x.message) || !strings.Contains(err.Error(), x.path) {
+			if journal.CodeOf(err) != x.want || !strings.Contains(err.Error(), x.message) || !strings.Contains(err.Error(), x.path) {
 				t.Fatalf("got %v, want %s with %q and the path", err, x.want, x.message)
 			}
 		})
@@ -110,7 +102,7 @@ func TestReadOnly(t *testing.T) {
 	if n := count(t, r); n != 1 {
 		t.Fatalf("read %d records, want 1", n)
 	}
-	if _, err := r.Append(context.Background(), [][]byte{[]byte("b")}); code(err) != journal.ErrReadOnly {
+	if _, err := r.Append(context.Background(), [][]byte{[]byte("b")}); journal.CodeOf(err) != journal.ErrReadOnly {
 		t.Fatalf("got %v, want %s", err, journal.ErrReadOnly)
 	}
 }
@@ -119,7 +111,7 @@ func TestReadOnly(t *testing.T) {
 func TestReadOnlyNeedsExistingJournal(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "journal.db")
 	for _, message := range []string{"does not exist", "is empty"} {
-		if _, err := bolt.Open(path, bolt.Options{ReadOnly: true}); code(err) != journal.ErrFailed || !strings.Contains(err.Error(), message) {
+		if _, err := bolt.Open(path, bolt.Options{ReadOnly: true}); journal.CodeOf(err) != journal.ErrFailed || !strings.Contains(err.Error(), message) {
 			t.Fatalf("got %v, want %s with %q", err, journal.ErrFailed, message)
 		}
 		if err := os.WriteFile(path, nil, 0o600); err != nil {

@@ -128,7 +128,7 @@ func tryDamaged(t testing.TB, b []byte) (refused error) {
 // mustBeDamage checks that validation, and not a panic, found the corruption, and that the file is unchanged.
 func mustBeDamage(t testing.TB, path string, was []byte, err error) {
 	t.Helper()
-	if c := code(err); c != journal.ErrCorrupt && c != journal.ErrVersion || !strings.Contains(err.Error(), path) {
+	if c := journal.CodeOf(err); c != journal.ErrCorrupt && c != journal.ErrVersion || !strings.Contains(err.Error(), path) {
 		t.Fatalf("got %v (%s), want %s with the path", err, c, journal.ErrCorrupt)
 	}
 	if strings.Contains(err.Error(), "it cannot be used") {
@@ -200,10 +200,10 @@ func TestLockPrecedesValidation(t *testing.T) {
 	if err := errors.Join(err, f.Close()); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := bolt.Open(path, bolt.Options{LockTimeout: time.Millisecond}); code(err) != journal.ErrLocked {
+	if _, err := bolt.Open(path, bolt.Options{LockTimeout: time.Millisecond}); journal.CodeOf(err) != journal.ErrLocked {
 		t.Fatalf("got %v, want %s", err, journal.ErrLocked)
 	}
-	if _, err := bolt.Open(path, bolt.Options{LockTimeout: time.Millisecond, ReadOnly: true}); code(err) != journal.ErrLocked {
+	if _, err := bolt.Open(path, bolt.Options{LockTimeout: time.Millisecond, ReadOnly: true}); journal.CodeOf(err) != journal.ErrLocked {
 		t.Fatalf("read only: got %v, want %s", err, journal.ErrLocked)
 	}
 }
@@ -297,7 +297,7 @@ func TestWrongContent(t *testing.T) {
 		}},
 	} {
 		t.Run(x.name, func(t *testing.T) {
-			if err := edit(t, x.f); code(err) != journal.ErrCorrupt || !strings.Contains(err.Error(), x.say) {
+			if err := edit(t, x.f); journal.CodeOf(err) != journal.ErrCorrupt || !strings.Contains(err.Error(), x.say) {
 				t.Fatalf("got %v, want %s with %q", err, journal.ErrCorrupt, x.say)
 			}
 		})
@@ -309,7 +309,7 @@ func TestNewerFormat(t *testing.T) {
 	err := edit(t, func(meta, _ *bbolt.Bucket) error {
 		return errors.Join(meta.Put([]byte("version"), binary.BigEndian.AppendUint64(nil, 2)), meta.Delete([]byte("last")))
 	})
-	if code(err) != journal.ErrVersion || !strings.Contains(err.Error(), "format 2") {
+	if journal.CodeOf(err) != journal.ErrVersion || !strings.Contains(err.Error(), "format 2") {
 		t.Fatalf("got %v, want %s", err, journal.ErrVersion)
 	}
 }
@@ -337,7 +337,7 @@ func TestTruncatedWhileOpen(t *testing.T) {
 				t.Fatal(err)
 			}
 			for range 2 {
-				if err := use(j); code(err) != journal.ErrCorrupt {
+				if err := use(j); journal.CodeOf(err) != journal.ErrCorrupt {
 					t.Fatalf("got %v, want %s", err, journal.ErrCorrupt)
 				}
 			}

@@ -14,31 +14,26 @@ import (
 )
 
 func corrupt(path, detail string, cause error) error {
-	return &journal.Error{Code: journal.ErrCorrupt, Err: cause, Msg: fmt.Sprintf("journal %s is damaged: %s. Nothing was changed. Keep a copy of the file, then restore a backup, or start with another --data", path, detail)}
-}
-
-func failed(err error, format string, a ...any) error {
-	return &journal.Error{Code: journal.ErrFailed, Err: err, Msg: fmt.Sprintf(format, a...)}
+	return journal.Wrapf(cause, journal.ErrCorrupt, "journal %s is damaged: %s. Nothing was changed. Keep a copy of the file, then restore a backup, or start with another --data", path, detail)
 }
 
 // translate converts a bbolt or system error to a journal.Error. op completes "cannot ... journal".
 func translate(path, op string, err error) error {
-	var ours *journal.Error
 	switch {
-	case err == nil, errors.As(err, &ours):
+	case err == nil, journal.CodeOf(err) != "":
 		return err
 	case errors.Is(err, bolterrors.ErrTimeout):
-		return &journal.Error{Code: journal.ErrLocked, Err: err, Msg: fmt.Sprintf("journal %s is in use: another gpupool serve has it open. Stop that one, or give another --data", path)}
+		return journal.Wrapf(err, journal.ErrLocked, "journal %s is in use: another gpupool serve has it open. Stop that one, or give another --data", path)
 	case isNotBolt(err):
 		return corrupt(path, "it is not a bbolt file ("+err.Error()+")", err)
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, syscall.EROFS), errors.Is(err, bolterrors.ErrDatabaseReadOnly):
-		return &journal.Error{Code: journal.ErrReadOnly, Err: err, Msg: fmt.Sprintf("cannot %s journal %s: it is not writable here (%s). Make it writable for this user, or give another --data", op, path, err)}
+		return journal.Wrapf(err, journal.ErrReadOnly, "cannot %s journal %s: it is not writable here (%s). Make it writable for this user, or give another --data", op, path, err)
 	case isNoSpace(err):
-		return &journal.Error{Code: journal.ErrFull, Err: err, Msg: fmt.Sprintf("cannot %s journal %s: no space is left on the disk. Free some and start again; acknowledged writes are safe", op, path)}
+		return journal.Wrapf(err, journal.ErrFull, "cannot %s journal %s: no space is left on the disk. Free some and start again; acknowledged writes are safe", op, path)
 	case errors.Is(err, fs.ErrNotExist):
-		return failed(err, "cannot %s journal %s: its directory does not exist", op, path)
+		return journal.Wrapf(err, journal.ErrFailed, "cannot %s journal %s: its directory does not exist", op, path)
 	}
-	return failed(err, "cannot %s journal %s: %s", op, path, err)
+	return journal.Wrapf(err, journal.ErrFailed, "cannot %s journal %s: %s", op, path, err)
 }
 
 // isNotBolt reports whether err means that the file is not a bbolt database. bbolt has no sentinel error for a file

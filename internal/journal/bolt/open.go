@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -65,13 +64,13 @@ func precheck(path string, o Options) error {
 	case errors.Is(err, fs.ErrNotExist) && !o.ReadOnly:
 		return nil // bbolt creates the file, or reports the missing directory.
 	case errors.Is(err, fs.ErrNotExist):
-		return failed(err, "journal %s does not exist: check --data", path)
+		return journal.Wrapf(err, journal.ErrFailed, "journal %s does not exist: check --data", path)
 	case err != nil:
 		return translate(path, "open", err)
 	case !info.Mode().IsRegular():
-		return failed(nil, "journal %s is not a file: give another --data", path)
+		return journal.Errorf(journal.ErrFailed, "journal %s is not a file: give another --data", path)
 	case info.Size() == 0 && o.ReadOnly:
-		return failed(nil, "journal %s is empty: no gpupool has written to it yet", path)
+		return journal.Errorf(journal.ErrFailed, "journal %s is empty: no gpupool has written to it yet", path)
 	case info.Size() == 0:
 		return nil // The previous process died before initializing the file.
 	}
@@ -128,14 +127,14 @@ func (j *Journal) checkMetadata(tx *bbolt.Tx) error {
 		return j.corrupt("its format version is missing")
 	}
 	if got := binary.BigEndian.Uint64(v); got != formatVersion {
-		return &journal.Error{Code: journal.ErrVersion, Msg: fmt.Sprintf("journal %s has format %d and this gpupool reads %d: start the version that wrote it, or a newer one", j.path, got, formatVersion)}
+		return journal.Errorf(journal.ErrVersion, "journal %s has format %d and this gpupool reads %d: start the version that wrote it, or a newer one", j.path, got, formatVersion)
 	}
 	if len(meta.Get(keyLast)) != 8 || len(meta.Get(keySnapSeq)) != 8 {
 		return j.corrupt("its metadata is damaged")
 	}
 	snap, last := bounds(meta)
 	if snap > 0 && meta.Get(keySnapshot) == nil {
-		return j.corrupt(fmt.Sprintf("the snapshot at record %d is missing", snap))
+		return j.corrupt("the snapshot at record %d is missing", snap)
 	}
 	first, newest := snap+1, snap // the empty range
 	if k, _ := recs.Cursor().First(); k != nil {
@@ -147,7 +146,7 @@ func (j *Journal) checkMetadata(tx *bbolt.Tx) error {
 		newest = binary.BigEndian.Uint64(l)
 	}
 	if first != snap+1 || newest != last {
-		return j.corrupt(fmt.Sprintf("records %d to %d were written after the snapshot, and it holds %d to %d", snap+1, last, first, newest))
+		return j.corrupt("records %d to %d were written after the snapshot, and it holds %d to %d", snap+1, last, first, newest)
 	}
 	return nil
 }

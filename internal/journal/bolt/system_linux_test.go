@@ -30,7 +30,7 @@ func TestUnwritable(t *testing.T) {
 		if err := asNobody(t, func() error {
 			_, err := bolt.Open(p, bolt.Options{})
 			return err
-		}); code(err) != journal.ErrReadOnly || !strings.Contains(err.Error(), "not writable here") {
+		}); journal.CodeOf(err) != journal.ErrReadOnly || !strings.Contains(err.Error(), "not writable here") {
 			t.Fatalf("%s: got %v, want %s", p, err, journal.ErrReadOnly)
 		}
 	}
@@ -103,14 +103,14 @@ func createBuckets(t *testing.T, dir string) {
 	for {
 		last, err := j.Append(context.Background(), [][]byte{rec, rec, rec})
 		if err != nil {
-			if code(err) != journal.ErrFull {
+			if journal.CodeOf(err) != journal.ErrFull {
 				t.Fatalf("got %v, want %s", err, journal.ErrFull)
 			}
 			break
 		}
 		acked = last
 	}
-	if _, err := j.Append(context.Background(), [][]byte{rec}); code(err) != journal.ErrFull {
+	if _, err := j.Append(context.Background(), [][]byte{rec}); journal.CodeOf(err) != journal.ErrFull {
 		t.Fatalf("once more: got %v, want %s", err, journal.ErrFull)
 	}
 	if err := j.Close(); err != nil {

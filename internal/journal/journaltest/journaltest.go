@@ -66,7 +66,7 @@ func RunRestore(t *testing.T, newStore func(t *testing.T) (open func() journal.J
 		open := newStore(t)
 		j := open()
 		AppendAll(t, j, "a")
-		if err := restore(j, 9, "state"); code(err) != journal.ErrSequence {
+		if err := restore(j, 9, "state"); journal.CodeOf(err) != journal.ErrSequence {
 			t.Fatalf("got %v, want %s", err, journal.ErrSequence)
 		}
 		Expect(t, j, Content{Seqs: []uint64{1}, Records: []string{"a"}})
@@ -74,7 +74,7 @@ func RunRestore(t *testing.T, newStore func(t *testing.T) (open func() journal.J
 		open = newStore(t)
 		j = open()
 		must(t, j.Snapshot(ctx, 0, []byte("of nothing")))
-		if err := restore(j, 9, "state"); code(err) != journal.ErrSequence {
+		if err := restore(j, 9, "state"); journal.CodeOf(err) != journal.ErrSequence {
 			t.Fatalf("got %v, want %s", err, journal.ErrSequence)
 		}
 		must(t, j.Close())
@@ -133,13 +133,6 @@ func Expect(t rapid.TB, j journal.Journal, want Content) {
 	if got.HasSnapshot != want.HasSnapshot || got.SnapSeq != want.SnapSeq || got.Snapshot != want.Snapshot || !slices.Equal(got.Seqs, want.Seqs) || !slices.Equal(got.Records, want.Records) {
 		t.Fatalf("got %+v, want %+v", got, want)
 	}
-}
-
-func code(err error) journal.Code {
-	if e, ok := errors.AsType[*journal.Error](err); ok {
-		return e.Code
-	}
-	return ""
 }
 
 func testNumbering(t *testing.T, open func() journal.Journal) {
@@ -204,7 +197,7 @@ func testSnapshotOutOfRange(t *testing.T, open func() journal.Journal) {
 	AppendAll(t, j, "a", "b")
 	must(t, j.Snapshot(ctx, 2, []byte("ab")))
 	for _, seq := range []uint64{1, 3} {
-		if err := j.Snapshot(ctx, seq, []byte("x")); code(err) != journal.ErrSequence {
+		if err := j.Snapshot(ctx, seq, []byte("x")); journal.CodeOf(err) != journal.ErrSequence {
 			t.Fatalf("a snapshot at %d: got %v, want %s", seq, err, journal.ErrSequence)
 		}
 	}
@@ -242,7 +235,7 @@ func testUseAfterClose(t *testing.T, open func() journal.Journal) {
 	_, errLoad := load(j)
 	must(t, j.Close()) // Close is idempotent.
 	for _, err := range []error{err, j.Snapshot(ctx, 0, nil), errLoad} {
-		if code(err) != journal.ErrClosed {
+		if journal.CodeOf(err) != journal.ErrClosed {
 			t.Fatalf("got %v, want %s", err, journal.ErrClosed)
 		}
 	}
@@ -373,7 +366,7 @@ func testRandomOperations(t *testing.T, newStore func(t *testing.T) func() journ
 				if want.SnapSeq > 0 && rapid.Bool().Draw(r, "before") {
 					seq = want.SnapSeq - 1
 				}
-				if err := j.Snapshot(ctx, seq, nil); code(err) != journal.ErrSequence {
+				if err := j.Snapshot(ctx, seq, nil); journal.CodeOf(err) != journal.ErrSequence {
 					r.Fatalf("a snapshot at %d of %d to %d: got %v, want %s", seq, want.SnapSeq, last, err, journal.ErrSequence)
 				}
 			},

@@ -5,7 +5,6 @@ package memory
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"sync"
 
 	"github.com/gpupool/gpupool/internal/journal"
@@ -76,7 +75,7 @@ func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error 
 		return err
 	}
 	if seq > j.last || seq < j.snapSeq {
-		return &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("a snapshot at record %d does not fit a journal with records %d to %d", seq, j.snapSeq, j.last)}
+		return journal.Errorf(journal.ErrSequence, "a snapshot at record %d does not fit a journal with records %d to %d", seq, j.snapSeq, j.last)
 	}
 	j.records = append([][]byte(nil), j.records[seq-j.snapSeq:]...)
 	j.snapSeq = seq
@@ -92,7 +91,7 @@ func (j *Journal) Restore(ctx context.Context, seq uint64, state []byte) error {
 		return err
 	}
 	if j.last > 0 || j.snapshot != nil {
-		return &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("an import needs an empty journal, but this one has records up to %d", j.last)}
+		return journal.Errorf(journal.ErrSequence, "an import needs an empty journal, but this one has records up to %d", j.last)
 	}
 	j.snapSeq = seq
 	j.last = seq

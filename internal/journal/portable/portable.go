@@ -19,6 +19,7 @@ import (
 	"io"
 	"math"
 	"os"
+	"strings"
 
 	"github.com/gpupool/gpupool/internal/journal"
 )
@@ -116,7 +117,7 @@ func Is(path string) bool {
 func Open(path string) (*File, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, &journal.Error{Code: journal.ErrFailed, Err: err, Msg: fmt.Sprintf("cannot read the journal export: %s", err)}
+		return nil, journal.Wrapf(err, journal.ErrFailed, "cannot read the journal export: %s", err)
 	}
 	return &File{path: path, f: f}, nil
 }
@@ -128,7 +129,7 @@ func (f *File) Append(context.Context, [][]byte) (uint64, error) { return 0, f.r
 func (f *File) Snapshot(context.Context, uint64, []byte) error { return f.readOnly() }
 
 func (f *File) readOnly() error {
-	return &journal.Error{Code: journal.ErrReadOnly, Msg: fmt.Sprintf("%s is a read-only journal export: import it", f.path)}
+	return journal.Errorf(journal.ErrReadOnly, "%s is a read-only journal export: import it", f.path)
 }
 
 // Close implements journal.Journal.
@@ -137,11 +138,8 @@ func (f *File) Close() error { return f.f.Close() }
 // Load implements journal.Journal. The file's checksum is at its end, so the data passed to the callbacks is
 // verified only once Load returns nil.
 func (f *File) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
-	if err := ctx.Err(); err != nil {
-		return err
-	}
 	if _, err := f.f.Seek(0, io.SeekStart); err != nil {
-		return &journal.Error{Code: journal.ErrFailed, Err: err, Msg: fmt.Sprintf("%s cannot be read from its beginning: %s", f.path, err)}
+		return journal.Wrapf(err, journal.ErrFailed, "%s cannot be read from its beginning: %s", f.path, err)
 	}
 	return Read(ctx, f.path, f.f, snapshot, record)
 }
@@ -151,10 +149,10 @@ func Read(ctx context.Context, name string, from io.Reader, snapshot, record fun
 	r := &reader{name: name, r: bufio.NewReaderSize(from, 1<<20), sum: sha256.New()}
 	line, err := r.r.ReadString('\n')
 	switch {
-	case err != nil || len(line) < len(headerPrefix) || line[:len(headerPrefix)] != headerPrefix:
+	case err != nil || !strings.HasPrefix(line, headerPrefix):
 		return r.damaged("it is not a journal export")
 	case line != header:
-		return &journal.Error{Code: journal.ErrVersion, Msg: fmt.Sprintf("%s has format %q and this gpupool reads %q: use the version that wrote it, or a newer one", name, line, header)}
+		return journal.Errorf(journal.ErrVersion, "%s has format %q and this gpupool reads %q: use the version that wrote it, or a newer one", name, line, header)
 	}
 	r.sum.Write([]byte(line))
 	for first := true; ; first = false {
@@ -174,7 +172,7 @@ func Read(ctx context.Context, name string, from io.Reader, snapshot, record fun
 			r.last = seq
 			err = record(seq, b)
 		case kind == kindRecord:
-			err = r.damaged(fmt.Sprintf("record %d follows record %d", seq, r.last))
+			err = r.damaged("record %d follows record %d", seq, r.last)
 		case kind == kindEnd && seq == r.last && bytes.Equal(b, digest):
 			if _, err := r.r.ReadByte(); !errors.Is(err, io.EOF) {
 				return r.damaged("there is data after the end frame")
@@ -183,7 +181,7 @@ func Read(ctx context.Context, name string, from io.Reader, snapshot, record fun
 		case kind == kindEnd:
 			err = r.damaged("the end frame does not match the content")
 		default:
-			err = r.damaged(fmt.Sprintf("unexpected frame of kind %q after record %d", kind, r.last))
+			err = r.damaged("unexpected frame of kind %q after record %d", kind, r.last)
 		}
 		if err != nil {
 			return err
@@ -198,13 +196,13 @@ type reader struct {
 	last uint64
 }
 
-func (r *reader) damaged(what string) error {
-	return &journal.Error{Code: journal.ErrCorrupt, Msg: fmt.Sprintf("%s is damaged: %s. Use another copy", r.name, what)}
+func (r *reader) damaged(format string, args ...any) error {
+	return journal.Errorf(journal.ErrCorrupt, "%s is damaged: %s. Use another copy", r.name, fmt.Sprintf(format, args...))
 }
 
 func (r *reader) readFrame() (kind byte, seq uint64, b []byte, err error) {
 	truncated := func() (byte, uint64, []byte, error) {
-		return 0, 0, nil, r.damaged(fmt.Sprintf("it is truncated after record %d", r.last))
+		return 0, 0, nil, r.damaged("it is truncated after record %d", r.last)
 	}
 	h := make([]byte, frameHeaderSize)
 	if _, err := io.ReadFull(r.r, h); err != nil {
@@ -214,10 +212,8 @@ func (r *reader) readFrame() (kind byte, seq uint64, b []byte, err error) {
 	seq = binary.BigEndian.Uint64(h[1:])
 	// The buffer grows as data arrives, so that a corrupt length cannot cause a huge allocation.
 	var body bytes.Buffer
-	if n := int64(binary.BigEndian.Uint32(h[9:])); n > 0 {
-		if _, err := io.CopyN(&body, r.r, n); err != nil {
-			return truncated()
-		}
+	if _, err := io.CopyN(&body, r.r, int64(binary.BigEndian.Uint32(h[9:]))); err != nil {
+		return truncated()
 	}
 	b = body.Bytes()
 	check := make([]byte, 4)
@@ -225,7 +221,7 @@ func (r *reader) readFrame() (kind byte, seq uint64, b []byte, err error) {
 		return truncated()
 	}
 	if binary.BigEndian.Uint32(check) != frameChecksum(h, b) {
-		return 0, 0, nil, r.damaged(fmt.Sprintf("the frame after record %d does not match its checksum", r.last))
+		return 0, 0, nil, r.damaged("the frame after record %d does not match its checksum", r.last)
 	}
 	r.sum.Write(h)
 	r.sum.Write(b)
@@ -244,7 +240,7 @@ func Import(ctx context.Context, from *File, to journal.Journal, progress func(s
 		return 0, err
 	}
 	notEmpty := func(seq uint64, _ []byte) error {
-		return &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("the destination journal is not empty (record %d): import only into an empty one", seq)}
+		return journal.Errorf(journal.ErrSequence, "the destination journal is not empty (record %d): import only into an empty one", seq)
 	}
 	if err := to.Load(ctx, notEmpty, notEmpty); err != nil {
 		return 0, err
@@ -262,7 +258,7 @@ func Import(ctx context.Context, from *File, to journal.Journal, progress func(s
 		}
 		got, err := to.Append(ctx, batch)
 		if err == nil && got != last {
-			err = &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("the destination journal gave record %d the number %d", last, got)}
+			err = journal.Errorf(journal.ErrSequence, "the destination journal gave record %d the number %d", last, got)
 		}
 		batch = batch[:0]
 		return err

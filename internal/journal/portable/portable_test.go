@@ -27,13 +27,6 @@ func must(t testing.TB, err error) {
 	}
 }
 
-func code(err error) journal.Code {
-	if e, ok := errors.AsType[*journal.Error](err); ok {
-		return e.Code
-	}
-	return ""
-}
-
 // fill appends records, and optionally takes a snapshot halfway.
 func fill(t testing.TB, j journal.Journal, records int, snapshot bool) {
 	t.Helper()
@@ -93,7 +86,7 @@ func TestRoundTrip(t *testing.T) {
 				t.Fatalf("through Redis the export differs: %d bytes, want %d", len(got), len(want))
 			}
 			if x.records > 0 {
-				if err := importFrom(t, path, middle); code(err) != journal.ErrSequence {
+				if err := importFrom(t, path, middle); journal.CodeOf(err) != journal.ErrSequence {
 					t.Fatalf("into a journal that holds something: got %v, want %s", err, journal.ErrSequence)
 				}
 			}
@@ -125,7 +118,7 @@ func TestDamage(t *testing.T) {
 		t.Helper()
 		must(t, os.WriteFile(path, b, 0o600))
 		to := memory.New()
-		if c := code(importFrom(t, path, to)); c != journal.ErrCorrupt && c != journal.ErrVersion {
+		if c := journal.CodeOf(importFrom(t, path, to)); c != journal.ErrCorrupt && c != journal.ErrVersion {
 			t.Fatalf("%s: got %q, want it refused", what, c)
 		}
 		if last, err := to.Append(ctx, nil); err != nil || last != 0 {
@@ -141,7 +134,7 @@ func TestDamage(t *testing.T) {
 	try("more after the end", append(bytes.Clone(whole), 'x'))
 	newer := strings.Replace(string(whole), "gpupool-journal 1", "gpupool-journal 2", 1)
 	must(t, os.WriteFile(path, []byte(newer), 0o600))
-	if err := importFrom(t, path, memory.New()); code(err) != journal.ErrVersion {
+	if err := importFrom(t, path, memory.New()); journal.CodeOf(err) != journal.ErrVersion {
 		t.Fatalf("a newer file: got %v, want %s", err, journal.ErrVersion)
 	}
 }
@@ -153,7 +146,7 @@ func TestReadOnly(t *testing.T) {
 	defer f.Close()
 	_, err = f.Append(ctx, [][]byte{{1}})
 	for _, err := range []error{err, f.Snapshot(ctx, 0, nil)} {
-		if code(err) != journal.ErrReadOnly {
+		if journal.CodeOf(err) != journal.ErrReadOnly {
 			t.Fatalf("got %v, want %s", err, journal.ErrReadOnly)
 		}
 	}

@@ -38,8 +38,7 @@ func parseAddress(o Options) (a address, err error) {
 	if err != nil {
 		return a, errors.New("it cannot be parsed") // The parser's error would include the password.
 	}
-	kind, _ := strings.CutPrefix(u.Scheme, "rediss")
-	secure := kind != u.Scheme
+	kind, secure := strings.CutPrefix(u.Scheme, "rediss")
 	if !secure {
 		kind = strings.TrimPrefix(u.Scheme, "redis")
 	}
@@ -78,13 +77,17 @@ func parseAddress(o Options) (a address, err error) {
 func setTopology(c *redis.UniversalOptions, u *url.URL, kind string) (err error) {
 	q := u.Query()
 	path := strings.Trim(u.Path, "/")
+	defaultPort := ":6379"
+	if kind == "+sentinel" {
+		defaultPort = ":26379"
+	}
 	c.Addrs = strings.Split(u.Host, ",")
 	for i, h := range c.Addrs {
 		if h == "" && u.Scheme != "unix" {
 			return errors.New("the host is missing")
 		}
-		if !strings.Contains(h[strings.LastIndexByte(h, ']')+1:], ":") && u.Scheme != "unix" {
-			c.Addrs[i] += map[bool]string{true: ":26379", false: ":6379"}[kind == "+sentinel"]
+		if !strings.Contains(h[strings.LastIndexByte(h, ']')+1:], ":") {
+			c.Addrs[i] += defaultPort
 		}
 	}
 	db := q.Get("db")

@@ -42,16 +42,9 @@ func isTransient(err error) bool {
 	return false
 }
 
-// full reports whether the store refuses writes until an admin gives it memory or disk.
-func full(err error) bool {
-	e, ours := errors.AsType[*journal.Error](err)
-	return ours && e.Code == journal.ErrFull
-}
-
 // translate converts a Redis error to a journal.Error. op completes "cannot ... journal".
 func (j *Journal) translate(op string, err error) error {
-	var ours *journal.Error
-	if err == nil || errors.As(err, &ours) || errors.Is(err, context.Canceled) {
+	if err == nil || journal.CodeOf(err) != "" || errors.Is(err, context.Canceled) {
 		return err
 	}
 	code, msg := journal.ErrFailed, err.Error()
@@ -69,16 +62,16 @@ func (j *Journal) translate(op string, err error) error {
 	case isTransient(err):
 		msg += ". Is it running, and the address right?"
 	}
-	return &journal.Error{Code: code, Err: err, Msg: fmt.Sprintf("cannot %s journal %s: %s", op, j.name, msg)}
+	return journal.Wrapf(err, code, "cannot %s journal %s: %s", op, j.name, msg)
 }
 
 func (j *Journal) deposed(reason string, cause error) error {
 	if cause != nil {
 		reason += " (" + cause.Error() + ")"
 	}
-	return &journal.Error{Code: journal.ErrDeposed, Err: cause, Msg: fmt.Sprintf("journal %s rejects writes from this server: %s", j.name, reason)}
+	return journal.Wrapf(cause, journal.ErrDeposed, "journal %s rejects writes from this server: %s", j.name, reason)
 }
 
-func (j *Journal) corrupt(detail string) error {
-	return &journal.Error{Code: journal.ErrCorrupt, Msg: fmt.Sprintf("journal %s is damaged: %s. Nothing was changed. Keep a copy of the Redis data, then restore a backup (docs/operations.md)", j.name, detail)}
+func (j *Journal) corrupt(format string, args ...any) error {
+	return journal.Errorf(journal.ErrCorrupt, "journal %s is damaged: %s. Nothing was changed. Keep a copy of the Redis data, then restore a backup (docs/operations.md)", j.name, fmt.Sprintf(format, args...))
 }

@@ -139,7 +139,7 @@ func TestBrokenConnections(t *testing.T) {
 	for n := range 150 {
 		rec := strconv.Itoa(n)
 		_, err := j.Append(ctx, [][]byte{[]byte(rec)})
-		if code(err) == journal.ErrDeposed { // The outcome is unknown, so read the log.
+		if journal.CodeOf(err) == journal.ErrDeposed { // The outcome is unknown, so read the log.
 			becomeLeader(t, j)
 			if got := recordsDirect(t, s, o); len(got) > len(want) {
 				want = append(want, rec)
@@ -176,7 +176,7 @@ func TestPartitionedLeader(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.set(func(bool, []byte) bool { return true })
-	if _, err := a.Append(ctx, [][]byte{[]byte("never")}); code(err) != journal.ErrDeposed {
+	if _, err := a.Append(ctx, [][]byte{[]byte("never")}); journal.CodeOf(err) != journal.ErrDeposed {
 		t.Fatalf("got %v, want %s", err, journal.ErrDeposed)
 	}
 	<-lost
@@ -186,7 +186,7 @@ func TestPartitionedLeader(t *testing.T) {
 		t.Fatalf("%d, %v", last, err)
 	}
 	w.set(nil)
-	if _, err := a.Append(ctx, [][]byte{[]byte("late")}); code(err) != journal.ErrDeposed {
+	if _, err := a.Append(ctx, [][]byte{[]byte("late")}); journal.CodeOf(err) != journal.ErrDeposed {
 		t.Fatalf("got %v, want %s", err, journal.ErrDeposed)
 	}
 	if got := recordsOf(t, a); !slices.Equal(got, []string{"one", "two"}) {
@@ -225,7 +225,7 @@ func TestFull(t *testing.T) {
 	o := redis.Options{URL: s.URL()}
 	j := lead(t, o)
 	s.Do("CONFIG", "SET", "maxmemory", "1")
-	if _, err := j.Append(ctx, [][]byte{[]byte("one")}); code(err) != journal.ErrFull {
+	if _, err := j.Append(ctx, [][]byte{[]byte("one")}); journal.CodeOf(err) != journal.ErrFull {
 		t.Fatalf("got %v, want %s", err, journal.ErrFull)
 	}
 	s.Do("CONFIG", "SET", "maxmemory", "0")
@@ -251,7 +251,7 @@ func TestSnapshotOutOfMemory(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.Do("CONFIG", "SET", "maxmemory", strconv.Itoa(used+16<<20))
-	if err := j.Snapshot(ctx, 1, make([]byte, 64<<20)); code(err) != journal.ErrFull {
+	if err := j.Snapshot(ctx, 1, make([]byte, 64<<20)); journal.CodeOf(err) != journal.ErrFull {
 		t.Fatalf("got %v, want %s", err, journal.ErrFull)
 	}
 	if keys := s.Do("KEYS", "*snap*"); keys != "" {
@@ -314,7 +314,7 @@ func TestRollback(t *testing.T) {
 	restore(t, s, older)
 	fresh := open(t, o)
 	_, err := fresh.Lead(ctx, "http://fresh")
-	if code(err) != journal.ErrBehind || !strings.Contains(err.Error(), seen) {
+	if journal.CodeOf(err) != journal.ErrBehind || !strings.Contains(err.Error(), seen) {
 		t.Fatalf("got %v, want %s and the file to remove", err, journal.ErrBehind)
 	}
 	_ = fresh.Close()
@@ -345,7 +345,7 @@ func TestDivergedLog(t *testing.T) {
 	if err := b.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := a.Lead(ctx, "http://a"); code(err) != journal.ErrBehind {
+	if _, err := a.Lead(ctx, "http://a"); journal.CodeOf(err) != journal.ErrBehind {
 		t.Fatalf("got %v, want %s", err, journal.ErrBehind)
 	}
 }
@@ -369,7 +369,7 @@ func TestReplicas(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.Signal(syscall.SIGSTOP)
-	if _, err := j.Append(ctx, [][]byte{[]byte("here alone")}); code(err) != journal.ErrFailed && code(err) != journal.ErrDeposed { // its lease may run out first
+	if _, err := j.Append(ctx, [][]byte{[]byte("here alone")}); journal.CodeOf(err) != journal.ErrFailed && journal.CodeOf(err) != journal.ErrDeposed { // its lease may run out first
 		t.Fatalf("without its replica an append got %v, want %s", err, journal.ErrFailed)
 	}
 	r.Signal(syscall.SIGCONT)
@@ -379,7 +379,7 @@ func TestReplicas(t *testing.T) {
 		t.Fatalf("the replica holds %q", got)
 	}
 	_, err := redis.Open(ctx, redis.Options{URL: s.URL(), Fsync: true})
-	if version := s.Do("INFO", "server"); strings.Contains(version, "redis_version:7.0") && (code(err) != journal.ErrFailed || !strings.Contains(err.Error(), "7.2")) {
+	if version := s.Do("INFO", "server"); strings.Contains(version, "redis_version:7.0") && (journal.CodeOf(err) != journal.ErrFailed || !strings.Contains(err.Error(), "7.2")) {
 		t.Fatalf("got %v, want it refused with the version that it takes", err)
 	}
 }
@@ -487,7 +487,7 @@ func TestDamage(t *testing.T) {
 		}
 		s.Do("EVAL", x.script, "1", "gpupool:{"+name+"}:")
 		err := j.Load(ctx, func(uint64, []byte) error { return nil }, func(uint64, []byte) error { return nil })
-		if c := code(err); c != journal.ErrCorrupt && c != journal.ErrVersion || !strings.Contains(err.Error(), x.says) {
+		if c := journal.CodeOf(err); c != journal.ErrCorrupt && c != journal.ErrVersion || !strings.Contains(err.Error(), x.says) {
 			t.Errorf("%s: got %v, want %q", x.what, err, x.says)
 		}
 	}

@@ -58,7 +58,7 @@ func (j *Journal) Follow(ctx context.Context, after uint64, reset, record func(u
 		case err == nil:
 			continue
 		}
-		if e, ours := errors.AsType[*journal.Error](err); ours && e.Code != journal.ErrFailed && e.Code != journal.ErrCorrupt || !ours && !isTransient(err) {
+		if code := journal.CodeOf(err); code != journal.ErrFailed && code != journal.ErrCorrupt && (code != "" || !isTransient(err)) {
 			return j.translate("follow", err)
 		}
 		// Corruption is retried too, because a concurrent compaction has the same symptoms. The leader detects
@@ -150,10 +150,10 @@ func (f *follower) checkLog(ctx context.Context) error {
 // leader gets a few lease periods to notice and to restore them.
 func (f *follower) handleRollback(ctx context.Context, m metadata) error {
 	err := f.j.checkWatermark(ctx, position{m.last, m.chain})
-	switch e, ours := errors.AsType[*journal.Error](err); {
+	switch {
 	case err == nil:
 		f.needsReload = true
-	case !ours || e.Code != journal.ErrBehind:
+	case journal.CodeOf(err) != journal.ErrBehind:
 		return err
 	case f.behindSince.IsZero():
 		f.behindSince = time.Now()

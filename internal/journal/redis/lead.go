@@ -3,8 +3,8 @@ package redis
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -72,10 +72,10 @@ func (j *Journal) Lead(ctx context.Context, url string) (<-chan struct{}, error)
 			return nil, err
 		}
 		wait, err := j.tryAcquire(ctx, url)
-		switch e, ours := errors.AsType[*journal.Error](err); {
+		switch code := journal.CodeOf(j.translate("lead", err)); {
 		case err == nil && wait == 0:
 			return j.termDone(), nil
-		case ours && e.Code == journal.ErrBehind:
+		case code == journal.ErrBehind:
 			// Another server may have the missing records, so give it time to become leader and restore them.
 			if behindSince.IsZero() {
 				behindSince = time.Now()
@@ -84,7 +84,7 @@ func (j *Journal) Lead(ctx context.Context, url string) (<-chan struct{}, error)
 				return nil, err
 			}
 			wait = j.opts.Lease / 2
-		case ours && e.Code == journal.ErrDeposed, full(j.translate("lead", err)), err != nil && isTransient(err):
+		case code == journal.ErrDeposed, code == journal.ErrFull, err != nil && isTransient(err):
 			if time.Since(lastWarning) > time.Minute {
 				lastWarning = time.Now()
 				j.opts.Log.Warn("this server cannot become leader for now, and keeps trying", "err", j.translate("lead", err))
@@ -117,23 +117,22 @@ func (j *Journal) tryAcquire(ctx context.Context, url string) (time.Duration, er
 	}
 	switch reply[0] {
 	case "held":
-		var ms int64
-		fmt.Sscan(reply[1], &ms) //nolint:errcheck // a number from PTTL; 0 is the default
+		ms, _ := strconv.Atoi(reply[1]) // PTTL returns an integer.
 		// Retry just after the lease expires, but poll often enough to notice a resignation.
 		return min(max(time.Duration(ms+1)*time.Millisecond, 5*time.Millisecond), j.opts.Lease/6), nil
 	case "site":
-		return 0, &journal.Error{Code: journal.ErrSite, Msg: fmt.Sprintf("the tasks of journal %s run at %q, and this server is at %q: it can follow, but must not become leader, because it "+
+		return 0, journal.Errorf(journal.ErrSite, "the tasks of journal %s run at %q, and this server is at %q: it can follow, but must not become leader, because it "+
 			"cannot see them. Start it on that machine with the same --data; or, once that machine is certainly off, move the "+
-			"journal here: gpupool journal adopt", j.name, reply[1], j.opts.Site)}
+			"journal here: gpupool journal adopt", j.name, reply[1], j.opts.Site)
 	case "version":
 		return 0, j.versionError(reply[1])
 	case "half":
-		return 0, &journal.Error{Code: journal.ErrCorrupt, Msg: fmt.Sprintf("journal %s is incomplete: its import was interrupted. Delete its keys, %s*, and import again", j.name, strings.TrimSuffix(j.keys.meta, "meta"))}
+		return 0, journal.Errorf(journal.ErrCorrupt, "journal %s is incomplete: its import was interrupted. Delete its keys, %s*, and import again", j.name, strings.TrimSuffix(j.keys.meta, "meta"))
 	}
 	t := &term{token: reply[1], holder: reply[1] + ":" + j.serverID, url: url, lost: make(chan struct{}), expires: sentAt.Add(j.opts.Lease)}
 	t.leaseValue = j.serverID + " " + t.token + " " + url
 	if _, err := fmt.Sscan(reply[2], &t.tail.seq); err != nil {
-		return 0, j.corrupt(fmt.Sprintf("its last record is %q, which is not a number", reply[2]))
+		return 0, j.corrupt("its last record is %q, which is not a number", reply[2])
 	}
 	t.tail.chain = chainHash(reply[3])
 	return 0, j.beginTerm(ctx, t)
@@ -163,7 +162,7 @@ func (j *Journal) beginTerm(ctx context.Context, t *term) error {
 	j.term = t
 	missing, known := j.cache.after(t.tail)
 	j.mu.Unlock()
-	go j.renewLoop(t)        //nolint:gosec // a term outlasts the call that began it
+	go j.renewLoop(t)        //nolint:gosec // A term outlives the context of Lead.
 	err := j.loadWatermark() // Other servers that share the file may have advanced it.
 	for n := 0; known && n < len(missing) && err == nil; n += pageRecords {
 		var records [][]byte
@@ -223,7 +222,7 @@ func (j *Journal) checkWatermark(ctx context.Context, tail position) error {
 				return err
 			}
 			if len(page) == 0 {
-				return j.corrupt(fmt.Sprintf("record %d is missing", watermark.seq))
+				return j.corrupt("record %d is missing", watermark.seq)
 			}
 			storedHash = page[0].chain
 		}
@@ -235,15 +234,13 @@ func (j *Journal) checkWatermark(ctx context.Context, tail position) error {
 	if tail.seq >= watermark.seq {
 		detail = fmt.Sprintf("its record %d differs", watermark.seq)
 	}
-	return &journal.Error{Code: journal.ErrBehind, Msg: fmt.Sprintf("journal %s has lost what was acknowledged: this server knows of record %d, and %s. Continuing would lose tasks or run "+
+	return journal.Errorf(journal.ErrBehind, "journal %s has lost what was acknowledged: this server knows of record %d, and %s. Continuing would lose tasks or run "+
 		"some twice, so this server does not become leader. Restore newer Redis data, or import the newest export; to continue "+
-		"with the remaining data, remove %s on every server (docs/operations.md says what is lost then)", j.name, watermark.seq, detail, cmp.Or(j.opts.Seen, "the cached state, by a restart,"))}
+		"with the remaining data, remove %s on every server (docs/operations.md says what is lost then)", j.name, watermark.seq, detail, cmp.Or(j.opts.Seen, "the cached state, by a restart,"))
 }
 
 // renewLoop renews the lease until the term ends.
 func (j *Journal) renewLoop(t *term) {
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
 	defer j.endTerm(t)
 	interval := j.opts.Lease / 3
 	retryDelay := j.opts.Lease / 20
@@ -260,7 +257,7 @@ func (j *Journal) renewLoop(t *term) {
 			j.opts.Log.Warn("the leader lease expired: this server is no longer the leader", "err", t.lastError())
 			return
 		}
-		callCtx, stop := context.WithTimeout(ctx, min(left, interval))
+		callCtx, stop := context.WithTimeout(context.Background(), min(left, interval))
 		reply, err := j.renew(callCtx, t)
 		stop()
 		switch {
@@ -321,9 +318,9 @@ func (j *Journal) Adopt(ctx context.Context) (previous string, err error) {
 	case err != nil:
 		return "", j.translate("move", err)
 	case reply[0] == "held":
-		return "", &journal.Error{Code: journal.ErrLocked, Msg: fmt.Sprintf("there is a leader (%s): stop all servers of the old site first", reply[1])}
+		return "", journal.Errorf(journal.ErrLocked, "there is a leader (%s): stop all servers of the old site first", reply[1])
 	case reply[0] == "version" && reply[1] == "none":
-		return "", &journal.Error{Code: journal.ErrFailed, Msg: fmt.Sprintf("journal %s is empty: any server may become leader", j.name)}
+		return "", journal.Errorf(journal.ErrFailed, "journal %s is empty: any server may become leader", j.name)
 	case reply[0] == "version":
 		return "", j.versionError(reply[1])
 	}

@@ -3,7 +3,6 @@ package redis
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"hash/crc32"
 	"slices"
@@ -45,9 +44,9 @@ func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error 
 	case err != nil:
 		return err
 	case reply[0] == "sequence":
-		return &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("a snapshot at record %d does not fit journal %s with records %s to %s", seq, j.name, reply[1], reply[2])}
+		return journal.Errorf(journal.ErrSequence, "a snapshot at record %d does not fit journal %s with records %s to %s", seq, j.name, reply[1], reply[2])
 	case reply[0] != "ok":
-		return &journal.Error{Code: journal.ErrFailed, Msg: fmt.Sprintf("the snapshot at record %d was rejected by journal %s (%s): the older one is still there", seq, j.name, strings.Join(reply, " "))}
+		return journal.Errorf(journal.ErrFailed, "the snapshot at record %d was rejected by journal %s (%s): the older one is still there", seq, j.name, strings.Join(reply, " "))
 	}
 	return nil
 }
@@ -95,7 +94,7 @@ func (j *Journal) Restore(ctx context.Context, seq uint64, state []byte) error {
 	pos := position{seq, chainHash("").next(state)}
 	reply, err := j.evalWithRetry(ctx, t, j.eval, restoreScript, []string{j.keys.meta, key}, t.holder, formatSeq(seq), chunks, checksum(state), string(pos.chain))
 	if err == nil && reply[0] == "sequence" {
-		err = &journal.Error{Code: journal.ErrSequence, Msg: fmt.Sprintf("an import needs an empty journal, but %s has records up to %s", j.name, reply[1])}
+		err = journal.Errorf(journal.ErrSequence, "an import needs an empty journal, but %s has records up to %s", j.name, reply[1])
 	}
 	if err != nil {
 		return err
@@ -110,7 +109,11 @@ func (j *Journal) SetImportComplete(ctx context.Context, complete bool) error {
 	if err != nil {
 		return err
 	}
-	_, err = j.evalWithRetry(ctx, t, j.eval, markImportScript, []string{j.keys.meta}, t.holder, map[bool]string{false: "half"}[complete])
+	mark := "half"
+	if complete {
+		mark = ""
+	}
+	_, err = j.evalWithRetry(ctx, t, j.eval, markImportScript, []string{j.keys.meta}, t.holder, mark)
 	return err
 }
 
@@ -149,7 +152,7 @@ func (j *Journal) readMetadata(ctx context.Context) (m metadata, err error) {
 	}{{"last", &m.last}, {"snap", &m.snap}, {"acked", &m.acked}} {
 		if s := h[x.name]; s != "" {
 			if *x.into, err = strconv.ParseUint(s, 10, 64); err != nil {
-				return m, j.corrupt(fmt.Sprintf("its %s is %q, which is not a number", x.name, s))
+				return m, j.corrupt("its %s is %q, which is not a number", x.name, s)
 			}
 		}
 	}
@@ -162,7 +165,7 @@ func (j *Journal) readMetadata(ctx context.Context) (m metadata, err error) {
 }
 
 func (j *Journal) versionError(version string) error {
-	return &journal.Error{Code: journal.ErrVersion, Msg: fmt.Sprintf("journal %s has format %s and this gpupool reads %s: start the version that wrote it, or a newer one", j.name, version, formatVersion)}
+	return journal.Errorf(journal.ErrVersion, "journal %s has format %s and this gpupool reads %s: start the version that wrote it, or a newer one", j.name, version, formatVersion)
 }
 
 // Load implements journal.Journal.
@@ -175,9 +178,9 @@ func (j *Journal) Load(ctx context.Context, snapshot, record func(uint64, []byte
 		return j.translate("read", err)
 	}
 	err = j.load(ctx, m, snapshot, record)
-	if e, ours := errors.AsType[*journal.Error](err); ours && e.Code == journal.ErrCorrupt {
+	if journal.CodeOf(err) == journal.ErrCorrupt {
 		if current, metaErr := j.readMetadata(ctx); metaErr == nil && current.snapKey != m.snapKey {
-			return &journal.Error{Code: journal.ErrFailed, Err: err, Msg: fmt.Sprintf("journal %s was compacted while it was read: try again", j.name)}
+			return journal.Wrapf(err, journal.ErrFailed, "journal %s was compacted while it was read: try again", j.name)
 		}
 	}
 	return err
@@ -201,17 +204,17 @@ func (j *Journal) load(ctx context.Context, m metadata, snapshot, record func(ui
 			return j.translate("read", err)
 		}
 		if len(page) == 0 {
-			return j.corrupt(fmt.Sprintf("it ends at record %d, and %d was written", pos.seq, m.last))
+			return j.corrupt("it ends at record %d, and %d was written", pos.seq, m.last)
 		}
 		for _, e := range page {
 			if e.seq > m.last {
 				return nil // The record was appended after Load began.
 			}
 			if e.seq != pos.seq+1 {
-				return j.corrupt(fmt.Sprintf("record %d is missing", pos.seq+1))
+				return j.corrupt("record %d is missing", pos.seq+1)
 			}
 			if e.chain != pos.chain.next(e.data) {
-				return j.corrupt(fmt.Sprintf("record %d does not match the hash chain", e.seq))
+				return j.corrupt("record %d does not match the hash chain", e.seq)
 			}
 			if err := record(e.seq, e.data); err != nil {
 				return err
@@ -221,7 +224,7 @@ func (j *Journal) load(ctx context.Context, m metadata, snapshot, record func(ui
 		}
 	}
 	if pos.chain != m.chain {
-		return j.corrupt(fmt.Sprintf("its last record, %d, does not match its metadata", pos.seq))
+		return j.corrupt("its last record, %d, does not match its metadata", pos.seq)
 	}
 	return nil
 }
@@ -248,7 +251,7 @@ func (j *Journal) readSnapshot(ctx context.Context, m metadata) ([]byte, error) 
 		}
 	}
 	if checksum(state) != m.snapSum {
-		return nil, j.corrupt(fmt.Sprintf("the snapshot at record %d does not match its checksum", m.snap))
+		return nil, j.corrupt("the snapshot at record %d does not match its checksum", m.snap)
 	}
 	return state, nil
 }
@@ -282,7 +285,7 @@ func (j *Journal) parseEntries(msgs []redis.XMessage) ([]entry, error) {
 		data, hasData := m.Values["d"].(string)
 		c, hasChain := m.Values["c"].(string)
 		if !ok || err != nil || !hasData || !hasChain {
-			return nil, j.corrupt(fmt.Sprintf("entry %s of its stream is not a record", m.ID))
+			return nil, j.corrupt("entry %s of its stream is not a record", m.ID)
 		}
 		out = append(out, entry{position{seq, chainHash(c)}, []byte(data)})
 	}

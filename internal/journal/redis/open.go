@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/hex"
-	"fmt"
 	"log/slog"
 	"strings"
 	"sync"
@@ -122,8 +121,8 @@ func (j *Journal) checkFsyncSupport(ctx context.Context) error {
 		err = node.WaitAOF(ctx, 0, 0, time.Millisecond).Err()
 	}
 	if err != nil && !isTransient(err) {
-		return &journal.Error{Code: journal.ErrFailed, Err: err, Msg: fmt.Sprintf("journal %s does not support journal.fsync (%s): "+
-			"it needs Redis 7.2 or Valkey with appendonly yes. Or leave it out, and set appendfsync always in Redis", j.name, err)}
+		return journal.Wrapf(err, journal.ErrFailed, "journal %s does not support journal.fsync (%s): "+
+			"it needs Redis 7.2 or Valkey with appendonly yes. Or leave it out, and set appendfsync always in Redis", j.name, err)
 	}
 	return nil
 }

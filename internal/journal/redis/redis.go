@@ -65,7 +65,7 @@ func (j *Journal) checkOpen(ctx context.Context) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.closed {
-		return &journal.Error{Code: journal.ErrClosed, Msg: fmt.Sprintf("journal %s was closed: open it again", j.name)}
+		return journal.Errorf(journal.ErrClosed, "journal %s was closed: open it again", j.name)
 	}
 	return ctx.Err()
 }
@@ -114,8 +114,8 @@ func (j *Journal) appendRecords(ctx context.Context, t *term, records [][]byte) 
 	args[4] = string(c)
 	reply, err := j.evalWithRetry(ctx, t, j.evalDurably, appendScript, []string{j.keys.meta, j.keys.facts}, args...)
 	if err == nil && reply[0] == "sequence" {
-		err = &journal.Error{Code: journal.ErrBehind, Msg: fmt.Sprintf("journal %s ends at record %s, and this server, the leader, has written up to %d: the store was restored to older data. "+
-			"Nothing more is written in this term", j.name, reply[1], t.tail.seq)}
+		err = journal.Errorf(journal.ErrBehind, "journal %s ends at record %s, and this server, the leader, has written up to %d: the store was restored to older data. "+
+			"Nothing more is written in this term", j.name, reply[1], t.tail.seq)
 	}
 	if err != nil {
 		j.endTerm(t) // The outcome is unknown until the next leader loads the log.
@@ -207,8 +207,8 @@ func (j *Journal) evalWithRetry(ctx context.Context, t *term, eval evaluator, s 
 	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
 		left := t.remaining()
 		if waited := time.Since(began); waited > writeTimeoutLeases*j.opts.Lease {
-			return nil, &journal.Error{Code: journal.ErrFailed, Err: &transientError{t.lastError()}, Msg: fmt.Sprintf("journal %s did not confirm a write within %s: %v. The write may or may not have been stored",
-				j.name, waited.Round(time.Second), t.lastError())}
+			return nil, journal.Wrapf(&transientError{t.lastError()}, journal.ErrFailed, "journal %s did not confirm a write within %s: %v. The write may or may not have been stored",
+				j.name, waited.Round(time.Second), t.lastError())
 		}
 		if left <= 0 {
 			return nil, j.deposed("its lease expired while Redis was unreachable", t.lastError())

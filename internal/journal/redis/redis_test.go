@@ -2,7 +2,6 @@ package redis_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -19,13 +18,6 @@ var ctx = context.Background()
 
 // names gives each journal on a server a unique name.
 var names atomic.Int64
-
-func code(err error) journal.Code {
-	if e, ok := errors.AsType[*journal.Error](err); ok {
-		return e.Code
-	}
-	return ""
-}
 
 func open(t testing.TB, o redis.Options) *redis.Journal {
 	t.Helper()
@@ -92,7 +84,7 @@ func TestCompactionDuringLoad(t *testing.T) {
 		}
 		return nil
 	})
-	if code(err) != journal.ErrFailed {
+	if journal.CodeOf(err) != journal.ErrFailed {
 		t.Errorf("got %v, want to be told to try again", err)
 	}
 	if err := reader.Load(ctx, nothing, nothing); err != nil {

@@ -166,7 +166,7 @@ func TestSentinelFailover(t *testing.T) {
 				}
 				return
 			}
-			if c := code(err); c != journal.ErrDeposed && c != journal.ErrFailed {
+			if c := journal.CodeOf(err); c != journal.ErrDeposed && c != journal.ErrFailed {
 				t.Fatal(err)
 			}
 			becomeLeader(t, j)

@@ -64,10 +64,10 @@ func becomeLeaderAt(t *testing.T, j *redis.Journal, url string) <-chan struct{} 
 
 func expectDeposed(t *testing.T, j *redis.Journal) {
 	t.Helper()
-	if _, err := j.Append(ctx, [][]byte{[]byte("late")}); code(err) != journal.ErrDeposed {
+	if _, err := j.Append(ctx, [][]byte{[]byte("late")}); journal.CodeOf(err) != journal.ErrDeposed {
 		t.Fatalf("an append got %v, want %s", err, journal.ErrDeposed)
 	}
-	if err := j.Snapshot(ctx, 1, []byte("late")); code(err) != journal.ErrDeposed {
+	if err := j.Snapshot(ctx, 1, []byte("late")); journal.CodeOf(err) != journal.ErrDeposed {
 		t.Fatalf("a snapshot got %v, want %s", err, journal.ErrDeposed)
 	}
 }
@@ -279,7 +279,7 @@ func testCloseResigns(t *testing.T, p store) {
 	must(t, a.Close())
 	expectClosed(t, lost)
 	becomeLeaderAt(t, b, "http://b")
-	if _, err := a.Lead(ctx, "http://a"); code(err) != journal.ErrClosed {
+	if _, err := a.Lead(ctx, "http://a"); journal.CodeOf(err) != journal.ErrClosed {
 		t.Fatalf("got %v, want %s", err, journal.ErrClosed)
 	}
 	must(t, b.Close())

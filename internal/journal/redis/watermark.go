@@ -4,7 +4,6 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 
@@ -34,8 +33,8 @@ func (j *Journal) loadWatermark() error {
 	}
 	c, hexErr := hex.DecodeString(f.Chain)
 	if err = errors.Join(err, hexErr); err != nil {
-		return &journal.Error{Code: journal.ErrFailed, Err: err, Msg: fmt.Sprintf("cannot read the journal's last acknowledged position from %s (%s): "+
-			"remove the file if you are sure that Redis was not restored to older data", j.opts.Seen, err)}
+		return journal.Wrapf(err, journal.ErrFailed, "cannot read the journal's last acknowledged position from %s (%s): "+
+			"remove the file if you are sure that Redis was not restored to older data", j.opts.Seen, err)
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
