@@ -1,7 +1,6 @@
 package config
 
 import (
-	"errors"
 	"fmt"
 	"net/netip"
 	"net/url"
@@ -92,7 +91,7 @@ type Webhooks struct {
 func (w Webhooks) check() error {
 	for _, entry := range w.Allow {
 		if _, err := netip.ParsePrefix(entry); err != nil && (entry == "" || strings.ContainsAny(entry, "/* ")) {
-			return fmt.Errorf("tasks.webhooks.allow: expected a host name, HOST:PORT, an address or a CIDR range such as 10.1.0.0/16, got %q", entry)
+			return keyErrorf("tasks.webhooks.allow", "expected a host name, HOST:PORT, an address or a CIDR range such as 10.1.0.0/16, got %q", entry)
 		}
 	}
 	return nil
@@ -101,9 +100,9 @@ func (w Webhooks) check() error {
 func (t TLS) check() error {
 	switch {
 	case (t.Cert == "") != (t.Key == ""):
-		return errors.New("server.tls: expected cert and key, or neither")
+		return keyErrorf("server.tls", "expected cert and key, or neither")
 	case t.ClientCA != "" && !t.On():
-		return errors.New("server.tls.client_ca: client certificates need TLS: give cert and key too")
+		return keyErrorf("server.tls.client_ca", "client certificates need TLS: give cert and key too")
 	}
 	return nil
 }
@@ -114,17 +113,17 @@ func (a Auth) check() error {
 		u, err := url.Parse(o.Issuer)
 		switch {
 		case err != nil || u.Host == "" || u.Scheme != "https" && !(u.Scheme == "http" && (u.Hostname() == "127.0.0.1" || u.Hostname() == "localhost" || u.Hostname() == "::1")):
-			return fmt.Errorf("auth.oidc.issuer: expected an address such as https://login.example.org (http on this machine only), got %q", o.Issuer)
+			return keyErrorf("auth.oidc.issuer", "expected an address such as https://login.example.org (http on this machine only), got %q", o.Issuer)
 		case o.Audience == "":
-			return errors.New("auth.oidc.audience: expected a name: without one, tokens issued for other services would be accepted")
+			return keyErrorf("auth.oidc.audience", "expected a name: without one, tokens issued for other services would be accepted")
 		case len(o.Admins)+len(o.Operators)+len(o.Viewers) == 0 && o.Tenant == "":
-			return errors.New("auth.oidc: set a tenant claim or a group with a role: otherwise no token grants any permission")
+			return keyErrorf("auth.oidc", "set a tenant claim or a group with a role: otherwise no token grants any permission")
 		}
 	}
 	c := a.Certificates
 	for _, x := range slices.Concat(c.Admins, c.Operators, c.Viewers) {
 		if field, value, ok := strings.Cut(x, "="); !ok || value == "" || !slices.Contains([]string{"cn", "ou", "san"}, field) {
-			return fmt.Errorf("auth.certificates: expected matchers such as cn=NAME, ou=UNIT or san=NAME, got %q", x)
+			return keyErrorf("auth.certificates", "expected matchers such as cn=NAME, ou=UNIT or san=NAME, got %q", x)
 		}
 	}
 	return nil
@@ -133,7 +132,7 @@ func (a Auth) check() error {
 func (t Tasks) check() error {
 	for i, d := range t.Dirs {
 		if !filepath.IsAbs(d) || filepath.Clean(d) != d {
-			return fmt.Errorf("tasks.dirs[%d]: expected an absolute directory path without ., .. or a trailing slash, got %q", i, d)
+			return keyErrorf(fmt.Sprintf("tasks.dirs[%d]", i), "expected an absolute directory path without ., .. or a trailing slash, got %q", d)
 		}
 	}
 	return nil

@@ -2,7 +2,6 @@ package config
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"net"
 	"net/url"
@@ -15,12 +14,31 @@ import (
 	"github.com/gpupool/gpupool/internal/input"
 )
 
-// check validates each key against its tags, and then applies the rules that tags cannot express.
-func (c Config) check() error {
+// Check validates each key against its tags, and then applies the rules that tags cannot express.
+// Parse calls it; call it again after overriding values with flags.
+func (c Config) Check() error {
 	if err := walk(reflect.ValueOf(&c).Elem(), "", checkTags); err != nil {
 		return err
 	}
-	return cmp.Or(c.Server.checkListen(), c.Server.checkCORS(), c.checkPools(), c.Kubernetes.check(), c.Queue.ScaleOut.check(), c.Journal.check(), c.checkContainers(), c.Tracing.check(), c.Server.TLS.check(), c.Auth.check(), c.Tasks.check(), c.Tasks.Webhooks.check(), c.Elastic.check(), c.Allocation.check(), c.checkModels(), c.checkTenants(), c.Slurm.Check(c.WorkPools()))
+	return cmp.Or(
+		c.Server.checkListen(),
+		c.Server.checkCORS(),
+		c.checkPools(),
+		c.Kubernetes.check(),
+		c.Queue.ScaleOut.check(),
+		c.Journal.check(),
+		c.checkContainers(),
+		c.Tracing.check(),
+		c.Server.TLS.check(),
+		c.Auth.check(),
+		c.Tasks.check(),
+		c.Tasks.Webhooks.check(),
+		c.Elastic.check(),
+		c.Allocation.check(),
+		c.checkModels(),
+		c.checkTenants(),
+		c.Slurm.Check(c.WorkPools()),
+	)
 }
 
 // checkTags validates a value against its enum and range tags.
@@ -34,7 +52,7 @@ func checkTags(path string, f reflect.StructField, v reflect.Value) error {
 	if enum := f.Tag.Get("enum"); enum != "" && !slices.Contains(strings.Split(enum, ","), v.String()) {
 		choices := strings.Split(strings.TrimPrefix(enum, ","), ",") // A leading comma allows the empty value.
 		last := len(choices) - 1
-		return fmt.Errorf("%s: expected %s or %s, got %q", path, strings.Join(choices[:last], ", "), choices[last], v)
+		return keyErrorf(path, "expected %s or %s, got %q", strings.Join(choices[:last], ", "), choices[last], v)
 	}
 	from, to, ok := strings.Cut(f.Tag.Get("range"), "..")
 	if !ok {
@@ -47,7 +65,7 @@ func checkTags(path string, f reflect.StructField, v reflect.Value) error {
 	}
 	number := func(x reflect.Value) float64 { return x.Convert(reflect.TypeFor[float64]()).Float() }
 	if !(number(v) >= number(low) && number(v) <= number(high)) { // This form also rejects NaN.
-		return fmt.Errorf("%s: expected %s to %s, got %v", path, from, to, v)
+		return keyErrorf(path, "expected %s to %s, got %v", from, to, v)
 	}
 	return nil
 }
@@ -57,7 +75,7 @@ func (s Server) checkListen() error {
 	_, port, err := net.SplitHostPort(s.Listen)
 	number, notNumber := strconv.Atoi(port)
 	if s.Listen != "" && (err != nil || strings.Contains(s.Listen, "/") || notNumber == nil && (number < 0 || number > 65535)) {
-		return fmt.Errorf("server.listen: expected HOST:PORT, such as 127.0.0.1:8470 for this machine or :8470 for all, got %q", s.Listen)
+		return keyErrorf("server.listen", "expected HOST:PORT, such as 127.0.0.1:8470 for this machine or :8470 for all, got %q", s.Listen)
 	}
 	return nil
 }
@@ -67,7 +85,7 @@ func (s Server) checkCORS() error {
 	for _, origin := range s.CORSOrigins {
 		u, err := url.Parse(origin)
 		if origin != "*" && (err != nil || u.Host == "" || origin != u.Scheme+"://"+u.Host) {
-			return fmt.Errorf("server.cors_origins: expected an origin such as https://chat.example.org (no path), or *, got %q", origin)
+			return keyErrorf("server.cors_origins", "expected an origin such as https://chat.example.org (no path), or *, got %q", origin)
 		}
 	}
 	return nil
@@ -77,11 +95,12 @@ func (s Server) checkCORS() error {
 func (c Config) checkPools() error {
 	seen := map[string]bool{}
 	for i, p := range c.Pools {
+		key := fmt.Sprintf("pools[%d].name", i)
 		switch {
 		case p.Name == "" || strings.ContainsAny(p.Name, " \t\n/"):
-			return fmt.Errorf("pools[%d].name: expected one word without spaces or slashes, got %q", i, p.Name)
+			return keyErrorf(key, "expected one word without spaces or slashes, got %q", p.Name)
 		case seen[p.Name]:
-			return fmt.Errorf("pools[%d].name: pool %s is named twice", i, p.Name)
+			return keyErrorf(key, "pool %s is named twice", p.Name)
 		}
 		seen[p.Name] = true
 	}
@@ -95,14 +114,15 @@ func (c Config) checkPools() error {
 
 // checkLending validates borrow_from of pool i against the known pool names.
 func (p Pool) checkLending(i int, known map[string]bool) error {
+	key := fmt.Sprintf("pools[%d].borrow_from", i)
 	for k, from := range p.BorrowFrom {
 		switch {
 		case from == p.Name:
-			return fmt.Errorf("pools[%d].borrow_from: pool %s cannot borrow from itself", i, from)
+			return keyErrorf(key, "pool %s cannot borrow from itself", from)
 		case !known[from]:
-			return fmt.Errorf("pools[%d].borrow_from: pool %q is not among the pools of this file", i, from)
+			return keyErrorf(key, "pool %q is not among the pools of this file", from)
 		case slices.Contains(p.BorrowFrom[:k], from):
-			return fmt.Errorf("pools[%d].borrow_from: pool %s is named twice", i, from)
+			return keyErrorf(key, "pool %s is named twice", from)
 		}
 	}
 	return nil
@@ -111,18 +131,18 @@ func (p Pool) checkLending(i int, known map[string]bool) error {
 func (k Kubernetes) check() error {
 	host, _, err := net.SplitHostPort(k.Webhook)
 	if k.Webhook != "" && (err != nil || host == "" || net.ParseIP(host).IsUnspecified()) {
-		return fmt.Errorf("kubernetes.webhook: expected an address that the API server can reach, such as 10.0.0.5:8471, got %q", k.Webhook)
+		return keyErrorf("kubernetes.webhook", "expected an address that the API server can reach, such as 10.0.0.5:8471, got %q", k.Webhook)
 	}
 	seen := map[string]bool{}
 	for i, n := range k.Neighbours {
 		at := fmt.Sprintf("kubernetes.neighbours[%d].", i)
 		switch {
 		case n.Name == "" || strings.Trim(n.Name, "abcdefghijklmnopqrstuvwxyz0123456789") != "" || len(n.Name) > 63 || seen[n.Name]:
-			return fmt.Errorf("%sname: expected a unique name of lower-case letters and digits, got %q", at, n.Name)
+			return keyErrorf(at+"name", "expected a unique name of lower-case letters and digits, got %q", n.Name)
 		case n.Kubeconfig == "":
-			return fmt.Errorf("%skubeconfig: expected the kubeconfig file of cluster %s", at, n.Name)
+			return keyErrorf(at+"kubeconfig", "expected the kubeconfig file of cluster %s", n.Name)
 		case len(n.Namespaces) == 0:
-			return fmt.Errorf("%snamespaces: expected the namespaces whose jobs may run in %s", at, n.Name)
+			return keyErrorf(at+"namespaces", "expected the namespaces whose jobs may run in %s", n.Name)
 		}
 		seen[n.Name] = true
 		if err := walk(reflect.ValueOf(&n).Elem(), at, checkTags); err != nil {
@@ -134,10 +154,10 @@ func (k Kubernetes) check() error {
 
 func (s ScaleOut) check() error {
 	if len(s.Command) > 0 && s.Command[0] == "" {
-		return errors.New("queue.scale_out.command: its first word is empty: give the program to run")
+		return keyErrorf("queue.scale_out.command", "its first word is empty: give the program to run")
 	}
 	if u, err := url.Parse(s.Webhook); s.Webhook != "" && (err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "") {
-		return errors.New("queue.scale_out.webhook: expected an address such as https://example.org/scale-out") // The URL is omitted because it may contain a secret.
+		return keyErrorf("queue.scale_out.webhook", "expected an address such as https://example.org/scale-out") // The URL is omitted because it may contain a secret.
 	}
 	return nil
 }
@@ -145,7 +165,7 @@ func (s ScaleOut) check() error {
 func (a Allocation) check() error {
 	for _, x := range []struct{ name, got string }{{"smallest_slice", a.Smallest}, {"largest_slice", a.Largest}} {
 		if r, err := work.ParseGPUs(x.got); err != nil || r.Milli == 0 && r.GPUs != 1 {
-			return fmt.Errorf("allocation.%s: expected a fraction such as 1/7 or 0.5, got %q", x.name, x.got)
+			return keyErrorf("allocation."+x.name, "expected a fraction such as 1/7 or 0.5, got %q", x.got)
 		}
 	}
 	return nil

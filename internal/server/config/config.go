@@ -6,6 +6,8 @@
 package config
 
 import (
+	"fmt"
+
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
@@ -170,15 +172,15 @@ func Default() Config {
 	return c
 }
 
-// Check validates a configuration that was changed after loading, such as by flags.
-func (c Config) Check() error {
-	if err := c.check(); err != nil {
-		return &Error{err.Error()}
-	}
-	return nil
+// Error reports an invalid or unreadable configuration.
+type Error struct {
+	Msg string
+	key string // path of the invalid key, such as pools[0].name; set by Check
 }
 
-// Error reports an invalid or unreadable configuration.
-type Error struct{ Msg string }
-
 func (e *Error) Error() string { return e.Msg }
+
+// keyErrorf reports an invalid value of key.
+func keyErrorf(key, format string, args ...any) error {
+	return &Error{Msg: key + ": " + fmt.Sprintf(format, args...), key: key}
+}

@@ -34,23 +34,23 @@ type Podman struct {
 func (c Config) checkContainers() error {
 	for i, n := range c.Podman.Networks {
 		if !slices.Contains(work.Networks(), n) {
-			return fmt.Errorf("podman.networks[%d]: expected one of %v, got %q", i, work.Networks(), n)
+			return keyErrorf(fmt.Sprintf("podman.networks[%d]", i), "expected one of %v, got %q", work.Networks(), n)
 		}
 	}
 	for i, dir := range c.Podman.Volumes {
 		if !path.IsAbs(dir) {
-			return fmt.Errorf("podman.volumes[%d]: expected an absolute path, got %q", i, dir)
+			return keyErrorf(fmt.Sprintf("podman.volumes[%d]", i), "expected an absolute path, got %q", dir)
 		}
 	}
 	if len(c.Process.Users) > 0 && c.Process.DefaultUser == "" {
-		return fmt.Errorf("process.default_user: expected a user for tenants that are not in process.users, such as nobody; without one, their images could choose another tenant's UID")
+		return keyErrorf("process.default_user", "expected a user for tenants that are not in process.users, such as nobody; without one, their images could choose another tenant's UID")
 	}
 	if !path.IsAbs(c.Process.Work) {
-		return fmt.Errorf("process.work_dir: expected an absolute path, got %q", c.Process.Work)
+		return keyErrorf("process.work_dir", "expected an absolute path, got %q", c.Process.Work)
 	}
 	for i, p := range c.Podman.Images {
 		if _, err := path.Match(p, ""); err != nil {
-			return fmt.Errorf("podman.images[%d]: %q is not a pattern: expected one such as nvcr.io/nvidia/*", i, p)
+			return keyErrorf(fmt.Sprintf("podman.images[%d]", i), "%q is not a pattern: expected one such as nvcr.io/nvidia/*", p)
 		}
 	}
 	return nil

@@ -73,11 +73,11 @@ func (a *After) SetShorthand(text string) error {
 
 func (x Elastic) check() error {
 	if x.Low > x.High {
-		return fmt.Errorf("elastic.low_mark: expected at most high_mark (%s), got %s", x.High, x.Low)
+		return keyErrorf("elastic.low_mark", "expected at most high_mark (%s), got %s", x.High, x.Low)
 	}
 	for i, e := range x.Exempt {
 		if k, _, label := strings.Cut(e, "="); e == "" || label && k == "" || strings.ContainsAny(k, " \t\n") {
-			return fmt.Errorf("elastic.exempt[%d]: expected a tenant, or a label as key=value, got %q", i, e)
+			return keyErrorf(fmt.Sprintf("elastic.exempt[%d]", i), "expected a tenant, or a label as key=value, got %q", e)
 		}
 	}
 	return nil

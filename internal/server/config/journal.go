@@ -1,8 +1,6 @@
 package config
 
 import (
-	"errors"
-	"fmt"
 	"slices"
 	"strings"
 )
@@ -25,10 +23,10 @@ func (j Journal) Shared() bool { return j.URL != "" }
 func (j Journal) check() error {
 	known := []string{"redis://", "rediss://", "redis+sentinel://", "rediss+sentinel://", "redis+cluster://", "rediss+cluster://", "unix://"}
 	if j.URL != "" && !slices.ContainsFunc(known, func(p string) bool { return strings.HasPrefix(j.URL, p) }) {
-		return errors.New("journal.url: expected an address such as redis://127.0.0.1:6379, or nothing for the file in the data directory") // The URL is omitted because it may contain a secret.
+		return keyErrorf("journal.url", "expected an address such as redis://127.0.0.1:6379, or nothing for the file in the data directory") // The URL is omitted because it may contain a secret.
 	}
 	if j.Advertise != "" && !strings.HasPrefix(j.Advertise, "http://") && !strings.HasPrefix(j.Advertise, "https://") {
-		return fmt.Errorf("journal.advertise: expected an address such as http://10.0.0.5:8470, got %q", j.Advertise)
+		return keyErrorf("journal.advertise", "expected an address such as http://10.0.0.5:8470, got %q", j.Advertise)
 	}
 	return nil
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"strings"
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -16,10 +15,10 @@ import (
 func Load(path string) (Config, error) {
 	b, err := input.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return Config{}, &Error{fmt.Sprintf("configuration file %s does not exist: correct the path, or omit --config to use the defaults", path)}
+		return Config{}, &Error{Msg: fmt.Sprintf("configuration file %s does not exist: correct the path, or omit --config to use the defaults", path)}
 	}
 	if err != nil {
-		return Config{}, &Error{fmt.Sprintf("cannot read the configuration file: %s", err)}
+		return Config{}, &Error{Msg: fmt.Sprintf("cannot read the configuration file: %s", err)}
 	}
 	return Parse(path, b)
 }
@@ -32,7 +31,7 @@ func Parse(name string, b []byte) (Config, error) {
 		err = root.Decode(&c)
 	}
 	if err != nil {
-		return Config{}, &Error{err.Error()}
+		return Config{}, &Error{Msg: err.Error()}
 	}
 	for i := range c.Pools {
 		c.Pools[i].Mode = cmp.Or(c.Pools[i].Mode, string(work.Dynamic))
@@ -40,9 +39,9 @@ func Parse(name string, b []byte) (Config, error) {
 	for i, n := range c.Kubernetes.Neighbours {
 		c.Kubernetes.Neighbours[i].Lease = cmp.Or(n.Lease, Duration(5*time.Minute))
 	}
-	if err := c.check(); err != nil {
-		path, _, _ := strings.Cut(err.Error(), ":") // the messages of check begin with their key
-		return Config{}, &Error{root.Find(path).Errorf("%s", err).Error()}
+	err = c.Check()
+	if invalid, ok := errors.AsType[*Error](err); ok {
+		return Config{}, &Error{Msg: root.Find(invalid.key).Errorf("%s", invalid).Error()}
 	}
-	return c, nil
+	return c, err
 }

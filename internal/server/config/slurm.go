@@ -18,26 +18,27 @@ type Slurm struct {
 
 // Check refuses aliases that could never apply.
 func (s Slurm) Check(pools []work.Pool) error {
+	keys := []string{"partitions", "gpu_types", "constraints"}
 	for i, aliases := range [][]apitype.SlurmAlias{s.Partitions, s.GPUTypes, s.Constraints} {
 		for k, alias := range aliases {
-			if err := checkSlurmAlias(alias, pools); err != nil {
-				return fmt.Errorf("slurm.%s[%d].%w", []string{"partitions", "gpu_types", "constraints"}[i], k, err)
+			if err := checkSlurmAlias(fmt.Sprintf("slurm.%s[%d].", keys[i], k), alias, pools); err != nil {
+				return err
 			}
 		}
 	}
 	return nil
 }
 
-func checkSlurmAlias(alias apitype.SlurmAlias, pools []work.Pool) error {
+func checkSlurmAlias(at string, alias apitype.SlurmAlias, pools []work.Pool) error {
 	malformed := func(pattern string) bool {
 		_, err := path.Match(pattern, "")
 		return err != nil || pattern == ""
 	}
 	if len(alias.Names) == 0 || slices.ContainsFunc(alias.Names, malformed) {
-		return fmt.Errorf("names: expected names or patterns such as [gpu, \"gpu-*\"], got %q", alias.Names)
+		return keyErrorf(at+"names", "expected names or patterns such as [gpu, \"gpu-*\"], got %q", alias.Names)
 	}
 	if alias.Pool != "" && !slices.ContainsFunc(pools, func(p work.Pool) bool { return p.Name == alias.Pool }) {
-		return fmt.Errorf("pool: pool %q is not among the pools of this file, such as %s", alias.Pool, pools[0].Name)
+		return keyErrorf(at+"pool", "pool %q is not among the pools of this file, such as %s", alias.Pool, pools[0].Name)
 	}
 	return nil
 }

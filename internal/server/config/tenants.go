@@ -63,23 +63,23 @@ func (c Config) checkTenants() error {
 		}
 		switch {
 		case !validName.MatchString(t.Name):
-			return fmt.Errorf(`%sname: expected letters, digits and . _ -, or "*" for the defaults, got %q`, at, t.Name)
+			return keyErrorf(at+"name", `expected letters, digits and . _ -, or "*" for the defaults, got %q`, t.Name)
 		case names[t.Name]:
-			return fmt.Errorf("%sname: tenant %s is named twice", at, t.Name)
+			return keyErrorf(at+"name", "tenant %s is named twice", t.Name)
 		case t.GPUs > 0 && t.Guarantee > t.GPUs:
-			return fmt.Errorf("%sguarantee_gpus: expected at most limit_gpus (%g), got %g", at, t.GPUs, t.Guarantee)
+			return keyErrorf(at+"guarantee_gpus", "expected at most limit_gpus (%g), got %g", t.GPUs, t.Guarantee)
 		case t.Name == work.AnyTenant && len(t.Namespaces) > 0:
-			return fmt.Errorf("%snamespaces: the defaults cannot have namespaces: give them to a named tenant", at)
+			return keyErrorf(at+"namespaces", "the defaults cannot have namespaces: give them to a named tenant")
 		}
 		names[t.Name] = true
 		for _, model := range slices.Sorted(maps.Keys(t.Models)) {
 			if limit := t.Models[model]; model == "" || !(limit >= 0 && limit <= 1e6) {
-				return fmt.Errorf("%slimit_models: expected GPU models with limits from 0 to 1000000, such as {H100: 2}, got %q: %g", at, model, limit)
+				return keyErrorf(at+"limit_models", "expected GPU models with limits from 0 to 1000000, such as {H100: 2}, got %q: %g", model, limit)
 			}
 		}
 		for _, namespace := range t.Namespaces {
 			if other := owners[namespace]; other != "" {
-				return fmt.Errorf("%snamespaces: namespace %s already belongs to tenant %s", at, namespace, other)
+				return keyErrorf(at+"namespaces", "namespace %s already belongs to tenant %s", namespace, other)
 			}
 			owners[namespace] = t.Name
 		}

@@ -1,9 +1,6 @@
 package config
 
-import (
-	"errors"
-	"net/url"
-)
+import "net/url"
 
 // Tracing configures the OpenTelemetry exporter.
 type Tracing struct {
@@ -14,7 +11,7 @@ type Tracing struct {
 
 func (t Tracing) check() error {
 	if u, err := url.Parse(t.Endpoint); t.Endpoint != "" && (err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "") {
-		return errors.New("tracing.endpoint: expected an address such as http://127.0.0.1:4318") // The URL is omitted because it may contain a secret.
+		return keyErrorf("tracing.endpoint", "expected an address such as http://127.0.0.1:4318") // The URL is omitted because it may contain a secret.
 	}
 	return nil
 }
