@@ -49,6 +49,9 @@ func TestRetriesAndDrafts(t *testing.T) {
 			const box = el("div"), draw = () => fill(box, el("details", null, el("summary", {"data-key": "x"})));
 			draw().firstChild.open = true;
 			return String(draw().firstChild.open) })`, "true"},
+		"a command that contains a time": {`import("/page/net.js").then(({call}) => call("/v1/tasks", {method: "POST",
+			body: {tenant: "llm", gpus: "1", hold: true, command: ["date", "-d", "2026-12-22 09:30Z"]}}))
+			.then((task) => task.command[2])`, "2026-12-22 09:30Z"},
 		"the axis of a chart by day": {`import("/page/chart.js").then(({chart}) => {
 			const c = chart("", []);
 			c.show([1, 3].map((day) => ({at: Date.UTC(2026, 11, day)})));

@@ -12,16 +12,6 @@ export class Refused extends Error {
   }
 }
 
-// here puts the times in the server's sentences, such as 2026-12-22 09:30Z, into the reader's zone.
-// Times of their own have a T, and stay as they are.
-const here = (json) => json.replace(/\b(\d{4}-\d\d-\d\d) (\d\d:\d\d(?::\d\d)?)Z/g, (all, day, time) => {
-  const t = new Date(`${day}T${time}Z`);
-  const clock = { hour: '2-digit', minute: '2-digit', second: time[5] && '2-digit', hour12: false };
-  return t.toDateString() === new Date().toDateString() ? t.toLocaleTimeString('en-GB', clock)
-    : t.toLocaleString('en-GB', { weekday: 'short', day: 'numeric', month: 'short', ...clock }).replace(',', '');
-});
-const parse = (json) => JSON.parse(here(json));
-
 export async function open(path, { method = 'GET', body, headers = {}, signal, token } = {}) {
   const all = { Authorization: 'Bearer ' + (token || current()), ...headers };
   if (body !== undefined) all['Content-Type'] = 'application/json';
@@ -34,14 +24,14 @@ export async function open(path, { method = 'GET', body, headers = {}, signal, t
   }
   if (r.ok) return r;
   let problem = {};
-  try { problem = parse(await r.text()); } catch { /* not in our shape: the status says it all */ }
+  try { problem = await r.json(); } catch { /* not in our shape: the status says it all */ }
   if (r.status === 401) dispatchEvent(new CustomEvent('gpupool:signedout', { detail: problem.detail }));
   throw new Refused(r.status, problem);
 }
 
 export async function call(path, options) {
   const r = await open(path, options);
-  return r.status === 204 ? null : parse(await r.text());
+  return r.status === 204 ? null : await r.json();
 }
 
 export async function text(path, options) { return (await open(path, options)).text(); }
@@ -122,7 +112,7 @@ async function read(response, onEvent, onId, abort) {
       if (line.startsWith('data: ')) data += line.slice(6);
       else if (line.startsWith('id: ')) id = line.slice(4);
       else if (line === '') {
-        if (data) onEvent(parse(data));
+        if (data) onEvent(JSON.parse(data));
         else onId(id);
         data = '';
       }
