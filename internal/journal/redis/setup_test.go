@@ -28,7 +28,7 @@ import (
 
 // Even a single-node Cluster rejects scripts whose keys are in different slots.
 func TestOnCluster(t *testing.T) {
-	s := redistest.Start(t, "cluster-enabled", "yes", "appendfsync", "everysec")
+	s := redistest.Start(t, "cluster-enabled", "yes", "cluster-port", fmt.Sprint(redistest.FreePort(t)), "appendfsync", "everysec")
 	s.Do("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
 	for !strings.Contains(s.Do("CLUSTER", "INFO"), "cluster_state:ok") {
 		time.Sleep(10 * time.Millisecond)
