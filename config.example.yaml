@@ -315,7 +315,7 @@ elastic:
   per_task: 2
   # Tenants, and labels as key=value, whose tasks are exempt from idle reclaim and resizing.
   # exempt: [team-a, keep=yes]
-  # Command that moves a process's GPU memory to host memory and back, with the arguments of NVIDIA's cuda-checkpoint. Default: gpupool calls the driver itself (570 or later); with an older driver, tasks are not parked.
+  # Command that moves a process's GPU memory to host memory and back, with the arguments of NVIDIA's cuda-checkpoint. Default: gpupool calls the driver itself (580 or later); with an older driver, tasks are not parked.
   # gpu_checkpoint: [cuda-checkpoint]
   # A dynamic pool that exceeds one of these limits falls back to static until its mode is set again (gpupool pools set POOL --mode). 0 disables a limit.
   guard:
