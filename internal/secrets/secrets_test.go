@@ -2,6 +2,7 @@ package secrets
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -13,34 +14,28 @@ import (
 
 func TestStore(t *testing.T) {
 	s := Store{Dir: filepath.Join(t.TempDir(), "secrets"), Credentials: t.TempDir()}
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	must(s.Set("alice", "KEY", "one"))
-	must(s.Set("alice", "KEY", "two"))
-	must(s.Set("alice", "a.b", "dotted"))
-	must(os.WriteFile(filepath.Join(s.Credentials, "DB@alice"), []byte("of systemd"), 0o400))
-	must(os.WriteFile(filepath.Join(s.Credentials, "KEY@alice"), []byte("shadowed"), 0o400))
-	must(os.WriteFile(filepath.Join(s.Credentials, "server-only"), []byte("not for tenants"), 0o400))
+	must(t, s.Set("alice", "KEY", "one"))
+	must(t, s.Set("alice", "KEY", "two"))
+	must(t, s.Set("alice", "a.b", "dotted"))
+	must(t, os.WriteFile(filepath.Join(s.Credentials, "DB@alice"), []byte("of systemd"), 0o400))
+	must(t, os.WriteFile(filepath.Join(s.Credentials, "KEY@alice"), []byte("shadowed"), 0o400))
+	must(t, os.WriteFile(filepath.Join(s.Credentials, "server-only"), []byte("not for tenants"), 0o400))
 	names, err := s.List("alice")
-	must(err)
+	must(t, err)
 	if want := []string{"DB", "KEY", "a.b"}; !slices.Equal(names, want) {
 		t.Errorf("alice has %v, want %v", names, want)
 	}
 	env, err := s.Env("alice", []string{"KEY", "OTHER=a.b", "DB"})
-	must(err)
+	must(t, err)
 	if want := []string{"KEY=two", "OTHER=dotted", "DB=of systemd"}; !slices.Equal(env, want) {
 		t.Errorf("got %v, want %v", env, want)
 	}
 	info, err := os.Stat(filepath.Join(s.Dir, "alice", "KEY"))
-	must(err)
+	must(t, err)
 	if info.Mode().Perm() != 0o600 {
 		t.Errorf("a value has mode %v", info.Mode())
 	}
-	must(s.Remove("alice", "KEY"))
+	must(t, s.Remove("alice", "KEY"))
 	if got, err := s.value("alice", "KEY"); err != nil || got != "shadowed" {
 		t.Errorf("got %q, %v", got, err)
 	}
@@ -57,7 +52,7 @@ func TestStore(t *testing.T) {
 			t.Errorf("%s: no error", what)
 		}
 	}
-	must(s.RemoveAll("alice"))
+	must(t, s.RemoveAll("alice"))
 	if s.Has("alice", "a.b") {
 		t.Error("a tenant that is gone has a secret")
 	}
@@ -180,4 +175,65 @@ func TestNestedSubmission(t *testing.T) {
 	if got := s.Env(); !slices.Equal(got, []string{"A=1"}) {
 		t.Errorf("got %q", got)
 	}
+}
+
+func errorOf[T any](_ T, err error) error { return err }
+
+func TestErrors(t *testing.T) {
+	s := newStore(t, map[string]string{"a/HUGE": strings.Repeat("x", MaxValue+1), "a/.shell-bad": "{", "file": "x"})
+	for _, c := range []struct {
+		err  error
+		want string
+	}{
+		{errorOf(s.Env("a", []string{"HUGE"})), "larger than the limit"},
+		{errorOf(s.List("file")), "cannot be listed"},
+		{s.Set("file", "KEY", "x"), "cannot be listed"},
+		{s.Remove("b", "../a/HUGE"), "has no secret"},
+		{errorOf(s.KeepShell("a b", "1", Shell{})), "cannot store an environment"},
+		{errorOf(s.KeepShell("a", "1", Shell{Environ: make([]byte, maxShellBytes)})), "no program can be given"},
+		{errorOf(s.Shell("a", ".shell-gone")), "not on this machine"},
+		{errorOf(s.Shell("a", ".shell-bad")), "cannot read"},
+		{s.KeepUpload("../x", 0, nil), "invalid upload ID"},
+		{s.KeepUpload("1.a", 5, nil), "this chunk begins at 5"},
+		{errorOf(s.Upload("../file")), "invalid upload ID"},
+		{errorOf(s.Upload("gone")), "no longer on this machine"},
+	} {
+		if !strings.Contains(fmt.Sprint(c.err), c.want) {
+			t.Errorf("got %v, want %q", c.err, c.want)
+		}
+	}
+}
+
+func TestInvalidNamesAreIgnored(t *testing.T) {
+	s := newStore(t, map[string]string{"a/KEY": "x", "a/.shell-1": `{"upload":"../a/KEY"}`})
+	must(t, errors.Join(s.RemoveAll(""), s.DropShell("a", "KEY"), s.DropShell("a", ".shell-1"), errorOf(s.Shell("a", ""))))
+	if !s.Has("a", "KEY") {
+		t.Error("the secret was deleted")
+	}
+	if got, _ := s.List("b/../a"); len(got) > 0 {
+		t.Errorf("an invalid tenant has the secrets %q", got)
+	}
+	t.Chdir(s.Dir)
+	if got, _ := (Store{}).List("a"); len(got) > 0 {
+		t.Errorf("the zero Store has the secrets %q", got)
+	}
+}
+
+func TestUnclaimedBytes(t *testing.T) {
+	s := newStore(t, map[string]string{".uploads/1.a": "x", ".uploads/2.a": "xx", ".uploads/3.b": "xxxx"})
+	must(t, errorOf(s.KeepShell("a", "1", Shell{Upload: "1.a"})))
+	if got := s.Waiting("a"); got != 2 {
+		t.Errorf("got %d bytes, want 2", got)
+	}
+}
+
+func TestPinnedShellIsKept(t *testing.T) {
+	s := newStore(t, map[string]string{"a/.shell-1": "{}"})
+	unpin, err := s.PinShells()
+	must(t, err)
+	if err := s.DropShell("a", ".shell-1"); !errors.Is(err, ErrPinned) {
+		t.Errorf("got %v, want ErrPinned", err)
+	}
+	unpin()
+	must(t, s.DropShell("a", ".shell-1"))
 }

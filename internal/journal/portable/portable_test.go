@@ -5,13 +5,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/gpupool/gpupool/internal/journal"
 	"github.com/gpupool/gpupool/internal/journal/bolt"
+	"github.com/gpupool/gpupool/internal/journal/journaltest"
 	"github.com/gpupool/gpupool/internal/journal/memory"
 	"github.com/gpupool/gpupool/internal/journal/portable"
 	"github.com/gpupool/gpupool/internal/journal/redis"
@@ -167,4 +170,53 @@ func FuzzRead(f *testing.F) {
 	f.Fuzz(func(_ *testing.T, b []byte) {
 		_ = portable.Read(ctx, "fuzzed", bytes.NewReader(b), nothing, nothing)
 	})
+}
+
+// importTarget records the calls that an import makes.
+type importTarget struct {
+	*memory.Journal
+	calls []string
+}
+
+func (j *importTarget) SetImportComplete(_ context.Context, complete bool) error {
+	j.calls = append(j.calls, fmt.Sprint("complete ", complete))
+	return nil
+}
+
+func (j *importTarget) Append(ctx context.Context, records [][]byte) (uint64, error) {
+	j.calls = append(j.calls, fmt.Sprint("append ", len(records)))
+	return j.Journal.Append(ctx, records)
+}
+
+func TestImportIsMarkedAndBatched(t *testing.T) {
+	from := memory.New()
+	fill(t, from, 1000, false)
+	path, _ := export(t, from)
+	f, err := portable.Open(path)
+	must(t, err)
+	defer f.Close()
+
+	var exported, imported uint64
+	_, err = portable.Export(ctx, from, io.Discard, func(seq uint64) { exported = seq })
+	must(t, err)
+	to := &importTarget{Journal: memory.New()}
+	_, err = portable.Import(ctx, f, to, func(seq uint64) { imported = seq })
+	must(t, err)
+	if want := []string{"complete false", "append 500", "append 500", "complete true"}; !slices.Equal(to.calls, want) {
+		t.Errorf("got calls %q, want %q", to.calls, want)
+	}
+	if exported != 1000 || imported != 1000 {
+		t.Errorf("progress ended at %d and %d, want 1000", exported, imported)
+	}
+}
+
+func TestCorruptRecordIsNotDelivered(t *testing.T) {
+	j := memory.New()
+	journaltest.AppendAll(t, j, "payload")
+	_, b := export(t, j)
+	corrupt := bytes.NewReader(bytes.Replace(b, []byte("payload"), []byte("Payload"), 1))
+	err := portable.Read(ctx, "export", corrupt, nil, func(uint64, []byte) error { return errors.New("delivered") })
+	if journal.CodeOf(err) != journal.ErrCorrupt {
+		t.Errorf("got %v, want %s", err, journal.ErrCorrupt)
+	}
 }
