@@ -10,3 +10,11 @@ func TestUnverifiedEmailNamesNoTenant(t *testing.T) {
 		}
 	}
 }
+
+func TestTenantName(t *testing.T) {
+	for user, want := range map[string]string{"ann": "ann", `LAB\ann`: "id-7", "_apt": "id-7", "id-8": "id-7"} {
+		if got := tenantName(user, 7); got != want {
+			t.Errorf("%s: got %s, want %s", user, got, want)
+		}
+	}
+}

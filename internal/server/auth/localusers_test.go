@@ -1,6 +1,7 @@
 package auth_test
 
 import (
+	"context"
 	"os/user"
 	"strconv"
 	"strings"
@@ -60,8 +61,19 @@ func TestIdentify(t *testing.T) {
 		if err != nil || id.Role != x.role || id.Tenant != x.tenant || id.Pays != x.pays || id.Kind != auth.KindUser {
 			t.Errorf("%s: got %+v, %v", x.what, id, err)
 		}
+		if x.people.ByGroup != strings.HasPrefix(id.Owner, "gid ") {
+			t.Errorf("%s: the tenant's owner is %q", x.what, id.Owner)
+		}
 		if (x.people.Own != 0) != (id.User == nil) || id.User != nil && id.User.UID != x.peer.UID {
 			t.Errorf("%s: their tasks run as %+v", x.what, id.User)
+		}
+	}
+}
+
+func TestNoPeer(t *testing.T) {
+	for _, ctx := range []context.Context{t.Context(), auth.WithPeer(t.Context(), nil)} {
+		if id, ok, err := auth.ByPeer(ctx); ok || err != nil {
+			t.Errorf("got %+v, %t, %v", id, ok, err)
 		}
 	}
 }

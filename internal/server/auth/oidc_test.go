@@ -9,7 +9,10 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -64,7 +67,9 @@ func (i *issuer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "application/json")
 	switch r.URL.Path {
 	case "/.well-known/openid-configuration":
-		fmt.Fprintf(w, `{"issuer":%q,"jwks_uri":%q,"authorization_endpoint":"x","token_endpoint":"x","id_token_signing_alg_values_supported":["RS256","none","HS256"]}`, i.srv.URL, i.srv.URL+"/keys")
+		fmt.Fprintf(w, `{"issuer":%q,"jwks_uri":%q,"authorization_endpoint":"x","token_endpoint":"%[1]s/token","id_token_signing_alg_values_supported":["RS256","none","HS256"]}`, i.srv.URL, i.srv.URL+"/keys")
+	case "/token": // The tests pass the desired ID token as the authorization code.
+		fmt.Fprintf(w, `{"access_token":"x","id_token":%q}`, r.FormValue("code"))
 	case "/keys":
 		i.asked++
 		var set jose.JSONWebKeySet
@@ -291,5 +296,46 @@ func TestOIDCCachesKeys(t *testing.T) {
 				t.Fatalf("the same token again, number %d: %s", n, err)
 			}
 		}
+	}
+}
+
+func TestSignIn(t *testing.T) {
+	i := newIssuer(t)
+	o, err := auth.NewOIDC(auth.OIDCOptions{
+		Issuer: i.srv.URL, Audience: "gpupool", TenantClaim: "gpupool_tenant", Scopes: []string{"openid", "offline_access"},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if p, err := o.Provider(t.Context()); p.TokenURL != i.srv.URL+"/token" || len(p.Scopes) != 2 {
+		t.Errorf("the CLI gets %+v, %v", p, err)
+	}
+	if c, err := o.Browser(t.Context(), "/done"); err != nil || !slices.Equal(c.Scopes, []string{"openid"}) {
+		t.Errorf("the browser gets %+v, %v", c, err)
+	}
+	token := i.sign(i.keys[0], i.claims(map[string]any{"exp": time.Now().Add(time.Hour).Unix()}))
+	if id, err := o.Redeem(t.Context(), "/done", token, "verifier"); id.Tenant != "alice" {
+		t.Errorf("got %+v, %v", id, err)
+	}
+	if _, err := o.Redeem(t.Context(), "/done", "", "verifier"); !strings.Contains(fmt.Sprint(err), "no ID token") {
+		t.Errorf("without an ID token: got %v", err)
+	}
+}
+
+// The issuer is reached through a second address, with a private CA, and does not identify itself by that address.
+func TestIssuerMismatch(t *testing.T) {
+	alias := httptest.NewTLSServer(newIssuer(t))
+	defer alias.Close()
+	if _, err := auth.NewOIDC(auth.OIDCOptions{Issuer: alias.URL, CA: os.DevNull}); err == nil {
+		t.Error("an empty CA file was accepted")
+	}
+	ca := filepath.Join(t.TempDir(), "ca.pem")
+	writePEM(t, ca, "CERTIFICATE", alias.Certificate().Raw)
+	o, err := auth.NewOIDC(auth.OIDCOptions{Issuer: alias.URL, CA: ca})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := o.Provider(t.Context()); !auth.IsUnavailable(err) || !strings.Contains(err.Error(), "calls itself") {
+		t.Errorf("got %v", err)
 	}
 }

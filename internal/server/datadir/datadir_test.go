@@ -2,6 +2,7 @@ package datadir
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -86,5 +87,40 @@ func TestFind(t *testing.T) {
 	}
 	if _, err := Find(data); err == nil || !strings.Contains(err.Error(), "restart the server") {
 		t.Errorf("a file without an address: %v", err)
+	}
+}
+
+func TestSocketPath(t *testing.T) {
+	for runtimeDir, want := range map[string]string{"/run/x": "/run/x/gpupool.sock", "relative": "/data/gpupool.sock"} {
+		t.Setenv("RUNTIME_DIRECTORY", runtimeDir)
+		if got := SocketOf("/data", true); got != want {
+			t.Errorf("RUNTIME_DIRECTORY=%s: got %s, want %s", runtimeDir, got, want)
+		}
+	}
+}
+
+func TestListenReplacesStaleSocket(t *testing.T) {
+	t.Chdir(t.TempDir())
+	for _, mode := range []fs.FileMode{0o600, 0o666} {
+		l, err := Listen(t.Context(), Socket, mode)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = l.Close()
+		if info, err := os.Stat(Socket); err != nil || info.Mode() != fs.ModeSocket|mode {
+			t.Errorf("got %v, %v; want a socket with mode %v", info, err, mode)
+		}
+	}
+}
+
+func TestUnreadableToken(t *testing.T) {
+	t.Setenv("CREDENTIALS_DIRECTORY", "")
+	t.Chdir(t.TempDir())
+	// A file of the same name in the working directory is not a credential.
+	if err := errors.Join(Write(AdminToken, []byte("stray")), Make("data/"+AdminToken)); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := Token("data/"+AdminToken, "admin", nil); !strings.Contains(fmt.Sprint(err), "cannot be read") {
+		t.Errorf("got %q, %v", got, err)
 	}
 }

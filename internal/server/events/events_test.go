@@ -1,6 +1,8 @@
 package events
 
 import (
+	"bytes"
+	"encoding/json"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -37,6 +39,7 @@ var descriptions = []struct {
 	{engine.Notified{}, "its webhook was delivered"},
 	{engine.Notified{Err: "cannot resolve x"}, "its webhook failed: cannot resolve x"},
 	{engine.Checkpointed{}, "checkpointed"},
+	{engine.Checkpointed{Finished: true}, "has declared itself finished"},
 	{engine.Reserved{}, "its reservation is released"},
 	{engine.Reserved{At: now.Add(time.Hour), Parts: parts, Victims: []work.TaskID{4, 5}}, "GPU 3 reserved for it, free about 2026-12-03 11:30Z; preempting task 4, 5"},
 	{engine.Became{State: work.Queued}, "is queued"},
@@ -79,6 +82,8 @@ var descriptions = []struct {
 	{engine.Planned{Plan: engine.Plan{Move: work.MoveAway, At: soon}}, "will be restarted on other GPUs at 2026-12-03 10:30:30Z"},
 	{engine.Changed{Priority: work.High, MaxRuntime: time.Hour, TTL: time.Minute, By: "ann"}, "has high priority, time limit 1h, queue TTL 1m, set by ann"},
 	{engine.Changed{Pool: "lab"}, "moves to pool lab, because its pool was removed from the configuration"},
+	{engine.Changed{Request: two, By: "ann"}, "requests 2 whole GPUs now, set by ann"},
+	{engine.Changed{Priority: work.High}, "has high priority, because its time limit passed while no server was running"},
 	{engine.Attended{On: true}, "a client attached to its terminal"},
 	{engine.Warned{At: soon, Reason: why}, "will be preempted at 2026-12-03 10:30:30Z: why"},
 	{engine.Dropped{Why: "others wait by now"}, "the announced move is cancelled: others wait by now"},
@@ -95,6 +100,7 @@ var descriptions = []struct {
 	{engine.AskedForMore{Pool: "main", Waiting: 12, GPUs: 3.5}, "pool main requested more GPUs: 12 queued tasks need 3.5 GPUs"},
 	{engine.ModeSet{Pool: "p", Mode: work.Static, By: engine.ByGuard, Reason: "9 of 10 moves failed", Log: []string{"x"}}, "pool p is static: automatic fallback: 9 of 10 moves failed; gpupool pools shows the last moves"},
 	{engine.ModeSet{Pool: "p", Mode: work.Shadow, By: "ann"}, "pool p is shadow, set by ann"},
+	{engine.ModeSet{Pool: "p", Tenant: "a", By: "ann"}, "pool p for tenant a is back in its previous mode, set by ann"},
 	{engine.DefaultsSet{}, "the default quotas for new tenants are configured"},
 	{engine.TenantSet{Tenant: work.Tenant{Name: "ann"}}, "tenant ann is configured"},
 	{engine.TenantRemoved{Name: "ann"}, "tenant ann is removed"},
@@ -112,6 +118,7 @@ var descriptions = []struct {
 	{engine.HostShares{Host: 3, Sharing: gpu.SharingMPS}, "GPUs of host 3 are shared by MPS from now on"},
 	{engine.GPUChanged{GPU: 3, Health: gpu.HealthSuspect, Until: soon, Why: "XID"}, "GPU 3 is suspect until 2026-12-03 10:30:30Z: XID"},
 	{engine.GPUChanged{GPU: 3, Health: gpu.HealthBroken, Driver: &engine.Said{Do: "drain", By: "nvidia", Mend: "reset it"}}, "GPU 3 is broken (drain, by driver nvidia); to fix it: reset it"},
+	{engine.GPUChanged{GPU: 3, Health: gpu.HealthBroken, Operator: &engine.Said{Do: "drain", By: "ann"}}, "GPU 3 is broken (drain, by ann)"},
 	{engine.Faulted{GPU: 3, At: soon, Code: "XID 31", What: "page fault", Reason: &why}, "GPU 3 reported XID 31 at 2026-12-03 10:30:30Z: page fault; its task had already ended: why"},
 }
 
@@ -142,5 +149,26 @@ func TestText(t *testing.T) {
 	}
 	if kinds < 30 {
 		t.Errorf("found %d kinds of facts in the engine: is this test looking at the right place?", kinds)
+	}
+}
+
+func TestBackfillText(t *testing.T) {
+	f := engine.Placed{Parts: parts}
+	f.Backfill.For, f.Backfill.Until = 9, soon
+	if got := Text(f); got != "backfilled on GPU 3; it may be preempted if it still runs at 2026-12-03 10:30Z" {
+		t.Errorf("got %q", got)
+	}
+}
+
+func TestSecretsAreRedacted(t *testing.T) {
+	spec := &work.Spec{Env: []string{"KEY=hunter2"}}
+	spec.Webhook = "https://example.org/hunter2"
+	for _, f := range []engine.Fact{engine.Submitted{Spec: spec}, engine.TokenSet{Token: work.Token{Hash: "hunter2", Old: "hunter2"}}} {
+		if b, err := json.Marshal(Of(1, now, f, "a")); err != nil || bytes.Contains(b, []byte("hunter2")) {
+			t.Errorf("got %s, %v", b, err)
+		}
+	}
+	if len(spec.Env) == 0 {
+		t.Error("the engine's own spec was modified")
 	}
 }

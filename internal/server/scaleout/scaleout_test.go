@@ -1,7 +1,7 @@
 package scaleout
 
 import (
-	"context"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -91,7 +91,7 @@ func TestWebhook(t *testing.T) {
 	}
 }
 
-func TestWebhookAway(t *testing.T) {
+func TestWebhookTimeout(t *testing.T) {
 	hang := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		_, _ = io.ReadAll(r.Body) // The server notices a disconnect only after the body is read.
 		<-r.Context().Done()
@@ -101,10 +101,22 @@ func TestWebhookAway(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "longer than 50ms") || strings.Contains(err.Error(), "secret") {
 		t.Errorf("got %v, want that it took too long, without the address", err)
 	}
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	err = Hook{Webhook: "http://127.0.0.1:1/?key=secret", Command: []string{"true"}}.Ask(ctx, "main", 1, 1)
-	if err == nil || strings.Contains(err.Error(), "secret") {
-		t.Errorf("got %v, want an error without the address", err)
+}
+
+// The HTTP client's own errors quote the whole URL.
+func TestWebhookErrorOmitsURL(t *testing.T) {
+	srv := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
+	defer srv.Close()
+	err := Hook{Webhook: srv.URL + "/secret?key=secret"}.Ask(t.Context(), "main", 1, 1)
+	if got := fmt.Sprint(err); !strings.Contains(got, srv.Listener.Addr().String()) || strings.Contains(got, "secret") {
+		t.Errorf("got %s, want an error with only the host", got)
+	}
+}
+
+func TestCommandOutputIsTruncated(t *testing.T) {
+	end := strings.Repeat("x", maxOutput)
+	err := Hook{Command: []string{"sh", "-c", "printf start" + end + "; exit 1"}}.Ask(t.Context(), "main", 1, 1)
+	if got := fmt.Sprint(err); got != "command sh: exit status 1; output: "+end {
+		t.Errorf("got %.60s (%d bytes)", got, len(got))
 	}
 }

@@ -1,6 +1,7 @@
 package tracing
 
 import (
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -39,5 +40,12 @@ func TestEndpointAndHeaders(t *testing.T) {
 	set.Endpoint, set.Headers = "http://c", filepath.Join(t.TempDir(), "none")
 	if _, err := Open(set, nil, "here", "1", nil); err == nil || !strings.Contains(err.Error(), "tracing.headers_file") {
 		t.Errorf("a missing file of headers: %v", err)
+	}
+}
+
+func TestHeadersFromEnvironment(t *testing.T) {
+	t.Setenv("OTEL_EXPORTER_OTLP_TRACES_HEADERS", "a=x%20y, b = z,malformed")
+	if got, err := headers(""); !maps.Equal(got, map[string]string{"a": "x y", "b": "z"}) {
+		t.Errorf("got %q, %v", got, err)
 	}
 }

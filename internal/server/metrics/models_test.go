@@ -1,0 +1,36 @@
+package metrics
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/models/openai"
+	"github.com/gpupool/gpupool/internal/server/lifecycle"
+)
+
+func TestModelSeries(t *testing.T) {
+	m := New(Options{Tenants: 1}, lifecycle.NewTracker())
+	m.Answered(openai.Usage{Model: "a", Tenant: "t", Error: string(work.CodeUnavailable)})
+	m.Answered(openai.Usage{Model: "a", Tenant: "t", Left: true, First: time.Second, Gaps: []time.Duration{1, 2}})
+	m.Answered(openai.Usage{Model: "b", Tenant: "u", Prompt: 7})
+	m.Models(map[string]apitype.Model{"a": {State: "awake", Cache: &apitype.ModelCache{KVUse: 0.5}}, "b": {State: "cold", Waiting: 3}}, 0)
+	got := m.scrape(t, "")
+	for _, want := range []string{
+		`gpupool_model_requests_total{model="a",result="failed",tenant="t"} 1`,
+		`gpupool_model_requests_total{model="a",result="left",tenant="t"} 1`,
+		`gpupool_model_tokens_total{kind="prompt",model="other",tenant="other"} 7`,
+		`gpupool_model_good_requests_total{model="a",verdict="bad"} 1`,
+		`gpupool_model_first_token_seconds_count{model="a"} 1`,
+		`gpupool_model_next_token_seconds_count{model="a"} 2`,
+		`gpupool_model_kv_cache_usage_ratio{model="a"} 0.5`,
+		`gpupool_models{state="cold"} 1`,
+		`gpupool_model_requests_waiting 3`,
+	} {
+		if !strings.Contains(got, want+"\n") {
+			t.Errorf("missing: %s", want)
+		}
+	}
+}

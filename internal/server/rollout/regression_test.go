@@ -1,0 +1,28 @@
+package rollout
+
+import (
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestRegression(t *testing.T) {
+	r := Rollout{MaxWaitRatio: 1.2, MaxMoreFailures: 0.05}
+	failing, slow := Sample{Ended: 100, Failed: 40}, Sample{Waits: 2, Waited: 200 * time.Second}
+	for name, c := range map[string]struct {
+		baseline, trial Sample
+		want            string
+	}{
+		"failures near the baseline": {failing, Sample{Ended: 100, Failed: 44}, ""},
+		"more failures":              {failing, Sample{Ended: 100, Failed: 46}, "at most 45 % was allowed"},
+		"too few tasks":              {Sample{}, Sample{Ended: 4, Failed: 4}, ""},
+		"just enough tasks":          {Sample{}, Sample{Ended: 5, Failed: 1}, "at most 5 % was allowed"},
+		"waits near the baseline":    {slow, Sample{Waits: 1, Waited: 129 * time.Second}, ""},
+		"longer waits":               {slow, Sample{Waits: 1, Waited: 131 * time.Second}, "at most 2m10s was allowed"},
+	} {
+		got := r.regression(Step{Pool: "p", Baseline: c.baseline}, c.trial)
+		if (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}

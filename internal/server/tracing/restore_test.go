@@ -1,0 +1,83 @@
+package tracing
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	tracepb "go.opentelemetry.io/proto/otlp/trace/v1"
+
+	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/lifecycle"
+)
+
+// newOfflineTrace returns a trace whose spans are queued and never sent.
+func newOfflineTrace(task *lifecycle.Task) *taskTrace {
+	task.Spec = &work.Spec{Command: []string{"true"}}
+	tr := &Tracer{ids: ids{sample: 1}, spans: make(chan *tracepb.Span, 10)}
+	return tr.newTaskTrace(task)
+}
+
+func TestSpansReopenAfterRestart(t *testing.T) {
+	in := func(p engine.Phase) []lifecycle.Part { return []lifecycle.Part{{Phase: p}} }
+	for want, task := range map[string]*lifecycle.Task{
+		"queue 1":         {State: work.Queued},
+		"queue 1, free 1": {State: work.Queued, Leases: []*lifecycle.Lease{{}}},
+		"carve 2":         {State: work.Starting, Lease: &lifecycle.Lease{Parts: in(engine.PhaseCarving)}},
+		"start 2":         {State: work.Starting, Lease: &lifecycle.Lease{}},
+		"run 3":           {State: work.StateRunning, Lease: &lifecycle.Lease{}},
+		"run 3, resize 4": {State: work.StateRunning, Lease: &lifecycle.Lease{Resizing: true}},
+		"suspend 4":       {State: work.StateRunning, Lease: &lifecycle.Lease{Parts: in(engine.PhaseSuspending)}},
+		"parked 4":        {State: work.Parked, Lease: &lifecycle.Lease{}},
+		"wake 1":          {State: work.Parked, Lease: &lifecycle.Lease{}, Awake: true},
+		"resume 2":        {State: work.Parked, Lease: &lifecycle.Lease{Parts: in(engine.PhaseResuming)}},
+		"stop 4":          {State: work.StateRunning, Lease: &lifecycle.Lease{Closing: true}},
+		"yield 4":         {State: work.Yielding, Lease: &lifecycle.Lease{Closing: true}},
+	} {
+		task.Queued = 1
+		task.Started = 3
+		task.Moved = 4
+		if task.Lease != nil {
+			task.Lease.Since = 2
+		}
+		tt := newOfflineTrace(task)
+		tt.reopen(5)
+		var open []string
+		for _, p := range []*phase{tt.current, tt.resize, tt.freeing[0]} {
+			if p != nil {
+				open = append(open, fmt.Sprintf("%s %d", p.name, p.start))
+			}
+		}
+		if got := strings.Join(open, ", "); got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+}
+
+func TestRootSpanOfArrayTask(t *testing.T) {
+	tt := newOfflineTrace(&lifecycle.Task{Array: 5, Index: 3})
+	for range maxEvents + 2 {
+		tt.annotate(1, engine.Sized{Request: &work.Request{GPUs: 2}})
+	}
+	tt.finish(2, work.Succeeded, work.Reason{})
+	span := <-tt.tracer.spans
+	if len(span.GetEvents()) != maxEvents || span.GetDroppedEventsCount() != 2 {
+		t.Errorf("%d events were kept and %d dropped", len(span.GetEvents()), span.GetDroppedEventsCount())
+	}
+	for _, want := range []string{"gpupool.array.index", "2 whole GPUs"} {
+		if !strings.Contains(span.String(), want) {
+			t.Errorf("the span lacks %q", want)
+		}
+	}
+}
+
+func TestFailedResizeMarksItsSpan(t *testing.T) {
+	tt := newOfflineTrace(&lifecycle.Task{})
+	tt.moveFact(1, engine.Resizing{})
+	tt.moveFact(2, engine.MoveFailed{Move: work.MoveResize, Why: "busy"})
+	tt.finish(3, work.Succeeded, work.Reason{})
+	if span := <-tt.tracer.spans; span.GetName() != "resize" || span.GetStatus().GetMessage() != "busy" {
+		t.Errorf("got %v", span)
+	}
+}
