@@ -92,6 +92,8 @@ func setTopology(c *redis.UniversalOptions, u *url.URL, kind string) (err error)
 	}
 	db := q.Get("db")
 	switch {
+	case u.Scheme == "unix" && u.Path == "":
+		return errors.New("the socket's path is missing")
 	case u.Scheme == "unix":
 		c.Addrs = []string{u.Path}
 	case kind == "":
@@ -117,7 +119,8 @@ func setTopology(c *redis.UniversalOptions, u *url.URL, kind string) (err error)
 	}
 	if db != "" {
 		if c.DB, err = strconv.Atoi(db); err != nil || c.DB < 0 {
-			return fmt.Errorf("database %q is not a number", db)
+			// The value is omitted: it may be the rest of a password that contains a slash.
+			return errors.New("the database is not a number")
 		}
 	}
 	return nil
