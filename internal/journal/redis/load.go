@@ -93,11 +93,13 @@ func (j *Journal) Restore(ctx context.Context, seq uint64, state []byte) error {
 	}
 	pos := position{seq, chainHash("").next(state)}
 	reply, err := j.evalWithRetry(ctx, t, j.eval, restoreScript, []string{j.keys.meta, key}, t.holder, formatSeq(seq), chunks, checksum(state), string(pos.chain))
-	if err == nil && reply[0] == "sequence" {
-		err = journal.Errorf(journal.ErrSequence, "an import needs an empty journal, but %s has records up to %s", j.name, reply[1])
-	}
-	if err != nil {
+	switch {
+	case err != nil:
 		return err
+	case reply[0] == "sequence":
+		return journal.Errorf(journal.ErrSequence, "an import needs an empty journal, but %s has records up to %s", j.name, reply[1])
+	case reply[0] != "ok":
+		return journal.Errorf(journal.ErrFailed, "the snapshot was rejected by journal %s %v: set maxmemory-policy noeviction and import again", j.name, reply)
 	}
 	t.tail = pos
 	return nil
