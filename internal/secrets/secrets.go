@@ -65,12 +65,15 @@ func (s Store) Set(tenant, name, value string) error {
 	case s.Dir == "":
 		return work.Errorf(work.CodeConflict, "this server keeps no secrets")
 	case !work.SecretName(tenant) || !work.SecretName(name):
-		return work.Errorf(work.CodeInvalid, "invalid secret name %q: expected letters, digits and . _ -, beginning with a letter, a digit or _", name)
+		return work.Errorf(work.CodeInvalid,
+			"invalid secret name %q: expected letters, digits and . _ -, beginning with a letter, a digit or _", name)
 	case value == "" || len(value) > MaxValue || strings.ContainsRune(value, 0):
-		return work.Errorf(work.CodeInvalid, "the value of secret %s is not usable: expected 1 to %d bytes, none of them zero", name, MaxValue)
+		return work.Errorf(work.CodeInvalid, "the value of secret %s is not usable: expected 1 to %d bytes, none of them zero",
+			name, MaxValue)
 	}
 	if all, err := s.List(tenant); err != nil || len(all) >= maxSecrets && !slices.Contains(all, name) {
-		return cmp.Or(err, error(work.Errorf(work.CodeConflict, "tenant %s has %d secrets, which is the limit: remove some", tenant, maxSecrets)))
+		return cmp.Or(err, error(work.Errorf(work.CodeConflict, "tenant %s has %d secrets, which is the limit: remove some",
+			tenant, maxSecrets)))
 	}
 	defer s.lockValues()()
 	if err := s.put(tenant, name, []byte(value)); err != nil {

@@ -127,6 +127,7 @@ type Limit struct {
 // Env returns the environment, without the variables that describe a task from inside which it was submitted.
 func (s Shell) Env() []string {
 	return slices.DeleteFunc(strings.Split(string(s.Environ), "\x00"), func(kv string) bool {
-		return kv == "" || strings.HasPrefix(kv, "GPUPOOL_ARRAY_") || strings.HasPrefix(kv, "GPUPOOL_PART=") || strings.HasPrefix(kv, "CUDA_MPS_")
+		return kv == "" || strings.HasPrefix(kv, "GPUPOOL_ARRAY_") || strings.HasPrefix(kv, "GPUPOOL_PART=") ||
+			strings.HasPrefix(kv, "CUDA_MPS_")
 	})
 }

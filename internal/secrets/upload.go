@@ -38,7 +38,8 @@ func (s Store) KeepUpload(name string, offset int64, chunk []byte) error {
 	defer f.Close()
 	info, err := f.Stat()
 	if err == nil && info.Size() < offset {
-		return work.Errorf(work.CodeConflict, "the upload has %d bytes, and this chunk begins at %d: send it again from the start", info.Size(), offset)
+		return work.Errorf(work.CodeConflict, "the upload has %d bytes, and this chunk begins at %d: send it again from the start",
+			info.Size(), offset)
 	}
 	if err == nil {
 		_, err = f.WriteAt(chunk, offset)

@@ -87,7 +87,8 @@ func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error 
 			recs := tx.Bucket(bucketRecords)
 			snapSeq, last := bounds(meta)
 			if seq > last || seq < snapSeq {
-				return journal.Errorf(journal.ErrSequence, "a snapshot at record %d does not fit journal %s with records %d to %d", seq, j.path, snapSeq, last)
+				return journal.Errorf(journal.ErrSequence, "a snapshot at record %d does not fit journal %s with records %d to %d",
+					seq, j.path, snapSeq, last)
 			}
 			// Delete by key, because a cursor would rescan the deleted entries each time.
 			for n := snapSeq + 1; n <= seq; n++ {
@@ -116,7 +117,8 @@ func (j *Journal) Restore(ctx context.Context, seq uint64, state []byte) error {
 			if _, last := bounds(meta); last > 0 || meta.Get(keySnapshot) != nil {
 				return journal.Errorf(journal.ErrSequence, "an import needs an empty journal, but %s has records up to %d", j.path, last)
 			}
-			return errors.Join(putPaddingKey(meta), meta.Put(keySnapshot, addChecksum(state)), meta.Put(keySnapSeq, encodeUint64(seq)), meta.Put(keyLast, encodeUint64(seq)))
+			return errors.Join(putPaddingKey(meta), meta.Put(keySnapshot, addChecksum(state)), meta.Put(keySnapSeq, encodeUint64(seq)),
+				meta.Put(keyLast, encodeUint64(seq)))
 		})
 	})
 }

@@ -14,7 +14,9 @@ import (
 )
 
 func corrupt(path, detail string, cause error) error {
-	return journal.Wrapf(cause, journal.ErrCorrupt, "journal %s is damaged: %s. Nothing was changed. Keep a copy of the file, then restore a backup, or start with another --data", path, detail)
+	return journal.Wrapf(cause, journal.ErrCorrupt,
+		"journal %s is damaged: %s. Nothing was changed. Keep a copy of the file, then restore a backup, or start with another --data",
+		path, detail)
 }
 
 // translate converts a bbolt or system error to a journal.Error. op completes "cannot ... journal".
@@ -23,13 +25,16 @@ func translate(path, op string, err error) error {
 	case err == nil, journal.CodeOf(err) != "":
 		return err
 	case errors.Is(err, bolterrors.ErrTimeout):
-		return journal.Wrapf(err, journal.ErrLocked, "journal %s is in use: another gpupool serve has it open. Stop that one, or give another --data", path)
+		return journal.Wrapf(err, journal.ErrLocked,
+			"journal %s is in use: another gpupool serve has it open. Stop that one, or give another --data", path)
 	case isNotBolt(err):
 		return corrupt(path, "it is not a bbolt file ("+err.Error()+")", err)
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, syscall.EROFS), errors.Is(err, bolterrors.ErrDatabaseReadOnly):
-		return journal.Wrapf(err, journal.ErrReadOnly, "cannot %s journal %s: it is not writable here (%s). Make it writable for this user, or give another --data", op, path, err)
+		return journal.Wrapf(err, journal.ErrReadOnly,
+			"cannot %s journal %s: it is not writable here (%s). Make it writable for this user, or give another --data", op, path, err)
 	case isNoSpace(err):
-		return journal.Wrapf(err, journal.ErrFull, "cannot %s journal %s: no space is left on the disk. Free some and start again; acknowledged writes are safe", op, path)
+		return journal.Wrapf(err, journal.ErrFull,
+			"cannot %s journal %s: no space is left on the disk. Free some and start again; acknowledged writes are safe", op, path)
 	case errors.Is(err, fs.ErrNotExist):
 		return journal.Wrapf(err, journal.ErrFailed, "cannot %s journal %s: its directory does not exist", op, path)
 	}

@@ -38,7 +38,10 @@ func Open(path string, o Options) (j *Journal, err error) {
 		return nil, err
 	}
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{
-		Timeout: o.LockTimeout, ReadOnly: o.ReadOnly, FreelistType: bbolt.FreelistMapType, PreLoadFreelist: !o.ReadOnly,
+		Timeout:         o.LockTimeout,
+		ReadOnly:        o.ReadOnly,
+		FreelistType:    bbolt.FreelistMapType,
+		PreLoadFreelist: !o.ReadOnly,
 	})
 	if err != nil {
 		return nil, translate(path, "open", err)
@@ -112,7 +115,8 @@ func createBuckets(tx *bbolt.Tx) error {
 	if _, err := tx.CreateBucket(bucketRecords); err != nil {
 		return err
 	}
-	return errors.Join(putPaddingKey(meta), meta.Put(keyVersion, encodeUint64(formatVersion)), meta.Put(keyLast, encodeUint64(0)), meta.Put(keySnapSeq, encodeUint64(0)))
+	return errors.Join(putPaddingKey(meta), meta.Put(keyVersion, encodeUint64(formatVersion)), meta.Put(keyLast, encodeUint64(0)),
+		meta.Put(keySnapSeq, encodeUint64(0)))
 }
 
 // checkMetadata validates the metadata against the first and last records. Load verifies the rest.
@@ -127,7 +131,9 @@ func (j *Journal) checkMetadata(tx *bbolt.Tx) error {
 		return j.corrupt("its format version is missing")
 	}
 	if got := binary.BigEndian.Uint64(v); got != formatVersion {
-		return journal.Errorf(journal.ErrVersion, "journal %s has format %d and this gpupool reads %d: start the version that wrote it, or a newer one", j.path, got, formatVersion)
+		return journal.Errorf(journal.ErrVersion,
+			"journal %s has format %d and this gpupool reads %d: start the version that wrote it, or a newer one",
+			j.path, got, formatVersion)
 	}
 	if len(meta.Get(keyLast)) != 8 || len(meta.Get(keySnapSeq)) != 8 {
 		return j.corrupt("its metadata is damaged")

@@ -63,7 +63,8 @@ func checkPages(path string) error {
 		return translate(path, "read", err)
 	}
 	if have := uint64(info.Size()); have/uint64(m.pageSize) < m.pages {
-		return corrupt(path, fmt.Sprintf("it has %d bytes, and %d pages of %d bytes were written: the file was truncated", have, m.pages, m.pageSize), nil)
+		return corrupt(path, fmt.Sprintf("it has %d bytes, and %d pages of %d bytes were written: the file was truncated",
+			have, m.pages, m.pageSize), nil)
 	}
 	p := pageChecker{meta: m, f: f, used: make([]bool, m.pages)}
 	if err := p.checkTree(m.root, p.checkBucket, nil, nil, 0); err != nil {
@@ -127,7 +128,8 @@ func (p *pageChecker) read(id uint64) ([]byte, error) {
 	}
 	overflow := uint64(binary.NativeEndian.Uint32(head[12:]))
 	if storedID := binary.NativeEndian.Uint64(head[:]); storedID != id || overflow >= p.pages-id {
-		return nil, fmt.Errorf("page %d has an invalid header (ID %d, %d overflow pages, %d pages in the file)", id, storedID, overflow, p.pages)
+		return nil, fmt.Errorf("page %d has an invalid header (ID %d, %d overflow pages, %d pages in the file)",
+			id, storedID, overflow, p.pages)
 	}
 	for i := id; i <= id+overflow; i++ {
 		if err := p.markUsed(i); err != nil {

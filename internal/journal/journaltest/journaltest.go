@@ -130,7 +130,8 @@ func Expect(t rapid.TB, j journal.Journal, want Content) {
 	t.Helper()
 	got, err := load(j)
 	must(t, err)
-	if got.HasSnapshot != want.HasSnapshot || got.SnapSeq != want.SnapSeq || got.Snapshot != want.Snapshot || !slices.Equal(got.Seqs, want.Seqs) || !slices.Equal(got.Records, want.Records) {
+	if got.HasSnapshot != want.HasSnapshot || got.SnapSeq != want.SnapSeq || got.Snapshot != want.Snapshot ||
+		!slices.Equal(got.Seqs, want.Seqs) || !slices.Equal(got.Records, want.Records) {
 		t.Fatalf("got %+v, want %+v", got, want)
 	}
 }

@@ -75,7 +75,8 @@ func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error 
 		return err
 	}
 	if seq > j.last || seq < j.snapSeq {
-		return journal.Errorf(journal.ErrSequence, "a snapshot at record %d does not fit a journal with records %d to %d", seq, j.snapSeq, j.last)
+		return journal.Errorf(journal.ErrSequence, "a snapshot at record %d does not fit a journal with records %d to %d",
+			seq, j.snapSeq, j.last)
 	}
 	j.records = append([][]byte(nil), j.records[seq-j.snapSeq:]...)
 	j.snapSeq = seq

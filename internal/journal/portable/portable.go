@@ -152,7 +152,8 @@ func Read(ctx context.Context, name string, from io.Reader, snapshot, record fun
 	case err != nil || !strings.HasPrefix(line, headerPrefix):
 		return r.damaged("it is not a journal export")
 	case line != header:
-		return journal.Errorf(journal.ErrVersion, "%s has format %q and this gpupool reads %q: use the version that wrote it, or a newer one", name, line, header)
+		return journal.Errorf(journal.ErrVersion,
+			"%s has format %q and this gpupool reads %q: use the version that wrote it, or a newer one", name, line, header)
 	}
 	r.sum.Write([]byte(line))
 	for first := true; ; first = false {

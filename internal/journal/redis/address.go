@@ -27,8 +27,11 @@ type address struct {
 func parse(o Options) (address, error) {
 	a, err := parseAddress(o)
 	if err != nil {
-		return address{}, &journal.Error{Code: journal.ErrFailed, Msg: "invalid journal URL: " + err.Error() +
-			"; expected something like redis://127.0.0.1:6379/0, rediss://gpupool@redis.example.org:6379, redis+sentinel://10.0.0.1:26379,10.0.0.2:26379/primary or redis+cluster://10.0.0.1:6379"}
+		return address{}, &journal.Error{
+			Code: journal.ErrFailed,
+			Msg: "invalid journal URL: " + err.Error() +
+				"; expected something like redis://127.0.0.1:6379/0, rediss://gpupool@redis.example.org:6379, redis+sentinel://10.0.0.1:26379,10.0.0.2:26379/primary or redis+cluster://10.0.0.1:6379",
+		}
 	}
 	return a, nil
 }
@@ -43,8 +46,16 @@ func parseAddress(o Options) (a address, err error) {
 		kind = strings.TrimPrefix(u.Scheme, "redis")
 	}
 	c := &redis.UniversalOptions{
-		Protocol: 2, Username: u.User.Username(), MaxRetries: -1, ContextTimeoutEnabled: true, DisableIdentity: true,
-		DialTimeout: time.Second, DialerRetries: 1, ReadTimeout: callTimeout, WriteTimeout: callTimeout, PoolTimeout: callTimeout,
+		Protocol:              2,
+		Username:              u.User.Username(),
+		MaxRetries:            -1,
+		ContextTimeoutEnabled: true,
+		DisableIdentity:       true,
+		DialTimeout:           time.Second,
+		DialerRetries:         1,
+		ReadTimeout:           callTimeout,
+		WriteTimeout:          callTimeout,
+		PoolTimeout:           callTimeout,
 	}
 	c.Password, _ = u.User.Password()
 	q := u.Query()

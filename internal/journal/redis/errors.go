@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strings"
 
 	"github.com/redis/go-redis/v9"
@@ -32,14 +33,12 @@ func isTransient(err error) bool {
 	case errors.Is(err, context.Canceled):
 		return false
 	}
-	for _, prefix := range []string{"LOADING", "READONLY", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN", "MOVED", "ASK ", "NOREPLICAS", "BUSY", "UNBLOCKED",
+	prefixes := []string{
+		"LOADING", "READONLY", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN", "MOVED", "ASK ", "NOREPLICAS", "BUSY", "UNBLOCKED",
 		"redis: all sentinels", "redis: cluster has no nodes", "redis: connection pool", "redis: no master", "redis: nil",
-		"ERR max number of clients"} {
-		if strings.HasPrefix(err.Error(), prefix) {
-			return true
-		}
+		"ERR max number of clients",
 	}
-	return false
+	return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(err.Error(), p) })
 }
 
 // translate converts a Redis error to a journal.Error. op completes "cannot ... journal".
@@ -73,5 +72,7 @@ func (j *Journal) deposed(reason string, cause error) error {
 }
 
 func (j *Journal) corrupt(format string, args ...any) error {
-	return journal.Errorf(journal.ErrCorrupt, "journal %s is damaged: %s. Nothing was changed. Keep a copy of the Redis data, then restore a backup (docs/operations.md)", j.name, fmt.Sprintf(format, args...))
+	return journal.Errorf(journal.ErrCorrupt,
+		"journal %s is damaged: %s. Nothing was changed. Keep a copy of the Redis data, then restore a backup (docs/operations.md)",
+		j.name, fmt.Sprintf(format, args...))
 }

@@ -120,7 +120,8 @@ func (j *Journal) Clear(ctx context.Context) error {
 	if err != nil {
 		return j.translate("read", err)
 	}
-	if err := j.write(ctx, clearScript, []string{j.keys.meta, j.keys.facts, j.keys.files, cmp.Or(m.snapKey, j.keys.snap)}, t.token, formatVersion); err != nil {
+	cleared := []string{j.keys.meta, j.keys.facts, j.keys.files, cmp.Or(m.snapKey, j.keys.snap)}
+	if err := j.write(ctx, clearScript, cleared, t.token, formatVersion); err != nil {
 		return err
 	}
 	j.mu.Lock()

@@ -96,7 +96,8 @@ func (f *follower) step(ctx context.Context) error {
 	}
 	callCtx, cancel := context.WithTimeout(ctx, followBlock+callTimeout)
 	defer cancel()
-	got, err := node.XRead(callCtx, &redis.XReadArgs{Streams: []string{f.j.keys.facts, streamID(f.pos.seq)}, Count: pageRecords, Block: followBlock}).Result()
+	got, err := node.XRead(callCtx,
+		&redis.XReadArgs{Streams: []string{f.j.keys.facts, streamID(f.pos.seq)}, Count: pageRecords, Block: followBlock}).Result()
 	if errors.Is(err, redis.Nil) {
 		return f.checkLog(callCtx)
 	}

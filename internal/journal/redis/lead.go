@@ -111,7 +111,8 @@ func (j *Journal) tryAcquire(ctx context.Context, url string) (time.Duration, er
 	sentAt := time.Now()
 	callCtx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	reply, err := j.eval(callCtx, acquireScript, []string{j.keys.meta, j.keys.lease}, j.serverID, j.opts.Lease.Milliseconds(), url, j.opts.Site, formatVersion)
+	reply, err := j.eval(callCtx, acquireScript, []string{j.keys.meta, j.keys.lease}, j.serverID, j.opts.Lease.Milliseconds(), url,
+		j.opts.Site, formatVersion)
 	if err != nil {
 		return 0, err
 	}
@@ -121,13 +122,16 @@ func (j *Journal) tryAcquire(ctx context.Context, url string) (time.Duration, er
 		// Retry just after the lease expires, but poll often enough to notice a resignation.
 		return min(max(time.Duration(ms+1)*time.Millisecond, 5*time.Millisecond), j.opts.Lease/6), nil
 	case "site":
-		return 0, journal.Errorf(journal.ErrSite, "the tasks of journal %s run at %q, and this server is at %q: it can follow, but must not become leader, because it "+
-			"cannot see them. Start it on that machine with the same --data; or, once that machine is certainly off, move the "+
-			"journal here: gpupool journal adopt", j.name, reply[1], j.opts.Site)
+		return 0, journal.Errorf(journal.ErrSite,
+			"the tasks of journal %s run at %q, and this server is at %q: it can follow, but must not become leader, because it "+
+				"cannot see them. Start it on that machine with the same --data; or, once that machine is certainly off, move the "+
+				"journal here: gpupool journal adopt", j.name, reply[1], j.opts.Site)
 	case "version":
 		return 0, j.versionError(reply[1])
 	case "half":
-		return 0, journal.Errorf(journal.ErrCorrupt, "journal %s is incomplete: its import was interrupted. Delete its keys, %s*, and import again", j.name, strings.TrimSuffix(j.keys.meta, "meta"))
+		return 0, journal.Errorf(journal.ErrCorrupt,
+			"journal %s is incomplete: its import was interrupted. Delete its keys, %s*, and import again",
+			j.name, strings.TrimSuffix(j.keys.meta, "meta"))
 	}
 	t := &term{token: reply[1], holder: reply[1] + ":" + j.serverID, url: url, lost: make(chan struct{}), expires: sentAt.Add(j.opts.Lease)}
 	t.leaseValue = j.serverID + " " + t.token + " " + url
@@ -234,9 +238,11 @@ func (j *Journal) checkWatermark(ctx context.Context, tail position) error {
 	if tail.seq >= watermark.seq {
 		detail = fmt.Sprintf("its record %d differs", watermark.seq)
 	}
-	return journal.Errorf(journal.ErrBehind, "journal %s has lost what was acknowledged: this server knows of record %d, and %s. Continuing would lose tasks or run "+
-		"some twice, so this server does not become leader. Restore newer Redis data, or import the newest export; to continue "+
-		"with the remaining data, remove %s on every server (docs/operations.md says what is lost then)", j.name, watermark.seq, detail, cmp.Or(j.opts.Seen, "the cached state, by a restart,"))
+	return journal.Errorf(journal.ErrBehind,
+		"journal %s has lost what was acknowledged: this server knows of record %d, and %s. Continuing would lose tasks or run "+
+			"some twice, so this server does not become leader. Restore newer Redis data, or import the newest export; to continue "+
+			"with the remaining data, remove %s on every server (docs/operations.md says what is lost then)",
+		j.name, watermark.seq, detail, cmp.Or(j.opts.Seen, "the cached state, by a restart,"))
 }
 
 // renewLoop renews the lease until the term ends.
@@ -282,7 +288,8 @@ func (j *Journal) renew(ctx context.Context, t *term) ([]string, error) {
 	j.mu.Lock()
 	acked := j.acked.seq
 	j.mu.Unlock()
-	return j.eval(ctx, renewScript, []string{j.keys.meta, j.keys.lease}, t.holder, t.leaseValue, j.opts.Lease.Milliseconds(), formatSeq(acked))
+	return j.eval(ctx, renewScript, []string{j.keys.meta, j.keys.lease}, t.holder, t.leaseValue, j.opts.Lease.Milliseconds(),
+		formatSeq(acked))
 }
 
 // Resign implements journal.Shared.

@@ -39,14 +39,18 @@ func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error 
 		return err
 	}
 	old := cmp.Or(m.snapKey, key)
-	reply, err := j.evalWithRetry(ctx, t, j.eval, commitSnapshotScript, []string{j.keys.meta, j.keys.facts, key, old}, t.holder, formatSeq(seq), chunks, checksum(state))
+	reply, err := j.evalWithRetry(ctx, t, j.eval, commitSnapshotScript, []string{j.keys.meta, j.keys.facts, key, old}, t.holder,
+		formatSeq(seq), chunks, checksum(state))
 	switch {
 	case err != nil:
 		return err
 	case reply[0] == "sequence":
-		return journal.Errorf(journal.ErrSequence, "a snapshot at record %d does not fit journal %s with records %s to %s", seq, j.name, reply[1], reply[2])
+		return journal.Errorf(journal.ErrSequence, "a snapshot at record %d does not fit journal %s with records %s to %s",
+			seq, j.name, reply[1], reply[2])
 	case reply[0] != "ok":
-		return journal.Errorf(journal.ErrFailed, "the snapshot at record %d was rejected by journal %s (%s): the older one is still there", seq, j.name, strings.Join(reply, " "))
+		return journal.Errorf(journal.ErrFailed,
+			"the snapshot at record %d was rejected by journal %s (%s): the older one is still there",
+			seq, j.name, strings.Join(reply, " "))
 	}
 	return nil
 }
@@ -56,7 +60,8 @@ func (j *Journal) uploadChunks(ctx context.Context, t *term, state []byte) (key 
 	t.snapshots++
 	key = fmt.Sprintf("%s%s-%d", j.keys.snap, t.holder, t.snapshots)
 	for chunk := range slices.Chunk(state, chunkBytes) {
-		_, err := j.evalWithRetry(ctx, t, j.eval, putChunkScript, []string{j.keys.meta, key}, t.holder, chunks, chunk, int(chunkTTL.Seconds()))
+		_, err := j.evalWithRetry(ctx, t, j.eval, putChunkScript, []string{j.keys.meta, key}, t.holder, chunks, chunk,
+			int(chunkTTL.Seconds()))
 		if err != nil {
 			j.deleteChunks(key)
 			return "", 0, err
@@ -92,14 +97,16 @@ func (j *Journal) Restore(ctx context.Context, seq uint64, state []byte) error {
 		return err
 	}
 	pos := position{seq, chainHash("").next(state)}
-	reply, err := j.evalWithRetry(ctx, t, j.eval, restoreScript, []string{j.keys.meta, key}, t.holder, formatSeq(seq), chunks, checksum(state), string(pos.chain))
+	reply, err := j.evalWithRetry(ctx, t, j.eval, restoreScript, []string{j.keys.meta, key}, t.holder, formatSeq(seq), chunks,
+		checksum(state), string(pos.chain))
 	switch {
 	case err != nil:
 		return err
 	case reply[0] == "sequence":
 		return journal.Errorf(journal.ErrSequence, "an import needs an empty journal, but %s has records up to %s", j.name, reply[1])
 	case reply[0] != "ok":
-		return journal.Errorf(journal.ErrFailed, "the snapshot was rejected by journal %s %v: set maxmemory-policy noeviction and import again", j.name, reply)
+		return journal.Errorf(journal.ErrFailed,
+			"the snapshot was rejected by journal %s %v: set maxmemory-policy noeviction and import again", j.name, reply)
 	}
 	t.tail = pos
 	return nil
@@ -141,7 +148,14 @@ func (j *Journal) readMetadata(ctx context.Context) (m metadata, err error) {
 	if err != nil {
 		return m, err
 	}
-	m = metadata{version: h["version"], site: h["site"], snapKey: h["snap_key"], snapSum: h["snap_sum"], chain: chainHash(h["chain"]), snapChain: chainHash(h["snap_chain"])}
+	m = metadata{
+		version:   h["version"],
+		site:      h["site"],
+		snapKey:   h["snap_key"],
+		snapSum:   h["snap_sum"],
+		chain:     chainHash(h["chain"]),
+		snapChain: chainHash(h["snap_chain"]),
+	}
 	if m.version == "" {
 		return m, nil // The journal is new.
 	}
@@ -167,7 +181,9 @@ func (j *Journal) readMetadata(ctx context.Context) (m metadata, err error) {
 }
 
 func (j *Journal) versionError(version string) error {
-	return journal.Errorf(journal.ErrVersion, "journal %s has format %s and this gpupool reads %s: start the version that wrote it, or a newer one", j.name, version, formatVersion)
+	return journal.Errorf(journal.ErrVersion,
+		"journal %s has format %s and this gpupool reads %s: start the version that wrote it, or a newer one",
+		j.name, version, formatVersion)
 }
 
 // Load implements journal.Journal.

@@ -46,7 +46,14 @@ type keys struct{ meta, facts, lease, snap, files, file string }
 
 func newKeys(name string) keys {
 	tag := "gpupool:{" + name + "}:"
-	return keys{meta: tag + "meta", facts: tag + "facts", lease: tag + "lease", snap: tag + "snap:", files: tag + "files", file: tag + "file:"}
+	return keys{
+		meta:  tag + "meta",
+		facts: tag + "facts",
+		lease: tag + "lease",
+		snap:  tag + "snap:",
+		files: tag + "files",
+		file:  tag + "file:",
+	}
 }
 
 // node returns the client of the node that owns the keys. A write and its WAIT must go to the same node.
@@ -114,8 +121,9 @@ func (j *Journal) appendRecords(ctx context.Context, t *term, records [][]byte) 
 	args[4] = string(c)
 	reply, err := j.evalWithRetry(ctx, t, j.evalDurably, appendScript, []string{j.keys.meta, j.keys.facts}, args...)
 	if err == nil && reply[0] == "sequence" {
-		err = journal.Errorf(journal.ErrBehind, "journal %s ends at record %s, and this server, the leader, has written up to %d: the store was restored to older data. "+
-			"Nothing more is written in this term", j.name, reply[1], t.tail.seq)
+		err = journal.Errorf(journal.ErrBehind,
+			"journal %s ends at record %s, and this server, the leader, has written up to %d: the store was restored to older data. "+
+				"Nothing more is written in this term", j.name, reply[1], t.tail.seq)
 	}
 	if err != nil {
 		j.endTerm(t) // The outcome is unknown until the next leader loads the log.
@@ -181,7 +189,8 @@ func (j *Journal) evalDurably(ctx context.Context, s *redis.Script, keys []strin
 		return nil, err
 	}
 	if !onDisk || replicas < int64(j.opts.MinReplicas) {
-		return nil, &transientError{fmt.Errorf("%d of %d replicas confirmed the write within %s (primary synced: %t)", replicas, j.opts.MinReplicas, wait, onDisk)}
+		return nil, &transientError{fmt.Errorf("%d of %d replicas confirmed the write within %s (primary synced: %t)",
+			replicas, j.opts.MinReplicas, wait, onDisk)}
 	}
 	return reply, nil
 }
@@ -207,7 +216,8 @@ func (j *Journal) evalWithRetry(ctx context.Context, t *term, eval evaluator, s 
 	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
 		left := t.remaining()
 		if waited := time.Since(began); waited > writeTimeoutLeases*j.opts.Lease {
-			return nil, journal.Wrapf(&transientError{t.lastError()}, journal.ErrFailed, "journal %s did not confirm a write within %s: %v. The write may or may not have been stored",
+			return nil, journal.Wrapf(&transientError{t.lastError()}, journal.ErrFailed,
+				"journal %s did not confirm a write within %s: %v. The write may or may not have been stored",
 				j.name, waited.Round(time.Second), t.lastError())
 		}
 		if left <= 0 {

@@ -53,7 +53,8 @@ func (j *Journal) risksFromConfig(config map[string]string, replicas int) (out [
 	case config["appendonly"] != "yes" && config["save"] == "":
 		out = append(out, "Redis keeps nothing on disk (appendonly no, save \"\"): a restart of it loses everything. Set appendonly yes and appendfsync always")
 	case config["appendonly"] != "yes":
-		out = append(out, fmt.Sprintf("Redis saves to disk only periodically (appendonly no, save %q): a crash of it loses up to minutes of acknowledged work. Set appendonly yes and appendfsync always", config["save"]))
+		out = append(out, fmt.Sprintf("Redis saves to disk only periodically (appendonly no, save %q): a crash of it loses up to minutes of acknowledged work. Set appendonly yes and appendfsync always",
+			config["save"]))
 	case config["appendfsync"] == "everysec" && !j.opts.Fsync:
 		out = append(out, "a crash of the Redis host loses up to a second or two of acknowledged work (appendfsync everysec). Set appendfsync always, or journal.min_replicas")
 	case config["appendfsync"] == "no" && !j.opts.Fsync:
@@ -63,7 +64,8 @@ func (j *Journal) risksFromConfig(config map[string]string, replicas int) (out [
 		out = append(out, "a failover to a replica loses unreplicated writes; a running gpupool server restores them, and otherwise none becomes leader. Set journal.min_replicas to 1 or more")
 	}
 	if replicated && replicas >= 0 && replicas < j.opts.MinReplicas {
-		out = append(out, fmt.Sprintf("journal.min_replicas is %d and Redis has %d replicas now: nothing can be stored until there are more", j.opts.MinReplicas, replicas))
+		out = append(out, fmt.Sprintf("journal.min_replicas is %d and Redis has %d replicas now: nothing can be stored until there are more",
+			j.opts.MinReplicas, replicas))
 	}
 	return append(out, evictionRisk(config["maxmemory-policy"], config["maxmemory"])...)
 }
@@ -76,7 +78,8 @@ func evictionRisk(policy, maxmemory string) []string {
 	if strings.HasPrefix(policy, "volatile") {
 		victim = "the leader's lease"
 	}
-	return []string{fmt.Sprintf("Redis evicts keys when its memory is full (maxmemory-policy %s): it would evict %s. Set noeviction", policy, victim)}
+	return []string{fmt.Sprintf("Redis evicts keys when its memory is full (maxmemory-policy %s): it would evict %s. Set noeviction",
+		policy, victim)}
 }
 
 // risksFromInfo is the fallback for users without permission for CONFIG GET.

@@ -51,20 +51,40 @@ func Open(c config.Config, log *slog.Logger) (*Access, error) {
 		return nil, err
 	}
 	if o := c.Auth.OIDC; o.Issuer != "" {
-		a.oidc, err = auth.NewOIDC(auth.OIDCOptions{Issuer: o.Issuer, Audience: o.Audience, CA: o.CA, TenantClaim: o.Tenant, GroupsClaim: o.Groups, NameClaim: o.Name, Scopes: o.Scopes,
-			Groups: auth.Groups{Admins: o.Admins, Operators: o.Operators, Viewers: o.Viewers}})
+		a.oidc, err = auth.NewOIDC(auth.OIDCOptions{
+			Issuer:      o.Issuer,
+			Audience:    o.Audience,
+			CA:          o.CA,
+			TenantClaim: o.Tenant,
+			GroupsClaim: o.Groups,
+			NameClaim:   o.Name,
+			Scopes:      o.Scopes,
+			Groups:      auth.Groups{Admins: o.Admins, Operators: o.Operators, Viewers: o.Viewers},
+		})
 		if err != nil {
 			return nil, err
 		}
 	}
 	if t := c.Server.TLS; t.On() {
 		minVersion := map[string]uint16{"1.2": tls.VersionTLS12, "1.3": tls.VersionTLS13}[t.Min]
-		if a.tls, err = auth.NewTLS(auth.TLSOptions{Cert: t.Cert, Key: t.Key, ClientCA: t.ClientCA, MinVersion: minVersion, Log: log, CheckInterval: tlsCheckInterval}); err != nil {
+		a.tls, err = auth.NewTLS(auth.TLSOptions{
+			Cert:          t.Cert,
+			Key:           t.Key,
+			ClientCA:      t.ClientCA,
+			MinVersion:    minVersion,
+			Log:           log,
+			CheckInterval: tlsCheckInterval,
+		})
+		if err != nil {
 			return nil, err
 		}
 	}
 	if c.Audit.Keep {
-		a.audit, err = audit.Open(filepath.Join(c.Server.Data, "audit"), audit.Options{MaxMiB: int(c.Audit.Size), Files: c.Audit.Files, Log: log})
+		a.audit, err = audit.Open(filepath.Join(c.Server.Data, "audit"), audit.Options{
+			MaxMiB: int(c.Audit.Size),
+			Files:  c.Audit.Files,
+			Log:    log,
+		})
 	}
 	return a, err
 }
@@ -92,7 +112,10 @@ func (a *Access) Into(c api.Config) api.Config {
 		c.OIDC = a.oidc
 	}
 	if x := cfg.Auth.Certificates; a.tls != nil {
-		c.Certificate = auth.Certificates{TenantFrom: x.Tenant, Groups: auth.Groups{Admins: x.Admins, Operators: x.Operators, Viewers: x.Viewers}}.Identify
+		c.Certificate = auth.Certificates{
+			TenantFrom: x.Tenant,
+			Groups:     auth.Groups{Admins: x.Admins, Operators: x.Operators, Viewers: x.Viewers},
+		}.Identify
 	}
 	return c
 }
@@ -122,7 +145,8 @@ func (a *Access) MayServe(addr net.Addr) error {
 			"server.tls.key, listen on 127.0.0.1 behind a proxy that terminates TLS, or pass --insecure (server.insecure) on a "+
 			"trusted network", addr)
 	}
-	a.log.Warn("the API is reachable from other machines without TLS: tokens are sent in clear text unless a proxy terminates TLS", "address", addr.String())
+	a.log.Warn("the API is reachable from other machines without TLS: tokens are sent in clear text unless a proxy terminates TLS",
+		"address", addr.String())
 	return nil
 }
 

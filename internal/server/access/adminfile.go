@@ -104,7 +104,9 @@ func (a *adminFile) Rotate(oldEnds time.Time) (string, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.fromCredential {
-		return "", work.Errorf(work.CodeConflict, "the admin token is a systemd credential (LoadCredential=%s) or in a Kubernetes Secret: replace it there and restart the server", filepath.Base(a.path))
+		return "", work.Errorf(work.CodeConflict,
+			"the admin token is a systemd credential (LoadCredential=%s) or in a Kubernetes Secret: replace it there and restart the server",
+			filepath.Base(a.path))
 	}
 	old := previousToken{Hash: a.hash, Ends: oldEnds}
 	err := a.writeOld(old)

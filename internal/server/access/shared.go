@@ -31,7 +31,8 @@ func SharedSecrets(c config.Config, j journal.Journal) (secrets.Store, error) {
 		b, err := os.ReadFile(path)
 		text := strings.TrimSpace(string(b))
 		if err != nil || len(text) < 32 {
-			return store, errors.Join(fmt.Errorf("journal.encryption_key_file: expected at least 32 characters in %s: create it with openssl rand -hex 32", path), err)
+			return store, errors.Join(fmt.Errorf("journal.encryption_key_file: expected at least 32 characters in %s: create it with openssl rand -hex 32",
+				path), err)
 		}
 		key := sha256.Sum256([]byte(text))
 		block, _ := aes.NewCipher(key[:])                    // The key has a valid length.

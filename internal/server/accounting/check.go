@@ -17,11 +17,13 @@ func (b *Books) Check() error {
 		q := fresh.pools[name]
 		for _, tenant := range slices.Sorted(maps.Keys(p.Tenants)) {
 			if a, w := p.tenant(tenant), q.tenant(tenant); a.Static != w.Static || a.Held != w.Held {
-				return fmt.Errorf("pool %s: tenant %s holds %v and static would hold %v; a recount gives %v and %v", name, tenant, a.Held, a.Static, w.Held, w.Static)
+				return fmt.Errorf("pool %s: tenant %s holds %v and static would hold %v; a recount gives %v and %v",
+					name, tenant, a.Held, a.Static, w.Held, w.Static)
 			}
 		}
 		if a, w := &p.Total, &q.Total; a.Static != w.Static || a.Held != w.Held || a.InUse != w.InUse {
-			return fmt.Errorf("pool %s: %v on %d GPUs is held and static would hold %v; a recount gives %v on %d and %v", name, a.Held, a.InUse, a.Static, w.Held, w.InUse, w.Static)
+			return fmt.Errorf("pool %s: %v on %d GPUs is held and static would hold %v; a recount gives %v on %d and %v",
+				name, a.Held, a.InUse, a.Static, w.Held, w.InUse, w.Static)
 		}
 		for borrower, d := range p.debts { // order: any violation may be reported
 			if w := fresh.debt(name, borrower); d.Milli != w.Milli {
@@ -29,7 +31,8 @@ func (b *Books) Check() error {
 			}
 		}
 		if j, w := &p.guard.Detector, &q.guard.Detector; j.Active != w.Active || j.Woken != w.Woken || len(p.guard.Log) > maxMoveRecords {
-			return fmt.Errorf("the guard of pool %s counts %d tasks, %d of them woken; a recount gives %d and %d", name, j.Active, j.Woken, w.Active, w.Woken)
+			return fmt.Errorf("the guard of pool %s counts %d tasks, %d of them woken; a recount gives %d and %d",
+				name, j.Active, j.Woken, w.Active, w.Woken)
 		}
 		if err := b.checkShadow(name, p); err != nil {
 			return fmt.Errorf("the shadow of pool %s: %w", name, err)

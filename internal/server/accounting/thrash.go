@@ -42,8 +42,13 @@ const (
 
 // guardWithDefaults returns g with defaults for its zero fields.
 func guardWithDefaults(g work.Guard) work.Guard {
-	return work.Guard{Window: cmp.Or(g.Window, 30*time.Minute), Moves: cmp.Or(g.Moves, 30), FailedMoves: cmp.Or(g.FailedMoves, 0.2),
-		Carves: cmp.Or(g.Carves, 10), Slowdown: cmp.Or(g.Slowdown, 0.5)}
+	return work.Guard{
+		Window:      cmp.Or(g.Window, 30*time.Minute),
+		Moves:       cmp.Or(g.Moves, 30),
+		FailedMoves: cmp.Or(g.FailedMoves, 0.2),
+		Carves:      cmp.Or(g.Carves, 10),
+		Slowdown:    cmp.Or(g.Slowdown, 0.5),
+	}
 }
 
 // reset clears the history and keeps the task counts.
@@ -135,10 +140,12 @@ func (d *thrashDetector) exceededLimit(g work.Guard, now work.Time) string {
 	case g.FailedMoves > 0 && s.Moves >= minMovesForFailures && float64(s.Failed) > g.FailedMoves*float64(s.Moves):
 		return fmt.Sprintf("%d of %d moves failed%s, the limit is %.3g %%", s.Failed, s.Moves, within, 100*g.FailedMoves)
 	case g.Moves > 0 && s.Moves >= minMoves && rate > g.Moves:
-		return fmt.Sprintf("%.3g moves per task per hour, the limit is %.3g: %d moves of %.3g tasks%s", rate, g.Moves, s.Moves, tasks, within)
+		return fmt.Sprintf("%.3g moves per task per hour, the limit is %.3g: %d moves of %.3g tasks%s",
+			rate, g.Moves, s.Moves, tasks, within)
 	case g.Slowdown > 0 && s.Wakes >= minWakes && float64(s.Waited) > g.Slowdown*float64(s.Ran):
 		return fmt.Sprintf("woken tasks waited %s to resume and then ran for %s%s: a ratio of %.3g, the limit is %.3g",
-			work.FormatDuration(s.Waited.Round(time.Second)), work.FormatDuration(s.Ran.Round(time.Second)), within, float64(s.Waited)/max(float64(s.Ran), 1), g.Slowdown)
+			work.FormatDuration(s.Waited.Round(time.Second)), work.FormatDuration(s.Ran.Round(time.Second)), within,
+			float64(s.Waited)/max(float64(s.Ran), 1), g.Slowdown)
 	}
 	return ""
 }

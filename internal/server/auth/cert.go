@@ -17,7 +17,11 @@ type Certificates struct {
 
 // Identify returns the identity for a certificate whose chain has already been verified.
 func (c Certificates) Identify(cert *x509.Certificate) (Identity, error) {
-	fields := map[string][]string{"cn": {cert.Subject.CommonName}, "ou": cert.Subject.OrganizationalUnit, "san": slices.Concat(cert.DNSNames, cert.EmailAddresses, uris(cert))}
+	fields := map[string][]string{
+		"cn":  {cert.Subject.CommonName},
+		"ou":  cert.Subject.OrganizationalUnit,
+		"san": slices.Concat(cert.DNSNames, cert.EmailAddresses, uris(cert)),
+	}
 	var attributes []string
 	for _, f := range []string{"cn", "ou", "san"} {
 		for _, v := range fields[f] {
@@ -34,7 +38,8 @@ func (c Certificates) Identify(cert *x509.Certificate) (Identity, error) {
 		id := Identity{Kind: KindCertificate, ID: cert.Subject.String(), Expires: cert.NotAfter}
 		var err error
 		if id.Role, id.Tenant, err = c.Groups.role(attributes, tenant); err != nil {
-			return Identity{}, fmt.Errorf("your certificate (%s) is valid but grants no permissions: %w; send a token as well", strings.Join(attributes, ", "), err)
+			return Identity{}, fmt.Errorf("your certificate (%s) is valid but grants no permissions: %w; send a token as well",
+				strings.Join(attributes, ", "), err)
 		}
 		return id, nil
 	}

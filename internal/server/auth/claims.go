@@ -50,7 +50,8 @@ func (c claims) list(path string) (out []string) {
 // checkAudience accepts a token that was issued for gpupool. Entra ID's access tokens of version 1 name an
 // application by its URI. Keycloak's name the client in azp only, and its own account service as audience.
 func (c claims) checkAudience(audience []string, want string) error {
-	keycloak := c.text("typ") == "Bearer" && c.text("azp") == want && !slices.ContainsFunc(audience, func(a string) bool { return a != "account" })
+	keycloak := c.text("typ") == "Bearer" && c.text("azp") == want &&
+		!slices.ContainsFunc(audience, func(a string) bool { return a != "account" })
 	if keycloak || slices.Contains(audience, want) || slices.Contains(audience, "api://"+want) {
 		return nil
 	}

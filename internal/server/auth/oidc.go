@@ -57,7 +57,8 @@ const (
 )
 
 // algorithms are the accepted signature algorithms. "none" and symmetric ones are excluded on purpose.
-var algorithms = []string{oidc.RS256, oidc.RS384, oidc.RS512, oidc.PS256, oidc.PS384, oidc.PS512, oidc.ES256, oidc.ES384, oidc.ES512, oidc.EdDSA}
+var algorithms = []string{oidc.RS256, oidc.RS384, oidc.RS512, oidc.PS256, oidc.PS384, oidc.PS512, oidc.ES256, oidc.ES384, oidc.ES512,
+	oidc.EdDSA}
 
 // NewOIDC returns a verifier. It does not contact the issuer.
 func NewOIDC(o OIDCOptions) (*OIDC, error) {
@@ -70,7 +71,10 @@ func NewOIDC(o OIDCOptions) (*OIDC, error) {
 		if err != nil {
 			return nil, fmt.Errorf("auth.oidc.ca: %w", err)
 		}
-		client.Transport = &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12}}
+		client.Transport = &http.Transport{
+			Proxy:           http.ProxyFromEnvironment,
+			TLSClientConfig: &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12},
+		}
 	}
 	return &OIDC{opts: o, client: client}, nil
 }
@@ -100,7 +104,8 @@ func (o *OIDC) discover(ctx context.Context) (*oidc.IDTokenVerifier, error) {
 	}
 	// The result is shared, so one caller's cancellation must not abort the request. The issuer is compared below,
 	// ignoring a trailing slash.
-	p, err := oidc.NewProvider(oidc.InsecureIssuerURLContext(oidc.ClientContext(context.WithoutCancel(ctx), o.client), o.opts.Issuer), o.opts.Issuer)
+	p, err := oidc.NewProvider(oidc.InsecureIssuerURLContext(oidc.ClientContext(context.WithoutCancel(ctx), o.client), o.opts.Issuer),
+		o.opts.Issuer)
 	var discovery struct {
 		Issuer string `json:"issuer"`
 		Keys   string `json:"jwks_uri"`
@@ -116,18 +121,24 @@ func (o *OIDC) discover(ctx context.Context) (*oidc.IDTokenVerifier, error) {
 	}
 	if strings.TrimRight(discovery.Issuer, "/") != strings.TrimRight(o.opts.Issuer, "/") {
 		o.failedAt = o.opts.Now()
-		o.discoveryErr = &unavailableError{fmt.Errorf("the OIDC issuer at %s calls itself %q: an admin must set auth.oidc.issuer to that", o.opts.Issuer, discovery.Issuer)}
+		o.discoveryErr = &unavailableError{fmt.Errorf("the OIDC issuer at %s calls itself %q: an admin must set auth.oidc.issuer to that",
+			o.opts.Issuer, discovery.Issuer)}
 		return nil, o.discoveryErr
 	}
 	o.endpoint = p.Endpoint()
 	o.revokeURL = discovery.Revoke
 	keys := &keySet{url: discovery.Keys, client: o.client, now: o.opts.Now}
-	o.verifier = oidc.NewVerifier(discovery.Issuer, keys, &oidc.Config{SkipClientIDCheck: true, SupportedSigningAlgs: algorithms, Now: o.opts.Now})
+	o.verifier = oidc.NewVerifier(discovery.Issuer, keys, &oidc.Config{
+		SkipClientIDCheck:    true,
+		SupportedSigningAlgs: algorithms,
+		Now:                  o.opts.Now,
+	})
 	return o.verifier, nil
 }
 
 func (o *OIDC) unreachableError(err error) error {
-	return &unavailableError{fmt.Errorf("cannot reach the OIDC issuer %s to verify your token: try again, or use a gpupool token (%w)", o.opts.Issuer, err)}
+	return &unavailableError{fmt.Errorf("cannot reach the OIDC issuer %s to verify your token: try again, or use a gpupool token (%w)",
+		o.opts.Issuer, err)}
 }
 
 // Verify validates a token and returns its identity.

@@ -16,7 +16,14 @@ func (o *OIDC) Provider(ctx context.Context) (apitype.LoginProvider, error) {
 	if _, err := o.discover(ctx); err != nil {
 		return apitype.LoginProvider{}, err
 	}
-	return apitype.LoginProvider{Issuer: o.opts.Issuer, ClientID: o.opts.Audience, Scopes: o.scopes(), DeviceURL: o.endpoint.DeviceAuthURL, TokenURL: o.endpoint.TokenURL, RevokeURL: o.revokeURL}, nil
+	return apitype.LoginProvider{
+		Issuer:    o.opts.Issuer,
+		ClientID:  o.opts.Audience,
+		Scopes:    o.scopes(),
+		DeviceURL: o.endpoint.DeviceAuthURL,
+		TokenURL:  o.endpoint.TokenURL,
+		RevokeURL: o.revokeURL,
+	}, nil
 }
 
 func (o *OIDC) scopes() []string {

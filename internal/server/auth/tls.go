@@ -46,7 +46,8 @@ func NewTLS(o TLSOptions) (*TLS, error) {
 
 // Config returns a server configuration that uses the current certificate for each handshake.
 func (t *TLS) Config() *tls.Config {
-	return &tls.Config{MinVersion: t.opts.MinVersion, GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return t.current(), nil },
+	return &tls.Config{MinVersion: t.opts.MinVersion,
+		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return t.current(), nil },
 		// This is never called, but net/http requires a certificate source.
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &t.current().Certificates[0], nil }}
 }

@@ -91,7 +91,8 @@ type Webhooks struct {
 func (w Webhooks) check() error {
 	for _, entry := range w.Allow {
 		if _, err := netip.ParsePrefix(entry); err != nil && (entry == "" || strings.ContainsAny(entry, "/* ")) {
-			return keyErrorf("tasks.webhooks.allow", "expected a host name, HOST:PORT, an address or a CIDR range such as 10.1.0.0/16, got %q", entry)
+			return keyErrorf("tasks.webhooks.allow",
+				"expected a host name, HOST:PORT, an address or a CIDR range such as 10.1.0.0/16, got %q", entry)
 		}
 	}
 	return nil
@@ -112,8 +113,10 @@ func (a Auth) check() error {
 	if o.Issuer != "" {
 		u, err := url.Parse(o.Issuer)
 		switch {
-		case err != nil || u.Host == "" || u.Scheme != "https" && !(u.Scheme == "http" && (u.Hostname() == "127.0.0.1" || u.Hostname() == "localhost" || u.Hostname() == "::1")):
-			return keyErrorf("auth.oidc.issuer", "expected an address such as https://login.example.org (http on this machine only), got %q", o.Issuer)
+		case err != nil || u.Host == "" ||
+			u.Scheme != "https" && !(u.Scheme == "http" && slices.Contains([]string{"127.0.0.1", "localhost", "::1"}, u.Hostname())):
+			return keyErrorf("auth.oidc.issuer",
+				"expected an address such as https://login.example.org (http on this machine only), got %q", o.Issuer)
 		case o.Audience == "":
 			return keyErrorf("auth.oidc.audience", "expected a name: without one, tokens issued for other services would be accepted")
 		case len(o.Admins)+len(o.Operators)+len(o.Viewers) == 0 && o.Tenant == "":
@@ -132,7 +135,8 @@ func (a Auth) check() error {
 func (t Tasks) check() error {
 	for i, d := range t.Dirs {
 		if !filepath.IsAbs(d) || filepath.Clean(d) != d {
-			return keyErrorf(fmt.Sprintf("tasks.dirs[%d]", i), "expected an absolute directory path without ., .. or a trailing slash, got %q", d)
+			return keyErrorf(fmt.Sprintf("tasks.dirs[%d]", i),
+				"expected an absolute directory path without ., .. or a trailing slash, got %q", d)
 		}
 	}
 	return nil

@@ -131,7 +131,8 @@ func (p Pool) checkLending(i int, known map[string]bool) error {
 func (k Kubernetes) check() error {
 	host, _, err := net.SplitHostPort(k.Webhook)
 	if k.Webhook != "" && (err != nil || host == "" || net.ParseIP(host).IsUnspecified()) {
-		return keyErrorf("kubernetes.webhook", "expected an address that the API server can reach, such as 10.0.0.5:8471, got %q", k.Webhook)
+		return keyErrorf("kubernetes.webhook",
+			"expected an address that the API server can reach, such as 10.0.0.5:8471, got %q", k.Webhook)
 	}
 	seen := map[string]bool{}
 	for i, n := range k.Neighbours {

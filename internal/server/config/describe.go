@@ -75,7 +75,8 @@ func Example() string {
 				fmt.Fprintf(&b, "%s# %s\n%s# %s: %s\n", indent, doc, indent, yamlKey(f), f.Tag.Get("example"))
 				break
 			}
-			fmt.Fprintf(&b, "\n# %s\n%s", doc, map[string]string{"pools": examplePool, "models": exampleModel, "tenants": exampleTenant}[path])
+			fmt.Fprintf(&b, "\n# %s\n%s",
+				doc, map[string]string{"pools": examplePool, "models": exampleModel, "tenants": exampleTenant}[path])
 		default:
 			fmt.Fprintf(&b, "%s# %s\n%s%s: %s\n", indent, doc, indent, yamlKey(f), formatScalar(v))
 		}

@@ -46,7 +46,13 @@ func (g Guard) workGuard() work.Guard {
 		}
 		return x
 	}
-	return work.Guard{Window: time.Duration(g.Window), Moves: off(g.Moves), FailedMoves: off(float64(g.Failed)), Carves: int(off(float64(g.Carves))), Slowdown: off(float64(g.Slowdown))}
+	return work.Guard{
+		Window:      time.Duration(g.Window),
+		Moves:       off(g.Moves),
+		FailedMoves: off(float64(g.Failed)),
+		Carves:      int(off(float64(g.Carves))),
+		Slowdown:    off(float64(g.Slowdown)),
+	}
 }
 
 // OnIdle is the default idle action for each workload class.
@@ -86,13 +92,26 @@ func (x Elastic) check() error {
 // workElastic converts the section for the engine.
 func (x Elastic) workElastic() work.PoolElastic {
 	on, after := x.OnIdle, x.IdleAfter
-	return work.PoolElastic{Low: float64(x.Low), High: float64(x.High), Spare: float64(x.Idle), IdleBelow: float64(x.IdleBelow), Cooldown: time.Duration(x.Cooldown), Exempt: x.Exempt,
-		Warn: time.Duration(x.Warn), PerHour: x.PerHour, PerTask: x.PerTask, Guard: x.Guard.workGuard(),
+	return work.PoolElastic{
+		Low:       float64(x.Low),
+		High:      float64(x.High),
+		Spare:     float64(x.Idle),
+		IdleBelow: float64(x.IdleBelow),
+		Cooldown:  time.Duration(x.Cooldown),
+		Exempt:    x.Exempt,
+		Warn:      time.Duration(x.Warn),
+		PerHour:   x.PerHour,
+		PerTask:   x.PerTask,
+		Guard:     x.Guard.workGuard(),
 		OnIdle: map[work.Class]work.IdleAction{
-			work.Training: work.IdleAction(on.Training), work.Inference: work.IdleAction(on.Inference), work.Interactive: work.IdleAction(on.Interactive),
+			work.Training:    work.IdleAction(on.Training),
+			work.Inference:   work.IdleAction(on.Inference),
+			work.Interactive: work.IdleAction(on.Interactive),
 		},
 		After: map[work.Class]time.Duration{
-			work.Training: time.Duration(after.Training), work.Inference: time.Duration(after.Inference), work.Interactive: time.Duration(after.Interactive),
+			work.Training:    time.Duration(after.Training),
+			work.Inference:   time.Duration(after.Inference),
+			work.Interactive: time.Duration(after.Interactive),
 		},
 	}
 }

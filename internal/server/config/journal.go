@@ -21,7 +21,8 @@ type Journal struct {
 func (j Journal) Shared() bool { return j.URL != "" }
 
 func (j Journal) check() error {
-	known := []string{"redis://", "rediss://", "redis+sentinel://", "rediss+sentinel://", "redis+cluster://", "rediss+cluster://", "unix://"}
+	known := []string{"redis://", "rediss://", "redis+sentinel://", "rediss+sentinel://", "redis+cluster://",
+		"rediss+cluster://", "unix://"}
 	if j.URL != "" && !slices.ContainsFunc(known, func(p string) bool { return strings.HasPrefix(j.URL, p) }) {
 		return keyErrorf("journal.url", "expected an address such as redis://127.0.0.1:6379, or nothing for the file in the data directory") // The URL is omitted because it may contain a secret.
 	}

@@ -23,16 +23,40 @@ func (c Config) workPool(p Pool) work.Pool {
 	q := c.Queue
 	weight := valueOr(p.PriorityWeight, q.PriorityWeight)
 	out := work.Pool{
-		Name: p.Name, Hosts: p.Hosts, Mode: work.PoolMode(p.Mode), TTL: time.Duration(q.TTL),
-		Weight: &weight, Capacity: valueOr(p.Capacity, q.Capacity), BackPressure: float64(valueOr(p.BackPressure, q.BackPressure)), AskAt: valueOr(p.AskForMore, q.AskForMore),
-		BorrowFrom: p.BorrowFrom, Trust: p.Trust, ReserveGPUs: p.ReserveGPUs, LendGPUs: p.LendGPUs, MinRuntime: time.Duration(q.MinRuntime), PreemptPerHour: q.Preemptions,
+		Name:           p.Name,
+		Hosts:          p.Hosts,
+		Mode:           work.PoolMode(p.Mode),
+		TTL:            time.Duration(q.TTL),
+		Weight:         &weight,
+		Capacity:       valueOr(p.Capacity, q.Capacity),
+		BackPressure:   float64(valueOr(p.BackPressure, q.BackPressure)),
+		AskAt:          valueOr(p.AskForMore, q.AskForMore),
+		BorrowFrom:     p.BorrowFrom,
+		Trust:          p.Trust,
+		ReserveGPUs:    p.ReserveGPUs,
+		LendGPUs:       p.LendGPUs,
+		MinRuntime:     time.Duration(q.MinRuntime),
+		PreemptPerHour: q.Preemptions,
 	}
 	out.PreemptLower = valueOr(p.PreemptLower, q.PreemptLower)
 	out.HostShare = float64(c.Allocation.HostShare)
-	out.HighPriority = work.HighPriorityRule{Restricted: q.HighPriority.Restricted || len(q.HighPriority.Tenants) > 0, Tenants: q.HighPriority.Tenants}
-	out.Booking = work.BookingRules{Longest: time.Duration(c.Booking.Longest), Ahead: time.Duration(c.Booking.Ahead), Open: c.Booking.Open, Wait: time.Duration(c.Booking.Wait)}
+	out.HighPriority = work.HighPriorityRule{
+		Restricted: q.HighPriority.Restricted || len(q.HighPriority.Tenants) > 0,
+		Tenants:    q.HighPriority.Tenants,
+	}
+	out.Booking = work.BookingRules{
+		Longest: time.Duration(c.Booking.Longest),
+		Ahead:   time.Duration(c.Booking.Ahead),
+		Open:    c.Booking.Open,
+		Wait:    time.Duration(c.Booking.Wait),
+	}
 	for _, x := range p.TimeLimits {
-		out.TimeLimits = append(out.TimeLimits, work.TimeLimit{Tenants: x.Tenants, Class: work.Class(x.Class), MaxRun: time.Duration(x.MaxRun), MaxIdle: time.Duration(x.MaxIdle)})
+		out.TimeLimits = append(out.TimeLimits, work.TimeLimit{
+			Tenants: x.Tenants,
+			Class:   work.Class(x.Class),
+			MaxRun:  time.Duration(x.MaxRun),
+			MaxIdle: time.Duration(x.MaxIdle),
+		})
 	}
 	if c.Kubernetes.Serve { // The cluster partitions its GPUs, and rejecting a pod would not remove it.
 		out.AsCut = true

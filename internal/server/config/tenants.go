@@ -43,8 +43,18 @@ const exampleTenant = `# tenants:
 // WorkTenants converts the tenants for the engine.
 func (c Config) WorkTenants() (out []work.Tenant) {
 	for _, t := range c.Tenants {
-		out = append(out, work.Tenant{Name: t.Name, GuaranteeGPUs: t.Guarantee, LimitGPUs: t.GPUs, LimitModels: t.Models, LimitCPUMilli: int64(math.Ceil(t.CPUs * 1000)),
-			LimitMemMiB: int64(t.Memory), Weight: t.Weight, MaxRunning: t.MaxRunning, MaxWaiting: t.MaxWaiting, Namespaces: t.Namespaces})
+		out = append(out, work.Tenant{
+			Name:          t.Name,
+			GuaranteeGPUs: t.Guarantee,
+			LimitGPUs:     t.GPUs,
+			LimitModels:   t.Models,
+			LimitCPUMilli: int64(math.Ceil(t.CPUs * 1000)),
+			LimitMemMiB:   int64(t.Memory),
+			Weight:        t.Weight,
+			MaxRunning:    t.MaxRunning,
+			MaxWaiting:    t.MaxWaiting,
+			Namespaces:    t.Namespaces,
+		})
 	}
 	return out
 }
@@ -74,7 +84,8 @@ func (c Config) checkTenants() error {
 		names[t.Name] = true
 		for _, model := range slices.Sorted(maps.Keys(t.Models)) {
 			if limit := t.Models[model]; model == "" || !(limit >= 0 && limit <= 1e6) {
-				return keyErrorf(at+"limit_models", "expected GPU models with limits from 0 to 1000000, such as {H100: 2}, got %q: %g", model, limit)
+				return keyErrorf(at+"limit_models",
+					"expected GPU models with limits from 0 to 1000000, such as {H100: 2}, got %q: %g", model, limit)
 			}
 		}
 		for _, namespace := range t.Namespaces {

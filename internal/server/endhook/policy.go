@@ -131,7 +131,11 @@ func (p Policy) client(u *url.URL) *http.Client {
 		}
 	}
 	transport.DialContext = dialer.DialContext
-	return &http.Client{Transport: transport, Timeout: requestTimeout, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	return &http.Client{
+		Transport:     transport,
+		Timeout:       requestTimeout,
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
 }
 
 // describe returns the cause of a failed request, without addresses or the URL, which may contain a secret.

@@ -195,7 +195,8 @@ func describeCluster(f engine.Fact) string {
 		if f.Info.Name == "" {
 			return withReason(fmt.Sprintf("host %d is removed", f.Host), work.Reason{Msg: f.Why})
 		}
-		return fmt.Sprintf("host %s has %d GPUs, %g CPUs and %s for tasks", f.Info.Name, len(f.Info.GPUs), float64(f.Info.CPUMilli)/1000, work.FormatMiB(f.Info.MemMiB))
+		return fmt.Sprintf("host %s has %d GPUs, %g CPUs and %s for tasks",
+			f.Info.Name, len(f.Info.GPUs), float64(f.Info.CPUMilli)/1000, work.FormatMiB(f.Info.MemMiB))
 	case engine.HostChanged:
 		return withReason(fmt.Sprintf("host %d %s be used", f.Host, map[bool]string{true: "can", false: "cannot"}[f.Up]), f.Reason)
 	case engine.HostMoved:
@@ -203,7 +204,8 @@ func describeCluster(f engine.Fact) string {
 	case engine.NodeSetChanged:
 		return fmt.Sprintf("node set %s has %d nodes", f.Name, len(f.Hosts))
 	case engine.HostShares:
-		return fmt.Sprintf("GPUs of host %d are shared by %s from now on", f.Host, map[bool]string{true: "MPS", false: "time-slicing"}[f.Sharing == gpu.SharingMPS])
+		return fmt.Sprintf("GPUs of host %d are shared by %s from now on",
+			f.Host, map[bool]string{true: "MPS", false: "time-slicing"}[f.Sharing == gpu.SharingMPS])
 	case engine.GPUChanged:
 		return describeHealth(f)
 	case engine.Faulted:

@@ -70,7 +70,12 @@ func describeMove(f engine.Fact) string {
 	case engine.Warned:
 		return "will be preempted at " + f.At.Text() + ": " + f.Reason.Msg
 	case engine.Planned:
-		p := apitype.Plan{Move: string(f.Plan.Move), At: f.Plan.At.Std(), For: uint64(f.Plan.For), Reason: apitype.Reason{Message: f.Plan.Reason.Msg}}
+		p := apitype.Plan{
+			Move:   string(f.Plan.Move),
+			At:     f.Plan.At.Std(),
+			For:    uint64(f.Plan.For),
+			Reason: apitype.Reason{Message: f.Plan.Reason.Msg},
+		}
 		if f.Plan.To != nil {
 			p.To = f.Plan.To.String()
 		}

@@ -84,8 +84,20 @@ func (l *Lease) Freed() bool {
 // taskOf copies a task from an engine.
 func taskOf(t *engine.Task, now work.Time) *Task {
 	out := &Task{
-		ID: t.ID, Spec: t.Spec, Array: t.Array, Index: t.Index, State: t.State, Epoch: t.Epoch, Held: t.Held, Awake: t.Awake,
-		Submitted: t.Submitted, Ended: t.Ended, Queued: t.Queued, Started: t.Started, Moved: t.Moved, Ran: t.Ran,
+		ID:        t.ID,
+		Spec:      t.Spec,
+		Array:     t.Array,
+		Index:     t.Index,
+		State:     t.State,
+		Epoch:     t.Epoch,
+		Held:      t.Held,
+		Awake:     t.Awake,
+		Submitted: t.Submitted,
+		Ended:     t.Ended,
+		Queued:    t.Queued,
+		Started:   t.Started,
+		Moved:     t.Moved,
+		Ran:       t.Ran,
 	}
 	if t.Plan != nil {
 		out.Planned = t.Plan.Move

@@ -41,14 +41,30 @@ type History struct {
 
 // New returns an empty history. The request log may be nil.
 func New(requests *audit.Log, sample Sampler) *History {
-	return &History{requests: requests, sample: sample, spans: map[string][]*span{}, open: map[engineID]*span{}, ledger: ledger{LastUsed: map[string]time.Time{}}}
+	return &History{
+		requests: requests,
+		sample:   sample,
+		spans:    map[string][]*span{},
+		open:     map[engineID]*span{},
+		ledger:   ledger{LastUsed: map[string]time.Time{}},
+	}
 }
 
 // Add records a request that has just ended. base is the model whose engines serve it.
 func (h *History) Add(c openai.Caller, u openai.Usage, base string) {
 	now := time.Now()
-	r := apitype.ModelRequest{At: u.Began.UTC().Truncate(time.Millisecond), Model: u.Model, Tenant: u.Tenant, Key: c.Key, KeyName: c.KeyName,
-		Status: cmp.Or(u.Error, "ok"), Prompt: u.Prompt, Answer: u.Tokens, TTFTS: seconds(u.First), TotalS: seconds(now.Sub(u.Began))}
+	r := apitype.ModelRequest{
+		At:      u.Began.UTC().Truncate(time.Millisecond),
+		Model:   u.Model,
+		Tenant:  u.Tenant,
+		Key:     c.Key,
+		KeyName: c.KeyName,
+		Status:  cmp.Or(u.Error, "ok"),
+		Prompt:  u.Prompt,
+		Answer:  u.Tokens,
+		TTFTS:   seconds(u.First),
+		TotalS:  seconds(now.Sub(u.Began)),
+	}
 	if u.Left {
 		r.Status = "left"
 	}

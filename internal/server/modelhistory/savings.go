@@ -60,7 +60,8 @@ func (h *History) Run(ctx context.Context, file string, log *slog.Logger) {
 		err = json.Unmarshal(data, &h.ledger)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) || h.ledger.LastUsed == nil {
-		log.Error("the models' savings cannot be read, and are not stored: repair or remove the file, and restart", "file", file, "err", err)
+		log.Error("the models' savings cannot be read, and are not stored: repair or remove the file, and restart", "file", file,
+			"err", err)
 		file = ""
 		h.ledger = ledger{LastUsed: map[string]time.Time{}}
 	}
@@ -122,7 +123,12 @@ func (h *History) Sample() (held, static, dedicated float64) {
 	}
 	static = float64(pack(inUse))
 	if hours := now.Sub(cmp.Or(h.sampled, now)).Hours(); held+dedicated > 0 {
-		add(h.ledger.day(now), apitype.ModelSavings{Hours: hours, HeldHours: held * hours, StaticHours: static * hours, DedicatedHours: dedicated * hours})
+		add(h.ledger.day(now), apitype.ModelSavings{
+			Hours:          hours,
+			HeldHours:      held * hours,
+			StaticHours:    static * hours,
+			DedicatedHours: dedicated * hours,
+		})
 	}
 	h.sampled = now
 	return held, static, dedicated

@@ -50,7 +50,8 @@ func (c *Controller) Decide(e *engine.Engine, ev engine.Event) (Decision, error)
 	switch ev := ev.(type) {
 	case Start:
 		if r.Running() {
-			return Decision{}, work.Errorf(work.CodeConflict, "a rollout is in progress, started by %s: wait for it to end, or run gpupool rollout stop", r.By)
+			return Decision{}, work.Errorf(work.CodeConflict,
+				"a rollout is in progress, started by %s: wait for it to end, or run gpupool rollout stop", r.By)
 		}
 		planned, err := ev.plan(e)
 		if err != nil {
@@ -80,16 +81,26 @@ func (c *Controller) Decide(e *engine.Engine, ev engine.Event) (Decision, error)
 
 // plan checks a request and fills in its defaults.
 func (ev Start) plan(e *engine.Engine) (Rollout, error) {
-	r := Rollout{By: ev.By, Begun: e.Now(), Mode: cmp.Or(ev.Mode, work.Dynamic), Period: cmp.Or(ev.Period, time.Hour),
-		MaxWaitRatio: cmp.Or(ev.MaxWaitRatio, 1.2), MaxMoreFailures: cmp.Or(ev.MaxMoreFailures, 0.05), Current: -1}
+	r := Rollout{
+		By:              ev.By,
+		Begun:           e.Now(),
+		Mode:            cmp.Or(ev.Mode, work.Dynamic),
+		Period:          cmp.Or(ev.Period, time.Hour),
+		MaxWaitRatio:    cmp.Or(ev.MaxWaitRatio, 1.2),
+		MaxMoreFailures: cmp.Or(ev.MaxMoreFailures, 0.05),
+		Current:         -1,
+	}
 	r.Until = e.Now().Add(r.Period)
 	switch {
 	case r.Mode != work.Dynamic && r.Mode != work.Shadow:
-		return r, work.Errorf(work.CodeInvalid, "mode %q cannot be rolled out: use dynamic or shadow; gpupool pools set sets static at once", r.Mode)
+		return r, work.Errorf(work.CodeInvalid,
+			"mode %q cannot be rolled out: use dynamic or shadow; gpupool pools set sets static at once", r.Mode)
 	case r.Period < minPeriod || r.Period > maxPeriod:
-		return r, work.Errorf(work.CodeInvalid, "a step of %s is out of range: expected %s to %s", r.Period, work.FormatDuration(minPeriod), work.FormatDuration(maxPeriod))
+		return r, work.Errorf(work.CodeInvalid, "a step of %s is out of range: expected %s to %s",
+			r.Period, work.FormatDuration(minPeriod), work.FormatDuration(maxPeriod))
 	case !(r.MaxWaitRatio >= 1) || math.IsInf(r.MaxWaitRatio, 0) || !(r.MaxMoreFailures >= 0 && r.MaxMoreFailures <= 1):
-		return r, work.Errorf(work.CodeInvalid, "expected a wait ratio of 1 or more and a failure rate from 0 to 1, got %g and %g", r.MaxWaitRatio, r.MaxMoreFailures)
+		return r, work.Errorf(work.CodeInvalid, "expected a wait ratio of 1 or more and a failure rate from 0 to 1, got %g and %g",
+			r.MaxWaitRatio, r.MaxMoreFailures)
 	case len(ev.Pools) == 0:
 		return r, work.Errorf(work.CodeInvalid, "a rollout needs pools: name one or more")
 	case len(ev.Tenants) > 0 && len(ev.Pools) > 1:
@@ -125,8 +136,10 @@ func (r *Rollout) planStep(e *engine.Engine, i int) error {
 		return work.Errorf(work.CodeInvalid, "%s is named twice", s)
 	case inForce == r.Mode:
 		return work.Errorf(work.CodeConflict, "%s is already %s", s, r.Mode)
-	case s.Tenant == "" && slices.ContainsFunc(e.Pools(), func(p engine.PoolView) bool { return p.Name == s.Pool && len(p.TenantModes) > 0 }):
-		return work.Errorf(work.CodeConflict, "%s has tenants with a mode of their own, which a rollback would lose: first set one mode with gpupool pools set", s)
+	case s.Tenant == "" &&
+		slices.ContainsFunc(e.Pools(), func(p engine.PoolView) bool { return p.Name == s.Pool && len(p.TenantModes) > 0 }):
+		return work.Errorf(work.CodeConflict,
+			"%s has tenants with a mode of their own, which a rollback would lose: first set one mode with gpupool pools set", s)
 	}
 	s.Previous = override
 	return nil

@@ -97,7 +97,8 @@ func (r *Rollout) regression(s Step, trial Sample) string {
 
 // Summary describes the rollout in one line, followed by one line for each step.
 func (r *Rollout) Summary(now work.Time) []string {
-	head := fmt.Sprintf("rollout of %s by %s, %s a step, waits at most %g times those before; ", r.Mode, r.By, work.FormatDuration(r.Period), r.MaxWaitRatio)
+	head := fmt.Sprintf("rollout of %s by %s, %s a step, waits at most %g times those before; ",
+		r.Mode, r.By, work.FormatDuration(r.Period), r.MaxWaitRatio)
 	left := seconds(max(r.Until.Sub(now), 0))
 	switch {
 	case !r.Running():

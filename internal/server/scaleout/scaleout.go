@@ -53,7 +53,8 @@ func (h Hook) Ask(ctx context.Context, pool string, waiting int, gpus float64) e
 // run runs the command in its own process group, so that a timeout also kills its children.
 func (h Hook) run(ctx context.Context, pool string, waiting int, gpus float64) error {
 	c := exec.CommandContext(ctx, h.Command[0], h.Command[1:]...)
-	c.Env = append(os.Environ(), "GPUPOOL_POOL="+pool, "GPUPOOL_WAITING="+strconv.Itoa(waiting), "GPUPOOL_GPUS="+strconv.FormatFloat(gpus, 'f', -1, 64))
+	c.Env = append(os.Environ(), "GPUPOOL_POOL="+pool, "GPUPOOL_WAITING="+strconv.Itoa(waiting),
+		"GPUPOOL_GPUS="+strconv.FormatFloat(gpus, 'f', -1, 64))
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	c.Cancel = func() error { return syscall.Kill(-c.Process.Pid, syscall.SIGKILL) }
 	c.WaitDelay = drainTimeout
@@ -112,7 +113,8 @@ func (h Hook) post(ctx context.Context, pool string, waiting int, gpus float64) 
 	defer resp.Body.Close()
 	output, _ := io.ReadAll(io.LimitReader(resp.Body, maxOutput)) // The body is used only in the error.
 	if resp.StatusCode >= 300 {
-		return fmt.Errorf("webhook %s: responded with %s, expected success; body: %s", u.Host, resp.Status, strings.TrimSpace(strings.ToValidUTF8(string(output), "?")))
+		return fmt.Errorf("webhook %s: responded with %s, expected success; body: %s",
+			u.Host, resp.Status, strings.TrimSpace(strings.ToValidUTF8(string(output), "?")))
 	}
 	return nil
 }

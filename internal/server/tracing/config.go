@@ -31,7 +31,14 @@ func Open(cfg config.Tracing, tasks *lifecycle.Tracker, installation, version st
 	resource := parsePairs(os.Getenv("OTEL_RESOURCE_ATTRIBUTES"), ",")
 	resource["service.name"] = cmp.Or(os.Getenv("OTEL_SERVICE_NAME"), resource["service.name"], "gpupool")
 	resource["service.version"], resource["service.instance.id"] = version, installation
-	return New(Options{Endpoint: collector, Headers: requestHeaders, Sample: sample, Installation: installation, Resource: resource, Log: log}, tasks), nil
+	return New(Options{
+		Endpoint:     collector,
+		Headers:      requestHeaders,
+		Sample:       sample,
+		Installation: installation,
+		Resource:     resource,
+		Log:          log,
+	}, tasks), nil
 }
 
 // sampleRatio is the share of traces to send: that of OTEL_TRACES_SAMPLER, or else the configured one.

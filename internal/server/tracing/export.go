@@ -96,10 +96,12 @@ func (t *Tracer) encode(batch []*tracepb.Span) ([]byte, error) {
 	for _, k := range slices.Sorted(maps.Keys(t.o.Resource)) {
 		resource = append(resource, stringAttr(k, t.o.Resource[k]))
 	}
-	raw, err := proto.Marshal(&tracepb.TracesData{ResourceSpans: []*tracepb.ResourceSpans{{
-		Resource:   &resourcepb.Resource{Attributes: resource},
-		ScopeSpans: []*tracepb.ScopeSpans{{Scope: &commonpb.InstrumentationScope{Name: "github.com/gpupool/gpupool"}, Spans: batch}},
-	}}})
+	raw, err := proto.Marshal(&tracepb.TracesData{
+		ResourceSpans: []*tracepb.ResourceSpans{{
+			Resource:   &resourcepb.Resource{Attributes: resource},
+			ScopeSpans: []*tracepb.ScopeSpans{{Scope: &commonpb.InstrumentationScope{Name: "github.com/gpupool/gpupool"}, Spans: batch}},
+		}},
+	})
 	if err != nil {
 		return nil, fmt.Errorf("cannot encode spans: %w", err)
 	}

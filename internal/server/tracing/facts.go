@@ -48,7 +48,8 @@ func (tt *taskTrace) leaseFact(c *lifecycle.Change) {
 	case engine.Started:
 		tt.addEvent(at, "started", intAttr("gpupool.member", int64(f.Owner.Member)))
 	case engine.Exited:
-		attrs := append(reasonAttrs(f.Exit.Reason()), intAttr("gpupool.member", int64(f.Owner.Member)), intAttr("process.exit.code", int64(f.Exit.Code)))
+		attrs := append(reasonAttrs(f.Exit.Reason()), intAttr("gpupool.member", int64(f.Owner.Member)),
+			intAttr("process.exit.code", int64(f.Exit.Code)))
 		tt.addEvent(at, "exited", attrs...)
 		if !f.Exit.OK() && tt.inPhase("run") {
 			tt.current.err = f.Exit.Reason().Msg
@@ -135,7 +136,12 @@ func (tt *taskTrace) closing(at work.Time, f engine.Closing) {
 }
 
 func (tt *taskTrace) beginFreeing(at work.Time, lease *lifecycle.Lease) {
-	tt.freeing[lease.Epoch] = &phase{name: "free", id: tt.tracer.ids.span(tt.task.ID, lease.Epoch, "free", 0), start: at, epoch: lease.Epoch}
+	tt.freeing[lease.Epoch] = &phase{
+		name:  "free",
+		id:    tt.tracer.ids.span(tt.task.ID, lease.Epoch, "free", 0),
+		start: at,
+		epoch: lease.Epoch,
+	}
 }
 
 // endFreeing ends the span of a lease once all its parts are freed.

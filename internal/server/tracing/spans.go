@@ -51,15 +51,32 @@ type taskTrace struct {
 // newTaskTrace begins the trace of a task. It returns nil if that is not sampled.
 func (t *Tracer) newTaskTrace(task *lifecycle.Task) *taskTrace {
 	spec := task.Spec
-	tt := &taskTrace{tracer: t, task: task, spec: spec, trace: t.ids.of(task.ID, spec.Trace), ran: map[uint32]bool{}, freeing: map[uint32]*phase{}}
+	tt := &taskTrace{
+		tracer:  t,
+		task:    task,
+		spec:    spec,
+		trace:   t.ids.of(task.ID, spec.Trace),
+		ran:     map[uint32]bool{},
+		freeing: map[uint32]*phase{},
+	}
 	if !tt.sampled {
 		return nil
 	}
-	tt.root = phase{name: "task", id: t.ids.span(task.ID, 0, "task", 0), start: task.Submitted, attrs: []*commonpb.KeyValue{
-		stringAttr("gpupool.name", spec.Name), stringAttr("gpupool.request", spec.Request.String()), stringAttr("gpupool.priority", spec.Priority.String()),
-		stringAttr("gpupool.class", string(spec.Class)), intAttr("gpupool.members", int64(spec.Request.Count()))}}
+	tt.root = phase{
+		name:  "task",
+		id:    t.ids.span(task.ID, 0, "task", 0),
+		start: task.Submitted,
+		attrs: []*commonpb.KeyValue{
+			stringAttr("gpupool.name", spec.Name),
+			stringAttr("gpupool.request", spec.Request.String()),
+			stringAttr("gpupool.priority", spec.Priority.String()),
+			stringAttr("gpupool.class", string(spec.Class)),
+			intAttr("gpupool.members", int64(spec.Request.Count())),
+		},
+	}
 	if task.Array != 0 {
-		tt.root.attrs = append(tt.root.attrs, intAttr("gpupool.array", int64(task.Array)), intAttr("gpupool.array.index", int64(task.Index)))
+		tt.root.attrs = append(tt.root.attrs, intAttr("gpupool.array", int64(task.Array)),
+			intAttr("gpupool.array.index", int64(task.Index)))
 	}
 	return tt
 }
@@ -111,7 +128,8 @@ func (tt *taskTrace) addEvent(at work.Time, name string, attrs ...*commonpb.KeyV
 func (tt *taskTrace) finish(at work.Time, state work.State, why work.Reason) {
 	tt.end(at)
 	tt.endResize(at, "")
-	tt.root.attrs = append(tt.root.attrs, stringAttr("gpupool.state", string(state)), stringAttr("gpupool.reason.code", string(why.Code)), stringAttr("gpupool.reason", why.Msg))
+	tt.root.attrs = append(tt.root.attrs, stringAttr("gpupool.state", string(state)))
+	tt.root.attrs = append(tt.root.attrs, reasonAttrs(why)...)
 	if state == work.Failed || state == work.Expired {
 		tt.root.err = why.Msg
 	}
@@ -121,10 +139,25 @@ func (tt *taskTrace) finish(at work.Time, state work.State, why work.Reason) {
 
 // send ends a span and queues it for export.
 func (tt *taskTrace) send(p *phase, at work.Time) {
-	s := &tracepb.Span{TraceId: tt.trace.trace[:], SpanId: p.id, ParentSpanId: tt.root.id, Name: p.name, Kind: tracepb.Span_SPAN_KIND_INTERNAL,
-		StartTimeUnixNano: uint64(p.start), EndTimeUnixNano: uint64(max(at, p.start)), Events: p.events, DroppedEventsCount: p.dropped,
-		Attributes: nonEmpty(append([]*commonpb.KeyValue{intAttr("gpupool.task", int64(tt.task.ID)), stringAttr("gpupool.tenant", tt.spec.Tenant), stringAttr("gpupool.pool", tt.spec.Pool),
-			intAttr("gpupool.epoch", int64(p.epoch))}, p.attrs...)), Status: &tracepb.Status{}}
+	common := []*commonpb.KeyValue{
+		intAttr("gpupool.task", int64(tt.task.ID)),
+		stringAttr("gpupool.tenant", tt.spec.Tenant),
+		stringAttr("gpupool.pool", tt.spec.Pool),
+		intAttr("gpupool.epoch", int64(p.epoch)),
+	}
+	s := &tracepb.Span{
+		TraceId:            tt.trace.trace[:],
+		SpanId:             p.id,
+		ParentSpanId:       tt.root.id,
+		Name:               p.name,
+		Kind:               tracepb.Span_SPAN_KIND_INTERNAL,
+		StartTimeUnixNano:  uint64(p.start),
+		EndTimeUnixNano:    uint64(max(at, p.start)),
+		Events:             p.events,
+		DroppedEventsCount: p.dropped,
+		Attributes:         nonEmpty(append(common, p.attrs...)),
+		Status:             &tracepb.Status{},
+	}
 	if p == &tt.root {
 		s.ParentSpanId = tt.parent
 		s.Name = cmp.Or(tt.spec.Name, "task")

@@ -56,7 +56,14 @@ func New(o Options, tasks *lifecycle.Tracker) *Tracer {
 	o.queue = cmp.Or(o.queue, 4096)
 	o.timeout = cmp.Or(o.timeout, 10*time.Second)
 	o.retry = cmp.Or(o.retry, 30*time.Second)
-	t := &Tracer{o: o, tasks: tasks, ids: ids{o.Installation, o.Sample}, spans: make(chan *tracepb.Span, o.queue), closing: make(chan struct{}), done: make(chan struct{})}
+	t := &Tracer{
+		o:       o,
+		tasks:   tasks,
+		ids:     ids{o.Installation, o.Sample},
+		spans:   make(chan *tracepb.Span, o.queue),
+		closing: make(chan struct{}),
+		done:    make(chan struct{}),
+	}
 	t.exportCtx, t.cancelExport = context.WithCancel(context.Background())
 	tasks.Observe(t.observe)
 	go t.export()

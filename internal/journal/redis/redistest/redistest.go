@@ -41,7 +41,8 @@ func Start(t testing.TB, settings ...string) *Server {
 	}
 	s := &Server{t: t, Dir: dir, Port: FreePort(t), Sock: filepath.Join(dir, "s")}
 	s.args = append([]string{
-		"port", strconv.Itoa(s.Port), "bind", "127.0.0.1", "unixsocket", s.Sock, "dir", dir, "save", "", "appendonly", "yes", "appendfsync", "always",
+		"port", strconv.Itoa(s.Port), "bind", "127.0.0.1", "unixsocket", s.Sock, "dir", dir, "save", "", "appendonly", "yes",
+		"appendfsync", "always",
 		"logfile", filepath.Join(dir, "log"), "repl-diskless-sync-delay", "0", "enable-debug-command", "yes",
 	}, settings...)
 	t.Cleanup(func() {
