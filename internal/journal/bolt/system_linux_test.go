@@ -158,3 +158,24 @@ func fillWithOtherFile(t *testing.T, dir string) {
 	}
 	fmt.Println("filled")
 }
+
+func TestOpenPreallocates(t *testing.T) {
+	const headroom = 1 << 20
+	f, err := os.Create(filepath.Join(t.TempDir(), "probe"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	if err := syscall.Fallocate(int(f.Fd()), 0, 0, headroom); err != nil {
+		t.Skip("this file system cannot preallocate:", err)
+	}
+	path := f.Name() + ".db"
+	j, err := bolt.Open(path, bolt.Options{Room: headroom})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer j.Close()
+	if info, err := os.Stat(path); err != nil || info.Size() < headroom {
+		t.Errorf("got %+v, %v; want at least %d bytes", info, err, headroom)
+	}
+}

@@ -23,7 +23,7 @@ func TestConnectionLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, l := range []net.Listener{socket, tcp} {
-		go srv.Serve(l) //nolint:errcheck // until it is closed
+		go a.Serve(srv, l) //nolint:errcheck // It returns when srv is closed.
 	}
 	request := func(l net.Listener) (net.Conn, bool) {
 		t.Helper()
@@ -32,7 +32,7 @@ func TestConnectionLimit(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = c.Close() })
-		c.Write([]byte("GET / HTTP/1.1\r\nHost: here\r\n\r\n")) //nolint:errcheck // the answer tells
+		c.Write([]byte("GET / HTTP/1.1\r\nHost: here\r\n\r\n")) //nolint:errcheck // The read below detects a failure.
 		n, _ := c.Read(make([]byte, 1))
 		return c, n == 1
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -255,4 +256,35 @@ func TestDebts(t *testing.T) {
 	d.after(time.Minute).do(engine.Tick{})
 	d.after(time.Minute)
 	want(Debt{GPUMs: 90_000, Loans: 1, Called: 1})
+}
+
+func TestInactiveTenantIsPruned(t *testing.T) {
+	d := newFixture(t).hosts(host("h0", "GPU-0"))
+	d.do(engine.Cancel{Task: d.submit("a", work.Request{GPUs: 1}), By: "ann"})
+	d.after(Keep*DayLength).submit("b", work.Request{GPUs: 1})
+	if got := d.b.pools["main"].Tenants; len(got) != 1 || got["b"] == nil {
+		t.Errorf("got accounts %v, want only b", got)
+	}
+}
+
+func TestRestoreRejectsUnknownTask(t *testing.T) {
+	_, err := Restore(newFixture(t).e, []byte(`{"books":{"open":[{"task":9}]}}`))
+	if !strings.Contains(fmt.Sprint(err), "inconsistent") {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestCheckFindsImpossibleDays(t *testing.T) {
+	for want, c := range map[string]struct{ pool, tenant []Day }{
+		"is kept after day 2":      {pool: []Day{{Day: 2}, {Day: 1}}},
+		"days missing":             {tenant: []Day{{Day: 1}}},
+		"were in use for 0":        {[]Day{{Held: Amounts{5}}}, []Day{{Held: Amounts{5}}}},
+		"static would have held 0": {[]Day{{Held: Amounts{5}, InUse: 5, PeakInUse: 1}}, []Day{{Held: Amounts{5}}}},
+	} {
+		p := newPool(0)
+		p.Total.Days, p.tenant("a").Days = c.pool, c.tenant
+		if err := p.checkDays(0); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
 }

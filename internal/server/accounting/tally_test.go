@@ -81,3 +81,19 @@ func TestEstimate(t *testing.T) {
 		t.Errorf("asking changes it: %+v, then %+v", once, again)
 	}
 }
+
+// On a single host, the recommended size is the p90 of the demand at wakes, including last week's.
+func TestRecommendedSizeIgnoresRarePeaks(t *testing.T) {
+	var tally Tally
+	for gpus, wakes := range map[int]int{3: 10, 7: 9, 20: 1} {
+		tally.NeedNow = 1000 * gpus
+		for range wakes {
+			tally.recordWake()
+		}
+	}
+	tally.NeedNow = 20_000
+	tally.accrue(8 * day)
+	if e := tally.Estimate(9*day, 32); e.GPUs != 7 || e.Wakes != 20 {
+		t.Errorf("got %+v, want 7 GPUs for 20 wakes", e)
+	}
+}

@@ -4,12 +4,15 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -187,5 +190,25 @@ func TestCannotWrite(t *testing.T) {
 	}
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestExportErrors(t *testing.T) {
+	dir := t.TempDir()
+	l := open(t, dir, Options{})
+	defer l.Close()
+	if err := os.WriteFile(filepath.Join(dir, fileName), bytes.Repeat([]byte("{}\n"), 2000), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	r, w := io.Pipe()
+	_ = r.Close()
+	if err := l.Export(t.Context(), Query{}, w); !errors.Is(err, io.ErrClosedPipe) {
+		t.Errorf("the client disconnected: got %v", err)
+	}
+	if err := os.Mkdir(filepath.Join(dir, "audit-1.jsonl"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := l.Export(t.Context(), Query{}, io.Discard); !errors.Is(err, syscall.EISDIR) {
+		t.Errorf("a rotated file is unreadable: got %v", err)
 	}
 }

@@ -118,3 +118,12 @@ var (
 	errNoDisk = errors.New("no disk")
 	errHangs  = errors.New("hangs")
 )
+
+func TestWatchdogTimeout(t *testing.T) {
+	for _, pid := range []string{"", "7"} {
+		n, err := NewNotifier(env(map[string]string{"NOTIFY_SOCKET": "@x", "WATCHDOG_USEC": "1000000", "WATCHDOG_PID": pid}), 7)
+		if err != nil || n.watchdog != time.Second {
+			t.Errorf("WATCHDOG_PID=%s: got %s, %v", pid, n.watchdog, err)
+		}
+	}
+}

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/core/engine"
 )
 
 func TestRegression(t *testing.T) {
@@ -23,6 +25,14 @@ func TestRegression(t *testing.T) {
 		got := r.regression(Step{Pool: "p", Baseline: c.baseline}, c.trial)
 		if (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+func TestDescribeRecord(t *testing.T) {
+	for body, want := range map[string]string{`{"how":"rolled_back","why":"slow"}`: "the rollout has ended, rolled back: slow", "{": ""} {
+		if got := Describe(engine.Opaque{Name: kindEnded, Body: []byte(body)}); got != want {
+			t.Errorf("%s: got %q, want %q", body, got, want)
 		}
 	}
 }

@@ -2,8 +2,12 @@ package tracing
 
 import (
 	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
+	"time"
 
 	tracepb "go.opentelemetry.io/proto/otlp/trace/v1"
 
@@ -79,5 +83,18 @@ func TestFailedResizeMarksItsSpan(t *testing.T) {
 	tt.finish(3, work.Succeeded, work.Reason{})
 	if span := <-tt.tracer.spans; span.GetName() != "resize" || span.GetStatus().GetMessage() != "busy" {
 		t.Errorf("got %v", span)
+	}
+}
+
+func TestPartialSuccessCountsRejectedSpans(t *testing.T) {
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, "\x0a\x02\x08\x01") // partial_success { rejected_spans: 1 }
+	}))
+	defer srv.Close()
+	tr := New(Options{Endpoint: srv.URL, Log: slog.New(slog.DiscardHandler), batch: time.Hour, timeout: time.Hour}, lifecycle.NewTracker())
+	tr.enqueue(&tracepb.Span{})
+	tr.Close(t.Context())
+	if got := tr.Dropped(); got != 1 {
+		t.Errorf("%d spans were dropped, want 1", got)
 	}
 }
