@@ -48,3 +48,18 @@ func SyncDir(dir string) error {
 	}
 	return cmp.Or(d.Sync(), d.Close())
 }
+
+// Publish writes data to a private temporary file, syncs it, and moves it to path with move: os.Rename replaces an
+// existing file, and os.Link fails if there is one. Unlike [WriteFile], it does not sync the directory.
+func Publish(path string, data []byte, move func(from, to string) error) error {
+	f, err := os.CreateTemp(filepath.Dir(path), ".new-*")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(f.Name()) //nolint:errcheck // After a rename there is nothing to remove.
+	_, err = f.Write(data)
+	if err := cmp.Or(err, f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	return move(f.Name(), path)
+}

@@ -44,3 +44,18 @@ func TestReplace(t *testing.T) {
 	}
 	check("new", 0o600)
 }
+
+func TestPublish(t *testing.T) {
+	dir := t.TempDir()
+	path := filepath.Join(dir, "token")
+	if err := errors.Join(Publish(path, []byte("first"), os.Link), Publish(path, []byte("second"), os.Rename)); err != nil {
+		t.Fatal(err)
+	}
+	if err := Publish(path, []byte("third"), os.Link); !errors.Is(err, os.ErrExist) {
+		t.Errorf("got %v, want ErrExist", err)
+	}
+	entries, _ := os.ReadDir(dir)
+	if got, _ := os.ReadFile(path); string(got) != "second" || len(entries) != 1 {
+		t.Errorf("read %q; the directory has %v", got, entries)
+	}
+}

@@ -95,17 +95,9 @@ func (s Store) put(tenant, name string, value []byte) error {
 // directory, because every submission stores a shell and would wait for a second fsync.
 func (s Store) writeFile(tenant, name string, value []byte) error {
 	dir := s.tenantDir(tenant)
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("cannot store the secret: %w", err)
-	}
-	f, err := os.CreateTemp(dir, ".new-*") // mode 0600
-	if err != nil {
-		return fmt.Errorf("cannot store the secret: %w", err)
-	}
-	defer os.Remove(f.Name()) //nolint:errcheck // After the rename there is nothing to remove.
-	_, err = f.Write(value)
-	if err = cmp.Or(err, f.Sync(), f.Close()); err == nil {
-		err = os.Rename(f.Name(), filepath.Join(dir, name))
+	err := os.MkdirAll(dir, 0o700)
+	if err == nil {
+		err = fsutil.Publish(filepath.Join(dir, name), value, os.Rename)
 	}
 	if err != nil {
 		return fmt.Errorf("cannot store the secret: %w", err)

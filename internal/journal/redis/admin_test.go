@@ -117,7 +117,7 @@ func TestLeaderRestoresLostRecords(t *testing.T) {
 func TestCorruptMetadata(t *testing.T) {
 	s, o := startRedis(t)
 	discard := func(uint64, []byte) error { return nil }
-	for field, want := range map[string]string{"last": "not a number", "snap_parts": "chunk count", "chain": "match its metadata"} {
+	for field, want := range map[string]string{"last": "not a number", "snap_parts": "not a number", "chain": "match its metadata"} {
 		o.URL = s.URL() + "?name=" + field
 		j := lead(t, o)
 		s.Do("HSET", "gpupool:{"+field+"}:meta", field, "x")

@@ -16,7 +16,6 @@ import (
 type term struct {
 	holder, token string
 	leaseValue    string // SERVER TOKEN URL
-	url           string
 	lost          chan struct{}
 	tail          position // the last record; guarded by Journal.writeMu
 	snapshots     int      // numbers the snapshots' keys; guarded by Journal.writeMu
@@ -71,10 +70,11 @@ func (j *Journal) Lead(ctx context.Context, url string) (<-chan struct{}, error)
 		if err := j.checkOpen(ctx); err != nil {
 			return nil, err
 		}
-		wait, err := j.tryAcquire(ctx, url)
+		lost := make(chan struct{})
+		wait, err := j.tryAcquire(ctx, url, lost)
 		switch code := journal.CodeOf(j.translate("lead", err)); {
 		case err == nil && wait == 0:
-			return j.termDone(), nil
+			return lost, nil
 		case code == journal.ErrBehind:
 			// Another server may have the missing records, so give it time to become leader and restore them.
 			if behindSince.IsZero() {
@@ -106,8 +106,8 @@ func (j *Journal) Lead(ctx context.Context, url string) (<-chan struct{}, error)
 }
 
 // tryAcquire makes one attempt to acquire the lease. It returns 0 on success, or the delay before the next attempt if
-// another server holds it.
-func (j *Journal) tryAcquire(ctx context.Context, url string) (time.Duration, error) {
+// another server holds it. lost is closed when the new term ends.
+func (j *Journal) tryAcquire(ctx context.Context, url string, lost chan struct{}) (time.Duration, error) {
 	sentAt := time.Now()
 	callCtx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -133,25 +133,13 @@ func (j *Journal) tryAcquire(ctx context.Context, url string) (time.Duration, er
 			"journal %s is incomplete: its import was interrupted. Delete its keys, %s*, and import again",
 			j.name, strings.TrimSuffix(j.keys.meta, "meta"))
 	}
-	t := &term{token: reply[1], holder: reply[1] + ":" + j.serverID, url: url, lost: make(chan struct{}), expires: sentAt.Add(j.opts.Lease)}
+	t := &term{token: reply[1], holder: reply[1] + ":" + j.serverID, lost: lost, expires: sentAt.Add(j.opts.Lease)}
 	t.leaseValue = j.serverID + " " + t.token + " " + url
 	if _, err := fmt.Sscan(reply[2], &t.tail.seq); err != nil {
 		return 0, j.corrupt("its last record is %q, which is not a number", reply[2])
 	}
 	t.tail.chain = chainHash(reply[3])
 	return 0, j.beginTerm(ctx, t)
-}
-
-// termDone returns a channel that is closed when the current term ends, or a closed one if there is no term.
-func (j *Journal) termDone() <-chan struct{} {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if j.term == nil {
-		closed := make(chan struct{})
-		close(closed)
-		return closed
-	}
-	return j.term.lost
 }
 
 // beginTerm starts a term. It restores any records that the store has lost and that are in this server's cache. It

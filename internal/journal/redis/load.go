@@ -136,7 +136,7 @@ type metadata struct {
 	snapKey, snapSum  string
 	last, snap, acked uint64
 	chain, snapChain  chainHash
-	snapChunks        int
+	snapChunks        uint64
 }
 
 func (j *Journal) readMetadata(ctx context.Context) (m metadata, err error) {
@@ -165,16 +165,11 @@ func (j *Journal) readMetadata(ctx context.Context) (m metadata, err error) {
 	for _, x := range []struct {
 		name string
 		into *uint64
-	}{{"last", &m.last}, {"snap", &m.snap}, {"acked", &m.acked}} {
+	}{{"last", &m.last}, {"snap", &m.snap}, {"acked", &m.acked}, {"snap_parts", &m.snapChunks}} {
 		if s := h[x.name]; s != "" {
 			if *x.into, err = strconv.ParseUint(s, 10, 64); err != nil {
 				return m, j.corrupt("its %s is %q, which is not a number", x.name, s)
 			}
-		}
-	}
-	if s := h["snap_parts"]; s != "" {
-		if m.snapChunks, err = strconv.Atoi(s); err != nil {
-			return m, j.corrupt("its snapshot's chunk count is invalid")
 		}
 	}
 	return m, nil
@@ -254,10 +249,10 @@ func (j *Journal) readSnapshot(ctx context.Context, m metadata) ([]byte, error) 
 		return nil, j.translate("read", err)
 	}
 	var state []byte
-	for pos := 0; pos < m.snapChunks; pos += chunksPerRead {
+	for pos := uint64(0); pos < m.snapChunks; pos += chunksPerRead {
 		var names []string
 		for n := pos; n < min(pos+chunksPerRead, m.snapChunks); n++ {
-			names = append(names, strconv.Itoa(n))
+			names = append(names, strconv.FormatUint(n, 10))
 		}
 		chunks, err := node.HMGet(ctx, m.snapKey, names...).Result()
 		if err != nil {

@@ -26,7 +26,7 @@ func TestWatermarkAcrossRestart(t *testing.T) {
 	acquire := func(name, watermark string) (*Journal, error) {
 		j, err := Open(t.Context(), Options{URL: s.URL() + "?name=" + name, Lease: time.Hour, Seen: watermark})
 		must(err)
-		_, err = j.tryAcquire(t.Context(), "http://a")
+		_, err = j.tryAcquire(t.Context(), "http://a", make(chan struct{}))
 		return j, err
 	}
 	j, err := acquire("original", file)

@@ -3,6 +3,7 @@ package access
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -18,16 +19,18 @@ const maxGroups = 65536
 
 // peerOf returns the credentials that the peer had when it connected.
 func peerOf(c *net.UnixConn) (p auth.Peer, err error) {
-	err = withFD(c, func(fd int) error {
-		cred, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
-		if err != nil {
-			return err
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return p, err
+	}
+	controlErr := raw.Control(func(fd uintptr) {
+		var cred *unix.Ucred
+		if cred, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
+			p = auth.Peer{UID: cred.Uid, GID: cred.Gid, PID: int(cred.Pid), Confined: confined(cred.Pid)}
+			p.Groups, err = peerGroups(fd)
 		}
-		p = auth.Peer{UID: cred.Uid, GID: cred.Gid, PID: int(cred.Pid), Confined: confined(cred.Pid)}
-		p.Groups, err = peerGroups(fd)
-		return err
 	})
-	return p, err
+	return p, errors.Join(controlErr, err)
 }
 
 // confined reports whether a process has no_new_privs set. It fails closed if the process has exited.
@@ -37,11 +40,11 @@ func confined(pid int32) bool {
 }
 
 // peerGroups reads SO_PEERGROUPS, for which x/sys has no function.
-func peerGroups(fd int) ([]uint32, error) {
+func peerGroups(fd uintptr) ([]uint32, error) {
 	b := make([]byte, 64*4)
 	for {
 		size := uint32(len(b))
-		_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, uintptr(fd), unix.SOL_SOCKET, unix.SO_PEERGROUPS, uintptr(unsafe.Pointer(&b[0])), uintptr(unsafe.Pointer(&size)), 0) //nolint:gosec // getsockopt takes raw pointers.
+		_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, fd, unix.SOL_SOCKET, unix.SO_PEERGROUPS, uintptr(unsafe.Pointer(&b[0])), uintptr(unsafe.Pointer(&size)), 0) //nolint:gosec // getsockopt takes raw pointers.
 		if errno == unix.ERANGE && len(b) < maxGroups*4 {
 			b = make([]byte, maxGroups*4)
 			continue

@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
-	"syscall"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/internal/core/work"
@@ -63,15 +62,4 @@ func (a *Access) ByToken(next http.Handler) http.Handler {
 		}
 		next.ServeHTTP(w, r.WithContext(auth.WithPeer(r.Context(), nil)))
 	})
-}
-
-// withFD calls f with the connection's file descriptor.
-func withFD(c syscall.Conn, f func(fd int) error) error {
-	raw, err := c.SyscallConn()
-	if err != nil {
-		return err
-	}
-	var callErr error
-	err = raw.Control(func(fd uintptr) { callErr = f(int(fd)) })
-	return errors.Join(err, callErr)
 }

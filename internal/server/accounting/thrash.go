@@ -20,6 +20,15 @@ type bucket struct {
 	Tasks  time.Duration `json:"tasks,omitempty"`  // total time of active tasks
 }
 
+func (b *bucket) add(x bucket) {
+	b.Moves += x.Moves
+	b.Failed += x.Failed
+	b.Wakes += x.Wakes
+	b.Waited += x.Waited
+	b.Ran += x.Ran
+	b.Tasks += x.Tasks
+}
+
 // thrashDetector measures a pool's moves over a sliding window, in bounded memory.
 type thrashDetector struct {
 	Since         work.Time   `json:"since"` // when counting began
@@ -88,11 +97,7 @@ func (d *thrashDetector) add(now work.Time, window time.Duration, x bucket) {
 	if x.Carves > 0 {
 		d.carveFailed(now)
 	}
-	c := d.bucketAt(int64(now) / int64(window/bucketsPerWindow))
-	c.Moves += x.Moves
-	c.Failed += x.Failed
-	c.Wakes += x.Wakes
-	c.Waited += x.Waited
+	d.bucketAt(int64(now) / int64(window/bucketsPerWindow)).add(x)
 }
 
 func (d *thrashDetector) carveFailed(now work.Time) {
@@ -106,12 +111,7 @@ func (d *thrashDetector) carveFailed(now work.Time) {
 func (d *thrashDetector) sum(now work.Time, window time.Duration) (out bucket) {
 	for _, c := range d.Buckets {
 		if c.Index > int64(now)/int64(window/bucketsPerWindow)-bucketsPerWindow {
-			out.Moves += c.Moves
-			out.Failed += c.Failed
-			out.Wakes += c.Wakes
-			out.Waited += c.Waited
-			out.Ran += c.Ran
-			out.Tasks += c.Tasks
+			out.add(c)
 		}
 	}
 	since := now.Sub(max(d.At, now.Add(-window)))

@@ -17,7 +17,7 @@ import (
 // Check validates each key against its tags, and then applies the rules that tags cannot express.
 // Parse calls it; call it again after overriding values with flags.
 func (c Config) Check() error {
-	if err := walk(reflect.ValueOf(&c).Elem(), "", checkTags); err != nil {
+	if err := walk(&c, "", checkTags); err != nil {
 		return err
 	}
 	return cmp.Or(
@@ -105,7 +105,7 @@ func (c Config) checkPools() error {
 		seen[p.Name] = true
 	}
 	for i, p := range c.Pools {
-		if err := cmp.Or(walk(reflect.ValueOf(&p).Elem(), fmt.Sprintf("pools[%d].", i), checkTags), p.checkLending(i, seen)); err != nil {
+		if err := cmp.Or(walk(&p, fmt.Sprintf("pools[%d].", i), checkTags), p.checkLending(i, seen)); err != nil {
 			return err
 		}
 	}
@@ -146,7 +146,7 @@ func (k Kubernetes) check() error {
 			return keyErrorf(at+"namespaces", "expected the namespaces whose jobs may run in %s", n.Name)
 		}
 		seen[n.Name] = true
-		if err := walk(reflect.ValueOf(&n).Elem(), at, checkTags); err != nil {
+		if err := walk(&n, at, checkTags); err != nil {
 			return err
 		}
 	}

@@ -7,8 +7,10 @@ package config
 
 import (
 	"fmt"
+	"reflect"
 
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/input"
 )
 
 // Config is the root of the configuration file.
@@ -166,7 +168,13 @@ const DefaultPool = "default"
 // Default is the configuration of an empty file.
 func Default() Config {
 	var c Config
-	if err := setDefaults(&c); err != nil {
+	err := walk(&c, "", func(_ string, f reflect.StructField, v reflect.Value) error {
+		if text, ok := f.Tag.Lookup("default"); ok {
+			return input.SetText(v, text)
+		}
+		return nil
+	})
+	if err != nil {
 		panic(err) // A default tag is malformed, which TestDefaults catches.
 	}
 	return c

@@ -8,26 +8,12 @@ import (
 	"strings"
 
 	"github.com/gpupool/gpupool/client/apitype"
-	"github.com/gpupool/gpupool/internal/input"
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
-// setDefaults sets every field to the default in its tag.
-func setDefaults(c *Config) error {
-	return walk(reflect.ValueOf(c).Elem(), "", func(path string, f reflect.StructField, v reflect.Value) error {
-		text, ok := f.Tag.Lookup("default")
-		if !ok {
-			return nil
-		}
-		if err := input.SetText(v, text); err != nil {
-			return fmt.Errorf("default of %s: %w", path, err)
-		}
-		return nil
-	})
-}
-
-// walk visits the fields of a struct in pre-order. It does not descend into lists.
-func walk(v reflect.Value, prefix string, visit func(path string, f reflect.StructField, v reflect.Value) error) error {
+// walk visits the fields of the struct that section points to, in pre-order. It does not descend into lists.
+func walk(section any, prefix string, visit func(path string, f reflect.StructField, v reflect.Value) error) error {
+	v := reflect.ValueOf(section).Elem()
 	for i := range v.NumField() {
 		f := v.Type().Field(i)
 		path := prefix + yamlKey(f)
@@ -35,7 +21,7 @@ func walk(v reflect.Value, prefix string, visit func(path string, f reflect.Stru
 			return err
 		}
 		if f.Type.Kind() == reflect.Struct {
-			if err := walk(v.Field(i), path+".", visit); err != nil {
+			if err := walk(v.Field(i).Addr().Interface(), path+".", visit); err != nil {
 				return err
 			}
 		}
@@ -55,7 +41,7 @@ func Example() string {
 # Check a file with: gpupool config FILE. Generated from internal/server/config (go test ./internal/server/config -update).
 `)
 	c := Default()
-	_ = walk(reflect.ValueOf(&c).Elem(), "", func(path string, f reflect.StructField, v reflect.Value) error {
+	_ = walk(&c, "", func(path string, f reflect.StructField, v reflect.Value) error {
 		if isRemoved(f) {
 			return nil
 		}

@@ -11,7 +11,7 @@ func isRemoved(f reflect.StructField) bool { return f.Tag.Get("removed") != "" }
 
 // Warnings returns one message for each removed key that the configuration sets.
 func (c Config) Warnings() (warnings []string) {
-	_ = walk(reflect.ValueOf(&c).Elem(), "", func(path string, f reflect.StructField, v reflect.Value) error {
+	_ = walk(&c, "", func(path string, f reflect.StructField, v reflect.Value) error {
 		if isRemoved(f) && !v.IsZero() {
 			warnings = append(warnings, fmt.Sprintf("%s is no longer used and is ignored. %s", path, f.Tag.Get("doc")))
 		}

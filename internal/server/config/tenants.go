@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"math"
-	"reflect"
 	"regexp"
 	"slices"
 
@@ -68,7 +67,7 @@ func (c Config) checkTenants() error {
 	owners := map[string]string{}
 	for i, t := range c.Tenants {
 		at := fmt.Sprintf("tenants[%d].", i)
-		if err := walk(reflect.ValueOf(&t).Elem(), at, checkTags); err != nil {
+		if err := walk(&t, at, checkTags); err != nil {
 			return err
 		}
 		switch {

@@ -3,7 +3,6 @@
 package datadir
 
 import (
-	"cmp"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -61,7 +60,7 @@ func Token(path, kind string, generate func() string) (string, error) {
 		return "", fmt.Errorf("the %s token cannot be read: %w", kind, err)
 	}
 	t := generate()
-	if err := create(path, []byte(t+"\n")); errors.Is(err, fs.ErrExist) { // Another server won the race.
+	if err := fsutil.Publish(path, []byte(t+"\n"), os.Link); errors.Is(err, fs.ErrExist) { // Another server won the race.
 		return Token(path, kind, generate)
 	} else if err != nil {
 		return "", err
@@ -84,17 +83,3 @@ func Credential(name string) string {
 
 // Write atomically replaces a file, and makes it readable only by its owner.
 func Write(path string, b []byte) error { return fsutil.WriteFile(path, b, 0o600) }
-
-// create is like Write, but fails if the file exists.
-func create(path string, b []byte) error {
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*") // mode 0600
-	if err != nil {
-		return err
-	}
-	defer os.Remove(f.Name()) //nolint:errcheck // It has its second name by then.
-	_, err = f.Write(b)
-	if err := cmp.Or(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	return os.Link(f.Name(), path)
-}
