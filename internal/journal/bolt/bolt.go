@@ -96,12 +96,13 @@ func (j *Journal) Snapshot(ctx context.Context, seq uint64, state []byte) error 
 					return err
 				}
 			}
-			if err := meta.Put(keySnapshot, addChecksum(state)); err != nil {
-				return err
-			}
-			return errors.Join(putPaddingKey(meta), meta.Put(keySnapSeq, encodeUint64(seq)))
+			return putSnapshot(meta, seq, state)
 		})
 	})
+}
+
+func putSnapshot(meta *bbolt.Bucket, seq uint64, state []byte) error {
+	return errors.Join(putPaddingKey(meta), meta.Put(keySnapshot, addChecksum(state)), meta.Put(keySnapSeq, encodeUint64(seq)))
 }
 
 // putPaddingKey keeps the snapshot off the page that every Append rewrites. bbolt writes whole leaves, and never splits a
@@ -117,8 +118,7 @@ func (j *Journal) Restore(ctx context.Context, seq uint64, state []byte) error {
 			if _, last := bounds(meta); last > 0 || meta.Get(keySnapshot) != nil {
 				return journal.Errorf(journal.ErrSequence, "an import needs an empty journal, but %s has records up to %d", j.path, last)
 			}
-			return errors.Join(putPaddingKey(meta), meta.Put(keySnapshot, addChecksum(state)), meta.Put(keySnapSeq, encodeUint64(seq)),
-				meta.Put(keyLast, encodeUint64(seq)))
+			return errors.Join(putSnapshot(meta, seq, state), meta.Put(keyLast, encodeUint64(seq)))
 		})
 	})
 }

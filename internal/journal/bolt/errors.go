@@ -52,11 +52,11 @@ func isNotBolt(err error) bool {
 	return strings.Contains(err.Error(), "file size too small")
 }
 
-// isNoSpace reports whether the disk is full. bbolt does not wrap errors from growing the file, so it also matches
+// isNoSpace reports whether the disk is full. bbolt does not wrap errors from growing the file, so it matches
 // by text.
 func isNoSpace(err error) bool {
 	for _, e := range []error{syscall.ENOSPC, syscall.EDQUOT, bolterrors.ErrMaxSizeReached} {
-		if errors.Is(err, e) || strings.Contains(err.Error(), e.Error()) {
+		if strings.Contains(err.Error(), e.Error()) {
 			return true
 		}
 	}

@@ -114,16 +114,11 @@ func (j *Journal) Restore(ctx context.Context, seq uint64, state []byte) error {
 
 // SetImportComplete implements journal.ImportMarker. This server must be the leader.
 func (j *Journal) SetImportComplete(ctx context.Context, complete bool) error {
-	t, err := j.currentTerm(ctx)
-	if err != nil {
-		return err
-	}
 	mark := "half"
 	if complete {
 		mark = ""
 	}
-	_, err = j.evalWithRetry(ctx, t, j.eval, markImportScript, []string{j.keys.meta}, t.holder, mark)
-	return err
+	return j.write(ctx, markImportScript, []string{j.keys.meta}, mark)
 }
 
 func checksum(b []byte) string {

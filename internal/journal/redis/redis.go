@@ -164,17 +164,15 @@ func (j *Journal) evalDurably(ctx context.Context, s *redis.Script, keys []strin
 		return nil, err
 	}
 	var scriptCmd, waited *redis.Cmd
+	command := []any{"wait"}
 	wait := replicaWait
 	if j.opts.Fsync {
+		command = []any{"waitaof", 1}
 		wait = replicaFsyncWait
 	}
 	_, err = node.Pipelined(ctx, func(p redis.Pipeliner) error {
 		scriptCmd = s.Eval(ctx, p, keys, args...)
-		if j.opts.Fsync {
-			waited = p.Do(ctx, "waitaof", 1, j.opts.MinReplicas, wait.Milliseconds())
-		} else {
-			waited = p.Do(ctx, "wait", j.opts.MinReplicas, wait.Milliseconds())
-		}
+		waited = p.Do(ctx, append(command, j.opts.MinReplicas, wait.Milliseconds())...)
 		return nil
 	})
 	reply, scriptErr := scriptReply(scriptCmd)

@@ -177,14 +177,9 @@ func (a *Account) ensureDay(day int) *Day {
 
 // prune deletes the days up to and including upTo.
 func (a *Account) prune(upTo int) {
-	if len(a.Days) == 0 || a.Days[0].Day > upTo {
-		return
+	for len(a.Days) > 0 && a.Days[0].Day <= upTo {
+		a.Days = a.Days[1:]
 	}
-	i := slices.IndexFunc(a.Days, func(d Day) bool { return d.Day > upTo })
-	if i < 0 {
-		i = len(a.Days)
-	}
-	a.Days = slices.Clone(a.Days[i:])
 }
 
 // today returns the counters of the current day.

@@ -214,7 +214,7 @@ func (l *Log) Export(ctx context.Context, q Query, to io.Writer) error {
 			return cmp.Or(ctx.Err(), out.Flush())
 		}
 		if oldest.err != nil {
-			return oldest.err
+			return fmt.Errorf("the audit log cannot be read: %w", oldest.err)
 		}
 		if _, err := out.Write(oldest.entry.text); err != nil {
 			return err
@@ -246,14 +246,11 @@ func (l *Log) files(name string, q Query) ([]string, error) {
 	}), nil
 }
 
-// entries yields the matching entries of the files in order. It stops at the first error.
+// entries yields the matching entries of the files in order. An unreadable file yields an error.
 func entries(ctx context.Context, files []string, q Query) iter.Seq2[line, error] {
 	return func(yield func(line, error) bool) {
 		for _, name := range files {
-			if more, err := scanFile(ctx, name, q, yield); err != nil {
-				yield(line{}, err)
-				return
-			} else if !more {
+			if !scanFile(ctx, name, q, yield) {
 				return
 			}
 		}
@@ -261,31 +258,31 @@ func entries(ctx context.Context, files []string, q Query) iter.Seq2[line, error
 }
 
 // scanFile yields the matching entries of one file, and reports whether to continue.
-func scanFile(ctx context.Context, name string, q Query, yield func(line, error) bool) (more bool, err error) {
+func scanFile(ctx context.Context, name string, q Query, yield func(line, error) bool) bool {
 	file, err := os.Open(name)
 	if errors.Is(err, fs.ErrNotExist) { // Rotation has deleted it.
-		return true, nil
+		return true
 	}
 	if err != nil {
-		return false, fmt.Errorf("the audit log cannot be read: %w", err)
+		return yield(line{}, err)
 	}
 	defer file.Close()
 	r := bufio.NewReader(file)
 	for ctx.Err() == nil {
 		text, err := r.ReadBytes('\n')
 		if errors.Is(err, io.EOF) { // An unterminated line is still being written, or was cut by a crash.
-			return true, nil
+			return true
 		}
 		if err != nil {
-			return false, fmt.Errorf("the audit log cannot be read: %w", err)
+			return yield(line{}, err)
 		}
 		e := line{text: text}
 		if json.Unmarshal(text, &e) != nil || !q.matches(e) { // Skip a line that a crash has torn.
 			continue
 		}
 		if !yield(e, nil) {
-			return false, nil
+			return false
 		}
 	}
-	return false, nil
+	return false
 }

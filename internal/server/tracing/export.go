@@ -163,8 +163,9 @@ func (r *rejectedError) Error() string {
 // partialSuccess reads an ExportTraceServiceResponse, whose generated type would link gRPC. Its field 1 has
 // the number of rejected spans in field 1, and the reason in field 2.
 func partialSuccess(response []byte) (r rejectedError) {
-	r.spans, _ = protowire.ConsumeVarint(protoField(lengthPrefixed(protoField(response, 1)), 1))
-	r.message = lengthPrefixed(protoField(lengthPrefixed(protoField(response, 1)), 2))
+	body := lengthPrefixed(protoField(response, 1))
+	r.spans, _ = protowire.ConsumeVarint(protoField(body, 1))
+	r.message = lengthPrefixed(protoField(body, 2))
 	return r
 }
 
