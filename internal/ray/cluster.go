@@ -1,11 +1,9 @@
-// Package ray feeds Ray clusters with GPUs of the pool, so that a Ray script runs unchanged: its
-// cluster has a head without GPUs, workers are ordinary tasks that come when Ray asks for them, and go
-// when they idle or when the pool needs their GPUs for others.
+// Package ray runs autoscaling Ray clusters on the pool, so that Ray scripts need no changes. Workers are ordinary
+// tasks. They are submitted when Ray has unmet demand, and exit when they are idle or preempted.
 //
-// A cluster is a task without GPUs, which runs the head, the script and the feeder. So it is queued,
-// shown, cancelled and cleaned up as every task is, whatever of it is killed. Once a second the feeder
-// asks Ray and the pool for what they have of this cluster, and so does each worker Ray, less often the
-// more there are: the cost grows with the workers of one cluster, not with the pool.
+// A cluster is itself a CPU-only task that runs the head, the user's script and the autoscaler, so it is queued,
+// cancelled and cleaned up like any other task. The autoscaler polls Ray and the server once a second. Each worker
+// polls Ray too, less often in larger clusters. The cost depends on the number of workers, not on the pool's size.
 package ray
 
 import (
@@ -28,85 +26,85 @@ import (
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
-// Cluster is a Ray cluster on the pool, as its own task runs it.
+// Cluster is the controller of one Ray cluster. It runs inside the cluster's task.
 type Cluster struct {
 	API *client.Client
-	ID  string // that all its tasks have as their label
+	ID  string // the value of Label on all the cluster's tasks
 	Options
 
 	Address string              // address of an existing head; "" = start one
-	Command []string            // the user's script; none = until it is told to end
-	Here    func(string) string // puts the times in a sentence of the server into the zone of this machine
+	Command []string            // the user's script; empty = run until signalled
+	Here    func(string) string // converts the times in a server message to the local time zone
 	In      io.Reader
 	Out     io.Writer
 	Err     io.Writer
 }
 
-// Options are those of a user.
+// Options are the user's settings for a cluster.
 type Options struct {
 	Name        string
-	Least, Most int    // GPUs; at the most 0 = those of the pool
-	Slice       string // what a GPU is where the script does not say: "" = a whole one
+	Least, Most int    // minimum and maximum GPUs; Most 0 = the pool's size
+	Slice       string // the default slice behind one Ray GPU; "" = a whole GPU
 	Idle        time.Duration
 	Grace       time.Duration
 	Worker      apitype.TaskSpec // tenant, pool, priority and class of its tasks
 }
 
-// Run is the cluster's whole life. It returns the exit code of the script.
+// Run starts the cluster, runs the script and tears the cluster down. It returns the script's exit code.
 func (c Cluster) Run(ctx context.Context) (code int, err error) {
-	ctx = context.WithoutCancel(ctx) // signals are for the script
+	ctx = context.WithoutCancel(ctx) // Signals are forwarded to the script instead.
 	signals := make(chan os.Signal, 4)
 	signal.Notify(signals, syscall.SIGTERM, syscall.SIGINT)
-	if err := find(ctx, c.Command); err != nil {
+	if err := findRay(ctx, c.Command); err != nil {
 		return 0, err
 	}
-	if len(c.Command) > 0 { // Ray takes its time to start: a mistyped program is answered before
+	if len(c.Command) > 0 { // Ray starts slowly, so report a mistyped command first.
 		if _, code, err := program.Find(c.Command[0], ".", os.Environ()); err != nil {
 			return code, err
 		}
 	}
-	if err := c.endWorkers(ctx); err != nil { // of an earlier run of this task
+	if err := c.cancelWorkers(ctx); err != nil { // An earlier attempt may have left workers.
 		return 0, err
 	}
 	l, err := c.limits(ctx)
 	if err != nil {
 		return 0, err
 	}
-	h, err := c.head(ctx, signals)
+	h, err := c.ensureHead(ctx, signals)
 	if err != nil {
 		return 0, err
 	}
-	defer func() { // the head first, so that no worker waits for it
-		h.end()
-		if e := c.endWorkers(ctx); e != nil {
+	defer func() { // Kill the head first, so that workers do not wait for a drain.
+		h.kill()
+		if e := c.cancelWorkers(ctx); e != nil {
 			fmt.Fprintf(c.Err, "gpupool: could not cancel the workers, which will exit within two minutes: %s\n", e)
 		}
 	}()
-	if err := os.Setenv("RAY_ADDRESS", h.address); err != nil { // for the script, and the workers
+	if err := os.Setenv("RAY_ADDRESS", h.address); err != nil { // The script and the workers inherit it.
 		return 0, err
 	}
-	if err := os.Setenv(trainPatience, cmp.Or(os.Getenv(trainPatience), trainWaits)); err != nil {
+	if err := os.Setenv(trainTimeoutVariable, cmp.Or(os.Getenv(trainTimeoutVariable), trainTimeoutSeconds)); err != nil {
 		return 0, err
 	}
-	fed, stop := context.WithCancel(ctx)
-	f := &feeder{Cluster: c, gcs: newGCS(h.address, token()), limits: l, workers: map[uint64]*worker{}, said: map[string]bool{}}
-	var feeding sync.WaitGroup
-	feeding.Go(func() { f.run(fed) })
-	defer feeding.Wait()
+	scalerCtx, stop := context.WithCancel(ctx)
+	scaler := &autoscaler{Cluster: c, gcs: newGCS(h.address, authToken()), limits: l, workers: map[uint64]*worker{}, logged: map[string]bool{}}
+	var wg sync.WaitGroup
+	wg.Go(func() { scaler.run(scalerCtx) })
+	defer wg.Wait()
 	defer stop()
-	return c.attend(signals, h)
+	return c.runScript(signals, h)
 }
 
-// head finds the head that the user has, or starts one.
-func (c Cluster) head(ctx context.Context, signals <-chan os.Signal) (head, error) {
+// ensureHead connects to the head at c.Address, or starts one if no address is set.
+func (c Cluster) ensureHead(ctx context.Context, signals <-chan os.Signal) (head, error) {
 	if c.Address != "" {
-		_, err := newGCS(c.Address, token()).state(ctx)
+		_, err := newGCS(c.Address, authToken()).state(ctx)
 		return head{address: c.Address}, err
 	}
 	fmt.Fprintf(c.Err, "gpupool: Ray %s starts\n", os.Getenv(versionVariable))
 	h, err := startHead(ctx, c.ID, signals)
-	for range 2 { // Ray gives up after 30 s, which a busy machine may need
-		if err == nil || errors.Is(err, errTold) {
+	for range 2 { // Ray's start-up times out after 30 s, which a busy machine can exceed.
+		if err == nil || errors.Is(err, errInterrupted) {
 			break
 		}
 		h, err = startHead(ctx, c.ID, signals)
@@ -114,25 +112,27 @@ func (c Cluster) head(ctx context.Context, signals <-chan os.Signal) (head, erro
 	return h, err
 }
 
-// Ray Train waits a minute for its workers, and then begins anew: in a pool they may have to wait in line.
+// Ray Train restarts if its workers are not up within a minute. They can be queued for much longer than that.
 const (
-	trainPatience = "RAY_TRAIN_WORKER_GROUP_START_TIMEOUT_S"
-	trainWaits    = "86400"
+	trainTimeoutVariable = "RAY_TRAIN_WORKER_GROUP_START_TIMEOUT_S"
+	trainTimeoutSeconds  = "86400"
 )
 
-// attend runs the script, if there is one, until it or the head has ended.
-func (c Cluster) attend(signals <-chan os.Signal, h head) (int, error) {
+// runScript runs the script until it exits or the head fails. Without a script it waits for a signal.
+func (c Cluster) runScript(signals <-chan os.Signal, h head) (int, error) {
 	if len(c.Command) == 0 {
 		fmt.Fprintf(c.Out, "Ray is up at %s\n", h.address)
 		select {
 		case <-signals:
 			return 0, nil
 		case err := <-h.ended():
-			return 0, h.lost(err)
+			return 0, h.failure(err)
 		}
 	}
-	script := exec.Command(c.Command[0], c.Command[1:]...) //nolint:noctx // it ends by itself, or is told to
-	script.Stdin, script.Stdout, script.Stderr = c.In, c.Out, c.Err
+	script := exec.Command(c.Command[0], c.Command[1:]...) //nolint:noctx // signals are forwarded below
+	script.Stdin = c.In
+	script.Stdout = c.Out
+	script.Stderr = c.Err
 	if err := script.Start(); err != nil {
 		return program.NotExecutable, err
 	}
@@ -140,37 +140,37 @@ func (c Cluster) attend(signals <-chan os.Signal, h head) (int, error) {
 	go func() { ended <- script.Wait() }()
 	for {
 		select {
-		case <-ended: //nolint:errcheck // its state says more
-			if by, is := script.ProcessState.Sys().(syscall.WaitStatus); is && by.Signaled() {
+		case <-ended: //nolint:errcheck // ProcessState has the details
+			if by, ok := script.ProcessState.Sys().(syscall.WaitStatus); ok && by.Signaled() {
 				return 128 + int(by.Signal()), nil
 			}
 			return script.ProcessState.ExitCode(), nil
 		case sig := <-signals:
-			if sig != syscall.SIGINT { // which a terminal sends to both
-				script.Process.Signal(sig) //nolint:errcheck // gone already, then
+			if sig != syscall.SIGINT { // The terminal already sends SIGINT to the script.
+				script.Process.Signal(sig) //nolint:errcheck // it may have exited
 			}
 		case err := <-h.ended():
-			script.Process.Kill() //nolint:errcheck // gone already, then
+			script.Process.Kill() //nolint:errcheck // it may have exited
 			<-ended               //nolint:errcheck // it was killed
-			return 0, h.lost(err)
+			return 0, h.failure(err)
 		}
 	}
 }
 
-// limits are those of the user, where they said nothing those of the pool.
+// limits returns the user's scaling limits, with defaults derived from the pool.
 func (c Cluster) limits(ctx context.Context) (limits, error) {
-	l := limits{least: c.Least, most: c.Most, slice: c.Slice, cpus: 1, refused: map[size]time.Time{}}
-	if l.most == 0 {
+	l := limits{minGPUs: c.Least, maxGPUs: c.Most, slice: c.Slice, cpus: 1, rejectedUntil: map[workerShape]time.Time{}}
+	if l.maxGPUs == 0 {
 		pools, err := c.API.Pools(ctx)
 		if err != nil {
 			return l, err
 		}
 		name := cmp.Or(os.Getenv("GPUPOOL_POOL"), c.Worker.Pool)
 		if i := slices.IndexFunc(pools, func(p apitype.Pool) bool { return name == "" || p.Name == name }); i >= 0 {
-			l.most = max(pools[i].GPUs, c.Least)
+			l.maxGPUs = max(pools[i].GPUs, c.Least)
 		}
 	}
-	for h, err := range c.API.Hosts(ctx) { // a worker has the cores that are its GPU's share of its host
+	for h, err := range c.API.Hosts(ctx) { // A worker gets its GPUs' proportional share of the host's CPUs.
 		if err != nil {
 			return l, err
 		}
@@ -181,9 +181,8 @@ func (c Cluster) limits(ctx context.Context) (limits, error) {
 	return l, nil
 }
 
-// endWorkers ends all workers of the cluster.
-func (c Cluster) endWorkers(ctx context.Context) error {
-	tasks, err := c.tasks(ctx)
+func (c Cluster) cancelWorkers(ctx context.Context) error {
+	tasks, err := c.activeWorkers(ctx)
 	for _, t := range tasks {
 		err = cmp.Or(c.cancel(ctx, t.ID), err)
 	}
@@ -193,7 +192,7 @@ func (c Cluster) endWorkers(ctx context.Context) error {
 // cancel cancels a task, unless it has ended already.
 func (c Cluster) cancel(ctx context.Context, id uint64) error {
 	_, err := c.API.Cancel(ctx, id)
-	if e, is := errors.AsType[*client.Error](err); is && e.Code == work.CodeConflict {
+	if e, ok := errors.AsType[*client.Error](err); ok && e.Code == work.CodeConflict {
 		return nil
 	}
 	return err

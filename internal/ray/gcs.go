@@ -16,31 +16,31 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// gcs is the head of a Ray cluster (its "global control service"), of which only the service for
-// autoscalers is used: plain gRPC without TLS, so one POST a call.
+// gcs is a client of the head's Global Control Service. It makes only unary gRPC calls without TLS, so each call
+// is one HTTP/2 POST.
 type gcs struct {
 	address string // host:port
-	token   string // "" = the cluster wants none
+	token   string // "" = no authentication
 	http    *http.Client
 }
 
-// callTimeout bounds one call: a head that takes longer is as good as away.
+// callTimeout bounds one call. A slower head counts as unreachable.
 const callTimeout = 10 * time.Second
 
 func newGCS(address, token string) *gcs {
 	p := new(http.Protocols)
 	p.SetUnencryptedHTTP2(true)
 	return &gcs{address, token, &http.Client{Transport: &http.Transport{
-		Protocols: p, HTTP2: &http.HTTP2Config{SendPingTimeout: callTimeout, PingTimeout: callTimeout}, // else a broken connection is used for ever
+		Protocols: p, HTTP2: &http.HTTP2Config{SendPingTimeout: callTimeout, PingTimeout: callTimeout}, // Pings detect dead connections.
 	}}}
 }
 
-const autoscaler = "autoscaler.AutoscalerStateService/"
+const autoscalerService = "autoscaler.AutoscalerStateService/"
 
 func (g *gcs) call(ctx context.Context, method string, in []byte) (message, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	frame := binary.BigEndian.AppendUint32([]byte{0}, uint32(len(in))) // requests are small
+	frame := binary.BigEndian.AppendUint32([]byte{0}, uint32(len(in))) // gRPC framing: compression flag, length
 	to := "http://" + g.address + "/ray.rpc." + method
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, to, bytes.NewReader(append(frame, in...)))
 	if err != nil {
@@ -56,35 +56,36 @@ func (g *gcs) call(ctx context.Context, method string, in []byte) (message, erro
 		return nil, fmt.Errorf("cannot reach the Ray head at %s: %w", g.address, err)
 	}
 	defer resp.Body.Close()
-	out, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
+	out, err := io.ReadAll(io.LimitReader(resp.Body, maxReplyBytes))
 	if err != nil {
 		return nil, fmt.Errorf("lost the connection to the Ray head at %s: %w", g.address, err)
 	}
-	if err := refusal(resp, method); err != nil {
+	if err := grpcError(resp, method); err != nil {
 		return nil, err
 	}
-	if len(out) < len(frame) || out[0] != 0 { // no message, or a compressed one, which was not asked for
+	if len(out) < len(frame) || out[0] != 0 { // The message is missing or unexpectedly compressed.
 		return nil, fmt.Errorf("the Ray head at %s sent an unreadable reply to %s", g.address, method)
 	}
 	return out[len(frame):], nil
 }
 
 const (
-	maxAnswer       = 64 << 20 // bytes
-	unauthenticated = "16"     // a status of gRPC
+	maxReplyBytes   = 64 << 20
+	unauthenticated = "16" // gRPC status code
 )
 
-// refusal is what gRPC says at the end of an answer, or at its beginning when that is all.
-func refusal(resp *http.Response, method string) error {
-	said := resp.Trailer
-	if said.Get("Grpc-Status") == "" {
-		said = resp.Header
+// grpcError converts a response's gRPC status to an error. The status is in the trailer, or in the header if the
+// response has no body.
+func grpcError(resp *http.Response, method string) error {
+	metadata := resp.Trailer
+	if metadata.Get("Grpc-Status") == "" {
+		metadata = resp.Header
 	}
-	why, err := url.PathUnescape(said.Get("Grpc-Message"))
+	why, err := url.PathUnescape(metadata.Get("Grpc-Message"))
 	if err != nil {
-		why = said.Get("Grpc-Message")
+		why = metadata.Get("Grpc-Message")
 	}
-	switch status := said.Get("Grpc-Status"); status {
+	switch status := metadata.Get("Grpc-Status"); status {
 	case "0":
 		return nil
 	case unauthenticated:
@@ -95,36 +96,36 @@ func refusal(resp *http.Response, method string) error {
 }
 
 func (g *gcs) state(ctx context.Context) (State, error) {
-	out, err := g.call(ctx, autoscaler+"GetClusterResourceState", nil)
+	out, err := g.call(ctx, autoscalerService+"GetClusterResourceState", nil)
 	if err != nil {
 		return State{}, err
 	}
 	return parseState(out), nil
 }
 
-// reason is why a node is drained.
-type reason uint64
+// drainReason is Ray's DrainNodeReason.
+type drainReason uint64
 
 const (
-	idle       reason = 1 // Ray may refuse, as when work came meanwhile
-	preemption reason = 2 // Ray may not; what the node ran is not counted as failed
+	drainIdle       drainReason = 1 // Ray rejects the drain if the node has new work.
+	drainPreemption drainReason = 2 // Ray must accept, and interrupted tasks do not count as failed.
 )
 
-// preempted tells Ray that a node was taken away. What it ran is not counted as failed.
-func (g *gcs) preempted(ctx context.Context, node string) error {
+// markPreempted unregisters a node as preempted, so that its interrupted tasks do not count as failed.
+func (g *gcs) markPreempted(ctx context.Context, node string) error {
 	id, err := hex.DecodeString(node)
 	if err != nil {
 		return err
 	}
 	const diedPreempted = 3
-	death := appendBytes(appendNumber(nil, 1, diedPreempted), 2, []byte(forOthers))
+	death := appendBytes(appendNumber(nil, 1, diedPreempted), 2, []byte(preemptionMessage))
 	_, err = g.call(ctx, "NodeInfoGcsService/UnregisterNode", appendBytes(appendBytes(nil, 1, id), 2, death))
 	return err
 }
 
-// drain asks Ray to move what a node has elsewhere, by a time; the zero time is none. It says why
-// Ray refused.
-func (g *gcs) drain(ctx context.Context, node string, r reason, why string, by time.Time) (refused string, err error) {
+// drain requests that Ray move a node's work elsewhere by a deadline; the zero time means no deadline. If Ray
+// rejects the request, drain returns its reason.
+func (g *gcs) drain(ctx context.Context, node string, r drainReason, why string, by time.Time) (refused string, err error) {
 	id, err := hex.DecodeString(node)
 	if err != nil {
 		return "", err
@@ -133,9 +134,9 @@ func (g *gcs) drain(ctx context.Context, node string, r reason, why string, by t
 	m = appendNumber(m, 2, uint64(r))
 	m = appendBytes(m, 3, []byte(why))
 	if !by.IsZero() {
-		m = appendNumber(m, 4, uint64(by.UnixMilli())) // after 1970
+		m = appendNumber(m, 4, uint64(by.UnixMilli()))
 	}
-	out, err := g.call(ctx, autoscaler+"DrainNode", m)
+	out, err := g.call(ctx, autoscalerService+"DrainNode", m)
 	if err != nil {
 		return "", err
 	}
@@ -145,23 +146,22 @@ func (g *gcs) drain(ctx context.Context, node string, r reason, why string, by t
 	return cmp.Or(out.text(2), "no reason given"), nil
 }
 
-// waiting is a worker that the cluster does not have yet, in the pool's words.
-type waiting struct{ request, task, why string }
+// pendingWorker describes a queued worker for `ray status`.
+type pendingWorker struct{ request, task, why string }
 
-// report lets `ray status` and the dashboard say what the pool says. It takes the place of Ray's own
-// monitor.
-func (g *gcs) report(ctx context.Context, now time.Time, ws []waiting, never [][]byte) error {
-	state := appendNumber(nil, 2, uint64(now.UnixNano())) // a version: each must be higher than the last
-	for _, request := range never {
+// report sends the autoscaling state that `ray status` and the dashboard show, in place of Ray's own monitor.
+func (g *gcs) report(ctx context.Context, now time.Time, pending []pendingWorker, infeasible [][]byte) error {
+	state := appendNumber(nil, 2, uint64(now.UnixNano())) // The state's version must increase.
+	for _, request := range infeasible {
 		state = appendBytes(state, 4, request)
 	}
-	for _, w := range ws {
+	for _, w := range pending {
 		var m []byte
 		for i, text := range []string{w.request, w.request, w.task, "", w.why} {
 			m = appendBytes(m, protowire.Number(i+1), []byte(text))
 		}
 		state = appendBytes(state, 7, m)
 	}
-	_, err := g.call(ctx, autoscaler+"ReportAutoscalingState", appendBytes(nil, 1, state))
+	_, err := g.call(ctx, autoscalerService+"ReportAutoscalingState", appendBytes(nil, 1, state))
 	return err
 }

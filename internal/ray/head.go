@@ -14,25 +14,26 @@ import (
 	"time"
 )
 
-// head is the head of a cluster: one that was started here, or one that was there already.
+// head is a Ray head node, either started by this process or supplied by the user.
 type head struct {
 	address string
-	process *process // nil = it was there
-	folder  *folder
+	process *process // nil if the user supplied the head
+	dir     *tempDir
 }
 
+// Files in the head's temporary directory.
 const (
-	addressFile = "ray_current_cluster" // in the folder of a head; Ray writes it
-	saidFile    = "said"                // likewise, by ray start
-	environFile = "env"                 // likewise, once it is up: for the user's shells
+	addressFile = "ray_current_cluster" // written by Ray
+	logFile     = "said"                // the output of `ray start`
+	environFile = "env"                 // for the user's shell; written once the head is ready
 )
 
-// Environment is the file that a shell of the user reads to use a cluster; "" = it is not up. The id is
-// a label, which anyone may have written: only what is in the user's own folder is theirs.
+// Environment returns the path of the file that a shell sources to use a cluster, or "" if the cluster is not up.
+// The id comes from a task label and is untrusted, so the path must lie in the user's own directory.
 func Environment(id string) string {
-	path := filepath.Join(parent(), id, environFile)
-	info, err := os.Lstat(parent())
-	if err != nil || owner(info) != os.Getuid() || filepath.Dir(filepath.Dir(path)) != parent() {
+	path := filepath.Join(tempRoot(), id, environFile)
+	info, err := os.Lstat(tempRoot())
+	if err != nil || owner(info) != os.Getuid() || filepath.Dir(filepath.Dir(path)) != tempRoot() {
 		return ""
 	}
 	if _, err := os.Stat(path); err != nil {
@@ -41,26 +42,26 @@ func Environment(id string) string {
 	return path
 }
 
-// startHead starts a head without GPUs, whose folder has the cluster's id as its name. Whoever knows the
-// cluster's token may run programs as this user, so each has its own.
+// startHead starts a head without GPUs, in a directory named after the cluster. Each cluster gets a fresh token,
+// because the token allows running programs as this user.
 func startHead(ctx context.Context, id string, signals <-chan os.Signal) (h head, err error) {
-	if h.folder, err = newFolder(id); err != nil {
+	if h.dir, err = newTempDir(id); err != nil {
 		return head{}, err
 	}
-	h.folder.started()
+	h.dir.releaseStartLock()
 	defer func() {
 		if err != nil {
-			h.end()
+			h.kill()
 		}
 	}()
 	token := rand.Text()
-	said, err := os.Create(filepath.Join(h.folder.path, saidFile))
+	output, err := os.Create(filepath.Join(h.dir.path, logFile))
 	if err != nil {
 		return h, err
 	}
-	defer said.Close()
-	args := []string{"start", "--head", "--block", "--no-monitor", "--port=0", "--num-gpus=0", "--temp-dir=" + h.folder.path, "--dashboard-agent-listen-port=0"}
-	ports := []string{"--dashboard-port"} // others have heads on this machine too
+	defer output.Close()
+	args := []string{"start", "--head", "--block", "--no-monitor", "--port=0", "--num-gpus=0", "--temp-dir=" + h.dir.path, "--dashboard-agent-listen-port=0"}
+	ports := []string{"--dashboard-port"} // The default ports would collide with other heads.
 	if hasClient() {
 		ports = append(ports, "--ray-client-server-port")
 	}
@@ -71,40 +72,41 @@ func startHead(ctx context.Context, id string, signals <-chan os.Signal) (h head
 		}
 		args = append(args, fmt.Sprintf("%s=%d", flag, port))
 	}
-	for name, value := range map[string]string{"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": token} { // order: each by itself
+	for name, value := range map[string]string{"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": token} { // order: variables are independent
 		if err := os.Setenv(name, value); err != nil {
 			return h, err
 		}
 	}
-	if h.process, err = begin(said, args, "RAY_enable_autoscaler_v2=1",
-		"RAY_prestart_worker_first_driver=0"); err != nil { // else it starts a Python for each core, needed or not
+	if h.process, err = startRay(output, args, "RAY_enable_autoscaler_v2=1",
+		"RAY_prestart_worker_first_driver=0"); err != nil { // Otherwise Ray starts one Python process per core.
 		return h, err
 	}
-	if err := h.ready(ctx, signals, token); err != nil {
+	if err := h.waitReady(ctx, signals, token); err != nil {
 		return h, err
 	}
-	text := fmt.Sprintf("export RAY_ADDRESS=%s RAY_AUTH_MODE=token RAY_AUTH_TOKEN=%s %s=%s\n", h.address, token, trainPatience, trainWaits)
-	return h, os.WriteFile(filepath.Join(h.folder.path, environFile), []byte(text), 0o600)
+	text := fmt.Sprintf("export RAY_ADDRESS=%s RAY_AUTH_MODE=token RAY_AUTH_TOKEN=%s %s=%s\n", h.address, token, trainTimeoutVariable, trainTimeoutSeconds)
+	return h, os.WriteFile(filepath.Join(h.dir.path, environFile), []byte(text), 0o600)
 }
 
-// errTold is why a head never came up when the user did not want it any more.
-var errTold = errors.New("stopped before Ray was ready")
+// errInterrupted means that a signal arrived while the head was starting.
+var errInterrupted = errors.New("stopped before Ray was ready")
 
-// ready waits until the head takes work.
-func (h *head) ready(ctx context.Context, signals <-chan os.Signal, token string) error {
-	late := time.After(startTimeout)
+// waitReady blocks until the head has registered itself as a node.
+func (h *head) waitReady(ctx context.Context, signals <-chan os.Signal, token string) error {
+	timeout := time.After(startTimeout)
 	for {
 		select {
 		case err := <-h.process.ended:
-			return h.lost(err)
+			return h.failure(err)
 		case sig := <-signals:
-			return fmt.Errorf("%w, by %s", errTold, sig)
-		case <-late:
-			return h.lost(fmt.Errorf("not ready after %s", startTimeout))
+			return fmt.Errorf("%w, by %s", errInterrupted, sig)
+		case <-timeout:
+			return h.failure(fmt.Errorf("not ready after %s", startTimeout))
 		case <-time.After(100 * time.Millisecond):
 		}
-		b, err := os.ReadFile(filepath.Join(h.folder.path, addressFile))
-		if h.address = strings.TrimSpace(string(b)); err != nil || h.address == "" {
+		b, err := os.ReadFile(filepath.Join(h.dir.path, addressFile))
+		h.address = strings.TrimSpace(string(b))
+		if err != nil || h.address == "" {
 			continue
 		}
 		if s, err := newGCS(h.address, token).state(ctx); err == nil && len(s.nodes) > 0 {
@@ -113,7 +115,7 @@ func (h *head) ready(ctx context.Context, signals <-chan os.Signal, token string
 	}
 }
 
-// ended is told when a head that was started here has ended.
+// ended returns a channel that receives when the head exits. It is nil for a head that the user supplied.
 func (h head) ended() <-chan error {
 	if h.process == nil {
 		return nil
@@ -121,21 +123,21 @@ func (h head) ended() <-chan error {
 	return h.process.ended
 }
 
-// lost is the error of a head that ended by itself, with what it said last.
-func (h head) lost(why error) error {
-	b, _ := os.ReadFile(filepath.Join(h.folder.path, saidFile))
+// failure returns the error for a failed head, with the tail of its output.
+func (h head) failure(why error) error {
+	b, _ := os.ReadFile(filepath.Join(h.dir.path, logFile))
 	why = cmp.Or(why, errors.New("it ended"))
 	return fmt.Errorf("the Ray head failed: %w\n%s", why, strings.TrimSpace(string(b[max(0, len(b)-2000):])))
 }
 
-// end ends a head that was started here, at once: nothing of it is kept.
-func (h head) end() {
+// kill kills a head that this process started and removes its files.
+func (h head) kill() {
 	if h.process != nil {
-		syscall.Kill(-h.process.cmd.Process.Pid, syscall.SIGKILL) //nolint:errcheck // gone already, then
+		syscall.Kill(-h.process.cmd.Process.Pid, syscall.SIGKILL) //nolint:errcheck // it may have exited
 		<-h.process.ended                                         //nolint:errcheck // it was killed
 	}
-	if h.folder != nil {
-		h.folder.remove()
+	if h.dir != nil {
+		h.dir.remove()
 	}
 }
 
@@ -145,5 +147,5 @@ func freePort(ctx context.Context) (int, error) {
 		return 0, err
 	}
 	defer l.Close()
-	return l.Addr().(*net.TCPAddr).Port, nil //nolint:forcetypeassert // it listens on TCP
+	return l.Addr().(*net.TCPAddr).Port, nil
 }

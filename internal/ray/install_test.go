@@ -8,15 +8,15 @@ import (
 	"testing"
 )
 
-// TestFind: Ray is that of the script's Python, of PATH, or of the project's .venv, in this order.
-func TestFind(t *testing.T) {
+// Ray is searched beside the script's Python, then in PATH, then in the project's .venv.
+func TestFindRay(t *testing.T) {
 	program := func(path, version string) {
 		t.Helper()
 		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 			t.Fatal(err)
 		}
 		text := fmt.Sprintf("#!/bin/sh\necho 'ray, version %s'\n", version)
-		if err := os.WriteFile(path, []byte(text), 0o700); err != nil { // it is a program
+		if err := os.WriteFile(path, []byte(text), 0o700); err != nil { // must be executable
 			t.Fatal(err)
 		}
 	}
@@ -24,7 +24,7 @@ func TestFind(t *testing.T) {
 	project := filepath.Join(dir, "project", "deep")
 	for _, x := range []struct{ path, version string }{
 		{"conda/python3", "-"}, {"conda/ray", "2.50.1"}, {"path/ray", "2.61.0"}, {"project/.venv/bin/ray", "2.10.0"}, {"old/ray", "2.9.3"},
-		{"venv/bin/ray", "that nobody should ask for"},
+		{"venv/bin/ray", "must not be executed"},
 	} {
 		program(filepath.Join(dir, x.path), x.version)
 	}
@@ -36,8 +36,8 @@ func TestFind(t *testing.T) {
 	for _, x := range []struct{ name, path, dir, command, version, fault string }{
 		{"beside the script's Python", "path", dir, "conda/python3", "2.50.1", ""},
 		{"in PATH", "path", project, "", "2.61.0", ""},
-		{"of the project", "", project, "", "2.10.0", ""},
-		{"known by its files", "venv/bin", dir, "", "2.55.0", ""},
+		{"in .venv", "", project, "", "2.10.0", ""},
+		{"version from dist-info", "venv/bin", dir, "", "2.55.0", ""},
 		{"none", "", dir, "", "", "pip install ray"},
 		{"too old", "old", dir, "", "", "ray 2.9.3"},
 	} {
@@ -49,7 +49,7 @@ func TestFind(t *testing.T) {
 			if x.command != "" {
 				command = []string{filepath.Join(dir, x.command)}
 			}
-			err := find(t.Context(), command)
+			err := findRay(t.Context(), command)
 			if got := os.Getenv(versionVariable); got != x.version || (err == nil) != (x.fault == "") || err != nil && !strings.Contains(err.Error(), x.fault) {
 				t.Errorf("found version %q, %v; want %q, %s", got, err, x.version, x.fault)
 			}

@@ -9,170 +9,176 @@ import (
 	"time"
 )
 
-// SliceLabel is how a Ray user names a size: @ray.remote(num_gpus=1, label_selector={"gpupool/slice": "3g.40gb"}).
+// SliceLabel is the node label that selects a slice: @ray.remote(num_gpus=1, label_selector={"gpupool/slice":
+// "3g.40gb"}).
 const SliceLabel = "gpupool/slice"
 
-// size is that of a worker: one node of the cluster, or several that come together.
-type size struct {
-	slice   string // what one of its GPUs is; "" = a whole one
-	gpus    int    // of each node
-	cpus    int    // likewise, as Ray counts them
+// workerShape is the size of a worker task: one Ray node, or a gang of identical nodes.
+type workerShape struct {
+	slice   string // the slice behind each Ray GPU; "" = a whole GPU
+	gpus    int    // per node
+	cpus    int    // Ray's logical CPUs per node
 	members int
 }
 
-func (s size) all() int { return s.gpus * s.members }
+func (s workerShape) totalGPUs() int { return s.gpus * s.members }
 
-// worker is a task of the pool that is to be part of the cluster.
+// worker is the autoscaler's view of one worker task.
 type worker struct {
-	size
-	task   uint64
-	waits  bool // in line
-	joined int  // nodes that Ray has of it now
-	served bool // it had some
+	workerShape
+	task       uint64
+	queued     bool
+	joined     int // members that are usable Ray nodes now
+	everJoined bool
 
-	needless int // for so many looks it has waited for nobody
+	unneededPolls int // consecutive polls in which it was queued without demand
 }
 
-// limits are those that a user sets of a cluster.
+// limits are a cluster's scaling bounds and worker defaults.
 type limits struct {
-	least, most int    // GPUs that it has
-	slice       string // what a GPU is where a script does not say
-	cpus        int    // of a node, where a script needs no more
+	minGPUs, maxGPUs int
+	slice            string // the slice for requests without SliceLabel
+	cpus             int    // default CPUs per GPU
 
-	refused map[size]time.Time // by the pool, and not to be asked for before then
+	rejectedUntil map[workerShape]time.Time // shapes that the server rejected, and when to retry them
 }
 
-func (l limits) refuses(s size) bool { return time.Now().Before(l.refused[s]) }
+func (l limits) rejected(s workerShape) bool { return time.Now().Before(l.rejectedUntil[s]) }
 
-// plan is what is to be done for a cluster.
+// plan is the result of one autoscaling decision.
 type plan struct {
-	orders []size   // workers to ask the pool for
-	spare  []uint64 // in line, and nobody needs them any more
-	never  []demand // no worker can serve these
-	full   bool     // it would have more GPUs if it might
+	launch     []workerShape // workers to submit
+	unneeded   []uint64      // queued workers that no demand needs
+	infeasible []demand      // requests that no worker can satisfy
+	atLimit    bool          // maxGPUs left some demand unmet
 }
 
-// plan finds what a cluster lacks. What runs already and what is on its way comes first: Ray goes on
-// asking for some time after a node has joined.
+// plan decides which workers to submit and cancel. It packs demand onto existing and pending nodes first, because
+// Ray keeps reporting a request for a while after its node has joined.
 func (l limits) plan(s State, ws []worker) (out plan) {
-	now := l.pack(s, ws, func(n node) amounts { return n.free })
+	byFree := l.pack(s, ws, func(n node) resources { return n.free })
 	for _, d := range s.pending {
-		out.never = append(out.never, now.place(d)...)
+		out.infeasible = append(out.infeasible, byFree.place(d)...)
 	}
-	out.orders = now.ordered(false)
-	out.full, now.full = now.full, false
-	for _, gang := range s.gangs { // all or nothing, in Ray as in the pool
-		have, rooms := now.have, now.copied()
-		for _, d := range together(gang) {
-			out.never = append(out.never, now.place(d)...)
+	out.launch = byFree.takeLaunches(false)
+	out.atLimit = byFree.atLimit
+	byFree.atLimit = false
+	for _, gang := range s.gangs { // A placement group is launched whole or not at all.
+		gpuCount, bins := byFree.gpuCount, byFree.cloneBins()
+		for _, d := range mergeColocated(gang) {
+			out.infeasible = append(out.infeasible, byFree.place(d)...)
 		}
-		o := now.ordered(true)
-		if now.full || len(o) > 0 && l.refuses(o[0]) {
-			now.have, now.rooms, now.full, out.full = have, rooms, false, out.full || now.full
+		shapes := byFree.takeLaunches(true)
+		if byFree.atLimit || len(shapes) > 0 && l.rejected(shapes[0]) {
+			out.atLimit = out.atLimit || byFree.atLimit
+			byFree.atLimit = false
+			byFree.gpuCount = gpuCount
+			byFree.bins = bins
 			continue
 		}
-		out.orders = append(out.orders, o...)
+		out.launch = append(out.launch, shapes...)
 	}
-	// What it shall have, used or not.
-	all := l.pack(s, ws, func(n node) amounts { return n.total })
-	all.have = now.have
-	for _, o := range out.orders {
-		for range o.members {
-			all.add(o)
+	// request_resources and minGPUs set a floor on total capacity, whether or not it is in use.
+	byTotal := l.pack(s, ws, func(n node) resources { return n.total })
+	byTotal.gpuCount = byFree.gpuCount
+	for _, shapes := range out.launch {
+		for range shapes.members {
+			byTotal.add(shapes)
 		}
 	}
-	for _, d := range s.asked {
-		out.never = append(out.never, all.place(d)...)
+	for _, d := range s.requested {
+		out.infeasible = append(out.infeasible, byTotal.place(d)...)
 	}
-	all.atLeast(l.least)
-	out.orders = append(out.orders, all.ordered(false)...)
-	out.full = out.full || all.full
+	byTotal.ensureMinGPUs(l.minGPUs)
+	out.launch = append(out.launch, byTotal.takeLaunches(false)...)
+	out.atLimit = out.atLimit || byTotal.atLimit
 	for _, w := range ws {
-		if w.waits && !now.uses(w.task) && !all.uses(w.task) {
-			out.spare = append(out.spare, w.task)
+		if w.queued && !byFree.uses(w.task) && !byTotal.uses(w.task) {
+			out.unneeded = append(out.unneeded, w.task)
 		}
 	}
 	return out
 }
 
-// together makes one request of those that must be on one node.
-func together(gang []demand) (out []demand) {
+// mergeColocated merges the bundles that must share a node into one request.
+func mergeColocated(gang []demand) (out []demand) {
 	at := map[string]int{}
 	for _, d := range gang {
-		i, is := at[d.with]
-		if d.with == "" || !is {
-			at[d.with] = len(out)
+		i, is := at[d.affinity]
+		if d.affinity == "" || !is {
+			at[d.affinity] = len(out)
 			d.needs = maps.Clone(d.needs)
 			out = append(out, d)
 			continue
 		}
-		for k, v := range d.needs { // order: sums of different things
+		for k, v := range d.needs { // order: resources are independent
 			out[i].needs[k] += v
 		}
 	}
 	return out
 }
 
-// packing puts requests into rooms.
+// packing is a first-fit bin packing of requests onto nodes.
 type packing struct {
 	limits
-	rooms []*room
-	have  int  // GPUs, with what is on its way and what is to be ordered
-	full  bool // there would be more if that might be
+	bins     []*bin
+	gpuCount int  // including pending and planned workers
+	atLimit  bool // maxGPUs prevented a launch
 }
 
-// copied are the rooms as they are now.
-func (p *packing) copied() (out []*room) {
-	for _, r := range p.rooms {
+// cloneBins returns a deep copy of the bins, for rolling back a gang.
+func (p *packing) cloneBins() (out []*bin) {
+	for _, r := range p.bins {
 		c := *r
-		c.free, c.has = maps.Clone(r.free), maps.Clone(r.has)
+		c.free = maps.Clone(r.free)
+		c.antiAffinity = maps.Clone(r.antiAffinity)
 		out = append(out, &c)
 	}
 	return out
 }
 
-// room is what a node has left, or will have once it is there.
-type room struct {
-	size
-	free   amounts
-	labels map[string]string
-	has    map[string]bool // what others must stay apart from
-	task   uint64          // that it comes with; 0 = it is there, or nobody was asked for it yet
-	coming bool
-	fresh  bool // it is to be ordered
-	used   bool
+// bin is the remaining capacity of an existing or future node.
+type bin struct {
+	workerShape
+	free         resources
+	labels       map[string]string
+	antiAffinity map[string]bool // anti-affinity keys of the requests placed here
+	task         uint64          // the pending worker; 0 if the node has joined or is only planned
+	pending      bool
+	needsLaunch  bool
+	used         bool
 }
 
-func (l limits) pack(s State, ws []worker, has func(node) amounts) *packing {
+func (l limits) pack(s State, ws []worker, capacity func(node) resources) *packing {
 	p := &packing{limits: l}
 	for _, n := range s.nodes {
 		if n.usable() {
-			p.rooms = append(p.rooms, &room{size: size{gpus: int(n.total[gpus]), members: 1}, free: maps.Clone(has(n)), labels: n.labels, has: map[string]bool{}})
+			p.bins = append(p.bins, &bin{workerShape: workerShape{gpus: int(n.total[gpus]), members: 1}, free: maps.Clone(capacity(n)), labels: n.labels, antiAffinity: map[string]bool{}})
 		}
 	}
 	for _, w := range ws {
-		p.have += w.all()
+		p.gpuCount += w.totalGPUs()
 		for range w.members - w.joined {
-			p.add(w.size).task = w.task
+			p.add(w.workerShape).task = w.task
 		}
 	}
 	return p
 }
 
-// add adds a node that is not there yet.
-func (p *packing) add(s size) *room {
+// add adds a bin for a node that has not joined yet.
+func (p *packing) add(s workerShape) *bin {
 	s.members = 1
-	r := &room{size: s, free: amounts{gpus: float64(s.gpus), cpus: float64(s.cpus)}, labels: map[string]string{}, has: map[string]bool{}, coming: true}
+	r := &bin{workerShape: s, free: resources{gpus: float64(s.gpus), cpus: float64(s.cpus)}, labels: map[string]string{}, antiAffinity: map[string]bool{}, pending: true}
 	if s.slice != "" {
 		r.labels[SliceLabel] = s.slice
 	}
-	p.rooms = append(p.rooms, r)
+	p.bins = append(p.bins, r)
 	return r
 }
 
-// place finds room for each request of a kind, or notes what is to be ordered. What needs no GPU is
-// the business of the nodes that there are. It returns what no worker can serve.
-func (p *packing) place(d demand) (never []demand) {
+// place packs d.count copies of a request, and plans new nodes for any that do not fit. CPU-only requests never
+// cause a launch. It returns d if no worker can satisfy it.
+func (p *packing) place(d demand) (infeasible []demand) {
 	if d.needs[gpus] == 0 {
 		p.take(d)
 		return nil
@@ -181,22 +187,22 @@ func (p *packing) place(d demand) (never []demand) {
 		if p.take(d) {
 			continue
 		}
-		s := size{slice: p.slice, gpus: whole(d.needs[gpus]), cpus: max(p.cpus*whole(d.needs[gpus]), whole(d.needs[cpus]))}
+		s := workerShape{slice: p.slice, gpus: ceilCount(d.needs[gpus]), cpus: max(p.cpus*ceilCount(d.needs[gpus]), ceilCount(d.needs[cpus]))}
 		for _, l := range d.labels {
 			if l.key == SliceLabel && !l.not && len(l.values) > 0 {
 				s.slice = l.values[0]
 			}
 		}
-		if s.gpus > 1 { // a worker has one slice, or any number of whole GPUs
+		if s.gpus > 1 { // A worker has either one slice or whole GPUs.
 			s.slice = ""
 		}
 		r := p.add(s)
-		if r.fits(d) && p.order(r) {
+		if r.fits(d) && p.markForLaunch(r) {
 			r.take(d)
 			continue
 		}
-		p.rooms = p.rooms[:len(p.rooms)-1]
-		if p.full {
+		p.bins = p.bins[:len(p.bins)-1]
+		if p.atLimit {
 			return nil
 		}
 		return []demand{d}
@@ -204,71 +210,74 @@ func (p *packing) place(d demand) (never []demand) {
 	return nil
 }
 
-// order notes that a node is to be asked for, unless the cluster may not have it.
-func (p *packing) order(r *room) bool {
-	if p.refuses(r.size) {
+// markForLaunch plans a node. It returns false if the shape was rejected or the node would exceed maxGPUs.
+func (p *packing) markForLaunch(r *bin) bool {
+	if p.rejected(r.workerShape) {
 		return false
 	}
-	if p.have+r.gpus > p.most {
-		p.full = true
+	if p.gpuCount+r.gpus > p.maxGPUs {
+		p.atLimit = true
 		return false
 	}
-	p.have += r.gpus
-	r.fresh = true
+	p.gpuCount += r.gpus
+	r.needsLaunch = true
 	return true
 }
 
-// whole rounds an amount up, to what can be counted.
-func whole(x float64) int { return int(math.Ceil(min(x, maxCount))) }
+// ceilCount rounds x up, to at most maxCount.
+func ceilCount(x float64) int { return int(math.Ceil(min(x, maxCount))) }
 
 func (p *packing) take(d demand) bool {
-	i := slices.IndexFunc(p.rooms, func(r *room) bool { return r.fits(d) })
+	i := slices.IndexFunc(p.bins, func(r *bin) bool { return r.fits(d) })
 	if i >= 0 {
-		p.rooms[i].take(d)
+		p.bins[i].take(d)
 	}
 	return i >= 0
 }
 
-// atLeast keeps what there is up to a number of GPUs, and notes what is missing.
-func (p *packing) atLeast(n int) {
-	for _, r := range p.rooms {
+// ensureMinGPUs marks the bins that hold the first n GPUs as used, and plans nodes for any shortfall.
+func (p *packing) ensureMinGPUs(n int) {
+	for _, r := range p.bins {
 		if n > 0 && r.gpus > 0 {
 			r.used = true
 			n -= r.gpus
 		}
 	}
 	for range n {
-		p.order(p.add(size{slice: p.slice, gpus: 1, cpus: p.cpus}))
+		p.markForLaunch(p.add(workerShape{slice: p.slice, gpus: 1, cpus: p.cpus}))
 	}
 }
 
-// ordered is what was found to be missing since it was last asked: each by itself, or all as a gang.
-func (p *packing) ordered(gang bool) (out []size) {
-	for _, r := range p.rooms {
+// takeLaunches returns the nodes planned since the last call, as separate workers or as one gang.
+func (p *packing) takeLaunches(gang bool) (out []workerShape) {
+	for _, r := range p.bins {
 		switch {
-		case !r.fresh:
+		case !r.needsLaunch:
 			continue
-		case gang && len(out) > 0: // the members of a gang are alike
+		case gang && len(out) > 0: // Gang members are identical, so take the largest.
 			g := &out[0]
-			g.gpus, g.cpus, g.members, g.slice = max(g.gpus, r.gpus), max(g.cpus, r.cpus), g.members+1, cmp.Or(g.slice, r.slice)
+			g.gpus = max(g.gpus, r.gpus)
+			g.cpus = max(g.cpus, r.cpus)
+			g.members++
+			g.slice = cmp.Or(g.slice, r.slice)
 		default:
-			out = append(out, r.size)
+			out = append(out, r.workerShape)
 		}
-		r.fresh = false
+		r.needsLaunch = false
 	}
 	return out
 }
 
 func (p *packing) uses(task uint64) bool {
-	return slices.ContainsFunc(p.rooms, func(r *room) bool { return r.task == task && r.used })
+	return slices.ContainsFunc(p.bins, func(r *bin) bool { return r.task == task && r.used })
 }
 
-// tiny is less than the least part of a GPU that Ray counts.
-const tiny = 1e-5
+// epsilon is below Ray's resolution for fractional resources.
+const epsilon = 1e-5
 
-// left returns what is free of a resource. Every node has 1 of each implicit resource, and lists it only while
-// some is in use (Ray's autoscaler/v2/scheduler.py). Ray Serve asks for one to limit its replicas per node.
-func (r *room) left(resource string) float64 {
+// available returns the free amount of a resource. Every node has 1 of each implicit resource, and lists it only
+// while some is in use (Ray's autoscaler/v2/scheduler.py). Ray Serve requests one to limit its replicas per node.
+func (r *bin) available(resource string) float64 {
 	free, listed := r.free[resource]
 	if !listed && strings.HasPrefix(resource, "node:__internal_implicit_resource_") {
 		return 1
@@ -276,12 +285,12 @@ func (r *room) left(resource string) float64 {
 	return free
 }
 
-func (r *room) fits(d demand) bool {
-	for k, v := range d.needs { // order: any that is missing will do
-		if r.coming && (k == "memory" || k == "object_store_memory") { // Ray will see how much that is
+func (r *bin) fits(d demand) bool {
+	for k, v := range d.needs { // order: any shortage gives the same result
+		if r.pending && (k == "memory" || k == "object_store_memory") { // Memory is unknown until the node joins.
 			continue
 		}
-		if r.left(k)+tiny < v {
+		if r.available(k)+epsilon < v {
 			return false
 		}
 	}
@@ -290,13 +299,13 @@ func (r *room) fits(d demand) bool {
 			return false
 		}
 	}
-	return d.apart == "" || !r.has[d.apart]
+	return d.antiAffinity == "" || !r.antiAffinity[d.antiAffinity]
 }
 
-func (r *room) take(d demand) {
-	for k, v := range d.needs { // order: different things
-		r.free[k] = r.left(k) - v
+func (r *bin) take(d demand) {
+	for k, v := range d.needs { // order: resources are independent
+		r.free[k] = r.available(k) - v
 	}
-	r.has[d.apart] = true
+	r.antiAffinity[d.antiAffinity] = true
 	r.used = true
 }

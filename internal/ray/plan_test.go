@@ -18,22 +18,24 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// TestPlan says for what Ray asks and what there is which workers are ordered.
+// TestPlan checks which workers are launched or cancelled for a given demand and cluster.
 func TestPlan(t *testing.T) {
-	one := demand{needs: amounts{gpus: 1, cpus: 1}, count: 1}
+	one := demand{needs: resources{gpus: 1, cpus: 1}, count: 1}
 	many := func(d demand, n int) demand { d.count = n; return d }
-	part := func(x float64) demand { return demand{needs: amounts{gpus: x}, count: 1} }
-	with := func(d demand, l ...label) demand { d.labels = l; return d }
-	slice := func(s string) label { return label{key: SliceLabel, values: []string{s}} }
-	has := func(free, total float64) node {
-		return node{status: running, free: amounts{gpus: free, cpus: 4}, total: amounts{gpus: total, cpus: 4}}
+	fraction := func(x float64) demand { return demand{needs: resources{gpus: x}, count: 1} }
+	with := func(d demand, l ...labelConstraint) demand { d.labels = l; return d }
+	slice := func(s string) labelConstraint { return labelConstraint{key: SliceLabel, values: []string{s}} }
+	nodeWith := func(free, total float64) node {
+		return node{status: running, free: resources{gpus: free, cpus: 4}, total: resources{gpus: total, cpus: 4}}
 	}
-	coming := func(task uint64, waits bool) worker {
-		return worker{size: size{gpus: 1, cpus: 1, members: 1}, task: task, waits: waits}
+	pending := func(task uint64, queued bool) worker {
+		return worker{workerShape: workerShape{gpus: 1, cpus: 1, members: 1}, task: task, queued: queued}
 	}
-	strict := func(d demand) demand { d.with = "_PG_1"; return d }
-	apart := func(d demand) demand { d.apart = "_PG_1"; return d }
-	refused := func(s size) map[size]time.Time { return map[size]time.Time{s: time.Now().Add(time.Hour)} }
+	packed := func(d demand) demand { d.affinity = "_PG_1"; return d }
+	spread := func(d demand) demand { d.antiAffinity = "_PG_1"; return d }
+	refused := func(s workerShape) map[workerShape]time.Time {
+		return map[workerShape]time.Time{s: time.Now().Add(time.Hour)}
+	}
 	for _, x := range []struct {
 		name   string
 		limits limits
@@ -43,41 +45,41 @@ func TestPlan(t *testing.T) {
 	}{
 		{"nothing", limits{}, State{}, nil, ""},
 		{"a task", limits{}, State{pending: []demand{one}}, nil, "1x1"},
-		{"a task without a GPU", limits{}, State{pending: []demand{{needs: amounts{cpus: 64}, count: 5}}}, nil, ""},
-		{"a task of two GPUs with their cores", limits{cpus: 3}, State{pending: []demand{part(2)}}, nil, "1x2/6"},
-		{"what needs many cores", limits{}, State{pending: []demand{{needs: amounts{gpus: 1, cpus: 8}, count: 1}}}, nil, "1x1/8"},
-		{"five halves", limits{}, State{pending: []demand{many(part(0.5), 5)}}, nil, "1x1 1x1 1x1"},
-		{"ten tenths", limits{}, State{pending: []demand{many(part(0.1), 10)}}, nil, "1x1"},
-		{"a node has room", limits{}, State{nodes: []node{has(1, 1)}, pending: []demand{one}}, nil, ""},
-		{"a node is full", limits{}, State{nodes: []node{has(0, 1)}, pending: []demand{one}}, nil, "1x1"},
-		{"a node leaves", limits{}, State{nodes: []node{{status: draining, free: amounts{gpus: 1, cpus: 1}}}, pending: []demand{one}}, nil, "1x1"},
-		{"one is on its way", limits{}, State{pending: []demand{many(one, 2)}}, []worker{coming(7, false)}, "1x1"},
-		{"one waits, and two are needed", limits{}, State{pending: []demand{many(one, 2)}}, []worker{coming(7, true)}, "1x1"},
-		{"nobody needs it any more", limits{}, State{}, []worker{coming(7, true), coming(8, false)}, "spare 7"},
-		{"no more than it may have", limits{most: 3}, State{pending: []demand{many(one, 10_000)}}, []worker{coming(7, false)}, "1x1 1x1 full"},
+		{"a task without a GPU", limits{}, State{pending: []demand{{needs: resources{cpus: 64}, count: 5}}}, nil, ""},
+		{"a task of two GPUs with their cores", limits{cpus: 3}, State{pending: []demand{fraction(2)}}, nil, "1x2/6"},
+		{"a task with many cores", limits{}, State{pending: []demand{{needs: resources{gpus: 1, cpus: 8}, count: 1}}}, nil, "1x1/8"},
+		{"five halves", limits{}, State{pending: []demand{many(fraction(0.5), 5)}}, nil, "1x1 1x1 1x1"},
+		{"ten tenths", limits{}, State{pending: []demand{many(fraction(0.1), 10)}}, nil, "1x1"},
+		{"a node has room", limits{}, State{nodes: []node{nodeWith(1, 1)}, pending: []demand{one}}, nil, ""},
+		{"a node is full", limits{}, State{nodes: []node{nodeWith(0, 1)}, pending: []demand{one}}, nil, "1x1"},
+		{"a node is draining", limits{}, State{nodes: []node{{status: draining, free: resources{gpus: 1, cpus: 1}}}, pending: []demand{one}}, nil, "1x1"},
+		{"a worker is starting", limits{}, State{pending: []demand{many(one, 2)}}, []worker{pending(7, false)}, "1x1"},
+		{"one is queued, and two are needed", limits{}, State{pending: []demand{many(one, 2)}}, []worker{pending(7, true)}, "1x1"},
+		{"a queued worker without demand", limits{}, State{}, []worker{pending(7, true), pending(8, false)}, "spare 7"},
+		{"capped at the maximum", limits{maxGPUs: 3}, State{pending: []demand{many(one, 10_000)}}, []worker{pending(7, false)}, "1x1 1x1 full"},
 		{"a gang", limits{}, State{gangs: [][]demand{{one, one, one}}}, nil, "3x1"},
-		{"a gang that is too large", limits{most: 2}, State{gangs: [][]demand{{one, one, one}, {one}}}, nil, "1x1 full"},
-		{"a gang that is too large keeps nobody from a worker", limits{most: 2}, State{gangs: [][]demand{{apart(part(0.5)), apart(part(0.5)), apart(part(0.5))}, {part(0.5)}}}, nil, "1x1 full"},
-		{"a gang on one node", limits{}, State{gangs: [][]demand{{strict(one), strict(one)}}}, nil, "1x2/2"},
-		{"a gang of parts", limits{}, State{gangs: [][]demand{{part(0.5), part(0.5)}}}, nil, "1x1"},
-		{"a gang of parts on nodes apart", limits{}, State{gangs: [][]demand{{apart(part(0.5)), apart(part(0.5))}}}, nil, "2x1"},
-		{"a gang with a trainer that needs no GPU", limits{}, State{nodes: []node{has(0, 0)}, gangs: [][]demand{{{needs: amounts{cpus: 1}, count: 1}, one}}}, nil, "1x1"},
+		{"a gang that is too large", limits{maxGPUs: 2}, State{gangs: [][]demand{{one, one, one}, {one}}}, nil, "1x1 full"},
+		{"a gang that is too large does not block the next", limits{maxGPUs: 2}, State{gangs: [][]demand{{spread(fraction(0.5)), spread(fraction(0.5)), spread(fraction(0.5))}, {fraction(0.5)}}}, nil, "1x1 full"},
+		{"a gang on one node", limits{}, State{gangs: [][]demand{{packed(one), packed(one)}}}, nil, "1x2/2"},
+		{"a gang of fractions", limits{}, State{gangs: [][]demand{{fraction(0.5), fraction(0.5)}}}, nil, "1x1"},
+		{"a gang of fractions with anti-affinity", limits{}, State{gangs: [][]demand{{spread(fraction(0.5)), spread(fraction(0.5))}}}, nil, "2x1"},
+		{"a gang with a trainer that needs no GPU", limits{}, State{nodes: []node{nodeWith(0, 0)}, gangs: [][]demand{{{needs: resources{cpus: 1}, count: 1}, one}}}, nil, "1x1"},
 		{"a slice by label", limits{}, State{pending: []demand{with(one, slice("3g.40gb"))}}, nil, "1x1:3g.40gb"},
-		{"another slice is there", limits{}, State{nodes: []node{has(1, 1)}, pending: []demand{with(one, slice("3g.40gb"))}}, nil, "1x1:3g.40gb"},
-		{"slices as a rule", limits{slice: "1/7"}, State{pending: []demand{one, part(2)}}, nil, "1x1:1/7 1x2/2"},
-		{"two of one slice on a node", limits{}, State{pending: []demand{with(part(2), slice("1g.10gb"))}}, nil, "never"},
-		{"any slice but the usual", limits{slice: "1g.10gb"}, State{pending: []demand{with(one, label{key: SliceLabel, values: []string{"1g.10gb"}, not: true})}}, nil, "never"},
-		{"what no worker has", limits{}, State{pending: []demand{{needs: amounts{gpus: 1, "TPU": 1}, count: 1}}}, nil, "never"},
-		{"what the pool refuses", limits{refused: refused(size{gpus: 2, cpus: 2, members: 1}), most: 2}, State{pending: []demand{part(2), one}}, nil, "1x1 never"},
-		{"a gang that the pool refuses", limits{refused: refused(size{gpus: 1, cpus: 1, members: 2}), most: 2}, State{gangs: [][]demand{{one, one}, {one}}}, nil, "1x1"},
-		{"Serve's limit of one replica per node", limits{}, State{pending: []demand{{needs: amounts{gpus: 0.5, "node:__internal_implicit_resource_app": 1}, count: 2}}}, nil, "1x1 1x1"},
-		{"main memory", limits{}, State{pending: []demand{{needs: amounts{gpus: 1, "memory": 1e9}, count: 1}}}, nil, "1x1"},
-		{"asked for, and busy", limits{}, State{nodes: []node{has(0, 1)}, asked: []demand{many(one, 2)}}, nil, "1x1"},
-		{"the least", limits{least: 3}, State{nodes: []node{has(0, 1)}}, []worker{coming(7, true)}, "1x1"},
+		{"another slice is there", limits{}, State{nodes: []node{nodeWith(1, 1)}, pending: []demand{with(one, slice("3g.40gb"))}}, nil, "1x1:3g.40gb"},
+		{"a default slice", limits{slice: "1/7"}, State{pending: []demand{one, fraction(2)}}, nil, "1x1:1/7 1x2/2"},
+		{"two of one slice on a node", limits{}, State{pending: []demand{with(fraction(2), slice("1g.10gb"))}}, nil, "never"},
+		{"any slice but the default", limits{slice: "1g.10gb"}, State{pending: []demand{with(one, labelConstraint{key: SliceLabel, values: []string{"1g.10gb"}, not: true})}}, nil, "never"},
+		{"an unknown resource", limits{}, State{pending: []demand{{needs: resources{gpus: 1, "TPU": 1}, count: 1}}}, nil, "never"},
+		{"a rejected shape", limits{rejectedUntil: refused(workerShape{gpus: 2, cpus: 2, members: 1}), maxGPUs: 2}, State{pending: []demand{fraction(2), one}}, nil, "1x1 never"},
+		{"a gang that the pool refuses", limits{rejectedUntil: refused(workerShape{gpus: 1, cpus: 1, members: 2}), maxGPUs: 2}, State{gangs: [][]demand{{one, one}, {one}}}, nil, "1x1"},
+		{"Serve's limit of one replica per node", limits{}, State{pending: []demand{{needs: resources{gpus: 0.5, "node:__internal_implicit_resource_app": 1}, count: 2}}}, nil, "1x1 1x1"},
+		{"host memory", limits{}, State{pending: []demand{{needs: resources{gpus: 1, "memory": 1e9}, count: 1}}}, nil, "1x1"},
+		{"request_resources counts busy nodes", limits{}, State{nodes: []node{nodeWith(0, 1)}, requested: []demand{many(one, 2)}}, nil, "1x1"},
+		{"the minimum size", limits{minGPUs: 3}, State{nodes: []node{nodeWith(0, 1)}}, []worker{pending(7, true)}, "1x1"},
 	} {
 		t.Run(x.name, func(t *testing.T) {
-			if x.limits.most == 0 {
-				x.limits.most = 100
+			if x.limits.maxGPUs == 0 {
+				x.limits.maxGPUs = 100
 			}
 			x.limits.cpus = max(x.limits.cpus, 1)
 			if got := x.limits.plan(x.state, x.ws).String(); got != x.want {
@@ -87,8 +89,7 @@ func TestPlan(t *testing.T) {
 	}
 }
 
-// TestRefused: a worker that the pool will never give keeps no other from being ordered.
-func TestRefused(t *testing.T) {
+func TestRejectedShapeDoesNotBlockOthers(t *testing.T) {
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var x apitype.TaskSpec
 		if err := json.NewDecoder(r.Body).Decode(&x); err != nil {
@@ -111,24 +112,24 @@ func TestRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := &feeder{Cluster: Cluster{API: api, Err: io.Discard}, limits: limits{refused: map[size]time.Time{}}, workers: map[uint64]*worker{}, said: map[string]bool{}}
-	f.orderAll(t.Context(), []size{{gpus: 9, members: 1}, {gpus: 1, members: 1}})
-	if f.workers[7] == nil || !f.limits.refuses(size{gpus: 9, members: 1}) || !f.after.IsZero() {
-		t.Errorf("workers are %v, refused is %v", f.workers, f.limits.refused)
+	f := &autoscaler{Cluster: Cluster{API: api, Err: io.Discard}, limits: limits{rejectedUntil: map[workerShape]time.Time{}}, workers: map[uint64]*worker{}, logged: map[string]bool{}}
+	f.submitAll(t.Context(), []workerShape{{gpus: 9, members: 1}, {gpus: 1, members: 1}})
+	if f.workers[7] == nil || !f.limits.rejected(workerShape{gpus: 9, members: 1}) || !f.retryAt.IsZero() {
+		t.Errorf("workers are %v, refused is %v", f.workers, f.limits.rejectedUntil)
 	}
-	f.orderAll(t.Context(), []size{{gpus: 8, members: 1}})
-	if f.limits.refuses(size{gpus: 8, members: 1}) || f.after.IsZero() {
-		t.Errorf("a limit that passes is taken for one that stays: %v", f.limits.refused)
+	f.submitAll(t.Context(), []workerShape{{gpus: 8, members: 1}})
+	if f.limits.rejected(workerShape{gpus: 8, members: 1}) || f.retryAt.IsZero() {
+		t.Errorf("a temporary limit was treated as permanent: %v", f.limits.rejectedUntil)
 	}
 }
 
-// TestEnvironment: no label of another's task names a file that a user's shell is told to read.
+// An untrusted label must not make a user's shell source a file outside their own directory.
 func TestEnvironment(t *testing.T) {
-	f, err := newFolder("")
+	f, err := newTempDir("")
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.started()
+	f.releaseStartLock()
 	defer f.remove()
 	path, others := filepath.Join(f.path, environFile), t.TempDir()
 	for _, x := range []string{path, filepath.Join(others, environFile)} {
@@ -143,10 +144,10 @@ func TestEnvironment(t *testing.T) {
 	}
 }
 
-// String writes workers as MEMBERSxGPUS/CORES:SLICE, one core a node being the rule.
+// String formats workers as MEMBERSxGPUS/CORES:SLICE, and omits CORES if it is 1.
 func (p plan) String() string {
 	var out []string
-	for _, o := range p.orders {
+	for _, o := range p.launch {
 		s := fmt.Sprintf("%dx%d", o.members, o.gpus)
 		if o.cpus != 1 {
 			s += fmt.Sprintf("/%d", o.cpus)
@@ -156,13 +157,13 @@ func (p plan) String() string {
 		}
 		out = append(out, s)
 	}
-	if len(p.spare) > 0 {
-		out = append(out, strings.Trim(fmt.Sprint("spare ", p.spare), "[]"))
+	if len(p.unneeded) > 0 {
+		out = append(out, strings.Trim(fmt.Sprint("spare ", p.unneeded), "[]"))
 	}
-	if len(p.never) > 0 {
+	if len(p.infeasible) > 0 {
 		out = append(out, "never")
 	}
-	if p.full {
+	if p.atLimit {
 		out = append(out, "full")
 	}
 	return strings.ReplaceAll(strings.Join(out, " "), "[", "")
@@ -175,9 +176,9 @@ func FuzzState(f *testing.F) {
 	f.Add(appendBytes(nil, 1, appendBytes(nil, 4, request)))
 	f.Fuzz(func(_ *testing.T, b []byte) {
 		s := parseState(b)
-		limits{most: 8, cpus: 1}.plan(s, nil)
+		limits{maxGPUs: 8, cpus: 1}.plan(s, nil)
 		for _, n := range s.nodes {
-			s.keeps(n, 1)
+			s.neededForMinimum(n, 1)
 		}
 	})
 }

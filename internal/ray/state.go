@@ -13,29 +13,30 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// State is what Ray says of a cluster: its nodes, and what it lacks.
+// State is a cluster's nodes and unmet demand, as Ray reports them.
 type State struct {
-	nodes   []node
-	pending []demand   // tasks and actors that no node has room for now
-	gangs   [][]demand // placement groups, likewise
-	asked   []demand   // by ray.autoscaler.sdk.request_resources: room that the cluster shall have, used or not
+	nodes     []node
+	pending   []demand   // tasks and actors that fit on no node
+	gangs     [][]demand // pending placement groups
+	requested []demand   // minimum capacity, from ray.autoscaler.sdk.request_resources
 }
 
-// amounts are those of resources, such as GPU and CPU.
-type amounts map[string]float64
+// resources maps Ray resource names, such as GPU and CPU, to quantities.
+type resources map[string]float64
 
 const (
 	gpus = "GPU"
 	cpus = "CPU"
 )
 
+// demand is a number of identical resource requests.
 type demand struct {
-	needs  amounts
-	count  int
-	labels []label // that the node must have
-	with   string  // it must be on one node with those of the same word; "" = with nobody
-	apart  string  // likewise, never on one node with them
-	raw    []byte  // as Ray wrote it
+	needs        resources
+	count        int
+	labels       []labelConstraint
+	affinity     string // requests with the same key must share a node; "" = none
+	antiAffinity string // requests with the same key must not share a node
+	raw          []byte // the encoded request, to report it back as infeasible
 }
 
 func (d demand) String() string {
@@ -53,24 +54,24 @@ func (d demand) String() string {
 	return strings.Join(out, ", ")
 }
 
-// label is one that a node must have with one of these values, or with none of them.
-type label struct {
+// labelConstraint requires a node's label to be one of values, or none of them if not is set.
+type labelConstraint struct {
 	key    string
 	values []string
 	not    bool
 }
 
 type node struct {
-	id       string // Ray's
-	instance string // what its worker named it
-	free     amounts
-	total    amounts
+	id       string // Ray's node ID, in hex
+	instance string // TASK.EPOCH.MEMBER, set by the worker
+	free     resources
+	total    resources
 	labels   map[string]string
 	status   status
 	idle     time.Duration
 }
 
-// status is that of a node.
+// status is Ray's NodeStatus.
 type status uint64
 
 const (
@@ -80,10 +81,10 @@ const (
 	draining status = 4
 )
 
-// usable reports whether a node takes work.
+// usable reports whether the node accepts work.
 func (n node) usable() bool { return n.status == running || n.status == idling }
 
-// node finds the one of a worker: the newest that lives, should there have been others.
+// node finds a node by instance ID. If several match, it prefers the last live one.
 func (s State) node(instance string) (found node, ok bool) {
 	for _, n := range s.nodes {
 		if n.instance == instance && (!ok || n.status != dead) {
@@ -170,7 +171,7 @@ func parseState(reply message) State {
 	m := reply.child(1)
 	s := State{nodes: repeated(m, 3, parseNode), pending: repeated(m, 4, parseCounted), gangs: repeated(m, 5, parseGang)}
 	for _, constraint := range m.fields(6) {
-		s.asked = append(s.asked, repeated(constraint.bytes, 1, parseCounted)...)
+		s.requested = append(s.requested, repeated(constraint.bytes, 1, parseCounted)...)
 	}
 	return s
 }
@@ -189,18 +190,18 @@ func parseNode(m message) node {
 }
 
 // parseAmounts reads a field that is a map<string, double>.
-func parseAmounts(m message, n protowire.Number) amounts {
-	a := amounts{}
+func parseAmounts(m message, n protowire.Number) resources {
+	a := resources{}
 	for _, entry := range m.fields(n) {
-		if x := math.Float64frombits(entry.bytes.number(2)); x > 0 && !math.IsInf(x, 0) { // not for NaN either
+		if x := math.Float64frombits(entry.bytes.number(2)); x > 0 && !math.IsInf(x, 0) { // This also drops NaN.
 			a[entry.bytes.text(1)] = x
 		}
 	}
 	return a
 }
 
-// parseGang reads a GangResourceRequest. Newer versions of Ray say it twice: the second time with
-// what else would do, which is left aside.
+// parseGang reads a GangResourceRequest. Newer Ray versions repeat the bundles in another field with fallback
+// options, which is ignored.
 func parseGang(m message) []demand { return repeated(m, 1, parseDemand) }
 
 // parseCounted reads a ResourceRequestByCount.
@@ -210,23 +211,23 @@ func parseCounted(m message) demand {
 	return d
 }
 
-// maxCount is how many requests of one kind are looked at: nobody gets more workers at once.
+// maxCount caps the number of identical requests that one plan considers.
 const maxCount = 10_000
 
 // parseDemand reads a ResourceRequest.
 func parseDemand(m message) demand {
 	d := demand{needs: parseAmounts(m, 1), count: 1, raw: m}
-	for _, constraint := range m.fields(2) { // PlacementConstraint: 1 = on another node than its like, 2 = on the same
-		d.apart = cmp.Or(constraint.bytes.child(1).text(1), d.apart)
-		d.with = cmp.Or(constraint.bytes.child(2).text(1), d.with)
+	for _, constraint := range m.fields(2) { // PlacementConstraint: 1 = anti-affinity, 2 = affinity
+		d.antiAffinity = cmp.Or(constraint.bytes.child(1).text(1), d.antiAffinity)
+		d.affinity = cmp.Or(constraint.bytes.child(2).text(1), d.affinity)
 	}
-	if selectors := m.fields(3); len(selectors) > 0 { // LabelSelector: what follows the first would do as well
+	if selectors := m.fields(3); len(selectors) > 0 { // LabelSelector: all but the first are fallbacks
 		d.labels = repeated(selectors[0].bytes, 1, parseLabel)
 	}
 	return d
 }
 
 // parseLabel reads a LabelSelectorConstraint.
-func parseLabel(m message) label {
-	return label{key: m.text(1), not: m.number(2) == 2, values: repeated(m, 3, func(value message) string { return string(value) })}
+func parseLabel(m message) labelConstraint {
+	return labelConstraint{key: m.text(1), not: m.number(2) == 2, values: repeated(m, 3, func(value message) string { return string(value) })}
 }

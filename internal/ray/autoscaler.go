@@ -1,0 +1,244 @@
+package ray
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/gpupool/gpupool/client"
+	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// Label is the task label that holds the ID of the task's cluster.
+const Label = "ray"
+
+// autoscaler submits and cancels workers to match Ray's demand. It needs no durable state: workers are found by
+// the cluster's label, and each Ray node's instance ID names its task.
+type autoscaler struct {
+	Cluster
+	gcs    *gcs
+	limits limits
+
+	workers       map[uint64]*worker // by task ID
+	startFailures int                // consecutive workers that failed to start
+	retryAt       time.Time          // no worker is submitted before this time
+	logged        map[string]bool    // messages that logOnce has printed
+
+	lastPoll  time.Time
+	deadlines map[string]time.Time // drain deadlines of terminating pods, by node ID
+}
+
+// run reconciles once a second until ctx ends. Errors are retried, so that an outage of Ray or the server does not
+// stop running workers.
+func (f *autoscaler) run(ctx context.Context) {
+	for ctx.Err() == nil {
+		if err := f.reconcile(ctx); err != nil && ctx.Err() == nil {
+			f.logOnce("%s; running workers are unaffected, retrying", err)
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(time.Second):
+		}
+	}
+}
+
+// reconcile compares Ray's demand with the current workers, and submits or cancels the difference.
+func (f *autoscaler) reconcile(ctx context.Context) error {
+	now := time.Now()
+	s, err := f.gcs.state(ctx)
+	if err != nil {
+		return err
+	}
+	f.reportPreemptedPods(ctx, s, now)
+	tasks, err := f.activeWorkers(ctx)
+	if err != nil {
+		return err
+	}
+	ws := f.syncWorkers(ctx, s, tasks)
+	p := f.limits.plan(s, ws)
+	if err := f.report(ctx, tasks, p); err != nil {
+		return err
+	}
+	f.releaseIdlePods(ctx, s)
+	for id, w := range f.workers { // order: workers are independent
+		if !slices.Contains(p.unneeded, id) {
+			w.unneededPolls = 0
+			continue
+		}
+		// Wait ten polls, so that a brief dip in demand does not cost the worker its queue position.
+		w.unneededPolls++
+		if w.unneededPolls < 10 {
+			continue
+		}
+		if err := f.cancel(ctx, id); err != nil {
+			return err
+		}
+	}
+	f.submitAll(ctx, p.launch)
+	return nil
+}
+
+// submitAll submits a worker of each shape. A shape that the server rejects does not block the others.
+func (f *autoscaler) submitAll(ctx context.Context, shapes []workerShape) {
+	for _, shape := range shapes {
+		if time.Now().Before(f.retryAt) {
+			return
+		}
+		if f.limits.rejected(shape) {
+			continue
+		}
+		err := f.submit(ctx, shape)
+		if e, ok := errors.AsType[*client.Error](err); ok && e.RetryAfter == 0 && slices.Contains([]work.Code{work.CodeImpossible, work.CodeInvalid, work.CodeLimit}, e.Code) {
+			f.limits.rejectedUntil[shape] = time.Now().Add(time.Minute) // The pool may have changed by then.
+			f.logOnce("%s", err)
+		} else if err != nil {
+			f.backOff(err.Error())
+		}
+	}
+}
+
+// activeWorkers lists the cluster's unfinished worker tasks.
+func (c Cluster) activeWorkers(ctx context.Context) ([]apitype.Task, error) {
+	named, err := client.All(c.API.Tasks(ctx, client.TaskQuery{States: []string{"active"}, Name: c.workerName()}))
+	return slices.DeleteFunc(named, func(t apitype.Task) bool { return t.Labels[Label] != c.ID }), err
+}
+
+func (c Cluster) workerName() string { return c.Name + " worker" }
+
+// task returns the ID of the task that runs the node, or 0 if gpupool did not start it.
+func (n node) task() uint64 {
+	task, _, _ := strings.Cut(n.instance, ".")
+	id, _ := strconv.ParseUint(task, 10, 64) // 0 on error
+	return id
+}
+
+// syncWorkers updates f.workers from Ray's nodes and the server's tasks, and returns the active workers. It backs
+// off if a worker failed without ever joining.
+func (f *autoscaler) syncWorkers(ctx context.Context, s State, tasks []apitype.Task) (out []worker) {
+	joined := map[uint64]int{}
+	for _, n := range s.nodes {
+		if n.usable() {
+			joined[n.task()]++
+		}
+	}
+	active := map[uint64]bool{}
+	for _, t := range tasks {
+		w := f.workers[t.ID]
+		if w == nil { // A previous autoscaler submitted it.
+			w = &worker{workerShape: workerShape{slice: f.limits.slice, gpus: 1, cpus: f.limits.cpus, members: 1}, task: t.ID}
+			f.workers[t.ID] = w
+		}
+		w.queued = t.State == "queued"
+		w.joined = min(joined[t.ID], w.members)
+		if w.joined > 0 {
+			w.everJoined = true
+			f.startFailures = 0
+		}
+		active[t.ID] = true
+		out = append(out, *w)
+	}
+	for id, w := range f.workers { // order: workers are independent
+		if active[id] {
+			continue
+		}
+		t, err := f.API.Task(ctx, id)
+		if err != nil {
+			continue // Retry at the next poll.
+		}
+		delete(f.workers, id)
+		if t.State == "failed" && !w.everJoined {
+			f.backOff(fmt.Sprintf("worker %d %s: gpupool logs %d", id, t.Reason.Message, id))
+		}
+	}
+	return out
+}
+
+// The bounds of the exponential back-off after a worker fails to start.
+const (
+	minBackoff = 10 * time.Second
+	maxBackoff = 5 * time.Minute
+)
+
+// backOff suspends submissions, because the next worker would probably fail in the same way.
+func (f *autoscaler) backOff(why string) {
+	pause := min(maxBackoff, minBackoff<<min(f.startFailures, 10))
+	f.startFailures++
+	f.retryAt = time.Now().Add(pause)
+	f.logOnce("%s; retrying in %s", why, pause)
+}
+
+// logOnce prints a message for the user unless the same text was printed before.
+func (f *autoscaler) logOnce(format string, args ...any) {
+	if text := fmt.Sprintf(format, args...); !f.logged[text] {
+		f.logged[text] = true
+		fmt.Fprintf(f.Err, "gpupool: %s\n", text)
+	}
+}
+
+// submit submits one worker task.
+func (f *autoscaler) submit(ctx context.Context, shape workerShape) error {
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	spec := f.Worker
+	spec.Name = f.workerName()
+	spec.GPUs = cmp.Or(shape.slice, strconv.Itoa(shape.gpus))
+	spec.Members = shape.members
+	spec.Labels = map[string]string{Label: f.ID}
+	spec.Command = []string{
+		self, "ray", "worker", "--cluster", os.Getenv("GPUPOOL_TASK"), "--cpus", strconv.Itoa(shape.cpus), "--min", strconv.Itoa(f.Least), "--idle", f.Idle.String(), "--grace", f.Grace.String(),
+	}
+	if shape.slice != "" {
+		spec.Command = append(spec.Command, "--slice", shape.slice)
+	}
+	spec.Grace = f.Grace.String()
+	spec.SignalTo = "leader"
+	spec.TTL = "24h"
+	spec.OnIdle = "yield"
+	if shape.members > 1 {
+		spec.OnIdle = "keep"
+	}
+	if spec.Image != "" {
+		f.configurePod(&spec, shape)
+	} else {
+		dir, _ := os.Getwd() // If it was removed, the worker gets a directory of its own.
+		spec.Shell = &apitype.Shell{Dir: dir, Environ: []byte(strings.Join(os.Environ(), "\x00"))}
+	}
+	t, err := f.API.Submit(ctx, spec, "")
+	if err != nil {
+		return err
+	}
+	f.workers[t.ID] = &worker{workerShape: shape, task: t.ID, queued: true}
+	if t.State == "queued" {
+		f.logOnce("worker %d waits: %s", t.ID, f.Here(t.Reason.Message))
+	}
+	return nil
+}
+
+// report publishes queue reasons and infeasible requests, so that `ray status` shows them.
+func (f *autoscaler) report(ctx context.Context, tasks []apitype.Task, p plan) error {
+	var pending []pendingWorker
+	for _, t := range tasks {
+		if t.State != "queued" {
+			continue
+		}
+		pending = append(pending, pendingWorker{t.Request, fmt.Sprintf("task %d", t.ID), f.Here(t.Reason.Message)})
+	}
+	if p.atLimit {
+		pending = append(pending, pendingWorker{"more GPUs", "gpupool", fmt.Sprintf("the cluster is at its limit of %d (--max)", f.limits.maxGPUs)})
+	}
+	var infeasible [][]byte
+	for _, d := range p.infeasible {
+		infeasible = append(infeasible, d.raw)
+		f.logOnce("no worker of the pool can satisfy Ray's resource request: %s", d)
+	}
+	return f.gcs.report(ctx, time.Now(), pending, infeasible)
+}
