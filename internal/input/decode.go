@@ -14,7 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-// Decode stores a YAML value in what v points to. The type of v decides how a scalar is read, so a
+// Decode stores a YAML value in the target of v. The type of v decides how a scalar is read, so a
 // string gets 3.10, 007 or null exactly as written. A struct field keeps its value if its key is
 // absent or null. An unknown key is an error.
 //
@@ -143,10 +143,11 @@ func (d decoder) decodeStruct(n *Node, key string, to reflect.Value) error {
 		case seen[name]:
 			return e.Key.Errorf("%s is given twice: remove one", name)
 		}
-		if seen[name] = true; e.Value.Null {
+		seen[name] = true
+		if e.Value.Null {
 			continue
 		}
-		if err := d.decode(spelledFor(f, e.Value), strings.TrimPrefix(key+"."+name, "."), to.FieldByIndex(f.Index)); err != nil {
+		if err := d.decode(applyTags(f, e.Value), strings.TrimPrefix(key+"."+name, "."), to.FieldByIndex(f.Index)); err != nil {
 			return err
 		}
 	}
@@ -165,8 +166,8 @@ func fieldsOf(t reflect.Type) map[string]reflect.StructField {
 	return fields
 }
 
-// spelledFor applies the enum and none tags of a field to a scalar.
-func spelledFor(f reflect.StructField, n *Node) *Node {
+// applyTags applies the enum and none tags of a field to a scalar.
+func applyTags(f reflect.StructField, n *Node) *Node {
 	spelled := *n
 	if none, ok := f.Tag.Lookup("none"); ok && MeansNone(n.Text) {
 		spelled.Text = none
@@ -179,15 +180,15 @@ func spelledFor(f reflect.StructField, n *Node) *Node {
 	return &spelled
 }
 
-// MeansNone reports whether a word says that there is no limit.
+// MeansNone reports whether a word stands for "no limit".
 func MeansNone(word string) bool {
 	return slices.Contains([]string{"none", "unlimited", "infinite", "never"}, strings.ToLower(word))
 }
 
-// hint says what to do about an unknown key of the struct at parent.
+// hint suggests a fix for an unknown key of the struct at parent.
 func (d decoder) hint(name, parent string, fields map[string]reflect.StructField) string {
 	keys := slices.Sorted(maps.Keys(fields))
-	if places := placesOf(d.root, name, ""); len(places) > 0 {
+	if places := pathsWithKey(d.root, name, ""); len(places) > 0 {
 		return fmt.Sprintf("%s belongs under %s: check the indentation", name, strings.Join(places, " or "))
 	}
 	if closest := Closest(name, keys); closest != "" {
@@ -196,8 +197,8 @@ func (d decoder) hint(name, parent string, fields map[string]reflect.StructField
 	return fmt.Sprintf("%s takes %s", cmp.Or(parent, "the file"), strings.Join(keys, ", "))
 }
 
-// placesOf returns the paths of the structs in t that have a key, sections before list items.
-func placesOf(t reflect.Type, key, path string) (places []string) {
+// pathsWithKey returns the paths of the structs in t that have a key, sections before list items.
+func pathsWithKey(t reflect.Type, key, path string) (places []string) {
 	for t.Kind() == reflect.Pointer || t.Kind() == reflect.Slice {
 		t = t.Elem()
 	}
@@ -210,7 +211,7 @@ func placesOf(t reflect.Type, key, path string) (places []string) {
 	}
 	var inLists []string
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
-		below := placesOf(fields[name].Type, key, strings.TrimPrefix(path+"."+name, "."))
+		below := pathsWithKey(fields[name].Type, key, strings.TrimPrefix(path+"."+name, "."))
 		if fields[name].Type.Kind() == reflect.Slice {
 			inLists = append(inLists, below...)
 		} else {
@@ -285,7 +286,7 @@ func SetText(to reflect.Value, text string) error {
 		}
 		to.SetFloat(f)
 	case to.CanInt(), to.CanUint():
-		return setWhole(to, text)
+		return setInteger(to, text)
 	default:
 		return fmt.Errorf("a value of type %s cannot be given here", to.Type())
 	}
@@ -297,7 +298,7 @@ var (
 	withBase            = lazyregexp.New(`^[+-]?0[xob]`)
 )
 
-func setWhole(to reflect.Value, text string) error {
+func setInteger(to reflect.Value, text string) error {
 	if thousandsOrDecimals().MatchString(text) {
 		return fmt.Errorf("%s is ambiguous: write a whole number without a point or comma", quote(text))
 	}

@@ -11,7 +11,7 @@ import (
 var (
 	// quotedValue matches a value in quotes, which may span lines, and the rest of its last line.
 	quotedValue = lazyregexp.New(`^(?:"((?s:[^"\\]|\\.)*)"|'([^']*)')(?:[ \t]+#.*|[ \t]*)(?:\n|$)`)
-	// escaped matches what a backslash escapes between double quotes, as in a shell.
+	// escaped matches a shell's backslash escapes between double quotes.
 	escaped = lazyregexp.New("\\\\([\"\\\\$`])")
 	// trailingComment matches a # with blanks on both sides, and the rest of the line.
 	trailingComment = lazyregexp.New(`[ \t]#([ \t].*)?$`)
@@ -45,14 +45,15 @@ func Env(path string, b []byte) (env []string, warnings []error, err error) {
 			number += strings.Count(value, "\n")
 		} else {
 			value = strings.Trim(trailingComment().ReplaceAllString(value, ""), " \t")
-			if doubt := doubtAbout(value); doubt != "" {
-				warnings = append(warnings, errorAt(path, number, "the value of %s has %s, which is kept: remove it, or put the value in quotes", name, doubt))
+			if suspect := suspiciousContent(value); suspect != "" {
+				warnings = append(warnings, errorAt(path, number, "the value of %s has %s, which is kept: remove it, or put the value in quotes", name, suspect))
 			}
 		}
 		if !utf8.ValidString(name + "=" + value) {
 			return nil, nil, errorAt(path, start, notUTF8)
 		}
-		env, rest = append(env, name+"="+value), next
+		env = append(env, name+"="+value)
+		rest = next
 	}
 	return env, warnings, nil
 }
@@ -64,8 +65,8 @@ func matchQuoted(s string) []string {
 	return quotedValue().FindStringSubmatch(s)
 }
 
-// doubtAbout names what an unquoted value holds that its author may not have meant, or returns "".
-func doubtAbout(value string) string {
+// suspiciousContent describes a probably unintended part of an unquoted value, or returns "".
+func suspiciousContent(value string) string {
 	switch {
 	case strings.Contains(value, " #"):
 		return "a # that may begin a comment"

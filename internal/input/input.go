@@ -22,7 +22,7 @@ const (
 	maxYAMLDepth  = 64      // nested lists and mappings
 	maxYAMLValues = 100_000 // with aliases expanded
 	maxYAMLKeys   = 5_000   // of one mapping
-	maxYAMLPath   = 1024    // bytes of a key and those above it
+	maxYAMLPath   = 1024    // bytes of a key's full path
 	maxYAMLBlanks = 1_000   // empty values
 	maxYAMLMarks  = 200_000 // line ends and punctuation
 )
@@ -53,9 +53,9 @@ func errorAt(path string, line int, format string, args ...any) *Error {
 func quote(s string) string { return fmt.Sprintf("%q", shorten(s)) }
 
 func shorten(s string) string {
-	const most = 80
-	if len(s) > most {
-		return strings.ToValidUTF8(s[:most], "") + "…"
+	const maxLen = 80
+	if len(s) > maxLen {
+		return strings.ToValidUTF8(s[:maxLen], "") + "…"
 	}
 	return s
 }

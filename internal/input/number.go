@@ -18,7 +18,7 @@ var (
 	commaNumber = lazyregexp.New(`^(\d*|[1-9]\d{0,2}([. '’\x{a0}\x{202f}\x{2009}]\d{3})+)(,\d+)?([eE][+-]?\d+)?$`)
 )
 
-// decimalMarks says which decimal marks a file is known to use.
+// decimalMarks is the set of decimal marks that a file is known to use.
 type decimalMarks struct{ point, comma bool }
 
 // marksOf returns the decimal marks that s can be read with.
@@ -31,8 +31,8 @@ func marksOf(s string) decimalMarks {
 // reads 1.234 with a decimal point and refuses 1,234, which is ambiguous.
 func ParseNumber(s string) (float64, error) { return parseNumber(s, decimalMarks{}, true) }
 
-// parseNumber reads a number in a file that uses the marks given. If they do not settle 1.234,
-// assumePoint does.
+// parseNumber parses a number in a file that uses the given marks. If they leave 1.234 ambiguous, assumePoint
+// reads it as a decimal.
 func parseNumber(text string, file decimalMarks, assumePoint bool) (float64, error) {
 	s := strings.TrimSpace(text)
 	pointWins := file.point || assumePoint && !file.comma
@@ -40,19 +40,19 @@ func parseNumber(text string, file decimalMarks, assumePoint bool) (float64, err
 		return f, nil
 	}
 	s = width.Fold.String(s)
-	can := marksOf(s)
-	if can.point && can.comma && strings.ContainsAny(s, ".,") {
+	possible := marksOf(s)
+	if possible.point && possible.comma && strings.ContainsAny(s, ".,") {
 		switch {
 		case strings.Contains(s, ".") && pointWins:
-			can.comma = false
+			possible.comma = false
 		case file.point == file.comma:
 			return 0, &ambiguousError{fmt.Sprintf("%s is ambiguous: its mark may separate decimals or thousands; write it without thousands separators, or with more or fewer than three decimals", quote(text))}
 		default:
-			can = file
+			possible = file
 		}
 	}
 	mark := ','
-	if can.point {
+	if possible.point {
 		mark = '.'
 	}
 	f, err := strconv.ParseFloat(strings.Map(func(c rune) rune {
@@ -64,7 +64,7 @@ func parseNumber(text string, file decimalMarks, assumePoint bool) (float64, err
 		}
 		return -1
 	}, s), 64)
-	if err != nil || !can.point && !can.comma {
+	if err != nil || !possible.point && !possible.comma {
 		return 0, fmt.Errorf("expected a number, got %s", quote(text))
 	}
 	return f, nil

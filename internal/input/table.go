@@ -12,16 +12,15 @@ import (
 	"strings"
 )
 
-// TableOptions say what a caller expects of a table. The zero value takes the first line with
-// several fields as the header.
+// TableOptions configures NewTable. With the zero value, the first line with several fields is the header.
 type TableOptions struct {
-	// Known lists the column names that the caller reads, as ColumnName spells them. They tell the
-	// header from a title above it.
+	// Known lists the columns that the caller reads, normalised by ColumnName. They distinguish the header from a
+	// title above it.
 	Known []string
 	// Columns names the columns of a file that has no header.
 	Columns []string
-	// Log says that a logger wrote the file and may have been killed in the middle of a line. Such
-	// a line, at the end or before a repeated header, is skipped with a note.
+	// Log tolerates a logger that was killed mid-line. A truncated line at the end, or before a repeated header,
+	// is skipped with a note.
 	Log bool
 	// JSON also accepts JSON records, of which only the Known keys are read.
 	JSON bool
@@ -87,11 +86,13 @@ func NewTable(path string, r io.Reader, o TableOptions) (*Table, error) {
 		if head.err != nil {
 			return nil, head.err
 		}
-		names, t.headerText = head.cells, strings.Join(head.cells, ",")
+		names = head.cells
+		t.headerText = strings.Join(head.cells, ",")
 	}
 	for i, cell := range names {
 		name, unit := splitHeader(cell)
-		t.header, t.units = append(t.header, name), append(t.units, unit)
+		t.header = append(t.header, name)
+		t.units = append(t.units, unit)
 		if t.Has(name) && (o.Known == nil || slices.Contains(o.Known, name)) {
 			return nil, t.HeaderError("column %q appears twice: rename or remove one", name)
 		}
@@ -104,7 +105,8 @@ func NewTable(path string, r io.Reader, o TableOptions) (*Table, error) {
 
 func newCSVReader(r io.Reader, separator rune) *csv.Reader {
 	c := csv.NewReader(r)
-	c.Comma, c.FieldsPerRecord = separator, -1
+	c.Comma = separator
+	c.FieldsPerRecord = -1
 	c.TrimLeadingSpace = separator != '\t'
 	c.LazyQuotes = separator == '|' || separator == '\t' // such files are mostly written without quoting
 	return c
@@ -124,7 +126,8 @@ func (l *rowLimiter) Read(p []byte) (int, error) {
 		return 0, errRowTooLong
 	}
 	n, err := l.from.Read(p)
-	if l.read += n; n > 0 {
+	l.read += n
+	if n > 0 {
 		l.last = p[n-1]
 	}
 	return n, err
@@ -146,19 +149,21 @@ func (t *Table) next() record {
 		case err != nil:
 			return record{err: errorAt(t.path, 0, "it cannot be read: %s", err)}
 		}
-		if cells = t.layout.clean(cells); slices.ContainsFunc(cells, func(c string) bool { return c != "" }) && !isRule(cells) {
+		cells = t.layout.clean(cells)
+		if slices.ContainsFunc(cells, func(c string) bool { return c != "" }) && !isRule(cells) {
 			line, _ := t.csv.FieldPos(0)
 			return record{cells: cells, line: t.layout.lines + line}
 		}
 	}
 }
 
-// Each calls f for every row of data. It skips blank lines and comments. It also skips a row of
-// units, a repeated header and a last row of totals, and Notes tells of the last two.
+// Each calls f for every data row. It skips blank lines, comments, a row of units, repeated headers and a final
+// row of totals. Notes reports the last two.
 func (t *Table) Each(f func() error) error {
 	rows := 0
 	for following := t.next(); !errors.Is(following.err, io.EOF); {
-		if t.row = following; t.row.err != nil {
+		t.row = following
+		if t.row.err != nil {
 			return t.row.err
 		}
 		following = t.next()
@@ -178,7 +183,8 @@ func (t *Table) Each(f func() error) error {
 			if err != nil && (!t.options.Log || rows == 0 || !interrupted) {
 				return err
 			}
-			if rows++; err != nil {
+			rows++
+			if err != nil {
 				t.skip("it is cut off")
 			}
 		}
@@ -249,13 +255,14 @@ func (t *Table) isTotal() bool {
 
 func (t *Table) skip(reason string) {
 	s := t.skipped[reason]
-	if s.count++; s.count == 1 {
+	s.count++
+	if s.count == 1 {
 		s.first = t.row.line
 	}
 	t.skipped[reason] = s
 }
 
-// Notes says which lines Each has skipped, and why.
+// Notes describes the lines that Each skipped.
 func (t *Table) Notes() (notes []string) {
 	for _, reason := range slices.Sorted(maps.Keys(t.skipped)) {
 		s, more := t.skipped[reason], ""

@@ -14,8 +14,7 @@ func (t *Table) Has(column string) bool {
 	return ok
 }
 
-// Alias gives the name column to the first of the others that the table has, unless a column has
-// that name already.
+// Alias makes column refer to the first of others that exists, unless column itself exists.
 func (t *Table) Alias(column string, others ...string) {
 	for _, other := range others {
 		if i, ok := t.columns[other]; ok && !t.Has(column) {
@@ -24,7 +23,7 @@ func (t *Table) Alias(column string, others ...string) {
 	}
 }
 
-// Need refuses a table that lacks one of the columns.
+// Need returns an error if one of the columns is missing.
 func (t *Table) Need(columns ...string) error {
 	for _, c := range columns {
 		if !t.Has(c) {
@@ -34,7 +33,7 @@ func (t *Table) Need(columns ...string) error {
 	return nil
 }
 
-// Others returns the names of the columns that are none of those given, by name or alias.
+// Others returns the table's columns except the given ones, which may be aliases.
 func (t *Table) Others(columns ...string) (others []string) {
 	for i, name := range t.header {
 		if name != "" && !slices.ContainsFunc(columns, func(c string) bool { return t.Has(c) && t.columns[c] == i }) {
@@ -44,7 +43,7 @@ func (t *Table) Others(columns ...string) (others []string) {
 	return others
 }
 
-// Name returns what the file calls a column that may be an alias.
+// Name resolves an alias to the column's name in the file.
 func (t *Table) Name(column string) string {
 	if i, ok := t.columns[column]; ok {
 		return t.header[i]
@@ -63,8 +62,8 @@ func (t *Table) cell(column string) string {
 // result does not keep the row in memory.
 func (t *Table) Text(column string) string { return strings.Clone(t.cell(column)) }
 
-// Missing reports whether a field is empty, or holds what programs write for no value: N/A, NaN,
-// null, nvidia-smi's [Not Supported], a spreadsheet's #DIV/0!.
+// Missing reports whether a field is empty or a placeholder, such as N/A, NaN, null, nvidia-smi's [Not Supported]
+// or a spreadsheet's #DIV/0!.
 func (t *Table) Missing(column string) bool {
 	s := strings.ToLower(t.cell(column))
 	switch s {
@@ -85,13 +84,13 @@ func (t *Table) Unit(column string) string {
 	return ""
 }
 
-// Number reads a field from 0 to most. An empty field is absent.
-func (t *Table) Number(column string, most float64) (f float64, present bool, err error) {
-	return t.Quantity(column, most, func(string) (float64, bool) { return 0, false })
+// Number reads a number from 0 to limit. An empty field is absent.
+func (t *Table) Number(column string, limit float64) (f float64, present bool, err error) {
+	return t.Quantity(column, limit, func(string) (float64, bool) { return 0, false })
 }
 
 // Quantity is Number for a field that may have a unit, of its own or in the header.
-func (t *Table) Quantity(column string, most float64, units Units) (f float64, present bool, err error) {
+func (t *Table) Quantity(column string, limit float64, units Units) (f float64, present bool, err error) {
 	s := t.cell(column)
 	if s == "" {
 		return 0, false, nil
@@ -106,15 +105,15 @@ func (t *Table) Quantity(column string, most float64, units Units) (f float64, p
 	if known {
 		f *= size
 	}
-	if err != nil || ownUnit != "" && !known || f < 0 || f > most {
-		return 0, false, t.Bad("%s: expected a number from 0 to %g, got %s", column, most, quote(s))
+	if err != nil || ownUnit != "" && !known || f < 0 || f > limit {
+		return 0, false, t.Bad("%s: expected a number from 0 to %g, got %s", column, limit, quote(s))
 	}
 	return f, true, nil
 }
 
-// Count reads a whole number from 0 to most. An empty field is 0.
-func (t *Table) Count(column string, most float64) (int64, error) {
-	f, _, err := t.Number(column, most)
+// Count reads an integer from 0 to limit. An empty field is 0.
+func (t *Table) Count(column string, limit float64) (int64, error) {
+	f, _, err := t.Number(column, limit)
 	if err == nil && f != math.Trunc(f) {
 		err = t.Bad("%s: expected a whole number, got %s", column, quote(t.cell(column)))
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-// jsonStart matches what precedes the first record in JSON Lines, in an array, or in a page of an API.
+// jsonStart matches the start of JSON Lines, a JSON array or a paginated API response.
 var jsonStart = lazyregexp.New(`^\s*(\{\s*"data"\s*:\s*\[|\[)?\s*\{\s*"`)
 
 // newJSONTable reads records as a table. Its columns are the known keys of the first record.

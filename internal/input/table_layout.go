@@ -58,12 +58,12 @@ func detectLayout(path, sample string, o TableOptions) (layout, error) {
 
 func (l *layout) learn(cell string) {
 	if number, unit := splitUnit(cell); strings.ContainsAny(number, ".,") && (unit == "" || isUnit(unit)) {
-		if can := marksOf(number); can.point != can.comma {
-			l.marks = decimalMarks{l.marks.point || can.point, l.marks.comma || can.comma}
+		if possible := marksOf(number); possible.point != possible.comma {
+			l.marks = decimalMarks{l.marks.point || possible.point, l.marks.comma || possible.comma}
 		}
 	}
-	if can := ordersOf(cell); can.dayFirst != can.monthFirst {
-		l.orders = dateOrders{l.orders.dayFirst || can.dayFirst, l.orders.monthFirst || can.monthFirst}
+	if possible := ordersOf(cell); possible.dayFirst != possible.monthFirst {
+		l.orders = dateOrders{l.orders.dayFirst || possible.dayFirst, l.orders.monthFirst || possible.monthFirst}
 	}
 }
 
@@ -86,10 +86,14 @@ func findHeader(sample string, known []string) (best layout, header []string) {
 				names = append(names, ColumnName(cell))
 			}
 			if score := headerScore(names, known, separator); score > bestScore {
-				best, header, bestScore = l, names, score
+				best = l
+				header = names
+				bestScore = score
 			}
 		}
-		if offset, number = offset+len(line), number+1; number > preambleLines && header != nil {
+		offset += len(line)
+		number++
+		if number > preambleLines && header != nil {
 			break
 		}
 	}
@@ -127,7 +131,8 @@ func (l *layout) clean(cells []string) []string {
 		cells[i] = strings.TrimFunc(norm.NFC.String(cell), func(c rune) bool { return unicode.IsSpace(c) || c == 0 || c == '\uFEFF' })
 	}
 	if l.separator == ' ' {
-		if cells = slices.DeleteFunc(cells, func(c string) bool { return c == "" }); len(cells) > 1 && cells[0] == "#" {
+		cells = slices.DeleteFunc(cells, func(c string) bool { return c == "" })
+		if len(cells) > 1 && cells[0] == "#" {
 			cells = append([]string{"#" + cells[1]}, cells[2:]...)
 		}
 	}

@@ -47,7 +47,9 @@ func readSamples(r io.Reader, log bool) (samples []sample, notes []string, err e
 // exported writes samples as a random spreadsheet or logger would.
 func exported(rng *rand.Rand, samples []sample) string {
 	separator, order := pick(rng, ",", ";", "\t", "|"), rng.Perm(4)
-	quoteAll, padding, trailing := rng.IntN(2) == 0, pick(rng, "", " "), pick(rng, "", separator)
+	quoteAll := rng.IntN(2) == 0
+	padding := pick(rng, "", " ")
+	trailing := pick(rng, "", separator)
 	row := func(cells ...string) string {
 		var out []string
 		for _, i := range order {

@@ -15,7 +15,8 @@ import (
 func eachSeed(t *testing.T, property func(t *testing.T, rng *rand.Rand)) {
 	t.Helper()
 	for seed := range uint64(300) {
-		if property(t, rand.New(rand.NewPCG(seed, 0))); t.Failed() {
+		property(t, rand.New(rand.NewPCG(seed, 0)))
+		if t.Failed() {
 			t.Fatalf("failed with seed %d", seed)
 		}
 	}
@@ -101,7 +102,8 @@ func TestEnvProperty(t *testing.T) {
 		var text string
 		var want []string
 		for range 1 + rng.IntN(5) {
-			name, value := pick(rng, "LR", "export_dir", "a.b"), pick(rng, "", "0.10", "first run", "a=b", "a#b", "$HOME", `C:\new`, `{"a": 1}`, "é")
+			name := pick(rng, "LR", "export_dir", "a.b")
+			value := pick(rng, "", "0.10", "first run", "a=b", "a#b", "$HOME", `C:\new`, `{"a": 1}`, "é")
 			written := pick(rng, value, "'"+value+"'", `"`+escape.Replace(value)+`"`)
 			text += pick(rng, "", "  # note\n", " \n") + pick(rng, "", "export ", "  ") + name + pick(rng, "=", " = ") + written + pick(rng, "", "  ", " # note") + "\n"
 			want = append(want, name+"="+value)
@@ -120,7 +122,8 @@ func TestEnv(t *testing.T) {
 	wantError(t, "warning", warnings[0], 4, "may begin a comment")
 	for text, want := range map[string]string{"A=1\nhunter2": "KEY=VALUE", "A=1\nset B=hunter2": "no space in KEY", "A=1\nB=hunter2\xe9": "not UTF-8", "A=1\nB=\x00": "zero byte"} {
 		_, _, err := Env("f", []byte(text))
-		if wantError(t, text, err, 2, want); err != nil && strings.Contains(err.Error(), "hunter2") {
+		wantError(t, text, err, 2, want)
+		if err != nil && strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("the error shows a value: %v", err)
 		}
 	}

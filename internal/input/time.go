@@ -17,7 +17,7 @@ var (
 	timeOfDay   = lazyregexp.New(`^(\d\d?):(\d\d)(?::(\d\d)(?:[.,](\d+))?)? ?([AP]M)? ?(Z|UTC|GMT)?(?:([+-])(\d\d):?([0-5]\d)?(?: [A-Z]+)?)?$`)
 )
 
-// dateOrders says which orders of day and month a file is known to use in dates that end with the year.
+// dateOrders is the set of day and month orders that a file is known to use in dates that end with the year.
 type dateOrders struct{ dayFirst, monthFirst bool }
 
 // ordersOf returns the orders that s can be read in. Dates with points are day first.
@@ -51,13 +51,17 @@ func parseTime(text string, loc *time.Location, file dateOrders) (time.Time, err
 		at, ok = dateTime(m[1], m[2], m[3], clock, loc)
 	} else if m := numericDate().FindStringSubmatch(s); m != nil {
 		year, month, day := m[1], m[3], m[4]
-		if can := ordersOf(s); len(year) <= 2 {
-			if can.dayFirst && can.monthFirst && atoi(m[1]) != atoi(m[3]) {
-				if can = file; file.dayFirst == file.monthFirst {
+		if possible := ordersOf(s); len(year) <= 2 {
+			if possible.dayFirst && possible.monthFirst && atoi(m[1]) != atoi(m[3]) {
+				possible = file
+				if file.dayFirst == file.monthFirst {
 					return at, &ambiguousError{fmt.Sprintf("%s is ambiguous: the day or the month may come first; write dates as 2026-11-30", quote(text))}
 				}
 			}
-			if year, month, day = m[4], m[1], m[3]; can.dayFirst {
+			year = m[4]
+			month = m[1]
+			day = m[3]
+			if possible.dayFirst {
 				month, day = day, month
 			}
 		}
@@ -104,7 +108,7 @@ func dateTime(year, month, day, clock string, loc *time.Location) (time.Time, bo
 	return at, at.Day() == atoi(day) && int(at.Month()) == atoi(month)
 }
 
-// unixTime tells the unit by the size of the number: 10^11 seconds are over 3000 years.
+// unixTime infers the unit from the magnitude: 10^11 seconds would be over 3000 years.
 func unixTime(s string) (time.Time, bool) {
 	f, err := ParseNumber(s)
 	if err != nil || f <= 0 || f >= 1e19 {

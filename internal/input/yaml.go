@@ -160,7 +160,8 @@ func (r *resolver) resolve(from ast.Node) (*Node, error) {
 		}
 		value, err := r.resolve(from.Value)
 		if err == nil && at.Value == "!!str" {
-			value.Null, value.plain = false, false
+			value.Null = false
+			value.plain = false
 		}
 		return value, err
 	case *ast.MappingKeyNode:
@@ -174,11 +175,13 @@ func (r *resolver) resolve(from ast.Node) (*Node, error) {
 	case *ast.LiteralNode:
 		n.Text = from.Value.Value
 	case *ast.NullNode:
-		if n.Null = true; at.Type != token.ImplicitNullType {
+		n.Null = true
+		if at.Type != token.ImplicitNullType {
 			n.Text = at.Value
 		}
 	case *ast.IntegerNode, *ast.FloatNode, *ast.BoolNode:
-		n.Text, n.plain = at.Value, true
+		n.Text = at.Value
+		n.plain = true
 	default:
 		n.Text = at.Value
 	}
@@ -237,7 +240,8 @@ func (r *resolver) resolveMapping(n *Node, entries []*ast.MappingValueNode) erro
 		case strings.Contains(key.Text, ":\u00a0") || strings.HasPrefix(key.Text, "\u00a0"):
 			return key.Errorf("this key has a no-break space (U+00A0): replace it with a space")
 		case !from.Key.IsMergeKey():
-			n.Entries, seen[key.Text] = append(n.Entries, Entry{key, value}), true
+			n.Entries = append(n.Entries, Entry{key, value})
+			seen[key.Text] = true
 		case value.Kind == List:
 			merged = append(merged, value.Items...)
 		default:
@@ -250,14 +254,15 @@ func (r *resolver) resolveMapping(n *Node, entries []*ast.MappingValueNode) erro
 		}
 		for _, e := range source.Entries {
 			if !seen[e.Key.Text] {
-				n.Entries, seen[e.Key.Text] = append(n.Entries, e), true
+				n.Entries = append(n.Entries, e)
+				seen[e.Key.Text] = true
 			}
 		}
 	}
 	return nil
 }
 
-// describe says what a node is, for a message.
+// describe summarises a node for an error message.
 func (n *Node) describe() string {
 	switch n.Kind {
 	case List:

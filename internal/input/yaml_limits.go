@@ -79,12 +79,14 @@ func (o *outline) add(t *token.Token, before token.Tokens) {
 		o.values++
 		o.open = append(o.open, collection{bracket: t.Type, pathBytes: o.innermost().pathBytes})
 	case token.SequenceEndType, token.MappingEndType:
-		if o.closeBlocks(0); len(o.open) > 1 {
+		o.closeBlocks(0)
+		if len(o.open) > 1 {
 			o.open = o.open[:len(o.open)-1]
 		}
 	case token.CollectEntryType:
 		o.closeBlocks(0)
-		o.properties, o.innermost().hasKey = 0, false
+		o.properties = 0
+		o.innermost().hasKey = false
 	case token.AnchorType, token.TagType:
 		o.properties++
 	case token.SequenceEntryType, token.MappingKeyType:
@@ -106,7 +108,9 @@ func (o *outline) addKey(key *token.Token) {
 	if c.bracket == 0 {
 		c.keys++
 	}
-	o.properties, c.hasKey, c.pathBytes = 0, true, o.open[len(o.open)-2].pathBytes+len(key.Value)
+	o.properties = 0
+	c.hasKey = true
+	c.pathBytes = o.open[len(o.open)-2].pathBytes + len(key.Value)
 }
 
 // closeBlocks closes the block collections that are indented beyond a column.
@@ -118,7 +122,8 @@ func (o *outline) closeBlocks(column int) {
 
 func (o *outline) enterBlock(column int) {
 	o.properties = 0
-	if o.closeBlocks(column); len(o.open) == 1 || o.innermost().bracket != 0 || o.innermost().column < column {
+	o.closeBlocks(column)
+	if len(o.open) == 1 || o.innermost().bracket != 0 || o.innermost().column < column {
 		o.open = append(o.open, collection{column: column, pathBytes: o.innermost().pathBytes})
 	}
 }

@@ -46,8 +46,11 @@ func TestYAMLScalarsProperty(t *testing.T) {
 			word := pick(rng, "3.10", "0010", "007", "20260101_1200", "True", "no", "1.0", "null", "~", "1e3", "0x1F", "0o17", ".inf", ".NaN", "+1", "1:30", "2026-01-01", "é😀",
 				fmt.Sprintf("%0*d.%d0", rng.IntN(4), rng.IntN(100), rng.IntN(100)))
 			written := pick(rng, word, word, "'"+word+"'", `"`+word+`"`)
-			flow, block, labels = append(flow, written), block+"\n  - "+written+pick(rng, "", " # note", "  "), labels+fmt.Sprintf("\n  0%d: %s", i, written)
-			want.Command, want.Labels["0"+strconv.Itoa(i)] = append(want.Command, word), word
+			flow = append(flow, written)
+			block = block + "\n  - " + written + pick(rng, "", " # note", "  ")
+			labels += fmt.Sprintf("\n  0%d: %s", i, written)
+			want.Command = append(want.Command, word)
+			want.Labels["0"+strconv.Itoa(i)] = word
 		}
 		text := pick(rng, "", "---\n", "# c\n---\n", "%YAML 1.2\n---\n") + "command:" + pick(rng, block, " ["+strings.Join(flow, ", ")+"]") + "\nlabels:" + labels + pick(rng, "\n", "\n---\n", "\n...\n")
 		got, err := decodeYAML(saved(rng, pick(rng, text, "```yaml\n"+text+"```\n")))
@@ -105,7 +108,10 @@ func TestYAMLRefused(t *testing.T) {
 }
 
 func TestYAMLLimits(t *testing.T) {
-	lists, merges, keys, indented := "a0: &a0 [x, x, x]\n", "a0: &a0 {k: x}\n", "", ""
+	lists := "a0: &a0 [x, x, x]\n"
+	merges := "a0: &a0 {k: x}\n"
+	keys := ""
+	indented := ""
 	for i := 1; i < 40; i++ {
 		lists += fmt.Sprintf("a%d: &a%[1]d [*a%d, *a%[2]d, *a%[2]d]\n", i, i-1)
 		merges += fmt.Sprintf("a%d: &a%[1]d {<<: [*a%d, *a%[2]d]}\n", i, i-1)
