@@ -1,14 +1,9 @@
-// Package assess says how idle a site's GPUs are and how many the same work would have
-// needed, from what its monitoring kept: dcgm-exporter's metrics in a Prometheus, or a
-// CSV file. It is what a site runs before it has gpupool, so it needs no server.
+// Package assess estimates how idle a site's GPUs are, and how many the same work would need under gpupool. It
+// reads dcgm-exporter's metrics from Prometheus, or samples from a CSV file, and needs no gpupool server.
+// Unallocated, idle and unmeasured time are counted separately.
 //
-// What was not measured stays unknown: it is in no idle share. A GPU that nobody held,
-// one that was held and idle, and one that nobody can say anything of are three things.
-//
-// Readings are taken in chunks and folded into spans and histograms, so the memory
-// grows with the changes of each GPU and not with the samples: 16 bytes for each time
-// that a GPU became idle, busy, or another's. How many GPUs were needed is found by the
-// simulator (package sim), in some ten runs for each model and means.
+// Samples are read in chunks and reduced to spans and histograms, so memory grows by 16 bytes per change of a
+// GPU's state or owner. Sizing takes about ten runs of package sim per GPU model and strategy.
 package assess
 
 import (
@@ -19,29 +14,29 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// Options say what to look at, and what counts as idle.
+// Options selects the period to assess and defines idleness.
 type Options struct {
 	From, To  time.Time
-	Step      time.Duration // of a reading
-	IdleBelow float64       // a use of the GPU below it is none, 0 to 1
-	IdleFor   time.Duration // and for so long at least
-	IdleAfter time.Duration // for which a pod idles before a cautious pool parks it
-	Price     float64       // of a GPU hour; 0 = say nothing of money
+	Step      time.Duration // time resolution
+	IdleBelow float64       // utilisation threshold, 0 to 1
+	IdleFor   time.Duration // minimum length of an idle period
+	IdleAfter time.Duration // idle timeout of the cautious estimate
+	Price     float64       // per GPU hour; 0 = omit costs
 	Currency  string
 }
 
-// Defaults are those of the elastic policy: what it calls no use, and how long a pool
-// waits for an idle task that nobody needs to yield.
+// Defaults returns options that match a pool's default idle threshold and timeout.
 func Defaults() Options {
 	return Options{Step: time.Minute, IdleBelow: elastic.MarksOf(work.PoolElastic{}).Idle, IdleAfter: 30 * time.Minute, Currency: "USD"}
 }
 
-// maxSteps bounds the time that is looked at: a year of minutes.
+// maxSteps allows a year at one-minute resolution.
 const maxSteps = 366 * 24 * 60
 
-// Check says what is wrong with the options.
+// Check validates the options, and truncates From and To to seconds.
 func (o *Options) Check() error {
-	o.From, o.To = o.From.Truncate(time.Second), o.To.Truncate(time.Second)
+	o.From = o.From.Truncate(time.Second)
+	o.To = o.To.Truncate(time.Second)
 	switch {
 	case o.Step < time.Second || o.Step > 6*time.Hour || o.Step%time.Second != 0:
 		return fmt.Errorf("a step of %s is out of range: expected whole seconds, from 1s to 6h", o.Step)
@@ -55,7 +50,7 @@ func (o *Options) Check() error {
 	return nil
 }
 
-// window are the steps of the options.
+// window divides the period into steps.
 func (o *Options) window() (window, error) {
 	n := int(o.To.Sub(o.From) / o.Step)
 	if n < 1 || n > maxSteps {
@@ -65,8 +60,7 @@ func (o *Options) window() (window, error) {
 	return window{o.From, o.Step, n}, nil
 }
 
-// window is the time that is looked at, in steps. Step i is what was measured after
-// at(i), up to at(i+1).
+// window is the assessed period as n equal steps. Step i covers (at(i), at(i+1)].
 type window struct {
 	from time.Time
 	step time.Duration
@@ -75,7 +69,7 @@ type window struct {
 
 func (w window) at(i int) time.Time { return w.from.Add(time.Duration(i) * w.step) }
 
-// index is the step that a moment is in; out of range when it is outside.
+// index returns the step that contains t. It is out of range if t is outside the window.
 func (w window) index(t time.Time) int {
 	d := t.Sub(w.from)
 	if d <= 0 {

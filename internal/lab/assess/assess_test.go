@@ -14,16 +14,15 @@ import (
 
 var midnight = time.Date(2026, 11, 23, 0, 0, 0, 0, time.UTC)
 
-// book writes readings, minute by minute.
-type book struct {
+// sampleFile builds a CSV file with one sample per minute.
+type sampleFile struct {
 	strings.Builder
 }
 
 const head = "time,gpu,host,model,namespace,pod,utilisation,memory_used_mib\n"
 
-// add writes a pod's readings of a GPU from one minute to before another; a use below 0 is
-// not known.
-func (b *book) add(gpu, host, model, namespace, pod string, from, to int, use float64, mem int) {
+// add writes a GPU's samples for the minutes in [from, to). A negative use is written as unknown.
+func (b *sampleFile) add(gpu, host, model, namespace, pod string, from, to int, use float64, mem int) {
 	for i := from; i < to; i++ {
 		u := fmt.Sprint(use)
 		if use < 0 {
@@ -33,7 +32,7 @@ func (b *book) add(gpu, host, model, namespace, pod string, from, to int, use fl
 	}
 }
 
-func (b *book) assess(t *testing.T, o Options) *Result {
+func (b *sampleFile) assess(t *testing.T, o Options) *Result {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "readings.csv")
 	if err := os.WriteFile(path, []byte(head+b.String()), 0o600); err != nil {
@@ -53,22 +52,21 @@ func near(t *testing.T, what string, got, want float64) {
 	}
 }
 
-func (x *Result) by(name string) Means {
+func (x *Result) strategy(name string) Strategy {
 	for _, m := range x.Means {
 		if m.Name == name {
 			return m
 		}
 	}
-	return Means{}
+	return Strategy{}
 }
 
 const h100 = "NVIDIA H100 80GB HBM3"
 
-// TestHours has ten hours of three GPUs: one idles for six hours and is used for four,
-// one is unallocated for five and unmeasured while held for five, one has no data for
-// eight hours and is used past Kubernetes for two.
+// TestHours covers ten hours of three GPUs. GPU a is idle for six and busy for four. GPU b is free for five, then
+// allocated but unmeasured. GPU c is used without a pod for two, then has no data.
 func TestHours(t *testing.T) {
-	var b book
+	var b sampleFile
 	b.add("a", "n1", h100, "vision", "nb", 0, 360, 0, 20480)
 	b.add("a", "n1", h100, "vision", "nb", 360, 600, 80, 20480)
 	b.add("b", "n1", h100, "", "", 0, 300, 0, 0)
@@ -94,10 +92,10 @@ func TestHours(t *testing.T) {
 		t.Errorf("namespaces: %+v", x.Namespaces)
 	}
 	if n := x.Namespaces[1]; n.Name != "llm" || n.Idle != 0 || n.Unknown != 5 {
-		t.Errorf("what nobody measured is not idle: %+v", n)
+		t.Errorf("unmeasured time must not count as idle: %+v", n)
 	}
-	// Held at once: a and the stray c for two hours; a alone; then a and b.
-	if m := x.by("held now"); m.Soon.GPUs != 2 {
+	// At most two GPUs are held at once: a and c, later a and b.
+	if m := x.strategy("held now"); m.Soon.GPUs != 2 {
 		t.Errorf("held now: %+v", m)
 	}
 	for _, want := range []string{"26.7 % of the GPU hours have no sample", "33.3 % of the allocated hours utilisation was not measured", "2.0 GPU hours were used although no pod"} {
@@ -107,9 +105,9 @@ func TestHours(t *testing.T) {
 	}
 }
 
-// TestShortIdle: what idles for less than --idle-for is in use.
+// An idle period shorter than --idle-for counts as busy.
 func TestShortIdle(t *testing.T) {
-	var b book
+	var b sampleFile
 	b.add("a", "n1", h100, "v", "p", 0, 60, 50, 1)
 	b.add("a", "n1", h100, "v", "p", 60, 64, 4.9, 1)
 	b.add("a", "n1", h100, "v", "p", 64, 100, 5, 1)
@@ -120,10 +118,10 @@ func TestShortIdle(t *testing.T) {
 	near(t, "idle for five minutes", b.assess(t, o).Hours.Idle, 20.0/60)
 }
 
-// TestParking has four notebooks that are used for an hour each, one after another, with 60 GiB loaded, which do not fit a
-// slice. Two GPUs do: the next one goes on, within 8 s, on what the one before the last has left.
+// TestParking has four notebooks of 60 GiB, too large for a slice, that are busy one after another for an hour
+// each. Two GPUs suffice, because each resumes within 8 s on the GPU that its predecessor is not using.
 func TestParking(t *testing.T) {
-	var b book
+	var b sampleFile
 	for i, g := range []string{"a", "b", "c", "d"} {
 		for m := range 4 {
 			use := 0.0
@@ -134,29 +132,28 @@ func TestParking(t *testing.T) {
 		}
 	}
 	x := b.assess(t, Defaults())
-	if m := x.by("held now").Soon; m.GPUs != 4 {
+	if m := x.strategy("held now").Soon; m.GPUs != 4 {
 		t.Errorf("held now: %+v", m)
 	}
-	if p, n := x.Parking, x.by("parking").Soon; p == nil || p.GPUs != 2 || p.Parks == 0 || p.Wakes > p.Parks || n.P99 != 2 || n.Most != 2 || n.Mean <= 0 || n.Mean > 2 {
+	if p, n := x.Parking, x.strategy("parking").Soon; p == nil || p.GPUs != 2 || p.Parks == 0 || p.Wakes > p.Parks || n.P99 != 2 || n.Most != 2 || n.Mean <= 0 || n.Mean > 2 {
 		t.Errorf("the figures of the first release: %+v and %+v", p, n)
 	}
-	if m := x.by("parking"); m.Soon.GPUs != 2 || m.Soon.Pods != 4 || m.Cautious.GPUs != 2 {
+	if m := x.strategy("parking"); m.Soon.GPUs != 2 || m.Soon.Pods != 4 || m.Cautious.GPUs != 2 {
 		t.Errorf("parking: %+v", m)
 	}
 }
 
-// TestSlices has eight pods that use 5 % and 8 GiB on a GPU each: seven fit on one GPU
-// by MIG, whoever they are of, and the eighth needs another.
+// TestSlices has eight light pods of different tenants. MIG fits seven on one GPU, so they need two.
 func TestSlices(t *testing.T) {
-	var b book
+	var b sampleFile
 	for i := range 8 {
 		b.add(fmt.Sprint("g", i), "n1", h100, fmt.Sprint("t", i), "p", 0, 120, 9, 7500)
 	}
 	x := b.assess(t, Defaults())
-	if m := x.by("slices"); m.Soon.GPUs != 2 || m.Soon.Pods != 8 || m.Cautious.GPUs != 2 {
+	if m := x.strategy("slices"); m.Soon.GPUs != 2 || m.Soon.Pods != 8 || m.Cautious.GPUs != 2 {
 		t.Errorf("slices: %+v", m)
 	}
-	if m := x.by("parking"); m.Soon.GPUs != 8 || m.Soon.Pods != 0 {
+	if m := x.strategy("parking"); m.Soon.GPUs != 8 || m.Soon.Pods != 0 {
 		t.Errorf("nothing idles: %+v", m)
 	}
 	if least, most := x.Needed(); least != 2 || most != 2 {
@@ -164,23 +161,22 @@ func TestSlices(t *testing.T) {
 	}
 }
 
-// TestSharing has a board without MIG: five light pods of one namespace and one of
-// another take two GPUs and one.
+// Without MIG only pods of one namespace share: five light pods take two GPUs, and another namespace's pod a
+// third.
 func TestSharing(t *testing.T) {
-	var b book
+	var b sampleFile
 	for i := range 6 {
 		b.add(fmt.Sprint("g", i), "n1", "NVIDIA L40S", map[bool]string{true: "one", false: "other"}[i < 5], fmt.Sprint("p", i), 0, 120, 14, 6000)
 	}
 	x := b.assess(t, Defaults())
-	if m := x.by("slices").Soon; m.GPUs != 3 || m.Pods != 6 {
+	if m := x.strategy("slices").Soon; m.GPUs != 3 || m.Pods != 6 {
 		t.Errorf("shares where there is no MIG: %+v", m)
 	}
 }
 
-// TestWhole: pods of several GPUs are not divided, stay in one host, and are idle when all
-// of their GPUs are.
-func TestWhole(t *testing.T) {
-	var b book
+// A multi-GPU pod gets no slice, stays on one host, and is parked only when all its GPUs are idle.
+func TestMultiGPUPod(t *testing.T) {
+	var b sampleFile
 	for i := range 8 {
 		use := 0.0
 		if i == 0 {
@@ -196,7 +192,7 @@ func TestWhole(t *testing.T) {
 }
 
 func TestNoHolders(t *testing.T) {
-	var b book
+	var b sampleFile
 	b.add("a", "n1", h100, "", "", 0, 60, 0, 10)
 	b.add("a", "n1", h100, "", "", 60, 120, 90, 10)
 	x := b.assess(t, Defaults())

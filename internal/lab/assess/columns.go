@@ -12,11 +12,11 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
-// SMICommand records readings that FromCSV takes as they are.
+// SMICommand records a file that FromCSV can read.
 const SMICommand = "TZ=UTC nvidia-smi --query-gpu=timestamp,uuid,name,utilization.gpu,memory.used,memory.total --format=csv -l 60"
 
-// columnNames lists each column that is read, then its other names in order of preference: those of
-// nvidia-smi's --query-gpu and dmon, of dcgm-exporter, and common spellings.
+// columnNames lists each column followed by its aliases in order of preference. They cover nvidia-smi (--query-gpu
+// and dmon), dcgm-exporter and common spellings.
 var columnNames = [][]string{
 	{"time", "timestamp", "datetime", "date_time", "ts", "date"},
 	{"gpu", "uuid", "gpu_uuid", "index", "gpu_index", "gpu_id", "pci_bus_id", "gpu_bus_id", "serial"},
@@ -29,37 +29,37 @@ var columnNames = [][]string{
 	{"namespace", "tenant", "user"},
 }
 
-// line is a row of the file.
-type line struct {
+// csvRow is one parsed sample.
+type csvRow struct {
 	time time.Time
-	about
-	pod       podKey
-	use       float64 // 0 to 1; negative = not known
-	inPercent bool    // the file says that its use is in per cent
-	mem       float64 // MiB; negative = not known
-	totalMiB  float64 // likewise
+	deviceInfo
+	pod         podKey
+	utilisation float64 // 0 to 1; negative = not known
+	inPercent   bool    // utilisation has an explicit percent unit
+	mem         float64 // MiB; negative = not known
+	totalMiB    float64 // negative = not known
 }
 
-// readings is a table of readings, and what was left out of it.
-type readings struct {
+// csvReader parses a table of samples, and tracks the data that it ignored.
+type csvReader struct {
 	*input.Table
 	timeColumns  []string
 	unitless     string // a column of memory that was not used because it has no unit
 	placeholders int    // rows whose pod is N/A or the like
 }
 
-// eachLine calls f for every row of a file. It returns notes on what it did not use.
-func eachLine(ctx context.Context, path string, from io.Reader, f func(t *input.Table, x line) error) ([]string, error) {
+// eachRow calls f for every row of a file. It returns notes about ignored data.
+func eachRow(ctx context.Context, path string, from io.Reader, f func(t *input.Table, x csvRow) error) ([]string, error) {
 	t, err := input.NewTable(path, from, input.TableOptions{Known: slices.Concat(columnNames...), Log: true})
 	if err != nil {
 		return nil, err
 	}
-	r := &readings{Table: t, timeColumns: []string{"time"}}
+	r := &csvReader{Table: t, timeColumns: []string{"time"}}
 	if err := r.findColumns(); err != nil {
 		return nil, err
 	}
 	err = t.Each(func() error {
-		x, err := r.line()
+		x, err := r.parseRow()
 		if err != nil {
 			return err
 		}
@@ -71,7 +71,7 @@ func eachLine(ctx context.Context, path string, from io.Reader, f func(t *input.
 	return r.notes(), err
 }
 
-func (r *readings) findColumns() error {
+func (r *csvReader) findColumns() error {
 	for _, names := range columnNames {
 		r.Alias(names[0], names[1:]...)
 	}
@@ -85,19 +85,20 @@ func (r *readings) findColumns() error {
 	return fmt.Errorf("%w. To record such a file: %s", err, SMICommand)
 }
 
-func (r *readings) line() (x line, err error) {
+func (r *csvReader) parseRow() (x csvRow, err error) {
 	if x.time, err = r.time(); err != nil {
 		return x, err
 	}
-	if x.gpu = r.Text("gpu"); x.gpu == "" {
+	x.gpu = r.Text("gpu")
+	if x.gpu == "" {
 		return x, r.Bad("gpu: expected a name for the GPU, such as its UUID, got nothing")
 	}
-	x.use = -1
+	x.utilisation = -1
 	if !r.Missing("utilisation") {
-		if x.use, _, err = r.Quantity("utilisation", 100, input.Percent); err != nil {
+		if x.utilisation, _, err = r.Quantity("utilisation", 100, input.Percent); err != nil {
 			return x, err
 		}
-		x.use /= 100
+		x.utilisation /= 100
 		_, x.inPercent = input.Percent(r.Unit("utilisation"))
 	}
 	if x.mem, err = r.memory("memory_used_mib"); err != nil {
@@ -106,7 +107,8 @@ func (r *readings) line() (x line, err error) {
 	if x.totalMiB, err = r.memory("memory_total_mib"); err != nil {
 		return x, err
 	}
-	x.model, x.host = r.Text("model"), r.Text("host")
+	x.model = r.Text("model")
+	x.host = r.Text("host")
 	if name := r.Text("pod"); !r.Missing("pod") {
 		x.pod = podKey{"", r.Text("namespace"), name}
 	} else if name != "" {
@@ -116,7 +118,7 @@ func (r *readings) line() (x line, err error) {
 }
 
 // time reads the time of a row, from two columns if the date has one of its own.
-func (r *readings) time() (time.Time, error) {
+func (r *csvReader) time() (time.Time, error) {
 	if len(r.timeColumns) == 1 && r.Has("date") && r.Name("time") != "date" && strings.Index(r.Text("time"), ":") > 0 && strings.Index(r.Text("time"), ":") <= 2 {
 		r.timeColumns = []string{"date", "time"}
 	}
@@ -128,7 +130,7 @@ func (r *readings) time() (time.Time, error) {
 }
 
 // memory reads MiB. It returns -1 if the value or its unit is not known.
-func (r *readings) memory(column string) (float64, error) {
+func (r *csvReader) memory(column string) (float64, error) {
 	if r.Missing(column) {
 		return -1, nil
 	}
@@ -142,7 +144,7 @@ func (r *readings) memory(column string) (float64, error) {
 	return mib, err
 }
 
-func (r *readings) notes() []string {
+func (r *csvReader) notes() []string {
 	notes := r.Notes()
 	if r.unitless != "" {
 		notes = append(notes, fmt.Sprintf("Column %s was not used, because it has no unit: name it %q.", r.unitless, r.unitless+" [MiB]"))
@@ -152,7 +154,8 @@ func (r *readings) notes() []string {
 	}
 	used, absent := slices.Clone(r.timeColumns), []string(nil)
 	for _, names := range columnNames {
-		if used = append(used, names[0]); !r.Has(names[0]) && names[0] != "memory_total_mib" {
+		used = append(used, names[0])
+		if !r.Has(names[0]) && names[0] != "memory_total_mib" {
 			absent = append(absent, names[0])
 		}
 	}

@@ -24,7 +24,7 @@ func assessLog(t *testing.T, header, layout, row, tail string) (*Result, error) 
 	return FromReader(t.Context(), "f.csv", struct{ io.Reader }{strings.NewReader(text + tail)}, o)
 }
 
-func TestRecordedAsItComes(t *testing.T) {
+func TestLoggerFormats(t *testing.T) {
 	const iso = time.RFC3339
 	for name, x := range map[string]struct{ header, layout, row, tail, note string }{
 		"nvidia-smi": {"timestamp, uuid, name, utilization.gpu [%], memory.used [MiB], memory.total [MiB]\n", "2006/01/02 15:04:05.000", "%[1]s, GPU-%[2]d, NVIDIA H100 PCIe, %[3]d %%, [N/A], 81559 MiB", "2026/11", "cut off"},
@@ -45,7 +45,7 @@ func TestRecordedAsItComes(t *testing.T) {
 	}
 }
 
-func TestDoubtfulReadings(t *testing.T) {
+func TestAmbiguousSamples(t *testing.T) {
 	r, err := assessLog(t, "time,gpu,utilisation [%]\n", time.RFC3339, "%[1]s,%[2]d,%[4]g", "")
 	if err != nil || r.Hours.Idle != 2 {
 		t.Errorf("0.92 %% is idle: got %+v, %v", r, err)

@@ -12,8 +12,8 @@ import (
 	"github.com/gpupool/gpupool/internal/input"
 )
 
-// FromCSV assesses the readings in a file or a pipe. Without times in the options it takes the whole
-// file, and without a step the usual time between two readings.
+// FromCSV assesses the samples in a file or a pipe. The period defaults to the whole file, and the step to the
+// median sampling interval.
 func FromCSV(ctx context.Context, path string, o Options) (*Result, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -23,14 +23,14 @@ func FromCSV(ctx context.Context, path string, o Options) (*Result, error) {
 	return FromReader(ctx, path, f, o)
 }
 
-// FromReader is FromCSV for an open file. It makes two passes, so what cannot seek is copied to a
-// temporary file during the first.
+// FromReader is FromCSV for an open file. It makes two passes, so it spools input that cannot seek to a temporary
+// file.
 func FromReader(ctx context.Context, path string, from io.Reader, o Options) (*Result, error) {
-	again, canSeek := from.(io.ReadSeeker)
+	seeker, canSeek := from.(io.ReadSeeker)
 	var start int64
 	if canSeek {
 		var err error
-		start, err = again.Seek(0, io.SeekCurrent)
+		start, err = seeker.Seek(0, io.SeekCurrent)
 		canSeek = err == nil
 	}
 	if !canSeek {
@@ -39,14 +39,14 @@ func FromReader(ctx context.Context, path string, from io.Reader, o Options) (*R
 			return nil, fmt.Errorf("%s is a pipe, and no temporary file can be made for it: %w", path, err)
 		}
 		defer spool.Close()
-		_ = os.Remove(spool.Name()) // it lives until it is closed
-		from, again = io.TeeReader(from, spool), spool
+		_ = os.Remove(spool.Name()) // The file remains readable until it is closed.
+		from, seeker = io.TeeReader(from, spool), spool
 	}
 	s, err := surveyOf(ctx, path, from)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := again.Seek(start, io.SeekStart); err != nil {
+	if _, err := seeker.Seek(start, io.SeekStart); err != nil {
 		return nil, fmt.Errorf("%s cannot be read again: %w", path, err)
 	}
 	w, err := s.window(&o)
@@ -54,7 +54,7 @@ func FromReader(ctx context.Context, path string, from io.Reader, o Options) (*R
 		return nil, err
 	}
 	r := newRecord(w, o.IdleBelow)
-	if err := r.fill(ctx, path, again, s); err != nil {
+	if err := r.fill(ctx, path, seeker, s); err != nil {
 		return nil, err
 	}
 	if len(r.devices) == 0 {
@@ -67,39 +67,39 @@ func FromReader(ctx context.Context, path string, from io.Reader, o Options) (*R
 	return result, err
 }
 
-// gathering is what was read of a device in the step that is not over yet.
-type gathering struct {
-	step int
-	of   map[int]*sums // by pod, -1 = none
+// openStep accumulates one device's samples in the current step.
+type openStep struct {
+	step  int
+	byPod map[int]*runningReading // -1 = unallocated
 }
 
-type sums struct {
+type runningReading struct {
 	reading
 	n int
 }
 
-// fill reads a whole file. The rows of each GPU come in order of time.
+// fill reads all samples into the record. Each GPU's rows must be in time order.
 func (r *record) fill(ctx context.Context, path string, from io.Reader, s *survey) error {
-	var open []*gathering // by device
-	_, err := eachLine(ctx, path, from, func(t *input.Table, x line) error {
+	var open []*openStep // by device
+	_, err := eachRow(ctx, path, from, func(t *input.Table, x csvRow) error {
 		s.correct(&x)
 		step := r.index(x.time)
 		if step < 0 || step >= r.n {
 			return nil
 		}
-		dev := r.device(x.about)
+		dev := r.device(x.deviceInfo)
 		if b := r.boards[r.devices[dev].board]; x.totalMiB > 0 {
 			b.memMiB = x.totalMiB
 		}
 		if dev == len(open) {
-			open = append(open, &gathering{step, map[int]*sums{}})
+			open = append(open, &openStep{step, map[int]*runningReading{}})
 		}
 		g := open[dev]
 		if step < g.step {
 			return t.Bad("time: %s of GPU %s comes after a later one: sort the rows by time", x.time.UTC().Format(time.RFC3339), x.gpu)
 		}
 		if step > g.step {
-			r.close(dev, g)
+			r.closeStep(dev, g)
 			g.step = step
 		}
 		g.add(r.pod(x.pod), x)
@@ -109,29 +109,29 @@ func (r *record) fill(ctx context.Context, path string, from io.Reader, s *surve
 		return err
 	}
 	for dev, g := range open {
-		r.close(dev, g)
+		r.closeStep(dev, g)
 	}
 	return nil
 }
 
-func (g *gathering) add(pod int, x line) {
-	s := g.of[pod]
+func (g *openStep) add(pod int, x csvRow) {
+	s := g.byPod[pod]
 	if s == nil {
-		s = &sums{reading: reading{mean: -1, peak: -1, fit: -1, memMiB: -1}}
-		g.of[pod] = s
+		s = &runningReading{reading: reading{mean: -1, peak: -1, smPeak: -1, memMiB: -1}}
+		g.byPod[pod] = s
 	}
 	s.memMiB = max(s.memMiB, x.mem)
-	if x.use >= 0 {
-		s.mean = (max(s.mean, 0)*float64(s.n) + x.use) / float64(s.n+1)
+	if x.utilisation >= 0 {
+		s.mean = (max(s.mean, 0)*float64(s.n) + x.utilisation) / float64(s.n+1)
 		s.n++
-		s.peak = max(s.peak, x.use)
-		s.fit = s.peak
+		s.peak = max(s.peak, x.utilisation)
+		s.smPeak = s.peak
 	}
 }
 
-// close takes a step that is over into the record.
-func (r *record) close(dev int, g *gathering) {
-	pod := r.devices[dev].choose(slices.Collect(maps.Keys(g.of))) // order: choose sorts them
-	r.put(dev, g.step, pod, g.of[pod].reading)
-	clear(g.of)
+// closeStep adds a completed step to the record.
+func (r *record) closeStep(dev int, g *openStep) {
+	pod := r.devices[dev].choosePod(slices.Collect(maps.Keys(g.byPod))) // order: choosePod sorts them
+	r.put(dev, g.step, pod, g.byPod[pod].reading)
+	clear(g.byPod)
 }

@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// The metrics of dcgm-exporter that are read. Those of the profiling module say how much
-// of a time the GPU computed; GPU_UTIL is coarser, and MIG instances do not have it.
+// The dcgm-exporter metrics that we read. The profiling metrics are preferred: GPU_UTIL is coarser, and does not
+// exist for MIG instances.
 const (
 	engineActive = "DCGM_FI_PROF_GR_ENGINE_ACTIVE"
 	gpuUtil      = "DCGM_FI_DEV_GPU_UTIL"
@@ -29,7 +29,7 @@ const (
 	memoryFreeBytes = "DCGM_FI_DEV_FB_FREE_BYTES"
 )
 
-// slot is where the answer to a question goes.
+// slot identifies a quantity, independent of the metric name that provides it.
 type slot int
 
 const (
@@ -38,43 +38,43 @@ const (
 	utilMean
 	utilPeak
 	smPeak
-	used
-	unused
-	slots
+	memUsed
+	memFree
+	slotCount
 )
 
-// question is what is asked of a metric.
-type question struct {
-	metric, over string
-	slot         slot
-	scale        float64
+// metricQuery is a PromQL range function over one metric. Its results are scaled and stored in a slot.
+type metricQuery struct {
+	metric, function string
+	slot             slot
+	scale            float64
 }
 
-var questions = []question{
+var metricQueries = []metricQuery{
 	{engineActive, "avg_over_time", engineMean, 1},
 	{engineActive, "max_over_time", enginePeak, 1},
 	{gpuUtil, "avg_over_time", utilMean, 0.01},
 	{gpuUtil, "max_over_time", utilPeak, 0.01},
 	{smActive, "max_over_time", smPeak, 1},
-	{memoryUsed, "max_over_time", used, 1},
-	{memoryFree, "max_over_time", unused, 1},
+	{memoryUsed, "max_over_time", memUsed, 1},
+	{memoryFree, "max_over_time", memFree, 1},
 	{engineRatio, "avg_over_time", engineMean, 1},
 	{engineRatio, "max_over_time", enginePeak, 1},
 	{gpuRatio, "avg_over_time", utilMean, 1},
 	{gpuRatio, "max_over_time", utilPeak, 1},
 	{smRatio, "max_over_time", smPeak, 1},
-	{memoryUsedBytes, "max_over_time", used, 1. / (1 << 20)},
-	{memoryFreeBytes, "max_over_time", unused, 1. / (1 << 20)},
+	{memoryUsedBytes, "max_over_time", memUsed, 1. / (1 << 20)},
+	{memoryFreeBytes, "max_over_time", memFree, 1. / (1 << 20)},
 }
 
 // source is a Prometheus that has dcgm-exporter's metrics.
 type source struct {
 	*prometheus
-	record    *record
-	questions []question
-	pods      string // the label that holds a pod: exported_pod or pod
-	rows      map[rowKey]*row
-	progress  func(done, total int)
+	record   *record
+	queries  []metricQuery
+	podLabel string // exported_pod or pod
+	rows     map[rowKey]*row
+	progress func(done, total int)
 }
 
 type rowKey struct {
@@ -82,13 +82,13 @@ type rowKey struct {
 	pod    podKey
 }
 
-// row is what a chunk holds of one device under one pod.
+// row holds a chunk's values for one pair of device and pod.
 type row struct {
 	device, pod int
-	values      [slots][]float32 // -1 = not known
+	values      [slotCount][]float32 // -1 = not known
 }
 
-// FromPrometheus reads the metrics of dcgm-exporter and says what they mean.
+// FromPrometheus assesses the dcgm-exporter metrics in a Prometheus.
 func FromPrometheus(ctx context.Context, a Access, o Options, progress func(done, total int)) (*Result, error) {
 	if err := o.Check(); err != nil {
 		return nil, err
@@ -98,7 +98,7 @@ func FromPrometheus(ctx context.Context, a Access, o Options, progress func(done
 		return nil, err
 	}
 	s := &source{prometheus: p, progress: progress}
-	if err := s.look(ctx, o); err != nil {
+	if err := s.discover(ctx, o); err != nil {
 		return nil, err
 	}
 	note, err := s.fitStep(ctx, &o)
@@ -114,22 +114,22 @@ func FromPrometheus(ctx context.Context, a Access, o Options, progress func(done
 		return nil, err
 	}
 	from := "Prometheus at " + p.base.Redacted()
-	return analyse(ctx, s.record, o, from, metricsOf(s.questions), note)
+	return analyse(ctx, s.record, o, from, metricsOf(s.queries), note)
 }
 
-// look finds out which of the metrics there are, and which labels hold pods.
-func (s *source) look(ctx context.Context, o Options) error {
-	q := url.Values{"match[]": {`{__name__=~"` + strings.Join(metricsOf(questions), "|") + `"}`}, "start": {seconds(o.From)}, "end": {seconds(o.To)}}
+// discover finds the available metrics and the label that names pods.
+func (s *source) discover(ctx context.Context, o Options) error {
+	q := url.Values{"match[]": {`{__name__=~"` + strings.Join(metricsOf(metricQueries), "|") + `"}`}, "start": {seconds(o.From)}, "end": {seconds(o.To)}}
 	names, err := s.strings(ctx, "api/v1/label/__name__/values", q)
 	if err != nil {
 		return err
 	}
-	for _, x := range questions {
+	for _, x := range metricQueries {
 		if slices.Contains(names, x.metric) {
-			s.questions = append(s.questions, x)
+			s.queries = append(s.queries, x)
 		}
 	}
-	if !slices.ContainsFunc(s.questions, func(x question) bool { return x.slot == engineMean || x.slot == utilMean }) {
+	if !slices.ContainsFunc(s.queries, func(x metricQuery) bool { return x.slot == engineMean || x.slot == utilMean }) {
 		has := "nothing of dcgm-exporter"
 		if len(names) > 0 {
 			has = "only " + strings.Join(names, ", ")
@@ -141,58 +141,58 @@ func (s *source) look(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	s.pods = "pod"
-	if slices.Contains(labels, "exported_pod") { // then pod is the exporter's own
-		s.pods = "exported_pod"
+	s.podLabel = "pod"
+	if slices.Contains(labels, "exported_pod") { // In that case pod names the exporter itself.
+		s.podLabel = "exported_pod"
 	}
 	return nil
 }
 
-// metricsOf lists each metric once. The questions about a metric are adjacent.
-func metricsOf(questions []question) (out []string) {
-	for _, q := range questions {
+// metricsOf lists each metric once. Queries of the same metric must be adjacent.
+func metricsOf(queries []metricQuery) (out []string) {
+	for _, q := range queries {
 		out = append(out, q.metric)
 	}
 	return slices.Compact(out)
 }
 
-// fitStep makes the step no shorter than the time between two samples: else steps
-// without one would look as if nobody had measured.
+// fitStep raises the step to the scrape interval. Otherwise steps between scrapes would count as unmeasured.
 func (s *source) fitStep(ctx context.Context, o *Options) (note string, err error) {
-	const look = time.Hour
-	n, found, err := s.scalar(ctx, fmt.Sprintf("max(count_over_time(%s[%s]))", s.questions[0].metric, promTime(look)), o.To)
+	const lookback = time.Hour
+	n, found, err := s.scalar(ctx, fmt.Sprintf("max(count_over_time(%s[%s]))", s.queries[0].metric, promTime(lookback)), o.To)
 	if err != nil || !found || n < 1 {
 		return "", err
 	}
-	every := look / time.Duration(n)
-	if every*9/10 <= o.Step {
+	interval := lookback / time.Duration(n)
+	if interval*9/10 <= o.Step {
 		return "", nil
 	}
-	asked := o.Step
+	requested := o.Step
 	for _, o.Step = range []time.Duration{30 * time.Second, time.Minute, 2 * time.Minute, 5 * time.Minute, 10 * time.Minute, 15 * time.Minute, 30 * time.Minute, time.Hour} {
-		if o.Step >= every*9/10 {
+		if o.Step >= interval*9/10 {
 			break
 		}
 	}
-	return fmt.Sprintf("The scrape interval is %s, so the step is %s instead of %s. Shorter idle periods are invisible.", every.Round(time.Second), o.Step, asked), nil
+	return fmt.Sprintf("The scrape interval is %s, so the step is %s instead of %s. Shorter idle periods are invisible.", interval.Round(time.Second), o.Step, requested), nil
 }
 
-// chunkCells is how many readings of one metric a chunk has, about; and first is how
-// long the first one is, when nobody knows yet how many series there are.
+// Limits on the size of a chunk.
 const (
+	// chunkCells is the target number of values per metric.
 	chunkCells = 400_000
-	first      = time.Hour
-	mostPoints = 10_000 // of a series in one answer: Prometheus refuses more than 11,000
+	// firstChunk applies while the number of series is unknown.
+	firstChunk = time.Hour
+	maxPoints  = 10_000 // per series; Prometheus rejects more than 11,000
 )
 
-// read goes through the time chunk by chunk.
+// read fetches the period in chunks, and adapts their size to the number of series and the server's limits.
 func (s *source) read(ctx context.Context) error {
-	size := max(1, int(first/s.record.step))
+	size := max(1, int(firstChunk/s.record.step))
 	for at := 0; at < s.record.n; {
 		s.rows = map[rowKey]*row{}
-		end := min(at+min(size, mostPoints), s.record.n)
-		err := s.chunk(ctx, at, end)
-		if errors.Is(err, errTooMuch) && size > 1 {
+		end := min(at+min(size, maxPoints), s.record.n)
+		err := s.fetchChunk(ctx, at, end)
+		if errors.Is(err, errTooManySamples) && size > 1 {
 			size /= 2
 			continue
 		}
@@ -213,12 +213,12 @@ func (s *source) read(ctx context.Context) error {
 	return nil
 }
 
-// chunk asks every question about some steps.
-func (s *source) chunk(ctx context.Context, from, to int) error {
+// fetchChunk runs every query for the steps in [from, to).
+func (s *source) fetchChunk(ctx context.Context, from, to int) error {
 	r := s.record
-	for _, q := range s.questions {
+	for _, q := range s.queries {
 		// A millisecond less than the step, so that no sample counts in two.
-		query := fmt.Sprintf("%s(%s[%s])", q.over, q.metric, promTime(r.step-time.Millisecond))
+		query := fmt.Sprintf("%s(%s[%s])", q.function, q.metric, promTime(r.step-time.Millisecond))
 		m, err := s.matrix(ctx, query, r.at(from+1), r.at(to), r.step)
 		if err != nil {
 			return fmt.Errorf("%s, at %s: %w", q.metric, r.at(from).UTC().Format("2006-01-02 15:04"), err)
@@ -231,8 +231,8 @@ func (s *source) chunk(ctx context.Context, from, to int) error {
 			cells := into.cells(q.slot, to-from)
 			for _, y := range x.Values {
 				i := int(math.Round((y.at-float64(r.from.UnixMilli())/1000)/r.step.Seconds())) - 1 - from
-				if i >= 0 && i < len(cells) && y.value >= 0 && y.value < 1e12 { // DCGM says "blank" by a number that is none, too
-					cells[i] = max(float32(y.value*q.scale), cells[i]) // of several replicas the largest counts
+				if i >= 0 && i < len(cells) && y.value >= 0 && y.value < 1e12 { // DCGM encodes blank values as huge numbers.
+					cells[i] = max(float32(y.value*q.scale), cells[i]) // Keep the maximum over replicas.
 				}
 			}
 		}
@@ -249,7 +249,7 @@ func (r *row) cells(s slot, n int) []float32 {
 	return r.values[s]
 }
 
-// row finds the device and the holder that labels name.
+// row returns the row for a series' labels. It returns false if they name no GPU.
 func (s *source) row(m map[string]string) (*row, bool) {
 	host := cmp.Or(m["Hostname"], m["hostname"])
 	gpu := m["UUID"]
@@ -265,42 +265,43 @@ func (s *source) row(m map[string]string) (*row, bool) {
 	}
 	k.pod = s.holder(m)
 	if s.rows[k] == nil {
-		s.rows[k] = &row{device: s.record.device(about{k.device, host, m["modelName"], m["GPU_I_PROFILE"]}), pod: s.record.pod(k.pod)}
+		s.rows[k] = &row{device: s.record.device(deviceInfo{k.device, host, m["modelName"], m["GPU_I_PROFILE"]}), pod: s.record.pod(k.pod)}
 	}
 	return s.rows[k], true
 }
 
-// holder is who has the GPU by the labels; none when nobody has. The exporter's own pod,
-// which Prometheus adds as the target, holds none.
+// holder returns the pod or job that a series' labels name, or the zero key. It ignores the exporter's own pod,
+// which Prometheus adds as a target label.
 func (s *source) holder(m map[string]string) podKey {
-	name, namespace := m[s.pods], m[strings.TrimSuffix(s.pods, "pod")+"namespace"]
-	if job := m["hpc_job"]; name == "" && job != "" { // of Slurm and the like
+	name := m[s.podLabel]
+	namespace := m[strings.TrimSuffix(s.podLabel, "pod")+"namespace"]
+	if job := m["hpc_job"]; name == "" && job != "" { // Slurm or another HPC scheduler
 		name, namespace = "job "+job, ""
 	}
-	if name == "" || s.pods == "pod" && strings.Contains(name, "dcgm-exporter") {
+	if name == "" || s.podLabel == "pod" && strings.Contains(name, "dcgm-exporter") {
 		return podKey{}
 	}
 	return podKey{m["cluster"], namespace, name}
 }
 
-// fold takes the chunk into the record, device by device and step by step.
+// fold adds the fetched chunk to the record.
 func (s *source) fold(from, to int) {
-	of := make([][]*row, len(s.record.devices))
-	for _, x := range s.rows { // order: choose sorts the pods, and of one pod there is one row
-		of[x.device] = append(of[x.device], x)
+	byDevice := make([][]*row, len(s.record.devices))
+	for _, x := range s.rows { // order: choosePod sorts the pods, and each pod has one row
+		byDevice[x.device] = append(byDevice[x.device], x)
 	}
 	var pods []int
-	for dev, rows := range of {
+	for dev, rows := range byDevice {
 		d := s.record.devices[dev]
 		for i := range to - from {
 			pods = pods[:0]
 			for _, x := range rows {
-				if x.any(i) {
+				if x.hasSample(i) {
 					pods = append(pods, x.pod)
 				}
 			}
 			if len(pods) > 0 {
-				pod := d.choose(pods)
+				pod := d.choosePod(pods)
 				at := slices.IndexFunc(rows, func(x *row) bool { return x.pod == pod })
 				s.record.put(dev, from+i, pod, s.reading(d, rows[at], i))
 			}
@@ -308,12 +309,12 @@ func (s *source) fold(from, to int) {
 	}
 }
 
-// any reports whether anything was read in a step.
-func (r *row) any(i int) bool {
+// hasSample reports whether anything was read in a step.
+func (r *row) hasSample(i int) bool {
 	return slices.ContainsFunc(r.values[:], func(cells []float32) bool { return i < len(cells) && cells[i] >= 0 })
 }
 
-// get is a value, or -1 when it is not known.
+// get returns a value, or -1 if it is unknown.
 func (r *row) get(s slot, i int) float64 {
 	if r.values[s] == nil {
 		return -1
@@ -321,19 +322,21 @@ func (r *row) get(s slot, i int) float64 {
 	return float64(r.values[s][i])
 }
 
-// reading prefers the profiling metrics.
+// reading combines a row's values at step i, preferring the profiling metrics. It also updates the GPU's memory
+// size.
 func (s *source) reading(d *device, r *row, i int) reading {
-	x := reading{mean: r.get(engineMean, i), peak: r.get(enginePeak, i), prof: r.get(enginePeak, i) >= 0, memMiB: r.get(used, i)}
+	x := reading{mean: r.get(engineMean, i), peak: r.get(enginePeak, i), prof: r.get(enginePeak, i) >= 0, memMiB: r.get(memUsed, i)}
 	if !x.prof {
-		x.mean, x.peak = r.get(utilMean, i), r.get(utilPeak, i)
+		x.mean = r.get(utilMean, i)
+		x.peak = r.get(utilPeak, i)
 	}
-	x.fit = r.get(smPeak, i)
-	if x.fit < 0 {
-		x.fit = x.peak
+	x.smPeak = r.get(smPeak, i)
+	if x.smPeak < 0 {
+		x.smPeak = x.peak
 	}
-	if unused := r.get(unused, i); unused >= 0 && x.memMiB >= 0 && d.instance == "" {
+	if freeMiB := r.get(memFree, i); freeMiB >= 0 && x.memMiB >= 0 && d.instance == "" {
 		b := s.record.boards[d.board]
-		b.memMiB = max(b.memMiB, unused+x.memMiB)
+		b.memMiB = max(b.memMiB, freeMiB+x.memMiB)
 	}
 	return x
 }

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// FuzzCSV: no file panics, and hours add up whatever it says.
+// FuzzCSV checks that the hours of any accepted file add up.
 func FuzzCSV(f *testing.F) {
 	f.Add("time,gpu,utilisation\n2026-11-30T00:00:00Z,a,5\n2026-11-30T00:01:00Z,a,\n")
 	f.Add("time,gpu,utilization,memory_used_mib,model,host,job,tenant\n1796040000,a,0,20,NVIDIA L4,n,p,t\n1796040060.5,a,100,20,NVIDIA L4,n,q,t\n")
@@ -42,13 +42,13 @@ func FuzzCSV(f *testing.F) {
 	})
 }
 
-// FuzzMatrix: no answer panics.
+// FuzzMatrix checks that decoding a response never panics.
 func FuzzMatrix(f *testing.F) {
 	f.Add(`{"status":"success","data":{"resultType":"matrix","result":[{"metric":{"UUID":"a"},"values":[[1796040000,"0.5"],[1796040060.5,"NaN"]]}]}}`)
 	f.Add(`{"status":"error","error":"no"}`)
 	f.Add(`{"data":{"result":[{"metric":{},"values":[[1,2],[]]}]}}`)
 	f.Fuzz(func(_ *testing.T, text string) {
-		_ = json.Unmarshal([]byte(text), new(answer[matrix]))
+		_ = json.Unmarshal([]byte(text), new(apiResponse[matrix]))
 	})
 }
 

@@ -6,13 +6,13 @@ import (
 	"slices"
 )
 
-// listed is how many of the longest idle holders are named.
-const listed = 10
+// maxListedHolders limits Result.Longest.
+const maxListedHolders = 10
 
-// holders says who holds idle GPUs.
-func (x *Result) holders() {
+// addHolders attributes idle time to namespaces, and lists the pods that were idle longest.
+func (x *Result) addHolders() {
 	r := x.record
-	of := map[string]*Namespace{}
+	byNamespace := map[string]*Namespace{}
 	longest := map[int32]span{} // each pod's longest idle span
 	for _, d := range r.devices {
 		w := r.weight(d)
@@ -21,15 +21,15 @@ func (x *Result) holders() {
 				continue
 			}
 			name := r.pods[s.pod].namespace
-			n := of[name]
+			n := byNamespace[name]
 			if n == nil {
 				n = &Namespace{Name: name}
-				of[name] = n
+				byNamespace[name] = n
 			}
 			h := w * r.hours(float64(s.to-s.from))
 			n.Held += h
 			switch s.state {
-			case blind:
+			case heldUnmeasured:
 				n.Unknown += h
 			case idle:
 				n.Idle += h
@@ -40,10 +40,11 @@ func (x *Result) holders() {
 			}
 		}
 	}
-	x.Namespaces, x.Longest = []Namespace{}, []Holder{}
-	for _, n := range of { // order: sorted below
+	x.Namespaces = []Namespace{}
+	x.Longest = []Holder{}
+	for _, n := range byNamespace { // order: sorted below
 		if n.longest > 0 {
-			n.Longest = lengthOf(r.time(n.longest))
+			n.Longest = formatDuration(r.time(n.longest))
 		}
 		x.Namespaces = append(x.Namespaces, *n)
 	}
@@ -51,10 +52,10 @@ func (x *Result) holders() {
 	for _, s := range longest { // order: sorted below
 		p, steps := r.pods[s.pod], int(s.to-s.from)
 		x.Longest = append(x.Longest, Holder{Namespace: p.namespace, Pod: p.name, GPUs: len(p.devices), MemoryMiB: int64(math.Round(p.use.memMiB)),
-			Since: r.at(int(s.from)).UTC(), For: lengthOf(r.time(steps)), steps: steps})
+			Since: r.at(int(s.from)).UTC(), For: formatDuration(r.time(steps)), steps: steps})
 	}
 	slices.SortFunc(x.Longest, func(a, b Holder) int {
 		return cmp.Or(cmp.Compare(b.steps, a.steps), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Pod, b.Pod))
 	})
-	x.Longest = x.Longest[:min(listed, len(x.Longest))]
+	x.Longest = x.Longest[:min(maxListedHolders, len(x.Longest))]
 }

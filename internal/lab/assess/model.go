@@ -9,16 +9,15 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// memorySlack is how far what monitoring counts of a GPU's memory may be off what the
-// tables say: the driver keeps some for itself.
+// memorySlack is the tolerated relative difference between reported and nominal GPU memory. The driver reserves
+// some.
 const memorySlack = 0.06
 
-// modelOf finds the model that a driver calls "NVIDIA A100-SXM4-80GB", or gpupool
-// "A100-80GB"; of those that differ in memory alone the one of the name, else the one of
-// the memory that was measured. It returns nil for what the tables do not know.
+// modelOf finds a GPU model by its driver name ("NVIDIA A100-SXM4-80GB") or its key ("A100-80GB"), or returns nil.
+// If the name has no memory size, the measured memory selects the variant.
 func modelOf(models []gpu.Model, name string, memMiB float64) *gpu.Model {
 	words := strings.FieldsFunc(strings.ToLower(name), func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) })
-	var like []*gpu.Model
+	var candidates []*gpu.Model
 	for i := range models {
 		m := &models[i]
 		if strings.EqualFold(m.Key, name) {
@@ -31,22 +30,22 @@ func modelOf(models []gpu.Model, name string, memMiB float64) *gpu.Model {
 		if slices.Contains(words, size) {
 			return m
 		}
-		like = append(like, m)
+		candidates = append(candidates, m)
 	}
 	var best *gpu.Model
-	off := memorySlack
-	for _, m := range like {
-		if d := math.Abs(memMiB/float64(m.MemoryMiB) - 1); memMiB > 0 && d < off {
-			best, off = m, d
+	tolerance := memorySlack
+	for _, m := range candidates {
+		if d := math.Abs(memMiB/float64(m.MemoryMiB) - 1); memMiB > 0 && d < tolerance {
+			best, tolerance = m, d
 		}
 	}
-	if best == nil && len(like) == 1 && memMiB == 0 {
-		best = like[0]
+	if best == nil && len(candidates) == 1 && memMiB == 0 {
+		best = candidates[0]
 	}
 	return best
 }
 
-// splitKey takes the memory off a key such as A100-80GB.
+// splitKey separates the memory size from the other words of a key such as A100-80GB.
 func splitKey(key string) (series []string, size string) {
 	for w := range strings.SplitSeq(strings.ToLower(key), "-") {
 		if strings.HasSuffix(w, "gb") {

@@ -5,46 +5,46 @@ import (
 	"time"
 )
 
-// notes say what is missing, and what was not modelled.
-func (x *Result) notes(pools []*pool, o Options) {
-	say := func(format string, args ...any) { x.Notes = append(x.Notes, fmt.Sprintf(format, args...)) }
+// addNotes adds caveats about missing data and the limits of the model.
+func (x *Result) addNotes(pools []*pool, o Options) {
+	addNote := func(format string, args ...any) { x.Notes = append(x.Notes, fmt.Sprintf(format, args...)) }
 	h := x.Hours
 	if h.NoData > 0.005*h.All {
-		say("%.1f %% of the GPU hours have no sample. They are left out of all percentages and of the replay: if pods kept running then, more GPUs were needed.", 100*h.NoData/h.All)
+		addNote("%.1f %% of the GPU hours have no sample. They are left out of all percentages and of the replay: if pods kept running then, more GPUs were needed.", 100*h.NoData/h.All)
 	}
 	if h.Unknown > 0.005*h.Held {
-		say("For %.1f %% of the allocated hours utilisation was not measured: they count as neither idle nor busy, and keep whole GPUs in the replay.", 100*h.Unknown/h.Held)
+		addNote("For %.1f %% of the allocated hours utilisation was not measured: they count as neither idle nor busy, and keep whole GPUs in the replay.", 100*h.Unknown/h.Held)
 	}
 	if !x.Holders {
-		say("The metrics do not say which pod or job has a GPU, so each GPU counts as permanently allocated. Configure dcgm-exporter to map GPUs to pods (DCGM_EXPORTER_KUBERNETES=true) or to jobs (its HPC job mapping).")
+		addNote("The metrics do not say which pod or job has a GPU, so each GPU counts as permanently allocated. Configure dcgm-exporter to map GPUs to pods (DCGM_EXPORTER_KUBERNETES=true) or to jobs (its HPC job mapping).")
 	}
 	if h.Stray > 0 {
-		say("%.1f GPU hours were used although no pod had the GPU: something bypasses Kubernetes. They keep whole GPUs in the replay.", h.Stray)
+		addNote("%.1f GPU hours were used although no pod had the GPU: something bypasses Kubernetes. They keep whole GPUs in the replay.", h.Stray)
 	}
-	shared, plain := 0, 0
+	shared, unprofiled := 0, 0
 	for _, d := range x.record.devices {
 		if d.shared > 0 {
 			shared++
 		}
-		if d.prof == 0 && d.plain > 0 {
-			plain++
+		if d.profiledSteps == 0 && d.unprofiledSteps > 0 {
+			unprofiled++
 		}
 	}
 	if shared > 0 {
-		say("%d GPUs are shared already (several pods at once for more than a step): each counts as allocated to one pod with their combined utilisation.", shared)
+		addNote("%d GPUs are shared already (several pods at once for more than a step): each counts as allocated to one pod with their combined utilisation.", shared)
 	}
-	if plain > 0 && (x.Metrics[0] == engineActive || x.Metrics[0] == engineRatio) {
-		say("%d devices have %s only, without profiling metrics: it says whether anything ran, and not how much of the GPU it took.", plain, gpuUtil)
+	if unprofiled > 0 && (x.Metrics[0] == engineActive || x.Metrics[0] == engineRatio) {
+		addNote("%d devices have %s only, without profiling metrics: it says whether anything ran, and not how much of the GPU it took.", unprofiled, gpuUtil)
 	}
 	for _, p := range pools {
 		if !p.mig() {
-			say("%s: no MIG support known to gpupool, so the replay uses no MIG slices (a known model can still be shared).", p.name)
+			addNote("%s: no MIG support known to gpupool, so the replay uses no MIG slices (a known model can still be shared).", p.name)
 		}
 	}
 	if x.To.Sub(x.From) < 7*24*time.Hour {
-		say("The period is short: use at least a week, to cover working days and a weekend.")
+		addNote("The period is short: use at least a week, to cover working days and a weekend.")
 	}
-	say("Idle means that utilisation stayed below %.3g %% for %s. An idle GPU may still keep a latency-sensitive model in memory.", 100*o.IdleBelow, x.IdleFor)
-	say("Not modelled: multi-host gangs, the CPU and host memory of parked pods, and owners who opt out. Pods that were queued arrive in the replay when they actually started. " +
+	addNote("Idle means that utilisation stayed below %.3g %% for %s. An idle GPU may still keep a latency-sensitive model in memory.", 100*o.IdleBelow, x.IdleFor)
+	addNote("Not modelled: multi-host gangs, the CPU and host memory of parked pods, and owners who opt out. Pods that were queued arrive in the replay when they actually started. " +
 		"Slices are sized with hindsight, from each pod's usage over the whole period.")
 }

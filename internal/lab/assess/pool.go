@@ -7,34 +7,34 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// pool is the GPUs of one model: work is not moved to another.
+// pool groups the GPUs of one model. The replay never moves work between models.
 type pool struct {
-	name   string
-	kind   *gpu.Model // nil = not one of the tables
-	boards int
-	host   int // GPUs of a host, of the most common kind
-	held   []int32
-	runs   []run
+	name        string
+	kind        *gpu.Model // nil = unknown model
+	boards      int
+	gpusPerHost int // the most common host size
+	held        []int32
+	allocations []allocation
 }
 
-// run is what one holder had of a pool, from when it got its first GPU until it had none.
-type run struct {
-	pod     *pod         // nil = whoever used a GPU that nobody held
-	profile *gpu.Profile // of the MIG instance that it had; nil = whole GPUs
-	parts   []part
+// allocation is a continuous period in which one holder had GPUs of a pool.
+type allocation struct {
+	pod      *pod         // nil = use of an unallocated GPU
+	profile  *gpu.Profile // its MIG profile; nil = whole GPUs
+	segments []segment
 }
 
-// part is steps in a row in which a run was the same.
-type part struct {
+// segment is a range of steps in which an allocation's size and state are constant.
+type segment struct {
 	from, to int32
 	gpus     int32
 	state    state
 }
 
-// pools sorts what was recorded by model and by holder.
+// pools groups the GPUs by model, and builds each group's allocations.
 func (r *record) pools() []*pool {
 	var list []*pool
-	of := map[string]*pool{}
+	byName := map[string]*pool{}
 	hosts := map[*pool]map[string]int{}
 	for _, b := range r.boards {
 		b.kind = modelOf(r.models, b.model, b.memMiB)
@@ -42,10 +42,10 @@ func (r *record) pools() []*pool {
 		if b.kind != nil {
 			name = b.kind.Key
 		}
-		p := of[name]
+		p := byName[name]
 		if p == nil {
 			p = &pool{name: name, kind: b.kind, held: make([]int32, r.n)}
-			of[name], hosts[p] = p, map[string]int{}
+			byName[name], hosts[p] = p, map[string]int{}
 			list = append(list, p)
 		}
 		b.pool = p
@@ -53,14 +53,14 @@ func (r *record) pools() []*pool {
 		hosts[p][b.host]++
 	}
 	for _, p := range list {
-		p.host = commonest(hosts[p])
+		p.gpusPerHost = commonHostSize(hosts[p])
 	}
-	r.runs()
+	r.buildAllocations()
 	return list
 }
 
-// runs hands the spans of all devices to those who held them.
-func (r *record) runs() {
+// buildAllocations groups all devices' spans by holder, and counts each pool's allocated GPUs per step.
+func (r *record) buildAllocations() {
 	type holder struct {
 		pool   *pool
 		pod    int32
@@ -68,10 +68,10 @@ func (r *record) runs() {
 	}
 	var order []holder
 	spans := map[holder][]span{}
-	boards := map[int][]span{} // by board: an instance holds its GPU
+	boards := map[int][]span{} // a GPU counts as allocated if any of its instances is
 	for i, d := range r.devices {
 		for _, s := range d.spans {
-			if s.state == free || s.state == dark {
+			if s.state == free || s.state == freeUnmeasured {
 				continue
 			}
 			k := holder{r.boards[d.board].pool, s.pod, -1}
@@ -93,7 +93,7 @@ func (r *record) runs() {
 		}
 	}
 	for _, k := range order {
-		x := run{}
+		x := allocation{}
 		if k.pod >= 0 {
 			x.pod = r.pods[k.pod]
 		}
@@ -102,22 +102,22 @@ func (r *record) runs() {
 				x.profile = &p
 			}
 		}
-		for _, part := range timeline(spans[k]) {
-			if n := len(x.parts); n > 0 && x.parts[n-1].to < part.from { // it had none for a while
-				k.pool.runs = append(k.pool.runs, x)
-				x.parts = nil
+		for _, seg := range timeline(spans[k]) {
+			if n := len(x.segments); n > 0 && x.segments[n-1].to < seg.from { // A gap ends the allocation.
+				k.pool.allocations = append(k.pool.allocations, x)
+				x.segments = nil
 			}
-			x.parts = append(x.parts, part)
+			x.segments = append(x.segments, seg)
 		}
-		k.pool.runs = append(k.pool.runs, x)
+		k.pool.allocations = append(k.pool.allocations, x)
 	}
 }
 
-// mig reports whether the tables know how the GPUs are divided.
+// mig reports whether the pool's model is known to support MIG.
 func (p *pool) mig() bool { return p.kind != nil && p.kind.HasMIG() }
 
-// commonest is how many GPUs a host has, of the most common kind.
-func commonest(hosts map[string]int) int {
+// commonHostSize returns the most common number of GPUs per host.
+func commonHostSize(hosts map[string]int) int {
 	kinds := map[int]int{}
 	for name, n := range hosts { // order: a count
 		if name != "" {
@@ -133,35 +133,34 @@ func commonest(hosts map[string]int) int {
 	return best
 }
 
-// timeline adds up the spans of a holder, which may have several devices: it is idle
-// when all of them are.
-func timeline(spans []span) []part {
+// timeline merges the spans of a holder's devices. The holder is idle only while all of them are.
+func timeline(spans []span) []segment {
 	type edge struct {
-		at   int32
-		by   int32
-		what state
+		at    int32
+		by    int32
+		state state
 	}
 	edges := make([]edge, 0, 2*len(spans))
 	for _, s := range spans {
 		edges = append(edges, edge{s.from, 1, s.state}, edge{s.to, -1, s.state})
 	}
 	slices.SortFunc(edges, func(a, b edge) int { return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.by, b.by)) })
-	var out []part
-	var n [blind + 1]int32
+	var out []segment
+	var n [heldUnmeasured + 1]int32
 	for i, e := range edges {
-		n[e.what] += e.by
+		n[e.state] += e.by
 		if i+1 < len(edges) && edges[i+1].at == e.at {
 			continue
 		}
-		all := n[idle] + n[busy] + n[blind] + n[stray]
+		all := n[idle] + n[busy] + n[heldUnmeasured] + n[usedUnallocated]
 		if i+1 == len(edges) || all == 0 {
 			continue
 		}
-		x := part{e.at, edges[i+1].at, all, busy}
+		x := segment{e.at, edges[i+1].at, all, busy}
 		switch {
-		case n[busy]+n[stray] > 0:
-		case n[blind] > 0:
-			x.state = blind
+		case n[busy]+n[usedUnallocated] > 0:
+		case n[heldUnmeasured] > 0:
+			x.state = heldUnmeasured
 		default:
 			x.state = idle
 		}
@@ -174,15 +173,15 @@ func timeline(spans []span) []part {
 	return out
 }
 
-// short makes idle times that are shorter than what counts as idle busy.
-func (r *record) short(least int) {
+// dropShortIdleSpans reclassifies idle spans shorter than minSteps as busy.
+func (r *record) dropShortIdleSpans(minSteps int) {
 	for _, d := range r.devices {
 		var out []span
 		for _, s := range d.spans {
-			if s.state == idle && int(s.to-s.from) < least {
+			if s.state == idle && int(s.to-s.from) < minSteps {
 				s.state = busy
 			}
-			out = joined(out, s)
+			out = appendSpan(out, s)
 		}
 		d.spans = out
 	}

@@ -21,7 +21,7 @@ import (
 	"github.com/gpupool/gpupool/internal/input"
 )
 
-// Access says how a Prometheus is reached. The files are read once.
+// Access holds the address and credentials of a Prometheus. The files are read once.
 type Access struct {
 	URL       string
 	TokenFile string // holds a bearer token
@@ -29,7 +29,7 @@ type Access struct {
 	CAFile    string // holds certificates to trust besides the system's
 }
 
-// prometheus is a client of the HTTP API: of the little that is asked here, with errors that say what to do.
+// prometheus is a minimal client of the Prometheus HTTP API.
 type prometheus struct {
 	base   *url.URL
 	auth   func(*http.Request)
@@ -37,15 +37,16 @@ type prometheus struct {
 	tries  uint
 }
 
-// answerTime bounds one question; Prometheus itself gives up after two minutes.
-const answerTime = 3 * time.Minute
+// queryTimeout exceeds Prometheus's own default of two minutes, so that its error arrives first.
+const queryTimeout = 3 * time.Minute
 
 func (a Access) connect() (*prometheus, error) {
 	base, err := url.Parse(a.URL)
 	if err != nil || base.Host == "" || base.Scheme != "http" && base.Scheme != "https" {
 		return nil, fmt.Errorf("%q is not the address of a Prometheus: expected one such as http://prometheus.example:9090", a.URL)
 	}
-	base.RawQuery, base.Fragment = "", ""
+	base.RawQuery = ""
+	base.Fragment = ""
 	p := &prometheus{base: base, auth: func(*http.Request) {}, tries: 5}
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	if a.CAFile != "" {
@@ -62,18 +63,18 @@ func (a Access) connect() (*prometheus, error) {
 		}
 		transport.TLSClientConfig = &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12}
 	}
-	p.client = &http.Client{Transport: transport, Timeout: answerTime}
+	p.client = &http.Client{Transport: transport, Timeout: queryTimeout}
 	switch {
 	case a.TokenFile != "" && a.BasicFile != "":
 		return nil, errors.New("give either --token-file or --basic-auth-file, not both")
 	case a.TokenFile != "":
-		token, err := secret(a.TokenFile)
+		token, err := readSecret(a.TokenFile)
 		if err != nil {
 			return nil, err
 		}
 		p.auth = func(r *http.Request) { r.Header.Set("Authorization", "Bearer "+token) }
 	case a.BasicFile != "":
-		pair, err := secret(a.BasicFile)
+		pair, err := readSecret(a.BasicFile)
 		if err != nil {
 			return nil, err
 		}
@@ -86,7 +87,7 @@ func (a Access) connect() (*prometheus, error) {
 	return p, nil
 }
 
-func secret(path string) (string, error) {
+func readSecret(path string) (string, error) {
 	b, err := input.ReadFile(path)
 	if err != nil {
 		return "", fmt.Errorf("the credentials cannot be read: %w", err)
@@ -102,27 +103,27 @@ func secret(path string) (string, error) {
 	return s, nil
 }
 
-// errTooMuch is an answer that would be larger than the server allows.
-var errTooMuch = errors.New("the query exceeds the server's sample limit")
+// errTooManySamples means that the caller should retry with a shorter range.
+var errTooManySamples = errors.New("the query exceeds the server's sample limit")
 
-// get calls the API, again and later when that may help, and decodes an answer of at most so many bytes.
-func get[T any](ctx context.Context, p *prometheus, path string, q url.Values, most int64) (T, error) {
+// get calls the API and decodes up to maxBytes of the response. It retries transient errors with back-off.
+func get[T any](ctx context.Context, p *prometheus, path string, q url.Values, maxBytes int64) (T, error) {
 	once := func() (T, error) {
-		var x answer[T]
-		err := p.once(ctx, path, q, most, &x)
+		var x apiResponse[T]
+		err := p.once(ctx, path, q, maxBytes, &x)
 		return x.Data, err
 	}
 	wait := &backoff.ExponentialBackOff{InitialInterval: 200 * time.Millisecond, RandomizationFactor: 0.5, Multiplier: 2, MaxInterval: 10 * time.Second}
 	data, err := backoff.Retry(ctx, once, backoff.WithBackOff(wait), backoff.WithMaxTries(p.tries))
-	if permanent, is := errors.AsType[*backoff.PermanentError](err); is {
+	if permanent, ok := errors.AsType[*backoff.PermanentError](err); ok {
 		err = permanent.Unwrap()
 	}
 	return data, err
 }
 
-func (p *prometheus) once(ctx context.Context, path string, q url.Values, most int64, into any) error {
+func (p *prometheus) once(ctx context.Context, path string, q url.Values, maxBytes int64, into any) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, p.base.JoinPath(path).String(), strings.NewReader(q.Encode()))
-	if strings.HasSuffix(path, "/values") { // which has no form
+	if strings.HasSuffix(path, "/values") { // This endpoint does not accept POST.
 		req, err = http.NewRequestWithContext(ctx, http.MethodGet, p.base.JoinPath(path).String()+"?"+q.Encode(), http.NoBody)
 	}
 	if err != nil {
@@ -135,13 +136,13 @@ func (p *prometheus) once(ctx context.Context, path string, q url.Values, most i
 		if ctx.Err() != nil {
 			return backoff.Permanent(ctx.Err())
 		}
-		return fmt.Errorf("the Prometheus at %s does not answer: %w; is the address right, and can this machine reach it?", p.base.Redacted(), plain(err))
+		return fmt.Errorf("the Prometheus at %s does not answer: %w; is the address right, and can this machine reach it?", p.base.Redacted(), unwrapURLError(err))
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return p.refused(resp)
+		return p.statusError(resp)
 	}
-	if err := json.NewDecoder(io.LimitReader(resp.Body, most)).Decode(into); err != nil {
+	if err := json.NewDecoder(io.LimitReader(resp.Body, maxBytes)).Decode(into); err != nil {
 		if ctx.Err() != nil {
 			return backoff.Permanent(ctx.Err())
 		}
@@ -150,42 +151,42 @@ func (p *prometheus) once(ctx context.Context, path string, q url.Values, most i
 	return nil
 }
 
-// plain takes the method and the address off an error, which is said with it.
-func plain(err error) error {
-	if u, is := errors.AsType[*url.Error](err); is {
+// unwrapURLError strips the method and URL from an error, because our message has the address already.
+func unwrapURLError(err error) error {
+	if u, ok := errors.AsType[*url.Error](err); ok {
 		return u.Err
 	}
 	return err
 }
 
-// refused says what an answer other than 200 means.
-func (p *prometheus) refused(resp *http.Response) error {
+// statusError converts a response other than 200 to an error, which is permanent unless a retry may help.
+func (p *prometheus) statusError(resp *http.Response) error {
 	b, _ := io.ReadAll(io.LimitReader(resp.Body, 4096))
-	var said struct{ Error string }
-	_ = json.Unmarshal(b, &said)
+	var reply struct{ Error string }
+	_ = json.Unmarshal(b, &reply)
 	switch code := resp.StatusCode; {
 	case code == http.StatusUnauthorized, code == http.StatusForbidden:
 		return backoff.Permanent(fmt.Errorf("the Prometheus at %s requires authentication (%s): give --token-file or --basic-auth-file", p.base.Redacted(), resp.Status))
 	case code == http.StatusNotFound:
 		return backoff.Permanent(fmt.Errorf("there is no Prometheus at %s (%s): expected the base URL of /api/v1/query_range", p.base.Redacted(), resp.Status))
-	case strings.Contains(said.Error, "too many samples"), strings.Contains(said.Error, "maximum resolution"), code == http.StatusRequestEntityTooLarge:
-		return backoff.Permanent(fmt.Errorf("%w: %s", errTooMuch, said.Error))
+	case strings.Contains(reply.Error, "too many samples"), strings.Contains(reply.Error, "maximum resolution"), code == http.StatusRequestEntityTooLarge:
+		return backoff.Permanent(fmt.Errorf("%w: %s", errTooManySamples, reply.Error))
 	case code == http.StatusTooManyRequests, code >= 500:
-		return fmt.Errorf("the Prometheus at %s answers %s: %s", p.base.Redacted(), resp.Status, firstLine(said.Error, b))
+		return fmt.Errorf("the Prometheus at %s answers %s: %s", p.base.Redacted(), resp.Status, firstLine(reply.Error, b))
 	default:
-		return backoff.Permanent(fmt.Errorf("the Prometheus at %s rejected the query (%s): %s", p.base.Redacted(), resp.Status, firstLine(said.Error, b)))
+		return backoff.Permanent(fmt.Errorf("the Prometheus at %s rejected the query (%s): %s", p.base.Redacted(), resp.Status, firstLine(reply.Error, b)))
 	}
 }
 
-func firstLine(said string, body []byte) string {
-	line, _, _ := strings.Cut(strings.TrimSpace(cmp.Or(said, string(body))), "\n")
+func firstLine(message string, body []byte) string {
+	line, _, _ := strings.Cut(strings.TrimSpace(cmp.Or(message, string(body))), "\n")
 	return strconv.Quote(line[:min(len(line), 300)])
 }
 
-// answer is what all questions are answered with, each in its own way.
-type answer[T any] struct{ Data T }
+// apiResponse is the envelope of every API response.
+type apiResponse[T any] struct{ Data T }
 
-// strings asks for a list of names.
+// strings fetches a list of label names or values.
 func (p *prometheus) strings(ctx context.Context, path string, q url.Values) ([]string, error) {
 	return get[[]string](ctx, p, path, q, 1<<26)
 }
@@ -194,12 +195,12 @@ func (p *prometheus) strings(ctx context.Context, path string, q url.Values) ([]
 type matrix struct {
 	Result []struct {
 		Metric map[string]string
-		Value  sample // of a question about a moment
+		Value  sample // set by instant queries
 		Values []sample
 	}
 }
 
-// sample is a moment and a value, as [1764547200,"0.5"].
+// sample is a timestamp and a value, encoded as [1764547200,"0.5"].
 type sample struct{ at, value float64 }
 
 // UnmarshalJSON implements json.Unmarshaler.
@@ -215,7 +216,7 @@ func (x *sample) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-// scalar asks for one number; false when there is none.
+// scalar runs an instant query and returns its first value, if there is one.
 func (p *prometheus) scalar(ctx context.Context, query string, at time.Time) (v float64, found bool, err error) {
 	m, err := get[matrix](ctx, p, "api/v1/query", url.Values{"query": {query}, "time": {seconds(at)}}, 1<<20)
 	if err != nil || len(m.Result) == 0 {
@@ -224,7 +225,7 @@ func (p *prometheus) scalar(ctx context.Context, query string, at time.Time) (v 
 	return m.Result[0].Value.value, true, nil
 }
 
-// matrix asks for a range. What is asked for at once is bounded by chunkCells.
+// matrix runs a range query.
 func (p *prometheus) matrix(ctx context.Context, query string, from, to time.Time, step time.Duration) (matrix, error) {
 	q := url.Values{"query": {query}, "start": {seconds(from)}, "end": {seconds(to)}, "step": {strconv.FormatFloat(step.Seconds(), 'f', -1, 64)}}
 	return get[matrix](ctx, p, "api/v1/query_range", q, 1<<30)

@@ -17,12 +17,12 @@ import (
 	"time"
 )
 
-// fakeProm answers as a Prometheus does that has some series with one value each minute.
+// fakeProm is a mock Prometheus whose series have one sample per minute.
 type fakeProm struct {
 	labels []string
 	series map[string][]fakeSeries // by metric
 	refuse func(r *http.Request, points int) (code int, said string)
-	asked  int
+	calls  int
 }
 
 type fakeSeries struct {
@@ -36,7 +36,7 @@ func always(v float64) func(int) (float64, bool) {
 
 func (f *fakeProm) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_ = r.ParseForm()
-	f.asked++
+	f.calls++
 	num := func(name string) float64 { v, _ := strconv.ParseFloat(r.Form.Get(name), 64); return v }
 	from, to, step := num("start"), num("end"), num("step")
 	if f.refuse != nil {
@@ -80,7 +80,8 @@ func (f *fakeProm) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 func dayOptions() Options {
 	o := Defaults()
-	o.From, o.To = midnight, midnight.AddDate(0, 0, 1)
+	o.From = midnight
+	o.To = midnight.AddDate(0, 0, 1)
 	return o
 }
 
@@ -99,7 +100,7 @@ func (f *fakeProm) assess(t *testing.T, o Options) (*Result, error) {
 	return FromPrometheus(t.Context(), Access{URL: s.URL}, o, nil)
 }
 
-// TestLabels: both spellings of pods, and the exporter's own pod, which holds nothing.
+// TestLabels covers both pod labels, and checks that the exporter's own pod is ignored.
 func TestLabels(t *testing.T) {
 	for name, x := range map[string]struct {
 		labels []string
@@ -126,9 +127,8 @@ func TestLabels(t *testing.T) {
 	}
 }
 
-// TestMIG: instances count with their share, the board's own series not at all, and are
-// packed anew by the geometry: two boards with a 3g and a 2g instance each, all held, fit
-// no better; with only the two 3g held one board is enough.
+// MIG instances count by their compute share, and their GPU's own series is ignored. The two allocated 3g
+// instances are repacked onto one GPU.
 func TestMIG(t *testing.T) {
 	mig := func(gpu, id, profile, pod string) map[string]string {
 		return labels("UUID", gpu, "Hostname", "n", "modelName", h100, "GPU_I_ID", id, "GPU_I_PROFILE", profile, "pod", pod, "namespace", "v")
@@ -145,14 +145,15 @@ func TestMIG(t *testing.T) {
 	near(t, "busy", r.Hours.Busy, 24*3.0/7)
 	near(t, "idle", r.Hours.Idle, 24*3.0/7)
 	near(t, "free", r.Hours.Free, 24*4.0/7)
-	if r.GPUs != 2 || r.by("held now").Soon.GPUs != 2 || r.by("slices").Soon.GPUs != 1 {
+	if r.GPUs != 2 || r.strategy("held now").Soon.GPUs != 2 || r.strategy("slices").Soon.GPUs != 1 {
 		t.Errorf("%d GPUs, %+v", r.GPUs, r.Means)
 	}
 }
 
-// TestPrefersProfiling: where both are there, the profiling metric counts, by GPU.
+// A GPU that has both kinds of metric uses the profiling one.
 func TestPrefersProfiling(t *testing.T) {
-	a, b := labels("UUID", "a", "pod", "p", "namespace", "v"), labels("UUID", "b", "pod", "q", "namespace", "v")
+	a := labels("UUID", "a", "pod", "p", "namespace", "v")
+	b := labels("UUID", "b", "pod", "q", "namespace", "v")
 	f := &fakeProm{labels: []string{"pod"}, series: map[string][]fakeSeries{engineActive: {{a, always(0.01)}}, gpuUtil: {{a, always(100)}, {b, always(100)}}, smActive: {{a, always(0.01)}}}}
 	r, err := f.assess(t, dayOptions())
 	if err != nil {
@@ -165,9 +166,8 @@ func TestPrefersProfiling(t *testing.T) {
 	}
 }
 
-// TestPartial: what has no sample is not idle and not free; a pod whose use was not
-// measured is not idle.
-func TestPartial(t *testing.T) {
+// Time without samples is neither idle nor free, and unknown utilisation is not idle.
+func TestMissingSamples(t *testing.T) {
 	half := func(v float64) func(int) (float64, bool) { return func(m int) (float64, bool) { return v, m < 720 } }
 	a := labels("UUID", "a", "pod", "p", "namespace", "v", "modelName", h100)
 	f := &fakeProm{labels: []string{"pod"}, series: map[string][]fakeSeries{gpuUtil: {{a, half(0)}, {labels("UUID", "b"), half(0)}}, memoryUsed: {{a, always(100)}}}}
@@ -181,8 +181,7 @@ func TestPartial(t *testing.T) {
 	near(t, "no data", r.Hours.NoData, 12)
 }
 
-// TestTooMuch: a server that answers less at once is asked for less.
-func TestTooMuch(t *testing.T) {
+func TestSampleLimitShrinksChunks(t *testing.T) {
 	f := &fakeProm{labels: []string{"pod"}, series: map[string][]fakeSeries{gpuUtil: {{labels("UUID", "a", "pod", "p"), always(50)}}}}
 	f.refuse = func(r *http.Request, points int) (int, string) {
 		if strings.HasSuffix(r.URL.Path, "query_range") && points > 100 {
@@ -197,8 +196,7 @@ func TestTooMuch(t *testing.T) {
 	near(t, "busy", r.Hours.Busy, 24)
 }
 
-// TestPoints: no answer has as many points as Prometheus refuses.
-func TestPoints(t *testing.T) {
+func TestChunksStayBelowPointLimit(t *testing.T) {
 	f := &fakeProm{labels: []string{"pod"}, series: map[string][]fakeSeries{gpuUtil: {{labels("UUID", "a", "pod", "p"), always(50)}}}}
 	most := 0
 	f.refuse = func(r *http.Request, points int) (int, string) {
@@ -216,7 +214,7 @@ func TestPoints(t *testing.T) {
 	near(t, "busy", r.Hours.Busy, 30*24)
 }
 
-// TestRetries: what may pass is tried again, with back-off.
+// Transient errors are retried with back-off.
 func TestRetries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &prometheus{auth: func(*http.Request) {}, tries: 5}
@@ -224,7 +222,8 @@ func TestRetries(t *testing.T) {
 		tried := 0
 		p.client = &http.Client{Transport: roundTrip(func(r *http.Request) *http.Response {
 			w := httptest.NewRecorder()
-			if tried++; tried < 4 {
+			tried++
+			if tried < 4 {
 				w.WriteHeader(http.StatusServiceUnavailable)
 			} else {
 				fmt.Fprint(w, `{"data":["a"]}`)
@@ -243,7 +242,7 @@ type roundTrip func(*http.Request) *http.Response
 
 func (f roundTrip) RoundTrip(r *http.Request) (*http.Response, error) { return f(r), nil }
 
-func TestRefusals(t *testing.T) {
+func TestPrometheusErrors(t *testing.T) {
 	one := map[string][]fakeSeries{gpuUtil: {{labels("UUID", "a"), always(0)}}}
 	answer := func(code int, said string) func(*http.Request, int) (int, string) {
 		return func(*http.Request, int) (int, string) { return code, said }
@@ -299,7 +298,8 @@ func TestAccess(t *testing.T) {
 			t.Fatal(err)
 		}
 		p.tries = 1
-		if _, _ = p.strings(t.Context(), "api/v1/labels", nil); got != want {
+		_, _ = p.strings(t.Context(), "api/v1/labels", nil)
+		if got != want {
 			t.Errorf("authorization %q, want %q", got, want)
 		}
 	}

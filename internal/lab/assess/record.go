@@ -8,68 +8,67 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// state is what a GPU was in a step.
+// state classifies a device during one step.
 type state uint8
 
 const (
-	free  state = iota // nobody held it
-	dark               // nobody held it, and nobody measured its use
-	stray              // nobody held it, and yet it was used
-	idle               // held, and not used
-	busy               // held and used
-	blind              // held, and nobody measured its use
+	free            state = iota // unallocated and unused
+	freeUnmeasured               // unallocated, utilisation unknown
+	usedUnallocated              // used without an allocation
+	idle                         // allocated and unused
+	busy                         // allocated and used
+	heldUnmeasured               // allocated, utilisation unknown
 )
 
-// span is steps in a row of one state, from one pod.
+// span is a range of steps in which a device's state and pod are constant.
 type span struct {
 	from, to int32
 	pod      int32 // -1 = none
 	state    state
 }
 
-// reading is what was measured in a step. Shares are of the whole device, 0 to 1, and
-// negative when they are not known.
+// reading is a device's measurements in one step. Utilisations are from 0 to 1, and negative values are unknown.
 type reading struct {
-	mean   float64 // use
-	peak   float64 // the most of any sample
-	fit    float64 // the most of what a smaller slice would have to do
+	mean   float64 // mean utilisation
+	peak   float64 // peak utilisation
+	smPeak float64 // peak SM activity if available, else peak; used to size slices
 	memMiB float64
-	prof   bool // the use is from a profiling metric
+	prof   bool // utilisation comes from a profiling metric
 }
 
-// board is a GPU.
+// board is a physical GPU.
 type board struct {
 	uuid, host, model string
-	memMiB            float64    // in all, as measured; 0 = not known
-	kind              *gpu.Model // nil = not one of the tables
-	pool              *pool      // once all is read
+	memMiB            float64    // total; 0 = unknown
+	kind              *gpu.Model // nil = unknown model
+	pool              *pool      // set by record.pools
 }
 
 // device is a GPU, or a MIG instance of one.
 type device struct {
-	board    int
-	instance string
-	profile  string // of a MIG instance
-	spans    []span
-	use      usage // while nobody held it
-	prof     int   // steps read from profiling metrics
-	plain    int   // and from others
-	shared   int   // steps for which several pods held it
-	last     []int // the pods that were listed for it in the step before
+	board           int
+	instance        string
+	profile         string // of a MIG instance
+	spans           []span
+	use             usage // while unallocated
+	profiledSteps   int
+	unprofiledSteps int
+	shared          int   // steps for which several pods held it
+	last            []int // the pods listed in the previous step
 }
 
-// pod is who holds GPUs.
+// pod is a holder of GPUs: a Kubernetes pod or a batch job.
 type pod struct {
 	namespace, name string
 	devices         []int
 	use             usage
 }
 
-// usage is what was measured of a holder.
+// usage summarises a holder's readings.
 type usage struct {
-	fits   [101]uint32 // while it used its GPU, by per cent
-	known  int         // steps, used or not
-	memMiB float64     // the most; negative = never measured
+	smHistogram [101]uint32 // busy steps, by smPeak in percent
+	known       int         // steps with a known utilisation
+	memMiB      float64     // peak; negative = never measured
 }
 
 func (u *usage) add(r reading, idleBelow float64) {
@@ -78,17 +77,17 @@ func (u *usage) add(r reading, idleBelow float64) {
 		u.known++
 	}
 	if r.peak >= idleBelow {
-		u.fits[percentOf(r.fit)]++
+		u.smHistogram[percentOf(r.smPeak)]++
 	}
 }
 
-// percentOf rounds up: nothing is to look smaller than it is. Readings were kept with seven
-// digits, so a little over a whole per cent is that.
+// percentOf rounds a fraction up to a whole percent, so that usage is never understated. The tolerance absorbs
+// float32 rounding.
 func percentOf(share float64) int { return int(math.Ceil(100*min(max(share, 0), 1) - 1e-4)) }
 
-// p95 is the share that 95 % of the readings did not exceed in which it used its GPU: who
-// idles nearly always still wants all of it when he does not.
-func (u *usage) p95() float64 { return quantile(u.fits[:], 0.95) / 100 }
+// p95 returns the p95 of SM activity over busy steps. Idle steps are excluded, because a mostly idle pod may still
+// need a whole GPU when it runs.
+func (u *usage) p95() float64 { return quantile(u.smHistogram[:], 0.95) / 100 }
 
 // quantile is the smallest bin at or below which a share q of the counts are.
 func quantile(bins []uint32, q float64) float64 {
@@ -98,30 +97,31 @@ func quantile(bins []uint32, q float64) float64 {
 	}
 	left := int64(math.Ceil(q * float64(sum)))
 	for i, n := range bins {
-		if left -= int64(n); left <= 0 {
+		left -= int64(n)
+		if left <= 0 {
 			return float64(i)
 		}
 	}
 	return float64(len(bins) - 1)
 }
 
-// record is what was read of a site.
+// record is a site's monitoring history in compact form.
 type record struct {
 	window
 	idleBelow float64
 	boards    []*board
 	devices   []*device
 	pods      []*pod
-	held      amounts // while someone held it
-	unheld    amounts
+	held      histograms // of allocated devices
+	unheld    histograms
 	models    []gpu.Model
 	boardOf   map[string]int
 	deviceOf  map[deviceKey]int
 	podOf     map[podKey]int
 }
 
-// amounts are distributions of use and of memory over the time of all devices, by per cent.
-type amounts struct{ use, memory [101]uint32 }
+// histograms count the steps of all devices by utilisation and by memory use, in percent.
+type histograms struct{ use, memory [101]uint32 }
 
 // deviceKey names a device: the GPU and the instance on it.
 type deviceKey struct{ gpu, instance string }
@@ -133,14 +133,14 @@ func newRecord(w window, idleBelow float64) *record {
 	return &record{window: w, idleBelow: idleBelow, models: gpu.Builtin(), boardOf: map[string]int{}, deviceOf: map[deviceKey]int{}, podOf: map[podKey]int{}}
 }
 
-// about is what is said of a device.
-type about struct {
+// deviceInfo describes a device, from a sample's labels or columns.
+type deviceInfo struct {
 	deviceKey
 	host, model, profile string
 }
 
-// device finds a device, or makes it known.
-func (r *record) device(a about) int {
+// device returns a device's index, and registers the device if it is new.
+func (r *record) device(a deviceInfo) int {
 	b, ok := r.boardOf[a.gpu]
 	if !ok {
 		b = len(r.boards)
@@ -164,7 +164,7 @@ func (r *record) device(a about) int {
 	return d
 }
 
-// pod finds a holder, or makes it known. A key without a name is nobody, which is -1.
+// pod returns a pod's index, and registers the pod if it is new. It returns -1 for a key without a name.
 func (r *record) pod(k podKey) int {
 	if k.name == "" {
 		return -1
@@ -178,11 +178,12 @@ func (r *record) pod(k podKey) int {
 	return p
 }
 
-// choose says which of the pods that were listed for a device in one step had it: the
-// one that had it before, as a pod that comes is first seen beside the one that goes.
-// Where the same ones are listed again the device is shared. Any pod goes before nobody (-1).
-func (d *device) choose(pods []int) int {
-	if pods = slices.DeleteFunc(pods, func(pod int) bool { return pod < 0 }); len(pods) == 0 {
+// choosePod picks a device's owner among the pods listed in one step, or -1 if there is none. It prefers the
+// previous owner, because a new pod first appears alongside the one that it replaces. If the same pods are listed
+// again, the device counts as shared.
+func (d *device) choosePod(pods []int) int {
+	pods = slices.DeleteFunc(pods, func(pod int) bool { return pod < 0 })
+	if len(pods) == 0 {
 		d.last = d.last[:0]
 		return -1
 	}
@@ -197,15 +198,15 @@ func (d *device) choose(pods []int) int {
 	return pods[0]
 }
 
-// put adds what was measured of a device in a step. Steps come in order.
+// put adds a device's reading for a step. Steps must be added in order.
 func (r *record) put(dev, step, pod int, x reading) {
 	d := r.devices[dev]
 	s := r.stateOf(pod, x)
 	if x.peak >= 0 {
 		if x.prof {
-			d.prof++
+			d.profiledSteps++
 		} else {
-			d.plain++
+			d.unprofiledSteps++
 		}
 	}
 	b := r.boards[d.board]
@@ -224,11 +225,11 @@ func (r *record) put(dev, step, pod int, x reading) {
 	if x.memMiB >= 0 && b.memMiB > 0 && d.instance == "" {
 		into.memory[percentOf(x.memMiB/b.memMiB)]++
 	}
-	d.spans = joined(d.spans, span{int32(step), int32(step) + 1, int32(pod), s})
+	d.spans = appendSpan(d.spans, span{int32(step), int32(step) + 1, int32(pod), s})
 }
 
-// joined adds a span, or makes the last one longer.
-func joined(spans []span, s span) []span {
+// appendSpan appends s, or extends the last span if s continues it.
+func appendSpan(spans []span, s span) []span {
 	if n := len(spans); n > 0 && spans[n-1].to == s.from && spans[n-1].pod == s.pod && spans[n-1].state == s.state {
 		spans[n-1].to = s.to
 		return spans
@@ -239,45 +240,48 @@ func joined(spans []span, s span) []span {
 func (r *record) stateOf(pod int, x reading) state {
 	switch {
 	case pod < 0 && x.peak < 0:
-		return dark
+		return freeUnmeasured
 	case pod < 0 && x.peak >= r.idleBelow:
-		return stray
+		return usedUnallocated
 	case pod < 0:
 		return free
 	case x.peak < 0:
-		return blind
+		return heldUnmeasured
 	case x.peak < r.idleBelow:
 		return idle
 	}
 	return busy
 }
 
-// settle leaves out what is counted elsewhere, and lets every device be its own holder
-// where the monitoring did not say who held what. It reports whether it did say.
-func (r *record) settle() bool {
-	parted := map[int]bool{}
+// finalize drops whole-GPU data that MIG instances duplicate, and reports whether the data names any pod. If it
+// does not, each device becomes its own permanent holder.
+func (r *record) finalize() bool {
+	partitioned := map[int]bool{}
 	for _, d := range r.devices {
 		if d.instance != "" {
-			parted[d.board] = true
+			partitioned[d.board] = true
 		}
 	}
 	for _, d := range r.devices {
-		if d.instance == "" && parted[d.board] {
-			d.spans = nil // its instances say more
+		if d.instance == "" && partitioned[d.board] {
+			d.spans = nil
 		}
 	}
 	if len(r.pods) > 0 {
 		return true
 	}
-	r.held, r.unheld = r.unheld, amounts{}
+	r.held = r.unheld
+	r.unheld = histograms{}
 	for i, d := range r.devices {
 		p := r.pod(podKey{"", "", "GPU " + r.boards[d.board].uuid + d.instance})
-		r.pods[p].devices, r.pods[p].use = []int{i}, d.use
+		r.pods[p].devices = []int{i}
+		r.pods[p].use = d.use
 		was := d.spans
 		d.spans = nil
 		for _, s := range was {
-			s.pod, s.state = int32(p), map[state]state{free: idle, dark: blind, stray: busy}[s.state]
-			d.spans = joined(d.spans, s)
+			s.pod = int32(p)
+			s.state = map[state]state{free: idle, freeUnmeasured: heldUnmeasured, usedUnallocated: busy}[s.state]
+			d.spans = appendSpan(d.spans, s)
 		}
 	}
 	return false

@@ -16,32 +16,33 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/fake"
 )
 
-// How a replay is judged.
+// Parameters of a replay.
 const (
-	mostLate = 0.05      // of the times at which a pod began to compute, those that may wait for more than 10 s
-	warmUp   = time.Hour // before the time that is looked at, in which those who idle then find their place
-	roomMiB  = 1 << 30   // main memory of a host: what it has is not known
+	maxLateFraction  = 0.05      // of busy periods that may wait over 10 s for a GPU
+	warmUp           = time.Hour // lead-in, in which initially idle pods start and are parked
+	unlimitedHostMiB = 1 << 30   // the real host memory is unknown
 )
 
-// atOnce is what carving takes: what pods took to start is in their time already.
-var atOnce = fake.Times{SetMIG: -1}
+// instantMIGSwitch makes MIG mode changes free, because the recorded times already include the pods' start-up.
+var instantMIGSwitch = fake.Times{SetMIG: -1}
 
-// Of what becomes smaller, as in docs/idle.md: use stays under the spare mark, and there is a quarter more memory than
-// was ever seen.
+// Rules for moving a pod to a slice, as in docs/idle.md.
 const (
-	memoryRoom = 1.25
-	measured   = 0.9       // of the time that a pod held must be known to judge it
-	shortest   = time.Hour // that a pod must have been measured
+	memoryHeadroom      = 1.25
+	minMeasuredFraction = 0.9 // of the pod's allocated time
+	minMeasuredTime     = time.Hour
 )
 
-// needs finds how many GPUs the same work needs, by each means and those before it.
-func (x *Result) needs(ctx context.Context, pools []*pool, o Options) error {
+// addRequiredGPUs computes the GPUs that each strategy needs for the recorded work.
+func (x *Result) addRequiredGPUs(ctx context.Context, pools []*pool, o Options) error {
 	all := Needed{GPUs: x.GPUs, P99: x.GPUs, Most: x.GPUs, Mean: float64(x.GPUs)}
-	x.Means = []Means{{Name: "installed", What: "GPUs in the metrics", Soon: all, Cautious: all},
+	x.Means = []Strategy{{Name: "installed", What: "GPUs in the metrics", Soon: all, Cautious: all},
 		{Name: "held now", What: "peak allocation"},
 		{Name: "parking", What: "idle pods are suspended and their GPUs lent out"},
 		{Name: "slices", What: "small workloads get a MIG slice or a fractional GPU"}}
-	now, parking, slicing := &x.Means[1], &x.Means[2], &x.Means[3]
+	now := &x.Means[1]
+	parking := &x.Means[2]
+	slicing := &x.Means[3]
 	x.held = make([]int32, x.record.n)
 	for _, p := range pools {
 		held := Needed{GPUs: int(slices.Max(p.held))}
@@ -51,10 +52,10 @@ func (x *Result) needs(ctx context.Context, pools []*pool, o Options) error {
 		}
 		now.Soon.add(held)
 		now.Cautious.add(held)
-		if err := x.record.addNeeds(ctx, p, soonAfter, held, &parking.Soon, &slicing.Soon); err != nil {
+		if err := x.record.addNeeds(ctx, p, eagerIdleTimeout, held, &parking.Soon, &slicing.Soon); err != nil {
 			return err
 		}
-		if err := x.record.addNeeds(ctx, p, max(o.IdleAfter, soonAfter), held, &parking.Cautious, &slicing.Cautious); err != nil {
+		if err := x.record.addNeeds(ctx, p, max(o.IdleAfter, eagerIdleTimeout), held, &parking.Cautious, &slicing.Cautious); err != nil {
 			return err
 		}
 	}
@@ -64,7 +65,7 @@ func (x *Result) needs(ctx context.Context, pools []*pool, o Options) error {
 	return nil
 }
 
-// addNeeds adds to the totals what a pool needs with parking alone, and with slices as well.
+// addNeeds sizes a pool with parking alone and with slices as well, and adds the results to the totals.
 func (r *record) addNeeds(ctx context.Context, p *pool, parkAfter time.Duration, held Needed, parking, slicing *Needed) error {
 	n, err := r.replay(ctx, p, false, parkAfter, held)
 	if err != nil {
@@ -77,18 +78,22 @@ func (r *record) addNeeds(ctx context.Context, p *pool, parkAfter time.Duration,
 	return err
 }
 
-// soonAfter is how long a pod idles before it is parked where only GPUs count.
-const soonAfter = 10 * time.Second
+// eagerIdleTimeout is the idle timeout of the optimistic estimate.
+const eagerIdleTimeout = 10 * time.Second
 
 func (n *Needed) add(x Needed) {
 	n.GPUs += x.GPUs
 	n.Pods += x.Pods
-	n.P99, n.Most, n.Mean = n.GPUs, n.GPUs, n.Mean+x.Mean
-	n.parks, n.wakes, n.resuming = n.parks+x.parks, n.wakes+x.wakes, n.resuming+x.resuming
+	n.P99 = n.GPUs
+	n.Most = n.GPUs
+	n.Mean += x.Mean
+	n.parks += x.parks
+	n.wakes += x.wakes
+	n.resuming += x.resuming
 }
 
-// replay seeks the fewest GPUs, and no more than were enough before, on which gpupool's own engine does the same work in
-// time. Work waits less on more GPUs, if not at every step.
+// replay bisects for the fewest GPUs, at most before.GPUs, on which the simulation finishes all work within
+// maxLateFraction. It returns before if no size does.
 func (r *record) replay(ctx context.Context, p *pool, withSlices bool, after time.Duration, before Needed) (Needed, error) {
 	t, pods := r.trace(p, withSlices)
 	if len(t.Tasks) == 0 {
@@ -97,7 +102,7 @@ func (r *record) replay(ctx context.Context, p *pool, withSlices bool, after tim
 	best := before
 	for low, high := 1, before.GPUs; low <= high; {
 		mid := (low + high) / 2
-		o, err := sim.Run(ctx, sim.Setup{Trace: t, Hosts: p.hosts(mid), Times: atOnce, GiveUp: mostLate, Elastic: sim.ParkAfter(after)}, work.Dynamic)
+		o, err := sim.Run(ctx, sim.Setup{Trace: t, Hosts: p.hosts(mid), Times: instantMIGSwitch, MaxLateFraction: maxLateFraction, Elastic: sim.ParkAfter(after)}, work.Dynamic)
 		switch {
 		case err != nil:
 			return best, fmt.Errorf("%s cannot be replayed: %w", p.name, err)
@@ -111,29 +116,33 @@ func (r *record) replay(ctx context.Context, p *pool, withSlices bool, after tim
 	return best, nil
 }
 
-// hosts are as many GPUs in hosts of the most common kind, and what is left in one more.
+// hosts spreads GPUs over hosts of the pool's usual size. The last may be partial.
 func (p *pool) hosts(gpus int) (out []gpu.HostInfo) {
-	for left := gpus; left > 0; left -= p.host {
+	for left := gpus; left > 0; left -= p.gpusPerHost {
 		name := fmt.Sprintf("host-%05d", len(out))
-		out = append(out, sim.FakeHost(workload.Host{Name: name, GPUs: min(left, p.host), Model: p.name, CPUMilli: 1 << 30, MemoryMiB: roomMiB}))
+		out = append(out, sim.FakeHost(workload.Host{Name: name, GPUs: min(left, p.gpusPerHost), Model: p.name, CPUMilli: 1 << 30, MemoryMiB: unlimitedHostMiB}))
 	}
 	return out
 }
 
-// trace is what was held of a pool as work to replay, and how many pods are parked or, withSlices, get a slice. A pod computes when it did;
-// in between it idles, and may be parked.
+// trace converts a pool's allocations to a workload. It also returns the number of pods that can be parked or, if
+// withSlices is set, that get a slice.
 func (r *record) trace(p *pool, withSlices bool) (*workload.Trace, int) {
 	t := &workload.Trace{Name: p.name}
 	pods := map[*pod]bool{}
-	for i := range p.runs {
-		x := &p.runs[i]
+	for i := range p.allocations {
+		x := &p.allocations[i]
 		task := r.task(x)
 		if x.profile != nil {
-			task.GPUs, task.Milli, task.GPUMemoryMiB = 0, p.kind.Milli(*x.profile), x.profile.MemoryMiB
-		} else if milli, mem := r.part(x, p); withSlices && milli > 0 {
-			task.GPUs, task.Milli, task.GPUMemoryMiB = 0, milli, mem
+			task.GPUs = 0
+			task.Milli = p.kind.Milli(*x.profile)
+			task.GPUMemoryMiB = x.profile.MemoryMiB
+		} else if milli, mem := r.sliceFor(x, p); withSlices && milli > 0 {
+			task.GPUs = 0
+			task.Milli = milli
+			task.GPUMemoryMiB = mem
 			pods[x.pod] = true
-		} else if !withSlices && slices.ContainsFunc(x.parts, func(s part) bool { return s.state == idle }) {
+		} else if !withSlices && slices.ContainsFunc(x.segments, func(s segment) bool { return s.state == idle }) {
 			pods[x.pod] = true
 		}
 		t.Tasks = append(t.Tasks, task)
@@ -142,47 +151,49 @@ func (r *record) trace(p *pool, withSlices bool) (*workload.Trace, int) {
 	return t, len(pods)
 }
 
-// task is a run as work: what it did is requests.
-func (r *record) task(x *run) workload.Task {
+// task converts an allocation to a task whose requests are its busy periods.
+func (r *record) task(x *allocation) workload.Task {
 	at := func(step int32) time.Duration { return warmUp + r.time(int(step)) }
-	first, last := x.parts[0], x.parts[len(x.parts)-1]
+	first, last := x.segments[0], x.segments[len(x.segments)-1]
 	t := workload.Task{Priority: "normal", Class: workload.Interactive, Submit: at(first.from), Utilisation: -1}
 	if x.pod != nil {
-		t.Name, t.Tenant, t.UsedMiB = x.pod.name, workload.TenantName(x.pod.namespace), int64(max(x.pod.use.memMiB, 0))
+		t.Name = x.pod.name
+		t.Tenant = workload.TenantName(x.pod.namespace)
+		t.UsedMiB = int64(max(x.pod.use.memMiB, 0))
 	}
-	if first.from == 0 { // those who compute have their GPUs first
+	if first.from == 0 { // It predates the window. Start busy pods before idle ones.
 		t.Submit = 0
 		if first.state == idle {
 			t.Submit = time.Minute
 		}
 	}
-	for i, s := range x.parts {
+	for i, s := range x.segments {
 		t.GPUs = max(t.GPUs, int(s.gpus))
 		switch {
 		case s.state == idle:
-		case i > 0 && x.parts[i-1].state != idle:
-			t.Requests[len(t.Requests)-1].Takes += r.time(int(s.to - s.from))
+		case i > 0 && x.segments[i-1].state != idle:
+			t.Requests[len(t.Requests)-1].Duration += r.time(int(s.to - s.from))
 		default:
 			begins := at(s.from)
 			if i == 0 {
 				begins = t.Submit
 			}
-			t.Requests = append(t.Requests, workload.Request{At: begins, Takes: at(s.to) - begins})
+			t.Requests = append(t.Requests, workload.Request{At: begins, Duration: at(s.to) - begins})
 		}
 	}
 	t.Duration = at(last.to) - t.Submit
 	return t
 }
 
-// part is what a pod needs of one GPU, in thousandths and MiB; 0 where it needs all of it, or that is not known, or it is
-// worth more parked: a part cannot be.
-func (r *record) part(x *run, p *pool) (milli int, memMiB int64) {
+// sliceFor returns the slice that a pod needs, in thousandths of a GPU and MiB. It returns 0 if the pod needs a
+// whole GPU, has too little data, or saves more by parking, which slices do not support.
+func (r *record) sliceFor(x *allocation, p *pool) (milli int, memMiB int64) {
 	if x.pod == nil {
 		return 0, 0
 	}
 	u := &x.pod.use
 	held, active := 0, 0
-	for _, s := range x.parts {
+	for _, s := range x.segments {
 		if s.gpus > 1 {
 			return 0, 0
 		}
@@ -191,17 +202,17 @@ func (r *record) part(x *run, p *pool) (milli int, memMiB int64) {
 			active += int(s.to - s.from)
 		}
 	}
-	if p.kind == nil || u.memMiB < 0 || float64(u.known) < measured*float64(held) || r.time(u.known) < shortest {
+	if p.kind == nil || u.memMiB < 0 || float64(u.known) < minMeasuredFraction*float64(held) || r.time(u.known) < minMeasuredTime {
 		return 0, 0
 	}
-	milli, memMiB = max(int(math.Ceil(1000*u.p95()/spare())), 1), int64(math.Ceil(memoryRoom*u.memMiB))
+	milli, memMiB = max(int(math.Ceil(1000*u.p95()/targetUtilisation())), 1), int64(math.Ceil(memoryHeadroom*u.memMiB))
 	if p.mig() {
 		i := p.kind.Smallest(milli, memMiB)
 		if i < 0 {
 			return 0, 0
 		}
 		milli, memMiB = p.kind.Milli(p.kind.Profiles[i]), p.kind.Profiles[i].MemoryMiB
-	} else if milli > 500 || 2*memMiB > p.kind.MemoryMiB { // nobody would fit beside it
+	} else if milli > 500 || 2*memMiB > p.kind.MemoryMiB { // Sharing pays only up to half a GPU.
 		return 0, 0
 	}
 	if milli >= 1000 || 1000*active <= milli*held {
@@ -210,5 +221,5 @@ func (r *record) part(x *run, p *pool) (milli int, memMiB int64) {
 	return milli, memMiB
 }
 
-// spare is the mark that use stays under in what becomes smaller.
-func spare() float64 { return elastic.MarksOf(work.PoolElastic{}).Spare }
+// targetUtilisation returns the highest utilisation that a pod may have on its slice.
+func targetUtilisation() float64 { return elastic.MarksOf(work.PoolElastic{}).Spare }

@@ -4,9 +4,9 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
 )
 
-// Page shows what was found.
+// Page renders the assessment.
 func (x *Result) Page(bool) htmlreport.Page {
-	p := htmlreport.Page{Title: "GPU utilisation and required capacity", Intro: append([]string{x.seen()}, x.sentences()...), Notes: x.Notes,
+	p := htmlreport.Page{Title: "GPU utilisation and required capacity", Intro: append([]string{x.scope()}, x.summary()...), Notes: x.Notes,
 		Sections: []htmlreport.Section{x.needTable(), x.overTime(), x.hourTable()}}
 	if len(x.Namespaces) > 0 && x.Holders {
 		p.Sections = append(p.Sections, x.namespaceTable())
@@ -18,7 +18,7 @@ func (x *Result) Page(bool) htmlreport.Page {
 	return p
 }
 
-// overTime shows what was held and what was needed.
+// overTime plots allocated against required GPUs.
 func (x *Result) overTime() htmlreport.Section {
 	var held []htmlreport.Point
 	for i, n := range x.held {

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Result is what was found.
+// Result is an assessment of a site.
 type Result struct {
 	Source    string    `json:"source"`
 	From      time.Time `json:"from"`
@@ -16,7 +16,7 @@ type Result struct {
 	IdleBelow float64   `json:"idle_below"` // share of the GPU
 	IdleFor   string    `json:"idle_for"`
 	Metrics   []string  `json:"metrics"`
-	Holders   bool      `json:"holders_known"` // whether it was said who held what
+	Holders   bool      `json:"holders_known"` // the data names pods or jobs
 
 	GPUs       int         `json:"gpus"`
 	Hosts      int         `json:"hosts"`
@@ -27,13 +27,13 @@ type Result struct {
 	Memory     *Quantiles  `json:"memory_while_held,omitempty"` // nil = not known
 	Namespaces []Namespace `json:"namespaces"`
 	Longest    []Holder    `json:"longest_idle"`
-	Means      []Means     `json:"means"`
+	Means      []Strategy  `json:"means"`
 	Parking    *Parking    `json:"parking,omitempty"` // nil if nothing is parked
 	Money      *Money      `json:"money,omitempty"`
 	Notes      []string    `json:"notes"`
 
 	record *record
-	held   []int32 // GPUs, by step
+	held   []int32 // allocated GPUs by step
 }
 
 // Model is the GPUs of one model.
@@ -41,11 +41,11 @@ type Model struct {
 	Name     string `json:"name"`
 	GPUs     int    `json:"gpus"`
 	PerHost  int    `json:"gpus_per_host"`
-	MIG      bool   `json:"mig"` // the tables know how it is divided
+	MIG      bool   `json:"mig"` // known to support MIG
 	Profiled int    `json:"gpus_with_profiling_metrics"`
 }
 
-// Hours are GPU hours.
+// Hours breaks down the period's GPU hours by state.
 type Hours struct {
 	All     float64 `json:"all"`
 	NoData  float64 `json:"no_data"`
@@ -57,7 +57,7 @@ type Hours struct {
 	Unknown float64 `json:"allocated_use_unknown"`
 }
 
-// IdleSpan is the idle time of spans of some length.
+// IdleSpan is one bucket of a histogram of idle periods by length.
 type IdleSpan struct {
 	Least string  `json:"at_least"`
 	Hours float64 `json:"gpu_hours"`
@@ -65,7 +65,7 @@ type IdleSpan struct {
 	least time.Duration
 }
 
-// Quantiles of a share, 0 to 1.
+// Quantiles summarises the distribution of a fraction from 0 to 1.
 type Quantiles struct {
 	Mean float64 `json:"mean"`
 	P50  float64 `json:"p50"`
@@ -74,7 +74,7 @@ type Quantiles struct {
 	P99  float64 `json:"p99"`
 }
 
-// Namespace is what the pods of one held.
+// Namespace holds the GPU hours of one namespace's pods.
 type Namespace struct {
 	Name    string  `json:"name"`
 	Held    float64 `json:"allocated_gpu_hours"`
@@ -84,29 +84,29 @@ type Namespace struct {
 	longest int
 }
 
-// Holder is a pod that was idle for long.
+// Holder describes a pod's longest idle period.
 type Holder struct {
 	Namespace string    `json:"namespace"`
 	Pod       string    `json:"pod"`
 	GPUs      int       `json:"gpus"`
 	Since     time.Time `json:"idle_since"`
 	For       string    `json:"idle_for"`
-	MemoryMiB int64     `json:"memory_mib"` // the most it held of a GPU; -1 = not known
+	MemoryMiB int64     `json:"memory_mib"` // peak on one GPU; -1 = unknown
 	steps     int
 }
 
-// Means is how many GPUs are needed by one means and all those before it.
-type Means struct {
+// Strategy is the capacity required with one saving technique and all earlier ones.
+type Strategy struct {
 	Name     string `json:"name"`
 	What     string `json:"what"`
-	Soon     Needed `json:"soon"`     // parked as soon as it pays
-	Cautious Needed `json:"cautious"` // parked after the longer idle time
+	Soon     Needed `json:"soon"`     // with eagerIdleTimeout
+	Cautious Needed `json:"cautious"` // with Options.IdleAfter
 }
 
-// Needed is how many GPUs were needed.
+// Needed is a required capacity.
 type Needed struct {
 	GPUs int `json:"gpus"`
-	Pods int `json:"pods"` // that the means is used for
+	Pods int `json:"pods"` // pods that the strategy affects
 
 	// Programs written for the first release read these. A replay finds one figure, so P99 and Most both
 	// repeat GPUs. Mean is the number held on average.
@@ -118,7 +118,7 @@ type Needed struct {
 	resuming     time.Duration
 }
 
-// Parking is what parking alone does in the replay.
+// Parking summarises the replay with parking but no slices.
 type Parking struct {
 	GPUs  int    `json:"gpus"`
 	Parks int    `json:"parks"`
@@ -126,38 +126,39 @@ type Parking struct {
 	Wait  string `json:"mean_resume"`
 }
 
-// Money is what idle GPUs cost.
+// Money is the cost of idle GPUs.
 type Money struct {
 	Price    float64    `json:"price_per_gpu_hour"`
 	Currency string     `json:"currency"`
-	Idle     float64    `json:"idle"`        // allocated and idle, in the time looked at
-	Free     float64    `json:"unallocated"` // in the time looked at
+	Idle     float64    `json:"idle"`        // allocated but idle, over the period
+	Free     float64    `json:"unallocated"` // over the period
 	Monthly  [2]float64 `json:"fewer_gpus_per_month"`
 }
 
-// Bounds of idle spans that are counted apart.
-var lengths = []time.Duration{0, 5 * time.Minute, 30 * time.Minute, 2 * time.Hour, 8 * time.Hour}
+// idleSpanBuckets are the lower bounds of Result.IdleSpans.
+var idleSpanBuckets = []time.Duration{0, 5 * time.Minute, 30 * time.Minute, 2 * time.Hour, 8 * time.Hour}
 
-// analyse says what a record means.
+// analyse computes the result from a complete record.
 func analyse(ctx context.Context, r *record, o Options, source string, metrics []string, note string) (*Result, error) {
-	x := &Result{Source: source, From: r.from.UTC(), To: r.at(r.n).UTC(), Step: lengthOf(r.step), IdleBelow: o.IdleBelow, IdleFor: lengthOf(max(o.IdleFor, r.step)), Metrics: metrics, record: r, GPUs: len(r.boards), Notes: []string{}}
+	x := &Result{Source: source, From: r.from.UTC(), To: r.at(r.n).UTC(), Step: formatDuration(r.step), IdleBelow: o.IdleBelow, IdleFor: formatDuration(max(o.IdleFor, r.step)), Metrics: metrics, record: r, GPUs: len(r.boards), Notes: []string{}}
 	if note != "" {
 		x.Notes = append(x.Notes, note)
 	}
-	x.Holders = r.settle()
-	r.short(r.steps(o.IdleFor))
+	x.Holders = r.finalize()
+	r.dropShortIdleSpans(r.steps(o.IdleFor))
 	pools := r.pools()
-	x.Use, x.Memory = quantiles(r.held.use), quantiles(r.held.memory)
-	x.count()
-	x.models(pools)
-	x.holders()
-	if err := x.needs(ctx, pools, o); err != nil {
+	x.Use = quantiles(r.held.use)
+	x.Memory = quantiles(r.held.memory)
+	x.addHours()
+	x.addModels(pools)
+	x.addHolders()
+	if err := x.addRequiredGPUs(ctx, pools, o); err != nil {
 		return nil, err
 	}
 	if o.Price > 0 {
-		x.money(o)
+		x.addCosts(o)
 	}
-	x.notes(pools, o)
+	x.addNotes(pools, o)
 	return x, nil
 }
 
@@ -174,7 +175,7 @@ func quantiles(bins [101]uint32) *Quantiles {
 	return &Quantiles{sum / all / 100, at(0.5), at(0.9), at(0.95), at(0.99)}
 }
 
-// weight is how much of a GPU a device is.
+// weight returns a device's fraction of its GPU's compute. An unknown MIG profile counts as 1/7.
 func (r *record) weight(d *device) float64 {
 	b := r.boards[d.board]
 	if d.instance == "" {
@@ -188,12 +189,12 @@ func (r *record) weight(d *device) float64 {
 	return 1.0 / 7
 }
 
-// count adds up the hours.
-func (x *Result) count() {
+// addHours sets Hours, IdleSpans and Hosts.
+func (x *Result) addHours() {
 	r := x.record
-	x.IdleSpans = make([]IdleSpan, len(lengths))
-	for i, least := range lengths {
-		x.IdleSpans[i] = IdleSpan{Least: lengthOf(max(least, r.step)), least: least}
+	x.IdleSpans = make([]IdleSpan, len(idleSpanBuckets))
+	for i, least := range idleSpanBuckets {
+		x.IdleSpans[i] = IdleSpan{Least: formatDuration(max(least, r.step)), least: least}
 	}
 	hosts := map[string]bool{}
 	for _, b := range r.boards {
@@ -202,7 +203,7 @@ func (x *Result) count() {
 	delete(hosts, "")
 	x.Hosts = len(hosts)
 	known, all := 0.0, &x.Hours
-	byState := [...]*float64{free: &all.Free, dark: &all.Free, stray: &all.Stray, blind: &all.Unknown, busy: &all.Busy, idle: &all.Idle}
+	byState := [...]*float64{free: &all.Free, freeUnmeasured: &all.Free, usedUnallocated: &all.Stray, heldUnmeasured: &all.Unknown, busy: &all.Busy, idle: &all.Idle}
 	for _, d := range r.devices {
 		w := r.weight(d)
 		for _, s := range d.spans {
@@ -210,7 +211,7 @@ func (x *Result) count() {
 			known += h
 			*byState[s.state] += h
 			if s.state == idle {
-				x.idle(r.time(int(s.to-s.from)), h)
+				x.addIdleSpan(r.time(int(s.to-s.from)), h)
 			}
 		}
 	}
@@ -219,7 +220,7 @@ func (x *Result) count() {
 	x.Hours.NoData = max(0, x.Hours.All-known)
 }
 
-func (x *Result) idle(long time.Duration, hours float64) {
+func (x *Result) addIdleSpan(long time.Duration, hours float64) {
 	for i, s := range slices.Backward(x.IdleSpans) {
 		if long >= s.least {
 			x.IdleSpans[i].Hours += hours
@@ -229,15 +230,15 @@ func (x *Result) idle(long time.Duration, hours float64) {
 	}
 }
 
-func (x *Result) models(pools []*pool) {
+func (x *Result) addModels(pools []*pool) {
 	for _, p := range pools {
 		profiled := map[int]bool{}
 		for _, d := range x.record.devices {
-			if d.prof > 0 && x.record.boards[d.board].pool == p {
+			if d.profiledSteps > 0 && x.record.boards[d.board].pool == p {
 				profiled[d.board] = true
 			}
 		}
-		x.Models = append(x.Models, Model{Name: p.name, GPUs: p.boards, PerHost: p.host, MIG: p.mig(), Profiled: len(profiled)})
+		x.Models = append(x.Models, Model{Name: p.name, GPUs: p.boards, PerHost: p.gpusPerHost, MIG: p.mig(), Profiled: len(profiled)})
 	}
 	slices.SortFunc(x.Models, func(a, b Model) int { return cmp.Or(cmp.Compare(b.GPUs, a.GPUs), cmp.Compare(a.Name, b.Name)) })
 }
@@ -245,13 +246,13 @@ func (x *Result) models(pools []*pool) {
 // monthHours is a twelfth of a year of 365.25 days.
 const monthHours = 365.25 * 24 / 12
 
-// Needed is the least and the most GPUs that were needed with all means.
+// Needed returns the range of GPUs required with all strategies.
 func (x *Result) Needed() (least, most int) {
 	last := x.Means[len(x.Means)-1]
 	return min(last.Soon.GPUs, last.Cautious.GPUs), max(last.Soon.GPUs, last.Cautious.GPUs)
 }
 
-func (x *Result) money(o Options) {
+func (x *Result) addCosts(o Options) {
 	least, most := x.Needed()
 	x.Money = &Money{Price: o.Price, Currency: o.Currency, Idle: x.Hours.Idle * o.Price, Free: x.Hours.Free * o.Price,
 		Monthly: [2]float64{float64(x.GPUs-most) * monthHours * o.Price, float64(x.GPUs-least) * monthHours * o.Price}}

@@ -11,21 +11,21 @@ import (
 	"github.com/gpupool/gpupool/internal/input"
 )
 
-// sampledGaps is how many gaps between readings are looked at to find the usual one.
+// sampledGaps limits the intervals from which the median sampling interval is taken.
 const sampledGaps = 10_000
 
-// survey is what a first pass over a file finds: what no single row can tell.
+// survey holds the properties of a whole file, such as its time range and units. The first pass collects them.
 type survey struct {
 	first, last time.Time
 	gaps        []time.Duration
-	previous    map[hostGPU]line
+	previous    map[hostGPU]csvRow
 	repeated    int // readings with the same time, host, GPU and pod as the one before
 
 	hostOf  map[string]string // the first host that each GPU name was seen on
 	perHost bool              // GPU names repeat between hosts, as indices do
 
 	maxUse                float64
-	inPercent, fractional bool // some use says that it is in per cent; some is not a whole per cent
+	inPercent, fractional bool // some utilisation has a percent unit; some lies strictly between 0 and 1 %
 
 	notes []string
 }
@@ -33,9 +33,9 @@ type survey struct {
 type hostGPU struct{ host, gpu string }
 
 func surveyOf(ctx context.Context, path string, from io.Reader) (*survey, error) {
-	s := &survey{previous: map[hostGPU]line{}, hostOf: map[string]string{}}
+	s := &survey{previous: map[hostGPU]csvRow{}, hostOf: map[string]string{}}
 	var serial error
-	notes, err := eachLine(ctx, path, from, func(t *input.Table, x line) error {
+	notes, err := eachRow(ctx, path, from, func(t *input.Table, x csvRow) error {
 		if s.first.IsZero() {
 			serial = t.Bad("time: %s looks like a spreadsheet's day number, not seconds since 1970: format the column as 2026-11-30 12:00:00 and export it again", t.Text("time"))
 		}
@@ -50,11 +50,11 @@ func surveyOf(ctx context.Context, path string, from io.Reader) (*survey, error)
 	case s.first.Unix() >= 36_526 && s.last.Unix() < 73_051: // as day numbers, the years 2000 to 2099
 		return nil, serial
 	}
-	s.notes = slices.Concat(notes, s.doubts())
+	s.notes = slices.Concat(notes, s.warnings())
 	return s, nil
 }
 
-func (s *survey) add(x line) {
+func (s *survey) add(x csvRow) {
 	if s.first.IsZero() || x.time.Before(s.first) {
 		s.first = x.time
 	}
@@ -76,18 +76,18 @@ func (s *survey) add(x line) {
 	} else if x.host != "" && x.host != host && !isUUID(x.gpu) {
 		s.perHost = true
 	}
-	s.maxUse = max(s.maxUse, x.use)
+	s.maxUse = max(s.maxUse, x.utilisation)
 	s.inPercent = s.inPercent || x.inPercent
-	s.fractional = s.fractional || x.use > 0 && x.use < 0.01
+	s.fractional = s.fractional || x.utilisation > 0 && x.utilisation < 0.01
 }
 
 // isUUID reports whether a name is unique in the world, as GPU-5a3c1f2e-… is and GPU-0 is not.
 func isUUID(name string) bool { return strings.Count(name, "-") >= 4 }
 
-// isFraction reports whether the file gives utilisation from 0 to 1 and not in per cent.
+// isFraction reports whether the file gives utilisation from 0 to 1 instead of in percent.
 func (s *survey) isFraction() bool { return !s.inPercent && s.fractional && s.maxUse <= 0.01 }
 
-func (s *survey) doubts() (notes []string) {
+func (s *survey) warnings() (notes []string) {
 	switch {
 	case s.isFraction():
 		notes = append(notes, `No utilisation is above 1, so it was read as a fraction: 0.5 is 50 %. If it is in per cent, name the column "utilisation [%]".`)
@@ -100,10 +100,10 @@ func (s *survey) doubts() (notes []string) {
 	return notes
 }
 
-// correct applies to a row what the survey found.
-func (s *survey) correct(x *line) {
-	if s.isFraction() && x.use > 0 {
-		x.use *= 100
+// correct rescales a row's utilisation and qualifies its GPU name, if the survey found that necessary.
+func (s *survey) correct(x *csvRow) {
+	if s.isFraction() && x.utilisation > 0 {
+		x.utilisation *= 100
 	}
 	if s.perHost && !isUUID(x.gpu) {
 		x.gpu = x.host + "/" + x.gpu
@@ -114,14 +114,15 @@ func (s *survey) correct(x *line) {
 func (s *survey) window(o *Options) (window, error) {
 	if o.Step == 0 {
 		o.Step = time.Minute
-		if slices.Sort(s.gaps); len(s.gaps) > 0 { // the median, in whole minutes; a logger's own delay does not add one
+		slices.Sort(s.gaps)
+		if len(s.gaps) > 0 { // Round the median up to minutes, ignoring sub-second jitter.
 			o.Step = max(o.Step, (s.gaps[len(s.gaps)/2].Truncate(time.Second) + time.Minute - 1).Truncate(time.Minute))
 		}
 	}
 	if o.From.IsZero() || !o.From.After(s.first.Add(-o.Step)) {
 		o.From = s.first.Add(-time.Second).Truncate(time.Second)
 	}
-	if o.To.IsZero() || o.To.After(s.last) { // whole steps, and the last reading in one
+	if o.To.IsZero() || o.To.After(s.last) { // Round up to whole steps, to include the last sample.
 		o.To = o.From.Add((s.last.Sub(o.From) + o.Step - 1).Truncate(o.Step))
 	}
 	if err := o.Check(); err != nil {

@@ -1,9 +1,7 @@
-// Package bench measures gpupool against published placement rules and against
-// itself: packing, MIG placement, the speed of decisions, and of the simulator.
+// Package bench implements `gpupool lab bench`. It compares packing, MIG placement, queueing, idle reclamation and
+// model serving with published baselines, and measures the speed of the engine and the simulator.
 //
-// Each experiment is a function of its options and returns rows that carry what
-// was measured and what was not. Nothing here decides a test: the numbers are for
-// people to read and to repeat.
+// Each benchmark is a function of its options. Its result includes notes on the method and its limits.
 package bench
 
 import (
@@ -12,27 +10,29 @@ import (
 	"path/filepath"
 )
 
-// OptionError is an option that an experiment cannot use.
+// OptionError reports an invalid benchmark option.
 type OptionError struct{ Msg string }
 
-func unusable(format string, args ...any) error { return &OptionError{fmt.Sprintf(format, args...)} }
+func optionErrorf(format string, args ...any) error {
+	return &OptionError{fmt.Sprintf(format, args...)}
+}
 
 func (e *OptionError) Error() string { return e.Msg }
 
 // Target is the range in which a benchmark's figure should lie. A nil limit does not apply.
 type Target struct {
-	Name  string   `json:"name"`
-	Least *float64 `json:"least,omitempty"`
-	Most  *float64 `json:"most,omitempty"`
+	Name string   `json:"name"`
+	Min  *float64 `json:"least,omitempty"`
+	Max  *float64 `json:"most,omitempty"`
 }
 
 // missedBy returns how far x lies outside the target, or 0 if it meets it.
 func (t Target) missedBy(x float64) float64 {
 	switch {
-	case t.Least != nil && x < *t.Least:
-		return *t.Least - x
-	case t.Most != nil && x > *t.Most:
-		return x - *t.Most
+	case t.Min != nil && x < *t.Min:
+		return *t.Min - x
+	case t.Max != nil && x > *t.Max:
+		return x - *t.Max
 	}
 	return 0
 }
@@ -40,14 +40,14 @@ func (t Target) missedBy(x float64) float64 {
 // describe puts the range into words.
 func (t Target) describe(format func(float64) string) string {
 	switch {
-	case t.Least == nil && *t.Most == 0:
+	case t.Min == nil && *t.Max == 0:
 		return "none"
-	case t.Least == nil:
-		return "at most " + format(*t.Most)
-	case t.Most == nil:
-		return "at least " + format(*t.Least)
+	case t.Min == nil:
+		return "at most " + format(*t.Max)
+	case t.Max == nil:
+		return "at least " + format(*t.Min)
 	}
-	return format(*t.Least) + " to " + format(*t.Most)
+	return format(*t.Min) + " to " + format(*t.Max)
 }
 
 // ratio returns nil unless the denominator is positive.

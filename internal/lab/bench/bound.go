@@ -10,30 +10,31 @@ import (
 
 const (
 	boundGPU      = 1000     // thousandths of one GPU
-	boundWork     = 25e6     // steps of the knapsack that one search for prices may take, about 50 ms
-	boundTries    = 600      // prices that one search tries at most
-	boundPatience = 250      // and those it tries in a row that lower the bound by less than 1e-5 of it
-	boundSlop     = 1 + 1e-9 // covers what rounding takes off, which is some 1e-12 of the bound
+	boundWork     = 25e6     // knapsack steps per price search, about 50 ms
+	boundTries    = 600      // maximum evaluations per search
+	boundPatience = 250      // stop after this many in a row improve the bound by less than 1e-5
+	boundMargin   = 1 + 1e-9 // covers the relative rounding error of about 1e-12
 )
 
-// packingBound returns a percentage of the hosts' GPUs, 0 to 100, that no placement rule can have allocated after these
-// tasks were offered in this order, where nothing ends and a rule decides only where: it must place whatever fits on
-// some host, and skips the rest. It is what a rule could reach that knows the future, were it also allowed
+// packingBound returns an upper bound, in percent, on the GPU allocation that any placement rule reaches for these
+// tasks in this order. Tasks never end, and a rule must place every task that fits. The bound is the optimum of a
+// relaxation that knows the future and may also:
 //
-//   - to move CPU and memory between hosts that are alike, and to run a task of k GPUs as k tasks of one GPU and a k-th
-//     of its CPU and memory, on hosts of k GPUs or more;
-//   - to skip any task but those that come before one of its kind can have been refused, whatever the rule (see force);
-//   - to place fractions of tasks, and no CPU-only ones.
+//   - move CPU and memory between identical hosts;
+//   - split a k-GPU task into k equal one-GPU tasks, on hosts with at least k GPUs;
+//   - skip any task that some rule could have rejected (see countForced);
+//   - place fractions of tasks, and ignore CPU-only tasks.
 //
-// That is a linear program over the patterns that may fill a GPU, as in cutting stock (Gilmore and Gomory, "A linear
-// programming approach to the cutting-stock problem", 1961). It is bounded by its Lagrangian dual (Fisher, "The
-// Lagrangian relaxation method for solving integer programming problems", 1981): any prices give a true bound, so that
-// a poor search for them makes it loose and never wrong. It is deterministic.
+// This is a cutting-stock linear program over the patterns that can fill a GPU (Gilmore and Gomory, "A linear
+// programming approach to the cutting-stock problem", 1961). We minimise its Lagrangian dual (Fisher, "The
+// Lagrangian relaxation method for solving integer programming problems", 1981). Any prices give a valid bound, so
+// a poor search only loosens it.
 //
-// The search has a fixed budget; all else costs a pass over the tasks per distinct size of task and shape of host.
+// The search is deterministic and has a fixed budget. The rest takes one pass over the tasks for each pair of task
+// size and host shape.
 func packingBound(hosts []published.Host, tasks []published.Task) float64 {
 	p := newBoundProblem(hosts, tasks)
-	p.force()
+	p.countForced()
 	return p.percent()
 }
 
@@ -44,27 +45,27 @@ type boundProblem struct {
 	tasks  []published.Task // as offered
 	kindOf []int            // of each task; -1 = CPU only, or fits nowhere
 	kinds  []boundKind      // of tasks with GPUs that fit on an empty host
-	grid   int              // thousandths of a GPU that every size is a multiple of
+	grid   int              // greatest common divisor of the sizes, in thousandths of a GPU
 	slots  int              // size of a GPU, rounded down to grid units
-	sizes  []int            // those of the kinds, each once, in grid units, ascending
+	sizes  []int            // distinct item sizes in grid units, ascending
 }
 
-// boundShape is a number of hosts that are alike.
+// boundShape is a group of identical hosts.
 type boundShape struct {
 	published.Host
 	hosts float64
-	fits  [][]int // kinds that an empty one has room for, by the index of their size
+	fits  [][]int // the kinds that fit an empty host, by size index
 }
 
-// boundKind is a number of tasks that are alike. An item of theirs is what they take of one GPU, and with it.
+// boundKind is a group of identical tasks. An item is the part of such a task that runs on one GPU.
 type boundKind struct {
 	published.Task
 	size            int     // of an item, in grid units
 	milli, cpu, mem float64 // of an item: thousandths of a GPU and of a core, MiB
-	most, must      float64 // items offered, items that every rule places
+	offered, forced float64 // items offered, items that every rule places
 }
 
-// newBoundProblem counts what is alike. A host or task that is not as baseline says holds nothing or fits nowhere.
+// newBoundProblem groups identical hosts and tasks. Invalid hosts hold nothing, and invalid tasks fit nowhere.
 func newBoundProblem(hosts []published.Host, tasks []published.Task) *boundProblem {
 	p := &boundProblem{tasks: tasks, kindOf: make([]int, len(tasks))}
 	known := map[published.Host]int{}
@@ -88,7 +89,7 @@ func newBoundProblem(hosts []published.Host, tasks []published.Task) *boundProbl
 	for s := range p.shapes {
 		fits := make([][]int, len(p.sizes))
 		for i := range p.kinds {
-			if z := p.sizeOf(i); p.shapes[s].takes(&p.kinds[i].Task) {
+			if z := p.sizeOf(i); p.shapes[s].canHost(&p.kinds[i].Task) {
 				fits[z] = append(fits[z], i)
 			}
 		}
@@ -104,7 +105,8 @@ func (p *boundProblem) addKinds() {
 		k := t.Key()
 		i, ok := known[k]
 		if !ok {
-			if i = -1; slices.ContainsFunc(p.shapes, func(s boundShape) bool { return s.takes(&t) }) {
+			i = -1
+			if slices.ContainsFunc(p.shapes, func(s boundShape) bool { return s.canHost(&t) }) {
 				i = len(p.kinds)
 				n := float64(t.GPUs)
 				p.kinds = append(p.kinds, boundKind{Task: t, milli: float64(t.Milli), cpu: float64(t.CPUMilli) / n, mem: float64(t.MemMiB) / n})
@@ -114,15 +116,16 @@ func (p *boundProblem) addKinds() {
 			}
 			known[k] = i
 		}
-		if p.kindOf[j] = i; i >= 0 {
-			p.kinds[i].most += float64(t.GPUs)
+		p.kindOf[j] = i
+		if i >= 0 {
+			p.kinds[i].offered += float64(t.GPUs)
 		}
 	}
 	p.slots = boundGPU / max(1, p.grid)
 }
 
-// takes tells whether a task has GPUs and an empty host has room for it.
-func (s *boundShape) takes(t *published.Task) bool {
+// canHost reports whether t is a valid GPU task that fits an empty host.
+func (s *boundShape) canHost(t *published.Task) bool {
 	return t.GPUs > 0 && t.GPUs <= s.GPUs && t.Milli > 0 && t.Milli <= boundGPU && (t.GPUs == 1 || t.Milli == boundGPU) &&
 		t.CPUMilli >= 0 && t.CPUMilli <= s.CPUMilli && t.MemMiB >= 0 && t.MemMiB <= s.MemMiB &&
 		(len(t.Models) == 0 || slices.Contains(t.Models, s.Model))
@@ -134,24 +137,27 @@ func (p *boundProblem) sizeOf(kind int) int {
 	return z
 }
 
-// force works out how many tasks of each kind every rule places, as none can have been refused yet. A task is refused
-// when every host that might take it is short of GPUs, of CPU or of memory. Let such a host cost
+// countForced counts the items of each kind that every rule must place, because they arrive before the cluster can
+// be full. A task is rejected only if every eligible host lacks GPUs, CPU or memory. For any weights a and b,
+// define:
 //
-//	min(GPUs that would be full, a·CPU that would be taken, b·memory that would be taken)
+//   - a host's blocking cost: min(GPUs to fill, a·CPU to consume, b·memory to consume);
+//   - a task's payment: max(GPUs that it helps to fill, a·CPU, b·memory).
 //
-// and a task pay max(GPUs it helps to fill, a·CPU, b·memory). Whatever a host is short of, the tasks on it have paid
-// its cost. So as long as all tasks offered before pay less than all those hosts cost, one of them has room, for any
-// a and b. Those tried make all that a host of some shape has worth the same.
+// The tasks on a blocked host have paid at least its cost. So while all earlier tasks together pay less than the
+// eligible hosts cost, one of these hosts still fits the task. We try the weights that equalise the three
+// resources of each host shape.
 //
-// A GPU is full when less is left than the task asks for. The part that another task fills of it is its size over the
-// least that makes it full, and 1 at most.
-func (p *boundProblem) force() {
-	until := make([]int, len(p.kinds)) // how many tasks are offered before one of the kind can be refused
+// A GPU is filled when less is free than the task needs. Another task contributes its size divided by the smallest
+// amount that fills the GPU, up to 1.
+func (p *boundProblem) countForced() {
+	until := make([]int, len(p.kinds)) // the earliest position at which each kind can be rejected
 	paid := make([]float64, len(p.tasks))
 	for z, size := range p.sizes {
 		full := float64(p.grid * ((boundGPU-size*p.grid)/p.grid + 1))
 		for _, s := range p.shapes {
-			a, b := float64(s.GPUs)/float64(max(1, s.CPUMilli)), float64(s.GPUs)/float64(max(1, s.MemMiB))
+			a := float64(s.GPUs) / float64(max(1, s.CPUMilli))
+			b := float64(s.GPUs) / float64(max(1, s.MemMiB))
 			sum := 0.0
 			for j := range p.tasks {
 				t := &p.tasks[j]
@@ -159,18 +165,19 @@ func (p *boundProblem) force() {
 				sum += max(a*float64(t.CPUMilli), b*float64(t.MemMiB), float64(t.GPUs)*min(1, float64(t.Milli)/full), 0)
 			}
 			for i, cost := range p.costs(z, a, b) {
-				until[i] = max(until[i], sort.SearchFloat64s(paid, cost/boundSlop))
+				until[i] = max(until[i], sort.SearchFloat64s(paid, cost/boundMargin))
 			}
 		}
 	}
 	for j, i := range p.kindOf {
 		if i >= 0 && j < until[i] {
-			p.kinds[i].must += float64(p.kinds[i].GPUs)
+			p.kinds[i].forced += float64(p.kinds[i].GPUs)
 		}
 	}
 }
 
-// costs returns what the hosts cost that must all refuse a task of a kind, for all kinds of size z; 0 for other kinds.
+// costs returns the total blocking cost of the eligible hosts for each kind of size index z, and 0 for other
+// kinds.
 func (p *boundProblem) costs(z int, a, b float64) []float64 {
 	costs := make([]float64, len(p.kinds))
 	for _, s := range p.shapes {
@@ -183,53 +190,56 @@ func (p *boundProblem) costs(z int, a, b float64) []float64 {
 	return costs
 }
 
-// percent searches for the prices of the least bound: first with one price for all kinds of a size, which is as good
-// wherever CPU, memory and models are not scarce, then from there with a price for each kind.
+// percent minimises the dual in two stages. The first uses one price per size, which suffices unless CPU, memory
+// or GPU models are scarce. The second refines that with one price per kind.
 func (p *boundProblem) percent() float64 {
-	low := 0.0 // what is offered is a bound, too
+	low := 0.0 // Total demand is a trivial bound.
 	for _, k := range p.kinds {
-		low += k.most * k.milli
+		low += k.offered * k.milli
 	}
 	if low == 0 {
-		return 0 // or there is no GPU
+		return 0 // This includes a cluster without GPUs.
 	}
 	d := newBoundDual(p)
 	tries := min(boundTries, boundWork/(len(p.shapes)*(p.slots*len(p.sizes)+len(p.kinds))))
-	prices, bySize, each := make([]float64, len(d.scale)), make([]int, len(d.scale)), make([]int, len(d.scale))
+	prices := make([]float64, len(d.scale))
+	bySize := make([]int, len(d.scale))
+	byKind := make([]int, len(d.scale))
 	for j := range prices {
-		if each[j], bySize[j] = j, len(p.sizes)+j-len(p.kinds); j < len(p.kinds) {
+		byKind[j], bySize[j] = j, len(p.sizes)+j-len(p.kinds)
+		if j < len(p.kinds) {
 			bySize[j] = p.sizeOf(j)
 		}
 	}
-	for _, follows := range [][]int{bySize, each} {
-		x := make([]float64, slices.Max(follows)+1)
-		for j, v := range follows {
+	for _, variableOf := range [][]int{bySize, byKind} {
+		x := make([]float64, slices.Max(variableOf)+1)
+		for j, v := range variableOf {
 			x[v] = prices[j]
 		}
-		bound, x := boundDescend(d.tied(follows), x, tries)
-		for j, v := range follows {
+		bound, x := minimizeConvex(d.tied(variableOf), x, tries)
+		for j, v := range variableOf {
 			prices[j] = x[v]
 		}
 		low = min(low, bound)
 	}
-	return min(100, low/p.total*100*boundSlop)
+	return min(100, low/p.total*100*boundMargin)
 }
 
-// boundDual is the Lagrangian dual. It has a price for every kind with GPUs, in thousandths of a GPU per item, and then
-// two for every shape, in thousandths of a GPU per thousandth of a core and per MiB.
+// boundDual is the Lagrangian dual. Its variables are one price per kind (per item), followed by two per host
+// shape (per millicore and per MiB). Prices are in thousandths of a GPU.
 type boundDual struct {
 	*boundProblem
-	scale         []float64 // of each price: what the search takes for 1
-	prices, slope []float64 // the prices, and how much the bound changes with each
-	best          []int     // by size: the kind whose items gain most
-	worth         []float64 // by room in grid units: the most that a pattern gains
-	last          []int     // by room: index of a size in that pattern, -1 = nothing needs all of the room
+	scale            []float64 // each price's unit in the search
+	prices, gradient []float64 // gradient is a subgradient of the bound at prices
+	best             []int     // by size: the kind whose items gain most
+	maxGain          []float64 // by capacity in grid units: the best pattern's gain
+	last             []int     // by capacity: a size index in that pattern; -1 = use a smaller capacity
 }
 
 func newBoundDual(p *boundProblem) *boundDual {
 	n := len(p.kinds) + 2*len(p.shapes)
 	d := &boundDual{boundProblem: p, scale: slices.Repeat([]float64{boundGPU}, len(p.kinds)), prices: make([]float64, n),
-		slope: make([]float64, n), best: make([]int, len(p.sizes)), worth: make([]float64, p.slots+1), last: make([]int, p.slots+1)}
+		gradient: make([]float64, n), best: make([]int, len(p.sizes)), maxGain: make([]float64, p.slots+1), last: make([]int, p.slots+1)}
 	for _, s := range p.shapes {
 		gpus := boundGPU * float64(s.GPUs)
 		d.scale = append(d.scale, gpus/float64(max(1, s.CPUMilli)), gpus/float64(max(1, s.MemMiB)))
@@ -237,155 +247,164 @@ func newBoundDual(p *boundProblem) *boundDual {
 	return d
 }
 
-// tied returns the bound as a function of scaled prices, of which each price follows one.
-func (d *boundDual) tied(follows []int) func(x, slope []float64) float64 {
-	return func(x, slope []float64) float64 {
-		for j, v := range follows {
+// tied returns the bound as a function of scaled variables x, where price j is x[variableOf[j]].
+func (d *boundDual) tied(variableOf []int) func(x, gradient []float64) float64 {
+	return func(x, gradient []float64) float64 {
+		for j, v := range variableOf {
 			d.prices[j] = x[v] * d.scale[j]
 		}
 		bound := d.bound()
-		clear(slope)
-		for j, v := range follows {
-			slope[v] += d.slope[j] * d.scale[j]
+		clear(gradient)
+		for j, v := range variableOf {
+			gradient[v] += d.gradient[j] * d.scale[j]
 		}
 		return bound
 	}
 }
 
-// bound returns a bound on what can be allocated, in thousandths of a GPU, and fills in slope. It is
+// bound evaluates the dual, in thousandths of a GPU, and sets gradient. It is the sum of:
 //
-//	Σ over kinds of price·(most, or must if the price is below 0)
-//	+ Σ over shapes of hosts·(price·what a host has, or 0 if the price is below 0, for CPU and memory)
-//	+ Σ over shapes of hosts·GPUs·the most that one GPU's pattern gains
+//   - for each kind, price × offered items (forced items if the price is negative);
+//   - for each host, price × capacity for CPU and memory (0 if the price is negative);
+//   - for each GPU, the gain of the best pattern.
 //
-// where an item gains its milli less the prices of its kind and of the CPU and memory it takes. The first two sums are
-// no less than what any placement pays in these prices, and the third no less than what it is worth beyond that.
+// An item's gain is its size minus the prices of its kind, CPU and memory. The first two terms bound the prices
+// that any placement pays, and the third bounds its remaining value.
 func (d *boundDual) bound() float64 {
 	bound := 0.0
 	for i, k := range d.kinds {
-		if d.slope[i] = k.most; d.prices[i] < 0 {
-			d.slope[i] = k.must
+		d.gradient[i] = k.offered
+		if d.prices[i] < 0 {
+			d.gradient[i] = k.forced
 		}
-		bound += d.prices[i] * d.slope[i]
+		bound += d.prices[i] * d.gradient[i]
 	}
 	for s := range d.shapes {
 		shape := &d.shapes[s]
 		at := len(d.kinds) + 2*s
-		for r, has := range []int64{shape.CPUMilli, shape.MemMiB} {
-			if d.slope[at+r] = shape.hosts * float64(has); d.prices[at+r] < 0 {
-				d.slope[at+r] = 0
+		for r, supply := range []int64{shape.CPUMilli, shape.MemMiB} {
+			d.gradient[at+r] = shape.hosts * float64(supply)
+			if d.prices[at+r] < 0 {
+				d.gradient[at+r] = 0
 			}
-			bound += d.prices[at+r] * d.slope[at+r]
+			bound += d.prices[at+r] * d.gradient[at+r]
 		}
 		gpus := shape.hosts * float64(shape.GPUs)
 		bound += gpus * d.pattern(shape, d.prices[at], d.prices[at+1])
-		for room := d.slots; room > 0; {
-			z := d.last[room]
+		for capacity := d.slots; capacity > 0; {
+			z := d.last[capacity]
 			if z < 0 {
-				room--
+				capacity--
 				continue
 			}
 			k := &d.kinds[d.best[z]]
-			d.slope[d.best[z]] -= gpus
-			d.slope[at] -= gpus * k.cpu
-			d.slope[at+1] -= gpus * k.mem
-			room -= k.size
+			d.gradient[d.best[z]] -= gpus
+			d.gradient[at] -= gpus * k.cpu
+			d.gradient[at+1] -= gpus * k.mem
+			capacity -= k.size
 		}
 	}
 	return bound
 }
 
-// pattern returns the most that one GPU of a shape gains: a knapsack, of any number of items of each kind.
+// pattern solves the unbounded knapsack for one GPU of a shape, and returns the best gain.
 func (d *boundDual) pattern(shape *boundShape, cpu, mem float64) float64 {
-	for room := range d.worth {
-		d.worth[room], d.last[room] = 0, -1
+	for capacity := range d.maxGain {
+		d.maxGain[capacity] = 0
+		d.last[capacity] = -1
 	}
-	most := 0.0
+	bestGain := 0.0
 	for z, fits := range shape.fits {
-		gain := most
+		gain := bestGain
 		for _, i := range fits {
 			k := &d.kinds[i]
 			if g := k.milli - d.prices[i] - cpu*k.cpu - mem*k.mem; g > gain {
-				gain, d.best[z] = g, i
+				gain = g
+				d.best[z] = i
 			}
 		}
-		if gain == most {
-			continue // nothing, or a smaller size gains as much
+		if gain == bestGain {
+			continue // A smaller size, or no item, gains as much.
 		}
-		most = gain
+		bestGain = gain
 		size := d.sizes[z]
-		for rest, room := 0, size; room <= d.slots; rest, room = rest+1, room+1 {
-			if with := d.worth[rest] + gain; with > d.worth[room] {
-				d.worth[room], d.last[room] = with, z
+		for rest, capacity := 0, size; capacity <= d.slots; rest, capacity = rest+1, capacity+1 {
+			if with := d.maxGain[rest] + gain; with > d.maxGain[capacity] {
+				d.maxGain[capacity] = with
+				d.last[capacity] = z
 			}
 		}
 	}
-	return d.worth[d.slots]
+	return d.maxGain[d.slots]
 }
 
-// boundDescend looks for the least value of a convex function, and returns it and where it is. It is Shor's r-algorithm
-// ("Minimization Methods for Non-Differentiable Functions", 1985): steps against the slope, in a space that is squeezed
-// in the direction of the difference of every two slopes in a row, so that the way along a narrow valley comes out.
-func boundDescend(f func(x, slope []float64) float64, x []float64, tries int) (low float64, at []float64) {
-	const squeeze = 1.0/3 - 1 // a third is left of a length
-	stride, idle := 0.1, 0    // idle: tries in a row that brought too little
-	slope, before, way := make([]float64, len(x)), make([]float64, len(x)), make([]float64, len(x))
-	var squeezed [][]float64 // directions of length 1
-	low, at = f(x, slope), slices.Clone(x)
-	for tries > 0 && idle < boundPatience {
-		copy(way, slope)
-		for _, r := range squeezed {
-			boundAdd(way, squeeze*boundDot(way, r), r)
+// minimizeConvex returns the lowest value found for a convex function, and its argument. It uses Shor's
+// r-algorithm ("Minimization Methods for Non-Differentiable Functions", 1985): subgradient descent with space
+// dilation along the difference of successive subgradients, which follows narrow valleys well.
+func minimizeConvex(f func(x, gradient []float64) float64, x []float64, tries int) (low float64, at []float64) {
+	const dilation = 1.0/3 - 1  // scales a component to one third
+	stepSize, stalled := 0.1, 0 // stalled counts consecutive tries without real progress
+	gradient := make([]float64, len(x))
+	before := make([]float64, len(x))
+	direction := make([]float64, len(x))
+	var dilations [][]float64 // unit vectors
+	low, at = f(x, gradient), slices.Clone(x)
+	for tries > 0 && stalled < boundPatience {
+		copy(direction, gradient)
+		for _, r := range dilations {
+			addScaled(direction, dilation*dot(direction, r), r)
 		}
-		length := math.Sqrt(boundDot(way, way))
+		length := math.Sqrt(dot(direction, direction))
 		if length == 0 {
-			break // nothing is lower
+			break // This is the minimum.
 		}
-		for _, r := range slices.Backward(squeezed) {
-			boundAdd(way, squeeze*boundDot(way, r), r)
+		for _, r := range slices.Backward(dilations) {
+			addScaled(direction, dilation*dot(direction, r), r)
 		}
-		copy(before, slope)
+		copy(before, gradient)
 		steps := 0
 		for downhill := true; downhill && tries > 0; tries-- {
-			idle++
-			if steps++; steps%3 == 0 {
-				stride *= 1.1
+			stalled++
+			steps++
+			if steps%3 == 0 {
+				stepSize *= 1.1
 			}
-			boundAdd(x, -stride/length, way)
-			if value := f(x, slope); value < low {
+			addScaled(x, -stepSize/length, direction)
+			if value := f(x, gradient); value < low {
 				if value < low*(1-1e-5) {
-					idle = 0
+					stalled = 0
 				}
 				low = value
 				copy(at, x)
 			}
-			downhill = boundDot(way, slope) > 0
+			downhill = dot(direction, gradient) > 0
 		}
 		if steps == 1 {
-			stride *= 0.95
+			stepSize *= 0.95
 		}
-		r := slices.Clone(slope)
-		boundAdd(r, -1, before)
-		for _, q := range squeezed {
-			boundAdd(r, squeeze*boundDot(r, q), q)
+		r := slices.Clone(gradient)
+		addScaled(r, -1, before)
+		for _, q := range dilations {
+			addScaled(r, dilation*dot(r, q), q)
 		}
-		if length = math.Sqrt(boundDot(r, r)); length > 0 {
-			boundAdd(r, 1/length-1, r)
-			squeezed = append(squeezed, r)
+		length = math.Sqrt(dot(r, r))
+		if length > 0 {
+			addScaled(r, 1/length-1, r)
+			dilations = append(dilations, r)
 		}
 	}
 	return low, at
 }
 
-func boundDot(a, b []float64) (sum float64) {
+func dot(a, b []float64) (sum float64) {
 	for i, v := range a {
 		sum += v * b[i]
 	}
 	return sum
 }
 
-// boundAdd adds f times b to a.
-func boundAdd(a []float64, f float64, b []float64) {
+// addScaled adds f times b to a.
+func addScaled(a []float64, f float64, b []float64) {
 	for i, v := range b {
 		a[i] += f * v
 	}

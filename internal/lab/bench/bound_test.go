@@ -17,15 +17,15 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// boundState is what is free on the hosts of a tiny cluster.
+// boundState is the free capacity of a tiny cluster.
 type boundState [3]struct {
 	cpu, mem int64
-	gpus     [3]int // descending: which is which does not matter
+	gpus     [3]int // sorted descending, because GPUs are interchangeable
 }
 
-// boundBest returns the most that can be allocated, in thousandths of a GPU, by trying every placement of every task in
-// turn. A task that fits may be left out only if skip.
-func boundBest(hosts []published.Host, tasks []published.Task, skip bool) (best int) {
+// bruteForceBest returns the highest possible allocation, in thousandths of a GPU. A task that fits may be left
+// out only if skip is set.
+func bruteForceBest(hosts []published.Host, tasks []published.Task, skip bool) (best int) {
 	var empty boundState
 	for i, h := range hosts {
 		empty[i].cpu, empty[i].mem = h.CPUMilli, h.MemMiB
@@ -59,7 +59,7 @@ func boundBest(hosts []published.Host, tasks []published.Task, skip bool) (best 
 	return best
 }
 
-// boundPlacements returns what may be free once a task is placed.
+// boundPlacements returns every state that can result from placing a task.
 func boundPlacements(s boundState, hosts []published.Host, t published.Task) (after []boundState) {
 	for i, h := range hosts {
 		if t.CPUMilli > s[i].cpu || t.MemMiB > s[i].mem || t.GPUs > 0 && len(t.Models) > 0 && !slices.Contains(t.Models, h.Model) {
@@ -83,8 +83,8 @@ func boundPlacements(s boundState, hosts []published.Host, t published.Task) (af
 	return after
 }
 
-// boundDraw returns a tiny cluster that is short of GPUs, CPU or memory, and tasks of few kinds.
-func boundDraw(rng *rand.Rand) (hosts []published.Host, tasks []published.Task) {
+// randomTinyProblem returns a tiny cluster that is short of GPUs, CPU or memory, and tasks of few kinds.
+func randomTinyProblem(rng *rand.Rand) (hosts []published.Host, tasks []published.Task) {
 	models := []string{"A", "B"}
 	for range 1 + rng.IntN(3) {
 		gpus := rng.IntN(4)
@@ -102,7 +102,8 @@ func boundDraw(rng *rand.Rand) (hosts []published.Host, tasks []published.Task) 
 		case 0:
 			t.GPUs = 0
 		case 1, 2:
-			t.GPUs, t.Milli = 1+rng.IntN(3), 1000
+			t.GPUs = 1 + rng.IntN(3)
+			t.Milli = 1000
 		default:
 			t.Milli = []int{30, 100, 230, 320, 470, 500, 530, 650, 810, 1 + rng.IntN(1000)}[rng.IntN(10)]
 		}
@@ -120,14 +121,13 @@ func boundDraw(rng *rand.Rand) (hosts []published.Host, tasks []published.Task) 
 	return hosts, tasks
 }
 
-// TestBoundAboveBest compares the bound with the best of all placements on clusters small enough to try them all: where
-// every task that fits must be placed, and, without force, where it need not be.
+// TestBoundAboveBest compares the bound with brute force on tiny clusters, with and without countForced.
 func TestBoundAboveBest(t *testing.T) {
 	hosttest.Long(t)
 	const runs = 2000
 	var over [2]float64 // sum of how much the bounds are above the best
 	for seed := range uint64(runs) {
-		hosts, tasks := boundDraw(rand.New(rand.NewPCG(seed, 0)))
+		hosts, tasks := randomTinyProblem(rand.New(rand.NewPCG(seed, 0)))
 		total := 0
 		for _, h := range hosts {
 			total += h.GPUs * 1000
@@ -135,7 +135,7 @@ func TestBoundAboveBest(t *testing.T) {
 		for i, bound := range []float64{packingBound(hosts, tasks), newBoundProblem(hosts, tasks).percent()} {
 			best := 0.0
 			if total > 0 {
-				best = float64(boundBest(hosts, tasks, i == 1)) / float64(total) * 100
+				best = float64(bruteForceBest(hosts, tasks, i == 1)) / float64(total) * 100
 			}
 			if bound < best || bound > 100 || math.IsNaN(bound) {
 				t.Errorf("seed %d, tasks may be skipped: %v: bound %v %%, but %v %% is possible\nhosts %+v\ntasks %+v", seed, i == 1, bound, best, hosts, tasks)
@@ -149,7 +149,7 @@ func TestBoundAboveBest(t *testing.T) {
 	t.Logf("on average %.1f points above the best, %.1f where tasks may be skipped", over[0], over[1])
 }
 
-func TestBoundByHand(t *testing.T) {
+func TestBoundExamples(t *testing.T) {
 	host := func(n, gpus int, cpu, mem int64, model string) []published.Host {
 		return slices.Repeat([]published.Host{{CPUMilli: cpu, MemMiB: mem, GPUs: gpus, Model: model}}, n)
 	}
@@ -192,7 +192,7 @@ func TestBoundByHand(t *testing.T) {
 	}
 }
 
-// TestBoundBadInput has hosts and tasks that cannot be: they hold nothing and fit nowhere.
+// Invalid hosts hold nothing, and invalid tasks fit nowhere.
 func TestBoundBadInput(t *testing.T) {
 	hosts := []published.Host{{GPUs: -1}, {CPUMilli: -1, GPUs: 1}, {MemMiB: -1, GPUs: 1}, {CPUMilli: 9, MemMiB: 9, GPUs: 2}}
 	tasks := []published.Task{{GPUs: -1, Milli: 1000}, {GPUs: 1, Milli: -5}, {GPUs: 1}, {GPUs: 1, Milli: 1001}, {GPUs: 2, Milli: 500},
@@ -263,14 +263,15 @@ func boundOpenb(t *testing.T, workload string, rng *rand.Rand) (hosts []publishe
 		if i < len(order) {
 			at = order[i]
 		}
-		if room -= mix[at].GPUs * mix[at].Milli; room < 0 {
+		room -= mix[at].GPUs * mix[at].Milli
+		if room < 0 {
 			return hosts, mix, offered
 		}
 		offered = append(offered, mix[at])
 	}
 }
 
-// TestBoundOpenb lets the published rules place published workloads: all rules one, the best rules also others.
+// No published rule may exceed the bound on the published workloads.
 func TestBoundOpenb(t *testing.T) {
 	hosttest.Long(t) // it places some 10,000 tasks ten times
 	for workload, rules := range map[string][]published.Rule{

@@ -16,15 +16,15 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
-// ElasticOptions say what Elastic replays.
+// ElasticOptions configures Elastic.
 type ElasticOptions struct {
-	Trace  string   // a folder that holds serving, itp, philly, openb and utilisation; what it lacks is drawn or left out
+	Trace  string   // directory with serving, itp, philly, openb and utilisation; missing traces are generated or skipped
 	Only   []string // scenarios, by name; none = all
 	Seed   uint64   // 0 = 1
-	Models int      // of the market; 0 = 200
-	Users  int      // of notebooks; 0 = 64
+	Models int      // in the market scenario; 0 = 200
+	Users  int      // in the notebooks scenario; 0 = 64
 
-	// Progress is told how many scenarios are done, of how many. May be nil.
+	// Progress, if not nil, receives the numbers of finished and total scenarios.
 	Progress func(done, total int)
 }
 
@@ -33,8 +33,7 @@ func ElasticScenarios() []string {
 	return []string{"market", "notebooks", "silos-itp", "silos-philly", "training-itp+openb", "training-philly"}
 }
 
-// ElasticResult is what giving away idle GPUs saves, and what it costs. The same options
-// give the same numbers, but for times.
+// ElasticResult holds the savings and costs of reclaiming idle GPUs. It is deterministic except for wall times.
 type ElasticResult struct {
 	Experiment string            `json:"experiment"` // "elastic"
 	Trace      string            `json:"trace"`
@@ -44,64 +43,64 @@ type ElasticResult struct {
 	Notes      []string          `json:"notes"`
 }
 
-// ElasticScenario is one workload, kept apart and pooled. A number that a scenario does
-// not have is null.
+// ElasticScenario compares static and pooled allocation for one workload. Figures that do not apply are nil. See
+// sim.Usage for the definitions of idle and unused.
 type ElasticScenario struct {
-	Name           string          `json:"name"`
-	Synthetic      string          `json:"synthetic,omitempty"` // what of the trace was made up
-	Skipped        string          `json:"skipped,omitempty"`   // why it did not run
-	Tasks          int             `json:"tasks"`
-	Requests       int             `json:"requests,omitempty"`
-	GPUsStatic     int             `json:"gpus_static"`
-	GPUsPooled     int             `json:"gpus_pooled"`
-	GPUsShadow     int             `json:"gpus_shadow,omitempty"` // that the static run says a dynamic pool would need
-	GPUsCommon     int             `json:"gpus_common,omitempty"` // of silos: with one pool for all
-	Bound          int             `json:"bound"`                 // GPUs: see what
-	BoundIs        string          `json:"bound_is"`
-	Saving         *float64        `json:"saving"`       // 1 - pooled/static
-	ShadowError    *float64        `json:"shadow_error"` // gpus_shadow/gpus_pooled - 1; of notebooks alone, where training is beside them
-	OverCommon     *float64        `json:"over_common"`
-	IdleStatic     *float64        `json:"idle_static"` // of the time of GPUs held, in which nothing computes; of notebooks: of all GPUs
-	IdlePooled     *float64        `json:"idle_pooled"`
-	UnusedStatic   *float64        `json:"unused_static"` // 1 - mean utilisation of the GPU time held
-	UnusedPooled   *float64        `json:"unused_pooled"`
-	IdleWaiting    *float64        `json:"idle_while_waiting"`   // pooled: of the time of all GPUs while someone waits
-	UnusedWaiting  *float64        `json:"unused_while_waiting"` // likewise, 1 - mean utilisation
-	WaitMeanRatio  *float64        `json:"wait_mean_ratio"`      // pooled/static, of requests, or of tasks where there are none
-	WaitP99S       *float64        `json:"wait_p99_s"`           // pooled
-	SlowdownP95    *float64        `json:"slowdown_p95"`         // pooled: over what a request, or a task, takes with everything at hand
-	SlowdownStatic *float64        `json:"slowdown_p95_static"`  // the same apart
-	SlowdownRatio  *float64        `json:"slowdown_p95_ratio"`   // of these two: what pooling does
-	SlowdownMoves  *float64        `json:"slowdown_p95_moves"`   // pooled with a GPU for each task: what parking does alone, without queueing for GPUs
-	SlowdownTasks  *float64        `json:"slowdown_tasks_p95"`   // pooled: of tasks with requests, all their requests together
-	MovesPerTask   *float64        `json:"moves_per_task"`
-	WithinStatic   *float64        `json:"started_within_10s_static"`
-	Within         *float64        `json:"started_within_10s"`
-	Beside         *ElasticBeside  `json:"beside,omitempty"`    // training on the same GPUs
-	GPUsKept       int             `json:"gpus_kept,omitempty"` // of training: pooled, if no task can be restarted in another size
-	Targets        []ElasticTarget `json:"targets"`
-	Runs           int             `json:"runs"`
-	WallS          float64         `json:"wall_s"`
-	Static         *sim.Column     `json:"static,omitempty"`
-	Pooled         *sim.Column     `json:"pooled,omitempty"`
+	Name           string           `json:"name"`
+	Synthetic      string           `json:"synthetic,omitempty"` // describes the generated parts of the trace
+	Skipped        string           `json:"skipped,omitempty"`   // why it did not run
+	Tasks          int              `json:"tasks"`
+	Requests       int              `json:"requests,omitempty"`
+	GPUsStatic     int              `json:"gpus_static"`
+	GPUsPooled     int              `json:"gpus_pooled"`
+	GPUsShadow     int              `json:"gpus_shadow,omitempty"` // the static run's estimate of GPUsPooled
+	GPUsCommon     int              `json:"gpus_common,omitempty"` // silos: with a single shared pool
+	Bound          int              `json:"bound"`                 // in GPUs; BoundIs explains it
+	BoundIs        string           `json:"bound_is"`
+	Saving         *float64         `json:"saving"`       // 1 - pooled/static
+	ShadowError    *float64         `json:"shadow_error"` // gpus_shadow/gpus_pooled - 1; notebooks: without the training
+	OverCommon     *float64         `json:"over_common"`
+	IdleStatic     *float64         `json:"idle_static"` // fraction of allocated GPUs; notebooks: of all GPUs
+	IdlePooled     *float64         `json:"idle_pooled"`
+	UnusedStatic   *float64         `json:"unused_static"` // 1 - mean utilisation of the GPU time held
+	UnusedPooled   *float64         `json:"unused_pooled"`
+	IdleWaiting    *float64         `json:"idle_while_waiting"`   // pooled, while any task waits
+	UnusedWaiting  *float64         `json:"unused_while_waiting"` // pooled, while any task waits
+	WaitMeanRatio  *float64         `json:"wait_mean_ratio"`      // pooled/static, of requests, or of tasks where there are none
+	WaitP99S       *float64         `json:"wait_p99_s"`           // pooled
+	SlowdownP95    *float64         `json:"slowdown_p95"`         // pooled; of requests, or else of tasks
+	SlowdownStatic *float64         `json:"slowdown_p95_static"`
+	SlowdownRatio  *float64         `json:"slowdown_p95_ratio"` // pooled/static
+	SlowdownMoves  *float64         `json:"slowdown_p95_moves"` // with one GPU per task, which isolates the cost of parking
+	SlowdownTasks  *float64         `json:"slowdown_tasks_p95"` // pooled; requests summed per task
+	MovesPerTask   *float64         `json:"moves_per_task"`
+	WithinStatic   *float64         `json:"started_within_10s_static"`
+	Within         *float64         `json:"started_within_10s"`
+	Training       *ElasticTraining `json:"beside,omitempty"`    // training on the same GPUs
+	GPUsNoResize   int              `json:"gpus_kept,omitempty"` // training: pooled without resizing
+	Targets        []ElasticTarget  `json:"targets"`
+	Runs           int              `json:"runs"`
+	WallS          float64          `json:"wall_s"`
+	Static         *sim.Column      `json:"static,omitempty"`
+	Pooled         *sim.Column      `json:"pooled,omitempty"`
 	notes          []string
-	computing      float64 // of training: the share of the GPU time held in which it computes
-	several        float64 // and the share that tasks of several GPUs hold
+	computing      float64 // training: the fraction of allocated GPU time that is not idle
+	multiGPU       float64 // training: the fraction held by multi-GPU tasks
 }
 
-// ElasticBeside is training that is lent what notebooks leave idle.
-type ElasticBeside struct {
-	GPUs        int     `json:"gpus_static"`       // that it has apart
-	HoursApart  float64 `json:"work_hours_static"` // GPU hours of work done in the same time, without loading
+// ElasticTraining describes the training jobs that borrow idle notebooks' GPUs.
+type ElasticTraining struct {
+	GPUs        int     `json:"gpus_static"`       // dedicated to training in the static run
+	HoursStatic float64 `json:"work_hours_static"` // GPU hours of work done in the same time, without loading
 	Hours       float64 `json:"work_hours"`        // pooled
-	Preemptions int     `json:"preemptions"`       // pooled: how often it was told to leave
+	Preemptions int     `json:"preemptions"`       // pooled
 }
 
-// hostModel and hostMiB are of the simulated hosts: eight H100s and 2 TiB, as the nodes
-// have of the published system that parks models in main memory.
+// The simulated hosts have eight H100s and 2 TiB, like the nodes of the published system that parks models in host
+// memory.
 const (
 	elasticModel = "H100-80GB"
-	elasticEach  = 8
+	gpusPerHost  = 8
 	hostMiB      = 2 << 20
 )
 
@@ -115,7 +114,7 @@ func Elastic(ctx context.Context, o ElasticOptions) (*ElasticResult, error) {
 	}
 	for _, name := range names {
 		if !slices.Contains(ElasticScenarios(), name) {
-			return nil, unusable("scenario %q is not known: expected %v", name, ElasticScenarios())
+			return nil, optionErrorf("scenario %q is not known: expected %v", name, ElasticScenarios())
 		}
 	}
 	scenarios, err := scenario.Run(ctx, len(names), o.Progress, func(ctx context.Context, i int) (ElasticScenario, error) {
@@ -124,7 +123,8 @@ func Elastic(ctx context.Context, o ElasticOptions) (*ElasticResult, error) {
 		if err != nil {
 			return ElasticScenario{}, fmt.Errorf("scenario %s: %w", names[i], err)
 		}
-		s.Name, s.WallS = names[i], time.Since(started).Seconds()
+		s.Name = names[i]
+		s.WallS = time.Since(started).Seconds()
 		if s.Skipped == "" {
 			s.checkTargets()
 		}
@@ -134,7 +134,8 @@ func Elastic(ctx context.Context, o ElasticOptions) (*ElasticResult, error) {
 		return nil, err
 	}
 	r := &ElasticResult{Experiment: "elastic", Trace: o.Trace, Seed: o.Seed, Scenarios: scenarios}
-	r.Notes, r.WallS = elasticNotes(r), time.Since(began).Seconds()
+	r.Notes = elasticNotes(r)
+	r.WallS = time.Since(began).Seconds()
 	return r, nil
 }
 
@@ -153,17 +154,16 @@ func (o *ElasticOptions) run(ctx context.Context, name string) (*ElasticScenario
 	return o.silos(ctx, strings.TrimPrefix(name, "silos-"))
 }
 
-// has reports whether the folder of traces holds a folder.
-func (o *ElasticOptions) has(name string) bool { return o.Trace != "" && hasTrace(o.Trace, name) }
+// hasTrace reports whether the trace directory has a subdirectory of that name.
+func (o *ElasticOptions) hasTrace(name string) bool { return o.Trace != "" && hasTrace(o.Trace, name) }
 
-// elasticHosts is so many GPUs in full hosts, and a smaller last one for the rest. Each
-// has all the main memory of a host.
+// elasticHosts spreads GPUs over full hosts and one partial host, each with hostMiB of memory.
 func elasticHosts(gpus int) ([]gpu.HostInfo, error) {
 	var shapes []string
-	if n := gpus / elasticEach; n > 0 {
-		shapes = append(shapes, fmt.Sprintf("%dx%dx%s", n, elasticEach, elasticModel))
+	if n := gpus / gpusPerHost; n > 0 {
+		shapes = append(shapes, fmt.Sprintf("%dx%dx%s", n, gpusPerHost, elasticModel))
 	}
-	if rest := gpus % elasticEach; rest > 0 {
+	if rest := gpus % gpusPerHost; rest > 0 {
 		shapes = append(shapes, fmt.Sprintf("%dx%s", rest, elasticModel))
 	}
 	hosts, err := sim.ParseHosts(strings.Join(shapes, ","))
@@ -189,7 +189,7 @@ func (o *ElasticOptions) busiestWindow(name string, length time.Duration) (*work
 	if err != nil {
 		return nil, 0, err
 	}
-	from := busiest(t)
+	from := busiestWeek(t)
 	t = t.Until(from + length)
 	t.Tasks = slices.DeleteFunc(t.Tasks, func(x workload.Task) bool { return x.Submit < from })
 	for i := range t.Tasks {
@@ -198,15 +198,16 @@ func (o *ElasticOptions) busiestWindow(name string, length time.Duration) (*work
 	return t, from, nil
 }
 
-// busiest is when the week begins, counted from the trace's start, in which most tasks are
-// submitted. The rule looks at the load alone, so that no outcome picks the window.
-func busiest(t *workload.Trace) time.Duration {
+// busiestWeek returns the start of the week with the most submissions. The choice depends only on the load, so
+// that results cannot influence it.
+func busiestWeek(t *workload.Trace) time.Duration {
 	const week = 7 * 24 * time.Hour
 	counts := map[int]int{}
 	best := 0
-	for i := range t.Tasks { // by Submit, so of equal weeks the first stays
+	for i := range t.Tasks { // Tasks are in submission order, so the earliest week wins a tie.
 		w := int(t.Tasks[i].Submit / week)
-		if counts[w]++; counts[w] > counts[best] {
+		counts[w]++
+		if counts[w] > counts[best] {
 			best = w
 		}
 	}

@@ -14,96 +14,103 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
-// Of silos. The week with most submissions is replayed, as a run of it takes about a
-// second and the search makes dozens.
+// Parameters of the silos scenarios. Only the busiest week is replayed, because the search needs dozens of runs of
+// about a second each.
 const (
-	silosFor = 7 * 24 * time.Hour
-	siloGang = 32               // GPUs of the largest task that is replayed: a silo must have hosts for its largest, however seldom that comes
-	siloP99  = 10 * time.Minute // that all ways are held to
+	siloWindow      = 7 * 24 * time.Hour
+	siloMaxTaskGPUs = 32               // larger tasks are dropped, because a rare one would dictate its silo's size
+	siloP99         = 10 * time.Minute // the wait target of every configuration
 )
 
-// siloed is a workload of silos.
-type siloed struct {
-	all   *workload.Trace
-	names []string
-	least []int // hosts of each, for its largest task
-	size  []int // hosts of each that it needs apart
-	runs  int
+// siloWorkload is a trace divided into silos: teams with their own hosts.
+type siloWorkload struct {
+	all           *workload.Trace
+	names         []string
+	minHosts      []int // per silo, to fit its largest task
+	isolatedHosts []int // per silo, to meet siloP99 without borrowing
+	runs          int
 
-	dropped int     // tasks that are too large
-	lost    float64 // their share of GPU hours
+	dropped      int     // tasks that are too large
+	droppedShare float64 // their share of GPU hours
 }
 
-// silos compares silos on their own hosts, which lend nothing; the same in one pool; and
-// silos that lend to each other.
+// silos compares three configurations: isolated silos, one shared pool, and silos that lend to each other.
 func (o *ElasticOptions) silos(ctx context.Context, name string) (*ElasticScenario, error) {
-	if !o.has(name) {
+	if !o.hasTrace(name) {
 		return &ElasticScenario{Skipped: fmt.Sprintf("there is no directory %s at %q: give --trace with the public traces", name, o.Trace)}, nil
 	}
-	t, from, err := o.busiestWindow(name, silosFor)
+	t, from, err := o.busiestWindow(name, siloWindow)
 	if err != nil {
 		return nil, err
 	}
-	w := newSiloed(t)
-	if err := w.apart(ctx); err != nil {
+	w := newSiloWorkload(t)
+	if err := w.sizeIsolated(ctx); err != nil {
 		return nil, err
 	}
-	sum := stats.Sum(w.size)
-	static, err := w.run(ctx, w.size, false)
+	sum := stats.Sum(w.isolatedHosts)
+	static, err := w.run(ctx, w.isolatedHosts, false)
 	if err != nil {
 		return nil, err
 	}
-	common, one, err := fewestHosts(slices.Max(w.least), sum, func(n int) (*sim.Outcome, error) { return w.one(ctx, w.all, n) })
+	common, one, err := fewestHosts(slices.Max(w.minHosts), sum, func(n int) (*sim.Outcome, error) { return w.runSinglePool(ctx, w.all, n) })
 	if err != nil {
 		return nil, err
 	}
-	lent, pooled, err := fewestHosts(stats.Sum(w.least), sum, func(n int) (*sim.Outcome, error) { return w.run(ctx, w.split(n), true) })
+	lent, pooled, err := fewestHosts(stats.Sum(w.minHosts), sum, func(n int) (*sim.Outcome, error) { return w.run(ctx, w.split(n), true) })
 	if err != nil {
 		return nil, err
 	}
-	s := &ElasticScenario{Synthetic: t.Synthetic, Tasks: len(w.all.Tasks), GPUsStatic: sum * elasticEach, GPUsPooled: lent * elasticEach, GPUsCommon: common * elasticEach,
-		Bound: common * elasticEach, BoundIs: "what the search found for one pool for all, in hosts of 8, at the same 99th percentile of waits; not a strict bound: waits do not fall at every step, and another order of the queue may do with fewer", Runs: w.runs}
+	s := &ElasticScenario{Synthetic: t.Synthetic, Tasks: len(w.all.Tasks), GPUsStatic: sum * gpusPerHost, GPUsPooled: lent * gpusPerHost, GPUsCommon: common * gpusPerHost,
+		Bound: common * gpusPerHost, BoundIs: "the size of one shared pool, in hosts of 8, at the same p99 wait. It is not a strict bound: waits are not monotonic in size, and another queue order may need fewer", Runs: w.runs}
 	s.setCommon(static, pooled)
 	s.setTaskFigures(static, pooled)
-	s.IdleStatic, s.IdlePooled, s.UnusedStatic, s.UnusedPooled, s.MovesPerTask = nil, nil, nil, nil, nil // the trace does not say what tasks use
+	// The trace has no utilisation data.
+	s.IdleStatic = nil
+	s.IdlePooled = nil
+	s.UnusedStatic = nil
+	s.UnusedPooled = nil
+	s.MovesPerTask = nil
 	s.OverCommon = ratio(float64(lent), float64(common))
 	s.notes = append(s.notes, fmt.Sprintf("days %.0f to %.0f of the trace, tasks of up to %d GPUs (%d larger ones, with %.1f %% of the GPU hours, are left out), %d silos; apart needs %.2f times what one pool does, lending %.2f times; the one pool waits %.0f s at the 99th percentile, lending %.0f s",
-		from.Hours()/24, (from+silosFor).Hours()/24, siloGang, w.dropped, 100*w.lost, len(w.names), float64(sum)/float64(common), float64(lent)/float64(common), one.WaitP99, pooled.WaitP99))
+		from.Hours()/24, (from+siloWindow).Hours()/24, siloMaxTaskGPUs, w.dropped, 100*w.droppedShare, len(w.names), float64(sum)/float64(common), float64(lent)/float64(common), one.WaitP99, pooled.WaitP99))
 	return s, nil
 }
 
-func newSiloed(t *workload.Trace) *siloed {
-	w := &siloed{all: t}
+func newSiloWorkload(t *workload.Trace) *siloWorkload {
+	w := &siloWorkload{all: t}
 	all, large := 0.0, 0.0
 	for i := range t.Tasks {
 		hours := float64(t.Tasks[i].GPUs) * t.Tasks[i].Duration.Hours()
-		if all += hours; t.Tasks[i].GPUs > siloGang {
-			w.dropped, large = w.dropped+1, large+hours
+		all += hours
+		if t.Tasks[i].GPUs > siloMaxTaskGPUs {
+			w.dropped++
+			large += hours
 		}
 	}
-	w.lost = large / max(all, 1e-9)
-	t.Tasks = slices.DeleteFunc(t.Tasks, func(x workload.Task) bool { return x.GPUs > siloGang })
+	w.droppedShare = large / max(all, 1e-9)
+	t.Tasks = slices.DeleteFunc(t.Tasks, func(x workload.Task) bool { return x.GPUs > siloMaxTaskGPUs })
 	for i := range t.Tasks {
 		x := &t.Tasks[i]
-		x.Pool = cmp.Or(x.Pool, x.Tenant) // the readers call ITP's clusters and Philly's virtual clusters tenants
+		x.Pool = cmp.Or(x.Pool, x.Tenant) // ITP's clusters and Philly's virtual clusters are read as tenants.
 		k := slices.Index(w.names, x.Pool)
 		if k < 0 {
 			k = len(w.names)
-			w.names, w.least = append(w.names, x.Pool), append(w.least, 1)
+			w.names = append(w.names, x.Pool)
+			w.minHosts = append(w.minHosts, 1)
 		}
-		w.least[k] = max(w.least[k], (x.GPUs+elasticEach-1)/elasticEach)
+		w.minHosts[k] = max(w.minHosts[k], (x.GPUs+gpusPerHost-1)/gpusPerHost)
 	}
 	return w
 }
 
-// one replays a trace on hosts that all may use.
-func (w *siloed) one(ctx context.Context, t *workload.Trace, hosts int) (*sim.Outcome, error) {
+// runSinglePool replays a trace on one pool of the given number of hosts.
+func (w *siloWorkload) runSinglePool(ctx context.Context, t *workload.Trace, hosts int) (*sim.Outcome, error) {
 	w.runs++
-	return replayOn(ctx, hosts*elasticEach, sim.Setup{Trace: t}, work.Dynamic)
+	return replayOn(ctx, hosts*gpusPerHost, sim.Setup{Trace: t}, work.Dynamic)
 }
 
-// apart sizes each silo for itself.
-func (w *siloed) apart(ctx context.Context) error {
+// sizeIsolated sets isolatedHosts.
+func (w *siloWorkload) sizeIsolated(ctx context.Context) error {
 	for i, name := range w.names {
 		own := *w.all
 		own.Tasks = nil
@@ -114,11 +121,11 @@ func (w *siloed) apart(ctx context.Context) error {
 				gpus += x.GPUs
 			}
 		}
-		n, _, err := fewestHosts(w.least[i], min((gpus+elasticEach-1)/elasticEach+1, 2000), func(n int) (*sim.Outcome, error) { return w.one(ctx, &own, n) })
+		n, _, err := fewestHosts(w.minHosts[i], min((gpus+gpusPerHost-1)/gpusPerHost+1, 2000), func(n int) (*sim.Outcome, error) { return w.runSinglePool(ctx, &own, n) })
 		if err != nil {
 			return fmt.Errorf("silo %s: %w", name, err)
 		}
-		w.size = append(w.size, n)
+		w.isolatedHosts = append(w.isolatedHosts, n)
 	}
 	return nil
 }
@@ -142,14 +149,13 @@ func fewestHosts(least, most int, run func(n int) (*sim.Outcome, error)) (int, *
 	return sim.Fewest(low, high, best, good)
 }
 
-// split gives each silo hosts in proportion to what it needs apart, and as many as its
-// largest task needs.
-func (w *siloed) split(hosts int) []int {
-	out := slices.Clone(w.least)
-	for left := hosts - stats.Sum(w.least); left > 0; left-- { // each to who has least of its share
+// split divides hosts among the silos in proportion to isolatedHosts, with at least minHosts each.
+func (w *siloWorkload) split(hosts int) []int {
+	out := slices.Clone(w.minHosts)
+	for left := hosts - stats.Sum(w.minHosts); left > 0; left-- { // Give each host to the silo furthest below its share.
 		next := 0
 		for i := range out {
-			if float64(out[i])/float64(w.size[i]) < float64(out[next])/float64(w.size[next]) {
+			if float64(out[i])/float64(w.isolatedHosts[i]) < float64(out[next])/float64(w.isolatedHosts[next]) {
 				next = i
 			}
 		}
@@ -158,13 +164,13 @@ func (w *siloed) split(hosts int) []int {
 	return out
 }
 
-// run replays all silos, each on hosts of its own; lending, on those of the others too.
-func (w *siloed) run(ctx context.Context, sizes []int, lend bool) (*sim.Outcome, error) {
+// run replays the trace with one pool per silo. If lend is set, the pools may borrow from each other.
+func (w *siloWorkload) run(ctx context.Context, sizes []int, lend bool) (*sim.Outcome, error) {
 	var hosts []gpu.HostInfo
 	var pools []work.Pool
 	for i, n := range sizes {
 		p := work.Pool{Name: w.names[i], Hosts: []string{fmt.Sprintf("s%02d-*", i)}}
-		own, err := namedHosts(fmt.Sprintf("s%02d", i), n*elasticEach)
+		own, err := namedHosts(fmt.Sprintf("s%02d", i), n*gpusPerHost)
 		if err != nil {
 			return nil, err
 		}

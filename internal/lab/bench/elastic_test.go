@@ -9,9 +9,8 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// TestElasticDrawn runs what can be drawn, twice: the numbers are the same, and what needs
-// traces says that it did not run.
-func TestElasticDrawn(t *testing.T) {
+// Generated scenarios are deterministic, and scenarios that need a trace are reported as skipped.
+func TestElasticWithoutTraces(t *testing.T) {
 	hosttest.Long(t)
 	var texts [2]string
 	for i := range texts {

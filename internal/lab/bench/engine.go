@@ -17,13 +17,13 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
-// EngineOptions says what Engine measures. Zero values mean the defaults.
+// EngineOptions configures Engine. Zero values select the defaults.
 type EngineOptions struct {
 	GPUs     []int                 // sizes of the cluster, in hosts of 8; nil = 1,000, 8,000, 10,000 and 100,000
-	Progress func(done, total int) // told how many sizes are measured; may be nil
+	Progress func(done, total int) // counts cluster sizes; may be nil
 }
 
-// EngineResult is what Engine measured.
+// EngineResult is the result of Engine.
 type EngineResult struct {
 	Experiment string       `json:"experiment"`
 	Sizes      []EngineSize `json:"sizes"`
@@ -33,31 +33,30 @@ type EngineResult struct {
 	WallS      float64      `json:"wall_s"`
 }
 
-// EngineSize is the speed on a cluster of one size. Times are medians, rates those of
-// the fastest stretch.
+// EngineSize holds the figures for one cluster size. Times are medians; placement rates are from the fastest
+// sample.
 type EngineSize struct {
 	GPUs             int     `json:"gpus"`
 	Hosts            int     `json:"hosts"`
 	DecisionsPerS    float64 `json:"decisions_per_s"`      // on one core
-	EndsPerS         float64 `json:"ends_per_s"`           // ends of random tasks, on one core
+	EndsPerS         float64 `json:"ends_per_s"`           // releases of random tasks, on one core
 	BytesPerGPU      float64 `json:"bytes_per_gpu"`        // of the placement state and index, when the cluster is about three quarters full
-	ReclaimMS        float64 `json:"reclaim_ms"`           // who must yield for one task of 8 GPUs, every GPU taken
-	ReclaimTasks     int     `json:"reclaim_tasks"`        // that would yield
-	InfeasibleGangMS float64 `json:"infeasible_gang_ms"`   // that 10 members of 8 GPUs cannot fit, every GPU taken, and why
-	StepsPerS        float64 `json:"engine_steps_per_s"`   // engine.Step, all of a task's life
-	TasksPerS        float64 `json:"engine_tasks_per_s"`   // whole lives of tasks through engine.Step
+	ReclaimMS        float64 `json:"reclaim_ms"`           // victim search for an 8-GPU task on a full cluster
+	ReclaimTasks     int     `json:"reclaim_tasks"`        // victims found
+	InfeasibleGangMS float64 `json:"infeasible_gang_ms"`   // rejecting and explaining a 10 × 8-GPU gang on a full cluster
+	StepsPerS        float64 `json:"engine_steps_per_s"`   // calls of engine.Step
+	TasksPerS        float64 `json:"engine_tasks_per_s"`   // complete task lifecycles
 	PlacedShare      float64 `json:"decisions_that_place"` // of the decisions, 0 to 1
 }
 
-// engineAsks is what tasks ask for, over and over: half parts, half whole GPUs, each
-// with CPU and memory of the host.
-var engineAsks = []work.Request{
+// engineRequests is the repeating request mix: half slices, half whole GPUs.
+var engineRequests = []work.Request{
 	{Profile: "1g.10gb"}, {GPUs: 1}, {Profile: "2g.20gb"}, {GPUs: 2}, {Profile: "3g.40gb"}, {GPUs: 1}, {Profile: "1g.10gb"},
 	{GPUs: 4}, {Milli: 500}, {GPUs: 1}, {Profile: "1g.20gb"}, {GPUs: 8},
 }
 
-// Engine measures how fast places are found on clusters of several sizes, on one
-// core. Decisions are placement.Asked, Find and Take, ends are placement.Free.
+// Engine measures placement speed on clusters of several sizes, on one core. A decision is placement's
+// RecordDemand, Find and Take; an end is Free.
 func Engine(ctx context.Context, o EngineOptions) (*EngineResult, error) {
 	began := time.Now()
 	if o.GPUs == nil {
@@ -65,16 +64,16 @@ func Engine(ctx context.Context, o EngineOptions) (*EngineResult, error) {
 	}
 	out := &EngineResult{Experiment: "engine",
 		Included: []string{
-			"decisions: learning what is asked for, the search for a place for one task with CPU and memory of a host, the choice, and taking it, in memory; the cluster is three quarters full and stays so",
-			"ends: what a random task held is taken back",
-			"reclaim: the search for the tasks that must yield for one task of 8 GPUs and the check that it fits then, on hosts full of tasks of 1, 2, 4 and 8 GPUs",
-			"infeasible gang: the search for places for 10 members of 8 GPUs each, and the sentence that says why there are none",
+			"decisions: recording demand, finding the best placement for one task with host CPU and memory, and allocating it, in memory, on a cluster kept 75 % full",
+			"ends: releasing a random task's allocation",
+			"reclaim: the search for victims for one task of 8 GPUs and the check that it fits then, on hosts full of tasks of 1, 2, 4 and 8 GPUs",
+			"infeasible gang: the search for places for 10 members of 8 GPUs each, and the explanation of why it does not fit",
 			"engine steps: submission, placement, answers of driver and runner, end and freeing through engine.Step, with all its facts",
 		},
 		Excluded: []string{
-			"the journal, the API, drivers and runners, the start of a process, and the time in which tasks that yield end: do not compare a decision with another scheduler's time from submission to start",
+			"the journal, the API, drivers and runners, the start of a process, and the time that victims take to exit: do not compare a decision with another scheduler's time from submission to start",
 		},
-		Notes: []string{fmt.Sprintf("%s %s/%s, one goroutine on one core; rates are those of the fastest of many stretches, times medians of %d", runtime.Version(), runtime.GOOS, runtime.GOARCH, engineRepeats)},
+		Notes: []string{fmt.Sprintf("%s %s/%s, one goroutine on one core; rates are those of the fastest of many samples, times medians of %d", runtime.Version(), runtime.GOOS, runtime.GOARCH, engineRepeats)},
 	}
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	// With GOMAXPROCS at 1 the sizes run one after another, and do not disturb each other's timing.
@@ -107,22 +106,22 @@ func (r *EngineResult) Page(bool) htmlreport.Page {
 	return p
 }
 
-// maxEngineGPUs is more than anyone has, and fits into the memory of a small machine.
+// maxEngineGPUs exceeds any real cluster, and still fits a small machine's memory.
 const maxEngineGPUs = 4_000_000
 
 func engineSize(ctx context.Context, gpus int) (EngineSize, error) {
 	if gpus < 80 || gpus%8 != 0 || gpus > maxEngineGPUs {
-		return EngineSize{}, unusable("%d GPUs: expected a multiple of 8, from 80 to %d", gpus, maxEngineGPUs)
+		return EngineSize{}, optionErrorf("%d GPUs: expected a multiple of 8, from 80 to %d", gpus, maxEngineGPUs)
 	}
 	out := EngineSize{GPUs: gpus, Hosts: gpus / 8}
-	before := heap()
-	w := newDecider(gpus)
+	before := liveHeapBytes()
+	w := newChurnCluster(gpus)
 	w.fill()
-	out.BytesPerGPU = float64(heap()-before) / float64(gpus)
+	out.BytesPerGPU = float64(liveHeapBytes()-before) / float64(gpus)
 	out.DecisionsPerS, out.EndsPerS, out.PlacedShare = w.measure()
 	runtime.KeepAlive(w)
 
-	fullCluster(gpus).measure(&out)
+	newSaturatedCluster(gpus).measure(&out)
 	err := ctx.Err()
 	if err == nil {
 		out.StepsPerS, out.TasksPerS, err = stepRate(gpus)
@@ -130,21 +129,21 @@ func engineSize(ctx context.Context, gpus int) (EngineSize, error) {
 	return out, err
 }
 
-func heap() uint64 {
+func liveHeapBytes() uint64 {
 	var m runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&m)
 	return m.HeapAlloc
 }
 
-// decider is a cluster on which tasks come and go.
-type decider struct {
-	c    *placement.Cluster
-	rng  *rand.Rand
-	held []heldPart
-	next int
-	used int // thousandths
-	all  int
+// churnCluster is a cluster on which tasks are continually placed and released.
+type churnCluster struct {
+	c        *placement.Cluster
+	rng      *rand.Rand
+	held     []heldPart
+	next     int
+	used     int // thousandths of a GPU
+	capacity int
 }
 
 type heldPart struct {
@@ -163,18 +162,18 @@ func emptyCluster(gpus int) *placement.Cluster {
 	return c
 }
 
-// engineHost is a host of 8 H100s as they are sold: 112 cores and 2 TiB.
+// engineHost returns a typical host with 8 H100s, 112 cores and 2 TiB.
 func engineHost(n int) gpu.HostInfo {
 	return sim.FakeHost(workload.Host{Name: fmt.Sprint("h", n), GPUs: 8, Model: "H100-80GB", CPUMilli: 112_000, MemoryMiB: 2 << 20})
 }
 
-func newDecider(gpus int) *decider {
-	return &decider{c: emptyCluster(gpus), rng: rand.New(rand.NewPCG(1, 1)), all: gpus * 1000}
+func newChurnCluster(gpus int) *churnCluster {
+	return &churnCluster{c: emptyCluster(gpus), rng: rand.New(rand.NewPCG(1, 1)), capacity: gpus * 1000}
 }
 
-// decide asks for one task and takes its place, if it has one.
-func (d *decider) decide() bool {
-	r := engineAsk(d.next)
+// decide tries to place the next request, and reports whether it fit.
+func (d *churnCluster) decide() bool {
+	r := engineRequest(d.next)
 	d.next++
 	d.c.RecordDemand(enginePool, r)
 	parts := d.c.Find(placement.Query{Pool: enginePool, Tenant: "t", Request: r})
@@ -188,15 +187,16 @@ func (d *decider) decide() bool {
 	return true
 }
 
-func engineAsk(n int) work.Request {
-	r := engineAsks[n%len(engineAsks)]
+func engineRequest(n int) work.Request {
+	r := engineRequests[n%len(engineRequests)]
 	cores := int64(max(1, 8*r.GPUs))
-	r.CPUMilli, r.MemMiB = cores*1000, cores*8<<10
+	r.CPUMilli = cores * 1000
+	r.MemMiB = cores * 8 << 10
 	return r
 }
 
-// end ends a random task.
-func (d *decider) end() {
+// end releases a random task.
+func (d *churnCluster) end() {
 	i := d.rng.IntN(len(d.held))
 	x := d.held[i]
 	d.held[i] = d.held[len(d.held)-1]
@@ -205,53 +205,51 @@ func (d *decider) end() {
 	d.used -= x.part.Milli()
 }
 
-// fill lets tasks come and go until the cluster is about three quarters full and
-// has aged: as much as it holds has ended again.
-func (d *decider) fill() {
+// fill brings the cluster to 75 % allocation, after enough churn to fragment it realistically.
+func (d *churnCluster) fill() {
 	for range 3 {
-		for d.used < d.all*3/4 {
+		for d.used < d.capacity*3/4 {
 			d.decide()
 		}
-		for d.used > d.all*3/8 {
+		for d.used > d.capacity*3/8 {
 			d.end()
 		}
 	}
-	for d.used < d.all*3/4 {
+	for d.used < d.capacity*3/4 {
 		d.decide()
 	}
 }
 
-// measure times decisions and ends in turns, so that the cluster stays as full. Rates
-// are those of the fastest stretch of a few thousand: on a machine that others use
-// too, the slower ones measure the others.
-func (d *decider) measure() (decisions, ends, placed float64) {
+// measure alternates decisions and ends at constant allocation, and returns their rates. It takes the fastest
+// sample, because on a shared machine slower samples mostly measure other processes.
+func (d *churnCluster) measure() (decisions, ends, placed float64) {
 	const (
-		least   = time.Second
-		turn    = 16
-		stretch = 256 // turns
+		minDuration      = time.Second
+		batch            = 16
+		batchesPerSample = 256
 	)
 	var perS, endsPerS []float64
-	n, took := 0, 0
-	for began := time.Now(); time.Since(began) < least || len(perS) < 5; {
+	n, successes := 0, 0
+	for began := time.Now(); time.Since(began) < minDuration || len(perS) < 5; {
 		var deciding, ending time.Duration
 		ended := 0
-		for range stretch {
+		for range batchesPerSample {
 			t0 := time.Now()
-			for range turn {
+			for range batch {
 				if d.decide() {
-					took++
+					successes++
 				}
 			}
 			t1 := time.Now()
-			for ; d.used > d.all*3/4; ended++ {
+			for ; d.used > d.capacity*3/4; ended++ {
 				d.end()
 			}
 			deciding += t1.Sub(t0)
 			ending += time.Since(t1)
 		}
-		n += stretch * turn
-		perS = append(perS, stretch*turn/deciding.Seconds())
+		n += batchesPerSample * batch
+		perS = append(perS, batchesPerSample*batch/deciding.Seconds())
 		endsPerS = append(endsPerS, float64(ended)/ending.Seconds())
 	}
-	return slices.Max(perS), slices.Max(endsPerS), float64(took) / float64(n)
+	return slices.Max(perS), slices.Max(endsPerS), float64(successes) / float64(n)
 }

@@ -12,12 +12,12 @@ import (
 func BenchmarkDecision(b *testing.B) {
 	for _, gpus := range []int{1_000, 100_000} {
 		b.Run(fmt.Sprint(gpus), func(b *testing.B) {
-			d := newDecider(gpus)
+			d := newChurnCluster(gpus)
 			d.fill()
 			b.ReportAllocs()
 			for b.Loop() {
 				d.decide()
-				for d.used > d.all*3/4 {
+				for d.used > d.capacity*3/4 {
 					d.end()
 				}
 			}
@@ -25,8 +25,7 @@ func BenchmarkDecision(b *testing.B) {
 	}
 }
 
-// TestEngine: a small cluster is measured, every decision is sound, and what is asked
-// of a full one is answered.
+// TestEngine runs the benchmark on a small cluster, and checks the clusters' invariants.
 func TestEngine(t *testing.T) {
 	r, err := Engine(t.Context(), EngineOptions{GPUs: []int{80}})
 	if err != nil {
@@ -36,12 +35,12 @@ func TestEngine(t *testing.T) {
 	if s.Hosts != 10 || s.DecisionsPerS <= 0 || s.BytesPerGPU <= 0 || s.ReclaimTasks < 1 || s.InfeasibleGangMS < 0 || s.TasksPerS <= 0 {
 		t.Errorf("got %+v", s)
 	}
-	d := newDecider(80)
+	d := newChurnCluster(80)
 	d.fill()
 	if err := d.c.Check(); err != nil {
 		t.Error(err)
 	}
-	if err := fullCluster(80).c.Check(); err != nil {
+	if err := newSaturatedCluster(80).c.Check(); err != nil {
 		t.Error(err)
 	}
 }

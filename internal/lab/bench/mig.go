@@ -16,20 +16,20 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
-// MIGOptions says what MIG measures. Zero values mean the defaults.
+// MIGOptions configures MIG. Zero values select the defaults.
 type MIGOptions struct {
 	GPUs     int       // in hosts of 8; 0 = 64
-	Loads    []float64 // memory units asked for times run time, as a share of all units; nil = 0.70, 0.85, 0.95, 1.05
+	Loads    []float64 // offered load as a fraction of all memory units; nil = 0.70, 0.85, 0.95, 1.05
 	Seeds    int       // streams per load; 0 = 5
-	Requests int       // counted in each stream, after the warm-up; 0 = 150,000: fewer do not tell rules apart at load 0.70
+	Requests int       // per stream, after the warm-up; 0 = 150,000, enough to separate the rules at load 0.70
 	Mix      string    // "balanced", "small-heavy" or "large-heavy"; "" = balanced
 	Model    string    // a board with seven compute slices; "" = H100-80GB
 
-	// Progress, if set, hears how many of all runs are done. A run is one rule on one stream.
+	// Progress, if not nil, receives the numbers of finished and total runs. A run is one rule on one stream.
 	Progress func(done, total int)
 }
 
-// MIGResult is what MIG measured.
+// MIGResult is the result of MIG.
 type MIGResult struct {
 	Model    string    `json:"model"`
 	GPUs     int       `json:"gpus"`
@@ -39,7 +39,7 @@ type MIGResult struct {
 	Rules    []string  `json:"rules"`    // in the order to show them
 	Loads    []MIGLoad `json:"loads"`
 	Notes    []string  `json:"notes"`
-	WallS    float64   `json:"wall_s"` // seconds that the whole experiment took
+	WallS    float64   `json:"wall_s"`
 }
 
 // MIGLoad is the outcome at one load, by rule. Shares are between 0 and 1 and are
@@ -48,7 +48,7 @@ type MIGLoad struct {
 	Load            float64            `json:"load"`
 	Refused         map[string]float64 `json:"refused"`          // share of the requests
 	RefusedSD       map[string]float64 `json:"refused_sd"`       // standard deviation of that between seeds; 0 with one seed
-	RefusedWeighted map[string]float64 `json:"refused_weighted"` // share of the memory units asked for
+	RefusedWeighted map[string]float64 `json:"refused_weighted"` // share of the requested memory units
 }
 
 // The rules that MIG compares, in the order of MIGResult.Rules.
@@ -60,24 +60,21 @@ const (
 	migSpread   = "spread"
 )
 
-// migWarmUp is how long a stream runs before requests count, in mean run times: what
-// stood there at first (nothing) is forgotten by then.
+// migWarmUp is the uncounted start of a stream, in mean run times. It lets the empty cluster reach steady state.
 const migWarmUp = 10
 
-// MIG measures how many requests for MIG slices each placement rule must refuse. The
-// system is one of losses: requests come at random (Poisson), run for a random time
-// (exponential), and one that has no place at once is lost; nothing waits or moves.
-// All rules get the very same streams. Cost: for each run, Requests decisions, each a
-// look at every GPU for the published rules and one placement.Find for gpupool's.
+// MIG measures each placement rule's rejection rate for MIG requests in a loss system: arrivals are Poisson, run
+// times are exponential, and a request that does not fit is dropped. Nothing queues or migrates. All rules get the
+// same streams. Each request costs a scan of all GPUs for a baseline, and one placement.Find for gpupool.
 func MIG(ctx context.Context, o MIGOptions) (*MIGResult, error) {
 	began := time.Now()
 	o = o.withDefaults()
-	ask, err := o.ask()
+	w, err := o.workload()
 	if err != nil {
 		return nil, err
 	}
-	out := &MIGResult{Model: o.Model, GPUs: o.GPUs, Mix: o.Mix, Seeds: o.Seeds, Requests: o.Requests, Notes: ask.notes()}
-	rules := ask.rules()
+	out := &MIGResult{Model: o.Model, GPUs: o.GPUs, Mix: o.Mix, Seeds: o.Seeds, Requests: o.Requests, Notes: w.notes()}
+	rules := w.rules()
 	for _, r := range rules {
 		out.Rules = append(out.Rules, r.name)
 	}
@@ -85,7 +82,7 @@ func MIG(ctx context.Context, o MIGOptions) (*MIGResult, error) {
 	for _, load := range o.Loads {
 		var bySeed [][]migCount
 		for seed := range o.Seeds { // one at a time, because a stream can take hundreds of megabytes
-			stream := ask.stream(uint64(seed), load, o.GPUs, o.Requests)
+			stream := w.stream(uint64(seed), load, o.GPUs, o.Requests)
 			counts, err := scenario.Run(ctx, len(rules), counter.Part(), func(ctx context.Context, i int) (migCount, error) {
 				return stream.run(ctx, rules[i].make(o.GPUs))
 			})
@@ -100,7 +97,7 @@ func MIG(ctx context.Context, o MIGOptions) (*MIGResult, error) {
 	return out, nil
 }
 
-// Page shows the share of requests that each rule refused; wide, their deviation and share by size too.
+// Page renders the rejection rates. If wide is set, it adds deviations and size-weighted rates.
 func (r *MIGResult) Page(wide bool) htmlreport.Page {
 	s := htmlreport.Section{Head: append([]string{"load"}, r.Rules...), After: []string{"percent of the requests refused; fewer is better"}}
 	if wide {
@@ -133,46 +130,48 @@ func (o MIGOptions) withDefaults() MIGOptions {
 	return o
 }
 
-// ask checks the options and returns what is asked for in them.
-func (o MIGOptions) ask() (*migAsk, error) {
+// workload validates the options and returns the workload that they describe.
+func (o MIGOptions) workload() (*migWorkload, error) {
 	for _, x := range []struct {
 		what        string
 		value, most int
 	}{{"GPUs", o.GPUs, 4096}, {"seeds", o.Seeds, 1000}, {"requests", o.Requests, 10_000_000}} {
 		if x.value < 1 || x.value > x.most {
-			return nil, unusable("%d %s is out of range: expected 1 to %d", x.value, x.what, x.most)
+			return nil, optionErrorf("%d %s is out of range: expected 1 to %d", x.value, x.what, x.most)
 		}
 	}
 	for _, l := range o.Loads {
-		if !(l > 0 && l <= 10) { // so written, it refuses NaN too
-			return nil, unusable("load %g is out of range: expected above 0 and up to 10, where 1 asks for all memory of all GPUs", l)
+		if !(l > 0 && l <= 10) { // The negation also rejects NaN.
+			return nil, optionErrorf("load %g is out of range: expected above 0 and up to 10, where 1 asks for all memory of all GPUs", l)
 		}
 	}
 	var names []string
 	for _, mix := range migMixes() {
-		if names = append(names, mix.name); mix.name == o.Mix {
-			return mix.on(o.Model)
+		names = append(names, mix.name)
+		if mix.name == o.Mix {
+			return mix.workloadOn(o.Model)
 		}
 	}
-	return nil, unusable("mix %q is not known: expected %s", o.Mix, strings.Join(names, ", "))
+	return nil, optionErrorf("mix %q is not known: expected %s", o.Mix, strings.Join(names, ", "))
 }
 
-// on asks for the mix on a GPU model.
-func (m migMix) on(key string) (*migAsk, error) {
+// workloadOn resolves the mix's profiles on a GPU model.
+func (m migMix) workloadOn(key string) (*migWorkload, error) {
 	var fit []string
 	for _, model := range gpu.Builtin() {
 		kinds := m.kinds(model)
 		if kinds == nil {
 			continue
 		}
-		if fit = append(fit, model.Key); model.Key == key {
-			return &migAsk{geo: gpu.NewGeometry(model), mix: m, kinds: kinds}, nil
+		fit = append(fit, model.Key)
+		if model.Key == key {
+			return &migWorkload{geo: gpu.NewGeometry(model), mix: m, kinds: kinds}, nil
 		}
 	}
-	return nil, unusable("model %q has no slices of 1g, 2g, 3g, 4g and 7g, or is not known: expected one of %s", key, strings.Join(fit, ", "))
+	return nil, optionErrorf("model %q has no slices of 1g, 2g, 3g, 4g and 7g, or is not known: expected one of %s", key, strings.Join(fit, ", "))
 }
 
-// migMix is how often each profile is asked for, in per cent.
+// migMix is the frequency of each profile, in percent.
 type migMix struct {
 	name    string
 	weights [5]int // 1g, 2g, 3g, 4g, 7g
@@ -188,8 +187,8 @@ func migMixes() []migMix {
 	}
 }
 
-// kinds finds the profiles of the mix on a model, by what they take, since names
-// differ between boards. It returns nil when the model lacks one.
+// kinds finds the mix's profiles on a model by size, because names differ between boards. It returns nil if one is
+// missing.
 func (m migMix) kinds(model gpu.Model) []int {
 	var kinds []int
 	for _, take := range [5][2]int{{1, 1}, {2, 2}, {3, 4}, {4, 4}, {7, 8}} { // compute slices, memory units
@@ -204,15 +203,15 @@ func (m migMix) kinds(model gpu.Model) []int {
 	return kinds
 }
 
-// migAsk is a checked question: which profiles of which model, how often.
-type migAsk struct {
+// migWorkload is a request mix on one GPU model.
+type migWorkload struct {
 	geo   *gpu.Geometry
 	mix   migMix
 	kinds []int // profiles, in the order of mix.weights
 }
 
-// notes says in words what the numbers rest on.
-func (a *migAsk) notes() []string {
+// notes returns the method and caveats to print with the result.
+func (a *migWorkload) notes() []string {
 	var parts []string
 	for i, k := range a.kinds {
 		parts = append(parts, fmt.Sprintf("%s %d %%", a.geo.Model.Profiles[k].Name, a.mix.weights[i]))
@@ -222,16 +221,16 @@ func (a *migAsk) notes() []string {
 		"a loss system: Poisson arrivals, exponential run times, a request without a place at once is lost; nothing waits, nothing is moved; a real pool queues",
 		"load is memory units times run time asked for, as a share of all memory units; slices of one unit cannot use the last of the 8",
 		"all rules get the same streams, so differences between rules are surer than the deviation between seeds suggests",
-		"gpupool is package placement itself, told of each request as it comes (Asked); the other rules are written from their projects' descriptions, without their nodes' scores and without their locks",
+		"gpupool is package placement itself, which learns the demand as requests arrive; the other rules are written from their projects' descriptions, without their nodes' scores and without their locks",
 	}
 }
 
-// migRequest asks for a profile at a time, for a time; both in mean run times.
+// migRequest is a request for one MIG instance. Its times are in units of the mean run time.
 type migRequest struct {
-	at, runs float64
-	kind     int  // profile
-	units    int  // memory units that it takes
-	counts   bool // it comes after the warm-up
+	at, duration float64
+	kind         int  // profile
+	units        int  // memory units that it takes
+	counted      bool // it comes after the warm-up
 }
 
 // migStream is requests in the order of their times.
@@ -239,7 +238,7 @@ type migStream []migRequest
 
 // stream draws the requests of one seed. Streams of one seed have the same sizes and
 // run times at every load.
-func (a *migAsk) stream(seed uint64, load float64, gpus, requests int) migStream {
+func (a *migWorkload) stream(seed uint64, load float64, gpus, requests int) migStream {
 	sum, units := stats.Sum(a.mix.weights[:]), 0
 	for i, w := range a.mix.weights {
 		units += w * a.geo.Model.Profiles[a.kinds[i]].Units
@@ -252,25 +251,25 @@ func (a *migAsk) stream(seed uint64, load float64, gpus, requests int) migStream
 	for i := range warm + requests {
 		at += r.ExpFloat64() / rate
 		kind := a.kinds[stats.Bucket(a.mix.weights[:], r.IntN(sum))]
-		out = append(out, migRequest{at: at, runs: r.ExpFloat64(), kind: kind, units: a.geo.Model.Profiles[kind].Units, counts: i >= warm})
+		out = append(out, migRequest{at: at, duration: r.ExpFloat64(), kind: kind, units: a.geo.Model.Profiles[kind].Units, counted: i >= warm})
 	}
 	return out
 }
 
-// migCount counts what counts of one run, in requests and in memory units.
-type migCount struct{ asked, refused, askedUnits, refusedUnits int }
+// migCount holds a run's totals after the warm-up, in requests and in memory units.
+type migCount struct{ requested, refused, requestedUnits, refusedUnits int }
 
-// migEnd is the end of the slice of request n.
+// migEnd is the scheduled release of request n's instance.
 type migEnd struct {
 	at   float64
 	n    int
-	spot migSpot
+	spot migPosition
 }
 
 // run sends a stream through a rule.
 func (s migStream) run(ctx context.Context, p migPlacer) (migCount, error) {
 	var c migCount
-	var ends []migEnd // of what stands, the soonest last
+	var ends []migEnd // latest first
 	for n := range s {
 		if n%4096 == 0 && ctx.Err() != nil {
 			return c, ctx.Err()
@@ -283,15 +282,15 @@ func (s migStream) run(ctx context.Context, p migPlacer) (migCount, error) {
 		}
 		spot, ok := p.take(n, q.kind)
 		if ok {
-			e := migEnd{q.at + q.runs, n, spot}
+			e := migEnd{q.at + q.duration, n, spot}
 			i, _ := slices.BinarySearchFunc(ends, e, func(a, b migEnd) int { return cmp.Compare(b.at, a.at) })
 			ends = slices.Insert(ends, i, e)
 		}
-		if !q.counts {
+		if !q.counted {
 			continue
 		}
-		c.asked++
-		c.askedUnits += q.units
+		c.requested++
+		c.requestedUnits += q.units
 		if !ok {
 			c.refused++
 			c.refusedUnits += q.units
@@ -306,8 +305,8 @@ func migLoad(load float64, rules []string, bySeed [][]migCount) MIGLoad {
 	for i, rule := range rules {
 		var refused, weighted []float64
 		for _, counts := range bySeed {
-			refused = append(refused, float64(counts[i].refused)/float64(counts[i].asked))
-			weighted = append(weighted, float64(counts[i].refusedUnits)/float64(counts[i].askedUnits))
+			refused = append(refused, float64(counts[i].refused)/float64(counts[i].requested))
+			weighted = append(weighted, float64(counts[i].refusedUnits)/float64(counts[i].requestedUnits))
 		}
 		out.Refused[rule], out.RefusedSD[rule] = stats.MeanSD(refused)
 		out.RefusedWeighted[rule] = stats.Mean(weighted)

@@ -11,7 +11,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// Profiles of the mix, as indices of migAsk.kinds.
+// Profiles of the mix, as indices of migWorkload.kinds.
 const (
 	g1 = iota
 	g2
@@ -20,48 +20,47 @@ const (
 	g7
 )
 
-func askMIG(t *testing.T, o MIGOptions) *migAsk {
+func mustMIGWorkload(t *testing.T, o MIGOptions) *migWorkload {
 	t.Helper()
-	a, err := o.withDefaults().ask()
+	a, err := o.withDefaults().workload()
 	if err != nil {
 		t.Fatal(err)
 	}
 	return a
 }
 
-// TestMIGRules plays small examples through each published rule, worked out by hand.
-// The pool has two GPUs.
+// TestMIGRules runs worked examples through each baseline rule, on two GPUs.
 func TestMIGRules(t *testing.T) {
-	refused := migSpot{-1, -1}
+	refused := migPosition{-1, -1}
 	type play struct {
-		kind int // of migAsk.kinds; -1 = free the slice of step start
-		want migSpot
+		kind int // index into migWorkload.kinds; -1 frees the instance of step want.start
+		want migPosition
 	}
-	free := func(step int) play { return play{-1, migSpot{start: step}} }
+	free := func(step int) play { return play{-1, migPosition{start: step}} }
 	for _, x := range []struct {
 		rule, name string
 		plays      []play
 	}{
 		{migLowest, "lowest start of the first GPU", []play{
-			{g1, migSpot{0, 0}}, {g2, migSpot{0, 2}}, {g4, migSpot{1, 0}}, {g3, migSpot{0, 4}}, {g3, migSpot{1, 4}}, {g1, migSpot{0, 1}}, {g1, refused}}},
+			{g1, migPosition{0, 0}}, {g2, migPosition{0, 2}}, {g4, migPosition{1, 0}}, {g3, migPosition{0, 4}}, {g3, migPosition{1, 4}}, {g1, migPosition{0, 1}}, {g1, refused}}},
 		{migLowest, "a hole is used before the next GPU", []play{
-			{g7, migSpot{0, 0}}, {g3, migSpot{1, 0}}, free(0), {g1, migSpot{0, 0}}, {g7, refused}}},
+			{g7, migPosition{0, 0}}, {g3, migPosition{1, 0}}, free(0), {g1, migPosition{0, 0}}, {g7, refused}}},
 		{migBinpack, "1g and 3g from the high end, others from the low end", []play{
-			{g1, migSpot{0, 6}}, {g2, migSpot{0, 0}}, {g1, migSpot{0, 5}}, {g3, migSpot{1, 4}}, {g4, migSpot{1, 0}}, {g2, migSpot{0, 2}}, {g3, refused}}},
+			{g1, migPosition{0, 6}}, {g2, migPosition{0, 0}}, {g1, migPosition{0, 5}}, {g3, migPosition{1, 4}}, {g4, migPosition{1, 0}}, {g2, migPosition{0, 2}}, {g3, refused}}},
 		{migBinpack, "the fullest that fits", []play{
-			{g2, migSpot{0, 0}}, {g7, migSpot{1, 0}}, free(1), {g3, migSpot{0, 4}}, {g4, migSpot{1, 0}}, {g1, migSpot{0, 3}}, {g3, migSpot{1, 4}}}},
+			{g2, migPosition{0, 0}}, {g7, migPosition{1, 0}}, free(1), {g3, migPosition{0, 4}}, {g4, migPosition{1, 0}}, {g1, migPosition{0, 3}}, {g3, migPosition{1, 4}}}},
 		{migBinpack, "full is by slots, compute and memory: three 1g outdo a 2g", []play{
-			{g2, migSpot{0, 0}}, {g7, migSpot{1, 0}}, {g3, migSpot{0, 4}}, free(1), {g1, migSpot{0, 3}}, {g1, migSpot{0, 2}}, {g1, migSpot{1, 6}},
-			{g1, migSpot{1, 5}}, {g1, migSpot{1, 4}}, free(2), free(4), free(5), {g1, migSpot{1, 3}}}},
+			{g2, migPosition{0, 0}}, {g7, migPosition{1, 0}}, {g3, migPosition{0, 4}}, free(1), {g1, migPosition{0, 3}}, {g1, migPosition{0, 2}}, {g1, migPosition{1, 6}},
+			{g1, migPosition{1, 5}}, {g1, migPosition{1, 4}}, free(2), free(4), free(5), {g1, migPosition{1, 3}}}},
 		{migSpread, "the emptiest that fits", []play{
-			{g1, migSpot{0, 6}}, {g2, migSpot{1, 0}}, {g1, migSpot{0, 5}}, {g2, migSpot{1, 2}}, {g7, refused}, {g3, migSpot{0, 0}}, {g4, refused}, {g3, migSpot{1, 4}}, {g3, refused}}},
+			{g1, migPosition{0, 6}}, {g2, migPosition{1, 0}}, {g1, migPosition{0, 5}}, {g2, migPosition{1, 2}}, {g7, refused}, {g3, migPosition{0, 0}}, {g4, refused}, {g3, migPosition{1, 4}}, {g3, refused}}},
 		{migTemplate, "locked to seven 1g until empty", []play{
-			{g1, migSpot{0, 0}}, {g1, migSpot{0, 1}}, {g3, migSpot{1, 0}}, {g2, refused}, {g3, migSpot{1, 4}}, free(0), {g2, refused}, free(1), {g2, migSpot{0, 0}}}},
+			{g1, migPosition{0, 0}}, {g1, migPosition{0, 1}}, {g3, migPosition{1, 0}}, {g2, refused}, {g3, migPosition{1, 4}}, free(0), {g2, refused}, free(1), {g2, migPosition{0, 0}}}},
 		{migTemplate, "three 2g and a 1g; 4g and 3g", []play{
-			{g2, migSpot{0, 0}}, {g1, migSpot{0, 6}}, {g4, migSpot{1, 0}}, {g1, refused}, {g3, migSpot{1, 4}}, {g2, migSpot{0, 2}}, {g2, migSpot{0, 4}}, {g2, refused}}},
+			{g2, migPosition{0, 0}}, {g1, migPosition{0, 6}}, {g4, migPosition{1, 0}}, {g1, refused}, {g3, migPosition{1, 4}}, {g2, migPosition{0, 2}}, {g2, migPosition{0, 4}}, {g2, refused}}},
 	} {
 		t.Run(x.rule+"/"+x.name, func(t *testing.T) {
-			a := askMIG(t, MIGOptions{})
+			a := mustMIGWorkload(t, MIGOptions{})
 			rules := a.rules()
 			p := rules[slices.IndexFunc(rules, func(r migRule) bool { return r.name == x.rule })].make(2)
 			for i, y := range x.plays {
@@ -84,7 +83,7 @@ func TestMIGRules(t *testing.T) {
 
 // TestMIGLayouts compares the templates with NVIDIA's number of layouts.
 func TestMIGLayouts(t *testing.T) {
-	a := askMIG(t, MIGOptions{})
+	a := mustMIGWorkload(t, MIGOptions{})
 	layouts := migLayouts(a.geo, a.kinds)
 	if len(layouts) != 19 {
 		t.Fatalf("%d layouts, wanted 19", len(layouts))
@@ -100,7 +99,7 @@ func TestMIGLayouts(t *testing.T) {
 	}
 }
 
-// legalPlacer passes everything on and checks what stands on each GPU.
+// legalPlacer wraps a placer and checks that every GPU's layout stays legal.
 type legalPlacer struct {
 	migPlacer
 	t      *testing.T
@@ -108,7 +107,7 @@ type legalPlacer struct {
 	placed [][]gpu.Placed
 }
 
-func (l *legalPlacer) take(n, profile int) (migSpot, bool) {
+func (l *legalPlacer) take(n, profile int) (migPosition, bool) {
 	s, ok := l.migPlacer.take(n, profile)
 	if ok {
 		l.placed[s.gpu] = append(l.placed[s.gpu], gpu.Placed{Profile: l.geo.Model.Profiles[profile].Name, Start: s.start})
@@ -119,7 +118,7 @@ func (l *legalPlacer) take(n, profile int) (migSpot, bool) {
 	return s, ok
 }
 
-func (l *legalPlacer) free(n, profile int, at migSpot) {
+func (l *legalPlacer) free(n, profile int, at migPosition) {
 	i := slices.IndexFunc(l.placed[at.gpu], func(p gpu.Placed) bool { return p.Start == at.start })
 	l.placed[at.gpu] = slices.Delete(l.placed[at.gpu], i, i+1)
 	l.migPlacer.free(n, profile, at)
@@ -128,12 +127,12 @@ func (l *legalPlacer) free(n, profile int, at migSpot) {
 // TestMIGLegal runs every rule on every mix and sees only legal layouts.
 func TestMIGLegal(t *testing.T) {
 	for _, mix := range migMixes() {
-		a := askMIG(t, MIGOptions{Mix: mix.name})
+		a := mustMIGWorkload(t, MIGOptions{Mix: mix.name})
 		s := a.stream(1, 0.9, 10, 2000) // 10 GPUs: the second host has two
 		for _, r := range a.rules() {
 			t.Run(mix.name+"/"+r.name, func(t *testing.T) {
 				c, err := s.run(t.Context(), &legalPlacer{r.make(10), t, a.geo, make([][]gpu.Placed, 10)})
-				if err != nil || c.asked != 2000 || c.refused == 0 || c.refused == c.asked {
+				if err != nil || c.requested != 2000 || c.refused == 0 || c.refused == c.requested {
 					t.Errorf("%+v, %v", c, err)
 				}
 			})
@@ -141,10 +140,9 @@ func TestMIGLegal(t *testing.T) {
 	}
 }
 
-// TestMIGStreams: one seed gives one stream, with the same sizes and run times at every
-// load, and another seed another.
+// A seed determines the stream. Load changes only its arrival times.
 func TestMIGStreams(t *testing.T) {
-	a := askMIG(t, MIGOptions{})
+	a := mustMIGWorkload(t, MIGOptions{})
 	s := a.stream(3, 0.5, 8, 500)
 	if !reflect.DeepEqual(s, a.stream(3, 0.5, 8, 500)) {
 		t.Error("one seed, two streams")
@@ -153,38 +151,38 @@ func TestMIGStreams(t *testing.T) {
 		t.Error("two seeds, one stream")
 	}
 	for i, q := range a.stream(3, 1, 8, 500)[:500] {
-		if q.kind != s[i].kind || q.runs != s[i].runs || q.at >= s[i].at {
+		if q.kind != s[i].kind || q.duration != s[i].duration || q.at >= s[i].at {
 			t.Fatalf("request %d is %+v at twice the load of %+v", i, q, s[i])
 		}
 	}
 	units, runs := 0.0, 0.0
 	s = a.stream(1, 0.8, 8, 20_000)
 	for _, q := range s {
-		units += float64(q.units) * q.runs
-		runs += q.runs
+		units += float64(q.units) * q.duration
+		runs += q.duration
 	}
 	if load := units / s[len(s)-1].at / (8 * 8); load < 0.76 || load > 0.84 {
 		t.Errorf("a stream of load 0.8 asks for %.3f", load)
 	}
 }
 
-// recorder notes what it is asked for and places nothing.
+// recorder records requests and rejects them all.
 type recorder struct{ kinds []int }
 
-func (r *recorder) take(_, profile int) (migSpot, bool) {
+func (r *recorder) take(_, profile int) (migPosition, bool) {
 	r.kinds = append(r.kinds, profile)
-	return migSpot{}, false
+	return migPosition{}, false
 }
 
-func (r *recorder) free(int, int, migSpot) {}
+func (r *recorder) free(int, int, migPosition) {}
 
-// TestMIGCounts: what comes in the warm-up does not count, and units do.
+// Warm-up requests reach the rule but are not counted.
 func TestMIGCounts(t *testing.T) {
-	a := askMIG(t, MIGOptions{})
+	a := mustMIGWorkload(t, MIGOptions{})
 	s := a.stream(1, 0.8, 8, 300)
 	var r recorder
 	c, err := s.run(t.Context(), &r)
-	if err != nil || c.asked != 300 || c.refused != 300 || c.askedUnits != c.refusedUnits || c.askedUnits <= 300 {
+	if err != nil || c.requested != 300 || c.refused != 300 || c.requestedUnits != c.refusedUnits || c.requestedUnits <= 300 {
 		t.Errorf("%+v, %v", c, err)
 	}
 	if len(r.kinds) != len(s) || len(s) <= 300 {
@@ -204,7 +202,8 @@ func TestMIG(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a.WallS, b.WallS = 0, 0
+	a.WallS = 0
+	b.WallS = 0
 	if !reflect.DeepEqual(a, b) {
 		t.Errorf("two runs differ:\n%+v\n%+v", a, b)
 	}

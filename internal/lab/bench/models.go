@@ -18,21 +18,21 @@ import (
 	"github.com/gpupool/gpupool/internal/models/slo"
 )
 
-// ModelsOptions say what Models measures.
+// ModelsOptions configures Models.
 type ModelsOptions struct {
-	Trace  string // a folder with genai2026 and servegen, or a file of requests; "" = by formulas
-	Models int    // of the pools; 0 = 100
+	Trace  string // a directory with genai2026 and servegen, or a request log; "" = generated
+	Models int    // in scenarios without a fixed number; 0 = 100
 	Seed   uint64 // 0 = 1
 	Seeds  int    // of the one-server scenarios, from Seed on; 0 = 5
 	Only   string // run only the scenarios whose key begins with this
 
 	NoOneServer bool // leave out the scenarios whose number of models is fixed
 
-	// Progress is told how many scenarios are done, of how many. May be nil.
+	// Progress, if not nil, receives the numbers of finished and total scenarios.
 	Progress func(done, total int)
 }
 
-// ModelsResult is how many GPUs language models need that are asked now and then.
+// ModelsResult holds the GPUs that each policy needs to serve many sparsely used LLMs.
 type ModelsResult struct {
 	Experiment string           `json:"experiment"` // "models"
 	Trace      string           `json:"trace"`
@@ -40,10 +40,10 @@ type ModelsResult struct {
 	Scenarios  []ModelsScenario `json:"scenarios"`
 	WallS      float64          `json:"wall_s"`
 	Notes      []string         `json:"notes"`
-	Warning    string           `json:"warning,omitempty"` // what stands in for the trace's models
+	Warning    string           `json:"warning,omitempty"` // set if generated models replace the trace's
 }
 
-// ModelsScenario is what gpupool does, and what others do with the same requests and costs.
+// ModelsScenario holds the results of gpupool and the baselines on the same requests and costs.
 type ModelsScenario struct {
 	ModelsRun
 	Baselines  map[string]ModelsRun `json:"baselines"`
@@ -54,25 +54,25 @@ type ModelsScenario struct {
 	TargetGood     float64 `json:"target_good,omitempty"` // of the team scenarios
 }
 
-// ModelsRun is one policy.
+// ModelsRun is one policy's result.
 type ModelsRun struct {
 	Name       string  `json:"name"`
 	Models     int     `json:"models"`
 	GPUsStatic int     `json:"gpus_static"` // with each replica on GPUs of its own
 	GPUs       int     `json:"gpus"`
 	Saving     float64 `json:"saving"`
-	Attainment float64 `json:"attainment"` // share of the time in which tokens come as promised
-	First      float64 `json:"ttft_p99_s"`
-	Gap        float64 `json:"gap_p99_s"` // between two tokens as they come
+	Attainment float64 `json:"attainment"` // share of the time in which tokens meet the SLO
+	TTFTP99    float64 `json:"ttft_p99_s"`
+	Gap        float64 `json:"gap_p99_s"` // inter-token latency
 	Switches   int     `json:"switches"`
 
-	First50 float64      `json:"ttft_p50_s"`
-	First95 float64      `json:"ttft_p95_s,omitempty"` // of live runs
+	TTFTP50 float64      `json:"ttft_p50_s"`
+	TTFTP95 float64      `json:"ttft_p95_s,omitempty"` // of live runs
 	Seeds   []ModelsSeed `json:"seeds,omitempty"`      // each seed's own result
 	Failed  int          `json:"failed"`               // requests without a whole answer
 
-	// In the one-server scenarios: the fewest GPUs for 95 % good requests after the warm-up, with no request
-	// failed at any time, and what clients saw with that many.
+	// In the one-server scenarios, GoodGPUs is the fewest GPUs with 95 % good requests after the warm-up and no
+	// failure at any time. Clients is the summary at that size.
 	GoodGPUs int          `json:"good_gpus,omitempty"`
 	Clients  *slo.Summary `json:"clients,omitempty"`
 	Reread   float64      `json:"reread,omitempty"` // share of conversations' history that was computed again
@@ -80,17 +80,17 @@ type ModelsRun struct {
 	*ModelsGood // in the team scenarios
 }
 
-// The baselines' names.
+// Keys of ModelsScenario.Baselines.
 const (
-	aegaeon  = "published"
-	between  = "between_requests"
-	apart    = "gpu_for_each"
-	kept     = "gpus_kept" // for the endpoint alone, day and night
-	alone    = "one_awake" // gpupool itself, with one model awake on a GPU whatever the room
-	noPolicy = "bound"
+	keyAegaeon         = "published"
+	keyBetweenRequests = "between_requests"
+	keyDedicated       = "gpu_for_each"
+	keyNoLending       = "gpus_kept" // serving keeps its GPUs overnight
+	keyOneAwake        = "one_awake" // gpupool limited to one awake model per GPU
+	keyBound           = "bound"
 )
 
-// Of all scenarios: the published objectives, and the published goal.
+// Parameters that the scenarios share. The attainment goal and modelsObjectives are the published ones.
 const (
 	modelsGoal   = 0.90
 	modelsRate   = serving.Rate
@@ -98,22 +98,24 @@ const (
 	modelsMarket = 6 * time.Hour
 )
 
-var modelsObjectives = serving.Objectives{First: 10 * time.Second, Next: 100 * time.Millisecond}
+var modelsObjectives = serving.Objectives{TTFT: 10 * time.Second, ITL: 100 * time.Millisecond}
 
 // Models measures how well language models answer on few GPUs.
 func Models(ctx context.Context, o ModelsOptions) (*ModelsResult, error) {
 	began := time.Now()
-	o.Seed, o.Models = cmp.Or(o.Seed, 1), cmp.Or(o.Models, 100)
+	o.Seed = cmp.Or(o.Seed, 1)
+	o.Models = cmp.Or(o.Models, 100)
 	o.Seeds = cmp.Or(o.Seeds, 5)
 	var keys []string
 	var runs []modelsRunner
 	for _, r := range o.runners() {
-		if keys = append(keys, r.key); strings.HasPrefix(r.key, o.Only) {
+		keys = append(keys, r.key)
+		if strings.HasPrefix(r.key, o.Only) {
 			runs = append(runs, r)
 		}
 	}
 	if len(runs) == 0 {
-		return nil, unusable("no scenario begins with %q: expected one of %s", o.Only, strings.Join(keys, ", "))
+		return nil, optionErrorf("no scenario begins with %q: expected one of %s", o.Only, strings.Join(keys, ", "))
 	}
 	market, err := o.market(1, time.Minute, o.Seed)
 	if err != nil {
@@ -129,7 +131,7 @@ func Models(ctx context.Context, o ModelsOptions) (*ModelsResult, error) {
 	r := &ModelsResult{Experiment: "models", Trace: o.Trace, Seed: o.Seed, Notes: modelsNotes(), WallS: time.Since(began).Seconds()}
 	if o.Trace != "" {
 		r.Warning = "These are not your models: random ones of 7-14B stand in for the trace's, and only the market scenarios use it. " +
-			"For your own, run gpupool lab plan LOG --config CONFIG. The trace: " + market.How + "."
+			"For your own, run gpupool lab plan LOG --config CONFIG. The trace: " + market.Provenance + "."
 	}
 	for _, part := range parts {
 		r.Scenarios = append(r.Scenarios, part.Scenarios...)
@@ -156,56 +158,55 @@ func (o *ModelsOptions) runners() []modelsRunner {
 		all = append(all, modelsRunner{key, func() ([]ModelsScenario, []string, error) { return []ModelsScenario{run()}, nil, nil }})
 	}
 	for _, k := range []int{6, 7, 8} {
-		add(fmt.Sprint("active-", k), func() ModelsScenario { return o.active(k) })
+		add(fmt.Sprint("active-", k), func() ModelsScenario { return o.alwaysActive(k) })
 	}
 	for _, ms := range []int{500, 1758, 3000, 6000, 30_000} {
-		add(fmt.Sprint("switch-", ms), func() ModelsScenario { return o.cold(time.Duration(ms) * time.Millisecond) })
+		add(fmt.Sprint("switch-", ms), func() ModelsScenario { return o.sparseTraffic(time.Duration(ms) * time.Millisecond) })
 	}
-	add("no-pause", o.beside)
-	return append(all, modelsRunner{"market", o.quantiles}, modelsRunner{"night", o.overnight})
+	add("no-pause", o.noPause)
+	return append(all, modelsRunner{"market", o.marketQuantiles}, modelsRunner{"night", o.overnight})
 }
 
-// market is what the trace says that models are asked.
-func (o *ModelsOptions) market(models int, length time.Duration, seed uint64) (*workload.Asked, error) {
+// market returns the request stream of a model marketplace, read from o.Trace or generated.
+func (o *ModelsOptions) market(models int, length time.Duration, seed uint64) (*workload.RequestLog, error) {
 	info, err := os.Stat(o.Trace)
 	if o.Trace != "" && err != nil {
-		return nil, unusable("the trace cannot be read: %s; expected a directory with genai2026 and servegen, or a CSV file of requests", err)
+		return nil, optionErrorf("the trace cannot be read: %s; expected a directory with genai2026 and servegen, or a CSV file of requests", err)
 	}
 	if o.Trace != "" && !info.IsDir() {
-		return workload.ReadAsked(o.Trace, seed)
+		return workload.ReadRequestLog(o.Trace, seed)
 	}
 	dir := o.Trace
 	if _, err := os.Stat(filepath.Join(dir, "serving")); dir != "" && err == nil {
 		dir = filepath.Join(dir, "serving")
 	}
-	return workload.DrawAsked(dir, workload.AskedOptions{Models: models, Rate: modelsRate, Length: length, Seed: seed})
+	return workload.GenerateRequestLog(dir, workload.RequestLogOptions{Models: models, Rate: modelsRate, Length: length, Seed: seed})
 }
 
-// modelsCosts are those of the scenarios other than one-server: hosts of 2 TiB, and engines that are
-// started before the first request.
-func modelsCosts(move time.Duration) serving.Costs {
-	return serving.Costs{Switch: move, HostMiB: hostMiB, Warm: true}
+// modelsCosts returns the costs outside the one-server scenarios: hosts have 2 TiB, and engines start warm.
+func modelsCosts(switchTime time.Duration) serving.Costs {
+	return serving.Costs{Switch: switchTime, HostMiB: hostMiB, Warm: true}
 }
 
 func modelsRun(name string, t *serving.Traffic, gpus int, s serving.Score) ModelsRun {
 	n := t.DedicatedGPUs()
 	return ModelsRun{Name: name, Models: len(t.Models), GPUsStatic: n, GPUs: gpus, Saving: 1 - float64(gpus)/float64(n),
-		Attainment: s.Attainment, First50: s.Median, First: s.First, Gap: s.Gap, Switches: s.Switches, Failed: s.Failed}
+		Attainment: s.Attainment, TTFTP50: s.TTFTP50, TTFTP99: s.TTFTP99, Gap: s.GapP99, Switches: s.Switches, Failed: s.Failed}
 }
 
-// active is how well so many models answer on one GPU that are all asked all the time. It is the mean of
-// several draws of models.
-func (o *ModelsOptions) active(k int) ModelsScenario {
+// alwaysActive runs k continuously busy models on one GPU, averaged over random model sets.
+func (o *ModelsOptions) alwaysActive(k int) ModelsScenario {
 	const draws = 40
 	name := fmt.Sprintf("%d active models on a GPU", k)
 	var sum [4]ModelsRun
 	for i := range uint64(draws) {
-		t, c := serving.Steady(o.Seed*draws+i, k, 2*modelsHour), modelsCosts(cost.PlannedSwitch)
+		t := serving.Steady(o.Seed*draws+i, k, 2*modelsHour)
+		c := modelsCosts(cost.PlannedSwitch)
 		for n, s := range []serving.Score{
 			serving.Gpupool(t, 1, c, modelsObjectives),
-			serving.Writer(t, c, modelsObjectives),
-			serving.Apart(t, modelsObjectives),
-			serving.Limit(t, modelsObjectives),
+			serving.AegaeonDecodeOnly(t, c, modelsObjectives),
+			serving.Dedicated(t, modelsObjectives),
+			serving.MaxAttainment(t, modelsObjectives),
 		} {
 			gpus := 1
 			if n == 2 {
@@ -213,49 +214,52 @@ func (o *ModelsOptions) active(k int) ModelsScenario {
 			}
 			r := modelsRun(name, t, gpus, s)
 			r.Attainment = min(r.Attainment/draws+sum[n].Attainment, 1)
-			r.First, r.Gap = r.First/draws+sum[n].First, r.Gap/draws+sum[n].Gap
+			r.TTFTP99 = r.TTFTP99/draws + sum[n].TTFTP99
+			r.Gap = r.Gap/draws + sum[n].Gap
 			r.Switches += sum[n].Switches
 			sum[n] = r
 		}
 	}
-	return ModelsScenario{ModelsRun: sum[0], Baselines: map[string]ModelsRun{aegaeon: sum[1], apart: sum[2], noPolicy: sum[3]}}
+	return ModelsScenario{ModelsRun: sum[0], Baselines: map[string]ModelsRun{keyAegaeon: sum[1], keyDedicated: sum[2], keyBound: sum[3]}}
 }
 
-// aimAt returns the objectives of a run that stops once it can no longer reach an attainment.
-func aimAt(attainment float64) serving.Objectives {
-	return serving.Objectives{First: modelsObjectives.First, Next: modelsObjectives.Next, Goal: attainment}
+// objectivesWithGoal returns the objectives of a run that stops once it can no longer reach an attainment.
+func objectivesWithGoal(attainment float64) serving.Objectives {
+	return serving.Objectives{TTFT: modelsObjectives.TTFT, ITL: modelsObjectives.ITL, Goal: attainment}
 }
 
 func attains(s serving.Score) bool { return s.Attainment >= modelsGoal }
 
-// cold is how few GPUs do for many models that are asked now and then.
-func (o *ModelsOptions) cold(move time.Duration) ModelsScenario {
+// sparseTraffic finds the fewest GPUs for many models with sparse Poisson traffic.
+func (o *ModelsOptions) sparseTraffic(switchTime time.Duration) ModelsScenario {
 	t := serving.Poisson(o.Seed, o.Models, modelsRate, modelsHour)
-	name := fmt.Sprintf("%d models asked now and then, switch %.3g s", o.Models, move.Seconds())
-	return comparePolicies(t, modelsCosts(move), aimAt(modelsGoal))(name, attains)
+	name := fmt.Sprintf("%d models asked now and then, switch %.3g s", o.Models, switchTime.Seconds())
+	return comparePolicies(t, modelsCosts(switchTime), objectivesWithGoal(modelsGoal))(name, attains)
 }
 
-// beside is how few GPUs do for engines that cannot stop in the middle of an answer, and take no more GPU memory than they
-// need: the next model wakes while the last answers of others still come.
-func (o *ModelsOptions) beside() ModelsScenario {
+// noPause finds the fewest GPUs for engines that cannot pause mid-response. Several fit on a GPU, so one can wake
+// while the others finish their requests.
+func (o *ModelsOptions) noPause() ModelsScenario {
 	t := serving.Poisson(o.Seed, o.Models, modelsRate, modelsHour)
 	name := fmt.Sprintf("%d models that cannot pause, with GPU memory for two or three", o.Models)
 	seek := func(p serving.Policy, wholeGPU bool) ModelsRun {
 		c := modelsCosts(cost.PlannedSwitch)
-		c.NoPause, c.WholeGPU = true, wholeGPU
-		gpus, s := serving.SearchOf(p, t, c, aimAt(modelsGoal))(o.Models/6, 1, attains)
+		c.NoPause = true
+		c.WholeGPU = wholeGPU
+		gpus, s := serving.SearchOf(p, t, c, objectivesWithGoal(modelsGoal))(o.Models/6, 1, attains)
 		return modelsRun(name, t, gpus, s)
 	}
-	return ModelsScenario{ModelsRun: seek(serving.Gpupool, false), Baselines: map[string]ModelsRun{alone: seek(serving.Gpupool, true), between: seek(serving.Between, true)}}
+	return ModelsScenario{ModelsRun: seek(serving.Gpupool, false), Baselines: map[string]ModelsRun{keyOneAwake: seek(serving.Gpupool, true), keyBetweenRequests: seek(serving.BetweenRequests, true)}}
 }
 
-// quantiles is how few GPUs do for models of real popularity with real bursts, for more and more of the time.
-func (o *ModelsOptions) quantiles() ([]ModelsScenario, []string, error) {
+// marketQuantiles finds the fewest GPUs that meet the goal in 50, 95 and 99 % of time windows, under real
+// popularity and bursts.
+func (o *ModelsOptions) marketQuantiles() ([]ModelsScenario, []string, error) {
 	x, err := o.market(o.Models, modelsMarket, o.Seed)
 	if err != nil {
 		return nil, nil, err
 	}
-	compare := comparePolicies(serving.Asked(x, o.Seed), modelsCosts(cost.PlannedSwitch), aimAt(modelsGoal/2)) // else no quantile is good
+	compare := comparePolicies(serving.FromLog(x, o.Seed), modelsCosts(cost.PlannedSwitch), objectivesWithGoal(modelsGoal/2)) // Below half the goal, even the median window fails.
 	var out []ModelsScenario
 	for _, q := range []int{50, 95, 99} {
 		name := fmt.Sprintf("%d models of a market, well served in %d %% of the time", x.Models, q)
@@ -263,10 +267,10 @@ func (o *ModelsOptions) quantiles() ([]ModelsScenario, []string, error) {
 			return s.Overcommits == 0 && s.Windows[len(s.Windows)*(100-q)/100] >= modelsGoal
 		}))
 	}
-	return out, []string{"the market: " + x.How}, nil
+	return out, []string{"the market: " + x.Provenance}, nil
 }
 
-// overnight is an endpoint that leaves GPUs to training at night. The baseline keeps all of them.
+// overnight runs serving that releases GPUs to training at night. The baseline keeps all of them.
 func (o *ModelsOptions) overnight() ([]ModelsScenario, []string, error) {
 	t := serving.Evening(o.Seed, 60, modelsRate)
 	n, err := serving.Overnight(t, modelsCosts(cost.PlannedSwitch), modelsObjectives)
@@ -274,18 +278,20 @@ func (o *ModelsOptions) overnight() ([]ModelsScenario, []string, error) {
 		return nil, nil, err
 	}
 	name := "60 models, a night and a morning beside training"
-	return []ModelsScenario{{ModelsRun: modelsRun(name, t, int(math.Round(n.Mean)), n.Score), Baselines: map[string]ModelsRun{
-			kept:  modelsRun(name, t, n.GPUs, serving.Gpupool(t, n.GPUs, modelsCosts(cost.PlannedSwitch), modelsObjectives)),
-			apart: modelsRun(name, t, len(t.Models), serving.Apart(t, modelsObjectives)),
+	return []ModelsScenario{{ModelsRun: modelsRun(name, t, int(math.Round(n.MeanHeld)), n.Score), Baselines: map[string]ModelsRun{
+			keyNoLending: modelsRun(name, t, n.GPUs, serving.Gpupool(t, n.GPUs, modelsCosts(cost.PlannedSwitch), modelsObjectives)),
+			keyDedicated: modelsRun(name, t, len(t.Models), serving.Dedicated(t, modelsObjectives)),
 		}}}, []string{fmt.Sprintf("the night: the endpoint held %d to %d of %d GPUs, and the mean is shown; training ran on the others for %.0f GPU hours and was preempted %d times; %d requests failed",
-			n.Least, n.Most, n.GPUs, n.TrainingHours, n.Preempted, n.Failed)}, nil
+			n.MinHeld, n.MaxHeld, n.GPUs, n.TrainingHours, n.Preempted, n.Failed)}, nil
 }
 
 // comparePolicies returns a function that seeks the fewest GPUs for gpupool and for each baseline. Its calls share their runs.
 func comparePolicies(t *serving.Traffic, c serving.Costs, aim serving.Objectives) func(name string, enough func(serving.Score) bool) ModelsScenario {
-	least := serving.Least(t, modelsObjectives)
-	atEnds, published := serving.SearchOf(serving.Between, t, c, aim), serving.SearchOf(serving.Published, t, c, aim)
-	lru, ours := serving.SearchOf(serving.LRU, t, c, aim), serving.SearchOf(serving.Gpupool, t, c, aim)
+	least := serving.MinGPUs(t, modelsObjectives)
+	atEnds := serving.SearchOf(serving.BetweenRequests, t, c, aim)
+	published := serving.SearchOf(serving.Aegaeon, t, c, aim)
+	lru := serving.SearchOf(serving.LRU, t, c, aim)
+	ours := serving.SearchOf(serving.Gpupool, t, c, aim)
 	return func(name string, enough func(serving.Score) bool) ModelsScenario {
 		seek := func(search serving.Search, guess int) ModelsRun {
 			gpus, s := search(guess, least, enough)
@@ -293,11 +299,11 @@ func comparePolicies(t *serving.Traffic, c serving.Costs, aim serving.Objectives
 		}
 		first := seek(atEnds, least+len(t.Models)/10)
 		return ModelsScenario{ModelsRun: seek(ours, first.GPUs), Baselines: map[string]ModelsRun{
-			between:     first,
-			aegaeon:     seek(published, first.GPUs*3/2),
-			lruSwapping: seek(lru, first.GPUs),
-			apart:       modelsRun(name, t, len(t.Models), serving.Apart(t, modelsObjectives)),
-			noPolicy:    modelsRun(name, t, least, serving.Score{Attainment: 1}),
+			keyBetweenRequests: first,
+			keyAegaeon:         seek(published, first.GPUs*3/2),
+			lruSwapping:        seek(lru, first.GPUs),
+			keyDedicated:       modelsRun(name, t, len(t.Models), serving.Dedicated(t, modelsObjectives)),
+			keyBound:           modelsRun(name, t, least, serving.Score{Attainment: 1}),
 		}}
 	}
 }

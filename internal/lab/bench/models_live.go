@@ -43,6 +43,6 @@ func LiveModels(ctx context.Context, l serving.Live, rates []float64, progress f
 
 func liveRun(name string, l serving.Live, s serving.Score) ModelsRun {
 	r := modelsRun(name, &serving.Traffic{Models: make([]serving.Model, l.Models)}, l.GPUs, s)
-	r.First95 = s.First95
+	r.TTFTP95 = s.TTFTP95
 	return r
 }

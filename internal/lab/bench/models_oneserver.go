@@ -61,7 +61,7 @@ func (o *ModelsOptions) oneServerRunners() (all []modelsRunner) {
 			if err != nil {
 				return oneServerLoad{}, err
 			}
-			t := serving.Asked(x, seed).OneServer(seed)
+			t := serving.FromLog(x, seed).OneServer(seed)
 			return oneServerLoad{t, t}, nil
 		}
 	}
@@ -69,13 +69,13 @@ func (o *ModelsOptions) oneServerRunners() (all []modelsRunner) {
 		l.traffic, l.merged = serving.Poisson(seed, oneServerModels, modelsRate, oneServerLength).Adapters()
 		return l, nil
 	}
-	const prompt = 3 * time.Second
+	const tightTTFT = 3 * time.Second
 	for _, s := range []oneServer{
 		{name: "one-server-even", load: even(oneServerModels), target: 7, goodTarget: 5},
 		{name: "one-server-pods", load: even(oneServerModels), pods: true, target: 7, goodTarget: 5},
-		{name: "one-server-even-3s", load: even(oneServerModels), ttft: prompt, goodTarget: 6},
-		{name: "one-server-even-3s-fp8", load: even(oneServerModels, (*serving.Traffic).FP8), ttft: prompt, goodTarget: 4},
-		{name: "one-server-100-3s-fp8", load: even(100, (*serving.Traffic).FP8), ttft: prompt, hostMiB: 2 << 20, goodTarget: 9},
+		{name: "one-server-even-3s", load: even(oneServerModels), ttft: tightTTFT, goodTarget: 6},
+		{name: "one-server-even-3s-fp8", load: even(oneServerModels, (*serving.Traffic).FP8), ttft: tightTTFT, goodTarget: 4},
+		{name: "one-server-100-3s-fp8", load: even(100, (*serving.Traffic).FP8), ttft: tightTTFT, hostMiB: 2 << 20, goodTarget: 9},
 		{name: "one-server-100-market", load: market(100), hostMiB: 3 << 20},
 		{name: "one-server-market", load: market(oneServerModels), target: 4},
 		{name: "one-server-adapters", load: adapters, target: 2},
@@ -98,7 +98,7 @@ const oneServerNote = "one-server: 40 models (24 of 7B, 8 of 9B, 4 of 13B, 4 of 
 
 // oneServer finds the fewest GPUs for each policy.
 func (o *ModelsOptions) oneServer(s oneServer) (ModelsScenario, error) {
-	aim := serving.Objectives{First: cmp.Or(s.ttft, modelsObjectives.First), Next: modelsObjectives.Next, WarmUp: oneServerWarmUp}
+	aim := serving.Objectives{TTFT: cmp.Or(s.ttft, modelsObjectives.TTFT), ITL: modelsObjectives.ITL, WarmUp: oneServerWarmUp}
 	costs := serving.Costs{Switch: s.switchTime, Pods: s.pods, HostMiB: cmp.Or(s.hostMiB, oneServerHostMiB)}
 	runs := map[string]ModelsRun{}
 	for seed := o.Seed; seed < o.Seed+uint64(o.Seeds); seed++ {
@@ -113,24 +113,25 @@ func (o *ModelsOptions) oneServer(s oneServer) (ModelsScenario, error) {
 		seek := func(name string, p serving.Policy, t *serving.Traffic, guess int, good bool) {
 			record(name, fewestForGoals(p, t, costs, aim, cmp.Or(runs[name].GPUs, guess), good))
 		}
-		bound := modelsRun(s.name, l.traffic, serving.Least(l.traffic, aim), serving.Score{Attainment: 1})
-		bound.GoodGPUs = serving.Least(l.traffic, serving.Objectives{First: aim.First, Next: aim.Next, GoodGoal: serving.GoodGoal})
+		bound := modelsRun(s.name, l.traffic, serving.MinGPUs(l.traffic, aim), serving.Score{Attainment: 1})
+		bound.GoodGPUs = serving.MinGPUs(l.traffic, serving.Objectives{TTFT: aim.TTFT, ITL: aim.ITL, GoodGoal: serving.GoodGoal})
 		seek(lruSwapping, serving.LRU, l.traffic, bound.GPUs+2, true)
 		seek("", serving.Gpupool, l.traffic, cmp.Or(s.goodTarget, bound.GPUs+1), true)
 		seek(staticPacking, serving.Static, l.traffic, len(l.traffic.Models)/3, true)
-		seek(between, serving.Between, l.merged, bound.GPUs+4, false)
-		seek(aegaeon, serving.Published, l.merged, bound.GPUs+8, false)
-		record(apart, modelsRun(s.name, l.merged, len(l.merged.Models), serving.Apart(l.merged, aim)))
-		record(noPolicy, bound)
+		seek(keyBetweenRequests, serving.BetweenRequests, l.merged, bound.GPUs+4, false)
+		seek(keyAegaeon, serving.Aegaeon, l.merged, bound.GPUs+8, false)
+		record(keyDedicated, modelsRun(s.name, l.merged, len(l.merged.Models), serving.Dedicated(l.merged, aim)))
+		record(keyBound, bound)
 	}
 	ours := runs[""]
 	delete(runs, "")
-	return ModelsScenario{ModelsRun: ours, Baselines: runs, TargetGPUs: s.target, TargetGoodGPUs: s.goodTarget, TTFTLimitS: aim.First.Seconds()}, nil
+	return ModelsScenario{ModelsRun: ours, Baselines: runs, TargetGPUs: s.target, TargetGoodGPUs: s.goodTarget, TTFTLimitS: aim.TTFT.Seconds()}, nil
 }
 
-// fewestForGoals finds the GPUs for attainment and, if good is set, those for good requests.
+// fewestForGoals finds the fewest GPUs for the attainment goal and, if good is set, for the good-request goal.
 func fewestForGoals(p serving.Policy, t *serving.Traffic, c serving.Costs, aim serving.Objectives, guess int, good bool) ModelsRun {
-	if aim.Goal = modelsGoal; good {
+	aim.Goal = modelsGoal
+	if good {
 		aim.GoodGoal = serving.GoodGoal
 	}
 	search := serving.SearchOf(p, t, c, aim)
@@ -140,12 +141,13 @@ func fewestForGoals(p serving.Policy, t *serving.Traffic, c serving.Costs, aim s
 		r.GoodGPUs, score = search(gpus, 1, func(x serving.Score) bool {
 			return x.Overcommits == 0 && x.Failed == 0 && x.Clients.Good >= serving.GoodGoal
 		})
-		r.Clients, r.Reread = &score.Clients, score.Reread
+		r.Clients = &score.Clients
+		r.Reread = score.Reread
 	}
 	return r
 }
 
-// worseRun adds a seed's run to those before it. For each goal it keeps the figures of the worst seed.
+// worseRun merges one seed's run into the earlier ones. For each goal it keeps the figures of the worst seed.
 func worseRun(before, r ModelsRun, seed uint64) ModelsRun {
 	goodShare := func(r ModelsRun) float64 { return cmp.Or(r.Clients, &slo.Summary{}).Good }
 	worst, clients := r, r
@@ -155,7 +157,9 @@ func worseRun(before, r ModelsRun, seed uint64) ModelsRun {
 	if before.GoodGPUs > r.GoodGPUs || before.GoodGPUs == r.GoodGPUs && goodShare(before) < goodShare(r) {
 		clients = before
 	}
-	worst.GoodGPUs, worst.Clients, worst.Reread = clients.GoodGPUs, clients.Clients, clients.Reread
+	worst.GoodGPUs = clients.GoodGPUs
+	worst.Clients = clients.Clients
+	worst.Reread = clients.Reread
 	worst.Seeds = append(slices.Clip(before.Seeds), ModelsSeed{seed, r.GPUs, r.Attainment, r.GoodGPUs, goodShare(r)})
 	return worst
 }

@@ -33,15 +33,15 @@ func (r *ModelsResult) Page(bool) htmlreport.Page {
 			continue
 		}
 		add := func(name, policy string, r ModelsRun) {
-			first := fmt.Sprintf("%.1f s", r.First)
-			if r.First95 > 0 {
-				first += fmt.Sprintf(" (p95 %.1f s)", r.First95)
+			first := fmt.Sprintf("%.1f s", r.TTFTP99)
+			if r.TTFTP95 > 0 {
+				first += fmt.Sprintf(" (p95 %.1f s)", r.TTFTP95)
 			}
 			if r.Failed > 0 {
 				policy += fmt.Sprintf(" (%d failed)", r.Failed)
 			}
 			s.Rows = append(s.Rows, []string{name, policy, fmt.Sprint(r.GPUs), fmt.Sprintf("%.1f %%", 100*r.Saving), fmt.Sprintf("%.1f %%", 100*r.Attainment),
-				fmt.Sprintf("%.2f s", r.First50), first, fmt.Sprintf("%.0f ms", 1000*r.Gap), fmt.Sprint(r.Switches)})
+				fmt.Sprintf("%.2f s", r.TTFTP50), first, fmt.Sprintf("%.0f ms", 1000*r.Gap), fmt.Sprint(r.Switches)})
 		}
 		add(x.Name, "gpupool", x.ModelsRun)
 		for _, name := range slices.Sorted(maps.Keys(x.Baselines)) {
@@ -49,7 +49,8 @@ func (r *ModelsResult) Page(bool) htmlreport.Page {
 		}
 	}
 	if good := r.goodSection(); len(good.Rows) > 0 {
-		s.Title, p.Sections = "90 % attainment", append(p.Sections, good)
+		s.Title = "90 % attainment"
+		p.Sections = append(p.Sections, good)
 	}
 	p.Sections = slices.DeleteFunc(append(p.Sections, s, r.teamSection()), func(s htmlreport.Section) bool { return len(s.Rows) == 0 })
 	return p
@@ -69,7 +70,7 @@ func (r *ModelsResult) goodSection() htmlreport.Section {
 			continue
 		}
 		add(x.Name, "gpupool", x.ModelsRun)
-		for _, name := range []string{lruSwapping, staticPacking, noPolicy} {
+		for _, name := range []string{lruSwapping, staticPacking, keyBound} {
 			add("", name, x.Baselines[name])
 		}
 		if x.Reread > 0 {

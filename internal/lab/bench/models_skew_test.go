@@ -20,8 +20,8 @@ func TestHotModels(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			aim := serving.Objectives{First: modelsObjectives.First, Next: modelsObjectives.Next, WarmUp: oneServerWarmUp}
-			s := serving.Gpupool(serving.Asked(asked, seed).OneServer(seed), models, serving.Costs{HostMiB: 3 << 20}, aim)
+			aim := serving.Objectives{TTFT: modelsObjectives.TTFT, ITL: modelsObjectives.ITL, WarmUp: oneServerWarmUp}
+			s := serving.Gpupool(serving.FromLog(asked, seed).OneServer(seed), models, serving.Costs{HostMiB: 3 << 20}, aim)
 			if s.Failed > 0 || s.Clients.Good < serving.GoodGoal {
 				t.Errorf("%d requests failed, and %.1f %% are good", s.Failed, 100*s.Clients.Good)
 			}

@@ -43,14 +43,16 @@ func (o *ModelsOptions) team(d serving.Team) ([]ModelsScenario, []string, error)
 			}
 			if before.ModelsGood != nil {
 				if before.Good < worst.Good {
-					r, worst.Good = before, before.Good
+					r = before
+					worst.Good = before.Good
 				}
 				worst.PerHour = min(worst.PerHour, before.PerHour)
 				for kind, good := range worst.GoodByKind { // order: each is compared alone
 					worst.GoodByKind[kind] = min(good, before.GoodByKind[kind])
 				}
 			}
-			r.ModelsGood, r.Seeds = worst, append(slices.Clip(before.Seeds), ModelsSeed{Seed: seed, GPUs: d.GPUs, Attainment: s.Attainment, Good: s.Clients.Good})
+			r.ModelsGood = worst
+			r.Seeds = append(slices.Clip(before.Seeds), ModelsSeed{Seed: seed, GPUs: d.GPUs, Attainment: s.Attainment, Good: s.Clients.Good})
 			runs[name] = r
 		}
 	}

@@ -12,42 +12,43 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// TestActiveModels: the published policy attains what its own formulas say, and gpupool more. The figures
-// were worked out from the published constants before there was a simulator.
+// The simulated Aegaeon must match the attainment that its published formulas give, and gpupool must do at least
+// as well. The expected figures were derived before the simulator existed.
 func TestActiveModels(t *testing.T) {
 	hosttest.Long(t)
 	o := ModelsOptions{Seed: 1}
 	for k, want := range map[int]float64{6: 0.98, 7: 0.89, 8: 0.78} {
-		x := o.active(k)
-		theirs, limit := x.Baselines[aegaeon].Attainment, x.Baselines[noPolicy].Attainment
+		x := o.alwaysActive(k)
+		theirs := x.Baselines[keyAegaeon].Attainment
+		limit := x.Baselines[keyBound].Attainment
 		if math.Abs(theirs-want) > 0.02 {
 			t.Errorf("%d active models: the published policy attains %.3f, expected about %.2f", k, theirs, want)
 		}
 		if x.Attainment < theirs || x.Attainment > limit {
-			t.Errorf("%d active models: gpupool attains %.3f, the published policy %.3f, and nobody more than %.3f", k, x.Attainment, theirs, limit)
+			t.Errorf("%d active models: gpupool attains %.3f, the published policy %.3f, and the bound is %.3f", k, x.Attainment, theirs, limit)
 		}
 	}
 }
 
-// TestColdModels: models that are asked now and then need few GPUs, and never fewer than the bound.
+// Sparsely used models need few GPUs, but never fewer than the bound.
 func TestColdModels(t *testing.T) {
 	hosttest.Long(t)
 	o := ModelsOptions{Seed: 2, Models: 40}
-	x := o.cold(500 * time.Millisecond)
-	if x.Saving < 0.8 || x.Attainment < modelsGoal || x.GPUs < x.Baselines[noPolicy].GPUs {
+	x := o.sparseTraffic(500 * time.Millisecond)
+	if x.Saving < 0.8 || x.Attainment < modelsGoal || x.GPUs < x.Baselines[keyBound].GPUs {
 		t.Errorf("got %+v", x)
 	}
-	if again := o.cold(500 * time.Millisecond); !reflect.DeepEqual(again, x) {
+	if again := o.sparseTraffic(500 * time.Millisecond); !reflect.DeepEqual(again, x) {
 		t.Errorf("the same seed gave %+v and %+v", x.ModelsRun, again.ModelsRun)
 	}
 }
 
-// TestBeside: where GPUs have memory for several models, those wake sooner that cannot pause, and fewer GPUs do.
-func TestBeside(t *testing.T) {
+// Engines that cannot pause wake sooner if several fit on a GPU.
+func TestCoResidentModelsNeedFewerGPUs(t *testing.T) {
 	hosttest.Long(t)
 	o := ModelsOptions{Seed: 2, Models: 40}
-	x := o.beside()
-	if one := x.Baselines[alone]; x.GPUs >= one.GPUs || x.Attainment < modelsGoal {
+	x := o.noPause()
+	if one := x.Baselines[keyOneAwake]; x.GPUs >= one.GPUs || x.Attainment < modelsGoal {
 		t.Errorf("%d GPUs attain %.3f, and %d with one model awake on each", x.GPUs, x.Attainment, one.GPUs)
 	}
 }
@@ -75,7 +76,7 @@ func TestOneServer(t *testing.T) {
 			t.Errorf("%s: %d GPUs attain %.3f, and the target is %d", x.Name, x.GPUs, x.Attainment, x.TargetGPUs)
 		}
 		for name, b := range x.Baselines {
-			if name != noPolicy && b.GPUs < x.GPUs {
+			if name != keyBound && b.GPUs < x.GPUs {
 				t.Errorf("%s: %s needs %d GPUs and gpupool %d", x.Name, name, b.GPUs, x.GPUs)
 			}
 		}

@@ -18,23 +18,23 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
-// What the published experiment fixes.
+// Parameters of the published experiment.
 const (
-	milliGPU    = 1000
-	arrivalPart = 13 // tasks are offered until they ask for 13/10 of the GPUs
-	arrivalOf   = 10
-	firstSeed   = 42        // the published seeds are 42 to 51
-	besideSeeds = 3         // of the published rules and the bound, which only stand beside: they vary by a tenth of a point
-	maxOffered  = 2_000_000 // tasks in one run; the published lists make up to 13,000
-	policyFGD   = "FGD"     // as published.csv names it
+	milliGPU           = 1000
+	arrivalNumerator   = 13 // tasks arrive until they request 13/10 of the GPUs
+	arrivalDenominator = 10
+	firstSeed          = 42        // the published seeds are 42 to 51
+	baselineSeeds      = 3         // seeds for the baselines and the bound, which vary by only 0.1 points
+	maxOffered         = 2_000_000 // tasks in one run; the published lists make up to 13,000
+	policyFGD          = "FGD"     // as published.csv names it
 )
 
-// PackingOptions is what Packing is asked for.
+// PackingOptions configures Packing.
 type PackingOptions struct {
-	Trace     string   // folder with a node list, pod lists and published.csv
+	Trace     string   // directory with a node list, pod lists and published.csv
 	Seeds     int      // runs per workload
 	Workloads []string // names of pod lists; none = all
-	Rules     []string // published rules to run too, see PackingRules; none = DefaultPackingRules, "all" and "none" are understood
+	Rules     []string // baselines from PackingRules, or "all" or "none"; empty = DefaultPackingRules
 	Progress  func(done, total int)
 }
 
@@ -45,7 +45,7 @@ type PackingResult struct {
 	Hosts      int               `json:"hosts"`
 	GPUs       int               `json:"gpus"`
 	Seeds      int               `json:"seeds"`
-	Arrival    float64           `json:"arrival"` // GPUs asked for by all tasks offered, over those of the cluster
+	Arrival    float64           `json:"arrival"` // requested GPUs / cluster GPUs
 	Workloads  []PackingWorkload `json:"workloads"`
 	AboveMean  *float64          `json:"above_published_fgd_mean"` // over the workloads that have a published figure; null without
 	AboveMin   *float64          `json:"above_published_fgd_min"`
@@ -62,7 +62,7 @@ type PackingWorkload struct {
 	Gpupool      float64            `json:"gpupool"`
 	GpupoolSD    float64            `json:"gpupool_sd"`
 	GpupoolSeeds []float64          `json:"gpupool_seeds"`
-	UpperBound   float64            `json:"upper_bound"`         // mean over the first besideSeeds
+	UpperBound   float64            `json:"upper_bound"`         // mean over the first baselineSeeds
 	Above        *float64           `json:"above_published_fgd"` // points; null where nothing was published
 }
 
@@ -80,18 +80,18 @@ func PackingRules() (out []string) {
 	return out
 }
 
-// DefaultPackingRules is what runs when no rule is named: all.
+// DefaultPackingRules returns the baselines that run by default.
 func DefaultPackingRules() []string { return PackingRules() }
 
-// PackingWorkloads returns the names of the pod lists in a folder.
+// PackingWorkloads returns the names of the pod lists in a directory.
 func PackingWorkloads(dir string) []string {
 	names, _ := podLists(dir)
 	return names
 }
 
-// Packing repeats the experiment of Weng et al., "Beware of Fragmentation" (USENIX ATC '23), with gpupool's own
-// placement and with published rules: how much of a cluster's GPUs is allocated once tasks that ask for 1.3 times as
-// many were offered, nothing ends, and a task that does not fit is left out.
+// Packing repeats the experiment of Weng et al., "Beware of Fragmentation" (USENIX ATC '23), for gpupool and the
+// published rules. It offers tasks that request 1.3 times the cluster's GPUs, and measures the allocated fraction.
+// Tasks never end, and a task that does not fit is skipped.
 func Packing(ctx context.Context, o PackingOptions) (*PackingResult, error) {
 	began := time.Now()
 	rules, err := packingRules(o.Rules)
@@ -110,7 +110,7 @@ func Packing(ctx context.Context, o PackingOptions) (*PackingResult, error) {
 		return nil, err
 	}
 	r := &PackingResult{Experiment: "packing", Trace: o.Trace, Hosts: len(in.hosts), GPUs: in.gpus(), Seeds: o.Seeds,
-		Arrival: float64(arrivalPart) / arrivalOf}
+		Arrival: float64(arrivalNumerator) / arrivalDenominator}
 	for i, w := range in.workloads {
 		r.Workloads = append(r.Workloads, w.summary(rules, runs[i*o.Seeds:(i+1)*o.Seeds]))
 	}
@@ -120,7 +120,7 @@ func Packing(ctx context.Context, o PackingOptions) (*PackingResult, error) {
 	return r, nil
 }
 
-// packingRules understands names of rules, "all" and "none".
+// packingRules parses PackingOptions.Rules.
 func packingRules(names []string) ([]published.Rule, error) {
 	switch {
 	case len(names) == 0, slices.Equal(names, []string{"all"}):
@@ -130,52 +130,51 @@ func packingRules(names []string) ([]published.Rule, error) {
 	}
 	for _, name := range names {
 		if !slices.Contains(PackingRules(), name) {
-			return nil, unusable("rule %q is not known: there are %s, all (alone), none (alone)", name, strings.Join(PackingRules(), ", "))
+			return nil, optionErrorf("rule %q is not known: there are %s, all (alone), none (alone)", name, strings.Join(PackingRules(), ", "))
 		}
 	}
 	return slices.DeleteFunc(published.Rules(), func(r published.Rule) bool { return !slices.Contains(names, string(r)) }), nil
 }
 
-// check refuses a list whose pods ask for so little that offering enough of them would take for ever.
+// check rejects a pod list whose requests are so small that a run would need over maxOffered tasks.
 func (w *packingWorkload) check(path string, gpus int) error {
-	asked := 0
+	requested := 0
 	for i := range w.pods {
-		asked += milliOf(&w.pods[i])
+		requested += milliOf(&w.pods[i])
 	}
-	if want := gpus * milliGPU / arrivalOf * arrivalPart; asked == 0 || float64(want)*float64(len(w.pods)) > maxOffered*float64(asked) {
+	if want := gpus * milliGPU / arrivalDenominator * arrivalNumerator; requested == 0 || float64(want)*float64(len(w.pods)) > maxOffered*float64(requested) {
 		return &workload.Error{Path: path, Msg: fmt.Sprintf("its %d pods ask for %.3f GPUs: too little to ask for 1.3 times the %d GPUs of %s with %d pods",
-			len(w.pods), float64(asked)/milliGPU, gpus, filepath.Dir(path), maxOffered)}
+			len(w.pods), float64(requested)/milliGPU, gpus, filepath.Dir(path), maxOffered)}
 	}
 	return nil
 }
 
-// milliOf is what a task asks of GPUs, in thousandths of one.
+// milliOf returns a task's total request in thousandths of a GPU.
 func milliOf(t *published.Task) int { return t.GPUs * t.Milli }
 
-// arrivals returns what the published experiment offers: all pods, shuffled, then pods drawn with replacement for as
-// long as all together ask for at most 1.3 times the GPUs. Lists that ask for more lose pods at random instead; as they
-// are shuffled, those are the last ones.
+// arrivals returns the published task sequence: all pods shuffled, then pods sampled with replacement up to 1.3
+// times the GPUs. A list that already exceeds that is truncated after shuffling.
 func arrivals(pods []published.Task, gpus int, rng *rand.Rand) []published.Task {
-	most, asked := gpus*milliGPU*arrivalPart, 0 // in tenths of thousandths
+	limit, requested := gpus*milliGPU*arrivalNumerator, 0 // limit is scaled by arrivalDenominator
 	out := slices.Clone(pods)
 	rng.Shuffle(len(out), func(i, j int) { out[i], out[j] = out[j], out[i] })
 	for i := range out {
-		asked += milliOf(&out[i])
+		requested += milliOf(&out[i])
 	}
-	if asked*arrivalOf > most {
-		for asked*arrivalOf > most {
+	if requested*arrivalDenominator > limit {
+		for requested*arrivalDenominator > limit {
 			last := len(out) - 1
-			asked -= milliOf(&out[last])
+			requested -= milliOf(&out[last])
 			out = out[:last]
 		}
 		return out
 	}
 	for {
 		x := pods[rng.IntN(len(pods))]
-		if (asked+milliOf(&x))*arrivalOf > most {
+		if (requested+milliOf(&x))*arrivalDenominator > limit {
 			return out
 		}
-		asked += milliOf(&x)
+		requested += milliOf(&x)
 		out = append(out, x)
 	}
 }
@@ -191,14 +190,14 @@ type packingRun struct {
 // runAll runs every workload with every seed, several at a time, and returns the runs by workload, then seed.
 func (in *packingInput) runAll(ctx context.Context, o PackingOptions, rules []published.Rule) ([]packingRun, error) {
 	runs := len(in.workloads) * o.Seeds
-	counter := scenario.NewCounter(runs+len(in.workloads)*min(o.Seeds, besideSeeds)*len(rules), o.Progress)
+	counter := scenario.NewCounter(runs+len(in.workloads)*min(o.Seeds, baselineSeeds)*len(rules), o.Progress)
 	return scenario.Run(ctx, runs, nil, func(ctx context.Context, i int) (packingRun, error) {
 		return in.run(ctx, &in.workloads[i/o.Seeds], rules, i%o.Seeds, counter)
 	})
 }
 
-// run offers the tasks of the nth seed to gpupool and, for the first besideSeeds, to every rule. All get the hosts in
-// the same order, because it breaks ties.
+// run offers the tasks of the nth seed to gpupool and, for the first baselineSeeds, to every rule. All get the
+// hosts in the same order, because it breaks ties.
 func (in *packingInput) run(ctx context.Context, w *packingWorkload, rules []published.Rule, n int, counter *scenario.Counter) (packingRun, error) {
 	seed := firstSeed + uint64(n)
 	tasks := arrivals(w.pods, in.gpus(), rand.New(rand.NewPCG(seed, 0)))
@@ -211,10 +210,10 @@ func (in *packingInput) run(ctx context.Context, w *packingWorkload, rules []pub
 		return float64(c.Allocated()) / float64(in.gpus()*milliGPU) * 100
 	}
 	out := packingRun{offered: len(tasks)}
-	if n < besideSeeds {
+	if n < baselineSeeds {
 		out.bound = packingBound(in.hosts, tasks)
 		for _, rule := range rules {
-			c, err := published.New(rule, in.hosts, w.pods, order()) // which draws the order of hosts first
+			c, err := published.New(rule, in.hosts, w.pods, order()) // New draws the host order first.
 			if err != nil {
 				return out, err
 			}
@@ -235,7 +234,7 @@ type packer interface {
 	Allocated() int64 // thousandths of a GPU
 }
 
-// packingPool is the pool and the tenant that the experiment uses: it knows neither.
+// packingPool names the experiment's only pool and tenant.
 const packingPool = "default"
 
 // packingCluster is the experiment's cluster as gpupool sees it.
@@ -244,8 +243,8 @@ type packingCluster struct {
 	offered work.TaskID
 }
 
-// newPackingCluster makes an empty cluster of hosts in an order. Its models have no MIG and a memory that is not known:
-// the experiment knows GPUs by thousandths and by name.
+// newPackingCluster adds the hosts in the given order. GPU models have no MIG or memory size, because the
+// experiment counts only thousandths of a GPU.
 func newPackingCluster(hosts []published.Host, order []int) (*packingCluster, error) {
 	var models []*gpu.Geometry
 	for _, h := range hosts {
@@ -254,7 +253,7 @@ func newPackingCluster(hosts []published.Host, order []int) (*packingCluster, er
 		}
 	}
 	c := placement.NewCluster(models)
-	c.MaxSharers = milliGPU // as many tasks on one GPU as there are thousandths: no limit, as published
+	c.MaxSharers = milliGPU // effectively unlimited, as published
 	for _, i := range order {
 		h := hosts[i]
 		info := sim.FakeHost(workload.Host{Name: fmt.Sprintf("host-%d", i), GPUs: h.GPUs, Model: h.Model, CPUMilli: h.CPUMilli, MemoryMiB: h.MemMiB})
@@ -284,8 +283,11 @@ func requestOf(t *published.Task) work.Request {
 	if t.GPUs == 0 {
 		return r
 	}
-	if r.GPUs = t.GPUs; t.GPUs == 1 && t.Milli < milliGPU {
-		r.GPUs, r.Milli, r.Isolation = 0, t.Milli, work.IsolationShared
+	r.GPUs = t.GPUs
+	if t.GPUs == 1 && t.Milli < milliGPU {
+		r.GPUs = 0
+		r.Milli = t.Milli
+		r.Isolation = work.IsolationShared
 	}
 	// Lists name the same models in several orders, and some twice.
 	r.Models = slices.Compact(slices.Sorted(slices.Values(t.Models)))

@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
-// packingInput is what is offered to what.
+// packingInput is the experiment's cluster and pod lists.
 type packingInput struct {
 	hosts     []published.Host
 	workloads []packingWorkload
@@ -28,17 +28,17 @@ func (in *packingInput) gpus() (n int) {
 	return n
 }
 
-// podLists are the pod lists in a folder, in order, with their workloads' names.
+// podLists returns the workload names and paths of the pod lists in a directory, sorted.
 func podLists(dir string) (names, paths []string) {
 	const prefix = "openb_pod_list_"
-	paths, _ = filepath.Glob(filepath.Join(dir, prefix+"*.csv")) // the pattern is right
+	paths, _ = filepath.Glob(filepath.Join(dir, prefix+"*.csv")) // A bad pattern matches nothing.
 	for _, p := range paths {
 		names = append(names, strings.TrimSuffix(strings.TrimPrefix(filepath.Base(p), prefix), ".csv"))
 	}
 	return names, paths
 }
 
-// readPacking reads a folder of openb; of the pod lists those with the given names, or all.
+// readPacking reads an openb directory. If only is not empty, it selects pod lists by name.
 func readPacking(dir string, only []string) (*packingInput, error) {
 	hosts, err := workload.Nodes(dir)
 	if err != nil {
@@ -63,7 +63,7 @@ func readPacking(dir string, only []string) (*packingInput, error) {
 	}
 	for _, name := range only {
 		if !slices.Contains(names, name) {
-			return nil, unusable("workload %q is not known: there are %s", name, strings.Join(names, ", "))
+			return nil, optionErrorf("workload %q is not known: there are %s", name, strings.Join(names, ", "))
 		}
 	}
 	for i, name := range names {
@@ -86,7 +86,7 @@ func readPacking(dir string, only []string) (*packingInput, error) {
 	return in, nil
 }
 
-// podOf is a task as the published rules know it: a part of a GPU is one GPU, of which it takes less.
+// podOf converts a task for the baselines, which express a fraction as one GPU with Milli below 1000.
 func podOf(x workload.Task) published.Task {
 	out := published.Task{CPUMilli: x.CPUMilli, MemMiB: x.MemoryMiB, GPUs: x.GPUs, Milli: x.Milli, Models: x.Models}
 	switch {

@@ -12,35 +12,38 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
-// summary turns the runs of a workload, one for each seed, into what is shown.
+// summary aggregates a workload's runs, one per seed.
 func (w *packingWorkload) summary(rules []published.Rule, runs []packingRun) PackingWorkload {
 	out := PackingWorkload{Name: w.name, Published: map[string]float64{}, Baselines: map[string]Spread{}}
 	maps.Copy(out.Published, w.published)
-	of := func(runs []packingRun, value func(r *packingRun) float64) (all []float64, s Spread) {
+	collect := func(runs []packingRun, value func(r *packingRun) float64) (all []float64, s Spread) {
 		for i := range runs {
 			all = append(all, value(&runs[i]))
 		}
 		return all, spread(all)
 	}
-	beside := runs[:min(len(runs), besideSeeds)]
+	baselineRuns := runs[:min(len(runs), baselineSeeds)]
 	for i, rule := range rules {
-		_, out.Baselines[string(rule)] = of(beside, func(r *packingRun) float64 { return r.rules[i] })
+		_, out.Baselines[string(rule)] = collect(baselineRuns, func(r *packingRun) float64 { return r.rules[i] })
 	}
-	_, offered := of(runs, func(r *packingRun) float64 { return float64(r.offered) })
-	_, bound := of(beside, func(r *packingRun) float64 { return r.bound })
-	seeds, ours := of(runs, func(r *packingRun) float64 { return r.gpupool })
+	_, offered := collect(runs, func(r *packingRun) float64 { return float64(r.offered) })
+	_, bound := collect(baselineRuns, func(r *packingRun) float64 { return r.bound })
+	seeds, ours := collect(runs, func(r *packingRun) float64 { return r.gpupool })
 	for i := range seeds {
 		seeds[i] = round4(seeds[i])
 	}
-	out.TasksOffered, out.UpperBound = int(math.Round(offered.Mean)), bound.Mean
-	out.Gpupool, out.GpupoolSD, out.GpupoolSeeds = ours.Mean, ours.SD, seeds
+	out.TasksOffered = int(math.Round(offered.Mean))
+	out.UpperBound = bound.Mean
+	out.Gpupool = ours.Mean
+	out.GpupoolSD = ours.SD
+	out.GpupoolSeeds = seeds
 	if fgd, ok := w.published[policyFGD]; ok {
 		out.Above = new(round4(ours.Mean - fgd))
 	}
 	return out
 }
 
-// spread is the mean and the standard deviation, to four decimals: further ones say nothing and differ between machines.
+// spread returns the mean and standard deviation, rounded because further digits differ between machines.
 func spread(xs []float64) Spread {
 	mean, sd := stats.MeanSD(xs)
 	return Spread{round4(mean), round4(sd)}
@@ -48,7 +51,7 @@ func spread(xs []float64) Spread {
 
 func round4(x float64) float64 { return math.Round(x*1e4) / 1e4 }
 
-// compare fills in how far above the published figures all workloads together are.
+// compare sets the mean and minimum margins over published FGD.
 func (r *PackingResult) compare() {
 	var above []float64
 	for _, w := range r.Workloads {
@@ -57,19 +60,20 @@ func (r *PackingResult) compare() {
 		}
 	}
 	if len(above) > 0 {
-		r.AboveMean, r.AboveMin = new(spread(above).Mean), new(slices.Min(above))
+		r.AboveMean = new(spread(above).Mean)
+		r.AboveMin = new(slices.Min(above))
 	}
 }
 
-// packingNotes says what a reader must know to take the numbers for what they are.
+// packingNotes returns the method and caveats to print with the result.
 func packingNotes(r *PackingResult, rules []published.Rule) []string {
 	out := []string{
 		"offered: every pod of the list once, in random order, then pods drawn at random until all ask for 1.3 times the GPUs (a list that asks for more is cut); nothing ends, and what does not fit is left out",
-		"the figures are GPU thousandths given out, in percent of all hosts' GPUs; CPU, memory and the GPU models that a pod names count, GPU memory does not: the lists have none. Hosts without a GPU are left out",
-		"gpupool: one pool, one tenant, parts of a GPU as shares, and any number of tasks on one GPU as in the published experiment, where a pool sets a limit (4 unless set otherwise)",
-		"gpupool learns what is asked for from the tasks it has seen so far; the rule fgd is told the whole list beforehand, as published",
-		fmt.Sprintf("the published rules as run here, and the bound, are means over the first %d seeds at most", besideSeeds),
-		"the upper bound: no rule that places whatever fits can pass it, even one that knew what comes; whether it can be reached is not known",
+		"the figures are GPU thousandths allocated, in percent of all hosts' GPUs; CPU, memory and the GPU models that a pod names count, GPU memory does not: the lists have none. Hosts without a GPU are left out",
+		"gpupool: one pool, one tenant, parts of a GPU as shares, and any number of tasks on one GPU as in the published experiment, where a pool sets a limit (4 by default)",
+		"gpupool learns the demand from the tasks seen so far; fgd knows the whole list in advance, as published",
+		fmt.Sprintf("the published rules as run here, and the bound, are means over the first %d seeds at most", baselineSeeds),
+		"the upper bound holds for any rule that places every task that fits, even with knowledge of the future; it may not be achievable",
 	}
 	var without []string
 	for _, w := range r.Workloads {
@@ -86,7 +90,7 @@ func packingNotes(r *PackingResult, rules []published.Rule) []string {
 	return out
 }
 
-// Page shows the result; wide adds columns that are seldom of interest. Columns in which nothing stands are left out.
+// Page renders the result without empty columns. If wide is set, it adds task counts and deviations.
 func (r *PackingResult) Page(wide bool) htmlreport.Page {
 	s := htmlreport.Section{After: []string{"above published FGD: nothing was published for these workloads"}}
 	if r.AboveMean != nil {
@@ -115,7 +119,7 @@ func (r *PackingResult) Page(wide bool) htmlreport.Page {
 	return htmlreport.Page{Title: fmt.Sprintf("Percent allocated of %d GPUs on %d hosts, mean of %d seeds", r.GPUs, r.Hosts, r.Seeds), Sections: []htmlreport.Section{s}, Notes: r.Notes}
 }
 
-// bestOther is the best of the rules that ran, FGD apart.
+// bestOther formats the best baseline other than FGD.
 func bestOther(m map[string]Spread) (out string) {
 	best := math.Inf(-1)
 	for _, rule := range published.Rules() {

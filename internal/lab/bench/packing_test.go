@@ -88,13 +88,14 @@ func TestArrivals(t *testing.T) {
 	for i := range pods {
 		pods[i] = published.Task{GPUs: 1, Milli: i + 1}
 	}
-	a, b := arrivals(pods, 10, rand.New(rand.NewPCG(1, 0))), arrivals(pods, 10, rand.New(rand.NewPCG(2, 0)))
+	a := arrivals(pods, 10, rand.New(rand.NewPCG(1, 0)))
+	b := arrivals(pods, 10, rand.New(rand.NewPCG(2, 0)))
 	if reflect.DeepEqual(a, b) {
 		t.Error("two seeds gave one list")
 	}
 }
 
-// TestPackingLegal lets the cluster's own check look at what the experiment did to it, and counts again.
+// TestPackingLegal checks the cluster's invariants and recounts its allocation after random placements.
 func TestPackingLegal(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		hosts := []published.Host{{CPUMilli: 16_000, MemMiB: 8192, GPUs: 4, Model: "T4"}, {CPUMilli: 4000, MemMiB: 8192, GPUs: 2, Model: "V100"}, {CPUMilli: 64_000, MemMiB: 8192, GPUs: 8, Model: "G2"}}
@@ -151,8 +152,8 @@ const (
 	podsCSV  = "cpu_milli,memory_mib,num_gpu,gpu_milli\n1000,10,1,500\n1000,10,0,0\n"
 )
 
-// folder writes a folder of openb: the nodes, the published figures, and pod lists by name.
-func folder(t *testing.T, files map[string]string) string {
+// writeOpenbDir writes an openb directory. Keys other than "node" and "published" name pod lists.
+func writeOpenbDir(t *testing.T, files map[string]string) string {
 	t.Helper()
 	dir := t.TempDir()
 	for name, text := range files {
@@ -165,7 +166,7 @@ func folder(t *testing.T, files map[string]string) string {
 }
 
 func TestReadPacking(t *testing.T) {
-	dir := folder(t, map[string]string{
+	dir := writeOpenbDir(t, map[string]string{
 		"node": nodesCSV, "old": podsCSV,
 		"new":       "\xef\xbb\xbfname,cpu_milli,memory_mib,num_gpu,gpu_milli,gpu_spec,qos\np,1,2,1,460,V100M16|V100M32,LS\nq,,,,,,\nr,1,2,8,,,BE\n",
 		"published": "workload,policy,seeds,allocation_percent_mean,allocation_percent_sd\nnew,FGD,10,95.5,0.1\nother,FGD,10,1,1\n",
@@ -206,11 +207,11 @@ func TestReadPackingErrors(t *testing.T) {
 	} {
 		files := map[string]string{"node": nodesCSV, "pods": podsCSV}
 		files[x.file] = x.text
-		if _, err := readPacking(folder(t, files), nil); err == nil || !strings.Contains(err.Error(), x.want) {
+		if _, err := readPacking(writeOpenbDir(t, files), nil); err == nil || !strings.Contains(err.Error(), x.want) {
 			t.Errorf("%s with %q: got %v, want %s", x.file, x.text, err, x.want)
 		}
 	}
-	if _, err := readPacking(folder(t, map[string]string{"node": nodesCSV}), nil); err == nil || !strings.Contains(err.Error(), "no pod list") {
+	if _, err := readPacking(writeOpenbDir(t, map[string]string{"node": nodesCSV}), nil); err == nil || !strings.Contains(err.Error(), "no pod list") {
 		t.Errorf("no pod list: got %v", err)
 	}
 	if _, err := readPacking(filepath.Join(t.TempDir(), "none"), nil); !errors.Is(err, fs.ErrNotExist) {
@@ -218,13 +219,13 @@ func TestReadPackingErrors(t *testing.T) {
 	}
 }
 
-// FuzzPodList: what is read is taken by the published rules and by gpupool.
+// FuzzPodList checks that the baselines and gpupool accept every pod that the reader accepts.
 func FuzzPodList(f *testing.F) {
 	f.Add(podsCSV)
 	f.Add("name,cpu_milli,memory_mib,num_gpu,gpu_milli,gpu_spec,qos\np,1,2,1,460,V100M16|V100M32,LS\n\"q\",,,,,,\n")
 	f.Add("\xef\xbb\xbfcpu_milli,memory_mib,num_gpu,gpu_milli\r\n1,1,8,\r\n")
 	f.Fuzz(func(t *testing.T, text string) {
-		in, err := readPacking(folder(t, map[string]string{"node": nodesCSV, "pods": text}), nil)
+		in, err := readPacking(writeOpenbDir(t, map[string]string{"node": nodesCSV, "pods": text}), nil)
 		if err != nil {
 			return
 		}
@@ -256,23 +257,23 @@ func TestPackingDeterministic(t *testing.T) {
 	for i := range 12 {
 		fmt.Fprintf(&nodes, "n%d,%d,65536,%d,%s\n", i, 8000+4000*(i%3), 1+i%4, []string{"T4", "V100", "G2"}[i%3])
 	}
-	o := PackingOptions{Trace: folder(t, map[string]string{"node": nodes.String(), "a": manyPods(), "b": manyPods()}), Seeds: 5, Rules: []string{"all"}}
+	o := PackingOptions{Trace: writeOpenbDir(t, map[string]string{"node": nodes.String(), "a": manyPods(), "b": manyPods()}), Seeds: 5, Rules: []string{"all"}}
 	var want *PackingResult
 	for _, workers := range []int{1, 3, 16} {
 		setWorkers(t, workers)
-		told, total := 0, 0
+		reported, total := 0, 0
 		o.Progress = func(done, all int) {
-			if done != told+1 {
-				t.Errorf("progress went from %d to %d", told, done)
+			if done != reported+1 {
+				t.Errorf("progress went from %d to %d", reported, done)
 			}
-			told, total = done, all
+			reported, total = done, all
 		}
 		r, err := Packing(context.Background(), o)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if told != total || total != 2*(5+besideSeeds*6) {
-			t.Errorf("progress ended at %d of %d", told, total)
+		if reported != total || total != 2*(5+baselineSeeds*6) {
+			t.Errorf("progress ended at %d of %d", reported, total)
 		}
 		r.WallS = 0
 		if want == nil {
@@ -293,7 +294,7 @@ func TestPackingDeterministic(t *testing.T) {
 }
 
 func TestPackingNames(t *testing.T) {
-	dir := folder(t, map[string]string{"node": nodesCSV, "a": podsCSV, "b": podsCSV})
+	dir := writeOpenbDir(t, map[string]string{"node": nodesCSV, "a": podsCSV, "b": podsCSV})
 	for _, x := range []struct {
 		o    PackingOptions
 		want string
@@ -318,11 +319,12 @@ func TestPackingNames(t *testing.T) {
 
 func TestPackingCancel(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
-	o := PackingOptions{Trace: folder(t, map[string]string{"node": nodesCSV, "a": manyPods()}), Seeds: 500}
+	o := PackingOptions{Trace: writeOpenbDir(t, map[string]string{"node": nodesCSV, "a": manyPods()}), Seeds: 500}
 	setWorkers(t, 2)
 	last := 0
 	o.Progress = func(done, _ int) {
-		if last = done; done == 3 {
+		last = done
+		if done == 3 {
 			cancel()
 		}
 	}
@@ -338,7 +340,7 @@ func TestPackingCancel(t *testing.T) {
 func TestPackingPage(t *testing.T) {
 	files := map[string]string{"node": nodesCSV, "<b>&": podsCSV, "plain": podsCSV,
 		"published": "workload,policy,allocation_percent_mean\nplain,FGD,90.5\nplain,Random,80\n"}
-	r, err := Packing(context.Background(), PackingOptions{Trace: folder(t, files), Seeds: 2})
+	r, err := Packing(context.Background(), PackingOptions{Trace: writeOpenbDir(t, files), Seeds: 2})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -376,8 +378,8 @@ func TestSpread(t *testing.T) {
 	}
 }
 
-// TestPackingOpenb runs one seed of the published experiment. What it wants is far less than what gpupool does: that
-// the experiment is the published one, not how good gpupool is.
+// TestPackingOpenb checks that one seed reproduces the published experiment. Its threshold for gpupool is
+// deliberately loose.
 func TestPackingOpenb(t *testing.T) {
 	hosttest.Long(t) // it places some 10,000 tasks twice
 	const openb = "../../../../shared/traces/openb"

@@ -18,20 +18,20 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
-// QueueOptions say what Queue replays.
+// QueueOptions configures Queue.
 type QueueOptions struct {
-	Trace   string    // a trace, or a folder that holds folders of traces: itp, philly, openb
-	Demands []float64 // of GPUs, as shares of the cluster; none = DefaultDemands
-	Seed    uint64    // of the shapes of itp+openb; 0 = 1
+	Trace   string    // a trace, or a directory with itp, philly and openb
+	Demands []float64 // mean GPU demand / cluster size; empty = DefaultDemands
+	Seed    uint64    // for the task sizes of itp+openb; 0 = 1
 
-	// Progress is told how many tasks have ended in all runs, of how many. May be nil.
+	// Progress, if not nil, receives the numbers of finished and total tasks over all runs.
 	Progress func(done, total int)
 }
 
-// DefaultDemands are a quiet, a busy, and a full cluster.
+// DefaultDemands returns the loads of a quiet, a busy and a nearly full cluster.
 func DefaultDemands() []float64 { return []float64{0.70, 0.85, 0.95} }
 
-// The cluster's hosts, as the simulator spells them.
+// The simulated hosts, and limits on the options.
 const (
 	queueHostGPUs = 8
 	queueHostType = "8xH100-80GB"
@@ -49,33 +49,32 @@ const (
 	policyOurs     = "gpupool"
 )
 
-// queuePolicy is a policy as the simulator is told it.
+// queuePolicy is the simulator's configuration for one policy.
 type queuePolicy struct {
-	name  string
-	what  string // for the notes
-	rules engine.Rules
-	told  bool          // knows how long each task will run
-	saves time.Duration // tasks save their work so often, for nothing; 0 = never
+	name               string
+	description        string // for the notes
+	rules              engine.Rules
+	exactEstimates     bool          // knows how long each task will run
+	checkpointInterval time.Duration // checkpoints are free; 0 = none
 }
 
 func queuePolicies() []queuePolicy {
 	return []queuePolicy{
 		{name: policyFIFO, rules: engine.Rules{Turn: byArrival, Past: engine.Never},
-			what: "first come, first served; who does not fit stops all behind it that could use the same GPU models"},
+			description: "first come, first served; a task that does not fit blocks later tasks for the same GPU models"},
 		{name: policyBackfill, rules: engine.Rules{Turn: byArrival},
-			what: "the same order with gpupool's forecasts, reservations and backfill (EASY): what it gains over fifo is due to backfill, and what gpupool gains over it is due to the order"},
+			description: "fifo order with gpupool's forecasts, reservations and EASY backfill; it separates the gain of backfill from that of ordering"},
 		{name: policyFair, rules: engine.Rules{Turn: byArrival, HeadStart: byShare, Past: engine.Anyone},
-			what: "whose tenant has had the least goes first; whoever fits starts"},
-		{name: policyLAS, rules: engine.Rules{Turn: byAttained, Yields: overtakes, Past: engine.Anyone}, saves: time.Second,
-			what: "who has had less than an hour of a GPU goes first and preempts (as in Tiresias); whoever fits starts; in its favour a task saves its work every second, and that costs nothing"},
-		{name: policyOracle, rules: engine.Rules{Turn: byLength, Past: engine.Anyone}, told: true,
-			what: "the shortest goes first, and it is told how long each will run; whoever fits starts"},
-		{name: policyOurs, what: "gpupool's score, reservations and backfill; it is told nothing, and knows the tasks that have ended"},
+			description: "the tenant with the least usage goes first; any task that fits starts"},
+		{name: policyLAS, rules: engine.Rules{Turn: byAttained, Yields: lasPreempts, Past: engine.Anyone}, checkpointInterval: time.Second,
+			description: "tasks with less than one GPU hour of service go first and preempt (as in Tiresias); any task that fits starts; it is favoured with a free checkpoint every second"},
+		{name: policyOracle, rules: engine.Rules{Turn: byLength, Past: engine.Anyone}, exactEstimates: true,
+			description: "shortest job first, with exact run times; any task that fits starts"},
+		{name: policyOurs, description: "gpupool's score, reservations and backfill; run times are predicted from finished tasks only"},
 	}
 }
 
-// QueueResult is what several policies made of the same traces. The same options give
-// the same numbers, but for times.
+// QueueResult compares queueing policies on the same traces. It is deterministic except for wall times.
 type QueueResult struct {
 	Experiment string     `json:"experiment"` // "queue"
 	Trace      string     `json:"trace"`
@@ -86,28 +85,28 @@ type QueueResult struct {
 	Notes      []string   `json:"notes"`
 }
 
-// QueueRun is a trace on a cluster of a size.
+// QueueRun holds the results for one trace at one demand.
 type QueueRun struct {
 	Trace     string        `json:"trace"`
 	Synthetic string        `json:"synthetic,omitempty"`
-	Demand    float64       `json:"demand"`  // asked for
-	Offered   float64       `json:"offered"` // as it came out with whole hosts
+	Demand    float64       `json:"demand"`  // requested load
+	Offered   float64       `json:"offered"` // actual load, after rounding to whole hosts
 	GPUs      int           `json:"gpus"`
 	Hosts     int           `json:"hosts"`
 	Tasks     int           `json:"tasks"`
 	Policies  []QueuePolicy `json:"policies"`
 	Fairness  *Fairness     `json:"fairness,omitempty"` // absent for a trace with one tenant
 
-	// Derived; null where nothing waits, or the oracle's wait is no shorter.
+	// These ratios are nil if their denominator is not positive.
 	MeanBelowFIFO     *float64        `json:"mean_below_fifo"`          // 1 - gpupool's mean wait / fifo's
-	MeanBelowBackfill *float64        `json:"mean_below_fifo_backfill"` // the same beside fifo-backfill: what the order alone gains
-	WayToOracle       *float64        `json:"way_to_oracle"`            // of the mean wait between fifo and sjf-oracle, the part that gpupool saves
+	MeanBelowBackfill *float64        `json:"mean_below_fifo_backfill"` // the same against fifo-backfill, which isolates the ordering
+	WayToOracle       *float64        `json:"way_to_oracle"`            // the fraction of the gap in mean wait from fifo to sjf-oracle that gpupool closes
 	P99OverFIFO       *float64        `json:"p99_over_fifo"`            // gpupool's 99th percentile of waits / fifo's
-	Met               map[string]bool `json:"met"`                      // by target, without those that cannot be told
+	Met               map[string]bool `json:"met"`                      // by target name; omits targets without a value
 }
 
-// QueuePolicy is what one policy did. Times are in seconds; a wait is all time in line,
-// also after a preemption, plus the run time that a preemption loses.
+// QueuePolicy is one policy's result, in seconds. A wait is all time queued, including after a preemption, plus
+// the run time that preemptions lose.
 type QueuePolicy struct {
 	Name         string   `json:"name"`
 	Finished     int      `json:"finished"`
@@ -116,19 +115,18 @@ type QueuePolicy struct {
 	WaitP50      float64  `json:"wait_p50_s"`
 	WaitP99      float64  `json:"wait_p99_s"`
 	WaitMax      float64  `json:"wait_max_s"`
-	SlowdownMean float64  `json:"slowdown_mean"` // bounded: over what the task runs, or 10 s where that is more
+	SlowdownMean float64  `json:"slowdown_mean"` // completion time / max(run time, 10 s)
 	SlowdownP99  float64  `json:"slowdown_p99"`
 	JCTMean      float64  `json:"jct_mean_s"`   // from submission to the end
 	Starved      int      `json:"starved"`      // waited more than ten times fifo's 99th percentile
-	Coverage     *float64 `json:"p90_coverage"` // of tasks whose length was predicted when they came, those that ended within its 90th percentile; null if there are none
+	Coverage     *float64 `json:"p90_coverage"` // the fraction of predicted tasks that finished within their p90; nil without predictions
 	Preemptions  int      `json:"preemptions"`
 	WallS        float64  `json:"wall_s"`
 
 	waits []float64 // sorted
 }
 
-// Queue replays traces under several policies, on clusters whose size is a share of
-// what the trace asks for.
+// Queue replays traces under several policies, on clusters sized for each demand.
 func Queue(ctx context.Context, o QueueOptions) (*QueueResult, error) {
 	began := time.Now()
 	o.Seed = cmp.Or(o.Seed, 1)
@@ -136,8 +134,8 @@ func Queue(ctx context.Context, o QueueOptions) (*QueueResult, error) {
 		o.Demands = DefaultDemands()
 	}
 	for _, d := range o.Demands {
-		if !(d > 0 && d <= maxDemand) { // not a number is neither
-			return nil, unusable("demand %g is out of range: expected more than 0 and at most %d, such as 0.85", d, maxDemand)
+		if !(d > 0 && d <= maxDemand) { // The negation also rejects NaN.
+			return nil, optionErrorf("demand %g is out of range: expected more than 0 and at most %d, such as 0.85", d, maxDemand)
 		}
 	}
 	plans, err := o.plans()
@@ -162,7 +160,7 @@ func Queue(ctx context.Context, o QueueOptions) (*QueueResult, error) {
 	return r, nil
 }
 
-// queuePlan is a run that is to be made.
+// queuePlan is the input of one QueueRun, and collects its results.
 type queuePlan struct {
 	run   QueueRun
 	trace *workload.Trace
@@ -188,8 +186,7 @@ func (o *QueueOptions) plans() ([]*queuePlan, error) {
 	return plans, nil
 }
 
-// queueTraces lists the traces at a path: those that a folder holds in folders of their
-// own, or the path itself.
+// queueTraces returns the public traces under path, or path itself if there are none.
 func queueTraces(path string) []string {
 	var out []string
 	for _, name := range []string{"itp", "philly"} {
@@ -209,19 +206,19 @@ func queueTraces(path string) []string {
 func newQueuePlan(t *workload.Trace, demand float64) (*queuePlan, error) {
 	span := t.Span().Seconds()
 	if span == 0 {
-		return nil, unusable("trace %s: all its tasks were submitted at once, so what share of a cluster they ask for cannot be said", t.Name)
+		return nil, optionErrorf("trace %s: all its tasks were submitted at once, so its load is undefined", t.Name)
 	}
-	hosts, asked, err := hostsFor(t, span, demand)
+	hosts, meanGPUs, err := hostsFor(t, span, demand)
 	if err != nil {
 		return nil, err
 	}
 	gpus := sim.GPUCount(hosts)
-	return &queuePlan{trace: t, hosts: hosts, run: QueueRun{Trace: t.Name, Synthetic: t.Synthetic, Demand: demand, Offered: asked / float64(gpus),
+	return &queuePlan{trace: t, hosts: hosts, run: QueueRun{Trace: t.Name, Synthetic: t.Synthetic, Demand: demand, Offered: meanGPUs / float64(gpus),
 		GPUs: gpus, Hosts: len(hosts), Tasks: len(t.Tasks), Policies: make([]QueuePolicy, len(queuePolicies()))}}, nil
 }
 
-// leastHosts is how many hosts the largest task of a trace needs.
-func leastHosts(t *workload.Trace) int {
+// minHosts is how many hosts the largest task of a trace needs.
+func minHosts(t *workload.Trace) int {
 	gpus := 1
 	for i := range t.Tasks {
 		gpus = max(gpus, t.Tasks[i].GPUs)
@@ -231,18 +228,18 @@ func leastHosts(t *workload.Trace) int {
 
 // hostsFor sizes a cluster so that a trace's mean demand over span seconds, which it also returns, is closest to a
 // fraction of its GPUs. The largest task always fits.
-func hostsFor(t *workload.Trace, span, demand float64) (hosts []gpu.HostInfo, asked float64, err error) {
+func hostsFor(t *workload.Trace, span, demand float64) (hosts []gpu.HostInfo, meanGPUs float64, err error) {
 	one, err := sim.ParseHosts("1x" + queueHostType)
 	if err != nil {
 		return nil, 0, err
 	}
-	asked = sim.GPUSeconds(t, one) / span
-	n := max(math.Round(asked/demand/queueHostGPUs), float64(leastHosts(t)))
+	meanGPUs = sim.GPUSeconds(t, one) / span
+	n := max(math.Round(meanGPUs/demand/queueHostGPUs), float64(minHosts(t)))
 	if n > maxQueueHosts {
-		return nil, 0, unusable("trace %s at a demand of %g needs %.0f hosts: expected %d at most, so give a higher demand", t.Name, demand, n, maxQueueHosts)
+		return nil, 0, optionErrorf("trace %s at a demand of %g needs %.0f hosts: expected %d at most, so give a higher demand", t.Name, demand, n, maxQueueHosts)
 	}
 	hosts, err = sim.ParseHosts(fmt.Sprintf("%.0fx%s", n, queueHostType))
-	return hosts, asked, err
+	return hosts, meanGPUs, err
 }
 
 // replay fills in each plan's result for every policy, and its fairness comparison. The runs share
@@ -267,18 +264,19 @@ func (o *QueueOptions) replay(ctx context.Context, plans []*queuePlan) error {
 
 func (p *queuePlan) replay(ctx context.Context, policy queuePolicy, progress func(done, total int)) (QueuePolicy, error) {
 	began := time.Now()
-	o, err := sim.Run(ctx, sim.Setup{Trace: p.trace, Hosts: p.hosts, Rules: policy.rules, Told: policy.told, Saves: policy.saves, ChargeLost: true, Progress: progress}, work.Dynamic)
+	o, err := sim.Run(ctx, sim.Setup{Trace: p.trace, Hosts: p.hosts, Rules: policy.rules, ExactEstimates: policy.exactEstimates, CheckpointInterval: policy.checkpointInterval, ChargeLost: true, Progress: progress}, work.Dynamic)
 	if err != nil {
 		return QueuePolicy{}, err
 	}
 	out := QueuePolicy{Name: policy.name, Finished: o.Finished, Rejected: o.Rejected, WaitMean: o.WaitMean, WaitP50: o.WaitP50, WaitP99: o.WaitP99,
 		SlowdownMean: o.SlowdownMean, SlowdownP99: o.SlowdownP99, JCTMean: o.JCTMean, Preemptions: o.Preemptions,
 		WallS: time.Since(began).Seconds(), waits: o.Waits}
-	out.WaitMax, out.Coverage = stats.Quantile(o.Waits, 1), ratio(float64(o.Within), float64(o.Said))
+	out.WaitMax = stats.Quantile(o.Waits, 1)
+	out.Coverage = ratio(float64(o.WithinP90), float64(o.Predicted))
 	return out, nil
 }
 
-// check fails if a policy dropped work: its waits would be of other tasks than the others'.
+// check fails if a policy dropped work, because its waits would not be comparable.
 func (p *queuePlan) check() error {
 	for _, x := range p.run.Policies {
 		if x.Finished != p.run.Tasks {
@@ -289,7 +287,7 @@ func (p *queuePlan) check() error {
 	return nil
 }
 
-// of is what a policy did.
-func (r *QueueRun) of(name string) *QueuePolicy {
+// policy returns the result of the named policy.
+func (r *QueueRun) policy(name string) *QueuePolicy {
 	return &r.Policies[slices.IndexFunc(r.Policies, func(p QueuePolicy) bool { return p.Name == name })]
 }

@@ -40,7 +40,8 @@ type TenantFairness struct {
 	Met        bool    `json:"met"`
 }
 
-// fairness sizes a private cluster for each tenant at the run's demand, and replays the trace apart and pooled.
+// fairness sizes a private cluster for each tenant at the run's demand, and compares them with their union. It
+// returns nil for a trace with one tenant.
 func (p *queuePlan) fairness(ctx context.Context) (*Fairness, error) {
 	byTenant := map[string][]workload.Task{}
 	for _, t := range p.trace.Tasks {
@@ -48,9 +49,10 @@ func (p *queuePlan) fairness(ctx context.Context) (*Fairness, error) {
 		byTenant[name] = append(byTenant[name], t)
 	}
 	if len(byTenant) < 2 {
-		return nil, nil //nolint:nilnil // There is nothing to compare.
+		return nil, nil
 	}
-	out, guarantees := &Fairness{AllowedS: (fairMinRuntime + fairGrace).Seconds()}, map[string]int{}
+	out := &Fairness{AllowedS: (fairMinRuntime + fairGrace).Seconds()}
+	guarantees := map[string]int{}
 	span := p.trace.Span().Seconds()
 	for _, name := range slices.Sorted(maps.Keys(byTenant)) {
 		own := *p.trace
@@ -63,7 +65,8 @@ func (p *queuePlan) fairness(ctx context.Context) (*Fairness, error) {
 		if err != nil {
 			return nil, err
 		}
-		guarantees[name], out.GPUs = private.GPUs, out.GPUs+private.GPUs
+		guarantees[name] = private.GPUs
+		out.GPUs += private.GPUs
 		out.Tenants = append(out.Tenants, TenantFairness{Name: name, GPUs: private.GPUs, Tasks: len(own.Tasks), PrivateP99: private.WaitP99})
 	}
 	hosts, err := sim.ParseHosts(fmt.Sprintf("%dx%s", out.GPUs/queueHostGPUs, queueHostType))

@@ -10,7 +10,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/sim"
 )
 
-// Page shows the runs and which targets were met; wide, with more columns.
+// Page renders the runs and the targets. If wide is set, it adds more columns.
 func (r *QueueResult) Page(wide bool) htmlreport.Page {
 	p := htmlreport.Page{Title: "Waiting under six policies", Notes: r.Notes}
 	s := htmlreport.Section{Title: "gpupool beside its targets", Head: []string{"trace", "demand", "GPUs"}}
@@ -21,7 +21,7 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 		wanted = append(wanted, goals[i].describe(goals[i].text))
 	}
 	s.Rows = append(s.Rows, wanted)
-	of := 0
+	total := 0
 	var missed, order []string
 	for i := range r.Runs {
 		run := &r.Runs[i]
@@ -39,13 +39,13 @@ func (r *QueueResult) Page(wide bool) htmlreport.Page {
 		if x := run.MeanBelowBackfill; x != nil {
 			order = append(order, fmt.Sprintf("%s at %g: %.1f %%", run.Trace, run.Demand, 100**x))
 		}
-		of += len(run.Met)
+		total += len(run.Met)
 		p.Sections = append(p.Sections, run.section(wide))
 		if run.Fairness != nil {
 			p.Sections = append(p.Sections, run.Fairness.section(run))
 		}
 	}
-	s.After = append([]string{fmt.Sprintf("targets met: %d of %d", of-len(missed), of)}, missed...)
+	s.After = append([]string{fmt.Sprintf("targets met: %d of %d", total-len(missed), total)}, missed...)
 	if len(order) > 0 {
 		s.After = append(s.After, "what the order alone gains, mean below fifo-backfill (less than 0: it loses):")
 		for chunk := range slices.Chunk(order, 3) {
@@ -84,19 +84,19 @@ func (r *QueueRun) section(wide bool) htmlreport.Section {
 	return s
 }
 
-// queueNotes says what a reader must know to take the numbers for what they are.
+// queueNotes returns the method and caveats to print with the result.
 func queueNotes(plans []*queuePlan) []string {
 	out := []string{
-		"demand: GPUs asked for times how long they are asked for, over the time from the first submission to the last, as a share of the cluster's GPUs; work is not even, so a line forms below a demand of 1, and what is left after the last submission is run to its end",
-		"a wait is all the time that a task is queued, also after a preemption, plus the run time that a preemption loses; slowdown is the time from submission to the end over what the task runs, or over 10 s where that is more",
-		fmt.Sprintf("starved: waited more than %d times fifo's 99th percentile of the same run", starvedAfter),
-		"within p90: of the finished tasks whose length was predicted when they came, the share that ended within the 90th percentile that was said; 90 % is right",
+		"demand: requested GPU time / cluster GPU time between the first and last submission. Load is bursty, so tasks queue even below a demand of 1. Remaining tasks run to completion",
+		"a wait is all the time that a task is queued, also after a preemption, plus the run time that a preemption loses; slowdown is completion time / max(run time, 10 s)",
+		fmt.Sprintf("starved: waited more than %d times fifo's 99th percentile of the same run", starvationFactor),
+		"within p90: the share of tasks with a run-time prediction that finished within its p90; 90 % is ideal",
 		"by tenant: each gets a private cluster sized for its own demand, scheduled by gpupool; pooled, those GPUs are its guaranteed quota; no task checkpoints",
 		"the traces have no commands, so a tenant's tasks with the same name and request count as runs of one command",
 		"TTL, back-pressure and limits are off: every task finishes under every policy; all run pooled",
 	}
 	for _, p := range queuePolicies() {
-		out = append(out, p.name+": "+p.what)
+		out = append(out, p.name+": "+p.description)
 	}
 	once := func(s string) {
 		if !slices.Contains(out, s) {

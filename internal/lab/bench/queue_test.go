@@ -91,7 +91,7 @@ func TestQueueDerived(t *testing.T) {
 		}
 	}
 	for name, want := range map[string]int{policyFIFO: 0, policyFair: 1, policyLAS: 1, policyOurs: 0} { // 300 s is not more than ten times 30
-		if got := r.of(name).Starved; got != want {
+		if got := r.policy(name).Starved; got != want {
 			t.Errorf("%s: %d starved, want %d", name, got, want)
 		}
 	}
@@ -115,7 +115,8 @@ func TestQueueDerived(t *testing.T) {
 		t.Errorf("nothing waits: got %+v", r)
 	}
 	none[policyOurs] = []float64{0, 1}
-	if r = queueRun(none); r.Met["starved"] {
+	r = queueRun(none)
+	if r.Met["starved"] {
 		t.Errorf("only gpupool's tasks wait, and nothing is missed: %+v", r)
 	}
 	if _, err := json.Marshal(r); err != nil {
@@ -161,7 +162,7 @@ func TestQueueTraces(t *testing.T) {
 	}
 }
 
-// TestQueueDropped: a policy that did not finish all may not be compared.
+// A policy that drops tasks must fail the comparison.
 func TestQueueDropped(t *testing.T) {
 	p := queuePlan{run: QueueRun{Trace: "t", Demand: 0.5, Tasks: 3, Policies: []QueuePolicy{{Name: policyFIFO, Finished: 3}, {Name: policyOurs, Finished: 2, Rejected: 1}}}}
 	if err := p.check(); err == nil || !strings.Contains(err.Error(), "t at a demand of 0.5 under gpupool: of 3 tasks 2 finished and 1 were rejected") {
@@ -169,31 +170,32 @@ func TestQueueDropped(t *testing.T) {
 	}
 }
 
-// TestQueueGolden holds the numbers of the trace that ships, and that gpupool meets its targets there. They do not
-// depend on how many runs are made at a time.
+// TestQueueGolden pins the results on the bundled trace at any parallelism, and checks gpupool's targets.
 func TestQueueGolden(t *testing.T) {
 	hosttest.Long(t)
 	var texts []string
 	for _, workers := range []int{1, 4} {
 		setWorkers(t, workers)
-		most, told := 0, 0
+		most, reports := 0, 0
 		r, err := Queue(t.Context(), QueueOptions{Trace: shipped + "itp", Demands: []float64{0.7}, Progress: func(done, total int) {
-			if told, most = told+1, max(most, done); total != 6*3094 || done > total || done < most {
-				t.Errorf("told %d of %d after %d", done, total, most)
+			reports++
+			most = max(most, done)
+			if total != 6*3094 || done > total || done < most {
+				t.Errorf("progress %d of %d after %d", done, total, most)
 			}
 		}})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if told == 0 || most != 6*3094 {
-			t.Errorf("told %d times, the last %d", told, most)
+		if reports == 0 || most != 6*3094 {
+			t.Errorf("progress reported %d times, the last %d", reports, most)
 		}
 		for _, run := range r.Runs {
 			for _, missed := range run.misses() {
 				t.Error(missed)
 			}
 			if len(run.Met) != len(r.Targets) {
-				t.Errorf("%d of %d targets can be told: %v", len(run.Met), len(r.Targets), run.Met)
+				t.Errorf("%d of %d targets have a value: %v", len(run.Met), len(r.Targets), run.Met)
 			}
 		}
 		r.WallS = 0

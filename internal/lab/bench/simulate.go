@@ -65,10 +65,10 @@ func (o SimulateOptions) withDefaults() (SimulateOptions, []gpu.HostInfo, error)
 	o.Hosts = cmp.Or(o.Hosts, "200x8xH100-80GB")
 	o.Clusters = cmp.Or(o.Clusters, min(4, max(o.Tasks, 1)))
 	if o.Tasks < 1 || o.Tasks > maxSimulated {
-		return o, nil, unusable("%d tasks is out of range: expected 1 to %d", o.Tasks, maxSimulated)
+		return o, nil, optionErrorf("%d tasks is out of range: expected 1 to %d", o.Tasks, maxSimulated)
 	}
 	if o.Clusters < 1 || o.Clusters > o.Tasks || o.Clusters > maxClusters {
-		return o, nil, unusable("%d clusters is out of range: expected 1 to %d, and no more than tasks", o.Clusters, maxClusters)
+		return o, nil, optionErrorf("%d clusters is out of range: expected 1 to %d, and no more than tasks", o.Clusters, maxClusters)
 	}
 	hosts, err := sim.ParseHosts(o.Hosts)
 	if err != nil {
@@ -102,7 +102,7 @@ func Simulate(ctx context.Context, o SimulateOptions) (*SimulateResult, error) {
 		Experiment: "simulate", Seed: o.Seed, Hosts: o.Hosts, Clusters: o.Clusters, GPUs: sim.GPUCount(hosts),
 		Cores: min(o.Clusters, runtime.GOMAXPROCS(0)), WallS: wall, PeakMiB: peak, Notes: append(simulateNotes(), how),
 	}
-	decisions, used, had := 0, 0.0, 0.0
+	decisions, used, available := 0, 0.0, 0.0
 	for _, out := range outs {
 		r.Tasks += out.Tasks
 		decisions += out.Decisions
@@ -111,14 +111,15 @@ func Simulate(ctx context.Context, o SimulateOptions) (*SimulateResult, error) {
 		r.WaitP99 = max(r.WaitP99, out.WaitP99)
 		r.VirtualDays = max(r.VirtualDays, out.Virtual.Hours()/24)
 		used += out.HoursUsed
-		had += float64(r.GPUs) * out.Virtual.Hours()
+		available += float64(r.GPUs) * out.Virtual.Hours()
 	}
 	r.Failed = r.Tasks - r.Succeeded
 	r.WaitMean /= float64(r.Tasks)
-	r.TasksPerS, r.DecisionsPerS = float64(r.Tasks)/wall, float64(decisions)/wall
+	r.TasksPerS = float64(r.Tasks) / wall
+	r.DecisionsPerS = float64(decisions) / wall
 	r.TasksPerCoreS = r.TasksPerS / float64(r.Cores)
-	if had > 0 {
-		r.Utilisation = used / had
+	if available > 0 {
+		r.Utilisation = used / available
 	}
 	return r, nil
 }

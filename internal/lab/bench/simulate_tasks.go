@@ -28,7 +28,7 @@ func sizeMix() (sizes []int, shares []float64) {
 }
 
 // Fractions other than 1/7 lie evenly between these, in thousandths.
-const leastFraction, mostFraction = 50, 700
+const minFraction, maxFraction = 50, 700
 
 const sizeMixText = "20 % 1/7 GPU, 20 % 0.05 to 0.7 GPU, 36 % 1 GPU, 10 % 2 GPUs, 7 % 4 GPUs, 7 % 8 GPUs"
 
@@ -36,7 +36,8 @@ const sizeMixText = "20 % 1/7 GPU, 20 % 0.05 to 0.7 GPU, 36 % 1 GPU, 10 % 2 GPUs
 // Tasks that would need more than the whole cluster are drawn again as one GPU.
 func generateTasks(n int, seed uint64, gpus int) *workload.Trace {
 	rng := rand.New(rand.NewPCG(seed, 0x51a7e))
-	tenants, busy := make([]string, generatedTenants), workload.Zipf(generatedTenants, 1)
+	tenants := make([]string, generatedTenants)
+	busy := workload.Zipf(generatedTenants, 1)
 	for i := range tenants {
 		tenants[i] = fmt.Sprintf("tenant-%02d", i+1)
 	}
@@ -67,28 +68,28 @@ func meanTaskSeconds() float64 {
 	return medianDuration.Seconds() * math.Exp(sigmaDuration*sigmaDuration/2)
 }
 
-func drawSize(rng *rand.Rand, most int) (gpus, milli int) {
+func drawSize(rng *rand.Rand, maxGPUs int) (gpus, milli int) {
 	sizes, shares := sizeMix()
 	switch size := sizes[stats.Bucket(shares, rng.Float64())]; {
 	case size == 0:
-		return 0, leastFraction + rng.IntN(mostFraction-leastFraction+1)
+		return 0, minFraction + rng.IntN(maxFraction-minFraction+1)
 	case size < 1000:
 		return 0, size
-	case size <= 1000*most:
+	case size <= 1000*maxGPUs:
 		return size / 1000, 0
 	}
 	return 1, 0
 }
 
-// meanTaskGPUs is the mean of what drawSize draws.
-func meanTaskGPUs(most int) float64 {
+// meanTaskGPUs is the mean of drawSize.
+func meanTaskGPUs(maxGPUs int) float64 {
 	sum := 0.0
 	sizes, shares := sizeMix()
 	for i, milli := range sizes {
 		switch {
 		case milli == 0:
-			milli = (leastFraction + mostFraction) / 2
-		case milli > 1000*most:
+			milli = (minFraction + maxFraction) / 2
+		case milli > 1000*maxGPUs:
 			milli = 1000
 		}
 		sum += shares[i] * float64(milli) / 1000

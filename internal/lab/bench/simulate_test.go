@@ -18,7 +18,13 @@ func TestSimulate(t *testing.T) {
 			t.Errorf("got %+v", *r)
 		}
 		same := *r
-		same.WallS, same.TasksPerS, same.TasksPerCoreS, same.DecisionsPerS, same.PeakMiB, same.Cores, same.Notes = 0, 0, 0, 0, 0, 0, nil
+		same.WallS = 0
+		same.TasksPerS = 0
+		same.TasksPerCoreS = 0
+		same.DecisionsPerS = 0
+		same.PeakMiB = 0
+		same.Cores = 0
+		same.Notes = nil
 		return same
 	}
 	a, b, other := run(7), run(7), run(8)

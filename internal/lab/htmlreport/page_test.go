@@ -13,7 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
 )
 
-// everything is a page with all that one can have, and words that are HTML.
+// everything returns a page that uses every feature, with HTML in its text.
 func everything(last float64) htmlreport.Page {
 	return htmlreport.Page{Title: "of <script>", Intro: []string{"a & b"}, Notes: []string{"1 < 2"}, Sections: []htmlreport.Section{
 		{Title: `GPUs "over" time`, Plot: &htmlreport.Plot{X: "x", Y: "y", Curves: []htmlreport.Curve{{Name: "static <b>", Points: []htmlreport.Point{{X: 0, Y: 0}, {X: 1, Y: last}}}}}},
@@ -21,8 +21,7 @@ func everything(last float64) htmlreport.Page {
 	}}
 }
 
-// TestPage writes a page with everything in it: it is whole, what others wrote stays text,
-// and nothing is fetched.
+// A page must be well formed and self-contained, and must escape its text.
 func TestPage(t *testing.T) {
 	p := everything(2)
 	var b strings.Builder
@@ -51,7 +50,7 @@ func TestPage(t *testing.T) {
 	}
 }
 
-// TestBadPlot: what cannot be drawn is an error, not half a page that looks whole.
+// An invalid plot must be an error, not a silently truncated page.
 func TestBadPlot(t *testing.T) {
 	if err := everything(math.NaN()).Write(io.Discard); err == nil {
 		t.Error("a point that is no number is drawn")

@@ -15,7 +15,7 @@ type Plot struct {
 	Curves []Curve
 }
 
-// Scale says what the X values of a plot are.
+// Scale is the kind of a plot's X values.
 type Scale int
 
 // The scales of an X axis.
@@ -61,7 +61,9 @@ func (p *Plot) Draw() (Drawing, error) {
 			if math.IsNaN(at.X+at.Y) || math.IsInf(at.X+at.Y, 0) {
 				return Drawing{}, fmt.Errorf("cannot plot %s: expected finite values, got (%g, %g)", c.Name, at.X, at.Y)
 			}
-			low, high, peak = min(low, at.X), max(high, at.X), max(peak, at.Y)
+			low = min(low, at.X)
+			high = max(high, at.X)
+			peak = max(peak, at.Y)
 		}
 	}
 	if low > high {

@@ -24,10 +24,12 @@ func (s *Section) AddRow(cells ...Cell) {
 	var head, row []string
 	for _, c := range cells {
 		if !c.hidden {
-			head, row = append(head, c.Head), append(row, c.Text)
+			head = append(head, c.Head)
+			row = append(row, c.Text)
 		}
 	}
-	s.Head, s.Rows = head, append(s.Rows, row)
+	s.Head = head
+	s.Rows = append(s.Rows, row)
 }
 
 // Percent formats a fraction as a percentage with one decimal.

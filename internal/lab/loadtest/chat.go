@@ -60,7 +60,9 @@ func readStream(body io.Reader, due time.Time, limits slo.Stream) (s sample, err
 	s.stream = limits
 	s.promptTokens, s.outputTokens, err = serving.ReadChat(body, func(string) { s.stream.Add(time.Since(due), 0, 1) })
 	chunks := s.stream.Tokens
-	s.ttft, s.latency, s.outputTokens = s.stream.First, time.Since(due), cmp.Or(s.outputTokens, chunks)
+	s.ttft = s.stream.First
+	s.latency = time.Since(due)
+	s.outputTokens = cmp.Or(s.outputTokens, chunks)
 	if err == nil && (chunks == 0 || s.outputTokens < 2) {
 		err = fmt.Errorf("TPOT needs at least two tokens of text, and the response had %d", min(chunks, s.outputTokens))
 	}

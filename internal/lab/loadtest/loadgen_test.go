@@ -42,7 +42,8 @@ func TestVerdictMatchesLoadGen(t *testing.T) {
 	for _, c := range []loadgenCase{{458, 0, 0}, {459, 0, 0}, {661, 1, 0}, {662, 1, 0}, {661, 0, 1}, {662, 0, 1}, {662, 1, 1}, {837, 2, 0}, {838, 2, 2}, {1000, 0, 20}} {
 		var stderr strings.Builder
 		cmd := exec.CommandContext(t.Context(), "python3", "testdata/loadgen.py", t.TempDir(), fmt.Sprint(c.Queries), fmt.Sprint(c.LateTTFT), fmt.Sprint(c.LateTPOT))
-		cmd.Env, cmd.Stderr = append(os.Environ(), "PYTHONPATH="+installed), &stderr
+		cmd.Env = append(os.Environ(), "PYTHONPATH="+installed)
+		cmd.Stderr = &stderr
 		out, err := cmd.Output()
 		var theirs loadgenRun
 		if err != nil || json.Unmarshal(out, &theirs) != nil || len(theirs.Samples) != c.Queries {

@@ -48,9 +48,12 @@ type Options struct {
 
 func (o Options) withDefaults() Options {
 	o.Scenario = cmp.Or(o.Scenario, Offline)
-	o.Clients, o.Queries = cmp.Or(o.Clients, 64), cmp.Or(o.Queries, 100)
-	o.Duration, o.Bound = cmp.Or(o.Duration, time.Minute), cmp.Or(o.Bound, 100*time.Millisecond)
-	o.QPS, o.Shapes = cmp.Or(o.QPS, 100), cmp.Or(o.Shapes, "plain")
+	o.Clients = cmp.Or(o.Clients, 64)
+	o.Queries = cmp.Or(o.Queries, 100)
+	o.Duration = cmp.Or(o.Duration, time.Minute)
+	o.Bound = cmp.Or(o.Bound, 100*time.Millisecond)
+	o.QPS = cmp.Or(o.QPS, 100)
+	o.Shapes = cmp.Or(o.Shapes, "plain")
 	return o
 }
 
@@ -128,7 +131,8 @@ func newLoad(api API, o Options) (*load, error) {
 	case Offline:
 		l.r.Clients = o.Clients
 	case Server:
-		l.r.QPS, l.r.BoundMS = o.QPS, millis(o.Bound)
+		l.r.QPS = o.QPS
+		l.r.BoundMS = millis(o.Bound)
 	default:
 		return nil, fmt.Errorf("scenario %q is not known: use one of %v", o.Scenario, Scenarios())
 	}
@@ -149,7 +153,10 @@ func newLoad(api API, o Options) (*load, error) {
 	}
 	for i := range l.specs {
 		x := &l.specs[i]
-		x.Tenant, x.Pool, x.Hold, x.Command = o.Tenant, o.Pool, !o.Run, []string{"true"}
+		x.Tenant = o.Tenant
+		x.Pool = o.Pool
+		x.Hold = !o.Run
+		x.Command = []string{"true"}
 	}
 	return l, nil
 }

@@ -93,7 +93,8 @@ func runModel(ctx context.Context, api ModelAPI, o ModelOptions, maxLate int) (r
 		case running.Err() != nil:
 			return
 		case err != nil:
-			r.Failed, r.FirstError = r.Failed+1, cmp.Or(r.FirstError, err.Error())
+			r.Failed++
+			r.FirstError = cmp.Or(r.FirstError, err.Error())
 		default:
 			samples = append(samples, s)
 			r.countLate(o, s)
@@ -135,18 +136,29 @@ func (r *ModelResult) summarise(o ModelOptions, samples []sample, elapsed time.D
 	var ttft, tpot, latency []time.Duration
 	var prompt, output float64
 	for _, s := range samples {
-		ttft, tpot, latency = append(ttft, s.ttft), append(tpot, s.tpot()), append(latency, s.latency)
-		prompt, output = prompt+float64(s.promptTokens), output+float64(s.outputTokens)
+		ttft = append(ttft, s.ttft)
+		tpot = append(tpot, s.tpot())
+		latency = append(latency, s.latency)
+		prompt += float64(s.promptTokens)
+		output += float64(s.outputTokens)
 	}
-	r.TTFT, r.TPOT, r.Latency = latencyOf(ttft), latencyOf(tpot), latencyOf(latency)
-	r.Queries, r.LastedS = len(samples)+r.Failed, elapsed.Seconds()
+	r.TTFT = latencyOf(ttft)
+	r.TPOT = latencyOf(tpot)
+	r.Latency = latencyOf(latency)
+	r.Queries = len(samples) + r.Failed
+	r.LastedS = elapsed.Seconds()
 	if n := float64(len(samples)); n > 0 && elapsed > 0 {
-		r.PerS, r.TokensPerS, r.PromptTokens, r.OutputTokens = n/r.LastedS, output/r.LastedS, prompt/n, output/n
+		r.PerS = n / r.LastedS
+		r.TokensPerS = output / r.LastedS
+		r.PromptTokens = prompt / n
+		r.OutputTokens = output / n
 	}
 	if o.Scenario == Offline {
 		r.Clients = o.Clients
 	} else {
-		r.QPS, r.TTFTLimitMS, r.TPOTLimitMS = o.QPS, millis(o.TTFT), millis(o.TPOT)
+		r.QPS = o.QPS
+		r.TTFTLimitMS = millis(o.TTFT)
+		r.TPOTLimitMS = millis(o.TPOT)
 	}
 }
 
@@ -176,7 +188,9 @@ const (
 // enough queries, so this one starts at the offline throughput, and stops a run as soon as it cannot pass.
 func FindPeak(ctx context.Context, api ModelAPI, o ModelOptions) (*ModelResult, error) {
 	probe := o
-	probe.Scenario, probe.Duration, probe.Queries = Offline, 1, min(o.Queries, 2*o.Clients)
+	probe.Scenario = Offline
+	probe.Duration = 1
+	probe.Queries = min(o.Queries, 2*o.Clients)
 	offline, err := RunModel(ctx, api, probe)
 	if err != nil {
 		return nil, err
@@ -210,7 +224,9 @@ func FindPeak(ctx context.Context, api ModelAPI, o ModelOptions) (*ModelResult, 
 		}
 		o.QPS = (passing + cmp.Or(failing, 3*passing)) / 2 // This doubles the rate until one has failed.
 	}
-	best.PeakQPS, best.Trials, best.WarmUpMS = passing, trials, offline.WarmUpMS
+	best.PeakQPS = passing
+	best.Trials = trials
+	best.WarmUpMS = offline.WarmUpMS
 	return best, nil
 }
 

@@ -37,7 +37,8 @@ func (r *ModelResult) Page(bool) htmlreport.Page {
 		for _, t := range r.Trials {
 			search.Rows = append(search.Rows, []string{formatRate(t.QPS), fmt.Sprint(t.Queries), formatMillis(t.TTFTMS), formatMillis(t.TPOTMS), t.outcome()})
 		}
-		p.Sections, p.Intro = append(p.Sections, search), []string{"No rate met the limits. The run below is at the lowest rate that was tried."}
+		p.Sections = append(p.Sections, search)
+		p.Intro = []string{"No rate met the limits. The run below is at the lowest rate that was tried."}
 		if r.PeakQPS > 0 {
 			p.Intro = []string{fmt.Sprintf("The highest rate that met the limits is %s requests/s. The run below is at that rate.", formatRate(r.PeakQPS))}
 		}

@@ -30,7 +30,7 @@ type ReplayOptions struct {
 	Progress func(done, total int)
 }
 
-// ReplayResult is how a server served the workload, and what the simulator predicts for it.
+// ReplayResult compares a server's measured results with the simulator's prediction.
 type ReplayResult struct {
 	Models    []string     `json:"models"`
 	Workers   int          `json:"workers"`
@@ -81,7 +81,7 @@ func Replay(ctx context.Context, api ReplayAPI, o ReplayOptions) (*ReplayResult,
 
 const maxReplayed = 1_000_000
 
-// startModels sends each model a request, all at once, and returns those that can chat.
+// startModels sends each model a request concurrently, and returns the models that support chat.
 func (r *ReplayResult) startModels(ctx context.Context, api ReplayAPI, names []string) (chat []apitype.Model, _ error) {
 	list, err := api.ModelList(ctx)
 	if err != nil {
@@ -102,7 +102,8 @@ func (r *ReplayResult) startModels(ctx context.Context, api ReplayAPI, names []s
 	for i, m := range models {
 		switch {
 		case errs[i] == nil:
-			chat, r.Models = append(chat, m), append(r.Models, m.ID)
+			chat = append(chat, m)
+			r.Models = append(r.Models, m.ID)
 		case len(names) > 0 || ctx.Err() != nil:
 			return nil, fmt.Errorf("the first request to model %s failed: %w", m.ID, errs[i])
 		default:
@@ -115,13 +116,13 @@ func (r *ReplayResult) startModels(ctx context.Context, api ReplayAPI, names []s
 	return chat, nil
 }
 
-// awaitStart asks a model until it answers or fails, for up to an hour. The client gives a response two minutes, and
+// awaitStart retries a request after timeouts, for up to an hour. The client allows a response two minutes, and
 // models that share a GPU can take far longer to start.
 func awaitStart(ctx context.Context, api ModelAPI, m apitype.Model) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Hour)
 	defer cancel()
 	for {
-		if _, err := ask(ctx, api, m, 8, 4, time.Now()); !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
+		if _, err := sendChat(ctx, api, m, 8, 4, time.Now()); !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
 			return err
 		}
 	}
@@ -129,20 +130,20 @@ func awaitStart(ctx context.Context, api ModelAPI, m apitype.Model) error {
 
 // objectivesOf returns a model's SLOs. Only operators see them, and others get the defaults.
 func objectivesOf(m apitype.Model) (o serving.Objectives) {
-	o.First, o.Next, _ = cmp.Or(m.Spec, &apitype.ModelSpec{}).Objectives() // The server has checked them.
+	o.TTFT, o.ITL, _ = cmp.Or(m.Spec, &apitype.ModelSpec{}).Objectives() // The server has checked them.
 	return o
 }
 
-func ask(ctx context.Context, api ModelAPI, m apitype.Model, prompt, output int, due time.Time) (sample, error) {
+func sendChat(ctx context.Context, api ModelAPI, m apitype.Model, prompt, output int, due time.Time) (sample, error) {
 	o := objectivesOf(m)
-	return streamChat(ctx, api, ModelOptions{Model: m.ID, TTFT: o.First, TPOT: o.Next, PromptTokens: prompt, OutputTokens: output}, due)
+	return streamChat(ctx, api, ModelOptions{Model: m.ID, TTFT: o.TTFT, TPOT: o.ITL, PromptTokens: prompt, OutputTokens: output}, due)
 }
 
 // fitContext shortens a request to a model's context, with room for the chat template.
 func fitContext(m apitype.Model, prompt, output int) (int, int) {
-	room := cmp.Or(m.ContextLength, 1<<20) * 3 / 4
-	output = max(min(output, room/2), 2)
-	return max(min(prompt, room-output), 1), output
+	budget := cmp.Or(m.ContextLength, 1<<20) * 3 / 4
+	output = max(min(output, budget/2), 2)
+	return max(min(prompt, budget-output), 1), output
 }
 
 // describeTraffic replaces the traffic's models by the real ones, each timed while it has its GPU to itself.
@@ -150,15 +151,16 @@ func describeTraffic(ctx context.Context, api ModelAPI, t *serving.Traffic, mode
 	bases := make([]int, len(models))
 	for i, m := range models {
 		prompt, output := fitContext(m, 512, 48)
-		_, errWake := ask(ctx, api, m, 1, 4, time.Now())
-		s, err := ask(ctx, api, m, prompt, output, time.Now())
+		_, errWake := sendChat(ctx, api, m, 1, 4, time.Now())
+		s, err := sendChat(ctx, api, m, prompt, output, time.Now())
 		if err := cmp.Or(errWake, err); err != nil {
 			return fmt.Errorf("timing model %s: %w", m.ID, err)
 		}
 		t.Models[i] = serving.Measured(cmp.Or(m.Base, m.ID), objectivesOf(m), s.ttft, prompt, s.tpot())
 		bases[i] = slices.IndexFunc(t.Models, func(x serving.Model) bool { return x.Name == t.Models[i].Name })
 		if bases[i] != i { // Adapters share the engines of their base.
-			t.Models[i].Name, t.Base = "", bases
+			t.Models[i].Name = ""
+			t.Base = bases
 		}
 	}
 	for i := range t.Requests {
@@ -194,7 +196,7 @@ func (r *ReplayResult) play(ctx context.Context, api ModelAPI, t *serving.Traffi
 			return ctx.Err()
 		}
 		all.Go(func() {
-			s, err := ask(ctx, api, models[request.Model], request.Prompt, request.Answer, due)
+			s, err := sendChat(ctx, api, models[request.Model], request.Prompt, request.Answer, due)
 			mu.Lock()
 			defer mu.Unlock()
 			if i >= warmUp || err != nil {
@@ -205,7 +207,8 @@ func (r *ReplayResult) play(ctx context.Context, api ModelAPI, t *serving.Traffi
 		progress(i+1, len(requests))
 	}
 	all.Wait()
-	if r.Measured = tally.Summary(); firstError != nil {
+	r.Measured = tally.Summary()
+	if firstError != nil {
 		r.Notes = append(r.Notes, "the first failure: "+firstError.Error())
 	}
 	return ctx.Err()

@@ -38,7 +38,9 @@ func replayCold(t *testing.T, onLoad func() error) *ReplayResult {
 	s := &coldServer{engine: engine{slots: make(chan struct{}, 100), ttft: time.Second}, onLoad: onLoad}
 	var sent, planned int
 	r, err := Replay(t.Context(), s, ReplayOptions{QPS: 2, Duration: time.Minute, Seed: 1, Progress: func(done, total int) {
-		if sent, planned = sent+1, total; done != sent {
+		sent++
+		planned = total
+		if done != sent {
 			t.Errorf("request %d is reported as %d", sent, done)
 		}
 	}})

@@ -32,7 +32,11 @@ const (
 // bytes, at even intervals.
 func RunSoak(ctx context.Context, api API, o Options, tasks int, memory func(context.Context) (int64, error)) (*Result, error) {
 	o = o.withDefaults()
-	o.Scenario, o.Keep, o.Run, o.Duration, o.Queries = Offline, false, false, 1, tasks
+	o.Scenario = Offline
+	o.Keep = false
+	o.Run = false
+	o.Duration = 1
+	o.Queries = tasks
 	l, err := newLoad(api, o)
 	if err != nil {
 		return nil, err

@@ -116,11 +116,11 @@ func earlyStoppingEstimate(sorted []time.Duration, p float64) (time.Duration, bo
 	return 0, false
 }
 
-// Verdict says whether a run is valid, and if not, why.
+// Verdict records whether a run is valid, and if not, why.
 type Verdict struct {
 	Valid      bool     `json:"valid"`
 	Why        []string `json:"why,omitempty"`
-	FullLength bool     `json:"by_the_rules"` // it was also as long as MLPerf's rules ask
+	FullLength bool     `json:"by_the_rules"` // it also met MLPerf's minimum length
 }
 
 // String is LoadGen's word for the verdict, with the reasons.

@@ -69,12 +69,14 @@ func TestVerdict(t *testing.T) {
 	} {
 		o, r := good, Result{Queries: 1000}
 		x.change(&o, &r)
-		if r.judge(o, thousand(), x.lasted); r.Verdict.Valid != x.valid || r.Verdict.FullLength {
+		r.judge(o, thousand(), x.lasted)
+		if r.Verdict.Valid != x.valid || r.Verdict.FullLength {
 			t.Errorf("%s: %+v", x.name, r.Verdict)
 		}
 	}
 	r := Result{Queries: 1000}
-	if r.judge(good, thousand(), RulesDuration); !r.Verdict.FullLength {
+	r.judge(good, thousand(), RulesDuration)
+	if !r.Verdict.FullLength {
 		t.Errorf("ten minutes: %+v", r.Verdict)
 	}
 }

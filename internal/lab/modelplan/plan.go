@@ -29,14 +29,14 @@ const (
 	dedicated = "dedicated"
 )
 
-// Plan is what a log needs.
+// Plan is the capacity that each placement needs to serve a request log.
 type Plan struct {
 	Summary    []string        `json:"summary"`
 	GPUs       map[string]*int `json:"gpus"`       // by placement; nil where the hosts do not suffice
-	Placements map[string]*Run `json:"placements"` // those that reach the goal, on more such hosts if need be
+	Placements map[string]*Run `json:"placements"` // runs that reach the goal, with extra hosts if necessary
 	OnHosts    *Run            `json:"on_hosts"`   // gpupool with all GPUs of the hosts; nil if a model does not fit
 
-	// These are for gpupool on its fewest GPUs, or on those of the hosts if none reach the goal.
+	// These describe gpupool's smallest good run, or OnHosts if there is none.
 	HostMiB int64   `json:"host_memory_mib"`
 	Models  []Model `json:"models"`
 
@@ -78,7 +78,7 @@ func Make(ctx context.Context, o Options, progress io.Writer) (*Plan, error) {
 		badMemory = fmt.Errorf("--host-memory: expected at least 1GiB, such as 950GiB, got %q", o.HostMemory)
 	}
 	c, badConfig := config.Load(o.Config)
-	log, badLog := workload.ReadAsked(o.Log, 1)
+	log, badLog := workload.ReadRequestLog(o.Log, 1)
 	if err := cmp.Or(badHosts, badMemory, badConfig, badLog); err != nil {
 		return nil, err
 	}
@@ -89,15 +89,17 @@ func Make(ctx context.Context, o Options, progress io.Writer) (*Plan, error) {
 		}
 	}
 	p := planner{progress: progress, gpus: len(hosts) * len(gpus), costs: serving.Costs{GPU: serving.KnownGPU(gpus[0].Model), HostMiB: hostMiB, HostGPUs: len(gpus)}}
-	p.GPUs, p.Placements = map[string]*int{pooled: nil, static: nil, dedicated: nil}, map[string]*Run{}
-	p.sayf("%d requests in %s, on %s with %s of memory each.", len(log.Requests), log.Requests[len(log.Requests)-1].At.Round(time.Second), o.Hosts, gib(hostMiB))
+	p.GPUs = map[string]*int{pooled: nil, static: nil, dedicated: nil}
+	p.Placements = map[string]*Run{}
+	p.addSummaryf("%d requests in %s, on %s with %s of memory each.", len(log.Requests), log.Requests[len(log.Requests)-1].At.Round(time.Second), o.Hosts, gib(hostMiB))
 	if err := p.loadModels(ctx, c.Models, log); err != nil {
 		return nil, err
 	}
 	replayed := sample(log.Requests)
 	log.Notef(len(log.Requests)-len(replayed), "The log is long, so 20 stretches of 10,000 requests from all over it were replayed, and %d requests were not.")
 	p.Assumptions = slices.Concat(log.Notes, strings.Split(assumptions, "\n"))
-	p.traffic.Requests, p.traffic.Timeout = withWarmUp(replayed, len(p.Models)), serving.ClientTimeout
+	p.traffic.Requests = withWarmUp(replayed, len(p.Models))
+	p.traffic.Timeout = serving.ClientTimeout
 	if !p.tooLarge {
 		p.compare(ctx)
 		p.conclude()
@@ -105,33 +107,35 @@ func Make(ctx context.Context, o Options, progress io.Writer) (*Plan, error) {
 	return &p.Plan, ctx.Err()
 }
 
-// addModel counts what a model needs by itself.
+// addModel adds a model's dedicated GPUs and host memory to the totals, and checks that it fits a host.
 func (p *planner) addModel(m serving.Model, adapter bool) {
 	x, memory := Model{Name: m.Name}, m.Memory
 	if !adapter {
-		x.GPUs, x.WeightsMiB = max(memory.Devices, 1), memory.WeightsMiB
+		x.GPUs = max(memory.Devices, 1)
+		x.WeightsMiB = memory.WeightsMiB
 		p.dedicatedGPUs += x.GPUs * max(m.Copies, 1)
 		p.asleepMiB += memory.ProcessMiB() + memory.WeightsMiB
 	}
 	p.Models = append(p.Models, x)
 	if !adapter && (!memory.Fits(p.costs.GPU.MiB) || x.GPUs > p.costs.HostGPUs) {
 		p.tooLarge = true
-		p.sayf("Model %s does not fit: it needs %d x %s of GPU memory, and a host has %d x %s. Change its tensor-parallel size, context length or memory flags, quantise it, or use larger GPUs.",
+		p.addSummaryf("Model %s does not fit: it needs %d x %s of GPU memory, and a host has %d x %s. Change its tensor-parallel size, context length or memory flags, quantise it, or use larger GPUs.",
 			m.Name, x.GPUs, gib(memory.BaseMiB()+memory.RequiredKVMiB()), p.costs.HostGPUs, gib(p.costs.GPU.MiB))
 	}
 }
 
-func enough(s serving.Score) bool {
+func meetsGoal(s serving.Score) bool {
 	return !s.Stopped && s.Overcommits == 0 && s.Clients.Good >= serving.GoodGoal
 }
 
 // record keeps the smallest good run of a placement.
 func (p *planner) record(name string, gpus int, s serving.Score) *Run {
 	r, verdict := &Run{gpus, s.Clients, s}, "not enough"
-	if enough(s) {
+	if meetsGoal(s) {
 		verdict = "enough"
 		if gpus <= cmp.Or(p.Placements[name], r).GPUs {
-			if p.Placements[name] = r; gpus <= p.gpus {
+			p.Placements[name] = r
+			if gpus <= p.gpus {
 				p.GPUs[name] = &gpus
 			}
 		}
@@ -150,7 +154,7 @@ func (p *planner) compare(ctx context.Context) {
 	aim.GoodGoal = serving.GoodGoal // These runs end once they cannot reach it.
 	search := func(name string, policy serving.Policy, guess int) int {
 		return serving.FewestGPUs(guess, 1, p.dedicatedGPUs+1, func(gpus int) bool {
-			return enough(p.record(name, gpus, policy(t, gpus, p.costs, aim)).score)
+			return meetsGoal(p.record(name, gpus, policy(t, gpus, p.costs, aim)).score)
 		})
 	}
 	p.record(dedicated, p.dedicatedGPUs, serving.Static(t, p.dedicatedGPUs, p.costs, aim))
@@ -163,7 +167,7 @@ func (p *planner) compare(ctx context.Context) {
 	for i := range t.Models {
 		t.Models[i].Pinned = true
 	}
-	if enough(p.record(pooled, packed, serving.Gpupool(t, packed, p.costs, aim)).score) {
-		p.sayf("This plan needs pinned: true for every model. Otherwise too many requests meet a model that is swapped out, or was stopped because it idled or host memory was short.")
+	if meetsGoal(p.record(pooled, packed, serving.Gpupool(t, packed, p.costs, aim)).score) {
+		p.addSummaryf("This plan needs pinned: true for every model. Otherwise too many requests meet a model that is swapped out, or was stopped because it idled or host memory was short.")
 	}
 }

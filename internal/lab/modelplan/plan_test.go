@@ -157,9 +157,9 @@ func TestHubModelsNeedNoWeights(t *testing.T) {
 }
 
 func TestSampleKeepsRatesAndShares(t *testing.T) {
-	var log []workload.Ask
+	var log []workload.LLMRequest
 	for i := range 500_000 {
-		log = append(log, workload.Ask{At: time.Duration(i) * time.Second, Model: i / 250_000})
+		log = append(log, workload.LLMRequest{At: time.Duration(i) * time.Second, Model: i / 250_000})
 	}
 	got := sample(log)
 	if len(got) != 200_000 || got[0].At != 0 || got[199_999].At != 199_980*time.Second || got[99_999].Model != 0 || got[100_000].Model != 1 {

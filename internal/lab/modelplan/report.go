@@ -16,35 +16,36 @@ Static placement keeps every model awake, packed as tightly as memory and load a
 
 func gib(mib int64) string { return fmt.Sprintf("%.1f GiB", float64(mib)/1024) }
 
-func (p *Plan) sayf(format string, args ...any) {
+func (p *Plan) addSummaryf(format string, args ...any) {
 	p.Summary = append(p.Summary, fmt.Sprintf(format, args...))
 }
 
-// conclude puts the comparison into words.
+// conclude writes the summary and the per-model results.
 func (p *planner) conclude() {
 	ours, packed := p.Placements[pooled], p.Placements[static]
 	switch {
 	case ours == nil:
-		p.sayf("gpupool saves nothing here: it reaches 95 %% good requests on no number of GPUs. Give the slow models more copies, a larger tensor-parallel size or looser SLOs.")
+		p.addSummaryf("gpupool saves nothing here: it reaches 95 %% good requests on no number of GPUs. Give the slow models more copies, a larger tensor-parallel size or looser SLOs.")
 	case packed == nil:
-		p.sayf("GPUs needed with gpupool: %d. Static placement misses the goal on any number.", ours.GPUs)
+		p.addSummaryf("GPUs needed with gpupool: %d. Static placement misses the goal on any number.", ours.GPUs)
 	case ours.GPUs >= packed.GPUs:
-		p.sayf("gpupool saves nothing here: static placement needs as few GPUs (%d against %d).", packed.GPUs, ours.GPUs)
+		p.addSummaryf("gpupool saves nothing here: static placement needs as few GPUs (%d against %d).", packed.GPUs, ours.GPUs)
 	default:
-		p.sayf("gpupool saves %d of the %d GPUs that static placement needs.", packed.GPUs-ours.GPUs, packed.GPUs)
+		p.addSummaryf("gpupool saves %d of the %d GPUs that static placement needs.", packed.GPUs-ours.GPUs, packed.GPUs)
 	}
 	score := cmp.Or(ours, p.OnHosts).score
 	p.HostMiB = score.HostMiB
-	p.sayf("Host memory needed: %s on the fullest host. Keeping every model ready to wake takes %s in all.", gib(p.HostMiB), gib(p.asleepMiB))
+	p.addSummaryf("Host memory needed: %s on the fullest host. Keeping every model ready to wake takes %s in all.", gib(p.HostMiB), gib(p.asleepMiB))
 	var poor []string
 	for i, m := range p.Models {
 		served := score.Kinds[m.Name]
-		if p.Models[i].Summary = served; served.Requests > 0 && served.Good < 0.9 {
+		p.Models[i].Summary = served
+		if served.Requests > 0 && served.Good < 0.9 {
 			poor = append(poor, m.Name)
 		}
 	}
 	if poor != nil {
-		p.sayf("These models get under 90 %% good requests: %q.", poor)
+		p.addSummaryf("These models get under 90 %% good requests: %q.", poor)
 	}
 }
 
@@ -58,7 +59,8 @@ func (p *Plan) Page(bool) htmlreport.Page {
 	for _, name := range []string{pooled, static, dedicated} {
 		row := []string{name, "misses the goal", "", "", "", "", ""}
 		if r := p.Placements[name]; r != nil {
-			if row = r.row(name); p.GPUs[name] == nil {
+			row = r.row(name)
+			if p.GPUs[name] == nil {
 				row[1] += " (more than the hosts have)"
 			}
 		}

@@ -29,7 +29,7 @@ func findModel(specs []apitype.ModelSpec, logged string) int {
 }
 
 // loadModels describes the models that have requests or are pinned, and renumbers the log's requests to match.
-func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log *workload.Asked) error {
+func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log *workload.RequestLog) error {
 	var missing []string
 	used, bases := map[string]bool{}, map[string]bool{}
 	for _, name := range log.Names {
@@ -55,19 +55,21 @@ func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log
 		if err != nil {
 			return fmt.Errorf("model %s: %w", s.Name, err)
 		}
-		if m.Name = s.Name; bases[s.Name] {
+		m.Name = s.Name
+		if bases[s.Name] {
 			m.EnableLoRA()
 		}
-		p.traffic.Models, p.traffic.Base = append(p.traffic.Models, m), append(p.traffic.Base, base)
+		p.traffic.Models = append(p.traffic.Models, m)
+		p.traffic.Base = append(p.traffic.Base, base)
 		p.addModel(m, base != i)
 	}
 	cut := 0
 	for i := range log.Requests {
 		r := &log.Requests[i]
 		r.Model = findModel(specs, log.Names[r.Model])
-		if most := p.traffic.Models[r.Model].ContextTokens; most > 1 && r.Prompt+r.Answer > most+1 {
-			r.Answer = min(r.Answer, most/2)
-			r.Prompt = min(r.Prompt, most-r.Answer)
+		if limit := p.traffic.Models[r.Model].ContextTokens; limit > 1 && r.Prompt+r.Answer > limit+1 {
+			r.Answer = min(r.Answer, limit/2)
+			r.Prompt = min(r.Prompt, limit-r.Answer)
 			cut++
 		}
 	}
@@ -77,7 +79,7 @@ func (p *planner) loadModels(ctx context.Context, specs []apitype.ModelSpec, log
 
 // sample bounds the cost of a long log. It joins stretches of consecutive requests, which keep their rates and bursts.
 // Each lies at a random place in its part of the log, so that they do not all meet the same hour of the day.
-func sample(log []workload.Ask) (all []workload.Ask) {
+func sample(log []workload.LLMRequest) (all []workload.LLMRequest) {
 	const stretches, length = 20, 10_000
 	part := len(log) / stretches
 	if part <= length {
@@ -89,7 +91,8 @@ func sample(log []workload.Ask) (all []workload.Ask) {
 		shift := stretch[0].At - end
 		for _, r := range stretch {
 			r.At -= shift
-			all, end = append(all, r), r.At
+			all = append(all, r)
+			end = r.At
 		}
 	}
 	return all
@@ -98,12 +101,12 @@ func sample(log []workload.Ask) (all []workload.Ask) {
 // warmUp is the simulated time before the log, whose requests do not count.
 const warmUp = time.Hour
 
-// withWarmUp makes the log meet a server that is already running. Every model is asked for a token every five minutes,
-// and the log's first half hour is repeated, so that the scheduler has the GPUs and the caches for its load.
-func withWarmUp(log []workload.Ask, models int) (all []workload.Ask) {
+// withWarmUp prepends a warm-up, so that the log meets a server in steady state. Every model gets a one-token
+// request every five minutes, and the log's first half hour is repeated.
+func withWarmUp(log []workload.LLMRequest, models int) (all []workload.LLMRequest) {
 	const maxRepeated = 20_000
 	for at := time.Duration(0); at < warmUp-time.Minute; at += 5 * time.Minute / time.Duration(models) {
-		all = append(all, workload.Ask{At: at, Model: len(all) % models, Prompt: 1, Answer: 1})
+		all = append(all, workload.LLMRequest{At: at, Model: len(all) % models, Prompt: 1, Answer: 1})
 	}
 	period := min(max(log[len(log)-1].At+time.Second, time.Minute), warmUp/2)
 	for start := warmUp; start >= 0 && len(all) < len(log)+maxRepeated; start -= period {

@@ -23,22 +23,22 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
 )
 
-// cluster is a real control plane with gpupool installed, and its server while that is wanted.
+// cluster is a real control plane with gpupool's manifests installed. The server runs only while it is measured.
 type cluster struct {
 	*controlplane.Plane
-	o       Options
-	dir     string
-	account string // kubeconfig of gpupool's own
-	server  *exec.Cmd
-	pool    *client.Client
-	peak    float64 // resident MiB of the servers that have ended
-	queued  bool    // Kueue has a queue
+	o              Options
+	dir            string
+	kubeconfig     string // for gpupool's service account
+	server         *exec.Cmd
+	pool           *client.Client
+	peakMiB        float64 // peak resident memory of the stopped servers
+	kueueInstalled bool
 }
 
 type object = map[string]any
 
-// atOnce is how many calls make objects at the same time.
-const atOnce = 32
+// createConcurrency limits concurrent calls to the API server.
+const createConcurrency = 32
 
 func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err error) {
 	c := &cluster{o: o}
@@ -60,20 +60,20 @@ func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err e
 	if err := c.install(ctx); err != nil {
 		return nil, err
 	}
-	if c.account, err = c.As(ctx, "gpupool", "gpupool"); err != nil {
+	if c.kubeconfig, err = c.As(ctx, "gpupool", "gpupool"); err != nil {
 		return nil, err
 	}
-	namespaces := map[string]string{"crowd": "true", "full": "true", "first": "true"} // with whether each is managed
-	for _, way := range c.ways(dra) {
-		namespaces["by-"+way] = fmt.Sprint(strings.HasPrefix(way, "gpupool"))
+	namespaces := map[string]string{"crowd": "true", "full": "true", "first": "true"} // values of the managed label
+	for _, variant := range c.variants(dra) {
+		namespaces["by-"+variant] = fmt.Sprint(strings.HasPrefix(variant, "gpupool"))
 	}
 	var objects []object
 	for name, managed := range namespaces {
 		objects = append(objects, object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": name, "labels": object{"gpupool.dev/managed": managed}}})
 	}
-	has := object{"nvidia.com/gpu": "8", "cpu": "64", "memory": "512Gi", "pods": "110"}
+	capacity := object{"nvidia.com/gpu": "8", "cpu": "64", "memory": "512Gi", "pods": "110"}
 	if dra {
-		delete(has, "nvidia.com/gpu")
+		delete(capacity, "nvidia.com/gpu")
 		objects = append(objects, object{"apiVersion": "resource.k8s.io/v1", "kind": "DeviceClass", "metadata": object{"name": "gpu.nvidia.com"}, "spec": object{
 			"extendedResourceName": "nvidia.com/gpu", "selectors": []object{{"cel": object{"expression": "device.driver == 'gpu.nvidia.com'"}}},
 		}})
@@ -83,20 +83,20 @@ func newCluster(ctx context.Context, o Options, dra bool) (ready *cluster, err e
 			return nil, err
 		}
 	}
-	if err := each(o.Nodes, func(i int) error {
+	if err := inParallel(o.Nodes, func(i int) error {
 		name := fmt.Sprintf("node-%04d", i)
 		if dra {
 			if err := c.Publish(ctx, name, 8); err != nil {
 				return err
 			}
 		}
-		return c.Make(ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": has, "allocatable": has}, "metadata": object{
+		return c.Make(ctx, object{"apiVersion": "v1", "kind": "Node", "status": object{"capacity": capacity, "allocatable": capacity}, "metadata": object{
 			"name": name, "labels": object{"nvidia.com/gpu.product": "NVIDIA-H100-80GB-HBM3", "nvidia.com/gpu.memory": "81559"},
 		}})
 	}); err != nil {
 		return nil, err
 	}
-	err = c.seen(ctx, "/api/v1/nodes", o.Nodes, func(x *seenObject) bool {
+	err = c.waitFor(ctx, "/api/v1/nodes", o.Nodes, func(x *watchedObject) bool {
 		return len(x.Spec.Taints) == 0 && strings.Contains(string(x.Status.Conditions), `"type":"Ready"`)
 	})
 	return c, err
@@ -109,7 +109,7 @@ func (c *cluster) noteOnAdmission() string {
 	if !c.hasPolicies() {
 		return "Kubernetes " + c.Version + ", where the webhook gates pods; scripts/controlplane.sh source builds one with admission policies"
 	}
-	return "gpupool: the admission policy gates pods; " + wayWebhook + ": the webhook does, as before Kubernetes 1.36"
+	return "gpupool: the admission policy gates pods; " + variantWebhook + ": the webhook does, as before Kubernetes 1.36"
 }
 
 // install applies the webhook and the policies. One namespace is exempt from the policies, so that
@@ -121,7 +121,7 @@ func (c *cluster) install(ctx context.Context) error {
 	if err := c.Apply(ctx, c.o.Objects, "rights.yaml", "gate.yaml", "policy.yaml"); err != nil {
 		return err
 	}
-	exempt := object{"matchExpressions": []object{{"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": []string{"by-" + wayWebhook}}}}
+	exempt := object{"matchExpressions": []object{{"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": []string{"by-" + variantWebhook}}}}
 	for _, name := range []string{"gpupool", "gpupool-slices", "gpupool-jobs"} {
 		path := "/apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicybindings/" + name
 		if _, err := c.Call(ctx, http.MethodPatch, path, object{"spec": object{"matchResources": object{"namespaceSelector": exempt}}}); err != nil {
@@ -131,18 +131,18 @@ func (c *cluster) install(ctx context.Context) error {
 	return nil
 }
 
-// each calls f so often, some at a time.
-func each(n int, f func(i int) error) error {
+// inParallel calls f for each i below n, with bounded concurrency.
+func inParallel(n int, f func(i int) error) error {
 	var g errgroup.Group
-	g.SetLimit(atOnce)
+	g.SetLimit(createConcurrency)
 	for i := range n {
 		g.Go(func() error { return f(i) })
 	}
 	return g.Wait()
 }
 
-// seenObject is what is looked at of nodes, pods and events.
-type seenObject struct {
+// watchedObject holds the fields that the benchmark reads from nodes, pods and events.
+type watchedObject struct {
 	Metadata struct{ UID string }
 	Spec     struct {
 		NodeName string
@@ -155,37 +155,37 @@ type seenObject struct {
 	Message string
 }
 
-// seen waits until so many objects were seen as wanted.
-func (c *cluster) seen(ctx context.Context, path string, n int, is func(*seenObject) bool) error {
+// waitFor watches path until n distinct objects have matched.
+func (c *cluster) waitFor(ctx context.Context, path string, n int, match func(*watchedObject) bool) error {
 	done := map[string]bool{}
 	return c.Watch(ctx, path, func(text json.RawMessage) (bool, error) {
-		var x seenObject
+		var x watchedObject
 		if err := json.Unmarshal(text, &x); err != nil {
 			return false, err
 		}
-		if is(&x) {
+		if match(&x) {
 			done[x.Metadata.UID] = true
 		}
 		return len(done) >= n, nil
 	})
 }
 
-// bound waits until so many pods are on nodes. It watches only those, so that the measurement itself costs the API server
-// the same however often a pod is written before.
-func (c *cluster) bound(ctx context.Context, namespace string, pods int) error {
+// waitBound waits until the given number of pods is bound. It watches only bound pods, so that its own load on the
+// API server does not depend on how often a pod is updated before binding.
+func (c *cluster) waitBound(ctx context.Context, namespace string, pods int) error {
 	path := "/api/v1/namespaces/" + namespace + "/pods?fieldSelector=" + url.QueryEscape("spec.nodeName!=")
-	return c.seen(ctx, path, pods, func(x *seenObject) bool { return x.Spec.NodeName != "" })
+	return c.waitFor(ctx, path, pods, func(x *watchedObject) bool { return x.Spec.NodeName != "" })
 }
 
-func podOf(gpus int) object {
+func podSpec(gpus int) object {
 	return object{"terminationGracePeriodSeconds": 0, "containers": []object{{"name": "main", "image": "busybox", "command": []string{"train"}, "resources": object{"limits": object{"nvidia.com/gpu": fmt.Sprint(gpus)}}}}}
 }
 
 func (c *cluster) makePods(ctx context.Context, namespace string, n, gpus int) error {
-	return each(n, func(int) error {
+	return inParallel(n, func(int) error {
 		// Names are not reused, because kwok may write the end of a deleted pod to a new one of its name.
-		return c.Make(ctx, object{"apiVersion": "v1", "kind": "Pod", "spec": podOf(gpus), "metadata": object{
-			"namespace": namespace, "generateName": "pod-", "labels": forKueue(),
+		return c.Make(ctx, object{"apiVersion": "v1", "kind": "Pod", "spec": podSpec(gpus), "metadata": object{
+			"namespace": namespace, "generateName": "pod-", "labels": kueueLabels(),
 		}})
 	})
 }
@@ -194,15 +194,15 @@ const podsPerJob = 10
 
 // makeJobs creates Jobs that run n pods at once. Each has more completions than that, so its pods queue one by one, as bare ones do.
 func (c *cluster) makeJobs(ctx context.Context, namespace string, n, gpus int) error {
-	spec := podOf(gpus)
+	spec := podSpec(gpus)
 	spec["restartPolicy"] = "Never"
-	return each((n+podsPerJob-1)/podsPerJob, func(i int) error {
+	return inParallel((n+podsPerJob-1)/podsPerJob, func(i int) error {
 		metadata := object{"namespace": namespace, "generateName": "job-", "labels": object{}}
 		if strings.HasPrefix(namespace, "by-kueue") {
-			metadata["labels"] = forKueue()
+			metadata["labels"] = kueueLabels()
 		}
 		return c.Make(ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": object{
-			"suspend":     namespace == "by-kueue"+ofJobs, // as Kueue's webhook would set it
+			"suspend":     namespace == "by-kueue"+jobsSuffix, // as Kueue's webhook would set it
 			"parallelism": min(podsPerJob, n-i*podsPerJob), "completions": 2 * podsPerJob, "template": object{"spec": spec},
 		}})
 	})
@@ -230,25 +230,26 @@ func (c *cluster) clear(ctx context.Context, namespace string) error {
 	}
 }
 
-// serve starts gpupool, and waits until it knows the nodes. exact is its kubernetes.exact_devices.
-func (c *cluster) serve(ctx context.Context, exact bool) error {
+// startServer starts gpupool and waits until it knows the nodes. exact sets kubernetes.exact_devices.
+func (c *cluster) startServer(ctx context.Context, exact bool) error {
 	data := filepath.Join(c.dir, "data")
-	said, err := os.OpenFile(filepath.Join(c.dir, "gpupool.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	logFile, err := os.OpenFile(filepath.Join(c.dir, "gpupool.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
-	defer said.Close() // the server has it, too
-	settings := filepath.Join(c.dir, "gpupool.yaml")
+	defer logFile.Close() // The child has its own descriptor.
+	config := filepath.Join(c.dir, "gpupool.yaml")
 	text := fmt.Appendf(nil, "queue: {min_runtime: 0s}\nkubernetes: {exact_devices: %t}\n", exact)
-	if err := os.WriteFile(settings, text, 0o600); err != nil {
+	if err := os.WriteFile(config, text, 0o600); err != nil {
 		return err
 	}
-	c.server = exec.Command(c.o.Program, "serve", "--kubernetes", "--config", settings, "--data", data, "--listen", "127.0.0.1:0") //nolint:noctx // rest ends it
-	c.server.Env, c.server.Stderr = append(os.Environ(), "KUBECONFIG="+c.account), said
+	c.server = exec.Command(c.o.Program, "serve", "--kubernetes", "--config", config, "--data", data, "--listen", "127.0.0.1:0") //nolint:noctx // stopServer terminates it
+	c.server.Env = append(os.Environ(), "KUBECONFIG="+c.kubeconfig)
+	c.server.Stderr = logFile
 	if err := c.server.Start(); err != nil {
 		return err
 	}
-	for late := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
 		if s, err := datadir.Find(data); err == nil && s.Runs && s.PID == c.server.Process.Pid {
 			token, err := os.ReadFile(filepath.Join(data, datadir.AdminToken))
 			if err != nil {
@@ -257,59 +258,59 @@ func (c *cluster) serve(ctx context.Context, exact bool) error {
 			c.pool, err = client.New(s.URL, strings.TrimSpace(string(token)))
 			return err
 		}
-		if ctx.Err() != nil || time.Now().After(late) {
-			text, _ := os.ReadFile(said.Name())
-			return errors.Join(fmt.Errorf("gpupool serve does not begin:\n%s", text), ctx.Err())
+		if ctx.Err() != nil || time.Now().After(deadline) {
+			text, _ := os.ReadFile(logFile.Name())
+			return errors.Join(fmt.Errorf("gpupool serve did not start:\n%s", text), ctx.Err())
 		}
 	}
 }
 
-// rest ends the server.
-func (c *cluster) rest() {
+// stopServer records the server's peak memory and terminates it.
+func (c *cluster) stopServer() {
 	if c.server != nil {
-		c.peak = max(c.peak, stats.PeakResidentMiB(c.server.Process.Pid))
-		c.server.Process.Signal(syscall.SIGTERM) //nolint:errcheck // gone already, then
-		c.server.Wait()                          //nolint:errcheck // it was told to end
+		c.peakMiB = max(c.peakMiB, stats.PeakResidentMiB(c.server.Process.Pid))
+		c.server.Process.Signal(syscall.SIGTERM) //nolint:errcheck // it may have exited
+		c.server.Wait()                          //nolint:errcheck // the exit status is irrelevant
 		c.server = nil
 	}
 }
 
-// crowd lets pods wait that may not be placed, as one of them has all that their tenant may have.
-func (c *cluster) crowd(ctx context.Context) error {
+// createBacklog creates pods that stay queued, because the first uses up their tenant's quota limit.
+func (c *cluster) createBacklog(ctx context.Context) error {
 	if c.o.Waiting == 0 {
 		return nil
 	}
-	if err := c.serve(ctx, false); err != nil {
+	if err := c.startServer(ctx, false); err != nil {
 		return err
 	}
-	defer c.rest()
+	defer c.stopServer()
 	if _, err := c.pool.PutTenant(ctx, "crowd", apitype.TenantSpec{LimitGPUs: 1}); err != nil {
 		return err
 	}
 	if err := c.makePods(ctx, "crowd", c.o.Waiting, 1); err != nil {
 		return err
 	}
-	return c.bound(ctx, "crowd", 1)
+	return c.waitBound(ctx, "crowd", 1)
 }
 
-// full fills the cluster, then measures how long a job of 8 GPUs takes that has a right to them, and until a gang of 80 is
-// told that it does not fit.
-func (c *cluster) full(ctx context.Context) (reclaim, cannot float64, err error) {
-	if err := c.serve(ctx, false); err != nil {
+// measureFullCluster fills the cluster. It returns the seconds until an 8-GPU Job reclaims its guaranteed quota,
+// and until an 80-GPU gang gets an event that explains its wait.
+func (c *cluster) measureFullCluster(ctx context.Context) (reclaim, cannotFit float64, err error) {
+	if err := c.startServer(ctx, false); err != nil {
 		return 0, 0, err
 	}
-	defer c.rest()
-	nodes := c.o.Nodes - min(1, c.o.Waiting) // the crowd has a GPU of one
+	defer c.stopServer()
+	nodes := c.o.Nodes - min(1, c.o.Waiting) // One backlog pod occupies a node.
 	if err := c.Make(ctx, object{"apiVersion": "apps/v1", "kind": "Deployment", "metadata": object{"name": "full", "namespace": "full"}, "spec": object{
-		"replicas": nodes, "selector": object{"matchLabels": object{"app": "full"}}, "template": object{"metadata": object{"labels": object{"app": "full"}}, "spec": podOf(8)},
+		"replicas": nodes, "selector": object{"matchLabels": object{"app": "full"}}, "template": object{"metadata": object{"labels": object{"app": "full"}}, "spec": podSpec(8)},
 	}}); err != nil {
 		return 0, 0, err
 	}
-	if err := c.seen(ctx, "/api/v1/namespaces/full/pods", nodes, func(x *seenObject) bool { return x.Status.Phase == "Running" }); err != nil {
+	if err := c.waitFor(ctx, "/api/v1/namespaces/full/pods", nodes, func(x *watchedObject) bool { return x.Status.Phase == "Running" }); err != nil {
 		return 0, 0, err
 	}
 	job := func(name string, pods int) error {
-		spec := podOf(8)
+		spec := podSpec(8)
 		spec["restartPolicy"] = "Never"
 		return c.Make(ctx, object{"apiVersion": "batch/v1", "kind": "Job", "metadata": object{"name": name, "namespace": "first"},
 			"spec": object{"parallelism": pods, "completions": pods, "template": object{"spec": spec}}})
@@ -318,10 +319,10 @@ func (c *cluster) full(ctx context.Context) (reclaim, cannot float64, err error)
 	if err := job("gang", 10); err != nil {
 		return 0, 0, err
 	}
-	if err := c.seen(ctx, "/api/v1/namespaces/first/events", 1, func(x *seenObject) bool { return strings.Contains(x.Message, "needs 10 members") }); err != nil {
+	if err := c.waitFor(ctx, "/api/v1/namespaces/first/events", 1, func(x *watchedObject) bool { return strings.Contains(x.Message, "needs 10 members") }); err != nil {
 		return 0, 0, err
 	}
-	cannot = time.Since(began).Seconds()
+	cannotFit = time.Since(began).Seconds()
 	if _, err := c.Call(ctx, http.MethodDelete, "/apis/batch/v1/namespaces/first/jobs/gang?propagationPolicy=Background", nil); err != nil {
 		return 0, 0, err
 	}
@@ -332,14 +333,14 @@ func (c *cluster) full(ctx context.Context) (reclaim, cannot float64, err error)
 	if err := job("urgent", 1); err != nil {
 		return 0, 0, err
 	}
-	err = c.bound(ctx, "first", 1)
-	return time.Since(began).Seconds(), cannot, err
+	err = c.waitBound(ctx, "first", 1)
+	return time.Since(began).Seconds(), cannotFit, err
 }
 
 func (c *cluster) close() {
-	c.rest()
+	c.stopServer()
 	if c.Plane != nil {
 		c.Stop()
 	}
-	os.RemoveAll(c.dir) //nolint:errcheck // a temporary folder
+	os.RemoveAll(c.dir) //nolint:errcheck // best-effort cleanup
 }

@@ -6,9 +6,10 @@ import (
 	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
 )
 
-// kueue starts Kueue, which admits the pods of one namespace and the Jobs of another, by a queue that may use all GPUs.
-func (c *cluster) kueue(ctx context.Context) error {
-	if c.queued {
+// startKueue starts Kueue. The first call installs it, with one ClusterQueue over all GPUs for both bare pods and
+// Jobs.
+func (c *cluster) startKueue(ctx context.Context) error {
+	if c.kueueInstalled {
 		return c.Up(ctx, controlplane.Kueue)
 	}
 	if err := c.InstallKueue(ctx, "by-kueue"); err != nil {
@@ -23,16 +24,16 @@ func (c *cluster) kueue(ctx context.Context) error {
 			"coveredResources": []string{"nvidia.com/gpu"}, "flavors": []object{{"name": "all", "resources": []object{{"name": "nvidia.com/gpu", "nominalQuota": 8 * c.o.Nodes}}}},
 		}}}},
 		{"kind": "LocalQueue", "metadata": object{"name": "all", "namespace": "by-kueue"}, "spec": object{"clusterQueue": "all"}},
-		{"kind": "LocalQueue", "metadata": object{"name": "all", "namespace": "by-kueue" + ofJobs}, "spec": object{"clusterQueue": "all"}},
+		{"kind": "LocalQueue", "metadata": object{"name": "all", "namespace": "by-kueue" + jobsSuffix}, "spec": object{"clusterQueue": "all"}},
 	} {
 		x["apiVersion"] = "kueue.x-k8s.io/v1beta2"
 		if err := c.Make(ctx, x); err != nil {
 			return err
 		}
 	}
-	c.queued = true
+	c.kueueInstalled = true
 	return nil
 }
 
-// forKueue are the labels that put a pod or a Job into that queue.
-func forKueue() object { return object{"kueue.x-k8s.io/queue-name": "all"} }
+// kueueLabels returns the labels that submit a pod or a Job to that queue.
+func kueueLabels() object { return object{"kueue.x-k8s.io/queue-name": "all"} }

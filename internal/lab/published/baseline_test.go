@@ -22,17 +22,17 @@ func cluster(t *testing.T, rule Rule, hosts []Host, mix []Task) *Cluster {
 	return c
 }
 
-// used makes a host of which some is taken.
-func used(model string, cpu int64, free ...int) *host {
+// hostWithFree returns a host with the given free CPU and free thousandths of each GPU.
+func hostWithFree(model string, cpu int64, free ...int) *host {
 	h := &host{Host: Host{CPUMilli: 128_000, MemMiB: 1 << 20, GPUs: len(free), Model: model}, cpu: cpu, mem: 1 << 20, free: free, kinds: make([]bool, len(free)+1)}
 	for _, f := range free {
-		h.left += f
+		h.totalFree += f
 	}
 	return h
 }
 
-// runs says which kinds of tasks a host runs.
-func runs(h *host, kinds ...int) *host {
+// withKinds marks the task kinds that run on a host.
+func withKinds(h *host, kinds ...int) *host {
 	for _, k := range kinds {
 		h.kinds[k] = true
 	}
@@ -57,8 +57,8 @@ type example struct {
 }
 
 func examples() []example {
-	mixed := func() *host { return used("T", 64_000, 500, 1000, 1000, 300) } // 2800 free
-	two := func(model string) *host { return used(model, 10_000, 700, 1000) }
+	mixed := func() *host { return hostWithFree("T", 64_000, 500, 1000, 1000, 300) } // 2800 free
+	two := func(model string) *host { return hostWithFree(model, 10_000, 700, 1000) }
 	return []example{
 		{Random, mixed(), share(8000, 250), 0, -1},
 		// ½·56/128 = 0.21875, ½·2550/8000 = 0.159375, 1 − their sum = 0.621875
@@ -72,23 +72,23 @@ func examples() []example {
 		// 64·32/128² = 0.125, 2800·2000/8000² = 0.0875, 1 − half their sum = 0.89375
 		{DotProduct, mixed(), whole(32_000, 2), 89, -1},
 		{DotProduct, mixed(), share(8000, 400), 97, 0},
-		{GPUPacking, mixed(), share(1000, 250), 97, 3},             // 300 free: 100 − 30/10
-		{GPUPacking, mixed(), share(1000, 350), 95, 0},             // 500 free: 100 − 50/10
-		{GPUPacking, used("T", 1000, 999, 0), share(1, 1), 91, 0},  // 100 − 99/10
-		{GPUPacking, mixed(), share(1000, 600), 49, 1},             // one idle GPU
-		{GPUPacking, mixed(), whole(1000, 2), 48, -1},              // two
-		{GPUPacking, used("T", 1, 1000, 1000), share(1, 1), 31, 0}, // 33 − 2
-		{GPUPacking, used("T", 1, slices.Repeat([]int{1000}, 20)...), whole(1, 1), 20, -1},
-		{GPUPacking, used("T", 1, append(slices.Repeat([]int{1000}, 20), 0)...), whole(1, 20), 33, -1},
+		{GPUPacking, mixed(), share(1000, 250), 97, 3},                     // 300 free: 100 − 30/10
+		{GPUPacking, mixed(), share(1000, 350), 95, 0},                     // 500 free: 100 − 50/10
+		{GPUPacking, hostWithFree("T", 1000, 999, 0), share(1, 1), 91, 0},  // 100 − 99/10
+		{GPUPacking, mixed(), share(1000, 600), 49, 1},                     // one idle GPU
+		{GPUPacking, mixed(), whole(1000, 2), 48, -1},                      // two
+		{GPUPacking, hostWithFree("T", 1, 1000, 1000), share(1, 1), 31, 0}, // 33 − 2
+		{GPUPacking, hostWithFree("T", 1, slices.Repeat([]int{1000}, 20)...), whole(1, 1), 20, -1},
+		{GPUPacking, hostWithFree("T", 1, append(slices.Repeat([]int{1000}, 20), 0)...), whole(1, 20), 33, -1},
 		{GPUPacking, mixed(), cpuOnly(1), 0, -1},
 		// 25·5200/8000 = 16.25
-		{GPUClustering, runs(mixed(), 0), share(1, 250), 91, 3},
-		{GPUClustering, runs(mixed(), 0, 2), share(1, 250), 66, 3},
-		{GPUClustering, runs(mixed(), 2), share(1, 250), 16, 3},
-		{GPUClustering, runs(mixed(), 2), whole(1, 2), 91, -1},
-		{GPUClustering, runs(mixed(), 2), whole(1, 1), 16, -1},
-		{GPUClustering, used("T", 1, 1000, 1000, 1000, 1000), whole(1, 1), 37, -1}, // 25·4000/8000 = 12.5
-		{GPUClustering, runs(mixed(), 0), cpuOnly(1), 0, -1},
+		{GPUClustering, withKinds(mixed(), 0), share(1, 250), 91, 3},
+		{GPUClustering, withKinds(mixed(), 0, 2), share(1, 250), 66, 3},
+		{GPUClustering, withKinds(mixed(), 2), share(1, 250), 16, 3},
+		{GPUClustering, withKinds(mixed(), 2), whole(1, 2), 91, -1},
+		{GPUClustering, withKinds(mixed(), 2), whole(1, 1), 16, -1},
+		{GPUClustering, hostWithFree("T", 1, 1000, 1000, 1000, 1000), whole(1, 1), 37, -1}, // 25·4000/8000 = 12.5
+		{GPUClustering, withKinds(mixed(), 0), cpuOnly(1), 0, -1},
 		// Lost before, times the 4 tasks: 2·0 + 700 + 1700 = 2400.
 		// GPU 0: 2·400 + 400 + 1400 = 2600, so 50 more of each: 48.7. GPU 1: 0 + 1400 + 1400 = 2800, 100 more: 47.5
 		{FGD, two("T"), share(1000, 300), 48, 0},
@@ -97,7 +97,7 @@ func examples() []example {
 		// Before: 0 + 1700 + 1700. GPU 0: 800 + 1400 + 1400, 50 more: 48.7. GPU 1: 0 + 1400 + 1400, 150 less: 53.7
 		{FGD, two("X"), share(1000, 300), 53, 1},
 		// 0 + 1850 + 1850 before, 0 + 1550 + 1550 on either GPU, 150 less: 53.7
-		{FGD, used("T", 10_000, 900, 950), share(1000, 300), 53, 0},
+		{FGD, hostWithFree("T", 10_000, 900, 950), share(1000, 300), 53, 0},
 		{FGD, two("T"), whole(2000, 1), 56, -1}, // 0 + 700 + 700 = 1400, 250 less: 56.2
 		{FGD, two("T"), cpuOnly(3000), 43, -1},  // 0 + 1700 + 1700 = 3400, 250 more: 43.8
 		{FGD, two("T"), cpuOnly(2000), 50, -1},  // nothing lost, nothing gained
@@ -114,7 +114,7 @@ func TestScores(t *testing.T) {
 			if got := p.score(x.host, &x.task); got != x.want {
 				t.Errorf("score: got %d, want %d", got, x.want)
 			}
-			if x.task.share() && x.rule != Random {
+			if x.task.fractional() && x.rule != Random {
 				if got := p.gpu(x.host, &x.task); got != x.gpu {
 					t.Errorf("GPU: got %d, want %d", got, x.gpu)
 				}
@@ -123,7 +123,7 @@ func TestScores(t *testing.T) {
 	}
 }
 
-// TestChoice places tasks on hosts of which each rule likes another.
+// TestChoice checks which host each rule picks.
 func TestChoice(t *testing.T) {
 	hosts := []Host{{CPUMilli: 16_000, MemMiB: 100, GPUs: 2, Model: "T"}, {CPUMilli: 96_000, MemMiB: 100, GPUs: 8, Model: "X"}, {CPUMilli: 4000, MemMiB: 100}}
 	for _, x := range []struct {
@@ -143,7 +143,7 @@ func TestChoice(t *testing.T) {
 			for i, task := range x.tasks {
 				got := -1
 				if c.Place(task) {
-					got = c.hosts[c.placed[len(c.placed)-1].host].at
+					got = c.hosts[c.placed[len(c.placed)-1].host].inputIndex
 				}
 				if got != x.want[i] {
 					t.Errorf("task %d, %+v: got host %d, want %d", i, task, got, x.want[i])
@@ -156,8 +156,7 @@ func TestChoice(t *testing.T) {
 	}
 }
 
-// TestRandomIsEven counts which hosts and GPUs Random draws, of those with room.
-func TestRandomIsEven(t *testing.T) {
+func TestRandomIsUniform(t *testing.T) {
 	hosts := []Host{{CPUMilli: 1e9, GPUs: 3, Model: "T"}, {CPUMilli: 1e9, GPUs: 3, Model: "T"}, {CPUMilli: 10, GPUs: 3, Model: "T"}}
 	const runs = 3000
 	var count [3][3]int
@@ -167,7 +166,7 @@ func TestRandomIsEven(t *testing.T) {
 			t.Fatal("does not fit")
 		}
 		p := c.placed[len(c.placed)-1]
-		count[c.hosts[p.host].at][p.gpus[0]]++
+		count[c.hosts[p.host].inputIndex][p.gpus[0]]++
 	}
 	for h, gpus := range count {
 		for g, n := range gpus {
@@ -178,7 +177,7 @@ func TestRandomIsEven(t *testing.T) {
 	}
 }
 
-// TestTies has hosts that are all alike: the first in the cluster's order wins, and another seed has another order.
+// Among identical hosts the first in the shuffled order wins, and that order depends on the seed.
 func TestTies(t *testing.T) {
 	first := map[int]bool{}
 	for _, rule := range Rules() {
@@ -194,7 +193,7 @@ func TestTies(t *testing.T) {
 			if rule != Random && at != 0 {
 				t.Errorf("%s: of equal hosts chose the one at %d", rule, at)
 			}
-			first[c.hosts[at].at] = true
+			first[c.hosts[at].inputIndex] = true
 		}
 	}
 	if len(first) < 4 {
@@ -227,8 +226,8 @@ func TestTypicalTasks(t *testing.T) {
 	}
 }
 
-// TestPublished runs the published experiment and compares how much of the GPUs is allocated in the end. Of FGD, whose
-// ten seeds differ by 0.1 points, two are enough to be within 0.5; the other rules' differ by up to 0.7.
+// TestPublished compares the final allocation with the published figures. FGD varies by only 0.1 points between
+// seeds, so it gets a tighter tolerance than the other rules, which vary by up to 0.7.
 func TestPublished(t *testing.T) {
 	hosttest.Long(t) // it places some 10,000 tasks sixteen times
 	policies := map[Rule]string{Random: "Random", BestFit: "BestFit", DotProduct: "DotProd", GPUPacking: "GpuPacking", GPUClustering: "GpuClustering", FGD: "FGD"}

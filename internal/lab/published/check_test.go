@@ -5,19 +5,18 @@ import (
 	"slices"
 )
 
-// Check works out from the list of placements alone what every host has free, what is allocated and what every known
-// task scores, and reports the first difference from what the cluster keeps. It is for tests: it costs a pass over all
-// placements and one computed score per distinct task and host.
+// Check recomputes free capacity, allocation and scores from the list of placements, and reports the first
+// difference from the cluster's cached state.
 func (c *Cluster) Check() error {
 	want := make([]host, len(c.hosts))
 	for i, h := range c.hosts {
-		want[i] = host{Host: h.Host, at: h.at, cpu: h.CPUMilli, mem: h.MemMiB, left: milliGPU * h.GPUs,
+		want[i] = host{Host: h.Host, inputIndex: h.inputIndex, cpu: h.CPUMilli, mem: h.MemMiB, totalFree: milliGPU * h.GPUs,
 			free: slices.Repeat([]int{milliGPU}, h.GPUs), kinds: make([]bool, h.GPUs+1)}
 	}
 	milli := int64(0)
 	for n, p := range c.placed {
 		if err := want[p.host].replay(p); err != nil {
-			return fmt.Errorf("placement %d, on host %d: %w", n, want[p.host].at, err)
+			return fmt.Errorf("placement %d, on host %d: %w", n, want[p.host].inputIndex, err)
 		}
 		milli += int64(p.task.milli())
 	}
@@ -26,8 +25,8 @@ func (c *Cluster) Check() error {
 	}
 	for i := range c.hosts {
 		h, w := &c.hosts[i], &want[i]
-		if h.cpu != w.cpu || h.mem != w.mem || h.left != w.left || !slices.Equal(h.free, w.free) || !slices.Equal(h.kinds, w.kinds) {
-			return fmt.Errorf("host %d: kept %+v, placements give %+v", h.at, *h, *w)
+		if h.cpu != w.cpu || h.mem != w.mem || h.totalFree != w.totalFree || !slices.Equal(h.free, w.free) || !slices.Equal(h.kinds, w.kinds) {
+			return fmt.Errorf("host %d: kept %+v, placements give %+v", h.inputIndex, *h, *w)
 		}
 	}
 	// order: any wrong class is an error
@@ -40,7 +39,7 @@ func (c *Cluster) Check() error {
 	return nil
 }
 
-// replay places a task again, and reports what it took that was not there.
+// replay applies a placement, and returns an error if it is invalid or overcommits the host.
 func (h *host) replay(p placement) error {
 	t := p.task
 	if len(p.gpus) != t.GPUs {
@@ -54,7 +53,7 @@ func (h *host) replay(p placement) error {
 			return fmt.Errorf("got GPUs %v of %d", p.gpus, len(h.free))
 		}
 		h.free[g] -= t.Milli
-		h.left -= t.Milli
+		h.totalFree -= t.Milli
 		if h.free[g] < 0 {
 			return fmt.Errorf("GPU %d is %d thousandths over its size", g, -h.free[g])
 		}
@@ -62,7 +61,9 @@ func (h *host) replay(p placement) error {
 	if t.GPUs > 0 {
 		h.kinds[t.kind()] = true
 	}
-	if h.cpu, h.mem = h.cpu-t.CPUMilli, h.mem-t.MemMiB; h.cpu < 0 || h.mem < 0 {
+	h.cpu -= t.CPUMilli
+	h.mem -= t.MemMiB
+	if h.cpu < 0 || h.mem < 0 {
 		return fmt.Errorf("%d thousandths of a core and %d MiB left", h.cpu, h.mem)
 	}
 	return nil
@@ -75,7 +76,7 @@ func (c *Cluster) checkScores(k *class, hosts []host) error {
 			want = c.policy.score(&hosts[i], &k.task)
 		}
 		if k.score[i] != want {
-			return fmt.Errorf("host %d: kept score %d, wanted %d", hosts[i].at, k.score[i], want)
+			return fmt.Errorf("host %d: kept score %d, wanted %d", hosts[i].inputIndex, k.score[i], want)
 		}
 	}
 	return nil

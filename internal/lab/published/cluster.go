@@ -1,13 +1,11 @@
-// Package published places tasks by published rules, for our benchmark to compare our own placement with: random,
-// best-fit, dot product, GPU packing, GPU clustering and Fragmentation Gradient Descent. It follows the simulator of
-// Weng et al., "Beware of Fragmentation" (USENIX ATC '23), whose figures are published, down to what decides ties:
-// scores are whole numbers, and of equal scores the host wins that comes first in an order drawn once per run.
-// Nothing that was placed ever ends, as in that experiment. Run on its workloads, the mean of ten seeds was within 0.2
-// points of GPU allocation of the published mean for FGD and within 0.4 for every other rule.
+// Package published implements the baselines of the packing benchmark: random, best-fit, dot product, GPU packing,
+// GPU clustering and Fragmentation Gradient Descent (FGD). It follows the simulator of Weng et al., "Beware of
+// Fragmentation" (USENIX ATC '23): tasks never end, scores are integers, and ties go to the first host in an order
+// shuffled once per run. Over ten seeds, GPU allocation is within 0.2 points of the published mean for FGD, and
+// within 0.4 for the other rules.
 //
-// Placing reads one score per host. Scores are kept per distinct task and host, and only those of hosts that changed
-// since the same task was last placed are computed again, so a run of n tasks, k of them distinct, on h hosts costs at
-// most h·k + n·k computed scores and n·h comparisons, and memory grows with h·k.
+// Scores are cached per distinct task and host. For n tasks, k of them distinct, on h hosts, a run computes at
+// most h·k + n·k scores, makes n·h comparisons and uses O(h·k) memory.
 package published
 
 import (
@@ -20,58 +18,58 @@ import (
 
 const (
 	milliGPU = 1000 // one whole GPU, in thousandths
-	maxGPUs  = 1024 // of one host: beyond any machine, and small enough to list
+	maxGPUs  = 1024 // per host; a sanity limit
 )
 
-// Task is what a task asks of one host.
+// Task is a resource request for a single host.
 type Task struct {
 	CPUMilli int64    // thousandths of a core
-	MemMiB   int64    // main memory, MiB
+	MemMiB   int64    // host memory
 	GPUs     int      // 0 = CPU only
 	Milli    int      // thousandths of each GPU, 1 to 1000; 1000 where GPUs is above 1; ignored where it is 0
 	Models   []string // GPU models it may run on; empty = any; ignored where GPUs is 0
 }
 
-// Host is a machine with nothing on it.
+// Host is a machine's capacity.
 type Host struct {
 	CPUMilli int64  // thousandths of a core
-	MemMiB   int64  // main memory, MiB
+	MemMiB   int64  // host memory
 	GPUs     int    // all of one model
-	Model    string // compared to Task.Models letter by letter
+	Model    string // must match an entry of Task.Models exactly
 }
 
 // Rule is the name of a placement rule.
 type Rule string
 
-// Rules returns every rule there is, the weakest first.
+// Rules returns all rules, weakest first.
 func Rules() []Rule { return []Rule{Random, DotProduct, GPUClustering, GPUPacking, BestFit, FGD} }
 
-// policy is what a rule decides. Both methods are asked only about hosts that the task fits on.
+// policy implements a rule. Its methods are called only for hosts on which the task fits.
 type policy interface {
-	score(h *host, t *Task) int // the host of the highest score gets the task
-	gpu(h *host, t *Task) int   // index of the GPU that a task of less than one GPU gets
+	score(h *host, t *Task) int // the highest score wins
+	gpu(h *host, t *Task) int   // the GPU index for a fractional task
 }
 
-// Cluster is a set of hosts and what was placed on them. It is not safe for concurrent use.
+// Cluster is a set of hosts and their allocations. It is not safe for concurrent use.
 type Cluster struct {
 	policy  policy
-	tieRNG  *rand.Rand // nil: of equal hosts the first; else one drawn among them
+	tieRNG  *rand.Rand // breaks ties at random; nil = the first host wins
 	hosts   []host     // in the order that decides ties
 	classes map[TaskKey]*class
 	placed  []placement
 	milli   int64
 }
 
-// host is a machine and what is free on it.
+// host tracks a machine's free capacity.
 type host struct {
 	Host
-	at    int    // index in the list given to New
-	cpu   int64  // free, thousandths of a core
-	mem   int64  // free, MiB
-	free  []int  // of each GPU, thousandths
-	left  int    // sum of free
-	kinds []bool // which Task.kind runs here
-	tasks int    // placed here so far
+	inputIndex int    // index in the list given to New
+	cpu        int64  // free, thousandths of a core
+	mem        int64  // free, MiB
+	free       []int  // of each GPU, thousandths
+	totalFree  int    // sum of free
+	kinds      []bool // which Task.kind runs here
+	tasks      int    // placed here so far
 }
 
 // TaskKey is equal for tasks that request the same.
@@ -85,21 +83,22 @@ type TaskKey struct {
 func (t *Task) Key() TaskKey {
 	key := TaskKey{cpu: t.CPUMilli, mem: t.MemMiB, gpus: t.GPUs}
 	if t.GPUs > 0 {
-		key.milli, key.models = t.Milli, strings.Join(t.Models, "|")
+		key.milli = t.Milli
+		key.models = strings.Join(t.Models, "|")
 	}
 	return key
 }
 
 // class is a distinct task and its score on every host.
 type class struct {
-	task  Task
-	score []int // noFit where it does not fit, and then for ever: nothing ends
-	seen  []int // host.tasks when each score was computed; -1 before the first
+	task     Task
+	score    []int // noFit is permanent, because tasks never end
+	scoredAt []int // host.tasks when each score was computed; -1 before the first
 }
 
 const noFit = math.MinInt
 
-// placement is one task on one host. It is kept for Check.
+// placement records one decision, for the tests' consistency check.
 type placement struct {
 	host int
 	task *Task
@@ -120,14 +119,15 @@ func New(rule Rule, hosts []Host, mix []Task, rng *rand.Rand) (*Cluster, error) 
 		}
 	}
 	for i := range mix {
-		if err := mix[i].check(); err != nil {
+		if err := mix[i].validate(); err != nil {
 			return nil, fmt.Errorf("task %d of the mix: %w", i, err)
 		}
 	}
 	c := &Cluster{classes: map[TaskKey]*class{}}
 	switch rule {
 	case Random:
-		c.policy, c.tieRNG = random{rng}, rng
+		c.policy = random{rng}
+		c.tieRNG = rng
 	case BestFit:
 		c.policy = bestFit{}
 	case DotProduct:
@@ -143,14 +143,13 @@ func New(rule Rule, hosts []Host, mix []Task, rng *rand.Rand) (*Cluster, error) 
 	}
 	for _, i := range rng.Perm(len(hosts)) {
 		h := hosts[i]
-		c.hosts = append(c.hosts, host{Host: h, at: i, cpu: h.CPUMilli, mem: h.MemMiB,
-			free: slices.Repeat([]int{milliGPU}, h.GPUs), left: milliGPU * h.GPUs, kinds: make([]bool, h.GPUs+1)})
+		c.hosts = append(c.hosts, host{Host: h, inputIndex: i, cpu: h.CPUMilli, mem: h.MemMiB,
+			free: slices.Repeat([]int{milliGPU}, h.GPUs), totalFree: milliGPU * h.GPUs, kinds: make([]bool, h.GPUs+1)})
 	}
 	return c, nil
 }
 
-// check tells what is wrong with a task.
-func (t *Task) check() error {
+func (t *Task) validate() error {
 	switch {
 	case t.CPUMilli < 0 || t.MemMiB < 0 || t.GPUs < 0:
 		return fmt.Errorf("expected CPU, memory and GPUs of 0 or more, got %d, %d and %d", t.CPUMilli, t.MemMiB, t.GPUs)
@@ -162,26 +161,26 @@ func (t *Task) check() error {
 	return nil
 }
 
-// share tells whether the task asks for less than one GPU.
-func (t *Task) share() bool { return t.GPUs == 1 && t.Milli < milliGPU }
+// fractional reports whether the task requests less than one GPU.
+func (t *Task) fractional() bool { return t.GPUs == 1 && t.Milli < milliGPU }
 
-// milli is what the task asks of all its GPUs, in thousandths.
+// milli returns the task's total request in thousandths of a GPU.
 func (t *Task) milli() int { return t.GPUs * t.Milli }
 
-// kind is what the task is among those that GPU clustering keeps together: 0 for a share, else its number of GPUs.
+// kind returns the task's group for GPUClustering: 0 if it is fractional, else its number of GPUs.
 func (t *Task) kind() int {
-	if t.share() {
+	if t.fractional() {
 		return 0
 	}
 	return t.GPUs
 }
 
-// accepts tells whether the task may run on GPUs of a model.
+// accepts reports whether the task may run on a GPU model.
 func (t *Task) accepts(model string) bool {
 	return len(t.Models) == 0 || slices.Contains(t.Models, model)
 }
 
-// fits tells whether the task can run on what is free.
+// fits reports whether the host's free capacity can hold the task.
 func (h *host) fits(t *Task) bool {
 	if t.CPUMilli > h.cpu || t.MemMiB > h.mem {
 		return false
@@ -189,7 +188,7 @@ func (h *host) fits(t *Task) bool {
 	if t.GPUs == 0 {
 		return true
 	}
-	if t.milli() > h.left || !t.accepts(h.Model) {
+	if t.milli() > h.totalFree || !t.accepts(h.Model) {
 		return false
 	}
 	n := 0
@@ -201,8 +200,7 @@ func (h *host) fits(t *Task) bool {
 	return n >= t.GPUs
 }
 
-// idle is how many GPUs have nothing on them.
-func (h *host) idle() (n int) {
+func (h *host) idleGPUs() (n int) {
 	for _, f := range h.free {
 		if f == milliGPU {
 			n++
@@ -211,10 +209,10 @@ func (h *host) idle() (n int) {
 	return n
 }
 
-// Place puts a task on the host that the rule prefers, and returns false, with nothing changed, where it fits on none.
-// A task that is not as Task says, such as one of two halves of GPUs, fits nowhere.
+// Place allocates a task on the host that the rule prefers. It returns false and changes nothing if the task is
+// invalid or fits nowhere.
 func (c *Cluster) Place(t Task) bool {
-	if t.check() != nil {
+	if t.validate() != nil {
 		return false
 	}
 	k := c.class(&t)
@@ -231,8 +229,9 @@ func (c *Cluster) class(t *Task) *class {
 	key := t.Key()
 	k := c.classes[key]
 	if k == nil {
-		k = &class{task: *t, score: make([]int, len(c.hosts)), seen: slices.Repeat([]int{-1}, len(c.hosts))}
-		k.task.Milli, k.task.Models = key.milli, slices.Clone(t.Models)
+		k = &class{task: *t, score: make([]int, len(c.hosts)), scoredAt: slices.Repeat([]int{-1}, len(c.hosts))}
+		k.task.Milli = key.milli
+		k.task.Models = slices.Clone(t.Models)
 		c.classes[key] = k
 	}
 	return k
@@ -241,8 +240,9 @@ func (c *Cluster) class(t *Task) *class {
 // refresh scores the hosts that have changed since the class last saw them.
 func (c *Cluster) refresh(k *class) {
 	for i := range c.hosts {
-		if h := &c.hosts[i]; k.score[i] != noFit && k.seen[i] != h.tasks {
-			k.seen[i], k.score[i] = h.tasks, noFit
+		if h := &c.hosts[i]; k.score[i] != noFit && k.scoredAt[i] != h.tasks {
+			k.scoredAt[i] = h.tasks
+			k.score[i] = noFit
 			if h.fits(&k.task) {
 				k.score[i] = c.policy.score(h, &k.task)
 			}
@@ -256,10 +256,12 @@ func (c *Cluster) best(k *class) (at int, ok bool) {
 	for i, s := range k.score {
 		switch {
 		case s > top:
-			top, at, equal = s, i, 1
+			top = s
+			at = i
+			equal = 1
 		case s == top && s != noFit && c.tieRNG != nil:
 			equal++
-			if c.tieRNG.IntN(equal) == 0 { // so each of the equal ones is drawn equally often
+			if c.tieRNG.IntN(equal) == 0 { // Reservoir sampling picks uniformly among ties.
 				at = i
 			}
 		}
@@ -267,12 +269,12 @@ func (c *Cluster) best(k *class) (at int, ok bool) {
 	return at, top != noFit
 }
 
-// take gives a task its part of a host. Whole GPUs are the first idle ones: they are all alike.
+// take allocates a task on host i. Idle GPUs are interchangeable, so it takes the first ones.
 func (c *Cluster) take(i int, t *Task) {
 	h := &c.hosts[i]
 	var gpus []int
 	switch {
-	case t.share():
+	case t.fractional():
 		gpus = []int{c.policy.gpu(h, t)}
 	case t.GPUs > 0:
 		for g := 0; g < len(h.free) && len(gpus) < t.GPUs; g++ {
@@ -283,7 +285,7 @@ func (c *Cluster) take(i int, t *Task) {
 	}
 	for _, g := range gpus {
 		h.free[g] -= t.Milli
-		h.left -= t.Milli
+		h.totalFree -= t.Milli
 	}
 	if t.GPUs > 0 {
 		h.kinds[t.kind()] = true

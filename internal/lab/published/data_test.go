@@ -85,9 +85,8 @@ func published(t *testing.T) map[[2]string]float64 {
 	return out
 }
 
-// arrivals returns the published experiment's: all tasks, shuffled, then tasks drawn with replacement for as long as
-// all together ask for at most 1.3 times the GPUs. Workloads that ask for more (multigpu40 and multigpu50) lose tasks at
-// random instead; as they are shuffled, those are the last ones.
+// arrivals returns the published task sequence: all tasks shuffled, then sampled with replacement up to 1.3 times
+// the GPUs. Larger workloads (multigpu40 and multigpu50) are truncated instead.
 func arrivals(tasks []Task, hosts []Host, rng *rand.Rand) []Task {
 	total, asked := 0, 0
 	for _, h := range hosts {

@@ -8,19 +8,16 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
-// FGD is Fragmentation Gradient Descent (Weng et al., "Beware of Fragmentation", USENIX ATC '23): it takes the host
-// whose GPUs become least fragmented. The fragmentation of a host is what the typical tasks cannot use of its free
-// GPUs, in thousandths, averaged over them by how often each occurs:
+// FGD is Fragmentation Gradient Descent (Weng et al., "Beware of Fragmentation", USENIX ATC '23). It picks the
+// host whose fragmentation grows least.
 //
-//	F = Σ over typical tasks of share · (it fits ? Σ free GPUs with less than it asks of each : Σ all free GPUs)
+// A host's fragmentation F is the free GPU capacity, in thousandths, that a typical task cannot use, weighted by
+// task frequency. Typical tasks are the most frequent ones that make up 95 % of the workload. If a task fits by
+// CPU, GPU count and model (memory is ignored), only GPUs with too little free are unusable. Otherwise, and for a
+// CPU-only task, all free capacity is.
 //
-// where fitting means its CPU, the number of GPUs with room and their model, not its memory. To a task of CPU only, and
-// to one that wants other models, all free GPUs are lost. Typical are the most frequent tasks that make up 95 % of the
-// workload. The score of a host is
-//
-//	100 / (1 + e^−((F before − F after)/1000))
-//
-// rounded down. A share gets the GPU of the host with the highest such score, of equals the first.
+// The score is 100 / (1 + e^−((F before − F after)/1000)), rounded down. A fractional task gets the host's first
+// GPU with the highest score.
 const FGD Rule = "fgd"
 
 // typicalPercent is how much of the workload the typical tasks make up at least.
@@ -28,7 +25,7 @@ const typicalPercent = 95
 
 type fgd struct {
 	lost   map[string]*lossTable // by the host's GPU model
-	weight float64               // tasks of the workload that the typical ones stand for
+	weight float64               // total occurrences of the typical tasks
 	free   []int                 // scratch: a copy of a host's free GPUs
 }
 
@@ -47,24 +44,24 @@ func newFGD(hosts []Host, mix []Task) *fgd {
 }
 
 func (f *fgd) score(h *host, t *Task) int {
-	score, _ := f.consider(h, t)
+	score, _ := f.evaluate(h, t)
 	return score
 }
 
 func (f *fgd) gpu(h *host, t *Task) int {
-	_, at := f.consider(h, t)
+	_, at := f.evaluate(h, t)
 	return at
 }
 
-// consider returns the host's score and, for a share, the GPU that gives it.
-func (f *fgd) consider(h *host, t *Task) (score, at int) {
+// evaluate returns the host's score and, for a fractional task, the best GPU.
+func (f *fgd) evaluate(h *host, t *Task) (score, at int) {
 	lost := f.lost[h.Model]
 	f.free = append(f.free[:0], h.free...)
-	before := lost.row(h.cpu).of(f.free)
+	before := lost.row(h.cpu).loss(f.free)
 	row := lost.row(h.cpu - t.CPUMilli)
-	if !t.share() {
+	if !t.fractional() {
 		clear(f.free[len(f.free)-t.GPUs:]) // The list is sorted now, so the idle GPUs are the last.
-		return f.gradient(before - row.of(f.free)), -1
+		return f.gradient(before - row.loss(f.free)), -1
 	}
 	score, at = noFit, -1
 	for g, free := range h.free {
@@ -73,14 +70,14 @@ func (f *fgd) consider(h *host, t *Task) (score, at int) {
 		}
 		copy(f.free, h.free)
 		f.free[g] -= t.Milli
-		if s := f.gradient(before - row.of(f.free)); s > score {
+		if s := f.gradient(before - row.loss(f.free)); s > score {
 			score, at = s, g
 		}
 	}
 	return score, at
 }
 
-// gradient turns a decrease of what is lost into a score.
+// gradient converts a decrease in fragmentation to a score.
 func (f *fgd) gradient(decrease int64) int {
 	if f.weight == 0 {
 		return 50
@@ -88,7 +85,7 @@ func (f *fgd) gradient(decrease int64) int {
 	return int(100 / (1 + math.Exp(-float64(decrease)/f.weight/milliGPU)))
 }
 
-// typicalTask is a distinct task and how often it occurs. Memory does not tell tasks apart here.
+// typicalTask is a distinct task, ignoring memory, and its number of occurrences.
 type typicalTask struct {
 	Task
 	models string
@@ -111,7 +108,7 @@ func typical(mix []Task) []typicalTask {
 		}
 		tasks[i].weight++
 	}
-	// Of tasks equally frequent the larger is the more typical: the published order.
+	// Ties in frequency go to the larger task, as published.
 	slices.SortFunc(tasks, func(a, b typicalTask) int {
 		return -cmp.Or(cmp.Compare(a.weight, b.weight), cmp.Compare(a.CPUMilli, b.CPUMilli),
 			cmp.Compare(a.Milli, b.Milli), cmp.Compare(a.GPUs, b.GPUs), cmp.Compare(a.models, b.models))
@@ -123,21 +120,21 @@ func typical(mix []Task) []typicalTask {
 	return tasks[:n]
 }
 
-// lossTable tells how much of the free GPUs of one model the typical tasks cannot use. Tasks that ask the same of GPUs
-// are one entry, and there is a row for each amount of CPU from which on more tasks fit: so a host is weighed in some
-// tens of steps instead of one per task and GPU. Weights are whole, so that no change is exactly 0, without rounding.
+// lossTable precomputes fragmentation for one GPU model. It merges tasks with equal GPU requests, and has one row
+// per CPU threshold, so that scoring a host takes tens of steps instead of one per task and GPU. Weights are
+// integers, so that unchanged fragmentation gives a difference of exactly 0.
 type lossTable struct {
-	cpus []int64 // ascending; rows[i] holds below cpus[i], the last row from the last on
+	cpus []int64 // ascending; rows[i] applies below cpus[i], and the last row above them all
 	rows []lossRow
 }
 
 type lossRow struct {
-	never int64 // weight of the tasks that fit on no host with this CPU and model
-	wants []want
+	unusable int64 // weight of the tasks that fit on no host with this CPU and model
+	requests []gpuRequest
 }
 
-// want is what some tasks ask of GPUs.
-type want struct {
+// gpuRequest is a distinct GPU request and the weight of the tasks that make it.
+type gpuRequest struct {
 	milli, gpus int
 	weight      int64
 }
@@ -153,25 +150,25 @@ func newLossTable(model string, tasks []typicalTask) *lossTable {
 		var row lossRow
 		for _, t := range tasks {
 			if t.GPUs > 0 && t.accepts(model) && i > 0 && t.CPUMilli <= l.cpus[i-1] {
-				row.add(want{t.Milli, t.GPUs, t.weight})
+				row.add(gpuRequest{t.Milli, t.GPUs, t.weight})
 			} else {
-				row.never += t.weight
+				row.unusable += t.weight
 			}
 		}
-		slices.SortFunc(row.wants, func(a, b want) int { return cmp.Compare(a.milli, b.milli) })
+		slices.SortFunc(row.requests, func(a, b gpuRequest) int { return cmp.Compare(a.milli, b.milli) })
 		l.rows = append(l.rows, row)
 	}
 	return l
 }
 
-func (r *lossRow) add(w want) {
-	for i := range r.wants {
-		if o := &r.wants[i]; o.milli == w.milli && o.gpus == w.gpus {
+func (r *lossRow) add(w gpuRequest) {
+	for i := range r.requests {
+		if o := &r.requests[i]; o.milli == w.milli && o.gpus == w.gpus {
 			o.weight += w.weight
 			return
 		}
 	}
-	r.wants = append(r.wants, w)
+	r.requests = append(r.requests, w)
 }
 
 // row returns the row for an amount of free CPU.
@@ -183,13 +180,13 @@ func (l *lossTable) row(cpu int64) *lossRow {
 	return &l.rows[i]
 }
 
-// of returns what is lost of free GPUs, in thousandths times the weight of the typical tasks. It sorts free.
-func (r *lossRow) of(free []int) int64 {
+// loss returns the weighted unusable capacity of the free GPUs, in thousandths. It sorts free.
+func (r *lossRow) loss(free []int) int64 {
 	slices.Sort(free)
 	total := stats.Sum(free)
-	sum := r.never * int64(total)
-	i, small := 0, 0 // GPUs with too little for this want, and what is free on them
-	for _, w := range r.wants {
+	sum := r.unusable * int64(total)
+	i, small := 0, 0 // the number of GPUs too full for this request, and their free capacity
+	for _, w := range r.requests {
 		for i < len(free) && free[i] < w.milli {
 			small += free[i]
 			i++

@@ -5,37 +5,37 @@ import (
 	"math/rand/v2"
 )
 
-// The rules that look at CPU and GPU as sizes, without asking which GPUs are whole.
+// These rules treat CPU and GPU as scalar capacities, and ignore fragmentation within a host.
 const (
-	// Random draws a host, each of those that the task fits on equally likely. A share gets a GPU drawn in the same
-	// way among those of the host that have room. It is the floor that Weng et al. (ATC '23) compare with.
+	// Random picks uniformly among the hosts that fit, and then among their GPUs that fit. It is the weakest
+	// baseline in Weng et al. (ATC '23).
 	Random Rule = "random"
 
-	// BestFit takes the host that would have least left, as Protean does (Hadary et al., OSDI '20) and as a heuristic
+	// BestFit takes the host that leaves the least free, as Protean does (Hadary et al., OSDI '20) and as a heuristic
 	// for vector bin packing (Panigrahy et al., 2011). Its score is
 	//
 	//	100 · (1 − ½·(free CPU − CPU)/128 cores − ½·(free GPU − GPU)/8 GPUs)
 	//
-	// rounded down; memory is not weighed. A share gets the fullest GPU with room.
+	// rounded down; memory is not weighed. A fractional task gets the fullest GPU that fits.
 	BestFit Rule = "best-fit"
 
-	// DotProduct weighs what is free by what is asked for, as Tetris does (Grandl et al., SIGCOMM '14). Its score is
+	// DotProduct weights free capacity by the request, as Tetris does (Grandl et al., SIGCOMM '14). Its score is
 	//
 	//	100 · (1 − ½·(free CPU·CPU/(128 cores)² + free GPU·GPU/(8 GPUs)²))
 	//
 	// rounded down. Note the sign: Tetris prefers the largest product, the published simulator, and so this rule, the
-	// smallest. A share gets the fullest GPU with room.
+	// smallest. A fractional task gets the fullest GPU that fits.
 	DotProduct Rule = "dot-product"
 )
 
-// The largest host of the published experiment, by which sizes are normalised. A larger one gets scores below 0 and
-// above 100, which order it among the others all the same.
+// Sizes are normalised by the largest host of the published experiment. A larger host scores outside 0 to 100, but
+// still ranks correctly.
 const (
 	maxCPU = 128_000 // thousandths of a core
 	maxGPU = 8 * milliGPU
 )
 
-// tightest gives a share the fullest GPU with room, of equals the first.
+// tightest puts a fractional task on the fullest GPU that fits. Ties go to the first.
 type tightest struct{}
 
 func (tightest) gpu(h *host, t *Task) int {
@@ -50,7 +50,7 @@ func (tightest) gpu(h *host, t *Task) int {
 
 type random struct{ rng *rand.Rand }
 
-func (random) score(*host, *Task) int { return 0 } // all tie, and the cluster draws
+func (random) score(*host, *Task) int { return 0 } // Cluster breaks the tie at random.
 
 func (r random) gpu(h *host, t *Task) int {
 	at, n := -1, 0
@@ -68,11 +68,11 @@ func (r random) gpu(h *host, t *Task) int {
 
 type bestFit struct{ tightest }
 
-// Here and below, products are converted before they are added, so that no platform fuses the two and rounds another
-// way than the others.
+// score converts each product before adding, as dotProduct.score does. That prevents fused multiply-add, whose
+// rounding would differ between platforms.
 func (bestFit) score(h *host, t *Task) int {
 	cpu := float64(h.cpu-t.CPUMilli) / maxCPU
-	gpu := float64(h.left-t.milli()) / maxGPU
+	gpu := float64(h.totalFree-t.milli()) / maxGPU
 	return int((1 - (float64(cpu*0.5) + float64(gpu*0.5))) * 100)
 }
 
@@ -80,6 +80,6 @@ type dotProduct struct{ tightest }
 
 func (dotProduct) score(h *host, t *Task) int {
 	cpu := float64(h.cpu) / maxCPU * (float64(t.CPUMilli) / maxCPU)
-	gpu := float64(h.left) / maxGPU * (float64(t.milli()) / maxGPU)
+	gpu := float64(h.totalFree) / maxGPU * (float64(t.milli()) / maxGPU)
 	return int(max((1-(float64(cpu)+float64(gpu))/2)*100, math.MinInt32)) // two huge sizes may leave int's range
 }

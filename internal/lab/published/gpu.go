@@ -1,19 +1,18 @@
 package published
 
-// The rules that look at GPUs alone. To them all hosts are alike for a task of CPU only, which so goes to the first
-// host with room in the order that decides ties.
+// These rules score only GPUs. For a CPU-only task all hosts tie, so the first that fits wins.
 const (
-	// GPUPacking uses GPUs that are in use before idle ones, and those of hosts in use before those of idle hosts
+	// GPUPacking uses GPUs that are in use before idle ones, and hosts in use before idle hosts
 	// (Weng et al., "MLaaS in the Wild", NSDI '22). Its score, in whole numbers, divisions rounded down, is
 	//
-	//	the task fits on GPUs in use:  100 − (what is free on the GPU, percent)/10
+	//	the task fits on GPUs in use:  100 − (free percentage of the GPU)/10
 	//	it needs n idle GPUs:          50 − n, at least 33
 	//	all n GPUs are idle:           33 − n, at least n
 	//
-	// A share gets the fullest GPU with room.
+	// A fractional task gets the fullest GPU that fits.
 	GPUPacking Rule = "gpu-packing"
 
-	// GPUClustering keeps tasks of one kind together: shares of GPUs, and tasks of the same number of whole GPUs
+	// GPUClustering keeps tasks of one kind together: fractional tasks, and tasks of the same number of whole GPUs
 	// (Xiao et al., Gandiva, OSDI '18). With full = 25·(8 − free GPUs of the host)/8 its score is, in whole numbers,
 	// divisions rounded down,
 	//
@@ -22,7 +21,7 @@ const (
 	//	no GPU task at all:                    25 + full
 	//	other kinds only:                      full
 	//
-	// A share gets the fullest GPU with room.
+	// A fractional task gets the fullest GPU that fits.
 	GPUClustering Rule = "gpu-clustering"
 )
 
@@ -32,12 +31,12 @@ func (p packing) score(h *host, t *Task) int {
 	if t.GPUs == 0 {
 		return 0
 	}
-	n := h.idle()
+	n := h.idleGPUs()
 	if n == h.GPUs {
 		return max(33-n, n)
 	}
-	// Only a share fits on a GPU in use.
-	if !t.share() {
+	// Only a fractional task fits on a GPU in use.
+	if !t.fractional() {
 		return max(50-t.GPUs, 33)
 	}
 	free := h.free[p.gpu(h, t)]
@@ -59,7 +58,7 @@ func (clustering) score(h *host, t *Task) int {
 			kinds++
 		}
 	}
-	full := 25 * (maxGPU - h.left) / maxGPU
+	full := 25 * (maxGPU - h.totalFree) / maxGPU
 	switch {
 	case kinds == 0:
 		return 25 + full

@@ -11,9 +11,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Run calls run for each index below n, on at most GOMAXPROCS goroutines, and returns the results in
-// index order. The first error cancels the other calls. If progress is not nil, it is told of each
-// call that succeeds.
+// Run calls run for each index below n, on at most GOMAXPROCS goroutines, and returns the results in index order.
+// The first error cancels the other calls. If progress is not nil, it is called after each success.
 func Run[T any](ctx context.Context, n int, progress func(done, total int), run func(ctx context.Context, i int) (T, error)) ([]T, error) {
 	results := make([]T, n)
 	counter := NewCounter(n, progress)

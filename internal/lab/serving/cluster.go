@@ -44,16 +44,18 @@ func (c Costs) overLink(d time.Duration) time.Duration {
 	return time.Duration(float64(d) * max(c.GPU.Link, 1))
 }
 
-// times is what a model's changes take.
+// times returns a model's start, sleep and wake times.
 func (c Costs) times(m *Model) cost.Times {
 	if m.times != nil {
 		return *m.times
 	}
 	t := m.Memory.ExpectedTimes()
-	if t.Sleep = c.overLink(t.Sleep); c.Switch > 0 {
+	t.Sleep = c.overLink(t.Sleep)
+	if c.Switch > 0 {
 		t.Sleep = time.Duration(float64(c.Switch) * float64(m.Memory.WeightsMiB) / switchMiB / 2)
 	}
-	t.Wake, t.FirstSleep = t.Sleep, max(t.FirstSleep, t.Sleep)
+	t.Wake = t.Sleep
+	t.FirstSleep = max(t.FirstSleep, t.Sleep)
 	return t
 }
 
@@ -70,33 +72,33 @@ type scheduler interface {
 
 // cluster runs a scheduler against simulated workers.
 type cluster struct {
-	lab
-	sched   scheduler
-	workers map[schedule.WorkerID]*simWorker
-	engines []*simEngine
-	lender  lender // nil if the workers are fixed
-	inbox   []schedule.Event
-	patient int // the first answer whose client has not reached its timeout
+	simulation
+	sched       scheduler
+	workers     map[schedule.WorkerID]*simWorker
+	engines     []*simEngine
+	provider    workerProvider // nil if the workers are fixed
+	inbox       []schedule.Event
+	nextTimeout int // index of the oldest request that has not reached its timeout
 
 	overcommits int
 	peakHostMiB int64
 
-	lastTurn         map[uint64]*answer // by session
-	reusable, reread int                // tokens of conversations' histories, and those that were computed again
+	lastTurn         map[uint64]*request // by session
+	reusable, reread int                 // tokens of conversation history: total, and recomputed
 }
 
-// lender grants workers and takes them back.
-type lender interface {
-	next() work.Time // when it next has something to do; 0 means never
-	happens(now work.Time)
-	need(schedule.Need)
-	takeBack(schedule.WorkerID)
+// workerProvider is the pool from which the model scheduler gets its workers.
+type workerProvider interface {
+	next() work.Time // the time of its next action; 0 = none
+	advanceTo(now work.Time)
+	setDemand(schedule.Need)
+	release(schedule.WorkerID)
 }
 
-// Gpupool serves traffic with gpupool's scheduler and at most so many GPUs.
+// Gpupool serves traffic with gpupool's scheduler, on at most the given number of GPUs.
 func Gpupool(t *Traffic, gpus int, c Costs, o Objectives) Score {
 	if !c.Warm {
-		return limited(t, gpus, c, o, schedule.New(schedule.Config{})).run()
+		return newQuotaCluster(t, gpus, c, o, schedule.New(schedule.Config{})).run()
 	}
 	p := newCluster(t, c, o, schedule.New(schedule.Config{Keep: 1 << 60}))
 	for i := range gpus {
@@ -107,13 +109,13 @@ func Gpupool(t *Traffic, gpus int, c Costs, o Objectives) Score {
 
 // newCluster describes the models to the scheduler as the endpoint does. A class is named after its workers' GPUs.
 func newCluster(t *Traffic, c Costs, o Objectives, s scheduler) *cluster {
-	p := &cluster{lab: newLab(t, c, o), sched: s, workers: map[schedule.WorkerID]*simWorker{}, lastTurn: map[uint64]*answer{}}
+	p := &cluster{simulation: newSimulation(t, c, o), sched: s, workers: map[schedule.WorkerID]*simWorker{}, lastTurn: map[uint64]*request{}}
 	var all []schedule.Model
 	for i, m := range t.Models {
 		// The scheduler gets the endpoint's default estimates, not the times that it will be charged.
 		x := schedule.Model{Name: engineName(i), Memory: m.Memory, Times: Costs{}.times(&m), Copies: m.Copies, Pinned: m.Pinned,
 			Parallel: cmp.Or(m.slots, maxSeqs), EngineLimit: m.Memory.Parallel == 0, TTL: m.timeouts.TTL, Patience: m.timeouts.Wait,
-			Class: schedule.Class{Name: strconv.Itoa(m.devices()), Milli: 1000 * m.devices()}, TTFT: cmp.Or(m.ttft, o.First), ITL: cmp.Or(m.itl, o.Next)}
+			Class: schedule.Class{Name: strconv.Itoa(m.devices()), Milli: 1000 * m.devices()}, TTFT: cmp.Or(m.ttft, o.TTFT), ITL: cmp.Or(m.itl, o.ITL)}
 		for n := m.devices() + 1; n <= c.hostGPUs(); n++ {
 			x.GuestOf = append(x.GuestOf, strconv.Itoa(n))
 		}
@@ -124,7 +126,7 @@ func newCluster(t *Traffic, c Costs, o Objectives, s scheduler) *cluster {
 			all = append(all, x)
 		}
 	}
-	p.inbox = append(p.inbox, schedule.Models{All: all}) // Pinned models ask for workers at once, and there is no lender yet.
+	p.inbox = append(p.inbox, schedule.Models{All: all}) // Queued, not sent: pinned models request workers at once, and provider is not set yet.
 	return p
 }
 
@@ -149,7 +151,8 @@ func (p *cluster) addWorker(id schedule.WorkerID, host string, gpus int) *simWor
 		for _, m := range p.traffic.Models {
 			perGPU = max(perGPU, m.Memory.HostMiBPerGPU())
 		}
-		w.MemoryLimit, w.MachineMiB = fmt.Sprint(id), w.HostMiB
+		w.MemoryLimit = fmt.Sprint(id)
+		w.MachineMiB = w.HostMiB
 		w.HostMiB = min(w.HostMiB, perGPU*int64(gpus))
 	}
 	for range gpus {
@@ -172,16 +175,16 @@ func (p *cluster) leave(id schedule.WorkerID) {
 }
 
 // abort fails a request that no engine is computing.
-func (p *cluster) abort(a *answer) {
+func (p *cluster) abort(a *request) {
 	p.finish(a, false)
 	p.inbox = append(p.inbox, schedule.Over{Request: schedule.RequestID(a.id)})
 }
 
-// timeOut lets the clients leave that have been queued for too long, in the gateway or in an engine.
+// timeOut aborts requests that have been queued for too long, in the gateway or in an engine.
 func (p *cluster) timeOut() {
-	for ; p.traffic.Timeout > 0 && p.patient < len(p.answers) && p.answers[p.patient].came.Add(p.traffic.Timeout) <= p.now; p.patient++ {
-		a := p.answers[p.patient]
-		if a.over || a.done > 0 || a.engine != nil && slices.Contains(a.engine.under, a) {
+	for ; p.traffic.Timeout > 0 && p.nextTimeout < len(p.requests) && p.requests[p.nextTimeout].arrival.Add(p.traffic.Timeout) <= p.now; p.nextTimeout++ {
+		a := p.requests[p.nextTimeout]
+		if a.finished || a.generated > 0 || a.engine != nil && slices.Contains(a.engine.running, a) {
 			continue
 		}
 		if a.engine != nil {
@@ -192,32 +195,32 @@ func (p *cluster) timeOut() {
 	}
 }
 
-func (p *cluster) ask(a *answer) schedule.Ask {
+func (p *cluster) ask(a *request) schedule.Ask {
 	return schedule.Ask{Request: schedule.RequestID(a.id), Model: engineName(p.traffic.base(a.Model)), Prompt: a.Prompt, Affinity: a.session()}
 }
 
-// run plays the traffic to its end.
+// run simulates the traffic to its end.
 func (p *cluster) run() Score {
 	p.flush()
 	for {
-		arrives := p.arrival()
-		at := sooner(sooner(p.due.next(), p.sched.Next()), arrives)
-		if p.lender != nil {
-			if t := p.lender.next(); t != 0 && t <= at {
+		arrives := p.nextArrival()
+		at := earliest(earliest(p.events.next(), p.sched.Next()), arrives)
+		if p.provider != nil {
+			if t := p.provider.next(); t != 0 && t <= at {
 				p.now = max(p.now, t)
-				p.lender.happens(p.now)
+				p.provider.advanceTo(p.now)
 				continue
 			}
 		}
-		if !p.goesOn(at) {
+		if !p.shouldContinue(at) {
 			return p.end()
 		}
 		p.now = max(p.now, at)
 		switch at {
 		case arrives:
-			p.send(p.ask(p.arrives(p.now)))
-		case p.due.next():
-			p.happen(p.due.pop())
+			p.send(p.ask(p.takeArrival(p.now)))
+		case p.events.next():
+			p.handleEvent(p.events.pop())
 			p.flush()
 		default:
 			p.send(schedule.Tick{})
@@ -227,12 +230,13 @@ func (p *cluster) run() Score {
 }
 
 func (p *cluster) end() Score {
-	var machines []*machine
+	var batchers []*batcher
 	for _, e := range p.engines {
-		machines = append(machines, &e.machine)
+		batchers = append(batchers, &e.batcher)
 	}
-	s := p.result(machines)
-	s.Overcommits, s.HostMiB = p.overcommits, p.peakHostMiB
+	s := p.result(batchers)
+	s.Overcommits = p.overcommits
+	s.HostMiB = p.peakHostMiB
 	s.Reread = float64(p.reread) / float64(max(p.reusable, 1))
 	return s
 }
@@ -242,28 +246,29 @@ func (p *cluster) send(ev schedule.Event) {
 	p.flush()
 }
 
-// flush gives the scheduler the events that wait, and those that follow from its commands.
+// flush delivers the inbox to the scheduler and executes its commands, until no events remain.
 func (p *cluster) flush() {
 	for i := 0; i < len(p.inbox); i++ {
 		for _, c := range p.sched.Step(p.now, p.inbox[i]) {
 			switch c := c.(type) {
 			case schedule.Run:
-				p.change(c)
+				p.startTransition(c)
 			case schedule.Send:
-				e, a := p.workers[c.Worker].engines[c.Engine], p.answers[c.Request]
-				e.backlog, a.engine = append(e.backlog, a), e
+				e, a := p.workers[c.Worker].engines[c.Engine], p.requests[c.Request]
+				e.backlog = append(e.backlog, a)
+				a.engine = e
 				p.advance(e)
 			case schedule.Hold:
-				p.hold(p.answers[c.Request], c.Hold)
+				p.hold(p.requests[c.Request], c.Hold)
 			case schedule.Refuse:
-				p.finish(p.answers[c.Request], false)
+				p.finish(p.requests[c.Request], false)
 			case schedule.Need:
-				if p.lender != nil {
-					p.lender.need(c)
+				if p.provider != nil {
+					p.provider.setDemand(c)
 				}
 			case schedule.Release:
-				if p.lender != nil {
-					p.lender.takeBack(c.Worker)
+				if p.provider != nil {
+					p.provider.release(c.Worker)
 				}
 			}
 		}

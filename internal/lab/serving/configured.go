@@ -20,7 +20,8 @@ func Configured(ctx context.Context, spec apitype.ModelSpec, g GPU) (m Model, er
 	size, _ := work.ParseGPUs(spec.GPUs) // It is zero if none is declared.
 	in := sizing.Input{GPUs: size.GPUs, Parallel: spec.Parallel}
 	in.Kind, _ = engine.Find(cmp.Or(spec.Engine, engine.Detect(spec.Command)))
-	if in.Options = in.Kind.Options(spec.Command, spec.Env); spec.FP8 {
+	in.Options = in.Kind.Options(spec.Command, spec.Env)
+	if spec.FP8 {
 		in.Options.WeightBits = 8
 	}
 	source := in.Options.Source
@@ -34,13 +35,15 @@ func Configured(ctx context.Context, spec apitype.ModelSpec, g GPU) (m Model, er
 		return m, err
 	}
 	m = definitionOf(in).model(in, g)
-	m.Copies, m.Pinned = spec.Copies, spec.Pinned
+	m.Copies = spec.Copies
+	m.Pinned = spec.Pinned
 	m.ContextTokens = cmp.Or(max(in.Options.ContextTokens, 0), in.Files.ContextTokens)
-	m.slots = cmp.Or(spec.Parallel, m.Most)
+	m.slots = cmp.Or(spec.Parallel, m.MaxBatch)
 	m.ttft, m.itl, _ = spec.Objectives()
 	m.timeouts, _ = spec.Timeouts()
 	if spec.GPUs != "" {
-		m.Memory.Share, m.Memory.LimitMiB = cmp.Or(float64(size.Milli)/1000, 1), size.GPUMemMiB
+		m.Memory.Share = cmp.Or(float64(size.Milli)/1000, 1)
+		m.Memory.LimitMiB = size.GPUMemMiB
 	}
 	if in.Kind.QuickStart {
 		m.times = new(m.Memory.ExpectedTimes())
@@ -57,7 +60,8 @@ func definitionOf(in sizing.Input) Definition {
 	)
 	f, bits := in.Files, in.Options.WeightBits
 	d := Definition{GiB: float64(in.Estimate(0).WeightsMiB) / 1024, AttentionWidth: float64(f.Layers * f.Heads * headSize)}
-	if d.ReadGiB = d.GiB; f.ActiveExperts > 0 {
+	d.ReadGiB = d.GiB
+	if f.ActiveExperts > 0 {
 		d.ReadGiB *= min(expertsFactor*float64(f.ActiveExperts)/float64(f.Experts), 1)
 	}
 	billionsPerGiB := 0.535

@@ -13,14 +13,14 @@ import (
 	"github.com/gpupool/gpupool/internal/models/sizing"
 )
 
-// GPU is a kind of GPU. Its speeds are how many times longer it takes than an H100. They are assumptions, near the
-// ratios of dense FLOPS, memory bandwidth and PCIe generation in NVIDIA's data sheets.
+// GPU describes a GPU model. Compute, Bandwidth and Link are slowdown factors relative to an H100. They are
+// assumptions, close to the ratios of dense FLOPS, memory bandwidth and PCIe generation in NVIDIA's data sheets.
 type GPU struct {
 	MiB                      int64
 	Compute, Bandwidth, Link float64
 }
 
-// Definition is a model as its user knows it.
+// Definition describes a model independently of the GPU that it runs on.
 type Definition struct {
 	Config map[string]any // its config.json
 	GiB    float64        // of weights
@@ -45,7 +45,7 @@ const (
 	tensorEfficiency  = 0.85
 )
 
-// On sizes a model as "gpupool models add" and the server do for vLLM, on hosts with so many GPUs of a kind.
+// On sizes a model as "gpupool models add" and the server do for vLLM, on hosts with the given GPUs.
 func (d Definition) On(g GPU, gpus int) Model {
 	in := sizing.Input{Files: modelfile.Describe(d.Config)}
 	in.Kind, _ = engine.Find("vllm") // It is built in.
@@ -57,7 +57,7 @@ func (d Definition) On(g GPU, gpus int) Model {
 
 // model sizes an engine, and derives its step times.
 func (d Definition) model(in sizing.Input, g GPU) Model {
-	m := Model{Memory: in.Estimate(g.MiB), Most: in.Options.Slots}
+	m := Model{Memory: in.Estimate(g.MiB), MaxBatch: in.Options.Slots}
 	if in.Kind.KVSetup != nil {
 		m.chunk = in.Kind.KVSetup(in.Options, g.MiB).InFlight / 2
 	}
@@ -65,10 +65,10 @@ func (d Definition) model(in sizing.Input, g GPU) Model {
 	compute, bandwidth := g.Compute/speedup, g.Bandwidth/speedup
 	kvBytes := float64(in.Files.KV.Bytes(modelfile.KVSetup{}, 1<<20) >> 20)
 	m.attention = attentionPerWidth * d.AttentionWidth * compute
-	m.Read = fit{a: prefillBase, b: prefillPerBillion * d.Billions * compute}
-	m.Step = fit{stepBase + stepPerGiB*d.ReadGiB*bandwidth, kvBytes / kvBytesPerSecond * bandwidth, stepPerRequest}
+	m.Prefill = latencyFit{base: prefillBase, perToken: prefillPerBillion * d.Billions * compute}
+	m.Decode = latencyFit{stepBase + stepPerGiB*d.ReadGiB*bandwidth, kvBytes / kvBytesPerSecond * bandwidth, stepPerRequest}
 	if d.ReadGiB < d.GiB {
-		m.Step.c = expertsPerRequest
+		m.Decode.perRequest = expertsPerRequest
 	}
 	return m
 }
@@ -121,7 +121,8 @@ func (d Deployment) Draw(seed uint64, length time.Duration) (*Traffic, Costs, er
 		if m.Memory.WeightsMiB == 0 || !m.Memory.Fits(c.GPU.MiB) || m.devices() > d.GPUs {
 			return nil, c, fmt.Errorf("expected a known model that fits %d GPUs of kind %q, got %q", d.GPUs, d.GPU, g.Shape)
 		}
-		m.Name, m.Copies = g.Shape+":"+string(g.Clients), g.Copies
+		m.Name = g.Shape + ":" + string(g.Clients)
+		m.Copies = g.Copies
 		for range g.Count {
 			for _, first := range g.Clients.Draw(rng, g.Load, length) {
 				for r := &first; r != nil; r = r.Next {
@@ -138,7 +139,7 @@ func (d Deployment) Draw(seed uint64, length time.Duration) (*Traffic, Costs, er
 	return t, c, nil
 }
 
-func (m *Model) truncate(r *workload.Ask) {
+func (m *Model) truncate(r *workload.LLMRequest) {
 	r.Answer = min(r.Answer, m.Memory.ContextTokens/2)
 	if m.Memory.NoKV {
 		r.Answer = 1

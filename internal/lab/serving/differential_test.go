@@ -13,7 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-var teamObjectives = Objectives{First: 10 * time.Second, Next: 100 * time.Millisecond, WarmUp: TeamWarmUp}
+var teamObjectives = Objectives{TTFT: 10 * time.Second, ITL: 100 * time.Millisecond, WarmUp: TeamWarmUp}
 
 func oneOf[T any](rng *rand.Rand, all ...T) T { return all[rng.IntN(len(all))] }
 
@@ -25,11 +25,13 @@ func drawDeployment(rng *rand.Rand, models int) Deployment {
 		g := Group{Count: 1 + rng.IntN(min(models, 8)), Copies: oneOf(rng, 1, 1, 1, 1, 1, 2, 4),
 			Shape:   oneOf(rng, "embed", "4b", "8b", "8bq", "llama8b", "14b", "32b", "27b", "moe", "oss20b", "70b2", "70b4"),
 			Clients: oneOf(rng, workload.Short, workload.Chat, workload.Code, workload.Reasoning, workload.Documents, workload.Agents)}
-		if g.Load = 0.003 * math.Pow(1000/float64(g.Count), rng.Float64()); g.Clients == workload.Agents {
+		g.Load = 0.003 * math.Pow(1000/float64(g.Count), rng.Float64())
+		if g.Clients == workload.Agents {
 			g.Load = math.Floor(math.Pow(24/float64(g.Count), rng.Float64()))
 		}
 		g.Load = math.Round(g.Load*1000) / 1000
-		d.Groups, models = append(d.Groups, g), models-g.Count
+		d.Groups = append(d.Groups, g)
+		models -= g.Count
 	}
 	return d
 }
@@ -62,7 +64,8 @@ func TestNeverWorseThanStatic(t *testing.T) {
 		d, static := drawServable(seed)
 		s := serve(t, d, seed)
 		loss := static.Clients.Good - s.Clients.Good
-		if losses = append(losses, loss); loss > 0.02 {
+		losses = append(losses, loss)
+		if loss > 0.02 {
 			t.Logf("seed %d: %.1f %% good, and %.1f %% by hand: %v", seed, 100*s.Clients.Good, 100*static.Clients.Good, d)
 		}
 	}
@@ -96,7 +99,7 @@ func TestOverload(t *testing.T) {
 		goodput := func(policy func(*Traffic, int, Costs, Objectives) Score, rate float64) float64 {
 			g.Load = rate
 			traffic, costs, _ := Deployment{"H100-80GB", 1, 256, []Group{g}}.Draw(1, length)
-			s := policy(traffic, 1, costs, Objectives{First: teamObjectives.First, Next: teamObjectives.Next, WarmUp: warmUp}).Clients
+			s := policy(traffic, 1, costs, Objectives{TTFT: teamObjectives.TTFT, ITL: teamObjectives.ITL, WarmUp: warmUp}).Clients
 			return s.Good * float64(s.Requests) / (length - warmUp).Seconds()
 		}
 		var peak float64

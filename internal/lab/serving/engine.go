@@ -27,21 +27,21 @@ type simGPU struct {
 
 // simEngine is a simulated vLLM.
 type simEngine struct {
-	machine
-	started     schedule.Run
-	worker      *simWorker
-	gpus        []*simGPU
-	spec        *Model
-	state, want schedule.State
-	change      uint64 // identifies the change under way
-	began, ends work.Time
-	polled      work.Time // when its worker last read its metrics
+	batcher
+	started       schedule.Run
+	worker        *simWorker
+	gpus          []*simGPU
+	spec          *Model
+	state, want   schedule.State
+	transitionSeq uint64 // the event that ends the current transition
+	began, ends   work.Time
+	polled        work.Time // when its worker last read its metrics
 
 	startLeft       time.Duration // 0 once it is ready
 	slept           bool
 	gpuMiB, hostMiB int64
 
-	backlog  []*answer         // requests that wait for KV cache or an adapter slot, or are paused
+	backlog  []*request        // requests that wait for KV cache or an adapter slot, or are paused
 	adapters map[int]work.Time // last use of each loaded adapter
 }
 
@@ -60,9 +60,10 @@ const (
 func (p *cluster) addEngine(c schedule.Run) *simEngine {
 	w, m := p.workers[c.Worker], &p.traffic.Models[engineIndex(c.Model)]
 	cache := &kvCache{memory: m.Memory, tokens: cmp.Or(m.Memory.Tokens(c.KVMiB), math.MaxInt32), hostTokens: m.Memory.Tokens(c.OffloadMiB) / m.devices()}
-	e := &simEngine{machine: machine{lab: &p.lab, cache: cache}, started: c, worker: w, gpus: w.gpus[c.Device:][:m.devices()], spec: m,
+	e := &simEngine{batcher: batcher{sim: &p.simulation, cache: cache}, started: c, worker: w, gpus: w.gpus[c.Device:][:m.devices()], spec: m,
 		state: schedule.Cold, hostMiB: m.Memory.ProcessMiB() + c.OffloadMiB}
-	w.engines[c.Model], p.engines = e, append(p.engines, e)
+	w.engines[c.Model] = e
+	p.engines = append(p.engines, e)
 	for _, g := range e.gpus {
 		g.engines = append(g.engines, e)
 	}
@@ -72,9 +73,11 @@ func (p *cluster) addEngine(c schedule.Run) *simEngine {
 // addSleeper adds an engine that has started and slept, and returns the worker's report on it.
 func (p *cluster) addSleeper(c schedule.Run) schedule.Engine {
 	e := p.addEngine(c)
-	e.state, e.want = schedule.Asleep, schedule.Asleep
+	e.state = schedule.Asleep
+	e.want = schedule.Asleep
 	e.slept = true
-	e.gpuMiB, e.hostMiB = e.residueMiB(), e.hostMiB+e.spec.Memory.WeightsMiB
+	e.gpuMiB = e.residueMiB()
+	e.hostMiB += e.spec.Memory.WeightsMiB
 	return p.status(e)
 }
 
@@ -84,12 +87,14 @@ func (e *simEngine) residueMiB() int64 { return cmp.Or(e.spec.residueMiB, e.spec
 func (p *cluster) removeEngine(e *simEngine) {
 	p.pause(e)
 	delete(e.worker.engines, e.started.Model)
-	e.change, p.engines = 0, without(p.engines, e)
+	e.transitionSeq = 0
+	p.engines = without(p.engines, e)
 	for _, g := range e.gpus {
 		g.engines = without(g.engines, e)
 	}
 	for _, a := range e.backlog {
-		if a.engine = nil; a.done == 0 {
+		a.engine = nil
+		if a.generated == 0 {
 			p.inbox = append(p.inbox, p.ask(a))
 		} else {
 			p.abort(a)
@@ -101,8 +106,8 @@ func without[T comparable](list []T, x T) []T {
 	return slices.DeleteFunc(list, func(y T) bool { return y == x })
 }
 
-// change begins to bring an engine to a state. The models have no family, so none is reloaded.
-func (p *cluster) change(c schedule.Run) {
+// startTransition starts, wakes, sleeps or stops an engine. Simulated models have no family, so none is reloaded.
+func (p *cluster) startTransition(c schedule.Run) {
 	times := p.costs.times(&p.traffic.Models[engineIndex(c.Model)])
 	e, transfer := p.workers[c.Worker].engines[c.Model], time.Duration(0)
 	switch {
@@ -113,21 +118,25 @@ func (p *cluster) change(c schedule.Run) {
 		e.startLeft = max(e.ends.Sub(p.now), 1)
 	}
 	p.pause(e)
-	e.want, e.began, e.ends = c.State, p.now, p.now
+	e.want = c.State
+	e.began = p.now
+	e.ends = p.now
 	switch {
 	case c.State == schedule.Cold:
 		e.ends = p.now.Add(stopTime)
 	case c.State == schedule.Awake:
-		e.gpuMiB, e.ends = e.spec.Memory.BaseMiB()+e.started.KVMiB, p.now.Add(e.startLeft)
+		e.gpuMiB = e.spec.Memory.BaseMiB() + e.started.KVMiB
+		e.ends = p.now.Add(e.startLeft)
 		if e.startLeft == 0 {
 			transfer = times.Wake
 		}
-		p.switched(p.now)
+		p.countSwitch(p.now)
 	case e.startLeft > 0: // The start is suspended, which takes no time.
 	case e.slept:
 		transfer = times.Sleep
 	default:
-		transfer, e.slept = times.FirstSleep, true
+		transfer = times.FirstSleep
+		e.slept = true
 		e.hostMiB += e.spec.Memory.WeightsMiB
 	}
 	if transfer > 0 {
@@ -140,7 +149,7 @@ func (p *cluster) change(c schedule.Run) {
 		}
 	}
 	p.checkMemory(e)
-	e.change = p.due.add(due{at: e.ends, engine: e})
+	e.transitionSeq = p.events.add(event{at: e.ends, engine: e})
 }
 
 // checkMemory counts the moments at which real engines would have run out of memory.
@@ -172,7 +181,7 @@ func (p *cluster) checkMemory(e *simEngine) {
 	}
 }
 
-// pause takes an engine off the GPU. Its KV cache is lost, except for what it keeps in host memory.
+// pause takes an engine off the GPU. Only the part of its KV cache in host memory survives.
 func (p *cluster) pause(e *simEngine) {
 	if e.model == nil {
 		return
@@ -182,18 +191,19 @@ func (p *cluster) pause(e *simEngine) {
 	for _, a := range running {
 		e.cache.release(a)
 	}
-	if e.cache.gpu = (prefixes{}); e.cache.hostTokens == 0 {
+	e.cache.gpu = (prefixes{})
+	if e.cache.hostTokens == 0 {
 		e.cache.shared = 0
 	}
 	e.backlog = slices.Concat(running, e.backlog)
 	p.shareCompute(e)
 }
 
-// happen handles the end of a change, or a moment at which an awake engine has news.
-func (p *cluster) happen(x due) {
+// handleEvent completes an engine's transition, or advances an awake engine.
+func (p *cluster) handleEvent(x event) {
 	e := x.engine
-	if e.change != x.n {
-		if e.model != nil && x.stale == e.stale {
+	if e.transitionSeq != x.seq {
+		if e.model != nil && x.generation == e.generation {
 			p.advance(e)
 		}
 		return
@@ -220,23 +230,24 @@ func (p *cluster) status(e *simEngine) schedule.Engine {
 		Abilities: schedule.Abilities{Sleeps: e.spec.Memory.Sleeps, Pauses: e.spec.Memory.Sleeps && !p.costs.NoPause}}
 }
 
-// advance works out what an awake engine has done until now. As vLLM's scheduler does (v1/core/sched/scheduler.py), it
-// then preempts the newest requests if the KV cache has run out, and admits waiting ones in order.
+// advance simulates an awake engine up to now. As vLLM's scheduler does (v1/core/sched/scheduler.py), it then
+// preempts the newest requests if the KV cache has run out, and admits waiting ones in order.
 func (p *cluster) advance(e *simEngine) {
-	e.run(p.now)
-	p.report(e.under)
-	size := func(a *answer) int { return e.cache.size(a, p.context(a)) }
+	e.runUntil(p.now)
+	p.report(e.running)
+	size := func(a *request) int { return e.cache.size(a, p.context(a)) }
 	free := e.cache.tokens - e.cache.memory.CacheTokens(e.cache.shared)
-	for _, a := range e.under {
+	for _, a := range e.running {
 		free -= size(a)
 	}
-	for last := len(e.under) - 1; free < 0 && last > 0; last-- {
-		a := e.under[last]
+	for last := len(e.running) - 1; free < 0 && last > 0; last-- {
+		a := e.running[last]
 		e.cache.release(a)
-		e.under, e.backlog = e.under[:last], slices.Insert(e.backlog, 0, a)
+		e.running = e.running[:last]
+		e.backlog = slices.Insert(e.backlog, 0, a)
 		free += size(a)
 	}
-	for len(e.backlog) > 0 && (len(e.under) == 0 || size(e.backlog[0]) <= free && e.hasSlot(e.backlog[0])) {
+	for len(e.backlog) > 0 && (len(e.running) == 0 || size(e.backlog[0]) <= free && e.hasSlot(e.backlog[0])) {
 		free -= size(e.backlog[0])
 		p.admit(e)
 	}
@@ -244,13 +255,13 @@ func (p *cluster) advance(e *simEngine) {
 	if p.now >= e.polled.Add(time.Second) {
 		e.polled = p.now
 		usage := schedule.Usage{Worker: e.worker.ID, Model: e.started.Model, KV: 1 - float64(free)/float64(e.cache.tokens), Waiting: len(e.backlog)}
-		if i := slices.Index(e.under, e.reading()); i >= 0 { // Requests behind a prefill are still in vLLM's queue.
-			usage.Waiting += len(e.under) - i - 1
+		if i := slices.Index(e.running, e.prefilling()); i >= 0 { // Requests behind a prefill are still in vLLM's queue.
+			usage.Waiting += len(e.running) - i - 1
 		}
 		p.inbox = append(p.inbox, usage)
 	}
-	e.stale++
-	p.expect(e)
+	e.generation++
+	p.scheduleNext(e)
 	p.shareCompute(e)
 }
 
@@ -258,12 +269,13 @@ func (p *cluster) advance(e *simEngine) {
 func (p *cluster) admit(e *simEngine) {
 	a := e.backlog[0]
 	e.backlog = e.backlog[1:]
-	a.extra = p.costs.overLink(e.cache.acquire(a, p.context(a)))
+	a.loadTime = p.costs.overLink(e.cache.acquire(a, p.context(a)))
 	if e.spec.Memory.AdaptersMiB > 0 {
-		a.extra += e.useAdapter(a.Model, p.now)
+		a.loadTime += e.useAdapter(a.Model, p.now)
 	}
-	if before := p.lastTurn[a.Session]; a.Session != 0 && a.done == 0 {
-		if p.lastTurn[a.Session] = a; before != nil && before.over {
+	if before := p.lastTurn[a.Session]; a.Session != 0 && a.generated == 0 {
+		p.lastTurn[a.Session] = a
+		if before != nil && before.finished {
 			history := min(before.Prompt+before.Answer, a.Prompt-1)
 			p.reusable += history
 			p.reread += max(history-a.cached, 0)
@@ -272,14 +284,15 @@ func (p *cluster) admit(e *simEngine) {
 	e.add(p.now, a)
 }
 
-// hold changes whether an answer's tokens are held back from now on.
-func (p *cluster) hold(a *answer, hold bool) {
+// hold sets whether the gateway buffers a request's tokens from now on.
+func (p *cluster) hold(a *request, hold bool) {
 	e := a.engine
 	awake := e != nil && e.model != nil
 	if awake {
-		e.run(p.now)
+		e.runUntil(p.now)
 	}
-	if a.client.hold = hold; awake {
+	a.client.hold = hold
+	if awake {
 		p.advance(e)
 	}
 }
@@ -288,14 +301,14 @@ func (p *cluster) hold(a *answer, hold bool) {
 const maxSeqs = 256
 
 // hasSlot reports whether the batch has room for one more request, and for its adapter.
-func (e *simEngine) hasSlot(a *answer) bool {
+func (e *simEngine) hasSlot(a *request) bool {
 	adapters := []int{a.Model}
-	for _, x := range e.under {
+	for _, x := range e.running {
 		if !slices.Contains(adapters, x.Model) {
 			adapters = append(adapters, x.Model)
 		}
 	}
-	return len(e.under) < cmp.Or(e.spec.slots, maxSeqs) && len(adapters) <= cost.AdapterSlots
+	return len(e.running) < cmp.Or(e.spec.slots, maxSeqs) && len(adapters) <= cost.AdapterSlots
 }
 
 // shareCompute slows an engine and its neighbours, each by the number of working engines on its busiest GPU.
@@ -305,10 +318,10 @@ func (p *cluster) shareCompute(changed *simEngine) {
 			if e.model == nil {
 				continue
 			}
-			if others := e.workingNeighbours(); e.others != others {
-				e.beside(p.now, others)
-				p.report(e.under)
-				p.expect(e)
+			if others := e.workingNeighbours(); e.neighbours != others {
+				e.setNeighbours(p.now, others)
+				p.report(e.running)
+				p.scheduleNext(e)
 			}
 		}
 	}
@@ -318,7 +331,7 @@ func (e *simEngine) workingNeighbours() (most int) {
 	for _, g := range e.gpus {
 		n := 0
 		for _, x := range g.engines {
-			if x != e && len(x.under) > 0 {
+			if x != e && len(x.running) > 0 {
 				n++
 			}
 		}
@@ -327,19 +340,19 @@ func (e *simEngine) workingNeighbours() (most int) {
 	return most
 }
 
-// expect notes when an engine next has news. Its tokens are reported once a second, and as often as the
-// gateway does while the scheduler watches their reserve.
-func (p *cluster) expect(e *simEngine) {
+// scheduleNext schedules an engine's next event. Tokens are reported at least once a second, and at the gateway's
+// interval while they are being buffered.
+func (p *cluster) scheduleNext(e *simEngine) {
 	at := e.next()
 	if at == 0 && len(e.backlog) > 0 {
 		at = p.now
 	}
 	interval := time.Second
-	if len(e.under) > 0 && e.under[0].client.hold {
+	if len(e.running) > 0 && e.running[0].client.hold {
 		interval = schedule.ReportEvery
 	}
 	if at != 0 {
-		p.due.add(due{at: min(at, p.now.Add(interval)), engine: e, stale: e.stale})
+		p.events.add(event{at: min(at, p.now.Add(interval)), engine: e, generation: e.generation})
 	}
 }
 
@@ -362,12 +375,12 @@ func (e *simEngine) useAdapter(adapter int, now work.Time) time.Duration {
 	return adapterLoad
 }
 
-// report tells the scheduler of new tokens and of finished requests.
-func (p *cluster) report(running []*answer) {
+// report notifies the scheduler of new tokens and finished requests.
+func (p *cluster) report(running []*request) {
 	for _, a := range running {
-		if a.done > a.told {
-			p.inbox = append(p.inbox, schedule.Said{Request: schedule.RequestID(a.id), Tokens: a.done - a.told, Reserve: a.client.reserve(p.now.Sub(a.came))})
-			a.told = a.done
+		if a.generated > a.reported {
+			p.inbox = append(p.inbox, schedule.Said{Request: schedule.RequestID(a.id), Tokens: a.generated - a.reported, Reserve: a.client.reserve(p.now.Sub(a.arrival))})
+			a.reported = a.generated
 		}
 	}
 	for _, a := range p.ended {

@@ -11,9 +11,9 @@ import (
 // about half the measured rate for weights.
 const hostKVRate = 25e9
 
-// kvCache is an engine's KV cache, after vLLM's v1/core/kv_cache_manager.py. Running requests hold what they have
-// computed. What they free stays as a prefix cache until the space is needed, and is also kept in host memory if the
-// engine offloads. Sizes are in the unit of cost.Model.Tokens.
+// kvCache models an engine's KV cache after vLLM's v1/core/kv_cache_manager.py. Running requests pin their blocks.
+// Freed blocks remain as a prefix cache until the space is needed, and are also kept in host memory if the engine
+// offloads. Sizes are in the unit of cost.Model.Tokens.
 type kvCache struct {
 	memory             cost.Model
 	tokens, hostTokens int
@@ -41,7 +41,8 @@ func (p *prefixes) take(session uint64) int {
 	}
 	delete(p.bySession, session)
 	p.size -= x.size
-	x.session, x.size = 0, 0
+	x.session = 0
+	x.size = 0
 	return x.tokens
 }
 
@@ -50,7 +51,8 @@ func (p *prefixes) put(x prefix) {
 		p.bySession = map[uint64]*prefix{}
 	}
 	p.take(x.session)
-	p.bySession[x.session], p.queue = &x, append(p.queue, &x)
+	p.bySession[x.session] = &x
+	p.queue = append(p.queue, &x)
 	p.size += x.size
 }
 
@@ -59,7 +61,8 @@ func (p *prefixes) trim(size int) {
 		x := p.queue[0]
 		if left := x.size - (p.size - size); left > 0 {
 			x.tokens = x.tokens * left / x.size
-			x.size, p.size = left, size
+			x.size = left
+			p.size = size
 			return
 		}
 		p.take(x.session)
@@ -67,31 +70,32 @@ func (p *prefixes) trim(size int) {
 }
 
 // session also identifies a request outside any conversation, which can find its own tokens after a pause.
-func (a *answer) session() uint64 { return cmp.Or(a.Session, ^uint64(a.id)) }
+func (a *request) session() uint64 { return cmp.Or(a.Session, ^uint64(a.id)) }
 
-// size is what the first tokens of a request take beyond the common prefix.
-func (c *kvCache) size(a *answer, tokens int) int {
+// size returns the cache that a request's first tokens occupy beyond the shared prefix.
+func (c *kvCache) size(a *request, tokens int) int {
 	return c.memory.CacheTokens(max(tokens-a.Shared, 0))
 }
 
 // acquire gives a request the longest cached prefix of its context, and returns the time to load that.
-func (c *kvCache) acquire(a *answer, context int) time.Duration {
+func (c *kvCache) acquire(a *request, context int) time.Duration {
 	onGPU := min(max(c.gpu.take(a.session()), c.shared), context-1)
-	a.cached, c.shared = min(max(onGPU, c.host.take(a.session())), context-1), a.Shared
+	a.cached = min(max(onGPU, c.host.take(a.session())), context-1)
+	c.shared = a.Shared
 	return seconds(float64(c.memory.TokensMiB(c.memory.CacheTokens(a.cached-onGPU))<<20) / hostKVRate)
 }
 
-// release frees what a request holds.
-func (c *kvCache) release(a *answer) {
+// release moves a request's blocks to the prefix cache.
+func (c *kvCache) release(a *request) {
 	if c == nil {
 		return
 	}
-	if a.read {
-		a.cached = a.Prompt + a.done
+	if a.prefilled {
+		a.cached = a.Prompt + a.generated
 	}
 	x := prefix{a.session(), a.cached, c.size(a, a.cached)}
 	c.gpu.put(x)
 	c.host.put(x)
 	c.host.trim(c.hostTokens)
-	a.read = false
+	a.prefilled = false
 }

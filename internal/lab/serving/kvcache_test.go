@@ -21,10 +21,10 @@ func TestPrefixCache(t *testing.T) {
 	} {
 		c := kvCache{memory: cost.Model{KVBytesPerToken: 1 << 20}, hostTokens: x.hostTokens}
 		for session := range uint64(2) {
-			c.release(&answer{Ask: &workload.Ask{Session: session + 1, Prompt: 900}, done: 100, read: true})
+			c.release(&request{LLMRequest: &workload.LLMRequest{Session: session + 1, Prompt: 900}, generated: 100, prefilled: true})
 		}
 		c.gpu.trim(x.gpuTokens)
-		a := &answer{Ask: &workload.Ask{Session: 1}}
+		a := &request{LLMRequest: &workload.LLMRequest{Session: 1}}
 		if took := c.acquire(a, 1500); a.cached != x.cached || took > 0 != x.loads {
 			t.Errorf("%s: found %d tokens in %s, want %d", x.name, a.cached, took, x.cached)
 		}

@@ -29,8 +29,8 @@ type Live struct {
 	Log io.Writer // receives a line for each failed request
 }
 
-// question is one request.
-type question struct {
+// liveRequest is one request.
+type liveRequest struct {
 	at     time.Duration
 	model  int
 	tokens int // of its response
@@ -38,19 +38,19 @@ type question struct {
 
 const (
 	meanTokens = 60 // of a response
-	mostTokens = 400
+	maxTokens  = 400
 	parallel   = 4 // concurrent requests of an engine
 
 	startTimeout   = time.Minute // for a server to start or stop
 	requestTimeout = 10 * time.Minute
 )
 
-// questions draws Poisson arrivals, with Zipf popularity among the models.
-func (l *Live) questions() (all []question) {
+// requests draws Poisson arrivals, with Zipf popularity among the models.
+func (l *Live) requests() (all []liveRequest) {
 	rng := rand.New(rand.NewPCG(l.Seed, 0x11fe))
 	shares := workload.Zipf(l.Models, 1)
 	for at := rng.ExpFloat64() / l.Rate; at < l.Long.Seconds(); at += rng.ExpFloat64() / l.Rate {
-		q := question{at: seconds(at), tokens: min(1+int(rng.ExpFloat64()*meanTokens), mostTokens)}
+		q := liveRequest{at: seconds(at), tokens: min(1+int(rng.ExpFloat64()*meanTokens), maxTokens)}
 		q.model = stats.Bucket(shares, rng.Float64())
 		all = append(all, q)
 	}
@@ -68,8 +68,8 @@ func modelName(i int) string { return fmt.Sprintf("model-%02d", i+1) }
 func (l *Live) measure(ctx context.Context, api *client.Client) (Score, error) {
 	var clients sync.WaitGroup
 	var mu sync.Mutex
-	all, start := &ledger{}, time.Now()
-	for _, q := range l.questions() {
+	all, start := &scoreboard{}, time.Now()
+	for _, q := range l.requests() {
 		select {
 		case <-ctx.Done():
 		case <-time.After(time.Until(start.Add(q.at))):
@@ -78,20 +78,20 @@ func (l *Live) measure(ctx context.Context, api *client.Client) (Score, error) {
 			break
 		}
 		clients.Go(func() {
-			m := meter{came: begin.Add(q.at)}
+			m := meter{arrival: epoch.Add(q.at)}
 			err := streamCompletion(ctx, api, q, func() {
 				mu.Lock()
 				defer mu.Unlock()
-				m.tokens(l.Objectives, begin.Add(time.Since(start)), 0, 1, all)
+				m.addTokens(l.Objectives, epoch.Add(time.Since(start)), 0, 1, all)
 			})
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
 				all.failed++
 				fmt.Fprintf(l.Log, "%s failed after %d tokens: %s\n", modelName(q.model), m.n, err)
-				m = meter{came: m.came} // a broken response attains nothing
+				m = meter{arrival: m.arrival} // a broken response attains nothing
 			}
-			all.ended(&m)
+			all.record(&m)
 		})
 	}
 	clients.Wait()
@@ -99,7 +99,7 @@ func (l *Live) measure(ctx context.Context, api *client.Client) (Score, error) {
 }
 
 // streamCompletion sends a request and calls token for each token as it arrives.
-func streamCompletion(ctx context.Context, api *client.Client, q question, token func()) error {
+func streamCompletion(ctx context.Context, api *client.Client, q liveRequest, token func()) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	body, err := api.ChatCompletion(ctx, map[string]any{

@@ -14,8 +14,8 @@ import (
 
 func TestLiveCountsBrokenResponsesAsFailed(t *testing.T) {
 	const token = `data: {"choices": [{"delta": {"content": "a"}}]}` + "\n\n"
-	l := &Live{Models: 3, Rate: 1000, Long: 10 * time.Millisecond, Objectives: Objectives{First: time.Hour, Next: time.Hour}, Log: io.Discard}
-	requests := len(l.questions())
+	l := &Live{Models: 3, Rate: 1000, Long: 10 * time.Millisecond, Objectives: Objectives{TTFT: time.Hour, ITL: time.Hour}, Log: io.Discard}
+	requests := len(l.requests())
 	for _, c := range []struct {
 		body       string
 		failed     int
@@ -32,7 +32,7 @@ func TestLiveCountsBrokenResponsesAsFailed(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, err := l.measure(t.Context(), api)
-		if err != nil || got.Answers != requests || got.Failed != c.failed || got.Attainment != c.attainment {
+		if err != nil || got.Requests != requests || got.Failed != c.failed || got.Attainment != c.attainment {
 			t.Errorf("%q: got %+v, %v; want %d of %d failed and attainment %g", c.body, got, err, c.failed, requests, c.attainment)
 		}
 	}

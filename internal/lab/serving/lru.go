@@ -11,9 +11,9 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
-// lru is what a careful operator who knows each model's mean load can build from stock engines. Each has fixed GPUs
-// and a fixed size. Requests for those that are not awake are served first come, first served, by putting the least
-// recently used idle engines to sleep. It runs on the same simulated workers as gpupool, one for each host.
+// lru is the baseline that a careful operator could build from stock engines, given each model's mean load. Each
+// engine has fixed GPUs and a fixed size. Sleeping engines wake in order of their oldest request, and evict the
+// least recently used idle ones. It runs on the same simulated workers as gpupool, one per host.
 type lru struct {
 	usableMiB int64
 	hostGPUs  int
@@ -29,30 +29,34 @@ type lruGPU struct {
 	engines             []*lruEngine
 	load                float64
 	awakeMiB, asleepMiB int64 // with all engines in that state
-	largestMiB          int64 // that one of them takes in order to wake
+	largestMiB          int64 // the most extra memory that one engine needs to wake
 }
 
 type lruEngine struct {
-	schedule.Run // State is what it was last told
+	schedule.Run // State is the desired state
 	memory       cost.Model
 	gpus         []lruGPU
 	load         float64 // mean requests in flight
 	state        schedule.State
-	rests        schedule.State // cold if host memory does not suffice for its sleep
+	evictedState schedule.State // cold if host memory does not suffice for its sleep
 	queue        []schedule.RequestID
 	requests     int // queued and running
 	lastUsed     work.Time
 }
 
 // LRU serves traffic by least-recently-used swapping, with engines sized as gpupool sizes quiet ones.
-func LRU(t *Traffic, gpus int, c Costs, o Objectives) Score { return byHand(t, gpus, c, o, true) }
+func LRU(t *Traffic, gpus int, c Costs, o Objectives) Score {
+	return runFixedPlacement(t, gpus, c, o, true)
+}
 
 // Static serves traffic with every engine always awake, packed as tightly as their smallest KV caches allow. With a GPU
 // for each model, this is plain vLLM.
-func Static(t *Traffic, gpus int, c Costs, o Objectives) Score { return byHand(t, gpus, c, o, false) }
+func Static(t *Traffic, gpus int, c Costs, o Objectives) Score {
+	return runFixedPlacement(t, gpus, c, o, false)
+}
 
-// byHand runs as many replicas as fit, balanced by load if that fits, and otherwise packed or swapped.
-func byHand(t *Traffic, gpus int, c Costs, o Objectives, swaps bool) Score {
+// runFixedPlacement runs as many replicas as fit, balanced by load if that fits, and otherwise packed or swapped.
+func runFixedPlacement(t *Traffic, gpus int, c Costs, o Objectives, swaps bool) Score {
 	most := slices.MaxFunc(t.Models, func(a, b Model) int { return a.Copies - b.Copies })
 	for copies := max(most.Copies, 1); copies > 0; copies-- {
 		l := newLRU(t, c, copies, swaps)
@@ -67,21 +71,22 @@ func byHand(t *Traffic, gpus int, c Costs, o Objectives, swaps bool) Score {
 func newLRU(t *Traffic, c Costs, copies int, swaps bool) *lru {
 	const (
 		agentLoad = 0.3 // The rest of an agent's time goes to its tools and its user.
-		hotLoad   = 8   // From so many requests in flight, a model among swapped ones gets its GPUs to itself.
+		hotLoad   = 8   // A model with this many requests in flight gets dedicated GPUs.
 	)
 	l := &lru{hostGPUs: c.hostGPUs(), usableMiB: cost.Usable(c.deviceMiB()), replicas: map[string][]*lruEngine{}, requests: map[schedule.RequestID]*lruEngine{}, sessions: map[uint64]*lruEngine{}}
-	loads, length := make([]float64, len(t.Models)), max(t.Closes, t.Requests[len(t.Requests)-1].At)-t.From
+	loads := make([]float64, len(t.Models))
+	length := max(t.Closes, t.Requests[len(t.Requests)-1].At) - t.From
 	for _, r := range t.Requests {
 		m, load := &t.Models[r.Model], agentLoad
 		if r.Next == nil {
-			load = (m.Read.takes(r.Prompt, 1).Seconds() + float64(r.Answer)*m.Step.a) / length.Seconds()
+			load = (m.Prefill.duration(r.Prompt, 1).Seconds() + float64(r.Answer)*m.Decode.base) / length.Seconds()
 		}
 		loads[t.base(r.Model)] += load
 	}
 	for i, m := range t.Models {
 		n, name := min(max(m.Copies, 1), copies), engineName(i)
 		for k := 0; k < n && t.base(i) == i; k++ {
-			e := &lruEngine{memory: m.Memory, load: loads[i]/float64(n) + 1e-3, state: schedule.Cold, rests: schedule.Cold,
+			e := &lruEngine{memory: m.Memory, load: loads[i]/float64(n) + 1e-3, state: schedule.Cold, evictedState: schedule.Cold,
 				Run: schedule.Run{Model: schedule.EngineName(name, k), State: schedule.Cold, Devices: m.devices(), KVMiB: m.Memory.RequiredKVMiB()}}
 			if swaps && e.load >= hotLoad {
 				e.KVMiB = l.usableMiB - m.Memory.BaseMiB()
@@ -89,7 +94,8 @@ func newLRU(t *Traffic, c Costs, copies int, swaps bool) *lru {
 				e.KVMiB = m.Memory.Size(c.deviceMiB(), l.usableMiB).KVMiB
 			}
 			e.GPUMiB = m.Memory.BaseMiB() + e.KVMiB
-			l.engines, l.replicas[name] = append(l.engines, e), append(l.replicas[name], e)
+			l.engines = append(l.engines, e)
+			l.replicas[name] = append(l.replicas[name], e)
 		}
 	}
 	slices.SortStableFunc(l.engines, func(a, b *lruEngine) int {
@@ -116,8 +122,10 @@ func (l *lru) place(gpus int, balance float64, swaps bool) bool {
 				}
 			}
 			if score < least {
-				least, e.gpus = score, l.gpus[i:][:e.Devices]
-				e.Worker, e.Device = schedule.WorkerID(i/l.hostGPUs+1), device
+				least = score
+				e.gpus = l.gpus[i:][:e.Devices]
+				e.Worker = schedule.WorkerID(i/l.hostGPUs + 1)
+				e.Device = device
 			}
 		}
 		if math.IsInf(least, 1) {
@@ -142,14 +150,16 @@ func (l *lru) start(p *cluster, swaps bool) *cluster {
 		for _, g := range e.gpus {
 			spare = min(spare, int64(float64(max(l.usableMiB-g.awakeMiB, 0))*e.load/g.load))
 		}
-		e.GPUMiB, e.KVMiB = e.GPUMiB+spare, e.KVMiB+spare
+		e.GPUMiB += spare
+		e.KVMiB += spare
 		if !swaps {
 			e.State = schedule.Awake
-			p.change(e.Run)
+			p.startTransition(e.Run)
 		} else if hostMiB[e.Worker]+e.memory.WeightsMiB <= p.costs.HostMiB {
 			hostMiB[e.Worker] += e.memory.WeightsMiB
-			e.rests = p.addSleeper(e.Run).State
-			e.State, e.state = e.rests, e.rests
+			e.evictedState = p.addSleeper(e.Run).State
+			e.State = e.evictedState
+			e.state = e.evictedState
 		}
 	}
 	return p
@@ -166,11 +176,14 @@ func (l *lru) Step(now work.Time, ev schedule.Event) []schedule.Command {
 	case schedule.Ask:
 		all := l.replicas[ev.Model]
 		e = cmp.Or(l.sessions[ev.Affinity], slices.MinFunc(all, func(a, b *lruEngine) int { return cmp.Or(a.requests-b.requests, cmp.Compare(a.lastUsed, b.lastUsed)) }))
-		l.requests[ev.Request], l.sessions[ev.Affinity] = e, e
-		e.requests, e.queue = e.requests+1, append(e.queue, ev.Request)
+		l.requests[ev.Request] = e
+		l.sessions[ev.Affinity] = e
+		e.requests++
+		e.queue = append(e.queue, ev.Request)
 	case schedule.Over:
 		e = l.requests[ev.Request]
-		e.requests, e.queue = e.requests-1, without(e.queue, ev.Request)
+		e.requests--
+		e.queue = without(e.queue, ev.Request)
 		e.lastUsed = now
 		delete(l.requests, ev.Request)
 	case schedule.Engine:
@@ -202,9 +215,10 @@ func (l *lru) serve(first *lruEngine) bool {
 	sleeping, waking := false, false // As for gpupool, the two must not overlap.
 	for _, g := range first.gpus {
 		var victim *lruEngine
-		free := l.usableMiB - first.GPUMiB + first.holds()
+		free := l.usableMiB - first.GPUMiB + first.heldMiB()
 		for _, e := range g.engines {
-			switch free -= e.holds(); {
+			free -= e.heldMiB()
+			switch {
 			case e.state != e.State:
 				sleeping, waking = sleeping || e.state == schedule.Awake, waking || e.state == schedule.Asleep
 			case e.waits() && e.queue[0] < first.queue[0]:
@@ -217,7 +231,7 @@ func (l *lru) serve(first *lruEngine) bool {
 			return false
 		}
 		if free < 0 {
-			next, state = victim, victim.rests
+			next, state = victim, victim.evictedState
 		}
 	}
 	if next == first && sleeping || next != first && waking {
@@ -228,8 +242,8 @@ func (l *lru) serve(first *lruEngine) bool {
 	return true
 }
 
-// holds is the engine's GPU memory in the state that it was told.
-func (e *lruEngine) holds() int64 {
+// heldMiB returns the engine's GPU memory in its desired state.
+func (e *lruEngine) heldMiB() int64 {
 	switch e.State {
 	case schedule.Awake:
 		return e.GPUMiB

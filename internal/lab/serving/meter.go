@@ -8,104 +8,111 @@ import (
 	"github.com/gpupool/gpupool/internal/models/slo"
 )
 
-// Objectives for the first token of an answer and for each after it.
+// Objectives are a run's latency SLOs and the conditions for ending it early.
 type Objectives struct {
-	First, Next time.Duration
-	WarmUp      time.Duration // requests in this time after the first count for attainment, but not as good or bad
+	TTFT, ITL time.Duration
+	WarmUp    time.Duration // requests in this initial period count for attainment, but not as good or bad
 
-	// A run ends early once it can reach neither this attainment nor this share of good requests. A goal of
-	// 0 is not pursued, and without any the run is completed.
+	// Goal is the target attainment, and GoodGoal the target share of good requests. A run ends early once it can
+	// reach neither. Zero disables a goal; with both disabled the run always completes.
 	Goal, GoodGoal float64
 
 	Cancelled func() error // ends a run early; may be nil
 }
 
-// Score is how clients were served.
+// Score summarises a run from the clients' point of view.
 type Score struct {
-	Attainment  float64 // share of the time in which tokens came as promised, the mean over answers
-	Median      float64 // seconds until the first token, the median
-	First95     float64 // the same, 95th percentile
-	First       float64 // seconds until the first token, 99th percentile
-	Gap         float64 // seconds between two tokens, 99th percentile
+	Attainment  float64 // mean over requests; see meter
+	TTFTP50     float64 // seconds
+	TTFTP95     float64
+	TTFTP99     float64
+	GapP99      float64 // inter-token latency, in seconds
 	Switches    int
-	Answers     int
-	Windows     []float64              // attainment of the requests that came within each ten minutes, the worst first
+	Requests    int
+	Windows     []float64              // attainment per ten minutes of arrivals, worst first
 	Overcommits int                    // moments at which a GPU or a host would have been out of memory
 	Failed      int                    // requests that were refused or cut, also during the warm-up
 	Clients     slo.Summary            // the requests after the warm-up
 	Reread      float64                // share of conversations' histories that was computed again
-	Kinds       map[string]slo.Summary // the same by Model.Name
-	HostMiB     int64                  // peak on the fullest host, without the prefix caches that take what is spare
-	Stopped     bool                   // it was ended early: only so much is known
+	Kinds       map[string]slo.Summary // Clients by Model.Name
+	HostMiB     int64                  // peak on the fullest host, excluding offloaded prefix caches
+	Stopped     bool                   // the run ended early, so the figures are partial
 }
 
-// meter is how one client was served. It is the published measure (Aegaeon, SOSP '25): a token is in time
-// if it comes before the client has read all that came before it. One that is late ends the good time,
-// and the client reads on from there.
+// meter computes one request's SLO attainment as Aegaeon defines it (SOSP '25). The client reads one token per
+// ITL, and a token is on time if it arrives before the client needs it. A late token ends the current on-time run
+// and starts a new one.
 type meter struct {
-	came   work.Time
-	from   work.Time     // since when the client reads
-	good   time.Duration // before that
-	got    time.Duration // from then on the client was served well for so long
-	target time.Duration // the next token is in time until so long after
-	last   work.Time
-	n      int
+	arrival   work.Time
+	runStart  work.Time     // start of the current on-time run
+	good      time.Duration // total length of earlier runs
+	runLength time.Duration // length of the current run
+	deadline  time.Duration // of the next token, relative to runStart
+	last      work.Time
+	n         int
 }
 
-// tokens takes in n tokens, the first at a time and the others each a while after.
-func (m *meter) tokens(o Objectives, at work.Time, every time.Duration, n int, all *ledger) {
+// addTokens records n tokens at equal intervals, starting at the given time.
+func (m *meter) addTokens(o Objectives, at work.Time, interval time.Duration, n int, board *scoreboard) {
 	if m.n == 0 {
-		m.from, m.target = m.came, o.First
-		all.firsts = append(all.firsts, time.Duration(at-m.came))
+		m.runStart = m.arrival
+		m.deadline = o.TTFT
+		board.ttfts = append(board.ttfts, time.Duration(at-m.arrival))
 	} else {
-		all.addGaps(at.Sub(m.last), 1)
+		board.addGaps(at.Sub(m.last), 1)
 	}
-	all.addGaps(every, n-1)
-	m.n, m.last = m.n+n, at.Add(time.Duration(n-1)*every)
+	board.addGaps(interval, n-1)
+	m.n += n
+	m.last = at.Add(time.Duration(n-1) * interval)
 	for n > 0 {
-		if time.Duration(at-m.from) > m.target {
-			m.good, m.from, m.got, m.target = m.good+m.got, at, 0, o.Next
-			at, n = at.Add(every), n-1
+		if time.Duration(at-m.runStart) > m.deadline {
+			m.good += m.runLength
+			m.runStart = at
+			m.runLength = 0
+			m.deadline = o.ITL
+			at = at.Add(interval)
+			n--
 			continue
 		}
-		fine := n
-		if every > o.Next { // its client reads faster than it writes
-			fine = min(n, 1+int((m.target-time.Duration(at-m.from))/(every-o.Next)))
+		onTime := n
+		if interval > o.ITL { // The client reads faster than the engine generates.
+			onTime = min(n, 1+int((m.deadline-time.Duration(at-m.runStart))/(interval-o.ITL)))
 		}
-		m.got = m.target + time.Duration(fine-1)*o.Next
-		m.target = m.got + o.Next
-		at, n = at.Add(time.Duration(fine)*every), n-fine
+		m.runLength = m.deadline + time.Duration(onTime-1)*o.ITL
+		m.deadline = m.runLength + o.ITL
+		at = at.Add(time.Duration(onTime) * interval)
+		n -= onTime
 	}
 }
 
-// attained is the share of an answer's time that was good.
+// attained returns the on-time fraction of the request's duration.
 func (m *meter) attained() float64 {
-	all := time.Duration(m.last - m.came)
+	all := time.Duration(m.last - m.arrival)
 	switch {
 	case m.n == 0:
 		return 0
 	case all <= 0:
 		return 1
 	}
-	return float64(m.good+min(m.target, time.Duration(m.last-m.from))) / float64(all)
+	return float64(m.good+min(m.deadline, time.Duration(m.last-m.runStart))) / float64(all)
 }
 
-// ledger collects what clients saw.
-type ledger struct {
-	firsts   []time.Duration
-	gaps     []int // how many lasted each number of milliseconds
+// scoreboard accumulates the results of all requests.
+type scoreboard struct {
+	ttfts    []time.Duration
+	gaps     []int // histogram of inter-token latency, by millisecond
 	gapCount int
 	kinds    map[string]*slo.Tally // by Model.Name
 	attained float64
-	answers  int
+	recorded int
 	switches int
 	judged   slo.Tally
-	bad      int // of those
+	bad      int // requests in judged that were not good
 	failed   int
-	windows  []window // attainment by the time at which requests came
+	windows  []window // by arrival time
 }
 
-// window is what was attained of the requests that came within some minutes.
+// window sums the attainment of the requests that arrived in one windowLength.
 type window struct {
 	sum float64
 	n   int
@@ -113,10 +120,11 @@ type window struct {
 
 const windowLength = 10 * time.Minute
 
-func (l *ledger) ended(m *meter) {
+func (l *scoreboard) record(m *meter) {
 	x := m.attained()
-	l.attained, l.answers = l.attained+x, l.answers+1
-	i := int(time.Duration(m.came-begin) / windowLength)
+	l.attained += x
+	l.recorded++
+	i := int(time.Duration(m.arrival-epoch) / windowLength)
 	for len(l.windows) <= i {
 		l.windows = append(l.windows, window{})
 	}
@@ -124,21 +132,23 @@ func (l *ledger) ended(m *meter) {
 	l.windows[i].n++
 }
 
-func (l *ledger) score() Score {
-	s := Score{Attainment: l.attained / float64(max(l.answers, 1)), Switches: l.switches, Answers: l.answers, Failed: l.failed, Clients: l.judged.Summary()}
+func (l *scoreboard) score() Score {
+	s := Score{Attainment: l.attained / float64(max(l.recorded, 1)), Switches: l.switches, Requests: l.recorded, Failed: l.failed, Clients: l.judged.Summary()}
 	for _, w := range l.windows {
 		if w.n > 0 {
 			s.Windows = append(s.Windows, w.sum/float64(w.n))
 		}
 	}
 	slices.Sort(s.Windows)
-	slices.Sort(l.firsts)
-	if n := len(l.firsts); n > 0 {
-		s.Median, s.First = l.firsts[(n-1)/2].Seconds(), l.firsts[(n-1)*99/100].Seconds()
-		s.First95 = l.firsts[(n-1)*95/100].Seconds()
+	slices.Sort(l.ttfts)
+	if n := len(l.ttfts); n > 0 {
+		s.TTFTP50 = l.ttfts[(n-1)/2].Seconds()
+		s.TTFTP99 = l.ttfts[(n-1)*99/100].Seconds()
+		s.TTFTP95 = l.ttfts[(n-1)*95/100].Seconds()
 	}
 	for seen, ms := 0, 0; seen*100 < l.gapCount*99; ms++ {
-		seen, s.Gap = seen+l.gaps[ms], float64(ms)/1000
+		seen += l.gaps[ms]
+		s.GapP99 = float64(ms) / 1000
 	}
 	s.Kinds = map[string]slo.Summary{}
 	for name, tally := range l.kinds { // order: each is summarised alone
@@ -148,7 +158,7 @@ func (l *ledger) score() Score {
 }
 
 // addGaps counts n equal times between tokens.
-func (l *ledger) addGaps(gap time.Duration, n int) {
+func (l *scoreboard) addGaps(gap time.Duration, n int) {
 	ms := int(gap.Round(time.Millisecond).Milliseconds())
 	l.gaps = append(l.gaps, make([]int, max(ms+1-len(l.gaps), 0))...)
 	l.gaps[ms] += n

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// TestMeter: the first case is the example that the published measure is explained by.
+// The first case is the worked example of the published measure.
 func TestMeter(t *testing.T) {
 	const s = time.Second
 	for _, x := range []struct {
@@ -20,9 +20,9 @@ func TestMeter(t *testing.T) {
 		{"the client reads on", s, s, [][3]time.Duration{{s, 0, 10}, {11 * s, 0, 1}}, 1},
 		{"a bit too slow", s, s, [][3]time.Duration{{s, 2 * s, 2}}, 1.0 / 3},
 	} {
-		m, o := meter{came: begin}, Objectives{First: x.first, Next: x.next}
+		m, o := meter{arrival: epoch}, Objectives{TTFT: x.first, ITL: x.next}
 		for _, k := range x.tokens {
-			m.tokens(o, begin.Add(k[0]), k[1], int(k[2]), &ledger{})
+			m.addTokens(o, epoch.Add(k[0]), k[1], int(k[2]), &scoreboard{})
 		}
 		if got := m.attained(); got != x.want {
 			t.Errorf("%s: got %v, expected %v", x.name, got, x.want)
@@ -30,16 +30,16 @@ func TestMeter(t *testing.T) {
 	}
 }
 
-// TestTokensOneByOne: many tokens at a time count as they do one by one.
+// Adding tokens in bulk must equal adding them one by one.
 func TestTokensOneByOne(t *testing.T) {
-	o := Objectives{First: time.Second, Next: 100 * time.Millisecond}
+	o := Objectives{TTFT: time.Second, ITL: 100 * time.Millisecond}
 	for _, ms := range []int{10, 99, 100, 101, 130, 300} {
 		every := time.Duration(ms) * time.Millisecond
-		a, b := meter{came: begin}, meter{came: begin}
-		at := begin.Add(500 * time.Millisecond)
-		a.tokens(o, at, every, 200, &ledger{})
+		a, b := meter{arrival: epoch}, meter{arrival: epoch}
+		at := epoch.Add(500 * time.Millisecond)
+		a.addTokens(o, at, every, 200, &scoreboard{})
 		for range 200 {
-			b.tokens(o, at, every, 1, &ledger{})
+			b.addTokens(o, at, every, 1, &scoreboard{})
 			at = at.Add(every)
 		}
 		if a != b {

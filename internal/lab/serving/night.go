@@ -16,77 +16,78 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/fake"
 )
 
-// Night is what became of a night in which an endpoint and training share a pool.
+// Night is the result of Overnight.
 type Night struct {
 	Score
-	GPUs          int     // of the pool
-	Most, Least   int     // that the endpoint held at once, from the first request on
-	Mean          float64 // that it held
-	TrainingHours float64 // GPU hours in which training ran
-	Preempted     int     // training that was sent back to its place in line
+	GPUs             int // of the pool
+	MaxHeld, MinHeld int // GPUs held by serving, from the first request on
+	MeanHeld         float64
+	TrainingHours    float64 // GPU hours in which training ran
+	Preempted        int     // preemptions of training tasks
 }
 
-// Of the night.
+// Parameters of the overnight scenario.
 const (
-	nightGPUs   = 16
-	nightLength = 16 * time.Hour // from six in the evening
-	trainFor    = 3 * time.Hour
-	trainSaves  = 20 * time.Second // after it was told to end
+	nightGPUs        = 16
+	nightLength      = 16 * time.Hour // from 18:00
+	trainingDuration = 3 * time.Hour
+	checkpointTime   = 20 * time.Second // from the stop signal to the exit
 )
 
-// Evening is traffic that falls until three in the night and rises until ten.
+// Evening generates traffic that starts at 18:00, falls until 03:00 and rises until 10:00.
 func Evening(seed uint64, models int, rate float64) *Traffic {
 	rng := rand.New(rand.NewPCG(seed, 0x19247))
-	x := &workload.Asked{Models: models}
+	x := &workload.RequestLog{Models: models}
 	for at := 0.0; ; {
-		if at += rng.ExpFloat64() / rate / float64(models); at >= nightLength.Seconds() {
+		at += rng.ExpFloat64() / rate / float64(models)
+		if at >= nightLength.Seconds() {
 			break
 		}
 		hour := at / 3600
-		day := math.Cos(math.Pi * (hour - 2) / 14) // 1 at eight in the evening and at ten, 0 at three
+		day := math.Cos(math.Pi * (hour - 2) / 14) // Its square is 1 at 20:00 and 10:00, and 0 at 03:00.
 		if rng.Float64() < min(0.02+0.98*day*day, 0.1+hour/2) {
 			prompt, answer := workload.Tokens(rng)
-			x.Requests = append(x.Requests, workload.Ask{At: seconds(at), Model: rng.IntN(models), Prompt: prompt, Answer: answer})
+			x.Requests = append(x.Requests, workload.LLMRequest{At: seconds(at), Model: rng.IntN(models), Prompt: prompt, Answer: answer})
 		}
 	}
-	return Asked(x, seed)
+	return FromLog(x, seed)
 }
 
-// landlord is the pool's own engine, with training that always waits for GPUs.
-type landlord struct {
-	pool    *cluster
-	writer  *loop.Writer
-	due     []later
-	tenants map[work.TaskID]*tenancy // workers, and training that runs
-	needs   int                      // workers
-	back    []schedule.WorkerID      // that were given back
-	wishes  bool                     // there is news of the last two
-	night   Night
-	seen    work.Time
-	err     error
+// sharedPool is a workerProvider backed by the real engine, in which workers compete with a backlog of training.
+type sharedPool struct {
+	serving       *cluster
+	writer        *loop.Writer
+	due           []poolEvent
+	tasks         map[work.TaskID]*poolTask // workers and running training tasks
+	wantedWorkers int
+	released      []schedule.WorkerID
+	demandChanged bool // wantedWorkers or released needs reconciling
+	night         Night
+	accountedAt   work.Time
+	err           error
 }
 
-// tenancy is a task that holds a GPU, or a worker that waits for one.
-type tenancy struct {
-	worker bool
-	owner  work.Owner
-	runs   bool
+// poolTask is a task that holds a GPU, or a queued worker.
+type poolTask struct {
+	worker  bool
+	owner   work.Owner
+	running bool
 }
 
-// later is what will happen in the pool.
-type later struct {
+// poolEvent is a future event for the pool's engine.
+type poolEvent struct {
 	at work.Time
 	ev engine.Event
 }
 
-// Overnight lets an endpoint and training share a pool: the endpoint has a right to its GPUs and leaves
-// them when it does not need them; training uses what is left, and is sent away when they are needed.
+// Overnight simulates serving and training in one pool. Serving has a guaranteed quota of all GPUs, and releases
+// the ones that it does not need. Training borrows them until it is preempted.
 func Overnight(t *Traffic, c Costs, o Objectives) (*Night, error) {
 	models := gpu.Builtin()
 	h100 := gpu.NewGeometry(models[slices.IndexFunc(models, func(m gpu.Model) bool { return m.Key == "H100-80GB" })])
-	l := &landlord{writer: loop.NewWriter(engine.Config{Models: []*gpu.Geometry{h100}}), tenants: map[work.TaskID]*tenancy{}, seen: begin, night: Night{GPUs: nightGPUs, Least: nightGPUs}}
-	l.pool = newCluster(t, c, o, schedule.New(schedule.Config{}))
-	l.pool.lender = l
+	l := &sharedPool{writer: loop.NewWriter(engine.Config{Models: []*gpu.Geometry{h100}}), tasks: map[work.TaskID]*poolTask{}, accountedAt: epoch, night: Night{GPUs: nightGPUs, MinHeld: nightGPUs}}
+	l.serving = newCluster(t, c, o, schedule.New(schedule.Config{}))
+	l.serving.provider = l
 	hosts, _ := fake.ParseHosts("2x8xH100-80GB") // These are nightGPUs.
 	evs := []engine.Event{
 		engine.SetPools{Pools: []work.Pool{{Name: "all", Mode: work.Static}}},
@@ -94,41 +95,40 @@ func Overnight(t *Traffic, c Costs, o Objectives) (*Night, error) {
 		engine.SetTenant{Tenant: work.Tenant{Name: "endpoint", GuaranteeGPUs: nightGPUs}},
 		engine.SetTenant{Tenant: work.Tenant{Name: "research"}},
 	}
-	for range 2 * nightGPUs * int(nightLength/trainFor) {
+	for range 2 * nightGPUs * int(nightLength/trainingDuration) {
 		evs = append(evs, engine.Submit{Spec: work.Spec{Tenant: "research", Pool: "all", Class: work.Training, Command: []string{"train"},
 			Request: work.Request{GPUs: 1}, Checkpoint: time.Minute, Grace: time.Minute}})
 	}
-	l.tell(begin, evs...)
-	l.night.Score = l.pool.run()
-	l.count(l.pool.now)
-	hours := time.Duration(l.pool.now - begin).Hours()
-	l.night.Mean /= hours
+	l.apply(epoch, evs...)
+	l.night.Score = l.serving.run()
+	l.accountGPUTime(l.serving.now)
+	hours := time.Duration(l.serving.now - epoch).Hours()
+	l.night.MeanHeld /= hours
 	return &l.night, l.err
 }
 
-// next is when something happens in the pool.
-func (l *landlord) next() work.Time {
-	if l.wishes {
-		return l.pool.now
+func (l *sharedPool) next() work.Time {
+	if l.demandChanged {
+		return l.serving.now
 	}
 	at := work.Time(0)
 	for _, x := range l.due {
-		at = sooner(at, x.at)
+		at = earliest(at, x.at)
 	}
 	if t, ok := l.writer.Engine.NextDeadline(); ok {
-		at = sooner(at, t)
+		at = earliest(at, t)
 	}
 	return at
 }
 
-func (l *landlord) happens(now work.Time) {
-	if l.wishes {
-		l.wishes = false
-		l.grant(now)
+func (l *sharedPool) advanceTo(now work.Time) {
+	if l.demandChanged {
+		l.demandChanged = false
+		l.reconcileWorkers(now)
 		return
 	}
 	evs := []engine.Event{}
-	l.due = slices.DeleteFunc(l.due, func(x later) bool {
+	l.due = slices.DeleteFunc(l.due, func(x poolEvent) bool {
 		if x.at <= now {
 			evs = append(evs, x.ev)
 		}
@@ -137,46 +137,49 @@ func (l *landlord) happens(now work.Time) {
 	if len(evs) == 0 {
 		evs = append(evs, engine.Tick{})
 	}
-	l.tell(now, evs...)
+	l.apply(now, evs...)
 }
 
-func (l *landlord) need(n schedule.Need)          { l.needs, l.wishes = n.Workers, true }
-func (l *landlord) takeBack(id schedule.WorkerID) { l.back, l.wishes = append(l.back, id), true }
+func (l *sharedPool) setDemand(n schedule.Need) { l.wantedWorkers, l.demandChanged = n.Workers, true }
+func (l *sharedPool) release(id schedule.WorkerID) {
+	l.released = append(l.released, id)
+	l.demandChanged = true
+}
 
-// grant ends workers that were given back, and asks for as many as are needed.
-func (l *landlord) grant(now work.Time) {
-	for _, id := range l.back {
-		if x := l.tenants[id]; x != nil && x.runs {
-			l.pool.leave(id)
-			l.ends(now, id)
-			l.tell(now, engine.ProcessExited{Owner: x.owner})
+// reconcileWorkers stops released workers, and submits or cancels tasks to reach wantedWorkers.
+func (l *sharedPool) reconcileWorkers(now work.Time) {
+	for _, id := range l.released {
+		if x := l.tasks[id]; x != nil && x.running {
+			l.serving.leave(id)
+			l.removeTask(now, id)
+			l.apply(now, engine.ProcessExited{Owner: x.owner})
 		}
 	}
-	l.back = l.back[:0]
+	l.released = l.released[:0]
 	have, waiting := 0, []work.TaskID{}
-	for id, x := range l.tenants { // order: sorted below
+	for id, x := range l.tasks { // order: sorted below
 		if x.worker {
 			have++
-			if !x.runs {
+			if !x.running {
 				waiting = append(waiting, id)
 			}
 		}
 	}
 	slices.Sort(waiting)
-	for ; have > l.needs && len(waiting) > 0; have-- {
+	for ; have > l.wantedWorkers && len(waiting) > 0; have-- {
 		last := waiting[len(waiting)-1]
 		waiting = waiting[:len(waiting)-1]
-		delete(l.tenants, last)
-		l.tell(now, engine.Cancel{Task: last, By: "endpoint"})
+		delete(l.tasks, last)
+		l.apply(now, engine.Cancel{Task: last, By: "endpoint"})
 	}
-	for ; have < l.needs; have++ {
-		l.tell(now, engine.Submit{Spec: work.Spec{Tenant: "endpoint", Pool: "all", Priority: work.High, Class: work.Inference, Command: []string{"worker"},
+	for ; have < l.wantedWorkers; have++ {
+		l.apply(now, engine.Submit{Spec: work.Spec{Tenant: "endpoint", Pool: "all", Priority: work.High, Class: work.Inference, Command: []string{"worker"},
 			Request: work.Request{GPUs: 1}}})
 	}
 }
 
-// tell gives events to the pool's engine, and does what it says.
-func (l *landlord) tell(now work.Time, evs ...engine.Event) {
+// apply sends events to the pool's engine and executes its commands.
+func (l *sharedPool) apply(now work.Time, evs ...engine.Event) {
 	b, err := l.writer.Apply(context.Background(), now, evs...)
 	if err != nil {
 		l.err = err
@@ -187,74 +190,75 @@ func (l *landlord) tell(now work.Time, evs ...engine.Event) {
 			l.err = r.Err
 		}
 		if x, ok := evs[i].(engine.Submit); ok && x.Spec.Class == work.Inference { //nolint:gosec // each event has its reply
-			l.tenants[r.Task] = &tenancy{worker: true}
+			l.tasks[r.Task] = &poolTask{worker: true}
 		}
 	}
 	for _, c := range slices.Clone(b.Commands) {
-		l.does(now, c)
+		l.execute(now, c)
 	}
 }
 
-func (l *landlord) after(now work.Time, d time.Duration, ev engine.Event) {
-	l.due = append(l.due, later{now.Add(d), ev})
+func (l *sharedPool) after(now work.Time, d time.Duration, ev engine.Event) {
+	l.due = append(l.due, poolEvent{now.Add(d), ev})
 }
 
-// does what the pool wants of one GPU.
-func (l *landlord) does(now work.Time, c work.Want) {
+// execute simulates one command of the pool's engine.
+func (l *sharedPool) execute(now work.Time, c work.Want) {
 	id := c.Owner.Task
-	x := l.tenants[id]
+	x := l.tasks[id]
 	switch c.Do {
 	case work.Carve, work.Free:
-		if c.Do == work.Free && x != nil && x.owner == c.Owner { // training that has ended by itself
-			l.ends(now, id)
+		if c.Do == work.Free && x != nil && x.owner == c.Owner { // A training task has completed.
+			l.removeTask(now, id)
 		}
 		l.after(now, time.Second, engine.Done(c, nil))
 	case work.Start:
-		l.count(now)
+		l.accountGPUTime(now)
 		if x == nil {
-			x = &tenancy{}
-			l.tenants[id] = x
-			l.after(now, trainFor-l.writer.Engine.Task(id).Saved, engine.ProcessExited{Owner: c.Owner})
+			x = &poolTask{}
+			l.tasks[id] = x
+			l.after(now, trainingDuration-l.writer.Engine.Task(id).Saved, engine.ProcessExited{Owner: c.Owner})
 		}
-		x.owner, x.runs = c.Owner, true
+		x.owner = c.Owner
+		x.running = true
 		l.after(now, 0, engine.Done(c, nil))
 		if x.worker {
-			l.pool.join(id, c.Host, 1)
+			l.serving.join(id, c.Host, 1)
 		}
-		l.night.Most = max(l.night.Most, l.held(true))
+		l.night.MaxHeld = max(l.night.MaxHeld, l.held(true))
 	case work.Stop:
 		if x != nil && x.worker {
-			l.pool.send(schedule.Leave{Worker: id, By: now.Add(c.Grace)})
+			l.serving.send(schedule.Leave{Worker: id, By: now.Add(c.Grace)})
 			return
 		}
 		l.night.Preempted++
-		l.ends(now, id)
-		l.after(now, trainSaves, engine.ProcessExited{Owner: c.Owner, Exit: work.Exit{Code: 143, Signal: "SIGTERM"}})
+		l.removeTask(now, id)
+		l.after(now, checkpointTime, engine.ProcessExited{Owner: c.Owner, Exit: work.Exit{Code: 143, Signal: "SIGTERM"}})
 	case work.Resize, work.Watch, work.Suspend, work.Resume:
 	}
 }
 
-func (l *landlord) ends(now work.Time, id work.TaskID) {
-	l.count(now)
-	delete(l.tenants, id)
-	l.night.Least = min(l.night.Least, l.held(true))
+func (l *sharedPool) removeTask(now work.Time, id work.TaskID) {
+	l.accountGPUTime(now)
+	delete(l.tasks, id)
+	l.night.MinHeld = min(l.night.MinHeld, l.held(true))
 }
 
-// held is how many GPUs workers hold, or training.
-func (l *landlord) held(workers bool) int {
+// held counts the GPUs of running workers, or of training if workers is false.
+func (l *sharedPool) held(workers bool) int {
 	n := 0
-	for _, x := range l.tenants { // order: a sum
-		if x.runs && x.worker == workers {
+	for _, x := range l.tasks { // order: a sum
+		if x.running && x.worker == workers {
 			n++
 		}
 	}
 	return n
 }
 
-// count adds up who held GPUs until now.
-func (l *landlord) count(now work.Time) {
-	hours := time.Duration(now - l.seen).Hours()
+// accountGPUTime adds the GPU hours of serving and training up to now.
+func (l *sharedPool) accountGPUTime(now work.Time) {
+	hours := time.Duration(now - l.accountedAt).Hours()
 	l.night.TrainingHours += hours * float64(l.held(false))
-	l.night.Mean += hours * float64(l.held(true))
-	l.seen = now
+	l.night.MeanHeld += hours * float64(l.held(true))
+	l.accountedAt = now
 }

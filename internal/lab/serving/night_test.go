@@ -11,7 +11,7 @@ import (
 // keeps its objectives.
 func TestOvernight(t *testing.T) {
 	hosttest.Long(t)
-	o := Objectives{First: 10 * time.Second, Next: 100 * time.Millisecond}
+	o := Objectives{TTFT: 10 * time.Second, ITL: 100 * time.Millisecond}
 	c := Costs{Switch: 1758 * time.Millisecond, HostMiB: 2 << 20}
 	n, err := Overnight(Evening(1, 60, 0.037), c, o)
 	if err != nil {
@@ -20,7 +20,7 @@ func TestOvernight(t *testing.T) {
 	if n.Attainment < 0.95 || n.Failed > 0 {
 		t.Errorf("%.3f was attained, %d answers failed", n.Attainment, n.Failed)
 	}
-	if n.Least > 3 || n.Most < 9 || n.TrainingHours < 80 {
-		t.Errorf("the endpoint held %d to %d GPUs, and training ran for %.0f GPU hours", n.Least, n.Most, n.TrainingHours)
+	if n.MinHeld > 3 || n.MaxHeld < 9 || n.TrainingHours < 80 {
+		t.Errorf("the endpoint held %d to %d GPUs, and training ran for %.0f GPU hours", n.MinHeld, n.MaxHeld, n.TrainingHours)
 	}
 }

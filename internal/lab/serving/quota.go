@@ -9,13 +9,13 @@ import (
 	"github.com/gpupool/gpupool/internal/models/schedule"
 )
 
-// quota is a pool with so many GPUs for the endpoint. Once a second it grants the oldest request for a worker that
+// quota is a workerProvider with a fixed number of GPUs. Once a second it grants the oldest worker request that
 // fits, on the fullest host.
 type quota struct {
 	*cluster
 	free     []int                 // GPUs by host
-	needs    [maxHostGPUs + 1]int  // workers by their GPUs
-	blocked  [maxHostGPUs + 1]bool // as the scheduler was told
+	needs    [maxHostGPUs + 1]int  // wanted workers, by GPUs per worker
+	blocked  [maxHostGPUs + 1]bool // as last reported to the scheduler
 	queue    []int                 // GPUs of each requested worker
 	at       work.Time             // of the next grant or release
 	released []schedule.WorkerID
@@ -24,25 +24,26 @@ type quota struct {
 
 const grantTime = time.Second
 
-// limited returns a cluster that begins without workers.
-func limited(t *Traffic, gpus int, c Costs, o Objectives, s scheduler) *cluster {
+// newQuotaCluster returns a cluster that begins without workers.
+func newQuotaCluster(t *Traffic, gpus int, c Costs, o Objectives, s scheduler) *cluster {
 	q := &quota{cluster: newCluster(t, c, o, s)}
 	for ; gpus > 0; gpus -= c.hostGPUs() {
 		q.free = append(q.free, min(gpus, c.hostGPUs()))
 	}
-	q.lender = q
+	q.provider = q
 	return q.cluster
 }
 
 func (q *quota) next() work.Time { return q.at }
 
-func (q *quota) need(n schedule.Need) {
-	q.needs[engineIndex(n.Class)], q.at = n.Workers, sooner(q.at, q.now.Add(grantTime))
+func (q *quota) setDemand(n schedule.Need) {
+	q.needs[engineIndex(n.Class)] = n.Workers
+	q.at = earliest(q.at, q.now.Add(grantTime))
 }
 
-func (q *quota) takeBack(id schedule.WorkerID) { q.released, q.at = append(q.released, id), q.now }
+func (q *quota) release(id schedule.WorkerID) { q.released, q.at = append(q.released, id), q.now }
 
-func (q *quota) happens(now work.Time) {
+func (q *quota) advanceTo(now work.Time) {
 	for q.at = 0; len(q.released) > 0; q.released = q.released[1:] {
 		w := q.workers[q.released[0]]
 		q.free[engineIndex(w.Host)] += w.Devices
@@ -61,7 +62,8 @@ func (q *quota) happens(now work.Time) {
 			if host := slices.Index(q.free, left); host >= 0 {
 				q.free[host] -= gpus
 				q.lastID++
-				q.queue, q.at = slices.Delete(q.queue, i, i+1), now.Add(grantTime)
+				q.queue = slices.Delete(q.queue, i, i+1)
+				q.at = now.Add(grantTime)
 				q.setBlocked(gpus, false)
 				q.join(q.lastID, strconv.Itoa(host), gpus)
 				return

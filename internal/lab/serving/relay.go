@@ -6,7 +6,7 @@ import (
 	"github.com/gpupool/gpupool/internal/models/slo"
 )
 
-// relay is the gateway's side of an answer. It holds tokens back and paces them as package openai does.
+// relay simulates the gateway's side of a response. It buffers and paces tokens as package openai does.
 type relay struct {
 	slo.Stream
 	hold     bool
@@ -24,7 +24,8 @@ func (c *relay) receive(at, interval time.Duration, n int) {
 	}
 	for ; n > 0; n, at = n-1, at+interval {
 		c.release(at)
-		c.held, c.received = c.held+1, at
+		c.held++
+		c.received = at
 	}
 }
 
@@ -40,7 +41,8 @@ func (c *relay) release(until time.Duration) {
 }
 
 func (c *relay) flush(at time.Duration) {
-	if c.release(at); c.held > 0 {
+	c.release(at)
+	if c.held > 0 {
 		c.Add(at, 0, c.held)
 		c.held = 0
 	}
@@ -52,18 +54,19 @@ func (c *relay) reserve(now time.Duration) time.Duration {
 	return max(c.StallsAt(c.held)-now, 1)
 }
 
-// judge counts a request that has ended, unless it came during the warm-up.
-func (l *lab) judge(a *answer, complete bool) {
+// recordSLO counts a request that has ended, unless it came during the warm-up.
+func (l *simulation) recordSLO(a *request, complete bool) {
 	if a.At < l.traffic.From+l.objectives.WarmUp {
 		return
 	}
-	a.client.flush(a.last.Sub(a.came))
+	a.client.flush(a.last.Sub(a.arrival))
 	kind := l.traffic.Models[a.Model].Name
 	if l.kinds[kind] == nil {
 		l.kinds[kind] = &slo.Tally{}
 	}
 	l.kinds[kind].Add(&a.client.Stream, complete)
-	if l.judged.Add(&a.client.Stream, complete); !complete || !a.client.Good() {
+	l.judged.Add(&a.client.Stream, complete)
+	if !complete || !a.client.Good() {
 		l.bad++
 	}
 }

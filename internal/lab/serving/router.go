@@ -67,7 +67,7 @@ func (l *Live) Router(ctx context.Context) (score Score, _ error) {
 		return score, err
 	}
 	score, err = l.measure(ctx, api)
-	score.Switches = bytes.Count(s.output(), []byte("spawning server instance with name=")) // Only its log tells.
+	score.Switches = bytes.Count(s.output(), []byte("spawning server instance with name=")) // The count is available only in its log.
 	return score, err
 }
 

@@ -1,13 +1,13 @@
 package serving
 
-// Policy serves traffic on so many GPUs.
+// Policy simulates serving traffic on a given number of GPUs.
 type Policy func(*Traffic, int, Costs, Objectives) Score
 
-// Search finds the fewest GPUs, and at least least, with which a run comes to its end and is good enough. If none
+// Search finds the fewest GPUs, no fewer than least, on which a run completes and satisfies enough. If none
 // suffice, it returns Traffic.DedicatedGPUs and their score.
 type Search func(guess, least int, enough func(Score) bool) (int, Score)
 
-// SearchOf returns the search for a policy. It runs each number of GPUs once, however often it is called.
+// SearchOf returns a Search for a policy, which caches its runs across calls.
 func SearchOf(p Policy, t *Traffic, c Costs, aim Objectives) Search {
 	known := map[int]Score{}
 	return func(guess, least int, enough func(Score) bool) (int, Score) {
@@ -23,7 +23,7 @@ func SearchOf(p Policy, t *Traffic, c Costs, aim Objectives) Search {
 	}
 }
 
-// DedicatedGPUs is what the models need if each replica has GPUs of its own. An adapter counts as a model.
+// DedicatedGPUs returns the GPUs needed without sharing. An adapter counts as a model.
 func (t *Traffic) DedicatedGPUs() (n int) {
 	for _, m := range t.Models {
 		n += m.devices() * max(m.Copies, 1)
@@ -31,8 +31,8 @@ func (t *Traffic) DedicatedGPUs() (n int) {
 	return n
 }
 
-// FewestGPUs seeks the fewest that are good enough, by steps from a guess that get longer, and then by
-// bisection. The most are the answer where no fewer are. They are not tried.
+// FewestGPUs finds the smallest number in [least, most] that try accepts, by exponential search from guess and
+// then bisection. It returns most, without trying it, if no smaller number is accepted.
 func FewestGPUs(guess, least, most int, try func(int) bool) int {
 	low, high := least-1, most // too few, and enough
 	for step, n := 1, guess; high-low > 1; step *= 2 {

@@ -27,12 +27,14 @@ func startServer(dir, program string, args ...string) (*server, error) {
 		return nil, err
 	}
 	defer log.Close()
-	s.cmd.Stdout, s.cmd.Stderr, s.cmd.SysProcAttr = log, log, &syscall.SysProcAttr{Setpgid: true}
+	s.cmd.Stdout = log
+	s.cmd.Stderr = log
+	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := s.cmd.Start(); err != nil {
 		return nil, err
 	}
 	go func() {
-		_ = s.cmd.Wait() // Its log says more than its exit code.
+		_ = s.cmd.Wait() // The log is more useful than the exit code.
 		close(s.exited)
 	}()
 	return s, nil
@@ -59,7 +61,7 @@ func (s *server) output() []byte {
 	return log
 }
 
-// stop ends the server, and kills what remains of its children.
+// stop terminates the server and kills its remaining children.
 func (s *server) stop() {
 	_ = s.cmd.Process.Signal(syscall.SIGTERM) // It may have exited.
 	select {

@@ -1,8 +1,8 @@
-// Package serving says how well language models answer on so many GPUs: under gpupool's own scheduler,
-// the very code that serves, and under other policies with the same costs.
+// Package serving simulates LLM serving on a given number of GPUs, under gpupool's production scheduler and under
+// baseline policies. Live runs a comparison with real engines instead.
 //
-// Engines are worked out and not run: how long a step takes comes from published measurements. A run
-// costs a few steps for each answer, whatever the time that it covers.
+// Simulated step times come from published measurements. A run's cost grows with the number of requests, not with
+// the simulated time.
 package serving
 
 import (
@@ -15,15 +15,15 @@ import (
 	"github.com/gpupool/gpupool/internal/models/cost"
 )
 
-// Model is a language model, and what it costs on its GPU.
+// Model is an LLM's memory and latency profile on one kind of GPU.
 type Model struct {
-	Name   string
-	Memory cost.Model
-	Read   fit // a prompt
-	Step   fit // one token for each answer under way
-	Most   int // requests at a time when it has a GPU to itself
-	Copies int // as in "gpupool models add"
-	Pinned bool
+	Name     string
+	Memory   cost.Model
+	Prefill  latencyFit // time for a prompt
+	Decode   latencyFit // time for one step of a batch
+	MaxBatch int        // concurrent requests on a dedicated GPU
+	Copies   int        // as in "gpupool models add"
+	Pinned   bool
 
 	ContextTokens int // of a configured model; 0 means unknown
 
@@ -42,28 +42,28 @@ type Model struct {
 
 func (m *Model) devices() int { return max(m.Memory.Devices, 1) }
 
-// fit is seconds as a + b·tokens + c·answers.
-type fit struct{ a, b, c float64 }
+// latencyFit is a linear latency model, in seconds.
+type latencyFit struct{ base, perToken, perRequest float64 }
 
-func (f fit) takes(tokens, answers int) time.Duration {
-	return seconds(f.a + f.b*float64(tokens) + f.c*float64(answers))
+func (f latencyFit) duration(tokens, requests int) time.Duration {
+	return seconds(f.base + f.perToken*float64(tokens) + f.perRequest*float64(requests))
 }
 
-// Traffic is models and what they are asked, in order of time.
+// Traffic is a set of models and their requests, in time order.
 type Traffic struct {
 	Models   []Model
-	Requests []workload.Ask
+	Requests []workload.LLMRequest
 	Base     []int         // for each model, the one whose engine serves it as a LoRA adapter; nil if there are no adapters
-	Closes   time.Duration // clients that wait for their answers send nothing later
+	Closes   time.Duration // closed-loop clients send nothing after this time
 	Timeout  time.Duration // a client leaves after this long without a first token; 0 = never
-	Context  int           // tokens that engines look back at most; 0 = all
-	Until    time.Duration // the run ends there, whoever is still answered; 0 = when all is answered
-	From     time.Duration // until then nobody asks, and engines start for the first time
+	Context  int           // cap on the context length; 0 = none
+	Until    time.Duration // end of the run; 0 = when all requests finish
+	From     time.Duration // start of the traffic; engines may start earlier
 }
 
 // The headline's load and goal.
 const (
-	Rate     = 0.037 // requests a second for a model that is asked now and then, as in Aegaeon's evaluation
+	Rate     = 0.037 // requests a second per model, as in Aegaeon's evaluation
 	GoodGoal = 0.95  // share of good requests
 )
 
@@ -85,15 +85,15 @@ func profile(i int) Model {
 		return cost.Model{WeightsMiB: weightsMiB, KVBytesPerToken: kvKiB << 10, ContextTokens: context, Sizable: true, Sleeps: true, Offloads: true}
 	}
 	return [...]Model{
-		{Name: "qwen2.5-7b", Memory: memory(14848, 56, 32768), Read: fit{0.0056, 2.16e-5, 0}, Step: fit{0.00848, 1.3e-7, 8.7e-5}, Most: 256, attention: attentionPerWidth * 28 * 3584, vocabularyMiB: 2079},
-		{Name: "yi1.5-9b", Memory: memory(16896, 96, 4096), Read: fit{0.0073, 2.81e-5, 0}, Step: fit{0.01178, 1.2e-7, 9.2e-5}, Most: 256, attention: attentionPerWidth * 48 * 4096, vocabularyMiB: 1000},
-		{Name: "llama2-13b", Memory: memory(24986, 800, 4096), Read: fit{0.0068, 4.43e-5, 0}, Step: fit{0.01299, 4.3e-7, 1.14e-4}, Most: 48, attention: attentionPerWidth * 40 * 5120, vocabularyMiB: 625},
-		{Name: "qwen2.5-14b", Memory: memory(28172, 192, 32768), Read: fit{0.0081, 4.43e-5, 0}, Step: fit{0.01314, 1.5e-7, 1.5e-4}, Most: 256, attention: attentionPerWidth * 48 * 5120, vocabularyMiB: 2970},
+		{Name: "qwen2.5-7b", Memory: memory(14848, 56, 32768), Prefill: latencyFit{0.0056, 2.16e-5, 0}, Decode: latencyFit{0.00848, 1.3e-7, 8.7e-5}, MaxBatch: 256, attention: attentionPerWidth * 28 * 3584, vocabularyMiB: 2079},
+		{Name: "yi1.5-9b", Memory: memory(16896, 96, 4096), Prefill: latencyFit{0.0073, 2.81e-5, 0}, Decode: latencyFit{0.01178, 1.2e-7, 9.2e-5}, MaxBatch: 256, attention: attentionPerWidth * 48 * 4096, vocabularyMiB: 1000},
+		{Name: "llama2-13b", Memory: memory(24986, 800, 4096), Prefill: latencyFit{0.0068, 4.43e-5, 0}, Decode: latencyFit{0.01299, 4.3e-7, 1.14e-4}, MaxBatch: 48, attention: attentionPerWidth * 40 * 5120, vocabularyMiB: 625},
+		{Name: "qwen2.5-14b", Memory: memory(28172, 192, 32768), Prefill: latencyFit{0.0081, 4.43e-5, 0}, Decode: latencyFit{0.01314, 1.5e-7, 1.5e-4}, MaxBatch: 256, attention: attentionPerWidth * 48 * 5120, vocabularyMiB: 2970},
 	}[i]
 }
 
-// modelsOf draws models in the proportions of Aegaeon's evaluation: 60 % 7B, 20 % 9B and 20 % 13B.
-func modelsOf(rng *rand.Rand, n int) []Model {
+// randomModels draws models in the proportions of Aegaeon's evaluation: 60 % 7B, 20 % 9B and 20 % 13B.
+func randomModels(rng *rand.Rand, n int) []Model {
 	out := make([]Model, n)
 	for i := range out {
 		out[i] = profile([10]int{0, 0, 0, 0, 0, 0, 1, 1, 2, 2}[rng.IntN(10)])
@@ -121,13 +121,14 @@ func (t *Traffic) FP8() *Traffic {
 	for i := range t.Models {
 		m := &t.Models[i]
 		m.Memory.WeightsMiB = (m.Memory.WeightsMiB + m.vocabularyMiB) / 2
-		m.Step.a, m.Read.b = m.Step.a*fp8Step, m.Read.b*fp8Prefill
+		m.Decode.base *= fp8Step
+		m.Prefill.perToken *= fp8Prefill
 	}
 	return t
 }
 
-// Conversations makes each request continue the last one to its model, as long as that fits the context and
-// for eight turns at most. Its prompt then begins with all that was said before.
+// Conversations chains each model's requests into conversations of up to eight turns, as far as the context
+// allows. Each prompt then includes the earlier turns.
 func (t *Traffic) Conversations() *Traffic {
 	const maxTurns = 8
 	last, turns := make([]int, len(t.Models)), make([]int, len(t.Models))
@@ -137,9 +138,11 @@ func (t *Traffic) Conversations() *Traffic {
 		before := t.Requests[last[r.Model]]
 		prompt := before.Prompt + before.Answer + r.Prompt
 		if turns[r.Model]%maxTurns > 0 && prompt+r.Answer <= t.Models[r.Model].Memory.ContextTokens {
-			r.Prompt, r.Session = prompt, before.Session
+			r.Prompt = prompt
+			r.Session = before.Session
 		}
-		last[r.Model], turns[r.Model] = i, turns[r.Model]+1
+		last[r.Model] = i
+		turns[r.Model]++
 	}
 	return t
 }
@@ -147,26 +150,29 @@ func (t *Traffic) Conversations() *Traffic {
 // EnableLoRA charges the model for adapters of rank 32.
 func (m *Model) EnableLoRA() {
 	m.Memory.AdaptersMiB = m.Memory.AdapterSlotsMiB(32)
-	m.Step.a, m.Read.b = m.Step.a+loraStep, m.Read.b*loraPrefill
+	m.Decode.base += loraStep
+	m.Prefill.perToken *= loraPrefill
 }
 
 // Adapters returns the same requests for LoRA adapters of rank 32 on a 7B, a 9B and a 14B base model, and
 // for the same models with their adapters merged, which is what policies without LoRA serve.
 func (t *Traffic) Adapters() (adapters, merged *Traffic) {
 	adapters, merged = new(*t), new(*t)
-	adapters.Models, merged.Models = nil, nil
+	adapters.Models = nil
+	merged.Models = nil
 	for i := range t.Models {
 		m := profile([]int{0, 1, 3}[i%3])
 		merged.Models = append(merged.Models, m)
 		m.EnableLoRA()
-		adapters.Models, adapters.Base = append(adapters.Models, m), append(adapters.Base, i%3)
+		adapters.Models = append(adapters.Models, m)
+		adapters.Base = append(adapters.Base, i%3)
 	}
 	return adapters, merged
 }
 
-// Asked is traffic to models that are drawn, for requests that are drawn or recorded.
-func Asked(x *workload.Asked, seed uint64) *Traffic {
-	t := &Traffic{Models: modelsOf(rand.New(rand.NewPCG(seed, 0x30de1)), x.Models), From: leadIn}
+// FromLog returns traffic with a log's requests and random model profiles.
+func FromLog(x *workload.RequestLog, seed uint64) *Traffic {
+	t := &Traffic{Models: randomModels(rand.New(rand.NewPCG(seed, 0x30de1)), x.Models), From: leadIn}
 	for _, r := range x.Requests {
 		r.At += leadIn
 		t.Requests = append(t.Requests, r)
@@ -174,27 +180,28 @@ func Asked(x *workload.Asked, seed uint64) *Traffic {
 	return t
 }
 
-// Poisson is traffic in which each model is asked at random, so many times a second.
-func Poisson(seed uint64, models int, rate float64, long time.Duration) *Traffic {
+// Poisson generates independent Poisson arrivals for each model, at rate requests a second.
+func Poisson(seed uint64, models int, rate float64, length time.Duration) *Traffic {
 	rng := rand.New(rand.NewPCG(seed, 0x901550))
-	x := &workload.Asked{Models: models}
+	x := &workload.RequestLog{Models: models}
 	for i := range models {
-		for at := rng.ExpFloat64() / rate; at < long.Seconds(); at += rng.ExpFloat64() / rate {
+		for at := rng.ExpFloat64() / rate; at < length.Seconds(); at += rng.ExpFloat64() / rate {
 			prompt, answer := workload.Tokens(rng)
-			x.Requests = append(x.Requests, workload.Ask{At: seconds(at), Model: i, Prompt: prompt, Answer: answer})
+			x.Requests = append(x.Requests, workload.LLMRequest{At: seconds(at), Model: i, Prompt: prompt, Answer: answer})
 		}
 	}
 	workload.SortByTime(x.Requests)
-	return Asked(x, seed)
+	return FromLog(x, seed)
 }
 
-// Steady is traffic in which each model always has one answer under way. It does not end.
-func Steady(seed uint64, models int, long time.Duration) *Traffic {
-	x := &workload.Asked{Models: models}
+// Steady generates one endless request per model.
+func Steady(seed uint64, models int, length time.Duration) *Traffic {
+	x := &workload.RequestLog{Models: models}
 	for i := range models {
-		x.Requests = append(x.Requests, workload.Ask{Model: i, Prompt: 512, Answer: math.MaxInt32})
+		x.Requests = append(x.Requests, workload.LLMRequest{Model: i, Prompt: 512, Answer: math.MaxInt32})
 	}
-	t := Asked(x, seed)
-	t.Until, t.Context = leadIn+long, 1024
+	t := FromLog(x, seed)
+	t.Until = leadIn + length
+	t.Context = 1024
 	return t
 }

@@ -14,23 +14,20 @@ import (
 // demandRow is a task as the lower bound sees it.
 type demandRow struct {
 	submit, end float64 // seconds; end as if it never waited
-	milli       float64 // what it asks for, thousandths of GPUs
+	milli       float64 // the request, in thousandths of a GPU
 }
 
-// lowerBound is a number of GPUs below which no scheduler can finish the trace
-// with a mean wait of at most mean and a 99th percentile of at most p99 seconds,
-// if each task runs unbroken for its duration on what it asks for.
+// lowerBound returns a number of GPUs below which no scheduler can meet the given mean and p99 waits, in seconds.
+// It assumes that each task runs uninterrupted at its requested size.
 //
-// It looks at instants. At time t the tasks that were submitted and could not have
-// ended yet run, except those that still wait: and a task of those waits longer
-// than t - submit. All waits together are at most n × mean, and at most n/100 tasks
-// wait longer than p99. So the GPUs that waiting tasks can spare at t are at most
-// the fractional knapsack of demand by wait with that budget, and at most the
-// demand of all tasks younger than p99 and of the n/100 largest older ones. Ends
-// are the instants that matter: between two of them demand only grows and budgets
-// only shrink. The same argument over windows of time, where a second of wait spares
-// a task's GPUs for a second, bounds long overloads. Both are relaxations, so the
-// bound is true but need not be reachable.
+// At time t, every submitted task that cannot have finished is either running or has waited t - submit. The waits
+// of n tasks sum to at most n × mean, and at most n/100 exceed p99. The demand that can be deferred at t is
+// therefore limited twice: by a fractional knapsack with that wait budget, and by the demand of all tasks younger
+// than p99 plus the n/100 largest older ones. Only end times need checking, because between them demand only grows
+// and budgets only shrink.
+//
+// The same argument over time windows bounds long overloads. Both are relaxations, so the bound may not be
+// achievable.
 func lowerBound(t *workload.Trace, hosts []gpu.HostInfo, mean, p99 float64) int {
 	rows := demandRows(t, hosts)
 	milli := max(instantBound(rows, mean*float64(len(rows)), p99), windowBound(rows, mean*float64(len(rows))))
@@ -48,7 +45,7 @@ func demandRows(t *workload.Trace, hosts []gpu.HostInfo) []demandRow {
 	rows := make([]demandRow, 0, len(t.Tasks))
 	for i := range t.Tasks {
 		x := &t.Tasks[i]
-		milli := asked(work.Request{GPUs: x.GPUs, Milli: x.Milli, GPUMemMiB: x.GPUMemoryMiB}, memMiB)
+		milli := requestedMilli(work.Request{GPUs: x.GPUs, Milli: x.Milli, GPUMemMiB: x.GPUMemoryMiB}, memMiB)
 		rows = append(rows, demandRow{x.Submit.Seconds(), (x.Submit + x.Duration).Seconds(), float64(milli)})
 	}
 	return rows
@@ -57,8 +54,7 @@ func demandRows(t *workload.Trace, hosts []gpu.HostInfo) []demandRow {
 // instant is a moment just before a task could end at the earliest.
 type instant struct{ at, demand float64 }
 
-// instantBound looks at the instants with most demand first, and stops where the
-// demand itself is no more than the bound found.
+// instantBound visits instants in descending order of demand, and stops once none can raise the bound.
 func instantBound(rows []demandRow, budget, p99 float64) float64 {
 	best := 0.0
 	for _, in := range instants(rows) {
@@ -71,17 +67,16 @@ func instantBound(rows []demandRow, budget, p99 float64) float64 {
 				active = append(active, r)
 			}
 		}
-		spared := min(sparedByMean(active, in.at, budget), sparedByTail(active, in.at, p99, len(rows)/100))
+		spared := min(deferrableByMean(active, in.at, budget), deferrableByTail(active, in.at, p99, len(rows)/100))
 		best = max(best, in.demand-spared)
 	}
 	return best
 }
 
-// instants returns the demand just before each end, most demand first. When there
-// are many, only the greatest matter and the rest is cut: fewer instants give a
-// lower bound that is still true.
+// instants returns the demand just before each end time, highest first. The list is truncated, which can weaken
+// the bound but not invalidate it.
 func instants(rows []demandRow) []instant {
-	const most = 4000
+	const maxInstants = 4000
 	starts, ends := slices.Clone(rows), slices.Clone(rows)
 	slices.SortFunc(starts, func(a, b demandRow) int { return cmp.Compare(a.submit, b.submit) })
 	slices.SortFunc(ends, func(a, b demandRow) int { return cmp.Compare(a.end, b.end) })
@@ -100,13 +95,12 @@ func instants(rows []demandRow) []instant {
 	slices.SortFunc(out, func(a, b instant) int {
 		return cmp.Or(cmp.Compare(b.demand, a.demand), cmp.Compare(a.at, b.at))
 	})
-	return out[:min(len(out), most)]
+	return out[:min(len(out), maxInstants)]
 }
 
-// sparedByMean is the most demand that may wait at an instant for a budget of
-// seconds of wait.
-func sparedByMean(active []demandRow, at, budget float64) float64 {
-	slices.SortFunc(active, func(a, b demandRow) int { // demand for a second of wait, most first
+// deferrableByMean returns the most demand that can be queued at an instant within a budget of wait seconds.
+func deferrableByMean(active []demandRow, at, budget float64) float64 {
+	slices.SortFunc(active, func(a, b demandRow) int { // descending by demand per second of wait
 		return cmp.Compare(b.milli*(at-a.submit), a.milli*(at-b.submit))
 	})
 	spared := 0.0
@@ -121,13 +115,12 @@ func sparedByMean(active []demandRow, at, budget float64) float64 {
 	return spared
 }
 
-// sparedByTail is the most demand that may wait when at most a number of tasks
-// may wait longer than p99.
-func sparedByTail(active []demandRow, at, p99 float64, late int) float64 {
+// deferrableByTail returns the most demand that can be queued if at most late tasks may wait longer than p99.
+func deferrableByTail(active []demandRow, at, p99 float64, late int) float64 {
 	spared := 0.0
 	var old []float64
 	for _, r := range active {
-		if at-r.submit <= p99 { // it may begin just then
+		if at-r.submit <= p99 { // It can still start in time.
 			spared += r.milli
 		} else {
 			old = append(old, r.milli)
@@ -137,8 +130,8 @@ func sparedByTail(active []demandRow, at, p99 float64, late int) float64 {
 	return spared + stats.Sum(old[:min(late, len(old))])
 }
 
-// windowBound looks at windows of an hour and more: the work that falls into one if
-// nothing waits, less what waiting can push out of it, must fit.
+// windowBound checks windows of an hour or more. The work that falls into a window, minus the work that waiting
+// can defer past it, must fit the cluster.
 func windowBound(rows []demandRow, budget float64) float64 {
 	from, to := math.Inf(1), 0.0
 	for _, r := range rows {
@@ -157,7 +150,7 @@ func windowBound(rows []demandRow, budget float64) float64 {
 					continue
 				}
 				inside += r.milli * overlap
-				out := min(overlap, left) // a second of wait takes at most a second out
+				out := min(overlap, left) // A second of wait defers at most a second of work.
 				left -= out
 				pushed += r.milli * out
 			}

@@ -10,10 +10,10 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
-// Comparison is a trace replayed static and pooled on the same cluster.
+// Comparison is the result of replaying one trace with static and with pooled allocation on the same cluster.
 type Comparison struct {
 	Trace         string   `json:"trace"`
-	Synthetic     string   `json:"synthetic,omitempty"` // what of the trace was made up
+	Synthetic     string   `json:"synthetic,omitempty"` // describes the generated parts of the trace
 	Seed          uint64   `json:"seed"`
 	Cluster       string   `json:"cluster"`
 	VirtualS      float64  `json:"virtual_s"`       // the longer of the two runs
@@ -21,7 +21,7 @@ type Comparison struct {
 	DecisionsPerS float64  `json:"decisions_per_s"` // of both columns, by wall time
 	Static        Column   `json:"static"`
 	Pooled        Column   `json:"pooled"`
-	Saved         Saved    `json:"saved"` // by the books of the pooled run
+	Saved         Saved    `json:"saved"` // from the pooled run's usage accounting
 	Notes         []string `json:"notes,omitempty"`
 
 	static, pooled *Outcome
@@ -50,12 +50,12 @@ func Compare(ctx context.Context, s Setup, cluster string) (*Comparison, error) 
 	return c, nil
 }
 
-// notes says what a reader must know to take the numbers for what they are.
+// notes returns the caveats to print with a result.
 func notes(s Setup) []string {
 	var out []string
 	have := modelNames(s.Hosts)
 	if slices.ContainsFunc(s.Trace.Tasks, func(t workload.Task) bool { return len(t.Models) > 0 && !slices.Contains(have, t.Models[0]) }) {
-		out = append(out, "GPU models that the trace asks for and the cluster lacks are not asked for")
+		out = append(out, "requests for GPU models that the cluster lacks were allowed on any model")
 	}
 	for _, x := range s.Trace.Skipped {
 		out = append(out, x.String())

@@ -12,39 +12,37 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/fake"
 )
 
-// demands turns the tasks of a trace into submissions to the simulated cluster, one
-// at a time: a million at once would be a third of a gigabyte.
+// specBuilder converts trace tasks to specs on demand, because a million specs would take over 300 MB.
 //
-// A task with more GPUs than the largest host is split into equal members that
-// fill hosts evenly. A fraction may be served in whichever way takes less of a
-// GPU (isolation any). Where the trace names GPU models that the cluster has
-// none of, as when it is replayed on another kind of GPU, the names are dropped.
-type demands struct {
-	tasks []workload.Task
-	most  int         // GPUs of the largest host
-	have  []string    // GPU models
-	pools []work.Pool // the first takes the tasks that name none, or one that is not there
+// A task that exceeds the largest host becomes a gang of equal members. Fractional requests accept any isolation.
+// GPU models that the cluster lacks are dropped from requests, so that a trace can be replayed on other hardware.
+type specBuilder struct {
+	tasks       []workload.Task
+	maxHostGPUs int
+	models      []string    // the cluster's GPU models
+	pools       []work.Pool // the first is the default for missing or unknown pool names
 }
 
-func newDemands(t *workload.Trace, hosts []gpu.HostInfo, pools []work.Pool) (*demands, error) {
+func newSpecBuilder(t *workload.Trace, hosts []gpu.HostInfo, pools []work.Pool) (*specBuilder, error) {
 	for i := range t.Tasks {
 		if _, err := work.ParsePriority(t.Tasks[i].Priority); err != nil {
 			return nil, fmt.Errorf("trace %s, task %d: %w", t.Name, i+1, err)
 		}
 	}
-	d := &demands{tasks: t.Tasks, have: modelNames(hosts), pools: pools}
+	d := &specBuilder{tasks: t.Tasks, models: modelNames(hosts), pools: pools}
 	for _, h := range hosts {
-		d.most = max(d.most, len(h.GPUs))
+		d.maxHostGPUs = max(d.maxHostGPUs, len(h.GPUs))
 	}
 	return d, nil
 }
 
-func (d *demands) spec(i int, s *work.Spec) {
+func (d *specBuilder) spec(i int, s *work.Spec) {
 	x := &d.tasks[i]
-	pr, _ := work.ParsePriority(x.Priority) // newDemands has seen it
-	*s = work.Spec{Name: x.Name, Tenant: tenantOf(x), Pool: d.pools[0].Name, Priority: pr, Class: work.Class(x.Class), Request: d.request(x), Command: replayed, TTL: -1}
+	pr, _ := work.ParsePriority(x.Priority) // newSpecBuilder validated it.
+	*s = work.Spec{Name: x.Name, Tenant: tenantOf(x), Pool: d.pools[0].Name, Priority: pr, Class: work.Class(x.Class), Request: d.request(x), Command: replayCommand, TTL: -1}
 	if x.Grace > 0 {
-		s.Grace, s.OnResize = x.Grace, work.ResizeRestart
+		s.Grace = x.Grace
+		s.OnResize = work.ResizeRestart
 	}
 	for k := range d.pools {
 		if d.pools[k].Name == x.Pool {
@@ -53,18 +51,18 @@ func (d *demands) spec(i int, s *work.Spec) {
 	}
 }
 
-func (d *demands) request(x *workload.Task) work.Request {
+func (d *specBuilder) request(x *workload.Task) work.Request {
 	r := work.Request{GPUs: x.GPUs, Milli: x.Milli, GPUMemMiB: x.GPUMemoryMiB, CPUMilli: x.CPUMilli, MemMiB: x.MemoryMiB}
 	if r.IsPart() {
 		r.Isolation = work.IsolationAny
 	}
 	for _, m := range x.Models {
-		if slices.Contains(d.have, m) {
+		if slices.Contains(d.models, m) {
 			r.Models = append(r.Models, m)
 		}
 	}
-	if r.GPUs > d.most && d.most > 0 {
-		each := perMember(r.GPUs, d.most)
+	if r.GPUs > d.maxHostGPUs && d.maxHostGPUs > 0 {
+		each := perMember(r.GPUs, d.maxHostGPUs)
 		r.GPUs, r.Members = each, r.GPUs/each
 	}
 	return r
@@ -72,10 +70,10 @@ func (d *demands) request(x *workload.Task) work.Request {
 
 func tenantOf(x *workload.Task) string { return cmp.Or(x.Tenant, "default") }
 
-var replayed = []string{"replay"}
+var replayCommand = []string{"replay"}
 
-// perMember is the largest number of GPUs that divides both the task and a host,
-// so that members fill hosts without a rest.
+// perMember returns the greatest common divisor of a task's and a host's GPU counts, so that members fill hosts
+// exactly.
 func perMember(task, host int) int {
 	for n := host; n > 1; n-- {
 		if task%n == 0 && host%n == 0 {
@@ -85,10 +83,9 @@ func perMember(task, host int) int {
 	return 1
 }
 
-// asked is what a task asks for in thousandths of GPUs, whatever it is given. A
-// request for memory alone counts as its share of the memory of the cluster's
-// first GPU model.
-func asked(r work.Request, memMiB int64) int64 {
+// requestedMilli returns a request's size in thousandths of a GPU. A memory-only request counts as its fraction of
+// memMiB.
+func requestedMilli(r work.Request, memMiB int64) int64 {
 	each := int64(r.GPUs)*1000 + int64(r.Milli)
 	if each == 0 && r.GPUMemMiB > 0 && memMiB > 0 {
 		each = min((r.GPUMemMiB*1000+memMiB-1)/memMiB, 1000)
@@ -96,8 +93,8 @@ func asked(r work.Request, memMiB int64) int64 {
 	return each * int64(r.Count())
 }
 
-// GPUSeconds is what a trace asks for in all: GPUs times how long they are asked for. A
-// request for memory alone counts as its share of the memory of the hosts' first GPU.
+// GPUSeconds returns the total GPU time that a trace requests. A memory-only request counts as its fraction of the
+// first GPU's memory.
 func GPUSeconds(t *workload.Trace, hosts []gpu.HostInfo) float64 {
 	sum := 0.0
 	for _, r := range demandRows(t, hosts) {
@@ -126,8 +123,7 @@ func modelNames(hosts []gpu.HostInfo) (names []string) {
 	return names
 }
 
-// modelsOf finds the models of the hosts' GPUs in the built-in tables. One that is
-// not there is taken to be a GPU without MIG whose memory is not known.
+// modelsOf finds the hosts' GPU models in the built-in table. An unknown model has no MIG and no memory size.
 func modelsOf(hosts []gpu.HostInfo) (models []gpu.Model, geometries []*gpu.Geometry) {
 	builtin := gpu.Builtin()
 	for _, key := range modelNames(hosts) {
@@ -135,7 +131,8 @@ func modelsOf(hosts []gpu.HostInfo) (models []gpu.Model, geometries []*gpu.Geome
 		if i := slices.IndexFunc(builtin, func(m gpu.Model) bool { return m.Key == key }); i >= 0 {
 			m = builtin[i]
 		}
-		models, geometries = append(models, m), append(geometries, gpu.NewGeometry(m))
+		models = append(models, m)
+		geometries = append(geometries, gpu.NewGeometry(m))
 	}
 	return models, geometries
 }
@@ -162,7 +159,7 @@ func FakeHost(h workload.Host) gpu.HostInfo {
 	return info
 }
 
-// HostsOf turns the hosts that a trace brings into a cluster.
+// HostsOf returns the cluster that a trace describes.
 func HostsOf(t *workload.Trace) []gpu.HostInfo {
 	var out []gpu.HostInfo
 	for _, h := range t.Hosts {

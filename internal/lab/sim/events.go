@@ -5,10 +5,9 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// events are those of one instant. The engine keeps no pointer to an event, so the
-// same memory serves the next instant: boxing each would be a quarter of a run's
-// garbage.
-type events struct {
+// eventBatch holds the engine events of one instant. The engine retains no event, so the buffers are reused.
+// Boxing each event would account for a quarter of a run's garbage.
+type eventBatch struct {
 	list   []engine.Event
 	submit []engine.Submit
 	carve  []engine.CarveDone
@@ -17,8 +16,13 @@ type events struct {
 	free   []engine.FreeDone
 }
 
-func (e *events) clear() {
-	e.list, e.submit, e.carve, e.start, e.exit, e.free = e.list[:0], e.submit[:0], e.carve[:0], e.start[:0], e.exit[:0], e.free[:0]
+func (e *eventBatch) clear() {
+	e.list = e.list[:0]
+	e.submit = e.submit[:0]
+	e.carve = e.carve[:0]
+	e.start = e.start[:0]
+	e.exit = e.exit[:0]
+	e.free = e.free[:0]
 }
 
 // addEvent stores an event in one of e's buffers and lists it. Earlier pointers stay valid when the
@@ -26,15 +30,15 @@ func (e *events) clear() {
 func addEvent[E any, P interface {
 	*E
 	engine.Event
-}](e *events, buffer *[]E, ev E) P {
+}](e *eventBatch, buffer *[]E, ev E) P {
 	*buffer = append(*buffer, ev)
 	stored := P(&(*buffer)[len(*buffer)-1])
 	e.list = append(e.list, stored)
 	return stored
 }
 
-func (e *events) happened(what happening, o work.Owner) {
-	switch what {
+func (e *eventBatch) addReport(kind eventKind, o work.Owner) {
+	switch kind {
 	case carved:
 		addEvent(e, &e.carve, engine.CarveDone{Owner: o})
 	case started:

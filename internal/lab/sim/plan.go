@@ -9,30 +9,29 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
 )
 
-// Plan is how many GPUs a trace needs. Saving compares the smallest static
-// cluster with the smallest pooled one, both held to the waits that static has on
-// the whole cluster given; so a cluster that was too large to begin with does not
-// count as saved.
+// Plan is the number of GPUs that a trace needs. Saving compares the smallest static cluster with the smallest
+// pooled one. Both must match the waits of static allocation on the given cluster, so an oversized cluster does
+// not inflate the saving.
 type Plan struct {
 	Trace      string   `json:"trace"`
 	Synthetic  string   `json:"synthetic,omitempty"`
 	Seed       uint64   `json:"seed"`
 	Cluster    string   `json:"cluster"`
-	GPUsWhole  int      `json:"gpus_cluster"`     // of the cluster given
-	GPUsStatic int      `json:"gpus_static"`      // the fewest with which static waits no longer
-	GPUsPooled int      `json:"gpus_pooled"`      // the fewest with which pooled waits no longer
-	LowerBound int      `json:"gpus_lower_bound"` // no scheduler can do with fewer
+	GPUsWhole  int      `json:"gpus_cluster"`     // the given cluster
+	GPUsStatic int      `json:"gpus_static"`      // the fewest that meet the wait targets when static
+	GPUsPooled int      `json:"gpus_pooled"`      // the fewest that meet them when pooled
+	LowerBound int      `json:"gpus_lower_bound"` // for any scheduler
 	Saving     float64  `json:"saving"`           // 1 - pooled/static
-	WaitMean   float64  `json:"wait_mean_s"`      // the waits not to be exceeded
+	WaitMean   float64  `json:"wait_mean_s"`      // the wait targets
 	WaitP99    float64  `json:"wait_p99_s"`
-	Runs       int      `json:"runs"` // of the trace
+	Runs       int      `json:"runs"` // simulations run
 	WallS      float64  `json:"wall_s"`
 	Static     Column   `json:"static"` // on gpus_static
 	Pooled     Column   `json:"pooled"` // on gpus_pooled
 	Notes      []string `json:"notes,omitempty"`
 }
 
-// Page shows a plan.
+// Page renders the plan.
 func (p *Plan) Page(bool) htmlreport.Page {
 	out := htmlreport.Page{Title: fmt.Sprintf("%s on hosts like those of %s", p.Trace, p.Cluster), Notes: p.Notes}
 	if p.Synthetic != "" {
@@ -59,9 +58,9 @@ type planner struct {
 	report func(string)
 }
 
-// MakePlan searches the smallest clusters. The hosts of the setup must be alike.
-// tell, if not nil, hears about each run.
-func MakePlan(ctx context.Context, s Setup, cluster string, tell func(string)) (*Plan, error) {
+// MakePlan searches for the smallest static and pooled clusters. The hosts must be identical. If report is not
+// nil, it is called with a description of each run.
+func MakePlan(ctx context.Context, s Setup, cluster string, report func(string)) (*Plan, error) {
 	for _, h := range s.Hosts {
 		if len(h.GPUs) == 0 || len(h.GPUs) != len(s.Hosts[0].GPUs) || h.GPUs[0].Model != s.Hosts[0].GPUs[0].Model {
 			return nil, fmt.Errorf("a plan needs hosts that are alike, and %s differs from %s: give one shape, such as --hosts 200x8xH100-80GB", h.Name, s.Hosts[0].Name)
@@ -72,7 +71,7 @@ func MakePlan(ctx context.Context, s Setup, cluster string, tell func(string)) (
 		s.Until = 0
 	}
 	began := time.Now()
-	p := &planner{setup: s, report: tell}
+	p := &planner{setup: s, report: report}
 	if p.report == nil {
 		p.report = func(string) {}
 	}
@@ -84,46 +83,47 @@ func MakePlan(ctx context.Context, s Setup, cluster string, tell func(string)) (
 	if target.Rejected > 0 {
 		return nil, fmt.Errorf("%d of %d tasks could never run on %s: give a larger cluster, so that the plan is about the whole trace", target.Rejected, target.Tasks, cluster)
 	}
-	p.target, p.runs = target, 1
-	each := len(s.Hosts[0].GPUs)
+	p.target = target
+	p.runs = 1
+	gpusPerHost := len(s.Hosts[0].GPUs)
 	bound := lowerBound(s.Trace, s.Hosts, target.WaitMean, target.WaitP99)
-	least := max((bound+each-1)/each, 1)
-	static, apart, err := p.smallest(ctx, work.Static, least)
+	minHosts := max((bound+gpusPerHost-1)/gpusPerHost, 1)
+	static, staticOutcome, err := p.smallest(ctx, work.Static, minHosts)
 	if err != nil {
 		return nil, err
 	}
-	pooled, together, err := p.smallest(ctx, work.Dynamic, least)
+	pooled, pooledOutcome, err := p.smallest(ctx, work.Dynamic, minHosts)
 	if err != nil {
 		return nil, err
 	}
 	plan := &Plan{
 		Trace: s.Trace.Name, Synthetic: s.Trace.Synthetic, Seed: s.Seed, Cluster: cluster,
-		GPUsWhole: GPUCount(s.Hosts), GPUsStatic: static * each, GPUsPooled: pooled * each, LowerBound: bound,
+		GPUsWhole: GPUCount(s.Hosts), GPUsStatic: static * gpusPerHost, GPUsPooled: pooled * gpusPerHost, LowerBound: bound,
 		Saving: 1 - float64(pooled)/float64(static), WaitMean: target.WaitMean, WaitP99: target.WaitP99,
-		Runs: p.runs, WallS: time.Since(began).Seconds(), Static: apart.Column, Pooled: together.Column, Notes: notes(s),
+		Runs: p.runs, WallS: time.Since(began).Seconds(), Static: staticOutcome.Column, Pooled: pooledOutcome.Column, Notes: notes(s),
 	}
 	return plan, nil
 }
 
-// smallest finds the fewest hosts with which a mode waits no longer than the
-// target, by bisection: waits fall with more hosts, if not at every single step.
+// smallest finds the fewest hosts on which a mode meets the wait targets.
 func (p *planner) smallest(ctx context.Context, mode work.PoolMode, least int) (int, *Outcome, error) {
 	high, best := len(p.setup.Hosts), p.target
-	try := func(hosts int) (*Outcome, bool, error) { return p.goodEnough(ctx, mode, hosts) }
-	if mode != work.Static { // static on all of them is the target itself
+	try := func(hosts int) (*Outcome, bool, error) { return p.meetsTarget(ctx, mode, hosts) }
+	if mode != work.Static { // The static run on all hosts is the target itself.
 		o, ok, err := try(high)
 		if err != nil {
 			return 0, nil, err
 		}
-		if best = o; !ok {
+		best = o
+		if !ok {
 			return 0, nil, fmt.Errorf("pooled on all %d hosts waits longer than static does (mean %.1f s, p99 %.1f s): give a larger cluster", high, p.target.WaitMean, p.target.WaitP99)
 		}
 	}
 	return Fewest(least, high, best, try)
 }
 
-// Fewest seeks by bisection the fewest, from low to high, that are good enough: waits fall with more GPUs, if not at every
-// step. As many as high are taken to be, with best as their outcome.
+// Fewest bisects for the smallest n in [low, high] that try accepts. It assumes that high is accepted, with
+// outcome best, and that results improve with n, which holds only approximately.
 func Fewest(low, high int, best *Outcome, try func(n int) (x *Outcome, good bool, err error)) (int, *Outcome, error) {
 	for low < high {
 		mid := (low + high) / 2
@@ -139,7 +139,7 @@ func Fewest(low, high int, best *Outcome, try func(n int) (x *Outcome, good bool
 	return high, best, nil
 }
 
-func (p *planner) goodEnough(ctx context.Context, mode work.PoolMode, hosts int) (*Outcome, bool, error) {
+func (p *planner) meetsTarget(ctx context.Context, mode work.PoolMode, hosts int) (*Outcome, bool, error) {
 	s := p.setup
 	s.Hosts = s.Hosts[:hosts]
 	name := "pooled"
@@ -149,7 +149,7 @@ func (p *planner) goodEnough(ctx context.Context, mode work.PoolMode, hosts int)
 	p.report(fmt.Sprintf("%s on %d GPUs", name, GPUCount(s.Hosts)))
 	// Give up once a task is rejected, or the waits so far exceed the target's mean over the whole trace.
 	budget := p.target.WaitMean * float64(len(s.Trace.Tasks)) * (1 + 1e-9)
-	s.hopeless = func(r *recorder) bool { return r.waitSum > budget || r.out.Rejected > 0 }
+	s.abortIf = func(r *recorder) bool { return r.waitSum > budget || r.out.Rejected > 0 }
 	o, err := Run(ctx, s, mode)
 	if err != nil {
 		return nil, false, err

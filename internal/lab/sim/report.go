@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
-// Page shows a comparison that was run here.
+// Page renders a result of Compare.
 func (c *Comparison) Page(bool) htmlreport.Page {
 	p := htmlreport.Page{Title: c.Trace + " on " + c.Cluster, Notes: c.Notes}
 	if c.Synthetic != "" {
@@ -21,19 +21,19 @@ func (c *Comparison) Page(bool) htmlreport.Page {
 			Means: "Static: whole GPUs, exclusive, rounded up, for a task's whole life. Pooled: the smallest slice or share that fits. Wait: from submission to placement. Start-up: from placement to running. " +
 				"Idle: held GPU time that the requests did not ask for. TTL, back-pressure and limits are off."},
 		{Title: "GPUs in use over time", Plot: c.overTime("GPUs in use", c.static.InUse, c.pooled.InUse)},
-		{Title: "Queue length over time", Plot: c.overTime("queued tasks", c.static.InLine, c.pooled.InLine)},
+		{Title: "Queue length over time", Plot: c.overTime("queued tasks", c.static.QueueLength, c.pooled.QueueLength)},
 		{Title: "Distribution of queue wait", Plot: WaitsPlot(WaitCurve("static", c.static.Waits), WaitCurve("pooled", c.pooled.Waits))},
 	}
 	return p
 }
 
-// rows lists the numbers that a reader looks for, in order.
+// rows returns the table of static and pooled figures.
 func (c *Comparison) rows() (out [][]string) {
 	a, b := &c.Static, &c.Pooled
 	add := func(name, format string, x, y any) {
 		out = append(out, []string{name, fmt.Sprintf(format, x), fmt.Sprintf(format, y)})
 	}
-	some := func(name string, x, y int) { // left out where there are none
+	addNonZero := func(name string, x, y int) {
 		if x+y > 0 {
 			add(name, "%d", x, y)
 		}
@@ -41,13 +41,13 @@ func (c *Comparison) rows() (out [][]string) {
 	seconds := func(name string, x, y float64) { add(name, "%s", Seconds(x), Seconds(y)) }
 	add("tasks", "%d", a.Tasks, b.Tasks)
 	add("finished", "%d", a.Finished, b.Finished)
-	some("rejected", a.Rejected, b.Rejected)
-	some("expired", a.Expired, b.Expired)
-	some("failed", a.Failed, b.Failed)
-	some("still waiting", a.Waiting, b.Waiting)
-	some("still running", a.Running, b.Running)
-	some("preemptions", a.Preemptions, b.Preemptions)
-	some("resizes", a.Resizes, b.Resizes)
+	addNonZero("rejected", a.Rejected, b.Rejected)
+	addNonZero("expired", a.Expired, b.Expired)
+	addNonZero("failed", a.Failed, b.Failed)
+	addNonZero("still waiting", a.Waiting, b.Waiting)
+	addNonZero("still running", a.Running, b.Running)
+	addNonZero("preemptions", a.Preemptions, b.Preemptions)
+	addNonZero("resizes", a.Resizes, b.Resizes)
 	add("GPUs in the cluster", "%d", a.GPUs, b.GPUs)
 	add("GPUs in use, peak", "%d", a.GPUsPeak, b.GPUsPeak)
 	add("GPUs in use, mean", "%.1f", a.GPUsMean, b.GPUsMean)
@@ -63,7 +63,7 @@ func (c *Comparison) rows() (out [][]string) {
 	return out
 }
 
-// Seconds writes a number of seconds as people read it.
+// Seconds formats a duration in a unit that suits its size.
 func Seconds(s float64) string {
 	switch {
 	case s == 0:
@@ -89,10 +89,10 @@ func (c *Comparison) overTime(y string, static, pooled []Point) *htmlreport.Plot
 	}
 	total := time.Duration(c.VirtualS * float64(time.Second))
 	curve := func(ps []Point) (out []htmlreport.Point) {
-		for _, p := range thinned(ps, total, 600) {
+		for _, p := range downsample(ps, total, 600) {
 			out = append(out, htmlreport.Point{X: float64(p.At) / float64(unit), Y: p.Value})
 		}
-		if n := len(out); n > 0 { // as it stayed
+		if n := len(out); n > 0 { // Extend the last step to the end of the plot.
 			out = append(out, htmlreport.Point{X: float64(total) / float64(unit), Y: out[n-1].Y})
 		}
 		return out
@@ -116,9 +116,8 @@ func WaitCurve(name string, sorted []float64) htmlreport.Curve {
 	return c
 }
 
-// thinned keeps at most n steps of a curve, each the greatest value of its share
-// of the time, so that no peak is lost.
-func thinned(ps []Point, total time.Duration, n int) []Point {
+// downsample reduces a series to n time buckets. It keeps each bucket's maximum, so that no peak is lost.
+func downsample(ps []Point, total time.Duration, n int) []Point {
 	if len(ps) <= n || total <= 0 {
 		return ps
 	}
@@ -126,7 +125,8 @@ func thinned(ps []Point, total time.Duration, n int) []Point {
 	value := ps[0].Value
 	next := 0
 	for i := range n {
-		from, to := total*time.Duration(i)/time.Duration(n), total*time.Duration(i+1)/time.Duration(n)
+		from := total * time.Duration(i) / time.Duration(n)
+		to := total * time.Duration(i+1) / time.Duration(n)
 		peak := value
 		for next < len(ps) && ps[next].At < to {
 			value = ps[next].Value

@@ -8,10 +8,9 @@ import (
 	"github.com/gpupool/gpupool/internal/server/accounting"
 )
 
-// Saved is what gpupool report would say of a run: what was held, beside what a static site
-// would have held for the tasks at the times at which they ran here. It is not the other
-// column, in which they ran when a static site could run them. Of a run of more than
-// accounting.Keep days it is the last of them.
+// Saved is the savings that `gpupool report` would show for a run. Its static figures assume that tasks ran at the
+// same times as in this run, unlike Comparison.Static, which has its own schedule. It covers at most the last
+// accounting.Keep days.
 type Saved struct {
 	StaticHours float64  `json:"static_gpu_hours"`
 	HeldHours   float64  `json:"held_gpu_hours"`
@@ -20,12 +19,12 @@ type Saved struct {
 	StaticMean  float64  `json:"static_gpus_mean"`
 	InUsePeak   int      `json:"in_use_gpus_peak"`
 	InUseMean   float64  `json:"in_use_gpus_mean"`
-	StaticIdle  *float64 `json:"static_idle_share,omitempty"` // of what was measured; nil = nothing was
+	StaticIdle  *float64 `json:"static_idle_share,omitempty"` // of the measured time; nil without samples
 	HeldIdle    *float64 `json:"held_idle_share,omitempty"`
-	Unknown     float64  `json:"unknown_share"` // of static's GPU hours
+	Unknown     float64  `json:"unknown_share"` // the unmeasured fraction of StaticHours
 }
 
-// savedOf reads the books after a run that took so long.
+// savedOf summarises the usage accounting of a run of the given length.
 func savedOf(b *accounting.Books, took time.Duration) Saved {
 	var pools [][]accounting.Day
 	for _, p := range b.Days(0, math.MaxInt) {
@@ -43,10 +42,12 @@ func savedOf(b *accounting.Books, took time.Duration) Saved {
 	s := Saved{StaticHours: hours(d.Static.Sum()), HeldHours: hours(d.Held.Sum()), StaticPeak: int(d.PeakStatic), InUsePeak: int(d.PeakInUse),
 		StaticIdle: idle(d.Static), HeldIdle: idle(d.Held)}
 	if took > 0 {
-		s.StaticMean, s.InUseMean = s.StaticHours/took.Hours(), hours(d.InUse)/took.Hours()
+		s.StaticMean = s.StaticHours / took.Hours()
+		s.InUseMean = hours(d.InUse) / took.Hours()
 	}
 	if s.StaticHours > 0 {
-		s.Saving, s.Unknown = 1-s.HeldHours/s.StaticHours, hours(d.Static[accounting.Unknown])/s.StaticHours
+		s.Saving = 1 - s.HeldHours/s.StaticHours
+		s.Unknown = hours(d.Static[accounting.Unknown]) / s.StaticHours
 	}
 	return s
 }

@@ -1,11 +1,8 @@
-// Package sim replays a trace through the very host and engine that serve, on
-// fake hardware in virtual time, and measures what came of it: once static (whole
-// GPUs, exclusive, rounded up, for a task's whole life) and once pooled.
+// Package sim replays a trace through the production engine, on fake hardware and in virtual time. It compares
+// pooled scheduling with static allocation, where a task holds whole GPUs exclusively for its lifetime.
 //
-// The same trace, cluster, start-up costs and seed give the same numbers. A run
-// costs a few engine steps a task, so its time grows with the trace and not with
-// the cluster; its memory holds one small row a task and one point of a curve for
-// each change.
+// Results are deterministic. A run takes a few engine steps per task, so its time depends on the trace's length
+// and not on the cluster's size. It keeps one small row per task and one point per change of a time series.
 package sim
 
 import (
@@ -25,63 +22,62 @@ import (
 	"github.com/gpupool/gpupool/internal/site/driver/fake"
 )
 
-// Setup is what both columns of an experiment share.
+// Setup configures a simulation.
 type Setup struct {
-	Trace *workload.Trace
-	Hosts []gpu.HostInfo
-	Times fake.Times    // what carving and freeing take; the zero value means fake.DefaultTimes
-	Until time.Duration // stop there; 0 = when all work has ended
-	Seed  uint64        // as it was given to the trace; only repeated in the result
-	Rules engine.Rules  // who is next; the zero value is what gpupool does
-	Told  bool          // tasks tell how long they will run, and are right: for the oracle
-	Saves time.Duration // tasks save their work so often; 0 = never
+	Trace              *workload.Trace
+	Hosts              []gpu.HostInfo
+	Times              fake.Times    // hardware latencies; zero = fake.DefaultTimes
+	Until              time.Duration // virtual time limit; 0 = until all tasks end
+	Seed               uint64        // the trace's seed; only copied to the result
+	Rules              engine.Rules  // the scheduling policy; zero = gpupool's
+	ExactEstimates     bool          // tasks declare their true run time, for oracle baselines
+	CheckpointInterval time.Duration // 0 = tasks never checkpoint
 
 	// Guarantees are tenants' guaranteed quotas, in GPUs.
 	Guarantees map[string]int
 	// ChargeLost counts the run time that a preempted task loses as waiting time.
 	ChargeLost bool
 
-	// Pools are the cluster's; a task goes to the one that its trace names, else to the
-	// first. None = one pool of all hosts, which does with idle tasks what Elastic says.
+	// Pools are the cluster's pools. The first is the default. If there are none, one pool spans all hosts and
+	// uses Elastic as its idle policy.
 	Pools   []work.Pool
 	Elastic work.PoolElastic
 
-	// GiveUp is the share of all requests that may begin later than 10 s after they came: a
-	// run with more is ended, and its numbers are worth nothing. 0 = never.
-	GiveUp float64
-	// Slow is the slowdown that more than one task in twenty may not pass: a run with more is
-	// ended likewise. 0 = any.
-	Slow float64
+	// MaxLateFraction aborts a run once more than this fraction of all requests has waited over 10 s. Zero
+	// disables it.
+	MaxLateFraction float64
+	// MaxSlowdownP95 aborts a run once more than 5 % of all tasks have exceeded this slowdown. Zero disables it.
+	MaxSlowdownP95 float64
 
-	// Progress is told how many tasks have ended, of how many. May be nil.
+	// Progress, if not nil, receives the numbers of finished and total tasks.
 	Progress func(done, total int)
 
-	hopeless func(*recorder) bool // a further reason to end a run early; may be nil
+	abortIf func(*recorder) bool // a further reason to end a run early; may be nil
 }
 
-// poolName is the one pool of a simulated cluster. TTL, back-pressure and limits
-// are off: no policy may look better by dropping work.
+// poolName names the default pool. TTL, back-pressure and limits are off, so that no policy gains by dropping
+// work.
 const poolName = "all"
 
 // simulation is one run.
 type simulation struct {
-	setup    Setup
-	writer   *loop.Writer
-	hw       *fake.Hardware
-	tasks    *demands // of the trace, in order
-	row      []int32  // task number - 1 -> index into the trace
-	due      agenda
-	slices   []driver.Slice // scratch of carryOut: the hardware keeps a copy
-	next     int            // first task of the trace that is not submitted
-	lives    []*life        // by task number - 1; nil = its use is not known
-	paces    map[work.TaskID]*pace
-	crowd    map[int][]*pace // of shared GPUs
-	requests int             // of all tasks
-	beats    bool            // idle tasks are measured now and then
-	rec      *recorder
+	setup             Setup
+	writer            *loop.Writer
+	hw                *fake.Hardware
+	tasks             *specBuilder
+	row               []int32 // task number - 1 -> index into the trace
+	due               eventQueue
+	slices            []driver.Slice // reused by part; the hardware copies it
+	next              int            // index of the next trace task to submit
+	activities        []*activity    // by task number - 1; nil without requests or phases
+	progress          map[work.TaskID]*taskProgress
+	sharers           map[int][]*taskProgress // the tasks on each shared GPU
+	requests          int                     // total in the trace
+	idleScanScheduled bool
+	rec               *recorder
 }
 
-// epoch is when virtual time begins. Any fixed value does; 0 means "never" to the engine.
+// epoch is the start of virtual time. It is not 0, which means "never" to the engine.
 const epoch = work.Time(time.Second)
 
 // Run replays the trace once in the given pool mode.
@@ -94,7 +90,7 @@ func Run(ctx context.Context, s Setup, mode work.PoolMode) (*Outcome, error) {
 		return nil, err
 	}
 	out := sim.rec.outcome()
-	if x, err := sim.writer.Books.Shadow(poolName); err == nil { // one pool, and not dynamic
+	if x, err := sim.writer.Books.Shadow(poolName); err == nil { // Only a non-dynamic default pool has one.
 		out.Shadow = &x
 	}
 	return out, nil
@@ -109,10 +105,10 @@ func newSimulation(ctx context.Context, s Setup, mode work.PoolMode) (*simulatio
 	if err != nil {
 		return nil, err
 	}
-	sim := &simulation{setup: s, hw: hw, paces: map[work.TaskID]*pace{}, crowd: map[int][]*pace{},
+	sim := &simulation{setup: s, hw: hw, progress: map[work.TaskID]*taskProgress{}, sharers: map[int][]*taskProgress{},
 		writer: loop.NewWriter(engine.Config{Models: geometries, KeepEnded: 1000, Rules: s.Rules})}
 	pools := s.pools(mode)
-	if sim.tasks, err = newDemands(s.Trace, s.Hosts, pools); err != nil {
+	if sim.tasks, err = newSpecBuilder(s.Trace, s.Hosts, pools); err != nil {
 		return nil, err
 	}
 	sim.row = make([]int32, 0, len(s.Trace.Tasks))
@@ -139,9 +135,9 @@ func newSimulation(ctx context.Context, s Setup, mode work.PoolMode) (*simulatio
 	return sim, nil
 }
 
-// loop goes from one instant at which something is due to the next.
+// loop advances virtual time from event to event until the run ends.
 func (s *simulation) loop(ctx context.Context) error {
-	var evs events
+	var evs eventBatch
 	progress := scenario.NewCounter(s.total(), s.setup.Progress).Part()
 	for turn := 0; ; turn++ {
 		if turn%1024 == 0 {
@@ -157,55 +153,55 @@ func (s *simulation) loop(ctx context.Context) error {
 		if err := s.step(ctx, now, &evs); err != nil {
 			return err
 		}
-		if s.rec.hopeless() {
+		if s.rec.shouldAbort() {
 			s.rec.out.Stopped = true
 			break
 		}
 	}
-	for _, l := range s.lives {
-		if l != nil && !l.over {
-			s.late(s.rec.last, l)
+	for _, l := range s.activities {
+		if l != nil && !l.expired {
+			s.recordUnstartedRequests(s.rec.last, l)
 		}
 	}
 	if end := epoch.Add(s.setup.Until); s.setup.Until > 0 && end > s.rec.last {
-		s.rec.pass(end)
+		s.rec.advance(end)
 	}
 	progress(s.rec.done(), s.total())
 	return nil
 }
 
-// step gives the engine all events of one instant, and carries out its commands.
-func (s *simulation) step(ctx context.Context, now work.Time, evs *events) error {
+// step applies all events of one instant to the engine, and executes its commands.
+func (s *simulation) step(ctx context.Context, now work.Time, evs *eventBatch) error {
 	evs.clear()
-	for s.due.any() && s.due.next() <= now { // what ends makes room before new work asks for it
-		if x := s.due.pop(); x.what < ofUse {
-			evs.happened(x.what, x.owner)
+	for s.due.pending() && s.due.next() <= now { // Exits come first, to free capacity for this instant's submissions.
+		if x := s.due.pop(); x.kind < firstActivityKind {
+			evs.addReport(x.kind, x.owner)
 		} else {
-			s.lived(now, x, evs)
+			s.handleActivityEvent(now, x, evs)
 		}
 	}
 	first, firstEvent := s.next, len(evs.list)
 	for ; s.next < s.total() && s.submitAt(s.next) <= now; s.next++ {
 		spec := &addEvent(evs, &evs.submit, engine.Submit{}).Spec
 		s.tasks.spec(s.next, spec)
-		spec.Checkpoint = s.setup.Saves
-		if s.setup.Told {
+		spec.Checkpoint = s.setup.CheckpointInterval
+		if s.setup.ExactEstimates {
 			spec.Estimate = s.setup.Trace.Tasks[s.next].Duration
 		}
 	}
 	if len(evs.list) == 0 {
-		evs.list = append(evs.list, engine.Tick{}) // a deadline of the engine
+		evs.list = append(evs.list, engine.Tick{}) // Only an engine timer is due.
 	}
 	b, err := s.writer.Apply(ctx, now, evs.list...)
 	if err != nil {
 		return err
 	}
 	for i := first; i < s.next; i++ {
-		s.answered(now, i, b.Replies[firstEvent+i-first])
+		s.onSubmitReply(now, i, b.Replies[firstEvent+i-first])
 	}
-	s.rec.take(now, b.Facts)
+	s.rec.record(now, b.Facts)
 	for _, c := range b.Commands {
-		if err := s.carryOut(now, c); err != nil {
+		if err := s.execute(now, c); err != nil {
 			return err
 		}
 	}
@@ -216,19 +212,18 @@ func (s *simulation) total() int { return len(s.setup.Trace.Tasks) }
 
 func (s *simulation) submitAt(i int) work.Time { return epoch.Add(s.setup.Trace.Tasks[i].Submit) }
 
-// nextInstant is when something is due: a submission, an answer of the hardware,
-// the end of a process, or a deadline of the engine.
+// nextInstant returns the time of the next submission, queued event or engine timer.
 func (s *simulation) nextInstant() (work.Time, bool) {
 	const never = work.Time(math.MaxInt64)
 	at := never
-	if s.due.any() {
+	if s.due.pending() {
 		at = s.due.next()
 	}
 	if s.next < s.total() {
 		at = min(at, s.submitAt(s.next))
 	}
 	if at == never {
-		return 0, false // deadlines alone change nothing any more
+		return 0, false // Engine timers alone cannot make progress.
 	}
 	if t, wants := s.writer.Engine.DeadlineBefore(at); wants {
 		at = min(at, t)
@@ -244,19 +239,19 @@ func (s *simulation) traceTask(id work.TaskID) *workload.Task {
 // duration is how long a task runs.
 func (s *simulation) duration(id work.TaskID) time.Duration { return s.traceTask(id).Duration }
 
-func (s *simulation) answered(now work.Time, i int, r loop.Reply) {
+func (s *simulation) onSubmitReply(now work.Time, i int, r loop.Reply) {
 	if r.Err != nil {
 		s.rec.reject()
 		return
 	}
 	for len(s.row) < int(r.Task) {
 		s.row = append(s.row, int32(i))
-		s.lives = append(s.lives, nil)
+		s.activities = append(s.activities, nil)
 	}
-	s.born(now, r.Task, &s.setup.Trace.Tasks[i])
+	s.trackActivity(now, r.Task, &s.setup.Trace.Tasks[i])
 }
 
-// part is what a command is about, as the hardware knows it. It is good until the next.
+// part converts a command's allocation for the driver. The result is valid until the next call.
 func (s *simulation) part(c work.Want) driver.Part {
 	s.slices = s.slices[:0]
 	for i, x := range c.Slices {
@@ -265,16 +260,16 @@ func (s *simulation) part(c work.Want) driver.Part {
 	return driver.Part{Owner: c.Owner, Tenant: c.Tenant, Host: c.Host, Slices: s.slices}
 }
 
-// carryOut does at once what a command asks and notes when its answer is due.
-func (s *simulation) carryOut(now work.Time, c work.Want) error {
+// execute applies a command to the fake hardware and schedules its completion event.
+func (s *simulation) execute(now work.Time, c work.Want) error {
 	switch c.Do {
 	case work.Carve, work.Resize:
-		took, err := s.hw.Carve(s.part(c)) // a part that exists gets its new sizes
-		if err != nil {                    // the engine only asks for what the hardware can do, and no faults were asked for
+		took, err := s.hw.Carve(s.part(c)) // This also resizes an existing part.
+		if err != nil {                    // No faults are injected, so this is an engine bug.
 			return fmt.Errorf("the fake hardware refused what the engine decided for %s: %w", c.Owner, err)
 		}
 		if c.Do == work.Resize {
-			s.due.add(now, took+resizing, resized, c.Owner)
+			s.due.add(now, took+resizeTime, resized, c.Owner)
 		} else {
 			s.due.add(now, took, carved, c.Owner)
 		}
@@ -286,17 +281,17 @@ func (s *simulation) carryOut(now work.Time, c work.Want) error {
 		s.due.add(now, took, freed, c.Owner)
 	case work.Start:
 		s.due.add(now, 0, started, c.Owner)
-		if s.begins(now, c.Owner) || s.starts(now, c.Owner) {
-			return nil // its end is known otherwise
+		if s.startActivity(now, c.Owner) || s.startProgress(now, c.Owner) {
+			return nil // The exit is scheduled elsewhere.
 		}
 		left := s.duration(c.Owner.Task) - s.writer.Engine.Task(c.Owner.Task).Saved
 		s.due.add(now, left, exited, c.Owner)
 	case work.Stop:
-		takes := s.saves(now, c.Owner, c.Grace)
-		s.stops(now, c.Owner.Task)
+		takes := s.checkpointOnStop(now, c.Owner, c.Grace)
+		s.stopActivity(now, c.Owner.Task)
 		s.due.add(now, takes, stopped, c.Owner)
 	case work.Suspend:
-		s.suspends(now, c.Owner)
+		s.suspend(now, c.Owner)
 	case work.Resume:
 		s.due.add(now, s.parkPrice(c.Owner.Task).Resume, resumed, c.Owner)
 	case work.Watch:

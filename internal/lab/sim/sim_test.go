@@ -24,7 +24,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files")
 
-// instant hardware, so that numbers can be worked out by hand.
+// instantTimes removes hardware latencies, which keeps the expected figures simple.
 var instantTimes = fake.Times{SetMIG: -1}
 
 func hosts(t testing.TB, shape string) []gpu.HostInfo {
@@ -78,7 +78,8 @@ func TestTwoTasksOneGPU(t *testing.T) {
 
 func TestQuarters(t *testing.T) {
 	quarters := []workload.Task{task(0, 60, 0, 250), task(0, 60, 0, 250), task(0, 60, 0, 250), task(0, 60, 0, 250)}
-	pooled, static := run(t, setup(t, "4xH100-80GB", quarters...), work.Dynamic), run(t, setup(t, "4xH100-80GB", quarters...), work.Static)
+	pooled := run(t, setup(t, "4xH100-80GB", quarters...), work.Dynamic)
+	static := run(t, setup(t, "4xH100-80GB", quarters...), work.Static)
 	if pooled.GPUsPeak != 1 || static.GPUsPeak != 4 {
 		t.Errorf("four quarters are on %d GPUs pooled and %d static, want 1 and 4", pooled.GPUsPeak, static.GPUsPeak)
 	}
@@ -139,7 +140,8 @@ func drawTasks(rng *rand.Rand, n int) []workload.Task {
 			x.GPUs = 1 + rng.IntN(20)
 		}
 		if rng.IntN(3) == 0 {
-			x.CPUMilli, x.MemoryMiB = rng.Int64N(60_000), rng.Int64N(500<<10)
+			x.CPUMilli = rng.Int64N(60_000)
+			x.MemoryMiB = rng.Int64N(500 << 10)
 		}
 		out = append(out, x)
 	}
@@ -147,8 +149,7 @@ func drawTasks(rng *rand.Rand, n int) []workload.Task {
 	return out
 }
 
-// Whatever comes in comes out somewhere, no more is used than held, and never are
-// more GPUs in use than there are.
+// Every task is accounted for, and neither use nor allocation exceeds its capacity.
 func TestConservation(t *testing.T) {
 	hosttest.Long(t)
 	for seed := range uint64(60) {
@@ -186,13 +187,14 @@ func compare(t testing.TB) *Comparison {
 	return c
 }
 
-// TestGolden holds the numbers of the demo: a change of policy shows here.
+// TestGolden pins the demo's figures, so that a change of policy shows up.
 func TestGolden(t *testing.T) {
 	hosttest.Long(t)
 	texts := [2]string{}
 	for i := range texts {
 		c := compare(t)
-		c.WallS, c.DecisionsPerS = 0, 0
+		c.WallS = 0
+		c.DecisionsPerS = 0
 		b, err := json.MarshalIndent(c, "", "  ")
 		if err != nil {
 			t.Fatal(err)
@@ -214,7 +216,7 @@ func TestGolden(t *testing.T) {
 	}
 }
 
-// The keys are a contract with whoever reads the JSON.
+// The JSON keys are a public interface.
 func TestKeys(t *testing.T) {
 	keys := func(v any) map[string]any {
 		b, err := json.Marshal(v)
@@ -260,8 +262,8 @@ func TestReport(t *testing.T) {
 	}
 }
 
-// TestReportNobodyWaits draws waits of none: their axis is logarithmic.
-func TestReportNobodyWaits(t *testing.T) {
+// Zero waits must be plottable on the logarithmic axis.
+func TestReportWithZeroWaits(t *testing.T) {
 	c := compare(t)
 	clear(c.static.Waits)
 	clear(c.pooled.Waits)
@@ -270,9 +272,8 @@ func TestReportNobodyWaits(t *testing.T) {
 	}
 }
 
-// fewest finds by trying everything how many GPUs tasks of whole GPUs and whole
-// seconds need, if waits may have the given mean and none may pass the limit.
-func fewest(rows []workload.Task, meanWait, p99 float64) int {
+// bruteForceGPUs returns the fewest GPUs that meet a mean and a maximum wait, for tasks of whole GPUs and seconds.
+func bruteForceGPUs(rows []workload.Task, meanWait, p99 float64) int {
 	for gpus := 1; ; gpus++ {
 		use := make([]int, 200)
 		var try func(i int, left float64) bool
@@ -310,7 +311,7 @@ func fewest(rows []workload.Task, meanWait, p99 float64) int {
 	}
 }
 
-// TestLowerBound: no schedule at all may do with fewer than the bound says.
+// The lower bound must never exceed the brute-force optimum.
 func TestLowerBound(t *testing.T) {
 	tight := 0
 	for seed := range uint64(300) {
@@ -322,7 +323,7 @@ func TestLowerBound(t *testing.T) {
 		slices.SortStableFunc(tasks, func(a, b workload.Task) int { return int(a.Submit - b.Submit) })
 		mean, p99 := float64(rng.IntN(4)), float64(rng.IntN(8))
 		bound := lowerBound(&workload.Trace{Tasks: tasks}, hosts(t, "8xH100-80GB"), mean, p99)
-		need := fewest(tasks, mean, p99)
+		need := bruteForceGPUs(tasks, mean, p99)
 		if bound > need {
 			t.Fatalf("seed %d: the bound is %d, and %d GPUs are enough for mean %g and limit %g: %+v", seed, bound, need, mean, p99, tasks)
 		}
@@ -331,7 +332,7 @@ func TestLowerBound(t *testing.T) {
 		}
 	}
 	if tight < 100 {
-		t.Errorf("the bound is met in %d of 300 cases: it says too little", tight)
+		t.Errorf("the bound is met in %d of 300 cases: it is too loose", tight)
 	}
 	t.Logf("the bound is met in %d of 300 cases", tight)
 }
@@ -375,7 +376,7 @@ func TestPlan(t *testing.T) {
 	}
 }
 
-func TestSmall(t *testing.T) {
+func TestHelpers(t *testing.T) {
 	for _, x := range [][3]int{{16, 8, 8}, {12, 8, 4}, {20, 8, 4}, {17, 8, 1}, {64, 8, 8}, {10, 8, 2}, {9, 8, 1}, {12, 6, 6}} {
 		if got := perMember(x[0], x[1]); got != x[2] {
 			t.Errorf("%d GPUs on hosts of %d: members of %d, want %d", x[0], x[1], got, x[2])
@@ -394,13 +395,13 @@ func TestSmall(t *testing.T) {
 		}
 		ps = append(ps, Point{time.Duration(i) * time.Second, v})
 	}
-	thin := thinned(ps, 5000*time.Second, 100)
+	thin := downsample(ps, 5000*time.Second, 100)
 	if len(thin) != 101 || !slices.ContainsFunc(thin, func(p Point) bool { return p.Value == 99 }) {
 		t.Errorf("%d points are left, or the peak is lost", len(thin))
 	}
 }
 
-func TestShared(t *testing.T) {
+func TestFullTraces(t *testing.T) {
 	hosttest.Long(t)
 	hosttest.Data(t, "../../../../shared/traces")
 	for path, tasks := range map[string]int{"itp": 38878, "philly": 82247} {

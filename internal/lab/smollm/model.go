@@ -56,7 +56,8 @@ func Load(dir string) (*Model, error) {
 		}
 		return t
 	}
-	m.embedding, m.norm = get("embed_tokens"), get("norm")
+	m.embedding = get("embed_tokens")
+	m.norm = get("norm")
 	for i := range m.Layers {
 		in := func(name string) matrix { return get(fmt.Sprintf("layers.%d.%s", i, name)) }
 		m.layers = append(m.layers, layer{

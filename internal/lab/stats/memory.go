@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// PeakResidentMiB returns the peak resident memory of a process, or 0 where Linux's /proc does not tell it.
+// PeakResidentMiB returns the peak resident memory of a process, or 0 if /proc is unavailable.
 func PeakResidentMiB(pid int) float64 {
 	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	_, value, _ := strings.Cut(string(status), "VmHWM:")

@@ -19,7 +19,8 @@ func Sum[T ~int | ~int64 | ~float64](values []T) (sum T) {
 // below their sum that is a weighted draw. The last weight takes whatever rounding leaves over.
 func Bucket[T ~int | ~float64](weights []T, x T) int {
 	for i, w := range weights {
-		if x -= w; x < 0 {
+		x -= w
+		if x < 0 {
 			return i
 		}
 	}

@@ -11,26 +11,26 @@ import (
 	"github.com/gpupool/gpupool/internal/server/loop"
 )
 
-// request is one submission and what its client was told.
+// request is one submission and the replies that its client received.
 type request struct {
 	spec      work.Spec
-	mark      string      // its command's last word: no other request has it
-	first     work.TaskID // acknowledged; 0 = not, or not yet
+	mark      string      // a unique marker, used as the command's last argument
+	first     work.TaskID // the first acknowledged task ID; 0 = none
 	size      int
-	unknown   bool // the server died over it: the client must ask again
+	unknown   bool // the server crashed before replying, so the client must retry
 	refused   bool
 	forgotten bool
-	cancelled map[work.TaskID]bool // acknowledged
+	cancelled map[work.TaskID]bool // acknowledged cancellations
 }
 
-// clients submit, and remember for ever what they were told.
+// clients records every acknowledgement, to check it against the server's state.
 type clients struct {
 	requests []*request
 	byTask   map[work.TaskID]*request
 	tasks    []work.TaskID // acknowledged, in order
 }
 
-// submit sends a request, and notes what comes back.
+// submit sends a request and records the reply.
 func (w *world) submit(r *request) {
 	w.apply(call{engine.Submit{Spec: r.spec}, func(x loop.Reply) { w.submitted(r, x) }})
 }
@@ -53,7 +53,9 @@ func (w *world) submitted(r *request, x loop.Reply) {
 	case r.first != 0 && !r.forgotten:
 		fail("doubled", "request %s with key %s was acknowledged as task %d, and again as task %d", r.mark, r.spec.Key, r.first, x.Task)
 	}
-	r.first, r.unknown, r.forgotten = x.Task, false, false
+	r.first = x.Task
+	r.unknown = false
+	r.forgotten = false
 	r.cancelled = map[work.TaskID]bool{}
 	for i := range r.size {
 		id := x.Task + work.TaskID(i)
@@ -64,7 +66,7 @@ func (w *world) submitted(r *request, x loop.Reply) {
 
 func (w *world) newRequest() *request {
 	r := &request{mark: fmt.Sprint("r", len(w.clients.requests)), size: 1}
-	r.spec = w.spec(r.mark)
+	r.spec = w.randomSpec(r.mark)
 	if r.spec.Array != nil {
 		r.size = r.spec.Array.Size()
 	}
@@ -72,7 +74,7 @@ func (w *world) newRequest() *request {
 	return r
 }
 
-// retry sends a request again that has a key: because its fate is not known, or for no reason.
+// retry resends a request that has an idempotency key, preferably one whose outcome is unknown.
 func (w *world) retry() {
 	var all, unsure []*request
 	for _, r := range w.clients.requests {
@@ -86,16 +88,16 @@ func (w *world) retry() {
 	}
 	switch {
 	case len(unsure) > 0 && w.chance(80):
-		w.fault("client_retry_unsure")
+		w.recordFault("client_retry_unsure")
 		w.submit(pick(w, unsure...))
 	case len(all) > 0:
-		w.fault("client_retry")
+		w.recordFault("client_retry")
 		w.submit(pick(w, all...))
 	}
 }
 
-// task picks one of those that were acknowledged, mostly a late one.
-func (w *world) task() (work.TaskID, bool) {
+// randomTask picks an acknowledged task, usually a recent one.
+func (w *world) randomTask() (work.TaskID, bool) {
 	known := w.clients.tasks
 	if len(known) == 0 {
 		return 0, false
@@ -107,7 +109,7 @@ func (w *world) task() (work.TaskID, bool) {
 }
 
 func (w *world) cancel() {
-	id, ok := w.task()
+	id, ok := w.randomTask()
 	if !ok {
 		return
 	}
@@ -118,13 +120,13 @@ func (w *world) cancel() {
 	}})
 }
 
-// leaseCall lets an outside client renew or give back, at the epoch that it knows.
+// leaseCall renews or releases an external lease, possibly with a stale epoch.
 func (w *world) leaseCall() {
-	id, ok := w.task()
+	id, ok := w.randomTask()
 	if !ok {
 		return
 	}
-	for _, x := range slices.Backward(w.clients.tasks) { // rather one that is a lease
+	for _, x := range slices.Backward(w.clients.tasks) { // Prefer a task that is an external lease.
 		if w.clients.byTask[x].spec.External() && w.chance(70) {
 			id = x
 			break
@@ -134,51 +136,50 @@ func (w *world) leaseCall() {
 	w.send(pick[engine.Event](w, engine.Renew{Task: id, Epoch: 1}, engine.Renew{Task: id, Epoch: epoch}, engine.Release{Task: id, Epoch: epoch}))
 }
 
-// ask does something with a task, as its user or an operator, mostly something that can be
-// done with one as it stands.
-func (w *world) ask() {
-	what := []int{holdIt, letGo, saveIt, sendBack, wakeIt, parkIt}
-	if w.plan.temper.idle {
-		what = []int{letGo, saveIt, wakeIt, wakeIt, parkIt, parkIt, parkIt}
+// controlTask applies a random operation to a task, usually one whose state allows it.
+func (w *world) controlTask() {
+	ops := []int{opHold, opRelease, opCheckpoint, opPreempt, opWake, opPark}
+	if w.plan.profile.idle {
+		ops = []int{opRelease, opCheckpoint, opWake, opWake, opPark, opPark, opPark}
 	}
-	if w.plan.temper.resizable {
-		what = append(what, resizeIt, resizeIt, resizeIt, resizeIt)
+	if w.plan.profile.resizable {
+		ops = append(ops, opResize, opResize, opResize, opResize)
 	}
-	x := pick(w, what...)
-	id, ok := w.task()
-	if fit := w.fitFor(x); len(fit) > 0 && w.chance(85) {
+	op := pick(w, ops...)
+	id, ok := w.randomTask()
+	if fit := w.eligibleTasks(op); len(fit) > 0 && w.chance(85) {
 		id, ok = pick(w, fit...), true
 	}
 	if !ok {
 		return
 	}
-	ev := []engine.Event{holdIt: engine.Hold{Task: id, On: true, By: "ann"}, letGo: engine.Hold{Task: id, By: "ann"}, saveIt: engine.Checkpoint{Task: id},
-		sendBack: engine.Preempt{Task: id, By: "ann"}, wakeIt: engine.Wake{Task: id, By: "ann"}, parkIt: engine.Park{Task: id, By: "ann"},
-		resizeIt: engine.Resize{Task: id, Milli: pick(w, 0, 400, 500, 1000, 2000, 3000), By: "ann"}}[x]
+	ev := []engine.Event{opHold: engine.Hold{Task: id, On: true, By: "ann"}, opRelease: engine.Hold{Task: id, By: "ann"}, opCheckpoint: engine.Checkpoint{Task: id},
+		opPreempt: engine.Preempt{Task: id, By: "ann"}, opWake: engine.Wake{Task: id, By: "ann"}, opPark: engine.Park{Task: id, By: "ann"},
+		opResize: engine.Resize{Task: id, Milli: pick(w, 0, 400, 500, 1000, 2000, 3000), By: "ann"}}[op]
 	w.send(ev)
 }
 
-// What can be asked for.
+// The operations of controlTask.
 const (
-	holdIt = iota
-	letGo
-	saveIt
-	sendBack
-	wakeIt
-	parkIt
-	resizeIt
+	opHold = iota
+	opRelease
+	opCheckpoint
+	opPreempt
+	opWake
+	opPark
+	opResize
 )
 
-// fitFor are the tasks with which something can be done that is asked for.
-func (w *world) fitFor(what int) (out []work.TaskID) {
+// eligibleTasks returns the tasks whose state allows an operation.
+func (w *world) eligibleTasks(op int) (out []work.TaskID) {
 	for _, t := range w.srv.writer.Engine.Tasks() {
 		fits := t.State == work.StateRunning
-		switch what {
-		case holdIt:
+		switch op {
+		case opHold:
 			fits = t.State == work.Queued && !t.Held
-		case letGo:
+		case opRelease:
 			fits = t.Held
-		case wakeIt:
+		case opWake:
 			fits = t.State == work.Parked || fits && t.Lease() != nil && t.Lease().Parts[0].Phase == engine.PhaseSuspending
 		}
 		if fits {
@@ -188,17 +189,17 @@ func (w *world) fitFor(what int) (out []work.TaskID) {
 	return out
 }
 
-// settle changes pools, tenants or modes.
-func (w *world) settle() {
-	if w.chance(20) { // an operator's word on a GPU, which only operators take back
+// reconfigure changes pools, tenants or modes.
+func (w *world) reconfigure() {
+	if w.chance(20) { // An operator cordons, drains or uncordons a GPU.
 		es := w.srv.writer.Engine
 		if n := len(es.GPUs()); n > 0 {
 			w.send(engine.JudgeGPU{GPU: w.rng.IntN(n), Do: pick(w, gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictCordon, gpu.VerdictDrain), Why: "looks odd", By: "ann"})
 			return
 		}
 	}
-	w.fault("config_change")
-	pools := w.somePools()
-	w.send(pick[engine.Event](w, engine.SetPools{Pools: pools}, engine.SetPools{Pools: pools[:1]}, engine.SetTenant{Tenant: w.tenant("b")}, engine.SetTenant{Tenant: w.tenant("c")},
+	w.recordFault("config_change")
+	pools := w.randomPools()
+	w.send(pick[engine.Event](w, engine.SetPools{Pools: pools}, engine.SetPools{Pools: pools[:1]}, engine.SetTenant{Tenant: w.randomTenant("b")}, engine.SetTenant{Tenant: w.randomTenant("c")},
 		engine.RemoveTenant{Name: "c"}, engine.SetMode{Pool: pick(w, "main", "rest"), Mode: pick(w, work.Dynamic, work.Dynamic, work.Static, work.Shadow), By: "ann"}))
 }

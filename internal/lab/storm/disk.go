@@ -8,44 +8,43 @@ import (
 	"github.com/gpupool/gpupool/internal/journal/memory"
 )
 
-// fate is what becomes of the next append.
-type fate uint8
+// diskFault is the failure to inject into the next journal write.
+type diskFault uint8
 
 const (
-	kept      fate = iota
-	refused        // nothing is stored, and the caller is told so
-	unheard        // all is stored, and the caller is told that it failed
-	torn           // a part of it reaches the disk: by the journal's contract none of it counts
-	noSnap         // the append is stored, the next snapshot fails
-	fateCount = iota
+	diskOK          diskFault = iota
+	appendRefused             // nothing is stored, and Append fails
+	appendReplyLost           // everything is stored, but Append fails
+	appendTorn                // a partial write, which a journal must discard
+	snapshotFailed            // the append is stored, the next snapshot fails
+	diskFaultCount  = iota
 )
 
-var fateNames = [fateCount]Fault{"", "append_refused", "append_reply_lost", "append_torn", "snapshot_failed"}
+var diskFaultNames = [diskFaultCount]Fault{"", "append_refused", "append_reply_lost", "append_torn", "snapshot_failed"}
 
 var errDisk = errors.New("the disk failed")
 
-// disk is a journal that can fail in every way that its contract allows. It remembers what
-// was stored, for the ledger.
+// disk is a journal that can fail in every way that the interface allows. It keeps recent records for the checks.
 type disk struct {
 	*memory.Journal
-	next  fate
-	tried [][]byte // what the last append was asked to store
-	fresh [][]byte // what was stored since the ledger last looked
+	next       diskFault
+	lastAppend [][]byte // whether or not it was stored
+	unchecked  [][]byte // stored since the last checkAppend
 }
 
 // Append implements journal.Journal.
 func (d *disk) Append(ctx context.Context, records [][]byte) (uint64, error) {
-	d.tried = records
+	d.lastAppend = records
 	was := d.next
-	if was != noSnap {
-		d.next = kept
+	if was != snapshotFailed {
+		d.next = diskOK
 	}
-	if was == refused || was == torn { // a journal discards a torn append when it loads
+	if was == appendRefused || was == appendTorn { // a journal discards a torn append when it loads
 		return 0, errDisk
 	}
-	d.fresh = append(d.fresh, records...)
+	d.unchecked = append(d.unchecked, records...)
 	seq, err := d.Journal.Append(ctx, records)
-	if err == nil && was == unheard {
+	if err == nil && was == appendReplyLost {
 		return 0, errDisk
 	}
 	return seq, err
@@ -53,8 +52,8 @@ func (d *disk) Append(ctx context.Context, records [][]byte) (uint64, error) {
 
 // Snapshot implements journal.Journal.
 func (d *disk) Snapshot(ctx context.Context, seq uint64, state []byte) error {
-	if d.next == noSnap {
-		d.next = kept
+	if d.next == snapshotFailed {
+		d.next = diskOK
 		return errDisk
 	}
 	return d.Journal.Snapshot(ctx, seq, state)
@@ -62,7 +61,7 @@ func (d *disk) Snapshot(ctx context.Context, seq uint64, state []byte) error {
 
 // Load implements journal.Journal. A fault that was pending is forgotten.
 func (d *disk) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
-	d.next = kept
+	d.next = diskOK
 	if err := d.Journal.Load(ctx, snapshot, record); err != nil {
 		return fmt.Errorf("load: %w", err)
 	}

@@ -13,54 +13,56 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// How long a drain may take. A GPU that was set aside after failed carves comes back after ten
-// minutes at the most, and a pool that fell back to static stays so.
+// The round limits of a drain. They must outlast a GPU's quarantine after failed MIG operations, which is at most
+// ten minutes. A pool that fell back to static mode stays there.
 const (
-	drainRounds = 300
-	lastRounds  = 40
+	drainRounds   = 300
+	cleanupRounds = 40
 )
 
-// drain heals everything outside and lets all work come to an end: nothing that was
-// acknowledged may be left over, and nothing of it may stand or run.
+// drain checks liveness. It heals all faults and runs until every acknowledged task has ended and no slice or
+// process remains.
 func (w *world) drain() {
 	w.heal()
 	if w.srv == nil {
 		w.restart()
 	}
-	w.skew = max(0, w.srv.writer.Engine.Now().Sub(w.now)) // the clock is set right, and the engine's time has come
+	w.skew = max(0, w.srv.writer.Engine.Now().Sub(w.now)) // Catch up with the engine's clock, which never goes back.
 	for _, t := range w.srv.writer.Engine.Tenants() {     // Quotas may rightly keep a suspended or non-preemptible task waiting.
-		t.LimitGPUs, t.MaxRunning, t.GuaranteeGPUs = 0, 0, 0
+		t.LimitGPUs = 0
+		t.MaxRunning = 0
+		t.GuaranteeGPUs = 0
 		w.send(engine.SetTenant{Tenant: t})
 	}
-	for _, g := range w.srv.writer.Engine.GPUs() { // refused where no operator said anything
+	for _, g := range w.srv.writer.Engine.GPUs() { // The engine rejects this for GPUs without an operator's verdict.
 		w.send(engine.JudgeGPU{GPU: g.Number, Do: gpu.VerdictNone, By: "storm"})
 	}
 	for round := range drainRounds {
-		w.healed = round > 2 // what was under way has arrived
+		w.healed = round > 2 // In-flight messages have arrived by then.
 		w.round(round)
 		left := w.unfinished()
 		if left == nil {
 			break
 		}
 		if round == drainRounds-1 {
-			fail(left.kind, "%s", left.what)
+			fail(left.kind, "%s", left.message)
 		}
 	}
-	for _, t := range w.srv.writer.Engine.Tasks() { // what can never be placed as things are
+	for _, t := range w.srv.writer.Engine.Tasks() { // Cancel the tasks that this cluster can never place.
 		if !t.State.Terminal() {
 			w.send(engine.Cancel{Task: t.ID, By: "storm"})
 		}
 	}
-	w.empty()
+	w.checkNoLeaks()
 }
 
 // heal ends all faults.
 func (w *world) heal() {
-	w.gentle = true
-	w.disk.next = kept
-	for i, cut := range w.cutOff {
+	w.faultsPaused = true
+	w.disk.next = diskOK
+	for i, cut := range w.partitioned {
 		if cut {
-			w.toggleCut(i)
+			w.togglePartition(i)
 		}
 	}
 	for _, h := range w.hosts {
@@ -76,14 +78,14 @@ func (w *world) heal() {
 	}
 }
 
-// round lets a little time pass in which everything outside does what it is told.
+// round advances time without faults. It releases held tasks, wakes parked ones and lets running processes exit.
 func (w *world) round(n int) {
 	w.now = w.now.Add(11 * time.Second)
 	if n%8 == 7 {
 		w.now = w.now.Add(2 * time.Minute)
 	}
-	w.post("observe", w.look())
-	w.quiet()
+	w.post("observe", w.observe())
+	w.flush()
 	for _, t := range w.srv.writer.Engine.Tasks() {
 		switch {
 		case t.Held && t.State == work.Queued:
@@ -93,26 +95,26 @@ func (w *world) round(n int) {
 		}
 	}
 	w.send(engine.Tick{})
-	w.quiet()
-	for _, m := range w.machines.those(func(m *member) bool { return m.runs() && !m.suspended }) {
-		w.machines.end(m, runner.Exit{})
+	w.flush()
+	for _, m := range w.runner.filter(func(m *member) bool { return m.running() && !m.suspended }) {
+		w.runner.end(m, runner.Exit{})
 	}
-	w.report()
-	w.quiet()
+	w.reportExits()
+	w.flush()
 }
 
-// quiet lets everything arrive that is under way and can.
-func (w *world) quiet() {
-	was := w.gentle
-	w.gentle = true
-	defer func() { w.gentle = was }()
+// flush executes all reachable commands and delivers all messages, without injecting faults.
+func (w *world) flush() {
+	was := w.faultsPaused
+	w.faultsPaused = true
+	defer func() { w.faultsPaused = was }()
 	for w.srv != nil {
-		for _, l := range slices.Clone(w.srv.lanes) {
+		for _, l := range slices.Clone(w.srv.queues) {
 			for len(l.todo) > 0 && w.reachable(l.todo[0]) {
-				w.carryOn(l)
+				w.advanceQueue(l)
 			}
 		}
-		for _, m := range w.machines.those(func(m *member) bool { return m.runs() && m.stopping && !w.away[m.host] }) {
+		for _, m := range w.runner.filter(func(m *member) bool { return m.running() && m.stopping && !w.away[m.host] }) {
 			w.exit(m, runner.Exit{Code: 143, Signal: "SIGTERM"})
 		}
 		if len(w.srv.inbox) == 0 {
@@ -122,11 +124,11 @@ func (w *world) quiet() {
 	}
 }
 
-// unfinished returns what keeps a drain from ending, or nil if the only tasks left can never be placed
+// unfinished returns the reason why a drain cannot end. It returns nil if the remaining tasks can never be placed
 // on this cluster, or depend on one that cannot.
 func (w *world) unfinished() *violation {
 	e := w.srv.writer.Engine
-	for _, t := range w.open() {
+	for _, t := range w.activeTasks() {
 		if why := e.Why(t); why.Code != work.WaitCapacity && why.Code != work.WaitReserve && why.Code != work.WaitAfter {
 			return &violation{"stuck", fmt.Sprintf("task %d is %s for ever: %s %s", t.ID, t.State, why.Code, why.Msg)}
 		}
@@ -137,16 +139,16 @@ func (w *world) unfinished() *violation {
 	return nil
 }
 
-// open returns the tasks that have not ended.
-func (w *world) open() []*engine.Task {
+// activeTasks returns the tasks that have not ended.
+func (w *world) activeTasks() []*engine.Task {
 	return slices.DeleteFunc(slices.Clone(w.srv.writer.Engine.Tasks()), func(t *engine.Task) bool { return t.State.Terminal() })
 }
 
-// empty checks that nothing is left anywhere, before and after a restart.
-func (w *world) empty() {
-	for round := range lastRounds {
+// checkNoLeaks restarts the server and checks that no task, lease, slice or process remains.
+func (w *world) checkNoLeaks() {
+	for round := range cleanupRounds {
 		w.round(round)
-		if len(w.open()) == 0 && len(w.srv.writer.Engine.Leases()) == 0 {
+		if len(w.activeTasks()) == 0 && len(w.srv.writer.Engine.Leases()) == 0 {
 			break
 		}
 	}
@@ -154,27 +156,27 @@ func (w *world) empty() {
 		fail("recovery", "the last snapshot: %v", err)
 	}
 	w.restart()
-	w.quiet()
+	w.flush()
 	e := w.srv.writer.Engine
-	if open := w.open(); len(open) > 0 {
+	if open := w.activeTasks(); len(open) > 0 {
 		fail("stuck", "task %d is %s after everything was cancelled: %s", open[0].ID, open[0].State, e.Why(open[0]).Msg)
 	}
 	if left := w.unfinished(); left != nil { // no task is left, so it is a lease
-		fail(left.kind, "%s", left.what)
+		fail(left.kind, "%s", left.message)
 	}
-	if parts := w.look().Parts; len(parts) > 0 {
-		fail("leaked", "slices stand for %s on %s, and nobody has a lease", parts[0].Owner, parts[0].Host)
+	if parts := w.observe().Parts; len(parts) > 0 {
+		fail("leaked", "slices of %s remain on %s without a lease", parts[0].Owner, parts[0].Host)
 	}
-	if ms := w.machines.those(func(m *member) bool { return !m.refused }); len(ms) > 0 {
-		if ms[0].runs() {
-			fail("leaked", "%s runs, and nobody has a lease", ms[0].owner())
+	if ms := w.runner.filter(func(m *member) bool { return !m.refused }); len(ms) > 0 {
+		if ms[0].running() {
+			fail("leaked", "%s is running without a lease", ms[0].owner())
 		}
-		fail("leaked", "%s ended, and its end was never taken note of", ms[0].owner())
+		fail("leaked", "%s exited, but the exit was never recorded", ms[0].owner())
 	}
 	for _, g := range e.GPUs() {
 		if len(g.Held) > 0 {
-			fail("leaked", "GPU %d is held by %s, and nobody has a lease", g.Number, g.Held[0].Owner)
+			fail("leaked", "GPU %d is held by %s without a lease", g.Number, g.Held[0].Owner)
 		}
 	}
-	w.same()
+	w.checkReplay()
 }

@@ -6,88 +6,90 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
-// act is what one step of a history does.
-type act uint8
+// action is the kind of one step in a history.
+type action uint8
 
-// The acts, and how often each is drawn.
+// The actions from actCrash on are faults. Changing their order or weights changes the digest.
 const (
-	submits act = iota
-	retries
-	cancels
-	leases   // an outside client renews its lease or gives it back
-	asks     // hold, wake, park, preempt, resize, …
-	settings // pools, tenants, modes
-	carries  // a command is carried out
-	answers  // answers arrive
-	exits    // a process ends by itself
-	obeys    // a process that was told to ends
-	observes // a look at the driver sets out
-	measures
-	ticks
-	lulls // time passes and nothing arrives
-	rests // everything arrives that is under way
-	crashes
-	diskFaults
-	cuts // the driver, or the runner, is cut off, or is back
-	hostFaults
-	reboots
-	gpuFaults
-	clockJumps
-	actCount = iota
+	actSubmit action = iota
+	actRetry
+	actCancel
+	actLeaseCall    // renew or release an external lease
+	actControlTask  // hold, wake, park, preempt, resize, …
+	actReconfigure  // pools, tenants, modes
+	actExecute      // execute pending commands
+	actDeliver      // deliver pending messages
+	actExit         // a process exits by itself
+	actExitOnSignal // a process exits after a stop signal
+	actObserve      // poll the driver's inventory
+	actSampleUsage
+	actTick
+	actDelay // time passes without deliveries
+	actFlush // deliver everything in flight
+	actCrash
+	actDiskFault
+	actPartition // cut or heal the link to the driver or the runner
+	actHostFault
+	actReboot
+	actGPUFault
+	actClockJump
+	actionCount = iota
 )
 
-var weights = [actCount]int{submits: 14, retries: 3, cancels: 2, leases: 2, asks: 6, settings: 2, carries: 28, answers: 34, exits: 5, obeys: 6,
-	observes: 5, measures: 4, ticks: 4, lulls: 2, rests: 3, crashes: 2, diskFaults: 2, cuts: 2, hostFaults: 1, reboots: 1, gpuFaults: 2, clockJumps: 1}
+var weights = [actionCount]int{actSubmit: 14, actRetry: 3, actCancel: 2, actLeaseCall: 2, actControlTask: 6, actReconfigure: 2, actExecute: 28, actDeliver: 34, actExit: 5, actExitOnSignal: 6,
+	actObserve: 5, actSampleUsage: 4, actTick: 4, actDelay: 2, actFlush: 3, actCrash: 2, actDiskFault: 2, actPartition: 2, actHostFault: 1, actReboot: 1, actGPUFault: 2, actClockJump: 1}
 
-// step is one act. What it chooses, it draws from a seed of its own, so that the others
-// stay as they are when a history is cut short.
+// step is an action with its own random seed, so that removing other steps does not change its choices.
 type step struct {
-	act  act
+	act  action
 	seed uint64
 }
 
-// temper is what a history is about, beside the usual.
-type temper struct {
-	idle      bool // tasks have whole GPUs and leave them idle: they are parked, lent and woken
-	resizable bool // tasks may be resized and moved
-	limited   bool // tenants and pools have limits
-	calm      bool // nothing fails: what is found then is a bug of plain work
-	stormy    bool // much fails
+// profile biases a history towards certain features.
+type profile struct {
+	idle       bool // tasks have whole GPUs and leave them idle: they are parked, lent and woken
+	resizable  bool // tasks may be resized and moved
+	limited    bool // tenants and pools have limits
+	noFaults   bool
+	manyFaults bool // faults are three times as likely
 }
 
-// plan is a whole history before it is played.
+// plan is the input of one simulated history.
 type plan struct {
-	seed   uint64
-	temper temper
-	steps  []step
-	mutate func(*world) // plants a bug; nil except in mutation tests
+	seed    uint64
+	profile profile
+	steps   []step
+	mutate  func(*world) // injects a bug; nil except in mutation tests
 }
 
-// planOf draws the history of a seed.
+// planOf generates a plan of n steps from a seed.
 func planOf(seed uint64, n int) plan {
 	rng := rand.New(rand.NewPCG(seed, 3))
-	one := func(in int) bool { return rng.IntN(in) == 0 }
-	p := plan{seed: seed, temper: temper{idle: one(3), limited: one(2), calm: one(12), stormy: one(4)}}
-	p.temper.resizable = !p.temper.idle && one(3)
+	oneIn := func(in int) bool { return rng.IntN(in) == 0 }
+	p := plan{seed: seed, profile: profile{idle: oneIn(3), limited: oneIn(2), noFaults: oneIn(12), manyFaults: oneIn(4)}}
+	p.profile.resizable = !p.profile.idle && oneIn(3)
 	w := weights
-	for a := crashes; a < actCount; a++ {
+	for a := actCrash; a < actionCount; a++ {
 		switch {
-		case p.temper.calm:
+		case p.profile.noFaults:
 			w[a] = 0
-		case p.temper.stormy:
+		case p.profile.manyFaults:
 			w[a] *= 3
 		}
 	}
-	if p.temper.idle || p.temper.resizable {
-		w[asks], w[measures], w[submits], w[exits] = 3*w[asks], 2*w[measures], w[submits]/2, 2
+	if p.profile.idle || p.profile.resizable {
+		w[actControlTask] *= 3
+		w[actSampleUsage] *= 2
+		w[actSubmit] /= 2
+		w[actExit] = 2
 	}
 	total := stats.Sum(w[:])
-	for range min(rng.IntN(10), n/10) { // so that there is something to go wrong
-		p.steps = append(p.steps, step{submits, rng.Uint64()})
+	for range min(rng.IntN(10), n/10) { // Start with some tasks for the faults to hit.
+		p.steps = append(p.steps, step{actSubmit, rng.Uint64()})
 	}
-	p.steps = append(p.steps, step{rests, rng.Uint64()})
+	p.steps = append(p.steps, step{actFlush, rng.Uint64()})
 	for len(p.steps) < n {
-		a := act(stats.Bucket(w[:], rng.IntN(total)))
+		a := action(stats.Bucket(w[:], rng.IntN(total)))
 		p.steps = append(p.steps, step{a, rng.Uint64()})
 	}
 	return p

@@ -15,22 +15,21 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// server is one life of the server, from its start to its crash: the writer, and, in the
-// place of goroutines, what is under way. It keeps to the rules of a host: facts first, then
-// replies and commands; commands for one owner one after another; what comes from one place
-// arrives in order.
+// server simulates one server process from start to crash, with queues in place of goroutines. It keeps the real
+// server's ordering: facts are stored before replies and commands leave, one owner's commands run serially, and
+// each sender's messages arrive in order.
 type server struct {
 	writer   *loop.Writer
-	twin     *loop.Writer // gets the same events, and must decide the same
-	hands    hands
-	lanes    []*lane
-	told     []work.Want // what was told once may be heard again, much later
-	inbox    []mail
+	twin     *loop.Writer // receives the same events, to check determinism
+	executor executor
+	queues   []*commandQueue
+	sent     []work.Want // past commands, for stale redelivery
+	inbox    []message
 	watching map[work.Owner]bool
 }
 
-// hands is the part of local.Hands that a server uses.
-type hands interface {
+// executor is the subset of the local site's command executor that the storm uses.
+type executor interface {
 	Anew()
 	Accept(work.Want) error
 	Do(context.Context, work.Want) (devices []string, err error)
@@ -39,113 +38,113 @@ type hands interface {
 	Forget(context.Context, runner.ID) error
 }
 
-// lane is the commands for one owner that are not carried out yet. The first is under way.
-type lane struct {
+// commandQueue holds one owner's pending commands. The first is in progress.
+type commandQueue struct {
 	owner  work.Owner
 	todo   []work.Want
-	answer engine.Event // the first was carried out, but nobody has heard of it
+	answer engine.Event // the first command's result, not yet posted
 	done   bool
 }
 
-// mail is an event on its way to the writer.
-type mail struct {
-	from string // what comes from one place stays in order
+// message is an event in flight to the writer.
+type message struct {
+	from string // the sender
 	ev   engine.Event
 	sent work.Time
 }
 
-// call is an event with someone who waits for its reply.
+// call is an event with a callback for its reply.
 type call struct {
 	ev      engine.Event
-	replied func(loop.Reply) // nil: nobody
+	replied func(loop.Reply) // may be nil
 }
 
-// restart lets a new server recover.
+// restart recovers a new server from the journal.
 func (w *world) restart() {
 	ctx := context.Background()
-	writer, err := loop.Recover(ctx, w.cfg, w.journal, w.every)
+	writer, err := loop.Recover(ctx, w.cfg, w.journal, w.snapshotEvery)
 	check("recovery", err)
 	twin, err := loop.Recover(ctx, w.cfg, w.journal, 0)
 	check("recovery", err)
-	// Every other time it is the same process, which lost its journal and leads again.
-	if w.hands == nil || w.steps%2 == 0 {
-		w.hands = w.newHands()
+	// Every other restart keeps the executor, like a process that loses and regains leadership.
+	if w.executor == nil || w.steps%2 == 0 {
+		w.executor = w.newExecutor()
 	}
-	w.hands.Anew()
-	w.srv = &server{writer: writer, twin: twin, watching: map[work.Owner]bool{}, hands: w.hands}
-	check("replay", w.ledger.Add(writer.Engine, nil)) // the time of its last fact
-	w.same()
+	w.executor.Anew()
+	w.srv = &server{writer: writer, twin: twin, watching: map[work.Owner]bool{}, executor: w.executor}
+	check("replay", w.ledger.Add(writer.Engine, nil)) // This sets the ledger's clock.
+	w.checkReplay()
 	var owners []work.Owner
-	seen, _ := w.machines.List(ctx)
+	seen, _ := w.runner.List(ctx)
 	for _, st := range seen {
 		owners = append(owners, local.OwnerOf(st.ID))
 	}
 	w.post("start", engine.Resume{})
 	w.post("start", engine.ProcessesSeen{Site: "fake", Owners: owners})
-	w.nothingLost()
+	w.checkRecovery()
 }
 
-// same compares what the journal gives with the state, byte for byte.
-func (w *world) same() {
+// checkReplay checks that replaying the journal reproduces the engine's state byte for byte.
+func (w *world) checkReplay() {
 	if !w.hooks.skipCompare {
 		check("replay", w.ledger.Same(w.srv.writer.Engine))
 	}
 }
 
-// crash ends the server at once. What is under way happened, or did not; nobody hears of it.
+// crash kills the server. Each command in progress may or may not take effect, and its result is lost.
 func (w *world) crash() {
 	s := w.srv
 	w.srv = nil
-	for _, l := range s.lanes {
+	for _, l := range s.queues {
 		if l.done || len(l.todo) == 0 {
 			continue
 		}
 		if w.reachable(l.todo[0]) && w.chance(50) {
-			w.fault("command_done_unheard")
-			w.carry(s, l.todo[0])
+			w.recordFault("command_done_unheard")
+			w.execute(s, l.todo[0])
 			continue
 		}
-		w.fault("command_lost")
-		w.note("the server dies before it carried out %s %+v", l.todo[0].Do, l.todo[0])
+		w.recordFault("command_lost")
+		w.logf("the server dies before it carried out %s %+v", l.todo[0].Do, l.todo[0])
 	}
 }
 
 func (w *world) post(from string, ev engine.Event) {
-	w.srv.inbox = append(w.srv.inbox, mail{from, ev, w.now})
+	w.srv.inbox = append(w.srv.inbox, message{from, ev, w.now})
 }
 
-// watch reports the end of a member, once, or that it cannot.
+// watch registers a member for one exit report, or posts ProcessUnclear if the runner fails.
 func (w *world) watch(o work.Owner) {
 	if w.srv == nil {
 		return
 	}
 	if !w.srv.watching[o] {
-		if err := w.machines.fails(); err != nil {
+		if err := w.runner.injectedError(); err != nil {
 			w.post("watch "+o.String(), engine.ProcessUnclear{Owner: o, Err: err.Error()})
 			return
 		}
 	}
 	w.srv.watching[o] = true
-	w.report()
+	w.reportExits()
 }
 
-// report sends the ends of members that are watched and can be reached.
-func (w *world) report() {
-	if w.srv == nil || w.cutOff[1] {
+// reportExits posts the exits of watched members that are reachable.
+func (w *world) reportExits() {
+	if w.srv == nil || w.partitioned[runnerLink] {
 		return
 	}
 	for _, o := range slices.SortedFunc(maps.Keys(w.srv.watching), compareOwners) {
 		id := local.IDOf(work.Want{Owner: o})
-		if m := w.machines.known(id); m != nil && (m.runs() || w.away[m.host]) {
+		if m := w.runner.lookup(id); m != nil && (m.running() || w.away[m.host]) {
 			continue
 		}
-		st, err := w.machines.Wait(context.Background(), id)
+		st, err := w.runner.Wait(context.Background(), id)
 		if err != nil {
 			panic(err)
 		}
 		delete(w.srv.watching, o)
-		w.srv.hands.Ended(id)
-		w.post("watch "+o.String(), engine.ProcessExited{Owner: o, Exit: w.srv.hands.ExitOf(id, st)})
+		w.srv.executor.Ended(id)
+		w.post("watch "+o.String(), engine.ProcessExited{Owner: o, Exit: w.srv.executor.ExitOf(id, st)})
 	}
 }
 
@@ -162,23 +161,23 @@ func (w *world) apply(calls ...call) {
 	evs := make([]engine.Event, len(calls))
 	for i, c := range calls {
 		evs[i] = c.ev
-		w.note("step %d, %s: %T %+v", w.steps, w.clock().Sub(begins), c.ev, c.ev)
+		w.logf("step %d, %s: %T %+v", w.steps, w.clock().Sub(startTime), c.ev, c.ev)
 	}
 	if w.hooks.beforeApply != nil {
 		w.hooks.beforeApply(evs)
 	}
-	fate := w.disk.next
+	injected := w.disk.next
 	b, err := s.writer.Apply(context.Background(), w.clock(), evs...)
-	w.heard(s, evs)
-	if err != nil { // the server's state counts for nothing now, and callers learn that the result is unknown
-		w.fault(fateNames[fate])
+	w.checkAppend(s, evs)
+	if err != nil { // A failed append stops the server, and callers get an unknown outcome.
+		w.recordFault(diskFaultNames[injected])
 		w.crash()
 		b = loop.Batch{Replies: slices.Repeat([]loop.Reply{{Err: work.Errorf(work.CodeUnavailable, "%s", err)}}, len(calls))}
 	} else {
-		w.known(s.writer.Engine)
+		w.checkAcknowledged(s.writer.Engine)
 	}
 	if b.Unsaved != nil {
-		w.fault(fateNames[noSnap])
+		w.recordFault(diskFaultNames[snapshotFailed])
 	}
 	for i, c := range calls {
 		if c.replied != nil {
@@ -186,68 +185,67 @@ func (w *world) apply(calls ...call) {
 		}
 	}
 	for _, c := range b.Commands {
-		w.command(c)
+		w.enqueue(c)
 	}
 	if w.hooks.afterApply != nil {
 		w.hooks.afterApply()
 	}
 }
 
-// command puts a command into its owner's lane.
-func (w *world) command(c work.Want) {
+// enqueue adds a command to its owner's queue.
+func (w *world) enqueue(c work.Want) {
 	s := w.srv
-	w.note("    > %s %+v", c.Do, c)
+	w.logf("    > %s %+v", c.Do, c)
 	if w.hooks.command != nil && !w.hooks.command(c) {
 		return
 	}
-	if c.Do != work.Watch && c.Do != work.Stop && c.Do != work.Free { // those bring nothing back
-		s.told = append(s.told, c)
+	if c.Do != work.Watch && c.Do != work.Stop && c.Do != work.Free { // These three cannot revive anything if redelivered.
+		s.sent = append(s.sent, c)
 	}
-	if err := s.hands.Accept(c); err != nil {
-		w.note("      refused: %s", err)
+	if err := s.executor.Accept(c); err != nil {
+		w.logf("      refused: %s", err)
 		return
 	}
-	if i := slices.IndexFunc(s.lanes, func(l *lane) bool { return l.owner == c.Owner }); i >= 0 {
-		s.lanes[i].todo = append(s.lanes[i].todo, c)
+	if i := slices.IndexFunc(s.queues, func(l *commandQueue) bool { return l.owner == c.Owner }); i >= 0 {
+		s.queues[i].todo = append(s.queues[i].todo, c)
 		return
 	}
-	s.lanes = append(s.lanes, &lane{owner: c.Owner, todo: []work.Want{c}})
+	s.queues = append(s.queues, &commandQueue{owner: c.Owner, todo: []work.Want{c}})
 }
 
-// heard lets the ledger see what the disk holds of the last append, and checks everything.
-func (w *world) heard(s *server, evs []engine.Event) {
+// checkAppend adds the newly stored facts to the ledger and the digest, and checks all invariants.
+func (w *world) checkAppend(s *server, evs []engine.Event) {
 	var facts []engine.Fact
-	for _, rec := range w.disk.fresh {
+	for _, rec := range w.disk.unchecked {
 		_, f, err := engine.Decode(rec)
 		check("replay", err)
 		facts = append(facts, f)
 		w.kinds[f.Kind()]++
-		w.note("    + %s", rec)
+		w.logf("    + %s", rec)
 		h := fnv.New64a()
 		h.Write(rec)
 		w.digest = w.digest*31 + h.Sum64()
 	}
-	w.disk.fresh = nil
+	w.disk.unchecked = nil
 	w.facts += len(facts)
-	w.sameDecisions(s, evs)
+	w.checkDeterminism(s, evs)
 	check("doubled", w.ledger.Add(s.writer.Engine, facts))
 	if err := s.writer.Check(); err != nil {
 		fail("invariant", "after %T: %v", evs[0], err)
 	}
-	w.truths(facts)
+	w.checkFacts(facts)
 	if len(facts) > 0 && w.facts/compareEvery != (w.facts-len(facts))/compareEvery {
-		w.same()
+		w.checkReplay()
 	}
 }
 
-// compareEvery is how many facts there are between two comparisons of whole states; there is
-// one after each crash too.
+// compareEvery is the number of facts between calls of checkReplay, which also runs after each crash.
 const compareEvery = 8
 
-// sameDecisions gives the same events to the twin: it decides the same.
-func (w *world) sameDecisions(s *server, evs []engine.Event) {
-	tried, facts := w.disk.tried, s.twin.Decide(w.clock(), evs...).Facts
-	w.disk.tried = nil
+// checkDeterminism checks that the twin derives identical facts from the same events.
+func (w *world) checkDeterminism(s *server, evs []engine.Event) {
+	tried, facts := w.disk.lastAppend, s.twin.Decide(w.clock(), evs...).Facts
+	w.disk.lastAppend = nil
 	for i, f := range facts {
 		b, err := engine.Encode(s.twin.Engine.Now(), f)
 		check("broken", err)

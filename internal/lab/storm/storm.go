@@ -1,14 +1,11 @@
-// Package storm plays whole histories of a pool from a seed, with every fault that the fake
-// driver, a runner and a journal can make: crashes at any point, partitions, delayed,
-// repeated and reordered answers, torn writes, clocks that jump, hosts and GPUs that come and
-// go. After each step it checks every invariant, that replaying the journal gives the same
-// state, that the same events give the same facts, and that nothing which was acknowledged
-// is lost or done twice; at the end, with all faults healed, that everything comes to an end
-// and nothing is left over. What fails is shrunk to the few steps that it takes.
+// Package storm is a deterministic fault simulation. From a seed it generates a history of client requests and
+// faults: crashes, partitions, delayed, duplicated and reordered messages, torn writes, clock jumps, and host and
+// GPU failures. It checks the engine's invariants, journal replay, determinism, and that no acknowledged request
+// is lost or duplicated. Finally it heals all faults and checks that all work ends without leaks. Failing
+// histories are shrunk.
 //
-// It drives the very Writer, engine and hands of a server, with the goroutines of its site
-// played one at a time in an order that is drawn: the same seed gives the same history. A
-// history of 150 steps costs about 30 ms, most of it for comparing whole states.
+// It drives the production writer, engine and command executor from one goroutine, in a seeded order. A history of
+// 150 steps takes about 30 ms, mostly for comparing states.
 package storm
 
 import (
@@ -26,33 +23,33 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/scenario"
 )
 
-// DefaultSteps is how many steps a history has unless told otherwise.
+// DefaultSteps is the default length of a history.
 const DefaultSteps = 150
 
 // keptFailures is how many histories are shrunk and described.
 const keptFailures = 5
 
-// Options say what is played. Zero values mean the defaults.
+// Options configures Run. Zero values select the defaults.
 type Options struct {
 	Seeds int    // histories; default 1000
-	Seed  uint64 // of the first; the others follow
+	Seed  uint64 // the first of consecutive seeds
 	Steps int    // of each history; default DefaultSteps
-	Keep  string // folder for what failed: a log for each; "" = nowhere
+	Keep  string // directory for the logs of failures; "" = none
 
-	// Progress is told how many histories were played, of how many. May be nil.
+	// Progress, if not nil, receives the numbers of finished and total histories.
 	Progress func(done, total int)
 }
 
-// Result is what came of it. The same options give the same result, but for the time.
+// Result summarises a run. All fields but TookS are deterministic.
 type Result struct {
 	Seeds        int            `json:"seeds"`
 	Seed         uint64         `json:"seed"`
-	Steps        int            `json:"steps"`        // in all
-	Facts        int            `json:"facts"`        // that were stored
+	Steps        int            `json:"steps"`        // total
+	Facts        int            `json:"facts"`        // total stored
 	Acknowledged int            `json:"acknowledged"` // tasks
-	Violations   int            `json:"violations"`   // histories in which something did not hold
-	Lost         int            `json:"lost"`         // of those: an acknowledged task or cancellation
-	Doubled      int            `json:"doubled"`      // of those: something done twice
+	Violations   int            `json:"violations"`   // failed histories
+	Lost         int            `json:"lost"`         // violations that lost an acknowledged task or cancellation
+	Doubled      int            `json:"doubled"`      // violations that did something twice
 	Faults       map[Fault]int  `json:"faults"`
 	Happened     map[string]int `json:"happened"` // facts by kind
 	Digest       string         `json:"digest"`   // of all facts of all histories, in order
@@ -60,18 +57,18 @@ type Result struct {
 	TookS        float64        `json:"took_s"`
 }
 
-// Failure is a history in which something did not hold.
+// Failure describes a history that failed a check.
 type Failure struct {
 	Seed   uint64 `json:"seed"`
 	Kind   string `json:"kind"`
 	What   string `json:"what"`
-	Step   int    `json:"step"`   // at which it was found, of the whole history
-	Shrunk int    `json:"shrunk"` // steps that it takes; 0 = it was not shrunk
+	Step   int    `json:"step"`   // the failing step, before shrinking
+	Shrunk int    `json:"shrunk"` // steps after shrinking; 0 = not shrunk
 	Log    string `json:"log,omitempty"`
-	Again  string `json:"again"` // command that plays it again
+	Again  string `json:"again"` // the command that reproduces it
 }
 
-// outcome is what is kept of one history.
+// outcome is the result of one history.
 type outcome struct {
 	steps, facts, acked int
 	faults              map[Fault]int
@@ -80,12 +77,13 @@ type outcome struct {
 	violation           // zero if there was none
 }
 
-// Run plays the histories, one on each core.
+// Run simulates the histories in parallel.
 func Run(ctx context.Context, o Options) (*Result, error) {
-	o.Seeds, o.Steps = cmp.Or(o.Seeds, 1000), cmp.Or(o.Steps, DefaultSteps)
+	o.Seeds = cmp.Or(o.Seeds, 1000)
+	o.Steps = cmp.Or(o.Steps, DefaultSteps)
 	start := time.Now()
 	outs, err := scenario.Run(ctx, o.Seeds, o.Progress, func(_ context.Context, i int) (outcome, error) {
-		return play(planOf(o.Seed+uint64(i), o.Steps), nil), nil
+		return simulate(planOf(o.Seed+uint64(i), o.Steps), nil), nil
 	})
 	if err != nil {
 		return nil, err
@@ -105,7 +103,9 @@ func (o Options) sum(outs []outcome) *Result {
 	r := &Result{Seeds: o.Seeds, Seed: o.Seed, Faults: map[Fault]int{}, Happened: map[string]int{}}
 	digest := uint64(0)
 	for i, x := range outs {
-		r.Steps, r.Facts, r.Acknowledged = r.Steps+x.steps, r.Facts+x.facts, r.Acknowledged+x.acked
+		r.Steps += x.steps
+		r.Facts += x.facts
+		r.Acknowledged += x.acked
 		for k, n := range x.faults { // order: sums
 			r.Faults[k] += n
 		}
@@ -124,7 +124,7 @@ func (o Options) sum(outs []outcome) *Result {
 			r.Doubled++
 		}
 		if seed := o.Seed + uint64(i); len(r.Failures) < keptFailures {
-			r.Failures = append(r.Failures, Failure{Seed: seed, Kind: x.kind, What: x.what, Step: x.steps,
+			r.Failures = append(r.Failures, Failure{Seed: seed, Kind: x.kind, What: x.message, Step: x.steps,
 				Again: fmt.Sprintf("gpupool lab storm --seeds 1 --seed %d --steps %d", seed, o.Steps)})
 		}
 	}
@@ -132,40 +132,40 @@ func (o Options) sum(outs []outcome) *Result {
 	return r
 }
 
-// describe shrinks a history that failed and writes down what is left of it.
+// describe shrinks a failed history and writes its log.
 func (o Options) describe(f *Failure) error {
 	p := planOf(f.Seed, o.Steps)
 	p.steps = p.steps[:min(f.Step, len(p.steps))]
-	if play(p, nil).kind != f.Kind {
-		return nil // it takes more than its steps: that is told as it is
+	if simulate(p, nil).kind != f.Kind {
+		return nil // The truncated plan does not reproduce it, so report it unshrunk.
 	}
 	p = shrink(p, f.Kind)
 	f.Shrunk = len(p.steps)
 	var log strings.Builder
 	fmt.Fprintf(&log, "%s: %s, shrunk to %d steps\n", f.Again, f.Kind, f.Shrunk)
-	f.What = play(p, &log).what
+	f.What = simulate(p, &log).message
 	if o.Keep == "" {
 		return nil
 	}
-	if err := os.MkdirAll(o.Keep, 0o755); err != nil { //nolint:gosec // for anyone to read
+	if err := os.MkdirAll(o.Keep, 0o755); err != nil { //nolint:gosec // the logs are not secret
 		return fmt.Errorf("--keep: %w", err)
 	}
 	f.Log = filepath.Join(o.Keep, fmt.Sprintf("storm-%d.log", f.Seed))
-	if err := os.WriteFile(f.Log, []byte(log.String()), 0o644); err != nil { //nolint:gosec // for anyone to read
+	if err := os.WriteFile(f.Log, []byte(log.String()), 0o644); err != nil { //nolint:gosec // the logs are not secret
 		return fmt.Errorf("--keep: %w", err)
 	}
 	return nil
 }
 
-// Page shows what came of a storm; wide, with the facts by kind too.
+// Page renders the result. If wide is set, it includes the facts by kind.
 func (r *Result) Page(wide bool) htmlreport.Page {
 	p := htmlreport.Page{Title: fmt.Sprintf("Histories %d to %d", r.Seed, r.Seed+uint64(r.Seeds)-1)}
 	for _, f := range r.Failures {
-		said := fmt.Sprintf("seed %d: %s: %s\n  found at step %d, shrunk to %d; again: %s", f.Seed, f.Kind, strings.ReplaceAll(f.What, "\n", "\n  "), f.Step, f.Shrunk, f.Again)
+		text := fmt.Sprintf("seed %d: %s: %s\n  found at step %d, shrunk to %d; again: %s", f.Seed, f.Kind, strings.ReplaceAll(f.What, "\n", "\n  "), f.Step, f.Shrunk, f.Again)
 		if f.Log != "" {
-			said += "\n  log " + f.Log
+			text += "\n  log " + f.Log
 		}
-		p.Intro = append(p.Intro, said)
+		p.Intro = append(p.Intro, text)
 	}
 	if n := r.Violations - len(r.Failures); n > 0 {
 		p.Intro = append(p.Intro, fmt.Sprintf("and %d more", n))
@@ -183,7 +183,7 @@ func (r *Result) Page(wide bool) htmlreport.Page {
 	return p
 }
 
-// counts are the rows of what was counted, by name.
+// counts returns one table row per key, sorted.
 func counts[K ~string](m map[K]int) (rows [][]string) {
 	for _, k := range slices.Sorted(maps.Keys(m)) {
 		rows = append(rows, []string{strings.ReplaceAll(string(k), "_", " "), fmt.Sprint(m[k])})

@@ -9,10 +9,10 @@ import (
 var (
 	seeds = flag.Int("seeds", 300, "histories to play")
 	from  = flag.Uint64("from", 0, "seed of the first")
-	keep  = flag.String("keep", "", "folder for what failed")
+	keep  = flag.String("keep", "", "directory for the logs of failures")
 )
 
-// TestStorm plays histories in which everything fails that can, and nothing may come of it.
+// TestStorm expects no violation under any mix of faults.
 func TestStorm(t *testing.T) {
 	n := *seeds
 	if testing.Short() {
@@ -27,12 +27,12 @@ func TestStorm(t *testing.T) {
 	}
 	t.Logf("%d violations in %d histories of %d steps: %d facts, %d tasks acknowledged, %v", r.Violations, r.Seeds, r.Steps, r.Facts, r.Acknowledged, r.Faults)
 	if n >= 250 {
-		everythingHappened(t, r)
+		checkFaultCoverage(t, r)
 	}
 }
 
-// everythingHappened: a kind of fault that is never played tests nothing.
-func everythingHappened(t *testing.T, r *Result) {
+// checkFaultCoverage fails if some kind of fault or fact never occurred, because it would go untested.
+func checkFaultCoverage(t *testing.T, r *Result) {
 	t.Helper()
 	for _, f := range allFaults() {
 		if r.Faults[f] == 0 {
@@ -51,7 +51,7 @@ func everythingHappened(t *testing.T, r *Result) {
 	}
 }
 
-// allFaults lists the kinds of faults: all of them happen.
+// allFaults lists every kind of fault.
 func allFaults() []Fault {
 	return []Fault{"crash", "command_done_unheard", "command_lost", "append_refused", "append_reply_lost", "append_torn", "snapshot_failed",
 		"driver_partition", "runner_partition", "answer_cut_off", "delay", "late_answer", "reorder", "duplicate", "command_twice",
@@ -60,12 +60,12 @@ func allFaults() []Fault {
 		"carve_failed", "carve_half", "free_half", "start_failed", "stop_failed", "watch_failed", "suspend_failed", "resume_failed", "resume_refused"}
 }
 
-// TestSeedsThatFailed plays histories again that only thousands of seeds bring about. They hold for
-// as long as a seed draws the same steps.
-func TestSeedsThatFailed(t *testing.T) {
+// TestRegressionSeeds reruns rare histories that once failed. They are meaningful as long as plan generation is
+// unchanged.
+func TestRegressionSeeds(t *testing.T) {
 	for seed, what := range map[uint64]string{
 		4088:  "a server forgets an ended task, and its append fails",
-		60188: "a server dies before a program goes on that was suspended by mistake",
+		60188: "a server dies before resuming a wrongly suspended process",
 	} {
 		r, err := Run(t.Context(), Options{Seeds: 1, Seed: seed})
 		if err != nil {

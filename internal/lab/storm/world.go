@@ -25,43 +25,49 @@ import (
 // Fault names a kind of fault.
 type Fault string
 
-// world is one history: everything outside the server, which comes and goes.
+// The links from the server that can be partitioned.
+const (
+	driverLink = iota
+	runnerLink
+)
+
+// world is the state of one history: the current server, and everything that survives its crashes.
 type world struct {
 	plan plan
 	pcg  rand.PCG
-	rng  *rand.Rand // of the step that is played
+	rng  *rand.Rand // reseeded for each step
 	cfg  engine.Config
 	now  work.Time
 	skew time.Duration // of the server's clock
 
-	hosts    []gpu.HostInfo
-	driver   *fake.Driver
-	machines *machines
-	disk     *disk
-	journal  journal.Journal // the disk, as servers see it
-	newHands func() hands
-	away     map[string]bool
-	broken   map[string]bool
-	cutOff   [2]bool // driver, runner: calls do not come back
+	hosts       []gpu.HostInfo
+	driver      *fake.Driver
+	runner      *fakeRunner
+	disk        *disk
+	journal     journal.Journal // disk, unless a test wraps it
+	newExecutor func() executor
+	away        map[string]bool
+	broken      map[string]bool
+	partitioned [2]bool // indexed by driverLink and runnerLink
 
-	srv     *server // nil: it is down
-	hands   hands   // of the last server
-	clients clients
-	truth   truth
-	ledger  *engine.Ledger
-	log     *strings.Builder // nil: not kept
-	hooks   hooks
+	srv      *server  // nil while the server is down
+	executor executor // of the last server
+	clients  clients
+	oracle   oracle
+	ledger   *engine.Ledger
+	log      *strings.Builder // may be nil
+	hooks    hooks
 
-	seen *engine.Inventory // what is delivered now
+	seen *engine.Inventory // the inventory being delivered, if any
 
-	gentle bool // nothing fails now
-	healed bool // nothing fails any more, and what failed before has had its effects
-	every  int  // facts between snapshots
+	faultsPaused  bool
+	healed        bool // faults have ended and their effects have settled
+	snapshotEvery int  // facts between snapshots
 
 	outcome // so far
 }
 
-// hooks are where mutation tests plant bugs, beside world.journal and world.newHands. All are zero in a real storm.
+// hooks let mutation tests inject bugs, as do world.journal and world.newExecutor. They are zero outside tests.
 type hooks struct {
 	answer      func(engine.Event) engine.Event // replaces an answer; nil drops it
 	command     func(work.Want) bool            // false drops a command
@@ -70,13 +76,13 @@ type hooks struct {
 	skipCompare bool // whole states are not compared, so that another check must find the bug
 }
 
-// violation is something that must always hold and did not.
+// violation is a failed check.
 type violation struct {
-	kind string // "invariant", "replay", "lost", "doubled", "untrue", "leaked", "stuck", "undecided", "panic", "recovery", "broken"
-	what string
+	kind    string // "invariant", "replay", "lost", "doubled", "untrue", "leaked", "stuck", "undecided", "panic", "recovery", "broken"
+	message string
 }
 
-// fail ends the simulation with a violation, as t.Fatal ends a test: it unwinds to play.
+// fail ends the simulation with a violation, as t.Fatal ends a test: it unwinds to simulate.
 func fail(kind, format string, args ...any) {
 	panic(&violation{kind, fmt.Sprintf(format, args...)})
 }
@@ -88,21 +94,22 @@ func check(kind string, err error) {
 	}
 }
 
-// models are those of the GPUs in a storm. Their tables are read only.
+// models returns the shared, read-only geometries of the simulated GPUs.
 var models = sync.OnceValue(func() []*gpu.Geometry { return sim.Geometries("H100-80GB", "T4") })
 
-// begins is when histories begin: when those in testdata/scenarios do.
-var begins = work.TimeOf(time.Date(2026, 12, 1, 8, 0, 0, 0, time.UTC))
+// startTime matches the start of the scripts in testdata/scenarios.
+var startTime = work.TimeOf(time.Date(2026, 12, 1, 8, 0, 0, 0, time.UTC))
 
-// setUp draws the cluster and its settings.
+// setUp generates a random cluster.
 func (w *world) setUp() {
 	w.rng = rand.New(&w.pcg)
 	w.pcg.Seed(w.plan.seed, 4)
-	w.every = 10 + w.rng.IntN(100)
+	w.snapshotEvery = 10 + w.rng.IntN(100)
 	for i := range 2 + w.rng.IntN(2) {
 		h := workload.Host{Name: fmt.Sprintf("h%d", i), GPUs: 1 + w.rng.IntN(4), Model: "H100-80GB", CPUMilli: 16000, MemoryMiB: 64 << 10}
-		if w.plan.temper.idle {
-			h.CPUMilli, h.MemoryMiB = 64000, 512<<10
+		if w.plan.profile.idle {
+			h.CPUMilli = 64000
+			h.MemoryMiB = 512 << 10
 		}
 		if i == 2 {
 			h.Model = "T4"
@@ -113,21 +120,21 @@ func (w *world) setUp() {
 	none := fake.Times{SetMIG: -1, SetMIGSlow: -1, Create: -1, Destroy: -1, Whole: -1, Share: -1}
 	w.driver, err = fake.New(w.hosts, gpu.Builtin(), fake.Options{Times: none})
 	check("broken", err)
-	w.machines = &machines{driver: w.driver, members: map[runner.ID]*member{}}
-	w.newHands = func() hands { return &local.Hands{GPUs: w.driver, Programs: w.machines} }
+	w.runner = &fakeRunner{driver: w.driver, members: map[runner.ID]*member{}}
+	w.newExecutor = func() executor { return &local.Hands{GPUs: w.driver, Programs: w.runner} }
 	w.disk = &disk{Journal: memory.New()}
 	w.journal = w.disk
 	w.ledger = engine.NewLedger(w.cfg)
 	w.clients = clients{byTask: map[work.TaskID]*request{}}
-	w.truth = newTruth()
+	w.oracle = newOracle()
 	if w.plan.mutate != nil {
 		w.plan.mutate(w)
 	}
 }
 
-// play simulates a plan until its end or its first violation. log may be nil.
-func play(p plan, log *strings.Builder) (out outcome) {
-	w := &world{plan: p, now: begins, log: log, away: map[string]bool{}, broken: map[string]bool{},
+// simulate runs a plan until its end or its first violation. log may be nil.
+func simulate(p plan, log *strings.Builder) (out outcome) {
+	w := &world{plan: p, now: startTime, log: log, away: map[string]bool{}, broken: map[string]bool{},
 		outcome: outcome{faults: map[Fault]int{}, kinds: map[string]int{}},
 		cfg:     engine.Config{Models: models(), KeepEnded: 20, AllocRetries: 3}}
 	defer func() {
@@ -138,28 +145,28 @@ func play(p plan, log *strings.Builder) (out outcome) {
 		case *violation:
 			out.violation = *r
 		default:
-			out.violation = violation{"panic", fmt.Sprintf("%v\n%s", r, where(debug.Stack()))}
+			out.violation = violation{"panic", fmt.Sprintf("%v\n%s", r, panicLocation(debug.Stack()))}
 		}
 	}()
 	w.setUp()
 	w.restart()
-	for _, ev := range []engine.Event{engine.SetPools{Pools: w.somePools()}, engine.SetTenant{Tenant: w.tenant("a")}, engine.SetTenant{Tenant: w.tenant("b")},
-		engine.SetTenant{Tenant: w.tenant("c")}, w.look()} {
+	for _, ev := range []engine.Event{engine.SetPools{Pools: w.randomPools()}, engine.SetTenant{Tenant: w.randomTenant("a")}, engine.SetTenant{Tenant: w.randomTenant("b")},
+		engine.SetTenant{Tenant: w.randomTenant("c")}, w.observe()} {
 		w.send(ev)
 	}
 	for _, s := range p.steps {
 		w.pcg.Seed(s.seed, 5)
 		w.steps++
 		w.now = w.now.Add(time.Duration(w.rng.IntN(1500)) * time.Millisecond)
-		w.act(s.act)
+		w.perform(s.act)
 	}
 	w.pcg.Seed(p.seed, 6)
 	w.drain()
 	return out
 }
 
-// where is the part of a stack that says where a panic came from.
-func where(stack []byte) string {
+// panicLocation returns the first few frames of a stack trace that are in this module.
+func panicLocation(stack []byte) string {
 	var out []string
 	for line := range strings.Lines(string(stack)) {
 		if strings.Contains(line, "/internal/") && strings.HasPrefix(line, "\t") {
@@ -173,30 +180,29 @@ func where(stack []byte) string {
 func (w *world) chance(percent int) bool { return w.rng.IntN(100) < percent }
 
 // faulty reports whether faults may be injected now.
-func (w *world) faulty() bool { return !w.plan.temper.calm && !w.gentle }
+func (w *world) faulty() bool { return !w.plan.profile.noFaults && !w.faultsPaused }
 
 func pick[T any](w *world, xs ...T) T { return xs[w.rng.IntN(len(xs))] }
 
-func (w *world) fault(f Fault) {
+func (w *world) recordFault(f Fault) {
 	w.faults[f]++
-	w.note("%s", f)
+	w.logf("%s", f)
 }
 
-// note writes to the log of a history that is told.
-func (w *world) note(format string, args ...any) {
+func (w *world) logf(format string, args ...any) {
 	if w.log != nil {
 		fmt.Fprintf(w.log, format+"\n", args...)
 	}
 }
 
-// clock is the time as the server's host has it.
+// clock returns the server's skewed time.
 func (w *world) clock() work.Time { return w.now.Add(w.skew) }
 
-// look is what the engine is told of what the driver sees now.
-func (w *world) look() engine.Inventory {
+// observe returns the driver's current inventory as an engine event.
+func (w *world) observe() engine.Inventory {
 	inv, err := w.driver.Observe(context.Background())
 	if err != nil {
-		panic(err) // no fault of Observe is ever asked for
+		panic(err) // The storm injects no Observe faults.
 	}
 	return loop.Inventory("fake", inv)
 }

@@ -10,94 +10,93 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
-// window is how long a client's rate is taken to stay the same.
+// window is the interval over which a client's request rate is constant.
 const window = 10 * time.Minute
 
-// maxCV bounds how bursty arrivals in a window can be. ServeGen's m-small has 4 % of
-// its windows above: those saw one long silence, and drawn at a small model's rate
-// they would put all its requests of a day into one moment.
+// maxCV caps the burstiness of arrivals. In ServeGen's m-small, 4 % of windows exceed it because of one long gap.
+// Scaled to a quiet model's rate, they would put a whole day's requests into one instant.
 const maxCV = 10
 
-// client is how calls of one client come: windows, one after the other.
-type client struct {
+// arrivalPattern is one client's request rate and burstiness in consecutive windows.
+type arrivalPattern struct {
 	rate []float64 // of each window, in any unit
-	cv   []float64 // coefficient of variation of the gaps in it
+	cv   []float64 // coefficient of variation of inter-arrival times
 }
 
-func (c *client) mean() float64 { return stats.Mean(c.rate) }
+func (c *arrivalPattern) mean() float64 { return stats.Mean(c.rate) }
 
 // days is the number of days at which a pattern can begin.
-func (c *client) days() int { return max(1, len(c.rate)/int(24*time.Hour/window)) }
+func (c *arrivalPattern) days() int { return max(1, len(c.rate)/int(24*time.Hour/window)) }
 
-// from returns the windows of a length from the beginning of a day on, going round at
-// the end. It returns false when nothing comes in them.
-func (c *client) from(day int, length time.Duration) (client, bool) {
+// fromDay returns the windows that cover length from the start of a day, wrapping around at the end. It returns
+// false if they have no requests.
+func (c *arrivalPattern) fromDay(day int, length time.Duration) (arrivalPattern, bool) {
 	n := int((length + window - 1) / window)
-	out := client{make([]float64, n), make([]float64, n)}
-	first, some := day*int(24*time.Hour/window), false
+	out := arrivalPattern{make([]float64, n), make([]float64, n)}
+	first, active := day*int(24*time.Hour/window), false
 	for i := range n {
 		k := (first + i) % len(c.rate)
-		out.rate[i], out.cv[i] = c.rate[k], c.cv[k]
-		some = some || c.rate[k] > 0
+		out.rate[i] = c.rate[k]
+		out.cv[i] = c.cv[k]
+		active = active || c.rate[k] > 0
 	}
 	if rest := length % window; rest > 0 {
 		out.rate[n-1] *= float64(rest) / float64(window)
 	}
-	return out, some
+	return out, active
 }
 
-// anyDay returns the windows from one of the days that have calls.
-func (c *client) anyDay(rng *rand.Rand, length time.Duration) client {
+// randomDay is fromDay for a random day that has requests.
+func (c *arrivalPattern) randomDay(rng *rand.Rand, length time.Duration) arrivalPattern {
 	for _, d := range rng.Perm(c.days()) {
-		if out, some := c.from(d, length); some {
+		if out, active := c.fromDay(d, length); active {
 			return out
 		}
 	}
-	out, _ := c.from(0, length)
+	out, _ := c.fromDay(0, length)
 	for i := range out.rate {
-		out.rate[i], out.cv[i] = 1, 1 // only a client without any call gets here
+		// The pattern is empty, so fall back to Poisson.
+		out.rate[i] = 1
+		out.cv[i] = 1
 	}
 	return out
 }
 
-// arrivals draws the times of n calls within a length.
+// arrivals generates exactly n sorted arrival times within length.
 //
-// With Λ(t) the integral of the rate up to t, calls are a Gamma renewal process in
-// the time Λ: gaps of shape 1/CV², CV that of the window in which a gap begins. So within
-// a window of constant rate they are a Gamma renewal process with the client's CV, and a
-// gap may reach over windows, as it must where a window holds less than one call. The
-// process begins at a random place, goes round once and is scaled to Λ's end: exactly n
-// calls come.
-func (c *client) arrivals(rng *rand.Rand, n int, length time.Duration) []time.Duration {
+// Let Λ(t) be the integral of the rate. Arrivals are a Gamma renewal process in Λ, and each gap has shape 1/CV²
+// for the window in which it starts. Gaps can span windows, which matters when a window expects less than one
+// request. The process starts at a random offset, and is scaled to wrap around Λ exactly once.
+func (c *arrivalPattern) arrivals(rng *rand.Rand, n int, length time.Duration) []time.Duration {
 	if n == 0 {
 		return nil
 	}
-	until := make([]float64, len(c.rate)) // Λ at the end of each window
+	cumulative := make([]float64, len(c.rate)) // Λ at the end of each window
 	sum := 0.0
 	for i, r := range c.rate {
 		sum += r
-		until[i] = sum
+		cumulative[i] = sum
 	}
-	at := func(x float64) int {
-		return min(sort.Search(len(until), func(i int) bool { return until[i] > x }), len(until)-1)
+	windowAt := func(x float64) int {
+		return min(sort.Search(len(cumulative), func(i int) bool { return cumulative[i] > x }), len(cumulative)-1)
 	}
 	wrap := func(x float64) float64 { return math.Mod(x, sum) }
 	begin, pos := rng.Float64()*sum, 0.0
-	places := make([]float64, n)
-	for i := range places {
-		cv := c.cv[at(wrap(begin+pos))]
+	positions := make([]float64, n)
+	for i := range positions {
+		cv := c.cv[windowAt(wrap(begin+pos))]
 		pos += gamma(rng, 1/(cv*cv)) * sum / float64(n)
-		places[i] = pos
+		positions[i] = pos
 	}
 	out := make([]time.Duration, n)
-	for i, p := range places {
+	for i, p := range positions {
 		share := 0.0
 		if pos > 0 { // zero only if all gaps were too small for a float
 			share = p / pos
 		}
 		x := wrap(begin + share*sum)
-		k := at(x)
-		in := 1 - (until[k]-x)/max(c.rate[k], 1e-300)
+		k := windowAt(x)
+		in := 1 - (cumulative[k]-x)/max(c.rate[k], 1e-300)
 		size := min(window, length-time.Duration(k)*window)
 		out[i] = min(time.Duration(k)*window+time.Duration(min(max(in, 0), 1)*float64(size)), length-1)
 	}

@@ -21,7 +21,7 @@ const (
 
 // Draw returns a model's requests over some time, in no order. The load is the number of agents, and for other
 // kinds the requests a second.
-func (c Clients) Draw(rng *rand.Rand, load float64, length time.Duration) (all []Ask) {
+func (c Clients) Draw(rng *rand.Rand, load float64, length time.Duration) (all []LLMRequest) {
 	if c == Agents {
 		for range int(load) {
 			all = append(all, agent(rng, length))
@@ -32,7 +32,7 @@ func (c Clients) Draw(rng *rand.Rand, load float64, length time.Duration) (all [
 		load /= 1.63 // turns of a conversation
 	}
 	for at := exponential(rng, 1/load); at < length; at += exponential(rng, 1/load) {
-		r := Ask{At: at}
+		r := LLMRequest{At: at}
 		switch c {
 		case Chat:
 			r.Prompt = withTail(rng, 2, 207, 387, 403, 703, 1020, 1071, 1130, 1315, 2735, 4083, 4142, 6212)
@@ -65,12 +65,14 @@ func withTail(rng *rand.Rand, values ...float64) int {
 	return atQuantile(rng, values[int(10*u)+tail:][:2])
 }
 
-// conversation draws the turns of one of Mooncake's. Of those, 31 % have a second turn, and then half go on.
-func conversation(rng *rand.Rand, at, end time.Duration) (turns []Ask) {
-	r := Ask{At: at, Session: rng.Uint64(), Prompt: withTail(rng, 891, 905, 1092, 1756, 3914, 5264, 7417, 10775, 15871, 25561, 38538, 89869, 121471)}
-	for goesOn := 0.306; r.At < end; goesOn = 0.515 {
+// conversation generates a conversation like Mooncake's: 31 % have a second turn, and about half continue after
+// each later one.
+func conversation(rng *rand.Rand, at, end time.Duration) (turns []LLMRequest) {
+	r := LLMRequest{At: at, Session: rng.Uint64(), Prompt: withTail(rng, 891, 905, 1092, 1756, 3914, 5264, 7417, 10775, 15871, 25561, 38538, 89869, 121471)}
+	for nextTurnChance := 0.306; r.At < end; nextTurnChance = 0.515 {
 		r.Answer = withTail(rng, 1, 24, 100, 213, 291, 350, 399, 447, 504, 597, 698, 1120, 2000)
-		if turns = append(turns, r); rng.Float64() > goesOn {
+		turns = append(turns, r)
+		if rng.Float64() > nextTurnChance {
 			break
 		}
 		r.At += time.Duration(withTail(rng, 0, 42, 60, 75, 96, 123, 162, 222, 318, 480, 615, 1482, 2667)) * time.Second
@@ -81,19 +83,22 @@ func conversation(rng *rand.Rand, at, end time.Duration) (turns []Ask) {
 
 // agent draws one agent's turns. Its sessions grow from 30,000 to 100,000 tokens, of which the first 10,000 are common
 // to all. On average a turn adds 5,000 and gets 400, tools take 5 s, and at every tenth turn the user takes 2 min.
-func agent(rng *rand.Rand, length time.Duration) Ask {
-	first := &Ask{At: time.Duration(rng.Float64() * float64(10*time.Minute)), Prompt: 30_000 + rng.IntN(60_000), Session: rng.Uint64()}
+func agent(rng *rand.Rand, length time.Duration) LLMRequest {
+	first := &LLMRequest{At: time.Duration(rng.Float64() * float64(10*time.Minute)), Prompt: 30_000 + rng.IntN(60_000), Session: rng.Uint64()}
 	for r := first; ; r = r.Next {
-		r.Shared, r.Answer = 10_000, 20+int(rng.ExpFloat64()*380)
-		if length -= r.At; length < 0 {
+		r.Shared = 10_000
+		r.Answer = 20 + int(rng.ExpFloat64()*380)
+		length -= r.At
+		if length < 0 {
 			return *first
 		}
-		r.Next = &Ask{At: exponential(rng, 5), Prompt: r.Prompt + r.Answer + int(rng.ExpFloat64()*5000), Session: r.Session}
+		r.Next = &LLMRequest{At: exponential(rng, 5), Prompt: r.Prompt + r.Answer + int(rng.ExpFloat64()*5000), Session: r.Session}
 		if rng.IntN(10) == 0 {
 			r.Next.At = exponential(rng, 120)
 		}
 		if r.Next.Prompt > 100_000 {
-			r.Next.Prompt, r.Next.Session = 30_000, rng.Uint64()
+			r.Next.Prompt = 30_000
+			r.Next.Session = rng.Uint64()
 		}
 	}
 }

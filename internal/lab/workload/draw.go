@@ -9,7 +9,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
-// dist is a distribution that can be drawn from.
+// dist samples from a distribution.
 type dist func(*rand.Rand) float64
 
 // lognormal draws with a median and the standard deviation of the logarithm.
@@ -17,18 +17,18 @@ func lognormal(rng *rand.Rand, median, sd float64) float64 {
 	return median * math.Exp(sd*rng.NormFloat64())
 }
 
-// pareto draws what is above least with chance (least/x)^alpha.
-func pareto(rng *rand.Rand, least, alpha float64) float64 {
-	return least * math.Pow(1-rng.Float64(), -1/alpha)
+// pareto samples from the distribution with P(X > x) = (scale/x)^alpha.
+func pareto(rng *rand.Rand, scale, alpha float64) float64 {
+	return scale * math.Pow(1-rng.Float64(), -1/alpha)
 }
 
-// gamma draws with a shape and mean 1 (Marsaglia and Tsang, 2000). A shape under 1 is
-// drawn as one more, times U^(1/shape).
+// gamma samples from the Gamma distribution with mean 1 (Marsaglia and Tsang, 2000). For a shape below 1 it
+// samples with shape+1, and multiplies by U^(1/shape).
 func gamma(rng *rand.Rand, shape float64) float64 {
-	more := 1.0
+	boost := 1.0
 	a := shape
 	if a < 1 {
-		more = math.Pow(1-rng.Float64(), 1/a)
+		boost = math.Pow(1-rng.Float64(), 1/a)
 		a++
 	}
 	d := a - 1.0/3
@@ -41,12 +41,12 @@ func gamma(rng *rand.Rand, shape float64) float64 {
 		}
 		v = v * v * v
 		if math.Log(1-rng.Float64()) < x*x/2+d-d*v+d*math.Log(v) {
-			return d * v * more / shape
+			return d * v * boost / shape
 		}
 	}
 }
 
-// oneOf draws one of the values that were measured.
+// oneOf returns the empirical distribution of values.
 func oneOf(values []float64) dist {
 	return func(rng *rand.Rand) float64 { return values[rng.IntN(len(values))] }
 }
@@ -56,17 +56,17 @@ func seconds(s float64) time.Duration {
 	return time.Duration(min(s, maxSeconds) * float64(time.Second))
 }
 
-// Zipf returns the shares of n ranks, rank r's as r^-s.
+// Zipf returns n probabilities, proportional to rank^-s.
 func Zipf(n int, s float64) []float64 {
 	out := make([]float64, n)
 	for i := range out {
 		out[i] = math.Pow(float64(i+1), -s)
 	}
-	return normal(out)
+	return normalize(out)
 }
 
-// normal scales shares to a sum of 1.
-func normal(shares []float64) []float64 {
+// normalize scales shares to a sum of 1.
+func normalize(shares []float64) []float64 {
 	sum := stats.Sum(shares)
 	for i := range shares {
 		shares[i] /= sum
@@ -74,10 +74,10 @@ func normal(shares []float64) []float64 {
 	return shares
 }
 
-// fitZipf returns the exponent under which counts by rank, largest first, are most
-// likely: the one whose expectation of ln(rank) is the measured one.
+// fitZipf returns the maximum-likelihood exponent for counts in descending order: the one whose expected ln(rank)
+// equals the observed mean.
 func fitZipf(counts []float64) float64 {
-	shares := normal(slices.Clone(counts))
+	shares := normalize(slices.Clone(counts))
 	expect := func(p []float64) (sum float64) {
 		for i, x := range p {
 			sum += x * math.Log(float64(i+1))

@@ -14,11 +14,11 @@ import (
 	"time"
 )
 
-func fixed() *rand.Rand { return rand.New(rand.NewPCG(1, 2)) }
+func seededRand() *rand.Rand { return rand.New(rand.NewPCG(1, 2)) }
 
 func TestGamma(t *testing.T) {
 	for _, cv := range []float64{0.3, 1, 2, 5} {
-		rng, sum, squares, n := fixed(), 0.0, 0.0, 400_000.0
+		rng, sum, squares, n := seededRand(), 0.0, 0.0, 400_000.0
 		for range int(n) {
 			g := gamma(rng, 1/(cv*cv))
 			sum += g
@@ -38,10 +38,10 @@ func TestFitZipf(t *testing.T) {
 	}
 }
 
-// TestArrivals: calls come where the rate is, as many as asked, with the CV asked for.
+// Arrivals follow the pattern's rate and CV, and their number is exact.
 func TestArrivals(t *testing.T) {
-	c := client{[]float64{1, 0, 3, 0, 0, 4}, []float64{1, 1, 1, 1, 1, 1}}
-	at := c.arrivals(fixed(), 80_000, time.Hour)
+	c := arrivalPattern{[]float64{1, 0, 3, 0, 0, 4}, []float64{1, 1, 1, 1, 1, 1}}
+	at := c.arrivals(seededRand(), 80_000, time.Hour)
 	var in [6]int
 	for _, x := range at {
 		in[x/window]++
@@ -52,8 +52,8 @@ func TestArrivals(t *testing.T) {
 		}
 	}
 	for _, want := range []float64{0.5, 1, 3} {
-		even := client{[]float64{2, 2, 2, 2, 2, 2}, slices.Repeat([]float64{want}, 6)}
-		if got := cv(even.arrivals(fixed(), 100_000, time.Hour)); math.Abs(got-want) > 0.05*want {
+		even := arrivalPattern{[]float64{2, 2, 2, 2, 2, 2}, slices.Repeat([]float64{want}, 6)}
+		if got := cv(even.arrivals(seededRand(), 100_000, time.Hour)); math.Abs(got-want) > 0.05*want {
 			t.Errorf("gaps of CV %.3f, want %g", got, want)
 		}
 	}
@@ -65,7 +65,7 @@ func TestArrivals(t *testing.T) {
 			c.cv[i] = []float64{minCV, 1, maxCV}[rng.IntN(3)]
 		}
 		n := rng.IntN(30)
-		w := c.anyDay(rng, length)
+		w := c.randomDay(rng, length)
 		at := w.arrivals(rng, n, length)
 		if len(at) != n || !slices.IsSorted(at) || n > 0 && (at[0] < 0 || at[n-1] >= length) {
 			t.Fatalf("seed %d: %d calls within %s: %v", seed, n, length, at)
@@ -92,10 +92,10 @@ func TestNotebooks(t *testing.T) {
 			}
 			free := time.Duration(0)
 			for _, r := range task.Requests {
-				if r.At < free || r.At+r.Takes > task.Submit+task.Duration+1 {
-					t.Fatalf("session %d: a cell at %s for %s, the one before ends at %s, the session at %s", i, r.At, r.Takes, free, task.Submit+task.Duration)
+				if r.At < free || r.At+r.Duration > task.Submit+task.Duration+1 {
+					t.Fatalf("session %d: a cell at %s for %s, the one before ends at %s, the session at %s", i, r.At, r.Duration, free, task.Submit+task.Duration)
 				}
-				free = r.At + r.Takes
+				free = r.At + r.Duration
 			}
 		}
 		again, err := Notebooks(o)
@@ -113,17 +113,16 @@ func TestNotebooks(t *testing.T) {
 	}
 }
 
-// TestNotebooksDescribed holds the drawn sessions to the distributions that Notebooks documents.
-func TestNotebooksDescribed(t *testing.T) {
+func TestNotebookDistributions(t *testing.T) {
 	got, err := Notebooks(NotebookOptions{Seed: 1})
 	x := mustDraw(t, got, err)
 	var pauses, cells, lengths []float64
 	for _, task := range x.Tasks {
 		lengths = append(lengths, task.Duration.Hours())
 		for k, r := range task.Requests {
-			cells = append(cells, r.Takes.Seconds())
+			cells = append(cells, r.Duration.Seconds())
 			if k > 0 {
-				pauses = append(pauses, (r.At - task.Requests[k-1].At - task.Requests[k-1].Takes).Minutes())
+				pauses = append(pauses, (r.At - task.Requests[k-1].At - task.Requests[k-1].Duration).Minutes())
 			}
 		}
 	}
@@ -164,12 +163,12 @@ func TestBuiltin(t *testing.T) {
 	}
 }
 
-func TestRequestsSettleUntilScale(t *testing.T) {
+func TestTransformsKeepRequests(t *testing.T) {
 	x := &Trace{Tasks: []Task{
 		{Name: "late", Submit: 20, Duration: 10, Requests: []Request{{22, 1}, {25, 1}}},
 		{Name: "early", Submit: 10, Duration: 20, Requests: []Request{{5, 1}, {12, 2}, {29, 3}}, Phases: []Phase{{5, 0.5}}},
 	}}
-	x, err := x.settle("x")
+	x, err := x.finalize("x")
 	if err != nil {
 		t.Fatal(err)
 	}

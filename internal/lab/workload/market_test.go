@@ -14,7 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/site/hosttest"
 )
 
-// mustDraw checks what every drawn workload keeps to.
+// mustDraw checks the invariants of a generated workload.
 func mustDraw(t testing.TB, x *Trace, err error) *Trace {
 	t.Helper()
 	if err != nil {
@@ -24,18 +24,18 @@ func mustDraw(t testing.TB, x *Trace, err error) *Trace {
 		t.Fatalf("%q from %q under %q, from %s on", x.Synthetic, x.Source, x.Licence, x.Tasks[0].Submit)
 	}
 	for i, task := range x.Tasks {
-		if why := wrong(task); why != "" {
+		if why := invalidReason(task); why != "" {
 			t.Fatalf("task %d %s: %s", i, task.Name, why)
 		}
 		if i > 0 && task.Submit < x.Tasks[i-1].Submit {
 			t.Fatalf("task %d was submitted before the one in front of it", i)
 		}
 		for k, r := range task.Requests {
-			if r.At < task.Submit || r.At >= task.Submit+task.Duration || r.Takes <= 0 || k > 0 && r.At < task.Requests[k-1].At {
+			if r.At < task.Submit || r.At >= task.Submit+task.Duration || r.Duration <= 0 || k > 0 && r.At < task.Requests[k-1].At {
 				t.Fatalf("task %s, request %d of %d: %+v of a life from %s for %s", task.Name, k, len(task.Requests), r, task.Submit, task.Duration)
 			}
 		}
-		if got := float64(takes(task.Requests)) / float64(task.Duration); len(task.Requests) > 0 && math.Abs(min(1, got)-task.Utilisation) > 1e-6 {
+		if got := float64(totalServiceTime(task.Requests)) / float64(task.Duration); len(task.Requests) > 0 && math.Abs(min(1, got)-task.Utilisation) > 1e-6 {
 			t.Fatalf("task %s: utilisation %g, its requests take %g", task.Name, task.Utilisation, got)
 		}
 	}
@@ -46,7 +46,7 @@ func mustDraw(t testing.TB, x *Trace, err error) *Trace {
 func duty(x *Trace) float64 {
 	busy, all := 0.0, 0.0
 	for _, task := range x.Tasks {
-		busy += float64(takes(task.Requests))
+		busy += float64(totalServiceTime(task.Requests))
 		all += float64(task.Duration)
 	}
 	return busy / all
@@ -90,7 +90,7 @@ func TestReplicas(t *testing.T) {
 	if first < 10 || most-least > 1 {
 		t.Errorf("the most popular model has %d replicas with %d to %d requests", first, least, most)
 	}
-	// As popularity and duty are given, so is the number of GPUs: the mean duty over them is asked for.
+	// busyGPUs must reach the requested mean duty without overloading a replica.
 	for _, duty := range []float64{0.01, 0.07, 0.2} {
 		shares := Zipf(300, 1.2)
 		w, gpus := busyGPUs(shares, duty, 0.25), 0
@@ -136,8 +136,7 @@ func cv(at []time.Duration) float64 {
 	return math.Sqrt(max(0, squares/n-sum/n*sum/n)) / (sum / n)
 }
 
-// waits tells how long requests wait for the ones in front of them when each service
-// has its GPU to itself: what the static column of a simulation can reach at best.
+// waits summarises request waits on dedicated GPUs, with one request served at a time.
 func waits(x *Trace) string {
 	var list []float64
 	for _, task := range x.Tasks {
@@ -145,13 +144,13 @@ func waits(x *Trace) string {
 		for _, r := range task.Requests {
 			free = max(free, r.At)
 			list = append(list, (free - r.At).Seconds())
-			free += r.Takes
+			free += r.Duration
 		}
 	}
 	return fmt.Sprintf("mean %.0f, median %.0f, p90 %.0f, p99 %.0f, at most %.0f s", stats.Mean(list), quantile(list, 0.5), quantile(list, 0.9), quantile(list, 0.99), quantile(list, 1))
 }
 
-// describe prints what a market is like.
+// describe logs a market's statistics and returns its load times.
 func describe(t *testing.T, x *Trace) (loads []float64) {
 	t.Helper()
 	byModel, n := map[string][]time.Duration{}, 0
@@ -162,10 +161,12 @@ func describe(t *testing.T, x *Trace) (loads []float64) {
 		for _, r := range task.Requests {
 			byModel[model] = append(byModel[model], r.At)
 			all = append(all, r.At)
-			takes = append(takes, r.Takes.Seconds())
+			takes = append(takes, r.Duration.Seconds())
 		}
 		n += len(task.Requests)
-		loads, memory, busy = append(loads, task.Load.Seconds()), append(memory, float64(task.UsedMiB)), append(busy, task.Utilisation)
+		loads = append(loads, task.Load.Seconds())
+		memory = append(memory, float64(task.UsedMiB))
+		busy = append(busy, task.Utilisation)
 	}
 	t.Logf("with a GPU to itself a request waits %s", waits(x))
 	top := 0
@@ -190,9 +191,8 @@ func TestMarketDescribed(t *testing.T) {
 	describe(t, mustDraw(t, x, err))
 }
 
-// TestMarketShared draws from the real files and holds the result against what the
-// data says.
-func TestMarketShared(t *testing.T) {
+// TestMarketFromRealData compares a generated market with the statistics of its source files.
+func TestMarketFromRealData(t *testing.T) {
 	hosttest.Long(t)
 	dir := filepath.Join(shared, "serving")
 	hosttest.Data(t, shared)

@@ -5,53 +5,44 @@ import (
 	"math/rand/v2"
 )
 
-// Fits of genai2026. "By likelihood" is the mean and deviation of the logarithms.
+// Parameters fitted to genai2026. MLE marks maximum-likelihood estimates.
 const (
-	fitZipfS      = 1.43  // exponent of popularity by rank, by likelihood: 26,798 requests for 86 base models
-	fitTakes      = 30.5  // s, median of an inference; 6,254 samples, by likelihood
-	fitTakesSD    = 0.75  // so the mean is 40 s; measured: 39 s
-	fitLoad       = 22.7  // s, median of a base model's load; 7,531 samples
-	fitLoadSD     = 0.42  // from the 95th percentile: ln(45.4/22.7)/1.645; the quarter that takes 3 s is left out
-	fitMemory     = 38000 // MiB, median over 144 containers of the most each used
-	fitMemorySD   = 0.13  // from the 95th percentile: ln(47,142/38,000)/1.645
-	fitMemoryMost = 48478 // MiB, the most of all
-	fitDuty       = 0.07  // mean of 157,417 samples of 143 containers
+	fitZipfS     = 1.43  // Zipf exponent (MLE); 26,798 requests for 86 base models
+	fitService   = 30.5  // s, median inference time (MLE); 6,254 samples
+	fitServiceSD = 0.75  // so the mean is 40 s; measured: 39 s
+	fitLoad      = 22.7  // s, median of a base model's load; 7,531 samples
+	fitLoadSD    = 0.42  // from the 95th percentile: ln(45.4/22.7)/1.645; the quarter that takes 3 s is left out
+	fitMemory    = 38000 // MiB, median peak of 144 containers
+	fitMemorySD  = 0.13  // from the 95th percentile: ln(47,142/38,000)/1.645
+	fitMemoryMax = 48478 // MiB, the highest sample
+	fitDuty      = 0.07  // mean of 157,417 samples of 143 containers
 )
 
-// Fits of ServeGen's m-small: 43 clients, 2,016 windows each.
+// Parameters fitted to ServeGen's m-small: 43 clients, 2,016 windows each.
 const (
-	fitClients = 43
-	fitWindows = 2016 // 14 days
-	fitHalf    = 0.5  // the place among clients, busiest first, at which one is on for half of the windows; by eye
-	fitSlope   = 0.08 // how fast that falls with the place, by eye: 98 % at a fifth, 2 % at four fifths
-	fitLeastOn = 0.003
-	fitDaily   = 0.3 // a day's swing of the steady clients: 0.56 of the mean at 5 h, 1.3 at 21 h
-	fitPeak    = 18  // h, middle of the busy half
-	fitSpread  = 0.91
-	fitKeeps   = 0.9  // correlation of a window with the next: assumed
-	fitCV      = 1.69 // median of the CV of gaps, 40,095 windows, by likelihood
-	fitCVSD    = 0.78
-	minCV      = 0.05 // the least measured
+	fitClients     = 43
+	fitWindows     = 2016 // 14 days
+	fitHalf        = 0.5  // relative rank of a client that is active in half its windows; a rough fit
+	fitSlope       = 0.08 // logistic scale, a rough fit: 98 % active at rank 0.2, 2 % at 0.8
+	fitMinActive   = 0.003
+	fitDaily       = 0.3 // daily amplitude; steady clients have 0.56 of their mean at 05:00 and 1.3 at 21:00
+	fitPeak        = 18  // h, middle of the busy half
+	fitSpread      = 0.91
+	fitCorrelation = 0.9  // correlation of a window with the next: assumed
+	fitCV          = 1.69 // median CV of inter-arrival times (MLE); 40,095 windows
+	fitCVSD        = 0.78
+	minCV          = 0.05 // the lowest measured
 )
 
-// fitted returns a market's parts from formulas alone:
-//
-//	popularity   r^-1.43 by rank r
-//	takes        lognormal, median 30.5 s, σ 0.75
-//	loads        lognormal, median 22.7 s, σ 0.42
-//	memory       lognormal, median 38,000 MiB, σ 0.13, at most 48,478 MiB
-//	a client     at place u of 0 to 1, busiest first, is on for a(u) = 1/(1+e^((u−0.5)/0.08))
-//	             of its windows, in runs of 100·a windows in the mean (152 measured at
-//	             a = 0.98, 2 at a < 0.01); while on its rate is
-//	             (1 + 0.3·cos(2π(h−18)/24))·e^(0.91·z), z a normal AR(1) of 0.9 a window;
-//	             its CV is lognormal, median 1.69, σ 0.78, of 0.05 to 10, one for all windows
-func fitted(seed uint64) *serving {
+// fitted returns market parameters that need no data files. Popularity is Zipf; service time, load time and memory
+// are lognormal.
+func fitted(seed uint64) *marketParams {
 	lognormals := func(median, sd, most float64) dist {
 		return func(rng *rand.Rand) float64 { return min(lognormal(rng, median, sd), most) }
 	}
-	s := &serving{
-		zipf: fitZipfS, takes: lognormals(fitTakes, fitTakesSD, 3600), takesMean: fitTakes * math.Exp(fitTakesSD*fitTakesSD/2),
-		loads: lognormals(fitLoad, fitLoadSD, 600), memory: lognormals(fitMemory, fitMemorySD, fitMemoryMost), duty: fitDuty,
+	s := &marketParams{
+		zipf: fitZipfS, serviceTime: lognormals(fitService, fitServiceSD, 3600), meanServiceTime: fitService * math.Exp(fitServiceSD*fitServiceSD/2),
+		loadTime: lognormals(fitLoad, fitLoadSD, 600), memory: lognormals(fitMemory, fitMemorySD, fitMemoryMax), duty: fitDuty,
 	}
 	rng := rand.New(rand.NewPCG(seed, 0xf17))
 	for i := range fitClients {
@@ -60,13 +51,17 @@ func fitted(seed uint64) *serving {
 	return s
 }
 
-// fittedClient draws the windows of the client at place u. Rates of clients differ by
-// their place alone: what a model takes from one is relative to its mean.
-func fittedClient(rng *rand.Rand, u float64) client {
-	share := max(fitLeastOn, 1/(1+math.Exp((u-fitHalf)/fitSlope)))
+// fittedClient generates the pattern of the client at relative rank u, from 0 (busiest) to 1. Only the shape of
+// its rate matters, because each model rescales it.
+//
+// The client is an on/off Markov chain. Its active fraction a is logistic in u, and active runs average 100·a
+// windows (measured: 152 at a = 0.98, 2 at a < 0.01). While it is active, its rate is a daily cosine times
+// lognormal AR(1) noise. All its windows share one lognormal CV.
+func fittedClient(rng *rand.Rand, u float64) arrivalPattern {
+	share := max(fitMinActive, 1/(1+math.Exp((u-fitHalf)/fitSlope)))
 	run := max(2, 100*share)
 	leave, enter := 1/run, min(1, share/(1-share)/run)
-	c := client{make([]float64, fitWindows), make([]float64, fitWindows)}
+	c := arrivalPattern{make([]float64, fitWindows), make([]float64, fitWindows)}
 	cv := min(max(lognormal(rng, fitCV, fitCVSD), minCV), maxCV)
 	on, z := rng.Float64() < share, rng.NormFloat64()
 	for i := range c.rate {
@@ -75,7 +70,7 @@ func fittedClient(rng *rand.Rand, u float64) client {
 			c.rate[i] = (1 + fitDaily*math.Cos(2*math.Pi*(hour-fitPeak)/24)) * math.Exp(fitSpread*z)
 		}
 		c.cv[i] = cv
-		z = fitKeeps*z + math.Sqrt(1-fitKeeps*fitKeeps)*rng.NormFloat64()
+		z = fitCorrelation*z + math.Sqrt(1-fitCorrelation*fitCorrelation)*rng.NormFloat64()
 		if on {
 			on = rng.Float64() >= leave
 		} else {
@@ -83,7 +78,7 @@ func fittedClient(rng *rand.Rand, u float64) client {
 		}
 	}
 	if c.mean() == 0 {
-		c.rate[rng.IntN(fitWindows)] = 1 // a client has calls, or it would not be one
+		c.rate[rng.IntN(fitWindows)] = 1 // Every client has some requests.
 	}
 	return c
 }

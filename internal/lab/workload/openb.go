@@ -14,12 +14,11 @@ import (
 	"github.com/gpupool/gpupool/internal/input"
 )
 
-// openbModels turns openb's names of GPU models into ours. G2 and G3 are names
-// that hide the model; they stay.
+// openbModels maps openb's GPU model names to ours. The anonymised G2 and G3 are kept as they are.
 var openbModels = map[string]string{"P100": "P100-16GB", "V100M16": "V100-16GB", "V100M32": "V100-32GB"}
 
-// hostGPUs is as many GPUs as gpupool takes in one host; more is a mistake.
-const hostGPUs = 64
+// maxHostGPUs is the largest host that gpupool supports.
+const maxHostGPUs = 64
 
 func modelName(s string) string { return cmp.Or(openbModels[s], s) }
 
@@ -27,7 +26,7 @@ func modelName(s string) string { return cmp.Or(openbModels[s], s) }
 // guaranteed pods are high, best-effort ones low.
 var openbPriority = map[string]string{"LS": "high", "Guaranteed": "high", "Burstable": "normal", "BE": "low"}
 
-// readOpenb reads a folder of Alibaba's openb: one pod list and the nodes.
+// readOpenb reads one pod list and the node list from a directory of Alibaba's openb trace.
 func readOpenb(dir string, o Options) (*Trace, error) {
 	t := &Trace{Name: "openb"}
 	pods := filepath.Join(dir, cmp.Or(o.OpenbPods, defaultPods))
@@ -38,21 +37,24 @@ func readOpenb(dir string, o Options) (*Trace, error) {
 	if t.Hosts, err = Nodes(dir); err != nil {
 		return nil, err
 	}
-	return t.settle(dir)
+	return t.finalize(dir)
 }
 
-// addPods reads a pod list. A pod's duration is its deletion less its scheduling
-// (its creation where that is empty).
+// addPods reads a pod list. A pod runs from scheduled_time, or creation_time if that is empty, to deletion_time.
 func (t *Trace) addPods(tab *table) error {
 	tab.need(podColumns)
-	t.Source, t.Licence = "Alibaba openb, gpu-v2023 (alibaba/clusterdata; the simulator's repository that carries the lists)", "Apache-2.0"
+	t.Source = "Alibaba openb, gpu-v2023 (alibaba/clusterdata; the simulator's repository that carries the lists)"
+	t.Licence = "Apache-2.0"
 	return tab.eachRow(func() {
 		priority := openbPriority[tab.Text("qos")]
 		if priority == "" {
 			tab.reject("qos: expected LS, Guaranteed, Burstable or BE, got %q", tab.Text("qos"))
 		}
 		x := tab.podRequest()
-		x.Name, x.Tenant, x.Priority, x.Utilisation = tab.Text("name"), "openb", priority, -1
+		x.Name = tab.Text("name")
+		x.Tenant = "openb"
+		x.Priority = priority
+		x.Utilisation = -1
 		x.Submit = tab.seconds("creation_time")
 		if tab.Text("deletion_time") == "" {
 			t.skip("their deletion is not known")
@@ -62,7 +64,8 @@ func (t *Trace) addPods(tab *table) error {
 		if tab.Text("scheduled_time") != "" {
 			started = tab.seconds("scheduled_time")
 		}
-		if x.Duration = deleted - started; x.Duration <= 0 {
+		x.Duration = deleted - started
+		if x.Duration <= 0 {
 			t.skip("they ran for no time")
 			return
 		}
@@ -72,9 +75,10 @@ func (t *Trace) addPods(tab *table) error {
 
 // podRequest reads the resources that a pod requests.
 func (t *table) podRequest() Task {
-	x := Task{CPUMilli: t.count("cpu_milli", maxAmount), MemoryMiB: t.count("memory_mib", maxAmount), GPUs: int(t.count("num_gpu", hostGPUs))}
+	x := Task{CPUMilli: t.count("cpu_milli", maxAmount), MemoryMiB: t.count("memory_mib", maxAmount), GPUs: int(t.count("num_gpu", maxHostGPUs))}
 	if milli := t.count("gpu_milli", 1000); x.GPUs == 1 && milli > 0 && milli < 1000 {
-		x.GPUs, x.Milli = 0, int(milli)
+		x.GPUs = 0
+		x.Milli = int(milli)
 	}
 	if spec := t.Text("gpu_spec"); spec != "" {
 		for m := range strings.SplitSeq(spec, "|") {
@@ -93,10 +97,9 @@ func Shapes(path string) ([]Task, error) {
 	})
 }
 
-// Nodes reads the hosts with GPUs in a folder of openb.
+// Nodes reads the GPU hosts from an openb directory.
 func Nodes(dir string) ([]Host, error) { return parseFile(filepath.Join(dir, gpuNodes), readNodes) }
 
-// readNodes reads a node list.
 func readNodes(path string, r io.Reader) (hosts []Host, err error) {
 	tab := newTable(path, r, input.TableOptions{})
 	tab.need(nodeColumns)
@@ -107,17 +110,19 @@ func readNodes(path string, r io.Reader) (hosts []Host, err error) {
 			tab.reject("sn: expected a name that no other node has, got %q", h.Name)
 		}
 		seen[h.Name] = true
-		if h.GPUs = int(tab.count("gpu", hostGPUs)); h.GPUs > 0 && h.Model == "" {
+		h.GPUs = int(tab.count("gpu", maxHostGPUs))
+		if h.GPUs > 0 && h.Model == "" {
 			tab.reject("model: expected a GPU model, got nothing")
 		}
-		h.CPUMilli, h.MemoryMiB = tab.count("cpu_milli", maxAmount), tab.count("memory_mib", maxAmount)
+		h.CPUMilli = tab.count("cpu_milli", maxAmount)
+		h.MemoryMiB = tab.count("memory_mib", maxAmount)
 		hosts = append(hosts, h)
 	})
 	return hosts, err
 }
 
-// PublishedAllocations reads published.csv in a folder of openb: the mean GPU allocation in percent, by
-// workload and policy. The file is optional.
+// PublishedAllocations reads the optional published.csv in an openb directory. It returns the mean GPU allocation
+// in percent, by workload and policy.
 func PublishedAllocations(dir string) (map[string]map[string]float64, error) {
 	const column = "allocation_percent_mean"
 	out, err := parseFile(filepath.Join(dir, "published.csv"), func(path string, r io.Reader) (map[string]map[string]float64, error) {
@@ -138,8 +143,7 @@ func PublishedAllocations(dir string) (map[string]map[string]float64, error) {
 	return out, err
 }
 
-// readMixed puts the shapes of openb's pods with one GPU or less on ITP's arrivals
-// and durations.
+// readMixed reads ITP, and gives each one-GPU task the request of a random openb pod of at most one GPU.
 func readMixed(dir string, o Options) (*Trace, error) {
 	for _, sub := range []string{"itp", "openb"} {
 		if _, err := os.Stat(filepath.Join(dir, sub)); err != nil {
@@ -167,7 +171,10 @@ func readMixed(dir string, o Options) (*Trace, error) {
 	for i := range itp.Tasks {
 		if x := &itp.Tasks[i]; x.GPUs == 1 {
 			s := shapes[rng.IntN(len(shapes))]
-			x.GPUs, x.Milli, x.CPUMilli, x.MemoryMiB = s.GPUs, s.Milli, s.CPUMilli, s.MemoryMiB
+			x.GPUs = s.GPUs
+			x.Milli = s.Milli
+			x.CPUMilli = s.CPUMilli
+			x.MemoryMiB = s.MemoryMiB
 		}
 	}
 	itp.Name = "itp+openb"

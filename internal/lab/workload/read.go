@@ -16,28 +16,27 @@ import (
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-// Columns that tell the formats apart.
+// The columns of each format.
 var (
 	itpColumns    = []string{"job_id", "submission_time", "duration", "num_gpu"}
 	phillyColumns = []string{"timestamp", "duration", "num_gpus", "gpu_time", "cluster"}
 	podColumns    = []string{"name", "cpu_milli", "memory_mib", "num_gpu", "gpu_milli", "gpu_spec", "qos", "pod_phase", "creation_time", "deletion_time", "scheduled_time"}
-	ownColumns    = []string{"submit_s", "duration_s", "gpus", "fraction", "gpu_memory_mib", "tenant", "priority", "name", "utilisation", "class", "pool"}
+	nativeColumns = []string{"submit_s", "duration_s", "gpus", "fraction", "gpu_memory_mib", "tenant", "priority", "name", "utilisation", "class", "pool"}
 	nodeColumns   = []string{"sn", "cpu_milli", "memory_mib", "gpu", "model"}
 )
 
-// What Read accepts, for errors.
-const accepted = "a directory or file of itp (job_id,submission_time,duration,num_gpu), philly (timestamp,duration,num_gpus,gpu_time,cluster) or openb (pod and node lists), DIR/itp+openb, the output of " + SacctCommand + ", or a CSV file with submit_s,duration_s,gpus,fraction,gpu_memory_mib,tenant,priority,name,utilisation,class,pool; or a workload that is drawn: market, DIR/market with the directory serving in DIR, notebooks"
+// acceptedFormats describes the inputs of Read, for error messages.
+const acceptedFormats = "a directory or file of itp (job_id,submission_time,duration,num_gpu), philly (timestamp,duration,num_gpus,gpu_time,cluster) or openb (pod and node lists), DIR/itp+openb, the output of " + SacctCommand + ", or a CSV file with submit_s,duration_s,gpus,fraction,gpu_memory_mib,tenant,priority,name,utilisation,class,pool; or a workload that is drawn: market, DIR/market with the directory serving in DIR, notebooks"
 
-// Names of files in an openb folder.
+// File names in an openb directory.
 const (
 	defaultPods = "openb_pod_list_default.csv"
 	gpuNodes    = "openb_node_list_gpu_node.csv"
 )
 
-// Read reads the trace at a path: a file, a folder of files of one format, or
-// DIR/itp+openb, where DIR holds both. The format is told by the files' headers.
-// Where no such file is, market and notebooks are what Market and Notebooks draw,
-// and DIR/market is the market of the folder serving in DIR.
+// Read reads a trace from a file or a directory, and detects its format from the headers. DIR/itp+openb combines
+// the two traces in DIR. Unless such a file exists, "market" and "notebooks" generate a workload, and DIR/market
+// generates one from the data in DIR/serving.
 func Read(path string, o Options) (*Trace, error) {
 	clean := filepath.Clean(path)
 	if filepath.Base(clean) == "itp+openb" {
@@ -55,7 +54,7 @@ func Read(path string, o Options) (*Trace, error) {
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("the trace cannot be read: %w; expected %s", err, accepted)
+		return nil, fmt.Errorf("the trace cannot be read: %w; expected %s", err, acceptedFormats)
 	}
 	files := []string{clean}
 	if info.IsDir() {
@@ -72,7 +71,7 @@ func Read(path string, o Options) (*Trace, error) {
 			return nil, err
 		}
 	}
-	return t.settle(path)
+	return t.finalize(path)
 }
 
 // csvSuffix matches the end of the name of a CSV file.
@@ -100,7 +99,7 @@ func listFiles(dir string) ([]string, error) {
 		}
 	}
 	if len(out) == 0 {
-		return nil, &Error{Path: dir, Msg: "the directory holds no CSV file: expected " + accepted}
+		return nil, &Error{Path: dir, Msg: "the directory holds no CSV file: expected " + acceptedFormats}
 	}
 	return out, nil
 }
@@ -111,9 +110,9 @@ func (t *Trace) readFile(path string) error {
 	return err
 }
 
-// add reads one file of whichever format its header says.
+// add reads one file in any supported format.
 func (t *Trace) add(path string, r io.Reader) error {
-	known := slices.Concat(itpColumns, phillyColumns, podColumns, nodeColumns, ownColumns, sacctColumns, []string{"utilization"})
+	known := slices.Concat(itpColumns, phillyColumns, podColumns, nodeColumns, nativeColumns, sacctColumns, []string{"utilization"})
 	tab := newTable(path, r, input.TableOptions{Known: known})
 	if err := t.addRows(tab); err != nil {
 		return err
@@ -135,19 +134,20 @@ func (t *Trace) addRows(tab *table) error {
 	case tab.Has("pod_phase"):
 		return t.addPods(tab)
 	case tab.Has("submit_s") || tab.Has("duration_s"):
-		return t.addOwn(tab)
+		return t.addNative(tab)
 	case tab.Has("jobid") || tab.Has("jobidraw") || tab.Has("alloc_tres"):
 		return t.addSacct(tab)
 	case tab.Has("sn"):
 		return &Error{Path: path, Msg: "this is openb's node list: give the directory that holds it beside a pod list"}
 	}
-	return tab.HeaderError("the format is not known: expected %s", accepted)
+	return tab.HeaderError("the format is not known: expected %s", acceptedFormats)
 }
 
 // addITP reads a file of Microsoft's ITP clusters; the file's name is the tenant.
 func (t *Trace) addITP(tab *table, cluster string) error {
 	tab.need(itpColumns)
-	t.Source, t.Licence = "Microsoft ITP (microsoft/elasticflow-traces)", "MIT"
+	t.Source = "Microsoft ITP (microsoft/elasticflow-traces)"
+	t.Licence = "MIT"
 	return tab.eachRow(func() {
 		t.addWholeGPUs(Task{
 			Name:     tab.Text("job_id"),
@@ -162,7 +162,8 @@ func (t *Trace) addITP(tab *table, cluster string) error {
 // addPhilly reads Microsoft's Philly; the virtual cluster is the tenant.
 func (t *Trace) addPhilly(tab *table) error {
 	tab.need(phillyColumns)
-	t.Source, t.Licence = "Microsoft Philly (msr-fiddle/philly-traces)", "CC BY 4.0"
+	t.Source = "Microsoft Philly (msr-fiddle/philly-traces)"
+	t.Licence = "CC BY 4.0"
 	return tab.eachRow(func() {
 		t.addWholeGPUs(Task{
 			Tenant:   TenantName(tab.Text("cluster")),
@@ -188,7 +189,8 @@ func (t *Trace) sinceStart(tab *table, column, example string) time.Duration {
 
 // addWholeGPUs adds a task of a format without fractions, priorities and utilisation, or counts it as skipped.
 func (t *Trace) addWholeGPUs(x Task) {
-	x.Priority, x.Utilisation = "normal", -1
+	x.Priority = "normal"
+	x.Utilisation = -1
 	switch {
 	case x.Duration == 0:
 		t.skip("they ran for no time")
@@ -199,16 +201,16 @@ func (t *Trace) addWholeGPUs(x Task) {
 	}
 }
 
-// addOwn reads a file of our own format.
-func (t *Trace) addOwn(tab *table) error {
+// addNative reads a file in gpupool's own format.
+func (t *Trace) addNative(tab *table) error {
 	tab.Alias("utilisation", "utilization")
-	tab.need(ownColumns[:2], ownColumns[2:]...)
+	tab.need(nativeColumns[:2], nativeColumns[2:]...)
 	t.Source = tab.path
-	return tab.eachRow(func() { t.Tasks = append(t.Tasks, tab.own()) })
+	return tab.eachRow(func() { t.Tasks = append(t.Tasks, tab.nativeTask()) })
 }
 
-// own reads a row of our own format.
-func (t *table) own() Task {
+// nativeTask parses a row in gpupool's own format.
+func (t *table) nativeTask() Task {
 	x := Task{Name: t.Text("name"), Tenant: TenantName(t.Text("tenant")), Pool: t.Text("pool"), Utilisation: -1,
 		Priority: cmp.Or(strings.ToLower(t.Text("priority")), "normal"), Class: strings.ToLower(t.Text("class"))}
 	x.Submit = t.instant("submit_s")
@@ -219,14 +221,16 @@ func (t *table) own() Task {
 	if !t.Missing("utilisation") {
 		x.Utilisation = t.quantity("utilisation", 1, input.Fraction)
 	}
-	x.GPUs, x.Milli = int(gpus), int(fraction*1000+0.5)
+	x.GPUs = int(gpus)
+	x.Milli = int(fraction*1000 + 0.5)
 	switch {
 	case x.Duration == 0:
 		t.reject("duration_s: expected more than 0")
 	case gpus > 0 && fraction > 0:
 		t.reject("expected gpus or fraction, got both (%d and %g)", gpus, fraction)
 	case x.Milli >= 1000:
-		x.GPUs, x.Milli = 1, 0
+		x.GPUs = 1
+		x.Milli = 0
 	case fraction > 0 && x.Milli == 0:
 		x.Milli = 1
 	case gpus == 0 && fraction == 0 && x.GPUMemoryMiB == 0 && t.Text("gpus") == "":

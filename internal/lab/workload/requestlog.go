@@ -27,14 +27,15 @@ cache_hit`
 // maxTokens is more than any model reads or writes at a time.
 const maxTokens = 10_000_000
 
-// ReadAsked reads a request log, which is a table or JSON. The seed draws the lengths of genai2026, which has none.
-func ReadAsked(file string, seed uint64) (*Asked, error) {
-	return parseFile(file, func(path string, r io.Reader) (*Asked, error) {
+// ReadRequestLog reads a request log in CSV or JSON. The seed generates token counts for genai2026, which has
+// none.
+func ReadRequestLog(file string, seed uint64) (*RequestLog, error) {
+	return parseFile(file, func(path string, r io.Reader) (*RequestLog, error) {
 		return readRequests(path, r, rand.New(rand.NewPCG(seed, 0x7ead)))
 	})
 }
 
-func readRequests(path string, r io.Reader, rng *rand.Rand) (*Asked, error) {
+func readRequests(path string, r io.Reader, rng *rand.Rand) (*RequestLog, error) {
 	t := newTable(path, r, input.TableOptions{Known: strings.Fields(requestColumns), Log: true, JSON: true})
 	if t.err != nil {
 		return nil, t.err
@@ -43,10 +44,10 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*Asked, error) {
 		names := strings.Fields(line)
 		t.Alias(names[0], names...)
 	}
-	out := &Asked{How: "requests as recorded in " + path}
+	out := &RequestLog{Provenance: "requests as recorded in " + path}
 	drawn := t.Has("gmt_create") && !t.Has("prompt_tokens")
 	if drawn {
-		out.How += "; tokens as in Aegaeon's workloads"
+		out.Provenance += "; tokens as in Aegaeon's workloads"
 		out.Notes = []string{"The log has no token counts, so they are drawn from Aegaeon's workloads."}
 	} else {
 		t.keep(t.Need("time", "prompt_tokens", "completion_tokens"))
@@ -58,7 +59,7 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*Asked, error) {
 			skipped++
 			return
 		}
-		r := Ask{At: t.requestTime(), Prompt: t.tokens("prompt_tokens"), Answer: t.tokens("completion_tokens")}
+		r := LLMRequest{At: t.requestTime(), Prompt: t.tokens("prompt_tokens"), Answer: t.tokens("completion_tokens")}
 		if drawn {
 			r.Prompt, r.Answer = Tokens(rng)
 		}
@@ -69,7 +70,8 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*Asked, error) {
 			return
 		}
 		if _, ok := index[name]; !ok {
-			index[name], out.Names = len(index), append(out.Names, name)
+			index[name] = len(index)
+			out.Names = append(out.Names, name)
 		}
 		r.Model = index[name]
 		out.Requests = append(out.Requests, r)
@@ -80,7 +82,8 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*Asked, error) {
 	if err != nil {
 		return nil, err
 	}
-	out.Models, out.Notes = len(index), append(out.Notes, t.Notes()...)
+	out.Models = len(index)
+	out.Notes = append(out.Notes, t.Notes()...)
 	out.Notef(skipped, "%d rows were skipped, because they name no model or were answered from a cache.")
 	if err := out.normalize(); err != nil {
 		return nil, t.HeaderError("%s", err)
@@ -89,7 +92,7 @@ func readRequests(path string, r io.Reader, rng *rand.Rand) (*Asked, error) {
 }
 
 // Notef adds a note about a count, unless that is 0.
-func (a *Asked) Notef(count int, format string) {
+func (a *RequestLog) Notef(count int, format string) {
 	if count > 0 {
 		a.Notes = append(a.Notes, fmt.Sprintf(format, count))
 	}
@@ -97,11 +100,11 @@ func (a *Asked) Notef(count int, format string) {
 
 // normalize makes the requests independent of the order of the rows and of the log's epoch. A request without tokens
 // has failed, but was demand all the same.
-func (a *Asked) normalize() error {
-	slices.SortFunc(a.Requests, func(x, y Ask) int {
+func (a *RequestLog) normalize() error {
+	slices.SortFunc(a.Requests, func(x, y LLMRequest) int {
 		return cmp.Or(cmp.Compare(x.At, y.At), cmp.Compare(a.Names[x.Model], a.Names[y.Model]), x.Prompt-y.Prompt, x.Answer-y.Answer)
 	})
-	first, previous := a.Requests[0].At, make([]Ask, a.Models)
+	first, previous := a.Requests[0].At, make([]LLMRequest, a.Models)
 	switch length := a.Requests[len(a.Requests)-1].At - first; {
 	case length > 400*24*time.Hour:
 		return errors.New("its times span more than 400 days: look for a row with a wrong date or none")
@@ -115,11 +118,12 @@ func (a *Asked) normalize() error {
 			coarse = 0
 		}
 		if r.Prompt+r.Answer == 0 {
-			r.Prompt, r.Answer = previous[r.Model].Prompt, previous[r.Model].Answer
+			r.Prompt = previous[r.Model].Prompt
+			r.Answer = previous[r.Model].Answer
 			empty++
 		}
 		previous[r.Model] = r
-		a.Requests[i] = Ask{At: at, Model: r.Model, Prompt: max(r.Prompt, 1), Answer: max(r.Answer, 1)}
+		a.Requests[i] = LLMRequest{At: at, Model: r.Model, Prompt: max(r.Prompt, 1), Answer: max(r.Answer, 1)}
 	}
 	a.Notef(empty, "%d requests have no tokens, as failed ones do. Each gets the lengths of its model's previous request.")
 	a.Notef(coarse, "All %d times are whole minutes apart. If the log has lost its seconds, its bursts are too sharp.")
@@ -156,7 +160,8 @@ func (t *table) requestTime() time.Duration {
 			at, err = clock, nil
 		}
 	}
-	if t.keep(err); at.Unix() < 0 || at.Unix() > maxUnixTime {
+	t.keep(err)
+	if at.Unix() < 0 || at.Unix() > maxUnixTime {
 		t.reject("time: expected one from 1970 to 2096, got %q", t.Text("time"))
 	}
 	return time.Duration(at.UnixNano())

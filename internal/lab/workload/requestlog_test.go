@@ -7,7 +7,7 @@ import (
 )
 
 func describeLog(text string) string {
-	log, err := readRequests("log", strings.NewReader(text), fixed())
+	log, err := readRequests("log", strings.NewReader(text), seededRand())
 	if err != nil {
 		return err.Error()
 	}

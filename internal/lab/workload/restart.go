@@ -7,20 +7,18 @@ import (
 	"time"
 )
 
-// Assumptions of Restartable. No public trace says which tasks save their work, nor how much
-// GPU memory a training task uses.
+// Assumptions of Restartable. No public trace records checkpointing or the GPU memory of training tasks.
 const (
-	savesFrom   = time.Hour       // who runs for longer saves its work when it is told to stop
-	savesIn     = 2 * time.Minute // its grace for that
-	trainingMiB = 16 * 1024.0     // GPU memory in use on each GPU, median, lognormal
-	trainingSD  = 0.7
-	trainingTop = 72 * 1024 // MiB, most
+	restartableMinDuration = time.Hour // longer tasks checkpoint on a stop signal
+	checkpointGrace        = 2 * time.Minute
+	trainingMiB            = 16 * 1024.0 // GPU memory in use on each GPU, median, lognormal
+	trainingSD             = 0.7
+	trainingMaxMiB         = 72 * 1024
 )
 
-// Restartable returns the same work in which training that runs for more than an hour saves
-// its work when it is told to stop, within two minutes, and so can be started again in
-// another size or place; and in which training uses GPU memory. Tasks of which the data says
-// either stay.
+// Restartable returns a copy of the trace in which long training tasks checkpoint on a stop signal, so that they
+// can restart at another size or place. It also generates their GPU memory use. Values that the trace already has
+// are kept.
 func (t *Trace) Restartable(seed uint64) *Trace {
 	out := *t
 	out.Tasks = slices.Clone(t.Tasks)
@@ -32,25 +30,25 @@ func (t *Trace) Restartable(seed uint64) *Trace {
 			continue
 		}
 		training++
-		used := int64(min(lognormal(rng, trainingMiB, trainingSD), trainingTop))
+		used := int64(min(lognormal(rng, trainingMiB, trainingSD), trainingMaxMiB))
 		if x.UsedMiB == 0 {
 			x.UsedMiB = used
-			if x.GPUMemoryMiB > 0 { // it asks for a part, and cannot use more
+			if x.GPUMemoryMiB > 0 { // It cannot use more than it requested.
 				x.UsedMiB = min(used, x.GPUMemoryMiB)
 			}
 		}
-		if x.Duration > savesFrom && x.Grace == 0 {
-			x.Grace = savesIn
+		if x.Duration > restartableMinDuration && x.Grace == 0 {
+			x.Grace = checkpointGrace
 			saves++
 		}
 	}
-	out.Synthetic = joined(t.Synthetic, fmt.Sprintf("training of more than %s (%.0f %% of it) is taken to save its work within %s when told to, memory in use made up (seed %d)", savesFrom, 100*float64(saves)/float64(max(training, 1)), savesIn, seed))
+	out.Synthetic = appendNote(t.Synthetic, fmt.Sprintf("training of more than %s (%.0f %% of it) is assumed to checkpoint within %s of a stop signal; memory use is generated (seed %d)", restartableMinDuration, 100*float64(saves)/float64(max(training, 1)), checkpointGrace, seed))
 	return &out
 }
 
-// Computing is the share of the GPU time that training holds in which it computes at least
-// so much of its GPUs, if each task has what it asks for and nobody waits.
-func (t *Trace) Computing(least float64) float64 {
+// BusyFraction returns the fraction of requested GPU time spent in phases with a utilisation of at least
+// threshold, assuming no contention.
+func (t *Trace) BusyFraction(threshold float64) float64 {
 	on, all := 0.0, 0.0
 	for i := range t.Tasks {
 		x := &t.Tasks[i]
@@ -58,7 +56,8 @@ func (t *Trace) Computing(least float64) float64 {
 		all += gpus * x.Duration.Seconds()
 		cycle, busy := time.Duration(0), time.Duration(0)
 		for _, p := range x.Phases {
-			if cycle += p.For; p.Compute >= least {
+			cycle += p.For
+			if p.Compute >= threshold {
 				busy += p.For
 			}
 		}

@@ -13,8 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/input"
 )
 
-// Bounds that no real row passes; beyond them a number is a mistake, and sums of
-// such numbers could overflow.
+// Sanity limits on a row's values. They also keep sums from overflowing.
 const (
 	maxSeconds  = 50 * 365 * 86400 // of a time since the beginning of a trace, and of a duration
 	maxUnixTime = 4e9              // the year 2096
@@ -90,23 +89,23 @@ func (t *table) need(required []string, optional ...string) {
 	}
 }
 
-// count reads a whole number from 0 to most. An empty field is 0.
-func (t *table) count(column string, most float64) int64 {
-	n, err := t.Count(column, most)
+// count reads an integer from 0 to limit. An empty field is 0.
+func (t *table) count(column string, limit float64) int64 {
+	n, err := t.Count(column, limit)
 	t.keep(err)
 	return n
 }
 
-// number reads a number from 0 to most. An empty field is 0.
-func (t *table) number(column string, most float64) float64 {
-	f, _, err := t.Number(column, most)
+// number reads a number from 0 to limit. An empty field is 0.
+func (t *table) number(column string, limit float64) float64 {
+	f, _, err := t.Number(column, limit)
 	t.keep(err)
 	return f
 }
 
 // quantity is number for a field that may have a unit.
-func (t *table) quantity(column string, most float64, units input.Units) float64 {
-	f, _, err := t.Quantity(column, most, units)
+func (t *table) quantity(column string, limit float64, units input.Units) float64 {
+	f, _, err := t.Quantity(column, limit, units)
 	t.keep(err)
 	return f
 }

@@ -9,16 +9,16 @@
 //	gpus            whole GPUs (1 if fraction and gpu_memory_mib are empty too)
 //	fraction        of one GPU, above 0 and below 1
 //	gpu_memory_mib  GPU memory it needs, MiB
-//	tenant          who pays
+//	tenant          the tenant that is charged
 //	priority        high, normal or low
-//	name            for people
+//	name            a display name
 //	utilisation     share of its GPUs that it keeps busy, 0 to 1; empty = not known
 //	class           training, inference or interactive (training if empty)
 //	pool            that it is submitted to; empty = the only one
 //
-// Market and Notebooks draw workloads that no public trace has: services of models
+// Market and Notebooks generate workloads that no public trace has: services of models
 // with their calls, and notebooks with their cells. Utilise and Restartable add to a trace
-// what its data does not say.
+// synthetic utilisation and checkpoints.
 //
 // Reading costs a pass over the files and a sort of the tasks.
 package workload
@@ -39,15 +39,15 @@ type Trace struct {
 	Name      string
 	Source    string // where the data comes from
 	Licence   string
-	Synthetic string    // what was made up, in a sentence; "" = nothing
-	Start     time.Time // of the first submission; zero when the data does not say
+	Synthetic string    // describes the generated parts, if any
+	Start     time.Time // of the first submission; zero if unknown
 	Tasks     []Task    // by Submit
-	Hosts     []Host    // the cluster it ran on, where the data says
+	Hosts     []Host    // the original cluster, if known
 	Skipped   []Skipped
 	Warnings  []string // about columns and lines of its files that were not used
 }
 
-// Task is one thing that ran.
+// Task is one job, pod or service in a trace.
 type Task struct {
 	Name         string
 	Tenant       string
@@ -56,9 +56,9 @@ type Task struct {
 	Duration     time.Duration
 	GPUs         int      // whole GPUs
 	Milli        int      // of one GPU, thousandths, when GPUs is 0
-	GPUMemoryMiB int64    // of each GPU or of the part of one
+	GPUMemoryMiB int64    // per GPU or fractional GPU
 	CPUMilli     int64    // thousandths of a core
-	MemoryMiB    int64    // main memory
+	MemoryMiB    int64    // host memory
 	Models       []string // GPU models it may run on; empty = any
 	Utilisation  float64  // share of its GPUs kept busy, 0 to 1; negative = not known
 
@@ -66,9 +66,9 @@ type Task struct {
 	Pool     string        // pool that it is submitted to; "" = the only one
 	Load     time.Duration // from its start until it can serve or compute: a model's cold load
 	UsedMiB  int64         // GPU memory in use while it runs; 0 = not known
-	Grace    time.Duration // told to stop, it saves its work within that and goes on from there later; 0 = it does not
+	Grace    time.Duration // time allowed to checkpoint on a stop signal; 0 = it does not checkpoint
 	Requests []Request     // of a service or a notebook, by At: it computes only while it serves one
-	Phases   []Phase       // what it does over its life, again and again; empty = Utilisation all along
+	Phases   []Phase       // a repeating cycle; empty = constant Utilisation
 }
 
 // Classes of tasks.
@@ -81,11 +81,11 @@ const (
 // Request is work that comes to a running task from outside, such as a call of a
 // model or a cell of a notebook.
 type Request struct {
-	At    time.Duration // since the trace's start
-	Takes time.Duration // of the GPUs it holds, once it has begun
+	At       time.Duration // since the trace's start
+	Duration time.Duration // service time
 }
 
-// Phase is what a task does for a while.
+// Phase is a period of constant utilisation.
 type Phase struct {
 	For     time.Duration
 	Compute float64 // mean share of its GPUs in use, 0 to 1
@@ -108,13 +108,13 @@ type Skipped struct {
 
 func (s Skipped) String() string { return fmt.Sprintf("%d rows left out: %s", s.Count, s.Why) }
 
-// Options say how to read. The zero value is fine.
+// Options configures Read. The zero value is valid.
 type Options struct {
-	Seed      uint64 // of what is drawn at random (itp+openb)
-	OpenbPods string // pod list of an openb folder; default openb_pod_list_default.csv
+	Seed      uint64 // for generated traces and itp+openb
+	OpenbPods string // pod list in an openb directory; default openb_pod_list_default.csv
 }
 
-// Error is a fault in a trace, with its place.
+// Error is an error in a trace file, with its position.
 type Error = input.Error
 
 func (t *Trace) skip(why string) {
@@ -125,8 +125,8 @@ func (t *Trace) skip(why string) {
 	t.Skipped = append(t.Skipped, Skipped{why, 1})
 }
 
-// settle sorts the tasks and lets time begin with the first.
-func (t *Trace) settle(path string) (*Trace, error) {
+// finalize sorts the tasks, and shifts all times so that the first submission is at 0.
+func (t *Trace) finalize(path string) (*Trace, error) {
 	if len(t.Tasks) == 0 {
 		return nil, &Error{Path: path, Msg: "it holds no task that can be replayed"}
 	}
@@ -172,19 +172,16 @@ func (t *Trace) Span() time.Duration {
 // RequestTime is the GPU time that all requests take.
 func (t *Trace) RequestTime() (sum time.Duration) {
 	for i := range t.Tasks {
-		sum += takes(t.Tasks[i].Requests)
+		sum += totalServiceTime(t.Tasks[i].Requests)
 	}
 	return sum
 }
 
-// jitter is how far a copy that Scale makes may lie behind its original, so that
-// copies do not all come in pairs.
+// jitter is the maximum random delay of a task that Scale duplicates, so that copies do not arrive together.
 const jitter = time.Hour
 
-// Scale returns more or less of the same work: with load 0.5 each task stays with
-// a chance of a half, with 2.5 each comes twice, and a third time with a chance of a
-// half, copies up to an hour later than the original. A copy's requests come when the
-// original's do: its users keep their hours. What is drawn depends on the seed alone.
+// Scale multiplies the trace's load by sampling or duplicating tasks. At 0.5 each task is kept with probability
+// 1/2. At 2.5 it appears twice, and a third time with probability 1/2. Copies keep the original's request times.
 func (t *Trace) Scale(load float64, seed uint64) *Trace {
 	if load == 1 {
 		return t
@@ -207,12 +204,12 @@ func (t *Trace) Scale(load float64, seed uint64) *Trace {
 		}
 	}
 	slices.SortStableFunc(out.Tasks, func(a, b Task) int { return cmp.Compare(a.Submit, b.Submit) })
-	out.Synthetic = joined(t.Synthetic, fmt.Sprintf("load scaled by %g", load))
+	out.Synthetic = appendNote(t.Synthetic, fmt.Sprintf("load scaled by %g", load))
 	return &out
 }
 
-// joined adds to what was made up.
-func joined(before, more string) string {
+// appendNote extends a Trace.Synthetic description.
+func appendNote(before, more string) string {
 	if before == "" {
 		return more
 	}

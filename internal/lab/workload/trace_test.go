@@ -29,7 +29,7 @@ func mustRead(t testing.TB, path string, o Options) *Trace {
 		t.Fatal(err)
 	}
 	for i, task := range x.Tasks {
-		if why := wrong(task); why != "" {
+		if why := invalidReason(task); why != "" {
 			t.Fatalf("%s: task %d %+v: %s", path, i, task, why)
 		}
 		if i > 0 && task.Submit < x.Tasks[i-1].Submit {
@@ -42,8 +42,8 @@ func mustRead(t testing.TB, path string, o Options) *Trace {
 	return x
 }
 
-// wrong says what of a task no reader may let through.
-func wrong(x Task) string {
+// invalidReason explains why no reader may produce the task, or returns "".
+func invalidReason(x Task) string {
 	switch {
 	case x.Duration <= 0 || x.Duration > maxSeconds*time.Second:
 		return "its duration is out of bounds"
@@ -81,7 +81,9 @@ func TestShipped(t *testing.T) {
 }
 
 func TestMixed(t *testing.T) {
-	a, again, other := mustRead(t, shipped+"/itp+openb", Options{Seed: 1}), mustRead(t, shipped+"/itp+openb", Options{Seed: 1}), mustRead(t, shipped+"/itp+openb", Options{Seed: 2})
+	a := mustRead(t, shipped+"/itp+openb", Options{Seed: 1})
+	again := mustRead(t, shipped+"/itp+openb", Options{Seed: 1})
+	other := mustRead(t, shipped+"/itp+openb", Options{Seed: 2})
 	itp := mustRead(t, shipped+"/itp", Options{})
 	if !reflect.DeepEqual(a, again) {
 		t.Error("the same seed gives another trace")
@@ -103,7 +105,7 @@ func TestMixed(t *testing.T) {
 	}
 }
 
-func TestShared(t *testing.T) {
+func TestFullTraces(t *testing.T) {
 	hosttest.Long(t)
 	hosttest.Data(t, shared)
 	for _, x := range []struct {
@@ -130,7 +132,7 @@ func parse(text string) (*Trace, error) {
 	if err := t.add("f.csv", strings.NewReader(text)); err != nil {
 		return nil, err
 	}
-	return t.settle("f.csv")
+	return t.finalize("f.csv")
 }
 
 const ownHead = "submit_s,duration_s,gpus,fraction,gpu_memory_mib,tenant,priority,name,utilisation\n"
@@ -238,13 +240,14 @@ func draw(rng *rand.Rand) *Trace {
 		case 2:
 			x.GPUMemoryMiB = 1 + rng.Int64N(80000)
 		}
-		x.Class, x.Pool = []string{"", Training, Inference, Interactive}[rng.IntN(4)], []string{"", "p"}[rng.IntN(2)]
+		x.Class = []string{"", Training, Inference, Interactive}[rng.IntN(4)]
+		x.Pool = []string{"", "p"}[rng.IntN(2)]
 		if rng.IntN(2) == 0 {
 			x.Utilisation = float64(rng.IntN(101)) / 100
 		}
 		t.Tasks = append(t.Tasks, x)
 	}
-	t, err := t.settle("drawn")
+	t, err := t.finalize("drawn")
 	if err != nil {
 		panic(err)
 	}
@@ -294,7 +297,7 @@ func TestScaleAndUntil(t *testing.T) {
 	}
 }
 
-// fuzz feeds a parser and holds what it lets through against the bounds.
+// fuzz checks that every task that the parser accepts is valid.
 func fuzz(f *testing.F, seeds ...string) {
 	for _, s := range seeds {
 		f.Add(s)
@@ -305,7 +308,7 @@ func fuzz(f *testing.F, seeds ...string) {
 			return
 		}
 		for _, task := range x.Tasks {
-			if why := wrong(task); why != "" || task.Submit < 0 {
+			if why := invalidReason(task); why != "" || task.Submit < 0 {
 				t.Fatalf("%+v was let through: %s", task, why)
 			}
 		}

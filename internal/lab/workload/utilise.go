@@ -13,8 +13,7 @@ import (
 	"github.com/gpupool/gpupool/internal/input"
 )
 
-// CDF is a distribution of the utilisation of GPUs: points of a share (0 to 1) and how
-// much of the samples is at or below it.
+// CDF is a cumulative distribution of GPU utilisation, with both axes from 0 to 1.
 type CDF struct {
 	name   string
 	points []cdfPoint
@@ -22,8 +21,7 @@ type CDF struct {
 
 type cdfPoint struct{ at, below float64 }
 
-// Bounds of what a published CDF may be off by: pai's first rows fall by some
-// thousandths of a per cent, and it ends at 99.7 %.
+// Tolerances for published CDFs: PAI's decreases slightly in its first rows, and ends at 99.7 %.
 const (
 	cdfSlack = 0.5 // per cent
 	cdfEnd   = 99  // per cent that the last row must reach
@@ -58,8 +56,7 @@ func parseCDF(path string, r io.Reader) (*CDF, error) {
 	return c, nil
 }
 
-// Quantile returns the share that q of the samples are at or below, linear between
-// the points.
+// Quantile returns the utilisation at quantile q, by linear interpolation.
 func (c *CDF) Quantile(q float64) float64 {
 	i := sort.Search(len(c.points), func(i int) bool { return c.points[i].below >= q })
 	if i == 0 || i == len(c.points) {
@@ -71,11 +68,11 @@ func (c *CDF) Quantile(q float64) float64 {
 
 // Assumptions of Utilise.
 const (
-	cycle     = 10 * time.Minute // median of a cycle of computing and waiting; lognormal
-	cycleSD   = 0.7              // of its logarithm
-	firstLoad = time.Minute      // median of what a training task loads before it computes; lognormal
-	loadSD    = 0.5
-	loadMost  = 10 // a load is at most one part in so many of a task's life
+	cycleMedian    = 10 * time.Minute // median of a cycle of computing and waiting; lognormal
+	cycleSD        = 0.7              // of its logarithm
+	loadMedian     = time.Minute      // median start-up time of a training task; lognormal
+	loadSD         = 0.5
+	maxLoadDivisor = 10 // start-up takes at most 1/maxLoadDivisor of a task's duration
 )
 
 // Utilise is UtiliseBy with the distribution of a file.
@@ -87,26 +84,11 @@ func (t *Trace) Utilise(cdfFile string, seed uint64) (*Trace, error) {
 	return t.UtiliseBy(c, seed), nil
 }
 
-// UtiliseBy returns the same work in which each task has a mean utilisation drawn from
-// a distribution, a load and phases with that mean. Services, notebooks, tasks with requests or
-// phases, and utilisations that the data says, stay: a service without a request that
-// day is idle, not training.
+// UtiliseBy returns a copy of the trace in which each training task has a mean utilisation sampled from c, and a
+// load time and phases that produce this mean. Recorded utilisations, requests and phases are kept.
 //
-// The published distributions are of samples at instants. They are used as if each
-// task's mean were one such sample. The mean over all tasks is right if utilisation does
-// not depend on a task's GPU time; the tasks' means lie further apart than in truth,
-// since within one task high and low samples even out.
-//
-// Phases begin after the load. With m the mean, U uniform in 0 to 1 and L the load, at
-// most a tenth of the life D:
-//
-//	m' = min(1, m·D/(D−L))     after the load, so that m is the mean over all of D
-//	h  = m' + (1−m')·U         share of the GPUs in use while it computes
-//	    a cycle computes at h for m'/h of it and then waits
-//
-// so tasks lie evenly between steady (h = m') and on and off (h = 1). The cycles are
-// lognormal with a median of ten minutes, fitted so that a whole number fills D−L. None
-// of this is measured: no public trace has both a task and its use of GPUs over time.
+// Published distributions are of instantaneous samples, but we use them as per-task means. That overstates the
+// spread between tasks. The overall mean is right if utilisation is independent of a task's GPU time.
 func (t *Trace) UtiliseBy(c *CDF, seed uint64) *Trace {
 	out := *t
 	out.Tasks = slices.Clone(t.Tasks)
@@ -114,40 +96,46 @@ func (t *Trace) UtiliseBy(c *CDF, seed uint64) *Trace {
 	for i := range out.Tasks {
 		x := &out.Tasks[i]
 		if training := x.Class == "" || x.Class == Training; training && len(x.Requests) == 0 && len(x.Phases) == 0 {
-			x.phase(c, rng)
+			x.generatePhases(c, rng)
 		}
 	}
-	out.Synthetic = joined(t.Synthetic, fmt.Sprintf("mean utilisations drawn from the samples of %s, loads and phases made up to fit (seed %d)", c.name, seed))
+	out.Synthetic = appendNote(t.Synthetic, fmt.Sprintf("mean utilisations drawn from the samples of %s, loads and phases made up to fit (seed %d)", c.name, seed))
 	return &out
 }
 
-// phase gives a task a utilisation, a load and phases.
-func (x *Task) phase(c *CDF, rng *rand.Rand) {
+// generatePhases sets a task's utilisation, load time and phases.
+//
+// With mean utilisation m, duration D and load time L, the mean after loading is m' = min(1, m·D/(D−L)). Each
+// cycle computes at a level h for the fraction m'/h and then idles. h is uniform between m' (steady) and 1
+// (on/off). This is assumed: no public trace has per-task utilisation over time.
+func (x *Task) generatePhases(c *CDF, rng *rand.Rand) {
 	m := c.Quantile(rng.Float64())
-	loads, length, steady := lognormal(rng, firstLoad.Seconds(), loadSD), lognormal(rng, cycle.Seconds(), cycleSD), rng.Float64()
+	loads := lognormal(rng, loadMedian.Seconds(), loadSD)
+	length := lognormal(rng, cycleMedian.Seconds(), cycleSD)
+	steady := rng.Float64()
 	if x.Utilisation >= 0 {
 		m = x.Utilisation
 	}
 	if x.Load == 0 {
-		x.Load = min(seconds(loads), x.Duration/loadMost)
+		x.Load = min(seconds(loads), x.Duration/maxLoadDivisor)
 	}
 	life := x.Duration - min(x.Load, x.Duration)
 	if life <= 0 {
 		x.Utilisation = 0
 		return
 	}
-	after := min(1, m*float64(x.Duration)/float64(life))
-	x.Utilisation = after * float64(life) / float64(x.Duration)
-	// A whole number of cycles in the life, or the mean would be off by the rest of one.
-	each := life / time.Duration(max(1, int(life.Seconds()/length+0.5)))
-	high := after + (1-after)*steady
-	if after == 0 {
-		x.Phases = []Phase{{each, 0}}
+	meanAfterLoad := min(1, m*float64(x.Duration)/float64(life))
+	x.Utilisation = meanAfterLoad * float64(life) / float64(x.Duration)
+	// Use a whole number of cycles, so that the mean is exact.
+	cycle := life / time.Duration(max(1, int(life.Seconds()/length+0.5)))
+	high := meanAfterLoad + (1-meanAfterLoad)*steady
+	if meanAfterLoad == 0 {
+		x.Phases = []Phase{{cycle, 0}}
 		return
 	}
-	busy := max(1, time.Duration(float64(each)*after/high)) // a phase of no time would never end
+	busy := max(1, time.Duration(float64(cycle)*meanAfterLoad/high)) // A phase of zero length would never end.
 	x.Phases = []Phase{{busy, high}}
-	if busy < each {
-		x.Phases = append(x.Phases, Phase{each - busy, 0})
+	if busy < cycle {
+		x.Phases = append(x.Phases, Phase{cycle - busy, 0})
 	}
 }

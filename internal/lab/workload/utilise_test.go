@@ -46,8 +46,8 @@ func TestCDF(t *testing.T) {
 	}
 }
 
-// lived is the mean use of a task's GPUs over its life as the simulator plays it.
-func lived(x Task) float64 {
+// meanUtilisation integrates a task's phases over its duration, as the simulator does.
+func meanUtilisation(x Task) float64 {
 	used, at := 0.0, x.Load
 	for at < x.Duration {
 		for _, p := range x.Phases {
@@ -65,7 +65,10 @@ func TestUtilise(t *testing.T) {
 		t.Fatal(err)
 	}
 	x := mustRead(t, shipped+"/itp", Options{})
-	x.Tasks[0].Requests, x.Tasks[1].Phases, x.Tasks[2].Utilisation, x.Tasks[3].Duration = []Request{{1, 1}}, []Phase{{1, 1}}, 0.25, 1
+	x.Tasks[0].Requests = []Request{{1, 1}}
+	x.Tasks[1].Phases = []Phase{{1, 1}}
+	x.Tasks[2].Utilisation = 0.25
+	x.Tasks[3].Duration = 1
 	x.Tasks[4].Class = Inference
 	got, sum := x.UtiliseBy(c, 7), 0.0
 	for i, task := range got.Tasks {
@@ -86,8 +89,8 @@ func TestUtilise(t *testing.T) {
 				t.Fatalf("task %d of %s: phases %v", i, task.Duration, task.Phases)
 			}
 		}
-		if task.Duration > time.Minute && math.Abs(lived(task)-task.Utilisation) > 1e-6 {
-			t.Fatalf("task %d: phases with mean %g, utilisation %g: %+v", i, lived(task), task.Utilisation, task)
+		if task.Duration > time.Minute && math.Abs(meanUtilisation(task)-task.Utilisation) > 1e-6 {
+			t.Fatalf("task %d: phases with mean %g, utilisation %g: %+v", i, meanUtilisation(task), task.Utilisation, task)
 		}
 		sum += task.Utilisation
 	}
@@ -103,7 +106,7 @@ func TestUtilise(t *testing.T) {
 	}
 }
 
-func TestUtiliseShared(t *testing.T) {
+func TestUtiliseFromRealData(t *testing.T) {
 	hosttest.Data(t, shared)
 	x := mustRead(t, shipped+"/itp", Options{})
 	for file, want := range map[string]float64{"pai_gpu_util_cdf.csv": 0.16, "philly_gpu_util_cdf.csv": 0.47} {

@@ -6,7 +6,7 @@ import (
 	"strconv"
 )
 
-// writeCSV writes the tasks in our own format. CPU, main memory and GPU models
+// writeCSV writes the tasks in our own format. CPU, host memory and GPU models
 // have no column there.
 func (t *Trace) writeCSV(w io.Writer) error {
 	c := csv.NewWriter(w)

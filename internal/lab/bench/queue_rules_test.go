@@ -19,7 +19,8 @@ func replay(t *testing.T, shape string, s sim.Setup, tasks ...workload.Task) *si
 	if s.Hosts, err = sim.ParseHosts(shape); err != nil {
 		t.Fatal(err)
 	}
-	s.Trace, s.Times = &workload.Trace{Name: "test", Tasks: tasks}, fake.Times{SetMIG: -1}
+	s.Trace = &workload.Trace{Name: "test", Tasks: tasks}
+	s.Times = fake.Times{SetMIG: -1}
 	o, err := sim.Run(t.Context(), s, work.Dynamic)
 	if err != nil {
 		t.Fatal(err)
@@ -34,22 +35,22 @@ func near(t *testing.T, what string, got, want float64) {
 	}
 }
 
-// TestRules: a small case that each order and each way past decides in its own way.
+// TestRules checks each queue order and backfill rule on one small example.
 func TestRules(t *testing.T) {
-	// Of two GPUs one is taken for 100 s and one for 5 s; a pair, a single of 10 s and one of 5 s wait.
+	// Two GPUs are busy for 100 s and 5 s. A two-GPU task is queued, then one-GPU tasks of 10 s and 5 s.
 	pair := []workload.Task{queueTask(0, 100, 1, 0), queueTask(0, 5, 1, 0), queueTask(1, 20, 2, 0), queueTask(2, 10, 1, 0), queueTask(2, 5, 1, 0)}
 	for _, x := range []struct {
 		name  string
 		rules engine.Rules
-		told  bool
+		exact bool
 		waits float64 // of all tasks
 	}{
 		{"strict: the singles wait for the pair", engine.Rules{Turn: byArrival, Past: engine.Never}, false, 99 + 118 + 118},
 		{"backfill: they are known to end in time", engine.Rules{Turn: byArrival}, true, 99 + 3 + 13},
 		{"by length: the shorter of the singles first", engine.Rules{Turn: byLength, Past: engine.Anyone}, true, 99 + 8 + 3},
-		{"by share: whoever fits", engine.Rules{Turn: byArrival, HeadStart: byShare, Past: engine.Anyone}, false, 99 + 3 + 13},
+		{"by share: any task that fits", engine.Rules{Turn: byArrival, HeadStart: byShare, Past: engine.Anyone}, false, 99 + 3 + 13},
 	} {
-		o := replay(t, "2xH100-80GB", sim.Setup{Rules: x.rules, Told: x.told}, pair...)
+		o := replay(t, "2xH100-80GB", sim.Setup{Rules: x.rules, ExactEstimates: x.exact}, pair...)
 		if o.Finished != 5 {
 			t.Errorf("%s: %d of 5 finished", x.name, o.Finished)
 		}
@@ -57,9 +58,9 @@ func TestRules(t *testing.T) {
 	}
 }
 
-// TestPreempted: a task that is sent back to the line goes on waiting, and goes on where it had saved its work.
+// A preempted task accumulates more wait, and resumes from its checkpoint.
 func TestPreempted(t *testing.T) {
-	las := sim.Setup{Rules: engine.Rules{Turn: byAttained, Yields: overtakes, Past: engine.Anyone}, Saves: time.Second}
+	las := sim.Setup{Rules: engine.Rules{Turn: byAttained, Yields: lasPreempts, Past: engine.Anyone}, CheckpointInterval: time.Second}
 	o := replay(t, "1xH100-80GB", las, queueTask(0, 10800, 1, 0), queueTask(7200, 600, 1, 0))
 	if o.Preemptions != 1 || o.Finished != 2 {
 		t.Fatalf("got %+v", o.Column)

@@ -13,16 +13,16 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
-// full is a cluster without a free GPU.
-type full struct {
+// saturatedCluster is a cluster without a free GPU.
+type saturatedCluster struct {
 	c      *placement.Cluster
 	claims map[work.Owner]recall.Offer
 }
 
-// fullCluster fills hosts with tasks of 1, 2, 4 and 8 GPUs of normal and low
-// priority, each with a different amount of work to lose.
-func fullCluster(gpus int) *full {
-	f := &full{emptyCluster(gpus), map[work.Owner]recall.Offer{}}
+// newSaturatedCluster fills hosts with tasks of 1, 2, 4 and 8 GPUs, of normal and low priority, with random
+// preemption costs.
+func newSaturatedCluster(gpus int) *saturatedCluster {
+	f := &saturatedCluster{emptyCluster(gpus), map[work.Owner]recall.Offer{}}
 	rng := rand.New(rand.NewPCG(2, 2))
 	id := work.TaskID(0)
 	for h := range gpus / 8 {
@@ -57,7 +57,7 @@ func medianMS(f func()) float64 {
 
 // measure times the search for the victims of one task of 8 GPUs, and the answer that a gang of 80 GPUs
 // cannot fit. A figure of -1 marks an answer that is wrong for a full cluster.
-func (f *full) measure(out *EngineSize) {
+func (f *saturatedCluster) measure(out *EngineSize) {
 	task := placement.Query{Pool: enginePool, Tenant: "u", Request: work.Request{GPUs: 8, CPUMilli: 64_000, MemMiB: 1 << 19}}
 	offer := func(o work.Owner) (recall.Offer, bool) { k, ok := f.claims[o]; return k, ok }
 	out.ReclaimMS = medianMS(func() {
@@ -76,7 +76,7 @@ func (f *full) measure(out *EngineSize) {
 	}
 }
 
-// stepper drives an engine whose drivers and runners answer at once and well.
+// stepper drives an engine whose commands all succeed immediately.
 type stepper struct {
 	e       *engine.Engine
 	now     work.Time
@@ -104,7 +104,7 @@ func (s *stepper) step(first engine.Event) {
 	}
 }
 
-// stepRate times whole lives of tasks on a cluster that is half full.
+// stepRate measures complete task lifecycles on a half-full cluster.
 func stepRate(gpus int) (steps, tasks float64, err error) {
 	s := &stepper{e: engine.New(engine.Config{Models: sim.Geometries("H100-80GB"), KeepEnded: 1000}), now: 1}
 	inv := engine.Inventory{Driver: "fake"}
@@ -118,20 +118,20 @@ func stepRate(gpus int) (steps, tasks float64, err error) {
 	submit := func() {
 		next++
 		s.now++
-		s.step(engine.Submit{Spec: work.Spec{Tenant: "t", Pool: enginePool, Priority: work.Normal, Request: engineAsk(next), Command: []string{"train"}}})
+		s.step(engine.Submit{Spec: work.Spec{Tenant: "t", Pool: enginePool, Priority: work.Normal, Request: engineRequest(next), Command: []string{"train"}}})
 	}
-	for range gpus / 4 { // of 1.7 GPUs in the mean
+	for range gpus / 4 { // A task averages 1.7 GPUs.
 		submit()
 	}
 	s.steps = 0
-	lives := 0
+	completed := 0
 	began := time.Now()
-	for ; s.err == nil && time.Since(began) < time.Second/2; lives++ {
+	for ; s.err == nil && time.Since(began) < time.Second/2; completed++ {
 		oldest := s.running[0]
 		s.running = s.running[1:]
 		s.step(engine.ProcessExited{Owner: oldest})
 		submit()
 	}
 	took := time.Since(began).Seconds()
-	return float64(s.steps) / took, float64(lives) / took, s.err
+	return float64(s.steps) / took, float64(completed) / took, s.err
 }

@@ -6,8 +6,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// spec is what a client asks for: anything that may be asked for, in any mix.
-func (w *world) spec(mark string) work.Spec {
+// randomSpec returns a submission with a random mix of features.
+func (w *world) randomSpec(mark string) work.Spec {
 	s := work.Spec{Tenant: pick(w, "a", "b", "c"), Pool: pick(w, "main", "main", "rest"), Priority: work.Priority(w.rng.IntN(3)), Command: []string{"train", mark}}
 	s.Request = pick(w,
 		work.Request{GPUs: 1}, work.Request{GPUs: 2}, work.Request{GPUs: 4},
@@ -18,26 +18,27 @@ func (w *world) spec(mark string) work.Spec {
 	if s.Request.CPUMilli == 0 {
 		s.Request.CPUMilli = pick[int64](w, 0, 1000, 6000)
 	}
-	if w.plan.temper.idle && w.chance(80) {
+	if w.plan.profile.idle && w.chance(80) {
 		s.Request = work.Request{GPUs: 1 + w.rng.IntN(2), CPUMilli: s.Request.CPUMilli}
 	}
 	if w.chance(12) {
-		s.Command, s.LeaseTTL = nil, time.Minute
+		s.Command = nil
+		s.LeaseTTL = time.Minute
 		s.Name = mark
 	}
 	if w.chance(75) {
 		s.Key = "k" + mark
 	}
 	s.TTL = pick(w, 0, 0, 2*time.Minute, -1)
-	w.habits(&s)
-	if w.plan.temper.resizable {
-		w.bend(&s)
+	w.randomizeOptions(&s)
+	if w.plan.profile.resizable {
+		w.makeResizable(&s)
 	}
 	return s
 }
 
-// habits are what a submission says of its run and of what it comes after.
-func (w *world) habits(s *work.Spec) {
+// randomizeOptions sets a spec's class, time limits, idle policy and dependencies.
+func (w *world) randomizeOptions(s *work.Spec) {
 	s.Class = pick(w, "", work.Training, work.Training, work.Inference, work.Interactive)
 	s.Hold = w.chance(5)
 	if !s.External() {
@@ -48,8 +49,10 @@ func (w *world) habits(s *work.Spec) {
 		}
 	}
 	s.OnIdle = pick(w, "", "", work.IdleKeep, work.IdlePark, work.IdleStop)
-	if w.plan.temper.idle && w.chance(70) {
-		s.OnIdle, s.MaxRuntime, s.TTL = work.IdlePark, 0, -1
+	if w.plan.profile.idle && w.chance(70) {
+		s.OnIdle = work.IdlePark
+		s.MaxRuntime = 0
+		s.TTL = -1
 	}
 	s.NoPreempt = w.chance(10)
 	s.Estimate = pick(w, 0, 0, 30*time.Second, 5*time.Minute)
@@ -57,16 +60,16 @@ func (w *world) habits(s *work.Spec) {
 	if w.chance(10) {
 		s.Deadline = w.now.Add(time.Duration(w.rng.IntN(3600)-600) * time.Second)
 	}
-	if id, ok := w.task(); ok && w.chance(10) {
+	if id, ok := w.randomTask(); ok && w.chance(10) {
 		s.After = append(s.After, id)
 	}
-	if id, ok := w.task(); ok && w.chance(10) {
+	if id, ok := w.randomTask(); ok && w.chance(10) {
 		s.AfterAny = append(s.AfterAny, id)
 	}
 }
 
-// bend lets a task be resized and moved.
-func (w *world) bend(s *work.Spec) {
+// makeResizable lets a task be resized and moved.
+func (w *world) makeResizable(s *work.Spec) {
 	if w.chance(90) {
 		s.Request = pick(w, work.Request{GPUs: 1}, work.Request{GPUs: 1, Models: []string{"T4"}}, work.Request{GPUs: 2},
 			work.Request{Milli: 500, Isolation: work.IsolationShared}, work.Request{Milli: 700, Isolation: work.IsolationShared})
@@ -78,25 +81,29 @@ func (w *world) bend(s *work.Spec) {
 		s.Signal = pick(w, "", "USR1")
 	}
 	if r.GPUs > 0 && s.OnResize == work.ResizeRestart && w.chance(60) {
-		s.MinMilli, s.MaxMilli = pick(w, 0, 1000), 1000*(r.GPUs+w.rng.IntN(3))
+		s.MinMilli = pick(w, 0, 1000)
+		s.MaxMilli = 1000 * (r.GPUs + w.rng.IntN(3))
 	}
 	if r.Milli > 100 && r.Isolation == work.IsolationShared && w.chance(60) {
-		s.MinMilli, s.MaxMilli = 100, pick(w, 0, 900)
+		s.MinMilli = 100
+		s.MaxMilli = pick(w, 0, 900)
 	}
 	s.OnIdle = pick(w, s.OnIdle, work.IdleShare)
 	s.NoShare = w.chance(10) && r.Isolation != work.IsolationShared && s.OnIdle != work.IdleShare
 	if w.chance(70) {
-		s.MaxRuntime, s.TTL, s.Array = 0, -1, nil
+		s.MaxRuntime = 0
+		s.TTL = -1
+		s.Array = nil
 	}
 }
 
-// tenant has limits only where the history has; a has none of the kind that keeps tasks back.
-func (w *world) tenant(name string) work.Tenant {
+// randomTenant returns a tenant with random quotas. Limits need profile.limited, and tenant "a" never has any.
+func (w *world) randomTenant(name string) work.Tenant {
 	x := work.Tenant{Name: name, Weight: pick(w, 0, 0, 0.5, 3)}
 	if w.chance(40) {
 		x.GuaranteeGPUs = pick(w, 0.5, 1, 2, 4)
 	}
-	if !w.plan.temper.limited || name == "a" {
+	if !w.plan.profile.limited || name == "a" {
 		return x
 	}
 	if w.chance(50) {
@@ -111,9 +118,9 @@ func (w *world) tenant(name string) work.Tenant {
 	return x
 }
 
-// somePools are two pools with any rules, that may borrow from each other.
-func (w *world) somePools() []work.Pool {
-	t := w.plan.temper
+// randomPools returns two pools with random policies, which may borrow from each other.
+func (w *world) randomPools() []work.Pool {
+	t := w.plan.profile
 	mode := pick(w, work.Dynamic, work.Dynamic, work.Dynamic, work.Static)
 	if t.resizable {
 		mode = work.Dynamic
@@ -121,22 +128,25 @@ func (w *world) somePools() []work.Pool {
 	pools := []work.Pool{{Name: "main", Hosts: pick(w, []string{"h0", "h1"}, []string{"h0", "h1"}, []string{"h0", "h2"}, []string{"h*"}), Mode: mode, TTL: time.Hour},
 		{Name: "rest", Mode: work.Dynamic}}
 	for i := range pools {
-		w.rules(&pools[i], pools[1-i].Name)
+		w.randomizePolicy(&pools[i], pools[1-i].Name)
 	}
 	return pools
 }
 
-func (w *world) rules(p *work.Pool, other string) {
-	t := w.plan.temper
+func (w *world) randomizePolicy(p *work.Pool, other string) {
+	t := w.plan.profile
 	if w.chance(30) {
 		x := pick(w, 0, 0.5, 1)
 		p.Weight = &x
 	}
 	if t.limited && w.chance(30) {
-		p.Capacity, p.BackPressure = 3+w.rng.IntN(10), pick(w, 0.5, 0.8, 1)
+		p.Capacity = 3 + w.rng.IntN(10)
+		p.BackPressure = pick(w, 0.5, 0.8, 1)
 	}
 	if w.chance(50) {
-		p.AskAt, p.BorrowFrom, p.ScaleOutEvery = 1+w.rng.IntN(3), []string{"nowhere", other}, pick(w, 0, time.Minute)
+		p.AskAt = 1 + w.rng.IntN(3)
+		p.BorrowFrom = []string{"nowhere", other}
+		p.ScaleOutEvery = pick(w, 0, time.Minute)
 	}
 	if t.limited && w.chance(30) {
 		p.ReserveGPUs = pick(w, 0.5, 1, 2)
@@ -152,8 +162,12 @@ func (w *world) rules(p *work.Pool, other string) {
 			After: map[work.Class]time.Duration{work.Training: time.Minute}}
 	}
 	if t.resizable {
-		p.Elastic.Cooldown, p.Elastic.PerTask, p.Elastic.Warn = 10*time.Second, 5, pick(w, time.Second, 30*time.Second)
-		p.TTL, p.ReserveGPUs, p.Elastic.OnIdle = 0, 0, nil
+		p.Elastic.Cooldown = 10 * time.Second
+		p.Elastic.PerTask = 5
+		p.Elastic.Warn = pick(w, time.Second, 30*time.Second)
+		p.TTL = 0
+		p.ReserveGPUs = 0
+		p.Elastic.OnIdle = nil
 	}
 	if w.chance(30) {
 		p.Elastic.Guard = work.Guard{Window: 2 * time.Minute, Moves: pick(w, -1.0, 2), FailedMoves: pick(w, -1, 0.3), Carves: pick(w, -1, 3)}
@@ -162,7 +176,7 @@ func (w *world) rules(p *work.Pool, other string) {
 	}
 }
 
-// markOf is the request that a task was made for: the word that no other has.
+// markOf returns the unique marker of the request that created a task.
 func markOf(s *work.Spec) string {
 	if n := len(s.Command); n > 0 {
 		return s.Command[n-1]

@@ -8,9 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
-// TestLifeMarket: no request is lost or made up, no GPU is busy that is not held, and the
-// same seed gives the same numbers.
-func TestLifeMarket(t *testing.T) {
+// Requests are conserved, the idle fraction is valid, and results are deterministic.
+func TestMarketActivity(t *testing.T) {
 	x, err := workload.Market("", workload.MarketOptions{Models: 12, Length: 4 * time.Hour, Seed: 1})
 	if err != nil {
 		t.Fatal(err)
@@ -28,7 +27,7 @@ func TestLifeMarket(t *testing.T) {
 		if o.Column != again.Column {
 			t.Errorf("%s: the same seed gave other numbers", c.mode)
 		}
-		// Begun and left behind are all that came; nothing comes after a task's end.
+		// Every request of the trace arrives, but some may never start.
 		if o.Requests != want || o.Begun > want || o.Finished != len(x.Tasks) || o.Idle < 0 || o.Idle > 1 {
 			t.Errorf("%s: %d requests in the trace, got %+v", c.mode, want, o.Column)
 		}
@@ -38,11 +37,13 @@ func TestLifeMarket(t *testing.T) {
 	}
 }
 
-// TestLifeByHand: one request on a GPU of its own, loading for 10 s of 100.
-func TestLifeByHand(t *testing.T) {
+// A service that lives for 100 s loads for 10 s and serves one request.
+func TestSingleRequest(t *testing.T) {
 	x := task(0, 100, 1, 0)
-	x.Class, x.Load, x.UsedMiB = workload.Inference, 10*time.Second, 1
-	x.Requests = []workload.Request{{At: 5 * time.Second, Takes: 20 * time.Second}}
+	x.Class = workload.Inference
+	x.Load = 10 * time.Second
+	x.UsedMiB = 1
+	x.Requests = []workload.Request{{At: 5 * time.Second, Duration: 20 * time.Second}}
 	o := run(t, setup(t, "1xH100-80GB", x), work.Static)
 	near(t, "wait", o.RequestMean, 5)
 	near(t, "slowdown", o.RequestSlow, 1.25)

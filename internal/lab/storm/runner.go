@@ -14,24 +14,24 @@ import (
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
 
-// machines run members that are nothing but a state: a runner whose processes begin and
-// end when the storm says so. They outlive servers, and remember for ever what they ran.
-type machines struct {
-	site.Programs // there is nothing to read of them, or to reach
-	driver        *fake.Driver
-	members       map[runner.ID]*member
-	order         []*member // as they were started
-	doubled       int       // processes started at an epoch that had run before
-	fail          bool      // the next call that can fail does
+// fakeRunner is an in-memory runner whose processes exit when the simulation decides. It survives server crashes,
+// and keeps every member that it ever ran so that duplicate starts are detected.
+type fakeRunner struct {
+	site.Programs   // nil: the storm never reads logs or attaches
+	driver          *fake.Driver
+	members         map[runner.ID]*member
+	order           []*member // in start order
+	duplicateStarts int       // processes started at an epoch that had run before
+	failNext        bool
 }
 
-// member is a process and what is known of it.
+// member is a simulated process.
 type member struct {
 	id        runner.ID
 	host      string
-	holds     []work.Owner // whose slices it was ever on
-	exit      *runner.Exit // nil: it runs
-	refused   bool         // it was never started, and never will be
+	holds     []work.Owner // the owners of all slices that it has used
+	exit      *runner.Exit // nil until it exits
+	refused   bool         // its start failed permanently
 	suspended bool
 	stopping  bool
 	forgotten bool
@@ -39,17 +39,17 @@ type member struct {
 
 func (m *member) owner() work.Owner { return local.OwnerOf(m.id) }
 
-func (m *member) runs() bool { return m.exit == nil && !m.refused }
+func (m *member) running() bool { return m.exit == nil && !m.refused }
 
-func (r *machines) fails() error {
-	if r.fail {
-		r.fail = false
+func (r *fakeRunner) injectedError() error {
+	if r.failNext {
+		r.failNext = false
 		return errors.New("told to fail")
 	}
 	return nil
 }
 
-func (r *machines) known(id runner.ID) *member {
+func (r *fakeRunner) lookup(id runner.ID) *member {
 	if m := r.members[id]; m != nil && !m.forgotten {
 		return m
 	}
@@ -57,8 +57,8 @@ func (r *machines) known(id runner.ID) *member {
 }
 
 // Start implements runner.Runner.
-func (r *machines) Start(_ context.Context, s runner.Spec) error {
-	m := r.known(s.ID)
+func (r *fakeRunner) Start(_ context.Context, s runner.Spec) error {
+	m := r.lookup(s.ID)
 	switch {
 	case m != nil && m.refused:
 		return errors.New("it was refused before")
@@ -66,12 +66,12 @@ func (r *machines) Start(_ context.Context, s runner.Spec) error {
 		return nil
 	}
 	if r.members[s.ID] != nil {
-		r.doubled++
+		r.duplicateStarts++
 	}
 	m = &member{id: s.ID, host: s.Host}
 	r.members[s.ID] = m
 	r.order = append(r.order, m)
-	if err := r.fails(); err != nil {
+	if err := r.injectedError(); err != nil {
 		m.refused = true
 		return err
 	}
@@ -79,72 +79,71 @@ func (r *machines) Start(_ context.Context, s runner.Spec) error {
 	return nil
 }
 
-// attach lets a member use slices: nobody can free them then.
-func (r *machines) attach(m *member, o work.Owner) {
+// attach marks an owner's slices as in use, so that freeing them fails.
+func (r *fakeRunner) attach(m *member, o work.Owner) {
 	m.holds = append(m.holds, o)
 	r.driver.Stick(o, 1)
 }
 
-func (r *machines) detach(m *member) {
+func (r *fakeRunner) detach(m *member) {
 	for _, o := range m.holds {
 		r.driver.Stick(o, 0)
 	}
 }
 
-// end lets a member end.
-func (r *machines) end(m *member, x runner.Exit) {
+func (r *fakeRunner) end(m *member, x runner.Exit) {
 	m.exit = &x
 	m.suspended = false
 	r.detach(m)
 }
 
-// Stop implements runner.Runner; the end comes later.
-func (r *machines) Stop(_ context.Context, id runner.ID, _ time.Duration, _ string) error {
-	if err := r.fails(); err != nil {
+// Stop implements runner.Runner. The process exits in a later step.
+func (r *fakeRunner) Stop(_ context.Context, id runner.ID, _ time.Duration, _ string) error {
+	if err := r.injectedError(); err != nil {
 		return err
 	}
-	if m := r.known(id); m != nil && m.runs() {
+	if m := r.lookup(id); m != nil && m.running() {
 		m.stopping = true
 	}
 	return nil
 }
 
 // Wait implements runner.Runner for a member that has ended.
-func (r *machines) Wait(_ context.Context, id runner.ID) (runner.Status, error) {
-	m := r.known(id)
+func (r *fakeRunner) Wait(_ context.Context, id runner.ID) (runner.Status, error) {
+	m := r.lookup(id)
 	switch {
 	case m == nil:
 		return runner.Status{ID: id, State: runner.Exited, Exit: &runner.Exit{Lost: "not known"}}, nil
 	case m.refused:
 		return runner.Status{ID: id, State: runner.Exited, Exit: &runner.Exit{Lost: "never started"}}, nil
 	case m.exit == nil:
-		return runner.Status{}, fmt.Errorf("%s runs: nobody waits in a storm", id)
+		return runner.Status{}, fmt.Errorf("%s is still running, and Wait cannot block in a simulation", id)
 	}
 	return runner.Status{ID: id, State: runner.Exited, Exit: m.exit}, nil
 }
 
 // Status implements local.Runner. A start takes no time.
-func (r *machines) Status(id runner.ID) (runner.Status, error) {
-	if m := r.known(id); m != nil && m.exit != nil {
+func (r *fakeRunner) Status(id runner.ID) (runner.Status, error) {
+	if m := r.lookup(id); m != nil && m.exit != nil {
 		return runner.Status{ID: id, State: runner.Exited, Exit: m.exit}, nil
 	}
 	return runner.Status{ID: id, State: runner.Running}, nil
 }
 
 // List implements runner.Runner.
-func (r *machines) List(context.Context) (out []runner.Status, _ error) {
-	for _, m := range r.those(func(m *member) bool { return !m.refused }) {
+func (r *fakeRunner) List(context.Context) (out []runner.Status, _ error) {
+	for _, m := range r.filter(func(m *member) bool { return !m.refused }) {
 		out = append(out, runner.Status{ID: m.id, State: runner.Running, Exit: m.exit})
 	}
 	return out, nil
 }
 
 // Forget implements runner.Runner.
-func (r *machines) Forget(_ context.Context, id runner.ID) error {
-	m := r.known(id)
+func (r *fakeRunner) Forget(_ context.Context, id runner.ID) error {
+	m := r.lookup(id)
 	switch {
 	case m == nil:
-	case m.runs():
+	case m.running():
 		return fmt.Errorf("%s runs", id)
 	default:
 		m.forgotten = true
@@ -153,15 +152,15 @@ func (r *machines) Forget(_ context.Context, id runner.ID) error {
 }
 
 // Suspend implements runner.Suspender.
-func (r *machines) Suspend(_ context.Context, id runner.ID) error {
-	m := r.known(id)
-	if m == nil || !m.runs() {
+func (r *fakeRunner) Suspend(_ context.Context, id runner.ID) error {
+	m := r.lookup(id)
+	if m == nil || !m.running() {
 		return fmt.Errorf("%s does not run", id)
 	}
 	if m.suspended {
 		return nil
 	}
-	if err := r.fails(); err != nil {
+	if err := r.injectedError(); err != nil {
 		return err
 	}
 	m.suspended = true
@@ -170,15 +169,15 @@ func (r *machines) Suspend(_ context.Context, id runner.ID) error {
 }
 
 // Resume implements runner.Suspender.
-func (r *machines) Resume(_ context.Context, id runner.ID, was, _ []string) error {
-	m := r.known(id)
-	if m == nil || !m.runs() {
+func (r *fakeRunner) Resume(_ context.Context, id runner.ID, was, _ []string) error {
+	m := r.lookup(id)
+	if m == nil || !m.running() {
 		return fmt.Errorf("%s does not run", id)
 	}
 	if !m.suspended {
 		return nil
 	}
-	if err := r.fails(); err != nil {
+	if err := r.injectedError(); err != nil {
 		return err
 	}
 	if was != nil && id.Task%2 == 0 {
@@ -188,8 +187,8 @@ func (r *machines) Resume(_ context.Context, id runner.ID, was, _ []string) erro
 	return nil
 }
 
-// those returns the members for which f says yes, as they were started.
-func (r *machines) those(f func(*member) bool) (out []*member) {
+// filter returns the members that satisfy f, in start order.
+func (r *fakeRunner) filter(f func(*member) bool) (out []*member) {
 	for _, m := range r.order {
 		if !m.forgotten && f(m) {
 			out = append(out, m)

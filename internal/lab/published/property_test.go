@@ -44,7 +44,7 @@ func TestLossTable(t *testing.T) {
 			free[i] = min(milliGPU, rng.IntN(1300))
 		}
 		cpu := int64(rng.IntN(9000))
-		if got, want := l.row(cpu).of(free), lostByDefinition(model, cpu, free, tasks); got != want {
+		if got, want := l.row(cpu).loss(free), lostByDefinition(model, cpu, free, tasks); got != want {
 			t.Fatalf("%v with CPU %d: got %d, want %d", free, cpu, got, want)
 		}
 	}
@@ -56,9 +56,11 @@ func randomTasks(rng *rand.Rand, n int) (tasks []Task) {
 		x := Task{CPUMilli: int64(rng.IntN(9)) * 1000, MemMiB: int64(rng.IntN(4)) * 100}
 		switch rng.IntN(4) {
 		case 0, 1:
-			x.GPUs, x.Milli = 1, 1+rng.IntN(4)*333
+			x.GPUs = 1
+			x.Milli = 1 + rng.IntN(4)*333
 		case 2:
-			x.GPUs, x.Milli = 1+rng.IntN(9), milliGPU
+			x.GPUs = 1 + rng.IntN(9)
+			x.Milli = milliGPU
 		}
 		if rng.IntN(4) == 0 {
 			x.Models = [][]string{{"T"}, {"X"}, {"T", "X"}, {"Y"}}[rng.IntN(4)]
@@ -68,8 +70,8 @@ func randomTasks(rng *rand.Rand, n int) (tasks []Task) {
 	return tasks
 }
 
-// TestHistories places random tasks, and holds every answer to a search of all hosts.
-func TestHistories(t *testing.T) {
+// TestRandomPlacements checks every result of Place against a scan of all hosts.
+func TestRandomPlacements(t *testing.T) {
 	for _, rule := range Rules() {
 		t.Run(string(rule), func(t *testing.T) {
 			for seed := range uint64(6) {
@@ -78,13 +80,13 @@ func TestHistories(t *testing.T) {
 				for range 1 + rng.IntN(25) {
 					hosts = append(hosts, Host{CPUMilli: int64(rng.IntN(60)) * 1000, MemMiB: int64(rng.IntN(20)) * 100, GPUs: rng.IntN(9), Model: []string{"T", "X"}[rng.IntN(2)]})
 				}
-				history(t, rule, hosts, randomTasks(rng, 400), seed)
+				checkPlacements(t, rule, hosts, randomTasks(rng, 400), seed)
 			}
 		})
 	}
 }
 
-func history(t *testing.T, rule Rule, hosts []Host, tasks []Task, seed uint64) {
+func checkPlacements(t *testing.T, rule Rule, hosts []Host, tasks []Task, seed uint64) {
 	t.Helper()
 	c, err := New(rule, hosts, tasks, seeded(seed))
 	if err != nil {
@@ -92,7 +94,7 @@ func history(t *testing.T, rule Rule, hosts []Host, tasks []Task, seed uint64) {
 	}
 	for i, x := range tasks {
 		free, milli := fmt.Sprint(c.hosts), c.Allocated()
-		room := slices.ContainsFunc(c.hosts, func(h host) bool { return roomByDefinition(h, x) })
+		room := slices.ContainsFunc(c.hosts, func(h host) bool { return fitsByDefinition(h, x) })
 		switch placed := c.Place(x); {
 		case placed != room:
 			t.Fatalf("seed %d, task %d, %+v: placed %t, but there is room: %t", seed, i, x, placed, room)
@@ -119,7 +121,7 @@ func history(t *testing.T, rule Rule, hosts []Host, tasks []Task, seed uint64) {
 	}
 }
 
-func roomByDefinition(h host, x Task) bool {
+func fitsByDefinition(h host, x Task) bool {
 	if h.cpu < x.CPUMilli || h.mem < x.MemMiB || x.GPUs > len(h.free) {
 		return false
 	}
@@ -130,10 +132,10 @@ func roomByDefinition(h host, x Task) bool {
 	return most[len(most)-x.GPUs] >= x.Milli && (x.Models == nil || slices.Contains(x.Models, h.Model))
 }
 
-func TestCheckNotices(t *testing.T) {
+func TestCheckDetectsCorruption(t *testing.T) {
 	for name, spoil := range map[string]func(c *Cluster){
 		"a GPU":       func(c *Cluster) { c.hosts[0].free[0]-- },
-		"the sum":     func(c *Cluster) { c.hosts[0].left++ },
+		"the sum":     func(c *Cluster) { c.hosts[0].totalFree++ },
 		"CPU":         func(c *Cluster) { c.hosts[0].cpu-- },
 		"memory":      func(c *Cluster) { c.hosts[0].mem-- },
 		"a kind":      func(c *Cluster) { c.hosts[0].kinds[2] = true },
@@ -152,7 +154,8 @@ func TestCheckNotices(t *testing.T) {
 		if !c.Place(share(1000, 600)) || c.Check() != nil {
 			t.Fatal("the unbroken cluster does not pass")
 		}
-		if spoil(c); c.Check() == nil {
+		spoil(c)
+		if c.Check() == nil {
 			t.Errorf("%s: not noticed", name)
 		}
 	}

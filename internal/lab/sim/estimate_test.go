@@ -8,15 +8,15 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
-// TestCoverage: only what was said when a task came counts.
+// Only predictions made at submission count towards coverage.
 func TestCoverage(t *testing.T) {
 	s := setup(t, "4xH100-80GB", task(0, 100, 1, 0), task(1, 200, 1, 0))
-	if o := run(t, s, work.Dynamic); o.Said != 0 || o.Within != 0 {
-		t.Errorf("nothing was known, and %d of %d were within", o.Within, o.Said)
+	if o := run(t, s, work.Dynamic); o.Predicted != 0 || o.WithinP90 != 0 {
+		t.Errorf("nothing was known, and %d of %d were within", o.WithinP90, o.Predicted)
 	}
-	s.Told = true
-	if o := run(t, s, work.Dynamic); o.Said != 2 || o.Within != 2 {
-		t.Errorf("told: %d of %d were within, want 2 of 2", o.Within, o.Said)
+	s.ExactEstimates = true
+	if o := run(t, s, work.Dynamic); o.Predicted != 2 || o.WithinP90 != 2 {
+		t.Errorf("exact estimates: %d of %d were within, want 2 of 2", o.WithinP90, o.Predicted)
 	}
 }
 

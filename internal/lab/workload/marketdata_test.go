@@ -37,8 +37,8 @@ func pack(t testing.TB, files ...string) []byte {
 
 const samplesHead = "timestamp_anon,value,container_ip\n"
 
-// tiny writes a serving folder of a few rows.
-func tiny(t testing.TB, change map[string][]byte) string {
+// writeMarketData writes a minimal data directory. Entries of change replace its files.
+func writeMarketData(t testing.TB, change map[string][]byte) string {
 	t.Helper()
 	var steady, rare strings.Builder
 	for i := range 288 {
@@ -47,7 +47,7 @@ func tiny(t testing.TB, change map[string][]byte) string {
 	}
 	files := map[string][]byte{
 		popularityFile: []byte("gmt_create,checkpoint_model_version_id\na,M1\nb,M0\nc,M0\nd,\ne,M0\nf,M2\ng,M1\n"),
-		takesFile:      pack(t, "._a.csv", "\x00\x05\x16\x07", "a.csv", samplesHead+"1,2000,x\n2,4000.0,y\n", "read.me", "no"),
+		latencyFile:    pack(t, "._a.csv", "\x00\x05\x16\x07", "a.csv", samplesHead+"1,2000,x\n2,4000.0,y\n", "read.me", "no"),
 		loadsFile:      pack(t, "a.csv", "value,timestamp_anon,container_ip\n7000,1,NULL\n"),
 		memoryFile:     pack(t, "a.csv", samplesHead+"1,1048576,x\n2,3145728,x\n3,2097152,y\n4,0,z\n"),
 		dutyFile:       pack(t, "a.csv", samplesHead+"1,0,x\n2,10,x\n"),
@@ -71,18 +71,18 @@ func tiny(t testing.TB, change map[string][]byte) string {
 }
 
 func TestServing(t *testing.T) {
-	dir := tiny(t, nil)
+	dir := writeMarketData(t, nil)
 	s, err := readServing(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !slices.Equal(s.counts, []float64{3, 2, 1}) || s.takesMean != 3 || s.loads(fixed()) != 7 || s.duty != 0.05 {
-		t.Errorf("got %v, takes %g s in the mean, loads in %g, duty %g", s.counts, s.takesMean, s.loads(fixed()), s.duty)
+	if !slices.Equal(s.counts, []float64{3, 2, 1}) || s.meanServiceTime != 3 || s.loadTime(seededRand()) != 7 || s.duty != 0.05 {
+		t.Errorf("got %v, takes %g s in the mean, loads in %g, duty %g", s.counts, s.meanServiceTime, s.loadTime(seededRand()), s.duty)
 	}
 	if len(s.clients) != 2 || s.clients[0].rate[0] != 3.5 || s.clients[0].cv[0] != 1.5 || s.clients[1].cv[200] != minCV || s.clients[1].cv[0] != 1 {
 		t.Errorf("clients: %+v", s.clients)
 	}
-	rng := fixed()
+	rng := seededRand()
 	for range 20 {
 		if m := s.memory(rng); m != 3 && m != 2 {
 			t.Fatalf("memory: got %g MiB, want a container's most, 3 or 2", m)
@@ -116,10 +116,10 @@ func TestServingRefused(t *testing.T) {
 	}{
 		{popularityFile, []byte("a,b\n1,2\n"), `"checkpoint_model_version_id" is missing`},
 		{popularityFile, []byte("checkpoint_model_version_id\n\"\"\n"), "names no base model"},
-		{takesFile, []byte("plain"), "packed by gzip"},
-		{takesFile, pack(t), "holds no value"},
-		{takesFile, pack(t, "a.csv", samplesHead+"1,-2,x\n"), `got "-2"`},
-		{takesFile, pack(t, "a.csv", samplesHead+"1,0,x\n"), "no value above 0"},
+		{latencyFile, []byte("plain"), "packed by gzip"},
+		{latencyFile, pack(t), "holds no value"},
+		{latencyFile, pack(t, "a.csv", samplesHead+"1,-2,x\n"), `got "-2"`},
+		{latencyFile, pack(t, "a.csv", samplesHead+"1,0,x\n"), "no value above 0"},
 		{loadsFile, pack(t, "a.csv", "value\n1\n"), `column "container_ip" is missing`},
 		{loadsFile, pack(t, many...), "at most 10000 files"},
 		{dutyFile, pack(t, "a.csv", samplesHead+"1,2,x\n")[:60], "tar archive"},
@@ -129,7 +129,7 @@ func TestServingRefused(t *testing.T) {
 		{clientsFile, pack(t, "a.csv", "0,NaN,1,Gamma,0,0\n"), `got "NaN"`},
 		{clientsFile, pack(t, "a.csv", "0,1\n"), "expected 6 fields"},
 	} {
-		_, err := Market(tiny(t, map[string][]byte{x.file: x.with}), MarketOptions{Models: 3})
+		_, err := Market(writeMarketData(t, map[string][]byte{x.file: x.with}), MarketOptions{Models: 3})
 		if err == nil || !strings.Contains(err.Error(), x.want) {
 			t.Errorf("%s: got %v, want %q", x.file, err, x.want)
 		}
@@ -161,12 +161,12 @@ func FuzzClient(f *testing.F) {
 	f.Add("0,1,1.5,Gamma,0,0\n600,0,0,,0,0\n")
 	f.Add("0,1e-300,1e6,Weibull,,\n")
 	f.Fuzz(func(t *testing.T, text string) {
-		c, err := addClient("f.csv", strings.NewReader(text))
+		c, err := parseClient("f.csv", strings.NewReader(text))
 		if err != nil || len(c.rate) == 0 || c.mean() == 0 {
 			return
 		}
-		w := c.anyDay(fixed(), 3*time.Hour)
-		at := w.arrivals(fixed(), 50, 3*time.Hour)
+		w := c.randomDay(seededRand(), 3*time.Hour)
+		at := w.arrivals(seededRand(), 50, 3*time.Hour)
 		if len(at) != 50 || !slices.IsSorted(at) || at[0] < 0 || at[49] >= 3*time.Hour {
 			t.Fatalf("%+v gives %v", w, at)
 		}

@@ -19,7 +19,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/stats"
 )
 
-// Bounds of an archive: a packed file may hold far more than it weighs.
+// Limits on an archive's contents, against decompression bombs.
 const (
 	maxUnpacked = 1 << 30 // bytes of one archive; the largest of these holds 10 MB
 	maxEntries  = 10_000
@@ -27,17 +27,17 @@ const (
 	maxSamples  = 20_000_000
 )
 
-// Files of a serving folder that Market reads.
+// The files that Market reads, relative to its data directory.
 const (
 	popularityFile = "genai2026/lora_request_trace.csv"
-	takesFile      = "genai2026/model_predict_data_anon.tar.gz"
+	latencyFile    = "genai2026/model_predict_data_anon.tar.gz"
 	loadsFile      = "genai2026/basemodel_update_latency_anon.tar.gz"
 	memoryFile     = "genai2026/pod_gpu_memory_used_bytes_anon.tar.gz"
 	dutyFile       = "genai2026/pod_gpu_duty_cycle_anon.tar.gz"
 	clientsFile    = "servegen/m-small-traces.tar.gz"
 )
 
-// readTar calls f for each CSV file in a .tar.gz, and passes over what macOS adds.
+// readTar calls f for each CSV file in a .tar.gz, skipping macOS metadata files.
 func readTar(file string, r io.Reader, f func(name string, r io.Reader) error) error {
 	broken := func(err error) error {
 		return &Error{Path: file, Msg: "expected a tar archive packed by gzip, of at most 1 GiB: " + err.Error()}
@@ -76,7 +76,7 @@ type sample struct {
 func addSamples(out []sample, file string, r io.Reader) ([]sample, error) {
 	tab := newTable(file, r, input.TableOptions{})
 	tab.need([]string{"value", "container_ip"}, "timestamp_anon")
-	names := map[string]string{} // one copy of each name: a file has 144 in 160,000 rows
+	names := map[string]string{} // Intern the names: a file has 144 in 160,000 rows.
 	err := tab.eachRow(func() {
 		if tab.Text("value") == "" {
 			return
@@ -110,7 +110,7 @@ func readSamples(file string) ([]sample, error) {
 func withTar(file string, f func(name string, r io.Reader) error) error {
 	r, err := os.Open(file)
 	if err != nil {
-		return fmt.Errorf("the market cannot be read: %w; expected a folder with genai2026 and servegen, or no folder for a market that needs none", err)
+		return fmt.Errorf("the market cannot be read: %w; expected a directory with genai2026 and servegen; use plain market to generate one without data", err)
 	}
 	defer r.Close()
 	return readTar(file, r, f)
@@ -139,11 +139,10 @@ func peaks(samples []sample) []sample {
 	return slices.Collect(maps.Values(largest)) // order: positive sorts them
 }
 
-// addClient reads a file of ServeGen: rows without a header of a window's start (s),
-// calls a second, CV of the gaps, family, and two parameters of the family. A window
-// without calls has no family.
-func addClient(file string, r io.Reader) (client, error) {
-	var c client
+// parseClient reads one ServeGen client. The file has no header. Each row is a window: start in seconds, requests
+// a second, CV of inter-arrival times, distribution family and its two parameters. An empty window has no family.
+func parseClient(file string, r io.Reader) (arrivalPattern, error) {
+	var c arrivalPattern
 	tab := newTable(file, r, input.TableOptions{Columns: []string{"start", "rate", "cv", "family", "first", "second"}})
 	err := tab.eachRow(func() {
 		start := tab.number("start", maxSeconds)
@@ -152,18 +151,19 @@ func addClient(file string, r io.Reader) (client, error) {
 		}
 		rate, cv := tab.number("rate", 1e6), tab.number("cv", 1e6)
 		if cv == 0 || tab.Text("family") == "" {
-			cv = 1 // too few calls for one to be measured
+			cv = 1 // There were too few requests to measure it.
 		}
-		c.rate, c.cv = append(c.rate, rate), append(c.cv, min(max(cv, minCV), maxCV))
+		c.rate = append(c.rate, rate)
+		c.cv = append(c.cv, min(max(cv, minCV), maxCV))
 	})
 	return c, err
 }
 
-// readClients reads the clients that have calls, the one with most first.
-func readClients(file string) ([]client, error) {
-	var out []client
+// readClients reads the clients that have requests, busiest first.
+func readClients(file string) ([]arrivalPattern, error) {
+	var out []arrivalPattern
 	err := withTar(file, func(name string, r io.Reader) error {
-		c, err := addClient(file+"/"+name, r)
+		c, err := parseClient(file+"/"+name, r)
 		if err == nil && c.mean() > 0 {
 			out = append(out, c)
 		}
@@ -175,7 +175,7 @@ func readClients(file string) ([]client, error) {
 	if len(out) == 0 {
 		return nil, &Error{Path: file, Msg: "it holds no client with calls: expected chunk-N-trace.csv of start,rate,cv,family,…"}
 	}
-	slices.SortStableFunc(out, func(a, b client) int { return cmp.Compare(b.mean(), a.mean()) })
+	slices.SortStableFunc(out, func(a, b arrivalPattern) int { return cmp.Compare(b.mean(), a.mean()) })
 	return out, nil
 }
 
@@ -196,10 +196,10 @@ func readPopularity(file string, r io.Reader) ([]float64, error) {
 	return counts, nil
 }
 
-// readServing reads what a market is made of from a serving folder.
-func readServing(dir string) (*serving, error) {
+// readServing reads the empirical market parameters from a data directory.
+func readServing(dir string) (*marketParams, error) {
 	at := func(name string) string { return filepath.Join(dir, filepath.FromSlash(name)) }
-	s := &serving{}
+	s := &marketParams{}
 	var err error
 	if s.counts, err = parseFile(at(popularityFile), readPopularity); err != nil {
 		return nil, err
@@ -222,7 +222,9 @@ func readServing(dir string) (*serving, error) {
 		}
 		return out
 	}
-	takes, loads, memory := values(takesFile, 1e-3, nil), values(loadsFile, 1e-3, nil), values(memoryFile, 1.0/(1<<20), peaks)
+	takes := values(latencyFile, 1e-3, nil)
+	loads := values(loadsFile, 1e-3, nil)
+	memory := values(memoryFile, 1.0/(1<<20), peaks)
 	if err != nil {
 		return nil, err
 	}
@@ -233,6 +235,9 @@ func readServing(dir string) (*serving, error) {
 	for _, d := range duty {
 		s.duty += d.value / 100 / float64(len(duty))
 	}
-	s.takes, s.takesMean, s.loads, s.memory = oneOf(takes), stats.Mean(takes), oneOf(loads), oneOf(memory)
+	s.serviceTime = oneOf(takes)
+	s.meanServiceTime = stats.Mean(takes)
+	s.loadTime = oneOf(loads)
+	s.memory = oneOf(memory)
 	return s, nil
 }

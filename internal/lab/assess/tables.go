@@ -10,8 +10,8 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/htmlreport"
 )
 
-// seen says what was looked at.
-func (x *Result) seen() string {
+// scope describes the assessed GPUs, period and source.
+func (x *Result) scope() string {
 	hosts := ""
 	switch {
 	case x.Hosts == 1:
@@ -20,25 +20,25 @@ func (x *Result) seen() string {
 		hosts = fmt.Sprintf(" on %d hosts", x.Hosts)
 	}
 	return fmt.Sprintf("%d GPUs%s, %s to %s UTC (%s), a reading every %s, from %s", x.GPUs, hosts,
-		x.From.Format("2006-01-02 15:04"), x.To.Format("2006-01-02 15:04"), lengthOf(x.To.Sub(x.From)), x.Step, x.Source)
+		x.From.Format("2006-01-02 15:04"), x.To.Format("2006-01-02 15:04"), formatDuration(x.To.Sub(x.From)), x.Step, x.Source)
 }
 
-// sentences say what was found.
-func (x *Result) sentences() []string {
+// summary returns the main findings as sentences.
+func (x *Result) summary() []string {
 	h := x.Hours
 	known := h.All - h.NoData
 	var out []string
 	if x.Holders {
-		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was unallocated, %s was allocated and idle, %s was in use%s.", percent(h.Free, known), percent(h.Idle, known), percent(h.Busy+h.Stray, known), also(h.Unknown, known, "allocated with an unknown use")))
+		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was unallocated, %s was allocated and idle, %s was in use%s.", percent(h.Free, known), percent(h.Idle, known), percent(h.Busy+h.Stray, known), optionalClause(h.Unknown, known, "allocated with an unknown use")))
 	} else {
-		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was idle and %s in use%s. The metrics do not say who held the GPUs.", percent(h.Idle, known), percent(h.Busy, known), also(h.Unknown, known, "unknown")))
+		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was idle and %s in use%s. The metrics do not say who held the GPUs.", percent(h.Idle, known), percent(h.Busy, known), optionalClause(h.Unknown, known, "unknown")))
 	}
 	if known := h.Idle + h.Busy; x.Holders && known > 0 {
 		out = append(out, fmt.Sprintf("While a GPU was allocated and its use known, it was idle for %s of the time.", percent(h.Idle, known)))
 	}
 	least, most := x.Needed()
 	out = append(out, fmt.Sprintf("The same work would have needed %s of the %d GPUs%s. In a replay on that many with gpupool's scheduler, the p95 wait for a GPU was at most 10 s. The lower figure parks idle pods at once; the upper one after the longer idle time, or when another pod is queued.",
-		between(least, most), x.GPUs, fewer(least, most, x.GPUs)))
+		formatRange(least, most), x.GPUs, savingsClause(least, most, x.GPUs)))
 	if m := x.Money; m != nil {
 		out = append(out, fmt.Sprintf("At %.2f %s a GPU hour, allocated but idle GPUs cost %.2f %s in this period, and unallocated ones %.2f %s. The GPUs saved are worth %.0f to %.0f %s a month.",
 			m.Price, m.Currency, m.Idle, m.Currency, m.Free, m.Currency, m.Monthly[0], m.Monthly[1], m.Currency))
@@ -46,22 +46,23 @@ func (x *Result) sentences() []string {
 	return out
 }
 
-func also(part, all float64, what string) string {
+func optionalClause(part, all float64, what string) string {
 	if part == 0 {
 		return ""
 	}
 	return fmt.Sprintf(", %s was %s", percent(part, all), what)
 }
 
-func between(a, b int) string {
+func formatRange(a, b int) string {
 	if a == b {
 		return strconv.Itoa(a)
 	}
 	return fmt.Sprintf("%d to %d", a, b)
 }
 
-func fewer(least, most, of int) string {
-	low, high := percent(float64(of-most), float64(of)), percent(float64(of-least), float64(of))
+func savingsClause(least, most, of int) string {
+	low := percent(float64(of-most), float64(of))
+	high := percent(float64(of-least), float64(of))
 	if low == high {
 		return ": " + low + " fewer"
 	}
@@ -172,8 +173,8 @@ func (x *Result) modelTable() htmlreport.Section {
 	return t
 }
 
-// lengthOf writes a time with the units it needs.
-func lengthOf(d time.Duration) string {
+// formatDuration formats a duration compactly, such as 2d03h or 30m.
+func formatDuration(d time.Duration) string {
 	const day = 24 * time.Hour
 	switch {
 	case d > day && d%day > 0:

@@ -14,14 +14,14 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
-// migSpot is where a slice stands.
-type migSpot struct{ gpu, start int }
+// migPosition is the location of a MIG instance: a GPU and its first memory unit.
+type migPosition struct{ gpu, start int }
 
-// migPlacer places slices on a pool of GPUs of one model. A slice goes by the number
-// of its request, a profile by its index in the model.
+// migPlacer places MIG instances on GPUs of one model. n is the request's number, and profile is an index into the
+// model's profiles.
 type migPlacer interface {
-	take(n, profile int) (migSpot, bool)
-	free(n, profile int, at migSpot)
+	take(n, profile int) (migPosition, bool)
+	free(n, profile int, at migPosition)
 }
 
 // migRule is a placement rule: its name, and how to make an empty pool that follows it.
@@ -31,9 +31,9 @@ type migRule struct {
 }
 
 // rules returns the rules to compare, gpupool's first. The comment on each of the others names its project.
-func (a *migAsk) rules() []migRule {
+func (a *migWorkload) rules() []migRule {
 	by := func(choose migChoice) func(int) migPlacer {
-		return func(n int) migPlacer { return &migFlat{a.geo, make([]migGPU, n), choose} }
+		return func(n int) migPlacer { return &migBaselinePool{a.geo, make([]migGPU, n), choose} }
 	}
 	return []migRule{
 		{migGpupool, func(n int) migPlacer { return newMIGPool(a.geo, n) }},
@@ -67,107 +67,105 @@ func newMIGPool(geo *gpu.Geometry, gpus int) *migPool {
 
 func (p *migPool) owner(n int) work.Owner { return work.Owner{Task: work.TaskID(n + 1), Epoch: 1} }
 
-func (p *migPool) take(n, profile int) (migSpot, bool) {
+func (p *migPool) take(n, profile int) (migPosition, bool) {
 	r := work.Request{Profile: p.geo.Model.Profiles[profile].Name}
 	p.c.RecordDemand(migPoolName, r)
 	parts := p.c.Find(placement.Query{Pool: migPoolName, Request: r})
 	if len(parts) == 0 {
-		return migSpot{}, false
+		return migPosition{}, false
 	}
 	p.c.Take(placement.Holder{Owner: p.owner(n)}, parts[0])
 	p.parts[n] = parts[0]
 	s := parts[0].Slices[0]
-	return migSpot{s.GPU, s.Start}, true
+	return migPosition{s.GPU, s.Start}, true
 }
 
-func (p *migPool) free(n, _ int, _ migSpot) {
+func (p *migPool) free(n, _ int, _ migPosition) {
 	p.c.Free(p.owner(n), p.parts[n])
 	delete(p.parts, n)
 }
 
-// migFlat is a pool under a published rule.
-type migFlat struct {
+// migBaselinePool is a pool under a published rule.
+type migBaselinePool struct {
 	geo    *gpu.Geometry
 	gpus   []migGPU
 	choose migChoice
 }
 
-// migGPU is what the published rules know of a GPU.
+// migGPU is a GPU's state under a baseline rule.
 type migGPU struct {
-	taken  gpu.Mask
-	worth  int // the sum of migWorth over its slices
-	opener int // the profile of its first slice since it was last empty
+	taken        gpu.Mask
+	score        int // the sum of hamiScore over its instances
+	firstProfile int // the profile of its first slice since it was last empty
 }
 
-// migChoice picks one of a profile's legal starts on a GPU, or -1, and scores the GPU. The highest score
-// gets the slice, and of equal ones the first.
+// migChoice picks one of a profile's legal starts on a GPU, or -1, and scores the GPU. The first GPU with the
+// highest score wins.
 type migChoice func(g migGPU, profile int, starts uint16) (start, score int)
 
-func (f *migFlat) take(_, profile int) (migSpot, bool) {
-	best, top := migSpot{gpu: -1}, math.MinInt
+func (f *migBaselinePool) take(_, profile int) (migPosition, bool) {
+	best, top := migPosition{gpu: -1}, math.MinInt
 	for i, g := range f.gpus {
 		if starts := uint16(f.geo.Starts(profile, g.taken)); starts != 0 {
 			if start, score := f.choose(g, profile, starts); start >= 0 && score > top {
-				best, top = migSpot{i, start}, score
+				best, top = migPosition{i, start}, score
 			}
 		}
 	}
 	if best.gpu < 0 {
-		return migSpot{}, false
+		return migPosition{}, false
 	}
 	g := &f.gpus[best.gpu]
 	if g.taken == 0 {
-		g.opener = profile
+		g.firstProfile = profile
 	}
 	g.taken |= f.geo.Model.Profiles[profile].Mask(best.start)
-	g.worth += migWorth(&f.geo.Model, profile)
+	g.score += hamiScore(&f.geo.Model, profile)
 	return best, true
 }
 
-func (f *migFlat) free(_, profile int, at migSpot) {
+func (f *migBaselinePool) free(_, profile int, at migPosition) {
 	f.gpus[at.gpu].taken &^= f.geo.Model.Profiles[profile].Mask(at.start)
-	f.gpus[at.gpu].worth -= migWorth(&f.geo.Model, profile)
+	f.gpus[at.gpu].score -= hamiScore(&f.geo.Model, profile)
 }
 
-// migFirst is the rule of InstaSlice (OpenShift's dynamic accelerator slicer): the
-// first GPU in order that fits, at the lowest legal start. That it prefers nodes with
-// many free slices is left out.
+// migFirst is the rule of InstaSlice (OpenShift's dynamic accelerator slicer): the first GPU that fits, at the
+// lowest legal start. Its preference for nodes with many free slices is not modelled.
 func migFirst(_ migGPU, _ int, starts uint16) (start, score int) {
 	return bits.TrailingZeros16(starts), 0
 }
 
-// fixedOrder is the rule of HAMi (from v2.10): starts in a fixed order, those of 1g and
-// 3g from the high end and those of others from the low end. With sign +1 it prefers the
-// fullest GPU, which is HAMi's binpack; with -1 the emptiest, which is its default, spread.
-func (a *migAsk) fixedOrder(sign int) migChoice {
+// fixedOrder is the rule of HAMi from v2.10. It places 1g and 3g instances from the high end, and others from the
+// low end. Sign +1 prefers the fullest GPU (binpack), and -1 the emptiest (spread, HAMi's default).
+func (a *migWorkload) fixedOrder(sign int) migChoice {
 	return func(g migGPU, profile int, starts uint16) (start, score int) {
 		if c := a.geo.Model.Profiles[profile].Compute; c == 1 || c == 3 {
-			return bits.Len16(starts) - 1, sign * g.worth
+			return bits.Len16(starts) - 1, sign * g.score
 		}
-		return bits.TrailingZeros16(starts), sign * g.worth
+		return bits.TrailingZeros16(starts), sign * g.score
 	}
 }
 
-// migHAMISlots is how many tasks share one GPU in HAMi unless set otherwise.
+// migHAMISlots is HAMi's default limit on tasks per GPU.
 const migHAMISlots = 10
 
-// migWorth is what a slice adds to HAMi's score of its GPU: its shares of slots, of compute
-// and of memory, all alike, on a common denominator.
-func migWorth(m *gpu.Model, profile int) int {
+// hamiScore returns an instance's contribution to HAMi's GPU score: the sum of its shares of slots, compute and
+// memory, over a common denominator.
+func hamiScore(m *gpu.Model, profile int) int {
 	p := m.Profiles[profile]
 	return m.Slices*m.Units + p.Compute*migHAMISlots*m.Units + p.Units*migHAMISlots*m.Slices
 }
 
-// templateLocked is the rule of Volcano, and of HAMi up to v2.9: an empty GPU takes the
-// template of its first instance, and until it is empty again only slices of that
-// template may be made. Our reading: templates are NVIDIA's 19 layouts. A profile
-// opens the one with most of it, of those the one with the fewest slices: seven 1g;
-// three 2g and a 1g; two 3g; 4g and 3g; 7g. These are the projects' default templates,
-// which lack the one for 4g; other orders that we tried refuse more. Of the GPUs whose
-// template has the slice free, the fullest by memory units serves, and an empty GPU
-// only when there is none: also the kindest reading.
-func (a *migAsk) templateLocked() migChoice {
-	layouts, opens := migLayouts(a.geo, a.kinds), make([][]migSlot, len(a.geo.Model.Profiles))
+// templateLocked is the rule of Volcano, and of HAMi up to v2.9. A GPU's first instance fixes its template until
+// the GPU is empty again.
+//
+// We choose templates from NVIDIA's 19 layouts. A profile selects the layout with the most instances of it, then
+// with the fewest instances overall: 7×1g, 3×2g+1g, 2×3g, 4g+3g or 7g. These match the projects' defaults, which
+// have none for 4g; other choices that we tried reject more requests. The fullest GPU with a free slot wins, which
+// also favours the baseline.
+func (a *migWorkload) templateLocked() migChoice {
+	layouts := migLayouts(a.geo, a.kinds)
+	opens := make([][]migSlot, len(a.geo.Model.Profiles))
 	for _, k := range a.kinds {
 		opens[k] = slices.MaxFunc(layouts, func(a, b []migSlot) int {
 			return cmp.Or(cmp.Compare(migSlots(a, k), migSlots(b, k)), cmp.Compare(len(b), len(a)))
@@ -175,9 +173,9 @@ func (a *migAsk) templateLocked() migChoice {
 	}
 	return func(g migGPU, profile int, starts uint16) (start, score int) {
 		if g.taken == 0 {
-			g.opener = profile
+			g.firstProfile = profile
 		}
-		for _, s := range opens[g.opener] {
+		for _, s := range opens[g.firstProfile] {
 			if s.profile == profile && starts&(1<<s.start) != 0 {
 				return s.start, bits.OnesCount16(uint16(g.taken))
 			}
@@ -210,7 +208,7 @@ func migLayouts(geo *gpu.Geometry, kinds []int) [][]migSlot {
 		for _, k := range kinds {
 			starts := geo.Starts(k, taken)
 			full = full && starts == 0
-			for s := starts >> from << from; s != 0; s &= s - 1 { // rising starts: each layout is met once
+			for s := starts >> from << from; s != 0; s &= s - 1 { // Ascending starts visit each layout once.
 				at := bits.TrailingZeros16(uint16(s))
 				fill(taken|geo.Model.Profiles[k].Mask(at), at+1, append(slices.Clone(t), migSlot{k, at}))
 			}

@@ -1,0 +1,46 @@
+package bench
+
+import (
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/queue"
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// These functions configure the engine as the baseline schedulers of the queue benchmark.
+
+// byArrival is first come, first served.
+func byArrival(t *engine.Task, _, _ time.Duration) work.Time { return t.Since }
+
+// byShare favours the tenant with the lowest usage relative to its entitlement.
+func byShare(usage, entitled float64) work.Time {
+	if entitled <= 0 {
+		return 0
+	}
+	return -work.Time(min(usage/entitled, 1000) * float64(10*queue.Horizon))
+}
+
+// byLength is shortest job first, by the task's own estimate or else by the prediction.
+func byLength(t *engine.Task, length, _ time.Duration) work.Time {
+	if t.Spec.Estimate > 0 {
+		length = t.Spec.Estimate
+	}
+	return work.Time(length)
+}
+
+// byAttained is least attained service (LAS), first come, first served within a level.
+func byAttained(t *engine.Task, _, attained time.Duration) work.Time {
+	return t.Since + work.Time(lasLevel(attained))*work.Time(1<<55)
+}
+
+// lasPreempts reports whether a task with this attained service is preempted for one with the other.
+func lasPreempts(attained, other time.Duration) bool { return lasLevel(attained) > lasLevel(other) }
+
+// lasLevel discretises attained service as Tiresias does (Gu et al., NSDI '19), with one threshold at a GPU hour.
+func lasLevel(attained time.Duration) int {
+	if attained < time.Hour {
+		return 0
+	}
+	return 1
+}

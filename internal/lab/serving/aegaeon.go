@@ -1,0 +1,258 @@
+package serving
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// Parameters from the Aegaeon paper (SOSP '25) and its artifact.
+const (
+	prefillGPUsPer8 = 3 // the other GPUs decode
+	maxGroupSize    = 8
+	maxTurnSeconds  = 4.0
+	minAlpha        = 0.5
+)
+
+// aegaeon is Aegaeon's disaggregated policy. Prefill GPUs serve requests first come, first served, grouped by
+// model. Decode GPUs time-slice between models in weighted round-robin.
+type aegaeon struct {
+	simulation
+	prefillGPUs []*prefillGPU
+	decodeGPUs  []*decodeGPU
+}
+
+// prefillGPU prefills one request at a time.
+type prefillGPU struct {
+	groups  []group
+	model   *Model
+	current *request
+}
+
+type group struct {
+	model int
+	queue []*request
+}
+
+// decodeGPU gives each of its batches one turn per round.
+type decodeGPU struct {
+	batcher
+	batches []*batch // the first is running
+	turns   int      // remaining in this round
+	end     work.Time
+	last    *Model // the loaded model
+	active  bool
+}
+
+// batch is one model's requests on a decode GPU, and the length of its turn.
+type batch struct {
+	model    int
+	requests []*request
+	quota    time.Duration
+}
+
+// Aegaeon serves traffic with Aegaeon's policy.
+func Aegaeon(t *Traffic, gpus int, c Costs, o Objectives) Score {
+	prefillGPUs := max(1, (gpus*prefillGPUsPer8+4)/8)
+	return runAegaeon(t, prefillGPUs, max(1, gpus-prefillGPUs), c, o)
+}
+
+func runAegaeon(t *Traffic, prefillGPUs, decodeGPUs int, c Costs, o Objectives) Score {
+	p := &aegaeon{simulation: newSimulation(t, c, o)}
+	for range prefillGPUs {
+		p.prefillGPUs = append(p.prefillGPUs, &prefillGPU{})
+	}
+	var batchers []*batcher
+	for range decodeGPUs {
+		w := &decodeGPU{batcher: batcher{sim: &p.simulation}}
+		p.decodeGPUs = append(p.decodeGPUs, w)
+		batchers = append(batchers, &w.batcher)
+	}
+	return p.runPolicy(batchers, p.onArrival, func(x event) {
+		if x.model < 0 {
+			p.onDecodeEvent(x)
+		} else {
+			p.onPrefillDone(x.gpu)
+		}
+	})
+}
+
+// onArrival adds a request to an open group of its model, or starts a group on the least loaded prefill GPU.
+func (p *aegaeon) onArrival(a *request) {
+	var to *prefillGPU
+	least := 0
+	for _, r := range p.prefillGPUs {
+		n := 0
+		for i := range r.groups {
+			if g := &r.groups[i]; g.model == a.Model && len(g.queue) < maxGroupSize {
+				g.queue = append(g.queue, a)
+				return
+			}
+			n += len(r.groups[i].queue)
+		}
+		if to == nil || n < least {
+			to, least = r, n
+		}
+	}
+	to.groups = append(to.groups, group{a.Model, []*request{a}})
+	if to.current == nil {
+		p.startPrefill(to)
+	}
+}
+
+// startPrefill starts a GPU's next request, after a model switch if necessary.
+func (p *aegaeon) startPrefill(r *prefillGPU) {
+	for len(r.groups) > 0 && len(r.groups[0].queue) == 0 {
+		r.groups = r.groups[1:]
+	}
+	if len(r.groups) == 0 {
+		r.current = nil
+		return
+	}
+	g := &r.groups[0]
+	r.current = g.queue[0]
+	g.queue = g.queue[1:]
+	m := &p.traffic.Models[g.model]
+	takes := m.Prefill.duration(r.current.Prompt, 1)
+	if r.model != m {
+		r.model = m
+		takes += p.costs.switchTo(m)
+		p.countSwitch(p.now)
+	}
+	p.events.add(event{at: p.now.Add(takes), gpu: slices.Index(p.prefillGPUs, r)})
+}
+
+// onPrefillDone emits the first token and hands the request to a decode GPU.
+func (p *aegaeon) onPrefillDone(gpu int) {
+	r := p.prefillGPUs[gpu]
+	a := r.current
+	a.prefilled = true
+	a.generated = 1
+	a.client.receive(p.now.Sub(a.arrival), 0, 1)
+	a.addTokens(p.objectives, p.now, 0, 1, &p.scoreboard)
+	if a.Answer == 1 {
+		p.finish(a, true)
+	} else {
+		p.assignDecode(a)
+	}
+	p.startPrefill(r)
+}
+
+// assignDecode adds a request to an open batch of its model, or starts a batch on the GPU with the fewest.
+func (p *aegaeon) assignDecode(a *request) {
+	for i, w := range p.decodeGPUs {
+		for k, b := range w.batches {
+			here := k == 0 && w.active
+			if most := p.traffic.Models[a.Model].MaxBatch; b.model != a.Model || len(b.requests) >= most || here && len(w.running) >= most {
+				continue
+			}
+			if here {
+				w.add(p.now, a)
+				p.scheduleNext(i)
+			} else {
+				b.requests = append(b.requests, a)
+			}
+			return
+		}
+	}
+	w := slices.MinFunc(p.decodeGPUs, func(a, b *decodeGPU) int { return cmp.Compare(len(a.batches), len(b.batches)) })
+	w.batches = append(w.batches, &batch{model: a.Model, requests: []*request{a}})
+	if len(w.batches) == 1 {
+		p.startTurn(slices.Index(p.decodeGPUs, w))
+	}
+}
+
+// startTurn switches a decode GPU to its next batch, and plans a new round if the last one has ended.
+func (p *aegaeon) startTurn(gpu int) {
+	w := p.decodeGPUs[gpu]
+	if len(w.batches) == 0 {
+		w.turns = 0
+		return
+	}
+	if w.turns == 0 {
+		p.planRound(w)
+	}
+	w.turns--
+	b := w.batches[0]
+	m := &p.traffic.Models[b.model]
+	at := p.now
+	if w.last != m {
+		w.last = m
+		at = at.Add(p.costs.switchTo(m))
+		p.countSwitch(p.now)
+	}
+	w.end = at.Add(b.quota)
+	w.active = false
+	w.generation++
+	p.events.add(event{at: at, gpu: gpu, model: -1, generation: w.generation})
+}
+
+// planRound sizes each batch's turn so that it generates enough tokens to last its clients a whole round, as far
+// as maxTurnSeconds allows.
+func (p *aegaeon) planRound(w *decodeGPU) {
+	slices.SortFunc(w.batches, func(a, b *batch) int { return cmp.Compare(a.model, b.model) })
+	var sum, most, switches float64
+	shares := make([]float64, len(w.batches))
+	for i, b := range w.batches {
+		tokens := 0
+		for _, a := range b.requests {
+			tokens += p.context(a)
+		}
+		m := &p.traffic.Models[b.model]
+		shares[i] = m.Decode.duration(tokens, 1).Seconds() / p.objectives.ITL.Seconds()
+		sum += shares[i]
+		most = max(most, shares[i])
+		switches += p.costs.switchTo(m).Seconds()
+	}
+	alpha := max(switches*most/maxTurnSeconds+sum, minAlpha)
+	for i, b := range w.batches {
+		b.quota = seconds(switches * shares[i] / (alpha - sum))
+	}
+	w.turns = len(w.batches)
+}
+
+// onDecodeEvent handles the end of a model switch, a request or a turn.
+func (p *aegaeon) onDecodeEvent(x event) {
+	w := p.decodeGPUs[x.gpu]
+	if x.generation != w.generation {
+		return
+	}
+	b := w.batches[0]
+	if !w.active {
+		w.active = true
+		w.wake(p.now, &p.traffic.Models[b.model], b.requests)
+		b.requests = nil
+		p.scheduleNext(x.gpu)
+		return
+	}
+	w.runUntil(p.now)
+	p.ended = p.ended[:0]
+	if len(w.running) > 0 && p.now < w.end {
+		p.scheduleNext(x.gpu)
+		return
+	}
+	b.requests = w.sleep(p.now)
+	w.active = false
+	w.batches = w.batches[1:]
+	if len(b.requests) > 0 {
+		w.batches = append(w.batches, b)
+	}
+	p.startTurn(x.gpu)
+}
+
+func (p *aegaeon) scheduleNext(gpu int) {
+	w := p.decodeGPUs[gpu]
+	at := w.end
+	if next := w.next(); next != 0 {
+		at = min(at, next)
+	}
+	w.generation++
+	p.events.add(event{at: max(at, p.now), gpu: gpu, model: -1, generation: w.generation})
+}
+
+// AegaeonDecodeOnly measures Aegaeon's policy on one decode GPU. Each model gets a free prefill GPU.
+func AegaeonDecodeOnly(t *Traffic, c Costs, o Objectives) Score {
+	return runAegaeon(t, len(t.Models), 1, c, o)
+}

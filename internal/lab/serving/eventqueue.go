@@ -1,0 +1,46 @@
+package serving
+
+import (
+	"slices"
+	"sort"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// event is a scheduled change on a simulated GPU or engine.
+type event struct {
+	at         work.Time
+	seq        uint64 // insertion order
+	gpu        int
+	model      int        // aegaeon: negative for a decode GPU's event
+	engine     *simEngine // set by cluster, in place of gpu
+	generation uint64
+}
+
+// eventQueue holds future events in time order. It has only a few entries per GPU, so a sorted slice suffices.
+type eventQueue struct {
+	list    []event
+	lastSeq uint64
+}
+
+// add schedules an event and returns its sequence number. Simultaneous events keep their insertion order.
+func (a *eventQueue) add(x event) uint64 {
+	a.lastSeq++
+	x.seq = a.lastSeq
+	a.list = slices.Insert(a.list, sort.Search(len(a.list), func(i int) bool { return a.list[i].at > x.at }), x)
+	return x.seq
+}
+
+func (a *eventQueue) pop() (x event) {
+	x = a.list[0]
+	a.list = a.list[1:]
+	return x
+}
+
+// next returns the time of the earliest event, or 0 if there is none.
+func (a *eventQueue) next() work.Time {
+	if len(a.list) == 0 {
+		return 0
+	}
+	return a.list[0].at
+}

@@ -1,0 +1,133 @@
+package serving
+
+import (
+	"slices"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+)
+
+// requestLevel is the baseline that switches a GPU's model only when the GPU has no requests. An idle GPU loads
+// the model of the oldest queued request. Requests for a loaded model join its batch.
+type requestLevel struct {
+	simulation
+	gpus  []*requestLevelGPU
+	queue []*request
+}
+
+type requestLevelGPU struct {
+	batcher
+	loaded    int // model index; -1 = none
+	ready     bool
+	idleSince work.Time
+}
+
+// BetweenRequests serves traffic with request-level switching, as ServerlessLLM does.
+func BetweenRequests(t *Traffic, gpus int, c Costs, o Objectives) Score {
+	return runRequestLevel(t, gpus, c, o, false)
+}
+
+// Dedicated serves traffic with one GPU per model.
+func Dedicated(t *Traffic, o Objectives) Score {
+	return runRequestLevel(t, len(t.Models), Costs{}, o, true)
+}
+
+func runRequestLevel(t *Traffic, gpus int, c Costs, o Objectives, dedicated bool) Score {
+	p := &requestLevel{simulation: newSimulation(t, c, o)}
+	var batchers []*batcher
+	for i := range gpus {
+		g := &requestLevelGPU{batcher: batcher{sim: &p.simulation}, loaded: -1}
+		if dedicated {
+			g.loaded = i
+			g.ready = true
+			g.wake(epoch, &t.Models[i], nil)
+		}
+		p.gpus = append(p.gpus, g)
+		batchers = append(batchers, &g.batcher)
+	}
+	return p.runPolicy(batchers, p.onArrival, p.handleEvent)
+}
+
+// earliest returns the earlier of two times, where 0 means never.
+func earliest(a, b work.Time) work.Time {
+	if a == 0 || b != 0 && b < a {
+		return b
+	}
+	return a
+}
+
+// gpuFor returns the first GPU with a request's model and a free batch slot, or -1.
+func (p *requestLevel) gpuFor(a *request) int {
+	return slices.IndexFunc(p.gpus, func(g *requestLevelGPU) bool {
+		return g.loaded == a.Model && len(g.running) < p.traffic.Models[a.Model].MaxBatch
+	})
+}
+
+func (p *requestLevel) onArrival(a *request) {
+	i := p.gpuFor(a)
+	if i < 0 {
+		p.queue = append(p.queue, a)
+		free := -1 // the one that has been idle longest
+		for i, g := range p.gpus {
+			if (g.loaded < 0 || g.ready && len(g.running) == 0) && (free < 0 || g.idleSince < p.gpus[free].idleSince) {
+				free = i
+			}
+		}
+		if free >= 0 {
+			p.switchModel(free)
+		}
+		return
+	}
+	if g := p.gpus[i]; g.ready {
+		g.add(p.now, a)
+		p.scheduleNext(i)
+	} else {
+		p.queue = append(p.queue, a)
+	}
+}
+
+// switchModel makes a GPU load the model of the oldest queued request that no GPU can take.
+func (p *requestLevel) switchModel(gpu int) {
+	i := slices.IndexFunc(p.queue, func(a *request) bool { return p.gpuFor(a) < 0 })
+	if i < 0 {
+		return
+	}
+	g, m := p.gpus[gpu], p.queue[i].Model
+	g.loaded = m
+	g.ready = false
+	g.generation++
+	p.countSwitch(p.now)
+	takes := p.costs.switchTo(&p.traffic.Models[m])
+	p.events.add(event{at: p.now.Add(takes), gpu: gpu, model: m, generation: g.generation})
+}
+
+func (p *requestLevel) handleEvent(x event) {
+	g := p.gpus[x.gpu]
+	if x.generation != g.generation {
+		return
+	}
+	if !g.ready {
+		g.ready = true
+		g.wake(p.now, &p.traffic.Models[g.loaded], nil)
+		p.queue = slices.DeleteFunc(p.queue, func(a *request) bool {
+			if a.Model != g.loaded || len(g.running) == p.traffic.Models[a.Model].MaxBatch {
+				return false
+			}
+			g.add(p.now, a)
+			return true
+		})
+	} else {
+		g.runUntil(p.now)
+	}
+	if len(g.running) == 0 {
+		g.idleSince = p.now
+		p.switchModel(x.gpu)
+		return
+	}
+	p.scheduleNext(x.gpu)
+}
+
+func (p *requestLevel) scheduleNext(gpu int) {
+	g := p.gpus[gpu]
+	g.generation++
+	p.events.add(event{at: max(g.next(), p.now), gpu: gpu, model: -1, generation: g.generation})
+}

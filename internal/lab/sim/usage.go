@@ -1,0 +1,217 @@
+package sim
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lab/stats"
+)
+
+// Usage holds utilisation and request metrics, for traces that have requests or phases.
+//
+// A GPU is idle while no task on it serves a request or computes at 5 % or more. Loading, suspending and resuming
+// count as idle. Unused is 1 minus mean utilisation: a GPU at 30 % is not idle, but is 70 % unused. A scheduler
+// can reassign idle GPUs, but recovers unused capacity only by sharing. Tasks without usage data count as fully
+// busy.
+type Usage struct {
+	Requests     int     `json:"requests,omitempty"`           // arrived
+	Begun        int     `json:"requests_begun,omitempty"`     // started before their task or the run ended
+	Within10s    float64 `json:"started_within_10s,omitempty"` // fraction of all requests
+	RequestMean  float64 `json:"request_wait_mean_s,omitempty"`
+	RequestP50   float64 `json:"request_wait_p50_s,omitempty"` // a request that never started waits until its task ends
+	RequestP95   float64 `json:"request_wait_p95_s,omitempty"`
+	RequestP99   float64 `json:"request_wait_p99_s,omitempty"`
+	RequestSlow  float64 `json:"request_slowdown_p95,omitempty"` // latency / max(service time, 10 s), of completed requests
+	SlowdownP95  float64 `json:"slowdown_p95,omitempty"`         // of tasks, as slowdown_p99
+	Moves        int     `json:"moves,omitempty"`                // parks and wakes
+	MovesPerTask float64 `json:"moves_per_task,omitempty"`
+	ParkedHours  float64 `json:"parked_gpu_hours,omitempty"`              // GPU time released by parking
+	TaskSlow     float64 `json:"requests_of_task_slowdown_p95,omitempty"` // like RequestSlow, but summed per task
+
+	Idle          float64 `json:"idle_of_held,omitempty"`         // idle fraction of GPUs with an allocation
+	IdleAll       float64 `json:"idle_of_all,omitempty"`          // idle fraction of all GPUs
+	Unused        float64 `json:"unused_of_held,omitempty"`       // unused fraction of allocated GPU time
+	IdleWaiting   float64 `json:"idle_while_waiting,omitempty"`   // IdleAll, while any task waits for a GPU
+	UnusedWaiting float64 `json:"unused_while_waiting,omitempty"` // unused fraction of all GPUs during that time
+	WorkHours     float64 `json:"work_gpu_hours,omitempty"`       // retained work of tasks with a taskProgress, without loading
+	WaitingHours  float64 `json:"waiting_gpu_hours,omitempty"`    // cluster size × the time that any task waited
+}
+
+// startSLO is the longest acceptable wait before a request starts.
+const startSLO = 10 * time.Second
+
+// usageTotals accumulates the inputs of Usage.
+type usageTotals struct {
+	known       bool // some task has requests or phases
+	requests    int
+	begun       int
+	within      int
+	moves       int
+	waits       []float64
+	slowdowns   []float64
+	busyMilli   float64
+	woken       int     // woken tasks that wait for a GPU
+	worked      float64 // GPU-seconds; see Usage.WorkHours
+	parkedMilli int64
+
+	busyTime, parkedTime                 float64 // milli-GPU-seconds
+	computeTime                          float64 // non-idle GPU-seconds
+	waitTime, waitComputing, waitWorking float64 // GPU-seconds while any task waits: total, non-idle, and weighted by utilisation
+}
+
+// advance integrates over dt seconds, given the numbers of all GPUs and of non-idle GPUs.
+func (u *usageTotals) advance(dt float64, gpus, computing int, waits bool) {
+	u.busyTime += u.busyMilli * dt
+	u.parkedTime += float64(u.parkedMilli) * dt
+	u.computeTime += float64(computing) * dt
+	if waits || u.woken > 0 {
+		u.waitTime += float64(gpus) * dt
+		u.waitComputing += float64(computing) * dt
+		u.waitWorking += u.busyMilli / 1000 * dt
+	}
+}
+
+func (u *usageTotals) recordStart(wait time.Duration) {
+	u.begun++
+	u.recordWait(wait)
+}
+
+func (u *usageTotals) recordWait(wait time.Duration) {
+	u.waits = append(u.waits, wait.Seconds())
+	if wait <= startSLO {
+		u.within++
+	}
+}
+
+func (u *usageTotals) recordCompletion(took, takes time.Duration) {
+	u.slowdowns = append(u.slowdowns, slowdown(took, takes))
+}
+
+// setBusy sets the fraction of its request that a task uses from now on.
+func (r *recorder) setBusy(now work.Time, id work.TaskID, share float64) {
+	r.advance(now)
+	row := &r.rows[id-1]
+	r.usage.busyMilli += (share - row.busy) * float64(row.requestedMilli)
+	row.busy = share
+	computing := share >= idleThreshold
+	if computing == row.computing || len(row.leases) == 0 {
+		return
+	}
+	row.computing = computing
+	by := int32(-1)
+	if computing {
+		by = 1
+	}
+	for _, p := range row.leases[len(row.leases)-1].parts {
+		r.busyGPUs += r.busyOn.add(p, by)
+	}
+}
+
+// resized records new slice sizes for a part, on the same GPUs.
+func (r *recorder) resized(f engine.Resizing) {
+	row := &r.rows[f.Owner.Task-1]
+	i := row.leaseAt(f.Owner.Epoch)
+	if i < 0 {
+		return
+	}
+	h := &row.leases[i]
+	h.parts = slices.Clone(h.parts) // The slice is shared with the Placed fact.
+	p := &h.parts[f.Owner.Member]
+	r.heldMilli -= int64(p.Milli())
+	p.Slices = f.Slices
+	r.heldMilli += int64(p.Milli())
+	r.out.Resizes++
+	r.out.Decisions++
+	r.usage.moves++
+}
+
+// setFlag sets a task's flag, and keeps count of the tasks that have it set.
+func setFlag(flag *bool, on bool, count *int) {
+	switch {
+	case on && !*flag:
+		*count++
+	case !on && *flag:
+		*count--
+	}
+	*flag = on
+}
+
+// recordMove counts resizes, parks and wakes.
+func (r *recorder) recordMove(f engine.Fact) {
+	switch f := f.(type) {
+	case engine.Resizing: // The new size counts from the start of the resize.
+		r.resized(f)
+	case engine.Resized:
+		r.sim.refreshSlots(r.last, f.Owner.Task)
+	case engine.Suspending:
+		r.out.Parks++
+		r.usage.moves++
+	case engine.Woken:
+		setFlag(&r.rows[f.Task-1].woken, true, &r.usage.woken)
+	case engine.Resuming:
+		r.rows[f.Owner.Task-1].resuming = r.last
+		r.usage.moves++
+		setFlag(&r.rows[f.Owner.Task-1].woken, false, &r.usage.woken)
+	case engine.Resumed:
+		r.out.Wakes++
+		r.out.Resuming += r.last.Sub(r.rows[f.Owner.Task-1].resuming)
+		setFlag(&r.rows[f.Owner.Task-1].woken, false, &r.usage.woken)
+	}
+}
+
+// setParked records whether a task is parked, and counts the GPUs that parking released.
+func (r *recorder) setParked(row *taskRow, parked bool) {
+	change := 0
+	setFlag(&row.parked, parked, &change)
+	r.usage.parkedMilli += int64(change) * int64(row.requestedMilli)
+}
+
+// fillUsage sets o.Usage if the trace has usage data.
+func (r *recorder) fillUsage(o *Outcome) {
+	u := &r.usage
+	if !u.known {
+		return
+	}
+	slices.Sort(u.waits)
+	slices.Sort(u.slowdowns)
+	o.Requests = u.requests
+	o.Begun = u.begun
+	o.Moves = u.moves
+	o.Within10s = float64(u.within) / float64(max(u.requests, 1))
+	o.RequestP50 = stats.Quantile(u.waits, 0.50)
+	o.RequestP95 = stats.Quantile(u.waits, 0.95)
+	o.RequestP99 = stats.Quantile(u.waits, 0.99)
+	o.RequestMean = stats.Mean(u.waits)
+	o.RequestSlow = stats.Quantile(u.slowdowns, 0.95)
+	var tasks []float64
+	for _, l := range r.sim.activities {
+		if l != nil && l.totalService > 0 {
+			tasks = append(tasks, slowdown(l.totalLatency, l.totalService))
+		}
+	}
+	slices.Sort(tasks)
+	o.TaskSlow = stats.Quantile(tasks, 0.95)
+	o.MovesPerTask = float64(u.moves) / float64(max(o.Tasks, 1))
+	o.ParkedHours = u.parkedTime / 1000 / 3600
+	for _, id := range slices.Sorted(maps.Keys(r.sim.progress)) {
+		p := r.sim.progress[id]
+		p.advance(r.last)
+		u.worked += p.gpus * (p.checkpointed + max(0, p.done-p.load)).Seconds()
+	}
+	o.WorkHours = u.worked / 3600
+	if r.heldTime > 0 {
+		o.Unused = 1 - u.busyTime/r.heldTime
+		o.Idle = 1 - u.computeTime/r.useTime
+	}
+	if all := float64(len(r.onGPU)) * o.Virtual.Seconds(); all > 0 {
+		o.IdleAll = 1 - u.computeTime/all
+	}
+	o.WaitingHours = u.waitTime / 3600
+	if u.waitTime > 0 {
+		o.IdleWaiting = 1 - u.waitComputing/u.waitTime
+		o.UnusedWaiting = 1 - u.waitWorking/u.waitTime
+	}
+}

@@ -1,0 +1,432 @@
+package storm
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/server/loop"
+	"github.com/gpupool/gpupool/internal/site/driver"
+	"github.com/gpupool/gpupool/internal/site/freeze"
+	"github.com/gpupool/gpupool/internal/site/local"
+	"github.com/gpupool/gpupool/internal/site/runner"
+)
+
+// perform runs one step of a history.
+func (w *world) perform(a action) {
+	if w.performExternal(a) {
+		return
+	}
+	if w.srv == nil {
+		if !w.chance(40) { // Otherwise the server stays down.
+			w.restart()
+		}
+		return
+	}
+	switch a {
+	case actSubmit:
+		w.submit(w.newRequest())
+	case actRetry:
+		w.retry()
+	case actCancel:
+		w.cancel()
+	case actLeaseCall:
+		w.leaseCall()
+	case actControlTask:
+		w.controlTask()
+	case actReconfigure:
+		w.reconfigure()
+	case actExecute:
+		for range 1 + w.rng.IntN(5) {
+			w.advanceRandomQueue()
+		}
+	case actDeliver:
+		w.deliver()
+	case actObserve:
+		if !w.partitioned[driverLink] {
+			w.post("observe", w.observe())
+		}
+	case actSampleUsage:
+		w.send(w.randomUsage())
+	case actTick:
+		if at, ok := w.srv.writer.Engine.NextDeadline(); ok && w.chance(50) { // Jump ahead as if the server's timer fired.
+			w.now = w.now.Add(max(min(at.Sub(w.clock()), 10*time.Minute), 0))
+		}
+		w.send(engine.Tick{})
+	case actDelay:
+		if len(w.srv.inbox)+len(w.srv.queues) > 0 {
+			w.recordFault("delay")
+		}
+		w.now = w.now.Add(pick(w, 20*time.Second, 40*time.Second, 3*time.Minute))
+		w.send(engine.Tick{})
+	case actFlush:
+		w.flush()
+	case actCrash:
+		w.recordFault("crash")
+		w.crash()
+	case actDiskFault:
+		w.disk.next = diskFault(1 + w.rng.IntN(diskFaultCount-1))
+	}
+}
+
+// performExternal runs an action that needs no server. It returns false for any other action.
+func (w *world) performExternal(a action) bool {
+	switch a {
+	case actExit:
+		if ms := w.runner.filter(func(m *member) bool { return m.running() && !m.suspended && !w.away[m.host] }); len(ms) > 0 {
+			w.exit(pick(w, ms...), pick(w, runner.Exit{}, runner.Exit{}, runner.Exit{}, runner.Exit{Code: 3}, runner.Exit{Code: 137, Signal: "SIGKILL"}))
+		}
+	case actExitOnSignal:
+		if ms := w.runner.filter(func(m *member) bool { return m.running() && m.stopping && !w.away[m.host] }); len(ms) > 0 {
+			w.exit(pick(w, ms...), pick(w, runner.Exit{Code: 143, Signal: "SIGTERM"}, runner.Exit{}))
+		}
+	case actPartition:
+		link := w.rng.IntN(2)
+		if w.partitioned[1-link] { // Heal the other link instead of cutting both.
+			link = 1 - link
+		}
+		w.togglePartition(link)
+	case actHostFault:
+		name := pick(w, w.hosts...).Name
+		for _, h := range w.hosts {
+			if w.away[h.Name] && w.chance(70) { // Prefer restoring a host to losing another.
+				name = h.Name
+			}
+		}
+		w.toggleHost(name)
+	case actReboot:
+		w.reboot(pick(w, w.hosts...).Name)
+	case actGPUFault:
+		w.gpuFault()
+	case actClockJump:
+		w.jumpClock()
+	default:
+		return false
+	}
+	return true
+}
+
+func (w *world) exit(m *member, x runner.Exit) {
+	if x.Code != 0 && !m.stopping {
+		w.recordFault("process_failed")
+	}
+	w.runner.end(m, x)
+	w.reportExits()
+}
+
+func (w *world) togglePartition(link int) {
+	w.partitioned[link] = !w.partitioned[link]
+	if w.partitioned[link] {
+		w.recordFault([]Fault{"driver_partition", "runner_partition"}[link])
+		return
+	}
+	if w.srv != nil {
+		for _, l := range slices.Clone(w.srv.queues) {
+			w.postResult(l)
+		}
+	}
+	w.reportExits()
+}
+
+func (w *world) toggleHost(name string) {
+	w.away[name] = !w.away[name]
+	switch {
+	case w.away[name] && w.chance(50):
+		w.recordFault("host_away") // The host is up but unresponsive.
+		w.driver.MuteHost(name, true)
+		return
+	case w.away[name]:
+		w.recordFault("host_lost")
+		w.driver.LoseHost(name, true)
+		return
+	}
+	w.driver.MuteHost(name, false)
+	w.driver.LoseHost(name, false)
+	w.recordFault("host_back")
+	w.reportExits()
+}
+
+// reboot destroys a host's MIG instances and processes.
+func (w *world) reboot(name string) {
+	w.recordFault("host_rebooted")
+	w.driver.Reboot(name)
+	for _, m := range w.runner.filter(func(m *member) bool { return m.running() && m.host == name }) {
+		w.runner.end(m, runner.Exit{Lost: "its host was restarted", Down: true})
+	}
+	w.reportExits()
+}
+
+// toggleGPU breaks or repairs a GPU. A repair destroys its slices and kills the processes on them.
+func (w *world) toggleGPU(name, id string) {
+	if w.away[name] {
+		return
+	}
+	w.broken[id] = !w.broken[id]
+	if w.broken[id] {
+		w.recordFault("gpu_broken")
+		w.driver.LoseGPU(id, "XID 79")
+		return
+	}
+	w.recordFault("gpu_repaired")
+	before := w.observe().Parts
+	w.driver.LoseGPU(id, "")
+	after := w.observe().Parts
+	for _, p := range before {
+		if slices.Contains(after, p) {
+			continue
+		}
+		for _, m := range w.runner.filter(func(m *member) bool { return m.running() && !m.suspended && slices.Contains(m.holds, p.Owner) }) {
+			w.runner.end(m, runner.Exit{Code: 1})
+		}
+	}
+	w.reportExits()
+}
+
+// gpuFault breaks or repairs a GPU, changes its health verdict, or raises an application XID error.
+func (w *world) gpuFault() {
+	h := pick(w, w.hosts...)
+	id := pick(w, h.GPUs...).ID
+	for _, x := range w.hosts {
+		for _, g := range x.GPUs {
+			if w.broken[g.ID] && w.chance(60) {
+				h, id = x, g.ID
+			}
+		}
+	}
+	switch {
+	case w.chance(50):
+		w.toggleGPU(h.Name, id)
+	case w.chance(70):
+		w.recordFault("gpu_verdict")
+		w.driver.Judge(driver.Verdict{GPUID: id, Do: pick(w, gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictCordon, gpu.VerdictDrain), Why: "XID 48"})
+	default:
+		w.recordFault("program_fault")
+		f := driver.Fault{GPUID: id, At: w.clock().Std(), Code: "XID 31", What: "memory page fault"}
+		if ms := w.runner.filter(func(m *member) bool { return m.running() && m.host == h.Name }); len(ms) > 0 && w.chance(70) {
+			f.Owner = pick(w, ms...).owner()
+		}
+		w.driver.Fault(f)
+	}
+}
+
+func (w *world) jumpClock() {
+	switch w.rng.IntN(3) {
+	case 0:
+		w.recordFault("clock_forward")
+		w.skew += time.Duration(1+w.rng.IntN(7200)) * time.Second
+	case 1:
+		w.recordFault("clock_back")
+		w.skew -= time.Duration(1+w.rng.IntN(600)) * time.Second
+	default:
+		w.recordFault("clock_set")
+		w.skew = 0
+	}
+}
+
+// deliver applies a few pending messages. It reorders messages of different senders and sometimes duplicates one.
+func (w *world) deliver() {
+	s := w.srv
+	var calls []call
+	w.seen = nil
+	down := false // A reboot is a valid reason to lose a host's work.
+	for range 1 + w.rng.IntN(4) {
+		if len(s.inbox) == 0 {
+			break
+		}
+		i := w.rng.IntN(len(s.inbox))
+		i = slices.IndexFunc(s.inbox, func(m message) bool { return m.from == s.inbox[i].from }) // Each sender's messages stay in order.
+		x := s.inbox[i]
+		if i > 0 {
+			w.recordFault("reorder")
+		}
+		if w.now.Sub(x.sent) > 20*time.Second {
+			w.recordFault("late_answer")
+		}
+		s.inbox = slices.Delete(s.inbox, i, i+1)
+		ev := x.ev
+		switch x := ev.(type) {
+		case engine.Inventory:
+			w.seen = &x
+		case engine.ProcessExited:
+			down = down || x.Exit.Down
+		}
+		if w.hooks.answer != nil {
+			ev = w.hooks.answer(ev)
+			if ev == nil {
+				continue
+			}
+		}
+		calls = append(calls, call{ev: ev, replied: s.forgetAfterCommit(x.ev)})
+		if w.faulty() && w.chance(6) {
+			w.recordFault("duplicate")
+			calls = append(calls, call{ev: ev})
+		}
+	}
+	if down {
+		w.seen = nil
+	}
+	if len(calls) > 0 {
+		w.apply(calls...)
+	}
+}
+
+// forgetAfterCommit returns a callback that makes the runner forget a member once its exit is in the journal.
+func (s *server) forgetAfterCommit(ev engine.Event) func(loop.Reply) {
+	x, is := ev.(engine.ProcessExited)
+	if !is {
+		return nil
+	}
+	return func(r loop.Reply) {
+		if r.Err == nil {
+			s.executor.Forget(context.Background(), local.IDOf(work.Want{Owner: x.Owner})) //nolint:errcheck // a running member is stopped and forgotten later
+		}
+	}
+}
+
+// advanceRandomQueue advances one command queue, and sometimes redelivers a stale command.
+func (w *world) advanceRandomQueue() {
+	s := w.srv
+	if len(s.sent) > 0 && w.faulty() && w.chance(4) {
+		w.recordFault("late_word")
+		w.enqueue(s.sent[w.rng.IntN(len(s.sent))])
+	}
+	if len(s.queues) == 0 {
+		return
+	}
+	w.advanceQueue(s.queues[w.rng.IntN(len(s.queues))])
+}
+
+// advanceQueue executes the first command of a queue, subject to partitions and injected faults.
+func (w *world) advanceQueue(l *commandQueue) {
+	s, c := w.srv, l.todo[0]
+	switch {
+	case l.done: // Only the result is outstanding.
+	case w.reachable(c):
+		w.maybeFailNext(c)
+		l.answer = w.execute(s, c)
+		l.done = true
+		w.driver.FailCarves(0, "")
+		w.driver.HalfCarves(0)
+		w.driver.HalfFrees(0)
+		w.runner.failNext = false
+		if !w.partitioned[driverLink] && !w.partitioned[runnerLink] && w.faulty() && w.chance(3) {
+			w.recordFault("command_twice")
+			l.todo = slices.Insert(l.todo, 1, c)
+		}
+	case w.chance(30) && w.partitioned[w.linkOf(c)] && !w.hostAway(c): // The command arrives, but its result is held up.
+		w.recordFault("answer_cut_off")
+		l.answer = w.execute(s, c)
+		l.done = true
+		return
+	}
+	w.postResult(l)
+}
+
+// postResult posts the result of a queue's first command, if it has finished and its link is up.
+func (w *world) postResult(l *commandQueue) {
+	s := w.srv
+	if !l.done || !w.reachable(l.todo[0]) {
+		return
+	}
+	if l.answer != nil {
+		w.post("lane "+l.owner.String(), l.answer)
+	}
+	l.todo = l.todo[1:]
+	l.answer = nil
+	l.done = false
+	if len(l.todo) == 0 {
+		s.queues = slices.DeleteFunc(s.queues, func(x *commandQueue) bool { return x == l })
+	}
+}
+
+// execute runs a command as package local does, and returns the resulting event.
+func (w *world) execute(s *server, c work.Want) engine.Event {
+	if c.Do == work.Watch || c.Do == work.Resume || c.Do == work.Stop {
+		w.watch(c.Owner)
+	}
+	devices, err := s.executor.Do(context.Background(), c)
+	switch {
+	case errors.Is(err, freeze.ErrElsewhere):
+		w.recordFault("resume_refused")
+		return engine.ResumeRefused{Owner: c.Owner, Err: err.Error()}
+	case err != nil:
+		return engine.Failed(c, err.Error())
+	}
+	switch c.Do {
+	case work.Start:
+		w.watch(c.Owner)
+	case work.Resume: // The process is now on other slices.
+		w.runner.attach(w.runner.lookup(local.IDOf(c)), c.On)
+	}
+	return engine.Done(c, devices)
+}
+
+// linkOf returns the link that a command travels over.
+func (w *world) linkOf(c work.Want) int {
+	if c.Do.OfSlices() {
+		return driverLink
+	}
+	return runnerLink
+}
+
+// reachable reports whether a call returns. For a lost host, driver calls return an error and runner calls hang.
+func (w *world) reachable(c work.Want) bool {
+	return !w.partitioned[w.linkOf(c)] && (w.linkOf(c) == driverLink || !w.hostAway(c))
+}
+
+func (w *world) hostAway(c work.Want) bool {
+	m := w.runner.lookup(local.IDOf(c))
+	return w.away[c.Host] || m != nil && w.away[m.host]
+}
+
+// maybeFailNext sometimes arranges for the command to fail.
+func (w *world) maybeFailNext(c work.Want) {
+	if !w.faulty() || !w.chance(12) {
+		return
+	}
+	switch c.Do {
+	case work.Carve:
+		if w.chance(50) {
+			w.recordFault("carve_half")
+			w.driver.HalfCarves(1)
+			return
+		}
+		w.recordFault("carve_failed")
+		w.driver.FailCarves(1, driver.ErrHardware)
+	case work.Free:
+		w.recordFault("free_half")
+		w.driver.HalfFrees(1)
+	case work.Resize:
+	default:
+		w.recordFault(Fault(c.Do) + "_failed")
+		w.runner.failNext = true
+	}
+}
+
+// randomUsage returns busy, idle or unknown samples for a random subset of the leases.
+func (w *world) randomUsage() engine.Event {
+	var u engine.Usage
+	took := 20 * time.Second
+	if w.plan.profile.resizable {
+		w.now = w.now.Add(pick(w, time.Minute, 10*time.Minute))
+		took = 10 * time.Minute
+	}
+	for _, l := range w.srv.writer.Engine.Leases() {
+		if !w.chance(70) {
+			continue
+		}
+		for i := range l.Parts {
+			x := engine.UsageSample{Owner: work.Owner{Task: l.Task, Epoch: l.Epoch, Member: i}, For: took, Compute: pick(w, 0, 0, 0, 0.5, 1, -1), MemMiB: pick[int64](w, -1, 0, 20_000)}
+			if w.plan.profile.resizable && w.chance(80) {
+				x.Compute = []float64{0, 0.2, 0.4, 1}[(int(l.Task)+int(l.Epoch))%4]
+				x.MemMiB = 1000
+			}
+			u.Samples = append(u.Samples, x)
+		}
+	}
+	return u
+}

@@ -1,0 +1,192 @@
+package storm
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/gpupool/gpupool/internal/core/engine"
+	"github.com/gpupool/gpupool/internal/core/gpu"
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/site/runner"
+)
+
+// oracle holds the state needed to check the engine's facts against the simulated world.
+type oracle struct {
+	runs      map[leaseKey]uint32 // the epoch at which a resumed lease's processes started
+	forgotten map[work.TaskID]bool
+	placed    map[leaseKey]bool      // leases placed after all faults healed
+	newest    map[work.TaskID]uint32 // each task's latest epoch
+	queued    map[work.TaskID]bool
+	hosts     []string // by number
+	up        map[string]bool
+}
+
+type leaseKey struct {
+	task work.TaskID
+	n    uint32
+}
+
+func newOracle() oracle {
+	return oracle{runs: map[leaseKey]uint32{}, forgotten: map[work.TaskID]bool{}, placed: map[leaseKey]bool{}, newest: map[work.TaskID]uint32{}, queued: map[work.TaskID]bool{}, up: map[string]bool{}}
+}
+
+// checkFacts checks new facts against the simulated processes and hardware.
+func (w *world) checkFacts(facts []engine.Fact) {
+	for _, f := range facts {
+		w.checkFact(f)
+	}
+	if w.runner.duplicateStarts > 0 {
+		fail("doubled", "%d processes were started at an epoch that had run before", w.runner.duplicateStarts)
+	}
+}
+
+func (w *world) checkFact(f engine.Fact) {
+	switch f := f.(type) {
+	case engine.HostJoined:
+		w.oracle.hosts = append(w.oracle.hosts, f.Host.Name)
+	case engine.HostSet:
+		for len(w.oracle.hosts) <= f.Host {
+			w.oracle.hosts = append(w.oracle.hosts, "")
+		}
+		w.oracle.hosts[f.Host] = f.Info.Name
+	case engine.HostChanged:
+		w.oracle.up[w.oracle.hosts[f.Host]] = f.Up
+	case engine.Placed:
+		w.oracle.newest[f.Task] = f.Epoch
+		if f.Runs != 0 {
+			w.oracle.runs[leaseKey{f.Task, f.Epoch}] = f.Runs
+		}
+		if w.healed {
+			w.oracle.placed[leaseKey{f.Task, f.Epoch}] = true
+		}
+	case engine.Started:
+		if m := w.memberOf(f.Owner); m == nil || m.refused {
+			fail("untrue", "member %s is recorded as running, but was never started", f.Owner)
+		}
+	case engine.Exited:
+		w.checkExit(f)
+	case engine.Freed:
+		if slices.ContainsFunc(w.observe().Parts, func(p engine.SeenPart) bool { return p.Owner == f.Owner }) {
+			fail("untrue", "%s is recorded as freed, but its slices exist", f.Owner)
+		}
+	case engine.Closing:
+		if f.Reason.Code == work.HostLost && w.hostOnlyUnreachable(f) {
+			fail("untrue", "the lease of task %d at epoch %d was closed although its host is only unresponsive: %s", f.Task, f.Epoch, f.Reason.Msg)
+		}
+		if w.oracle.placed[leaseKey{f.Task, f.Epoch}] {
+			switch f.Reason.Code {
+			case work.CarveFailed, work.AllocTimeout, work.StartFailed, work.HostLost, work.MoveFailed:
+				fail("stuck", "all faults are healed, but the lease of task %d at epoch %d closes: %s", f.Task, f.Epoch, f.Reason.Msg)
+			}
+		}
+	case engine.Became:
+		waited := w.oracle.queued[f.Task] // A queued task's old lease may be stranded on a lost host.
+		w.oracle.queued[f.Task] = f.State == work.Queued
+		if !waited && (f.State.Terminal() || f.State == work.Queued) {
+			w.checkTaskEnd(f)
+		}
+	case engine.Forgotten:
+		for _, id := range f.Tasks {
+			w.oracle.forgotten[id] = true
+			if r := w.clients.byTask[id]; r != nil && r.first == id {
+				r.forgotten = true
+			}
+		}
+	}
+}
+
+// hostOnlyUnreachable reports whether the inventory being delivered lists one of the lease's hosts as unresponsive
+// and none as gone. It returns false if a member failed, which ends the lease anyway.
+func (w *world) hostOnlyUnreachable(f engine.Closing) bool {
+	late := false
+	for _, l := range w.srv.writer.Engine.Leases() {
+		if w.seen == nil || l.Task != f.Task || l.Epoch != f.Epoch {
+			continue
+		}
+		for _, p := range l.Parts {
+			if p.Exit != nil && !p.Exit.OK() {
+				return false
+			}
+			name := w.oracle.hosts[p.Host]
+			away := slices.Contains(w.seen.Away, name)
+			late = late || away
+			if !away && !slices.ContainsFunc(w.seen.Hosts, func(h gpu.HostInfo) bool { return h.Name == name }) {
+				return false
+			}
+		}
+	}
+	return late
+}
+
+// memberOf is the process of a lease's member, or nil.
+func (w *world) memberOf(o work.Owner) *member {
+	if runs := w.oracle.runs[leaseKey{o.Task, o.Epoch}]; runs != 0 {
+		o.Epoch = runs
+	}
+	return w.runner.members[runner.ID{Task: uint64(o.Task), Epoch: o.Epoch, Member: o.Member}]
+}
+
+// checkExit checks that a recorded exit matches the process's real one.
+func (w *world) checkExit(f engine.Exited) {
+	m := w.memberOf(f.Owner)
+	switch {
+	case strings.HasPrefix(f.Exit.Lost, "never started") && m != nil && !m.refused:
+		fail("doubled", "member %s ran, but is recorded as %s", f.Owner, f.Exit.Lost)
+	case f.Exit.Lost != "" && (m == nil || m.refused || m.exit != nil): // The fact claims no exit status.
+	case m == nil:
+		fail("untrue", "member %s is recorded as exited, but never ran", f.Owner)
+	case m.exit == nil:
+		fail("untrue", "member %s is recorded as exited, but is running", f.Owner)
+	case m.exit.Code != f.Exit.Code || m.exit.Signal != f.Exit.Signal:
+		fail("untrue", "member %s ended with %+v, but the journal has %+v", f.Owner, *m.exit, f.Exit)
+	}
+}
+
+// checkTaskEnd checks that an ended or requeued task has no process on a live host, and that an interrupted task
+// is not recorded as succeeded.
+func (w *world) checkTaskEnd(f engine.Became) {
+	o := work.Owner{Task: f.Task, Epoch: w.oracle.newest[f.Task]}
+	for ; ; o.Member++ {
+		m := w.memberOf(o)
+		switch {
+		case m == nil:
+			return
+		case m.stopping && f.State == work.Succeeded:
+			fail("lost", "task %d has succeeded, but its member %s was interrupted by a stop signal", f.Task, m.owner())
+		case m.running() && w.oracle.up[m.host]:
+			fail("untrue", "task %d is %s, and its member %s runs on %s", f.Task, f.State, m.owner(), m.host)
+		}
+	}
+}
+
+// checkAcknowledged checks that every acknowledged task exists until retention drops it, and that acknowledged
+// cancellations hold.
+func (w *world) checkAcknowledged(e *engine.Engine) {
+	for _, id := range w.clients.tasks {
+		r := w.clients.byTask[id]
+		switch t := e.Task(id); {
+		case t == nil && w.oracle.forgotten[id]:
+		case t == nil:
+			fail("lost", "task %d was acknowledged, and is not known", id)
+		case markOf(t.Spec) != r.mark:
+			fail("lost", "task %d was acknowledged for request %s, and is that of %s", id, r.mark, markOf(t.Spec))
+		case t.State.Terminal() && r.cancelled[id] && t.State != work.StateCancel:
+			fail("lost", "the cancellation of task %d was acknowledged, and it is %s", id, t.State)
+		}
+	}
+}
+
+// checkRecovery checks that a restart neither lost nor duplicated a task.
+func (w *world) checkRecovery() {
+	e := w.srv.writer.Engine
+	w.checkAcknowledged(e)
+	tasks := map[string]int{}
+	for _, t := range e.Tasks() {
+		tasks[markOf(t.Spec)]++
+	}
+	for _, r := range w.clients.requests {
+		if n := tasks[r.mark]; n > r.size && r.spec.Key != "" {
+			fail("doubled", "request %s with key %s became %d tasks, and asked for %d", r.mark, r.spec.Key, n, r.size)
+		}
+	}
+}
