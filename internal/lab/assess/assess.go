@@ -55,7 +55,7 @@ func (o *Options) window() (window, error) {
 	n := int(o.To.Sub(o.From) / o.Step)
 	if n < 1 || n > maxSteps {
 		return window{}, fmt.Errorf("%s to %s is %d steps of %s: expected 1 to %d, so change --step or --since",
-			o.From.UTC().Format(time.RFC3339), o.To.UTC().Format(time.RFC3339), n, o.Step, maxSteps)
+			formatTime(o.From), formatTime(o.To), n, o.Step, maxSteps)
 	}
 	return window{o.From, o.Step, n}, nil
 }
@@ -78,7 +78,7 @@ func (w window) index(t time.Time) int {
 	return int((d - 1) / w.step)
 }
 
-func (w window) hours(steps float64) float64 { return steps * w.step.Hours() }
+func (w window) hours(steps int) float64 { return float64(steps) * w.step.Hours() }
 
 func (w window) time(steps int) time.Duration { return time.Duration(steps) * w.step }
 

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"os"
 	"slices"
-	"time"
 
 	"github.com/gpupool/gpupool/internal/input"
 )
@@ -58,7 +57,7 @@ func FromReader(ctx context.Context, path string, from io.Reader, o Options) (*R
 		return nil, err
 	}
 	if len(r.devices) == 0 {
-		return nil, fmt.Errorf("%s has no reading between %s and %s", path, o.From.UTC().Format(time.RFC3339), o.To.UTC().Format(time.RFC3339))
+		return nil, fmt.Errorf("%s has no reading between %s and %s", path, formatTime(o.From), formatTime(o.To))
 	}
 	result, err := analyse(ctx, r, o, path, []string{"utilisation"}, "")
 	if err == nil {
@@ -96,7 +95,7 @@ func (r *record) fill(ctx context.Context, path string, from io.Reader, s *surve
 		}
 		g := open[dev]
 		if step < g.step {
-			return t.Bad("time: %s of GPU %s comes after a later one: sort the rows by time", x.time.UTC().Format(time.RFC3339), x.gpu)
+			return t.Bad("time: %s of GPU %s comes after a later one: sort the rows by time", formatTime(x.time), x.gpu)
 		}
 		if step > g.step {
 			r.closeStep(dev, g)

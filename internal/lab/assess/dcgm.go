@@ -135,7 +135,7 @@ func (s *source) discover(ctx context.Context, o Options) error {
 			has = "only " + strings.Join(names, ", ")
 		}
 		return fmt.Errorf("the Prometheus at %s has %s between %s and %s: expected %s or %s; install dcgm-exporter (github.com/NVIDIA/dcgm-exporter, or the GPU operator) on the GPU hosts and let Prometheus scrape it, "+
-			"or pass samples from another source with --csv", s.base.Redacted(), has, o.From.UTC().Format(time.RFC3339), o.To.UTC().Format(time.RFC3339), engineActive, gpuUtil)
+			"or pass samples from another source with --csv", s.base.Redacted(), has, formatTime(o.From), formatTime(o.To), engineActive, gpuUtil)
 	}
 	labels, err := s.strings(ctx, "api/v1/labels", q)
 	if err != nil {
@@ -208,7 +208,7 @@ func (s *source) read(ctx context.Context) error {
 	}
 	if len(s.record.devices) == 0 {
 		return fmt.Errorf("the Prometheus at %s knows the metrics but has no sample of them between %s and %s: check the time range, and that dcgm-exporter is still scraped",
-			s.base.Redacted(), s.record.from.UTC().Format(time.RFC3339), s.record.at(s.record.n).UTC().Format(time.RFC3339))
+			s.base.Redacted(), formatTime(s.record.from), formatTime(s.record.at(s.record.n)))
 	}
 	return nil
 }

@@ -26,15 +26,15 @@ func (x *Result) addHolders() {
 				n = &Namespace{Name: name}
 				byNamespace[name] = n
 			}
-			h := w * r.hours(float64(s.to-s.from))
+			h := w * r.hours(s.steps())
 			n.Held += h
 			switch s.state {
 			case heldUnmeasured:
 				n.Unknown += h
 			case idle:
 				n.Idle += h
-				n.longest = max(n.longest, int(s.to-s.from))
-				if was := longest[s.pod]; s.to-s.from > was.to-was.from {
+				n.longest = max(n.longest, s.steps())
+				if s.steps() > longest[s.pod].steps() {
 					longest[s.pod] = s
 				}
 			}
@@ -50,7 +50,7 @@ func (x *Result) addHolders() {
 	}
 	slices.SortFunc(x.Namespaces, func(a, b Namespace) int { return cmp.Or(cmp.Compare(b.Idle, a.Idle), cmp.Compare(a.Name, b.Name)) })
 	for _, s := range longest { // order: sorted below
-		p, steps := r.pods[s.pod], int(s.to-s.from)
+		p, steps := r.pods[s.pod], s.steps()
 		x.Longest = append(x.Longest, Holder{Namespace: p.namespace, Pod: p.name, GPUs: len(p.devices), MemoryMiB: int64(math.Round(p.use.memMiB)),
 			Since: r.at(int(s.from)).UTC(), For: formatDuration(r.time(steps)), steps: steps})
 	}

@@ -178,7 +178,7 @@ func (r *record) dropShortIdleSpans(minSteps int) {
 	for _, d := range r.devices {
 		var out []span
 		for _, s := range d.spans {
-			if s.state == idle && int(s.to-s.from) < minSteps {
+			if s.state == idle && s.steps() < minSteps {
 				s.state = busy
 			}
 			out = appendSpan(out, s)

@@ -115,10 +115,7 @@ func get[T any](ctx context.Context, p *prometheus, path string, q url.Values, m
 	}
 	wait := &backoff.ExponentialBackOff{InitialInterval: 200 * time.Millisecond, RandomizationFactor: 0.5, Multiplier: 2, MaxInterval: 10 * time.Second}
 	data, err := backoff.Retry(ctx, once, backoff.WithBackOff(wait), backoff.WithMaxTries(p.tries))
-	if permanent, ok := errors.AsType[*backoff.PermanentError](err); ok {
-		err = permanent.Unwrap()
-	}
-	return data, err
+	return data, cmp.Or(ctx.Err(), err)
 }
 
 func (p *prometheus) once(ctx context.Context, path string, q url.Values, maxBytes int64, into any) error {
@@ -133,9 +130,6 @@ func (p *prometheus) once(ctx context.Context, path string, q url.Values, maxByt
 	p.auth(req)
 	resp, err := p.client.Do(req)
 	if err != nil {
-		if ctx.Err() != nil {
-			return backoff.Permanent(ctx.Err())
-		}
 		return fmt.Errorf("the Prometheus at %s does not answer: %w; is the address right, and can this machine reach it?", p.base.Redacted(), unwrapURLError(err))
 	}
 	defer resp.Body.Close()
@@ -143,9 +137,6 @@ func (p *prometheus) once(ctx context.Context, path string, q url.Values, maxByt
 		return p.statusError(resp)
 	}
 	if err := json.NewDecoder(io.LimitReader(resp.Body, maxBytes)).Decode(into); err != nil {
-		if ctx.Err() != nil {
-			return backoff.Permanent(ctx.Err())
-		}
 		return fmt.Errorf("the answer of %s is not a Prometheus response: %w", p.base.Redacted(), err)
 	}
 	return nil

@@ -27,6 +27,8 @@ type span struct {
 	state    state
 }
 
+func (s span) steps() int { return int(s.to - s.from) }
+
 // reading is a device's measurements in one step. Utilisations are from 0 to 1, and negative values are unknown.
 type reading struct {
 	mean   float64 // mean utilisation

@@ -207,16 +207,16 @@ func (x *Result) addHours() {
 	for _, d := range r.devices {
 		w := r.weight(d)
 		for _, s := range d.spans {
-			h := w * r.hours(float64(s.to-s.from))
+			h := w * r.hours(s.steps())
 			known += h
 			*byState[s.state] += h
 			if s.state == idle {
-				x.addIdleSpan(r.time(int(s.to-s.from)), h)
+				x.addIdleSpan(r.time(s.steps()), h)
 			}
 		}
 	}
 	x.Hours.Held = x.Hours.Idle + x.Hours.Busy + x.Hours.Unknown
-	x.Hours.All = r.hours(float64(r.n * len(r.boards)))
+	x.Hours.All = r.hours(r.n * len(r.boards))
 	x.Hours.NoData = max(0, x.Hours.All-known)
 }
 

@@ -190,3 +190,5 @@ func formatDuration(d time.Duration) string {
 	}
 	return d.String()
 }
+
+func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }

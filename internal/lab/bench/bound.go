@@ -342,7 +342,6 @@ func (d *boundDual) pattern(shape *boundShape, cpu, mem float64) float64 {
 // r-algorithm ("Minimization Methods for Non-Differentiable Functions", 1985): subgradient descent with space
 // dilation along the difference of successive subgradients, which follows narrow valleys well.
 func minimizeConvex(f func(x, gradient []float64) float64, x []float64, tries int) (low float64, at []float64) {
-	const dilation = 1.0/3 - 1  // scales a component to one third
 	stepSize, stalled := 0.1, 0 // stalled counts consecutive tries without real progress
 	gradient := make([]float64, len(x))
 	before := make([]float64, len(x))
@@ -352,14 +351,14 @@ func minimizeConvex(f func(x, gradient []float64) float64, x []float64, tries in
 	for tries > 0 && stalled < boundPatience {
 		copy(direction, gradient)
 		for _, r := range dilations {
-			addScaled(direction, dilation*dot(direction, r), r)
+			dilate(direction, r)
 		}
 		length := math.Sqrt(dot(direction, direction))
 		if length == 0 {
 			break // This is the minimum.
 		}
 		for _, r := range slices.Backward(dilations) {
-			addScaled(direction, dilation*dot(direction, r), r)
+			dilate(direction, r)
 		}
 		copy(before, gradient)
 		steps := 0
@@ -385,7 +384,7 @@ func minimizeConvex(f func(x, gradient []float64) float64, x []float64, tries in
 		r := slices.Clone(gradient)
 		addScaled(r, -1, before)
 		for _, q := range dilations {
-			addScaled(r, dilation*dot(r, q), q)
+			dilate(r, q)
 		}
 		length = math.Sqrt(dot(r, r))
 		if length > 0 {
@@ -395,6 +394,9 @@ func minimizeConvex(f func(x, gradient []float64) float64, x []float64, tries in
 	}
 	return low, at
 }
+
+// dilate scales the component of v along a unit vector to one third.
+func dilate(v, unit []float64) { addScaled(v, (1.0/3-1)*dot(v, unit), unit) }
 
 func dot(a, b []float64) (sum float64) {
 	for i, v := range a {

@@ -40,7 +40,7 @@ func (r *ModelsResult) Page(bool) htmlreport.Page {
 			if r.Failed > 0 {
 				policy += fmt.Sprintf(" (%d failed)", r.Failed)
 			}
-			s.Rows = append(s.Rows, []string{name, policy, fmt.Sprint(r.GPUs), fmt.Sprintf("%.1f %%", 100*r.Saving), fmt.Sprintf("%.1f %%", 100*r.Attainment),
+			s.Rows = append(s.Rows, []string{name, policy, fmt.Sprint(r.GPUs), htmlreport.Percent(r.Saving), htmlreport.Percent(r.Attainment),
 				fmt.Sprintf("%.2f s", r.TTFTP50), first, fmt.Sprintf("%.0f ms", 1000*r.Gap), fmt.Sprint(r.Switches)})
 		}
 		add(x.Name, "gpupool", x.ModelsRun)

@@ -140,7 +140,7 @@ func packingRules(names []string) ([]published.Rule, error) {
 func (w *packingWorkload) check(path string, gpus int) error {
 	requested := 0
 	for i := range w.pods {
-		requested += milliOf(&w.pods[i])
+		requested += w.pods[i].TotalMilli()
 	}
 	if want := gpus * milliGPU / arrivalDenominator * arrivalNumerator; requested == 0 || float64(want)*float64(len(w.pods)) > maxOffered*float64(requested) {
 		return &workload.Error{Path: path, Msg: fmt.Sprintf("its %d pods ask for %.3f GPUs: too little to ask for 1.3 times the %d GPUs of %s with %d pods",
@@ -149,9 +149,6 @@ func (w *packingWorkload) check(path string, gpus int) error {
 	return nil
 }
 
-// milliOf returns a task's total request in thousandths of a GPU.
-func milliOf(t *published.Task) int { return t.GPUs * t.Milli }
-
 // arrivals returns the published task sequence: all pods shuffled, then pods sampled with replacement up to 1.3
 // times the GPUs. A list that already exceeds that is truncated after shuffling.
 func arrivals(pods []published.Task, gpus int, rng *rand.Rand) []published.Task {
@@ -159,22 +156,17 @@ func arrivals(pods []published.Task, gpus int, rng *rand.Rand) []published.Task 
 	out := slices.Clone(pods)
 	rng.Shuffle(len(out), func(i, j int) { out[i], out[j] = out[j], out[i] })
 	for i := range out {
-		requested += milliOf(&out[i])
-	}
-	if requested*arrivalDenominator > limit {
-		for requested*arrivalDenominator > limit {
-			last := len(out) - 1
-			requested -= milliOf(&out[last])
-			out = out[:last]
+		requested += out[i].TotalMilli()
+		if requested*arrivalDenominator > limit {
+			return out[:i]
 		}
-		return out
 	}
 	for {
 		x := pods[rng.IntN(len(pods))]
-		if (requested+milliOf(&x))*arrivalDenominator > limit {
+		if (requested+x.TotalMilli())*arrivalDenominator > limit {
 			return out
 		}
-		requested += milliOf(&x)
+		requested += x.TotalMilli()
 		out = append(out, x)
 	}
 }

@@ -49,8 +49,8 @@ func count(pods []published.Task) map[string]int {
 
 func demand(pods []published.Task) (asked, most int) {
 	for i := range pods {
-		asked += milliOf(&pods[i])
-		most = max(most, milliOf(&pods[i]))
+		asked += pods[i].TotalMilli()
+		most = max(most, pods[i].TotalMilli())
 	}
 	return asked, most
 }
@@ -122,7 +122,7 @@ func TestPackingLegal(t *testing.T) {
 		}
 		sum := 0
 		for i, milli := range held {
-			if milli != milliOf(&pods[i]) {
+			if milli != pods[i].TotalMilli() {
 				t.Fatalf("pod %+v got %d thousandths", pods[i], milli)
 			}
 			sum += milli

@@ -168,7 +168,7 @@ func (r *SimulateResult) Page(bool) htmlreport.Page {
 			{"tasks per second of one core", fmt.Sprintf("%.0f", r.TasksPerCoreS)},
 			{"peak memory", fmt.Sprintf("%.0f MiB", r.PeakMiB)},
 			{"virtual time", fmt.Sprintf("%.1f days", r.VirtualDays)},
-			{"GPUs in use", fmt.Sprintf("%.1f %%", 100*r.Utilisation)},
+			{"GPUs in use", htmlreport.Percent(r.Utilisation)},
 			{"wait, mean", fmt.Sprintf("%.1f s", r.WaitMean)},
 			{"wait, 99th percentile", fmt.Sprintf("%.1f s", r.WaitP99)},
 		}}},

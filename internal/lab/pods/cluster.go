@@ -3,23 +3,20 @@ package pods
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/lab/serverproc"
 	"github.com/gpupool/gpupool/internal/lab/stats"
-	"github.com/gpupool/gpupool/internal/server/datadir"
 	"github.com/gpupool/gpupool/internal/site/kubernetes/controlplane"
 )
 
@@ -29,7 +26,7 @@ type cluster struct {
 	o              Options
 	dir            string
 	kubeconfig     string // for gpupool's service account
-	server         *exec.Cmd
+	server         serverproc.Server
 	pool           *client.Client
 	peakMiB        float64 // peak resident memory of the stopped servers
 	kueueInstalled bool
@@ -231,48 +228,21 @@ func (c *cluster) clear(ctx context.Context, namespace string) error {
 }
 
 // startServer starts gpupool and waits until it knows the nodes. exact sets kubernetes.exact_devices.
-func (c *cluster) startServer(ctx context.Context, exact bool) error {
-	data := filepath.Join(c.dir, "data")
-	logFile, err := os.OpenFile(filepath.Join(c.dir, "gpupool.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	defer logFile.Close() // The child has its own descriptor.
+func (c *cluster) startServer(ctx context.Context, exact bool) (err error) {
 	config := filepath.Join(c.dir, "gpupool.yaml")
 	text := fmt.Appendf(nil, "queue: {min_runtime: 0s}\nkubernetes: {exact_devices: %t}\n", exact)
 	if err := os.WriteFile(config, text, 0o600); err != nil {
 		return err
 	}
-	c.server = exec.Command(c.o.Program, "serve", "--kubernetes", "--config", config, "--data", data, "--listen", "127.0.0.1:0") //nolint:noctx // stopServer terminates it
-	c.server.Env = append(os.Environ(), "KUBECONFIG="+c.kubeconfig)
-	c.server.Stderr = logFile
-	if err := c.server.Start(); err != nil {
-		return err
-	}
-	for deadline := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
-		if s, err := datadir.Find(data); err == nil && s.Runs && s.PID == c.server.Process.Pid {
-			token, err := os.ReadFile(filepath.Join(data, datadir.AdminToken))
-			if err != nil {
-				return err
-			}
-			c.pool, err = client.New(s.URL, strings.TrimSpace(string(token)))
-			return err
-		}
-		if ctx.Err() != nil || time.Now().After(deadline) {
-			text, _ := os.ReadFile(logFile.Name())
-			return errors.Join(fmt.Errorf("gpupool serve did not start:\n%s", text), ctx.Err())
-		}
-	}
+	c.server = serverproc.Server{Program: c.o.Program, Dir: c.dir, Env: []string{"KUBECONFIG=" + c.kubeconfig}}
+	c.pool, err = c.server.StartGpupool(ctx, "--kubernetes", "--config", config)
+	return err
 }
 
 // stopServer records the server's peak memory and terminates it.
 func (c *cluster) stopServer() {
-	if c.server != nil {
-		c.peakMiB = max(c.peakMiB, stats.PeakResidentMiB(c.server.Process.Pid))
-		c.server.Process.Signal(syscall.SIGTERM) //nolint:errcheck // it may have exited
-		c.server.Wait()                          //nolint:errcheck // the exit status is irrelevant
-		c.server = nil
-	}
+	c.peakMiB = max(c.peakMiB, stats.PeakResidentMiB(c.server.Process.Pid))
+	c.server.Stop()
 }
 
 // createBacklog creates pods that stay queued, because the first uses up their tenant's quota limit.
@@ -338,7 +308,6 @@ func (c *cluster) measureFullCluster(ctx context.Context) (reclaim, cannotFit fl
 }
 
 func (c *cluster) close() {
-	c.stopServer()
 	if c.Plane != nil {
 		c.Stop()
 	}

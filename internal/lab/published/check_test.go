@@ -18,7 +18,7 @@ func (c *Cluster) Check() error {
 		if err := want[p.host].replay(p); err != nil {
 			return fmt.Errorf("placement %d, on host %d: %w", n, want[p.host].inputIndex, err)
 		}
-		milli += int64(p.task.milli())
+		milli += int64(p.task.TotalMilli())
 	}
 	if milli != c.milli {
 		return fmt.Errorf("allocated: kept %d, placements add up to %d", c.milli, milli)

@@ -164,8 +164,8 @@ func (t *Task) validate() error {
 // fractional reports whether the task requests less than one GPU.
 func (t *Task) fractional() bool { return t.GPUs == 1 && t.Milli < milliGPU }
 
-// milli returns the task's total request in thousandths of a GPU.
-func (t *Task) milli() int { return t.GPUs * t.Milli }
+// TotalMilli returns the task's total request in thousandths of a GPU.
+func (t *Task) TotalMilli() int { return t.GPUs * t.Milli }
 
 // kind returns the task's group for GPUClustering: 0 if it is fractional, else its number of GPUs.
 func (t *Task) kind() int {
@@ -188,21 +188,13 @@ func (h *host) fits(t *Task) bool {
 	if t.GPUs == 0 {
 		return true
 	}
-	if t.milli() > h.totalFree || !t.accepts(h.Model) {
-		return false
-	}
-	n := 0
-	for _, f := range h.free {
-		if f >= t.Milli {
-			n++
-		}
-	}
-	return n >= t.GPUs
+	return t.TotalMilli() <= h.totalFree && t.accepts(h.Model) && h.gpusWithFree(t.Milli) >= t.GPUs
 }
 
-func (h *host) idleGPUs() (n int) {
+// gpusWithFree counts the GPUs that have at least milli thousandths free.
+func (h *host) gpusWithFree(milli int) (n int) {
 	for _, f := range h.free {
-		if f == milliGPU {
+		if f >= milli {
 			n++
 		}
 	}
@@ -292,7 +284,7 @@ func (c *Cluster) take(i int, t *Task) {
 	}
 	h.cpu -= t.CPUMilli
 	h.mem -= t.MemMiB
-	c.milli += int64(t.milli())
+	c.milli += int64(t.TotalMilli())
 	h.tasks++
 	c.placed = append(c.placed, placement{i, t, gpus})
 }

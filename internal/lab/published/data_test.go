@@ -95,22 +95,22 @@ func arrivals(tasks []Task, hosts []Host, rng *rand.Rand) []Task {
 	out := slices.Clone(tasks)
 	rng.Shuffle(len(out), func(i, j int) { out[i], out[j] = out[j], out[i] })
 	for i := range out {
-		asked += out[i].milli()
+		asked += out[i].TotalMilli()
 	}
 	if asked*10 > total*13 {
 		for asked*10 > total*13 {
 			last := len(out) - 1
-			asked -= out[last].milli()
+			asked -= out[last].TotalMilli()
 			out = out[:last]
 		}
 		return out
 	}
 	for {
 		x := tasks[rng.IntN(len(tasks))]
-		if (asked+x.milli())*10 > total*13 {
+		if (asked+x.TotalMilli())*10 > total*13 {
 			return out
 		}
-		asked += x.milli()
+		asked += x.TotalMilli()
 		out = append(out, x)
 	}
 }

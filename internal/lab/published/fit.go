@@ -72,7 +72,7 @@ type bestFit struct{ tightest }
 // rounding would differ between platforms.
 func (bestFit) score(h *host, t *Task) int {
 	cpu := float64(h.cpu-t.CPUMilli) / maxCPU
-	gpu := float64(h.totalFree-t.milli()) / maxGPU
+	gpu := float64(h.totalFree-t.TotalMilli()) / maxGPU
 	return int((1 - (float64(cpu*0.5) + float64(gpu*0.5))) * 100)
 }
 
@@ -80,6 +80,6 @@ type dotProduct struct{ tightest }
 
 func (dotProduct) score(h *host, t *Task) int {
 	cpu := float64(h.cpu) / maxCPU * (float64(t.CPUMilli) / maxCPU)
-	gpu := float64(h.totalFree) / maxGPU * (float64(t.milli()) / maxGPU)
+	gpu := float64(h.totalFree) / maxGPU * (float64(t.TotalMilli()) / maxGPU)
 	return int(max((1-(float64(cpu)+float64(gpu))/2)*100, math.MinInt32)) // two huge sizes may leave int's range
 }

@@ -31,7 +31,7 @@ func (p packing) score(h *host, t *Task) int {
 	if t.GPUs == 0 {
 		return 0
 	}
-	n := h.idleGPUs()
+	n := h.gpusWithFree(milliGPU)
 	if n == h.GPUs {
 		return max(33-n, n)
 	}

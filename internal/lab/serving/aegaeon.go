@@ -71,7 +71,7 @@ func runAegaeon(t *Traffic, prefillGPUs, decodeGPUs int, c Costs, o Objectives) 
 		batchers = append(batchers, &w.batcher)
 	}
 	return p.runPolicy(batchers, p.onArrival, func(x event) {
-		if x.model < 0 {
+		if x.decode {
 			p.onDecodeEvent(x)
 		} else {
 			p.onPrefillDone(x.gpu)
@@ -186,7 +186,7 @@ func (p *aegaeon) startTurn(gpu int) {
 	w.end = at.Add(b.quota)
 	w.active = false
 	w.generation++
-	p.events.add(event{at: at, gpu: gpu, model: -1, generation: w.generation})
+	p.events.add(event{at: at, gpu: gpu, decode: true, generation: w.generation})
 }
 
 // planRound sizes each batch's turn so that it generates enough tokens to last its clients a whole round, as far
@@ -249,7 +249,7 @@ func (p *aegaeon) scheduleNext(gpu int) {
 		at = min(at, next)
 	}
 	w.generation++
-	p.events.add(event{at: max(at, p.now), gpu: gpu, model: -1, generation: w.generation})
+	p.events.add(event{at: max(at, p.now), gpu: gpu, decode: true, generation: w.generation})
 }
 
 // AegaeonDecodeOnly measures Aegaeon's policy on one decode GPU. Each model gets a free prefill GPU.

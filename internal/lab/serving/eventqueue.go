@@ -12,7 +12,7 @@ type event struct {
 	at         work.Time
 	seq        uint64 // insertion order
 	gpu        int
-	model      int        // aegaeon: negative for a decode GPU's event
+	decode     bool       // aegaeon: gpu is a decode GPU, not a prefill GPU
 	engine     *simEngine // set by cluster, in place of gpu
 	generation uint64
 }

@@ -41,7 +41,6 @@ const (
 	maxTokens  = 400
 	parallel   = 4 // concurrent requests of an engine
 
-	startTimeout   = time.Minute // for a server to start or stop
 	requestTimeout = 10 * time.Minute
 )
 

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/gpupool/gpupool/internal/lab/serverproc"
 )
 
 func TestLiveCountsBrokenResponsesAsFailed(t *testing.T) {
@@ -27,7 +29,7 @@ func TestLiveCountsBrokenResponsesAsFailed(t *testing.T) {
 	} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, c.body) }))
 		t.Cleanup(server.Close)
-		api, err := connect(server.URL, "key")
+		api, err := serverproc.Connect(server.URL, "key")
 		if err != nil {
 			t.Fatal(err)
 		}

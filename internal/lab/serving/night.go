@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/gpupool/gpupool/internal/core/engine"
-	"github.com/gpupool/gpupool/internal/core/gpu"
 	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lab/sim"
 	"github.com/gpupool/gpupool/internal/lab/workload"
 	"github.com/gpupool/gpupool/internal/models/schedule"
 	"github.com/gpupool/gpupool/internal/server/loop"
@@ -83,9 +83,7 @@ type poolEvent struct {
 // Overnight simulates serving and training in one pool. Serving has a guaranteed quota of all GPUs, and releases
 // the ones that it does not need. Training borrows them until it is preempted.
 func Overnight(t *Traffic, c Costs, o Objectives) (*Night, error) {
-	models := gpu.Builtin()
-	h100 := gpu.NewGeometry(models[slices.IndexFunc(models, func(m gpu.Model) bool { return m.Key == "H100-80GB" })])
-	l := &sharedPool{writer: loop.NewWriter(engine.Config{Models: []*gpu.Geometry{h100}}), tasks: map[work.TaskID]*poolTask{}, accountedAt: epoch, night: Night{GPUs: nightGPUs, MinHeld: nightGPUs}}
+	l := &sharedPool{writer: loop.NewWriter(engine.Config{Models: sim.Geometries("H100-80GB")}), tasks: map[work.TaskID]*poolTask{}, accountedAt: epoch, night: Night{GPUs: nightGPUs, MinHeld: nightGPUs}}
 	l.serving = newCluster(t, c, o, schedule.New(schedule.Config{}))
 	l.serving.provider = l
 	hosts, _ := fake.ParseHosts("2x8xH100-80GB") // These are nightGPUs.

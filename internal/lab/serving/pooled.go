@@ -5,14 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
 	"github.com/gpupool/gpupool/client"
 	"github.com/gpupool/gpupool/client/apitype"
+	"github.com/gpupool/gpupool/internal/lab/serverproc"
 	"github.com/gpupool/gpupool/internal/models/engine"
-	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
 // Pooled measures a gpupool server on fake GPUs, from a cold start.
@@ -22,29 +21,12 @@ func (l *Live) Pooled(ctx context.Context) (score Score, err error) {
 		return score, err
 	}
 	defer os.RemoveAll(dir) //nolint:errcheck // a temporary directory
-	data := filepath.Join(dir, "data")
-	s, err := startServer(dir, l.Program, "serve", "--fake", fmt.Sprintf("%dxH100-80GB", l.GPUs), "--data", data, "--listen", "127.0.0.1:0")
+	s := serverproc.Server{Program: l.Program, Dir: dir}
+	api, err := s.StartGpupool(ctx, "--fake", fmt.Sprintf("%dxH100-80GB", l.GPUs))
 	if err != nil {
 		return score, err
 	}
-	defer s.stop()
-	var url string
-	listens := func(context.Context) bool {
-		found, err := datadir.Find(data)
-		url = found.URL
-		return err == nil && found.Runs
-	}
-	if !s.await(ctx, listens) {
-		return score, fmt.Errorf("gpupool serve did not start:\n%s", s.output())
-	}
-	token, err := os.ReadFile(filepath.Join(data, datadir.AdminToken))
-	if err != nil {
-		return score, err
-	}
-	api, err := connect(url, strings.TrimSpace(string(token)))
-	if err != nil {
-		return score, err
-	}
+	defer s.Stop()
 	defer func() { err = errors.Join(err, removeModels(api)) }() // Their engines would outlive the server.
 	command := append([]string{l.Server, "-m", l.Model, "--port", "$PORT"}, engineFlags()...)
 	for i := range l.Models {
@@ -55,7 +37,7 @@ func (l *Live) Pooled(ctx context.Context) (score Score, err error) {
 		}
 	}
 	if score, err = l.measure(ctx, api); err == nil {
-		score.Switches, err = countSwitches(ctx, engine.Client{Base: url})
+		score.Switches, err = countSwitches(ctx, engine.Client{Base: s.URL})
 	}
 	return score, err
 }
@@ -71,7 +53,7 @@ func countSwitches(ctx context.Context, server engine.Client) (n int, err error)
 
 // removeModels removes every model and waits until all workers have exited.
 func removeModels(api *client.Client) error {
-	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), serverproc.Timeout)
 	defer cancel()
 	all, err := api.Models(ctx)
 	if err != nil {

@@ -64,8 +64,13 @@ func (p *requestLevel) gpuFor(a *request) int {
 
 func (p *requestLevel) onArrival(a *request) {
 	i := p.gpuFor(a)
+	if i >= 0 && p.gpus[i].ready {
+		p.gpus[i].add(p.now, a)
+		p.scheduleNext(i)
+		return
+	}
+	p.queue = append(p.queue, a)
 	if i < 0 {
-		p.queue = append(p.queue, a)
 		free := -1 // the one that has been idle longest
 		for i, g := range p.gpus {
 			if (g.loaded < 0 || g.ready && len(g.running) == 0) && (free < 0 || g.idleSince < p.gpus[free].idleSince) {
@@ -75,13 +80,6 @@ func (p *requestLevel) onArrival(a *request) {
 		if free >= 0 {
 			p.switchModel(free)
 		}
-		return
-	}
-	if g := p.gpus[i]; g.ready {
-		g.add(p.now, a)
-		p.scheduleNext(i)
-	} else {
-		p.queue = append(p.queue, a)
 	}
 }
 
@@ -97,7 +95,7 @@ func (p *requestLevel) switchModel(gpu int) {
 	g.generation++
 	p.countSwitch(p.now)
 	takes := p.costs.switchTo(&p.traffic.Models[m])
-	p.events.add(event{at: p.now.Add(takes), gpu: gpu, model: m, generation: g.generation})
+	p.events.add(event{at: p.now.Add(takes), gpu: gpu, generation: g.generation})
 }
 
 func (p *requestLevel) handleEvent(x event) {
@@ -129,5 +127,5 @@ func (p *requestLevel) handleEvent(x event) {
 func (p *requestLevel) scheduleNext(gpu int) {
 	g := p.gpus[gpu]
 	g.generation++
-	p.events.add(event{at: max(g.next(), p.now), gpu: gpu, model: -1, generation: g.generation})
+	p.events.add(event{at: max(g.next(), p.now), gpu: gpu, generation: g.generation})
 }

@@ -10,12 +10,13 @@ import (
 	"path/filepath"
 	"strconv"
 
+	"github.com/gpupool/gpupool/internal/lab/serverproc"
 	"github.com/gpupool/gpupool/internal/models/engine"
 )
 
 // checkRouterMode refuses a server that is too old, or only a wrapper around llama.cpp's library.
 func checkRouterMode(ctx context.Context, server string) error {
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	ctx, cancel := context.WithTimeout(ctx, serverproc.Timeout)
 	defer cancel()
 	help, err := exec.CommandContext(ctx, server, "--help").CombinedOutput()
 	if bytes.Contains(help, []byte("--models-max")) {
@@ -49,25 +50,22 @@ func (l *Live) Router(ctx context.Context) (score Score, _ error) {
 		return score, err
 	}
 	args := []string{"--models-dir", dir, "--models-max", strconv.Itoa(l.GPUs), "--host", "127.0.0.1", "--port", port}
-	s, err := startServer(dir, l.Server, append(args, engineFlags()...)...)
-	if err != nil {
-		return score, err
-	}
-	defer s.stop()
 	router := engine.Client{Base: "http://127.0.0.1:" + port}
 	healthy := func(ctx context.Context) bool {
 		_, err := router.Get(ctx, "/health")
 		return err == nil
 	}
-	if !s.await(ctx, healthy) {
-		return score, fmt.Errorf("llama-server did not start in router mode:\n%s", s.output())
+	s := serverproc.Server{Program: l.Server, Dir: dir}
+	if err := s.Start(ctx, healthy, append(args, engineFlags()...)...); err != nil {
+		return score, err
 	}
-	api, err := connect(router.Base, "unused")
+	defer s.Stop()
+	api, err := serverproc.Connect(router.Base, "unused")
 	if err != nil {
 		return score, err
 	}
 	score, err = l.measure(ctx, api)
-	score.Switches = bytes.Count(s.output(), []byte("spawning server instance with name=")) // The count is available only in its log.
+	score.Switches = bytes.Count(s.Output(), []byte("spawning server instance with name=")) // The count is available only in its log.
 	return score, err
 }
 

@@ -39,7 +39,7 @@ func (p *Plan) Page(bool) htmlreport.Page {
 	}
 	out.Intro = append(out.Intro, fmt.Sprintf("waits not to be exceeded: mean %s, 99th percentile %s (static on all %d GPUs)", Seconds(p.WaitMean), Seconds(p.WaitP99), p.GPUsWhole))
 	row := func(name string, gpus int, c Column) []string {
-		return []string{name, fmt.Sprint(gpus), fmt.Sprintf("%.1f", c.GPUsMean), fmt.Sprintf("%.1f %%", 100*c.IdleFraction)}
+		return []string{name, fmt.Sprint(gpus), fmt.Sprintf("%.1f", c.GPUsMean), htmlreport.Percent(c.IdleFraction)}
 	}
 	out.Sections = []htmlreport.Section{{
 		Head: []string{"", "GPUs", "in use, mean", "idle share of held"},

@@ -53,7 +53,7 @@ func (w *world) perform(a action) {
 	case actSampleUsage:
 		w.send(w.randomUsage())
 	case actTick:
-		if at, ok := w.srv.writer.Engine.NextDeadline(); ok && w.chance(50) { // Jump ahead as if the server's timer fired.
+		if at, ok := w.engine().NextDeadline(); ok && w.chance(50) { // Jump ahead as if the server's timer fired.
 			w.now = w.now.Add(max(min(at.Sub(w.clock()), 10*time.Minute), 0))
 		}
 		w.send(engine.Tick{})
@@ -415,7 +415,7 @@ func (w *world) randomUsage() engine.Event {
 		w.now = w.now.Add(pick(w, time.Minute, 10*time.Minute))
 		took = 10 * time.Minute
 	}
-	for _, l := range w.srv.writer.Engine.Leases() {
+	for _, l := range w.engine().Leases() {
 		if !w.chance(70) {
 			continue
 		}

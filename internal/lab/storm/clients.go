@@ -172,7 +172,7 @@ const (
 
 // eligibleTasks returns the tasks whose state allows an operation.
 func (w *world) eligibleTasks(op int) (out []work.TaskID) {
-	for _, t := range w.srv.writer.Engine.Tasks() {
+	for _, t := range w.engine().Tasks() {
 		fits := t.State == work.StateRunning
 		switch op {
 		case opHold:
@@ -192,7 +192,7 @@ func (w *world) eligibleTasks(op int) (out []work.TaskID) {
 // reconfigure changes pools, tenants or modes.
 func (w *world) reconfigure() {
 	if w.chance(20) { // An operator cordons, drains or uncordons a GPU.
-		es := w.srv.writer.Engine
+		es := w.engine()
 		if n := len(es.GPUs()); n > 0 {
 			w.send(engine.JudgeGPU{GPU: w.rng.IntN(n), Do: pick(w, gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictCordon, gpu.VerdictDrain), Why: "looks odd", By: "ann"})
 			return

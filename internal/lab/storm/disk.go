@@ -3,7 +3,6 @@ package storm
 import (
 	"context"
 	"errors"
-	"fmt"
 
 	"github.com/gpupool/gpupool/internal/journal/memory"
 )
@@ -62,8 +61,5 @@ func (d *disk) Snapshot(ctx context.Context, seq uint64, state []byte) error {
 // Load implements journal.Journal. A fault that was pending is forgotten.
 func (d *disk) Load(ctx context.Context, snapshot, record func(uint64, []byte) error) error {
 	d.next = diskOK
-	if err := d.Journal.Load(ctx, snapshot, record); err != nil {
-		return fmt.Errorf("load: %w", err)
-	}
-	return nil
+	return d.Journal.Load(ctx, snapshot, record)
 }

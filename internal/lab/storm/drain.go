@@ -27,14 +27,14 @@ func (w *world) drain() {
 	if w.srv == nil {
 		w.restart()
 	}
-	w.skew = max(0, w.srv.writer.Engine.Now().Sub(w.now)) // Catch up with the engine's clock, which never goes back.
-	for _, t := range w.srv.writer.Engine.Tenants() {     // Quotas may rightly keep a suspended or non-preemptible task waiting.
+	w.skew = max(0, w.engine().Now().Sub(w.now)) // Catch up with the engine's clock, which never goes back.
+	for _, t := range w.engine().Tenants() {     // Quotas may rightly keep a suspended or non-preemptible task waiting.
 		t.LimitGPUs = 0
 		t.MaxRunning = 0
 		t.GuaranteeGPUs = 0
 		w.send(engine.SetTenant{Tenant: t})
 	}
-	for _, g := range w.srv.writer.Engine.GPUs() { // The engine rejects this for GPUs without an operator's verdict.
+	for _, g := range w.engine().GPUs() { // The engine rejects this for GPUs without an operator's verdict.
 		w.send(engine.JudgeGPU{GPU: g.Number, Do: gpu.VerdictNone, By: "storm"})
 	}
 	for round := range drainRounds {
@@ -48,7 +48,7 @@ func (w *world) drain() {
 			fail(left.kind, "%s", left.message)
 		}
 	}
-	for _, t := range w.srv.writer.Engine.Tasks() { // Cancel the tasks that this cluster can never place.
+	for _, t := range w.engine().Tasks() { // Cancel the tasks that this cluster can never place.
 		if !t.State.Terminal() {
 			w.send(engine.Cancel{Task: t.ID, By: "storm"})
 		}
@@ -86,7 +86,7 @@ func (w *world) round(n int) {
 	}
 	w.post("observe", w.observe())
 	w.flush()
-	for _, t := range w.srv.writer.Engine.Tasks() {
+	for _, t := range w.engine().Tasks() {
 		switch {
 		case t.Held && t.State == work.Queued:
 			w.send(engine.Hold{Task: t.ID, By: "storm"})
@@ -127,7 +127,7 @@ func (w *world) flush() {
 // unfinished returns the reason why a drain cannot end. It returns nil if the remaining tasks can never be placed
 // on this cluster, or depend on one that cannot.
 func (w *world) unfinished() *violation {
-	e := w.srv.writer.Engine
+	e := w.engine()
 	for _, t := range w.activeTasks() {
 		if why := e.Why(t); why.Code != work.WaitCapacity && why.Code != work.WaitReserve && why.Code != work.WaitAfter {
 			return &violation{"stuck", fmt.Sprintf("task %d is %s for ever: %s %s", t.ID, t.State, why.Code, why.Msg)}
@@ -141,14 +141,14 @@ func (w *world) unfinished() *violation {
 
 // activeTasks returns the tasks that have not ended.
 func (w *world) activeTasks() []*engine.Task {
-	return slices.DeleteFunc(slices.Clone(w.srv.writer.Engine.Tasks()), func(t *engine.Task) bool { return t.State.Terminal() })
+	return slices.DeleteFunc(slices.Clone(w.engine().Tasks()), func(t *engine.Task) bool { return t.State.Terminal() })
 }
 
 // checkNoLeaks restarts the server and checks that no task, lease, slice or process remains.
 func (w *world) checkNoLeaks() {
 	for round := range cleanupRounds {
 		w.round(round)
-		if len(w.activeTasks()) == 0 && len(w.srv.writer.Engine.Leases()) == 0 {
+		if len(w.activeTasks()) == 0 && len(w.engine().Leases()) == 0 {
 			break
 		}
 	}
@@ -157,7 +157,7 @@ func (w *world) checkNoLeaks() {
 	}
 	w.restart()
 	w.flush()
-	e := w.srv.writer.Engine
+	e := w.engine()
 	if open := w.activeTasks(); len(open) > 0 {
 		fail("stuck", "task %d is %s after everything was cancelled: %s", open[0].ID, open[0].State, e.Why(open[0]).Msg)
 	}

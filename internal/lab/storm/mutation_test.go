@@ -168,7 +168,7 @@ func dropKeys(b []byte) []byte {
 // anyEpoch attributes every exit to the task's latest epoch.
 func anyEpoch(w *world, ev engine.Event) engine.Event {
 	if x, ok := ev.(engine.ProcessExited); ok {
-		if t := w.srv.writer.Engine.Task(x.Owner.Task); t != nil {
+		if t := w.engine().Task(x.Owner.Task); t != nil {
 			x.Owner.Epoch = t.Epoch
 		}
 		return x

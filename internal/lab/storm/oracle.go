@@ -99,7 +99,7 @@ func (w *world) checkFact(f engine.Fact) {
 // and none as gone. It returns false if a member failed, which ends the lease anyway.
 func (w *world) hostOnlyUnreachable(f engine.Closing) bool {
 	late := false
-	for _, l := range w.srv.writer.Engine.Leases() {
+	for _, l := range w.engine().Leases() {
 		if w.seen == nil || l.Task != f.Task || l.Epoch != f.Epoch {
 			continue
 		}
@@ -178,7 +178,7 @@ func (w *world) checkAcknowledged(e *engine.Engine) {
 
 // checkRecovery checks that a restart neither lost nor duplicated a task.
 func (w *world) checkRecovery() {
-	e := w.srv.writer.Engine
+	e := w.engine()
 	w.checkAcknowledged(e)
 	tasks := map[string]int{}
 	for _, t := range e.Tasks() {

@@ -2,7 +2,6 @@ package storm
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"hash/fnv"
 	"maps"
@@ -11,6 +10,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/engine"
 	"github.com/gpupool/gpupool/internal/core/work"
 	"github.com/gpupool/gpupool/internal/server/loop"
+	"github.com/gpupool/gpupool/internal/site/driver"
 	"github.com/gpupool/gpupool/internal/site/local"
 	"github.com/gpupool/gpupool/internal/site/runner"
 )
@@ -87,7 +87,7 @@ func (w *world) restart() {
 // checkReplay checks that replaying the journal reproduces the engine's state byte for byte.
 func (w *world) checkReplay() {
 	if !w.hooks.skipCompare {
-		check("replay", w.ledger.Same(w.srv.writer.Engine))
+		check("replay", w.ledger.Same(w.engine()))
 	}
 }
 
@@ -133,7 +133,7 @@ func (w *world) reportExits() {
 	if w.srv == nil || w.partitioned[runnerLink] {
 		return
 	}
-	for _, o := range slices.SortedFunc(maps.Keys(w.srv.watching), compareOwners) {
+	for _, o := range slices.SortedFunc(maps.Keys(w.srv.watching), driver.CompareOwners) {
 		id := local.IDOf(work.Want{Owner: o})
 		if m := w.runner.lookup(id); m != nil && (m.running() || w.away[m.host]) {
 			continue
@@ -146,10 +146,6 @@ func (w *world) reportExits() {
 		w.srv.executor.Ended(id)
 		w.post("watch "+o.String(), engine.ProcessExited{Owner: o, Exit: w.srv.executor.ExitOf(id, st)})
 	}
-}
-
-func compareOwners(a, b work.Owner) int {
-	return cmp.Or(cmp.Compare(a.Task, b.Task), cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Member, b.Member))
 }
 
 // send applies one event whose reply is not needed.

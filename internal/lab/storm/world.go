@@ -206,3 +206,6 @@ func (w *world) observe() engine.Inventory {
 	}
 	return loop.Inventory("fake", inv)
 }
+
+// engine returns the current server's engine. The server must be up.
+func (w *world) engine() *engine.Engine { return w.srv.writer.Engine }

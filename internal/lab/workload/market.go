@@ -76,7 +76,7 @@ func Market(dir string, o MarketOptions) (*Trace, error) {
 		return nil, fmt.Errorf("a market of mean duty %g whose services have at most %g is not possible", s.duty, maxDuty)
 	}
 	shares, how := s.popularity(o.Models)
-	busy := busyGPUs(shares, s.duty, maxDuty)
+	busy := busyGPUs(shares, s.duty)
 	if n := busy * o.Length.Seconds() / s.meanServiceTime; n > maxRequests {
 		return nil, fmt.Errorf("this market has %.0f requests: expected at most %d; draw fewer models or a shorter time", n, maxRequests)
 	}
@@ -113,16 +113,16 @@ func (s *marketParams) popularity(n int) (shares []float64, how string) {
 }
 
 // replicas is how many GPUs serve a model that keeps w busy.
-func replicas(w, maxDuty float64) int { return max(1, int(math.Ceil(w/maxDuty-1e-9))) }
+func replicas(w float64) int { return max(1, int(math.Ceil(w/maxDuty-1e-9))) }
 
 // busyGPUs solves W = duty·GPUs(W) by bisection. A model has at most w/maxDuty+1 GPUs, which gives the upper
 // limit. GPUs(W) only jumps upwards, so W overtakes the right side at a continuous point and an exact solution
 // exists.
-func busyGPUs(shares []float64, duty, maxDuty float64) float64 {
+func busyGPUs(shares []float64, duty float64) float64 {
 	_, high := bisect(0, duty*float64(len(shares))/(1-duty/maxDuty), 60, func(w float64) bool {
 		gpus := 0
 		for _, p := range shares {
-			gpus += replicas(w*p, maxDuty)
+			gpus += replicas(w * p)
 		}
 		return w < duty*float64(gpus)
 	})
@@ -143,7 +143,7 @@ func (s *marketParams) model(i int, w float64, o MarketOptions) []Task {
 	// Pick the client whose relative rank matches the model's, with a jitter of one rank.
 	k := min(int((float64(i)+rng.Float64())/float64(o.Models)*float64(len(s.clients))), len(s.clients)-1)
 	c := s.clients[k].randomDay(rng, o.Length)
-	out := make([]Task, replicas(w, maxDuty))
+	out := make([]Task, replicas(w))
 	for r := range out {
 		out[r] = x
 		out[r].Name = fmt.Sprintf("model-%03d", i+1)

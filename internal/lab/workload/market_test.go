@@ -93,10 +93,10 @@ func TestReplicas(t *testing.T) {
 	// busyGPUs must reach the requested mean duty without overloading a replica.
 	for _, duty := range []float64{0.01, 0.07, 0.2} {
 		shares := Zipf(300, 1.2)
-		w, gpus := busyGPUs(shares, duty, 0.25), 0
+		w, gpus := busyGPUs(shares, duty), 0
 		for _, p := range shares {
-			gpus += replicas(w*p, 0.25)
-			if w*p/float64(replicas(w*p, 0.25)) > 0.25+1e-9 {
+			gpus += replicas(w * p)
+			if w*p/float64(replicas(w*p)) > 0.25+1e-9 {
 				t.Fatalf("duty %g: a replica of share %g is busier than 0.25", duty, p)
 			}
 		}
