@@ -70,7 +70,8 @@ func (t *Table) Missing(column string) bool {
 	case "", "-", "--", "n/a", "na", "nan", "null", "(null)", "nil", "none", "<none>", "<na>", `\n`, "#n/a":
 		return true
 	}
-	return s[0] == '[' && s[len(s)-1] == ']' && !strings.ContainsAny(s, "0123456789") || s[0] == '#' && strings.ContainsAny(s[len(s)-1:], "!?")
+	return s[0] == '[' && s[len(s)-1] == ']' && !strings.ContainsAny(s, "0123456789") ||
+		s[0] == '#' && strings.ContainsAny(s[len(s)-1:], "!?")
 }
 
 // Unit returns the unit of a field, or else that of its column, in lower case. It may be "".

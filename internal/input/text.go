@@ -34,7 +34,8 @@ func decode(r io.Reader) io.Reader {
 		return r
 	case h == "\xff\xfe\x00\x00", h == "\x00\x00\xfe\xff":
 		from = utf32.UTF32(utf32.LittleEndian, utf32.UseBOM)
-	case strings.HasPrefix(h, "\xff\xfe"), strings.HasPrefix(h, "\xfe\xff"), len(h) == 4 && h[0] != 0 && h[1] == 0 && h[2] != 0 && h[3] == 0:
+	case strings.HasPrefix(h, "\xff\xfe"), strings.HasPrefix(h, "\xfe\xff"), len(h) == 4 &&
+		h[0] != 0 && h[1] == 0 && h[2] != 0 && h[3] == 0:
 		from = unicode.UTF16(unicode.LittleEndian, unicode.UseBOM)
 	case len(h) == 4 && h[0] == 0 && h[1] != 0 && h[2] == 0 && h[3] != 0:
 		from = unicode.UTF16(unicode.BigEndian, unicode.UseBOM)

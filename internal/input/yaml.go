@@ -124,12 +124,18 @@ func syntaxError(path, text string, err error) error {
 	}
 	at := syntax.GetToken().Position
 	hint := "check the indentation, brackets and quotes"
-	if lines := strings.Split(text, "\n"); at.Line >= 1 && at.Line <= len(lines) && strings.HasPrefix(strings.TrimLeft(lines[at.Line-1], " "), "\t") {
+	if lines := strings.Split(text, "\n"); at.Line >= 1 && at.Line <= len(lines) &&
+		strings.HasPrefix(strings.TrimLeft(lines[at.Line-1], " "), "\t") {
 		hint = "indent with spaces, not tabs"
 	} else if slices.ContainsFunc(lines, func(line string) bool { return strings.HasPrefix(strings.TrimSpace(line), "//") }) {
 		hint = "comments begin with #, not //"
 	}
-	return &Error{Path: path, Line: at.Line, Column: at.Column, Msg: fmt.Sprintf("this is not valid YAML (%s): %s", shorten(syntax.GetMessage()), hint)}
+	return &Error{
+		Path:   path,
+		Line:   at.Line,
+		Column: at.Column,
+		Msg:    fmt.Sprintf("this is not valid YAML (%s): %s", shorten(syntax.GetMessage()), hint),
+	}
 }
 
 // resolver turns the parser's syntax tree into Nodes. An alias shares the Node of its anchor, so
@@ -203,7 +209,8 @@ func (r *resolver) resolveChild(parent *Node, from ast.Node) (*Node, error) {
 	parent.depth = max(parent.depth, child.depth+1)
 	switch {
 	case parent.values > maxYAMLValues || parent.bytes > 4*MaxFileBytes:
-		return nil, parent.Errorf("with its aliases (*name) expanded this is over the limit of %d values or %d MiB", maxYAMLValues, 4*MaxFileBytes>>20)
+		return nil, parent.Errorf("with its aliases (*name) expanded this is over the limit of %d values or %d MiB",
+			maxYAMLValues, 4*MaxFileBytes>>20)
 	case parent.depth > maxYAMLDepth:
 		return nil, parent.Errorf(tooDeep, maxYAMLDepth)
 	}

@@ -134,10 +134,12 @@ func (o *outline) endsBlank(t *token.Token, before token.Tokens) bool {
 		return false
 	}
 	c, last := o.innermost(), before[len(before)-1]
-	if t.Type == token.CollectEntryType && c.bracket == token.MappingStartType && !c.hasKey || t.Type == token.MappingEndType && !c.hasKey && last.Type != token.MappingStartType {
+	if t.Type == token.CollectEntryType && c.bracket == token.MappingStartType && !c.hasKey ||
+		t.Type == token.MappingEndType && !c.hasKey && last.Type != token.MappingStartType {
 		return true
 	}
-	expectsValue := before[0].Type == token.AnchorType || slices.Contains([]token.Type{token.MappingValueType, token.SequenceEntryType, token.MappingKeyType, token.TagType}, last.Type)
+	expectsValue := before[0].Type == token.AnchorType ||
+		slices.Contains([]token.Type{token.MappingValueType, token.SequenceEntryType, token.MappingKeyType, token.TagType}, last.Type)
 	switch {
 	case !expectsValue:
 		return false

@@ -37,10 +37,10 @@ type autoscaler struct {
 
 // run reconciles once a second until ctx ends. Errors are retried, so that an outage of Ray or the server does not
 // stop running workers.
-func (f *autoscaler) run(ctx context.Context) {
+func (a *autoscaler) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		if err := f.reconcile(ctx); err != nil && ctx.Err() == nil {
-			f.logOnce("%s; running workers are unaffected, retrying", err)
+		if err := a.reconcile(ctx); err != nil && ctx.Err() == nil {
+			a.logOnce("%s; running workers are unaffected, retrying", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -50,24 +50,24 @@ func (f *autoscaler) run(ctx context.Context) {
 }
 
 // reconcile compares Ray's demand with the current workers, and submits or cancels the difference.
-func (f *autoscaler) reconcile(ctx context.Context) error {
+func (a *autoscaler) reconcile(ctx context.Context) error {
 	now := time.Now()
-	s, err := f.gcs.state(ctx)
+	s, err := a.gcs.state(ctx)
 	if err != nil {
 		return err
 	}
-	f.reportPreemptedPods(ctx, s, now)
-	tasks, err := f.activeWorkers(ctx)
+	a.reportPreemptedPods(ctx, s, now)
+	tasks, err := a.activeWorkers(ctx)
 	if err != nil {
 		return err
 	}
-	ws := f.syncWorkers(ctx, s, tasks)
-	p := f.limits.plan(s, ws)
-	if err := f.report(ctx, tasks, p); err != nil {
+	ws := a.syncWorkers(ctx, s, tasks)
+	p := a.limits.plan(s, ws)
+	if err := a.report(ctx, tasks, p); err != nil {
 		return err
 	}
-	f.releaseIdlePods(ctx, s)
-	for id, w := range f.workers { // order: workers are independent
+	a.releaseIdlePods(ctx, s)
+	for id, w := range a.workers { // order: workers are independent
 		if !slices.Contains(p.unneeded, id) {
 			w.unneededPolls = 0
 			continue
@@ -77,29 +77,30 @@ func (f *autoscaler) reconcile(ctx context.Context) error {
 		if w.unneededPolls < 10 {
 			continue
 		}
-		if err := f.cancel(ctx, id); err != nil {
+		if err := a.cancel(ctx, id); err != nil {
 			return err
 		}
 	}
-	f.submitAll(ctx, p.launch)
+	a.submitAll(ctx, p.launch)
 	return nil
 }
 
 // submitAll submits a worker of each shape. A shape that the server rejects does not block the others.
-func (f *autoscaler) submitAll(ctx context.Context, shapes []workerShape) {
+func (a *autoscaler) submitAll(ctx context.Context, shapes []workerShape) {
 	for _, shape := range shapes {
-		if time.Now().Before(f.retryAt) {
+		if time.Now().Before(a.retryAt) {
 			return
 		}
-		if f.limits.rejected(shape) {
+		if a.limits.rejected(shape) {
 			continue
 		}
-		err := f.submit(ctx, shape)
-		if e, ok := errors.AsType[*client.Error](err); ok && e.RetryAfter == 0 && slices.Contains([]work.Code{work.CodeImpossible, work.CodeInvalid, work.CodeLimit}, e.Code) {
-			f.limits.rejectedUntil[shape] = time.Now().Add(time.Minute) // The pool may have changed by then.
-			f.logOnce("%s", err)
+		err := a.submit(ctx, shape)
+		if e, ok := errors.AsType[*client.Error](err); ok && e.RetryAfter == 0 &&
+			slices.Contains([]work.Code{work.CodeImpossible, work.CodeInvalid, work.CodeLimit}, e.Code) {
+			a.limits.rejectedUntil[shape] = time.Now().Add(time.Minute) // The pool may have changed by then.
+			a.logOnce("%s", err)
 		} else if err != nil {
-			f.backOff(err.Error())
+			a.backOff(err.Error())
 		}
 	}
 }
@@ -121,7 +122,7 @@ func (n node) task() uint64 {
 
 // syncWorkers updates f.workers from Ray's nodes and the server's tasks, and returns the active workers. It backs
 // off if a worker failed without ever joining.
-func (f *autoscaler) syncWorkers(ctx context.Context, s State, tasks []apitype.Task) (out []worker) {
+func (a *autoscaler) syncWorkers(ctx context.Context, s State, tasks []apitype.Task) (out []worker) {
 	joined := map[uint64]int{}
 	for _, n := range s.nodes {
 		if n.usable() {
@@ -130,31 +131,31 @@ func (f *autoscaler) syncWorkers(ctx context.Context, s State, tasks []apitype.T
 	}
 	active := map[uint64]bool{}
 	for _, t := range tasks {
-		w := f.workers[t.ID]
+		w := a.workers[t.ID]
 		if w == nil { // A previous autoscaler submitted it.
-			w = &worker{workerShape: workerShape{slice: f.limits.slice, gpus: 1, cpus: f.limits.cpus, members: 1}, task: t.ID}
-			f.workers[t.ID] = w
+			w = &worker{workerShape: workerShape{slice: a.limits.slice, gpus: 1, cpus: a.limits.cpus, members: 1}, task: t.ID}
+			a.workers[t.ID] = w
 		}
 		w.queued = t.State == "queued"
 		w.joined = min(joined[t.ID], w.members)
 		if w.joined > 0 {
 			w.everJoined = true
-			f.startFailures = 0
+			a.startFailures = 0
 		}
 		active[t.ID] = true
 		out = append(out, *w)
 	}
-	for id, w := range f.workers { // order: workers are independent
+	for id, w := range a.workers { // order: workers are independent
 		if active[id] {
 			continue
 		}
-		t, err := f.API.Task(ctx, id)
+		t, err := a.API.Task(ctx, id)
 		if err != nil {
 			continue // Retry at the next poll.
 		}
-		delete(f.workers, id)
+		delete(a.workers, id)
 		if t.State == "failed" && !w.everJoined {
-			f.backOff(fmt.Sprintf("worker %d %s: gpupool logs %d", id, t.Reason.Message, id))
+			a.backOff(fmt.Sprintf("worker %d %s: gpupool logs %d", id, t.Reason.Message, id))
 		}
 	}
 	return out
@@ -167,39 +168,39 @@ const (
 )
 
 // backOff suspends submissions, because the next worker would probably fail in the same way.
-func (f *autoscaler) backOff(why string) {
-	pause := min(maxBackoff, minBackoff<<min(f.startFailures, 10))
-	f.startFailures++
-	f.retryAt = time.Now().Add(pause)
-	f.logOnce("%s; retrying in %s", why, pause)
+func (a *autoscaler) backOff(why string) {
+	pause := min(maxBackoff, minBackoff<<min(a.startFailures, 10))
+	a.startFailures++
+	a.retryAt = time.Now().Add(pause)
+	a.logOnce("%s; retrying in %s", why, pause)
 }
 
 // logOnce prints a message for the user unless the same text was printed before.
-func (f *autoscaler) logOnce(format string, args ...any) {
-	if text := fmt.Sprintf(format, args...); !f.logged[text] {
-		f.logged[text] = true
-		fmt.Fprintf(f.Err, "gpupool: %s\n", text)
+func (a *autoscaler) logOnce(format string, args ...any) {
+	if text := fmt.Sprintf(format, args...); !a.logged[text] {
+		a.logged[text] = true
+		fmt.Fprintf(a.Err, "gpupool: %s\n", text)
 	}
 }
 
 // submit submits one worker task.
-func (f *autoscaler) submit(ctx context.Context, shape workerShape) error {
+func (a *autoscaler) submit(ctx context.Context, shape workerShape) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	spec := f.Worker
-	spec.Name = f.workerName()
+	spec := a.Worker
+	spec.Name = a.workerName()
 	spec.GPUs = cmp.Or(shape.slice, strconv.Itoa(shape.gpus))
 	spec.Members = shape.members
-	spec.Labels = map[string]string{Label: f.ID}
+	spec.Labels = map[string]string{Label: a.ID}
 	spec.Command = []string{
-		self, "ray", "worker", "--cluster", os.Getenv("GPUPOOL_TASK"), "--cpus", strconv.Itoa(shape.cpus), "--min", strconv.Itoa(f.Least), "--idle", f.Idle.String(), "--grace", f.Grace.String(),
+		self, "ray", "worker", "--cluster", os.Getenv("GPUPOOL_TASK"), "--cpus", strconv.Itoa(shape.cpus), "--min", strconv.Itoa(a.Least), "--idle", a.Idle.String(), "--grace", a.Grace.String(),
 	}
 	if shape.slice != "" {
 		spec.Command = append(spec.Command, "--slice", shape.slice)
 	}
-	spec.Grace = f.Grace.String()
+	spec.Grace = a.Grace.String()
 	spec.SignalTo = "leader"
 	spec.TTL = "24h"
 	spec.OnIdle = "yield"
@@ -207,38 +208,38 @@ func (f *autoscaler) submit(ctx context.Context, shape workerShape) error {
 		spec.OnIdle = "keep"
 	}
 	if spec.Image != "" {
-		f.configurePod(&spec, shape)
+		a.configurePod(&spec, shape)
 	} else {
 		dir, _ := os.Getwd() // If it was removed, the worker gets a directory of its own.
 		spec.Shell = &apitype.Shell{Dir: dir, Environ: []byte(strings.Join(os.Environ(), "\x00"))}
 	}
-	t, err := f.API.Submit(ctx, spec, "")
+	t, err := a.API.Submit(ctx, spec, "")
 	if err != nil {
 		return err
 	}
-	f.workers[t.ID] = &worker{workerShape: shape, task: t.ID, queued: true}
+	a.workers[t.ID] = &worker{workerShape: shape, task: t.ID, queued: true}
 	if t.State == "queued" {
-		f.logOnce("worker %d waits: %s", t.ID, f.Here(t.Reason.Message))
+		a.logOnce("worker %d waits: %s", t.ID, a.Here(t.Reason.Message))
 	}
 	return nil
 }
 
 // report publishes queue reasons and infeasible requests, so that `ray status` shows them.
-func (f *autoscaler) report(ctx context.Context, tasks []apitype.Task, p plan) error {
+func (a *autoscaler) report(ctx context.Context, tasks []apitype.Task, p plan) error {
 	var pending []pendingWorker
 	for _, t := range tasks {
 		if t.State != "queued" {
 			continue
 		}
-		pending = append(pending, pendingWorker{t.Request, fmt.Sprintf("task %d", t.ID), f.Here(t.Reason.Message)})
+		pending = append(pending, pendingWorker{t.Request, fmt.Sprintf("task %d", t.ID), a.Here(t.Reason.Message)})
 	}
 	if p.atLimit {
-		pending = append(pending, pendingWorker{"more GPUs", "gpupool", fmt.Sprintf("the cluster is at its limit of %d (--max)", f.limits.maxGPUs)})
+		pending = append(pending, pendingWorker{"more GPUs", "gpupool", fmt.Sprintf("the cluster is at its limit of %d (--max)", a.limits.maxGPUs)})
 	}
 	var infeasible [][]byte
 	for _, d := range p.infeasible {
 		infeasible = append(infeasible, d.raw)
-		f.logOnce("no worker of the pool can satisfy Ray's resource request: %s", d)
+		a.logOnce("no worker of the pool can satisfy Ray's resource request: %s", d)
 	}
-	return f.gcs.report(ctx, time.Now(), pending, infeasible)
+	return a.gcs.report(ctx, time.Now(), pending, infeasible)
 }

@@ -87,7 +87,13 @@ func (c Cluster) Run(ctx context.Context) (code int, err error) {
 		return 0, err
 	}
 	scalerCtx, stop := context.WithCancel(ctx)
-	scaler := &autoscaler{Cluster: c, gcs: newGCS(h.address, authToken()), limits: l, workers: map[uint64]*worker{}, logged: map[string]bool{}}
+	scaler := &autoscaler{
+		Cluster: c,
+		gcs:     newGCS(h.address, authToken()),
+		limits:  l,
+		workers: map[uint64]*worker{},
+		logged:  map[string]bool{},
+	}
 	var wg sync.WaitGroup
 	wg.Go(func() { scaler.run(scalerCtx) })
 	defer wg.Wait()

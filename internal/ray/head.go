@@ -84,7 +84,8 @@ func startHead(ctx context.Context, id string, signals <-chan os.Signal) (h head
 	if err := h.waitReady(ctx, signals, token); err != nil {
 		return h, err
 	}
-	text := fmt.Sprintf("export RAY_ADDRESS=%s RAY_AUTH_MODE=token RAY_AUTH_TOKEN=%s %s=%s\n", h.address, token, trainTimeoutVariable, trainTimeoutSeconds)
+	text := fmt.Sprintf("export RAY_ADDRESS=%s RAY_AUTH_MODE=token RAY_AUTH_TOKEN=%s %s=%s\n",
+		h.address, token, trainTimeoutVariable, trainTimeoutSeconds)
 	return h, os.WriteFile(filepath.Join(h.dir.path, environFile), []byte(text), 0o600)
 }
 

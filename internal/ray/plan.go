@@ -153,7 +153,12 @@ func (l limits) pack(s State, ws []worker, capacity func(node) resources) *packi
 	p := &packing{limits: l}
 	for _, n := range s.nodes {
 		if n.usable() {
-			p.bins = append(p.bins, &bin{workerShape: workerShape{gpus: int(n.total[gpus]), members: 1}, free: maps.Clone(capacity(n)), labels: n.labels, antiAffinity: map[string]bool{}})
+			p.bins = append(p.bins, &bin{
+				workerShape:  workerShape{gpus: int(n.total[gpus]), members: 1},
+				free:         maps.Clone(capacity(n)),
+				labels:       n.labels,
+				antiAffinity: map[string]bool{},
+			})
 		}
 	}
 	for _, w := range ws {
@@ -168,7 +173,13 @@ func (l limits) pack(s State, ws []worker, capacity func(node) resources) *packi
 // add adds a bin for a node that has not joined yet.
 func (p *packing) add(s workerShape) *bin {
 	s.members = 1
-	r := &bin{workerShape: s, free: resources{gpus: float64(s.gpus), cpus: float64(s.cpus)}, labels: map[string]string{}, antiAffinity: map[string]bool{}, pending: true}
+	r := &bin{
+		workerShape:  s,
+		free:         resources{gpus: float64(s.gpus), cpus: float64(s.cpus)},
+		labels:       map[string]string{},
+		antiAffinity: map[string]bool{},
+		pending:      true,
+	}
 	if s.slice != "" {
 		r.labels[SliceLabel] = s.slice
 	}
@@ -187,7 +198,11 @@ func (p *packing) place(d demand) (infeasible []demand) {
 		if p.take(d) {
 			continue
 		}
-		s := workerShape{slice: p.slice, gpus: ceilCount(d.needs[gpus]), cpus: max(p.cpus*ceilCount(d.needs[gpus]), ceilCount(d.needs[cpus]))}
+		s := workerShape{
+			slice: p.slice,
+			gpus:  ceilCount(d.needs[gpus]),
+			cpus:  max(p.cpus*ceilCount(d.needs[gpus]), ceilCount(d.needs[cpus])),
+		}
 		for _, l := range d.labels {
 			if l.key == SliceLabel && !l.not && len(l.values) > 0 {
 				s.slice = l.values[0]

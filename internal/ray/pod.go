@@ -16,72 +16,73 @@ import (
 
 // configurePod makes a worker run plain `ray start`, so that its image needs no gpupool binary. Ray drains the
 // node on SIGTERM by itself. It does not release idle nodes, so the autoscaler does that.
-func (f *autoscaler) configurePod(spec *apitype.TaskSpec, shape workerShape) {
+func (a *autoscaler) configurePod(spec *apitype.TaskSpec, shape workerShape) {
 	// Ray's tasks inherit the environment, and must not take themselves for ranks of the workers' gang.
 	unset := `[ -z "$` + program.PeersVariable + `" ] || unset ` + strings.Join(program.GangVariables(), " ") + "; "
-	spec.Command = append([]string{"sh", "-c", unset + `RAY_CLOUD_INSTANCE_ID=$GPUPOOL_TASK.$GPUPOOL_EPOCH.$GPUPOOL_MEMBER exec ray "$@"`, "ray"}, joinArgs(f.gcs.address, shape.gpus, shape.cpus)...)
-	timeoutEnv := drainTimeoutPrefix + strconv.Itoa(int(f.drainTimeout().Seconds()))
+	spec.Command = append([]string{"sh", "-c", unset + `RAY_CLOUD_INSTANCE_ID=$GPUPOOL_TASK.$GPUPOOL_EPOCH.$GPUPOOL_MEMBER exec ray "$@"`, "ray"}, joinArgs(a.gcs.address, shape.gpus, shape.cpus)...)
+	timeoutEnv := drainTimeoutPrefix + strconv.Itoa(int(a.drainTimeout().Seconds()))
 	spec.Env = slices.Concat([]string{timeoutEnv}, spec.Env, []string{"RAY_NODE_TYPE_NAME=gpupool", "RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO=1"})
-	if f.gcs.token != "" {
-		spec.Env = append(spec.Env, "RAY_AUTH_MODE="+os.Getenv("RAY_AUTH_MODE"), "RAY_AUTH_TOKEN="+f.gcs.token)
+	if a.gcs.token != "" {
+		spec.Env = append(spec.Env, "RAY_AUTH_MODE="+os.Getenv("RAY_AUTH_MODE"), "RAY_AUTH_TOKEN="+a.gcs.token)
 	}
 }
 
 const drainTimeoutPrefix = "RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S="
 
 // drainTimeout returns how long Ray drains a pod after SIGTERM. The worker's environment can override it.
-func (f *autoscaler) drainTimeout() time.Duration {
-	for _, kv := range slices.Backward(f.Worker.Env) {
+func (a *autoscaler) drainTimeout() time.Duration {
+	for _, kv := range slices.Backward(a.Worker.Env) {
 		if d, err := time.ParseDuration(strings.TrimPrefix(kv, drainTimeoutPrefix) + "s"); err == nil {
 			return d
 		}
 	}
-	return (f.Grace - min(f.Grace/2, stopTimeout+time.Second)).Truncate(time.Second)
+	return (a.Grace - min(a.Grace/2, stopTimeout+time.Second)).Truncate(time.Second)
 }
 
 // reportPreemptedPods marks draining pods as preempted shortly before their deadline. Ray stops such a node at
 // about the deadline, and if that happens slightly early, each of the node's tasks loses a retry.
-func (f *autoscaler) reportPreemptedPods(ctx context.Context, s State, now time.Time) {
+func (a *autoscaler) reportPreemptedPods(ctx context.Context, s State, now time.Time) {
 	const early = 2 * time.Second // two poll intervals
-	if f.Worker.Image == "" {
+	if a.Worker.Image == "" {
 		return
 	}
 	deadlines := map[string]time.Time{}
 	for _, n := range s.nodes {
-		if n.status != draining || f.workers[n.task()] == nil {
+		if n.status != draining || a.workers[n.task()] == nil {
 			continue
 		}
-		deadlines[n.id] = cmp.Or(f.deadlines[n.id], cmp.Or(f.lastPoll, now).Add(f.drainTimeout()))
+		deadlines[n.id] = cmp.Or(a.deadlines[n.id], cmp.Or(a.lastPoll, now).Add(a.drainTimeout()))
 		if now.Add(early).After(deadlines[n.id]) {
-			f.gcs.markPreempted(ctx, n.id) //nolint:errcheck // retried at the next poll
+			a.gcs.markPreempted(ctx, n.id) //nolint:errcheck // retried at the next poll
 		}
 	}
-	f.deadlines = deadlines
-	f.lastPoll = now
+	a.deadlines = deadlines
+	a.lastPoll = now
 }
 
 // releaseIdlePods cancels workers whose nodes have exceeded the idle timeout, unless Ray rejects the drain.
-func (f *autoscaler) releaseIdlePods(ctx context.Context, s State) {
-	if f.Worker.Image == "" {
+func (a *autoscaler) releaseIdlePods(ctx context.Context, s State) {
+	if a.Worker.Image == "" {
 		return
 	}
 	idleNodes := map[uint64][]node{}
 	for _, n := range s.nodes {
-		if id := n.task(); f.workers[id] != nil && n.status == idling && n.idle > f.Idle && !s.neededForMinimum(n, f.Least) {
+		if id := n.task(); a.workers[id] != nil && n.status == idling && n.idle > a.Idle && !s.neededForMinimum(n, a.Least) {
 			idleNodes[id] = append(idleNodes[id], n)
 		}
 	}
 	for id, nodes := range idleNodes { // order: workers are independent
-		if len(nodes) < f.workers[id].members { // A gang is released only when all members are idle.
+		if len(nodes) < a.workers[id].members { // A gang is released only when all members are idle.
 			continue
 		}
 		for _, n := range nodes {
-			if refused, err := f.gcs.drain(ctx, n.id, drainIdle, "idle: releasing its GPUs to gpupool", time.Time{}); err != nil || refused != "" {
+			if refused, err := a.gcs.drain(ctx, n.id, drainIdle, "idle: releasing its GPUs to gpupool", time.Time{}); err != nil ||
+				refused != "" {
 				return
 			}
 		}
-		if err := f.cancel(ctx, id); err != nil {
-			fmt.Fprintf(f.Err, "gpupool: cannot stop idle worker %d: %s\n", id, err)
+		if err := a.cancel(ctx, id); err != nil {
+			fmt.Fprintf(a.Err, "gpupool: cannot stop idle worker %d: %s\n", id, err)
 		}
 	}
 }

@@ -229,5 +229,9 @@ func parseDemand(m message) demand {
 
 // parseLabel reads a LabelSelectorConstraint.
 func parseLabel(m message) labelConstraint {
-	return labelConstraint{key: m.text(1), not: m.number(2) == 2, values: repeated(m, 3, func(value message) string { return string(value) })}
+	return labelConstraint{
+		key:    m.text(1),
+		not:    m.number(2) == 2,
+		values: repeated(m, 3, func(value message) string { return string(value) }),
+	}
 }

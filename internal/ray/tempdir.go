@@ -70,12 +70,12 @@ func owner(info os.FileInfo) int {
 }
 
 // releaseStartLock lets this user's next node start.
-func (f *tempDir) releaseStartLock() {
-	f.startLock.Close() //nolint:errcheck // only the lock matters
+func (d *tempDir) releaseStartLock() {
+	d.startLock.Close() //nolint:errcheck // only the lock matters
 }
 
-func (f *tempDir) remove() {
-	os.RemoveAll(f.path) //nolint:errcheck // newTempDir removes leftovers
-	f.lock.Close()       //nolint:errcheck // only the lock matters
-	f.releaseStartLock()
+func (d *tempDir) remove() {
+	os.RemoveAll(d.path) //nolint:errcheck // newTempDir removes leftovers
+	d.lock.Close()       //nolint:errcheck // only the lock matters
+	d.releaseStartLock()
 }

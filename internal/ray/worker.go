@@ -73,7 +73,15 @@ func (w Worker) Run(ctx context.Context) (code int, err error) {
 		return 0, err
 	}
 	defer p.stop()
-	return (&nodeSupervisor{Worker: w, gcs: g, dir: dir, lease: l, instance: instance, startedAt: time.Now(), lastContact: time.Now()}).supervise(ctx, sigterm, p.ended)
+	return (&nodeSupervisor{
+		Worker:      w,
+		gcs:         g,
+		dir:         dir,
+		lease:       l,
+		instance:    instance,
+		startedAt:   time.Now(),
+		lastContact: time.Now(),
+	}).supervise(ctx, sigterm, p.ended)
 }
 
 // joinArgs returns the `ray start` arguments of a worker. Ports are dynamic, because nodes can share a host.
@@ -108,47 +116,47 @@ type nodeSupervisor struct {
 }
 
 // supervise polls the head until the node has left the cluster, and returns the worker's exit code.
-func (m *nodeSupervisor) supervise(ctx context.Context, sigterm <-chan os.Signal, ended <-chan error) (int, error) {
+func (ns *nodeSupervisor) supervise(ctx context.Context, sigterm <-chan os.Signal, ended <-chan error) (int, error) {
 	tick := time.NewTimer(0)
 	for {
 		select {
 		case err := <-ended:
-			if !m.joined && m.drainDeadline.IsZero() {
+			if !ns.joined && ns.drainDeadline.IsZero() {
 				return 0, fmt.Errorf("the Ray worker did not start: %w", err)
 			}
-			return m.exit("Ray exited")
+			return ns.exit("Ray exited")
 		case <-sigterm:
-			left := m.remainingGrace(ctx)
-			m.drainDeadline = time.Now().Add(max(left-stopTimeout-time.Second, left/2))
+			left := ns.remainingGrace(ctx)
+			ns.drainDeadline = time.Now().Add(max(left-stopTimeout-time.Second, left/2))
 			tick.Reset(0)
-			if !m.drainForPreemption(ctx) {
-				return m.exit("it is idle")
+			if !ns.drainForPreemption(ctx) {
+				return ns.exit("it is idle")
 			}
 		case <-tick.C:
-			s, err := m.gcs.state(ctx)
+			s, err := ns.gcs.state(ctx)
 			switch {
 			case err == nil:
-				m.lastContact = time.Now()
-			case time.Since(m.lastContact) > headTimeout || m.clusterEnded(ctx):
-				return m.exit("the head is unreachable: " + err.Error())
+				ns.lastContact = time.Now()
+			case time.Since(ns.lastContact) > headTimeout || ns.clusterEnded(ctx):
+				return ns.exit("the head is unreachable: " + err.Error())
 			}
-			n, is := s.node(m.instance)
-			if is && !m.joined {
-				m.joined = true
-				m.dir.releaseStartLock()
+			n, is := s.node(ns.instance)
+			if is && !ns.joined {
+				ns.joined = true
+				ns.dir.releaseStartLock()
 			}
-			spare := is && n.status == idling && !s.neededForMinimum(n, m.Least)
+			spare := is && n.status == idling && !s.neededForMinimum(n, ns.Least)
 			switch {
 			case is && n.status == dead:
-				return m.exit("it is drained")
-			case !m.drainDeadline.IsZero() && time.Now().After(m.drainDeadline):
-				return m.exit("its grace period is over")
-			case !m.joined && time.Since(m.startedAt) > startTimeout:
+				return ns.exit("it is drained")
+			case !ns.drainDeadline.IsZero() && time.Now().After(ns.drainDeadline):
+				return ns.exit("its grace period is over")
+			case !ns.joined && time.Since(ns.startedAt) > startTimeout:
 				return 0, fmt.Errorf("ray has not joined its cluster within %s", startTimeout)
-			case spare && n.idle > m.Idle && m.drainDeadline.IsZero():
-				m.drainIfIdle(ctx, n)
+			case spare && n.idle > ns.Idle && ns.drainDeadline.IsZero():
+				ns.drainIfIdle(ctx, n)
 			default: // A node that is starting or awaiting its first work reports itself busy.
-				m.reportLoad(ctx, spare && n.idle > idleSettleTime)
+				ns.reportLoad(ctx, spare && n.idle > idleSettleTime)
 			}
 			tick.Reset(time.Second + time.Duration(len(s.nodes))*20*time.Millisecond) // Every node fetches all nodes, so large clusters poll less.
 		}
@@ -165,40 +173,41 @@ func ownLease() (l apitype.Held) {
 
 // reportLoad reports whether Ray has work on this node. The server then preempts an idle worker as soon as its GPU
 // is needed, and keeps one that hosts an actor even if the GPU is idle.
-func (m *nodeSupervisor) reportLoad(ctx context.Context, idles bool) {
+func (ns *nodeSupervisor) reportLoad(ctx context.Context, idles bool) {
 	load := 1.0
 	if idles {
 		load = 0
 	}
-	if os.Getenv("GPUPOOL_MEMBERS") != "1" || m.lease.Load != nil && *m.lease.Load == load && time.Since(m.loadReportedAt) < loadReportInterval {
+	if os.Getenv("GPUPOOL_MEMBERS") != "1" ||
+		ns.lease.Load != nil && *ns.lease.Load == load && time.Since(ns.loadReportedAt) < loadReportInterval {
 		return
 	}
-	m.lease.Load = &load
-	m.loadReportedAt = time.Now()
-	m.API.RenewLeases(ctx, []apitype.Held{m.lease}) //nolint:errcheck // the report is repeated
+	ns.lease.Load = &load
+	ns.loadReportedAt = time.Now()
+	ns.API.RenewLeases(ctx, []apitype.Held{ns.lease}) //nolint:errcheck // the report is repeated
 }
 
 // remainingGrace returns the time until the server kills this worker.
-func (m *nodeSupervisor) remainingGrace(ctx context.Context) time.Duration {
+func (ns *nodeSupervisor) remainingGrace(ctx context.Context) time.Duration {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	m.lease.Load = nil
-	terms, err := m.API.RenewLeases(ctx, []apitype.Held{m.lease})
+	ns.lease.Load = nil
+	terms, err := ns.API.RenewLeases(ctx, []apitype.Held{ns.lease})
 	if err != nil || terms[0].Expires == nil { // The server is unreachable, or the task was cancelled.
-		return m.Grace
+		return ns.Grace
 	}
-	return min(m.Grace, time.Until(*terms[0].Expires))
+	return min(ns.Grace, time.Until(*terms[0].Expires))
 }
 
-func (m *nodeSupervisor) clusterEnded(ctx context.Context) bool {
-	t, err := m.API.Task(ctx, m.Cluster)
+func (ns *nodeSupervisor) clusterEnded(ctx context.Context) bool {
+	t, err := ns.API.Task(ctx, ns.Cluster)
 	return err == nil && t.Terminal()
 }
 
 // exit logs why the worker exits and returns its exit code, which is non-zero after SIGTERM.
-func (m *nodeSupervisor) exit(why string) (int, error) {
-	fmt.Fprintf(m.Log, "gpupool: this worker exits: %s\n", why)
-	if m.drainDeadline.IsZero() {
+func (ns *nodeSupervisor) exit(why string) (int, error) {
+	fmt.Fprintf(ns.Log, "gpupool: this worker exits: %s\n", why)
+	if ns.drainDeadline.IsZero() {
 		return exitDone, nil
 	}
 	return exitPreempted, nil
@@ -207,29 +216,29 @@ func (m *nodeSupervisor) exit(why string) (int, error) {
 const preemptionMessage = "preempted by gpupool"
 
 // drainForPreemption starts a drain with a deadline. It returns false if there is no drain to wait for.
-func (m *nodeSupervisor) drainForPreemption(ctx context.Context) bool {
-	s, err := m.gcs.state(ctx)
+func (ns *nodeSupervisor) drainForPreemption(ctx context.Context) bool {
+	s, err := ns.gcs.state(ctx)
 	if err != nil {
 		return false
 	}
-	n, is := s.node(m.instance)
+	n, is := s.node(ns.instance)
 	if !is || n.status == dead {
 		return false
 	}
-	refused, err := m.gcs.drain(ctx, n.id, drainPreemption, preemptionMessage, m.drainDeadline)
+	refused, err := ns.gcs.drain(ctx, n.id, drainPreemption, preemptionMessage, ns.drainDeadline)
 	if err != nil || refused != "" {
-		fmt.Fprintf(m.Log, "gpupool: Ray did not drain this worker: %s %v\n", refused, err)
+		fmt.Fprintf(ns.Log, "gpupool: Ray did not drain this worker: %s %v\n", refused, err)
 		return false
 	}
-	fmt.Fprintf(m.Log, "gpupool: this worker is being preempted: Ray has until %s to drain it\n", m.drainDeadline.Format(time.TimeOnly))
+	fmt.Fprintf(ns.Log, "gpupool: this worker is being preempted: Ray has until %s to drain it\n", ns.drainDeadline.Format(time.TimeOnly))
 	return true
 }
 
 // drainIfIdle drains the node, unless Ray has given it work since the last poll.
-func (m *nodeSupervisor) drainIfIdle(ctx context.Context, n node) {
-	refused, err := m.gcs.drain(ctx, n.id, drainIdle, "idle: releasing its GPUs to gpupool", time.Time{})
+func (ns *nodeSupervisor) drainIfIdle(ctx context.Context, n node) {
+	refused, err := ns.gcs.drain(ctx, n.id, drainIdle, "idle: releasing its GPUs to gpupool", time.Time{})
 	if err == nil && refused == "" {
-		fmt.Fprintf(m.Log, "gpupool: idle for %s: releasing its GPUs\n", n.idle.Round(time.Second))
+		fmt.Fprintf(ns.Log, "gpupool: idle for %s: releasing its GPUs\n", n.idle.Round(time.Second))
 	}
 }
 

@@ -27,7 +27,12 @@ type Options struct {
 
 // Defaults returns options that match a pool's default idle threshold and timeout.
 func Defaults() Options {
-	return Options{Step: time.Minute, IdleBelow: elastic.MarksOf(work.PoolElastic{}).Idle, IdleAfter: 30 * time.Minute, Currency: "USD"}
+	return Options{
+		Step:      time.Minute,
+		IdleBelow: elastic.MarksOf(work.PoolElastic{}).Idle,
+		IdleAfter: 30 * time.Minute,
+		Currency:  "USD",
+	}
 }
 
 // maxSteps allows a year at one-minute resolution.

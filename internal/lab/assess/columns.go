@@ -119,7 +119,8 @@ func (r *csvReader) parseRow() (x csvRow, err error) {
 
 // time reads the time of a row, from two columns if the date has one of its own.
 func (r *csvReader) time() (time.Time, error) {
-	if len(r.timeColumns) == 1 && r.Has("date") && r.Name("time") != "date" && strings.Index(r.Text("time"), ":") > 0 && strings.Index(r.Text("time"), ":") <= 2 {
+	if len(r.timeColumns) == 1 && r.Has("date") && r.Name("time") != "date" &&
+		strings.Index(r.Text("time"), ":") > 0 && strings.Index(r.Text("time"), ":") <= 2 {
 		r.timeColumns = []string{"date", "time"}
 	}
 	at, err := r.Time(r.timeColumns...)
@@ -160,7 +161,8 @@ func (r *csvReader) notes() []string {
 		}
 	}
 	if others := r.Others(used...); len(others) > 0 && len(absent) > 0 {
-		notes = append(notes, fmt.Sprintf("Columns not used: %s. Columns looked for and not found: %s.", strings.Join(others, ", "), strings.Join(absent, ", ")))
+		notes = append(notes, fmt.Sprintf("Columns not used: %s. Columns looked for and not found: %s.",
+			strings.Join(others, ", "), strings.Join(absent, ", ")))
 	}
 	return notes
 }

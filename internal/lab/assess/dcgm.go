@@ -173,7 +173,8 @@ func (s *source) fitStep(ctx context.Context, o *Options) (note string, err erro
 			break
 		}
 	}
-	return fmt.Sprintf("The scrape interval is %s, so the step is %s instead of %s. Shorter idle periods are invisible.", interval.Round(time.Second), o.Step, requested), nil
+	return fmt.Sprintf("The scrape interval is %s, so the step is %s instead of %s. Shorter idle periods are invisible.",
+		interval.Round(time.Second), o.Step, requested), nil
 }
 
 // Limits on the size of a chunk.

@@ -51,8 +51,15 @@ func (x *Result) addHolders() {
 	slices.SortFunc(x.Namespaces, func(a, b Namespace) int { return cmp.Or(cmp.Compare(b.Idle, a.Idle), cmp.Compare(a.Name, b.Name)) })
 	for _, s := range longest { // order: sorted below
 		p, steps := r.pods[s.pod], s.steps()
-		x.Longest = append(x.Longest, Holder{Namespace: p.namespace, Pod: p.name, GPUs: len(p.devices), MemoryMiB: int64(math.Round(p.use.memMiB)),
-			Since: r.at(int(s.from)).UTC(), For: formatDuration(r.time(steps)), steps: steps})
+		x.Longest = append(x.Longest, Holder{
+			Namespace: p.namespace,
+			Pod:       p.name,
+			GPUs:      len(p.devices),
+			MemoryMiB: int64(math.Round(p.use.memMiB)),
+			Since:     r.at(int(s.from)).UTC(),
+			For:       formatDuration(r.time(steps)),
+			steps:     steps,
+		})
 	}
 	slices.SortFunc(x.Longest, func(a, b Holder) int {
 		return cmp.Or(cmp.Compare(b.steps, a.steps), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Pod, b.Pod))

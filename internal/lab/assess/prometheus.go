@@ -113,7 +113,12 @@ func get[T any](ctx context.Context, p *prometheus, path string, q url.Values, m
 		err := p.once(ctx, path, q, maxBytes, &x)
 		return x.Data, err
 	}
-	wait := &backoff.ExponentialBackOff{InitialInterval: 200 * time.Millisecond, RandomizationFactor: 0.5, Multiplier: 2, MaxInterval: 10 * time.Second}
+	wait := &backoff.ExponentialBackOff{
+		InitialInterval:     200 * time.Millisecond,
+		RandomizationFactor: 0.5,
+		Multiplier:          2,
+		MaxInterval:         10 * time.Second,
+	}
 	data, err := backoff.Retry(ctx, once, backoff.WithBackOff(wait), backoff.WithMaxTries(p.tries))
 	return data, cmp.Or(ctx.Err(), err)
 }
@@ -130,7 +135,8 @@ func (p *prometheus) once(ctx context.Context, path string, q url.Values, maxByt
 	p.auth(req)
 	resp, err := p.client.Do(req)
 	if err != nil {
-		return fmt.Errorf("the Prometheus at %s does not answer: %w; is the address right, and can this machine reach it?", p.base.Redacted(), unwrapURLError(err))
+		return fmt.Errorf("the Prometheus at %s does not answer: %w; is the address right, and can this machine reach it?",
+			p.base.Redacted(), unwrapURLError(err))
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
@@ -157,15 +163,18 @@ func (p *prometheus) statusError(resp *http.Response) error {
 	_ = json.Unmarshal(b, &reply)
 	switch code := resp.StatusCode; {
 	case code == http.StatusUnauthorized, code == http.StatusForbidden:
-		return backoff.Permanent(fmt.Errorf("the Prometheus at %s requires authentication (%s): give --token-file or --basic-auth-file", p.base.Redacted(), resp.Status))
+		return backoff.Permanent(fmt.Errorf("the Prometheus at %s requires authentication (%s): give --token-file or --basic-auth-file",
+			p.base.Redacted(), resp.Status))
 	case code == http.StatusNotFound:
-		return backoff.Permanent(fmt.Errorf("there is no Prometheus at %s (%s): expected the base URL of /api/v1/query_range", p.base.Redacted(), resp.Status))
+		return backoff.Permanent(fmt.Errorf("there is no Prometheus at %s (%s): expected the base URL of /api/v1/query_range",
+			p.base.Redacted(), resp.Status))
 	case strings.Contains(reply.Error, "too many samples"), strings.Contains(reply.Error, "maximum resolution"), code == http.StatusRequestEntityTooLarge:
 		return backoff.Permanent(fmt.Errorf("%w: %s", errTooManySamples, reply.Error))
 	case code == http.StatusTooManyRequests, code >= 500:
 		return fmt.Errorf("the Prometheus at %s answers %s: %s", p.base.Redacted(), resp.Status, firstLine(reply.Error, b))
 	default:
-		return backoff.Permanent(fmt.Errorf("the Prometheus at %s rejected the query (%s): %s", p.base.Redacted(), resp.Status, firstLine(reply.Error, b)))
+		return backoff.Permanent(fmt.Errorf("the Prometheus at %s rejected the query (%s): %s",
+			p.base.Redacted(), resp.Status, firstLine(reply.Error, b)))
 	}
 }
 

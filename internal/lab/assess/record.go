@@ -132,7 +132,14 @@ type deviceKey struct{ gpu, instance string }
 type podKey struct{ cluster, namespace, name string }
 
 func newRecord(w window, idleBelow float64) *record {
-	return &record{window: w, idleBelow: idleBelow, models: gpu.Builtin(), boardOf: map[string]int{}, deviceOf: map[deviceKey]int{}, podOf: map[podKey]int{}}
+	return &record{
+		window:    w,
+		idleBelow: idleBelow,
+		models:    gpu.Builtin(),
+		boardOf:   map[string]int{},
+		deviceOf:  map[deviceKey]int{},
+		podOf:     map[podKey]int{},
+	}
 }
 
 // deviceInfo describes a device, from a sample's labels or columns.

@@ -102,7 +102,13 @@ func (r *record) replay(ctx context.Context, p *pool, withSlices bool, after tim
 	best := before
 	for low, high := 1, before.GPUs; low <= high; {
 		mid := (low + high) / 2
-		o, err := sim.Run(ctx, sim.Setup{Trace: t, Hosts: p.hosts(mid), Times: instantMIGSwitch, MaxLateFraction: maxLateFraction, Elastic: sim.ParkAfter(after)}, work.Dynamic)
+		o, err := sim.Run(ctx, sim.Setup{
+			Trace:           t,
+			Hosts:           p.hosts(mid),
+			Times:           instantMIGSwitch,
+			MaxLateFraction: maxLateFraction,
+			Elastic:         sim.ParkAfter(after),
+		}, work.Dynamic)
 		switch {
 		case err != nil:
 			return best, fmt.Errorf("%s cannot be replayed: %w", p.name, err)
@@ -120,7 +126,13 @@ func (r *record) replay(ctx context.Context, p *pool, withSlices bool, after tim
 func (p *pool) hosts(gpus int) (out []gpu.HostInfo) {
 	for left := gpus; left > 0; left -= p.gpusPerHost {
 		name := fmt.Sprintf("host-%05d", len(out))
-		out = append(out, sim.FakeHost(workload.Host{Name: name, GPUs: min(left, p.gpusPerHost), Model: p.name, CPUMilli: 1 << 30, MemoryMiB: unlimitedHostMiB}))
+		out = append(out, sim.FakeHost(workload.Host{
+			Name:      name,
+			GPUs:      min(left, p.gpusPerHost),
+			Model:     p.name,
+			CPUMilli:  1 << 30,
+			MemoryMiB: unlimitedHostMiB,
+		}))
 	}
 	return out
 }

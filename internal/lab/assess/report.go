@@ -6,8 +6,12 @@ import (
 
 // Page renders the assessment.
 func (x *Result) Page(bool) htmlreport.Page {
-	p := htmlreport.Page{Title: "GPU utilisation and required capacity", Intro: append([]string{x.scope()}, x.summary()...), Notes: x.Notes,
-		Sections: []htmlreport.Section{x.needTable(), x.overTime(), x.hourTable()}}
+	p := htmlreport.Page{
+		Title:    "GPU utilisation and required capacity",
+		Intro:    append([]string{x.scope()}, x.summary()...),
+		Notes:    x.Notes,
+		Sections: []htmlreport.Section{x.needTable(), x.overTime(), x.hourTable()},
+	}
 	if len(x.Namespaces) > 0 && x.Holders {
 		p.Sections = append(p.Sections, x.namespaceTable())
 	}
@@ -31,6 +35,10 @@ func (x *Result) overTime() htmlreport.Section {
 		return []htmlreport.Point{{X: float64(x.From.Unix()), Y: float64(gpus)}, {X: float64(x.To.Unix()), Y: float64(gpus)}}
 	}
 	least, most := x.Needed()
-	return htmlreport.Section{Title: "Allocated and required GPUs over time", Plot: &htmlreport.Plot{X: "UTC", Y: "GPUs", Scale: htmlreport.UnixTime,
-		Curves: []htmlreport.Curve{{Name: "held", Points: held}, {Name: "required", Points: always(least)}, {Name: "required, conservative", Points: always(most)}}}}
+	return htmlreport.Section{Title: "Allocated and required GPUs over time", Plot: &htmlreport.Plot{
+		X:      "UTC",
+		Y:      "GPUs",
+		Scale:  htmlreport.UnixTime,
+		Curves: []htmlreport.Curve{{Name: "held", Points: held}, {Name: "required", Points: always(least)}, {Name: "required, conservative", Points: always(most)}},
+	}}
 }

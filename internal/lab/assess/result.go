@@ -140,7 +140,18 @@ var idleSpanBuckets = []time.Duration{0, 5 * time.Minute, 30 * time.Minute, 2 * 
 
 // analyse computes the result from a complete record.
 func analyse(ctx context.Context, r *record, o Options, source string, metrics []string, note string) (*Result, error) {
-	x := &Result{Source: source, From: r.from.UTC(), To: r.at(r.n).UTC(), Step: formatDuration(r.step), IdleBelow: o.IdleBelow, IdleFor: formatDuration(max(o.IdleFor, r.step)), Metrics: metrics, record: r, GPUs: len(r.boards), Notes: []string{}}
+	x := &Result{
+		Source:    source,
+		From:      r.from.UTC(),
+		To:        r.at(r.n).UTC(),
+		Step:      formatDuration(r.step),
+		IdleBelow: o.IdleBelow,
+		IdleFor:   formatDuration(max(o.IdleFor, r.step)),
+		Metrics:   metrics,
+		record:    r,
+		GPUs:      len(r.boards),
+		Notes:     []string{},
+	}
 	if note != "" {
 		x.Notes = append(x.Notes, note)
 	}
@@ -203,7 +214,14 @@ func (x *Result) addHours() {
 	delete(hosts, "")
 	x.Hosts = len(hosts)
 	known, all := 0.0, &x.Hours
-	byState := [...]*float64{free: &all.Free, freeUnmeasured: &all.Free, usedUnallocated: &all.Stray, heldUnmeasured: &all.Unknown, busy: &all.Busy, idle: &all.Idle}
+	byState := [...]*float64{
+		free:            &all.Free,
+		freeUnmeasured:  &all.Free,
+		usedUnallocated: &all.Stray,
+		heldUnmeasured:  &all.Unknown,
+		busy:            &all.Busy,
+		idle:            &all.Idle,
+	}
 	for _, d := range r.devices {
 		w := r.weight(d)
 		for _, s := range d.spans {

@@ -29,9 +29,11 @@ func (x *Result) summary() []string {
 	known := h.All - h.NoData
 	var out []string
 	if x.Holders {
-		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was unallocated, %s was allocated and idle, %s was in use%s.", percent(h.Free, known), percent(h.Idle, known), percent(h.Busy+h.Stray, known), optionalClause(h.Unknown, known, "allocated with an unknown use")))
+		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was unallocated, %s was allocated and idle, %s was in use%s.",
+			percent(h.Free, known), percent(h.Idle, known), percent(h.Busy+h.Stray, known), optionalClause(h.Unknown, known, "allocated with an unknown use")))
 	} else {
-		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was idle and %s in use%s. The metrics do not say who held the GPUs.", percent(h.Idle, known), percent(h.Busy, known), optionalClause(h.Unknown, known, "unknown")))
+		out = append(out, fmt.Sprintf("Of the GPU time with samples %s was idle and %s in use%s. The metrics do not say who held the GPUs.",
+			percent(h.Idle, known), percent(h.Busy, known), optionalClause(h.Unknown, known, "unknown")))
 	}
 	if known := h.Idle + h.Busy; x.Holders && known > 0 {
 		out = append(out, fmt.Sprintf("While a GPU was allocated and its use known, it was idle for %s of the time.", percent(h.Idle, known)))
@@ -79,11 +81,13 @@ func percent(x, of float64) string {
 func hours(h float64) string { return strconv.FormatFloat(h, 'f', 1, 64) }
 
 func (x *Result) needTable() htmlreport.Section {
-	t := htmlreport.Section{Title: "GPUs that the same work needs (each row includes those above it)",
-		Head: []string{"MEANS", "GPUS", "PODS", "CAUTIOUS: GPUS", "PODS"},
+	t := htmlreport.Section{
+		Title: "GPUs that the same work needs (each row includes those above it)",
+		Head:  []string{"MEANS", "GPUS", "PODS", "CAUTIOUS: GPUS", "PODS"},
 		Means: "The fewest GPUs on which a replay with gpupool's scheduler keeps the p95 wait for a GPU within 10 s. " +
 			"Each GPU model is replayed separately. Suspending and resuming each take 1 s plus the GPU memory at 9.6 GiB/s. " +
-			"A slice keeps the pod's p95 utilisation while active under 70 %, with 25 % more memory than its peak. A pod that saves more by parking keeps a whole GPU."}
+			"A slice keeps the pod's p95 utilisation while active under 70 %, with 25 % more memory than its peak. A pod that saves more by parking keeps a whole GPU.",
+	}
 	for i, m := range x.Means {
 		row := []string{m.Name}
 		for _, n := range []Needed{m.Soon, m.Cautious} {
@@ -100,8 +104,11 @@ func (x *Result) needTable() htmlreport.Section {
 
 func (x *Result) hourTable() htmlreport.Section {
 	h := x.Hours
-	t := htmlreport.Section{Title: "GPU hours", Head: []string{"", "GPU HOURS", "SHARE"},
-		Means: fmt.Sprintf("Allocated: a pod or job had the GPU. Idle: utilisation below %.3g %% for %s. No data: no sample at all, which is neither idle nor free. A MIG instance counts with its share of the compute.", 100*x.IdleBelow, x.IdleFor)}
+	t := htmlreport.Section{
+		Title: "GPU hours",
+		Head:  []string{"", "GPU HOURS", "SHARE"},
+		Means: fmt.Sprintf("Allocated: a pod or job had the GPU. Idle: utilisation below %.3g %% for %s. No data: no sample at all, which is neither idle nor free. A MIG instance counts with its share of the compute.", 100*x.IdleBelow, x.IdleFor),
+	}
 	for _, r := range []struct {
 		name string
 		h    float64
@@ -124,8 +131,11 @@ func (x *Result) hourTable() htmlreport.Section {
 }
 
 func (x *Result) namespaceTable() htmlreport.Section {
-	t := htmlreport.Section{Title: "Who holds idle GPUs", Head: []string{"NAMESPACE", "ALLOCATED GPU-H", "IDLE GPU-H", "IDLE", "USE UNKNOWN", "LONGEST IDLE"},
-		Means: "Idle shares are of the time that was measured."}
+	t := htmlreport.Section{
+		Title: "Who holds idle GPUs",
+		Head:  []string{"NAMESPACE", "ALLOCATED GPU-H", "IDLE GPU-H", "IDLE", "USE UNKNOWN", "LONGEST IDLE"},
+		Means: "Idle shares are of the time that was measured.",
+	}
 	for _, n := range x.Namespaces {
 		name := cmp.Or(n.Name, "(none)")
 		t.Rows = append(t.Rows, []string{name, hours(n.Held), hours(n.Idle), percent(n.Idle, n.Held-n.Unknown), percent(n.Unknown, n.Held), n.Longest})
@@ -134,7 +144,11 @@ func (x *Result) namespaceTable() htmlreport.Section {
 }
 
 func (x *Result) longestTable() htmlreport.Section {
-	t := htmlreport.Section{Title: "Longest idle", Head: []string{"POD", "NAMESPACE", "GPUS", "IDLE FOR", "SINCE (UTC)", "MEMORY"}, Means: "Each pod's longest idle period on one GPU, and its peak memory on one GPU."}
+	t := htmlreport.Section{
+		Title: "Longest idle",
+		Head:  []string{"POD", "NAMESPACE", "GPUS", "IDLE FOR", "SINCE (UTC)", "MEMORY"},
+		Means: "Each pod's longest idle period on one GPU, and its peak memory on one GPU.",
+	}
 	for _, h := range x.Longest {
 		mem := "unknown"
 		if h.MemoryMiB >= 0 {
@@ -146,8 +160,11 @@ func (x *Result) longestTable() htmlreport.Section {
 }
 
 func (x *Result) useTable() htmlreport.Section {
-	t := htmlreport.Section{Title: "Use while allocated", Head: []string{"", "MEAN", "MEDIAN", "P90", "P95", "P99"},
-		Means: "Over all samples of allocated GPUs, in whole per cent, rounded up. Memory is a share of the GPU's, where both are known."}
+	t := htmlreport.Section{
+		Title: "Use while allocated",
+		Head:  []string{"", "MEAN", "MEDIAN", "P90", "P95", "P99"},
+		Means: "Over all samples of allocated GPUs, in whole per cent, rounded up. Memory is a share of the GPU's, where both are known.",
+	}
 	for _, r := range []struct {
 		name string
 		q    *Quantiles
@@ -162,7 +179,11 @@ func (x *Result) useTable() htmlreport.Section {
 }
 
 func (x *Result) modelTable() htmlreport.Section {
-	t := htmlreport.Section{Title: "Models", Head: []string{"MODEL", "GPUS", "IN A HOST", "MIG", "WITH PROFILING METRICS"}, Means: "Metrics read: " + strings.Join(x.Metrics, ", ") + ". Profiling metrics are preferred to the coarser GPU_UTIL."}
+	t := htmlreport.Section{
+		Title: "Models",
+		Head:  []string{"MODEL", "GPUS", "IN A HOST", "MIG", "WITH PROFILING METRICS"},
+		Means: "Metrics read: " + strings.Join(x.Metrics, ", ") + ". Profiling metrics are preferred to the coarser GPU_UTIL.",
+	}
 	for _, m := range x.Models {
 		mig := "no"
 		if m.MIG {

@@ -109,7 +109,12 @@ func (p *boundProblem) addKinds() {
 			if slices.ContainsFunc(p.shapes, func(s boundShape) bool { return s.canHost(&t) }) {
 				i = len(p.kinds)
 				n := float64(t.GPUs)
-				p.kinds = append(p.kinds, boundKind{Task: t, milli: float64(t.Milli), cpu: float64(t.CPUMilli) / n, mem: float64(t.MemMiB) / n})
+				p.kinds = append(p.kinds, boundKind{
+					Task:  t,
+					milli: float64(t.Milli),
+					cpu:   float64(t.CPUMilli) / n,
+					mem:   float64(t.MemMiB) / n,
+				})
 				for rest := t.Milli; rest > 0; { // Euclid's greatest common divisor
 					p.grid, rest = rest, p.grid%rest
 				}
@@ -238,8 +243,15 @@ type boundDual struct {
 
 func newBoundDual(p *boundProblem) *boundDual {
 	n := len(p.kinds) + 2*len(p.shapes)
-	d := &boundDual{boundProblem: p, scale: slices.Repeat([]float64{boundGPU}, len(p.kinds)), prices: make([]float64, n),
-		gradient: make([]float64, n), best: make([]int, len(p.sizes)), maxGain: make([]float64, p.slots+1), last: make([]int, p.slots+1)}
+	d := &boundDual{
+		boundProblem: p,
+		scale:        slices.Repeat([]float64{boundGPU}, len(p.kinds)),
+		prices:       make([]float64, n),
+		gradient:     make([]float64, n),
+		best:         make([]int, len(p.sizes)),
+		maxGain:      make([]float64, p.slots+1),
+		last:         make([]int, p.slots+1),
+	}
 	for _, s := range p.shapes {
 		gpus := boundGPU * float64(s.GPUs)
 		d.scale = append(d.scale, gpus/float64(max(1, s.CPUMilli)), gpus/float64(max(1, s.MemMiB)))

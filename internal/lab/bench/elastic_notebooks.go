@@ -48,8 +48,15 @@ func (o *ElasticOptions) notebooks(ctx context.Context) (*ElasticScenario, error
 	if err != nil {
 		return nil, err
 	}
-	s := &ElasticScenario{Synthetic: w.all.Synthetic, Tasks: len(w.notebooks.Tasks), GPUsStatic: static.GPUs, GPUsPooled: pooled.GPUs, Runs: w.runs,
-		Bound: int(math.Ceil((static.WorkHours + w.notebooks.RequestTime().Hours()) / w.end.Hours())), BoundIs: "GPUs needed at 100 % utilisation with no lost work"}
+	s := &ElasticScenario{
+		Synthetic:  w.all.Synthetic,
+		Tasks:      len(w.notebooks.Tasks),
+		GPUsStatic: static.GPUs,
+		GPUsPooled: pooled.GPUs,
+		Runs:       w.runs,
+		Bound:      int(math.Ceil((static.WorkHours + w.notebooks.RequestTime().Hours()) / w.end.Hours())),
+		BoundIs:    "GPUs needed at 100 % utilisation with no lost work",
+	}
 	s.setCommon(static, pooled)
 	s.setRequestFigures(static, pooled)
 	s.IdleStatic = new(static.IdleAll)
@@ -58,7 +65,12 @@ func (o *ElasticOptions) notebooks(ctx context.Context) (*ElasticScenario, error
 	s.IdleWaiting = nil
 	s.UnusedWaiting = nil
 	s.MovesPerTask = ratio(float64(pooled.Moves), float64(len(w.notebooks.Tasks)))
-	s.Training = &ElasticTraining{GPUs: w.trainingGPUs, HoursStatic: static.WorkHours, Hours: pooled.WorkHours, Preemptions: pooled.Preemptions}
+	s.Training = &ElasticTraining{
+		GPUs:        w.trainingGPUs,
+		HoursStatic: static.WorkHours,
+		Hours:       pooled.WorkHours,
+		Preemptions: pooled.Preemptions,
+	}
 	s.notes = append(s.notes, fmt.Sprintf("training is an endless backlog of preemptible one-GPU tasks. Static, it has %d GPUs and completes %.0f GPU hours in %.0f h. Pooled, it only borrows, completes %.0f and is preempted %d times. Each start loads for %s and reads %d GiB at 1 GiB/s. A preemption loses the work since the last checkpoint, taken every %s",
 		w.trainingGPUs, static.WorkHours, w.end.Hours(), pooled.WorkHours, pooled.Preemptions, backlogLoadTime, backlogMiB>>10, work.FormatDuration(backlogCheckpointInterval)))
 	equalSplit, err := o.newMixedWorkload(1)
@@ -87,7 +99,8 @@ func (w *mixedWorkload) fewest(ctx context.Context, maxIdle float64) (static, po
 	}
 	_, pooled, err = sim.Fewest(low, high, pooled, func(gpus int) (*sim.Outcome, bool, error) {
 		x, err := w.run(ctx, gpus, 0)
-		return x, err == nil && x.Within10s >= 1-maxLateFraction && x.RequestSlow <= maxSlowdown && x.IdleAll <= maxIdle && x.WorkHours >= static.WorkHours, err
+		return x, err == nil && x.Within10s >= 1-maxLateFraction &&
+			x.RequestSlow <= maxSlowdown && x.IdleAll <= maxIdle && x.WorkHours >= static.WorkHours, err
 	})
 	return static, pooled, err
 }
@@ -152,8 +165,17 @@ func (o *ElasticOptions) backlog(hours float64) (out []workload.Task, descriptio
 		if duration < backlogMinDuration || duration > backlogMaxDuration {
 			return true
 		}
-		out = append(out, workload.Task{Tenant: tenant, Priority: "normal", Duration: duration, GPUs: 1, Utilisation: -1, Pool: trainingPool,
-			Load: backlogLoadTime, UsedMiB: backlogMiB, Phases: []workload.Phase{{For: time.Hour, Compute: 1}}})
+		out = append(out, workload.Task{
+			Tenant:      tenant,
+			Priority:    "normal",
+			Duration:    duration,
+			GPUs:        1,
+			Utilisation: -1,
+			Pool:        trainingPool,
+			Load:        backlogLoadTime,
+			UsedMiB:     backlogMiB,
+			Phases:      []workload.Phase{{For: time.Hour, Compute: 1}},
+		})
 		hours -= duration.Hours()
 		return hours > 0
 	}
@@ -196,7 +218,13 @@ func (w *mixedWorkload) run(ctx context.Context, notebookGPUs, trainingGPUs int)
 		borrower.AskAt = 1
 		borrower.BorrowFrom = []string{notebookPool}
 	}
-	return sim.Run(ctx, sim.Setup{Trace: w.all, Hosts: hosts, Pools: []work.Pool{lender, borrower}, Until: w.end, CheckpointInterval: backlogCheckpointInterval}, mode)
+	return sim.Run(ctx, sim.Setup{
+		Trace:              w.all,
+		Hosts:              hosts,
+		Pools:              []work.Pool{lender, borrower},
+		Until:              w.end,
+		CheckpointInterval: backlogCheckpointInterval,
+	}, mode)
 }
 
 // namedHosts returns elasticHosts with a name prefix, by which a pool can select them.

@@ -58,8 +58,10 @@ func (s *ElasticScenario) checkTargets() {
 		atMost("over_common", 1.10, s.OverCommon, "a pool borrows only when it has more than one task queued and the lender has none, and a gang never spans pools")
 		atMost("slowdown_p95", maxSlowdown, s.SlowdownP95, "tasks queue: the clusters are sized for a wait target, not for slowdown")
 	default:
-		atMost("idle_while_waiting", 0.05, s.IdleWaiting, fmt.Sprintf("tasks hold their GPUs while loading and between compute phases, %.2g of the time; multi-GPU tasks, with %.2g of the GPU time, never share", 1-s.computing, s.multiGPU))
-		s.setLastBound(new(max(0, 1-maxSharers*s.computing)), fmt.Sprintf("on average over all GPU time, with %d tasks on each GPU that never compute at the same time; with one on each it is %.3g", maxSharers, 1-s.computing))
+		atMost("idle_while_waiting", 0.05, s.IdleWaiting, fmt.Sprintf("tasks hold their GPUs while loading and between compute phases, %.2g of the time; multi-GPU tasks, with %.2g of the GPU time, never share",
+			1-s.computing, s.multiGPU))
+		s.setLastBound(new(max(0, 1-maxSharers*s.computing)), fmt.Sprintf("on average over all GPU time, with %d tasks on each GPU that never compute at the same time; with one on each it is %.3g",
+			maxSharers, 1-s.computing))
 		atMost("slowdown_p95", maxSlowdown, s.SlowdownP95, "too many tasks queued even on the largest cluster tried")
 	}
 }
@@ -106,7 +108,8 @@ func (r *ElasticResult) Page(wide bool) htmlreport.Page {
 			targets.Rows = append(targets.Rows, []string{s.Name, t.Name, t.describe(threeDigits), orDash(t.Got, threeDigits), orDash(t.Bound, threeDigits), verdict})
 		}
 	}
-	targets.After = []string{fmt.Sprintf("targets met: %d of %d; a bound of the workload forbids %d, and %d cannot be told", met, total, infeasible, unmeasured)}
+	targets.After = []string{fmt.Sprintf("targets met: %d of %d; a bound of the workload forbids %d, and %d cannot be told",
+		met, total, infeasible, unmeasured)}
 	return htmlreport.Page{Title: "Reclaiming idle GPUs", Sections: []htmlreport.Section{all, targets}, Notes: r.Notes}
 }
 
@@ -153,12 +156,15 @@ func elasticNotes(r *ElasticResult) []string {
 		"market: apart (static) is one GPU per service. Pooled is the fewest GPUs on which 90 % of requests start within 10 s, so that target is met by construction. Hosts have up to 8 GPUs and 2 TiB of memory",
 		"notebooks: apart is one GPU per concurrent notebook, plus dedicated GPUs for training. Pooled is the fewest GPUs that meet all targets and complete as much training, so the targets are met by construction if any size does",
 		"market: the idle timeout was tuned on seeds 1 to 4 with 44 GPUs, and confirmed on seeds 5 to 8. The saving varies by seed, so compare several",
-		fmt.Sprintf("services are parked after %s idle and notebooks after %s, even with an empty queue, so that a waking task finds a free GPU. Parking and waking each take a second plus the memory transfer at 9.6 GiB/s", serviceIdleTimeout, notebookIdleTimeout),
-		fmt.Sprintf("a service serves %d requests at once, a notebook %d; a request is not slowed by others at the same time", sim.InferenceConcurrency, sim.InteractiveConcurrency),
+		fmt.Sprintf("services are parked after %s idle and notebooks after %s, even with an empty queue, so that a waking task finds a free GPU. Parking and waking each take a second plus the memory transfer at 9.6 GiB/s",
+			serviceIdleTimeout, notebookIdleTimeout),
+		fmt.Sprintf("a service serves %d requests at once, a notebook %d; a request is not slowed by others at the same time",
+			sim.InferenceConcurrency, sim.InteractiveConcurrency),
 		"idle: the share of allocated GPU time with no request and no phase of 5 % utilisation or more, including loading, suspending and resuming. For notebooks, and in the columns for waiting tasks, free GPUs count too",
 		"unused: 1 - mean utilisation of allocated GPUs. A GPU at 30 % is not idle, but is 70 % unused. Published idle shares correspond to idle, and published utilisation to unused",
 		"training: apart and pooled are the fewest GPUs, in hosts of 8, with a p95 slowdown of at most 1.10, so that target is met by construction. Waits are not monotonic in cluster size, so one or two hosts are noise. Tasks that oversubscribe a GPU run at 1/(total demand); services and notebooks have whole GPUs",
-		fmt.Sprintf("silos: every configuration is sized for a p99 wait of %s; hosts are divided in proportion to each silo's needs in isolation", strings.TrimSuffix(siloP99.String(), "0s")),
+		fmt.Sprintf("silos: every configuration is sized for a p99 wait of %s; hosts are divided in proportion to each silo's needs in isolation",
+			strings.TrimSuffix(siloP99.String(), "0s")),
 		"slowdown: time from arrival to completion / max(uncontended time, 10 s), per request for market and notebooks, otherwise per task. The JSON also has the ratio to apart, and request slowdown summed per task",
 	}
 	for i := range r.Scenarios {

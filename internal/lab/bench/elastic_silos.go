@@ -60,8 +60,16 @@ func (o *ElasticOptions) silos(ctx context.Context, name string) (*ElasticScenar
 	if err != nil {
 		return nil, err
 	}
-	s := &ElasticScenario{Synthetic: t.Synthetic, Tasks: len(w.all.Tasks), GPUsStatic: sum * gpusPerHost, GPUsPooled: lent * gpusPerHost, GPUsCommon: common * gpusPerHost,
-		Bound: common * gpusPerHost, BoundIs: "the size of one shared pool, in hosts of 8, at the same p99 wait. It is not a strict bound: waits are not monotonic in size, and another queue order may need fewer", Runs: w.runs}
+	s := &ElasticScenario{
+		Synthetic:  t.Synthetic,
+		Tasks:      len(w.all.Tasks),
+		GPUsStatic: sum * gpusPerHost,
+		GPUsPooled: lent * gpusPerHost,
+		GPUsCommon: common * gpusPerHost,
+		Bound:      common * gpusPerHost,
+		BoundIs:    "the size of one shared pool, in hosts of 8, at the same p99 wait. It is not a strict bound: waits are not monotonic in size, and another queue order may need fewer",
+		Runs:       w.runs,
+	}
 	s.setCommon(static, pooled)
 	s.setTaskFigures(static, pooled)
 	// The trace has no utilisation data.

@@ -60,8 +60,16 @@ func (o *ElasticOptions) training(ctx context.Context, name, cdf string) (*Elast
 	if err != nil {
 		return nil, err
 	}
-	s := &ElasticScenario{Synthetic: t.Synthetic, Tasks: len(t.Tasks), GPUsStatic: static.GPUs, GPUsPooled: pooled.GPUs, GPUsNoResize: fixedSize.GPUs, Runs: w.runs,
-		Bound: w.minHosts * queueHostGPUs, BoundIs: "GPUs of the largest task, in whole hosts"}
+	s := &ElasticScenario{
+		Synthetic:    t.Synthetic,
+		Tasks:        len(t.Tasks),
+		GPUsStatic:   static.GPUs,
+		GPUsPooled:   pooled.GPUs,
+		GPUsNoResize: fixedSize.GPUs,
+		Runs:         w.runs,
+		Bound:        w.minHosts * queueHostGPUs,
+		BoundIs:      "GPUs of the largest task, in whole hosts",
+	}
 	s.setCommon(static, pooled)
 	s.setTaskFigures(static, pooled)
 	s.computing = t.BusyFraction(0.05)

@@ -62,7 +62,8 @@ func Engine(ctx context.Context, o EngineOptions) (*EngineResult, error) {
 	if o.GPUs == nil {
 		o.GPUs = []int{1_000, 8_000, 10_000, 100_000}
 	}
-	out := &EngineResult{Experiment: "engine",
+	out := &EngineResult{
+		Experiment: "engine",
 		Included: []string{
 			"decisions: recording demand, finding the best placement for one task with host CPU and memory, and allocating it, in memory, on a cluster kept 75 % full",
 			"ends: releasing a random task's allocation",

@@ -118,7 +118,13 @@ func stepRate(gpus int) (steps, tasks float64, err error) {
 	submit := func() {
 		next++
 		s.now++
-		s.step(engine.Submit{Spec: work.Spec{Tenant: "t", Pool: enginePool, Priority: work.Normal, Request: engineRequest(next), Command: []string{"train"}}})
+		s.step(engine.Submit{Spec: work.Spec{
+			Tenant:   "t",
+			Pool:     enginePool,
+			Priority: work.Normal,
+			Request:  engineRequest(next),
+			Command:  []string{"train"},
+		}})
 	}
 	for range gpus / 4 { // A task averages 1.7 GPUs.
 		submit()

@@ -114,8 +114,11 @@ func (r *MIGResult) Page(wide bool) htmlreport.Page {
 		}
 		s.Rows = append(s.Rows, row)
 	}
-	return htmlreport.Page{Title: fmt.Sprintf("Refused MIG slices on %d × %s, %d streams of %d requests for each load", r.GPUs, r.Model, r.Seeds, r.Requests),
-		Sections: []htmlreport.Section{s}, Notes: r.Notes}
+	return htmlreport.Page{
+		Title:    fmt.Sprintf("Refused MIG slices on %d × %s, %d streams of %d requests for each load", r.GPUs, r.Model, r.Seeds, r.Requests),
+		Sections: []htmlreport.Section{s},
+		Notes:    r.Notes,
+	}
 }
 
 func (o MIGOptions) withDefaults() MIGOptions {
@@ -168,7 +171,8 @@ func (m migMix) workloadOn(key string) (*migWorkload, error) {
 			return &migWorkload{geo: gpu.NewGeometry(model), mix: m, kinds: kinds}, nil
 		}
 	}
-	return nil, optionErrorf("model %q has no slices of 1g, 2g, 3g, 4g and 7g, or is not known: expected one of %s", key, strings.Join(fit, ", "))
+	return nil, optionErrorf("model %q has no slices of 1g, 2g, 3g, 4g and 7g, or is not known: expected one of %s",
+		key, strings.Join(fit, ", "))
 }
 
 // migMix is the frequency of each profile, in percent.
@@ -251,7 +255,13 @@ func (a *migWorkload) stream(seed uint64, load float64, gpus, requests int) migS
 	for i := range warm + requests {
 		at += r.ExpFloat64() / rate
 		kind := a.kinds[stats.Bucket(a.mix.weights[:], r.IntN(sum))]
-		out = append(out, migRequest{at: at, duration: r.ExpFloat64(), kind: kind, units: a.geo.Model.Profiles[kind].Units, counted: i >= warm})
+		out = append(out, migRequest{
+			at:       at,
+			duration: r.ExpFloat64(),
+			kind:     kind,
+			units:    a.geo.Model.Profiles[kind].Units,
+			counted:  i >= warm,
+		})
 	}
 	return out
 }

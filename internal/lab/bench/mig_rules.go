@@ -59,7 +59,11 @@ const (
 func newMIGPool(geo *gpu.Geometry, gpus int) *migPool {
 	p := &migPool{geo: geo, c: placement.NewCluster([]*gpu.Geometry{geo}), parts: map[int]work.Part{}}
 	for first := 0; first < gpus; first += migHostGPUs {
-		h := sim.FakeHost(workload.Host{Name: fmt.Sprintf("host-%d", first/migHostGPUs), GPUs: min(migHostGPUs, gpus-first), Model: geo.Model.Key})
+		h := sim.FakeHost(workload.Host{
+			Name:  fmt.Sprintf("host-%d", first/migHostGPUs),
+			GPUs:  min(migHostGPUs, gpus-first),
+			Model: geo.Model.Key,
+		})
 		p.c.SetUsable(p.c.AddHost(h, migPoolName).Number, true, false)
 	}
 	return p

@@ -69,7 +69,7 @@ type ModelsRun struct {
 	TTFTP50 float64      `json:"ttft_p50_s"`
 	TTFTP95 float64      `json:"ttft_p95_s,omitempty"` // of live runs
 	Seeds   []ModelsSeed `json:"seeds,omitempty"`      // each seed's own result
-	Failed  int          `json:"failed"`               // requests without a whole answer
+	Failed  int          `json:"failed"`               // requests without a complete response
 
 	// In the one-server scenarios, GoodGPUs is the fewest GPUs with 95 % good requests after the warm-up and no
 	// failure at any time. Clients is the summary at that size.
@@ -100,7 +100,7 @@ const (
 
 var modelsObjectives = serving.Objectives{TTFT: 10 * time.Second, ITL: 100 * time.Millisecond}
 
-// Models measures how well language models answer on few GPUs.
+// Models measures how many GPUs each policy needs to serve many LLMs within their SLOs.
 func Models(ctx context.Context, o ModelsOptions) (*ModelsResult, error) {
 	began := time.Now()
 	o.Seed = cmp.Or(o.Seed, 1)
@@ -285,7 +285,8 @@ func (o *ModelsOptions) overnight() ([]ModelsScenario, []string, error) {
 			n.MinHeld, n.MaxHeld, n.GPUs, n.TrainingHours, n.Preempted, n.Failed)}, nil
 }
 
-// comparePolicies returns a function that seeks the fewest GPUs for gpupool and for each baseline. Its calls share their runs.
+// comparePolicies returns a function that finds the fewest GPUs for gpupool and for each baseline.
+// Its calls share their runs.
 func comparePolicies(t *serving.Traffic, c serving.Costs, aim serving.Objectives) func(name string, enough func(serving.Score) bool) ModelsScenario {
 	least := serving.MinGPUs(t, modelsObjectives)
 	atEnds := serving.SearchOf(serving.BetweenRequests, t, c, aim)

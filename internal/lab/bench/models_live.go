@@ -15,13 +15,17 @@ const oneAtATime = "one_at_a_time"
 func LiveModels(ctx context.Context, l serving.Live, rates []float64, progress func(done, total int)) (*ModelsResult, error) {
 	began := time.Now()
 	l.Objectives = modelsObjectives
-	r := &ModelsResult{Experiment: "models-live", Seed: l.Seed, Notes: []string{
-		"engines and responses are real: both systems run the same llama-server binary and flags, one thread an engine, and start cold. Every name is the same small model",
-		fmt.Sprintf("%s is llama-server in router mode with --models-max %d; gpupool's models declare --gpus 1, so both keep one model awake on each device", oneAtATime, l.GPUs),
-		fmt.Sprintf("both get the same requests: Poisson arrivals for %s at each rate, Zipf popularity, 60 output tokens on average", l.Long),
-		"attainment is measured against a TTFT of 10 s and an inter-token latency of 100 ms. A failed request attains nothing; if it got no token, it is not in the TTFT percentiles",
-		"swaps on fake GPUs are free: gpupool stops one process and continues another, and no weights move. On a real GPU a swap takes seconds",
-	}}
+	r := &ModelsResult{
+		Experiment: "models-live",
+		Seed:       l.Seed,
+		Notes: []string{
+			"engines and responses are real: both systems run the same llama-server binary and flags, one thread an engine, and start cold. Every name is the same small model",
+			fmt.Sprintf("%s is llama-server in router mode with --models-max %d; gpupool's models declare --gpus 1, so both keep one model awake on each device", oneAtATime, l.GPUs),
+			fmt.Sprintf("both get the same requests: Poisson arrivals for %s at each rate, Zipf popularity, 60 output tokens on average", l.Long),
+			"attainment is measured against a TTFT of 10 s and an inter-token latency of 100 ms. A failed request attains nothing; if it got no token, it is not in the TTFT percentiles",
+			"swaps on fake GPUs are free: gpupool stops one process and continues another, and no weights move. On a real GPU a swap takes seconds",
+		},
+	}
 	for i, rate := range rates {
 		l.Rate = rate
 		name := fmt.Sprintf("%d real models, %g requests a second", l.Models, rate)

@@ -125,7 +125,13 @@ func (o *ModelsOptions) oneServer(s oneServer) (ModelsScenario, error) {
 	}
 	ours := runs[""]
 	delete(runs, "")
-	return ModelsScenario{ModelsRun: ours, Baselines: runs, TargetGPUs: s.target, TargetGoodGPUs: s.goodTarget, TTFTLimitS: aim.TTFT.Seconds()}, nil
+	return ModelsScenario{
+		ModelsRun:      ours,
+		Baselines:      runs,
+		TargetGPUs:     s.target,
+		TargetGoodGPUs: s.goodTarget,
+		TTFTLimitS:     aim.TTFT.Seconds(),
+	}, nil
 }
 
 // fewestForGoals finds the fewest GPUs for the attainment goal and, if good is set, for the good-request goal.

@@ -57,7 +57,11 @@ func (r *ModelsResult) Page(bool) htmlreport.Page {
 }
 
 func (r *ModelsResult) goodSection() htmlreport.Section {
-	s := htmlreport.Section{Title: "95 % good requests", Head: append([]string{"scenario", "policy", "gpus"}, slo.Columns()...), After: []string{slo.Definition}}
+	s := htmlreport.Section{
+		Title: "95 % good requests",
+		Head:  append([]string{"scenario", "policy", "gpus"}, slo.Columns()...),
+		After: []string{slo.Definition},
+	}
 	add := func(name, policy string, r ModelsRun) {
 		cells := make([]string, len(slo.Columns()))
 		if r.Clients != nil {
@@ -74,7 +78,8 @@ func (r *ModelsResult) goodSection() htmlreport.Section {
 			add("", name, x.Baselines[name])
 		}
 		if x.Reread > 0 {
-			s.After = append(s.After, fmt.Sprintf("In %s, %.0f %% of the history was computed again (lru: %.0f %%).", x.Name, 100*x.Reread, 100*x.Baselines[lruSwapping].Reread))
+			s.After = append(s.After, fmt.Sprintf("In %s, %.0f %% of the history was computed again (lru: %.0f %%).",
+				x.Name, 100*x.Reread, 100*x.Baselines[lruSwapping].Reread))
 		}
 	}
 	return s

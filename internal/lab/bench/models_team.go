@@ -52,7 +52,12 @@ func (o *ModelsOptions) team(d serving.Team) ([]ModelsScenario, []string, error)
 				}
 			}
 			r.ModelsGood = worst
-			r.Seeds = append(slices.Clip(before.Seeds), ModelsSeed{Seed: seed, GPUs: d.GPUs, Attainment: s.Attainment, Good: s.Clients.Good})
+			r.Seeds = append(slices.Clip(before.Seeds), ModelsSeed{
+				Seed:       seed,
+				GPUs:       d.GPUs,
+				Attainment: s.Attainment,
+				Good:       s.Clients.Good,
+			})
 			runs[name] = r
 		}
 	}

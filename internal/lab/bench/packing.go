@@ -130,7 +130,8 @@ func packingRules(names []string) ([]published.Rule, error) {
 	}
 	for _, name := range names {
 		if !slices.Contains(PackingRules(), name) {
-			return nil, optionErrorf("rule %q is not known: there are %s, all (alone), none (alone)", name, strings.Join(PackingRules(), ", "))
+			return nil, optionErrorf("rule %q is not known: there are %s, all (alone), none (alone)",
+				name, strings.Join(PackingRules(), ", "))
 		}
 	}
 	return slices.DeleteFunc(published.Rules(), func(r published.Rule) bool { return !slices.Contains(names, string(r)) }), nil
@@ -142,7 +143,8 @@ func (w *packingWorkload) check(path string, gpus int) error {
 	for i := range w.pods {
 		requested += w.pods[i].TotalMilli()
 	}
-	if want := gpus * milliGPU / arrivalDenominator * arrivalNumerator; requested == 0 || float64(want)*float64(len(w.pods)) > maxOffered*float64(requested) {
+	if want := gpus * milliGPU / arrivalDenominator * arrivalNumerator; requested == 0 ||
+		float64(want)*float64(len(w.pods)) > maxOffered*float64(requested) {
 		return &workload.Error{Path: path, Msg: fmt.Sprintf("its %d pods ask for %.3f GPUs: too little to ask for 1.3 times the %d GPUs of %s with %d pods",
 			len(w.pods), float64(requested)/milliGPU, gpus, filepath.Dir(path), maxOffered)}
 	}
@@ -248,7 +250,13 @@ func newPackingCluster(hosts []published.Host, order []int) (*packingCluster, er
 	c.MaxSharers = milliGPU // effectively unlimited, as published
 	for _, i := range order {
 		h := hosts[i]
-		info := sim.FakeHost(workload.Host{Name: fmt.Sprintf("host-%d", i), GPUs: h.GPUs, Model: h.Model, CPUMilli: h.CPUMilli, MemoryMiB: h.MemMiB})
+		info := sim.FakeHost(workload.Host{
+			Name:      fmt.Sprintf("host-%d", i),
+			GPUs:      h.GPUs,
+			Model:     h.Model,
+			CPUMilli:  h.CPUMilli,
+			MemoryMiB: h.MemMiB,
+		})
 		if err := c.CheckHost(info); err != nil {
 			return nil, err
 		}

@@ -95,7 +95,8 @@ func (r *PackingResult) Page(wide bool) htmlreport.Page {
 	s := htmlreport.Section{After: []string{"above published FGD: nothing was published for these workloads"}}
 	if r.AboveMean != nil {
 		worst := slices.IndexFunc(r.Workloads, func(w PackingWorkload) bool { return w.Above != nil && *w.Above == *r.AboveMin })
-		s.After[0] = fmt.Sprintf("above published FGD: %+.2f points in the mean, %+.2f at the least (%s)", *r.AboveMean, *r.AboveMin, r.Workloads[worst].Name)
+		s.After[0] = fmt.Sprintf("above published FGD: %+.2f points in the mean, %+.2f at the least (%s)",
+			*r.AboveMean, *r.AboveMin, r.Workloads[worst].Name)
 	}
 	for _, w := range r.Workloads {
 		theirs, above := "", ""
@@ -116,7 +117,11 @@ func (r *PackingResult) Page(wide bool) htmlreport.Page {
 			htmlreport.Col("above published FGD", "%s", above).If(r.AboveMean != nil),
 		)
 	}
-	return htmlreport.Page{Title: fmt.Sprintf("Percent allocated of %d GPUs on %d hosts, mean of %d seeds", r.GPUs, r.Hosts, r.Seeds), Sections: []htmlreport.Section{s}, Notes: r.Notes}
+	return htmlreport.Page{
+		Title:    fmt.Sprintf("Percent allocated of %d GPUs on %d hosts, mean of %d seeds", r.GPUs, r.Hosts, r.Seeds),
+		Sections: []htmlreport.Section{s},
+		Notes:    r.Notes,
+	}
 }
 
 // bestOther formats the best baseline other than FGD.

@@ -213,8 +213,12 @@ func newQueuePlan(t *workload.Trace, demand float64) (*queuePlan, error) {
 		return nil, err
 	}
 	gpus := sim.GPUCount(hosts)
-	return &queuePlan{trace: t, hosts: hosts, run: QueueRun{Trace: t.Name, Synthetic: t.Synthetic, Demand: demand, Offered: meanGPUs / float64(gpus),
-		GPUs: gpus, Hosts: len(hosts), Tasks: len(t.Tasks), Policies: make([]QueuePolicy, len(queuePolicies()))}}, nil
+	return &queuePlan{
+		trace: t,
+		hosts: hosts,
+		run: QueueRun{Trace: t.Name, Synthetic: t.Synthetic, Demand: demand, Offered: meanGPUs / float64(gpus),
+			GPUs: gpus, Hosts: len(hosts), Tasks: len(t.Tasks), Policies: make([]QueuePolicy, len(queuePolicies()))},
+	}, nil
 }
 
 // minHosts is how many hosts the largest task of a trace needs.
@@ -236,7 +240,8 @@ func hostsFor(t *workload.Trace, span, demand float64) (hosts []gpu.HostInfo, me
 	meanGPUs = sim.GPUSeconds(t, one) / span
 	n := max(math.Round(meanGPUs/demand/queueHostGPUs), float64(minHosts(t)))
 	if n > maxQueueHosts {
-		return nil, 0, optionErrorf("trace %s at a demand of %g needs %.0f hosts: expected %d at most, so give a higher demand", t.Name, demand, n, maxQueueHosts)
+		return nil, 0, optionErrorf("trace %s at a demand of %g needs %.0f hosts: expected %d at most, so give a higher demand",
+			t.Name, demand, n, maxQueueHosts)
 	}
 	hosts, err = sim.ParseHosts(fmt.Sprintf("%.0fx%s", n, queueHostType))
 	return hosts, meanGPUs, err
@@ -264,13 +269,32 @@ func (o *QueueOptions) replay(ctx context.Context, plans []*queuePlan) error {
 
 func (p *queuePlan) replay(ctx context.Context, policy queuePolicy, progress func(done, total int)) (QueuePolicy, error) {
 	began := time.Now()
-	o, err := sim.Run(ctx, sim.Setup{Trace: p.trace, Hosts: p.hosts, Rules: policy.rules, ExactEstimates: policy.exactEstimates, CheckpointInterval: policy.checkpointInterval, ChargeLost: true, Progress: progress}, work.Dynamic)
+	o, err := sim.Run(ctx, sim.Setup{
+		Trace:              p.trace,
+		Hosts:              p.hosts,
+		Rules:              policy.rules,
+		ExactEstimates:     policy.exactEstimates,
+		CheckpointInterval: policy.checkpointInterval,
+		ChargeLost:         true,
+		Progress:           progress,
+	}, work.Dynamic)
 	if err != nil {
 		return QueuePolicy{}, err
 	}
-	out := QueuePolicy{Name: policy.name, Finished: o.Finished, Rejected: o.Rejected, WaitMean: o.WaitMean, WaitP50: o.WaitP50, WaitP99: o.WaitP99,
-		SlowdownMean: o.SlowdownMean, SlowdownP99: o.SlowdownP99, JCTMean: o.JCTMean, Preemptions: o.Preemptions,
-		WallS: time.Since(began).Seconds(), waits: o.Waits}
+	out := QueuePolicy{
+		Name:         policy.name,
+		Finished:     o.Finished,
+		Rejected:     o.Rejected,
+		WaitMean:     o.WaitMean,
+		WaitP50:      o.WaitP50,
+		WaitP99:      o.WaitP99,
+		SlowdownMean: o.SlowdownMean,
+		SlowdownP99:  o.SlowdownP99,
+		JCTMean:      o.JCTMean,
+		Preemptions:  o.Preemptions,
+		WallS:        time.Since(began).Seconds(),
+		waits:        o.Waits,
+	}
 	out.WaitMax = stats.Quantile(o.Waits, 1)
 	out.Coverage = ratio(float64(o.WithinP90), float64(o.Predicted))
 	return out, nil

@@ -67,19 +67,31 @@ func (p *queuePlan) fairness(ctx context.Context) (*Fairness, error) {
 		}
 		guarantees[name] = private.GPUs
 		out.GPUs += private.GPUs
-		out.Tenants = append(out.Tenants, TenantFairness{Name: name, GPUs: private.GPUs, Tasks: len(own.Tasks), PrivateP99: private.WaitP99})
+		out.Tenants = append(out.Tenants, TenantFairness{
+			Name:       name,
+			GPUs:       private.GPUs,
+			Tasks:      len(own.Tasks),
+			PrivateP99: private.WaitP99,
+		})
 	}
 	hosts, err := sim.ParseHosts(fmt.Sprintf("%dx%s", out.GPUs/queueHostGPUs, queueHostType))
 	if err != nil {
 		return nil, err
 	}
 	pool := work.Pool{Name: "all", MinRuntime: fairMinRuntime, PreemptPerHour: fairPerHour}
-	pooled, err := sim.Run(ctx, sim.Setup{Trace: p.trace, Hosts: hosts, Pools: []work.Pool{pool}, Guarantees: guarantees, ChargeLost: true}, work.Dynamic)
+	pooled, err := sim.Run(ctx, sim.Setup{
+		Trace:      p.trace,
+		Hosts:      hosts,
+		Pools:      []work.Pool{pool},
+		Guarantees: guarantees,
+		ChargeLost: true,
+	}, work.Dynamic)
 	if err != nil {
 		return nil, err
 	}
 	if pooled.Finished != len(p.trace.Tasks) {
-		return nil, fmt.Errorf("%s with guarantees: %d of %d tasks finished, so the waits cannot be compared", p.run.Trace, pooled.Finished, len(p.trace.Tasks))
+		return nil, fmt.Errorf("%s with guarantees: %d of %d tasks finished, so the waits cannot be compared",
+			p.run.Trace, pooled.Finished, len(p.trace.Tasks))
 	}
 	out.Preemptions = pooled.Preemptions
 	for i := range out.Tenants {
@@ -91,7 +103,8 @@ func (p *queuePlan) fairness(ctx context.Context) (*Fairness, error) {
 }
 
 func (f *Fairness) section(run *QueueRun) htmlreport.Section {
-	s := htmlreport.Section{Title: fmt.Sprintf("%s at demand %g, by tenant: %d GPUs apart or pooled with guarantees (%d preemptions)", run.Trace, run.Demand, f.GPUs, f.Preemptions),
+	s := htmlreport.Section{Title: fmt.Sprintf("%s at demand %g, by tenant: %d GPUs apart or pooled with guarantees (%d preemptions)",
+		run.Trace, run.Demand, f.GPUs, f.Preemptions),
 		Head: []string{"tenant", "GPUs", "tasks", "p99 private", "p99 pooled", "worse by at most " + sim.Seconds(f.AllowedS)}}
 	for _, t := range f.Tenants {
 		verdict := "met"

@@ -62,7 +62,8 @@ func (r *QueueRun) section(wide bool) htmlreport.Section {
 	if math.Abs(r.Offered-r.Demand) > 0.005 {
 		demand += fmt.Sprintf(" (%.3f with whole hosts)", r.Offered)
 	}
-	s := htmlreport.Section{Title: fmt.Sprintf("%s at demand %s: %d GPUs, %d hosts of %s, %d tasks", r.Trace, demand, r.GPUs, r.Hosts, queueHostType, r.Tasks)}
+	s := htmlreport.Section{Title: fmt.Sprintf("%s at demand %s: %d GPUs, %d hosts of %s, %d tasks",
+		r.Trace, demand, r.GPUs, r.Hosts, queueHostType, r.Tasks)}
 	s.Plot = sim.WaitsPlot()
 	for _, p := range r.Policies {
 		s.AddRow(

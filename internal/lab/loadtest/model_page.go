@@ -9,7 +9,8 @@ import (
 
 // String is the trial as one line.
 func (t Trial) String() string {
-	return fmt.Sprintf("%s requests/s: %s after %d requests (p99 TTFT %.0f ms, p99 TPOT %.1f ms)", formatRate(t.QPS), t.outcome(), t.Queries, t.TTFTMS, t.TPOTMS)
+	return fmt.Sprintf("%s requests/s: %s after %d requests (p99 TTFT %.0f ms, p99 TPOT %.1f ms)",
+		formatRate(t.QPS), t.outcome(), t.Queries, t.TTFTMS, t.TPOTMS)
 }
 
 func (t Trial) outcome() string {
@@ -47,12 +48,16 @@ func (r *ModelResult) Page(bool) htmlreport.Page {
 	if r.Scenario == Server {
 		load = []string{"target requests/s", formatRate(r.QPS)}
 	}
-	p.Sections = append(p.Sections, htmlreport.Section{Title: "Throughput", Head: []string{"", "value"}, Rows: [][]string{
-		load, {"completed requests/s", formatRate(r.PerS)}, {"output tokens/s", formatRate(r.TokensPerS)},
-		{"requests", fmt.Sprint(r.Queries)}, {"good", fmt.Sprint(r.Good)}, {"failed", fmt.Sprint(r.Failed)}, {"time", fmt.Sprintf("%.1f s", r.LastedS)},
-		{"mean prompt tokens", fmt.Sprintf("%.0f", r.PromptTokens)}, {"mean output tokens", fmt.Sprintf("%.0f", r.OutputTokens)},
-		{"TTFT of the warm-up request", formatMillis(r.WarmUpMS)},
-	}}, r.latencySection())
+	p.Sections = append(p.Sections, htmlreport.Section{
+		Title: "Throughput",
+		Head:  []string{"", "value"},
+		Rows: [][]string{
+			load, {"completed requests/s", formatRate(r.PerS)}, {"output tokens/s", formatRate(r.TokensPerS)},
+			{"requests", fmt.Sprint(r.Queries)}, {"good", fmt.Sprint(r.Good)}, {"failed", fmt.Sprint(r.Failed)}, {"time", fmt.Sprintf("%.1f s", r.LastedS)},
+			{"mean prompt tokens", fmt.Sprintf("%.0f", r.PromptTokens)}, {"mean output tokens", fmt.Sprintf("%.0f", r.OutputTokens)},
+			{"TTFT of the warm-up request", formatMillis(r.WarmUpMS)},
+		},
+	}, r.latencySection())
 	p.Notes = r.Verdict.notes(r.FirstError)
 	return p
 }
@@ -66,7 +71,8 @@ func (r *ModelResult) latencySection() htmlreport.Section {
 		return cells
 	}
 	return htmlreport.Section{
-		Title: "Latency", Head: strings.Split(",mean,p50,p90,p99,max,limit,over limit", ","),
+		Title: "Latency",
+		Head:  strings.Split(",mean,p50,p90,p99,max,limit,over limit", ","),
 		Rows:  [][]string{row("TTFT", r.TTFT, r.TTFTLimitMS, r.LateTTFT), row("TPOT", r.TPOT, r.TPOTLimitMS, r.LateTPOT), row("response", r.Latency, 0, 0)},
 		Plot:  &htmlreport.Plot{X: "percentile", Y: "milliseconds", Curves: []htmlreport.Curve{r.TTFT.curve("TTFT"), r.TPOT.curve("TPOT")}},
 		After: []string{r.Verdict.String()},

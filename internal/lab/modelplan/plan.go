@@ -88,10 +88,15 @@ func Make(ctx context.Context, o Options, progress io.Writer) (*Plan, error) {
 			return nil, fmt.Errorf("--hosts: expected hosts of one kind, got %s: plan each kind with its own models", o.Hosts)
 		}
 	}
-	p := planner{progress: progress, gpus: len(hosts) * len(gpus), costs: serving.Costs{GPU: serving.KnownGPU(gpus[0].Model), HostMiB: hostMiB, HostGPUs: len(gpus)}}
+	p := planner{
+		progress: progress,
+		gpus:     len(hosts) * len(gpus),
+		costs:    serving.Costs{GPU: serving.KnownGPU(gpus[0].Model), HostMiB: hostMiB, HostGPUs: len(gpus)},
+	}
 	p.GPUs = map[string]*int{pooled: nil, static: nil, dedicated: nil}
 	p.Placements = map[string]*Run{}
-	p.addSummaryf("%d requests in %s, on %s with %s of memory each.", len(log.Requests), log.Requests[len(log.Requests)-1].At.Round(time.Second), o.Hosts, gib(hostMiB))
+	p.addSummaryf("%d requests in %s, on %s with %s of memory each.",
+		len(log.Requests), log.Requests[len(log.Requests)-1].At.Round(time.Second), o.Hosts, gib(hostMiB))
 	if err := p.loadModels(ctx, c.Models, log); err != nil {
 		return nil, err
 	}

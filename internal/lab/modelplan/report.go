@@ -35,7 +35,8 @@ func (p *planner) conclude() {
 	}
 	score := cmp.Or(ours, p.OnHosts).score
 	p.HostMiB = score.HostMiB
-	p.addSummaryf("Host memory needed: %s on the fullest host. Keeping every model ready to wake takes %s in all.", gib(p.HostMiB), gib(p.asleepMiB))
+	p.addSummaryf("Host memory needed: %s on the fullest host. Keeping every model ready to wake takes %s in all.",
+		gib(p.HostMiB), gib(p.asleepMiB))
 	var poor []string
 	for i, m := range p.Models {
 		served := score.Kinds[m.Name]

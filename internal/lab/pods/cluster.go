@@ -189,7 +189,8 @@ func (c *cluster) makePods(ctx context.Context, namespace string, n, gpus int) e
 
 const podsPerJob = 10
 
-// makeJobs creates Jobs that run n pods at once. Each has more completions than that, so its pods queue one by one, as bare ones do.
+// makeJobs creates Jobs that run n pods at once.
+// Each has more completions than that, so its pods queue one by one, as bare ones do.
 func (c *cluster) makeJobs(ctx context.Context, namespace string, n, gpus int) error {
 	spec := podSpec(gpus)
 	spec["restartPolicy"] = "Never"

@@ -95,13 +95,20 @@ func (c *cluster) variants(dra bool) []string {
 // Measure measures how fast pods are placed, with gpupool and without.
 func Measure(ctx context.Context, o Options) (*Result, error) {
 	began := time.Now()
-	r := &Result{Experiment: "kubernetes", Nodes: o.Nodes, GPUs: 8 * o.Nodes, Pods: o.Pods, Waiting: o.Waiting, Notes: []string{
-		"etcd, the apiserver, the scheduler and the controllers are real, and on this machine; nodes are simulated, and their pods need no time to start or end",
-		fmt.Sprintf("the variants ran interleaved, %d times each; rates are medians", rounds),
-		fmt.Sprintf("%s: the pods are those of Jobs with a parallelism of %d, and are compared with plain%[1]s; the others are bare pods", jobsSuffix, podsPerJob),
-		"kueue-jobs: Kueue admits each Job whole and chooses no nodes; in the other variants each pod is queued by itself",
-		"dra: the GPUs are in ResourceSlices, and pods still request nvidia.com/gpu",
-	}}
+	r := &Result{
+		Experiment: "kubernetes",
+		Nodes:      o.Nodes,
+		GPUs:       8 * o.Nodes,
+		Pods:       o.Pods,
+		Waiting:    o.Waiting,
+		Notes: []string{
+			"etcd, the apiserver, the scheduler and the controllers are real, and on this machine; nodes are simulated, and their pods need no time to start or end",
+			fmt.Sprintf("the variants ran interleaved, %d times each; rates are medians", rounds),
+			fmt.Sprintf("%s: the pods are those of Jobs with a parallelism of %d, and are compared with plain%[1]s; the others are bare pods", jobsSuffix, podsPerJob),
+			"kueue-jobs: Kueue admits each Job whole and chooses no nodes; in the other variants each pod is queued by itself",
+			"dra: the GPUs are in ResourceSlices, and pods still request nvidia.com/gpu",
+		},
+	}
 	exact := variantExact
 	if o.Exact {
 		exact = "gpupool-dra"
@@ -182,10 +189,15 @@ func (r *Result) Page(bool) htmlreport.Page {
 		})
 	}
 	s.After = []string{
-		fmt.Sprintf("on a full cluster a job of 8 GPUs has them after %.2f s, and a gang of 80 is told after %.2f s that it does not fit", r.ReclaimS, r.CannotFitS),
+		fmt.Sprintf("on a full cluster a job of 8 GPUs has them after %.2f s, and a gang of 80 is told after %.2f s that it does not fit",
+			r.ReclaimS, r.CannotFitS),
 		fmt.Sprintf("gpupool serve has used %.0f MiB of memory", r.ServerMiB),
 	}
-	return htmlreport.Page{Title: fmt.Sprintf("Pods on %d nodes of 8 GPUs", r.Nodes), Sections: []htmlreport.Section{s}, Notes: r.Notes}
+	return htmlreport.Page{
+		Title:    fmt.Sprintf("Pods on %d nodes of 8 GPUs", r.Nodes),
+		Sections: []htmlreport.Section{s},
+		Notes:    r.Notes,
+	}
 }
 
 // metered are the programs whose CPU time is reported, in the order of Run's fields.

@@ -80,14 +80,14 @@ func runAegaeon(t *Traffic, prefillGPUs, decodeGPUs int, c Costs, o Objectives) 
 }
 
 // onArrival adds a request to an open group of its model, or starts a group on the least loaded prefill GPU.
-func (p *aegaeon) onArrival(a *request) {
+func (p *aegaeon) onArrival(req *request) {
 	var to *prefillGPU
 	least := 0
 	for _, r := range p.prefillGPUs {
 		n := 0
 		for i := range r.groups {
-			if g := &r.groups[i]; g.model == a.Model && len(g.queue) < maxGroupSize {
-				g.queue = append(g.queue, a)
+			if g := &r.groups[i]; g.model == req.Model && len(g.queue) < maxGroupSize {
+				g.queue = append(g.queue, req)
 				return
 			}
 			n += len(r.groups[i].queue)
@@ -96,7 +96,7 @@ func (p *aegaeon) onArrival(a *request) {
 			to, least = r, n
 		}
 	}
-	to.groups = append(to.groups, group{a.Model, []*request{a}})
+	to.groups = append(to.groups, group{req.Model, []*request{req}})
 	if to.current == nil {
 		p.startPrefill(to)
 	}
@@ -127,15 +127,15 @@ func (p *aegaeon) startPrefill(r *prefillGPU) {
 // onPrefillDone emits the first token and hands the request to a decode GPU.
 func (p *aegaeon) onPrefillDone(gpu int) {
 	r := p.prefillGPUs[gpu]
-	a := r.current
-	a.prefilled = true
-	a.generated = 1
-	a.client.receive(p.now.Sub(a.arrival), 0, 1)
-	a.addTokens(p.objectives, p.now, 0, 1, &p.scoreboard)
-	if a.Answer == 1 {
-		p.finish(a, true)
+	req := r.current
+	req.prefilled = true
+	req.generated = 1
+	req.client.receive(p.now.Sub(req.arrival), 0, 1)
+	req.addTokens(p.objectives, p.now, 0, 1, &p.scoreboard)
+	if req.Answer == 1 {
+		p.finish(req, true)
 	} else {
-		p.assignDecode(a)
+		p.assignDecode(req)
 	}
 	p.startPrefill(r)
 }

@@ -109,13 +109,29 @@ func Gpupool(t *Traffic, gpus int, c Costs, o Objectives) Score {
 
 // newCluster describes the models to the scheduler as the endpoint does. A class is named after its workers' GPUs.
 func newCluster(t *Traffic, c Costs, o Objectives, s scheduler) *cluster {
-	p := &cluster{simulation: newSimulation(t, c, o), sched: s, workers: map[schedule.WorkerID]*simWorker{}, lastTurn: map[uint64]*request{}}
+	p := &cluster{
+		simulation: newSimulation(t, c, o),
+		sched:      s,
+		workers:    map[schedule.WorkerID]*simWorker{},
+		lastTurn:   map[uint64]*request{},
+	}
 	var all []schedule.Model
 	for i, m := range t.Models {
 		// The scheduler gets the endpoint's default estimates, not the times that it will be charged.
-		x := schedule.Model{Name: engineName(i), Memory: m.Memory, Times: Costs{}.times(&m), Copies: m.Copies, Pinned: m.Pinned,
-			Parallel: cmp.Or(m.slots, maxSeqs), EngineLimit: m.Memory.Parallel == 0, TTL: m.timeouts.TTL, Patience: m.timeouts.Wait,
-			Class: schedule.Class{Name: strconv.Itoa(m.devices()), Milli: 1000 * m.devices()}, TTFT: cmp.Or(m.ttft, o.TTFT), ITL: cmp.Or(m.itl, o.ITL)}
+		x := schedule.Model{
+			Name:        engineName(i),
+			Memory:      m.Memory,
+			Times:       Costs{}.times(&m),
+			Copies:      m.Copies,
+			Pinned:      m.Pinned,
+			Parallel:    cmp.Or(m.slots, maxSeqs),
+			EngineLimit: m.Memory.Parallel == 0,
+			TTL:         m.timeouts.TTL,
+			Patience:    m.timeouts.Wait,
+			Class:       schedule.Class{Name: strconv.Itoa(m.devices()), Milli: 1000 * m.devices()},
+			TTFT:        cmp.Or(m.ttft, o.TTFT),
+			ITL:         cmp.Or(m.itl, o.ITL),
+		}
 		for n := m.devices() + 1; n <= c.hostGPUs(); n++ {
 			x.GuestOf = append(x.GuestOf, strconv.Itoa(n))
 		}
@@ -175,28 +191,34 @@ func (p *cluster) leave(id schedule.WorkerID) {
 }
 
 // abort fails a request that no engine is computing.
-func (p *cluster) abort(a *request) {
-	p.finish(a, false)
-	p.inbox = append(p.inbox, schedule.Over{Request: schedule.RequestID(a.id)})
+func (p *cluster) abort(req *request) {
+	p.finish(req, false)
+	p.inbox = append(p.inbox, schedule.Over{Request: schedule.RequestID(req.id)})
 }
 
 // timeOut aborts requests that have been queued for too long, in the gateway or in an engine.
 func (p *cluster) timeOut() {
-	for ; p.traffic.Timeout > 0 && p.nextTimeout < len(p.requests) && p.requests[p.nextTimeout].arrival.Add(p.traffic.Timeout) <= p.now; p.nextTimeout++ {
-		a := p.requests[p.nextTimeout]
-		if a.finished || a.generated > 0 || a.engine != nil && slices.Contains(a.engine.running, a) {
+	for ; p.traffic.Timeout > 0 && p.nextTimeout < len(p.requests) &&
+		p.requests[p.nextTimeout].arrival.Add(p.traffic.Timeout) <= p.now; p.nextTimeout++ {
+		req := p.requests[p.nextTimeout]
+		if req.finished || req.generated > 0 || req.engine != nil && slices.Contains(req.engine.running, req) {
 			continue
 		}
-		if a.engine != nil {
-			a.engine.backlog = without(a.engine.backlog, a)
+		if req.engine != nil {
+			req.engine.backlog = without(req.engine.backlog, req)
 		}
-		p.abort(a)
+		p.abort(req)
 		p.flush()
 	}
 }
 
-func (p *cluster) ask(a *request) schedule.Ask {
-	return schedule.Ask{Request: schedule.RequestID(a.id), Model: engineName(p.traffic.base(a.Model)), Prompt: a.Prompt, Affinity: a.session()}
+func (p *cluster) ask(req *request) schedule.Ask {
+	return schedule.Ask{
+		Request:  schedule.RequestID(req.id),
+		Model:    engineName(p.traffic.base(req.Model)),
+		Prompt:   req.Prompt,
+		Affinity: req.session(),
+	}
 }
 
 // run simulates the traffic to its end.
@@ -254,9 +276,9 @@ func (p *cluster) flush() {
 			case schedule.Run:
 				p.startTransition(c)
 			case schedule.Send:
-				e, a := p.workers[c.Worker].engines[c.Engine], p.requests[c.Request]
-				e.backlog = append(e.backlog, a)
-				a.engine = e
+				e, req := p.workers[c.Worker].engines[c.Engine], p.requests[c.Request]
+				e.backlog = append(e.backlog, req)
+				req.engine = e
 				p.advance(e)
 			case schedule.Hold:
 				p.hold(p.requests[c.Request], c.Hold)

@@ -59,9 +59,20 @@ const (
 // addEngine creates the process that a command starts.
 func (p *cluster) addEngine(c schedule.Run) *simEngine {
 	w, m := p.workers[c.Worker], &p.traffic.Models[engineIndex(c.Model)]
-	cache := &kvCache{memory: m.Memory, tokens: cmp.Or(m.Memory.Tokens(c.KVMiB), math.MaxInt32), hostTokens: m.Memory.Tokens(c.OffloadMiB) / m.devices()}
-	e := &simEngine{batcher: batcher{sim: &p.simulation, cache: cache}, started: c, worker: w, gpus: w.gpus[c.Device:][:m.devices()], spec: m,
-		state: schedule.Cold, hostMiB: m.Memory.ProcessMiB() + c.OffloadMiB}
+	cache := &kvCache{
+		memory:     m.Memory,
+		tokens:     cmp.Or(m.Memory.Tokens(c.KVMiB), math.MaxInt32),
+		hostTokens: m.Memory.Tokens(c.OffloadMiB) / m.devices(),
+	}
+	e := &simEngine{
+		batcher: batcher{sim: &p.simulation, cache: cache},
+		started: c,
+		worker:  w,
+		gpus:    w.gpus[c.Device:][:m.devices()],
+		spec:    m,
+		state:   schedule.Cold,
+		hostMiB: m.Memory.ProcessMiB() + c.OffloadMiB,
+	}
 	w.engines[c.Model] = e
 	p.engines = append(p.engines, e)
 	for _, g := range e.gpus {
@@ -92,12 +103,12 @@ func (p *cluster) removeEngine(e *simEngine) {
 	for _, g := range e.gpus {
 		g.engines = without(g.engines, e)
 	}
-	for _, a := range e.backlog {
-		a.engine = nil
-		if a.generated == 0 {
-			p.inbox = append(p.inbox, p.ask(a))
+	for _, req := range e.backlog {
+		req.engine = nil
+		if req.generated == 0 {
+			p.inbox = append(p.inbox, p.ask(req))
 		} else {
-			p.abort(a)
+			p.abort(req)
 		}
 	}
 }
@@ -188,8 +199,8 @@ func (p *cluster) pause(e *simEngine) {
 	}
 	running := e.sleep(p.now)
 	p.report(running)
-	for _, a := range running {
-		e.cache.release(a)
+	for _, req := range running {
+		e.cache.release(req)
 	}
 	e.cache.gpu = (prefixes{})
 	if e.cache.hostTokens == 0 {
@@ -225,9 +236,19 @@ func (p *cluster) handleEvent(x event) {
 // status is the worker's report on an engine.
 func (p *cluster) status(e *simEngine) schedule.Engine {
 	c := e.started
-	return schedule.Engine{Worker: c.Worker, Model: c.Model, Device: c.Device, KVMiB: c.KVMiB, OffloadMiB: c.OffloadMiB,
-		State: e.state, Took: e.ends.Sub(e.began), Suspended: e.state == schedule.Asleep && e.startLeft > 0, GPUMiB: e.gpuMiB, HostMiB: e.hostMiB,
-		Abilities: schedule.Abilities{Sleeps: e.spec.Memory.Sleeps, Pauses: e.spec.Memory.Sleeps && !p.costs.NoPause}}
+	return schedule.Engine{
+		Worker:     c.Worker,
+		Model:      c.Model,
+		Device:     c.Device,
+		KVMiB:      c.KVMiB,
+		OffloadMiB: c.OffloadMiB,
+		State:      e.state,
+		Took:       e.ends.Sub(e.began),
+		Suspended:  e.state == schedule.Asleep && e.startLeft > 0,
+		GPUMiB:     e.gpuMiB,
+		HostMiB:    e.hostMiB,
+		Abilities:  schedule.Abilities{Sleeps: e.spec.Memory.Sleeps, Pauses: e.spec.Memory.Sleeps && !p.costs.NoPause},
+	}
 }
 
 // advance simulates an awake engine up to now. As vLLM's scheduler does (v1/core/sched/scheduler.py), it then
@@ -235,17 +256,17 @@ func (p *cluster) status(e *simEngine) schedule.Engine {
 func (p *cluster) advance(e *simEngine) {
 	e.runUntil(p.now)
 	p.report(e.running)
-	size := func(a *request) int { return e.cache.size(a, p.context(a)) }
+	size := func(req *request) int { return e.cache.size(req, p.context(req)) }
 	free := e.cache.tokens - e.cache.memory.CacheTokens(e.cache.shared)
-	for _, a := range e.running {
-		free -= size(a)
+	for _, req := range e.running {
+		free -= size(req)
 	}
 	for last := len(e.running) - 1; free < 0 && last > 0; last-- {
-		a := e.running[last]
-		e.cache.release(a)
+		req := e.running[last]
+		e.cache.release(req)
 		e.running = e.running[:last]
-		e.backlog = slices.Insert(e.backlog, 0, a)
-		free += size(a)
+		e.backlog = slices.Insert(e.backlog, 0, req)
+		free += size(req)
 	}
 	for len(e.backlog) > 0 && (len(e.running) == 0 || size(e.backlog[0]) <= free && e.hasSlot(e.backlog[0])) {
 		free -= size(e.backlog[0])
@@ -254,7 +275,12 @@ func (p *cluster) advance(e *simEngine) {
 	e.cache.gpu.trim(free)
 	if p.now >= e.polled.Add(time.Second) {
 		e.polled = p.now
-		usage := schedule.Usage{Worker: e.worker.ID, Model: e.started.Model, KV: 1 - float64(free)/float64(e.cache.tokens), Waiting: len(e.backlog)}
+		usage := schedule.Usage{
+			Worker:  e.worker.ID,
+			Model:   e.started.Model,
+			KV:      1 - float64(free)/float64(e.cache.tokens),
+			Waiting: len(e.backlog),
+		}
 		if i := slices.Index(e.running, e.prefilling()); i >= 0 { // Requests behind a prefill are still in vLLM's queue.
 			usage.Waiting += len(e.running) - i - 1
 		}
@@ -267,31 +293,31 @@ func (p *cluster) advance(e *simEngine) {
 
 // admit moves an engine's first waiting request into its batch.
 func (p *cluster) admit(e *simEngine) {
-	a := e.backlog[0]
+	req := e.backlog[0]
 	e.backlog = e.backlog[1:]
-	a.loadTime = p.costs.overLink(e.cache.acquire(a, p.context(a)))
+	req.loadTime = p.costs.overLink(e.cache.acquire(req, p.context(req)))
 	if e.spec.Memory.AdaptersMiB > 0 {
-		a.loadTime += e.useAdapter(a.Model, p.now)
+		req.loadTime += e.useAdapter(req.Model, p.now)
 	}
-	if before := p.lastTurn[a.Session]; a.Session != 0 && a.generated == 0 {
-		p.lastTurn[a.Session] = a
+	if before := p.lastTurn[req.Session]; req.Session != 0 && req.generated == 0 {
+		p.lastTurn[req.Session] = req
 		if before != nil && before.finished {
-			history := min(before.Prompt+before.Answer, a.Prompt-1)
+			history := min(before.Prompt+before.Answer, req.Prompt-1)
 			p.reusable += history
-			p.reread += max(history-a.cached, 0)
+			p.reread += max(history-req.cached, 0)
 		}
 	}
-	e.add(p.now, a)
+	e.add(p.now, req)
 }
 
 // hold sets whether the gateway buffers a request's tokens from now on.
-func (p *cluster) hold(a *request, hold bool) {
-	e := a.engine
+func (p *cluster) hold(req *request, hold bool) {
+	e := req.engine
 	awake := e != nil && e.model != nil
 	if awake {
 		e.runUntil(p.now)
 	}
-	a.client.hold = hold
+	req.client.hold = hold
 	if awake {
 		p.advance(e)
 	}
@@ -301,8 +327,8 @@ func (p *cluster) hold(a *request, hold bool) {
 const maxSeqs = 256
 
 // hasSlot reports whether the batch has room for one more request, and for its adapter.
-func (e *simEngine) hasSlot(a *request) bool {
-	adapters := []int{a.Model}
+func (e *simEngine) hasSlot(req *request) bool {
+	adapters := []int{req.Model}
 	for _, x := range e.running {
 		if !slices.Contains(adapters, x.Model) {
 			adapters = append(adapters, x.Model)
@@ -377,14 +403,18 @@ func (e *simEngine) useAdapter(adapter int, now work.Time) time.Duration {
 
 // report notifies the scheduler of new tokens and finished requests.
 func (p *cluster) report(running []*request) {
-	for _, a := range running {
-		if a.generated > a.reported {
-			p.inbox = append(p.inbox, schedule.Said{Request: schedule.RequestID(a.id), Tokens: a.generated - a.reported, Reserve: a.client.reserve(p.now.Sub(a.arrival))})
-			a.reported = a.generated
+	for _, req := range running {
+		if req.generated > req.reported {
+			p.inbox = append(p.inbox, schedule.Said{
+				Request: schedule.RequestID(req.id),
+				Tokens:  req.generated - req.reported,
+				Reserve: req.client.reserve(p.now.Sub(req.arrival)),
+			})
+			req.reported = req.generated
 		}
 	}
-	for _, a := range p.ended {
-		p.inbox = append(p.inbox, schedule.Over{Request: schedule.RequestID(a.id)})
+	for _, req := range p.ended {
+		p.inbox = append(p.inbox, schedule.Over{Request: schedule.RequestID(req.id)})
 	}
 	p.ended = p.ended[:0]
 }

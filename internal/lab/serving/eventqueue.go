@@ -24,23 +24,23 @@ type eventQueue struct {
 }
 
 // add schedules an event and returns its sequence number. Simultaneous events keep their insertion order.
-func (a *eventQueue) add(x event) uint64 {
-	a.lastSeq++
-	x.seq = a.lastSeq
-	a.list = slices.Insert(a.list, sort.Search(len(a.list), func(i int) bool { return a.list[i].at > x.at }), x)
+func (q *eventQueue) add(x event) uint64 {
+	q.lastSeq++
+	x.seq = q.lastSeq
+	q.list = slices.Insert(q.list, sort.Search(len(q.list), func(i int) bool { return q.list[i].at > x.at }), x)
 	return x.seq
 }
 
-func (a *eventQueue) pop() (x event) {
-	x = a.list[0]
-	a.list = a.list[1:]
+func (q *eventQueue) pop() (x event) {
+	x = q.list[0]
+	q.list = q.list[1:]
 	return x
 }
 
 // next returns the time of the earliest event, or 0 if there is none.
-func (a *eventQueue) next() work.Time {
-	if len(a.list) == 0 {
+func (q *eventQueue) next() work.Time {
+	if len(q.list) == 0 {
 		return 0
 	}
-	return a.list[0].at
+	return q.list[0].at
 }

@@ -70,32 +70,32 @@ func (p *prefixes) trim(size int) {
 }
 
 // session also identifies a request outside any conversation, which can find its own tokens after a pause.
-func (a *request) session() uint64 { return cmp.Or(a.Session, ^uint64(a.id)) }
+func (req *request) session() uint64 { return cmp.Or(req.Session, ^uint64(req.id)) }
 
 // size returns the cache that a request's first tokens occupy beyond the shared prefix.
-func (c *kvCache) size(a *request, tokens int) int {
-	return c.memory.CacheTokens(max(tokens-a.Shared, 0))
+func (c *kvCache) size(req *request, tokens int) int {
+	return c.memory.CacheTokens(max(tokens-req.Shared, 0))
 }
 
 // acquire gives a request the longest cached prefix of its context, and returns the time to load that.
-func (c *kvCache) acquire(a *request, context int) time.Duration {
-	onGPU := min(max(c.gpu.take(a.session()), c.shared), context-1)
-	a.cached = min(max(onGPU, c.host.take(a.session())), context-1)
-	c.shared = a.Shared
-	return seconds(float64(c.memory.TokensMiB(c.memory.CacheTokens(a.cached-onGPU))<<20) / hostKVRate)
+func (c *kvCache) acquire(req *request, context int) time.Duration {
+	onGPU := min(max(c.gpu.take(req.session()), c.shared), context-1)
+	req.cached = min(max(onGPU, c.host.take(req.session())), context-1)
+	c.shared = req.Shared
+	return seconds(float64(c.memory.TokensMiB(c.memory.CacheTokens(req.cached-onGPU))<<20) / hostKVRate)
 }
 
 // release moves a request's blocks to the prefix cache.
-func (c *kvCache) release(a *request) {
+func (c *kvCache) release(req *request) {
 	if c == nil {
 		return
 	}
-	if a.prefilled {
-		a.cached = a.Prompt + a.generated
+	if req.prefilled {
+		req.cached = req.Prompt + req.generated
 	}
-	x := prefix{a.session(), a.cached, c.size(a, a.cached)}
+	x := prefix{req.session(), req.cached, c.size(req, req.cached)}
 	c.gpu.put(x)
 	c.host.put(x)
 	c.host.trim(c.hostTokens)
-	a.prefilled = false
+	req.prefilled = false
 }

@@ -73,7 +73,13 @@ func newLRU(t *Traffic, c Costs, copies int, swaps bool) *lru {
 		agentLoad = 0.3 // The rest of an agent's time goes to its tools and its user.
 		hotLoad   = 8   // A model with this many requests in flight gets dedicated GPUs.
 	)
-	l := &lru{hostGPUs: c.hostGPUs(), usableMiB: cost.Usable(c.deviceMiB()), replicas: map[string][]*lruEngine{}, requests: map[schedule.RequestID]*lruEngine{}, sessions: map[uint64]*lruEngine{}}
+	l := &lru{
+		hostGPUs:  c.hostGPUs(),
+		usableMiB: cost.Usable(c.deviceMiB()),
+		replicas:  map[string][]*lruEngine{},
+		requests:  map[schedule.RequestID]*lruEngine{},
+		sessions:  map[uint64]*lruEngine{},
+	}
 	loads := make([]float64, len(t.Models))
 	length := max(t.Closes, t.Requests[len(t.Requests)-1].At) - t.From
 	for _, r := range t.Requests {
@@ -86,8 +92,13 @@ func newLRU(t *Traffic, c Costs, copies int, swaps bool) *lru {
 	for i, m := range t.Models {
 		n, name := min(max(m.Copies, 1), copies), engineName(i)
 		for k := 0; k < n && t.base(i) == i; k++ {
-			e := &lruEngine{memory: m.Memory, load: loads[i]/float64(n) + 1e-3, state: schedule.Cold, evictedState: schedule.Cold,
-				Run: schedule.Run{Model: schedule.EngineName(name, k), State: schedule.Cold, Devices: m.devices(), KVMiB: m.Memory.RequiredKVMiB()}}
+			e := &lruEngine{
+				memory:       m.Memory,
+				load:         loads[i]/float64(n) + 1e-3,
+				state:        schedule.Cold,
+				evictedState: schedule.Cold,
+				Run:          schedule.Run{Model: schedule.EngineName(name, k), State: schedule.Cold, Devices: m.devices(), KVMiB: m.Memory.RequiredKVMiB()},
+			}
 			if swaps && e.load >= hotLoad {
 				e.KVMiB = l.usableMiB - m.Memory.BaseMiB()
 			} else if swaps {

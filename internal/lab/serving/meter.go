@@ -120,47 +120,53 @@ type window struct {
 
 const windowLength = 10 * time.Minute
 
-func (l *scoreboard) record(m *meter) {
+func (b *scoreboard) record(m *meter) {
 	x := m.attained()
-	l.attained += x
-	l.recorded++
+	b.attained += x
+	b.recorded++
 	i := int(time.Duration(m.arrival-epoch) / windowLength)
-	for len(l.windows) <= i {
-		l.windows = append(l.windows, window{})
+	for len(b.windows) <= i {
+		b.windows = append(b.windows, window{})
 	}
-	l.windows[i].sum += x
-	l.windows[i].n++
+	b.windows[i].sum += x
+	b.windows[i].n++
 }
 
-func (l *scoreboard) score() Score {
-	s := Score{Attainment: l.attained / float64(max(l.recorded, 1)), Switches: l.switches, Requests: l.recorded, Failed: l.failed, Clients: l.judged.Summary()}
-	for _, w := range l.windows {
+func (b *scoreboard) score() Score {
+	s := Score{
+		Attainment: b.attained / float64(max(b.recorded, 1)),
+		Switches:   b.switches,
+		Requests:   b.recorded,
+		Failed:     b.failed,
+		Clients:    b.judged.Summary(),
+	}
+	for _, w := range b.windows {
 		if w.n > 0 {
 			s.Windows = append(s.Windows, w.sum/float64(w.n))
 		}
 	}
 	slices.Sort(s.Windows)
-	slices.Sort(l.ttfts)
-	if n := len(l.ttfts); n > 0 {
-		s.TTFTP50 = l.ttfts[(n-1)/2].Seconds()
-		s.TTFTP99 = l.ttfts[(n-1)*99/100].Seconds()
-		s.TTFTP95 = l.ttfts[(n-1)*95/100].Seconds()
+	slices.Sort(b.ttfts)
+	if n := len(b.ttfts); n > 0 {
+		s.TTFTP50 = b.ttfts[(n-1)/2].Seconds()
+		s.TTFTP99 = b.ttfts[(n-1)*99/100].Seconds()
+		s.TTFTP95 = b.ttfts[(n-1)*95/100].Seconds()
 	}
-	for seen, ms := 0, 0; seen*100 < l.gapCount*99; ms++ {
-		seen += l.gaps[ms]
+	for seen, ms := 0, 0; seen*100 < b.gapCount*99; ms++ {
+		seen += b.gaps[ms]
 		s.GapP99 = float64(ms) / 1000
 	}
 	s.Kinds = map[string]slo.Summary{}
-	for name, tally := range l.kinds { // order: each is summarised alone
+	for name, tally := range b.kinds { // order: each is summarised alone
 		s.Kinds[name] = tally.Summary()
 	}
 	return s
 }
 
 // addGaps counts n equal times between tokens.
-func (l *scoreboard) addGaps(gap time.Duration, n int) {
+func (b *scoreboard) addGaps(gap time.Duration, n int) {
 	ms := int(gap.Round(time.Millisecond).Milliseconds())
-	l.gaps = append(l.gaps, make([]int, max(ms+1-len(l.gaps), 0))...)
-	l.gaps[ms] += n
-	l.gapCount += n
+	b.gaps = append(b.gaps, make([]int, max(ms+1-len(b.gaps), 0))...)
+	b.gaps[ms] += n
+	b.gapCount += n
 }

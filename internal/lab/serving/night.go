@@ -37,7 +37,7 @@ const (
 // Evening generates traffic that starts at 18:00, falls until 03:00 and rises until 10:00.
 func Evening(seed uint64, models int, rate float64) *Traffic {
 	rng := rand.New(rand.NewPCG(seed, 0x19247))
-	x := &workload.RequestLog{Models: models}
+	log := &workload.RequestLog{Models: models}
 	for at := 0.0; ; {
 		at += rng.ExpFloat64() / rate / float64(models)
 		if at >= nightLength.Seconds() {
@@ -47,10 +47,15 @@ func Evening(seed uint64, models int, rate float64) *Traffic {
 		day := math.Cos(math.Pi * (hour - 2) / 14) // Its square is 1 at 20:00 and 10:00, and 0 at 03:00.
 		if rng.Float64() < min(0.02+0.98*day*day, 0.1+hour/2) {
 			prompt, answer := workload.Tokens(rng)
-			x.Requests = append(x.Requests, workload.LLMRequest{At: seconds(at), Model: rng.IntN(models), Prompt: prompt, Answer: answer})
+			log.Requests = append(log.Requests, workload.LLMRequest{
+				At:     seconds(at),
+				Model:  rng.IntN(models),
+				Prompt: prompt,
+				Answer: answer,
+			})
 		}
 	}
-	return FromLog(x, seed)
+	return FromLog(log, seed)
 }
 
 // sharedPool is a workerProvider backed by the real engine, in which workers compete with a backlog of training.
@@ -83,7 +88,12 @@ type poolEvent struct {
 // Overnight simulates serving and training in one pool. Serving has a guaranteed quota of all GPUs, and releases
 // the ones that it does not need. Training borrows them until it is preempted.
 func Overnight(t *Traffic, c Costs, o Objectives) (*Night, error) {
-	l := &sharedPool{writer: loop.NewWriter(engine.Config{Models: sim.Geometries("H100-80GB")}), tasks: map[work.TaskID]*poolTask{}, accountedAt: epoch, night: Night{GPUs: nightGPUs, MinHeld: nightGPUs}}
+	l := &sharedPool{
+		writer:      loop.NewWriter(engine.Config{Models: sim.Geometries("H100-80GB")}),
+		tasks:       map[work.TaskID]*poolTask{},
+		accountedAt: epoch,
+		night:       Night{GPUs: nightGPUs, MinHeld: nightGPUs},
+	}
 	l.serving = newCluster(t, c, o, schedule.New(schedule.Config{}))
 	l.serving.provider = l
 	hosts, _ := fake.ParseHosts("2x8xH100-80GB") // These are nightGPUs.
@@ -94,8 +104,15 @@ func Overnight(t *Traffic, c Costs, o Objectives) (*Night, error) {
 		engine.SetTenant{Tenant: work.Tenant{Name: "research"}},
 	}
 	for range 2 * nightGPUs * int(nightLength/trainingDuration) {
-		evs = append(evs, engine.Submit{Spec: work.Spec{Tenant: "research", Pool: "all", Class: work.Training, Command: []string{"train"},
-			Request: work.Request{GPUs: 1}, Checkpoint: time.Minute, Grace: time.Minute}})
+		evs = append(evs, engine.Submit{Spec: work.Spec{
+			Tenant:     "research",
+			Pool:       "all",
+			Class:      work.Training,
+			Command:    []string{"train"},
+			Request:    work.Request{GPUs: 1},
+			Checkpoint: time.Minute,
+			Grace:      time.Minute,
+		}})
 	}
 	l.apply(epoch, evs...)
 	l.night.Score = l.serving.run()
@@ -105,28 +122,28 @@ func Overnight(t *Traffic, c Costs, o Objectives) (*Night, error) {
 	return &l.night, l.err
 }
 
-func (l *sharedPool) next() work.Time {
-	if l.demandChanged {
-		return l.serving.now
+func (p *sharedPool) next() work.Time {
+	if p.demandChanged {
+		return p.serving.now
 	}
 	at := work.Time(0)
-	for _, x := range l.due {
+	for _, x := range p.due {
 		at = earliest(at, x.at)
 	}
-	if t, ok := l.writer.Engine.NextDeadline(); ok {
+	if t, ok := p.writer.Engine.NextDeadline(); ok {
 		at = earliest(at, t)
 	}
 	return at
 }
 
-func (l *sharedPool) advanceTo(now work.Time) {
-	if l.demandChanged {
-		l.demandChanged = false
-		l.reconcileWorkers(now)
+func (p *sharedPool) advanceTo(now work.Time) {
+	if p.demandChanged {
+		p.demandChanged = false
+		p.reconcileWorkers(now)
 		return
 	}
 	evs := []engine.Event{}
-	l.due = slices.DeleteFunc(l.due, func(x poolEvent) bool {
+	p.due = slices.DeleteFunc(p.due, func(x poolEvent) bool {
 		if x.at <= now {
 			evs = append(evs, x.ev)
 		}
@@ -135,27 +152,27 @@ func (l *sharedPool) advanceTo(now work.Time) {
 	if len(evs) == 0 {
 		evs = append(evs, engine.Tick{})
 	}
-	l.apply(now, evs...)
+	p.apply(now, evs...)
 }
 
-func (l *sharedPool) setDemand(n schedule.Need) { l.wantedWorkers, l.demandChanged = n.Workers, true }
-func (l *sharedPool) release(id schedule.WorkerID) {
-	l.released = append(l.released, id)
-	l.demandChanged = true
+func (p *sharedPool) setDemand(n schedule.Need) { p.wantedWorkers, p.demandChanged = n.Workers, true }
+func (p *sharedPool) release(id schedule.WorkerID) {
+	p.released = append(p.released, id)
+	p.demandChanged = true
 }
 
 // reconcileWorkers stops released workers, and submits or cancels tasks to reach wantedWorkers.
-func (l *sharedPool) reconcileWorkers(now work.Time) {
-	for _, id := range l.released {
-		if x := l.tasks[id]; x != nil && x.running {
-			l.serving.leave(id)
-			l.removeTask(now, id)
-			l.apply(now, engine.ProcessExited{Owner: x.owner})
+func (p *sharedPool) reconcileWorkers(now work.Time) {
+	for _, id := range p.released {
+		if x := p.tasks[id]; x != nil && x.running {
+			p.serving.leave(id)
+			p.removeTask(now, id)
+			p.apply(now, engine.ProcessExited{Owner: x.owner})
 		}
 	}
-	l.released = l.released[:0]
+	p.released = p.released[:0]
 	have, waiting := 0, []work.TaskID{}
-	for id, x := range l.tasks { // order: sorted below
+	for id, x := range p.tasks { // order: sorted below
 		if x.worker {
 			have++
 			if !x.running {
@@ -164,88 +181,94 @@ func (l *sharedPool) reconcileWorkers(now work.Time) {
 		}
 	}
 	slices.Sort(waiting)
-	for ; have > l.wantedWorkers && len(waiting) > 0; have-- {
+	for ; have > p.wantedWorkers && len(waiting) > 0; have-- {
 		last := waiting[len(waiting)-1]
 		waiting = waiting[:len(waiting)-1]
-		delete(l.tasks, last)
-		l.apply(now, engine.Cancel{Task: last, By: "endpoint"})
+		delete(p.tasks, last)
+		p.apply(now, engine.Cancel{Task: last, By: "endpoint"})
 	}
-	for ; have < l.wantedWorkers; have++ {
-		l.apply(now, engine.Submit{Spec: work.Spec{Tenant: "endpoint", Pool: "all", Priority: work.High, Class: work.Inference, Command: []string{"worker"},
-			Request: work.Request{GPUs: 1}}})
+	for ; have < p.wantedWorkers; have++ {
+		p.apply(now, engine.Submit{Spec: work.Spec{
+			Tenant:   "endpoint",
+			Pool:     "all",
+			Priority: work.High,
+			Class:    work.Inference,
+			Command:  []string{"worker"},
+			Request:  work.Request{GPUs: 1},
+		}})
 	}
 }
 
 // apply sends events to the pool's engine and executes its commands.
-func (l *sharedPool) apply(now work.Time, evs ...engine.Event) {
-	b, err := l.writer.Apply(context.Background(), now, evs...)
+func (p *sharedPool) apply(now work.Time, evs ...engine.Event) {
+	b, err := p.writer.Apply(context.Background(), now, evs...)
 	if err != nil {
-		l.err = err
+		p.err = err
 		return
 	}
 	for i, r := range b.Replies {
 		if r.Err != nil {
-			l.err = r.Err
+			p.err = r.Err
 		}
 		if x, ok := evs[i].(engine.Submit); ok && x.Spec.Class == work.Inference { //nolint:gosec // each event has its reply
-			l.tasks[r.Task] = &poolTask{worker: true}
+			p.tasks[r.Task] = &poolTask{worker: true}
 		}
 	}
 	for _, c := range slices.Clone(b.Commands) {
-		l.execute(now, c)
+		p.execute(now, c)
 	}
 }
 
-func (l *sharedPool) after(now work.Time, d time.Duration, ev engine.Event) {
-	l.due = append(l.due, poolEvent{now.Add(d), ev})
+func (p *sharedPool) after(now work.Time, d time.Duration, ev engine.Event) {
+	p.due = append(p.due, poolEvent{now.Add(d), ev})
 }
 
 // execute simulates one command of the pool's engine.
-func (l *sharedPool) execute(now work.Time, c work.Want) {
+func (p *sharedPool) execute(now work.Time, c work.Want) {
 	id := c.Owner.Task
-	x := l.tasks[id]
+	x := p.tasks[id]
 	switch c.Do {
 	case work.Carve, work.Free:
 		if c.Do == work.Free && x != nil && x.owner == c.Owner { // A training task has completed.
-			l.removeTask(now, id)
+			p.removeTask(now, id)
 		}
-		l.after(now, time.Second, engine.Done(c, nil))
+		p.after(now, time.Second, engine.Done(c, nil))
 	case work.Start:
-		l.accountGPUTime(now)
+		p.accountGPUTime(now)
 		if x == nil {
 			x = &poolTask{}
-			l.tasks[id] = x
-			l.after(now, trainingDuration-l.writer.Engine.Task(id).Saved, engine.ProcessExited{Owner: c.Owner})
+			p.tasks[id] = x
+			p.after(now, trainingDuration-p.writer.Engine.Task(id).Saved, engine.ProcessExited{Owner: c.Owner})
 		}
 		x.owner = c.Owner
 		x.running = true
-		l.after(now, 0, engine.Done(c, nil))
+		p.after(now, 0, engine.Done(c, nil))
 		if x.worker {
-			l.serving.join(id, c.Host, 1)
+			p.serving.join(id, c.Host, 1)
 		}
-		l.night.MaxHeld = max(l.night.MaxHeld, l.held(true))
+		p.night.MaxHeld = max(p.night.MaxHeld, p.held(true))
 	case work.Stop:
 		if x != nil && x.worker {
-			l.serving.send(schedule.Leave{Worker: id, By: now.Add(c.Grace)})
+			p.serving.send(schedule.Leave{Worker: id, By: now.Add(c.Grace)})
 			return
 		}
-		l.night.Preempted++
-		l.removeTask(now, id)
-		l.after(now, checkpointTime, engine.ProcessExited{Owner: c.Owner, Exit: work.Exit{Code: 143, Signal: "SIGTERM"}})
+		p.night.Preempted++
+		p.removeTask(now, id)
+		p.after(now, checkpointTime, engine.ProcessExited{Owner: c.Owner, Exit: work.Exit{Code: 143, Signal: "SIGTERM"}})
 	case work.Resize, work.Watch, work.Suspend, work.Resume:
 	}
 }
 
-func (l *sharedPool) removeTask(now work.Time, id work.TaskID) {
-	l.accountGPUTime(now)
-	delete(l.tasks, id)
-	l.night.MinHeld = min(l.night.MinHeld, l.held(true))
+func (p *sharedPool) removeTask(now work.Time, id work.TaskID) {
+	p.accountGPUTime(now)
+	delete(p.tasks, id)
+	p.night.MinHeld = min(p.night.MinHeld, p.held(true))
 }
 
 // held counts the GPUs of running workers, or of training if workers is false.
-func (l *sharedPool) held(workers bool) int {
+func (p *sharedPool) held(workers bool) int {
 	n := 0
-	for _, x := range l.tasks { // order: a sum
+	for _, x := range p.tasks { // order: a sum
 		if x.running && x.worker == workers {
 			n++
 		}
@@ -254,9 +277,9 @@ func (l *sharedPool) held(workers bool) int {
 }
 
 // accountGPUTime adds the GPU hours of serving and training up to now.
-func (l *sharedPool) accountGPUTime(now work.Time) {
-	hours := time.Duration(now - l.accountedAt).Hours()
-	l.night.TrainingHours += hours * float64(l.held(false))
-	l.night.MeanHeld += hours * float64(l.held(true))
-	l.accountedAt = now
+func (p *sharedPool) accountGPUTime(now work.Time) {
+	hours := time.Duration(now - p.accountedAt).Hours()
+	p.night.TrainingHours += hours * float64(p.held(false))
+	p.night.MeanHeld += hours * float64(p.held(true))
+	p.accountedAt = now
 }

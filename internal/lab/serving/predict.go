@@ -33,12 +33,28 @@ func Predict(t *Traffic, ledgers []apitype.ModelGPU) (Score, error) {
 				continue
 			}
 			m := &t.Models[i]
-			m.Memory = cost.Model{Sizable: true, Sleeps: true, Devices: cmp.Or(e.Devices, len(l.Devices), 1), LimitMiB: cmp.Or(e.AwakeMiB, l.CapacityMiB*2/3)}
+			m.Memory = cost.Model{
+				Sizable:  true,
+				Sleeps:   true,
+				Devices:  cmp.Or(e.Devices, len(l.Devices), 1),
+				LimitMiB: cmp.Or(e.AwakeMiB, l.CapacityMiB*2/3),
+			}
 			m.Memory.MeasuredMiB = max(m.Memory.LimitMiB-kvMiB, 1)
 			m.Memory.KVBytesPerToken = max(int64(m.devices()*kvMiB<<20/cmp.Or(e.KVTokens, 1<<30)), 1)
 			m.residueMiB = max(e.AsleepMiB, 1)
-			m.times = &cost.Times{Start: cost.ColdStart, Sleep: seconds(e.SleepS), FirstSleep: seconds(e.SleepS), Wake: seconds(e.WakeS)}
-			run := schedule.Run{Worker: schedule.WorkerID(g + 1), Model: schedule.EngineName(engineName(i), len(engines[g])), Device: e.Device, KVMiB: kvMiB, OffloadMiB: e.OffloadMiB}
+			m.times = &cost.Times{
+				Start:      cost.ColdStart,
+				Sleep:      seconds(e.SleepS),
+				FirstSleep: seconds(e.SleepS),
+				Wake:       seconds(e.WakeS),
+			}
+			run := schedule.Run{
+				Worker:     schedule.WorkerID(g + 1),
+				Model:      schedule.EngineName(engineName(i), len(engines[g])),
+				Device:     e.Device,
+				KVMiB:      kvMiB,
+				OffloadMiB: e.OffloadMiB,
+			}
 			engines[g] = append(engines[g], run)
 			costs.NoPause = costs.NoPause && !e.Pauses
 		}

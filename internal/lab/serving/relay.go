@@ -55,18 +55,18 @@ func (c *relay) reserve(now time.Duration) time.Duration {
 }
 
 // recordSLO counts a request that has ended, unless it came during the warm-up.
-func (l *simulation) recordSLO(a *request, complete bool) {
-	if a.At < l.traffic.From+l.objectives.WarmUp {
+func (sim *simulation) recordSLO(req *request, complete bool) {
+	if req.At < sim.traffic.From+sim.objectives.WarmUp {
 		return
 	}
-	a.client.flush(a.last.Sub(a.arrival))
-	kind := l.traffic.Models[a.Model].Name
-	if l.kinds[kind] == nil {
-		l.kinds[kind] = &slo.Tally{}
+	req.client.flush(req.last.Sub(req.arrival))
+	kind := sim.traffic.Models[req.Model].Name
+	if sim.kinds[kind] == nil {
+		sim.kinds[kind] = &slo.Tally{}
 	}
-	l.kinds[kind].Add(&a.client.Stream, complete)
-	l.judged.Add(&a.client.Stream, complete)
-	if !complete || !a.client.Good() {
-		l.bad++
+	sim.kinds[kind].Add(&req.client.Stream, complete)
+	sim.judged.Add(&req.client.Stream, complete)
+	if !complete || !req.client.Good() {
+		sim.bad++
 	}
 }

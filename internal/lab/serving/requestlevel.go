@@ -56,20 +56,20 @@ func earliest(a, b work.Time) work.Time {
 }
 
 // gpuFor returns the first GPU with a request's model and a free batch slot, or -1.
-func (p *requestLevel) gpuFor(a *request) int {
+func (p *requestLevel) gpuFor(req *request) int {
 	return slices.IndexFunc(p.gpus, func(g *requestLevelGPU) bool {
-		return g.loaded == a.Model && len(g.running) < p.traffic.Models[a.Model].MaxBatch
+		return g.loaded == req.Model && len(g.running) < p.traffic.Models[req.Model].MaxBatch
 	})
 }
 
-func (p *requestLevel) onArrival(a *request) {
-	i := p.gpuFor(a)
+func (p *requestLevel) onArrival(req *request) {
+	i := p.gpuFor(req)
 	if i >= 0 && p.gpus[i].ready {
-		p.gpus[i].add(p.now, a)
+		p.gpus[i].add(p.now, req)
 		p.scheduleNext(i)
 		return
 	}
-	p.queue = append(p.queue, a)
+	p.queue = append(p.queue, req)
 	if i < 0 {
 		free := -1 // the one that has been idle longest
 		for i, g := range p.gpus {
@@ -85,7 +85,7 @@ func (p *requestLevel) onArrival(a *request) {
 
 // switchModel makes a GPU load the model of the oldest queued request that no GPU can take.
 func (p *requestLevel) switchModel(gpu int) {
-	i := slices.IndexFunc(p.queue, func(a *request) bool { return p.gpuFor(a) < 0 })
+	i := slices.IndexFunc(p.queue, func(req *request) bool { return p.gpuFor(req) < 0 })
 	if i < 0 {
 		return
 	}
@@ -106,11 +106,11 @@ func (p *requestLevel) handleEvent(x event) {
 	if !g.ready {
 		g.ready = true
 		g.wake(p.now, &p.traffic.Models[g.loaded], nil)
-		p.queue = slices.DeleteFunc(p.queue, func(a *request) bool {
-			if a.Model != g.loaded || len(g.running) == p.traffic.Models[a.Model].MaxBatch {
+		p.queue = slices.DeleteFunc(p.queue, func(req *request) bool {
+			if req.Model != g.loaded || len(g.running) == p.traffic.Models[req.Model].MaxBatch {
 				return false
 			}
-			g.add(p.now, a)
+			g.add(p.now, req)
 			return true
 		})
 	} else {

@@ -82,7 +82,14 @@ func (t *Traffic) base(model int) int {
 // context length.
 func profile(i int) Model {
 	memory := func(weightsMiB, kvKiB int64, context int) cost.Model {
-		return cost.Model{WeightsMiB: weightsMiB, KVBytesPerToken: kvKiB << 10, ContextTokens: context, Sizable: true, Sleeps: true, Offloads: true}
+		return cost.Model{
+			WeightsMiB:      weightsMiB,
+			KVBytesPerToken: kvKiB << 10,
+			ContextTokens:   context,
+			Sizable:         true,
+			Sleeps:          true,
+			Offloads:        true,
+		}
 	}
 	return [...]Model{
 		{Name: "qwen2.5-7b", Memory: memory(14848, 56, 32768), Prefill: latencyFit{0.0056, 2.16e-5, 0}, Decode: latencyFit{0.00848, 1.3e-7, 8.7e-5}, MaxBatch: 256, attention: attentionPerWidth * 28 * 3584, vocabularyMiB: 2079},
@@ -171,9 +178,9 @@ func (t *Traffic) Adapters() (adapters, merged *Traffic) {
 }
 
 // FromLog returns traffic with a log's requests and random model profiles.
-func FromLog(x *workload.RequestLog, seed uint64) *Traffic {
-	t := &Traffic{Models: randomModels(rand.New(rand.NewPCG(seed, 0x30de1)), x.Models), From: leadIn}
-	for _, r := range x.Requests {
+func FromLog(log *workload.RequestLog, seed uint64) *Traffic {
+	t := &Traffic{Models: randomModels(rand.New(rand.NewPCG(seed, 0x30de1)), log.Models), From: leadIn}
+	for _, r := range log.Requests {
 		r.At += leadIn
 		t.Requests = append(t.Requests, r)
 	}
@@ -183,24 +190,24 @@ func FromLog(x *workload.RequestLog, seed uint64) *Traffic {
 // Poisson generates independent Poisson arrivals for each model, at rate requests a second.
 func Poisson(seed uint64, models int, rate float64, length time.Duration) *Traffic {
 	rng := rand.New(rand.NewPCG(seed, 0x901550))
-	x := &workload.RequestLog{Models: models}
+	log := &workload.RequestLog{Models: models}
 	for i := range models {
 		for at := rng.ExpFloat64() / rate; at < length.Seconds(); at += rng.ExpFloat64() / rate {
 			prompt, answer := workload.Tokens(rng)
-			x.Requests = append(x.Requests, workload.LLMRequest{At: seconds(at), Model: i, Prompt: prompt, Answer: answer})
+			log.Requests = append(log.Requests, workload.LLMRequest{At: seconds(at), Model: i, Prompt: prompt, Answer: answer})
 		}
 	}
-	workload.SortByTime(x.Requests)
-	return FromLog(x, seed)
+	workload.SortByTime(log.Requests)
+	return FromLog(log, seed)
 }
 
 // Steady generates one endless request per model.
 func Steady(seed uint64, models int, length time.Duration) *Traffic {
-	x := &workload.RequestLog{Models: models}
+	log := &workload.RequestLog{Models: models}
 	for i := range models {
-		x.Requests = append(x.Requests, workload.LLMRequest{Model: i, Prompt: 512, Answer: math.MaxInt32})
+		log.Requests = append(log.Requests, workload.LLMRequest{Model: i, Prompt: 512, Answer: math.MaxInt32})
 	}
-	t := FromLog(x, seed)
+	t := FromLog(log, seed)
 	t.Until = leadIn + length
 	t.Context = 1024
 	return t

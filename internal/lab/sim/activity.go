@@ -101,41 +101,43 @@ func (s *simulation) trackActivity(now work.Time, id work.TaskID, x *workload.Ta
 	if len(x.Requests) == 0 && len(x.Phases) == 0 {
 		return
 	}
-	l := &activity{trace: x, task: id}
-	s.activities[id-1] = l
+	act := &activity{trace: x, task: id}
+	s.activities[id-1] = act
 	s.rec.usage.known = true
-	s.scheduleNextRequest(now, l)
+	s.scheduleNextRequest(now, act)
 }
 
-func (s *simulation) scheduleNextRequest(now work.Time, l *activity) {
-	if l.arrived < len(l.trace.Requests) {
-		at := max(epoch.Add(l.trace.Requests[l.arrived].At), now)
-		s.due.add(now, at.Sub(now), requestArrived, work.Owner{Task: l.task})
+func (s *simulation) scheduleNextRequest(now work.Time, act *activity) {
+	if act.arrived < len(act.trace.Requests) {
+		at := max(epoch.Add(act.trace.Requests[act.arrived].At), now)
+		s.events.add(now, at.Sub(now), requestArrived, work.Owner{Task: act.task})
 	}
 }
 
-func (l *activity) eventOwner() work.Owner { return work.Owner{Task: l.task, Epoch: l.generation} }
+func (act *activity) eventOwner() work.Owner {
+	return work.Owner{Task: act.task, Epoch: act.generation}
+}
 
 // startActivity handles a process start. It reports whether the activity, not the caller, schedules the exit.
 func (s *simulation) startActivity(now work.Time, o work.Owner) bool {
-	l := s.activities[o.Task-1]
-	if l == nil {
+	act := s.activities[o.Task-1]
+	if act == nil {
 		return false
 	}
 	if o.Member == 0 {
-		l.generation++
-		l.owner = o
-		l.state = loading
-		l.sampledAt = now
-		l.phase = -1
-		s.due.add(now, l.trace.Load+s.restoreTime(o.Task), loaded, l.eventOwner())
+		act.generation++
+		act.owner = o
+		act.state = loading
+		act.sampledAt = now
+		act.phase = -1
+		s.events.add(now, act.trace.Load+s.restoreTime(o.Task), loaded, act.eventOwner())
 	}
-	if len(l.trace.Requests) == 0 {
+	if len(act.trace.Requests) == 0 {
 		return false
 	}
-	if !l.begun {
-		l.begun = true
-		s.due.add(now, l.trace.Duration, lifetimeEnded, work.Owner{Task: l.task})
+	if !act.begun {
+		act.begun = true
+		s.events.add(now, act.trace.Duration, lifetimeEnded, work.Owner{Task: act.task})
 	}
 	return true
 }
@@ -146,7 +148,7 @@ func (s *simulation) handleActivityEvent(now work.Time, x timedEvent, evs *event
 		s.scanIdle(now, evs)
 		return
 	}
-	l := s.activities[x.owner.Task-1]
+	act := s.activities[x.owner.Task-1]
 	switch x.kind {
 	case workDone:
 		s.onWorkDone(now, x, evs)
@@ -154,208 +156,208 @@ func (s *simulation) handleActivityEvent(now work.Time, x timedEvent, evs *event
 		evs.list = append(evs.list, engine.ResizeDone{Owner: x.owner})
 	case phaseEnded:
 		if p := s.progress[x.owner.Task]; p != nil && p.phaseSeq == x.seq {
-			s.nextPhase(now, l, evs)
+			s.nextPhase(now, act, evs)
 		}
 	case suspended:
 		evs.list = append(evs.list, engine.SuspendDone{Owner: x.owner})
 	case resumed:
 		evs.list = append(evs.list, engine.ResumeDone{Owner: x.owner})
 		s.resumeProgress(now, x.owner.Task)
-		s.resumeActivity(now, l, evs)
+		s.resumeActivity(now, act, evs)
 	case requestArrived:
-		s.onRequest(now, l, evs)
+		s.onRequest(now, act, evs)
 	case lifetimeEnded:
-		s.onLifetimeEnd(now, l, evs)
+		s.onLifetimeEnd(now, act, evs)
 	case idleCheck:
-		if l.state == running && x.owner.Epoch == l.idleGeneration && len(l.inFlight) == 0 {
-			s.reportUsage(now, l, 0, evs)
+		if act.state == running && x.owner.Epoch == act.idleGeneration && len(act.inFlight) == 0 {
+			s.reportUsage(now, act, 0, evs)
 			s.scheduleIdleScan(now)
 		}
 	default:
-		if x.owner.Epoch == l.generation {
-			s.handleProcessEvent(now, l, x.kind, evs)
+		if x.owner.Epoch == act.generation {
+			s.handleProcessEvent(now, act, x.kind, evs)
 		}
 	}
 }
 
 // handleProcessEvent handles an event that belongs to the activity's current generation.
-func (s *simulation) handleProcessEvent(now work.Time, l *activity, kind eventKind, evs *eventBatch) {
+func (s *simulation) handleProcessEvent(now work.Time, act *activity, kind eventKind, evs *eventBatch) {
 	switch kind {
 	case loaded:
-		l.state = running
-		s.reportUsage(now, l, 1, evs)
-		if len(l.trace.Phases) > 0 {
-			s.nextPhase(now, l, evs)
+		act.state = running
+		s.reportUsage(now, act, 1, evs)
+		if len(act.trace.Phases) > 0 {
+			s.nextPhase(now, act, evs)
 			return
 		}
-		s.serve(now, l, evs)
+		s.serve(now, act, evs)
 	case requestServed:
-		i := slices.IndexFunc(l.inFlight, func(r request) bool { return r.end <= now })
+		i := slices.IndexFunc(act.inFlight, func(r request) bool { return r.end <= now })
 		if i < 0 {
 			return
 		}
-		r := l.inFlight[i]
-		l.inFlight = slices.Delete(l.inFlight, i, i+1)
-		l.totalLatency += now.Sub(r.arrival)
-		l.totalService += r.serviceTime
+		r := act.inFlight[i]
+		act.inFlight = slices.Delete(act.inFlight, i, i+1)
+		act.totalLatency += now.Sub(r.arrival)
+		act.totalService += r.serviceTime
 		s.rec.usage.recordCompletion(now.Sub(r.arrival), r.serviceTime)
-		s.serve(now, l, evs)
+		s.serve(now, act, evs)
 	case wakeNeeded:
-		s.wake(l, evs)
+		s.wake(act, evs)
 	default:
 	}
 }
 
-func (s *simulation) onRequest(now work.Time, l *activity, evs *eventBatch) {
-	if l.expired {
+func (s *simulation) onRequest(now work.Time, act *activity, evs *eventBatch) {
+	if act.expired {
 		return
 	}
-	l.arrived++
+	act.arrived++
 	s.rec.usage.requests++
-	s.scheduleNextRequest(now, l)
-	switch l.state {
+	s.scheduleNextRequest(now, act)
+	switch act.state {
 	case running:
-		s.serve(now, l, evs)
+		s.serve(now, act, evs)
 	case asleep:
-		s.wake(l, evs)
+		s.wake(act, evs)
 	case absent, loading: // The request stays queued.
 	}
 }
 
-func (s *simulation) wake(l *activity, evs *eventBatch) {
-	if l.state == asleep && !l.woken && !l.expired {
-		l.woken = true
-		evs.list = append(evs.list, engine.Wake{Task: l.task, By: "a request"})
+func (s *simulation) wake(act *activity, evs *eventBatch) {
+	if act.state == asleep && !act.woken && !act.expired {
+		act.woken = true
+		evs.list = append(evs.list, engine.Wake{Task: act.task, By: "a request"})
 	}
 }
 
 // serve starts queued requests up to the concurrency limit, and reports changes between busy and idle.
-func (s *simulation) serve(now work.Time, l *activity, evs *eventBatch) {
+func (s *simulation) serve(now work.Time, act *activity, evs *eventBatch) {
 	concurrency := InferenceConcurrency
-	if l.trace.Class == workload.Interactive {
+	if act.trace.Class == workload.Interactive {
 		concurrency = InteractiveConcurrency
 	}
-	for len(l.inFlight) < concurrency && l.next < l.arrived {
-		r := l.trace.Requests[l.next]
-		l.next++
-		l.inFlight = append(l.inFlight, request{arrival: epoch.Add(r.At), end: now.Add(r.Duration), serviceTime: r.Duration})
-		s.due.add(now, r.Duration, requestServed, l.eventOwner())
+	for len(act.inFlight) < concurrency && act.next < act.arrived {
+		r := act.trace.Requests[act.next]
+		act.next++
+		act.inFlight = append(act.inFlight, request{arrival: epoch.Add(r.At), end: now.Add(r.Duration), serviceTime: r.Duration})
+		s.events.add(now, r.Duration, requestServed, act.eventOwner())
 		s.rec.usage.recordStart(now.Sub(epoch.Add(r.At)))
 	}
-	switch wasBusy := s.rec.rows[l.task-1].busy > 0; {
-	case len(l.inFlight) > 0 && !wasBusy:
+	switch wasBusy := s.rec.rows[act.task-1].busy > 0; {
+	case len(act.inFlight) > 0 && !wasBusy:
 		// Drop the preceding idle period: reporting it now could park the task just as it gets work.
-		l.sampledAt = now
-		s.reportUsage(now, l, 1, evs)
-		s.rec.setBusy(now, l.task, 1)
-	case len(l.inFlight) == 0:
+		act.sampledAt = now
+		s.reportUsage(now, act, 1, evs)
+		s.rec.setBusy(now, act.task, 1)
+	case len(act.inFlight) == 0:
 		if wasBusy {
-			s.reportUsage(now, l, 1, evs)
+			s.reportUsage(now, act, 1, evs)
 		}
-		s.rec.setBusy(now, l.task, 0)
-		l.sampledAt = now
-		l.idleGeneration++
-		s.due.add(now, firstIdleSample, idleCheck, work.Owner{Task: l.task, Epoch: l.idleGeneration})
+		s.rec.setBusy(now, act.task, 0)
+		act.sampledAt = now
+		act.idleGeneration++
+		s.events.add(now, firstIdleSample, idleCheck, work.Owner{Task: act.task, Epoch: act.idleGeneration})
 	}
 }
 
 // nextPhase measures the phase that ends and begins the next.
-func (s *simulation) nextPhase(now work.Time, l *activity, evs *eventBatch) {
-	p := s.progress[l.task]
-	if t := s.writer.Engine.Task(l.task); t == nil || t.State.Terminal() || l.state != running || p == nil {
+func (s *simulation) nextPhase(now work.Time, act *activity, evs *eventBatch) {
+	p := s.progress[act.task]
+	if t := s.writer.Engine.Task(act.task); t == nil || t.State.Terminal() || act.state != running || p == nil {
 		return
 	}
 	p.advance(now)
-	if l.phase >= 0 {
-		s.reportUsage(now, l, s.rec.rows[l.task-1].busy, evs)
+	if act.phase >= 0 {
+		s.reportUsage(now, act, s.rec.rows[act.task-1].busy, evs)
 	}
-	l.phase = (l.phase + 1) % len(l.trace.Phases)
-	p.phaseRemaining = max(l.trace.Phases[l.phase].For, time.Second)
-	s.setDemand(now, l.task, l.trace.Phases[l.phase].Compute)
+	act.phase = (act.phase + 1) % len(act.trace.Phases)
+	p.phaseRemaining = max(act.trace.Phases[act.phase].For, time.Second)
+	s.setDemand(now, act.task, act.trace.Phases[act.phase].Compute)
 	s.scheduleCompletion(now, p)
 }
 
 // freeze pauses a task's in-flight requests and invalidates its scheduled events.
-func (s *simulation) freeze(now work.Time, l *activity, to processState) {
-	l.generation++
-	l.idleGeneration++
-	if l.state == running {
-		for i := range l.inFlight {
-			l.inFlight[i].remaining = max(0, l.inFlight[i].end.Sub(now))
+func (s *simulation) freeze(now work.Time, act *activity, to processState) {
+	act.generation++
+	act.idleGeneration++
+	if act.state == running {
+		for i := range act.inFlight {
+			act.inFlight[i].remaining = max(0, act.inFlight[i].end.Sub(now))
 		}
 	}
-	if s.rec.rows[l.task-1].busy > 0 {
-		s.rec.setBusy(now, l.task, 0)
+	if s.rec.rows[act.task-1].busy > 0 {
+		s.rec.setBusy(now, act.task, 0)
 	}
-	l.state = to
-	l.woken = false
+	act.state = to
+	act.woken = false
 }
 
 // suspend pauses a task and schedules the end of the suspend operation.
 func (s *simulation) suspend(now work.Time, o work.Owner) {
 	s.pauseProgress(now, o.Task, false)
-	if l := s.activities[o.Task-1]; l != nil {
-		s.freeze(now, l, asleep)
-		if len(l.inFlight) > 0 || l.next < l.arrived { // It was preempted, or a request raced with parking.
-			s.due.add(now, 0, wakeNeeded, l.eventOwner())
+	if act := s.activities[o.Task-1]; act != nil {
+		s.freeze(now, act, asleep)
+		if len(act.inFlight) > 0 || act.next < act.arrived { // It was preempted, or a request raced with parking.
+			s.events.add(now, 0, wakeNeeded, act.eventOwner())
 		}
 	}
-	s.due.add(now, s.parkPrice(o.Task).Suspend, suspended, o)
+	s.events.add(now, s.parkPrice(o.Task).Suspend, suspended, o)
 }
 
 // resumeActivity continues a suspended task's phase or requests.
-func (s *simulation) resumeActivity(now work.Time, l *activity, evs *eventBatch) {
-	if l == nil || l.state != asleep {
+func (s *simulation) resumeActivity(now work.Time, act *activity, evs *eventBatch) {
+	if act == nil || act.state != asleep {
 		return
 	}
-	l.generation++
-	l.state = running
-	l.woken = false
-	l.sampledAt = now
-	if len(l.trace.Phases) > 0 {
-		if l.phase < 0 { // it was suspended before it computed
-			s.nextPhase(now, l, evs)
+	act.generation++
+	act.state = running
+	act.woken = false
+	act.sampledAt = now
+	if len(act.trace.Phases) > 0 {
+		if act.phase < 0 { // it was suspended before it computed
+			s.nextPhase(now, act, evs)
 			return
 		}
-		s.setDemand(now, l.task, l.trace.Phases[l.phase].Compute)
+		s.setDemand(now, act.task, act.trace.Phases[act.phase].Compute)
 		return
 	}
-	for i := range l.inFlight {
-		l.inFlight[i].end = now.Add(l.inFlight[i].remaining)
-		s.due.add(now, l.inFlight[i].remaining, requestServed, l.eventOwner())
+	for i := range act.inFlight {
+		act.inFlight[i].end = now.Add(act.inFlight[i].remaining)
+		s.events.add(now, act.inFlight[i].remaining, requestServed, act.eventOwner())
 	}
-	s.serve(now, l, evs)
+	s.serve(now, act, evs)
 }
 
 // stopActivity handles a stopped process. Its in-flight requests lose their progress.
 func (s *simulation) stopActivity(now work.Time, id work.TaskID) {
-	l := s.activities[id-1]
-	if l == nil {
+	act := s.activities[id-1]
+	if act == nil {
 		return
 	}
-	s.freeze(now, l, absent)
-	for i := range l.inFlight {
-		l.inFlight[i].remaining = l.inFlight[i].serviceTime
+	s.freeze(now, act, absent)
+	for i := range act.inFlight {
+		act.inFlight[i].remaining = act.inFlight[i].serviceTime
 	}
 }
 
 // onLifetimeEnd makes a task exit, or cancels it if it is parked or queued.
-func (s *simulation) onLifetimeEnd(now work.Time, l *activity, evs *eventBatch) {
-	s.recordUnstartedRequests(now, l)
-	l.expired = true
-	was := l.state
-	s.freeze(now, l, absent)
+func (s *simulation) onLifetimeEnd(now work.Time, act *activity, evs *eventBatch) {
+	s.recordUnstartedRequests(now, act)
+	act.expired = true
+	was := act.state
+	s.freeze(now, act, absent)
 	if was == running || was == loading {
-		evs.addReport(exited, l.owner)
+		evs.addReport(exited, act.owner)
 		return
 	}
-	evs.list = append(evs.list, engine.Cancel{Task: l.task, By: "the end of its time"})
+	evs.list = append(evs.list, engine.Cancel{Task: act.task, By: "the end of its time"})
 }
 
 // recordUnstartedRequests records the wait so far of each request that never started.
-func (s *simulation) recordUnstartedRequests(now work.Time, l *activity) {
-	for ; l.next < l.arrived; l.next++ {
-		s.rec.usage.recordWait(now.Sub(epoch.Add(l.trace.Requests[l.next].At)))
+func (s *simulation) recordUnstartedRequests(now work.Time, act *activity) {
+	for ; act.next < act.arrived; act.next++ {
+		s.rec.usage.recordWait(now.Sub(epoch.Add(act.trace.Requests[act.next].At)))
 	}
 }
 

@@ -36,33 +36,42 @@ func newSpecBuilder(t *workload.Trace, hosts []gpu.HostInfo, pools []work.Pool) 
 	return d, nil
 }
 
-func (d *specBuilder) spec(i int, s *work.Spec) {
-	x := &d.tasks[i]
+func (b *specBuilder) spec(i int, s *work.Spec) {
+	x := &b.tasks[i]
 	pr, _ := work.ParsePriority(x.Priority) // newSpecBuilder validated it.
-	*s = work.Spec{Name: x.Name, Tenant: tenantOf(x), Pool: d.pools[0].Name, Priority: pr, Class: work.Class(x.Class), Request: d.request(x), Command: replayCommand, TTL: -1}
+	*s = work.Spec{
+		Name:     x.Name,
+		Tenant:   tenantOf(x),
+		Pool:     b.pools[0].Name,
+		Priority: pr,
+		Class:    work.Class(x.Class),
+		Request:  b.request(x),
+		Command:  replayCommand,
+		TTL:      -1,
+	}
 	if x.Grace > 0 {
 		s.Grace = x.Grace
 		s.OnResize = work.ResizeRestart
 	}
-	for k := range d.pools {
-		if d.pools[k].Name == x.Pool {
+	for k := range b.pools {
+		if b.pools[k].Name == x.Pool {
 			s.Pool = x.Pool
 		}
 	}
 }
 
-func (d *specBuilder) request(x *workload.Task) work.Request {
+func (b *specBuilder) request(x *workload.Task) work.Request {
 	r := work.Request{GPUs: x.GPUs, Milli: x.Milli, GPUMemMiB: x.GPUMemoryMiB, CPUMilli: x.CPUMilli, MemMiB: x.MemoryMiB}
 	if r.IsPart() {
 		r.Isolation = work.IsolationAny
 	}
 	for _, m := range x.Models {
-		if slices.Contains(d.models, m) {
+		if slices.Contains(b.models, m) {
 			r.Models = append(r.Models, m)
 		}
 	}
-	if r.GPUs > d.maxHostGPUs && d.maxHostGPUs > 0 {
-		each := perMember(r.GPUs, d.maxHostGPUs)
+	if r.GPUs > b.maxHostGPUs && b.maxHostGPUs > 0 {
+		each := perMember(r.GPUs, b.maxHostGPUs)
 		r.GPUs, r.Members = each, r.GPUs/each
 	}
 	return r

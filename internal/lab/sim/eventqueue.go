@@ -53,58 +53,58 @@ const (
 
 func (a *timedEvent) before(b *timedEvent) bool { return a.at < b.at || a.at == b.at && a.seq < b.seq }
 
-func (a *eventQueue) pending() bool { return len(a.heap) > 0 || a.popped < len(a.immediate) }
+func (q *eventQueue) pending() bool { return len(q.heap) > 0 || q.popped < len(q.immediate) }
 
 // peek returns the earliest event. The queue must not be empty.
-func (a *eventQueue) peek() *timedEvent {
-	if a.popped < len(a.immediate) && (len(a.heap) == 0 || a.immediate[a.popped].before(&a.heap[0])) {
-		return &a.immediate[a.popped]
+func (q *eventQueue) peek() *timedEvent {
+	if q.popped < len(q.immediate) && (len(q.heap) == 0 || q.immediate[q.popped].before(&q.heap[0])) {
+		return &q.immediate[q.popped]
 	}
-	return &a.heap[0]
+	return &q.heap[0]
 }
 
-func (a *eventQueue) next() work.Time { return a.peek().at }
+func (q *eventQueue) next() work.Time { return q.peek().at }
 
 // add schedules an event and returns its sequence number. now must never decrease between calls.
-func (a *eventQueue) add(now work.Time, after time.Duration, kind eventKind, o work.Owner) uint64 {
-	a.added++
-	x := timedEvent{now.Add(after), a.added, o, kind}
+func (q *eventQueue) add(now work.Time, after time.Duration, kind eventKind, o work.Owner) uint64 {
+	q.added++
+	x := timedEvent{now.Add(after), q.added, o, kind}
 	if after == 0 {
-		a.immediate = append(a.immediate, x)
+		q.immediate = append(q.immediate, x)
 		return x.seq
 	}
-	a.heap = append(a.heap, x)
-	for h, i := a.heap, len(a.heap)-1; i > 0 && h[i].before(&h[(i-1)/2]); i = (i - 1) / 2 {
+	q.heap = append(q.heap, x)
+	for h, i := q.heap, len(q.heap)-1; i > 0 && h[i].before(&h[(i-1)/2]); i = (i - 1) / 2 {
 		h[i], h[(i-1)/2] = h[(i-1)/2], h[i]
 	}
 	return x.seq
 }
 
-func (a *eventQueue) pop() timedEvent {
-	first := *a.peek()
-	if a.popped < len(a.immediate) && a.immediate[a.popped].seq == first.seq {
-		a.popped++
-		if a.popped == len(a.immediate) {
-			a.immediate = a.immediate[:0]
-			a.popped = 0
+func (q *eventQueue) pop() timedEvent {
+	first := *q.peek()
+	if q.popped < len(q.immediate) && q.immediate[q.popped].seq == first.seq {
+		q.popped++
+		if q.popped == len(q.immediate) {
+			q.immediate = q.immediate[:0]
+			q.popped = 0
 		}
 		return first
 	}
-	last := len(a.heap) - 1
-	x := &a.heap[last]
+	last := len(q.heap) - 1
+	x := &q.heap[last]
 	i := 0
 	for {
 		down := 2*i + 1
-		if down+1 < last && a.heap[down+1].before(&a.heap[down]) {
+		if down+1 < last && q.heap[down+1].before(&q.heap[down]) {
 			down++
 		}
-		if down >= last || !a.heap[down].before(x) {
+		if down >= last || !q.heap[down].before(x) {
 			break
 		}
-		a.heap[i] = a.heap[down]
+		q.heap[i] = q.heap[down]
 		i = down
 	}
-	a.heap[i] = *x
-	a.heap = a.heap[:last]
+	q.heap[i] = *x
+	q.heap = q.heap[:last]
 	return first
 }

@@ -8,24 +8,24 @@ import (
 )
 
 // reportUsage sends the engine a task's utilisation since its last sample.
-func (s *simulation) reportUsage(now work.Time, l *activity, compute float64, evs *eventBatch) {
-	evs.list = append(evs.list, engine.Usage{Samples: s.samples(nil, now, l, compute)})
+func (s *simulation) reportUsage(now work.Time, act *activity, compute float64, evs *eventBatch) {
+	evs.list = append(evs.list, engine.Usage{Samples: s.samples(nil, now, act, compute)})
 }
 
-func (s *simulation) samples(out []engine.UsageSample, now work.Time, l *activity, compute float64) []engine.UsageSample {
-	t := s.writer.Engine.Task(l.task)
+func (s *simulation) samples(out []engine.UsageSample, now work.Time, act *activity, compute float64) []engine.UsageSample {
+	t := s.writer.Engine.Task(act.task)
 	if t == nil || t.Lease() == nil {
 		return out
 	}
 	for i, part := range t.Lease().Parts {
 		utilisation := compute
 		if held := part.Milli() * len(t.Lease().Parts); held > 0 { // The allocation can differ from the request.
-			utilisation = min(1, compute*float64(s.rec.rows[l.task-1].requestedMilli)/float64(held))
+			utilisation = min(1, compute*float64(s.rec.rows[act.task-1].requestedMilli)/float64(held))
 		}
-		out = append(out, engine.UsageSample{Owner: work.Owner{Task: l.task, Epoch: t.Epoch, Member: i},
-			For: now.Sub(l.sampledAt), Compute: utilisation, MemMiB: s.memory(l.trace)})
+		out = append(out, engine.UsageSample{Owner: work.Owner{Task: act.task, Epoch: t.Epoch, Member: i},
+			For: now.Sub(act.sampledAt), Compute: utilisation, MemMiB: s.memory(act.trace)})
 	}
-	l.sampledAt = now
+	act.sampledAt = now
 	return out
 }
 
@@ -48,7 +48,7 @@ func (s *simulation) restartPrice(id work.TaskID) elastic.Price {
 func (s *simulation) scheduleIdleScan(now work.Time) {
 	if !s.idleScanScheduled {
 		s.idleScanScheduled = true
-		s.due.add(now, idleSampleInterval, idleScan, work.Owner{})
+		s.events.add(now, idleSampleInterval, idleScan, work.Owner{})
 	}
 }
 
@@ -56,9 +56,9 @@ func (s *simulation) scheduleIdleScan(now work.Time) {
 func (s *simulation) scanIdle(now work.Time, evs *eventBatch) {
 	s.idleScanScheduled = false
 	var all []engine.UsageSample
-	for _, l := range s.activities {
-		if l != nil && l.state == running && len(l.inFlight) == 0 && len(l.trace.Requests) > 0 {
-			all = s.samples(all, now, l, 0)
+	for _, act := range s.activities {
+		if act != nil && act.state == running && len(act.inFlight) == 0 && len(act.trace.Requests) > 0 {
+			all = s.samples(all, now, act, 0)
 		}
 	}
 	if len(all) > 0 {

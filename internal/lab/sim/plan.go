@@ -37,7 +37,8 @@ func (p *Plan) Page(bool) htmlreport.Page {
 	if p.Synthetic != "" {
 		out.Intro = append(out.Intro, "synthetic: "+p.Synthetic)
 	}
-	out.Intro = append(out.Intro, fmt.Sprintf("waits not to be exceeded: mean %s, 99th percentile %s (static on all %d GPUs)", Seconds(p.WaitMean), Seconds(p.WaitP99), p.GPUsWhole))
+	out.Intro = append(out.Intro, fmt.Sprintf("waits not to be exceeded: mean %s, 99th percentile %s (static on all %d GPUs)",
+		Seconds(p.WaitMean), Seconds(p.WaitP99), p.GPUsWhole))
 	row := func(name string, gpus int, c Column) []string {
 		return []string{name, fmt.Sprint(gpus), fmt.Sprintf("%.1f", c.GPUsMean), htmlreport.Percent(c.IdleFraction)}
 	}
@@ -81,7 +82,8 @@ func MakePlan(ctx context.Context, s Setup, cluster string, report func(string))
 		return nil, err
 	}
 	if target.Rejected > 0 {
-		return nil, fmt.Errorf("%d of %d tasks could never run on %s: give a larger cluster, so that the plan is about the whole trace", target.Rejected, target.Tasks, cluster)
+		return nil, fmt.Errorf("%d of %d tasks could never run on %s: give a larger cluster, so that the plan is about the whole trace",
+			target.Rejected, target.Tasks, cluster)
 	}
 	p.target = target
 	p.runs = 1
@@ -116,7 +118,8 @@ func (p *planner) smallest(ctx context.Context, mode work.PoolMode, least int) (
 		}
 		best = o
 		if !ok {
-			return 0, nil, fmt.Errorf("pooled on all %d hosts waits longer than static does (mean %.1f s, p99 %.1f s): give a larger cluster", high, p.target.WaitMean, p.target.WaitP99)
+			return 0, nil, fmt.Errorf("pooled on all %d hosts waits longer than static does (mean %.1f s, p99 %.1f s): give a larger cluster",
+				high, p.target.WaitMean, p.target.WaitP99)
 		}
 	}
 	return Fewest(least, high, best, try)
@@ -155,5 +158,6 @@ func (p *planner) meetsTarget(ctx context.Context, mode work.PoolMode, hosts int
 		return nil, false, err
 	}
 	p.runs++
-	return o, !o.Stopped && o.Finished >= p.target.Finished && o.WaitMean <= p.target.WaitMean*(1+1e-9) && o.WaitP99 <= p.target.WaitP99, nil
+	return o, !o.Stopped && o.Finished >= p.target.Finished &&
+		o.WaitMean <= p.target.WaitMean*(1+1e-9) && o.WaitP99 <= p.target.WaitP99, nil
 }

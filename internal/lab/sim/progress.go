@@ -196,11 +196,11 @@ func (s *simulation) scheduleCompletion(now work.Time, p *taskProgress) {
 		return max(d, 0)
 	}
 	if at := now.Add(after(p.remaining)); p.endSeq == 0 || at != p.endsAt { // Skip an unchanged event.
-		p.endSeq = s.due.add(now, at.Sub(now), workDone, work.Owner{Task: p.id})
+		p.endSeq = s.events.add(now, at.Sub(now), workDone, work.Owner{Task: p.id})
 		p.endsAt = at
 	}
-	if l := s.activities[p.id-1]; l != nil && p.phaseRemaining > 0 {
-		p.phaseSeq = s.due.add(now, after(p.phaseRemaining), phaseEnded, l.eventOwner())
+	if act := s.activities[p.id-1]; act != nil && p.phaseRemaining > 0 {
+		p.phaseSeq = s.events.add(now, after(p.phaseRemaining), phaseEnded, act.eventOwner())
 	}
 }
 

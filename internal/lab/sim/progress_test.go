@@ -48,8 +48,8 @@ func simulationWithSlots(t *testing.T, tasks ...taskProgress) (*simulation, []*t
 func finishTimes(s *simulation, n int) map[work.TaskID]float64 {
 	out := map[work.TaskID]float64{}
 	var evs eventBatch
-	for s.due.pending() && len(out) < n {
-		x := s.due.pop()
+	for s.events.pending() && len(out) < n {
+		x := s.events.pop()
 		evs.clear()
 		s.onWorkDone(x.at, x, &evs)
 		if len(evs.exit) > 0 {
@@ -176,8 +176,8 @@ func TestResizeIsAnswered(t *testing.T) {
 		}
 	}
 	var evs eventBatch
-	for s.due.pending() {
-		if x := s.due.pop(); x.kind == resized {
+	for s.events.pending() {
+		if x := s.events.pop(); x.kind == resized {
 			s.handleActivityEvent(x.at, x, &evs)
 			near(t, "answer", x.at.Sub(epoch).Seconds(), resizeTime.Seconds())
 		}

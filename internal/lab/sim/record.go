@@ -141,7 +141,11 @@ func (r *recorder) record(now work.Time, facts []engine.Fact) {
 		switch f := f.(type) {
 		case engine.Submitted:
 			at := epoch.Add(r.sim.traceTask(f.Task).Submit)
-			r.rows = append(r.rows, taskRow{submitted: at, queued: at, requestedMilli: int32(requestedMilli(f.Spec.Request, r.memMiB))})
+			r.rows = append(r.rows, taskRow{
+				submitted:      at,
+				queued:         at,
+				requestedMilli: int32(requestedMilli(f.Spec.Request, r.memMiB)),
+			})
 			r.out.Tasks++
 			setFlag(&r.rows[len(r.rows)-1].waiting, true, &r.queued)
 		case engine.Placed:
@@ -269,7 +273,7 @@ func (r *recorder) became(now work.Time, f engine.Became) {
 		r.out.Decisions++
 	case work.StateCancel:
 		setFlag(&row.waiting, false, &r.queued)
-		if l := r.sim.activities[f.Task-1]; l != nil && l.expired { // Its lifetime ended while it was parked or queued.
+		if act := r.sim.activities[f.Task-1]; act != nil && act.expired { // Its lifetime ended while it was parked or queued.
 			r.finished(now, row, f.Task)
 			break
 		}

@@ -17,7 +17,8 @@ func (c *Comparison) Page(bool) htmlreport.Page {
 	}
 	p.Sections = []htmlreport.Section{
 		{Head: []string{"", "static", "pooled"}, Rows: c.rows(),
-			After: []string{c.Saved.String(), fmt.Sprintf("%s of virtual time in %.1f s, %.0f decisions per second", Seconds(c.VirtualS), c.WallS, c.DecisionsPerS)},
+			After: []string{c.Saved.String(), fmt.Sprintf("%s of virtual time in %.1f s, %.0f decisions per second",
+				Seconds(c.VirtualS), c.WallS, c.DecisionsPerS)},
 			Means: "Static: whole GPUs, exclusive, rounded up, for a task's whole life. Pooled: the smallest slice or share that fits. Wait: from submission to placement. Start-up: from placement to running. " +
 				"Idle: held GPU time that the requests did not ask for. TTL, back-pressure and limits are off."},
 		{Title: "GPUs in use over time", Plot: c.overTime("GPUs in use", c.static.InUse, c.pooled.InUse)},
@@ -97,7 +98,11 @@ func (c *Comparison) overTime(y string, static, pooled []Point) *htmlreport.Plot
 		}
 		return out
 	}
-	return &htmlreport.Plot{X: name, Y: y, Curves: []htmlreport.Curve{{Name: "static", Points: curve(static)}, {Name: "pooled", Points: curve(pooled)}}}
+	return &htmlreport.Plot{
+		X:      name,
+		Y:      y,
+		Curves: []htmlreport.Curve{{Name: "static", Points: curve(static)}, {Name: "pooled", Points: curve(pooled)}},
+	}
 }
 
 // WaitsPlot plots curves made by WaitCurve.

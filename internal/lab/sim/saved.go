@@ -39,8 +39,14 @@ func savedOf(b *accounting.Books, took time.Duration) Saved {
 		}
 		return new(float64(a[accounting.Idle]) / float64(known))
 	}
-	s := Saved{StaticHours: hours(d.Static.Sum()), HeldHours: hours(d.Held.Sum()), StaticPeak: int(d.PeakStatic), InUsePeak: int(d.PeakInUse),
-		StaticIdle: idle(d.Static), HeldIdle: idle(d.Held)}
+	s := Saved{
+		StaticHours: hours(d.Static.Sum()),
+		HeldHours:   hours(d.Held.Sum()),
+		StaticPeak:  int(d.PeakStatic),
+		InUsePeak:   int(d.PeakInUse),
+		StaticIdle:  idle(d.Static),
+		HeldIdle:    idle(d.Held),
+	}
 	if took > 0 {
 		s.StaticMean = s.StaticHours / took.Hours()
 		s.InUseMean = hours(d.InUse) / took.Hours()

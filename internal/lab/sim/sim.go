@@ -66,7 +66,7 @@ type simulation struct {
 	hw                *fake.Hardware
 	tasks             *specBuilder
 	row               []int32 // task number - 1 -> index into the trace
-	due               eventQueue
+	events            eventQueue
 	slices            []driver.Slice // reused by part; the hardware copies it
 	next              int            // index of the next trace task to submit
 	activities        []*activity    // by task number - 1; nil without requests or phases
@@ -158,9 +158,9 @@ func (s *simulation) loop(ctx context.Context) error {
 			break
 		}
 	}
-	for _, l := range s.activities {
-		if l != nil && !l.expired {
-			s.recordUnstartedRequests(s.rec.last, l)
+	for _, act := range s.activities {
+		if act != nil && !act.expired {
+			s.recordUnstartedRequests(s.rec.last, act)
 		}
 	}
 	if end := epoch.Add(s.setup.Until); s.setup.Until > 0 && end > s.rec.last {
@@ -173,8 +173,8 @@ func (s *simulation) loop(ctx context.Context) error {
 // step applies all events of one instant to the engine, and executes its commands.
 func (s *simulation) step(ctx context.Context, now work.Time, evs *eventBatch) error {
 	evs.clear()
-	for s.due.pending() && s.due.next() <= now { // Exits come first, to free capacity for this instant's submissions.
-		if x := s.due.pop(); x.kind < firstActivityKind {
+	for s.events.pending() && s.events.next() <= now { // Exits come first, to free capacity for this instant's submissions.
+		if x := s.events.pop(); x.kind < firstActivityKind {
 			evs.addReport(x.kind, x.owner)
 		} else {
 			s.handleActivityEvent(now, x, evs)
@@ -216,8 +216,8 @@ func (s *simulation) submitAt(i int) work.Time { return epoch.Add(s.setup.Trace.
 func (s *simulation) nextInstant() (work.Time, bool) {
 	const never = work.Time(math.MaxInt64)
 	at := never
-	if s.due.pending() {
-		at = s.due.next()
+	if s.events.pending() {
+		at = s.events.next()
 	}
 	if s.next < s.total() {
 		at = min(at, s.submitAt(s.next))
@@ -269,31 +269,31 @@ func (s *simulation) execute(now work.Time, c work.Want) error {
 			return fmt.Errorf("the fake hardware refused what the engine decided for %s: %w", c.Owner, err)
 		}
 		if c.Do == work.Resize {
-			s.due.add(now, took+resizeTime, resized, c.Owner)
+			s.events.add(now, took+resizeTime, resized, c.Owner)
 		} else {
-			s.due.add(now, took, carved, c.Owner)
+			s.events.add(now, took, carved, c.Owner)
 		}
 	case work.Free:
 		took, err := s.hw.Free(c.Host, c.Owner)
 		if err != nil {
 			return fmt.Errorf("the fake hardware could not free what %s held: %w", c.Owner, err)
 		}
-		s.due.add(now, took, freed, c.Owner)
+		s.events.add(now, took, freed, c.Owner)
 	case work.Start:
-		s.due.add(now, 0, started, c.Owner)
+		s.events.add(now, 0, started, c.Owner)
 		if s.startActivity(now, c.Owner) || s.startProgress(now, c.Owner) {
 			return nil // The exit is scheduled elsewhere.
 		}
 		left := s.duration(c.Owner.Task) - s.writer.Engine.Task(c.Owner.Task).Saved
-		s.due.add(now, left, exited, c.Owner)
+		s.events.add(now, left, exited, c.Owner)
 	case work.Stop:
 		takes := s.checkpointOnStop(now, c.Owner, c.Grace)
 		s.stopActivity(now, c.Owner.Task)
-		s.due.add(now, takes, stopped, c.Owner)
+		s.events.add(now, takes, stopped, c.Owner)
 	case work.Suspend:
 		s.suspend(now, c.Owner)
 	case work.Resume:
-		s.due.add(now, s.parkPrice(c.Owner.Task).Resume, resumed, c.Owner)
+		s.events.add(now, s.parkPrice(c.Owner.Task).Resume, resumed, c.Owner)
 	case work.Watch:
 	}
 	return nil

@@ -187,9 +187,9 @@ func (r *recorder) fillUsage(o *Outcome) {
 	o.RequestMean = stats.Mean(u.waits)
 	o.RequestSlow = stats.Quantile(u.slowdowns, 0.95)
 	var tasks []float64
-	for _, l := range r.sim.activities {
-		if l != nil && l.totalService > 0 {
-			tasks = append(tasks, slowdown(l.totalLatency, l.totalService))
+	for _, act := range r.sim.activities {
+		if act != nil && act.totalService > 0 {
+			tasks = append(tasks, slowdown(act.totalLatency, act.totalService))
 		}
 	}
 	slices.Sort(tasks)

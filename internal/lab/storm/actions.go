@@ -202,7 +202,11 @@ func (w *world) gpuFault() {
 		w.toggleGPU(h.Name, id)
 	case w.chance(70):
 		w.recordFault("gpu_verdict")
-		w.driver.Judge(driver.Verdict{GPUID: id, Do: pick(w, gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictCordon, gpu.VerdictDrain), Why: "XID 48"})
+		w.driver.Judge(driver.Verdict{
+			GPUID: id,
+			Do:    pick(w, gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictCordon, gpu.VerdictDrain),
+			Why:   "XID 48",
+		})
 	default:
 		w.recordFault("program_fault")
 		f := driver.Fault{GPUID: id, At: w.clock().Std(), Code: "XID 31", What: "memory page fault"}
@@ -420,7 +424,12 @@ func (w *world) randomUsage() engine.Event {
 			continue
 		}
 		for i := range l.Parts {
-			x := engine.UsageSample{Owner: work.Owner{Task: l.Task, Epoch: l.Epoch, Member: i}, For: took, Compute: pick(w, 0, 0, 0, 0.5, 1, -1), MemMiB: pick[int64](w, -1, 0, 20_000)}
+			x := engine.UsageSample{
+				Owner:   work.Owner{Task: l.Task, Epoch: l.Epoch, Member: i},
+				For:     took,
+				Compute: pick(w, 0, 0, 0, 0.5, 1, -1),
+				MemMiB:  pick[int64](w, -1, 0, 20_000),
+			}
 			if w.plan.profile.resizable && w.chance(80) {
 				x.Compute = []float64{0, 0.2, 0.4, 1}[(int(l.Task)+int(l.Epoch))%4]
 				x.MemMiB = 1000

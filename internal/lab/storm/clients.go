@@ -153,9 +153,15 @@ func (w *world) controlTask() {
 	if !ok {
 		return
 	}
-	ev := []engine.Event{opHold: engine.Hold{Task: id, On: true, By: "ann"}, opRelease: engine.Hold{Task: id, By: "ann"}, opCheckpoint: engine.Checkpoint{Task: id},
-		opPreempt: engine.Preempt{Task: id, By: "ann"}, opWake: engine.Wake{Task: id, By: "ann"}, opPark: engine.Park{Task: id, By: "ann"},
-		opResize: engine.Resize{Task: id, Milli: pick(w, 0, 400, 500, 1000, 2000, 3000), By: "ann"}}[op]
+	ev := []engine.Event{
+		opHold:       engine.Hold{Task: id, On: true, By: "ann"},
+		opRelease:    engine.Hold{Task: id, By: "ann"},
+		opCheckpoint: engine.Checkpoint{Task: id},
+		opPreempt:    engine.Preempt{Task: id, By: "ann"},
+		opWake:       engine.Wake{Task: id, By: "ann"},
+		opPark:       engine.Park{Task: id, By: "ann"},
+		opResize:     engine.Resize{Task: id, Milli: pick(w, 0, 400, 500, 1000, 2000, 3000), By: "ann"},
+	}[op]
 	w.send(ev)
 }
 
@@ -194,12 +200,21 @@ func (w *world) reconfigure() {
 	if w.chance(20) { // An operator cordons, drains or uncordons a GPU.
 		es := w.engine()
 		if n := len(es.GPUs()); n > 0 {
-			w.send(engine.JudgeGPU{GPU: w.rng.IntN(n), Do: pick(w, gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictCordon, gpu.VerdictDrain), Why: "looks odd", By: "ann"})
+			w.send(engine.JudgeGPU{
+				GPU: w.rng.IntN(n),
+				Do:  pick(w, gpu.VerdictNone, gpu.VerdictNone, gpu.VerdictCordon, gpu.VerdictDrain),
+				Why: "looks odd",
+				By:  "ann",
+			})
 			return
 		}
 	}
 	w.recordFault("config_change")
 	pools := w.randomPools()
 	w.send(pick[engine.Event](w, engine.SetPools{Pools: pools}, engine.SetPools{Pools: pools[:1]}, engine.SetTenant{Tenant: w.randomTenant("b")}, engine.SetTenant{Tenant: w.randomTenant("c")},
-		engine.RemoveTenant{Name: "c"}, engine.SetMode{Pool: pick(w, "main", "rest"), Mode: pick(w, work.Dynamic, work.Dynamic, work.Static, work.Shadow), By: "ann"}))
+		engine.RemoveTenant{Name: "c"}, engine.SetMode{
+			Pool: pick(w, "main", "rest"),
+			Mode: pick(w, work.Dynamic, work.Dynamic, work.Static, work.Shadow),
+			By:   "ann",
+		}))
 }

@@ -8,7 +8,12 @@ import (
 
 // randomSpec returns a submission with a random mix of features.
 func (w *world) randomSpec(mark string) work.Spec {
-	s := work.Spec{Tenant: pick(w, "a", "b", "c"), Pool: pick(w, "main", "main", "rest"), Priority: work.Priority(w.rng.IntN(3)), Command: []string{"train", mark}}
+	s := work.Spec{
+		Tenant:   pick(w, "a", "b", "c"),
+		Pool:     pick(w, "main", "main", "rest"),
+		Priority: work.Priority(w.rng.IntN(3)),
+		Command:  []string{"train", mark},
+	}
 	s.Request = pick(w,
 		work.Request{GPUs: 1}, work.Request{GPUs: 2}, work.Request{GPUs: 4},
 		work.Request{Milli: 300}, work.Request{Milli: 143}, work.Request{Milli: 600, Isolation: work.IsolationAny},
@@ -158,8 +163,11 @@ func (w *world) randomizePolicy(p *work.Pool, other string) {
 		p.PreemptPerHour = pick(w, 1, 1, 1, 3)
 	}
 	if w.chance(50) || t.idle {
-		p.Elastic = work.PoolElastic{Cooldown: 10 * time.Second, OnIdle: map[work.Class]work.IdleAction{work.Training: work.IdlePark, work.Interactive: work.IdlePark},
-			After: map[work.Class]time.Duration{work.Training: time.Minute}}
+		p.Elastic = work.PoolElastic{
+			Cooldown: 10 * time.Second,
+			OnIdle:   map[work.Class]work.IdleAction{work.Training: work.IdlePark, work.Interactive: work.IdlePark},
+			After:    map[work.Class]time.Duration{work.Training: time.Minute},
+		}
 	}
 	if t.resizable {
 		p.Elastic.Cooldown = 10 * time.Second
@@ -170,7 +178,12 @@ func (w *world) randomizePolicy(p *work.Pool, other string) {
 		p.Elastic.OnIdle = nil
 	}
 	if w.chance(30) {
-		p.Elastic.Guard = work.Guard{Window: 2 * time.Minute, Moves: pick(w, -1.0, 2), FailedMoves: pick(w, -1, 0.3), Carves: pick(w, -1, 3)}
+		p.Elastic.Guard = work.Guard{
+			Window:      2 * time.Minute,
+			Moves:       pick(w, -1.0, 2),
+			FailedMoves: pick(w, -1, 0.3),
+			Carves:      pick(w, -1, 3),
+		}
 	} else if w.chance(50) {
 		p.Elastic.Guard = work.NoGuard()
 	}

@@ -27,7 +27,14 @@ type leaseKey struct {
 }
 
 func newOracle() oracle {
-	return oracle{runs: map[leaseKey]uint32{}, forgotten: map[work.TaskID]bool{}, placed: map[leaseKey]bool{}, newest: map[work.TaskID]uint32{}, queued: map[work.TaskID]bool{}, up: map[string]bool{}}
+	return oracle{
+		runs:      map[leaseKey]uint32{},
+		forgotten: map[work.TaskID]bool{},
+		placed:    map[leaseKey]bool{},
+		newest:    map[work.TaskID]uint32{},
+		queued:    map[work.TaskID]bool{},
+		up:        map[string]bool{},
+	}
 }
 
 // checkFacts checks new facts against the simulated processes and hardware.

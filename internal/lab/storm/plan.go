@@ -36,8 +36,30 @@ const (
 	actionCount = iota
 )
 
-var weights = [actionCount]int{actSubmit: 14, actRetry: 3, actCancel: 2, actLeaseCall: 2, actControlTask: 6, actReconfigure: 2, actExecute: 28, actDeliver: 34, actExit: 5, actExitOnSignal: 6,
-	actObserve: 5, actSampleUsage: 4, actTick: 4, actDelay: 2, actFlush: 3, actCrash: 2, actDiskFault: 2, actPartition: 2, actHostFault: 1, actReboot: 1, actGPUFault: 2, actClockJump: 1}
+var weights = [actionCount]int{
+	actSubmit:       14,
+	actRetry:        3,
+	actCancel:       2,
+	actLeaseCall:    2,
+	actControlTask:  6,
+	actReconfigure:  2,
+	actExecute:      28,
+	actDeliver:      34,
+	actExit:         5,
+	actExitOnSignal: 6,
+	actObserve:      5,
+	actSampleUsage:  4,
+	actTick:         4,
+	actDelay:        2,
+	actFlush:        3,
+	actCrash:        2,
+	actDiskFault:    2,
+	actPartition:    2,
+	actHostFault:    1,
+	actReboot:       1,
+	actGPUFault:     2,
+	actClockJump:    1,
+}
 
 // step is an action with its own random seed, so that removing other steps does not change its choices.
 type step struct {

@@ -161,7 +161,8 @@ func (o Options) describe(f *Failure) error {
 func (r *Result) Page(wide bool) htmlreport.Page {
 	p := htmlreport.Page{Title: fmt.Sprintf("Histories %d to %d", r.Seed, r.Seed+uint64(r.Seeds)-1)}
 	for _, f := range r.Failures {
-		text := fmt.Sprintf("seed %d: %s: %s\n  found at step %d, shrunk to %d; again: %s", f.Seed, f.Kind, strings.ReplaceAll(f.What, "\n", "\n  "), f.Step, f.Shrunk, f.Again)
+		text := fmt.Sprintf("seed %d: %s: %s\n  found at step %d, shrunk to %d; again: %s",
+			f.Seed, f.Kind, strings.ReplaceAll(f.What, "\n", "\n  "), f.Step, f.Shrunk, f.Again)
 		if f.Log != "" {
 			text += "\n  log " + f.Log
 		}

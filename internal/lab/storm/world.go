@@ -106,7 +106,13 @@ func (w *world) setUp() {
 	w.pcg.Seed(w.plan.seed, 4)
 	w.snapshotEvery = 10 + w.rng.IntN(100)
 	for i := range 2 + w.rng.IntN(2) {
-		h := workload.Host{Name: fmt.Sprintf("h%d", i), GPUs: 1 + w.rng.IntN(4), Model: "H100-80GB", CPUMilli: 16000, MemoryMiB: 64 << 10}
+		h := workload.Host{
+			Name:      fmt.Sprintf("h%d", i),
+			GPUs:      1 + w.rng.IntN(4),
+			Model:     "H100-80GB",
+			CPUMilli:  16000,
+			MemoryMiB: 64 << 10,
+		}
 		if w.plan.profile.idle {
 			h.CPUMilli = 64000
 			h.MemoryMiB = 512 << 10

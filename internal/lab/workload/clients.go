@@ -68,7 +68,11 @@ func withTail(rng *rand.Rand, values ...float64) int {
 // conversation generates a conversation like Mooncake's: 31 % have a second turn, and about half continue after
 // each later one.
 func conversation(rng *rand.Rand, at, end time.Duration) (turns []LLMRequest) {
-	r := LLMRequest{At: at, Session: rng.Uint64(), Prompt: withTail(rng, 891, 905, 1092, 1756, 3914, 5264, 7417, 10775, 15871, 25561, 38538, 89869, 121471)}
+	r := LLMRequest{
+		At:      at,
+		Session: rng.Uint64(),
+		Prompt:  withTail(rng, 891, 905, 1092, 1756, 3914, 5264, 7417, 10775, 15871, 25561, 38538, 89869, 121471),
+	}
 	for nextTurnChance := 0.306; r.At < end; nextTurnChance = 0.515 {
 		r.Answer = withTail(rng, 1, 24, 100, 213, 291, 350, 399, 447, 504, 597, 698, 1120, 2000)
 		turns = append(turns, r)
@@ -84,7 +88,11 @@ func conversation(rng *rand.Rand, at, end time.Duration) (turns []LLMRequest) {
 // agent draws one agent's turns. Its sessions grow from 30,000 to 100,000 tokens, of which the first 10,000 are common
 // to all. On average a turn adds 5,000 and gets 400, tools take 5 s, and at every tenth turn the user takes 2 min.
 func agent(rng *rand.Rand, length time.Duration) LLMRequest {
-	first := &LLMRequest{At: time.Duration(rng.Float64() * float64(10*time.Minute)), Prompt: 30_000 + rng.IntN(60_000), Session: rng.Uint64()}
+	first := &LLMRequest{
+		At:      time.Duration(rng.Float64() * float64(10*time.Minute)),
+		Prompt:  30_000 + rng.IntN(60_000),
+		Session: rng.Uint64(),
+	}
 	for r := first; ; r = r.Next {
 		r.Shared = 10_000
 		r.Answer = 20 + int(rng.ExpFloat64()*380)

@@ -83,7 +83,8 @@ func Market(dir string, o MarketOptions) (*Trace, error) {
 	for i, share := range shares {
 		t.Tasks = append(t.Tasks, s.model(i, busy*share, o)...)
 	}
-	t.Synthetic = fmt.Sprintf("%s: %d models as %d services of one GPU, mean duty %.3g, popularity %s (seed %d)", description, o.Models, len(t.Tasks), s.duty, how, o.Seed)
+	t.Synthetic = fmt.Sprintf("%s: %d models as %d services of one GPU, mean duty %.3g, popularity %s (seed %d)",
+		description, o.Models, len(t.Tasks), s.duty, how, o.Seed)
 	return t.finalize("market")
 }
 

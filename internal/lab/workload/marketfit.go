@@ -41,8 +41,12 @@ func fitted(seed uint64) *marketParams {
 		return func(rng *rand.Rand) float64 { return min(lognormal(rng, median, sd), most) }
 	}
 	s := &marketParams{
-		zipf: fitZipfS, serviceTime: lognormals(fitService, fitServiceSD, 3600), meanServiceTime: fitService * math.Exp(fitServiceSD*fitServiceSD/2),
-		loadTime: lognormals(fitLoad, fitLoadSD, 600), memory: lognormals(fitMemory, fitMemorySD, fitMemoryMax), duty: fitDuty,
+		zipf:            fitZipfS,
+		serviceTime:     lognormals(fitService, fitServiceSD, 3600),
+		meanServiceTime: fitService * math.Exp(fitServiceSD*fitServiceSD/2),
+		loadTime:        lognormals(fitLoad, fitLoadSD, 600),
+		memory:          lognormals(fitMemory, fitMemorySD, fitMemoryMax),
+		duty:            fitDuty,
 	}
 	rng := rand.New(rand.NewPCG(seed, 0xf17))
 	for i := range fitClients {

@@ -77,8 +77,17 @@ func (o NotebookOptions) sessions() []Task {
 			if !present && len(out) > 0 { // Always keep the first, so that the trace is not empty.
 				continue
 			}
-			out = append(out, Task{Name: fmt.Sprintf("notebook-%d-%d", user+1, d+1), Tenant: tenant, Priority: "normal", Class: Interactive, GPUs: 1,
-				Submit: time.Duration(d)*24*time.Hour + seconds(max(0, opened)), Duration: seconds(min(max(duration, sessionLow), sessionHigh)), Load: seconds(load), UsedMiB: used})
+			out = append(out, Task{
+				Name:     fmt.Sprintf("notebook-%d-%d", user+1, d+1),
+				Tenant:   tenant,
+				Priority: "normal",
+				Class:    Interactive,
+				GPUs:     1,
+				Submit:   time.Duration(d)*24*time.Hour + seconds(max(0, opened)),
+				Duration: seconds(min(max(duration, sessionLow), sessionHigh)),
+				Load:     seconds(load),
+				UsedMiB:  used,
+			})
 		}
 	}
 	return out

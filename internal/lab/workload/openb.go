@@ -75,7 +75,11 @@ func (t *Trace) addPods(tab *table) error {
 
 // podRequest reads the resources that a pod requests.
 func (t *table) podRequest() Task {
-	x := Task{CPUMilli: t.count("cpu_milli", maxAmount), MemoryMiB: t.count("memory_mib", maxAmount), GPUs: int(t.count("num_gpu", maxHostGPUs))}
+	x := Task{
+		CPUMilli:  t.count("cpu_milli", maxAmount),
+		MemoryMiB: t.count("memory_mib", maxAmount),
+		GPUs:      int(t.count("num_gpu", maxHostGPUs)),
+	}
 	if milli := t.count("gpu_milli", 1000); x.GPUs == 1 && milli > 0 && milli < 1000 {
 		x.GPUs = 0
 		x.Milli = int(milli)

@@ -65,7 +65,8 @@ func Tokens(rng *rand.Rand) (prompt, answer int) {
 // does. If dir is empty or lacks a data set, it uses distributions fitted to that data.
 func GenerateRequestLog(dir string, o RequestLogOptions) (*RequestLog, error) {
 	if o.Models < 1 || o.Models > maxModels || o.Rate <= 0 || float64(o.Models)*o.Rate*o.Length.Seconds() > maxRequests {
-		return nil, fmt.Errorf("%d models at %g requests a second each for %s: expected 1 to %d models and at most %d requests", o.Models, o.Rate, o.Length, maxModels, maxRequests)
+		return nil, fmt.Errorf("%d models at %g requests a second each for %s: expected 1 to %d models and at most %d requests",
+			o.Models, o.Rate, o.Length, maxModels, maxRequests)
 	}
 	s, from := fitted(o.Seed), []string{"popularity by formula", "bursts by formula"}
 	if dir != "" {

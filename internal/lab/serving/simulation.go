@@ -1,0 +1,179 @@
+package serving
+
+import (
+	"cmp"
+	"slices"
+	"sort"
+	"time"
+
+	"github.com/gpupool/gpupool/internal/core/work"
+	"github.com/gpupool/gpupool/internal/lab/workload"
+	"github.com/gpupool/gpupool/internal/models/slo"
+)
+
+// epoch is the start of virtual time. It is not 0, which means "never" to the scheduler.
+const epoch = work.Time(time.Second)
+
+// request is the state of one simulated inference request.
+type request struct {
+	meter
+	*workload.LLMRequest
+	client    relay
+	engine    *simEngine // nil until it is routed
+	id        int
+	prefilled bool
+	generated int // output tokens
+	reported  int // output tokens that the scheduler knows of
+	finished  bool
+
+	loadTime time.Duration // time before prefill, to load its adapter or its prefix from host memory
+	cached   int           // tokens of its prompt that are in the KV cache
+}
+
+// simulation is the policy-independent state of a run: clock, arrivals and results.
+type simulation struct {
+	scoreboard
+	costs      Costs
+	events     eventQueue
+	now        work.Time
+	traffic    *Traffic
+	objectives Objectives
+	requests   []*request             // all that have arrived, by ID
+	sent       int                    // index of the next of Traffic.Requests
+	followUps  []*workload.LLMRequest // closed-loop clients' next requests, in time order
+	ended      []*request             // finished, but not yet reported to the scheduler
+	unfinished int
+	warm       int  // requests after the warm-up
+	aborted    bool // the run ended early
+}
+
+func newSimulation(t *Traffic, c Costs, o Objectives) simulation {
+	early := sort.Search(len(t.Requests), func(i int) bool { return t.Requests[i].At >= t.From+o.WarmUp })
+	return simulation{
+		scoreboard: scoreboard{kinds: map[string]*slo.Tally{}},
+		now:        epoch,
+		traffic:    t,
+		costs:      c,
+		objectives: o,
+		unfinished: len(t.Requests),
+		warm:       len(t.Requests) - early,
+	}
+}
+
+// runPolicy is the event loop of a policy that reacts only to arrivals and to its own events.
+func (sim *simulation) runPolicy(batchers []*batcher, arrive func(*request), handle func(event)) Score {
+	for {
+		at := earliest(sim.events.next(), sim.nextArrival())
+		if !sim.shouldContinue(at) {
+			return sim.result(batchers)
+		}
+		sim.now = at
+		if at == sim.nextArrival() {
+			arrive(sim.takeArrival(at))
+		} else {
+			handle(sim.events.pop())
+		}
+	}
+}
+
+// finish records a request's result, and schedules its client's follow-up.
+func (sim *simulation) finish(req *request, complete bool) {
+	req.finished = true
+	sim.unfinished--
+	if req.Next != nil && sim.now.Sub(epoch)+req.Next.At < sim.traffic.Closes {
+		next := *req.Next
+		next.At += sim.now.Sub(epoch)
+		sim.followUps = slices.Insert(sim.followUps, sort.Search(len(sim.followUps), func(i int) bool { return sim.followUps[i].At > next.At }), &next)
+		sim.unfinished++
+	}
+	sim.recordSLO(req, complete)
+	if complete {
+		sim.scoreboard.record(&req.meter)
+		return
+	}
+	sim.failed++
+	sim.scoreboard.record(&meter{arrival: req.arrival})
+}
+
+// nextArrival returns the time of the next request, or 0 if there is none.
+func (sim *simulation) nextArrival() (at work.Time) {
+	if sim.sent < len(sim.traffic.Requests) {
+		at = epoch.Add(sim.traffic.Requests[sim.sent].At)
+	}
+	if len(sim.followUps) > 0 {
+		at = earliest(at, epoch.Add(sim.followUps[0].At))
+	}
+	return at
+}
+
+// takeArrival starts the request that is due now.
+func (sim *simulation) takeArrival(now work.Time) *request {
+	req := &request{id: len(sim.requests), meter: meter{arrival: now}}
+	if len(sim.followUps) > 0 && epoch.Add(sim.followUps[0].At) <= now {
+		req.LLMRequest = sim.followUps[0]
+		sim.followUps = sim.followUps[1:]
+	} else {
+		req.LLMRequest = &sim.traffic.Requests[sim.sent]
+		sim.sent++
+	}
+	m := &sim.traffic.Models[req.Model]
+	req.client.TTFT = cmp.Or(m.ttft, sim.objectives.TTFT)
+	req.client.ITL = cmp.Or(m.itl, sim.objectives.ITL)
+	sim.requests = append(sim.requests, req)
+	return req
+}
+
+// shouldContinue reports whether to process an event at the given time. It aborts a run that is cancelled, can
+// reach none of its goals, or is still busy an hour after the last arrival.
+func (sim *simulation) shouldContinue(at work.Time) bool {
+	n, o := len(sim.traffic.Requests), sim.objectives
+	mayAttain := o.Goal > 0 && float64(sim.scoreboard.recorded)-sim.attained <= (1-o.Goal)*float64(n)
+	mayBeGood := o.GoodGoal > 0 && float64(sim.bad) <= (1-o.GoodGoal)*float64(sim.warm)
+	sim.aborted = o.Goal+o.GoodGoal > 0 && !mayAttain && !mayBeGood ||
+		sim.traffic.Until == 0 && at > epoch.Add(max(sim.traffic.Requests[n-1].At, sim.traffic.Closes)+time.Hour)
+	sim.aborted = sim.aborted || o.Cancelled != nil && o.Cancelled() != nil
+	if sim.aborted {
+		return false
+	}
+	return sim.unfinished > 0 && at != 0 && (sim.traffic.Until == 0 || at <= epoch.Add(sim.traffic.Until))
+}
+
+// result returns the score. Unfinished requests count with their progress so far.
+func (sim *simulation) result(batchers []*batcher) Score {
+	if sim.unfinished == 0 || sim.aborted {
+		s := sim.score()
+		s.Stopped = sim.aborted
+		return s
+	}
+	end := epoch.Add(sim.traffic.Until)
+	for _, m := range batchers {
+		m.runUntil(end)
+	}
+	for _, req := range sim.requests {
+		if !req.finished {
+			req.last = end
+			sim.scoreboard.record(&req.meter)
+			if sim.traffic.Until == 0 { // Its policy has no way left to serve it.
+				sim.failed++
+				sim.recordSLO(req, false)
+			}
+		}
+	}
+	return sim.score()
+}
+
+// context returns the context length for a request's next token.
+func (sim *simulation) context(req *request) int {
+	n := req.Prompt + req.generated
+	if sim.traffic.Context > 0 {
+		n = min(n, sim.traffic.Context)
+	}
+	return n
+}
+
+// countSwitch counts a model switch, except during the lead-in.
+func (sim *simulation) countSwitch(now work.Time) {
+	if now >= epoch.Add(sim.traffic.From) {
+		sim.switches++
+	}
+}
