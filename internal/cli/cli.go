@@ -1,8 +1,6 @@
-// Package cli is the command line's root: global flags, help and exit codes, over the commands that
-// are clients of the HTTP API. Those are in packages by subject, and share package cmdenv.
-//
-// It links no scheduler, server, simulator or terminal UI: main adds the commands that need them.
-// A command costs one or a few calls; lists are fetched page by page.
+// Package cli is the root of the command line: global flags, help and exit codes. The commands are in subpackages
+// by subject, and share package cmdenv. This package links only the API client; main adds the commands that need
+// the scheduler, the server, the simulator or the terminal UI.
 package cli
 
 import (

@@ -116,7 +116,7 @@ func foreignFlags() map[string]string {
 	}
 }
 
-// nearFlag is the shortest flag that begins as a word does, or that the word begins with.
+// nearFlag returns the shortest flag name that has word as a prefix, or is a prefix of word.
 func nearFlag(c *cobra.Command, word string) (near string) {
 	if len(word) < 3 {
 		return ""
@@ -131,22 +131,22 @@ func nearFlag(c *cobra.Command, word string) (near string) {
 
 // flagError turns an error about a flag into a usage error, and suggests our flag for one of Docker's or Slurm's.
 func flagError(c *cobra.Command, err error) error {
-	var long *pflag.NotExistError
-	if errors.As(err, &long) && slices.Contains([]string{"run", "ps", "queue"}, c.Name()) {
-		name := "--" + long.GetSpecifiedName()
-		if long.GetSpecifiedShortnames() != "" {
-			name = "-" + long.GetSpecifiedName()[:1]
+	var unknown *pflag.NotExistError
+	if errors.As(err, &unknown) && slices.Contains([]string{"run", "ps", "queue"}, c.Name()) {
+		name := "--" + unknown.GetSpecifiedName()
+		if unknown.GetSpecifiedShortnames() != "" {
+			name = "-" + unknown.GetSpecifiedName()[:1]
 		}
-		if here := foreignFlags()[name]; here != "" {
-			return cmdenv.Usagef("unknown flag %s: use %s, or see %s --help", name, here, c.CommandPath())
+		if ours := foreignFlags()[name]; ours != "" {
+			return cmdenv.Usagef("unknown flag %s: use %s, or see %s --help", name, ours, c.CommandPath())
 		}
 	}
-	if bad, is := errors.AsType[*pflag.InvalidValueError](err); is && bad.GetFlag().Name == "retry" && c.Name() == "run" {
+	if bad, ok := errors.AsType[*pflag.InvalidValueError](err); ok && bad.GetFlag().Name == "retry" && c.Name() == "run" {
 		return cmdenv.Usagef("--retry takes a duration such as 10m, for which a submission to a full queue is repeated; got %q. To restart a task that fails, use --retries", bad.GetValue())
 	}
-	if long != nil {
-		if near := nearFlag(c, long.GetSpecifiedName()); near != "" {
-			return cmdenv.Usagef("unknown flag --%s: did you mean --%s? See %s --help", long.GetSpecifiedName(), near, c.CommandPath())
+	if unknown != nil {
+		if near := nearFlag(c, unknown.GetSpecifiedName()); near != "" {
+			return cmdenv.Usagef("unknown flag --%s: did you mean --%s? See %s --help", unknown.GetSpecifiedName(), near, c.CommandPath())
 		}
 	}
 	return cmdenv.Usagef("%w: see %s --help", err, c.CommandPath())

@@ -34,16 +34,16 @@ func foreignCommands() map[string]string {
 // suggestCommand replaces cobra's error for an unknown command with a suggestion: our name for it, a similar command, or
 // the help. It returns other errors unchanged.
 func suggestCommand(root *cobra.Command, err error) error {
-	var name, of string
-	if _, e := fmt.Sscanf(err.Error(), "unknown command %q for %q", &name, &of); e != nil {
+	var name, parentPath string
+	if _, e := fmt.Sscanf(err.Error(), "unknown command %q for %q", &name, &parentPath); e != nil {
 		return err
 	}
-	of = strings.TrimPrefix(strings.TrimPrefix(of, root.Name()), " ")
-	called := strings.TrimSpace(of + " " + name)
-	if here := foreignCommands()[called]; here != "" {
-		return cmdenv.Usagef("unknown command %q: try gpupool %s", called, here)
+	parentPath = strings.TrimPrefix(strings.TrimPrefix(parentPath, root.Name()), " ")
+	typed := strings.TrimSpace(parentPath + " " + name)
+	if ours := foreignCommands()[typed]; ours != "" {
+		return cmdenv.Usagef("unknown command %q: try gpupool %s", typed, ours)
 	}
-	parent, _, e := root.Find(strings.Fields(of))
+	parent, _, e := root.Find(strings.Fields(parentPath))
 	if e != nil {
 		return errors.Join(err, e)
 	}
@@ -51,12 +51,11 @@ func suggestCommand(root *cobra.Command, err error) error {
 		return cmdenv.Usagef("%s takes no %q: see %s --help", parent.CommandPath(), name, parent.CommandPath())
 	}
 	if near := parent.SuggestionsFor(name); len(near) > 0 {
-		return cmdenv.Usagef("unknown command %q: try %s %s", called, parent.CommandPath(), near[0])
+		return cmdenv.Usagef("unknown command %q: try %s %s", typed, parent.CommandPath(), near[0])
 	}
-	return cmdenv.Usagef("unknown command %q: see %s --help", called, parent.CommandPath())
+	return cmdenv.Usagef("unknown command %q: see %s --help", typed, parent.CommandPath())
 }
 
-// completionCmd prints what a shell needs to complete the commands.
 func completionCmd(env *cmdenv.Env) *cobra.Command {
 	var bare bool
 	c := &cobra.Command{

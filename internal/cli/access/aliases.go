@@ -50,7 +50,9 @@ func (a *app) tenantRevokeAlias() *cobra.Command {
 
 func (a *app) auditExportAlias() *cobra.Command {
 	c := a.auditCmd()
-	c.Use, c.Short, c.Example = "export", "The same as gpupool audit -o json", ""
+	c.Use = "export"
+	c.Short = "The same as gpupool audit -o json"
+	c.Example = ""
 	c.PreRun = func(c *cobra.Command, _ []string) {
 		if asCSV, _ := c.Flags().GetBool("csv"); !asCSV {
 			a.Flags.Output = "json"

@@ -52,7 +52,7 @@ func (a *app) auditCmd() *cobra.Command {
 	return c
 }
 
-// printAuditEntry writes one entry: a line for people, or a JSON document a line.
+// printAuditEntry writes one entry as a line of text or of JSON.
 func (a *app) printAuditEntry(e apitype.AuditEntry) error {
 	if a.Structured() {
 		enc := json.NewEncoder(a.Out)

@@ -34,7 +34,7 @@ Commands then go to this server, unless one runs on this machine or you name ano
 	return c
 }
 
-// loginServer is the server that login and logout mean.
+// loginServer returns the server's URL from the argument, --server, the environment or the last login.
 func (a *app) loginServer(args []string, all login.Logins) (string, error) {
 	server := cmp.Or(strings.Join(args, ""), a.Flags.Server, os.Getenv("GPUPOOL_SERVER"), all.Current)
 	if server == "" || strings.HasPrefix(server, client.SocketPrefix) {
@@ -90,7 +90,7 @@ func (a *app) logIn(ctx context.Context, args []string, paste bool) error {
 	})
 }
 
-// obtainToken takes the token of a flag, or else logs in at the provider, or else asks for one.
+// obtainToken uses the token of a flag if there is one, then the OIDC device flow, and finally standard input.
 func (a *app) obtainToken(ctx context.Context, api *client.Client, l *login.Login, paste bool) (err error) {
 	if a.Flags.Token != "" || a.Flags.TokenFile != "" {
 		l.Token, err = a.GivenToken()

@@ -45,7 +45,7 @@ func (a *app) quotaSetCmd() *cobra.Command {
 		if !anyChanged(c, "limit", "guarantee", "limit-model", "limit-cpus", "limit-memory", "max-waiting", "max-running", "weight") {
 			return cmdenv.Usagef("nothing to set: give --limit, --guarantee, --max-waiting, --max-running or --weight, or --limit-model, --limit-cpus or --limit-memory")
 		}
-		was, err := api.Tenant(ctx, args[0])
+		current, err := api.Tenant(ctx, args[0])
 		done := "updated"
 		switch {
 		case cmdenv.IsNotFound(err):
@@ -53,7 +53,7 @@ func (a *app) quotaSetCmd() *cobra.Command {
 		case err != nil:
 			return err
 		}
-		t, err := flags.put(ctx, api, args[0], was)
+		t, err := flags.put(ctx, api, args[0], current)
 		if err != nil {
 			return err
 		}
@@ -70,7 +70,7 @@ func printWarnings(w io.Writer, lines string) {
 	}
 }
 
-// resourceLimits describes a tenant's limits on GPU models, CPU and memory with what it holds of each.
+// resourceLimits formats a tenant's usage and limits of GPU models, CPU and memory.
 func resourceLimits(t apitype.Tenant) string {
 	if t.Limits == nil || t.Held == nil {
 		return ""
@@ -131,15 +131,15 @@ func newQuotaFlags(c *cobra.Command) *quotaFlags {
 }
 
 // put stores a tenant with the given flags applied to its current quotas.
-func (q *quotaFlags) put(ctx context.Context, api *client.Client, name string, was apitype.Tenant) (apitype.Tenant, error) {
+func (q *quotaFlags) put(ctx context.Context, api *client.Client, name string, current apitype.Tenant) (apitype.Tenant, error) {
 	var limits *apitype.Resources
 	if anyChanged(q.cmd, "limit-model", "limit-cpus", "limit-memory") {
-		limits = cmp.Or(was.Limits, &apitype.Resources{})
+		limits = cmp.Or(current.Limits, &apitype.Resources{})
 		if err := q.applyLimits(limits); err != nil {
 			return apitype.Tenant{}, err
 		}
 	}
-	spec := apitype.TenantSpec{LimitGPUs: was.LimitGPUs, Guarantee: was.Guarantee, MaxWaiting: was.MaxWaiting, MaxRunning: was.MaxRunning, Weight: was.Weight, Limits: limits}
+	spec := apitype.TenantSpec{LimitGPUs: current.LimitGPUs, Guarantee: current.Guarantee, MaxWaiting: current.MaxWaiting, MaxRunning: current.MaxRunning, Weight: current.Weight, Limits: limits}
 	setIfGiven(q.cmd, "limit", &spec.LimitGPUs, q.spec.LimitGPUs)
 	setIfGiven(q.cmd, "guarantee", &spec.Guarantee, q.spec.Guarantee)
 	setIfGiven(q.cmd, "max-waiting", &spec.MaxWaiting, q.spec.MaxWaiting)

@@ -12,7 +12,8 @@ func TestOrNone(t *testing.T) {
 		c := &cobra.Command{}
 		c.Flags().Float64Var(&got, "limit", 0, "")
 		f := c.Flags().Lookup("limit")
-		if f.Value = (orNone{f.Value}); c.Flags().Set("limit", text) != nil {
+		f.Value = (orNone{f.Value})
+		if c.Flags().Set("limit", text) != nil {
 			got = -1
 		}
 		if got != want {

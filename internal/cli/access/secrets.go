@@ -61,7 +61,7 @@ lines or API responses.`,
 	return c
 }
 
-// onTenant runs a command about a tenant: the one named, the caller's, or the only one.
+// onTenant passes f the tenant of --tenant, or else the only tenant that the caller can see.
 func (a *app) onTenant(named *string, f func(ctx context.Context, api *client.Client, tenant string, args []string) error) func(*cobra.Command, []string) error {
 	return a.Call(func(ctx context.Context, api *client.Client, args []string) error {
 		tenant := *named

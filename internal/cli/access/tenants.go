@@ -1,7 +1,5 @@
-// Package access is the commands about tenants and their credentials: tenants, quota, tokens,
+// Package access implements the commands for tenants and their credentials. They are tenants, quota, tokens,
 // secrets, audit, login, logout and open.
-//
-// A command costs one or a few calls of the API; the audit log is fetched page by page.
 package access
 
 import (
@@ -24,7 +22,10 @@ type app struct{ *cmdenv.Env }
 // Commands returns the commands about tenants and credentials.
 func Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env}
-	secrets, tokens, tenants, audit := a.secretsCmd(), a.tokensCmd(), a.tenantsCmd(), a.auditCmd()
+	secrets := a.secretsCmd()
+	tokens := a.tokensCmd()
+	tenants := a.tenantsCmd()
+	audit := a.auditCmd()
 	secrets.AddCommand(cmdenv.Hidden(cmdenv.SameAs(secrets, "list", cobra.NoArgs))...)
 	tokens.AddCommand(cmdenv.Hidden(cmdenv.SameAs(tokens, "list", cobra.NoArgs), a.revokeTokenAlias())...)
 	tenants.AddCommand(cmdenv.Hidden(a.tenantTokenAlias(), a.tenantRevokeAlias())...)
@@ -78,17 +79,17 @@ func (a *app) tenantSet(name, short string, create bool) *cobra.Command {
 	c := &cobra.Command{
 		Use: name + " TENANT", Short: short, Args: cobra.ExactArgs(1),
 		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
-			was, err := api.Tenant(ctx, args[0])
-			known := err == nil
+			current, err := api.Tenant(ctx, args[0])
+			exists := err == nil
 			switch {
 			case err != nil && !cmdenv.IsNotFound(err):
 				return err
-			case known && create:
+			case exists && create:
 				return fmt.Errorf("tenant %s already exists: change it with gpupool tenants set, or add a token with gpupool tokens create --tenant %s", args[0], args[0])
-			case !known && !create:
+			case !exists && !create:
 				return fmt.Errorf("unknown tenant %s: create it with gpupool tenants create %s", args[0], args[0])
 			}
-			t, err := flags.put(ctx, api, args[0], was)
+			t, err := flags.put(ctx, api, args[0], current)
 			if err != nil {
 				return err
 			}

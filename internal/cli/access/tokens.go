@@ -103,7 +103,8 @@ func (a *app) tokenCreate() *cobra.Command {
 	f := c.Flags()
 	c.RunE = a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
 		if f.Changed("models") || f.Changed("requests-per-minute") || f.Changed("tokens-per-minute") {
-			if spec.Limits = &limits; !f.Changed("role") {
+			spec.Limits = &limits
+			if !f.Changed("role") {
 				spec.Role = "inference"
 			}
 		}
@@ -186,8 +187,8 @@ func (a *app) showToken(t apitype.NewToken) error {
 // expandDays rewrites durations such as 90d in hours, and leaves all others to the server.
 func expandDays(durations ...*string) error {
 	for _, text := range durations {
-		n, is := strings.CutSuffix(*text, "d")
-		if !is {
+		n, ok := strings.CutSuffix(*text, "d")
+		if !ok {
 			continue
 		}
 		d, err := strconv.ParseFloat(n, 64)

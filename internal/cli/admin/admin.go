@@ -1,7 +1,5 @@
-// Package admin is the commands that work on the server's machine: serve, doctor, service, config,
-// backup, restore and journal. They reach drivers and journals only through [Host].
-//
-// Those that read a journal cost time linear in its size.
+// Package admin implements the commands that run on the server's machine: serve, doctor, service, config, backup,
+// restore and journal. They reach drivers and journals only through [Host].
 package admin
 
 import (
@@ -13,15 +11,15 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/doctor"
 )
 
-// Host is given by main, which alone names concrete drivers, runners and journals.
+// Host holds the operations that main injects, so that this package links no driver, runner or journal.
 type Host struct {
 	// Serve runs the server until ctx ends.
 	Serve func(ctx context.Context, o ServeOptions) error
 	// Doctor examines this machine.
 	Doctor func(ctx context.Context, o DoctorOptions) (doctor.Report, error)
-	// Journal does what journal, backup or restore asks for.
+	// Journal performs an operation of the journal, backup or restore command.
 	Journal func(ctx context.Context, o JournalOptions) (JournalReport, error)
-	// Unlock undoes what a server has changed outside its own files, such as nvidia.lock.
+	// Unlock reverts the server's changes outside its data directory, such as those of nvidia.lock.
 	Unlock func() error
 	// EmptyMIG lists the GPUs in MIG mode without an instance, which CUDA cannot use.
 	EmptyMIG func(ctx context.Context) []string
@@ -38,12 +36,14 @@ type app struct {
 // Commands returns the commands that work on the server's machine.
 func (h Host) Commands(env *cmdenv.Env) []*cobra.Command {
 	a := &app{env, h}
-	service, config, journal := a.serviceCmd(), a.configCmd(), a.journalCmd()
+	service := a.serviceCmd()
+	config := a.configCmd()
+	journal := a.journalCmd()
 	service.AddCommand(cmdenv.Hidden(cmdenv.Renamed(a.serviceCmd(), "remove", "uninstall"), a.serviceStatusAlias())...)
-	config.AddCommand(unlessFile(cmdenv.Hidden(
+	config.AddCommand(preferExistingFile(cmdenv.Hidden(
 		cmdenv.SameAs(config, "check FILE", cobra.ExactArgs(1)), cmdenv.SameAs(config, "example", cobra.NoArgs),
 		cmdenv.SameAs(config, "schema", cobra.NoArgs, "schema"), a.rulesAlias(config)))...)
-	journal.AddCommand(unlessFile(cmdenv.Hidden(
+	journal.AddCommand(preferExistingFile(cmdenv.Hidden(
 		cmdenv.SameAs(journal, "verify [ADDRESS]", cobra.MaximumNArgs(1)),
 		cmdenv.SameAs(journal, "inspect [ADDRESS]", cobra.MaximumNArgs(1), "facts"), a.compactAlias()))...)
 	return []*cobra.Command{a.serveCmd(), a.doctorCmd(), service, config, a.backupCmd(), a.restoreCmd(), journal}

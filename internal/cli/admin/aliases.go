@@ -11,14 +11,14 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/systemd"
 )
 
-// unlessFile is for aliases under a command that takes a file: where a file has the alias's name,
-// the later meaning stands and the parent reads that file.
-func unlessFile(aliases []*cobra.Command) []*cobra.Command {
+// preferExistingFile resolves the ambiguity between a legacy subcommand and a file argument of its parent. If a file has
+// the alias's name, the parent command reads that file.
+func preferExistingFile(aliases []*cobra.Command) []*cobra.Command {
 	for _, c := range aliases {
 		check, run := c.Args, c.RunE
 		isFile := func(args []string) bool {
 			info, err := os.Stat(c.Name())
-			return len(args) == 0 && err == nil && info.Mode().IsRegular() && info.Size() > 0 // an empty one: config example >example
+			return len(args) == 0 && err == nil && info.Mode().IsRegular() && info.Size() > 0 // The shell creates an empty file for "config example >example".
 		}
 		c.Args = func(c *cobra.Command, args []string) error {
 			if isFile(args) {
@@ -36,7 +36,7 @@ func unlessFile(aliases []*cobra.Command) []*cobra.Command {
 	return aliases
 }
 
-// rulesAlias also takes a configuration file, as it once read alerts.for from there.
+// rulesAlias accepts and validates a configuration file, from which an earlier release read alerts.for.
 func (a *app) rulesAlias(config *cobra.Command) *cobra.Command {
 	c := cmdenv.SameAs(config, "rules [FILE]", cobra.MaximumNArgs(1), "rules")
 	c.PreRunE = func(_ *cobra.Command, args []string) (err error) {

@@ -26,11 +26,11 @@ func (a *app) configCmd() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				return a.document(string(b) + "\n")
+				return a.printDocument(string(b) + "\n")
 			case rules:
-				return a.document(prometheus.Rules)
+				return a.printDocument(prometheus.Rules)
 			case len(args) == 0:
-				return a.document(config.Example())
+				return a.printDocument(config.Example())
 			}
 			cfg, err := a.loadConfig(args[0])
 			if err != nil {
@@ -54,8 +54,8 @@ func (a *app) loadConfig(path string) (config.Config, error) {
 	return cfg, err
 }
 
-// document prints a text in YAML or JSON as it is, comments and all, or as JSON.
-func (a *app) document(text string) error {
+// printDocument prints YAML or JSON text unchanged, including its comments. With -o json it converts YAML.
+func (a *app) printDocument(text string) error {
 	if a.Flags.Output == "json" {
 		b, err := yaml.YAMLToJSON([]byte(text))
 		if err != nil {

@@ -47,21 +47,21 @@ type JournalOptions struct {
 // JournalReport is the result of an operation on a journal.
 type JournalReport struct {
 	Journal  string `json:"journal"`
-	Snapshot uint64 `json:"snapshot"` // the record that the snapshot stands for; 0 = none
+	Snapshot uint64 `json:"snapshot"` // the last record that the snapshot includes; 0 = no snapshot
 	Records  int    `json:"records"`  // after the snapshot
 	Last     uint64 `json:"last"`
 	Tasks    int    `json:"tasks"`           // after replay; 0 if the journal was not replayed
 	File     string `json:"file,omitempty"`  // that was written or read
-	Site     string `json:"site,omitempty"`  // from where adopt moved the journal
+	Site     string `json:"site,omitempty"`  // the previous owner of an adopted journal
 	Ended    int    `json:"ended,omitempty"` // tasks that a restore has ended
-	Kept     string `json:"kept,omitempty"`  // the directory with what a restore has replaced
+	Kept     string `json:"kept,omitempty"`  // the directory that holds the data replaced by a restore
 	Warning  string `json:"-"`               // goes to standard error
 }
 
 func (a *app) journalCmd() *cobra.Command {
 	var file string
 	var facts bool
-	look := JournalOptions{Show: a.PrintEvent}
+	inspect := JournalOptions{Show: a.PrintEvent}
 	c := &cobra.Command{
 		Use: "journal [ADDRESS]", Short: "Verify, inspect, export or import the journal", Args: cobra.MaximumNArgs(1),
 		Long: `Verifies the journal, which holds all durable state: checksums, order, replay and invariants.
@@ -74,21 +74,21 @@ stop the server first. Tasks keep running.`,
   gpupool journal --facts --task 17
   gpupool journal export backup.journal`,
 		RunE: func(c *cobra.Command, args []string) error {
-			if look.Tail < 0 {
-				return cmdenv.Usagef("--tail %d is out of range: expected 0 or more", look.Tail)
+			if inspect.Tail < 0 {
+				return cmdenv.Usagef("--tail %d is out of range: expected 0 or more", inspect.Tail)
 			}
-			if facts || look.Follow || look.From > 0 || look.To > 0 || look.Tail > 0 {
-				look.Do = JournalInspect
-				return a.runJournal(c.Context(), look, args, file, nil)
+			if facts || inspect.Follow || inspect.From > 0 || inspect.To > 0 || inspect.Tail > 0 {
+				inspect.Do = JournalInspect
+				return a.runJournal(c.Context(), inspect, args, file, nil)
 			}
 			return a.runJournal(c.Context(), JournalOptions{Do: JournalVerify}, args, file, func(w io.Writer, r JournalReport) {
 				fmt.Fprintf(w, "%s is intact: snapshot at %d, %d records after it, up to %d; %d tasks, all invariants hold\n", r.Journal, r.Snapshot, r.Records, r.Last, r.Tasks)
 			})
 		},
 	}
-	add := func(use, short string, o JournalOptions, args int, says func(w io.Writer, r JournalReport)) {
+	add := func(use, short string, o JournalOptions, args int, printReport func(w io.Writer, r JournalReport)) {
 		c.AddCommand(&cobra.Command{Use: use, Short: short, Args: cobra.RangeArgs(args, args+1), RunE: func(c *cobra.Command, args []string) error {
-			return a.runJournal(c.Context(), o, args, file, says)
+			return a.runJournal(c.Context(), o, args, file, printReport)
 		}})
 	}
 	add("export FILE [ADDRESS]", "Copy the journal alone to a file", JournalOptions{Do: JournalExport}, 1, func(w io.Writer, r JournalReport) {
@@ -102,19 +102,20 @@ stop the server first. Tasks keep running.`,
 	})
 	c.PersistentFlags().StringVar(&file, "config", "", "server configuration file, for the journal's address and password")
 	c.Flags().BoolVar(&facts, "facts", false, "print the journal's records")
-	c.Flags().Uint64Var(&look.Task, "task", 0, "with --facts: only this task's records")
-	c.Flags().Uint64Var(&look.From, "from", 0, "print facts from this record on")
-	c.Flags().Uint64Var(&look.To, "to", 0, "print facts up to this record")
-	c.Flags().IntVar(&look.Tail, "tail", 0, "print only this many of the newest facts")
-	c.Flags().BoolVarP(&look.Follow, "follow", "f", false, "keep printing new facts of a shared journal")
+	c.Flags().Uint64Var(&inspect.Task, "task", 0, "with --facts: only this task's records")
+	c.Flags().Uint64Var(&inspect.From, "from", 0, "print facts from this record on")
+	c.Flags().Uint64Var(&inspect.To, "to", 0, "print facts up to this record")
+	c.Flags().IntVar(&inspect.Tail, "tail", 0, "print only this many of the newest facts")
+	c.Flags().BoolVarP(&inspect.Follow, "follow", "f", false, "keep printing new facts of a shared journal")
 	cmdenv.HideFlags(c.Flags(), "from", "to", "tail", "follow")
 	return c
 }
 
 // runJournal completes the options from the flags and the configuration, and runs the operation.
-func (a *app) runJournal(ctx context.Context, o JournalOptions, args []string, file string, says func(io.Writer, JournalReport)) (err error) {
+func (a *app) runJournal(ctx context.Context, o JournalOptions, args []string, file string, printReport func(io.Writer, JournalReport)) (err error) {
 	o.Config = config.Default()
-	if file = a.serviceConfigFile(a.installer(false).Kept(), file); file != "" {
+	file = a.serviceConfigFile(a.installer(false).Kept(), file)
+	if file != "" {
 		if o.Config, err = a.loadConfig(file); err != nil {
 			return err
 		}
@@ -140,13 +141,13 @@ func (a *app) runJournal(ctx context.Context, o JournalOptions, args []string, f
 	o.Progress = func(n int) { bar.Add(n) } //nolint:errcheck // a bar is decoration
 	r, err := a.Journal(ctx, o)
 	bar.Finish() //nolint:errcheck // a bar is decoration
-	if err != nil || says == nil {
+	if err != nil || printReport == nil {
 		return err
 	}
 	if r.Warning != "" {
 		fmt.Fprintln(a.Err, "warning:", r.Warning)
 	}
-	return a.Print(r, func(w io.Writer, _ bool) { says(w, r) })
+	return a.Print(r, func(w io.Writer, _ bool) { printReport(w, r) })
 }
 
 func (a *app) backupCmd() *cobra.Command {

@@ -18,7 +18,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// serveFlags are the settings of a server that the command line may give.
+// serveFlags holds the configuration keys that have command-line flags.
 type serveFlags struct {
 	config.Config
 	file           string
@@ -50,18 +50,19 @@ func (s *serveFlags) options(c *cobra.Command, a *app) (ServeOptions, error) {
 	}
 	reapplyFlags(c, func() { s.Config = cfg })
 	cfg = s.Config
-	cfg.NVIDIA.Adopt, cfg.NVIDIA.Exclude = append(cfg.NVIDIA.Adopt, s.adopt...), append(cfg.NVIDIA.Exclude, s.exclude...)
+	cfg.NVIDIA.Adopt = append(cfg.NVIDIA.Adopt, s.adopt...)
+	cfg.NVIDIA.Exclude = append(cfg.NVIDIA.Exclude, s.exclude...)
 	if c.Flags().Changed("journal") {
 		if err := cfg.Check(); err != nil {
 			return ServeOptions{}, cmdenv.Usage(err)
 		}
 	}
-	chosen := a.Flags.Data != "" || cfg.Server.Data != "" || os.Getenv("GPUPOOL_DATA") != ""
+	explicitDataDir := a.Flags.Data != "" || cfg.Server.Data != "" || os.Getenv("GPUPOOL_DATA") != ""
 	if cfg.Server.Data, err = cmdenv.DataDir(cmp.Or(a.Flags.Data, cfg.Server.Data)); err != nil {
 		return ServeOptions{}, err
 	}
 	if cfg.Server.Socket == "" {
-		cfg.Server.Socket = datadir.SocketOf(cfg.Server.Data, chosen)
+		cfg.Server.Socket = datadir.SocketOf(cfg.Server.Data, explicitDataDir)
 	}
 	o := ServeOptions{Config: cfg, Version: a.Version, Verbose: s.verbose, Err: a.Err}
 	o.ConfigFile, o.Reload = s.file, func() (config.Config, error) {
@@ -104,20 +105,20 @@ are reattached when it starts. SIGHUP reloads the tenants and models of the conf
 			}
 			o.Ready = func(url, data, hardware string) {
 				data, _ = filepath.Abs(data)
-				where := "" // for a command typed in another shell
-				if usual, err := cmdenv.DataDir(""); (err != nil || usual != data) && o.Config.Server.Socket != datadir.Everyone {
-					where = "--data " + data + " "
+				dataFlag := "" // The suggested command is typed in another shell, which may lack this --data.
+				if defaultDir, err := cmdenv.DataDir(""); (err != nil || defaultDir != data) && o.Config.Server.Socket != datadir.Everyone {
+					dataFlag = "--data " + data + " "
 				}
 				if _, err := os.Stat(datadir.Everyone); err == nil && o.Config.Server.Socket != datadir.Everyone {
 					fmt.Fprintln(a.Err, "gpupool: this machine has a server for everyone already. Your commands go to this new one, until you stop it")
 				}
-				try := "--gpus 1/7"
+				exampleFlags := "--gpus 1/7"
 				if o.Config.Kubernetes.Serve {
-					try = "--gpus 1 --image busybox"
+					exampleFlags = "--gpus 1 --image busybox"
 				}
 				_ = a.Say(map[string]string{"url": url, "data": data, "hardware": hardware, "version": a.Version}, // The server runs even if this cannot be written.
 					"gpupool %s serves on %s\n  page      the same address, with the token in %s\n  data      %s\n  hardware  %s\n  try       gpupool run %s%s echo hello",
-					a.Version, url, adminTokenFile(data), data, hardware, where, try)
+					a.Version, url, adminTokenFile(data), data, hardware, dataFlag, exampleFlags)
 			}
 			return a.Serve(c.Context(), o)
 		},

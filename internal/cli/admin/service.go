@@ -31,15 +31,15 @@ type serviceFlags struct {
 }
 
 func (a *app) serviceCmd() *cobra.Command {
-	c := cmdenv.GroupCmd("service", "Install or remove the systemd service", a.asLines(a.serviceInstallCmd()), a.asLines(a.serviceRemoveCmd()))
+	c := cmdenv.GroupCmd("service", "Install or remove the systemd service", a.withStructuredOutput(a.serviceInstallCmd()), a.withStructuredOutput(a.serviceRemoveCmd()))
 	c.Long = `Installs gpupool as a systemd service that starts at boot and is restarted if it fails or hangs.
 Tasks keep running while it is stopped or upgraded. Check it with systemctl status gpupool.`
 	return c
 }
 
-// unit returns the unit that runs this executable. What the flags leave out stays as it was installed. The data
+// unit returns the unit that runs this executable. Flags that are not given keep their installed values. The data
 // directory never defaults to that of the installing user.
-func (s *serviceFlags) unit(a *app, was systemd.Unit) (systemd.Unit, error) {
+func (s *serviceFlags) unit(a *app, installed systemd.Unit) (systemd.Unit, error) {
 	exe, err := os.Executable()
 	if err == nil {
 		exe, err = filepath.EvalSymlinks(exe)
@@ -48,21 +48,21 @@ func (s *serviceFlags) unit(a *app, was systemd.Unit) (systemd.Unit, error) {
 		return systemd.Unit{}, fmt.Errorf("cannot find the gpupool executable: %w", err)
 	}
 	u := systemd.Unit{
-		Binary: exe, User: cmp.Or(s.user, was.User),
-		Data: cmp.Or(a.Flags.Data, was.Data, serviceData), Config: cmp.Or(s.config, was.Config, serviceConfig),
+		Binary: exe, User: cmp.Or(s.user, installed.User),
+		Data: cmp.Or(a.Flags.Data, installed.Data, serviceData), Config: cmp.Or(s.config, installed.Config, serviceConfig),
 	}
 	return u, cmdenv.Usage(u.Check())
 }
 
 // serviceConfigFile returns the configuration file to use. It chooses the installed service's file and data directory if
 // the caller names no others and may read them.
-func (a *app) serviceConfigFile(was systemd.Unit, file string) string {
-	other := file != "" && file != was.Config || cmp.Or(a.Flags.Data, os.Getenv("GPUPOOL_DATA"), was.Data) != was.Data
-	if _, err := os.ReadDir(was.Data); err != nil || other {
+func (a *app) serviceConfigFile(installed systemd.Unit, file string) string {
+	other := file != "" && file != installed.Config || cmp.Or(a.Flags.Data, os.Getenv("GPUPOOL_DATA"), installed.Data) != installed.Data
+	if _, err := os.ReadDir(installed.Data); err != nil || other {
 		return file
 	}
-	a.Flags.Data = was.Data
-	return was.Config
+	a.Flags.Data = installed.Data
+	return installed.Config
 }
 
 func (a *app) installer(dryRun bool) systemd.Installer {
@@ -83,16 +83,16 @@ func (a *app) checkMachine(ctx context.Context, u systemd.Unit) error {
 	if err != nil {
 		return err
 	}
-	var stops []string
+	var blockers []string
 	r.Results = slices.DeleteFunc(r.Results, func(x doctor.Result) bool {
 		if x.Level == doctor.Fail && x.Effect == doctor.Start {
-			stops = append(stops, x.Text)
+			blockers = append(blockers, x.Text)
 		}
 		return x.Level != doctor.Fail && x.Level != doctor.Warn
 	})
 	r.Write(a.Out, false, a.paintLevel)
-	if len(stops) > 0 {
-		return fmt.Errorf("nothing was installed, because the service would not start: %s", strings.Join(stops, "; "))
+	if len(blockers) > 0 {
+		return fmt.Errorf("nothing was installed, because the service would not start: %s", strings.Join(blockers, "; "))
 	}
 	return nil
 }
@@ -109,15 +109,14 @@ func initialConfig(u systemd.Unit) string {
 	return strings.Replace(config.Example(), "\n  default_user: \"\"\n", users, 1)
 }
 
-// printNextSteps prints what users can do next.
 func (a *app) printNextSteps(u systemd.Unit) {
-	who := "Every user of this machine"
+	users := "Every user of this machine"
 	if !runsAsRoot(u) {
-		who = "User " + u.User + ", and others only with a token,"
+		users = "User " + u.User + ", and others only with a token,"
 	}
 	fmt.Fprintf(a.Out, "\nThe service is running. %s can now run:\n\n  gpupool run --gpus 1/7 python3 train.py    on a seventh of a GPU; without "+
 		"--gpus on a whole one\n  gpupool ps                                 list queued and running tasks\n\nAdmins are root and "+
-		"the members of the group set in %s (auth.users.admins).\nTo become one: sudo usermod -aG gpupool $USER, then log in again\nTo uninstall: sudo gpupool service remove\n", who, u.Config)
+		"the members of the group set in %s (auth.users.admins).\nTo become one: sudo usermod -aG gpupool $USER, then log in again\nTo uninstall: sudo gpupool service remove\n", users, u.Config)
 }
 
 func (a *app) serviceInstallCmd() *cobra.Command {
@@ -147,12 +146,12 @@ The unit runs this executable from its current path, so install it in /usr/local
 }
 
 func (a *app) install(ctx context.Context, s serviceFlags) error {
-	in := a.installer(s.dryRun)
-	u, err := s.unit(a, in.Kept())
+	installer := a.installer(s.dryRun)
+	u, err := s.unit(a, installer.Kept())
 	if err != nil {
 		return err
 	}
-	if s.dryRun || !in.Booted() {
+	if s.dryRun || !installer.Booted() {
 		text, err := u.Text()
 		if err != nil {
 			return err
@@ -165,21 +164,21 @@ func (a *app) install(ctx context.Context, s serviceFlags) error {
 	if !runsAsRoot(u) {
 		fmt.Fprintf(a.Err, "gpupool: as user %s the server cannot create MIG instances or run tasks as other users\n", u.User)
 	}
-	if in.Booted() && !s.dryRun {
+	if installer.Booted() && !s.dryRun {
 		if err := a.checkMachine(ctx, u); err != nil {
 			return err
 		}
 	}
-	if in.Booted() || s.dryRun {
-		err = in.AddGroup(ctx, config.Default().Auth.Users.Admins)
+	if installer.Booted() || s.dryRun {
+		err = installer.AddGroup(ctx, config.Default().Auth.Users.Admins)
 		if _, missing := os.Stat(u.Config); err == nil && missing != nil && runsAsRoot(u) {
-			err = in.AddModelsUser(ctx)
+			err = installer.AddModelsUser(ctx)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	err = in.Install(ctx, u, initialConfig(u))
+	err = installer.Install(ctx, u, initialConfig(u))
 	switch {
 	case errors.Is(err, systemd.ErrAbsent):
 		return fmt.Errorf("%w. Use your init system to run this (see the unit above): %s serve --config %s --data %s", err, u.Binary, u.Config, u.Data)
@@ -196,13 +195,13 @@ func (a *app) serviceRemoveCmd() *cobra.Command {
 		if cluster {
 			return a.leaveCluster(c.Context(), kubeconfig)
 		}
-		in := a.installer(dryRun)
-		u, err := new(serviceFlags).unit(a, in.Kept())
-		if err := in.Uninstall(c.Context()); err != nil {
+		installer := a.installer(dryRun)
+		u, err := new(serviceFlags).unit(a, installer.Kept())
+		if err := installer.Uninstall(c.Context()); err != nil {
 			return err
 		}
 		if preempt && err == nil {
-			err = in.PreemptTasks(c.Context(), u)
+			err = installer.PreemptTasks(c.Context(), u)
 		}
 		if preempt && err != nil {
 			return err
@@ -247,22 +246,22 @@ func (a *app) leaveCluster(ctx context.Context, kubeconfig string) error {
 	return nil
 }
 
-// asLines lets a command that prints lines for people print them as a list with -o json or yaml.
-func (a *app) asLines(c *cobra.Command) *cobra.Command {
+// withStructuredOutput makes a command that prints plain text support -o json and yaml, as a list of its lines.
+func (a *app) withStructuredOutput(c *cobra.Command) *cobra.Command {
 	run := c.RunE
 	c.RunE = func(c *cobra.Command, args []string) error {
 		if !a.Structured() {
 			return run(c, args)
 		}
 		out := a.Out
-		var said strings.Builder
-		a.Out = &said
+		var text strings.Builder
+		a.Out = &text
 		err := run(c, args)
 		a.Out = out
 		if err != nil {
 			return err
 		}
-		return a.Print(map[string][]string{"said": strings.Split(strings.TrimSpace(said.String()), "\n")}, nil)
+		return a.Print(map[string][]string{"said": strings.Split(strings.TrimSpace(text.String()), "\n")}, nil)
 	}
 	return c
 }

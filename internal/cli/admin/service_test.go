@@ -22,7 +22,8 @@ func TestServiceSettings(t *testing.T) {
 func TestServiceUpdated(t *testing.T) {
 	was := systemd.Unit{User: "ada", Data: "/srv/gpupool", Config: "/etc/gpupool/mine.yaml"}
 	u, err := new(serviceFlags).unit((&app{Env: new(cmdenv.Env)}), was)
-	if u.Binary = ""; err != nil || u != was {
+	u.Binary = ""
+	if err != nil || u != was {
 		t.Errorf("%+v becomes %+v, %v", was, u, err)
 	}
 	if u, err := (&serviceFlags{user: "root"}).unit((&app{Env: new(cmdenv.Env)}), was); err != nil || u.User != "root" || u.Data != was.Data {

@@ -73,23 +73,23 @@ func SchedulingChoices(c *cobra.Command) {
 }
 
 // RegisterLabels adds the repeatable flag --label.
-func RegisterLabels(c *cobra.Command, to *[]string) {
-	c.Flags().StringArrayVar(to, "label", nil, "label KEY=VALUE, matched by idle exemptions (repeatable)")
+func RegisterLabels(c *cobra.Command, labels *[]string) {
+	c.Flags().StringArrayVar(labels, "label", nil, "label KEY=VALUE, matched by idle exemptions (repeatable)")
 }
 
 // WithLabels parses KEY=VALUE texts and adds them to a map of labels, which may be nil.
-func WithLabels(to map[string]string, texts []string) (map[string]string, error) {
+func WithLabels(labels map[string]string, texts []string) (map[string]string, error) {
 	for _, kv := range texts {
-		k, v, is := strings.Cut(kv, "=")
-		if !is || k == "" {
+		k, v, ok := strings.Cut(kv, "=")
+		if !ok || k == "" {
 			return nil, Usagef("invalid label %q: expected KEY=VALUE, such as team=vision", kv)
 		}
-		if to == nil {
-			to = map[string]string{}
+		if labels == nil {
+			labels = map[string]string{}
 		}
-		to[k] = v
+		labels[k] = v
 	}
-	return to, nil
+	return labels, nil
 }
 
 // Annotations that order the help of a command with many flags.
@@ -123,8 +123,8 @@ func RemoveCmd(use, short string, args cobra.PositionalArgs, run func(*cobra.Com
 	return &cobra.Command{Use: strings.TrimSpace("remove " + use), Aliases: []string{"rm", "delete"}, Short: short, Args: args, RunE: run}
 }
 
-// Hidden hides commands that earlier releases had under these names. They keep working, with their
-// old output, but help and completion do not show them. TestSurface fails when one is missing.
+// Hidden hides the command names of earlier releases from help and completion. They keep working with their old
+// output, which TestSurface checks.
 func Hidden(aliases ...*cobra.Command) []*cobra.Command {
 	for _, c := range aliases {
 		c.Hidden = true
@@ -132,7 +132,7 @@ func Hidden(aliases ...*cobra.Command) []*cobra.Command {
 	return aliases
 }
 
-// Query returns a command that fetches one value from the server and prints it, with table for people.
+// Query returns a command that fetches one value from the server and prints it. table renders the text formats.
 func Query[T any](env *Env, fetch func(ctx context.Context, api *client.Client, args []string) (T, error), table func(w io.Writer, v T, wide bool)) func(*cobra.Command, []string) error {
 	return env.Call(func(ctx context.Context, api *client.Client, args []string) error {
 		v, err := fetch(ctx, api, args)

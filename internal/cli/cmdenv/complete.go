@@ -114,7 +114,7 @@ func takesFiles(words []string) bool {
 }
 
 // completer gets completions from the server. Unless more is set, it completes only the first argument.
-func (env *Env) completer(what candidateFunc, more bool) cobra.CompletionFunc {
+func (env *Env) completer(list candidateFunc, more bool) cobra.CompletionFunc {
 	return func(c *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		if len(args) > 0 && !more {
 			return nil, cobra.ShellCompDirectiveNoFileComp
@@ -123,7 +123,7 @@ func (env *Env) completer(what candidateFunc, more bool) cobra.CompletionFunc {
 		if err != nil {
 			return nil, cobra.ShellCompDirectiveError
 		}
-		out, _ := what(c.Context(), api) // After an error, offer what has arrived.
+		out, _ := list(c.Context(), api) // After an error, offer the partial list.
 		for i, line := range out {       // Descriptions hold other users' text, which must neither drive the terminal nor add a candidate.
 			word, description, _ := strings.Cut(line, "\t")
 			out[i] = strings.TrimSpace(format.Printable(word) + "\t" + format.Printable(description))

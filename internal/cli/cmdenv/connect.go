@@ -20,7 +20,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// DefaultServer is where a server listens unless told otherwise.
+// DefaultServer is the server's default address.
 const DefaultServer = "http://127.0.0.1:8470"
 
 // DataDir returns the data directory: the given one, $GPUPOOL_DATA, or the user's default.
@@ -69,15 +69,16 @@ func (env *Env) Connect(options ...client.Option) (*client.Client, error) {
 	if err != nil {
 		return nil, Usage(err)
 	}
-	o, certified := []client.Option{client.WithTrace(os.Getenv("TRACEPARENT")), client.WithTLS(config)}, len(config.Certificates) > 0
+	o := []client.Option{client.WithTrace(os.Getenv("TRACEPARENT")), client.WithTLS(config)}
+	hasCert := len(config.Certificates) > 0
 	if source != nil {
 		o = append(o, source)
 	}
 	address := server.URL
 	switch {
-	case server.Socket != "" && !certified:
+	case server.Socket != "" && !hasCert:
 		address = client.SocketPrefix + server.Socket
-	case token == "" && source == nil && !certified:
+	case token == "" && source == nil && !hasCert:
 		if given := cmp.Or(env.Flags.Server, os.Getenv("GPUPOOL_SERVER")); given != "" {
 			return nil, fmt.Errorf("the server at %s requires a token: run gpupool login, or ask an admin for one (gpupool tokens create) and set $GPUPOOL_TOKEN", given)
 		}
@@ -111,14 +112,14 @@ func (env *Env) FindServer() (datadir.Server, error) {
 	}
 	given := strings.TrimRight(cmp.Or(env.Flags.Server, os.Getenv("GPUPOOL_SERVER")), "/")
 	own, err := datadir.Find(data)
-	_, none := errors.AsType[*fs.PathError](err) // The directory is missing, or another user's.
-	if path, here := strings.CutPrefix(given, client.SocketPrefix); here {
+	_, notFound := errors.AsType[*fs.PathError](err) // The directory is missing, or another user's.
+	if path, isSocket := strings.CutPrefix(given, client.SocketPrefix); isSocket {
 		return datadir.Server{Socket: path}, nil
 	}
 	switch {
 	case given != "" && (err != nil || given != own.URL || !own.Runs):
-		return datadir.Server{URL: given}, nil //nolint:nilerr // another server was asked for
-	case err != nil && !none:
+		return datadir.Server{URL: given}, nil //nolint:nilerr // The local server's state does not matter.
+	case err != nil && !notFound:
 		return own, err
 	case own.Runs || env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != "":
 	default:
@@ -156,19 +157,20 @@ func (env *Env) GivenToken() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if t = strings.TrimSpace(t); t == "" {
+	t = strings.TrimSpace(t)
+	if t == "" {
 		return "", fmt.Errorf("%s is empty: expected a token", env.Flags.TokenFile)
 	}
 	return t, nil
 }
 
-// useLogin points a command at the server that the user has logged in to, and returns the option with its
-// token. That is nil if there is no such login, or if a server on this machine is meant.
+// useLogin applies a saved login: it updates server and returns the option that supplies the token. It returns nil
+// if there is no login, or if the command addresses a server on this machine.
 func (env *Env) useLogin(server *datadir.Server) (client.Option, error) {
 	named := cmp.Or(env.Flags.Server, os.Getenv("GPUPOOL_SERVER")) != ""
 	local := server.Runs || server.Socket == datadir.Everyone || env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != ""
 	if named && server.Socket != "" || !named && local {
-		return nil, nil //nolint:nilnil // No login applies.
+		return nil, nil // No login applies.
 	}
 	file := login.DefaultFile()
 	all, err := file.Read()
@@ -184,8 +186,8 @@ func (env *Env) useLogin(server *datadir.Server) (client.Option, error) {
 	return client.WithTokenSource(file.Source(address, l)), nil
 }
 
-// rereadToken returns an option that follows a --token-file which something else keeps fresh. It is nil for a
-// pipe, which can be read only once.
+// rereadToken returns an option that reads --token-file for each request, since another process may rotate it. It
+// returns nil for a pipe, which can be read only once.
 func (env *Env) rereadToken(first string) client.Option {
 	if info, err := os.Stat(env.Flags.TokenFile); err != nil || !info.Mode().IsRegular() || env.Flags.Token != "" {
 		return nil

@@ -1,8 +1,6 @@
-// Package cmdenv is the environment that all commands share: the standard streams and global flags, the
-// connection to the server, output formats, exit codes, and the forms that flags accept.
-//
-// Every command that shows something takes -o table, wide, json or yaml; colours and progress bars
-// appear on a terminal only. Nothing here costs more as the cluster grows.
+// Package cmdenv is the environment that all commands share: the standard streams and global flags, the connection
+// to the server, output formats, exit codes and flag parsing. Every command with output takes -o table, wide, json
+// or yaml. Colours and progress bars appear only on a terminal.
 package cmdenv
 
 import (
@@ -78,8 +76,8 @@ func Message(err error) string {
 
 // IsNotFound reports whether the server answered 404.
 func IsNotFound(err error) bool {
-	e, is := errors.AsType[*client.Error](err)
-	return is && e.Status == http.StatusNotFound
+	e, ok := errors.AsType[*client.Error](err)
+	return ok && e.Status == http.StatusNotFound
 }
 
 // Exit ends a command with an exit code, and without a message. It returns nil for 0.

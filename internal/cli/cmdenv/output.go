@@ -31,8 +31,7 @@ func (env *Env) CheckOutput() error {
 	return Usagef("unknown output format %q: use table, wide, json or yaml", env.Flags.Output)
 }
 
-// Print shows v as JSON or YAML, or lets table write it for people; wide asks for
-// more columns.
+// Print writes v as JSON or YAML, or calls table for the text formats. wide is true for -o wide.
 func (env *Env) Print(v any, table func(w io.Writer, wide bool)) error {
 	switch env.Flags.Output {
 	case "json":
@@ -47,7 +46,7 @@ func (env *Env) Print(v any, table func(w io.Writer, wide bool)) error {
 	return nil
 }
 
-// Say shows what was done: v as JSON or YAML, or a sentence.
+// Say reports a command's result: v as JSON or YAML, or otherwise the formatted line.
 func (env *Env) Say(v any, format string, args ...any) error {
 	return env.Print(v, func(w io.Writer, _ bool) { fmt.Fprintf(w, format+"\n", args...) })
 }
@@ -63,7 +62,7 @@ func Terminal(stream any) *os.File {
 	return nil
 }
 
-// Colours paints words, on a terminal and unless NO_COLOR is set.
+// Colours is true if output may be coloured: on a terminal, unless NO_COLOR is set.
 type Colours bool
 
 // Colours returns the colours for standard output.
@@ -103,16 +102,16 @@ func (env *Env) ReadHidden(prompt string) ([]byte, error) {
 	return term.ReadPassword(int(Terminal(env.In).Fd()))
 }
 
-// PrintEvent writes one event: a line for people, or a JSON document a line.
+// PrintEvent writes one event as a line of text or of JSON.
 func (env *Env) PrintEvent(ev apitype.Event) error {
 	if env.Structured() {
 		return json.NewEncoder(env.Out).Encode(ev)
 	}
-	about := ""
+	subject := ""
 	if ev.Task != 0 {
-		about = fmt.Sprintf("task %d of %s", ev.Task, ev.Tenant)
+		subject = fmt.Sprintf("task %d of %s", ev.Task, ev.Tenant)
 	}
-	_, err := fmt.Fprintf(env.Out, "%s  %-15s %-20s %s\n", ev.At.Local().Format("15:04:05.000"), ev.Kind, about, format.Truncate(format.Printable(format.Event(ev)), 160))
+	_, err := fmt.Fprintf(env.Out, "%s  %-15s %-20s %s\n", ev.At.Local().Format("15:04:05.000"), ev.Kind, subject, format.Truncate(format.Printable(format.Event(ev)), 160))
 	return err
 }
 
@@ -126,17 +125,17 @@ func (env *Env) WriteReport(path string, write func(io.Writer) error) error {
 }
 
 // ByteProgress returns a progress bar for a transfer. The size is -1 if it is unknown.
-func (env *Env) ByteProgress(what string, size int64) *progressbar.ProgressBar {
-	return env.progressBar(what, size, progressbar.OptionShowBytes(true))
+func (env *Env) ByteProgress(label string, size int64) *progressbar.ProgressBar {
+	return env.progressBar(label, size, progressbar.OptionShowBytes(true))
 }
 
 // Progress returns a progress bar that counts. Like ByteProgress, it is shown only on a terminal.
-func (env *Env) Progress(what string) *progressbar.ProgressBar {
-	return env.progressBar(what, -1, progressbar.OptionShowCount())
+func (env *Env) Progress(label string) *progressbar.ProgressBar {
+	return env.progressBar(label, -1, progressbar.OptionShowCount())
 }
 
-func (env *Env) progressBar(what string, size int64, unit progressbar.Option) *progressbar.ProgressBar {
+func (env *Env) progressBar(label string, size int64, unit progressbar.Option) *progressbar.ProgressBar {
 	return progressbar.NewOptions64(size,
-		progressbar.OptionSetDescription(what), progressbar.OptionSetWriter(env.Err), progressbar.OptionSetVisibility(IsTerminal(env.Err)),
+		progressbar.OptionSetDescription(label), progressbar.OptionSetWriter(env.Err), progressbar.OptionSetVisibility(IsTerminal(env.Err)),
 		unit, progressbar.OptionSetWidth(30), progressbar.OptionThrottle(65*time.Millisecond), progressbar.OptionClearOnFinish())
 }

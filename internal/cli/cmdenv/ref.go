@@ -15,8 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// TaskRef is a task as people name it: 17, 12[3] for index 3 of the array whose first task is
-// 12, or train for the one of that name.
+// TaskRef is a task argument: an ID (17), an index of an array (12[3]), or a name (train).
 type TaskRef struct {
 	id      uint64
 	index   int
@@ -100,7 +99,8 @@ func findByName(ctx context.Context, api *client.Client, name string) (uint64, e
 			return 0, err
 		}
 		if !t.Terminal() {
-			active, arrays[t.Array] = append(active, format.TaskRef(t)), true
+			active = append(active, format.TaskRef(t))
+			arrays[t.Array] = true
 		}
 		if last == 0 || !t.Terminal() && len(active) == 1 {
 			last = t.ID
@@ -126,7 +126,7 @@ func findByName(ctx context.Context, api *client.Client, name string) (uint64, e
 // OnTask runs a command about the task that is its first argument.
 func (env *Env) OnTask(f func(ctx context.Context, api *client.Client, id uint64) error) func(*cobra.Command, []string) error {
 	return func(c *cobra.Command, args []string) error {
-		r, err := ParseRef(args[0]) // before the server is asked for anything
+		r, err := ParseRef(args[0]) // Report a malformed argument before connecting.
 		if err != nil {
 			return err
 		}

@@ -15,17 +15,17 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// RetrySubmission repeats a submission for as long as the server answers with Retry-After, until retry has passed
-// or waiting ends. All attempts have one idempotency key, which is random if key is empty.
-func RetrySubmission[T any](waiting context.Context, env *Env, key string, retry time.Duration, try func(key string) (T, error)) (T, error) {
+// RetrySubmission repeats a submission while the server answers with Retry-After, until retry has passed or ctx
+// ends. All attempts share one idempotency key, which is random if key is empty.
+func RetrySubmission[T any](ctx context.Context, env *Env, key string, retry time.Duration, submit func(key string) (T, error)) (T, error) {
 	if key == "" {
 		key = rand.Text()
 	}
 	end := time.Now().Add(retry)
 	for {
-		t, err := try(key)
-		refused, is := errors.AsType[*client.Error](err)
-		if err == nil || !is || refused.RetryAfter <= 0 {
+		t, err := submit(key)
+		refused, ok := errors.AsType[*client.Error](err)
+		if err == nil || !ok || refused.RetryAfter <= 0 {
 			return t, err
 		}
 		// Add jitter, because many clients may have got the same Retry-After.
@@ -37,12 +37,12 @@ func RetrySubmission[T any](waiting context.Context, env *Env, key string, retry
 		case left <= 0:
 			return t, fmt.Errorf("%s; gave up after %s", refused.Detail, work.FormatDuration(retry))
 		}
-		wait = min(wait, left) // a last try when the time is over
+		wait = min(wait, left) // Make a last attempt at the deadline.
 		fmt.Fprintf(env.Err, "%s; retrying in %s, giving up in %s\n", refused.Detail, format.Duration(wait.Round(time.Second)), format.Duration(left))
 		select {
 		case <-time.After(wait):
-		case <-waiting.Done():
-			return t, waiting.Err()
+		case <-ctx.Done():
+			return t, ctx.Err()
 		}
 	}
 }
@@ -56,30 +56,30 @@ func offerRetry(e *client.Error) error {
 }
 
 // RetryUnreachable repeats a request about a task until the server answers.
-func RetryUnreachable[T any](said io.Writer, id uint64, ask func() (T, error)) (T, error) {
-	for away := ReportOutage(said, id); ; time.Sleep(time.Second) {
-		x, err := ask()
+func RetryUnreachable[T any](stderr io.Writer, id uint64, request func() (T, error)) (T, error) {
+	for reportOutage := ReportOutage(stderr, id); ; time.Sleep(time.Second) {
+		x, err := request()
 		if !IsUnreachable(err) {
 			return x, err
 		}
-		away(err)
+		reportOutage(err)
 	}
 }
 
 // IsUnreachable reports whether the server is down or failing, as opposed to rejecting the request.
 func IsUnreachable(err error) bool {
-	e, is := errors.AsType[*client.Error](err)
-	return is && (e.Code == client.CodeUnreachable || e.Status >= http.StatusInternalServerError)
+	e, ok := errors.AsType[*client.Error](err)
+	return ok && (e.Code == client.CodeUnreachable || e.Status >= http.StatusInternalServerError)
 }
 
 // ReportOutage returns a function that prints one message for each outage of the server. A nil error ends an
 // outage.
 func ReportOutage(w io.Writer, id uint64) func(error) {
-	said := false
+	reported := false
 	return func(err error) {
-		if err != nil && !said {
+		if err != nil && !reported {
 			fmt.Fprintf(w, "gpupool: %s\ntask %d is not affected; waiting for the server\n", Message(err), id)
 		}
-		said = err != nil
+		reported = err != nil
 	}
 }

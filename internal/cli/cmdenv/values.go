@@ -14,9 +14,9 @@ import (
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-// NormalizeFlags lets the flags of a command and its subcommands take values as people write them:
-// 20gb, 90min, HIGH, H100:2. The API takes one spelling of each, so they are rewritten here. What is
-// not understood stays as it is, for the flag's own check to refuse.
+// NormalizeFlags makes the flags of c and its subcommands accept common spellings, such as 20gb, 90min, HIGH and
+// H100:2, and rewrites them to the one that the API takes. Unrecognized values are left for the flag's own
+// validation.
 func NormalizeFlags(c *cobra.Command) {
 	c.Flags().VisitAll(func(f *pflag.Flag) {
 		if _, done := f.Value.(normalizedFlag); done {

@@ -8,14 +8,14 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// probed reports whether the GPUs' capabilities are known. Only NVML tells them.
-func (e *exam) probed() bool { return e.asked.Source == "NVML" && len(e.gpus) > 0 }
+// hasCapabilities reports whether the GPUs' capabilities are known, which requires NVML.
+func (e *hostChecker) hasCapabilities() bool { return e.hardware.Source == "NVML" && len(e.gpus) > 0 }
 
 func (g GPU) usable() bool { return g.Problem == "" && g.Capabilities.Layout != gpu.NoInstances }
 
-// byGPU groups the GPUs by what describe says of them, as in "GPU 0, 1: text; GPU 2: other text". GPUs
-// of which it says nothing, and those that do not respond, are left out.
-func (e *exam) byGPU(describe func(GPU) string) string {
+// byGPU groups GPUs that have the same description, as in "GPU 0, 1: text; GPU 2: other text". It omits
+// unresponsive GPUs and empty descriptions.
+func (e *hostChecker) byGPU(describe func(GPU) string) string {
 	var texts []string
 	indices := map[string][]string{}
 	for _, g := range e.gpus {
@@ -35,7 +35,7 @@ func (e *exam) byGPU(describe func(GPU) string) string {
 }
 
 // indicesWhere lists the indices of the GPUs that match.
-func (e *exam) indicesWhere(separator string, match func(GPU) bool) string {
+func (e *hostChecker) indicesWhere(separator string, match func(GPU) bool) string {
 	var indices []string
 	for _, g := range e.gpus {
 		if match(g) {
@@ -45,18 +45,18 @@ func (e *exam) indicesWhere(separator string, match func(GPU) bool) string {
 	return strings.Join(indices, separator)
 }
 
-// allocation checks that GPUs can be allocated whole, and several to one task.
-func (e *exam) allocation() Result {
-	if !e.probed() {
+// checkAllocation checks that GPUs can be allocated whole, and several to one task.
+func (e *hostChecker) checkAllocation() Result {
+	if !e.hasCapabilities() {
 		return skip("only NVML reports how GPUs can be allocated")
 	}
 	limits := e.byGPU(func(g GPU) string {
-		switch can := g.Capabilities; {
-		case can.NoWhole != "":
-			return "not available whole: " + can.NoWhole
-		case can.NoMultiGPU != "" && len(e.gpus) > 1:
-			return "not available to multi-GPU tasks: " + can.NoMultiGPU
-		case can.MIG == gpu.MIGOn && can.NoMIGChange != "":
+		switch caps := g.Capabilities; {
+		case caps.NoWhole != "":
+			return "not available whole: " + caps.NoWhole
+		case caps.NoMultiGPU != "" && len(e.gpus) > 1:
+			return "not available to multi-GPU tasks: " + caps.NoMultiGPU
+		case caps.MIG == gpu.MIGOn && caps.NoMIGChange != "":
 			return "MIG is on, so a whole GPU is its largest instance, on which NCCL is not supported"
 		}
 		return ""
@@ -68,12 +68,12 @@ func (e *exam) allocation() Result {
 	if !slices.ContainsFunc(e.gpus, GPU.usable) {
 		r = fail(MIG, "%s", limits)
 	}
-	return r.fix("sudo nvidia-smi -i " + e.indicesWhere(",", func(g GPU) bool { return g.Capabilities.MIG == gpu.MIGOn }) + " -mig 0    # on the host, for whole GPUs")
+	return r.withFix("sudo nvidia-smi -i " + e.indicesWhere(",", func(g GPU) bool { return g.Capabilities.MIG == gpu.MIGOn }) + " -mig 0    # on the host, for whole GPUs")
 }
 
-// queries checks the optional NVML queries.
-func (e *exam) queries() Result {
-	if !e.probed() {
+// checkQueries checks the optional NVML queries.
+func (e *hostChecker) checkQueries() Result {
+	if !e.hasCapabilities() {
 		return skip("NVML does not respond")
 	}
 	missing := e.byGPU(func(g GPU) string {
@@ -95,9 +95,9 @@ func (e *exam) queries() Result {
 	return ok("NVML reports memory, processes and utilization")
 }
 
-// nvlink reports the NVLink domains.
-func (e *exam) nvlink() Result {
-	if !e.probed() || len(e.gpus) == 1 {
+// checkNVLink reports the NVLink domains.
+func (e *hostChecker) checkNVLink() Result {
+	if !e.hasCapabilities() || len(e.gpus) == 1 {
 		return skip("NVLink needs NVML and several GPUs")
 	}
 	return ok("%s", e.byGPU(func(g GPU) string {
@@ -108,15 +108,15 @@ func (e *exam) nvlink() Result {
 	}))
 }
 
-// mig reports what a fraction of each GPU becomes.
-func (e *exam) mig() Result {
+// checkMIG reports whether fractional requests get MIG instances or shares on each GPU.
+func (e *hostChecker) checkMIG() Result {
 	var lines, fixes []string
 	for _, g := range e.gpus {
 		if g.MIG == "" || g.Problem != "" {
 			continue
 		}
 		lines = append(lines, fmt.Sprintf("GPU %d: MIG %s, %s", g.Index, g.MIG, plural(g.Instances, "instance")))
-		if g.pending() {
+		if g.migChangePending() {
 			fixes = append(fixes, resetFix(g.Index))
 		}
 	}
@@ -125,30 +125,30 @@ func (e *exam) mig() Result {
 	}
 	text := e.byGPU(e.describeMIG)
 	if len(fixes) > 0 {
-		return warn("%s", text).fix(fixes...).with(lines...)
+		return warn("%s", text).withFix(fixes...).withDetail(lines...)
 	}
-	return ok("%s", text).with(lines...)
+	return ok("%s", text).withDetail(lines...)
 }
 
-func (g GPU) pending() bool { return g.MIGPending != "" && g.MIGPending != g.MIG }
+func (g GPU) migChangePending() bool { return g.MIGPending != "" && g.MIGPending != g.MIG }
 
-func (e *exam) describeMIG(g GPU) string {
-	switch can := g.Capabilities; {
+func (e *hostChecker) describeMIG(g GPU) string {
+	switch caps := g.Capabilities; {
 	case g.MIG == "":
 		return ""
 	case g.MIG == "none":
 		return "no MIG, so fractions are shares"
-	case g.pending():
+	case g.migChangePending():
 		return fmt.Sprintf("MIG is %s, and will be %s after the next reset", g.MIG, g.MIGPending)
-	case !e.probed():
+	case !e.hasCapabilities():
 		return "MIG is " + g.MIG
-	case can.NoMIGChange == "":
+	case caps.NoMIGChange == "":
 		return "MIG is " + g.MIG + ", and gpupool changes that as tasks need it"
-	case can.Layout != "":
-		return fmt.Sprintf("MIG stays on with the existing instances (%s), because %s", can.Layout, can.NoMIGChange)
+	case caps.Layout != "":
+		return fmt.Sprintf("MIG stays on with the existing instances (%s), because %s", caps.Layout, caps.NoMIGChange)
 	case g.MIG == "on":
-		return "MIG stays on, so fractions are MIG instances (" + can.NoMIGChange + ")"
+		return "MIG stays on, so fractions are MIG instances (" + caps.NoMIGChange + ")"
 	default:
-		return "MIG stays off, so fractions are shares (" + can.NoMIGChange + ")"
+		return "MIG stays off, so fractions are shares (" + caps.NoMIGChange + ")"
 	}
 }

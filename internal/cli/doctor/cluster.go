@@ -10,49 +10,49 @@ import (
 	core "k8s.io/api/core/v1"
 )
 
-// Apiserver answers questions about a Kubernetes cluster, in JSON.
+// Apiserver is a JSON client of the Kubernetes API server.
 type Apiserver interface {
 	Where() string
-	// Ask makes one call, and returns the code of the answer; 0 = there was none.
-	Ask(ctx context.Context, method, path string, body, answer any) (int, error)
+	// Ask sends one request and returns its HTTP status, or 0 if there was no response.
+	Ask(ctx context.Context, method, path string, body, response any) (int, error)
 }
 
-// What is installed in a cluster, and the commands that do it.
+// Names that the manifests in deploy/kubernetes and NVIDIA's device plugin use.
 const (
-	space      = "gpupool" // the namespace, and the server's account in it
-	install    = "kubectl apply -k deploy/kubernetes"
-	labelHeld  = "gpupool.dev/managed"
-	gate       = "gpupool.dev/placement"
-	admission  = "/apis/admissionregistration.k8s.io/v1"
-	wholeGPU   = "nvidia.com/gpu"
-	partOfGPUs = "nvidia.com/mig-"
+	serverName        = "gpupool" // of both the server's namespace and its ServiceAccount
+	applyManifests    = "kubectl apply -k deploy/kubernetes"
+	managedLabel      = "gpupool.dev/managed"
+	schedulingGate    = "gpupool.dev/placement"
+	admissionAPI      = "/apis/admissionregistration.k8s.io/v1"
+	gpuResource       = "nvidia.com/gpu"
+	migResourcePrefix = "nvidia.com/mig-"
 )
 
 // oldestMinor is the oldest Kubernetes 1.x that gpupool supports.
 const oldestMinor = 32
 
-// cluster is what the checks of one share.
-type cluster struct {
-	context.Context //nolint:containedctx // of one examination
+// clusterChecker holds the state of one run of the cluster checks. Later checks use the findings of earlier ones.
+type clusterChecker struct {
+	context.Context
 
-	api    Apiserver
-	inside bool     // this runs in a pod, as the server does
-	held   []string // namespaces whose pods wait for the pool
+	api               Apiserver
+	inCluster         bool     // doctor runs in a pod, with the server's ServiceAccount
+	managedNamespaces []string // namespaces whose GPU pods are gated
 
-	tainted int // the number of GPU nodes with gpupool's taint
+	taintedNodes int // the number of GPU nodes with gpupool's taint
 }
 
-// ExamineCluster makes every check of a cluster, in order. It makes nothing there: pods are only tried.
+// ExamineCluster runs the cluster checks in order. It creates nothing: test pods are submitted as dry runs.
 func ExamineCluster(ctx context.Context, api Apiserver, inside bool) Report {
-	x := &cluster{Context: ctx, api: api, inside: inside}
+	x := &clusterChecker{Context: ctx, api: api, inCluster: inside}
 	var r Report
 	for _, c := range []struct {
 		name string
 		run  func() Result
 	}{
-		{"apiserver", x.apiserver}, {"rights", x.rights}, {"nodes", x.nodes}, {"dra", x.dra}, {"taints", x.taints},
-		{"gate", x.gate}, {"policy", x.policy}, {"server", x.server}, {"idle", x.idle}, {"namespaces", x.namespaces},
-		{"gpu-pod", x.gpuPod}, {"plain-pod", x.plainPod},
+		{"apiserver", x.checkAPIServer}, {"rights", x.checkRBAC}, {"nodes", x.checkNodes}, {"dra", x.checkDRA}, {"taints", x.checkTaints},
+		{"gate", x.checkWebhook}, {"policy", x.checkPolicies}, {"server", x.checkServerPods}, {"idle", x.checkIdleDetection}, {"namespaces", x.checkNamespaces},
+		{"gpu-pod", x.checkGPUPod}, {"plain-pod", x.checkCPUPod},
 	} {
 		res := c.run()
 		if r.add("Cluster", c.name, res); c.name == "apiserver" && res.Level == Fail {
@@ -66,14 +66,14 @@ func ExamineCluster(ctx context.Context, api Apiserver, inside bool) Report {
 	return r
 }
 
-func (x *cluster) get(path string, answer any) (int, error) {
-	return x.api.Ask(x, http.MethodGet, path, nil, answer)
+func (x *clusterChecker) get(path string, response any) (int, error) {
+	return x.api.Ask(x, http.MethodGet, path, nil, response)
 }
 
-func (x *cluster) apiserver() Result {
+func (x *clusterChecker) checkAPIServer() Result {
 	var v struct{ GitVersion string }
 	if _, err := x.get("/version", &v); err != nil {
-		return fail(Start, "the cluster at %s does not answer: %s", x.api.Where(), oneLine(err.Error())).fix("kubectl cluster-info")
+		return fail(Start, "the cluster at %s does not answer: %s", x.api.Where(), firstLine(err.Error())).withFix("kubectl cluster-info")
 	}
 	var minor int
 	if _, err := fmt.Sscanf(v.GitVersion, "v1.%d", &minor); err == nil && minor < oldestMinor {
@@ -82,123 +82,132 @@ func (x *cluster) apiserver() Result {
 	return ok("Kubernetes %s at %s", v.GitVersion, x.api.Where())
 }
 
-// needs are the rights without which the server does not do its work. The last ones are only in its own namespace.
-var needs = []struct{ verb, group, resource, name, namespace string }{
+// requiredPermissions lists the RBAC permissions that the server requires. An empty namespace means cluster-wide.
+var requiredPermissions = []struct{ verb, group, resource, name, namespace string }{
 	{"list", "", "nodes", "", ""}, {"watch", "", "pods", "", ""}, {"patch", "", "pods", "", ""}, {"create", "", "pods/eviction", "", ""}, {"create", "", "events", "", ""},
 	{"watch", "resource.k8s.io", "resourceslices", "", ""}, {"patch", "batch", "jobs", "", ""}, {"get", "apps", "replicasets", "", ""}, {"get", "admissionregistration.k8s.io", "mutatingadmissionpolicybindings", "gpupool", ""},
 	{"create", "resource.k8s.io", "resourceclaims", "", ""}, {"update", "resource.k8s.io", "resourceclaims/binding", "", ""},
 	{"watch", "", "persistentvolumes", "", ""}, {"watch", "", "persistentvolumeclaims", "", ""},
 	{"watch", "storage.k8s.io", "storageclasses", "", ""}, {"list", "", "namespaces", "", ""}, {"list", "policy", "poddisruptionbudgets", "", ""},
 	{"patch", "admissionregistration.k8s.io", "mutatingwebhookconfigurations", "zz-gpupool", ""},
-	{"create", "", "secrets", "", space}, {"update", "", "secrets", "gpupool-webhook", space}, {"watch", "", "serviceaccounts", "gpupool", space},
-	{"create", "", "pods", "", space}, {"delete", "", "pods", "", space}, {"get", "", "pods/log", "", space}, {"create", "", "pods/exec", "", space},
-	{"get", "", "serviceaccounts", "gpupool", space}, {"patch", "", "serviceaccounts", "gpupool", space},
+	{"create", "", "secrets", "", serverName}, {"update", "", "secrets", "gpupool-webhook", serverName}, {"watch", "", "serviceaccounts", "gpupool", serverName},
+	{"create", "", "pods", "", serverName}, {"delete", "", "pods", "", serverName}, {"get", "", "pods/log", "", serverName}, {"create", "", "pods/exec", "", serverName},
+	{"get", "", "serviceaccounts", "gpupool", serverName}, {"patch", "", "serviceaccounts", "gpupool", serverName},
 }
 
-// rights asks what the server's account may do: this one, where it runs in the cluster.
-func (x *cluster) rights() Result {
-	who, path, user := "this account", "selfsubjectaccessreviews", ""
-	if !x.inside {
-		who, path, user = "the server's account", "subjectaccessreviews", "system:serviceaccount:"+space+":"+space
+// checkRBAC verifies the permissions of the server's ServiceAccount with access reviews.
+func (x *clusterChecker) checkRBAC() Result {
+	subject := "this account"
+	path := "selfsubjectaccessreviews"
+	user := ""
+	if !x.inCluster {
+		subject = "the server's account"
+		path = "subjectaccessreviews"
+		user = "system:serviceaccount:" + serverName + ":" + serverName
 	}
-	var lacks []string
-	for _, n := range needs {
+	var missing []string
+	for _, n := range requiredPermissions {
 		resource, sub, _ := strings.Cut(n.resource, "/")
 		attributes := map[string]string{"verb": n.verb, "group": n.group, "resource": resource, "subresource": sub, "name": n.name, "namespace": n.namespace}
 		spec := map[string]any{"resourceAttributes": attributes}
 		if user != "" {
-			spec["user"], spec["groups"] = user, []string{"system:serviceaccounts", "system:serviceaccounts:" + space, "system:authenticated"}
+			spec["user"] = user
+			spec["groups"] = []string{"system:serviceaccounts", "system:serviceaccounts:" + serverName, "system:authenticated"}
 		}
-		var answer struct{ Status struct{ Allowed bool } }
-		if code, err := x.api.Ask(x, http.MethodPost, "/apis/authorization.k8s.io/v1/"+path, map[string]any{"spec": spec}, &answer); code == http.StatusForbidden {
+		var response struct{ Status struct{ Allowed bool } }
+		if code, err := x.api.Ask(x, http.MethodPost, "/apis/authorization.k8s.io/v1/"+path, map[string]any{"spec": spec}, &response); code == http.StatusForbidden {
 			return skip("only an admin of the cluster may ask for the rights of others")
 		} else if err != nil {
-			return fail(Start, "it is not known what %s may do: %s", who, oneLine(err.Error()))
+			return fail(Start, "it is not known what %s may do: %s", subject, firstLine(err.Error()))
 		}
-		if !answer.Status.Allowed {
-			lacks = append(lacks, n.verb+" "+n.resource)
+		if !response.Status.Allowed {
+			missing = append(missing, n.verb+" "+n.resource)
 		}
 	}
-	if len(lacks) > 0 {
-		return fail(Start, "%s may not %s", who, strings.Join(lacks, ", ")).fix(install)
+	if len(missing) > 0 {
+		return fail(Start, "%s may not %s", subject, strings.Join(missing, ", ")).withFix(applyManifests)
 	}
-	return ok("%s has the %d rights that it needs", who, len(needs))
+	return ok("%s has the %d rights that it needs", subject, len(requiredPermissions))
 }
 
-func countGPUs(resources core.ResourceList) (whole, parts int) {
+func countGPUs(resources core.ResourceList) (whole, instances int) {
 	for name, amount := range resources { // order: sums
 		n := int(amount.Value())
-		if name == wholeGPU {
+		if name == gpuResource {
 			whole += n
-		} else if strings.HasPrefix(string(name), partOfGPUs) {
-			parts += n
+		} else if strings.HasPrefix(string(name), migResourcePrefix) {
+			instances += n
 		}
 	}
-	return whole, parts
+	return whole, instances
 }
 
-// nodeProblem says why some of a node's GPUs cannot be used, or returns "".
+// nodeProblem explains why some of a node's GPUs cannot be used, or returns "".
 func nodeProblem(n *core.Node) string {
 	if slices.ContainsFunc(n.Status.Conditions, func(c core.NodeCondition) bool { return c.Type == core.NodeReady && c.Status != core.ConditionTrue }) {
 		return n.Name + " is not ready"
 	}
-	whole, parts := countGPUs(n.Status.Capacity)
-	usableWhole, usableParts := countGPUs(n.Status.Allocatable)
-	if unusable := whole + parts - usableWhole - usableParts; unusable > 0 {
+	whole, instances := countGPUs(n.Status.Capacity)
+	usableWhole, usableInstances := countGPUs(n.Status.Allocatable)
+	if unusable := whole + instances - usableWhole - usableInstances; unusable > 0 {
 		return fmt.Sprintf("%s has %s, or its device plugin is down", n.Name, plural(unusable, "unhealthy GPU"))
 	}
 	return ""
 }
 
-func (x *cluster) nodes() Result {
+func (x *clusterChecker) checkNodes() Result {
 	var l core.NodeList
 	if _, err := x.get("/api/v1/nodes", &l); err != nil {
-		return fail(GPUs, "the nodes cannot be listed: %s", oneLine(err.Error()))
+		return fail(GPUs, "the nodes cannot be listed: %s", firstLine(err.Error()))
 	}
-	published := x.published()
-	var with, nameless, problems, detail []string
-	whole, parts := 0, 0
+	published := x.draDevices()
+	var gpuNodes, unlabelled, problems, detail []string
+	whole, instances := 0, 0
 	for _, n := range l.Items {
 		w, p := countGPUs(n.Status.Capacity)
 		product := n.Labels["nvidia.com/gpu.product"]
-		if d, is := published[n.Name]; w+p == 0 && is {
-			w, p, product = d.whole, d.parts, d.product
+		if d, found := published[n.Name]; w+p == 0 && found {
+			w = d.whole
+			p = d.instances
+			product = d.product
 		}
 		if w+p == 0 && published[n.Name].product == "" {
 			continue
 		}
-		whole, parts, with = whole+w, parts+p, append(with, n.Name)
-		if slices.ContainsFunc(n.Spec.Taints, func(t core.Taint) bool { return t.Key == labelHeld }) {
-			x.tainted++
+		whole += w
+		instances += p
+		gpuNodes = append(gpuNodes, n.Name)
+		if slices.ContainsFunc(n.Spec.Taints, func(t core.Taint) bool { return t.Key == managedLabel }) {
+			x.taintedNodes++
 		}
 		if problem := nodeProblem(&n); problem != "" {
 			problems = append(problems, problem)
 		}
 		if product == "" {
-			nameless = append(nameless, n.Name)
+			unlabelled = append(unlabelled, n.Name)
 		}
 		detail = append(detail, fmt.Sprintf("%s: %d GPUs, %d MIG instances, %s", n.Name, w, p, product))
 	}
 	switch {
-	case len(with) == 0:
-		return fail(GPUs, "none of %s offers %s: neither NVIDIA's device plugin nor its DRA driver runs there", plural(len(l.Items), "node"), wholeGPU).
-			fix("kubectl get pods -A | grep -i nvidia", "kubectl describe nodes | grep -A12 Allocatable")
+	case len(gpuNodes) == 0:
+		return fail(GPUs, "none of %s offers %s: neither NVIDIA's device plugin nor its DRA driver runs there", plural(len(l.Items), "node"), gpuResource).
+			withFix("kubectl get pods -A | grep -i nvidia", "kubectl describe nodes | grep -A12 Allocatable")
 	case len(problems) > 0:
-		return warn("%s", strings.Join(problems[:min(3, len(problems))], "; ")).with(problems...).fix("kubectl get nodes", "kubectl get pods -A | grep -i nvidia")
-	case len(nameless) > 0:
-		return warn("the models of the GPUs of %s are not known: GPU feature discovery does not run there", strings.Join(nameless[:min(3, len(nameless))], ", ")).with(detail...).
-			fix("kubectl get pods -A | grep -i discovery")
+		return warn("%s", strings.Join(problems[:min(3, len(problems))], "; ")).withDetail(problems...).withFix("kubectl get nodes", "kubectl get pods -A | grep -i nvidia")
+	case len(unlabelled) > 0:
+		return warn("the models of the GPUs of %s are not known: GPU feature discovery does not run there", strings.Join(unlabelled[:min(3, len(unlabelled))], ", ")).withDetail(detail...).
+			withFix("kubectl get pods -A | grep -i discovery")
 	}
-	return ok("%s with %s and %s", plural(len(with), "node"), plural(whole, "GPU"), plural(parts, "MIG instance")).with(detail...)
+	return ok("%s with %s and %s", plural(len(gpuNodes), "node"), plural(whole, "GPU"), plural(instances, "MIG instance")).withDetail(detail...)
 }
 
 type devices struct {
-	whole, parts int
-	product      string
+	whole, instances int
+	product          string
 }
 
-// published are the GPUs and standing instances that nodes have by NVIDIA's DRA driver in place of the device plugin.
-func (x *cluster) published() map[string]devices {
+// draDevices counts, by node, the GPUs and existing MIG instances in the ResourceSlices of NVIDIA's DRA driver.
+func (x *clusterChecker) draDevices() map[string]devices {
 	var l struct {
 		Items []struct {
 			Spec struct {
@@ -209,113 +218,113 @@ func (x *cluster) published() map[string]devices {
 			}
 		}
 	}
-	x.get("/apis/resource.k8s.io/v1/resourceslices", &l) //nolint:errcheck // then there are none
+	x.get("/apis/resource.k8s.io/v1/resourceslices", &l) //nolint:errcheck // a cluster without DRA has no such devices
 	out := map[string]devices{}
 	for _, s := range l.Items {
 		for _, d := range s.Spec.Devices {
 			if s.Spec.Driver != "gpu.nvidia.com" {
 				continue
 			}
-			has := out[s.Spec.NodeName]
+			count := out[s.Spec.NodeName]
 			if kind := d.Attributes["type"].String; kind == "gpu" {
-				has.whole++
-			} else if kind == "mig" && d.Attributes["uuid"].String != "" { // else it would be made on demand
-				has.parts++
+				count.whole++
+			} else if kind == "mig" && d.Attributes["uuid"].String != "" { // An instance without a UUID is created on demand.
+				count.instances++
 			}
-			has.product = d.Attributes["productName"].String
-			out[s.Spec.NodeName] = has
+			count.product = d.Attributes["productName"].String
+			out[s.Spec.NodeName] = count
 		}
 	}
 	return out
 }
 
-// accountAnnotations returns what the server has published on its ServiceAccount.
-func (x *cluster) accountAnnotations() (map[string]string, error) {
+// accountAnnotations returns the status annotations that the server keeps on its ServiceAccount.
+func (x *clusterChecker) accountAnnotations() (map[string]string, error) {
 	var account core.ServiceAccount
-	_, err := x.get("/api/v1/namespaces/"+space+"/serviceaccounts/"+space, &account)
+	_, err := x.get("/api/v1/namespaces/"+serverName+"/serviceaccounts/"+serverName, &account)
 	return account.Annotations, err
 }
 
-// idle asks whether the server knows which GPUs idle. Where it does not, it has written why on its account: what keeps it
-// from an exporter is seen from its place only.
-func (x *cluster) idle() Result {
+// checkIdleDetection checks that the server can measure GPU utilization. Only the server can test its route to the exporters, so
+// it publishes the result in an annotation: a line with the problem, then commands that fix it.
+func (x *clusterChecker) checkIdleDetection() Result {
 	annotations, err := x.accountAnnotations()
 	if err != nil {
-		return skip("the server's account is not seen: %s", oneLine(err.Error()))
+		return skip("the server's account is not seen: %s", firstLine(err.Error()))
 	}
-	said, is := annotations["gpupool.dev/unmeasured"]
-	why, commands, _ := strings.Cut(said, "\n")
+	status, found := annotations["gpupool.dev/unmeasured"]
+	why, commands, _ := strings.Cut(status, "\n")
 	switch {
-	case !is:
+	case !found:
 		return skip("no server has said yet whether it knows which GPUs idle")
 	case why != "":
-		return warn("it is not known whether all GPUs are used: %s", why).fix(strings.Split(commands, "\n")...)
+		return warn("it is not known whether all GPUs are used: %s", why).withFix(strings.Split(commands, "\n")...)
 	}
 	return ok("the server knows which GPUs idle")
 }
 
-func (x *cluster) namespaces() Result {
+func (x *clusterChecker) checkNamespaces() Result {
 	var l core.NamespaceList
-	switch code, err := x.get("/api/v1/namespaces?labelSelector="+labelHeld+"%3Dtrue", &l); {
+	switch code, err := x.get("/api/v1/namespaces?labelSelector="+managedLabel+"%3Dtrue", &l); {
 	case code == http.StatusForbidden:
 		return skip("this account may not list namespaces")
 	case err != nil:
-		return fail(Start, "the namespaces cannot be listed: %s", oneLine(err.Error()))
+		return fail(Start, "the namespaces cannot be listed: %s", firstLine(err.Error()))
 	}
 	for _, n := range l.Items {
-		x.held = append(x.held, n.Name)
+		x.managedNamespaces = append(x.managedNamespaces, n.Name)
 	}
-	if len(x.held) == 0 {
-		return warn("no namespace is in the pool yet: pods get their GPUs past it").fix("kubectl label namespace NAME " + labelHeld + "=true")
+	if len(x.managedNamespaces) == 0 {
+		return warn("no namespace is in the pool yet: pods get their GPUs past it").withFix("kubectl label namespace NAME " + managedLabel + "=true")
 	}
-	return ok("in the pool: %s", strings.Join(x.held, ", "))
+	return ok("in the pool: %s", strings.Join(x.managedNamespaces, ", "))
 }
 
-// mayNotCreatePods tells RBAC's refusal, which the server's own account gets, from one by admission.
+// mayNotCreatePods distinguishes an RBAC denial, which the server's own account gets, from an admission failure.
 func mayNotCreatePods(err error) bool {
 	return err != nil && strings.Contains(err.Error(), `cannot create resource "pods"`)
 }
 
-func (x *cluster) gpuPod() Result {
-	held, err := x.try(map[string]any{"limits": map[string]string{wholeGPU: "1"}})
+func (x *clusterChecker) checkGPUPod() Result {
+	gated, err := x.dryRunPod(map[string]any{"limits": map[string]string{gpuResource: "1"}})
 	switch {
-	case len(x.held) == 0, mayNotCreatePods(err):
+	case len(x.managedNamespaces) == 0, mayNotCreatePods(err):
 		return skip("no namespace to try it in")
 	case err != nil && strings.Contains(err.Error(), "pods.gpupool.dev"):
-		return fail(Start, "GPU pods are rejected, because the API server cannot reach gpupool's webhook: %s", oneLine(err.Error())).
-			fix("kubectl -n " + space + " get pods   # if they are ready, allow traffic from the control plane to their port 8471")
+		return fail(Start, "GPU pods are rejected, because the API server cannot reach gpupool's webhook: %s", firstLine(err.Error())).
+			withFix("kubectl -n " + serverName + " get pods   # if they are ready, allow traffic from the control plane to their port 8471")
 	case err != nil:
-		return fail(Start, "a pod with a GPU is refused in %s: %s", x.held[0], oneLine(err.Error())).fix("kubectl apply -f deploy/kubernetes/gate.yaml")
-	case !held:
-		return fail(Start, "a pod with a GPU does not wait for the pool in %s", x.held[0]).fix(install)
+		return fail(Start, "a pod with a GPU is refused in %s: %s", x.managedNamespaces[0], firstLine(err.Error())).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
+	case !gated:
+		return fail(Start, "a pod with a GPU does not wait for the pool in %s", x.managedNamespaces[0]).withFix(applyManifests)
 	}
 	return ok("a pod with a GPU would wait for its turn")
 }
 
-func (x *cluster) plainPod() Result {
-	held, err := x.try(nil)
+func (x *clusterChecker) checkCPUPod() Result {
+	gated, err := x.dryRunPod(nil)
 	switch {
-	case len(x.held) == 0, mayNotCreatePods(err):
+	case len(x.managedNamespaces) == 0, mayNotCreatePods(err):
 		return skip("no namespace to try it in")
 	case err != nil:
-		return fail(Start, "a pod without GPUs is refused in %s: %s", x.held[0], oneLine(err.Error())).fix("kubectl apply -f deploy/kubernetes/gate.yaml")
-	case held:
-		return fail(Start, "a pod without GPUs would wait for the pool in %s", x.held[0]).fix("kubectl apply -f deploy/kubernetes/gate.yaml")
+		return fail(Start, "a pod without GPUs is refused in %s: %s", x.managedNamespaces[0], firstLine(err.Error())).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
+	case gated:
+		return fail(Start, "a pod without GPUs would wait for the pool in %s", x.managedNamespaces[0]).withFix("kubectl apply -f deploy/kubernetes/gate.yaml")
 	}
 	return ok("a pod without GPUs would not notice the pool")
 }
 
-// try lets the apiserver say what would become of a pod, and reports whether it would be held.
-func (x *cluster) try(resources map[string]any) (held bool, err error) {
-	if len(x.held) == 0 {
+// dryRunPod creates a pod as a dry run, and reports whether admission added gpupool's scheduling gate.
+func (x *clusterChecker) dryRunPod(resources map[string]any) (gated bool, err error) {
+	if len(x.managedNamespaces) == 0 {
 		return false, nil
 	}
-	k := map[string]any{"name": "try", "image": "busybox", "resources": resources, "securityContext": map[string]any{ // Pod Security may require these.
+	container := map[string]any{"name": "try", "image": "busybox", "resources": resources, "securityContext": map[string]any{ // Pod Security may require these.
 		"runAsNonRoot": true, "allowPrivilegeEscalation": false,
 		"capabilities": map[string]any{"drop": []string{"ALL"}}, "seccompProfile": map[string]string{"type": "RuntimeDefault"},
 	}}
-	pod := map[string]any{"apiVersion": "v1", "kind": "Pod", "metadata": map[string]string{"generateName": "gpupool-doctor-"}, "spec": map[string]any{"containers": []any{k}}}
-	var made core.Pod
-	_, err = x.api.Ask(x, http.MethodPost, "/api/v1/namespaces/"+x.held[0]+"/pods?dryRun=All", pod, &made)
-	return slices.ContainsFunc(made.Spec.SchedulingGates, func(g core.PodSchedulingGate) bool { return g.Name == gate }), err
+	pod := map[string]any{"apiVersion": "v1", "kind": "Pod", "metadata": map[string]string{"generateName": "gpupool-doctor-"}, "spec": map[string]any{"containers": []any{container}}}
+	var admitted core.Pod
+	_, err = x.api.Ask(x, http.MethodPost, "/api/v1/namespaces/"+x.managedNamespaces[0]+"/pods?dryRun=All", pod, &admitted)
+	return slices.ContainsFunc(admitted.Spec.SchedulingGates, func(g core.PodSchedulingGate) bool { return g.Name == schedulingGate }), err
 }

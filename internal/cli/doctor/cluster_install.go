@@ -23,7 +23,7 @@ type drift struct {
 
 // compare looks up each admission object of a manifest. It skips those that the account may not
 // read: the server may read only the two that gate pods.
-func (x *cluster) compare(file string) (drift, error) {
+func (x *clusterChecker) compare(file string) (drift, error) {
 	var d drift
 	text, err := deploy.Objects.ReadFile(file)
 	if err != nil {
@@ -37,8 +37,8 @@ func (x *cluster) compare(file string) (drift, error) {
 		metadata, _ := want["metadata"].(map[string]any)
 		kind, name := fmt.Sprint(want["kind"]), fmt.Sprint(metadata["name"])
 		resource := strings.Replace(strings.ToLower(kind)+"s", "policys", "policies", 1)
-		switch code, err := x.get(admission+"/"+resource+"/"+name, &live); {
-		case code == http.StatusForbidden && x.inside:
+		switch code, err := x.get(admissionAPI+"/"+resource+"/"+name, &live); {
+		case code == http.StatusForbidden && x.inCluster:
 		case code == http.StatusNotFound:
 			d.missing = append(d.missing, kind+" "+name)
 		case err != nil:
@@ -72,26 +72,26 @@ func includes(live, want any) bool {
 func (d drift) result(healthy Result, fix string) Result {
 	switch {
 	case len(d.missing) > 0:
-		return fail(Start, "not installed: %s", strings.Join(d.missing, ", ")).fix(fix)
+		return fail(Start, "not installed: %s", strings.Join(d.missing, ", ")).withFix(fix)
 	case len(d.outdated) > 0:
-		return warn("edited, or from another version of gpupool: %s", strings.Join(d.outdated, ", ")).fix(fix)
+		return warn("edited, or from another version of gpupool: %s", strings.Join(d.outdated, ", ")).withFix(fix)
 	}
 	return healthy
 }
 
-func (x *cluster) gate() Result {
+func (x *clusterChecker) checkWebhook() Result {
 	d, err := x.compare("gate.yaml")
 	if err != nil {
-		return fail(Start, "cannot read the admission configuration: %s", oneLine(err.Error()))
+		return fail(Start, "cannot read the admission configuration: %s", firstLine(err.Error()))
 	}
-	return d.result(ok("the admission webhook is installed"), install)
+	return d.result(ok("the admission webhook is installed"), applyManifests)
 }
 
-// policy checks the optional admission policies, which must be installed all or not at all.
-func (x *cluster) policy() Result {
+// checkPolicies checks the optional admission policies, which must be installed all or not at all.
+func (x *clusterChecker) checkPolicies() Result {
 	var api struct{ Resources []struct{ Name string } }
-	if _, err := x.get(admission, &api); err != nil {
-		return fail(Start, "cannot list the admission APIs: %s", oneLine(err.Error()))
+	if _, err := x.get(admissionAPI, &api); err != nil {
+		return fail(Start, "cannot list the admission APIs: %s", firstLine(err.Error()))
 	}
 	if !slices.Contains(api.Resources, struct{ Name string }{"mutatingadmissionpolicies"}) {
 		return skip("the webhook gates pods; admission policies need Kubernetes 1.36")
@@ -99,7 +99,7 @@ func (x *cluster) policy() Result {
 	d, err := x.compare("policy.yaml")
 	switch {
 	case err != nil:
-		return fail(Start, "cannot read the admission policies: %s", oneLine(err.Error()))
+		return fail(Start, "cannot read the admission policies: %s", firstLine(err.Error()))
 	case d.present == 0:
 		return skip("the webhook gates pods; to accept GPU pods while gpupool is down, run helm upgrade or %s", applyPolicy)
 	}
@@ -115,13 +115,13 @@ func podCondition(p *core.Pod, kind core.PodConditionType) core.PodCondition {
 	return core.PodCondition{}
 }
 
-func (x *cluster) server() Result {
+func (x *clusterChecker) checkServerPods() Result {
 	var l core.PodList
-	if _, err := x.get("/api/v1/namespaces/"+space+"/pods?labelSelector=app%3Dgpupool", &l); err != nil {
-		return fail(Start, "cannot list the server's pods: %s", oneLine(err.Error()))
+	if _, err := x.get("/api/v1/namespaces/"+serverName+"/pods?labelSelector=app%3Dgpupool", &l); err != nil {
+		return fail(Start, "cannot list the server's pods: %s", firstLine(err.Error()))
 	}
 	if len(l.Items) == 0 {
-		return warn("no server runs in the namespace %s: GPU pods do not start until one does, here or elsewhere", space).fix(install)
+		return warn("no server runs in the namespace %s: GPU pods do not start until one does, here or elsewhere", serverName).withFix(applyManifests)
 	}
 	var ready []string
 	var unready []core.Pod
@@ -137,17 +137,17 @@ func (x *cluster) server() Result {
 	}
 	why, fix := x.whyNotReady(&unready[0])
 	if len(ready) > 0 {
-		return warn("pod %s is not ready: %s", unready[0].Name, why).fix(fix...)
+		return warn("pod %s is not ready: %s", unready[0].Name, why).withFix(fix...)
 	}
-	return fail(Start, "pod %s is not ready, so no GPU pod starts: %s", unready[0].Name, why).fix(fix...)
+	return fail(Start, "pod %s is not ready, so no GPU pod starts: %s", unready[0].Name, why).withFix(fix...)
 }
 
-func (x *cluster) whyNotReady(p *core.Pod) (why string, fix []string) {
-	kubectl, name := "kubectl -n "+space+" ", p.Name
+func (x *clusterChecker) whyNotReady(p *core.Pod) (why string, fix []string) {
+	kubectl, name := "kubectl -n "+serverName+" ", p.Name
 	var set struct {
 		Status struct{ UpdateRevision string }
 	}
-	_, err := x.get("/apis/apps/v1/namespaces/"+space+"/statefulsets/"+space, &set)
+	_, err := x.get("/apis/apps/v1/namespaces/"+serverName+"/statefulsets/"+serverName, &set)
 	if err == nil && set.Status.UpdateRevision != p.Labels["controller-revision-hash"] {
 		return "it has an outdated spec, and a StatefulSet does not replace a pod that is not ready", []string{kubectl + "delete pod " + name}
 	}
@@ -158,22 +158,22 @@ func (x *cluster) whyNotReady(p *core.Pod) (why string, fix []string) {
 	}
 	why = "it is " + strings.ToLower(string(p.Status.Phase)) + " and has not passed its readiness probe"
 	if c := podCondition(p, core.PodScheduled); c.Message != "" {
-		why = oneLine(c.Message)
+		why = firstLine(c.Message)
 	}
 	for _, c := range p.Status.ContainerStatuses {
 		if waiting := c.State.Waiting; waiting != nil && waiting.Reason != "" {
-			why = strings.TrimSuffix(waiting.Reason+": "+oneLine(waiting.Message), ": ")
+			why = strings.TrimSuffix(waiting.Reason+": "+firstLine(waiting.Message), ": ")
 		}
 	}
 	return why, []string{kubectl + "describe pod " + name, kubectl + "logs " + name}
 }
 
 // whyNoVolume explains a PersistentVolumeClaim that nothing will provision, or returns "".
-func (x *cluster) whyNoVolume(name string) string {
+func (x *clusterChecker) whyNoVolume(name string) string {
 	var claim struct {
 		Spec struct{ StorageClassName, VolumeName string }
 	}
-	if _, err := x.get("/api/v1/namespaces/"+space+"/persistentvolumeclaims/"+name, &claim); err != nil || claim.Spec.VolumeName != "" {
+	if _, err := x.get("/api/v1/namespaces/"+serverName+"/persistentvolumeclaims/"+name, &claim); err != nil || claim.Spec.VolumeName != "" {
 		return ""
 	}
 	class := claim.Spec.StorageClassName
@@ -193,25 +193,25 @@ type workload struct {
 
 func (w *workload) toleratesTaint() bool {
 	return slices.ContainsFunc(w.Spec.Template.Spec.Tolerations, func(t core.Toleration) bool {
-		return t.Key == labelHeld || t.Key == "" && t.Operator == "Exists"
+		return t.Key == managedLabel || t.Key == "" && t.Operator == "Exists"
 	})
 }
 
-// taints finds what GPU nodes need but gpupool's taint keeps off them. Such pods keep running
-// after the taint is set, so nothing else shows the problem before their next restart.
-func (x *cluster) taints() Result {
-	if x.tainted == 0 {
-		return skip("no GPU node has the taint %s, so pods of other namespaces can take GPUs", labelHeld)
+// checkTaints finds required workloads that do not tolerate gpupool's taint. Their pods keep running after the taint is
+// set, so nothing else shows the problem before their next restart.
+func (x *clusterChecker) checkTaints() Result {
+	if x.taintedNodes == 0 {
+		return skip("no GPU node has the taint %s, so pods of other namespaces can take GPUs", managedLabel)
 	}
 	var daemons struct{ Items []workload }
 	if _, err := x.get("/apis/apps/v1/daemonsets", &daemons); err != nil {
-		return skip("cannot list DaemonSets: %s", oneLine(err.Error()))
+		return skip("cannot list DaemonSets: %s", firstLine(err.Error()))
 	}
 	var names, fix []string
 	check := func(kind string, w *workload) {
 		if !w.toleratesTaint() {
 			names = append(names, w.Metadata.Namespace+"/"+w.Metadata.Name)
-			fix = append(fix, fmt.Sprintf("kubectl -n %s edit %s %s   # tolerate {key: %s, operator: Exists}", w.Metadata.Namespace, kind, w.Metadata.Name, labelHeld))
+			fix = append(fix, fmt.Sprintf("kubectl -n %s edit %s %s   # tolerate {key: %s, operator: Exists}", w.Metadata.Namespace, kind, w.Metadata.Name, managedLabel))
 		}
 	}
 	for i := range daemons.Items {
@@ -221,24 +221,24 @@ func (x *cluster) taints() Result {
 		}
 	}
 	var server workload
-	if _, err := x.get("/apis/apps/v1/namespaces/"+space+"/statefulsets/"+space, &server); err == nil {
+	if _, err := x.get("/apis/apps/v1/namespaces/"+serverName+"/statefulsets/"+serverName, &server); err == nil {
 		check("statefulset", &server)
 	}
 	if len(names) > 0 {
-		return warn("the taint %s keeps %s from restarting on GPU nodes", labelHeld, strings.Join(names, ", ")).fix(fix...)
+		return warn("the taint %s keeps %s from restarting on GPU nodes", managedLabel, strings.Join(names, ", ")).withFix(fix...)
 	}
-	return ok("gpupool and NVIDIA's DaemonSets tolerate the taint on %s", plural(x.tainted, "node"))
+	return ok("gpupool and NVIDIA's DaemonSets tolerate the taint on %s", plural(x.taintedNodes, "node"))
 }
 
-// dra checks that GPUs of NVIDIA's DRA driver can be requested as nvidia.com/gpu.
-func (x *cluster) dra() Result {
+// checkDRA checks that GPUs of NVIDIA's DRA driver can be requested as nvidia.com/gpu.
+func (x *clusterChecker) checkDRA() Result {
 	if code, _ := x.get("/apis/resource.k8s.io/v1", nil); code == http.StatusNotFound {
 		if _, err := x.get("/apis/resource.k8s.io", nil); err == nil {
 			return warn("the cluster has only the beta API of DRA: gpupool manages a DRA driver's GPUs from Kubernetes 1.34")
 		}
 		return skip("DRA needs Kubernetes 1.34")
 	}
-	if len(x.published()) == 0 {
+	if len(x.draDevices()) == 0 {
 		return skip("no GPUs come from NVIDIA's DRA driver")
 	}
 	var class struct {
@@ -248,8 +248,8 @@ func (x *cluster) dra() Result {
 		return skip("this account may not read DeviceClasses")
 	}
 	annotations, _ := x.accountAnnotations() // The idle check reports the error.
-	if class.Spec.ExtendedResourceName != wholeGPU && !slices.Contains(strings.Split(annotations["gpupool.dev/claimed"], ","), wholeGPU) {
-		return warn("pods that request %s cannot get the DRA driver's GPUs: set kubernetes.exact_devices, or enable the feature gate DRAExtendedResource", wholeGPU)
+	if class.Spec.ExtendedResourceName != gpuResource && !slices.Contains(strings.Split(annotations["gpupool.dev/claimed"], ","), gpuResource) {
+		return warn("pods that request %s cannot get the DRA driver's GPUs: set kubernetes.exact_devices, or enable the feature gate DRAExtendedResource", gpuResource)
 	}
-	return ok("pods that request %s can get the DRA driver's GPUs", wholeGPU)
+	return ok("pods that request %s can get the DRA driver's GPUs", gpuResource)
 }

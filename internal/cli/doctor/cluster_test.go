@@ -14,7 +14,7 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/doctor"
 )
 
-const admission = "/apis/admissionregistration.k8s.io/v1"
+const admissionAPI = "/apis/admissionregistration.k8s.io/v1"
 
 // objects is an API server that serves YAML documents by path. TestKubernetesHelm and
 // TestKubernetesKustomize run doctor against real ones; these are the states that they cannot reach.
@@ -38,7 +38,7 @@ func installed(t *testing.T) objects {
 	t.Helper()
 	o := objects{
 		"/version":      "gitVersion: v1.36.0",
-		admission:       "resources: [{name: mutatingadmissionpolicies}]",
+		admissionAPI:    "resources: [{name: mutatingadmissionpolicies}]",
 		"/api/v1/nodes": gpuNode("True", "4"),
 	}
 	for _, file := range []string{"gate.yaml", "policy.yaml"} {
@@ -54,7 +54,7 @@ func installed(t *testing.T) objects {
 			if err := yaml.Unmarshal([]byte(document), &x); err != nil {
 				t.Fatal(err)
 			}
-			o[admission+"/"+strings.Replace(strings.ToLower(x.Kind)+"s", "ys", "ies", 1)+"/"+x.Metadata.Name] = document
+			o[admissionAPI+"/"+strings.Replace(strings.ToLower(x.Kind)+"s", "ys", "ies", 1)+"/"+x.Metadata.Name] = document
 		}
 	}
 	return o
@@ -66,7 +66,7 @@ func gpuNode(ready, allocatable string) string {
 }
 
 func TestCluster(t *testing.T) {
-	const policy = admission + "/mutatingadmissionpolicies/gpupool"
+	const policy = admissionAPI + "/mutatingadmissionpolicies/gpupool"
 	for _, x := range []struct {
 		check  string
 		change func(objects)
@@ -78,7 +78,7 @@ func TestCluster(t *testing.T) {
 		{"policy", func(objects) {}, doctor.OK, "without calling the webhook"},
 		{"policy", func(o objects) { delete(o, policy+"-slices") }, doctor.Fail, "MutatingAdmissionPolicy gpupool-slices"},
 		{"policy", func(o objects) { o[policy] = strings.Replace(o[policy], " != '0'", "", 1) }, doctor.Warn, "another version"},
-		{"gate", func(o objects) { delete(o, admission+"/validatingadmissionpolicybindings/gpupool") }, doctor.Fail, "not installed"},
+		{"gate", func(o objects) { delete(o, admissionAPI+"/validatingadmissionpolicybindings/gpupool") }, doctor.Fail, "not installed"},
 		{"nodes", func(o objects) { o["/api/v1/nodes"] = gpuNode("Unknown", "4") }, doctor.Warn, "n1 is not ready"},
 		{"nodes", func(o objects) { o["/api/v1/nodes"] = gpuNode("True", "3") }, doctor.Warn, "1 unhealthy GPU"},
 		{"taints", func(o objects) {

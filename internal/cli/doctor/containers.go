@@ -7,17 +7,16 @@ import (
 	"strings"
 )
 
-// podmanFirst is the first podman that gives devices by CDI.
-const podmanFirst = "4.1.0"
+// minPodmanVersion is the first version of podman that supports CDI devices.
+const minPodmanVersion = "4.1.0"
 
-// podman: can tasks run in containers?
-func (e *exam) podman() Result {
-	if e.which("podman") == "" {
-		return warn("podman is not installed: tasks run as processes, without images").fix(e.install("podman crun", "podman crun"))
+func (e *hostChecker) checkPodman() Result {
+	if e.lookPath("podman") == "" {
+		return warn("podman is not installed: tasks run as processes, without images").withFix(e.installCommand("podman crun", "podman crun"))
 	}
-	out, err := e.o.System.Run(e.ctx, "podman", "info", "--format", "json")
+	out, err := e.opts.System.Run(e.ctx, "podman", "info", "--format", "json")
 	if err != nil {
-		return fail(Containers, "podman is installed but fails: %s", oneLine(err.Error())).fix("podman info")
+		return fail(Containers, "podman is installed but fails: %s", firstLine(err.Error())).withFix("podman info")
 	}
 	var info struct {
 		Host struct {
@@ -29,42 +28,41 @@ func (e *exam) podman() Result {
 		Version struct{ Version string }
 	}
 	if err := json.Unmarshal([]byte(out), &info); err != nil {
-		return fail(Containers, "podman info returned invalid JSON: %s", err).fix("podman info --format json")
+		return fail(Containers, "podman info returned invalid JSON: %s", err).withFix("podman info --format json")
 	}
 	v := info.Version.Version
 	detail := fmt.Sprintf("runtime %s, storage %s, cgroups %s, rootless %t, seccomp %t", info.Host.OCIRuntime.Name, info.Store.GraphDriverName, info.Host.CgroupVersion, info.Host.Security.Rootless, info.Host.Security.SeccompEnabled)
 	switch {
-	case lessVersion(v, podmanFirst):
-		return fail(Containers, "podman %s is too old: CDI devices need %s or later", v, podmanFirst).fix(e.install("podman", "podman")).with(detail)
+	case lessVersion(v, minPodmanVersion):
+		return fail(Containers, "podman %s is too old: CDI devices need %s or later", v, minPodmanVersion).withFix(e.installCommand("podman", "podman")).withDetail(detail)
 	case !info.Host.Security.SeccompEnabled:
-		return warn("podman %s runs containers without seccomp", v).fix("podman info --format '{{.Host.Security}}'").with(detail)
+		return warn("podman %s runs containers without seccomp", v).withFix("podman info --format '{{.Host.Security}}'").withDetail(detail)
 	}
-	return ok("podman %s works", v).with(detail)
+	return ok("podman %s works", v).withDetail(detail)
 }
 
-// runtime: what starts the containers?
-func (e *exam) runtime() Result {
-	if e.which("podman") == "" {
+func (e *hostChecker) checkOCIRuntime() Result {
+	if e.lookPath("podman") == "" {
 		return skip("podman is not installed")
 	}
 	if e.selinuxDeniesDevices() {
-		return fail(Containers, "SELinux denies containers access to the GPUs' device nodes").fix("sudo setsebool -P container_use_devices on")
+		return fail(Containers, "SELinux denies containers access to the GPUs' device nodes").withFix("sudo setsebool -P container_use_devices on")
 	}
 	for _, name := range []string{"crun", "runc"} {
-		if at := e.which(name); at != "" {
-			return ok("the OCI runtime is %s (%s)", name, at)
+		if binary := e.lookPath(name); binary != "" {
+			return ok("the OCI runtime is %s (%s)", name, binary)
 		}
 	}
-	return fail(Containers, "neither crun nor runc is installed: podman cannot start containers").fix(e.install("crun", "crun"))
+	return fail(Containers, "neither crun nor runc is installed: podman cannot start containers").withFix(e.installCommand("crun", "crun"))
 }
 
 // selinuxDeniesDevices follows --device in podman-run(1). A boolean's file begins with its current value.
-func (e *exam) selinuxDeniesDevices() bool {
-	return strings.HasPrefix(e.text("sys/fs/selinux/enforce"), "1") && !strings.HasPrefix(e.text("sys/fs/selinux/booleans/container_use_devices"), "1")
+func (e *hostChecker) selinuxDeniesDevices() bool {
+	return strings.HasPrefix(e.readFile("sys/fs/selinux/enforce"), "1") && !strings.HasPrefix(e.readFile("sys/fs/selinux/booleans/container_use_devices"), "1")
 }
 
-// cdi: is the driver described for containers, and the one that runs now?
-func (e *exam) cdi() Result {
+// checkCDI checks that a CDI spec exists and matches the loaded driver.
+func (e *hostChecker) checkCDI() Result {
 	var specs []string
 	for _, dir := range []string{"etc/cdi", "var/run/cdi"} {
 		for _, ext := range []string{"yaml", "json"} {
@@ -72,45 +70,45 @@ func (e *exam) cdi() Result {
 		}
 	}
 	const generate = "sudo nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml"
-	var of, stale []string
+	var nvidiaSpecs, stale []string
 	for _, s := range specs {
-		text := e.text(s)
+		text := e.readFile(s)
 		if !strings.Contains(text, "nvidia.com/") {
 			continue
 		}
-		of = append(of, "/"+s)
-		if i := strings.Index(text, "libcuda.so."); i >= 0 && e.loaded != "" {
-			if v := versionText().FindString(text[i:min(len(text), i+40)]); v != "" && v != e.loaded {
+		nvidiaSpecs = append(nvidiaSpecs, "/"+s)
+		if i := strings.Index(text, "libcuda.so."); i >= 0 && e.moduleVersion != "" {
+			if v := versionPattern().FindString(text[i:min(len(text), i+40)]); v != "" && v != e.moduleVersion {
 				stale = append(stale, fmt.Sprintf("/%s (%s)", s, v))
 			}
 		}
 	}
-	toolkit := e.which("nvidia-ctk")
+	toolkit := e.lookPath("nvidia-ctk")
 	switch {
-	case e.loaded == "" && !e.wsl():
+	case e.moduleVersion == "" && !e.isWSL():
 		return skip("the kernel module is not loaded")
 	case len(stale) > 0:
-		return warn("a CDI spec is not for the loaded driver %s: %s", e.loaded, strings.Join(stale, ", ")).fix(generate).with(of...)
-	case toolkit == "" && len(of) == 0:
+		return warn("a CDI spec is not for the loaded driver %s: %s", e.moduleVersion, strings.Join(stale, ", ")).withFix(generate).withDetail(nvidiaSpecs...)
+	case toolkit == "" && len(nvidiaSpecs) == 0:
 		return warn("nvidia-container-toolkit is not installed: containers get the device nodes but not the driver's libraries").
-			fix(e.install("nvidia-container-toolkit", "nvidia-container-toolkit"), generate)
-	case len(of) == 0:
-		return warn("there is no NVIDIA CDI spec in /etc/cdi or /var/run/cdi: containers do not get the driver's libraries").fix(generate)
+			withFix(e.installCommand("nvidia-container-toolkit", "nvidia-container-toolkit"), generate)
+	case len(nvidiaSpecs) == 0:
+		return warn("there is no NVIDIA CDI spec in /etc/cdi or /var/run/cdi: containers do not get the driver's libraries").withFix(generate)
 	}
-	return ok("the CDI spec for driver %s is in %s", e.driverName(), strings.Join(of, ", ")).with(of...)
+	return ok("the CDI spec for driver %s is in %s", e.driverVersion(), strings.Join(nvidiaSpecs, ", ")).withDetail(nvidiaSpecs...)
 }
 
-// visible: may an image ask for all GPUs by itself?
-func (e *exam) visible() Result {
+// checkVisibleDevices checks that an image cannot get every GPU by setting NVIDIA_VISIBLE_DEVICES.
+func (e *hostChecker) checkVisibleDevices() Result {
 	const file, key = "etc/nvidia-container-runtime/config.toml", "accept-nvidia-visible-devices-envvar-when-unprivileged"
 	if e.stat(file) == nil {
 		return skip("nvidia-container-runtime is not configured")
 	}
-	for line := range strings.Lines(e.text(file)) {
+	for line := range strings.Lines(e.readFile(file)) {
 		if k, v, _ := strings.Cut(line, "="); strings.TrimSpace(k) == key && strings.HasPrefix(strings.TrimSpace(v), "false") {
 			return ok("nvidia-container-runtime ignores NVIDIA_VISIBLE_DEVICES from unprivileged containers")
 		}
 	}
 	return warn("under nvidia-container-runtime, any image can bypass gpupool with NVIDIA_VISIBLE_DEVICES=all").
-		fix("sudo nvidia-ctk config --in-place --set " + key + "=false")
+		withFix("sudo nvidia-ctk config --in-place --set " + key + "=false")
 }

@@ -1,9 +1,8 @@
-// Package doctor checks whether gpupool can run on a machine or a Kubernetes cluster. Each check ends as
-// ok, warn, fail or skip, with one sentence and the commands that fix it. It changes nothing, except
-// that System.Disk writes and removes a small file in the data directory.
+// Package doctor checks whether gpupool can run on a machine or a Kubernetes cluster. Each check ends as ok, warn,
+// fail or skip, with one sentence and the commands that fix it. The default checks change nothing, except that
+// System.Disk writes and removes a small file in the data directory.
 //
-// A run looks at each GPU, each process and each of its open files once. Files, commands and NVML's
-// answers are injected, so that tests run against trees of files.
+// Files, commands and NVML are injected, so that tests run against fixtures.
 package doctor
 
 import (
@@ -16,10 +15,10 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// Level says how a check ended.
+// Level is the outcome of a check.
 type Level string
 
-// The levels, from good to bad; Skip says that there was nothing to look at.
+// The levels, from best to worst. Skip means that the check does not apply.
 const (
 	OK   Level = "ok"
 	Skip Level = "skip"
@@ -27,52 +26,52 @@ const (
 	Fail Level = "fail"
 )
 
-// Effect says what does not work while a check fails.
+// Effect names the feature that is unavailable while a check fails.
 type Effect string
 
-// The effects, from worst to least.
+// The effects, most severe first.
 const (
 	Start      Effect = "start"      // gpupool does not start
 	GPUs       Effect = "gpus"       // no real GPU can be used
 	MIG        Effect = "mig"        // MIG cannot be used
 	Containers Effect = "containers" // tasks cannot run in containers
-	Limits     Effect = "limits"     // something works less well than it could
+	Limits     Effect = "limits"     // a feature is degraded
 )
 
-// Result is how one check ended.
+// Result is the outcome of one check.
 type Result struct {
 	Group  string   `json:"group"`
 	Check  string   `json:"check"`
 	Level  Level    `json:"level"`
 	Text   string   `json:"text"`             // one sentence
 	Fix    []string `json:"fix,omitempty"`    // commands that fix it, in order
-	Detail []string `json:"detail,omitempty"` // what else is to know, such as a line for each GPU
-	Effect Effect   `json:"effect,omitempty"` // of warn and fail
+	Detail []string `json:"detail,omitempty"` // shown with --verbose, such as a line for each GPU
+	Effect Effect   `json:"effect,omitempty"` // set for warn and fail
 	Public bool     `json:"-"`                // Text names no user, host or UUID, so Export includes it
 }
 
-// Report is all of it.
+// Report holds the results of all checks.
 type Report struct {
 	Results []Result `json:"results"`
 	Passed  int      `json:"ok"`
 	Warned  int      `json:"warn"`
 	Failed  int      `json:"fail"`
 	Skipped int      `json:"skip"`
-	Verdict string   `json:"verdict"` // what gpupool would do here
+	Verdict string   `json:"verdict"` // one sentence on whether gpupool would work here
 	GPUs    []GPU    `json:"gpus,omitempty"`
 
-	machine string // Hardware.Report
+	mockConfig string // Hardware.Report
 }
 
-// Hardware is what the driver's own library says.
+// Hardware is the GPU inventory that the driver reports.
 type Hardware struct {
 	Driver string `json:"driver"` // such as 570.124.06
-	Source string `json:"source"` // who said it: NVML, nvidia-smi
+	Source string `json:"source"` // "NVML" or "nvidia-smi"
 	GPUs   []GPU  `json:"gpus"`
 	Report string `json:"-"` // the machine as a configuration of the NVML mock, without user data
 }
 
-// GPU is one of them. What is not known is empty.
+// GPU describes one device. Unknown fields are empty.
 type GPU struct {
 	Index       int    `json:"index"`
 	Minor       int    `json:"minor"` // of /dev/nvidiaN
@@ -81,11 +80,11 @@ type GPU struct {
 	MemoryMiB   int64  `json:"memory_mib"`       // 0: unknown
 	MIG         string `json:"mig"`              // "on", "off", or "none" where the board has no MIG
 	MIGPending  string `json:"mig_pending"`      // the mode after the next reset, as MIG
-	Instances   int    `json:"instances"`        // GPU instances that stand
+	Instances   int    `json:"instances"`        // existing MIG GPU instances
 	Persistence string `json:"persistence"`      // "on", "off"
 	ECC         string `json:"ecc"`              // "on", "off", "none"
 	Fabric      string `json:"fabric,omitempty"` // why it has not joined its NVLink fabric
-	Recovery    string `json:"recovery"`         // what the driver wants done: "none", "reset", "reboot", "drain_p2p", "drain_and_reset", ...
+	Recovery    string `json:"recovery"`         // the driver's recovery action: "none", "reset", "reboot", "drain_p2p", "drain_and_reset", ...
 
 	// These are known only from NVML.
 	Model        string           `json:"model,omitempty"`   // as gpupool names it, such as H100-80GB
@@ -94,65 +93,64 @@ type GPU struct {
 	NVLinkPeers  []int            `json:"nvlink_peers,omitempty"`
 }
 
-// ErrNoNVML is what Options.Hardware answers when this binary was built without NVML.
+// ErrNoNVML is returned by Options.Hardware if this binary was built without NVML.
 var ErrNoNVML = errors.New("this gpupool was built without NVML (CGO_ENABLED=0)")
 
-// Options say what to look at.
+// Options holds the inputs of the host checks.
 type Options struct {
 	System   System
-	Hardware func(context.Context) (Hardware, error)                       // asks NVML; nil: there is nobody to ask
+	Hardware func(context.Context) (Hardware, error)                       // queries NVML; may be nil
 	Data     string                                                        // data directory
-	Listen   string                                                        // address that the server takes
-	Redis    func(context.Context) (where string, risks []string, e error) // asks the store of several servers; nil: the journal is a file
-	Server   func(context.Context) (url string, e error)                   // asks the server that uses Data; nil: none ever did
-	Journal  func(context.Context, string) error                           // reads the journal in Data while nobody has it open
+	Listen   string                                                        // the server's listen address
+	Redis    func(context.Context) (where string, risks []string, e error) // checks Redis's durability; nil if the journal is a file
+	Server   func(context.Context) (url string, e error)                   // pings the server that uses Data; nil if none ever has
+	Journal  func(context.Context, string) error                           // verifies a journal file that no server has open
 }
 
-// check is one of them.
 type check struct {
 	group, name string
-	run         func(*exam) Result
+	run         func(*hostChecker) Result
 }
 
 func checks() []check {
 	const gpus, sharing, containers, machine, pool = "GPUs", "Sharing", "Containers", "Machine", "gpupool"
 	return []check{
-		{gpus, "module", (*exam).module},
-		{gpus, "library", (*exam).library},
-		{gpus, "driver", (*exam).driver},
-		{gpus, "nodes", (*exam).nodes},
-		{gpus, "health", (*exam).health},
-		{gpus, "fabric", (*exam).fabric},
-		{gpus, "persistence", (*exam).persistence},
-		{gpus, "allocation", (*exam).allocation},
-		{gpus, "queries", (*exam).queries},
-		{gpus, "nvlink", (*exam).nvlink},
-		{sharing, "mig", (*exam).mig},
-		{sharing, "mig-clients", (*exam).clients},
-		{sharing, "mig-nodes", (*exam).caps},
-		{sharing, "mps", (*exam).mps},
-		{sharing, "park", (*exam).park},
-		{containers, "podman", (*exam).podman},
-		{containers, "runtime", (*exam).runtime},
-		{containers, "cdi", (*exam).cdi},
-		{containers, "visible-devices", (*exam).visible},
-		{machine, "rights", (*exam).rights},
-		{machine, "cgroup", (*exam).cgroup},
-		{machine, "clock", (*exam).clock},
-		{machine, "files", (*exam).files},
-		{pool, "data", (*exam).data},
-		{pool, "disk", (*exam).disk},
-		{pool, "server", (*exam).server},
-		{pool, "port", (*exam).port},
-		{pool, "journal", (*exam).journal},
-		{pool, "redis", (*exam).redis},
+		{gpus, "module", (*hostChecker).checkKernelModule},
+		{gpus, "library", (*hostChecker).checkNVML},
+		{gpus, "driver", (*hostChecker).checkDriverVersion},
+		{gpus, "nodes", (*hostChecker).checkDeviceNodes},
+		{gpus, "health", (*hostChecker).checkHealth},
+		{gpus, "fabric", (*hostChecker).checkFabric},
+		{gpus, "persistence", (*hostChecker).checkPersistenceMode},
+		{gpus, "allocation", (*hostChecker).checkAllocation},
+		{gpus, "queries", (*hostChecker).checkQueries},
+		{gpus, "nvlink", (*hostChecker).checkNVLink},
+		{sharing, "mig", (*hostChecker).checkMIG},
+		{sharing, "mig-clients", (*hostChecker).checkMIGClients},
+		{sharing, "mig-nodes", (*hostChecker).checkMIGNodes},
+		{sharing, "mps", (*hostChecker).checkMPS},
+		{sharing, "park", (*hostChecker).checkParking},
+		{containers, "podman", (*hostChecker).checkPodman},
+		{containers, "runtime", (*hostChecker).checkOCIRuntime},
+		{containers, "cdi", (*hostChecker).checkCDI},
+		{containers, "visible-devices", (*hostChecker).checkVisibleDevices},
+		{machine, "rights", (*hostChecker).checkPrivileges},
+		{machine, "cgroup", (*hostChecker).checkCgroup},
+		{machine, "clock", (*hostChecker).checkClock},
+		{machine, "files", (*hostChecker).checkFileLimit},
+		{pool, "data", (*hostChecker).checkDataDir},
+		{pool, "disk", (*hostChecker).checkDisk},
+		{pool, "server", (*hostChecker).checkServer},
+		{pool, "port", (*hostChecker).checkPort},
+		{pool, "journal", (*hostChecker).checkJournal},
+		{pool, "redis", (*hostChecker).checkRedis},
 	}
 }
 
-// Examine makes every check, in order.
+// Examine runs the host checks in order.
 func Examine(ctx context.Context, o Options) Report {
-	e := newExam(ctx, o)
-	r := Report{GPUs: e.gpus, machine: e.asked.Report}
+	e := newHostChecker(ctx, o)
+	r := Report{GPUs: e.gpus, mockConfig: e.hardware.Report}
 	for _, c := range checks() {
 		r.add(c.group, c.name, c.run(e))
 	}
@@ -176,7 +174,7 @@ func (r *Report) add(group, check string, x Result) {
 	r.Results = append(r.Results, x)
 }
 
-// Exit is the exit code: 1 where a check fails.
+// Exit returns the process exit code: 1 if any check failed.
 func (r Report) Exit() int {
 	if r.Failed > 0 {
 		return 1
@@ -184,8 +182,8 @@ func (r Report) Exit() int {
 	return 0
 }
 
-// verdict says what gpupool would do here, by the worst that fails.
-func verdict(rs []Result, e *exam) string {
+// verdict summarizes the results by their most severe failure.
+func verdict(rs []Result, e *hostChecker) string {
 	bad := map[Effect]bool{}
 	for _, r := range rs {
 		if r.Level == Fail {
@@ -225,27 +223,24 @@ func fail(effect Effect, format string, args ...any) Result {
 	return Result{Level: Fail, Effect: effect, Text: fmt.Sprintf(format, args...)}
 }
 
-// fix adds the commands that fix it.
-func (r Result) fix(cmds ...string) Result {
+func (r Result) withFix(cmds ...string) Result {
 	r.Fix = append(r.Fix, cmds...)
 	return r
 }
 
-// with adds lines of detail.
-func (r Result) with(lines ...string) Result {
+func (r Result) withDetail(lines ...string) Result {
 	r.Detail = append(r.Detail, lines...)
 	return r
 }
 
-func plural(n int, what string) string {
+func plural(n int, noun string) string {
 	if n == 1 {
-		return "1 " + what
+		return "1 " + noun
 	}
-	return fmt.Sprintf("%d %ss", n, what)
+	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-// oneLine keeps a text that others wrote to its first line.
-func oneLine(s string) string {
+func firstLine(s string) string {
 	first, _, _ := strings.Cut(strings.TrimSpace(s), "\n")
 	return strings.TrimSpace(first)
 }

@@ -31,7 +31,7 @@ func (r Report) Export(version string) string {
 			{"memory", can.NoMemoryQuery}, {"processes", can.NoProcessQuery}, {"utilization", can.NoUtilization}, {"nvlink", can.NoNVLink},
 		} {
 			switch {
-			case r.machine == "" || g.Problem != "" || c.name == "mig-change" && g.MIG == "none":
+			case r.mockConfig == "" || g.Problem != "" || c.name == "mig-change" && g.MIG == "none":
 			case c.whyNot == "":
 				fmt.Fprintf(&b, "#   %s: yes\n", c.name)
 			default:
@@ -39,10 +39,10 @@ func (r Report) Export(version string) string {
 			}
 		}
 	}
-	if r.machine == "" {
+	if r.mockConfig == "" {
 		return b.String() + "\n# NVML reported no GPU.\nfail nvmlInit DRIVER_NOT_LOADED\n"
 	}
-	return b.String() + "\n" + r.machine
+	return b.String() + "\n" + r.mockConfig
 }
 
 // withoutPaths masks the file names in an error message.

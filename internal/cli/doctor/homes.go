@@ -24,7 +24,8 @@ type SharedHome struct {
 	Listen    string // server.listen
 }
 
-// listSubjects prints what must be alike on all nodes. The owners of /home cover a directory service that lists no users.
+// listSubjects prints the users and homes that must match on all nodes. It includes the owners of /home/*, because
+// a directory service may not enumerate its users.
 const listSubjects = `{ getent passwd | awk -F: '$3 >= 1000 && $3 < 60000 {print "user " $1; print "home " $6}'
   for d in /home/*/; do [ -d "$d" ] && stat -c 'user %U' "$d" && echo "home ${d%/}"; done; } | grep -vx 'user UNKNOWN' | sort -u | head -n 500`
 
@@ -42,7 +43,7 @@ done`
 
 // ExamineHomes adds the checks of shared homes to a cluster's report. It runs a short pod on each node.
 func ExamineHomes(ctx context.Context, api Apiserver, o SharedHome, r Report) Report {
-	x := &cluster{Context: ctx, api: api}
+	x := &clusterChecker{Context: ctx, api: api}
 	homes := x.sharedHomes(o)
 	r.add("Cluster", "homes", homes)
 	r.add("Cluster", "listen", sharedListen(o.Listen))
@@ -60,44 +61,46 @@ func sharedListen(listen string) Result {
 	return ok("other nodes can be pointed to %s", listen)
 }
 
-func (x *cluster) sharedHomes(o SharedHome) Result {
+func (x *clusterChecker) sharedHomes(o SharedHome) Result {
 	var list core.NodeList
 	_, err := x.get("/api/v1/nodes", &list)
 	listed, _ := exec.CommandContext(x, "sh", "-c", listSubjects).Output() // A machine may have no users.
 	subjects := string(listed) + "binary " + o.Binary
 	var names []string
 	for _, n := range list.Items {
-		names, subjects = append(names, n.Name), subjects+"\nnode "+n.Name
+		names = append(names, n.Name)
+		subjects = subjects + "\nnode " + n.Name
 	}
-	here, err2 := exec.CommandContext(x, "sh", "-c", survey, "sh", subjects).Output()
+	local, err2 := exec.CommandContext(x, "sh", "-c", survey, "sh", subjects).Output()
 	if err := cmp.Or(err, err2); err != nil {
-		return warn("the nodes cannot be compared: %s", oneLine(err.Error()))
+		return warn("the nodes cannot be compared: %s", firstLine(err.Error()))
 	}
 	differences := make([][]string, len(names))
 	var probes sync.WaitGroup
 	for i, name := range names {
 		probes.Go(func() {
-			there, err := x.probe(o, name, subjects, string(here))
-			if differences[i] = describeDifferences(name, string(here), there); err != nil {
-				differences[i] = []string{fmt.Sprintf("%s could not be checked: %s", name, oneLine(err.Error()))}
+			remote, err := x.probe(o, name, subjects, string(local))
+			differences[i] = describeDifferences(name, string(local), remote)
+			if err != nil {
+				differences[i] = []string{fmt.Sprintf("%s could not be checked: %s", name, firstLine(err.Error()))}
 			}
 		})
 	}
 	probes.Wait()
 	if all := slices.Concat(differences...); len(all) > 0 {
-		return fail(Limits, "%s between this machine and the nodes: %s", plural(len(all), "difference"), all[0]).with(all...)
+		return fail(Limits, "%s between this machine and the nodes: %s", plural(len(all), "difference"), all[0]).withDetail(all...)
 	}
-	if slices.ContainsFunc(names, func(name string) bool { return strings.Contains(string(here), "\nnode "+name+": missing") }) {
+	if slices.ContainsFunc(names, func(name string) bool { return strings.Contains(string(local), "\nnode "+name+": missing") }) {
 		return warn("the nodes match, but their names do not resolve, which torchrun needs: add them to /etc/hosts on each")
 	}
 	return ok("%s have the same users, homes and %s as this machine", plural(len(names), "node"), o.Binary)
 }
 
-// describeDifferences sets the lines of a node's survey beside those of this machine.
-func describeDifferences(node, here, there string) (out []string) {
-	for line := range strings.Lines(there) {
+// describeDifferences pairs each differing line of a node's survey with this machine's value.
+func describeDifferences(node, local, remote string) (out []string) {
+	for line := range strings.Lines(remote) {
 		subject, value, _ := strings.Cut(strings.TrimSpace(line), ": ")
-		_, rest, _ := strings.Cut("\n"+here, "\n"+subject+": ")
+		_, rest, _ := strings.Cut("\n"+local, "\n"+subject+": ")
 		expected, _, _ := strings.Cut(rest, "\n")
 		out = append(out, fmt.Sprintf("%s on %s: %s; here: %s", subject, node, value, expected))
 	}
@@ -105,9 +108,9 @@ func describeDifferences(node, here, there string) (out []string) {
 }
 
 // probe returns the lines of a node's survey that differ. They come as the pod's termination message.
-func (x *cluster) probe(o SharedHome, node, subjects, here string) (string, error) {
+func (x *clusterChecker) probe(o SharedHome, node, subjects, local string) (string, error) {
 	type object = map[string]any
-	command := []string{"sh", "-c", `exec chroot /node /bin/sh -c "$0" sh "$@" >/dev/termination-log`, survey + ` | grep -vxF -e "$2" | head -n 30`, subjects, strings.TrimSpace(here)}
+	command := []string{"sh", "-c", `exec chroot /node /bin/sh -c "$0" sh "$@" >/dev/termination-log`, survey + ` | grep -vxF -e "$2" | head -n 30`, subjects, strings.TrimSpace(local)}
 	for i := range command {
 		command[i] = strings.ReplaceAll(command[i], "$", "$$") // Kubernetes would expand $(NAME).
 	}
@@ -121,7 +124,7 @@ func (x *cluster) probe(o SharedHome, node, subjects, here string) (string, erro
 		}},
 	}
 	var pod core.Pod
-	path := "/api/v1/namespaces/" + cmp.Or(o.Namespace, space) + "/pods"
+	path := "/api/v1/namespaces/" + cmp.Or(o.Namespace, serverName) + "/pods"
 	if _, err := x.api.Ask(x, http.MethodPost, path, object{"apiVersion": "v1", "kind": "Pod", "metadata": object{"generateName": "gpupool-doctor-"}, "spec": spec}, &pod); err != nil {
 		return "", err
 	}

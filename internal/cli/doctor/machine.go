@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Capabilities by their numbers in the kernel.
+// Linux capability numbers, from capabilities(7).
 const (
 	capKill     = 5
 	capSetgid   = 6
@@ -17,98 +17,98 @@ const (
 	capMknod    = 27
 )
 
-// rights: may this process manage MIG and start tasks as other users?
-func (e *exam) rights() Result {
-	if e.status.uid < 0 {
+// checkPrivileges checks that this process may manage MIG and start tasks as other users.
+func (e *hostChecker) checkPrivileges() Result {
+	if e.credentials.uid < 0 {
 		return skip("this process's capabilities are unknown")
 	}
-	var lacks []string
+	var missing []string
 	for _, c := range []struct {
 		bit  uint
 		name string
 	}{{capSysAdmin, "CAP_SYS_ADMIN"}, {capSetuid, "CAP_SETUID"}, {capSetgid, "CAP_SETGID"}, {capKill, "CAP_KILL"}, {capPtrace, "CAP_SYS_PTRACE"}, {capMknod, "CAP_MKNOD"}} {
-		if !e.can(c.bit) {
-			lacks = append(lacks, c.name)
+		if !e.hasCapability(c.bit) {
+			missing = append(missing, c.name)
 		}
 	}
-	who := "root"
-	if e.status.uid != 0 {
-		who = fmt.Sprintf("user %d", e.status.uid)
+	user := "root"
+	if e.credentials.uid != 0 {
+		user = fmt.Sprintf("user %d", e.credentials.uid)
 	}
 	switch {
-	case !e.can(capSysAdmin):
-		return warn("%s lacks CAP_SYS_ADMIN: it cannot manage MIG, and may be unable to fence tasks or run them as other users", who).fix("sudo gpupool service install").with("lacks " + strings.Join(lacks, " "))
-	case len(lacks) > 0:
-		return warn("%s lacks %s", who, strings.Join(lacks, ", ")).fix("sudo gpupool service install")
+	case !e.hasCapability(capSysAdmin):
+		return warn("%s lacks CAP_SYS_ADMIN: it cannot manage MIG, and may be unable to fence tasks or run them as other users", user).withFix("sudo gpupool service install").withDetail("lacks " + strings.Join(missing, " "))
+	case len(missing) > 0:
+		return warn("%s lacks %s", user, strings.Join(missing, ", ")).withFix("sudo gpupool service install")
 	}
-	return ok("%s can manage MIG and run tasks as other users", who)
+	return ok("%s can manage MIG and run tasks as other users", user)
 }
 
-// cgroup: can the CPU and memory of tasks be limited?
-func (e *exam) cgroup() Result {
-	controllers := e.text("sys/fs/cgroup/cgroup.controllers")
+// checkCgroup checks that the CPU and memory of tasks can be limited.
+func (e *hostChecker) checkCgroup() Result {
+	controllers := e.readFile("sys/fs/cgroup/cgroup.controllers")
 	if controllers == "" {
 		if len(e.glob("sys/fs/cgroup/*")) == 0 {
-			return warn("no cgroups are mounted: tasks have no CPU or memory limits").fix("mount | grep cgroup")
+			return warn("no cgroups are mounted: tasks have no CPU or memory limits").withFix("mount | grep cgroup")
 		}
-		return warn("this machine uses cgroup v1: tasks have no CPU or memory limits").fix(e.kernelArgument("systemd.unified_cgroup_hierarchy=1")...)
+		return warn("this machine uses cgroup v1: tasks have no CPU or memory limits").withFix(e.kernelArgumentCommands("systemd.unified_cgroup_hierarchy=1")...)
 	}
 	has := " " + strings.TrimSpace(controllers) + " "
-	var lacks []string
+	var missing []string
 	for _, c := range []string{"cpu", "memory"} {
 		if !strings.Contains(has, " "+c+" ") {
-			lacks = append(lacks, c)
+			missing = append(missing, c)
 		}
 	}
-	if len(lacks) > 0 {
-		return warn("cgroup v2 lacks the controllers %s: those limits are not enforced", strings.Join(lacks, ", ")).fix("cat /sys/fs/cgroup/cgroup.controllers")
+	if len(missing) > 0 {
+		return warn("cgroup v2 lacks the controllers %s: those limits are not enforced", strings.Join(missing, ", ")).withFix("cat /sys/fs/cgroup/cgroup.controllers")
 	}
-	if e.status.uid == 0 {
+	if e.credentials.uid == 0 {
 		return ok("cgroup v2, with the controllers%s", strings.TrimRight(has, " "))
 	}
-	_, own, _ := strings.Cut(e.text("proc/self/cgroup"), "0::")
-	own = oneLine(own)
-	if info := e.stat("sys/fs/cgroup" + own + "/cgroup.subtree_control"); info == nil || !e.canUse(info) {
+	_, own, _ := strings.Cut(e.readFile("proc/self/cgroup"), "0::")
+	own = firstLine(own)
+	if info := e.stat("sys/fs/cgroup" + own + "/cgroup.subtree_control"); info == nil || !e.canReadWrite(info) {
 		return warn("cgroup %s is not delegated to this user: tasks have no CPU or memory limits", own).
-			fix("sudo gpupool service install    # its unit has Delegate=yes")
+			withFix("sudo gpupool service install    # its unit has Delegate=yes")
 	}
 	return ok("cgroup v2, and %s is delegated to this user", own)
 }
 
-// kernelArgument is how a setting of the kernel is made to last here.
-func (e *exam) kernelArgument(arg string) []string {
-	if e.which("grubby") != "" {
+// kernelArgumentCommands returns the commands that add an argument to the kernel's command line.
+func (e *hostChecker) kernelArgumentCommands(arg string) []string {
+	if e.lookPath("grubby") != "" {
 		return []string{"sudo grubby --update-kernel=ALL --args=" + arg, "sudo reboot"}
 	}
 	return []string{`sudo sed -i 's/^GRUB_CMDLINE_LINUX="/&` + arg + ` /' /etc/default/grub`, "sudo update-grub", "sudo reboot"}
 }
 
-// clockStep is how far the wall clock may drift from the one that only runs on while both are watched.
-const clockStep = 50 * time.Millisecond
+// maxClockStep is how far the wall clock may diverge from the monotonic clock during the sample.
+const maxClockStep = 50 * time.Millisecond
 
-// clock: does something keep the machine's time?
-func (e *exam) clock() Result {
-	c, err := e.o.System.Clock()
+// checkClock checks that the clock is synchronized and does not jump.
+func (e *hostChecker) checkClock() Result {
+	c, err := e.opts.System.Clock()
 	service := e.timeService()
 	switch {
 	case err != nil:
 		return skip("cannot read the clock's status: %s", err)
-	case c.Step.Abs() > clockStep:
-		return warn("the clock stepped by %s within %s: timestamps jump with it", c.Step.Round(time.Millisecond), c.Watched.Round(time.Millisecond)).fix("timedatectl timesync-status || chronyc tracking")
+	case c.Step.Abs() > maxClockStep:
+		return warn("the clock stepped by %s within %s: timestamps jump with it", c.Step.Round(time.Millisecond), c.Watched.Round(time.Millisecond)).withFix("timedatectl timesync-status || chronyc tracking")
 	case !c.Synced && service != "":
-		return warn("%s is running, but the clock is not synchronized yet (it may be off by %s)", service, c.MaxError.Round(time.Millisecond)).fix("timedatectl timesync-status || chronyc tracking")
+		return warn("%s is running, but the clock is not synchronized yet (it may be off by %s)", service, c.MaxError.Round(time.Millisecond)).withFix("timedatectl timesync-status || chronyc tracking")
 	case !c.Synced:
-		return warn("the clock is not synchronized: timestamps drift from those of other machines").fix("sudo timedatectl set-ntp true || " + e.install("chrony", "chrony"))
+		return warn("the clock is not synchronized: timestamps drift from those of other machines").withFix("sudo timedatectl set-ntp true || " + e.installCommand("chrony", "chrony"))
 	case c.MaxError > time.Second:
-		return warn("the clock is synchronized, but may be off by %s", c.MaxError.Round(time.Millisecond)).fix("timedatectl timesync-status || chronyc tracking")
+		return warn("the clock is synchronized, but may be off by %s", c.MaxError.Round(time.Millisecond)).withFix("timedatectl timesync-status || chronyc tracking")
 	}
 	return ok("the clock is synchronized to within %s", c.MaxError.Round(time.Microsecond))
 }
 
-// timeService is the program that sets the clock, if one is running.
-func (e *exam) timeService() string {
+// timeService returns the name of the running NTP or PTP daemon, or "".
+func (e *hostChecker) timeService() string {
 	for _, dir := range e.glob("proc/[0-9]*") {
-		switch name := e.program(dir); name {
+		switch name := e.processName(dir); name {
 		case "chronyd", "ntpd", "systemd-timesyncd", "openntpd", "ntpsec", "ptp4l", "phc2sys":
 			return name
 		}
@@ -116,20 +116,20 @@ func (e *exam) timeService() string {
 	return ""
 }
 
-// filesWanted is enough for a stream to each of a thousand clients and the logs of as many members.
-const filesWanted = 4096
+// minOpenFiles allows for a thousand streaming clients and the logs of as many tasks.
+const minOpenFiles = 4096
 
-// files: how many may be open? Go raises the soft limit to the hard one by itself.
-func (e *exam) files() Result {
-	for line := range strings.Lines(e.text("proc/self/limits")) {
-		rest, is := strings.CutPrefix(line, "Max open files")
+// checkFileLimit checks the hard limit on open files, because Go raises the soft limit to it.
+func (e *hostChecker) checkFileLimit() Result {
+	for line := range strings.Lines(e.readFile("proc/self/limits")) {
+		rest, found := strings.CutPrefix(line, "Max open files")
 		f := strings.Fields(rest)
-		if !is || len(f) < 2 {
+		if !found || len(f) < 2 {
 			continue
 		}
-		if n, err := strconv.Atoi(f[1]); err == nil && n < filesWanted {
-			return warn("the open file limit is %d, and a busy server needs %d", n, filesWanted).
-				fix("ulimit -Hn 65536    # in a shell; the systemd unit has LimitNOFILE")
+		if n, err := strconv.Atoi(f[1]); err == nil && n < minOpenFiles {
+			return warn("the open file limit is %d, and a busy server needs %d", n, minOpenFiles).
+				withFix("ulimit -Hn 65536    # in a shell; the systemd unit has LimitNOFILE")
 		}
 		return ok("the open file limit is %s", f[1])
 	}

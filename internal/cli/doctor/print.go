@@ -9,15 +9,14 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
-// Write writes the report for people: a line for each check, with its fixes. Skipped checks
-// share one line, unless verbose. paint gives a
-// level its colour.
+// Write prints the report as text: a line for each check, with its fixes. Skipped checks share one line unless
+// verbose is set. paint colours the level.
 func (r Report) Write(w io.Writer, verbose bool, paint func(Level, string) string) {
-	wide := 0
+	width := 0
 	for _, x := range r.Results {
-		wide = max(wide, len(x.Check))
+		width = max(width, len(x.Check))
 	}
-	indent := strings.Repeat(" ", 2+4+2+wide+2)
+	indent := strings.Repeat(" ", 2+4+2+width+2)
 	group := ""
 	var skipped []string
 	for _, x := range r.Results {
@@ -29,7 +28,7 @@ func (r Report) Write(w io.Writer, verbose bool, paint func(Level, string) strin
 			group = x.Group
 			fmt.Fprintf(w, "%s\n", group)
 		}
-		fmt.Fprintf(w, "  %s  %-*s  %s\n", paint(x.Level, fmt.Sprintf("%-4s", x.Level)), wide, x.Check, format.Printable(x.Text))
+		fmt.Fprintf(w, "  %s  %-*s  %s\n", paint(x.Level, fmt.Sprintf("%-4s", x.Level)), width, x.Check, format.Printable(x.Text))
 		if verbose {
 			for _, d := range x.Detail {
 				fmt.Fprintf(w, "%s%s\n", indent, format.Printable(d))
@@ -45,7 +44,7 @@ func (r Report) Write(w io.Writer, verbose bool, paint func(Level, string) strin
 	fmt.Fprintf(w, "%s\n", r.Summary())
 }
 
-// Summary is the last line: the counts, and what gpupool would do here.
+// Summary returns the report's last line: the counts and the verdict.
 func (r Report) Summary() string {
 	var counts []string
 	if r.Failed > 0 {

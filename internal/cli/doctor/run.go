@@ -23,7 +23,7 @@ const stepTimeout = 3 * time.Minute
 // errQueued skips a step, which must neither wait for other tasks nor preempt them.
 var errQueued = errors.New("its task cannot start now")
 
-// probeError is what a probe found. Unlike the server's messages, it names no user or host.
+// probeError is a failure that a probe detected. It names no user or host, so it may be exported.
 type probeError struct{ error }
 
 // Run tests the free GPUs with ordinary tasks.
@@ -92,14 +92,16 @@ func (x *Run) listGPUs(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if x.all = append(x.all, g); g.Health == "ok" && g.Milli == 0 {
+		x.all = append(x.all, g)
+		if g.Health == "ok" && g.Milli == 0 {
 			x.free = append(x.free, g)
 		}
 	}
 	return nil
 }
 
-// cancelProbes returns when their GPUs are free again. Where that fails, their time limit ends them.
+// cancelProbes cancels the step's probes and waits until their GPUs are free. If that fails, their time limit ends
+// them.
 func (x *Run) cancelProbes(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
@@ -126,7 +128,8 @@ func (x *Run) await(ctx context.Context, p *probe, done func() bool) error {
 		if err != nil {
 			return fmt.Errorf("task %d is still %s (%s): %w", p.ID, p.State, p.Reason.Message, err)
 		}
-		if p.Task = t; done() {
+		p.Task = t
+		if done() {
 			return nil
 		}
 	}
@@ -236,22 +239,22 @@ func (x *Run) park(ctx context.Context) (Result, error) {
 	if err := x.await(ctx, p, func() bool { return p.Usage != nil && p.Usage.MemoryMiB > 0 || p.RunSeconds > 30 || p.Terminal() }); err != nil {
 		return Result{}, err
 	}
-	parking, err := x.move(ctx, p, "park", "parked")
+	parking, err := x.transition(ctx, p, "park", "parked")
 	if err != nil {
 		return Result{}, err
 	}
-	waking, err := x.move(ctx, p, "wake", "running")
+	waking, err := x.transition(ctx, p, "wake", "running")
 	return ok("%d MiB are intact after parking in %.1f s and waking in %.1f s (assumed: %.1f s each)",
 		protocol.KernelMiB, parking, waking, elastic.ParkPrice(protocol.KernelMiB).Resume.Seconds()), cmp.Or(err, x.rerun(ctx, p))
 }
 
-// move parks or wakes a probe, and returns the seconds that it took.
-func (x *Run) move(ctx context.Context, p *probe, action, state string) (float64, error) {
+// transition parks or wakes a probe, and returns the seconds that it took.
+func (x *Run) transition(ctx context.Context, p *probe, action, state string) (float64, error) {
 	began := time.Now()
 	if _, err := x.API.Act(ctx, p.ID, action); err != nil {
 		return 0, err
 	}
-	err := x.await(ctx, p, func() bool { // After a move that failed, it runs on or is restarted.
+	err := x.await(ctx, p, func() bool { // After a failed transition, the task keeps running or is restarted.
 		if p.State == "running" {
 			return len(p.Members) > 0 && p.Members[0].Phase == "running"
 		}

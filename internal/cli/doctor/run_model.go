@@ -47,10 +47,10 @@ func (x *Run) model(ctx context.Context) Result {
 }
 
 func (x *Run) sleepAndWake(ctx context.Context, name string) (Result, error) {
-	if _, err := x.moveModel(ctx, name, x.API.LoadModel, "awake"); err != nil {
+	if _, err := x.transitionModel(ctx, name, x.API.LoadModel, "awake"); err != nil {
 		return Result{}, err
 	}
-	before := x.answer(ctx, name)
+	before := x.sampleCompletion(ctx, name)
 	list, _ := x.API.ModelList(ctx) // An error comes again below.
 	var expected apitype.ModelEngine
 	for _, g := range list.GPUs {
@@ -60,20 +60,20 @@ func (x *Run) sleepAndWake(ctx context.Context, name string) (Result, error) {
 			}
 		}
 	}
-	sleep, err := x.moveModel(ctx, name, x.API.SleepModel, "asleep")
+	sleep, err := x.transitionModel(ctx, name, x.API.SleepModel, "asleep")
 	if err != nil {
 		return Result{}, fmt.Errorf("%w (a sleep needs the engine's support, free host memory, and no requests)", err)
 	}
-	wake, err := x.moveModel(ctx, name, x.API.LoadModel, "awake")
-	if err == nil && x.answer(ctx, name) != before {
+	wake, err := x.transitionModel(ctx, name, x.API.LoadModel, "awake")
+	if err == nil && x.sampleCompletion(ctx, name) != before {
 		err = errors.New("it answers differently after the wake")
 	}
 	return ok("an engine of %d MiB answers the same after sleeping in %.1f s and waking in %.1f s (expected: %.1f s and %.1f s)",
 		expected.AwakeMiB, sleep, wake, expected.SleepS, expected.WakeS), err
 }
 
-// moveModel waits until an action has brought a model into a state, and returns the seconds that it took.
-func (x *Run) moveModel(ctx context.Context, name string, act func(context.Context, string) (apitype.Model, error), state string) (float64, error) {
+// transitionModel waits until an action has brought a model into a state, and returns the seconds that it took.
+func (x *Run) transitionModel(ctx context.Context, name string, act func(context.Context, string) (apitype.Model, error), state string) (float64, error) {
 	began := time.Now()
 	first, err := x.API.Model(ctx, name)
 	for ; err == nil; act = x.API.Model {
@@ -92,8 +92,8 @@ func (x *Run) moveModel(ctx context.Context, name string, act func(context.Conte
 	return 0, err
 }
 
-// answer returns a few greedy tokens, or the refusal of a model that does not chat.
-func (x *Run) answer(ctx context.Context, name string) string {
+// sampleCompletion returns a few greedy tokens, or the refusal of a model that does not chat.
+func (x *Run) sampleCompletion(ctx context.Context, name string) string {
 	body, err := x.API.ChatCompletion(ctx, map[string]any{
 		"model": name, "temperature": 0, "max_tokens": 8, "messages": json.RawMessage(`[{"role": "user", "content": "Count to ten."}]`),
 	})

@@ -11,7 +11,7 @@ func TestSELinux(t *testing.T) {
 		enforce, devices string
 		denied           bool
 	}{{"1", "0 0", true}, {"1", "0 1", true}, {"1", "1 1", false}, {"0", "0 0", false}} {
-		e := &exam{o: Options{System: System{FS: fstest.MapFS{
+		e := &hostChecker{opts: Options{System: System{FS: fstest.MapFS{
 			"sys/fs/selinux/enforce":                        {Data: []byte(c.enforce)},
 			"sys/fs/selinux/booleans/container_use_devices": {Data: []byte(c.devices)},
 		}}}}

@@ -8,102 +8,102 @@ import (
 	"github.com/gpupool/gpupool/internal/core/gpu"
 )
 
-// client is a program that keeps GPUs open.
-type client struct {
-	what string
-	stop string // the command that stops it; empty if it does not block a change of MIG mode
+// gpuClient is a program that keeps GPUs open.
+type gpuClient struct {
+	description string
+	stopCommand string // the command that stops it; empty if it does not block a change of MIG mode
 }
 
-func clientOf(p proc) client {
+func clientOf(p proc) gpuClient {
 	switch {
 	case p.name == "nv-hostengine":
-		return client{"DCGM host engine", "sudo systemctl stop nvidia-dcgm"}
+		return gpuClient{"DCGM host engine", "sudo systemctl stop nvidia-dcgm"}
 	case p.name == "dcgm-exporter":
-		return client{"DCGM exporter", "sudo systemctl stop dcgm-exporter"}
+		return gpuClient{"DCGM exporter", "sudo systemctl stop dcgm-exporter"}
 	case strings.HasPrefix(p.name, "nvsm"):
-		return client{"NVIDIA System Management", "sudo systemctl stop nvsm"}
+		return gpuClient{"NVIDIA System Management", "sudo systemctl stop nvsm"}
 	case p.name == "nvidia-device-plugin":
-		return client{"Kubernetes device plugin", `kubectl label node "$(hostname)" nvidia.com/gpu.deploy.device-plugin=false --overwrite`}
+		return gpuClient{"Kubernetes device plugin", `kubectl label node "$(hostname)" nvidia.com/gpu.deploy.device-plugin=false --overwrite`}
 	case p.name == "nvidia-persistenced":
-		return client{what: "persistence daemon, does not block"}
+		return gpuClient{description: "persistence daemon, does not block"}
 	case p.name == "nv-fabricmanager":
-		return client{what: "Fabric Manager, does not block"}
+		return gpuClient{description: "Fabric Manager, does not block"}
 	case strings.HasPrefix(p.name, "nvidia-cuda-mps"):
-		return client{"MPS", "echo quit | sudo nvidia-cuda-mps-control"}
+		return gpuClient{"MPS", "echo quit | sudo nvidia-cuda-mps-control"}
 	case p.name == "gpupool":
-		return client{what: "this server"}
+		return gpuClient{description: "this server"}
 	}
-	return client{"unknown client", fmt.Sprintf("sudo kill %d    # %s, after asking its owner", p.pid, p.name)}
+	return gpuClient{"unknown client", fmt.Sprintf("sudo kill %d    # %s, after asking its owner", p.pid, p.name)}
 }
 
-// clients: who holds GPUs open, and so stops MIG mode from changing?
-func (e *exam) clients() Result {
-	if e.loaded == "" {
+// checkMIGClients finds the processes that hold GPUs open, which blocks a change of MIG mode.
+func (e *hostChecker) checkMIGClients() Result {
+	if e.moduleVersion == "" {
 		return skip("the kernel module is not loaded")
 	}
-	var block, lines, fixes []string
+	var blockers, lines, fixes []string
 	for _, p := range e.procs {
 		if len(p.nodes) == 0 {
 			continue
 		}
 		c := clientOf(p)
-		lines = append(lines, fmt.Sprintf("%s, %s: %s", p, c.what, strings.Join(p.nodes, " ")))
-		if c.stop != "" {
-			block = append(block, p.String())
-			fixes = append(fixes, c.stop)
+		lines = append(lines, fmt.Sprintf("%s, %s: %s", p, c.description, strings.Join(p.nodes, " ")))
+		if c.stopCommand != "" {
+			blockers = append(blockers, p.String())
+			fixes = append(fixes, c.stopCommand)
 		}
 	}
 	slices.Sort(fixes)
 	fixes = slices.Compact(fixes)
 
-	blind := ""
-	if !e.can(capPtrace) {
-		blind = "; this user sees only its own processes"
+	caveat := ""
+	if !e.hasCapability(capPtrace) {
+		caveat = "; this user sees only its own processes"
 	}
 	hold := "hold"
-	if len(block) == 1 {
+	if len(blockers) == 1 {
 		hold = "holds"
 	}
-	wanted := slices.ContainsFunc(e.gpus, func(g GPU) bool { return g.MIG == "off" && g.Capabilities.NoMIGChange == "" || g.pending() })
+	mayChangeMode := slices.ContainsFunc(e.gpus, func(g GPU) bool { return g.MIG == "off" && g.Capabilities.NoMIGChange == "" || g.migChangePending() })
 	switch {
-	case len(block) > 0 && wanted:
-		return warn("the MIG mode cannot change while %s %s GPUs open, so fractions are shares%s", strings.Join(block, ", "), hold, blind).fix(fixes...).with(lines...)
-	case len(block) > 0:
-		return ok("%s %s GPUs open, but the MIG mode need not change%s", strings.Join(block, ", "), hold, blind).with(lines...)
+	case len(blockers) > 0 && mayChangeMode:
+		return warn("the MIG mode cannot change while %s %s GPUs open, so fractions are shares%s", strings.Join(blockers, ", "), hold, caveat).withFix(fixes...).withDetail(lines...)
+	case len(blockers) > 0:
+		return ok("%s %s GPUs open, but the MIG mode need not change%s", strings.Join(blockers, ", "), hold, caveat).withDetail(lines...)
 	}
-	return ok("no process blocks a change of MIG mode%s", blind).with(lines...)
+	return ok("no process blocks a change of MIG mode%s", caveat).withDetail(lines...)
 }
 
-// caps checks the capability nodes that grant access to MIG.
-func (e *exam) caps() Result {
+// checkMIGNodes checks the capability nodes that grant access to MIG.
+func (e *hostChecker) checkMIGNodes() Result {
 	switch {
-	case e.loaded == "":
+	case e.moduleVersion == "":
 		return skip("the kernel module is not loaded")
 	case !slices.ContainsFunc(e.gpus, func(g GPU) bool { return g.MIG == "on" }):
 		return skip("no GPU is in MIG mode")
 	}
 	minors := e.capMinors()
 	if len(minors) == 0 {
-		return warn("/proc/driver/nvidia-caps/mig-minors is missing: containers cannot be given MIG instances").fix("ls /proc/driver/nvidia/capabilities/mig")
+		return warn("/proc/driver/nvidia-caps/mig-minors is missing: containers cannot be given MIG instances").withFix("ls /proc/driver/nvidia/capabilities/mig")
 	}
 	var missing, fixes []string
 	for _, name := range []string{"config", "monitor"} {
-		n, is := minors[name]
-		if node := "/dev/nvidia-caps/nvidia-cap" + n; !is || e.stat(node) == nil {
+		n, found := minors[name]
+		if node := "/dev/nvidia-caps/nvidia-cap" + n; !found || e.stat(node) == nil {
 			missing = append(missing, "mig/"+name)
 			fixes = append(fixes, "sudo nvidia-modprobe -f /proc/driver/nvidia/capabilities/mig/"+name)
 		}
 	}
 	if len(missing) > 0 {
-		return warn("the nodes in /dev/nvidia-caps for %s are missing", strings.Join(missing, ", ")).fix(fixes...)
+		return warn("the nodes in /dev/nvidia-caps for %s are missing", strings.Join(missing, ", ")).withFix(fixes...)
 	}
-	return ok("the nodes in /dev/nvidia-caps exist").with(fmt.Sprintf("%d nodes", len(e.glob("dev/nvidia-caps/*"))))
+	return ok("the nodes in /dev/nvidia-caps exist").withDetail(fmt.Sprintf("%d nodes", len(e.glob("dev/nvidia-caps/*"))))
 }
 
 // capMinors reads the minor numbers of capabilities by name, such as config, monitor, gpu0/gi1/access.
-func (e *exam) capMinors() map[string]string {
+func (e *hostChecker) capMinors() map[string]string {
 	minors := map[string]string{}
-	for line := range strings.Lines(e.text("proc/driver/nvidia-caps/mig-minors")) {
+	for line := range strings.Lines(e.readFile("proc/driver/nvidia-caps/mig-minors")) {
 		if f := strings.Fields(line); len(f) == 2 {
 			minors[f[0]] = f[1]
 		}
@@ -111,72 +111,71 @@ func (e *exam) capMinors() map[string]string {
 	return minors
 }
 
-// mps: can one tenant's tasks share a GPU, and does a daemon run that nobody asked for?
-func (e *exam) mps() Result {
-	if e.loaded == "" && !e.probed() {
+// checkMPS checks that MPS is available, and that no foreign MPS daemon is running.
+func (e *hostChecker) checkMPS() Result {
+	if e.moduleVersion == "" && !e.hasCapabilities() {
 		return skip("the kernel module is not loaded")
 	}
 	missing := e.byGPU(func(g GPU) string { return g.Capabilities.NoMPS })
 	var stray []string
 	for _, p := range e.procs {
-		if strings.HasPrefix(p.name, "nvidia-cuda-mps") && !e.ours(p.pid) {
+		if strings.HasPrefix(p.name, "nvidia-cuda-mps") && !e.ownsMPSDaemon(p.pid) {
 			stray = append(stray, p.String())
 		}
 	}
 	switch {
 	case len(stray) > 0:
-		return warn("an MPS daemon that gpupool did not start is running: %s; a fault in one of its clients hits all", strings.Join(stray, ", ")).fix("echo quit | sudo nvidia-cuda-mps-control")
-	case e.wsl():
+		return warn("an MPS daemon that gpupool did not start is running: %s; a fault in one of its clients hits all", strings.Join(stray, ", ")).withFix("echo quit | sudo nvidia-cuda-mps-control")
+	case e.isWSL():
 		return warn("WSL2 has no MPS: shares are time-sliced, without memory limits")
 	case len(e.gpus) > 0 && !slices.ContainsFunc(e.gpus, func(g GPU) bool { return g.Capabilities.MIG != gpu.MIGOn || g.Capabilities.NoMIGChange == "" }):
 		return skip("MIG stays on, so fractions are MIG instances")
-	case e.which("nvidia-cuda-mps-control") == "":
-		return warn("nvidia-cuda-mps-control is not in PATH: shares are time-sliced, without memory limits").fix(e.install("nvidia-cuda-mps", "nvidia-driver-cuda"))
+	case e.lookPath("nvidia-cuda-mps-control") == "":
+		return warn("nvidia-cuda-mps-control is not in PATH: shares are time-sliced, without memory limits").withFix(e.installCommand("nvidia-cuda-mps", "nvidia-driver-cuda"))
 	case missing != "":
 		return ok("MPS is installed, but not used on %s", missing)
 	}
-	return ok("MPS is available (%s)", e.which("nvidia-cuda-mps-control"))
+	return ok("MPS is available (%s)", e.lookPath("nvidia-cuda-mps-control"))
 }
 
-// mpsRun is where gpupool puts the pipes of its MPS daemons where it may; else they are in the data directory.
-const mpsRun = "/run/gpupool-mps/"
+// mpsPipeDir holds the pipes of gpupool's MPS daemons. A server that cannot write there uses its data directory.
+const mpsPipeDir = "/run/gpupool-mps/"
 
-// ours tells whether gpupool started an MPS daemon: it gives each its own pipe folder.
-func (e *exam) ours(pid int) bool {
-	for v := range strings.SplitSeq(e.text(fmt.Sprintf("proc/%d/environ", pid)), "\x00") {
-		if dir, is := strings.CutPrefix(strings.TrimSpace(v), "CUDA_MPS_PIPE_DIRECTORY="); is && (strings.HasPrefix(dir, mpsRun) || e.o.Data != "" && strings.HasPrefix(dir, strings.TrimSuffix(e.o.Data, "/")+"/")) {
+// ownsMPSDaemon reports whether gpupool started an MPS daemon, judging by its pipe directory.
+func (e *hostChecker) ownsMPSDaemon(pid int) bool {
+	for v := range strings.SplitSeq(e.readFile(fmt.Sprintf("proc/%d/environ", pid)), "\x00") {
+		if dir, found := strings.CutPrefix(strings.TrimSpace(v), "CUDA_MPS_PIPE_DIRECTORY="); found && (strings.HasPrefix(dir, mpsPipeDir) || e.opts.Data != "" && strings.HasPrefix(dir, strings.TrimSuffix(e.opts.Data, "/")+"/")) {
 			return true
 		}
 	}
 	return false
 }
 
-// park checks that CUDA can checkpoint tasks, and that host memory can hold a checkpoint.
-func (e *exam) park() Result {
-	if !e.probed() {
+// checkParking checks that CUDA can checkpoint tasks, and that host memory can hold a checkpoint.
+func (e *hostChecker) checkParking() Result {
+	if !e.hasCapabilities() {
 		return skip("NVML does not respond")
 	}
 	if why := e.byGPU(func(g GPU) string { return g.Capabilities.NoCheckpoint }); why != "" {
 		return warn("tasks cannot be parked on %s", why)
 	}
-	have := e.driverName()
-	total, free := e.memory()
+	driver := e.driverVersion()
+	total, free := e.hostMemoryMiB()
 	var largest int64
 	for _, g := range e.gpus {
 		largest = max(largest, g.MemoryMiB)
 	}
 	switch {
 	case largest == 0 || total == 0:
-		return ok("driver %s can checkpoint whole-GPU tasks, so they can be parked", have)
+		return ok("driver %s can checkpoint whole-GPU tasks, so they can be parked", driver)
 	case free < largest:
-		return warn("parking copies GPU memory to host memory: a full GPU needs %d MiB, and %d of %d MiB are free", largest, free, total).fix("free -m")
+		return warn("parking copies GPU memory to host memory: a full GPU needs %d MiB, and %d of %d MiB are free", largest, free, total).withFix("free -m")
 	}
-	return ok("driver %s can checkpoint whole-GPU tasks; host memory can hold %s (%d MiB free)", have, plural(int(free/largest), "full GPU"), free)
+	return ok("driver %s can checkpoint whole-GPU tasks; host memory can hold %s (%d MiB free)", driver, plural(int(free/largest), "full GPU"), free)
 }
 
-// memory is the machine's, in MiB.
-func (e *exam) memory() (total, free int64) {
-	for line := range strings.Lines(e.text("proc/meminfo")) {
+func (e *hostChecker) hostMemoryMiB() (total, free int64) {
+	for line := range strings.Lines(e.readFile("proc/meminfo")) {
 		var kib int64
 		if _, err := fmt.Sscanf(line, "MemTotal: %d kB", &kib); err == nil {
 			total = kib >> 10

@@ -17,38 +17,38 @@ import (
 	"time"
 )
 
-// System is the machine as the checks see it.
+// System is the checks' interface to the operating system.
 type System struct {
-	FS     fs.FS  // its files, from the root; fs.ReadLinkFS where links can be read
-	Path   string // folders of programs, as in $PATH
+	FS     fs.FS  // the root file system; implements fs.ReadLinkFS if links can be read
+	Path   string // the search path for programs, as in $PATH
 	Run    func(ctx context.Context, name string, args ...string) (string, error)
 	Clock  func() (Clock, error)
 	Disk   func(dir string) (Disk, error)
 	Listen func(ctx context.Context, addr string) error
 }
 
-// Clock is what the kernel says of the machine's time.
+// Clock is the kernel's time synchronization status.
 type Clock struct {
 	Synced   bool          `json:"synced"`
-	MaxError time.Duration `json:"max_error"` // how far off it may be
-	Step     time.Duration `json:"step"`      // how far the wall clock was set while it was watched
+	MaxError time.Duration `json:"max_error"` // the kernel's error bound
+	Step     time.Duration `json:"step"`      // how far the wall clock jumped during Watched
 	Watched  time.Duration `json:"watched"`
 }
 
-// Disk is what is known of the disk below a folder.
+// Disk describes a directory and its file system.
 type Disk struct {
-	Exists bool          `json:"exists"` // the folder does; else it is the nearest one above that is looked at
+	Exists bool          `json:"exists"` // if false, the other fields describe the nearest existing parent
 	Denied bool          `json:"denied"` // this user cannot write there
-	Open   bool          `json:"open"`   // other users can enter the folder
+	Open   bool          `json:"open"`   // other users have access to the directory
 	Free   uint64        `json:"free"`   // bytes
 	Kind   string        `json:"kind"`   // such as ext4, nfs; empty: unknown
-	Sync   time.Duration `json:"sync"`   // a small write until it is on the disk, the median of several; 0: not tried
+	Sync   time.Duration `json:"sync"`   // median fsync latency; 0 if not measured
 }
 
-// runLimit bounds each command: one that hangs is a finding.
-const runLimit = 10 * time.Second
+// commandTimeout turns a command that hangs into a failed check.
+const commandTimeout = 10 * time.Second
 
-// Machine is this machine.
+// Machine returns the real System.
 func Machine() System {
 	return System{
 		FS: os.DirFS("/"), Path: os.Getenv("PATH") + ":/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
@@ -88,48 +88,48 @@ func (o overlay) Lstat(name string) (fs.FileInfo, error) { return fs.Lstat(o.pic
 // ReadLink implements fs.ReadLinkFS.
 func (o overlay) ReadLink(name string) (string, error) { return fs.ReadLink(o.pick(name), name) }
 
-// run returns what a command wrote; its error holds what it complained of.
+// run returns a command's standard output. Its error includes the last line of standard error.
 func run(ctx context.Context, name string, args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, runLimit)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.WaitDelay = time.Second
 	cmd.Env = append(os.Environ(), "LC_ALL=C")
 	out, err := cmd.Output()
 	if ctx.Err() != nil {
-		return "", fmt.Errorf("%s did not finish within %s", name, runLimit)
+		return "", fmt.Errorf("%s did not finish within %s", name, commandTimeout)
 	}
-	if ended, is := errors.AsType[*exec.ExitError](err); is {
-		said := strings.TrimSpace(string(ended.Stderr))
-		lastLine := strings.TrimSpace(said[strings.LastIndex(said, "\n")+1:])
+	if exitErr, exited := errors.AsType[*exec.ExitError](err); exited {
+		stderr := strings.TrimSpace(string(exitErr.Stderr))
+		lastLine := strings.TrimSpace(stderr[strings.LastIndex(stderr, "\n")+1:])
 		return string(out), fmt.Errorf("%s %s: %s", name, strings.Join(args, " "), cmp.Or(lastLine, err.Error()))
 	}
 	return string(out), err
 }
 
-// readDisk writes a small file into dir, if there is one, and removes it.
+// readDisk inspects dir. If dir is writable, it measures fsync latency with a temporary file.
 func readDisk(dir string) (Disk, error) {
 	var d Disk
-	at, err := filepath.Abs(dir)
+	existing, err := filepath.Abs(dir)
 	if err != nil {
 		return d, err
 	}
-	if info, err := os.Stat(at); err == nil {
+	if info, err := os.Stat(existing); err == nil {
 		if !info.IsDir() {
-			return d, fmt.Errorf("%s is not a directory", at)
+			return d, fmt.Errorf("%s is not a directory", existing)
 		}
 		d.Exists, d.Open = true, info.Mode().Perm()&0o077 != 0
 	}
 	for {
-		if _, err := os.Stat(at); err == nil || filepath.Dir(at) == at {
+		if _, err := os.Stat(existing); err == nil || filepath.Dir(existing) == existing {
 			break
 		}
-		at = filepath.Dir(at)
+		existing = filepath.Dir(existing)
 	}
-	d.Denied = syscall.Access(at, 2) != nil // W_OK
-	d.Free, d.Kind = room(at)
+	d.Denied = syscall.Access(existing, 2) != nil // W_OK
+	d.Free, d.Kind = statFS(existing)
 	if d.Exists && !d.Denied {
-		d.Sync, err = syncTime(at)
+		d.Sync, err = syncTime(existing)
 	}
 	return d, err
 }
@@ -142,7 +142,7 @@ func syncTime(dir string) (time.Duration, error) {
 	}
 	defer os.Remove(f.Name()) //nolint:errcheck // nothing is left to do about it
 	defer f.Close()
-	var took []time.Duration
+	var latencies []time.Duration
 	block := make([]byte, 4096)
 	for range 9 {
 		start := time.Now()
@@ -152,24 +152,24 @@ func syncTime(dir string) (time.Duration, error) {
 		if err := f.Sync(); err != nil {
 			return 0, err
 		}
-		took = append(took, time.Since(start))
+		latencies = append(latencies, time.Since(start))
 	}
-	slices.Sort(took)
-	return took[len(took)/2], nil
+	slices.Sort(latencies)
+	return latencies[len(latencies)/2], nil
 }
 
-// text reads a file, or "" where there is none.
-func (e *exam) text(name string) string {
-	b, err := fs.ReadFile(e.o.System.FS, name)
+// readFile returns a file's content, or "" if it cannot be read.
+func (e *hostChecker) readFile(name string) string {
+	b, err := fs.ReadFile(e.opts.System.FS, name)
 	if err != nil {
 		return ""
 	}
 	return string(b)
 }
 
-// stat is nil where there is no such file.
-func (e *exam) stat(name string) fs.FileInfo {
-	info, err := fs.Stat(e.o.System.FS, strings.TrimPrefix(name, "/"))
+// stat returns nil if the file does not exist.
+func (e *hostChecker) stat(name string) fs.FileInfo {
+	info, err := fs.Stat(e.opts.System.FS, strings.TrimPrefix(name, "/"))
 	if err != nil {
 		return nil
 	}
@@ -177,14 +177,14 @@ func (e *exam) stat(name string) fs.FileInfo {
 }
 
 // glob lists files in order; a bad pattern is a bug and matches nothing.
-func (e *exam) glob(pattern string) []string {
-	names, _ := fs.Glob(e.o.System.FS, pattern)
+func (e *hostChecker) glob(pattern string) []string {
+	names, _ := fs.Glob(e.opts.System.FS, pattern)
 	return names
 }
 
-// which is the path of a program, or "".
-func (e *exam) which(name string) string {
-	for _, dir := range filepath.SplitList(e.o.System.Path) {
+// lookPath returns the path of a program, or "".
+func (e *hostChecker) lookPath(name string) string {
+	for _, dir := range filepath.SplitList(e.opts.System.Path) {
 		p := path.Join(strings.TrimPrefix(dir, "/"), name)
 		if info := e.stat(p); info != nil && info.Mode().IsRegular() && info.Mode().Perm()&0o111 != 0 {
 			return "/" + p

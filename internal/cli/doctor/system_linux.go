@@ -6,10 +6,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// watchClock is how long the wall clock is compared with the one that only runs on.
-const watchClock = 200 * time.Millisecond
+// clockSamplePeriod is how long the wall clock is compared with the monotonic clock.
+const clockSamplePeriod = 200 * time.Millisecond
 
-// readClock asks the kernel whether something keeps its time, and whether it is being set.
+// readClock reads the synchronization status from adjtimex(2), and samples the wall clock for jumps.
 func readClock() (Clock, error) {
 	var x unix.Timex
 	state, err := unix.Adjtimex(&x)
@@ -17,17 +17,17 @@ func readClock() (Clock, error) {
 		return Clock{}, err
 	}
 	began := time.Now()
-	time.Sleep(watchClock)
+	time.Sleep(clockSamplePeriod)
 	now := time.Now()
-	ran := now.Sub(began)
+	elapsed := now.Sub(began)
 	return Clock{
 		Synced: state != unix.TIME_ERROR && x.Status&unix.STA_UNSYNC == 0, MaxError: time.Duration(x.Maxerror) * time.Microsecond,
-		Step: now.Round(0).Sub(began.Round(0)) - ran, Watched: ran,
+		Step: now.Round(0).Sub(began.Round(0)) - elapsed, Watched: elapsed,
 	}, nil
 }
 
-// room is the free space for this user, and the kind of the file system.
-func room(dir string) (uint64, string) {
+// statFS returns the bytes available to this user, and the type of the file system.
+func statFS(dir string) (uint64, string) {
 	var s unix.Statfs_t
 	if err := unix.Statfs(dir, &s); err != nil {
 		return 0, ""

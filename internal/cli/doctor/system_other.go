@@ -4,6 +4,6 @@ package doctor
 
 import "errors"
 
-func readClock() (Clock, error) { return Clock{}, errors.New("only Linux tells") }
+func readClock() (Clock, error) { return Clock{}, errors.New("it is available only on Linux") }
 
-func room(string) (uint64, string) { return 0, "" }
+func statFS(string) (uint64, string) { return 0, "" }

@@ -10,7 +10,7 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// explainElastic describes a task's utilisation, its size and what is planned for it.
+// explainElastic describes a task's utilisation, its size and any planned change.
 func explainElastic(t apitype.Task) (out []string) {
 	if t.Usage != nil {
 		out = append(out, LocalTimes(t.Usage.Text))
@@ -30,49 +30,49 @@ func explainElastic(t apitype.Task) (out []string) {
 
 // Explanation returns the sentences that show prints below a task's reason.
 func Explanation(x apitype.Explanation, now time.Time) (out []string) {
-	say := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
+	addLine := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	t := x.Task
 	if t.State == "queued" {
 		out = append(out, explainQueued(x, now)...)
 	}
 	if t.State == "failed" && t.Exit != nil {
-		say("output: gpupool logs %d", t.ID)
+		addLine("output: gpupool logs %d", t.ID)
 	}
 	out = append(out, explainReruns(t)...)
 	if t.Borrowed != "" {
-		say("%s", LocalTimes(t.Borrowed))
+		addLine("%s", LocalTimes(t.Borrowed))
 	}
 	if f := t.Forecast; f != nil && f.Basis != "none" && !t.Terminal() {
-		say("expected run time: median %s, p90 %s, based on %s", f.P50, f.P90, explainBasis(*f))
+		addLine("expected run time: median %s, p90 %s, based on %s", f.P50, f.P90, explainBasis(*f))
 	}
 	if x.RunLeft != "" {
-		say("time limit: %s, with %s left", t.MaxRuntime, x.RunLeft)
+		addLine("time limit: %s, with %s left", t.MaxRuntime, x.RunLeft)
 	}
 	if t.Deadline != nil && !t.Terminal() {
-		say("deadline: %s", Until(*t.Deadline, now))
+		addLine("deadline: %s", Until(*t.Deadline, now))
 	}
 	if e := explainIsolation(t.Enforcement); e != "" {
-		say("isolation: %s", e)
+		addLine("isolation: %s", e)
 	}
 	if t.Preempted > 0 {
-		say("preempted and requeued %s", Times(t.Preempted))
+		addLine("preempted and requeued %s", Times(t.Preempted))
 	}
 	if t.Retried > 0 {
-		say("retried %s after a failure", Times(t.Retried))
+		addLine("retried %s after a failure", Times(t.Retried))
 	}
 	if t.TimeoutRequeues > 0 {
-		say("requeued at its time limit %d of at most %d times", t.TimedOut, t.TimeoutRequeues)
+		addLine("requeued at its time limit %d of at most %d times", t.TimedOut, t.TimeoutRequeues)
 	}
 	out = append(out, explainEndHooks(t)...)
 	if t.Epoch > 1 {
-		say("attempt %d; previous output: gpupool logs %d --attempt %d", t.Epoch, t.ID, t.Epoch-1)
+		addLine("attempt %d; previous output: gpupool logs %d --attempt %d", t.Epoch, t.ID, t.Epoch-1)
 	}
 	out = append(out, explainElastic(t)...)
 	if p := x.Array; p != nil {
-		say("array %d: %s", t.Array, arrayProgress(*p))
+		addLine("array %d: %s", t.Array, arrayProgress(*p))
 	}
 	for _, d := range x.Detail {
-		say("%s", LocalTimes(d))
+		addLine("%s", LocalTimes(d))
 	}
 	return out
 }
@@ -89,7 +89,7 @@ func arrayProgress(p apitype.Progress) string {
 	return text + fmt.Sprintf("%d running, %d queued, of %d", p.Running, p.Waiting, p.Size)
 }
 
-// explainReruns says which tasks a task replaces or is replaced by, or how to run it again.
+// explainReruns links a task to its reruns, or suggests the command to rerun it.
 func explainReruns(t apitype.Task) (out []string) {
 	if t.RerunOf != 0 {
 		out = append(out, fmt.Sprintf("a rerun of task %d", t.RerunOf))
@@ -103,7 +103,7 @@ func explainReruns(t apitype.Task) (out []string) {
 	return out
 }
 
-// explainEndHooks says what became of a task's on-end command and its webhook.
+// explainEndHooks describes the status of a task's on-end command and webhook.
 func explainEndHooks(t apitype.Task) (out []string) {
 	if t.OnEndOf != 0 {
 		out = append(out, fmt.Sprintf("the on-end command of task %d", t.OnEndOf))
@@ -119,53 +119,52 @@ func explainEndHooks(t apitype.Task) (out []string) {
 
 // explainQueued describes a queued task: its position, expected start, reservation and TTL.
 func explainQueued(x apitype.Explanation, now time.Time) (out []string) {
-	say := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
+	addLine := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	t := x.Task
-	kept := t.Held || x.Code == string(work.WaitAfter) || x.Code == string(work.WaitBegin) // it has no queue position
-	if kept {
-		say("not eligible to start yet; waiting for %s", Duration(now.Sub(t.Submitted)))
+	ineligible := t.Held || x.Code == string(work.WaitAfter) || x.Code == string(work.WaitBegin) // it has no queue position
+	if ineligible {
+		addLine("not eligible to start yet; waiting for %s", Duration(now.Sub(t.Submitted)))
 	} else {
-		say("%d task(s) ahead of it in the queue; waiting for %s", x.Ahead, Duration(now.Sub(t.Submitted)))
+		addLine("%d task(s) ahead of it in the queue; waiting for %s", x.Ahead, Duration(now.Sub(t.Submitted)))
 	}
 	switch {
-	case t.ExpectedStart == nil && !kept:
-		say("expected start: unknown")
+	case t.ExpectedStart == nil && !ineligible:
+		addLine("expected start: unknown")
 	case t.ExpectedStart == nil:
 	case t.ExpectedStartLate == nil:
-		say("expected start: about %s, based on time limits and earlier runs", Clock(*t.ExpectedStart, now))
+		addLine("expected start: about %s, based on time limits and earlier runs", Clock(*t.ExpectedStart, now))
 	default:
-		say("expected start: about %s (p90: %s), based on time limits and earlier runs", Clock(*t.ExpectedStart, now), Clock(*t.ExpectedStartLate, now))
+		addLine("expected start: about %s (p90: %s), based on time limits and earlier runs", Clock(*t.ExpectedStart, now), Clock(*t.ExpectedStartLate, now))
 	}
 	if r := x.Reservation; r != nil {
-		what := fmt.Sprintf("reserved for it: %s", gpuNumbers(r.GPUs))
+		text := fmt.Sprintf("reserved for it: %s", gpuNumbers(r.GPUs))
 		if r.At != nil {
-			what += ", expected to be free about " + Clock(*r.At, now)
+			text += ", expected to be free about " + Clock(*r.At, now)
 		}
 		if r.Yielding > 0 {
-			what += fmt.Sprintf("; %d task(s) are being preempted", r.Yielding)
+			text += fmt.Sprintf("; %d task(s) are being preempted", r.Yielding)
 		}
-		out = append(out, what)
+		out = append(out, text)
 	}
 	for _, s := range x.Sooner {
-		say("to start sooner: %s", s)
+		addLine("to start sooner: %s", s)
 	}
 	if t.WaitsUntil != nil {
-		say("expires at %s, if it is still queued behind other tenants", Until(*t.WaitsUntil, now))
+		addLine("expires at %s, if it is still queued behind other tenants", Until(*t.WaitsUntil, now))
 	}
 	return out
 }
 
-// explainIsolation explains a kind of isolation.
 func explainIsolation(kind string) string {
-	means := map[work.Enforcement]string{
+	meaning := map[work.Enforcement]string{
 		work.EnforcedExclusive: "whole GPUs, not shared", work.EnforcedHard: "MIG: compute, memory and faults are isolated in hardware",
 		work.EnforcedMemory: "MPS: memory is capped, but a fault affects all tasks on the GPU",
 		work.EnforcedSoft:   "time-slicing: limits are not enforced",
 	}[work.Enforcement(kind)]
-	if means == "" {
+	if meaning == "" {
 		return kind
 	}
-	return kind + " (" + means + ")"
+	return kind + " (" + meaning + ")"
 }
 
 func gpuNumbers(numbers []int) string {
@@ -178,17 +177,17 @@ func gpuNumbers(numbers []int) string {
 	return "GPUs " + Numbers(numbers)
 }
 
-// explainBasis says which earlier tasks a forecast is based on.
+// explainBasis describes the history that a forecast is based on.
 func explainBasis(f apitype.Forecast) string {
-	what := map[string]string{
+	text := map[string]string{
 		"task_model": "the tenant's tasks with this name, command, request and GPU model", "task": "the tenant's tasks with this name, command and request",
 		"tenant_request": "the tenant's tasks with this request", "tenant": "the tenant's tasks",
 		"everyone_request": "all tasks with this request", "everyone": "all tasks",
 		"estimate": "its estimate", "as_long_again": "its run time so far, which exceeds all similar tasks",
 	}[f.Basis]
-	what = cmp.Or(what, f.Basis) // A newer server may have another.
+	text = cmp.Or(text, f.Basis) // A newer server may have another.
 	if f.Samples > 0 {
-		what += fmt.Sprintf(" (%d)", f.Samples)
+		text += fmt.Sprintf(" (%d)", f.Samples)
 	}
-	return what
+	return text
 }

@@ -1,5 +1,4 @@
-// Package format writes the API's values as text for people, so that the commands and top say the
-// same. Its cost is linear in the length of what it writes.
+// Package format renders API values as text. The commands and top share it, so that their output agrees.
 package format
 
 import (
@@ -12,9 +11,9 @@ import (
 
 // SomeNames lists a few names, and counts the rest.
 func SomeNames(names []string) string {
-	const most = 4
-	if len(names) > most+1 {
-		return fmt.Sprintf("%s and %d others", strings.Join(names[:most], ", "), len(names)-most)
+	const limit = 4
+	if len(names) > limit+1 {
+		return fmt.Sprintf("%s and %d others", strings.Join(names[:limit], ", "), len(names)-limit)
 	}
 	return strings.Join(names, ", ")
 }
@@ -37,7 +36,7 @@ func Table(w io.Writer, head []string, rows [][]string) {
 	_ = buffered.Flush() // A closed pipe is no error, as for all other output.
 }
 
-// Printable replaces control characters, so that what a tenant wrote cannot drive the reader's terminal.
+// Printable replaces control characters, so that a tenant's text cannot inject terminal escape sequences.
 func Printable(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r < ' ' || r == 0x7f || r >= 0x80 && r < 0xa0 {
@@ -69,14 +68,14 @@ func Truncate(s string, n int) string {
 }
 
 // OutOf writes a number with its limit, as in "3 of 8". A limit of 0 means none.
-func OutOf(n, most int) string {
-	if most == 0 {
+func OutOf(n, limit int) string {
+	if limit == 0 {
 		return fmt.Sprint(n)
 	}
-	return fmt.Sprintf("%d of %d", n, most)
+	return fmt.Sprintf("%d of %d", n, limit)
 }
 
-// List writes each of some values with text, and joins them with a separator.
+// List formats each value with text and joins the results.
 func List[T any](values []T, separator string, text func(T) string) string {
 	texts := make([]string, len(values))
 	for i, v := range values {

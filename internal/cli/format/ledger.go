@@ -6,7 +6,8 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// ByGPU splits the ledgers of model workers into one for each GPU. Those of a server that does not book by GPU stay whole.
+// ByGPU splits each model worker's memory ledger into one for each GPU. Ledgers from older servers, which lack
+// figures by GPU, are left whole.
 func ByGPU(workers []apitype.ModelGPU) (all []apitype.ModelGPU) {
 	for _, w := range workers {
 		if len(w.DeviceBookedMiB) != len(w.Devices) || len(w.Devices) == 0 {

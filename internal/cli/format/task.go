@@ -23,7 +23,7 @@ func Event(ev apitype.Event) string {
 	return string(raw)
 }
 
-const shareCells = 8 // of a bar for a GPU without MIG instances
+const shareCells = 8 // the width of the bar of a GPU without MIG instances
 
 // GPUBar draws a GPU's slices as a bar, and returns the legend of its letters.
 func GPUBar(g apitype.GPU) (bar, holders string) {
@@ -58,21 +58,21 @@ func GPUBar(g apitype.GPU) (bar, holders string) {
 
 // Holder names the tenant and task that hold a slice, with its size and utilisation.
 func Holder(h apitype.Holding) string {
-	who := cmp.Or(h.Tenant, "another tenant")
+	name := cmp.Or(h.Tenant, "another tenant")
 	if h.Task != 0 {
-		who = fmt.Sprintf("%s/%d", h.Tenant, h.Task)
+		name = fmt.Sprintf("%s/%d", h.Tenant, h.Task)
 	}
-	what := ""
+	detail := ""
 	switch h.Slice.Mode {
 	case "mig":
-		what = " " + h.Slice.Profile
+		detail = " " + h.Slice.Profile
 	case "shared":
-		what = fmt.Sprintf(" %d%%", h.Slice.Milli/10)
+		detail = fmt.Sprintf(" %d%%", h.Slice.Milli/10)
 	}
 	if u := h.Slice.Use; u != nil && u.Compute >= 0 {
-		what += fmt.Sprintf(" (%.0f%% busy)", 100*u.Compute)
+		detail += fmt.Sprintf(" (%.0f%% busy)", 100*u.Compute)
 	}
-	return who + what
+	return name + detail
 }
 
 // TaskRef returns a task's ID, or 12[3] for an array task.
@@ -83,7 +83,7 @@ func TaskRef(t apitype.Task) string {
 	return fmt.Sprintf("%d[%d]", t.Array, *t.Index)
 }
 
-// StartTime says in a word when a waiting task is expected to start.
+// StartTime formats the expected start of a queued task.
 func StartTime(t apitype.Task, now time.Time) string {
 	switch {
 	case t.State != "queued":

@@ -43,10 +43,10 @@ func Clock(t, now time.Time) string {
 	return t.Format("Mon 2 Jan 15:04")
 }
 
-// serverTime is how the server writes a time in a sentence.
+// serverTime matches the UTC timestamps in the server's messages.
 var serverTime = lazyregexp.New(`\b\d{4}-\d\d-\d\d \d\d:\d\d(:\d\d)?Z`)
 
-// LocalTimes puts the times in a sentence of the server into the zone of this machine.
+// LocalTimes converts the timestamps in a server message to the local time zone.
 func LocalTimes(sentence string) string {
 	if !strings.Contains(sentence, "Z") { // most have no time, and the search is slow for long lists
 		return sentence

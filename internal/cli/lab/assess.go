@@ -13,16 +13,15 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/assess"
 )
 
-// assessFlags say what assess reads.
 type assessFlags struct {
 	assess.Options
 	assess.Access
-	csv   string
-	since string
-	days  float64
-	until string
-	below float64
-	html  string
+	csv              string
+	since            string
+	days             float64
+	until            string
+	idleBelowPercent float64
+	html             string
 }
 
 func (a *app) assessCmd() *cobra.Command {
@@ -49,7 +48,7 @@ docs/savings.md defines every figure and says what is not modelled.`,
 				return err
 			}
 			var progress progressFunc
-			return a.measure("reading", s.html, &progress, func() (finding, error) {
+			return a.measure("reading", s.html, &progress, func() (result, error) {
 				if s.csv == "-" {
 					return assess.FromReader(c.Context(), "standard input", a.In, s.Options)
 				}
@@ -69,7 +68,7 @@ docs/savings.md defines every figure and says what is not modelled.`,
 	f.StringVar(&s.TokenFile, "token-file", "", "file with a bearer token for Prometheus")
 	f.StringVar(&s.BasicFile, "basic-auth-file", "", "file with user:password for Prometheus")
 	f.StringVar(&s.CAFile, "ca-file", "", "PEM file with CA certificates to trust in addition to the system's")
-	f.Float64Var(&s.below, "idle-below", 100*s.IdleBelow, "utilisation in percent below which a GPU is idle, like elastic.idle_below")
+	f.Float64Var(&s.idleBelowPercent, "idle-below", 100*s.IdleBelow, "utilisation in percent below which a GPU is idle, like elastic.idle_below")
 	f.DurationVar(&s.IdleFor, "idle-for", 0, "minimum length of an idle period (default: one step)")
 	f.DurationVar(&s.IdleAfter, "idle-after", s.IdleAfter, "idle time after which the conservative estimate parks a pod, like elastic.idle_after")
 	f.Float64Var(&s.Price, "price", 0, "price per GPU hour; 0 omits costs")
@@ -108,7 +107,7 @@ func (s *assessFlags) check(c *cobra.Command) error {
 	case c.Flags().Changed("days") && c.Flags().Changed("since"):
 		return cmdenv.Usagef("give either --since or --days, not both")
 	}
-	s.IdleBelow = s.below / 100
+	s.IdleBelow = s.idleBelowPercent / 100
 	if s.csv == "" || c.Flags().Changed("until") || c.Flags().Changed("end") {
 		s.To = time.Now().Truncate(max(s.Step, time.Second))
 	}
@@ -132,13 +131,13 @@ func (s *assessFlags) check(c *cobra.Command) error {
 		return nil
 	}
 	if s.csv == "" || c.Flags().Changed("since") {
-		return s.from()
+		return s.parseSince()
 	}
 	return nil
 }
 
-// from sets the start of the period from --since.
-func (s *assessFlags) from() error {
+// parseSince sets the start of the period from --since.
+func (s *assessFlags) parseSince() error {
 	if at, err := input.ParseTime(s.since, time.UTC); err == nil && at.Year() > 1970 { // 7 is not a Unix time
 		s.From = at
 		return nil

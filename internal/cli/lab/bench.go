@@ -54,7 +54,7 @@ Not measured: queueing, task completion, preemption, quotas, isolation, GPU memo
 			return nil
 		},
 	}
-	experiment(a, c, &o, &o.Progress, bench.Packing)
+	bindExperiment(a, c, &o, &o.Progress, bench.Packing)
 	f := c.Flags()
 	f.StringVar(&o.Trace, "trace", "", "directory with a node list and pod lists")
 	f.IntVar(&o.Seeds, "seeds", 10, "runs of each workload; the published figures are means of 10")
@@ -98,10 +98,10 @@ do besides placement.`,
 		Example: `  gpupool lab bench mig
   gpupool lab bench mig --gpus 256 --loads 0.7,0.85 --mix small-heavy --model A100-80GB`,
 		PreRunE: func(*cobra.Command, []string) error {
-			return positive(map[string]int{"--gpus": o.GPUs, "--seeds": o.Seeds, "--requests": o.Requests})
+			return requirePositive(map[string]int{"--gpus": o.GPUs, "--seeds": o.Seeds, "--requests": o.Requests})
 		},
 	}
-	experiment(a, c, &o, &o.Progress, bench.MIG)
+	bindExperiment(a, c, &o, &o.Progress, bench.MIG)
 	f := c.Flags()
 	f.IntVar(&o.GPUs, "gpus", 64, "cluster size in GPUs, 8 per host")
 	f.Float64SliceVar(&o.Loads, "loads", []float64{0.70, 0.85, 0.95, 1.05}, "offered loads, as fractions of capacity")
@@ -110,7 +110,7 @@ do besides placement.`,
 	f.StringVar(&o.Mix, "mix", "balanced", "mix of slice sizes: "+strings.Join(migMixes(), ", "))
 	f.StringVar(&o.Model, "model", "H100-80GB", "GPU model with seven slices")
 	cmdenv.Choices(c, "mix", migMixes()...)
-	cmdenv.Choices(c, "model", sevenSlices()...)
+	cmdenv.Choices(c, "model", sevenSliceModels()...)
 	return c
 }
 
@@ -127,7 +127,7 @@ start-up. Do not compare them with another scheduler's submit-to-start latency.`
 		Example: `  gpupool lab bench engine
   gpupool lab bench engine --gpus 1000,100000 -o json`,
 	}
-	experiment(a, c, &o, &o.Progress, bench.Engine)
+	bindExperiment(a, c, &o, &o.Progress, bench.Engine)
 	c.Flags().IntSliceVar(&o.GPUs, "gpus", []int{1_000, 8_000, 10_000, 100_000}, "cluster sizes in GPUs, multiples of 8")
 	return c
 }
@@ -135,8 +135,8 @@ start-up. Do not compare them with another scheduler's submit-to-start latency.`
 // migMixes returns the values of --mix.
 func migMixes() []string { return []string{"balanced", "small-heavy", "large-heavy"} }
 
-// sevenSlices returns the GPU models that have seven compute slices.
-func sevenSlices() (out []string) {
+// sevenSliceModels returns the GPU models that have seven compute slices.
+func sevenSliceModels() (out []string) {
 	for _, m := range gpu.Builtin() {
 		if m.Slices == 7 {
 			out = append(out, m.Key)
@@ -145,8 +145,8 @@ func sevenSlices() (out []string) {
 	return out
 }
 
-// positive rejects values below 1. The experiments would take 0 for their default.
-func positive(flags map[string]int) error {
+// requirePositive rejects values below 1. The experiments would take 0 for their default.
+func requirePositive(flags map[string]int) error {
 	for _, name := range slices.Sorted(maps.Keys(flags)) {
 		if flags[name] < 1 {
 			return cmdenv.Usagef("%s %d is out of range: expected 1 or more", name, flags[name])
@@ -184,7 +184,7 @@ Not measured: a journal on disk, the API, real processes and real GPUs.`,
 			return nil
 		},
 	}
-	experiment(a, c, &o, &o.Progress, bench.Queue)
+	bindExperiment(a, c, &o, &o.Progress, bench.Queue)
 	f := c.Flags()
 	f.StringVar(&o.Trace, "trace", "", "a trace, or a directory of traces")
 	f.Float64SliceVar(&o.Demands, "demand", bench.DefaultDemands(), "offered loads, as fractions of the cluster's GPUs")
@@ -210,7 +210,7 @@ Not measured: a journal on disk, the API, real processes and real GPUs.`,
 		Example: `  gpupool lab bench elastic
   gpupool lab bench elastic --trace $TRACES --report elastic.html`,
 	}
-	experiment(a, c, &o, &o.Progress, bench.Elastic)
+	bindExperiment(a, c, &o, &o.Progress, bench.Elastic)
 	f := c.Flags()
 	f.StringVar(&o.Trace, "trace", "", "directory of public traces (default: synthetic workloads only)")
 	f.StringSliceVar(&o.Only, "only", nil, "only these scenarios (default all)")
@@ -250,7 +250,7 @@ Not measured: real nodes, image pulls and container shutdown.`,
 			return nil
 		},
 	}
-	experiment(a, c, &o, &o.Progress, pods.Measure)
+	bindExperiment(a, c, &o, &o.Progress, pods.Measure)
 	f := c.Flags()
 	f.IntVar(&o.Nodes, "nodes", 1000, "simulated nodes of 8 GPUs")
 	f.IntVar(&o.Pods, "pods", 2000, "pods to schedule in each configuration")
@@ -266,10 +266,10 @@ func (a *app) benchSimulateCmd() *cobra.Command {
 		Long: `Generates tasks for several clusters and simulates each cluster on one core, with the engine that
 the server uses. The journal, the API, real processes and real GPUs are not measured.`,
 		PreRunE: func(*cobra.Command, []string) error {
-			return positive(map[string]int{"--tasks": o.Tasks, "--clusters": o.Clusters})
+			return requirePositive(map[string]int{"--tasks": o.Tasks, "--clusters": o.Clusters})
 		},
 	}
-	experiment(a, c, &o, &o.Progress, bench.Simulate)
+	bindExperiment(a, c, &o, &o.Progress, bench.Simulate)
 	f := c.Flags()
 	f.IntVar(&o.Tasks, "tasks", 1_000_000, "total number of tasks")
 	f.IntVar(&o.Clusters, "clusters", 4, "number of clusters that share them")

@@ -47,11 +47,11 @@ router mode, with the same binary and requests. It takes minutes and needs an id
 	}
 	report := reportFlag(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		if err := positive(map[string]int{"--models": o.Models, "--seeds": o.Seeds}); err != nil {
+		if err := requirePositive(map[string]int{"--models": o.Models, "--seeds": o.Seeds}); err != nil {
 			return err
 		}
 		o.NoOneServer = c.Flags().Changed("models") && o.Only == ""
-		return a.measure("models", *report, &o.Progress, func() (finding, error) {
+		return a.measure("models", *report, &o.Progress, func() (result, error) {
 			if live {
 				return a.liveModels(c.Context(), l, rates, o.Progress)
 			}
@@ -75,7 +75,7 @@ router mode, with the same binary and requests. It takes minutes and needs an id
 }
 
 // liveModels serves twelve real models by gpupool and by llama.cpp's router.
-func (a *app) liveModels(ctx context.Context, l serving.Live, rates []float64, progress func(done, total int)) (finding, error) {
+func (a *app) liveModels(ctx context.Context, l serving.Live, rates []float64, progress func(done, total int)) (result, error) {
 	const maxRate = 1000
 	for _, rate := range rates {
 		if math.IsNaN(rate) || rate <= 0 || rate > maxRate {
@@ -104,6 +104,8 @@ func (a *app) liveModels(ctx context.Context, l serving.Live, rates []float64, p
 	if l.Program, err = os.Executable(); err != nil {
 		return nil, err
 	}
-	l.Models, l.Seed, l.Log = 12, 1, a.Err
+	l.Models = 12
+	l.Seed = 1
+	l.Log = a.Err
 	return bench.LiveModels(ctx, l, rates, progress)
 }

@@ -241,7 +241,7 @@ func TestBenchMIG(t *testing.T) {
 			t.Errorf("completion offers the mix %s: %s", mix, errs)
 		}
 	}
-	for _, model := range sevenSlices() {
+	for _, model := range sevenSliceModels() {
 		if code, _, errs := runApp(t.Context(), append(args, "--model", model)...); code != 0 {
 			t.Errorf("completion offers the model %s: %s", model, errs)
 		}

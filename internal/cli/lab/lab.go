@@ -1,5 +1,5 @@
-// Package lab is the commands that measure and simulate: lab, assess and loadtest. Their costs are
-// those of the experiments in internal/lab.
+// Package lab implements the commands lab, assess and loadtest. It parses flags and prints results; the
+// experiments themselves are in internal/lab.
 package lab
 
 import (
@@ -29,20 +29,19 @@ func Commands(env *cmdenv.Env) []*cobra.Command {
 	return append(cmdenv.Hidden(a.simulateCmd(), a.planCmd(), a.stormCmd(), bench), a.labCmd(), a.assessCmd(), a.loadtestCmd())
 }
 
-// finding is the result of a simulation, an experiment or an assessment.
-type finding interface {
+// result is the outcome of a simulation, a benchmark or an assessment.
+type result interface {
 	Page(wide bool) htmlreport.Page
 }
 
-// progressFunc is told how far an experiment is.
 type progressFunc = func(done, total int)
 
-// experiment makes c run an experiment with the options at o, and adds --report. progress is the
-// field of those options that reports to the progress bar.
-func experiment[O any, F finding](a *app, c *cobra.Command, o *O, progress *progressFunc, run func(context.Context, O) (F, error)) {
+// bindExperiment makes c call run with the options at o, and adds --report. progress points to the callback field of
+// the options.
+func bindExperiment[O any, F result](a *app, c *cobra.Command, o *O, progress *progressFunc, run func(context.Context, O) (F, error)) {
 	report := reportFlag(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		return a.measure(c.Name(), *report, progress, func() (finding, error) { return run(c.Context(), *o) })
+		return a.measure(c.Name(), *report, progress, func() (result, error) { return run(c.Context(), *o) })
 	}
 }
 
@@ -50,15 +49,15 @@ func reportFlag(c *cobra.Command) *string {
 	return c.Flags().String("report", "", "write an HTML report to this file")
 }
 
-// measure runs something under a progress bar, whose function it stores in progress. It prints the
-// finding, writes it to the file report if one is named, and exits with 1 if it has a verdict that is bad.
-func (a *app) measure(what, report string, progress *progressFunc, run func() (finding, error)) error {
+// measure calls run under a progress bar, whose callback it stores in *progress. It prints the result and, if
+// report is not empty, writes it to that file as HTML. A result that has not passed gives exit code 1.
+func (a *app) measure(label, report string, progress *progressFunc, run func() (result, error)) error {
 	if report != "" { // Fail now rather than after the run.
-		if err := writable(report); err != nil {
+		if err := checkWritable(report); err != nil {
 			return err
 		}
 	}
-	bar := a.Progress(what)
+	bar := a.Progress(label)
 	*progress = func(done, total int) {
 		bar.ChangeMax(total)
 		_ = bar.Set(done)
@@ -76,7 +75,7 @@ func (a *app) measure(what, report string, progress *progressFunc, run func() (f
 			return err
 		}
 	}
-	if err := a.show(r); err != nil {
+	if err := a.printResult(r); err != nil {
 		return err
 	}
 	if verdict, ok := r.(interface{ Passed() bool }); ok && !verdict.Passed() {
@@ -85,8 +84,7 @@ func (a *app) measure(what, report string, progress *progressFunc, run func() (f
 	return nil
 }
 
-// show prints what was found.
-func (a *app) show(f finding) error {
+func (a *app) printResult(f result) error {
 	return a.Print(f, func(w io.Writer, wide bool) { pageText(w, f.Page(wide)) })
 }
 
@@ -121,7 +119,7 @@ func pageText(w io.Writer, p htmlreport.Page) {
 	}
 }
 
-func writable(path string) error {
+func checkWritable(path string) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o644) //nolint:gosec // a report is for everyone to read
 	if err != nil {
 		return fmt.Errorf("cannot write the report: %w", err)

@@ -54,7 +54,8 @@ and the exit code is 1 if the run is invalid. See docs/loadtest.md.`,
 			if err := checkLoad(o, soak); err != nil {
 				return err
 			}
-			if model.Options = o; replay {
+			model.Options = o
+			if replay {
 				return a.runReplay(c.Context(), c.Flags(), model, report)
 			}
 			if c.Flags().Changed("model") {
@@ -101,7 +102,7 @@ func (a *app) runLoad(ctx context.Context, o loadtest.Options, soak int, report 
 	if o.Site, err = siteOf(ctx, api, o.Pool); err != nil {
 		return err
 	}
-	return a.measure("loadtest", report, &o.Progress, func() (finding, error) {
+	return a.measure("loadtest", report, &o.Progress, func() (result, error) {
 		if soak > 0 {
 			return loadtest.RunSoak(ctx, api, o, soak, api.Memory)
 		}
@@ -124,10 +125,10 @@ func checkLoad(o loadtest.Options, soak int) error {
 	case soak > 0 && (o.Run || o.Keep):
 		return cmdenv.Usagef("--soak cancels what it submits: leave out --run and --keep")
 	}
-	return positive(map[string]int{"--queries": o.Queries})
+	return requirePositive(map[string]int{"--queries": o.Queries})
 }
 
-// siteOf measures a pool, or all pools if none is named.
+// siteOf counts the GPUs and the largest hosts of a pool, or of all pools if none is named.
 func siteOf(ctx context.Context, api *client.Client, pool string) (s loadtest.Site, _ error) {
 	hosts, err := client.All(api.Hosts(ctx))
 	for _, h := range hosts {
@@ -209,7 +210,7 @@ func (a *app) runModelLoad(ctx context.Context, f *pflag.FlagSet, o loadtest.Mod
 		}
 		fmt.Fprintln(a.Err, t)
 	}
-	return a.measure("loadtest", report, &o.Progress, func() (finding, error) { return run(ctx, api, o) })
+	return a.measure("loadtest", report, &o.Progress, func() (result, error) { return run(ctx, api, o) })
 }
 
 func (a *app) runReplay(ctx context.Context, f *pflag.FlagSet, given loadtest.ModelOptions, report string) error {
@@ -232,5 +233,5 @@ func (a *app) runReplay(ctx context.Context, f *pflag.FlagSet, given loadtest.Mo
 		return err
 	}
 	fmt.Fprintln(a.Err, "starting and timing the models first; gpupool models shows the progress")
-	return a.measure("loadtest", report, &o.Progress, func() (finding, error) { return loadtest.Replay(ctx, api, o) })
+	return a.measure("loadtest", report, &o.Progress, func() (result, error) { return loadtest.Replay(ctx, api, o) })
 }

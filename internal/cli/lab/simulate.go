@@ -15,7 +15,7 @@ import (
 	"github.com/gpupool/gpupool/internal/lab/workload"
 )
 
-// simFlags are what simulate and plan share.
+// simFlags holds the flags that simulate and plan share.
 type simFlags struct {
 	trace  string
 	hosts  string
@@ -36,7 +36,7 @@ func (s *simFlags) register(c *cobra.Command) {
 	cmdenv.NormalizeFlags(c)
 }
 
-// setup reads the trace and makes the cluster.
+// setup reads the trace and builds the cluster. It also returns a description of the cluster.
 func (s *simFlags) setup(path string, warnings io.Writer) (sim.Setup, string, error) {
 	var none sim.Setup
 	if s.load <= 0 || s.load > 1000 {
@@ -95,7 +95,7 @@ Slurm's accounting data works too:
 			if err != nil {
 				return err
 			}
-			return a.measure("replaying "+setup.Trace.Name, s.report, &setup.Progress, func() (finding, error) {
+			return a.measure("replaying "+setup.Trace.Name, s.report, &setup.Progress, func() (result, error) {
 				return sim.Compare(c.Context(), setup, cluster)
 			})
 		},
@@ -129,7 +129,7 @@ saving. The lower bound holds for any scheduler that gives every task its full r
 				if err != nil {
 					return err
 				}
-				return a.show(p)
+				return a.printResult(p)
 			}
 			setup, cluster, err := s.setup(args[0], a.Err)
 			if err != nil {
@@ -144,7 +144,7 @@ saving. The lower bound holds for any scheduler that gives every task its full r
 			if err != nil {
 				return err
 			}
-			return a.show(p)
+			return a.printResult(p)
 		},
 	}
 	s.register(c)
@@ -178,14 +178,14 @@ Not simulated: real drivers, processes, disks and networks, and several servers 
   gpupool lab storm --seeds 1 --seed 1570 --keep /tmp/storm
   gpupool lab storm --seeds 1000 -o json`,
 		RunE: func(c *cobra.Command, _ []string) error {
-			if err := positive(map[string]int{"--seeds": o.Seeds, "--steps": o.Steps}); err != nil {
+			if err := requirePositive(map[string]int{"--seeds": o.Seeds, "--steps": o.Steps}); err != nil {
 				return err
 			}
 			if o.Seeds > maxStormSeeds || o.Steps > maxStormSeeds {
 				return cmdenv.Usagef("expected at most %d seeds and steps, got %d and %d", maxStormSeeds, o.Seeds, o.Steps)
 			}
 			var r *storm.Result
-			err := a.measure("storm", "", &o.Progress, func() (_ finding, err error) {
+			err := a.measure("storm", "", &o.Progress, func() (_ result, err error) {
 				r, err = storm.Run(c.Context(), o)
 				return r, err
 			})

@@ -37,13 +37,13 @@ func deviceNumbers(ctx context.Context, api *client.Client, l apitype.Lease) (nu
 	return numbers
 }
 
-// gpusByBus lists the UUIDs of this machine's GPUs in PCI bus order, and reports whether it has NVIDIA's
-// kernel driver. The list is empty if a GPU cannot be opened, as with nvidia.lock: CUDA skips such a GPU,
-// and which those are may change before the program starts.
+// gpusByBus lists the UUIDs of this machine's GPUs in PCI bus order, and reports whether NVIDIA's kernel driver is
+// loaded. The list is empty if any GPU cannot be opened, as with nvidia.lock: CUDA skips such GPUs, so the
+// numbering could change before the program starts.
 func gpusByBus(root fs.FS, canOpen func(node string) bool) (uuids []string, hasDriver bool) {
 	files, _ := fs.Glob(root, "proc/driver/nvidia/gpus/*/information") // named by PCI address, and sorted
 	for _, file := range files {
-		b, _ := fs.ReadFile(root, file) // then it has no minor, and cannot be opened
+		b, _ := fs.ReadFile(root, file) // Without the minor number, canOpen fails below.
 		fields := map[string]string{}
 		for line := range strings.Lines(string(b)) {
 			name, value, _ := strings.Cut(line, ":")

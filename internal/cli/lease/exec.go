@@ -20,13 +20,13 @@ import (
 	"github.com/gpupool/gpupool/internal/site/program"
 )
 
-// execWith runs a command for as long as its lease holds, and then releases the lease. A preempted lease expires
+// runUnderLease runs a command for as long as its lease holds, and then releases the lease. A preempted lease expires
 // after grace.
-func (a *app) execWith(ctx context.Context, api *client.Client, l apitype.Lease, ttl, grace time.Duration, args []string) error {
+func (a *app) runUnderLease(ctx context.Context, api *client.Client, l apitype.Lease, ttl, grace time.Duration, args []string) error {
 	ttl = min(ttl, grace) // A renewal guarantees only the shorter of the two.
-	alive := context.WithoutCancel(ctx)
+	detached := context.WithoutCancel(ctx)
 	defer func() {
-		bound, cancel := context.WithTimeout(alive, max(ttl/4, time.Second))
+		bound, cancel := context.WithTimeout(detached, max(ttl/4, time.Second))
 		defer cancel()
 		if err := api.ReleaseLease(bound, l.ID, l.Epoch); err != nil {
 			fmt.Fprintf(a.Err, "gpupool: lease %d: %s\n", l.ID, cmdenv.Message(err))
@@ -34,7 +34,7 @@ func (a *app) execWith(ctx context.Context, api *client.Client, l apitype.Lease,
 	}()
 	renew := func(ctx context.Context) error { return renewOnce(ctx, api, l) }
 	sent := time.Now()
-	first, cancel := context.WithTimeout(alive, ttl/4)
+	first, cancel := context.WithTimeout(detached, ttl/4)
 	defer cancel()
 	if err := renew(first); err != nil {
 		return err
@@ -46,19 +46,22 @@ func (a *app) execWith(ctx context.Context, api *client.Client, l apitype.Lease,
 	}
 	cmd := exec.Command(args[0], args[1:]...) //nolint:noctx // It is the user's own command, and supervise ends it.
 	cmd.Env = append(append(os.Environ(), devices...), fmt.Sprintf("GPUPOOL_TASK=%d", l.ID), fmt.Sprintf("GPUPOOL_EPOCH=%d", l.Epoch))
-	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = a.In, a.Out, a.Err, time.Second
+	cmd.Stdin = a.In
+	cmd.Stdout = a.Out
+	cmd.Stderr = a.Err
+	cmd.WaitDelay = time.Second
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: pgid} // Its children can then be killed with it.
 	if in := cmdenv.Terminal(a.In); in != nil {
 		defer shareTerminal(cmd, int(in.Fd()))()
 	}
-	group := func(s syscall.Signal) { syscall.Kill(-pgid, s) } //nolint:errcheck // An error means that the group is gone.
-	defer group(syscall.SIGKILL)                               // Processes that the command left behind hold the GPUs too.
+	signalGroup := func(s syscall.Signal) { syscall.Kill(-pgid, s) } //nolint:errcheck // An error means that the group is gone.
+	defer signalGroup(syscall.SIGKILL)                               // Processes that the command left behind hold the GPUs too.
 	if err := cmd.Start(); err != nil {
 		return err
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
-	err = supervise(ctx, ttl, grace, sent, renew, ended, group)
+	err = supervise(ctx, ttl, grace, sent, renew, ended, signalGroup)
 	switch {
 	case err == nil:
 		return nil
@@ -68,24 +71,24 @@ func (a *app) execWith(ctx context.Context, api *client.Client, l apitype.Lease,
 		fmt.Fprintf(a.Err, "gpupool: lease %d was %s\n", l.ID, err)
 	}
 	code := cmd.ProcessState.ExitCode()
-	if by, is := cmd.ProcessState.Sys().(syscall.WaitStatus); is && by.Signaled() {
-		code = 128 + int(by.Signal()) // as in a shell
+	if status, ok := cmd.ProcessState.Sys().(syscall.WaitStatus); ok && status.Signaled() {
+		code = 128 + int(status.Signal()) // as in a shell
 	}
 	return cmdenv.Exit(code)
 }
 
 // shareTerminal gives cmd the terminal if this process has it, and returns a function that takes it back.
-func shareTerminal(cmd *exec.Cmd, fd int) (takeBack func()) {
-	switch front, err := unix.IoctlGetInt(fd, unix.TIOCGPGRP); {
+func shareTerminal(cmd *exec.Cmd, fd int) (restore func()) {
+	switch foreground, err := unix.IoctlGetInt(fd, unix.TIOCGPGRP); {
 	case err != nil: // It is another session's terminal, and can be read like a file.
-	case front != unix.Getpgrp(): // Reading from the background would stop the command, which would keep its GPUs.
+	case foreground != unix.Getpgrp(): // Reading from the background would stop the command, which would keep its GPUs.
 		cmd.Stdin = nil
 	default:
 		cmd.SysProcAttr.Foreground, cmd.SysProcAttr.Ctty = true, fd
 		signal.Ignore(syscall.SIGTSTP) // Ctrl-Z would stop the command while it holds the GPUs and the terminal.
 		return func() {
-			signal.Ignore(syscall.SIGTTOU)                     // Otherwise taking the terminal back stops this process.
-			unix.IoctlSetPointerInt(fd, unix.TIOCSPGRP, front) //nolint:errcheck // An error means that the terminal hung up.
+			signal.Ignore(syscall.SIGTTOU)                          // Otherwise taking the terminal back stops this process.
+			unix.IoctlSetPointerInt(fd, unix.TIOCSPGRP, foreground) //nolint:errcheck // An error means that the terminal hung up.
 		}
 	}
 	return func() {}
@@ -105,7 +108,7 @@ func startWatchdog() (group int, err error) {
 	return sh.Process.Pid, nil
 }
 
-// errLost says that a command was killed because its lease could not be kept.
+// errLost means that the command was killed because its lease could not be renewed.
 var errLost = errors.New("is lost, and what used it was ended")
 
 // errEnded is the server's answer that the lease has ended.
@@ -135,48 +138,49 @@ func renewOnce(ctx context.Context, api *client.Client, l apitype.Lease) error {
 // before the server may reassign the GPUs. The server counts from when it received the last renewal; this counts
 // from when that was sent, and leaves an eighth as a margin for clock drift. A preempted lease lasts for grace
 // after its last renewal: the command gets SIGTERM at once, and has that time.
-func supervise(ctx context.Context, ttl, grace time.Duration, sent time.Time, renew func(context.Context) error, ended <-chan error, tell func(syscall.Signal)) error {
-	alive, stop := context.WithCancel(context.WithoutCancel(ctx))
+func supervise(ctx context.Context, ttl, grace time.Duration, sent time.Time, renew func(context.Context) error, ended <-chan error, sendSignal func(syscall.Signal)) error {
+	detached, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
-	lost := make(chan loss, 1)
-	go func() { lost <- keepLease(alive, ttl, grace, sent, renew) }()
-	asked := ctx.Done()
-	var force <-chan time.Time
+	lost := make(chan leaseLoss, 1)
+	go func() { lost <- keepLease(detached, ttl, grace, sent, renew) }()
+	interrupted := ctx.Done()
+	var killTimer <-chan time.Time
 	var why error
 	for {
 		select {
 		case err := <-ended:
 			return cmp.Or(why, err)
 		case l := <-lost:
-			if why = l.why; !errors.Is(why, errPreempted) {
+			why = l.why
+			if !errors.Is(why, errPreempted) {
 				why = fmt.Errorf("%w: %s", errLost, cmdenv.Message(l.why))
 			}
-			tell(syscall.SIGTERM)
-			force = time.After(time.Until(l.end))
-		case <-asked:
-			asked = nil
-			tell(syscall.SIGTERM)
-			if force == nil {
-				force = time.After(10 * time.Second)
+			sendSignal(syscall.SIGTERM)
+			killTimer = time.After(time.Until(l.deadline))
+		case <-interrupted:
+			interrupted = nil
+			sendSignal(syscall.SIGTERM)
+			if killTimer == nil {
+				killTimer = time.After(10 * time.Second)
 			}
-		case <-force:
+		case <-killTimer:
 			if errors.Is(why, errPreempted) {
 				why = fmt.Errorf("%w: %w", errLost, why)
 			}
-			tell(syscall.SIGKILL)
+			sendSignal(syscall.SIGKILL)
 		}
 	}
 }
 
-// loss says why a lease cannot be kept, and when its command must have ended.
-type loss struct {
-	why error
-	end time.Time
+// leaseLoss holds the reason why a lease ends, and the time by which its command must have exited.
+type leaseLoss struct {
+	why      error
+	deadline time.Time
 }
 
 // keepLease renews a lease until ctx ends. It gives up when only a quarter of the TTL is left, or at once if the
 // lease has ended or is being preempted.
-func keepLease(ctx context.Context, ttl, grace time.Duration, sent time.Time, renew func(context.Context) error) loss {
+func keepLease(ctx context.Context, ttl, grace time.Duration, sent time.Time, renew func(context.Context) error) leaseLoss {
 	tick := time.NewTicker(ttl / 6)
 	defer tick.Stop()
 	why := context.DeadlineExceeded
@@ -184,22 +188,22 @@ func keepLease(ctx context.Context, ttl, grace time.Duration, sent time.Time, re
 		end := sent.Add(ttl * 3 / 4)
 		select {
 		case <-ctx.Done():
-			return loss{why: ctx.Err()}
+			return leaseLoss{why: ctx.Err()}
 		case <-time.After(time.Until(end)):
-			return loss{why, time.Now().Add(ttl / 8)}
+			return leaseLoss{why, time.Now().Add(ttl / 8)}
 		case <-tick.C:
 		}
 		began := time.Now()
-		one, cancel := context.WithTimeout(ctx, min(ttl/4, end.Sub(began)))
-		err := renew(one)
+		attempt, cancel := context.WithTimeout(ctx, min(ttl/4, end.Sub(began)))
+		err := renew(attempt)
 		cancel()
 		switch {
 		case err == nil:
 			sent = began
 		case errors.Is(err, errEnded):
-			return loss{err, time.Now().Add(ttl / 8)}
+			return leaseLoss{err, time.Now().Add(ttl / 8)}
 		case errors.Is(err, errPreempted):
-			return loss{err, sent.Add(grace * 7 / 8)}
+			return leaseLoss{err, sent.Add(grace * 7 / 8)}
 		case errors.Is(err, context.DeadlineExceeded):
 			why = errors.New("the server does not answer")
 		default:

@@ -1,6 +1,5 @@
-// Package lease is gpupool lease: GPUs for programs that their users start themselves.
-//
-// A command costs a few calls of the API, and lease run six renewals for each lease TTL.
+// Package lease implements gpupool lease, which allocates GPUs to programs that users start themselves. lease run
+// renews its lease six times in each TTL.
 package lease
 
 import (
@@ -52,18 +51,18 @@ renewed. Its epoch is a fencing token: it changes whenever the lease is granted 
 	return c
 }
 
-// leaseFlags are the flags of acquire and run: those of run that make sense for a
-// program that gpupool does not run, and so can neither suspend, restart nor resize.
+// leaseFlags holds the flags of lease acquire and lease run. They are a subset of gpupool run's, because gpupool
+// cannot suspend, restart or resize a program that it did not start.
 type leaseFlags struct {
 	apitype.LeaseSpec
 	labels  []string
 	key     string
 	retry   time.Duration
-	checked work.Spec // set by read
+	checked work.Spec // set by validate
 }
 
-// read checks what was given, before anything is sent.
-func (s *leaseFlags) read() (err error) {
+// validate checks the flags before any request is sent.
+func (s *leaseFlags) validate() (err error) {
 	if s.Labels, err = cmdenv.WithLabels(nil, s.labels); err != nil {
 		return err
 	}
@@ -106,7 +105,7 @@ func (a *app) leaseAcquire() *cobra.Command {
 	var noWait bool
 	c := &cobra.Command{
 		Use: "acquire", Short: "Request GPUs and wait until they are allocated", Args: cobra.NoArgs,
-		PreRunE: func(*cobra.Command, []string) error { return s.read() },
+		PreRunE: func(*cobra.Command, []string) error { return s.validate() },
 		RunE: a.Call(func(ctx context.Context, api *client.Client, _ []string) error {
 			l, err := a.acquire(ctx, api, &s, !noWait)
 			if err != nil {
@@ -128,10 +127,10 @@ func (a *app) leaseAcquire() *cobra.Command {
 // acquire requests a lease and waits for it. An interrupt cancels the request.
 func (a *app) acquire(ctx context.Context, api *client.Client, s *leaseFlags, wait bool) (apitype.Lease, error) {
 	l, err := cmdenv.RetrySubmission(ctx, a.Env, s.key, s.retry, func(key string) (apitype.Lease, error) { return api.CreateLease(ctx, s.LeaseSpec, key) })
-	for told := false; err == nil && wait && (l.State == "queued" || l.State == "starting"); {
-		if l.State == "queued" && !told {
+	for reported := false; err == nil && wait && (l.State == "queued" || l.State == "starting"); {
+		if l.State == "queued" && !reported {
 			fmt.Fprintf(a.Err, "lease %d is queued: %s\n", l.ID, format.LocalTimes(l.Reason.Message))
-			told = true
+			reported = true
 		}
 		id, end := l.ID, api.Cancel
 		if s.Most > max(s.Members, 1) {
@@ -169,7 +168,7 @@ func (a *app) leaseRun() *cobra.Command {
 	c := &cobra.Command{
 		Use: "run [flags] COMMAND [ARG...]", Short: "Run a local command under a lease that is renewed while it runs", Args: cobra.MinimumNArgs(1),
 		PreRunE: func(*cobra.Command, []string) error {
-			if err := s.read(); err != nil || s.Most <= 0 {
+			if err := s.validate(); err != nil || s.Most <= 0 {
 				return err
 			}
 			return cmdenv.Usagef("lease run holds a single lease: omit --max-members, or use gpupool lease acquire")
@@ -179,7 +178,7 @@ func (a *app) leaseRun() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.execWith(ctx, api, l, s.checked.LeaseTTL, cmp.Or(s.checked.Grace, s.checked.LeaseTTL), args)
+			return a.runUnderLease(ctx, api, l, s.checked.LeaseTTL, cmp.Or(s.checked.Grace, s.checked.LeaseTTL), args)
 		}),
 	}
 	s.register(c)

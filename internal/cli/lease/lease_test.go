@@ -39,7 +39,9 @@ func TestLeaseAttended(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				n, heard, told := 0, time.Now(), false
+				n := 0
+				heard := time.Now()
+				told := false
 				renew := func(ctx context.Context) error {
 					n++
 					at := time.Now()
@@ -57,7 +59,8 @@ func TestLeaseAttended(t *testing.T) {
 				}()
 				began := time.Now()
 				err := supervise(t.Context(), ttl, ttl, began, renew, ended, func(s syscall.Signal) {
-					if told = told || s == syscall.SIGTERM; s == syscall.SIGKILL {
+					told = told || s == syscall.SIGTERM
+					if s == syscall.SIGKILL {
 						if left := ttl - time.Since(heard); left < ttl/10 {
 							t.Errorf("killed %s before the lease can expire, want a tenth of it", left)
 						}
@@ -127,7 +130,8 @@ func TestLeaseServerLost(t *testing.T) {
 			}
 			return 200, `{"id":7,"state":"running"}`
 		})
-		a, s := &app{Env: &cmdenv.Env{Err: io.Discard}}, &leaseFlags{LeaseSpec: apitype.LeaseSpec{Most: 5}}
+		a := &app{Env: &cmdenv.Env{Err: io.Discard}}
+		s := &leaseFlags{LeaseSpec: apitype.LeaseSpec{Most: 5}}
 		if l, err := a.acquire(t.Context(), api, s, true); err != nil || l.State != "running" || time.Now().Before(back) {
 			t.Errorf("got %+v, %v", l, err)
 		}

@@ -77,7 +77,8 @@ func (s section) adaptPort(spec *apitype.ModelSpec, proxy string) error {
 	// The worker fills in the port only in the command.
 	if i := slices.IndexFunc(spec.Env, usesPort); i >= 0 {
 		moved := slices.DeleteFunc(slices.Clone(spec.Env), func(entry string) bool { return !usesPort(entry) })
-		spec.Command, spec.Env = slices.Concat([]string{"env"}, moved, spec.Command), slices.DeleteFunc(spec.Env, usesPort)
+		spec.Command = slices.Concat([]string{"env"}, moved, spec.Command)
+		spec.Env = slices.DeleteFunc(spec.Env, usesPort)
 	}
 	return nil
 }

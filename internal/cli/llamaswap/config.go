@@ -103,7 +103,8 @@ func (c *converter) indexNames() {
 		for _, alias := range m.Spec.Aliases {
 			switch owner := c.byName[alias]; owner {
 			case nil:
-				c.byName[alias], aliases = m, append(aliases, alias)
+				c.byName[alias] = m
+				aliases = append(aliases, alias)
 			case m:
 			default:
 				delete(m.Spec.Presets, alias)
@@ -139,7 +140,8 @@ func (s section) note(setting, format string, args ...any) {
 	i, seen := s.noteIndex[key]
 	if !seen {
 		i = len(s.Notes)
-		s.noteIndex[key], s.Notes = i, append(s.Notes, Note{Setting: setting, Message: key.message})
+		s.noteIndex[key] = i
+		s.Notes = append(s.Notes, Note{Setting: setting, Message: key.message})
 	}
 	if models := s.Notes[i].Models; s.model != "" && (len(models) == 0 || models[len(models)-1] != s.model) {
 		s.Notes[i].Models = append(s.Notes[i].Models, s.model)
@@ -188,10 +190,10 @@ func (b *boolean) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// swappedByMemory is the advice for everything that tells llama-swap which models may run together.
+// swappedByMemory is the advice for llama-swap's settings that control which models run together.
 const swappedByMemory = "not needed: models run together whenever they fit in GPU memory; keep one loaded with models set --pinned"
 
-// advice says what replaces a setting that is not imported.
+// advice names the replacement for a setting that is not imported.
 func advice(key string, known []string) string {
 	switch key {
 	case "apiKeys":

@@ -28,7 +28,8 @@ func notesOf(c *Config) string {
 
 func TestSamples(t *testing.T) {
 	dir := t.TempDir()
-	server, weights := filepath.Join(dir, "llama-server"), filepath.Join(dir, "models", "small.gguf")
+	server := filepath.Join(dir, "llama-server")
+	weights := filepath.Join(dir, "models", "small.gguf")
 	for _, path := range []string{server, weights} {
 		if err := os.MkdirAll(path, 0o700); err != nil {
 			t.Fatal(err)

@@ -54,7 +54,8 @@ func (m macros) expand(n *input.Node) (_ *input.Node, err error) {
 		return m.expandScalar(n)
 	}
 	out := *n
-	out.Items, out.Entries = make([]*input.Node, len(n.Items)), make([]input.Entry, len(n.Entries))
+	out.Items = make([]*input.Node, len(n.Items))
+	out.Entries = make([]input.Entry, len(n.Entries))
 	for i, item := range n.Items {
 		out.Items[i], err = m.expand(item)
 		if err != nil {

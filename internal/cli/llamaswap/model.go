@@ -12,8 +12,8 @@ import (
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-// Fields returns the JSON keys of the fields that the file decides. Importing over an existing model
-// changes only these, so that what was set in gpupool since, such as its tenants, is kept.
+// Fields returns the JSON keys of the fields that the file controls. Importing over an existing model changes only
+// these, which preserves settings made in gpupool, such as its tenants.
 func (m *Model) Fields() []string {
 	fields := []string{"aliases", "command", "context_length", "dir", "env", "health", "parallel", "presets",
 		"set_params", "start_timeout", "stop_command", "strip_params", "ttl", "unlisted", "upstream_name"}

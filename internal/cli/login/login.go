@@ -27,7 +27,7 @@ import (
 	"github.com/gpupool/gpupool/internal/server/datadir"
 )
 
-// Login is what is kept for one server.
+// Login holds the credentials for one server.
 type Login struct {
 	Token string `json:"token"`
 	CA    string `json:"ca,omitempty"` // file with the CAs of the server's and the provider's certificates
@@ -44,7 +44,7 @@ type Logins struct {
 	Servers map[string]Login `json:"servers"`
 }
 
-// File is where a user's logins are kept. Without a home directory it is empty, and has none.
+// File is the path of a user's saved logins. It is empty if the user has no home directory.
 type File string
 
 // DefaultFile returns the user's file.
@@ -117,7 +117,7 @@ func (f File) Source(server string, l Login) func(context.Context) (string, erro
 	return func(ctx context.Context) (string, error) {
 		mu.Lock()
 		defer mu.Unlock()
-		if !l.due() {
+		if !l.refreshDue() {
 			return l.Token, nil
 		}
 		err := f.Update(func(all *Logins) error {
@@ -125,7 +125,7 @@ func (f File) Source(server string, l Login) func(context.Context) (string, erro
 			if !known {
 				return fmt.Errorf("you have logged out of %s: run gpupool login %[1]s", server)
 			}
-			if stored.due() { // Otherwise another command was first.
+			if stored.refreshDue() { // Otherwise another command was first.
 				// Once the provider has rotated the refresh token, neither a full disk nor an interrupt may lose the new one.
 				if err := f.write(all); err != nil {
 					return fmt.Errorf("cannot refresh your login: %w", err)
@@ -144,7 +144,7 @@ func (f File) Source(server string, l Login) func(context.Context) (string, erro
 	}
 }
 
-func (l *Login) due() bool { return l.RefreshToken != "" && !time.Now().Before(l.RefreshAt) }
+func (l *Login) refreshDue() bool { return l.RefreshToken != "" && !time.Now().Before(l.RefreshAt) }
 
 // oauth returns the provider's client, and a context with the HTTP client for it.
 func (l *Login) oauth(ctx context.Context) (context.Context, *oauth2.Config, error) {
@@ -168,7 +168,7 @@ func (l *Login) refresh(ctx context.Context, server string) error {
 	if err != nil {
 		return &client.Error{Code: client.CodeUnreachable, Title: "unreachable", Detail: fmt.Sprintf("cannot refresh your login at %s: %s", l.Provider.Issuer, err)}
 	}
-	return l.keep(token)
+	return l.storeToken(token)
 }
 
 // Revoke makes the refresh token invalid at the provider (RFC 7009).
@@ -191,7 +191,7 @@ func (l *Login) Revoke(ctx context.Context) error {
 	return nil
 }
 
-// ByDevice logs in by the device flow (RFC 8628). show tells the user where to confirm which code.
+// ByDevice logs in with the device flow (RFC 8628). show displays the verification URL and the user code.
 func (l *Login) ByDevice(ctx context.Context, show func(address, code string)) error {
 	ctx, config, err := l.oauth(ctx)
 	if err != nil {
@@ -207,11 +207,11 @@ func (l *Login) ByDevice(ctx context.Context, show func(address, code string)) e
 	if err != nil {
 		return fmt.Errorf("the login was not confirmed: %w", err)
 	}
-	return l.keep(token)
+	return l.storeToken(token)
 }
 
-// keep takes the ID token, whose audience is gpupool with every provider. An access token may be opaque.
-func (l *Login) keep(token *oauth2.Token) error {
+// storeToken stores the ID token, whose audience is gpupool with every provider. An access token may be opaque.
+func (l *Login) storeToken(token *oauth2.Token) error {
 	id, _ := token.Extra("id_token").(string)
 	if id == "" && l.RefreshToken != "" { // A refresh need not return one (OIDC Core, section 12.2).
 		id = token.AccessToken
@@ -224,11 +224,13 @@ func (l *Login) keep(token *oauth2.Token) error {
 	}
 	// Counting from now makes this independent of a clock that is off.
 	issued, expires := validity(id)
-	l.Token, l.RefreshToken, l.RefreshAt = id, token.RefreshToken, time.Now().Add(expires.Sub(issued)*3/4)
+	l.Token = id
+	l.RefreshToken = token.RefreshToken
+	l.RefreshAt = time.Now().Add(expires.Sub(issued) * 3 / 4)
 	return nil
 }
 
-// validity reads the times of a JWT without verifying it, which is the server's business.
+// validity reads the issue and expiry times of a JWT. Only the server verifies its signature.
 func validity(jwt string) (issued, expires time.Time) {
 	var claims struct{ Iat, Exp float64 }
 	if parts := strings.Split(jwt, "."); len(parts) == 3 {

@@ -99,7 +99,7 @@ func (a *app) warnDropped(before, now apitype.ModelSpec) {
 	}
 }
 
-// reportModel prints a model that was added or changed, after loading it if that was asked for.
+// reportModel prints a model that was added or changed. With wait, it loads the model first.
 func (a *app) reportModel(ctx context.Context, api *client.Client, m apitype.Model, wait bool, headline string) (err error) {
 	if m.Fit != nil {
 		for _, warning := range m.Fit.Warnings {
@@ -182,7 +182,8 @@ func modelUpdate(flags *pflag.FlagSet, before apitype.Model, given apitype.Model
 		return flags.Lookup(name) != nil && name != "wait" && name != "unset" && name != "help"
 	}
 	for _, name := range unset {
-		if name = strings.TrimLeft(name, "-"); !isSetting(name) {
+		name = strings.TrimLeft(name, "-")
+		if !isSetting(name) {
 			return u, cmdenv.Usagef("--unset: expected the name of a flag of models set, such as for or ttl, got %q", name)
 		}
 		u.Fields = append(u.Fields, modelField(name))
@@ -191,7 +192,7 @@ func modelUpdate(flags *pflag.FlagSet, before apitype.Model, given apitype.Model
 	if before.Spec != nil {
 		old = *before.Spec
 	}
-	if old, err = u.Apply(old); err != nil { // This clears what is unset.
+	if old, err = u.Apply(old); err != nil { // This clears the fields of --unset.
 		return u, err
 	}
 	flags.VisitAll(func(f *pflag.Flag) {
@@ -208,12 +209,14 @@ func modelUpdate(flags *pflag.FlagSet, before apitype.Model, given apitype.Model
 		u.Fields = append(u.Fields, "dir")
 	}
 	if len(given.Presets) > 0 && !slices.Contains(u.Fields, "aliases") {
-		u.Fields, u.Spec.Aliases = append(u.Fields, "aliases"), old.Aliases
+		u.Fields = append(u.Fields, "aliases")
+		u.Spec.Aliases = old.Aliases
 	}
 	aliasPresets(&u.Spec)
 	u.Spec.Env = mergeEntries(old.Env, given.Env, func(entry string) (string, string) { name, value, _ := strings.Cut(entry, "="); return name, value })
 	u.Spec.Secrets = mergeEntries(old.Secrets, given.Secrets, work.SplitSecret)
-	u.Spec.SetParams, u.Spec.Presets = merged(old.SetParams, given.SetParams), mergedPresets(old.Presets, given.Presets)
+	u.Spec.SetParams = merged(old.SetParams, given.SetParams)
+	u.Spec.Presets = mergedPresets(old.Presets, given.Presets)
 	if len(u.Fields) == 0 {
 		return u, cmdenv.Usagef("nothing to change: give a flag or a command")
 	}

@@ -51,7 +51,8 @@ func TestModelPaths(t *testing.T) {
 	} {
 		_, s, err := parseModelLine(t, line)
 		got := strings.TrimSuffix(strings.Join(s.Command, " ")+" in "+s.Dir, " in ")
-		if got = strings.ReplaceAll(got, dir, "DIR"); err != nil || got != want {
+		got = strings.ReplaceAll(got, dir, "DIR")
+		if err != nil || got != want {
 			t.Errorf("%s: got %q, %v; want %q", line, got, err, want)
 		}
 	}

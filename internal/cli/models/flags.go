@@ -138,7 +138,7 @@ func aliasPresets(s *apitype.ModelSpec) {
 	}
 }
 
-// addArguments adds the name and the command, and what only the user's shell knows: its variables and directory.
+// addArguments sets the name and the command, and resolves variables and paths against the user's shell.
 func addArguments(s *apitype.ModelSpec, args []string) (err error) {
 	s.Name, s.Command = args[0], slices.Clone(args[1:])
 	if s.Env, err = cmdenv.InheritEnv(s.Env); err != nil {
@@ -192,7 +192,8 @@ func ResolvePaths(s *apitype.ModelSpec, dir string) {
 	}
 }
 
-// isLocalPath tells a relative path from a Hugging Face ID, a subcommand or another value. path is where it would lead.
+// isLocalPath distinguishes a relative path from a Hugging Face ID, a subcommand or another value. path is the
+// absolute form of word.
 func isLocalPath(word, path string) bool {
 	if strings.HasPrefix(word, "./") || strings.HasPrefix(word, "../") || strings.HasPrefix(word, "~/") {
 		return true

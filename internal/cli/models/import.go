@@ -113,7 +113,9 @@ func (a *app) importModels(ctx context.Context, path string, flags importFlags) 
 		}
 	}
 	for _, m := range config.Models {
-		m.Spec.Pool, m.Spec.User, m.Spec.Tenants = flags.pool, flags.user, flags.tenants
+		m.Spec.Pool = flags.pool
+		m.Spec.User = flags.user
+		m.Spec.Tenants = flags.tenants
 		m.Spec.Env = slices.Concat(shell, m.Spec.Env)
 		result.Models = append(result.Models, importModel(ctx, api, m, flags.dryRun))
 	}
@@ -164,7 +166,9 @@ func (out *importedModel) apply(ctx context.Context, api *client.Client, m *llam
 		if err != nil {
 			return err
 		}
-		out.Result, out.Spec, out.Changed = "updated", &merged, merged.Diff(*stored.Spec)
+		out.Result = "updated"
+		out.Spec = &merged
+		out.Changed = merged.Diff(*stored.Spec)
 		if len(out.Changed) == 0 {
 			out.Result = "unchanged"
 		}
@@ -204,7 +208,9 @@ func (r *importResult) write(w io.Writer, wide bool) {
 			row[1] += " (" + strings.Join(m.Changed, ", ") + ")"
 		}
 		if m.Spec != nil {
-			row[2], row[3], row[4] = strings.Join(m.Spec.Aliases, ", "), m.Spec.TTL, quoteWords(m.Spec.Command)
+			row[2] = strings.Join(m.Spec.Aliases, ", ")
+			row[3] = m.Spec.TTL
+			row[4] = quoteWords(m.Spec.Command)
 		}
 		rows = append(rows, row[:len(head)])
 		if m.Error != "" {

@@ -42,7 +42,7 @@ also tries a failed model again at once. The model may sleep later; --pinned kee
 // loadModel loads a model, and writes its progress and its engine's output to standard error.
 func (a *app) loadModel(ctx context.Context, api *client.Client, name string) (apitype.Model, error) {
 	progress, began := &lockedWriter{w: a.Err}, time.Now()
-	if logs, err := api.ModelLogs(ctx, name, -1, true); err == nil { // Otherwise the load says what is wrong.
+	if logs, err := api.ModelLogs(ctx, name, -1, true); err == nil { // LoadModel reports any error that matters.
 		var copying sync.WaitGroup
 		copying.Go(func() { io.Copy(progress, logs) }) //nolint:errcheck // Close ends it.
 		defer copying.Wait()

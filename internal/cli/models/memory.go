@@ -12,8 +12,8 @@ import (
 
 func formatGiB(mib int64) string { return fmt.Sprintf("%.1fGiB", float64(mib)/1024) }
 
-// memoryOf is the GPU memory that a model's engines have booked.
-func memoryOf(m apitype.Model, gpus []apitype.ModelGPU) string {
+// memoryColumn is the GPU memory that a model's engines have booked.
+func memoryColumn(m apitype.Model, gpus []apitype.ModelGPU) string {
 	if m.Base != "" {
 		return "in " + m.Base
 	}
@@ -31,16 +31,16 @@ func memoryOf(m apitype.Model, gpus []apitype.ModelGPU) string {
 	return formatGiB(sum)
 }
 
-// cacheOf is the use of a model's KV cache, and its share of prefix hits.
-func cacheOf(m apitype.Model) string {
+// cacheColumn is the use of a model's KV cache, and its share of prefix hits.
+func cacheColumn(m apitype.Model) string {
 	if m.Cache == nil {
 		return "–"
 	}
 	return fmt.Sprintf("%.0f%% used, %.0f%% hits", 100*m.Cache.KVUse, 100*m.Cache.PrefixHits)
 }
 
-// switchOf says what the next request for a sleeping model costs.
-func switchOf(m apitype.Model, gpus []apitype.ModelGPU) string {
+// switchColumn describes the cheapest way to wake a model: its time, and the models that it displaces.
+func switchColumn(m apitype.Model, gpus []apitype.ModelGPU) string {
 	var best *apitype.ModelEngine
 	for _, g := range gpus {
 		for i, e := range g.Engines {
@@ -80,7 +80,7 @@ func showLedgers(w io.Writer, gpus []apitype.ModelGPU) {
 	}
 }
 
-// fitLines says whether a model fits, and beside what.
+// fitLines describes whether a model fits, and which models can share its GPU.
 func fitLines(fit *apitype.ModelFit) []string {
 	if fit == nil {
 		return nil

@@ -1,6 +1,4 @@
-// Package models is gpupool models: it adds, changes, loads and lists the models of the endpoint.
-//
-// A command costs a few calls of the API, and an import a few for each model.
+// Package models implements gpupool models. It adds, changes, loads and lists the models behind the endpoint.
 package models
 
 import (
@@ -46,7 +44,7 @@ unless -o wide is given.`,
 				}
 				var rows [][]string
 				for _, m := range list.Data {
-					rows = append(rows, []string{m.ID, stateOf(m), places(m), fmt.Sprint(m.Running), fmt.Sprint(m.Waiting), total(m), memoryOf(m, list.GPUs), switchOf(m, list.GPUs), cacheOf(m), cmp.Or(reasonOf(m), "–")})
+					rows = append(rows, []string{m.ID, stateOf(m), workerTasks(m), fmt.Sprint(m.Running), fmt.Sprint(m.Waiting), totalTokens(m), memoryColumn(m, list.GPUs), switchColumn(m, list.GPUs), cacheColumn(m), cmp.Or(reasonOf(m), "–")})
 				}
 				format.Table(w, []string{"MODEL", "STATE", "TASKS", "ANSWERING", "WAITING", "TOKENS", "GPU MEMORY", "NEXT SWITCH", "KV CACHE", "REASON"}, rows)
 				if !wide && !cmdenv.IsTerminal(a.Out) { // Scripts read one model a line from standard output.
@@ -61,7 +59,10 @@ unless -o wide is given.`,
 		}),
 	}
 	ls := *c
-	ls.Use, ls.Aliases, ls.Short, ls.Long = "list", []string{"ls"}, "List models", ""
+	ls.Use = "list"
+	ls.Aliases = []string{"ls"}
+	ls.Short = "List models"
+	ls.Long = ""
 	c.AddCommand(&ls, a.modelAdd(), a.modelSet(), a.modelImport(), a.modelShow(), a.modelUsage(), a.modelRequests(), a.modelLoad(), a.modelUnload(), a.modelLogs(), a.modelRemove())
 	return c
 }
@@ -75,7 +76,7 @@ func stateOf(m apitype.Model) string {
 	return m.State
 }
 
-// reasonOf is a model's reason, after the progress of its start if it has only engines that are starting.
+// reasonOf returns a model's reason, preceded by the progress of a cold start.
 func reasonOf(m apitype.Model) string {
 	for _, c := range m.Copies {
 		if m.State == "cold" && c.StartS > 0 {
@@ -85,7 +86,7 @@ func reasonOf(m apitype.Model) string {
 	return m.Reason
 }
 
-// showWarmUp says how far the server is with starting its models, while any is starting.
+// showWarmUp counts the models by state, while any is starting.
 func showWarmUp(w io.Writer, all []apitype.Model) {
 	var warm, starting, cold int
 	for _, m := range all {
@@ -104,18 +105,18 @@ func showWarmUp(w io.Writer, all []apitype.Model) {
 	}
 }
 
-// places names the workers that a model is on.
-func places(m apitype.Model) string {
-	var on []string
+// workerTasks lists the task IDs of the workers that host a model.
+func workerTasks(m apitype.Model) string {
+	var ids []string
 	for _, c := range m.Copies {
 		if c.State != "cold" || c.Changes != "" {
-			on = append(on, fmt.Sprint(c.Task))
+			ids = append(ids, fmt.Sprint(c.Task))
 		}
 	}
-	return cmp.Or(strings.Join(on, " "), "–")
+	return cmp.Or(strings.Join(ids, " "), "–")
 }
 
-func total(m apitype.Model) string {
+func totalTokens(m apitype.Model) string {
 	n := int64(0)
 	for _, u := range m.Usage {
 		n += u.Prompt + u.Answer
@@ -142,17 +143,17 @@ func showModel(w io.Writer, m apitype.Model, _ bool) {
 	}
 	rows = append(rows, specRows(m)...)
 	for _, c := range m.Copies {
-		says := fmt.Sprintf("%s in task %d on %s", c.State, c.Task, c.Host)
+		text := fmt.Sprintf("%s in task %d on %s", c.State, c.Task, c.Host)
 		if c.Version != "" {
-			says += ", version " + c.Version
+			text += ", version " + c.Version
 		}
 		if c.Changes != "" {
-			says += ", changing to " + c.Changes
+			text += ", changing to " + c.Changes
 		}
 		if c.Why != "" {
-			says += ": " + c.Why
+			text += ": " + c.Why
 		}
-		rows = append(rows, []string{"Replica", says})
+		rows = append(rows, []string{"Replica", text})
 	}
 	var good, judged int64
 	for _, u := range m.Usage {

@@ -27,8 +27,8 @@ func (a *app) modelRemove() *cobra.Command {
 	})
 }
 
-// remainingFiles says where a model's files are, and their size if this user can see them. In the hub's cache that
-// covers all its revisions and quantisations.
+// remainingFiles returns a note with the location of a model's files, and their size if this user can read them.
+// In the hub's cache, the size covers all revisions and quantisations.
 func remainingFiles(s apitype.ModelSpec) string {
 	kind, _ := engine.Find(cmp.Or(s.Engine, engine.Detect(s.Command))) // An unknown kind names no files.
 	source := cmp.Or(s.Adapter, kind.Options(s.Command, s.Env).Source)

@@ -29,8 +29,8 @@ type source struct {
 	path string
 }
 
-// modelSource returns what a word names, and a name for that model. The name is "" if the word is no model, but perhaps
-// a program.
+// modelSource parses an argument as a hub ID or a model's path, and derives a default name. The name is "" if the
+// argument is neither; it may then be a program.
 func modelSource(word string) (_ source, name string) {
 	path, _ := cmdenv.ExpandHome(word) // A word that it cannot expand is no path.
 	info, err := os.Stat(path)
@@ -73,7 +73,7 @@ func splitSource(args []string, dash int) (source, []string, error) {
 	return from, args, nil
 }
 
-// sharedCache is where root downloads models for engines of another user, who cannot enter root's home.
+// sharedCache is where root downloads models if the engine runs as another user and cannot read root's home.
 const sharedCache = "/var/cache/gpupool/huggingface"
 
 // sourceAdder chooses the command for a model that is given only by its source.
@@ -151,10 +151,10 @@ func (s sourceAdder) chooseEngine(gguf bool) (engine.Kind, error) {
 	return kind, fmt.Errorf("no engine for this model is installed: %s is neither in your PATH nor in the server's; %s", strings.Join(suited, " or "), advice)
 }
 
-// download returns the path of a hub model. All that can be refused is refused before the first byte of its weights.
+// download fetches a hub model and returns its path. All checks run before any weights are downloaded.
 func (s sourceAdder) download(ctx context.Context, from hub.Source) (string, error) {
 	otherUser := s.host.UID != os.Geteuid() || s.spec.User != ""
-	if otherUser { // The engine must be able to read what is downloaded.
+	if otherUser { // The engine's user must be able to read the files.
 		defer syscall.Umask(syscall.Umask(0o022))
 	}
 	env := slices.Concat(s.host.Env, os.Environ())
@@ -195,7 +195,7 @@ func (s sourceAdder) download(ctx context.Context, from hub.Source) (string, err
 	return filepath.Join(dir, chosen.GGUF), err
 }
 
-// check refuses a model for anything that does not depend on the content of its files.
+// check runs the validations that do not need the model's files.
 func (s sourceAdder) check(ctx context.Context, chosen modelfile.Selection, cache string) error {
 	if s.spec.Adapter != "" {
 		_, err := s.api.Model(ctx, cmp.Or(s.spec.Base, s.spec.Name))
@@ -208,7 +208,7 @@ func (s sourceAdder) check(ctx context.Context, chosen modelfile.Selection, cach
 	if s.spec.FP8 {
 		chosen.LoadedMiB /= 2
 	}
-	// llama.cpp keeps in host memory what does not fit, and flags may quantise or offload weights.
+	// llama.cpp offloads layers that do not fit to host memory, and flags may quantise or offload weights.
 	if have := s.host.GPUMiB * int64(s.perHost); have > 0 && chosen.LoadedMiB > have && !kind.GGUF && !kind.Options(s.spec.Command, nil).Approximate {
 		return fmt.Errorf("model %s can never fit: its weights take %s, and the GPUs of a host have at most %s together: use a quantised version", s.spec.Name, formatGiB(chosen.LoadedMiB), formatGiB(have))
 	}

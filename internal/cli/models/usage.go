@@ -56,7 +56,7 @@ The format may be csv too.`,
 	return c
 }
 
-// sumUsage adds up the rows that differ only in what is not among by. A key implies its tenant.
+// sumUsage groups the rows by the given dimensions and sums each group. A key implies its tenant.
 func sumUsage(all []apitype.KeyUsage, by []string) []apitype.KeyUsage {
 	for i := range all {
 		if !slices.Contains(by, "model") {

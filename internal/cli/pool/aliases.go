@@ -84,7 +84,8 @@ func (a *app) lendingAlias() *cobra.Command {
 					if l.Called > 0 {
 						row[6], row[7] = format.Seconds(l.MeanS), format.Seconds(l.LongestS)
 					}
-					loans, rows = append(loans, loan{p.Name, l}), append(rows, row)
+					loans = append(loans, loan{p.Name, l})
+					rows = append(rows, row)
 				}
 			}
 			if len(loans) == 0 {

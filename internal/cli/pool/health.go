@@ -19,28 +19,27 @@ import (
 // healthStates are the values of --health.
 var healthStates = []string{string(gpu.HealthOK), string(gpu.HealthSuspect), string(gpu.HealthCordoned), string(gpu.HealthDraining), string(gpu.HealthDrained), string(gpu.HealthBroken)}
 
-// whyUnhealthy says why a GPU is unhealthy, who reported it, and how to fix it.
+// whyUnhealthy describes a GPU's health problem, its source, and the fix.
 func whyUnhealthy(g apitype.GPU) string {
-	words := format.LocalTimes(g.Why)
+	text := format.LocalTimes(g.Why)
 	if g.HealthBy != "" {
-		words = strings.TrimPrefix(words+", by "+g.HealthBy, ", ")
+		text = strings.TrimPrefix(text+", by "+g.HealthBy, ", ")
 	}
 	if g.Mend != "" {
-		words += "; " + fixText(g)
+		text += "; " + fixText(g)
 	}
-	return words
+	return text
 }
 
-// fixText says how to fix a GPU.
 func fixText(g apitype.GPU) string {
-	what := "to fix it"
+	label := "to fix it"
 	if strings.Contains(g.Mend, "reset") {
-		what = "reset needed"
+		label = "reset needed"
 	}
 	if g.Health == string(gpu.HealthDraining) || g.Health == string(gpu.HealthCordoned) && len(g.Holders) > 0 {
-		what += " once it is empty"
+		label += " once it is empty"
 	}
-	return what + ": " + g.Mend
+	return label + ": " + g.Mend
 }
 
 func faultCount(g apitype.GPU) string {
@@ -103,7 +102,7 @@ func actionResult(g apitype.GPU) string {
 	return strings.TrimSuffix(fmt.Sprintf("GPU %d is %s: %s", g.GPU, g.Health, whyUnhealthy(g)), ": ")
 }
 
-// remainingText lists what still runs on a GPU.
+// remainingText lists the tasks that are still on a GPU.
 func remainingText(g apitype.GPU) string {
 	holders := format.List(g.Holders, ", ", func(h apitype.Holding) string { return format.Holder(h) + " " + h.Phase })
 	return fmt.Sprintf("%d still on it (%s)", len(g.Holders), holders)
@@ -115,10 +114,10 @@ const drainPoll = time.Second
 // awaitDrained waits until a GPU is empty, and prints its tasks whenever they change. It fails if the drain is
 // cancelled.
 func (a *app) awaitDrained(ctx context.Context, api *client.Client, g *apitype.GPU) error {
-	told := ""
+	lastPrinted := ""
 	for g.Health == string(gpu.HealthDraining) {
-		if now := remainingText(*g); now != told {
-			told = now
+		if now := remainingText(*g); now != lastPrinted {
+			lastPrinted = now
 			fmt.Fprintf(a.Err, "GPU %d: %s\n", g.GPU, format.Printable(now))
 		}
 		select {

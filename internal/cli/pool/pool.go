@@ -1,6 +1,5 @@
-// Package pool is the commands about capacity: gpus, hosts, pools, book and rollout.
-//
-// A command costs one or a few calls of the API; lists are fetched page by page.
+// Package pool implements the commands that show and manage capacity. They are gpus, hosts, pools, book and
+// rollout.
 package pool
 
 import (
@@ -143,7 +142,7 @@ func queueLimits(p apitype.Pool) string {
 	return strings.Join(out, ", ")
 }
 
-// poolWaiting says how much of a pool's queue capacity is taken.
+// poolWaiting formats a pool's queue length against its capacity.
 func poolWaiting(p apitype.Pool) string {
 	text := format.OutOf(p.Waiting-p.Throttled, p.Capacity)
 	if p.Throttled > 0 {

@@ -1,6 +1,4 @@
-// Package ray is gpupool ray: the commands around the controller in internal/ray.
-//
-// A command costs a few calls of the API; status lists all unfinished tasks.
+// Package ray implements gpupool ray. It parses flags and submits tasks; the controller is in internal/ray.
 package ray
 
 import (
@@ -94,9 +92,10 @@ func (r *rayFlags) check() error {
 }
 
 // rayTask returns the task that runs a cluster's head, its autoscaler and the script.
-func (a *app) rayTask(api *client.Client, r *rayFlags, more ...string) (apitype.TaskSpec, error) {
+func (a *app) rayTask(api *client.Client, r *rayFlags, headArgs ...string) (apitype.TaskSpec, error) {
 	spec := r.Worker
-	if spec.Shell = task.LocalShell(api); spec.Shell == nil {
+	spec.Shell = task.LocalShell(api)
+	if spec.Shell == nil {
 		return spec, fmt.Errorf("a Ray cluster must be started on the server's machine, and %s is remote: log in there, or on Kubernetes pass the workers' --image", api.Server())
 	}
 	token, err := a.GivenToken()
@@ -115,8 +114,10 @@ func (a *app) rayTask(api *client.Client, r *rayFlags, more ...string) (apitype.
 			spec.Command = append(spec.Command, "--"+f.Name+"="+f.Value.String())
 		}
 	})
-	spec.Command = append(spec.Command, more...)
-	spec.Name, spec.GPUs, spec.Labels = r.Name, "0", map[string]string{ray.Label: id}
+	spec.Command = append(spec.Command, headArgs...)
+	spec.Name = r.Name
+	spec.GPUs = "0"
+	spec.Labels = map[string]string{ray.Label: id}
 	spec.Grace, spec.SignalTo = r.Grace.String(), "leader"
 	return spec, nil
 }
@@ -161,14 +162,14 @@ func (a *app) rayStart(ctx context.Context, r *rayFlags, address string, command
 		x := ray.Cluster{API: api, ID: rayID(), Options: r.Options, Address: address, Command: command, Here: format.LocalTimes, In: a.In, Out: a.Out, Err: a.Err}
 		return cmdenv.ExitWith(x.Run(ctx))
 	}
-	var more []string
+	var headArgs []string
 	if address != "" {
-		more = append(more, "--address="+address)
+		headArgs = append(headArgs, "--address="+address)
 	}
 	if len(command) > 0 {
-		more = append(append(more, "--"), command...)
+		headArgs = append(append(headArgs, "--"), command...)
 	}
-	spec, err := a.rayTask(api, r, more...)
+	spec, err := a.rayTask(api, r, headArgs...)
 	if err != nil {
 		return err
 	}
@@ -218,10 +219,10 @@ func (a *app) rayUp() *cobra.Command {
 	return c
 }
 
-// checkNameFree rejects the name of a running cluster, because ray down could not tell the two apart.
+// checkNameFree rejects the name of a running cluster, which would be ambiguous for ray down.
 func checkNameFree(ctx context.Context, api *client.Client, r *rayFlags) error {
-	there, err := ownHeads(ctx, api, r.Worker.Tenant, r.Name)
-	if err != nil || len(there) > 0 {
+	existing, err := ownHeads(ctx, api, r.Worker.Tenant, r.Name)
+	if err != nil || len(existing) > 0 {
 		return cmp.Or(err, fmt.Errorf("Ray cluster %s already exists: gpupool ray status %s shows how to connect", r.Name, r.Name)) //nolint:staticcheck // Ray is a name.
 	}
 	return nil
@@ -318,14 +319,16 @@ func (a *app) rayDown() *cobra.Command {
 	}
 }
 
-// rayHead is what a cluster's task runs.
+// rayHead is the hidden command that a cluster's head task runs.
 func (a *app) rayHead() *cobra.Command {
 	var r rayFlags
 	x := ray.Cluster{Here: format.LocalTimes, In: a.In, Out: a.Out, Err: a.Err}
 	c := &cobra.Command{
 		Use: "head [COMMAND...]", Short: "Run the head and autoscaler of a Ray cluster", Hidden: true,
 		RunE: a.Call(func(ctx context.Context, api *client.Client, args []string) error {
-			x.API, x.Options, x.Command = api, r.Options, args
+			x.API = api
+			x.Options = r.Options
+			x.Command = args
 			return cmdenv.ExitWith(x.Run(ctx))
 		}),
 	}
@@ -335,7 +338,7 @@ func (a *app) rayHead() *cobra.Command {
 	return c
 }
 
-// rayWorker is what the task of a worker runs.
+// rayWorker is the hidden command that a worker task runs.
 func (a *app) rayWorker() *cobra.Command {
 	x := ray.Worker{Address: os.Getenv("RAY_ADDRESS"), Log: a.Err}
 	c := &cobra.Command{

@@ -79,7 +79,7 @@ func savingsCSV(w io.Writer, s *savings) error {
 		head = append(head, "saved_"+s.Saved.Currency)
 	}
 	lines := [][]string{head}
-	for _, x := range s.all() {
+	for _, x := range s.rowsWithTotal() {
 		var peak, mean any = "", ""
 		if x.InUsePeak != nil && x.InUseMean != nil {
 			peak, mean = *x.InUsePeak, *x.InUseMean
@@ -109,7 +109,7 @@ func savingsPage(s *savings, days []apitype.ReportRow) htmlreport.Page {
 		return page
 	}
 	table := htmlreport.Section{Head: s.head(false)}
-	for _, x := range s.all() {
+	for _, x := range s.rowsWithTotal() {
 		table.Rows = append(table.Rows, s.cells(x, false))
 	}
 	page.Sections = []htmlreport.Section{

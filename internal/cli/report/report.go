@@ -1,6 +1,4 @@
-// Package report is gpupool report: what pooling has saved, as a table, CSV or HTML.
-//
-// It costs one call of the API, or two for HTML, and a row for each pool, tenant or day.
+// Package report implements gpupool report. It prints the savings of pooling as a table, CSV or HTML.
 package report
 
 import (
@@ -28,7 +26,6 @@ type app struct{ *cmdenv.Env }
 // Commands returns gpupool report.
 func Commands(env *cmdenv.Env) []*cobra.Command { return []*cobra.Command{(&app{env}).reportCmd()} }
 
-// reportFlags say what a report is about and what a GPU hour costs.
 type reportFlags struct {
 	client.ReportQuery
 	since     string
@@ -39,14 +36,14 @@ type reportFlags struct {
 	file      string
 }
 
-// savings is a report and what it is worth.
+// savings is the server's report with its monetary value.
 type savings struct {
 	apitype.Report
-	Saved *saved `json:"saved,omitempty"` // with a price
+	Saved *moneySaved `json:"saved,omitempty"` // nil without --price
 }
 
-// saved is the value of the GPU hours that static allocation would have needed in addition.
-type saved struct {
+// moneySaved is the value of the extra GPU hours that static allocation would have needed.
+type moneySaved struct {
 	Price     float64  `json:"price_per_gpu_hour"`
 	Currency  string   `json:"currency"`
 	Money     float64  `json:"money"`
@@ -103,7 +100,7 @@ not counted. The web UI plots them under Savings.`,
 	return c
 }
 
-// check reads the flags.
+// check validates the flags and converts --since to a date.
 func (r *reportFlags) check() error {
 	switch {
 	case !slices.Contains(reportBy, r.By):
@@ -111,13 +108,13 @@ func (r *reportFlags) check() error {
 	case !(r.price >= 0) || math.IsInf(r.price, 0):
 		return cmdenv.Usagef("--price must be 0 or more")
 	}
-	text, counted := strings.CutSuffix(r.since, "d")
-	days, bad := strconv.Atoi(text)
-	_, other := time.Parse(time.DateOnly, r.since)
+	text, isDays := strings.CutSuffix(r.since, "d")
+	days, daysErr := strconv.Atoi(text)
+	_, dateErr := time.Parse(time.DateOnly, r.since)
 	switch {
-	case counted && bad == nil && days >= 1 && days <= 400:
+	case isDays && daysErr == nil && days >= 1 && days <= 400:
 		r.From = time.Now().UTC().AddDate(0, 0, 1-days).Format(time.DateOnly)
-	case other == nil || r.since == "":
+	case dateErr == nil || r.since == "":
 		r.From = r.since
 	default:
 		return cmdenv.Usagef("invalid --since %s: expected 1d to 400d (the retention), or a date such as 2026-11-01", r.since)
@@ -129,11 +126,11 @@ func (r *reportFlags) check() error {
 const monthHours = 365.25 * 24 / 12
 
 // priceSavings prices the GPU hours that were saved. It returns nil without a price.
-func (r *reportFlags) priceSavings(x apitype.ReportRow) *saved {
+func (r *reportFlags) priceSavings(x apitype.ReportRow) *moneySaved {
 	if r.price == 0 {
 		return nil
 	}
-	m := &saved{Price: r.price, Currency: r.currency, Money: (x.StaticHours - x.HeldHours) * r.price, Migration: r.migration}
+	m := &moneySaved{Price: r.price, Currency: r.currency, Money: (x.StaticHours - x.HeldHours) * r.price, Migration: r.migration}
 	if x.InUseMean != nil {
 		m.EmptyGPUs = new((x.StaticHours - *x.InUseMean*x.Hours) * r.price)
 	}
@@ -159,7 +156,7 @@ func savingsTable(w io.Writer, s *savings, wide bool) {
 		return
 	}
 	var rows [][]string
-	for _, x := range s.all() {
+	for _, x := range s.rowsWithTotal() {
 		rows = append(rows, s.cells(x, wide))
 	}
 	fmt.Fprintln(w)
@@ -170,8 +167,8 @@ func savingsTable(w io.Writer, s *savings, wide bool) {
 	}
 }
 
-// all returns the rows and the total.
-func (s *savings) all() []apitype.ReportRow { return append(slices.Clone(s.Rows), s.Total) }
+// rowsWithTotal returns the rows and the total.
+func (s *savings) rowsWithTotal() []apitype.ReportRow { return append(slices.Clone(s.Rows), s.Total) }
 
 // head returns the table's column titles.
 func (s *savings) head(wide bool) []string {
@@ -189,13 +186,14 @@ func nameOf(x apitype.ReportRow) string { return cmp.Or(x.Pool, x.Tenant, x.Day,
 
 // cells formats a row. GPU counts are the peak and the mean.
 func (s *savings) cells(x apitype.ReportRow, wide bool) []string {
-	both := func(peak int, mean float64) string { return fmt.Sprintf("%d, %.1f", peak, mean) }
+	peakAndMean := func(peak int, mean float64) string { return fmt.Sprintf("%d, %.1f", peak, mean) }
 	inUse, fewer := "", ""
 	if x.InUsePeak != nil && x.InUseMean != nil {
-		inUse, fewer = both(*x.InUsePeak, *x.InUseMean), both(x.StaticPeak-*x.InUsePeak, x.StaticMean-*x.InUseMean)
+		inUse = peakAndMean(*x.InUsePeak, *x.InUseMean)
+		fewer = peakAndMean(x.StaticPeak-*x.InUsePeak, x.StaticMean-*x.InUseMean)
 	}
 	out := []string{nameOf(x), gpuHours(x.StaticHours), gpuHours(x.HeldHours), percent(x.StaticHours-x.HeldHours, x.StaticHours),
-		both(x.StaticPeak, x.StaticMean), inUse, fewer, idleShare(x.StaticIdle, x.StaticHours, x.StaticUnknown), idleShare(x.HeldIdle, x.HeldHours, x.HeldUnknown),
+		peakAndMean(x.StaticPeak, x.StaticMean), inUse, fewer, idleShare(x.StaticIdle, x.StaticHours, x.StaticUnknown), idleShare(x.HeldIdle, x.HeldHours, x.HeldUnknown),
 		percent(x.StaticUnknown, x.StaticHours)}
 	if s.Saved != nil {
 		out = append(out, fmt.Sprintf("%.2f", (x.StaticHours-x.HeldHours)*s.Saved.Price))
@@ -207,7 +205,7 @@ func (s *savings) cells(x apitype.ReportRow, wide bool) []string {
 	return out
 }
 
-// gpuHours writes few hours with more digits.
+// gpuHours formats small values with more decimals.
 func gpuHours(h float64) string {
 	digits := 1
 	switch {
@@ -281,7 +279,8 @@ func (s *savings) modelSentences() []string {
 	against := func(name string, hours float64) string {
 		saving := "nothing"
 		if hours > m.HeldHours {
-			if saving = percent(hours-m.HeldHours, hours); s.Saved != nil {
+			saving = percent(hours-m.HeldHours, hours)
+			if s.Saved != nil {
 				saving += fmt.Sprintf(" (%.2f %s)", (hours-m.HeldHours)*s.Saved.Price, s.Saved.Currency)
 			}
 		}

@@ -31,7 +31,12 @@ func reportServer(t *testing.T, empty bool) (url string, asked *[]string) {
 		*asked = append(*asked, r.URL.Path+"?"+r.URL.RawQuery)
 		since := time.Date(2026, 11, 1, 0, 0, 0, 0, time.UTC)
 		x := apitype.Report{From: "2026-11-01", To: "2026-11-10", Since: since, Until: since.AddDate(0, 0, 10), By: r.URL.Query().Get("by"), Rows: []apitype.ReportRow{}}
-		peak, mean, mainPeak, mainMean, restPeak, restMean := 7, 3.5, 4, 2.0, 3, 1.5
+		peak := 7
+		mean := 3.5
+		mainPeak := 4
+		mainMean := 2.0
+		restPeak := 3
+		restMean := 1.5
 		if !empty {
 			a := apitype.ReportRow{Pool: "main", Hours: 240, StaticHours: 1440, StaticIdle: 700, StaticUnknown: 40, HeldHours: 480, HeldIdle: 44, HeldUnknown: 40, StaticPeak: 10, StaticMean: 6,
 				InUsePeak: &mainPeak, InUseMean: &mainMean, Placed: 10, WaitedS: 25, Woken: 4, WokenS: 6, Succeeded: 8, Failed: 1, Cancelled: 1, Moves: 5, MoveFailed: 1, Preempted: 2}

@@ -34,7 +34,7 @@ const logindText = `# Written by gpupool service install. By default, logind del
 RemoveIPC=no
 `
 
-// writeCompanions writes those files, and reports whether systemd must read its units again.
+// writeCompanions writes the tasks' unit and the drop-ins, and reports whether systemd needs a daemon-reload.
 func (i Installer) writeCompanions(ctx context.Context, u Unit) (changed bool, err error) {
 	text, err := u.render(tasksUnitText)
 	if err != nil {
@@ -54,12 +54,12 @@ func (i Installer) reloadLogind(ctx context.Context) {
 	_ = i.systemctl(ctx, "kill", "--signal=HUP", "systemd-logind.service") // If it is not running, it reads the file when it starts.
 }
 
-// remove removes an installed file, and its drop-in directory if nothing else is in that.
+// remove deletes an installed file, and its drop-in directory if that is then empty.
 func (i Installer) remove(path string) error {
 	if _, err := os.Stat(i.path(path)); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	i.say("remove %s", path)
+	i.logf("remove %s", path)
 	if i.DryRun {
 		return nil
 	}
@@ -78,7 +78,7 @@ const ModelsUser = "gpupool-models"
 // AddModelsUser creates ModelsUser, with a home directory for the engines' caches.
 func (i Installer) AddModelsUser(ctx context.Context) error {
 	const home = "/var/lib/" + ModelsUser
-	i.say("create the system user %s, with the home directory %s", ModelsUser, home)
+	i.logf("create the system user %s, with the home directory %s", ModelsUser, home)
 	if i.DryRun {
 		return nil
 	}
@@ -91,7 +91,7 @@ func (i Installer) AddModelsUser(ctx context.Context) error {
 	if err := sysusers(ctx, lines...); err != nil {
 		return err
 	}
-	return i.dataFolder(Unit{User: ModelsUser, Data: home})
+	return i.ensureDataDir(Unit{User: ModelsUser, Data: home})
 }
 
 // AddGroup creates a system group, unless it exists.
@@ -99,7 +99,8 @@ func (i Installer) AddGroup(ctx context.Context, name string) error {
 	if _, err := user.LookupGroup(name); err == nil {
 		return nil
 	}
-	if i.say("create the group %s", name); i.DryRun {
+	i.logf("create the group %s", name)
+	if i.DryRun {
 		return nil
 	}
 	return sysusers(ctx, "g "+name)
@@ -114,7 +115,7 @@ func sysusers(ctx context.Context, lines ...string) error {
 
 // PreemptTasks ends the tasks of a stopped service as a shutdown does. They are requeued if it is installed again.
 func (i Installer) PreemptTasks(ctx context.Context, u Unit) error {
-	i.say("preempt all tasks, and wait for their grace periods")
+	i.logf("preempt all tasks, and wait for their grace periods")
 	if i.DryRun {
 		return nil
 	}

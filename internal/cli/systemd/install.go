@@ -19,55 +19,54 @@ import (
 )
 
 const (
-	// Name is the unit's.
+	// Name is the name of the server's unit.
 	Name = "gpupool.service"
 	// UnitFile is where the unit is installed.
 	UnitFile = "/etc/systemd/system/" + Name
 )
 
-// ErrAbsent is what there is to say on a machine that systemd does not run.
+// ErrAbsent is returned on a machine that was not booted with systemd.
 var ErrAbsent = errors.New("systemd is not running on this machine: nothing was installed")
 
-// Installer puts the unit into a machine and takes it out again. Every step says what it
-// does, and does nothing where nothing is to do.
+// Installer installs and removes the service. Every step is idempotent and is logged to Out.
 type Installer struct {
-	Root   string // of the machine's files; empty: /
+	Root   string // prefix of all paths; empty means /
 	Out    io.Writer
-	DryRun bool // only say it
+	DryRun bool // log the steps without performing them
 
-	// Systemctl runs systemctl and returns what it wrote.
+	// Systemctl runs systemctl and returns its output. Tests replace it.
 	Systemctl func(ctx context.Context, args ...string) (string, error)
 }
 
-// Systemctl runs the real one.
+// Systemctl runs the real systemctl.
 func Systemctl(ctx context.Context, args ...string) (string, error) {
 	out, err := exec.CommandContext(ctx, "systemctl", args...).CombinedOutput()
-	said := strings.TrimSpace(string(out))
-	if err != nil && said != "" {
-		return said, fmt.Errorf("systemctl %s: %w: %s", strings.Join(args, " "), err, said)
+	output := strings.TrimSpace(string(out))
+	if err != nil && output != "" {
+		return output, fmt.Errorf("systemctl %s: %w: %s", strings.Join(args, " "), err, output)
 	}
 	if err != nil {
-		return said, fmt.Errorf("systemctl %s: %w", strings.Join(args, " "), err)
+		return output, fmt.Errorf("systemctl %s: %w", strings.Join(args, " "), err)
 	}
-	return said, nil
+	return output, nil
 }
 
 func (i Installer) path(p string) string { return filepath.Join(i.Root, p) }
 
-// Booted tells whether systemd runs this machine, as sd_booted(3) does.
+// Booted reports whether the machine was booted with systemd, as sd_booted(3) does.
 func (i Installer) Booted() bool {
 	info, err := os.Stat(i.path("/run/systemd/system"))
 	return err == nil && info.IsDir()
 }
 
-func (i Installer) say(format string, args ...any) {
+func (i Installer) logf(format string, args ...any) {
 	if i.DryRun {
 		format = "would: " + format
 	}
 	fmt.Fprintf(i.Out, format+"\n", args...)
 }
 
-// Kept is what the unit that is installed says of user and folders; nothing where there is none.
+// Kept returns the user and paths of the installed unit, or a zero Unit if none is installed.
 func (i Installer) Kept() Unit {
 	text, _ := os.ReadFile(i.path(UnitFile))
 	find := func(pattern string) string {
@@ -83,10 +82,9 @@ func (i Installer) Kept() Unit {
 	}
 }
 
-// Install writes the unit, the settings if there are none and the data folder, and starts
-// the service. A service that runs already is restarted only if its unit or its program changed;
-// tasks go on.
-func (i Installer) Install(ctx context.Context, u Unit, settings string) error {
+// Install writes the units, creates the data directory and the configuration file if they are missing, and starts
+// the service. A running service is restarted only if its unit or binary changed. Tasks survive the restart.
+func (i Installer) Install(ctx context.Context, u Unit, defaultConfig string) error {
 	text, err := u.Text()
 	if err != nil {
 		return err
@@ -94,10 +92,10 @@ func (i Installer) Install(ctx context.Context, u Unit, settings string) error {
 	if !i.Booted() && !i.DryRun {
 		return ErrAbsent
 	}
-	if err := i.dataFolder(u); err != nil {
+	if err := i.ensureDataDir(u); err != nil {
 		return err
 	}
-	if err := i.settings(u, settings); err != nil {
+	if err := i.ensureConfig(u, defaultConfig); err != nil {
 		return err
 	}
 	changed, err := i.write(UnitFile, text)
@@ -108,8 +106,9 @@ func (i Installer) Install(ctx context.Context, u Unit, settings string) error {
 	if err != nil {
 		return err
 	}
-	was := i.state(ctx, "is-active")
-	if changed = changed || companions || i.stale(ctx); changed {
+	previousState := i.state(ctx, "is-active")
+	changed = changed || companions || i.needsReload(ctx)
+	if changed {
 		if err := i.systemctl(ctx, "daemon-reload"); err != nil {
 			return err
 		}
@@ -117,35 +116,35 @@ func (i Installer) Install(ctx context.Context, u Unit, settings string) error {
 	if err := i.systemctl(ctx, "enable", "--now", Name); err != nil {
 		return err
 	}
-	if was == "active" && (changed || i.replaced(ctx, u)) {
+	if previousState == "active" && (changed || i.binaryReplaced(ctx, u)) {
 		return i.systemctl(ctx, "restart", Name)
 	}
 	return nil
 }
 
-// replaced tells whether the service still runs the program that lay at its place before.
-func (i Installer) replaced(ctx context.Context, u Unit) bool {
+// binaryReplaced reports whether the running service executes another file than u.Binary.
+func (i Installer) binaryReplaced(ctx context.Context, u Unit) bool {
 	pid, err := i.Systemctl(ctx, "show", "--property=MainPID", "--value", Name)
 	if err != nil {
 		return false
 	}
-	runs, err := os.Readlink(i.path("/proc/" + pid + "/exe"))
-	return err == nil && runs != u.Binary // one that was replaced is shown as deleted
+	executable, err := os.Readlink(i.path("/proc/" + pid + "/exe"))
+	return err == nil && executable != u.Binary // The link to a replaced binary ends in " (deleted)".
 }
 
-// dataFolder makes the folder, and gives it to who runs the service.
-func (i Installer) dataFolder(u Unit) error {
+// ensureDataDir creates the data directory, owned by the service's user, unless it exists.
+func (i Installer) ensureDataDir(u Unit) error {
 	owner := cmp.Or(u.User, "root")
-	uid, gid, err := ids(owner)
+	uid, gid, err := lookupUser(owner)
 	if err != nil {
 		return err
 	}
 	dir := i.path(u.Data)
 	if _, err := os.Stat(dir); err == nil {
-		i.say("keep %s", u.Data)
+		i.logf("keep %s", u.Data)
 		return nil
 	}
-	i.say("create %s, accessible to %s only", u.Data, owner)
+	i.logf("create %s, accessible to %s only", u.Data, owner)
 	if i.DryRun {
 		return nil
 	}
@@ -155,7 +154,7 @@ func (i Installer) dataFolder(u Unit) error {
 	return os.Chown(dir, uid, gid)
 }
 
-func ids(name string) (uid, gid int, err error) {
+func lookupUser(name string) (uid, gid int, err error) {
 	u, err := user.Lookup(name)
 	if err != nil {
 		u, err = user.LookupId(name)
@@ -169,42 +168,42 @@ func ids(name string) (uid, gid int, err error) {
 	return uid, gid, err
 }
 
-// settings writes the defaults where there is no file yet.
-func (i Installer) settings(u Unit, text string) error {
+// ensureConfig writes the configuration file, unless it exists.
+func (i Installer) ensureConfig(u Unit, text string) error {
 	if _, err := os.Stat(i.path(u.Config)); err == nil {
-		i.say("keep %s", u.Config)
+		i.logf("keep %s", u.Config)
 		return nil
 	}
 	_, err := i.write(u.Config, text)
 	return err
 }
 
-// write puts a file in place whole, unless it says the same already.
+// write replaces a file atomically, unless it already has this content.
 func (i Installer) write(path, text string) (changed bool, err error) {
-	at := i.path(path)
-	was, err := os.ReadFile(at)
+	target := i.path(path)
+	existing, err := os.ReadFile(target)
 	switch {
-	case err == nil && string(was) == text:
-		i.say("keep %s", path)
+	case err == nil && string(existing) == text:
+		i.logf("keep %s", path)
 		return false, nil
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
 		return false, err
 	}
-	i.say("write %s", path)
+	i.logf("write %s", path)
 	if i.DryRun {
 		return true, nil
 	}
-	if err := os.MkdirAll(filepath.Dir(at), 0o755); err != nil { //nolint:gosec // as all of /etc
+	if err := os.MkdirAll(filepath.Dir(target), 0o755); err != nil { //nolint:gosec // as all of /etc
 		return false, err
 	}
-	if err := fsutil.WriteFile(at, []byte(text), 0o644); err != nil {
+	if err := fsutil.WriteFile(target, []byte(text), 0o644); err != nil {
 		return false, fmt.Errorf("%w: install as root: sudo gpupool service install", err)
 	}
 	return true, nil
 }
 
 func (i Installer) systemctl(ctx context.Context, args ...string) error {
-	i.say("systemctl %s", strings.Join(args, " "))
+	i.logf("systemctl %s", strings.Join(args, " "))
 	if i.DryRun {
 		return nil
 	}
@@ -212,31 +211,30 @@ func (i Installer) systemctl(ctx context.Context, args ...string) error {
 	return err
 }
 
-// state asks systemctl for one word, such as active; it is "unknown" where nobody says.
-func (i Installer) state(ctx context.Context, ask string) string {
+// state runs a query such as is-active, and returns "unknown" if systemd does not answer.
+func (i Installer) state(ctx context.Context, query string) string {
 	if i.Systemctl == nil || !i.Booted() {
 		return "unknown"
 	}
-	said, _ := i.Systemctl(ctx, ask, Name) // it fails for every state but the best, and says which
-	word, _, _ := strings.Cut(said, "\n")
+	output, _ := i.Systemctl(ctx, query, Name) // systemctl exits non-zero for most states, but still prints them.
+	word, _, _ := strings.Cut(output, "\n")
 	return cmp.Or(word, "unknown")
 }
 
-// stale tells whether systemd has not read the unit that is there, as after an install that
-// broke off. Nothing is reloaded without need: it takes GPUs away from containers that got
-// theirs by NVIDIA's old hook.
-func (i Installer) stale(ctx context.Context) bool {
+// needsReload reports whether systemd has yet to load the unit file, as after an interrupted install. Needless reloads
+// must be avoided: they revoke the GPUs of containers that were started with NVIDIA's legacy hook.
+func (i Installer) needsReload(ctx context.Context) bool {
 	if i.DryRun {
 		return false
 	}
-	said, err := i.Systemctl(ctx, "show", "--property=NeedDaemonReload", "--value", Name)
-	return err == nil && said == "yes"
+	output, err := i.Systemctl(ctx, "show", "--property=NeedDaemonReload", "--value", Name)
+	return err == nil && output == "yes"
 }
 
-// Uninstall stops the service and removes its unit. Settings, journal and tokens stay.
+// Uninstall stops the service and removes its units. It keeps the configuration, the journal and the tokens.
 func (i Installer) Uninstall(ctx context.Context) error {
 	if _, err := os.Stat(i.path(UnitFile)); errors.Is(err, fs.ErrNotExist) {
-		i.say("there is no %s", UnitFile)
+		i.logf("there is no %s", UnitFile)
 		return nil
 	}
 	if i.Booted() {

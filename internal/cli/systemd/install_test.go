@@ -27,7 +27,9 @@ type machine struct {
 func newMachine(t *testing.T, booted bool) *machine {
 	t.Helper()
 	m := &machine{}
-	m.Root, m.Out, m.Systemctl = t.TempDir(), &m.said, m.systemctl
+	m.Root = t.TempDir()
+	m.Out = &m.said
+	m.Systemctl = m.systemctl
 	if booted {
 		if err := os.MkdirAll(filepath.Join(m.Root, "run", "systemd", "system"), 0o700); err != nil {
 			t.Fatal(err)
@@ -103,7 +105,8 @@ func TestKept(t *testing.T) {
 		if err := m.Install(t.Context(), u, ""); err != nil {
 			t.Fatal(err)
 		}
-		if u.Binary = ""; u.User == "0" {
+		u.Binary = ""
+		if u.User == "0" {
 			u.User = "" // root is not named
 		}
 		same(t, "of the unit", u, m.Kept())

@@ -127,7 +127,8 @@ func (m *vm) testPowerCut() {
 	}
 	var acknowledged []string
 	for lines := bufio.NewScanner(out); lines.Scan(); {
-		if acknowledged = append(acknowledged, lines.Text()); len(acknowledged) == 8 {
+		acknowledged = append(acknowledged, lines.Text())
+		if len(acknowledged) == 8 {
 			m.cutPower()
 		}
 	}

@@ -1,6 +1,4 @@
-// Package systemd is the unit that a server runs under as a service of systemd, and its installation.
-//
-// It is made once. Nothing here grows with the cluster.
+// Package systemd renders and installs the server's systemd service. It implements gpupool service.
 package systemd
 
 import (
@@ -13,21 +11,21 @@ import (
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-// Unit is what differs between the units of two machines.
+// Unit holds the parameters of the unit templates.
 type Unit struct {
-	Binary string // of gpupool
-	User   string // who runs it; empty: root, who alone can cut GPUs
-	Data   string // folder of the journal
-	Config string // settings
+	Binary string // path of gpupool
+	User   string // empty means root, which is required to manage MIG
+	Data   string // data directory
+	Config string // configuration file
 }
 
 //go:embed gpupool.service
 var unitText string
 
-// userName is what systemd takes for a user: a name or a number.
+// userName matches the values that systemd accepts for User=: a name or a UID.
 var userName = lazyregexp.New(`^([A-Za-z_][A-Za-z0-9_-]{0,31}|[0-9]{1,10})$`)
 
-// Check says what is wrong with a unit before anything is written.
+// Check validates the parameters, so that none can break the unit file's syntax.
 func (u Unit) Check() error {
 	for what, path := range map[string]string{"the program": u.Binary, "the data directory": u.Data, "the configuration file": u.Config} {
 		if !filepath.IsAbs(path) || filepath.Clean(path) != path || strings.ContainsAny(path, "\n\"\\$") {
@@ -40,7 +38,7 @@ func (u Unit) Check() error {
 	return nil
 }
 
-// Text is the unit's file.
+// Text renders the server's unit file.
 func (u Unit) Text() (string, error) { return u.render(unitText) }
 
 func (u Unit) render(text string) (string, error) {
@@ -50,7 +48,7 @@ func (u Unit) render(text string) (string, error) {
 	if u.User == "root" || u.User == "0" {
 		u.User = ""
 	}
-	t, err := template.New("unit").Funcs(template.FuncMap{"word": word}).Parse(text)
+	t, err := template.New("unit").Funcs(template.FuncMap{"word": quotePath}).Parse(text)
 	if err != nil {
 		return "", err
 	}
@@ -61,7 +59,7 @@ func (u Unit) render(text string) (string, error) {
 	return b.String(), nil
 }
 
-// StateDirectory is the data folder as systemd makes it, where it can: below /var/lib.
+// StateDirectory returns the value for StateDirectory=, or "" if systemd cannot manage the data directory.
 func (u Unit) StateDirectory() string {
 	rel, below := strings.CutPrefix(u.Data, "/var/lib/")
 	if !below || strings.Contains(rel, " ") {
@@ -70,8 +68,8 @@ func (u Unit) StateDirectory() string {
 	return strings.ReplaceAll(rel, "%", "%%")
 }
 
-// word is a path as one word of a command.
-func word(path string) string {
+// quotePath escapes a path for use as one argument of ExecStart=.
+func quotePath(path string) string {
 	path = strings.ReplaceAll(path, "%", "%%")
 	if strings.ContainsAny(path, " '\t;") {
 		return `"` + path + `"`

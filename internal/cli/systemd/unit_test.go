@@ -59,7 +59,9 @@ func TestKeptUnit(t *testing.T) {
 
 func TestUnits(t *testing.T) {
 	u := standard
-	u.User, u.Data, u.Binary = "ada", "/srv/the pool", "/opt/100%/gpupool"
+	u.User = "ada"
+	u.Data = "/srv/the pool"
+	u.Binary = "/opt/100%/gpupool"
 	got := text(t, u)
 	for _, want := range []string{"\nUser=ada\n", "\nExecStart=/opt/100%%/gpupool serve --config /etc/gpupool/config.yaml --data \"/srv/the pool\"\n"} {
 		if !strings.Contains(got, want) {

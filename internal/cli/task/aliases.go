@@ -14,7 +14,7 @@ import (
 )
 
 func (a *app) taskActionAliases() (aliases []*cobra.Command) {
-	for _, x := range []struct{ name, successor, says string }{
+	for _, x := range []struct{ name, successor, message string }{
 		{"hold", "hold", "task ID is held: gpupool release ID lets it go on"},
 		{"release", "release", "task ID is released and STATE"},
 		{"checkpoint", "saved", "task ID has saved its work"},
@@ -22,17 +22,20 @@ func (a *app) taskActionAliases() (aliases []*cobra.Command) {
 		{"wake", "wake", "task ID is woken; it is STATE"},
 		{"preempt", "requeue", "task ID is being sent back to the queue"},
 	} {
-		aliases = append(aliases, a.actionCmd(x.name, x.name, "The same as gpupool task "+x.successor, "", x.says))
+		aliases = append(aliases, a.actionCmd(x.name, x.name, "The same as gpupool task "+x.successor, "", x.message))
 	}
 	return aliases
 }
 
-// These aliases print another shape than their successors do. Commands lists them all.
+// The aliases below keep the output format of the release that introduced them.
 
 // submitAlias is run -d, but prints "task 17 queued" where that prints the number alone.
 func (a *app) submitAlias() *cobra.Command {
 	c := a.runCmd(&specFlags{asSubmit: true})
-	c.Use, c.Short, c.Long, c.Example = "submit [flags] -- COMMAND [ARG...]", "The same as gpupool run -d", "", ""
+	c.Use = "submit [flags] -- COMMAND [ARG...]"
+	c.Short = "The same as gpupool run -d"
+	c.Long = ""
+	c.Example = ""
 	c.Flags().SetInterspersed(true)
 	c.PreRunE = func(c *cobra.Command, _ []string) error { return c.Flags().Set("detach", "true") }
 	return c

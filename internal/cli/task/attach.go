@@ -45,10 +45,10 @@ detaches and leaves the task running.`,
 				}
 				f = followOptions{input: true, terminal: true, last: scrollback}
 			}
-			left, err := a.follow(ctx, api, id, f)
-			if left || errors.Is(err, context.Canceled) {
+			detached, err := a.follow(ctx, api, id, f)
+			if detached || errors.Is(err, context.Canceled) {
 				fmt.Fprintf(a.Err, "\ndetached from task %d\n", id)
-				if left {
+				if detached {
 					return nil
 				}
 				return cmdenv.Exit(128 + int(syscall.SIGINT)) // A script must not take this for success.
@@ -65,7 +65,7 @@ detaches and leaves the task running.`,
 }
 
 func (a *app) execCmd() *cobra.Command {
-	var here StreamFlags
+	var streams StreamFlags
 	var member int
 	c := &cobra.Command{
 		Use: "exec [flags] TASK COMMAND [ARG...]", Short: "Run a command inside a running task, with its GPUs",
@@ -75,7 +75,7 @@ GPUs and environment. The command ends when the task ends or you disconnect.`,
   gpupool exec -it 7 bash`,
 		Args: cobra.MinimumNArgs(2),
 		RunE: func(c *cobra.Command, args []string) error {
-			size, err := here.size(a)
+			size, err := streams.size(a)
 			if err != nil {
 				return err
 			}
@@ -87,17 +87,17 @@ GPUs and environment. The command ends when the task ends or you disconnect.`,
 				if cmdenv.IsTerminal(a.Err) {
 					a.noteParked(ctx, api, id)
 				}
-				return a.exec(ctx, api, id, member, apitype.Exec{Command: command, Size: size}, here.hasInput(a))
+				return a.exec(ctx, api, id, member, apitype.Exec{Command: command, Size: size}, streams.hasInput(a))
 			})(c, args[:1])
 		},
 	}
-	here.Register(c)
+	streams.Register(c)
 	c.Flags().IntVarP(&member, "member", "m", 0, "index of the gang member")
 	c.Flags().SetInterspersed(false) // Flags after the task are the command's.
 	return c
 }
 
-// noteParked explains why a command does not start at once. The server reports any error when it is asked to run it.
+// noteParked explains the delay while a parked task wakes. Errors are left to the exec request that follows.
 func (a *app) noteParked(ctx context.Context, api *client.Client, id uint64) {
 	if t, err := api.Task(ctx, id); err == nil && t.State == "parked" {
 		fmt.Fprintf(a.Err, "task %d is parked: waking it\n", id)
@@ -111,11 +111,11 @@ func (a *app) exec(ctx context.Context, api *client.Client, id uint64, member in
 	}
 	if x.Size != nil {
 		x.Env = terminalEnv()
-		back, err := a.forwardTerminal(&s, false, func() {})
+		restore, err := a.forwardTerminal(&s, false, func() {})
 		if err != nil {
 			return err
 		}
-		defer back()
+		defer restore()
 	}
 	exit, err := api.Exec(ctx, id, member, x, s)
 	return cmdenv.ExitWith(exit.Code, err)
@@ -129,12 +129,12 @@ func (a *app) forwardCmd() *cobra.Command {
   gpupool forward 7 9000:8888    localhost:9000 to port 8888 of task 7`,
 		Args: cobra.ExactArgs(2),
 		RunE: func(c *cobra.Command, args []string) error {
-			here, there, both := strings.Cut(args[1], ":")
+			localPort, remotePort, both := strings.Cut(args[1], ":")
 			if !both {
-				there = here
+				remotePort = localPort
 			}
-			local, err1 := strconv.ParseUint(here, 10, 16)
-			port, err2 := strconv.ParseUint(there, 10, 16)
+			local, err1 := strconv.ParseUint(localPort, 10, 16)
+			port, err2 := strconv.ParseUint(remotePort, 10, 16)
 			if err1 != nil || err2 != nil || port == 0 {
 				return cmdenv.Usagef("invalid port %q: expected PORT such as 8888, or LOCAL:PORT such as 9000:8888", args[1])
 			}
@@ -157,7 +157,7 @@ func (a *app) forwardCmd() *cobra.Command {
 }
 
 // forward passes connections on to a port of a task until ctx ends.
-func forward(ctx context.Context, api *client.Client, said io.Writer, l net.Listener, id uint64, member, port int) {
+func forward(ctx context.Context, api *client.Client, notices io.Writer, l net.Listener, id uint64, member, port int) {
 	stop := context.AfterFunc(ctx, func() { l.Close() }) //nolint:errcheck // then Accept returns
 	defer stop()
 	for {
@@ -168,8 +168,8 @@ func forward(ctx context.Context, api *client.Client, said io.Writer, l net.List
 		go func() {
 			defer c.Close()
 			err := api.Forward(ctx, id, member, port, c)
-			if refused, is := errors.AsType[*client.Error](err); is && ctx.Err() == nil {
-				fmt.Fprintf(said, "gpupool: %s\n", cmdenv.Message(refused))
+			if refused, ok := errors.AsType[*client.Error](err); ok && ctx.Err() == nil {
+				fmt.Fprintf(notices, "gpupool: %s\n", cmdenv.Message(refused))
 			}
 		}()
 	}
@@ -179,33 +179,33 @@ func forward(ctx context.Context, api *client.Client, said io.Writer, l net.List
 // listening here could take a port away from the task.
 func hasOwnPorts(api *client.Client, spec apitype.TaskSpec) bool {
 	at, err := url.Parse(api.Server())
-	here := api.Here() || err != nil || at.Hostname() == "localhost" || net.ParseIP(at.Hostname()).IsLoopback()
-	return !here || spec.Image != "" && spec.Network != "host"
+	local := api.Here() || err != nil || at.Hostname() == "localhost" || net.ParseIP(at.Hostname()).IsLoopback()
+	return !local || spec.Image != "" && spec.Network != "host"
 }
 
 // autoForwarder passes a task's output on, and forwards each local port that it mentions: a notebook prints
 // http://localhost:8888, but may run on another machine.
 type autoForwarder struct {
-	said io.Writer       // for gpupool's own messages
-	ctx  context.Context //nolint:containedctx // of the output
-	api  *client.Client
-	id   uint64
-	to   io.Writer
-	end  []byte          // the end of the previous write, because an address may be split across two
-	seen map[string]bool // ports
+	notices io.Writer       // for gpupool's own messages
+	ctx     context.Context // Write has no context parameter.
+	api     *client.Client
+	id      uint64
+	to      io.Writer
+	tail    []byte          // the end of the previous write, because an address may be split across two
+	seen    map[string]bool // ports
 }
 
 var localAddress = lazyregexp.New(`https?://(?:localhost|127\.0\.0\.1|0\.0\.0\.0):(\d{2,5})\b`)
 
 func (x *autoForwarder) Write(b []byte) (int, error) {
-	text := slices.Concat(x.end, b)
+	text := slices.Concat(x.tail, b)
 	for _, m := range localAddress().FindAllSubmatch(text, -1) {
 		if port := string(m[1]); !x.seen[port] {
 			x.seen[port] = true
 			x.open(port)
 		}
 	}
-	x.end = append([]byte(nil), text[max(0, len(text)-64):]...)
+	x.tail = append([]byte(nil), text[max(0, len(text)-64):]...)
 	return x.to.Write(b)
 }
 
@@ -216,9 +216,9 @@ func (x *autoForwarder) open(port string) {
 	}
 	l, err := new(net.ListenConfig).Listen(x.ctx, "tcp", "127.0.0.1:"+port)
 	if err != nil {
-		fmt.Fprintf(x.said, "gpupool: cannot listen on port %s: %s; use another local port: gpupool forward %d 9000:%s\n", port, err, x.id, port)
+		fmt.Fprintf(x.notices, "gpupool: cannot listen on port %s: %s; use another local port: gpupool forward %d 9000:%s\n", port, err, x.id, port)
 		return
 	}
-	fmt.Fprintf(x.said, "gpupool: forwarding http://localhost:%s to the task\n", port)
-	go forward(x.ctx, x.api, x.said, l, x.id, 0, int(n))
+	fmt.Fprintf(x.notices, "gpupool: forwarding http://localhost:%s to the task\n", port)
+	go forward(x.ctx, x.api, x.notices, l, x.id, 0, int(n))
 }

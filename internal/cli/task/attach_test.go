@@ -25,7 +25,7 @@ func TestAddresses(t *testing.T) {
 	ctx, end := context.WithCancel(t.Context())
 	defer end()
 	var out, said bytes.Buffer
-	x := &autoForwarder{said: &said, ctx: ctx, id: 7, to: &out, seen: map[string]bool{}}
+	x := &autoForwarder{notices: &said, ctx: ctx, id: 7, to: &out, seen: map[string]bool{}}
 	text := fmt.Sprintf("see http://example.org:%s\nor http://localhost:%s/lab?token=1\nand http://localhost:%s/tree\n", port, port, port)
 	for _, part := range []string{text[:45], text[45:]} {
 		if _, err := io.WriteString(x, part); err != nil {

@@ -34,7 +34,6 @@ func (s *specFlags) registerElastic(c *cobra.Command) {
 	cmdenv.Choices(c, "resize-signal", work.Signals()...)
 }
 
-// resizeCmd gives one task another size.
 func (a *app) resizeCmd() *cobra.Command {
 	c := &cobra.Command{
 		Use: "resize TASK GPUS", Short: "Change a task's number of GPUs", Args: cobra.ExactArgs(2),
@@ -92,8 +91,8 @@ func taskElastic(line func(name, value string), t apitype.Task) {
 	line("labels", format.List(slices.Sorted(maps.Keys(t.Labels)), ", ", func(k string) string { return k + "=" + t.Labels[k] }))
 }
 
-// sizeNow returns the current GPUs per member of an elastic task.
-func sizeNow(t apitype.Task) string {
+// currentSize returns the current GPUs per member of an elastic task.
+func currentSize(t apitype.Task) string {
 	if len(t.Members) == 0 || t.Resized == "" && t.MinGPUs == 0 && t.MaxGPUs == 0 {
 		return ""
 	}

@@ -28,7 +28,7 @@ func (a *app) eventsCmd() *cobra.Command {
 					return err
 				}
 			}
-			// --after and --task keep their first meaning: follow, from that event or from now.
+			// For compatibility, --after and --task imply following, from that event or from now.
 			q.All = !c.Flags().Changed("after") && !c.Flags().Changed("task")
 			q.Past = q.All && !follow
 			for ev, err := range api.Events(ctx, q) {

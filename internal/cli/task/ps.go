@@ -21,7 +21,7 @@ import (
 
 // byCluster orders tasks so that the workers of each Ray cluster follow its head, and marks
 // those workers. It takes linear time.
-func byCluster(tasks []apitype.Task) (out []apitype.Task, below map[uint64]bool) {
+func byCluster(tasks []apitype.Task) (out []apitype.Task, isWorker map[uint64]bool) {
 	heads := map[string]bool{}
 	for _, t := range tasks {
 		if cluster := t.Labels[RayLabel]; cluster != "" && IsRayHead(t) {
@@ -31,21 +31,22 @@ func byCluster(tasks []apitype.Task) (out []apitype.Task, below map[uint64]bool)
 	if len(heads) == 0 {
 		return tasks, nil
 	}
-	below = map[uint64]bool{}
+	isWorker = map[uint64]bool{}
 	workers := map[string][]apitype.Task{}
 	for _, t := range tasks {
 		if cluster := t.Labels[RayLabel]; heads[cluster] && !IsRayHead(t) {
-			below[t.ID], workers[cluster] = true, append(workers[cluster], t)
+			isWorker[t.ID] = true
+			workers[cluster] = append(workers[cluster], t)
 		}
 	}
 	out = make([]apitype.Task, 0, len(tasks))
 	for _, t := range tasks {
-		if cluster := t.Labels[RayLabel]; !below[t.ID] {
+		if cluster := t.Labels[RayLabel]; !isWorker[t.ID] {
 			out = append(append(out, t), workers[cluster]...)
 			delete(workers, cluster)
 		}
 	}
-	return out, below
+	return out, isWorker
 }
 
 func (a *app) psCmd() *cobra.Command {
@@ -76,7 +77,8 @@ func (a *app) psCmd() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				if tasks = append(tasks, t); last > 0 && len(tasks) == last {
+				tasks = append(tasks, t)
+				if last > 0 && len(tasks) == last {
 					break
 				}
 			}
@@ -103,25 +105,31 @@ func (a *app) psCmd() *cobra.Command {
 	return c
 }
 
-// mentionExpired names the tasks that expired in the last day, which would otherwise vanish from the list without a word.
+// mentionExpired lists the tasks that expired in the last day, which would otherwise leave the list unnoticed.
 func mentionExpired(ctx context.Context, w io.Writer, api *client.Client, q client.TaskQuery) {
-	const most = 5
-	q.States, q.Since, q.Newest, q.PageSize, q.Everyone, q.Brief = []string{"expired"}, time.Now().Add(-24*time.Hour), true, most+1, false, true
+	const limit = 5
+	q.States = []string{"expired"}
+	q.Since = time.Now().Add(-24 * time.Hour)
+	q.Newest = true
+	q.PageSize = limit + 1
+	q.Everyone = false
+	q.Brief = true
 	var refs []string
 	newest := ""
 	for t, err := range api.Tasks(ctx, q) {
-		if err != nil || len(refs) == most {
+		if err != nil || len(refs) == limit {
 			refs = append(refs, "…")
 			break
 		}
-		refs, newest = append(refs, format.TaskRef(t)), cmp.Or(newest, format.TaskRef(t))
+		refs = append(refs, format.TaskRef(t))
+		newest = cmp.Or(newest, format.TaskRef(t))
 	}
 	if newest != "" {
 		fmt.Fprintf(w, "expired in the queue in the last 24 hours: task %s; gpupool show %s says why, gpupool rerun %[2]s queues it again\n", strings.Join(refs, ", "), newest)
 	}
 }
 
-// WriteTable writes tasks as ps does. all says that ended tasks were asked for.
+// WriteTable prints tasks as ps does. all is true if the list may include ended tasks.
 func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bool) {
 	if len(tasks) == 0 {
 		hint := "no tasks"
@@ -142,10 +150,10 @@ func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bo
 	}
 	var rows [][]string
 	now := time.Now()
-	tasks, below := byCluster(tasks)
+	tasks, isWorker := byCluster(tasks)
 	for _, t := range tasks {
 		name := displayName(t)
-		if below[t.ID] {
+		if isWorker[t.ID] {
 			name = "└ " + name
 		}
 		row := []string{format.TaskRef(t), owner(t), name, t.Request, t.State, format.Ago(t.Submitted), format.StartTime(t, now), format.Placement(t)}
@@ -153,7 +161,7 @@ func WriteTable(env *cmdenv.Env, w io.Writer, tasks []apitype.Task, wide, all bo
 			row = slices.Insert(row, runTimeColumn, totalRunTime(t))
 		}
 		if wide {
-			row = append(row, t.Pool, t.Priority, utilisationText(t.Usage, now), sizeNow(t), t.Enforcement, format.Truncate(strings.Join(t.Command, " "), 40), format.LocalTimes(t.Reason.Message), fmt.Sprint(t.ID))
+			row = append(row, t.Pool, t.Priority, utilisationText(t.Usage, now), currentSize(t), t.Enforcement, format.Truncate(strings.Join(t.Command, " "), 40), format.LocalTimes(t.Reason.Message), fmt.Sprint(t.ID))
 		}
 		rows = append(rows, row)
 	}
@@ -168,7 +176,7 @@ func totalRunTime(t apitype.Task) string {
 	return format.Seconds(t.RunSeconds)
 }
 
-// owner is a task's tenant. Another tenant's task has its user too, if that has a name of its own.
+// owner returns a task's tenant. For another tenant's task it adds the user, if the names differ.
 func owner(t apitype.Task) string {
 	if t.Redacted && t.User != "" && t.User != t.Tenant {
 		return t.Tenant + " (" + t.User + ")"
@@ -210,7 +218,7 @@ func (a *app) followLogs(ctx context.Context, api *client.Client, id uint64, q c
 		return a.copyLogs(ctx, api, id, q)
 	}
 	_, err = a.follow(ctx, api, id, followOptions{logs: &q})
-	if refused, is := errors.AsType[*client.Error](err); !is || refused.Code != work.CodeInvalid {
+	if refused, ok := errors.AsType[*client.Error](err); !ok || refused.Code != work.CodeInvalid {
 		return err
 	}
 	// A proxy without WebSockets still passes plain HTTP, but may end a response as if it were complete.

@@ -104,7 +104,8 @@ func TestRetry(t *testing.T) {
 		var at []time.Time
 		accepts := 3 // the n-th try
 		api := clientOf(t, func(r *http.Request) (int, string) {
-			keys, at = append(keys, r.Header.Get("Idempotency-Key")), append(at, time.Now())
+			keys = append(keys, r.Header.Get("Idempotency-Key"))
+			at = append(at, time.Now())
 			if len(keys) == accepts {
 				return 201, `{"id":7,"state":"queued"}`
 			}

@@ -27,7 +27,7 @@ type specFlags struct {
 	upload   string
 	retry    time.Duration
 	spec     apitype.TaskSpec
-	asSubmit bool // print what the command submit of earlier releases did
+	asSubmit bool // use the output format of the legacy submit command
 
 	after, afterAny         []string
 	afterFailure, afterEach []string
@@ -77,7 +77,7 @@ func (s *specFlags) register(c *cobra.Command) {
 	cmdenv.Choices(c, "gpus", "1", "2", "4", "8", "1/7", "2/7", "0.5", "1g.10gb", "3g.40gb", "20GiB")
 }
 
-// read puts the task file and the flags together.
+// read builds the task's spec from the job file and the flags.
 func (s *specFlags) read(c *cobra.Command, in io.Reader, command []string) (apitype.TaskSpec, error) {
 	if s.file != "" {
 		if err := s.readFile(c, in); err != nil {
@@ -190,7 +190,7 @@ func (s *specFlags) resolveDependencies(ctx context.Context, api *client.Client,
 	return nil
 }
 
-// parseDeadline converts a deadline as people write it for the API.
+// parseDeadline converts the value of --deadline to RFC 3339.
 func parseDeadline(text string, now time.Time) (string, error) {
 	if text == "" {
 		return "", nil

@@ -55,7 +55,7 @@ func (s *specFlags) readBatch(spec *apitype.TaskSpec) (err error) {
 	return err
 }
 
-// beginTime converts a start time as people write it for the API. A time in the past means at once.
+// beginTime converts the value of --begin to RFC 3339. A time in the past means at once.
 func beginTime(text string, now time.Time) (string, error) {
 	if text == "" {
 		return "", nil
@@ -94,7 +94,7 @@ func scriptsOf(command []string, dir string) (scripts []apitype.Script) {
 		if !filepath.IsAbs(path) {
 			path = filepath.Join(dir, path)
 		}
-		if sum, is := digestScript(path); is {
+		if sum, ok := digestScript(path); ok {
 			scripts = append(scripts, apitype.Script{Path: word, SHA256: sum})
 		}
 	}
@@ -120,7 +120,7 @@ func digestScript(path string) (sum string, isScript bool) {
 	return hex.EncodeToString(digest[:]), true
 }
 
-// runTime reads how long a task may run, also as people write it for Slurm.
+// runTime is the flag value of a time limit. It also accepts Slurm's formats.
 type runTime struct {
 	pflag.Value
 	none string // the value that means no limit

@@ -53,14 +53,14 @@ func readEnvFile(path string, warnings io.Writer) ([]string, error) {
 	if err != nil {
 		return nil, cmdenv.Usagef("cannot read the environment file: %w", err)
 	}
-	env, doubts, err := input.Env(path, b)
-	for _, doubt := range doubts {
-		fmt.Fprintf(warnings, "gpupool: warning: %s\n", doubt)
+	env, problems, err := input.Env(path, b)
+	for _, problem := range problems {
+		fmt.Fprintf(warnings, "gpupool: warning: %s\n", problem)
 	}
 	return env, cmdenv.Usage(err)
 }
 
-// readVolumes joins volumes to those of the task file.
+// readVolumes appends the volumes of --volume to the job file's.
 func (s *specFlags) readVolumes(spec *apitype.TaskSpec) error {
 	for _, text := range s.volumes {
 		if source, _, _ := strings.Cut(text, ":"); strings.HasPrefix(source, ".") || strings.HasPrefix(source, "~") {
@@ -90,12 +90,12 @@ func LocalShell(api *client.Client) *apitype.Shell {
 
 // homeHostShell is LocalShell for a host that shares the server's users and home directories.
 func homeHostShell(ctx context.Context, api *client.Client) *apitype.Shell {
-	if self, _ := api.Whoami(ctx); !self.SharedHome { // If the server cannot be reached, the submission says so.
+	if self, _ := api.Whoami(ctx); !self.SharedHome { // The submission reports an unreachable server.
 		return nil
 	}
-	here, _ := os.Hostname()
+	hostname, _ := os.Hostname()
 	for host, err := range api.Hosts(ctx) {
-		if err == nil && strings.EqualFold(host.Name, here) { // A kubelet names its node in lower case.
+		if err == nil && strings.EqualFold(host.Name, hostname) { // A kubelet names its node in lower case.
 			return currentShell()
 		}
 	}

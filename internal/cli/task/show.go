@@ -74,7 +74,7 @@ func taskDetail(w io.Writer, x apitype.Explanation) {
 	}
 	line("command", strings.Join(t.Command, " "))
 	taskContainer(line, t)
-	taskOrder(line, t)
+	taskScheduling(line, t)
 	taskElastic(line, t)
 	if t.Drained > 0 {
 		line("drained", format.Times(t.Drained))
@@ -82,9 +82,9 @@ func taskDetail(w io.Writer, x apitype.Explanation) {
 	if f := t.LastFault; f != nil {
 		line("faults", fmt.Sprintf("%d, the last %s (%s) on GPU %d %s ago", t.Faults, f.Code, f.What, f.GPU, format.Ago(f.At)))
 	}
-	line("submitted", stamp(&t.Submitted))
-	line("started", stamp(t.Started))
-	line("ended", stamp(t.Ended))
+	line("submitted", timestamp(&t.Submitted))
+	line("started", timestamp(t.Started))
+	line("ended", timestamp(t.Ended))
 	line("run time", totalRunTime(t))
 	if u := t.Consumed; u != nil && u.MaxRSSKiB > 0 {
 		line("cpu time", fmt.Sprintf("%.1fs user, %.1fs system", u.UserCPUSeconds, u.SystemCPUSeconds))
@@ -99,13 +99,13 @@ func taskDetail(w io.Writer, x apitype.Explanation) {
 	for _, m := range t.Members {
 		line(fmt.Sprintf("member %d", m.Member), fmt.Sprintf("%s on %s", m.Phase, m.Host))
 		for _, s := range m.Slices {
-			line("", fmt.Sprintf("%s  %s%s", s.Text, s.Device, use(s.Use)))
+			line("", fmt.Sprintf("%s  %s%s", s.Text, s.Device, usageSuffix(s.Use)))
 		}
 	}
 }
 
-// taskOrder shows a task's dependencies, start time, output files and time limits.
-func taskOrder(line func(name, value string), t apitype.Task) {
+// taskScheduling shows a task's dependencies, start time, output files and time limits.
+func taskScheduling(line func(name, value string), t apitype.Task) {
 	line("after", format.Numbers(t.After))
 	line("after any", format.Numbers(t.AfterAny))
 	line("after fail", format.Numbers(t.AfterFailure))
@@ -123,14 +123,14 @@ func taskOrder(line func(name, value string), t apitype.Task) {
 	}
 }
 
-func use(u *apitype.Use) string {
+func usageSuffix(u *apitype.Use) string {
 	if u == nil || u.Compute < 0 {
 		return ""
 	}
 	return fmt.Sprintf("  %.0f%% busy, %d MiB in use", 100*u.Compute, u.MemoryMiB)
 }
 
-func stamp(t *time.Time) string {
+func timestamp(t *time.Time) string {
 	if t == nil || t.IsZero() {
 		return ""
 	}

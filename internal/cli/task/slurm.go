@@ -111,7 +111,7 @@ func (a *app) slurmLinksCmd(name, short, done string, change func(dir string) ([
 	}
 }
 
-// warnOfDirectives tells the user that run does not read the #SBATCH lines of a script.
+// warnOfDirectives warns that run ignores a script's #SBATCH lines.
 func (a *app) warnOfDirectives(spec apitype.TaskSpec) {
 	if warning := commands.DirectiveWarning(spec.Command, spec.Dir); warning != "" {
 		fmt.Fprintf(a.Err, "gpupool: warning: %s\n", warning)

@@ -40,7 +40,7 @@ func (a *app) submit(ctx, waiting context.Context, api *client.Client, spec apit
 	}
 	t, err := cmdenv.RetrySubmission(waiting, a.Env, s.key, s.retry, func(key string) (apitype.Task, error) {
 		t, err := api.Submit(ctx, spec, key)
-		if refused, is := errors.AsType[*client.Error](err); is && refused.Status == http.StatusUnprocessableEntity && spec.Scripts != nil {
+		if refused, ok := errors.AsType[*client.Error](err); ok && refused.Status == http.StatusUnprocessableEntity && spec.Scripts != nil {
 			spec.Scripts = nil // a server that was not restarted since an upgrade does not know the field
 			return api.Submit(ctx, spec, key)
 		}
@@ -50,7 +50,7 @@ func (a *app) submit(ctx, waiting context.Context, api *client.Client, spec apit
 	return t, err
 }
 
-// runDetached submits a task and says how to follow it.
+// runDetached submits a task and prints how to follow it.
 func (a *app) runDetached(ctx context.Context, api *client.Client, spec apitype.TaskSpec, s *specFlags) error {
 	t, err := a.submit(ctx, ctx, api, spec, s)
 	if err != nil {
@@ -90,7 +90,7 @@ func (a *app) warnMissingProgram(api *client.Client, spec apitype.TaskSpec) {
 	}
 }
 
-// warnBorrowed tells the user that a task that was just submitted may be preempted.
+// warnBorrowed warns that a task runs on borrowed GPUs and may be preempted.
 func (a *app) warnBorrowed(t apitype.Task) {
 	if t.Borrowed != "" {
 		fmt.Fprintf(a.Err, "task %d: %s; it then restarts from the beginning or from its own checkpoint\n", t.ID, format.LocalTimes(t.Borrowed))

@@ -1,7 +1,5 @@
-// Package task is the commands that submit, watch and control tasks: run, ps, queue, show, logs,
-// attach, exec, wait, cancel, and the entry to Slurm's commands.
-//
-// A command costs one or a few calls of the API; lists are fetched page by page.
+// Package task implements the commands that submit, watch and control tasks, such as run, ps, logs, attach and
+// cancel. It is also the entry point of Slurm's commands.
 package task
 
 import (
@@ -31,9 +29,9 @@ func Commands(env *cmdenv.Env) []*cobra.Command {
 	}, cmdenv.Hidden(append(a.taskActionAliases(), a.submitAlias(), a.getAlias(), a.resizeCmd())...)...)
 }
 
-// forEachTask applies do to each named task, also after one has failed. say describes a result; with -o json or yaml
-// the results are printed instead.
-func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context.Context, *client.Client, cmdenv.TaskRef, uint64) (T, error), say func(T) string) error {
+// forEachTask applies do to each named task, continuing after errors. describe formats a result; with -o json or
+// yaml the results themselves are printed.
+func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context.Context, *client.Client, cmdenv.TaskRef, uint64) (T, error), describe func(T) string) error {
 	refs, err := cmdenv.ParseRefs(args)
 	if err != nil {
 		return err
@@ -58,7 +56,7 @@ func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context
 		case a.Structured():
 			done = append(done, t)
 		default:
-			fmt.Fprintln(a.Out, say(t))
+			fmt.Fprintln(a.Out, describe(t))
 		}
 	}
 	if a.Structured() {
@@ -72,24 +70,25 @@ func forEachTask[T any](a *app, c *cobra.Command, args []string, do func(context
 	return nil
 }
 
-// actionCmd asks the server to do verb to the tasks that are named. ID and STATE in says stand for those of each task.
-func (a *app) actionCmd(name, verb, short, long, says string) *cobra.Command {
+// actionCmd returns a command that applies the API action verb to each named task. ID and STATE in message are
+// replaced with the task's.
+func (a *app) actionCmd(name, verb, short, long, message string) *cobra.Command {
 	do := func(ctx context.Context, api *client.Client, _ cmdenv.TaskRef, id uint64) (apitype.Task, error) {
 		return api.Act(ctx, id, verb)
 	}
-	say := func(t apitype.Task) string {
-		return strings.NewReplacer("ID", fmt.Sprint(t.ID), "STATE", t.State).Replace(says)
+	describe := func(t apitype.Task) string {
+		return strings.NewReplacer("ID", fmt.Sprint(t.ID), "STATE", t.State).Replace(message)
 	}
 	return &cobra.Command{
 		Use: name + " TASK...", Short: short, Long: long, Args: cobra.MinimumNArgs(1),
-		RunE: func(c *cobra.Command, args []string) error { return forEachTask(a, c, args, do, say) },
+		RunE: func(c *cobra.Command, args []string) error { return forEachTask(a, c, args, do, describe) },
 	}
 }
 
 // taskCmd groups the commands that change queued and running tasks.
 func (a *app) taskCmd() *cobra.Command {
 	c := cmdenv.GroupCmd("task", "Hold, park, wake, resize, preempt or rerun tasks, or fetch their files")
-	for _, x := range []struct{ name, does, short, long, says string }{
+	for _, x := range []struct{ name, verb, short, long, message string }{
 		{"hold", "hold", "Hold queued tasks until they are released",
 			"Holds queued tasks. A held task counts as queued, but its TTL is paused. When released, it goes to\nthe back of the queue.",
 			"task ID is held; to release it: gpupool task release ID"},
@@ -110,13 +109,12 @@ func (a *app) taskCmd() *cobra.Command {
 			"Preempts running tasks (SIGTERM, grace period, SIGKILL) and requeues them. They restart when\ncapacity is available.",
 			"task ID is being requeued"},
 	} {
-		c.AddCommand(a.actionCmd(x.name, x.does, x.short, x.long, x.says))
+		c.AddCommand(a.actionCmd(x.name, x.verb, x.short, x.long, x.message))
 	}
 	c.AddCommand(a.resizeCmd(), a.setTaskCmd(), a.rerunCmd(), a.taskFetchCmd())
 	return c
 }
 
-// setTaskCmd changes what tasks were submitted with.
 func (a *app) setTaskCmd() *cobra.Command {
 	var to apitype.TaskChange
 	change := func(ctx context.Context, api *client.Client, _ cmdenv.TaskRef, id uint64) (apitype.Task, error) {
@@ -169,10 +167,10 @@ func (a *app) cancelCmd() *cobra.Command {
 		}
 		return t, err
 	}
-	say := func(t apitype.Task) string {
-		what := "is being cancelled"
+	describe := func(t apitype.Task) string {
+		status := "is being cancelled"
 		if t.Terminal() {
-			what = t.State
+			status = t.State
 		}
 		switch {
 		case array && wait:
@@ -180,9 +178,9 @@ func (a *app) cancelCmd() *cobra.Command {
 		case array:
 			return fmt.Sprintf("array %d is being cancelled", t.Array)
 		case t.Size > 1 && t.ID == t.Array:
-			return fmt.Sprintf("task %d %s; the other %d tasks of its array continue: --array cancels them all", t.ID, what, t.Size-1)
+			return fmt.Sprintf("task %d %s; the other %d tasks of its array continue: --array cancels them all", t.ID, status, t.Size-1)
 		}
-		return fmt.Sprintf("task %d %s", t.ID, what)
+		return fmt.Sprintf("task %d %s", t.ID, status)
 	}
 	c := &cobra.Command{Use: "cancel [TASK...]", Short: "Cancel tasks: SIGTERM, then SIGKILL after the grace period"}
 	c.Example = "  gpupool cancel 12 train\n  gpupool cancel --all"
@@ -199,7 +197,7 @@ func (a *app) cancelCmd() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return forEachTask(a, c, args, cancel, say)
+		return forEachTask(a, c, args, cancel, describe)
 	}
 	c.Flags().BoolVar(&all, "all", false, "cancel all of your tasks")
 	c.Flags().StringVar(&tenant, "tenant", "", "with --all: cancel this tenant's tasks")
@@ -219,7 +217,8 @@ func (a *app) unfinishedTasks(ctx context.Context, tenant string) (refs []string
 		if err != nil {
 			return nil, err
 		}
-		if tenant = me.Tenant; tenant == "" {
+		tenant = me.Tenant
+		if tenant == "" {
 			return nil, cmdenv.Usagef("admins must name a tenant: gpupool cancel --all --tenant NAME")
 		}
 	}

@@ -34,13 +34,13 @@ func (s *StreamFlags) Register(c *cobra.Command) {
 
 // hasInput reports whether there is input to forward. /dev/null counts as none.
 func (s *StreamFlags) hasInput(a *app) bool {
-	in, is := a.In.(*os.File)
-	if !is || cmdenv.IsTerminal(in) {
-		return s.input && is
+	in, ok := a.In.(*os.File)
+	if !ok || cmdenv.IsTerminal(in) {
+		return s.input && ok
 	}
-	here, err1 := in.Stat()
+	stdin, err1 := in.Stat()
 	null, err2 := os.Stat(os.DevNull)
-	return err1 == nil && err2 == nil && !os.SameFile(here, null)
+	return err1 == nil && err2 == nil && !os.SameFile(stdin, null)
 }
 
 // wantsTerminal reports whether a command is an interactive shell without arguments, and the user has a terminal
@@ -53,7 +53,7 @@ func wantsTerminal(a *app, command []string) bool {
 // size returns the size of the user's terminal, or nil if the task gets none.
 func (s *StreamFlags) size(a *app) (*apitype.Size, error) {
 	if !s.terminal {
-		return nil, nil //nolint:nilnil // No terminal was requested.
+		return nil, nil
 	}
 	in := cmdenv.Terminal(a.In)
 	if in == nil {
@@ -63,8 +63,8 @@ func (s *StreamFlags) size(a *app) (*apitype.Size, error) {
 	return &size, nil
 }
 
-// read sets a task's terminal, input and output. taken says that the job file has used up standard input.
-func (s *StreamFlags) read(a *app, spec *apitype.TaskSpec, detach, taken bool) error {
+// read sets a task's terminal, input and output. stdinConsumed is true if the job file came from standard input.
+func (s *StreamFlags) read(a *app, spec *apitype.TaskSpec, detach, stdinConsumed bool) error {
 	size, err := s.size(a)
 	switch {
 	case detach && s.terminal:
@@ -75,7 +75,7 @@ func (s *StreamFlags) read(a *app, spec *apitype.TaskSpec, detach, taken bool) e
 	case size != nil:
 		spec.Terminal = size.String()
 	default:
-		spec.Stdin = !taken && s.hasInput(a)
+		spec.Stdin = !stdinConsumed && s.hasInput(a)
 		spec.Split = !sameFile(a.Out, a.Err)
 		spec.Env = append(spec.Env, program.Foreground)
 		if cmdenv.IsTerminal(a.In) && !spec.Stdin {
@@ -88,10 +88,10 @@ func (s *StreamFlags) read(a *app, spec *apitype.TaskSpec, detach, taken bool) e
 	return nil
 }
 
-// terminalEnv is what a program must know of a terminal to use its colours.
+// terminalEnv returns the variables that describe the user's terminal.
 func terminalEnv() (env []string) {
 	for _, name := range []string{"TERM", "COLORTERM"} {
-		if v, is := os.LookupEnv(name); is {
+		if v, ok := os.LookupEnv(name); ok {
 			env = append(env, name+"="+v)
 		}
 	}
@@ -123,11 +123,13 @@ func sizeOf(f *os.File) apitype.Size {
 // redraw makes a program that is reattached repaint its screen. The returned function restores the terminal.
 func (a *app) forwardTerminal(s *client.Streams, redraw bool, detach func()) (restore func(), err error) {
 	in := cmdenv.Terminal(a.In)
-	was, err := term.MakeRaw(int(in.Fd()))
+	savedState, err := term.MakeRaw(int(in.Fd()))
 	if err != nil {
 		return nil, err
 	}
-	changed, sizes, ctx := make(chan os.Signal, 1), make(chan apitype.Size, 1), make(chan struct{})
+	changed := make(chan os.Signal, 1)
+	sizes := make(chan apitype.Size, 1)
+	done := make(chan struct{})
 	if size := sizeOf(in); redraw && size.Rows > 1 {
 		size.Rows-- // A change of size makes the program repaint.
 		sizes <- size
@@ -137,13 +139,13 @@ func (a *app) forwardTerminal(s *client.Streams, redraw bool, detach func()) (re
 	go func() {
 		for {
 			select {
-			case <-ctx:
+			case <-done:
 				return
 			case <-changed:
 			}
 			select {
 			case sizes <- sizeOf(in):
-			case <-ctx:
+			case <-done:
 				return
 			}
 		}
@@ -151,8 +153,8 @@ func (a *app) forwardTerminal(s *client.Streams, redraw bool, detach func()) (re
 	s.In, s.Resized = &detachReader{from: in, detach: detach}, sizes
 	return func() {
 		signal.Stop(changed)
-		close(ctx)
-		term.Restore(int(in.Fd()), was) //nolint:errcheck // It was a terminal a moment ago.
+		close(done)
+		term.Restore(int(in.Fd()), savedState) //nolint:errcheck // It was a terminal a moment ago.
 	}, nil
 }
 
@@ -165,19 +167,19 @@ const (
 // detachReader reads keys until Ctrl-p Ctrl-q. Ctrl-p is forwarded at once, because programs use it; only the
 // Ctrl-q after it is withheld.
 type detachReader struct {
-	from   io.Reader
-	detach func()
-	first  bool // ctrl-p was the last key
+	from       io.Reader
+	detach     func()
+	afterCtrlP bool // ctrl-p was the last key
 }
 
 func (k *detachReader) Read(b []byte) (int, error) {
 	n, err := k.from.Read(b)
 	for i, key := range b[:n] {
-		if k.first && key == ctrlQ {
+		if k.afterCtrlP && key == ctrlQ {
 			k.detach()
 			return i, io.EOF
 		}
-		k.first = key == ctrlP
+		k.afterCtrlP = key == ctrlP
 	}
 	return n, err
 }
@@ -190,7 +192,7 @@ func (r crlfWriter) Write(b []byte) (int, error) {
 	return len(b), err
 }
 
-// followOptions say how the user is connected to a task.
+// followOptions selects the streams that connect the user to a task.
 type followOptions struct {
 	input    bool
 	terminal bool  // forward the user's terminal
@@ -218,9 +220,9 @@ func (w watchedWriter) Write(b []byte) (int, error) {
 }
 
 // follow connects the user to a task until it has ended, or the user detaches. It fails if any output was not delivered.
-func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f followOptions) (left bool, err error) {
-	ctx, end := context.WithCancel(ctx)
-	defer end()
+func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f followOptions) (detached bool, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	var lost error
 	x := client.Attachment{Input: f.input, Last: f.last, Foreground: f.foreground}
 	x.Lost = func() {
@@ -237,27 +239,29 @@ func (a *app) follow(ctx context.Context, api *client.Client, id uint64, f follo
 		x.Member, x.Tail = f.logs.Member, f.logs.Tail
 		x.Err = x.Out
 	}
-	said := a.Err // for gpupool's own messages
+	notices := a.Err // for gpupool's own messages
 	if f.input {
 		x.In = a.In
 	}
-	var letGo atomic.Bool
+	var userDetached atomic.Bool
 	if f.terminal {
-		back, err := a.forwardTerminal(&x.Streams, f.last > 0, func() {
-			letGo.Store(true)
-			end()
+		restore, err := a.forwardTerminal(&x.Streams, f.last > 0, func() {
+			userDetached.Store(true)
+			cancel()
 		})
 		if err != nil {
 			return false, err
 		}
-		defer back()
-		said = crlfWriter{a.Err}
+		defer restore()
+		notices = crlfWriter{a.Err}
 	}
-	x.Away = cmdenv.ReportOutage(said, id)
-	x.Again = func() { fmt.Fprintf(said, "task %d was interrupted and is restarting: see gpupool show %d\n", id, id) }
+	x.Away = cmdenv.ReportOutage(notices, id)
+	x.Again = func() {
+		fmt.Fprintf(notices, "task %d was interrupted and is restarting: see gpupool show %d\n", id, id)
+	}
 	if f.ports {
-		x.Out = &autoForwarder{said: said, ctx: ctx, api: api, id: id, to: x.Out, seen: map[string]bool{}}
+		x.Out = &autoForwarder{notices: notices, ctx: ctx, api: api, id: id, to: x.Out, seen: map[string]bool{}}
 	}
 	err = api.Attach(ctx, id, x)
-	return letGo.Load(), cmp.Or(err, lost)
+	return userDetached.Load(), cmp.Or(err, lost)
 }

@@ -26,13 +26,13 @@ import (
 
 // uploadSet is the files of a directory that are sent with a task.
 type uploadSet struct {
-	dir   string
-	names []string
-	size  int64
-	large map[string]int64 // bytes by top-level entry
+	dir         string
+	names       []string
+	size        int64
+	sizeByEntry map[string]int64 // bytes by top-level entry
 }
 
-// listUpload lists a directory, except for .git and what git ignores.
+// listUpload lists a directory, except for .git and ignored files.
 func listUpload(dir string) (c uploadSet, err error) {
 	if c.dir, err = cmdenv.AbsolutePath(dir); err != nil {
 		return c, err
@@ -51,7 +51,7 @@ func listUpload(dir string) (c uploadSet, err error) {
 	if err != nil {
 		return c, err
 	}
-	c.large = map[string]int64{}
+	c.sizeByEntry = map[string]int64{}
 	err = gitignore.WalkFrom(top, start, func(path string, d fs.DirEntry) error {
 		name, err := filepath.Rel(start, path)
 		if err != nil || name == "." {
@@ -64,7 +64,7 @@ func listUpload(dir string) (c uploadSet, err error) {
 		if err == nil && info.Mode().IsRegular() {
 			c.size += info.Size()
 			first, _, _ := strings.Cut(name, string(filepath.Separator))
-			c.large[first] += info.Size()
+			c.sizeByEntry[first] += info.Size()
 		}
 		c.names = append(c.names, name)
 		return err
@@ -77,13 +77,15 @@ func listUpload(dir string) (c uploadSet, err error) {
 
 // largest names the largest top-level entries.
 func (c uploadSet) largest() string {
-	names := slices.SortedFunc(maps.Keys(c.large), func(a, b string) int { return cmp.Or(cmp.Compare(c.large[b], c.large[a]), strings.Compare(a, b)) })
+	names := slices.SortedFunc(maps.Keys(c.sizeByEntry), func(a, b string) int {
+		return cmp.Or(cmp.Compare(c.sizeByEntry[b], c.sizeByEntry[a]), strings.Compare(a, b))
+	})
 	var out []string
 	for _, n := range names[:min(len(names), 3)] {
-		if c.large[n] < c.size/10 {
+		if c.sizeByEntry[n] < c.size/10 {
 			break
 		}
-		out = append(out, fmt.Sprintf("%s (%s)", n, work.FormatMiB(c.large[n]>>20)))
+		out = append(out, fmt.Sprintf("%s (%s)", n, work.FormatMiB(c.sizeByEntry[n]>>20)))
 	}
 	return strings.Join(out, ", ")
 }
@@ -104,13 +106,14 @@ func (a *app) upload(ctx context.Context, api *client.Client, dir string, spec *
 	name, err := api.Upload(ctx, from, c.size)
 	from.Close() //nolint:errcheck // This stops the writer.
 	bar.Finish() //nolint:errcheck // The bar is only decoration.
-	if refused, is := errors.AsType[*client.Error](err); is && refused.Code == work.CodeLimit {
+	if refused, ok := errors.AsType[*client.Error](err); ok && refused.Code == work.CodeLimit {
 		return fmt.Errorf("%s; the largest entries: %s. List files to exclude in .gitignore", refused.Detail, c.largest())
 	}
 	if err != nil {
 		return err
 	}
-	if spec.Shell = LocalShell(api); spec.Shell == nil {
+	spec.Shell = LocalShell(api)
+	if spec.Shell == nil {
 		spec.Shell = &apitype.Shell{}
 	}
 	spec.Shell.Dir, spec.Shell.Upload = "", name

@@ -36,14 +36,14 @@ func watch(ctx context.Context, env *cmdenv.Env, api *client.Client, once bool) 
 	if err != nil {
 		return err
 	}
-	o := Options{Source: server{api}, Server: api.Server(), Self: self,
+	o := Options{Source: apiSource{api}, Server: api.Server(), Self: self,
 		Colour: bool(env.Colours()), Out: env.Out, In: env.In, Now: time.Now}
 	live := cmdenv.IsTerminal(env.In) && cmdenv.IsTerminal(env.Out) && os.Getenv("TERM") != "dumb"
 	if once || !live || env.Structured() {
 		if !once && !live && !env.Structured() {
 			fmt.Fprintln(env.Err, "no interactive terminal: printing one frame, as with --once")
 		}
-		s, err := o.Source.Look(ctx, Want{GPUs: true, Models: true})
+		s, err := o.Source.Fetch(ctx, Query{GPUs: true, Models: true})
 		if err != nil {
 			return err
 		}
@@ -55,7 +55,7 @@ func watch(ctx context.Context, env *cmdenv.Env, api *client.Client, once bool) 
 	return Run(ctx, o)
 }
 
-// terminalWidth is that of the terminal; of a file or a pipe what fits most screens.
+// terminalWidth returns the width of out, or a default if it is not a terminal.
 func terminalWidth(out io.Writer) int {
 	if f, ok := out.(*os.File); ok {
 		if w, _, err := term.GetSize(int(f.Fd())); err == nil && w > 0 {

@@ -17,14 +17,13 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// timelineKept are the newest events of a task that are shown.
-const timelineKept = 200
+const maxTimelineEvents = 200
 
-// detail is everything about one task, or one GPU.
-type detail struct {
-	id uint64 // of the task; 0 = a GPU
+// detailView is the full-screen view of one task or GPU.
+type detailView struct {
+	id uint64 // the task's ID; 0 for a GPU
 	Detail
-	known    bool
+	loaded   bool
 	err      error
 	stream   *stream
 	timeline []apitype.Event
@@ -32,20 +31,18 @@ type detail struct {
 	view     viewport.Model
 }
 
-// open shows a task.
-func (m *model) open(id uint64) tea.Cmd {
-	m.close()
-	m.detail = &detail{id: id, stream: m.follow(id, 0), view: viewport.New()}
+func (m *model) openTask(id uint64) tea.Cmd {
+	m.closeDetail()
+	m.detail = &detailView{id: id, stream: m.follow(id, 0), view: viewport.New()}
 	return tea.Batch(m.fetchDetail(), m.detail.stream.next)
 }
 
-// openGPU shows a GPU with all that hold something of it.
 func (m *model) openGPU(g apitype.GPU) {
-	m.close()
-	m.detail = &detail{gpu: &g, known: true, view: viewport.New()}
+	m.closeDetail()
+	m.detail = &detailView{gpu: &g, loaded: true, view: viewport.New()}
 }
 
-func (m *model) close() {
+func (m *model) closeDetail() {
 	if m.detail != nil && m.detail.stream != nil {
 		m.detail.stream.stop()
 	}
@@ -58,22 +55,22 @@ func (m *model) fetchDetail() tea.Cmd {
 		return nil
 	}
 	return func() tea.Msg {
-		d, err := m.o.Source.Detail(m.ctx, id)
+		d, err := m.opts.Source.Detail(m.ctx, id)
 		return detailMsg{id, d, err}
 	}
 }
 
-func (d *detail) add(evs []apitype.Event) {
+func (d *detailView) add(evs []apitype.Event) {
 	d.timeline = append(d.timeline, evs...)
-	d.timeline = d.timeline[max(len(d.timeline)-timelineKept, 0):]
+	d.timeline = d.timeline[max(len(d.timeline)-maxTimelineEvents, 0):]
 }
 
-// detailKey moves through the detail, or closes it.
+// detailKey handles the keys that scroll or close the detail view.
 func (m *model) detailKey(name string) tea.Cmd {
 	v := &m.detail.view
 	switch name {
 	case "esc", "backspace", "left":
-		m.close()
+		m.closeDetail()
 	case "j", "down":
 		v.ScrollDown(1)
 	case "k", "up":
@@ -90,8 +87,8 @@ func (m *model) detailKey(name string) tea.Cmd {
 	return nil
 }
 
-// layout writes the detail for the size of the screen; where it was scrolled to stays.
-func (d *detail) layout(m *model) {
+// layout renders the view for the current screen size, keeping the scroll position.
+func (d *detailView) layout(m *model) {
 	lines := d.taskLines(m)
 	if d.gpu != nil {
 		lines = gpuLines(*d.gpu)
@@ -104,52 +101,51 @@ func (d *detail) layout(m *model) {
 	d.view.SetContent(strings.Join(lines, "\n"))
 }
 
-func (d *detail) taskLines(m *model) []string {
+func (d *detailView) taskLines(m *model) []string {
 	var out []string
-	say := func(text string, args ...any) { out = append(out, format.Printable(fmt.Sprintf(text, args...))) }
-	head := func(s string) { out = append(out, "", m.s.head.Render(s)) }
+	addLine := func(text string, args ...any) { out = append(out, format.Printable(fmt.Sprintf(text, args...))) }
+	addHeading := func(s string) { out = append(out, "", m.styles.head.Render(s)) }
 	switch {
 	case d.err != nil:
-		say("%s", d.err)
+		addLine("%s", d.err)
 		return out
-	case !d.known:
-		say("loading task %d …", d.id)
+	case !d.loaded:
+		addLine("loading task %d …", d.id)
 		return out
 	}
-	x, now := d.Explanation, m.o.Now()
+	x, now := d.Explanation, m.opts.Now()
 	t := x.Task
-	say("task %s of %s (%s): %s", format.TaskRef(t), t.Tenant, t.State, format.LocalTimes(x.Message))
+	addLine("task %s of %s (%s): %s", format.TaskRef(t), t.Tenant, t.State, format.LocalTimes(x.Message))
 	for _, line := range format.Explanation(x, now) {
-		say("  %s", line)
+		addLine("  %s", line)
 	}
-	say("  %s", about(t))
+	addLine("  %s", summarizeSpec(t))
 	for _, p := range t.Members {
 		for _, s := range p.Slices {
-			say("  member %d is %s on %s: %s%s", p.Member, p.Phase, p.Host, s.Text, busy(s.Use))
+			addLine("  member %d is %s on %s: %s%s", p.Member, p.Phase, p.Host, s.Text, utilizationSuffix(s.Use))
 		}
 	}
-	head("Events")
+	addHeading("Events")
 	for _, ev := range d.timeline {
-		say("%s  %s", at(ev.At), format.Event(ev))
+		addLine("%s  %s", clockTime(ev.At), format.Event(ev))
 	}
 	if len(d.timeline) == 0 {
-		say("no recent events")
+		addLine("no recent events")
 	}
-	head("Log")
-	switch refused, is := errors.AsType[*client.Error](d.LogErr); {
-	case is && refused.Code == work.CodeNotFound, d.LogErr == nil && d.Log == "":
-		say("no output yet")
+	addHeading("Log")
+	switch apiErr, ok := errors.AsType[*client.Error](d.LogErr); {
+	case ok && apiErr.Code == work.CodeNotFound, d.LogErr == nil && d.Log == "":
+		addLine("no output yet")
 	case d.LogErr != nil:
-		say("%s", d.LogErr)
+		addLine("%s", d.LogErr)
 	}
 	for line := range strings.Lines(d.Log) {
-		say("%s", strings.ReplaceAll(strings.TrimRight(line, "\r\n"), "\t", "    "))
+		addLine("%s", strings.ReplaceAll(strings.TrimRight(line, "\r\n"), "\t", "    "))
 	}
 	return out
 }
 
-// about is what a task was submitted with, in a line.
-func about(t apitype.Task) string {
+func summarizeSpec(t apitype.Task) string {
 	out := []string{t.Request, t.Priority + " priority", "pool " + t.Pool}
 	if t.Name != "" {
 		out = append([]string{t.Name}, out...)
@@ -160,7 +156,7 @@ func about(t apitype.Task) string {
 	return strings.Join(out, ", ")
 }
 
-func busy(u *apitype.Use) string {
+func utilizationSuffix(u *apitype.Use) string {
 	if u == nil || u.Compute < 0 {
 		return ""
 	}
@@ -168,29 +164,28 @@ func busy(u *apitype.Use) string {
 }
 
 func gpuLines(g apitype.GPU) (out []string) {
-	say := func(text string, args ...any) { out = append(out, format.Printable(fmt.Sprintf(text, args...))) }
+	addLine := func(text string, args ...any) { out = append(out, format.Printable(fmt.Sprintf(text, args...))) }
 	bar, _ := format.GPUBar(g)
-	say("GPU %d: %s on %s, pool %s", g.GPU, g.Model, g.Host, g.Pool)
-	say("  %s, %s %s", g.ID, g.Health, g.Why)
+	addLine("GPU %d: %s on %s, pool %s", g.GPU, g.Model, g.Host, g.Pool)
+	addLine("  %s, %s %s", g.ID, g.Health, g.Why)
 	if g.HealthBy != "" {
-		say("  set by %s", g.HealthBy)
+		addLine("  set by %s", g.HealthBy)
 	}
 	if g.Mend != "" {
-		say("  to fix it once it is empty: %s", g.Mend)
+		addLine("  to fix it once it is empty: %s", g.Mend)
 	}
 	if f := g.LastFault; f != nil {
-		say("  %d application faults, the last %s (%s) at %s", g.Faults, f.Code, f.What, at(f.At))
+		addLine("  %d application faults, the last %s (%s) at %s", g.Faults, f.Code, f.What, clockTime(f.At))
 	}
-	say("  %s %s, %d%% allocated", bar, g.Mode, g.Milli/10)
+	addLine("  %s %s, %d%% allocated", bar, g.Mode, g.Milli/10)
 	for _, h := range g.Holders {
-		who := cmp.Or(h.Tenant, "another tenant")
+		holder := cmp.Or(h.Tenant, "another tenant")
 		if h.Task != 0 {
-			who = fmt.Sprintf("task %d of %s (%s)", h.Task, h.Tenant, h.Name)
+			holder = fmt.Sprintf("task %d of %s (%s)", h.Task, h.Tenant, h.Name)
 		}
-		say("  %s is %s: %s%s", who, h.Phase, h.Slice.Text, busy(h.Slice.Use))
+		addLine("  %s is %s: %s%s", holder, h.Phase, h.Slice.Text, utilizationSuffix(h.Slice.Use))
 	}
 	return out
 }
 
-// times of events, short.
-func at(t time.Time) string { return t.Local().Format("15:04:05") }
+func clockTime(t time.Time) string { return t.Local().Format("15:04:05") }

@@ -9,25 +9,25 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// filter says which tasks, and GPUs, are shown.
+// filter selects the tasks and GPUs to show.
 type filter struct {
 	text   string // lower case
 	tenant string
 	pool   string
-	state  int // of states
+	state  int // index into stateFilters
 }
 
-// states are what can be asked for, beside each single one.
-func states() []string {
+// stateFilters returns the state filters in the order that the f key cycles through them.
+func stateFilters() []string {
 	return []string{"active", "queued", "running", "parked", "ended", "all"}
 }
 
-func (f filter) stateName() string { return states()[f.state] }
+func (f filter) stateName() string { return stateFilters()[f.state] }
 
 // wantsEnded reports whether ended tasks are needed.
 func (f filter) wantsEnded() bool { return f.stateName() == "ended" || f.stateName() == "all" }
 
-func (f filter) passes(t apitype.Task) bool {
+func (f filter) matchesTask(t apitype.Task) bool {
 	switch s := f.stateName(); {
 	case s == "all":
 	case s == "active" && t.Terminal(), s == "ended" && !t.Terminal(), s != "active" && s != "ended" && t.State != s:
@@ -36,29 +36,29 @@ func (f filter) passes(t apitype.Task) bool {
 	if f.tenant != "" && t.Tenant != f.tenant || f.pool != "" && t.Pool != f.pool {
 		return false
 	}
-	return f.text == "" || has(f.text, fmt.Sprint(t.ID), t.Name, t.Tenant, t.Pool, t.State, t.Request, strings.Join(t.Command, " "))
+	return f.text == "" || anyContains(f.text, fmt.Sprint(t.ID), t.Name, t.Tenant, t.Pool, t.State, t.Request, strings.Join(t.Command, " "))
 }
 
-func (f filter) passesGPU(g apitype.GPU) bool {
+func (f filter) matchesGPU(g apitype.GPU) bool {
 	if f.pool != "" && g.Pool != f.pool {
 		return false
 	}
-	of := func(h apitype.Holding) bool { return f.tenant == "" || h.Tenant == f.tenant }
-	if f.tenant != "" && !slices.ContainsFunc(g.Holders, of) {
+	ofTenant := func(h apitype.Holding) bool { return f.tenant == "" || h.Tenant == f.tenant }
+	if f.tenant != "" && !slices.ContainsFunc(g.Holders, ofTenant) {
 		return false
 	}
-	if f.text == "" || has(f.text, fmt.Sprint(g.GPU), g.Host, g.Model, g.Pool, g.Health, g.Mode) {
+	if f.text == "" || anyContains(f.text, fmt.Sprint(g.GPU), g.Host, g.Model, g.Pool, g.Health, g.Mode) {
 		return true
 	}
-	return slices.ContainsFunc(g.Holders, func(h apitype.Holding) bool { return has(f.text, h.Tenant, h.Name, fmt.Sprint(h.Task)) })
+	return slices.ContainsFunc(g.Holders, func(h apitype.Holding) bool { return anyContains(f.text, h.Tenant, h.Name, fmt.Sprint(h.Task)) })
 }
 
-func has(text string, in ...string) bool {
-	return slices.ContainsFunc(in, func(s string) bool { return strings.Contains(strings.ToLower(s), text) })
+func anyContains(text string, fields ...string) bool {
+	return slices.ContainsFunc(fields, func(s string) bool { return strings.Contains(strings.ToLower(s), text) })
 }
 
-// words says what is shown, if not all of it.
-func (f filter) words() string {
+// describe lists the active filters, or returns "" if there are none.
+func (f filter) describe() string {
 	var out []string
 	if f.state > 0 {
 		out = append(out, "state "+f.stateName())
@@ -75,10 +75,10 @@ func (f filter) words() string {
 	return strings.Join(out, ", ")
 }
 
-// sorting is in which order tasks stand.
+// sorting is the order of the task list.
 type sorting struct {
-	by       int // of orders
-	backward bool
+	by       int // index into orders
+	reversed bool
 }
 
 type order struct {
@@ -92,12 +92,12 @@ func orders() []order {
 		{"state", func(a, b apitype.Task) int { return cmp.Compare(a.State, b.State) }},
 		{"tenant", func(a, b apitype.Task) int { return cmp.Compare(a.Tenant, b.Tenant) }},
 		{"name", func(a, b apitype.Task) int { return cmp.Compare(a.Name, b.Name) }},
-		{"start", func(a, b apitype.Task) int { return cmp.Compare(begins(a), begins(b)) }},
+		{"start", func(a, b apitype.Task) int { return cmp.Compare(startKey(a), startKey(b)) }},
 	}
 }
 
-// begins is when a task began or is expected to; what is not known comes last.
-func begins(t apitype.Task) int64 {
+// startKey sorts tasks by their actual or expected start. Tasks with neither come last.
+func startKey(t apitype.Task) int64 {
 	switch {
 	case t.Started != nil:
 		return t.Started.UnixNano()
@@ -107,31 +107,31 @@ func begins(t apitype.Task) int64 {
 	return 1<<63 - 1
 }
 
-func (s sorting) words() string {
-	if s.backward {
+func (s sorting) describe() string {
+	if s.reversed {
 		return orders()[s.by].name + ", reversed"
 	}
 	return orders()[s.by].name
 }
 
-// refilter works out what is shown and in which order; the cursor stays on its task.
+// refilter rebuilds the filtered and sorted lists. The cursor stays on its task.
 func (m *model) refilter() {
-	c := &m.lists[tasksTab]
+	c := &m.cursors[tasksTab]
 	var selected uint64
-	if c.at < len(m.tasks) {
-		selected = m.tasks[c.at].ID
+	if c.row < len(m.tasks) {
+		selected = m.tasks[c.row].ID
 	}
-	m.tasks = matching(m.tasks[:0], m.snap.Tasks, m.filter.passes)
+	m.tasks = matching(m.tasks[:0], m.snap.Tasks, m.filter.matchesTask)
 	compare := orders()[m.sort.by].compare
 	slices.SortFunc(m.tasks, func(a, b apitype.Task) int { return cmp.Or(compare(a, b), cmp.Compare(a.ID, b.ID)) })
-	if m.sort.backward {
+	if m.sort.reversed {
 		slices.Reverse(m.tasks)
 	}
 	if at := slices.IndexFunc(m.tasks, func(t apitype.Task) bool { return t.ID == selected }); at >= 0 {
-		c.top += at - c.at // it stays on its line of the screen
-		c.at = at
+		c.top += at - c.row // Keep the task on the same screen line.
+		c.row = at
 	}
-	m.gpus = matching(m.gpus[:0], m.snap.GPUs, m.filter.passesGPU)
+	m.gpus = matching(m.gpus[:0], m.snap.GPUs, m.filter.matchesGPU)
 	m.ledger = ledgerRows(m.snap, m.filter.text)
 }
 
@@ -140,8 +140,8 @@ func matching[T any](buffer, values []T, passes func(T) bool) []T {
 	return slices.DeleteFunc(append(buffer, values...), func(v T) bool { return !passes(v) })
 }
 
-// next cycles a filter through the names of a list. The empty name, which means all, follows the last.
-func next[T any](current string, list []T, name func(T) string) string {
+// nextName cycles a filter through the names of a list. The empty name, which means all, follows the last.
+func nextName[T any](current string, list []T, name func(T) string) string {
 	i := slices.IndexFunc(list, func(x T) bool { return name(x) == current })
 	if i+1 == len(list) || i < 0 && current != "" {
 		return ""

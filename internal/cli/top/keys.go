@@ -8,16 +8,16 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// key takes a key.
-func (m *model) key(k tea.KeyPressMsg) tea.Cmd {
+// handleKey routes a key press to the search box, the confirmation prompt, or the current view.
+func (m *model) handleKey(k tea.KeyPressMsg) tea.Cmd {
 	name := k.String()
 	switch {
 	case name == "ctrl+c":
 		return tea.Quit
-	case m.typing:
-		return m.typed(k)
-	case m.ask != nil:
-		return m.answered(name)
+	case m.searching:
+		return m.searchKey(k)
+	case m.confirm != nil:
+		return m.confirmKey(name)
 	case m.help: // any key closes it
 		m.help = false
 		return nil
@@ -25,7 +25,7 @@ func (m *model) key(k tea.KeyPressMsg) tea.Cmd {
 	switch name {
 	case "q":
 		if m.detail != nil {
-			m.close()
+			m.closeDetail()
 			return nil
 		}
 		return tea.Quit
@@ -33,60 +33,60 @@ func (m *model) key(k tea.KeyPressMsg) tea.Cmd {
 		m.help = true
 		return nil
 	case "c", "p", "w", "h":
-		return m.act(name)
+		return m.promptAction(name)
 	case "r":
-		return m.hurry()
+		return m.refreshNow()
 	}
 	if m.detail != nil {
 		return m.detailKey(name)
 	}
-	if m.move(name) {
+	if m.moveCursor(name) {
 		return nil
 	}
 	return m.viewKey(name)
 }
 
-// move goes through the list.
-func (m *model) move(name string) bool {
-	c, page := &m.lists[m.tab], m.visible()
-	to := map[string]int{"j": c.at + 1, "down": c.at + 1, "k": c.at - 1, "up": c.at - 1, "g": 0, "home": 0, "G": m.rows(), "end": m.rows(),
-		"pgdown": c.at + page, "space": c.at + page, "ctrl+f": c.at + page, "pgup": c.at - page, "ctrl+b": c.at - page}
-	at, is := to[name]
-	if is {
-		c.to(at, m.rows(), page)
+// moveCursor handles a navigation key, and reports whether name was one.
+func (m *model) moveCursor(name string) bool {
+	c, page := &m.cursors[m.tab], m.visibleRows()
+	targets := map[string]int{"j": c.row + 1, "down": c.row + 1, "k": c.row - 1, "up": c.row - 1, "g": 0, "home": 0, "G": m.rows(), "end": m.rows(),
+		"pgdown": c.row + page, "space": c.row + page, "ctrl+f": c.row + page, "pgup": c.row - page, "ctrl+b": c.row - page}
+	row, ok := targets[name]
+	if ok {
+		c.moveTo(row, m.rows(), page)
 	}
-	return is
+	return ok
 }
 
-// viewKey changes what is shown.
+// viewKey handles the keys that switch tabs, filter and sort.
 func (m *model) viewKey(name string) tea.Cmd {
 	switch name {
 	case "1", "2", "3", "4", "5", "6":
-		return m.show(tab(name[0] - '1'))
+		return m.switchTab(tab(name[0] - '1'))
 	case "tab", "right", "l":
-		return m.show((m.tab + 1) % tabs)
+		return m.switchTab((m.tab + 1) % tabCount)
 	case "shift+tab", "left":
-		return m.show((m.tab + tabs - 1) % tabs)
+		return m.switchTab((m.tab + tabCount - 1) % tabCount)
 	case "/":
-		m.typing = true
+		m.searching = true
 		m.input.SetValue(m.filter.text)
 		return m.input.Focus()
 	case "enter":
-		return m.enter()
+		return m.openSelected()
 	case "s":
 		m.sort.by = (m.sort.by + 1) % len(orders())
 	case "S":
-		m.sort.backward = !m.sort.backward
+		m.sort.reversed = !m.sort.reversed
 	case "f":
-		m.filter.state = (m.filter.state + 1) % len(states())
+		m.filter.state = (m.filter.state + 1) % len(stateFilters())
 		if m.filter.wantsEnded() {
 			m.refilter()
-			return m.hurry()
+			return m.refreshNow()
 		}
 	case "t":
-		m.filter.tenant = next(m.filter.tenant, m.snap.Tenants, func(t apitype.Tenant) string { return t.Name })
+		m.filter.tenant = nextName(m.filter.tenant, m.snap.Tenants, func(t apitype.Tenant) string { return t.Name })
 	case "o":
-		m.filter.pool = next(m.filter.pool, m.snap.Pools, func(p apitype.Pool) string { return p.Name })
+		m.filter.pool = nextName(m.filter.pool, m.snap.Pools, func(p apitype.Pool) string { return p.Name })
 	case "esc":
 		m.filter = filter{}
 	default:
@@ -96,37 +96,37 @@ func (m *model) viewKey(name string) tea.Cmd {
 	return nil
 }
 
-func (m *model) show(t tab) tea.Cmd {
+func (m *model) switchTab(t tab) tea.Cmd {
 	m.tab = t
 	if t == gpusTab || t == modelsTab {
-		return m.hurry() // they are fetched only for these views
+		return m.refreshNow() // GPUs and models are fetched only while their tab is shown.
 	}
 	return nil
 }
 
-// hurry looks now.
-func (m *model) hurry() tea.Cmd {
-	if m.looking {
-		m.rushed = true
+// refreshNow starts a refresh, or marks the snapshot stale if one is in flight.
+func (m *model) refreshNow() tea.Cmd {
+	if m.fetching {
+		m.stale = true
 		return nil
 	}
-	return m.look()
+	return m.refresh()
 }
 
-// typed takes a key of the search.
-func (m *model) typed(k tea.KeyPressMsg) tea.Cmd {
+// searchKey handles a key while the search box has the focus.
+func (m *model) searchKey(k tea.KeyPressMsg) tea.Cmd {
 	switch k.String() {
 	case "enter":
-		m.typing = false
+		m.searching = false
 		m.input.Blur()
 		return nil
 	case "esc":
-		m.typing = false
+		m.searching = false
 		m.input.Blur()
 		m.input.SetValue("")
 	}
 	var cmd tea.Cmd
-	if m.typing {
+	if m.searching {
 		m.input, cmd = m.input.Update(k)
 	}
 	m.filter.text = strings.ToLower(m.input.Value())
@@ -134,76 +134,76 @@ func (m *model) typed(k tea.KeyPressMsg) tea.Cmd {
 	return cmd
 }
 
-// enter opens what is under the cursor.
-func (m *model) enter() tea.Cmd {
-	at := m.lists[m.tab].at
-	if at >= m.rows() {
+// openSelected opens the details of the selected row, or the tasks of the selected pool or tenant.
+func (m *model) openSelected() tea.Cmd {
+	row := m.cursors[m.tab].row
+	if row >= m.rows() {
 		return nil
 	}
 	switch m.tab {
 	case poolsTab:
-		m.filter = filter{pool: m.snap.Pools[at].Name}
+		m.filter = filter{pool: m.snap.Pools[row].Name}
 		m.tab = tasksTab
 	case tenantsTab:
-		m.filter = filter{tenant: m.snap.Tenants[at].Name}
+		m.filter = filter{tenant: m.snap.Tenants[row].Name}
 		m.tab = tasksTab
 	case tasksTab:
-		return m.open(m.tasks[at].ID)
+		return m.openTask(m.tasks[row].ID)
 	case eventsTab:
-		if id := m.events[len(m.events)-1-at].Task; id != 0 {
-			return m.open(id)
+		if id := m.events[len(m.events)-1-row].Task; id != 0 {
+			return m.openTask(id)
 		}
 	case gpusTab:
-		m.openGPU(m.gpus[at])
+		m.openGPU(m.gpus[row])
 	case modelsTab:
-		if id := m.ledger[at].worker.Task; id != 0 {
-			return m.open(id)
+		if id := m.ledger[row].worker.Task; id != 0 {
+			return m.openTask(id)
 		}
 	}
 	m.refilter()
 	return nil
 }
 
-// act asks whether something shall be done with the task under the cursor.
-func (m *model) act(name string) tea.Cmd {
+// promptAction prompts for confirmation of the action that a key stands for.
+func (m *model) promptAction(name string) tea.Cmd {
 	t, ok := m.selected()
 	if !ok {
 		return nil
 	}
-	what := map[string]Action{"c": Cancel, "p": Park, "w": Wake, "h": Hold}[name]
-	if what == Hold && t.Held {
-		what = Release
+	action := map[string]Action{"c": Cancel, "p": Park, "w": Wake, "h": Hold}[name]
+	if action == Hold && t.Held {
+		action = Release
 	}
-	if why := pointless(what, t); why != "" {
-		m.say(why)
+	if why := rejectionReason(action, t); why != "" {
+		m.setNotice(why)
 		return nil
 	}
-	m.ask = &ask{what, t}
+	m.confirm = &confirmation{action, t}
 	return nil
 }
 
-// pointless says why an action would be refused, as far as that can be seen from here.
-func pointless(what Action, t apitype.Task) string {
+// rejectionReason explains why the server would reject an action in the task's state, or returns "".
+func rejectionReason(action Action, t apitype.Task) string {
 	switch {
 	case t.Terminal():
 		return "the task has already ended: it is " + t.State
-	case what == Park && t.State != "running":
+	case action == Park && t.State != "running":
 		return "only a running task can be parked: this one is " + t.State
-	case what == Hold && t.State != "queued":
+	case action == Hold && t.State != "queued":
 		return "only a queued task can be held: this one is " + t.State
 	}
 	return ""
 }
 
-func (m *model) answered(name string) tea.Cmd {
-	a := *m.ask
-	m.ask = nil
+func (m *model) confirmKey(name string) tea.Cmd {
+	a := *m.confirm
+	m.confirm = nil
 	if name != "y" && name != "Y" {
-		m.say("aborted")
+		m.setNotice("aborted")
 		return nil
 	}
 	return func() tea.Msg {
-		t, err := m.o.Source.Act(m.ctx, a.what, a.task.ID)
-		return actMsg{a.what, t, err}
+		t, err := m.opts.Source.Act(m.ctx, a.action, a.task.ID)
+		return actMsg{a.action, t, err}
 	}
 }

@@ -28,9 +28,9 @@ func ledgerRows(s Snapshot, search string) (rows []ledgerRow) {
 	}
 	for _, w := range format.ByGPU(s.ModelGPUs) {
 		label := workerLabel(w, numbers)
-		matchesAll := has(search, label)
+		matchesAll := anyContains(search, label)
 		engines := slices.DeleteFunc(slices.Clone(w.Engines), func(e apitype.ModelEngine) bool {
-			return !matchesAll && !has(search, e.Model, e.State)
+			return !matchesAll && !anyContains(search, e.Model, e.State)
 		})
 		if len(engines) == 0 && !matchesAll {
 			continue
@@ -71,7 +71,7 @@ func ledgerTable(rows []ledgerRow, s styles) table {
 	}
 	return table{
 		columns: []column{
-			{title: "GPU, MODEL"}, {title: "STATE", paint: byState}, {title: "GPU GiB", right: true}, {title: "HOST GiB", right: true, late: true}, {title: "NEXT SWITCH"},
+			{title: "GPU, MODEL"}, {title: "STATE", paint: byState}, {title: "GPU GiB", alignRight: true}, {title: "HOST GiB", alignRight: true, optional: true}, {title: "NEXT SWITCH"},
 		},
 		rows: len(rows),
 		row: func(i int) []string {
@@ -88,13 +88,13 @@ func ledgerTable(rows []ledgerRow, s styles) table {
 	}
 }
 
-// ledgerRemark gives the selected row in full, as the table may have cut it.
-func (m *model) ledgerRemark() string {
-	at := m.lists[modelsTab].at
+// ledgerHint explains an empty table, or repeats the selected row's switch cost, which may be truncated.
+func (m *model) ledgerHint() string {
+	at := m.cursors[modelsTab].row
 	switch {
 	case m.snap.modelsErr != nil:
 		return m.snap.modelsErr.Error()
-	case len(m.snap.ModelGPUs) == 0 && m.looking:
+	case len(m.snap.ModelGPUs) == 0 && m.fetching:
 		return "loading models …"
 	case len(m.snap.ModelGPUs) == 0:
 		return "no GPU serves models now: gpupool models lists them"
@@ -132,7 +132,7 @@ func bookedGiB(bookedMiB, capacityMiB int64) string {
 	return fmt.Sprintf("%.1f of %.0f", float64(bookedMiB)/1024, float64(capacityMiB)/1024)
 }
 
-// memoryBar shows the GPU memory of awake engines, what sleeping ones keep, and what is free.
+// memoryBar draws the GPU memory of awake engines, the residue of sleeping ones, and free memory.
 func memoryBar(w apitype.ModelGPU) string {
 	const width = 12
 	var asleepMiB int64
@@ -142,7 +142,7 @@ func memoryBar(w apitype.ModelGPU) string {
 		}
 	}
 	cells := func(mib int64) int {
-		return min(max(int(share(float64(mib), float64(w.CapacityMiB))*width+0.5), 0), width)
+		return min(max(int(fraction(float64(mib), float64(w.CapacityMiB))*width+0.5), 0), width)
 	}
 	booked := cells(w.BookedMiB)
 	awake := min(cells(w.BookedMiB-asleepMiB), booked)

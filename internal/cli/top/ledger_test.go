@@ -35,7 +35,7 @@ func testModelsView(t *testing.T) {
 	s.keys("r", "j", "j", "j")
 	s.golden("models")
 	var once strings.Builder
-	if err := PrintOnce(&once, w.snap, s.m.o, 120, 40); err != nil || !strings.Contains(once.String(), "28.0  1.8 s, displaces chat") {
+	if err := PrintOnce(&once, w.snap, s.m.opts, 120, 40); err != nil || !strings.Contains(once.String(), "28.0  1.8 s, displaces chat") {
 		t.Errorf("one frame lacks the ledger: %v\n%s", err, &once)
 	}
 

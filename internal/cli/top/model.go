@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	lookEvery  = 5 * time.Second // when nothing has happened: use is no event
-	lookAtMost = time.Second     // between two looks, however much happens
-	restFactor = 10              // times what a look took until the next
-	retryMost  = 30 * time.Second
-	eventsKept = 1000
-	noticeFor  = 15 * time.Second
+	idleRefreshInterval = 5 * time.Second // utilization changes without events, so it is polled
+	minRefreshInterval  = time.Second
+	refreshCostFactor   = 10 // wait at least this many times the duration of the last fetch
+	maxBackoff          = 30 * time.Second
+	maxEventHistory     = 1000
+	noticeDuration      = 15 * time.Second
 )
 
 // tab is one of the views.
@@ -32,14 +32,14 @@ const (
 	tenantsTab
 	eventsTab
 	modelsTab
-	tabs
+	tabCount
 )
 
 func (t tab) String() string {
-	return [tabs]string{"Pools", "GPUs", "Tasks", "Tenants", "Events", "Models"}[t]
+	return [tabCount]string{"Pools", "GPUs", "Tasks", "Tenants", "Events", "Models"}[t]
 }
 
-// Messages beside those of keys and of the window.
+// The Bubble Tea messages that this package's commands return.
 type (
 	tickMsg struct{}
 	snapMsg struct {
@@ -52,69 +52,69 @@ type (
 		err error
 	}
 	actMsg struct {
-		what Action
-		task apitype.Task
-		err  error
+		action Action
+		task   apitype.Task
+		err    error
 	}
 )
 
-// link is how it stands with the server.
-type link struct {
-	lost  error // nil: it answers
-	tries int
-	again time.Time // when it is asked again
+// connState tracks reconnection with exponential backoff.
+type connState struct {
+	err      error // nil while connected
+	failures int
+	retryAt  time.Time
 }
 
-func (l *link) fail(err error, now time.Time) {
-	l.lost = err
-	l.again = now.Add(min(time.Second<<min(l.tries, 10), retryMost))
-	l.tries++
+func (l *connState) fail(err error, now time.Time) {
+	l.err = err
+	l.retryAt = now.Add(min(time.Second<<min(l.failures, 10), maxBackoff))
+	l.failures++
 }
 
-// ask is a question that must be answered before something is done.
-type ask struct {
-	what Action
-	task apitype.Task
+// confirmation is an action that awaits the user's y or n.
+type confirmation struct {
+	action Action
+	task   apitype.Task
 }
 
 type model struct {
-	ctx           context.Context //nolint:containedctx // of the whole program: bubbletea hands none to its commands
-	o             Options
-	s             styles
+	ctx           context.Context // Bubble Tea passes no context to commands.
+	opts          Options
+	styles        styles
 	width, height int
 
-	tab     tab
-	lists   [tabs]cursor
-	snap    Snapshot
-	looked  time.Time // when the snapshot was fetched; zero = not yet
-	looking bool
-	rushed  bool // something has happened, or is wanted, that the snapshot does not show
-	link    link
+	tab       tab
+	cursors   [tabCount]cursor
+	snap      Snapshot
+	fetchedAt time.Time // zero until the first snapshot arrives
+	fetching  bool
+	stale     bool // an event or a key press has outdated snap
+	conn      connState
 
-	stream *stream // nil: not connected
-	events []apitype.Event
-	after  uint64 // the newest event's number
+	stream  *stream // nil: not connected
+	events  []apitype.Event
+	lastSeq uint64 // sequence number of the newest event
 
-	filter filter
-	sort   sorting
-	input  textinput.Model
-	typing bool
-	tasks  []apitype.Task // those of the snapshot that pass the filter, in order
-	gpus   []apitype.GPU
-	ledger []ledgerRow
+	filter    filter
+	sort      sorting
+	input     textinput.Model
+	searching bool
+	tasks     []apitype.Task // snap.Tasks, filtered and sorted
+	gpus      []apitype.GPU
+	ledger    []ledgerRow
 
-	ask      *ask
+	confirm  *confirmation
 	notice   string
 	noticeAt time.Time
-	detail   *detail
+	detail   *detailView
 	help     bool
 }
 
 func newModel(ctx context.Context, o Options) *model {
-	m := &model{ctx: ctx, o: o, s: stylesFor(o), width: 80, height: 24, input: textinput.New(), tab: tasksTab}
+	m := &model{ctx: ctx, opts: o, styles: stylesFor(o), width: 80, height: 24, input: textinput.New(), tab: tasksTab}
 	m.input.Prompt = "/"
 	m.input.CharLimit = 128
-	m.input.SetStyles(textinput.Styles{}) // a cursor that stands still, and no colours of its own
+	m.input.SetStyles(textinput.Styles{}) // no blinking and no colours
 	return m
 }
 
@@ -129,172 +129,172 @@ func stylesFor(o Options) styles {
 
 func tick() tea.Cmd { return tea.Tick(time.Second, func(time.Time) tea.Msg { return tickMsg{} }) }
 
-// Init begins to look.
-func (m *model) Init() tea.Cmd { return tea.Batch(m.look(), tick()) }
+// Init implements tea.Model.
+func (m *model) Init() tea.Cmd { return tea.Batch(m.refresh(), tick()) }
 
-// Update takes what happened.
+// Update implements tea.Model.
 func (m *model) Update(msg tea.Msg) (tea.Model, tea.Cmd) {
 	var cmd tea.Cmd
 	switch msg := msg.(type) {
 	case tea.WindowSizeMsg:
 		m.width, m.height = msg.Width, msg.Height
 	case tea.KeyPressMsg:
-		cmd = m.key(msg)
+		cmd = m.handleKey(msg)
 	case tickMsg:
 		cmd = tick()
 	case snapMsg:
-		cmd = m.seen(msg)
+		cmd = m.handleSnapshot(msg)
 	case eventMsg:
-		cmd = m.happened(msg)
+		cmd = m.handleEvents(msg)
 	case detailMsg:
 		if m.detail != nil && m.detail.id == msg.id {
-			m.detail.Detail, m.detail.err, m.detail.known = msg.Detail, msg.err, true
+			m.detail.Detail = msg.Detail
+			m.detail.err = msg.err
+			m.detail.loaded = true
 		}
 	case actMsg:
-		m.rushed = true
-		m.say(did(msg))
+		m.stale = true
+		m.setNotice(describeOutcome(msg))
 	}
-	m.settle()
-	return m, tea.Batch(cmd, m.lookIfDue())
+	m.updateLayout()
+	return m, tea.Batch(cmd, m.refreshIfDue())
 }
 
-// did says what became of an action.
-func did(msg actMsg) string {
+func describeOutcome(msg actMsg) string {
 	if msg.err != nil {
 		return msg.err.Error()
 	}
 	t := msg.task
 	switch {
-	case msg.what == Cancel && !t.Terminal():
+	case msg.action == Cancel && !t.Terminal():
 		return fmt.Sprintf("task %d is being cancelled", t.ID)
-	case msg.what == Park && t.State != "parked":
+	case msg.action == Park && t.State != "parked":
 		return fmt.Sprintf("task %d is being parked", t.ID)
-	case msg.what == Wake && t.State == "parked":
+	case msg.action == Wake && t.State == "parked":
 		return fmt.Sprintf("task %d is waking and waits for GPUs", t.ID)
-	case msg.what == Hold:
+	case msg.action == Hold:
 		return fmt.Sprintf("task %d is held: h releases it", t.ID)
 	}
 	return fmt.Sprintf("task %d is %s", t.ID, t.State)
 }
 
-func (m *model) say(s string) { m.notice, m.noticeAt = s, m.o.Now() }
+func (m *model) setNotice(s string) { m.notice, m.noticeAt = s, m.opts.Now() }
 
-// look fetches what the view needs.
-func (m *model) look() tea.Cmd {
-	m.looking, m.rushed = true, false
-	want := Want{GPUs: m.tab == gpusTab || m.tab == modelsTab, Models: m.tab == modelsTab, Ended: m.filter.wantsEnded()}
+// refresh fetches a snapshot with the lists that the current tab needs.
+func (m *model) refresh() tea.Cmd {
+	m.fetching, m.stale = true, false
+	query := Query{GPUs: m.tab == gpusTab || m.tab == modelsTab, Models: m.tab == modelsTab, Ended: m.filter.wantsEnded()}
 	return func() tea.Msg {
-		s, err := m.o.Source.Look(m.ctx, want)
+		s, err := m.opts.Source.Fetch(m.ctx, query)
 		return snapMsg{s, err}
 	}
 }
 
-// lookIfDue does so if it is time.
-func (m *model) lookIfDue() tea.Cmd {
-	now := m.o.Now()
-	if m.looking {
+// refreshIfDue starts a refresh once the refresh interval or the reconnection backoff has passed.
+func (m *model) refreshIfDue() tea.Cmd {
+	now := m.opts.Now()
+	if m.fetching {
 		return nil
 	}
-	if m.link.lost != nil {
-		if now.Before(m.link.again) {
+	if m.conn.err != nil {
+		if now.Before(m.conn.retryAt) {
 			return nil
 		}
-		return m.look()
+		return m.refresh()
 	}
-	rest := max(lookAtMost, restFactor*m.snap.took)
-	if !m.rushed {
-		rest = max(rest, lookEvery)
+	interval := max(minRefreshInterval, refreshCostFactor*m.snap.fetchTime)
+	if !m.stale {
+		interval = max(interval, idleRefreshInterval)
 	}
-	if now.Sub(m.looked) < rest {
+	if now.Sub(m.fetchedAt) < interval {
 		return nil
 	}
-	cmds := []tea.Cmd{m.look()}
+	cmds := []tea.Cmd{m.refresh()}
 	if m.detail != nil {
 		cmds = append(cmds, m.fetchDetail())
 	}
 	return tea.Batch(cmds...)
 }
 
-// seen takes a snapshot, or hears that there is none.
-func (m *model) seen(msg snapMsg) tea.Cmd {
-	m.looking = false
+// handleSnapshot stores the result of a refresh, and opens the event stream if it is not open.
+func (m *model) handleSnapshot(msg snapMsg) tea.Cmd {
+	m.fetching = false
 	if msg.err != nil {
 		if !errors.Is(msg.err, context.Canceled) {
-			m.link.fail(msg.err, m.o.Now())
+			m.conn.fail(msg.err, m.opts.Now())
 		}
 		return nil
 	}
-	if m.link.lost != nil && !m.looked.IsZero() {
-		m.say("reconnected")
+	if m.conn.err != nil && !m.fetchedAt.IsZero() {
+		m.setNotice("reconnected")
 	}
-	m.link = link{}
+	m.conn = connState{}
 	old := m.snap.GPUs
-	m.snap, m.looked = msg.Snapshot, m.o.Now()
+	m.snap, m.fetchedAt = msg.Snapshot, m.opts.Now()
 	if m.snap.GPUs == nil {
-		m.snap.GPUs = old // better than nothing until they are looked at again
+		m.snap.GPUs = old // Keep the last list for when the GPUs tab is shown again.
 	}
 	m.refilter()
 	if m.stream == nil {
-		m.stream = m.follow(0, m.after)
+		m.stream = m.follow(0, m.lastSeq)
 		return m.stream.next
 	}
 	return nil
 }
 
-// happened takes events, of the pool or of the task whose detail is shown.
-func (m *model) happened(msg eventMsg) tea.Cmd {
-	if d := m.detail; d != nil && msg.of == d.stream {
+// handleEvents handles a batch from the global event stream or from the detail view's.
+func (m *model) handleEvents(msg eventMsg) tea.Cmd {
+	if d := m.detail; d != nil && msg.stream == d.stream {
 		d.add(msg.events)
 		if msg.ended {
-			return nil // what it told stays; the rest is fetched
+			return nil // The timeline stops here, but the other details are still polled.
 		}
-		return msg.of.next
+		return msg.stream.next
 	}
-	if msg.of != m.stream {
-		return nil // of a detail that is closed
+	if msg.stream != m.stream {
+		return nil // The batch is from a detail view that has been closed.
 	}
 	if n := len(msg.events); n > 0 {
-		m.rushed = true
+		m.stale = true
 		m.events = append(m.events, msg.events...)
-		m.events = m.events[max(len(m.events)-eventsKept, 0):]
-		m.after = msg.events[n-1].Seq
-		if c := &m.lists[eventsTab]; c.at > 0 { // the newest is on top: what is looked at stays
-			c.at, c.top = c.at+n, c.top+n
+		m.events = m.events[max(len(m.events)-maxEventHistory, 0):]
+		m.lastSeq = msg.events[n-1].Seq
+		if c := &m.cursors[eventsTab]; c.row > 0 { // New events go on top, so move the cursor with its event.
+			c.row, c.top = c.row+n, c.top+n
 		}
 	}
-	if msg.ended { // the next look tells whether the server is there
-		m.stream, m.rushed = nil, true
+	if msg.ended { // The next refresh reopens the stream or reports the outage.
+		m.stream, m.stale = nil, true
 		return nil
 	}
 	return m.stream.next
 }
 
-// settle keeps what is shown within what there is.
-func (m *model) settle() {
-	if m.notice != "" && m.o.Now().Sub(m.noticeAt) > noticeFor {
+// updateLayout expires the notice, and fits the cursor and the detail view to the data and the screen.
+func (m *model) updateLayout() {
+	if m.notice != "" && m.opts.Now().Sub(m.noticeAt) > noticeDuration {
 		m.notice = ""
 	}
-	c := &m.lists[m.tab]
-	c.to(c.at, m.rows(), m.visible())
+	c := &m.cursors[m.tab]
+	c.moveTo(c.row, m.rows(), m.visibleRows())
 	if m.detail != nil {
 		m.detail.layout(m)
 	}
 }
 
-// rows is how many there are in the list of the view.
 func (m *model) rows() int { return m.table().rows }
 
-// visible is how many rows fit on the screen: all lines but header, tabs, head and foot.
-func (m *model) visible() int { return max(m.height-frameLines-1, 1) }
+// visibleRows returns how many table rows fit between the frame and the column headings.
+func (m *model) visibleRows() int { return max(m.height-frameLines-1, 1) }
 
-// selected is the task under the cursor, or of the detail.
+// selected returns the task in the detail view, or else the one under the cursor.
 func (m *model) selected() (apitype.Task, bool) {
 	if m.detail != nil {
 		return m.detail.Explanation.Task, m.detail.Explanation.Task.ID != 0
 	}
-	c := m.lists[tasksTab]
-	if m.tab != tasksTab || c.at >= len(m.tasks) {
+	c := m.cursors[tasksTab]
+	if m.tab != tasksTab || c.row >= len(m.tasks) {
 		return apitype.Task{}, false
 	}
-	return m.tasks[c.at], true
+	return m.tasks[c.row], true
 }

@@ -13,17 +13,17 @@ import (
 )
 
 const (
-	endedShown = 200     // of the ended tasks, the newest
-	logLines   = 200     // of the end of a log
-	logBytes   = 1 << 20 // of those lines, as a line may be of any length
+	maxEndedTasks = 200     // only the newest are listed
+	logLines      = 200     // length of the log's tail
+	logBytes      = 1 << 20 // caps the tail, since a line can be of any length
 )
 
-// server is a Source: the API.
-type server struct{ api *client.Client }
+// apiSource implements Source with the HTTP API.
+type apiSource struct{ api *client.Client }
 
-// Look is the one of Source.
-func (s server) Look(ctx context.Context, w Want) (out Snapshot, err error) {
-	begun := time.Now()
+// Fetch implements Source.
+func (s apiSource) Fetch(ctx context.Context, query Query) (out Snapshot, err error) {
+	start := time.Now()
 	if out.Pools, err = s.api.Pools(ctx); err != nil {
 		return out, err
 	}
@@ -33,9 +33,9 @@ func (s server) Look(ctx context.Context, w Want) (out Snapshot, err error) {
 	if out.Tasks, err = client.All(s.api.Tasks(ctx, client.TaskQuery{States: []string{"active"}})); err != nil {
 		return out, err
 	}
-	if w.Ended {
-		left := endedShown
-		for t, err := range s.api.Tasks(ctx, client.TaskQuery{States: terminal(), Newest: true}) {
+	if query.Ended {
+		left := maxEndedTasks
+		for t, err := range s.api.Tasks(ctx, client.TaskQuery{States: terminalStates(), Newest: true}) {
 			if err != nil {
 				return out, err
 			}
@@ -45,19 +45,19 @@ func (s server) Look(ctx context.Context, w Want) (out Snapshot, err error) {
 			}
 		}
 	}
-	if w.Models {
+	if query.Models {
 		var list apitype.ModelList
 		list, out.modelsErr = s.api.ModelList(ctx)
 		out.ModelGPUs = list.GPUs
 	}
-	if w.GPUs {
+	if query.GPUs {
 		out.GPUs, err = client.All(s.api.GPUs(ctx, client.GPUQuery{}))
 	}
-	out.took = time.Since(begun)
+	out.fetchTime = time.Since(start)
 	return out, err
 }
 
-func terminal() (out []string) {
+func terminalStates() (out []string) {
 	for _, s := range work.States() {
 		if s.Terminal() {
 			out = append(out, string(s))
@@ -66,8 +66,8 @@ func terminal() (out []string) {
 	return out
 }
 
-// Detail is the one of Source.
-func (s server) Detail(ctx context.Context, id uint64) (d Detail, err error) {
+// Detail implements Source.
+func (s apiSource) Detail(ctx context.Context, id uint64) (d Detail, err error) {
 	if d.Explanation, err = s.api.Explain(ctx, id); err != nil {
 		return d, err
 	}
@@ -86,16 +86,15 @@ func (s server) Detail(ctx context.Context, id uint64) (d Detail, err error) {
 	return d, nil
 }
 
-// Events is the one of Source. At first it tells what is kept of the past too: whoever opens
-// top wants to know what led to what is seen.
-func (s server) Events(ctx context.Context, task, after uint64) iter.Seq2[apitype.Event, error] {
+// Events implements Source. A new stream starts with the retained history, which explains the current state.
+func (s apiSource) Events(ctx context.Context, task, after uint64) iter.Seq2[apitype.Event, error] {
 	return s.api.Events(ctx, client.EventQuery{Task: task, After: after, All: after == 0})
 }
 
-// Act is the one of Source.
-func (s server) Act(ctx context.Context, what Action, id uint64) (apitype.Task, error) {
-	if what == Cancel {
+// Act implements Source.
+func (s apiSource) Act(ctx context.Context, action Action, id uint64) (apitype.Task, error) {
+	if action == Cancel {
 		return s.api.Cancel(ctx, id)
 	}
-	return s.api.Act(ctx, id, string(what))
+	return s.api.Act(ctx, id, string(action))
 }

@@ -8,33 +8,33 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// maxEvents of one message: more would make the screen jump.
-const maxEvents = 256
+// maxEventBatch limits the events in one message, so that the screen does not jump.
+const maxEventBatch = 256
 
-// stream follows events beside the program.
+// stream receives events in a background goroutine.
 type stream struct {
 	ch   chan apitype.Event
 	stop context.CancelFunc
 }
 
-// eventMsg is what a stream told.
+// eventMsg is a batch of events from one stream.
 type eventMsg struct {
-	of     *stream
+	stream *stream
 	events []apitype.Event
 	ended  bool
 }
 
-// follow begins a stream.
+// follow opens a stream. Its arguments are those of Source.Events.
 func (m *model) follow(task, after uint64) *stream {
 	ctx, cancel := context.WithCancel(m.ctx)
-	s := &stream{ch: make(chan apitype.Event, maxEvents), stop: cancel}
-	src := m.o.Source
+	s := &stream{ch: make(chan apitype.Event, maxEventBatch), stop: cancel}
+	src := m.opts.Source
 	go func() {
 		defer close(s.ch)
 		defer cancel()
 		for ev, err := range src.Events(ctx, task, after) {
 			if err != nil {
-				return // the next look says what is wrong
+				return // The next refresh reports the error.
 			}
 			select {
 			case s.ch <- ev:
@@ -46,13 +46,13 @@ func (m *model) follow(task, after uint64) *stream {
 	return s
 }
 
-// next waits for what comes, and takes all that is there.
+// next blocks for one event, and returns it with any others that are buffered.
 func (s *stream) next() tea.Msg {
-	msg := eventMsg{of: s}
+	msg := eventMsg{stream: s}
 	ev, ok := <-s.ch
 	for ok {
 		msg.events = append(msg.events, ev)
-		if len(msg.events) == maxEvents {
+		if len(msg.events) == maxEventBatch {
 			return msg
 		}
 		select {

@@ -9,15 +9,15 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
-// column is one of a table. The last takes what is left of the width.
+// column describes a table column. The last column takes the remaining width.
 type column struct {
-	title string
-	right bool
-	late  bool                              // left out where the width does not do
-	paint func(row int, cell string) string // colours a cell; nil: as it is
+	title      string
+	alignRight bool
+	optional   bool                              // hidden on a narrow screen
+	paint      func(row int, cell string) string // colours a cell; may be nil
 }
 
-// table draws the rows that are on the screen, and makes no others.
+// table formats rows on demand, so that only visible rows cost anything.
 type table struct {
 	columns []column
 	rows    int
@@ -26,8 +26,8 @@ type table struct {
 
 const gap = "  "
 
-// draw writes the head and the rows from top on, lines in all. The row under the cursor
-// is marked; a cursor below 0 marks none.
+// draw renders the headings and the rows from index top, in exactly the given number of lines. A negative cursor
+// highlights no row.
 func (t table) draw(width, lines, top, cursor int, s styles) []string {
 	var cells [][]string
 	for i := top; i < min(top+lines-1, t.rows); i++ {
@@ -47,7 +47,7 @@ func (t table) draw(width, lines, top, cursor int, s styles) []string {
 			out = append(out, t.line(row, widths, width, top+i))
 		}
 	}
-	return fit(out, lines)
+	return fitLines(out, lines)
 }
 
 func (t table) titles() (out []string) {
@@ -57,8 +57,8 @@ func (t table) titles() (out []string) {
 	return out
 }
 
-// widths are those of the columns; 0 is a column that is left out. What is not late, but
-// for the last column, is cut only when nothing else helps.
+// widths returns the width of each column, or 0 if it is hidden. To fit the screen, it truncates the last column,
+// then hides optional columns, and then truncates the widest ones.
 func (t table) widths(cells [][]string, width int) []int {
 	n := len(t.columns)
 	out := make([]int, n)
@@ -68,11 +68,11 @@ func (t table) widths(cells [][]string, width int) []int {
 			out[c] = max(out[c], ansi.StringWidth(row[c]))
 		}
 	}
-	const least = 12 // of the last column
+	const minLastWidth = 12
 	total := func() (sum int) {
 		for c, w := range out {
 			if c == n-1 {
-				w = min(w, least)
+				w = min(w, minLastWidth)
 			}
 			if w > 0 {
 				sum += w + len(gap)
@@ -81,11 +81,11 @@ func (t table) widths(cells [][]string, width int) []int {
 		return sum
 	}
 	for c := n - 2; c >= 0 && total() > width; c-- {
-		if t.columns[c].late {
+		if t.columns[c].optional {
 			out[c] = 0
 		}
 	}
-	for total() > width { // then the widest is cut
+	for total() > width {
 		widest := 0
 		for c := range n - 1 {
 			if out[c] > out[widest] {
@@ -103,8 +103,7 @@ func (t table) widths(cells [][]string, width int) []int {
 // unpainted stands for the index of a line that has a style of its own.
 const unpainted = -1
 
-// line writes one row, no wider than width; it begins with two spaces, where the cursor
-// would be.
+// line renders one row within width. It starts with two spaces, which the cursor replaces.
 func (t table) line(row []string, widths []int, width, index int) string {
 	var b strings.Builder
 	used := 0
@@ -124,7 +123,7 @@ func (t table) line(row []string, widths []int, width, index int) string {
 		}
 		b.WriteString(gap)
 		switch {
-		case t.columns[c].right:
+		case t.columns[c].alignRight:
 			b.WriteString(space + cell)
 		case last:
 			b.WriteString(cell)
@@ -136,18 +135,18 @@ func (t table) line(row []string, widths []int, width, index int) string {
 	return b.String()
 }
 
-// pad fills a line up, or cuts it.
+// pad pads or truncates s to width.
 func pad(s string, width int) string {
 	s = ansi.Truncate(s, width, "…")
 	return s + strings.Repeat(" ", max(width-ansi.StringWidth(s), 0))
 }
 
-// styles are the colours, none where there shall be none.
+// styles is the colour scheme.
 type styles struct {
 	title, head, cursor, good, warn, bad, dim lipgloss.Style
 }
 
-// state paints a word for how a task, a GPU or a pool is.
+// state colours a cell by the state of its task, GPU or pool.
 func (s styles) state(word, cell string) string {
 	switch word {
 	case "running", "succeeded", "ok", "dynamic":
@@ -160,18 +159,18 @@ func (s styles) state(word, cell string) string {
 	return cell
 }
 
-// barOf draws a share as a bar of so many cells.
+// barOf draws a fraction between 0 and 1 as a bar.
 func barOf(share float64, cells int) string {
 	full := min(max(int(share*float64(cells)+0.5), 0), cells)
 	return "[" + strings.Repeat("█", full) + strings.Repeat("·", cells-full) + "]"
 }
 
-// cursor is a place in a list, and what is on the screen of it.
-type cursor struct{ at, top int }
+// cursor holds the indices of the selected row and the first visible row.
+type cursor struct{ row, top int }
 
-// to moves to a row, and the screen with it.
-func (c *cursor) to(row, rows, visible int) {
-	c.at = min(max(row, 0), max(rows-1, 0))
-	c.top = min(max(c.top, c.at-visible+1), c.at)
+// moveTo selects a row and scrolls it into view.
+func (c *cursor) moveTo(row, rows, visible int) {
+	c.row = min(max(row, 0), max(rows-1, 0))
+	c.top = min(max(c.top, c.row-visible+1), c.row)
 	c.top = max(min(c.top, rows-visible), 0)
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
-// share of what there is; 0 of nothing.
-func share(part, whole float64) float64 {
+// fraction returns part/whole, or 0 if whole is not positive.
+func fraction(part, whole float64) float64 {
 	if whole <= 0 {
 		return 0
 	}
@@ -18,11 +18,11 @@ func share(part, whole float64) float64 {
 
 func poolTable(pools []apitype.Pool, s styles) table {
 	mode := func(i int, cell string) string { return s.state(pools[i].Mode, cell) }
-	return table{columns: []column{{title: "POOL"}, {title: "MODE", paint: mode}, {title: "USE"}, {title: "HELD", right: true}, {title: "FREE", right: true}, {title: "BROKEN", right: true, late: true},
-		{title: "RUNNING", right: true}, {title: "IDLE", right: true, late: true}, {title: "PARKED", right: true, late: true}, {title: "WAITING"}}, rows: len(pools),
+	return table{columns: []column{{title: "POOL"}, {title: "MODE", paint: mode}, {title: "USE"}, {title: "HELD", alignRight: true}, {title: "FREE", alignRight: true}, {title: "BROKEN", alignRight: true, optional: true},
+		{title: "RUNNING", alignRight: true}, {title: "IDLE", alignRight: true, optional: true}, {title: "PARKED", alignRight: true, optional: true}, {title: "WAITING"}}, rows: len(pools),
 		row: func(i int) []string {
 			p := pools[i]
-			return []string{p.Name, p.Mode, barOf(share(p.HeldGPUs, float64(p.GPUs)), 12), fmt.Sprintf("%s of %d", format.Count(p.HeldGPUs), p.GPUs), fmt.Sprint(p.FreeGPUs), fmt.Sprint(p.Unusable),
+			return []string{p.Name, p.Mode, barOf(fraction(p.HeldGPUs, float64(p.GPUs)), 12), fmt.Sprintf("%s of %d", format.Count(p.HeldGPUs), p.GPUs), fmt.Sprint(p.FreeGPUs), fmt.Sprint(p.Unusable),
 				fmt.Sprint(p.Running), fmt.Sprint(p.Idle), fmt.Sprint(p.Parked), format.OutOf(p.Waiting, p.Capacity)}
 		}}
 }
@@ -34,7 +34,7 @@ func gpuTable(gpus []apitype.GPU, s styles) table {
 		}
 		return s.state(gpus[i].Health, cell)
 	}
-	return table{columns: []column{{title: "GPU", right: true}, {title: "HOST"}, {title: "MODEL", late: true}, {title: "POOL", late: true}, {title: "SLICES"}, {title: "HELD", right: true}, {title: "USE", right: true}, {title: "HOLDERS", paint: unhealthy}},
+	return table{columns: []column{{title: "GPU", alignRight: true}, {title: "HOST"}, {title: "MODEL", optional: true}, {title: "POOL", optional: true}, {title: "SLICES"}, {title: "HELD", alignRight: true}, {title: "USE", alignRight: true}, {title: "HOLDERS", paint: unhealthy}},
 		rows: len(gpus),
 		row: func(i int) []string {
 			g := gpus[i]
@@ -42,12 +42,12 @@ func gpuTable(gpus []apitype.GPU, s styles) table {
 			if g.Health != "ok" {
 				holders = strings.TrimSpace(strings.TrimSuffix(g.Health+": "+g.Why, ": ") + " " + holders)
 			}
-			return []string{fmt.Sprint(g.GPU), g.Host, g.Model, g.Pool, bar, fmt.Sprintf("%d%%", g.Milli/10), useOf(g), holders}
+			return []string{fmt.Sprint(g.GPU), g.Host, g.Model, g.Pool, bar, fmt.Sprintf("%d%%", g.Milli/10), gpuUtilization(g), holders}
 		}}
 }
 
-// useOf is how busy a GPU is: of its whole compute, as far as it is known.
-func useOf(g apitype.GPU) string {
+// gpuUtilization sums the measured utilization of a GPU's slices, weighted by their size.
+func gpuUtilization(g apitype.GPU) string {
 	var sum float64
 	known := false
 	for _, h := range g.Holders {
@@ -64,7 +64,7 @@ func useOf(g apitype.GPU) string {
 
 func taskTable(tasks []apitype.Task, o Options, s styles) table {
 	byState := func(i int, cell string) string { return s.state(tasks[i].State, cell) }
-	return table{columns: []column{{title: "TASK"}, {title: "TENANT"}, {title: "NAME"}, {title: "REQUEST"}, {title: "STATE", paint: byState}, {title: "AGE", right: true}, {title: "START", late: true}, {title: "POOL", late: true}, {title: "WHERE"}},
+	return table{columns: []column{{title: "TASK"}, {title: "TENANT"}, {title: "NAME"}, {title: "REQUEST"}, {title: "STATE", paint: byState}, {title: "AGE", alignRight: true}, {title: "START", optional: true}, {title: "POOL", optional: true}, {title: "WHERE"}},
 		rows: len(tasks),
 		row: func(i int) []string {
 			t := tasks[i]
@@ -77,15 +77,15 @@ func taskTable(tasks []apitype.Task, o Options, s styles) table {
 }
 
 func tenantTable(tenants []apitype.Tenant) table {
-	return table{columns: []column{{title: "TENANT"}, {title: "QUOTA"}, {title: "HELD", right: true}, {title: "LIMIT", right: true}, {title: "GUARANTEE", right: true}, {title: "WEIGHT", right: true, late: true}, {title: "RUNNING"}, {title: "WAITING"}},
+	return table{columns: []column{{title: "TENANT"}, {title: "QUOTA"}, {title: "HELD", alignRight: true}, {title: "LIMIT", alignRight: true}, {title: "GUARANTEE", alignRight: true}, {title: "WEIGHT", alignRight: true, optional: true}, {title: "RUNNING"}, {title: "WAITING"}},
 		rows: len(tenants),
 		row: func(i int) []string {
 			t := tenants[i]
 			limit, bar := "none", ""
 			if t.LimitGPUs > 0 {
-				limit, bar = format.Count(t.LimitGPUs), barOf(share(t.HeldGPUs, t.LimitGPUs), 12)
+				limit, bar = format.Count(t.LimitGPUs), barOf(fraction(t.HeldGPUs, t.LimitGPUs), 12)
 			} else if t.Guarantee > 0 {
-				bar = barOf(share(t.HeldGPUs, t.Guarantee), 12)
+				bar = barOf(fraction(t.HeldGPUs, t.Guarantee), 12)
 			}
 			return []string{t.Name, bar, format.Count(t.HeldGPUs), limit, format.Count(t.Guarantee), format.Count(t.Weight), format.OutOf(t.Running, t.MaxRunning), format.OutOf(t.Waiting, t.MaxWaiting)}
 		}}

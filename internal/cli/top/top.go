@@ -1,10 +1,8 @@
-// Package top is the live view of a pool in a terminal: pools, GPUs, tasks, tenants, events and
-// models, and what may be done with a task. It is a client of the API and knows no more
-// than its token may see.
+// Package top implements gpupool top, a live terminal view of pools, GPUs, tasks, tenants, events and models. It
+// is an ordinary API client, limited by its token.
 //
-// What it shows is fetched again after something has happened, but never more often than
-// ten times what a fetch takes, and GPUs only while they are looked at: so a large pool
-// is asked less often. Drawing costs what is on the screen, whatever the size of the pool.
+// Events trigger a refresh, but the interval is at least ten times the duration of the last fetch, so a large pool
+// is polled less often. Only the visible rows are rendered.
 package top
 
 import (
@@ -19,47 +17,47 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// Want says which of the long lists are to be fetched.
-type Want struct {
+// Query selects the expensive lists to include in a Snapshot.
+type Query struct {
 	GPUs   bool
 	Models bool // the memory ledgers of the model endpoint
-	Ended  bool // the newest of the ended tasks too
+	Ended  bool // the most recently ended tasks
 }
 
-// Snapshot is what a pool looks like.
+// Snapshot is the server's state at one refresh.
 type Snapshot struct {
 	Pools   []apitype.Pool   `json:"pools"`
-	GPUs    []apitype.GPU    `json:"gpus"` // nil when they were not asked for
+	GPUs    []apitype.GPU    `json:"gpus"` // nil unless requested
 	Tasks   []apitype.Task   `json:"tasks"`
 	Tenants []apitype.Tenant `json:"tenants"`
 
 	ModelGPUs []apitype.ModelGPU `json:"model_gpus,omitempty"`
-	modelsErr error              // why there are none; the other views do not depend on the model endpoint
+	modelsErr error              // kept separately, because the other tabs do not depend on the model endpoint
 
-	took time.Duration
+	fetchTime time.Duration
 }
 
-// Detail is what there is to know of one task.
+// Detail holds a task's explanation and log.
 type Detail struct {
 	Explanation apitype.Explanation
 	Log         string // its last lines
 	LogErr      error  // why there is no log
 }
 
-// Source is where everything comes from.
+// Source is the view's interface to the server.
 type Source interface {
-	// Look fetches what is wanted.
-	Look(ctx context.Context, w Want) (Snapshot, error)
-	// Detail fetches what there is to know of a task.
+	// Fetch returns the current state.
+	Fetch(ctx context.Context, query Query) (Snapshot, error)
+	// Detail returns a task's explanation and the tail of its log.
 	Detail(ctx context.Context, id uint64) (Detail, error)
-	// Events follows what happens after a number, 0 for all that is kept; of one task, if it
-	// is not 0.
+	// Events streams the events after a sequence number, or all retained ones if after is 0. A non-zero task
+	// limits the stream to that task.
 	Events(ctx context.Context, task, after uint64) iter.Seq2[apitype.Event, error]
-	// Act does one thing to a task and returns the task as it is then.
-	Act(ctx context.Context, what Action, id uint64) (apitype.Task, error)
+	// Act applies an action to a task and returns the updated task.
+	Act(ctx context.Context, action Action, id uint64) (apitype.Task, error)
 }
 
-// Action is something that may be done to a task.
+// Action is an operation on a task.
 type Action string
 
 // The actions, as the command line names them.
@@ -71,11 +69,11 @@ const (
 	Release Action = "release"
 )
 
-// Options are what a view is made of.
+// Options configures the view.
 type Options struct {
 	Source Source
-	Server string       // its address, to be shown
-	Self   apitype.Self // whom the token belongs to
+	Server string       // the address shown in the header
+	Self   apitype.Self // the caller's identity
 	Colour bool
 	Out    io.Writer
 	In     io.Reader
@@ -85,11 +83,11 @@ type Options struct {
 // Run shows the pool until the user quits or ctx ends.
 func Run(ctx context.Context, o Options) error {
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // ends what is still being fetched
+	defer cancel() // aborts requests in flight
 	p := tea.NewProgram(newModel(ctx, o), tea.WithContext(ctx), tea.WithInput(o.In), tea.WithOutput(o.Out))
 	_, err := p.Run()
 	if errors.Is(err, tea.ErrInterrupted) || errors.Is(err, tea.ErrProgramKilled) && ctx.Err() != nil {
-		return nil // it was told to end, and nothing is lost by it
+		return nil // An interrupt is a normal way to quit.
 	}
 	return err
 }

@@ -29,13 +29,13 @@ type world struct {
 	mu      sync.Mutex
 	snap    Snapshot
 	err     error
-	wants   []Want
+	wants   []Query
 	acts    []string
 	events  []apitype.Event // told at once, then silence
 	details Detail
 }
 
-func (w *world) Look(_ context.Context, want Want) (Snapshot, error) {
+func (w *world) Fetch(_ context.Context, want Query) (Snapshot, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.wants = append(w.wants, want)
@@ -81,7 +81,7 @@ func show(t *testing.T, w *world, width, height int) *screen {
 	t.Helper()
 	s := &screen{t: t, now: noon()}
 	s.m = newModel(t.Context(), Options{Source: w, Server: "http://127.0.0.1:8470", Self: apitype.Self{Role: "admin"}, Now: func() time.Time { return s.now }})
-	s.run(s.m.look())
+	s.run(s.m.refresh())
 	s.send(tea.WindowSizeMsg{Width: width, Height: height})
 	return s
 }
@@ -121,7 +121,7 @@ func (s *screen) keys(names ...string) {
 	special := map[string]rune{"enter": tea.KeyEnter, "esc": tea.KeyEscape, "tab": tea.KeyTab}
 	for _, name := range names {
 		k := tea.KeyPressMsg{Code: []rune(name)[0], Text: name}
-		if code, is := special[name]; is {
+		if code, ok := special[name]; ok {
 			k = tea.KeyPressMsg{Code: code}
 		}
 		s.send(k)
@@ -132,7 +132,7 @@ func (s *screen) keys(names ...string) {
 func (s *screen) pass(d time.Duration) {
 	s.now = s.now.Add(d)
 	_, cmd := s.m.Update(tickMsg{})
-	if batch, is := cmd().(tea.BatchMsg); is {
+	if batch, ok := cmd().(tea.BatchMsg); ok {
 		for _, c := range batch[1:] { // the first is the next tick
 			s.run(c)
 		}
@@ -256,8 +256,8 @@ func testNoColour(t *testing.T) {
 	if v := s.m.frame(); strings.Contains(v, "\x1b") {
 		t.Errorf("escape codes without colour: %q", v)
 	}
-	s.m.o.Colour = true
-	s.m.s = stylesFor(s.m.o)
+	s.m.opts.Colour = true
+	s.m.styles = stylesFor(s.m.opts)
 	if v := s.m.frame(); !strings.Contains(v, "\x1b[32mrunning") {
 		t.Errorf("no green: %q", v)
 	}
@@ -400,7 +400,7 @@ func testManyGPUs(t *testing.T) {
 	drawn, gpus := 0, s.m.table()
 	row := gpus.row
 	gpus.row = func(i int) []string { drawn++; return row(i) }
-	if gpus.draw(80, 24, 5000, 5000, s.m.s); gpus.rows != 10_000 || drawn > 24 {
+	if gpus.draw(80, 24, 5000, 5000, s.m.styles); gpus.rows != 10_000 || drawn > 24 {
 		t.Errorf("a frame of 24 lines drew %d of %d GPUs", drawn, gpus.rows)
 	}
 	s.keys("G")
@@ -421,9 +421,9 @@ func testEventsStay(t *testing.T) {
 	w := small()
 	s := show(t, w, 80, 24)
 	s.keys("5", "j")
-	s.send(eventMsg{of: s.m.stream, events: []apitype.Event{{Seq: 4, Kind: "task.state", Task: 2, Text: "new"}}})
-	if c := s.m.lists[eventsTab]; c.at != 2 {
-		t.Errorf("the cursor is on row %d, want 2", c.at)
+	s.send(eventMsg{stream: s.m.stream, events: []apitype.Event{{Seq: 4, Kind: "task.state", Task: 2, Text: "new"}}})
+	if c := s.m.cursors[eventsTab]; c.row != 2 {
+		t.Errorf("the cursor is on row %d, want 2", c.row)
 	}
 	s.keys("enter")
 	if s.m.detail == nil || s.m.detail.id != 1 {
@@ -444,7 +444,7 @@ func testPrintOnce(t *testing.T) {
 	w := small()
 	s := show(t, w, 80, 24)
 	var b strings.Builder
-	if err := PrintOnce(&b, w.snap, s.m.o, 80, 5); err != nil {
+	if err := PrintOnce(&b, w.snap, s.m.opts, 80, 5); err != nil {
 		t.Fatal(err)
 	}
 	golden(t, "once", b.String())

@@ -12,13 +12,13 @@ import (
 	"github.com/gpupool/gpupool/internal/cli/format"
 )
 
-// frameLines are those around the list: header, views, message and keys.
+// frameLines counts the lines around the list: header, tabs, status line and key hints.
 const frameLines = 4
 
-// The least that a frame fits in.
+// The smallest supported terminal.
 const (
-	leastWidth  = 40
-	leastHeight = 8
+	minWidth  = 40
+	minHeight = 8
 )
 
 // View draws the screen.
@@ -30,65 +30,67 @@ func (m *model) View() tea.View {
 
 // frame is the screen as text.
 func (m *model) frame() string {
-	if m.width < leastWidth || m.height < leastHeight {
-		return ansi.Truncate(fmt.Sprintf("%dx%d is too small: the terminal must be at least %dx%d", m.width, m.height, leastWidth, leastHeight), m.width, "")
+	if m.width < minWidth || m.height < minHeight {
+		return ansi.Truncate(fmt.Sprintf("%dx%d is too small: the terminal must be at least %dx%d", m.width, m.height, minWidth, minHeight), m.width, "")
 	}
 	lines := []string{m.header(), m.tabLine()}
-	room := m.height - frameLines
+	bodyLines := m.height - frameLines
 	switch {
 	case m.help:
-		lines = append(lines, fit(helpLines(), room)...)
+		lines = append(lines, fitLines(helpLines(), bodyLines)...)
 	case m.detail != nil:
-		lines = append(lines, fit(strings.Split(m.detail.view.View(), "\n"), room)...)
-	case m.looked.IsZero():
-		lines = append(lines, fit([]string{"", "  connecting to " + m.o.Server + " …"}, room)...)
+		lines = append(lines, fitLines(strings.Split(m.detail.view.View(), "\n"), bodyLines)...)
+	case m.fetchedAt.IsZero():
+		lines = append(lines, fitLines([]string{"", "  connecting to " + m.opts.Server + " …"}, bodyLines)...)
 	default:
-		c := m.lists[m.tab]
-		lines = append(lines, m.table().draw(m.width, room, c.top, c.at, m.s)...)
+		c := m.cursors[m.tab]
+		lines = append(lines, m.table().draw(m.width, bodyLines, c.top, c.row, m.styles)...)
 	}
-	lines = append(lines, m.message(), m.s.dim.Render(ansi.Truncate(m.keyLine(), m.width, "…")))
+	lines = append(lines, m.statusLine(), m.styles.dim.Render(ansi.Truncate(m.keyLine(), m.width, "…")))
 	for i := range lines {
 		lines[i] = ansi.Truncate(lines[i], m.width, "…")
 	}
 	return strings.Join(lines, "\n")
 }
 
-// fit makes so many lines of some.
-func fit(lines []string, n int) []string {
+// fitLines pads or truncates lines to n lines.
+func fitLines(lines []string, n int) []string {
 	for len(lines) < n {
 		lines = append(lines, "")
 	}
 	return lines[:n]
 }
 
-// header is the whole pool in a line.
+// header renders the server, the caller, the totals and the time.
 func (m *model) header() string {
-	who := "admin"
-	if m.o.Self.Role == "tenant" {
-		who = m.o.Self.Tenant
+	caller := "admin"
+	if m.opts.Self.Role == "tenant" {
+		caller = m.opts.Self.Tenant
 	}
-	right := m.o.Now().Local().Format("15:04:05")
-	if m.link.lost != nil {
+	right := m.opts.Now().Local().Format("15:04:05")
+	if m.conn.err != nil {
 		right = "NOT CONNECTED " + right
 	}
-	left := fmt.Sprintf("gpupool %s (%s)", strings.TrimPrefix(m.o.Server, "http://"), who)
-	if all := "  " + sums(m.snap); !m.looked.IsZero() {
-		if ansi.StringWidth(left+all)+len(right) >= m.width { // how the pool is matters more than where
+	left := fmt.Sprintf("gpupool %s (%s)", strings.TrimPrefix(m.opts.Server, "http://"), caller)
+	if totals := "  " + poolTotals(m.snap); !m.fetchedAt.IsZero() {
+		if ansi.StringWidth(left+totals)+len(right) >= m.width { // The totals matter more than the address.
 			left = "gpupool"
 		}
-		left += all
+		left += totals
 	}
-	return m.s.title.Render(pad(format.Printable(left), max(m.width-len(right)-1, 0)) + " " + right)
+	return m.styles.title.Render(pad(format.Printable(left), max(m.width-len(right)-1, 0)) + " " + right)
 }
 
-// sums adds the pools up.
-func sums(s Snapshot) string {
+func poolTotals(s Snapshot) string {
 	var held float64
 	var gpus, free, running, waiting, parked int
 	for _, p := range s.Pools {
 		held += p.HeldGPUs
-		gpus, free = gpus+p.GPUs, free+p.FreeGPUs
-		running, waiting, parked = running+p.Running, waiting+p.Waiting, parked+p.Parked
+		gpus += p.GPUs
+		free += p.FreeGPUs
+		running += p.Running
+		waiting += p.Waiting
+		parked += p.Parked
 	}
 	out := fmt.Sprintf("%s of %d GPUs allocated, %d free; %d running, %d queued", format.Count(held), gpus, free, running, waiting)
 	if parked > 0 {
@@ -99,63 +101,63 @@ func sums(s Snapshot) string {
 
 func (m *model) tabLine() string {
 	var b strings.Builder
-	for t := range tabs {
+	for t := range tabCount {
 		name := fmt.Sprintf(" %d %s ", int(t)+1, t)
 		if t == m.tab {
-			name = m.s.cursor.Render("[" + name[1:len(name)-1] + "]")
+			name = m.styles.cursor.Render("[" + name[1:len(name)-1] + "]")
 		}
 		b.WriteString(name)
 	}
-	if f := m.filter.words(); f != "" {
+	if f := m.filter.describe(); f != "" {
 		b.WriteString("  only " + format.Printable(f))
 	}
 	return b.String()
 }
 
-// message is the line for questions, what was done, and what is wrong.
-func (m *model) message() string {
-	now := m.o.Now()
+// statusLine renders the search box, the confirmation prompt, a connection error or a notice, in that precedence.
+func (m *model) statusLine() string {
+	now := m.opts.Now()
 	switch {
-	case m.typing:
+	case m.searching:
 		return m.input.View()
-	case m.ask != nil:
-		t, name := m.ask.task, ""
+	case m.confirm != nil:
+		t, name := m.confirm.task, ""
 		if t.Name != "" {
 			name = " (" + t.Name + ")"
 		}
-		return m.s.warn.Render(format.Printable(fmt.Sprintf("%s task %s of %s%s? y/n", m.ask.what, format.TaskRef(t), t.Tenant, name)))
-	case m.link.lost != nil:
-		text := fmt.Sprintf("retrying in %s: %s", format.Duration(max(m.link.again.Sub(now), 0)+time.Second-1), m.link.lost)
-		if m.looking {
-			text = "retrying now: " + m.link.lost.Error()
+		return m.styles.warn.Render(format.Printable(fmt.Sprintf("%s task %s of %s%s? y/n", m.confirm.action, format.TaskRef(t), t.Tenant, name)))
+	case m.conn.err != nil:
+		text := fmt.Sprintf("retrying in %s: %s", format.Duration(max(m.conn.retryAt.Sub(now), 0)+time.Second-1), m.conn.err)
+		if m.fetching {
+			text = "retrying now: " + m.conn.err.Error()
 		}
-		if !m.looked.IsZero() {
-			text = "as of " + format.Duration(now.Sub(m.looked)) + " ago; " + text
+		if !m.fetchedAt.IsZero() {
+			text = "as of " + format.Duration(now.Sub(m.fetchedAt)) + " ago; " + text
 		}
-		return m.s.bad.Render(format.Printable(text))
+		return m.styles.bad.Render(format.Printable(text))
 	case m.notice != "":
 		return format.Printable(m.notice)
 	}
-	return m.s.warn.Render(format.Printable(m.remark()))
+	return m.styles.warn.Render(format.Printable(m.rowHint()))
 }
 
-// remark is what there is to say of the row under the cursor.
-func (m *model) remark() string {
-	c := m.lists[m.tab]
+// rowHint explains the selected row, or why the list is empty.
+func (m *model) rowHint() string {
+	c := m.cursors[m.tab]
 	switch {
 	case m.detail != nil || m.help:
-	case m.tab == poolsTab && c.at < len(m.snap.Pools):
-		p := m.snap.Pools[c.at]
+	case m.tab == poolsTab && c.row < len(m.snap.Pools):
+		p := m.snap.Pools[c.row]
 		return strings.TrimSpace(p.Fallback + " " + p.Warning)
 	case m.tab == tasksTab && len(m.tasks) == 0:
 		return "no matching tasks: f changes the state filter, esc clears all filters"
 	case m.tab == tasksTab:
-		t := m.tasks[c.at]
+		t := m.tasks[c.row]
 		return format.LocalTimes(t.Reason.Message)
 	case m.tab == gpusTab && m.snap.GPUs == nil:
 		return "loading GPUs …"
 	case m.tab == modelsTab:
-		return m.ledgerRemark()
+		return m.ledgerHint()
 	}
 	return ""
 }
@@ -169,7 +171,7 @@ func (m *model) keyLine() string {
 	case m.detail != nil:
 		return "j/k scroll  esc back  ? help"
 	case m.tab == tasksTab:
-		return fmt.Sprintf("enter detail  / search  f state  t tenant  o pool  s sort: %s  ? help  q quit", m.sort.words())
+		return fmt.Sprintf("enter detail  / search  f state  t tenant  o pool  s sort: %s  ? help  q quit", m.sort.describe())
 	case m.tab == modelsTab:
 		return "j/k move  enter worker  / search  █ awake ▒ asleep · free  ? help  q quit"
 	case m.tab == gpusTab:
@@ -200,40 +202,39 @@ func helpLines() []string {
 	}
 }
 
-// table is that of the view.
+// table returns the current tab's table.
 func (m *model) table() table {
 	switch m.tab {
 	case poolsTab:
-		return poolTable(m.snap.Pools, m.s)
+		return poolTable(m.snap.Pools, m.styles)
 	case gpusTab:
-		return gpuTable(m.gpus, m.s)
+		return gpuTable(m.gpus, m.styles)
 	case tasksTab:
-		return taskTable(m.tasks, m.o, m.s)
+		return taskTable(m.tasks, m.opts, m.styles)
 	case tenantsTab:
 		return tenantTable(m.snap.Tenants)
 	case modelsTab:
-		return ledgerTable(m.ledger, m.s)
+		return ledgerTable(m.ledger, m.styles)
 	}
 	return m.eventTable()
 }
 
 func (m *model) eventTable() table {
-	return table{columns: []column{{title: "TIME"}, {title: "KIND", late: true}, {title: "TASK"}, {title: "TENANT"}, {title: "WHAT"}}, rows: len(m.events),
+	return table{columns: []column{{title: "TIME"}, {title: "KIND", optional: true}, {title: "TASK"}, {title: "TENANT"}, {title: "WHAT"}}, rows: len(m.events),
 		row: func(i int) []string {
 			ev := m.events[len(m.events)-1-i]
 			task := ""
 			if ev.Task != 0 {
 				task = fmt.Sprint(ev.Task)
 			}
-			return []string{at(ev.At), ev.Kind, task, ev.Tenant, format.Event(ev)}
+			return []string{clockTime(ev.At), ev.Kind, task, ev.Tenant, format.Event(ev)}
 		}}
 }
 
-// PrintOnce writes one frame for a width: every view below the other, each with so many
-// rows at most.
+// PrintOnce prints all tables one below the other, each limited to the given width and number of rows.
 func PrintOnce(w io.Writer, s Snapshot, o Options, width, rows int) error {
 	st := stylesFor(o)
-	lines := []string{st.title.Render(format.Printable(sums(s)))}
+	lines := []string{st.title.Render(format.Printable(poolTotals(s)))}
 	type section struct {
 		name string
 		table

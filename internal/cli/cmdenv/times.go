@@ -27,8 +27,8 @@ func ParseFutureTime(text string, now time.Time) (time.Time, error) {
 	return time.Time{}, fmt.Errorf(`%q is not a valid time: expected a future time such as 9:00, "Thu 9:00", "tomorrow 9:00", "2026-12-03 08:00", 8h from now, or RFC 3339`, text)
 }
 
-// ParsePastTime reads a time in the past as people write it: how long ago, the last 9:00, today,
-// yesterday, a date with or without a time, or RFC 3339.
+// ParsePastTime parses a past time: a duration ago, the most recent 9:00, today, yesterday, a date with or without
+// a time, or RFC 3339.
 func ParsePastTime(text string, now time.Time) (time.Time, error) {
 	midnight := time.Date(now.Year(), now.Month(), now.Day(), 0, 0, 0, 0, now.Location())
 	switch strings.ToLower(text) {
@@ -70,7 +70,7 @@ func nextClockTime(text string, now time.Time) (time.Time, bool) {
 	return time.Time{}, false
 }
 
-// isDay reports whether a word names the day of a time, so many days ahead.
+// isDay reports whether word names the day of t, which is ahead days from today.
 func isDay(word string, t time.Time, ahead int) bool {
 	switch word {
 	case "":

@@ -15,79 +15,78 @@ import (
 	"github.com/gpupool/gpupool/internal/lazyregexp"
 )
 
-// exam is one run: what was found at its start, for the checks to judge.
-type exam struct {
-	ctx context.Context
-	o   Options
+// hostChecker holds the facts about the host that are gathered once and shared by all checks.
+type hostChecker struct {
+	ctx  context.Context
+	opts Options
 
-	loaded  string // version of the loaded kernel module; empty: none
-	pci     []string
-	gpus    []GPU
-	asked   Hardware // what NVML or nvidia-smi said
-	nvmlErr error
-	status  status
-	procs   []proc
+	moduleVersion string // empty if the kernel module is not loaded
+	pciAddresses  []string
+	gpus          []GPU
+	hardware      Hardware // from NVML or nvidia-smi
+	nvmlErr       error
+	credentials   credentials
+	procs         []proc
 
-	disked    Disk
+	diskInfo  Disk
 	diskErr   error
-	url       string // of the server
-	serverErr error  // nil: it answers; errNoServer: there is none
+	serverURL string
+	serverErr error // nil if the server responds
 }
 
-// errNoServer is why a server does not answer that never ran.
 var errNoServer = errors.New("no server has used the data directory yet")
 
-// status is what the kernel says of this process.
-type status struct {
+// credentials holds this process's effective UID (-1 if unknown) and capability mask.
+type credentials struct {
 	uid  int
 	caps uint64
 }
 
-// proc is a process that matters here.
+// proc is a process that uses the NVIDIA driver.
 type proc struct {
 	pid   int
-	name  string   // of its program
+	name  string
 	nodes []string // NVIDIA device nodes that it has open
 }
 
-func newExam(ctx context.Context, o Options) *exam {
-	e := &exam{ctx: ctx, o: o}
-	e.loaded = driverVersion(e.text("proc/driver/nvidia/version"))
-	e.pci = e.nvidiaPCI()
-	e.status = readStatus(e.text("proc/self/status"))
+func newHostChecker(ctx context.Context, o Options) *hostChecker {
+	e := &hostChecker{ctx: ctx, opts: o}
+	e.moduleVersion = parseDriverVersion(e.readFile("proc/driver/nvidia/version"))
+	e.pciAddresses = e.nvidiaPCI()
+	e.credentials = parseCredentials(e.readFile("proc/self/status"))
 	e.procs = e.processes()
-	e.askHardware()
+	e.discoverGPUs()
 	if o.Data != "" {
-		e.disked, e.diskErr = o.System.Disk(o.Data)
+		e.diskInfo, e.diskErr = o.System.Disk(o.Data)
 	}
 	e.serverErr = errNoServer
 	if o.Server != nil {
-		e.url, e.serverErr = o.Server(ctx)
+		e.serverURL, e.serverErr = o.Server(ctx)
 	}
 	return e
 }
 
-// askHardware takes what NVML says, else nvidia-smi, else the kernel module's own files.
-func (e *exam) askHardware() {
-	if e.o.Hardware != nil {
-		e.asked, e.nvmlErr = e.o.Hardware(e.ctx)
+// discoverGPUs queries NVML, and falls back to nvidia-smi and then to /proc/driver/nvidia.
+func (e *hostChecker) discoverGPUs() {
+	if e.opts.Hardware != nil {
+		e.hardware, e.nvmlErr = e.opts.Hardware(e.ctx)
 		if e.nvmlErr == nil {
-			e.asked.Source = cmp.Or(e.asked.Source, "NVML")
-			e.gpus = e.asked.GPUs
-			fill(e.gpus, e.nvidiaSMI().GPUs)
+			e.hardware.Source = cmp.Or(e.hardware.Source, "NVML")
+			e.gpus = e.hardware.GPUs
+			fillMissing(e.gpus, e.nvidiaSMI().GPUs)
 			return
 		}
 	}
-	e.asked = e.nvidiaSMI()
-	if len(e.asked.GPUs) > 0 {
-		e.gpus = e.asked.GPUs
+	e.hardware = e.nvidiaSMI()
+	if len(e.hardware.GPUs) > 0 {
+		e.gpus = e.hardware.GPUs
 		return
 	}
 	e.gpus = e.procGPUs()
 }
 
-// fill adds what the others know of the same GPUs.
-func fill(gpus, others []GPU) {
+// fillMissing completes the empty fields of gpus from the entries of others with the same UUID.
+func fillMissing(gpus, others []GPU) {
 	for i := range gpus {
 		g := &gpus[i]
 		if k := slices.IndexFunc(others, func(o GPU) bool { return o.UUID == g.UUID }); k >= 0 {
@@ -99,33 +98,34 @@ func fill(gpus, others []GPU) {
 	}
 }
 
-// wsl reports whether this is WSL2, where the driver is that of Windows and all GPUs share one device node.
-func (e *exam) wsl() bool { return e.loaded == "" && e.stat("dev/dxg") != nil }
+// isWSL reports whether this is WSL2, where the driver is that of Windows and all GPUs share one device node.
+func (e *hostChecker) isWSL() bool { return e.moduleVersion == "" && e.stat("dev/dxg") != nil }
 
-// driverName is the driver's version, from whichever source reports it.
-func (e *exam) driverName() string { return cmp.Or(e.asked.Driver, e.loaded) }
+// driverVersion is the driver's version, from whichever source reports it.
+func (e *hostChecker) driverVersion() string { return cmp.Or(e.hardware.Driver, e.moduleVersion) }
 
-var versionText = lazyregexp.New(`\b\d{3}\.\d+(\.\d+)*\b`)
+var versionPattern = lazyregexp.New(`\b\d{3}\.\d+(\.\d+)*\b`)
 
-func driverVersion(s string) string { return versionText().FindString(oneLine(s)) }
+func parseDriverVersion(s string) string { return versionPattern().FindString(firstLine(s)) }
 
 // nvidiaPCI lists NVIDIA's display devices on the bus, by address.
-func (e *exam) nvidiaPCI() (found []string) {
+func (e *hostChecker) nvidiaPCI() (found []string) {
 	for _, dir := range e.glob("sys/bus/pci/devices/*") {
-		if strings.TrimSpace(e.text(dir+"/vendor")) == "0x10de" && strings.HasPrefix(e.text(dir+"/class"), "0x03") {
+		if strings.TrimSpace(e.readFile(dir+"/vendor")) == "0x10de" && strings.HasPrefix(e.readFile(dir+"/class"), "0x03") {
 			found = append(found, path.Base(dir))
 		}
 	}
 	return found
 }
 
-// procGPUs reads what the kernel module shows of its GPUs.
-func (e *exam) procGPUs() (gpus []GPU) {
+// procGPUs reads the GPUs from the kernel module's files in /proc.
+func (e *hostChecker) procGPUs() (gpus []GPU) {
 	for i, file := range e.glob("proc/driver/nvidia/gpus/*/information") {
 		g := GPU{Index: i, Minor: i}
-		for line := range strings.Lines(e.text(file)) {
+		for line := range strings.Lines(e.readFile(file)) {
 			k, v, _ := strings.Cut(line, ":")
-			switch v = strings.TrimSpace(v); strings.TrimSpace(k) {
+			v = strings.TrimSpace(v)
+			switch strings.TrimSpace(k) {
 			case "Model":
 				g.Name = v
 			case "GPU UUID":
@@ -141,16 +141,15 @@ func (e *exam) procGPUs() (gpus []GPU) {
 	return gpus
 }
 
-// smiFields are what nvidia-smi is asked for, in order.
+// smiFields are the columns of the nvidia-smi query.
 var smiFields = []string{"index", "name", "uuid", "driver_version", "memory.total", "mig.mode.current", "mig.mode.pending", "persistence_mode", "ecc.mode.current"}
 
-// nvidiaSMI asks the tool that comes with the driver: no minor numbers, instances or
-// recovery action, and better than nothing.
-func (e *exam) nvidiaSMI() (h Hardware) {
-	if e.which("nvidia-smi") == "" || e.loaded == "" && !e.wsl() {
+// nvidiaSMI queries nvidia-smi, which reports no minor numbers, MIG instances or recovery actions.
+func (e *hostChecker) nvidiaSMI() (h Hardware) {
+	if e.lookPath("nvidia-smi") == "" || e.moduleVersion == "" && !e.isWSL() {
 		return h
 	}
-	out, err := e.o.System.Run(e.ctx, "nvidia-smi", "--query-gpu="+strings.Join(smiFields, ","), "--format=csv,noheader,nounits")
+	out, err := e.opts.System.Run(e.ctx, "nvidia-smi", "--query-gpu="+strings.Join(smiFields, ","), "--format=csv,noheader,nounits")
 	if err != nil {
 		e.nvmlErr = cmp.Or(e.nvmlErr, err)
 		return h
@@ -183,8 +182,8 @@ func onOff(s string) string {
 	return "none" // [N/A], [Not Supported]
 }
 
-// readStatus reads /proc/self/status.
-func readStatus(s string) (st status) {
+// parseCredentials reads /proc/self/status.
+func parseCredentials(s string) (st credentials) {
 	st.uid = -1
 	for line := range strings.Lines(s) {
 		f := strings.Fields(line)
@@ -193,7 +192,7 @@ func readStatus(s string) (st status) {
 		}
 		switch f[0] {
 		case "Uid:":
-			if n, err := strconv.Atoi(f[min(2, len(f)-1)]); err == nil { // the effective one
+			if n, err := strconv.Atoi(f[min(2, len(f)-1)]); err == nil { // the effective UID
 				st.uid = n
 			}
 		case "CapEff:":
@@ -203,16 +202,16 @@ func readStatus(s string) (st status) {
 	return st
 }
 
-// processes finds those that hold an NVIDIA device, and MPS daemons.
-func (e *exam) processes() (found []proc) {
+// processes finds MPS daemons, Fabric Manager, and every process that has an NVIDIA device open.
+func (e *hostChecker) processes() (found []proc) {
 	for _, dir := range e.glob("proc/[0-9]*") {
 		pid, err := strconv.Atoi(path.Base(dir))
 		if err != nil {
 			continue
 		}
-		p := proc{pid: pid, name: e.program(dir)}
+		p := proc{pid: pid, name: e.processName(dir)}
 		for _, fd := range e.glob(dir + "/fd/*") {
-			to, err := fs.ReadLink(e.o.System.FS, fd)
+			to, err := fs.ReadLink(e.opts.System.FS, fd)
 			if err == nil && strings.HasPrefix(to, "/dev/nvidia") && !slices.Contains(p.nodes, to) {
 				p.nodes = append(p.nodes, to)
 			}
@@ -226,11 +225,10 @@ func (e *exam) processes() (found []proc) {
 	return found
 }
 
-// program is the name of a process, whole where its command line says it: the kernel
-// keeps 15 letters.
-func (e *exam) program(dir string) string {
-	comm := strings.TrimSpace(e.text(dir + "/comm"))
-	first, _, _ := strings.Cut(e.text(dir+"/cmdline"), "\x00")
+// processName returns the name of a process. The kernel truncates comm to 15 bytes, so cmdline completes it.
+func (e *hostChecker) processName(dir string) string {
+	comm := strings.TrimSpace(e.readFile(dir + "/comm"))
+	first, _, _ := strings.Cut(e.readFile(dir+"/cmdline"), "\x00")
 	if base := path.Base(strings.TrimSpace(first)); strings.HasPrefix(base, comm) && comm != "" {
 		return base
 	}
@@ -258,8 +256,8 @@ var boards = []struct{ family, variant, model string }{
 	{"RTX PRO 6000", "", "RTX-PRO-6000-Blackwell"},
 }
 
-// board finds what is known of a GPU by the name that the driver gives it.
-func board(g GPU) (gpu.Model, bool) {
+// lookupModel finds a GPU's entry in the built-in MIG table by its product name.
+func lookupModel(g GPU) (gpu.Model, bool) {
 	name, models := strings.ToUpper(g.Name), gpu.Builtin()
 	for _, b := range boards {
 		i := slices.IndexFunc(models, func(m gpu.Model) bool { return m.Key == b.model })

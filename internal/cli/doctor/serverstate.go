@@ -1,0 +1,133 @@
+package doctor
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+)
+
+const (
+	failBelowFreeBytes = 64 << 20 // the journal could fill this within hours
+	warnBelowFreeBytes = 1 << 30
+	slowFsync          = 20 * time.Millisecond // allows 50 commits a second
+)
+
+// checkDataDir checks that the data directory is writable and private, and has free space.
+func (e *hostChecker) checkDataDir() Result {
+	dir := e.opts.Data
+	if dir == "" {
+		return fail(Start, "there is no data directory: $HOME is not set").withFix("export GPUPOOL_DATA=/var/lib/gpupool")
+	}
+	d, err := e.diskInfo, e.diskErr
+	switch {
+	case d.Denied:
+		return fail(Start, "the data directory %s is not writable", dir).withFix("sudo install -d -m 700 -o \"$(id -u)\" -g \"$(id -g)\" " + dir)
+	case err != nil:
+		return fail(Start, "the data directory %s cannot be used: %s", dir, err).withFix("ls -ld " + dir)
+	case d.Free > 0 && d.Free < failBelowFreeBytes:
+		return fail(Start, "the disk of the data directory %s is full: %s free", dir, formatBytes(d.Free)).withFix("df -h " + dir)
+	case d.Free > 0 && d.Free < warnBelowFreeBytes:
+		return warn("the disk of the data directory %s has %s free: the journal and logs may fill it", dir, formatBytes(d.Free)).withFix("df -h " + dir)
+	case d.Open:
+		return warn("other users can read the data directory %s, which holds tokens and logs", dir).withFix("chmod 700 " + dir)
+	case !d.Exists:
+		return ok("the data directory %s does not exist yet and can be created: %s free", dir, formatBytes(d.Free))
+	}
+	return ok("the data directory %s is writable: %s free", dir, formatBytes(d.Free))
+}
+
+func formatBytes(n uint64) string {
+	if n >= 1<<30 {
+		return fmt.Sprintf("%.0f GiB", float64(n)/(1<<30))
+	}
+	return fmt.Sprintf("%.0f MiB", float64(n)/(1<<20))
+}
+
+// checkDisk checks that the journal's file system is durable and that fsync is fast.
+func (e *hostChecker) checkDisk() Result {
+	d := e.diskInfo
+	switch {
+	case e.opts.Data == "" || e.diskErr != nil || d.Denied:
+		return skip("the data directory is not writable")
+	case slices.Contains([]string{"nfs", "smb", "fuse", "lustre", "ceph"}, d.Kind):
+		return warn("the data directory is on %s: the journal needs reliable locks and fsync", d.Kind).withFix("gpupool serve --data /var/lib/gpupool")
+	case d.Kind == "tmpfs":
+		return warn("the data directory is on tmpfs: all state is lost at a reboot").withFix("gpupool serve --data /var/lib/gpupool")
+	case d.Sync == 0:
+		return skip("the data directory does not exist yet, so fsync latency was not measured")
+	case d.Sync > slowFsync:
+		return warn("fsync takes %s, and every write to the API waits for one", d.Sync.Round(100*time.Microsecond)).withFix("gpupool serve --data DIR    # on a local disk, preferably an SSD")
+	}
+	return ok("fsync takes less than %s", slowFsync)
+}
+
+// checkServer checks that the server that last used the data directory responds.
+func (e *hostChecker) checkServer() Result {
+	switch err := e.serverErr; {
+	case err == nil:
+		return ok("the server at %s responds", e.serverURL)
+	case errors.Is(err, errNoServer):
+		return skip("%s", err)
+	case errors.Is(err, syscall.ECONNREFUSED):
+		return skip("no server is running on the data directory")
+	default:
+		return fail(Limits, "the server at %s does not respond: %s", e.serverURL, firstLine(err.Error())).withFix("systemctl status gpupool", "journalctl -u gpupool -n 50")
+	}
+}
+
+// checkPort checks that the server can bind its listen address.
+func (e *hostChecker) checkPort() Result {
+	if e.opts.Listen == "" {
+		return skip("no listen address is configured")
+	}
+	err := e.opts.System.Listen(e.ctx, e.opts.Listen)
+	switch {
+	case err == nil:
+		return ok("%s is free for the API", e.opts.Listen)
+	case errors.Is(err, syscall.EADDRINUSE) && e.serverErr == nil:
+		return ok("%s is in use, and a gpupool server is running", e.opts.Listen)
+	case errors.Is(err, syscall.EADDRINUSE):
+		_, port, _ := strings.Cut(e.opts.Listen[strings.LastIndex(e.opts.Listen, ":"):], ":")
+		return fail(Start, "%s is in use by another program", e.opts.Listen).withFix("ss -ltnp 'sport = :"+port+"'", "gpupool serve --listen 127.0.0.1:0    # takes a free port")
+	}
+	return fail(Start, "cannot listen on %s: %s", e.opts.Listen, firstLine(err.Error())).withFix("gpupool serve --listen 127.0.0.1:8470")
+}
+
+// checkJournal checks the integrity of the journal file.
+func (e *hostChecker) checkJournal() Result {
+	file := filepath.Join(e.opts.Data, "journal.db")
+	if e.serverErr == nil {
+		return ok("the journal is in use by the running server")
+	}
+	if e.opts.Journal == nil || e.opts.Data == "" {
+		return skip("the journal cannot be checked")
+	}
+	err := e.opts.Journal(e.ctx, file)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return skip("there is no journal yet")
+	case err != nil:
+		return fail(Start, "%s", firstLine(err.Error())).withFix("cp -a " + e.opts.Data + " " + e.opts.Data + ".copy    # back it up first")
+	}
+	return ok("the journal %s is intact", file)
+}
+
+// checkRedis checks that Redis responds and is configured to keep acknowledged writes.
+func (e *hostChecker) checkRedis() Result {
+	if e.opts.Redis == nil {
+		return skip("Redis is not configured: the journal is a file")
+	}
+	address, risks, err := e.opts.Redis(e.ctx)
+	if err != nil {
+		return fail(Start, "%s", firstLine(err.Error())).withFix("gpupool journal " + address)
+	}
+	if len(risks) > 0 {
+		return warn("%s responds, but can lose acknowledged writes: %s", address, strings.Join(risks, ". "))
+	}
+	return ok("%s responds and persists acknowledged writes", address)
+}
