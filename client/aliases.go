@@ -8,7 +8,7 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// Shadow returns what a static or shadow pool would allocate in dynamic mode.
+// Shadow estimates a static or shadow pool's allocation in dynamic mode.
 func (c *Client) Shadow(ctx context.Context, pool string) (s apitype.Shadow, err error) {
 	err = c.do(ctx, get("/v1/pools/"+url.PathEscape(pool)+"/shadow", nil), &s)
 	return s, err
@@ -23,5 +23,5 @@ func (c *Client) CreateTenantToken(ctx context.Context, tenant string) (t apityp
 
 // RevokeTenantTokens revokes all tokens of a tenant. It requires the admin role.
 func (c *Client) RevokeTenantTokens(ctx context.Context, tenant string) error {
-	return c.do(ctx, call{method: http.MethodDelete, path: tenantPath(tenant) + "/tokens", again: true}, nil)
+	return c.do(ctx, call{method: http.MethodDelete, path: tenantPath(tenant) + "/tokens", idempotent: true}, nil)
 }

@@ -41,9 +41,9 @@ type Attachment struct {
 // input than the client can replay, which is 1 MiB.
 var ErrInputGone = errors.New("the task was restarted, and the input that it consumed cannot be replayed")
 
-// errAgain ends the connection to a program that was restarted. Each attempt gets a new connection,
+// errRestarted ends the connection to a program that was restarted. Each attempt gets a new connection,
 // because input for the previous one may still be in flight.
-var errAgain = errors.New("the task was restarted")
+var errRestarted = errors.New("the task was restarted")
 
 // minPause is the first delay before a reconnect. It doubles up to a second.
 const minPause = 50 * time.Millisecond
@@ -54,35 +54,35 @@ const minPause = 50 * time.Millisecond
 // [ErrInputGone].
 func (c *Client) Attach(ctx context.Context, id uint64, a Attachment) error {
 	x := &attachment{Attachment: a, c: c, id: id}
-	x.in.more.L = &x.in.mu
+	x.in.changed.L = &x.in.mu
 	if a.Input && a.In != nil {
 		go x.in.fill(a.In)
 	}
 	defer x.in.stop()
-	for pause, away := minPause, false; ; {
-		err := x.once(ctx, func() {
-			if away && a.Away != nil {
+	for pause, disconnected := minPause, false; ; {
+		err := x.serveConnection(ctx, func() {
+			if disconnected && a.Away != nil {
 				a.Away(nil)
 			}
-			pause, away = minPause, false
+			pause, disconnected = minPause, false
 		})
-		refused, is := errors.AsType[*Error](err)
+		apiErr, ok := errors.AsType[*Error](err)
 		switch {
 		case err == nil || ctx.Err() != nil:
 			return ctx.Err()
-		case errors.Is(err, errAgain):
+		case errors.Is(err, errRestarted):
 			continue
 		case errors.Is(err, ErrInputGone):
 			return err
-		case is && x.Foreground && (refused.Status == http.StatusUnprocessableEntity || refused.Status == http.StatusForbidden):
+		case ok && x.Foreground && (apiErr.Status == http.StatusUnprocessableEntity || apiErr.Status == http.StatusForbidden):
 			x.Foreground = false // An older server does not know the parameter.
 			continue
-		case is && refused.Status >= 400 && refused.Status < http.StatusInternalServerError && refused.Status != http.StatusTooManyRequests:
+		case ok && apiErr.Status >= 400 && apiErr.Status < http.StatusInternalServerError && apiErr.Status != http.StatusTooManyRequests:
 			return err
-		case !away && a.Away != nil:
+		case !disconnected && a.Away != nil:
 			a.Away(err)
 		}
-		away = true
+		disconnected = true
 		if err := sleep(ctx, pause); err != nil {
 			return err
 		}
@@ -96,7 +96,7 @@ type attachment struct {
 	id   uint64
 	next apitype.Place // the next output byte; its epoch is 0 before the first message
 	size *apitype.Size // the local terminal's size, once it has changed
-	in   sender
+	in   inputBuffer
 }
 
 // query returns the parameters of the next connection.
@@ -117,22 +117,22 @@ func (x *attachment) query() url.Values {
 	return q
 }
 
-// once serves one connection, and calls up when it is open. It returns nil if the task has ended.
-func (x *attachment) once(ctx context.Context, up func()) error {
-	conn, err := x.c.socket(ctx, taskPath(x.id)+"/attach", x.query())
+// serveConnection serves one connection, and calls up when it is open. It returns nil if the task has ended.
+func (x *attachment) serveConnection(ctx context.Context, onConnected func()) error {
+	conn, err := x.c.dialWebSocket(ctx, taskPath(x.id)+"/attach", x.query())
 	if err != nil {
 		return err
 	}
 	defer conn.CloseNow() //nolint:errcheck // It is usually closed already.
-	up()
+	onConnected()
 	ctx, end := context.WithCancel(ctx)
 	defer end()
 	go conn.Live(ctx)
 	if x.Input && x.Resized != nil {
 		go x.resize(ctx, conn)
 	}
-	for taking := false; ; {
-		kind, b, err := hear(ctx, conn)
+	for sending := false; ; {
+		kind, b, err := receive(ctx, conn)
 		switch {
 		case websocket.CloseStatus(err) == websocket.StatusNormalClosure:
 			return nil
@@ -140,11 +140,11 @@ func (x *attachment) once(ctx context.Context, up func()) error {
 			if x.Again != nil {
 				x.Again()
 			}
-			return errAgain
+			return errRestarted
 		case err != nil:
-			return x.c.broken(err)
+			return x.c.connectionError(err)
 		case kind != apitype.StreamNote:
-			x.show(kind, b)
+			x.write(kind, b)
 			x.next.At += int64(len(b))
 			continue
 		}
@@ -156,22 +156,23 @@ func (x *attachment) once(ctx context.Context, up func()) error {
 			x.Lost()
 		}
 		if n.From != nil {
-			again := x.next.Epoch > 0 && n.From.Epoch > x.next.Epoch
-			if again && x.Again != nil {
+			restarted := x.next.Epoch > 0 && n.From.Epoch > x.next.Epoch
+			if restarted && x.Again != nil {
 				x.Again()
 			}
-			if x.next = *n.From; again && x.Input {
-				return errAgain
+			x.next = *n.From
+			if restarted && x.Input {
+				return errRestarted
 			}
 		}
 		if n.In != nil {
-			if !x.in.taken(*n.In, !taking) {
+			if !x.in.acknowledge(*n.In, !sending) {
 				return ErrInputGone
 			}
-			if !taking {
+			if !sending {
 				go x.in.send(ctx, conn, n.In.Terminal)
 			}
-			taking = true
+			sending = true
 		}
 	}
 }
@@ -190,40 +191,40 @@ func (x *attachment) resize(ctx context.Context, conn *apitype.Line) {
 	}
 }
 
-// window is the size of the input buffer. After a reconnect, the unread part is sent again, and after
+// inputBufferSize is the size of the input buffer. After a reconnect, the unread part is sent again, and after
 // a restart all of it.
-const window = 1 << 20
+const inputBufferSize = 1 << 20
 
-// sender buffers input for replay. It discards what the program has read when the buffer is full.
-type sender struct {
-	mu   sync.Mutex
-	more sync.Cond
-	kept []byte
-	at   int64 // input offset of the first buffered byte
-	had  int64 // offset of the next byte that the program will read
-	sent int64 // offset of the next byte to send
-	all  bool  // the input has reached its end
-	done bool  // the program has closed its input
-	over bool  // Attach has returned
+// inputBuffer buffers input for replay. When the buffer is full, it discards the bytes that the program has read.
+type inputBuffer struct {
+	mu           sync.Mutex
+	changed      sync.Cond
+	data         []byte
+	start        int64 // input offset of the first buffered byte
+	acked        int64 // offset of the next byte that the program will read
+	sent         int64 // offset of the next byte to send
+	eof          bool  // the input has reached its end
+	remoteClosed bool  // the program has closed its input
+	stopped      bool  // Attach has returned
 }
 
 // fill reads input into the buffer, and blocks while that is full.
-func (s *sender) fill(from io.Reader) {
+func (s *inputBuffer) fill(from io.Reader) {
 	buf := make([]byte, apitype.StreamLimit/2)
 	for {
 		n, err := from.Read(buf)
 		s.mu.Lock()
-		for len(s.kept)+n > window && !s.over {
-			if s.had <= s.at {
-				s.more.Wait()
+		for len(s.data)+n > inputBufferSize && !s.stopped {
+			if s.acked <= s.start {
+				s.changed.Wait()
 				continue
 			}
-			s.kept, s.at = s.kept[s.had-s.at:], s.had
+			s.data, s.start = s.data[s.acked-s.start:], s.acked
 		}
-		s.kept = append(s.kept, buf[:n]...)
-		s.all = err != nil
-		end := s.all || s.over
-		s.more.Broadcast()
+		s.data = append(s.data, buf[:n]...)
+		s.eof = err != nil
+		end := s.eof || s.stopped
+		s.changed.Broadcast()
 		s.mu.Unlock()
 		if end {
 			return
@@ -231,38 +232,38 @@ func (s *sender) fill(from io.Reader) {
 	}
 }
 
-func (s *sender) stop() {
+func (s *inputBuffer) stop() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.over = true
-	s.more.Broadcast()
+	s.stopped = true
+	s.changed.Broadcast()
 }
 
-// taken records how much the program has read. The first report on a connection sets where sending
+// acknowledge records how much the program has read. The first report on a connection sets where sending
 // resumes. It returns false if that input was already discarded.
-func (s *sender) taken(t apitype.Taken, first bool) bool {
+func (s *inputBuffer) acknowledge(t apitype.Taken, first bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	defer s.more.Broadcast()
+	defer s.changed.Broadcast()
 	if t.Terminal { // Keystrokes are never replayed.
 		t.At = s.sent
 	}
-	if !t.Ended && t.At < s.at {
+	if !t.Ended && t.At < s.start {
 		return false
 	}
-	s.had, s.done = min(t.At, s.at+int64(len(s.kept))), t.Ended
+	s.acked, s.remoteClosed = min(t.At, s.start+int64(len(s.data))), t.Ended
 	if first {
-		s.sent = s.had
+		s.sent = s.acked
 	}
 	return true
 }
 
 // send sends buffered input until the connection ends.
-func (s *sender) send(ctx context.Context, conn *apitype.Line, terminal bool) {
+func (s *inputBuffer) send(ctx context.Context, conn *apitype.Line, terminal bool) {
 	stop := context.AfterFunc(ctx, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.more.Broadcast()
+		s.changed.Broadcast()
 	})
 	defer stop()
 	for {
@@ -281,22 +282,22 @@ func (s *sender) send(ctx context.Context, conn *apitype.Line, terminal bool) {
 
 // next waits for input to send, and reports whether it is the last. It returns nothing if no more
 // input is wanted.
-func (s *sender) next(ctx context.Context, terminal bool) (b []byte, last bool) {
+func (s *inputBuffer) next(ctx context.Context, terminal bool) (b []byte, last bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for s.sent == s.at+int64(len(s.kept)) && !s.all && !s.done && !s.over && ctx.Err() == nil {
-		s.more.Wait()
+	for s.sent == s.start+int64(len(s.data)) && !s.eof && !s.remoteClosed && !s.stopped && ctx.Err() == nil {
+		s.changed.Wait()
 	}
-	if s.done || s.over || ctx.Err() != nil {
+	if s.remoteClosed || s.stopped || ctx.Err() != nil {
 		return nil, false
 	}
-	b = s.kept[s.sent-s.at:]
+	b = s.data[s.sent-s.start:]
 	b = b[:min(len(b), apitype.StreamLimit/2)]
 	s.sent += int64(len(b))
-	last = s.all && s.sent == s.at+int64(len(s.kept))
+	last = s.eof && s.sent == s.start+int64(len(s.data))
 	if terminal {
-		s.kept, s.at = s.kept[s.sent-s.at:], s.sent
-		s.more.Broadcast()
+		s.data, s.start = s.data[s.sent-s.start:], s.sent
+		s.changed.Broadcast()
 	}
 	return b, last
 }

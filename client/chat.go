@@ -22,13 +22,13 @@ func (c *Client) ChatCompletion(ctx context.Context, request any) (io.ReadCloser
 	if err != nil {
 		return nil, err
 	}
-	if err := c.identify(ctx, req.Header); err != nil {
+	if err := c.setAuthHeaders(ctx, req.Header); err != nil {
 		return nil, err
 	}
 	req.Header.Set("Content-Type", "application/json")
 	resp, err := c.http.Do(req)
 	if err != nil {
-		return nil, c.unanswered(err, true)
+		return nil, c.transportError(err, true)
 	}
 	if resp.StatusCode == http.StatusOK {
 		return resp.Body, nil

@@ -28,9 +28,9 @@ const (
 	// learn that no server is running.
 	defaultRetry = 2 * time.Second
 	// headerTimeout exceeds the longest poll that the server allows.
-	headerTimeout = 2 * time.Minute
-	maxPageSize   = 1000
-	maxAnswer     = 64 << 20 // bytes in a response that is not a stream
+	headerTimeout    = 2 * time.Minute
+	maxPageSize      = 1000
+	maxResponseBytes = 64 << 20 // bytes in a response that is not a stream
 )
 
 // CodeUnreachable is the code of an [Error] for which no response arrived.
@@ -46,14 +46,14 @@ type Client struct {
 	token string
 	http  *http.Client
 
-	source func(context.Context) (string, error) // replaces token, if set
+	tokenSource func(context.Context) (string, error) // replaces token, if set
 
 	sockets http.Client // for WebSockets, which need HTTP/1.1
 
 	retry time.Duration
 	trace string // W3C traceparent; "" = none
 
-	certified bool // a client certificate or a Unix socket makes a token unnecessary
+	tokenOptional bool // a client certificate or a Unix socket makes a token unnecessary
 }
 
 // Option configures a [Client]. Options are applied in order.
@@ -75,8 +75,8 @@ func WithHTTPClient(h *http.Client) Option { return func(c *Client) { c.http = h
 // token is an error, as are a token with spaces and a malformed address.
 func New(server, token string, o ...Option) (*Client, error) {
 	name := server
-	socket, here := strings.CutPrefix(server, SocketPrefix)
-	if here {
+	socket, isSocket := strings.CutPrefix(server, SocketPrefix)
+	if isSocket {
 		server = "http://localhost" // The dialer ignores this host.
 	}
 	u, err := url.Parse(server)
@@ -88,11 +88,11 @@ func New(server, token string, o ...Option) (*Client, error) {
 		IdleConnTimeout: 90 * time.Second, TLSHandshakeTimeout: 10 * time.Second, ResponseHeaderTimeout: headerTimeout,
 		DialContext: (&net.Dialer{Timeout: 10 * time.Second, KeepAlive: 15 * time.Second}).DialContext,
 	}
-	if here {
+	if isSocket {
 		transport.Proxy, transport.DialContext = nil, BySocket(socket)
 		transport.DisableCompression = true // it would only cost time
 	}
-	c := &Client{base: strings.TrimRight(server, "/"), name: strings.TrimRight(name, "/"), token: token, certified: here, retry: defaultRetry, http: &http.Client{
+	c := &Client{base: strings.TrimRight(server, "/"), name: strings.TrimRight(name, "/"), token: token, tokenOptional: isSocket, retry: defaultRetry, http: &http.Client{
 		Transport: transport,
 	}}
 	for _, f := range o {
@@ -108,7 +108,7 @@ func New(server, token string, o ...Option) (*Client, error) {
 		t.Protocols.SetHTTP1(true)
 		c.sockets.Transport = t
 	}
-	if token == "" && c.source == nil && !c.certified || strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r == 0x7f }) {
+	if token == "" && c.tokenSource == nil && !c.tokenOptional || strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r == 0x7f }) {
 		return nil, errors.New("the token is empty or contains spaces: expected one word such as gpk_…")
 	}
 	return c, nil
@@ -117,7 +117,7 @@ func New(server, token string, o ...Option) (*Client, error) {
 // redirect follows a standby server's redirect to the leader, but only with a client certificate and
 // without a token that could leak. The API sends no other redirects.
 func (c *Client) redirect(to *http.Request, via []*http.Request) error {
-	if len(via) < 3 && c.certified && c.token == "" && c.source == nil && to.Response.StatusCode == http.StatusTemporaryRedirect && to.URL.Scheme == "https" && to.URL.Path == via[0].URL.Path {
+	if len(via) < 3 && c.tokenOptional && c.token == "" && c.tokenSource == nil && to.Response.StatusCode == http.StatusTemporaryRedirect && to.URL.Scheme == "https" && to.URL.Path == via[0].URL.Path {
 		return nil
 	}
 	return http.ErrUseLastResponse
@@ -145,14 +145,14 @@ func (e *Error) Unwrap() error { return e.cause }
 
 // call is one request.
 type call struct {
-	method string
-	path   string // escaped
-	query  url.Values
-	header http.Header
-	body   any
-	raw    []byte // sent verbatim instead of body
-	again  bool   // the call is idempotent
-	accept string
+	method     string
+	path       string // escaped
+	query      url.Values
+	header     http.Header
+	body       any
+	raw        []byte // sent verbatim instead of body
+	idempotent bool   // the call is idempotent
+	accept     string
 }
 
 // do makes a call and decodes the response into out, unless that is nil.
@@ -165,7 +165,7 @@ func (c *Client) do(ctx context.Context, k call, out any) error {
 	if out == nil {
 		return nil
 	}
-	if err := json.NewDecoder(io.LimitReader(resp.Body, maxAnswer)).Decode(out); err != nil {
+	if err := json.NewDecoder(io.LimitReader(resp.Body, maxResponseBytes)).Decode(out); err != nil {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -184,7 +184,7 @@ func (c *Client) open(ctx context.Context, k call) (*http.Response, error) {
 			return nil, fmt.Errorf("cannot encode the request as JSON: %w", err)
 		}
 	}
-	once := func() (*http.Response, error) { return c.once(ctx, k, body) }
+	once := func() (*http.Response, error) { return c.attempt(ctx, k, body) }
 	limit := backoff.WithMaxElapsedTime(c.retry)
 	if c.retry <= 0 {
 		limit = backoff.WithMaxTries(1)
@@ -196,7 +196,7 @@ func (c *Client) open(ctx context.Context, k call) (*http.Response, error) {
 	case ctx.Err() != nil:
 		return nil, ctx.Err()
 	}
-	if permanent, is := errors.AsType[*backoff.PermanentError](err); is {
+	if permanent, ok := errors.AsType[*backoff.PermanentError](err); ok {
 		err = permanent.Err
 	}
 	return nil, err
@@ -206,7 +206,7 @@ func newBackoff() *backoff.ExponentialBackOff {
 	return &backoff.ExponentialBackOff{InitialInterval: 100 * time.Millisecond, RandomizationFactor: 0.5, Multiplier: 2, MaxInterval: 5 * time.Second}
 }
 
-func (c *Client) once(ctx context.Context, k call, body []byte) (*http.Response, error) {
+func (c *Client) attempt(ctx context.Context, k call, body []byte) (*http.Response, error) {
 	target := c.base + k.path
 	if len(k.query) > 0 {
 		target += "?" + k.query.Encode()
@@ -216,7 +216,7 @@ func (c *Client) once(ctx context.Context, k call, body []byte) (*http.Response,
 		return nil, backoff.Permanent(err)
 	}
 	maps.Copy(req.Header, k.header)
-	if err := c.identify(ctx, req.Header); err != nil {
+	if err := c.setAuthHeaders(ctx, req.Header); err != nil {
 		return nil, backoff.Permanent(err)
 	}
 	if k.accept != "" {
@@ -229,24 +229,24 @@ func (c *Client) once(ctx context.Context, k call, body []byte) (*http.Response,
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {
-		return nil, c.unanswered(err, k.again)
+		return nil, c.transportError(err, k.idempotent)
 	}
 	if resp.StatusCode >= 200 && resp.StatusCode < 300 {
 		return resp, nil
 	}
 	defer resp.Body.Close()
-	refused := c.refusal(resp)
-	if resp.StatusCode == http.StatusServiceUnavailable && k.again || refused.Code == CodeRateLimited { // A rate-limited call had no effect.
+	refused := c.decodeError(resp)
+	if resp.StatusCode == http.StatusServiceUnavailable && k.idempotent || refused.Code == CodeRateLimited { // A rate-limited call had no effect.
 		return nil, refused
 	}
 	return nil, backoff.Permanent(refused)
 }
 
-// identify adds the authorization and trace headers.
-func (c *Client) identify(ctx context.Context, h http.Header) (err error) {
+// setAuthHeaders adds the authorization and trace headers.
+func (c *Client) setAuthHeaders(ctx context.Context, h http.Header) (err error) {
 	token := c.token
-	if c.source != nil {
-		if token, err = c.source(ctx); err != nil {
+	if c.tokenSource != nil {
+		if token, err = c.tokenSource(ctx); err != nil {
 			return err
 		}
 	}
@@ -259,8 +259,8 @@ func (c *Client) identify(ctx context.Context, h http.Header) (err error) {
 	return nil
 }
 
-// unanswered converts a transport error, and marks it as permanent if a retry is not safe.
-func (c *Client) unanswered(err error, again bool) error {
+// transportError converts a transport error, and marks it as permanent if a retry is not safe.
+func (c *Client) transportError(err error, idempotent bool) error {
 	e := &Error{Code: CodeUnreachable, Title: "unreachable", cause: err}
 	why := err
 	var op *net.OpError
@@ -271,18 +271,18 @@ func (c *Client) unanswered(err error, again bool) error {
 	}
 	text := strings.TrimPrefix(why.Error(), "connect: ")
 	if op != nil && op.Op == "dial" {
-		return c.unreached(text, err)
+		return c.dialError(text, err)
 	}
 	e.Detail = fmt.Sprintf("no response from gpupool at %s: %s", c.name, text)
-	if again {
+	if idempotent {
 		return e
 	}
 	e.Detail += "; the request may or may not have taken effect"
 	return backoff.Permanent(e)
 }
 
-// unreached returns the error for a request that was never sent.
-func (c *Client) unreached(why string, cause error) *Error {
+// dialError returns the error for a request that was never sent.
+func (c *Client) dialError(why string, cause error) *Error {
 	if errors.Is(cause, fs.ErrPermission) {
 		return &Error{Code: CodeUnreachable, Title: "unreachable", cause: cause,
 			Detail: fmt.Sprintf("permission denied on %s: ask an admin for access to the socket and its directory, or for a token", c.name)}
@@ -291,8 +291,8 @@ func (c *Client) unreached(why string, cause error) *Error {
 		Detail: fmt.Sprintf("cannot reach gpupool at %s: %s; is gpupool serve running? Set another address with --server or $GPUPOOL_SERVER", c.name, why)}
 }
 
-// refusal decodes an error response.
-func (c *Client) refusal(resp *http.Response) *Error {
+// decodeError decodes an error response.
+func (c *Client) decodeError(resp *http.Response) *Error {
 	e := &Error{Status: resp.StatusCode, Title: http.StatusText(resp.StatusCode)}
 	b, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 	var p apitype.Problem
@@ -301,12 +301,15 @@ func (c *Client) refusal(resp *http.Response) *Error {
 		e.Detail = fmt.Sprintf("%s responded with %s and does not look like gpupool: is the address right?", c.name, resp.Status)
 		return e
 	}
-	e.Code, e.Title, e.Detail, e.RetryAfter = Code(p.Code), p.Title, p.Detail, time.Duration(p.Retry)*time.Second
+	e.Code = Code(p.Code)
+	e.Title = p.Title
+	e.Detail = p.Detail
+	e.RetryAfter = time.Duration(p.Retry) * time.Second
 	return e
 }
 
 func get(path string, q url.Values) call {
-	return call{method: http.MethodGet, path: path, query: q, again: true}
+	return call{method: http.MethodGet, path: path, query: q, idempotent: true}
 }
 
 // list iterates over a paginated list. It stops at the first error.

@@ -203,7 +203,8 @@ func TestListEndsWithAnError(t *testing.T) {
 	var ids []uint64
 	var last error
 	for x, err := range c.Tasks(t.Context(), TaskQuery{States: []string{"active", "failed"}, Name: "a b"}) {
-		if last = err; err == nil {
+		last = err
+		if err == nil {
 			ids = append(ids, x.ID)
 		}
 	}

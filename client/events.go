@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// silence is the read timeout of the stream. The server sends a keepalive every 15 s.
-	silence = 45 * time.Second
+	// readTimeout is the read timeout of the stream. The server sends a keepalive every 15 s.
+	readTimeout = 45 * time.Second
 	// reconnectFor bounds the attempts after the stream was lost.
 	reconnectFor = time.Minute
 	maxLine      = 4 << 20 // bytes
@@ -56,12 +56,12 @@ var errStop = errors.New("stop")
 
 // stream is one iteration over events, across reconnects.
 type stream struct {
-	c     *Client
-	task  uint64
-	past  bool   // stop at the present
-	last  string // the ID after which to resume; "" starts now
-	heard bool   // the current connection has delivered data
-	yield func(apitype.Event, error) bool
+	c        *Client
+	task     uint64
+	past     bool   // stop at the present
+	last     string // the ID after which to resume; "" starts now
+	received bool   // the current connection has delivered data
+	yield    func(apitype.Event, error) bool
 }
 
 func (s *stream) run(ctx context.Context) error {
@@ -77,8 +77,8 @@ func (s *stream) run(ctx context.Context) error {
 			return ctx.Err()
 		case errors.As(err, &refused) && refused.Status != 0 && refused.Status != http.StatusServiceUnavailable:
 			return err
-		case s.heard:
-			s.heard = false
+		case s.received:
+			s.received = false
 			lostAt = time.Now()
 			wait.Reset()
 		case lostAt.IsZero(): // It never connected, and open has already retried.
@@ -113,9 +113,9 @@ func (s *stream) connect(ctx context.Context) error {
 		return err
 	}
 	defer resp.Body.Close()
-	watchdog := time.AfterFunc(silence, cancel)
+	watchdog := time.AfterFunc(readTimeout, cancel)
 	defer watchdog.Stop()
-	return s.read(resp.Body, func() { s.heard = true; watchdog.Reset(silence) })
+	return s.read(resp.Body, func() { s.received = true; watchdog.Reset(readTimeout) })
 }
 
 // read parses server-sent events: lines of "field: value", and a blank line after each event.

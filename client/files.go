@@ -9,28 +9,29 @@ import (
 	"strconv"
 )
 
-// piece is the size of one upload request, and so the most that a retry sends again.
-const piece = 512 << 10
+// chunkSize is the size of one upload request, and so the most that a retry sends again.
+const chunkSize = 512 << 10
 
 // Upload sends a gzipped tar archive in chunks, and returns the name to put into
 // [apitype.Shell.Upload]. size is the total size of the unpacked files, in bytes.
 func (c *Client) Upload(ctx context.Context, archive io.Reader, size int64) (name string, err error) {
 	name = rand.Text()
-	buf := make([]byte, piece)
-	for at := int64(0); ; {
+	buf := make([]byte, chunkSize)
+	for offset := int64(0); ; {
 		n, err := io.ReadFull(archive, buf)
-		over := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
-		if err != nil && !over {
+		eof := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+		if err != nil && !eof {
 			return "", err
 		}
 		if n == 0 { // The previous chunk was the last.
 			return name, nil
 		}
-		q := values("at", strconv.FormatInt(at, 10), "size", strconv.FormatInt(size, 10))
-		if err := c.do(ctx, call{method: http.MethodPut, path: "/v1/uploads/" + name, query: q, raw: buf[:n], again: true}, nil); err != nil {
+		q := values("at", strconv.FormatInt(offset, 10), "size", strconv.FormatInt(size, 10))
+		if err := c.do(ctx, call{method: http.MethodPut, path: "/v1/uploads/" + name, query: q, raw: buf[:n], idempotent: true}, nil); err != nil {
 			return "", err
 		}
-		if at += int64(n); over {
+		offset += int64(n)
+		if eof {
 			return name, nil
 		}
 	}

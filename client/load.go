@@ -30,7 +30,7 @@ func (c *Client) Memory(ctx context.Context) (int64, error) {
 	}
 	defer resp.Body.Close()
 	for lines := bufio.NewScanner(resp.Body); lines.Scan(); {
-		if v, is := strings.CutPrefix(lines.Text(), "process_resident_memory_bytes "); is {
+		if v, ok := strings.CutPrefix(lines.Text(), "process_resident_memory_bytes "); ok {
 			f, err := strconv.ParseFloat(v, 64)
 			return int64(f), err
 		}

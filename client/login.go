@@ -10,7 +10,7 @@ import (
 // overrides the token given to [New], which may then be empty. An empty token from the source is not
 // sent, and an error from it fails the call.
 func WithTokenSource(source func(context.Context) (string, error)) Option {
-	return func(c *Client) { c.source = source }
+	return func(c *Client) { c.tokenSource = source }
 }
 
 // LoginProvider returns the OIDC provider at which the server's users log in. It requires no

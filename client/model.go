@@ -32,7 +32,7 @@ func (c *Client) Model(ctx context.Context, name string) (m apitype.Model, err e
 
 // PutModel adds a model, or replaces its whole definition. It requires the operator role.
 func (c *Client) PutModel(ctx context.Context, s apitype.ModelSpec) (m apitype.Model, err error) {
-	err = c.do(ctx, call{method: http.MethodPut, path: "/v1/models", body: s, again: true}, &m)
+	err = c.do(ctx, call{method: http.MethodPut, path: "/v1/models", body: s, idempotent: true}, &m)
 	return m, err
 }
 
@@ -61,7 +61,7 @@ func modelPath(name, action string) string {
 // UpdateModel changes the fields that u names, and keeps the others. It requires the operator role.
 func (c *Client) UpdateModel(ctx context.Context, name string, u apitype.ModelUpdate) (m apitype.Model, err error) {
 	u.Spec.Name = name
-	err = c.do(ctx, call{method: http.MethodPost, path: modelPath(name, "update"), body: u, again: true}, &m)
+	err = c.do(ctx, call{method: http.MethodPost, path: modelPath(name, "update"), body: u, idempotent: true}, &m)
 	return m, err
 }
 
@@ -69,20 +69,20 @@ func (c *Client) UpdateModel(ctx context.Context, name string, u apitype.ModelUp
 // [apitype.Model.Loading] stays set until the model is awake or has failed. It requires the operator
 // role.
 func (c *Client) LoadModel(ctx context.Context, name string) (m apitype.Model, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: modelPath(name, "load"), again: true}, &m)
+	err = c.do(ctx, call{method: http.MethodPost, path: modelPath(name, "load"), idempotent: true}, &m)
 	return m, err
 }
 
 // SleepModel puts a model's idle engines to sleep, where they can. It returns at once, and requires the operator role.
 func (c *Client) SleepModel(ctx context.Context, name string) (m apitype.Model, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: modelPath(name, "sleep"), again: true}, &m)
+	err = c.do(ctx, call{method: http.MethodPost, path: modelPath(name, "sleep"), idempotent: true}, &m)
 	return m, err
 }
 
 // UnloadModel stops a model's engines once their requests in flight have finished. It returns at once,
 // and the next request starts the model again. It requires the operator role.
 func (c *Client) UnloadModel(ctx context.Context, name string) (m apitype.Model, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: modelPath(name, "unload"), again: true}, &m)
+	err = c.do(ctx, call{method: http.MethodPost, path: modelPath(name, "unload"), idempotent: true}, &m)
 	return m, err
 }
 

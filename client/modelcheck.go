@@ -10,5 +10,5 @@ import (
 
 // CheckModel returns the error that PutModel would, and changes nothing. Servers before 0.5.0 refuse it.
 func (c *Client) CheckModel(ctx context.Context, spec apitype.ModelSpec) error {
-	return c.do(ctx, call{method: http.MethodPut, path: "/v1/models", query: url.Values{"dry_run": {"true"}}, body: spec, again: true}, nil)
+	return c.do(ctx, call{method: http.MethodPut, path: "/v1/models", query: url.Values{"dry_run": {"true"}}, body: spec, idempotent: true}, nil)
 }

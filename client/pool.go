@@ -55,7 +55,7 @@ func gpuPath(gpu string) string { return "/v1/gpus/" + url.PathEscape(gpu) }
 // JudgeGPU applies the verb "cordon", "drain" or "uncordon" to a GPU, given by its number or UUID. The
 // reason is optional, and is shown with the GPU. It requires the operator role.
 func (c *Client) JudgeGPU(ctx context.Context, gpu, verb, reason string) (g apitype.GPU, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: gpuPath(gpu) + "/" + verb, body: apitype.GPUReason{Reason: reason}, again: true}, &g)
+	err = c.do(ctx, call{method: http.MethodPost, path: gpuPath(gpu) + "/" + verb, body: apitype.GPUReason{Reason: reason}, idempotent: true}, &g)
 	return g, err
 }
 
@@ -90,7 +90,7 @@ func (c *Client) Unbook(ctx context.Context, id uint64) error {
 // SetMode sets a pool's mode to "static", "shadow" or "dynamic", and returns the pool. It requires the
 // operator role.
 func (c *Client) SetMode(ctx context.Context, pool, mode string) (p apitype.Pool, err error) {
-	err = c.do(ctx, call{method: http.MethodPut, path: "/v1/pools/" + url.PathEscape(pool) + "/mode", body: apitype.PoolMode{Mode: mode}, again: true}, &p)
+	err = c.do(ctx, call{method: http.MethodPut, path: "/v1/pools/" + url.PathEscape(pool) + "/mode", body: apitype.PoolMode{Mode: mode}, idempotent: true}, &p)
 	return p, err
 }
 
@@ -124,7 +124,7 @@ func tenantPath(name string) string { return "/v1/tenants/" + url.PathEscape(nam
 // PutTenant creates a tenant or replaces its quotas. Its tokens stay valid. It requires the admin
 // role.
 func (c *Client) PutTenant(ctx context.Context, name string, spec apitype.TenantSpec) (t apitype.Tenant, err error) {
-	err = c.do(ctx, call{method: http.MethodPut, path: tenantPath(name), body: spec, again: true}, &t)
+	err = c.do(ctx, call{method: http.MethodPut, path: tenantPath(name), body: spec, idempotent: true}, &t)
 	return t, err
 }
 

@@ -30,14 +30,14 @@ func BySocket(path string) func(context.Context, string, string) (net.Conn, erro
 	}
 }
 
-// maxSocket is a length of socket paths that every supported system accepts.
-const maxSocket = 100
+// maxSocketPath is a length of socket paths that every supported system accepts.
+const maxSocketPath = 100
 
 // SocketAt returns a path to a Unix socket that is short enough to bind or connect to. On Linux, a
 // path over 100 bytes is replaced by one through an open descriptor of its directory. Call done to
 // close that descriptor.
 func SocketAt(path string) (at string, done func(), err error) {
-	if len(path) <= maxSocket || runtime.GOOS != "linux" {
+	if len(path) <= maxSocketPath || runtime.GOOS != "linux" {
 		return path, func() {}, nil
 	}
 	dir, err := os.Open(filepath.Dir(path))

@@ -48,6 +48,6 @@ func WithTLS(config *tls.Config) Option {
 		if t, ours := c.http.Transport.(*http.Transport); ours {
 			t.TLSClientConfig = config.Clone() // The transport modifies it.
 		}
-		c.certified = c.certified || len(config.Certificates) > 0
+		c.tokenOptional = c.tokenOptional || len(config.Certificates) > 0
 	}
 }

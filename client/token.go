@@ -53,7 +53,7 @@ func (c *Client) Secrets(ctx context.Context, tenant string) ([]string, error) {
 // PutSecret creates or replaces a secret, which the tenant's tasks can request as an environment
 // variable. The value may have up to 64 KiB.
 func (c *Client) PutSecret(ctx context.Context, tenant, name, value string) error {
-	return c.do(ctx, call{method: http.MethodPut, path: secretPath(tenant, name), body: apitype.SecretValue{Value: value}, again: true}, nil)
+	return c.do(ctx, call{method: http.MethodPut, path: secretPath(tenant, name), body: apitype.SecretValue{Value: value}, idempotent: true}, nil)
 }
 
 // DeleteSecret removes a secret.

@@ -40,7 +40,9 @@ type TaskEnded struct {
 func (s TaskSpec) addBatch(out *work.Spec) (err error) {
 	out.AfterFailure, out.AfterEach = taskIDs(s.AfterFailure), taskIDs(s.AfterEach)
 	out.LimitPerAttempt, out.TimeoutRequeues = s.LimitPerAttempt, s.TimeoutRequeues
-	out.OutputFile, out.ErrorFile, out.AppendOutput = s.OutputFile, s.ErrorFile, s.AppendOutput
+	out.OutputFile = s.OutputFile
+	out.ErrorFile = s.ErrorFile
+	out.AppendOutput = s.AppendOutput
 	out.OnEnd, out.Webhook = s.OnEnd, s.Webhook
 	if s.Webhook != "" && !isHTTPURL(s.Webhook) {
 		return work.Errorf(work.CodeInvalid, "the webhook is not a valid URL: expected one such as https://hooks.example.org/gpupool")
@@ -49,7 +51,7 @@ func (s TaskSpec) addBatch(out *work.Spec) (err error) {
 		out.Scripts = append(out.Scripts, work.Script(x))
 	}
 	if s.Begin != "" {
-		out.Begin, err = moment("begin", s.Begin)
+		out.Begin, err = parseTime("begin", s.Begin)
 	}
 	return err
 }
@@ -65,6 +67,6 @@ func (c TaskChange) BeginTime() (time.Time, error) {
 	if c.Begin == "" {
 		return time.Time{}, nil
 	}
-	at, err := moment("begin", c.Begin)
+	at, err := parseTime("begin", c.Begin)
 	return time.Unix(0, int64(at)), err
 }

@@ -28,7 +28,7 @@ type BookingSpec struct {
 // Work parses the start time, which is 0 for now, and the duration.
 func (s BookingSpec) Work() (from work.Time, lasts time.Duration, err error) {
 	if s.From != "" {
-		if from, err = moment("from", s.From); err != nil {
+		if from, err = parseTime("from", s.From); err != nil {
 			return 0, 0, err
 		}
 	}

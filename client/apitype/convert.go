@@ -21,7 +21,7 @@ func (s TaskSpec) Work() (work.Spec, error) {
 	if out.Priority, err = work.ParsePriority(s.Priority); err != nil {
 		return out, err
 	}
-	gpus, most, err := upTo(s.GPUs, s.Max)
+	gpus, most, err := splitRange(s.GPUs, s.Max)
 	if err != nil {
 		return out, err
 	}
@@ -29,17 +29,18 @@ func (s TaskSpec) Work() (work.Spec, error) {
 		return out, err
 	}
 	out.Request.Spread = s.Spread
-	if out.Elastic, err = s.elastic(most); err != nil {
+	if out.Elastic, err = s.addElastic(most); err != nil {
 		return out, err
 	}
 	if err := out.Elastic.Validate(out.Request); err != nil {
 		return out, err
 	}
-	if out.Container, err = s.container(); err != nil {
+	if out.Container, err = s.addContainer(); err != nil {
 		return out, err
 	}
 	out.Stdin, out.Split = s.Stdin, s.Split
-	if out.Leader = s.SignalTo == "leader"; !out.Leader && s.SignalTo != "" && s.SignalTo != "all" {
+	out.Leader = s.SignalTo == "leader"
+	if !out.Leader && s.SignalTo != "" && s.SignalTo != "all" {
 		return out, work.Errorf(work.CodeInvalid, "unknown signal target %q: use all or leader", s.SignalTo)
 	}
 	if out.Terminal, err = work.ParseTerminal(s.Terminal); err != nil {
@@ -51,14 +52,14 @@ func (s TaskSpec) Work() (work.Spec, error) {
 	if out.Grace, err = duration("grace", s.Grace); err != nil {
 		return out, err
 	}
-	if out.TTL, err = ttl(s.TTL); err != nil {
+	if out.TTL, err = parseTTL(s.TTL); err != nil {
 		return out, err
 	}
-	return s.order(out)
+	return s.addScheduling(out)
 }
 
-// order adds the task's time limits, dependencies and array.
-func (s TaskSpec) order(out work.Spec) (work.Spec, error) {
+// addScheduling adds the task's time limits, dependencies and array.
+func (s TaskSpec) addScheduling(out work.Spec) (work.Spec, error) {
 	for _, x := range []struct {
 		name, text string
 		to         *time.Duration
@@ -70,12 +71,14 @@ func (s TaskSpec) order(out work.Spec) (work.Spec, error) {
 	}
 	if s.Deadline != "" {
 		var err error
-		if out.Deadline, err = moment("deadline", s.Deadline); err != nil {
+		if out.Deadline, err = parseTime("deadline", s.Deadline); err != nil {
 			return out, err
 		}
 	}
 	out.Retries = s.Retries
-	out.After, out.AfterAny, out.Hold = taskIDs(s.After), taskIDs(s.AfterAny), s.Hold
+	out.After = taskIDs(s.After)
+	out.AfterAny = taskIDs(s.AfterAny)
+	out.Hold = s.Hold
 	if s.Array != "" {
 		a, err := work.ParseArray(s.Array)
 		if err != nil {
@@ -114,7 +117,7 @@ func (s LeaseSpec) Work() (work.Spec, error) {
 	} else if s.Most > 0 && s.Most < least {
 		return out, work.Errorf(work.CodeInvalid, "a lease of %d members cannot have a maximum of %d", least, s.Most)
 	}
-	if out.TTL, err = ttl(s.TTL); err != nil {
+	if out.TTL, err = parseTTL(s.TTL); err != nil {
 		return out, err
 	}
 	if out.Grace, err = duration("grace", s.Grace); err != nil {
@@ -198,16 +201,16 @@ func (c TaskChange) Work() (priority *work.Priority, runs, waits *time.Duration,
 	return priority, runs, waits, nil
 }
 
-// ttl parses a queue TTL. "none" becomes a negative duration, which the scheduler reads as no limit.
-func ttl(s string) (time.Duration, error) {
+// parseTTL parses a queue TTL. "none" becomes a negative duration, which the scheduler reads as no limit.
+func parseTTL(s string) (time.Duration, error) {
 	if strings.EqualFold(s, "none") {
 		return -1, nil
 	}
 	return duration("ttl", s)
 }
 
-// moment parses a time within the range of the scheduler's clock.
-func moment(what, s string) (work.Time, error) {
+// parseTime parses a time within the range of the scheduler's clock.
+func parseTime(what, s string) (work.Time, error) {
 	t, err := time.Parse(time.RFC3339, s)
 	if err != nil || t.Year() < 1970 || t.Year() > 2200 {
 		return 0, work.Errorf(work.CodeInvalid, "invalid %s %q: expected a time in RFC 3339, such as 2026-12-03T08:00:00Z", what, s)

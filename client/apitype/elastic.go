@@ -42,15 +42,15 @@ func (r Resize) Milli() (int, error) {
 	if strings.EqualFold(strings.TrimSpace(r.GPUs), SizeAuto) {
 		return 0, nil
 	}
-	n, err := milliOf("size", r.GPUs)
+	n, err := parseMilli("size", r.GPUs)
 	if err == nil && n == 0 {
 		err = work.Errorf(work.CodeInvalid, "missing size: expected a number of GPUs (2), a fraction of one (0.5, 1/7), or %s", SizeAuto)
 	}
 	return n, err
 }
 
-// upTo splits a range such as 2..8:H100-80GB into the request, 2:H100-80GB, and the maximum, 8.
-func upTo(gpus, most string) (string, string, error) {
+// splitRange splits a range such as 2..8:H100-80GB into the request, 2:H100-80GB, and the maximum, 8.
+func splitRange(gpus, most string) (string, string, error) {
 	low, high, is := strings.Cut(gpus, "..")
 	high, model, has := strings.Cut(high, ":")
 	switch {
@@ -66,19 +66,19 @@ func upTo(gpus, most string) (string, string, error) {
 	return low, high, nil
 }
 
-// elastic converts the options for idle reclaim, resizing and preemption.
-func (s TaskSpec) elastic(most string) (out work.Elastic, err error) {
+// addElastic converts the options for idle reclaim, resizing and preemption.
+func (s TaskSpec) addElastic(most string) (out work.Elastic, err error) {
 	out = work.Elastic{OnIdle: work.IdleAction(s.OnIdle), OnResize: work.ResizeAction(s.OnResize), Signal: s.Signal,
 		NoShare: s.NoShare, NoPreempt: s.NoPreempt, Labels: maps.Clone(s.Labels)}
-	if out.MinMilli, err = milliOf("min", s.Min); err != nil {
+	if out.MinMilli, err = parseMilli("min", s.Min); err != nil {
 		return out, err
 	}
-	out.MaxMilli, err = milliOf("max", most)
+	out.MaxMilli, err = parseMilli("max", most)
 	return out, err
 }
 
-// milliOf parses a count or a fraction of GPUs into thousandths. An empty text is 0.
-func milliOf(what, text string) (int, error) {
+// parseMilli parses a count or a fraction of GPUs into thousandths. An empty text is 0.
+func parseMilli(what, text string) (int, error) {
 	if text == "" {
 		return 0, nil
 	}

@@ -15,8 +15,8 @@ import (
 	"github.com/gpupool/gpupool/internal/core/work"
 )
 
-// CheckForm checks what can be checked without a server: that the spec describes either a model with an
-// engine or a LoRA adapter, and that its values are well formed.
+// CheckForm validates a spec without a server. It must describe either a model with an engine or a LoRA adapter,
+// and its values must be well formed.
 func (s ModelSpec) CheckForm() error {
 	_, badTimeout := s.Timeouts()
 	return cmp.Or(s.checkNames(), s.checkKind(), s.checkEngine(), s.checkParams(), badTimeout)

@@ -1,6 +1,7 @@
 package apitype
 
-// SlurmSite is what sbatch, srun and salloc need to know to translate a job into a task.
+// SlurmSite holds the pools, node types and aliases that sbatch, srun and salloc use to translate a job into a
+// task.
 type SlurmSite struct {
 	Partitions  []SlurmAlias `json:"partitions,omitempty" doc:"slurm.partitions of the configuration"`
 	GPUTypes    []SlurmAlias `json:"gpu_types,omitempty" doc:"slurm.gpu_types of the configuration"`

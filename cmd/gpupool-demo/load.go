@@ -35,7 +35,7 @@ func runLoad(ctx context.Context, url, token string, out io.Writer) error {
 	if len(models) < 2 {
 		return fmt.Errorf("expected at least two models, got %d; run make demo, which adds them", len(models))
 	}
-	// The first request also starts a worker and reads the weights from disk, so the second is the measure.
+	// The first request also starts a worker and reads the weights from disk, so only the second is timed.
 	var probe reply
 	for _, m := range models[:2] {
 		if probe, err = chat(ctx, api, m.ID, prompt); err != nil {

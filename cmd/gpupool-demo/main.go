@@ -1,6 +1,5 @@
-// Command gpupool-demo holds the parts of `make demo` that a shell cannot do: it downloads a small
-// language model, serves it, and sends requests to the model endpoint. It is not part of a release,
-// and its cost does not depend on the cluster.
+// Command gpupool-demo holds the parts of `make demo` that a shell cannot do: it downloads a small language model,
+// serves it, and sends requests to the model endpoint. It is not part of a release.
 package main
 
 import (

@@ -16,8 +16,8 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// waitStep is the longest single poll of a wait.
-const waitStep = 30 * time.Second
+// maxLongPoll is the longest single poll of a wait.
+const maxLongPoll = 30 * time.Second
 
 // TaskQuery filters a list of tasks. The zero value matches all that the caller may see.
 type TaskQuery struct {
@@ -48,7 +48,7 @@ func submission(path string, spec any, key string) call {
 	if key == "" {
 		key = rand.Text()
 	}
-	return call{method: http.MethodPost, path: path, body: spec, header: http.Header{"Idempotency-Key": {key}}, again: true}
+	return call{method: http.MethodPost, path: path, body: spec, header: http.Header{"Idempotency-Key": {key}}, idempotent: true}
 }
 
 // Tasks lists the matching tasks in the order of their IDs. It stops at the first error.
@@ -116,7 +116,7 @@ func (c *Client) WaitTasks(ctx context.Context, ids ...uint64) ([]apitype.Task, 
 			return slices.SortedFunc(maps.Values(ended), func(a, b apitype.Task) int { return cmp.Compare(a.ID, b.ID) }), nil
 		}
 		// The newest task tends to end last, so an array takes few rounds.
-		t, err := c.WaitTask(ctx, last, waitStep)
+		t, err := c.WaitTask(ctx, last, maxLongPoll)
 		if err != nil {
 			return nil, err
 		}
@@ -130,12 +130,13 @@ func (c *Client) WaitTasks(ctx context.Context, ids ...uint64) ([]apitype.Task, 
 func waitFor[T any](ctx context.Context, c *Client, path string, d time.Duration, done func(T) bool) (x T, err error) {
 	end := time.Now().Add(d)
 	for {
-		step := min(max(time.Until(end), 0), waitStep)
+		step := min(max(time.Until(end), 0), maxLongPoll)
 		var next T // Decoding into x would keep the fields that the response omits.
 		if err := c.do(ctx, get(path, values("wait", step.Round(time.Millisecond).String())), &next); err != nil {
 			return x, err
 		}
-		if x = next; done(x) || !time.Now().Before(end) {
+		x = next
+		if done(x) || !time.Now().Before(end) {
 			return x, nil
 		}
 		if err := sleep(ctx, 50*time.Millisecond); err != nil { // A server that is shutting down responds at once.
@@ -177,8 +178,8 @@ func (c *Client) CancelArray(ctx context.Context, id uint64) (t apitype.Task, er
 //   - "park" suspends it and lends its GPUs, and "wake" resumes it.
 //   - "preempt" stops it and requeues it.
 func (c *Client) Act(ctx context.Context, id uint64, what string) (t apitype.Task, err error) {
-	again := what != "park" && what != "preempt" // By the retry, the task may be running again.
-	err = c.do(ctx, call{method: http.MethodPost, path: taskPath(id) + "/" + what, again: again}, &t)
+	idempotent := what != "park" && what != "preempt" // By the retry, the task may be running again.
+	err = c.do(ctx, call{method: http.MethodPost, path: taskPath(id) + "/" + what, idempotent: idempotent}, &t)
 	return t, err
 }
 
@@ -200,7 +201,7 @@ func (c *Client) Resize(ctx context.Context, id uint64, gpus string) (t apitype.
 // Change updates the priority, queue TTL, start time or time limit of a queued task, or the time limit
 // of a running one.
 func (c *Client) Change(ctx context.Context, id uint64, to apitype.TaskChange) (t apitype.Task, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: taskPath(id) + "/change", body: to, again: true}, &t)
+	err = c.do(ctx, call{method: http.MethodPost, path: taskPath(id) + "/change", body: to, idempotent: true}, &t)
 	return t, err
 }
 
@@ -274,7 +275,7 @@ func (c *Client) WaitLease(ctx context.Context, id uint64, d time.Duration) (api
 // RenewLease extends a lease by its lease TTL. The error has [CodeStaleEpoch] if the lease has been
 // granted again since that epoch.
 func (c *Client) RenewLease(ctx context.Context, id uint64, epoch uint32) (l apitype.Lease, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: leasePath(id) + "/renew", body: apitype.Renewal{Epoch: epoch}, again: true}, &l)
+	err = c.do(ctx, call{method: http.MethodPost, path: leasePath(id) + "/renew", body: apitype.Renewal{Epoch: epoch}, idempotent: true}, &l)
 	return l, err
 }
 
@@ -282,7 +283,7 @@ func (c *Client) RenewLease(ctx context.Context, id uint64, epoch uint32) (l api
 // is lost or being preempted is reported in its result, not as an error.
 func (c *Client) RenewLeases(ctx context.Context, leases []apitype.Held) ([]apitype.Term, error) {
 	var out apitype.Renewed
-	err := c.do(ctx, call{method: http.MethodPost, path: "/v1/leases/renew", body: apitype.Renewals{Leases: leases}, again: true}, &out)
+	err := c.do(ctx, call{method: http.MethodPost, path: "/v1/leases/renew", body: apitype.Renewals{Leases: leases}, idempotent: true}, &out)
 	if err == nil && len(out.Leases) != len(leases) {
 		err = fmt.Errorf("the server answered for %d leases, not for %d", len(out.Leases), len(leases))
 	}

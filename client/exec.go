@@ -15,10 +15,10 @@ import (
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
-// socket opens a WebSocket. Its errors are those of other calls.
-func (c *Client) socket(ctx context.Context, path string, q url.Values) (*apitype.Line, error) {
+// dialWebSocket opens a WebSocket. Its errors are those of other calls.
+func (c *Client) dialWebSocket(ctx context.Context, path string, q url.Values) (*apitype.Line, error) {
 	h := http.Header{}
-	if err := c.identify(ctx, h); err != nil {
+	if err := c.setAuthHeaders(ctx, h); err != nil {
 		return nil, err
 	}
 	target := c.base + path
@@ -33,13 +33,13 @@ func (c *Client) socket(ctx context.Context, path string, q url.Values) (*apityp
 	case ctx.Err() != nil:
 		return nil, ctx.Err()
 	case resp != nil && resp.StatusCode != http.StatusSwitchingProtocols:
-		return nil, c.refusal(resp)
+		return nil, c.decodeError(resp)
 	}
-	return nil, c.unanswered(err, true)
+	return nil, c.transportError(err, true)
 }
 
-// broken returns the error for a connection that ended prematurely.
-func (c *Client) broken(err error) error {
+// connectionError returns the error for a connection that ended prematurely.
+func (c *Client) connectionError(err error) error {
 	return &Error{Code: CodeUnreachable, Title: "connection broken", Detail: "the connection to gpupool at " + c.Server() + " broke", cause: err}
 }
 
@@ -64,7 +64,7 @@ func (c *Client) Signal(ctx context.Context, id uint64, name string) error {
 // Forward relays conn to a TCP port on which a member of a task listens, until both directions have
 // ended. It does not reconnect.
 func (c *Client) Forward(ctx context.Context, id uint64, member, port int, conn net.Conn) error {
-	s, err := c.socket(ctx, taskPath(id)+"/forward", values("port", strconv.Itoa(port), "member", strconv.Itoa(member)))
+	s, err := c.dialWebSocket(ctx, taskPath(id)+"/forward", values("port", strconv.Itoa(port), "member", strconv.Itoa(member)))
 	if err != nil {
 		return err
 	}
@@ -88,7 +88,7 @@ type Streams struct {
 // exit code that a shell would give. It does not reconnect.
 func (c *Client) Exec(ctx context.Context, id uint64, member int, x apitype.Exec, s Streams) (apitype.Exit, error) {
 	var exit apitype.Exit
-	conn, err := c.socket(ctx, taskPath(id)+"/exec", values("member", strconv.Itoa(member)))
+	conn, err := c.dialWebSocket(ctx, taskPath(id)+"/exec", values("member", strconv.Itoa(member)))
 	if err != nil {
 		return exit, err
 	}
@@ -103,14 +103,14 @@ func (c *Client) Exec(ctx context.Context, id uint64, member int, x apitype.Exec
 	if err != nil {
 		return exit, err
 	}
-	go feed(ctx, conn, s)
+	go sendInput(ctx, conn, s)
 	for {
-		kind, b, err := hear(ctx, conn)
+		kind, b, err := receive(ctx, conn)
 		if err != nil {
-			return exit, c.broken(err)
+			return exit, c.connectionError(err)
 		}
 		if kind != apitype.StreamNote {
-			s.show(kind, b)
+			s.write(kind, b)
 			continue
 		}
 		var n apitype.Note
@@ -127,8 +127,8 @@ func (c *Client) Exec(ctx context.Context, id uint64, member int, x apitype.Exec
 	}
 }
 
-// show writes output to its stream. It ignores write errors, which are not the remote program's fault.
-func (s Streams) show(kind byte, b []byte) {
+// write writes output to its stream. It ignores write errors, which are not the remote program's fault.
+func (s Streams) write(kind byte, b []byte) {
 	to := s.Out
 	if kind == apitype.StreamErr {
 		to = s.Err
@@ -138,7 +138,7 @@ func (s Streams) show(kind byte, b []byte) {
 	}
 }
 
-func hear(ctx context.Context, conn *apitype.Line) (kind byte, b []byte, err error) {
+func receive(ctx context.Context, conn *apitype.Line) (kind byte, b []byte, err error) {
 	b, err = conn.Read(ctx)
 	if err == nil && len(b) == 0 {
 		err = io.ErrUnexpectedEOF
@@ -149,8 +149,8 @@ func hear(ctx context.Context, conn *apitype.Line) (kind byte, b []byte, err err
 	return b[0], b[1:], nil
 }
 
-// feed sends input and terminal sizes until the connection ends.
-func feed(ctx context.Context, conn *apitype.Line, s Streams) {
+// sendInput sends input and terminal sizes until the connection ends.
+func sendInput(ctx context.Context, conn *apitype.Line, s Streams) {
 	go func() {
 		for {
 			select {
