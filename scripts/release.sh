@@ -35,8 +35,9 @@ build() { # OS ARCH
       rm -r "$dir" && return
     fi
   fi
-  CGO_ENABLED=$([[ -n $cc ]] && echo 1 || echo 0) CC=$cc GOOS=$os GOARCH=$arch \
-    go build -trimpath -ldflags "-s -w -X main.version=$version" -o "$dir/gpupool" ./cmd/gpupool
+  local target=("CGO_ENABLED=$([[ -n $cc ]] && echo 1 || echo 0)" "CC=$cc" "GOOS=$os" "GOARCH=$arch")
+  env "${target[@]}" scripts/notices.sh ./cmd/gpupool >"$dir/THIRD_PARTY_NOTICES"
+  env "${target[@]}" go build -trimpath -ldflags "-s -w -X main.version=$version" -o "$dir/gpupool" ./cmd/gpupool
   cp "$completions"/* "$dir/completions/"
   cp LICENSE README.md config.example.yaml "$dir/"
   if [[ $os == linux ]]; then package deb "$arch" "$dir"; fi

@@ -16,7 +16,7 @@ if [[ ! -e bin/vm/previous.deb ]]; then
   tree=$(mktemp -d)
   trap 'rm -rf "$tree"' EXIT
   git archive $previous | tar -C "$tree" -x
-  cp scripts/release.sh "$tree/scripts/"
+  cp scripts/release.sh scripts/notices.sh "$tree/scripts/"
   deb "$tree" 0.0.1 bin/vm/previous.deb
 fi
 deb . 0.0.2 bin/vm/current.deb

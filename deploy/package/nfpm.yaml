@@ -8,8 +8,10 @@ maintainer: gpupool <gpupool@users.noreply.github.com>
 homepage: https://github.com/gpupool/gpupool
 license: Apache-2.0
 description: |
-  One pool of GPUs for many people and many models.
-  It queues work, finds or cuts the smallest slice of a GPU that fits, runs it, and takes back what idles.
+  GPU scheduler and model gateway
+  gpupool shares the GPUs of a machine or a Kubernetes cluster between tenants
+  and models. It queues tasks, allocates whole or fractional GPUs, reclaims idle
+  ones, and serves many LLMs behind one OpenAI-compatible endpoint.
 contents:
   - src: ${DIR}/gpupool
     dst: /usr/bin/gpupool
@@ -27,6 +29,9 @@ contents:
     dst: /usr/share/doc/gpupool/config.example.yaml
   - src: LICENSE
     dst: /usr/share/doc/gpupool/copyright
+  - src: ${DIR}/THIRD_PARTY_NOTICES
+    dst: /usr/share/doc/gpupool/THIRD_PARTY_NOTICES
+    expand: true
 scripts:
   postinstall: deploy/package/installed.sh
   preremove: deploy/package/removed.sh
