@@ -47,8 +47,9 @@ func (s realEngine) add(name, weights string) {
 		"--gpu-memory-utilization", "0.8", "--max-model-len", "2048", "--dtype", "float32", "--enforce-eager")
 }
 
-// complete streams a greedy completion, and calls onToken for each token.
-func (s realEngine) complete(model string, tokens int, onToken func()) (text string, err error) {
+// complete streams a greedy completion, and calls more with the text so far after each token. It hangs up
+// when more returns false.
+func (s realEngine) complete(model string, tokens int, more func(text string) bool) (text string, err error) {
 	body, err := s.api.open(s.ctx, http.MethodPost, "/v1/completions", map[string]any{
 		"model": model, "max_tokens": tokens, "temperature": 0, "ignore_eos": true, "stream": true,
 		"prompt": "It was late in the evening when the old lighthouse keeper climbed the stairs for the last time, and what he saw was",
@@ -71,7 +72,9 @@ func (s realEngine) complete(model string, tokens int, onToken func()) (text str
 		}
 		if len(chunk.Choices) > 0 {
 			text += chunk.Choices[0].Text
-			onToken()
+			if !more(text) {
+				break
+			}
 		}
 	}
 	return text, lines.Err()
@@ -82,7 +85,7 @@ func (s realEngine) answers(models ...string) (texts []string) {
 	s.t.Helper()
 	for _, model := range models {
 		began := time.Now()
-		text, err := s.complete(model, 12, func() {})
+		text, err := s.complete(model, 12, func(string) bool { return true })
 		if err != nil {
 			s.t.Fatalf("%s: %v", model, err)
 		}
@@ -139,49 +142,37 @@ func (s realEngine) adaptersAndSwap() {
 
 	s.addModel("other", unrelatedModel(0), "--", "--gpu-memory-utilization", "0.8") // a stand-in, which starts at once
 	s.ask("other")                                                                  // A stream is not paused for a cold start, which it could not bridge.
-	// The two models cannot be awake together, so an answer from the other in the middle of a stream proves a pause.
-	// A fast machine may finish the stream before the scheduler swaps, and then tries a longer one.
-	for tokens := 50; tokens < 2000; tokens *= 2 {
-		if s.swapDuringStream("sql", "other", tokens) {
-			return
-		}
-	}
-	s.t.Error("no stream was paused for the other model")
+	s.swapDuringStream("sql", "other")
 }
 
-// swapDuringStream asks other during a stream of model, and compares the stream with an undisturbed one if other
-// answered before it ended. It reports whether that happened.
-func (s realEngine) swapDuringStream(model, other string, tokens int) (paused bool) {
+// swapDuringStream sends a request to other during a stream of model, and compares that stream with an undisturbed
+// one. The two models cannot be awake together, so an answer from other in the middle of the stream proves a pause.
+// The stream may fill most of the context, and the client ends it a fixed number of tokens after that answer.
+func (s realEngine) swapDuringStream(model, other string) {
 	s.t.Helper()
-	var wait func()
+	const maxTokens, wantTokensAfter = 1600, 100
+	var waitForOther func()
 	var answered atomic.Bool
-	var last time.Time
-	var longestGap time.Duration
-	after := 0
-	got, err := s.complete(model, tokens, func() {
-		if wait != nil {
-			longestGap = max(longestGap, time.Since(last))
-		}
-		last = time.Now()
-		if wait == nil {
-			wait = s.background(func() error {
+	tokensAfter := 0
+	got, err := s.complete(model, maxTokens, func(string) bool {
+		if waitForOther == nil {
+			waitForOther = s.background(func() error {
 				return s.api.stream(s.ctx, other, other, 1, func() { answered.Store(true) })
 			})
 		} else if answered.Load() {
-			after++
+			tokensAfter++
 		}
+		return tokensAfter < wantTokensAfter
 	})
-	if err != nil || wait == nil {
+	if err != nil || waitForOther == nil {
 		s.t.Fatalf("%s: got %q, %v", model, got, err)
 	}
-	wait()
-	if after < tokens/10 { // a few may have been on their way
-		return false
+	waitForOther()
+	if tokensAfter < wantTokensAfter {
+		s.t.Fatalf("%s was not paused for %s: only %d of its %d tokens came after that answer", model, other, tokensAfter, maxTokens)
 	}
-	want, err := s.complete(model, tokens, func() {})
-	if err != nil || got != want {
+	want, err := s.complete(model, maxTokens, func(text string) bool { return len(text) < len(got) })
+	if err != nil || !strings.HasPrefix(want, got) {
 		s.t.Errorf("the paused stream differs: %v\n got %q\nwant %q", err, got, want)
 	}
-	s.t.Logf("%s was paused for %s with %d of %d tokens to go, and its longest gap was %s: %.80q", model, other, after, tokens, longestGap, got)
-	return true
 }

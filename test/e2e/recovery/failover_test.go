@@ -61,12 +61,31 @@ func TestLossOfTheLeadersDisk(t *testing.T) {
 	if names, err := first.api.Secrets(t.Context(), "default"); err != nil || fmt.Sprint(names) != "[KEY]" {
 		t.Errorf("a server with an older directory has the secrets %v, %v", names, err)
 	}
-	files, _ := filepath.Glob(r.Dir + "/appendonlydir/*")
-	for _, file := range files {
-		if b, _ := os.ReadFile(file); strings.Contains(string(b), "very-secret") || strings.Contains(string(b), "typed-here") {
-			t.Errorf("%s has a secret in clear text", file)
+	stored := appendOnlyFiles(t, r)
+	// Names are not encrypted. GONE belongs to no task, so its name shows that these files hold the secrets' writes.
+	if !strings.Contains(stored, "GONE") {
+		t.Fatalf("the %d bytes of Redis's append-only files do not name the secret GONE", len(stored))
+	}
+	for _, value := range []string{"very-secret", "typed-here"} {
+		if strings.Contains(stored, value) {
+			t.Errorf("Redis has stored %q in clear text", value)
 		}
 	}
+}
+
+// appendOnlyFiles returns every write that Redis has logged.
+func appendOnlyFiles(t *testing.T, r *redistest.Server) string {
+	t.Helper()
+	dir := filepath.Join(r.Dir, "appendonlydir")
+	files, err := os.ReadDir(dir)
+	harness.Must(t, err)
+	var all strings.Builder
+	for _, file := range files {
+		content, err := os.ReadFile(filepath.Join(dir, file.Name()))
+		harness.Must(t, err)
+		all.Write(content)
+	}
+	return all.String()
 }
 
 func withToken(t *testing.T, in *configured, token string) *client.Client {
