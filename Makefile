@@ -1,4 +1,4 @@
-# `make` lists what there is. Everything runs on a laptop without a GPU; nothing here needs Docker or a service.
+# `make` lists the targets. Everything runs on a laptop without a GPU; nothing here needs Docker or a service.
 SHELL := bash
 MAKEFLAGS += --no-print-directory
 .DEFAULT_GOAL := help
@@ -14,7 +14,7 @@ NVML      ?= $(shell [ "$$(go env GOOS)" = linux ] && command -v "$$(go env CC)"
 export CGO_CFLAGS ?= -O2 -g -w
 # Releases are built with -trimpath. With it everywhere, the binary, the tests and the tools share compiled packages.
 export GOFLAGS := -trimpath $(shell go env GOFLAGS 2>/dev/null)
-# What make bench and make fuzz look at: make bench PKG=./internal/core/engine BENCH=Step
+# The packages for make bench and make fuzz: make bench PKG=./internal/core/engine BENCH=Step
 PKG       ?= ./...
 BENCH     ?= .
 # What make test-all runs, if not everything: make test-all TARGETS='test lint'
@@ -33,57 +33,57 @@ build: setup ## build bin/gpupool
 	@echo "built bin/gpupool $(VERSION)"
 
 .PHONY: release
-release: setup ## build what people install into bin/release: archives, .deb, .rpm, container images, a Helm chart
+release: setup ## build archives, .deb, .rpm, images and the Helm chart into bin/release
 	@VERSION='$(VERSION)' PLATFORMS='$(PLATFORMS)' ./scripts/release.sh
 
 .PHONY: demo
-demo: build ## serve real models on fake GPUs, simulate forty on one server, then queue real processes
+demo: build ## serve real models and queue real processes on fake GPUs
 	@./scripts/demo.sh
 
 .PHONY: test
-test: setup-tests ## run the short tests (three minutes), then list what was skipped and why
+test: setup-tests ## run the short tests, and list the skipped ones (3 min)
 	@./scripts/test.sh -short
 
 .PHONY: test-long
-test-long: setup-long ## 10,000 random histories, storms, crashes, failovers, a page of 10,000 GPUs (half an hour)
+test-long: setup-long ## run race, property-based, fault, failover and browser tests (30 min)
 	@./scripts/test.sh
 
 .PHONY: test-all
-test-all: ## run every test target, CI's first, and summarise; resumes where it stopped (hours)
+test-all: ## run every test target and summarise; resumable (hours)
 	@./scripts/test-all.sh $(TARGETS)
 
 .PHONY: test-ray
-test-ray: setup-tests ## two Ray clusters, each part of one killed, its network cut, its oldest version (half an hour)
+test-ray: setup-tests ## test Ray under crashes and partitions, and its oldest version (30 min)
 	@GPUPOOL_TARGET=test-ray go test -count 1 -timeout 90m -v -skip '$(value GPUPOOL_TEST_SKIP)' ./test/e2e/ray
 
 .PHONY: chaos-models
-chaos-models: setup-tests ## kill engines, workers, clients and the server 100 times while language models are asked
+chaos-models: setup-tests ## kill engines, workers, clients and the server 100 times under load
 	@GPUPOOL_TARGET=chaos-models go test -count 1 -timeout 90m -v -run '^TestModelsChaos$$' ./test/e2e/models
 
 .PHONY: test-vllm
-test-vllm: setup ## run the tests of engines against the real vLLM on a CPU (installs 15 GB, takes minutes)
+test-vllm: setup ## test against the real vLLM on a CPU (installs 15 GB)
 	@./scripts/vllm.sh
 
 .PHONY: test-sglang
-test-sglang: setup ## start, swap and adapt the real SGLang on a CPU; compare downloads with huggingface_hub (installs 10 GB)
+test-sglang: setup ## test against the real SGLang and huggingface_hub on a CPU (installs 10 GB)
 	@./scripts/sglang.sh
 
 .PHONY: test-kubernetes
-test-kubernetes: setup-kubernetes ## run the tests on Kubernetes 1.32 and 1.34, with simulated and real nodes (a quarter of an hour)
+test-kubernetes: setup-kubernetes ## test on Kubernetes 1.32 and 1.34, with simulated and real nodes (15 min)
 	@$(TEST_KUBERNETES) -run 'Kubernetes|Conforms' ./test/e2e/kubernetes ./internal/site/kubernetes/...
 
 .PHONY: test-kubernetes-source
-test-kubernetes-source: setup-kubernetes ## the same on Kubernetes 1.37, which is built once (a quarter of an hour of a core)
+test-kubernetes-source: setup-kubernetes ## test on Kubernetes 1.37, built once from source (15 CPU minutes)
 	@./scripts/controlplane.sh source
 	@GPUPOOL_KUBERNETES=1.37 $(TEST_KUBERNETES) -run 'Kubernetes|Conforms' ./test/e2e/kubernetes ./internal/site/kubernetes/...
 
 .PHONY: test-operators
-test-operators: setup-kubernetes ## real operators contend for GPUs; Karpenter scales; NVIDIA's device plugin and llama.cpp on real kubelets
+test-operators: setup-kubernetes ## test with real job operators, Karpenter and NVIDIA's device plugin
 	@./scripts/controlplane.sh upstream karpenter
 	@GPUPOOL_TARGET=test-operators go test -count 1 -timeout 60m -parallel 4 -v -run '^TestUpstream' ./test/e2e/kubernetes
 
 .PHONY: check-headline
-check-headline: setup ## compare the real server with the simulator on the headline's and a mixed catalogue (30 minutes, on an idle machine)
+check-headline: setup ## compare model serving with its simulation (30 min on an idle machine)
 	@GPUPOOL_TARGET=check-headline go test -count 1 -timeout 1h -v -run '^TestHeadline' ./test/e2e/models
 
 .PHONY: chaos-kubernetes
@@ -91,29 +91,29 @@ chaos-kubernetes: setup-kubernetes ## kill gpupool, the API server, etcd and a n
 	@GPUPOOL_STORM_FAULTS=100 $(TEST_KUBERNETES) -run '^TestKubernetesChaos' ./test/e2e/kubernetes
 
 .PHONY: test-lightning
-test-lightning: setup-lightning ## preempt a real PyTorch Lightning training twice on a CPU (fetches 350 MB from conda-forge, or more from PyPI)
+test-lightning: setup-lightning ## preempt and resume real PyTorch Lightning (downloads 350 MB or more)
 	@GPUPOOL_TARGET=test-lightning go test -count 1 -timeout 20m -v -run '^TestLightning' ./test/e2e/local ./test/e2e/kubernetes
 
 .PHONY: test-slurm-nodes
-test-slurm-nodes: setup-kubernetes setup-lightning ## sbatch, torchrun and submitit on two real kubelets with shared homes (root only)
+test-slurm-nodes: setup-kubernetes setup-lightning ## test sbatch, torchrun and submitit on two real kubelets (root only)
 	@./scripts/setup-slurm.sh
 	@GPUPOOL_TARGET=test-slurm-nodes go test -count 1 -timeout 40m -v -run '^TestSlurmOnTwoServers$$' ./test/e2e/kubernetes
 
 .PHONY: test-server
-test-server: setup ## install the .deb on Debian 12 and 13 under QEMU: logouts, limits, reboots, power cuts (root only)
+test-server: setup ## test the .deb on Debian 12 and 13 under QEMU, with reboots (root only)
 	@./scripts/test-server.sh
 
 .PHONY: test-login
-test-login: setup-tests ## log in at a real Keycloak, from the command line and from Chromium (needs Java and Maven)
+test-login: setup-tests ## test CLI and browser login with a real Keycloak (needs Java and Maven)
 	@./scripts/setup-keycloak.sh
 	@GPUPOOL_TARGET=test-login go test -count 1 -timeout 30m -v -run '^TestKeycloak$$' ./test/e2e/auth
 
 .PHONY: fresh
-fresh: ## make demo and make test on a bare Debian with a container's rights, as root and as a user (root only)
+fresh: ## run make demo and make test on a bare Debian (root only)
 	@./scripts/fresh.sh
 
 .PHONY: storm-real
-storm-real: setup-tests ## 100 faults against three servers and a Redis with replicas, in network namespaces (a quarter of an hour)
+storm-real: setup-tests ## inject 100 faults into three servers and a replicated Redis (15 min)
 	@GPUPOOL_STORM_FAULTS=100 go test -count 1 -timeout 60m -v -run '^TestRealStorm$$' ./test/e2e/recovery
 
 .PHONY: lint
@@ -132,14 +132,14 @@ fuzz: setup ## fuzz every target in the tree for FUZZTIME (60s) each
 	@FUZZTIME=$(FUZZTIME) ./scripts/fuzz.sh $(PKG)
 
 .PHONY: clean
-clean: ## remove what make built
+clean: ## remove build outputs
 	@rm -rf bin coverage* junit*.xml
 
 .PHONY: mocks
-mocks: setup-tests ## build bin/mock and bin/mock-cuda: libraries of NVIDIA's for machines without a GPU
+mocks: setup-tests ## build mocks of NVML and libcuda into bin/mock and bin/mock-cuda
 	@./testdata/nvml/build.sh bin/mock && ./testdata/cuda/build.sh bin/mock-cuda
 
-# What the others need first; quiet and quick when nothing is missing.
+# Prerequisites of the other targets. They are silent and fast when nothing is missing.
 .PHONY: setup setup-tests setup-long setup-kubernetes setup-lightning
 setup:
 	@./scripts/setup.sh

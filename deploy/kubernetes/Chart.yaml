@@ -1,6 +1,6 @@
 # helm install gpupool deploy/kubernetes --namespace gpupool --create-namespace
 apiVersion: v2
 name: gpupool
-description: The GPUs of a cluster as one pool, with a queue that explains itself
-version: 0.0.0 # make release writes its own, and the same as appVersion
+description: GPU scheduler and model gateway, with quotas, fair share, gang scheduling and preemption
+version: 0.0.0 # make release sets version and appVersion
 kubeVersion: ">= 1.32.0-0"

@@ -6,5 +6,5 @@ resources:
 - gate.yaml
 - server.yaml
 # - policy.yaml # Uncomment this on Kubernetes 1.36 and later.
-# Where your cluster has it (newName: registry.example.com/gpupool), and its version (newTag: 0.4.0).
+# Set the image's registry (newName: registry.example.com/gpupool) and version (newTag: 0.4.0).
 images: [{name: gpupool, newTag: latest}]

@@ -1,10 +1,10 @@
-// Package kubernetes holds what a cluster must have for gpupool (docs/kubernetes.md), so that tests and experiments install
-// the very same. It does not grow with the cluster.
+// Package kubernetes embeds gpupool's manifests (docs/kubernetes.md). Tests, benchmarks and doctor thus use the
+// same files that users apply.
 package kubernetes
 
 import "embed"
 
-// Objects are the files as they are applied.
+// Objects holds the manifests by file name.
 //
 //go:embed rights.yaml gate.yaml policy.yaml server.yaml visitors.yaml
 var Objects embed.FS

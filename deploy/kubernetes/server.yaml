@@ -1,4 +1,4 @@
-# The server's settings, as config.example.yaml names them, and files that they name (docs/kubernetes.md). None yet: e30= is {}.
+# The server's configuration and the files that it refers to (docs/kubernetes.md). e30= is an empty one: {}.
 apiVersion: v1
 kind: Secret
 metadata: {name: settings, namespace: gpupool}
@@ -40,10 +40,10 @@ spec:
       containers:
       - name: gpupool
         image: gpupool
-        imagePullPolicy: IfNotPresent # it may have been brought to the node by hand
-        args: [serve, --kubernetes, --config, /etc/gpupool/config.yaml, --listen, "0.0.0.0:8470", --insecure] # the Service below is of this cluster only
+        imagePullPolicy: IfNotPresent # The image may have been imported on the node.
+        args: [serve, --kubernetes, --config, /etc/gpupool/config.yaml, --listen, "0.0.0.0:8470", --insecure] # The Service is cluster-internal.
         env:
-        - {name: CREDENTIALS_DIRECTORY, value: /etc/gpupool} # tokens there count before those of the volume
+        - {name: CREDENTIALS_DIRECTORY, value: /etc/gpupool} # Tokens there override the volume's.
         - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}} # for the other replicas
         - {name: GPUPOOL_WEBHOOK_PORT, value: "8471"}
         ports: [{name: api, containerPort: 8470}, {name: webhook, containerPort: 8471}]

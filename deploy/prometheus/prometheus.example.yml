@@ -1,4 +1,4 @@
-# What Prometheus needs to see gpupool: copy the parts into your prometheus.yml.
+# Rules and scrape configuration for gpupool. Copy them into your prometheus.yml.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -15,6 +15,6 @@ scrape_configs:
   - job_name: gpupool
     static_configs:
       - targets: ["127.0.0.1:8470"]
-    # From another machine, the token in the file metrics-token of gpupool's data folder:
+    # A remote Prometheus needs the file metrics-token from gpupool's data directory:
     # authorization:
     #   credentials_file: /etc/prometheus/gpupool-metrics-token

@@ -1,10 +1,9 @@
-// Package prometheus holds the recording rules and alerts for Prometheus, so that gpupool can
-// print them. They are one text, which does not grow with the cluster.
+// Package prometheus embeds the recording and alerting rules. gpupool config --rules prints them.
 package prometheus
 
 import _ "embed"
 
-// Rules are the rules as a file.
+// Rules is the content of gpupool.rules.yml.
 //
 //go:embed gpupool.rules.yml
 var Rules string
