@@ -9,16 +9,14 @@ import (
 )
 
 // Shadow estimates a static or shadow pool's allocation in dynamic mode.
-func (c *Client) Shadow(ctx context.Context, pool string) (s apitype.Shadow, err error) {
-	err = c.do(ctx, get("/v1/pools/"+url.PathEscape(pool)+"/shadow", nil), &s)
-	return s, err
+func (c *Client) Shadow(ctx context.Context, pool string) (apitype.Shadow, error) {
+	return fetch[apitype.Shadow](ctx, c, get("/v1/pools/"+url.PathEscape(pool)+"/shadow", nil))
 }
 
 // CreateTenantToken creates a tenant token that never expires. Prefer [Client.MakeToken], whose tokens
 // have a name and an expiry. It requires the admin role.
-func (c *Client) CreateTenantToken(ctx context.Context, tenant string) (t apitype.Token, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: tenantPath(tenant) + "/tokens"}, &t)
-	return t, err
+func (c *Client) CreateTenantToken(ctx context.Context, tenant string) (apitype.Token, error) {
+	return fetch[apitype.Token](ctx, c, post(tenantPath(tenant)+"/tokens", nil))
 }
 
 // RevokeTenantTokens revokes all tokens of a tenant. It requires the admin role.

@@ -175,6 +175,12 @@ func (c *Client) do(ctx context.Context, k call, out any) error {
 	return nil
 }
 
+// fetch makes a call and returns its decoded response.
+func fetch[T any](ctx context.Context, c *Client, k call) (response T, err error) {
+	err = c.do(ctx, k, &response)
+	return response, err
+}
+
 // open makes a call, retries it where that is safe, and returns the successful response.
 func (c *Client) open(ctx context.Context, k call) (*http.Response, error) {
 	body := k.raw
@@ -202,16 +208,25 @@ func (c *Client) open(ctx context.Context, k call) (*http.Response, error) {
 	return nil, err
 }
 
+// openBody makes a call and returns the response's body, which the caller must close.
+func (c *Client) openBody(ctx context.Context, k call) (io.ReadCloser, error) {
+	resp, err := c.open(ctx, k)
+	if err != nil {
+		return nil, err
+	}
+	return resp.Body, nil
+}
+
+func (c *Client) url(path string, query url.Values) string {
+	return strings.TrimSuffix(c.base+path+"?"+query.Encode(), "?")
+}
+
 func newBackoff() *backoff.ExponentialBackOff {
 	return &backoff.ExponentialBackOff{InitialInterval: 100 * time.Millisecond, RandomizationFactor: 0.5, Multiplier: 2, MaxInterval: 5 * time.Second}
 }
 
 func (c *Client) attempt(ctx context.Context, k call, body []byte) (*http.Response, error) {
-	target := c.base + k.path
-	if len(k.query) > 0 {
-		target += "?" + k.query.Encode()
-	}
-	req, err := http.NewRequestWithContext(ctx, k.method, target, bytes.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, k.method, c.url(k.path, k.query), bytes.NewReader(body))
 	if err != nil {
 		return nil, backoff.Permanent(err)
 	}
@@ -283,12 +298,11 @@ func (c *Client) transportError(err error, idempotent bool) error {
 
 // dialError returns the error for a request that was never sent.
 func (c *Client) dialError(why string, cause error) *Error {
+	detail := fmt.Sprintf("cannot reach gpupool at %s: %s; is gpupool serve running? Set another address with --server or $GPUPOOL_SERVER", c.name, why)
 	if errors.Is(cause, fs.ErrPermission) {
-		return &Error{Code: CodeUnreachable, Title: "unreachable", cause: cause,
-			Detail: fmt.Sprintf("permission denied on %s: ask an admin for access to the socket and its directory, or for a token", c.name)}
+		detail = fmt.Sprintf("permission denied on %s: ask an admin for access to the socket and its directory, or for a token", c.name)
 	}
-	return &Error{Code: CodeUnreachable, Title: "unreachable", cause: cause,
-		Detail: fmt.Sprintf("cannot reach gpupool at %s: %s; is gpupool serve running? Set another address with --server or $GPUPOOL_SERVER", c.name, why)}
+	return &Error{Code: CodeUnreachable, Title: "unreachable", Detail: detail, cause: cause}
 }
 
 // decodeError decodes an error response.
@@ -311,6 +325,22 @@ func (c *Client) decodeError(resp *http.Response) *Error {
 func get(path string, q url.Values) call {
 	return call{method: http.MethodGet, path: path, query: q, idempotent: true}
 }
+
+func post(path string, body any) call {
+	return call{method: http.MethodPost, path: path, body: body}
+}
+
+// idempotentPost is a POST that is safe to repeat after a lost response.
+func idempotentPost(path string, body any) call {
+	return call{method: http.MethodPost, path: path, body: body, idempotent: true}
+}
+
+func put(path string, body any) call {
+	return call{method: http.MethodPut, path: path, body: body, idempotent: true}
+}
+
+// del is not repeated after a lost response, because the second attempt would find the object gone.
+func del(path string) call { return call{method: http.MethodDelete, path: path} }
 
 // list iterates over a paginated list. It stops at the first error.
 func list[T any](ctx context.Context, c *Client, path string, q url.Values) iter.Seq2[T, error] {

@@ -21,11 +21,7 @@ func (c *Client) dialWebSocket(ctx context.Context, path string, q url.Values) (
 	if err := c.setAuthHeaders(ctx, h); err != nil {
 		return nil, err
 	}
-	target := c.base + path
-	if len(q) > 0 {
-		target += "?" + q.Encode()
-	}
-	conn, resp, err := websocket.Dial(ctx, target, &websocket.DialOptions{HTTPClient: &c.sockets, HTTPHeader: h}) //nolint:bodyclose // the library has read it
+	conn, resp, err := websocket.Dial(ctx, c.url(path, q), &websocket.DialOptions{HTTPClient: &c.sockets, HTTPHeader: h}) //nolint:bodyclose // the library has read it
 	switch {
 	case err == nil:
 		conn.SetReadLimit(apitype.StreamLimit + 1)
@@ -58,7 +54,7 @@ func sendSize(ctx context.Context, conn *apitype.Line, s apitype.Size) error {
 // Signal sends "TERM", "INT", "HUP", "USR1" or "USR2" to the processes of a running task. They may
 // handle or ignore it; to stop a task, use [Client.Cancel].
 func (c *Client) Signal(ctx context.Context, id uint64, name string) error {
-	return c.do(ctx, call{method: http.MethodPost, path: taskPath(id) + "/signal", body: apitype.Signal{Signal: name}}, nil)
+	return c.do(ctx, post(taskPath(id)+"/signal", apitype.Signal{Signal: name}), nil)
 }
 
 // Forward relays conn to a TCP port on which a member of a task listens, until both directions have

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"io"
+	"iter"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -17,28 +18,25 @@ func (c *Client) Models(ctx context.Context) ([]apitype.Model, error) {
 }
 
 // ModelList returns the models together with the memory ledger of each worker.
-func (c *Client) ModelList(ctx context.Context) (all apitype.ModelList, err error) {
+func (c *Client) ModelList(ctx context.Context) (apitype.ModelList, error) {
 	k := get("/v1/models", nil)
 	k.header = http.Header{"Gpupool-View": {"manage"}} // This view has unlisted models, and no entries for aliases.
-	err = c.do(ctx, k, &all)
-	return all, err
+	return fetch[apitype.ModelList](ctx, c, k)
 }
 
 // Model returns a served model by its name or an alias.
-func (c *Client) Model(ctx context.Context, name string) (m apitype.Model, err error) {
-	err = c.do(ctx, get("/v1/models/"+url.PathEscape(name), nil), &m)
-	return m, err
+func (c *Client) Model(ctx context.Context, name string) (apitype.Model, error) {
+	return fetch[apitype.Model](ctx, c, get("/v1/models/"+url.PathEscape(name), nil))
 }
 
 // PutModel adds a model, or replaces its whole definition. It requires the operator role.
-func (c *Client) PutModel(ctx context.Context, s apitype.ModelSpec) (m apitype.Model, err error) {
-	err = c.do(ctx, call{method: http.MethodPut, path: "/v1/models", body: s, idempotent: true}, &m)
-	return m, err
+func (c *Client) PutModel(ctx context.Context, s apitype.ModelSpec) (apitype.Model, error) {
+	return fetch[apitype.Model](ctx, c, put("/v1/models", s))
 }
 
 // DeleteModel removes a model. Requests in flight finish first. It requires the operator role.
 func (c *Client) DeleteModel(ctx context.Context, name string) error {
-	return c.do(ctx, call{method: http.MethodDelete, path: "/v1/models/" + url.PathEscape(name)}, nil)
+	return c.do(ctx, del("/v1/models/"+url.PathEscape(name)), nil)
 }
 
 // ModelLogs returns the last lines of the output of a model's engines: all if lines is 0, and none if
@@ -47,11 +45,7 @@ func (c *Client) DeleteModel(ctx context.Context, name string) error {
 func (c *Client) ModelLogs(ctx context.Context, name string, lines int, follow bool) (io.ReadCloser, error) {
 	k := get(modelPath(name, "logs"), url.Values{"tail": {strconv.Itoa(lines)}, "follow": {strconv.FormatBool(follow)}})
 	k.accept = "text/plain"
-	resp, err := c.open(ctx, k)
-	if err != nil {
-		return nil, err
-	}
-	return resp.Body, nil
+	return c.openBody(ctx, k)
 }
 
 func modelPath(name, action string) string {
@@ -59,43 +53,48 @@ func modelPath(name, action string) string {
 }
 
 // UpdateModel changes the fields that u names, and keeps the others. It requires the operator role.
-func (c *Client) UpdateModel(ctx context.Context, name string, u apitype.ModelUpdate) (m apitype.Model, err error) {
+func (c *Client) UpdateModel(ctx context.Context, name string, u apitype.ModelUpdate) (apitype.Model, error) {
 	u.Spec.Name = name
-	err = c.do(ctx, call{method: http.MethodPost, path: modelPath(name, "update"), body: u, idempotent: true}, &m)
-	return m, err
+	return fetch[apitype.Model](ctx, c, idempotentPost(modelPath(name, "update"), u))
 }
 
 // LoadModel starts or wakes a model without an inference request. It returns at once, and
 // [apitype.Model.Loading] stays set until the model is awake or has failed. It requires the operator
 // role.
-func (c *Client) LoadModel(ctx context.Context, name string) (m apitype.Model, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: modelPath(name, "load"), idempotent: true}, &m)
-	return m, err
+func (c *Client) LoadModel(ctx context.Context, name string) (apitype.Model, error) {
+	return fetch[apitype.Model](ctx, c, idempotentPost(modelPath(name, "load"), nil))
 }
 
 // SleepModel puts a model's idle engines to sleep, where they can. It returns at once, and requires the operator role.
-func (c *Client) SleepModel(ctx context.Context, name string) (m apitype.Model, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: modelPath(name, "sleep"), idempotent: true}, &m)
-	return m, err
+func (c *Client) SleepModel(ctx context.Context, name string) (apitype.Model, error) {
+	return fetch[apitype.Model](ctx, c, idempotentPost(modelPath(name, "sleep"), nil))
 }
 
 // UnloadModel stops a model's engines once their requests in flight have finished. It returns at once,
 // and the next request starts the model again. It requires the operator role.
-func (c *Client) UnloadModel(ctx context.Context, name string) (m apitype.Model, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: modelPath(name, "unload"), idempotent: true}, &m)
-	return m, err
+func (c *Client) UnloadModel(ctx context.Context, name string) (apitype.Model, error) {
+	return fetch[apitype.Model](ctx, c, idempotentPost(modelPath(name, "unload"), nil))
 }
 
 // ModelUsage returns the request and token counts for each model and each key that the caller may see.
 func (c *Client) ModelUsage(ctx context.Context) ([]apitype.KeyUsage, error) {
-	var all apitype.UsageList
-	err := c.do(ctx, get("/v1/model-usage", nil), &all)
+	all, err := fetch[apitype.UsageList](ctx, c, get("/v1/model-usage", nil))
 	return all.Items, err
 }
 
 // ModelHost describes where the engines of a model would run if the caller added it to a pool. An
 // empty pool means the first. It requires the operator role.
-func (c *Client) ModelHost(ctx context.Context, pool string) (h apitype.ModelHost, err error) {
-	err = c.do(ctx, get("/v1/model-host", url.Values{"pool": {pool}}), &h)
-	return h, err
+func (c *Client) ModelHost(ctx context.Context, pool string) (apitype.ModelHost, error) {
+	return fetch[apitype.ModelHost](ctx, c, get("/v1/model-host", url.Values{"pool": {pool}}))
+}
+
+// CheckModel returns the error that PutModel would, and changes nothing. Servers before 0.5.0 refuse it.
+func (c *Client) CheckModel(ctx context.Context, spec apitype.ModelSpec) error {
+	return c.do(ctx, call{method: http.MethodPut, path: "/v1/models", query: url.Values{"dry_run": {"true"}}, body: spec, idempotent: true}, nil)
+}
+
+// ModelRequests reads the request log, in the order in which the requests ended. A tenant gets only its own. since
+// is an RFC 3339 time, a duration ago such as "24h", or empty for the whole log.
+func (c *Client) ModelRequests(ctx context.Context, since string) iter.Seq2[apitype.ModelRequest, error] {
+	return jsonLines[apitype.ModelRequest](ctx, c, get("/v1/model-requests", values("since", since)))
 }

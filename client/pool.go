@@ -4,22 +4,19 @@ import (
 	"context"
 	"fmt"
 	"iter"
-	"net/http"
 	"net/url"
 
 	"github.com/gpupool/gpupool/client/apitype"
 )
 
 // Whoami returns the caller's identity and role, and the server's version.
-func (c *Client) Whoami(ctx context.Context) (s apitype.Self, err error) {
-	err = c.do(ctx, get("/v1/whoami", nil), &s)
-	return s, err
+func (c *Client) Whoami(ctx context.Context) (apitype.Self, error) {
+	return fetch[apitype.Self](ctx, c, get("/v1/whoami", nil))
 }
 
 // OpenSession creates a single-use link that signs a browser in to the web UI.
-func (c *Client) OpenSession(ctx context.Context) (s apitype.Session, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: "/v1/session"}, &s)
-	return s, err
+func (c *Client) OpenSession(ctx context.Context) (apitype.Session, error) {
+	return fetch[apitype.Session](ctx, c, post("/v1/session", nil))
 }
 
 // Hosts lists all hosts.
@@ -29,7 +26,7 @@ func (c *Client) Hosts(ctx context.Context) iter.Seq2[apitype.Host, error] {
 
 // DeleteHost removes an unreachable host and requeues its tasks. It requires the operator role.
 func (c *Client) DeleteHost(ctx context.Context, name string) error {
-	return c.do(ctx, call{method: http.MethodDelete, path: "/v1/hosts/" + url.PathEscape(name)}, nil)
+	return c.do(ctx, del("/v1/hosts/"+url.PathEscape(name)), nil)
 }
 
 // GPUQuery filters a list of GPUs. Empty fields match all.
@@ -45,24 +42,21 @@ func (c *Client) GPUs(ctx context.Context, q GPUQuery) iter.Seq2[apitype.GPU, er
 }
 
 // GPU returns a GPU by its number or UUID.
-func (c *Client) GPU(ctx context.Context, gpu string) (g apitype.GPU, err error) {
-	err = c.do(ctx, get(gpuPath(gpu), nil), &g)
-	return g, err
+func (c *Client) GPU(ctx context.Context, gpu string) (apitype.GPU, error) {
+	return fetch[apitype.GPU](ctx, c, get(gpuPath(gpu), nil))
 }
 
 func gpuPath(gpu string) string { return "/v1/gpus/" + url.PathEscape(gpu) }
 
 // JudgeGPU applies the verb "cordon", "drain" or "uncordon" to a GPU, given by its number or UUID. The
 // reason is optional, and is shown with the GPU. It requires the operator role.
-func (c *Client) JudgeGPU(ctx context.Context, gpu, verb, reason string) (g apitype.GPU, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: gpuPath(gpu) + "/" + verb, body: apitype.GPUReason{Reason: reason}, idempotent: true}, &g)
-	return g, err
+func (c *Client) JudgeGPU(ctx context.Context, gpu, verb, reason string) (apitype.GPU, error) {
+	return fetch[apitype.GPU](ctx, c, idempotentPost(gpuPath(gpu)+"/"+verb, apitype.GPUReason{Reason: reason}))
 }
 
 // Map returns all GPUs and their slices in one compact response.
-func (c *Client) Map(ctx context.Context) (m apitype.Map, err error) {
-	err = c.do(ctx, get("/v1/map", nil), &m)
-	return m, err
+func (c *Client) Map(ctx context.Context) (apitype.Map, error) {
+	return fetch[apitype.Map](ctx, c, get("/v1/map", nil))
 }
 
 // Pools lists all pools. The first is the default.
@@ -77,21 +71,19 @@ func (c *Client) Bookings(ctx context.Context) ([]apitype.Booking, error) {
 
 // Book reserves GPUs for a period. It is not retried after a lost response, because that could book
 // them twice.
-func (c *Client) Book(ctx context.Context, spec apitype.BookingSpec) (b apitype.Booking, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: "/v1/bookings", body: spec}, &b)
-	return b, err
+func (c *Client) Book(ctx context.Context, spec apitype.BookingSpec) (apitype.Booking, error) {
+	return fetch[apitype.Booking](ctx, c, post("/v1/bookings", spec))
 }
 
 // Unbook cancels a booking.
 func (c *Client) Unbook(ctx context.Context, id uint64) error {
-	return c.do(ctx, call{method: http.MethodDelete, path: fmt.Sprintf("/v1/bookings/%d", id)}, nil)
+	return c.do(ctx, del(fmt.Sprintf("/v1/bookings/%d", id)), nil)
 }
 
 // SetMode sets a pool's mode to "static", "shadow" or "dynamic", and returns the pool. It requires the
 // operator role.
-func (c *Client) SetMode(ctx context.Context, pool, mode string) (p apitype.Pool, err error) {
-	err = c.do(ctx, call{method: http.MethodPut, path: "/v1/pools/" + url.PathEscape(pool) + "/mode", body: apitype.PoolMode{Mode: mode}, idempotent: true}, &p)
-	return p, err
+func (c *Client) SetMode(ctx context.Context, pool, mode string) (apitype.Pool, error) {
+	return fetch[apitype.Pool](ctx, c, put("/v1/pools/"+url.PathEscape(pool)+"/mode", apitype.PoolMode{Mode: mode}))
 }
 
 // ReportQuery selects the period and the grouping of a report. The zero value covers all retained
@@ -103,9 +95,8 @@ type ReportQuery struct {
 
 // Report returns the GPU hours that were allocated, and those that static allocation would have needed
 // for the same tasks.
-func (c *Client) Report(ctx context.Context, q ReportQuery) (r apitype.Report, err error) {
-	err = c.do(ctx, get("/v1/report", values("from", q.From, "to", q.To, "by", q.By)), &r)
-	return r, err
+func (c *Client) Report(ctx context.Context, q ReportQuery) (apitype.Report, error) {
+	return fetch[apitype.Report](ctx, c, get("/v1/report", values("from", q.From, "to", q.To, "by", q.By)))
 }
 
 // Tenants lists the tenants that the caller may see, by name.
@@ -114,21 +105,19 @@ func (c *Client) Tenants(ctx context.Context) ([]apitype.Tenant, error) {
 }
 
 // Tenant returns a tenant's quotas and usage.
-func (c *Client) Tenant(ctx context.Context, name string) (t apitype.Tenant, err error) {
-	err = c.do(ctx, get(tenantPath(name), nil), &t)
-	return t, err
+func (c *Client) Tenant(ctx context.Context, name string) (apitype.Tenant, error) {
+	return fetch[apitype.Tenant](ctx, c, get(tenantPath(name), nil))
 }
 
 func tenantPath(name string) string { return "/v1/tenants/" + url.PathEscape(name) }
 
 // PutTenant creates a tenant or replaces its quotas. Its tokens stay valid. It requires the admin
 // role.
-func (c *Client) PutTenant(ctx context.Context, name string, spec apitype.TenantSpec) (t apitype.Tenant, err error) {
-	err = c.do(ctx, call{method: http.MethodPut, path: tenantPath(name), body: spec, idempotent: true}, &t)
-	return t, err
+func (c *Client) PutTenant(ctx context.Context, name string, spec apitype.TenantSpec) (apitype.Tenant, error) {
+	return fetch[apitype.Tenant](ctx, c, put(tenantPath(name), spec))
 }
 
 // DeleteTenant removes a tenant, which must have no unfinished tasks. It requires the admin role.
 func (c *Client) DeleteTenant(ctx context.Context, name string) error {
-	return c.do(ctx, call{method: http.MethodDelete, path: tenantPath(name)}, nil)
+	return c.do(ctx, del(tenantPath(name)), nil)
 }

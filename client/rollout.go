@@ -13,20 +13,17 @@ const rolloutPath = "/v1/rollout"
 
 // StartRollout changes the mode of pools or tenants one at a time, and compares each with its
 // baseline. It requires the operator role.
-func (c *Client) StartRollout(ctx context.Context, spec apitype.RolloutSpec) (r apitype.Rollout, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: rolloutPath, body: spec}, &r)
-	return r, err
+func (c *Client) StartRollout(ctx context.Context, spec apitype.RolloutSpec) (apitype.Rollout, error) {
+	return fetch[apitype.Rollout](ctx, c, post(rolloutPath, spec))
 }
 
 // Rollout returns the current rollout, or else the last one.
-func (c *Client) Rollout(ctx context.Context) (r apitype.Rollout, err error) {
-	err = c.do(ctx, get(rolloutPath, nil), &r)
-	return r, err
+func (c *Client) Rollout(ctx context.Context) (apitype.Rollout, error) {
+	return fetch[apitype.Rollout](ctx, c, get(rolloutPath, nil))
 }
 
 // StopRollout ends the current rollout, and rolls it back unless keep is set. It requires the operator
 // role.
-func (c *Client) StopRollout(ctx context.Context, keep bool) (r apitype.Rollout, err error) {
-	err = c.do(ctx, call{method: http.MethodDelete, path: rolloutPath, query: url.Values{"keep": {strconv.FormatBool(keep)}}}, &r)
-	return r, err
+func (c *Client) StopRollout(ctx context.Context, keep bool) (apitype.Rollout, error) {
+	return fetch[apitype.Rollout](ctx, c, call{method: http.MethodDelete, path: rolloutPath, query: url.Values{"keep": {strconv.FormatBool(keep)}}})
 }

@@ -7,7 +7,6 @@ import (
 )
 
 // SlurmSite returns the pools, the node types, and the aliases for names of other Slurm sites.
-func (c *Client) SlurmSite(ctx context.Context) (s apitype.SlurmSite, err error) {
-	err = c.do(ctx, get("/v1/slurm", nil), &s)
-	return s, err
+func (c *Client) SlurmSite(ctx context.Context) (apitype.SlurmSite, error) {
+	return fetch[apitype.SlurmSite](ctx, c, get("/v1/slurm", nil))
 }

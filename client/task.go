@@ -39,9 +39,8 @@ type TaskQuery struct {
 //
 // key is an idempotency key: submitting the same spec with the same key again returns the existing
 // task. If key is empty, a random one is used, so that this call's own retries create only one task.
-func (c *Client) Submit(ctx context.Context, spec apitype.TaskSpec, key string) (t apitype.Task, err error) {
-	err = c.do(ctx, submission("/v1/tasks", spec, key), &t)
-	return t, err
+func (c *Client) Submit(ctx context.Context, spec apitype.TaskSpec, key string) (apitype.Task, error) {
+	return fetch[apitype.Task](ctx, c, submission("/v1/tasks", spec, key))
 }
 
 func submission(path string, spec any, key string) call {
@@ -80,9 +79,8 @@ func (c *Client) Tasks(ctx context.Context, q TaskQuery) iter.Seq2[apitype.Task,
 
 // Task returns a task by its ID. The error has [CodeNotFound] if the task is unknown, no longer
 // retained, or another tenant's.
-func (c *Client) Task(ctx context.Context, id uint64) (t apitype.Task, err error) {
-	err = c.do(ctx, get(taskPath(id), nil), &t)
-	return t, err
+func (c *Client) Task(ctx context.Context, id uint64) (apitype.Task, error) {
+	return fetch[apitype.Task](ctx, c, get(taskPath(id), nil))
 }
 
 func taskPath(id uint64) string { return "/v1/tasks/" + number(id) }
@@ -146,10 +144,8 @@ func waitFor[T any](ctx context.Context, c *Client, path string, d time.Duration
 }
 
 func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
 	select {
-	case <-t.C:
+	case <-time.After(d):
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
@@ -158,16 +154,14 @@ func sleep(ctx context.Context, d time.Duration) error {
 
 // Cancel cancels a task. A running one gets SIGTERM, and SIGKILL after its grace period. Cancel does
 // not wait for that, so the returned task may not have ended yet.
-func (c *Client) Cancel(ctx context.Context, id uint64) (t apitype.Task, err error) {
-	err = c.do(ctx, call{method: http.MethodDelete, path: taskPath(id)}, &t)
-	return t, err
+func (c *Client) Cancel(ctx context.Context, id uint64) (apitype.Task, error) {
+	return fetch[apitype.Task](ctx, c, del(taskPath(id)))
 }
 
 // CancelArray is like [Client.Cancel] for all unfinished tasks of the array that id belongs to. It
 // returns the task id.
-func (c *Client) CancelArray(ctx context.Context, id uint64) (t apitype.Task, err error) {
-	err = c.do(ctx, call{method: http.MethodDelete, path: taskPath(id), query: values("array", "true")}, &t)
-	return t, err
+func (c *Client) CancelArray(ctx context.Context, id uint64) (apitype.Task, error) {
+	return fetch[apitype.Task](ctx, c, call{method: http.MethodDelete, path: taskPath(id), query: values("array", "true")})
 }
 
 // Act applies an action to a task, and returns the task without waiting for the effect:
@@ -177,38 +171,33 @@ func (c *Client) CancelArray(ctx context.Context, id uint64) (t apitype.Task, er
 //   - "finish" records that its work is complete, so that a preemption does not requeue it.
 //   - "park" suspends it and lends its GPUs, and "wake" resumes it.
 //   - "preempt" stops it and requeues it.
-func (c *Client) Act(ctx context.Context, id uint64, what string) (t apitype.Task, err error) {
+func (c *Client) Act(ctx context.Context, id uint64, what string) (apitype.Task, error) {
 	idempotent := what != "park" && what != "preempt" // By the retry, the task may be running again.
-	err = c.do(ctx, call{method: http.MethodPost, path: taskPath(id) + "/" + what, idempotent: idempotent}, &t)
-	return t, err
+	return fetch[apitype.Task](ctx, c, call{method: http.MethodPost, path: taskPath(id) + "/" + what, idempotent: idempotent})
 }
 
 // Rerun submits an ended task again as a new task. With array set, it does so for all failed and
 // expired tasks of its array. It is not retried after a lost response.
-func (c *Client) Rerun(ctx context.Context, id uint64, array bool, spec apitype.RerunSpec) (r apitype.Rerun, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: taskPath(id) + "/rerun", query: values("array", strconv.FormatBool(array)), body: spec}, &r)
-	return r, err
+func (c *Client) Rerun(ctx context.Context, id uint64, array bool, spec apitype.RerunSpec) (apitype.Rerun, error) {
+	return fetch[apitype.Rerun](ctx, c, call{method: http.MethodPost, path: taskPath(id) + "/rerun", query: values("array", strconv.FormatBool(array)), body: spec})
 }
 
 // Resize changes the GPUs of each member to a count such as "4" or a fraction such as "1/7".
 // [apitype.SizeAuto] restores automatic sizing. The task is resized in place if possible, and
 // otherwise restarted if it allows that.
-func (c *Client) Resize(ctx context.Context, id uint64, gpus string) (t apitype.Task, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: taskPath(id) + "/resize", body: apitype.Resize{GPUs: gpus}}, &t)
-	return t, err
+func (c *Client) Resize(ctx context.Context, id uint64, gpus string) (apitype.Task, error) {
+	return fetch[apitype.Task](ctx, c, post(taskPath(id)+"/resize", apitype.Resize{GPUs: gpus}))
 }
 
 // Change updates the priority, queue TTL, start time or time limit of a queued task, or the time limit
 // of a running one.
-func (c *Client) Change(ctx context.Context, id uint64, to apitype.TaskChange) (t apitype.Task, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: taskPath(id) + "/change", body: to, idempotent: true}, &t)
-	return t, err
+func (c *Client) Change(ctx context.Context, id uint64, to apitype.TaskChange) (apitype.Task, error) {
+	return fetch[apitype.Task](ctx, c, idempotentPost(taskPath(id)+"/change", to))
 }
 
 // Explain returns why a task is queued, where it runs, or how it ended.
-func (c *Client) Explain(ctx context.Context, id uint64) (x apitype.Explanation, err error) {
-	err = c.do(ctx, get(taskPath(id)+"/explain", nil), &x)
-	return x, err
+func (c *Client) Explain(ctx context.Context, id uint64) (apitype.Explanation, error) {
+	return fetch[apitype.Explanation](ctx, c, get(taskPath(id)+"/explain", nil))
 }
 
 // LogQuery selects part of a task's output. The zero value is all that the first member has written in
@@ -239,18 +228,13 @@ func (c *Client) Logs(ctx context.Context, id uint64, q LogQuery) (io.ReadCloser
 	}
 	k := get(taskPath(id)+"/logs", v)
 	k.accept = "text/plain"
-	resp, err := c.open(ctx, k)
-	if err != nil {
-		return nil, err
-	}
-	return resp.Body, nil
+	return c.openBody(ctx, k)
 }
 
 // CreateLease requests GPUs for a program that gpupool does not start. The lease may be queued at
 // first; see [Client.WaitLease]. key is an idempotency key, as for [Client.Submit].
-func (c *Client) CreateLease(ctx context.Context, spec apitype.LeaseSpec, key string) (l apitype.Lease, err error) {
-	err = c.do(ctx, submission("/v1/leases", spec, key), &l)
-	return l, err
+func (c *Client) CreateLease(ctx context.Context, spec apitype.LeaseSpec, key string) (apitype.Lease, error) {
+	return fetch[apitype.Lease](ctx, c, submission("/v1/leases", spec, key))
 }
 
 // Leases lists the leases that have not ended, in the order of their IDs.
@@ -259,9 +243,8 @@ func (c *Client) Leases(ctx context.Context) iter.Seq2[apitype.Lease, error] {
 }
 
 // Lease returns a lease by its ID.
-func (c *Client) Lease(ctx context.Context, id uint64) (l apitype.Lease, err error) {
-	err = c.do(ctx, get(leasePath(id), nil), &l)
-	return l, err
+func (c *Client) Lease(ctx context.Context, id uint64) (apitype.Lease, error) {
+	return fetch[apitype.Lease](ctx, c, get(leasePath(id), nil))
 }
 
 func leasePath(id uint64) string { return "/v1/leases/" + number(id) }
@@ -274,16 +257,14 @@ func (c *Client) WaitLease(ctx context.Context, id uint64, d time.Duration) (api
 
 // RenewLease extends a lease by its lease TTL. The error has [CodeStaleEpoch] if the lease has been
 // granted again since that epoch.
-func (c *Client) RenewLease(ctx context.Context, id uint64, epoch uint32) (l apitype.Lease, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: leasePath(id) + "/renew", body: apitype.Renewal{Epoch: epoch}, idempotent: true}, &l)
-	return l, err
+func (c *Client) RenewLease(ctx context.Context, id uint64, epoch uint32) (apitype.Lease, error) {
+	return fetch[apitype.Lease](ctx, c, idempotentPost(leasePath(id)+"/renew", apitype.Renewal{Epoch: epoch}))
 }
 
 // RenewLeases renews up to 1,000 leases, and returns a result for each in the same order. A lease that
 // is lost or being preempted is reported in its result, not as an error.
 func (c *Client) RenewLeases(ctx context.Context, leases []apitype.Held) ([]apitype.Term, error) {
-	var out apitype.Renewed
-	err := c.do(ctx, call{method: http.MethodPost, path: "/v1/leases/renew", body: apitype.Renewals{Leases: leases}, idempotent: true}, &out)
+	out, err := fetch[apitype.Renewed](ctx, c, idempotentPost("/v1/leases/renew", apitype.Renewals{Leases: leases}))
 	if err == nil && len(out.Leases) != len(leases) {
 		err = fmt.Errorf("the server answered for %d leases, not for %d", len(out.Leases), len(leases))
 	}
@@ -293,7 +274,7 @@ func (c *Client) RenewLeases(ctx context.Context, leases []apitype.Held) ([]apit
 // ReleaseLease releases a lease that was granted at the given epoch. With epoch 0, it cancels a lease
 // that has not been granted yet.
 func (c *Client) ReleaseLease(ctx context.Context, id uint64, epoch uint32) error {
-	k := call{method: http.MethodDelete, path: leasePath(id)}
+	k := del(leasePath(id))
 	if epoch > 0 {
 		k.query = values("epoch", number(uint64(epoch)))
 	}

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"io"
 	"iter"
-	"net/http"
 	"net/url"
 
 	"github.com/gpupool/gpupool/client/apitype"
@@ -22,21 +21,19 @@ func tokenPath(id string) string { return "/v1/tokens/" + url.PathEscape(id) }
 
 // MakeToken creates an API token. Its secret value is returned only by this call. It requires the
 // admin role.
-func (c *Client) MakeToken(ctx context.Context, spec apitype.TokenSpec) (t apitype.NewToken, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: "/v1/tokens", body: spec}, &t)
-	return t, err
+func (c *Client) MakeToken(ctx context.Context, spec apitype.TokenSpec) (apitype.NewToken, error) {
+	return fetch[apitype.NewToken](ctx, c, post("/v1/tokens", spec))
 }
 
 // RotateToken gives a token a new secret value. The old one stays valid for the rotation's overlap. It
 // requires the admin role.
-func (c *Client) RotateToken(ctx context.Context, id string, r apitype.Rotation) (t apitype.NewToken, err error) {
-	err = c.do(ctx, call{method: http.MethodPost, path: tokenPath(id) + "/rotate", body: r}, &t)
-	return t, err
+func (c *Client) RotateToken(ctx context.Context, id string, r apitype.Rotation) (apitype.NewToken, error) {
+	return fetch[apitype.NewToken](ctx, c, post(tokenPath(id)+"/rotate", r))
 }
 
 // RevokeToken invalidates a token. It requires the admin role.
 func (c *Client) RevokeToken(ctx context.Context, id string) error {
-	return c.do(ctx, call{method: http.MethodDelete, path: tokenPath(id)}, nil)
+	return c.do(ctx, del(tokenPath(id)), nil)
 }
 
 func secretPath(tenant, name string) string {
@@ -45,20 +42,19 @@ func secretPath(tenant, name string) string {
 
 // Secrets lists the names of a tenant's secrets. Their values cannot be read back.
 func (c *Client) Secrets(ctx context.Context, tenant string) ([]string, error) {
-	var page apitype.Page[string]
-	err := c.do(ctx, get(tenantPath(tenant)+"/secrets", nil), &page)
+	page, err := fetch[apitype.Page[string]](ctx, c, get(tenantPath(tenant)+"/secrets", nil))
 	return page.Items, err
 }
 
 // PutSecret creates or replaces a secret, which the tenant's tasks can request as an environment
 // variable. The value may have up to 64 KiB.
 func (c *Client) PutSecret(ctx context.Context, tenant, name, value string) error {
-	return c.do(ctx, call{method: http.MethodPut, path: secretPath(tenant, name), body: apitype.SecretValue{Value: value}, idempotent: true}, nil)
+	return c.do(ctx, put(secretPath(tenant, name), apitype.SecretValue{Value: value}), nil)
 }
 
 // DeleteSecret removes a secret.
 func (c *Client) DeleteSecret(ctx context.Context, tenant, name string) error {
-	return c.do(ctx, call{method: http.MethodDelete, path: secretPath(tenant, name)}, nil)
+	return c.do(ctx, del(secretPath(tenant, name)), nil)
 }
 
 // AuditQuery filters the audit log. Empty fields match all.

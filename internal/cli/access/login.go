@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"path/filepath"
 	"strings"
 
@@ -36,7 +35,7 @@ Commands then go to this server, unless one runs on this machine or you name ano
 
 // loginServer returns the server's URL from the argument, --server, the environment or the last login.
 func (a *app) loginServer(args []string, all login.Logins) (string, error) {
-	server := cmp.Or(strings.Join(args, ""), a.Flags.Server, os.Getenv("GPUPOOL_SERVER"), all.Current)
+	server := cmp.Or(strings.Join(args, ""), a.NamedServer(), all.Current)
 	if server == "" || strings.HasPrefix(server, client.SocketPrefix) {
 		return "", cmdenv.Usagef("name the server, such as https://gpus.example.org:8470; on its own machine no login is needed")
 	}

@@ -79,7 +79,7 @@ func (env *Env) Connect(options ...client.Option) (*client.Client, error) {
 	case server.Socket != "" && !hasCert:
 		address = client.SocketPrefix + server.Socket
 	case token == "" && source == nil && !hasCert:
-		if given := cmp.Or(env.Flags.Server, os.Getenv("GPUPOOL_SERVER")); given != "" {
+		if given := env.NamedServer(); given != "" {
 			return nil, fmt.Errorf("the server at %s requires a token: run gpupool login, or ask an admin for one (gpupool tokens create) and set $GPUPOOL_TOKEN", given)
 		}
 		return nil, errors.New("no gpupool server is running on this machine. To start one for all users: sudo gpupool service install. To try it " +
@@ -103,6 +103,9 @@ func (env *Env) Call(f func(ctx context.Context, api *client.Client, args []stri
 	}
 }
 
+// NamedServer returns the address from --server or the environment, or "" if there is none.
+func (env *Env) NamedServer() string { return cmp.Or(env.Flags.Server, os.Getenv("GPUPOOL_SERVER")) }
+
 // FindServer returns the server that was named, or else the user's own, or else the machine's. Local servers have
 // a socket.
 func (env *Env) FindServer() (datadir.Server, error) {
@@ -110,7 +113,7 @@ func (env *Env) FindServer() (datadir.Server, error) {
 	if err != nil {
 		return datadir.Server{}, err
 	}
-	given := strings.TrimRight(cmp.Or(env.Flags.Server, os.Getenv("GPUPOOL_SERVER")), "/")
+	given := strings.TrimRight(env.NamedServer(), "/")
 	own, err := datadir.Find(data)
 	_, notFound := errors.AsType[*fs.PathError](err) // The directory is missing, or another user's.
 	if path, isSocket := strings.CutPrefix(given, client.SocketPrefix); isSocket {
@@ -167,7 +170,7 @@ func (env *Env) GivenToken() (string, error) {
 // useLogin applies a saved login: it updates server and returns the option that supplies the token. It returns nil
 // if there is no login, or if the command addresses a server on this machine.
 func (env *Env) useLogin(server *datadir.Server) (client.Option, error) {
-	named := cmp.Or(env.Flags.Server, os.Getenv("GPUPOOL_SERVER")) != ""
+	named := env.NamedServer() != ""
 	local := server.Runs || server.Socket == datadir.Everyone || env.Flags.Data != "" || os.Getenv("GPUPOOL_DATA") != ""
 	if named && server.Socket != "" || !named && local {
 		return nil, nil // No login applies.

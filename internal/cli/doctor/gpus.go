@@ -19,7 +19,7 @@ func (e *hostChecker) checkKernelModule() Result {
 		return ok("this is WSL2, which uses the NVIDIA driver of Windows through /dev/dxg")
 	case e.stat("proc/driver/nvidia/version") != nil:
 		return warn("an NVIDIA kernel module is loaded, but its version cannot be parsed: %q", firstLine(e.readFile("proc/driver/nvidia/version"))).withFix("cat /proc/driver/nvidia/version")
-	case e.hardware.Source == "NVML" && len(e.gpus) > 0:
+	case e.hasCapabilities():
 		return warn("NVML reports %s, but no NVIDIA kernel module is visible: this is a sandbox, or the library is a mock", plural(len(e.gpus), "GPU"))
 	case len(e.pciAddresses) == 0:
 		return fail(GPUs, "no NVIDIA GPU is on the PCI bus, and no NVIDIA driver is loaded").withFix("gpupool serve --fake 8xH100-80GB")

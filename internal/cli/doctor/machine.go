@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -53,10 +54,9 @@ func (e *hostChecker) checkCgroup() Result {
 		}
 		return warn("this machine uses cgroup v1: tasks have no CPU or memory limits").withFix(e.kernelArgumentCommands("systemd.unified_cgroup_hierarchy=1")...)
 	}
-	has := " " + strings.TrimSpace(controllers) + " "
 	var missing []string
 	for _, c := range []string{"cpu", "memory"} {
-		if !strings.Contains(has, " "+c+" ") {
+		if !slices.Contains(strings.Fields(controllers), c) {
 			missing = append(missing, c)
 		}
 	}
@@ -64,7 +64,7 @@ func (e *hostChecker) checkCgroup() Result {
 		return warn("cgroup v2 lacks the controllers %s: those limits are not enforced", strings.Join(missing, ", ")).withFix("cat /sys/fs/cgroup/cgroup.controllers")
 	}
 	if e.credentials.uid == 0 {
-		return ok("cgroup v2, with the controllers%s", strings.TrimRight(has, " "))
+		return ok("cgroup v2, with the controllers %s", strings.TrimSpace(controllers))
 	}
 	_, own, _ := strings.Cut(e.readFile("proc/self/cgroup"), "0::")
 	own = firstLine(own)

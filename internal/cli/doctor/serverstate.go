@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -92,7 +93,7 @@ func (e *hostChecker) checkPort() Result {
 	case errors.Is(err, syscall.EADDRINUSE) && e.serverErr == nil:
 		return ok("%s is in use, and a gpupool server is running", e.opts.Listen)
 	case errors.Is(err, syscall.EADDRINUSE):
-		_, port, _ := strings.Cut(e.opts.Listen[strings.LastIndex(e.opts.Listen, ":"):], ":")
+		_, port, _ := net.SplitHostPort(e.opts.Listen)
 		return fail(Start, "%s is in use by another program", e.opts.Listen).withFix("ss -ltnp 'sport = :"+port+"'", "gpupool serve --listen 127.0.0.1:0    # takes a free port")
 	}
 	return fail(Start, "cannot listen on %s: %s", e.opts.Listen, firstLine(err.Error())).withFix("gpupool serve --listen 127.0.0.1:8470")

@@ -160,10 +160,7 @@ func syncTime(dir string) (time.Duration, error) {
 
 // readFile returns a file's content, or "" if it cannot be read.
 func (e *hostChecker) readFile(name string) string {
-	b, err := fs.ReadFile(e.opts.System.FS, name)
-	if err != nil {
-		return ""
-	}
+	b, _ := fs.ReadFile(e.opts.System.FS, name)
 	return string(b)
 }
 

@@ -54,9 +54,10 @@ func LocalTimes(sentence string) string {
 	return serverTime().ReplaceAllStringFunc(sentence, func(s string) string {
 		t, err := time.Parse("2006-01-02 15:04:05Z", s)
 		if err != nil {
-			if t, err = time.Parse("2006-01-02 15:04Z", s); err != nil {
-				return s
-			}
+			t, err = time.Parse("2006-01-02 15:04Z", s)
+		}
+		if err != nil {
+			return s
 		}
 		out := Clock(t, time.Now())
 		if t.Second() != 0 {

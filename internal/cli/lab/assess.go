@@ -76,9 +76,6 @@ docs/savings.md defines every figure and says what is not modelled.`,
 	f.StringVar(&s.html, "report", "", "write an HTML report to this file")
 	s.registerLegacy(c)
 	cmdenv.NormalizeFlags(c)
-	for _, name := range []string{"prometheus", "since", "until", "step", "idle-below", "idle-for", "idle-after", "price", "currency"} {
-		_ = c.RegisterFlagCompletionFunc(name, cobra.NoFileCompletions)
-	}
 	return c
 }
 

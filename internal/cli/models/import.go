@@ -92,8 +92,7 @@ func (a *app) importModels(ctx context.Context, path string, flags importFlags) 
 	}
 	api, err := a.Connect()
 	if err == nil {
-		perHost, unreachable := mostGPUsPerHost(ctx, api, flags.pool)
-		options.MaxGPUs, err = perHost, unreachable
+		options.MaxGPUs, err = mostGPUsPerHost(ctx, api, flags.pool)
 	}
 	config, badFile := llamaswap.Parse(path, b, options)
 	switch {

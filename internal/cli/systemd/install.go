@@ -43,12 +43,12 @@ func Systemctl(ctx context.Context, args ...string) (string, error) {
 	out, err := exec.CommandContext(ctx, "systemctl", args...).CombinedOutput()
 	output := strings.TrimSpace(string(out))
 	if err != nil && output != "" {
-		return output, fmt.Errorf("systemctl %s: %w: %s", strings.Join(args, " "), err, output)
+		err = fmt.Errorf("%w: %s", err, output)
 	}
 	if err != nil {
-		return output, fmt.Errorf("systemctl %s: %w", strings.Join(args, " "), err)
+		err = fmt.Errorf("systemctl %s: %w", strings.Join(args, " "), err)
 	}
-	return output, nil
+	return output, err
 }
 
 func (i Installer) path(p string) string { return filepath.Join(i.Root, p) }

@@ -112,10 +112,7 @@ func (a *app) upload(ctx context.Context, api *client.Client, dir string, spec *
 	if err != nil {
 		return err
 	}
-	spec.Shell = LocalShell(api)
-	if spec.Shell == nil {
-		spec.Shell = &apitype.Shell{}
-	}
+	spec.Shell = cmp.Or(LocalShell(api), &apitype.Shell{})
 	spec.Shell.Dir, spec.Shell.Upload = "", name
 	return nil
 }

@@ -43,7 +43,7 @@ func (f filter) matchesGPU(g apitype.GPU) bool {
 	if f.pool != "" && g.Pool != f.pool {
 		return false
 	}
-	ofTenant := func(h apitype.Holding) bool { return f.tenant == "" || h.Tenant == f.tenant }
+	ofTenant := func(h apitype.Holding) bool { return h.Tenant == f.tenant }
 	if f.tenant != "" && !slices.ContainsFunc(g.Holders, ofTenant) {
 		return false
 	}

@@ -114,7 +114,7 @@ func (m *model) refreshNow() tea.Cmd {
 }
 
 // searchKey handles a key while the search box has the focus.
-func (m *model) searchKey(k tea.KeyPressMsg) tea.Cmd {
+func (m *model) searchKey(k tea.KeyPressMsg) (cmd tea.Cmd) {
 	switch k.String() {
 	case "enter":
 		m.searching = false
@@ -124,9 +124,7 @@ func (m *model) searchKey(k tea.KeyPressMsg) tea.Cmd {
 		m.searching = false
 		m.input.Blur()
 		m.input.SetValue("")
-	}
-	var cmd tea.Cmd
-	if m.searching {
+	default:
 		m.input, cmd = m.input.Update(k)
 	}
 	m.filter.text = strings.ToLower(m.input.Value())
